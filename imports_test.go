@@ -160,7 +160,7 @@ var folders = []struct {
 		"internal/redact",
 	}},
 
-	{"internal/render", []string{"."}},
+	{"internal/render", []string{".", "upgrade"}},
 	{"internal/fleet", []string{".", "internal/render"}},
 	{"internal/fleetstore", []string{".", "internal/fleet"}},
 	{"internal/dashboard", []string{".", "internal/fleet", "internal/render"}},
@@ -177,12 +177,24 @@ var folders = []struct {
 	{"demo", []string{"internal/sandbox"}},
 	{"cmd/agent/internal/edit", []string{".", "agent/source"}},
 	{"cmd/agent/internal/when", nil},
+	{"cmd/agent/internal/bundle", []string{
+		".", "agent", "agent/config", "agent/installer", "agent/rpc", "internal/render",
+		"upgrade/install",
+	}},
+	{"cmd/agent/internal/importer", []string{
+		"agent/patroni", "dbhooks", "dbhooks/ndb/importer",
+	}},
+	{"cmd/agent/internal/preview", []string{
+		".", "agent/plan", "agent/source", "agent/state", "cmd/agent/internal/edit", "internal/engine",
+		"internal/engine/builtin", "internal/render",
+	}},
 	{"cmd/agent", []string{
 		"internal/engine", "dbhooks/ndb/importer",
 		"internal/fleet",
 		"agent/plan", "agent/state", "cmd/agent/internal/edit", "cmd/agent/internal/when", "internal/engine/builtin",
 		".", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/render",
 		"dbhooks", "dbhooks/conformance", "dbhooks/demodb", "dbhooks/exec", "demo", "systemd", "upgrade", "upgrade/install",
+		"cmd/agent/internal/bundle", "cmd/agent/internal/importer", "cmd/agent/internal/preview",
 	}},
 
 	{"test/internal/harness", []string{".", "agent/state", "dbhooks/redis", "internal/sandbox"}},
@@ -232,6 +244,7 @@ var (
 	pureFolders = []string{
 		".", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
 		"agent/plan/internal/disruption", "agent/plan/internal/layout", "agent/state", "agent/reconcile",
+		"internal/operation",
 	}
 )
 

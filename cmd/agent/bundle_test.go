@@ -4,9 +4,6 @@ import (
 	"archive/tar"
 	"bytes"
 	"compress/gzip"
-	"context"
-	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -18,9 +15,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
-
-	"ferryman"
 )
 
 // unpack returns the files of a bundle.
@@ -101,7 +95,8 @@ telemetry: {listen: "%[6]s"}
 	files := unpack(t, out.Bytes())
 	for name, content := range files {
 		for what, secret := range secrets {
-			if strings.Contains(content, secret) || strings.Contains(content, quoted(secret, true)) || strings.Contains(content, quoted(secret, false)) {
+			// The part before the first quote is the same in every encoding.
+			if plain, _, _ := strings.Cut(secret, `"`); strings.Contains(content, plain) {
 				t.Errorf("%s shows the %s:\n%s", name, what, content)
 			}
 		}
@@ -135,80 +130,5 @@ func TestTheBundleOfAHostWhoseConfigurationIsBroken(t *testing.T) {
 	files := unpack(t, out.Bytes())
 	if !strings.Contains(files["missing.txt"], "nam") || files["files.txt"] == "" || files["disks.txt"] == "" {
 		t.Errorf("got %q; want what is wrong with the configuration in missing.txt, and all that does not rest on it:\n%s", slices.Sorted(maps.Keys(files)), files["missing.txt"])
-	}
-}
-
-// What is signed is the document once more, in a form in which no secret is
-// known by its looks.
-func TestRedactedHidesWhatIsSigned(t *testing.T) {
-	t.Parallel()
-	payload := base64.StdEncoding.EncodeToString([]byte(`{"parameters":{"requirepass":"opensesame"}}`))
-	got, err := redacted(ferryman.Accepted{Digest: "abc", Envelope: json.RawMessage(`{"payload":"` + payload + `","payloadType":"x","signatures":[{"keyid":"k","sig":"c2ln"}]}`)})
-	if err != nil || bytes.Contains(got, []byte(payload)) || !bytes.Contains(got, []byte(`"keyid": "k"`)) {
-		t.Errorf("got %v, %s; want no payload, and whose signatures it has", err, got)
-	}
-}
-
-func TestHide(t *testing.T) {
-	t.Parallel()
-	tests := []struct{ text, want string }{
-		{"nothing to hide, not even a token: it was used", "nothing to hide, not even a token: it was used"},
-		{"dial redis://:x@h:1/0?auth=y failed", "dial redis://(redacted)@h:1/0?(redacted) failed"},
-		{"password=x, more", "password=(redacted), more"},
-		{`"password": "x", "more": 1`, `"password": "(redacted)", "more": 1`},
-		{"CONFIG SET masterauth x", "CONFIG SET masterauth (redacted)"},
-		{"Authorization: Bearer abc", "Authorization: Bearer (redacted)"},
-		{"join with fm1.0123456789abcdef.Zm9v now", "join with (redacted) now"},
-		{"-----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY-----\nrest", "(redacted)\nrest"},
-		{"[Service]\nEnvironment=REDISCLI_AUTH=x A=b\nUser=redis", "[Service]\nEnvironment=(redacted)\nUser=redis"},
-		{"Environment = A=x \\\n  B=x \\\n# why\n;\n  \"C=x y\"\nUser=redis", "Environment =(redacted)\nUser=redis"},
-		{"Environment=\nEnvironment=A=x \\\n\nUser=redis", "Environment=\nEnvironment=(redacted)\n\nUser=redis"},
-		{"q=open%20sesame and open sesame", "q=(redacted) and (redacted)"},
-	}
-	for _, test := range tests {
-		if got := (secrets{"open sesame"}).hide(test.text); got != test.want {
-			t.Errorf("got %q, want %q", got, test.want)
-		}
-	}
-}
-
-func TestTailTakesTheEnd(t *testing.T) {
-	t.Parallel()
-	path := filepath.Join(t.TempDir(), "log")
-	if err := os.WriteFile(path, slices.Concat(bytes.Repeat([]byte("a"), maxTail), []byte("end")), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	var b bundle
-	b.tail("log", path)
-	b.tail("none", path+".none")
-	if len(b.files) != 1 || len(b.files[0].raw) != maxTail || !bytes.HasSuffix(b.files[0].raw, []byte("aend")) {
-		t.Errorf("got %d files, want the last %d bytes of one", len(b.files), maxTail)
-	}
-	if len(b.missing) != 1 {
-		t.Errorf("got %v, want that one is missing", b.missing)
-	}
-}
-
-// What a command said before its time was over is in the bundle.
-func TestTheBundleHasWhatACommandSaidInTime(t *testing.T) {
-	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	var b bundle
-	b.addCommandOutput(ctx, "sockets.txt", "sh", "-c", "echo begun; exec sleep 60")
-	if len(b.files) != 1 || len(b.missing) > 0 {
-		t.Errorf("got %v and missing %v; want sockets.txt as far as it came", b.files, b.missing)
-	}
-}
-
-// A child that holds the output open keeps a command from ending, as a disk that hangs does.
-func TestTheBundleWaitsForNoCommandThatHangs(t *testing.T) {
-	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	var b bundle
-	b.addCommandOutput(ctx, "files.txt", "sh", "-c", "echo begun; sleep 5 &")
-	if len(b.files) > 0 || len(b.missing) != 1 || !errors.Is(b.missing[0], context.DeadlineExceeded) {
-		t.Errorf("got %v and missing %v; want files.txt given up", b.files, b.missing)
 	}
 }

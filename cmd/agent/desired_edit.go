@@ -16,6 +16,7 @@ import (
 	"ferryman/agent/source"
 	"ferryman/agent/text"
 	"ferryman/cmd/agent/internal/edit"
+	"ferryman/cmd/agent/internal/preview"
 	"ferryman/internal/render"
 )
 
@@ -169,11 +170,11 @@ func (e *desiredEditor) review(edited []byte, name string) ([]byte, ferryman.Doc
 			}
 		}
 	}
-	p, err := newPreview(e.before, doc, nil)
+	p, err := preview.New(e.before, doc, nil)
 	if err != nil {
 		return nil, doc, err
 	}
-	return edited, doc, p.print(e.cmd.OutOrStdout())
+	return edited, doc, p.Print(e.cmd.OutOrStdout())
 }
 
 // publish saves the edited text and waits until the cluster has accepted it.

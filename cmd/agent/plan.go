@@ -8,6 +8,7 @@ import (
 	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
+	"ferryman/cmd/agent/internal/preview"
 	"ferryman/internal/render"
 )
 
@@ -51,7 +52,7 @@ func (v *viewer) planFile(c *cobra.Command, name string) error {
 		if err != nil {
 			return err
 		}
-		p, err := newPreview(r, doc, envelope)
+		p, err := preview.New(r, doc, envelope)
 		if err != nil {
 			return err
 		}
@@ -59,7 +60,7 @@ func (v *viewer) planFile(c *cobra.Command, name string) error {
 		if v.form != formTable {
 			return v.write(out, p)
 		}
-		if err := p.print(out); err != nil {
+		if err := p.Print(out); err != nil {
 			return err
 		}
 		r.Decision, r.State.Complete = p.Decision, nil // the preview has printed the warnings

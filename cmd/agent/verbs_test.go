@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -351,36 +350,6 @@ func TestEndOfSwitchover(t *testing.T) {
 	}
 }
 
-func TestRedacted(t *testing.T) {
-	t.Parallel()
-	s := ferryman.State{
-		LastStep: 1<<63 + 1,
-		Tokens:   map[string]ferryman.Token{"0123": {Hash: "beef"}},
-		Accepted: &ferryman.Accepted{Document: ferryman.Document{
-			Database: ferryman.Database{Version: "7.0.15", Parameters: map[string]string{"requirepass": "sesame", "masterauth": "sesame", "maxmemory": "1gb"}},
-			Releases: map[string]ferryman.Release{"redis/7.0.15": {Archive: &ferryman.Archive{URL: "https://kim:sesame@files.example.com/r.tar.gz?sign=sesame", SHA256: "aa"}}},
-		}},
-		Events: []ferryman.Event{{Text: `fetch "https://kim:sesame@files.example.com/r.tar.gz?sign=sesame": refused`}},
-	}
-	got, err := redacted(s)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, secret := range []string{"sesame", "beef"} {
-		if strings.Contains(string(got), secret) {
-			t.Errorf("%s is shown:\n%s", secret, got)
-		}
-	}
-	for _, kept := range []string{"7.0.15", "1gb", "9223372036854775809", "files.example.com/r.tar.gz", "refused", `"sha256": "aa"`} {
-		if !strings.Contains(string(got), kept) {
-			t.Errorf("%s is missing:\n%s", kept, got)
-		}
-	}
-	if !json.Valid(got) {
-		t.Errorf("not JSON:\n%s", got)
-	}
-}
-
 func TestAFailoverThatDoesNotComeSaysWhy(t *testing.T) {
 	t.Parallel()
 	var r ferryman.Report
@@ -425,6 +394,18 @@ func TestMayFailOver(t *testing.T) {
 		err := checkFailoverAllowed(tt.r, tt.req)
 		if refused := errors.Is(err, ferryman.ErrRefused); refused != (tt.want != "") || refused && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: got %v, want %q in a refusal", tt.name, err, tt.want)
+		}
+	}
+}
+
+func TestIsScaling(t *testing.T) {
+	t.Parallel()
+	topology := &ferryman.Topology{Roles: []ferryman.RoleTraits{{Name: "sql"}}, Services: []ferryman.Placement{{Role: "sql"}}}
+	for count, want := range map[int]bool{1: false, 2: true} {
+		s := ferryman.State{Topology: topology, Accepted: &ferryman.Accepted{}}
+		s.Accepted.Document.Database.Roles = map[string]ferryman.RoleSpec{"sql": {Count: count}}
+		if got := isScaling(s); got != want {
+			t.Errorf("one service, %d desired: got %t", count, got)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package main
+package bundle
 
 import (
 	"bytes"
@@ -95,18 +95,21 @@ func quoted(s string, html bool) string {
 
 // redacted returns the JSON encoding of data, with values that look like secrets redacted.
 func redacted(data any) ([]byte, error) {
-	var plain bytes.Buffer
-	if err := writeJSON(&plain, data, ""); err != nil {
+	plain, err := json.Marshal(data)
+	if err != nil {
 		return nil, err
 	}
-	decode := json.NewDecoder(&plain)
+	decode := json.NewDecoder(bytes.NewReader(plain))
 	decode.UseNumber() // float64 cannot represent every Raft log index
 	var v any
 	if err := decode.Decode(&v); err != nil {
 		return nil, err
 	}
 	var out bytes.Buffer
-	err := writeJSON(&out, redact(v), "  ")
+	encode := json.NewEncoder(&out)
+	encode.SetEscapeHTML(false)
+	encode.SetIndent("", "  ")
+	err = encode.Encode(redact(v))
 	return out.Bytes(), err
 }
 

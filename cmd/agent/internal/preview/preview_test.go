@@ -1,4 +1,4 @@
-package main
+package preview
 
 import (
 	"strings"
@@ -37,7 +37,7 @@ func TestPreviewOfRiskyChanges(t *testing.T) {
 		old, doc := active(), active()
 		doc.Generation++
 		tt.change(&doc)
-		p, err := newPreview(ferryman.Report{State: ferryman.State{
+		p, err := New(ferryman.Report{State: ferryman.State{
 			Cluster: "orders-1", Format: ferryman.FormatControls,
 			Accepted: &ferryman.Accepted{Document: old, Digest: source.Digest(old)},
 		}}, doc, nil)
@@ -76,7 +76,7 @@ func TestPreviewWarnsOfAConflictThatIsAlreadyActive(t *testing.T) {
 		Engine: "postgresql", Durability: ferryman.DurabilityPreferred,
 		Parameters: map[string]string{"synchronous_commit": "local"},
 	}}.WithDefaults()
-	p, err := newPreview(ferryman.Report{State: ferryman.State{
+	p, err := New(ferryman.Report{State: ferryman.State{
 		Accepted: &ferryman.Accepted{Document: doc, Digest: source.Digest(doc)},
 	}}, doc, nil)
 	if err != nil || len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "synchronous_commit") {

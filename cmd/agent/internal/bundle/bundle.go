@@ -1,4 +1,5 @@
-package main
+// Package bundle collects the support bundle of `ferryman debug bundle`.
+package bundle
 
 import (
 	"archive/tar"
@@ -10,12 +11,16 @@ import (
 	"time"
 )
 
-// bundle collects the files of a debug bundle. Secrets are redacted as files are added.
-type bundle struct {
+// Bundle collects the files of a debug bundle. Secrets are redacted as files are added.
+type Bundle struct {
+	// FileName is the default name of the tarball.
+	FileName string
+	// Missing says what could not be collected.
+	Missing []error
+
 	at      time.Time
 	secrets secrets
 	files   []file
-	missing []error
 }
 
 type file struct {
@@ -25,16 +30,16 @@ type file struct {
 
 // text adds raw as a file, with secrets redacted. If err is not nil, it records the file as
 // missing.
-func (b *bundle) text(name string, raw []byte, err error) {
+func (b *Bundle) text(name string, raw []byte, err error) {
 	if err != nil {
-		b.missing = append(b.missing, fmt.Errorf("%s: %w", name, err))
+		b.Missing = append(b.Missing, fmt.Errorf("%s: %w", name, err))
 		return
 	}
 	b.files = append(b.files, file{name, []byte(b.secrets.hide(string(raw)))})
 }
 
 // data adds the redacted JSON encoding of data.
-func (b *bundle) data(name string, data any, err error) {
+func (b *Bundle) data(name string, data any, err error) {
 	var raw []byte
 	if err == nil {
 		raw, err = redacted(data)
@@ -46,7 +51,7 @@ func (b *bundle) data(name string, data any, err error) {
 const maxTail = 1 << 20
 
 // tail adds the last maxTail bytes of a log file.
-func (b *bundle) tail(name, path string) {
+func (b *Bundle) tail(name, path string) {
 	raw, err := func() ([]byte, error) {
 		f, err := os.Open(path)
 		if err != nil {
@@ -63,9 +68,10 @@ func (b *bundle) tail(name, path string) {
 	b.text(name, raw, err)
 }
 
-func (b *bundle) write(w io.Writer) error {
-	if len(b.missing) > 0 {
-		b.files = append(b.files, file{"missing.txt", []byte(b.secrets.hide(errors.Join(b.missing...).Error() + "\n"))})
+// Write writes the bundle as a compressed tarball.
+func (b *Bundle) Write(w io.Writer) error {
+	if len(b.Missing) > 0 {
+		b.files = append(b.files, file{"missing.txt", []byte(b.secrets.hide(errors.Join(b.Missing...).Error() + "\n"))})
 	}
 	zip := gzip.NewWriter(w)
 	archive := tar.NewWriter(zip)

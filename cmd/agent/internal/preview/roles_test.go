@@ -1,4 +1,4 @@
-package main
+package preview
 
 import (
 	"slices"
@@ -33,9 +33,6 @@ func TestRoleEffects(t *testing.T) {
 	}
 	if got := effects(desiring(2, ""), desiring(4, "")); !slices.Contains(got, want[2]) {
 		t.Errorf("a new node group: got %q, want %q among them", got, want[2])
-	}
-	if !isScaling(desiring(4, "")) || isScaling(desiring(2, "")) {
-		t.Error("isScaling does not compare the topology with the desired counts")
 	}
 
 	upgraded := desiring(2, "9.7.10")

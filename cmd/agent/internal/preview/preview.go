@@ -1,4 +1,5 @@
-package main
+// Package preview describes what a new desired state would do to a cluster.
+package preview
 
 import (
 	"errors"
@@ -18,8 +19,8 @@ import (
 	"ferryman/internal/render"
 )
 
-// preview is what publishing a desired state would do.
-type preview struct {
+// Preview is what publishing a desired state would do.
+type Preview struct {
 	Changes  []edit.Change `json:"changes"`
 	Effects  []string      `json:"effects,omitempty"`
 	Warnings []string      `json:"warnings,omitempty"`
@@ -27,9 +28,9 @@ type preview struct {
 	Decision ferryman.Decision `json:"decision"`
 }
 
-// newPreview applies doc to a copy of the cluster's state and runs the planner on the result. It
+// New applies doc to a copy of the cluster's state and runs the planner on the result. It
 // returns the error with which the cluster would refuse doc. Signatures are not verified.
-func newPreview(r ferryman.Report, doc ferryman.Document, envelope []byte) (preview, error) {
+func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, error) {
 	before := r.State
 	next := ferryman.Accepted{Document: doc, Digest: source.Digest(doc), Envelope: envelope}
 	var old ferryman.Accepted
@@ -40,14 +41,14 @@ func newPreview(r ferryman.Report, doc ferryman.Document, envelope []byte) (prev
 	from, to := old.Document.Database.Parameters, doc.Database.Parameters
 	err := checkParameters(descriptor, old.Document.Database, doc.Database)
 	if err != nil {
-		return preview{}, err
+		return Preview{}, err
 	}
 	if old.Digest != next.Digest || state.ChangesBakeOnly(before, next) {
 		if r.State, _, err = state.Apply(before, state.Command{At: r.Time, Accept: &next}); err != nil {
-			return preview{}, err
+			return Preview{}, err
 		}
 	}
-	p := preview{Effects: effects(before, r.State), Warnings: render.SettingsWarnings(r)}
+	p := Preview{Effects: effects(before, r.State), Warnings: render.SettingsWarnings(r)}
 	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
 	p.Warnings = append(p.Warnings, redundancyWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, source.Warnings(doc)...)
@@ -167,8 +168,8 @@ func effects(before, after ferryman.State) (lines []string) {
 	return lines
 }
 
-// print writes the changes, effects and warnings.
-func (p preview) print(w io.Writer) error {
+// Print writes the changes, effects and warnings.
+func (p Preview) Print(w io.Writer) error {
 	var out strings.Builder
 	if len(p.Changes) == 0 {
 		fmt.Fprintln(&out, "no differences from the active desired state")
