@@ -29,6 +29,8 @@ var folders = []struct {
 	{"internal/testflag", nil},
 	{"internal/atomicfile", nil},
 	{"internal/proc", nil},
+	{"internal/diskspace", nil},
+	{"internal/spelling", nil},
 	{"internal/wait", nil},
 	{"internal/operation", []string{"."}},
 	{"internal/redact", []string{"."}},
@@ -37,13 +39,13 @@ var folders = []struct {
 	{"dbhooks", []string{"."}},
 	{"internal/engine", []string{".", "dbhooks"}},
 	{"dbhooks/conformance", []string{".", "dbhooks", "demo/port"}},
-	{"dbhooks/demodb", []string{".", "dbhooks", "internal/engine"}},
+	{"dbhooks/demodb", []string{".", "dbhooks", "internal/engine", "internal/wait"}},
 	{"dbhooks/exec", []string{".", "dbhooks", "internal/engine"}},
 	{"dbhooks/fake", []string{".", "dbhooks"}},
 	{"dbhooks/ndb/internal/mgm", nil},
 	{"dbhooks/ndb/internal/mgm/fake", []string{"dbhooks/ndb/internal/mgm"}},
 	{"dbhooks/ndb/internal/configini", nil},
-	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm"}},
+	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm", "internal/spelling"}},
 	{"dbhooks/ndb/importer", []string{"dbhooks/ndb/internal/configini"}},
 	{"dbhooks/postgres/internal/pgbackrest", []string{".", "dbhooks"}},
 	{"dbhooks/ndb", []string{
@@ -73,7 +75,7 @@ var folders = []struct {
 
 	{"agent/hooks", []string{".", "dbhooks/exec"}},
 	{"agent/text", nil},
-	{"agent/config", []string{".", "agent/hooks", "agent/text", "internal/engine", "internal/engine/builtin"}},
+	{"agent/config", []string{".", "agent/hooks", "agent/text", "internal/engine", "internal/engine/builtin", "internal/spelling"}},
 	{"agent/setup", []string{"agent/config", "internal/engine", "internal/engine/builtin"}},
 	{"agent/telemetry", []string{"."}},
 	{"agent/state", []string{".", "upgrade", "internal/engine/builtin", "internal/operation"}},
@@ -89,7 +91,7 @@ var folders = []struct {
 	{"agent/cluster", []string{".", "agent/state", "agent/telemetry", "internal/wait"}},
 	{"agent/identity", []string{".", "agent/text"}},
 	{"agent/rpc", []string{".", "agent/identity"}},
-	{"agent/source", []string{".", "agent/text", "internal/engine/builtin", "internal/wait"}},
+	{"agent/source", []string{".", "agent/text", "internal/engine/builtin", "internal/wait", "internal/spelling"}},
 	{"agent/patroni", []string{".", "agent/text"}},
 	{"agent/installer", []string{".", "agent/config", "agent/source", "agent/text", "upgrade/install"}},
 	{"agent/sentinel", nil},
@@ -240,7 +242,7 @@ var modules = map[string][]string{
 
 // Every folder may import osHelpers, except for pureFolders, which do no I/O.
 var (
-	osHelpers   = []string{"internal/atomicfile", "internal/proc"}
+	osHelpers   = []string{"internal/atomicfile", "internal/diskspace", "internal/proc"}
 	pureFolders = []string{
 		".", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
 		"agent/plan/internal/disruption", "agent/plan/internal/layout", "agent/state", "agent/reconcile",

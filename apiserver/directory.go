@@ -20,6 +20,7 @@ import (
 	"ferryman/agent/source"
 	"ferryman/agent/text"
 	"ferryman/internal/fleet"
+	"ferryman/internal/wait"
 )
 
 // Fleet configures a server for many clusters. Each cluster's routes are below /clusters/NAME. A
@@ -86,14 +87,14 @@ func newDirectory(config Config, g *registry) *directory {
 }
 
 func (d *directory) watch(ctx context.Context) {
-	for sleep(ctx, scanEvery) {
+	for wait.Sleep(ctx, scanEvery) {
 		d.settle(ctx)
 	}
 }
 
 // settle scans the directories and, if a file has changed, scans again to confirm its content.
 func (d *directory) settle(ctx context.Context) {
-	if unconfirmed := d.scan(); unconfirmed && sleep(ctx, 3*look) {
+	if unconfirmed := d.scan(); unconfirmed && wait.Sleep(ctx, 3*look) {
 		d.scan()
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ferryman/internal/fleet"
+	"ferryman/internal/wait"
 )
 
 const (
@@ -121,7 +122,7 @@ func (s *Server) getStream(w http.ResponseWriter, r *http.Request) {
 			}
 			batch = nil
 		}
-		if !sleep(r.Context(), streamPause) {
+		if !wait.Sleep(r.Context(), streamPause) {
 			return
 		}
 		select {

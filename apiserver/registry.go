@@ -14,6 +14,7 @@ import (
 	"ferryman"
 	"ferryman/internal/fleet"
 	"ferryman/internal/fleetstore"
+	"ferryman/internal/wait"
 )
 
 const (
@@ -139,7 +140,7 @@ func (g *registry) readFailed(err error) {
 
 // watchStaleness announces the clusters whose reports have become stale, until ctx is done.
 func (g *registry) watchStaleness(ctx context.Context) {
-	for checked := time.Now(); sleep(ctx, min(time.Second, g.staleAfter/4)); {
+	for checked := time.Now(); wait.Sleep(ctx, min(time.Second, g.staleAfter/4)); {
 		now := time.Now()
 		for _, c := range g.all() {
 			for _, at := range []time.Time{c.last.Load().summary.Reported.Add(g.staleAfter), c.silentAt()} {
@@ -155,7 +156,7 @@ func (g *registry) watchStaleness(ctx context.Context) {
 // persist writes and prunes the store until ctx is done.
 func (g *registry) persist(ctx context.Context) {
 	var pruned time.Time
-	for g.durable && sleep(ctx, flushEvery) {
+	for g.durable && wait.Sleep(ctx, flushEvery) {
 		err := g.store.Flush()
 		if err == nil && time.Since(pruned) > pruneEvery {
 			pruned = time.Now()

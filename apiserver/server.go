@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"ferryman/agent/source"
-	"ferryman/internal/wait"
 )
 
 // Config configures a Server.
@@ -171,10 +170,4 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 		err = errors.Join(err, s.artefacts.Close())
 	}
 	return err
-}
-
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	wait.Sleep(ctx, d)
-	return ctx.Err() == nil
 }

@@ -7,12 +7,12 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"syscall"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"ferryman/internal/atomicfile"
+	"ferryman/internal/diskspace"
 )
 
 // termStep is the minimum by which a recovery raises the term: more elections than survivors with
@@ -156,12 +156,12 @@ func SetAside(dir string, at time.Time) (string, error) {
 	if err != nil {
 		return fail(err)
 	}
-	var room syscall.Statfs_t
-	if err := syscall.Statfs(dir, &room); err != nil {
+	free, _, err := diskspace.Of(dir)
+	if err != nil {
 		return fail(err)
 	}
 	// The recovery that follows needs at most the same space again.
-	if free := room.Bavail * uint64(room.Bsize); free < 2*size {
+	if free < 2*size {
 		return fail(fmt.Errorf("%d MB of disk space is required but only %d MB is free", 2*size>>20+1, free>>20))
 	}
 	if err := os.Mkdir(to, 0o700); err != nil {

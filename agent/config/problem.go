@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"ferryman"
+	"ferryman/internal/spelling"
 )
 
 // place is where something was set: a line of a file, or a variable.
@@ -76,29 +77,9 @@ func (s schema) hint(entry, key string) string {
 func closestName[V any](word string, known map[string]V) string {
 	best, edits := "", max(2, len(word)/4)+1
 	for k := range known {
-		if d := distance(word, k); d < edits || d == edits && best != "" && k < best {
+		if d := spelling.Distance(word, k); d < edits || d == edits && best != "" && k < best {
 			best, edits = k, d
 		}
 	}
 	return best
-}
-
-// distance returns the Levenshtein distance between a and b.
-func distance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			cost := diagonal
-			if a[i] != b[j] {
-				cost++
-			}
-			diagonal, row[j+1] = row[j+1], min(cost, row[j]+1, row[j+1]+1)
-		}
-	}
-	return row[len(b)]
 }

@@ -15,6 +15,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/text"
+	"ferryman/internal/spelling"
 )
 
 // decoder decodes YAML nodes into structs by their json tags. Unlike the library decoders, it
@@ -289,31 +290,10 @@ func suggestion(key string, known []string) string {
 	if len(key) > maxShown || len(known) == 0 {
 		return ""
 	}
-	nearest := slices.MinFunc(known, func(a, b string) int { return distance(key, a) - distance(key, b) })
-	if distance(key, nearest) > max(2, len(nearest)/3) {
+	distance := func(to string) int { return spelling.Distance(strings.ToLower(key), strings.ToLower(to)) }
+	nearest := slices.MinFunc(known, func(a, b string) int { return distance(a) - distance(b) })
+	if distance(nearest) > max(2, len(nearest)/3) {
 		return fmt.Sprintf("; valid keys here: %s", strings.Join(known, ", "))
 	}
 	return fmt.Sprintf("; did you mean %s?", nearest)
-}
-
-// distance returns the case-insensitive Levenshtein distance.
-func distance(a, b string) int {
-	a, b = strings.ToLower(a), strings.ToLower(b)
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			change := diagonal
-			if a[i] != b[j] {
-				change++
-			}
-			diagonal = row[j+1]
-			row[j+1] = min(change, row[j]+1, diagonal+1)
-		}
-	}
-	return row[len(b)]
 }

@@ -69,8 +69,8 @@ func (f *File) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 		if !seen {
 			pause = wait.Tick(f.every) // the second look at new content must come a whole interval later
 		}
-		if err := sleep(ctx, pause); err != nil {
-			return nil, etag, err
+		if !wait.Sleep(ctx, pause) {
+			return nil, etag, ctx.Err()
 		}
 	}
 }

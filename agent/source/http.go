@@ -7,6 +7,8 @@ import (
 	"net/url"
 	"strings"
 	"time"
+
+	"ferryman/internal/wait"
 )
 
 // HTTP is a Source that polls an HTTP server.
@@ -50,8 +52,8 @@ func NewHTTP(r Remote) (*HTTP, error) {
 func (h *HTTP) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 	digest, tag, _ := strings.Cut(etag, " ")
 	for {
-		if err := sleep(ctx, time.Until(h.notBefore)); err != nil {
-			return nil, etag, err
+		if !wait.Sleep(ctx, time.Until(h.notBefore)) {
+			return nil, etag, ctx.Err()
 		}
 		began := time.Now()
 		got, err := h.get(ctx, tag)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/wait"
 )
 
 // following is the state of replication to this instance.
@@ -48,11 +49,11 @@ func (s *server) followLoop(ctx context.Context, from string) {
 	}
 	if slow := time.Until(s.started.Add(s.release.Faults.SlowCatchUp.Std())); slow > 0 {
 		s.setFollowing(following{reason: "catching up slowly (injected fault slowCatchUp)"})
-		if !pause(ctx, slow) {
+		if !wait.Sleep(ctx, slow) {
 			return
 		}
 	}
-	wait := 20 * time.Millisecond
+	delay := 20 * time.Millisecond
 	for {
 		began := time.Now()
 		err := s.followOnce(ctx, from)
@@ -62,12 +63,12 @@ func (s *server) followLoop(ctx context.Context, from string) {
 		s.setFollowing(following{diverged: errors.Is(err, dbhooks.ErrDiverged),
 			reason: fmt.Sprintf("cannot replicate from %s: %v", from, err)})
 		if time.Since(began) > time.Second {
-			wait = 20 * time.Millisecond
+			delay = 20 * time.Millisecond
 		}
-		if !pause(ctx, wait) {
+		if !wait.Sleep(ctx, delay) {
 			return
 		}
-		wait = min(2*wait, time.Second)
+		delay = min(2*delay, time.Second)
 	}
 }
 
@@ -188,16 +189,4 @@ func sendAck(conn net.Conn, position uint64) error {
 	}
 	_, err := conn.Write(b[:])
 	return err
-}
-
-// pause sleeps for d. It returns false if ctx is done first.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

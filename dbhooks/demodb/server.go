@@ -18,6 +18,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/wait"
 )
 
 // server is one demodb process.
@@ -134,7 +135,7 @@ func (s *server) begin(ctx context.Context) error {
 	slow := s.release.Faults.SlowLoad.Std()
 	j, data, err := s.open(func(e entry) {
 		if slow > 0 {
-			pause(ctx, slow)
+			wait.Sleep(ctx, slow)
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()

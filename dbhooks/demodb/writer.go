@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"ferryman/internal/wait"
 )
 
 // Writer writes to the current primary. It is not safe for concurrent use.
@@ -55,7 +57,7 @@ func (w *Writer) Put(ctx context.Context, key, value string) (addr string, err e
 				w.primary = not.Primary
 			}
 		}
-		if !pause(ctx, 2*time.Millisecond) {
+		if !wait.Sleep(ctx, 2*time.Millisecond) {
 			return "", fmt.Errorf("write %s: %w; last: %w", key, ctx.Err(), last)
 		}
 	}

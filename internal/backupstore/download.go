@@ -15,6 +15,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"ferryman"
+	"ferryman/internal/diskspace"
 )
 
 // Download writes the files of a backup into the existing directory dir, checks them and syncs
@@ -128,11 +129,10 @@ func (s *sink) Write(p []byte) (n int, err error) {
 // CheckSpace fails with ErrNoSpace unless size bytes fit into dir and leave a reserve for the
 // running database: 5 % of the file system, but at most 1 GiB.
 func CheckSpace(dir string, size int64) error {
-	var disk syscall.Statfs_t
-	if err := syscall.Statfs(dir, &disk); err != nil {
-		return &fs.PathError{Op: "statfs", Path: dir, Err: err}
+	free, total, err := diskspace.Of(dir)
+	if err != nil {
+		return err
 	}
-	free, total := disk.Bavail*uint64(disk.Bsize), disk.Blocks*uint64(disk.Bsize)
 	reserve := min(total/20, 1<<30)
 	if uint64(size)+reserve > free {
 		return fmt.Errorf("%w in %s: the restore needs %s plus a reserve of %s, but only %s are free", ErrNoSpace,

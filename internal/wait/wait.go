@@ -13,8 +13,11 @@ const (
 	MaxRetry = 3 * time.Second
 )
 
-// Sleep returns after d, or earlier if ctx is done.
-func Sleep(ctx context.Context, d time.Duration) { ForChange(ctx, nil, d) }
+// Sleep returns true after d, or false as soon as ctx is done.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	ForChange(ctx, nil, d)
+	return ctx.Err() == nil
+}
 
 // phase keeps the processes of a host from waking at the same moments and competing for the CPU.
 var phase = rand.N(time.Minute)

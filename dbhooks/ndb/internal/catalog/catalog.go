@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/internal/spelling"
 )
 
 // A Param describes one parameter of config.ini.
@@ -123,28 +124,9 @@ func (c *Catalog) suggest(kind configini.Kind, name string) string {
 	}
 	hint, best := "", 3
 	for _, known := range slices.Sorted(maps.Keys(c.params[kind])) {
-		if d := distance(strings.ToLower(name), known); d < best {
+		if d := spelling.Distance(strings.ToLower(name), known); d < best {
 			hint, best = "; did you mean "+c.params[kind][known].Name+"?", d
 		}
 	}
 	return hint
-}
-
-// distance returns the Levenshtein distance between a and b.
-func distance(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			if a[i] != b[j] {
-				diagonal++
-			}
-			diagonal, row[j+1] = row[j+1], min(diagonal, row[j]+1, row[j+1]+1)
-		}
-	}
-	return row[len(b)]
 }
