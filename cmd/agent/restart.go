@@ -25,8 +25,13 @@ Without NODE, begin a rolling restart of all nodes and return at once.`,
 				return n.restartAll(c)
 			}
 			return n.run(c, args[0], func(r ferryman.Report, m ferryman.Member) error {
-				question := m.Name + " is the primary. Switch over, then restart it?"
-				if m.ID == r.State.Primary.Node && !agreed(c, question) {
+				if m.ID != r.State.Primary.Node {
+					return nil
+				}
+				for _, warning := range differences(r, "") {
+					say(c, "warning: %s", warning)
+				}
+				if !agreed(c, m.Name+" is the primary. Switch over, then restart it?") {
 					return errDeclined
 				}
 				return nil

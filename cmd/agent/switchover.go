@@ -5,18 +5,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 
 	"github.com/spf13/cobra"
 
 	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/agent/state"
 	"ferryman/internal/render"
 	"ferryman/upgrade"
 )
 
 func switchoverCommand() *cobra.Command {
 	var k console
-	var yes, cancel bool
+	var yes, cancel, dry bool
 	var at string
 	c := &cobra.Command{
 		Use:   "switchover [NODE]",
@@ -33,12 +35,14 @@ primary has changed by then, or if it cannot begin within five minutes of that t
 			switch timed := c.Flags().Changed("at"); {
 			case cancel && (timed || len(args) > 0):
 				return usage("--cancel takes neither a node nor --at")
+			case dry && (timed || cancel):
+				return usage("--dry-run cannot be combined with --at or --cancel")
 			case cancel:
 				return k.cancelSwitchover(c)
 			case timed && at != "now":
 				return k.scheduleSwitchover(c, args, at, yes)
 			}
-			return k.switchOver(c, args, yes)
+			return k.switchOver(c, args, yes, dry)
 		},
 	}
 	k.flags(c)
@@ -46,10 +50,11 @@ primary has changed by then, or if it cannot begin within five minutes of that t
 	c.Flags().StringVar(&at, "at", "",
 		`schedule it for a time such as "2030-01-31 02:00", "tomorrow 02:00 UTC" or "+45m"`)
 	c.Flags().BoolVar(&cancel, "cancel", false, "withdraw the scheduled switchover")
+	c.Flags().BoolVar(&dry, "dry-run", false, "show the candidate and what would be lost, without changing anything")
 	return c
 }
 
-func (k *console) switchOver(c *cobra.Command, args []string, yes bool) error {
+func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) error {
 	return k.with(c, func(client *rpc.ControlClient) error {
 		before, err := k.report(c, client)
 		if err != nil {
@@ -58,6 +63,9 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes bool) error {
 		to, err := switchoverCandidate(before, args)
 		if err != nil {
 			return err
+		}
+		if dry {
+			return previewSwitchover(c.OutOrStdout(), before, to)
 		}
 		if err := confirmImmediate(c, before, to, yes); err != nil {
 			return err
@@ -69,6 +77,20 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes bool) error {
 		say(c, "switching over from %s to %s", primaryOf(before), to)
 		return k.awaitSwitchover(c, client, before, to)
 	})
+}
+
+// previewSwitchover prints what a switchover would do, or returns why it would be refused.
+func previewSwitchover(w io.Writer, r ferryman.Report, to string) error {
+	request := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to}
+	if _, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request}); err != nil {
+		return err
+	}
+	text := fmt.Sprintf("%s would replace %s as the primary, if the preflight check passes\n", to, primaryOf(r))
+	for _, warning := range append(differences(r, to), interruptions(r, to)...) {
+		text += "warning: " + warning + "\n"
+	}
+	_, err := io.WriteString(w, text)
+	return err
 }
 
 // confirmDifferences warns of what will work differently on the new primary, and asks to go on.
@@ -92,11 +114,14 @@ func confirmSwitchover(c *cobra.Command, warnings []string, yes bool) error {
 	return nil
 }
 
-// differences returns what will behave differently after a switchover to the named node.
+// differences returns what a switchover to the named node will lose or change.
 func differences(r ferryman.Report, to string) (all []string) {
 	m, _ := r.State.Member(to)
 	for _, id := range []ferryman.NodeID{r.State.Primary.Node, m.ID} {
 		svc, _ := r.View.Nodes[id].Status.Service(r.State.Primary.Slot)
+		for _, what := range svc.Instance.Unreplicated {
+			all = append(all, r.State.Members[id].Name+": a switchover will lose "+what)
+		}
 		for _, what := range svc.Instance.Differs {
 			all = append(all, r.State.Members[id].Name+": "+what)
 		}

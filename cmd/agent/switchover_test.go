@@ -67,3 +67,25 @@ func TestSwitchoverWarnsOfInterruptedWork(t *testing.T) {
 		}
 	}
 }
+
+func TestSwitchoverDryRun(t *testing.T) {
+	t.Parallel()
+	primary := ferryman.ServiceStatus{Instance: ferryman.Instance{Unreplicated: []string{"unlogged table cache"}}}
+	r := ferryman.Report{State: ferryman.State{
+		Cluster: "orders-1", Primary: ferryman.Primary{Node: "a", Epoch: 1},
+		Members: map[ferryman.NodeID]ferryman.Member{
+			"a": {ID: "a", Name: "n1"}, "b": {ID: "b", Name: "n2", Want: ferryman.WantActive},
+		},
+	}}
+	r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{
+		"a": {Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{primary}}},
+	}
+	var out strings.Builder
+	if err := previewSwitchover(&out, r, "n2"); err != nil || !strings.Contains(out.String(), "lose unlogged table cache") {
+		t.Errorf("got %q, %v", out.String(), err)
+	}
+	r.State.Frozen = &ferryman.Hold{}
+	if previewSwitchover(&out, r, "n2") == nil {
+		t.Error("the dry run passed in a frozen cluster")
+	}
+}

@@ -203,6 +203,7 @@ status:
   readOnly: Why a setting makes a writable primary reject ordinary writes. Causes no repair.
   recoveryTarget: The point to which an operator is recovering the data by hand. A plain `resume` is refused.
   unapplied: Replay is paused or delayed, and a promotion would apply changes that queries do not show yet.
+  unreplicated: What only this primary has, so that a switchover would lose it and a clean restart would not.
   unproven: How far the data of a restarted instance probably extend beyond `position`, the last one that it can prove.
   upkeep: Destructive maintenance tasks that the instance needs; each runs as an `upkeep` step.
   refuses: Why writes fail, or would fail after a promotion, for example a full disk.
