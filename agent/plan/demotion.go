@@ -19,9 +19,12 @@ func isDemoting(c *facts.Cluster) bool {
 		return true
 	}
 	// A primary that has restarted may be behind a replica, so it is compared and reopened first.
-	in := c.PrimaryService().Instance
-	fencing := c.Steps.LastClosed(c.State.Primary.Node, c.State.Primary.Slot, ferryman.OpFence, 0)
-	begun := c.Steps.IsRunning(ferryman.OpFence) || in.Fenced && fencing != nil && fencing.Rule == ferryman.RuleStandby
+	// So is one that crashed during the fence, because only a clean shutdown gives a final position.
+	primary, svc := c.State.Primary, c.PrimaryService()
+	fences := c.Steps.Attempts(primary.Node, primary.Slot, ferryman.OpFence, c.Steps.StartID(primary.Node, primary.Slot))
+	in, last := svc.Instance, fences.Last()
+	begun := last != nil && last.Rule == ferryman.RuleStandby &&
+		(last.Open() || in.Fenced && (last.Outcome.Done() || svc.Up() || len(fences) < facts.MaxAttempts))
 	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) &&
 		(begun || in.Writable && !c.AnyUpdating(ferryman.PartDatabase) && !demotionAwaitsRepository(c))
 }

@@ -67,3 +67,19 @@ func TestNewNodeIsNotRemovedAsSurplusAtOnce(t *testing.T) {
 		{"nodes was lowered since", lowered, "want n4 leaving", ""},
 	})
 }
+
+func TestDemotionRecoversAPrimaryThatCrashedDuringItsFence(t *testing.T) {
+	t.Parallel()
+	crashed := func(fences int) *sit {
+		x := calm(3).standbyBlock(ferryman.StandbyPolicy{Demote: true}).stopped("n1")
+		for range fences {
+			x.failed(ferryman.OpFence, "n1", func(st *ferryman.Step) { st.Rule, st.Args.Epoch = ferryman.RuleStandby, 3 })
+			x.s.Ledger[len(x.s.Ledger)-1].Outcome.Ended = t0.Add(-time.Minute)
+		}
+		return x.instance("n1", func(in *instance) { in.Fenced = true })
+	}
+	try(t, []row{
+		{"the shutdown may only have been slow", crashed(1), "fence n1 epoch 3", ""},
+		{"its position stays unknown", crashed(3), "start n1", "standby-demotion"},
+	})
+}
