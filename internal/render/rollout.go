@@ -108,7 +108,7 @@ func Plan(w io.Writer, rep ferryman.Report, o Options) error {
 	default:
 		p.printf("nothing to do")
 	}
-	for _, warning := range DowngradeWarnings(r.State) {
+	for _, warning := range append(DowngradeWarnings(r.State), UnreplicatedWarnings(rep)...) {
 		p.line(text{"warning: ", amber}, text{s: warning})
 	}
 	r.now(p)

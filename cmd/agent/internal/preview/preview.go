@@ -50,6 +50,7 @@ func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, er
 	}
 	p := Preview{Effects: effects(before, r.State), Warnings: render.SettingsWarnings(r)}
 	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
+	p.Warnings = append(p.Warnings, render.UnreplicatedWarnings(r)...)
 	p.Warnings = append(p.Warnings, redundancyWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, source.Warnings(doc)...)
 	if descriptor.ParameterWarnings != nil && before.Accepted != nil {

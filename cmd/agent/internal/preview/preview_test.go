@@ -83,3 +83,28 @@ func TestPreviewWarnsOfAConflictThatIsAlreadyActive(t *testing.T) {
 		t.Errorf("got %q, %v; want a warning about synchronous_commit", p.Warnings, err)
 	}
 }
+
+func TestPreviewShowsWhatOnlyThePrimaryHas(t *testing.T) {
+	t.Parallel()
+	old := ferryman.Document{Generation: 1, Nodes: 3, Database: ferryman.Database{Engine: "postgresql"}}.WithDefaults()
+	r := ferryman.Report{State: ferryman.State{
+		Cluster: "orders-1", Format: ferryman.FormatOperations, Primary: ferryman.Primary{Node: "a", Epoch: 1},
+		Accepted: &ferryman.Accepted{Document: old},
+	}}
+	r.State.Complete = map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: r.State.Desired(ferryman.PartDatabase)}
+	r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{"a": {Status: ferryman.NodeStatus{
+		Services: []ferryman.ServiceStatus{{Instance: ferryman.Instance{Unreplicated: []string{"slot cdc"}}}},
+	}}}
+	for _, tt := range []struct {
+		restart uint64
+		policy  ferryman.PrimaryUpdate
+		want    string
+	}{{0, "", ""}, {1, "", "would lose slot cdc"}, {1, ferryman.PrimaryUpdateSwitchover, "will lose slot cdc"}} {
+		doc := old
+		doc.Generation, doc.Database.RestartGeneration, doc.Rollout.PrimaryUpdate = 2, tt.restart, tt.policy
+		p, err := New(r, doc, nil)
+		if got := strings.Join(p.Warnings, "\n"); err != nil || !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
+			t.Errorf("%+v: got %q, %v", tt, got, err)
+		}
+	}
+}

@@ -1,0 +1,29 @@
+package render
+
+import (
+	"strings"
+
+	"ferryman"
+	"ferryman/upgrade"
+)
+
+// UnreplicatedWarnings says how the pending rollout treats what only the primary has.
+func UnreplicatedWarnings(r ferryman.Report) []string {
+	s := r.State
+	primary, _ := r.View.Nodes[s.Primary.Node].Status.Service(s.Primary.Slot)
+	part := s.Rollout.Part(ferryman.PartDatabase)
+	complete, known := s.Complete[ferryman.PartDatabase]
+	pending := s.Rollout.Open() && !part.Status.Done() && !part.From.Target.Equal(part.To.Target) ||
+		s.Stale() && !complete.Target.Equal(s.Desired(ferryman.PartDatabase).Target)
+	lost := strings.Join(primary.Instance.Unreplicated, ", ")
+	switch prefix := "if the rollout has to restart the primary " + s.NodeName(s.Primary.Node); {
+	case !known || !pending || lost == "":
+		return nil
+	case upgrade.RestartsInPlace(s.Policy(), primary):
+		return []string{prefix + ", it will do so in place, and writes will be unavailable meanwhile, because " +
+			"a switchover would lose " + lost + "; set rollout.primaryUpdate: switchover to accept that loss"}
+	default:
+		return []string{prefix + ", the switchover will lose " + lost + "; remove rollout.primaryUpdate to " +
+			"restart it in place"}
+	}
+}
