@@ -38,6 +38,9 @@ func desired(version, value string) event {
 		if c.crashes(version) || value == badValue || version == c.rejected {
 			c.excuses |= mayRollBack | mayNeedOperator
 		}
+		if value == badValue && c.format < ferryman.FormatOperations {
+			c.excuses |= mayQuarantine // older agents apply the rollback that way
+		}
 		if isOneWay(version) {
 			c.excuses |= mayNeedOperator
 		} else if isOneWay(c.state.Accepted.Document.Database.Version) {
