@@ -17,7 +17,7 @@ import (
 // CPU weights, on the scale of cgroup v2. Nice values would not do: with autogrouping they apply
 // only within a session, and servers start their own.
 const (
-	weightBackground = 1
+	weightBackground = 20 // enough to keep lint's downloads from timing out
 	weightNormal     = 100
 	weightHigh       = 800
 )
@@ -61,9 +61,6 @@ func newCgroup(weight int) (cgroup, error) {
 			os.MkdirAll(filepath.Join(dir, "main"), 0o755),
 			setControl(dir, "cpu.weight", weight),
 			setControl(dir, "cpu.shares", weight*1024/weightNormal))
-		if err == nil && weight == weightBackground {
-			err = setControl(dir, "cpu.idle", 1)
-		}
 		if err != nil {
 			return cgroup{}, errors.Join(fmt.Errorf("create a control group: %w", err), g.remove())
 		}

@@ -27,8 +27,8 @@ type stage struct {
 	needs   string // arguments of scripts/lab/provide
 	env     string // NAME=VALUE
 
-	// background is for a stage that only computes, and has no deadlines and no servers. It gets
-	// the CPU time that the other stages leave.
+	// background is for a stage that only computes, and has no deadlines and no servers. It runs
+	// beside the other stages at low priority.
 	background bool
 
 	script string // run instead of go test
