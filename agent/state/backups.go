@@ -96,7 +96,7 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 	case b == nil || args == nil || args.Repository != b.Repository:
 		return refuse("the backup operation was planned for a repository that the cluster no longer uses")
 	case st.Op.InBackupLane() != (st.Service == ""),
-		!slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == args.Service }):
+		!hasService(m, args.Service):
 		return refuse("internal error: the backup operation does not name a database service of node %s", m.Name)
 	case b.Attempts(st.Op) == nil:
 		return a.checkRestoreStep(st)

@@ -133,3 +133,12 @@ func (a *applier) allowRejoin(m ferryman.Member) {
 		}
 	}
 }
+
+// otherMembers returns a copy of ids without node and without those that have left.
+func (a *applier) otherMembers(ids []ferryman.NodeID, node ferryman.NodeID) []ferryman.NodeID {
+	return slices.DeleteFunc(slices.Clone(ids), func(id ferryman.NodeID) bool { return id == node || a.s.Members[id].ID == "" })
+}
+
+func hasService(m ferryman.Member, slot string) bool {
+	return slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == slot })
+}

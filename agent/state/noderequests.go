@@ -9,11 +9,7 @@ import (
 )
 
 // beginNodeRequest records a restart or reinit. The planner decides when it is safe to run.
-func (a *applier) beginNodeRequest(r ferryman.Request) error {
-	m, err := a.member(r.Node)
-	if err != nil {
-		return err
-	}
+func (a *applier) beginNodeRequest(m ferryman.Member, r ferryman.Request) error {
 	pending, busy := a.s.NodeRequests[m.ID]
 	update, updating := a.passage(m.ID)
 	switch reinit := r.Kind == ferryman.RequestReinit; {
@@ -62,11 +58,7 @@ func (a *applier) mayOverride(update ferryman.Passage) bool {
 
 // cancelNodeRequest withdraws a request of the given kind. A step that is running finishes, and
 // ordinary repair takes over from there.
-func (a *applier) cancelNodeRequest(r ferryman.Request, kind ferryman.RequestKind) error {
-	m, err := a.member(r.Node)
-	if err != nil {
-		return err
-	}
+func (a *applier) cancelNodeRequest(m ferryman.Member, r ferryman.Request, kind ferryman.RequestKind) error {
 	if a.s.NodeRequests[m.ID].Kind != kind {
 		return refuse("no %s of %s is pending", ferryman.NodeRequest{Kind: kind}.Command(), m.Name)
 	}

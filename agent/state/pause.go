@@ -120,10 +120,7 @@ func (a *applier) checkNotSuperseded(id ferryman.NodeID) error {
 // clearSuperseded removes a node from State.Superseded once st has replaced its data.
 func (a *applier) clearSuperseded(st ferryman.Step) {
 	if st.Op == ferryman.OpClone && st.Args.Force && st.Outcome.Done() {
-		a.s.Superseded = slices.DeleteFunc(slices.Clone(a.s.Superseded), func(id ferryman.NodeID) bool {
-			_, member := a.s.Members[id]
-			return id == st.Node || !member
-		})
+		a.s.Superseded = a.otherMembers(a.s.Superseded, st.Node)
 	}
 }
 

@@ -67,11 +67,55 @@ func (a *applier) advise(kind ferryman.RequestKind, effect string) string {
 	return "; `ferryman " + commandNames[kind] + "` " + effect
 }
 
+// needMember lists the requests that must name a member.
+var needMember = []ferryman.RequestKind{
+	ferryman.RequestSwitchover, ferryman.RequestReinit, ferryman.RequestRestartNode, ferryman.RequestCancelReinit,
+	ferryman.RequestCancelRestart, ferryman.RequestAdopt, ferryman.RequestLeave, ferryman.RequestMaintain, ferryman.RequestNote,
+}
+
 func (a *applier) requested(r ferryman.Request) error {
 	if err := cmp.Or(a.s.Takes(r), a.check(operation.Requests[r.Kind])); err != nil {
 		return err
 	}
+	m, err := a.member(r.Node)
+	if r.Kind == ferryman.RequestLeave && r.Revoke { // the node may have left already
+		return a.revoke(r)
+	} else if err != nil && slices.Contains(needMember, r.Kind) {
+		return err
+	}
 	switch r.Kind {
+	case ferryman.RequestSwitchover:
+		return a.beginSwitchover(m.ID, r.By, false)
+	case ferryman.RequestReinit, ferryman.RequestRestartNode:
+		return a.beginNodeRequest(m, r)
+	case ferryman.RequestCancelReinit:
+		return a.cancelNodeRequest(m, r, ferryman.RequestReinit)
+	case ferryman.RequestCancelRestart:
+		return a.cancelNodeRequest(m, r, ferryman.RequestRestartNode)
+	case ferryman.RequestAdopt:
+		switch {
+		case a.s.Primary.Epoch > 0:
+			return refuse("the cluster already has a database, with %s as its primary",
+				a.name(a.s.Primary.Node))
+		case a.s.Topology != nil:
+			return refuse("the cluster already has a database")
+		case m.Witness || m.Want != ferryman.WantActive:
+			return refuse("%s is not an active database node", m.Name)
+		}
+		a.s.Initialised, a.s.Founder = true, m.ID
+		a.event("database", ferryman.EventDatabaseAdopted, m.ID, 0, false,
+			"the existing database on %s was adopted", m.Name)
+	case ferryman.RequestLeave:
+		if m.Want == ferryman.WantLeaving {
+			return nil
+		}
+		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving,
+			Reason: "requested by " + r.By + because(r.Reason)})
+	case ferryman.RequestMaintain:
+		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantMaintenance, Reason: r.Reason,
+			Maintenance: &ferryman.Maintenance{Owner: r.By, Reason: r.Reason, Until: a.at.Add(r.For.Std()), BootID: r.BootID}})
+	case ferryman.RequestNote:
+		a.event("hook", ferryman.EventHookFailed, m.ID, 0, true, "%s: %s", m.Name, r.Reason)
 	case ferryman.RequestPause:
 		a.s.Paused = a.hold(r)
 	case ferryman.RequestFreeze:
@@ -103,23 +147,11 @@ func (a *applier) requested(r ferryman.Request) error {
 		return a.undo(r)
 	case ferryman.RequestLift:
 		return a.lift(r)
-	case ferryman.RequestSwitchover:
-		m, err := a.member(r.Node)
-		if err != nil {
-			return err
-		}
-		return a.beginSwitchover(m.ID, r.By, false)
 	case ferryman.RequestScheduleSwitchover:
 		return a.scheduleSwitchover(r)
 	case ferryman.RequestCancelSwitchover:
 		_, err := a.takeSchedule()
 		return err
-	case ferryman.RequestReinit, ferryman.RequestRestartNode:
-		return a.beginNodeRequest(r)
-	case ferryman.RequestCancelReinit:
-		return a.cancelNodeRequest(r, ferryman.RequestReinit)
-	case ferryman.RequestCancelRestart:
-		return a.cancelNodeRequest(r, ferryman.RequestRestartNode)
 	case ferryman.RequestBackup, ferryman.RequestFullBackup, ferryman.RequestVerifyBackup, ferryman.RequestListBackups:
 		return a.backupRequest(r)
 	case ferryman.RequestRestore:
@@ -141,51 +173,11 @@ func (a *applier) requested(r ferryman.Request) error {
 		if a.opensAtOnce() {
 			a.open()
 		}
-	case ferryman.RequestAdopt:
-		m, err := a.member(r.Node)
-		switch {
-		case err != nil:
-			return err
-		case a.s.Primary.Epoch > 0:
-			return refuse("the cluster already has a database, with %s as its primary",
-				a.name(a.s.Primary.Node))
-		case a.s.Topology != nil:
-			return refuse("the cluster already has a database")
-		case m.Witness || m.Want != ferryman.WantActive:
-			return refuse("%s is not an active database node", m.Name)
-		}
-		a.s.Initialised, a.s.Founder = true, m.ID
-		a.event("database", ferryman.EventDatabaseAdopted, m.ID, 0, false,
-			"the existing database on %s was adopted", m.Name)
-	case ferryman.RequestLeave:
-		if r.Revoke {
-			return a.revoke(r)
-		}
-		m, err := a.member(r.Node)
-		if err != nil {
-			return err
-		}
-		if m.Want == ferryman.WantLeaving {
-			return nil
-		}
-		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving,
-			Reason: "requested by " + r.By + because(r.Reason)})
-	case ferryman.RequestMaintain:
-		m, err := a.member(r.Node)
-		if err != nil {
-			return err
-		}
-		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantMaintenance, Reason: r.Reason,
-			Maintenance: &ferryman.Maintenance{Owner: r.By, Reason: r.Reason, Until: a.at.Add(r.For.Std()), BootID: r.BootID}})
 	case ferryman.RequestToken:
 		if r.Token == nil || r.TokenID == "" {
 			return refuse("a join token needs an ID and a hash")
 		}
-		for id, t := range a.s.Tokens {
-			if !a.at.Before(t.Expires) {
-				delete(a.s.Tokens, id)
-			}
-		}
+		maps.DeleteFunc(a.s.Tokens, func(_ string, t ferryman.Token) bool { return !a.at.Before(t.Expires) })
 		a.s.Tokens = put(a.s.Tokens, r.TokenID, *r.Token)
 	case ferryman.RequestUseToken:
 		t, ok := a.s.Tokens[r.TokenID]
@@ -204,12 +196,6 @@ func (a *applier) requested(r ferryman.Request) error {
 		delete(a.s.Tokens, r.TokenID)
 	case ferryman.RequestKeys:
 		return a.renewKeys(r)
-	case ferryman.RequestNote:
-		m, err := a.member(r.Node)
-		if err != nil {
-			return err
-		}
-		a.event("hook", ferryman.EventHookFailed, m.ID, 0, true, "%s: %s", m.Name, r.Reason)
 	case ferryman.RequestAdmit:
 		return a.admit(r.Node, r.Key, a.at.Add(r.For.Std()))
 	default:
@@ -254,7 +240,6 @@ func (a *applier) continueRollout() error {
 	if !a.s.Rollout.Open() {
 		return refuse("no rollout is in progress")
 	}
-	moved := false
 	for _, p := range ferryman.Parts {
 		pp := a.s.Rollout.Parts[p]
 		if pp.Status.Done() || pp.Status == ferryman.PartReverting {
@@ -263,17 +248,14 @@ func (a *applier) continueRollout() error {
 		if q, bad := a.s.Quarantined[pp.To.Release.Digest()]; bad {
 			return refuse("release %s is quarantined; run `ferryman rollout lift %s` first", q.Key, q.Key)
 		}
-		pp.Continue, pp.Progress, moved = true, a.at, true
+		pp.Continue, pp.Progress = true, a.at
 		if pp.Status == ferryman.PartHalted {
 			a.reopen(p, &pp)
 		}
 		a.s.Rollout.Parts[p] = pp
-		break
+		return nil
 	}
-	if !moved {
-		return a.retryRollback()
-	}
-	return nil
+	return a.retryRollback()
 }
 
 // reopen gives a halted part new attempts. Node updates that were rolling back are dropped and

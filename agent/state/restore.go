@@ -30,11 +30,8 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 	}
 	r := ferryman.Restore{Target: req.Restore, By: req.By}
 	if req.Node != "" {
-		m, err := a.member(req.Node)
+		m, err := a.restoreNode(req.Node)
 		if err != nil {
-			return err
-		}
-		if err := a.checkRestoreNode(m); err != nil {
 			return err
 		}
 		r.Pinned = m.ID
@@ -77,15 +74,19 @@ func (a *applier) enterPhase(phase ferryman.RestorePhase) {
 	r.Phase, r.Since, r.FirstStep = phase, a.at, a.s.LastStep+1
 }
 
-func (a *applier) checkRestoreNode(m ferryman.Member) error {
+// restoreNode returns the named member if it may run a restore.
+func (a *applier) restoreNode(name string) (ferryman.Member, error) {
+	m, err := a.member(name)
 	switch {
+	case err != nil:
+		return m, err
 	case m.Witness || m.Lost || len(m.Services) == 0 || m.Want == ferryman.WantLeaving:
-		return refuse("%s is not an active database node", m.Name)
+		return m, refuse("%s is not an active database node", m.Name)
 	case !a.s.Settings(m.ID).Promotable():
-		return refuse("%s cannot run the restore: the node that restores becomes the primary, and this "+
+		return m, refuse("%s cannot run the restore: the node that restores becomes the primary, and this "+
 			"node has %s set", m.Name, promotionBar(a.s.Settings(m.ID)))
 	}
-	return nil
+	return m, nil
 }
 
 // restoreMove applies a transition of the restore.
@@ -119,11 +120,8 @@ func (a *applier) restoreMove(t ferryman.Transition) error {
 }
 
 func (a *applier) placeRestore(t ferryman.Transition) error {
-	m, err := a.member(string(t.Node))
+	m, err := a.restoreNode(string(t.Node))
 	if err != nil {
-		return err
-	}
-	if err := a.checkRestoreNode(m); err != nil {
 		return err
 	}
 	a.s.Restore.Node, a.s.Restore.Slot = m.ID, t.Slot
@@ -146,7 +144,7 @@ func (a *applier) fenceRestore() error {
 // until the copy has replaced its old data, so that those cannot be promoted.
 func (a *applier) commitRestore() error {
 	r, p := a.s.Restore, a.s.Primary
-	m, err := a.member(string(r.Node))
+	m, err := a.restoreNode(string(r.Node))
 	switch {
 	case err != nil:
 		return err
@@ -154,9 +152,6 @@ func (a *applier) commitRestore() error {
 		return refuse("the cluster already has a database")
 	case p.Epoch > 0 && !a.s.FencedForRestore():
 		return refuse("the primary %s may still accept writes", a.name(p.Node))
-	}
-	if err := a.checkRestoreNode(m); err != nil {
-		return err
 	}
 	a.cancelBackupSteps("a restore was committed")
 	if p.Epoch > 0 {
@@ -308,11 +303,7 @@ func (a *applier) addLeftover(node ferryman.NodeID) {
 }
 
 func (a *applier) forgetLeftover(node ferryman.NodeID) {
-	b := a.s.Backups
-	b.Leftovers = slices.DeleteFunc(slices.Clone(b.Leftovers), func(id ferryman.NodeID) bool {
-		_, member := a.s.Members[id]
-		return id == node || !member
-	})
+	a.s.Backups.Leftovers = a.otherMembers(a.s.Backups.Leftovers, node)
 }
 
 // cancelRestore handles `ferryman restore --cancel`.

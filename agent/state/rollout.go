@@ -144,7 +144,7 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 	if a.s.Format >= ferryman.FormatKeys { // older agents update whole nodes
 		slot = t.Slot
 	}
-	if slot != "" && !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == slot }) {
+	if slot != "" && !hasService(m, slot) {
 		return refuse("%s has no service %q", m.Name, slot)
 	}
 	a.s.Rollout.Passages[t.Node] = ferryman.Passage{

@@ -18,7 +18,7 @@ func (a *applier) step(st ferryman.Step) error {
 	if st.Op == "" || st.Deadline <= 0 {
 		return refuse("internal error: an operation needs an operation and a deadline")
 	}
-	if st.Service != "" && !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == st.Service }) {
+	if st.Service != "" && !hasService(m, st.Service) {
 		return refuse("the node has no service %q", st.Service)
 	}
 	for _, o := range a.s.Ledger {

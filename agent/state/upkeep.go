@@ -1,10 +1,6 @@
 package state
 
-import (
-	"slices"
-
-	"ferryman"
-)
+import "ferryman"
 
 // checkUpkeep refuses an upkeep step that could get in the way of more important work. Such a step
 // belongs to the node rather than the service, so that no fence or repair has to wait for it.
@@ -17,7 +13,7 @@ func (a *applier) checkUpkeep(m ferryman.Member, st ferryman.Step) error {
 	case task == nil || task.Op() != st.Op || st.Service != "":
 		return refuse("internal error: the database maintenance request has no task, or names the wrong " +
 			"operation or service")
-	case !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Slot == task.Service }):
+	case !hasService(m, task.Service):
 		return refuse("%s has no service %q", m.Name, task.Service)
 	case !task.Stops:
 		return nil
