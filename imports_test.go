@@ -17,6 +17,9 @@ import (
 
 const module = "ferryman"
 
+// pg is the parent folder of the PostgreSQL engine's packages.
+const pg = "dbhooks/postgres/internal/"
+
 // folders is the table of docs/DESIGN.md, section 3: which folders of the module each one may
 // import, besides the standard library. A row names only rows above it, so that imports point
 // downwards. "." is the root. Fakes are for tests: no row names them.
@@ -52,9 +55,80 @@ var folders = []struct {
 		".", "dbhooks", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
 		"dbhooks/ndb/internal/mgm", "internal/engine", "internal/wait",
 	}},
+	{pg + "testfiles", nil},
+	{pg + "fsutil", []string{"."}},
+	{pg + "report", []string{".", "dbhooks"}},
+	{pg + "option", nil},
+	{pg + "subprocess", []string{".", pg + "fsutil"}},
+	{pg + "wal", []string{pg + "fsutil"}},
+	{pg + "control", []string{pg + "fsutil", pg + "subprocess", pg + "wal"}},
+	{pg + "conf", []string{".", pg + "fsutil"}},
+	{pg + "replslot", []string{".", pg + "conf", pg + "report", pg + "wal"}},
+	{pg + "postmaster", []string{".", "dbhooks", pg + "control", pg + "fsutil", pg + "wal"}},
+	{pg + "datadir", []string{
+		".", "dbhooks", pg + "conf", pg + "control", pg + "fsutil", pg + "option", pg + "pgbackrest",
+		pg + "postmaster", pg + "replslot", pg + "wal",
+	}},
+	{pg + "binaries", []string{
+		"dbhooks", pg + "conf", pg + "datadir", pg + "fsutil", pg + "option", pg + "subprocess",
+	}},
+	{pg + "session", []string{
+		".", "dbhooks", pg + "conf", pg + "datadir", pg + "fsutil", pg + "option", pg + "replslot",
+		pg + "wal",
+	}},
+	{pg + "monitor", []string{
+		".", "dbhooks", pg + "binaries", pg + "control", pg + "datadir", pg + "fsutil", pg + "postmaster",
+		pg + "replslot", pg + "session", pg + "wal",
+	}},
+	{pg + "serverconf", []string{
+		".", "dbhooks", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
+		pg + "option", pg + "pgbackrest", pg + "postmaster", pg + "replslot", pg + "report", pg + "session",
+		pg + "subprocess", pg + "wal",
+	}},
+	{pg + "access", []string{
+		".", "dbhooks", pg + "conf", pg + "datadir", pg + "fsutil", pg + "option", pg + "postmaster",
+		pg + "report", pg + "serverconf", pg + "session",
+	}},
+	{pg + "archiving", []string{
+		".", "dbhooks", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil", pg + "pgbackrest",
+		pg + "postmaster", pg + "replslot", pg + "serverconf", pg + "session", pg + "wal",
+	}},
+	{pg + "server", []string{
+		".", "dbhooks", pg + "access", pg + "archiving", pg + "binaries", pg + "conf", pg + "control",
+		pg + "datadir", pg + "fsutil", pg + "monitor", pg + "option", pg + "postmaster", pg + "report",
+		pg + "serverconf", pg + "session", pg + "subprocess", pg + "wal",
+	}},
+	{pg + "repair", []string{
+		".", "dbhooks", pg + "archiving", pg + "binaries", pg + "conf", pg + "control", pg + "datadir",
+		pg + "fsutil", pg + "option", pg + "postmaster", pg + "replslot", pg + "report", pg + "serverconf",
+		pg + "session", pg + "subprocess", pg + "wal",
+	}},
+	{pg + "replication", []string{
+		".", "dbhooks", pg + "archiving", pg + "binaries", pg + "conf", pg + "control", pg + "datadir",
+		pg + "fsutil", pg + "monitor", pg + "postmaster", pg + "repair", pg + "replslot", pg + "report",
+		pg + "server", pg + "serverconf", pg + "session", pg + "wal",
+	}},
+	{pg + "backup", []string{
+		".", "dbhooks", "internal/backupstore", "internal/wait", pg + "archiving", pg + "binaries",
+		pg + "conf", pg + "control", pg + "datadir", pg + "fsutil", pg + "monitor", pg + "pgbackrest",
+		pg + "postmaster", pg + "repair", pg + "report", pg + "server", pg + "serverconf", pg + "session",
+		pg + "subprocess", pg + "wal",
+	}},
+	{pg + "standby", []string{
+		".", "dbhooks", pg + "archiving", pg + "backup", pg + "conf", pg + "control", pg + "datadir",
+		pg + "fsutil", pg + "monitor", pg + "pgbackrest", pg + "postmaster", pg + "repair", pg + "replslot",
+		pg + "report", pg + "server", pg + "serverconf", pg + "session", pg + "wal",
+	}},
+	{pg + "preflight", []string{
+		".", "dbhooks", pg + "access", pg + "backup", pg + "conf", pg + "control", pg + "datadir",
+		pg + "fsutil", pg + "monitor", pg + "option", pg + "postmaster", pg + "replication",
+		pg + "replslot", pg + "report", pg + "server", pg + "serverconf", pg + "session",
+	}},
 	{"dbhooks/postgres", []string{
-		".", "dbhooks", "dbhooks/postgres/internal/pgbackrest", "internal/backupstore", "internal/engine",
-		"internal/wait",
+		".", "dbhooks", "internal/backupstore", "internal/engine", pg + "access", pg + "archiving",
+		pg + "backup", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
+		pg + "monitor", pg + "option", pg + "postmaster", pg + "preflight", pg + "repair",
+		pg + "replication", pg + "report", pg + "server", pg + "serverconf", pg + "session", pg + "standby",
 	}},
 	{"dbhooks/redis/internal/acl", nil},
 	{"dbhooks/redis", []string{".", "dbhooks", "dbhooks/redis/internal/acl", "internal/engine"}},
@@ -220,8 +294,8 @@ var modules = map[string][]string{
 	"github.com/hashicorp/go-hclog":             {"agent/telemetry"},
 	"github.com/hashicorp/raft":                 {"agent/cluster"},
 	"github.com/hashicorp/raft-boltdb/v2":       {"agent/cluster"},
-	"github.com/jackc/pgx/v5":                   {"dbhooks/postgres", "test/internal/harness"},
-	"golang.org/x/text":                         {"dbhooks/postgres"},
+	"github.com/jackc/pgx/v5":                   {pg + "session", "dbhooks/postgres", "test/internal/harness"},
+	"golang.org/x/text":                         {pg + "session"},
 	"github.com/klauspost/compress":             {"apiserver", "dbhooks/postgres/internal/pgbackrest", "internal/backupstore", "upgrade/install"},
 	"github.com/minio/minio-go/v7":              {"internal/backupstore/s3"},
 	"github.com/prometheus/client_golang":       {"agent/telemetry", "apiserver"},
@@ -233,7 +307,7 @@ var modules = map[string][]string{
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster", "internal/fleetstore"},
 	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", "cmd/agent", "cmd/agent/internal/edit"},
-	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", "dbhooks/postgres", "systemd", "upgrade/install"},
+	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", pg + "datadir", pg + "session", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {"cmd/agent"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
 	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "agent/internal/peers"},

@@ -13,6 +13,10 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/option"
 )
 
 // futureData returns a data directory whose control file has an unknown version and layout.
@@ -21,11 +25,11 @@ func futureData(t *testing.T) string {
 	data := t.TempDir()
 	raw := bytes.Repeat([]byte{7}, 8192)
 	binary.LittleEndian.PutUint32(raw[8:], 9900)
-	binary.LittleEndian.PutUint32(raw[300:], crc32.Checksum(raw[:300], castagnoli))
+	binary.LittleEndian.PutUint32(raw[300:], crc32.Checksum(raw[:300], crc32.MakeTable(crc32.Castagnoli)))
 	files := map[string][]byte{"PG_VERSION": []byte("99\n"), "global/pg_control": raw}
-	for _, name := range requiredFiles {
+	for _, name := range datadir.RequiredFiles {
 		path := filepath.Join(data, name)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), generate(path, files[name])); err != nil {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), fsutil.Generate(path, files[name])); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -51,13 +55,13 @@ Latest checkpoint's TimeLineID:  3"
 		data, bin := futureData(t), t.TempDir()
 		err := errors.Join(
 			os.WriteFile(filepath.Join(bin, "pg_controldata"), fmt.Appendf(nil, script, tt.release, tt.state), 0o700),
-			generate(filepath.Join(data, "postmaster.opts"), []byte(bin+`/postgres "-D" "data"`)))
+			fsutil.Generate(filepath.Join(data, "postmaster.opts"), []byte(bin+`/postgres "-D" "data"`)))
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := readControl(data)
-		want := control{"42", inReplica, 1<<32 + 0xA028, 3, got.changed}
-		if tt.ok && (err != nil || got != want) || !tt.ok && !errors.Is(err, errUnknownControl) {
+		got, err := control.Read(data)
+		want := control.File{System: "42", State: control.InArchiveRecovery, Checkpoint: 1<<32 + 0xA028, Timeline: 3, Modified: got.Modified}
+		if tt.ok && (err != nil || got != want) || !tt.ok && !errors.Is(err, control.ErrUnknownVersion) {
 			t.Errorf("%s: got %+v, %v", tt.name, got, err)
 		}
 	}
@@ -65,15 +69,15 @@ Latest checkpoint's TimeLineID:  3"
 
 func TestUnknownControlVersionIsNoDamage(t *testing.T) {
 	t.Parallel()
-	e := New(dbhooks.Config{Address: "127.0.0.1:1", Dir: t.TempDir(), Extra: map[string]string{PGData: futureData(t)}})
-	if err := e.replace(&state{}, state{System: "42"}); err != nil {
+	e := New(dbhooks.Config{Address: "127.0.0.1:1", Dir: t.TempDir(), Extra: map[string]string{option.PGData: futureData(t)}})
+	if err := e.data.ReplaceState(&datadir.State{}, datadir.State{System: "42"}); err != nil {
 		t.Fatal(err)
 	}
 	in, err := e.Status(t.Context())
 	if err != nil || in.Diverged || !in.Initialised || !strings.Contains(fmt.Sprint(in.Blockers), "version 9900") {
 		t.Errorf("got %+v, %v; want intact data and a blocker", in, err)
 	}
-	if _, err := e.Do(t.Context(), ferryman.OpClone, ferryman.Args{}); !errors.Is(err, errUnknownControl) {
-		t.Errorf("clone: got %v, want %v", err, errUnknownControl)
+	if _, err := e.Do(t.Context(), ferryman.OpClone, ferryman.Args{}); !errors.Is(err, control.ErrUnknownVersion) {
+		t.Errorf("clone: got %v, want %v", err, control.ErrUnknownVersion)
 	}
 }

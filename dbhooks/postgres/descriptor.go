@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/preflight"
+	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/internal/engine"
 )
 
@@ -34,9 +36,9 @@ func Descriptor() engine.Descriptor {
 		UnicodeUsernames: true,
 		Validate:         validateService,
 
-		CheckParameter:    checkParameter,
-		CheckSynchronous:  checkSynchronous,
-		ParameterWarnings: parameterWarnings,
+		CheckParameter:    preflight.CheckParameter,
+		CheckSynchronous:  preflight.CheckSynchronous,
+		ParameterWarnings: serverconf.ParameterWarnings,
 
 		SignalMainProcess: true,
 		Directories:       configuredDirs,
@@ -44,7 +46,7 @@ func Descriptor() engine.Descriptor {
 		PrepareProcess:    prepareServerProcess,
 		IgnoredConfig:     ignoredDebianConfig,
 		Uninstall: func(ctx context.Context, s engine.Service) error {
-			return New(s.Config).RemoveInterlock(ctx)
+			return New(s.Config).server.RemoveInterlock(ctx)
 		},
 		UninstallHint: "if a PostgreSQL primary refuses to start, delete pgsql_tmp/ferryman.conf " +
 			"from its data directory",

@@ -26,4 +26,16 @@
 // directory is Dir/data, unless Extra's pgdata or the host's postgresql.conf (config_file) names
 // another. The host's file is included in the generated one; parameters override it, and the
 // replication settings override both.
+//
+// # Layout
+//
+// This package dispatches operations and assembles Status and Tend. The work is in internal/, where
+// a package imports only those listed before it:
+//
+//   - Helpers: fsutil, report, option, subprocess and pgbackrest.
+//   - Formats and rules: wal, control, conf and replslot.
+//   - The local server: postmaster, datadir, binaries, session, monitor and serverconf.
+//   - Operations: access, archiving, server, repair, replication, backup, standby and preflight.
+//
+// Each component guards its own state. They share one lock, datadir.Dir.Operations.
 package postgres

@@ -9,6 +9,9 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/session"
 )
 
 // How often the catalogs are compared with the host's collations and libraries, and how long that
@@ -30,19 +33,6 @@ func (e *Engine) differences() []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.differs
-}
-
-// finding formats a list of names into a message, or returns nil if the list is empty.
-func finding(format string, names []string) []string {
-	const most = 10
-	if len(names) == 0 {
-		return nil
-	}
-	list := strings.Join(names[:min(most, len(names))], ", ")
-	if len(names) > most {
-		list += fmt.Sprintf(" and %d more", len(names)-most)
-	}
-	return []string{fmt.Sprintf(format, list)}
 }
 
 // catalog holds the survey's findings for one database.
@@ -68,19 +58,19 @@ func catalogs(major int) string {
 
 // survey checks every database for things that would differ after a switchover, calling between
 // before each one. On failure it also returns the findings so far.
-func (e *Engine) survey(ctx context.Context, in info, between func()) ([]string, error) {
+func (e *Engine) survey(ctx context.Context, in session.Info, between func()) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTime)
 	defer cancel()
 	var host struct {
 		Databases []string `json:"databases"`
 		Libraries string   `json:"libraries"`
 	}
-	local, err := e.dial(ctx)
+	local, err := e.dialer.DialLocal(ctx)
 	if err != nil {
 		return nil, err
 	}
 	// Skip templates: a connection to one makes CREATE DATABASE from it fail.
-	err = local.ask(ctx, `select json_build_object(
+	err = local.Query(ctx, `select json_build_object(
 		'databases', (select json_agg(datname order by datname) from pg_database where datallowconn and not datistemplate),
 		'libraries', (select setting from pg_config where name = 'PKGLIBDIR'))`, &host)
 	local.Close()
@@ -88,7 +78,7 @@ func (e *Engine) survey(ctx context.Context, in info, between func()) ([]string,
 	for _, database := range host.Databases {
 		between()
 		var c catalog
-		err = cmp.Or(err, e.askIn(ctx, database, catalogs(in.major()), &c))
+		err = cmp.Or(err, e.askIn(ctx, database, catalogs(in.Major()), &c))
 		if c.Sorted {
 			sorted = append(sorted, database)
 		}
@@ -103,42 +93,27 @@ func (e *Engine) survey(ctx context.Context, in info, between func()) ([]string,
 		}
 	}
 	if !in.Replica {
-		return finding("unlogged tables in database %s will be empty after a "+
+		return report.List("unlogged tables in database %s will be empty after a "+
 			"switchover or failover; use ALTER TABLE … SET LOGGED to replicate them", unlogged), err
 	}
 	return slices.Concat(
-		finding("this host's collation version differs from the one used to "+
+		report.List("this host's collation version differs from the one used to "+
 			"build the indexes in database %s, so queries may miss rows; use the same OS release on "+
 			"all hosts, or run REINDEX", sorted),
-		finding("extension libraries are missing on this host, so their functions will fail: %s", missing)), err
+		report.List("extension libraries are missing on this host, so their functions will fail: %s", missing)), err
 }
 
 func (e *Engine) askIn(ctx context.Context, database, sql string, v any) error {
-	c, err := e.reachIn(ctx, e.localAddress(), database)
+	c, err := e.dialer.DialDatabase(ctx, e.dialer.LocalAddress(), database)
 	if err != nil {
 		return fmt.Errorf("database %s: %w", database, err)
 	}
 	defer c.Close()
-	return c.ask(ctx, sql, v)
+	return c.Query(ctx, sql, v)
 }
 
 func lacksLibrary(dir, name string) bool {
 	_, err := os.Stat(filepath.Join(dir, name))
 	_, also := os.Stat(filepath.Join(dir, name+".so"))
 	return os.IsNotExist(err) && os.IsNotExist(also)
-}
-
-// shared are the settings that a standby does not need, but that clients and backups depend on
-// after its promotion. Debian keeps them outside the data directory, so a clone does not copy them.
-var shared = append([]string{"archive_mode", "shared_preload_libraries", "ssl", "wal_level"}, limits...)
-
-func differingSettings(here, there map[string]string) []string {
-	var unlike []string
-	for _, name := range shared {
-		if strings.ReplaceAll(here[name], " ", "") != strings.ReplaceAll(there[name], " ", "") {
-			unlike = append(unlike, fmt.Sprintf("%s is %q on this node but %q on the primary", name, here[name], there[name]))
-		}
-	}
-	return finding("settings differ from the primary's (%s); set them for all "+
-		"nodes in database.parameters", unlike)
 }

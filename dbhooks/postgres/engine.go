@@ -2,67 +2,85 @@ package postgres
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 
 	"ferryman"
 	"ferryman/dbhooks"
-	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/access"
+	"ferryman/dbhooks/postgres/internal/archiving"
+	"ferryman/dbhooks/postgres/internal/backup"
+	"ferryman/dbhooks/postgres/internal/binaries"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/monitor"
+	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/preflight"
+	"ferryman/dbhooks/postgres/internal/repair"
+	"ferryman/dbhooks/postgres/internal/replication"
+	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/server"
+	"ferryman/dbhooks/postgres/internal/serverconf"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/standby"
 )
 
-// Engine manages one PostgreSQL server. It implements dbhooks.Engine.
+// Engine manages one PostgreSQL server. It implements dbhooks.Engine by dispatching to the
+// components in its internal packages, each of which owns its state.
 type Engine struct {
-	cfg    dbhooks.Config
-	probe  probe
-	upkeep upkeep
-	remote remoteState
-	observer
+	cfg         dbhooks.Config
+	condition   *report.Condition
+	data        *datadir.Dir
+	programs    *binaries.Set
+	dialer      *session.Dialer
+	monitor     *monitor.Monitor
+	settings    *serverconf.Manager
+	access      *access.Manager
+	archive     *archiving.Manager
+	server      *server.Controller
+	repair      *repair.Manager
+	replication *replication.Manager
+	slots       *replication.SlotKeeper
+	backups     *backup.Manager
+	standby     *standby.Manager
+	checker     *preflight.Checker
 
-	// operating is shared by operations. Upkeep takes it exclusively to change their files.
-	operating sync.RWMutex
+	probe   datadir.Probe
+	crashes monitor.CrashLoop
+	upkeep  upkeep
 
-	mu          sync.Mutex
-	dataDir     string // cached by pgdata
-	started     string // server program chosen by Command
-	version     programVersion
-	listens     listens
-	differs     []string
-	drained     drained
-	stream      stream
-	aside       []ferryman.Aside
-	ended       ended
-	startFailed bool           // the server exited during the last promotion, and has not served since
-	diverged    string         // why follow found divergence; cleared by repair or promotion
-	work        *ferryman.Work // progress of the running operation
-	slow        slow
-	pending     pendingUpkeep
-
-	written           place // the last position at which the server was seen as a primary
-	scanned           scanned
-	archivedTimelines archivedTimelines
-
-	configCheck  configCheck
-	unreplicated unreplicated
-	crashes      crashLoop
-
-	archiveStatus   *ferryman.ArchiveStatus // a primary's, from Tend
-	archiveFilesErr error                   // why pgBackRest's files are out of date
-	backupKeyErr    error                   // why a replica's secrets do not work, from Tend
-	archivedStarts  sync.Map                // each timelineStart that was found in the repository
-	openStore       storeOpener
-	// reserve returns the space that restores and unarchived WAL leave free on a file system.
-	reserve func(size ferryman.Bytes) ferryman.Bytes
+	mu           sync.Mutex // guards the fields below
+	differs      []string   // what would differ after a switchover
+	tendWarnings []string
 }
 
 // New returns the engine of the server that cfg describes.
 func New(cfg dbhooks.Config) *Engine {
-	return &Engine{cfg: withLayout(cfg), reserve: pgbackrest.Reserve}
+	e := &Engine{cfg: datadir.WithLayout(cfg)}
+	e.condition = new(report.Condition)
+	e.data = datadir.New(e.cfg)
+	e.programs = binaries.New(e.cfg, e.data)
+	e.dialer = session.NewDialer(e.cfg, e.data)
+	e.monitor = monitor.New(e.data, e.programs, e.dialer)
+	e.settings = serverconf.New(e.cfg, e.data, e.programs, e.dialer)
+	e.access = access.New(e.cfg, e.data, e.dialer, e.settings)
+	e.archive = archiving.New(e.cfg, e.data, e.dialer, e.settings)
+	e.server = server.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.monitor, e.settings, e.access, e.archive)
+	e.repair = repair.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.settings, e.archive)
+	e.replication = replication.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.monitor, e.settings, e.server)
+	e.slots = replication.NewSlotKeeper(e.cfg, e.data, e.dialer, e.monitor, e.settings, e.archive, e.server, e.repair)
+	e.backups = backup.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.monitor, e.settings, e.archive, e.server)
+	e.standby = standby.New(e.cfg, e.condition, e.data, e.dialer, e.monitor, e.settings, e.server, e.repair, e.backups)
+	e.checker = preflight.New(e.cfg, e.data, e.dialer, e.monitor, e.settings, e.access, e.slots, e.backups)
+	return e
 }
 
-var errNotRunning = errors.New("PostgreSQL is not running")
+// Close closes the engine's idle connections. The engine remains usable.
+func (e *Engine) Close() error {
+	e.dialer.Close()
+	e.monitor.Close()
+	return nil
+}
 
 var ops = []ferryman.Op{
 	ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence,
@@ -81,7 +99,7 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return ferryman.Result{}, fmt.Errorf("postgres: %s: %w", op, ferryman.ErrUnsupported)
 	}
 	var notes []string
-	result, err := e.do(withNotes(ctx, &notes), op, args)
+	result, err := e.do(report.WithNotes(ctx, &notes), op, args)
 	result.Notes = notes
 	if err != nil {
 		err = fmt.Errorf("postgres %s: %s: %w", e.cfg.Address, op, err)
@@ -91,39 +109,39 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 
 func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
 	if op == ferryman.OpFence { // a fence must not wait for the lock
-		return e.fence(ctx, args)
+		return e.server.Fence(ctx, args)
 	}
-	e.operating.RLock()
-	defer e.operating.RUnlock()
+	e.data.Operations.RLock()
+	defer e.data.Operations.RUnlock()
 	if args.Standby {
-		return e.doRemote(ctx, op, args)
+		return e.standby.Do(ctx, op, args)
 	}
 	if args.Sync != nil && op != ferryman.OpPreflight {
-		if value, altered := e.alteredStandbyNames(); altered {
-			defer e.noteRevert(ctx, value)
+		if value, altered := e.settings.AlteredStandbyNames(); altered {
+			defer e.settings.NoteRevert(ctx, value)
 		}
 	}
 	switch op {
 	case ferryman.OpUnfence:
-		return e.unfence(ctx, args)
+		return e.server.Unfence(ctx, args)
 	case ferryman.OpConfigure:
 		return e.configure(ctx, args)
 	case ferryman.OpPromote:
-		return e.promote(ctx, args)
+		return e.server.Promote(ctx, args)
 	case ferryman.OpFollow:
-		return e.follow(ctx, args)
+		return e.replication.Follow(ctx, args)
 	case ferryman.OpSync:
-		return e.sync(ctx, args)
+		return e.replication.Sync(ctx, args)
 	case ferryman.OpVerify:
-		return e.verify(ctx, args)
+		return e.replication.Verify(ctx, args)
 	case ferryman.OpClone, ferryman.OpRewind:
-		if err := e.stopGate(ctx); err != nil {
+		if err := e.server.StopGate(ctx); err != nil {
 			return ferryman.Result{}, err
 		}
-		return e.repair(ctx, op, args)
+		return e.repair.Run(ctx, op, args)
 	case ferryman.OpPreflight:
 		if args.Alone {
-			return e.preflightAlone(ctx, args)
+			return e.checker.CheckFailover(ctx, args)
 		}
 	}
 	return e.doInSession(ctx, op, args)
@@ -131,78 +149,58 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 
 // doInSession runs the operations that use SQL.
 func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	data, err := e.data(ctx)
+	data, err := e.data.Path()
 	if err != nil {
 		return ferryman.Result{}, err
 	}
-	if op == ferryman.OpCheckpoint && e.findGate(data) != nil { // nothing is in memory
+	if op == ferryman.OpCheckpoint && e.server.FindGate(data) != nil { // nothing is in memory
 		return ferryman.Result{}, nil
 	}
-	if op == ferryman.OpCheckpoint && describeFullDisk(data) != "" {
-		note(ctx, "skipped the checkpoint, because PostgreSQL would crash if it ran out of disk space")
+	if op == ferryman.OpCheckpoint && datadir.DescribeFullDisk(data) != "" {
+		report.Note(ctx, "skipped the checkpoint, because PostgreSQL would crash if it ran out of disk space")
 		return ferryman.Result{}, nil
 	}
-	c, err := e.dial(ctx)
-	if op == ferryman.OpPreflight && args.Epoch == 0 && (isNotListening(err) || isStartingOrStopping(err)) {
-		return e.preflightStopped(ctx, args)
+	c, err := e.dialer.DialLocal(ctx)
+	if op == ferryman.OpPreflight && args.Epoch == 0 && (session.IsNotListening(err) || session.IsStartingOrStopping(err)) {
+		return e.checker.CheckStopped(ctx, args)
 	}
-	if isNotListening(err) {
+	if session.IsNotListening(err) {
 		return e.doDown(ctx, op, args, err)
 	}
 	if err != nil {
 		return ferryman.Result{}, err
 	}
 	defer c.Close()
-	in, err := e.look(ctx, c)
+	in, err := e.monitor.QueryInfo(ctx, c)
 	if err != nil {
 		return ferryman.Result{}, err
 	}
 	// The marker is read after connecting, so that it is at least as new as the process.
-	st, err := e.load()
+	st, err := e.data.LoadState()
 	if err != nil {
 		return ferryman.Result{}, err
 	}
 	switch op {
 	case ferryman.OpInitialise:
-		return e.initialise(ctx, st, c, in)
+		return e.server.Initialise(ctx, st, in)
 	case ferryman.OpUpkeep:
-		return ferryman.Result{}, e.runUpkeep(ctx, st, c, in, args.Upkeep)
+		return ferryman.Result{}, e.slots.RunUpkeep(ctx, st, c, in, args.Upkeep)
 	case ferryman.OpCheckpoint:
-		result := ferryman.Result{History: in.place().history(), Position: uint64(in.at)}
-		return result, c.ask(ctx, "checkpoint", nil)
+		result := ferryman.Result{History: in.Position().History(), Position: uint64(in.LSN)}
+		return result, c.Query(ctx, "checkpoint", nil)
 	default:
-		return e.preflight(ctx, st, c, in, args)
+		return e.checker.CheckRunning(ctx, st, c, in, args)
 	}
 }
 
 // doDown handles an operation while the server is down. Only preflight can succeed.
 func (e *Engine) doDown(ctx context.Context, op ferryman.Op, args ferryman.Args, down error) (ferryman.Result, error) {
-	st, err := e.load()
+	st, err := e.data.LoadState()
 	if err != nil {
 		return ferryman.Result{}, err
 	}
 	if op == ferryman.OpPreflight {
-		return e.preflightDown(ctx, st, args)
+		return e.checker.CheckPromotionFromDisk(ctx, st, args)
 	}
-	return ferryman.Result{}, fmt.Errorf("%w: %w", errNotRunning, down)
+	return ferryman.Result{}, fmt.Errorf("%w: %w", postmaster.ErrNotRunning, down)
 }
-
-func (e *Engine) setDiverged(why string) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.diverged = strings.TrimPrefix(why, dbhooks.ErrDiverged.Error()+": ") // Instance.Diverged says so
-}
-
-func (e *Engine) setStartFailed(failed bool) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.startFailed = failed
-}
-
-func (e *Engine) setWork(w *ferryman.Work) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.work = w
-}
-
-var _ dbhooks.Engine = (*Engine)(nil)

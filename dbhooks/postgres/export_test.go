@@ -4,19 +4,32 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/replslot"
 )
 
-const ProbeName = probeName
+const ProbeName = datadir.ProbeName
 
-var Slot = slot
+var Slot = replslot.Name
 
 // Due has the next round of upkeep do what it does only now and then.
 func (e *Engine) Due() {
-	u, never := &e.upkeep, time.Time{}
-	u.asked, u.surveyed, u.loggedIn, u.audited = never, never, never, never
+	e.upkeep.surveyed, e.upkeep.audited = time.Time{}, time.Time{}
+	e.slots.MakeDue()
+	e.dialer.ResetUpkeep()
 }
 
 // SetReserve sets the space that a restore must leave free.
 func (e *Engine) SetReserve(reserve ferryman.Bytes) {
-	e.reserve = func(ferryman.Bytes) ferryman.Bytes { return reserve }
+	e.data.Reserve = func(ferryman.Bytes) ferryman.Bytes { return reserve }
+}
+
+// StallRemote makes a standby cluster's node look as if its replay had been stalled for long.
+func (e *Engine) StallRemote() {
+	e.standby.ExpireTimers()
+}
+
+// ExpireArchiveTimers makes the next round of upkeep act as if a long time had passed.
+func (e *Engine) ExpireArchiveTimers() {
+	e.archive.ExpireTimers()
 }

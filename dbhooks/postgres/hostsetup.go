@@ -11,6 +11,8 @@ import (
 	"slices"
 	"syscall"
 
+	"ferryman/dbhooks/postgres/internal/binaries"
+	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/internal/engine"
 )
 
@@ -96,11 +98,11 @@ func ignoredDebianConfig(s engine.Service, _, command string) string {
 
 // prepareServerProcess saves the unit's environment and redirects output to Debian's server log.
 func prepareServerProcess(s engine.Service, log *slog.Logger) {
-	if err := SaveEnvironment(s.Dir, os.Environ()); err != nil {
+	if err := binaries.SaveEnvironment(s.Dir, os.Environ()); err != nil {
 		log.Warn("cannot save the environment variables of PostgreSQL's systemd unit; "+
 			"clone_command and pg_rewind might run without them", "err", err)
 	}
-	path := DebianLogFile(s.Settings[ConfigFile])
+	path := conf.DebianLogFile(s.Settings[ConfigFile])
 	if path == "" {
 		return
 	}

@@ -9,6 +9,9 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/testfiles"
 )
 
 // listenAsStartingServer refuses every session as PostgreSQL does before recovery is consistent.
@@ -46,15 +49,15 @@ func listenAsStartingServer(t *testing.T) (address string) {
 func TestStartingStandbyReportsItsRelease(t *testing.T) {
 	t.Parallel()
 	e := New(dbhooks.Config{Address: listenAsStartingServer(t), Dir: t.TempDir()})
-	data, err := e.pgdata()
+	data, err := e.data.Path()
 	if err != nil {
 		t.Fatal(err)
 	}
-	writeTree(t, data, map[string]string{
-		signalName: "", "postmaster.opts": `postgres "-D" "x" "-c" "ferryman.release=15.8-custom"`,
+	testfiles.Write(t, data, map[string]string{
+		control.StandbySignal: "", "postmaster.opts": `postgres "-D" "x" "-c" "ferryman.release=15.8-custom"`,
 	})
 	var in ferryman.Instance
-	e.observe(t.Context(), state{}, nil, data, &in)
+	e.observe(t.Context(), datadir.State{}, nil, data, &in)
 	if in.Version != "15.8-custom" {
 		t.Errorf("got version %q (%s), want the name of the release", in.Version, in.Reason)
 	}

@@ -7,22 +7,15 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
+
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/serverconf"
+	"ferryman/dbhooks/postgres/internal/session"
 )
-
-// overridesEvery is how often the server is checked for settings that defeat the desired state.
-const overridesEvery = 10 * time.Second
-
-// commitWaits is an SQL condition: the server-wide synchronous_commit waits for standbys. The value
-// in the agent's session may come from its role or database instead.
-const commitWaits = `(case when current_setting('synchronous_commit') not in ('off', 'local') then true
-	when (select source from pg_settings where name = 'synchronous_commit')
-		not in ('global', 'database', 'user', 'database user') then false
-	else not exists (select from pg_file_settings
-		where lower(name) = 'synchronous_commit' and applied and lower(setting) in ` + noWait + `) end)`
-
-// noWait lists the values of synchronous_commit that do not wait for standbys.
-const noWait = `('off', 'local', 'false', 'no', '0')`
 
 const asynchronousScopes = `select coalesce(json_agg(scope order by scope), '[]') from (
 	select case when setrole <> 0 then
@@ -30,16 +23,7 @@ const asynchronousScopes = `select coalesce(json_agg(scope order by scope), '[]'
 		else coalesce('DATABASE ' || quote_ident(datname), 'ROLE ALL') end as scope
 	from pg_db_role_setting left join pg_database d on d.oid = setdatabase, unnest(setconfig) setting
 	where split_part(setting, '=', 1) = 'synchronous_commit'
-		and lower(split_part(setting, '=', 2)) in ` + noWait + `) scopes`
-
-// readOnlyByDefault is an SQL condition: default_transaction_read_only is on for the whole server.
-// The agent's own session overrides the setting.
-const readOnlyByDefault = `(coalesce(
-	(select split_part(setting, '=', 2) from pg_db_role_setting, unnest(setconfig) setting
-		where setrole = 0 and setdatabase = 0 and setting ~ '^default_transaction_read_only='),
-	(select setting from pg_file_settings
-		where lower(name) = 'default_transaction_read_only' and applied order by seqno desc limit 1),
-	'off') ~* '^(on|t|y|1)')`
+		and lower(split_part(setting, '=', 2)) in ` + session.NoWait + `) scopes`
 
 const (
 	readOnlyCause   = "default_transaction_read_only is on"
@@ -53,9 +37,9 @@ const connectionsExhausted = `((select count(*) from pg_stat_get_activity(null) 
 		- coalesce(current_setting('reserved_connections', true)::int, 0))`
 
 // connectionWarnings returns a warning while the server refuses new clients.
-func connectionWarnings(ctx context.Context, c *client) []string {
+func connectionWarnings(ctx context.Context, c *session.Client) []string {
 	var exhausted bool
-	if err := c.ask(ctx, "select to_json("+connectionsExhausted+")", &exhausted); err != nil || !exhausted {
+	if err := c.Query(ctx, "select to_json("+connectionsExhausted+")", &exhausted); err != nil || !exhausted {
 		return nil // Status reports a session that fails
 	}
 	return []string{"new clients cannot connect, because all connection slots that are not reserved " +
@@ -63,31 +47,30 @@ func connectionWarnings(ctx context.Context, c *client) []string {
 }
 
 // warnings returns the conditions that an operator should fix. The session may be nil.
-func (e *Engine) warnings(c *client) []string {
-	m := &e.monitor
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	all := slices.Clone(m.warnings)
+func (e *Engine) warnings(c *session.Client) []string {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	all := slices.Clone(e.tendWarnings)
 	if c == nil { // Instance.Unobservable has the cause
 		return all
 	}
-	if c.database != mainDatabase {
+	if c.Database != session.MainDatabase {
 		all = append(all, "database postgres is missing, locked or closed to the agent, which uses "+
 			"template1 instead; make database postgres accept the agent's connections again")
 	}
-	if errors.Is(m.loginErr, errOldPassword) {
-		all = append(all, m.loginErr.Error())
-	} else if m.loginErr != nil {
-		all = append(all, "agents and replicas cannot open new connections: "+describeFailure(m.loginErr))
+	if err := e.dialer.LoginError(); errors.Is(err, session.ErrOldPassword) {
+		all = append(all, err.Error())
+	} else if err != nil {
+		all = append(all, "agents and replicas cannot open new connections: "+session.DescribeFailure(err))
 	}
 	return all
 }
 
 // publishWarnings makes the findings of Tend visible to Status.
 func (e *Engine) publishWarnings() {
-	all := slices.Concat(e.upkeep.ofOverrides, e.upkeep.ofAccess, e.upkeep.ofStranded,
-		e.archiveWarnings(), e.cloneWarnings())
-	if why := e.checkDir(); why != "" {
+	all := slices.Concat(e.upkeep.overrides, e.access.Warnings(), e.slots.Warnings(),
+		e.archive.Warnings(), e.repair.Warnings())
+	if why := e.data.CheckWritable(); why != "" {
 		all = append(all, why)
 	}
 	if e.cfg.ReadPassword != nil {
@@ -95,14 +78,16 @@ func (e *Engine) publishWarnings() {
 			all = append(all, fmt.Sprintf("%v; fix database.password_file before the agent or the server restarts", err))
 		}
 	}
-	e.monitor.mu.Lock()
-	defer e.monitor.mu.Unlock()
-	e.monitor.warnings = all
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.tendWarnings = all
 }
 
 // findOverrides returns a warning for each kind of setting that defeats the desired state.
-func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info) ([]string, error) {
-	parameters, err := e.parameters()
+func (e *Engine) findOverrides(
+	ctx context.Context, st datadir.State, c *session.Client, in session.Info,
+) ([]string, error) {
+	parameters, err := e.data.Parameters()
 	if err != nil {
 		return nil, err
 	}
@@ -110,41 +95,41 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 	for name, value := range parameters {
 		wanted[strings.ToLower(name)] = value
 	}
-	if st.Sync.By {
-		wanted[standbyNames] = st.Sync.Names
+	if st.Sync.Managed {
+		wanted[conf.StandbyNames] = st.Sync.Names
 	}
-	all := finding("ALTER SYSTEM overrides the desired state for %s; "+
+	all := report.List("ALTER SYSTEM overrides the desired state for %s; "+
 		"run ALTER SYSTEM RESET and reload, or change the desired state",
-		overridden(e.dataFile(autoName), wanted))
-	if data, err := e.pgdata(); err == nil && st.Primary && !in.Replica && hasAny(data, signalName) {
+		conf.Overridden(e.data.ReadFile(conf.AutoName), wanted))
+	if data, err := e.data.Path(); err == nil && st.Primary && !in.Replica && fsutil.HasAny(data, control.StandbySignal) {
 		all = append(all, "the primary has standby.signal in its data directory, so a restart will "+
 			"start a new timeline and empty unlogged tables; to avoid that, give the "+
 			"agent write access to postgresql.conf or its conf.d")
 	}
 	if in.Replica {
 		var command string
-		if err := c.ask(ctx, "select to_json(current_setting('restore_command'))", &command); err != nil {
+		if err := c.Query(ctx, "select to_json(current_setting('restore_command'))", &command); err != nil {
 			return nil, err
 		}
-		if command != "" && command != e.fetchSetting().value {
+		if command != "" && command != e.settings.FetchSetting().Value {
 			all = append(all, "this standby was started without Ferryman's safeguards around "+
 				"restore_command, so replication can stall if the WAL archive hangs or contains another "+
 				"server's timeline; run `ferryman restart NODE` for this node")
 		}
 	} else {
 		var readOnly bool
-		if err := c.ask(ctx, "select to_json("+readOnlyByDefault+")", &readOnly); err != nil {
+		if err := c.Query(ctx, "select to_json("+session.ReadOnlyByDefault+")", &readOnly); err != nil {
 			return nil, err
 		}
 		if readOnly {
 			all = append(all, readOnlyWarning)
 		}
-		raised, err := c.raisedLimits(ctx)
+		raised, err := serverconf.RaisedLimits(ctx, c)
 		if err != nil {
 			return nil, err
 		}
-		maps.DeleteFunc(raised, func(name string, value int) bool { return !below(wanted[name], value) })
-		all = append(all, finding("the primary still runs with a higher %s than the desired state sets, "+
+		maps.DeleteFunc(raised, func(name string, value int) bool { return !conf.IsBelow(wanted[name], value) })
+		all = append(all, report.List("the primary still runs with a higher %s than the desired state sets, "+
 			"from when it was a standby; increase database.restartGeneration to restart the primary in place",
 			slices.Sorted(maps.Keys(raised)))...)
 	}
@@ -153,11 +138,11 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 	}
 	var scopes []string
 	var waits bool
-	if err := c.ask(ctx, asynchronousScopes, &scopes); err != nil {
+	if err := c.Query(ctx, asynchronousScopes, &scopes); err != nil {
 		return nil, err
 	}
 	if in.Sync == "" {
-		if err := c.ask(ctx, "select to_json("+commitWaits+")", &waits); err != nil {
+		if err := c.Query(ctx, "select to_json("+session.CommitWaits+")", &waits); err != nil {
 			return nil, err
 		}
 		if !waits {
@@ -166,19 +151,29 @@ func (e *Engine) findOverrides(ctx context.Context, st state, c *client, in info
 				"RESET synchronous_commit or remove the setting from postgresql.conf, then reload")
 		}
 	}
-	return append(all, finding("synchronous_commit overrides database.durability for %s, so a failover "+
+	return append(all, report.List("synchronous_commit overrides database.durability for %s, so a failover "+
 		"can lose transactions committed with that setting; run ALTER … RESET synchronous_commit", scopes)...), nil
 }
 
-// overridden returns the names of the wanted settings to which config gives another value.
-func overridden(config string, wanted map[string]string) []string {
-	differs := map[string]bool{}
-	for line := range strings.Lines(config) {
-		s := parseSetting(line)
-		delete(differs, s.name) // the last line counts
-		if value, ok := wanted[s.name]; ok && value != s.value {
-			differs[s.name] = true
-		}
+// versionWarnings returns a warning if the server's program was replaced while it was running.
+func (e *Engine) versionWarnings(ctx context.Context, in session.Info) []string {
+	installed := e.programs.ServerVersion(ctx)
+	if installed == "" || installed == in.VersionNumber() {
+		return nil
 	}
-	return slices.Sorted(maps.Keys(differs))
+	return []string{fmt.Sprintf("PostgreSQL %s is installed, but the server is still running %s; "+
+		"run `ferryman restart NODE` for this node", installed, in.VersionNumber())}
+}
+
+// targetWarnings returns a warning if a target would keep a running standby from restarting.
+func (e *Engine) targetWarnings(in session.Info, data string) []string {
+	if in.Target == "" && !fsutil.HasAny(data, datadir.LeftoversName) { // adopted, or started by an earlier release
+		e.data.RecordLeftoverTargets(data)
+	}
+	targets, _ := e.data.RequestedTargets(data) // ConfigProblem reports unreadable files
+	if !in.Replica || len(targets) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("a recovery target is configured (%s), so this standby's next start "+
+		"will be refused; remove the setting, or run `ferryman pause` before restarting it", targets[0])}
 }

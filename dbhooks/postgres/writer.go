@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/session"
 )
 
 // Writer writes keys to the current primary. It is not safe for concurrent use.
@@ -18,7 +19,7 @@ type Writer struct {
 	login dbhooks.Config
 
 	primary string // where the last write was acknowledged
-	client  *client
+	client  *session.Client
 }
 
 // NewWriter returns a Writer for a cluster whose current addresses addrs returns.
@@ -86,28 +87,25 @@ func (w *Writer) put(ctx context.Context, addr, key, value string) error {
 		w.client, w.primary = c, addr
 	}
 	insert := fmt.Sprintf("insert into %s values (%s, %s) on conflict (k) do update set v = excluded.v",
-		table, quote(key), quote(value))
-	err := say(ctx, w.client, insert)
-	if said := new(pgconn.PgError); errors.As(err, &said) && said.Code == "42P01" {
+		table, session.Literal(key), session.Literal(value))
+	err := execute(ctx, w.client, insert)
+	if pgErr := new(pgconn.PgError); errors.As(err, &pgErr) && pgErr.Code == "42P01" {
 		// 42P01 is undefined_table.
-		err = say(ctx, w.client, "create table if not exists "+table+" (k text primary key, v text); "+insert)
+		err = execute(ctx, w.client, "create table if not exists "+table+" (k text primary key, v text); "+insert)
 	}
 	return err
 }
 
-func (w *Writer) open(ctx context.Context, addr string) (*client, error) {
-	e := New(w.login)
-	e.cfg.Address = addr
-	return e.dial(ctx)
+func (w *Writer) open(ctx context.Context, addr string) (*session.Client, error) {
+	cfg := w.login
+	cfg.Address = addr
+	return New(cfg).dialer.DialLocal(ctx)
 }
 
-func say(ctx context.Context, c *client, text string) error {
-	_, err := c.conn.Exec(ctx, text).ReadAll()
+func execute(ctx context.Context, c *session.Client, text string) error {
+	_, err := c.Conn.Exec(ctx, text).ReadAll()
 	return err
 }
-
-// quote returns text as an SQL string literal.
-func quote(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }
 
 // Read returns the values of the keys that exist on the server at addr.
 func Read(ctx context.Context, addr, username, password string, keys []string) (map[string]string, error) {
@@ -119,13 +117,13 @@ func Read(ctx context.Context, addr, username, password string, keys []string) (
 	defer c.Close()
 	quoted := make([]string, len(keys))
 	for i, k := range keys {
-		quoted[i] = quote(k)
+		quoted[i] = session.Literal(k)
 	}
 	found := map[string]string{}
 	if len(keys) == 0 {
 		return found, nil
 	}
-	results, err := c.conn.Exec(ctx, "select k, v from "+table+" where k in ("+strings.Join(quoted, ", ")+")").ReadAll()
+	results, err := c.Conn.Exec(ctx, "select k, v from "+table+" where k in ("+strings.Join(quoted, ", ")+")").ReadAll()
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,112 @@
+package postgres
+
+import (
+	"context"
+	"io"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/internal/backupstore"
+)
+
+var (
+	_ dbhooks.Engine       = (*Engine)(nil)
+	_ dbhooks.BackupEngine = (*Engine)(nil)
+	_ dbhooks.BackupServer = (*Engine)(nil)
+	_ dbhooks.Detailer     = (*Engine)(nil)
+	_ dbhooks.Diagnoser    = (*Engine)(nil)
+	_ dbhooks.ForkFinder   = (*Engine)(nil)
+	_ dbhooks.Tender       = (*Engine)(nil)
+)
+
+// BackupTraits implements dbhooks.BackupEngine.
+func (e *Engine) BackupTraits() ferryman.BackupTraits {
+	return e.backups.BackupTraits()
+}
+
+// PrepareBackups implements dbhooks.BackupEngine.
+func (e *Engine) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) error {
+	return e.backups.PrepareBackups(ctx, job)
+}
+
+// CreateBackup implements dbhooks.BackupEngine.
+func (e *Engine) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (id string, err error) {
+	return e.backups.CreateBackup(ctx, job)
+}
+
+// ServeBackup implements dbhooks.BackupServer.
+func (e *Engine) ServeBackup(ctx context.Context, job dbhooks.BackupJob, stream io.ReadWriter) error {
+	return e.backups.ServeBackup(ctx, job, stream)
+}
+
+// ExpireBackups implements dbhooks.BackupEngine.
+func (e *Engine) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) error {
+	return e.backups.ExpireBackups(ctx, job)
+}
+
+// ListBackups implements dbhooks.BackupEngine.
+func (e *Engine) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out ferryman.Catalog, err error) {
+	return e.backups.ListBackups(ctx, job)
+}
+
+// UseStores gives the engine access to the owner record, for which pgBackRest has no supported
+// command. It must be called before any method of dbhooks.BackupEngine. The caller supplies the
+// access so that this package does not link an S3 client.
+func (e *Engine) UseStores(open func(dbhooks.Repository) (backupstore.Store, func(), error)) {
+	e.backups.UseStores(open)
+}
+
+// RestoreBackup implements dbhooks.BackupEngine.
+func (e *Engine) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
+	return e.backups.RestoreBackup(ctx, job)
+}
+
+// DiscardRestore implements dbhooks.BackupEngine.
+func (e *Engine) DiscardRestore(ctx context.Context, job dbhooks.BackupJob) error {
+	return e.backups.DiscardRestore(ctx, job)
+}
+
+// ActivateRestore implements dbhooks.BackupEngine.
+func (e *Engine) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
+	return e.backups.ActivateRestore(ctx, job)
+}
+
+// VerifyBackup implements dbhooks.BackupEngine.
+func (e *Engine) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
+	return e.backups.VerifyBackup(ctx, job)
+}
+
+// Diagnose implements dbhooks.Diagnoser.
+func (e *Engine) Diagnose(ctx context.Context) string {
+	return e.server.Diagnose(ctx)
+}
+
+// ForkPosition implements dbhooks.ForkFinder.
+func (e *Engine) ForkPosition(ctx context.Context) (uint64, error) {
+	return e.data.ForkPosition(ctx)
+}
+
+// Timelines returns the promotions that led to this node's data, oldest first, from the timeline
+// history files.
+func (e *Engine) Timelines(ctx context.Context) ([]ferryman.Branch, error) {
+	return e.data.Timelines(ctx)
+}
+
+// ClusterInfoChanged applies a new dbhooks.ClusterInfo: it permits manual starts during a pause,
+// forbids them afterwards, and sets the node's apply delay.
+func (e *Engine) ClusterInfoChanged(ctx context.Context) error {
+	return e.server.ClusterInfoChanged(ctx)
+}
+
+// Command prepares a start that accepts no writes. The data of a primary wait at a gate; all others
+// start as a standby, and an empty directory gets a placeholder database first. During a pause the
+// data start as the operator has left them.
+func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, error) {
+	return e.server.Command(ctx, home)
+}
+
+// RemoveInterlock lets the server start without Ferryman. A primary that was fenced or replaced
+// will start as a standby. The caller may be root.
+func (e *Engine) RemoveInterlock(ctx context.Context) error {
+	return e.server.RemoveInterlock(ctx)
+}

@@ -1,0 +1,38 @@
+package access
+
+import (
+	"sync"
+	"time"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/serverconf"
+	"ferryman/dbhooks/postgres/internal/session"
+)
+
+// Manager owns the rules in pg_hba.conf.
+type Manager struct {
+	cfg      dbhooks.Config
+	data     *datadir.Dir
+	dialer   *session.Dialer
+	settings *serverconf.Manager
+
+	rulesMu     sync.Mutex // serializes changes to pg_hba.conf
+	admitted    time.Time  // when Tend last checked the members' rules
+	admittedFor string     // their inputs at that time
+	warnings    []string   // what it found
+}
+
+// New returns the Manager of one node.
+func New(
+	cfg dbhooks.Config, data *datadir.Dir, dialer *session.Dialer,
+	settings *serverconf.Manager,
+) *Manager {
+	return &Manager{cfg: cfg, data: data, dialer: dialer, settings: settings}
+}
+
+// ResetUpkeep makes the next round check the rules.
+func (m *Manager) ResetUpkeep() { m.admitted, m.admittedFor, m.warnings = time.Time{}, "", nil }
+
+// Warnings returns what the last round found. It is for Tend's goroutine.
+func (m *Manager) Warnings() []string { return m.warnings }

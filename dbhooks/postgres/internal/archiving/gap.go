@@ -1,0 +1,122 @@
+package archiving
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/serverconf"
+)
+
+// GapName lists the inherited segments that this node could not archive, one per line.
+const GapName = "ferryman-archive-gap"
+
+// gapCheckEvery is how often the archive is searched for those segments.
+const gapCheckEvery = time.Minute
+
+// Gap returns the inherited segments that the archive may lack, oldest first.
+func (m *Manager) Gap() []string {
+	text, _ := os.ReadFile(filepath.Join(m.cfg.Dir, GapName)) // usually absent
+	return strings.Fields(string(text))
+}
+
+// SaveGap replaces the list that Gap returns.
+func (m *Manager) SaveGap(segments []string) error {
+	if len(segments) == 0 {
+		return fsutil.RemoveFiles(m.cfg.Dir, GapName)
+	}
+	text := strings.Join(segments, "\n") + "\n"
+	return fsutil.EnsureFile(filepath.Join(m.cfg.Dir, GapName), []byte(text))
+}
+
+func (m *Manager) addGap(segments []string) error {
+	all := append(m.Gap(), segments...)
+	slices.Sort(all)
+	return m.SaveGap(slices.Compact(all))
+}
+
+// describeGap returns the range of segments that the archive may lack, or "".
+func (m *Manager) describeGap() string {
+	gap := m.Gap()
+	if len(gap) < 2 {
+		return strings.Join(gap, "")
+	}
+	return gap[0] + " to " + gap[len(gap)-1]
+}
+
+// ReportGap adds the gap to d, even if this node has become a standby since it found the gap.
+func (m *Manager) ReportGap(d *ferryman.Detail) {
+	if gap := m.describeGap(); gap != "" {
+		d.Archive = cmp.Or(d.Archive, &ferryman.Archiving{})
+		d.Archive.Gap = gap
+	}
+}
+
+// Warnings returns a warning while the archive may have a gap.
+func (m *Manager) Warnings() []string {
+	gap := m.describeGap()
+	if gap == "" {
+		return nil
+	}
+	warning := fmt.Sprintf("the WAL archive may lack WAL written by a former primary (segments: "+
+		"%s), so older backups cannot be recovered past that point; take a new "+
+		"backup, then delete %s to clear this warning",
+		gap, filepath.Join(m.cfg.Dir, GapName))
+	if saved := filepath.Join(m.cfg.Dir, unarchivedDir); len(fsutil.Entries(saved)) > 0 {
+		warning += "; the segments saved in " + saved + " can be archived by hand"
+	}
+	return []string{warning}
+}
+
+// recheckGap forgets segments that the former primary or an operator has archived since.
+func (q queue) recheckGap(ctx context.Context) error {
+	q.upkeep.gapChecked = time.Now()
+	gap, found := q.Gap(), 0
+	for found < len(gap) && q.isArchived(ctx, gap[found]) {
+		found++
+	}
+	if found == 0 {
+		return nil
+	}
+	return q.SaveGap(gap[found:])
+}
+
+// isArchived reports whether the archive provably has the segment.
+func (q queue) isArchived(ctx context.Context, segment string) bool {
+	if q.inArchiveDirectory(segment) {
+		return true
+	}
+	command, err := q.settings.RestoreCommand(ctx, q.server.Data)
+	if err != nil || command == "" {
+		return false
+	}
+	dir, err := os.MkdirTemp("", serverconf.TrialPrefix)
+	if err != nil {
+		return false
+	}
+	defer os.RemoveAll(dir)
+	path := filepath.Join(dir, segment)
+	return q.settings.FetchSegment(ctx, command, q.server.Data, segment, path) == nil && q.isComplete(path)
+}
+
+// archiveTarget matches the end of a command such as "cp %p /archive/%f".
+var archiveTarget = regexp.MustCompile(`\s["']?(/[^\s"'%]*/)%f["']?\s*$`)
+
+// inArchiveDirectory reports whether archive_command copies to a directory that has the segment.
+func (q queue) inArchiveDirectory(segment string) bool {
+	m := archiveTarget.FindStringSubmatch(q.archiver.Command)
+	return m != nil && q.isComplete(m[1]+segment)
+}
+
+func (q queue) isComplete(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && uint64(info.Size()) == q.SegmentSize
+}

@@ -1,0 +1,41 @@
+package archiving
+
+import (
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/serverconf"
+	"ferryman/dbhooks/postgres/internal/session"
+)
+
+// Manager tracks the archiver's queue, its progress and the gaps that it has left.
+type Manager struct {
+	cfg      dbhooks.Config
+	data     *datadir.Dir
+	dialer   *session.Dialer
+	settings *serverconf.Manager
+
+	upkeep archiveUpkeep
+
+	mu     sync.Mutex              // guards the fields below
+	status *ferryman.ArchiveStatus // a primary's, from Tend
+}
+
+// New returns the Manager of one node.
+func New(
+	cfg dbhooks.Config, data *datadir.Dir, dialer *session.Dialer,
+	settings *serverconf.Manager,
+) *Manager {
+	return &Manager{cfg: cfg, data: data, dialer: dialer, settings: settings}
+}
+
+// ResetUpkeep forgets the observations of earlier rounds.
+func (m *Manager) ResetUpkeep() { m.upkeep = archiveUpkeep{} }
+
+// ExpireTimers makes the next round act as if a long time had passed. It is for tests.
+func (m *Manager) ExpireTimers() {
+	m.upkeep = archiveUpkeep{failingSince: time.Now().Add(-rejectedFor)}
+}

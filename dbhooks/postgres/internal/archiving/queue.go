@@ -1,0 +1,288 @@
+package archiving
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/replslot"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/internal/atomicfile"
+)
+
+// With archive_mode=on, a standby marks every segment as archived on receipt, so the backlog of a
+// lost primary would never reach the archive. Standbys therefore track that backlog and retain it,
+// and a promoted standby queues these inherited segments for its own archiver.
+
+// MarkName is the file in Config.Dir that holds a Mark.
+const MarkName = "ferryman-archive.json"
+
+// Mark is what this node knew about the archive on one timeline.
+type Mark struct {
+	System   string `json:"system"`
+	Timeline uint32 `json:"timeline"`
+	// Unarchived is an LSN in the oldest segment that the primary had not archived. It is zero if
+	// this node was the primary.
+	Unarchived uint64 `json:"unarchived,omitempty"`
+	// InheritedBefore is the first timeline that this node wrote itself, as long as segments of
+	// earlier ones are queued.
+	InheritedBefore uint32 `json:"inheritedBefore,omitempty"`
+}
+
+// archiver is the state of a server's WAL archiving.
+type archiver struct {
+	Standby     bool
+	Mode        string
+	Command     string
+	SegmentSize uint64
+	Oldest      string // the oldest queued segment, without its timeline
+	Failing     string // the file of the last attempt, if that failed
+}
+
+const archiverQuery = `select json_build_object('standby', pg_is_in_recovery(),
+	'mode', current_setting('archive_mode'), 'command', current_setting('archive_command'),
+	'segmentSize', pg_size_bytes(current_setting('wal_segment_size')),
+	'oldest', (select min(substr(name, 9, 16) collate "C") from pg_ls_dir('pg_wal/archive_status') name
+		where length(name) = 30 and right(name, 6) = '.ready'),
+	'failing', (select last_failed_wal from pg_stat_archiver
+		where last_failed_time > coalesce(last_archived_time, '-infinity')))`
+
+// TrackPrimary records how much of the WAL up to own the primary has archived. It returns the LSN
+// from which this standby should retain WAL, also on failure.
+func (m *Manager) TrackPrimary(
+	ctx context.Context, primary *session.Client, own wal.Position, space *ferryman.Disk,
+) (wal.LSN, error) {
+	var a archiver
+	if err := primary.Query(ctx, archiverQuery, &a); err != nil || a.Standby {
+		return own.LSN, err
+	}
+	if a.Mode == "off" {
+		return own.LSN, fsutil.RemoveFiles(m.cfg.Dir, MarkName)
+	}
+	from := own.LSN
+	var high, low uint64
+	if _, err := fmt.Sscanf(a.Oldest, "%8X%8X", &high, &low); err == nil {
+		from = min(from, wal.LSN(high<<32+low*a.SegmentSize))
+	}
+	err := fsutil.SaveRecord(m.cfg.Dir, MarkName, Mark{System: own.System,
+		Timeline: own.Timeline, Unarchived: uint64(from) - uint64(from)%a.SegmentSize})
+	// The rest of the slot's limit is for the former primary's return after a failover.
+	retain := min(ferryman.Bytes(own.LSN-from), replslot.MaxRetainedWAL/2)
+	if space != nil {
+		retain = min(retain, space.Free)
+	}
+	return own.LSN - wal.LSN(retain), err
+}
+
+// archiveUpkeep is the state that TendQueue keeps between rounds.
+type archiveUpkeep struct {
+	failingSince time.Time // when archiving of inherited segments began to fail
+	gapChecked   time.Time
+	checkpointed time.Time // when removeDiscardedWAL last requested a checkpoint
+	clock        archiveClock
+}
+
+// TendQueue makes a promoted server archive the segments that it inherited.
+func (m *Manager) TendQueue(ctx context.Context, in session.Info, p *postmaster.Process) error {
+	mark := fsutil.LoadRecord[Mark](m.cfg.Dir, MarkName)
+	promoted := mark.Timeline < in.Timeline
+	inherits := !in.Replica && mark.System == in.System && (promoted || mark.InheritedBefore > 0)
+	recheck := time.Since(m.upkeep.gapChecked) >= gapCheckEvery && len(m.Gap()) > 0
+	q := queue{Manager: m, server: p}
+	partial := !in.Replica && slices.ContainsFunc(fsutil.Entries(q.dir()), func(name string) bool {
+		return strings.HasSuffix(name, wal.PartialSuffix+".ready")
+	})
+	if !inherits && !recheck && !partial {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
+	defer cancel()
+	c, err := m.dialer.DialLocal(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if err := c.Query(ctx, archiverQuery, &q.archiver); err != nil {
+		return err
+	}
+	if err := q.skipRejectedPartial(); err != nil || !inherits && !recheck {
+		return err
+	}
+	switch {
+	case q.Mode == "off":
+		return fsutil.RemoveFiles(m.cfg.Dir, MarkName, GapName)
+	case !inherits:
+		return q.recheckGap(ctx)
+	case promoted:
+		segments := mark.inheritedSegments(wal.ReadBranches(p.Data, in.Timeline), q.SegmentSize)
+		// Otherwise this node was also the previous primary, and inherited nothing.
+		if mark.Unarchived != 0 || len(segments) > 0 {
+			mark.InheritedBefore = in.Timeline
+		}
+		err = q.enqueue(ctx, segments)
+	default:
+		err = q.skipRejected(ctx, q.queuedBefore(mark.InheritedBefore))
+	}
+	if err != nil {
+		return fmt.Errorf("cannot archive the former primary's WAL: %w", err)
+	}
+	if len(q.queuedBefore(mark.InheritedBefore)) == 0 {
+		mark.InheritedBefore = 0
+	}
+	return fsutil.SaveRecord(m.cfg.Dir, MarkName, Mark{System: in.System,
+		Timeline: in.Timeline, InheritedBefore: mark.InheritedBefore})
+}
+
+// inheritedSegments returns the complete segments of earlier timelines that may be unarchived,
+// oldest first. The segment in which a timeline ends is archived under the next timeline's name.
+func (m Mark) inheritedSegments(history []wal.Branch, size uint64) (segments []string) {
+	at := m.Unarchived
+	for _, b := range history {
+		if at == 0 && b.Timeline == m.Timeline {
+			at = uint64(b.End)
+		}
+		for ; at != 0 && at/size < uint64(b.End)/size; at += size {
+			segments = append(segments, wal.SegmentName(b.Timeline, wal.LSN(at), size))
+		}
+	}
+	return segments
+}
+
+// queue is the archive_status directory of a running server.
+type queue struct {
+	*Manager
+	archiver
+	server *postmaster.Process
+}
+
+func (q queue) dir() string { return filepath.Join(q.server.Data, wal.DirName, "archive_status") }
+
+var readySegment = regexp.MustCompile(`^[0-9A-F]{24}\.ready$`)
+
+// queuedBefore returns the queued segments of earlier timelines, oldest first.
+func (q queue) queuedBefore(timeline uint32) (segments []string) {
+	for _, name := range fsutil.Entries(q.dir()) {
+		if readySegment.MatchString(name) && name < fmt.Sprintf("%08X", timeline) {
+			segments = append(segments, strings.TrimSuffix(name, ".ready"))
+		}
+	}
+	return segments
+}
+
+// enqueue queues the segments that this server has, and records the others as a gap.
+func (q queue) enqueue(ctx context.Context, segments []string) error {
+	if q.Mode == "always" { // it archived them as a standby
+		return nil
+	}
+	var present, missing []string
+	for _, name := range segments {
+		switch {
+		case q.inArchiveDirectory(name):
+		case fsutil.Exists(filepath.Join(q.server.Data, wal.DirName, name)):
+			present = append(present, name)
+		default:
+			missing = append(missing, name)
+		}
+	}
+	if err := q.setStatus(present, ".done", ".ready"); err != nil {
+		return err
+	}
+	// The former primary archived in order, so checking the newest segment is enough.
+	if len(missing) == 0 || q.isArchived(ctx, missing[len(missing)-1]) {
+		return nil
+	}
+	return q.addGap(missing)
+}
+
+// skipRejectedPartial keeps a partial segment from blocking the archiver. Another server that was
+// promoted within the same segment has taken its name. Recovery never reads such a file, because
+// the first segment of the new timeline holds the same WAL.
+func (q queue) skipRejectedPartial() error {
+	if !strings.HasSuffix(q.Failing, wal.PartialSuffix) || !fsutil.HasAny(q.dir(), q.Failing+".ready") {
+		return nil
+	}
+	return q.setStatus([]string{q.Failing}, ".ready", ".done")
+}
+
+// rejectedFor is how long inherited segments may block the archiver.
+const rejectedFor = 10 * time.Minute
+
+// skipRejected keeps inherited segments from blocking the archiver until the disk is full. The
+// former primary may have archived some of them, and many commands refuse to overwrite a file.
+//
+// An archive that has been down since the promotion loses nothing here: the archiver then fails on
+// the new timeline's history file, which comes first.
+func (q queue) skipRejected(ctx context.Context, queued []string) error {
+	since := &q.upkeep.failingSince
+	if q.Failing == "" {
+		*since = time.Time{}
+	}
+	if len(queued) == 0 || q.Failing != queued[0] {
+		return nil
+	}
+	if since.IsZero() {
+		*since = time.Now()
+	}
+	skip := 0
+	for skip < len(queued) && q.isArchived(ctx, queued[skip]) {
+		skip++
+	}
+	if skip == 0 && time.Since(*since) >= rejectedFor {
+		skip = 1
+		if err := q.preserve(queued[0]); err != nil {
+			return err
+		}
+		if err := q.addGap(queued[:skip]); err != nil {
+			return err
+		}
+	}
+	if skip > 0 {
+		*since = time.Time{}
+	}
+	return q.setStatus(queued[:skip], ".ready", ".done")
+}
+
+// unarchivedDir, in Config.Dir, holds the skipped segments until an operator deletes them.
+const unarchivedDir = "ferryman-unarchived"
+
+// preserve copies a segment that the server will recycle although it may not be archived.
+func (q queue) preserve(segment string) error {
+	dir := filepath.Join(q.cfg.Dir, unarchivedDir)
+	if err := errors.Join(os.MkdirAll(dir, 0o700), fsutil.RemoveFiles(dir, segment)); err != nil {
+		return err
+	}
+	err := fsutil.CopyFile(filepath.Join(q.server.Data, wal.DirName, segment), filepath.Join(dir, segment))
+	return errors.Join(err, atomicfile.SyncDir(dir), atomicfile.SyncDir(q.cfg.Dir))
+}
+
+// setStatus replaces the segments' status files and wakes the archiver.
+func (q queue) setStatus(segments []string, from, to string) error {
+	if len(segments) == 0 {
+		return nil
+	}
+	for _, name := range segments {
+		path := filepath.Join(q.dir(), name)
+		err := os.Rename(path+from, path+to)
+		if errors.Is(err, os.ErrNotExist) {
+			err = os.WriteFile(path+to, nil, 0o600)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for pid := range q.server.Titles("archiver") {
+		_ = syscall.Kill(pid, syscall.SIGUSR1) // otherwise it wakes within a minute
+	}
+	return atomicfile.SyncDir(q.dir())
+}

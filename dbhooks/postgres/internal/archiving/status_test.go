@@ -1,0 +1,48 @@
+package archiving
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+func TestArchiveClock(t *testing.T) {
+	const segmentSize = 16 << 20
+	var clock archiveClock
+	for i, step := range []struct {
+		name     string
+		snapshot string
+		insert   wal.LSN
+		oldest   string
+		want     int // the step whose time is covered; 0 for none
+	}{
+		{"a commit", "a", 0x2000100, "", 0},
+		{"its segment is queued", "a", 0x3000028, "0000000000000002", 0},
+		{"its segment is archived", "a", 0x3000028, "", 3},
+		{"WAL without a commit", "a", 0x3000060, "", 4},
+		{"another commit", "b", 0x3000200, "", 4},
+		{"the archive fails", "c", 0x5000200, "0000000000000003", 4},
+		{"it recovers in part", "c", 0x5000200, "0000000000000004", 5},
+	} {
+		got := clock.observe(Progress{Now: session.Instant{Time: time.Unix(int64(i+1), 0)}, Snapshot: step.snapshot,
+			Insert: step.insert, Oldest: step.oldest, Segment: segmentSize})
+		if max(got.Unix(), 0) != int64(step.want) {
+			t.Errorf("%s: got the time of step %d, want %d", step.name, max(got.Unix(), 0), step.want)
+		}
+	}
+}
+
+func TestTimeLeftForWAL(t *testing.T) {
+	d := &ferryman.Disk{Size: 100 << 30, Free: 14 << 30}
+	for limit, want := range map[pgbackrest.Backlog]time.Duration{
+		pgbackrest.UnlimitedBacklog: 14 * time.Hour, pgbackrest.DiskBacklog: 10 * time.Hour, 3 << 30: 2 * time.Hour,
+	} {
+		if got := timeLeft(1<<30, time.Hour, d, limit).Std(); got != want {
+			t.Errorf("limit %d: got %s, want %s", limit, got, want)
+		}
+	}
+}

@@ -1,0 +1,266 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// Catalog is the content of a stanza.
+type Catalog struct {
+	backups []ferryman.Backup // oldest first
+	Spans   []Span            // oldest first
+	// Current reports whether the last span lies on the lineage of the newest primary.
+	Current bool
+}
+
+// ListBackups implements dbhooks.BackupEngine. pgBackRest's own reports ignore WAL that is missing
+// at a change of timeline, so the ranges are derived from the list of archived files.
+func (m *Manager) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out ferryman.Catalog, err error) {
+	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) error {
+		c, err := j.ReadCatalog(ctx)
+		if err != nil {
+			return err
+		}
+		m.forgetCoveredGap(c)
+		out = ferryman.Catalog{Backups: c.backups, Ranges: c.ranges(), Gap: c.gap()}
+		if newest := out.Newest(); newest != nil && out.Gap == "" {
+			out.Gap, err = j.describeNewTablespace(ctx, newest.ID, c.Spans[len(c.Spans)-1].Database.System())
+		}
+		return err
+	})
+	return out, err
+}
+
+// forgetCoveredGap clears this node's warning about a gap once a later backup exists, which is all
+// that the warning asks for. The catalog's ranges still show the gap.
+func (m *Manager) forgetCoveredGap(c Catalog) {
+	gap := m.archive.Gap()
+	if len(gap) == 0 || !c.Current {
+		return
+	}
+	s := c.Spans[len(c.Spans)-1]
+	if s.Database.System() == m.data.SystemID(datadir.State{}) &&
+		s.Backups[len(s.Backups)-1].Archive.Start > gap[len(gap)-1] {
+		_ = m.archive.SaveGap(nil) // the next listing tries again
+	}
+}
+
+func (c Catalog) ranges() (all []ferryman.RestoreRange) {
+	for _, s := range c.Spans {
+		if from, to, ok := s.period(); ok {
+			all = append(all, ferryman.RestoreRange{From: from, To: to, Start: s.place(s.start()), End: s.place(s.LastRecord)})
+		}
+	}
+	return all
+}
+
+// start returns the first LSN that the span, and no span of an earlier lineage, can restore.
+func (s Span) start() wal.LSN { return min(max(s.Backups[0].stop, s.fork), s.LastRecord) }
+
+func (s Span) place(at wal.LSN) ferryman.Place {
+	return ferryman.Place{History: wal.TimelineNames{}.History(s.Database.System(), s.Line.timelineAt(at)),
+		Position: uint64(at)}
+}
+
+// gap returns why the newest backup cannot be recovered up to the end of the archive, or "".
+func (c Catalog) gap() string {
+	if len(c.backups) == 0 {
+		return ""
+	}
+	newest := c.backups[len(c.backups)-1].ID
+	if !c.Current || !c.Spans[len(c.Spans)-1].has(newest) {
+		return fmt.Sprintf("the WAL archive does not contain a continuous history from backup %s to "+
+			"the current timeline", newest)
+	}
+	return c.Spans[len(c.Spans)-1].Gap
+}
+
+// ReadCatalog lists the repository's backups and the WAL that continues them.
+func (j *Job) ReadCatalog(ctx context.Context) (c Catalog, err error) {
+	j.begin("is reading the backup repository", 0)
+	if err := pgbackrest.CheckVersion(ctx, j.Repository.Repository, 0); err != nil {
+		return c, err
+	}
+	o, err := j.manager.ReadOwner(ctx, j.Repository)
+	if err != nil {
+		return c, err
+	}
+	stanza, err := j.Tool.Info(ctx)
+	if err != nil {
+		return c, err
+	}
+	slices.SortFunc(stanza.Databases, func(x, y pgbackrest.Database) int { return cmp.Compare(x.ID, y.ID) })
+	for _, d := range stanza.Databases {
+		a := newArchive(d, stanza.Backups, o)
+		if c.Current = false; len(a.backups) == 0 {
+			continue
+		}
+		if err := j.listArchive(ctx, a); err != nil {
+			return c, err
+		}
+		var spans []Span
+		spans, c.Current = a.spans()
+		for i, s := range spans {
+			if err := j.findEnd(ctx, &s); err != nil {
+				return c, err
+			}
+			if len(s.Backups) > 0 {
+				c.Spans = append(c.Spans, s)
+			} else if i == len(spans)-1 {
+				c.Current = false
+			}
+		}
+		for _, b := range a.backups {
+			c.backups = append(c.backups, ferryman.Backup{
+				ID: b.Label, Incremental: b.Type != "full", Version: d.Version,
+				Began: time.Unix(b.Timestamp.Start, 0).UTC(), Ended: b.ended,
+				End:  ferryman.Place{History: wal.TimelineNames{}.History(d.System(), b.Timeline), Position: uint64(b.stop)},
+				Size: b.Info.Size, Stored: b.Info.Repository.Delta,
+			})
+		}
+	}
+	return c, nil
+}
+
+func newArchive(d pgbackrest.Database, backups []pgbackrest.Backup, o Owner) *walArchive {
+	a := &walArchive{Database: d, segments: map[uint32][]uint64{}, Histories: map[uint32]string{},
+		chosen: map[uint32]time.Time{}, origins: map[uint32]string{}}
+	for _, t := range o.Timelines {
+		if t.System == d.System() {
+			a.chosen[t.Timeline], a.origins[t.Timeline] = t.Since, t.Origin
+		}
+	}
+	for _, b := range backups {
+		if b.Database.ID != d.ID {
+			continue
+		}
+		decoded := decodeBackup(b)
+		a.backups = append(a.backups, decoded)
+		// A repository that was taken over has no record of its earlier timelines.
+		if _, known := a.chosen[decoded.Timeline]; !known && decoded.Timeline != 0 {
+			a.chosen[decoded.Timeline] = time.Unix(b.Timestamp.Start, 0).UTC()
+		}
+	}
+	a.segmentSize = segmentSizeOf(a.backups)
+	return a
+}
+
+// listArchive fills in the segments and the history files that a's spans depend on.
+func (j *Job) listArchive(ctx context.Context, a *walArchive) error {
+	archive := j.Tool.Archive(a.Database)
+	archived, err := archive.List(ctx, a.addSegment)
+	if err != nil {
+		return err
+	}
+	for _, all := range a.segments {
+		slices.Sort(all)
+	}
+	// Retention removes the WAL of old timelines, but not their entries in the owner record.
+	oldest := slices.MinFunc(a.backups, func(x, y BaseBackup) int { return cmp.Compare(x.Timeline, y.Timeline) })
+	maps.DeleteFunc(a.chosen, func(timeline uint32, _ time.Time) bool {
+		return timeline < oldest.Timeline || len(a.segments[timeline]) == 0 && !slices.Contains(archived, timeline)
+	})
+	slices.Sort(archived)
+	newest := slices.Max(append(slices.Collect(maps.Keys(a.chosen)), 0))
+	for _, timeline := range archived {
+		_, chosen := a.chosen[timeline]
+		if !chosen && (timeline < newest || len(a.segments[timeline]) == 0) {
+			continue
+		}
+		if a.Histories[timeline], err = archive.History(ctx, timeline); err != nil {
+			return err
+		}
+		// A recovery reads only the history file of its last timeline, so descendants stay usable.
+		if want := a.origins[timeline]; want != "" && want != originOf(wal.ParseBranches(a.Histories[timeline])) {
+			delete(a.chosen, timeline)
+			a.overwritten = timeline
+			continue
+		}
+		// The cluster may have been lost before it recorded its last promotion.
+		if !chosen && a.continues(timeline, newest) {
+			a.chosen[timeline], newest = time.Time{}, timeline
+		}
+	}
+	if err := j.dropForeignTimelines(ctx, a); err != nil {
+		return err
+	}
+	return j.readLastRecords(ctx, a)
+}
+
+// readLastRecords fills in a.lastRecords. A former primary can archive its last, incomplete segment
+// later, and only the contents tell whether that segment has WAL that the next timeline lacks.
+func (j *Job) readLastRecords(ctx context.Context, a *walArchive) error {
+	a.lastRecords = map[uint32]wal.LSN{}
+	for timeline := range a.chosen {
+		for _, b := range wal.ParseBranches(a.Histories[timeline]) {
+			_, chosen := a.chosen[b.Timeline]
+			_, read := a.lastRecords[b.Timeline]
+			if !chosen || read || a.number(b.End) != a.newest(b.Timeline) {
+				continue
+			}
+			summary, err := j.summarize(ctx, Span{walArchive: a, Line: a.lineage(b.Timeline)}, a.number(b.End))
+			if err = fsutil.Ignore(err, dbhooks.ErrDamagedBackup); err != nil { // findEnd reports damage
+				return err
+			}
+			a.lastRecords[b.Timeline] = summary.LastRecord
+		}
+	}
+	return nil
+}
+
+// maxSegmentsRead limits the search for the last commit of a span.
+const maxSegmentsRead = 64
+
+// findEnd reads a span's last segments for its last record and commit, and removes damaged ones.
+func (j *Job) findEnd(ctx context.Context, s *Span) error {
+	first := s.number(s.Backups[0].Start)
+	for n, read := s.last, 0; n >= first && s.LastCommit.IsZero() && read < maxSegmentsRead; n, read = n-1, read+1 {
+		summary, err := j.summarize(ctx, *s, n)
+		switch {
+		case errors.Is(err, dbhooks.ErrDamagedBackup):
+			s.last, s.LastRecord, s.Gap = n-1, 0, "WAL segment "+s.name(n)+" in the archive is damaged"
+		case err != nil:
+			return err
+		default:
+			s.LastRecord, s.LastCommit = cmp.Or(s.LastRecord, summary.LastRecord), summary.LastCommit
+		}
+	}
+	s.Backups = slices.DeleteFunc(s.Backups, func(b BaseBackup) bool {
+		return s.LastRecord == 0 || s.number(b.stop-1) > s.last
+	})
+	return nil
+}
+
+func (j *Job) summarize(ctx context.Context, s Span, segment uint64) (wal.SegmentSummary, error) {
+	dir, err := j.fetchSegment(ctx, s.walArchive, s.name(segment))
+	if err != nil {
+		return wal.SegmentSummary{}, err
+	}
+	defer os.RemoveAll(dir)
+	return wal.SummarizeSegment(dir, s.timelineOf(s.Line, segment), wal.LSN(segment*s.segmentSize))
+}
+
+// fetchSegment copies an archived segment into a new directory, which the caller removes.
+func (j *Job) fetchSegment(ctx context.Context, a *walArchive, name string) (dir string, err error) {
+	if dir, err = os.MkdirTemp(j.Tool.Dir, "wal"); err != nil {
+		return "", err
+	}
+	if err := j.Tool.Archive(a.Database).Fetch(ctx, name, filepath.Join(dir, name)); err != nil {
+		return "", errors.Join(err, os.RemoveAll(dir))
+	}
+	return dir, nil
+}

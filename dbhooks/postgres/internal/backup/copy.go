@@ -1,0 +1,191 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/repair"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// The suffixes of the spare directories that hold restored copies.
+const restoreSuffix, verifySuffix = ".restore", ".verify"
+
+// SavedAutoName holds a backup's postgresql.auto.conf while a scratch server runs without it.
+const SavedAutoName = conf.AutoName + ".original"
+
+// RestoredCopy is a backup that is being restored and recovered.
+type RestoredCopy struct {
+	*Job
+	Plan    RecoveryPlan
+	Base    pgbackrest.Backup
+	program string
+	dirs    datadir.Volumes
+}
+
+// NewCopy checks that this host can recover the plan's backup.
+func (j *Job) NewCopy(ctx context.Context, p RecoveryPlan) (c *RestoredCopy, err error) {
+	c = &RestoredCopy{Job: j, Plan: p}
+	major := p.Database.Major()
+	if err := cmp.Or(refuseRoot(), pgbackrest.CheckVersion(ctx, j.Repository.Repository, major)); err != nil {
+		return nil, err
+	}
+	if c.program, err = j.programFor(ctx, major); err != nil {
+		return nil, err
+	}
+	if c.Base, err = j.Tool.Describe(ctx, p.Base.Label); err != nil {
+		return nil, err
+	}
+	return c, j.checkTablespaces(ctx, p, c.Base)
+}
+
+// FinalVolumes returns where the copy belongs if it replaces the node's data.
+func (c *RestoredCopy) FinalVolumes() (datadir.Volumes, error) {
+	old, err := datadir.VolumesOf(c.data)
+	if err != nil {
+		return nil, err
+	}
+	here := old.WithoutTablespaces()
+	related := c.manager.data.SystemID(datadir.State{}) == c.Plan.Database.System()
+	for _, t := range c.Base.Tablespaces {
+		v := datadir.Volume{Link: filepath.Join(datadir.TablespaceLinks, t.OID.String())}
+		if v.Dir = old.DirOf(v.Link); v.Dir == "" || !related {
+			v.Dir = c.manager.data.TablespaceDir(t.Destination, c.Plan.Database.Version, old)
+		}
+		here = append(here, v)
+	}
+	return here, c.manager.data.UseVolumes(slices.Concat(old, here))
+}
+
+// removeCopies removes the spare directories with a suffix, after stopping any server that a killed
+// agent has left there.
+func (m *Manager) removeCopies(ctx context.Context, data, suffix string) (err error) {
+	for _, dir := range m.data.Spares(data, suffix) {
+		if !strings.HasSuffix(dir, suffix) { // an operator's own directory, such as main.restored
+			continue
+		}
+		if fsutil.HasAny(dir, "postmaster.pid") {
+			err = errors.Join(err, postmaster.StopOrKill(ctx, dir))
+		}
+		err = errors.Join(err, os.RemoveAll(dir))
+	}
+	for _, dir := range append(m.data.UsedVolumes(), data) {
+		_ = os.Remove(filepath.Join(dir, datadir.ScratchName)) // fails if it contains anything else
+	}
+	return err
+}
+
+// checkSpace fails early if the backup cannot fit. pgBackRest reports no size for each tablespace,
+// so it counts the free space of all their file systems together.
+func (c *RestoredCopy) checkSpace() error {
+	var free ferryman.Bytes
+	seen := map[uint64]bool{}
+	for _, v := range c.dirs {
+		device, _, known := datadir.FreeSpace(v.Dir)
+		if !known {
+			return nil
+		}
+		if d := datadir.DiskUsage(v.Dir); d != nil && v.Link != wal.DirName && !seen[device] {
+			free, seen[device] = free+max(0, d.Free-c.manager.data.Reserve(d.Size)), true
+		}
+	}
+	if need := c.Base.Info.Size + datadir.MinCloneWAL; need > free {
+		return fmt.Errorf("restoring backup %s needs %s in %s, but only %s can be used without risking "+
+			"a full disk; free some space (`ferryman set-aside` lists preserved data) or use another node",
+			c.Base.Label, need.Human(), c.dirs.Data(), free.Human())
+	}
+	return nil
+}
+
+// Download restores the backup's files into dirs, ready for recovery.
+func (c *RestoredCopy) Download(ctx context.Context, dirs datadir.Volumes) error {
+	c.dirs = dirs
+	tablespaces := map[string]string{}
+	for _, v := range dirs {
+		if err := cmp.Or(os.MkdirAll(v.Dir, 0o700), os.Chmod(v.Dir, 0o700)); err != nil {
+			return err
+		}
+		if v.OID() != "" {
+			tablespaces[v.OID()] = v.Dir
+		}
+	}
+	data := dirs.Data()
+	c.Tool.Server.Data, c.Tool.LockDir = data, c.Tool.Dir
+	if err := cmp.Or(c.checkSpace(), c.Tool.WriteConfig(), c.Tool.WriteScripts(pgbackrest.UnlimitedBacklog)); err != nil {
+		return err
+	}
+	c.fills(dirs)
+	c.begin("is restoring backup "+c.Base.Label, c.Base.Info.Size)
+	if err := c.Tool.Restore(ctx, c.Base.Label, tablespaces); err != nil {
+		return err
+	}
+	err := cmp.Or(repair.Relink(dirs), fsutil.RemoveFiles(data, control.StandbySignal, "tablespace_map"),
+		conf.EditAuto(data, append([]string{conf.RestoreSetting}, conf.RecoveryTargets...)),
+		fsutil.Ignore(os.Rename(filepath.Join(data, conf.AutoName), filepath.Join(data, SavedAutoName)), fs.ErrNotExist),
+		os.WriteFile(filepath.Join(data, control.RecoverySignal), nil, 0o600))
+	for _, b := range c.Plan.Line {
+		if text := c.Plan.Histories[b.Timeline]; text != "" && b.Timeline <= c.timeline() && err == nil {
+			err = fsutil.EnsureFile(wal.HistoryPath(data, b.Timeline), []byte(text))
+		}
+	}
+	return err
+}
+
+// timeline returns the timeline along which the copy recovers.
+func (c *RestoredCopy) timeline() uint32 { return c.Plan.timelineOf(c.Plan.Line, c.Plan.last) }
+
+// recoverySettings hide the archive's history files, so that the copy can follow no other timeline.
+func (c *RestoredCopy) recoverySettings() []conf.Setting {
+	timeline := "current"
+	if c.timeline() != c.Plan.Base.Timeline {
+		timeline = strconv.FormatUint(uint64(c.timeline()), 10)
+	}
+	all := []conf.Setting{c.Plan.target, conf.Set("recovery_target_timeline", timeline),
+		conf.Set(conf.RestoreSetting, "case %f in *.history) exit 1;; esac; exec "+pgbackrest.RestoreCommand(c.Tool.Dir))}
+	if c.Plan.Database.Major() >= 18 {
+		all = append(all, conf.Set("max_active_replication_origins", "100"))
+	}
+	return all
+}
+
+// replay starts a scratch server that recovers the copy.
+func (c *RestoredCopy) replay(settings ...conf.Setting) (*scratchServer, error) {
+	c.begin("is replaying WAL onto backup "+c.Base.Label, 0)
+	s, err := c.manager.startScratch(c.program, c.dirs.Data(), append(c.recoverySettings(), settings...))
+	if err == nil {
+		c.watch(s.Pid)
+	}
+	return s, err
+}
+
+// reached returns how far a server has recovered.
+func (c *RestoredCopy) reached(ctx context.Context, client *session.Client) (ferryman.RestorePoint, error) {
+	var replayed struct {
+		LSN    wal.LSN
+		Commit session.Instant
+	}
+	err := client.Query(ctx, `select json_build_object('lsn', pg_last_wal_replay_lsn(),
+		'commit', extract(epoch from pg_last_xact_replay_timestamp()))`, &replayed)
+	if err != nil {
+		return ferryman.RestorePoint{}, err
+	}
+	end := c.Plan.place(replayed.LSN - 1) // its timeline may end exactly there
+	end.Position++
+	return ferryman.RestorePoint{Backup: c.Base.Label, End: end, Time: replayed.Commit.Time}, nil
+}

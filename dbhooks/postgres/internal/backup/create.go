@@ -1,0 +1,349 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/archiving"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/internal/wait"
+)
+
+// BackupTraits implements dbhooks.BackupEngine.
+func (m *Manager) BackupTraits() ferryman.BackupTraits {
+	return ferryman.BackupTraits{Incremental: true, PointInTime: true}
+}
+
+// PrepareBackups implements dbhooks.BackupEngine.
+func (m *Manager) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) error {
+	return m.RunJob(ctx, job, func(ctx context.Context, j *Job) error { return j.prepare(ctx) })
+}
+
+func (j *Job) prepare(ctx context.Context) error {
+	m := j.manager
+	c, err := m.dialer.DialLocal(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	in, err := m.monitor.QueryInfo(ctx, c)
+	if err != nil {
+		return err
+	}
+	if st, err := m.data.LoadState(); err != nil || in.Replica || !st.Primary || st.Fenced {
+		return cmp.Or(err, errors.New("this node is no longer the primary"))
+	}
+	var archiver archiving.Progress
+	if err := c.Query(ctx, archiving.ProgressQuery, &archiver); err != nil {
+		return err
+	}
+	if err := errors.Join(archiver.Check(), pgbackrest.CheckVersion(ctx, j.Repository.Repository, in.Major())); err != nil {
+		return err
+	}
+	j.begin("is preparing the backup repository", 0)
+	if err := j.useDataDirectory(archiver.Data); err != nil {
+		return err
+	}
+	database, err := j.claimStanza(ctx, in)
+	if err != nil {
+		return err
+	}
+	parameters, err := m.data.Parameters()
+	if err == nil {
+		err = m.settings.WriteArchiveScripts(j.Repository, j.data, parameters)
+	}
+	if err == nil {
+		err = j.pushHistories(ctx, database, in.Timeline)
+	}
+	if err != nil {
+		return err
+	}
+	return j.flushArchive(ctx, c, in)
+}
+
+// useDataDirectory makes pgBackRest use the server's spelling of the path, which it insists on.
+func (j *Job) useDataDirectory(path string) error {
+	j.Tool.Server.Data = path
+	return j.Tool.WriteConfig()
+}
+
+// claimStanza creates, takes over or upgrades the stanza, and records the primary's timeline.
+func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Database, error) {
+	var none pgbackrest.Database
+	o, err := j.manager.ReadOwner(ctx, j.Repository)
+	if err == nil && !j.TakeOver {
+		err = o.check(j.Repository)
+	}
+	if err != nil {
+		return none, err
+	}
+	stanza, err := j.Tool.Info(ctx)
+	if err != nil {
+		return none, err
+	}
+	current := CurrentDatabase(stanza)
+	switch {
+	case current.System() == in.System:
+	case o.check(j.Repository) != nil: // only the archive of this very database is taken over
+		err = o.check(j.Repository)
+	case current == none:
+		err = j.Tool.CreateStanza(ctx)
+	case o.Cluster != "" && current.Major() < in.Major():
+		err = j.Tool.UpgradeStanza(ctx)
+	default:
+		return none, fmt.Errorf("%w: repository %s holds another database (PostgreSQL %s, system identifier %s); "+
+			"give this cluster another location or name", ferryman.ErrInvalid, j.Repository.Repository,
+			current.Version, current.System())
+	}
+	if err == nil && current.System() != in.System {
+		stanza, err = j.Tool.Info(ctx)
+	}
+	if err != nil {
+		return none, err
+	}
+	promoted, _ := fsutil.ModTime(wal.HistoryPath(j.data, in.Timeline)) // zero on the first timeline
+	timeline := OwnedTimeline{in.System, in.Timeline, promoted.UTC(), originOf(wal.ReadBranches(j.data, in.Timeline))}
+	return CurrentDatabase(stanza), j.manager.claim(ctx, j.Repository, o, timeline)
+}
+
+// CurrentDatabase returns the database that archives to the stanza, or the zero value.
+func CurrentDatabase(s pgbackrest.Stanza) (current pgbackrest.Database) {
+	for _, d := range s.Databases {
+		if d.ID > current.ID {
+			current = d
+		}
+	}
+	return current
+}
+
+// pushHistories archives the history files from before archiving began, and those that were
+// discarded. It includes the placeholders, because a restore without Ferryman looks for the latest
+// timeline only as far as the numbers are consecutive. It also replaces the current timeline's file
+// if a copy has overwritten it.
+func (j *Job) pushHistories(ctx context.Context, d pgbackrest.Database, current uint32) error {
+	archived, err := j.Tool.Archive(d).Histories(ctx)
+	if i := slices.Index(archived, current); i >= 0 && err == nil {
+		var text string
+		text, err = j.Tool.Archive(d).History(ctx, current)
+		if errors.Is(err, dbhooks.ErrDamagedBackup) ||
+			originOf(wal.ParseBranches(text)) != originOf(wal.ReadBranches(j.data, current)) {
+			archived, err = slices.Delete(archived, i, i+1), nil
+		}
+	}
+	for _, n := range wal.HistoryFiles(j.data) {
+		if err == nil && n <= current && !slices.Contains(archived, n) {
+			err = j.Tool.Push(ctx, wal.HistoryPath(j.data, n))
+		}
+	}
+	return err
+}
+
+// markPresent commits an empty transaction and ends the WAL segment. Recovery to a time needs a
+// later commit to stop at, which an idle database would lack.
+const markPresent = `set synchronous_commit = local; select pg_current_xact_id()`
+
+// flushArchive waits until everything that was committed so far is in the repository.
+func (j *Job) flushArchive(ctx context.Context, c *session.Client, in session.Info) error {
+	j.awaitInheritedSegments(ctx, in)
+	var first archiving.Progress
+	var end wal.LSN
+	err := cmp.Or(pgbackrest.ForgetFailure(j.manager.settings.ArchiveDir()), c.Query(ctx, markPresent, nil),
+		c.Query(ctx, archiving.ProgressQuery, &first), c.Query(ctx, "select to_json(pg_switch_wal())", &end))
+	if err != nil {
+		return err
+	}
+	dropped, last := pgbackrest.LastDrop(j.manager.settings.ArchiveDir()), first
+	for pause := 10 * time.Millisecond; ; pause = min(pause+pause/4, time.Second) {
+		if p, _ := postmaster.Find(j.data); p != nil { // after a failure, the archiver sleeps for a minute
+			p.SignalChildren("archiver", syscall.SIGUSR1)
+		}
+		var now archiving.Progress
+		if err := c.Query(ctx, archiving.ProgressQuery, &now); err != nil {
+			return err
+		}
+		if now.Archived != last.Archived {
+			last = now
+		}
+		// The first failure may be that of an attempt from before the repository was prepared.
+		switch lost := pgbackrest.LastDrop(j.manager.settings.ArchiveDir()).After(dropped); {
+		case now.Boundary() >= end && (!lost || pgbackrest.LastFailure(j.manager.settings.ArchiveDir()) == ""):
+			return nil
+		case now.Failures > last.Failures+1, now.Boundary() >= end:
+			return errors.New("WAL cannot be archived: " + cmp.Or(j.manager.archive.DescribeFailure(now, j.data),
+				"see the server log"))
+		}
+		j.Report(ferryman.Work{What: "is archiving WAL",
+			Done: ferryman.Bytes(uint64(now.Archived-first.Archived) * now.Segment)})
+		if wait.Sleep(ctx, pause); ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// awaitInheritedSegments gives Tend time to queue the former primary's WAL. Segments that it queues
+// later are archived too, but look like a gap until then.
+func (j *Job) awaitInheritedSegments(ctx context.Context, in session.Info) {
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	defer cancel()
+	for ; ctx.Err() == nil; wait.Sleep(ctx, 100*time.Millisecond) {
+		mark := fsutil.LoadRecord[archiving.Mark](j.manager.cfg.Dir, archiving.MarkName)
+		if mark.System != in.System || mark.Timeline >= in.Timeline {
+			return
+		}
+	}
+}
+
+// CreateBackup implements dbhooks.BackupEngine.
+func (m *Manager) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (id string, err error) {
+	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) (err error) {
+		id, err = j.create(ctx)
+		return err
+	})
+	return id, err
+}
+
+func (j *Job) create(ctx context.Context) (string, error) {
+	if err := j.manager.requireOwnership(ctx, j.Repository); err != nil {
+		return "", err
+	}
+	local, err := j.manager.describeSource(ctx, "")
+	if err == nil {
+		err = pgbackrest.CheckVersion(ctx, j.Repository.Repository, local.Major)
+	}
+	if err == nil {
+		err = j.useDataDirectory(local.Data)
+	}
+	if err != nil {
+		return "", err
+	}
+	var primary *pgbackrest.Primary
+	if local.Standby {
+		if j.Primary == "" || j.Dial == nil {
+			return "", errors.New("this standby cannot take the backup, because it has no connection to " +
+				"the primary's agent")
+		}
+		remote, err := j.manager.describeSource(ctx, j.Primary)
+		if err != nil {
+			return "", fmt.Errorf("cannot query the primary: %w", err)
+		}
+		primary = &pgbackrest.Primary{Data: remote.Data, Dial: func(ctx context.Context) (io.ReadWriteCloser, error) {
+			return j.Dial(ctx, j.Primary)
+		}}
+	}
+	if j.Full {
+		j.begin("is taking a full backup", local.Size)
+	} else {
+		j.begin("is taking an incremental backup", 0)
+	}
+	return j.Tool.Backup(ctx, j.Full, primary)
+}
+
+// backupSource describes a server that takes part in a backup.
+type backupSource struct {
+	Standby bool
+	Major   int
+	Data    string
+	Size    ferryman.Bytes
+}
+
+// describeSource queries the server at addr, or the local one if addr is empty. It runs a
+// checkpoint on a primary, as the backup is about to. Until the first one after a promotion,
+// pg_control has the previous timeline, and pgBackRest refuses to start.
+func (m *Manager) describeSource(ctx context.Context, addr string) (s backupSource, err error) {
+	var c *session.Client
+	size := "0"
+	if addr == "" {
+		c, err = m.dialer.DialLocal(ctx)
+		size = "(select sum(pg_tablespace_size(oid)) from pg_tablespace)"
+	} else {
+		c, err = m.dialer.Dial(ctx, addr)
+	}
+	if err != nil {
+		return s, err
+	}
+	defer c.Close()
+	err = c.Query(ctx, `select json_build_object('standby', pg_is_in_recovery(),
+		'major', current_setting('server_version_num')::int / 10000,
+		'data', current_setting('data_directory'), 'size', `+size+`)`, &s)
+	if err == nil && !s.Standby {
+		err = c.Query(ctx, "checkpoint", nil)
+	}
+	return s, err
+}
+
+// ServeBackup implements dbhooks.BackupServer. It runs the primary's part of a standby's backup.
+func (m *Manager) ServeBackup(ctx context.Context, job dbhooks.BackupJob, stream io.ReadWriter) error {
+	return m.RunJob(ctx, job, func(ctx context.Context, j *Job) error {
+		return j.Tool.Serve(ctx, stream)
+	})
+}
+
+// ExpireBackups implements dbhooks.BackupEngine.
+func (m *Manager) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) error {
+	return m.RunJob(ctx, job, func(ctx context.Context, j *Job) error { return j.expire(ctx) })
+}
+
+func (j *Job) expire(ctx context.Context) error {
+	if err := j.manager.requireOwnership(ctx, j.Repository); err != nil {
+		return err
+	}
+	stanza, err := j.Tool.Info(ctx)
+	if err != nil {
+		return err
+	}
+	fulls := slices.DeleteFunc(stanza.Backups, func(b pgbackrest.Backup) bool { return b.Type != "full" })
+	kept := slices.IndexFunc(fulls, func(b pgbackrest.Backup) bool { return b.Label == j.Backup.ID })
+	if kept < 0 {
+		return fmt.Errorf("full backup %s should be retained, but is missing from the repository", j.Backup.ID)
+	}
+	for i, b := range fulls[:kept] {
+		if !slices.ContainsFunc(j.Expired, func(expired ferryman.Backup) bool { return expired.ID == b.Label }) {
+			break // WAL expires by the number of backups, so only the oldest one can go
+		}
+		j.begin("is removing backup "+b.Label, 0)
+		if err := j.Tool.Expire(ctx, b.Label, len(fulls)-i-1); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// programFor returns the postgres binary for a backup of the given major version.
+func (j *Job) programFor(ctx context.Context, major int) (string, error) {
+	own, _ := j.manager.programs.Tool("postgres") // there may be none for another version
+	if j.Home != "" {
+		own, _ = j.manager.programs.FindServer(j.Home)
+	}
+	for _, program := range []string{own, subprocess.FindInstalled("/usr", strconv.Itoa(major))} {
+		banner, _ := subprocess.Run(ctx, program, nil, "--version")
+		if m := subprocess.ProgramMajor.FindStringSubmatch(banner); m != nil && m[1] == strconv.Itoa(major) {
+			return program, nil
+		}
+	}
+	return "", cmp.Or(ctx.Err(), fmt.Errorf("the backup is of PostgreSQL %d, which is not installed on this host", major))
+}
+
+var errRoot = fmt.Errorf("%w: PostgreSQL cannot run as root; run this command as the database's user",
+	ferryman.ErrInvalid)
+
+func refuseRoot() error {
+	if os.Geteuid() == 0 {
+		return errRoot
+	}
+	return nil
+}

@@ -1,0 +1,2 @@
+// Package backup takes, lists, verifies and restores backups with pgBackRest.
+package backup

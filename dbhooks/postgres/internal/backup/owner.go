@@ -1,0 +1,145 @@
+package backup
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/internal/backupstore"
+)
+
+// Owner is the record in a repository that names the only cluster that may write to a stanza.
+// pgBackRest cannot tell a cluster from its copies, because they share the system identifier.
+type Owner struct {
+	Cluster string `json:"cluster"`
+	// Timelines are those on which the cluster and its predecessors had a primary, oldest first.
+	Timelines []OwnedTimeline `json:"timelines,omitempty"`
+}
+
+// OwnedTimeline is a timeline on which the repository's owner had a primary.
+type OwnedTimeline struct {
+	System   string    `json:"system"`
+	Timeline uint32    `json:"timeline"`
+	Since    time.Time `json:"since,omitzero"` // the promotion
+	// Origin is the parent timeline and the LSN of the promotion. Any copy that is promoted to the
+	// same number overwrites the history file in the archive.
+	Origin string `json:"origin,omitempty"`
+}
+
+// originOf returns the last entry of a history file, or "".
+func originOf(ancestors []wal.Branch) string {
+	if len(ancestors) == 0 {
+		return ""
+	}
+	parent := ancestors[len(ancestors)-1]
+	return fmt.Sprintf("%d %s", parent.Timeline, parent.End)
+}
+
+// storeOpener returns a repository's storage and a function that closes it.
+type storeOpener = func(dbhooks.Repository) (backupstore.Store, func(), error)
+
+// UseStores gives the engine access to the owner record, for which pgBackRest has no supported
+// command. It must be called before any method of dbhooks.BackupEngine. The caller supplies the
+// access so that this package does not link an S3 client.
+func (m *Manager) UseStores(open storeOpener) { m.openStore = open }
+
+func (m *Manager) withStore(r dbhooks.Repository, f func(backupstore.Store) error) error {
+	if m.openStore == nil {
+		return fmt.Errorf("backups are %w when this engine is embedded in a program other than ferryman",
+			ferryman.ErrUnsupported)
+	}
+	store, closeStore, err := m.openStore(r)
+	if err != nil {
+		return err
+	}
+	defer closeStore()
+	return f(store)
+}
+
+// ReadOwner returns the owner record, or the zero value if there is none.
+func (m *Manager) ReadOwner(ctx context.Context, r dbhooks.Repository) (o Owner, err error) {
+	const maxSize = 16 << 20
+	name := pgbackrest.OwnerPath(r.Name)
+	err = m.withStore(r, func(store backupstore.Store) error {
+		body, err := store.Get(ctx, name)
+		if err != nil {
+			return fsutil.Ignore(err, fs.ErrNotExist)
+		}
+		defer body.Close()
+		text, err := io.ReadAll(io.LimitReader(body, maxSize))
+		if err == nil && (json.Unmarshal(text, &o) != nil || o.Cluster == "") {
+			err = fmt.Errorf("%s is damaged; delete it, and the cluster will write a new one", name)
+		}
+		return err
+	})
+	if err != nil {
+		return Owner{}, fmt.Errorf("cannot read repository %s: %w", r.Repository, err)
+	}
+	return o, nil
+}
+
+// check fails if another cluster owns the stanza.
+func (o Owner) check(r dbhooks.Repository) error {
+	if o.Cluster == "" || o.Cluster == r.Cluster {
+		return nil
+	}
+	return fmt.Errorf("%w: repository %s belongs to cluster %s; if that cluster was promoted or "+
+		"restored to replace this one, both may be accepting writes, so stop this cluster's clients and set "+
+		"standby.demote; otherwise give this cluster another repository name, or recreate it with "+
+		"backups.bootstrap to restore the other's data; delete %s only if the other cluster no longer exists",
+		ferryman.ErrInvalid, r.Repository, o.Cluster, pgbackrest.OwnerPath(r.Name))
+}
+
+// requireOwnership fails unless this cluster owns the stanza.
+func (m *Manager) requireOwnership(ctx context.Context, r dbhooks.Repository) error {
+	o, err := m.ReadOwner(ctx, r)
+	if err == nil && o.Cluster == "" {
+		err = fmt.Errorf("backup repository %s has no record of the cluster that owns it; check "+
+			"that every node sees the same storage", r.Repository)
+	}
+	return errors.Join(err, o.check(r))
+}
+
+// claim makes this cluster the owner in place of o, and adds the given timelines.
+func (m *Manager) claim(ctx context.Context, r dbhooks.Repository, o Owner, add ...OwnedTimeline) error {
+	next := Owner{r.Cluster, slices.Clone(o.Timelines)}
+	for _, t := range add {
+		i := slices.IndexFunc(o.Timelines, func(known OwnedTimeline) bool {
+			return known.System == t.System && known.Timeline == t.Timeline
+		})
+		if i < 0 {
+			next.Timelines = append(next.Timelines, t)
+		} else if t.Origin != "" && t.Origin != o.Timelines[i].Origin { // as after a manual restore
+			next.Timelines[i] = t
+		}
+	}
+	if next.Cluster == o.Cluster && slices.Equal(next.Timelines, o.Timelines) {
+		return nil
+	}
+	text, err := json.MarshalIndent(next, "", "  ")
+	if err != nil {
+		return err
+	}
+	text = append(text, '\n')
+	err = m.withStore(r, func(store backupstore.Store) error {
+		if o.Cluster == "" { // of two clusters that start at once, only one succeeds
+			return store.Create(ctx, pgbackrest.OwnerPath(r.Name), text)
+		}
+		return store.Put(ctx, pgbackrest.OwnerPath(r.Name), bytes.NewReader(text), int64(len(text)))
+	})
+	if err != nil {
+		return fmt.Errorf("cannot record this cluster as the owner of backup repository %s: %w", r.Repository, err)
+	}
+	return nil
+}

@@ -1,0 +1,195 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// RecoveryPlan says which backup to restore and where its recovery ends. It always has a target,
+// because only then does PostgreSQL refuse to finish when WAL is missing.
+type RecoveryPlan struct {
+	Span
+	Base   BaseBackup
+	target conf.Setting
+	// next is the first backup of the span that began after the target, or "".
+	next string
+}
+
+const targetTimeFormat = "2006-01-02 15:04:05.999999-07"
+
+// plan chooses the backup for a target. The newest backup before the target can be on a timeline
+// that a restore has abandoned, so the caller's choice is not used.
+func (c Catalog) plan(t ferryman.RestoreTarget, reach ferryman.Place) (RecoveryPlan, error) {
+	listed := ferryman.Catalog{Backups: c.backups, Ranges: c.ranges()}
+	if _, err := listed.Base(t, true); err != nil {
+		return RecoveryPlan{}, err
+	}
+	if t.Backup != "" {
+		p, err := c.planFrom(t.Backup)
+		p.target = conf.Set("recovery_target", "immediate")
+		p.next = p.firstAfter(func(b BaseBackup) bool { return b.Start >= p.Base.stop })
+		return p, err
+	}
+	if t.Time.IsZero() && t.Position == 0 {
+		return c.planLatest(reach)
+	}
+	for _, s := range slices.Backward(c.Spans) {
+		from, to, ok := s.period()
+		switch at := wal.LSN(t.Position); {
+		case !ok:
+		case at != 0 && at >= s.start() && at <= s.LastRecord:
+			return s.planLSN(at), nil
+		case at == 0 && !t.Time.Before(from) && !t.Time.After(to):
+			return s.planTime(t.Time), nil
+		}
+	}
+	return RecoveryPlan{}, fmt.Errorf("%w: %s is outside the ranges that can be restored; see `ferryman backups list`",
+		ferryman.ErrInvalid, t)
+}
+
+// planLatest refuses to stop at a gap, which would lose later changes unnoticed.
+func (c Catalog) planLatest(reach ferryman.Place) (RecoveryPlan, error) {
+	if !c.Current || c.Spans[len(c.Spans)-1].Gap != "" {
+		return RecoveryPlan{}, fmt.Errorf("%w: cannot restore to the latest point: %s; choose a time or "+
+			"a backup from `ferryman backups list`", ferryman.ErrInvalid, c.gap())
+	}
+	s := c.Spans[len(c.Spans)-1]
+	return s.PlanEnd(s.Backups[len(s.Backups)-1]), s.reaches(reach)
+}
+
+// planFrom plans the recovery of one backup for as far as the archive allows.
+func (c Catalog) planFrom(label string) (RecoveryPlan, error) {
+	for _, s := range slices.Backward(c.Spans) {
+		if i := slices.IndexFunc(s.Backups, func(b BaseBackup) bool { return b.Label == label }); i >= 0 {
+			return s.PlanEnd(s.Backups[i]), nil
+		}
+	}
+	return RecoveryPlan{}, fmt.Errorf("%w: the WAL archive lacks WAL that backup %s needs", dbhooks.ErrDamagedBackup, label)
+}
+
+func (s Span) reaches(at ferryman.Place) error {
+	if at.Position <= uint64(s.End()) {
+		return nil
+	}
+	return fmt.Errorf("%w: the archived WAL ends at LSN %s, before the recovery target %s",
+		dbhooks.ErrDamagedBackup, s.End(), at)
+}
+
+// PlanEnd plans the recovery of base up to the span's last record.
+func (s Span) PlanEnd(base BaseBackup) RecoveryPlan {
+	return RecoveryPlan{Span: s, Base: base, target: conf.Set("recovery_target_lsn", s.LastRecord.String())}
+}
+
+func (s Span) planLSN(at wal.LSN) RecoveryPlan {
+	return RecoveryPlan{Span: s, target: conf.Set("recovery_target_lsn", at.String()),
+		Base: s.lastBefore(func(b BaseBackup) bool { return b.stop <= at }),
+		next: s.firstAfter(func(b BaseBackup) bool { return b.Start > at })}
+}
+
+func (s Span) planTime(t time.Time) RecoveryPlan {
+	if !s.LastCommit.IsZero() && !t.Before(s.LastCommit) { // no later commit could stop the recovery
+		return s.PlanEnd(s.Backups[len(s.Backups)-1])
+	}
+	return RecoveryPlan{Span: s, target: conf.Set("recovery_target_time", t.UTC().Format(targetTimeFormat)),
+		Base: s.lastBefore(func(b BaseBackup) bool { return !b.ended.Add(time.Second).After(t) }),
+		next: s.firstAfter(func(b BaseBackup) bool { return b.Timestamp.Start > t.Unix() })}
+}
+
+// lastBefore returns the last backup that matches, or else the first one.
+func (s Span) lastBefore(matches func(BaseBackup) bool) BaseBackup {
+	for _, b := range slices.Backward(s.Backups) {
+		if matches(b) {
+			return b
+		}
+	}
+	return s.Backups[0]
+}
+
+// firstAfter returns the label of the first backup that matches, or "".
+func (s Span) firstAfter(matches func(BaseBackup) bool) string {
+	if i := slices.IndexFunc(s.Backups, matches); i >= 0 {
+		return s.Backups[i].Label
+	}
+	return ""
+}
+
+// liveTablespaces returns the locations of the cluster's tablespaces by OID, if its database is the
+// given system. The primary may have one that this node has not replayed yet.
+func (j *Job) liveTablespaces(ctx context.Context, system string) map[string]string {
+	all := map[string]string{}
+	if c, err := control.Read(j.data); err != nil || c.System != system {
+		return all
+	}
+	here, _ := datadir.VolumesOf(j.data) // PlaceCopy reports an error
+	for _, v := range here {
+		if v.OID() != "" {
+			all[v.OID()] = v.Dir
+		}
+	}
+	if j.Primary == "" {
+		return all
+	}
+	ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
+	defer cancel()
+	if c, err := j.manager.dialer.Dial(ctx, j.Primary); err == nil { // a restore must work without it
+		defer c.Close()
+		_ = c.Query(ctx, `select coalesce(json_object_agg(oid, pg_tablespace_location(oid)), '{}')
+			from pg_tablespace where pg_tablespace_location(oid) like '/%'`, &all)
+	}
+	return all
+}
+
+// missingFrom returns the locations of the tablespaces that a backup does not contain.
+func missingFrom(b pgbackrest.Backup, tablespaces map[string]string) []string {
+	rest := maps.Clone(tablespaces)
+	for _, t := range b.Tablespaces {
+		delete(rest, t.OID.String())
+	}
+	return slices.Sorted(maps.Values(rest))
+}
+
+// describeNewTablespace returns a gap if a tablespace is newer than the backup, or "".
+func (j *Job) describeNewTablespace(ctx context.Context, label, system string) (string, error) {
+	live := j.liveTablespaces(ctx, system)
+	if len(live) == 0 {
+		return "", nil
+	}
+	b, err := j.Tool.Describe(ctx, label)
+	if added := missingFrom(b, live); err == nil && len(added) > 0 {
+		return fmt.Sprintf("the tablespace in %s was created after backup %s", added[0], label), nil
+	}
+	return "", err
+}
+
+// checkTablespaces fails if the recovery might replay the creation of a tablespace that is in use.
+// PostgreSQL would link the copy to the original location, and overwrite the live files there.
+func (j *Job) checkTablespaces(ctx context.Context, p RecoveryPlan, base pgbackrest.Backup) error {
+	live := j.liveTablespaces(ctx, p.Database.System())
+	added := missingFrom(base, live)
+	if len(added) > 0 && p.next != "" {
+		next, err := j.Tool.Describe(ctx, p.next)
+		if err != nil {
+			return err
+		}
+		later := missingFrom(next, live)
+		added = slices.DeleteFunc(added, func(dir string) bool { return slices.Contains(later, dir) })
+	}
+	if len(added) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: the tablespace in %s was created after backup %s, and replaying the "+
+		"tablespace's creation on this host would overwrite its live files; choose a target after the "+
+		"next backup, or restore into a new cluster on other hosts", ferryman.ErrInvalid, added[0], base.Label)
+}

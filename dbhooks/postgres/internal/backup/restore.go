@@ -1,0 +1,461 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/archiving"
+	"ferryman/dbhooks/postgres/internal/binaries"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/internal/atomicfile"
+)
+
+// A restore ends its recovery in a scratch server, before the cluster stops serving. What remains
+// for ActivateRestore is to rename directories.
+
+// restoreRecordName is the file in Config.Dir that describes a complete copy.
+const restoreRecordName = "ferryman-restore.json"
+
+type restoreRecord struct {
+	ID     uint64                 `json:"id"`
+	Target ferryman.RestoreTarget `json:"target,omitzero"`
+	// Epoch is the cluster's epoch when the copy was made, and Timeline the one that the copy
+	// began.
+	Epoch    uint64 `json:"epoch"`
+	Timeline uint32 `json:"timeline"`
+	System   string `json:"system"`
+	// Volumes are the copy's final directories, each a link and a path.
+	Volumes [][2]string `json:"volumes"`
+	// Aside is the suffix for the old data, once activation has begun. Preserved is their path.
+	Aside     string `json:"aside,omitempty"`
+	Preserved string `json:"preserved,omitempty"`
+	Vacated   bool   `json:"vacated,omitempty"`
+	Active    bool   `json:"active,omitempty"`
+}
+
+// spareTimelines is how many timeline numbers a copy leaves for the failovers that the cluster may
+// have while the copy is being made. The archive cannot hold two timelines with one number.
+const spareTimelines = 8
+
+// RestoreBackup implements dbhooks.BackupEngine.
+func (m *Manager) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
+	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) (err error) {
+		if j.Dir != "" {
+			point, err = j.restoreInto(ctx)
+		} else {
+			point, err = j.restoreBeside(ctx)
+		}
+		return err
+	})
+	return point, err
+}
+
+func (j *Job) planCopy(ctx context.Context) (*RestoredCopy, error) {
+	listed, err := j.ReadCatalog(ctx)
+	if err != nil {
+		return nil, err
+	}
+	plan, err := listed.plan(j.Target, j.Reach)
+	if err != nil {
+		return nil, err
+	}
+	return j.NewCopy(ctx, plan)
+}
+
+func (j *Job) restoreBeside(ctx context.Context) (point ferryman.RestorePoint, err error) {
+	m := j.manager
+	if err := m.DiscardRestore(ctx, j.BackupJob); err != nil {
+		return point, err
+	}
+	c, err := j.planCopy(ctx)
+	if err != nil {
+		return point, err
+	}
+	if major := m.data.Major(); major != "" && major != c.Plan.Database.Version {
+		return point, fmt.Errorf("%w: backup %s is of PostgreSQL %s, but this node runs version %s; restore it "+
+			"with --into, or into a new cluster of that version", ferryman.ErrInvalid, c.Base.Label,
+			c.Plan.Database.Version, major)
+	}
+	here, err := c.FinalVolumes()
+	if err != nil {
+		return point, err
+	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(fmt.Errorf("backup %s: %w", c.Base.Label, err),
+				m.removeCopies(context.WithoutCancel(ctx), j.data, restoreSuffix))
+		}
+	}()
+	if err := c.Download(ctx, here.Spare(restoreSuffix)); err != nil {
+		return point, err
+	}
+	taken, err := c.takenTimeline(ctx)
+	if err != nil {
+		return point, err
+	}
+	// With archive_mode on and no command, the new timeline's WAL waits for the cluster's archiver.
+	if point, err = c.finishRecovery(ctx, taken, conf.Set("archive_mode", "on")); err != nil {
+		return point, err
+	}
+	c.dirs.InheritGroup(here.Data())
+	record := restoreRecord{ID: j.Restore, Target: j.Target, Epoch: j.Epoch, Timeline: taken + 1,
+		System: c.Plan.Database.System()}
+	for _, v := range here {
+		if v.Link == "" || fsutil.Exists(filepath.Join(c.dirs.Data(), v.Link)) { // recovery may drop a tablespace
+			record.Volumes = append(record.Volumes, [2]string{v.Link, v.Dir})
+		}
+	}
+	return point, fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, record)
+}
+
+// takenTimeline returns the highest timeline number that the copy must not use.
+func (c *RestoredCopy) takenTimeline(ctx context.Context) (uint32, error) {
+	archived, err := c.Tool.Archive(c.Plan.Database).Histories(ctx)
+	taken := slices.Max(append(archived, c.timeline()))
+	if c.Epoch > 0 {
+		taken = slices.Max(append(wal.HistoryFiles(c.data), taken, c.manager.data.ClusterTimeline(c.data))) + spareTimelines
+	}
+	return taken, err
+}
+
+// finishRecovery recovers the copy to its target, begins the timeline after taken, and shuts the
+// server down. PostgreSQL fails instead of promoting if it does not reach the target.
+func (c *RestoredCopy) finishRecovery(
+	ctx context.Context, taken uint32, settings ...conf.Setting,
+) (ferryman.RestorePoint, error) {
+	var none ferryman.RestorePoint
+	kept, err := c.keptSettings(ctx)
+	if err = cmp.Or(err, wal.ReserveTimelines(c.dirs.Data(), taken)); err != nil {
+		return none, err
+	}
+	// Without hot standby, replay does not depend on limits such as max_connections.
+	s, err := c.replay(slices.Concat(kept, settings,
+		[]conf.Setting{conf.Set("hot_standby", "off"), conf.Set("recovery_target_action", "promote")})...)
+	if err != nil {
+		return none, err
+	}
+	defer s.stop()
+	session, err := s.session(ctx)
+	if err != nil {
+		return none, err
+	}
+	defer session.Close()
+	point, err := c.reached(ctx, session)
+	if err == nil && c.Dir == "" {
+		err = c.admitAgent(ctx, s, session)
+	}
+	if isClone := c.Dir != "" || c.Epoch == 0 && !c.TakeOver; err == nil && isClone {
+		err = c.detachSubscriptions(ctx, session)
+	}
+	if err == nil {
+		err = s.shutDown(ctx)
+	}
+	return point, err
+}
+
+// detachSubscriptions keeps a copy from using the publishers' slots, which belong to its source: an
+// enabled subscription would consume them, and DROP SUBSCRIPTION would drop them. It updates the
+// shared catalog, because ALTER SUBSCRIPTION needs a session in each database.
+func (c *RestoredCopy) detachSubscriptions(ctx context.Context, client *session.Client) error {
+	var detached []string
+	err := client.Query(ctx, `with changed as (
+		update pg_subscription set subenabled = false, subslotname = null
+		where subslotname is not null returning subname)
+	select coalesce(json_agg(subname order by subname), '[]') from changed`, &detached)
+	if err != nil {
+		return fmt.Errorf("cannot disable the subscriptions of the restored database: %w", err)
+	}
+	if len(detached) > 0 {
+		c.Notef("disabled the subscriptions of the copy (%s), because the source cluster uses their "+
+			"replication slots; to resume one, set its slot_name and enable it with ALTER SUBSCRIPTION",
+			strings.Join(detached, ", "))
+	}
+	return nil
+}
+
+// keptSettings returns the settings that the scratch server records in pg_control and the WAL. They
+// are those of this node's next start, which would otherwise have to raise its own.
+func (c *RestoredCopy) keptSettings(ctx context.Context) ([]conf.Setting, error) {
+	values, tracks, err := binaries.RecordedSettings(ctx, c.program, c.dirs.Data())
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err)
+	}
+	// Invalid parameters are reported when the node is configured.
+	if next, _ := c.manager.settings.NextLimits(ctx, c.Home, c.Parameters); next != nil {
+		prepared := slices.Index(conf.Limits, "max_prepared_transactions") // replay needs these
+		next[prepared] = max(next[prepared], values[prepared])
+		values = next
+	}
+	const name = "track_commit_timestamp" // turning it off deletes the recorded times
+	own, _ := c.manager.settings.EffectiveValue(ctx, c.Home, c.Parameters, name)
+	return append(limitSettings(values), conf.Set(name, fmt.Sprint(tracks || own == "on"))), nil
+}
+
+// admitAgent gives the agent's role its current password, which may be newer than the target.
+func (c *RestoredCopy) admitAgent(ctx context.Context, s *scratchServer, client *session.Client) error {
+	role := c.manager.dialer.User()
+	if s.role != role {
+		if err := client.Query(ctx, "create role "+session.Identifier(role), nil); err != nil &&
+			!session.HasCode(err, session.DuplicateObject) {
+			return fmt.Errorf("cannot create role %s in the restored database: %w", role, err)
+		}
+	}
+	// The restored role or database may log statements, and errors quote the server's log.
+	if err := client.Query(ctx, "set log_min_messages = fatal", nil); err != nil {
+		return err
+	}
+	alter := "alter role " + session.Identifier(role) + " superuser login replication"
+	if password := c.manager.cfg.CurrentPassword(); password != "" {
+		alter += " valid until 'infinity' password " + session.Literal(password)
+	}
+	if err := client.Query(ctx, alter, nil); err != nil {
+		return fmt.Errorf("cannot update role %s in the restored database: %w", role, err)
+	}
+	return nil
+}
+
+// DiscardRestore implements dbhooks.BackupEngine.
+func (m *Manager) DiscardRestore(ctx context.Context, _ dbhooks.BackupJob) error {
+	data, err := m.data.Path()
+	if err != nil {
+		return err
+	}
+	// The record goes first, so that a partly removed copy is never activated.
+	if err := fsutil.RemoveFiles(m.cfg.Dir, restoreRecordName); err != nil {
+		return err
+	}
+	return errors.Join(m.removeCopies(ctx, data, restoreSuffix), m.removeCopies(ctx, data, verifySuffix))
+}
+
+// ActivateRestore implements dbhooks.BackupEngine.
+func (m *Manager) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
+	data, err := m.data.Path()
+	if err != nil {
+		return "", err
+	}
+	r := fsutil.LoadRecord[restoreRecord](m.cfg.Dir, restoreRecordName)
+	if r.ID != job.Restore || len(r.Volumes) == 0 {
+		return "", fmt.Errorf("%w: the data directory that was restored from the backup is not on this node",
+			ferryman.ErrInvalid)
+	}
+	if !r.Active {
+		if r, err = m.refreshCopy(ctx, job, r, data); err == nil {
+			err = m.activate(ctx, &r, data)
+		}
+		if err != nil {
+			return "", err
+		}
+	}
+	if job.TakeOver {
+		o, err := m.ReadOwner(ctx, job.Repository)
+		if err != nil {
+			return "", err
+		}
+		if err := m.claim(ctx, job.Repository, o); err != nil {
+			return "", err
+		}
+	}
+	return r.Preserved, m.removeCopies(ctx, data, restoreSuffix)
+}
+
+func (r restoreRecord) volumes() (here datadir.Volumes) {
+	for _, v := range r.Volumes {
+		here = append(here, datadir.Volume{Link: v[0], Dir: v[1]})
+	}
+	return here
+}
+
+// refreshCopy restores the copy again if the cluster may have used its timeline number, or if a
+// start of the server has cleared away an interrupted activation.
+func (m *Manager) refreshCopy(
+	ctx context.Context, job dbhooks.BackupJob, r restoreRecord, data string,
+) (restoreRecord, error) {
+	st, err := m.data.LoadState()
+	if err != nil {
+		return r, err
+	}
+	copied := r.volumes().Spare(restoreSuffix).Data()
+	moving := st.Torn && st.Spare == restoreSuffix || r.Vacated && !st.Torn && m.data.SystemID(st) == r.System
+	collides := r.Aside == "" && r.Epoch > 0 &&
+		(job.Epoch > r.Epoch+spareTimelines || slices.Max(append(wal.HistoryFiles(data), 0)) >= r.Timeline)
+	if !collides && (moving || datadir.HasVersionFile(copied)) {
+		return r, nil
+	}
+	job.Notef("restored the backup a second time, because the data directory from the first restore was " +
+		"no longer usable")
+	job.Target, job.Reach = r.Target, ferryman.Place{}
+	if _, err := m.RestoreBackup(ctx, job); err != nil {
+		return r, errors.Join(err, fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, restoreRecord{
+			ID: r.ID, Target: r.Target, Volumes: r.Volumes, Preserved: r.Preserved})) // for the next attempt
+	}
+	next := fsutil.LoadRecord[restoreRecord](m.cfg.Dir, restoreRecordName)
+	next.Preserved = r.Preserved
+	return next, nil
+}
+
+// activate swaps the directories. The record lets it continue after an interruption.
+func (m *Manager) activate(ctx context.Context, r *restoreRecord, data string) error {
+	m.data.Operations.RLock()
+	defer m.data.Operations.RUnlock()
+	if err := m.server.StopGate(ctx); err != nil {
+		return err
+	}
+	unlock, err := m.data.Lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	st, err := m.data.LoadState()
+	if err != nil {
+		return err
+	}
+	here := r.volumes()
+	// A start after an interruption puts a placeholder into the vacated directory.
+	if !r.Vacated || !st.Torn && m.data.SystemID(st) != r.System {
+		if err := m.preserveOldData(ctx, &st, r, data); err != nil {
+			return err
+		}
+	}
+	if st.Torn {
+		if err := m.data.Install(&st, here, restoreSuffix); err != nil {
+			return err
+		}
+	}
+	next := st
+	next.Initialised, next.Blank, next.Stock, next.System = st.Epoch == 0, "", false, r.System
+	next.Torn, next.Spare, next.Spared, next.Rewound = false, "", 0, ""
+	err = cmp.Or(control.ForbidWrites(data), fsutil.RemoveFiles(m.cfg.Dir, archiving.MarkName, archiving.GapName))
+	if err == nil {
+		err = m.data.ReplaceState(&st, next)
+	}
+	if err != nil {
+		return err
+	}
+	m.condition.SetDiverged("")
+	r.Active = true
+	return fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, r)
+}
+
+// preserveOldData moves the node's database aside, unless it is the placeholder.
+func (m *Manager) preserveOldData(ctx context.Context, st *datadir.State, r *restoreRecord, data string) error {
+	if interrupted := st.Torn && r.Aside != "" && st.Spare == r.Aside; !interrupted {
+		if dir := r.volumes().Spare(r.Aside).Data(); strings.HasPrefix(r.Aside, datadir.AsidePrefix) && fsutil.Exists(dir) {
+			r.Preserved = dir // a start of the server has finished an interrupted move
+		}
+		c, unreadable := control.Read(data)
+		blank := unreadable == nil && c.System == st.Blank
+		if r.Aside, r.Vacated = datadir.NewSuffix(datadir.AsidePrefix), false; blank {
+			r.Aside = datadir.NewSuffix(datadir.CopyPrefix)
+		}
+		// The WAL does not contain ALTER SYSTEM, so the node's current file is better than the
+		// backup's.
+		copied := r.volumes().Spare(restoreSuffix).Data()
+		text, err := os.ReadFile(filepath.Join(data, conf.AutoName))
+		if err != nil || blank {
+			text, _ = os.ReadFile(filepath.Join(copied, SavedAutoName)) // a backup need not have one
+		}
+		if err := atomicfile.Write(filepath.Join(copied, conf.AutoName), text, 0o600); err != nil {
+			return err
+		}
+		if err := fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, r); err != nil {
+			return err
+		}
+	}
+	old, err := m.data.Vacate(ctx, st, data, r.Aside)
+	if err != nil {
+		return err
+	}
+	// Remove succeeds only if there was nothing to preserve.
+	if dir := old.Spare(r.Aside).Data(); strings.HasPrefix(r.Aside, datadir.CopyPrefix) {
+		err = m.data.RemoveTemporary(data)
+	} else if os.Remove(dir) != nil {
+		r.Preserved = dir
+		for _, name := range datadir.InitdbFiles { // so that an operator can start the preserved data
+			_ = fsutil.CopyFile(filepath.Join(data, name), filepath.Join(dir, name))
+		}
+	}
+	r.Vacated = true
+	return cmp.Or(err, fsutil.RemoveFiles(r.volumes().Spare(restoreSuffix).Data(), SavedAutoName),
+		fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, r))
+}
+
+// sideCopySettings are in a side copy's postgresql.auto.conf, which overrides any other file that
+// it may be started with.
+var sideCopySettings = []conf.Setting{
+	conf.Set("archive_mode", "off"), conf.Set("archive_command", "false"), conf.Set("max_logical_replication_workers", "0"),
+	conf.Set("synchronous_standby_names", ""),
+}
+
+// restoreInto restores a side copy that an operator can start.
+func (j *Job) restoreInto(ctx context.Context) (point ferryman.RestorePoint, err error) {
+	if names, err := os.ReadDir(j.Dir); len(names) > 0 || fsutil.Ignore(err, fs.ErrNotExist) != nil {
+		return point, cmp.Or(err, fmt.Errorf("%w: %s is not empty", ferryman.ErrInvalid, j.Dir))
+	}
+	c, err := j.planCopy(ctx)
+	if err != nil {
+		return point, err
+	}
+	dirs := datadir.Volumes{{Dir: j.Dir}}
+	for _, t := range c.Base.Tablespaces { // which cannot be inside the data directory
+		dirs[0].Dir = filepath.Join(j.Dir, "data")
+		dirs = append(dirs, datadir.Volume{Link: filepath.Join(datadir.TablespaceLinks, t.OID.String()),
+			Dir: filepath.Join(j.Dir, "tablespace-"+t.OID.String())})
+	}
+	defer func() {
+		for _, name := range fsutil.Entries(j.Dir) {
+			if err != nil {
+				_ = os.RemoveAll(filepath.Join(j.Dir, name)) // the first error matters more
+			}
+		}
+	}()
+	if err := c.Download(ctx, dirs); err != nil {
+		return point, err
+	}
+	if point, err = c.finishRecovery(ctx, 0); err != nil {
+		return point, err
+	}
+	if err := c.writeSideConfig(ctx); err != nil {
+		return point, err
+	}
+	j.Notef("start the restored database with `%s -D %s start`, and connect with `psql -h %[2]s -U %s postgres`",
+		subprocess.SiblingOf(c.program, "pg_ctl"), dirs.Data(), j.manager.dialer.User())
+	return point, nil
+}
+
+// writeSideConfig lets the copy start beside the running database, for its owner only.
+func (c *RestoredCopy) writeSideConfig(ctx context.Context) error {
+	data := c.dirs.Data()
+	values, _, err := binaries.RecordedSettings(ctx, c.program, data)
+	lines := func(settings []conf.Setting) (text []byte) {
+		for _, s := range settings {
+			text = fmt.Appendln(text, s)
+		}
+		return text
+	}
+	for _, name := range datadir.InitdbFiles {
+		path := filepath.Join(data, name)
+		err = errors.Join(err, fsutil.Ignore(os.Rename(path, path+".original"), fs.ErrNotExist))
+	}
+	return errors.Join(err,
+		fsutil.EnsureFile(filepath.Join(data, "postgresql.conf"), lines(append(limitSettings(values),
+			conf.Set("listen_addresses", ""), conf.Set("unix_socket_directories", data),
+			conf.Set("unix_socket_permissions", "0700"), conf.Set("max_replication_slots", "100")))),
+		fsutil.EnsureFile(filepath.Join(data, "pg_hba.conf"), []byte("local all all trust\n")),
+		fsutil.EnsureFile(filepath.Join(data, "pg_ident.conf"), nil),
+		fsutil.EnsureFile(filepath.Join(data, conf.AutoName), lines(sideCopySettings)))
+}

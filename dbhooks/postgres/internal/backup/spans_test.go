@@ -1,0 +1,99 @@
+package backup
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+const testSegment = 16 << 20
+
+// testArchive has segments first to last of each timeline, and a backup in each given segment.
+func testArchive(segments map[uint32][][2]uint64, histories map[uint32]string, backups ...[2]uint64) *walArchive {
+	a := &walArchive{segmentSize: testSegment, segments: map[uint32][]uint64{}, Histories: histories,
+		chosen: map[uint32]time.Time{}}
+	for timeline, runs := range segments {
+		a.chosen[timeline] = time.Time{}
+		for _, run := range runs {
+			for n := run[0]; n <= run[1]; n++ {
+				a.addSegment(wal.SegmentName(timeline, wal.LSN(n*testSegment), testSegment))
+			}
+		}
+	}
+	for _, b := range backups {
+		start := wal.LSN(b[1]*testSegment + 40)
+		a.backups = append(a.backups, BaseBackup{Backup: pgbackrest.Backup{Label: fmt.Sprint(b[1])},
+			Timeline: uint32(b[0]), Start: start, stop: start + 200})
+	}
+	return a
+}
+
+func TestSpans(t *testing.T) {
+	type runs = map[uint32][][2]uint64
+	fork := map[uint32]string{2: "1\t0/5000100\tno recovery target specified\n"}
+	endingAt := func(lastRecord wal.LSN) *walArchive {
+		a := testArchive(runs{1: {{2, 5}}, 2: {{5, 7}}}, fork, [2]uint64{1, 2})
+		a.lastRecords = map[uint32]wal.LSN{1: lastRecord}
+		return a
+	}
+	for _, c := range []struct {
+		name    string
+		archive *walArchive
+		want    string // each span as backups>timeline:last segment, with ! for a gap
+	}{
+		{"across a 4 GiB boundary", testArchive(runs{1: {{250, 260}}}, nil, [2]uint64{1, 251}, [2]uint64{1, 258}),
+			"251,258>1:260"},
+		{"a missing segment", testArchive(runs{1: {{2, 4}, {6, 9}}}, nil, [2]uint64{1, 2}, [2]uint64{1, 7}),
+			"2>1:4! 7>1:9"},
+		{"a backup without its WAL", testArchive(runs{1: {{3, 9}}}, nil, [2]uint64{1, 2}), ""},
+		{"a failover", testArchive(runs{1: {{2, 4}}, 2: {{5, 7}}}, fork, [2]uint64{1, 2}), "2>2:7"},
+		{"a failover that lost a segment", testArchive(runs{1: {{2, 3}}, 2: {{5, 7}}}, fork, [2]uint64{1, 2}), "2>1:3!"},
+		{"a promotion that has archived nothing", testArchive(runs{1: {{2, 4}}, 2: nil}, fork, [2]uint64{1, 2}), "2>1:4"},
+		{"a last segment that was archived late", endingAt(0x5000088), "2>2:7"},
+		{"a restore within the last segment", endingAt(0x5000100), "2>1:5 2>2:7"},
+		{"a restore", testArchive(runs{1: {{2, 9}}, 2: {{5, 6}}}, fork, [2]uint64{1, 2}, [2]uint64{1, 8}),
+			"2,8>1:9 2>2:6"},
+	} {
+		spans, _ := c.archive.spans()
+		var got []string
+		for _, s := range spans {
+			var labels []string
+			for _, b := range s.Backups {
+				labels = append(labels, b.Label)
+			}
+			text := fmt.Sprintf("%s>%d:%d", strings.Join(labels, ","), s.timelineOf(s.Line, s.last), s.last)
+			if s.Gap != "" {
+				text += "!"
+			}
+			got = append(got, text)
+		}
+		if text := strings.Join(got, " "); text != c.want {
+			t.Errorf("%s: got spans %q, want %q", c.name, text, c.want)
+		}
+	}
+}
+
+func TestLatestRestoreIsRefusedAtGap(t *testing.T) {
+	spans, current := testArchive(map[uint32][][2]uint64{1: {{2, 4}, {6, 9}}}, nil, [2]uint64{1, 2}).spans()
+	c := Catalog{backups: []ferryman.Backup{{ID: "2"}}, Spans: spans, Current: current}
+	_, err := c.plan(ferryman.RestoreTarget{}, ferryman.Place{})
+	if !errors.Is(err, ferryman.ErrInvalid) || !strings.Contains(err.Error(), "000000010000000000000005") {
+		t.Errorf("got %v, want a refusal that names the missing segment", err)
+	}
+}
+
+func TestSegmentSizeIsDerivedFromBackups(t *testing.T) {
+	for _, size := range []uint64{1 << 20, 16 << 20, 1 << 30} {
+		b := BaseBackup{Timeline: 1, Start: wal.LSN(3*size + 40)}
+		b.Archive.Start = wal.SegmentName(1, b.Start, size)
+		if got := segmentSizeOf([]BaseBackup{b}); got != size {
+			t.Errorf("got %d, want %d", got, size)
+		}
+	}
+}

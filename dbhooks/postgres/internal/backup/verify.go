@@ -1,0 +1,192 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/binaries"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// VerifyBackup implements dbhooks.BackupEngine.
+func (m *Manager) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
+	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) (err error) {
+		point, err = j.verify(ctx)
+		return errors.Join(err, m.removeCopies(context.WithoutCancel(ctx), j.data, verifySuffix))
+	})
+	return point, err
+}
+
+func (j *Job) verify(ctx context.Context) (point ferryman.RestorePoint, err error) {
+	if err := j.manager.removeCopies(ctx, j.data, verifySuffix); err != nil {
+		return point, err
+	}
+	listed, err := j.ReadCatalog(ctx)
+	if err != nil {
+		return point, err
+	}
+	plan, err := listed.planFrom(j.Backup.ID)
+	if err != nil {
+		return point, err
+	}
+	if plan.Gap != "" { // recovery would end there, and prove nothing about later changes
+		return point, fmt.Errorf("the backup cannot be recovered to the end of the WAL archive: %s", plan.Gap)
+	}
+	c, err := j.NewCopy(ctx, plan)
+	if err != nil {
+		return point, err
+	}
+	here, err := c.FinalVolumes()
+	if err == nil {
+		err = c.Download(ctx, here.Spare(verifySuffix))
+	}
+	if err != nil {
+		return point, err
+	}
+	s, session, err := c.pauseAtTarget(ctx)
+	if err != nil {
+		return point, err
+	}
+	defer s.stop()
+	defer session.Close()
+	if point, err = c.reached(ctx, session); err != nil {
+		return point, err
+	}
+	return point, c.checkData(ctx, s, session)
+}
+
+// pauseAtTarget recovers the copy and leaves it paused and readable. If the WAL raises a limit such
+// as max_connections, PostgreSQL records that and stops or pauses, and has to be started again.
+func (c *RestoredCopy) pauseAtTarget(ctx context.Context) (*scratchServer, *session.Client, error) {
+	var used []int
+	var failure error
+	for {
+		needed, _, err := binaries.RecordedSettings(ctx, c.program, c.dirs.Data())
+		if err != nil {
+			return nil, nil, cmp.Or(failure, fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err))
+		}
+		for i := range used {
+			needed[i] = max(needed[i], used[i])
+		}
+		if slices.Equal(needed, used) {
+			return nil, nil, failure
+		}
+		used = needed
+		s, err := c.replay(append(limitSettings(used), conf.Set("recovery_target_action", "pause"),
+			conf.Set("fsync", "off"), conf.Set("max_standby_archive_delay", "0"))...)
+		if err != nil {
+			return nil, nil, err
+		}
+		var client *session.Client
+		if client, failure = c.awaitPause(ctx, s); failure == nil {
+			return s, client, nil
+		}
+		s.stop()
+	}
+}
+
+func (c *RestoredCopy) awaitPause(ctx context.Context, s *scratchServer) (*session.Client, error) {
+	client, err := s.session(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var replayed wal.LSN
+	err = s.await(ctx, func() (bool, error) {
+		// PostgreSQL cannot pause, and ends recovery, if it has not accepted connections by then.
+		err := client.Query(ctx, `select to_json(case when not pg_is_in_recovery() then pg_last_wal_replay_lsn()
+			when pg_is_wal_replay_paused() then pg_last_wal_replay_lsn() else '0/0' end)`, &replayed)
+		return replayed != 0, err
+	})
+	if err == nil && replayed <= c.Plan.LastRecord {
+		err = fmt.Errorf("recovery paused at LSN %s, before its target %s", replayed, c.Plan.LastRecord)
+	}
+	if err != nil {
+		client.Close()
+		return nil, err
+	}
+	return client, nil
+}
+
+// checkData runs amcheck in the databases that have the extension, which a standby cannot install.
+// It then verifies the page checksums or, if there are none, reads every table.
+func (c *RestoredCopy) checkData(ctx context.Context, s *scratchServer, client *session.Client) error {
+	var server struct {
+		Checksums bool
+		Databases []string
+	}
+	err := client.Query(ctx, `select json_build_object('checksums', current_setting('data_checksums')::bool,
+		'databases', (select json_agg(datname) from pg_database where datallowconn and datconnlimit <> -2))`, &server)
+	if err != nil {
+		return err
+	}
+	for _, database := range server.Databases {
+		if err := c.amcheck(ctx, s, database); err != nil {
+			return err
+		}
+	}
+	if !server.Checksums {
+		c.begin("is reading all tables of backup "+c.Base.Label, 0)
+		return c.runCheck(ctx, s, s.tool("pg_dumpall"), "--file="+os.DevNull, "--no-sync")
+	}
+	if err := s.shutDown(ctx); err != nil {
+		return err
+	}
+	c.begin("is verifying the page checksums of backup "+c.Base.Label, c.Base.Info.Size)
+	return c.runCheck(ctx, nil, s.tool("pg_checksums"), "--check", "--pgdata="+s.Data)
+}
+
+func (c *RestoredCopy) amcheck(ctx context.Context, s *scratchServer, database string) error {
+	if !fsutil.Exists(s.tool("pg_amcheck")) { // before PostgreSQL 14
+		return nil
+	}
+	client, err := s.connect(ctx, database)
+	if err != nil {
+		return err
+	}
+	var installed bool
+	err = client.Query(ctx, "select to_json(exists(select from pg_extension where extname = 'amcheck'))", &installed)
+	if client.Close(); err != nil || !installed {
+		return err
+	}
+	c.begin("is checking database "+database+" of backup "+c.Base.Label, 0)
+	return c.runCheck(ctx, s, s.tool("pg_amcheck"), "--maintenance-db="+conf.ConnString(conf.Set("dbname", database)),
+		"--database="+session.Identifier(database))
+}
+
+// runCheck runs a program that fails on damaged data. s is the server that it queries, or nil.
+func (c *RestoredCopy) runCheck(ctx context.Context, s *scratchServer, program string, args ...string) error {
+	var output subprocess.Transcript
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = subprocess.Environment, "/", &output, &output
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	if s != nil {
+		cmd.Env = slices.Concat(subprocess.Environment, []string{"PGHOST=" + s.private, "PGPORT=" + scratchPort,
+			"PGUSER=" + s.role, sessionOptions(c.Plan.Database.Major())})
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	if c.watch(cmd.Process.Pid); s != nil {
+		c.watch(s.Pid)
+	}
+	err := cmd.Wait()
+	if err == nil || ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return fmt.Errorf("%w: %s: %w: %s", dbhooks.ErrDamagedBackup, cmd.Args[0], err,
+		strings.Join(strings.Fields(output.String()), " "))
+}

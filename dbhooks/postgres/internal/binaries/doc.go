@@ -1,0 +1,2 @@
+// Package binaries selects the PostgreSQL release of a node and runs its programs.
+package binaries

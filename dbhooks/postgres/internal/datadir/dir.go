@@ -1,0 +1,85 @@
+package datadir
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/postmaster"
+)
+
+// Dir is a node's data directory, together with the engine's files in dbhooks.Config.Dir.
+type Dir struct {
+	cfg dbhooks.Config
+
+	// Operations is shared by operations. Upkeep takes it exclusively to change their files.
+	Operations sync.RWMutex
+	// Reserve returns the space that restores and unarchived WAL leave free on a file system.
+	Reserve func(size ferryman.Bytes) ferryman.Bytes
+	walEnd  walEndCache
+
+	mu        sync.Mutex // guards the fields below
+	resolved  string     // cached by Path
+	preserved []ferryman.Aside
+}
+
+// New returns the Dir of one node.
+func New(cfg dbhooks.Config) *Dir {
+	return &Dir{cfg: cfg, Reserve: pgbackrest.Reserve}
+}
+
+// debianMajor extracts the major version from the path of a Debian cluster's configuration.
+var debianMajor = regexp.MustCompile(`^/etc/postgresql/([0-9]+)/`)
+
+// ErrNoData means that the directory is empty or holds only the placeholder database.
+var ErrNoData = errors.New("this node has no database yet; it must be initialized or cloned first")
+
+// CheckWritable returns why the engine cannot write its state and generated configuration, or "".
+func (d *Dir) CheckWritable() string {
+	err := unix.Access(d.cfg.Dir+"/.", unix.R_OK|unix.W_OK|unix.X_OK)
+	if err == nil {
+		return ""
+	}
+	return fmt.Sprintf("cannot write to database.data_dir %s: %v; "+
+		"run `sudo ferryman setup` on that host and restart its agent", d.cfg.Dir, err)
+}
+
+// Major returns the major version that the data require, or "" if there are no data and any version
+// will do.
+func (d *Dir) Major() string {
+	major := majorVersion.FindString(d.ReadFile("PG_VERSION"))
+	if of := debianMajor.FindStringSubmatch(d.cfg.Extra[option.ConfigFile]); of != nil {
+		return cmp.Or(major, of[1])
+	}
+	return major
+}
+
+// ReadFile returns the trimmed content of a file in the data directory, or "" if it is unreadable.
+func (d *Dir) ReadFile(name string) string {
+	data, err := d.Path()
+	if err != nil {
+		return ""
+	}
+	raw, _ := os.ReadFile(filepath.Join(data, name))
+	return strings.TrimSpace(string(raw))
+}
+
+// Postmaster returns the local server's postmaster, or nil if there is none.
+func (d *Dir) Postmaster() (*postmaster.Process, error) {
+	data, err := d.Path()
+	if err != nil {
+		return nil, err
+	}
+	return postmaster.Find(data)
+}

@@ -1,0 +1,88 @@
+package datadir
+
+import (
+	"fmt"
+	"path/filepath"
+	"syscall"
+
+	"ferryman"
+)
+
+// DescribeFullDisk returns why writes fail or are about to, or "". A server that has no space for
+// its next WAL segment crashes.
+func DescribeFullDisk(data string) string {
+	for _, dir := range []string{filepath.Join(data, "pg_wal"), data} {
+		var stat syscall.Statfs_t
+		if err := syscall.Statfs(dir, &stat); err != nil {
+			continue
+		}
+		if free := ferryman.Bytes(stat.Bavail) * ferryman.Bytes(stat.Bsize); free < 16<<20 {
+			return fmt.Sprintf("the disk is full (%s free); free up space in %s", free.Human(), dir)
+		}
+		if stat.Files > 0 && stat.Ffree == 0 {
+			return "the disk is full (no free inodes); delete files on the file system of " + dir
+		}
+	}
+	return ""
+}
+
+// IsOutOfSpace reports whether the data directory has no space even for the small files that each
+// checkpoint creates. A checkpoint then makes the server PANIC, and crash recovery cannot finish.
+func IsOutOfSpace(data string) bool {
+	var stat syscall.Statfs_t
+	return syscall.Statfs(data, &stat) == nil &&
+		(stat.Blocks > 0 && stat.Bavail == 0 || stat.Files > 0 && stat.Ffree == 0)
+}
+
+// MinCloneWAL is the minimum WAL space that a clone and its first start need.
+const MinCloneWAL = 48 << 20
+
+// DiskUsage returns the usage of the file system of pg_wal or of the data directory, whichever has
+// less free space.
+func DiskUsage(data string) *ferryman.Disk {
+	var least *ferryman.Disk
+	for _, dir := range []string{data, filepath.Join(data, "pg_wal")} {
+		var stat syscall.Statfs_t
+		if syscall.Statfs(dir, &stat) != nil {
+			continue
+		}
+		d := ferryman.Disk{Path: dir, Free: ferryman.Bytes(stat.Bavail) * ferryman.Bytes(stat.Bsize),
+			Size: ferryman.Bytes(stat.Blocks) * ferryman.Bytes(stat.Bsize)}
+		if least == nil || d.Free < least.Free {
+			least = &d
+		}
+	}
+	return least
+}
+
+// CheckFreeSpace returns an error if the sizes, summed per file system, exceed the free space.
+func CheckFreeSpace(sizes map[string]ferryman.Bytes) error {
+	sums := map[uint64]ferryman.Bytes{}
+	for dir, size := range sizes {
+		device, free, known := FreeSpace(dir)
+		if !known {
+			continue
+		}
+		sums[device] += size
+		if need := sums[device]; need > free {
+			return fmt.Errorf("a base backup needs %s on the file system of %s, but only %s "+
+				"is free; free disk space (`ferryman set-aside` lists preserved data directories, which "+
+				"are never deleted automatically)",
+				need.Human(), dir, free.Human())
+		}
+	}
+	return nil
+}
+
+// FreeSpace returns the device of dir and its free space. known is false if that cannot be read, or
+// if compression may make it an underestimate.
+func FreeSpace(dir string) (device uint64, free ferryman.Bytes, known bool) {
+	const zfs, btrfs = 0x2fc12fc1, 0x9123683e
+	var file syscall.Stat_t
+	var disk syscall.Statfs_t
+	if syscall.Stat(dir, &file) != nil || syscall.Statfs(dir, &disk) != nil {
+		return 0, 0, false
+	}
+	return uint64(file.Dev), ferryman.Bytes(disk.Bavail) * ferryman.Bytes(disk.Bsize),
+		uint32(disk.Type) != zfs && uint32(disk.Type) != btrfs
+}

@@ -1,0 +1,143 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// The name of a spare directory ends in one of these prefixes followed by a timestamp.
+const (
+	CopyPrefix  = ".copy-"      // data being created or discarded
+	AsidePrefix = ".set-aside-" // preserved data, which only an operator removes
+	asideTime   = "20060102T150405.000000000Z"
+)
+
+// NewSuffix returns prefix followed by the current time, as the suffix of spare directories.
+func NewSuffix(prefix string) string { return prefix + time.Now().UTC().Format(asideTime) }
+
+// volumesName is the file that lists every volume that has had spare directories. Those can outlive
+// the links to the volume.
+const volumesName = "ferryman-volumes"
+
+// UsedVolumes returns the directories that UseVolumes has recorded.
+func (d *Dir) UsedVolumes() []string {
+	raw, _ := os.ReadFile(filepath.Join(d.cfg.Dir, volumesName))
+	return strings.FieldsFunc(string(raw), func(r rune) bool { return r == '\n' })
+}
+
+// UseVolumes checks that the volumes are writable, and records them in volumesName.
+func (d *Dir) UseVolumes(vs Volumes) error {
+	all := d.UsedVolumes()
+	for _, v := range vs {
+		if err := os.MkdirAll(v.Dir, 0o700); err != nil || !fsutil.MayWrite(v.Dir) {
+			return errors.Join(errors.New(v.describeUnwritable()), err)
+		}
+		if v.Link != "" && !slices.Contains(all, v.Dir) {
+			all = append(all, v.Dir)
+		}
+	}
+	if len(all) == 0 {
+		return nil
+	}
+	return fsutil.EnsureFile(filepath.Join(d.cfg.Dir, volumesName), []byte(strings.Join(all, "\n")+"\n"))
+}
+
+func (v Volume) describeUnwritable() string {
+	how := "run `sudo ferryman setup` and restart the agent"
+	if v.OID() != "" {
+		how = "add that directory to database.tablespace_dirs, " + how
+	}
+	return fmt.Sprintf("the agent has no permission to write to %s; %s", v.Dir, how)
+}
+
+// VolumeWarnings returns a warning for each linked volume that UseVolumes would refuse. It does not
+// resolve the links, because the agent's unit may hide their targets.
+func VolumeWarnings(data string) (all []string) {
+	links := []string{wal.DirName}
+	for _, oid := range fsutil.Entries(filepath.Join(data, TablespaceLinks)) {
+		links = append(links, filepath.Join(TablespaceLinks, oid))
+	}
+	for _, link := range links {
+		path := filepath.Join(data, link)
+		if dir, err := os.Readlink(path); err == nil && !fsutil.MayWrite(path) {
+			all = append(all, "this node could be neither rewound nor re-cloned: "+
+				Volume{link, dir}.describeUnwritable())
+		}
+	}
+	return all
+}
+
+// Spares returns the spare directories with the given prefix, in all volumes.
+func (d *Dir) Spares(data, prefix string) []string {
+	stems := []string{data}
+	for _, dir := range append(d.UsedVolumes(), data) {
+		stems = append(stems, filepath.Join(dir, inScratch))
+	}
+	var all []string
+	for _, stem := range stems {
+		dir, begins := filepath.Split(stem + prefix)
+		for _, name := range fsutil.Entries(dir) {
+			if strings.HasPrefix(name, begins) {
+				all = append(all, dir+name)
+			}
+		}
+	}
+	return all
+}
+
+// RemoveTemporary removes the temporary directories of copies, including those left by a killed
+// agent.
+func (d *Dir) RemoveTemporary(data string) error {
+	var err error
+	for _, dir := range d.Spares(data, CopyPrefix) {
+		err = errors.Join(err, os.RemoveAll(dir))
+	}
+	for _, dir := range append(d.UsedVolumes(), data) {
+		_ = os.Remove(filepath.Join(dir, ScratchName)) // fails if it contains preserved data
+	}
+	return err
+}
+
+// ListPreserved returns the preserved data directories, oldest first. They never change, so each is
+// measured only once.
+func (d *Dir) ListPreserved(data string) []ferryman.Aside {
+	paths := d.Spares(data, AsidePrefix)
+	if len(paths) == 0 {
+		return nil
+	}
+	st, _ := d.LoadState()
+	d.mu.Lock()
+	known := d.preserved
+	d.mu.Unlock()
+	var all []ferryman.Aside
+	for _, path := range paths {
+		if st.Torn && st.Spare != "" && strings.HasSuffix(path, st.Spare) {
+			continue // an operation is still using it
+		}
+		at := slices.IndexFunc(known, func(a ferryman.Aside) bool { return a.Path == path })
+		if at >= 0 {
+			all = append(all, known[at])
+			continue
+		}
+		_, stamp, _ := strings.Cut(filepath.Base(path), AsidePrefix)
+		since, err := time.Parse(asideTime, stamp)
+		if info, gone := os.Stat(path); err != nil && gone == nil {
+			since = info.ModTime()
+		}
+		all = append(all, ferryman.Aside{Path: path, Bytes: fsutil.SizeOf(path), Since: since})
+	}
+	slices.SortStableFunc(all, func(a, b ferryman.Aside) int { return a.Since.Compare(b.Since) })
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.preserved = all
+	return all
+}

@@ -1,0 +1,125 @@
+package datadir
+
+import (
+	"encoding/json"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/option"
+)
+
+const (
+	logTail        = 64 << 10 // bytes that are searched for an error
+	maxErrorLength = 500
+)
+
+// fatalLevels matches FATAL and PANIC in the languages of lc_messages.
+const fatalLevels = `(FATAL[ET]?|PANI(?:CO?|K)|ВАЖНО|ПАНИКА|ФАТАЛЬНО|ПАНІКА|ფატალური|პანიკა|` +
+	`치명적오류|손상|致命错误|灾难性错误|致命錯誤|嚴重錯誤)`
+
+var (
+	plainFatal = regexp.MustCompile(fatalLevels + `:  (.*)`)
+	csvFatal   = regexp.MustCompile(`,` + fatalLevels + `,\w{5},"((?:[^"]|"")*)`)
+	jsonFatal  = regexp.MustCompile(`"error_severity":"` + fatalLevels + `".*?"message":("(?:[^"\\]|\\.)*")`)
+	// recovered matches the lines that make earlier errors obsolete.
+	recovered = regexp.MustCompile(`PostgreSQL \d+\.\d+.* compiled by|started streaming WAL|` +
+		`redirecting log output|ending log output|ready to accept connections`)
+	// sessionError matches errors that concern only one client or follow from a shutdown.
+	sessionError = regexp.MustCompile(`^(?:\w{5}: )?(?:the database system is|terminating |role "|` +
+		`database "|\S+ authentication failed|no pg_hba.conf entry|pg_hba.conf rejects|` +
+		`could not send end-of-streaming message|canceling authentication|` +
+		`connection to client lost|sorry, too many|remaining connection slots)`)
+)
+
+// LastError returns the last FATAL or PANIC message in the text of a server log, or "" if there is
+// none or the server has since recovered. It understands the stderr, CSV and JSON formats.
+func LastError(text string) string {
+	for _, line := range slices.Backward(strings.Split(text, "\n")) {
+		level, message := parseFatal(line)
+		if level == "" && recovered.MatchString(line) {
+			break
+		}
+		if level != "" && !sessionError.MatchString(message) {
+			message, _, _ = strings.Cut(message[:min(len(message), maxErrorLength)], "\n")
+			return level + ": " + strings.ToValidUTF8(message, "?")
+		}
+	}
+	return ""
+}
+
+func parseFatal(line string) (level, message string) {
+	if m := jsonFatal.FindStringSubmatch(line); m != nil && json.Unmarshal([]byte(m[2]), &message) == nil {
+		return m[1], message
+	}
+	if m := csvFatal.FindStringSubmatch(line); m != nil {
+		return m[1], strings.ReplaceAll(m[2], `""`, `"`)
+	}
+	if m := plainFatal.FindStringSubmatch(line); m != nil {
+		return m[1], m[2]
+	}
+	return "", ""
+}
+
+// LastLoggedError returns the last error in the server's log files. Any other destination of
+// standard error is known only to the runner, which calls LastError.
+func (d *Dir) LastLoggedError(data string) string { return LastError(d.RecentLog(data)) }
+
+var (
+	archiveFailure = regexp.MustCompile(
+		`archive command (failed with exit code \d+|was terminated by signal \d+)`)
+	// serverLine matches what PostgreSQL itself logs, as opposed to the output of a command.
+	serverLine = regexp.MustCompile(
+		`\b(LOG|DETAIL|HINT|CONTEXT|STATEMENT|WARNING|ERROR|FATAL|PANIC)(:  |,\w{5},)|^[\t{]`)
+)
+
+// ArchiverError returns the last failure of archive_command in the text of a server log, with the
+// last line that the command printed. It omits the command itself, which may contain credentials.
+func ArchiverError(text string) string {
+	lines := strings.Split(text, "\n")
+	for i, line := range slices.Backward(lines) {
+		failure := archiveFailure.FindString(line)
+		if failure == "" {
+			continue
+		}
+		if i == 0 || strings.TrimSpace(lines[i-1]) == "" || serverLine.MatchString(lines[i-1]) {
+			return failure
+		}
+		output := strings.TrimSpace(lines[i-1])
+		return failure + ": " + strings.ToValidUTF8(output[:min(len(output), maxErrorLength)], "?")
+	}
+	return ""
+}
+
+// RecentLog returns the end of the most recently written log file, or "" if none is known.
+func (d *Dir) RecentLog(data string) string {
+	paths := []string{conf.DebianLogFile(d.cfg.Extra[option.ConfigFile])}
+	for line := range strings.Lines(d.ReadFile("current_logfiles")) {
+		_, path, _ := strings.Cut(strings.TrimSpace(line), " ")
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(data, path)
+		}
+		paths = append(paths, path)
+	}
+	var newest string
+	var written time.Time
+	var size int64
+	for _, path := range paths {
+		file, err := os.Stat(path)
+		if err == nil && file.Mode().IsRegular() && !file.ModTime().Before(written) {
+			newest, written, size = path, file.ModTime(), file.Size()
+		}
+	}
+	f, err := os.Open(newest)
+	if err != nil {
+		return ""
+	}
+	defer f.Close()
+	text, _ := io.ReadAll(io.NewSectionReader(f, max(0, size-logTail), logTail))
+	return string(text)
+}

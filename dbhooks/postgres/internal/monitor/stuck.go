@@ -1,0 +1,54 @@
+package monitor
+
+import (
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// recoveryProgress measures how long a standby that is not streaming has made no progress.
+type recoveryProgress struct {
+	mu    sync.Mutex
+	pid   int
+	at    uint64
+	since time.Time
+}
+
+// StalledFor returns how long the standby with postmaster pid has neither streamed nor advanced.
+func (m *Monitor) StalledFor(pid int, in *ferryman.Instance) time.Duration {
+	r := &m.recovery
+	at := in.Position
+	if in.Work != nil {
+		at = uint64(in.Work.Done)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if in.Streaming || pid != r.pid || at != r.at {
+		r.pid, r.at, r.since = pid, at, time.Now()
+	}
+	return time.Since(r.since)
+}
+
+// DescribeWaitingStandby is for a standby that waits for its archive, or that cannot accept
+// sessions until a transaction with many subtransactions has finished.
+func (m *Monitor) DescribeWaitingStandby(st datadir.State, p *postmaster.Process, out *ferryman.Instance) {
+	c, err := control.Read(p.Data)
+	if err != nil || c.State != control.InArchiveRecovery {
+		return
+	}
+	timeline, at, complete := m.tail.advance(p, c)
+	if !complete {
+		return
+	}
+	out.Role, out.PID, out.Position = ferryman.RoleReplica, p.Pid, uint64(at)
+	out.History = wal.NameTimelines(p.Data, timeline).History(c.System, timeline)
+	if m.tail.streamingReceiver(p, session.Info{}) != 0 {
+		out.Following = st.From
+	}
+}

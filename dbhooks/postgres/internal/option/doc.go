@@ -1,0 +1,3 @@
+// Package option names the keys of dbhooks.Config.Extra. Package postgres exports and documents
+// them.
+package option

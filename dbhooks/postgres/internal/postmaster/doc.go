@@ -1,0 +1,2 @@
+// Package postmaster inspects and stops a server's processes without a session.
+package postmaster

@@ -1,0 +1,171 @@
+package preflight
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/server"
+	"ferryman/dbhooks/postgres/internal/session"
+)
+
+// CheckRunning returns the blockers for a promotion, a version change or a parameter change.
+func (k *Checker) CheckRunning(
+	ctx context.Context, st datadir.State, c *session.Client, in session.Info, args ferryman.Args,
+) (ferryman.Result, error) {
+	result := ferryman.Result{Position: uint64(in.LSN), History: in.Position().History()}
+	block := func(why string) {
+		if why != "" {
+			result.Blockers = append(result.Blockers, why)
+		}
+	}
+	if !in.Replica && !args.Alone {
+		if err := k.slots.FindUnreplicated(ctx, c, 0); err != nil {
+			return result, err
+		}
+	}
+	block(otherMajor(in.VersionNumber(), versionNumber(args)))
+	if args.Epoch == 0 && len(result.Blockers) == 0 {
+		wrong, err := k.CheckParameters(ctx, args)
+		if err != nil {
+			return result, err
+		}
+		if len(wrong) == 0 {
+			if wrong, err = k.CheckAgainstData(ctx, c, args); err != nil {
+				return result, err
+			}
+		}
+		result.Blockers = append(result.Blockers, wrong...)
+		if len(wrong) == 0 && !in.Upstream { // the primary's values determine the order
+			first, wrong, err := k.settings.RolloutOrder(ctx, args.Home, args.Parameters, c)
+			if err != nil {
+				return result, err
+			}
+			result.PrimaryFirst = first
+			block(wrong)
+			if first && args.Version != "" && args.Version != in.ReleaseName() {
+				block("cannot both upgrade PostgreSQL and lower a limit such as " +
+					"max_connections in one rollout: an upgrade starts with the standbys, " +
+					"but a limit must be lowered on the primary first; change them separately")
+			}
+			if first && wrong == "" && len(in.Replicas) > 0 {
+				untried, err := k.settings.OtherRestartParameters(ctx, c, args.Parameters)
+				if err != nil {
+					return result, err
+				}
+				result.Blockers = append(result.Blockers, report.List("cannot change %s and lower a limit "+
+					"such as max_connections in the same rollout: the primary would restart first, and "+
+					"would stay down if the change prevents its start; change them separately", untried)...)
+			}
+		}
+	}
+	if args.Epoch > 0 {
+		if _, err := st.Promote(args.Epoch); err != nil {
+			block(err.Error())
+		}
+		if err := server.CheckPromotable(st, in); err != nil {
+			block(err.Error())
+		}
+		if in.Replica && !in.IsStreaming() && !args.Alone {
+			block("the standby is not connected to a primary")
+		}
+		if in.Replica && st.From != "" && !args.Alone { // in a failover, any primary beats none
+			blockers, err := k.switchoverBlockers(ctx, st, c, args)
+			if err != nil {
+				return result, err
+			}
+			result.Blockers = append(result.Blockers, blockers...)
+		}
+	}
+	return result, nil
+}
+
+// CheckStopped returns why a server that accepts no sessions could not start with another
+// version or other parameters. Missing or damaged data are no blocker: a clone replaces them.
+func (k *Checker) CheckStopped(ctx context.Context, args ferryman.Args) (result ferryman.Result, err error) {
+	if at, err := k.data.EndOfWAL(); err == nil {
+		result.Position, result.History = uint64(at.LSN), at.History()
+	}
+	if why := otherMajor(k.data.Major(), versionNumber(args)); why != "" {
+		result.Blockers = []string{why}
+	} else if result.Blockers, err = k.CheckParameters(ctx, args); err == nil && len(result.Blockers) == 0 {
+		result.Blockers, err = k.CheckAgainstData(ctx, nil, args)
+	}
+	return result, err
+}
+
+// CheckPromotionFromDisk answers a promotion's preflight from the disk, for a server that is down.
+func (k *Checker) CheckPromotionFromDisk(
+	ctx context.Context, st datadir.State, args ferryman.Args,
+) (ferryman.Result, error) {
+	at, err := k.data.EndOfWAL()
+	if err != nil {
+		return ferryman.Result{Blockers: []string{
+			"the server is down and its last LSN cannot be determined: " + err.Error()}}, nil
+	}
+	result := ferryman.Result{Position: uint64(at.LSN), History: at.History()}
+	if st.Blank == at.System {
+		result.Blockers = append(result.Blockers, datadir.ErrNoData.Error())
+	}
+	if args.Epoch > 0 {
+		if _, err := st.Promote(args.Epoch); err != nil {
+			result.Blockers = append(result.Blockers, err.Error())
+		}
+		if !args.Alone {
+			result.Blockers = append(result.Blockers, postmaster.ErrNotRunning.Error())
+		}
+	}
+	return result, nil
+}
+
+// versionNumber returns the requested version. For a package release that is the package's version,
+// whatever the release is called in the desired state.
+func versionNumber(args ferryman.Args) string {
+	if args.Release == nil || args.Release.Package == nil {
+		return args.Version
+	}
+	version := args.Release.Package.Version
+	return version[strings.Index(version, ":")+1:] // strip the package epoch
+}
+
+// otherMajor returns why next cannot replace now if their major versions differ, or "". A release
+// whose name is not a version number is accepted.
+func otherMajor(now, next string) string {
+	var a, b int
+	if n, _ := fmt.Sscanf(now, "%d", &a); n < 1 {
+		return ""
+	}
+	if n, _ := fmt.Sscanf(next, "%d.", &b); n < 1 || a == b {
+		return ""
+	}
+	return fmt.Sprintf("PostgreSQL %d cannot open a data directory of version %d; "+
+		"create a new cluster with version %[1]d and migrate with pg_dump or logical replication", b, a)
+}
+
+// CheckFailover answers the preflight of a failover, from the disk if the server gives no session.
+func (k *Checker) CheckFailover(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+	p, err := k.data.Postmaster()
+	var c *session.Client
+	var in session.Info
+	if p != nil && !p.IsLingering() {
+		c, in, err = k.monitor.AwaitPosition(ctx, p, ctx.Err)
+	}
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	if c != nil {
+		defer c.Close()
+	}
+	st, err := k.data.LoadState()
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	if c == nil {
+		return k.CheckPromotionFromDisk(ctx, st, args)
+	}
+	return k.CheckRunning(ctx, st, c, in, args)
+}

@@ -1,0 +1,92 @@
+package repair
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"strings"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/dbhooks/postgres/internal/replslot"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// largeDatabase is the size from which a base backup is taken from a standby, to spare the primary.
+const largeDatabase = 1 << 30
+
+// donor returns a standby that can be copied instead of the primary, or "". The primary must retain
+// all WAL from that standby's replay position on. Synchronous standbys come last.
+func (m *Manager) donor(ctx context.Context, primary *session.Source, size ferryman.Bytes) (string, error) {
+	if from := m.cfg.Extra[option.CloneFrom]; from == "primary" || from == "" && size < largeDatabase {
+		return "", nil
+	}
+	var standbys []struct{ Name, Slot string }
+	err := primary.Query(ctx, `select coalesce(json_agg(
+			json_build_object('name', application_name, 'slot', slot_name)
+			order by sync_state <> 'async', replay_lsn desc), '[]')
+		from pg_stat_replication join pg_replication_slots on pid = active_pid
+		where state = 'streaming' and replay_lsn >= (select restart_lsn from pg_replication_slots
+			where slot_name = '`+replslot.Name(m.cfg.Address)+`')`, &standbys)
+	for _, s := range standbys {
+		if s.Name != m.cfg.Address && s.Slot == replslot.Name(s.Name) {
+			return s.Name, nil
+		}
+	}
+	return "", err
+}
+
+// BaseBackup copies an instance, with the WAL that the copy needs. If slot is empty, the WAL is
+// streamed through a temporary slot.
+func (m *Manager) BaseBackup(ctx context.Context, from, slot string, to datadir.Volumes) error {
+	host, port, err := net.SplitHostPort(from)
+	if err != nil {
+		return err
+	}
+	program, err := m.programs.Tool("pg_basebackup")
+	if err != nil {
+		return err
+	}
+	c, err := m.dialer.Dial(ctx, from)
+	if err != nil {
+		return err
+	}
+	var locations map[string]string
+	err = c.Query(ctx, "select json_object_agg(oid, pg_tablespace_location(oid)) from pg_tablespace",
+		&locations)
+	c.Close()
+	if err != nil {
+		return err
+	}
+	args := []string{"--pgdata=" + to.Data(), "--host=" + host, "--port=" + port,
+		"--username=" + m.dialer.User(), "--no-password", "--wal-method=stream", "--checkpoint=fast",
+		"--no-manifest"}
+	if slot != "" {
+		args = append(args, "--slot="+slot)
+	}
+	escape := strings.NewReplacer("=", `\=`).Replace
+	for _, v := range to[1:] {
+		if v.Link == wal.DirName {
+			args = append(args, "--waldir="+v.Dir)
+		} else {
+			args = append(args, "--tablespace-mapping="+escape(locations[v.OID()])+"="+escape(v.Dir))
+		}
+	}
+	return explainUnreadable(subprocess.RunLong(ctx, &subprocess.Transcript{}, program,
+		m.dialer.LoginEnvironment(), args...), from)
+}
+
+// explainUnreadable adds advice to err if the source cannot read one of its own files.
+func explainUnreadable(err error, source string) error {
+	if err == nil {
+		return nil
+	}
+	if _, cause, _ := strings.Cut(err.Error(), "ERROR:"); strings.Contains(cause, "Permission denied") {
+		return fmt.Errorf("%w; on the host of %s, make that file readable by the "+
+			"database's OS user, or move it out of the data directory", err, source)
+	}
+	return err
+}

@@ -1,0 +1,72 @@
+package repair
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/dbhooks/postgres/internal/session"
+)
+
+const cloneRecordName = "ferryman-clone.json"
+
+// cloneRecord describes how the last clone went.
+type cloneRecord struct {
+	// Fallback is why database.clone_command did not make the copy.
+	Fallback string `json:"fallback,omitempty"`
+	// CatchingUp is set from the end of the clone until the standby streams.
+	CatchingUp bool `json:"catchingUp,omitempty"`
+	// Outrun counts consecutive clones for which the primary removed WAL before they had caught up,
+	// and Limits are the primary's retention settings at that time.
+	Outrun int    `json:"outrun,omitempty"`
+	Limits string `json:"limits,omitempty"`
+}
+
+func (m *Manager) lastClone() cloneRecord {
+	return fsutil.LoadRecord[cloneRecord](m.cfg.Dir, cloneRecordName)
+}
+
+func (m *Manager) saveClone(r cloneRecord) error {
+	return fsutil.SaveRecord(m.cfg.Dir, cloneRecordName, r)
+}
+
+// checkOutrun is called when the primary has removed WAL that the local data need. It fails if that
+// has happened to two fresh clones under the same settings: more would only fill the local disk.
+func (m *Manager) checkOutrun(ctx context.Context, primary *session.Source) error {
+	var limits string
+	err := primary.Query(ctx, `select to_json(concat_ws(' ', current_setting('max_slot_wal_keep_size'),
+		current_setting('wal_keep_size'), current_setting('archive_mode')))`, &limits)
+	if err != nil {
+		return err
+	}
+	last := m.lastClone()
+	if last.Limits != limits {
+		last.Outrun, last.Limits = 0, limits
+	}
+	if last.CatchingUp {
+		last.Outrun, last.CatchingUp = last.Outrun+1, false
+	}
+	if err := m.saveClone(last); err != nil || last.Outrun < 2 {
+		return err
+	}
+	return fmt.Errorf("primary %s removed required WAL before the new standby had caught up, in each of "+
+		"the last %d attempts to clone it; raise max_slot_wal_keep_size, or set restore_command and run "+
+		"`ferryman reinit`",
+		primary.Addr, last.Outrun)
+}
+
+// Warnings returns a warning if the last clone did not use database.clone_command.
+func (m *Manager) Warnings() []string {
+	if m.cfg.Extra[option.CloneCommand] == "" {
+		return nil
+	}
+	why := m.lastClone().Fallback
+	if why == "" {
+		return nil
+	}
+	return []string{fmt.Sprintf("the last clone fell back to pg_basebackup (%s); fix "+
+		"database.clone_command, then delete %s to clear this warning",
+		why, filepath.Join(m.cfg.Dir, cloneRecordName))}
+}

@@ -1,0 +1,73 @@
+package repair
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/datadir"
+)
+
+// Requirements describes what a host must provide for a copy of a database.
+type Requirements struct {
+	Major       string   `json:"major"`
+	Locales     []string `json:"locales"`
+	Tablespaces []struct {
+		OID      string         `json:"oid"`
+		Location string         `json:"location"` // not absolute if inside the data directory
+		Size     ferryman.Bytes `json:"size"`
+	} `json:"tablespaces"`
+}
+
+// RequirementsQuery returns the Requirements of a server's database as JSON.
+const RequirementsQuery = `select json_build_object(
+	'major', (current_setting('server_version_num')::int / 10000)::text,
+	'locales', (select json_agg(l) from (
+		select datcollate::text collate "C" l from pg_database
+		union select datctype::text from pg_database
+		union select setting from pg_settings where starts_with(name, 'lc_')
+			and starts_with(sourcefile, current_setting('data_directory') || '/')) t),
+	'tablespaces', (select json_agg(json_build_object('oid', oid::text,
+		'location', pg_tablespace_location(oid), 'size', pg_tablespace_size(oid)))
+		from pg_tablespace))`
+
+func (n Requirements) size() (all ferryman.Bytes) {
+	for _, t := range n.Tablespaces {
+		all += t.Size
+	}
+	return all
+}
+
+// PlaceCopy returns the volumes for a copy. It fails if this host lacks something that the copy
+// needs, rather than after hours of copying.
+func (m *Manager) PlaceCopy(ctx context.Context, n Requirements, data string, related bool) (datadir.Volumes, error) {
+	if major := m.data.Major(); major != "" && major != n.Major {
+		return nil, fmt.Errorf("the primary runs PostgreSQL %s, but this host uses version %s; install "+
+			"version %[1]s, set database.program to it, and move the contents of %[3]s elsewhere", n.Major, major, data)
+	}
+	if err := m.programs.CheckLocales(ctx, n.Locales...); err != nil {
+		return nil, err
+	}
+	old, err := datadir.VolumesOf(data)
+	if err != nil {
+		return nil, err
+	}
+	here := old.WithoutTablespaces()
+	sizes := map[string]ferryman.Bytes{here[len(here)-1].Dir: datadir.MinCloneWAL}
+	for _, t := range n.Tablespaces {
+		v := datadir.Volume{Link: filepath.Join(datadir.TablespaceLinks, t.OID), Dir: data}
+		if filepath.IsAbs(t.Location) {
+			if v.Dir = old.DirOf(v.Link); v.Dir == "" || !related {
+				v.Dir = m.data.TablespaceDir(t.Location, n.Major, old)
+			}
+			here = append(here, v)
+		}
+		sizes[v.Dir] += t.Size
+	}
+	if err := m.data.UseVolumes(slices.Concat(old, here)); err != nil {
+		return nil, err
+	}
+	return here, datadir.CheckFreeSpace(sizes)
+}

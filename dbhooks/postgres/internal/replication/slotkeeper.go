@@ -1,0 +1,258 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/archiving"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/monitor"
+	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/repair"
+	"ferryman/dbhooks/postgres/internal/replslot"
+	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/server"
+	"ferryman/dbhooks/postgres/internal/serverconf"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// SlotKeeper creates, advances and drops the members' replication slots, and reports what a
+// switchover would lose.
+type SlotKeeper struct {
+	cfg      dbhooks.Config
+	data     *datadir.Dir
+	dialer   *session.Dialer
+	monitor  *monitor.Monitor
+	settings *serverconf.Manager
+	archive  *archiving.Manager
+	server   *server.Controller
+	repair   *repair.Manager
+
+	upkeep       slotUpkeep
+	unreplicated unreplicated
+
+	mu      sync.Mutex // guards the fields below
+	pending pendingUpkeep
+}
+
+// NewSlotKeeper returns the SlotKeeper of one node.
+func NewSlotKeeper(
+	cfg dbhooks.Config, data *datadir.Dir, dialer *session.Dialer, monitor *monitor.Monitor,
+	settings *serverconf.Manager, archive *archiving.Manager, server *server.Controller,
+	repair *repair.Manager,
+) *SlotKeeper {
+	return &SlotKeeper{
+		cfg: cfg, data: data, dialer: dialer, monitor: monitor, settings: settings,
+		archive: archive, server: server, repair: repair,
+	}
+}
+
+// sharedSettings are the settings that a standby does not need, but that clients and backups depend
+// on after its promotion. Debian keeps them outside the data directory, so a clone does not copy
+// them.
+var sharedSettings = append([]string{"archive_mode", "shared_preload_libraries", "ssl", "wal_level"}, conf.Limits...)
+
+const (
+	// checkInterval is how often a standby queries its primary's slots, over a new connection.
+	checkInterval = 10 * time.Second
+	// idleCheckInterval replaces checkInterval while no WAL arrives.
+	idleCheckInterval = 30 * time.Second
+)
+
+// slotUpkeep is the state that one round of Tend passes to the next. Only Tend uses it.
+type slotUpkeep struct {
+	idle        map[string]time.Time // since when each member slot has been inactive
+	checked     time.Time            // when the slots were last checked
+	activity    string               // the server's activity at that time
+	started     string               // the start time of the server that was checked
+	timeline    uint32               // last timeline for which a checkpoint was requested
+	differences []string             // what would differ after a switchover
+	warnings    []string
+}
+
+func differingSettings(here, there map[string]string) []string {
+	var unlike []string
+	for _, name := range sharedSettings {
+		if strings.ReplaceAll(here[name], " ", "") != strings.ReplaceAll(there[name], " ", "") {
+			unlike = append(unlike, fmt.Sprintf("%s is %q on this node but %q on the primary", name, here[name], there[name]))
+		}
+	}
+	return report.List("settings differ from the primary's (%s); set them for all "+
+		"nodes in database.parameters", unlike)
+}
+
+// ResetUpkeep forgets the findings and the tasks of earlier rounds.
+func (k *SlotKeeper) ResetUpkeep() {
+	k.upkeep = slotUpkeep{}
+	k.setPending(pendingUpkeep{})
+}
+
+// MakeDue makes the next round check the slots.
+func (k *SlotKeeper) MakeDue() { k.upkeep.checked = time.Time{} }
+
+// Differences returns what would differ after a switchover. It is for Tend's goroutine.
+func (k *SlotKeeper) Differences() []string { return k.upkeep.differences }
+
+// Warnings returns the warnings about stranded slots. It is for Tend's goroutine.
+func (k *SlotKeeper) Warnings() []string { return k.upkeep.warnings }
+
+// mirrorSlots creates and advances the wanted slots of a standby. Dropping the others is a task.
+func mirrorSlots(ctx context.Context, c *session.Client, here []replslot.Slot, wanted map[string]wal.LSN) (err error) {
+	missing := maps.Clone(wanted)
+	for _, s := range here {
+		to, ok := wanted[s.Name]
+		switch {
+		case !ok || s.Active:
+		case s.Lost || s.Feedback:
+			// Re-create the slot, or its old xmin would hold back vacuum on the primary.
+			_, failed := c.DropSlot(ctx, s.Name)
+			err = errors.Join(err, failed)
+			continue
+		case to > s.Restart:
+			err = errors.Join(err, c.AdvanceSlot(ctx, s.Name, to))
+		}
+		delete(missing, s.Name)
+	}
+	for name := range missing {
+		err = errors.Join(err, c.CreateSlot(ctx, name))
+	}
+	return err
+}
+
+func (k *SlotKeeper) setSlotSettings(ctx context.Context, c *session.Client, settings ...[]conf.Setting) error {
+	var text []byte
+	for _, s := range slices.Concat(settings...) {
+		text = fmt.Appendln(text, s)
+	}
+	path := filepath.Join(k.cfg.Dir, conf.SlotSettingsName)
+	if now, _ := os.ReadFile(path); string(now) == string(text) {
+		return nil
+	}
+	if err := fsutil.Generate(path, text); err != nil {
+		return err
+	}
+	return c.Query(ctx, "select pg_reload_conf()", nil)
+}
+
+// Tend maintains the slots if that is due. It returns in if it has checked them, and otherwise
+// the zero value.
+func (k *SlotKeeper) Tend(
+	ctx context.Context, st datadir.State, c *session.Client, in session.Info, p *postmaster.Process,
+) (session.Info, error) {
+	if k.upkeep.started != in.Started { // a restart may have changed the settings that differed
+		k.upkeep.started, k.upkeep.differences = in.Started, nil
+		k.MakeDue()
+	}
+	if !k.isDue(in) {
+		return session.Info{}, nil
+	}
+	return k.checkSlots(ctx, st, c, in, p)
+}
+
+// isDue reports whether to check the slots in this round. An idle server is checked less often.
+func (k *SlotKeeper) isDue(in session.Info) bool {
+	u := &k.upkeep
+	busy, age := in.Activity() != u.activity || k.monitor.SuspectsStall(), time.Since(u.checked)
+	if in.Replica {
+		return busy && age >= checkInterval || age >= idleCheckInterval
+	}
+	return busy || age >= checkInterval
+}
+
+// checkSlots maintains the slots and publishes the tasks that it finds.
+func (k *SlotKeeper) checkSlots(
+	ctx context.Context, st datadir.State, c *session.Client, in session.Info, p *postmaster.Process,
+) (_ session.Info, err error) {
+	var tasks []task
+	defer func() { k.setPending(pendingUpkeep{tasks, k.upkeep.idle}) }()
+	switch {
+	case st.Primary && !in.Replica:
+		k.upkeep.checked, k.upkeep.activity = time.Now(), in.Activity()
+		tasks, err = k.tendPrimary(ctx, c, in, p.Data)
+		return in, errors.Join(err, k.firstCheckpoint(ctx, in, p.Data))
+	case in.ConnectedTo(st.From):
+		k.upkeep.checked, k.upkeep.activity = time.Now(), in.Activity()
+		tasks, err = k.tendStandby(ctx, c, in, p, st.From)
+		return in, err
+	case in.IsReplayBlocked() && !in.IsStreaming() && st.From != "":
+		return session.Info{}, k.server.Reconnect(ctx, c, st.From)
+	}
+	return session.Info{}, nil
+}
+
+// firstCheckpoint forces the checkpoint after a promotion, which PostgreSQL spreads over minutes.
+// Until then pg_control has the previous timeline, where pg_rewind before 16 would look for WAL if
+// this primary failed.
+func (k *SlotKeeper) firstCheckpoint(ctx context.Context, in session.Info, data string) error {
+	held, err := control.Read(data)
+	if err != nil || held.Timeline == in.Timeline || k.upkeep.timeline == in.Timeline ||
+		datadir.DescribeFullDisk(data) != "" {
+		return err
+	}
+	c, err := k.dialer.DialLocal(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	k.upkeep.timeline = in.Timeline // the checkpoint continues even if the query times out
+	return c.Query(ctx, "checkpoint", nil)
+}
+
+func (k *SlotKeeper) tendPrimary(ctx context.Context, c *session.Client, in session.Info, data string) ([]task, error) {
+	all, err := c.Slots(ctx)
+	if err != nil {
+		return nil, err
+	}
+	k.upkeep.differences = replslot.LocalOnlyWarnings(all, in.Major())
+	k.upkeep.idle = replslot.IdleSince(all, k.upkeep.idle, time.Now())
+	tasks := k.primaryTasks(all, k.upkeep.idle, in.LSN, datadir.DiskUsage(data))
+	// The settings must stop naming a slot before it is dropped.
+	kept := slices.DeleteFunc(slices.Clone(all), func(s replslot.Slot) bool {
+		return slices.ContainsFunc(tasks, func(t task) bool { return t.slot.Name == s.Name })
+	})
+	waitsFor, _ := conf.ParseStandbyNames(in.Sync)
+	return tasks, k.setSlotSettings(ctx, c, replslot.StandbysFirst(kept, waitsFor > 0),
+		replslot.CloneRetention(kept, in.LSN, datadir.DiskUsage(data)), replslot.LiftLimitForUserSlots(all))
+}
+
+func (k *SlotKeeper) tendStandby(
+	ctx context.Context, c *session.Client, in session.Info, p *postmaster.Process, from string,
+) ([]task, error) {
+	primary, err := k.dialer.LoginAnyDatabase(ctx, from, k.dialer.User())
+	if err != nil {
+		var unreachable *net.OpError
+		k.monitor.NoteStall(in, errors.As(err, &unreachable) && in.Receiver.Silence > monitor.MaxSilence)
+		return nil, err
+	}
+	defer primary.Close()
+	if err := k.monitor.CheckStream(ctx, in, primary); err != nil {
+		return nil, err
+	}
+	s, err := k.readStandby(ctx, c, primary, in, p.Data)
+	if err != nil {
+		return nil, err
+	}
+	k.upkeep.differences = append(replslot.UnsyncedWarnings(s.slots, s.primarySlots),
+		differingSettings(s.settings, s.primarySettings)...)
+	k.upkeep.warnings = replslot.StrandedWarnings(s.slots, s.primarySlots)
+	unarchived, err := k.archive.TrackPrimary(ctx, primary, in.Position(), s.space)
+	wanted := s.wantedSlots()
+	wanted[replslot.Name(from)] = min(in.Replayed, unarchived)
+	return s.tasks(), errors.Join(err, k.repair.FinishClone(ctx, primary, s.primarySlots, in.LSN),
+		mirrorSlots(ctx, c, s.slots, wanted),
+		k.setSlotSettings(ctx, c, replslot.SyncSettings(s.primarySlots), replslot.LiftLimitForUserSlots(s.slots)))
+}

@@ -1,0 +1,49 @@
+package replication
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/replslot"
+)
+
+func TestSlotsThatCouldFillADiskAreUrgent(t *testing.T) {
+	t.Parallel()
+	const gb = 1 << 30
+	roomy, short := &ferryman.Disk{Free: 50 * gb, Size: 100 * gb}, &ferryman.Disk{Free: gb, Size: 100 * gb}
+	idle := map[string]time.Time{"": time.Now().Add(-replslot.MaxIdle)}
+	for name, tt := range map[string]struct {
+		slot  replslot.Slot
+		space *ferryman.Disk
+		want  bool
+	}{
+		"merely old":        {replslot.Slot{Restart: 1}, roomy, false},
+		"low disk space":    {replslot.Slot{Restart: 1}, short, true},
+		"over our limit":    {replslot.Slot{Restart: 1, Unbounded: true}, roomy, true},
+		"holds back vacuum": {replslot.Slot{Restart: 1, Feedback: true}, roomy, true},
+	} {
+		k := &SlotKeeper{cfg: dbhooks.Config{Dir: t.TempDir()}}
+		tasks := k.primaryTasks([]replslot.Slot{tt.slot}, idle, 5*gb, tt.space)
+		if len(tasks) != 1 || tasks[0].Urgent != tt.want {
+			t.Errorf("%s: got %+v, want one task with urgent = %t", name, tasks, tt.want)
+		}
+	}
+}
+
+func TestSlotOfADelayedStandbyOutlastsItsDelay(t *testing.T) {
+	t.Parallel()
+	const addr, delay = "delayed:5432", 48 * time.Hour
+	k := &SlotKeeper{cfg: dbhooks.Config{Dir: t.TempDir()}}
+	cluster := dbhooks.ClusterInfo{ApplyDelays: map[string]ferryman.Duration{addr: ferryman.Duration(delay)}}
+	if err := dbhooks.WriteClusterInfo(k.cfg.Dir, cluster); err != nil {
+		t.Fatal(err)
+	}
+	for inactive, want := range map[time.Duration]int{delay: 0, delay + replslot.MaxIdle: 1} {
+		idle := map[string]time.Time{replslot.Name(addr): time.Now().Add(-inactive)}
+		if tasks := k.primaryTasks([]replslot.Slot{{Name: replslot.Name(addr)}}, idle, 0, nil); len(tasks) != want {
+			t.Errorf("inactive for %s: got %+v, want %d tasks", inactive, tasks, want)
+		}
+	}
+}

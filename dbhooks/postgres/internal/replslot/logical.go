@@ -1,0 +1,119 @@
+package replslot
+
+import (
+	"slices"
+	"strings"
+
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/report"
+)
+
+// slotSyncSince is the first major version in which standbys can synchronize logical slots created
+// with the failover option. The required settings are enabled while such a slot exists.
+const slotSyncSince = 17
+
+// FailsOver reports whether s is a valid logical slot that standbys can synchronize.
+func (s Slot) FailsOver() bool { return s.Failover && !s.Temporary && !s.Lost }
+
+// SyncSettings returns the settings that a standby needs to synchronize its primary's failover
+// slots, or nil if there are no such slots.
+func SyncSettings(primary []Slot) []conf.Setting {
+	if !slices.ContainsFunc(primary, Slot.FailsOver) {
+		return nil
+	}
+	return []conf.Setting{conf.Set("sync_replication_slots", "on"), conf.Set("hot_standby_feedback", "on")}
+}
+
+// StandbysFirst returns the setting that keeps logical consumers behind the standbys: one that is
+// ahead of the next primary would miss changes. Inactive standbys count only if all are inactive
+// and commits wait for them too.
+func StandbysFirst(all []Slot, synchronous bool) []conf.Setting {
+	var there, away []string
+	for _, s := range all {
+		if s.IsClone() {
+			continue
+		}
+		if s.IsOwn() && s.Active {
+			there = append(there, s.Name)
+		} else if s.IsOwn() {
+			away = append(away, s.Name)
+		}
+	}
+	if len(there) == 0 && synchronous {
+		there = away
+	}
+	if !slices.ContainsFunc(all, Slot.FailsOver) {
+		return nil
+	}
+	return []conf.Setting{conf.Set("synchronized_standby_slots", strings.Join(there, ","))}
+}
+
+// Superseded returns the failover slots of a former primary that now exist on the new one. Any of
+// them blocks slot synchronization on this standby.
+func Superseded(here, primary []Slot) (names []string) {
+	for _, s := range here {
+		if s.Failover && !s.Synced && Find(primary, s.Name).FailsOver() {
+			names = append(names, s.Name)
+		}
+	}
+	return names
+}
+
+// Find returns the slot with the given name, or the zero value.
+func Find(all []Slot, name string) Slot {
+	if at := slices.IndexFunc(all, func(s Slot) bool { return s.Name == name }); at >= 0 {
+		return all[at]
+	}
+	return Slot{}
+}
+
+// LocalOnlyWarnings returns a warning about a primary's logical slots that no standby
+// synchronizes.
+func LocalOnlyWarnings(all []Slot, major int) []string {
+	var names []string
+	for _, s := range all {
+		if s.IsLogical() && !s.Failover {
+			names = append(names, s.Name)
+		}
+	}
+	advice := "stop the slots' consumers before a switchover and resynchronize them afterwards"
+	if major >= slotSyncSince {
+		advice = "enable the failover option on the slots or their subscriptions"
+	}
+	return report.List("logical replication slots exist only on this node and will be "+
+		"missing after a switchover or failover (%s); "+advice, names)
+}
+
+// UnsyncedWarnings returns a warning about failover slots that a standby has not synchronized yet.
+// PostgreSQL keeps the copy as a temporary slot until the original has caught up with the standby.
+func UnsyncedWarnings(here, primary []Slot) []string {
+	return report.List("logical replication slots are not synchronized to this "+
+		"standby yet (%s); wait for their consumers to catch up, and check the server log if "+
+		"this persists", MissingFailoverSlots(here, primary))
+}
+
+// MissingFailoverSlots returns the primary's failover slots of which a standby has no usable copy.
+func MissingFailoverSlots(here, primary []Slot) (missing []string) {
+	for _, s := range primary {
+		if own := Find(here, s.Name); s.FailsOver() && !(own.Synced && own.FailsOver()) {
+			missing = append(missing, s.Name)
+		}
+	}
+	return missing
+}
+
+// IsLogical reports whether s is a permanent logical slot.
+func (s Slot) IsLogical() bool { return s.Type == "logical" && !s.Temporary }
+
+// StrandedWarnings returns a warning about the logical slots that a former primary has kept.
+func StrandedWarnings(here, primary []Slot) []string {
+	var stranded []string
+	for _, s := range here {
+		if s.IsLogical() && !s.Active && !s.Synced && !slices.Contains(Superseded(here, primary), s.Name) {
+			stranded = append(stranded, s.Name)
+		}
+	}
+	return report.List("logical replication slots are inactive on this standby (%s), where they retain WAL; "+
+		"if a switchover left them here, resynchronize their consumers from the primary, then run "+
+		"pg_drop_replication_slot() on this node", stranded)
+}

@@ -1,0 +1,74 @@
+package replslot
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+func TestOnlyGeneratedSlotNamesAreOurs(t *testing.T) {
+	t.Parallel()
+	long := Name("orders-1.databases.eu-central-1.internal.example.com:5432")
+	for name, want := range map[string]bool{
+		Name("n1:5432"): true, Name("[::1]:5432"): true, long: true, long + CloneSuffix: true,
+		"ferryman_backup": false, "ferryman_backup_202401": false, "ferryman_backup_clone": false,
+		Name("n1:5432") + "_old": false,
+	} {
+		if got := (Slot{Name: name, Type: "physical"}).IsOwn(); got != want {
+			t.Errorf("%s: got %t, want %t", name, got, want)
+		}
+	}
+}
+
+func TestCloneRetention(t *testing.T) {
+	t.Parallel()
+	const gib = 1 << 30
+	member := Slot{Name: Name("a:1"), Type: "physical", Restart: gib, Unbounded: true}
+	clone := member
+	clone.Name += CloneSuffix
+	space := &ferryman.Disk{Free: 90 * gib, Size: 200 * gib}
+	if got := CloneRetention([]Slot{member}, 11*gib, space); got != nil {
+		t.Errorf("without a clone: got %v, want the default limit", got)
+	}
+	got := fmt.Sprint(CloneRetention([]Slot{member, clone}, 11*gib, space))
+	if want := "[max_slot_wal_keep_size = '49152MB']"; got != want {
+		t.Errorf("with a clone: got %s, want %s", got, want)
+	}
+	if member.DropReason(11*gib, time.Hour, space) == "" || clone.DropReason(11*gib, time.Hour, space) != "" {
+		t.Error("only the clone slot may retain 10 GiB")
+	}
+	if clone.DropReason(11*gib, time.Hour, &ferryman.Disk{Free: gib, Size: 200 * gib}) == "" {
+		t.Error("the clone slot must not fill the disk")
+	}
+}
+
+func TestDropReason(t *testing.T) {
+	t.Parallel()
+	const gb = 1 << 30
+	roomy, short := &ferryman.Disk{Free: 50 * gb, Size: 100 * gb}, &ferryman.Disk{Free: gb, Size: 100 * gb}
+	for _, tt := range []struct {
+		name  string
+		slot  Slot
+		keeps wal.LSN
+		idle  time.Duration
+		room  *ferryman.Disk
+		want  bool
+	}{
+		{"away for a while", Slot{}, gb, 5 * time.Hour, roomy, false},
+		{"away for good", Slot{}, 1, MaxIdle, roomy, true},
+		{"it holds vacuum back", Slot{Feedback: true}, 1, 5 * time.Hour, nil, true},
+		{"lost", Slot{Lost: true}, 0, 0, roomy, true},
+		{"within a limit of the user's", Slot{}, 20 * gb, 0, roomy, false},
+		{"of a server without a limit", Slot{Unbounded: true}, 20 * gb, 0, roomy, true},
+		{"it fills the disk", Slot{}, 2 * gb, 0, short, true},
+		{"something else does", Slot{}, 1 << 20, 0, short, false},
+	} {
+		tt.slot.Restart = 100
+		if got := tt.slot.DropReason(100+tt.keeps, tt.idle, tt.room) != ""; got != tt.want {
+			t.Errorf("%s: got %t, want %t", tt.name, got, tt.want)
+		}
+	}
+}

@@ -1,0 +1,90 @@
+package report
+
+import (
+	"strings"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// Condition holds what operations have found out about the server, for Status.
+type Condition struct {
+	mu          sync.Mutex     // guards the fields below
+	startFailed bool           // the server exited during the last promotion, and has not served since
+	diverged    string         // why follow found divergence; cleared by repair or promotion
+	work        *ferryman.Work // progress of the running operation
+}
+
+// CurrentWork returns the progress of the running operation, or nil.
+func (c *Condition) CurrentWork() *ferryman.Work {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.work
+}
+
+// Track publishes the result of measure for Status every second, until stop is called. Measuring
+// runs in the background because it may take longer than Status can wait.
+func (c *Condition) Track(what string, measure func() (done, total ferryman.Bytes)) (stop func()) {
+	publish := func() {
+		done, total := measure()
+		if total > 0 {
+			total = max(total, done) // total is an estimate
+		}
+		c.SetWork(&ferryman.Work{What: what, Done: done, Total: total})
+	}
+	publish()
+	stopped := make(chan struct{})
+	var publisher sync.WaitGroup
+	publisher.Go(func() {
+		for {
+			select {
+			case <-time.After(time.Second):
+				publish()
+			case <-stopped:
+				return
+			}
+		}
+	})
+	return func() {
+		close(stopped)
+		publisher.Wait()
+		c.SetWork(nil)
+	}
+}
+
+// SetDiverged records the result of Divergence. An empty reason clears it.
+func (c *Condition) SetDiverged(why string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.diverged = strings.TrimPrefix(why, dbhooks.ErrDiverged.Error()+": ") // Instance.Diverged says so
+}
+
+// SetStartFailed records the result of HasStartFailed.
+func (c *Condition) SetStartFailed(failed bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.startFailed = failed
+}
+
+// SetWork publishes the progress of the running operation, or nil when it ends.
+func (c *Condition) SetWork(w *ferryman.Work) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.work = w
+}
+
+// Divergence returns why the local data cannot replicate from their source, or "".
+func (c *Condition) Divergence() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.diverged
+}
+
+// HasStartFailed reports whether the server exited during the last promotion and is still down.
+func (c *Condition) HasStartFailed() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.startFailed
+}

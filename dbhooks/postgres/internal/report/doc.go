@@ -1,0 +1,3 @@
+// Package report carries what operations have to say to the operator: notes, progress and lasting
+// findings.
+package report

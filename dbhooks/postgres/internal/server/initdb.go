@@ -1,0 +1,155 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/internal/atomicfile"
+)
+
+// defaultHBARules is appended to a new database's pg_hba.conf. It allows password logins from any
+// address.
+const defaultHBARules = `
+# Added by Ferryman: clients and standbys on other hosts.
+host    all             all             all                     scram-sha-256
+host    replication     all             all                     scram-sha-256
+`
+
+// createPlaceholder creates an empty database, because PostgreSQL cannot run without one. It counts
+// as no data until initialise, and a clone replaces it.
+func (c *Controller) createPlaceholder(ctx context.Context, st *datadir.State, data string) error {
+	if c.cfg.Password == "" {
+		return fmt.Errorf("%w: a new database needs a password for the agents and "+
+			"standbys; set database.password_file on every node", ferryman.ErrInvalid)
+	}
+	here, err := datadir.VolumesOf(data)
+	if err == nil {
+		err = removeOwnFiles(data)
+	}
+	if err == nil {
+		err = here.CheckVacant()
+	}
+	if err == nil {
+		err = errors.Join(os.MkdirAll(c.cfg.Dir, 0o700), c.data.UseVolumes(here), c.data.RemoveTemporary(data))
+	}
+	if err != nil {
+		return err
+	}
+	defer c.data.RemoveTemporary(data) // the next call reports any failure
+	suffix := datadir.NewSuffix(datadir.CopyPrefix)
+	made := here.Spare(suffix)
+	if err := c.initdb(ctx, made); err != nil {
+		return err
+	}
+	ctl, err := control.Read(made.Data())
+	if err != nil {
+		return err
+	}
+	next := *st
+	next.Blank, next.Initialised, next.System, next.Rewound = ctl.System, false, "", ""
+	// An operator removed the data, which does not mean that the last copy failed.
+	if st.System != "" {
+		next.Spared = 0
+	}
+	next.Stock = st.Stock || !slices.ContainsFunc(fsutil.Entries(data), datadir.IsInitdbFile)
+	// Save the state first, or the placeholder would be mistaken for a real database.
+	if err := c.data.ReplaceState(st, next); err != nil {
+		return err
+	}
+	if err := c.data.Install(st, here, suffix); err != nil {
+		return err
+	}
+	return c.data.ReplaceState(st, next)
+}
+
+// ownFiles matches what the agent or an exiting server writes into a directory that was wiped.
+var ownFiles = regexp.MustCompile(`^(\.?ferryman-timelines\.json.*|standby\.signal|promote|` +
+	conf.InterlockDir + `|postmaster\.opts)$`)
+
+// removeOwnFiles removes those files, unless the directory holds other remains of a database.
+func removeOwnFiles(data string) (err error) {
+	names := slices.DeleteFunc(fsutil.Entries(data), func(name string) bool {
+		return !ownFiles.MatchString(name)
+	})
+	if fsutil.HasAny(data, "base", "global") {
+		return nil
+	}
+	for _, name := range names {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(data, name)))
+	}
+	return err
+}
+
+// initdb runs initdb with explicit options, so that the result depends on neither the environment
+// nor a version's defaults.
+func (c *Controller) initdb(ctx context.Context, to datadir.Volumes) error {
+	locale := cmp.Or(c.cfg.Extra[option.Locale], "C.UTF-8")
+	password := filepath.Join(c.cfg.Dir, ".ferryman-password")
+	args := []string{"--pgdata=" + to.Data(), "--no-sync", "--username=" + session.BootstrapRole,
+		"--pwfile=" + password, "--auth=scram-sha-256", "--locale=" + locale,
+		"--encoding=" + cmp.Or(c.cfg.Extra[option.Encoding], "UTF8")}
+	const without = "--no-data-checksums" // PostgreSQL 18 and later
+	if c.cfg.Extra[option.Checksums] != "off" {
+		args = append(args, "--data-checksums")
+	} else if help, _ := c.programs.Run(ctx, "initdb", "--help"); strings.Contains(help, without) {
+		args = append(args, without)
+	}
+	if walDir := to.DirOf(wal.DirName); walDir != "" {
+		args = append(args, "--waldir="+walDir)
+	}
+	if err := atomicfile.Write(password, []byte(c.cfg.CurrentPassword()+"\n"), 0o600); err != nil {
+		return err
+	}
+	_, err := c.programs.Run(ctx, "initdb", args...)
+	if err = errors.Join(err, os.Remove(password)); err != nil {
+		return cmp.Or(c.programs.CheckLocales(ctx, locale), err)
+	}
+	if err := c.createAgentRole(ctx, to.Data()); err != nil {
+		return err
+	}
+	rules, err := os.OpenFile(filepath.Join(to.Data(), "pg_hba.conf"), os.O_APPEND|os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = rules.WriteString(defaultHBARules)
+	return errors.Join(err, rules.Close())
+}
+
+// Initialise turns the placeholder into the cluster's database.
+func (c *Controller) Initialise(ctx context.Context, st datadir.State, in session.Info) (ferryman.Result, error) {
+	switch {
+	case st.Initialised && st.Epoch == 0:
+	case st.Blank != in.System:
+		return ferryman.Result{}, fmt.Errorf("%w: the data directory already contains a database, which was left unchanged",
+			ferryman.ErrConflict)
+	default:
+		data, err := c.data.Path()
+		if err != nil {
+			return ferryman.Result{}, err
+		}
+		if _, err := c.programs.Run(ctx, "initdb", "--sync-only", "--pgdata="+data); err != nil {
+			return ferryman.Result{}, err
+		}
+		next := st
+		next.Initialised, next.Blank, next.Stock = true, "", false
+		if err := c.data.ReplaceState(&st, next); err != nil {
+			return ferryman.Result{}, err
+		}
+	}
+	return ferryman.Result{History: in.Position().History(), Position: uint64(in.LSN)}, nil
+}

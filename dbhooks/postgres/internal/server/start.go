@@ -1,0 +1,207 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/binaries"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/serverconf"
+)
+
+// Command prepares a start that accepts no writes. The data of a primary wait at a gate; all others
+// start as a standby, and an empty directory gets a placeholder database first. During a pause the
+// data start as the operator has left them.
+func (c *Controller) Command(ctx context.Context, home string) (dbhooks.Command, error) {
+	cmd, err := c.prepareCommand(ctx, home)
+	if err != nil {
+		err = fmt.Errorf("postgres %s: cannot prepare to start the server: %w", c.cfg.Address, err)
+	}
+	return cmd, err
+}
+
+func (c *Controller) prepareCommand(ctx context.Context, home string) (dbhooks.Command, error) {
+	program, err := c.programs.FindServer(home)
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	c.programs.SetServer(program)
+	st, err := c.data.LoadState()
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	data, err := c.data.Path()
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	cluster, err := dbhooks.ReadClusterInfo(c.cfg.Dir)
+	if err == nil {
+		err = c.removeLeftovers(data)
+	}
+	var options []conf.Setting
+	waits := false
+	switch {
+	case err != nil:
+	case cluster.Paused:
+		options, err = c.prepareManualStart(ctx, st, cluster, data)
+	default:
+		if err = c.prepareData(ctx, &st, data); err == nil {
+			options, waits, err = c.prepareRole(ctx, st, data)
+		}
+	}
+	if err != nil {
+		return dbhooks.Command{}, err
+	}
+	options = append(options, conf.Set("config_file", filepath.Join(c.cfg.Dir, conf.GeneratedName)))
+	if release, err := binaries.ReadRelease(home); err == nil && release.Version != "" {
+		options = append(options, conf.Set(conf.ReleaseSetting, release.Version))
+	}
+	args := append([]string{program, "-D", data}, conf.AsArguments(options)...)
+	if waits {
+		args = gated(args)
+	}
+	return dbhooks.Command{Exec: args, Env: c.programs.ServerEnvironment(), Dir: c.cfg.Dir}, nil
+}
+
+// removeLeftovers removes what a crash or an interrupted operation left for the previous process.
+func (c *Controller) removeLeftovers(data string) error {
+	if p, err := postmaster.Find(data); err != nil || p != nil || !fsutil.Exists(data) {
+		return err
+	}
+	c.settings.AllowFetch()
+	err := fsutil.RemoveFiles(data, pendingPromoteName)
+	// PostgreSQL refuses an empty or garbled postmaster.pid, which a power loss can leave. A new
+	// one may belong to a server that is starting; a negative ID to one in single-user mode.
+	lock := filepath.Join(data, "postmaster.pid")
+	text, unread := os.ReadFile(lock)
+	var pid int
+	if _, garbled := fmt.Sscan(string(text), &pid); unread == nil && garbled != nil {
+		if at, _ := fsutil.ModTime(lock); time.Since(at).Abs() > time.Second {
+			err = errors.Join(err, os.Remove(lock))
+		}
+	}
+	return errors.Join(err, serverconf.ResumeDelay(nil, data))
+}
+
+// prepareData ensures that data hold a database that this member may start.
+func (c *Controller) prepareData(ctx context.Context, st *datadir.State, data string) error {
+	err := c.countStart(ctx, st, data)
+	if err == nil && st.Torn {
+		err = c.data.ClearTorn(ctx, st, data)
+	}
+	there := false
+	if err == nil {
+		there, err = control.HasData(data)
+	}
+	if err == nil && !there {
+		err = c.createPlaceholder(ctx, st, data)
+	}
+	if ctl, unread := control.Read(data); err == nil && unread == nil {
+		err = st.CheckSystem(ctl, data)
+	}
+	if err == nil {
+		err = c.data.RefuseRecoveryTarget(data)
+	}
+	if err == nil {
+		c.data.RecordLeftoverTargets(data)
+		err = c.data.FenceIfPromotedByHand(st, data)
+	}
+	if err == nil {
+		err = c.stopUnmanaged(ctx, *st, data)
+	}
+	if err == nil {
+		err = postmaster.CleanUpAfterCrash(ctx, data)
+	}
+	if info, unread := os.Stat(data); err == nil && unread == nil && info.Mode().Perm() != 0o750 {
+		err = os.Chmod(data, 0o700) // PostgreSQL refuses other modes, which a manual copy may have
+	}
+	return err
+}
+
+// prepareRole writes the configuration and returns the server's options, and whether it must wait
+// at a gate. Otherwise it starts as a standby.
+func (c *Controller) prepareRole(
+	ctx context.Context, st datadir.State, data string,
+) (options []conf.Setting, waits bool, err error) {
+	if waits = resumable(st, data) && c.data.SetInterlock(data); !waits {
+		err = c.prepareStandby(data)
+	}
+	// On a primary, the file marks a restored backup, which needs all the WAL in the archive.
+	if p, _ := postmaster.Find(data); err == nil && p == nil && !st.Primary {
+		err = fsutil.RemoveFiles(data, control.RecoverySignal)
+	}
+	if err == nil {
+		err = c.settings.WriteConfig(ctx, st, data)
+	}
+	if err == nil {
+		err = c.access.PrepareStart(ctx, data)
+	}
+	if err == nil {
+		options, err = c.settings.CommandLineSettings(ctx)
+	}
+	if err != nil || waits {
+		return options, waits, err
+	}
+	limits, err := c.settings.FitLimits(ctx, st, data)
+	return append(options, limits...), false, err
+}
+
+// prepareStandby makes data start as a standby that follows the cluster's timelines.
+func (c *Controller) prepareStandby(data string) error {
+	if err := control.ForbidWrites(data); err != nil {
+		return err
+	}
+	if p, err := postmaster.Find(data); err != nil || p != nil {
+		return err
+	}
+	return errors.Join(datadir.ClearInterlock(data), datadir.RemoveUnknownHistories(data))
+}
+
+// stopUnmanaged stops a standby that was started outside its unit, as by pg_ctlcluster. It leaves a
+// primary, and a server that belongs to no cluster yet, running.
+func (c *Controller) stopUnmanaged(ctx context.Context, st datadir.State, data string) error {
+	p, err := postmaster.Find(data)
+	if err != nil || p == nil || st.Epoch == 0 {
+		return err
+	}
+	if c.settings.ReadsGenerated(p) {
+		return nil
+	}
+	if ctl, err := control.Read(data); err != nil || ctl.State != control.InArchiveRecovery {
+		return err
+	}
+	return p.Stop(ctx)
+}
+
+// maxFailedStarts is how many starts may fail with rewound or restored data.
+const maxFailedStarts = 3
+
+// countStart counts a failed start. After maxFailedStarts it marks the rewound or restored data as
+// Torn, so that a clone replaces them. It does so only while their source is a primary, which then
+// has every write that this node acknowledged.
+func (c *Controller) countStart(ctx context.Context, st *datadir.State, data string) error {
+	at, _ := fsutil.ModTime(filepath.Join(data, "postmaster.opts"))
+	if p, err := postmaster.Find(data); err != nil || p != nil || st.Rewound == "" || st.Torn ||
+		at.IsZero() || at.UnixNano() == st.Tries.Last {
+		return nil
+	}
+	next := *st
+	next.Tries = datadir.StartAttempts{N: st.Tries.N + 1, Last: at.UnixNano()}
+	if next.Tries.N >= maxFailedStarts {
+		if client, err := c.dialer.Dial(ctx, st.Rewound); err == nil {
+			defer client.Close()
+			// On failure the data are kept.
+			_ = client.Query(ctx, "select to_json(not pg_is_in_recovery())", &next.Torn)
+		}
+	}
+	return c.data.ReplaceState(st, next)
+}

@@ -1,0 +1,186 @@
+package serverconf
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/subprocess"
+)
+
+// TrialPrefix is the name prefix of the temporary directories for dry runs.
+const TrialPrefix = "ferryman-trial-"
+
+// Trial is a temporary directory with the configuration of the next start and no database, in which
+// the server program can check that configuration.
+type Trial struct{ program, dir, data string }
+
+// NewTrial prepares a trial. It returns nil and no error if no trial is possible because the
+// program is not installed yet or the disk is full; that does not make the parameters invalid.
+func (m *Manager) NewTrial(home string, parameters map[string]string) (*Trial, error) {
+	program, err := m.programs.FindServer(home)
+	if home == "" {
+		program, err = m.programs.Tool("postgres")
+	}
+	if err != nil {
+		return nil, nil
+	}
+	data, err := m.data.Path()
+	if err != nil {
+		return nil, err
+	}
+	st, err := m.data.LoadState()
+	if err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp("", TrialPrefix)
+	if err != nil {
+		return nil, nil
+	}
+	t := &Trial{program, dir, data}
+	altered, _ := os.ReadFile(filepath.Join(data, conf.AutoName))
+	if errors.Join(t.write(conf.GeneratedName, m.Render(st, data, parameters, nil)),
+		t.write(conf.AutoName, conf.Without(altered, m.managedNames(st, parameters)))) != nil {
+		t.Close()
+		return nil, nil
+	}
+	return t, nil
+}
+
+// Close removes the trial's directory.
+func (t *Trial) Close() { _ = os.RemoveAll(t.dir) }
+
+func (t *Trial) write(name string, text []byte) error {
+	return os.WriteFile(filepath.Join(t.dir, name), text, 0o600)
+}
+
+// Show returns the value that the named setting would have, with the overrides in over.
+func (t *Trial) Show(ctx context.Context, name string, over ...conf.Setting) (string, error) {
+	args := []string{"-C", name, "-D", t.dir}
+	for _, s := range append(over, conf.Set("data_directory", t.dir),
+		conf.Set("config_file", filepath.Join(t.dir, conf.GeneratedName)), conf.Set("lc_messages", "C")) {
+		args = append(args, "-c", s.Name+"="+s.Value)
+	}
+	return subprocess.Run(ctx, t.program, nil, args...)
+}
+
+// addRequiredFiles adds the files that the server needs to get past reading its configuration.
+func (t *Trial) addRequiredFiles() (err error) {
+	for _, name := range []string{"global", "pg_notify", "pg_dynshmem", "pg_stat_tmp"} {
+		err = errors.Join(err, os.Mkdir(filepath.Join(t.dir, name), 0o700))
+	}
+	for _, name := range []string{"PG_VERSION", "global/pg_control"} {
+		raw, failed := os.ReadFile(filepath.Join(t.data, name))
+		err = errors.Join(err, failed, t.write(name, raw))
+	}
+	return err
+}
+
+// Start returns the output of a server that starts with the given pg_hba.conf and options instead
+// of the trial's configuration. It loads the TLS files and the rules, and exits for lack of a
+// database.
+func (t *Trial) Start(ctx context.Context, rules []byte, options ...conf.Setting) string {
+	if errors.Join(t.addRequiredFiles(), t.write("postgresql.conf", nil),
+		t.write(conf.AutoName, nil), t.write("pg_hba.conf", rules)) != nil {
+		return ""
+	}
+	options = append([]conf.Setting{conf.Set("listen_addresses", ""), conf.Set("unix_socket_directories", t.dir),
+		conf.Set("shared_buffers", "128kB"), conf.Set("max_connections", "5"),
+		conf.Set("dynamic_shared_memory_type", "mmap"), conf.Set("lc_messages", "C")}, options...)
+	cmd := exec.CommandContext(ctx, t.program, append([]string{"-D", t.dir}, conf.AsArguments(options)...)...)
+	cmd.Env, cmd.SysProcAttr = subprocess.Environment, &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT}
+	// SIGKILL would leak its shared memory segment.
+	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }, 100*time.Millisecond
+	output, _ := cmd.CombinedOutput() // it always fails
+	return string(output)
+}
+
+// DescribeConflict returns why the server could not start or accept logins even though each value
+// is valid by itself, or "". To compute shared_memory_size, PostgreSQL 15 and later check settings
+// against each other and load libraries and certificates, as at a start.
+func (t *Trial) DescribeConflict(ctx context.Context, parameters map[string]string) string {
+	if t.addRequiredFiles() != nil {
+		return ""
+	}
+	size, err := t.Show(ctx, "shared_memory_size", t.certificates(ctx, parameters)...)
+	if list, _ := t.Show(ctx, "session_preload_libraries"); err == nil && list != "" {
+		_, err = t.Show(ctx, "shared_memory_size", conf.Set("ssl", "off"), conf.Set("shared_preload_libraries", list))
+	}
+	if err != nil {
+		// Ignore an older PostgreSQL, and files that the server's unit can read but the agent's
+		// cannot.
+		if text := err.Error(); strings.Contains(text, `"shared_memory_size"`) || strings.Contains(text, "Permission denied") {
+			return ""
+		}
+		return ConfigErrors(err.Error())
+	}
+	var host syscall.Sysinfo_t
+	megabytes, _ := strconv.Atoi(size)
+	if syscall.Sysinfo(&host) != nil {
+		return ""
+	}
+	if has := ferryman.Bytes(host.Totalram) * ferryman.Bytes(host.Unit) >> 20; ferryman.Bytes(megabytes) > has {
+		return fmt.Sprintf("the server would need %d MiB of shared memory, but this host "+
+			"has %d MiB of RAM; lower shared_buffers or max_connections", megabytes, has)
+	}
+	return ""
+}
+
+// certificates returns overrides that resolve relative TLS file paths against the real data
+// directory. If the parameters do not mention TLS, it turns ssl off instead.
+func (t *Trial) certificates(ctx context.Context, parameters map[string]string) (over []conf.Setting) {
+	files := []string{"ssl_cert_file", "ssl_key_file", "ssl_ca_file", "ssl_crl_file", "ssl_dh_params_file"}
+	if !conf.Sets(parameters, append(files, "ssl")...) {
+		return []conf.Setting{conf.Set("ssl", "off")}
+	}
+	for _, name := range files {
+		if path, _ := t.Show(ctx, name); path != "" && !filepath.IsAbs(path) {
+			over = append(over, conf.Set(name, filepath.Join(t.data, path)))
+		}
+	}
+	return over
+}
+
+// EffectiveValue returns the value that a setting would have after a start with the parameters, or
+// "" if no trial is possible.
+func (m *Manager) EffectiveValue(
+	ctx context.Context, home string, parameters map[string]string, name string,
+) (string, error) {
+	t, err := m.NewTrial(home, parameters)
+	if t == nil {
+		return "", err
+	}
+	defer t.Close()
+	return t.Show(ctx, name)
+}
+
+// ConfigErrors extracts the configuration errors from a server's output, without the trial's
+// paths.
+func ConfigErrors(output string) string {
+	var all []string
+	for line := range strings.Lines(output) {
+		for _, mark := range []string{"LOG:  ", "FATAL:  ", "HINT:  ", ": postgres: "} {
+			_, text, ok := strings.Cut(line, mark)
+			if text = strings.TrimSpace(text); strings.Contains(text, TrialPrefix) {
+				text, _, _ = strings.Cut(text, " in file \"")
+			}
+			if ok && !strings.HasPrefix(text, "skipping missing") && !strings.HasSuffix(text, "contains errors") {
+				all = append(all, text)
+				break
+			}
+		}
+	}
+	if len(all) == 0 {
+		return output
+	}
+	return strings.Join(all, "; ")
+}

@@ -1,0 +1,40 @@
+package serverconf
+
+import (
+	"sync"
+	"time"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/binaries"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/session"
+)
+
+// Manager owns the generated configuration and scripts of a node.
+type Manager struct {
+	cfg      dbhooks.Config
+	data     *datadir.Dir
+	programs *binaries.Set
+	dialer   *session.Dialer
+
+	configCheck  configCheck
+	brokenConfig bool // the configuration was invalid in Tend's last round
+
+	mu                sync.Mutex // guards the fields below
+	listens           listenCache
+	archivedTimelines ArchivedTimelines
+	archiveFilesErr   error // why pgBackRest's files are out of date
+}
+
+// New returns the Manager of one node.
+func New(
+	cfg dbhooks.Config, data *datadir.Dir, programs *binaries.Set, dialer *session.Dialer,
+) *Manager {
+	return &Manager{cfg: cfg, data: data, programs: programs, dialer: dialer}
+}
+
+// RecheckInterval is how often the server is checked for settings that defeat the desired state.
+const RecheckInterval = 10 * time.Second
+
+// ResetUpkeep forgets that the configuration was invalid.
+func (m *Manager) ResetUpkeep() { m.brokenConfig = false }

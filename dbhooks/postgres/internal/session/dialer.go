@@ -1,0 +1,78 @@
+package session
+
+import (
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/datadir"
+)
+
+// Dialer opens sessions as the agent's role, and remembers which password and database work.
+type Dialer struct {
+	cfg  dbhooks.Config
+	data *datadir.Dir
+
+	abandoned   abandonedLogins
+	passwords   acceptedPasswords
+	localIP     atomic.Pointer[net.TCPAddr] // where the last local login went
+	loginTested time.Time                   // only Tend uses it
+
+	mu       sync.Mutex // guards the fields below
+	locked   time.Time  // when a query in MainDatabase last ran into a lock
+	loginErr error
+}
+
+// NewDialer returns the Dialer of one node.
+func NewDialer(cfg dbhooks.Config, data *datadir.Dir) *Dialer {
+	return &Dialer{cfg: cfg, data: data}
+}
+
+// admissionTime is how long the other agents may take to admit a new member.
+const admissionTime = 3 * time.Second
+
+// BootstrapRole is the superuser that packages, backup tools and administrators expect to find.
+const BootstrapRole = "postgres"
+
+// lockBackoff is how long MainDatabase is avoided after its catalogs were found locked.
+const lockBackoff = 3 * time.Second
+
+// awaitsAdmission reports whether the server at addr may be about to admit this node.
+func (d *Dialer) awaitsAdmission(addr string) bool {
+	return d.cfg.Dir != "" && !d.isLocal(addr) && d.data.AccessLines() != ""
+}
+
+// NoteLock makes logins avoid MainDatabase for a while, because its catalogs are locked.
+func (d *Dialer) NoteLock() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.locked = time.Now()
+}
+
+// Close closes the sockets of abandoned logins. The dialer remains usable.
+func (d *Dialer) Close() { d.abandoned.close() }
+
+// ResetUpkeep makes the next round test the login.
+func (d *Dialer) ResetUpkeep() { d.loginTested = time.Time{} }
+
+// LockedRecently reports whether logins are avoiding MainDatabase.
+func (d *Dialer) LockedRecently() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return time.Since(d.locked) < lockBackoff
+}
+
+func (d *Dialer) setLoginError(err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.loginErr = err
+}
+
+// LoginError returns why the configured login failed when it was last tried, or nil.
+func (d *Dialer) LoginError() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.loginErr
+}

@@ -1,0 +1,2 @@
+// Package session logs in to the cluster's servers and queries them.
+package session

@@ -1,0 +1,66 @@
+package session
+
+import (
+	"net"
+	"path/filepath"
+	"strings"
+
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/option"
+)
+
+// LoginEnvironment returns the environment variables with which PostgreSQL's tools log in. A
+// process's environment is readable only by its own user.
+func (d *Dialer) LoginEnvironment() []string {
+	names := map[string]string{"sslmode": "PGSSLMODE", "sslrootcert": "PGSSLROOTCERT",
+		"sslcert": "PGSSLCERT", "sslkey": "PGSSLKEY"}
+	env := []string{"PGPASSWORD=" + d.password()}
+	for _, s := range d.tlsOptions() {
+		env = append(env, names[s.Name]+"="+s.Value)
+	}
+	return env
+}
+
+// Conninfo returns the primary_conninfo for replicating from the given address.
+func (d *Dialer) Conninfo(from string) string {
+	host, port, err := net.SplitHostPort(from)
+	if err != nil {
+		return ""
+	}
+	all := []conf.Setting{conf.Set("host", host), conf.Set("port", port), conf.Set("user", d.User()),
+		conf.Set("application_name", d.cfg.Address),
+		conf.Set("dbname", "postgres")} // required for logical slot synchronization
+	// A WAL sender whose slot is invalidated sends an error to its standby, and that send can block
+	// beyond wal_sender_timeout. If the standby's host is dead, no checkpoint on the primary
+	// finishes in the meantime.
+	all = append(all, conf.Set("options", "-c tcp_user_timeout=60s"))
+	if d.cfg.Password != "" {
+		all = append(all, conf.Set("passfile", filepath.Join(d.cfg.Dir, conf.PassfileName)))
+	}
+	return conf.ConnString(append(all, d.tlsOptions()...)...)
+}
+
+// tlsOptions returns the libpq TLS settings for PostgreSQL's own programs.
+func (d *Dialer) tlsOptions() []conf.Setting {
+	extra := d.cfg.Extra
+	all := []conf.Setting{conf.Set("sslmode", "prefer")}
+	switch {
+	case extra[option.TLSCA] == "":
+	case extra[option.TLSServerName] != "": // libpq can verify only the host's own name
+		all = []conf.Setting{conf.Set("sslmode", "verify-ca"), conf.Set("sslrootcert", extra[option.TLSCA])}
+	default:
+		all = []conf.Setting{conf.Set("sslmode", "verify-full"), conf.Set("sslrootcert", extra[option.TLSCA])}
+	}
+	if extra[option.TLSCert] != "" {
+		all = append(all, conf.Set("sslcert", extra[option.TLSCert]), conf.Set("sslkey", extra[option.TLSKey]))
+	}
+	return all
+}
+
+// SavePassword writes the WAL receiver's passfile. PostgreSQL would log a password that is in
+// primary_conninfo.
+func (d *Dialer) SavePassword() error {
+	quoted := strings.NewReplacer(`\`, `\\`, `:`, `\:`).Replace(d.password())
+	return fsutil.Generate(filepath.Join(d.cfg.Dir, conf.PassfileName), []byte("*:*:*:*:"+quoted+"\n"))
+}

@@ -1,0 +1,80 @@
+package session
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+)
+
+// withSocket calls f with a connection on which nothing has been sent.
+func (d *Dialer) withSocket(ctx context.Context, addr string, f func(net.Conn) error) error {
+	host, port, err := SplitAddress(addr, d.cfg.Bind())
+	if err != nil {
+		return err
+	}
+	network := "tcp"
+	if filepath.IsAbs(host) {
+		network, addr = "unix", filepath.Join(host, ".s.PGSQL."+port)
+	}
+	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
+	defer cancel()
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
+	return f(conn)
+}
+
+// Ping returns nil if the postmaster accepts connections and starts processes for them. The server
+// closes an empty connection without authenticating, locking or logging anything.
+func (d *Dialer) Ping(ctx context.Context) (err error) {
+	// Try host names last, because a DNS failure says nothing about the server.
+	addrs := []string{d.socketPath(), d.LocalAddress(), d.cfg.Address}
+	if ip := d.localIP.Load(); ip != nil {
+		addrs = slices.Insert(addrs, 0, ip.String())
+	}
+	for _, addr := range addrs {
+		if err = d.withSocket(ctx, addr, awaitClose); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
+			break
+		}
+	}
+	return err
+}
+
+func awaitClose(conn net.Conn) error {
+	if err := closeWrite(conn); err != nil {
+		return err
+	}
+	_, err := io.Copy(io.Discard, conn)
+	return err
+}
+
+// OffersTLS reports whether the server completes a TLS handshake. The ssl setting is unreliable: it
+// is also on after a reload that could not load the certificate.
+func (d *Dialer) OffersTLS(ctx context.Context) (offered bool, err error) {
+	err = d.withSocket(ctx, d.cfg.Address, func(conn net.Conn) error {
+		request, _ := new(pgproto3.SSLRequest).Encode(nil)
+		if _, err := conn.Write(request); err != nil {
+			return err
+		}
+		var reply [1]byte
+		if _, err := io.ReadFull(conn, reply[:]); err != nil || reply[0] != 'S' {
+			return err
+		}
+		secured := tls.Client(conn, &tls.Config{InsecureSkipVerify: true}) // carries no data
+		defer secured.Close()
+		offered = secured.Handshake() == nil
+		return ctx.Err()
+	})
+	return offered, err
+}

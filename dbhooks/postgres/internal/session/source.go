@@ -1,0 +1,121 @@
+package session
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// Source is the instance to replicate from.
+type Source struct {
+	*Client
+	Lineage wal.Lineage
+	sync    string // its synchronous_standby_names
+	Standby bool
+}
+
+// OpenSource connects to another server and reads its position. The caller must close it.
+func (d *Dialer) OpenSource(ctx context.Context, from string) (*Source, error) {
+	if from == "" || from == d.cfg.Address {
+		return nil, fmt.Errorf("%w: cannot replicate from %q", ferryman.ErrInvalid, from)
+	}
+	c, err := d.Dial(ctx, from)
+	if err != nil {
+		return nil, fmt.Errorf("cannot connect to the replication source: %w", err)
+	}
+	in, err := c.QueryInfo(ctx)
+	s := &Source{Client: c, sync: in.Sync, Standby: in.Replica}
+	if err == nil {
+		s.Lineage, err = c.queryLineage(ctx, in)
+	}
+	if err != nil {
+		c.Close()
+		return nil, fmt.Errorf("cannot query the replication source %s: %w", from, err)
+	}
+	return s, nil
+}
+
+// CheckStandbyName returns an error if commits on the source wait for standbys, but a standby of
+// this name would not count as one.
+func (s *Source) CheckStandbyName(name string) error {
+	if _, of := conf.ParseStandbyNames(s.sync); len(of) == 0 || slices.Contains(of, "*") || slices.Contains(of, name) {
+		return nil
+	}
+	return fmt.Errorf("%w: synchronous_standby_names on %s is %s, which will not "+
+		"match this standby's new application_name %s; set database.durability",
+		ferryman.ErrInvalid, s.Addr, s.sync, name)
+}
+
+// HasWALFrom reports whether the source still has the WAL from the given LSN on.
+func (s *Source) HasWALFrom(ctx context.Context, from wal.LSN) (bool, error) {
+	var log struct {
+		Size  uint64 `json:"size"`
+		First string `json:"first"`
+	}
+	err := s.Query(ctx, `select json_build_object('size', (select setting::bigint from pg_settings where name = 'wal_segment_size'),
+		'first', (select min(substr(name, 9)) from pg_ls_waldir() where name ~ '^[0-9A-F]{24}$'))`, &log)
+	if err != nil || log.Size == 0 {
+		return false, err
+	}
+	return log.First <= wal.SegmentName(0, from, log.Size)[8:], nil
+}
+
+// HasOtherPrimary reports whether another member is reachable and accepts writes.
+func (d *Dialer) HasOtherPrimary(ctx context.Context, cluster dbhooks.ClusterInfo) bool {
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	return d.AnyMember(ctx, cluster, false, func(member *Source) bool { return !member.Standby })
+}
+
+// AnyMember reports whether test is true of another member. For a member that cannot be queried,
+// the result is ifUnreachable.
+func (d *Dialer) AnyMember(
+	ctx context.Context, cluster dbhooks.ClusterInfo, ifUnreachable bool, test func(*Source) bool,
+) bool {
+	results := make([]bool, len(cluster.Members))
+	var asking sync.WaitGroup
+	for i, addr := range cluster.Members {
+		if addr == d.cfg.Address {
+			continue
+		}
+		asking.Go(func() {
+			results[i] = ifUnreachable
+			if member, err := d.OpenSource(ctx, addr); err == nil {
+				defer member.Close()
+				results[i] = test(member)
+			}
+		})
+	}
+	asking.Wait()
+	return slices.Contains(results, true)
+}
+
+// CopyHistories replaces the history files of the timelines after own with the source's.
+func (s *Source) CopyHistories(ctx context.Context, data string, own uint32) error {
+	if err := wal.RemoveHistoriesAfter(data, s.Lineage.Timeline); err != nil {
+		return err
+	}
+	for n := s.Lineage.Timeline; n > own; n-- { // newest first: the server then finds all at once
+		text := wal.PlaceholderHistory
+		ancestor := slices.ContainsFunc(s.Lineage.Ancestors, func(b wal.Branch) bool { return b.Timeline == n })
+		if n == s.Lineage.Timeline || ancestor {
+			row, err := s.ReplicationCommand(ctx, fmt.Sprintf("TIMELINE_HISTORY %d", n))
+			if err == nil {
+				text = row[1]
+			} else if !HasCode(err, "58P01") { // a base backup lacks the files of older timelines
+				return err
+			}
+		}
+		if err := fsutil.EnsureFile(wal.HistoryPath(data, n), []byte(text)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

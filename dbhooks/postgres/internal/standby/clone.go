@@ -1,0 +1,157 @@
+package standby
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/backup"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/repair"
+	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// clone copies the remote cluster's database, and preserves the local data. It prefers the
+// repository, which puts no load on the source.
+func (m *Manager) clone(
+	ctx context.Context, st datadir.State, data string, remote dbhooks.StandbySource, args ferryman.Args,
+) (result ferryman.Result, err error) {
+	joined, err := st.JoinRemote(args.Epoch)
+	if err = cmp.Or(err, repair.CheckReplaceable(st, data, args)); err != nil {
+		return result, err
+	}
+	system := m.data.SystemID(st)
+	if system != "" && !st.Torn && !args.Force {
+		return result, nil
+	}
+	if st.Epoch < args.Epoch { // from now on, data in this directory are the cluster's own
+		err = m.data.ReplaceState(&st, joined)
+	}
+	if err = cmp.Or(err, m.server.StopGate(ctx)); err == nil && st.Torn {
+		err = m.data.ClearTorn(ctx, &st, data)
+	}
+	if err = cmp.Or(err, m.data.RemoveTemporary(data)); err != nil {
+		return result, err
+	}
+	defer m.data.RemoveTemporary(data) // the next clone reports any failure
+	c := m.repair.NewClone(st)
+	if err := m.copyRemote(ctx, c, data, remote, system); err != nil {
+		return result, err
+	}
+	if err := m.settings.DisableInvalidSettings(ctx, c.Volumes.Spare(c.Suffix).Data()); err != nil {
+		return result, err
+	}
+	held, unreadable := control.Read(data)
+	if result.SetAside, err = c.Swap(ctx, unreadable == nil && held.System == st.Blank); err != nil {
+		return result, err
+	}
+	if joined, err = c.State.JoinRemote(args.Epoch); err != nil {
+		return result, err
+	}
+	m.condition.SetDiverged("")
+	m.remote.reset()
+	return result, cmp.Or(m.data.ReplaceState(&c.State, joined), m.settings.WriteConfig(ctx, joined, data))
+}
+
+// copyRemote fills the spare directories. system is that of the local data, if there are any: a
+// mistaken source must not replace them with another database.
+func (m *Manager) copyRemote(
+	ctx context.Context, c *repair.Clone, data string, remote dbhooks.StandbySource, system string,
+) error {
+	found := m.survey(ctx, dbhooks.StandbySource{Addresses: remote.Addresses}, wal.Lineage{})
+	problems := found.problems
+	if remote.Repository != nil {
+		err := m.backups.RunJob(ctx, dbhooks.BackupJob{Repository: *remote.Repository},
+			func(ctx context.Context, j *backup.Job) error {
+				return m.restoreRemote(ctx, c, j, found.line, system)
+			})
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		problems = append([]string{err.Error()}, problems...)
+	}
+	if found.address == "" {
+		return errors.New("cannot copy the source cluster's database: " + remoteSurvey{problems: problems}.describeProblems())
+	}
+	if remote.Repository != nil {
+		report.Note(ctx, "took a base backup from %s, because no backup could be restored from the repository: "+
+			"%s", found.address, problems[0])
+	}
+	s, err := m.dialer.OpenSource(ctx, found.address)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	if err := cmp.Or(checkSameSystem(system, s.Lineage.System),
+		s.Query(ctx, repair.RequirementsQuery, &c.Needs)); err != nil {
+		return err
+	}
+	if c.Volumes, err = m.repair.PlaceCopy(ctx, c.Needs, data, system != ""); err != nil {
+		return err
+	}
+	c.Primary = s
+	return c.Attempt(found.address, func(to datadir.Volumes) error {
+		return m.repair.BaseBackup(ctx, found.address, "", to)
+	})
+}
+
+func checkSameSystem(own, remote string) error {
+	if own == "" || own == remote {
+		return nil
+	}
+	return fmt.Errorf("%w: the source cluster has a different database (system identifier %s instead of "+
+		"%s); to copy it, stop this server and move the contents of its data directory away", ferryman.ErrConflict, remote, own)
+}
+
+// restoreRemote restores the newest backup from which the archive leads to the source's timeline.
+// primary is the line of the source's primary, if one has answered.
+func (m *Manager) restoreRemote(
+	ctx context.Context, c *repair.Clone, j *backup.Job, primary remoteLine, system string,
+) error {
+	catalog, err := j.ReadCatalog(ctx)
+	if err != nil {
+		return err
+	}
+	if !catalog.Current {
+		return fmt.Errorf("repository %s has no backup of the source cluster's current timeline yet", j.Repository.Repository)
+	}
+	s := catalog.Spans[len(catalog.Spans)-1]
+	line := lineOf(s)
+	line.LSN = s.LastRecord
+	if primary.System != "" && (primary.System != line.System || line.ForksFrom(primary.Lineage)) {
+		return fmt.Errorf("the WAL archive in repository %s is from a different database or timeline "+
+			"than the source cluster's primary", j.Repository.Repository)
+	}
+	if major := m.data.Major(); major != "" && major != s.Database.Version {
+		return fmt.Errorf("the source cluster runs PostgreSQL %s, but this host uses version %s", s.Database.Version, major)
+	}
+	if err := checkSameSystem(system, line.System); err != nil {
+		return err
+	}
+	restored, err := j.NewCopy(ctx, s.PlanEnd(s.Backups[len(s.Backups)-1]))
+	if err != nil {
+		return err
+	}
+	if c.Volumes, err = restored.FinalVolumes(); err != nil {
+		return err
+	}
+	c.Primary, c.Needs.Major = &session.Source{Lineage: line.Lineage}, s.Database.Version
+	return c.Attempt("backup "+restored.Base.Label, func(to datadir.Volumes) error {
+		if err := restored.Download(ctx, to); err != nil {
+			return err
+		}
+		auto := os.Rename(filepath.Join(to.Data(), backup.SavedAutoName), filepath.Join(to.Data(), conf.AutoName))
+		return cmp.Or(fsutil.Ignore(auto, fs.ErrNotExist), line.install(to.Data(), restored.Plan.Base.Timeline))
+	})
+}

@@ -1,0 +1,79 @@
+package wal
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"ferryman/dbhooks/postgres/internal/fsutil"
+)
+
+// PlaceholderHistory fills the history file of a timeline that another server started. A promotion
+// skips the number, and no standby follows a timeline without a parent. Standbys need the file too,
+// because PostgreSQL stops searching for newer timelines at the first missing number.
+const PlaceholderHistory = "# This timeline was started outside the cluster.\n"
+
+// HistoryName returns the name of a timeline's history file.
+func HistoryName(timeline uint32) string { return fmt.Sprintf("%08X.history", timeline) }
+
+// HistoryPath returns the path of a timeline's history file in data.
+func HistoryPath(data string, timeline uint32) string {
+	return filepath.Join(data, DirName, HistoryName(timeline))
+}
+
+// HistoryFiles returns the timelines that have a history file in pg_wal, in ascending order.
+func HistoryFiles(data string) (all []uint32) {
+	for _, name := range fsutil.Entries(filepath.Join(data, DirName)) {
+		number, ok := strings.CutSuffix(name, ".history")
+		if n, err := strconv.ParseUint(number, 16, 32); ok && err == nil {
+			all = append(all, uint32(n))
+		}
+	}
+	slices.Sort(all)
+	return all
+}
+
+// NamedTimeline returns the newest timeline that the data have been on or were set to follow.
+func NamedTimeline(data string) (newest uint32) {
+	raw, _ := os.ReadFile(filepath.Join(data, NamesFile)) // missing on timeline 1
+	for timeline := range ParseNames(raw) {
+		newest = max(newest, timeline)
+	}
+	return newest
+}
+
+// ReserveTimelines makes the next promotion choose a number above newest.
+func ReserveTimelines(data string, newest uint32) (err error) {
+	for n := slices.Max(append(HistoryFiles(data), 1)) + 1; n <= newest && err == nil; n++ {
+		err = fsutil.EnsureFile(HistoryPath(data, n), []byte(PlaceholderHistory))
+	}
+	return err
+}
+
+// RemoveHistoriesAfter removes the history files of all later timelines.
+func RemoveHistoriesAfter(data string, timeline uint32) (err error) {
+	for _, n := range HistoryFiles(data) {
+		if n > timeline {
+			err = errors.Join(err, fsutil.Ignore(os.Remove(HistoryPath(data, n)), fs.ErrNotExist))
+		}
+	}
+	return err
+}
+
+// AncestorHistory returns the history file of an ancestor, which the file of its descendant begins
+// with, or "" if the timeline is no ancestor.
+func AncestorHistory(text string, timeline uint32) string {
+	var head string
+	for line := range strings.Lines(text) {
+		if b := ParseBranches(line); len(b) == 1 && b[0].Timeline == timeline {
+			return strings.TrimSpace(head) + "\n"
+		}
+		head += line
+	}
+	return ""
+}

@@ -1,0 +1,130 @@
+package wal
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// LSN is a position in the WAL. Its text form is PostgreSQL's: "0/16B3748".
+type LSN uint64
+
+// ParseLSN parses PostgreSQL's text form of an LSN.
+func ParseLSN(text string) (LSN, error) {
+	high, low, _ := strings.Cut(text, "/")
+	h, err := strconv.ParseUint(high, 16, 32)
+	if err != nil {
+		return 0, fmt.Errorf("invalid LSN %q: expected a value such as 0/16B3748", text)
+	}
+	l, err := strconv.ParseUint(low, 16, 32)
+	if err != nil {
+		return 0, fmt.Errorf("invalid LSN %q: expected a value such as 0/16B3748", text)
+	}
+	return LSN(h<<32 | l), nil
+}
+
+func (l LSN) String() string { return fmt.Sprintf("%X/%X", uint64(l)>>32, uint64(l)&0xFFFFFFFF) }
+
+// UnmarshalText parses an LSN in PostgreSQL's text form, as found in query results.
+func (l *LSN) UnmarshalText(text []byte) (err error) {
+	*l, err = ParseLSN(string(text))
+	return err
+}
+
+// Position is a server's position: an LSN on a timeline of a database system.
+type Position struct {
+	System   string // the system identifier
+	Timeline uint32
+	LSN      LSN
+	Names    TimelineNames
+}
+
+// History returns the timeline's identifier, "SYSTEM/TIMELINE/NAME". LSNs are comparable only
+// within one history.
+func (p Position) History() string { return p.Names.History(p.System, p.Timeline) }
+
+// String returns the LSN and the timeline, for messages.
+func (p Position) String() string { return fmt.Sprintf("LSN %s on timeline %d", p.LSN, p.Timeline) }
+
+// TimelineNames distinguish timelines with the same number, which two standbys start if they are
+// promoted at the same point. A name is the checksum of the first record that has a timestamp.
+type TimelineNames map[uint32]string
+
+// History returns the identifier of a timeline; see Position.History.
+func (n TimelineNames) History(system string, timeline uint32) string {
+	return fmt.Sprintf("%s/%d/%s", system, timeline, n[timeline])
+}
+
+// SameHistory reports whether two histories are equal. If the name of one is unknown, the timeline
+// number decides.
+func SameHistory(a, b string) bool {
+	return a == b || strings.HasSuffix(a, "/") && strings.HasPrefix(b, a) ||
+		strings.HasSuffix(b, "/") && strings.HasPrefix(a, b)
+}
+
+// Branch is a timeline and the LSN at which the next timeline forked from it.
+type Branch struct {
+	Timeline uint32
+	End      LSN
+}
+
+// ParseBranches parses a timeline history file, which has one line per ancestor timeline.
+func ParseBranches(text string) []Branch {
+	var all []Branch
+	for line := range strings.Lines(text) {
+		words := strings.Fields(line)
+		if len(words) < 2 || strings.HasPrefix(words[0], "#") {
+			continue
+		}
+		timeline, err := strconv.ParseUint(words[0], 10, 32)
+		if err != nil {
+			continue
+		}
+		if end, err := ParseLSN(words[1]); err == nil {
+			all = append(all, Branch{uint32(timeline), end})
+		}
+	}
+	return all
+}
+
+// Lineage is a Position together with its ancestor timelines.
+type Lineage struct {
+	Position
+	Ancestors []Branch
+}
+
+// Contains reports whether p's WAL includes the given position of the given history.
+func (p Lineage) Contains(history string, position LSN) bool {
+	end, ok := p.EndOf(history)
+	return ok && position <= end
+}
+
+// EndOf returns the LSN up to which p's WAL follows history. ok is false if history is neither p's
+// timeline nor an ancestor.
+func (p Lineage) EndOf(history string) (end LSN, ok bool) {
+	if SameHistory(history, p.History()) {
+		return p.LSN, true
+	}
+	for _, b := range p.Ancestors {
+		if SameHistory(history, p.Names.History(p.System, b.Timeline)) {
+			return min(b.End, p.LSN), true
+		}
+	}
+	return 0, false
+}
+
+// ForksFrom reports whether own has WAL that can never become part of the line. Being further along
+// the same line is no fork: the line may be known from a server that is behind.
+func (own Lineage) ForksFrom(line Lineage) bool {
+	for i := range min(len(own.Ancestors), len(line.Ancestors)) {
+		if own.Ancestors[i] != line.Ancestors[i] {
+			return true
+		}
+	}
+	line.LSN = ^LSN(0)
+	if end, ok := line.EndOf(own.History()); ok {
+		return own.LSN > end
+	}
+	_, behind := own.EndOf(line.History())
+	return !behind
+}

@@ -1,0 +1,129 @@
+package wal
+
+import (
+	"encoding/binary"
+	"hash/crc32"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestContains(t *testing.T) {
+	t.Parallel()
+	p := Lineage{Position{"7", 3, 500, TimelineNames{2: "aa", 3: "bb"}}, []Branch{{1, 100}, {2, 300}}}
+	tests := []struct {
+		name, history string
+		at            LSN
+		want          bool
+	}{
+		{"its own", "7/3/bb", 500, true},
+		{"beyond its own", "7/3/bb", 501, false},
+		{"another of the same number", "7/3/cc", 400, false},
+		{"the one before", "7/2/aa", 300, true},
+		{"beyond where that ended", "7/2/aa", 301, false},
+		{"another before of the same number", "7/2/cc", 200, false},
+		{"one without a name", "7/2/", 200, true},
+		{"the first", "7/1/", 100, true},
+		{"beyond the first", "7/1/", 101, false},
+		{"another database", "8/3/bb", 1, false},
+		{"one to come", "7/4/dd", 1, false},
+		{"none", "", 0, false},
+	}
+	for _, tt := range tests {
+		if got := p.Contains(tt.history, tt.at); got != tt.want {
+			t.Errorf("%s: got %t, want %t", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestParseBranches(t *testing.T) {
+	t.Parallel()
+	got := ParseBranches("1\t0/1741908\tno recovery target specified\n\n# a word\n2\t1A/FF000028\tno recovery target specified\n")
+	want := []Branch{{1, 0x1741908}, {2, 0x1AFF000028}}
+	if len(got) != 2 || got[0] != want[0] || got[1] != want[1] {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestForksFromRemoteLine(t *testing.T) {
+	t.Parallel()
+	on := func(timeline uint32, at LSN, before ...Branch) Lineage {
+		return Lineage{Position{System: "7", Timeline: timeline, LSN: at}, before}
+	}
+	line := on(3, 500, Branch{1, 100})
+	for name, c := range map[string]struct {
+		own  Lineage
+		want bool
+	}{
+		"at the fork":                   {on(1, 100), false},
+		"beyond the fork":               {on(1, 101), true},
+		"ahead on the same timeline":    {on(3, 900, Branch{1, 100}), false},
+		"on a later timeline":           {on(4, 900, Branch{1, 100}, Branch{3, 600}), false},
+		"on a sibling":                  {on(2, 150, Branch{1, 100}), true},
+		"same number, but another fork": {on(3, 150, Branch{1, 90}), true},
+	} {
+		if got := c.own.ForksFrom(line); got != c.want {
+			t.Errorf("%s: got %t, want %t", name, got, c.want)
+		}
+	}
+}
+
+func TestWALEndsBeforeStaleRecords(t *testing.T) {
+	t.Parallel()
+	const (
+		size, page = 1 << 20, 8192
+		segment    = LSN(9 * size)
+		recycled   = LSN(4 * size) // the segment that the file held before
+		length     = 64            // of every record
+	)
+	for _, test := range []struct {
+		name      string
+		continued LSN   // bytes of a record that began in the previous segment
+		previous  []LSN // the link of each record
+		valid     LSN   // how many of the records count
+	}{
+		{"no stale record", 0, []LSN{segment - length, segment + LongHeaderSize}, 2},
+		{"from an older segment", 0, []LSN{segment - length, recycled + LongHeaderSize, recycled + LongHeaderSize + length}, 1},
+		{"from a later segment of an abandoned timeline", 0, []LSN{segment - length, segment + size + LongHeaderSize}, 1},
+		{"after a record that spans several segments", 16, []LSN{segment - 3*size, segment + LongHeaderSize + 16}, 2},
+		{"stale after such a record", 16, []LSN{segment - 3*size, recycled + LongHeaderSize + 16}, 1},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			t.Parallel()
+			order, file := binary.LittleEndian, make([]byte, page)
+			order.PutUint16(file, 0xD110)
+			order.PutUint64(file[8:], uint64(segment))
+			order.PutUint32(file[32:], size)
+			order.PutUint32(file[36:], page)
+			if test.continued > 0 {
+				order.PutUint16(file[2:], flagContinuation)
+				order.PutUint32(file[16:], uint32(test.continued))
+			}
+			first := LongHeaderSize + test.continued
+			for i, previous := range test.previous {
+				record := file[int(first)+i*length:][:length]
+				order.PutUint32(record, length)
+				order.PutUint64(record[8:], uint64(previous))
+				sum := crc32.Checksum(record[recordHeaderSize:], castagnoli)
+				order.PutUint32(record[20:], crc32.Update(sum, castagnoli, record[:20]))
+			}
+			dir := t.TempDir()
+			if err := os.WriteFile(filepath.Join(dir, SegmentName(1, segment, size)), file, 0o600); err != nil {
+				t.Fatal(err)
+			}
+			l, err := Open(dir)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer l.Close()
+
+			want := segment + first + test.valid*length
+			if _, end, err := l.End(1, segment+first); err != nil || end != want {
+				t.Errorf("the WAL ends at %s (%v), want %s", end, err, want)
+			}
+			if _, _, err := l.End(1, want); err == nil {
+				t.Errorf("reading from %s found a record", want)
+			}
+		})
+	}
+}

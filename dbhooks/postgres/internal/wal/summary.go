@@ -1,0 +1,78 @@
+package wal
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// SegmentSummary describes the records that lie wholly within a WAL segment.
+type SegmentSummary struct {
+	// LastRecord is the LSN at which the last one begins, or 0 if there is none.
+	LastRecord LSN
+	// LastCommit is the latest time in a commit or abort record, or zero. Only such a record can
+	// end a recovery to a time.
+	LastCommit time.Time
+}
+
+// SummarizeSegment reads the segment that begins at the given LSN, which must be alone in dir.
+func SummarizeSegment(dir string, timeline uint32, begin LSN) (s SegmentSummary, err error) {
+	l, err := Open(dir)
+	if err != nil {
+		return s, err
+	}
+	defer l.Close()
+	at, err := l.firstRecord(timeline, begin)
+	for err == nil {
+		var next LSN
+		if next, err = l.Next(timeline, at); err == nil {
+			if committed := commitTime(l.record); committed.After(s.LastCommit) {
+				s.LastCommit = committed
+			}
+			s.LastRecord, at = at, next
+		}
+	}
+	if !errors.Is(err, errEnd) {
+		return s, fmt.Errorf("cannot read WAL segment %s: %w", l.name, err)
+	}
+	return s, nil
+}
+
+// firstRecord skips the rest of a record that began before the page at the given LSN.
+func (l *Reader) firstRecord(timeline uint32, at LSN) (LSN, error) {
+	for ; ; at += LSN(l.PageSize) {
+		page, err := l.ReadPage(timeline, at)
+		if err != nil || binary.LittleEndian.Uint16(page[2:])&flagContinuation == 0 {
+			return at, err
+		}
+		if end := l.HeaderSize(at) + (uint64(binary.LittleEndian.Uint32(page[16:]))+7)&^7; end < l.PageSize {
+			return at + LSN(end), nil
+		}
+	}
+}
+
+// commitTime returns the time in a commit or abort record, or the zero time for any other record.
+func commitTime(record []byte) time.Time {
+	const (
+		transactions                                 = 1 // the resource manager
+		commit, abort, commitPrepared, abortPrepared = 0x00, 0x20, 0x30, 0x40
+		topLevelXID, origin, longData, shortData     = 252, 253, 254, 255
+		unixToPostgres                               = 946684800e6 // microseconds
+	)
+	if len(record) < recordHeaderSize || record[17] != transactions {
+		return time.Time{}
+	}
+	if kind := record[16] & 0x70; kind != commit && kind != abort && kind != commitPrepared && kind != abortPrepared {
+		return time.Time{}
+	}
+	// These records refer to no blocks. Their data begin with the time, after the last header.
+	headerSize := map[byte]int{topLevelXID: 5, origin: 3, longData: 5, shortData: 2}
+	for rest := record[recordHeaderSize:]; len(rest) > 0 && headerSize[rest[0]] > 0 && len(rest) >= headerSize[rest[0]]+8; {
+		id := rest[0]
+		if rest = rest[headerSize[id]:]; id >= longData {
+			return time.UnixMicro(int64(binary.LittleEndian.Uint64(rest)) + unixToPostgres).UTC()
+		}
+	}
+	return time.Time{}
+}
