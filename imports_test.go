@@ -143,7 +143,8 @@ var folders = []struct {
 	{"systemd", []string{"internal/wait"}},
 	{"systemd/fake", []string{"systemd"}},
 
-	{"upgrade", []string{"."}},
+	{"internal/election", []string{"."}},
+	{"upgrade", []string{".", "internal/election"}},
 	{"upgrade/install", []string{"."}},
 	{"upgrade/install/fake", []string{".", "upgrade/install"}},
 
@@ -154,13 +155,14 @@ var folders = []struct {
 	{"agent/telemetry", []string{"."}},
 	{"agent/state", []string{".", "upgrade", "internal/engine/builtin", "internal/operation"}},
 	{"agent/plan/internal/steplog", []string{"."}},
-	{"agent/plan/internal/facts", []string{".", "upgrade", "agent/plan/internal/steplog", "internal/operation"}},
+	{"agent/plan/internal/facts", []string{
+		".", "upgrade", "agent/plan/internal/steplog", "internal/election", "internal/operation",
+	}},
 	{"agent/plan/internal/disruption", []string{".", "upgrade", "agent/plan/internal/facts"}},
 	{"agent/plan/internal/layout", []string{"."}},
 	{"agent/plan", []string{
 		".", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/layout", "agent/plan/internal/steplog",
-		"internal/operation",
-		"agent/plan/internal/disruption",
+		"agent/plan/internal/disruption", "internal/election", "internal/operation",
 	}},
 	{"agent/cluster", []string{".", "agent/state", "agent/telemetry", "internal/wait"}},
 	{"agent/identity", []string{".", "agent/text"}},
@@ -221,7 +223,7 @@ var folders = []struct {
 	{"agent/internal/dispatch", []string{".", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/peers"}},
 	{"agent/internal/statusboard", []string{"."}},
 	{"agent/internal/dupcheck", []string{".", "agent/rpc", "agent/internal/membership", "agent/internal/peers"}},
-	{"agent/internal/resume", []string{".", "agent/rpc", "agent/internal/observe"}},
+	{"agent/internal/resume", []string{".", "internal/election", "agent/rpc", "agent/internal/observe"}},
 	{"agent", []string{
 		".", "agent/cluster", "agent/config", "agent/guard", "agent/identity", "agent/installer",
 		"agent/plan",

@@ -54,6 +54,9 @@ type State struct {
 	// Asynchronous are the members that do not count toward Primary.SyncReplicas: every
 	// acknowledged write is on that many of the others. It requires FormatControls.
 	Asynchronous []NodeID `json:"asynchronous,omitempty"`
+	// Written is a recent position of a primary with synchronous replicas. Unlike View.Written it
+	// survives a change of the leader. It requires FormatOperations.
+	Written Written `json:"written,omitzero"`
 	// Histories are the most recent histories before Primary.Before, oldest first.
 	Histories []string `json:"histories,omitempty"`
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"ferryman"
+	"ferryman/internal/election"
 )
 
 // Order sorts the nodes that remain to be updated: by tier, then those that are already down, then
@@ -54,37 +55,23 @@ func TierOf(tiers []string, n Node) (place int) {
 }
 
 // Successor chooses the candidate for a planned switchover among the healthy streaming replicas. It
-// prefers one that runs goal, then the highest priority, then the most advanced. If there is none,
-// it returns the reason and false.
+// prefers one whose replay is not delayed, then one that runs goal, then the highest priority, then
+// the most advanced. If there is none, it returns the reason and false.
 func Successor(nodes []Node, p ferryman.Primary, primary ferryman.ServiceStatus, goal ferryman.Target) (Node, string, bool) {
-	var best Node
-	found, why := false, ""
-	score := func(n Node) []int64 {
-		s, _ := n.View.Status.Service(p.Slot)
-		carried, follower := int64(0), int64(0)
-		if Runs(s, goal) {
-			carried = 1
-		}
-		if !n.Leader {
-			follower = 1
-		}
-		return []int64{carried, int64(n.Settings.FailoverPriority), int64(s.Instance.Position >> 16), follower}
-	}
+	var e election.Evidence
 	for _, n := range nodes {
-		if n.ID() == p.Node || n.Member.Witness {
-			continue
-		}
-		if reason := cmp.Or(CannotSucceed(n, p, primary), n.Rejected); reason != "" {
-			if why == "" || n.Settings.Promotable() {
-				why = reason
-			}
-			continue
-		}
-		if !found || slices.Compare(score(n), score(best)) > 0 {
-			best, found = n, true
-		}
+		svc, _ := n.View.Status.Service(p.Slot)
+		c := election.NewNode(n.Member, n.Settings, svc)
+		c.Candidate, c.Ineligible = n.ID() != p.Node && !n.Member.Witness, cmp.Or(CannotSucceed(n, p, primary), n.Rejected)
+		c.Dispensable = true // the candidate catches up with the fenced primary
+		c.WrongVersion, c.Leader = !Runs(svc, goal), n.Leader
+		e.Nodes = append(e.Nodes, c)
 	}
-	return best, cmp.Or(why, "there is no other node that runs a database"), found
+	v := election.Decide(e, election.Policy{Consent: true})
+	if v.Outcome != election.Promote {
+		return Node{}, cmp.Or(v.Reason, "there is no other node that runs a database"), false
+	}
+	return nodes[slices.IndexFunc(nodes, func(n Node) bool { return n.ID() == v.Node })], "", true
 }
 
 // CannotSucceed returns why n cannot be the candidate of a planned switchover now, or "".

@@ -79,7 +79,7 @@ func attemptSync(c *facts.Cluster, p *proposal, setting *ferryman.Sync) {
 // only once that many replicas have caught up with what was acknowledged under the lower one.
 func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	in, committed := c.PrimaryService().Instance, c.State.Primary.SyncReplicas
-	observed := n.View.Reachable && in.Writable && in.Unobservable == "" && c.State.Switchover == nil
+	observed := n.View.Reachable && in.Running && in.Writable && in.Unobservable == "" && c.State.Switchover == nil
 	if !observed || in.SyncReplicas == committed {
 		return
 	}

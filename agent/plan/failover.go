@@ -8,6 +8,7 @@ import (
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/election"
 )
 
 // A failover makes sure that the old primary accepts no writes, asks the nodes for their positions
@@ -34,10 +35,12 @@ type failover struct {
 	c        *facts.Cluster
 	fences   steplog.Attempts
 	election facts.Election // has no answers until the fence is committed
+	verdict  election.Verdict
 }
 
 func newFailover(c *facts.Cluster) failover {
 	f := failover{Failover: c.State.Failover, c: c, election: c.Election()}
+	f.verdict = f.election.Verdict()
 	f.fences = c.Steps.Attempts(f.From, f.Slot, ferryman.OpFence, f.FirstStep)
 	return f
 }
@@ -52,13 +55,12 @@ func failoverPhaseOf(f failover) failoverPhase {
 		}
 		return failoverFencing
 	}
-	if f.awaitsAnswers() {
+	switch v := f.verdict; {
+	case f.awaitsAnswers():
 		return failoverSurveying
-	}
-	if _, why := f.election.Winner(); why == "" {
+	case v.Outcome == election.Promote:
 		return failoverCommitting
-	}
-	if _, target, ok := f.election.CatchUpPair(); ok && len(f.catchUpAttempts(target.ID())) <= facts.MaxAttempts {
+	case v.Outcome == election.CatchUp && len(f.catchUpAttempts(v.Node)) <= facts.MaxAttempts:
 		return failoverCatchingUp
 	}
 	return failoverBlocked
@@ -133,10 +135,11 @@ func (f failover) fence(p *proposal) {
 // survey then asks the candidate again.
 func (f failover) catchUp(p *proposal) {
 	c := f.c
-	source, target, ok := f.election.CatchUpPair()
-	if !ok {
+	if f.verdict.Outcome != election.CatchUp {
 		return
 	}
+	source, _ := c.Node(f.verdict.Ahead)
+	target, _ := c.Node(f.verdict.Node)
 	p.wait("catching-up", target.ID(), "the failover candidate %s is fetching the last writes from %s, which is "+
 		"ahead but cannot be promoted (nodeSettings)",
 		target.Name(), source.Name())
@@ -158,16 +161,15 @@ func (f failover) catchUpAttempts(target ferryman.NodeID) steplog.Attempts {
 // askOperator says why no node can be promoted. A catch-up that keeps failing is still retried.
 func (f failover) askOperator(p *proposal) {
 	f.catchUp(p)
-	_, why := f.election.Winner()
 	nodes := append(f.election.Positions(), f.election.Unanswered()...)
 	p.wait("failover-candidate", "", "no node can safely replace the primary %s: %s (%s); bring more nodes back, "+
 		"or accept possible data loss with `ferryman failover NODE --primary-is-dead`",
-		f.c.Name(f.From), why, strings.Join(nodes, "; "))
+		f.c.Name(f.From), f.verdict.Reason, strings.Join(nodes, "; "))
 }
 
 // commit gives the next epoch to the winner, and records the evidence and any data loss.
 func (f failover) commit(p *proposal) {
-	winner, _ := f.election.Winner()
+	winner := f.verdict.Node
 	evidence := append([]string{f.Why, f.Proof}, f.election.Positions()...)
 	loss := f.election.DataLoss(winner)
 	if loss != "" {

@@ -7,6 +7,7 @@ import (
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/election"
 	"ferryman/upgrade"
 )
 
@@ -92,9 +93,9 @@ func (f failover) awaitsAnswers() bool {
 	if f.c.State.Required() == 0 || f.By != "" { // an operator accepts some loss, but no avoidable loss
 		return true
 	}
-	best, why := f.election.BestCandidate()
 	// The old primary may have restarted with less than it acknowledged.
-	return why != "" || best == f.From || f.election.AwaitsHigherPriority(best)
+	return f.verdict.Outcome != election.Promote || f.verdict.Node == f.From ||
+		f.election.AwaitsPreferredNode(f.verdict.Node)
 }
 
 // isAwaited reports whether n's answer is outstanding and still worth waiting for.
@@ -137,11 +138,8 @@ func (f failover) hangsAhead(svc ferryman.ServiceStatus) bool {
 // favorsBrokenPrimary reports whether the answers so far would elect the old primary again,
 // although its last start failed.
 func (f failover) favorsBrokenPrimary() bool {
-	if !steplog.Failed(f.c.Steps.LastClosed(f.From, f.Slot, ferryman.OpStart, 0)) {
-		return false
-	}
-	best, _ := f.election.BestCandidate()
-	return best == f.From
+	return f.verdict.Outcome == election.Promote && f.verdict.Node == f.From &&
+		steplog.Failed(f.c.Steps.LastClosed(f.From, f.Slot, ferryman.OpStart, 0))
 }
 
 // isOccupied reports whether a node has been running a step that the failover does not cancel for

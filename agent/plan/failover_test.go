@@ -50,7 +50,10 @@ func (x *sit) says(name, history string, position uint64, blockers ...string) *s
 	})
 }
 
-func sync(x *sit, n int) *sit { x.s.Primary.SyncReplicas = n; return x }
+func sync(x *sit, n int) *sit {
+	x.s.Primary.SyncReplicas = n
+	return x.instance("n1", func(in *instance) { in.SyncReplicas = n })
+}
 
 func TestFailoverTrigger(t *testing.T) {
 	t.Parallel()
@@ -380,7 +383,7 @@ func TestFailoverElection(t *testing.T) {
 			service("n2", func(s *ferryman.ServiceStatus) { s.Traits.Ops = []ferryman.Op{ferryman.OpSync} }).
 			view("n1", func(v *ferryman.NodeView) { v.Status = ferryman.NodeStatus{} })),
 			"", "failover-candidate"},
-		{"unless a person takes it", anna("")(all(had(safe(3), 81).document(lag(10)))), commit2, ""},
+		{"unless a person takes it", anna("")(all(had(safe(3), 81).document(lag(10)))), commit3, ""},
 		{"where each write is on another that does not matter", all(sync(had(safe(3), 81).document(lag(10)), 2)), commit3, ""},
 		{"nor for the old primary itself", had(back(), 81).document(lag(10)).says("n1", "h", 71).says("n2", "h", 70).says("n3", "h", 70), "primary n1 epoch 4", ""},
 		{"another history's position says nothing", all(had(safe(3), 999).instance("n1", func(in *instance) { in.History = "g" }).document(lag(10))), commit3, ""},

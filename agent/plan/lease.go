@@ -18,8 +18,10 @@ const candidateGrace = 5 * time.Second
 func manageLease(c *facts.Cluster, p *proposal) {
 	lease, voters := c.State.Primary.Lease, countVoters(c)
 	n, ok := c.Node(c.State.Primary.Node)
+	if c.State.Accepted == nil || !ok {
+		return
+	}
 	switch {
-	case c.State.Accepted == nil || !ok:
 	case !c.AutomaticFailover():
 		if lease != nil {
 			p.move(ferryman.Transition{Kind: ferryman.MoveLease})
@@ -38,8 +40,8 @@ func manageLease(c *facts.Cluster, p *proposal) {
 		}
 		updateLease(c, p, n, *lease)
 		moveLeaderOffPrimary(c, p, n)
-		commitSyncCount(c, p, n)
 	}
+	commitSyncCount(c, p, n) // a restarted primary relies on it in manual mode too
 }
 
 func countVoters(c *facts.Cluster) (count int) {

@@ -184,7 +184,6 @@ func TestSyncReplicas(t *testing.T) {
 		{"not when the primary does not answer", syncs(committed(1), 0).silent("n1", time.Second), "", "primary-lost"},
 		{"before it accepts writes by them, where it came up with other parameters", syncs(committed(1), 0).instance("n1", func(in *instance) { in.Writable = false }), "sync-replicas n1 epoch 3 0", ""},
 		{"not in a switchover", syncs(committed(1), 0).switching(nil).open(ferryman.OpFence, "n1", nil), "", "step"},
-		{"not in manual mode", syncs(calm(3), 1), "", "complete"},
 	})
 }
 

@@ -1,11 +1,14 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/election"
 	"ferryman/upgrade"
 )
 
@@ -54,8 +57,12 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if name := c.ExpectedReplica(); name != "" && !justChosen && !keptRunning {
 		p.wait("comparing", n.ID(), "the primary %s has started and is waiting up to %s for replica %s to "+
 			"report its replication position, in case the replica has more data", n.Name(), facts.ReportGrace, name)
-	} else if ahead, found := c.MostAdvancedReplica(); found {
-		yieldToReplica(c, p, n, ahead)
+	} else if v := c.ComparePrimary(); v.Node != n.ID() || v.Ahead != "" {
+		yieldToReplica(c, p, n, v)
+	} else if v.Outcome != election.Promote {
+		p.wait("primary-behind", n.ID(), "the primary %s restarted with %s, which is less than it had written, and "+
+			"%s; bring %s back, or accept the data loss with `ferryman failover --primary-is-dead`",
+			n.Name(), facts.DataText(in), v.Reason, missingReplicas(c))
 	} else if absent, found := c.AbsentReplicaAhead(); found {
 		p.wait("comparing", n.ID(), "the primary %s has less data than %s, %s", n.Name(), absent.Name(),
 			describeAbsence(c, absent))
@@ -78,9 +85,10 @@ func describeAbsence(c *facts.Cluster, n upgrade.Node) string {
 		"and lose the transactions that only that replica has"
 }
 
-// yieldToReplica switches over from a primary that restarted with less data than to. Both nodes are
-// reachable and read-only, so a switchover can verify that to has reached the primary's position.
-func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
+// yieldToReplica switches over from a primary that restarted with less data than a replica. Both are
+// reachable and read-only, so a switchover can verify that the replica has all of the primary's data.
+func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v election.Verdict) {
+	to, _ := c.Node(cmp.Or(v.Ahead, v.Node))
 	own, _ := c.LiveInstance(primary)
 	other, _ := c.LiveInstance(to)
 	behind := fmt.Sprintf("the primary %s restarted with %s, but replica %s has %s",
@@ -91,7 +99,7 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 	}
 	// A leaving node is the primary only until the others have its data.
 	leaving := to.Member.Want == ferryman.WantLeaving
-	switch reported, required := reportedPositions(c), c.State.Required(); {
+	switch {
 	case c.Steps.IsBecomingWritable(primary.ID()): // a fence would run too late to save anything
 		p.wait("step", primary.ID(), "%s; it is too late for a switchover, because the primary %s is "+
 			"already being made writable", behind, primary.Name())
@@ -104,9 +112,8 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 	case leaving && c.State.Format < ferryman.FormatKeys:
 		blocked("that node is leaving the cluster, and agents of older versions cannot promote a " +
 			"leaving node: upgrade all agents")
-	case reported < required:
-		blocked("other replicas may have more acknowledged writes (positions reported: "+
-			"%d, required: %d): bring those replicas back", reported, required)
+	case v.Outcome != election.Promote:
+		blocked("%s: bring %s back", v.Reason, missingReplicas(c))
 	case c.SwitchoverJustFailed(primary.ID(), to.ID()):
 		blocked("the switchover to that node failed: wait for the next attempt")
 	default:
@@ -114,16 +121,16 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary, to upgrade.Node) {
 	}
 }
 
-// reportedPositions counts the members that may have acknowledged writes and whose current position
-// is known.
-func reportedPositions(c *facts.Cluster) (count int) {
+// missingReplicas names the synchronous replicas whose position is unknown.
+func missingReplicas(c *facts.Cluster) string {
+	var names []string
 	for _, id := range c.State.Holders() {
 		n, _ := c.Node(id)
-		if in, live := c.LiveInstance(n); live && (in.Unobservable == "" || in.History != "") {
-			count++
+		if in, live := c.LiveInstance(n); !live || in.Unobservable != "" {
+			names = append(names, n.Name())
 		}
 	}
-	return count
+	return strings.Join(names, ", ")
 }
 
 // reopenPrimary makes the running primary n writable if its data are the cluster's.

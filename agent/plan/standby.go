@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,6 +8,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/election"
 	"ferryman/upgrade"
 )
 
@@ -204,6 +204,7 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 			return standbyNode{}, wait("standby-promotion", n.ID(), "the promotion of the standby cluster is waiting for %s to report its status", n.Name())
 		}
 	}
+	var e election.Evidence
 	for _, n := range nodes {
 		in := n.svc.Instance
 		moving := in.Work != nil && !n.View.Moved.IsZero() && c.Elapsed(n.View.Moved) < replayPatience
@@ -211,19 +212,16 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 			return standbyNode{}, wait("standby-promotion", n.ID(),
 				"the promotion is waiting for %s to replay its WAL", n.Name())
 		}
+		node := election.NewNode(n.Member, n.Settings, n.svc)
+		node.Candidate = node.Candidate && !node.Inactive && !n.Carried && in.History != "" && in.Refuses == ""
+		e.Nodes = append(e.Nodes, node)
 	}
-	nodes = slices.DeleteFunc(nodes, func(n standbyNode) bool {
-		return !n.Settings.Promotable() || n.Member.Want != ferryman.WantActive || c.IsUpdating(n.ID()) ||
-			n.svc.Instance.History == "" || n.svc.Instance.Refuses != ""
-	})
-	if len(nodes) == 0 {
+	v := election.Decide(e, election.Policy{Consent: true}) // the desired state gives it
+	if v.Outcome != election.Promote {
 		return standbyNode{}, wait("standby-promotion", "", "the promotion of the standby cluster is "+
 			"waiting until a node that is eligible for promotion has replayed all the changes that it received")
 	}
-	return slices.MaxFunc(nodes, func(a, b standbyNode) int {
-		return cmp.Or(cmp.Compare(a.svc.Instance.Position, b.svc.Instance.Position),
-			cmp.Compare(a.Settings.FailoverPriority, b.Settings.FailoverPriority))
-	}), nil
+	return nodes[slices.IndexFunc(nodes, func(n standbyNode) bool { return n.ID() == v.Node })], nil
 }
 
 // followSource is the repair of a running database in a standby cluster.

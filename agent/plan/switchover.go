@@ -269,7 +269,7 @@ func (sw switchover) promote(p *proposal) {
 		p.wait("working", sw.To, "the new primary %s %s; it will be compared with the replicas afterwards",
 			sw.to.Name(), in.Work)
 		return
-	case !in.Writable && !c.Steps.IsBecomingWritable(sw.To) && anyReplicaAhead(c):
+	case !in.Writable && !c.Steps.IsBecomingWritable(sw.To) && !c.PrimaryMayReopen():
 		endSwitchover(p) // it restarted after the verify; restorePrimary takes over
 		return
 	}
@@ -280,10 +280,4 @@ func (sw switchover) promote(p *proposal) {
 		st.Args.History, st.Args.Position = in.History, c.Steps.ProvenPosition(sw.To, in)
 	}
 	p.attempt(c, st, sw.FirstStep)
-}
-
-func anyReplicaAhead(c *facts.Cluster) bool {
-	_, found := c.MostAdvancedReplica()
-	_, absent := c.AbsentReplicaAhead()
-	return found || absent
 }

@@ -36,7 +36,7 @@ func (sw switchover) restore(p *proposal) {
 	case !svc.Instance.Running:
 		p.wait("primary-down", sw.From, "the switchover was aborted; the primary %s, which had been "+
 			"shut down, is being restarted", sw.from.Name())
-	case anyReplicaAhead(c):
+	case !c.PrimaryMayReopen():
 		endSwitchover(p) // restorePrimary decides which node gets the writes
 	case expected != "" && !sw.keptAllWrites():
 		p.wait("comparing", sw.From, "the switchover was aborted; before accepting writes again, the primary "+

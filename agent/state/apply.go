@@ -52,6 +52,9 @@ func (a *applier) command(c Command) error {
 			return err
 		}
 	}
+	if c.Written != nil {
+		a.s.Written = *c.Written
+	}
 	for _, o := range c.Outcomes {
 		if err := a.outcome(o); err != nil {
 			return err

@@ -33,6 +33,7 @@ type Command struct {
 	Join      *ferryman.Member      `json:"join,omitempty"`
 	Request   *ferryman.Request     `json:"request,omitempty"`
 	Writes    *ferryman.Writes      `json:"writes,omitempty"`
+	Written   *ferryman.Written     `json:"written,omitempty"`
 }
 
 // Bootstrap creates the cluster with its first member, in that member's Format.
@@ -45,7 +46,7 @@ type Bootstrap struct {
 // Empty reports whether the command would change nothing.
 func (c Command) Empty() bool {
 	return c.Bootstrap == nil && len(c.Outcomes) == 0 && len(c.Moves) == 0 && len(c.Steps) == 0 &&
-		c.Accept == nil && c.Refuse == nil && c.Join == nil && c.Request == nil && c.Writes == nil
+		c.Accept == nil && c.Refuse == nil && c.Join == nil && c.Request == nil && c.Writes == nil && c.Written == nil
 }
 
 // Encode returns a command as a Raft log entry: one format byte, then JSON. The format is that of

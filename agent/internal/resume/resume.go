@@ -13,6 +13,7 @@ import (
 	"ferryman"
 	"ferryman/agent/internal/observe"
 	"ferryman/agent/rpc"
+	"ferryman/internal/election"
 )
 
 // Prepare inspects the databases and completes a RequestManage, or returns why it is refused.
@@ -132,6 +133,15 @@ func checkResumable(s ferryman.State, o, primary observe.Result, authoritative b
 	replicates := slices.ContainsFunc(o.Member.Services, func(svc ferryman.Service) bool {
 		return slices.Contains(primary.Replicas, svc.Address)
 	})
+	// Histories that began during the pause are not recorded, so only the offsets are compared.
+	shared, when := primary.Position, ""
+	if primary.History != s.Primary.History && o.History == s.Primary.History && primary.Fork > 0 {
+		shared, when = min(shared, primary.Fork), " as it was when it was promoted"
+	}
+	v := election.Decide(election.Evidence{Nodes: []election.Node{
+		{ID: primary.Member.ID, Position: election.Position{HasData: true, Offset: shared}, Candidate: true},
+		{ID: o.Member.ID, Position: election.Position{HasData: true, Offset: o.Position}},
+	}}, election.Policy{})
 	switch name := o.Member.Name; {
 	case o.Err != nil && !replicates:
 		return refusal("cannot inspect %s (%v); bring it back, or make sure that its database "+
@@ -142,13 +152,9 @@ func checkResumable(s ferryman.State, o, primary observe.Result, authoritative b
 			name, o.RecoveryTarget, choose)
 	case !o.Initialised || o.History == "":
 	case o.Streaming && replicates && o.History == primary.History:
-	case primary.History != "" && o.Position > primary.Position:
-		return refusal("%s is %s ahead of the primary %s; %s",
-			name, ferryman.Bytes(o.Position-primary.Position), primary.Member.Name, choose)
-	case primary.History != s.Primary.History && o.History == s.Primary.History &&
-		primary.Fork > 0 && o.Position > primary.Fork:
-		return refusal("%s has %s of changes that the primary %s lacked when it was promoted; %s",
-			name, ferryman.Bytes(o.Position-primary.Fork), primary.Member.Name, choose)
+	case primary.History != "" && v.Outcome != election.Promote:
+		return refusal("%s is %s ahead of the primary %s%s; %s",
+			name, ferryman.Bytes(o.Position-shared), primary.Member.Name, when, choose)
 	case !primary.Writable && s.Order(o.History) == 0:
 		return refusal("no node accepts writes, and %s was promoted or restored during the pause; "+
 			"start the primary, or %s", name, choose)

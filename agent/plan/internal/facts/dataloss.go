@@ -15,8 +15,13 @@ import (
 func (e Election) DataLoss(winner ferryman.NodeID) string {
 	i := slices.IndexFunc(e.Answers, func(h ferryman.Held) bool { return h.Node == winner })
 	h := e.Answers[i]
+	var recorded string
+	if w := e.c.State.Written; e.c.IsAhead(writtenAt(w), answered(h)) {
+		recorded = e.c.lossSince(w, h.Place())
+	}
 	return cmp.Or(
 		e.c.ObservedLoss(h.Place()),
+		recorded,
 		e.unreplicatedWrites(h),
 		e.writesOnPassedOverReplica(h),
 		e.unobservedWrites(h),
@@ -25,8 +30,9 @@ func (e Election) DataLoss(winner ferryman.NodeID) string {
 
 // ObservedLoss describes the writes that the leader saw on the primary and that a successor at the
 // given place lacks, or returns "".
-func (c *Cluster) ObservedLoss(at ferryman.Place) string {
-	w := c.View.Written
+func (c *Cluster) ObservedLoss(at ferryman.Place) string { return c.lossSince(c.View.Written, at) }
+
+func (c *Cluster) lossSince(w ferryman.Written, at ferryman.Place) string {
 	if w.Epoch == 0 || w.Epoch != c.State.Primary.Epoch || w.History == at.History && w.Position <= at.Position {
 		return ""
 	}

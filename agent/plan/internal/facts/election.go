@@ -3,10 +3,12 @@ package facts
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 
 	"ferryman"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/internal/election"
 	"ferryman/upgrade"
 )
 
@@ -33,47 +35,55 @@ func (e Election) hasAnswered(id ferryman.NodeID) bool {
 	return slices.ContainsFunc(e.Answers, func(h ferryman.Held) bool { return h.Node == id })
 }
 
-// Winner returns the node to promote, or why there is none.
-func (e Election) Winner() (winner ferryman.NodeID, why string) {
-	best, why := e.BestCandidate()
-	if why == "" {
-		why = e.excessiveLag(best)
+// Verdict returns the node to promote, or why there is none.
+func (e Election) Verdict() election.Verdict {
+	c, last := e.c, e.c.PrimaryService().Instance
+	evidence, policy := election.Evidence{Reached: c.reached()}, c.electionPolicy()
+	for _, h := range e.Answers {
+		if n, ok := c.Node(h.Node); ok {
+			evidence.Nodes = append(evidence.Nodes, e.contender(n, h))
+		}
 	}
-	return best, why
+	policy.Named, policy.Consent = e.f.To, e.f.By != ""
+	if last.History == cmp.Or(c.State.Primary.History, c.State.Primary.Before) {
+		policy.Head = last.Position
+	}
+	v := election.Decide(evidence, policy)
+	const unsynchronized = "the primary's latest commits may not have been synchronous although durability is required"
+	switch unprotected := policy.Required == 0 && !policy.Consent && c.requiresDurability(); {
+	case v.Node == "":
+		v.Reason = "no replica is responding"
+	case v.Lag > 0 && unprotected:
+		v.Reason += ", and " + unsynchronized
+	case v.Lag > 0:
+		v.Reason += fmt.Sprintf(", which exceeds maxLagBytes (%s)", policy.MaxLag)
+	case v.Outcome == election.Promote && unprotected && v.Node != e.f.From && !c.PrimaryReachable() && last.History == "":
+		v.Outcome, v.Reason = election.NeedsConsent, "the last position of "+c.PrimaryName()+" is unknown, and "+unsynchronized
+	}
+	return v
 }
 
-// BestCandidate returns the best node that may be promoted, ignoring maxLagBytes, or why there is
-// none. The reason is that of the most advanced node.
-func (e Election) BestCandidate() (best ferryman.NodeID, why string) {
-	var bestScore []int
-	var neverPromoted string
-	for _, h := range e.Answers {
-		n, ok := e.c.Node(h.Node)
-		if !ok || e.f.To != "" && h.Node != e.f.To || n.Member.Want == ferryman.WantMaintenance || n.Member.Lost {
-			continue
-		}
-		if objection := e.objection(n, h); objection != "" {
-			if n.Settings.Promotable() {
-				why = cmp.Or(why, objection)
-			} else {
-				neverPromoted = objection
-			}
-			continue
-		}
-		_, live := e.c.LiveInstance(n) // a stopped server may come up with less than it reported
-		score := []int{rank(n.Member.Want == ferryman.WantActive), rank(live), rank(h.Node != e.f.From),
-			n.Settings.FailoverPriority, rank(!n.Carried), rank(!n.Leader)}
-		if slices.Compare(score, bestScore) > 0 {
-			best, bestScore = h.Node, score
-		}
-		if e.f.By != "" {
-			break // an operator may accept data loss, so take the most advanced node
-		}
+// contender returns n, whose answer is h, as a node of the election.
+func (e Election) contender(n upgrade.Node, h ferryman.Held) election.Node {
+	c := e.c
+	in, live := c.LiveInstance(n)
+	node := c.contender(n, answered(h))
+	if h.Rank == 3 {
+		node.Order = math.MaxInt
 	}
-	if best != "" {
-		return best, ""
+	node.Candidate = n.Member.Want != ferryman.WantMaintenance && !n.Member.Lost
+	node.Ineligible, node.Inconclusive, node.Failed = e.objection(n, h), e.whyInconclusive(h, in), n.Primary
+	node.Replicates = live && !n.Primary && h.Rank > 0 && len(h.Blockers) == 0 && (node.Excluded || !in.Diverged)
+	// State.CannotReplace decides whether the extra writes of a broken node may be given up.
+	switch {
+	case len(h.Blockers) > 0 && !node.Excluded:
+		node.Dispensable = true
+	case n.Primary && e.f.By == "":
+		node.Dispensable = !n.View.Reachable || !in.Running || c.Steps.LastPromotionFailed(n.ID())
+	case n.Primary:
+		node.Dispensable = in.Refuses != ""
 	}
-	return "", cmp.Or(why, neverPromoted, "no replica is responding")
+	return node
 }
 
 // objection returns why n, whose answer is h, must not be promoted, or "".
@@ -82,9 +92,7 @@ func (e Election) objection(n upgrade.Node, h ferryman.Held) string {
 		e.c.State.CannotReplace(h.Node),
 		e.promotedByHand(h),
 		e.regressedSinceAnswer(n, h),
-		e.inconclusiveAnswers(h),
 		e.lastOfLeavingReplicas(n),
-		e.behindRunningPrimary(h),
 		e.beforePromotionPoint(h),
 		e.behindUnansweredReplica(h),
 	)
@@ -124,33 +132,16 @@ func (e Election) regressedSinceAnswer(n upgrade.Node, h ferryman.Held) string {
 		n.Name(), DataText(in))
 }
 
-// inconclusiveAnswers objects if too few synchronous replicas have reported a usable position to be
-// sure that h has every acknowledged write.
-func (e Election) inconclusiveAnswers(h ferryman.Held) (why string) {
-	c := e.c
-	holders, conclusive := c.State.Holders(), 0
-	for _, other := range e.Answers {
-		svc, _ := c.View.Nodes[other.Node].Status.Service(e.f.Slot)
-		hasData := svc.Instance.Initialised
-		switch {
-		case !slices.Contains(holders, other.Node):
-		case hasData && other.History == "" && len(other.Blockers) > 0:
-			why = c.Name(other.Node) + " may have acknowledged writes and cannot report its replication " +
-				"position yet: " + other.Blockers[0]
-		case hasData && other.History != "" && other.Rank == 0 && c.State.Order(other.History) == 0:
-			// Its position does not show how much it had confirmed before it branched off.
-			why = fmt.Sprintf("%s may have acknowledged writes, but has diverged: its data are from %s, "+
-				"which no primary of this cluster created",
-				c.Name(other.Node), ferryman.HistoryText(other.History))
-		case !c.State.Settings(other.Node).Promotable() && c.IsAhead(answered(other), answered(h)):
-		default:
-			conclusive++
-		}
+// whyInconclusive returns why the answer h does not show which writes in has confirmed, or "".
+func (e Election) whyInconclusive(h ferryman.Held, in ferryman.Instance) string {
+	switch name := e.c.Name(h.Node); {
+	case in.Initialised && h.History == "" && len(h.Blockers) > 0:
+		return name + " may have acknowledged writes and cannot report its replication position yet: " + h.Blockers[0]
+	case in.Initialised && h.History != "" && h.Rank == 0 && e.c.State.Order(h.History) == 0:
+		return fmt.Sprintf("%s may have acknowledged writes, but has diverged: its data are from %s, "+
+			"which no primary of this cluster created", name, ferryman.HistoryText(h.History))
 	}
-	if e.f.By != "" || h.Node == e.f.From || conclusive >= c.State.Required() {
-		return ""
-	}
-	return why
+	return ""
 }
 
 // lastOfLeavingReplicas objects to an automatic failover if all synchronous replicas are leaving.
@@ -162,17 +153,6 @@ func (e Election) lastOfLeavingReplicas(n upgrade.Node) string {
 		return ""
 	}
 	return n.Name() + " is leaving the cluster, as are all synchronous replicas, and may lack acknowledged writes"
-}
-
-// behindRunningPrimary objects to an automatic failover to h while the old primary is running, can
-// be promoted again, and has more.
-func (e Election) behindRunningPrimary(h ferryman.Held) string {
-	from, _ := e.c.Node(e.f.From)
-	if e.f.By != "" || e.unreplicatedWrites(h) == "" || !from.View.Reachable ||
-		!e.c.PrimaryService().Instance.Running || e.c.Steps.LastPromotionFailed(e.f.From) {
-		return ""
-	}
-	return "the old primary " + from.Name() + " is running and is ahead of " + e.c.Name(h.Node)
 }
 
 // beforePromotionPoint objects if h reports the newest history without having reached its start,
@@ -208,65 +188,6 @@ func (e Election) behindUnansweredReplica(h ferryman.Held) string {
 	return ""
 }
 
-// excessiveLag objects if replication is asynchronous and best lacks more than maxLagBytes. An
-// operator who requests the failover accepts that.
-func (e Election) excessiveLag(best ferryman.NodeID) string {
-	c, primary := e.c, e.c.State.Primary
-	if e.f.By != "" || primary.SyncReplicas > 0 || c.State.Accepted == nil {
-		return ""
-	}
-	// The primary's last position is known only to a leader that has observed it.
-	if best != e.f.From && c.requiresDurability() && !c.PrimaryReachable() && c.PrimaryService().Instance.History == "" {
-		return fmt.Sprintf("the last position of %s is unknown, and its latest commits may not have "+
-			"been synchronous although durability is required", c.Name(e.f.From))
-	}
-	var most, has uint64
-	history := cmp.Or(primary.History, primary.Before)
-	if last := c.PrimaryService().Instance; last.History == history && best != e.f.From {
-		most = last.Position
-	}
-	for _, h := range e.Answers {
-		if h.Node == best {
-			has = h.Position
-		} else if h.History == history && !c.State.Settings(h.Node).Promotable() {
-			most = max(most, h.Position)
-		}
-	}
-	if limit := c.maxLag(); most > has && most-has > uint64(limit) {
-		why := fmt.Sprintf("which exceeds maxLagBytes (%s)", limit)
-		if limit == 0 {
-			why = "whose latest commits may not have been synchronous although durability is required"
-		}
-		return fmt.Sprintf("%s is %s behind the last known position of %s, %s",
-			c.Name(best), ferryman.DistanceText(history, most-has), c.Name(e.f.From), why)
-	}
-	return ""
-}
-
-// CatchUpPair returns the most advanced replica and the best candidate, if a synchronous failover
-// has its quorum and is blocked only because that replica is never promoted.
-func (e Election) CatchUpPair() (source, target upgrade.Node, ok bool) {
-	c := e.c
-	if c.State.Required() == 0 || e.synchronousAnswers() < c.State.Required() {
-		return source, target, false
-	}
-	var newest *ferryman.Held
-	for _, h := range e.Answers {
-		n, _ := c.Node(h.Node)
-		in, live := c.LiveInstance(n)
-		switch {
-		case h.Node == e.f.From || !live || h.Rank == 0 || len(h.Blockers) > 0:
-		case n.Settings.Promotable():
-			if !in.Diverged && n.Member.Want != ferryman.WantMaintenance {
-				return source, n, newest != nil && c.IsAhead(answered(*newest), answered(h))
-			}
-		case newest == nil && slices.Contains(c.State.Holders(), h.Node):
-			source, newest = n, &h
-		}
-	}
-	return source, target, false
-}
-
 // synchronousAnswers counts the answers that are from the synchronous set.
 func (e Election) synchronousAnswers() (count int) {
 	holders := e.c.State.Holders()
@@ -278,12 +199,15 @@ func (e Election) synchronousAnswers() (count int) {
 	return count
 }
 
-// AwaitsHigherPriority reports whether a running node that outranks best has yet to answer.
-func (e Election) AwaitsHigherPriority(best ferryman.NodeID) bool {
+// AwaitsPreferredNode reports whether a running node that would win a tie with best has yet to
+// answer.
+func (e Election) AwaitsPreferredNode(best ferryman.NodeID) bool {
+	winner, _ := e.c.Node(best)
+	chosen := e.c.contender(winner, ferryman.Instance{})
 	return slices.ContainsFunc(e.c.Serving, func(n upgrade.Node) bool {
 		_, live := e.c.LiveInstance(n)
 		return live && !n.Primary && n.Settings.Promotable() && !e.hasAnswered(n.ID()) &&
-			n.Settings.FailoverPriority > e.c.State.Settings(best).FailoverPriority
+			(n.Settings.FailoverPriority > chosen.Priority || chosen.Unapplied || chosen.Unfit || chosen.WrongVersion)
 	})
 }
 
@@ -327,22 +251,18 @@ func (e Election) Unanswered() (texts []string) {
 // WhyNoFailoverCandidate returns why a failover would not promote another node now, or "". It
 // rehearses the election on a copy of the state, with each node's last status as its answer.
 func (c *Cluster) WhyNoFailoverCandidate() string {
-	e := c.rehearsedElection()
-	best, why := e.BestCandidate()
-	if why != "" {
-		if _, _, ok := e.CatchUpPair(); ok {
-			return ""
-		}
-		return why
-	}
-	n, _ := c.Node(best)
+	v := c.rehearsedElection().Verdict()
+	n, _ := c.Node(v.Node)
 	switch _, live := c.LiveInstance(n); {
+	case v.Outcome == election.CatchUp:
+	case v.Outcome != election.Promote:
+		return v.Reason
 	case n.Primary:
 		return "no replica that is eligible for promotion is known to have all of the primary's data"
 	case !live && c.PrimaryService().Up():
 		return "the most advanced replica, " + n.Name() + ", is not running"
 	}
-	return e.excessiveLag(best)
+	return ""
 }
 
 func (c *Cluster) rehearsedElection() Election {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/election"
 	"ferryman/upgrade"
 )
 
@@ -23,23 +24,17 @@ func instanceAt(r ferryman.Result) ferryman.Instance {
 	return ferryman.Instance{Initialised: true, History: r.History, Position: r.Position}
 }
 
-// IsAhead reports whether a has more than b of what this cluster's primaries wrote.
-//
-// Positions compare within one history, and of two histories the newer one is ahead. A history that
-// the cluster has not recorded is never ahead, because anyone could have started it. If b is on
-// such a history, it may have started it a moment ago, so the positions decide.
-func (c *Cluster) IsAhead(a, b ferryman.Instance) bool {
-	if !a.Initialised || !b.Initialised {
-		return a.Initialised && !b.Initialised
-	}
-	historyA := c.Steps.EffectiveHistory(a.History, a.Position)
-	historyB := c.Steps.EffectiveHistory(b.History, b.Position)
-	orderA, orderB := c.State.Order(historyA), c.State.Order(historyB)
-	if historyA == historyB || orderA > 0 && orderB == 0 {
-		return a.Position > b.Position
-	}
-	return orderA > orderB
+func writtenAt(w ferryman.Written) ferryman.Instance {
+	return ferryman.Instance{Initialised: true, History: w.History, Position: w.Position}
 }
+
+func (c *Cluster) position(in ferryman.Instance) election.Position {
+	history := c.Steps.EffectiveHistory(in.History, in.Position)
+	return election.Position{HasData: in.Initialised, History: history, Offset: in.Position, Order: c.State.Order(history)}
+}
+
+// IsAhead reports whether a has more than b of what this cluster's primaries wrote.
+func (c *Cluster) IsAhead(a, b ferryman.Instance) bool { return c.position(a).Ahead(c.position(b)) }
 
 // LiveInstance returns the last reported instance of the replicated service on n. live is true if
 // the report is current: n is reachable, and the instance is running and has loaded its data.
@@ -67,38 +62,75 @@ func (c *Cluster) IsAheadOfPrimary(n upgrade.Node) bool {
 	return live && known && !primary.Writable && c.IsAhead(in, primary)
 }
 
-// MostAdvancedReplica returns the most advanced member, if it is ahead of the primary. That is a
-// member which is never promoted only if its data cannot be done without.
-func (c *Cluster) MostAdvancedReplica() (best upgrade.Node, found bool) {
-	most := c.PrimaryInstance()
-	// The failover that chose the primary has already judged the nodes that it passed over.
-	judged := c.State.Primary.History == "" && !c.Steps.PrimaryRestartedInEpoch()
-	for _, promotable := range []bool{true, false} {
-		for _, n := range c.Nodes {
-			in, live := c.LiveInstance(n)
-			tied := found && promotable && in.Place() == most.Place()
-			switch {
-			case !live || n.Primary || n.Member.Witness || n.Member.Lost:
-			case n.Settings.Promotable() != promotable:
-			case judged && (!promotable || c.Steps.LastPromotionFailed(n.ID())), c.mayPassOver(n, most):
-			case c.IsAhead(in, most), tied && isPreferred(n, best):
-				best, most, found = n, in, true
-			}
-		}
+// contender returns n as a node of an election, at the position of in.
+func (c *Cluster) contender(n upgrade.Node, in ferryman.Instance) election.Node {
+	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+	_, live := c.LiveInstance(n)
+	e := election.NewNode(n.Member, n.Settings, svc)
+	e.Position, e.Primary, e.Excluded = c.position(in), n.Primary, e.Excluded && !n.Primary
+	e.Synchronous = slices.Contains(c.State.Holders(), n.ID())
+	e.Stopped, e.Updating, e.Leader = !live, n.Carried, n.Leader
+	if r := c.State.Rollout; r.Open() { // its promotion would rule out a rollback
+		part := r.Parts[ferryman.PartDatabase]
+		e.WrongVersion = svc.Selected.Version == part.To.Target.Version && c.State.NoReturn(part)
 	}
-	return best, found
+	return e
 }
 
-// isPreferred reports whether a is a better primary than the equally advanced b.
-func isPreferred(a, b upgrade.Node) bool {
-	score := func(n upgrade.Node) []int {
-		unfit := slices.ContainsFunc(n.View.Status.Services, func(svc ferryman.ServiceStatus) bool {
-			return svc.Instance.Refuses != "" || svc.Unit.Unfit != ""
-		})
-		return []int{rank(n.Member.Want == ferryman.WantActive), rank(!unfit),
-			n.Settings.FailoverPriority, rank(!n.Leader)}
+// reached returns the positions that the primary or a replica was last known to have.
+func (c *Cluster) reached() (all []election.Position) {
+	for _, w := range []ferryman.Written{c.State.Written, c.View.Written} {
+		if w.Epoch == c.State.Primary.Epoch {
+			all = append(all, c.position(writtenAt(w)))
+		}
 	}
-	return slices.Compare(score(a), score(b)) > 0
+	for _, n := range c.Nodes {
+		if in, _ := c.LiveInstance(n); !n.Primary && !n.Member.Lost {
+			all = append(all, c.position(in))
+		}
+	}
+	return all
+}
+
+// compareWithReplicas holds an election between the running replicas and holder, which has the data
+// of the read-only primary up to own. Unless those are intact, they may have regressed.
+func (c *Cluster) compareWithReplicas(holder ferryman.NodeID, own ferryman.Instance, intact bool) election.Verdict {
+	var e election.Evidence
+	// The failover that chose the primary has already judged the nodes that it passed over.
+	judged := c.State.Primary.History == "" && !c.Steps.PrimaryRestartedInEpoch()
+	if !intact && !judged {
+		e.Reached = c.reached()
+	}
+	for _, n := range c.Nodes {
+		in, live := c.LiveInstance(n)
+		node := c.contender(n, in)
+		switch {
+		case n.ID() == holder:
+			node.Position, node.Primary, node.Candidate = c.position(own), true, true
+		case !live || n.Primary || n.Member.Witness || n.Member.Lost || in.Unobservable != "" && in.History == "":
+			continue
+		case judged && (node.Excluded || c.Steps.LastPromotionFailed(n.ID())):
+			node.Candidate, node.Excluded, node.Dispensable = false, false, true
+		default:
+			node.Candidate = node.Candidate && c.IsAhead(in, own)
+		}
+		node.Replicates = true
+		e.Nodes = append(e.Nodes, node)
+	}
+	return election.Decide(e, c.electionPolicy())
+}
+
+// ComparePrimary decides whether the read-only primary, or a replica that is ahead of it, may be
+// made writable. A primary that was fenced and has kept running cannot have lost data.
+func (c *Cluster) ComparePrimary() election.Verdict {
+	in := c.PrimaryInstance()
+	return c.compareWithReplicas(c.State.Primary.Node, in, in.Fenced && in.Role == ferryman.RolePrimary)
+}
+
+// PrimaryMayReopen reports whether no replica has or may have data that the primary must wait for.
+func (c *Cluster) PrimaryMayReopen() bool {
+	_, absent := c.AbsentReplicaAhead()
+	return !absent && c.ComparePrimary() == election.Verdict{Outcome: election.Promote, Node: c.State.Primary.Node}
 }
 
 // rank orders true before false in a score.
@@ -109,32 +141,20 @@ func rank(b bool) int {
 	return 0
 }
 
-// mayPassOver reports whether next may become writable although n, which is never promoted, is
-// ahead.
-func (c *Cluster) mayPassOver(n upgrade.Node, next ferryman.Instance) bool {
-	in, _ := c.LiveInstance(n)
-	switch {
-	case n.Settings.Promotable() || !next.Initialised:
-		return false
-	case c.State.Primary.SyncReplicas > 0:
-		return !slices.Contains(c.State.Holders(), n.ID())
+// electionPolicy returns what a promotion may lose without an operator's consent. With required
+// durability that is nothing, even while commits are not known to be synchronous.
+func (c *Cluster) electionPolicy() election.Policy {
+	p := election.Policy{Required: min(c.State.Required(), len(c.State.Holders()))}
+	if c.State.Accepted != nil && !c.requiresDurability() {
+		p.MaxLag = c.State.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
 	}
-	return in.Position <= next.Position+uint64(c.maxLag())
-}
-
-// maxLag returns how much an automatic failover may lose while commits are not known to be
-// synchronous. With required durability that is nothing, even if an operator has overridden it.
-func (c *Cluster) maxLag() ferryman.Bytes {
-	if c.requiresDurability() {
-		return 0
-	}
-	return c.State.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
+	return p
 }
 
 // requiresDurability reports whether durability is required and the engine can provide it. Any node
 // can tell, because a new leader may never have heard from the primary.
 func (c *Cluster) requiresDurability() bool {
-	return c.State.Accepted.Document.Database.Guarantees() > 0 &&
+	return c.State.Accepted != nil && c.State.Accepted.Document.Database.Guarantees() > 0 &&
 		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 			svc, _ := n.View.Status.Service(c.State.Primary.Slot)
 			return svc.Traits.Can(ferryman.OpSync)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/election"
 	"ferryman/upgrade"
 )
 
@@ -203,22 +204,19 @@ func (c *Cluster) OldPrimaryMayHaveRegressed(sw *ferryman.Switchover) bool {
 	return start != nil
 }
 
-// BetterCandidate returns a description if a third node is ahead of both the fenced primary and the
-// candidate of sw, or "". The primary had then restarted with less than it wrote.
-func (c *Cluster) BetterCandidate(sw *ferryman.Switchover, fenced ferryman.Result) string {
-	old := instanceAt(fenced)
+// BetterCandidate returns why another node has or may have more than both the candidate of sw and
+// the old primary, whose data end at final, or "". The primary had then restarted with less than it
+// wrote.
+func (c *Cluster) BetterCandidate(sw *ferryman.Switchover, final ferryman.Result) string {
 	to, _ := c.Node(sw.To)
-	candidate, _ := c.LiveInstance(to)
-	for _, n := range c.Nodes {
-		in, live := c.LiveInstance(n)
-		if !live || n.ID() == sw.From || n.ID() == sw.To {
-			continue
-		}
-		if c.IsAhead(in, old) && c.IsAhead(in, candidate) && !c.mayPassOver(n, candidate) {
-			return fmt.Sprintf("node %s has data up to %s, which is ahead of both the switchover "+
-				"candidate and the old primary %s (fenced at %s)",
-				n.Name(), in.Place(), c.Name(sw.From), old.Place())
-		}
+	most, _ := c.LiveInstance(to)
+	if !c.IsAhead(most, instanceAt(final)) {
+		most = instanceAt(final)
 	}
-	return ""
+	v := c.compareWithReplicas(sw.To, most, !c.OldPrimaryMayHaveRegressed(sw))
+	if v.Outcome == election.Promote && v.Node != sw.To {
+		return fmt.Sprintf("node %s is ahead of both the switchover candidate and the old primary %s (fenced at %s)",
+			c.Name(v.Node), c.Name(sw.From), final.Place())
+	}
+	return v.Reason
 }

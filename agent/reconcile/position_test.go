@@ -1,0 +1,35 @@
+package reconcile
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+func TestPositionIsRecordedPeriodically(t *testing.T) {
+	t.Parallel()
+	last := ferryman.Written{Epoch: 3, History: "h", Position: 70, At: time.Unix(1e9, 0)}
+	for name, tt := range map[string]struct {
+		format       uint32
+		syncReplicas int
+		position     uint64
+		after        time.Duration
+		want         bool
+	}{
+		"due":                  {4, 1, 71, recordPositionEvery, true},
+		"too soon":             {4, 1, 71, time.Second, false},
+		"no writes":            {4, 1, 70, time.Hour, false},
+		"resumed further back": {4, 1, 60, time.Second, true},
+		"the clock went back":  {4, 1, 71, -time.Hour, true},
+		"asynchronous":         {4, 0, 71, time.Hour, false},
+		"older agents":         {3, 1, 71, time.Hour, false},
+	} {
+		s := ferryman.State{Format: tt.format, Written: last, Primary: ferryman.Primary{Epoch: 3, SyncReplicas: tt.syncReplicas}}
+		seen := last
+		seen.Position = tt.position
+		if got := positionToRecord(s, seen, last.At.Add(tt.after)); (got != nil) != tt.want {
+			t.Errorf("%s: got %v, want a record: %t", name, got, tt.want)
+		}
+	}
+}

@@ -1,0 +1,148 @@
+// Package election decides which node may become the primary. Failovers, switchovers, restarts of
+// the primary, promotions of a standby cluster and the end of a pause differ only in the evidence
+// and the policy that they pass to Decide.
+package election
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"ferryman"
+)
+
+// Evidence is what is known about the copies of the data.
+type Evidence struct {
+	// Nodes also has those that cannot be promoted. Their order breaks the last ties.
+	Nodes []Node
+	// Reached are earlier positions of the primary, and of replicas that are not in Nodes. A
+	// primary that is behind one of them has lost data.
+	Reached []Position
+}
+
+// Policy says how much certainty a promotion needs.
+type Policy struct {
+	// Required is the number of synchronous replicas that must be among the nodes for one of them
+	// to have every acknowledged write. It is zero with asynchronous replication.
+	Required int
+	// MaxLag is how far the winner may then be behind Head, and behind excluded nodes.
+	MaxLag ferryman.Bytes
+	Head   uint64
+	// Named is the only candidate, if it is set.
+	Named ferryman.NodeID
+	// Consent accepts the loss of writes that no eligible node has.
+	Consent bool
+}
+
+// Outcome is the kind of a Verdict.
+type Outcome int
+
+// The outcomes of an election.
+const (
+	Wait         Outcome = iota // no node is eligible
+	NeedsConsent                // promoting Node could lose data
+	CatchUp                     // Node must first replicate from Ahead
+	Promote                     // Node may be promoted
+)
+
+// Verdict is the result of an election.
+type Verdict struct {
+	Outcome Outcome
+	// Node is the best candidate, and Ahead a node with more data that stands in its way.
+	Node, Ahead ferryman.NodeID
+	// Lag is set if only Policy.MaxLag stands in its way.
+	Lag uint64
+	// Reason says why Node is not promoted. It is empty if there is no candidate at all.
+	Reason string
+}
+
+// Decide returns the preferred one of the candidates that are eligible and are known to have
+// enough data. If there is none, it returns what the first of the most advanced ones lacks.
+func Decide(e Evidence, p Policy) Verdict {
+	var best *Node
+	var catchUp, refused, behind Verdict
+	for i, n := range e.Nodes {
+		if !p.considers(n) {
+			continue
+		}
+		switch v := e.judge(n, p); {
+		case v.Outcome == Promote:
+			if best == nil || slices.Compare(n.score(), best.score()) > 0 {
+				best = &e.Nodes[i]
+			}
+		case v.Outcome == CatchUp:
+			catchUp = cmp.Or(catchUp, v)
+		case v.Ahead == "" && !n.Excluded:
+			refused = cmp.Or(refused, v)
+		default:
+			behind = cmp.Or(behind, v)
+		}
+	}
+	if best == nil {
+		return cmp.Or(catchUp, refused, behind)
+	}
+	return e.checkLag(*best, p)
+}
+
+func (p Policy) considers(n Node) bool { return n.Candidate && (p.Named == "" || p.Named == n.ID) }
+
+// judge returns the verdict on the candidate c alone.
+func (e Evidence) judge(c Node, p Policy) Verdict {
+	var rival, source Node
+	var answers, passedOver int
+	var doubt string
+	regressed := slices.ContainsFunc(e.Reached, func(at Position) bool { return at.Ahead(c.Position) })
+	for _, n := range e.Nodes {
+		ahead := !n.Dispensable && n.Ahead(c.Position)
+		regressed = regressed || ahead
+		eligible := p.considers(n) && n.Ineligible == ""
+		if ahead && (eligible || !p.Consent && (!n.Excluded || !c.HasData)) && !rival.Ahead(n.Position) {
+			rival = n
+		}
+		switch {
+		case !n.Synchronous:
+		case n.Inconclusive != "":
+			doubt = n.Inconclusive
+		case ahead && n.Excluded: // the others must prove that its extra writes were not acknowledged
+			if passedOver++; n.Replicates && n.Ahead(source.Position) {
+				source = n
+			}
+		default:
+			answers++
+		}
+	}
+	// A primary has all its own writes, as it would after crash recovery without Ferryman.
+	proven := p.Consent || answers >= p.Required || c.Primary && !regressed
+	switch {
+	case !proven && answers+passedOver >= p.Required && source.ID != "" && c.Replicates && !c.Excluded:
+		return Verdict{Outcome: CatchUp, Node: c.ID, Ahead: source.ID,
+			Reason: source.Name + " is ahead of " + c.Name + ", but its nodeSettings forbid its promotion"}
+	case c.Ineligible != "":
+		return Verdict{Outcome: Wait, Node: c.ID, Reason: c.Ineligible}
+	case rival.HasData:
+		return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: rival.ID, Reason: rival.Name + " is ahead of " + c.Name}
+	case !proven:
+		return Verdict{Outcome: NeedsConsent, Node: c.ID, Reason: cmp.Or(doubt, fmt.Sprintf(
+			"other replicas may have acknowledged writes that %s lacks (positions reported: %d, required: %d)",
+			c.Name, answers, p.Required))}
+	}
+	return Verdict{Outcome: Promote, Node: c.ID}
+}
+
+// checkLag limits what the promotion of c loses under asynchronous replication.
+func (e Evidence) checkLag(c Node, p Policy) Verdict {
+	head, holder := p.Head, Node{Name: "the last known position of the primary"}
+	if c.Primary {
+		head = 0
+	}
+	for _, n := range e.Nodes {
+		if n.Excluded && n.Ahead(c.Position) && n.Offset > head {
+			head, holder = n.Offset, n
+		}
+	}
+	if p.Consent || p.Required > 0 || head <= c.Offset+uint64(p.MaxLag) {
+		return Verdict{Outcome: Promote, Node: c.ID}
+	}
+	return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: holder.ID, Lag: head - c.Offset,
+		Reason: fmt.Sprintf("%s is %s behind %s", c.Name, ferryman.DistanceText(c.History, head-c.Offset), holder.Name)}
+}

@@ -1,0 +1,80 @@
+package election
+
+import "ferryman"
+
+// Position is how much data a node has. The zero value is no data.
+type Position struct {
+	HasData bool
+	// History is a timeline or replication ID, and Offset an LSN or replication offset in it.
+	History string
+	Offset  uint64
+	// Order rises with each history that the cluster has recorded, and is zero for any other.
+	Order int
+}
+
+// Ahead reports whether a has more than b of what the cluster's primaries wrote.
+//
+// Offsets compare within one history, and of two histories the newer one is ahead. A history that
+// the cluster has not recorded is never ahead, because anyone could have started it. If b is on
+// such a history, it may have started it a moment ago, so the offsets decide.
+func (a Position) Ahead(b Position) bool {
+	switch {
+	case !a.HasData || !b.HasData:
+		return a.HasData
+	case a.History == b.History || a.Order > 0 && b.Order == 0:
+		return a.Offset > b.Offset
+	}
+	return a.Order > b.Order
+}
+
+// Node is a node whose current position is known.
+type Node struct {
+	ID   ferryman.NodeID
+	Name string
+	Position
+
+	Candidate    bool   // otherwise it only supplies evidence
+	Ineligible   string // why the candidate cannot be promoted now
+	Primary      bool   // it has the data of the last primary
+	Synchronous  bool   // it counts toward Policy.Required
+	Inconclusive string // why its position does not show which writes it has confirmed
+	Excluded     bool   // its settings forbid a promotion, so the policy may give up its extra writes
+	Dispensable  bool   // a candidate need not have reached its position
+	Replicates   bool   // it can send or fetch writes now
+
+	// The rest decides between candidates, most important first.
+	Inactive     bool // it is leaving or in maintenance
+	Stopped      bool // it may come up with less than it reported
+	Unfit        bool // it would reject writes, or could not hold a lease
+	Failed       bool // it is the primary that is being replaced
+	Unapplied    bool // its replay is delayed or paused, which prolongs a promotion
+	WrongVersion bool
+	Priority     int
+	Updating     bool
+	Leader       bool // of Raft; losing both roles with one host prolongs a failover
+}
+
+// NewNode returns a node with what follows from its membership, settings and status.
+func NewNode(m ferryman.Member, settings ferryman.NodeSettings, svc ferryman.ServiceStatus) Node {
+	in := svc.Instance
+	return Node{
+		ID: m.ID, Name: m.Name, Position: Position{HasData: in.Initialised, Offset: in.Position},
+		Candidate: settings.Promotable(), Excluded: !settings.Promotable(), Priority: settings.FailoverPriority,
+		Inactive: m.Want != ferryman.WantActive, Unfit: in.Refuses != "" || svc.Unit.Unfit != "",
+		Unapplied: in.Unapplied,
+	}
+}
+
+// score is higher for the better candidate. A primary that has not failed wins every tie. Offsets
+// are rounded, because those of busy replicas are never read at the same moment.
+func (n Node) score() []int {
+	unless := func(drawback bool) int {
+		if drawback {
+			return 0
+		}
+		return 1
+	}
+	return []int{unless(!n.Primary || n.Failed), unless(n.Order == 0), unless(n.Inactive), unless(n.Stopped),
+		unless(n.Unfit), unless(n.Failed), unless(n.Unapplied), unless(n.WrongVersion), n.Priority,
+		unless(n.Updating), int(n.Offset >> 16), unless(n.Leader)}
+}
