@@ -95,6 +95,8 @@ func CannotSucceed(n Node, p ferryman.Primary, primary ferryman.ServiceStatus) s
 	case !s.Instance.Streaming || !Follows(s, primary, p):
 		// It may still stream from a former primary.
 		return n.Name() + " is not replicating from the primary"
+	case n.View.Stalled() && primary.Instance.Writable && primary.Instance.Refuses == "":
+		return n.Name() + " has stopped receiving the primary's writes"
 	case p.Lease != nil && s.Unit.Unfit != "":
 		return n.Name() + ": " + s.Unit.Unfit
 	case s.Instance.Diverged:

@@ -48,7 +48,8 @@ func applyDurability(c *facts.Cluster, p *proposal) {
 			n.Name(), facts.Count(current, "synchronous replica"), wanted, since)
 	case available < wanted && db.Durability == ferryman.DurabilityRequired:
 		p.wait("writes-wait", n.ID(), "commits on %s are blocked: database.durability is required, and too few "+
-			"synchronous replicas are connected (%d of %d)", n.Name(), available, wanted)
+			"synchronous replicas are connected (%d of %d); bring a replica back, or publish a desired state "+
+			"with durability: preferred", n.Name(), available, wanted)
 	}
 }
 

@@ -92,9 +92,11 @@ func runFailover(c *facts.Cluster, p *proposal) {
 }
 
 // fenceConfirmed reports whether the old primary's agent or an operator has confirmed that it
-// accepts no writes.
+// accepts no writes. The operator's word does not count while the agent reports the opposite.
 func (f failover) fenceConfirmed() bool {
-	return f.Dead || slices.ContainsFunc(f.fences, func(st ferryman.Step) bool {
+	svc := f.c.PrimaryService()
+	alive := f.c.PrimaryReachable() && svc.Up() && (svc.Instance.Writable || facts.MayBeServing(svc.Instance))
+	return f.Dead && !alive || slices.ContainsFunc(f.fences, func(st ferryman.Step) bool {
 		return st.Args.Kill && st.Outcome.Done()
 	})
 }
@@ -121,6 +123,9 @@ func (f failover) fence(p *proposal) {
 		}
 		p.wait("lease", f.From, "the failover is waiting for the lease of the old primary %s to expire in %s%s",
 			c.Name(f.From), f.leaseRemaining().Round(time.Millisecond), remedy)
+	} else {
+		p.wait("step", f.From, "the failover is fencing the old primary %s; if that keeps failing, stop its "+
+			"database or power off its host", c.Name(f.From))
 	}
 	if n, _ := c.Node(f.From); n.View.Reachable {
 		f.cancelObsoleteSteps(p, f.From, 0)

@@ -222,7 +222,7 @@ func TestFailoverFencing(t *testing.T) {
 		{"a view of before the failover says nothing", gone(3).quiet(time.Hour), "", "lease"},
 		{"nor one of the failover before", func() *sit { x := gone(3).shut(time.Hour); x.v.Lease.Closed--; return x }(), "", "lease"},
 		{"a person vouches for it", noLease(calm(3).lead("n2").silent("n1", time.Hour).failing(dead)), "fenced n1", ""},
-		{"also for one that answers", here().failing(dead), "fenced n1", ""},
+		{"not for one that is seen to be writable", here().failing(dead), "fence n1 epoch 3 kill", ""},
 		{"in manual mode nothing is done by itself", here().document(manual), "back-failover", ""},
 		{"what a fence may have ended goes on", gone(3).document(manual).failed(ferryman.OpFence, "n1", kill).shut(time.Second), "", "lease"},
 		{"and what a person asked for", gone(3).failing(func(f *ferryman.Failover) { f.By = "anna" }).document(manual).shut(time.Second), "", "lease"},

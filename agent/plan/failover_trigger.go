@@ -13,9 +13,11 @@ func failoverTrigger(c *facts.Cluster) (failure string, blocked *ferryman.Wait) 
 		return "", nil
 	}
 	if failure = c.LeaseExpiry(); failure == "" {
-		// A switchover or restore stops the primary's writes on purpose.
+		// A switchover, a restore or a stray primary keeps the primary read-only on purpose.
 		sw := c.State.Switchover
-		if !n.View.Reachable || sw != nil && !sw.Committed || c.State.Restore.In(ferryman.RestoreFencing) {
+		switching := sw != nil && !sw.Committed && (newSwitchover(c).fence != nil || c.PrimaryService().Instance.Running)
+		_, stray := c.StrayPrimary()
+		if !n.View.Reachable || switching || stray || c.State.Restore.In(ferryman.RestoreFencing) {
 			return "", nil
 		}
 		if failure = c.PrimaryFailure(n); failure == "" {

@@ -114,7 +114,7 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *ferr
 	if c.State.Switchover != nil {
 		return
 	}
-	to, why, ok := c.Successor(c.PrimaryService().Selected)
+	to, why, ok := c.LosslessSuccessor(c.PrimaryService().Selected)
 	name, activity := almostReadyCandidate(c)
 	if ok && c.NeedsOldPrimaryToCommit(to.ID()) { // no agent would start it again
 		ok, name, why = false, "", "commits would block without "+n.Name()+" as a synchronous replica"
@@ -123,7 +123,7 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *ferr
 	case ok && c.LeaseEnforced():
 		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(),
 			By: "the agent on " + n.Name() + " is stopping"})
-	case name != "" && c.Now.Sub(maintenance.Began) < candidateGrace:
+	case name != "" && len(c.PrimaryService().Instance.Unreplicated) == 0 && c.Now.Sub(maintenance.Began) < candidateGrace:
 		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and is waiting to "+
 			"switch over to %s, which %s", n.Name(), name, activity)
 	case lease.Length < remaining:
@@ -155,7 +155,7 @@ func almostReadyCandidate(c *facts.Cluster) (name, activity string) {
 // would otherwise cost an election, followed by the new leader's wait for the longest lease.
 func moveLeaderOffPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	busy := c.State.Switchover != nil || len(c.Updates()) > 0 || n.Member.Want != ferryman.WantActive
-	if !c.LeaseEnforced() || !n.Leader || busy {
+	if !c.LeaseEnforced() || !n.Leader || busy || countVoters(c) < 3 {
 		return
 	}
 	if to, ok := upgrade.Heir(c.Nodes, n.ID()); ok {

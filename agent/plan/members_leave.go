@@ -139,7 +139,7 @@ func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if c.RoleChange() != "" {
 		return
 	}
-	to, why, ok := c.Successor(c.State.Desired(ferryman.PartDatabase).Target)
+	to, why, ok := c.LosslessSuccessor(c.State.Desired(ferryman.PartDatabase).Target)
 	if !ok {
 		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave until a replica can take over: %s; "+
 			"repair a replica or add a node",

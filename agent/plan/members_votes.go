@@ -59,16 +59,33 @@ func balanceVotes(c *facts.Cluster, p *proposal) {
 	}
 	s := countSeats(c)
 	_, voterLeaving := leavingVoter(c)
+	settled := len(s.deadVoters) == 0 && !voterLeaving && len(c.Updates()) == 0
 	switch live, dead := len(s.voters), len(s.deadVoters); {
 	case live < s.target:
 		changeRaft(c, p, ferryman.OpVote, slices.MinFunc(s.candidates, s.compareZones).ID())
-	case live > s.target && dead == 0 && !voterLeaving && len(c.Updates()) == 0:
+	case settled && live == 1 && isOnlyVoteFor(c, s, s.candidates):
+		changeRaft(c, p, ferryman.OpVote, c.State.Primary.Node)
+	case settled && live == 2 && isOnlyVoteFor(c, s, s.voters) && c.View.Self != c.State.Primary.Node:
+		p.attempt(c, ferryman.Step{
+			Op: ferryman.OpTransfer, Node: c.View.Self, Args: ferryman.Args{To: c.State.Primary.Node}, Deadline: shortDeadline,
+		}, 0)
+	case settled && live > s.target:
 		demoteSurplusVoter(c, p, s)
 	case dead > 0 && live >= 3 && live+dead > s.target:
 		if id := s.deadVoters[0].ID(); upgrade.WithoutVote(c.Nodes, id).Open() {
 			changeRaft(c, p, ferryman.OpDemote, id)
 		}
 	}
+}
+
+// isOnlyVoteFor reports whether the cluster has room for only one voter, and a working primary is
+// among nodes. That vote belongs to the primary, or losing the other host would keep a restarted
+// primary read-only. It moves by a vote, a transfer of leadership and a demotion.
+func isOnlyVoteFor(c *facts.Cluster, s seats, nodes []upgrade.Node) bool {
+	self, _ := c.Node(c.View.Self)
+	return s.target == 1 && min(len(c.Staying), c.View.Limits.MaxVoters) < 3 && c.PrimaryHealthy() &&
+		self.Member.Want == ferryman.WantActive && // a second voter that stops would cost the quorum
+		slices.ContainsFunc(nodes, func(n upgrade.Node) bool { return n.Primary && n.Member.Want == ferryman.WantActive })
 }
 
 // demoteSurplusVoter demotes the newest reachable follower of the zone with the most voters.

@@ -59,7 +59,7 @@ func TestVotes(t *testing.T) {
 		{"none while leadership moves", none(3).open(ferryman.OpTransfer, "n1", nil), "", "busy"},
 		{"one too many loses its vote, who joined last", all(4), "demote n4", ""},
 		{"who joined last in the fullest zone", zones(all(4), "a", "b", "b", "c"), "demote n3", ""},
-		{"never the leader", func() *sit { x := all(2); x.v.Self = "n2"; return x }(), "demote n1", ""},
+		{"never the leader", func() *sit { x := all(4); x.v.Self = "n4"; return x }(), "demote n3", ""},
 		{"never who does not answer", all(4).silent("n4", time.Second), "demote n3", ""},
 		{"nor while a node is carried", all(4).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2"), "stop n2", ""},
 		{"a vote that was lent is still one's own", lent(all(3).add("n4").document(nodes(4)), "n2"), "exit n2", ""},

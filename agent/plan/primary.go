@@ -41,16 +41,38 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 		commitSyncSet(c, p)
 	}
 	manageLease(c, p)
+	adviseManualFailover(c, p)
+}
+
+// adviseManualFailover names the command that replaces a primary which cannot be started or made
+// writable, if no automatic failover will.
+func adviseManualFailover(c *facts.Cluster, p *proposal) {
+	primary, svc := c.State.Primary, c.PrimaryService()
+	if c.LeaseEnforced() || !c.PrimaryReachable() || svc.Instance.Writable || len(c.State.Holders()) == 0 {
+		return
+	}
+	restarts, _ := c.CrashLoop(primary.Node, svc)
+	if len(c.Steps.FailedPromotions()) >= facts.MaxAttempts || !svc.Up() && restarts >= facts.MaxAttempts {
+		p.wait("primary-down", primary.Node, "the primary %s keeps failing and failover is manual; fix it, or "+
+			"accept possible data loss with `ferryman failover NODE --primary-is-dead`", c.PrimaryName())
+	}
+}
+
+// awaitStrayFence returns a wait if a replica that was promoted by hand has yet to be fenced.
+func awaitStrayFence(c *facts.Cluster) *ferryman.Wait {
+	stray, found := c.StrayPrimary()
+	if !found {
+		return nil
+	}
+	return wait("stray-primary", c.State.Primary.Node, "the primary %s is waiting for %s, which was promoted by "+
+		"hand, to be fenced; if that keeps failing, stop the database on %[2]s", c.PrimaryName(), stray.Name())
 }
 
 // fenceStrayPrimaries fences every writable instance that is not the recorded primary.
 func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 	for _, n := range c.Nodes {
-		if n.Primary || !n.View.Reachable {
+		if n.Primary || !n.View.Reachable || c.WasFencedBySwitchover(n.ID()) {
 			continue
-		}
-		if sw := c.State.Switchover; sw != nil && sw.Committed && sw.From == n.ID() {
-			continue // its fence succeeded; a report that it is writable is older
 		}
 		for _, svc := range n.View.Status.Services {
 			if !svc.Instance.Writable || svc.Traits.Primaries != 1 {
@@ -93,9 +115,10 @@ func relieveRejectingPrimary(c *facts.Cluster, p *proposal) {
 	}
 	switch to, why, ok := c.Successor(svc.Selected); {
 	case !ok:
-		report("no replica can replace it: " + why)
+		report("fix the cause, because no replica can replace it: " + why)
 	case !c.LeaseEnforced() || !c.AutomaticFailover():
-		report("failover is manual, so fix the cause or run `ferryman switchover " + to.Name() + "`")
+		report("failover is manual, so fix the cause or run `ferryman switchover " + to.Name() +
+			"`; if that fails, accept possible data loss with `ferryman failover " + to.Name() + " --primary-is-dead`")
 	case c.PrimaryUnhealthyFor() < 2*c.State.Primary.Lease.Length.Std(), c.SwitchoverJustFailed(n.ID(), to.ID()):
 		report("if this continues, Ferryman will switch over to " + to.Name())
 	default:

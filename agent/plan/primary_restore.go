@@ -21,7 +21,7 @@ func restorePrimary(c *facts.Cluster, p *proposal) {
 		return
 	}
 	in := c.PrimaryService().Instance
-	switch {
+	switch stray := awaitStrayFence(c); {
 	case !n.View.Reachable && c.LeaseEnforced():
 		p.wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; "+
 			"a failover will begin if its lease expires", n.Name(), c.UnreachableFor(n).Round(time.Second))
@@ -36,6 +36,10 @@ func restorePrimary(c *facts.Cluster, p *proposal) {
 	case facts.IsLoading(in):
 		p.wait("working", n.ID(), "the primary %s %s; it will accept writes afterwards", n.Name(), in.Work)
 	case in.Writable: // replicas that seem to be ahead of it were only observed later
+		reopenPrimary(c, p, n)
+	case stray != nil:
+		p.add(stray)
+	case c.PrimaryFollowsStray(): // its promotion fetches the remaining writes
 		reopenPrimary(c, p, n)
 	case in.Initialised && c.PrimaryOnForeignHistory(): // no replica can take over its writes
 		reopenPrimary(c, p, n)
@@ -168,10 +172,13 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // known to discard. A promotion records where the primary continues, so that further losses can be
 // reported when unreachable replicas return.
 func resumeWrites(c *facts.Cluster, p *proposal, n upgrade.Node, op ferryman.Op) {
-	reportWritesLostByResuming(c, p, n)
+	complete := c.PrimaryFollowsStray()
+	if !complete {
+		reportWritesLostByResuming(c, p, n)
+	}
 	args := ferryman.Args{Epoch: c.State.Primary.Epoch}
 	// What a restore leaves behind was given up on purpose, and is not reported as lost.
-	if op == ferryman.OpPromote && !c.State.Restore.In(ferryman.RestoreStarting) {
+	if op == ferryman.OpPromote && !complete && !c.State.Restore.In(ferryman.RestoreStarting) {
 		in := c.PrimaryInstance()
 		args.History, args.Position = in.History, in.Position
 	}

@@ -219,7 +219,8 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 	v := election.Decide(e, election.Policy{Consent: true}) // the desired state gives it
 	if v.Outcome != election.Promote {
 		return standbyNode{}, wait("standby-promotion", "", "the promotion of the standby cluster is "+
-			"waiting until a node that is eligible for promotion has replayed all the changes that it received")
+			"waiting until a node that is eligible for promotion has replayed all the changes that it received; "+
+			"`ferryman nodes` shows which nodes need to be brought back")
 	}
 	return nodes[slices.IndexFunc(nodes, func(n standbyNode) bool { return n.ID() == v.Node })], nil
 }

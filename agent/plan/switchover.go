@@ -2,6 +2,7 @@ package plan
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"ferryman"
@@ -84,7 +85,14 @@ func runSwitchover(c *facts.Cluster, p *proposal) {
 		abortSwitchover(p, reason)
 		return
 	}
-	switch switchoverPhaseOf(sw) {
+	phase := switchoverPhaseOf(sw)
+	// Writes are neither stopped nor resumed beside a second writable server.
+	affectsWrites := []switchoverPhase{switchoverPreparing, switchoverPromoting, switchoverUnfencing, switchoverRestoring}
+	if stray := awaitStrayFence(c); stray != nil && slices.Contains(affectsWrites, phase) {
+		p.add(stray)
+		return
+	}
+	switch phase {
 	case switchoverPreparing:
 		sw.prepare(p)
 	case switchoverFencing:
@@ -257,7 +265,8 @@ func (sw switchover) promote(p *proposal) {
 	case sw.to.ID() == "":
 	case !reachable:
 		p.wait("primary-lost", sw.To, "the new primary %s (epoch %d) is unreachable; "+
-			"it will be promoted when it responds", sw.to.Name(), epoch)
+			"it will be promoted when it responds; if its host is lost, make sure that it stays off and run "+
+			"`ferryman failover --primary-is-dead`", sw.to.Name(), epoch)
 		if c.Steps.PrimaryRestartedInEpoch() {
 			return // its data must be compared with the replicas' first
 		}

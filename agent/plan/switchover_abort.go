@@ -71,11 +71,14 @@ func (sw switchover) awaitOldPrimary(p *proposal) {
 }
 
 // oldPrimaryFailed reports whether the old primary is down or hung although, since the fence, it
-// has been restarted or an unfence has failed.
+// has been restarted or an unfence has failed, or whether it cannot be made writable.
 func (sw switchover) oldPrimaryFailed() bool {
 	c := sw.c
-	if !sw.from.View.Reachable || c.PrimaryService().Instance.Running || c.Steps.IsBecomingWritable(sw.From) {
+	if !sw.from.View.Reachable || c.Steps.IsBecomingWritable(sw.From) {
 		return false
+	}
+	if c.PrimaryService().Instance.Running {
+		return len(c.Steps.FailedPromotions()) >= facts.MaxAttempts
 	}
 	return c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpStart, sw.fence.ID) != nil ||
 		steplog.Failed(c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpUnfence, sw.fence.ID))

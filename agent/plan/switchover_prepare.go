@@ -40,7 +40,9 @@ func (sw switchover) prepare(p *proposal) {
 		p.attempt(c, *check.preflight, sw.FirstStep)
 	}
 	if checkpoint {
-		p.attempt(c, ferryman.Step{Op: ferryman.OpCheckpoint, Node: sw.From, Service: sw.Slot}, sw.FirstStep)
+		p.attempt(c, ferryman.Step{
+			Op: ferryman.OpCheckpoint, Node: sw.From, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout / 2,
+		}, sw.FirstStep)
 	}
 	if check.passed() && !checkpoint {
 		p.step(ferryman.Step{
@@ -105,14 +107,12 @@ func (sw switchover) checkCandidate() candidateCheck {
 	return candidateCheck{preflight: &preflight}
 }
 
-// needsCheckpoint reports whether a checkpoint must still run to keep the fence's shutdown short.
+// needsCheckpoint reports whether a checkpoint should still run to keep the fence's shutdown short.
+// It is only an optimization, so it is tried once, and not at all on a server that it could crash.
 func (sw switchover) needsCheckpoint() bool {
-	traits := sw.c.PrimaryService().Traits
-	if !traits.FenceStops || !traits.Can(ferryman.OpCheckpoint) {
-		return false
-	}
-	last := sw.c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpCheckpoint, sw.FirstStep)
-	return last == nil || !last.Outcome.Done()
+	svc := sw.c.PrimaryService()
+	return svc.Traits.FenceStops && svc.Traits.Can(ferryman.OpCheckpoint) && svc.Instance.Refuses == "" &&
+		sw.c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpCheckpoint, sw.FirstStep) == nil
 }
 
 // switchAway begins a switchover from the primary n, which must be stopped to run target.

@@ -110,7 +110,9 @@ func checkFailoverAllowed(r ferryman.Report, req ferryman.Request) error {
 	asked := slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool {
 		return w.Rule == ferryman.RulePrimary && w.Code == "flapping"
 	})
-	if r.View.Nodes[primary.ID].Reachable && svc.Instance.Writable && (req.Dead || req.Node != "" || !asked) {
+	// A primary that hangs or rejects writes is fenced first, which older leaders would not do.
+	broken := req.Dead && s.Format >= ferryman.FormatOperations && (!svc.Instance.Running || svc.Instance.Refuses != "")
+	if r.View.Nodes[primary.ID].Reachable && svc.Instance.Writable && !broken && (req.Dead || req.Node != "" || !asked) {
 		return fmt.Errorf("%w: the primary %s is reachable and accepts writes; "+
 			"use `ferryman switchover` to replace it without data loss", ferryman.ErrRefused, primary.Name)
 	}

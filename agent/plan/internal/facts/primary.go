@@ -108,3 +108,42 @@ func MayBeServing(in ferryman.Instance) bool {
 	return in.Running && in.Unobservable != "" &&
 		(in.Writable || in.Role != ferryman.RoleReplica && !in.Fenced)
 }
+
+// StrayPrimary returns a replica that was promoted by hand and still accepts writes, or has only
+// just been told to stop. Until then the recorded primary must not become writable.
+func (c *Cluster) StrayPrimary() (upgrade.Node, bool) {
+	for _, n := range c.Nodes {
+		if n.Primary || !n.View.Reachable || c.WasFencedBySwitchover(n.ID()) {
+			continue
+		}
+		in, _ := c.LiveInstance(n)
+		fencing := c.Steps.AnyOpen(func(st *ferryman.Step) bool {
+			return st.Op == ferryman.OpFence && st.Node == n.ID() && !st.Args.Kill && c.Elapsed(st.Since) < ReportGrace
+		})
+		if in.Epoch > 0 && (in.Running && in.Writable || fencing) {
+			return n, true
+		}
+	}
+	return upgrade.Node{}, false
+}
+
+// WasFencedBySwitchover reports whether a node is the old primary of a committed switchover. A
+// report that it is writable is then older than its fence.
+func (c *Cluster) WasFencedBySwitchover(id ferryman.NodeID) bool {
+	sw := c.State.Switchover
+	return sw != nil && sw.Committed && sw.From == id
+}
+
+// PrimaryFollowsStray reports whether the recorded primary replicates from a member that was
+// promoted by hand, as after Redis's FAILOVER command. It has then lost nothing, and receives that
+// member's writes.
+func (c *Cluster) PrimaryFollowsStray() bool {
+	own := c.PrimaryService().Instance
+	return own.Running && own.History != "" && c.State.Order(own.History) == 0 &&
+		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+			svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+			in, live := c.LiveInstance(n)
+			return live && !n.Primary && own.Following == svc.Address && in.Role == ferryman.RolePrimary &&
+				in.History == own.History
+		})
+}

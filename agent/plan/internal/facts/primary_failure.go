@@ -43,10 +43,16 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	case in.Running && !in.Initialised:
 		return "the primary restarted without its data" + Detail(in.Reason)
 	case in.Running && in.Writable: // a hung server is not Running, and keeps its last Writable
+		if in.Refuses != "" && len(c.Steps.AbortedFences(c.Now.Add(-downtime))) >= 2 {
+			return "the primary is rejecting writes, and switchovers keep failing: " + in.Refuses
+		}
 		return ""
 	}
-	if regression := c.primaryRegression(n, in); in.Running && regression != "" {
+	if regression := c.primaryRegression(n, in); in.Running && regression != "" && !c.PrimaryFollowsStray() {
 		return regression
+	}
+	if failed := c.Steps.FailedPromotions(); len(failed) >= MaxAttempts {
+		return "the primary cannot be made writable: " + failed.LastReason()
 	}
 	switch {
 	case c.updateMayRestorePrimary(n):

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/election"
 	"ferryman/upgrade"
 )
@@ -25,6 +26,17 @@ const (
 // is none.
 func (c *Cluster) Successor(target ferryman.Target) (to upgrade.Node, why string, ok bool) {
 	return upgrade.Successor(c.Nodes, c.State.Primary, c.PrimaryService(), target)
+}
+
+// LosslessSuccessor is Successor for a switchover that no operator has asked for. Unless the primary
+// is failing, there is none if the switchover would lose what only the primary has.
+func (c *Cluster) LosslessSuccessor(target ferryman.Target) (to upgrade.Node, why string, ok bool) {
+	to, why, ok = c.Successor(target)
+	if lost := c.PrimaryService().Instance.Unreplicated; ok && len(lost) > 0 && c.PrimaryHealthy() {
+		return upgrade.Node{}, fmt.Sprintf("a switchover would lose %s; to accept that, run `ferryman switchover %s`",
+			strings.Join(lost, ", "), to.Name()), false
+	}
+	return to, why, ok
 }
 
 // canSwitchOver reports whether there is a replica that could eventually replace n.
@@ -163,11 +175,32 @@ func (c *Cluster) whyRejected(id ferryman.NodeID) string {
 	if why := c.WhySwitchoverBlocksCommits(id); why != "" {
 		return why
 	}
+	if why := c.whyNotRetried(id); why != "" {
+		return why
+	}
 	last := c.Steps.LastCandidateCheck(id)
 	if last == nil || c.Now.Sub(last.Outcome.Ended) >= rejectFor {
 		return ""
 	}
 	return c.CandidateRejection(last)
+}
+
+// whyNotRetried returns why an aborted switchover is not repeated with the given candidate yet, or
+// "". Each attempt interrupts writes, and another candidate gets its turn first.
+func (c *Cluster) whyNotRetried(id ferryman.NodeID) string {
+	aborted := c.Steps.AbortedFences(c.Now.Add(-CrashWindow))
+	if len(aborted) == 0 || c.PrimaryService().Instance.Refuses != "" {
+		return ""
+	}
+	last, delay := aborted.Last(), ReportGrace<<min(2*(len(aborted)-1), 6)
+	if steplog.Failed(c.Steps.LastClosed(id, last.Service, ferryman.OpVerify, last.ID)) {
+		delay += ReportGrace
+	}
+	if next := last.Outcome.Ended.Add(delay); c.Now.Before(next) {
+		return fmt.Sprintf("the last switchover was aborted (see `ferryman events`), and the next attempt is at %s; "+
+			"to try now, run `ferryman switchover`", Clock(next))
+	}
+	return ""
 }
 
 // IsStoppedForSwitchover reports whether a service is down, or about to be, because its engine

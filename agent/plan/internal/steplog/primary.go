@@ -226,3 +226,32 @@ func (l Log) LastSyncCount() int {
 	}
 	return last.Args.Sync.Replicas
 }
+
+// FailedPromotions returns the attempts to promote or unfence the primary that have failed in its
+// epoch since it was last promoted.
+func (l Log) FailedPromotions() (failed Attempts) {
+	p := l.state.Primary
+	for i := range l.state.Ledger {
+		st := &l.state.Ledger[i]
+		switch {
+		case st.Op != ferryman.OpPromote && st.Op != ferryman.OpUnfence:
+		case st.Node != p.Node || st.Args.Epoch != p.Epoch || st.Open():
+		case st.Outcome.Done():
+			failed = slices.DeleteFunc(failed, func(o ferryman.Step) bool {
+				return st.Op == ferryman.OpPromote || o.Op == st.Op
+			})
+		case st.Outcome.Status != ferryman.StatusCancelled:
+			failed = append(failed, *st)
+		}
+	}
+	return failed
+}
+
+// AbortedFences returns the fences, ended after t, of switchovers that left the primary in its role.
+func (l Log) AbortedFences(t time.Time) Attempts {
+	p, sw := l.state.Primary, l.state.Switchover
+	return slices.DeleteFunc(l.Attempts(p.Node, p.Slot, ferryman.OpFence, 0), func(st ferryman.Step) bool {
+		return st.Open() || st.Rule != ferryman.RulePrimary || st.Args.Kill || st.Args.Epoch != p.Epoch ||
+			!st.Outcome.Ended.After(t) || sw != nil && st.ID >= sw.FirstStep
+	})
+}

@@ -35,12 +35,24 @@ func (l Log) Starts(node ferryman.NodeID, service string) Attempts {
 	return l.Attempts(node, service, ferryman.OpStart, 0)
 }
 
-// CrashRestarts returns the closed starts of a service that count toward a crash loop. If an
-// engine fences by shutting down, a start after a clean shutdown does not count.
-func (l Log) CrashRestarts(node ferryman.NodeID, svc ferryman.ServiceStatus) Attempts {
-	return slices.DeleteFunc(l.Starts(node, svc.Slot), func(st ferryman.Step) bool {
-		return st.Open() || svc.Traits.FenceStops && st.Outcome.Done() && !st.Outcome.FollowsCrash()
-	})
+// CrashRestarts returns the closed starts of a service that count toward a crash loop. A start
+// after a clean shutdown does not count if a step had stopped the service, or if the engine fences
+// by shutting down, which the guard does without a step.
+func (l Log) CrashRestarts(node ferryman.NodeID, svc ferryman.ServiceStatus) (restarts Attempts) {
+	planned := false
+	for i := range l.state.Ledger {
+		switch st := &l.state.Ledger[i]; {
+		case st.Node != node || st.Open():
+		case st.Op == ferryman.OpStop && st.Service == svc.Slot, stopsForUpkeep(st, svc.Slot):
+			planned = planned || st.Outcome.Done()
+		case st.Op == ferryman.OpStart && st.Service == svc.Slot:
+			if !st.Outcome.Done() || st.Outcome.FollowsCrash() || !planned && !svc.Traits.FenceStops {
+				restarts = append(restarts, *st)
+			}
+			planned = false
+		}
+	}
+	return restarts
 }
 
 // StoppedOnPurpose reports whether repair, upkeep or a switchover's fence stopped a service, and

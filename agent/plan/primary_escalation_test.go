@@ -1,0 +1,110 @@
+package plan_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+// failedInEpoch adds failed attempts of op on the primary, the given time ago.
+func (x *sit) failedInEpoch(op ferryman.Op, times int, age time.Duration) *sit {
+	for range times {
+		x.failed(op, "n1", func(st *step) { st.Args.Epoch = 3; ago(age)(st) })
+	}
+	return x
+}
+
+func (x *sit) diskFull() *sit {
+	return x.down("n1", time.Minute).instance("n1", func(in *instance) { in.Refuses, in.Healthy = "the disk is full", false })
+}
+
+func (x *sit) primaryReadOnly() *sit {
+	return x.instance("n1", func(in *instance) { in.Role, in.Writable = ferryman.RoleReplica, false })
+}
+
+func TestFailingStepsEscalate(t *testing.T) {
+	t.Parallel()
+	preparing := func() *sit {
+		return calm(3).switching(nil).checked().service("n1", func(s *ferryman.ServiceStatus) {
+			s.Traits.FenceStops, s.Traits.Ops = true, append(slices.Clone(s.Traits.Ops), ferryman.OpCheckpoint)
+		})
+	}
+	declaredDead := func(x *sit) *sit { return x.failing(func(f *ferryman.Failover) { f.By, f.Dead = "root", true }) }
+	const fence, promote = ferryman.OpFence, ferryman.OpPromote
+	try(t, []row{
+		{"a failed checkpoint is skipped", preparing().failed(ferryman.OpCheckpoint, "n1", nil), "fence n1 epoch 3", ""},
+		{"no checkpoint on a full disk", preparing().diskFull(), "fence n1 epoch 3", ""},
+		{"one failed switchover", watched(3).diskFull().failedInEpoch(fence, 1, 6*time.Second), "begin-switchover n3", ""},
+		{"two failed switchovers", watched(3).diskFull().failedInEpoch(fence, 2, 6*time.Second), "begin-failover n1", ""},
+		{"two failed promotions", watched(3).primaryReadOnly().failedInEpoch(promote, 2, 0), "", "backoff"},
+		{"three failed promotions", watched(3).primaryReadOnly().failedInEpoch(promote, 3, 0), "begin-failover n1", ""},
+		{"in manual mode", calm(3).primaryReadOnly().failedInEpoch(promote, 3, 0), "", "primary-down"},
+		{"after an aborted switchover", watched(3).primaryReadOnly().switching(func(sw *switchover) { sw.Back = "failed" }).
+			did(fence, "n1", nil).failedInEpoch(ferryman.OpUnfence, 3, 0), "end-switchover", ""},
+		{"a live primary that is declared dead is fenced", declaredDead(calm(3).diskFull()), "fence n1 epoch 3 kill", "step"},
+		{"and is not elected again", fencedNow(declaredDead(calm(3).diskFull())).
+			says("n1", "h", 71).says("n2", "h", 70).says("n3", "h", 70), "primary n2 lost epoch 4", ""},
+	})
+}
+
+func TestUnrequestedSwitchover(t *testing.T) {
+	t.Parallel()
+	leaves := func() *sit { return calm(4).document(nodes(3)).member("n1", leaving) }
+	withSlot := func(in *instance) { in.Unreplicated = []string{"logical replication slot cdc"} }
+	stalled := func(v *ferryman.NodeView) { v.StalledSince = t0.Add(-6 * time.Second) }
+	try(t, []row{
+		{"begins", leaves(), "begin-switchover n2; vote n4", ""},
+		{"avoids a stalled replica", leaves().view("n2", stalled), "begin-switchover n3; vote n4", ""},
+		{"keeps what is not replicated", leaves().instance("n1", withSlot), "vote n4", "switchover-candidate"},
+		{"except in an emergency", watched(3).diskFull().instance("n1", withSlot), "begin-switchover n3", ""},
+		{"backs off", leaves().failedInEpoch(ferryman.OpFence, 2, 19*time.Second), "vote n4", "switchover-candidate"},
+		{"then tries another candidate", leaves().failedInEpoch(ferryman.OpFence, 2, 20*time.Second).
+			failed(ferryman.OpVerify, "n2", nil), "begin-switchover n3; vote n4", ""},
+	})
+}
+
+func TestPrimaryWaitsForManuallyPromotedReplica(t *testing.T) {
+	t.Parallel()
+	swapped := func(writable bool) *sit {
+		x := watched(3).primaryReadOnly()
+		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: 70}
+		return x.instance("n1", func(in *instance) { in.History, in.Position, in.Following = "x", 79, "n2:5000" }).
+			instance("n2", func(in *instance) {
+				in.Role, in.History, in.Position, in.Writable, in.Fenced = ferryman.RolePrimary, "x", 80, writable, !writable
+				in.Following, in.Streaming = "", false
+			})
+	}
+	try(t, []row{
+		{"it accepts writes", swapped(true), "fence n2 epoch 3", "stray-primary"},
+		{"its fence is running", swapped(false).open(ferryman.OpFence, "n2", nil), "", "stray-primary"},
+		{"it is fenced", swapped(false), "promote n1 epoch 3", ""},
+		{"after an aborted switchover", swapped(true).switching(func(sw *switchover) { sw.Back = "failed" }).
+			did(ferryman.OpFence, "n1", nil), "fence n2 epoch 3", "stray-primary"},
+	})
+}
+
+func TestOnlyVoteFollowsThePrimary(t *testing.T) {
+	t.Parallel()
+	pair := func(leader string, primary ferryman.Suffrage) *sit {
+		x := calm(2).lead(leader)
+		x.v.Raft["n1"], x.v.Raft["n2"] = primary, ferryman.Voter
+		return x
+	}
+	try(t, []row{
+		{"the primary gets a vote", pair("n2", ferryman.Nonvoter), "vote n1", ""},
+		{"then the leadership", pair("n2", ferryman.Voter), "transfer n2 to n1", ""},
+		{"then the replica is demoted", pair("n1", ferryman.Voter), "demote n2", ""},
+		{"not to a failing primary", pair("n2", ferryman.Nonvoter).diskFull(), "", "refuses-writes"},
+	})
+}
+
+func TestPlannedRestartsAreNotCrashes(t *testing.T) {
+	t.Parallel()
+	x := watched(3).stopped("n1")
+	for range 3 {
+		x.did(ferryman.OpStop, "n1", nil).did(ferryman.OpStart, "n1", func(st *step) { st.Rule = ferryman.RuleRepair })
+	}
+	try(t, []row{{"the first crash gets a restart", x, "start n1", ""}})
+}
