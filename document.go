@@ -51,6 +51,9 @@ type Database struct {
 	Durability Durability `json:"durability,omitempty"`
 	// SyncReplicas is the number of replicas that must confirm a write.
 	SyncReplicas int `json:"syncReplicas,omitempty"`
+	// SyncAcrossZones counts only the replicas outside the primary's zone. It requires
+	// FormatOperations.
+	SyncAcrossZones bool `json:"syncAcrossZones,omitempty"`
 	// Roles describes the services of each kind, for engines that have several.
 	Roles map[string]RoleSpec `json:"roles,omitempty"`
 }
@@ -76,6 +79,9 @@ type FailoverPolicy struct {
 	MaxLagBytes Bytes        `json:"maxLagBytes,omitempty"`
 	// ZeroLag makes a MaxLagBytes of zero mean no lag, instead of the default.
 	ZeroLag bool `json:"-"`
+	// Failback switches over to a node with a higher FailoverPriority than the primary, within
+	// Policy.Windows. It requires FormatOperations.
+	Failback bool `json:"failback,omitempty"`
 }
 
 // FailoverMode is manual or automatic.

@@ -71,7 +71,8 @@ var rules = []rule{
 	{"tags.nostream", Differs, "This Patroni setting has no equivalent: every replica streams from the primary."},
 	{"tags.clonefrom", Needless, "This Patroni setting is not needed: Ferryman chooses the source of a base backup."},
 	{"tags", Differs, "This is a custom tag, which Ferryman does not use. If it gives the node's " +
-		"location (rack, room, region), set node.zone, so that Raft voters are spread across zones."},
+		"location (rack, room, region), set node.zone, so that Raft voters are spread across zones. " +
+		"With database.syncAcrossZones, only replicas in other zones then confirm commits."},
 	{"primary_start_timeout", Differs, "This Patroni setting has no equivalent: Ferryman waits for " +
 		"crash recovery as long as it makes progress, and replaces an unresponsive primary based on " +
 		"database.failover.leaseTTL."},

@@ -37,6 +37,10 @@ func applyDurability(c *facts.Cluster, p *proposal) {
 	if current != setting.Replicas || current > 0 && in.SyncOf != nil && !slices.Equal(in.SyncOf, setting.Of) {
 		attemptSync(c, p, setting)
 	}
+	if db.SyncAcrossZones && !c.SyncsAcrossZones(n.ID()) {
+		p.wait("durability", n.ID(), "database.syncAcrossZones is not in effect, because too few replicas are known "+
+			"to be outside the zone of the primary %s; add a node in another zone, or set node.zone on every node", n.Name())
+	}
 	switch {
 	case current < wanted:
 		var since string

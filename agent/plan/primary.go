@@ -39,6 +39,7 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 		relieveRejectingPrimary(c, p)
 		applyDurability(c, p)
 		commitSyncSet(c, p)
+		failBack(c, p)
 	}
 	manageLease(c, p)
 	adviseManualFailover(c, p)

@@ -18,9 +18,11 @@ const maxApplyDelay = math.MaxInt32 * time.Millisecond
 // nodeSettings checks each node's settings, and that together they leave a working cluster.
 func (c *checker) nodeSettings(d ferryman.Document) {
 	promotable, synchronous, both := d.Nodes, d.Nodes, d.Nodes
+	prioritized := false
 	for _, name := range slices.Sorted(maps.Keys(d.NodeSettings)) {
 		n := d.NodeSettings[name]
 		c.settingsOfNode(name, n, d.Database.Engine)
+		prioritized = prioritized || n.FailoverPriority != 0
 		if !n.Promotable() {
 			promotable--
 		}
@@ -33,6 +35,8 @@ func (c *checker) nodeSettings(d ferryman.Document) {
 	}
 	c.refuse(d.Nodes > 0 && promotable < 1, "nodeSettings",
 		"no node could be the primary; remove neverPromote and applyDelay from at least one node")
+	c.refuse(d.Database.Failover.Failback && !prioritized, "database.failover.failback",
+		"there is no preferred primary to return to; give it a failoverPriority under nodeSettings")
 	if both > 0 {
 		synchronous-- // one of them may be the primary
 	}

@@ -172,6 +172,8 @@ func TestParseRefuses(t *testing.T) {
 		"long lease":           {rest + "database: {failover: {leaseTTL: 61s}}\n", []string{"leaseTTL: is 1m1s"}},
 		"no lease":             {rest + "database: {failover: {leaseTTL: 0s}}\n", []string{"leaseTTL: is 0s"}},
 		"unknown durability":   {rest + "database: {durability: sure}\n", []string{`database.durability: is "sure"; expected required, preferred or local`}},
+		"zones alone":          {rest + "database: {syncAcrossZones: true}\n", []string{"database.syncAcrossZones: this key requires database.durability"}},
+		"failback alone":       {rest + "database: {failover: {failback: true}}\n", []string{"no preferred primary"}},
 		"replicas alone":       {rest + "database: {syncReplicas: 2}\n", []string{"database.syncReplicas: this key requires database.durability"}},
 		"no replicas":          {rest + "database: {durability: required, syncReplicas: 0}\n", []string{"database.syncReplicas: the value must be at least 1; for no synchronous replicas, remove this key and write durability: local"}},
 		"too many replicas":    {rest + "database: {durability: required, syncReplicas: 99}\n", []string{"no write would ever be acknowledged"}},

@@ -122,6 +122,8 @@ func (c *checker) database(d ferryman.Document) {
 	c.refuse(db.SyncReplicas > 0 && db.Confirms() == 0, "database.syncReplicas",
 		"this key requires database.durability to be `required` (writes wait for the replicas) or "+
 			"`preferred` (writes continue without them)")
+	c.refuse(db.SyncAcrossZones && db.Confirms() == 0, "database.syncAcrossZones",
+		"this key requires database.durability to be `required` or `preferred`")
 	c.refuse(db.Guarantees() >= d.Nodes && d.Nodes > 0 && db.Guarantees() > 0, "database.durability",
 		"durability is set to `required`, but a cluster of %d nodes cannot have %d synchronous "+
 			"replicas, so no write would ever be acknowledged", d.Nodes, db.Guarantees())

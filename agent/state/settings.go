@@ -42,6 +42,8 @@ func unsupportedKey(d ferryman.Document, format uint32) string {
 		set   bool
 		since uint32
 	}{
+		{"database.syncAcrossZones", d.Database.SyncAcrossZones, ferryman.FormatOperations},
+		{"database.failover.failback", d.Database.Failover.Failback, ferryman.FormatOperations},
 		{"nodeSettings", len(d.NodeSettings) > 0, ferryman.FormatControls},
 		{"standby", d.Standby != nil, ferryman.FormatControls},
 		{"backups", d.Backups != nil, ferryman.FormatControls},

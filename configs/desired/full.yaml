@@ -38,6 +38,9 @@ database:
     leaseTTL: 5s
     # Maximum replication lag of a failover candidate under asynchronous replication.
     maxLagBytes: 1MiB
+    # Switch over to a node with a higher failoverPriority than the primary, within
+    # rollout.windows, once all nodes have been healthy for 5 minutes.
+    #failback: true
   # PostgreSQL: with required, commits wait for syncReplicas replicas, so a failover loses
   # no acknowledged write. With preferred, commits continue with a warning if too few
   # replicas are available. With local, commits never wait. If unset, the database's own
@@ -46,6 +49,9 @@ database:
   # Number of replicas that must confirm each commit. Defaults to 1 with durability
   # required or preferred.
   #syncReplicas: 1
+  # Count only replicas outside the primary's zone (node.zone) as synchronous, so that
+  # acknowledged writes survive the loss of a zone.
+  #syncAcrossZones: true
   # Services by role, for engines that have several kinds of service.
   #roles:
     #data:

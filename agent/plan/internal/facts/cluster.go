@@ -59,7 +59,7 @@ func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
 			Leader:   id == v.Self,
 			Primary:  s.Primary.Epoch > 0 && s.Primary.Node == id,
 			Carried:  c.IsUpdating(id),
-			Settings: s.Settings(id),
+			Settings: c.settingsUnder(s.Primary.Node, id),
 			Rejected: c.whyRejected(id),
 		}
 		for _, svc := range n.View.Status.Services {

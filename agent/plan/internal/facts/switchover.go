@@ -106,6 +106,9 @@ func (c *Cluster) StandingBlocker(id ferryman.NodeID) string {
 func (c *Cluster) WhySwitchoverBlocksCommits(to ferryman.NodeID) string {
 	primary := c.PrimaryService()
 	in := primary.Instance
+	if why := c.whyZonesBlockCommits(to); why != "" && in.Refuses == "" {
+		return why
+	}
 	if !primary.Traits.FenceStops || !in.Writable || in.Refuses != "" || c.State.Accepted == nil {
 		return ""
 	}
@@ -114,7 +117,7 @@ func (c *Cluster) WhySwitchoverBlocksCommits(to ferryman.NodeID) string {
 		return ""
 	}
 	need := c.State.Accepted.Document.Database.Guarantees()
-	left, _ := ferryman.Report{State: c.State, View: c.View}.SyncReplicas(primary, to)
+	left := c.syncReplicasAfter(to, c.View)
 	if left >= need {
 		return ""
 	}
@@ -131,13 +134,12 @@ func (c *Cluster) NeedsOldPrimaryToCommit(to ferryman.NodeID) bool {
 	if !primary.Traits.FenceStops || c.State.Accepted == nil {
 		return false
 	}
-	staying := ferryman.Report{State: c.State, View: c.View}
-	staying.View.Nodes = maps.Clone(c.View.Nodes)
-	maps.DeleteFunc(staying.View.Nodes, func(id ferryman.NodeID, _ ferryman.NodeView) bool {
+	staying := c.View
+	staying.Nodes = maps.Clone(c.View.Nodes)
+	maps.DeleteFunc(staying.Nodes, func(id ferryman.NodeID, _ ferryman.NodeView) bool {
 		return c.State.Members[id].Want == ferryman.WantMaintenance
 	})
-	left, _ := staying.SyncReplicas(primary, to)
-	return left < c.State.Accepted.Document.Database.Guarantees()
+	return c.syncReplicasAfter(to, staying) < c.State.Accepted.Document.Database.Guarantees()
 }
 
 // archiveProblem returns why the primary's archive backlog will not be cleared promptly, or "".

@@ -18,6 +18,7 @@ waits:
   complete: The latest rollout has finished or was rolled back.
   dead: A dead node cannot be replaced automatically. Add a node or run `ferryman leave`.
   durability: The durability or synchronous replica settings cannot be enforced.
+  failback: The return to the preferred primary is waiting for its window or a stable cluster.
   failover: A failover must finish first.
   failover-candidate: No replica can be promoted safely. Restore more nodes or accept data loss with `ferryman failover`.
   finalize: All nodes are updated. Run `ferryman rollout continue` to finalize the rollout.
@@ -54,8 +55,8 @@ waits:
   passage: A node update is in progress.
   paused: The rollout is paused by `ferryman rollout pause` or the desired state.
   preflight: A node failed the checks that precede a rollout.
-  primary-behind: The primary restarted with less data than a replica and is kept read-only.
-  primary-down: A switchover is waiting for the primary's database to start.
+  primary-behind: The primary restarted with less data than it had written and is kept read-only.
+  primary-down: A switchover is waiting for the primary's database to start, or it keeps failing and failover is manual.
   primary-empty: The primary has no data. Restore its data directory.
   primary-first: A parameter must change on the primary first, so the primary is restarted in place.
   primary-lost: The primary's node is unreachable.

@@ -1,0 +1,70 @@
+package plan_test
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan"
+)
+
+func TestSyncAcrossZones(t *testing.T) {
+	t.Parallel()
+	in := func(zones ...string) *sit {
+		x := durably(ferryman.DurabilityRequired, 1, 1, "n2", "n3")
+		x.s.Format = ferryman.FormatOperations
+		for i, zone := range zones {
+			x.member(string(id(i+1)), func(m *ferryman.Member) { m.Zone = zone })
+		}
+		return x.document(func(d *ferryman.Document) { d.Database.SyncAcrossZones = true })
+	}
+	x, remote := in("a", "a", "b"), []string{"n1:5000", "n3:5000"}
+	if d := plan.Next(x.s, x.v, t0); len(d.Steps) != 1 || !slices.Equal(d.Steps[0].Args.Sync.Of, remote) {
+		t.Fatalf("got %s, want only n3 to confirm commits", acts(d))
+	}
+	x.instance("n1", func(in *instance) { in.SyncOf = remote })
+	if d := plan.Next(x.s, x.v, t0); len(d.Moves) != 1 || !slices.Equal(d.Moves[0].Asynchronous, []ferryman.NodeID{"n2"}) {
+		t.Fatalf("got %s, want n2 to be recorded as asynchronous", acts(d))
+	}
+	x.s.Asynchronous = []ferryman.NodeID{"n2"}
+	x.lead("n3").silent("n1", 6*time.Second).silent("n2", 6*time.Second)
+	try(t, []row{
+		{"the primary's zone is lost", fencedNow(x.failing(nil)).says("n3", "h", 70), "primary n3 epoch 4", ""},
+		{"three zones", in("a", "b", "c"), "", "complete"},
+		{"one zone", in("a", "a", "a"), "", "durability"},
+		{"no zones", in(), "", "durability"},
+		{"a switchover needs a replica in another zone",
+			in("a", "a", "b").silent("n3", time.Second).switching(nil).checked(), "back-switchover", ""},
+		{"which may be the old primary", in("a", "b", "b").switching(nil).checked(), "fence n1 epoch 3", ""},
+	})
+}
+
+func TestFailback(t *testing.T) {
+	t.Parallel()
+	prefers := func(name string) *sit {
+		return watched(3).document(func(d *ferryman.Document) {
+			d.Database.Failover.Failback = true
+			d.NodeSettings = map[string]ferryman.NodeSettings{name: {FailoverPriority: 1}}
+		})
+	}
+	window := func(start time.Duration) func(*ferryman.Document) {
+		return func(d *ferryman.Document) {
+			d.Rollout.Windows = []ferryman.Window{{Start: start, End: start + time.Hour}}
+		}
+	}
+	aborted := prefers("n2")
+	aborted.s.Events = []ferryman.Event{{Code: ferryman.EventSwitchoverAborted, Time: t0.Add(-30 * time.Minute)}}
+	try(t, []row{
+		{"at any time", prefers("n2"), "begin-switchover n2", ""},
+		{"in the window", prefers("n2").document(window(12 * time.Hour)), "begin-switchover n2", ""},
+		{"outside the window", prefers("n2").document(window(2 * time.Hour)), "", "failback"},
+		{"turned off", prefers("n2").document(func(d *ferryman.Document) { d.Database.Failover.Failback = false }), "", ""},
+		{"already there", prefers("n1"), "", "complete"},
+		{"just recovered", prefers("n2").view("n2", func(v *ferryman.NodeView) { v.HealthySince = t0 }), "", "failback"},
+		{"another node is down", prefers("n2").silent("n3", time.Second), "", "failback"},
+		{"delayed replay", prefers("n2").instance("n2", func(in *instance) { in.Unapplied = true }), "", "failback"},
+		{"it would lose a slot", prefers("n2").instance("n1", func(in *instance) { in.Unreplicated = []string{"a slot"} }), "", "failback"},
+		{"after an aborted switchover", aborted, "", "failback"},
+	})
+}

@@ -1,0 +1,19 @@
+package state_test
+
+import (
+	"testing"
+
+	"ferryman"
+)
+
+func TestPromotionPoliciesNeedFormatOperations(t *testing.T) {
+	t.Parallel()
+	zones, failback, older := document(2, "1"), document(2, "1"), running(t)
+	zones.Database.SyncAcrossZones, failback.Database.Failover.Failback = true, true
+	older.Format = ferryman.FormatControls
+	try(t, []row{
+		{"zones", running(t), accept(zones), ""},
+		{"zones with older agents", older, accept(zones), "database.syncAcrossZones is not supported"},
+		{"failback with older agents", older, accept(failback), "database.failover.failback is not supported"},
+	})
+}
