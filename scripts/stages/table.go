@@ -116,6 +116,8 @@ var table = []stage{
 		skip: "World.* Search.* ClusterLifecycle", flags: "-race", env: "CGO_ENABLED=1 SLOW_TESTS=1"},
 
 	// Share 1, Monday.
+	{name: "a restarted primary", share: 1, seconds: 60, cpu: 35, suite: e2ePostgres,
+		tests: "PostgreSQLPrimaryRestoredFromSnapshot PrimaryOfTwoRestartsAlone"},
 	{name: "adoption on hosts", share: 1, seconds: 50, suite: hosts(3), tests: "Adoption"},
 	{name: "Grafana queries", share: 1, seconds: 20, suite: suite{packages: "./test/dashboard", tag: "e2e"},
 		tests: "GrafanaQueries", needs: "apt=prometheus"},

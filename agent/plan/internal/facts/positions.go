@@ -79,7 +79,10 @@ func (c *Cluster) contender(n upgrade.Node, in ferryman.Instance) election.Node 
 
 // reached returns the positions that the primary or a replica was last known to have.
 func (c *Cluster) reached() (all []election.Position) {
-	for _, w := range []ferryman.Written{c.State.Written, c.View.Written} {
+	// The very last position can lie inside a WAL record that an ordinary crash left unfinished.
+	seen := c.View.Written
+	seen.Position = seen.Previous
+	for _, w := range []ferryman.Written{c.State.Written, seen} {
 		if w.Epoch == c.State.Primary.Epoch {
 			all = append(all, c.position(writtenAt(w)))
 		}

@@ -1,0 +1,83 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// A primary that is restored from a snapshot must wait for the only replica that has its last
+// acknowledged writes, although no running agent has seen them.
+func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
+	t.Parallel()
+	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
+	c.open(t)
+	c.Doc.Database.Durability = ferryman.DurabilityRequired
+	c.change(t)
+	recordedBeyond := func(position uint64) func(ferryman.Report) error {
+		return func(r ferryman.Report) error {
+			if r.State.Written.Position <= position {
+				return fmt.Errorf("the recorded position is %s", r.State.Written.Place())
+			}
+			return nil
+		}
+	}
+	r := c.wait(t, "commits are synchronous", recordedBeyond(0))
+	primary, stale, current := harness.PrimaryHost(r), harness.Others(r)[0], harness.Others(r)[1]
+	data := filepath.Join(c.host(primary), "db")
+
+	c.destroyAll(t, []string{stale, primary})
+	if out, err := exec.Command("cp", "-a", data, data+".snapshot").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	c.revive(t, primary)
+	c.write(t) // ordinary crash recovery does not need the stale replica
+	r = c.wait(t, "a report", recordedBeyond(0))
+	c.wait(t, "the new writes are recorded", recordedBeyond(max(r.State.Written.Position, r.View.Written.Position)))
+
+	c.destroyAll(t, []string{current, primary})
+	if err := errors.Join(os.RemoveAll(data), os.Rename(data+".snapshot", data)); err != nil {
+		t.Fatal(err)
+	}
+	c.revive(t, stale)
+	c.revive(t, primary)
+	c.wait(t, "the primary waits for "+current, func(r ferryman.Report) error {
+		if !asks(r, ferryman.RulePrimary, "primary-behind") {
+			return fmt.Errorf("the waits are %v", r.Decision.Waits)
+		}
+		return nil
+	})
+	c.revive(t, current)
+	c.checkWrites(t)
+}
+
+// After a switchover between two nodes, the new primary must be able to restart without the other.
+func TestPrimaryOfTwoRestartsAlone(t *testing.T) {
+	t.Parallel()
+	c := newCompany(t, backOnDisk)
+	c.open(t)
+	c.Doc.Nodes = 2
+	c.change(t)
+	r := c.settle(t)
+	from, to := harness.PrimaryHost(r), harness.Others(r)[0]
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to, By: "a test"})
+	c.wait(t, to+" has the only vote", func(r ferryman.Report) error {
+		for id, suffrage := range r.View.Raft {
+			if name := harness.NameOf(r, id); (suffrage == ferryman.Voter) != (name == to) || harness.PrimaryHost(r) != to {
+				return fmt.Errorf("%s is a %s, and %s is the primary", name, suffrage, harness.PrimaryHost(r))
+			}
+		}
+		return nil
+	})
+	c.destroyAll(t, []string{from, to})
+	c.revive(t, to)
+	c.write(t)
+}
