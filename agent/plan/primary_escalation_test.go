@@ -38,6 +38,8 @@ func TestFailingStepsEscalate(t *testing.T) {
 		{"no checkpoint on a full disk", preparing().diskFull(), "fence n1 epoch 3", ""},
 		{"one failed switchover", watched(3).diskFull().failedInEpoch(fence, 1, 6*time.Second), "begin-switchover n3", ""},
 		{"two failed switchovers", watched(3).diskFull().failedInEpoch(fence, 2, 6*time.Second), "begin-failover n1", ""},
+		{"and no login succeeds", watched(3).diskFull().failedInEpoch(fence, 2, 6*time.Second).
+			instance("n1", func(in *instance) { in.Unobservable = "no space left" }), "begin-failover n1", ""},
 		{"two failed promotions", watched(3).primaryReadOnly().failedInEpoch(promote, 2, 0), "", "backoff"},
 		{"three failed promotions", watched(3).primaryReadOnly().failedInEpoch(promote, 3, 0), "begin-failover n1", ""},
 		{"in manual mode", calm(3).primaryReadOnly().failedInEpoch(promote, 3, 0), "", "primary-down"},

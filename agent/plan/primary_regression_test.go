@@ -32,6 +32,9 @@ func TestRegressedPrimaryWaitsForSynchronousReplicas(t *testing.T) {
 		x := restartedAt(watched(3), position).failing(func(f *ferryman.Failover) { f.By = by })
 		return fencedNow(x).says("n1", "h", position).says("n2", "h", 50)
 	}
+	chosen := sync(calm(3), 1).primaryReadOnly().silent("n3", 20*time.Second).did(ferryman.OpPromote, "n3", nil).
+		instance("n2", func(in *instance) { in.Position = 71 })
+	chosen.s.Primary.History, chosen.s.Primary.Before = "", "h"
 	const reopens = "promote n1 epoch 3"
 	try(t, []row{
 		{"manual mode", restartedAt(calm(3), 60), "", "primary-behind"},
@@ -44,6 +47,7 @@ func TestRegressedPrimaryWaitsForSynchronousReplicas(t *testing.T) {
 		{"a failover does not elect it again", failover(60, ""), "", "failover-candidate"},
 		{"unless it is intact", failover(70, ""), "primary n1 epoch 4", ""},
 		{"or an operator consents", failover(60, "root"), "primary n1 lost epoch 4", ""},
+		{"consent also covers a better replica", chosen, "begin-switchover n2", ""},
 		{"manual mode records the synchronous replicas",
 			calm(3).instance("n1", func(in *instance) { in.SyncReplicas = 1 }), "sync-replicas n1 epoch 3 1", ""},
 	})

@@ -45,7 +45,8 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *ferry
 	if !leadsToStop(next) && (next.Op != ferryman.OpConfigure || c.HasRoles()) {
 		return nil
 	}
-	if _, why, ok := c.Successor(u.Goal.Target); next.Switchover && !ok && c.RoleChange() == "" {
+	halts := c.Steps.FencesInEpoch(u.r.FirstStep) >= facts.MaxAttempts // instead of backing off
+	if _, why, ok := c.Successor(u.Goal.Target); next.Switchover && !ok && !halts && c.RoleChange() == "" {
 		return wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
 			"and no replica is ready: %s", n.Name(), why)
 	}

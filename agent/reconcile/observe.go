@@ -244,7 +244,7 @@ func replicatesAlike(a, b ferryman.Instance) bool {
 // queried, and may have been serving writes. That time does not count toward a later outage.
 func wasUnobservable(v ferryman.NodeView) bool {
 	for _, svc := range v.Status.Services {
-		if in := svc.Instance; in.Running && in.Unobservable != "" && in.Role != ferryman.RoleReplica {
+		if in := svc.Instance; in.Running && in.Unobservable != "" && in.Refuses == "" && in.Role != ferryman.RoleReplica {
 			return true
 		}
 	}

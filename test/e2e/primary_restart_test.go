@@ -62,7 +62,7 @@ func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
 // After a switchover between two nodes, the new primary must be able to restart without the other.
 func TestPrimaryOfTwoRestartsAlone(t *testing.T) {
 	t.Parallel()
-	c := newCompany(t, backOnDisk)
+	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
 	c.open(t)
 	c.Doc.Nodes = 2
 	c.change(t)

@@ -120,7 +120,10 @@ func (c *Cluster) compareWithReplicas(holder ferryman.NodeID, own ferryman.Insta
 		node.Replicates = true
 		e.Nodes = append(e.Nodes, node)
 	}
-	return election.Decide(e, c.electionPolicy())
+	// A replica was chosen with enough evidence or with consent, so a better one needs neither again.
+	policy := c.electionPolicy()
+	policy.Consent = judged && !c.Steps.PrimaryWasPromotedLast()
+	return election.Decide(e, policy)
 }
 
 // ComparePrimary decides whether the read-only primary, or a replica that is ahead of it, may be

@@ -31,6 +31,8 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	svc, lease := c.PrimaryService(), c.State.Primary.Lease.Length.Std()
 	in, downtime := svc.Instance, c.PrimaryUnhealthyFor()
 	switch {
+	case in.Writable && in.Refuses != "" && len(c.Steps.AbortedFences(c.Now.Add(-downtime))) >= 2:
+		return "the primary is rejecting writes, and switchovers keep failing: " + in.Refuses
 	case MayBeServing(in), c.primaryIsComingUp(n, ferryman.OpPromote):
 		return ""
 	case c.isMakingProgress(n) && !in.Writable && (IsLoading(in) || !in.Running):
@@ -43,9 +45,6 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	case in.Running && !in.Initialised:
 		return "the primary restarted without its data" + Detail(in.Reason)
 	case in.Running && in.Writable: // a hung server is not Running, and keeps its last Writable
-		if in.Refuses != "" && len(c.Steps.AbortedFences(c.Now.Add(-downtime))) >= 2 {
-			return "the primary is rejecting writes, and switchovers keep failing: " + in.Refuses
-		}
 		return ""
 	}
 	if regression := c.primaryRegression(n, in); in.Running && regression != "" && !c.PrimaryFollowsStray() {

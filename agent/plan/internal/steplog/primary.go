@@ -255,3 +255,9 @@ func (l Log) AbortedFences(t time.Time) Attempts {
 			!st.Outcome.Ended.After(t) || sw != nil && st.ID >= sw.FirstStep
 	})
 }
+
+// PrimaryWasPromotedLast reports whether the newest successful promotion was the primary's.
+func (l Log) PrimaryWasPromotedLast() bool {
+	last := l.newest(func(st *ferryman.Step) bool { return st.Op == ferryman.OpPromote && st.Outcome.Done() })
+	return last != nil && last.Node == l.state.Primary.Node
+}
