@@ -28,7 +28,7 @@ func (w *world) drill() {
 	replica := replicas[w.dice.IntN(len(replicas))]
 	automatic := w.state.Primary.Lease != nil && len(w.state.Failovers) < 2
 	switch choice := w.dice.IntN(4); {
-	case *worldKnown && w.namedSync && len(replicas) == 2 && w.dice.IntN(3) == 0:
+	case w.namedSync && len(replicas) == 2 && w.dice.IntN(3) == 0:
 		w.revertBesideStale(primary, replicas[0], replicas[1])
 	case automatic && choice == 0:
 		w.breakPrimary(primary)

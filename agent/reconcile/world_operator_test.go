@@ -57,6 +57,11 @@ func (w *world) answerWaits() {
 		case x.Code == "halted":
 			w.answerHalt()
 			return
+		case x.Code == "bake" && w.primary() != nil && w.bad[w.primary().db.selected.Version] != "":
+			// No canary can prove itself without a primary, so only an operator can vouch for it.
+			if !w.state.Rollout.Part(ferryman.PartDatabase).Continue && strings.Contains(x.Reason, "not replicating") {
+				w.request(ferryman.Request{Kind: ferryman.RequestContinue})
+			}
 		case x.Code == "flapping" && strings.Contains(x.Reason, "`ferryman failover`"):
 			w.request(ferryman.Request{Kind: ferryman.RequestFailover})
 		case x.Code == "first-commit" && w.doc.Nodes == 1 && w.sync > 0: // commits need a replica

@@ -22,7 +22,6 @@ var (
 	worldFrom  = flag.Int("world.from", 0, "how many seeds are left out before them")
 	worldDump  = flag.String("world.dump", "", "write the replayed seed's final state and view to this file")
 
-	worldKnown  = flag.Bool("world.known", false, "also run the drills that are known to fail")
 	worldKind   = flag.String("world.kind", "all", "the kind of database: replicas, stops, groups, roles, or all for a share of each")
 	worldIgnore = flag.String("world.ignore", "", "invariants that are not looked at, such as I3,zones, to see what lies behind them")
 )

@@ -8,6 +8,7 @@ import (
 // The suites that several stages share.
 var (
 	everything = suite{packages: "./...", typicalLoad: 1.6}
+	search     = suite{packages: "./agent/internal/search", typicalLoad: 2}
 	simulation = suite{packages: "./agent/reconcile", typicalLoad: 2}
 
 	// Files are in memory, so that one stage's writes cannot stall another's fsync.
@@ -79,8 +80,7 @@ var table = []stage{
 	{name: "dashboard types", tier: core, seconds: 5, background: true, script: "scripts/dashboard check",
 		needs: "npm"},
 	{name: "simulation cases", tier: core, seconds: 30, background: true, suite: simulation, tests: "World.+"},
-	{name: "search", tier: core, seconds: 180, background: true,
-		suite: suite{packages: "./agent/internal/search", typicalLoad: 2}},
+	{name: "search", tier: core, seconds: 45, background: true, suite: search, flags: "-search.bound=2"},
 	{name: "simulation", tier: core, seconds: 160, background: true, suite: simulation, tests: "World",
 		flags: "-world.seeds=3000"},
 	{name: "NDB lifecycle on hosts", tier: core, seconds: 400, cpu: 213, suite: ndbHosts(4),
@@ -305,6 +305,7 @@ var table = []stage{
 
 	// Benchmarks, soak tests and longer variants.
 	{name: "fuzz", tier: manual, seconds: 420, script: "scripts/fuzz"},
+	{name: "large search", tier: manual, seconds: 300, suite: search, flags: "-search.bound=3"},
 	{name: "simulation with new seeds", tier: manual, seconds: 1200, suite: simulation, tests: "World",
 		flags: fmt.Sprint("-world.seeds=20000 -world.from=", time.Now().Unix())},
 	{name: "PostgreSQL all random actions on hosts", tier: manual, seconds: 600, suite: postgresHosts,

@@ -15,9 +15,14 @@ import (
 
 var (
 	searchBound = flag.Int("search.bound", quick, "which scenarios to search: 1 (seconds), 2 (minutes) or 3 (all)")
-	searchKnown = flag.Bool("search.known", false, "also search the scenarios that are known to fail")
+	searchKnown = flag.Bool("search.known", false, "also fail for the known failures")
 	searchFull  = flag.Bool("search.full", false, "print every step of a trace, with its time")
 )
+
+// knownFailures lists the scenarios in which the planner still violates an invariant.
+var knownFailures = map[string][]string{
+	"a server is started on unreadable data": {"oneway-fault", "oneway-changes"},
+}
 
 // The bounds.
 const (
@@ -110,15 +115,19 @@ func TestSearch(t *testing.T) {
 		printed             = map[string]bool{}
 	)
 	t.Cleanup(func() { t.Logf("total: %d states, %d transitions", states, transitions) })
-	search := func(t *testing.T, s setup, events [][]event) {
+	search := func(t *testing.T, s setup, sc scenario) {
 		t.Parallel()
-		x := explore(s, events)
+		x := explore(s, sc.events)
 		mu.Lock()
 		defer mu.Unlock()
 		states, transitions = states+x.states, transitions+x.transitions
 		t.Logf("%d states, %d transitions", x.states, x.transitions)
 		for _, c := range x.failures {
 			text := c.failure.kind
+			if slices.Contains(knownFailures[text], sc.name) && !*searchKnown {
+				t.Logf("known failure: %s", text)
+				continue
+			}
 			if !printed[text] {
 				printed[text], text = true, c.explain(*searchFull)
 			}
@@ -129,9 +138,8 @@ func TestSearch(t *testing.T) {
 		for _, engine := range sc.engines {
 			s, bound := engines[engine], sc.bound
 			for s.format = state.Format; s.format >= ferryman.FormatControls && bound <= *searchBound; s.format-- {
-				if name, s := fmt.Sprintf("%s/%s/format%d", sc.name, engine, s.format), s; *searchKnown || sc.name == "fault" {
-					t.Run(name, func(t *testing.T) { search(t, s, sc.events) })
-				}
+				s := s
+				t.Run(fmt.Sprintf("%s/%s/format%d", sc.name, engine, s.format), func(t *testing.T) { search(t, s, sc) })
 				bound = min(bound+1, large)
 			}
 		}
