@@ -94,7 +94,9 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 			st.Args.Release = &goal.Release
 		}
 		recloned := c.UnreadableBy(goal.Target.Version, n.ID(), svc.Slot) != ""
-		if needed && !recloned && svc.Instance.Running && svc.Traits.Can(st.Op) && (!passed || last.Outcome.Ended.Before(since)) {
+		// Converted data need the check even while their server is down, if the engine can answer then.
+		converted := c.Steps.OneWayWriter(n.ID(), svc.Slot) != "" && !steplog.Failed(last)
+		if needed && !recloned && (svc.Instance.Running || converted) && svc.Traits.Can(st.Op) && (!passed || last.Outcome.Ended.Before(since)) {
 			pending = append(pending, preparation{step: st})
 		}
 	}

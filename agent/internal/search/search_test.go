@@ -21,7 +21,7 @@ var (
 
 // knownFailures lists the scenarios in which the planner still violates an invariant.
 var knownFailures = map[string][]string{
-	"a server is started on unreadable data": {"oneway-fault", "oneway-changes"},
+	"a server is started on unreadable data": {"oneway-fault"},
 }
 
 // The bounds.
