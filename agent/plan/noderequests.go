@@ -61,6 +61,8 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 			endRequest(p, n.ID(), fmt.Sprintf("no progress within %s%s", deadline, facts.Detail(obstacle)))
 		case obstacle != "":
 			p.wait(r.Command(), n.ID(), "%s of %s is waiting: %s", r.Command(), n.Name(), obstacle)
+		case r.Kind == ferryman.RequestRestartNode && hasUnreadableData(c, unit):
+			p.wait(r.Command(), n.ID(), "%s will be started once its data have been re-cloned", n.Name())
 		case unit.Primary:
 			switchOverForRestart(c, p, unit, r)
 		default:
@@ -70,6 +72,12 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 		return
 	}
 	endRequest(p, n.ID(), "")
+}
+
+// hasUnreadableData reports whether the version selected for a service cannot read its data.
+func hasUnreadableData(c *facts.Cluster, n upgrade.Node) bool {
+	svc, _ := n.View.Status.Service(n.Slot)
+	return c.UnreadableBy(svc.Selected.Version, n.ID(), n.Slot) != ""
 }
 
 // isBackInService reports whether a service has recovered from the last step of a request.

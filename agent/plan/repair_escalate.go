@@ -40,8 +40,12 @@ func escalate(
 	r := failingReplica{c, n, svc, c.Steps.Remedies(n.ID(), svc.Slot, n.View.DownSince, c.Now.Add(-repairWindow))}
 	switch {
 	case next.Op == ferryman.OpStart && r.tried.Starts >= facts.MaxAttempts:
+		var reinit string
+		if c.PrimaryHealthy() { // it is refused otherwise
+			reinit = " run `ferryman reinit " + n.Name() + "`,"
+		}
 		waits := []*ferryman.Wait{wait("cannot-start", n.ID(), "the replica %s fails to start or keeps crashing%s; "+
-			"fix the cause, run `ferryman reinit %[1]s`, or publish a desired state that works", n.Name(), r.diagnosis())}
+			"fix the cause,%s or publish a desired state that works", n.Name(), r.diagnosis(), reinit)}
 		if !in.Diverged || !r.mayForce() {
 			return next, waits
 		}

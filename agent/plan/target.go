@@ -113,10 +113,19 @@ func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.
 		return next
 	}
 	last := c.Steps.LastClosed(n.ID(), next.Service, ferryman.OpClone, c.Steps.StartID(n.ID(), next.Service))
-	if last == nil || last.Attempt < facts.MaxAttempts || !c.Steps.CloneFailedSinceStart(n.ID(), next.Service) {
-		next.Op, next.Args.Force = ferryman.OpClone, true
-		next.Args.From, next.Args.Epoch = c.PrimaryService().Address, c.State.Primary.Epoch
+	if last != nil && last.Attempt >= facts.MaxAttempts && c.Steps.CloneFailedSinceStart(n.ID(), next.Service) {
+		// An engine that can work on stopped data says here that the start is futile.
+		svc, _ := n.View.Status.Service(next.Service)
+		check := c.Steps.LastClosed(n.ID(), next.Service, ferryman.OpPreflight, last.ID)
+		if check == nil && svc.Traits.Can(ferryman.OpPreflight) {
+			next.Op = ferryman.OpPreflight
+		}
+		if check == nil || len(check.Outcome.Result.Blockers) == 0 {
+			return next
+		}
 	}
+	next.Op, next.Args.Force = ferryman.OpClone, true
+	next.Args.From, next.Args.Epoch = c.PrimaryService().Address, c.State.Primary.Epoch
 	return next
 }
 

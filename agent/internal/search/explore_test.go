@@ -41,8 +41,9 @@ func explore(s setup, sets [][]event) *explorer {
 		return x
 	}
 	c.sleep(2 * time.Hour)
-	c.trace, c.state.Ledger, c.state.Events = nil, nil, nil // the history may be trimmed at any time
-	c.began = c.now
+	// A short history makes every transition cheaper. Only the promotion matters later.
+	c.state.Ledger = slices.DeleteFunc(c.state.Ledger, func(st ferryman.Step) bool { return st.Op != ferryman.OpPromote })
+	c.trace, c.began, c.state.Events = nil, c.now, nil
 	x.level = []*cluster{&c}
 	for i, events := range sets {
 		previous := x.level

@@ -15,14 +15,8 @@ import (
 
 var (
 	searchBound = flag.Int("search.bound", quick, "which scenarios to search: 1 (seconds), 2 (minutes) or 3 (all)")
-	searchKnown = flag.Bool("search.known", false, "also fail for the known failures")
 	searchFull  = flag.Bool("search.full", false, "print every step of a trace, with its time")
 )
-
-// knownFailures lists the scenarios in which the planner still violates an invariant.
-var knownFailures = map[string][]string{
-	"a server is started on unreadable data": {"oneway-fault"},
-}
 
 // The bounds.
 const (
@@ -80,6 +74,7 @@ func scenarios() []scenario {
 		{"two-operations", core, all, then(operations, operations)},
 		{"oneway-fault", core, automatic, then(oneWay, faults)},
 		{"oneway-request", core, automatic, then(oneWay, requests)},
+		{"oneway-changes", core, automatic, then(append(publish("2"), oneWay...), publish("3", "oneway", "oneway-fix"), rollBack)},
 		{"promotion", core, automatic, then(slices.Concat(upgrade, oneWay, commands("pause")), manualPromotions)},
 		{"override", core, append(automatic, "manual"), then(slices.Concat(faults, upgrade), commands("failover", "failover n2"))},
 		{"crash-loop", core, all, then(upgrade, lateCrashLoop)},
@@ -93,7 +88,6 @@ func scenarios() []scenario {
 		{"reclone-change", large, redis, then(upgrade, lateThirdVersion, authoritativeResume, lateCrashLoop)},
 		{"three-versions", large, redis, then(lateCrashLoop, upgrade, lateThirdVersion, historyTrimmed)},
 		{"upgrade-two-faults", large, automatic, then(upgrade, outages, slices.Concat(outages, hostsReturn))},
-		{"oneway-changes", large, automatic, then(append(publish("2"), oneWay...), publish("3", "oneway", "oneway-fix"), rollBack)},
 		{"oneway-two-faults", large, automatic, then(oneWay, outages, slices.Concat(crashes, hostsReturn))},
 		{"bad-request-fault", large, postgres, then(publish("crash"), requests, outages)},
 		{"oneway-rollback-fault", large, automatic, then(oneWay, rollBack, outages)},
@@ -124,10 +118,6 @@ func TestSearch(t *testing.T) {
 		t.Logf("%d states, %d transitions", x.states, x.transitions)
 		for _, c := range x.failures {
 			text := c.failure.kind
-			if slices.Contains(knownFailures[text], sc.name) && !*searchKnown {
-				t.Logf("known failure: %s", text)
-				continue
-			}
 			if !printed[text] {
 				printed[text], text = true, c.explain(*searchFull)
 			}
