@@ -96,6 +96,10 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 		v.Lease.Quiet = max(v.Lease.Quiet, ferryman.Duration(time.Hour))
 	case w.plant == viewOfBefore && f != nil:
 		v.Lease.Closed, v.Lease.Quiet = f.FirstStep, ferryman.Duration(w.clock(w.leader)-w.seen)
+	case w.plant == staleSurvey && len(w.before) > 0: // the planner also compares the status reports
+		v = changedService(v, func(s *ferryman.ServiceStatus) {
+			s.Instance.Position = w.before[w.byAddress(s.Address)].Position
+		})
 	case w.plant == shortRestart:
 		v = w.withLongLease(s, v)
 	case w.plant == impatient:
