@@ -94,10 +94,11 @@ func ruledOut(s ferryman.State) (ids []ferryman.NodeID) {
 }
 
 // recordRuledOut records which members the steps just committed may pass over. A running promotion
-// cannot be recalled, so settings that change later neither condemn nor excuse it.
+// cannot be recalled, so settings that change later neither condemn nor excuse it. The state
+// before the commit counts too, because committing a promotion widens the synchronous set.
 func (w *world) recordRuledOut(before ferryman.State) {
 	for id := before.LastStep + 1; id <= w.state.LastStep; id++ {
-		w.ruledOutAt[id], w.decidedAt[id] = ruledOut(w.state), w.decided
+		w.ruledOutAt[id], w.decidedAt[id] = append(ruledOut(before), ruledOut(w.state)...), w.decided
 	}
 }
 
