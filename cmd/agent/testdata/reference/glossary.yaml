@@ -95,7 +95,7 @@ waits:
   unprotected-writes: Commits are confirmed by fewer replicas than configured, so a failover could lose data.
   unreachable: The action needs a node that is unreachable.
   unsaved: Recently acknowledged writes might not survive a power failure.
-  versions: An update would put three versions in use, or a crashing service is waiting for another version.
+  versions: An update would add a third version that no preflight has checked, or a version cannot read the primary's data.
   vote: A departing voter is waiting for a new node to become a voter.
   window: The current time is outside `rollout.windows`.
   working: The primary is loading or recovering its data.
