@@ -127,9 +127,11 @@ func nextChange(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) 
 }
 
 // RestartsInPlace reports whether a rollout restarts the primary without a switchover, because a
-// switchover would lose something that only the primary has.
+// switchover would lose something that only the primary has. One that rejects writes, as on a full
+// disk, might not start again.
 func RestartsInPlace(policy ferryman.Policy, primary ferryman.ServiceStatus) bool {
-	return len(primary.Instance.Unreplicated) > 0 && policy.PrimaryUpdate != ferryman.PrimaryUpdateSwitchover
+	in := primary.Instance
+	return len(in.Unreplicated) > 0 && in.Refuses == "" && policy.PrimaryUpdate != ferryman.PrimaryUpdateSwitchover
 }
 
 // stop returns the next operation toward stopping a service: switch over, drain, checkpoint, stop.

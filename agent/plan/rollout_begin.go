@@ -47,7 +47,7 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 			continue
 		}
 		u := newUpdate(c, n, ferryman.Passage{Part: r.Part, Service: n.Slot, Goal: r.Goal(), FirstStep: c.State.LastStep + 1})
-		if w, othersWait := q.check(u); w != nil || othersWait {
+		if w, othersWait := q.check(u); w != nil {
 			if p.add(w); othersWait {
 				return
 			}
@@ -105,7 +105,8 @@ func (q updateQueue) check(u nodeUpdate) (w *ferryman.Wait, othersWait bool) {
 	case facts.NothingInstalled(n): // repair installs all new nodes at once
 		return wait("installing", n.ID(), "%s is new and is not running its database yet", n.Name()), false
 	case n.Primary && (len(q.open) > 0 || q.awaitsReplicas(u)):
-		return nil, true
+		return wait("budget", n.ID(), "the primary %s will be updated after its replicas%s",
+			n.Name(), facts.Detail(n.Down)), true
 	case isReconnecting(c, r, n):
 		return wait("primary-first", n.ID(), "%s will be updated once it has reconnected to "+
 			"the restarted primary", n.Name()), false
@@ -126,7 +127,8 @@ func (q updateQueue) awaitsReplicas(u nodeUpdate) bool {
 	if !svc.Up() {
 		return q.r.Status == ferryman.PartOpen && !keepsFailing(c, u.n, svc) && !c.IsFailing(u.n.ID())
 	}
-	return u.n.Down == "" && !primaryGoesFirst(c, q.r) && u.replicasRemain()
+	inPlace := svc.Instance.Writable && upgrade.RestartsInPlace(c.Policy, svc)
+	return (u.n.Down == "" || inPlace) && !primaryGoesFirst(c, q.r) && u.replicasRemain()
 }
 
 func (q updateQueue) checkAgent(u nodeUpdate) *ferryman.Wait {

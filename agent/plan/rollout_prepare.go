@@ -2,6 +2,7 @@ package plan
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -90,7 +91,9 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 			// Beside PrimaryFirst, blockers concern the lack of a canary, which a rollback never has.
 			passed = passed || steplog.Failed(last) || last != nil && !last.Open() && last.Outcome.Result.PrimaryFirst
 		}
-		if goal.Release.Digest() != "" {
+		if r.Status == ferryman.PartReverting && n.Primary && !maps.Equal(svc.Launched.Parameters, goal.Target.Parameters) {
+			st.Args.Version = svc.Launched.Version // it may get the parameters ahead of the version
+		} else if goal.Release.Digest() != "" {
 			st.Args.Release = &goal.Release
 		}
 		recloned := c.UnreadableBy(goal.Target.Version, n.ID(), svc.Slot) != ""

@@ -197,6 +197,9 @@ func (u nodeUpdate) stepFor(next upgrade.Next) ferryman.Step {
 	if st.Op.ByLeader() {
 		st.Deadline = minuteDeadline
 	}
+	if u.keepsVersion() {
+		return st
+	}
 	release := u.Goal.Release
 	if st.Op == ferryman.OpSwitch && u.Part == ferryman.PartAgents {
 		// The new agent is rolled back unless it rejoins in this time. The old one is then back

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan"
 )
 
 // republished accepts generation 3 with the given version, d ago.
@@ -57,9 +58,12 @@ func TestOneWayDataFormat(t *testing.T) {
 	switched := func() *sit {
 		return updated("n2").rollingBack(0).carrying(ferryman.PartDatabase, "n2").stopped("n2").selects("n2", "1")
 	}
+	trimmed := switched().carried("n2")
+	trimmed.s.Ledger = trimmed.s.Ledger[:1]
 	halted := func(pp *progress) { pp.Status = ferryman.PartHalted }
 	try(t, []row{
 		{"the canary is re-cloned before the old version starts", switched(), "clone n2 epoch 3 from n1:5000 force", ""},
+		{"also after its start has been trimmed", trimmed, "clone n2 epoch 3 from n1:5000 force", ""},
 		{"and then started", switched().did(ferryman.OpClone, "n2", withVersion("1")), "start n2", ""},
 		{"it keeps running while there is no source", updated("n2").rollingBack(0).silent("n1", time.Second), "", "no-primary"},
 		{"a promoted canary ends the rollback", updated("n1").rollingBack(0), "part database halted", ""},
@@ -97,6 +101,8 @@ func TestUpdateOfThePrimary(t *testing.T) {
 	try(t, []row{
 		{"it restarts in place if a switchover would lose something", begun().instance("n1", slot), "stop n1", ""},
 		{"unless the desired state consents", begun().instance("n1", slot).document(consent), "begin-switchover n2", ""},
+		{"an unhealthy one does not become the canary",
+			ready(3).instance("n1", slot).instance("n1", func(in *instance) { in.Healthy = false }), "", "budget"},
 		{"an old preflight is repeated", last().did(ferryman.OpPreflight, "n1", ago(time.Hour)), "preflight n1 2", ""},
 		{"three aborted switchovers halt the rollout",
 			begun().did(ferryman.OpFence, "n1", fence).did(ferryman.OpFence, "n1", fence).did(ferryman.OpFence, "n1", fence),
@@ -105,4 +111,9 @@ func TestUpdateOfThePrimary(t *testing.T) {
 		{"it restarts first to lower a limit", undo(), "stop n1", ""},
 		{"nothing is installed while it is stopped for that", undo().stopped("n1"), "start n1", ""},
 	})
+
+	crashed := undo().release(v2).stopped("n1").service("n1", func(s *ferryman.ServiceStatus) { s.Selected = s.Launched })
+	if d := plan.Next(crashed.s, crashed.v, t0); acts(d) != "switch n1 2" || d.Steps[0].Args.Release != nil {
+		t.Errorf("got %+v, want a switch that keeps version 2 and names no other release", d.Steps)
+	}
 }

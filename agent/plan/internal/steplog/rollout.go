@@ -48,13 +48,23 @@ func (l Log) OneWayWriter(node ferryman.NodeID, service string) string {
 		}
 		return st.Outcome.Done() || st.Args.Version != old && (st.Open() || st.Outcome.Status != ferryman.StatusFailed)
 	})
-	if last == nil || last.Args.Version == old || l.newest(func(st *ferryman.Step) bool {
-		return st.Op == ferryman.OpPreflight && st.Generation > complete.Generation && st.Args.Version == last.Args.Version &&
+	writer := old
+	if last != nil {
+		writer = last.Args.Version
+	} else { // the start has been trimmed
+		for _, done := range l.state.Rollout.Part(ferryman.PartDatabase).Carried {
+			if done.Node == node {
+				writer = done.Version
+			}
+		}
+	}
+	if writer == old || l.newest(func(st *ferryman.Step) bool {
+		return st.Op == ferryman.OpPreflight && st.Generation > complete.Generation && st.Args.Version == writer &&
 			st.Outcome.Done() && st.Outcome.Result.NoReturn && len(st.Outcome.Result.Blockers) == 0
 	}) == nil {
 		return ""
 	}
-	return last.Args.Version
+	return writer
 }
 
 // FencesInEpoch counts the fences of the current primary whose ID is at least since.
