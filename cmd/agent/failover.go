@@ -51,7 +51,7 @@ To replace a healthy primary without data loss, use "ferryman switchover".`,
 			})
 		}}
 	k.flags(c)
-	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in `ferryman events`")
+	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in the list of events")
 	c.Flags().BoolVar(&r.Dead, "primary-is-dead", false, "confirm that the old primary is down and will stay down")
 	return c
 }

@@ -66,7 +66,7 @@ because the host knows them.`,
 			})
 		}}
 	k.flags(c)
-	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in `ferryman events`")
+	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in the list of events")
 	c.Flags().BoolVar(&r.Revoke, "revoke", false, "also revoke the node's certificate and keys, and unused join tokens")
 	c.Flags().BoolVarP(&sure, "yes", "y", false, "do not ask for confirmation, even after a warning")
 	return c

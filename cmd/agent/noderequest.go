@@ -25,7 +25,7 @@ type nodeRequest struct {
 
 func (n *nodeRequest) flags(c *cobra.Command) {
 	n.console.flags(c)
-	c.Flags().StringVar(&n.reason, "reason", "", "reason for the request, shown in `ferryman events`")
+	c.Flags().StringVar(&n.reason, "reason", "", "reason for the request, shown in the list of events")
 	c.Flags().BoolVarP(&n.yes, "yes", "y", false, "do not ask for confirmation")
 	c.Flags().BoolVar(&n.noWait, "no-wait", false, "return without waiting for NODE to be healthy")
 	c.Flags().BoolVar(&n.cancel, "cancel", false, "withdraw the pending request for NODE")

@@ -72,7 +72,7 @@ sudo -u postgres ferryman restore --to "yesterday 14:00" --into /var/tmp/copy`,
 	f.StringVar(&r.node, "node", "", "the node that runs the restore and becomes the primary (default: a replica)")
 	f.StringVar(&r.into, "into", "", "restore into this new or empty `directory` instead of replacing the cluster's data")
 	f.StringVar(&r.slot, "slot", "", "with --into, the service whose backups to read, if this node runs several")
-	f.StringVar(&r.reason, "reason", "", "reason for the request, shown in `ferryman events`")
+	f.StringVar(&r.reason, "reason", "", "reason for the request, shown in the list of events")
 	f.BoolVar(&r.dry, "dry-run", false, "show what would be done without changing anything")
 	f.BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
 	f.BoolVar(&r.noWait, "no-wait", false, "return without waiting for the restore")

@@ -43,7 +43,7 @@ agent.yaml, and a node with leave_on_terminate leaves the cluster permanently.`,
 			return nil
 		}}
 	k.flags(c)
-	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in `ferryman events`")
+	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in the list of events")
 	c.Flags().DurationVar(&away, "for", 0, "how long the node may be down before it is considered dead")
 	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation, even if stopping this agent breaks the Raft quorum")
 	return c

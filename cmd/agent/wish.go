@@ -63,7 +63,7 @@ func (w requestCommand) command() *cobra.Command {
 		c.Args = w.args
 	}
 	k.flags(c)
-	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in `ferryman events`")
+	c.Flags().StringVar(&r.Reason, "reason", "", "reason for the request, shown in the list of events")
 	if w.dry != nil {
 		c.Flags().BoolVar(&dry, "dry-run", false, "show what would be done without changing anything")
 	}
