@@ -116,6 +116,8 @@ var table = []stage{
 		skip: "World.* Search.* ClusterLifecycle", flags: "-race", env: "CGO_ENABLED=1 SLOW_TESTS=1"},
 
 	// Share 1, Monday.
+	{name: "PostgreSQL rollouts with slots", share: 1, seconds: 70, cpu: 30, suite: e2ePostgres,
+		tests: "PostgreSQLRolloutsKeepUnreplicatedState"},
 	{name: "a restarted primary", share: 1, seconds: 60, cpu: 35, suite: e2ePostgres,
 		tests: "PostgreSQLPrimaryRestoredFromSnapshot PrimaryOfTwoRestartsAlone"},
 	{name: "adoption on hosts", share: 1, seconds: 120, cpu: 119, suite: hosts(3), tests: "Adoption"},

@@ -1,0 +1,74 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// queryPrimary runs SQL on the primary and returns the first value of the result, if there is one.
+func queryPrimary(t *testing.T, r ferryman.Report, sql string) string {
+	t.Helper()
+	cfg, err := pgconn.ParseConfig("postgres://postgres@" + databaseOf(r, r.State.Primary.Node) + "/postgres")
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg.Password = sandbox.PostgresPassword
+	conn, err := pgconn.ConnectConfig(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(t.Context())
+	results, err := conn.Exec(t.Context(), sql).ReadAll()
+	if err != nil {
+		t.Fatalf("%s: %v", sql, err)
+	}
+	if len(results[0].Rows) == 0 {
+		return ""
+	}
+	return string(results[0].Rows[0][0])
+}
+
+// Neither an undo nor an upgrade may cost a logical slot or the rows of an unlogged table.
+func TestPostgreSQLRolloutsKeepUnreplicatedState(t *testing.T) {
+	t.Parallel()
+	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
+	c.open(t)
+	first, next, _ := c.Cluster.Engine.Versions()
+	c.Doc.Database.Parameters = map[string]string{"wal_level": "logical"}
+	c.change(t)
+	before := c.awaitRollout(t, ferryman.PartComplete, first)
+	queryPrimary(t, before, "select pg_create_logical_replication_slot('cdc', 'pgoutput')")
+	queryPrimary(t, before, "create unlogged table cache as select generate_series(1, 100)")
+
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestUndo, By: "a test"})
+	c.until(t, "a preflight rejects the undo", func(r ferryman.Report) error {
+		if !slices.ContainsFunc(r.State.Events, func(e ferryman.Event) bool { return e.Code == ferryman.EventPreflightFailed }) {
+			return fmt.Errorf("the waits are %v", r.Decision.Waits)
+		}
+		return nil
+	})
+	c.Doc.Database.Version = next
+	c.change(t)
+	after := c.awaitRollout(t, ferryman.PartComplete, next)
+
+	for _, st := range after.State.Ledger {
+		if st.ID > before.State.LastStep && st.Op == ferryman.OpStop && st.Args.Version != next {
+			t.Errorf("the rejected undo stopped %s", harness.NameOf(after, st.Node))
+		}
+	}
+	const kept = "select (select count(*) from cache) || ' rows, slot ' || slot_name from pg_replication_slots " +
+		"where slot_type = 'logical'"
+	if got, want := queryPrimary(t, after, kept), "100 rows, slot cdc"; got != want {
+		t.Errorf("the primary has %q, want %q\n%s", got, want, harness.EventLog(after))
+	}
+	c.checkWrites(t)
+}
