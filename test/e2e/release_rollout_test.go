@@ -22,7 +22,7 @@ func TestUpgradeFromReleaseDuringRollout(t *testing.T) {
 	released, current := releasedAgent(t), harness.BuildAgent(t, nextAgent)
 
 	t.Run("by desired state", func(t *testing.T) {
-		u := newAgentUpgrade(t, light{}, openDemodb, released, current)
+		u := newAgentUpgrade(t, light{}, openDemodb, released)
 		u.rollOutAlternating(t, lightVersion(1), released, current)
 
 		u.beginRollout(t, lightVersion(2), released)
@@ -44,7 +44,7 @@ func TestUpgradeFromReleaseDuringRollout(t *testing.T) {
 	t.Run("by restart", func(t *testing.T) {
 		engine := realRedis(t)
 		first, next, _ := engine.Versions()
-		u := newAgentUpgrade(t, engine, openRedis(true), released, current)
+		u := newAgentUpgrade(t, engine, openRedis(true), released)
 		u.rollOutAlternating(t, next, current, released)
 
 		u.beginRollout(t, first, released)
@@ -59,17 +59,16 @@ func TestUpgradeFromReleaseDuringRollout(t *testing.T) {
 // An agentUpgrade is a cluster whose agents are of the last release or of this build.
 type agentUpgrade struct {
 	mixed
-	released, current string // programs
-	writes            *harness.Recorder
+	released string // program
+	writes   *harness.Recorder
 }
 
-func newAgentUpgrade(t *testing.T, engine sandbox.Engine, open func(string) harness.Putter,
-	released, current string) agentUpgrade {
+func newAgentUpgrade(t *testing.T, engine sandbox.Engine, open func(string) harness.Putter, released string) agentUpgrade {
 	c := newCompanyAs(t, engine, released, backOnDisk)
 	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
 	c.open(t)
 	c.Writer.Stop() // the recorder replaces it
-	u := agentUpgrade{mixed: mixed{c, map[string]string{}}, released: released, current: current}
+	u := agentUpgrade{mixed: mixed{c, map[string]string{}}, released: released}
 	for _, name := range harness.Names(c.guard(t)) {
 		u.programs[name] = released
 	}
