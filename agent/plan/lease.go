@@ -123,7 +123,7 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *ferr
 	case ok && c.LeaseEnforced():
 		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(),
 			By: "the agent on " + n.Name() + " is stopping"})
-	case name != "" && len(c.PrimaryService().Instance.Unreplicated) == 0 && c.Now.Sub(maintenance.Began) < candidateGrace:
+	case name != "" && !upgrade.RestartsInPlace(c.Policy, c.PrimaryService()) && c.Now.Sub(maintenance.Began) < candidateGrace:
 		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and is waiting to "+
 			"switch over to %s, which %s", n.Name(), name, activity)
 	case lease.Length < remaining:

@@ -60,6 +60,9 @@ func TestUnrequestedSwitchover(t *testing.T) {
 		{"begins", leaves(), "begin-switchover n2; vote n4", ""},
 		{"avoids a stalled replica", leaves().view("n2", stalled), "begin-switchover n3; vote n4", ""},
 		{"keeps what is not replicated", leaves().instance("n1", withSlot), "vote n4", "switchover-candidate"},
+		{"unless the policy consents", leaves().instance("n1", withSlot).
+			document(func(d *ferryman.Document) { d.Rollout.PrimaryUpdate = ferryman.PrimaryUpdateSwitchover }),
+			"begin-switchover n2; vote n4", ""},
 		{"except in an emergency", watched(3).diskFull().instance("n1", withSlot), "begin-switchover n3", ""},
 		{"backs off", leaves().failedInEpoch(ferryman.OpFence, 2, 19*time.Second), "vote n4", "switchover-candidate"},
 		{"then tries another candidate", leaves().failedInEpoch(ferryman.OpFence, 2, 20*time.Second).

@@ -41,6 +41,8 @@ func TestRegressedPrimaryWaitsForSynchronousReplicas(t *testing.T) {
 		{"automatic mode", restartedAt(watched(3), 60), "", "primary-behind"},
 		{"the absent replica was seen ahead", unrecorded(withN3(70)).silent("n3", 20*time.Second), "", "primary-behind"},
 		{"ordinary crash recovery", restartedAt(calm(3), 70), reopens, ""},
+		{"preferred durability", restartedAt(calm(3), 60).
+			document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityPreferred }), reopens, ""},
 		{"asynchronous replication", sync(restartedAt(calm(3), 60), 0), reopens, ""},
 		{"the replica returns with the writes", withN3(70), "begin-switchover n3", ""},
 		{"the lost writes were never acknowledged", withN3(60), reopens, ""},

@@ -39,7 +39,7 @@ func batch(next func(ferryman.State, ferryman.View, time.Time) ferryman.Decision
 			break
 		}
 	}
-	b.cmd.Written = positionToRecord(b.after, v.Written, now)
+	b.cmd.Written = positionToRecord(b.after, v, now)
 	return b.cmd, ferryman.Decision{
 		Steps:  b.cmd.Steps,
 		Moves:  b.cmd.Moves,

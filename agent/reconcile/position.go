@@ -12,15 +12,28 @@ const recordPositionEvery = 10 * time.Second
 
 // positionToRecord returns the primary's observed position if it is due to replace State.Written,
 // or nil. Only synchronous replication promises that a replica has what the primary has lost.
-func positionToRecord(s ferryman.State, seen ferryman.Written, now time.Time) *ferryman.Written {
-	last := s.Written
+func positionToRecord(s ferryman.State, v ferryman.View, now time.Time) *ferryman.Written {
+	last, seen := s.Written, v.Written
 	continues := last.Epoch == seen.Epoch && last.History == seen.History && last.Position <= seen.Position
+	seen.Position, seen.Previous = settledPosition(v, s.Primary), 0
 	switch {
 	case s.Format < ferryman.FormatOperations || s.Primary.SyncReplicas == 0 || seen.Epoch != s.Primary.Epoch:
 	case s.Switchover != nil || s.Failover != nil: // another entry would prolong the outage
-	case continues && (last.Position == seen.Position || now.Sub(last.At).Abs() < recordPositionEvery):
+	case continues && (last.Position >= seen.Position || now.Sub(last.At).Abs() < recordPositionEvery):
 	default:
 		return &seen
 	}
 	return nil
+}
+
+// settledPosition returns the highest position that the primary has passed or a replica has
+// reached. The primary's very last one can lie inside a WAL record that a crash leaves unfinished.
+func settledPosition(v ferryman.View, primary ferryman.Primary) uint64 {
+	position := v.Written.Previous
+	for id, n := range v.Nodes {
+		if svc, _ := n.Status.Service(primary.Slot); id != primary.Node && svc.Instance.History == v.Written.History {
+			position = max(position, min(svc.Instance.Position, v.Written.Position))
+		}
+	}
+	return position
 }

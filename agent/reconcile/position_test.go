@@ -27,8 +27,12 @@ func TestPositionIsRecordedPeriodically(t *testing.T) {
 	} {
 		s := ferryman.State{Format: tt.format, Written: last, Primary: ferryman.Primary{Epoch: 3, SyncReplicas: tt.syncReplicas}}
 		seen := last
-		seen.Position = tt.position
-		if got := positionToRecord(s, seen, last.At.Add(tt.after)); (got != nil) != tt.want {
+		seen.Position = tt.position + 5 // inside a record that no replica has
+		replica := ferryman.ServiceStatus{Instance: ferryman.Instance{History: "h", Position: tt.position}}
+		v := ferryman.View{Written: seen, Nodes: map[ferryman.NodeID]ferryman.NodeView{
+			"n2": {Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{replica}}},
+		}}
+		if got := positionToRecord(s, v, last.At.Add(tt.after)); (got != nil) != tt.want || got != nil && got.Position != tt.position {
 			t.Errorf("%s: got %v, want a record: %t", name, got, tt.want)
 		}
 	}

@@ -79,6 +79,9 @@ func (c *Cluster) contender(n upgrade.Node, in ferryman.Instance) election.Node 
 
 // reached returns the positions that the primary or a replica was last known to have.
 func (c *Cluster) reached() (all []election.Position) {
+	if c.prefersAvailability() {
+		return nil
+	}
 	// The very last position can lie inside a WAL record that an ordinary crash left unfinished.
 	seen := c.View.Written
 	seen.Position = seen.Previous
@@ -123,6 +126,9 @@ func (c *Cluster) compareWithReplicas(holder ferryman.NodeID, own ferryman.Insta
 	// A replica was chosen with enough evidence or with consent, so a better one needs neither again.
 	policy := c.electionPolicy()
 	policy.Consent = judged && !c.Steps.PrimaryWasPromotedLast()
+	if c.prefersAvailability() && !c.LeaseEnforced() {
+		policy.Required = 0
+	}
 	return election.Decide(e, policy)
 }
 
@@ -155,6 +161,11 @@ func (c *Cluster) electionPolicy() election.Policy {
 		p.MaxLag = c.State.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
 	}
 	return p
+}
+
+// prefersAvailability reports whether writes are meant to go on without absent replicas.
+func (c *Cluster) prefersAvailability() bool {
+	return c.State.Accepted != nil && c.State.Accepted.Document.Database.Durability == ferryman.DurabilityPreferred
 }
 
 // requiresDurability reports whether durability is required and the engine can provide it. Any node

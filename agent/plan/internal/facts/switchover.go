@@ -29,12 +29,12 @@ func (c *Cluster) Successor(target ferryman.Target) (to upgrade.Node, why string
 }
 
 // LosslessSuccessor is Successor for a switchover that no operator has asked for. Unless the primary
-// is failing, there is none if the switchover would lose what only the primary has.
+// is failing or the policy consents, there is none if that would lose what only the primary has.
 func (c *Cluster) LosslessSuccessor(target ferryman.Target) (to upgrade.Node, why string, ok bool) {
 	to, why, ok = c.Successor(target)
-	if lost := c.PrimaryService().Instance.Unreplicated; ok && len(lost) > 0 && c.PrimaryHealthy() {
+	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && c.PrimaryHealthy() {
 		return upgrade.Node{}, fmt.Sprintf("a switchover would lose %s; to accept that, run `ferryman switchover %s`",
-			strings.Join(lost, ", "), to.Name()), false
+			strings.Join(svc.Instance.Unreplicated, ", "), to.Name()), false
 	}
 	return to, why, ok
 }
