@@ -19,7 +19,8 @@ func isDemoting(c *facts.Cluster) bool {
 		return true
 	}
 	// A primary that has restarted may be behind a replica, so it is compared and reopened first.
-	// So is one that crashed during the fence, because only a clean shutdown gives a final position.
+	// So is one that crashed during the fence, because only a clean shutdown gives a final
+	// position.
 	primary, svc := c.State.Primary, c.PrimaryService()
 	fences := c.Steps.Attempts(primary.Node, primary.Slot, ferryman.OpFence, c.Steps.StartID(primary.Node, primary.Slot))
 	in, last := svc.Instance, fences.Last()

@@ -89,8 +89,9 @@ func describeAbsence(c *facts.Cluster, n upgrade.Node) string {
 		"and lose the transactions that only that replica has"
 }
 
-// yieldToReplica switches over from a primary that restarted with less data than a replica. Both are
-// reachable and read-only, so a switchover can verify that the replica has all of the primary's data.
+// yieldToReplica switches over from a primary that restarted with less data than a replica. Both
+// are reachable and read-only, so a switchover can verify that the replica has all of the primary's
+// data.
 func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v election.Verdict) {
 	to, _ := c.Node(cmp.Or(v.Ahead, v.Node))
 	own, _ := c.LiveInstance(primary)

@@ -88,7 +88,8 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 		needed, passed := !upgrade.Selects(svc, goal.Target), hasPassed(last)
 		if r.Status == ferryman.PartReverting {
 			st.Deadline, needed = shortDeadline, !c.HasRoles() && !upgrade.Runs(svc, goal.Target)
-			// Beside PrimaryFirst, blockers concern the lack of a canary, which a rollback never has.
+			// Beside PrimaryFirst, blockers concern the lack of a canary, which a rollback never
+			// has.
 			passed = passed || steplog.Failed(last) || last != nil && !last.Open() && last.Outcome.Result.PrimaryFirst
 		}
 		if r.Status == ferryman.PartReverting && n.Primary && !maps.Equal(svc.Launched.Parameters, goal.Target.Parameters) {
@@ -97,7 +98,8 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 			st.Args.Release = &goal.Release
 		}
 		recloned := c.UnreadableBy(goal.Target.Version, n.ID(), svc.Slot) != ""
-		// Converted data need the check even while their server is down, if the engine can answer then.
+		// Converted data need the check even while their server is down, if the engine can answer
+		// then.
 		converted := c.Steps.OneWayWriter(n.ID(), svc.Slot) != "" && !steplog.Failed(last)
 		if needed && !recloned && (svc.Instance.Running || converted) && svc.Traits.Can(st.Op) && (!passed || last.Outcome.Ended.Before(since)) {
 			pending = append(pending, preparation{step: st})

@@ -66,7 +66,8 @@ func whyTopologyHoldsUpdate(c *facts.Cluster, r facts.Rollout, n upgrade.Node) *
 	})
 	switch {
 	case t.Adopted && r.First && unconfirmed:
-		// An update would replace a configuration that has not been compared with the desired state.
+		// An update would replace a configuration that has not been compared with the desired
+		// state.
 		return wait("topology", source.Node, "the rollout will begin once %s has confirmed that the database runs "+
 			"the desired parameters", source.Name())
 	case leaving && s.Tier > 0 && s.MayServe():

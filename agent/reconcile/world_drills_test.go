@@ -123,8 +123,8 @@ func (w *world) loseBesideRestricted(primary, ahead *simNode) {
 }
 
 // revertBesideStale boots a stale replica and an old snapshot of the primary, while the only node
-// with the later writes is down. Those are old enough for the cluster to know of them, so their loss
-// is not excused.
+// with the later writes is down. Those are old enough for the cluster to know of them, so their
+// loss is not excused.
 func (w *world) revertBesideStale(primary, stale, current *simNode) {
 	w.counts["primaries reverted to a snapshot"]++
 	stale.db.stalled = true

@@ -137,7 +137,8 @@ func TestCheckFindsUnusableSnapshots(t *testing.T) {
 		if err := primary.CheckSnapshot(timeout(t), job); !errors.Is(err, c.want) {
 			t.Errorf("loading the %s file: got %v, want %v", name, err, c.want)
 		}
-		// Valkey's scan accepts its future versions, and then finds that the checksum no longer fits.
+		// Valkey's scan accepts its future versions, and then finds that the checksum no longer
+		// fits.
 		if err := redis.ScanSnapshot(timeout(t), job, server(t), path); !errors.Is(err, c.want) && name != "foreign" {
 			t.Errorf("scanning the %s file: got %v, want %v", name, err, c.want)
 		}

@@ -23,8 +23,8 @@ func (e *server) switchoverBlockers(ctx context.Context, in info) []string {
 	if why := in.outOfMemory(); why != "" && primary.outOfMemory() == "" {
 		blockers = append(blockers, "it would reject writes: "+why)
 	}
-	// Locking some users out is better than a primary whose full disk fails everyone. Status warns of
-	// users that cannot be compared.
+	// Locking some users out is better than a primary whose full disk fails everyone. Status warns
+	// of users that cannot be compared.
 	if password == "" && primary["aof_last_write_status"] != "err" {
 		users, _ := e.unreplicatedUsers(ctx, e.client, in)
 		blockers = append(blockers, users...)

@@ -9,8 +9,9 @@ import (
 	"ferryman/dbhooks/redis/internal/acl"
 )
 
-// Redis neither replicates ACL users nor saves them by itself, so a switchover or a restart can lock
-// clients out. The engine reports that instead of copying users: access is the operator's to grant.
+// Redis neither replicates ACL users nor saves them by itself, so a switchover or a restart can
+// lock clients out. The engine reports that instead of copying users: access is the operator's to
+// grant.
 
 // listUsers omits a user that only the agent logs in as, whose permissions may differ by host.
 func (e *Engine) listUsers(ctx context.Context, c *client) (acl.Users, error) {

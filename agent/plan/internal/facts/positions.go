@@ -123,7 +123,8 @@ func (c *Cluster) compareWithReplicas(holder ferryman.NodeID, own ferryman.Insta
 		node.Replicates = true
 		e.Nodes = append(e.Nodes, node)
 	}
-	// A replica was chosen with enough evidence or with consent, so a better one needs neither again.
+	// A replica was chosen with enough evidence or with consent, so a better one needs neither
+	// again.
 	policy := c.electionPolicy()
 	policy.Consent = judged && !c.Steps.PrimaryWasPromotedLast()
 	if c.prefersAvailability() && !c.LeaseEnforced() {

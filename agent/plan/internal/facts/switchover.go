@@ -28,8 +28,9 @@ func (c *Cluster) Successor(target ferryman.Target) (to upgrade.Node, why string
 	return upgrade.Successor(c.Nodes, c.State.Primary, c.PrimaryService(), target)
 }
 
-// LosslessSuccessor is Successor for a switchover that no operator has asked for. Unless the primary
-// is failing or the policy consents, there is none if that would lose what only the primary has.
+// LosslessSuccessor is Successor for a switchover that no operator has asked for. Unless the
+// primary is failing or the policy consents, there is none if that would lose what only the primary
+// has.
 func (c *Cluster) LosslessSuccessor(target ferryman.Target) (to upgrade.Node, why string, ok bool) {
 	to, why, ok = c.Successor(target)
 	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && c.PrimaryHealthy() {

@@ -247,7 +247,8 @@ func (l Log) FailedPromotions() (failed Attempts) {
 	return failed
 }
 
-// AbortedFences returns the fences, ended after t, of switchovers that left the primary in its role.
+// AbortedFences returns the fences, ended after t, of switchovers that left the primary in its
+// role.
 func (l Log) AbortedFences(t time.Time) Attempts {
 	p, sw := l.state.Primary, l.state.Switchover
 	return slices.DeleteFunc(l.Attempts(p.Node, p.Slot, ferryman.OpFence, 0), func(st ferryman.Step) bool {

@@ -17,8 +17,8 @@ func (l Log) PrimaryFirst(pp ferryman.PartProgress) bool {
 	}) != nil
 }
 
-// Disrupted reports whether a step whose ID is at least since has taken a service down, or has found
-// it so. A stop that failed may still take effect, unless the engine refused it.
+// Disrupted reports whether a step whose ID is at least since has taken a service down, or has
+// found it so. A stop that failed may still take effect, unless the engine refused it.
 func (l Log) Disrupted(node ferryman.NodeID, service string, since uint64) bool {
 	return l.newest(func(st *ferryman.Step) bool {
 		down := st.Op == ferryman.OpDrain || st.Op == ferryman.OpStop || st.Op == ferryman.OpSwitch
