@@ -206,7 +206,7 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 		for _, svc := range c.Unit(n, updated.Service).View.Status.Services {
 			crashed := facts.HasExited(svc) && !c.IsStoppedForSwitchover(n, svc) &&
 				!c.Steps.StoppedOnPurpose(n.ID(), svc)
-			if crashed && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {
+			if crashed && upgrade.Selects(svc, r.To.Target) && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {
 				return fmt.Sprintf("service %s on %s keeps crashing since its update%s",
 					svc.Slot, n.Name(), facts.Detail(c.WhyDown(n.ID(), svc)))
 			}

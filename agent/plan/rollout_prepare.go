@@ -97,11 +97,15 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 		} else if goal.Release.Digest() != "" {
 			st.Args.Release = &goal.Release
 		}
+		if restarts, _ := c.CrashLoop(n.ID(), svc); restarts >= facts.MaxAttempts && steplog.Failed(last) {
+			continue // it keeps crashing before it answers, and the release may be the cure
+		}
 		recloned := c.UnreadableBy(goal.Target.Version, n.ID(), svc.Slot) != ""
 		// Converted data need the check even while their server is down, if the engine can answer
 		// then.
 		converted := c.Steps.OneWayWriter(n.ID(), svc.Slot) != "" && !steplog.Failed(last)
-		if needed && !recloned && (svc.Instance.Running || converted) && svc.Traits.Can(st.Op) && (!passed || last.Outcome.Ended.Before(since)) {
+		answers := (svc.Instance.Running || converted) && svc.Traits.Can(st.Op)
+		if needed && answers && !recloned && (!passed || last.Outcome.Ended.Before(since)) {
 			pending = append(pending, preparation{step: st})
 		}
 	}

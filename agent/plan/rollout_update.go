@@ -65,9 +65,14 @@ func (u nodeUpdate) complete(p *proposal) {
 
 func (u nodeUpdate) abandon(p *proposal, reason string) {
 	p.move(ferryman.Transition{Kind: ferryman.MoveEndPassage, Node: u.n.ID(), Lost: true, Reason: reason})
+	u.cancelVerify(p, "the node's update was abandoned")
+}
+
+// cancelVerify frees the service from a verify, which would wait for health until its deadline.
+func (u nodeUpdate) cancelVerify(p *proposal, reason string) {
 	for st := range u.c.Steps.Open() {
 		if st.Node == u.n.ID() && st.Rule == ferryman.RuleUpgrade && st.Op == ferryman.OpVerify {
-			p.close(u.c, st, ferryman.StatusCancelled, "the node's update was abandoned")
+			p.close(u.c, st, ferryman.StatusCancelled, reason)
 		}
 	}
 }
@@ -142,7 +147,9 @@ func (u nodeUpdate) next() upgrade.Next {
 	if u.keepsVersion() {
 		input.Goal.Target.Version, input.Goal.Release = c.PrimaryService().Selected.Version, ferryman.Release{}
 	}
-	if primaryGoesFirst(c, u.r) || upgrade.RestartsInPlace(c.Policy, c.PrimaryService()) {
+	// A primary that is shutting down no longer reports why it is restarted in place.
+	stopping := c.Steps.Ran(n.ID(), u.FirstStep, ferryman.OpStop)
+	if stopping || primaryGoesFirst(c, u.r) || upgrade.RestartsInPlace(c.Policy, c.PrimaryService()) {
 		input.CanSwitchOver = false
 	}
 	return nextOperation(c, n, upgrade.Database(n, u.Passage, input))
@@ -171,6 +178,9 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 	case next.Wait != "":
 		p.wait("passage", n.ID(), "%s", next.Wait)
 	default:
+		if next.Op != ferryman.OpVerify && needsPrimary(next.Op) {
+			u.cancelVerify(p, "the replica must first connect to the current primary")
+		}
 		u.attempt(p, u.stepFor(next))
 	}
 }
@@ -225,11 +235,14 @@ func (u nodeUpdate) attempt(p *proposal, st ferryman.Step) {
 		p.add(notReady(c, st.Node, u.Goal.Target, last.Outcome.Result.Blockers[0]))
 	}
 	counted := len(slices.DeleteFunc(slices.Clone(attempts), steplog.WasBlocked))
+	svc, _ := n.View.Status.Service(st.Service)
+	_, delay := c.CrashLoop(n.ID(), svc)
 	switch last := attempts.Last(); {
+	case st.Op == ferryman.OpStart && counted > facts.MaxAttempts && last.Outcome.Done() && delay > 0:
+		p.add(whyNotStarted(c, n, svc))
 	case counted < facts.MaxAttempts || last.Open() || u.r.Status != ferryman.PartOpen || !blamesRelease(st.Op):
 		p.attempt(c, st, u.FirstStep)
 	case last.Outcome.Done():
-		svc, _ := n.View.Status.Service(st.Service)
 		failPart(c, p, u.r, fmt.Sprintf("%s is still not ready after %d %s operations%s",
 			n.Name(), counted, st.Op, facts.Detail(cmp.Or(svc.Instance.LastError, n.Down))))
 	default:

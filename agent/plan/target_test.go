@@ -100,6 +100,7 @@ func TestUpdateOfThePrimary(t *testing.T) {
 	}
 	try(t, []row{
 		{"it restarts in place if a switchover would lose something", begun().instance("n1", slot), "stop n1", ""},
+		{"a restart in place does not turn into a switchover", begun().open(ferryman.OpStop, "n1", nil), "", "step"},
 		{"unless the desired state consents", begun().instance("n1", slot).document(consent), "begin-switchover n2", ""},
 		{"an unhealthy one does not become the canary",
 			ready(3).instance("n1", slot).instance("n1", func(in *instance) { in.Healthy = false }), "", "budget"},
@@ -116,4 +117,26 @@ func TestUpdateOfThePrimary(t *testing.T) {
 	if d := plan.Next(crashed.s, crashed.v, t0); acts(d) != "switch n1 2" || d.Steps[0].Args.Release != nil {
 		t.Errorf("got %+v, want a switch that keeps version 2 and names no other release", d.Steps)
 	}
+}
+
+func TestUpdateBesideFailures(t *testing.T) {
+	t.Parallel()
+	// The primary was replaced while the canary's verify was waiting for it.
+	verifying := ready(3).carrying(ferryman.PartDatabase, "n2").runs("n2", "2").
+		open(ferryman.OpVerify, "n2", func(st *step) { st.Rule = ferryman.RuleUpgrade }).
+		instance("n2", func(in *instance) { in.Following, in.Epoch, in.Streaming = "n3:5000", 2, false })
+	crashing := func(x *sit) *sit {
+		for range 4 {
+			x.did(ferryman.OpStart, "n2", func(st *step) { st.Rule, st.Outcome.PriorExit = ferryman.RuleRepair, ferryman.ExitAbnormal })
+		}
+		return x
+	}
+	try(t, []row{
+		{"a verify does not keep a replica from its new primary", verifying, "close 104 cancelled", ""},
+		{"a rollback backs off from a crashing server",
+			crashing(ready(3).rollingBack(0).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "", "flapping"},
+		{"a crashing server need not answer a preflight",
+			crashing(ready(3)).failed(ferryman.OpPreflight, "n2", nil), "begin-passage n2 database 2", ""},
+		{"crashes of the old version do not fail the new one", crashing(ready(3).carried("n2").stopped("n2")), "", "flapping"},
+	})
 }
