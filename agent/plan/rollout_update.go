@@ -195,8 +195,12 @@ func (u nodeUpdate) replicasRemain() bool {
 // keepsVersion reports whether the update gives the primary only the parameters that it needs ahead
 // of its replicas. Installing a release while it is stopped would prolong the write downtime.
 func (u nodeUpdate) keepsVersion() bool {
-	return u.Part == ferryman.PartDatabase && u.n.Primary && u.r.PrimaryFirst() && u.Goal.Target.Version != "" &&
-		upgrade.Installs(u.n, u.Goal.Target) && u.replicasRemain() && !keepsFailing(u.c, u.n, u.c.PrimaryService())
+	c, n := u.c, u.n
+	installs := u.Part == ferryman.PartDatabase && u.Goal.Target.Version != "" && upgrade.Installs(n, u.Goal.Target)
+	if !installs || !n.Primary || !u.r.PrimaryFirst() || len(c.Serving) < 2 || keepsFailing(c, n, c.PrimaryService()) {
+		return false
+	}
+	return primaryGoesFirst(c, u.r) || c.Steps.Ran(n.ID(), u.FirstStep, ferryman.OpConfigure) || u.replicasRemain()
 }
 
 func (u nodeUpdate) stepFor(next upgrade.Next) ferryman.Step {

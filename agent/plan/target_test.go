@@ -111,6 +111,7 @@ func TestUpdateOfThePrimary(t *testing.T) {
 		{"a crash does not make it the canary", ready(3).stopped("n1"), "start n1", ""},
 		{"it restarts first to lower a limit", undo(), "stop n1", ""},
 		{"nothing is installed while it is stopped for that", undo().stopped("n1"), "start n1", ""},
+		{"also if no replica was updated", undo().runs("n2", "1").runs("n3", "1").stopped("n1"), "start n1", ""},
 	})
 
 	crashed := undo().release(v2).stopped("n1").service("n1", func(s *ferryman.ServiceStatus) { s.Selected = s.Launched })
