@@ -172,7 +172,10 @@ func (m *Monitor) AlignToRecord(data string, in *session.Info) {
 	if timeline, at, err := l.End(from.timeline, from.at); err == nil {
 		from.timeline, from.at = timeline, at
 	} else if _, err := l.ReadPage(from.timeline, from.at-1); err != nil {
-		return // the segment is gone, so this is not known to be the end
+		// The pages before a segment switch are empty.
+		if _, err := l.ReadPage(from.timeline, from.at); err != nil {
+			return // the segment is gone, so this is not known to be the end
+		}
 	}
 	if in.IsStreaming() && from.at > in.LSN { // more has arrived since, and may not be flushed yet
 		return
