@@ -88,7 +88,10 @@ func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if !observed || in.SyncReplicas == committed {
 		return
 	}
-	if in.SyncReplicas < committed || c.Replication().CaughtUp() >= in.SyncReplicas {
+	changing := c.Steps.AnyOpen(func(st *ferryman.Step) bool {
+		return st.Node == n.ID() && (st.Op == ferryman.OpSync || st.Op == ferryman.OpConfigure)
+	})
+	if in.SyncReplicas < committed || !changing && c.Replication().CaughtUp() >= in.SyncReplicas {
 		p.move(ferryman.Transition{
 			Kind: ferryman.MoveSyncReplicas, Node: n.ID(), Epoch: c.State.Primary.Epoch, SyncReplicas: in.SyncReplicas,
 		})

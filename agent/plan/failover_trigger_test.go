@@ -137,3 +137,20 @@ func TestRollbackNamesTheServersError(t *testing.T) {
 		t.Errorf("got %+v, want a rollback whose reason has %s", moves, fatal)
 	}
 }
+
+func TestCleanShutdownAfterCrashes(t *testing.T) {
+	t.Parallel()
+	exited := func(result string) *sit {
+		x := watched(3).stopped("n1").service("n1", func(s *ferryman.ServiceStatus) {
+			s.Traits.FenceStops, s.Unit.Result = true, result
+		})
+		for range 2 {
+			x.did(ferryman.OpStart, "n1", func(st *step) { st.Rule, st.Outcome.PriorExit = ferryman.RuleRepair, ferryman.ExitAbnormal })
+		}
+		return x
+	}
+	try(t, []row{
+		{"a restart by hand causes no failover", exited("success"), "start n1", ""},
+		{"a third crash does", exited("signal 9"), "begin-failover n1", ""},
+	})
+}

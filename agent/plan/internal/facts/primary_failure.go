@@ -144,7 +144,7 @@ func (c *Cluster) primaryKeepsCrashing(n upgrade.Node, svc ferryman.ServiceStatu
 			recent++
 		}
 	}
-	return recent >= 2
+	return recent >= 2 && !c.wasShutDown(n.ID(), svc)
 }
 
 // primaryIsComingUp reports whether op, a start or promotion, is running on the primary and is not

@@ -54,7 +54,7 @@ func (c *Cluster) HasDrifted(svc ferryman.ServiceStatus) bool {
 // CrashLoop returns how often a service was restarted within CrashWindow, and how much longer its
 // next start is delayed because of that.
 func (c *Cluster) CrashLoop(node ferryman.NodeID, svc ferryman.ServiceStatus) (restarts int, delay time.Duration) {
-	if svc.Unit.StartID == "" { // not started since the host booted, so it did not crash
+	if svc.Unit.StartID == "" || c.wasShutDown(node, svc) { // without an ID, the host has just booted
 		return 0, 0
 	}
 	var last time.Time
@@ -65,6 +65,13 @@ func (c *Cluster) CrashLoop(node ferryman.NodeID, svc ferryman.ServiceStatus) (r
 		}
 	}
 	return restarts, max(0, Backoff(restarts-1)-c.Now.Sub(last))
+}
+
+// wasShutDown reports whether a service has exited cleanly, as in a restart by hand. Only an engine
+// that fences by shutting down is trusted to tell that from a crash.
+func (c *Cluster) wasShutDown(node ferryman.NodeID, svc ferryman.ServiceStatus) bool {
+	return svc.Traits.FenceStops && !svc.Up() && svc.Unit.Result == "success" &&
+		!steplog.Failed(c.Steps.LastClosed(node, svc.Slot, ferryman.OpStart, 0))
 }
 
 // WhyDown returns the most specific known cause of a service being down, or "". The exit status
