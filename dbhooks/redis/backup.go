@@ -102,10 +102,14 @@ func (e *server) beginSave(ctx context.Context, job dbhooks.BackupJob, before in
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	// A save that the server has just started by itself is as good.
-	err = e.client.Do(ctx, "bgsave", "schedule").Err()
-	if err != nil && !strings.Contains(err.Error(), "already in progress") {
-		return nil, fmt.Errorf("BGSAVE: %w", err)
+	// A save that has just begun may be a diskless full resync, which writes no file.
+	for err = e.client.Do(ctx, "bgsave", "schedule").Err(); err != nil; {
+		if !strings.Contains(err.Error(), "already in progress") {
+			return nil, fmt.Errorf("BGSAVE: %w", err)
+		}
+		if before, err = e.awaitSave(ctx, job); err == nil {
+			err = e.client.Do(ctx, "bgsave", "schedule").Err()
+		}
 	}
 	var file *os.File
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {

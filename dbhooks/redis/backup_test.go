@@ -1,10 +1,12 @@
 package redis_test
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -98,6 +100,29 @@ func TestSnapshotIsReadWhileItIsSaved(t *testing.T) {
 	_, err := primary.snapshot(func() { primary.command("FLUSHALL") }) // kills the save
 	if err == nil || !strings.Contains(err.Error(), "BGSAVE failed") {
 		t.Errorf("got %v, want a failed BGSAVE", err)
+	}
+}
+
+func TestSaveBesideADisklessResync(t *testing.T) {
+	t.Parallel()
+	primary, _ := newPair(t)
+	primary.command("CONFIG SET rdb-key-save-delay 500000")
+	conn, err := net.Dial("tcp", primary.cfg.Address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	replies := bufio.NewScanner(conn)
+	for _, command := range []string{fmt.Sprintf("AUTH %q", primary.cfg.Password), "REPLCONF capa eof", "PSYNC ? -1"} {
+		fmt.Fprintf(conn, "%s\r\n", command)
+		for replies.Scan() && replies.Text() == "" { // empty lines keep the connection alive
+		}
+	}
+	if !strings.HasPrefix(replies.Text(), "+FULLRESYNC") {
+		t.Fatalf("got %q, want a full resync", replies.Text())
+	}
+	if err := redis.BeginSave(timeout(t), primary.Engine); err != nil {
+		t.Error(err)
 	}
 }
 

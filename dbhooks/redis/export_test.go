@@ -53,3 +53,21 @@ var DebianLogFile = debianLogFile
 
 // SetUnitLogFile makes Command behave as in a unit whose log file is path.
 func SetUnitLogFile(e *Engine, path string) { e.defaultLog = func() string { return path } }
+
+// BeginSave starts the save of a backup whose last look at the server found it idle.
+func BeginSave(ctx context.Context, e *Engine) error {
+	db, err := e.dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.client.Close()
+	in, err := queryInfo(ctx, db.client)
+	if err != nil {
+		return err
+	}
+	file, err := db.beginSave(ctx, dbhooks.BackupJob{}, in)
+	if err != nil {
+		return err
+	}
+	return file.Close()
+}
