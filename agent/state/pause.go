@@ -110,7 +110,8 @@ func (a *applier) checkNotSuperseded(id ferryman.NodeID) error {
 		return nil
 	}
 	if err := a.check(operation.Requests[ferryman.RequestUnmanage]); err != nil {
-		return err // the advice below would be refused
+		return refuse("the data on %s were superseded by the data of another node; choose another node, "+
+			"or wait until this one has been re-cloned", a.name(id)) // a pause would be refused now
 	}
 	return refuse("the data on %[1]s were superseded by the data of another node; wait until the node "+
 		"has been re-cloned or, to use its data instead, run `ferryman pause` and `ferryman resume "+
