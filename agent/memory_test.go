@@ -120,6 +120,12 @@ func call[T any](ctx context.Context, l *line, method string, message any, f fun
 		return none, fmt.Errorf("%s: %w: %s answered", method, identity.ErrWrongPeer, to.name)
 	}
 	caller := rpc.Call{Peer: identity.Peer{Cluster: clusterID, Name: l.from.name}, Key: l.from.id.Key(), Method: "/ferryman.Peer/" + method, First: true, Message: message}
+	if method == "Join" { // the TLS handshake; a new host has the key of the CA that certified it
+		shown := identity.Shown{Peer: caller.Peer, Key: caller.Key, Authority: l.from.id.Signs()}
+		if err := to.members.Judge(shown); err != nil {
+			return none, err
+		}
+	}
 	if err := to.members.Authorize(caller); err != nil {
 		return none, err
 	}
