@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -133,6 +134,8 @@ func (c *fakeCluster) status() ferryman.Instance {
 // create writes a file below the service's directory.
 func (c *fakeCluster) create(name, content string) {
 	must(c.t, os.MkdirAll(filepath.Dir(c.path(name)), 0o700))
+	syscall.ForkLock.RLock() // a child that inherited the open file would make it "text file busy"
+	defer syscall.ForkLock.RUnlock()
 	must(c.t, os.WriteFile(c.path(name), []byte(content), 0o700))
 }
 
