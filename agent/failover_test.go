@@ -92,7 +92,7 @@ func TestAPrimaryThatIsLostWithItsHostIsReplaced(t *testing.T) {
 				old.boots()
 				after, _ = l.until("whole again", 5*time.Minute, guarded(3))
 				if after.State.Primary.Epoch != before.State.Primary.Epoch+1 {
-					t.Errorf("primary = %+v, want one failover", after.State.Primary)
+					t.Errorf("want one failover\n%s", describe(after, true))
 				}
 				l.lostNone(after)
 			})

@@ -154,3 +154,19 @@ func TestCleanShutdownAfterCrashes(t *testing.T) {
 		{"a third crash does", exited("signal 9"), "begin-failover n1", ""},
 	})
 }
+
+func TestLastReportOfALostPrimaryDoesNotDelayThePromotion(t *testing.T) {
+	t.Parallel()
+	reported := func(d time.Duration) *sit {
+		x := calm(3).instance("n1", func(in *instance) { in.Writable = false }).
+			instance("n2", func(in *instance) { in.Writable, in.Role, in.Epoch = true, ferryman.RolePrimary, 2 }).
+			view("n2", func(v *ferryman.NodeView) { v.Contact = t0.Add(-d) }).
+			open(ferryman.OpFence, "n2", func(st *step) { st.Args.Kill = true })
+		x.s.Primary.History, x.s.Primary.Before, x.s.Primary.Since = "", "h", t0
+		return x
+	}
+	try(t, []row{
+		{"the report is older than the failover", reported(2 * time.Second), "promote n1 epoch 3", ""},
+		{"the old primary still accepts writes", reported(0), "", "stray-primary"},
+	})
+}
