@@ -44,7 +44,7 @@ func TestRegressedPrimaryWaitsForSynchronousReplicas(t *testing.T) {
 		{"preferred durability", restartedAt(calm(3), 60).
 			document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityPreferred }), reopens, ""},
 		{"asynchronous replication", sync(restartedAt(calm(3), 60), 0), reopens, ""},
-		{"the replica returns with the writes", withN3(70), "begin-switchover n3", ""},
+		{"the replica returns with the writes", withN3(70).instance("n2", func(in *instance) { in.Streaming = false }), "begin-switchover n3", ""},
 		{"the lost writes were never acknowledged", withN3(60), reopens, ""},
 		{"a failover does not elect it again", failover(60, ""), "", "failover-candidate"},
 		{"unless it is intact", failover(70, ""), "primary n1 epoch 4", ""},

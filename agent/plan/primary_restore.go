@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -119,11 +120,27 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 			"leaving node: upgrade all agents")
 	case v.Outcome != election.Promote:
 		blocked("%s: bring %s back", v.Reason, missingReplicas(c))
+	case hasOutdatedRival(c, to):
+		p.wait("comparing", primary.ID(), "%s; waiting up to %s for the other replicas to report their final "+
+			"positions", behind, reportAge)
 	case c.SwitchoverJustFailed(primary.ID(), to.ID()):
 		blocked("the switchover to that node failed: wait for the next attempt")
 	default:
 		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: behind, Lost: leaving})
 	}
+}
+
+// reportAge is how old the status of a healthy replica can be.
+const reportAge = 2 * time.Second
+
+// hasOutdatedRival reports whether a replica other than to has yet to report that it lost the
+// primary, which has only just restarted. It may have more data than its status shows.
+func hasOutdatedRival(c *facts.Cluster, to upgrade.Node) bool {
+	start := c.Steps.Starts(c.State.Primary.Node, c.State.Primary.Slot).Last()
+	return start != nil && c.Now.Sub(start.Since) < reportAge && slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+		in, live := c.LiveInstance(n)
+		return live && in.Streaming && !n.Primary && n.ID() != to.ID()
+	})
 }
 
 // missingReplicas names the synchronous replicas whose position is unknown.

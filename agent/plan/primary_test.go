@@ -370,3 +370,18 @@ func TestRestartedPrimaryWaitsOnlyForAnUpdateThatRuns(t *testing.T) {
 		}
 	}
 }
+
+func TestRestartedPrimaryYieldsOnFinalPositions(t *testing.T) {
+	t.Parallel()
+	restarted := func(d time.Duration) *sit {
+		return calm(3).did(ferryman.OpStart, "n1", ago(d)).
+			instance("n1", func(in *instance) { in.Writable, in.Position = false, 10 }).
+			instance("n2", func(in *instance) { in.Streaming, in.Position = false, 71 })
+	}
+	final := func(in *instance) { in.Streaming, in.Position = false, 72 }
+	try(t, []row{
+		{"a report from before the crash is not trusted", restarted(0), "", "comparing"},
+		{"the next one decides", restarted(0).instance("n3", final), "begin-switchover n3", ""},
+		{"a replica that keeps streaming is not waited for", restarted(3 * time.Second), "begin-switchover n2", ""},
+	})
+}
