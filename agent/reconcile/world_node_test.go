@@ -21,7 +21,7 @@ type simNode struct {
 	cutAt     time.Time // when a random fault last took the network away
 	bootID    int
 	wakes     time.Time // when a stopped agent or host comes back; zero: never
-	gone      bool      // removed for good
+	gone      bool      // permanently removed
 	destroyed bool      // gone because of a fault
 	exiting   bool      // down because of Ferryman
 	restarts  uint64    // restart generation of the running agent

@@ -58,7 +58,7 @@ func TestDropReason(t *testing.T) {
 		want  bool
 	}{
 		{"away for a while", Slot{}, gb, 5 * time.Hour, roomy, false},
-		{"away for good", Slot{}, 1, MaxIdle, roomy, true},
+		{"permanently away", Slot{}, 1, MaxIdle, roomy, true},
 		{"it holds vacuum back", Slot{Feedback: true}, 1, 5 * time.Hour, nil, true},
 		{"lost", Slot{Lost: true}, 0, 0, roomy, true},
 		{"within a limit of the user's", Slot{}, 20 * gb, 0, roomy, false},
