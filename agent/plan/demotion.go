@@ -27,7 +27,8 @@ func isDemoting(c *facts.Cluster) bool {
 	begun := last != nil && last.Rule == ferryman.RuleStandby &&
 		(last.Open() || in.Fenced && (last.Outcome.Done() || svc.Up() || len(fences) < facts.MaxAttempts))
 	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) &&
-		(begun || in.Writable && !c.AnyUpdating(ferryman.PartDatabase) && !demotionAwaitsRepository(c))
+		(begun || in.Running && in.Writable && !c.AnyUpdating(ferryman.PartDatabase) &&
+			!demotionAwaitsRepository(c) && checkFenceBudget(c).Open())
 }
 
 func demoteCluster(c *facts.Cluster, p *proposal) {
@@ -67,6 +68,10 @@ func demotionAwaitsRepository(c *facts.Cluster) bool {
 
 // whyNotDemoting returns what a requested demotion is waiting for.
 func whyNotDemoting(c *facts.Cluster) *ferryman.Wait {
+	if gate := checkFenceBudget(c); !gate.Open() {
+		return wait("standby-demotion", c.State.Primary.Node, "the demotion must stop the database on %s and is "+
+			"waiting: %s", c.PrimaryName(), gate.Reason)
+	}
 	if !demotionAwaitsRepository(c) || !c.PrimaryService().Instance.Writable {
 		return wait("standby-demotion", "", "the cluster will be demoted to a standby once its primary "+
 			"is running and any switchover, failover, restore or node update has finished")

@@ -25,7 +25,7 @@ func (sw switchover) prepare(p *proposal) {
 		abortSwitchover(p, "the primary "+sw.from.Name()+" is unreachable")
 		return
 	}
-	if gate := sw.checkBudget(); !gate.Open() {
+	if gate := checkFenceBudget(c); !gate.Open() {
 		p.wait(gate.Code, sw.From, "the switchover must stop the database on %s and is waiting: %s",
 			sw.from.Name(), gate.Reason)
 		return
@@ -52,20 +52,20 @@ func (sw switchover) prepare(p *proposal) {
 	}
 }
 
-// checkBudget returns whether the disruption budget allows a fence that shuts the primary down. A
-// primary that is not serving, or is going down anyway, costs nothing more; nor does a node whose
-// agent alone is restarting.
-func (sw switchover) checkBudget() upgrade.Gate {
-	svc := sw.c.PrimaryService()
+// checkFenceBudget returns whether the disruption budget allows a planned fence that shuts the
+// primary down. A primary that is not serving, or is going down anyway, costs nothing more; nor
+// does a node whose agent alone is restarting.
+func checkFenceBudget(c *facts.Cluster) upgrade.Gate {
+	primary, svc := c.State.Primary, c.PrimaryService()
 	serving := svc.Instance.Writable && svc.Instance.Refuses == ""
-	if !svc.Traits.FenceStops || !serving || sw.from.Member.Want != ferryman.WantActive {
+	if !svc.Traits.FenceStops || !serving || c.State.Members[primary.Node].Want != ferryman.WantActive {
 		return upgrade.Gate{}
 	}
 	purpose := disruption.Repair
-	if sw.c.IsUpdatingService(sw.From, sw.Slot) {
+	if c.IsUpdatingService(primary.Node, primary.Slot) {
 		purpose = disruption.Update
 	}
-	return disruption.New(sw.c).Admit(sw.From, sw.Slot, purpose)
+	return disruption.New(c).Admit(primary.Node, primary.Slot, purpose)
 }
 
 // candidateCheck is the state of the check whether the candidate can serve as the primary. At most
@@ -124,7 +124,7 @@ func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target ferryman.T
 	to, why, ok := c.Successor(target)
 	if !ok {
 		p.wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
-			"and no replica is ready: %s", n.Name(), why)
+			"and no replica is ready: %s; repair or add a replica, or run `ferryman rollout abort`", n.Name(), why)
 		return
 	}
 	p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: "rollout"})

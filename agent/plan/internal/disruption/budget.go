@@ -88,8 +88,7 @@ func (b *Budget) Take(node ferryman.NodeID, slot string) {
 
 // Count records the effect of an open or admitted step. A fence needs no admission, but counts.
 func (b *Budget) Count(st ferryman.Step) {
-	svc, _ := b.c.View.Nodes[st.Node].Status.Service(st.Service)
-	if slot, stops := Stops(st); stops || st.Op == ferryman.OpFence && svc.Traits.FenceStops {
+	if slot, stops := Stops(st); stops || st.Op == ferryman.OpFence && b.c.FenceStops {
 		b.Take(st.Node, slot)
 		b.stopping = true
 	}
@@ -144,6 +143,12 @@ func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, 
 	for i := range nodes {
 		o := &nodes[i]
 		o.Carried, o.View.Status.Services = false, slices.Clone(o.View.Status.Services)
+		if !o.View.Known { // an earlier leader may have stopped its services
+			for _, svc := range o.Member.Services {
+				o.View.Status.Services = append(o.View.Status.Services,
+					ferryman.ServiceStatus{Service: svc, Traits: ferryman.Traits{FenceStops: c.FenceStops}})
+			}
+		}
 		for j := range o.View.Status.Services {
 			svc := &o.View.Status.Services[j]
 			if o.ID() != n.ID() && (b.isGoing(o.ID(), svc.Slot) || c.IsLeftStopped(*o, *svc)) {

@@ -31,6 +31,8 @@ type Cluster struct {
 	// SinglePrimary is true if the engine has exactly one writable instance. Otherwise there is no
 	// primary, and the rules for switchover, failover and leases do not apply.
 	SinglePrimary bool
+	// FenceStops is true if the engine fences by shutting down.
+	FenceStops bool
 	// Tiers lists the engine's kinds of service in the order in which they start and are updated.
 	Tiers []string
 	// Roles is empty unless the engine's services are placed in a topology. Placed then lists
@@ -67,6 +69,7 @@ func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
 				c.Tiers = svc.Traits.Tiers
 			}
 			c.SinglePrimary = c.SinglePrimary || svc.Traits.Primaries == 1
+			c.FenceStops = c.FenceStops || svc.Traits.FenceStops
 		}
 		n = c.withoutSpares(n)
 		n.Down = c.whyUnavailable(n)

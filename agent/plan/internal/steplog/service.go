@@ -60,7 +60,7 @@ func (l Log) CrashRestarts(node ferryman.NodeID, svc ferryman.ServiceStatus) (re
 func (l Log) StoppedOnPurpose(node ferryman.NodeID, svc ferryman.ServiceStatus) bool {
 	last := l.newest(func(st *ferryman.Step) bool {
 		stopsOrStarts := st.Op == ferryman.OpStart || st.Op == ferryman.OpStop ||
-			st.Op == ferryman.OpFence && svc.Traits.FenceStops
+			st.Op == ferryman.OpFence && svc.Traits.FenceStops && !st.Args.Kill
 		return st.Node == node && !st.Open() &&
 			(stopsOrStarts && st.Service == svc.Slot || stopsForUpkeep(st, svc.Slot))
 	})
@@ -72,7 +72,7 @@ func (l Log) StoppedOnPurpose(node ferryman.NodeID, svc ferryman.ServiceStatus) 
 	case last.Op == ferryman.OpStop:
 		return last.Rule == ferryman.RuleRepair && last.Outcome.Done()
 	}
-	return !last.Args.Kill
+	return true
 }
 
 // DataJustReplaced reports whether the newest step on a service is a successful rewind, clone or
