@@ -69,7 +69,8 @@ func awaitStrayFence(c *facts.Cluster) *ferryman.Wait {
 		"hand, to be fenced; if that keeps failing, stop the database on %[2]s", c.PrimaryName(), stray.Name())
 }
 
-// fenceStrayPrimaries fences every writable instance that is not the recorded primary.
+// fenceStrayPrimaries fences every writable instance that is not the recorded primary, and kills
+// one that its engine cannot fence.
 func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 	for _, n := range c.Nodes {
 		if n.Primary || !n.View.Reachable || c.WasFencedBySwitchover(n.ID()) {
@@ -82,9 +83,11 @@ func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 			p.wait("stray-primary", n.ID(),
 				"%s is accepting writes although %s is the primary (epoch %d); fencing %[1]s",
 				n.Name(), c.PrimaryName(), c.State.Primary.Epoch)
+			fences := c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpFence, c.Steps.StartID(n.ID(), svc.Slot))
+			recent := fences[max(0, len(fences)-facts.MaxAttempts):]
 			p.attempt(c, ferryman.Step{
 				Op: ferryman.OpFence, Node: n.ID(), Service: svc.Slot,
-				Args: ferryman.Args{Epoch: svc.Instance.Epoch},
+				Args: ferryman.Args{Epoch: svc.Instance.Epoch, Kill: len(recent) == facts.MaxAttempts && !recent.AnyDone()},
 			}, 0)
 		}
 	}

@@ -84,6 +84,9 @@ func TestPrimaryWaitsForManuallyPromotedReplica(t *testing.T) {
 	try(t, []row{
 		{"it accepts writes", swapped(true), "fence n2 epoch 3", "stray-primary"},
 		{"its fence is running", swapped(false).open(ferryman.OpFence, "n2", nil), "", "stray-primary"},
+		{"its fence keeps failing", swapped(true).failed(ferryman.OpFence, "n2", ago(time.Minute)).
+			failed(ferryman.OpFence, "n2", ago(time.Minute)).failed(ferryman.OpFence, "n2", ago(time.Minute)),
+			"fence n2 epoch 3 kill", "stray-primary"},
 		{"it is fenced", swapped(false), "promote n1 epoch 3", ""},
 		{"after an aborted switchover", swapped(true).switching(func(sw *switchover) { sw.Back = "failed" }).
 			did(ferryman.OpFence, "n1", nil), "fence n2 epoch 3", "stray-primary"},
