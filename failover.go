@@ -101,7 +101,15 @@ func (s State) Order(history string) int {
 	if history == "" {
 		return 0
 	}
-	return 1 + slices.Index(append(slices.Clone(s.Histories), s.Primary.Before, s.Primary.History), history)
+	switch i := slices.Index(s.Histories, history); {
+	case i >= 0:
+		return 1 + i
+	case history == s.Primary.Before:
+		return 1 + len(s.Histories)
+	case history == s.Primary.History:
+		return 2 + len(s.Histories)
+	}
+	return 0
 }
 
 // Preceding returns the history recorded before the given one, or "" if none is known.
@@ -194,8 +202,9 @@ func (s State) barred(id NodeID) bool {
 func (s State) promoting() bool {
 	unknown := false
 	for _, st := range s.Ledger {
-		if st.Op == OpPromote && st.Node == s.Primary.Node && st.Args.Epoch == s.Primary.Epoch {
-			unknown = !st.Outcome.Done()
+		// A failover may have given the same node a newer epoch since.
+		if st.Op == OpPromote && (st.Args.Epoch == s.Primary.Epoch || s.Format >= FormatOperations) {
+			unknown = !st.Outcome.Done() && st.Node == s.Primary.Node
 		}
 	}
 	return unknown
@@ -256,7 +265,18 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 			return name(h) + " is ahead of " + name(best)
 		}
 	}
+	answers, alike := 0, 0
+	for _, h := range survey {
+		if slices.Contains(holders, h.Node) {
+			answers++
+			if h.History == "" || h.History == best.History && h.Position <= best.Position {
+				alike++
+			}
+		}
+	}
 	switch {
+	case best.Node == s.Failover.From && alike == len(holders) && s.Format >= FormatOperations:
+		return "" // whatever the old primary has lost, no other copy has it
 	case best.Rank == 0:
 		return fmt.Sprintf("%s has data from %s, but the primary was writing on %s",
 			name(best), HistoryText(best.History), HistoryText(s.Primary.History))
@@ -274,12 +294,6 @@ func (s State) mayLackWrites(survey []Held, i int) string {
 	}
 	if best.Node == s.Failover.From && passedOver == 0 {
 		return "" // the old primary has all its own writes
-	}
-	answers := 0
-	for _, h := range survey {
-		if slices.Contains(holders, h.Node) {
-			answers++
-		}
 	}
 	if need := s.Required(); answers < need {
 		return fmt.Sprintf("only %d of %d synchronous replicas have reported their position; "+

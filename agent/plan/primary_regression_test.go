@@ -1,6 +1,7 @@
 package plan_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -52,6 +53,63 @@ func TestRegressedPrimaryWaitsForSynchronousReplicas(t *testing.T) {
 		{"consent also covers a better replica", chosen, "begin-switchover n2", ""},
 		{"manual mode records the synchronous replicas",
 			calm(3).instance("n1", func(in *instance) { in.SyncReplicas = 1 }), "sync-replicas n1 epoch 3 1", ""},
+	})
+}
+
+func TestRequiredDurabilityBeforeItsCountIsCommitted(t *testing.T) {
+	t.Parallel()
+	required := func(x *sit) *sit {
+		x.s.Primary.SyncReplicas = 0
+		return x.document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityRequired }).
+			service("n2", func(s *ferryman.ServiceStatus) { s.Traits.Ops = append(slices.Clip(s.Traits.Ops), ferryman.OpSync) })
+	}
+	try(t, []row{
+		{"one replica answers", required(safe(3)).silent("n3", 20*time.Second).says("n2", "h", 70), "", "failover-candidate"},
+		{"both answer", required(safe(3)).says("n2", "h", 70).says("n3", "h", 69), "primary n2 epoch 4", ""},
+		{"both are behind the primary", required(safe(3)).says("n2", "h", 69).says("n3", "h", 69), "", "failover-candidate"},
+		{"the primary restarts with less", required(restartedAt(calm(3), 60)), "", "primary-behind"},
+		{"the primary restarts intact", required(restartedAt(calm(3), 70)), "promote n1 epoch 3", ""},
+	})
+}
+
+// A Redis server that loads its AOF counts from zero after its promotion, and changes its
+// replication ID again when the first replica connects.
+func TestOffsetsFromBeforeARenumberingAreNotAhead(t *testing.T) {
+	t.Parallel()
+	restarted := func(promotedAt uint64) *sit {
+		x := calm(3).did(ferryman.OpPromote, "n1", func(st *step) {
+			st.Args = ferryman.Args{Epoch: 3, History: "h", Position: 70}
+			st.Outcome.Result = ferryman.Result{History: "second", Position: promotedAt}
+		})
+		x.s.Primary.Before, x.s.Primary.History = "h", "second"
+		return x.did(ferryman.OpStart, "n1", nil).instance("n1", func(in *instance) {
+			in.Role, in.Writable, in.History, in.Position = ferryman.RoleReplica, false, "unrecorded", 9
+		}).instance("n3", func(in *instance) { in.Streaming = false }).instance("n2", func(in *instance) { in.Streaming = false })
+	}
+	try(t, []row{
+		{"offsets began again", restarted(0), "promote n1 epoch 3", ""},
+		{"offsets continued", restarted(70), "begin-switchover n2", ""},
+	})
+}
+
+func TestOldPrimaryOnAnUnrecordedHistory(t *testing.T) {
+	t.Parallel()
+	failing := func(format uint32) *sit {
+		x := watched(3).primaryReadOnly()
+		x.s.Format = format
+		return fencedNow(x.failing(nil))
+	}
+	allAt := func(x *sit) *sit { return x.says("n1", "first", 9).says("n2", "first", 9).says("n3", "first", 9) }
+	chosenAgain := failing(ferryman.FormatOperations).ended(ferryman.OpPromote, "n1",
+		ferryman.Outcome{Status: ferryman.StatusCancelled}, func(st *step) { st.Args.Epoch = 2 })
+	chosenAgain.s.Primary.History, chosenAgain.s.Primary.Before = "", "h"
+	try(t, []row{
+		{"no copy has more", allAt(failing(ferryman.FormatOperations)), "primary n1 lost epoch 4", ""},
+		{"older agents refuse that", allAt(failing(ferryman.FormatControls)), "", "failover-candidate"},
+		{"a replica is missing", failing(ferryman.FormatOperations).silent("n3", 20*time.Second).
+			says("n1", "first", 9).says("n2", "first", 9), "", "failover-candidate"},
+		{"it began the history in an earlier epoch", chosenAgain.says("n1", "next", 71).says("n2", "h", 70).says("n3", "h", 70),
+			"primary n1 lost epoch 4", ""},
 	})
 }
 

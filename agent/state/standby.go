@@ -139,6 +139,9 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 	}
 	a.cancelSteps("the standby cluster was promoted", func(st ferryman.Step) bool { return st.Args.Standby })
 	a.s.Standby = nil
+	if a.s.Format >= ferryman.FormatOperations { // a replica that is still on it is merely behind
+		a.nextHistory(reached.History)
+	}
 	if b := a.s.Backups; b != nil {
 		b.TakeOver, b.Since, b.Create = true, a.at, ferryman.BackupAttempts{}
 	}

@@ -25,6 +25,8 @@ type Policy struct {
 	// Required is the number of synchronous replicas that must be among the nodes for one of them
 	// to have every acknowledged write. It is zero with asynchronous replication.
 	Required int
+	// Unconfirmed means that commits were only meant to be synchronous, so MaxLag applies as well.
+	Unconfirmed bool
 	// MaxLag is how far the winner may then be behind Head, and behind excluded nodes.
 	MaxLag ferryman.Bytes
 	Head   uint64
@@ -140,7 +142,7 @@ func (e Evidence) checkLag(c Node, p Policy) Verdict {
 			head, holder = n.Offset, n
 		}
 	}
-	if p.Consent || p.Required > 0 || head <= c.Offset+uint64(p.MaxLag) {
+	if p.Consent || p.Required > 0 && !p.Unconfirmed || head <= c.Offset+uint64(p.MaxLag) {
 		return Verdict{Outcome: Promote, Node: c.ID}
 	}
 	return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: holder.ID, Lag: head - c.Offset,

@@ -10,21 +10,23 @@ type Position struct {
 	Offset  uint64
 	// Order rises with each history that the cluster has recorded, and is zero for any other.
 	Order int
+	// Renumbered means that a later promotion began to count offsets from zero again.
+	Renumbered bool
 }
 
 // Ahead reports whether a has more than b of what the cluster's primaries wrote.
 //
 // Offsets compare within one history, and of two histories the newer one is ahead. A history that
 // the cluster has not recorded is never ahead, because anyone could have started it. If b is on
-// such a history, it may have started it a moment ago, so the offsets decide.
+// such a history, it may have started it a moment ago, so the offsets decide if they compare.
 func (a Position) Ahead(b Position) bool {
 	switch {
 	case !a.HasData || !b.HasData:
 		return a.HasData
-	case a.History == b.History || a.Order > 0 && b.Order == 0:
+	case a.History == b.History || a.Order > 0 && b.Order == 0 && !a.Renumbered:
 		return a.Offset > b.Offset
 	}
-	return a.Order > b.Order
+	return a.Order > b.Order && b.Order > 0
 }
 
 // Node is a node whose current position is known.

@@ -50,7 +50,7 @@ func (e Election) Verdict() election.Verdict {
 	}
 	v := election.Decide(evidence, policy)
 	const unsynchronized = "the primary's latest commits may not have been synchronous although durability is required"
-	switch unprotected := policy.Required == 0 && !policy.Consent && c.requiresDurability(); {
+	switch unprotected := policy.Unconfirmed && !policy.Consent; {
 	case v.Node == "":
 		v.Reason = "no replica is responding"
 	case v.Lag > 0 && unprotected:

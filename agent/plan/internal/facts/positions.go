@@ -30,7 +30,8 @@ func writtenAt(w ferryman.Written) ferryman.Instance {
 
 func (c *Cluster) position(in ferryman.Instance) election.Position {
 	history := c.Steps.EffectiveHistory(in.History, in.Position)
-	return election.Position{HasData: in.Initialised, History: history, Offset: in.Position, Order: c.State.Order(history)}
+	return election.Position{HasData: in.Initialised, History: history, Offset: in.Position,
+		Order: c.State.Order(history), Renumbered: c.Steps.RenumberedSince(history)}
 }
 
 // IsAhead reports whether a has more than b of what this cluster's primaries wrote.
@@ -157,10 +158,15 @@ func rank(b bool) int {
 // electionPolicy returns what a promotion may lose without an operator's consent. With required
 // durability that is nothing, even while commits are not known to be synchronous.
 func (c *Cluster) electionPolicy() election.Policy {
-	p := election.Policy{Required: min(c.State.Required(), len(c.State.Holders()))}
-	if c.State.Accepted != nil && !c.requiresDurability() {
-		p.MaxLag = c.State.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
+	var p election.Policy
+	s := c.State
+	switch required := c.requiresDurability(); {
+	case required && s.Primary.SyncReplicas == 0: // the primary was promoted with the desired count
+		s.Primary.SyncReplicas, s.Asynchronous, p.Unconfirmed = s.Accepted.Document.Database.Guarantees(), nil, true
+	case !required && s.Accepted != nil:
+		p.MaxLag = s.Accepted.Document.WithDefaults().Database.Failover.MaxLagBytes
 	}
+	p.Required = min(s.Required(), len(s.Holders()))
 	return p
 }
 

@@ -29,6 +29,16 @@ func (l Log) EffectiveHistory(history string, position uint64) string {
 	return history
 }
 
+// RenumberedSince reports whether a history newer than the given one began below the position that
+// its primary had reached. Redis counts from zero after it has loaded its AOF.
+func (l Log) RenumberedSince(history string) bool {
+	s := l.state
+	return history != s.Primary.History && l.newest(func(st *ferryman.Step) bool {
+		return st.Op == ferryman.OpPromote && st.Outcome.Done() && st.Outcome.Result.Position < st.Args.Position &&
+			s.Order(st.Outcome.Result.History) > s.Order(history)
+	}) != nil
+}
+
 // ProvenPosition returns the highest position that node is known to have reached in the history of
 // in. The result of a step since the last start can be newer than the last status report.
 func (l Log) ProvenPosition(node ferryman.NodeID, in ferryman.Instance) uint64 {
