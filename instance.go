@@ -71,6 +71,8 @@ type Instance struct {
 	Unproven Bytes `json:"unproven,omitempty"`
 	// Before is the last position in the previous history, or nil if the agent has seen no other.
 	Before *Place `json:"before,omitempty"`
+	// Earlier are the last few values that Before had, newest first.
+	Earlier []Place `json:"earlier,omitempty"`
 	// Fork is the position at which History branched off its parent, or 0 if it is unknown. Agents
 	// look it up only when a pause ends.
 	Fork uint64 `json:"fork,omitempty"`

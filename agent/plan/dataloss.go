@@ -49,7 +49,7 @@ func isBefore(c *facts.Cluster, kept, written ferryman.Place) bool {
 //
 // A partitioned replica may resynchronize by itself before the leader sees it again, so its
 // previous position counts too. The report does not wait for a healthy primary, because the
-// replica's agent forgets that position at the next change of history.
+// replica's agent remembers only a few such positions.
 func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 	primary := c.PrimaryService().Instance
 	primaryServes := c.PrimaryReachable() && primary.Running && primary.Writable
@@ -60,7 +60,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 		}
 		places := []ferryman.Place{in.Place()}
 		if in.Before != nil {
-			places = append(places, *in.Before)
+			places = append(append(places, *in.Before), in.Earlier...)
 		}
 		for _, held := range places {
 			if held.History == primary.History {

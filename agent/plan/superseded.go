@@ -28,7 +28,7 @@ func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
 			if svc := &n.Status.Services[i]; svc.Slot == s.Primary.Slot {
 				in := &svc.Instance
 				in.Initialised, in.Streaming, in.Healthy, in.Diverged = false, false, false, false
-				in.History, in.Position, in.Before = "", 0, nil
+				in.History, in.Position, in.Before, in.Earlier = "", 0, nil, nil
 				in.Reason = "the node will be re-cloned, because `ferryman resume --authoritative` " +
 					"chose another node's data"
 				if s.Restore != nil {

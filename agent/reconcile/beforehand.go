@@ -28,8 +28,11 @@ func dependentPosition(s ferryman.State, st ferryman.Step, heard []ferryman.Outc
 // the wait is too long.
 func deferDependentOutcomes(s ferryman.State, heard []ferryman.Outcome, answers func(ferryman.NodeID) bool) []ferryman.Outcome {
 	for _, st := range s.Ledger {
+		if !st.Open() {
+			continue
+		}
 		before, ok := s.Step(st.After)
-		if !st.Open() || !ok || !before.Open() {
+		if !ok || !before.Open() {
 			continue
 		}
 		first, known := findOutcome(heard, before.ID)

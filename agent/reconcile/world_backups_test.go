@@ -231,7 +231,7 @@ func (w *world) activate(n *simNode, st ferryman.Step) (fail string) {
 	if d.fenced < st.Args.Epoch {
 		d.fenced = 0
 	}
-	d.place, d.before = ferryman.Place{}, nil
+	d.place, d.before, d.earlier = ferryman.Place{}, nil, nil
 	n.save()
 	w.copies[n] = restoredCopy{c.restore, c.data, true}
 	if r := w.state.Restore; r.In(ferryman.RestoreActivating) && r.ID == c.restore && r.Node == n.id {
@@ -350,6 +350,16 @@ func (w *world) rescueRestore() {
 		w.ask(ferryman.Request{
 			Kind: ferryman.RequestRestore, By: "an operator", Restore: ferryman.RestoreTarget{Backup: w.stored[sound].ID},
 		})
+	}
+}
+
+// moveAbandonedBootstrapAway removes the database that a bootstrap left on n when a pause ended it.
+// Ferryman has to ask, because the operator may have written to it during the pause.
+func (w *world) moveAbandonedBootstrapAway(n *simNode) {
+	if r := w.state.Restore; r != nil && r.Bootstrap && strings.Contains(r.Reason, "paused") && len(n.running) == 0 {
+		n.stopDB()
+		n.db.initialised, n.db.log, n.db.history, n.db.past = false, nil, "", nil
+		n.save()
 	}
 }
 

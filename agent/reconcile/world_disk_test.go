@@ -31,7 +31,8 @@ type storage struct {
 	full         bool            // and stays so for as long as this is the primary
 	place        ferryman.Place  // what it held when the agent looked last
 	before       *ferryman.Place // the last of that in the history before
-	visibleSince time.Time       // since when the leader can read its position, or zero
+	earlier      []ferryman.Place
+	visibleSince time.Time // since when the leader can read its position, or zero
 }
 
 type savedData struct {
@@ -114,6 +115,9 @@ func (w *world) recordPosition(n *simNode) {
 		return
 	}
 	if last := d.place; last.History != "" && last.History != d.history {
+		if d.before != nil {
+			d.earlier = append([]ferryman.Place{*d.before}, d.earlier[:min(len(d.earlier), 3)]...)
+		}
 		d.before = &last
 	}
 	d.place = ferryman.Place{History: d.history, Position: uint64(len(d.log))}
@@ -134,10 +138,6 @@ func (w *world) runDisks() {
 			d.visibleSince = time.Time{}
 		} else if d.visibleSince.IsZero() {
 			d.visibleSince = w.now
-		}
-		for _, g := range w.gone {
-			_, member := w.state.Members[n.id]
-			g.heard = g.heard || g.node == n && g.boot == n.bootID && member && !d.visibleSince.IsZero() && w.now.Sub(d.visibleSince) >= 4*time.Second
 		}
 		if d.full && n.id != w.state.Primary.Node {
 			d.full, d.refuses = false, false
@@ -289,6 +289,15 @@ func (w *world) noteResync(n, src *simNode) {
 			w.gone = append(w.gone, &discardedWrite{node: n, first: id, boot: n.bootID})
 			return
 		}
+	}
+}
+
+// noteReport records that the leader has received a status of n, in which it could see the writes
+// that n has discarded.
+func (w *world) noteReport(n *simNode) {
+	steady := !n.db.visibleSince.IsZero() && w.now.Sub(n.db.visibleSince) >= 4*time.Second
+	for _, g := range w.gone {
+		g.heard = g.heard || g.node == n && g.boot == n.bootID && steady
 	}
 }
 

@@ -104,7 +104,7 @@ func (n *simNode) crashAgent() {
 func (n *simNode) startAgent() {
 	n.alive, n.agent, n.exiting, n.wakes = true, true, false, time.Time{}
 	n.bootID++
-	n.db.place, n.db.before = ferryman.Place{}, nil
+	n.db.place, n.db.before, n.db.earlier = ferryman.Place{}, nil, nil
 	n.restarts = n.pending
 }
 
@@ -114,7 +114,7 @@ func (n *simNode) status() ferryman.NodeStatus {
 	n.showAgent(n.restarts, &st)
 	in := ferryman.Instance{Running: d.running, Initialised: d.initialised, Role: d.role, Writable: d.writable, Fenced: d.fenced > 0,
 		Epoch:   max(d.epoch, d.fenced), // as in dbhooks.Marker, a fence raises the epoch
-		History: d.history, Position: uint64(len(d.log)), Before: d.before, Following: d.following, Streaming: d.streaming, Diverged: d.diverged, Healthy: d.running && !d.diverged}
+		History: d.history, Position: uint64(len(d.log)), Before: d.before, Earlier: d.earlier, Following: d.following, Streaming: d.streaming, Diverged: d.diverged, Healthy: d.running && !d.diverged}
 	if d.running {
 		in.Version = d.launched.Version
 	}
@@ -379,7 +379,8 @@ func (w *world) stream(n *simNode) {
 		return
 	}
 	if !prefix(d.log, src.db.log) {
-		if d.diverged = !w.resyncs; d.diverged || src.db.role != ferryman.RolePrimary {
+		// Only PostgreSQL has standby clusters, and it never replaces its data by itself.
+		if d.diverged = !w.resyncs || d.standby; d.diverged || src.db.role != ferryman.RolePrimary {
 			return // only a primary serves a full resync
 		}
 		w.noteResync(n, src)

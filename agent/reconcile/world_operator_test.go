@@ -64,9 +64,11 @@ func (w *world) answerWaits() {
 			}
 		case x.Code == "flapping" && strings.Contains(x.Reason, "`ferryman failover`"):
 			w.request(ferryman.Request{Kind: ferryman.RequestFailover})
-		case x.Code == "first-commit" && w.doc.Nodes == 1 && w.sync > 0: // commits need a replica
-			w.doc.Nodes = 3
+		case (x.Code == "first-commit" || x.Code == "writes-wait" && w.state.Restore.Open()) && w.doc.Nodes == 1 && w.sync > 0:
+			w.doc.Nodes = 3 // commits need a replica
 			w.publish()
+		case x.Code == "foreign-data":
+			w.moveAbandonedBootstrapAway(w.byID(x.Node))
 		}
 	}
 }
@@ -129,7 +131,9 @@ func (w *world) answerFailoverWait() {
 // that has every write.
 func (w *world) mayNeedConsent() bool {
 	p, givenUp := w.primary(), missing(w.once, w.acked)
-	return len(w.damaged) > 0 || w.bad[p.db.selected.Version] != "" || w.state.IsSuperseded(p.id) ||
+	// Apply cannot accept more in an older format than the agents that defined it.
+	refusedByOldAgents := w.state.Format < ferryman.FormatOperations && p.db.history != w.state.Primary.History
+	return len(w.damaged) > 0 || refusedByOldAgents || w.bad[p.db.selected.Version] != "" || w.state.IsSuperseded(p.id) ||
 		slices.ContainsFunc(w.nodes, func(n *simNode) bool {
 			unrecorded := n != p && n.db.began != "" && w.state.Order(n.db.history) == 0
 			return n.destroyed || unrecorded || countHeld(givenUp, n.db.log) > 0

@@ -285,6 +285,8 @@ func (w *world) observe() {
 			n.polls, v.CaughtUp = 0, false
 		}
 		n.polls++
+		w.recordPosition(n)
+		w.noteReport(n)
 		status := w.status(n)
 		v.Moved, v.StoppedAt = reconcile.See(&w.view, w.state.Primary, id, v, status, w.now)
 		v.Status, v.Known, v.Contact, v.Reachable = status, true, w.now, true

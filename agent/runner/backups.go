@@ -338,6 +338,7 @@ func (w *watcher) forgetData() {
 	defer w.mu.Unlock()
 	w.place = ferryman.Place{}
 	w.instance.Initialised, w.instance.History, w.instance.Position, w.instance.Before = true, "", 0, nil
+	w.instance.Earlier = nil
 }
 
 // backupTraits returns nil if the service cannot be backed up.

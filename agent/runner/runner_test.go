@@ -827,6 +827,26 @@ func TestWhatADatabaseHeldBeforeIsRemembered(t *testing.T) {
 	})
 }
 
+func TestPositionsInSeveralEarlierHistoriesAreRemembered(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		a := newHost(t).run(t)
+		id := a.follower(t, 1)
+		var had []ferryman.Place
+		for epoch := range uint64(2) {
+			time.Sleep(5 * time.Second)
+			had = slices.Insert(had, 0, a.service(t).Instance.Place())
+			a.must(t, step(id+3*epoch, ferryman.OpStop, ferryman.Args{}))
+			a.must(t, step(id+3*epoch+1, ferryman.OpStart, ferryman.Args{}))
+			a.must(t, step(id+3*epoch+2, ferryman.OpPromote, ferryman.Args{Epoch: 2 + epoch}))
+		}
+		time.Sleep(5 * time.Second)
+		if now := a.service(t).Instance; now.Before == nil || *now.Before != had[0] || !slices.Equal(now.Earlier, had[1:]) {
+			t.Errorf("before = %+v, earlier = %+v, want %+v", now.Before, now.Earlier, had)
+		}
+	})
+}
+
 func TestVerifyWaitsForHealth(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -222,7 +222,7 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 	if isEngineFailure(err) && problem == "" && !unit.Active && other == "" {
 		instance.Writable, instance.Role = false, ""
 	}
-	instance.Before = w.previousPosition(instance)
+	instance.Before, instance.Earlier = w.previousPositions(instance)
 	if now, old := instance.Work, w.instance.Work; now != nil && (old == nil || *now != *old) {
 		w.moved = time.Now()
 	}
@@ -287,18 +287,25 @@ func (w *watcher) interpret(i ferryman.Instance, err error) ferryman.Instance {
 	return i
 }
 
-// previousPosition returns the instance's last position in its previous history. For a replica that
-// resynchronized by itself, nothing else records what it had. w.mu is held.
-func (w *watcher) previousPosition(i ferryman.Instance) *ferryman.Place {
-	last := w.place
+// keepEarlier bounds Instance.Earlier. A partitioned replica can resynchronize several times before
+// the leader sees it again.
+const keepEarlier = 4
+
+// previousPositions returns the instance's last positions in its previous histories. For a replica
+// that resynchronized by itself, nothing else records what it had. w.mu is held.
+func (w *watcher) previousPositions(i ferryman.Instance) (before *ferryman.Place, earlier []ferryman.Place) {
+	last, before, earlier := w.place, w.instance.Before, w.instance.Earlier
 	if i.History == "" {
-		return w.instance.Before
+		return before, earlier
 	}
-	w.place = ferryman.Place{History: i.History, Position: i.Position}
+	w.place = i.Place()
 	if last.History == "" || last.History == i.History {
-		return w.instance.Before
+		return before, earlier
 	}
-	return &last
+	if before != nil {
+		earlier = append([]ferryman.Place{*before}, earlier[:min(len(earlier), keepEarlier-1)]...)
+	}
+	return &last, earlier
 }
 
 // observeUnit queries the service manager and records the target of a start that is not yet in the

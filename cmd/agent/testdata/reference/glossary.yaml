@@ -186,6 +186,7 @@ status:
   blockers: Reasons why the instance must not be stopped now.
   detail: Optional monitoring data; see `Detail` in [detail.go](../../detail.go).
   differs: Behaviour that would change if the primary role moved to or from this instance.
+  earlier: The last few values of `before`, newest first. Set by the agent.
   diverged: The instance has changes that are not in the primary's history.
   drained: The instance is drained.
   epoch: Latest epoch passed to `promote` or `follow`.
