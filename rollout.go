@@ -136,6 +136,8 @@ type PartProgress struct {
 	Carried []Carried `json:"carried,omitempty"`
 	// Continue records `ferryman rollout continue`, which skips the bake time or finalizes.
 	Continue bool `json:"continue,omitempty"`
+	// Requested is when an operator asked for the rollback. It requires FormatOperations.
+	Requested time.Time `json:"requested,omitzero"`
 }
 
 // Goal returns the goal to which the part is now updating nodes.
@@ -215,8 +217,8 @@ type Transition struct {
 	Goal   Goal           `json:"goal,omitzero"`
 	BootID string         `json:"bootID,omitempty"`
 	Voter  bool           `json:"voter,omitempty"`
-	// Lost reports that Node is permanently unreachable, that its update was abandoned, or that
-	// writes are or may be lost.
+	// Lost reports that Node is permanently unreachable, that its update was abandoned or ended at
+	// the interim Goal, or that writes are or may be lost.
 	Lost   bool   `json:"lost,omitempty"`
 	By     string `json:"by,omitempty"`
 	Reason string `json:"reason,omitempty"`

@@ -66,16 +66,16 @@ func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.Nod
 		}
 		switch {
 		case n.ID() == id:
-			self = why != "" && (part == ferryman.PartAgents || !n.holdsLiveCopy())
+			self = why != "" && (part == ferryman.PartAgents || !n.HasLiveCopy(true))
 		case why != "":
 			down++
-			first = cmp.Or(first, n.Name()+": "+why)
+			first = cmp.Or(first, "("+n.Name()+": "+why+")"+n.Remedy())
 		}
 	}
 	if self && len(passages) < max || down+1 <= max {
 		return Gate{}
 	}
-	return closedGate("budget", "maxUnavailable is %d, and %d node(s) are already unavailable (%s)", max, down, first)
+	return closedGate("budget", "maxUnavailable is %d, and %d node(s) are already unavailable %s", max, down, first)
 }
 
 // Settled returns whether enough nodes other than n have been healthy for minHealthy, and if not,
@@ -87,8 +87,8 @@ func Settled(policy ferryman.Policy, nodes []Node, n Node, now time.Time) (ferry
 			continue
 		}
 		if unready++; unready >= policy.MaxUnavailable {
-			return o.ID(), closedGate("min-healthy", "%s will be updated after %s has been healthy for %s%s",
-				n.Name(), o.Name(), policy.MinHealthy, detailSuffix(o.Down))
+			return o.ID(), closedGate("min-healthy", "%s will be updated after %s has been healthy for %s%s%s",
+				n.Name(), o.Name(), policy.MinHealthy, detailSuffix(o.Down), o.Remedy())
 		}
 	}
 	return "", Gate{}
@@ -100,14 +100,13 @@ func Apart(nodes []Node, n Node) Gate {
 	if g := InGroup(nodes, n); !g.Open() {
 		return g
 	}
-	if !n.holdsLiveCopy() && n.Down != "" {
+	if !n.HasLiveCopy(true) && n.Down != "" {
 		return Gate{}
 	}
 	for _, o := range nodes {
 		if o.ID() != n.ID() && twoZones(o.Member, n.Member) && (o.Carried || o.Down != "") {
 			return closedGate("zone", "Ferryman takes nodes down in only one zone at a time, and node %s in "+
-				"zone %s is unavailable%s",
-				o.Name(), o.Member.Zone, detailSuffix(o.Down))
+				"zone %s is unavailable%s%s", o.Name(), o.Member.Zone, detailSuffix(o.Down), o.Remedy())
 		}
 	}
 	return Gate{}
@@ -148,8 +147,8 @@ func inGroup(nodes []Node, n Node, s ferryman.ServiceStatus) Gate {
 			n.Name(), s.Instance.Group)
 	}
 	if down+1 > s.Traits.MaxDownPerGroup {
-		return closedGate("group", "node %s is down, and it may have the only other copy of the data on node %s (group %s)",
-			first, n.Name(), s.Instance.Group)
+		return closedGate("group", "node %s is down, and it may have the only other copy of the data on node %s (group %s); "+
+			"start or repair that service", first, n.Name(), s.Instance.Group)
 	}
 	return Gate{}
 }

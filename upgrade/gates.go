@@ -20,13 +20,23 @@ func closedGate(code, format string, args ...any) Gate {
 	return Gate{code, fmt.Sprintf(format, args...)}
 }
 
+// Paused returns whether no pause holds a part. An operator's request for a rollback overrides the
+// pauses that preceded it, which then still hold the next rollout.
+func Paused(s ferryman.State, pp ferryman.PartProgress) Gate {
+	holds := func(since time.Time) bool { return pp.Status != ferryman.PartReverting || !pp.Requested.After(since) }
+	switch {
+	case s.Paused != nil && holds(s.Paused.At):
+		return closedGate("paused", "the rollout is paused by %s; run `ferryman rollout resume` to continue", s.Paused.By)
+	case s.Accepted != nil && s.Accepted.Document.Paused && holds(s.Accepted.At):
+		return closedGate("paused", "the rollout is paused by the desired state; publish one without `paused: true`")
+	}
+	return Gate{}
+}
+
 // Gates returns whether a node update may begin now. Only a pause delays a rollback.
 func Gates(s ferryman.State, part ferryman.Part, pp ferryman.PartProgress, nodes []Node, now time.Time) Gate {
-	if hold, held := s.RolloutHold(); held {
-		return closedGate("paused", "the rollout is %s; run `ferryman rollout resume` to continue", hold)
-	}
-	if pp.Status == ferryman.PartReverting {
-		return Gate{}
+	if g := Paused(s, pp); !g.Open() || pp.Status == ferryman.PartReverting {
+		return g
 	}
 	policy := s.Policy()
 	if g := windowGate(policy.Windows, now); !g.Open() {

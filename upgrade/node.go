@@ -51,12 +51,30 @@ func (n Node) ID() ferryman.NodeID { return n.Member.ID }
 // Name returns the member's name.
 func (n Node) Name() string { return n.Member.Name }
 
-// holdsLiveCopy reports whether a database of n is replicating, writable, just fenced or
-// unobservable. Stopping it then costs a copy of the data, even if it is unhealthy.
-func (n Node) holdsLiveCopy() bool {
+// Remedy returns how an operator can make n available, as the end of a message. It returns "" if n
+// is available or if Ferryman is restarting it.
+func (n Node) Remedy() string {
+	remedy := "; repair " + n.Name()
+	switch {
+	case n.Down == "" || n.Carried && n.View.Reachable:
+		return ""
+	case n.Member.Want == ferryman.WantMaintenance:
+		return "; start the agent on " + n.Name() + " when its maintenance is finished"
+	case !n.View.Reachable:
+		remedy = "; bring " + n.Name() + " back"
+	}
+	if n.Primary || n.Member.Want == ferryman.WantLeaving {
+		return remedy
+	}
+	return remedy + ", or remove it with `ferryman leave " + n.Name() + "`"
+}
+
+// HasLiveCopy reports whether a database of n is replicating, writable or unobservable, or is fenced
+// and that counts. Stopping it then costs a copy of the data, even if it is unhealthy.
+func (n Node) HasLiveCopy(countFenced bool) bool {
 	return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
-		return s.Instance.Running && (s.Instance.Streaming || s.Instance.Writable || s.Instance.Fenced ||
-			s.Instance.Unobservable != "")
+		in := s.Instance
+		return in.Running && (in.Streaming || in.Writable || in.Unobservable != "" || in.Fenced && countFenced)
 	})
 }
 

@@ -20,7 +20,7 @@ func Order(part ferryman.Part, tiers []string, nodes []Node) {
 		case part == ferryman.PartAgents && n.Primary:
 			// A release that crashes later would cost it the lease.
 			return 2
-		case n.Down != "" && part == ferryman.PartDatabase && !n.holdsLiveCopy():
+		case n.Down != "" && part == ferryman.PartDatabase && !n.HasLiveCopy(true):
 			return -2
 		case n.Down != "":
 			return -1

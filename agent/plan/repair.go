@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -72,8 +73,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 		}
 		p.add(w)
 	}
-	input := c.ServiceFacts(n, goal, c.Steps.StartID(n.ID(), svc.Slot))
-	input.GivesWay = c.IsStoppedForSwitchover(n, svc)
+	input := serviceFacts(c, n, goal, c.Steps.StartID(n.ID(), svc.Slot))
 	if input.LastCopy && svc.Instance.Diverged && !svc.Up() {
 		gate := c.CheckClone(n.ID(), svc.Slot)
 		p.wait(gate.Code, n.ID(), "%s", gate.Reason)
@@ -161,7 +161,7 @@ func attemptRepair(
 	var since uint64 // failures before this step were caused by the old data, and cause no backoff
 	switch next.Op {
 	case ferryman.OpStart:
-		if w := whyNotStarted(c, n, svc); w != nil {
+		if w := cmp.Or(crashBackoff(c, n, svc), whyNotStarted(c, n, svc)); w != nil {
 			p.add(w)
 			return
 		}
@@ -176,15 +176,21 @@ func attemptRepair(
 	p.attempt(c, st, since)
 }
 
-// whyNotStarted returns why a service that is down must not be started now, or nil.
-func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
+// crashBackoff returns a wait if a service has crashed too often to be started now, or nil.
+func crashBackoff(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
 	restarts, delay := c.CrashLoop(n.ID(), svc)
+	if delay == 0 || c.Steps.DataJustReplaced(n.ID(), svc.Slot) {
+		return nil
+	}
+	return wait("flapping", n.ID(),
+		"service %s on %s is down after %d start attempts within %s; the next is in %s%s; "+
+			"fix the cause, or publish a desired state that works",
+		svc.Slot, n.Name(), restarts, facts.CrashWindow, delay.Round(time.Second), facts.Detail(c.WhyDown(n.ID(), svc)))
+}
+
+// whyNotStarted returns what a service that is down must wait for, or nil.
+func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
 	switch tier := missingTier(c, svc); {
-	case delay > 0 && !c.Steps.DataJustReplaced(n.ID(), svc.Slot):
-		return wait("flapping", n.ID(),
-			"service %s on %s is down after %d start attempts within %s; the next is in %s%s; "+
-				"fix the cause, or publish a desired state that works",
-			svc.Slot, n.Name(), restarts, facts.CrashWindow, delay.Round(time.Second), facts.Detail(c.WhyDown(n.ID(), svc)))
 	case tier != "":
 		return wait("tier", n.ID(), "service %s on %s will be started once a service of tier %s is running",
 			svc.Slot, n.Name(), tier)

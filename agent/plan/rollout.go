@@ -192,8 +192,7 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 		return ""
 	}
 	repaired := func(st ferryman.Step) bool { return st.ID >= r.FirstStep && st.Rule == ferryman.RuleRepair }
-	for _, updated := range r.Carried {
-		n, _ := c.Node(updated.Node)
+	for _, n := range r.Updated() {
 		if !n.View.Reachable || n.Carried {
 			continue
 		}
@@ -203,7 +202,7 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 			}
 			continue
 		}
-		for _, svc := range c.Unit(n, updated.Service).View.Status.Services {
+		for _, svc := range n.View.Status.Services {
 			crashed := facts.HasExited(svc) && !c.IsStoppedForSwitchover(n, svc) &&
 				!c.Steps.StoppedOnPurpose(n.ID(), svc)
 			if crashed && upgrade.Selects(svc, r.To.Target) && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {

@@ -94,7 +94,7 @@ func (q updateQueue) check(u nodeUpdate) (w *ferryman.Wait, othersWait bool) {
 	c, r, n := q.c, q.r, u.n
 	switch first := q.otherTier(n); {
 	case n.Member.Want != ferryman.WantActive || !n.View.Reachable:
-		return wait("unreachable", n.ID(), "%s cannot be updated now: %s", u.name(), n.Down), false
+		return wait("unreachable", n.ID(), "%s cannot be updated now: %s%s", u.name(), n.Down, n.Remedy()), false
 	case r.Part == ferryman.PartAgents:
 		w = q.checkAgent(u)
 		return w, w != nil

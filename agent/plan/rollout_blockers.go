@@ -48,7 +48,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *ferry
 	halts := c.Steps.FencesInEpoch(u.r.FirstStep) >= facts.MaxAttempts // instead of backing off
 	if _, why, ok := c.Successor(u.Goal.Target); next.Switchover && !ok && !halts && c.RoleChange() == "" {
 		return wait("switchover-candidate", n.ID(), "the primary %s must switch over before it is updated, "+
-			"and no replica is ready: %s", n.Name(), why)
+			"and no replica is ready: %s; repair a replica or add a node", n.Name(), why)
 	}
 	if gate := budget.Admit(n.ID(), n.Slot, disruption.Update); !gate.Open() {
 		return wait(gate.Code, n.ID(), "the update of %s is waiting: %s", u.name(), gate.Reason)

@@ -29,9 +29,8 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 		}
 		return pending
 	}
-	if hold, held := c.State.RolloutHold(); held {
-		w := wait("paused", "", "the rollout is %s; run `ferryman rollout resume` to continue", hold)
-		return []preparation{{wait: w}}
+	if gate := upgrade.Paused(c.State, r.PartProgress); !gate.Open() {
+		return []preparation{{wait: wait(gate.Code, "", "%s", gate.Reason)}}
 	}
 	for _, n := range r.Nodes() {
 		switch {
@@ -39,10 +38,8 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 			// Its update stages the release when it is back.
 		case c.Updates()[n.ID()].Part == r.Part:
 		case c.AwaitsFirstReport(n):
-			w := wait("unreachable", n.ID(), "the rollout is waiting for %s: %s", n.Name(), n.Down)
+			w := wait("unreachable", n.ID(), "the rollout is waiting for %s: %s%s", n.Name(), n.Down, n.Remedy())
 			pending = append(pending, preparation{wait: w})
-		case r.Part == ferryman.PartDatabase && c.HasRoles():
-			pending = append(pending, preparationsByRole(c, r, n)...)
 		default:
 			pending = append(pending, preparationsOn(c, r, n)...)
 		}
@@ -50,76 +47,80 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 	return pending
 }
 
-func preparationsOn(c *facts.Cluster, r facts.Rollout, n upgrade.Node) (pending []preparation) {
-	args := targetArgs(c, r.To.Target)
-	args.Keep = c.Policy.KeepVersions
-	if r.Part == ferryman.PartAgents {
-		args.Engine = ferryman.AgentEngine
-	}
-	if release := r.To.Release; release.Digest() != "" {
-		args.Release = &release
-		if stage := (ferryman.Step{Op: ferryman.OpStage, Node: n.ID(), Args: args}); needsStaging(c, r, n, stage) {
+// preparationsOn returns the next stage on n, whose services may need different releases, or else
+// its checks.
+func preparationsOn(c *facts.Cluster, r facts.Rollout, n upgrade.Node) []preparation {
+	for _, unit := range r.Units([]upgrade.Node{n}) {
+		svc, _ := n.View.Status.Service(unit.Slot)
+		stage := ferryman.Step{Op: ferryman.OpStage, Node: n.ID(), Args: targetArgs(c, r.To.Target.For(svc.Tier))}
+		if r.Part == ferryman.PartAgents {
+			stage.Args.Engine = ferryman.AgentEngine
+		}
+		if stage = withRelease(c, stage, r.To, svc.Tier); needsStaging(c, r, unit, stage) {
 			return []preparation{{step: stage}}
 		}
 	}
-	if r.Part == ferryman.PartAgents || n.At(r.Part, r.To.Target) {
-		return nil
-	}
 	for _, svc := range n.View.Status.Services {
-		if why := whyCannotRestart(c, svc, r.To.Release); why != "" {
+		goal := r.To.For(svc.Tier)
+		why := whyCannotRestart(c, svc, goal.Release)
+		if why != "" && r.Part == ferryman.PartDatabase && !upgrade.Runs(svc, goal.Target) {
 			// This is not the release's fault, so it never fails the rollout.
-			return []preparation{{wait: notReady(c, n.ID(), r.To.Target, why)}}
+			return []preparation{{wait: notReady(c, n.ID(), goal.Target, why)}}
 		}
 	}
 	return preflights(c, r, n, time.Time{})
 }
 
-// preflights returns the preflights that the running services of n have not passed since the given
-// time. Only an objection holds up a rollback, not a failure to answer. With roles a rollback asks
-// nothing, because the engine judges a change against the configuration that is being undone.
+// preflights returns the preflights that the services of n have not passed since the given time.
 func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Time) (pending []preparation) {
-	if r.Part == ferryman.PartAgents || !n.View.Reachable {
-		return nil
-	}
+	reverting := r.Status == ferryman.PartReverting
 	for _, svc := range n.View.Status.Services {
 		goal := r.Goal().For(svc.Tier)
-		st := ferryman.Step{Op: ferryman.OpPreflight, Node: n.ID(), Service: svc.Slot, Args: targetArgs(c, goal.Target)}
+		if r.Part == ferryman.PartAgents || !n.View.Reachable || !needsPreflight(c, r, n, svc) {
+			continue
+		}
+		if reverting && n.Primary && !maps.Equal(svc.Launched.Parameters, goal.Target.Parameters) {
+			goal = withVersion(goal, svc.Launched.Version) // it may get the parameters first
+		}
+		st := withRelease(c, ferryman.Step{
+			Op: ferryman.OpPreflight, Node: n.ID(), Service: svc.Slot, Args: targetArgs(c, goal.Target),
+		}, goal, svc.Tier)
+		if reverting {
+			st.Deadline = shortDeadline
+		}
 		last := c.Steps.AttemptsOf(st, r.FirstStep).Last()
-		needed, passed := !upgrade.Selects(svc, goal.Target), hasPassed(last)
-		if r.Status == ferryman.PartReverting {
-			st.Deadline, needed = shortDeadline, !c.HasRoles() && !upgrade.Runs(svc, goal.Target)
-			// Beside PrimaryFirst, blockers concern the lack of a canary, which a rollback never
-			// has.
-			passed = passed || steplog.Failed(last) || last != nil && !last.Open() && last.Outcome.Result.PrimaryFirst
-		}
-		if r.Status == ferryman.PartReverting && n.Primary && !maps.Equal(svc.Launched.Parameters, goal.Target.Parameters) {
-			st.Args.Version = svc.Launched.Version // it may get the parameters ahead of the version
-		} else if goal.Release.Digest() != "" {
-			st.Args.Release = &goal.Release
-		}
-		if restarts, _ := c.CrashLoop(n.ID(), svc); restarts >= facts.MaxAttempts && steplog.Failed(last) {
-			continue // it keeps crashing before it answers, and the release may be the cure
-		}
-		recloned := c.UnreadableBy(goal.Target.Version, n.ID(), svc.Slot) != ""
-		// Converted data need the check even while their server is down, if the engine can answer
-		// then.
-		converted := c.Steps.OneWayWriter(n.ID(), svc.Slot) != "" && !steplog.Failed(last)
-		answers := (svc.Instance.Running || converted) && svc.Traits.Can(st.Op)
-		if needed && answers && !recloned && (!passed || last.Outcome.Ended.Before(since)) {
+		// Beside PrimaryFirst, blockers concern the lack of a canary, which a rollback never has.
+		passed := hasPassed(last) || reverting && last != nil && last.Outcome.Done() && last.Outcome.Result.PrimaryFirst
+		// No answer is no consent, unless the server is broken and the update may be the cure.
+		restarts, _ := c.CrashLoop(n.ID(), svc)
+		broken := restarts >= facts.MaxAttempts || !svc.Instance.Running || reverting && !c.Serves(c.Unit(n, svc.Slot))
+		if (!passed || last.Outcome.Ended.Before(since)) && !(broken && steplog.Failed(last)) {
 			pending = append(pending, preparation{step: st})
 		}
 	}
 	return pending
 }
 
+// needsPreflight reports whether svc is going to change, keeps its data, and can judge the change.
+// A stopped server is asked only if its data have been converted.
+func needsPreflight(c *facts.Cluster, r facts.Rollout, n upgrade.Node, svc ferryman.ServiceStatus) bool {
+	goal := r.Goal().Target.For(svc.Tier)
+	changes := !upgrade.Selects(svc, goal)
+	if r.Status == ferryman.PartReverting {
+		// A role's traits say whether its version can be rolled back. Its preflight would refuse that
+		// like any downgrade, and leave the canary on a release that has failed.
+		changes = !upgrade.Runs(svc, goal) && (!c.HasRoles() || svc.Launched.Version == goal.Version)
+	}
+	return changes && svc.Traits.Can(ferryman.OpPreflight) && c.UnreadableBy(goal.Version, n.ID(), svc.Slot) == "" &&
+		(svc.Instance.Running || c.Steps.OneWayWriter(n.ID(), svc.Slot) != "")
+}
+
 // needsStaging reports whether stage must run on n. Each rollout that installs a package stages it
 // again, because the package manager's verdict on it may have changed.
 func needsStaging(c *facts.Cluster, r facts.Rollout, n upgrade.Node, stage ferryman.Step) bool {
-	if !isStaged(n, r.To.Release) {
-		return true
-	}
-	last := c.Steps.AttemptsOf(stage, r.FirstStep).Last()
-	return r.To.Release.Package != nil && upgrade.Installs(n, r.To.Target) && (last == nil || !last.Outcome.Done())
+	release, last := *stage.Args.Release, c.Steps.AttemptsOf(stage, r.FirstStep).Last()
+	return release.Digest() != "" && !isStaged(n, release) ||
+		release.Package != nil && upgrade.Installs(n, r.To.Target) && (last == nil || !last.Outcome.Done())
 }
 
 func isStaged(n upgrade.Node, release ferryman.Release) bool {
@@ -186,6 +187,10 @@ func attemptPreparation(c *facts.Cluster, p *proposal, r facts.Rollout, st ferry
 	if len(failures) >= facts.MaxAttempts && (blamesRelease(st.Op) || r.StalledSince(failures[0].Since)) {
 		failPart(c, p, r, fmt.Sprintf("operation %s on %s failed: %s", st.Op, c.Name(st.Node), attempts.LastReason()))
 		return
+	}
+	if st.Op == ferryman.OpPreflight && steplog.Failed(attempts.LastClosed()) {
+		p.wait("preflight", st.Node, "the database on %s has not answered its preflight check: %s; "+
+			"fix that, or stop that server on its host", c.Name(st.Node), attempts.LastReason())
 	}
 	p.attempt(c, st, r.FirstStep)
 }

@@ -45,6 +45,6 @@ func TestPrimaryFirst(t *testing.T) {
 		{"which may begin with it", back().did(ferryman.OpPreflight, "n1", first), "begin-passage n1 database 1", ""},
 		{"a replica that is under way waits for the answer", back().carrying(ferryman.PartDatabase, "n2"), "preflight n1 1", ""},
 		{"and makes room", back().carrying(ferryman.PartDatabase, "n2").did(ferryman.OpPreflight, "n1", first), "end-passage n2 lost", ""},
-		{"it begins without an answer", back().failed(ferryman.OpPreflight, "n1", nil), "begin-passage n2 database 1", ""},
+		{"it does not begin without an answer", back().failed(ferryman.OpPreflight, "n1", nil), "", "preflight"},
 	})
 }

@@ -21,8 +21,17 @@ type nodeUpdate struct {
 	n upgrade.Node
 }
 
+// newUpdate returns the update of passage. A primary that needs the parameters ahead of its replicas
+// first gets only those: installing a release while it is stopped would prolong the write downtime.
 func newUpdate(c *facts.Cluster, n upgrade.Node, passage ferryman.Passage) nodeUpdate {
-	return nodeUpdate{Passage: passage, c: c, r: c.Rollout(passage.Part), n: c.Unit(n, passage.Service)}
+	u := nodeUpdate{Passage: passage, c: c, r: c.Rollout(passage.Part), n: c.Unit(n, passage.Service)}
+	svc := c.PrimaryService()
+	installs := u.Part == ferryman.PartDatabase && u.Goal.Target.Version != "" && upgrade.Installs(u.n, u.Goal.Target)
+	if installs && u.n.Primary && len(c.Serving) > 1 && !keepsFailing(c, n, svc) &&
+		(primaryGoesFirst(c, u.r) || u.r.PrimaryFirst() && u.replicasRemain()) {
+		u.Goal = withVersion(u.Goal, svc.Selected.Version)
+	}
+	return u
 }
 
 // openUpdates returns the node updates in progress.
@@ -59,8 +68,14 @@ func (u nodeUpdate) name() string {
 	return u.n.Name()
 }
 
+// complete ends an update that has reached its goal. After an interim goal, the node has yet to be
+// counted as updated.
 func (u nodeUpdate) complete(p *proposal) {
-	p.move(ferryman.Transition{Kind: ferryman.MoveEndPassage, Node: u.n.ID()})
+	end := ferryman.Transition{Kind: ferryman.MoveEndPassage, Node: u.n.ID()}
+	if !u.Goal.Target.Equal(u.c.Updates()[end.Node].Goal.Target) {
+		end.Lost, end.Goal, end.Reason = true, u.Goal, "its version will change after that of the replicas"
+	}
+	p.move(end)
 }
 
 func (u nodeUpdate) abandon(p *proposal, reason string) {
@@ -93,8 +108,8 @@ func (u nodeUpdate) advance(p *proposal) {
 			failPart(c, p, u.r, why)
 		}
 	case database && !n.View.Reachable:
-		p.wait("unreachable", n.ID(), "%s is being updated and has been unreachable for %s",
-			n.Name(), c.UnreachableFor(n).Round(time.Second))
+		p.wait("unreachable", n.ID(), "%s is being updated and has been unreachable for %s%s",
+			n.Name(), c.UnreachableFor(n).Round(time.Second), n.Remedy())
 	case database && c.IsBeingRestored(n):
 		p.wait("switchover", n.ID(),
 			"the update of %s will continue once the old primary has resumed its "+
@@ -137,21 +152,11 @@ func (u nodeUpdate) giveUpOnNode(p *proposal) {
 // next returns the next operation of the update.
 func (u nodeUpdate) next() upgrade.Next {
 	c, n := u.c, u.n
-	input := c.ServiceFacts(n, u.Goal, u.FirstStep)
-	input.GivesWay = slices.ContainsFunc(n.View.Status.Services, func(svc ferryman.ServiceStatus) bool {
-		return c.IsStoppedForSwitchover(n, svc)
-	})
+	input := serviceFacts(c, n, u.Goal, u.FirstStep)
 	if u.Part == ferryman.PartAgents {
 		return upgrade.Agent(n, u.Passage, input, c.Nodes, c.Policy.DemoteOnRestart == ferryman.DemoteAlways)
 	}
-	if u.keepsVersion() {
-		input.Goal.Target.Version, input.Goal.Release = c.PrimaryService().Selected.Version, ferryman.Release{}
-	}
-	// A primary that is shutting down no longer reports why it is restarted in place.
-	stopping := c.Steps.Ran(n.ID(), u.FirstStep, ferryman.OpStop)
-	if stopping || primaryGoesFirst(c, u.r) || upgrade.RestartsInPlace(c.Policy, c.PrimaryService()) {
-		input.CanSwitchOver = false
-	}
+	input.CanSwitchOver = input.CanSwitchOver && !primaryGoesFirst(c, u.r)
 	return nextOperation(c, n, upgrade.Database(n, u.Passage, input))
 }
 
@@ -162,8 +167,6 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 		return
 	}
 	switch {
-	case next.Done && u.keepsVersion():
-		u.abandon(p, "the primary now has the parameters, and will change its version after the replicas")
 	case next.Done:
 		u.complete(p)
 	case next.Failed != "" && r.Status == ferryman.PartOpen:
@@ -192,17 +195,6 @@ func (u nodeUpdate) replicasRemain() bool {
 	})
 }
 
-// keepsVersion reports whether the update gives the primary only the parameters that it needs ahead
-// of its replicas. Installing a release while it is stopped would prolong the write downtime.
-func (u nodeUpdate) keepsVersion() bool {
-	c, n := u.c, u.n
-	installs := u.Part == ferryman.PartDatabase && u.Goal.Target.Version != "" && upgrade.Installs(n, u.Goal.Target)
-	if !installs || !n.Primary || !u.r.PrimaryFirst() || len(c.Serving) < 2 || keepsFailing(c, n, c.PrimaryService()) {
-		return false
-	}
-	return primaryGoesFirst(c, u.r) || c.Steps.Ran(n.ID(), u.FirstStep, ferryman.OpConfigure) || u.replicasRemain()
-}
-
 func (u nodeUpdate) stepFor(next upgrade.Next) ferryman.Step {
 	st := ferryman.Step{Op: next.Op, Node: u.n.ID(), Service: next.Service, Args: next.Args}
 	if next.Node != "" {
@@ -210,9 +202,6 @@ func (u nodeUpdate) stepFor(next upgrade.Next) ferryman.Step {
 	}
 	if st.Op.ByLeader() {
 		st.Deadline = minuteDeadline
-	}
-	if u.keepsVersion() {
-		return st
 	}
 	release := u.Goal.Release
 	if st.Op == ferryman.OpSwitch && u.Part == ferryman.PartAgents {
@@ -240,10 +229,9 @@ func (u nodeUpdate) attempt(p *proposal, st ferryman.Step) {
 	}
 	counted := len(slices.DeleteFunc(slices.Clone(attempts), steplog.WasBlocked))
 	svc, _ := n.View.Status.Service(st.Service)
-	_, delay := c.CrashLoop(n.ID(), svc)
-	switch last := attempts.Last(); {
-	case st.Op == ferryman.OpStart && counted > facts.MaxAttempts && last.Outcome.Done() && delay > 0:
-		p.add(whyNotStarted(c, n, svc))
+	switch last, backoff := attempts.Last(), crashBackoff(c, n, svc); {
+	case st.Op == ferryman.OpStart && counted > facts.MaxAttempts && last.Outcome.Done() && backoff != nil:
+		p.add(backoff)
 	case counted < facts.MaxAttempts || last.Open() || u.r.Status != ferryman.PartOpen || !blamesRelease(st.Op):
 		p.attempt(c, st, u.FirstStep)
 	case last.Outcome.Done():

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/upgrade"
@@ -98,12 +99,36 @@ func sourceGoal(c *facts.Cluster, complete ferryman.Goal, tier string) ferryman.
 	}))]
 }
 
-// nextOperation adjusts next, which package upgrade has chosen from a service's status, to what the
-// step history says about its data. Data that the target cannot read are preserved and replaced
-// before the start. Only an engine that cannot clone a stopped database is started on them.
+// withVersion returns goal with a version that is already installed.
+func withVersion(goal ferryman.Goal, version string) ferryman.Goal {
+	goal.Target.Version, goal.Release = version, ferryman.Release{}
+	return goal
+}
+
+// serviceFacts returns the input from which package upgrade chooses the next operation on n. The
+// primary restarts in place if a switchover would lose something, or if its stop is running.
+func serviceFacts(c *facts.Cluster, n upgrade.Node, goal ferryman.Goal, since uint64) upgrade.Facts {
+	f := c.ServiceFacts(n, goal, since)
+	f.GivesWay = slices.ContainsFunc(n.View.Status.Services, func(svc ferryman.ServiceStatus) bool {
+		return c.IsStoppedForSwitchover(n, svc)
+	})
+	f.CanSwitchOver = f.CanSwitchOver && !upgrade.RestartsInPlace(c.Policy, f.PrimaryService) &&
+		!c.Steps.AnyOpen(func(st *ferryman.Step) bool { return st.Node == n.ID() && disruption.IsStop(st) })
+	return f
+}
+
+// nextOperation adjusts next, which package upgrade has chosen from a service's status, to what
+// that status cannot show. Only a working primary reports what a switchover would lose. Data that
+// the target cannot read are preserved and replaced before the start; only an engine that cannot
+// clone a stopped database is started on them.
 func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.Next {
 	newer := c.UnreadableBy(next.Args.Version, n.ID(), next.Service)
 	switch {
+	case next.Switchover && c.RoleChange() == "" && !c.PrimaryHealthy() && c.PrimaryService().Instance.Refuses == "" &&
+		c.Policy.PrimaryUpdate != ferryman.PrimaryUpdateSwitchover:
+		return upgrade.Next{Code: "blocked", Wait: "the primary " + n.Name() + " is not accepting writes or cannot " +
+			"be queried, so a switchover might lose data that only it has; repair it, or set " +
+			"rollout.primaryUpdate: switchover to accept that"}
 	case newer == "" || n.Primary || c.State.Format < ferryman.FormatControls:
 		return next
 	case !c.PrimaryHealthy():

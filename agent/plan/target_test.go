@@ -6,6 +6,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/agent/state"
 )
 
 // republished accepts generation 3 with the given version, d ago.
@@ -101,6 +102,7 @@ func TestUpdateOfThePrimary(t *testing.T) {
 	try(t, []row{
 		{"it restarts in place if a switchover would lose something", begun().instance("n1", slot), "stop n1", ""},
 		{"a restart in place does not turn into a switchover", begun().open(ferryman.OpStop, "n1", nil), "", "step"},
+		{"nor does a slow shutdown", begun().failed(ferryman.OpStop, "n1", nil).instance("n1", notResponding), "promote n1 epoch 3", "passage"},
 		{"unless the desired state consents", begun().instance("n1", slot).document(consent), "begin-switchover n2", ""},
 		{"an unhealthy one does not become the canary",
 			ready(3).instance("n1", slot).instance("n1", func(in *instance) { in.Healthy = false }), "", "budget"},
@@ -113,6 +115,13 @@ func TestUpdateOfThePrimary(t *testing.T) {
 		{"nothing is installed while it is stopped for that", undo().stopped("n1"), "start n1", ""},
 		{"also if no replica was updated", undo().runs("n2", "1").runs("n3", "1").stopped("n1"), "start n1", ""},
 	})
+
+	restarted := undo().service("n1", func(s *ferryman.ServiceStatus) { s.Launched = s.Selected }).did(ferryman.OpVerify, "n1", nil)
+	after, events, err := state.Apply(restarted.s, state.Command{At: t0, Moves: plan.Next(restarted.s, restarted.v, t0).Moves})
+	if updated := after.Rollout.Part(ferryman.PartDatabase).Carried; err != nil || len(events) != 1 ||
+		events[0].Code != ferryman.EventNodeUpdateCompleted || events[0].Bad || len(updated) != 2 {
+		t.Errorf("got events %+v, updates %v, error %v; want a success that leaves n1 to be updated", events, updated, err)
+	}
 
 	crashed := undo().release(v2).stopped("n1").service("n1", func(s *ferryman.ServiceStatus) { s.Selected = s.Launched })
 	if d := plan.Next(crashed.s, crashed.v, t0); acts(d) != "switch n1 2" || d.Steps[0].Args.Release != nil {

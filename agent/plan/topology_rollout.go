@@ -73,7 +73,7 @@ func whyTopologyHoldsUpdate(c *facts.Cluster, r facts.Rollout, n upgrade.Node) *
 	case leaving && s.Tier > 0 && s.MayServe():
 		return wait("leave", behind.Node, "the rollout is waiting for %s to be replaced", behind.Name())
 	case !s.Observed:
-		return wait("unreachable", s.Node, "%s cannot be updated now: %s", s.Name(), n.Down)
+		return wait("unreachable", s.Node, "%s cannot be updated now: %s%s", s.Name(), n.Down, n.Remedy())
 	case !s.Status.Up() && (r.First || facts.NothingInstalled(n)):
 		return wait("installing", s.Node, "waiting for the initial installation of %s", s.Name())
 	case c.Steps.IsRunning(ferryman.OpRedistribute) || c.Steps.IsRunning(ferryman.OpAddGroup):
@@ -102,34 +102,15 @@ func (u nodeUpdate) whyGroupIsStranded() string {
 		facts.Detail(peer.Status.Instance.Reason)
 }
 
-// withRelease completes a stage or switch of a service with the release of its role.
+// withRelease completes a stage, preflight or switch of a service with the release of its role.
 func withRelease(c *facts.Cluster, st ferryman.Step, goal ferryman.Goal, role string) ferryman.Step {
 	release := goal.For(role).Release
 	switch {
 	case st.Op == ferryman.OpStage:
 		// The releases of all roles are pruned together.
 		st.Args.Release, st.Args.Keep = &release, c.Policy.KeepVersions*(1+len(goal.Releases))
-	case st.Op == ferryman.OpSwitch && release.Digest() != "":
+	case (st.Op == ferryman.OpSwitch || st.Op == ferryman.OpPreflight) && release.Digest() != "":
 		st.Args.Release = &release // one version can have several releases
 	}
 	return st
-}
-
-// preparationsByRole returns the preparations on a node whose services may need different releases.
-func preparationsByRole(c *facts.Cluster, r facts.Rollout, n upgrade.Node) (pending []preparation) {
-	staging := false
-	for _, svc := range n.Member.Services {
-		own := r
-		own.To = r.To.For(svc.Tier)
-		for _, next := range preparationsOn(c, own, c.Unit(n, svc.Slot)) {
-			if next.step.Op == ferryman.OpStage {
-				if staging {
-					continue // a node stages one release at a time
-				}
-				next.step, staging = withRelease(c, next.step, r.To, svc.Tier), true
-			}
-			pending = append(pending, next)
-		}
-	}
-	return pending
 }

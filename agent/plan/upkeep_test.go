@@ -49,6 +49,9 @@ func TestUpkeep(t *testing.T) {
 		{"paused", with(func(s *ferryman.State) { s.Unmanaged = &ferryman.Hold{} }), "", "unmanaged"},
 		{"one stop at a time", needs(base(), stop, "n2", "n3"), "upkeep-stop n2", "budget"},
 		{"until it has been started", needs(base(), stop, "n3").did(stop.Op(), "n2", of(stop, 0)).stopped("n2"), "start n2", "budget"},
+		{"no stop beside a failed replica", needs(base(), stop, "n2").silent("n3", time.Second), "", "budget"},
+		{"unless it may repair this one", needs(base(), stop, "n2").silent("n3", time.Second).
+			instance("n2", func(in *instance) { in.Healthy = false }), "upkeep-stop n2", ""},
 		{"never the primary", needs(base(), stop, "n1"), "", "blocked"},
 		{"no stop without a primary", needs(base(), stop, "n2").silent("n1", time.Second), "", "blocked"},
 		{"no stop against a blocker", needs(base(), stop, "n2").instance("n2", func(in *instance) { in.Blockers = []string{"a backup"} }), "", "blocked"},

@@ -163,6 +163,11 @@ func (a *applier) endPassage(t ferryman.Transition) error {
 		return refuse("%s is not being updated", a.name(t.Node))
 	}
 	delete(a.s.Rollout.Passages, t.Node)
+	if t.Lost && t.Goal.Generation > 0 {
+		a.event("passage", ferryman.EventNodeUpdateCompleted, t.Node, 0, false,
+			"applied the parameters on %s; %s", a.serviceName(t.Node, p.Service), t.Reason)
+		return nil
+	}
 	if t.Lost {
 		a.event("passage", ferryman.EventNodeUpdateAbandoned, t.Node, 0, true,
 			"the update of the %s on %s was abandoned: %s",
@@ -273,6 +278,9 @@ func (a *applier) rollBack(part ferryman.Part, pp *ferryman.PartProgress, reason
 	// If the parameters changed too, either may be the cause.
 	if failed && (a.s.Format < ferryman.FormatOperations || maps.Equal(pp.From.Target.Parameters, pp.To.Target.Parameters)) {
 		a.quarantine(part, pp.To, pp.From, reason)
+	}
+	if !failed && a.s.Format >= ferryman.FormatOperations {
+		pp.Requested = a.at
 	}
 	pp.Status, pp.Reason, pp.Progress, pp.FirstStep, pp.Continue = ferryman.PartReverting, reason, a.at, a.s.LastStep+1, false
 	for id, p := range a.s.Rollout.Passages {

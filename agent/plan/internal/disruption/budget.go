@@ -153,6 +153,7 @@ func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, 
 			svc := &o.View.Status.Services[j]
 			if o.ID() != n.ID() && (b.isGoing(o.ID(), svc.Slot) || c.IsLeftStopped(*o, *svc)) {
 				taken[o.ID()], svc.Instance.Healthy = true, false
+				o.Carried = o.Carried || b.isGoing(o.ID(), svc.Slot) // it needs no remedy
 				o.Down = cmp.Or(o.Down, "Ferryman is restarting service "+svc.Slot)
 			}
 		}
@@ -189,7 +190,8 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 	switch svc, _ := n.View.Status.Service(n.Slot); {
 	case need == 0:
 	case primary.Instance.Unobservable != "" && (n.Primary || svc.Instance.Streaming):
-		return closed("budget", "the primary cannot be queried, so its synchronous replicas are unknown")
+		return closed("budget", "the primary cannot be queried, so its synchronous replicas are unknown; "+
+			"restore its agent's access to the server")
 	case left < need && left < now:
 		return closed("budget", "commits would block without %s (synchronous replicas: %d left, %d required); "+
 			"add or repair a replica, or lower database.durability", n.Name(), max(0, left), need)

@@ -39,14 +39,15 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string) upgrade.Gate {
 		return closed("budget", "a new node group is being added, and no service may be stopped until that has finished")
 	}
 	for _, o := range c.Placed {
-		switch {
+		switch host, _ := c.Node(o.Node); {
 		case o.ID == p.ID || !o.Runs() || !b.shareLimit(p, o) || b.mayBeCause(p, o):
 		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
-			return closed("group", "%s, and has the only other copy of the data of node group %s", o.Problem(), p.Group)
+			return closed("group", "%s, and has the only other copy of the data of node group %s%s",
+				o.Problem(), p.Group, host.Remedy())
 		case !o.Healthy():
-			return closed("budget", "%s", o.Problem())
-		case c.State.Members[o.Node].Want == ferryman.WantMaintenance:
-			return closed("maintenance", "%s is in maintenance, and its host may be about to restart", o.Host)
+			return closed("budget", "%s%s", o.Problem(), host.Remedy())
+		case host.Member.Want == ferryman.WantMaintenance:
+			return closed("maintenance", "%s is in maintenance, and its host may be about to restart%s", o.Host, host.Remedy())
 		}
 	}
 	for _, s := range b.going {

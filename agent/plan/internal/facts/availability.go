@@ -98,11 +98,7 @@ func (c *Cluster) IsDead(n upgrade.Node) bool {
 // serves while it replicates, accepts writes or cannot be observed, and a fenced one until another
 // accepts writes.
 func (c *Cluster) Serves(n upgrade.Node) bool {
-	return n.Down == "" || !n.View.Reachable || slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
-		in := s.Instance
-		return in.Running && (in.Streaming || in.Writable || in.Unobservable != "" ||
-			in.Fenced && !n.Primary && !c.PrimaryService().Instance.Writable)
-	})
+	return n.Down == "" || !n.View.Reachable || n.HasLiveCopy(!n.Primary && !c.PrimaryService().Instance.Writable)
 }
 
 // IsLeftStopped reports whether Ferryman has stopped a service that is not running again yet.

@@ -1,0 +1,127 @@
+package plan_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan"
+	"ferryman/agent/state"
+)
+
+func noSession(in *instance) { in.Unobservable = "too many connections" }
+
+func notResponding(in *instance) {
+	in.Healthy, in.Writable, in.Streaming, in.Version = false, false, false, ""
+}
+
+func withSlot(in *instance) { in.Unreplicated = []string{"logical replication slot cdc"} }
+
+func TestRollbackNeedsAnAnswerFromAWorkingServer(t *testing.T) {
+	t.Parallel()
+	unanswered := func() *sit {
+		return ready(3).runs("n2", "2").carried("n2").rollingBack(0).failed(ferryman.OpPreflight, "n2", nil)
+	}
+	try(t, []row{
+		{"it works and has not answered", unanswered().instance("n2", noSession), "", "backoff preflight"},
+		{"it hangs", unanswered().instance("n2", notResponding), "begin-passage n2 database 1", ""},
+		{"it has stopped", unanswered().stopped("n2"), "begin-passage n2 database 1; start n2", ""},
+	})
+}
+
+func TestRollbackWithRolesChecksTheParameters(t *testing.T) {
+	t.Parallel()
+	for version, want := range map[string]string{"1": "preflight n1", "2": "begin-passage n1"} {
+		x := running(t).upgrade().rollingBack(0).runs("n1", version).service("n1", func(s *ferryman.ServiceStatus) {
+			s.Traits.Ops = []ferryman.Op{ferryman.OpPreflight}
+			s.Selected.Parameters = map[string]string{"data/DataMemory": "2G"}
+			s.Launched = s.Selected
+		})
+		if got := actions(t, x); got != want {
+			t.Errorf("from version %s: got %q, want %q", version, got, want)
+		}
+	}
+}
+
+func TestNoSwitchoverWhileItsLossIsUnknown(t *testing.T) {
+	t.Parallel()
+	last := func() *sit { return ready(3).runs("n2", "2").carried("n2").runs("n3", "2").carried("n3") }
+	begun := func() *sit { return last().carrying(ferryman.PartDatabase, "n1") }
+	drifted := func() *sit { return calm(3).runs("n1", "0") }
+	consent := policy(func(p *ferryman.Policy) { p.PrimaryUpdate = ferryman.PrimaryUpdateSwitchover })
+	try(t, []row{
+		{"the primary hangs", last().instance("n1", notResponding), "promote n1 epoch 3", "blocked"},
+		{"it gives no session", begun().instance("n1", noSession), "", "passage"},
+		{"the desired state consents", begun().instance("n1", noSession).document(consent), "begin-switchover n2", ""},
+		{"repair waits too", drifted().instance("n1", noSession), "", "blocked"},
+		{"repair keeps a slot", drifted().instance("n1", withSlot), "stop n1", ""},
+	})
+}
+
+func TestCloneEndsTheCrashBackoffOfAnUpdate(t *testing.T) {
+	t.Parallel()
+	x := ready(3).rollingBack(0).carrying(ferryman.PartDatabase, "n2").stopped("n2")
+	for range 4 {
+		x.did(ferryman.OpStart, "n2", func(st *step) { st.Outcome.PriorExit = ferryman.ExitAbnormal })
+	}
+	try(t, []row{{"it starts", x.did(ferryman.OpClone, "n2", nil), "start n2", ""}})
+}
+
+func TestStopOfALeavingNodeIsNotBlamedOnTheRelease(t *testing.T) {
+	t.Parallel()
+	x := ready(4).runs("n2", "2").carried("n2").member("n2", leaving).
+		did(ferryman.OpStart, "n2", func(st *step) { st.Rule, st.Outcome.PriorExit = ferryman.RuleRepair, ferryman.ExitAbnormal }).
+		did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleMembers }).stopped("n2")
+	if got := acts(plan.Next(x.s, x.v, t0)); strings.Contains(got, "reverting") {
+		t.Errorf("got %q, want no rollback", got)
+	}
+}
+
+func TestAbortOverridesAnEarlierPause(t *testing.T) {
+	t.Parallel()
+	after := func(format uint32, inDocument bool, kinds ...ferryman.RequestKind) *sit {
+		x := ready(3).runs("n2", "2").carried("n2").document(func(d *ferryman.Document) { d.Paused = inDocument })
+		x.s.Format = format
+		for i, kind := range kinds {
+			var err error
+			cmd := state.Command{At: t0.Add(time.Duration(i-len(kinds)) * time.Second), Request: &ferryman.Request{Kind: kind}}
+			if x.s, _, err = state.Apply(x.s, cmd); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return x.did(ferryman.OpPreflight, "n2", nil)
+	}
+	const pause, abort, begins = ferryman.RequestPause, ferryman.RequestAbort, "begin-passage n2 database 1"
+	try(t, []row{
+		{"paused by a command", after(state.Format, false, pause, abort), begins, ""},
+		{"paused by the desired state", after(state.Format, true, abort), begins, ""},
+		{"a later pause holds the rollback", after(state.Format, true, abort, pause), "", "paused"},
+		{"older agents would disagree", after(ferryman.FormatControls, false, pause, abort), "", "paused"},
+	})
+}
+
+func TestWaitsOfARolloutNameTheirRemedy(t *testing.T) {
+	t.Parallel()
+	notStreaming := func(in *instance) { in.Streaming = false }
+	for name, tt := range map[string]struct {
+		x          *sit
+		code, want string
+	}{
+		"budget":      {ready(3).silent("n3", time.Second), "budget", "bring n3 back, or remove it with `ferryman leave n3`"},
+		"unhealthy":   {ready(3).runs("n3", "2").instance("n3", notStreaming), "budget", "repair n3"},
+		"maintenance": {ready(3).member("n3", maintenance(time.Minute)), "budget", "start the agent on n3"},
+		"unreachable": {ready(3).silent("n3", time.Second), "unreachable", "bring n3 back"},
+		"mid-update":  {ready(3).carrying(ferryman.PartDatabase, "n2").silent("n2", time.Second), "unreachable", "bring n2 back"},
+		"roles":       {running(t).upgrade().silent("n1", time.Second), "budget", "bring n1 back"},
+		"pause":       {ready(3).document(func(d *ferryman.Document) { d.Paused = true }), "paused", "without `paused: true`"},
+	} {
+		d, found := plan.Next(tt.x.s, tt.x.v, t0), false
+		for _, w := range d.Waits {
+			found = found || w.Code == tt.code && strings.Contains(w.Reason, tt.want)
+		}
+		if !found {
+			t.Errorf("%s: got waits %s, want %s with %q", name, waits(d), tt.code, tt.want)
+		}
+	}
+}
