@@ -64,6 +64,8 @@ func TestALostSlot(t *testing.T) {
 	replica.until("it asks to be told", func(in ferryman.Instance) bool {
 		return in.Following == "" && strings.Contains(in.Reason, "is not connected")
 	})
+	// An older segment stays behind if it had not been archived at the checkpoint.
+	primary.ask("copy (select 1) to '" + primary.ask("show data_directory") + "/pg_wal/000000010000000000000000'")
 	if _, err := replica.try(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address}); !errors.Is(err, dbhooks.ErrDiverged) {
 		t.Errorf("follow: got %v, want %v", err, dbhooks.ErrDiverged)
 	}

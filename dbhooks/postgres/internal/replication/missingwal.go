@@ -66,10 +66,7 @@ func (m *Manager) lostSegment(ctx context.Context, data, from string) string {
 		return ""
 	}
 	defer c.Close()
-	var oldest string
-	err = c.Query(ctx, `select to_json(min(substr(name, 9) collate "C")) from pg_ls_waldir()
-		where length(name) = 24`, &oldest)
-	if err != nil || oldest <= segment[8:] {
+	if removed, err := c.HasRemoved(ctx, segment); err != nil || !removed {
 		return ""
 	}
 	return segment

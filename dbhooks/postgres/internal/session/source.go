@@ -55,16 +55,23 @@ func (s *Source) CheckStandbyName(name string) error {
 
 // HasWALFrom reports whether the source still has the WAL from the given LSN on.
 func (s *Source) HasWALFrom(ctx context.Context, from wal.LSN) (bool, error) {
-	var log struct {
-		Size  uint64 `json:"size"`
-		First string `json:"first"`
+	var size uint64
+	err := s.Query(ctx, `select to_json(setting::bigint) from pg_settings where name = 'wal_segment_size'`, &size)
+	if err != nil || size == 0 || uint64(from)/size >= uint64(s.Lineage.LSN)/size {
+		return err == nil, err
 	}
-	err := s.Query(ctx, `select json_build_object('size', (select setting::bigint from pg_settings where name = 'wal_segment_size'),
-		'first', (select min(substr(name, 9)) from pg_ls_waldir() where name ~ '^[0-9A-F]{24}$'))`, &log)
-	if err != nil || log.Size == 0 {
-		return false, err
-	}
-	return log.First <= wal.SegmentName(0, from, log.Size)[8:], nil
+	removed, err := s.HasRemoved(ctx, s.Lineage.Segment(from, size))
+	return !removed, err
+}
+
+// HasRemoved reports whether the server has gone past a WAL segment and no longer has it, on that
+// timeline or a later one. Older files prove nothing: they stay until they have been archived.
+func (c *Client) HasRemoved(ctx context.Context, segment string) (removed bool, err error) {
+	err = c.Query(ctx, `select to_json(bool_or(substr(name, 9) > substr(wanted, 9))
+			and not bool_or(substr(name, 9) = substr(wanted, 9) and name >= wanted))
+		from pg_ls_waldir(), (values (`+Literal(segment)+` collate "C")) as v(wanted)
+		where name ~ '^[0-9A-F]{24}$'`, &removed)
+	return removed, err
 }
 
 // HasOtherPrimary reports whether another member is reachable and accepts writes.

@@ -113,6 +113,17 @@ func (p Lineage) EndOf(history string) (end LSN, ok bool) {
 	return 0, false
 }
 
+// Segment returns the name of the file from which p's server sends the WAL at the given LSN. A
+// segment in which a timeline begins has the earlier WAL too, so the newer timeline's file counts.
+func (p Lineage) Segment(at LSN, size uint64) string {
+	for _, b := range p.Ancestors {
+		if uint64(at)/size < uint64(b.End)/size {
+			return SegmentName(b.Timeline, at, size)
+		}
+	}
+	return SegmentName(p.Timeline, at, size)
+}
+
 // ForksFrom reports whether own has WAL that can never become part of the line. Being further along
 // the same line is no fork: the line may be known from a server that is behind.
 func (own Lineage) ForksFrom(line Lineage) bool {

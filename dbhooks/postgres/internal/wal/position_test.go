@@ -36,6 +36,22 @@ func TestContains(t *testing.T) {
 	}
 }
 
+func TestSegment(t *testing.T) {
+	t.Parallel()
+	const size = 1 << 24
+	p := Lineage{Position{"7", 4, 9 * size, nil}, []Branch{{1, 2 * size}, {2, 5*size + 10}, {3, 5*size + 20}}}
+	for at, want := range map[LSN]string{
+		2*size - 1: "000000010000000000000001",
+		2 * size:   "000000020000000000000002",
+		5 * size:   "000000040000000000000005",
+		8 * size:   "000000040000000000000008",
+	} {
+		if got := p.Segment(at, size); got != want {
+			t.Errorf("LSN %s: got %s, want %s", at, got, want)
+		}
+	}
+}
+
 func TestParseBranches(t *testing.T) {
 	t.Parallel()
 	got := ParseBranches("1\t0/1741908\tno recovery target specified\n\n# a word\n2\t1A/FF000028\tno recovery target specified\n")
