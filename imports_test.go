@@ -145,8 +145,8 @@ var folders = []struct {
 
 	{"internal/election", []string{"."}},
 	{"upgrade", []string{".", "internal/election"}},
-	{"upgrade/install", []string{"."}},
-	{"upgrade/install/fake", []string{".", "upgrade/install"}},
+	{"upgrade/install", []string{".", "internal/wait"}},
+	{"upgrade/install/fake", []string{".", "upgrade/install", "internal/wait"}},
 
 	{"agent/hooks", []string{".", "dbhooks/exec"}},
 	{"agent/text", nil},

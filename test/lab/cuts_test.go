@@ -25,19 +25,19 @@ import (
 // which file, before which lines.
 var halts = map[string][]struct{ before, put string }{
 	"upgrade/install/stage.go": {
-		{"\tin = Installed{Engine: engine, Version: version, SHA256: sha, Size: a.Size", `halt("fetched")`},
-		{"\t\tif err := s.check(ctx, engine, version, dir); err != nil", `halt("unpacked")`},
-		{"\ts.discard(sha)\n\ts.log.Info(\"release staged\"", `halt("in place")`},
+		{"\tdefer tarball.Close()", `halt("fetched")`},
+		{"\t\tif err := s.check(ctx, in.Engine, in.Version, dir); err != nil", `halt("unpacked")`},
+		{"\t\ts.discard(in.SHA256)", `halt("in place")`},
 	},
 	"upgrade/install/trial.go": {
-		{"\tif err := s.saveTrial(engine, t); err != nil {\n\t\treturn fail(err)", `halt("way back made")`},
-		{"\tif err := s.link(engine, currentLink, name); err != nil", `halt("trial recorded")`},
-		{"\ts.log.Info(\"switched to a new release; it will be rolled back if it fails\"", `halt("on trial")`},
-		{"\t\ts.log.Info(\"switched back to the previous release\"", `halt("gone back to")`},
+		{"\t\tif err := s.saveTrial(engine, t); err != nil {\n\t\t\treturn err", `halt("way back made")`},
+		{"\t\tif err := s.link(engine, currentLink, name); err != nil", `halt("trial recorded")`},
+		{"\t\ts.log.Info(\"switched to a new release; it will be rolled back if it fails\"", `halt("on trial")`},
+		{"\t\t\ts.log.Info(\"switched back to the previous release\"", `halt("gone back to")`},
 		{"\treturn t, nil\n}\n\n// startUnread", `halt("start counted")`},
-		{"\tif err := os.Rename(filepath.Join(dir, backLink), filepath.Join(dir, currentLink)); err != nil {\n\t\treturn t,", `halt("about to be put back")`},
+		{"\tif err := os.Rename(s.path(engine, backLink), s.path(engine, currentLink)); err != nil {\n\t\treturn t,", `halt("about to be put back")`},
 		{"\tt.PutBack = why\n", `halt("put back")`},
-		{"\tif err := os.Remove(filepath.Join(dir, trialFile)); err != nil {\n\t\treturn err", `halt("about to be confirmed")`},
+		{"\tif err := s.removeTrial(engine); err != nil {\n\t\treturn err", `halt("about to be confirmed")`},
 		{"\tif back, err := s.target(engine, backLink); err == nil && back == asInstalled", `halt("half confirmed")`},
 	},
 	"agent/runner/runner.go": {

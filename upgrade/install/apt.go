@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,11 +31,11 @@ func (a Apt) Installed(ctx context.Context, name string) (string, error) {
 		return "", err
 	}
 	out, err := run(ctx, a.Host, "", "dpkg-query", "-W", "-f", "${db:Status-Status} ${Version}\n", name)
-	if err != nil && !strings.Contains(err.Error(), "no packages found") {
+	if err != nil && !mentions(err, "no packages found") {
 		return "", err
 	}
-	for line := range strings.Lines(out) {
-		if f := strings.Fields(line); len(f) == 2 && f[0] == "installed" {
+	for _, f := range rows(out, 2) {
+		if f[0] == "installed" {
 			return f[1], nil
 		}
 	}
@@ -45,25 +46,25 @@ func (a Apt) lockPaths() (changing, asking []string, database string) {
 	return []string{"/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock"}, nil, "/var/lib/dpkg"
 }
 
-func (a Apt) describeDamage(ctx context.Context) (string, error) {
+func (a Apt) checkIntact(ctx context.Context) error {
 	out, err := run(ctx, a.Host, "", "dpkg", "--audit")
 	if out = strings.TrimSpace(out); err != nil || out == "" {
-		return "", err
+		return err
 	}
 	what := "dpkg --audit reports problems"
 	halves, err := a.partiallyInstalled(ctx)
 	if len(halves) > 0 {
 		what = "partially installed packages: " + strings.Join(halves, ", ")
 	}
-	return fmt.Sprintf("%s; run dpkg --configure -a and apt-get -f install, "+
+	return cmp.Or(err, fmt.Errorf("%w: %s; run dpkg --configure -a and apt-get -f install, "+
 		"then reinstall any package that dpkg --audit still lists, "+
 		"or purge it with --force-remove-reinstreq; dpkg --audit output:\n%s",
-		what, ferryman.LastLines(out, maxTail)), err
+		errBroken, what, ferryman.LastLines(out, maxTail)))
 }
 
 // checkScriptsBlocked checks that policy-rc.d forbids package scripts to start or stop services.
 func (a Apt) checkScriptsBlocked(ctx context.Context) error {
-	if _, err := a.Host.Run(ctx, "", policy); err == nil || !strings.Contains(err.Error(), "exit status 101") {
+	if _, err := a.Host.Run(ctx, "", policy); !mentions(err, "exit status 101") {
 		return fmt.Errorf("refusing to install, because package scripts could start or stop services "+
 			"and %s does not prevent that; this command must run in ferryman-install@.service (%v)", policy, err)
 	}
@@ -73,7 +74,7 @@ func (a Apt) checkScriptsBlocked(ctx context.Context) error {
 // repair finishes an interrupted dpkg run. It reinstalls half-unpacked packages only if they all
 // belong to p.
 func (a Apt) repair(ctx context.Context, p ferryman.Package, keep Keep) error {
-	if broken, err := a.describeDamage(ctx); err != nil || broken == "" {
+	if err := a.checkIntact(ctx); !errors.Is(err, errBroken) {
 		return err
 	}
 	failed := runUninterrupted(ctx, a.Host, "dpkg", "--configure", "-a", "--force-confdef", "--force-confold")
@@ -81,24 +82,18 @@ func (a Apt) repair(ctx context.Context, p ferryman.Package, keep Keep) error {
 	if err != nil {
 		return err
 	}
-	if kept, err := keep.Read(p); err == nil && len(halves) > 0 {
-		foreign := slices.ContainsFunc(halves, func(name string) bool {
-			return !slices.ContainsFunc(kept.Files, func(f KeptFile) bool { return f.Name == name })
-		})
-		own := slices.DeleteFunc(slices.Clone(kept.Files), func(f KeptFile) bool {
-			return f.Extra && !slices.Contains(halves, f.Name)
-		})
-		if !foreign {
-			paths, err := keep.verify(p, own)
-			if err != nil {
-				return err
-			}
-			failed = runUninterrupted(ctx, a.Host, "dpkg",
-				slices.Concat([]string{"--install", "--force-confdef", "--force-confold"}, paths)...)
+	kept, _ := keep.Read(p)
+	own := slices.DeleteFunc(kept.Files, func(f KeptFile) bool { return f.Extra && !slices.Contains(halves, f.Name) })
+	foreign := func(name string) bool { return !hasName(packagesOf(own), name) }
+	if len(halves) > 0 && !slices.ContainsFunc(halves, foreign) {
+		paths, err := keep.verify(p, own)
+		if err != nil {
+			return err
 		}
+		failed = runUninterrupted(ctx, a.Host, "dpkg",
+			slices.Concat([]string{"--install", "--force-confdef", "--force-confold"}, paths)...)
 	}
-	err = checkNotBroken(ctx, a)
-	if err != nil && failed != nil {
+	if err = a.checkIntact(ctx); err != nil && failed != nil {
 		err = fmt.Errorf("%w; automatic repair failed: %w", err, failed)
 	}
 	return err
@@ -107,55 +102,53 @@ func (a Apt) repair(ctx context.Context, p ferryman.Package, keep Keep) error {
 // partiallyInstalled returns the partially installed packages.
 func (a Apt) partiallyInstalled(ctx context.Context) (names []string, err error) {
 	out, err := run(ctx, a.Host, "", "dpkg-query", "-W", "-f", "${Package} ${db:Status-Eflag} ${db:Status-Status}\n")
-	for line := range strings.Lines(out) {
-		f := strings.Fields(line)
-		if len(f) == 3 && (f[1] != "ok" || !slices.Contains([]string{"installed", "config-files", "not-installed"}, f[2])) {
+	for _, f := range rows(out, 3) {
+		if f[1] != "ok" || !slices.Contains([]string{"installed", "config-files", "not-installed"}, f[2]) {
 			names = append(names, f[0])
 		}
 	}
 	return names, err
 }
 
-func (a Apt) versions(ctx context.Context, name string, refresh bool) ([]string, error) {
+func (a Apt) versions(ctx context.Context, name string, refresh bool) (versions []string, err error) {
 	var silent error
 	if refresh {
 		// By default apt does not treat an unreachable repository as an error.
 		_, silent = run(ctx, a.Host, "", "apt-get", "update", "-q", "-o", "APT::Update::Error-Mode=any")
 	}
 	out, err := run(ctx, a.Host, "", "apt-cache", "madison", name)
-	return parseMadison(out), errors.Join(silent, err)
-}
-
-// parseMadison parses the versions from lines of the form "name | version | repository".
-func parseMadison(text string) (versions []string) {
-	for line := range strings.Lines(text) {
+	for line := range strings.Lines(out) { // name | version | repository
 		if f := strings.Split(line, "|"); len(f) == 3 && strings.HasSuffix(strings.TrimSpace(f[2]), "Packages") {
 			if v := strings.TrimSpace(f[1]); !slices.Contains(versions, v) {
 				versions = append(versions, v)
 			}
 		}
 	}
-	return versions
+	return versions, errors.Join(silent, err)
 }
 
-// availableFields returns the control fields of an available package.
-func (a Apt) availableFields(ctx context.Context, p ferryman.Package) (map[string]string, error) {
-	out, err := run(ctx, a.Host, "", "apt-cache", "show", p.Name+"="+p.Version)
-	if err != nil {
-		return nil, err
+// control returns the control fields of an available package, or the dependency fields of an
+// installed one. It reads the first paragraph, and ignores continuation lines.
+func (a Apt) control(ctx context.Context, p ferryman.Package, installed bool) (map[string]string, error) {
+	command := []string{"apt-cache", "show", p.Name + "=" + p.Version}
+	if installed {
+		command = []string{"dpkg-query", "-W", "-f", "Pre-Depends: ${Pre-Depends}\nDepends: ${Depends}\n", p.Name}
 	}
-	return parseControl(out), nil
+	out, err := run(ctx, a.Host, "", command[0], command[1:]...)
+	fields := map[string]string{}
+	for line := range strings.Lines(out) {
+		if strings.TrimSpace(line) == "" {
+			break
+		}
+		if key, value, ok := strings.Cut(line, ":"); ok && !strings.HasPrefix(line, " ") {
+			fields[key] = strings.TrimSpace(value)
+		}
+	}
+	return fields, err
 }
 
 func (a Apt) needs(ctx context.Context, p ferryman.Package, installed bool) (needs []ferryman.Package, err error) {
-	var fields map[string]string
-	if installed {
-		var out string
-		out, err = run(ctx, a.Host, "", "dpkg-query", "-W", "-f", "Pre-Depends: ${Pre-Depends}\nDepends: ${Depends}\n", p.Name)
-		fields = parseControl(out)
-	} else {
-		fields, err = a.availableFields(ctx, p)
-	}
+	fields, err := a.control(ctx, p, installed)
 	for _, dep := range strings.Split(fields["Pre-Depends"]+","+fields["Depends"], ",") {
 		if m := debExactly.FindStringSubmatch(strings.TrimSpace(dep)); m != nil {
 			needs = append(needs, ferryman.Package{Name: m[1], Version: m[2]})
@@ -175,9 +168,9 @@ func (a Apt) siblings(ctx context.Context, p ferryman.Package, installed bool) (
 		return nil, err
 	}
 	source, built := "", map[string][]ferryman.Package{}
-	for line := range strings.Lines(out) {
-		switch f := strings.Fields(line); {
-		case len(f) != 4 || f[0] != "installed":
+	for _, f := range rows(out, 4) {
+		switch {
+		case f[0] != "installed":
 		case f[2] == p.Name:
 			source = f[1]
 		default:
@@ -201,7 +194,7 @@ func (a Apt) siblings(ctx context.Context, p ferryman.Package, installed bool) (
 
 func (a Apt) sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64) {
 	for _, part := range parts {
-		fields, err := a.availableFields(ctx, part)
+		fields, err := a.control(ctx, part, false)
 		if err != nil {
 			continue // installed, but no longer in any repository
 		}
@@ -212,29 +205,7 @@ func (a Apt) sizes(ctx context.Context, parts []ferryman.Package) (files, unpack
 	return files, unpacked
 }
 
-// parseControl parses the first paragraph of a control file, ignoring continuation lines.
-func parseControl(text string) map[string]string {
-	fields := map[string]string{}
-	for line := range strings.Lines(text) {
-		if strings.TrimSpace(line) == "" {
-			break
-		}
-		if key, value, ok := strings.Cut(line, ":"); ok && !strings.HasPrefix(line, " ") {
-			fields[key] = strings.TrimSpace(value)
-		}
-	}
-	return fields
-}
-
 var debExactly = regexp.MustCompile(`^([a-z0-9][a-z0-9+.-]+)(?::any)? \(= ([^()]+)\)$`)
-
-// installArgs returns the arguments for apt-get install.
-func installArgs(parts []ferryman.Package) (out []string) {
-	for _, p := range parts {
-		out = append(out, p.Name+"="+p.Version)
-	}
-	return out
-}
 
 var (
 	wouldInstall = regexp.MustCompile(`^Inst (\S+?)(?::\S+)? (?:\[(\S+)\] )?\((\S+)`)
@@ -245,12 +216,11 @@ var (
 // dependencies that would be newly installed.
 func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Package) (added []ferryman.Package, err error) {
 	out, err := run(ctx, a.Host, "", "apt-get", slices.Concat([]string{"install", "-s"}, aptAnswers, what)...)
-	if err != nil {
-		if strings.Contains(err.Error(), "--fix-broken install") {
-			return nil, fmt.Errorf("%w: an installed package has unmet dependencies; run apt-get -f install first: %w",
-				errBroken, err)
-		}
-		return nil, fmt.Errorf("the package cannot be installed with its dependencies: %w", err)
+	if mentions(err, "--fix-broken install") {
+		return nil, fmt.Errorf("%w: an installed package has unmet dependencies; run apt-get -f install first: %w",
+			errBroken, err)
+	} else if err != nil {
+		return nil, wrap(err, unresolvable)
 	}
 	var removes, touches []string
 	idle := true
@@ -278,19 +248,15 @@ func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Packa
 	if idle && len(removes) == 0 {
 		return nil, fmt.Errorf("apt would do nothing when asked to install %s", strings.Join(what, " "))
 	}
-	if len(removes) > 0 {
-		return nil, fmt.Errorf("the installation would remove %s, which Ferryman never does; "+
-			"remove the conflicting packages manually first", strings.Join(removes, ", "))
-	}
-	if len(touches) > 0 {
-		return nil, fmt.Errorf("the installation would also change unrelated packages (%s); "+
-			"upgrade these on every host first", strings.Join(touches, ", "))
-	}
-	return added, nil
+	return added, checkSideEffects(removes, touches)
 }
 
 func (a Apt) gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
-	added, err := a.simulate(ctx, installArgs(parts), parts)
+	var wanted []string
+	for _, p := range parts {
+		wanted = append(wanted, p.Name+"="+p.Version)
+	}
+	added, err := a.simulate(ctx, wanted, parts)
 	if err != nil {
 		return nil, err
 	}
@@ -316,27 +282,18 @@ func (a Apt) gatherInstalled(ctx context.Context, dir string, parts []ferryman.P
 // dpkg-repack.
 func (a Apt) fetch(ctx context.Context, dir string, p ferryman.Package) (string, error) {
 	pattern := p.Name + "_" + escapeVersion(p.Version) + "_*.deb"
-	found := func(in string) (string, error) {
-		files, err := a.Host.Glob(filepath.Join(in, pattern))
-		if err != nil || len(files) != 1 {
-			return "", err
-		}
-		return files[0], nil
-	}
-	cached, err := found(aptCache)
-	if err == nil && cached != "" {
-		_, err = run(ctx, a.Host, dir, "cp", "--", cached, filepath.Join(dir, filepath.Base(cached)))
-		return filepath.Base(cached), err
+	if cached, err := a.Host.Glob(filepath.Join(aptCache, pattern)); err == nil && len(cached) == 1 {
+		_, err = run(ctx, a.Host, dir, "cp", "--", cached[0], filepath.Join(dir, filepath.Base(cached[0])))
+		return filepath.Base(cached[0]), err
 	}
 	_, failed := run(ctx, a.Host, dir, "apt-get", "-q", "-o", "APT::Sandbox::User=root", "download", p.Name+"="+p.Version)
 	if failed != nil {
 		now, err := a.Installed(ctx, p.Name)
-		if strings.Contains(failed.Error(), "Hash Sum mismatch") {
+		if mentions(failed, "Hash Sum mismatch") {
 			failed = fmt.Errorf("a package repository serves a file that does not match its own index; "+
 				"fix the repository: %w", failed)
 		} else {
-			failed = NotReady{fmt.Errorf("cannot download %s %s from any package repository; "+
-				"check the repository and the network: %w", p.Name, p.Version, failed)}
+			failed = downloadFailed(p.Name+" "+p.Version, failed)
 			_, _ = a.versions(ctx, p.Name, true) // refresh a stale index for the next attempt
 		}
 		if err != nil || now != p.Version {
@@ -349,11 +306,11 @@ func (a Apt) fetch(ctx context.Context, dir string, p ferryman.Package) (string,
 		}
 		pattern = p.Name + "_*.deb" // dpkg-repack leaves the epoch out
 	}
-	path, err := found(dir)
-	if err == nil && path == "" {
-		err = fmt.Errorf("package %s %s was downloaded, but no file matches %s", p.Name, p.Version, pattern)
+	found, err := a.Host.Glob(filepath.Join(dir, pattern))
+	if err != nil || len(found) != 1 {
+		return "", cmp.Or(err, fmt.Errorf("package %s %s was downloaded, but no file matches %s", p.Name, p.Version, pattern))
 	}
-	return filepath.Base(path), err
+	return filepath.Base(found[0]), nil
 }
 
 func (a Apt) install(ctx context.Context, _ ferryman.Package, paths []string, own []ferryman.Package, only bool) error {

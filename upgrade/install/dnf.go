@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,10 +44,8 @@ type rpm struct {
 
 // parseRPMs parses the output of a query with the header format.
 func parseRPMs(out string) (all []rpm) {
-	for line := range strings.Lines(out) {
-		if f := strings.Fields(line); len(f) == 3 {
-			all = append(all, rpm{ferryman.Package{Name: f[0], Version: strings.TrimPrefix(f[1], "0:")}, f[2]})
-		}
+	for _, f := range rows(out, 3) {
+		all = append(all, rpm{ferryman.Package{Name: f[0], Version: strings.TrimPrefix(f[1], "0:")}, f[2]})
 	}
 	return all
 }
@@ -58,7 +57,7 @@ func (d Dnf) installed(ctx context.Context, name string) ([]rpm, error) {
 		return nil, err
 	}
 	out, err := run(ctx, d.Host, "", "rpm", "-q", "--qf", header, name)
-	if err != nil && !strings.Contains(err.Error(), "is not installed") {
+	if err != nil && !mentions(err, "is not installed") {
 		return nil, err
 	}
 	return slices.DeleteFunc(parseRPMs(out), func(r rpm) bool { return r.Name != name }), nil
@@ -67,13 +66,10 @@ func (d Dnf) installed(ctx context.Context, name string) ([]rpm, error) {
 // Installed returns the installed version of a package; see [Packages].
 func (d Dnf) Installed(ctx context.Context, name string) (string, error) {
 	all, err := d.installed(ctx, name)
-	if err != nil || len(all) == 0 || d.isInstalling(name) {
+	_, markErr := os.Lstat(d.installingMarker(name))
+	mixed := slices.ContainsFunc(all, func(r rpm) bool { return r.Version != all[0].Version })
+	if len(all) == 0 || markErr == nil || mixed {
 		return "", err
-	}
-	for _, r := range all {
-		if r.Version != all[0].Version {
-			return "", nil
-		}
 	}
 	return all[0].Version, nil
 }
@@ -83,17 +79,17 @@ func (d Dnf) lockPaths() (changing, asking []string, database string) {
 		[]string{"/var/cache/dnf/metadata_lock.pid", "/var/cache/dnf/download_lock.pid"}, "/var/lib/rpm"
 }
 
-func (d Dnf) describeDamage(ctx context.Context) (string, error) {
-	if _, err := run(ctx, d.Host, "", "rpmdb", "--verifydb"); err != nil {
-		return fmt.Sprintf("%v\nrepair the rpm database first: rpmdb --rebuilddb", err), nil
+func (d Dnf) checkIntact(ctx context.Context) error {
+	if err := d.repair(ctx, ferryman.Package{}, d.Keep); err != nil {
+		return err
 	}
 	cut, err := d.Host.Glob(d.installingMarker("*"))
 	if err != nil || len(cut) == 0 {
-		return "", err
+		return err
 	}
-	return fmt.Sprintf("a package installation was interrupted (see %s); "+
+	return fmt.Errorf("%w: a package installation was interrupted (see %s); "+
 		"the agent completes it at the next upgrade or database start; if the agent no longer runs here, "+
-		"reinstall the package and remove that file", cut[0]), nil
+		"reinstall the package and remove that file", errBroken, cut[0])
 }
 
 // repair leaves a damaged rpm database to the operator. An interrupted installation needs no
@@ -124,10 +120,7 @@ func (d Dnf) install(ctx context.Context, p ferryman.Package, paths []string, ow
 	}
 	args := slices.Concat([]string{"--upgrade", "--oldpackage", "--replacepkgs", "--define", signed}, paths)
 	if _, err := run(ctx, d.Host, "", "rpm", append([]string{"--test"}, args...)...); err != nil || only {
-		if err != nil {
-			err = fmt.Errorf("the package cannot be installed with its dependencies: %w", err)
-		}
-		return err
+		return wrap(err, unresolvable)
 	}
 	// rpm neither syncs its files nor records a partial installation, so a marker makes the package
 	// count as not installed until everything is on disk.
@@ -156,11 +149,6 @@ func (d Dnf) installingMarker(name string) string {
 	return filepath.Join(string(d.Keep), name+".begun")
 }
 
-func (d Dnf) isInstalling(name string) bool {
-	_, err := os.Lstat(d.installingMarker(name))
-	return err == nil
-}
-
 // rejectObsoletes rejects files that declare an installed package obsolete, in any version.
 func (d Dnf) rejectObsoletes(ctx context.Context, paths []string, own []ferryman.Package) error {
 	out, err := run(ctx, d.Host, "", "rpm", slices.Concat([]string{"-qp", "--obsoletes"}, paths)...)
@@ -168,17 +156,10 @@ func (d Dnf) rejectObsoletes(ctx context.Context, paths []string, own []ferryman
 		return err
 	}
 	for line := range strings.Lines(out) {
-		f := strings.Fields(line)
-		if len(f) == 0 || slices.ContainsFunc(own, func(p ferryman.Package) bool { return p.Name == f[0] }) {
-			continue
-		}
-		now, err := d.installed(ctx, f[0])
-		if err == nil && len(now) > 0 {
-			err = fmt.Errorf("the installation would remove %s, which Ferryman never does; "+
-				"remove the conflicting package manually first", f[0])
-		}
-		if err != nil {
-			return err
+		if f := strings.Fields(line); len(f) > 0 && !hasName(own, f[0]) {
+			if now, err := d.installed(ctx, f[0]); err != nil || len(now) > 0 {
+				return cmp.Or(err, checkSideEffects(f[:1], nil))
+			}
 		}
 	}
 	return nil

@@ -24,28 +24,29 @@ func isPatchOf(version, base string) bool {
 	return level >= baseLevel
 }
 
-// checkCurrent checks that the package of a current release is installed. It accepts a database's
-// patch release that an operator has installed instead, and records it in Drift: a downgrade would
-// prolong the restart, and might remove a security fix.
-func (s *Store) checkCurrent(in *Installed) error {
-	if in.Package == nil {
-		return nil
+// selected returns the release of a current link, and checks that its package is installed. It
+// accepts a database's patch release that an operator has installed instead, and records it in
+// Drift: a downgrade would prolong the restart, and might remove a security fix.
+func (s *Store) selected(engine, link string) (Installed, error) {
+	in, err := s.linked(engine, link)
+	if err != nil || in.Package == nil {
+		return in, err
 	}
 	mismatch := s.checkInstalledVersion(*in.Package)
-	if mismatch == nil || in.Engine == ferryman.AgentEngine {
-		return mismatch
+	if mismatch == nil || engine == ferryman.AgentEngine {
+		return in, mismatch
 	}
 	found, err := s.packages.Installed(in.Package.Name)
 	if err != nil || !isPatchOf(found, in.Package.Version) {
-		return mismatch
+		return in, mismatch
 	}
 	// A staged release may be left from an interrupted switch, and may be the one that failed.
-	staged, err := s.List(in.Engine)
+	staged, err := s.List(engine)
 	if err != nil || slices.ContainsFunc(staged, func(other Installed) bool {
 		return other.Package != nil && other.Package.Name == in.Package.Name && other.Package.Version == found
 	}) {
-		return mismatch
+		return in, mismatch
 	}
 	in.Drift = found
-	return nil
+	return in, nil
 }

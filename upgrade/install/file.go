@@ -1,7 +1,12 @@
 package install
 
 import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 
@@ -12,6 +17,54 @@ import (
 // because it removes the temporary files of interrupted writes.
 func WriteFile(path string, content []byte, mode os.FileMode) error {
 	return atomicfile.Write(path, content, mode, atomicfile.RemoveLeftovers())
+}
+
+// writeJSON is [atomicfile.Write] for the encoding of v.
+func writeJSON(path string, v any, mode os.FileMode, opts ...atomicfile.Option) error {
+	raw, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(path, append(raw, '\n'), mode, opts...)
+}
+
+// readJSON decodes the file at path.
+func readJSON[T any](path string) (v T, err error) {
+	raw, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(raw, &v)
+	}
+	return v, err
+}
+
+// ignoreMissing returns err, or nil if it says that a file does not exist.
+func ignoreMissing(err error) error {
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// readerFunc adapts a function to io.Reader.
+type readerFunc func([]byte) (int, error)
+
+func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
+
+// cancelable returns a reader that fails once ctx is done.
+func cancelable(ctx context.Context, r io.Reader) io.Reader {
+	return readerFunc(func(p []byte) (int, error) {
+		if err := ctx.Err(); err != nil {
+			return 0, err
+		}
+		return r.Read(p)
+	})
+}
+
+// hash returns the SHA-256 and the size of the content of r.
+func hash(r io.Reader) (sum string, size int64, err error) {
+	h := sha256.New()
+	size, err = io.Copy(h, r)
+	return hex.EncodeToString(h.Sum(nil)), size, err
 }
 
 // makeDir creates a directory atomically: fill writes and syncs the files under a temporary name,
@@ -27,12 +80,8 @@ func makeDir(path string, fill func(dir string) error) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.RemoveAll(tmp))
-		}
-	}()
-	if err := os.Chmod(tmp, 0o755); err != nil { // the database may run as another user
+	defer func() { err = errors.Join(err, os.RemoveAll(tmp)) }() // nothing is left after the rename
+	if err := os.Chmod(tmp, 0o755); err != nil {                 // the database may run as another user
 		return err
 	}
 	if err := fill(tmp); err != nil {

@@ -40,11 +40,10 @@ func withExclusions(conf string, own []ferryman.Package) string {
 	there := strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune(" \t,", r) })
 	for _, p := range own {
 		if !slices.Contains(there, p.Name) {
-			sep := " "
-			if strings.HasSuffix(lines[at], "=") {
-				sep = ""
+			if !strings.HasSuffix(lines[at], "=") {
+				lines[at] += " "
 			}
-			lines[at] += sep + p.Name
+			lines[at] += p.Name
 		}
 	}
 	return strings.Join(lines, "\n")

@@ -1,10 +1,10 @@
 package install
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -34,37 +34,26 @@ var aptEnv = []string{
 func (OnHost) Run(ctx context.Context, dir, program string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir, cmd.Env = dir, aptEnv
-	var out commandOutput
-	cmd.Stdout, cmd.Stderr = &out, (*stdoutWriter)(&out)
+	var stdout strings.Builder
+	var both sharedBuffer
+	cmd.Stdout, cmd.Stderr = io.MultiWriter(&stdout, &both), &both
 	err := cmd.Run()
-	if err != nil {
-		if said := ferryman.LastLines(out.both.String(), maxTail); said != "" {
-			err = fmt.Errorf("%w: %s", err, said)
-		}
+	if said := ferryman.LastLines(both.text.String(), maxTail); err != nil && said != "" {
+		err = fmt.Errorf("%w: %s", err, said)
 	}
-	return out.stdout.String(), err
+	return stdout.String(), err
 }
 
-// commandOutput collects a program's standard output, both alone and interleaved with standard
-// error. The two are written concurrently.
-type commandOutput struct {
-	mu           sync.Mutex
-	stdout, both bytes.Buffer
+// sharedBuffer collects standard output and standard error, which are written concurrently.
+type sharedBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
 }
 
-func (p *commandOutput) Write(b []byte) (int, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.both.Write(b)
-	return p.stdout.Write(b)
-}
-
-type stdoutWriter commandOutput
-
-func (p *stdoutWriter) Write(b []byte) (int, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.both.Write(b)
+func (b *sharedBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(p)
 }
 
 // Locked implements [Host]. It understands the fcntl locks of dpkg and rpm, and the .pid files of
@@ -79,19 +68,13 @@ func (OnHost) Locked(path string) (string, error) {
 		return describeProcess(pid), err
 	}
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if errors.Is(err, os.ErrNotExist) {
-		return "", nil
-	}
 	if err != nil {
-		return "", err
+		return "", ignoreMissing(err)
 	}
 	defer f.Close()
 	lock := unix.Flock_t{Type: unix.F_WRLCK}
-	if err := unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock); err != nil {
-		return "", fmt.Errorf("check the lock %s: %w", path, err)
-	}
-	if lock.Type == unix.F_UNLCK {
-		return "", nil
+	if err := unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock); err != nil || lock.Type == unix.F_UNLCK {
+		return "", wrap(err, "check the lock %s", path)
 	}
 	return describeProcess(int(lock.Pid)), nil
 }
@@ -123,10 +106,20 @@ func (OnHost) Glob(pattern string) ([]string, error) { return filepath.Glob(patt
 
 func run(ctx context.Context, h Host, dir, program string, args ...string) (string, error) {
 	out, err := h.Run(ctx, dir, program, args...)
-	if err != nil {
-		err = fmt.Errorf("%s: %w", strings.Join(append([]string{program}, args[:min(1, len(args))]...), " "), err)
+	return out, wrap(err, "%s", strings.Join(append([]string{program}, args[:min(1, len(args))]...), " "))
+}
+
+// mentions reports whether a program failed with an error that contains text.
+func mentions(err error, text string) bool { return err != nil && strings.Contains(err.Error(), text) }
+
+// rows returns the fields of each line of a program's output that has n of them.
+func rows(out string, n int) (all [][]string) {
+	for line := range strings.Lines(out) {
+		if f := strings.Fields(line); len(f) == n {
+			all = append(all, f)
+		}
 	}
-	return out, err
+	return all
 }
 
 // runUninterrupted runs a command that must not be interrupted. Once started, it ignores ctx.

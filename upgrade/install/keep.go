@@ -1,13 +1,8 @@
 package install
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -43,6 +38,23 @@ type KeptFile struct {
 	Size   int64  `json:"size"`
 }
 
+func packagesOf(files []KeptFile) (all []ferryman.Package) {
+	for _, f := range files {
+		all = append(all, f.Package)
+	}
+	return all
+}
+
+// without returns the packages of all that are not among others.
+func without(all, others []ferryman.Package) []ferryman.Package {
+	return slices.DeleteFunc(slices.Clone(all), func(p ferryman.Package) bool { return slices.Contains(others, p) })
+}
+
+// hasName reports whether any version of the named package is among all.
+func hasName(all []ferryman.Package, name string) bool {
+	return slices.ContainsFunc(all, func(p ferryman.Package) bool { return p.Name == name })
+}
+
 const keptName = "kept.json"
 
 func (k Keep) dir(p ferryman.Package) string {
@@ -61,12 +73,8 @@ func (k Keep) Read(p ferryman.Package) (Kept, error) {
 	if err := p.Check(); err != nil {
 		return fail(err)
 	}
-	raw, err := os.ReadFile(filepath.Join(k.dir(p), keptName))
+	kept, err := readJSON[Kept](filepath.Join(k.dir(p), keptName))
 	if err != nil {
-		return fail(err)
-	}
-	var kept Kept
-	if err := json.Unmarshal(raw, &kept); err != nil {
 		return fail(err)
 	}
 	if kept.Package != p || len(kept.Files) == 0 {
@@ -116,11 +124,7 @@ func (k Keep) put(p ferryman.Package, fill func(dir string) ([]KeptFile, error))
 				return err
 			}
 		}
-		raw, err := json.Marshal(kept)
-		if err != nil {
-			return err
-		}
-		return WriteFile(filepath.Join(dir, keptName), append(raw, '\n'), 0o644)
+		return writeJSON(filepath.Join(dir, keptName), kept, 0o644)
 	})
 }
 
@@ -128,33 +132,25 @@ func (k Keep) put(p ferryman.Package, fill func(dir string) ([]KeptFile, error))
 // It also deletes unfinished entries.
 func (k Keep) prune(name string, count int, but ...string) error {
 	entries, err := os.ReadDir(string(k))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
+	err = ignoreMissing(err)
 	var all []Kept
 	for _, e := range entries {
+		version, ours := strings.CutPrefix(e.Name(), name+"@")
 		if strings.HasPrefix(e.Name(), tempPrefix) {
-			if err := os.RemoveAll(filepath.Join(string(k), e.Name())); err != nil {
-				return err
-			}
-		}
-		if n, version, ok := strings.Cut(e.Name(), "@"); ok && n == name {
-			if kept, err := k.Read(ferryman.Package{Name: n, Version: strings.ReplaceAll(version, "%3a", ":")}); err == nil {
-				all = append(all, kept)
-			}
+			err = errors.Join(err, os.RemoveAll(filepath.Join(string(k), e.Name())))
+		} else if kept, bad := k.Read(ferryman.Package{Name: name, Version: strings.ReplaceAll(version, "%3a", ":")}); ours && bad == nil {
+			all = append(all, kept)
 		}
 	}
 	slices.SortFunc(all, func(a, b Kept) int { return a.Time.Compare(b.Time) })
 	left := len(all)
 	for _, kept := range all {
 		if left > count && !slices.Contains(but, kept.Package.Version) {
-			if err := os.RemoveAll(k.dir(kept.Package)); err != nil {
-				return err
-			}
+			err = errors.Join(err, os.RemoveAll(k.dir(kept.Package)))
 			left--
 		}
 	}
-	return nil
+	return err
 }
 
 func hashFile(path string) (sum string, size int64, err error) {
@@ -163,7 +159,5 @@ func hashFile(path string) (sum string, size int64, err error) {
 		return "", 0, err
 	}
 	defer f.Close()
-	h := sha256.New()
-	size, err = io.Copy(h, f)
-	return hex.EncodeToString(h.Sum(nil)), size, err
+	return hash(f)
 }

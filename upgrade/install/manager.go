@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/wait"
 )
 
 // Manager installs packages as root. It changes only the package itself, packages tied to its exact
@@ -31,9 +32,8 @@ type Tool interface {
 	// lockPaths returns the lock files for installing and for querying repositories, and the
 	// directory of the package database.
 	lockPaths() (changing, asking []string, database string)
-	// describeDamage describes damage from an interrupted installation and how to fix it, or
-	// returns "".
-	describeDamage(ctx context.Context) (string, error)
+	// checkIntact returns errBroken, with the remedy, if an installation was interrupted.
+	checkIntact(ctx context.Context) error
 	// versions returns the available versions of a package, after refreshing the indexes if refresh
 	// is set. If a repository fails, it returns the versions from the others along with the error.
 	versions(ctx context.Context, name string, refresh bool) ([]string, error)
@@ -101,6 +101,26 @@ const sparePart = 64 << 20
 // may be.
 var errBroken = errors.New("the package manager needs repair")
 
+const unresolvable = "the package cannot be installed with its dependencies"
+
+func downloadFailed(what string, err error) error {
+	return NotReady{fmt.Errorf("cannot download %s from any package repository; "+
+		"check the repository and the network: %w", what, err)}
+}
+
+// checkSideEffects rejects an installation that would remove packages or change unrelated ones.
+func checkSideEffects(removed, changed []string) error {
+	switch {
+	case len(removed) > 0:
+		return fmt.Errorf("the installation would remove %s, which Ferryman never does; "+
+			"remove the conflicting packages manually first", strings.Join(removed, ", "))
+	case len(changed) > 0:
+		return fmt.Errorf("the installation would also change unrelated packages (%s); "+
+			"upgrade these on every host first", strings.Join(changed, ", "))
+	}
+	return nil
+}
+
 // Stage caches a package as described at [Packages]. count is the number of versions to retain.
 func (m Manager) Stage(ctx context.Context, p ferryman.Package, count int) error {
 	err := m.stage(ctx, p, count)
@@ -111,53 +131,22 @@ func (m Manager) Stage(ctx context.Context, p ferryman.Package, count int) error
 }
 
 func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error {
-	if err := m.checkReady(ctx); err != nil {
+	changing, asking, _ := m.Tool.lockPaths()
+	if err := m.awaitUnlocked(ctx, slices.Concat(changing, asking)); err != nil {
+		return err
+	}
+	if err := m.Tool.checkIntact(ctx); err != nil {
 		return err
 	}
 	now, err := m.Tool.Installed(ctx, p.Name)
 	if err != nil {
 		return err
 	}
-	kept, missing := m.Keep.Read(p)
-	var parts []ferryman.Package
-	for _, f := range kept.Files { // cached files may be gone from the repositories
-		parts = append(parts, f.Package)
-	}
+	kept, missing := m.Keep.Read(p) // cached files may be gone from the repositories
 	if missing != nil {
-		if now != p.Version {
-			if err := m.checkAvailable(ctx, p); err != nil {
-				return err
-			}
-		}
-		if parts, err = m.withCompanions(ctx, p, now == p.Version); err != nil {
-			return err
-		}
-	}
-	if err := m.checkDiskSpace(ctx, parts); err != nil {
-		return err
-	}
-	if missing == nil {
+		err = m.cache(ctx, p, now)
+	} else if err = m.checkDiskSpace(ctx, packagesOf(kept.Files)); err == nil {
 		err = m.prepareRollback(ctx, p.Name, now, m.Keep.dir(p), kept.Files)
-	} else {
-		err = m.Keep.put(p, func(dir string) ([]KeptFile, error) {
-			if now == p.Version {
-				return m.Tool.gatherInstalled(ctx, dir, parts)
-			}
-			files, err := m.Tool.gather(ctx, dir, parts)
-			if err != nil {
-				return nil, err
-			}
-			var all []ferryman.Package
-			for _, f := range files {
-				all = append(all, f.Package)
-			}
-			if len(all) > len(parts) {
-				if err := m.checkDiskSpace(ctx, all); err != nil {
-					return nil, err
-				}
-			}
-			return files, m.prepareRollback(ctx, p.Name, now, dir, files)
-		})
 	}
 	if err != nil {
 		return err
@@ -172,6 +161,35 @@ func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error
 		}
 	}
 	return m.Keep.prune(p.Name, max(count, 2), p.Version, now)
+}
+
+// cache caches p and its companions. now is the installed version.
+func (m Manager) cache(ctx context.Context, p ferryman.Package, now string) error {
+	if now != p.Version {
+		if err := m.checkAvailable(ctx, p); err != nil {
+			return err
+		}
+	}
+	parts, err := m.withCompanions(ctx, p, now == p.Version)
+	if err != nil {
+		return err
+	}
+	if err := m.checkDiskSpace(ctx, parts); err != nil {
+		return err
+	}
+	return m.Keep.put(p, func(dir string) ([]KeptFile, error) {
+		if now == p.Version {
+			return m.Tool.gatherInstalled(ctx, dir, parts)
+		}
+		files, err := m.Tool.gather(ctx, dir, parts)
+		if err == nil && len(files) > len(parts) {
+			err = m.checkDiskSpace(ctx, packagesOf(files))
+		}
+		if err != nil {
+			return nil, err
+		}
+		return files, m.prepareRollback(ctx, p.Name, now, dir, files)
+	})
 }
 
 // Switch installs a cached package as described at [Packages].
@@ -192,12 +210,10 @@ func (m Manager) Switch(ctx context.Context, p ferryman.Package) error {
 		return err
 	}
 	ctx = context.WithoutCancel(ctx) // only bookkeeping remains
-	now, err := m.Tool.Installed(ctx, p.Name)
-	if err == nil && now != p.Version {
-		err = fmt.Errorf("the package manager reported success, but %s is at version %q instead of %s", p.Name, now, p.Version)
-	}
-	if err != nil {
+	if now, err := m.Tool.Installed(ctx, p.Name); err != nil {
 		return err
+	} else if now != p.Version {
+		return fmt.Errorf("the package manager reported success, but %s is at version %q instead of %s", p.Name, now, p.Version)
 	}
 	return m.Tool.hold(ctx, own)
 }
@@ -205,16 +221,12 @@ func (m Manager) Switch(ctx context.Context, p ferryman.Package) error {
 // install installs the cached files, or does a dry run if only is set. It returns the package and
 // those tied to its version.
 func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (own []ferryman.Package, err error) {
-	kept, err := m.Keep.Read(p)
-	if err != nil {
-		// The cache is not needed if this version is already installed.
-		if now, nowErr := m.Tool.Installed(ctx, p.Name); nowErr != nil || now != p.Version {
-			return nil, errors.Join(err, nowErr)
-		}
+	kept, missing := m.Keep.Read(p)
+	whole, err := m.Tool.Installed(ctx, p.Name)
+	if missing != nil && whole == p.Version { // an installed version needs no cache
 		return []ferryman.Package{p}, nil
 	}
-	whole, err := m.Tool.Installed(ctx, p.Name)
-	if err != nil {
+	if err := errors.Join(missing, err); err != nil {
 		return nil, err
 	}
 	var files []KeptFile // to be installed
@@ -243,49 +255,24 @@ func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (ow
 	return own, m.Tool.install(ctx, p, paths, own, only)
 }
 
-// checkReady returns an error if the package manager is in use or was interrupted.
-func (m Manager) checkReady(ctx context.Context) error {
-	changing, asking, _ := m.Tool.lockPaths()
-	if err := m.awaitUnlocked(ctx, slices.Concat(changing, asking)); err != nil {
-		return err
-	}
-	return checkNotBroken(ctx, m.Tool)
-}
-
-func checkNotBroken(ctx context.Context, t Tool) error {
-	broken, err := t.describeDamage(ctx)
-	if err == nil && broken != "" {
-		err = fmt.Errorf("%w: %s", errBroken, broken)
-	}
-	return err
-}
-
 func (m Manager) awaitUnlocked(ctx context.Context, locks []string) error {
 	end := time.Now().Add(m.Patience)
-	for {
-		who := ""
-		for _, path := range locks {
-			by, err := m.Host.Locked(path)
-			if err != nil {
-				return err
-			}
-			if by != "" {
-				who = fmt.Sprintf("%s has held %s", by, path)
-			}
-		}
-		if who == "" {
-			return nil
-		}
-		if !time.Now().Before(end) {
-			return NotReady{fmt.Errorf("the package manager is locked: %s for more than %s; "+
-				"the operation will be retried once the lock is released", who, m.Patience)}
-		}
-		select {
-		case <-ctx.Done():
+	for i := 0; i < len(locks); {
+		switch holder, err := m.Host.Locked(locks[i]); {
+		case err != nil:
+			return err
+		case holder == "":
+			i++
+		case !time.Now().Before(end):
+			return NotReady{fmt.Errorf("the package manager is locked: %s has held %s for more than %s; "+
+				"the operation will be retried once the lock is released", holder, locks[i], m.Patience)}
+		case !wait.Sleep(ctx, min(m.Patience, time.Second)):
 			return context.Cause(ctx)
-		case <-time.After(min(m.Patience, time.Second)):
+		default:
+			i = 0 // all must be free at the same time
 		}
 	}
+	return nil
 }
 
 // checkAvailable returns NotReady if no repository has the version even after a refresh. The
@@ -330,7 +317,7 @@ func (m Manager) withCompanions(ctx context.Context, p ferryman.Package, install
 			return nil, err
 		}
 		for _, part := range needs {
-			if slices.ContainsFunc(all, func(o ferryman.Package) bool { return o.Name == part.Name }) {
+			if hasName(all, part.Name) {
 				continue
 			}
 			if err := part.Check(); err != nil {
@@ -370,13 +357,13 @@ func (m Manager) checkDiskSpace(ctx context.Context, parts []ferryman.Package) e
 // block the rollback.
 func (m Manager) prepareRollback(ctx context.Context, name, now, dir string, files []KeptFile) error {
 	p := ferryman.Package{Name: name, Version: now}
-	if now == "" || slices.ContainsFunc(files, func(f KeptFile) bool { return f.Package == p }) {
+	if now == "" || slices.Contains(packagesOf(files), p) {
 		return nil
 	}
 	parts, err := m.withCompanions(ctx, p, true)
 	var stay []string
 	for _, f := range files {
-		if err != nil || slices.ContainsFunc(parts, func(o ferryman.Package) bool { return o.Name == f.Name }) {
+		if err != nil || hasName(parts, f.Name) {
 			continue
 		}
 		var v string
@@ -400,32 +387,23 @@ func (m Manager) prepareRollback(ctx context.Context, name, now, dir string, fil
 	}
 	// The old version is still installed, so anything that conflicts with it now would block the
 	// rollback.
-	if err := m.Tool.install(ctx, p, stay, nil, true); err != nil {
-		return fmt.Errorf("a rollback to %s %s would be impossible because it conflicts with "+
-			"dependencies of the new version: %w", name, now, err)
-	}
-	return nil
+	return wrap(m.Tool.install(ctx, p, stay, nil, true), "a rollback to %s %s would be impossible because it "+
+		"conflicts with dependencies of the new version", name, now)
 }
 
 // cacheInstalled caches all parts of an installed version. An existing cache entry may lack parts
 // that were installed later or that no dependency names.
 func (m Manager) cacheInstalled(ctx context.Context, p ferryman.Package, parts []ferryman.Package) error {
 	kept, _ := m.Keep.Read(p)
-	lacks := func(files []KeptFile) []ferryman.Package {
-		return slices.DeleteFunc(slices.Clone(parts), func(part ferryman.Package) bool {
-			// An extra file would be installed only if the host had no version of it.
-			return slices.ContainsFunc(files, func(f KeptFile) bool { return f.Package == part && !f.Extra })
-		})
-	}
-	if len(lacks(kept.Files)) == 0 {
+	// An extra file would be installed only if the host had no version of it.
+	own := slices.DeleteFunc(slices.Clone(kept.Files), func(f KeptFile) bool { return f.Extra })
+	if len(without(parts, packagesOf(own))) == 0 {
 		return nil
 	}
 	return m.Keep.put(p, func(dir string) (files []KeptFile, err error) {
 		// Reuse cached files, which the repositories may no longer have.
 		for _, f := range kept.Files {
-			if slices.ContainsFunc(parts, func(part ferryman.Package) bool {
-				return part.Name == f.Name && part.Version != f.Version
-			}) {
+			if hasName(without(parts, []ferryman.Package{f.Package}), f.Name) { // in another version
 				continue
 			}
 			paths, err := m.Keep.verify(p, []KeptFile{f})
@@ -438,16 +416,12 @@ func (m Manager) cacheInstalled(ctx context.Context, p ferryman.Package, parts [
 			f.Extra = f.Extra && !slices.Contains(parts, f.Package)
 			files = append(files, f)
 		}
-		missing := lacks(files)
+		missing := without(parts, packagesOf(files))
 		if len(missing) == 0 {
 			return files, nil
 		}
 		more, err := m.Tool.gatherInstalled(ctx, dir, missing)
-		for _, f := range more {
-			if slices.Contains(missing, f.Package) { // skip the files linked above
-				files = append(files, f)
-			}
-		}
-		return files, err
+		linked := func(f KeptFile) bool { return !slices.Contains(missing, f.Package) }
+		return append(files, slices.DeleteFunc(more, linked)...), err
 	})
 }

@@ -1,16 +1,13 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
-	"time"
 
 	"ferryman"
 )
@@ -65,63 +62,31 @@ const (
 	programsDir = "bin"
 )
 
-func (s *Store) stagePackage(ctx context.Context, engine, version string, r ferryman.Release) (Installed, error) {
-	p, sha := *r.Package, Digest(r)
+// cachePackage has root cache a package. It does so even for an installed package, to allow a
+// rollback to it, and even for a cached one, to check for new conflicts.
+func (s *Store) cachePackage(ctx context.Context, key string, p ferryman.Package) error {
 	if s.packages == nil {
-		return Installed{}, NotReady{ErrPackage}
+		return NotReady{ErrPackage}
 	}
 	if err := p.Check(); err != nil {
-		return Installed{}, err
-	}
-	if _, err := identify(engine, version, sha); err != nil {
-		return Installed{}, err
-	}
-	leave, err := s.lockFiles(ctx)
-	if err != nil {
-		return Installed{}, err
-	}
-	defer leave()
-	// Stage even an installed package, to allow a rollback to it, and even a cached one, to check
-	// for new conflicts.
-	if err := s.packages.Stage(ctx, ferryman.ReleaseKey(engine, version), p); err != nil {
-		return Installed{}, err
-	}
-	if !s.packages.Kept(p) {
-		return Installed{}, errors.New("the package installer reported success, but the package is not in its " +
-			"cache; see journalctl -u 'ferryman-install@*'")
-	}
-	if in, err := s.installed(engine, releaseName(version, sha)); err == nil || !errors.Is(err, ErrNotStaged) {
-		return in, err
-	}
-	in := Installed{Engine: engine, Version: version, SHA256: sha, Package: &p, Time: time.Now().UTC()}
-	in.Path, err = s.place(in, func(dir string) error {
-		about, err := json.Marshal(map[string]string{"version": version})
-		if err != nil {
-			return err
-		}
-		return errors.Join(WriteFile(filepath.Join(dir, aboutName), about, 0o644),
-			os.Symlink(programs, filepath.Join(dir, programsDir)))
-	})
-	if err != nil {
-		return Installed{}, err
-	}
-	s.log.Info("release staged", "engine", engine, "version", version, "package", p.Name, "of", p.Version, "path", in.Path)
-	return in, nil
-}
-
-// checkPresent checks that a package is either cached or installed.
-func (s *Store) checkPresent(p ferryman.Package) error {
-	if s.packages == nil || s.packages.Kept(p) {
-		return nil
-	}
-	now, err := s.packages.Installed(p.Name)
-	if err != nil {
 		return err
 	}
-	if now != p.Version {
-		return fmt.Errorf("package %s %s: %w: its cached copy is missing", p.Name, p.Version, ErrNotStaged)
+	if err := s.packages.Stage(ctx, key, p); err != nil || s.packages.Kept(p) {
+		return err
 	}
-	return nil
+	return errors.New("the package installer reported success, but the package is not in its " +
+		"cache; see journalctl -u 'ferryman-install@*'")
+}
+
+// checkPresent checks that a release's package, if it has one, is either cached or installed.
+func (s *Store) checkPresent(p *ferryman.Package) error {
+	if p == nil || s.packages == nil || s.packages.Kept(*p) {
+		return nil
+	}
+	if now, err := s.packages.Installed(p.Name); err != nil || now == p.Version {
+		return err
+	}
+	return fmt.Errorf("package %s %s: %w: its cached copy is missing", p.Name, p.Version, ErrNotStaged)
 }
 
 // checkInstalledVersion returns an error if the installed version differs from p, after a manual
@@ -131,16 +96,13 @@ func (s *Store) checkInstalledVersion(p ferryman.Package) error {
 		return nil
 	}
 	now, err := s.packages.Installed(p.Name)
-	if err == nil && now != p.Version {
-		if now == "" {
-			now = "none"
-		}
-		err = fmt.Errorf("the installed version (%s) of package %s differs from the version that "+
-			"Ferryman selected (%s), because of a manual change or an interrupted upgrade; the agent "+
-			"will install the selected version when it next starts the database",
-			now, p.Name, p.Version)
+	if err != nil || now == p.Version {
+		return err
 	}
-	return err
+	return fmt.Errorf("the installed version (%s) of package %s differs from the version that "+
+		"Ferryman selected (%s), because of a manual change or an interrupted upgrade; the agent "+
+		"will install the selected version when it next starts the database",
+		cmp.Or(now, "none"), p.Name, p.Version)
 }
 
 // install installs the package and verifies the result.

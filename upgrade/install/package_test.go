@@ -64,7 +64,7 @@ func TestPackagesAndArchivesTakeTurns(t *testing.T) {
 	if in.SHA256 != install.Digest(packaged("8")) || in.Release().Digest() != "package:valkey=8" || host.installed["valkey"] != "7" {
 		t.Errorf("staged: got %+v; the host has %v", in, host.installed)
 	}
-	if about, err := os.ReadFile(filepath.Join(in.Path, "release.json")); err != nil || string(about) != `{"version":"8.0"}` {
+	if about, err := os.ReadFile(filepath.Join(in.Path, "release.json")); err != nil || string(about) != `{"version":"8.0"}`+"\n" {
 		t.Errorf("release.json: got %q, %v", about, err)
 	}
 	if to, err := os.Readlink(filepath.Join(in.Path, "bin")); err != nil || to != "/usr/bin" {

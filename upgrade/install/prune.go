@@ -1,10 +1,9 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,56 +17,44 @@ import (
 // Prune deletes the oldest releases of an engine until keep remain, and returns the deleted
 // versions. It never deletes the current or previous release, one that a process is running from,
 // or one that contains a path in inUse, so more than keep may remain.
-func (s *Store) Prune(ctx context.Context, engine string, keep int, inUse ...string) ([]string, error) {
-	leave, err := s.lockFiles(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("prune releases of %s: %w", engine, err)
-	}
-	defer leave()
-	all, err := s.List(engine)
-	if err != nil {
-		return nil, fmt.Errorf("prune releases of %s: %w", engine, err)
-	}
-	held, err := s.inUse(engine, inUse)
-	if err != nil {
-		return nil, fmt.Errorf("prune releases of %s: %w", engine, err)
-	}
-	slices.SortFunc(all, func(a, b Installed) int { return a.Time.Compare(b.Time) })
-	var gone []string
-	left := len(all)
-	for _, in := range all {
-		if left <= keep || held(in.Path) {
-			continue
+func (s *Store) Prune(ctx context.Context, engine string, keep int, inUse ...string) (gone []string, err error) {
+	err = s.change(ctx, "prune releases of "+engine, func() error {
+		all, listErr := s.List(engine)
+		held, err := s.inUse(engine, inUse)
+		if err := cmp.Or(listErr, err); err != nil {
+			return err
 		}
-		if err := s.remove(in.Path); err != nil {
-			return gone, fmt.Errorf("prune releases of %s: %w", engine, err)
+		slices.SortFunc(all, func(a, b Installed) int { return a.Time.Compare(b.Time) })
+		for _, in := range all {
+			if len(all)-len(gone) <= keep || held(in.Path) {
+				continue
+			}
+			if err := removeRelease(in.Path); err != nil {
+				return err
+			}
+			gone = append(gone, in.Version)
+			s.log.Info("release deleted", "engine", engine, "version", in.Version, "path", in.Path)
 		}
-		left--
-		gone = append(gone, in.Version)
-		s.log.Info("release deleted", "engine", engine, "version", in.Version, "path", in.Path)
-	}
-	return gone, nil
+		return nil
+	})
+	return gone, err
 }
 
 // inUse returns a function that reports whether a release directory is in use. Links count even if
 // their targets are damaged.
 func (s *Store) inUse(engine string, inUse []string) (func(dir string) bool, error) {
-	var paths []string
-	links, err := filepath.Glob(filepath.Join(s.engineDir(engine), serviceLink("*", "*")))
-	if err != nil {
+	links, globErr := filepath.Glob(s.path(engine, serviceLink("*", "*")))
+	pids, err := proc.All()
+	if err := cmp.Or(globErr, err); err != nil {
 		return nil, err
 	}
-	for _, link := range []string{currentLink, previousLink, backLink} {
-		links = append(links, filepath.Join(s.engineDir(engine), link))
-	}
-	for _, link := range links {
-		name, err := os.Readlink(link)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	var paths, args []string
+	for _, link := range append(links, currentLink, previousLink, backLink) {
+		name, err := s.target(engine, filepath.Base(link))
+		if err != nil {
 			return nil, err
 		}
-		if err == nil {
-			paths = append(paths, filepath.Join(s.engineDir(engine), name))
-		}
+		paths = append(paths, s.path(engine, name))
 	}
 	for _, p := range inUse {
 		abs, err := filepath.Abs(p)
@@ -79,11 +66,6 @@ func (s *Store) inUse(engine string, inUse []string) (func(dir string) bool, err
 		}
 		paths = append(paths, abs)
 	}
-	pids, err := proc.All()
-	if err != nil {
-		return nil, err
-	}
-	var args []string
 	for _, pid := range pids {
 		// An error means that the process has exited or is another user's, which inUse covers.
 		if exe, err := proc.Executable(pid); err == nil {
@@ -100,8 +82,8 @@ func (s *Store) inUse(engine string, inUse []string) (func(dir string) bool, err
 	}, nil
 }
 
-// remove renames the directory first, so that a partially deleted release never looks complete.
-func (s *Store) remove(dir string) error {
+// removeRelease renames dir first, so that a partially deleted release never looks complete.
+func removeRelease(dir string) error {
 	tmp, err := os.MkdirTemp(filepath.Dir(dir), tempPrefix)
 	if err != nil {
 		return err
@@ -118,45 +100,32 @@ const partialsAge = 24 * time.Hour
 // Clean removes unfinished files left by an agent that was killed. The agent calls it once at
 // startup. Other processes that use the same store must not call it.
 func (s *Store) Clean(ctx context.Context) error {
-	leave, err := s.lockFiles(ctx)
-	if err != nil {
-		return fmt.Errorf("clean release store: %w", err)
-	}
-	defer leave()
-	return errors.Join(s.cleanReleases(), s.cleanDownloads())
+	return s.change(ctx, "clean release store", func() error {
+		engines, err := os.ReadDir(filepath.Join(s.base, "releases"))
+		err = ignoreMissing(err)
+		for _, e := range engines {
+			err = errors.Join(err, s.cleanReleases(e.Name()))
+		}
+		return errors.Join(err, s.cleanDownloads())
+	})
 }
 
-func (s *Store) cleanReleases() error {
-	engines, err := os.ReadDir(filepath.Join(s.base, "releases"))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("clean release store: %w", err)
+func (s *Store) cleanReleases(engine string) error {
+	held, heldErr := s.inUse(engine, nil)
+	entries, err := os.ReadDir(s.engineDir(engine))
+	if err := cmp.Or(heldErr, err); err != nil {
+		return err
 	}
-	for _, e := range engines {
-		held, err := s.inUse(e.Name(), nil)
-		if err != nil {
-			return fmt.Errorf("clean release store: %w", err)
-		}
-		entries, err := os.ReadDir(s.engineDir(e.Name()))
-		if err != nil {
-			return fmt.Errorf("clean release store: %w", err)
-		}
-		for _, d := range entries {
-			path := filepath.Join(s.engineDir(e.Name()), d.Name())
-			unfinished := strings.HasPrefix(d.Name(), tempPrefix)
-			if !unfinished && d.IsDir() {
-				in, err := s.installed(e.Name(), d.Name())
-				if err == nil && in.SHA256 != "" {
-					s.discard(in.SHA256) // the agent may have been killed just before this step
-				}
-				unfinished = errors.Is(err, ErrNotStaged) && !held(path)
-			}
-			if !unfinished {
-				continue
-			}
+	for _, d := range entries {
+		path := s.path(engine, d.Name())
+		switch in, err := s.installed(engine, d.Name()); {
+		case strings.HasPrefix(d.Name(), tempPrefix), d.IsDir() && errors.Is(err, ErrNotStaged) && !held(path):
 			s.log.Info("removing a partially unpacked release", "path", path)
 			if err := os.RemoveAll(path); err != nil {
-				return fmt.Errorf("clean release store: %w", err)
+				return err
 			}
+		case err == nil:
+			s.discard(in.SHA256) // the agent may have been killed just before this step
 		}
 	}
 	return nil
@@ -164,17 +133,14 @@ func (s *Store) cleanReleases() error {
 
 func (s *Store) cleanDownloads() error {
 	files, err := os.ReadDir(s.downloads())
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("clean release store: %w", err)
-	}
 	for _, f := range files {
 		info, err := f.Info()
 		if err == nil && time.Since(info.ModTime()) > partialsAge {
 			err = os.Remove(filepath.Join(s.downloads(), f.Name()))
 		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("clean release store: %w", err)
+		if ignoreMissing(err) != nil {
+			return err
 		}
 	}
-	return nil
+	return ignoreMissing(err)
 }

@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,18 +20,20 @@ var (
 	dnfAnswers = []string{"-y", "-q", "--color=never", "--disableplugin=versionlock",
 		"--disableexcludes=main", "--setopt=install_weak_deps=False",
 		"--setopt=exit_on_lock=True"}
-	// unfetched are dnf 4's messages for a package that it found but could not download.
-	unfetched = []string{"Error downloading packages", "Failed to download metadata"}
 	dnfCaches = []string{"/var/cache/dnf/*/packages", "/var/cache/libdnf5/*/packages"}
 )
 
+// query runs a query of the available packages.
+func (d Dnf) query(ctx context.Context, args ...string) (string, error) {
+	return run(ctx, d.Host, "", dnf, slices.Concat([]string{"repoquery"}, dnfAnswers, []string{"--available"}, args)...)
+}
+
 func (d Dnf) versions(ctx context.Context, name string, refresh bool) (versions []string, err error) {
-	args := slices.Concat([]string{"repoquery"}, dnfAnswers,
-		[]string{"--available", "--qf", "%{name} %{epoch}:%{version}-%{release} %{arch}", name})
+	args := []string{"--qf", "%{name} %{epoch}:%{version}-%{release} %{arch}", name}
 	if refresh {
 		args = append(args, "--refresh")
 	}
-	out, err := run(ctx, d.Host, "", dnf, args...)
+	out, err := d.query(ctx, args...)
 	for _, r := range parseRPMs(out) {
 		if r.Name == name && !slices.Contains(versions, r.Version) {
 			versions = append(versions, r.Version)
@@ -57,8 +60,7 @@ func (d Dnf) needs(ctx context.Context, p ferryman.Package, installed bool) (nee
 	if installed {
 		out, err = run(ctx, d.Host, "", "rpm", "-q", "--requires", p.Name)
 	} else {
-		out, err = run(ctx, d.Host, "", dnf,
-			slices.Concat([]string{"repoquery"}, dnfAnswers, []string{"--available", "--requires", nevr(p)})...)
+		out, err = d.query(ctx, "--requires", nevrs(p)[0])
 	}
 	if err != nil {
 		return nil, err
@@ -91,58 +93,45 @@ func (Dnf) siblings(context.Context, ferryman.Package, bool) ([]ferryman.Package
 	return nil, nil
 }
 
-// nevr formats a package and version for dnf.
-func nevr(p ferryman.Package) string {
-	if strings.Contains(p.Version, ":") {
-		return p.Name + "-" + p.Version
-	}
-	return p.Name + "-0:" + p.Version
-}
-
-func nevrs(parts []ferryman.Package) (out []string) {
+// nevrs formats packages and their versions for dnf.
+func nevrs(parts ...ferryman.Package) (out []string) {
 	for _, p := range parts {
-		out = append(out, nevr(p))
+		if !strings.Contains(p.Version, ":") {
+			p.Version = "0:" + p.Version
+		}
+		out = append(out, p.Name+"-"+p.Version)
 	}
 	return out
 }
 
 func (d Dnf) sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64) {
-	out, err := run(ctx, d.Host, "", dnf, slices.Concat([]string{"repoquery"}, dnfAnswers,
-		[]string{"--available", "--qf", "%{downloadsize} %{installsize}"}, nevrs(parts))...)
+	out, err := d.query(ctx, append([]string{"--qf", "%{downloadsize} %{installsize}"}, nevrs(parts...)...)...)
 	if err != nil {
 		return 0, 0 // rpm also checks the disk space
 	}
-	for line := range strings.Lines(out) {
-		if f := strings.Fields(line); len(f) == 2 {
-			size, _ := strconv.ParseInt(f[0], 10, 64)
-			installed, _ := strconv.ParseInt(f[1], 10, 64)
-			files, unpacked = files+size, unpacked+installed
-		}
+	for _, f := range rows(out, 2) {
+		size, _ := strconv.ParseInt(f[0], 10, 64)
+		installed, _ := strconv.ParseInt(f[1], 10, 64)
+		files, unpacked = files+size, unpacked+installed
 	}
 	return files, unpacked
 }
 
 // gather lets dnf resolve the dependencies: it downloads exactly what it would install.
 func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
-	if err := d.download(ctx, dir, "install", parts); err != nil {
-		if slices.ContainsFunc(unfetched, func(words string) bool { return strings.Contains(err.Error(), words) }) {
-			return nil, NotReady{fmt.Errorf("cannot download %s from any package repository; "+
-				"check the repository and the network: %w", strings.Join(nevrs(parts), ", "), err)}
-		}
-		return nil, fmt.Errorf("the package cannot be installed with its dependencies: %w", err)
+	err := d.download(ctx, dir, "install", parts)
+	if mentions(err, "Error downloading packages") || mentions(err, "Failed to download metadata") {
+		return nil, downloadFailed(strings.Join(nevrs(parts...), ", "), err)
+	} else if err != nil {
+		return nil, wrap(err, unresolvable)
 	}
 	files, err := d.read(ctx, dir)
+	// dnf does not download installed packages.
+	if missing := without(parts, packagesOf(files)); err == nil && len(missing) > 0 {
+		files, err = d.gatherInstalled(ctx, dir, missing)
+	}
 	if err != nil {
 		return nil, err
-	}
-	// dnf does not download installed packages.
-	missing := slices.DeleteFunc(slices.Clone(parts), func(p ferryman.Package) bool {
-		return slices.ContainsFunc(files, func(f KeptFile) bool { return f.Package == p })
-	})
-	if len(missing) > 0 {
-		if files, err = d.gatherInstalled(ctx, dir, missing); err != nil {
-			return nil, err
-		}
 	}
 	var touches []string
 	for i := range files {
@@ -154,8 +143,7 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 		if err != nil {
 			return nil, err
 		}
-		f.Extra = len(now) == 0
-		if f.Extra {
+		if f.Extra = len(now) == 0; f.Extra {
 			continue
 		}
 		// A package that requires the exact version is upgraded along with it.
@@ -167,11 +155,7 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 			touches = append(touches, fmt.Sprintf("%s %s → %s", f.Name, now[0].Version, f.Version))
 		}
 	}
-	if len(touches) > 0 {
-		return nil, fmt.Errorf("the installation would also change unrelated packages (%s); "+
-			"upgrade these on every host first", strings.Join(touches, ", "))
-	}
-	return files, nil
+	return files, checkSideEffects(nil, touches)
 }
 
 // gatherInstalled tries dnf's caches first, where an operator can put files that the repositories
@@ -179,10 +163,7 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 func (d Dnf) gatherInstalled(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
 	var missing []ferryman.Package
 	for _, p := range parts {
-		_, version, ok := strings.Cut(p.Version, ":")
-		if !ok {
-			version = p.Version
-		}
+		version := p.Version[strings.Index(p.Version, ":")+1:] // without the epoch
 		now, err := d.installed(ctx, p.Name)
 		if err != nil {
 			return nil, err
@@ -203,9 +184,7 @@ func (d Dnf) gatherInstalled(ctx context.Context, dir string, parts []ferryman.P
 		}
 		if len(found) == 0 {
 			missing = append(missing, p)
-			continue
-		}
-		if _, err := run(ctx, d.Host, dir, "cp", "--", found[0], filepath.Join(dir, filepath.Base(found[0]))); err != nil {
+		} else if _, err := run(ctx, d.Host, dir, "cp", "--", found[0], filepath.Join(dir, filepath.Base(found[0]))); err != nil {
 			return nil, err
 		}
 	}
@@ -217,12 +196,10 @@ func (d Dnf) gatherInstalled(ctx context.Context, dir string, parts []ferryman.P
 		}
 	}
 	files, err := d.read(ctx, dir)
-	for _, p := range parts {
-		if err == nil && !slices.ContainsFunc(files, func(f KeptFile) bool { return f.Package == p }) {
-			err = fmt.Errorf("%s %s is no longer in any package repository of this host or in dnf's caches "+
-				"(%s); add a repository that has it, or copy its file into one of those directories",
-				p.Name, p.Version, strings.Join(dnfCaches, ", "))
-		}
+	if lost := without(parts, packagesOf(files)); err == nil && len(lost) > 0 {
+		err = fmt.Errorf("%s %s is no longer in any package repository of this host or in dnf's caches "+
+			"(%s); add a repository that has it, or copy its file into one of those directories",
+			lost[0].Name, lost[0].Version, strings.Join(dnfCaches, ", "))
 	}
 	return files, err
 }
@@ -233,7 +210,7 @@ func (d Dnf) gatherInstalled(ctx context.Context, dir string, parts []ferryman.P
 func (d Dnf) download(ctx context.Context, dir, verb string, parts []ferryman.Package) error {
 	_, err := run(ctx, d.Host, dir, dnf,
 		slices.Concat([]string{verb, "--downloadonly", "--downloaddir=" + dir, "--setopt=*.gpgcheck=0"},
-			dnfAnswers, nevrs(parts))...)
+			dnfAnswers, nevrs(parts...))...)
 	return err
 }
 
@@ -262,22 +239,18 @@ func (d Dnf) read(ctx context.Context, dir string) (files []KeptFile, err error)
 			return nil, fmt.Errorf("%s is not a valid package; rpm output: %.200q", path, out)
 		}
 		r := all[0]
-		if err := r.Check(); err != nil {
-			return nil, err
-		}
-		if other := seen[r.Name]; other != "" {
-			return nil, fmt.Errorf("%s would be installed for two architectures (%s and %s); "+
-				"remove the installed packages of one architecture first", r.Name, other, r.arch)
-		}
-		seen[r.Name] = r.arch
 		now, err := d.installed(ctx, r.Name)
-		if err != nil {
+		switch err := cmp.Or(r.Check(), err); {
+		case err != nil:
 			return nil, err
-		}
-		if slices.ContainsFunc(now, func(o rpm) bool { return o.arch != r.arch && o.arch != "noarch" && r.arch != "noarch" }) {
+		case seen[r.Name] != "":
+			return nil, fmt.Errorf("%s would be installed for two architectures (%s and %s); "+
+				"remove the installed packages of one architecture first", r.Name, seen[r.Name], r.arch)
+		case slices.ContainsFunc(now, func(o rpm) bool { return o.arch != r.arch && o.arch != "noarch" && r.arch != "noarch" }):
 			return nil, fmt.Errorf("%s is installed for architecture %s, but the new package is for %s; "+
 				"remove the installed package first", r.Name, now[0].arch, r.arch)
 		}
+		seen[r.Name] = r.arch
 		f := KeptFile{Package: r.Package, File: r.Name + "-" + escapeVersion(r.Version) + "." + r.arch + ".rpm"}
 		if err := os.Rename(path, filepath.Join(dir, f.File)); err != nil {
 			return nil, err

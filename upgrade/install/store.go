@@ -13,9 +13,9 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -96,28 +96,35 @@ func Open(base string, o Options) (*Store, error) {
 	if o.Check == nil {
 		o.Check = func(context.Context, string, string, string) error { return nil }
 	}
-	if o.Log == nil {
-		o.Log = slog.New(slog.DiscardHandler)
-	}
 	return &Store{
-		base: base, client: newClient(o.Client, o.Tokens), tokens: o.Tokens, log: o.Log,
-		limits: o.Limits.orDefault(), check: o.Check, packages: o.Packages,
-		write: WriteFile,
-		busy:  make(chan struct{}, 1), backOff: 200 * time.Millisecond, stallAfter: 30 * time.Second,
+		base: base, client: newClient(o.Client, o.Tokens), tokens: o.Tokens,
+		log:    cmp.Or(o.Log, slog.New(slog.DiscardHandler)),
+		limits: o.Limits.orDefault(), check: o.Check, packages: o.Packages, write: WriteFile,
+		busy: make(chan struct{}, 1), backOff: 200 * time.Millisecond, stallAfter: 30 * time.Second,
 	}, nil
 }
 
 // Base returns the store's directory.
 func (s *Store) Base() string { return s.base }
 
-// lockFiles acquires the exclusive right to change files. The caller must call leave.
-func (s *Store) lockFiles(ctx context.Context) (leave func(), err error) {
+// change runs f with the exclusive right to change files. what is the prefix of its errors.
+func (s *Store) change(ctx context.Context, what string, f func() error) (err error) {
 	select {
 	case s.busy <- struct{}{}:
-		return func() { <-s.busy }, nil
+		defer func() { <-s.busy }()
+		err = f()
 	case <-ctx.Done():
-		return nil, context.Cause(ctx)
+		err = context.Cause(ctx)
 	}
+	return wrap(err, "%s", what)
+}
+
+// wrap adds a prefix to err, unless it is nil.
+func wrap(err error, format string, args ...any) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), err)
 }
 
 // Installed is a completely staged release.
@@ -163,30 +170,28 @@ func identify(engine, version, digest string) (sha string, err error) {
 
 func (s *Store) engineDir(engine string) string { return filepath.Join(s.base, "releases", engine) }
 
+// path returns the path of a release, link or record of an engine.
+func (s *Store) path(engine, name string) string { return filepath.Join(s.engineDir(engine), name) }
+
 func releaseName(version, sha string) string { return version + "-" + sha[:12] }
 
 // installed reads the marker of a release directory. It returns ErrNotStaged without a valid one.
 func (s *Store) installed(engine, name string) (Installed, error) {
-	dir := filepath.Join(s.engineDir(engine), name)
-	raw, err := os.ReadFile(filepath.Join(dir, markName))
-	if errors.Is(err, fs.ErrNotExist) {
+	dir := s.path(engine, name)
+	in, err := readJSON[Installed](filepath.Join(dir, markName))
+	_, unreadable := errors.AsType[*fs.PathError](err)
+	sha, invalid := identify(in.Engine, in.Version, in.SHA256)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
 		return Installed{}, fmt.Errorf("%s: %w", dir, ErrNotStaged)
-	}
-	if err != nil {
+	case unreadable:
 		return Installed{}, err
-	}
-	in := Installed{}
-	if err := json.Unmarshal(raw, &in); err != nil {
+	case err != nil:
 		return Installed{}, fmt.Errorf("%s: %w: %w", dir, ErrNotStaged, err)
-	}
-	// The marker must match the directory's name, or the directory was copied or renamed manually.
-	if sha, err := identify(in.Engine, in.Version, in.SHA256); err != nil || in.Engine != engine ||
-		releaseName(in.Version, sha) != name {
+	case invalid != nil || in.Engine != engine || releaseName(in.Version, sha) != name: // copied or renamed manually
 		return Installed{}, fmt.Errorf("%s: %w: the directory's metadata file (.complete) describes a "+
-			"different release (%s %s)",
-			dir, ErrNotStaged, in.Engine, in.Version)
-	}
-	if in.Package != nil && (in.Package.Check() != nil || Digest(in.Release()) != in.SHA256) {
+			"different release (%s %s)", dir, ErrNotStaged, in.Engine, in.Version)
+	case in.Package != nil && (in.Package.Check() != nil || Digest(in.Release()) != in.SHA256):
 		return Installed{}, fmt.Errorf("%s: %w: the directory's metadata file (.complete) describes a "+
 			"different package", dir, ErrNotStaged)
 	}
@@ -206,10 +211,7 @@ func (s *Store) find(engine, version, digest string) (Installed, error) {
 			"new release (digest %s) would need the same directory name; give one of the two releases a "+
 			"different version", in.Path, in.SHA256, sha)
 	}
-	if err == nil && in.Package != nil {
-		err = s.checkPresent(*in.Package)
-	}
-	return in, err
+	return in, cmp.Or(err, s.checkPresent(in.Package))
 }
 
 // Staged reports whether the release is completely staged. The digest is hexadecimal, with or
@@ -220,27 +222,21 @@ func (s *Store) Staged(engine, version, digest string) bool {
 }
 
 // List returns the completely staged releases of an engine, in no particular order.
-func (s *Store) List(engine string) ([]Installed, error) {
+func (s *Store) List(engine string) (all []Installed, err error) {
 	dirs, err := os.ReadDir(s.engineDir(engine))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if ignoreMissing(err) != nil {
 		return nil, err
 	}
-	var all []Installed
 	for _, d := range dirs {
 		if !d.IsDir() || strings.HasPrefix(d.Name(), tempPrefix) {
 			continue
 		}
 		in, err := s.installed(engine, d.Name())
-		if err == nil && in.Package != nil {
-			err = s.checkPresent(*in.Package)
-		}
-		if errors.Is(err, ErrNotStaged) {
-			continue
-		}
-		if err != nil {
+		if err = cmp.Or(err, s.checkPresent(in.Package)); err == nil {
+			all = append(all, in)
+		} else if !errors.Is(err, ErrNotStaged) {
 			return nil, err
 		}
-		all = append(all, in)
 	}
 	return all, nil
 }

@@ -1,10 +1,10 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 
@@ -22,13 +22,7 @@ var errHostProgram = fmt.Errorf("%w", ErrNone)
 
 // Current returns the selected release, or [ErrNone] before the first switch. For a package, it
 // also checks that the version, or a patch release of it, is installed.
-func (s *Store) Current(engine string) (Installed, error) {
-	in, err := s.linked(engine, currentLink)
-	if err == nil {
-		err = s.checkCurrent(&in)
-	}
-	return in, err
-}
+func (s *Store) Current(engine string) (Installed, error) { return s.selected(engine, currentLink) }
 
 // serviceLink returns the name of a link for one of several services with the same engine. Versions
 // never contain "@".
@@ -37,12 +31,9 @@ func serviceLink(link, slot string) string { return link + "@" + slot }
 // CurrentOf returns the release that SwitchOf selected for a service, or else the engine's current
 // release.
 func (s *Store) CurrentOf(engine, slot string) (Installed, error) {
-	in, err := s.linked(engine, serviceLink(currentLink, slot))
+	in, err := s.selected(engine, serviceLink(currentLink, slot))
 	if errors.Is(err, ErrNone) && !errors.Is(err, errHostProgram) {
 		return s.Current(engine)
-	}
-	if err == nil {
-		err = s.checkCurrent(&in)
 	}
 	return in, err
 }
@@ -50,22 +41,24 @@ func (s *Store) CurrentOf(engine, slot string) (Installed, error) {
 // Previous returns the release that was current before, or [ErrNone] before the second switch.
 func (s *Store) Previous(engine string) (Installed, error) { return s.linked(engine, previousLink) }
 
-func (s *Store) linked(engine, link string) (Installed, error) {
-	name, err := os.Readlink(filepath.Join(s.engineDir(engine), link))
-	if errors.Is(err, fs.ErrNotExist) {
-		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, ErrNone)
+func (s *Store) linked(engine, link string) (in Installed, err error) {
+	name, err := s.readLink(engine, link)
+	switch {
+	case err != nil:
+	case name == "":
+		err = ErrNone
+	case name == asInstalled:
+		err = errHostProgram
+	default:
+		in, err = s.installed(engine, name)
 	}
-	if err != nil {
-		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, err)
-	}
-	if name == asInstalled {
-		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, errHostProgram)
-	}
-	in, err := s.installed(engine, name)
-	if err != nil {
-		return Installed{}, fmt.Errorf("%s release of %s: %w", link, engine, err)
-	}
-	return in, nil
+	return in, wrap(err, "%s release of %s", link, engine)
+}
+
+// readLink returns the name that a link points to, or "" if there is no such link.
+func (s *Store) readLink(engine, link string) (string, error) {
+	name, err := os.Readlink(s.path(engine, link))
+	return name, ignoreMissing(err)
 }
 
 // Switch makes a staged release current, atomically and durably. Running programs are not affected.
@@ -87,80 +80,66 @@ func (s *Store) SwitchOf(ctx context.Context, engine, slot, version, digest stri
 // Alone declares a service to be the only one with its engine. Its release becomes the engine's
 // current release, where agents without multi-service support look for it.
 func (s *Store) Alone(ctx context.Context, engine, slot string) error {
-	leave, err := s.lockFiles(ctx)
-	if err != nil {
+	return s.change(ctx, "current release of "+engine, func() error {
+		name, err := s.readLink(engine, serviceLink(currentLink, slot))
+		if name != "" {
+			err = s.link(engine, currentLink, name)
+		}
+		if err != nil {
+			return err
+		}
+		others, err := filepath.Glob(s.path(engine, serviceLink("*", "*")))
+		for _, link := range others {
+			err = errors.Join(err, os.Remove(link))
+		}
 		return err
-	}
-	defer leave()
-	dir := s.engineDir(engine)
-	name, err := os.Readlink(filepath.Join(dir, serviceLink(currentLink, slot)))
-	if err == nil {
-		err = s.link(engine, currentLink, name)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("current release of %s: %w", engine, err)
-	}
-	others, err := filepath.Glob(filepath.Join(dir, serviceLink("*", "*")))
-	for _, link := range others {
-		err = errors.Join(err, os.Remove(link))
-	}
-	return err
+	})
 }
 
 func (s *Store) switchLinks(ctx context.Context, engine, version, digest, current, previous string) error {
-	if in, err := s.find(engine, version, digest); err == nil {
-		if now, err := s.linked(engine, current); err == nil && now.Path == in.Path && s.checkCurrent(&in) == nil {
+	in, err := s.find(engine, version, digest)
+	if now, _ := s.readLink(engine, current); err == nil && now == filepath.Base(in.Path) {
+		if _, err := s.selected(engine, current); err == nil {
 			return nil // without the lock, so that a download cannot delay restarting a crashed database
 		}
 	}
-	leave, err := s.lockFiles(ctx)
-	if err != nil {
-		return fmt.Errorf("switch to %s %s: %w", engine, version, err)
-	}
-	defer leave()
-	if version == "" {
-		return s.link(engine, current, asInstalled)
-	}
-	in, err := s.find(engine, version, digest)
-	if err != nil {
-		return fmt.Errorf("switch to %s %s: %w", engine, version, err)
-	}
-	// A damaged current release, such as a deleted directory, must not prevent the switch.
-	now, err := os.Readlink(filepath.Join(s.engineDir(engine), current))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("switch to %s %s: %w", engine, version, err)
-	}
-	name := filepath.Base(in.Path)
-	if in.Package != nil && (now != name || s.checkInstalledVersion(*in.Package) != nil) {
-		if err := s.install(ctx, ferryman.ReleaseKey(engine, version), *in.Package); err != nil {
-			return fmt.Errorf("switch to %s %s, package %s %s: %w", engine, version, in.Package.Name, in.Package.Version, err)
+	return s.change(ctx, "switch to "+engine+" "+version, func() error {
+		if version == "" {
+			return s.link(engine, current, asInstalled)
 		}
-	}
-	if now != name {
-		if now != "" {
-			// Link previous first, so that a rollback is always possible.
-			if err := s.link(engine, previous, now); err != nil {
-				return fmt.Errorf("switch to %s %s: %w", engine, version, err)
+		in, err := s.find(engine, version, digest)
+		// A damaged current release, such as a deleted directory, must not prevent the switch.
+		now, linkErr := s.readLink(engine, current)
+		if err := cmp.Or(err, linkErr); err != nil {
+			return err
+		}
+		name, p := filepath.Base(in.Path), in.Package
+		if p != nil && (now != name || s.checkInstalledVersion(*p) != nil) {
+			if err := s.install(ctx, ferryman.ReleaseKey(engine, version), *p); err != nil {
+				return fmt.Errorf("package %s %s: %w", p.Name, p.Version, err)
 			}
 		}
-		if err := s.link(engine, current, name); err != nil {
-			return fmt.Errorf("switch to %s %s: %w", engine, version, err)
+		if now != name && now != "" { // first, so that a rollback is always possible
+			if err := s.link(engine, previous, now); err != nil {
+				return err
+			}
 		}
-		s.log.Info("release switched", "engine", engine, "version", version, "from", now, "to", name)
-	}
-	if in.Package == nil {
-		return nil
-	}
-	if err := s.switchOtherServices(in); err != nil {
-		return fmt.Errorf("cannot switch this node's other services to release %s %s (package %s %s): %w",
-			engine, version, in.Package.Name, in.Package.Version, err)
-	}
-	return nil
+		if now != name {
+			if err := s.link(engine, current, name); err != nil {
+				return err
+			}
+			s.log.Info("release switched", "engine", engine, "version", version, "from", now, "to", name)
+		}
+		if p == nil {
+			return nil
+		}
+		return wrap(s.switchOtherServices(in), "cannot switch this node's other services to package %s %s", p.Name, p.Version)
+	})
 }
 
 // switchOtherServices makes a package current for every service that has another version of it.
 func (s *Store) switchOtherServices(in Installed) error {
-	links, err := filepath.Glob(filepath.Join(s.engineDir(in.Engine), serviceLink(currentLink, "*")))
+	links, err := filepath.Glob(s.path(in.Engine, serviceLink(currentLink, "*")))
 	if err != nil {
 		return err
 	}
@@ -179,13 +158,12 @@ func (s *Store) switchOtherServices(in Installed) error {
 
 // link replaces a symbolic link atomically and durably.
 func (s *Store) link(engine, link, name string) error {
-	dir := s.engineDir(engine)
-	tmp := filepath.Join(dir, tempPrefix+link)
-	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	tmp := s.path(engine, tempPrefix+link)
+	if err := ignoreMissing(os.Remove(tmp)); err != nil {
 		return err
 	}
 	if err := os.Symlink(name, tmp); err != nil {
 		return err
 	}
-	return atomicfile.Rename(tmp, filepath.Join(dir, link))
+	return atomicfile.Rename(tmp, s.path(engine, link))
 }

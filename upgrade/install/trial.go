@@ -1,6 +1,7 @@
 package install
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -25,9 +26,7 @@ const (
 )
 
 // TrialFile returns the path of the JSON file that records an engine's latest trial.
-func TrialFile(store, engine string) string {
-	return filepath.Join((&Store{base: store}).engineDir(engine), trialFile)
-}
+func TrialFile(store, engine string) string { return (&Store{base: store}).path(engine, trialFile) }
 
 // Trial is an unconfirmed upgrade. The launcher counts the starts of the new release, and rolls
 // back if it keeps crashing or does not rejoin the cluster.
@@ -67,121 +66,98 @@ const maxStarts = 2
 // Try makes a staged release current as an unconfirmed upgrade. An empty version selects the
 // program installed on the host. Try does nothing if the release is already current.
 func (s *Store) Try(ctx context.Context, engine, version, digest string, step uint64, limit time.Duration) error {
-	fail := func(err error) error { return fmt.Errorf("switch to %s %s: %w", engine, version, err) }
-	leave, err := s.lockFiles(ctx)
-	if err != nil {
-		return fail(err)
-	}
-	defer leave()
-	name, t := asInstalled, Trial{Step: step, Limit: limit}
-	if version != "" {
-		in, err := s.find(engine, version, digest)
-		if err != nil {
-			return fail(err)
+	return s.change(ctx, "switch to "+engine+" "+version, func() error {
+		t := Trial{Step: step, Limit: limit}
+		if version != "" {
+			in, err := s.find(engine, version, digest)
+			if err != nil {
+				return err
+			}
+			t.Version, t.SHA256 = in.Version, in.SHA256
 		}
-		name, t.Version, t.SHA256 = filepath.Base(in.Path), in.Version, in.SHA256
-	}
-	now, err := s.target(engine, currentLink)
-	if err != nil {
-		return fail(err)
-	}
-	if now == name {
+		now, err := s.target(engine, currentLink)
+		name := t.target()
+		if err != nil || now == name {
+			return err
+		}
+		open, err := s.Trial(engine)
+		onTrial := open.Open() || err != nil && s.isUnconfirmed(engine) // the record is about to be rewritten
+		back, err := s.target(engine, backLink)
+		switch err := cmp.Or(err, os.MkdirAll(s.engineDir(engine), 0o755)); {
+		case err != nil:
+			return err
+		case onTrial && back == name:
+			// Returning to the rollback target needs no trial.
+			if err := os.Rename(s.path(engine, backLink), s.path(engine, currentLink)); err != nil {
+				return err
+			}
+			s.log.Info("switched back to the previous release", "engine", engine, "version", version, "from", now, "to", name)
+			return s.removeTrial(engine)
+		case !onTrial: // an unconfirmed release must not become the rollback target
+			// Link before writing the record, so that a crash never looks like a rollback.
+			if err := s.link(engine, backLink, now); err != nil {
+				return err
+			}
+		}
+		if err := s.saveTrial(engine, t); err != nil {
+			return err
+		}
+		if err := s.link(engine, currentLink, name); err != nil {
+			return err
+		}
+		s.log.Info("switched to a new release; it will be rolled back if it fails", "engine", engine, "version", version, "from", now, "to", name)
 		return nil
-	}
-	if err := os.MkdirAll(s.engineDir(engine), 0o755); err != nil {
-		return fail(err)
-	}
-	open, err := s.Trial(engine)
-	onTrial := open.Open()
-	if err != nil { // the record is about to be rewritten
-		onTrial = s.isUnconfirmed(engine)
-	}
-	back, err := s.target(engine, backLink)
-	if err != nil {
-		return fail(err)
-	}
-	switch {
-	case onTrial && back == name:
-		// Returning to the rollback target needs no trial.
-		if err := os.Rename(filepath.Join(s.engineDir(engine), backLink), filepath.Join(s.engineDir(engine), currentLink)); err != nil {
-			return fail(err)
-		}
-		s.log.Info("switched back to the previous release", "engine", engine, "version", version, "from", now, "to", name)
-		return errors.Join(os.Remove(filepath.Join(s.engineDir(engine), trialFile)), atomicfile.SyncDir(s.engineDir(engine)))
-	case onTrial:
-		// The current release is unconfirmed, so keep the existing rollback target.
-	default:
-		// Link before writing the record, so that a crash never looks like a rollback.
-		if err := s.link(engine, backLink, now); err != nil {
-			return fail(err)
-		}
-	}
-	if err := s.saveTrial(engine, t); err != nil {
-		return fail(err)
-	}
-	if err := s.link(engine, currentLink, name); err != nil {
-		return fail(err)
-	}
-	s.log.Info("switched to a new release; it will be rolled back if it fails", "engine", engine, "version", version, "from", now, "to", name)
-	return nil
+	})
 }
 
-// target returns the name that a link points to.
-func (s *Store) target(engine, link string) (string, error) {
-	name, err := os.Readlink(filepath.Join(s.engineDir(engine), link))
-	if errors.Is(err, fs.ErrNotExist) {
-		return asInstalled, nil
+// target returns the name that the current link points to during the trial.
+func (t Trial) target() string {
+	if t.Version == "" {
+		return asInstalled
 	}
-	return name, err
+	return releaseName(t.Version, t.SHA256)
+}
+
+// target is readLink, except that a missing link selects the program installed on the host.
+func (s *Store) target(engine, link string) (string, error) {
+	name, err := s.readLink(engine, link)
+	return cmp.Or(name, asInstalled), err
 }
 
 // isUnconfirmed reports, from the links alone, whether the current release is unconfirmed.
 func (s *Store) isUnconfirmed(engine string) bool {
-	back, err := os.Readlink(filepath.Join(s.engineDir(engine), backLink))
-	if errors.Is(err, fs.ErrNotExist) {
-		return false
-	}
+	back, err := s.readLink(engine, backLink)
 	now, nowErr := s.target(engine, currentLink)
-	return err != nil || nowErr != nil || back != now
+	return err != nil || back != "" && (nowErr != nil || back != now)
 }
 
 // Trial returns the latest trial of an engine, even if it was rolled back. It returns the zero
 // Trial if there is none or its switch was interrupted, and an error if the record is unreadable or
 // does not match the links.
 func (s *Store) Trial(engine string) (Trial, error) {
-	raw, err := os.ReadFile(filepath.Join(s.engineDir(engine), trialFile))
+	t, err := readJSON[Trial](s.path(engine, trialFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return Trial{}, nil
 	}
-	var t Trial
-	if err == nil {
-		err = json.Unmarshal(raw, &t)
-	}
-	if err == nil && t.Step == 0 && t.PutBack == "" {
+	now, linkErr := s.target(engine, currentLink)
+	_, backErr := os.Lstat(s.path(engine, backLink))
+	switch {
+	case err != nil:
+	case t.PutBack != "":
+		return t, nil
+	case t.Step == 0:
 		err = errors.New("the operation ID (step) is missing")
-	}
-	if err != nil {
-		return Trial{}, fmt.Errorf("cannot read the upgrade record (trial.json) of %s: %w", engine, err)
-	}
-	if t.PutBack != "" {
+	case linkErr != nil:
+		err = linkErr
+	case now == t.target():
 		return t, nil
-	}
-	now, err := s.target(engine, currentLink)
-	if err != nil {
-		return Trial{}, fmt.Errorf("cannot read the upgrade record (trial.json) of %s: %w", engine, err)
-	}
-	if on := t.Version == "" && now == asInstalled || t.Version != "" && now == releaseName(t.Version, t.SHA256); on {
-		return t, nil
-	}
-	if _, err := os.Lstat(filepath.Join(s.engineDir(engine), backLink)); errors.Is(err, fs.ErrNotExist) {
+	case errors.Is(backErr, fs.ErrNotExist):
 		t.PutBack = "the reason for the rollback could not be recorded"
 		return t, nil
+	case s.isUnconfirmed(engine):
+		err = fmt.Errorf("it describes version %s, but the current release is %s", t.Version, now)
 	}
-	if s.isUnconfirmed(engine) {
-		return Trial{}, fmt.Errorf("cannot read the upgrade record (trial.json) of %s: it describes version "+
-			"%s, but the current release is %s", engine, t.Version, now)
-	}
-	return Trial{}, nil
+	return Trial{}, wrap(err, "cannot read the upgrade record (trial.json) of %s", engine)
 }
 
 // Start records a start of the program at now, a CLOCK_BOOTTIME value, and returns the updated
@@ -190,21 +166,17 @@ func (s *Store) Trial(engine string) (Trial, error) {
 // restarted indefinitely.
 func (s *Store) Start(engine, boot string, now time.Duration) (Trial, error) {
 	t, err := s.Trial(engine)
-	if err != nil {
-		return s.startUnread(engine, err)
-	}
-	if !t.Open() {
-		return t, nil
-	}
-	last := t.Started
 	switch {
+	case err != nil:
+		return s.startUnread(engine, err)
+	case !t.Open():
+		return t, nil
 	case t.Starts >= maxStarts:
 		return s.rollBack(engine, t, fmt.Sprintf("the new agent exited unexpectedly %d times, most "+
-			"recently %s after starting", t.Starts, time.Since(last).Round(100*time.Millisecond)))
+			"recently %s after starting", t.Starts, time.Since(t.Started).Round(100*time.Millisecond)))
 	case !t.Arrived && t.Boot == boot && now >= t.Until:
 		return s.rollBack(engine, t, fmt.Sprintf("the new agent did not rejoin the cluster within %s", t.Limit))
-	}
-	if t.Boot != boot {
+	case t.Boot != boot:
 		t.Boot, t.Until = boot, now+t.Limit
 	}
 	t.Starts++
@@ -220,17 +192,13 @@ func (s *Store) Start(engine, boot string, now time.Duration) (Trial, error) {
 // cannot be counted.
 func (s *Store) startUnread(engine string, cause error) (Trial, error) {
 	if s.isUnconfirmed(engine) {
-		var t Trial
-		if now, err := s.target(engine, currentLink); err == nil && now != asInstalled {
-			if in, err := s.installed(engine, now); err == nil {
-				t.Version, t.SHA256 = in.Version, in.SHA256
-			}
-		}
-		return s.rollBack(engine, t, fmt.Sprintf("the new agent's upgrade record is unusable: %v", cause))
+		in, _ := s.linked(engine, currentLink) // only to name the release, if that is possible
+		return s.rollBack(engine, Trial{Version: in.Version, SHA256: in.SHA256},
+			fmt.Sprintf("the new agent's upgrade record is unusable: %v", cause))
 	}
 	// The current release is confirmed. Only the memory of an earlier rollback is lost.
 	s.log.Error("removing the unusable record of a finished upgrade", "engine", engine, "error", cause)
-	if err := os.Remove(filepath.Join(s.engineDir(engine), trialFile)); err != nil {
+	if err := s.removeTrial(engine); err != nil {
 		s.log.Warn("could not remove the upgrade record", "engine", engine, "error", err)
 	}
 	return Trial{}, nil
@@ -238,11 +206,10 @@ func (s *Store) startUnread(engine string, cause error) (Trial, error) {
 
 // rollBack rolls back with a single rename. Recording the reason is best effort.
 func (s *Store) rollBack(engine string, t Trial, why string) (Trial, error) {
-	dir := s.engineDir(engine)
-	if err := os.Rename(filepath.Join(dir, backLink), filepath.Join(dir, currentLink)); err != nil {
+	if err := os.Rename(s.path(engine, backLink), s.path(engine, currentLink)); err != nil {
 		return t, fmt.Errorf("cannot roll back from %s %s (reason: %s): %w", engine, t.Version, why, err)
 	}
-	if err := atomicfile.SyncDir(dir); err != nil {
+	if err := atomicfile.SyncDir(s.engineDir(engine)); err != nil {
 		s.log.Warn("could not sync the rollback to disk; a power failure may undo it", "engine", engine, "error", err)
 	}
 	t.PutBack = why
@@ -266,34 +233,29 @@ func (s *Store) EndStart(engine string) error {
 
 // Confirm ends the trial successfully. The rollback target becomes the previous release.
 func (s *Store) Confirm(engine string) error {
-	t, err := s.Trial(engine)
-	if err != nil || !t.Open() {
+	if t, err := s.Trial(engine); err != nil || !t.Open() {
 		return err
 	}
-	dir := s.engineDir(engine)
-	if err := os.Remove(filepath.Join(dir, trialFile)); err != nil {
-		return err
-	}
-	if err := atomicfile.SyncDir(dir); err != nil {
+	if err := s.removeTrial(engine); err != nil {
 		return err
 	}
 	if back, err := s.target(engine, backLink); err == nil && back == asInstalled {
-		err = os.Remove(filepath.Join(dir, backLink))
-		return err
+		return os.Remove(s.path(engine, backLink))
 	}
-	return os.Rename(filepath.Join(dir, backLink), filepath.Join(dir, previousLink))
+	return os.Rename(s.path(engine, backLink), s.path(engine, previousLink))
 }
 
 func (s *Store) updateTrial(engine string, f func(*Trial)) error {
-	t, err := s.Trial(engine)
-	if err != nil || !t.Open() {
+	before, err := s.Trial(engine)
+	t := before
+	if f(&t); !before.Open() || t == before {
 		return err
 	}
-	before := t
-	if f(&t); t == before {
-		return nil
-	}
 	return s.saveTrial(engine, t)
+}
+
+func (s *Store) removeTrial(engine string) error {
+	return errors.Join(os.Remove(s.path(engine, trialFile)), atomicfile.SyncDir(s.engineDir(engine)))
 }
 
 func (s *Store) saveTrial(engine string, t Trial) error {
@@ -301,7 +263,7 @@ func (s *Store) saveTrial(engine string, t Trial) error {
 	if err != nil {
 		return err
 	}
-	return s.write(filepath.Join(s.engineDir(engine), trialFile), append(raw, '\n'), 0o644)
+	return s.write(s.path(engine, trialFile), append(raw, '\n'), 0o644)
 }
 
 // Holds returns the engine's release that contains a program, if there is one.

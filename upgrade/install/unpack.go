@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bufio"
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"context"
 	"errors"
@@ -13,12 +14,15 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"unicode"
 	"unicode/utf8"
 
 	"github.com/klauspost/compress/zstd"
+
+	"ferryman/internal/atomicfile"
 )
 
 // Limits bound the unpacked size of a tarball. A digest proves its origin, not that it is
@@ -35,13 +39,7 @@ const maxPath = 1024
 const maxWindow = 128 << 20
 
 func (l Limits) orDefault() Limits {
-	if l.Bytes <= 0 {
-		l.Bytes = 8 << 30
-	}
-	if l.Entries <= 0 {
-		l.Entries = 200_000
-	}
-	return l
+	return Limits{Bytes: cmp.Or(max(0, l.Bytes), 8<<30), Entries: cmp.Or(max(0, l.Entries), 200_000)}
 }
 
 // refuse returns an error that blames the tarball.
@@ -54,29 +52,24 @@ func refuse(format string, args ...any) error {
 // ENOSPC rather than write more than room bytes.
 func unpack(ctx context.Context, r io.Reader, dir string, l Limits, room int64) error {
 	b := bufio.NewReader(r)
-	head, err := b.Peek(4)
-	if err != nil && err != io.EOF {
+	switch head, err := b.Peek(4); {
+	case err != nil && err != io.EOF:
 		return err
-	}
-	var plain io.Reader
-	switch {
 	case bytes.HasPrefix(head, []byte{0x1f, 0x8b}):
 		z, err := gzip.NewReader(b)
 		if err != nil {
 			return refuse("gzip: %w", err)
 		}
-		plain = z
+		return untar(ctx, z, dir, l, room)
 	case bytes.Equal(head, []byte{0x28, 0xb5, 0x2f, 0xfd}):
 		z, err := zstd.NewReader(b, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxWindow))
 		if err != nil {
 			return refuse("zstd: %w", err)
 		}
 		defer z.Close()
-		plain = z
-	default:
-		return refuse("the file is neither a tar.gz nor a tar.zst")
+		return untar(ctx, z, dir, l, room)
 	}
-	return untar(ctx, plain, dir, l, room)
+	return refuse("the file is neither a tar.gz nor a tar.zst")
 }
 
 // untar is unpack without the compression.
@@ -86,48 +79,22 @@ func untar(ctx context.Context, r io.Reader, dir string, l Limits, room int64) e
 		return err
 	}
 	defer root.Close()
-	u := &unpacker{root: root, limits: l, room: room, made: map[string]kind{".": kindDir}, named: map[string]bool{}}
+	u := &unpacker{root: root, limits: l, room: room, made: map[string]byte{".": tar.TypeDir}, named: map[string]bool{}}
 	// The limit includes headers and padding, so that an endless stream of them is cut off.
-	t := tar.NewReader(&contextReader{ctx: ctx, r: io.LimitReader(r, l.Bytes+int64(l.Entries)*4096)})
+	t := tar.NewReader(cancelable(ctx, io.LimitReader(r, l.Bytes+int64(l.Entries)*4096)))
 	for {
-		h, err := t.Next()
-		if err == io.EOF {
+		switch h, err := t.Next(); {
+		case err == io.EOF:
 			return u.finish()
-		}
-		if ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
-		if err != nil {
-			return refuse("tar: %w", err)
-		}
-		if err := u.entry(h, t); err != nil {
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
+		case err != nil || ctx.Err() != nil:
+			return cmp.Or(context.Cause(ctx), refuse("tar: %w", err))
+		default:
+			if err := u.entry(h, t); err != nil {
+				return cmp.Or(context.Cause(ctx), fmt.Errorf("entry %.200q: %w", h.Name, err))
 			}
-			return fmt.Errorf("entry %.200q: %w", h.Name, err)
 		}
 	}
 }
-
-type contextReader struct {
-	ctx context.Context
-	r   io.Reader
-}
-
-func (c *contextReader) Read(p []byte) (int, error) {
-	if err := c.ctx.Err(); err != nil {
-		return 0, err
-	}
-	return c.r.Read(p)
-}
-
-type kind byte
-
-const (
-	kindDir kind = iota + 1
-	kindFile
-	kindLink
-)
 
 // unpacker tracks what it has created and checks each entry against that, not against the file
 // system. Using os.Root is a second line of defense.
@@ -135,47 +102,32 @@ type unpacker struct {
 	root   *os.Root
 	limits Limits
 	room   int64
-	made   map[string]kind // by clean path
+	made   map[string]byte // the tar type of each clean path
 	named  map[string]bool // those that had an entry of their own
 	bytes  int64
 }
 
 func (u *unpacker) entry(h *tar.Header, body io.Reader) error {
-	switch h.Typeflag {
-	case tar.TypeXGlobalHeader: // a comment; git archive writes one
-		return nil
-	case tar.TypeReg, tar.TypeDir, tar.TypeSymlink, tar.TypeLink:
-	default:
-		return refuse("unsupported entry type %q: only files, directories and links are allowed", h.Typeflag)
-	}
-	if h.Mode&0o7000 != 0 {
-		return refuse("mode %#o: setuid, setgid and sticky bits are not allowed", h.Mode)
-	}
 	name, err := cleanName(h.Name)
-	if err != nil {
-		return err
-	}
-	if name == "." && h.Typeflag == tar.TypeDir {
+	switch {
+	case h.Typeflag == tar.TypeXGlobalHeader: // a comment; git archive writes one
 		return nil
-	}
-	if name == "." || strings.SplitN(name, "/", 2)[0] == markName {
+	case !slices.Contains([]byte{tar.TypeReg, tar.TypeDir, tar.TypeSymlink, tar.TypeLink}, h.Typeflag):
+		return refuse("unsupported entry type %q: only files, directories and links are allowed", h.Typeflag)
+	case h.Mode&0o7000 != 0:
+		return refuse("mode %#o: setuid, setgid and sticky bits are not allowed", h.Mode)
+	case err != nil || name == "." && h.Typeflag == tar.TypeDir:
+		return err
+	case name == "." || strings.SplitN(name, "/", 2)[0] == markName:
 		return refuse("the tarball entry's name is reserved for Ferryman's own use")
-	}
-	if u.named[name] {
+	case u.named[name]:
 		return refuse("duplicate entry name")
 	}
 	u.named[name] = true
-	if err := u.dir(path.Dir(name)); err != nil {
-		return err
-	}
 	if h.Typeflag == tar.TypeDir {
 		return u.dir(name)
 	}
-	k := kindFile
-	if h.Typeflag == tar.TypeSymlink {
-		k = kindLink
-	}
-	if err := u.add(name, k); err != nil {
+	if err := u.add(name, h.Typeflag); err != nil {
 		return err
 	}
 	switch h.Typeflag {
@@ -209,30 +161,28 @@ func cleanName(name string) (string, error) {
 	return path.Clean(name), nil
 }
 
-// add records a new entry.
-func (u *unpacker) add(name string, k kind) error {
-	if u.made[name] != 0 {
+// add records a new entry, after creating its parent directories.
+func (u *unpacker) add(name string, kind byte) error {
+	switch err := u.dir(path.Dir(name)); {
+	case err != nil:
+		return err
+	case u.made[name] != 0:
 		return refuse("another tarball entry already has this name")
-	}
-	if len(u.made) > u.limits.Entries {
+	case len(u.made) > u.limits.Entries:
 		return refuse("the tarball has more than %d entries", u.limits.Entries)
 	}
-	u.made[name] = k
+	u.made[name] = kind
 	return nil
 }
 
 // dir creates a directory and its parents, none of which may be a link.
 func (u *unpacker) dir(name string) error {
-	switch u.made[name] {
-	case kindDir:
+	if kind := u.made[name]; kind == tar.TypeDir {
 		return nil
-	case kindFile, kindLink:
+	} else if kind != 0 {
 		return refuse("%q is a file or a link, not a directory", name)
 	}
-	if err := u.dir(path.Dir(name)); err != nil {
-		return err
-	}
-	if err := u.add(name, kindDir); err != nil {
+	if err := u.add(name, tar.TypeDir); err != nil {
 		return err
 	}
 	if err := u.root.Mkdir(name, 0o755); err != nil {
@@ -258,24 +208,19 @@ func (u *unpacker) file(name string, h *tar.Header, body io.Reader) error {
 		return err
 	}
 	defer f.Close()
-	if _, err := io.Copy(f, &tarballReader{body}); err != nil {
+	// A read error is the tarball's fault, and a write error the host's.
+	if _, err := io.Copy(f, readerFunc(func(p []byte) (int, error) {
+		n, err := body.Read(p)
+		if err != nil && err != io.EOF {
+			err = refuse("tar: %w", err)
+		}
+		return n, err
+	})); err != nil {
 		return err
 	}
 	// Sync each file rather than the file system, which would also flush the database's dirty
 	// pages.
 	return errors.Join(f.Chmod(mode), f.Sync(), f.Close())
-}
-
-// tarballReader turns read errors into ErrRefused. Write errors are the host's fault and stay as
-// they are.
-type tarballReader struct{ io.Reader }
-
-func (b *tarballReader) Read(p []byte) (int, error) {
-	n, err := b.Reader.Read(p)
-	if err != nil && err != io.EOF {
-		err = refuse("tar: %w", err)
-	}
-	return n, err
 }
 
 func (u *unpacker) symlink(name, target string) error {
@@ -293,7 +238,7 @@ func (u *unpacker) hardlink(name, target string) error {
 	if err != nil {
 		return fmt.Errorf("hard link: %w", err)
 	}
-	if target == name || u.made[target] != kindFile {
+	if kind := u.made[target]; target == name || kind != tar.TypeReg && kind != tar.TypeLink {
 		return refuse("hard link to %q: no earlier file has that name in the tarball", target)
 	}
 	return u.root.Link(target, name)
@@ -304,20 +249,16 @@ func (u *unpacker) finish() error {
 	if len(u.made) == 1 {
 		return refuse("the tarball is empty")
 	}
-	for name, k := range u.made {
-		switch k {
-		case kindLink:
+	for name, kind := range u.made {
+		switch kind {
+		case tar.TypeSymlink:
 			// Individually harmless links can escape in combination, which os.Root detects. A
 			// dangling link is harmless.
-			if _, err := u.root.Stat(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			if _, err := u.root.Stat(name); ignoreMissing(err) != nil {
 				return refuse("link %q: %w", name, err)
 			}
-		case kindDir:
-			d, err := u.root.Open(name)
-			if err != nil {
-				return err
-			}
-			if err := errors.Join(d.Sync(), d.Close()); err != nil {
+		case tar.TypeDir:
+			if err := atomicfile.SyncDir(filepath.Join(u.root.Name(), name)); err != nil {
 				return err
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/wait"
 	"ferryman/upgrade/install"
 )
 
@@ -61,14 +62,8 @@ func (s *Store) Stage(ctx context.Context, engine, version string, r ferryman.Re
 			return install.Installed{}, fmt.Errorf("stage %s %s: %w", engine, version, err)
 		}
 	}
-	if takes > 0 {
-		t := time.NewTimer(takes)
-		defer t.Stop()
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			return install.Installed{}, fmt.Errorf("stage %s %s: %w", engine, version, context.Cause(ctx))
-		}
+	if takes > 0 && !wait.Sleep(ctx, takes) {
+		return install.Installed{}, fmt.Errorf("stage %s %s: %w", engine, version, context.Cause(ctx))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -155,16 +150,11 @@ func (s *Store) SwitchOf(ctx context.Context, engine, slot, version, digest stri
 // host.
 func (s *Store) Try(ctx context.Context, engine, version, digest string, step uint64, limit time.Duration) error {
 	t := install.Trial{Version: version, SHA256: strings.ToLower(strings.TrimPrefix(digest, "sha256:")), Step: step, Limit: limit}
-	if version != "" {
-		if err := s.Switch(ctx, engine, version, digest); err != nil {
-			return err
-		}
+	if err := s.Switch(ctx, engine, version, digest); err != nil {
+		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if version == "" {
-		delete(s.current, engine)
-	}
 	s.trial = t
 	return nil
 }
@@ -212,20 +202,14 @@ func (s *Store) Confirm(string) error {
 // Prune deletes the oldest releases of engine until keep remain, except for the current one, the
 // previous one and those in inUse.
 func (s *Store) Prune(_ context.Context, engine string, keep int, inUse ...string) ([]string, error) {
+	all, _ := s.List(engine)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	left := 0
-	for _, in := range s.staged {
-		if in.Engine == engine {
-			left++
-		}
-	}
 	var gone []string
 	s.staged = slices.DeleteFunc(s.staged, func(in install.Installed) bool {
-		if in.Engine != engine || left <= keep || slices.Contains(s.current[engine], in.Path) || slices.Contains(inUse, in.Path) {
+		if in.Engine != engine || len(all)-len(gone) <= keep || slices.Contains(s.current[engine], in.Path) || slices.Contains(inUse, in.Path) {
 			return false
 		}
-		left--
 		gone = append(gone, in.Version)
 		return true
 	})
