@@ -22,8 +22,13 @@ const (
 // Apply returns the state after c and the events that c caused. It never modifies s. If c is
 // refused, the error wraps ferryman.ErrRefused and no part of c takes effect.
 func Apply(s ferryman.State, c Command) (ferryman.State, []ferryman.Event, error) {
-	a := &applier{s: clone(s), at: c.At}
-	if err := a.command(c); err != nil {
+	return transact(s, c.At, func(a *applier) error { return a.command(c) })
+}
+
+// transact applies change to a copy of s. If change fails, it returns s.
+func transact(s ferryman.State, at time.Time, change func(*applier) error) (ferryman.State, []ferryman.Event, error) {
+	a := &applier{s: clone(s), at: at}
+	if err := change(a); err != nil {
 		return s, nil, err
 	}
 	a.trim()
@@ -112,6 +117,16 @@ func (a *applier) bootstrap(b Bootstrap) error {
 // check refuses an action that an operation in progress or a hold excludes.
 func (a *applier) check(action operation.Action) error { return operation.Admit(&a.s, a.at, action) }
 
+// openStep returns the oldest open step that matches, or nil.
+func (a *applier) openStep(match func(ferryman.Step) bool) *ferryman.Step {
+	for i := range a.s.Ledger { // by index, because steps are large
+		if st := &a.s.Ledger[i]; st.Outcome == nil && match(*st) {
+			return st
+		}
+	}
+	return nil
+}
+
 // cancelSteps cancels the open steps that match.
 func (a *applier) cancelSteps(reason string, match func(ferryman.Step) bool) {
 	for i, st := range a.s.Ledger {
@@ -143,12 +158,7 @@ func (a *applier) emit(e ferryman.Event) {
 }
 
 // name returns a member's name, or its ID if it is not a member.
-func (a *applier) name(id ferryman.NodeID) string {
-	if m, ok := a.s.Members[id]; ok {
-		return m.Name
-	}
-	return string(id)
-}
+func (a *applier) name(id ferryman.NodeID) string { return cmp.Or(a.s.Members[id].Name, string(id)) }
 
 // clone copies the parts of s that Apply modifies in place. Other records are replaced whole.
 func clone(s ferryman.State) ferryman.State {
@@ -163,11 +173,9 @@ func clone(s ferryman.State) ferryman.State {
 	s.Past = slices.Clone(s.Past)
 	s.Backups, s.Restore = cloned(s.Backups), cloned(s.Restore)
 	s.Standby, s.Switchover, s.Failover = cloned(s.Standby), cloned(s.Switchover), cloned(s.Failover)
-	if s.Rollout != nil {
-		r := *s.Rollout
-		r.Parts = maps.Clone(r.Parts)
-		r.Passages = maps.Clone(r.Passages)
-		s.Rollout = &r
+	s.Rollout, s.HostRequest, s.Renewal = cloned(s.Rollout), cloned(s.HostRequest), cloned(s.Renewal)
+	if r := s.Rollout; r != nil {
+		r.Parts, r.Passages = maps.Clone(r.Parts), maps.Clone(r.Passages)
 	}
 	return s
 }
@@ -175,22 +183,27 @@ func clone(s ferryman.State) ferryman.State {
 // trim bounds the size of the state. It keeps all open steps and the newest closed ones. During a
 // rollout it also keeps the preflights that found a rollback impossible.
 func (a *applier) trim() {
+	a.s.Events, a.s.Past = newest(a.s.Events, keepEvents), newest(a.s.Past, keepRollouts)
 	a.trimBackupSteps()
-	if n := len(a.s.Events) - keepEvents; n > 0 {
-		a.s.Events = slices.Clone(a.s.Events[n:])
-	}
-	if n := len(a.s.Past) - keepRollouts; n > 0 {
-		a.s.Past = slices.Clone(a.s.Past[n:])
-	}
-	if n := len(a.s.Ledger) - keepClosedSteps; n > 0 {
-		dropped := 0
+	if surplus := len(a.s.Ledger) - keepClosedSteps; surplus > 0 {
 		a.s.Ledger = slices.DeleteFunc(a.s.Ledger, func(st ferryman.Step) bool {
-			if dropped == n || st.Open() ||
+			if surplus == 0 || st.Open() ||
 				a.s.Rollout.Open() && st.Outcome.Result.NoReturn && len(st.Outcome.Result.Blockers) == 0 {
 				return false
 			}
-			dropped++
+			surplus--
 			return true
 		})
 	}
+}
+
+// newest returns the last n elements of all. Appending to the result does not modify all.
+func newest[T any](all []T, n int) []T { return slices.Clip(all[max(0, len(all)-n):]) }
+
+// cloned returns a pointer to a shallow copy of *p, or nil.
+func cloned[T any](p *T) *T {
+	if p == nil {
+		return nil
+	}
+	return new(*p)
 }

@@ -85,14 +85,12 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 // on other steps.
 func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 	args, b := st.Args.Backup, a.s.Backups
-	if !st.Op.InBackupLane() && st.Op != ferryman.OpRestoreActivate {
-		if args != nil {
-			return refuse("internal error: backup arguments were passed to an operation that is " +
-				"not a backup or restore")
-		}
+	switch ordinary := !st.Op.InBackupLane() && st.Op != ferryman.OpRestoreActivate; {
+	case ordinary && args != nil:
+		return refuse("internal error: backup arguments were passed to an operation that is " +
+			"not a backup or restore")
+	case ordinary:
 		return a.checkStepDuringRestore(st)
-	}
-	switch {
 	case b == nil || args == nil || args.Repository != b.Repository:
 		return refuse("the backup operation was planned for a repository that the cluster no longer uses")
 	case st.Op.InBackupLane() != (st.Service == ""),
@@ -113,24 +111,20 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 	return nil
 }
 
-// backupOutcome records the outcome of step i of the history, if it is a backup or restore step.
-func (a *applier) backupOutcome(i int) {
-	st := a.s.Ledger[i]
-	b := a.s.Backups
-	if st.Args.Backup == nil || b == nil {
+// backupOutcome records the outcome of st, if it is a backup or restore step.
+func (a *applier) backupOutcome(st ferryman.Step) {
+	if st.Args.Backup == nil || a.s.Backups == nil {
 		return
 	}
 	var result ferryman.BackupResult
-	if r := st.Outcome.Result.Backup; r != nil {
-		result = *r
-		kept := result
-		kept.Catalog = nil
-		st.Outcome.Result.Backup = &kept // the outcome is this command's own copy
+	if kept := cloned(st.Outcome.Result.Backup); kept != nil {
+		result, kept.Catalog = *kept, nil
+		st.Outcome.Result.Backup = kept // the outcome is this command's own copy
 	}
 	if st.Op == ferryman.OpBackupVerify && !st.Outcome.Done() {
 		a.addLeftover(st.Node) // a killed agent leaves its copy, and the retry runs elsewhere
 	}
-	switch attempts := b.Attempts(st.Op); {
+	switch attempts := a.s.Backups.Attempts(st.Op); {
 	case attempts == nil:
 		a.restoreOutcome(st, result)
 	case st.Outcome.Done():
@@ -149,8 +143,13 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 	before := len(b.Catalog.Backups) + b.Catalog.Omitted
 	if st.Op == ferryman.OpBackupPrepare && b.Listed.After(st.Since) {
 		b.Prepare.Requested = a.s.LastStep + 1 // its catalog may be older than the recorded one
-	} else if result.Catalog != nil {
-		a.recordCatalog(st, *result.Catalog)
+	} else if c := result.Catalog; c != nil {
+		if c.Gap != "" && b.Catalog.Gap == "" && b.Create.Step > 0 && b.FullFrom == 0 {
+			a.event("archive", ferryman.EventArchiveGap, st.Node, st.ID, true,
+				"a new backup is due, because point-in-time recovery cannot restore "+
+					"recent changes without one: %s", c.Gap)
+		}
+		b.Catalog, b.Listed = c.Trimmed(), a.at
 	}
 	switch st.Op {
 	case ferryman.OpBackupPrepare:
@@ -194,16 +193,6 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 	}
 }
 
-func (a *applier) recordCatalog(st ferryman.Step, c ferryman.Catalog) {
-	b := a.s.Backups
-	if c.Gap != "" && b.Catalog.Gap == "" && b.Create.Step > 0 && b.FullFrom == 0 {
-		a.event("archive", ferryman.EventArchiveGap, st.Node, st.ID, true,
-			"a new backup is due, because point-in-time recovery cannot restore "+
-				"recent changes without one: %s", c.Gap)
-	}
-	b.Catalog, b.Listed = c.Trimmed(), a.at
-}
-
 func (a *applier) backupFailed(st ferryman.Step, result ferryman.BackupResult) {
 	b := a.s.Backups
 	if st.Op == ferryman.OpBackupPrepare {
@@ -236,25 +225,12 @@ func (a *applier) cancelBackupSteps(reason string) {
 }
 
 func (a *applier) trimBackupSteps() {
-	if a.s.Backups == nil {
-		return
-	}
 	kept := 0
-	for i := len(a.s.Ledger) - 1; i >= 0; i-- {
-		if st := &a.s.Ledger[i]; !st.Op.InBackupLane() || st.Open() {
-			continue
-		}
-		if kept++; kept > keepBackupSteps {
-			a.s.Ledger = slices.Delete(a.s.Ledger, i, i+1)
+	for i := len(a.s.Ledger) - 1; i >= 0 && a.s.Backups != nil; i-- {
+		if st := &a.s.Ledger[i]; st.Op.InBackupLane() && !st.Open() {
+			if kept++; kept > keepBackupSteps {
+				a.s.Ledger = slices.Delete(a.s.Ledger, i, i+1)
+			}
 		}
 	}
-}
-
-// cloned returns a pointer to a shallow copy of *p, or nil.
-func cloned[T any](p *T) *T {
-	if p == nil {
-		return nil
-	}
-	c := *p
-	return &c
 }

@@ -10,12 +10,9 @@ import (
 // verification of a switchover candidate may be: it changes nothing, and committing it together
 // with the fence saves a Raft round trip while writes are blocked.
 func (a *applier) checkDependency(st ferryman.Step) error {
-	if st.After == 0 {
-		return nil
-	}
 	sw := a.s.Switchover
-	fence, ok := a.s.Step(st.After)
-	switch {
+	switch fence, ok := a.s.Step(st.After); {
+	case st.After == 0:
 	case a.s.Format < ferryman.FormatKeys:
 		return refuse("an operation cannot be scheduled to follow another until all agents are upgraded "+
 			"(the cluster state has format %d)", a.s.Format)

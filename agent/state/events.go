@@ -30,11 +30,11 @@ const (
 // the cause, and the latest, which carries a count. Other events may lie between the repeats, so a
 // cycle of several events collapses too. The latest has a new Seq, so that watchers see it.
 func (a *applier) record(e ferryman.Event) {
-	if a.s.Format >= ferryman.FormatControls && a.collapsible(e) {
-		events := a.s.Events
+	if a.s.Format >= ferryman.FormatControls && !e.ReportsDataLoss() && a.collapsible(e) {
 		if i := a.replaced(e); i >= 0 {
-			e.Count, e.First = max(1, events[i].Count)+1, cmp.Or(events[i].First, events[i].Time)
-			a.s.Events = slices.Delete(events, i, i+1)
+			old := a.s.Events[i]
+			e.Count, e.First = max(1, old.Count)+1, cmp.Or(old.First, old.Time)
+			a.s.Events = slices.Delete(a.s.Events, i, i+1)
 		}
 	}
 	a.s.Events = append(a.s.Events, e)
@@ -63,11 +63,8 @@ func (a *applier) replaced(e ferryman.Event) int {
 }
 
 // collapsible reports whether e may replace an earlier repeat. Requests, membership changes and
-// reports of lost or preserved data never do; role changes only when the history is filling up.
+// reports of preserved data never do; role changes only when the history is filling up.
 func (a *applier) collapsible(e ferryman.Event) bool {
-	if e.ReportsDataLoss() {
-		return false
-	}
 	crowded := len(a.s.Events) >= keepEvents/2
 	switch e.Kind {
 	case "step", "database", "hook", "writes", "backup":

@@ -19,24 +19,30 @@ const keepAdmitted = 256
 
 // admit lets the holder of a key become a member.
 func (a *applier) admit(name, key string, until time.Time) error {
-	if name == "" || key == "" {
+	switch o, out := a.s.Outcast(name, key); {
+	case name == "" || key == "":
 		return refuse("a joining node needs a name and a public key")
-	}
-	if o, out := a.s.Outcast(name, key); out {
-		if !slices.Contains(o.Keys, key) {
-			return refuse("the name %s belongs to a revoked node; choose another name", name)
-		}
+	case out && slices.Contains(o.Keys, key):
 		return refuse("this key belongs to revoked node %s", o.Name)
+	case out:
+		return refuse("the name %s belongs to a revoked node; choose another name", name)
 	}
 	a.admitted(ferryman.Admission{Name: name, Key: key, Until: until})
 	return nil
+}
+
+// retireCA keeps the signatures of a CA, if there is one, from admitting a node.
+func (a *applier) retireCA(fingerprint string) {
+	if fingerprint != "" && !slices.Contains(a.s.Closed, fingerprint) {
+		a.s.Closed = append(slices.Clip(a.s.Closed), fingerprint)
+	}
 }
 
 func (a *applier) admitted(n ferryman.Admission) {
 	kept := slices.DeleteFunc(slices.Clone(a.s.Admitted), func(o ferryman.Admission) bool {
 		return o.Key == n.Key || !o.Until.IsZero() && a.at.After(o.Until)
 	})
-	a.s.Admitted = append(kept[max(0, len(kept)+1-keepAdmitted):], n)
+	a.s.Admitted = append(newest(kept, keepAdmitted-1), n)
 }
 
 // revoke invalidates the keys of a current or former member, and everything that could have been
@@ -56,9 +62,7 @@ func (a *applier) revoke(r ferryman.Request) error {
 	for _, n := range a.s.Admitted {
 		if n.Name == out.Name || slices.Contains(out.Keys, n.Key) {
 			out.Keys = append(slices.Clip(out.Keys), n.Key)
-			if n.Signs != "" {
-				signs = n.Signs
-			}
+			signs = cmp.Or(n.Signs, signs)
 		}
 	}
 	if !member && len(out.Keys) == 0 {
@@ -66,45 +70,36 @@ func (a *applier) revoke(r ferryman.Request) error {
 			"nodes`); if an older Ferryman version removed it, run `ferryman certs "+
 			"rotate` to invalidate its keys", r.Node)
 	}
-	if signs != "" {
-		for _, o := range a.s.Members {
-			if o.ID != m.ID && !o.Lost && len(o.Keys) == 0 {
-				return refuse("cannot revoke the node: member %s has not registered its key yet and "+
-					"would be locked out too; wait until `ferryman nodes` shows that member as healthy, "+
-					"or remove it first", o.Name)
-			}
-		}
-		if !slices.Contains(a.s.Closed, signs) {
-			a.s.Closed = append(slices.Clip(a.s.Closed), signs)
+	for _, o := range a.s.Members {
+		if signs != "" && o.ID != m.ID && !o.Lost && len(o.Keys) == 0 {
+			return refuse("cannot revoke the node: member %s has not registered its key yet and "+
+				"would be locked out too; wait until `ferryman nodes` shows that member as healthy, "+
+				"or remove it first", o.Name)
 		}
 	}
+	a.retireCA(signs)
 	slices.Sort(out.Keys)
 	out.Keys = slices.Compact(out.Keys)
 	a.s.Admitted = slices.DeleteFunc(slices.Clone(a.s.Admitted), func(n ferryman.Admission) bool {
 		return !n.Until.IsZero() || slices.Contains(out.Keys, n.Key)
 	})
-	dropped := len(a.s.Tokens)
+	also := ""
+	if len(a.s.Tokens) > 0 {
+		also += "; unused join tokens were deleted"
+	}
+	if signs != "" {
+		also += "; the node had the CA key, so certificates issued in advance can no longer be used to join"
+	}
 	a.s.Tokens = nil
 	a.s.Outcasts = append(slices.Clip(a.s.Outcasts), out)
 	a.event("member", ferryman.EventMemberRevoked, out.ID, 0, true,
 		"%s was revoked by %s%s; its keys are no longer accepted%s",
-		out.Name, r.By, because(r.Reason), revokedWith(signs != "", dropped))
+		out.Name, r.By, because(r.Reason), also)
 	if member && !m.Lost {
 		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Lost: true,
 			Reason: "revoked by " + r.By + because(r.Reason)})
 	}
 	return nil
-}
-
-// revokedWith describes what else a revocation invalidated.
-func revokedWith(authority bool, tokens int) (text string) {
-	if tokens > 0 {
-		text += "; unused join tokens were deleted"
-	}
-	if authority {
-		text += "; the node had the CA key, so certificates issued in advance can no longer be used to join"
-	}
-	return text
 }
 
 // renewKeys starts the rotation of all members' keys.
@@ -128,19 +123,15 @@ func (a *applier) keys() error {
 	case len(late) > 0:
 		return refuse("the key rotation is waiting for %s", late[0])
 	case !a.s.Renewal.Use:
-		a.s.Renewal = &ferryman.Renewal{By: a.s.Renewal.By, At: a.s.Renewal.At, Use: true}
+		a.s.Renewal.Use = true
 		return nil
 	}
 	for id, m := range a.s.Members {
-		// Retire the CA that could sign for the old keys.
-		if m.Signs != "" && !slices.Contains(a.s.Closed, m.Signs) {
-			a.s.Closed = append(slices.Clip(a.s.Closed), m.Signs)
+		a.retireCA(m.Signs) // it could sign for the old keys
+		if !m.Foreign {
+			m.Keys, m.Next, m.Signs = m.Keys[:min(1, len(m.Keys))], "", ""
+			a.s.Members[id] = m
 		}
-		if m.Foreign {
-			continue
-		}
-		m.Keys, m.Next, m.Signs = m.Keys[:min(1, len(m.Keys))], "", ""
-		a.s.Members[id] = m
 	}
 	a.s.Renewal = nil
 	a.event("member", ferryman.EventKeysRotated, "", 0, false,

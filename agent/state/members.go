@@ -14,27 +14,24 @@ func (a *applier) join(m ferryman.Member) error {
 		return refuse("a member needs an ID, a name and an address")
 	}
 	for _, o := range a.s.Members {
-		if o.ID == m.ID || o.Lost {
-			continue
-		}
-		if o.Name == m.Name {
+		switch {
+		case o.ID == m.ID || o.Lost:
+		case o.Name == m.Name:
 			return refuse("the name %s belongs to node %s at %s; choose another name, "+
 				"or run `ferryman leave %s` if that node is permanently gone",
 				m.Name, o.ID, o.Address, o.ID)
-		}
-		if o.Address == m.Address {
+		case o.Address == m.Address:
 			return refuse("the address %s belongs to %s", m.Address, o.Name)
 		}
 	}
-	if old, ok := a.s.Members[m.ID]; ok {
-		if old.Want == ferryman.WantLeaving {
-			return refuse("%s is leaving (%s)", old.Name, old.Why)
-		}
+	switch old, known := a.s.Members[m.ID]; {
+	case old.Want == ferryman.WantLeaving:
+		return refuse("%s is leaving (%s)", old.Name, old.Why)
+	case known:
 		m.Want, m.Maintenance, m.Joined = old.Want, old.Maintenance, old.Joined
 		a.s.Members[m.ID] = m
 		return nil
-	}
-	if slices.Contains(a.s.Departed, m.ID) {
+	case slices.Contains(a.s.Departed, m.ID):
 		return refuse("node %s was removed from this cluster; to rejoin as a new node, "+
 			"move the agent's data directory away and restart the agent", m.ID)
 	}
@@ -50,25 +47,10 @@ func (a *applier) join(m ferryman.Member) error {
 // want changes a member's membership state.
 func (a *applier) want(t ferryman.Transition) error {
 	m, ok := a.s.Members[t.Node]
-	if !ok {
+	switch {
+	case !ok:
 		return refuse("%s is not a member of the cluster", t.Node)
-	}
-	if m.Want == ferryman.WantLeaving && t.Want != ferryman.WantLeaving {
-		return refuse("%s is leaving (%s)", m.Name, m.Why)
-	}
-	switch t.Want {
-	case ferryman.WantActive:
-		m.Maintenance = nil
-	case ferryman.WantMaintenance:
-		if t.Maintenance == nil {
-			return refuse("a request to put a node in maintenance needs an owner and an end time")
-		}
-		announced := *t.Maintenance
-		if announced.Began = a.at; a.s.Format < ferryman.FormatKeys {
-			announced.Began = time.Time{} // older agents reject the field
-		}
-		m.Maintenance = &announced
-	case ferryman.WantLeaving:
+	case t.Want == ferryman.WantLeaving:
 		m.Maintenance, m.Why, m.Lost = nil, t.Reason, m.Lost || t.Lost
 		if a.s.Rollout.Open() {
 			delete(a.s.Rollout.Passages, t.Node)
@@ -76,16 +58,25 @@ func (a *applier) want(t ferryman.Transition) error {
 		if t.Lost {
 			a.abandon(t.Node, "the node was declared permanently lost")
 		}
-	default:
-		return refuse("unknown membership state %q", t.Want)
-	}
-	was := m.Want
-	m.Want = t.Want
-	a.s.Members[t.Node] = m
-	if t.Lost && t.Want == ferryman.WantActive && was == t.Want { // a report of data loss
+	case m.Want == ferryman.WantLeaving:
+		return refuse("%s is leaving (%s)", m.Name, m.Why)
+	case t.Want == ferryman.WantActive && m.Want == t.Want && t.Lost: // a report of data loss
 		a.emit(ferryman.Event{Kind: "data", Code: ferryman.EventDataLoss, Node: t.Node, Loss: t.Loss, Bad: true, Text: t.Reason})
 		return nil
+	case t.Want == ferryman.WantActive:
+		m.Maintenance = nil
+	case t.Want != ferryman.WantMaintenance:
+		return refuse("unknown membership state %q", t.Want)
+	case t.Maintenance == nil:
+		return refuse("a request to put a node in maintenance needs an owner and an end time")
+	default:
+		m.Maintenance = cloned(t.Maintenance)
+		if m.Maintenance.Began = a.at; a.s.Format < ferryman.FormatKeys {
+			m.Maintenance.Began = time.Time{} // older agents reject the field
+		}
 	}
+	m.Want = t.Want
+	a.s.Members[t.Node] = m
 	a.event("member", wanted[t.Want].code, t.Node, 0, t.Lost,
 		"%s %s%s", m.Name, wanted[t.Want].text, because(t.Reason))
 	return nil
@@ -107,26 +98,25 @@ func (a *applier) abandon(id ferryman.NodeID, reason string) {
 // forget removes a member that is leaving.
 func (a *applier) forget(id ferryman.NodeID) error {
 	m, ok := a.s.Members[id]
-	if !ok {
+	switch {
+	case !ok:
 		return refuse("%s is not a member of the cluster", id)
-	}
-	if m.Want != ferryman.WantLeaving {
+	case m.Want != ferryman.WantLeaving:
 		return refuse("%s has not been asked to leave", m.Name)
-	}
-	if id == a.s.Primary.Node {
+	case id == a.s.Primary.Node:
 		return refuse("%s is the primary", m.Name)
 	}
 	a.abandon(id, "the node left")
 	delete(a.s.Members, id)
-	a.s.Departed = append(slices.Clip(a.s.Departed[max(0, len(a.s.Departed)-keepDeparted):]), id)
-	a.allowRejoin(m)
+	a.recordDeparture(m)
 	a.emit(ferryman.Event{Kind: "member", Code: ferryman.EventMemberLeft, Node: id, NodeName: m.Name,
 		Text: m.Name + " left the cluster: " + m.Why})
 	return nil
 }
 
-// allowRejoin lets the host of a removed member join again as a new node.
-func (a *applier) allowRejoin(m ferryman.Member) {
+// recordDeparture bars the ID of a removed member, and lets its host join again as a new node.
+func (a *applier) recordDeparture(m ferryman.Member) {
+	a.s.Departed = append(newest(a.s.Departed, keepDeparted), m.ID)
 	for _, key := range m.AllKeys() {
 		if _, out := a.s.Outcast("", key); !out {
 			a.admitted(ferryman.Admission{Name: m.Name, Key: key, Signs: m.Signs})

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"slices"
 	"time"
 
 	"ferryman"
@@ -50,7 +49,6 @@ func (a *applier) move(t ferryman.Transition) error {
 		return a.forget(t.Node)
 	case ferryman.MoveForgetRequest:
 		a.s.HostRequest = nil
-		return nil
 	case ferryman.MoveEndHold:
 		return a.endHolds()
 	case ferryman.MoveEndNodeRequest:
@@ -77,9 +75,10 @@ func (a *applier) move(t ferryman.Transition) error {
 			"the cluster state was upgraded from format %d to %d; older agents can no longer run in this cluster",
 			a.s.Format, t.Format)
 		a.s.Format = t.Format
-		return nil
+	default:
+		return refuse("this agent's version does not support the requested change to the cluster state")
 	}
-	return refuse("this agent's version does not support the requested change to the cluster state")
+	return nil
 }
 
 func (a *applier) endHolds() error {
@@ -147,11 +146,10 @@ func (a *applier) endSwitchover() error {
 	if !sw.Committed && sw.Back == "" {
 		return refuse("the switchover is in progress")
 	}
-	for _, st := range a.s.Ledger {
-		if st.Open() && st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary &&
-			(st.Op == ferryman.OpFence || st.Op == ferryman.OpUnfence) {
-			return refuse("operation %d (%s) is still running", st.ID, st.Op)
-		}
+	if st := a.openStep(func(st ferryman.Step) bool {
+		return st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary && (st.Op == ferryman.OpFence || st.Op == ferryman.OpUnfence)
+	}); st != nil {
+		return refuse("operation %d (%s) is still running", st.ID, st.Op)
 	}
 	a.s.Switchover = nil
 	if sw.Committed {
@@ -169,10 +167,7 @@ func (a *applier) endSwitchover() error {
 // install and rollbacks return to.
 func (a *applier) recordFirstVersion(k ferryman.Goal) {
 	a.s.Complete = put(a.s.Complete, ferryman.PartDatabase, k)
-	if !a.s.Rollout.Open() {
-		return
-	}
-	if pp := a.s.Rollout.Parts[ferryman.PartDatabase]; !pp.Status.Done() {
+	if pp := a.s.Rollout.Part(ferryman.PartDatabase); a.s.Rollout.Open() && !pp.Status.Done() {
 		pp.From, pp.First = k, false
 		a.s.Rollout.Parts[ferryman.PartDatabase] = pp
 	}
@@ -183,14 +178,13 @@ func (a *applier) recordFirstVersion(k ferryman.Goal) {
 func (a *applier) primary(t ferryman.Transition) error {
 	p := a.s.Primary
 	m, ok := a.s.Members[t.Node]
-	if !ok || m.Witness {
+	var err error
+	switch {
+	case !ok || m.Witness:
 		return refuse("%s is not a database node", t.Node)
-	}
-	if t.Epoch != p.Epoch+1 && p.Epoch > 0 || t.Epoch == 0 {
+	case t.Epoch != p.Epoch+1 && p.Epoch > 0 || t.Epoch == 0:
 		return refuse("the new primary has the wrong epoch: the current epoch is %d, so the next must "+
 			"be %d, not %d", p.Epoch, p.Epoch+1, t.Epoch)
-	}
-	switch {
 	case a.s.Standby != nil:
 		return refuse("a standby cluster has no primary")
 	case p.Epoch == 0 && !a.s.Initialised:
@@ -198,16 +192,17 @@ func (a *applier) primary(t ferryman.Transition) error {
 	case p.Epoch == 0:
 		a.recordFirstVersion(t.Goal)
 	case a.s.Failover != nil:
-		if err := a.commitFailover(m); err != nil {
-			return err
-		}
+		err = a.commitFailover(m)
 	default:
-		if err := a.commitSwitchover(m); err != nil {
-			return err
-		}
+		err = a.commitSwitchover(m)
 	}
-	a.nextHistory("") // the promotion will report the new one
-	a.primaryChangedDuringRestore()
+	if err != nil {
+		return err
+	}
+	a.nextHistory("")                            // the promotion will report the new one
+	if a.s.Restore.In(ferryman.RestoreFencing) { // its proof concerned the old primary
+		a.enterPhase(ferryman.RestoreReady)
+	}
 	a.makeSynchronous(func(id ferryman.NodeID) bool { return id == t.Node })
 	holds := 0
 	if a.s.Accepted != nil { // the new primary is promoted with the same synchronous setting
@@ -249,7 +244,7 @@ func (a *applier) nextHistory(h string) {
 	p := &a.s.Primary
 	if p.History != "" {
 		if p.Before != "" {
-			a.s.Histories = append(slices.Clone(a.s.Histories[max(0, len(a.s.Histories)-keepHistories+1):]), p.Before)
+			a.s.Histories = append(newest(a.s.Histories, keepHistories-1), p.Before)
 		}
 		p.Before = p.History
 	}
@@ -259,14 +254,12 @@ func (a *applier) nextHistory(h string) {
 // commitSwitchover checks the proof for a switchover, which cannot be aborted afterwards.
 func (a *applier) commitSwitchover(to ferryman.Member) error {
 	sw := a.s.Switchover
-	if sw == nil || sw.Committed || sw.Back != "" || sw.To != to.ID {
+	switch fenced, verified := a.s.SwitchoverProof(); {
+	case sw == nil || sw.Committed || sw.Back != "" || sw.To != to.ID:
 		return refuse("no switchover to %s is in progress", to.Name)
-	}
-	fenced, verified := a.s.SwitchoverProof()
-	if fenced == nil {
+	case fenced == nil:
 		return refuse("%s is not fenced", a.name(sw.From))
-	}
-	if verified == nil {
+	case verified == nil:
 		return refuse("%s has not confirmed that it has all writes of %s", to.Name, a.name(sw.From))
 	}
 	sw.Committed = true

@@ -14,14 +14,11 @@ import (
 func (s *Store) Recover(node ferryman.NodeID, by string, at time.Time) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a := &applier{s: clone(s.state), at: at}
-	if err := a.recover(node, by); err != nil {
-		return err
+	next, _, err := transact(s.state, at, func(a *applier) error { return a.recover(node, by) })
+	if err == nil {
+		s.set(next)
 	}
-	a.trim()
-	a.fillDeprecated()
-	s.set(a.s)
-	return nil
+	return err
 }
 
 func (a *applier) recover(node ferryman.NodeID, by string) error {
@@ -47,8 +44,7 @@ func (a *applier) recover(node ferryman.NodeID, by string) error {
 			Reason: "`ferryman recover` rebuilt the cluster without this node"}); err != nil {
 			return err
 		}
-		a.allowRejoin(m)
-		a.s.Departed = append(slices.Clip(a.s.Departed[max(0, len(a.s.Departed)-keepDeparted):]), id)
+		a.recordDeparture(m)
 	}
 	if m, ok := a.s.Members[node]; ok {
 		m.Want, m.Maintenance, m.Lost, m.Why = ferryman.WantActive, nil, false, ""

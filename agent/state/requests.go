@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"time"
@@ -13,15 +14,13 @@ import (
 
 // request applies an operator's request and records it as an event.
 func (a *applier) request(r ferryman.Request) error {
-	if err := a.requested(r); err != nil {
-		return err
-	}
-	if r.Kind != ferryman.RequestMaintain && r.Kind != ferryman.RequestUseToken &&
+	err := a.requested(r)
+	if err == nil && r.Kind != ferryman.RequestMaintain && r.Kind != ferryman.RequestUseToken &&
 		r.Kind != ferryman.RequestToken && r.Kind != ferryman.RequestAdmit && r.Kind != ferryman.RequestNote {
 		a.event("request", ferryman.EventRequested, "", 0, false,
 			"%s requested %s%s", r.By, describeRequest(r), because(r.Reason))
 	}
-	return nil
+	return err
 }
 
 // commandNames maps request kinds to the commands that make them, where the two differ.
@@ -106,11 +105,10 @@ func (a *applier) requested(r ferryman.Request) error {
 		a.event("database", ferryman.EventDatabaseAdopted, m.ID, 0, false,
 			"the existing database on %s was adopted", m.Name)
 	case ferryman.RequestLeave:
-		if m.Want == ferryman.WantLeaving {
-			return nil
+		if m.Want != ferryman.WantLeaving {
+			return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving,
+				Reason: "requested by " + r.By + because(r.Reason)})
 		}
-		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving,
-			Reason: "requested by " + r.By + because(r.Reason)})
 	case ferryman.RequestMaintain:
 		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantMaintenance, Reason: r.Reason,
 			Maintenance: &ferryman.Maintenance{Owner: r.By, Reason: r.Reason, Until: a.at.Add(r.For.Std()), BootID: r.BootID}})
@@ -207,13 +205,22 @@ func (a *applier) requested(r ferryman.Request) error {
 // resetProgress restarts the rollout's progress deadline, so that time spent paused or frozen does
 // not count against it.
 func (a *applier) resetProgress() {
-	if !a.s.Rollout.Open() {
-		return
+	for _, pp := range a.parts(ferryman.PartOpen, ferryman.PartReverting, ferryman.PartHalted) {
+		pp.Progress = a.at
 	}
-	for p, pp := range a.s.Rollout.Parts {
-		if !pp.Status.Done() {
-			pp.Progress = a.at
-			a.s.Rollout.Parts[p] = pp
+}
+
+// parts yields those parts of the open rollout that have one of the statuses, in order. It stores
+// the changes that the loop's body makes to them.
+func (a *applier) parts(statuses ...ferryman.PartStatus) iter.Seq2[ferryman.Part, *ferryman.PartProgress] {
+	return func(yield func(ferryman.Part, *ferryman.PartProgress) bool) {
+		for _, part := range ferryman.Parts {
+			if pp := a.s.Rollout.Part(part); a.s.Rollout.Open() && slices.Contains(statuses, pp.Status) {
+				more := yield(part, &pp)
+				if a.s.Rollout.Parts[part] = pp; !more {
+					return
+				}
+			}
 		}
 	}
 }
@@ -240,19 +247,14 @@ func (a *applier) continueRollout() error {
 	if !a.s.Rollout.Open() {
 		return refuse("no rollout is in progress")
 	}
-	for _, p := range ferryman.Parts {
-		pp := a.s.Rollout.Parts[p]
-		if pp.Status.Done() || pp.Status == ferryman.PartReverting {
-			continue
-		}
+	for part, pp := range a.parts(ferryman.PartOpen, ferryman.PartHalted) {
 		if q, bad := a.s.Quarantined[pp.To.Release.Digest()]; bad {
 			return refuse("release %s is quarantined; run `ferryman rollout lift %s` first", q.Key, q.Key)
 		}
 		pp.Continue, pp.Progress = true, a.at
 		if pp.Status == ferryman.PartHalted {
-			a.reopen(p, &pp)
+			a.reopen(part, pp)
 		}
-		a.s.Rollout.Parts[p] = pp
 		return nil
 	}
 	return a.retryRollback()
@@ -283,12 +285,8 @@ func (a *applier) abort(r ferryman.Request) error {
 		return refuse("no rollout is in progress%s", a.advise(ferryman.RequestUndo, "rolls back the completed one"))
 	}
 	moved, why := false, error(nil)
-	for _, p := range ferryman.Parts {
-		pp := a.s.Rollout.Parts[p]
-		if pp.Status.Done() || pp.Status == ferryman.PartReverting {
-			continue
-		}
-		if p == ferryman.PartDatabase && a.s.Beyond(pp) {
+	for part, pp := range a.parts(ferryman.PartOpen, ferryman.PartHalted) {
+		if part == ferryman.PartDatabase && a.s.Beyond(*pp) {
 			updated := "the primary"
 			if a.s.Topology != nil {
 				updated = "a service whose role cannot be downgraded"
@@ -297,21 +295,18 @@ func (a *applier) abort(r ferryman.Request) error {
 				"previous version (%s) cannot read; publish another version%s",
 				updated, describe(pp.To.Target), describe(pp.From.Target),
 				a.advise(ferryman.RequestContinue, "goes on with this one"))
-			continue
-		}
-		if err := a.rollBack(p, &pp, "aborted by "+r.By+because(r.Reason), false); err != nil {
+		} else if err := a.rollBack(part, pp, "aborted by "+r.By+because(r.Reason), false); err != nil {
 			why = fmt.Errorf("%w; publish a corrected desired state", err)
-			continue
+		} else {
+			moved = true
 		}
-		a.s.Rollout.Parts[p], moved = pp, true
 	}
-	if !moved {
-		if why != nil {
-			return why
-		}
-		return a.retryRollback()
+	if moved {
+		return nil
+	} else if why != nil {
+		return why
 	}
-	return nil
+	return a.retryRollback()
 }
 
 // retryRollback gives the rollback in progress new attempts, preflight checks and time.
@@ -319,13 +314,10 @@ func (a *applier) retryRollback() error {
 	if a.s.Format < ferryman.FormatOperations {
 		return refuse("the rollout is already being rolled back; wait for it, or publish a new desired state")
 	}
-	for _, part := range ferryman.Parts {
-		if pp := a.s.Rollout.Parts[part]; pp.Status == ferryman.PartReverting {
-			pp.Status = ferryman.PartHalted // from which a rollback begins again
-			if err := a.rollBack(part, &pp, pp.Reason, false); err != nil {
-				return err
-			}
-			a.s.Rollout.Parts[part] = pp
+	for part, pp := range a.parts(ferryman.PartReverting) {
+		pp.Status = ferryman.PartHalted // from which a rollback begins again
+		if err := a.rollBack(part, pp, pp.Reason, false); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -333,7 +325,7 @@ func (a *applier) retryRollback() error {
 
 // undo rolls a completed rollout back to the version before it.
 func (a *applier) undo(r ferryman.Request) error {
-	moved := false
+	last, reason := a.s.Rollout, "undone by "+r.By+because(r.Reason)
 	for _, p := range ferryman.Parts {
 		prev, ok := a.s.Previous[p]
 		// Keep the restart generation: undoing a restart would only restart again.
@@ -342,22 +334,18 @@ func (a *applier) undo(r ferryman.Request) error {
 		if !ok || prev.Target.Equal(undone.Target) {
 			continue
 		}
-		if !moved {
-			last := a.s.Rollout
+		if a.s.Rollout == last {
 			a.open()
-			for q, pp := range a.s.Rollout.Parts {
+			for q, pp := range a.parts(ferryman.PartOpen, ferryman.PartHalted) {
 				pp.Status = ferryman.PartComplete
 				// A part that was rolled back has still not reached the desired state.
 				if old := last.Part(q); old.Status == ferryman.PartReverted && a.s.Format >= ferryman.FormatControls {
 					pp.Status, pp.Reason = old.Status, old.Reason
 				}
-				a.s.Rollout.Parts[q] = pp
 			}
-			moved = true
 		}
 		pp := a.s.Rollout.Parts[p]
 		pp.To, pp.From, pp.First, pp.Status = a.s.Desired(p), prev, false, ferryman.PartOpen
-		reason := "undone by " + r.By + because(r.Reason)
 		if err := a.rollBack(p, &pp, reason, false); err != nil {
 			return err
 		}
@@ -365,7 +353,7 @@ func (a *applier) undo(r ferryman.Request) error {
 		a.s.Rollout.Parts[p] = pp
 		delete(a.s.Previous, p)
 	}
-	if !moved {
+	if a.s.Rollout == last {
 		return refuse("there is no previous version to roll back to, or the previous version cannot " +
 			"read the current data; publish a desired state with the version to run")
 	}
@@ -374,33 +362,26 @@ func (a *applier) undo(r ferryman.Request) error {
 
 // lift removes a release from quarantine and resumes a part that it halted.
 func (a *applier) lift(r ferryman.Request) error {
-	found := false
+	before := len(a.s.Quarantined)
 	for digest, q := range a.s.Quarantined {
-		if q.Key == r.Release || digest == r.Release {
-			delete(a.s.Quarantined, digest)
-			found = true
-			if a.s.Rollout.Open() {
-				for p, pp := range a.s.Rollout.Parts {
-					if pp.Status == ferryman.PartHalted && pp.To.Release.Digest() == digest {
-						a.reopen(p, &pp)
-						a.s.Rollout.Parts[p] = pp
-					}
-				}
+		if q.Key != r.Release && digest != r.Release {
+			continue
+		}
+		delete(a.s.Quarantined, digest)
+		for part, pp := range a.parts(ferryman.PartHalted) {
+			if pp.To.Release.Digest() == digest {
+				a.reopen(part, pp)
 			}
 		}
 	}
-	if !found {
+	if len(a.s.Quarantined) == before {
 		return refuse("release %q is not quarantined; `ferryman rollout status` lists those that are",
 			r.Release)
 	}
 	// The desired state may still name the release, although the failed rollout has ended.
-	if a.s.Rollout != nil && !a.s.Rollout.Open() {
-		for _, p := range ferryman.Parts {
-			if !a.s.Desired(p).Target.Equal(a.s.Complete[p].Target) {
-				a.open()
-				return nil
-			}
-		}
+	unmet := func(p ferryman.Part) bool { return !a.s.Desired(p).Target.Equal(a.s.Complete[p].Target) }
+	if a.s.Rollout != nil && !a.s.Rollout.Open() && slices.ContainsFunc(ferryman.Parts[:], unmet) {
+		a.open()
 	}
 	return nil
 }

@@ -19,6 +19,7 @@ const maxRestoreFailures = 5
 // requestRestore handles `ferryman restore`.
 func (a *applier) requestRestore(req ferryman.Request) error {
 	old := a.s.Restore // if it is open, it has stalled after its commit
+	pinned, err := a.restoreNode(req.Node)
 	switch {
 	case a.s.Backups == nil:
 		return refuse("backups are not configured; add a backups block to the desired state")
@@ -27,20 +28,13 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 	case a.s.Primary.Epoch == 0 && a.s.Complete[ferryman.PartDatabase].Generation == 0:
 		return refuse("the cluster has no database yet; to create it from a backup, " +
 			"set backups.bootstrap in the desired state")
-	}
-	r := ferryman.Restore{Target: req.Restore, By: req.By}
-	if req.Node != "" {
-		m, err := a.restoreNode(req.Node)
-		if err != nil {
-			return err
-		}
-		r.Pinned = m.ID
-	}
-	if old.Open() {
+	case req.Node != "" && err != nil:
+		return err
+	case old.Open():
 		a.s.PartlyRestored = a.s.Topology != nil
 		a.finishRestore("the restore had stalled, and " + req.By + " requested a new one")
 	}
-	a.beginRestore(r)
+	a.beginRestore(ferryman.Restore{Target: req.Restore, By: req.By, Pinned: pinned.ID})
 	return nil
 }
 
@@ -91,11 +85,9 @@ func (a *applier) restoreNode(name string) (ferryman.Member, error) {
 
 // restoreMove applies a transition of the restore.
 func (a *applier) restoreMove(t ferryman.Transition) error {
-	if t.Kind == ferryman.MoveBeginBootstrap {
+	switch r := a.s.Restore; {
+	case t.Kind == ferryman.MoveBeginBootstrap:
 		return a.beginBootstrap()
-	}
-	r := a.s.Restore
-	switch {
 	case !r.Open():
 		return refuse("no restore is in progress")
 	case t.Kind == ferryman.MovePlaceRestore && r.In(ferryman.RestorePreparing):
@@ -209,17 +201,12 @@ func (a *applier) checkRestoreStep(st ferryman.Step) error {
 
 // checkStepDuringRestore refuses an ordinary step that would put other data in place of a backup.
 func (a *applier) checkStepDuringRestore(st ferryman.Step) error {
-	policy := a.s.BackupPolicy()
-	switch st.Op {
-	case ferryman.OpInitialise:
-		if policy != nil && policy.Bootstrap != nil {
-			return refuse("an empty database cannot be created, because backups.bootstrap asks for " +
-				"a restore from a backup")
-		}
-	case ferryman.OpPromote, ferryman.OpUnfence:
-		if a.s.Restore != nil && a.s.IsSuperseded(st.Node) {
-			return refuse("a restore is replacing the node's data")
-		}
+	switch policy := a.s.BackupPolicy(); {
+	case st.Op == ferryman.OpInitialise && policy != nil && policy.Bootstrap != nil:
+		return refuse("an empty database cannot be created, because backups.bootstrap asks for " +
+			"a restore from a backup")
+	case (st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence) && a.s.Restore != nil && a.s.IsSuperseded(st.Node):
+		return refuse("a restore is replacing the node's data")
 	}
 	return nil
 }
@@ -267,13 +254,6 @@ func (a *applier) activated(st ferryman.Step) {
 // nothing else to do, and so keeps trying.
 func (a *applier) restoreMayFail() bool { return !a.s.Restore.Bootstrap || a.s.Initialised }
 
-// primaryChangedDuringRestore makes a restore fence the new primary: its proof concerned the old.
-func (a *applier) primaryChangedDuringRestore() {
-	if a.s.Restore.In(ferryman.RestoreFencing) {
-		a.enterPhase(ferryman.RestoreReady)
-	}
-}
-
 // retryRestore gives up the current copy, and the restore too if it has failed too often.
 func (a *applier) retryRestore(reason string) {
 	r := a.s.Restore
@@ -311,13 +291,13 @@ func (a *applier) cancelRestore(req ferryman.Request) error {
 	switch r := a.s.Restore; {
 	case !r.Open() && a.s.PartlyRestored:
 		a.s.PartlyRestored, a.s.Blank = false, false
-		return nil
 	case !r.Open():
 		return refuse("no restore is in progress")
 	case r.Bootstrap || r.Committed():
 		return refuse("%s", operation.ExplainRestore(&a.s))
+	default:
+		a.finishRestore("cancelled by " + req.By)
 	}
-	a.finishRestore("cancelled by " + req.By)
 	return nil
 }
 

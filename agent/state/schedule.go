@@ -4,6 +4,7 @@ import "ferryman"
 
 // scheduleSwitchover records a switchover for later. The candidate need not be ready until then.
 func (a *applier) scheduleSwitchover(r ferryman.Request) error {
+	to, err := a.member(r.Node)
 	switch old := a.s.Scheduled; {
 	case a.s.Primary.Epoch == 0:
 		return refuse("there is no primary yet")
@@ -13,27 +14,20 @@ func (a *applier) scheduleSwitchover(r ferryman.Request) error {
 	case !r.At.After(a.at):
 		return refuse("the requested time, %s, is in the past; the Raft leader's clock reads %s",
 			formatTime(r.At), formatTime(a.at))
+	case r.Node == "": // the planner chooses
+	case err != nil:
+		return err
+	case to.ID == a.s.Primary.Node:
+		return refuse("%s is already the primary", to.Name)
+	case to.Witness || to.Want == ferryman.WantLeaving:
+		return refuse("%s cannot become the primary: it is a witness or is leaving", to.Name)
+	case !a.s.Settings(to.ID).Promotable():
+		return refuse("%s cannot become the primary: it has %s set in nodeSettings",
+			to.Name, promotionBar(a.s.Settings(to.ID)))
 	}
-	next := ferryman.ScheduledSwitchover{From: a.s.Primary.Node, At: r.At.UTC(), By: r.By}
-	if r.Node != "" {
-		m, err := a.member(r.Node)
-		switch {
-		case err != nil:
-			return err
-		case m.ID == next.From:
-			return refuse("%s is already the primary", m.Name)
-		case m.Witness || m.Want == ferryman.WantLeaving:
-			return refuse("%s cannot become the primary: it is a witness or is leaving", m.Name)
-		case !a.s.Settings(m.ID).Promotable():
-			return refuse("%s cannot become the primary: it has %s set in nodeSettings",
-				m.Name, promotionBar(a.s.Settings(m.ID)))
-		}
-		next.To = m.ID
-	}
-	a.s.Scheduled = &next
-	a.event("schedule", ferryman.EventSwitchoverScheduled, next.To, 0, false,
-		"a switchover from %s is scheduled for %s",
-		a.name(next.From), formatTime(next.At))
+	a.s.Scheduled = &ferryman.ScheduledSwitchover{From: a.s.Primary.Node, To: to.ID, At: r.At.UTC(), By: r.By}
+	a.event("schedule", ferryman.EventSwitchoverScheduled, to.ID, 0, false,
+		"a switchover from %s is scheduled for %s", a.name(a.s.Primary.Node), formatTime(r.At))
 	return nil
 }
 

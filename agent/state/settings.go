@@ -11,13 +11,34 @@ import (
 
 // checkSupported refuses a desired state that this cluster's agents or engine cannot honour.
 func (a *applier) checkSupported(d ferryman.Document) error {
-	if key := unsupportedKey(d, a.s.Format); key != "" {
-		return refuse("%s is not supported by an older agent in this cluster; upgrade all "+
-			"agents (`ferryman nodes` lists their versions), then publish the "+
-			"desired state again with a new generation", key)
+	type setting struct {
+		name  string
+		set   bool
+		since uint32 // the first state format that has it
 	}
-	if err := a.checkRoles(d); err != nil {
-		return err
+	settings := []setting{
+		{"database.durability", d.Database.Durability != "", ferryman.FormatKeys},
+		{"database.access", len(d.Database.Access) > 0, ferryman.FormatKeys},
+		{"database.syncAcrossZones", d.Database.SyncAcrossZones, ferryman.FormatOperations},
+		{"database.failover.failback", d.Database.Failover.Failback, ferryman.FormatOperations},
+		{"nodeSettings", len(d.NodeSettings) > 0, ferryman.FormatControls},
+		{"standby", d.Standby != nil, ferryman.FormatControls},
+		{"backups", d.Backups != nil, ferryman.FormatControls},
+		{"maxLagBytes: 0", d.Database.Failover.ZeroLag, ferryman.FormatControls},
+		{"bake: 0s without canary", d.Rollout.ZeroBake && d.Rollout.Canary == nil, ferryman.FormatControls},
+		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", ferryman.FormatOperations},
+	}
+	for _, role := range slices.Sorted(maps.Keys(d.Database.Roles)) {
+		spec := d.Database.Roles[role]
+		settings = append(settings, setting{"a key of database.roles[" + role + "] other than count",
+			spec != ferryman.RoleSpec{Count: spec.Count}, ferryman.FormatControls})
+	}
+	for _, key := range settings {
+		if key.set && a.s.Format < key.since {
+			return refuse("%s is not supported by an older agent in this cluster; upgrade all "+
+				"agents (`ferryman nodes` lists their versions), then publish the "+
+				"desired state again with a new generation", key.name)
+		}
 	}
 	if d.Database.Engine != "" {
 		return nil // the parser has checked the settings against the engine
@@ -32,31 +53,6 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 		}
 	}
 	return nil
-}
-
-// unsupportedKey returns a setting of d that requires a newer state format, or "".
-func unsupportedKey(d ferryman.Document, format uint32) string {
-	roleKey := newerRoleKey(d)
-	for _, key := range []struct {
-		name  string
-		set   bool
-		since uint32
-	}{
-		{"database.syncAcrossZones", d.Database.SyncAcrossZones, ferryman.FormatOperations},
-		{"database.failover.failback", d.Database.Failover.Failback, ferryman.FormatOperations},
-		{"nodeSettings", len(d.NodeSettings) > 0, ferryman.FormatControls},
-		{"standby", d.Standby != nil, ferryman.FormatControls},
-		{"backups", d.Backups != nil, ferryman.FormatControls},
-		{"maxLagBytes: 0", d.Database.Failover.ZeroLag, ferryman.FormatControls},
-		{"bake: 0s without canary", d.Rollout.ZeroBake && d.Rollout.Canary == nil, ferryman.FormatControls},
-		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", ferryman.FormatOperations},
-		{roleKey, roleKey != "", ferryman.FormatControls},
-	} {
-		if key.set && format < key.since {
-			return key.name
-		}
-	}
-	return ""
 }
 
 // ChangesBakeOnly reports whether next is the accepted desired state with `bake: 0s` added or

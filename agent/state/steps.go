@@ -12,23 +12,21 @@ import (
 // step records the intent to run st, unless a safety rule forbids it.
 func (a *applier) step(st ferryman.Step) error {
 	m, ok := a.s.Members[st.Node]
-	if !ok {
+	inLane := a.openStep(func(o ferryman.Step) bool {
+		return o.Node == st.Node && o.Service == st.Service && o.Op.InBackupLane() == st.Op.InBackupLane()
+	})
+	switch change := a.openStep(func(o ferryman.Step) bool { return o.Op.Reconfigures() }); {
+	case !ok:
 		return refuse("the node is not a member of the cluster")
-	}
-	if st.Op == "" || st.Deadline <= 0 {
+	case st.Op == "" || st.Deadline <= 0:
 		return refuse("internal error: an operation needs an operation and a deadline")
-	}
-	if st.Service != "" && !hasService(m, st.Service) {
+	case st.Service != "" && !hasService(m, st.Service):
 		return refuse("the node has no service %q", st.Service)
-	}
-	for _, o := range a.s.Ledger {
-		if o.Open() && o.Node == st.Node && o.Service == st.Service && o.Op.InBackupLane() == st.Op.InBackupLane() {
-			return refuse("operation %d (%s) is still running on the node", o.ID, o.Op)
-		}
-		if o.Open() && o.Op.Reconfigures() && st.Op.Reconfigures() {
-			return refuse("only one Raft membership change can run at a time, and operation %d (%s "+
-				"of %s) is still running", o.ID, o.Op, a.name(o.Node))
-		}
+	case inLane != nil:
+		return refuse("operation %d (%s) is still running on the node", inLane.ID, inLane.Op)
+	case change != nil && st.Op.Reconfigures():
+		return refuse("only one Raft membership change can run at a time, and operation %d (%s "+
+			"of %s) is still running", change.ID, change.Op, a.name(change.Node))
 	}
 	action := operation.Step(st.Op, st.Rule)
 	action.Despite |= operation.Freeze.If(a.restoresPrimary(st))
@@ -36,37 +34,26 @@ func (a *applier) step(st ferryman.Step) error {
 		a.checkTopologyStep(st), a.checkDependency(st)); err != nil {
 		return err
 	}
-	if a.targetsPrimary(st) { // lower the guarantee before the step can take effect
-		a.s.Primary.SyncReplicas = min(a.s.Primary.SyncReplicas, a.syncReplicasDuring(st))
-	}
-	a.widenSyncSet(st)
-	if st.Op == ferryman.OpRequestHosts {
-		a.s.HostRequest = &ferryman.HostRequest{
-			Step: a.s.LastStep + 1, Total: st.Args.Total, Remove: st.Args.Remove, Lost: st.Args.Lost, At: a.at,
+	if a.changesSyncSet(st) { // lower the guarantee before the step can take effect
+		if st.Args.Sync != nil {
+			a.s.Primary.SyncReplicas = min(a.s.Primary.SyncReplicas, st.Args.Sync.Replicas)
+		} else if st.Op == ferryman.OpConfigure { // a parameter may turn synchronous replication off
+			a.s.Primary.SyncReplicas = 0
 		}
 	}
+	a.widenSyncSet(st)
 	a.s.LastStep++
 	st.ID, st.Since, st.Outcome = a.s.LastStep, a.at, nil
 	if a.s.Accepted != nil {
 		st.Generation = a.s.Accepted.Document.Generation
 	}
-	a.s.Ledger = append(a.s.Ledger, st)
-	return nil
-}
-
-// syncReplicasDuring returns how many replicas are certain to have each acknowledged write while st
-// changes the primary.
-func (a *applier) syncReplicasDuring(st ferryman.Step) int {
-	switch st.Op {
-	case ferryman.OpSync, ferryman.OpPromote, ferryman.OpConfigure:
-		if st.Args.Sync != nil {
-			return st.Args.Sync.Replicas
+	if st.Op == ferryman.OpRequestHosts {
+		a.s.HostRequest = &ferryman.HostRequest{
+			Step: st.ID, Total: st.Args.Total, Remove: st.Args.Remove, Lost: st.Args.Lost, At: a.at,
 		}
 	}
-	if st.Op == ferryman.OpConfigure { // a parameter may turn synchronous replication off
-		return 0
-	}
-	return a.s.Primary.SyncReplicas
+	a.s.Ledger = append(a.s.Ledger, st)
+	return nil
 }
 
 // allowed enforces the safety rules of each operation.
@@ -74,80 +61,54 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 	if handled, err := a.checkStandbyStep(st); handled {
 		return err
 	}
-	primary := a.s.Primary
-	switch st.Op {
-	case ferryman.OpInitialise:
-		if a.s.Initialised {
-			return refuse("the database is already initialised; new nodes must clone it")
+	is := func(ops ...ferryman.Op) bool { return slices.Contains(ops, st.Op) }
+	primary, onPrimary := a.s.Primary, st.Node == a.s.Primary.Node
+	switch {
+	case is(ferryman.OpInitialise) && a.s.Initialised:
+		return refuse("the database is already initialised; new nodes must clone it")
+	case is(ferryman.OpInitialise):
+		if o := a.openStep(func(o ferryman.Step) bool { return o.Op == st.Op }); o != nil {
+			return refuse("the database is already being initialised (operation %d on %s)", o.ID, a.name(o.Node))
 		}
-		for _, o := range a.s.Ledger {
-			if o.Open() && o.Op == ferryman.OpInitialise {
-				return refuse("the database is already being initialised (operation %d on %s)", o.ID, a.name(o.Node))
-			}
-		}
-	case ferryman.OpPromote:
-		if st.Node != primary.Node || st.Args.Epoch != primary.Epoch || primary.Epoch == 0 {
-			return refuse("the primary of epoch %d is %s, so node %s cannot be promoted in epoch %d",
-				primary.Epoch, a.name(primary.Node), m.Name, st.Args.Epoch)
-		}
-	case ferryman.OpFollow:
-		if st.Args.Epoch != primary.Epoch {
-			return refuse("the request to replicate from the primary is out of date: the current "+
-				"primary has epoch %d, but the request is for epoch %d", primary.Epoch, st.Args.Epoch)
-		}
-		if st.Node == primary.Node {
-			return refuse("the node is the primary")
-		}
-	case ferryman.OpFence:
-		if f := a.s.Failover; f != nil && st.Node == f.From && st.Args.Kill {
-			return nil
-		}
-		if st.Node == primary.Node && operation.Active(&a.s)&(operation.SwitchoverUndecided|operation.RestoreFencing) == 0 {
-			return refuse("the primary may be fenced only during a switchover or a failover")
-		}
-	case ferryman.OpUnfence:
-		if st.Node != primary.Node {
-			return refuse("only the primary, %s, may be unfenced (made writable again)", a.name(primary.Node))
-		}
-	case ferryman.OpClone, ferryman.OpRewind:
-		if st.Node == primary.Node {
-			return refuse("the primary's data must not be replaced")
-		}
-	case ferryman.OpUpkeep, ferryman.OpUpkeepStop:
+	case is(ferryman.OpPromote) && (!onPrimary || st.Args.Epoch != primary.Epoch || primary.Epoch == 0):
+		return refuse("the primary of epoch %d is %s, so node %s cannot be promoted in epoch %d",
+			primary.Epoch, a.name(primary.Node), m.Name, st.Args.Epoch)
+	case is(ferryman.OpFollow) && st.Args.Epoch != primary.Epoch:
+		return refuse("the request to replicate from the primary is out of date: the current "+
+			"primary has epoch %d, but the request is for epoch %d", primary.Epoch, st.Args.Epoch)
+	case is(ferryman.OpDepart, ferryman.OpRemove) && m.Want != ferryman.WantLeaving:
+		return refuse("the node has not been asked to leave")
+	case is(ferryman.OpFollow, ferryman.OpDepart, ferryman.OpRemove) && onPrimary:
+		return refuse("the node is the primary")
+	case is(ferryman.OpFence) && a.s.Failover != nil && st.Node == a.s.Failover.From && st.Args.Kill:
+	case is(ferryman.OpFence) && onPrimary && operation.Active(&a.s)&(operation.SwitchoverUndecided|operation.RestoreFencing) == 0:
+		return refuse("the primary may be fenced only during a switchover or a failover")
+	case is(ferryman.OpUnfence) && !onPrimary:
+		return refuse("only the primary, %s, may be unfenced (made writable again)", a.name(primary.Node))
+	case is(ferryman.OpClone, ferryman.OpRewind) && onPrimary:
+		return refuse("the primary's data must not be replaced")
+	case is(ferryman.OpUpkeep, ferryman.OpUpkeepStop):
 		return cmp.Or(a.check(operation.RelyOnPrimary), a.checkUpkeep(m, st))
-	case ferryman.OpStop, ferryman.OpExit:
-		return a.mayDisrupt(m, st)
-	case ferryman.OpDepart, ferryman.OpRemove:
-		if m.Want != ferryman.WantLeaving {
-			return refuse("the node has not been asked to leave")
-		}
-		if st.Node == primary.Node {
-			return refuse("the node is the primary")
-		}
+	case is(ferryman.OpStop, ferryman.OpExit):
+		return a.mayDisrupt(st)
 	}
 	return nil
 }
 
 // mayDisrupt allows a step to take its node out of service only during a node update or within the
 // disruption budget.
-func (a *applier) mayDisrupt(m ferryman.Member, st ferryman.Step) error {
-	p, carried := a.passage(st.Node)
-	if st.Op == ferryman.OpExit {
-		if !carried || p.Part != ferryman.PartAgents {
-			return refuse("an agent may be restarted only while a rollout is updating it")
-		}
-		return nil
-	}
-	if carried && p.Part == ferryman.PartDatabase && (p.Service == "" || p.Service == st.Service) {
-		return nil
-	}
-	if a.targetsPrimary(st) {
+func (a *applier) mayDisrupt(st ferryman.Step) error {
+	switch update, _ := a.passage(st.Node); {
+	case st.Op == ferryman.OpExit && update.Part != ferryman.PartAgents:
+		return refuse("an agent may be restarted only while a rollout is updating it")
+	case st.Op == ferryman.OpExit:
+	case update.Part == ferryman.PartDatabase && (update.Service == "" || update.Service == st.Service):
+	case a.targetsPrimary(st):
 		return refuse("the node is the primary")
+	case !a.s.AwaitsReclone(st.Node):
+		return a.checkBudget(st.Node)
 	}
-	if a.s.AwaitsReclone(st.Node) {
-		return nil
-	}
-	return a.checkBudget(st.Node)
+	return nil
 }
 
 // targetsPrimary reports whether st concerns the primary's service. Before FormatKeys, any step on
@@ -176,13 +137,10 @@ func (a *applier) passage(id ferryman.NodeID) (ferryman.Passage, bool) {
 // outcome closes a step. Outcomes can arrive more than once; only the first counts.
 func (a *applier) outcome(o ferryman.Outcome) error {
 	i := slices.IndexFunc(a.s.Ledger, func(st ferryman.Step) bool { return st.ID == o.Step })
-	if i < 0 {
+	if i < 0 || !a.s.Ledger[i].Open() {
 		return nil
 	}
 	st := a.s.Ledger[i]
-	if !st.Open() {
-		return nil
-	}
 	switch o.Status {
 	case ferryman.StatusDone, ferryman.StatusFailed, ferryman.StatusTimedOut, ferryman.StatusCancelled:
 	default:
@@ -223,14 +181,12 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	case st.Op == ferryman.OpPromote:
 		a.promoted(st)
 	case st.Op == ferryman.OpStart && st.Rule == ferryman.RuleRepair && (a.s.Primary.Epoch > 0 || a.s.Topology != nil):
-		text := "the database on " + a.name(st.Node) + " was started"
+		what := "the database"
 		if a.s.Topology != nil {
-			text = "service " + st.Service + " on " + a.name(st.Node) + " was started"
+			what = "service " + st.Service
 		}
-		if o.Reason != "" {
-			text += ": " + o.Reason
-		}
-		a.event("database", ferryman.EventDatabaseStarted, st.Node, st.ID, false, "%s", text)
+		a.event("database", ferryman.EventDatabaseStarted, st.Node, st.ID, false,
+			"%s on %s was started%s", what, a.name(st.Node), because(o.Reason))
 	case o.Result.SetAside != "" && (st.Op == ferryman.OpClone || a.s.Format >= ferryman.FormatKeys):
 		a.event("data", ferryman.EventDataPreserved, st.Node, st.ID, true,
 			"the old data on %s were preserved in %s; remove them with `ferryman set-aside` when no longer needed",
@@ -239,11 +195,9 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	if st.Op == ferryman.OpConfigure && o.Done() {
 		a.recordAdoptedParameters(st)
 	}
-	a.backupOutcome(i)
-	if st.Op == ferryman.OpRequestHosts && a.s.HostRequest != nil && a.s.HostRequest.Step == st.ID {
-		h := *a.s.HostRequest
-		h.Answered = o.Done()
-		a.s.HostRequest = &h
+	a.backupOutcome(st)
+	if r := a.s.HostRequest; r != nil && r.Step == st.ID {
+		r.Answered = o.Done()
 	}
 	return nil
 }
@@ -271,8 +225,7 @@ func (a *applier) promoted(st ferryman.Step) {
 	if a.s.Restore.In(ferryman.RestoreStarting) {
 		a.finishRestore("")
 	}
-	if st.Outcome.Result.History == p.History {
-		return
+	if st.Outcome.Result.History != p.History {
+		a.nextHistory(st.Outcome.Result.History)
 	}
-	a.nextHistory(st.Outcome.Result.History)
 }

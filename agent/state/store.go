@@ -34,11 +34,10 @@ func Propose(ctx context.Context, s ferryman.State, to Proposer, c Command) erro
 	if err != nil {
 		return err
 	}
-	applied, ok := result.(Applied)
-	if !ok {
-		return errors.New("internal error: applying the change to the cluster state returned no result")
+	if applied, ok := result.(Applied); ok {
+		return applied.Err
 	}
-	return applied.Err
+	return errors.New("internal error: applying the change to the cluster state returned no result")
 }
 
 // Store holds the replicated state on one node. Only Raft modifies it, and a returned State is

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -12,10 +13,8 @@ import (
 // of its members at once.
 func (a *applier) topology(t ferryman.Transition) error {
 	old, next := a.s.Topology, t.Topology
-	var generation uint64
-	if old != nil {
-		generation = old.Generation
-	}
+	generation := cmp.Or(old, &ferryman.Topology{}).Generation
+	onlyRecordsCreation := old != nil && next != nil && !old.Created && next.Created && slices.Equal(old.Services, next.Services)
 	switch {
 	case a.s.Format < ferryman.FormatControls:
 		return refuse("database.roles is not supported by an older agent in this cluster; upgrade all agents")
@@ -23,7 +22,7 @@ func (a *applier) topology(t ferryman.Transition) error {
 		return refuse("the planned assignment of services to hosts is out of date (expected revision %d)", generation+1)
 	case a.s.Primary.Epoch > 0:
 		return refuse("services cannot be assigned by role in a database that has a single primary")
-	case a.check(operation.Action{Needs: operation.Managed}) != nil && !onlyRecordsCreation(old, next):
+	case a.check(operation.Action{Needs: operation.Managed}) != nil && !onlyRecordsCreation:
 		return refuse("services cannot be added, removed or moved while the cluster is paused or frozen")
 	case old != nil && old.Created && !next.Created:
 		return refuse("the database has already been created")
@@ -40,12 +39,11 @@ func (a *applier) topology(t ferryman.Transition) error {
 			return refuse("node group %s would lose all of its members", group[0].Group)
 		}
 	}
-	if old == nil {
-		a.s.Blank = !next.Adopted && a.s.Backups != nil
-	}
 	a.s.Topology, a.s.Initialised = next, true
 	a.event("topology", ferryman.EventTopologyChanged, "", 0, false, "%s", t.Reason)
-	if old != nil {
+	if old == nil {
+		a.s.Blank = !next.Adopted && a.s.Backups != nil
+	} else {
 		a.releaseServices(old)
 	}
 	return nil
@@ -103,11 +101,9 @@ func (a *applier) releaseServices(old *ferryman.Topology) {
 			a.event("passage", ferryman.EventNodeUpdateAbandoned, p.Node, 0, false,
 				"the update of %s was abandoned, because the service is leaving the database", a.serviceName(p.Node, p.Slot))
 		}
-		for i, st := range a.s.Ledger {
-			if !placed && st.Open() && st.Node == p.Node && st.Service == p.Slot {
-				a.cancel(i, "the service is no longer a member of the database cluster")
-			}
-		}
+		a.cancelSteps("the service is no longer a member of the database cluster", func(st ferryman.Step) bool {
+			return !placed && st.Node == p.Node && st.Service == p.Slot
+		})
 	}
 }
 
@@ -131,16 +127,6 @@ func (a *applier) checkTopologyStep(st ferryman.Step) error {
 		}
 	}
 	return nil
-}
-
-// newerRoleKey returns a setting of a role that requires FormatControls, or "".
-func newerRoleKey(d ferryman.Document) string {
-	for _, role := range slices.Sorted(maps.Keys(d.Database.Roles)) {
-		if spec := d.Database.Roles[role]; spec != (ferryman.RoleSpec{Count: spec.Count}) {
-			return "a key of database.roles[" + role + "] other than count"
-		}
-	}
-	return ""
 }
 
 // establishedTarget returns the target of the database behind which no rollout can go. It has no
@@ -203,7 +189,7 @@ func (a *applier) forService(
 	return pp, goal.Target.For(p.Role)
 }
 
-// checkRoleReleases is checkRollbackRelease for the roles that have a release of their own.
+// checkRoleReleases is checkRunningReleases for the roles that have a release of their own.
 func (a *applier) checkRoleReleases(n ferryman.Accepted) error {
 	running, listed := a.s.Complete[ferryman.PartDatabase], slices.Collect(maps.Values(n.Document.Releases))
 	for _, role := range slices.Sorted(maps.Keys(running.Releases)) {
@@ -216,9 +202,4 @@ func (a *applier) checkRoleReleases(n ferryman.Accepted) error {
 		}
 	}
 	return nil
-}
-
-// onlyRecordsCreation reports whether next differs from old only in that the database has been up.
-func onlyRecordsCreation(old, next *ferryman.Topology) bool {
-	return old != nil && !old.Created && next.Created && slices.Equal(old.Services, next.Services)
 }

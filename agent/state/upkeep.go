@@ -21,7 +21,7 @@ func (a *applier) checkUpkeep(m ferryman.Member, st ferryman.Step) error {
 		return refuse("database maintenance tasks are not allowed to stop the primary")
 	}
 	st.Service = task.Service
-	return a.mayDisrupt(m, st)
+	return a.mayDisrupt(st)
 }
 
 // reportNotes emits an event for each side effect of a closed step, even a failed one.
