@@ -1,6 +1,7 @@
 package upgrade
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -24,42 +25,29 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 		}
 		return Next{Done: true}
 	}
-	if p.BootID != "" && n.View.Status.BootID == p.BootID && hasEnded(f.Ended("", ferryman.OpExit)) {
+	heir, _ := Heir(nodes, n.ID())
+	demote, spare := Demotion(nodes, n.ID(), always)
+	// Other voters may have failed since the update began.
+	switch withoutVote, quorum := WithoutVote(nodes, n.ID()), Quorum(nodes, n.ID()); {
+	case p.BootID != "" && n.View.Status.BootID == p.BootID && hasEnded(f.Ended("", ferryman.OpExit)):
 		return Next{Wait: n.Name() + " is restarting its agent, which is not reachable yet"}
-	}
-	if back := n.View.Status.PutBack; back != nil && PutBack(n, f.Goal) && hasEnded(f.Ended("", ferryman.OpExit)) {
-		return Next{Failed: back.Reason}
-	}
-	if runsAgent(n.View.Status, target) {
-		// Only the version selected for the next start differs.
+	case PutBack(n, f.Goal) && hasEnded(f.Ended("", ferryman.OpExit)):
+		return Next{Failed: n.View.Status.PutBack.Reason}
+	case runsAgent(n.View.Status, target): // only the version selected for the next start differs
 		return Next{Op: ferryman.OpSwitch, Args: agentArgs(target)}
-	}
-	if n.Leader {
-		to, ok := Heir(nodes, n.ID())
-		if !ok {
-			if countVoters(nodes) == 1 {
-				return Restart(n, f.Goal, f)
-			}
-			return wait("quorum", "no other voter is up to date enough to take over Raft leadership from "+n.Name())
-		}
-		return Next{Op: ferryman.OpTransfer, Args: ferryman.Args{To: to}}
-	}
-	if n.Suffrage == ferryman.Voter {
-		demote, spare := Demotion(nodes, n.ID(), always)
-		if spare != "" {
-			return Next{Op: ferryman.OpVote, Node: spare}
-		}
-		// Other voters may have failed since the update began.
-		if demote {
-			if g := WithoutVote(nodes, n.ID()); !g.Open() {
-				return wait(g.Code, n.Name()+" cannot give up its Raft vote yet: "+g.Reason)
-			}
-			return Next{Op: ferryman.OpDemote}
-		}
-		// Two voters lose their quorum at any restart, so waiting would not help.
-		if g := Quorum(nodes, n.ID()); !g.Open() && countVoters(nodes) > 2 {
-			return wait(g.Code, "the agent on "+n.Name()+" cannot be restarted yet: "+g.Reason)
-		}
+	case n.Leader && heir != "":
+		return Next{Op: ferryman.OpTransfer, Args: ferryman.Args{To: heir}}
+	case n.Leader && countVoters(nodes) != 1:
+		return wait("quorum", "no other voter is up to date enough to take over Raft leadership from "+n.Name())
+	case n.Leader || n.Suffrage != ferryman.Voter:
+	case spare != "":
+		return Next{Op: ferryman.OpVote, Node: spare}
+	case demote && !withoutVote.Open():
+		return wait(withoutVote.Code, n.Name()+" cannot give up its Raft vote yet: "+withoutVote.Reason)
+	case demote:
+		return Next{Op: ferryman.OpDemote}
+	case !quorum.Open() && countVoters(nodes) > 2: // two voters lose their quorum at any restart
+		return wait(quorum.Code, "the agent on "+n.Name()+" cannot be restarted yet: "+quorum.Reason)
 	}
 	return Restart(n, f.Goal, f)
 }
@@ -121,25 +109,17 @@ func Demotion(nodes []Node, id ferryman.NodeID, always bool) (demote bool, spare
 	if v-1 >= 3 || always && v > 1 {
 		return true, ""
 	}
-	if v != 3 {
-		return false, ""
-	}
 	for _, n := range nodes {
-		if n.ID() != id && n.Suffrage == ferryman.Nonvoter && n.View.CaughtUp && n.View.Reachable &&
-			n.Member.Want == ferryman.WantActive {
+		if v == 3 && n.ID() != id && n.Suffrage == ferryman.Nonvoter && n.isCurrent() {
 			return false, n.ID()
 		}
 	}
 	return false, ""
 }
 
-func countVoters(nodes []Node) (n int) {
-	for _, o := range nodes {
-		if o.Suffrage == ferryman.Voter {
-			n++
-		}
-	}
-	return n
+func countVoters(nodes []Node) int {
+	total, _ := otherVoters(nodes, "")
+	return total
 }
 
 // seatTaken reports whether there is an odd number of at least three voters without the demoted
@@ -148,20 +128,20 @@ func seatTaken(nodes []Node) bool { v := countVoters(nodes); return v >= 3 && v%
 
 // Heir returns the voter that should take over Raft leadership. It is caught up and active, and is
 // the primary's node only if there is no other.
-func Heir(nodes []Node, but ferryman.NodeID) (ferryman.NodeID, bool) {
-	best, rank := ferryman.NodeID(""), -1
+func Heir(nodes []Node, but ferryman.NodeID) (heir ferryman.NodeID, ok bool) {
 	for _, n := range nodes {
-		if n.ID() == but || n.Suffrage != ferryman.Voter || !n.View.Reachable || !n.View.CaughtUp ||
-			n.Member.Want != ferryman.WantActive {
-			continue
-		}
-		r := 0
-		if !n.Primary {
-			r = 1
-		}
-		if r > rank {
-			best, rank = n.ID(), r
+		switch {
+		case n.ID() == but || n.Suffrage != ferryman.Voter || !n.isCurrent():
+		case n.Primary:
+			heir = cmp.Or(heir, n.ID())
+		default:
+			return n.ID(), true
 		}
 	}
-	return best, best != ""
+	return heir, heir != ""
+}
+
+// isCurrent reports whether n is active, reachable and caught up with the Raft log.
+func (n Node) isCurrent() bool {
+	return n.View.Reachable && n.View.CaughtUp && n.Member.Want == ferryman.WantActive
 }

@@ -21,12 +21,13 @@ func laneOf(st ferryman.Step) lane { return lane{st.Node, st.Service, st.Op.InBa
 // admission is the one place where rules compete: for lanes, for the single change that the Raft
 // configuration allows at a time, and for the disruption budget.
 type admission struct {
-	c          *facts.Cluster
-	decision   ferryman.Decision
-	busy       map[lane]ferryman.Op
-	raftChange ferryman.Op // empty if there is none
-	budget     *disruption.Budget
-	taken      map[ferryman.NodeID]bool // the nodes that Apply counts as taken down
+	c           *facts.Cluster
+	decision    ferryman.Decision
+	busy        map[lane]ferryman.Op
+	raftChange  ferryman.Op // empty if there is none
+	hostRequest bool        // a request for hosts is open or has been admitted
+	budget      *disruption.Budget
+	taken       map[ferryman.NodeID]bool // the nodes that Apply counts as taken down
 }
 
 func newAdmission(c *facts.Cluster) *admission {
@@ -42,81 +43,84 @@ func (a *admission) occupy(st ferryman.Step) {
 	if st.Op.Reconfigures() {
 		a.raftChange = st.Op
 	}
+	a.hostRequest = a.hostRequest || st.Op == ferryman.OpRequestHosts
 }
 
 // admit adds a rule's proposal to the decision, as far as earlier rules have left room for it.
 func (a *admission) admit(name ferryman.Rule, p proposal) {
 	a.decision.Cancel = append(a.decision.Cancel, p.cancels...)
 	for _, move := range p.moves {
-		if move.Kind == ferryman.MoveBeginPassage && move.Part == ferryman.PartAgents && a.requestsHosts() {
-			a.addWait(name, wait("hosts", move.Node, "the restart of the agent on %s is waiting for the "+
-				"api-server to answer a request for hosts; otherwise the api-server might mistake the "+
-				"restarting node for a lost host", a.c.Name(move.Node)))
-			continue
-		}
-		if move.Kind == ferryman.MoveBeginSwitchover && a.primaryIsBehind() {
-			a.addWait(name, wait("switchover-candidate", move.Node, "the switchover to %s is waiting, "+
-				"because the primary restarted with less data than a replica", a.c.Name(move.Node)))
-			continue
-		}
-		if move.Kind == ferryman.MoveBeginSwitchover {
-			a.budget.CountSwitchover()
-		}
-		a.decision.Moves = append(a.decision.Moves, move)
+		a.addWait(name, a.admitMove(move))
 	}
 	if (name == ferryman.RuleUpkeep || name == ferryman.RuleBackup) && len(a.decision.Moves) > 0 {
 		// A transition can make Apply refuse the step, and with it the whole decision.
 		p.steps = nil
 	}
-	promoted := slices.ContainsFunc(a.decision.Moves, func(move ferryman.Transition) bool {
-		return move.Kind == ferryman.MovePromoteCluster
-	})
 	for _, st := range p.steps {
-		if promoted && st.Args.Standby { // Apply would refuse it
-			continue
+		if st.Rule = name; !st.Args.Standby || !a.hasMove(ferryman.MovePromoteCluster) { // Apply would refuse it
+			a.addWait(name, a.admitStep(st))
 		}
-		st.Rule = name
-		a.admitStep(st)
 	}
 	for _, w := range p.waits {
 		a.addWait(name, &w)
 	}
 }
 
-func (a *admission) admitStep(st ferryman.Step) {
+func (a *admission) hasMove(kind ferryman.TransitionKind) bool {
+	return slices.ContainsFunc(a.decision.Moves, func(move ferryman.Transition) bool { return move.Kind == kind })
+}
+
+// admitMove adds a transition to the decision, or returns why it must wait.
+func (a *admission) admitMove(move ferryman.Transition) *ferryman.Wait {
+	// A planned switchover proves only that its candidate has what the primary has now, so it would
+	// bypass the refusal to replace a primary that restarted with less data than a replica.
+	behind := slices.ContainsFunc(a.decision.Waits, func(w ferryman.Wait) bool { return w.Code == "primary-behind" })
+	switch {
+	case move.Kind == ferryman.MoveBeginPassage && move.Part == ferryman.PartAgents && a.hostRequest:
+		return wait("hosts", move.Node, "the restart of the agent on %s is waiting for the "+
+			"api-server to answer a request for hosts; otherwise the api-server might mistake the "+
+			"restarting node for a lost host", a.c.Name(move.Node))
+	case move.Kind == ferryman.MoveBeginSwitchover && behind:
+		return wait("switchover-candidate", move.Node, "the switchover to %s is waiting, "+
+			"because the primary restarted with less data than a replica", a.c.Name(move.Node))
+	case move.Kind == ferryman.MoveBeginSwitchover:
+		a.budget.CountSwitchover()
+	}
+	a.decision.Moves = append(a.decision.Moves, move)
+	return nil
+}
+
+// admitStep adds a step to the decision unless it is running, or returns why it must wait.
+func (a *admission) admitStep(st ferryman.Step) *ferryman.Wait {
 	node := a.c.Name(st.Node)
-	if op, busy := a.busy[laneOf(st)]; busy {
-		if op != st.Op {
-			a.addWait(st.Rule, wait("busy", st.Node, "operation %s on %s is waiting for operation %s to "+
-				"finish", st.Op, node, op))
-		}
-		return
+	if op, busy := a.busy[laneOf(st)]; op == st.Op {
+		return nil
+	} else if busy {
+		return wait("busy", st.Node, "operation %s on %s is waiting for operation %s to finish", st.Op, node, op)
 	}
 	if gate := a.checkBudget(st); !gate.Open() {
-		a.addWait(st.Rule, wait(gate.Code, st.Node, "operation %s on %s is waiting: %s", st.Op, node, gate.Reason))
-		return
+		return wait(gate.Code, st.Node, "operation %s on %s is waiting: %s", st.Op, node, gate.Reason)
 	}
 	if a.budget.Count(st); st.Op.Disrupts() {
 		a.taken[st.Node] = true
 	}
 	if st.Op.Reconfigures() && a.raftChange != "" {
-		a.addWait(st.Rule, wait("busy", st.Node,
-			"operation %s for %s is waiting for another Raft membership change (%s) to finish", st.Op, node, a.raftChange))
-		return
+		return wait("busy", st.Node,
+			"operation %s for %s is waiting for another Raft membership change (%s) to finish", st.Op, node, a.raftChange)
 	}
 	a.occupy(st)
 	a.decision.Steps = append(a.decision.Steps, st)
+	return nil
 }
 
 // checkBudget returns whether st may run beside the failures and the other steps of this moment.
 func (a *admission) checkBudget(st ferryman.Step) (gate upgrade.Gate) {
 	c := a.c
-	changesTopology := func(move ferryman.Transition) bool { return move.Kind == ferryman.MoveTopology }
 	slot, stops := disruption.Stops(st)
 	switch placed, _ := c.PlacedAt(st.Node, slot); {
 	case c.State.AwaitsReclone(st.Node):
 		return gate
-	case stops && placed.MayServe() && slices.ContainsFunc(a.decision.Moves, changesTopology): // the next pass judges it
+	case stops && placed.MayServe() && a.hasMove(ferryman.MoveTopology): // the next pass judges it
 		gate = upgrade.Gate{Code: "topology", Reason: "the assignment of services to hosts is changing"}
 	case stops && st.Rule == ferryman.RuleUpgrade:
 		gate = a.budget.Admit(st.Node, slot, disruption.Update)
@@ -133,24 +137,10 @@ func (a *admission) checkBudget(st ferryman.Step) (gate upgrade.Gate) {
 	return gate
 }
 
-// primaryIsBehind reports whether the primary's rule refuses to replace a primary that restarted
-// with less data than a replica. A planned switchover proves only that its candidate has what the
-// primary has now, so it would bypass that refusal.
-func (a *admission) primaryIsBehind() bool {
-	return slices.ContainsFunc(a.decision.Waits, func(w ferryman.Wait) bool { return w.Code == "primary-behind" })
-}
-
-// requestsHosts reports whether a request for hosts is open or has been admitted.
-func (a *admission) requestsHosts() bool {
-	for _, op := range a.busy {
-		if op == ferryman.OpRequestHosts {
-			return true
-		}
-	}
-	return false
-}
-
+// addWait adds w unless it is nil.
 func (a *admission) addWait(name ferryman.Rule, w *ferryman.Wait) {
-	w.Rule = name
-	a.decision.Waits = append(a.decision.Waits, *w)
+	if w != nil {
+		w.Rule = name
+		a.decision.Waits = append(a.decision.Waits, *w)
+	}
 }

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -21,20 +22,16 @@ const (
 	firstBackupRetry = 2 * time.Second
 )
 
-// maxBackupRetry limits the delay between attempts, according to their cost.
-var maxBackupRetry = map[ferryman.Op]time.Duration{
-	ferryman.OpBackupPrepare: time.Minute,
-	ferryman.OpBackupCreate:  30 * time.Minute,
-	ferryman.OpBackupExpire:  time.Hour,
-	ferryman.OpBackupVerify:  6 * time.Hour,
-}
-
-// backupTasks names the operations for operators.
-var backupTasks = map[ferryman.Op]string{
-	ferryman.OpBackupPrepare: "the check of the backup repository",
-	ferryman.OpBackupCreate:  "the backup",
-	ferryman.OpBackupExpire:  "the removal of old backups",
-	ferryman.OpBackupVerify:  "the verification of the newest backup",
+// backupTasks names the operations for operators, and limits the delay between their attempts
+// according to their cost.
+var backupTasks = map[ferryman.Op]struct {
+	name     string
+	maxRetry time.Duration
+}{
+	ferryman.OpBackupPrepare: {"the check of the backup repository", time.Minute},
+	ferryman.OpBackupCreate:  {"the backup", 30 * time.Minute},
+	ferryman.OpBackupExpire:  {"the removal of old backups", time.Hour},
+	ferryman.OpBackupVerify:  {"the verification of the newest backup", 6 * time.Hour},
 }
 
 // backupSchedule has the facts that all recurring operations need.
@@ -55,20 +52,18 @@ func runBackups(c *facts.Cluster, p *proposal) {
 		discardLeftovers(c, p)
 	}
 	s := backupSchedule{c.State.Backups, c, c.State.BackupPolicy(), c.BackupTraits()}
-	if !c.State.WritesBackups() || c.State.AwaitsBootstrap() || !s.hasDatabase() {
+	switch {
+	case !c.State.WritesBackups() || c.State.AwaitsBootstrap() || !s.hasDatabase():
 		return
-	}
-	if s.traits == nil {
+	case s.traits == nil:
 		p.wait("backup-unsupported", "", "no backups are taken, because engine %s does not support them in this "+
 			"configuration; remove the backups block from the desired state, or see "+
 			"the manual's page on backups", c.Engine)
 		return
-	}
-	if s.Archiving && c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] == "" {
+	case s.Archiving && c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] == "":
 		p.wait("backup", "", "backups will begin once the rollout that turns on WAL archiving has reached the primary")
 		return
-	}
-	if s.prepareIsDue() {
+	case s.prepareIsDue():
 		s.prepare(p)
 	}
 	// Backups of incomplete data would pass their verification, and the good ones would expire.
@@ -112,20 +107,18 @@ func (s backupSchedule) prepareIsDue() bool {
 
 // prepare runs on the primary, if there is one.
 func (s backupSchedule) prepare(p *proposal) {
-	c, workers := s.c, s.healthyWorkers()
-	if c.SinglePrimary {
-		workers = slices.DeleteFunc(workers, func(w facts.BackupWorker) bool { return !w.Primary })
-		// A new primary must archive what its predecessor left, and has better things to do than to
-		// finish the work that it was given as a replica.
-		if st := c.BackupStepOn(c.State.Primary.Node); st != nil && st.Args.Epoch != c.State.Primary.Epoch {
-			p.close(c, st, ferryman.StatusCancelled, "the node has become the primary")
-			return
-		} else if st != nil && st.Op != ferryman.OpBackupPrepare && c.State.WantsDemotion() {
-			p.close(c, st, ferryman.StatusCancelled, "the cluster is being demoted to a standby")
-			return
-		}
+	c := s.c
+	workers := slices.DeleteFunc(s.healthyWorkers(), func(w facts.BackupWorker) bool { return c.SinglePrimary && !w.Primary })
+	// A new primary must archive what its predecessor left, and has better things to do than to
+	// finish the work that it was given as a replica.
+	switch st := c.BackupStepOn(c.State.Primary.Node); {
+	case st != nil && st.Args.Epoch != c.State.Primary.Epoch:
+		p.close(c, st, ferryman.StatusCancelled, "the node has become the primary")
+	case st != nil && st.Op != ferryman.OpBackupPrepare && c.State.WantsDemotion():
+		p.close(c, st, ferryman.StatusCancelled, "the cluster is being demoted to a standby")
+	default:
+		s.attempt(p, ferryman.OpBackupPrepare, ferryman.BackupArgs{}, workers)
 	}
-	s.attempt(p, ferryman.OpBackupPrepare, ferryman.BackupArgs{}, workers)
 }
 
 func (s backupSchedule) backupIsDue() bool {
@@ -181,11 +174,8 @@ func (s backupSchedule) expiry() (args ferryman.BackupArgs, due bool) {
 		return args, false
 	}
 	args = ferryman.BackupArgs{Cutoff: s.c.Now.Add(-s.policy.Retention.Std()), Keep: keep}
-	if keep == "" {
-		keep = s.Catalog.Newest().ID
-	}
 	unlisted := s.Catalog.Omitted > 0 && s.Expire.Step < s.Create.Step
-	return args, unlisted || s.Expire.Error != "" || s.Catalog.Expired(args.Cutoff, keep) > 0
+	return args, unlisted || s.Expire.Error != "" || s.Catalog.Expired(args.Cutoff, cmp.Or(keep, s.Catalog.Newest().ID)) > 0
 }
 
 // healthyWorkers returns the workers whose databases are healthy and are about to stay so.
@@ -198,25 +188,18 @@ func (s backupSchedule) healthyWorkers() []facts.BackupWorker {
 
 // attempt proposes op on one of workers, unless it is running or backing off.
 func (s backupSchedule) attempt(p *proposal, op ferryman.Op, args ferryman.BackupArgs, workers []facts.BackupWorker) {
-	c, earlier := s.c, s.Attempts(op)
-	if c.Steps.IsRunning(op) {
-		return
-	}
-	if earlier.Failures > 0 {
-		backoff := min(maxBackupRetry[op], firstBackupRetry<<min(2*(earlier.Failures-1), 20))
-		if delay := backoff - c.Now.Sub(earlier.Failed); delay > 0 {
-			p.wait("backup", earlier.Node, "%s has failed %s and will be retried in %s",
-				backupTasks[op], facts.Count(earlier.Failures, "time"), delay.Round(time.Second))
-			return
-		}
-	}
-	if len(workers) == 0 {
+	c, earlier, task := s.c, s.Attempts(op), backupTasks[op]
+	backoff := min(task.maxRetry, firstBackupRetry<<min(2*max(0, earlier.Failures-1), 20))
+	idle := slices.DeleteFunc(slices.Clone(workers), func(w facts.BackupWorker) bool { return c.BackupStepOn(w.ID()) != nil })
+	switch delay := backoff - c.Now.Sub(earlier.Failed); {
+	case c.Steps.IsRunning(op):
+	case earlier.Failures > 0 && delay > 0:
+		p.wait("backup", earlier.Node, "%s has failed %s and will be retried in %s",
+			task.name, facts.Count(earlier.Failures, "time"), delay.Round(time.Second))
+	case len(workers) == 0:
 		p.wait("backup", "", "%s is due and is waiting for a healthy node; repair one that `ferryman nodes` "+
-			"shows as unhealthy", backupTasks[op])
-		return
-	}
-	idle := slices.DeleteFunc(workers, func(w facts.BackupWorker) bool { return c.BackupStepOn(w.ID()) != nil })
-	if len(idle) > 0 {
+			"shows as unhealthy", task.name)
+	case len(idle) > 0:
 		st := backupStep(c, op, chooseWorker(idle, earlier.Failures, earlier.Node), args)
 		st.Attempt = earlier.Failures + 1
 		p.step(st)

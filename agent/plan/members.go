@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"slices"
 	"strings"
 
 	"ferryman"
@@ -42,15 +43,22 @@ func changeRaft(c *facts.Cluster, p *proposal, op ferryman.Op, node ferryman.Nod
 	p.attempt(c, ferryman.Step{Op: op, Node: node, Deadline: minuteDeadline}, 0)
 }
 
+// firstNode returns the first of nodes that matches, or nil.
+func firstNode(nodes []upgrade.Node, match func(upgrade.Node) bool) *upgrade.Node {
+	if i := slices.IndexFunc(nodes, match); i >= 0 {
+		return &nodes[i]
+	}
+	return nil
+}
+
 // admitMember adds a new node to the Raft group as a non-voter.
 func admitMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	for _, other := range c.Nodes {
-		sameHost := other.Member.Address == n.Member.Address || other.Name() == n.Name()
-		if sameHost && other.ID() != n.ID() && other.Suffrage != "" {
-			p.wait("admit", n.ID(), "%s cannot join until the existing member %s, which has the same "+
-				"name or address, has been removed", n.Name(), other.ID())
-			return
-		}
+	if old := firstNode(c.Nodes, func(o upgrade.Node) bool {
+		return o.Suffrage != "" && (o.Member.Address == n.Member.Address || o.Name() == n.Name())
+	}); old != nil {
+		p.wait("admit", n.ID(), "%s cannot join until the existing member %s, which has the same "+
+			"name or address, has been removed", n.Name(), old.ID())
+		return
 	}
 	changeRaft(c, p, ferryman.OpAdmit, n.ID())
 }
@@ -75,20 +83,16 @@ func rotateKeys(c *facts.Cluster, p *proposal) {
 	if c.State.Renewal == nil {
 		return
 	}
-	if pending := c.State.Renewing(); len(pending) > 0 {
+	// A member that restarts without the new keys on disk would reject the nodes that use them.
+	unsaved := firstNode(c.Nodes, func(n upgrade.Node) bool { return !n.Member.Lost && n.View.Status.Keyring != c.State.Keyring() })
+	switch pending := c.State.Renewing(); {
+	case len(pending) > 0:
 		p.wait("keys", "", "the key rotation is waiting for %s; remove a node that will not return with "+
 			"`ferryman leave`", strings.Join(pending, ", "))
-		return
+	case !c.State.Renewal.Use && unsaved != nil:
+		p.wait("keys", unsaved.ID(), "the key rotation is waiting for %s to save the new keys to disk; "+
+			"check its agent and disk, or run `ferryman leave %[1]s`", unsaved.Name())
+	default:
+		p.move(ferryman.Transition{Kind: ferryman.MoveKeys})
 	}
-	if !c.State.Renewal.Use {
-		// A member that restarts without the new keys on disk would reject the nodes that use them.
-		for _, n := range c.Nodes {
-			if !n.Member.Lost && n.View.Status.Keyring != c.State.Keyring() {
-				p.wait("keys", n.ID(), "the key rotation is waiting for %s to save the new keys to disk; "+
-					"check its agent and disk, or run `ferryman leave %[1]s`", n.Name())
-				return
-			}
-		}
-	}
-	p.move(ferryman.Transition{Kind: ferryman.MoveKeys})
 }

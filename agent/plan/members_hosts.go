@@ -19,38 +19,36 @@ const noProvisionerFor = time.Hour
 // grow requests hosts until want nodes are there. Leaving nodes are added to the total, because the
 // API server counts them and they may have to stay until their replacement has joined.
 func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
-	var lost []string
+	args := ferryman.Args{Total: want, Roles: nodes.roles}
 	for _, n := range nodes.replaceable {
-		lost = append(lost, n.Name())
+		args.Lost = append(args.Lost, n.Name())
 	}
-	missing := facts.Count(want-nodes.kept, "more node")
-	if why := whyNoProvisioning(c); why != "" {
-		if len(lost) > 0 {
-			n := nodes.replaceable[0]
-			p.wait("dead", n.ID(), "%s has been unreachable for %s and cannot be replaced automatically, because %s; "+
-				"start an agent on a new host, or run `ferryman leave %[1]s`",
-				n.Name(), c.UnreachableFor(n).Round(time.Second), why)
-		} else {
-			p.wait("hosts", "", "the cluster needs %s, and %s; start agents on new hosts and let them join",
-				missing, why)
-		}
-		return
-	}
-	p.wait("hosts", "", "the cluster needs %s from the API server's provisioner", missing)
-	total := want
 	for _, n := range c.Nodes {
 		alive := !n.Member.Lost && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std()
 		if n.Member.Want == ferryman.WantLeaving && alive {
-			total++
+			args.Total++
 		}
 	}
-	r := pendingHostRequest(c)
-	if r != nil && c.View.Hosts.Minimal && r.Total > total && c.Now.Sub(r.At) < c.View.Limits.ProvisionTimeout.Std() {
-		p.wait("hosts", "", "%s; the request to scale down is postponed while new hosts may still be "+
-			"booting, because it would make the API server create extra hosts", describeRequest(c, r))
-		return
+	missing := facts.Count(want-nodes.kept, "more node")
+	switch why := whyNoProvisioning(c); {
+	case why != "" && len(nodes.replaceable) > 0:
+		n := nodes.replaceable[0]
+		p.wait("dead", n.ID(), "%s has been unreachable for %s and cannot be replaced automatically, because %s; "+
+			"start an agent on a new host, or run `ferryman leave %[1]s`",
+			n.Name(), c.UnreachableFor(n).Round(time.Second), why)
+	case why != "":
+		p.wait("hosts", "", "the cluster needs %s, and %s; start agents on new hosts and let them join",
+			missing, why)
+	default:
+		p.wait("hosts", "", "the cluster needs %s from the API server's provisioner", missing)
+		r := pendingHostRequest(c)
+		if r != nil && c.View.Hosts.Minimal && r.Total > args.Total && c.Now.Sub(r.At) < c.View.Limits.ProvisionTimeout.Std() {
+			p.wait("hosts", "", "%s; the request to scale down is postponed while new hosts may still be "+
+				"booting, because it would make the API server create extra hosts", describeRequest(c, r))
+		} else {
+			requestHosts(c, p, args)
+		}
 	}
-	requestHosts(c, p, ferryman.Args{Total: total, Lost: lost, Roles: nodes.roles})
 }
 
 // whyNoProvisioning returns why operators must create hosts themselves, or "".
@@ -67,33 +65,26 @@ func whyNoProvisioning(c *facts.Cluster) string {
 // releaseSurplusHosts tells the API server about hosts that are no longer members, and forgets a
 // request that has been met.
 func releaseSurplusHosts(c *facts.Cluster, p *proposal, want int) {
-	if hosts := c.View.Hosts; hosts.Known && !hosts.Minimal && len(hosts.Names) > want {
-		var surplus []string
-		for _, name := range hosts.Names {
-			if m, ok := c.State.Member(name); !ok || m.Lost {
-				surplus = append(surplus, name)
-			}
-		}
-		if len(surplus) > 0 && whyNoProvisioning(c) == "" {
-			requestHosts(c, p, ferryman.Args{Total: want, Remove: surplus})
-			return
-		}
-	}
-	if c.State.HostRequest != nil && !c.Steps.IsRunning(ferryman.OpRequestHosts) {
+	hosts := c.View.Hosts
+	surplus := slices.DeleteFunc(slices.Clone(hosts.Names), func(name string) bool {
+		m, member := c.State.Member(name)
+		return member && !m.Lost
+	})
+	if hosts.Known && !hosts.Minimal && len(hosts.Names) > want && len(surplus) > 0 && whyNoProvisioning(c) == "" {
+		requestHosts(c, p, ferryman.Args{Total: want, Remove: surplus})
+	} else if c.State.HostRequest != nil && !c.Steps.IsRunning(ferryman.OpRequestHosts) {
 		p.move(ferryman.Transition{Kind: ferryman.MoveForgetRequest})
 	}
 }
 
 // pendingHostRequest returns the newest request, or nil if it is known to have created no host.
 func pendingHostRequest(c *facts.Cluster) *ferryman.HostRequest {
-	r := c.State.HostRequest
-	if r == nil {
-		return nil
+	if r := c.State.HostRequest; r != nil {
+		if st := c.Steps.ByID(r.Step); !steplog.Failed(st) || len(st.Outcome.Result.Blockers) == 0 {
+			return r
+		}
 	}
-	if st := c.Steps.ByID(r.Step); steplog.Failed(st) && len(st.Outcome.Result.Blockers) > 0 {
-		return nil
-	}
-	return r
+	return nil
 }
 
 // isReportedLost reports whether the API server was recently told that n's host is lost. The server
@@ -110,14 +101,13 @@ func describeRequest(c *facts.Cluster, r *ferryman.HostRequest) string {
 
 // requestHosts asks the API server for a total number of hosts.
 func requestHosts(c *facts.Cluster, p *proposal, args ferryman.Args) {
-	if c.Steps.IsRunning(ferryman.OpRequestHosts) {
-		return
-	}
-	if w := whyNotRequested(c, args); w != nil {
+	switch w := whyNotRequested(c, args); {
+	case c.Steps.IsRunning(ferryman.OpRequestHosts):
+	case w != nil:
 		p.add(w)
-		return
+	default:
+		p.attempt(c, ferryman.Step{Op: ferryman.OpRequestHosts, Node: c.View.Self, Deadline: shortDeadline, Args: args}, 0)
 	}
-	p.attempt(c, ferryman.Step{Op: ferryman.OpRequestHosts, Node: c.View.Self, Deadline: shortDeadline, Args: args}, 0)
 }
 
 // whyNotRequested returns why a request could make a minimal server create too many hosts, or nil.
@@ -125,29 +115,19 @@ func requestHosts(c *facts.Cluster, p *proposal, args ferryman.Args) {
 // request is repeated only after the server's hosts have been unchanged for provisionTimeout, even
 // if its response was lost.
 func whyNotRequested(c *facts.Cluster, args ferryman.Args) *ferryman.Wait {
-	if c.AnyUpdating(ferryman.PartAgents) {
-		return wait("hosts", "", "new hosts will not be requested from the API server while an agent is restarting")
-	}
-	for _, n := range c.Nodes {
-		if n.Member.Want == ferryman.WantMaintenance {
-			return wait("hosts", n.ID(), "new hosts will not be requested from the API server while %s is in maintenance", n.Name())
-		}
-	}
 	r, hosts, timeout := pendingHostRequest(c), c.View.Hosts, c.View.Limits.ProvisionTimeout
-	if r == nil {
-		return nil
-	}
-	var unchanged time.Duration
-	if hosts.Known {
-		unchanged = c.Now.Sub(facts.Later(r.At, hosts.Stable))
-	}
-	sameDetails := r.Answered && slices.Equal(r.Remove, args.Remove) && slices.Equal(r.Lost, args.Lost)
+	away := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Want == ferryman.WantMaintenance })
 	switch {
-	case unchanged >= timeout.Std():
+	case c.AnyUpdating(ferryman.PartAgents):
+		return wait("hosts", "", "new hosts will not be requested from the API server while an agent is restarting")
+	case away != nil:
+		return wait("hosts", away.ID(), "new hosts will not be requested from the API server while %s is in maintenance", away.Name())
+	case r == nil || timeout <= 0 || hosts.Known && c.Now.Sub(facts.Later(r.At, hosts.Stable)) >= timeout.Std():
 	case r.Total < args.Total && hosts.Minimal && len(hosts.Names) < r.Total:
 		return wait("hosts", "", "%s; the next request is postponed until those hosts have joined, "+
 			"because the API server would otherwise create duplicates", describeRequest(c, r))
-	case r.Total == args.Total && (hosts.Minimal || sameDetails):
+	case r.Total != args.Total:
+	case hosts.Minimal || r.Answered && slices.Equal(r.Remove, args.Remove) && slices.Equal(r.Lost, args.Lost):
 		return wait("hosts", "", "%s; the request will be repeated if nothing changes for %s",
 			describeRequest(c, r), timeout)
 	}

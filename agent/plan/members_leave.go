@@ -12,31 +12,22 @@ import (
 // removeMember takes a leaving node out of the cluster: first its roles, then its database, then
 // its vote, and last its membership.
 func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	switch {
-	case n.Primary:
-		switchOverForLeave(c, p, n)
-		return
-	case c.SinglePrimary && c.HasOnlyDatabase(n):
-		p.wait("no-primary", n.ID(), "%s cannot leave yet: it has the only copy of the database, and there is "+
-			"no primary yet; keep it running until another node has cloned it",
-			n.Name())
-		return
-	case n.Leader:
-		transferLeadership(c, p, n)
-		return
-	}
 	// A node outside the Raft group cannot read a step, just like one that is unreachable.
 	gone := n.Member.Lost || n.Suffrage == "" || c.UnreachableFor(n) >= c.View.Limits.DeadAfter.Std()
 	depart := c.Steps.Attempts(n.ID(), "", ferryman.OpDepart, 0).Last()
-	if why := whyNotStopped(c, n, gone, depart != nil, p.steps); why != "" {
+	active := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(svc ferryman.ServiceStatus) bool { return !svc.Unit.Active })
+	switch why, needed := whyNotStopped(c, n, gone, depart != nil, p.steps), c.Replication().WhyCopyNeeded(n); {
+	case n.Primary:
+		switchOverForLeave(c, p, n)
+	case c.SinglePrimary && c.HasOnlyDatabase(n):
+		p.wait("no-primary", n.ID(), "%s cannot leave yet: it has the only copy of the database, and there is "+
+			"no primary yet; keep it running until another node has cloned it", n.Name())
+	case n.Leader:
+		transferLeadership(c, p, n)
+	case why != "":
 		p.wait("leave", n.ID(), "%s cannot leave yet: %s", n.Name(), why)
-		return
-	}
-	services := inStopOrder(c, n.View.Status.Services)
-	active := slices.IndexFunc(services, func(svc ferryman.ServiceStatus) bool { return svc.Unit.Active })
-	switch needed := c.Replication().WhyCopyNeeded(n); {
-	case !gone && active >= 0:
-		stopForLeave(c, p, n, services[active])
+	case !gone && len(active) > 0:
+		stopForLeave(c, p, n, firstToStop(c, active))
 	case needed != "" && !n.Member.Lost && depart == nil:
 		p.wait("leave", n.ID(), "%s cannot leave yet: %s; repair a replica or add a node", n.Name(), needed)
 	case n.Suffrage == ferryman.Voter:
@@ -53,23 +44,20 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // whyNotStopped returns why the removal of n may not begin or continue, or "". proposed are the
 // steps that the rule has proposed for other leaving nodes.
 func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, proposed []ferryman.Step) string {
-	if why := c.Replication().WhyAllCopiesNeeded(); why != "" && !n.Member.Lost {
-		return why
-	}
-	if c.IsAheadOfPrimary(n) {
+	allNeeded := c.Replication().WhyAllCopiesNeeded()
+	switch needed := cmp.Or(c.Replication().WhyLastReplica(n), whyPlacedNodeStays(c, n)); {
+	case allNeeded != "" && !n.Member.Lost:
+		return allNeeded
+	case c.IsAheadOfPrimary(n):
 		return "the primary " + c.PrimaryName() + " restarted with less data than this node has; " +
 			"the removal continues once the primary has those data"
-	}
-	if gone {
+	case gone:
 		return whyAbsentNodeStays(c, n)
-	}
-	if why := cmp.Or(c.Replication().WhyLastReplica(n), whyPlacedNodeStays(c, n)); why != "" {
-		return why
-	}
-	if !n.View.Known && !departing {
+	case needed != "":
+		return needed
+	case !n.View.Known && !departing:
 		return n.Down
-	}
-	if isBeingTornDown(c, n, proposed) || c.HasRoles() && len(n.Member.Services) == 0 {
+	case isBeingTornDown(c, n, proposed) || c.HasRoles() && len(n.Member.Services) == 0:
 		return ""
 	}
 	// Nodes leave one at a time, and a healthy one does not leave while another is down.
@@ -94,15 +82,11 @@ func isBeingTornDown(c *facts.Cluster, n upgrade.Node, proposed []ferryman.Step)
 	if n.Member.Want != ferryman.WantLeaving || n.Member.Lost || n.Suffrage == "" || !n.View.Reachable {
 		return false
 	}
-	for _, svc := range n.View.Status.Services {
-		if !svc.Up() || svc.Instance.Drained {
-			return true
-		}
-	}
+	down := slices.ContainsFunc(n.View.Status.Services, func(svc ferryman.ServiceStatus) bool { return !svc.Up() || svc.Instance.Drained })
 	stops := func(st *ferryman.Step) bool {
 		return st.Node == n.ID() && (st.Op == ferryman.OpDrain || st.Op == ferryman.OpStop)
 	}
-	return c.Steps.AnyOpen(stops) || slices.ContainsFunc(proposed, func(st ferryman.Step) bool { return stops(&st) })
+	return down || c.Steps.AnyOpen(stops) || slices.ContainsFunc(proposed, func(st ferryman.Step) bool { return stops(&st) })
 }
 
 func stopForLeave(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
@@ -136,29 +120,23 @@ func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 }
 
 func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	if c.RoleChange() != "" {
-		return
-	}
-	to, why, ok := c.LosslessSuccessor(c.State.Desired(ferryman.PartDatabase).Target)
-	if !ok {
+	switch to, why, ok := c.LosslessSuccessor(c.State.Desired(ferryman.PartDatabase).Target); {
+	case c.RoleChange() != "":
+	case ok:
+		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(),
+			By: n.Name() + " is leaving the cluster"})
+	default:
 		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave until a replica can take over: %s; "+
-			"repair a replica or add a node",
-			n.Name(), why)
-		return
+			"repair a replica or add a node", n.Name(), why)
 	}
-	p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(),
-		By: n.Name() + " is leaving the cluster"})
 }
 
-// transferLeadership moves Raft leadership off the leaving node n. It chooses the new leader as for
-// an agent restart, by asking for a restart that n cannot have performed.
+// transferLeadership moves Raft leadership off the leaving node n.
 func transferLeadership(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	restart := ferryman.Goal{Target: ferryman.Target{RestartGeneration: ^uint64(0)}}
-	next := upgrade.Agent(n, ferryman.Passage{}, upgrade.Facts{Goal: restart}, c.Nodes, false)
-	if next.Op != ferryman.OpTransfer {
-		p.wait("transfer", n.ID(), "%s cannot leave while it is the Raft leader: %s; "+
-			"start the agent of another voter, or add a node", n.Name(), next.Wait)
-		return
+	if to, ok := upgrade.Heir(c.Nodes, n.ID()); ok {
+		p.attempt(c, ferryman.Step{Op: ferryman.OpTransfer, Node: n.ID(), Args: ferryman.Args{To: to}, Deadline: shortDeadline}, 0)
+	} else {
+		p.wait("transfer", n.ID(), "%s cannot leave while it is the Raft leader: no other voter is up to date enough "+
+			"to take over Raft leadership from %[1]s; start the agent of another voter, or add a node", n.Name())
 	}
-	p.attempt(c, ferryman.Step{Op: ferryman.OpTransfer, Node: n.ID(), Args: next.Args, Deadline: shortDeadline}, 0)
 }

@@ -8,6 +8,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/agent/plan/internal/layout"
 	"ferryman/upgrade"
 )
 
@@ -27,43 +28,51 @@ func resize(c *facts.Cluster, p *proposal) {
 				"then run `ferryman leave %[1]s`", n.Name(), c.UnreachableFor(n).Round(time.Second))
 		}
 	}
+	hosts, nodes := c.Serving, census{}
 	if c.HasRoles() {
-		resizeHosts(c, p)
-		return
+		hosts, nodes.roles = c.Hosts(), nextTopology(c).missing
 	}
-	var nodes census
-	for _, n := range c.Serving {
-		if !c.IsDead(n) {
+	for _, n := range hosts {
+		switch {
+		case !c.IsDead(n):
 			nodes.live = append(nodes.live, n)
-		} else if w := whyNotReplaceable(c, n); w != nil {
-			p.add(w)
-		} else {
+		case c.HasRoles() && isHostNeeded(c, n):
+		case !c.HasRoles() && whyNotReplaceable(c, n) != nil:
+			p.add(whyNotReplaceable(c, n))
+		default:
 			nodes.replaceable = append(nodes.replaceable, n)
 		}
 	}
-	nodes.kept = len(c.Serving) - len(nodes.replaceable)
+	nodes.kept = len(hosts) - len(nodes.replaceable)
 
-	want := c.State.Accepted.Document.Nodes
-	replaced := slices.IndexFunc(nodes.replaceable, func(n upgrade.Node) bool {
-		return c.UncoveredService(n, nodes.live) == ""
+	// A host is removed only after the topology has stopped using it, or others run its services.
+	replaced := firstNode(nodes.replaceable, func(n upgrade.Node) bool {
+		return !c.IsInTopology(n) && (c.HasRoles() || c.UncoveredService(n, nodes.live) == "")
 	})
-	switch {
+	want := c.State.Accepted.Document.Nodes
+	switch more := want + len(nodes.replaceable); { // new hosts may run other services; the surplus leaves later
 	case nodes.kept < want:
 		grow(c, p, want, nodes)
-	case replaced >= 0:
-		removeDeadNode(c, p, nodes.replaceable[replaced], nodes.live)
-	case len(nodes.replaceable) > 0: // the new hosts run other services; the surplus leaves later
+	case replaced != nil:
+		removeDeadNode(c, p, *replaced, nodes.live)
+	case more > want && c.HasRoles():
+		if len(nodes.roles) > 0 && nodes.kept < more && !slices.ContainsFunc(nodes.live, c.MayOfferSpares) {
+			grow(c, p, more, nodes)
+		}
+	case more > want:
 		n := nodes.replaceable[0]
 		p.wait("swap", n.ID(), "the unreachable node %s will not be removed yet: no other node has "+
 			"taken over its service %s; add a node that runs this service, or run "+
 			"`ferryman leave %[1]s`", n.Name(), c.UncoveredService(n, nodes.live))
-		if more := want + len(nodes.replaceable); len(nodes.live) < more {
+		if len(nodes.live) < more {
 			grow(c, p, more, nodes)
 		}
-	case len(c.Serving) > want:
-		shrink(c, p, nodes.live)
-	default:
+	case len(hosts) <= want:
 		releaseSurplusHosts(c, p, want)
+	case c.HasRoles():
+		shrinkUnused(c, p, nodes)
+	default:
+		shrink(c, p, nodes.live)
 	}
 }
 
@@ -100,34 +109,29 @@ func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upg
 }
 
 func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) string {
-	if why := c.Replication().WhyAllCopiesNeeded(); why != "" {
-		return why
-	}
 	// A primary that keeps crashing may need a rollout, which may need the dead node to be gone.
 	primary := c.PrimaryService()
 	restarts, _ := c.CrashLoop(c.State.Primary.Node, primary)
 	serving := primary.Instance.Running && primary.Instance.Writable
 	last, _ := c.LiveInstance(dead)
 	behind := primary.Instance.Running && (facts.IsLoading(primary.Instance) || c.IsAhead(last, primary.Instance))
-	if c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && (restarts < 3 || behind) {
+	lost := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Lost && n.Suffrage != "" })
+	lagging := firstNode(live, func(n upgrade.Node) bool { return !n.View.CaughtUp })
+	allNeeded, needed := c.Replication().WhyAllCopiesNeeded(), c.Replication().WhyCopyNeeded(dead)
+	switch ungrouped := c.UnknownGroup(dead, live); {
+	case allNeeded != "":
+		return allNeeded
+	case c.SinglePrimary && c.State.Primary.Epoch > 0 && !serving && (restarts < 3 || behind):
 		return "the primary " + c.PrimaryName() +
 			" is not accepting writes and may have less data than the unreachable node"
-	}
-	for _, n := range c.Nodes {
-		if n.Member.Lost && n.Suffrage != "" {
-			return "node " + n.Name() + " must be removed first"
-		}
-	}
-	if why := c.Replication().WhyCopyNeeded(dead); why != "" {
-		return why
-	}
-	for _, n := range live {
-		if !n.View.CaughtUp {
-			return n.Name() + " has not caught up with the Raft log"
-		}
-	}
-	if name := c.UnknownGroup(dead, live); name != "" {
-		return name + " has not reported its node group, so it is unknown whether it can replace the " +
+	case lost != nil:
+		return "node " + lost.Name() + " must be removed first"
+	case needed != "":
+		return needed
+	case lagging != nil:
+		return lagging.Name() + " has not caught up with the Raft log"
+	case ungrouped != "":
+		return ungrouped + " has not reported its node group, so it is unknown whether it can replace the " +
 			"unreachable node; if " + dead.Name() + " is permanently lost, run `ferryman leave " + dead.Name() + "`"
 	}
 	return ""
@@ -140,69 +144,47 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 		p.wait("shrink", node, "the cluster has more nodes than desired, but none can be removed now: %s",
 			fmt.Sprintf(format, args...))
 	}
-	for _, n := range c.Nodes {
-		if n.Member.Want == ferryman.WantLeaving {
-			postpone(n.ID(), "%s is still leaving", n.Name())
-			return
-		}
-	}
-	for _, n := range live {
-		// An operator who adds a host raises the number of nodes at about the same time.
-		unasked := n.Member.Joined.After(c.State.Accepted.At) && c.State.HostRequest == nil
-		if until := n.Member.Joined.Add(c.View.Limits.ProvisionTimeout.Std()); unasked && c.Now.Before(until) {
-			postpone(n.ID(), "%s has just joined; publish a higher number of nodes before %s to keep it, or "+
-				"run `ferryman leave %[1]s`", n.Name(), facts.Clock(until))
-			return
-		}
-	}
-	if len(c.Updates()) > 0 || c.RoleChange() != "" {
+	grace := c.View.Limits.ProvisionTimeout.Std()
+	leaving := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Want == ferryman.WantLeaving })
+	// An operator who adds a host raises the number of nodes at about the same time.
+	newcomer := firstNode(live, func(n upgrade.Node) bool {
+		return n.Member.Joined.After(c.State.Accepted.At) && c.Now.Sub(n.Member.Joined) < grace
+	})
+	down := firstNode(live, func(n upgrade.Node) bool { return n.Down != "" })
+	staying := firstNode(live, func(n upgrade.Node) bool { return !n.Member.LeaveOnTerminate })
+	switch serverChooses := c.View.Hosts.Minimal && whyNoProvisioning(c) == ""; {
+	case leaving != nil:
+		postpone(leaving.ID(), "%s is still leaving", leaving.Name())
+	case newcomer != nil && c.State.HostRequest == nil:
+		postpone(newcomer.ID(), "%s has just joined; publish a higher number of nodes before %s to keep it, or "+
+			"run `ferryman leave %[1]s`", newcomer.Name(), facts.Clock(newcomer.Member.Joined.Add(grace)))
+	case len(c.Updates()) > 0 || c.RoleChange() != "":
 		postpone("", "a %s is in progress", cmp.Or(c.RoleChange(), "node update"))
-		return
-	}
-	for _, n := range live {
-		if n.Down != "" {
-			postpone(n.ID(), "%s is unavailable: %s; repair it, or run `ferryman leave %[1]s`", n.Name(), n.Down)
+	case down != nil:
+		postpone(down.ID(), "%s is unavailable: %s; repair it, or run `ferryman leave %[1]s`", down.Name(), down.Down)
+	case serverChooses && staying != nil:
+		postpone(staying.ID(), "cannot scale down: the API server might stop the host of node %s, "+
+			"which would then remain a member; set leave_on_terminate in that node's agent.yaml, "+
+			"or remove a node yourself with `ferryman leave`", staying.Name())
+	case serverChooses:
+		requestHosts(c, p, ferryman.Args{Total: len(live) - 1})
+	default:
+		surplus := slices.MinFunc(live, func(a, b upgrade.Node) int { return compareForRemoval(c, a, b) })
+		if _, why := c.Importance(surplus); why != "" {
+			postpone(surplus.ID(), "%s; add a node that can replace it, or publish a higher number of nodes", why)
 			return
 		}
+		p.move(ferryman.Transition{Kind: ferryman.MoveWant, Node: surplus.ID(), Want: ferryman.WantLeaving,
+			Reason: "the desired state asks for fewer nodes"})
 	}
-	if c.View.Hosts.Minimal && whyNoProvisioning(c) == "" {
-		for _, n := range live {
-			if !n.Member.LeaveOnTerminate {
-				postpone(n.ID(), "cannot scale down: the API server might stop the host of node %s, "+
-					"which would then remain a member; set leave_on_terminate in that node's agent.yaml, "+
-					"or remove a node yourself with `ferryman leave`", n.Name())
-				return
-			}
-		}
-		requestHosts(c, p, ferryman.Args{Total: len(live) - 1})
-		return
-	}
-	surplus := slices.MinFunc(live, func(a, b upgrade.Node) int { return compareForRemoval(c, a, b) })
-	if _, why := c.Importance(surplus); why != "" {
-		postpone(surplus.ID(), "%s; add a node that can replace it, or publish a higher number of nodes", why)
-		return
-	}
-	p.move(ferryman.Transition{Kind: ferryman.MoveWant, Node: surplus.ID(), Want: ferryman.WantLeaving,
-		Reason: "the desired state asks for fewer nodes"})
 }
 
 // compareForRemoval orders first the node that is least needed, is neither the primary nor the Raft
 // leader, and joined last.
 func compareForRemoval(c *facts.Cluster, a, b upgrade.Node) int {
-	weight := func(n upgrade.Node) int {
+	weight := func(n upgrade.Node) []int {
 		importance, _ := c.Importance(n)
-		w := 4 * int(importance)
-		if n.Primary {
-			w += 2
-		}
-		if n.Leader {
-			w++
-		}
-		return w
+		return []int{int(importance), layout.Number(n.Primary), layout.Number(n.Leader)}
 	}
-	return cmp.Or(
-		cmp.Compare(weight(a), weight(b)),
-		b.Member.Joined.Compare(a.Member.Joined),
-		cmp.Compare(b.Name(), a.Name()),
-	)
+	return cmp.Or(slices.Compare(weight(a), weight(b)), b.Member.Joined.Compare(a.Member.Joined), cmp.Compare(b.Name(), a.Name()))
 }

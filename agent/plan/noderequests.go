@@ -35,11 +35,7 @@ func endRequest(p *proposal, id ferryman.NodeID, failure string) {
 
 // advanceRequest works on the first service of n for which r is unfinished.
 func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
-	for _, service := range n.Member.Services {
-		if r.Kind == ferryman.RequestReinit && service.Slot != c.State.Primary.Slot {
-			continue
-		}
-		unit := c.Unit(n, service.Slot)
+	for _, unit := range requestUnits(c, n, r.Kind) {
 		steps := requestSteps(c, unit, r)
 		done := steps.FirstDone()
 		if done != nil && isBackInService(c, unit, steps.Last()) {
@@ -72,6 +68,16 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 		return
 	}
 	endRequest(p, n.ID(), "")
+}
+
+// requestUnits returns the services of n that a request concerns.
+func requestUnits(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind) (units []upgrade.Node) {
+	for _, service := range n.Member.Services {
+		if kind != ferryman.RequestReinit || service.Slot == c.State.Primary.Slot {
+			units = append(units, c.Unit(n, service.Slot))
+		}
+	}
+	return units
 }
 
 // hasUnreadableData reports whether the version selected for a service cannot read its data.

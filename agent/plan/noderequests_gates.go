@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"fmt"
 	"slices"
 
 	"ferryman"
@@ -15,12 +14,9 @@ import (
 func CheckNodeRequest(r ferryman.Report, kind ferryman.RequestKind, id ferryman.NodeID) error {
 	c := facts.New(r.State, r.View, r.Time)
 	n, _ := c.Node(id)
-	for _, service := range n.Member.Services {
-		if kind == ferryman.RequestReinit && service.Slot != c.State.Primary.Slot {
-			continue
-		}
-		if why := requestObstacle(c, c.Unit(n, service.Slot), kind); why != "" {
-			return fmt.Errorf("%w: %s", ferryman.ErrRefused, why)
+	for _, unit := range requestUnits(c, n, kind) {
+		if why := requestObstacle(c, unit, kind); why != "" {
+			return refusal(why)
 		}
 	}
 	return nil

@@ -29,6 +29,9 @@ func wait(code string, node ferryman.NodeID, format string, args ...any) *ferrym
 	return &ferryman.Wait{Code: code, Node: node, Reason: fmt.Sprintf(format, args...)}
 }
 
+// refusal returns an error that wraps ferryman.ErrRefused.
+func refusal(why string) error { return fmt.Errorf("%w: %s", ferryman.ErrRefused, why) }
+
 // add adds w unless it is nil.
 func (p *proposal) add(w *ferryman.Wait) {
 	if w != nil && !slices.Contains(p.waits, *w) { // the services of one node can share a wait

@@ -45,22 +45,24 @@ func runRestore(c *facts.Cluster, p *proposal) {
 		return
 	}
 	r.stopFollowers(p)
-	switch r.Phase {
-	case ferryman.RestorePreparing:
+	switch {
+	case r.In(ferryman.RestorePreparing):
 		r.prepare(p)
-	case ferryman.RestoreCopying:
+	case r.In(ferryman.RestoreCopying):
 		r.copy(p)
-	case ferryman.RestoreReady:
+	case r.In(ferryman.RestoreReady):
 		if w := r.whyNotFenced(r.size()); w != nil {
 			p.add(w)
 		} else {
 			p.move(ferryman.Transition{Kind: ferryman.MoveFenceRestore, Node: c.State.Primary.Node})
 		}
-	case ferryman.RestoreFencing:
+	case r.In(ferryman.RestoreFencing):
 		r.fence(p)
-	case ferryman.RestoreActivating:
+	case !r.node.View.Reachable:
+		r.reportLostNode(p)
+	case r.In(ferryman.RestoreActivating):
 		r.activate(p)
-	case ferryman.RestoreStarting:
+	case r.In(ferryman.RestoreStarting):
 		r.awaitPromotion(p)
 	}
 }
@@ -71,11 +73,9 @@ const bootstrapRetry = time.Minute
 // beginPendingBootstrap restores into a new cluster with roles once all its services run. A failed
 // restore ends before it is retried, so that a rollout can remove the cause.
 func beginPendingBootstrap(c *facts.Cluster, p *proposal) {
-	if !c.State.AwaitsBootstrap() {
-		return
-	}
 	_, installed := c.State.Complete[ferryman.PartDatabase]
 	switch last := c.State.Restore; {
+	case !c.State.AwaitsBootstrap():
 	case last != nil && c.Now.Sub(last.Since) < bootstrapRetry:
 		p.wait("restore", "", "backups.bootstrap has failed and will be retried in %s; no backups are taken "+
 			"until it succeeds or is removed: %s",
@@ -114,10 +114,7 @@ func restoreCommits(c *facts.Cluster) bool {
 		return false
 	}
 	r := newRestore(c)
-	if r.whyNodeIsGivenUp() != "" || r.whyNotReady() != nil {
-		return false
-	}
-	return c.State.Primary.Epoch == 0 || c.State.FencedForRestore()
+	return r.whyNodeIsGivenUp() == "" && r.whyNotReady() == nil && (c.State.Primary.Epoch == 0 || c.State.FencedForRestore())
 }
 
 // whyNotReady returns why the copy cannot take over now, or nil.
@@ -150,29 +147,33 @@ func (r restore) orCancel() string {
 	return ", or run `ferryman restore --cancel`"
 }
 
-// prepare has the primary archive its log, and then chooses the node that makes the copy.
+// prepare has the primary archive its log, and then chooses the node that makes the copy. One
+// attempt is made to archive: the copy fails if the archive does not reach the target.
 func (r restore) prepare(p *proposal) {
-	c := r.c
-	if delay := facts.Backoff(r.Failures) - c.Now.Sub(r.Since); r.Failures > 0 && delay > 0 {
+	c, primary, traits := r.c, r.c.State.Primary, r.c.BackupTraits()
+	archives := traits != nil && traits.PointInTime && primary.Epoch > 0 && r.Target.Backup == "" && c.State.WritesBackups()
+	last := c.Steps.Attempts(primary.Node, "", ferryman.OpBackupPrepare, r.FirstStep).Last()
+	all, workers := c.BackupWorkers(), r.workers()
+	i := slices.IndexFunc(all, func(w facts.BackupWorker) bool { return w.Primary })
+	// The primary may have failed, and that may be the reason for the restore.
+	patient := c.Elapsed(r.Since) < facts.ReportGrace+facts.Backoff(r.Failures)
+	switch delay := facts.Backoff(r.Failures) - c.Now.Sub(r.Since); {
+	case r.Failures > 0 && delay > 0:
 		p.wait("restore", r.Failed, "the restore has failed %s and will be retried in %s: %s",
 			facts.Count(r.Failures, "time"), delay.Round(time.Second), ferryman.Brief(r.Reason))
-		return
-	}
-	traits := c.BackupTraits()
-	if pending := r.pendingArchive(); pending != nil && traits != nil && traits.PointInTime {
-		if p.add(pending.wait); pending.wait == nil {
-			p.step(pending.step)
-		}
-		return
-	}
-	workers := r.workers()
-	if len(workers) == 0 {
+	case archives && last == nil && i >= 0 && c.PrimaryHealthy() && !c.State.IsSuperseded(primary.Node):
+		st := backupStep(c, ferryman.OpBackupPrepare, all[i], ferryman.BackupArgs{Restore: r.ID})
+		st.Deadline = minuteDeadline
+		p.step(st)
+	case archives && (last == nil && patient || last != nil && last.Open()):
+		p.wait("restore", primary.Node, "the restore is waiting for %s to archive its latest changes", c.PrimaryName())
+	case len(workers) == 0:
 		p.wait("restore", r.Pinned, "the restore is waiting for a reachable node that can restore backups and "+
 			"may become the primary; start or add one%s", r.orCancel())
-		return
+	default:
+		w := chooseWorker(workers, r.Failures, r.Failed)
+		p.move(ferryman.Transition{Kind: ferryman.MovePlaceRestore, Node: w.ID(), Slot: w.Service.Slot})
 	}
-	w := chooseWorker(workers, r.Failures, r.Failed)
-	p.move(ferryman.Transition{Kind: ferryman.MovePlaceRestore, Node: w.ID(), Slot: w.Service.Slot})
 }
 
 // workers returns the services that could make the copy, best first. Their databases need not run.
@@ -190,30 +191,6 @@ func (r restore) workers() []facts.BackupWorker {
 		return cmp.Compare(b.Settings.FailoverPriority, a.Settings.FailoverPriority)
 	})
 	return workers
-}
-
-// pendingArchive returns what must happen for the primary's most recent log to be archived, or nil.
-// One attempt is made: the copy fails if the archive does not reach the target.
-func (r restore) pendingArchive() *preparation {
-	c, primary := r.c, r.c.State.Primary
-	if primary.Epoch == 0 || r.Target.Backup != "" || !c.State.WritesBackups() {
-		return nil
-	}
-	last := c.Steps.Attempts(primary.Node, "", ferryman.OpBackupPrepare, r.FirstStep).Last()
-	workers := c.BackupWorkers()
-	i := slices.IndexFunc(workers, func(w facts.BackupWorker) bool { return w.Primary })
-	switch {
-	case last != nil && !last.Open():
-		return nil
-	case last == nil && i >= 0 && c.PrimaryHealthy() && !c.State.IsSuperseded(primary.Node):
-		st := backupStep(c, ferryman.OpBackupPrepare, workers[i], ferryman.BackupArgs{Restore: r.ID})
-		st.Deadline = minuteDeadline
-		return &preparation{step: st}
-	case last == nil && c.Elapsed(r.Since) >= facts.ReportGrace+facts.Backoff(r.Failures):
-		return nil // the primary has failed, which may be the reason for the restore
-	}
-	return &preparation{wait: wait("restore", primary.Node,
-		"the restore is waiting for %s to archive its latest changes", c.PrimaryName())}
 }
 
 // step returns a step of the restore on its node.
@@ -360,10 +337,6 @@ const abandonLoadAdvice = "to give the restore up, run `ferryman pause`"
 
 // activate retries until the copy has replaced the node's data.
 func (r restore) activate(p *proposal) {
-	if !r.node.View.Reachable {
-		r.reportLostNode(p)
-		return
-	}
 	st := r.step(ferryman.OpRestoreActivate)
 	st.Service = r.Slot
 	p.attempt(r.c, st, r.FirstStep)
@@ -392,8 +365,6 @@ func (r restore) reportLostNode(p *proposal) {
 func (r restore) awaitPromotion(p *proposal) {
 	c, in := r.c, r.c.PrimaryService().Instance
 	switch {
-	case !r.node.View.Reachable:
-		r.reportLostNode(p)
 	case in.Running && in.Writable && in.Epoch == c.State.Primary.Epoch && !c.Steps.IsBecomingWritable(r.Node):
 		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore, Node: r.Node})
 	case c.RestoredDatabaseIsStuck() && c.State.Primary.Epoch > 0:
@@ -416,9 +387,6 @@ func restoreHoldsServices(c *facts.Cluster) bool {
 
 // discardLeftovers removes the copies of abandoned restores and verifications.
 func discardLeftovers(c *facts.Cluster, p *proposal) {
-	if len(c.State.Backups.Leftovers) == 0 {
-		return
-	}
 	for _, w := range c.BackupWorkers() {
 		if slices.Contains(c.State.Backups.Leftovers, w.ID()) && c.BackupStepOn(w.ID()) == nil {
 			p.attempt(c, backupStep(c, ferryman.OpRestoreDiscard, w, ferryman.BackupArgs{}), 0)

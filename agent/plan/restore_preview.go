@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"fmt"
 	"slices"
 
 	"ferryman"
@@ -33,11 +32,9 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	workers := restore.workers()
 	switch {
 	case len(workers) == 0:
-		return preview, fmt.Errorf("%w: no suitable node can restore backups now; see `ferryman status`", ferryman.ErrRefused)
+		return preview, refusal("no suitable node can restore backups now; see `ferryman status`")
 	case r.State.Backups.Listed.IsZero():
-		return preview, fmt.Errorf("%w: the cluster has not been able to read its backup repository yet; "+
-			"see `ferryman status`",
-			ferryman.ErrRefused)
+		return preview, refusal("the cluster has not been able to read its backup repository yet; see `ferryman status`")
 	}
 	preview.Node, preview.NeedsEmpty = workers[0].ID(), traits.NeedsEmpty
 	catalog := r.State.Backups.Catalog
@@ -49,10 +46,8 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	preview.Backup, err = catalog.Base(preview.Target, traits.PointInTime)
 	placed := *restore.Restore
 	placed.Node, restore.Restore, restore.node = preview.Node, &placed, workers[0].Node
-	if c.State.Primary.Epoch > 0 && !c.State.FencedForRestore() {
-		if w := restore.whyNotFenced(preview.Backup.Size); w != nil {
-			preview.Obstacle = w.Reason
-		}
+	if w := restore.whyNotFenced(preview.Backup.Size); w != nil && c.State.Primary.Epoch > 0 && !c.State.FencedForRestore() {
+		preview.Obstacle = w.Reason
 	}
 	t := preview.Target
 	switch {

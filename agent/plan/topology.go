@@ -14,45 +14,27 @@ import (
 // This file decides which services form the database of an engine with roles. It only changes
 // State.Topology: repair starts the services, and applyTopology informs those that are running.
 
-// topologyChange is the next topology, if there is one, and what stands in the way of others.
+// topologyChange proposes either the next topology or what stands in the way of changes.
 type topologyChange struct {
-	next   *ferryman.Topology
-	reason string
-	waits  []*ferryman.Wait
+	proposal
 	// missing counts, by role, the services for which no host is available.
 	missing map[string]int
 }
 
 func (ch *topologyChange) commit(d layout.Draft, format string, args ...any) {
-	ch.next, ch.reason = &d.Topology, fmt.Sprintf(format, args...)
-}
-
-func (ch *topologyChange) wait(code string, node ferryman.NodeID, format string, args ...any) {
-	ch.waits = append(ch.waits, wait(code, node, format, args...))
+	ch.waits = nil
+	ch.move(ferryman.Transition{Kind: ferryman.MoveTopology, Topology: &d.Topology, Reason: fmt.Sprintf(format, args...)})
 }
 
 // manageTopology commits the next change of the topology.
-func manageTopology(c *facts.Cluster, p *proposal) {
-	ch := nextTopology(c)
-	if ch.next != nil {
-		p.move(ferryman.Transition{Kind: ferryman.MoveTopology, Topology: ch.next, Reason: ch.reason})
-		return
-	}
-	for _, w := range ch.waits {
-		p.add(w)
-	}
-}
+func manageTopology(c *facts.Cluster, p *proposal) { *p = nextTopology(c).proposal }
 
 // recordCreation is the part of manageTopology that a freeze or a pause does not hold up. Clients
 // can write meanwhile, and a database that is believed to be empty is not protected.
 func recordCreation(c *facts.Cluster, p *proposal) {
 	var ch topologyChange
-	if c.State.Topology != nil {
-		markCreated(c, &ch)
-	}
-	if ch.next != nil {
-		p.move(ferryman.Transition{Kind: ferryman.MoveTopology, Topology: ch.next, Reason: ch.reason})
-	}
+	markCreated(c, &ch)
+	*p = ch.proposal
 }
 
 // nextTopology returns the most urgent change that can be made now.
@@ -61,28 +43,25 @@ func nextTopology(c *facts.Cluster) topologyChange {
 	if !c.HasRoles() || c.State.Accepted == nil {
 		return ch
 	}
-	specs := c.State.Accepted.Document.Database.Roles
-	for _, role := range c.Roles {
-		if !role.Optional && specs[role.Name].Count == 0 {
-			ch.wait("topology", "", "the desired state must set database.engine and database.roles.%s.count", role.Name)
-			return ch
-		}
-	}
-	changes := []func(*facts.Cluster, *topologyChange){
-		markCreated, followAddresses, replaceVacant, removeLeaving, advanceStages, scaleRoles,
-	}
+	unset := slices.IndexFunc(c.Roles, func(role ferryman.RoleTraits) bool {
+		return !role.Optional && c.State.Accepted.Document.Database.Roles[role.Name].Count == 0
+	})
 	switch {
+	case unset >= 0:
+		ch.wait("topology", "", "the desired state must set database.engine and database.roles.%s.count", c.Roles[unset].Name)
 	case c.State.Format < ferryman.FormatControls:
 		ch.wait("topology", "", "database.roles is not supported by an older agent in this cluster; upgrade all agents")
-		return ch
 	case c.State.Topology == nil && c.State.Initialised:
-		changes = append(changes[:0], adoptTopology)
+		adoptTopology(c, &ch)
 	case c.State.Topology == nil:
-		changes = append(changes[:0], createTopology)
-	}
-	for _, change := range changes {
-		if change(c, &ch); ch.next != nil {
-			break
+		createTopology(c, &ch)
+	default:
+		for _, change := range []func(*facts.Cluster, *topologyChange){
+			markCreated, followAddresses, replaceVacant, removeLeaving, advanceStages, scaleRoles,
+		} {
+			if change(c, &ch); len(ch.moves) > 0 {
+				break
+			}
 		}
 	}
 	return ch
@@ -141,39 +120,35 @@ func whyCritical(c *facts.Cluster, t *ferryman.Topology) string {
 
 // adoptTopology takes the node IDs and groups of an existing database from its services.
 func adoptTopology(c *facts.Cluster, ch *topologyChange) {
-	t, why := adoptedTopology(c)
-	if why != "" {
+	if d, why := adoptedTopology(c); why != "" {
 		ch.wait("topology", "", "the database cannot be adopted yet: %s", why)
-		return
+	} else {
+		ch.commit(d, "the existing services were adopted: %s", describePlacements(d.Services))
 	}
-	ch.commit(layout.Draft{Topology: t}, "the existing services were adopted: %s", describePlacements(t.Services))
 }
 
 // PreviewAdoption returns the topology with which the cluster would adopt the existing database of
 // an engine with roles, or nil for other engines. An error wraps ferryman.ErrRefused.
 func PreviewAdoption(r ferryman.Report) (*ferryman.Topology, error) {
 	c := facts.New(r.State, r.View, r.Time)
-	why := ""
-	var t ferryman.Topology
 	switch {
 	case !c.HasRoles():
 		return nil, nil
 	case c.State.Topology != nil:
-		why = "the cluster already has a database"
+		return nil, refusal("the cluster already has a database")
 	case c.State.Accepted == nil:
-		why = "no desired state has been accepted yet"
-	default:
-		t, why = adoptedTopology(c)
+		return nil, refusal("no desired state has been accepted yet")
 	}
+	d, why := adoptedTopology(c)
 	if why != "" {
-		return nil, fmt.Errorf("%w: %s", ferryman.ErrRefused, why)
+		return nil, refusal(why)
 	}
-	return &t, nil
+	return &d.Topology, nil
 }
 
 // adoptedTopology returns the topology of an existing database, or why it is not known or does not
 // match the desired state.
-func adoptedTopology(c *facts.Cluster) (ferryman.Topology, string) {
+func adoptedTopology(c *facts.Cluster) (layout.Draft, string) {
 	d := layout.Next(ferryman.Topology{Roles: c.Roles, Created: true, Adopted: true}, nil)
 	var configured []int
 	for _, s := range c.Unplaced {
@@ -182,12 +157,12 @@ func adoptedTopology(c *facts.Cluster) (ferryman.Topology, string) {
 		case !in.Running && !in.Initialised:
 			continue
 		case in.Adoption != nil && len(in.Adoption.Wrong) > 0:
-			return d.Topology, name + ": " + strings.Join(in.Adoption.Wrong, "; ")
+			return d, name + ": " + strings.Join(in.Adoption.Wrong, "; ")
 		case in.Membership == nil || in.Membership.ID == 0 || s.Traits.Grouped && in.Group == "":
-			return d.Topology, name + " has not reported its node ID and group" + facts.Detail(in.Reason)
+			return d, name + " has not reported its node ID and group" + facts.Detail(in.Reason)
 		}
 		if other, taken := d.ByID(in.Membership.ID); taken {
-			return d.Topology, fmt.Sprintf("%s and service %s on %s both have node ID %d", name, other.Slot, other.Host, other.ID)
+			return d, fmt.Sprintf("%s and service %s on %s both have node ID %d", name, other.Slot, other.Host, other.ID)
 		}
 		s.ID, s.Since = in.Membership.ID, d.Generation
 		if s.Traits.Grouped {
@@ -201,14 +176,14 @@ func adoptedTopology(c *facts.Cluster) (ferryman.Topology, string) {
 	}
 	for _, id := range configured {
 		if _, found := d.ByID(id); !found {
-			return d.Topology, fmt.Sprintf("the database node with ID %d is not managed by any agent; "+
+			return d, fmt.Sprintf("the database node with ID %d is not managed by any agent; "+
 				"start an agent on its host", id)
 		}
 	}
 	for _, role := range c.Roles {
 		spec := c.State.Accepted.Document.Database.Roles[role.Name]
 		if found := len(d.OfRole(role.Name)); found != spec.Count {
-			return d.Topology, fmt.Sprintf("database.roles.%s.count is %d, but the agents report %s",
+			return d, fmt.Sprintf("database.roles.%s.count is %d, but the agents report %s",
 				role.Name, spec.Count, facts.Count(found, "such service"))
 		}
 		if role.Grouped {
@@ -217,11 +192,11 @@ func adoptedTopology(c *facts.Cluster) (ferryman.Topology, string) {
 	}
 	for _, group := range d.Groups() {
 		if len(group) != d.Replicas {
-			return d.Topology, fmt.Sprintf("database.roles.%s.replicas is %d, but node group %s has %s",
+			return d, fmt.Sprintf("database.roles.%s.replicas is %d, but node group %s has %s",
 				group[0].Role, d.Replicas, group[0].Group, facts.Count(len(group), "member"))
 		}
 	}
-	return d.Topology, whyCritical(c, &d.Topology)
+	return d, whyCritical(c, &d.Topology)
 }
 
 // markCreated records that the database has been up, and may have data from now on.
@@ -229,7 +204,8 @@ func markCreated(c *facts.Cluster, ch *topologyChange) {
 	anyUp := c.AnyPlaced(func(p facts.Placed) bool {
 		return p.Healthy() && (p.Traits.Grouped || p.Status.Instance.Writable)
 	})
-	if d := draft(c); !d.Created && anyUp {
+	if anyUp && !c.State.Topology.Created {
+		d := draft(c)
 		d.Created = true
 		ch.commit(d, "the database was created")
 	}
@@ -240,14 +216,13 @@ func markCreated(c *facts.Cluster, ch *topologyChange) {
 func followAddresses(c *facts.Cluster, ch *topologyChange) {
 	for _, p := range c.Placed {
 		now := p.Placement
-		if m := c.State.Members[p.Node]; p.Observed && p.Status.Tier == p.Role {
+		m, member := c.State.Members[p.Node]
+		if p.Observed && p.Status.Tier == p.Role {
 			now.Host, now.Zone, now.Address = m.Name, m.Zone, p.Status.Address
 		}
-		if m, member := c.State.Members[p.Node]; !member || m.Lost {
-			for _, s := range c.Unplaced {
-				if s.Role == p.Role && s.Address == p.Address && s.Status.Instance.Initialised {
-					now.Node, now.Slot, now.Host, now.Zone = s.Node, s.Slot, s.Host, s.Zone
-				}
+		for _, s := range c.Unplaced {
+			if (!member || m.Lost) && s.Role == p.Role && s.Address == p.Address && s.Status.Instance.Initialised {
+				now.Node, now.Slot, now.Host, now.Zone = s.Node, s.Slot, s.Host, s.Zone
 			}
 		}
 		switch d := draft(c); {
@@ -268,21 +243,18 @@ func replaceVacant(c *facts.Cluster, ch *topologyChange) {
 		if p.Stage == ferryman.StageLeaving || !vacant && c.State.Members[p.Node].Want != ferryman.WantLeaving {
 			continue
 		}
-		if why := c.WhyIrreplaceable(p); vacant && why != "" {
-			ch.wait("replace", p.Node, "%s will not be replaced: %s", p.Name(), why)
-			continue
-		}
-		d, code, why := withReplacement(c, p)
-		if why == "" && vacant {
-			now, _ := d.ByID(p.ID)
-			ch.commit(d, "%s was replaced by a service on %s", p.Name(), now.Host)
-			return
-		}
-		if why != "" {
+		switch d, code, why := withReplacement(c, p); {
+		case vacant && c.WhyIrreplaceable(p) != "":
+			ch.wait("replace", p.Node, "%s will not be replaced: %s", p.Name(), c.WhyIrreplaceable(p))
+		case why != "":
 			ch.wait(code, p.Node, "%s cannot be replaced yet: %s", p.Name(), why)
 			if !p.KeepsAddress() {
 				ch.missing[p.Role]++
 			}
+		case vacant:
+			now, _ := d.ByID(p.ID)
+			ch.commit(d, "%s was replaced by a service on %s", p.Name(), now.Host)
+			return
 		}
 	}
 }

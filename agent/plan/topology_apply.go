@@ -69,17 +69,18 @@ func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
 
 // restoreParameters begins a rollback at the first tier, whatever else is being updated. That tier
 // distributes the configuration, without which the service that failed cannot start again. So does
-// a rollout whose parameters may repair a member of a group, because nothing can be stopped before,
-// and one that has got ahead of a leaving service of that tier.
+// a rollout that has passed its preflights, if it may repair a group or is ahead of that tier.
 func restoreParameters(c *facts.Cluster, p *proposal) {
 	r := c.Rollout(ferryman.PartDatabase)
-	if !c.State.Rollout.Open() || r.Status != ferryman.PartReverting && !mayRepairGroup(c, r) && !isAheadOfLeaving(c, r) {
+	outOfTurn := c.State.Rollout.Open() && r.Status == ferryman.PartOpen && !c.State.Stale() &&
+		(mayRepairGroup(c, r) || isAheadOfLeaving(c, r)) && len(pendingPreparations(c, r)) == 0
+	if !outOfTurn && (!c.State.Rollout.Open() || r.Status != ferryman.PartReverting) {
 		return
 	}
 	for _, s := range c.Placed {
 		restored := s.Status.Selected
 		restored.Parameters = r.Goal().Target.Parameters
-		if s.Tier == 0 && s.Observed && s.Status.Instance.Running && !c.IsUpdatingService(s.Node, s.Slot) &&
+		if s.Tier == 0 && s.IsRunning() && !c.IsUpdatingService(s.Node, s.Slot) &&
 			s.Status.Traits.Can(ferryman.OpConfigure) && !restored.Equal(s.Status.Selected) {
 			p.attempt(c, ferryman.Step{
 				Op: ferryman.OpConfigure, Node: s.Node, Service: s.Slot, Args: targetArgs(c, restored),
@@ -89,17 +90,14 @@ func restoreParameters(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// mayRepairGroup reports whether a member of a group keeps failing, and an open rollout that has
-// passed its preflights has other parameters for it than the first tier distributes.
+// mayRepairGroup reports whether a member of a group keeps failing, and r has other parameters for
+// it than the first tier distributes. Nothing can be stopped until that member is back.
 func mayRepairGroup(c *facts.Cluster, r facts.Rollout) bool {
 	failing, found := c.FirstPlaced(func(s facts.Placed) bool {
 		return s.Traits.Grouped && s.Runs() && s.IsStopped() && c.IsFailing(s.Node)
 	})
-	if !found || r.Status != ferryman.PartOpen || c.State.Stale() || len(pendingPreparations(c, r)) > 0 {
-		return false
-	}
 	wanted := ferryman.ParametersOf(r.To.Target.Parameters, failing.Role)
-	return c.AnyPlaced(func(s facts.Placed) bool {
+	return found && c.AnyPlaced(func(s facts.Placed) bool {
 		return s.Tier == 0 && s.Observed && !maps.Equal(ferryman.ParametersOf(s.Status.Selected.Parameters, failing.Role), wanted)
 	})
 }
@@ -109,8 +107,7 @@ func mayRepairGroup(c *facts.Cluster, r facts.Rollout) bool {
 // and the leaving service's replacement waits for that.
 func isAheadOfLeaving(c *facts.Cluster, r facts.Rollout) bool {
 	source, found := leavingBehind(c, r)
-	return found && r.Status == ferryman.PartOpen && !c.State.Stale() && len(pendingPreparations(c, r)) == 0 &&
-		c.AnyPlaced(func(s facts.Placed) bool { return s.Runs() && s.Observed && distributesOthers(source, s) })
+	return found && c.AnyPlaced(func(s facts.Placed) bool { return s.Runs() && s.Observed && distributesOthers(source, s) })
 }
 
 // isMidRollout reports whether a rollout has updated some services and has others left.
@@ -131,8 +128,7 @@ func updateOutdated(c *facts.Cluster, p *proposal) {
 		return s.Tier
 	}
 	outdated := slices.DeleteFunc(slices.Clone(c.Placed), func(s facts.Placed) bool {
-		running := s.Observed && s.Status.Instance.Running
-		return !s.Runs() || !running || s.Status.Instance.Membership.Current(t.Generation)
+		return !s.Runs() || !s.IsRunning() || s.Status.Instance.Membership.Current(t.Generation)
 	})
 	slices.SortStableFunc(outdated, func(a, b facts.Placed) int { return cmp.Compare(rank(a), rank(b)) })
 	for _, s := range outdated {
@@ -241,11 +237,8 @@ func distributesOthers(source, s facts.Placed) bool {
 // the first tier distributes to s, or 0. Earlier restarts do not show that another would fail.
 func lastParameterChange(c *facts.Cluster, s facts.Placed) (id uint64) {
 	for _, o := range c.Placed {
-		if o.Tier > 0 || s.Tier == 0 {
-			continue
-		}
 		for _, op := range []ferryman.Op{ferryman.OpSwitch, ferryman.OpConfigure} {
-			if st := c.Steps.LastSuccess(o.Node, o.Slot, op); st != nil && st.Args.Topology == 0 {
+			if st := c.Steps.LastSuccess(o.Node, o.Slot, op); o.Tier == 0 && s.Tier > 0 && st != nil && st.Args.Topology == 0 {
 				id = max(id, st.ID)
 			}
 		}
@@ -263,7 +256,7 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStat
 	}
 	for _, o := range c.Placed {
 		known := o.Status.Instance.Membership.Current(s.Since)
-		informs := o.Tier == 0 && o.Observed && o.Status.Instance.Running
+		informs := o.Tier == 0 && o.IsRunning()
 		serves := o.Traits.Clients && !c.DatabaseDown() &&
 			(o.Healthy() || c.IsStalledClient(o) || o.Needs(c.State.Topology) == ferryman.NeedsRestart)
 		if (informs || s.Traits.Grouped && serves) && o.Runs() && o.Since < s.Since && !known {

@@ -8,49 +8,26 @@ import (
 	"ferryman/upgrade"
 )
 
-// resizeHosts is resize for an engine with roles. A host is removed only after the topology has
-// stopped using it.
-func resizeHosts(c *facts.Cluster, p *proposal) {
-	isUsed := func(n upgrade.Node) bool { return c.AnyPlaced(func(s facts.Placed) bool { return s.Node == n.ID() }) }
-	nodes, hosts := census{roles: nextTopology(c).missing}, c.Hosts()
-	for _, n := range hosts {
-		needed := c.AnyPlaced(func(s facts.Placed) bool {
-			return s.Node == n.ID() && (s.KeepsAddress() || c.WhyIrreplaceable(s) != "")
-		})
-		needed = needed || c.State.Topology != nil && c.State.Topology.Created && !c.DatabaseUp()
-		if !c.IsDead(n) {
-			nodes.live = append(nodes.live, n)
-		} else if !needed {
-			nodes.replaceable = append(nodes.replaceable, n)
-		}
-	}
-	nodes.kept = len(hosts) - len(nodes.replaceable)
-	want := c.State.Accepted.Document.Nodes
-	unused := slices.DeleteFunc(slices.Clone(nodes.live), isUsed)
-	replaced := slices.IndexFunc(nodes.replaceable, func(n upgrade.Node) bool { return !isUsed(n) })
-	down := slices.IndexFunc(hosts, func(n upgrade.Node) bool { return isUsed(n) && !n.View.Reachable })
-	switch {
-	case nodes.kept < want:
-		grow(c, p, want, nodes)
-	case replaced >= 0:
-		removeDeadNode(c, p, nodes.replaceable[replaced], nodes.live)
-	case len(nodes.replaceable) > 0: // the new hosts run other roles; the surplus leaves later
-		more := want + len(nodes.replaceable)
-		if len(nodes.roles) > 0 && nodes.kept < more && !slices.ContainsFunc(nodes.live, c.MayOfferSpares) {
-			grow(c, p, more, nodes)
-		}
-	case len(hosts) <= want:
-		releaseSurplusHosts(c, p, want)
-	case c.State.Topology == nil || len(nodes.roles) > 0 || nextTopology(c).next != nil:
+// isHostNeeded reports whether the dead host n must not be replaced.
+func isHostNeeded(c *facts.Cluster, n upgrade.Node) bool {
+	return c.State.Topology != nil && c.State.Topology.Created && !c.DatabaseUp() || c.AnyPlaced(func(s facts.Placed) bool {
+		return s.Node == n.ID() && (s.KeepsAddress() || c.WhyIrreplaceable(s) != "")
+	})
+}
+
+// shrinkUnused is shrink for an engine with roles: only a host without placements may go.
+func shrinkUnused(c *facts.Cluster, p *proposal, nodes census) {
+	unused := slices.DeleteFunc(nodes.live, c.IsInTopology)
+	switch down := firstNode(c.Hosts(), func(n upgrade.Node) bool { return c.IsInTopology(n) && !n.View.Reachable }); {
+	case c.State.Topology == nil || len(nodes.roles) > 0 || len(nextTopology(c).moves) > 0:
 		// Any host may turn out to be needed.
 	case len(unused) == 0:
 		p.wait("shrink", "", "the cluster has more nodes than desired, but none can be removed, because "+
 			"each runs a database service; lower a count under database.roles, or move a node's services "+
 			"with `ferryman leave`")
-	case down >= 0: // the extra host may be meant to replace it
-		n := hosts[down]
-		p.wait("shrink", n.ID(), "the cluster has more nodes than desired, but none is removed while %s is "+
-			"unreachable", n.Name())
+	case down != nil: // the extra host may be meant to replace it
+		p.wait("shrink", down.ID(), "the cluster has more nodes than desired, but none is removed while %s is "+
+			"unreachable", down.Name())
 	case c.View.Hosts.Minimal && whyNoProvisioning(c) == "":
 		p.wait("shrink", unused[0].ID(), "the cluster has more nodes than desired, but the API server "+
 			"might stop a host that runs a database service; remove the unused node with `ferryman leave "+
@@ -73,7 +50,7 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 				return s.Name() + " needs a replacement: " + why
 			}
 		}
-		if s.Node == n.ID() && s.IsStopped() && c.State.Topology.Created && c.HoldsData(s) && !c.HasHealthyPeer(s) {
+		if s.Node == n.ID() && s.IsStopped() && c.MayHaveOnlyCopy(s) {
 			return s.Name() + " may have the only copy of the data of node group " + s.Group
 		}
 	}
@@ -84,8 +61,7 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 // its host returns, its agent has to start a service that the database cannot do without.
 func whyAbsentNodeStays(c *facts.Cluster, n upgrade.Node) string {
 	s, needed := c.FirstPlaced(func(s facts.Placed) bool {
-		lastCopy := c.State.Topology.Created && c.HoldsData(s) && !c.HasHealthyPeer(s)
-		return s.Node == n.ID() && s.Runs() && (s.Pinned || lastCopy)
+		return s.Node == n.ID() && s.Runs() && (s.Pinned || c.MayHaveOnlyCopy(s))
 	})
 	if !needed || n.Member.Lost || n.Suffrage == "" {
 		return ""
@@ -94,23 +70,18 @@ func whyAbsentNodeStays(c *facts.Cluster, n upgrade.Node) string {
 		"address, or remove it with `ferryman leave --revoke`"
 }
 
-// inStopOrder moves the services that cannot be replaced before their node has left to the end,
-// because nothing else may be stopped while they are down.
-func inStopOrder(c *facts.Cluster, services []ferryman.ServiceStatus) []ferryman.ServiceStatus {
-	var first, last []ferryman.ServiceStatus
-	for _, svc := range services {
-		if role, _ := ferryman.FindRole(c.Roles, svc.Tier); role.KeepsAddress {
-			last = append(last, svc)
-		} else {
-			first = append(first, svc)
+// firstToStop chooses the service of a leaving node to stop next. An unhealthy service for clients
+// is first: it would block every other stop, and no rollout repairs it. Those that cannot be
+// replaced before their node has left are last, because nothing may be stopped while they are down.
+func firstToStop(c *facts.Cluster, active []ferryman.ServiceStatus) ferryman.ServiceStatus {
+	rank := func(svc ferryman.ServiceStatus) int {
+		switch role, _ := ferryman.FindRole(c.Roles, svc.Tier); {
+		case role.KeepsAddress:
+			return 1
+		case role.Clients && !svc.Instance.Healthy:
+			return -1
 		}
+		return 0
 	}
-	// An unhealthy service for clients would block every other stop, and no rollout repairs it.
-	if i := slices.IndexFunc(first, func(svc ferryman.ServiceStatus) bool {
-		role, _ := ferryman.FindRole(c.Roles, svc.Tier)
-		return role.Clients && svc.Unit.Active && !svc.Instance.Healthy
-	}); i > 0 {
-		first[0], first[i] = first[i], first[0]
-	}
-	return append(first, last...)
+	return slices.MinFunc(active, func(a, b ferryman.ServiceStatus) int { return rank(a) - rank(b) })
 }

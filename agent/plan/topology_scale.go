@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
@@ -37,7 +36,13 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 		resized := role.Grouped && spec.GroupSize() != d.Replicas
 		switch {
 		case len(unstarted) > 0 && len(all) > spec.Count:
-			withdraw(d, ch, role, unstarted)
+			for _, p := range unstarted { // the desired state no longer asks for them
+				d.Remove(p.ID)
+			}
+			if role.Grouped {
+				d.Replicas = len(d.Groups()[0])
+			}
+			ch.commit(d, "the addition of %s was cancelled", describePlacements(unstarted))
 		case slices.ContainsFunc(all, func(p ferryman.Placement) bool { return p.Stage != ferryman.StageActive }):
 		case resized && spec.GroupSize() < d.Replicas:
 			shrinkGroups(c, ch)
@@ -63,21 +68,10 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 				ch.commit(d, "%s will be removed", surplus.Name())
 			}
 		}
-		if ch.next != nil {
+		if len(ch.moves) > 0 {
 			return
 		}
 	}
-}
-
-// withdraw removes announced services that the desired state no longer asks for.
-func withdraw(d layout.Draft, ch *topologyChange, role ferryman.RoleTraits, unstarted []ferryman.Placement) {
-	for _, p := range unstarted {
-		d.Remove(p.ID)
-	}
-	if role.Grouped {
-		d.Replicas = len(d.Groups()[0])
-	}
-	ch.commit(d, "the addition of %s was cancelled", describePlacements(unstarted))
 }
 
 // growRole announces new services. Members of groups are added together or not at all, because the
@@ -115,25 +109,18 @@ func shrinkGroups(c *facts.Cluster, ch *topologyChange) {
 // leastNeeded chooses the service to remove: one that is down or leaving, an arbitrator beside
 // data, one whose host then becomes free, or the newest.
 func leastNeeded(c *facts.Cluster, among []ferryman.Placement) facts.Placed {
-	weight := func(p facts.Placed) (w int) {
+	weight := func(p facts.Placed) []int {
 		beside := func(o facts.Placed) bool { return o.Node == p.Node && o.ID != p.ID }
-		if p.Healthy() && c.State.Members[p.Node].Want != ferryman.WantLeaving {
-			w += 4
+		besideData := c.AnyPlaced(func(o facts.Placed) bool { return beside(o) && o.Traits.Grouped })
+		return []int{
+			layout.Number(p.Healthy() && c.State.Members[p.Node].Want != ferryman.WantLeaving),
+			layout.Number(!p.Traits.Arbitrates || !besideData), layout.Number(c.AnyPlaced(beside)), -p.ID,
 		}
-		if !p.Traits.Arbitrates || !c.AnyPlaced(func(o facts.Placed) bool { return beside(o) && o.Traits.Grouped }) {
-			w += 2
-		}
-		if c.AnyPlaced(beside) {
-			w++
-		}
-		return w
 	}
 	candidates := slices.DeleteFunc(slices.Clone(c.Placed), func(p facts.Placed) bool {
 		return !slices.Contains(among, p.Placement)
 	})
-	return slices.MinFunc(candidates, func(a, b facts.Placed) int {
-		return cmp.Or(cmp.Compare(weight(a), weight(b)), cmp.Compare(b.ID, a.ID))
-	})
+	return slices.MinFunc(candidates, func(a, b facts.Placed) int { return slices.Compare(weight(a), weight(b)) })
 }
 
 // removeLeaving drops a leaving service from the topology once it has stopped.
@@ -156,8 +143,8 @@ func removeLeaving(c *facts.Cluster, ch *topologyChange) {
 
 // advanceStages moves new services to their next stage.
 func advanceStages(c *facts.Cluster, ch *topologyChange) {
-	d := draft(c)
-	advance := func(all []ferryman.Placement, stage ferryman.PlacementStage) {
+	advanced := func(all []ferryman.Placement, stage ferryman.PlacementStage) layout.Draft {
+		d := draft(c)
 		for _, p := range all {
 			p.Stage = stage
 			if p.Group != "" && stage == ferryman.StageActive && !c.State.Topology.GroupExists(p.Group) {
@@ -165,25 +152,20 @@ func advanceStages(c *facts.Cluster, ch *topologyChange) {
 			}
 			d.Set(p)
 		}
+		return d
 	}
-	switch step, members := nextGroupStep(c); {
+	step, members := nextGroupStep(c)
+	switch announced := inStage(c, ferryman.StageAnnounced); {
 	case step.Op == ferryman.OpAddGroup && hasSucceeded(c, step):
-		advance(members, ferryman.StageRedistributing)
-		ch.commit(d, "node group %s was created", step.Args.Group)
-		return
+		ch.commit(advanced(members, ferryman.StageRedistributing), "node group %s was created", step.Args.Group)
 	case step.Op == ferryman.OpRedistribute && hasSucceeded(c, step):
-		advance(members, ferryman.StageActive)
-		ch.commit(d, "the data were redistributed over all node groups")
-		return
-	}
-	if announced := inStage(c, ferryman.StageAnnounced); len(announced) > 0 {
-		if why := whyNotInformed(c); why != "" {
-			ch.wait("topology", "", "%s will be started when the other services are ready: %s",
-				describePlacements(announced), why)
-			return
-		}
-		advance(announced, ferryman.StageActive)
-		ch.commit(d, "starting %s", describePlacements(announced))
+		ch.commit(advanced(members, ferryman.StageActive), "the data were redistributed over all node groups")
+	case len(announced) == 0:
+	case whyNotInformed(c) != "":
+		ch.wait("topology", "", "%s will be started when the other services are ready: %s",
+			describePlacements(announced), whyNotInformed(c))
+	default:
+		ch.commit(advanced(announced, ferryman.StageActive), "starting %s", describePlacements(announced))
 	}
 }
 

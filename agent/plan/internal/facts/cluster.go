@@ -91,17 +91,10 @@ func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
 // filter returns the nodes for which keep is true. Nodes are large and usually all are kept, so
 // the result may share memory with nodes and must not be modified.
 func filter(nodes []upgrade.Node, keep func(*upgrade.Node) bool) []upgrade.Node {
-	for i := range nodes {
-		if keep(&nodes[i]) {
-			continue
+	for i := len(nodes) - 1; i >= 0; i-- {
+		if !keep(&nodes[i]) {
+			nodes = slices.Concat(nodes[:i], nodes[i+1:])
 		}
-		kept := append(make([]upgrade.Node, 0, len(nodes)-1), nodes[:i]...)
-		for i++; i < len(nodes); i++ {
-			if keep(&nodes[i]) {
-				kept = append(kept, nodes[i])
-			}
-		}
-		return slices.Clip(kept)
 	}
 	return slices.Clip(nodes)
 }
@@ -118,10 +111,7 @@ func (c *Cluster) Node(id ferryman.NodeID) (upgrade.Node, bool) {
 
 // Name returns a member's name, or its ID if it is not a member.
 func (c *Cluster) Name(id ferryman.NodeID) string {
-	if m, ok := c.State.Members[id]; ok {
-		return m.Name
-	}
-	return string(id)
+	return cmp.Or(c.State.Members[id].Name, string(id))
 }
 
 // Unit returns n as if it ran only the named service. An empty name selects the whole node.

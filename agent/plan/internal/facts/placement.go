@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"ferryman"
 	"ferryman/upgrade"
 )
 
@@ -78,10 +79,8 @@ func (c *Cluster) UnknownGroup(n upgrade.Node, others []upgrade.Node) string {
 			continue
 		}
 		for _, other := range others {
-			for _, svc := range other.View.Status.Services {
-				if svc.Tier == own.Tier && svc.Instance.Group == "" {
-					return other.Name()
-				}
+			if anyService(other, func(svc ferryman.ServiceStatus) bool { return svc.Tier == own.Tier && svc.Instance.Group == "" }) {
+				return other.Name()
 			}
 		}
 	}

@@ -1,6 +1,7 @@
 package facts
 
 import (
+	"slices"
 	"time"
 
 	"ferryman"
@@ -17,12 +18,11 @@ const StallAfter = 30 * time.Second
 
 // AllRunning reports whether every service that n reports is up and responding.
 func AllRunning(n upgrade.Node) bool {
-	for _, svc := range n.View.Status.Services {
-		if !svc.Up() || !svc.Instance.Running {
-			return false
-		}
-	}
-	return true
+	return !anyService(n, func(svc ferryman.ServiceStatus) bool { return !svc.Up() || !svc.Instance.Running })
+}
+
+func anyService(n upgrade.Node, match func(ferryman.ServiceStatus) bool) bool {
+	return slices.ContainsFunc(n.View.Status.Services, match)
 }
 
 // HasExited reports whether a service was started and is no longer up. It is false after a reboot
@@ -35,12 +35,8 @@ func IsLoading(in ferryman.Instance) bool { return in.Work != nil && in.History 
 
 // NothingInstalled reports whether no database has ever been installed on n.
 func NothingInstalled(n upgrade.Node) bool {
-	for _, svc := range n.View.Status.Services {
-		if svc.Up() || !svc.Selected.Equal(ferryman.Target{}) {
-			return false
-		}
-	}
-	return n.View.Known
+	return n.View.Known &&
+		!anyService(n, func(svc ferryman.ServiceStatus) bool { return svc.Up() || !svc.Selected.Equal(ferryman.Target{}) })
 }
 
 // HasDrifted reports whether a service differs from the cluster's version or parameters although no
@@ -94,12 +90,8 @@ func (c *Cluster) WhyDown(node ferryman.NodeID, svc ferryman.ServiceStatus) stri
 // isMakingProgress reports whether a service on n is loading, recovering or copying data and has
 // advanced recently.
 func (c *Cluster) isMakingProgress(n upgrade.Node) bool {
-	for _, svc := range n.View.Status.Services {
-		if svc.Instance.Work != nil && n.View.Reachable && c.Now.Sub(n.View.Moved) < StallAfter {
-			return true
-		}
-	}
-	return false
+	return n.View.Reachable && c.Now.Sub(n.View.Moved) < StallAfter &&
+		anyService(n, func(svc ferryman.ServiceStatus) bool { return svc.Instance.Work != nil })
 }
 
 // ServiceFacts returns the input that package upgrade needs to choose the next operation that

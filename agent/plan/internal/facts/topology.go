@@ -29,9 +29,10 @@ type Placed struct {
 func (p Placed) Name() string { return fmt.Sprintf("%s node %d on %s", p.Role, p.ID, p.Host) }
 
 // Healthy reports whether the service is known to do its work.
-func (p Placed) Healthy() bool {
-	return p.Observed && p.Status.Up() && p.Status.Instance.Running && p.Status.Instance.Healthy
-}
+func (p Placed) Healthy() bool { return p.IsRunning() && p.Status.Up() && p.Status.Instance.Healthy }
+
+// IsRunning reports whether the service is known to respond.
+func (p Placed) IsRunning() bool { return p.Observed && p.Status.Instance.Running }
 
 // IsStopped reports whether the service is known to have no process.
 func (p Placed) IsStopped() bool { return p.Observed && !p.Status.Up() && !p.Status.Instance.Running }
@@ -69,7 +70,7 @@ func (p Placed) Problem() string {
 // Needs returns what the service needs in order to run the topology, or "" if that is unknown.
 func (p Placed) Needs(t *ferryman.Topology) ferryman.ConfigAction {
 	m := p.Status.Instance.Membership
-	if !p.Observed || !p.Status.Instance.Running || m == nil || m.Generation != t.Generation {
+	if !p.IsRunning() || m == nil || m.Generation != t.Generation {
 		return ""
 	}
 	return m.Needs
@@ -104,7 +105,7 @@ func (c *Cluster) findRoles() {
 	}
 	for i, p := range c.Placed {
 		c.Placed[i].Pinned = p.Tier == 0 && t.Created && !c.AnyPlaced(func(o Placed) bool {
-			return o.Tier == 0 && o.ID != p.ID && o.Runs() && o.Observed && o.Status.Instance.Running
+			return o.Tier == 0 && o.ID != p.ID && o.Runs() && o.IsRunning()
 		})
 	}
 }
@@ -149,6 +150,11 @@ func (c *Cluster) AnyPlaced(match func(Placed) bool) bool {
 	return slices.ContainsFunc(c.Placed, match)
 }
 
+// IsInTopology reports whether a service is placed on n.
+func (c *Cluster) IsInTopology(n upgrade.Node) bool {
+	return c.AnyPlaced(func(p Placed) bool { return p.Node == n.ID() })
+}
+
 // HasHealthyPeer reports whether another member of p's group is known to have the data.
 func (c *Cluster) HasHealthyPeer(p Placed) bool {
 	return c.AnyPlaced(func(o Placed) bool { return o.ID != p.ID && o.Group == p.Group && o.Runs() && o.Healthy() })
@@ -157,6 +163,11 @@ func (c *Cluster) HasHealthyPeer(p Placed) bool {
 // HoldsData reports whether p belongs to a group that may have data.
 func (c *Cluster) HoldsData(p Placed) bool {
 	return p.Traits.Grouped && p.Stage != ferryman.StageAnnounced && c.State.Topology.GroupExists(p.Group)
+}
+
+// MayHaveOnlyCopy reports whether p may have data that no healthy service has.
+func (c *Cluster) MayHaveOnlyCopy(p Placed) bool {
+	return c.State.Topology.Created && c.HoldsData(p) && !c.HasHealthyPeer(p)
 }
 
 // DatabaseUp reports whether every group has a healthy member.
@@ -196,11 +207,8 @@ func (c *Cluster) Hosts() []upgrade.Node {
 
 // findSpares sets c.Unplaced and c.Spares.
 func (c *Cluster) findSpares() {
-	if !c.HasRoles() {
-		return
-	}
-	for _, n := range c.Hosts() {
-		if n.Suffrage == "" || n.Member.Want != ferryman.WantActive {
+	for _, n := range c.Staying {
+		if !c.HasRoles() || n.Suffrage == "" || n.Member.Want != ferryman.WantActive {
 			continue
 		}
 		for _, svc := range c.State.Members[n.ID()].Services {
@@ -230,28 +238,22 @@ func (c *Cluster) IsVacant(p Placed) bool {
 	declared := slices.ContainsFunc(c.State.Members[p.Node].Services, func(s ferryman.Service) bool {
 		return s.Slot == p.Slot && s.Tier == p.Role
 	})
-	switch {
-	case !member || !declared || n.Member.Lost || c.IsDead(n):
-		return true
-	case n.Member.Want == ferryman.WantLeaving:
-		return c.IsOverdue(n) || p.IsStopped()
-	}
-	return false
+	return !member || !declared || n.Member.Lost || c.IsDead(n) ||
+		n.Member.Want == ferryman.WantLeaving && (c.IsOverdue(n) || p.IsStopped())
 }
 
 // WhyIrreplaceable returns why a vacant placement must not move to another service, or "".
 func (c *Cluster) WhyIrreplaceable(p Placed) string {
 	t := c.State.Topology
 	connected, known := c.View.Connected(t, p.ID)
-	lastCopy := t.Created && c.HoldsData(p)
 	switch {
 	case !p.Observed && connected:
 		return "the node's agent is unreachable, but its service is still connected to the database " +
 			"cluster; restart the agent on " + p.Host
-	case lastCopy && !c.HasHealthyPeer(p):
+	case c.MayHaveOnlyCopy(p):
 		return "no other member of node group " + p.Group + " is up, so this member may have the only " +
 			"copy of the data; bring one of the group's hosts back"
-	case lastCopy && !p.Observed && !known:
+	case t.Created && c.HoldsData(p) && !p.Observed && !known:
 		return "the node's agent is unreachable, and no other database service can tell whether the " +
 			"node's service is still running"
 	case t.Created && !c.DatabaseUp() && !p.Pinned:

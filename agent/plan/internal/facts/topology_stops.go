@@ -37,7 +37,7 @@ func (c *Cluster) RestartAdmits(p, o Placed) bool {
 // copies its data from its group.
 func (c *Cluster) CheckClone(node ferryman.NodeID, slot string) upgrade.Gate {
 	p, _ := c.PlacedAt(node, slot)
-	if c.State.Topology.Created && c.HoldsData(p) && !c.HasHealthyPeer(p) {
+	if c.MayHaveOnlyCopy(p) {
 		return closed("group", "the files of %s are unusable, but no other member of node group %s is up to "+
 			"copy the data from; start one, or restore a backup", p.Name(), p.Group)
 	}

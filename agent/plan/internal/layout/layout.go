@@ -65,54 +65,48 @@ func Initial(
 func (d *Draft) flaws() []int {
 	sharedZones, onData, nearData := 0, 0, 0
 	for _, p := range d.Services {
-		if p.Group != "" {
-			sharedZones += d.count(func(o ferryman.Placement) bool {
-				return o.ID != p.ID && o.Group == p.Group && o.Zone == p.Zone
-			})
-		}
-		if role, _ := ferryman.FindRole(d.Roles, p.Role); role.Arbitrates {
-			onData += d.count(func(o ferryman.Placement) bool { return o.Group != "" && o.Node == p.Node })
-			nearData += d.count(func(o ferryman.Placement) bool { return o.Group != "" && o.Zone == p.Zone })
+		role, _ := ferryman.FindRole(d.Roles, p.Role)
+		for _, o := range d.Services {
+			if o.Group != "" {
+				sharedZones += Number(o.ID != p.ID && o.Group == p.Group && o.Zone == p.Zone)
+				onData += Number(role.Arbitrates && o.Node == p.Node)
+				nearData += Number(role.Arbitrates && o.Zone == p.Zone)
+			}
 		}
 	}
-	return []int{number(d.CriticalHost() != ""), sharedZones, onData, nearData}
+	return []int{Number(d.CriticalHost() != ""), sharedZones, onData, nearData}
 }
 
 // Grow fills up the groups of a role and adds services, or whole groups, until there are count. It
 // returns how many it could not place.
 func (d *Draft) Grow(role ferryman.RoleTraits, count int, stage ferryman.PlacementStage) (missing int) {
-	var vacancies []string // the group of each service to add
-	have := len(d.OfRole(role.Name))
-	if !role.Grouped {
-		vacancies = make([]string, max(0, count-have))
+	groups, size, members := []string{""}, count, map[string]int{} // without groups, all are in one
+	if role.Grouped {
+		groups, size = nil, d.Replicas
 	}
-	var groups []string
 	for _, p := range d.OfRole(role.Name) {
-		if role.Grouped && !slices.Contains(groups, p.Group) {
+		if members[p.Group]++; !slices.Contains(groups, p.Group) {
 			groups = append(groups, p.Group)
 		}
 	}
-	for i := 0; role.Grouped && len(groups)*d.Replicas < count; i++ {
+	for i := 0; len(groups)*size < count; i++ {
 		if name := strconv.Itoa(i); !slices.Contains(groups, name) {
 			groups = append(groups, name)
 		}
 	}
 	for _, group := range groups {
-		for range d.Replicas - d.count(func(p ferryman.Placement) bool { return p.Group == group }) {
-			vacancies = append(vacancies, group)
-		}
-	}
-	for _, group := range vacancies {
-		id := role.FirstID
-		if role.Resizable { // each group owns the IDs of all the members that it may get
-			index, _ := strconv.Atoi(group)
-			id += index * role.MaxReplicas
-		}
-		for _, taken := d.ByID(id); taken || slices.Contains(d.Reserved, id); _, taken = d.ByID(id) {
-			id++
-		}
-		if id > role.LastID || !d.Place(ferryman.Placement{ID: id, Role: role.Name, Group: group, Stage: stage}) {
-			missing++
+		index, _ := strconv.Atoi(group)
+		for range size - members[group] {
+			id := role.FirstID
+			if role.Resizable { // each group owns the IDs of all the members that it may get
+				id += index * role.MaxReplicas
+			}
+			for _, taken := d.ByID(id); taken || slices.Contains(d.Reserved, id); _, taken = d.ByID(id) {
+				id++
+			}
+			if id > role.LastID || !d.Place(ferryman.Placement{ID: id, Role: role.Name, Group: group, Stage: stage}) {
+				missing++
+			}
 		}
 	}
 	return missing
@@ -127,23 +121,20 @@ func (d *Draft) Place(p ferryman.Placement) bool {
 	var best ferryman.Placement
 	var lowest []int
 	for _, s := range d.Spares {
-		moves := p.Address != "" && s.Address != p.Address
-		if s.Role != p.Role {
-			continue
-		}
 		s.ID, s.Group, s.Stage, s.Since = p.ID, p.Group, p.Stage, d.Generation
-		if role.Grouped && rest.count(func(o ferryman.Placement) bool { return o.Group == s.Group && o.Node == s.Node }) > 0 {
+		sharesHost := func(o ferryman.Placement) bool { return o.Group == s.Group && o.Node == s.Node }
+		if s.Role != p.Role || role.Grouped && slices.ContainsFunc(rest.Services, sharesHost) {
 			continue
 		}
-		if cost := append([]int{number(moves)}, rest.cost(role, s)...); lowest == nil || slices.Compare(cost, lowest) < 0 {
+		moves := p.Address != "" && s.Address != p.Address
+		if cost := append([]int{Number(moves)}, rest.cost(role, s)...); lowest == nil || slices.Compare(cost, lowest) < 0 {
 			best, lowest = s, cost
 		}
 	}
-	if lowest == nil {
-		return false
+	if lowest != nil {
+		d.Set(best)
 	}
-	d.Set(best)
-	return true
+	return lowest != nil
 }
 
 // cost ranks s among the spares of its role. Lower is better, and earlier elements weigh more.
@@ -153,19 +144,19 @@ func (d *Draft) cost(role ferryman.RoleTraits, s ferryman.Placement) []int {
 		traits, _ := ferryman.FindRole(d.Roles, o.Role)
 		if o.Node == s.Node {
 			onHost.all++
-			onHost.role += number(o.Role == s.Role)
-			onHost.data += number(traits.Grouped)
-			onHost.arbitrators += number(traits.Arbitrates)
+			onHost.role += Number(o.Role == s.Role)
+			onHost.data += Number(traits.Grouped)
+			onHost.arbitrators += Number(traits.Arbitrates)
 		}
 		if o.Zone == s.Zone {
-			inZone.role += number(o.Role == s.Role)
-			inZone.group += number(o.Group == s.Group)
-			inZone.data += number(traits.Grouped)
+			inZone.role += Number(o.Role == s.Role)
+			inZone.group += Number(o.Group == s.Group)
+			inZone.data += Number(traits.Grouped)
 		}
 	}
 	for _, o := range d.Spares {
-		onHost.spares += number(o.Role == s.Role && o.Node == s.Node)
-		inZone.spares += number(o.Role == s.Role && o.Zone == s.Zone)
+		onHost.spares += Number(o.Role == s.Role && o.Node == s.Node)
+		inZone.spares += Number(o.Role == s.Role && o.Zone == s.Zone)
 	}
 	switch {
 	case role.Grouped:
@@ -173,7 +164,7 @@ func (d *Draft) cost(role ferryman.RoleTraits, s ferryman.Placement) []int {
 		with.Set(s)
 		// Drawing on the largest supply first leaves the most choice for the next group.
 		return []int{
-			number(s.Node == d.reserved), number(with.CriticalHost() != ""), inZone.group, onHost.role,
+			Number(s.Node == d.reserved), Number(with.CriticalHost() != ""), inZone.group, onHost.role,
 			onHost.arbitrators, -inZone.spares, -onHost.spares, onHost.all,
 		}
 	case role.Arbitrates:
@@ -197,14 +188,8 @@ func (d *Draft) Remove(id int) {
 	d.Services = slices.DeleteFunc(slices.Clone(d.Services), func(p ferryman.Placement) bool { return p.ID == id })
 }
 
-func (d *Draft) count(match func(ferryman.Placement) bool) (n int) {
-	for _, p := range d.Services {
-		n += number(match(p))
-	}
-	return n
-}
-
-func number(b bool) int {
+// Number returns 1 for true and 0 for false, for counting and for costs that are compared.
+func Number(b bool) int {
 	if b {
 		return 1
 	}

@@ -49,10 +49,15 @@ type Attempts []ferryman.Step
 // Attempts returns the steps for op on a service whose ID is at least since. An empty service
 // means the node itself.
 func (l Log) Attempts(node ferryman.NodeID, service string, op ferryman.Op, since uint64) Attempts {
-	var found Attempts
+	return l.all(func(st *ferryman.Step) bool {
+		return st.ID >= since && st.Op == op && st.Node == node && st.Service == service
+	})
+}
+
+// all returns the steps that match.
+func (l Log) all(match func(*ferryman.Step) bool) (found Attempts) {
 	for i := range l.state.Ledger { // by index: steps are large, and an idle leader spends its time here
-		st := &l.state.Ledger[i]
-		if st.ID >= since && st.Op == op && st.Node == node && st.Service == service {
+		if st := &l.state.Ledger[i]; match(st) {
 			found = append(found, *st)
 		}
 	}
@@ -71,13 +76,9 @@ func (l Log) AttemptsOf(st ferryman.Step, since uint64) Attempts {
 
 // LastClosed returns the newest closed step for op on a service whose ID is at least since, or nil.
 func (l Log) LastClosed(node ferryman.NodeID, service string, op ferryman.Op, since uint64) *ferryman.Step {
-	for i := len(l.state.Ledger) - 1; i >= 0 && l.state.Ledger[i].ID >= since; i-- {
-		st := &l.state.Ledger[i]
-		if st.Op == op && st.Node == node && st.Service == service && st.Outcome != nil {
-			return st
-		}
-	}
-	return nil
+	return l.newest(func(st *ferryman.Step) bool {
+		return st.ID >= since && st.Op == op && st.Node == node && st.Service == service && st.Outcome != nil
+	})
 }
 
 // ByID returns the step with the given ID, or nil if it has been trimmed.
@@ -97,9 +98,13 @@ func (l Log) Ran(node ferryman.NodeID, since uint64, ops ...ferryman.Op) bool {
 
 // newest returns the newest step that matches, or nil.
 func (l Log) newest(match func(*ferryman.Step) bool) *ferryman.Step {
-	for i := len(l.state.Ledger) - 1; i >= 0; i-- {
-		if st := &l.state.Ledger[i]; match(st) {
-			return st
+	return Attempts(l.state.Ledger).newest(match)
+}
+
+func (a Attempts) newest(match func(*ferryman.Step) bool) *ferryman.Step {
+	for i := len(a) - 1; i >= 0; i-- {
+		if match(&a[i]) {
+			return &a[i]
 		}
 	}
 	return nil
@@ -118,21 +123,11 @@ func (l Log) lastDone(node ferryman.NodeID, service string, op ferryman.Op) *fer
 }
 
 // Last returns the newest attempt, or nil.
-func (a Attempts) Last() *ferryman.Step {
-	if len(a) == 0 {
-		return nil
-	}
-	return &a[len(a)-1]
-}
+func (a Attempts) Last() *ferryman.Step { return a.newest(func(*ferryman.Step) bool { return true }) }
 
 // LastClosed returns the newest attempt that has an outcome, or nil.
 func (a Attempts) LastClosed() *ferryman.Step {
-	for i := len(a) - 1; i >= 0; i-- {
-		if !a[i].Open() {
-			return &a[i]
-		}
-	}
-	return nil
+	return a.newest(func(st *ferryman.Step) bool { return !st.Open() })
 }
 
 // FirstDone returns the oldest successful attempt, or nil.
@@ -150,10 +145,8 @@ func (a Attempts) AnyDone() bool { return a.FirstDone() != nil }
 
 // LastReason returns the newest reason that an outcome gave, abbreviated.
 func (a Attempts) LastReason() string {
-	for i := len(a) - 1; i >= 0; i-- {
-		if o := a[i].Outcome; o != nil && o.Reason != "" {
-			return ferryman.Brief(o.Reason)
-		}
+	if st := a.newest(func(st *ferryman.Step) bool { return !st.Open() && st.Outcome.Reason != "" }); st != nil {
+		return ferryman.Brief(st.Outcome.Reason)
 	}
 	return "no reason was reported"
 }

@@ -19,12 +19,7 @@ func (l Log) Open() iter.Seq[*ferryman.Step] {
 
 // AnyOpen reports whether an open step matches.
 func (l Log) AnyOpen(match func(*ferryman.Step) bool) bool {
-	for st := range l.Open() {
-		if match(st) {
-			return true
-		}
-	}
-	return false
+	return l.newest(func(st *ferryman.Step) bool { return st.Outcome == nil && match(st) }) != nil
 }
 
 // IsRunning reports whether a step for op is open on any node.

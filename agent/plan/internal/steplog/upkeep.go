@@ -7,14 +7,12 @@ import (
 )
 
 // UpkeepAttempts returns the steps for a task that are open or finished after t.
-func (l Log) UpkeepAttempts(node ferryman.NodeID, task ferryman.Upkeep, t time.Time) (attempts Attempts) {
-	for _, st := range l.Attempts(node, "", task.Op(), 0) {
+func (l Log) UpkeepAttempts(node ferryman.NodeID, task ferryman.Upkeep, t time.Time) Attempts {
+	return l.all(func(st *ferryman.Step) bool {
 		u := st.Args.Upkeep
-		if u != nil && u.ID == task.ID && u.Service == task.Service && (st.Open() || st.Outcome.Ended.After(t)) {
-			attempts = append(attempts, st)
-		}
-	}
-	return attempts
+		return st.Node == node && st.Op == task.Op() && u != nil && u.ID == task.ID && u.Service == task.Service &&
+			(st.Open() || st.Outcome.Ended.After(t))
+	})
 }
 
 // stopsForUpkeep reports whether st is an upkeep step that may have stopped the service.
