@@ -84,7 +84,9 @@ func rotateKeys(c *facts.Cluster, p *proposal) {
 		return
 	}
 	// A member that restarts without the new keys on disk would reject the nodes that use them.
-	unsaved := firstNode(c.Nodes, func(n upgrade.Node) bool { return !n.Member.Lost && n.View.Status.Keyring != c.State.Keyring() })
+	unsaved := firstNode(c.Nodes, func(n upgrade.Node) bool {
+		return !n.Member.Lost && n.View.Status.Keyring != c.State.Keyring()
+	})
 	switch pending := c.State.Renewing(); {
 	case len(pending) > 0:
 		p.wait("keys", "", "the key rotation is waiting for %s; remove a node that will not return with "+

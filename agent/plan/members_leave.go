@@ -15,7 +15,9 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	// A node outside the Raft group cannot read a step, just like one that is unreachable.
 	gone := n.Member.Lost || n.Suffrage == "" || c.UnreachableFor(n) >= c.View.Limits.DeadAfter.Std()
 	depart := c.Steps.Attempts(n.ID(), "", ferryman.OpDepart, 0).Last()
-	active := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(svc ferryman.ServiceStatus) bool { return !svc.Unit.Active })
+	active := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(svc ferryman.ServiceStatus) bool {
+		return !svc.Unit.Active
+	})
 	switch why, needed := whyNotStopped(c, n, gone, depart != nil, p.steps), c.Replication().WhyCopyNeeded(n); {
 	case n.Primary:
 		switchOverForLeave(c, p, n)
@@ -82,11 +84,12 @@ func isBeingTornDown(c *facts.Cluster, n upgrade.Node, proposed []ferryman.Step)
 	if n.Member.Want != ferryman.WantLeaving || n.Member.Lost || n.Suffrage == "" || !n.View.Reachable {
 		return false
 	}
-	down := slices.ContainsFunc(n.View.Status.Services, func(svc ferryman.ServiceStatus) bool { return !svc.Up() || svc.Instance.Drained })
+	down := func(svc ferryman.ServiceStatus) bool { return !svc.Up() || svc.Instance.Drained }
 	stops := func(st *ferryman.Step) bool {
 		return st.Node == n.ID() && (st.Op == ferryman.OpDrain || st.Op == ferryman.OpStop)
 	}
-	return down || c.Steps.AnyOpen(stops) || slices.ContainsFunc(proposed, func(st ferryman.Step) bool { return stops(&st) })
+	return slices.ContainsFunc(n.View.Status.Services, down) || c.Steps.AnyOpen(stops) ||
+		slices.ContainsFunc(proposed, func(st ferryman.Step) bool { return stops(&st) })
 }
 
 func stopForLeave(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
@@ -134,7 +137,8 @@ func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // transferLeadership moves Raft leadership off the leaving node n.
 func transferLeadership(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if to, ok := upgrade.Heir(c.Nodes, n.ID()); ok {
-		p.attempt(c, ferryman.Step{Op: ferryman.OpTransfer, Node: n.ID(), Args: ferryman.Args{To: to}, Deadline: shortDeadline}, 0)
+		args := ferryman.Args{To: to}
+		p.attempt(c, ferryman.Step{Op: ferryman.OpTransfer, Node: n.ID(), Args: args, Deadline: shortDeadline}, 0)
 	} else {
 		p.wait("transfer", n.ID(), "%s cannot leave while it is the Raft leader: no other voter is up to date enough "+
 			"to take over Raft leadership from %[1]s; start the agent of another voter, or add a node", n.Name())

@@ -186,5 +186,6 @@ func compareForRemoval(c *facts.Cluster, a, b upgrade.Node) int {
 		importance, _ := c.Importance(n)
 		return []int{int(importance), layout.Number(n.Primary), layout.Number(n.Leader)}
 	}
-	return cmp.Or(slices.Compare(weight(a), weight(b)), b.Member.Joined.Compare(a.Member.Joined), cmp.Compare(b.Name(), a.Name()))
+	return cmp.Or(slices.Compare(weight(a), weight(b)),
+		b.Member.Joined.Compare(a.Member.Joined), cmp.Compare(b.Name(), a.Name()))
 }

@@ -147,7 +147,8 @@ func (a *applier) endSwitchover() error {
 		return refuse("the switchover is in progress")
 	}
 	if st := a.openStep(func(st ferryman.Step) bool {
-		return st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary && (st.Op == ferryman.OpFence || st.Op == ferryman.OpUnfence)
+		return st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary &&
+			(st.Op == ferryman.OpFence || st.Op == ferryman.OpUnfence)
 	}); st != nil {
 		return refuse("operation %d (%s) is still running", st.ID, st.Op)
 	}

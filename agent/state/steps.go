@@ -81,7 +81,8 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 	case is(ferryman.OpFollow, ferryman.OpDepart, ferryman.OpRemove) && onPrimary:
 		return refuse("the node is the primary")
 	case is(ferryman.OpFence) && a.s.Failover != nil && st.Node == a.s.Failover.From && st.Args.Kill:
-	case is(ferryman.OpFence) && onPrimary && operation.Active(&a.s)&(operation.SwitchoverUndecided|operation.RestoreFencing) == 0:
+	case is(ferryman.OpFence) && onPrimary &&
+		operation.Active(&a.s)&(operation.SwitchoverUndecided|operation.RestoreFencing) == 0:
 		return refuse("the primary may be fenced only during a switchover or a failover")
 	case is(ferryman.OpUnfence) && !onPrimary:
 		return refuse("only the primary, %s, may be unfenced (made writable again)", a.name(primary.Node))

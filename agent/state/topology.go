@@ -14,7 +14,8 @@ import (
 func (a *applier) topology(t ferryman.Transition) error {
 	old, next := a.s.Topology, t.Topology
 	generation := cmp.Or(old, &ferryman.Topology{}).Generation
-	onlyRecordsCreation := old != nil && next != nil && !old.Created && next.Created && slices.Equal(old.Services, next.Services)
+	onlyRecordsCreation := old != nil && next != nil && !old.Created && next.Created &&
+		slices.Equal(old.Services, next.Services)
 	switch {
 	case a.s.Format < ferryman.FormatControls:
 		return refuse("database.roles is not supported by an older agent in this cluster; upgrade all agents")

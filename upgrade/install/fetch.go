@@ -237,7 +237,8 @@ func (d *download) accept(resp *http.Response, have int64) error {
 	case status == http.StatusPartialContent:
 		var start, end, total int64
 		span := resp.Header.Get("Content-Range")
-		if _, err := fmt.Sscanf(strings.TrimPrefix(span, "bytes "), "%d-%d/%d", &start, &end, &total); err != nil || start != have {
+		_, err := fmt.Sscanf(strings.TrimPrefix(span, "bytes "), "%d-%d/%d", &start, &end, &total)
+		if err != nil || start != have {
 			return errors.Join(fmt.Errorf("the server returned the wrong byte range: its Content-Range "+
 				"header is %q, but the response must start at byte %d", span, have), d.file.Truncate(0))
 		} else if total != d.Size {

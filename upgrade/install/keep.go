@@ -136,9 +136,10 @@ func (k Keep) prune(name string, count int, but ...string) error {
 	var all []Kept
 	for _, e := range entries {
 		version, ours := strings.CutPrefix(e.Name(), name+"@")
+		p := ferryman.Package{Name: name, Version: strings.ReplaceAll(version, "%3a", ":")}
 		if strings.HasPrefix(e.Name(), tempPrefix) {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(string(k), e.Name())))
-		} else if kept, bad := k.Read(ferryman.Package{Name: name, Version: strings.ReplaceAll(version, "%3a", ":")}); ours && bad == nil {
+		} else if kept, missing := k.Read(p); ours && missing == nil {
 			all = append(all, kept)
 		}
 	}

@@ -207,7 +207,8 @@ func (s *Store) Prune(_ context.Context, engine string, keep int, inUse ...strin
 	defer s.mu.Unlock()
 	var gone []string
 	s.staged = slices.DeleteFunc(s.staged, func(in install.Installed) bool {
-		if in.Engine != engine || len(all)-len(gone) <= keep || slices.Contains(s.current[engine], in.Path) || slices.Contains(inUse, in.Path) {
+		held := slices.Contains(s.current[engine], in.Path) || slices.Contains(inUse, in.Path)
+		if in.Engine != engine || len(all)-len(gone) <= keep || held {
 			return false
 		}
 		gone = append(gone, in.Version)

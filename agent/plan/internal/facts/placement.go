@@ -78,8 +78,9 @@ func (c *Cluster) UnknownGroup(n upgrade.Node, others []upgrade.Node) string {
 		if !grouped[own.Tier] && (firstTierUp || own.Tier == c.Tiers[0]) {
 			continue
 		}
+		ungrouped := func(svc ferryman.ServiceStatus) bool { return svc.Tier == own.Tier && svc.Instance.Group == "" }
 		for _, other := range others {
-			if anyService(other, func(svc ferryman.ServiceStatus) bool { return svc.Tier == own.Tier && svc.Instance.Group == "" }) {
+			if anyService(other, ungrouped) {
 				return other.Name()
 			}
 		}
