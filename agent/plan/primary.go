@@ -46,10 +46,12 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 }
 
 // adviseManualFailover names the command that replaces a primary which cannot be started or made
-// writable, if no automatic failover will.
+// writable, if no automatic failover will and no update may fix it.
 func adviseManualFailover(c *facts.Cluster, p *proposal) {
 	primary, svc := c.State.Primary, c.PrimaryService()
-	if c.LeaseEnforced() || !c.PrimaryReachable() || svc.Instance.Writable || len(c.State.Holders()) == 0 {
+	n, _ := c.Node(primary.Node)
+	if c.LeaseEnforced() || !n.View.Reachable || svc.Instance.Writable || len(c.State.Holders()) == 0 ||
+		c.IsUpdateRunning(n) {
 		return
 	}
 	restarts, _ := c.CrashLoop(primary.Node, svc)
