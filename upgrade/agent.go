@@ -27,7 +27,6 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 	}
 	heir, _ := Heir(nodes, n.ID())
 	demote, spare := Demotion(nodes, n.ID(), always)
-	// Other voters may have failed since the update began.
 	switch withoutVote, quorum := WithoutVote(nodes, n.ID()), Quorum(nodes, n.ID()); {
 	case p.BootID != "" && n.View.Status.BootID == p.BootID && hasEnded(f.Ended("", ferryman.OpExit)):
 		return Next{Wait: n.Name() + " is restarting its agent, which is not reachable yet"}
@@ -42,7 +41,7 @@ func Agent(n Node, p ferryman.Passage, f Facts, nodes []Node, always bool) Next 
 	case n.Leader || n.Suffrage != ferryman.Voter:
 	case spare != "":
 		return Next{Op: ferryman.OpVote, Node: spare}
-	case demote && !withoutVote.Open():
+	case demote && !withoutVote.Open(): // other voters may have failed since the update began
 		return wait(withoutVote.Code, n.Name()+" cannot give up its Raft vote yet: "+withoutVote.Reason)
 	case demote:
 		return Next{Op: ferryman.OpDemote}

@@ -57,9 +57,11 @@ func (a *admission) admit(name ferryman.Rule, p proposal) {
 		p.steps = nil
 	}
 	for _, st := range p.steps {
-		if st.Rule = name; !st.Args.Standby || !a.hasMove(ferryman.MovePromoteCluster) { // Apply would refuse it
-			a.addWait(name, a.admitStep(st))
+		if st.Args.Standby && a.hasMove(ferryman.MovePromoteCluster) {
+			continue // Apply would refuse it
 		}
+		st.Rule = name
+		a.addWait(name, a.admitStep(st))
 	}
 	for _, w := range p.waits {
 		a.addWait(name, &w)

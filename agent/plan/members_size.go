@@ -50,16 +50,16 @@ func resize(c *facts.Cluster, p *proposal) {
 		return !c.IsInTopology(n) && (c.HasRoles() || c.UncoveredService(n, nodes.live) == "")
 	})
 	want := c.State.Accepted.Document.Nodes
-	switch more := want + len(nodes.replaceable); { // new hosts may run other services; the surplus leaves later
+	switch more := want + len(nodes.replaceable); {
 	case nodes.kept < want:
 		grow(c, p, want, nodes)
 	case replaced != nil:
 		removeDeadNode(c, p, *replaced, nodes.live)
-	case more > want && c.HasRoles():
+	case len(nodes.replaceable) > 0 && c.HasRoles():
 		if len(nodes.roles) > 0 && nodes.kept < more && !slices.ContainsFunc(nodes.live, c.MayOfferSpares) {
 			grow(c, p, more, nodes)
 		}
-	case more > want:
+	case len(nodes.replaceable) > 0: // new hosts may run other services; the surplus leaves later
 		n := nodes.replaceable[0]
 		p.wait("swap", n.ID(), "the unreachable node %s will not be removed yet: no other node has "+
 			"taken over its service %s; add a node that runs this service, or run "+

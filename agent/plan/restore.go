@@ -387,6 +387,9 @@ func restoreHoldsServices(c *facts.Cluster) bool {
 
 // discardLeftovers removes the copies of abandoned restores and verifications.
 func discardLeftovers(c *facts.Cluster, p *proposal) {
+	if len(c.State.Backups.Leftovers) == 0 {
+		return
+	}
 	for _, w := range c.BackupWorkers() {
 		if slices.Contains(c.State.Backups.Leftovers, w.ID()) && c.BackupStepOn(w.ID()) == nil {
 			p.attempt(c, backupStep(c, ferryman.OpRestoreDiscard, w, ferryman.BackupArgs{}), 0)

@@ -237,8 +237,11 @@ func distributesOthers(source, s facts.Placed) bool {
 // the first tier distributes to s, or 0. Earlier restarts do not show that another would fail.
 func lastParameterChange(c *facts.Cluster, s facts.Placed) (id uint64) {
 	for _, o := range c.Placed {
+		if o.Tier > 0 || s.Tier == 0 {
+			continue
+		}
 		for _, op := range []ferryman.Op{ferryman.OpSwitch, ferryman.OpConfigure} {
-			if st := c.Steps.LastSuccess(o.Node, o.Slot, op); o.Tier == 0 && s.Tier > 0 && st != nil && st.Args.Topology == 0 {
+			if st := c.Steps.LastSuccess(o.Node, o.Slot, op); st != nil && st.Args.Topology == 0 {
 				id = max(id, st.ID)
 			}
 		}

@@ -126,7 +126,8 @@ func (a *applier) keys() error {
 		a.s.Renewal.Use = true
 		return nil
 	}
-	for id, m := range a.s.Members {
+	for _, id := range slices.Sorted(maps.Keys(a.s.Members)) {
+		m := a.s.Members[id]
 		a.retireCA(m.Signs) // it could sign for the old keys
 		if !m.Foreign {
 			m.Keys, m.Next, m.Signs = m.Keys[:min(1, len(m.Keys))], "", ""

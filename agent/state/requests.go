@@ -334,7 +334,7 @@ func (a *applier) undo(r ferryman.Request) error {
 		if !ok || prev.Target.Equal(undone.Target) {
 			continue
 		}
-		if a.s.Rollout == last {
+		if a.s.Rollout == last { // the first part to roll back opens a new rollout
 			a.open()
 			for q, pp := range a.parts(ferryman.PartOpen, ferryman.PartHalted) {
 				pp.Status = ferryman.PartComplete

@@ -35,7 +35,7 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 	}
 	for _, key := range settings {
 		if key.set && a.s.Format < key.since {
-			return refuse("%s is not supported by an older agent in this cluster; upgrade all "+
+			return refuse("%s is not supported by an older agent in this cluster; omit it, or upgrade all "+
 				"agents (`ferryman nodes` lists their versions), then publish the "+
 				"desired state again with a new generation", key.name)
 		}

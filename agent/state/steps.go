@@ -81,6 +81,7 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 	case is(ferryman.OpFollow, ferryman.OpDepart, ferryman.OpRemove) && onPrimary:
 		return refuse("the node is the primary")
 	case is(ferryman.OpFence) && a.s.Failover != nil && st.Node == a.s.Failover.From && st.Args.Kill:
+		return nil
 	case is(ferryman.OpFence) && onPrimary &&
 		operation.Active(&a.s)&(operation.SwitchoverUndecided|operation.RestoreFencing) == 0:
 		return refuse("the primary may be fenced only during a switchover or a failover")

@@ -80,7 +80,7 @@ func (d Dnf) lockPaths() (changing, asking []string, database string) {
 }
 
 func (d Dnf) checkIntact(ctx context.Context) error {
-	if err := d.repair(ctx, ferryman.Package{}, d.Keep); err != nil {
+	if err := d.verifyDatabase(ctx); err != nil {
 		return err
 	}
 	cut, err := d.Host.Glob(d.installingMarker("*"))
@@ -95,6 +95,10 @@ func (d Dnf) checkIntact(ctx context.Context) error {
 // repair leaves a damaged rpm database to the operator. An interrupted installation needs no
 // repair: its package counts as not installed, so it is installed again.
 func (d Dnf) repair(ctx context.Context, _ ferryman.Package, _ Keep) error {
+	return d.verifyDatabase(ctx)
+}
+
+func (d Dnf) verifyDatabase(ctx context.Context) error {
 	if _, err := run(ctx, d.Host, "", "rpmdb", "--verifydb"); err != nil {
 		return fmt.Errorf("%w: %w\nrepair the rpm database first: rpmdb --rebuilddb", errBroken, err)
 	}

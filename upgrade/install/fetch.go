@@ -148,7 +148,7 @@ func (d *download) complete(ctx context.Context) error {
 		switch tries++; {
 		case err == nil || errors.Is(err, ErrRefused) || final:
 			return err
-		case ctx.Err() != nil:
+		case ctx.Err() != nil: // reported below
 		case tries == maxTries && errors.Is(err, errShort):
 			return NotReady{refuse("download failed after %d attempts: %w", tries, err)}
 		case tries == maxTries:

@@ -61,7 +61,11 @@ func (s *Store) stage(ctx context.Context, engine, version string, r ferryman.Re
 	if err != nil {
 		return Installed{}, err
 	}
-	s.log.Info("release staged", "engine", engine, "version", version, "release", r.Digest(), "path", in.Path)
+	source := []any{"sha256", sha}
+	if r.Package != nil {
+		source = []any{"package", r.Package.Name, "of", r.Package.Version}
+	}
+	s.log.With("engine", engine, "version", version, "path", in.Path).Info("release staged", source...)
 	return in, nil
 }
 

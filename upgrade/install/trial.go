@@ -83,7 +83,10 @@ func (s *Store) Try(ctx context.Context, engine, version, digest string, step ui
 		open, err := s.Trial(engine)
 		onTrial := open.Open() || err != nil && s.isUnconfirmed(engine) // the record is about to be rewritten
 		back, err := s.target(engine, backLink)
-		switch err := cmp.Or(err, os.MkdirAll(s.engineDir(engine), 0o755)); {
+		if err == nil {
+			err = os.MkdirAll(s.engineDir(engine), 0o755)
+		}
+		switch {
 		case err != nil:
 			return err
 		case onTrial && back == name:
@@ -147,6 +150,8 @@ func (s *Store) Trial(engine string) (Trial, error) {
 		return t, nil
 	case t.Step == 0:
 		err = errors.New("the operation ID (step) is missing")
+	case t.Version != "" && len(t.SHA256) != 64:
+		err = errors.New("the digest is invalid")
 	case linkErr != nil:
 		err = linkErr
 	case now == t.target():

@@ -226,6 +226,7 @@ func TestTrialWhoseRecordCannotBeRead(t *testing.T) {
 	} {
 		for damage, text := range map[string]string{
 			"cut off": `{"version":"2","sha`, "empty": "", "without a step": "{}", "a directory": "dir",
+			"without a digest": `{"version":"2","step":1}`,
 		} {
 			t.Run(state+", "+damage, func(t *testing.T) {
 				t.Parallel()

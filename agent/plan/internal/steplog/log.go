@@ -76,9 +76,12 @@ func (l Log) AttemptsOf(st ferryman.Step, since uint64) Attempts {
 
 // LastClosed returns the newest closed step for op on a service whose ID is at least since, or nil.
 func (l Log) LastClosed(node ferryman.NodeID, service string, op ferryman.Op, since uint64) *ferryman.Step {
-	return l.newest(func(st *ferryman.Step) bool {
-		return st.ID >= since && st.Op == op && st.Node == node && st.Service == service && st.Outcome != nil
-	})
+	for i := len(l.state.Ledger) - 1; i >= 0 && l.state.Ledger[i].ID >= since; i-- {
+		if st := &l.state.Ledger[i]; st.Op == op && st.Node == node && st.Service == service && st.Outcome != nil {
+			return st
+		}
+	}
+	return nil
 }
 
 // ByID returns the step with the given ID, or nil if it has been trimmed.
