@@ -26,6 +26,16 @@ func (c *cluster) checkCommit(before *ferryman.State) {
 	}
 }
 
+// checkPreview checks that the leader commits what `ferryman plan` shows. That command prints the
+// planner's decision, from which the leader omits whatever Apply refuses.
+func (c *cluster) checkPreview() {
+	for _, w := range c.waits {
+		if w.Code == "refused" {
+			c.fail("plan shows an action that is refused", "%s", w.Reason)
+		}
+	}
+}
+
 // checkStop checks that a working server is stopped only once its prerequisites are met.
 func (c *cluster) checkStop(st *ferryman.Step) {
 	s, version := c.server(st.Node, st.Service), st.Args.Version
@@ -124,6 +134,7 @@ func (c *cluster) checkStalled() {
 	if c.excuses&mayNeedOperator == 0 {
 		c.failStalled("an operator is needed without cause")
 	}
+	c.checkAdvice()
 	broken, writable, candidate := 0, false, false
 	for _, h := range c.hosts {
 		if h.agentDown || h.failing != "" {

@@ -187,7 +187,7 @@ func (c *cluster) react(outcomes ...ferryman.Outcome) {
 	if c.waits = decision.Waits; c.bug != nil && c.began != origin {
 		c.bug(c, &cmd)
 	}
-	if !cmd.Empty() {
+	if c.checkPreview(); !cmd.Empty() {
 		c.mustCommit(cmd)
 	}
 	for _, n := range nodes {

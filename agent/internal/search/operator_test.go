@@ -1,6 +1,7 @@
 package search
 
 import (
+	"cmp"
 	"errors"
 	"regexp"
 	"slices"
@@ -22,6 +23,7 @@ var requestKinds = map[string]ferryman.RequestKind{
 	"restart": ferryman.RequestRestart, "restart --cancel": ferryman.RequestCancelRestart,
 	"reinit": ferryman.RequestReinit, "reinit --cancel": ferryman.RequestCancelReinit,
 	"switchover": ferryman.RequestSwitchover, "failover": ferryman.RequestFailover,
+	"leave": ferryman.RequestLeave,
 }
 
 var errNotModeled = errors.New("the command is not modeled")
@@ -72,6 +74,8 @@ func (c *cluster) runCommand(line string) error {
 	switch r.Kind {
 	case "":
 		return errNotModeled
+	case ferryman.RequestLeave: // membership is fixed, so only its acceptance is checked
+		return cmp.Or(c.commit(state.Command{Request: &r}), errNotModeled)
 	case ferryman.RequestAbort, ferryman.RequestUndo:
 		c.excuses |= mayRollBack
 		if r.Kind == ferryman.RequestUndo {
@@ -107,7 +111,25 @@ var (
 	namesCommand      = regexp.MustCompile("`ferryman ([^`]+)`")
 	namesDesiredState = regexp.MustCompile(`(?i)\bpublish|(change|correct|fix) the desired state`)
 	namesLostHost     = regexp.MustCompile(`unreachable|bring .* back`)
+	namesRepair       = regexp.MustCompile(`[;,] (or )?(add|bring|repair|fix|start|set) `)
 )
+
+// standingWaits are the codes of the rollout's waits that can last until an operator acts. The
+// others refer to a deadline, or to an operation that has its own wait.
+var standingWaits = []string{
+	"blocked", "budget", "group", "halted", "paused", "switchover-candidate", "unreachable", "versions", "zone",
+}
+
+// checkAdvice checks that each of the rollout's standing waits says how to end it.
+func (c *cluster) checkAdvice() {
+	for _, w := range c.waits {
+		advises := namesCommand.MatchString(w.Reason) || namesDesiredState.MatchString(w.Reason) ||
+			namesRepair.MatchString(w.Reason)
+		if w.Rule == ferryman.RuleUpgrade && slices.Contains(standingWaits, w.Code) && !advises {
+			c.fail("wait "+w.Code+" names no remedy", "%s", w.Reason)
+		}
+	}
+}
 
 // remedies returns the actions that the waits name. A named command must be accepted, either now or
 // after the commands that precede it in the same message.

@@ -15,6 +15,11 @@ func TestSearchFindsPlantedBugs(t *testing.T) {
 	advise := func(text string) func(*cluster, *state.Command) {
 		return func(c *cluster, _ *state.Command) { c.waits = []ferryman.Wait{{Code: "frozen", Reason: text}} }
 	}
+	waitFor := func(code string) func(*cluster, *state.Command) {
+		return func(c *cluster, _ *state.Command) {
+			c.waits = []ferryman.Wait{{Rule: ferryman.RuleUpgrade, Code: code}}
+		}
+	}
 	for _, tt := range []struct {
 		want   string
 		bug    func(*cluster, *state.Command)
@@ -24,6 +29,8 @@ func TestSearchFindsPlantedBugs(t *testing.T) {
 		{"an outage does not escalate", doNothing, hostFailures},
 		{"no wait names a remedy", advise("see `ferryman status`"), commands("freeze")},
 		{"names a command that is refused", advise("run `ferryman rollout resume`"), commands("freeze")},
+		{"wait budget names no remedy", waitFor("budget"), commands("freeze")},
+		{"plan shows an action that is refused", waitFor("refused"), commands("freeze")},
 		{"the named remedies do not help", advise("run `ferryman rollout pause`"), commands("freeze")},
 	} {
 		x := explore(setup{format: state.Format, bug: tt.bug}, [][]event{tt.events})
