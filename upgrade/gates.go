@@ -69,14 +69,10 @@ func windowGate(windows []ferryman.Window, now time.Time) Gate {
 // bakeGate holds the rollout until its canaries have been healthy for the bake time, or an operator
 // continues it.
 func bakeGate(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, nodes []Node, now time.Time) Gate {
-	canaries := 0
-	if policy.Canary != nil {
-		canaries = *policy.Canary
-	}
-	if canaries == 0 || policy.Bake == 0 || pp.Continue || len(pp.Carried) < canaries {
+	if policy.Canary == nil || policy.Bake == 0 || pp.Continue || len(pp.Carried) < *policy.Canary {
 		return Gate{}
 	}
-	for _, c := range pp.Carried[:canaries] {
+	for _, c := range pp.Carried[:*policy.Canary] {
 		if rest := policy.Bake.Std() - now.Sub(c.Ended); rest > 0 {
 			return closedGate("bake", "the rollout is observing the canary node for another %s (rollout.bake); "+
 				"run `ferryman rollout continue` to skip the wait",
@@ -94,38 +90,24 @@ func bakeGate(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgre
 
 // Quorum returns whether the reachable voters would still be a majority without the node's agent. A
 // single voter may always restart.
-func Quorum(nodes []Node, id ferryman.NodeID) Gate {
-	total, alive := otherVoters(nodes, id)
-	for _, n := range nodes {
-		if n.ID() == id && n.Suffrage == ferryman.Voter {
-			total++
-		}
-	}
-	return quorumGate(total, alive)
-}
+func Quorum(nodes []Node, id ferryman.NodeID) Gate { return quorumWithout(nodes, id, true) }
 
 // WithoutVote returns whether voter id may be demoted: a majority of the remaining voters must be
 // reachable.
-func WithoutVote(nodes []Node, id ferryman.NodeID) Gate {
-	total, alive := otherVoters(nodes, id)
-	return quorumGate(total, alive)
-}
+func WithoutVote(nodes []Node, id ferryman.NodeID) Gate { return quorumWithout(nodes, id, false) }
 
-func otherVoters(nodes []Node, id ferryman.NodeID) (total, alive int) {
+func quorumWithout(nodes []Node, id ferryman.NodeID, keepsVote bool) Gate {
+	total, alive := 0, 0
 	for _, n := range nodes {
-		if n.Suffrage != ferryman.Voter || n.ID() == id {
+		if n.Suffrage != ferryman.Voter || n.ID() == id && !keepsVote {
 			continue
 		}
 		total++
-		if n.View.Reachable && n.View.CaughtUp {
+		if n.ID() != id && n.View.Reachable && n.View.CaughtUp {
 			// A voter that is catching up cannot confirm new entries.
 			alive++
 		}
 	}
-	return total, alive
-}
-
-func quorumGate(total, alive int) Gate {
 	if total > 1 && alive < total/2+1 {
 		return closedGate("quorum", "only %d of %d Raft voters would be reachable, which is not a quorum", alive, total)
 	}

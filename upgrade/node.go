@@ -98,17 +98,13 @@ func (n Node) At(part ferryman.Part, goal ferryman.Target) bool {
 // Runs reports whether the service has goal selected and launched, and reports that version.
 func Runs(s ferryman.ServiceStatus, goal ferryman.Target) bool {
 	goal = goal.For(s.Tier)
-	return Selects(s, goal) && launchesGoal(s, goal) && s.Up() && s.Instance.Running &&
+	return Selects(s, goal) && matchesGoal(s, s.Launched, goal) && s.Up() && s.Instance.Running &&
 		(goal.Version == "" || s.Instance.Version == goal.Version)
 }
 
 // Selects reports whether the next start of the service runs goal.
 func Selects(s ferryman.ServiceStatus, goal ferryman.Target) bool {
 	return matchesGoal(s, s.Selected, goal.For(s.Tier))
-}
-
-func launchesGoal(s ferryman.ServiceStatus, goal ferryman.Target) bool {
-	return matchesGoal(s, s.Launched, goal)
 }
 
 // Installs reports whether a switch to goal changes the version on n, as opposed to only restarting

@@ -12,36 +12,29 @@ import (
 // replicas before the primary. For agents, the Raft leader is last. Ties are broken by name, so
 // that a new leader chooses the same order.
 func Order(part ferryman.Part, tiers []string, nodes []Node) {
+	agents := part == ferryman.PartAgents
+	if agents {
+		tiers = nil
+	}
 	rank := func(n Node) int {
 		switch {
-		case part == ferryman.PartAgents && n.Leader:
+		case agents && n.Leader:
 			// This case and the next apply even if the database is down.
-			return 1 << 20
-		case part == ferryman.PartAgents && n.Primary:
+			return 3
+		case agents && n.Primary:
 			// A release that crashes later would cost it the lease.
 			return 2
-		case n.Down != "" && part == ferryman.PartDatabase && !n.HasLiveCopy(true):
+		case n.Down != "" && !agents && !n.HasLiveCopy(true):
 			return -2
 		case n.Down != "":
 			return -1
-		case part == ferryman.PartAgents && n.Suffrage == ferryman.Voter:
-			return 1
-		case part == ferryman.PartAgents:
-			return 0
-		}
-		if n.Primary {
+		case n.Primary, agents && n.Suffrage == ferryman.Voter:
 			return 1
 		}
 		return 0
 	}
-	tier := func(n Node) int {
-		if part == ferryman.PartAgents {
-			return 0
-		}
-		return TierOf(tiers, n)
-	}
 	slices.SortFunc(nodes, func(a, b Node) int {
-		return cmp.Or(cmp.Compare(tier(a), tier(b)), cmp.Compare(rank(a), rank(b)),
+		return cmp.Or(cmp.Compare(TierOf(tiers, a), TierOf(tiers, b)), cmp.Compare(rank(a), rank(b)),
 			cmp.Compare(a.Name(), b.Name()), cmp.Compare(a.Slot, b.Slot))
 	})
 }

@@ -80,7 +80,7 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 		return wait("switchover", n.Name()+" will stay stopped until the switchover has promoted the new primary")
 	case !Selects(s, target):
 		return nextChange(n, s, f, do)
-	case f.Carried && s.Up() && !launchesGoal(s, target):
+	case f.Carried && s.Up() && !matchesGoal(s, s.Launched, target):
 		return stop(n, s, f, do)
 	case s.Unit.Other != "" && !s.Instance.Running:
 		return wait("other-process", n.Name()+": "+s.Unit.Unfit)
@@ -184,8 +184,8 @@ func nextReplication(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman
 // nextVerification verifies that an updated service runs the goal and has caught up with the
 // primary.
 func nextVerification(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
-	verified := f.Ended(s.Slot, ferryman.OpVerify)
-	if hasEnded(verified) && !committedAfter(f.Ended(s.Slot, ferryman.OpStart), verified) {
+	verified, start := f.Ended(s.Slot, ferryman.OpVerify), f.Ended(s.Slot, ferryman.OpStart)
+	if hasEnded(verified) && (start == nil || start.ID <= verified.ID) {
 		return Next{Done: true}
 	}
 	next := do(ferryman.OpVerify)
@@ -221,9 +221,6 @@ func Replicate(s, primary ferryman.ServiceStatus, p ferryman.Primary, rewindFail
 }
 
 func hasEnded(st *ferryman.Step) bool { return st != nil && st.Outcome.Done() }
-
-// committedAfter reports whether a was committed after b.
-func committedAfter(a, b *ferryman.Step) bool { return a != nil && a.ID > b.ID }
 
 func onlyParameters(s ferryman.ServiceStatus, goal ferryman.Target) bool {
 	t := s.Selected

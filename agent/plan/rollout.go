@@ -124,7 +124,7 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		return // manageTopology says what it is waiting for
 	}
 	if why := whyOutOfReach(c, r); why != "" {
-		haltPart(p, r, why)
+		movePart(p, r, ferryman.PartHalted, why)
 		return
 	}
 	if why := failureAfterUpdate(c, r); why != "" {
@@ -219,13 +219,11 @@ func finishPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 	if len(r.Nodes()) == 0 {
 		p.wait("no-nodes", "", "the cluster has no nodes to update")
 	} else if r.Status == ferryman.PartReverting {
-		p.move(ferryman.Transition{
-			Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartReverted, Reason: r.Reason,
-		})
+		movePart(p, r, ferryman.PartReverted, r.Reason)
 	} else if w := whyNotComplete(c, r); w != nil {
 		p.add(w)
 	} else {
-		p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartComplete})
+		movePart(p, r, ferryman.PartComplete, "")
 	}
 }
 
@@ -281,16 +279,16 @@ func recoversDatabase(c *facts.Cluster) bool {
 // failPart rolls a part back. It halts the part instead if the policy says so or if there is
 // nothing to roll back to.
 func failPart(c *facts.Cluster, p *proposal, r facts.Rollout, reason string) {
+	status := ferryman.PartReverting
 	noFallback := r.First || r.Status == ferryman.PartReverting || r.To.Target.Equal(r.From.Target)
 	if c.Policy.OnFailure == ferryman.FailureHalt || noFallback || r.CannotRollBack() {
-		haltPart(p, r, reason)
-		return
+		status = ferryman.PartHalted
 	}
-	p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartReverting, Reason: reason})
+	movePart(p, r, status, reason)
 }
 
-func haltPart(p *proposal, r facts.Rollout, reason string) {
-	p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartHalted, Reason: reason})
+func movePart(p *proposal, r facts.Rollout, status ferryman.PartStatus, reason string) {
+	p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: status, Reason: reason})
 }
 
 // describe names a target in messages.

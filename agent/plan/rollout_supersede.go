@@ -33,7 +33,7 @@ func interruptRollout(c *facts.Cluster, p *proposal) {
 	}
 	for _, part := range ferryman.Parts {
 		if r := c.Rollout(part); r.Status == ferryman.PartReverting {
-			haltPart(p, r, "the rollback has stalled, and "+why)
+			movePart(p, r, ferryman.PartHalted, "the rollback has stalled, and "+why)
 		}
 	}
 }
@@ -50,7 +50,7 @@ func supersedeRollout(c *facts.Cluster, p *proposal) {
 	if !c.SinglePrimary && c.State.Overtaken() && !unproven {
 		switch uptime, running := longestUptime(c, r.To.Target.Version); {
 		case running && uptime >= c.Policy.MinHealthy.Std():
-			p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: ferryman.PartComplete})
+			movePart(p, r, ferryman.PartComplete, "")
 			return
 		case running:
 			p.wait("supersede", "", "desired state generation %d has been accepted; its rollout will "+

@@ -94,16 +94,20 @@ func (u nodeUpdate) cancelVerify(p *proposal, reason string) {
 
 func (u nodeUpdate) advance(p *proposal) {
 	c, n, database := u.c, u.n, u.Part == ferryman.PartDatabase
+	progress := u.Began
+	if database { // it may be advancing a long task, such as recovery
+		progress = facts.Later(progress, n.View.Moved)
+	}
 	switch stranded := u.whyGroupIsStranded(); {
 	case c.IsOverdue(n):
 		u.giveUpOnNode(p)
 	case stranded != "":
 		failPart(c, p, u.r, stranded)
-	case u.r.StalledSince(u.lastProgress()):
+	case u.r.StalledSince(progress):
 		why := fmt.Sprintf("the update of %s made no progress within progressDeadline (%s)%s",
 			n.Name(), c.Policy.ProgressDeadline, facts.Detail(cmp.Or(c.Steps.LastFailure(n.ID()), n.Down)))
 		if u.next().Switchover { // the release has not run here, so it is not to blame
-			haltPart(p, u.r, why)
+			movePart(p, u.r, ferryman.PartHalted, why)
 		} else {
 			failPart(c, p, u.r, why)
 		}
@@ -127,15 +131,6 @@ func (u nodeUpdate) advance(p *proposal) {
 			p.add(w)
 		}
 	}
-}
-
-// lastProgress returns when the update began, or when its database last advanced a long task such
-// as recovery.
-func (u nodeUpdate) lastProgress() time.Time {
-	if u.Part == ferryman.PartAgents {
-		return u.Began
-	}
-	return facts.Later(u.Began, u.n.View.Moved)
 }
 
 // giveUpOnNode abandons the update of a node that has been unreachable for too long. The node is
@@ -174,7 +169,7 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 	case next.Failed != "":
 		p.wait("put-back", n.ID(), "%s", agentRolledBack(n, next.Failed))
 	case next.Switchover && c.RoleChange() == "" && c.Steps.FencesInEpoch(r.FirstStep) >= facts.MaxAttempts:
-		haltPart(p, r, fmt.Sprintf("the switchover from %s was aborted %d times; see `ferryman events`",
+		movePart(p, r, ferryman.PartHalted, fmt.Sprintf("the switchover from %s was aborted %d times; see `ferryman events`",
 			n.Name(), facts.MaxAttempts))
 	case next.Switchover:
 		switchAway(c, p, n, u.Goal.Target)

@@ -137,9 +137,6 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 	if _, bad := a.s.Quarantined[t.Goal.Release.Digest()]; bad {
 		return refuse("the target release is quarantined")
 	}
-	if a.s.Rollout.Passages == nil {
-		a.s.Rollout.Passages = map[ferryman.NodeID]ferryman.Passage{}
-	}
 	slot := ""
 	if a.s.Format >= ferryman.FormatKeys { // older agents update whole nodes
 		slot = t.Slot
@@ -147,10 +144,10 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 	if slot != "" && !hasService(m, slot) {
 		return refuse("%s has no service %q", m.Name, slot)
 	}
-	a.s.Rollout.Passages[t.Node] = ferryman.Passage{
+	a.s.Rollout.Passages = put(a.s.Rollout.Passages, t.Node, ferryman.Passage{
 		Part: t.Part, Service: slot, Began: a.at, FirstStep: a.s.LastStep + 1, BootID: t.BootID,
 		Voter: t.Voter, Goal: t.Goal,
-	}
+	})
 	a.event("passage", ferryman.EventNodeUpdateStarted, t.Node, 0, false,
 		"updating the %s on %s to %s", subject(t.Part), a.serviceName(t.Node, slot),
 		describeUpdate(a.forService(pp, t.Node, slot, t.Goal)))
@@ -174,9 +171,8 @@ func (a *applier) endPassage(t ferryman.Transition) error {
 			subject(p.Part), a.serviceName(t.Node, p.Service), t.Reason)
 		return nil
 	}
-	pp, goal := a.forService(a.s.Rollout.Parts[p.Part], t.Node, p.Service, p.Goal)
-	updated := describeUpdate(pp, goal)
-	pp = a.s.Rollout.Parts[p.Part]
+	pp := a.s.Rollout.Parts[p.Part]
+	own, goal := a.forService(pp, t.Node, p.Service, p.Goal)
 	pp.Carried = append(slices.Clip(pp.Carried),
 		ferryman.Carried{Node: t.Node, Service: p.Service, Began: p.Began, Ended: a.at, Version: goal.Version})
 	pp.Progress = a.at
@@ -184,7 +180,7 @@ func (a *applier) endPassage(t ferryman.Transition) error {
 	a.event("passage", ferryman.EventNodeUpdateCompleted, t.Node, 0, false,
 		"updated the %s on %s to %s in %s",
 		subject(p.Part), a.serviceName(t.Node, p.Service),
-		updated, a.at.Sub(p.Began).Round(1e6))
+		describeUpdate(own, goal), a.at.Sub(p.Began).Round(1e6))
 	return nil
 }
 
@@ -211,7 +207,8 @@ func (a *applier) part(t ferryman.Transition) error {
 		return refuse("no rollout is in progress")
 	}
 	pp, ok := a.s.Rollout.Parts[t.Part]
-	if !ok || pp.Status.Done() {
+	if !ok || pp.Status.Done() || t.Status == ferryman.PartComplete && pp.Status != ferryman.PartOpen ||
+		t.Status == ferryman.PartReverted && pp.Status != ferryman.PartReverting {
 		return refuse("the %s has status %s", partName(t.Part), pp.Status)
 	}
 	if t.Status != ferryman.PartReverting && t.Status != ferryman.PartHalted {
@@ -223,9 +220,6 @@ func (a *applier) part(t ferryman.Transition) error {
 	}
 	switch t.Status {
 	case ferryman.PartComplete:
-		if pp.Status != ferryman.PartOpen {
-			return refuse("the %s has status %s", partName(t.Part), pp.Status)
-		}
 		old, known := a.s.Complete[t.Part]
 		restarted := old.Target
 		restarted.RestartGeneration = pp.To.Target.RestartGeneration
@@ -241,9 +235,6 @@ func (a *applier) part(t ferryman.Transition) error {
 			return err
 		}
 	case ferryman.PartReverted:
-		if pp.Status != ferryman.PartReverting {
-			return refuse("the %s has status %s", partName(t.Part), pp.Status)
-		}
 		a.s.Complete = put(a.s.Complete, t.Part, pp.From)
 	case ferryman.PartHalted:
 		if pp.Status == ferryman.PartHalted {

@@ -1,15 +1,9 @@
 package facts
 
 import (
-	"fmt"
-
 	"ferryman"
 	"ferryman/upgrade"
 )
-
-func closed(code, format string, args ...any) upgrade.Gate {
-	return upgrade.Gate{Code: code, Reason: fmt.Sprintf(format, args...)}
-}
 
 // IsStalledClient reports whether p serves clients and has only just failed a health check, as it
 // does while the database handles the failure of another service.
@@ -38,8 +32,8 @@ func (c *Cluster) RestartAdmits(p, o Placed) bool {
 func (c *Cluster) CheckClone(node ferryman.NodeID, slot string) upgrade.Gate {
 	p, _ := c.PlacedAt(node, slot)
 	if c.MayHaveOnlyCopy(p) {
-		return closed("group", "the files of %s are unusable, but no other member of node group %s is up to "+
-			"copy the data from; start one, or restore a backup", p.Name(), p.Group)
+		return upgrade.Gate{Code: "group", Reason: "the files of " + p.Name() + " are unusable, but no other member " +
+			"of node group " + p.Group + " is up to copy the data from; start one, or restore a backup"}
 	}
 	return upgrade.Gate{}
 }
