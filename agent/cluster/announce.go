@@ -23,9 +23,8 @@ func (l *leadership) announceProposal(index uint64) {
 		return
 	}
 	transport := n.deps.Transport
-	self := transport.EncodePeer(raft.ServerID(n.cfg.ID), transport.LocalAddr())
 	request := raft.AppendEntriesRequest{
-		RPCHeader: raft.RPCHeader{ProtocolVersion: protocolVersion, ID: []byte(n.cfg.ID), Addr: self},
+		RPCHeader: n.header(),
 		Term:      l.term,
 		// The leadership began with a barrier, so the previous entry has the same term.
 		PrevLogEntry: index - 1, PrevLogTerm: l.term,
@@ -44,4 +43,10 @@ func (l *leadership) announceProposal(index uint64) {
 			}
 		})
 	}
+}
+
+// header returns the header with which raft sends this node's requests.
+func (n *Node) header() raft.RPCHeader {
+	self := n.deps.Transport.EncodePeer(raft.ServerID(n.cfg.ID), n.deps.Transport.LocalAddr())
+	return raft.RPCHeader{ProtocolVersion: protocolVersion, ID: []byte(n.cfg.ID), Addr: self}
 }

@@ -98,7 +98,7 @@ func (t *GRPCTransport) SetHeartbeatHandler(f func(raft.RPC)) { t.noFastPath.Set
 func (t *GRPCTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse,
 ) error {
-	if args.PrevLogEntry == 0 && args.LeaderCommitIndex == 0 && len(args.Entries) == 0 {
+	if args.PrevLogEntry == 0 && args.PrevLogTerm == 0 && args.LeaderCommitIndex == 0 && len(args.Entries) == 0 {
 		if delay := t.pace.delay(string(id)); delay > 0 {
 			if wait.Sleep(t.ctx, delay); t.ctx.Err() != nil {
 				return raft.ErrTransportShutdown

@@ -197,17 +197,6 @@ func (l *leadership) Barrier(ctx context.Context) (uint64, error) {
 	return index, nil
 }
 
-// ConfirmLeadership is Barrier for a caller that needs no follower to apply the entry, and so saves
-// every node a write. It fails with ferryman.ErrNotLeader unless Leader would succeed.
-func (n *Node) ConfirmLeadership(ctx context.Context) error {
-	l := n.established()
-	if l == nil {
-		return ferryman.ErrNotLeader
-	}
-	_, _, err := l.commit(ctx, encodeEntry(l.term, nil))
-	return err
-}
-
 // commit submits an entry to raft and waits until it is applied locally.
 func (l *leadership) commit(ctx context.Context, entry []byte) (uint64, answer, error) {
 	type committed struct {

@@ -57,7 +57,7 @@ type Node struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 
-	announcing inflight // the requests of announceProposal
+	announcing inflight // the requests of announceProposal and ConfirmTerm
 
 	calls     inflight
 	leading   sync.Mutex                 // held by Lead

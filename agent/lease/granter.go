@@ -32,8 +32,8 @@ func (g *Granter) Lead() {
 	g.epoch, g.last, g.steady, g.began = 0, now, now, true
 }
 
-// Grant answers a renewal request. The caller must have passed a barrier of its own term after the
-// request arrived. read returns the committed epoch and lease length, or an error to refuse. It
+// Grant answers a renewal request. A majority of voters must have confirmed the caller's term after
+// the request arrived. read returns the committed epoch and lease length, or an error to refuse. It
 // runs under the same lock as View, so a View taken after a failover was committed includes every
 // grant.
 func (g *Granter) Grant(read func() (epoch uint64, length ferryman.Duration, err error)) (ferryman.Duration, error) {

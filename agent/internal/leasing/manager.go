@@ -51,6 +51,7 @@ type Manager struct {
 	cfg           Config
 	confirmations lease.Confirmations // received as the primary
 	promise       lease.Promise
+	granted       atomic.Uint64 // the epoch of this node's latest grant
 }
 
 // New returns a Manager. The caller runs Holder.Run and ConfirmWithoutLeader.
@@ -89,7 +90,13 @@ func (m *Manager) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (
 	if _, err := m.cfg.Group.Leadership(); err != nil {
 		return 0, err
 	}
-	if err := m.cfg.Group.Raft.ConfirmLeadership(ctx); err != nil {
+	// A promotion waits for the first grant of its epoch, which therefore avoids the disks. Renewals
+	// commit an entry, so that a leader whose disk has failed steps down before it is needed.
+	confirm := m.cfg.Group.Raft.ConfirmLeadership
+	if m.granted.Load() != epoch {
+		confirm = m.cfg.Group.Raft.ConfirmTerm
+	}
+	if err := confirm(ctx); err != nil {
 		return 0, fmt.Errorf("cannot grant the primary's lease, because this node could not confirm "+
 			"that it is still the Raft leader: %w", err)
 	}
@@ -104,6 +111,7 @@ func (m *Manager) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (
 		case s.Failover != nil:
 			reason = "a failover is in progress: " + s.Failover.Why
 		default:
+			m.granted.Store(epoch)
 			return p.Epoch, p.Lease.Length, nil
 		}
 		return 0, 0, fmt.Errorf("lease for epoch %d: %w: %s", epoch, ferryman.ErrRefused, reason)
