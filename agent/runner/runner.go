@@ -418,3 +418,11 @@ func (r *Runner) isBusy(slot string) bool {
 	}
 	return false
 }
+
+// isPromoting reports whether a promote step is running on the service.
+func (r *Runner) isPromoting(slot string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	a := r.conflictingAttempt(ferryman.Step{Service: slot})
+	return a != nil && a.step.Op == ferryman.OpPromote
+}

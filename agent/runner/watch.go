@@ -144,8 +144,9 @@ func (w *watcher) run(ctx context.Context) {
 		} else if periodic && isQuiet(before, w.status().Instance) {
 			every = wait.Tick(2 * w.r.deps.Poll)
 		}
-		// Poll quickly at first: clients may be waiting for a recovery, and most are short.
-		if w.status().Instance.Work == nil {
+		// Poll quickly at first: clients may be waiting for a recovery, and most are short. A
+		// promotion reports its own end, and queries would only slow the server down.
+		if w.status().Instance.Work == nil || w.r.isPromoting(w.svc.Slot) {
 			idle = time.Now()
 		} else {
 			every = min(every, firstPollInterval+time.Since(idle)/10)

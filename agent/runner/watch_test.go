@@ -231,3 +231,47 @@ func TestDatabaseWithoutWritesIsPolledHalfAsOften(t *testing.T) {
 		})
 	}
 }
+
+// recovering is an engine whose promotion takes a second, in which it reports work.
+type recovering struct {
+	dbhooks.Engine
+	promoting atomic.Bool
+	queries   atomic.Int32 // during the promotion
+}
+
+func (e *recovering) Status(ctx context.Context) (ferryman.Instance, error) {
+	in, err := e.Engine.Status(ctx)
+	if e.promoting.Load() {
+		e.queries.Add(1)
+		in.Work = &ferryman.Work{What: "is replaying WAL"}
+	}
+	return in, err
+}
+
+func (e *recovering) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+	if op == ferryman.OpPromote {
+		e.promoting.Store(true)
+		time.Sleep(time.Second)
+		e.promoting.Store(false)
+	}
+	return e.Engine.Do(ctx, op, args)
+}
+
+func TestAPromotionIsNotSlowedByQueries(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost(t)
+		deps, engine := h.deps(), &recovering{Engine: h.db}
+		deps.Services[0].Engine = engine
+		a := run(t, deps)
+		a.follower(t, 1)
+		step := ferryman.Step{ID: 100, Op: ferryman.OpPromote, Service: deps.Services[0].Slot, Args: ferryman.Args{Epoch: 9}}
+		if _, err := a.Run(step); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(2 * time.Second)
+		if n, most := engine.queries.Load(), int32(time.Second/runner.DefaultBusy)+1; n == 0 || n > most {
+			t.Errorf("the server was queried %d times during its promotion, want 1 to %d", n, most)
+		}
+	})
+}

@@ -155,6 +155,13 @@ func (p *Process) Phase() string {
 // IsPrimary reports whether the server has finished recovery: only then is there a WAL writer.
 func (p *Process) IsPrimary() bool { return p.Phase() == "ready" && p.hasWALWriter() }
 
+// HasLeftRecovery is IsPrimary for frequent polling. It inspects no process while pg_control shows
+// that recovery is in progress.
+func (p *Process) HasLeftRecovery() bool {
+	c, err := control.Read(p.Data)
+	return (err != nil || c.State != control.InArchiveRecovery) && p.IsPrimary()
+}
+
 // children returns the process IDs of the postmaster's children.
 func (p *Process) children() []int { return ChildrenOf(p.Pid) }
 

@@ -193,7 +193,7 @@ func (c *Controller) promoteStandby(
 		if elapsed-stalledAt > serverconf.ArchivePatience {
 			c.settings.RestrictFetch(p, serverconf.FetchNothing)
 		}
-		if elapsed > 100*time.Millisecond {
+		if elapsed > time.Second || elapsed > 100*time.Millisecond && c.replayMayBeBlocked(ctx, p) {
 			c.UnblockReplay(ctx, p, elapsed-stalledAt)
 		}
 		if elapsed < time.Second { // it can miss the request and sleep until its next retry
@@ -285,7 +285,7 @@ func (c *Controller) awaitPrimary(ctx context.Context, p *postmaster.Process, nu
 		if !p.Alive() {
 			return false, "", postmaster.ErrExited
 		}
-		if p.IsPrimary() {
+		if p.HasLeftRecovery() {
 			return true, "", nil
 		}
 		elapsed := time.Since(began)

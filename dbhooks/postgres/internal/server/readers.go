@@ -25,6 +25,22 @@ func (c *Controller) Reconnect(ctx context.Context, client *session.Client, from
 // neither a session nor a process title shows the cause.
 const conflictAfter = 5 * time.Second
 
+// replayMayBeBlocked asks through the monitoring session. The login in UnblockReplay would take CPU
+// time from a promotion that is merely slow.
+func (c *Controller) replayMayBeBlocked(ctx context.Context, p *postmaster.Process) bool {
+	if p.Phase() != "ready" { // there are no readers
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, session.Patience/4)
+	defer cancel()
+	client, in, err := c.monitor.Watch(ctx, p)
+	if err != nil {
+		return true
+	}
+	c.monitor.Release(client)
+	return in.IsReplayBlocked()
+}
+
 // UnblockReplay terminates the sessions that a standby's replay is waiting for. If the agent gets
 // no session to identify them, it terminates all clients.
 func (c *Controller) UnblockReplay(ctx context.Context, p *postmaster.Process, stalled time.Duration) {

@@ -123,11 +123,19 @@ func (c *Client) PrepareInfo(ctx context.Context) error {
 
 // QueryInfo queries the server's role and position.
 func (c *Client) QueryInfo(ctx context.Context) (Info, error) {
-	var in Info
-	query := infoQuery
 	if c.prepared {
-		query = "execute look"
+		return c.queryInfo(ctx, "execute look")
 	}
+	return c.queryInfo(ctx, infoQuery)
+}
+
+// positionQuery is the part of infoQuery that a Source needs for its role and lineage. A new session
+// answers it much sooner, because it uses no views.
+const positionQuery = `select json_build_object('replica', pg_is_in_recovery(), 'replayed', pg_last_wal_replay_lsn(),
+	'names', coalesce(pg_read_file('` + wal.NamesFile + `', 0, 1000000, true), ''))`
+
+func (c *Client) queryInfo(ctx context.Context, query string) (Info, error) {
+	var in Info
 	if err := c.Query(ctx, query, &in); err != nil {
 		return in, err
 	}

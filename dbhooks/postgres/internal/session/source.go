@@ -23,6 +23,10 @@ type Source struct {
 
 // OpenSource connects to another server and reads its position. The caller must close it.
 func (d *Dialer) OpenSource(ctx context.Context, from string) (*Source, error) {
+	return d.openSource(ctx, from, infoQuery)
+}
+
+func (d *Dialer) openSource(ctx context.Context, from, query string) (*Source, error) {
 	if from == "" || from == d.cfg.Address {
 		return nil, fmt.Errorf("%w: cannot replicate from %q", ferryman.ErrInvalid, from)
 	}
@@ -30,7 +34,7 @@ func (d *Dialer) OpenSource(ctx context.Context, from string) (*Source, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot connect to the replication source: %w", err)
 	}
-	in, err := c.QueryInfo(ctx)
+	in, err := c.queryInfo(ctx, query)
 	s := &Source{Client: c, sync: in.Sync, Standby: in.Replica}
 	if err == nil {
 		s.Lineage, err = c.queryLineage(ctx, in)
@@ -82,7 +86,7 @@ func (d *Dialer) HasOtherPrimary(ctx context.Context, cluster dbhooks.ClusterInf
 }
 
 // AnyMember reports whether test is true of another member. For a member that cannot be queried,
-// the result is ifUnreachable.
+// the result is ifUnreachable. test cannot use CheckStandbyName.
 func (d *Dialer) AnyMember(
 	ctx context.Context, cluster dbhooks.ClusterInfo, ifUnreachable bool, test func(*Source) bool,
 ) bool {
@@ -94,7 +98,7 @@ func (d *Dialer) AnyMember(
 		}
 		asking.Go(func() {
 			results[i] = ifUnreachable
-			if member, err := d.OpenSource(ctx, addr); err == nil {
+			if member, err := d.openSource(ctx, addr, positionQuery); err == nil {
 				defer member.Close()
 				results[i] = test(member)
 			}
