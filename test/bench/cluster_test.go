@@ -25,7 +25,6 @@ type troupe struct {
 	*sandbox.Session
 	b       *testing.B
 	once    sync.Once
-	fsyncs  fsyncCounts
 	patient time.Duration // how long what is waited for may take
 }
 
@@ -80,6 +79,9 @@ func setUp(b *testing.B, eng sandbox.Engine, failover ferryman.FailoverPolicy, c
 			b.Fatal(err)
 		}
 	}
+	if inCloud() {
+		c.createDistantHosts()
+	}
 	if err := st.Serve(b.Context()); err != nil {
 		b.Fatal(err)
 	}
@@ -88,6 +90,20 @@ func setUp(b *testing.B, eng sandbox.Engine, failover ferryman.FailoverPolicy, c
 	}
 	c.Doc.Database.Failover = failover
 	return c
+}
+
+// createDistantHosts creates the hosts before the API server would put them on loopback.
+func (c *troupe) createDistantHosts() {
+	network, err := connectHosts()
+	if err != nil {
+		c.b.Fatal(err)
+	}
+	c.Cluster.Network, c.Cluster.Address = network, network.address(0)
+	for _, name := range hostNames {
+		if err := c.Cluster.Processes().Create(c.b.Context(), name); err != nil {
+			c.b.Fatal(err)
+		}
+	}
 }
 
 // strike ends the cluster before the benchmark does, for one that needs another.

@@ -34,13 +34,15 @@ type trial struct {
 // revivable keeps a killed host a member, so that it comes back on its disk.
 const revivable = "cluster: {dead_after: 10m}\n"
 
-// engines are those that are tried, and how their writes count.
-var engines = []struct {
+type engine struct {
 	name  string
 	open  func() (sandbox.Engine, error)
 	kinds []string
 	write map[string]func(b *testing.B, addr string) unique
-}{
+}
+
+// engines are those that are tried, and how their writes count.
+var engines = []engine{
 	{"demodb", func() (sandbox.Engine, error) { return sandbox.DemoEngine{}, nil }, []string{"acknowledged"},
 		map[string]func(*testing.B, string) unique{"acknowledged": demodbUnique}},
 	{"redis", sandbox.NewRedisEngine, []string{"accepted", "acknowledged"},
@@ -52,25 +54,27 @@ var engines = []struct {
 // eachEngine runs a benchmark for each engine that there is.
 func eachEngine(b *testing.B, do func(b *testing.B, try func() *trial)) {
 	for _, e := range engines {
-		b.Run(e.name, func(b *testing.B) {
-			eng, err := e.open()
-			if err != nil {
-				b.Skip(err)
-			}
-			do(b, func() *trial {
-				t := &trial{troupe: form(b, eng, harness.Automatic(2*time.Second), revivable)}
-				// The history of Redis's first epoch is another once a replica is there, of
-				// which nobody tells: nobody would be taken for its successor.
-				t.elsewhere(0)
-				t.elsewhere(1)
-				for _, kind := range e.kinds {
-					t.scribes = append(t.scribes, scribe(b, kind, services(t.Report), func(addr string) unique { return e.write[kind](b, addr) }))
-				}
-				t.deeds = make([]deeds, len(t.scribes))
-				return t
-			})
-		})
+		b.Run(e.name, func(b *testing.B) { do(b, func() *trial { return newTrial(b, e.name) }) })
 	}
+}
+
+// newTrial forms a cluster of the named engine and starts to write to it.
+func newTrial(b *testing.B, name string) *trial {
+	e := engines[slices.IndexFunc(engines, func(e engine) bool { return e.name == name })]
+	eng, err := e.open()
+	if err != nil {
+		b.Skip(err)
+	}
+	t := &trial{troupe: form(b, eng, harness.Automatic(2*time.Second), revivable)}
+	// Redis changes its first replication ID when a replica connects. A switchover records one that
+	// lasts.
+	t.elsewhere(0)
+	t.elsewhere(1)
+	for _, kind := range e.kinds {
+		t.scribes = append(t.scribes, scribe(b, kind, services(t.Report), func(addr string) unique { return e.write[kind](b, addr) }))
+	}
+	t.deeds = make([]deeds, len(t.scribes))
+	return t
 }
 
 // within runs a part of a benchmark on the same cluster.
@@ -211,7 +215,6 @@ func (t *trial) account(before, after ferryman.Report) {
 		lines = append(lines, s.kind+": "+d.String())
 		if i == 0 {
 			from = d.From
-			t.fsyncs.add(t.b, from, d.Gap)
 		}
 	}
 	if os.Getenv("FERRYMAN_BENCH_TRACE") != "" {
@@ -224,7 +227,8 @@ func (t *trial) account(before, after ferryman.Report) {
 func (t *trial) story(before, after ferryman.Report, from time.Time) string {
 	var b strings.Builder
 	ms := func(at time.Time) float64 { return float64(at.Sub(from).Microseconds()) / 1000 }
-	fmt.Fprintf(&b, "  leader %s, primary %s\n", before.State.Members[before.View.Self].Name, before.State.Members[before.State.Primary.Node].Name)
+	fmt.Fprintf(&b, "  leader %s, primary %s, last write at %s\n",
+		before.State.Members[before.View.Self].Name, primaryOf(before).Name, from.Format("15:04:05.000"))
 	for _, e := range after.State.Events {
 		if e.Time.After(from) {
 			fmt.Fprintf(&b, "  %7.0f %s\n", ms(e.Time), e.Text)
@@ -245,7 +249,6 @@ func (t *trial) tell() {
 		t.deeds[i].tell(t.b, s.kind)
 		t.deeds[i] = nil
 	}
-	t.fsyncs.report(t.b)
 }
 
 // lease makes the document's leases this long.
@@ -330,15 +333,20 @@ func BenchmarkProcessKilled(b *testing.B) {
 				t = try()
 				t.deeds = told
 			}
-			before := t.elsewhere(n)
-			t.ask(ferryman.Request{Kind: ferryman.RequestFailover})
-			t.round(before, func() time.Time {
-				t.crash(primaryOf(before).Name)
-				return time.Now()
-			}, nil)
+			t.killPrimary(t.elsewhere(n))
 		}
 		t.tell()
 	})
+}
+
+// killPrimary is a round in which the primary's process is killed.
+func (t *trial) killPrimary(before ferryman.Report) {
+	t.b.Helper()
+	t.ask(ferryman.Request{Kind: ferryman.RequestFailover})
+	t.round(before, func() time.Time {
+		t.crash(primaryOf(before).Name)
+		return time.Now()
+	}, nil)
 }
 
 // leave ends the cluster and those who write to it.
@@ -504,7 +512,6 @@ func BenchmarkSwitchoverInForce(b *testing.B) {
 // handOver is a round of a planned switchover.
 func (t *trial) handOver() {
 	t.b.Helper()
-	awaitUpkeep()
 	before := t.ready()
 	t.round(before, func() time.Time {
 		for id, m := range before.State.Members {

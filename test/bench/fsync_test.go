@@ -3,43 +3,119 @@
 package bench
 
 import (
+	"errors"
+	"fmt"
 	"os"
-	"path/filepath"
-	"regexp"
+	"runtime"
 	"slices"
-	"testing"
+	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
 )
 
-// fsyncTraceEnv names the directory in which scripts/bench-fsync has strace write a file for each
-// thread.
-const fsyncTraceEnv = "FERRYMAN_BENCH_FSYNCS"
+// slowDisk delays and records the fsync calls of this process and all its descendants. It uses a
+// seccomp filter, which unlike a tracer leaves signals and forks as fast as they are.
+type slowDisk struct {
+	delay atomic.Int64 // zero between rounds: creating a database takes a thousand calls
 
-type fsyncCall struct {
-	path         string
-	began, ended time.Time
+	mu    sync.Mutex
+	calls []fsyncCall
 }
 
-var fsyncLine = regexp.MustCompile(`(?m)^([0-9.]+) f(?:data)?sync\(\d+<(.*?)>.* <([0-9.]+)>$`)
+type fsyncCall struct {
+	program, path string
+	began, ended  time.Time
+}
 
-// readFsyncs returns the calls of all processes so far.
-func readFsyncs(b *testing.B, dir string) (calls []fsyncCall) {
-	files, _ := filepath.Glob(filepath.Join(dir, "*"))
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			b.Fatal(err)
-		}
-		for _, m := range fsyncLine.FindAllStringSubmatch(string(text), -1) {
-			sinceEpoch, _ := time.ParseDuration(m[1] + "s")
-			took, _ := time.ParseDuration(m[3] + "s")
-			began := time.Unix(0, int64(sinceEpoch))
-			calls = append(calls, fsyncCall{m[2], began, began.Add(took)})
-		}
+// seccompNotif and seccompResponse are struct seccomp_notif and struct seccomp_notif_resp.
+type (
+	seccompNotif struct {
+		id         uint64
+		pid, flags uint32
+		nr, arch   uint32
+		ip         uint64
+		args       [6]uint64
 	}
-	if len(calls) == 0 {
-		b.Fatalf("%s has no fsync calls in the expected format", dir)
+	seccompResponse struct {
+		id, value    uint64
+		errno, flags uint32
 	}
+)
+
+// interceptFsyncs installs the filter. It cannot be removed, so its listener runs until the process
+// exits.
+var interceptFsyncs = sync.OnceValues(func() (*slowDisk, error) {
+	const equal = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
+	filter := []unix.SockFilter{
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // the number of the call
+		{Code: equal, K: unix.SYS_FSYNC, Jt: 3},
+		{Code: equal, K: unix.SYS_FDATASYNC, Jt: 2},
+		{Code: equal, K: unix.SYS_SYNCFS, Jt: 1},
+		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW},
+		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_USER_NOTIF},
+	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+		return nil, err
+	}
+	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV |
+		unix.SECCOMP_FILTER_FLAG_TSYNC | unix.SECCOMP_FILTER_FLAG_TSYNC_ESRCH
+	listener, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags,
+		uintptr(unsafe.Pointer(&unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})))
+	if errno != 0 {
+		return nil, fmt.Errorf("cannot intercept fsync calls, which needs Linux 5.19: %w", errno)
+	}
+	d := new(slowDisk)
+	go d.listen(listener)
+	return d, nil
+})
+
+func (d *slowDisk) listen(listener uintptr) {
+	for {
+		n := new(seccompNotif)
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_RECV, uintptr(unsafe.Pointer(n)))
+		if errors.Is(errno, unix.EINTR) || errors.Is(errno, unix.ENOENT) { // ENOENT: the caller was interrupted
+			continue
+		} else if errno != 0 {
+			panic(fmt.Errorf("cannot receive an fsync call: %w", errno))
+		}
+		go func() {
+			d.hold(n)
+			response := &seccompResponse{id: n.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
+			// This fails only if the caller has been killed.
+			_, _, _ = unix.Syscall(unix.SYS_IOCTL, listener, unix.SECCOMP_IOCTL_NOTIF_SEND, uintptr(unsafe.Pointer(response)))
+		}()
+	}
+}
+
+// hold delays and records one call.
+func (d *slowDisk) hold(n *seccompNotif) {
+	delay := time.Duration(d.delay.Load())
+	if delay == 0 {
+		return
+	}
+	began := time.Now()
+	program, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", n.pid)) // the caller may have been killed
+	path, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", n.pid, n.args[0]))
+	time.Sleep(delay - time.Since(began))
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.calls = append(d.calls, fsyncCall{strings.TrimSpace(string(program)), path, began, time.Now()})
+}
+
+// during runs f with the delay, and returns the calls that were made meanwhile.
+func (d *slowDisk) during(delay time.Duration, f func()) (calls []fsyncCall) {
+	d.delay.Store(int64(delay))
+	f()
+	d.delay.Store(0)
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	calls, d.calls = d.calls, nil
 	return calls
 }
 
@@ -53,41 +129,4 @@ func consecutive(calls []fsyncCall, from, until time.Time) (sequence []fsyncCall
 		}
 	}
 	return sequence
-}
-
-// fsyncCounts holds the number of consecutive calls in each round.
-type fsyncCounts []int
-
-// awaitUpkeep separates traced rounds, as real switchovers are: an engine prepares for the next one
-// within two seconds.
-func awaitUpkeep() {
-	if os.Getenv(fsyncTraceEnv) != "" {
-		time.Sleep(3 * time.Second)
-	}
-}
-
-// add counts the calls during a gap in the writes, if they are being traced.
-func (c *fsyncCounts) add(b *testing.B, from time.Time, gap time.Duration) {
-	dir := os.Getenv(fsyncTraceEnv)
-	if dir == "" {
-		return
-	}
-	calls := consecutive(readFsyncs(b, dir), from, from.Add(gap))
-	*c = append(*c, len(calls))
-	if os.Getenv("FERRYMAN_BENCH_TRACE") == "" {
-		return
-	}
-	for _, call := range calls {
-		b.Logf("fsync from %4d to %4d ms: %s",
-			call.began.Sub(from).Milliseconds(), call.ended.Sub(from).Milliseconds(), call.path)
-	}
-}
-
-// report reports the counts and resets them.
-func (c *fsyncCounts) report(b *testing.B) {
-	if counts := slices.Sorted(slices.Values(*c)); len(counts) > 0 {
-		b.ReportMetric(float64(counts[len(counts)/2]), "fsyncs-median")
-		b.ReportMetric(float64(slices.Max(counts)), "fsyncs-max")
-	}
-	*c = nil
 }

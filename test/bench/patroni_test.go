@@ -15,7 +15,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -243,11 +242,7 @@ func (w *patronis) measure() {
 	}
 	w.play(w.ready,
 		event{"planned", w.handOver, nil},
-		event{"process", func(p *rival) {
-			if err := syscall.Kill(p.postmaster(), syscall.SIGKILL); err != nil {
-				w.b.Fatal(err)
-			}
-		}, nil},
+		event{"process", (*rival).killPostmaster, nil},
 		event{"restart", rolling(false), nil},
 		event{"restart-with-switchover", rolling(true), nil},
 		event{"host", (*rival).powerOff, w.powerOn},

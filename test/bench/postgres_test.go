@@ -140,6 +140,13 @@ func (n *rival) postmaster() int {
 	return pid
 }
 
+func (n *rival) killPostmaster() {
+	n.b.Helper()
+	if err := syscall.Kill(n.postmaster(), syscall.SIGKILL); err != nil {
+		n.b.Fatal(err)
+	}
+}
+
 // ask asks the server of the host.
 func (n *rival) ask(ctx context.Context, sql string) (string, error) {
 	host, port, _ := net.SplitHostPort(n.addr)
@@ -254,113 +261,6 @@ func (w *rivals) play(ready func() *rival, events ...event) {
 			whole.FailNow()
 		}
 	}
-}
-
-// byHandPostgres are three servers that a person cares for, with Debian's programs.
-type byHandPostgres struct {
-	*rivals
-	bin     string
-	primary *rival
-}
-
-func (w *byHandPostgres) program(name string, args ...string) {
-	w.b.Helper()
-	cmd := exec.CommandContext(w.b.Context(), filepath.Join(w.bin, name), args...)
-	cmd.Env = append(os.Environ(), "PGPASSWORD="+sandbox.PostgresPassword)
-	// What it starts goes on, and would hold a pipe.
-	said, err := os.Create(filepath.Join(w.dir, "said"))
-	if err != nil {
-		w.b.Fatal(err)
-	}
-	defer said.Close()
-	cmd.Dir, cmd.Stdout, cmd.Stderr = w.dir, said, said
-	if err := cmd.Run(); err != nil {
-		raw, _ := os.ReadFile(said.Name())
-		w.b.Fatalf("%s %s: %v: %s", name, strings.Join(args, " "), err, raw)
-	}
-}
-
-// start starts a server in the directory of its host.
-func (w *byHandPostgres) start(n *rival) {
-	host, port, _ := net.SplitHostPort(n.addr)
-	w.program("pg_ctl", "start", "-w", "-D", n.data(), "-l", filepath.Join(n.dir, "log"),
-		"-o", fmt.Sprintf("-c listen_addresses=%s -c port=%s -c unix_socket_directories='' -c wal_retrieve_retry_interval=100ms -c wal_keep_size=256MB", host, port))
-}
-
-// follow makes a server anew, as a replica of the primary.
-func (w *byHandPostgres) follow(n *rival) {
-	host, port, _ := net.SplitHostPort(w.primary.addr)
-	n.powerOff()
-	if err := os.RemoveAll(n.data()); err != nil {
-		w.b.Fatal(err)
-	}
-	w.program("pg_basebackup", "-D", n.data(), "-c", "fast", "-R", "-d",
-		fmt.Sprintf("host=%s port=%s user=postgres password=%s", host, port, sandbox.PostgresPassword))
-	w.start(n)
-}
-
-// ready waits until both others follow the primary.
-func (w *byHandPostgres) ready() *rival {
-	w.b.Helper()
-	w.until(func() error {
-		if said, err := w.primary.ask(w.b.Context(), "select count(*) from pg_stat_replication where state = 'streaming'"); err != nil || said != "2" {
-			return fmt.Errorf("%s of 2 replicas stream: %v", said, err)
-		}
-		return nil
-	})
-	return w.primary
-}
-
-// BenchmarkByHandPostgres is the floor: what the fastest person could do, with the two commands
-// ready, who knows what happened at once. Nothing is written down, agreed, or looked at, and
-// replicas are made anew afterwards.
-func BenchmarkByHandPostgres(b *testing.B) {
-	eng, err := sandbox.NewPostgresEngine()
-	if err != nil {
-		b.Skip(err)
-	}
-	w := &byHandPostgres{rivals: newRivals(b), bin: filepath.Dir(eng.(sandbox.PostgresEngine).Program)}
-	w.primary = w.nodes[0]
-	password := filepath.Join(w.dir, "password")
-	if err := os.WriteFile(password, []byte(sandbox.PostgresPassword), 0o600); err != nil {
-		b.Fatal(err)
-	}
-	w.program("initdb", "-D", w.primary.data(), "-U", "postgres", "-A", "scram-sha-256", "--pwfile", password, "-E", "UTF8", "--data-checksums")
-	w.start(w.primary)
-	for _, n := range w.nodes[1:] {
-		w.follow(n)
-	}
-	w.write()
-	promote := func() {
-		old := w.primary
-		w.primary = w.nodes[1]
-		if old == w.primary {
-			w.primary = w.nodes[0]
-		}
-		w.program("pg_ctl", "promote", "-W", "-D", w.primary.data())
-	}
-	again := func(*rival) {
-		for _, n := range w.nodes {
-			if n != w.primary {
-				w.follow(n)
-			}
-		}
-	}
-	w.play(w.ready,
-		event{"planned", func(p *rival) {
-			w.program("pg_ctl", "stop", "-m", "fast", "-w", "-D", p.data())
-			promote()
-		}, again},
-		event{"process", func(p *rival) {
-			if err := syscall.Kill(p.postmaster(), syscall.SIGKILL); err != nil {
-				w.b.Fatal(err)
-			}
-			promote()
-		}, again},
-		event{"restart-in-place", func(p *rival) {
-			w.program("pg_ctl", "restart", "-m", "fast", "-w", "-D", p.data())
-		}, nil},
-	)
 }
 
 // pgbench has PostgreSQL's own benchmark write to one server, with 8 clients for ten seconds, and

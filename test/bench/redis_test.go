@@ -5,14 +5,15 @@ package bench
 import (
 	"context"
 	"errors"
+	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	goredis "github.com/redis/go-redis/v9"
 
+	"ferryman/dbhooks/redis"
 	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
 )
@@ -62,8 +63,8 @@ var redisWrites = []struct {
 }{{"accepted", 0}, {"acknowledged", 1}}
 
 // BenchmarkSwitchoverRedis is the longest time without a write around a planned
-// switchover of three Redis servers. Compare with BenchmarkByHandRedis, and run
-// both with -benchtime=20x or more.
+// switchover of three Redis servers under manual failover. Run it
+// with -benchtime=20x or more.
 func BenchmarkSwitchoverRedis(b *testing.B) {
 	for _, w := range redisWrites {
 		b.Run(w.name, func(b *testing.B) {
@@ -75,51 +76,51 @@ func BenchmarkSwitchoverRedis(b *testing.B) {
 	}
 }
 
-// BenchmarkByHandRedis does to the same servers what the fastest person could,
-// while the agents are stopped: pause writes, wait until the successor has all,
-// promote it, turn the others to it. Nothing is written down, nothing agreed.
-func BenchmarkByHandRedis(b *testing.B) {
-	for _, w := range redisWrites {
-		b.Run(w.name, func(b *testing.B) {
-			c := formRedis(b)
-			r := c.settle()
-			addrs := services(r)
-			primary := r.State.Members[r.State.Primary.Node].Services[0].Address
-			for _, pid := range c.agents() {
-				if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
-					b.Fatal(err)
-				}
-				defer syscall.Kill(pid, syscall.SIGCONT)
-			}
-			servers := map[string]*goredis.Client{}
-			for _, addr := range addrs {
-				servers[addr] = harness.RedisClient(addr)
-				defer servers[addr].Close()
-				if err := servers[addr].Ping(b.Context()).Err(); err != nil {
-					b.Fatal(err)
-				}
-			}
-			p := probe(b.Context(), redisProbes(b, addrs, w.replicas)...)
-			defer p.stop()
-			var gaps harness.Series
-			for b.Loop() {
-				awaitReplicas(b, servers[primary], len(addrs)-1)
-				time.Sleep(50 * time.Millisecond)
-				p.restart()
-				to := addrs[0]
-				if to == primary {
-					to = addrs[1]
-				}
-				byHand(b, servers, primary, to)
-				primary = to
-				awaitReplicas(b, servers[primary], len(addrs)-1)
-				time.Sleep(50 * time.Millisecond)
-				gap, _ := p.longest()
-				gaps = append(gaps, gap)
-			}
-			gaps.Report(b, "gap")
-		})
+// redisByHand is a script that pauses writes, waits until the candidate has caught up, promotes it
+// and points the others to it. It records nothing and asks nobody.
+func redisByHand(b *testing.B) *contender {
+	var addrs []string
+	servers := map[string]*goredis.Client{}
+	for i := range 3 {
+		d := newDaemon(b, filepath.Join(b.TempDir(), "redis"), "redis-server", "repl-diskless-sync-delay 0\nsave \"\"\nappendonly yes\n")
+		if i > 0 {
+			d.append(b, "replicaof "+strings.Replace(addrs[0], ":", " ", 1)+"\n")
+		}
+		d.start(b)
+		b.Cleanup(d.kill)
+		addrs, servers[d.addr] = append(addrs, d.addr), d.client
 	}
+	var clients []*scribes
+	for _, kind := range redisWrites {
+		clients = append(clients, scribe(b, kind.name, addrs, func(addr string) unique { return redisUnique(kind.replicas)(b, addr) }))
+	}
+	round := func() (impacts []harness.Impact) {
+		awaitReplicas(b, servers[addrs[0]], 2)
+		for _, s := range clients {
+			s.take()
+		}
+		time.Sleep(200 * time.Millisecond) // writes before
+		byHand(b, servers, addrs[0], addrs[1])
+		addrs = []string{addrs[1], addrs[2], addrs[0]}
+		switched := time.Now()
+		for _, s := range clients {
+			for !s.since(switched) {
+				if time.Since(switched) > sandbox.Timeout {
+					b.Fatalf("no write is %s again: %v", s.kind, s.failures())
+				}
+				time.Sleep(5 * time.Millisecond)
+			}
+			impact, err := harness.MeasureImpact(s.take(), func(keys []string) (map[string]string, error) {
+				return redis.Read(b.Context(), addrs[0], "", "", keys)
+			})
+			if err != nil {
+				b.Fatal(err)
+			}
+			impacts = append(impacts, impact)
+		}
+		return impacts
+	}
+	return &contender{name: "by-hand", round: round, clients: func() []*scribes { return clients }}
 }
 
 func byHand(b *testing.B, servers map[string]*goredis.Client, from, to string) {

@@ -387,6 +387,12 @@ func (w *sentinels) tell() {
 	w.named = nil
 }
 
+func (w *sentinels) handOver(*daemon) {
+	if err := w.guards[0].client.Do(w.b.Context(), "sentinel", "failover", watchedName).Err(); err != nil {
+		w.b.Fatal(err)
+	}
+}
+
 // host is the Sentinel beside a server.
 func (w *sentinels) host(d *daemon) *daemon { return w.guards[slices.Index(w.servers, d)] }
 
@@ -420,11 +426,7 @@ func sentinelRounds(b *testing.B, tm harness.SentinelTimings) {
 			w.host(lost).start(b)
 			back(lost, primary)
 		}},
-		{"planned", func(*daemon) {
-			if err := w.guards[0].client.Do(b.Context(), "sentinel", "failover", watchedName).Err(); err != nil {
-				w.b.Fatal(err)
-			}
-		}, nil},
+		{"planned", w.handOver, nil},
 	} {
 		ok := b.Run(e.name, func(b *testing.B) {
 			w.b = b

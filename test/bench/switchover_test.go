@@ -99,7 +99,6 @@ func (c *troupe) switchovers(p *probes) {
 	var gaps harness.Series
 	for c.b.Loop() {
 		r := c.settle()
-		awaitUpkeep()
 		time.Sleep(50 * time.Millisecond) // writes before
 		p.restart()
 		epoch := r.State.Primary.Epoch
@@ -125,9 +124,7 @@ func (c *troupe) switchovers(p *probes) {
 		if trace {
 			c.trace(r, after, gap, from)
 		}
-		c.fsyncs.add(c.b, from, gap)
 	}
-	c.fsyncs.report(c.b)
 	gaps.Report(c.b, "gap")
 }
 

@@ -26,6 +26,9 @@ import (
 // a pause, so that six of them do not take the machine from what is measured.
 type scribes struct {
 	kind   string
+	addrs  []string
+	writes []unique // by address
+	counts []int    // of the keys used at each address
 	cancel context.CancelFunc
 	owned  sync.WaitGroup
 
@@ -44,17 +47,28 @@ const scribePause = time.Millisecond
 // scribe writes until stop. The benchmark's own end, which may be that of a part
 // of another, ends it too.
 func scribe(b *testing.B, kind string, addrs []string, open func(addr string) unique) *scribes {
-	s := &scribes{kind: kind, last: map[string]error{}}
-	var ctx context.Context
-	ctx, s.cancel = context.WithCancel(context.WithoutCancel(b.Context()))
+	s := &scribes{kind: kind, addrs: addrs, counts: make([]int, len(addrs)), last: map[string]error{}}
+	for _, addr := range addrs {
+		s.writes = append(s.writes, open(addr))
+	}
 	b.Cleanup(s.stop)
-	for i, addr := range addrs {
-		write := open(addr)
+	s.start()
+	return s
+}
+
+// start begins to write, or continues after stop.
+func (s *scribes) start() {
+	if s.cancel != nil {
+		return
+	}
+	var ctx context.Context
+	ctx, s.cancel = context.WithCancel(context.Background())
+	for i, addr := range s.addrs {
 		s.owned.Go(func() {
-			for n := 0; ctx.Err() == nil; n++ {
-				w := harness.Write{Key: fmt.Sprintf("%s-%d-%08d", kind, i, n), Addr: addr, Began: time.Now()}
+			for ; ctx.Err() == nil; s.counts[i]++ {
+				w := harness.Write{Key: fmt.Sprintf("%s-%d-%08d", s.kind, i, s.counts[i]), Addr: addr, Began: time.Now()}
 				rest := 2 * time.Millisecond
-				err := write(ctx, w.Key)
+				err := s.writes[i](context.WithoutCancel(ctx), w.Key) // keeps its connection
 				s.mu.Lock()
 				if s.last[addr] = err; err == nil {
 					w.At, rest = time.Now(), scribePause
@@ -68,12 +82,14 @@ func scribe(b *testing.B, kind string, addrs []string, open func(addr string) un
 			}
 		})
 	}
-	return s
 }
 
 func (s *scribes) stop() {
-	s.cancel()
-	s.owned.Wait()
+	if s.cancel != nil {
+		s.cancel()
+		s.owned.Wait()
+		s.cancel = nil
+	}
 }
 
 // take returns the writes since it was called last, in the order in which they
@@ -90,15 +106,20 @@ func (s *scribes) take() []harness.Write {
 // deeds are those of all rounds, of one kind of write.
 type deeds []harness.Impact
 
+func (d deeds) gaps() (s harness.Series) {
+	for _, one := range d {
+		s = append(s, one.Gap)
+	}
+	return s
+}
+
 func (d deeds) tell(b *testing.B, kind string) {
 	b.Helper()
-	var gaps harness.Series
 	writes, lost, most := 0, 0, 0
 	for _, one := range d {
-		gaps = append(gaps, one.Gap)
 		writes, lost, most = writes+one.Writes, lost+len(one.Lost), max(most, len(one.Lost))
 	}
-	gaps.Report(b, kind+"-gap")
+	d.gaps().Report(b, kind+"-gap")
 	b.ReportMetric(float64(lost), "lost-"+kind)
 	if lost > 0 {
 		over := slices.MaxFunc(d, func(a, b harness.Impact) int { return cmp.Compare(a.LostOver(), b.LostOver()) }).LostOver()

@@ -1,0 +1,200 @@
+//go:build bench
+
+package bench
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"ferryman/test/internal/harness"
+)
+
+// The latencies of a cloud, which apply if wireEnv is set.
+const (
+	fsyncTime = 5 * time.Millisecond
+	roundTrip = 2 * time.Millisecond
+)
+
+// peersEnv adds Patroni and Sentinel, whose rounds are slow.
+const peersEnv = "FERRYMAN_BENCH_PEERS"
+
+// roundPeriod is the least time between the starts of two rounds. Real switchovers are further
+// apart than that, and engines prepare for the next one every two seconds.
+const roundPeriod = 3 * time.Second
+
+func inCloud() bool { return os.Getenv(wireEnv) != "" }
+
+// A contender is one way to handle an event, on three servers of its own.
+type contender struct {
+	name string
+	// prepare, if set, returns once round n can begin. Disks are not slowed meanwhile.
+	prepare func(n int)
+	// round causes the event and returns its impact on each kind of write.
+	round func() []harness.Impact
+	// clients write only during the contender's own rounds.
+	clients func() []*scribes
+
+	impacts       map[string]deeds // by kind of write
+	fsyncs, agent []int            // consecutive calls in each round: all, and Ferryman's own
+}
+
+// interleave runs one round of each contender in turn, so that a change in the machine's speed
+// affects all alike. It reports each one, and the ratio of the first one's median to each other's.
+func interleave(b *testing.B, disk *slowDisk, all ...*contender) {
+	for _, c := range all {
+		c.impacts = map[string]deeds{}
+		c.eachClient((*scribes).stop)
+	}
+	for n := 0; b.Loop(); n++ {
+		next := time.Now().Add(roundPeriod)
+		for _, c := range all {
+			c.play(b, disk, n)
+		}
+		time.Sleep(time.Until(next))
+	}
+	median := func(c *contender) float64 { return c.impacts[c.clients()[0].kind].gaps().At(0.5).Seconds() }
+	for i, c := range all {
+		c.report(b)
+		if i > 0 && !inCloud() { // only Ferryman's hosts are apart
+			b.ReportMetric(median(all[0])/median(c), "ratio-to-"+c.name)
+		}
+	}
+}
+
+func (c *contender) eachClient(f func(*scribes)) {
+	for _, s := range c.clients() {
+		f(s)
+	}
+}
+
+func (c *contender) play(b *testing.B, disk *slowDisk, n int) {
+	if c.prepare != nil {
+		c.prepare(n)
+	}
+	syscall.Sync() // what the others have written is not this contender's to flush
+	var impacts []harness.Impact
+	calls := disk.during(fsyncTime, func() {
+		c.eachClient((*scribes).start)
+		impacts = c.round()
+		c.eachClient((*scribes).stop)
+	})
+	for i, s := range c.clients() {
+		c.impacts[s.kind] = append(c.impacts[s.kind], impacts[i])
+	}
+	if !inCloud() {
+		return
+	}
+	from, until := impacts[0].From, impacts[0].From.Add(impacts[0].Gap)
+	sequence := consecutive(calls, from, until)
+	own := slices.DeleteFunc(calls, func(call fsyncCall) bool { return !strings.HasPrefix(call.program, "ferryman") })
+	c.fsyncs, c.agent = append(c.fsyncs, len(sequence)), append(c.agent, len(consecutive(own, from, until)))
+	if os.Getenv("FERRYMAN_BENCH_TRACE") != "" {
+		for _, call := range sequence {
+			b.Logf("fsync at %3d ms by %s: %s", call.began.Sub(from).Milliseconds(), call.program, call.path)
+		}
+	}
+}
+
+func (c *contender) report(b *testing.B) {
+	for _, s := range c.clients() {
+		c.impacts[s.kind].tell(b, c.name+"-"+s.kind)
+	}
+	for what, counts := range map[string][]int{"fsyncs": c.fsyncs, "agent-fsyncs": c.agent} {
+		if len(counts) > 0 && slices.Max(counts) > 0 {
+			b.Logf("%s-%s: %v", c.name, what, counts)
+			b.ReportMetric(float64(slices.Sorted(slices.Values(counts))[len(counts)/2]), c.name+"-"+what+"-median")
+		}
+	}
+}
+
+// newest returns the last round's impact on each kind of write.
+func newest(all ...deeds) (impacts []harness.Impact) {
+	for _, d := range all {
+		impacts = append(impacts, d[len(d)-1])
+	}
+	return impacts
+}
+
+// switchingOver is Ferryman in a planned switchover.
+func switchingOver(t *trial) *contender {
+	return &contender{name: "ferryman", clients: func() []*scribes { return t.scribes },
+		round: func() []harness.Impact {
+			t.handOver()
+			return newest(t.deeds...)
+		}}
+}
+
+// restarting is Ferryman after the primary's process was killed. Each node is killed twice; then
+// the cluster is replaced, because a third crash would delay the restart.
+func restarting(b *testing.B, engine string) *contender {
+	t := newTrial(b, engine)
+	return &contender{name: "ferryman", clients: func() []*scribes { return t.scribes },
+		prepare: func(n int) {
+			if n > 0 && n%(2*len(hostNames)) == 0 {
+				t.leave()
+				t = newTrial(b, engine)
+			}
+			t.elsewhere(n / 2)
+		},
+		round: func() []harness.Impact {
+			t.killPrimary(t.ready())
+			return newest(t.deeds...)
+		}}
+}
+
+// contender returns w as a contender that handles e.
+func (w *rivals) contender(name string, ready func() *rival, e event) *contender {
+	return &contender{name: name, clients: func() []*scribes { return []*scribes{w.scribes} },
+		round: func() []harness.Impact {
+			w.round(ready, e.strike, e.mend)
+			return newest(w.deeds)
+		}}
+}
+
+// BenchmarkInterleaved measures the events for which Ferryman has goals relative to a script.
+func BenchmarkInterleaved(b *testing.B) {
+	peers, disk := os.Getenv(peersEnv) != "", new(slowDisk)
+	if inCloud() { // before any server starts
+		var err error
+		if disk, err = interceptFsyncs(); err != nil {
+			b.Fatal(err)
+		}
+	}
+	b.Run("postgresql-switchover", func(b *testing.B) {
+		script := newByHandPostgres(b)
+		all := []*contender{switchingOver(newTrial(b, "postgresql")),
+			script.contender("by-hand", script.ready, event{strike: script.switchOver, mend: script.repoint})}
+		if peers {
+			w := newPatronis(b, patroniFast, false)
+			all = append(all, w.contender("patroni", w.ready, event{strike: w.handOver}))
+		}
+		interleave(b, disk, all...)
+	})
+	b.Run("postgresql-killed", func(b *testing.B) {
+		script := newByHandPostgres(b)
+		all := []*contender{restarting(b, "postgresql"),
+			script.contender("by-hand", script.ready, event{strike: script.killAndStart}),
+			script.contender("clean-restart", script.ready, event{strike: script.restart})}
+		if peers {
+			w := newPatronis(b, patroniFast, false)
+			all = append(all, w.contender("patroni", w.ready, event{strike: (*rival).killPostmaster}))
+		}
+		interleave(b, disk, all...)
+	})
+	b.Run("redis-switchover", func(b *testing.B) {
+		all := []*contender{switchingOver(newTrial(b, "redis")), redisByHand(b)}
+		if peers {
+			w := sentinel(b, harness.SentinelFast)
+			all = append(all, &contender{name: "sentinel", clients: func() []*scribes { return w.scribes },
+				round: func() []harness.Impact {
+					w.round(w.handOver, nil)
+					return newest(w.deeds...)
+				}})
+		}
+		interleave(b, disk, all...)
+	})
+}
