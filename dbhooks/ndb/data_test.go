@@ -41,6 +41,15 @@ func TestStopChecksTheCluster(t *testing.T) {
 		"unreadable ndbinfo":      {func(c *fakeCluster) { delete(c.tables, "membership") }, "cannot read"},
 		"schema change":           {replace("operations", "2\t5", "2\t3"), "schema change"},
 		"client without the peer": {replace("transporters", "2\t57\t0", "2\t57\t1"), "API node 57"},
+		"two presidents":          {replace("membership", "4\t3\t1\t1", "4\t3\t1\t3"), "disagree on the president"},
+		"two arbitrators":         {replace("membership", "49\t1", "50\t1"), "disagree on the arbitrator"},
+		"started outside the cluster": {func(c *fakeCluster) {
+			c.tables["membership"] = "node_id\tleft_node\tright_node\tpresident\tarbitrator\tarb_connected\n" +
+				"1\t3\t3\t1\t49\t1\n3\t1\t1\t1\t49\t1\n"
+		}, "data node 2 is started, but"},
+		"connected to the management node": {replace("transporters", "2\t57\t0", "2\t57\t0\n2\t49\t0"), ""},
+		"replacement not connected yet":    {replaceManagementNode("2\t50\t1"), ""},
+		"replaced management node is back": {replaceManagementNode("2\t50\t0"), "stop the ndb_mgmd"},
 		"backup": {
 			func(c *fakeCluster) { c.server.Update(func(s *fake.State) { s.Backup = 7 }) }, "backup 7",
 		},
@@ -69,6 +78,35 @@ func TestStopChecksTheCluster(t *testing.T) {
 				t.Errorf("%d stops were sent, and Stop returned %#v", stops, err)
 			}
 		})
+	}
+}
+
+// replaceManagementNode adds management node 50, which has no contact with the data nodes, and a
+// row of ndbinfo.transporters.
+func replaceManagementNode(transporter string) func(*fakeCluster) {
+	return func(c *fakeCluster) {
+		replacement := fake.New(c.t, mgm.Node{ID: 2, Type: mgm.Data, State: mgm.NoContact})
+		p := placement(50, replacement.Addr())
+		p.Since = 2
+		c.topology.Services = append(c.topology.Services, p)
+		c.publish()
+		both := []string{c.server.Addr(), replacement.Addr()}
+		c.clients[strings.Join(both, ",")] = &mgm.Client{Addrs: both, Timeout: time.Minute}
+		c.tables["transporters"] += transporter + "\n"
+	}
+}
+
+func TestReplacedManagementNodeDoesNotBlockItsStop(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 49)
+	c.setState(1, mgm.Starting)
+	if in := c.status(); len(in.Blockers) == 0 {
+		t.Fatalf("the current management node has no blockers: %+v", in)
+	}
+	c.id = 0
+	c.edit(49, func(p *ferryman.Placement) { p.Address = "192.0.2.7:1186" })
+	if in := c.status(); !in.Running || len(in.Blockers) > 0 {
+		t.Errorf("got %+v, want a running node without blockers", in)
 	}
 }
 

@@ -144,9 +144,41 @@ func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Cli
 	if err != nil {
 		return blocked(err.Error())
 	}
-	why := cmp.Or(schemaChange(tables[0]), dependentClient(tables[1], before, id), missingArbitrator(tables[2]))
-	if why != "" {
-		return blocked(why)
+	why := cmp.Or(schemaChange(tables[0]), dependentClient(tables[1], before, id),
+		missingArbitrator(tables[2]), disagreement(tables[2], before))
+	if err := d.checkManagementNodes(ctx, v, tables[1]); err != nil || why == "" {
+		return err
+	}
+	return blocked(why)
+}
+
+// checkManagementNodes fails if a data node is connected to another process than the topology's
+// management node of that ID, as after the return of a replaced host. The data nodes would name the
+// same arbitrator but ask different ones, and the survivor of a stop would lose the arbitration.
+func (d *dataNode) checkManagementNodes(ctx context.Context, v snapshot, transporters []row) error {
+	links := connectedLinks(transporters)
+	for _, p := range v.topology.OfRole(RoleManagement) {
+		connected := slices.DeleteFunc(v.topology.OfRole(RoleData), func(n ferryman.Placement) bool {
+			return !links[[2]int{n.ID, p.ID}]
+		})
+		if len(connected) == 0 { // they learn a new address only by restarting
+			continue
+		}
+		var status mgm.Status
+		client, err := d.patientClient(p.Address)
+		if err == nil {
+			status, err = client.Status(ctx)
+		}
+		if err != nil {
+			return blocked(fmt.Sprintf("cannot ask management node %d which data nodes it sees: %v", p.ID, err))
+		}
+		for _, n := range connected {
+			if !hasContact(status, n.ID) {
+				return blocked(fmt.Sprintf("data node %d is connected to a management node %d other than the "+
+					"one at %s; if this persists, stop the ndb_mgmd on the host that was replaced",
+					n.ID, p.ID, p.Address))
+			}
+		}
 	}
 	return nil
 }

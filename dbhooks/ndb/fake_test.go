@@ -40,7 +40,8 @@ func newFakeCluster(t *testing.T, p product, id int) *fakeCluster {
 		t: t, id: id, running: true, server: fake.New(t, nodes...),
 		topology: ferryman.Topology{Generation: 1, Roles: p.roles(), Replicas: 2, Created: true},
 		tables: map[string]string{
-			"membership":   "node_id\tleft_node\tright_node\tarbitrator\tarb_connected\n1\t2\t2\t49\t1\n2\t1\t1\t49\t1\n",
+			"membership": "node_id\tleft_node\tright_node\tpresident\tarbitrator\tarb_connected\n" +
+				"1\t4\t2\t1\t49\t1\n2\t1\t3\t1\t49\t1\n3\t2\t4\t1\t49\t1\n4\t3\t1\t1\t49\t1\n",
 			"operations":   "node_id\ttableid\top\n1\t2\t5\n1\t14\t3\n",
 			"transporters": "node_id\tremote_node_id\tconnection_status\n1\t57\t0\n2\t57\t0\n3\t57\t0\n4\t57\t0\n",
 		},

@@ -109,10 +109,16 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 	} else if v.self.ID != 0 {
 		m.compare(&in, v, served.Config)
 	}
-	if in.Membership.Needs != ferryman.NeedsRestart && served.confirmed {
+	if in.Membership.Needs != ferryman.NeedsRestart && served.confirmed && !m.isReplaced(v) {
 		in.Blockers = managementBlockers(status, id)
 	}
 	return in, nil
+}
+
+// isReplaced reports whether the topology has no management node at this address. Such a node must
+// stop whatever it sees, because it shares its ID with its replacement.
+func (m *managementNode) isReplaced(v snapshot) bool {
+	return v.topology != nil && v.self.ID == 0 && !slices.Contains(v.managementAddrs(), m.cfg.Address)
 }
 
 func (m *managementNode) servedConfig(ctx context.Context, client *mgm.Client, pid int) (servedConfig, error) {
@@ -267,7 +273,7 @@ func (m *managementNode) Command(ctx context.Context, home string) (dbhooks.Comm
 func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]string, error) {
 	cached, _ := filepath.Glob(m.path(cacheDir + "/ndb_*_config.bin.*"))
 	if len(cached) > 0 && v.launch.ID == v.self.ID && m.loadedCurrentManagementNodes(v) {
-		return nil, nil
+		return nil, m.checkNotReplaced(ctx, v)
 	}
 	// The cache holds only what can be generated or fetched again.
 	for _, file := range cached {
@@ -300,6 +306,23 @@ func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]strin
 		}
 	}
 	return []string{"--initial", "--config-file=" + m.path(configFile)}, nil
+}
+
+// checkNotReplaced fails if another management node does not have this one in its configuration.
+// The topology cannot tell: a host that boots has the one from before it went down.
+func (m *managementNode) checkNotReplaced(ctx context.Context, v snapshot) error {
+	for _, addr := range v.managementAddrs() {
+		client, err := m.client(addr)
+		if addr == v.self.Address || err != nil {
+			continue
+		}
+		// No answer is no obstacle, because after a power loss the hosts return in any order.
+		if served, err := client.Config(ctx); err == nil && !hasNodeAt(served, v.self.ID, v.self.Address) {
+			return blocked(fmt.Sprintf("the management node at %s does not have node %d at %s; either this "+
+				"node has been replaced, or that one must be restarted", addr, v.self.ID, v.self.Address))
+		}
+	}
+	return nil
 }
 
 // loadedCurrentManagementNodes reports whether the configuration that was last loaded has only

@@ -108,6 +108,31 @@ func missingArbitrator(membership []row) string {
 	return ""
 }
 
+// disagreement examines ndbinfo.membership for signs that the started data nodes do not form one
+// cluster with one president and one arbitrator.
+func disagreement(membership []row, status mgm.Status) string {
+	// A node's neighbors vouch for it, in case ndbinfo_select_all had not connected to it yet.
+	members := map[int]bool{}
+	for _, r := range membership {
+		for _, column := range []string{"president", "arbitrator"} {
+			if first := membership[0]; r[column] != first[column] {
+				return fmt.Sprintf("data nodes %s and %s disagree on the %s (node %s or %s); if this persists, "+
+					"check the network between them", first["node_id"], r["node_id"], column, first[column], r[column])
+			}
+		}
+		for _, column := range []string{"node_id", "left_node", "right_node"} {
+			members[r.number(column)] = true
+		}
+	}
+	for _, n := range status.OfType(mgm.Data) {
+		if n.State == mgm.Started && !members[n.ID] {
+			return fmt.Sprintf("data node %d is started, but the other data nodes do not count it as a "+
+				"member; if this persists, check the network between them", n.ID)
+		}
+	}
+	return ""
+}
+
 // schemaChange examines ndbinfo.operations for the global schema lock, a row of SYSTAB_0 that an
 // SQL node locks during DDL. A data node cannot start during a schema change.
 func schemaChange(operations []row) string {
@@ -120,9 +145,9 @@ func schemaChange(operations []row) string {
 	return ""
 }
 
-// dependentClient examines ndbinfo.transporters for an API node that is connected to data node id
-// but not to all others. Such a client has not reconnected yet, or has an outdated address.
-func dependentClient(transporters []row, status mgm.Status, id int) string {
+// connectedLinks returns the pairs of a data node and another node that ndbinfo.transporters shows
+// as connected.
+func connectedLinks(transporters []row) map[[2]int]bool {
 	const connected = 0
 	links := map[[2]int]bool{}
 	for _, r := range transporters {
@@ -130,6 +155,13 @@ func dependentClient(transporters []row, status mgm.Status, id int) string {
 			links[[2]int{r.number("node_id"), r.number("remote_node_id")}] = true
 		}
 	}
+	return links
+}
+
+// dependentClient examines ndbinfo.transporters for an API node that is connected to data node id
+// but not to all others. Such a client has not reconnected yet, or has an outdated address.
+func dependentClient(transporters []row, status mgm.Status, id int) string {
+	links := connectedLinks(transporters)
 	for _, api := range status.OfType(mgm.API) {
 		if api.State != mgm.Connected || !links[[2]int{id, api.ID}] {
 			continue // this also skips ndbinfo_select_all itself, which connected after the status

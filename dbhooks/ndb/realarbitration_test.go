@@ -1,6 +1,7 @@
 package ndb
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -10,6 +11,7 @@ import (
 	"testing"
 
 	"ferryman"
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 )
 
@@ -77,6 +79,62 @@ func TestRealTwoHosts(t *testing.T) {
 	c.step("the cluster recovers from its files")
 	c.startAll(RoleManagement)
 	c.startAll(RoleData)
+}
+
+func TestRealReplacedManagementNodeReturns(t *testing.T) {
+	c := newRealCluster(t, 49, 50, 1, 2)
+	old := c.nodes[49]
+	fromCache, err := old.Command(t.Context(), c.releases[0])
+	must(t, err)
+	c.kill(49)
+	c.place(ferryman.StageActive, 49)
+	replacement := c.nodes[49]
+	c.stop(50)
+	c.launch(50)
+	c.start(49)
+	c.awaitHealthy(50)
+
+	c.step("the old host boots with the old topology, and its management node does not start")
+	c.await(func() error {
+		if _, err := old.Command(t.Context(), c.releases[0]); !isBlocked(err) {
+			return fmt.Errorf("starting the old node: %v; want it blocked", err)
+		}
+		return nil
+	})
+	c.nodes[49] = old
+	c.run(49, fromCache) // as if the other management node had not answered
+	c.nodes[49] = replacement
+
+	c.step("no data node stops while two management nodes have one ID")
+	c.await(func() error {
+		if !slices.ContainsFunc(c.table(1, "transporters"), func(r row) bool {
+			return r.number("remote_node_id") == 49 && r.number("connection_status") == 0
+		}) {
+			return errors.New("no data node has connected to the old host")
+		}
+		return nil
+	})
+	c.await(func() error {
+		err := c.nodes[1].Engine.(dbhooks.Stopper).Stop(t.Context())
+		if !isBlocked(err) {
+			t.Fatalf("stopping node 1: %v; want it blocked", err)
+		} else if strings.Contains(err.Error(), "stop the ndb_mgmd") {
+			return nil
+		}
+		return err
+	})
+
+	c.step("the old node lets itself be stopped")
+	must(t, dbhooks.WriteClusterInfo(old.cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology}))
+	c.nodes[49] = old
+	c.stop(49)
+	c.nodes[49] = replacement
+
+	c.step("the data nodes restart in turn")
+	for _, id := range []int{1, 2} {
+		c.restart(id)
+	}
+	c.expectNeeds("", 1, 2)
 }
 
 // ip runs iproute2 in the test's own network.

@@ -258,6 +258,8 @@ var table = []stage{
 		tests: "FaultsInPairs ReadsAndWritesAreThoseOfOneRegister"},
 	{name: "fleet with Ansible", share: 6, seconds: 240, suite: ansibleHosts, tests: "FleetWithAnsible",
 		needs: "release=cb26b98"},
+	{name: "NDB engine returning host", share: 6, seconds: 130, suite: ndbEngine, needs: "ndb",
+		tests: "RealReplacedManagementNodeReturns"},
 	{name: "NDB engine restore", share: 6, seconds: 310, suite: ndbEngine, tests: "RealRestore",
 		needs: "ndb-restore"},
 	{name: "NDB replacement on hosts", share: 6, seconds: 400, suite: ndbHosts(6), tests: "NDBReplacement"},

@@ -4,14 +4,16 @@ package lab
 
 import (
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
 	"ferryman"
 )
 
-// TestNDBReplacement loses a host of each kind permanently. Clients that follow the health checks
-// must see only temporary errors while the SQL nodes restart for that. It needs six hosts.
+// TestNDBReplacement loses a host of each kind, and the management host returns once it has been
+// replaced. Clients that follow the health checks must see only temporary errors while the SQL
+// nodes restart for that. It needs six hosts.
 func TestNDBReplacement(t *testing.T) {
 	s := newNDBSite(t)
 	s.onEach(t, "mkdir -p /etc/ferryman/agent.d; echo 'cluster: {dead_after: 20s}' >/etc/ferryman/agent.d/dead.yaml",
@@ -30,6 +32,17 @@ func TestNDBReplacement(t *testing.T) {
 				return nil
 			})
 			s.join(t, "n2", successor)
+			if slices.Contains(roles, "management") { // while the data nodes still have the old address
+				s.await(t, "the management node has moved", func(r ferryman.Report) error {
+					if slices.ContainsFunc(r.State.Topology.OfRole("management"), func(p ferryman.Placement) bool {
+						return p.Host == dead
+					}) {
+						return errors.New("it is still placed on " + dead)
+					}
+					return nil
+				})
+				s.lab(t, "start", dead)
+			}
 			after := s.await(t, successor+" has replaced "+dead, func(r ferryman.Report) error {
 				if _, member := r.State.Member(dead); member {
 					return errors.New(dead + " is still a member")
