@@ -27,6 +27,11 @@ const (
 	maxKeyWork = 18
 )
 
+// ErrEmptied means that a repository that the cluster has used is gone. Creating it again would
+// divide the backups and the log between two places.
+var ErrEmptied = errors.New("the repository is empty, although this cluster has written to it; mount " +
+	"its storage again, or change backups.repository.name to begin a new one")
+
 // Access is what a cluster wants to do with a repository.
 type Access int
 
@@ -46,6 +51,8 @@ type Options struct {
 	// Passphrase protects the repository's key. If it is empty, backups are not encrypted.
 	Passphrase string
 	Access     Access
+	// Existed reports that the cluster has written to the repository, which is then never created.
+	Existed bool
 }
 
 // owner is the content of owner.json.
@@ -107,6 +114,8 @@ func (r *Repository) create(ctx context.Context, o Options) (owner, error) {
 		return owner{}, err
 	case len(objects) == 0 && o.Access == Read:
 		return owner{}, fmt.Errorf("%w: no backup has been written there; check the path", ErrNotFound)
+	case len(objects) == 0 && o.Existed:
+		return owner{}, ErrEmptied
 	case len(objects) > 0 && o.Access == Write:
 		// Expiry would delete backups that may be another cluster's.
 		return owner{}, fmt.Errorf("%w: this path contains backups but no owner file (%s); choose "+

@@ -119,6 +119,22 @@ func (n *node) object(job dbhooks.BackupJob, name string) string {
 	return filepath.Join(n.job.Repository.Path, "orders", "backups", job.Backup.ID, name)
 }
 
+func TestLostMountIsNotTakenForANewRepository(t *testing.T) {
+	t.Parallel()
+	ctx, n := t.Context(), newNode(t)
+	n.backUp("old")
+	path := n.job.Repository.Path
+	must(t, errors.Join(os.Rename(path, path+".mounted"), os.Mkdir(path, 0o700)))
+	wantError(t, n.PrepareBackups(ctx, n.job), nil, "backups.repository.name")
+	_, err := n.CreateBackup(ctx, n.job)
+	wantError(t, err, nil, "is empty")
+
+	must(t, errors.Join(os.Remove(path), os.Rename(path+".mounted", path)))
+	n.backUp("new")
+	n.job.Repository.Name = "orders-new"
+	must(t, n.PrepareBackups(ctx, n.job))
+}
+
 func TestRestoreReplacesAndPreservesData(t *testing.T) {
 	t.Parallel()
 	ctx, n := t.Context(), newNode(t)

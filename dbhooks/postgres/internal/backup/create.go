@@ -21,6 +21,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/internal/backupstore"
 	"ferryman/internal/wait"
 )
 
@@ -101,6 +102,8 @@ func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Data
 	case current.System() == in.System:
 	case o.check(j.Repository) != nil: // only the archive of this very database is taken over
 		err = o.check(j.Repository)
+	case current == none && pgbackrest.StanzaWasSeen(j.manager.settings.ArchiveDir(), j.Repository):
+		err = fmt.Errorf("%s: %w", j.Repository.Repository, backupstore.ErrEmptied)
 	case current == none:
 		err = j.Tool.CreateStanza(ctx)
 	case o.Cluster != "" && current.Major() < in.Major():
@@ -116,6 +119,7 @@ func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Data
 	if err != nil {
 		return none, err
 	}
+	pgbackrest.RememberStanza(j.manager.settings.ArchiveDir(), j.Repository)
 	promoted, _ := fsutil.ModTime(wal.HistoryPath(j.data, in.Timeline)) // zero on the first timeline
 	timeline := OwnedTimeline{in.System, in.Timeline, promoted.UTC(), originOf(wal.ReadBranches(j.data, in.Timeline))}
 	return CurrentDatabase(stanza), j.manager.claim(ctx, j.Repository, o, timeline)

@@ -22,6 +22,7 @@ const (
 	getName     = "pgbackrest-archive-get"
 	failedName  = "archive-failed"  // the messages of the last push, if that failed
 	droppedName = "archive-dropped" // the last file that was discarded
+	stanzaSeen  = "stanza-seen"     // the cluster and the repository in which its stanza existed
 )
 
 // OwnerPath returns the name of the stanza's owner record in the repository. The record is JSON
@@ -158,7 +159,7 @@ func (t *Tool) WriteScripts(backlog Backlog) error {
 func Disable(dir string) error {
 	t := Tool{Dir: dir}
 	err := t.write(pushName, []byte("exit 0 # backups are turned off\n"), 0o600)
-	for _, name := range []string{ConfigName, getName, failedName, droppedName} {
+	for _, name := range []string{ConfigName, getName, failedName, droppedName, stanzaSeen} {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, name)))
 	}
 	return err
