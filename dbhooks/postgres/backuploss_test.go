@@ -4,6 +4,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -37,4 +38,28 @@ func TestManagedBackupWithLostMount(t *testing.T) {
 	c.repository.Name = "shop-new"
 	c.primary.setCluster(dbhooks.ClusterInfo{Backups: &c.repository})
 	c.prepare()
+}
+
+// Situation: somebody sets an archive_command that discards the WAL, and later resets it.
+func TestManagedBackupWithDiscardingCommand(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.primary.tendTwice()
+	c.primary.ask("alter system set archive_command = '/bin/true'")
+	c.primary.ask("select pg_reload_conf()")
+	c.primary.comesTo("/bin/true", "show archive_command")
+	c.primary.tended("the command is reported", func(in ferryman.Instance) bool {
+		return in.Archive != nil && strings.Contains(in.Archive.Error, "its own archive_command")
+	})
+	began := time.Now().Add(-time.Second) // a file's time comes from a coarser clock
+	c.insert(1)
+	c.primary.comesTo(c.switchSegment(), "select last_archived_wal from pg_stat_archiver")
+	c.primary.ask("alter system reset archive_command")
+	c.primary.ask("select pg_reload_conf()")
+	a := c.primary.tended("archiving works again", func(in ferryman.Instance) bool {
+		return in.Archive != nil && in.Archive.Error == ""
+	}).Archive
+	if a.Dropped.Before(began) {
+		t.Errorf("got %+v, want the discarded WAL to end the restorable range", a)
+	}
 }

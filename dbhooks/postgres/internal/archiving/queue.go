@@ -91,6 +91,7 @@ type archiveUpkeep struct {
 	gapChecked   time.Time
 	checkpointed time.Time // when removeDiscardedWAL last requested a checkpoint
 	clock        archiveClock
+	observed     Progress // in the last round
 }
 
 // TendQueue makes a promoted server archive the segments that it inherited.

@@ -55,6 +55,20 @@ func (p Progress) Boundary() wal.LSN {
 	return p.Insert - p.Insert%wal.LSN(p.Segment)
 }
 
+// usesPgBackRest reports whether archive_command can reach the repository. It is empty while
+// archive_library is set.
+func (p Progress) usesPgBackRest() bool { return strings.Contains(p.Command, "pgbackrest") }
+
+// bypassedRepository reports whether another command may have taken WAL from the queue since the
+// previous observation, which is zero if there was none. A command that is failing takes nothing.
+func (p Progress) bypassedRepository(previous Progress) bool {
+	bypasses := func(p Progress) bool { return !p.usesPgBackRest() && p.Failing == "" }
+	if previous.Segment == 0 {
+		return bypasses(p)
+	}
+	return p.Boundary() > previous.Boundary() && (bypasses(p) || bypasses(previous))
+}
+
 // archiveClock derives from successive observations a time before which every commit is archived.
 type archiveClock struct {
 	pending []Progress // the last observation in each unarchived segment, oldest first
@@ -96,7 +110,7 @@ func (m *Manager) TendStatus(ctx context.Context, c *session.Client, in session.
 	status := &ferryman.ArchiveStatus{
 		Through: m.upkeep.clock.observe(p).Truncate(time.Second),
 		End:     ferryman.Place{History: in.Position().History(), Position: uint64(p.Boundary())},
-		Pending: ferryman.Bytes(uint64(p.Waiting) * p.Segment), Dropped: pgbackrest.LastDrop(m.settings.ArchiveDir()),
+		Pending: ferryman.Bytes(uint64(p.Waiting) * p.Segment), Dropped: m.lastDrop(p),
 		Error: m.DescribeFailure(p, data),
 	}
 	if status.Error != "" {
@@ -110,6 +124,16 @@ func (m *Manager) TendStatus(ctx context.Context, c *session.Client, in session.
 	m.setArchiveStatus(status)
 	m.removeDiscardedWAL(ctx, status.Dropped, data)
 	return nil
+}
+
+// lastDrop returns when WAL last left the queue without reaching the repository.
+func (m *Manager) lastDrop(p Progress) time.Time {
+	dir := m.settings.ArchiveDir()
+	if p.bypassedRepository(m.upkeep.observed) && pgbackrest.RecordDrop(dir) != nil {
+		return p.Now.UTC() // the next round tries again
+	}
+	m.upkeep.observed = p
+	return pgbackrest.LastDrop(dir)
 }
 
 // removeDiscardedWAL requests a checkpoint while WAL is being discarded for lack of space. Only a
@@ -137,6 +161,9 @@ func (m *Manager) runsArchiveScript(p Progress) bool {
 	return p.Command == pgbackrest.ArchiveCommand(m.settings.ArchiveDir())
 }
 
+const ownCommand = "no WAL reaches the backup repository, because the server has its own archive_command " +
+	"or archive_library; remove that setting, or remove the backups block from the desired state"
+
 // DescribeFailure returns why archiving is failing, or "".
 func (m *Manager) DescribeFailure(p Progress, data string) string {
 	unwritten := m.settings.ArchiveFilesError()
@@ -149,6 +176,8 @@ func (m *Manager) DescribeFailure(p Progress, data string) string {
 		return "archive_command fails for " + p.Failing + "; see the server log"
 	case p.Waiting > 0 && p.Now.Sub(p.Since.Time) > archiveStallAfter:
 		return "the oldest WAL segment has been waiting for more than 5 minutes; the repository is slow or hung"
+	case !p.usesPgBackRest():
+		return ownCommand
 	}
 	return ""
 }
@@ -195,11 +224,8 @@ func (p Progress) Check() error {
 	case p.Mode == "off":
 		return errors.New("archive_mode is off; remove that setting from the parameters, postgresql.conf " +
 			"and postgresql.auto.conf, then run `ferryman restart`")
-	case !strings.Contains(p.Command, "pgbackrest"):
-		return fmt.Errorf("%w: no WAL reaches the backup repository, because the server has its own "+
-			"archive_command or archive_library; remove that setting, or remove the backups block from "+
-			"the desired state",
-			ferryman.ErrInvalid)
+	case !p.usesPgBackRest():
+		return fmt.Errorf("%w: %s", ferryman.ErrInvalid, ownCommand)
 	}
 	return nil
 }

@@ -210,7 +210,13 @@ func FetchIsFailing(dir string) bool {
 // ForgetFailure makes the next push try the repository, even if the backlog is over the limit.
 func ForgetFailure(dir string) error { return os.RemoveAll(filepath.Join(dir, failedName)) }
 
-// LastDrop returns when the scripts in dir last discarded WAL, or the zero time.
+// RecordDrop records that WAL has just left the queue without reaching the repository.
+func RecordDrop(dir string) error {
+	return os.WriteFile(filepath.Join(dir, droppedName), []byte("another archive_command\n"), 0o600)
+}
+
+// LastDrop returns when WAL was last discarded, by the scripts in dir or as RecordDrop was told, or
+// the zero time.
 func LastDrop(dir string) time.Time {
 	info, err := os.Stat(filepath.Join(dir, droppedName))
 	if err != nil {
