@@ -63,3 +63,40 @@ func TestManagedBackupWithDiscardingCommand(t *testing.T) {
 		t.Errorf("got %+v, want the discarded WAL to end the restorable range", a)
 	}
 }
+
+func TestManagedBackupFallsBackToSoundBackup(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	truncate := func(id string) { succeed(t, os.Truncate(c.files("backup/shop/" + id + "/bundle/1")[0], 1000)) }
+	sound := c.backUp(c.primary, true)
+	c.insert(1)
+	newest := c.backUp(c.primary, true)
+	awaitNextSecond()
+	target := ferryman.RestoreTarget{Time: c.insert(2)}
+	c.insert(3)
+	c.prepare()
+	truncate(newest)
+
+	_, err := c.restoreInto(ferryman.RestoreTarget{Backup: newest})
+	failsAs(t, err, dbhooks.ErrDamagedBackup, "")
+	c.restores(target, "1 2")
+	c.restoreCluster(c.primary, ferryman.RestoreTarget{})
+	c.primary.answers(allRows, "1 2 3")
+
+	truncate(sound)
+	_, err = c.restoreInto(target)
+	failsAs(t, err, dbhooks.ErrDamagedBackup, "")
+}
+
+// Without checksums, a verification reads all tables of a database in one transaction.
+func TestManagedBackupVerifiesManyTables(t *testing.T) {
+	t.Parallel()
+	c := newBackupCluster(t, map[string]string{"max_locks_per_transaction": "10", "max_connections": "20"})
+	c.bootstrap(newInstance(t, server(t), map[string]string{"data_checksums": "off"}))
+	c.prepare()
+	c.primary.ask(`do $$ begin for i in 1..2000 loop
+		perform set_config('synchronous_commit', 'off', true); execute format('create table t%s ()', i); commit;
+	end loop; end $$`)
+	_, err := c.verify(c.primary, c.backUp(c.primary, true))
+	succeed(t, err)
+}

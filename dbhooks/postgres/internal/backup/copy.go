@@ -37,6 +37,8 @@ type RestoredCopy struct {
 	Base    pgbackrest.Backup
 	program string
 	dirs    datadir.Volumes
+
+	downloaded bool // the backup's own files were intact
 }
 
 // NewCopy checks that this host can recover the plan's backup.
@@ -135,6 +137,7 @@ func (c *RestoredCopy) Download(ctx context.Context, dirs datadir.Volumes) error
 	if err := c.Tool.Restore(ctx, c.Base.Label, tablespaces); err != nil {
 		return err
 	}
+	c.downloaded = true
 	err := cmp.Or(repair.Relink(dirs), fsutil.RemoveFiles(data, control.StandbySignal, "tablespace_map"),
 		conf.EditAuto(data, append([]string{conf.RestoreSetting}, conf.RecoveryTargets...)),
 		fsutil.Ignore(os.Rename(filepath.Join(data, conf.AutoName), filepath.Join(data, SavedAutoName)), fs.ErrNotExist),

@@ -55,37 +55,23 @@ const spareTimelines = 8
 // RestoreBackup implements dbhooks.BackupEngine.
 func (m *Manager) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
 	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) (err error) {
+		restore := (*RestoredCopy).restoreBeside
 		if j.Dir != "" {
-			point, err = j.restoreInto(ctx)
+			restore, err = (*RestoredCopy).restoreInto, checkEmpty(j.Dir)
 		} else {
-			point, err = j.restoreBeside(ctx)
+			err = m.DiscardRestore(ctx, job)
+		}
+		if err == nil {
+			point, err = j.restoreTarget(ctx, restore)
 		}
 		return err
 	})
 	return point, err
 }
 
-func (j *Job) planCopy(ctx context.Context) (*RestoredCopy, error) {
-	listed, err := j.ReadCatalog(ctx)
-	if err != nil {
-		return nil, err
-	}
-	plan, err := listed.plan(j.Target, j.Reach)
-	if err != nil {
-		return nil, err
-	}
-	return j.NewCopy(ctx, plan)
-}
-
-func (j *Job) restoreBeside(ctx context.Context) (point ferryman.RestorePoint, err error) {
-	m := j.manager
-	if err := m.DiscardRestore(ctx, j.BackupJob); err != nil {
-		return point, err
-	}
-	c, err := j.planCopy(ctx)
-	if err != nil {
-		return point, err
-	}
+// restoreBeside restores the copy beside the node's data. It removes the copy if it fails.
+func (c *RestoredCopy) restoreBeside(ctx context.Context) (point ferryman.RestorePoint, err error) {
+	j, m := c.Job, c.manager
 	if major := m.data.Major(); major != "" && major != c.Plan.Database.Version {
 		return point, fmt.Errorf("%w: backup %s is of PostgreSQL %s, but this node runs version %s; restore it "+
 			"with --into, or into a new cluster of that version", ferryman.ErrInvalid, c.Base.Label,
@@ -401,15 +387,16 @@ var sideCopySettings = []conf.Setting{
 	conf.Set("synchronous_standby_names", ""),
 }
 
-// restoreInto restores a side copy that an operator can start.
-func (j *Job) restoreInto(ctx context.Context) (point ferryman.RestorePoint, err error) {
-	if names, err := os.ReadDir(j.Dir); len(names) > 0 || fsutil.Ignore(err, fs.ErrNotExist) != nil {
-		return point, cmp.Or(err, fmt.Errorf("%w: %s is not empty", ferryman.ErrInvalid, j.Dir))
+func checkEmpty(dir string) error {
+	if names, err := os.ReadDir(dir); len(names) > 0 || fsutil.Ignore(err, fs.ErrNotExist) != nil {
+		return cmp.Or(err, fmt.Errorf("%w: %s is not empty", ferryman.ErrInvalid, dir))
 	}
-	c, err := j.planCopy(ctx)
-	if err != nil {
-		return point, err
-	}
+	return nil
+}
+
+// restoreInto restores a side copy that an operator can start. It removes the copy if it fails.
+func (c *RestoredCopy) restoreInto(ctx context.Context) (point ferryman.RestorePoint, err error) {
+	j := c.Job
 	dirs := datadir.Volumes{{Dir: j.Dir}}
 	for _, t := range c.Base.Tablespaces { // which cannot be inside the data directory
 		dirs[0].Dir = filepath.Join(j.Dir, "data")

@@ -5,8 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -73,11 +76,15 @@ func (j *Job) verify(ctx context.Context) (point ferryman.RestorePoint, err erro
 func (c *RestoredCopy) pauseAtTarget(ctx context.Context) (*scratchServer, *session.Client, error) {
 	var used []int
 	var failure error
+	files := c.countFiles()
 	for {
 		needed, _, err := binaries.RecordedSettings(ctx, c.program, c.dirs.Data())
 		if err != nil {
 			return nil, nil, cmp.Or(failure, fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err))
 		}
+		// pg_dumpall locks all tables of a database at once, and each table has a file.
+		locks := slices.Index(conf.Limits, "max_locks_per_transaction")
+		needed[locks] = max(needed[locks], files/max(1, needed[slices.Index(conf.Limits, "max_connections")]))
 		for i := range used {
 			needed[i] = max(needed[i], used[i])
 		}
@@ -96,6 +103,14 @@ func (c *RestoredCopy) pauseAtTarget(ctx context.Context) (*scratchServer, *sess
 		}
 		s.stop()
 	}
+}
+
+func (c *RestoredCopy) countFiles() (n int) {
+	for _, v := range c.dirs {
+		// The server reports a directory that cannot be read.
+		_ = filepath.WalkDir(v.Dir, func(string, fs.DirEntry, error) error { n++; return nil })
+	}
+	return n
 }
 
 func (c *RestoredCopy) awaitPause(ctx context.Context, s *scratchServer) (*session.Client, error) {
@@ -187,6 +202,25 @@ func (c *RestoredCopy) runCheck(ctx context.Context, s *scratchServer, program s
 	if err == nil || ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	return fmt.Errorf("%w: %s: %w: %s", dbhooks.ErrDamagedBackup, cmd.Args[0], err,
-		strings.Join(strings.Fields(output.String()), " "))
+	return checkFailure(cmd.Args[0], err, output.String())
+}
+
+// corruptionSigns match what pg_checksums, pg_amcheck and a reading server say of damaged data.
+var corruptionSigns = regexp.MustCompile(`checksum verification failed|Bad checksums: +[1-9]|invalid page|` +
+	`could not read blocks? .*: read (only )?\d|could not open file .*: No such file|` +
+	`could not access status of transaction|(missing|unexpected) chunk|corrupt|invalid memory alloc|` +
+	`heap table ".*", block \d|btree index ".*":`)
+
+// shortageSigns match failures of the host, which pg_amcheck prints like findings.
+var shortageSigns = regexp.MustCompile(`out of (shared )?memory|No space left|Too many open files|` +
+	`Input/output error|server closed the connection`)
+
+// checkFailure returns the error for a check that has failed. Only evidence makes it damage, which
+// discredits the backup and causes a full one.
+func checkFailure(program string, err error, output string) error {
+	said := strings.Join(strings.Fields(output), " ")
+	if corruptionSigns.MatchString(output) && !shortageSigns.MatchString(output) {
+		return fmt.Errorf("%w: %s: %w: %s", dbhooks.ErrDamagedBackup, program, err, said)
+	}
+	return fmt.Errorf("the backup was restored, but could not be checked: %s: %w: %s", program, err, said)
 }
