@@ -100,3 +100,30 @@ func TestManagedBackupVerifiesManyTables(t *testing.T) {
 	_, err := c.verify(c.primary, c.backUp(c.primary, true))
 	succeed(t, err)
 }
+
+// DROP DATABASE invalidates the database and removes its files before it commits.
+func TestManagedBackupBeforeDropDatabase(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.primary.ask("create database first")
+	c.primary.ask("create database second")
+	c.backUp(c.primary, true)
+	awaitNextSecond()
+	idle := ferryman.RestoreTarget{Time: time.Now()} // no commit since the backup
+	c.primary.ask("drop database first")
+	written := ferryman.RestoreTarget{Time: c.insert(1)}
+	c.switchSegment()
+	c.primary.ask("drop database second")
+	c.prepare()
+
+	const usable = `select coalesce(string_agg(datname, ' ' order by datname), '') from pg_database
+		where datname in ('first', 'second') and datconnlimit = -1 and pg_database_size(oid) > 0`
+	dir, err := c.restoreInto(idle)
+	succeed(t, err)
+	if got := c.askCopy(dir, usable); got != "first second" {
+		t.Errorf("side copy: got databases %q, want both", got)
+	}
+	c.restoreCluster(c.primary, written)
+	c.primary.answers(usable, "second")
+	c.primary.answers(allRows, "1")
+}

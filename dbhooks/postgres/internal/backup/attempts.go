@@ -29,9 +29,11 @@ func (j *Job) restoreTarget(
 			point, err = restore(c, ctx)
 		}
 		i := slices.IndexFunc(plan.Backups, func(b BaseBackup) bool { return b.Label == plan.Base.Label })
-		switch {
+		switch past, overshot := errors.AsType[*overshoot](err); {
 		case err == nil:
 			return point, nil
+		case overshot:
+			plan.target, plan.repeats = past.target, &past.reached
 		// Damage that only replay finds is in WAL that every older backup needs too.
 		case errors.Is(err, dbhooks.ErrDamagedBackup) && c != nil && !c.downloaded && j.Target.Backup == "" && i > 0:
 			j.Notef("backup %s is damaged, so the restore starts from backup %s: %v",

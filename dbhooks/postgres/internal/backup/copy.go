@@ -161,6 +161,9 @@ func (c *RestoredCopy) recoverySettings() []conf.Setting {
 	}
 	all := []conf.Setting{c.Plan.target, conf.Set("recovery_target_timeline", timeline),
 		conf.Set(conf.RestoreSetting, "case %f in *.history) exit 1;; esac; exec "+pgbackrest.RestoreCommand(c.Tool.Dir))}
+	if c.Plan.repeats != nil { // the target is the first record to leave out
+		all = append(all, conf.Set("recovery_target_inclusive", "off"))
+	}
 	if c.Plan.Database.Major() >= 18 {
 		all = append(all, conf.Set("max_active_replication_origins", "100"))
 	}

@@ -25,6 +25,8 @@ type RecoveryPlan struct {
 	target conf.Setting
 	// next is the first backup of the span that began after the target, or "".
 	next string
+	// repeats is what an earlier recovery reached, if this one is to stop at the same commit.
+	repeats *ferryman.RestorePoint
 }
 
 const targetTimeFormat = "2006-01-02 15:04:05.999999-07"

@@ -142,6 +142,9 @@ func (c *RestoredCopy) finishRecovery(
 	}
 	defer session.Close()
 	point, err := c.reached(ctx, session)
+	if err == nil && !c.Target.Time.IsZero() {
+		err = c.checkUnfinishedDrops(ctx, session, point)
+	}
 	if err == nil && c.Dir == "" {
 		err = c.admitAgent(ctx, s, session)
 	}

@@ -39,6 +39,26 @@ func SummarizeSegment(dir string, timeline uint32, begin LSN) (s SegmentSummary,
 	return s, nil
 }
 
+// LastCommitBefore returns the LSN that follows the last commit or abort record between the start
+// of a segment and end, as far as dir has the WAL. It returns 0 if there is none.
+func LastCommitBefore(dir string, timeline uint32, segment, end LSN) (commit LSN, err error) {
+	l, err := Open(dir)
+	if err != nil {
+		return 0, err
+	}
+	defer l.Close()
+	at, err := l.firstRecord(timeline, segment)
+	for err == nil && at < end {
+		if at, err = l.Next(timeline, at); err == nil && !commitTime(l.record).IsZero() {
+			commit = at
+		}
+	}
+	if err != nil && !errors.Is(err, errEnd) {
+		return 0, fmt.Errorf("cannot read WAL segment %s: %w", l.name, err)
+	}
+	return commit, nil
+}
+
 // firstRecord skips the rest of a record that began before the page at the given LSN.
 func (l *Reader) firstRecord(timeline uint32, at LSN) (LSN, error) {
 	for ; ; at += LSN(l.PageSize) {
