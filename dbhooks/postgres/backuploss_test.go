@@ -3,6 +3,7 @@ package postgres_test
 import (
 	"os"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -126,4 +127,53 @@ func TestManagedBackupBeforeDropDatabase(t *testing.T) {
 	c.restoreCluster(c.primary, written)
 	c.primary.answers(usable, "second")
 	c.primary.answers(allRows, "1")
+}
+
+// Situation: a drill takes the repository over beside the running cluster. The operator destroys
+// it and deletes the owner record, so that the cluster can archive again.
+func TestManagedBackupIgnoresFormerDrill(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	replica := c.addReplica()
+	c.backUp(c.primary, true)
+	c.insert(1)
+	c.prepare()
+
+	drill := *c
+	drill.repository.Cluster, drill.epoch = "drill", 0
+	n := newInstance(t, server(t), nil)
+	drill.configure(n).start()
+	job := drill.job()
+	job.Restore, job.TakeOver = 1, true
+	_, err := n.RestoreBackup(c.context(), job)
+	succeed(t, err)
+	n.stopWith(syscall.SIGINT)
+	_, err = n.ActivateRestore(c.context(), job)
+	succeed(t, err)
+	n.start()
+	n.promoteAt(1)
+	drill.primary, drill.epoch = n, 1
+	drill.insert(99)
+	drill.prepare()
+	drill.backUp(n, true)
+	n.stopImmediately()
+
+	c.insert(2)
+	succeed(t, os.Remove(c.files("ferryman/shop/owner.json")[0]))
+	c.prepare()
+	_, err = c.restoreInto(ferryman.RestoreTarget{})
+	failsAs(t, err, ferryman.ErrInvalid, "never had a primary")
+	c.backUp(c.primary, false)
+	awaitNextSecond()
+	target := ferryman.RestoreTarget{Time: c.insert(3)}
+	c.insert(4)
+	c.prepare()
+	c.restores(ferryman.RestoreTarget{}, "1 2 3 4")
+
+	// The cluster's next timeline has a higher number than the drill's.
+	succeed(t, os.RemoveAll(replica.cfg.Dir+"/pgbackrest/archive-unreachable"))
+	c.failOver(replica)
+	c.insert(5)
+	c.prepare()
+	c.restores(target, "1 2 3")
 }

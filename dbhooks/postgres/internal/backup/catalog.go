@@ -25,6 +25,12 @@ type Catalog struct {
 	Spans   []Span            // oldest first
 	// Current reports whether the last span lies on the lineage of the newest primary.
 	Current bool
+	// strays are the backups that belong to a copy of the cluster, and so to no span.
+	strays []string
+}
+
+func describeStray(label string) string {
+	return "backup " + label + " is from a timeline on which the repository's owner never had a primary"
 }
 
 // ListBackups implements dbhooks.BackupEngine. pgBackRest's own reports ignore WAL that is missing
@@ -82,6 +88,9 @@ func (c Catalog) gap() string {
 		return ""
 	}
 	newest := c.backups[len(c.backups)-1].ID
+	if slices.Contains(c.strays, newest) {
+		return describeStray(newest)
+	}
 	if !c.Current || !c.Spans[len(c.Spans)-1].has(newest) {
 		return fmt.Sprintf("the WAL archive does not contain a continuous history from backup %s to "+
 			"the current timeline", newest)
@@ -124,7 +133,12 @@ func (j *Job) ReadCatalog(ctx context.Context) (c Catalog, err error) {
 				c.Current = false
 			}
 		}
-		for _, b := range a.backups {
+		for i, b := range a.backups {
+			if _, chosen := a.chosen[b.Timeline]; !chosen && slices.Contains(a.strays, b.Timeline) {
+				c.strays = append(c.strays, b.Label)
+				// Until a later backup exists, nothing shows which database is the one to restore.
+				c.Current = c.Current && i < len(a.backups)-1
+			}
 			c.backups = append(c.backups, ferryman.Backup{
 				ID: b.Label, Incremental: b.Type != "full", Version: d.Version,
 				Began: time.Unix(b.Timestamp.Start, 0).UTC(), Ended: b.ended,
@@ -169,6 +183,9 @@ func (j *Job) listArchive(ctx context.Context, a *walArchive) error {
 	for _, all := range a.segments {
 		slices.Sort(all)
 	}
+	if err := a.dropStrayTimelines(ctx, archive, archived); err != nil {
+		return err
+	}
 	// Retention removes the WAL of old timelines, but not their entries in the owner record.
 	oldest := slices.MinFunc(a.backups, func(x, y BaseBackup) int { return cmp.Compare(x.Timeline, y.Timeline) })
 	maps.DeleteFunc(a.chosen, func(timeline uint32, _ time.Time) bool {
@@ -181,7 +198,7 @@ func (j *Job) listArchive(ctx context.Context, a *walArchive) error {
 		if !chosen && (timeline < newest || len(a.segments[timeline]) == 0) {
 			continue
 		}
-		if a.Histories[timeline], err = archive.History(ctx, timeline); err != nil {
+		if err := a.readHistory(ctx, archive, timeline); err != nil {
 			return err
 		}
 		// A recovery reads only the history file of its last timeline, so descendants stay usable.
@@ -199,6 +216,44 @@ func (j *Job) listArchive(ctx context.Context, a *walArchive) error {
 		return err
 	}
 	return j.readLastRecords(ctx, a)
+}
+
+func (a *walArchive) readHistory(ctx context.Context, archive pgbackrest.Archive, timeline uint32) (err error) {
+	if _, read := a.Histories[timeline]; !read {
+		a.Histories[timeline], err = archive.History(ctx, timeline)
+	}
+	return err
+}
+
+// dropStrayTimelines removes from a.chosen the timelines that only a backup vouches for, unless
+// they lead to one in the owner record. A copy that owned the repository for a while leaves such
+// backups, and its timeline has a higher number than the cluster's.
+func (a *walArchive) dropStrayTimelines(ctx context.Context, archive pgbackrest.Archive, archived []uint32) error {
+	strays := slices.DeleteFunc(slices.Collect(maps.Keys(a.chosen)), func(timeline uint32) bool {
+		_, recorded := a.origins[timeline]
+		return recorded
+	})
+	if len(strays) == 0 || len(a.origins) == 0 {
+		return nil
+	}
+	for owned, origin := range a.origins {
+		if slices.Contains(archived, owned) {
+			if err := a.readHistory(ctx, archive, owned); err != nil {
+				return err
+			}
+		}
+		ancestors := wal.ParseBranches(a.Histories[owned])
+		known := len(ancestors) > 0 && (origin == "" || origin == originOf(ancestors))
+		strays = slices.DeleteFunc(strays, func(timeline uint32) bool {
+			return timeline < owned &&
+				(!known || slices.ContainsFunc(ancestors, func(b wal.Branch) bool { return b.Timeline == timeline }))
+		})
+	}
+	for _, timeline := range strays {
+		delete(a.chosen, timeline)
+	}
+	a.strays = strays
+	return nil
 }
 
 // readLastRecords fills in a.lastRecords. A former primary can archive its last, incomplete segment

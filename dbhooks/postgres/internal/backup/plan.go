@@ -73,6 +73,10 @@ func (c Catalog) planLatest(reach ferryman.Place) (RecoveryPlan, error) {
 
 // planFrom plans the recovery of one backup for as far as the archive allows.
 func (c Catalog) planFrom(label string) (RecoveryPlan, error) {
+	if slices.Contains(c.strays, label) {
+		return RecoveryPlan{}, fmt.Errorf("%w: %s; choose another backup, or restore this one with pgBackRest",
+			ferryman.ErrInvalid, describeStray(label))
+	}
 	for _, s := range slices.Backward(c.Spans) {
 		if i := slices.IndexFunc(s.Backups, func(b BaseBackup) bool { return b.Label == label }); i >= 0 {
 			return s.PlanEnd(s.Backups[i]), nil

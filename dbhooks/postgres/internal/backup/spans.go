@@ -28,6 +28,8 @@ type walArchive struct {
 	overwritten uint32
 	// foreign holds the cluster's timelines under whose numbers another server has archived WAL.
 	foreign []uint32
+	// strays holds the timelines that have backups but do not lead to one of the cluster's.
+	strays []uint32
 	// lastRecords holds the LSN of the last record of each timeline whose newest segment is also
 	// the one in which another branched off.
 	lastRecords map[uint32]wal.LSN
