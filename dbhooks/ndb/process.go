@@ -59,7 +59,9 @@ func (s *service) process() (process, error) {
 // service's files, or it is an adopted one that works in the data directory.
 func (s *service) isServer(pid int, args []string) bool {
 	if slices.ContainsFunc(args, func(arg string) bool {
-		return slices.Contains([]string{"--version", "--validate-config", "--print-config", "--initialize-insecure"}, arg)
+		return slices.Contains([]string{
+			"--version", "--validate-config", "--print-config", "--print-defaults", "--initialize-insecure",
+		}, arg)
 	}) {
 		return false
 	}

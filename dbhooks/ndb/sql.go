@@ -156,6 +156,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	if v.incomplete {
 		in.Reason = "the health check fails, because a restore has not finished loading the tables"
 	}
+	in.Warnings = s.latecomerWarnings()
 	if n := status["Ndb_metadata_excluded_count"]; n > 0 {
 		in.Warnings = append(in.Warnings, fmt.Sprintf("mysqld cannot use %d of NDB's tables or other objects, "+
 			"for example because a local table has the same name; see its error log", n))

@@ -8,6 +8,8 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -79,7 +81,9 @@ func (s *sqlNode) Command(ctx context.Context, home string) (dbhooks.Command, er
 	if !v.running() {
 		err := errors.Join(s.writeFile(optionFile, s.options(v.stored.Parameters)), removeIfExists(s.path(drainedFile)))
 		if err == nil && !exists(s.dataDir()) {
-			err = s.initialize(ctx, home)
+			if err = s.markLatecomer(v); err == nil {
+				err = s.initialize(ctx, home)
+			}
 		}
 		if err != nil {
 			return dbhooks.Command{}, err
@@ -90,11 +94,60 @@ func (s *sqlNode) Command(ctx context.Context, home string) (dbhooks.Command, er
 	connect := "bind-address=" + hostOf(s.cfg.Address) + "," + v.connectString()
 	args := append(baseArgs(s.path(optionFile)),
 		"--datadir="+s.dataDir(), "--socket="+s.socket(), "--pid-file="+s.path("mysqld.pid"), "--port="+strconv.Itoa(port),
-		"--ndbcluster", "--ndb-connectstring="+connect, "--ndb-nodeid="+strconv.Itoa(v.self.ID))
+		"--ndbcluster", "--ndb-connectstring="+connect)
+	// mysqld refuses any --ndb-nodeid but the first of its pool, and reports any one as its own.
+	if pool, err := s.poolIDs(ctx, home); err != nil {
+		return dbhooks.Command{}, err
+	} else if slices.Contains(pool, strconv.Itoa(v.self.ID)) {
+		args = append(args, "--ndb-nodeid="+pool[0])
+	} else {
+		args = append(args, "--ndb-nodeid="+strconv.Itoa(v.self.ID))
+	}
 	if s.cfg.Listen != "" || !s.keepsOwnOptions() {
 		args = append(args, "--bind-address="+cmp.Or(host, "*"))
 	}
 	return s.command(ctx, v, home, args...)
+}
+
+// latecomerFile marks an SQL node whose own data directory is younger than the cluster.
+const latecomerFile = "ferryman-copy-sql-objects"
+
+func (s *sqlNode) markLatecomer(v snapshot) error {
+	if v.self.Since <= 1 && v.launch.ID == 0 {
+		return nil
+	}
+	return s.writeFile(latecomerFile, nil)
+}
+
+// latecomerWarnings reminds the operator of what NDB does not distribute. The agents cannot compare
+// the SQL nodes, because their accounts are local.
+func (s *sqlNode) latecomerWarnings() []string {
+	if !exists(s.path(latecomerFile)) {
+		return nil
+	}
+	return []string{"this SQL node is new and lacks the triggers, views, routines, events and local accounts " +
+		"of the others, so writes through it fire no triggers; copy any that you use, then delete " +
+		s.path(latecomerFile)}
+}
+
+var poolOption = regexp.MustCompile(`--(?:loose[-_])?ndb[-_]cluster[-_]connection[-_]pool[-_]nodeids=([\d, ]*)`)
+
+// poolIDs returns the node IDs of the connection pool that config_file sets up, if any.
+func (s *sqlNode) poolIDs(ctx context.Context, home string) ([]string, error) {
+	if s.cfg.Extra[keyConfigFile] == "" {
+		return nil, nil
+	}
+	program, err := s.server(home)
+	if err != nil {
+		return nil, err
+	}
+	// This follows the file's includes.
+	options, err := run(ctx, program, "--defaults-file="+s.cfg.Extra[keyConfigFile], "--print-defaults")
+	all := poolOption.FindAllStringSubmatch(options, -1)
+	if err != nil || len(all) == 0 {
+		return nil, ctx.Err() // mysqld itself reports a file that it cannot read
+	}
+	return strings.Fields(strings.ReplaceAll(all[len(all)-1][1], ",", " ")), nil
 }
 
 // initialize creates mysqld's own data directory. Its only accounts are local and have the password

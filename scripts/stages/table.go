@@ -202,6 +202,8 @@ var table = []stage{
 		tests: "AnsibleCreatesNoClusterByMistake"},
 	{name: "NDB engine new node group", share: 4, seconds: 360, suite: ndbEngine, tests: "RealNewGroup",
 		needs: "ndb"},
+	{name: "NDB engine SQL nodes", share: 4, seconds: 100, suite: ndbEngine, tests: "RealSQLNodeState",
+		needs: "ndb"},
 	{name: "NDB initial restart", share: 4, seconds: 260, suite: e2eAsNobody, tests: "NDBInitialRestart",
 		needs: "ndb"},
 	{name: "NDB second management node", share: 4, seconds: 160, suite: e2eAsNobody,
