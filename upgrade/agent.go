@@ -116,8 +116,12 @@ func Demotion(nodes []Node, id ferryman.NodeID, always bool) (demote bool, spare
 	return false, ""
 }
 
-func countVoters(nodes []Node) int {
-	total, _ := otherVoters(nodes, "")
+func countVoters(nodes []Node) (total int) {
+	for _, n := range nodes {
+		if n.Suffrage == ferryman.Voter {
+			total++
+		}
+	}
 	return total
 }
 
