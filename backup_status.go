@@ -74,7 +74,7 @@ func (r Report) BackupStatus() *BackupStatus {
 	}
 	// The catalog cannot show this gap while the repository is unreachable.
 	if a := out.Archive; a != nil && out.Last != nil && a.Dropped.After(b.Create.Began) {
-		out.Gap = "unarchived WAL was discarded to protect the primary's disk, most recently at " +
+		out.Gap = "WAL was discarded without reaching the repository, most recently at " +
 			timestamp(a.Dropped.Truncate(time.Second))
 	}
 	out.Problems = out.describeProblems(b)
