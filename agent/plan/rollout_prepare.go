@@ -107,8 +107,8 @@ func needsPreflight(c *facts.Cluster, r facts.Rollout, n upgrade.Node, svc ferry
 	goal := r.Goal().Target.For(svc.Tier)
 	changes := !upgrade.Selects(svc, goal)
 	if r.Status == ferryman.PartReverting {
-		// A role's traits say whether its version can be rolled back. Its preflight would refuse that
-		// like any downgrade, and leave the canary on a release that has failed.
+		// A role's traits say whether its version can be rolled back. Its preflight would refuse
+		// that like any downgrade, and leave the canary on a release that has failed.
 		changes = !upgrade.Runs(svc, goal) && (!c.HasRoles() || svc.Launched.Version == goal.Version)
 	}
 	return changes && svc.Traits.Can(ferryman.OpPreflight) && c.UnreadableBy(goal.Version, n.ID(), svc.Slot) == "" &&

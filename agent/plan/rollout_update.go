@@ -21,8 +21,9 @@ type nodeUpdate struct {
 	n upgrade.Node
 }
 
-// newUpdate returns the update of passage. A primary that needs the parameters ahead of its replicas
-// first gets only those: installing a release while it is stopped would prolong the write downtime.
+// newUpdate returns the update of passage. A primary that needs the parameters ahead of its
+// replicas first gets only those: installing a release while it is stopped would prolong the write
+// downtime.
 func newUpdate(c *facts.Cluster, n upgrade.Node, passage ferryman.Passage) nodeUpdate {
 	u := nodeUpdate{Passage: passage, c: c, r: c.Rollout(passage.Part), n: c.Unit(n, passage.Service)}
 	svc := c.PrimaryService()

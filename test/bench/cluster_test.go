@@ -89,6 +89,9 @@ func setUp(b *testing.B, eng sandbox.Engine, failover ferryman.FailoverPolicy, c
 		b.Fatal(err)
 	}
 	c.Doc.Database.Failover = failover
+	if inCloud() && eng.Name() == "redis" { // it would accept only clients on loopback
+		c.Doc.Database.Parameters = map[string]string{"protected-mode": "no"}
+	}
 	return c
 }
 

@@ -90,8 +90,8 @@ func (m *Manager) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (
 	if _, err := m.cfg.Group.Leadership(); err != nil {
 		return 0, err
 	}
-	// A promotion waits for the first grant of its epoch, which therefore avoids the disks. Renewals
-	// commit an entry, so that a leader whose disk has failed steps down before it is needed.
+	// A promotion waits for the first grant of its epoch, which therefore avoids the disks.
+	// Renewals commit an entry, so that a leader with a failed disk steps down before it is needed.
 	confirm := m.cfg.Group.Raft.ConfirmLeadership
 	if m.granted.Load() != epoch {
 		confirm = m.cfg.Group.Raft.ConfirmTerm

@@ -61,7 +61,8 @@ func (r Rollout) Remaining() (remaining []upgrade.Node) {
 }
 
 // Updated returns the staying units whose updates have finished. A service counts as healthy since
-// its start even if another one on its host is failing, which a later update may be meant to repair.
+// its start even if another one on its host is failing, which a later update may be meant to
+// repair.
 func (r Rollout) Updated() (units []upgrade.Node) {
 	for _, done := range r.Carried {
 		n, member := r.c.Node(done.Node)

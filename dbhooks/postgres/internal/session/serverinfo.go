@@ -129,8 +129,8 @@ func (c *Client) QueryInfo(ctx context.Context) (Info, error) {
 	return c.queryInfo(ctx, infoQuery)
 }
 
-// positionQuery is the part of infoQuery that a Source needs for its role and lineage. A new session
-// answers it much sooner, because it uses no views.
+// positionQuery is the part of infoQuery that a Source needs for its role and lineage. A new
+// session answers it much sooner, because it uses no views.
 const positionQuery = `select json_build_object('replica', pg_is_in_recovery(), 'replayed', pg_last_wal_replay_lsn(),
 	'names', coalesce(pg_read_file('` + wal.NamesFile + `', 0, 1000000, true), ''))`
 
