@@ -87,6 +87,8 @@ func TestPrimaryWaitsForManuallyPromotedReplica(t *testing.T) {
 		{"its fence keeps failing", swapped(true).failed(ferryman.OpFence, "n2", ago(time.Minute)).
 			failed(ferryman.OpFence, "n2", ago(time.Minute)).failed(ferryman.OpFence, "n2", ago(time.Minute)),
 			"fence n2 epoch 3 kill", "stray-primary"},
+		{"it is being killed", swapped(true).open(ferryman.OpFence, "n2", func(st *step) { st.Args.Kill, st.Since = true, t0 }),
+			"", "stray-primary"},
 		{"it is fenced", swapped(false), "promote n1 epoch 3", ""},
 		{"after an aborted switchover", swapped(true).switching(func(sw *switchover) { sw.Back = "failed" }).
 			did(ferryman.OpFence, "n1", nil), "fence n2 epoch 3", "stray-primary"},

@@ -119,7 +119,7 @@ func (c *Cluster) StrayPrimary() (upgrade.Node, bool) {
 		in, _ := c.LiveInstance(n)
 		// A failover can outrun the timeout of the old primary's last status call.
 		if kill := c.Steps.Attempts(n.ID(), c.State.Primary.Slot, ferryman.OpFence, 0).Last(); kill != nil &&
-			kill.Args.Kill && !n.View.Contact.After(kill.Since) {
+			kill.Args.Kill && !kill.Since.After(c.State.Primary.Since) && !n.View.Contact.After(kill.Since) {
 			continue
 		}
 		fencing := c.Steps.AnyOpen(func(st *ferryman.Step) bool {
