@@ -93,7 +93,9 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 		passed := hasPassed(last) || reverting && last != nil && last.Outcome.Done() && last.Outcome.Result.PrimaryFirst
 		// No answer is no consent, unless the server is broken and the update may be the cure.
 		restarts, _ := c.CrashLoop(n.ID(), svc)
-		broken := restarts >= facts.MaxAttempts || !svc.Instance.Running || reverting && !c.Serves(c.Unit(n, svc.Slot))
+		lockedOut := !n.Primary && svc.Instance.Unobservable != "" // perhaps by what is rolled back
+		broken := restarts >= facts.MaxAttempts || !svc.Instance.Running ||
+			reverting && (lockedOut || !c.Serves(c.Unit(n, svc.Slot)))
 		if (!passed || last.Outcome.Ended.Before(since)) && !(broken && steplog.Failed(last)) {
 			pending = append(pending, preparation{step: st})
 		}
@@ -190,7 +192,7 @@ func attemptPreparation(c *facts.Cluster, p *proposal, r facts.Rollout, st ferry
 	}
 	if st.Op == ferryman.OpPreflight && steplog.Failed(attempts.LastClosed()) {
 		p.wait("preflight", st.Node, "the database on %s has not answered its preflight check: %s; "+
-			"fix that, or stop that server on its host", c.Name(st.Node), attempts.LastReason())
+			"restore its agent's access to the server", c.Name(st.Node), attempts.LastReason())
 	}
 	p.attempt(c, st, r.FirstStep)
 }

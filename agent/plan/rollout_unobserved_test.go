@@ -24,7 +24,8 @@ func TestRollbackNeedsAnAnswerFromAWorkingServer(t *testing.T) {
 		return ready(3).runs("n2", "2").carried("n2").rollingBack(0).failed(ferryman.OpPreflight, "n2", nil)
 	}
 	try(t, []row{
-		{"it works and has not answered", unanswered().instance("n2", noSession), "", "backoff preflight"},
+		{"it works and has not answered", unanswered(), "", "backoff preflight"},
+		{"it is a replica that rejects its agent", unanswered().instance("n2", noSession), "begin-passage n2 database 1", ""},
 		{"it hangs", unanswered().instance("n2", notResponding), "begin-passage n2 database 1", ""},
 		{"it has stopped", unanswered().stopped("n2"), "begin-passage n2 database 1; start n2", ""},
 	})
@@ -99,6 +100,10 @@ func TestAbortOverridesAnEarlierPause(t *testing.T) {
 		{"a later pause holds the rollback", after(state.Format, true, abort, pause), "", "paused"},
 		{"older agents would disagree", after(ferryman.FormatControls, false, pause, abort), "", "paused"},
 	})
+	x := after(state.Format, false, pause, abort)
+	if _, _, err := state.Apply(x.s, state.Command{At: t0, Moves: plan.Next(x.s, x.v, t0).Moves}); err != nil {
+		t.Errorf("the state machine refuses the rollback: %v", err)
+	}
 }
 
 func TestWaitsOfARolloutNameTheirRemedy(t *testing.T) {

@@ -126,9 +126,12 @@ func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.
 	switch {
 	case next.Switchover && c.RoleChange() == "" && !c.PrimaryHealthy() && c.PrimaryService().Instance.Refuses == "" &&
 		c.Policy.PrimaryUpdate != ferryman.PrimaryUpdateSwitchover:
+		consent := "set rollout.primaryUpdate: switchover"
+		if c.State.Format < ferryman.FormatOperations {
+			consent = "run `ferryman switchover`"
+		}
 		return upgrade.Next{Code: "blocked", Wait: "the primary " + n.Name() + " is not accepting writes or cannot " +
-			"be queried, so a switchover might lose data that only it has; repair it, or set " +
-			"rollout.primaryUpdate: switchover to accept that"}
+			"be queried, so a switchover might lose data that only it has; repair it, or " + consent + " to accept that"}
 	case newer == "" || n.Primary || c.State.Format < ferryman.FormatControls:
 		return next
 	case !c.PrimaryHealthy():

@@ -5,11 +5,16 @@ import (
 
 	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/upgrade"
 )
 
 // move applies one transition.
 func (a *applier) move(t ferryman.Transition) error {
-	if err := a.check(operation.Moves[t.Kind]); err != nil {
+	action := operation.Moves[t.Kind]
+	if t.Kind == ferryman.MoveBeginPassage && upgrade.Paused(a.s, a.s.Rollout.Part(t.Part)).Open() {
+		action.Despite |= operation.RolloutPause // an operator has asked for a rollback since
+	}
+	if err := a.check(action); err != nil {
 		return err
 	}
 	switch t.Kind {

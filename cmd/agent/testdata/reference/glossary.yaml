@@ -8,7 +8,7 @@ waits:
   agent-lost: An agent is unreachable, but its database is still replicating. Restart the agent.
   backoff: A step failed and will be retried after a delay.
   bake: The canary is being observed for `rollout.bake`.
-  blocked: The database reports that it must not be stopped now.
+  blocked: The database reports that it must not be stopped now, or the primary cannot report what a switchover would lose.
   budget: Stopping another node would exceed `rollout.maxUnavailable`.
   busy: Another step on the node, or another Raft membership change, must finish first.
   cannot-start: A replica keeps exiting. Check its server log.
@@ -73,7 +73,7 @@ waits:
   shrink: The cluster has too many nodes, but none can be removed now.
   source: The desired state cannot be fetched. The accepted one stays active.
   standby-demoted: The cluster was demoted. The message has the position at which to promote the other cluster.
-  standby-demotion: The cluster is being demoted to a standby.
+  standby-demotion: The cluster is being demoted to a standby, or is waiting to be.
   standby-promotion: The promotion of a standby cluster is waiting; the message says for what.
   standby-seeding: A node of a standby cluster is waiting for its copy of the source's database.
   step: A step is running.
