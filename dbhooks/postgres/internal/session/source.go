@@ -65,7 +65,7 @@ func (s *Source) HasWALFrom(ctx context.Context, from wal.LSN) (bool, error) {
 		return err == nil, err
 	}
 	removed, err := s.HasRemoved(ctx, s.Lineage.Segment(from, size))
-	return !removed, err
+	return err == nil && !removed, err
 }
 
 // HasRemoved reports whether the server has gone past a WAL segment and no longer has it, on that
