@@ -107,6 +107,11 @@ func Serve(ctx context.Context, cfg Config, ready func(net.Addr)) error {
 	if err := dbhooks.LoadMarker(cfg.Dir, &s.marker); err != nil {
 		return err
 	}
+	// The first status may be requested before begin runs, and must not show an empty database.
+	s.load.What = "is loading its data"
+	if log, err := os.Stat(logPath(filepath.Join(s.dir, "db"))); err == nil {
+		s.load.Total = ferryman.Bytes(log.Size())
+	}
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", cfg.Listen)
 	if err != nil {
 		return fmt.Errorf("listen: %w", err)
@@ -126,12 +131,6 @@ func Serve(ctx context.Context, cfg Config, ready func(net.Addr)) error {
 
 // begin loads the data. Until it returns, puts are rejected and other requests except status wait.
 func (s *server) begin(ctx context.Context) error {
-	s.mu.Lock()
-	s.load.What = "is loading its data"
-	if log, err := os.Stat(logPath(filepath.Join(s.dir, "db"))); err == nil {
-		s.load.Total = ferryman.Bytes(log.Size())
-	}
-	s.mu.Unlock()
 	slow := s.release.Faults.SlowLoad.Std()
 	j, data, err := s.open(func(e entry) {
 		if slow > 0 {
