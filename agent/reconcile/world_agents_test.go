@@ -90,6 +90,7 @@ func (w *world) superviseAgent(n *simNode) {
 		a.failing = a.version == a.selected // a newer selection has not been tried yet
 		n.wakes = w.now.Add(time.Second)
 		w.killAgent(n)
+		w.lastTrouble = w.now
 		w.log("the agent %s of %s ends by itself", a.version, n.name)
 	}
 }

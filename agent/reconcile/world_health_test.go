@@ -129,7 +129,7 @@ func (w *world) checkFailoverStart(d ferryman.Decision, outcomes []ferryman.Outc
 	for id, v := range w.view.Nodes {
 		svc, _ := v.Status.Service(p.Slot)
 		in := svc.Instance
-		if id == p.Node && in.Unobservable != "" && in.Writable {
+		if id == p.Node && in.Unobservable != "" && in.Writable && in.Refuses == "" {
 			w.violated("alive", "the primary only refuses a login, and is replaced: %s", d.Moves[i].Reason)
 		}
 		candidate = candidate || id != p.Node && v.Reachable && in.Initialised && w.state.Settings(id).Promotable()
