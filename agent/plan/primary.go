@@ -82,8 +82,8 @@ func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 			if !svc.Instance.Writable || svc.Traits.Primaries != 1 {
 				continue
 			}
-			p.wait("stray-primary", n.ID(),
-				"%s is accepting writes although %s is the primary (epoch %d); fencing %[1]s",
+			p.wait("stray-primary", n.ID(), "%s is accepting writes although %s is the primary (epoch %d); "+
+				"fencing %[1]s, and killing its database if that keeps failing",
 				n.Name(), c.PrimaryName(), c.State.Primary.Epoch)
 			fences := c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpFence, c.Steps.StartID(n.ID(), svc.Slot))
 			recent := fences[max(0, len(fences)-facts.MaxAttempts):]

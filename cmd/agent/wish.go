@@ -25,6 +25,8 @@ type requestCommand struct {
 	lasts bool                 // the request can expire (--for)
 	about func(*ferryman.Request, []string)
 	said  string
+	// deferrable is set if the request is accepted during a freeze or a pause, but acts afterwards.
+	deferrable bool
 	// dry prints what the request would do; nil if the command has no --dry-run.
 	dry func(io.Writer, ferryman.Report, string) error
 }
@@ -52,12 +54,13 @@ func (w requestCommand) command() *cobra.Command {
 					return w.dry(c.OutOrStdout(), report, r.Node)
 				})
 			}
-			err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error { return submitRequest(ctx, client, r) })
-			if err != nil {
+			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
+				err := submitRequest(ctx, client, r)
+				if err == nil {
+					say(c, "%s", w.outcome(ctx, client))
+				}
 				return err
-			}
-			say(c, "%s", w.said)
-			return nil
+			})
 		}}
 	if w.args != nil {
 		c.Args = w.args
@@ -71,6 +74,22 @@ func (w requestCommand) command() *cobra.Command {
 		c.Flags().DurationVar(&lasts, "for", 0, "expire automatically after this time")
 	}
 	return c
+}
+
+// outcome says what the accepted request does. A freeze or a pause defers the work of a rollout.
+func (w requestCommand) outcome(ctx context.Context, client *rpc.ControlClient) string {
+	if !w.deferrable {
+		return w.said
+	}
+	const deferred = "the request is recorded, but the rollout will not move on until you run "
+	switch report, err := client.Report(ctx); {
+	case err != nil: // the request has been accepted all the same
+	case report.State.Unmanaged != nil:
+		return deferred + "`ferryman resume`"
+	case report.State.Frozen != nil:
+		return deferred + "`ferryman unfreeze`"
+	}
+	return w.said
 }
 
 // submitRequest submits a request. After a timeout its outcome is unknown.

@@ -49,5 +49,9 @@ func ExplainRollout(s *ferryman.State) string {
 			return "a rollout is in progress; wait for it, or run `ferryman rollout abort` to roll it back"
 		}
 	}
+	if s.Rollout.Part(ferryman.PartDatabase).Status == ferryman.PartReverting ||
+		s.Rollout.Part(ferryman.PartAgents).Status == ferryman.PartReverting {
+		return "a rollback is in progress; wait for it, or publish a new desired state"
+	}
 	return "a rollout is in progress; wait for it, or publish a new desired state"
 }

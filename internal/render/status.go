@@ -41,10 +41,24 @@ func (r report) header(p *page) {
 		p.line(text{"Cluster ", dim}, text{name, bold}, text{s: "   no desired state has been accepted yet"})
 	} else {
 		d := a.Document
+		note := r.showRolledBack(ferryman.PartDatabase, &d.Database.Version, "") +
+			r.showRolledBack(ferryman.PartAgents, &d.Agent.Version, "agent ")
 		p.line(text{"Cluster ", dim}, text{name, bold},
-			text{s: fmt.Sprintf("   %s (generation %d, accepted %s ago)", summarize(d), d.Generation, r.ago(a.At))})
+			text{s: fmt.Sprintf("   %s (generation %d, accepted %s ago%s)", summarize(d), d.Generation, r.ago(a.At), note)})
 	}
 	r.refused(p)
+}
+
+// showRolledBack replaces a desired version that has been rolled back with the one that runs, and
+// returns a clause that says so.
+func (r report) showRolledBack(part ferryman.Part, version *string, prefix string) string {
+	progress := r.State.Rollout.Part(part)
+	running, desired := progress.From.Target.Version, *version
+	if progress.Status != ferryman.PartReverted || progress.To.Target.Version != desired || running == desired {
+		return ""
+	}
+	*version = running
+	return "; " + prefix + desired + " was rolled back"
 }
 
 // refused prints why the newest desired state was rejected, if it was.

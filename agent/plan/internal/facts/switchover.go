@@ -33,7 +33,7 @@ func (c *Cluster) Successor(target ferryman.Target) (to upgrade.Node, why string
 // has.
 func (c *Cluster) LosslessSuccessor(target ferryman.Target) (to upgrade.Node, why string, ok bool) {
 	to, why, ok = c.Successor(target)
-	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && c.PrimaryHealthy() {
+	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && svc.Instance.Writable {
 		return upgrade.Node{}, fmt.Sprintf("a switchover would lose %s; to accept that, run `ferryman switchover %s`",
 			strings.Join(svc.Instance.Unreplicated, ", "), to.Name()), false
 	}

@@ -115,6 +115,9 @@ func redundancyWarnings(before, after ferryman.State) (warnings []string) {
 				replicas--
 			}
 		}
+		if remote := remoteSynchronous(after, doc); doc.Database.SyncAcrossZones && remote >= doc.Database.Confirms() {
+			replicas = min(replicas, remote)
+		}
 		return doc.Database.Guarantees() > 0 && doc.Database.Guarantees() >= replicas
 	}
 	mayRestart := !before.Desired(ferryman.PartDatabase).Target.Equal(after.Desired(ferryman.PartDatabase).Target)
@@ -124,6 +127,17 @@ func redundancyWarnings(before, after ferryman.State) (warnings []string) {
 			"database.syncReplicas, or use durability: preferred")
 	}
 	return warnings
+}
+
+// remoteSynchronous counts the members outside the primary's zone that may be synchronous under doc.
+func remoteSynchronous(s ferryman.State, doc ferryman.Document) (count int) {
+	home := s.Members[s.Primary.Node].Zone
+	for _, m := range s.Members {
+		if !m.Witness && home != "" && m.Zone != "" && m.Zone != home && doc.NodeSettings[m.Name].Synchronous() {
+			count++
+		}
+	}
+	return count
 }
 
 // firstDecision runs the planner past bookkeeping transitions, until it has steps or only waits.

@@ -70,6 +70,25 @@ func TestPreviewWarnsOfRestartingTheOnlySynchronousReplica(t *testing.T) {
 	}
 }
 
+func TestPreviewWarnsOfRestartingTheOnlyReplicaInAnotherZone(t *testing.T) {
+	t.Parallel()
+	cluster := func(thirdZone, limit string) ferryman.State {
+		return ferryman.State{
+			Primary: ferryman.Primary{Node: "1"},
+			Members: map[ferryman.NodeID]ferryman.Member{"1": {Zone: "a"}, "2": {Zone: "b"}, "3": {Zone: thirdZone}},
+			Accepted: &ferryman.Accepted{Document: ferryman.Document{
+				Nodes: 3, Database: ferryman.Database{Engine: "postgresql", Durability: ferryman.DurabilityRequired,
+					SyncAcrossZones: true, Parameters: map[string]string{"max_connections": limit}},
+			}.WithDefaults()},
+		}
+	}
+	for zone, want := range map[string]int{"a": 1, "b": 0} {
+		if got := redundancyWarnings(cluster(zone, "100"), cluster(zone, "200")); len(got) != want {
+			t.Errorf("third node in zone %s: got %q, want %d warnings", zone, got, want)
+		}
+	}
+}
+
 func TestPreviewWarnsOfAConflictThatIsAlreadyActive(t *testing.T) {
 	t.Parallel()
 	doc := ferryman.Document{Generation: 1, Nodes: 3, Database: ferryman.Database{

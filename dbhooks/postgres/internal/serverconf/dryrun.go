@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -121,7 +123,7 @@ func (t *Trial) DescribeConflict(ctx context.Context, parameters map[string]stri
 		if text := err.Error(); strings.Contains(text, `"shared_memory_size"`) || strings.Contains(text, "Permission denied") {
 			return ""
 		}
-		return ConfigErrors(err.Error())
+		return blame(ConfigErrors(err.Error()), parameters)
 	}
 	var host syscall.Sysinfo_t
 	megabytes, _ := strconv.Atoi(size)
@@ -133,6 +135,20 @@ func (t *Trial) DescribeConflict(ctx context.Context, parameters map[string]stri
 			"has %d MiB of RAM; lower shared_buffers or max_connections", megabytes, has)
 	}
 	return ""
+}
+
+// blame prefixes a message that quotes a missing library or file, but names no parameter, with the
+// parameter that refers to it.
+func blame(message string, parameters map[string]string) string {
+	for _, name := range slices.Sorted(maps.Keys(parameters)) {
+		for item := range strings.SplitSeq(parameters[name], ",") {
+			quoted := `"` + strings.Trim(item, ` "`) + `"`
+			if quoted != `""` && strings.Contains(message, quoted) && !strings.Contains(message, name) {
+				return name + ": " + message
+			}
+		}
+	}
+	return message
 }
 
 // certificates returns overrides that resolve relative TLS file paths against the real data
