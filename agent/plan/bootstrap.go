@@ -30,14 +30,14 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 			continue
 		}
 		switch last := c.Steps.LastClosed(other.ID(), svc.Slot, ferryman.OpInitialise, 0); {
-		case last == nil || last.Outcome.Status != ferryman.StatusTimedOut:
+		case last == nil || last.Outcome.Done() || last.Outcome.Status == ferryman.StatusFailed:
 			p.wait("foreign-data", other.ID(), "%s has a database that this cluster did not create; "+
 				"run `ferryman adopt %[1]s` to use it, or move its data directory away", other.Name())
 		case other.ID() == n.ID():
-			// The step that timed out may have created it. A retry confirms that or fails.
+			// The step that timed out or was cancelled may have created it. A retry confirms that or fails.
 			p.attempt(c, create, 0)
 		default:
-			p.wait("unheard", other.ID(), "creating the database on %s timed out and will be retried", other.Name())
+			p.wait("unheard", other.ID(), "creating the database on %s was interrupted and will be retried", other.Name())
 		}
 		return
 	}

@@ -1,6 +1,7 @@
 package facts
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -30,8 +31,23 @@ func writtenAt(w ferryman.Written) ferryman.Instance {
 
 func (c *Cluster) position(in ferryman.Instance) election.Position {
 	history := c.Steps.EffectiveHistory(in.History, in.Position)
-	return election.Position{HasData: in.Initialised, History: history, Offset: in.Position,
+	at := election.Position{HasData: in.Initialised, History: history, Offset: in.Position,
 		Order: c.State.Order(history), Renumbered: c.Steps.RenumberedSince(history)}
+	if at.Order == 0 && history != "" && c.mayBeFromLostPromotion(history) {
+		at.Order = math.MaxInt
+	}
+	return at
+}
+
+// mayBeFromLostPromotion reports whether an unrecorded history may have been begun by a promotion
+// that reported no result, and that the primary has lost in a crash since. A history on which a
+// node was fenced was begun by hand.
+func (c *Cluster) mayBeFromLostPromotion(history string) bool {
+	return c.State.Failover == nil && c.Steps.LastPromotionFailed(c.State.Primary.Node) &&
+		c.State.Order(c.PrimaryService().Instance.History) > 0 && !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+		at, _ := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot)
+		return !n.Primary && at.History == history
+	})
 }
 
 // IsAhead reports whether a has more than b of what this cluster's primaries wrote.
