@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"ferryman"
+	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/internal/render"
@@ -81,8 +83,7 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) err
 
 // previewSwitchover prints what a switchover would do, or returns why it would be refused.
 func previewSwitchover(w io.Writer, r ferryman.Report, to string) error {
-	request := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to}
-	if _, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request}); err != nil {
+	if err := rehearseSwitchover(r, to); err != nil {
 		return err
 	}
 	text := fmt.Sprintf("%s would replace %s as the primary, if the preflight check passes\n", to, primaryOf(r))
@@ -91,6 +92,22 @@ func previewSwitchover(w io.Writer, r ferryman.Report, to string) error {
 	}
 	_, err := io.WriteString(w, text)
 	return err
+}
+
+// rehearseSwitchover returns why the cluster would refuse a switchover to the named node, or abort
+// it before asking any database.
+func rehearseSwitchover(r ferryman.Report, to string) error {
+	request := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to}
+	begun, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request})
+	if err != nil {
+		return err
+	}
+	for _, move := range plan.Next(begun, r.View, r.Time).Moves {
+		if move.Kind == ferryman.MoveBackSwitchover {
+			return fmt.Errorf("%w: the switchover would be aborted: %s", ferryman.ErrRefused, move.Reason)
+		}
+	}
+	return nil
 }
 
 // confirmDifferences warns of what will work differently on the new primary, and asks to go on.
@@ -247,7 +264,12 @@ func switchoverCandidate(r ferryman.Report, named []string) (string, error) {
 		nodes = append(nodes, nodeOf(r, m))
 	}
 	if len(named) == 0 {
-		to, why, ok := upgrade.Successor(nodes, s.Primary, running, s.Desired(ferryman.PartDatabase).Target)
+		target := s.Desired(ferryman.PartDatabase).Target
+		passing := slices.DeleteFunc(slices.Clone(nodes), func(n upgrade.Node) bool { return rehearseSwitchover(r, n.Name()) != nil })
+		to, why, ok := upgrade.Successor(passing, s.Primary, running, target)
+		if !ok { // the cluster will say what prevents it
+			to, why, ok = upgrade.Successor(nodes, s.Primary, running, target)
+		}
 		if !ok {
 			return "", fmt.Errorf("%w: no replica can replace %s at the moment: %s", ferryman.ErrRefused, primary.Name, why)
 		}

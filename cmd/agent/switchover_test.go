@@ -1,6 +1,8 @@
 package main
 
 import (
+	"errors"
+	"io"
 	"strings"
 	"testing"
 
@@ -87,5 +89,33 @@ func TestSwitchoverDryRun(t *testing.T) {
 	r.State.Frozen = &ferryman.Hold{}
 	if previewSwitchover(&out, r, "n2") == nil {
 		t.Error("the dry run passed in a frozen cluster")
+	}
+}
+
+func TestSwitchoverDryRunAsksThePlanner(t *testing.T) {
+	t.Parallel()
+	const problem = "postgresql.conf has a syntax error"
+	r := ferryman.Report{
+		State: ferryman.State{
+			Cluster: "orders-1", Primary: ferryman.Primary{Node: "n1", Slot: "db", Epoch: 1},
+			Accepted: &ferryman.Accepted{Document: ferryman.Document{Nodes: 2}.WithDefaults()},
+			Members:  map[ferryman.NodeID]ferryman.Member{},
+		},
+		View: ferryman.View{Self: "n1", Raft: map[ferryman.NodeID]ferryman.Suffrage{"n1": ferryman.Voter, "n2": ferryman.Voter},
+			Nodes: map[ferryman.NodeID]ferryman.NodeView{}},
+	}
+	for id, in := range map[ferryman.NodeID]ferryman.Instance{
+		"n1": {Role: ferryman.RolePrimary, Writable: true, Blockers: []string{problem}, Warnings: []string{problem}},
+		"n2": {Role: ferryman.RoleReplica, Streaming: true},
+	} {
+		in.Running, in.Healthy, in.Initialised, in.Epoch = true, true, true, 1
+		db := ferryman.Service{Slot: "db"}
+		r.State.Members[id] = ferryman.Member{ID: id, Name: string(id), Want: ferryman.WantActive, Services: []ferryman.Service{db}}
+		r.View.Nodes[id] = ferryman.NodeView{Known: true, Reachable: true, Status: ferryman.NodeStatus{
+			Services: []ferryman.ServiceStatus{{Service: db, Instance: in, Unit: ferryman.UnitState{Active: true},
+				Traits: ferryman.Traits{Primaries: 1, Ops: []ferryman.Op{ferryman.OpPreflight}}}}}}
+	}
+	if err := previewSwitchover(io.Discard, r, "n2"); !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), problem) {
+		t.Errorf("got %v, want a refusal that names the primary's problem", err)
 	}
 }
