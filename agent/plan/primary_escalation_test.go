@@ -90,6 +90,10 @@ func TestPrimaryWaitsForManuallyPromotedReplica(t *testing.T) {
 		{"it is being killed", swapped(true).open(ferryman.OpFence, "n2", func(st *step) { st.Args.Kill, st.Since = true, t0 }),
 			"", "stray-primary"},
 		{"it is fenced", swapped(false), "promote n1 epoch 3", ""},
+		// The engine refuses this promotion for as long as n2 accepts writes.
+		{"it has not reported its promotion yet", watched(3).primaryReadOnly().
+			instance("n1", func(in *instance) { in.History, in.Position, in.Following, in.Streaming = "x", 79, "n2:5000", true }),
+			"promote n1 epoch 3", ""},
 		{"after an aborted switchover", swapped(true).switching(func(sw *switchover) { sw.Back = "failed" }).
 			did(ferryman.OpFence, "n1", nil), "fence n2 epoch 3", "stray-primary"},
 	})

@@ -33,20 +33,21 @@ func (c *Cluster) position(in ferryman.Instance) election.Position {
 	history := c.Steps.EffectiveHistory(in.History, in.Position)
 	at := election.Position{HasData: in.Initialised, History: history, Offset: in.Position,
 		Order: c.State.Order(history), Renumbered: c.Steps.RenumberedSince(history)}
-	if at.Order == 0 && history != "" && c.mayBeFromLostPromotion(history) {
+	if at.Order == 0 && history != "" && c.mayBeFromLostPromotion(in) {
 		at.Order = math.MaxInt
 	}
 	return at
 }
 
-// mayBeFromLostPromotion reports whether an unrecorded history may have been begun by a promotion
-// that reported no result, and that the primary has lost in a crash since. A history on which a
-// node was fenced was begun by hand.
-func (c *Cluster) mayBeFromLostPromotion(history string) bool {
+// mayBeFromLostPromotion reports whether the unrecorded history of in may have been begun by a
+// promotion that reported no result, and that the primary has lost in a crash since. A history on
+// which a node was fenced was begun by hand.
+func (c *Cluster) mayBeFromLostPromotion(in ferryman.Instance) bool {
+	own := c.PrimaryService().Instance
 	return c.State.Failover == nil && c.Steps.LastPromotionFailed(c.State.Primary.Node) &&
-		c.State.Order(c.PrimaryService().Instance.History) > 0 && !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+		c.State.Order(own.History) > 0 && in.Position > own.Position && !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 		at, _ := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot)
-		return !n.Primary && at.History == history
+		return !n.Primary && at.History == in.History
 	})
 }
 

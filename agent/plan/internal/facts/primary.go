@@ -141,14 +141,14 @@ func (c *Cluster) WasFencedBySwitchover(id ferryman.NodeID) bool {
 
 // PrimaryFollowsStray reports whether the recorded primary replicates from a member that was
 // promoted by hand, as after Redis's FAILOVER command. It has then lost nothing, and receives that
-// member's writes.
+// member's writes. While the link is up, that member's own report may be too old to show this.
 func (c *Cluster) PrimaryFollowsStray() bool {
 	own := c.PrimaryService().Instance
 	return own.Running && own.History != "" && c.State.Order(own.History) == 0 &&
 		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 			svc, _ := n.View.Status.Service(c.State.Primary.Slot)
 			in, live := c.LiveInstance(n)
-			return live && !n.Primary && own.Following == svc.Address && in.Role == ferryman.RolePrimary &&
-				in.History == own.History
+			confirms := live && in.Role == ferryman.RolePrimary && in.History == own.History
+			return !n.Primary && own.Following == svc.Address && (own.Streaming || confirms)
 		})
 }
