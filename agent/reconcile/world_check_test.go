@@ -109,6 +109,10 @@ func (w *world) endFaults() {
 	}
 	w.liftDesiredReleases()
 	w.settle()
+	if len(w.state.Quarantined) > 0 { // the last fault may have been blamed on a release only since
+		w.liftDesiredReleases()
+		w.settle()
+	}
 	w.recovered = true
 	w.restartAgents()
 	w.drill()
