@@ -109,7 +109,7 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	case !reported: // this leader may be new
 		return mayBeLate && !n.View.Known && len(n.Member.Services) > 0
 	case !f.canAnswer(n):
-		return mayBeLate && (knowsPosition(svc) || f.hangsAhead(svc))
+		return mayBeLate && (knowsPosition(svc) || f.wasAhead(svc))
 	case n.ID() == f.From && !f.fences.AnyDone(): // the old primary counts only if it has just responded
 		return false
 	}
@@ -127,11 +127,11 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	return (unanswered || f.outgrewAnswer(n)) && !f.isOccupied(n.ID(), patience)
 }
 
-// hangsAhead reports whether a replica has only just stopped responding, and was last seen ahead of
-// every answer so far.
-func (f failover) hangsAhead(svc ferryman.ServiceStatus) bool {
+// wasAhead reports whether the survey is new, and a replica that hangs or is being restarted was
+// last seen ahead of every answer so far.
+func (f failover) wasAhead(svc ferryman.ServiceStatus) bool {
 	first := f.c.Steps.ByID(f.Survey)
-	return first != nil && f.c.Elapsed(first.Since) < facts.SurveyPatience && svc.Up() &&
+	return first != nil && f.c.Elapsed(first.Since) < facts.SurveyPatience &&
 		svc.Instance.History != "" && f.election.MayBeAheadOfAnswers(svc.Instance)
 }
 
