@@ -71,10 +71,12 @@ func (l Log) ProvenPosition(node ferryman.NodeID, in ferryman.Instance) uint64 {
 func (l Log) PromotionThatDiscarded(held ferryman.Place, current string) *ferryman.Step {
 	s := l.state
 	order := s.Order(held.History)
+	// A node on an unrecorded history shows that a promotion has run before its outcome arrives.
+	movedOn := current != "" && current != held.History && s.Order(current) == 0
 	for i := len(s.Ledger) - 1; i >= 0; i-- {
 		st := &s.Ledger[i]
-		if st.Op != ferryman.OpPromote || st.Args.History == "" || st.Open() ||
-			st.Outcome.Result.History == st.Args.History || l.failedWithoutBranching(i) {
+		if st.Op != ferryman.OpPromote || st.Args.History == "" || st.Open() && !movedOn ||
+			!st.Open() && (st.Outcome.Result.History == st.Args.History || l.failedWithoutBranching(i)) {
 			continue
 		}
 		if held.History == st.Args.History {
