@@ -30,8 +30,8 @@ func restorePrimary(c *facts.Cluster, p *proposal) {
 		p.wait("primary-lost", n.ID(), "the primary %s is unreachable and failover is manual; bring its host back, "+
 			"or make sure that it accepts no writes and run `ferryman failover --primary-is-dead`", n.Name())
 	case facts.MayBeServing(in) && c.State.Primary.History != "":
-		p.wait("unobservable", n.ID(), "the agent cannot query the primary %s, which is alive and is left running: %s",
-			n.Name(), in.Unobservable)
+		p.wait("unobservable", n.ID(), "the agent cannot query the primary %s, which is alive and is left running: %s; "+
+			"fix that, or if it serves no clients, replace it with `ferryman failover --primary-is-dead`", n.Name(), in.Unobservable)
 	case !in.Running: // repair starts it
 	case in.Writable && in.Adoption == nil: // an adopted primary still has to learn its epoch
 	case facts.IsLoading(in):

@@ -168,7 +168,7 @@ func waysOut(c *facts.Cluster, r facts.Rollout) string {
 	if q, quarantined := c.State.Quarantined[r.To.Release.Digest()]; quarantined {
 		ways += ", or try again with `ferryman rollout lift " + q.Key + "`"
 	} else if whyOutOfReach(c, r) == "" {
-		ways += ", or try again with `ferryman rollout continue`"
+		ways += ", or carry the update forward with `ferryman rollout continue`"
 	}
 	beyond := r.Part == ferryman.PartDatabase &&
 		(c.State.Beyond(r.PartProgress) || c.UnreadableBy(r.From.Target.Version, primary.Node, primary.Slot) != "")

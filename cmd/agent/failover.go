@@ -110,9 +110,15 @@ func checkFailoverAllowed(r ferryman.Report, req ferryman.Request) error {
 	asked := slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool {
 		return w.Rule == ferryman.RulePrimary && w.Code == "flapping"
 	})
-	// A primary that hangs or rejects writes is fenced first, which older leaders would not do.
-	broken := req.Dead && s.Format >= ferryman.FormatOperations && (!svc.Instance.Running || svc.Instance.Refuses != "")
-	if r.View.Nodes[primary.ID].Reachable && svc.Instance.Writable && !broken && (req.Dead || req.Node != "" || !asked) {
+	// A primary that hangs, rejects writes or cannot be queried is fenced first, which older leaders
+	// would not do.
+	in, killable := svc.Instance, s.Format >= ferryman.FormatOperations
+	broken := req.Dead && killable && (!in.Running || in.Refuses != "" || in.Unobservable != "")
+	if r.View.Nodes[primary.ID].Reachable && in.Writable && !broken && (req.Dead || req.Node != "" || !asked) {
+		if killable && in.Unobservable != "" {
+			return fmt.Errorf("%w: the primary %s cannot be queried (%s), but may still serve its clients; to kill "+
+				"it and accept possible data loss, add --primary-is-dead", ferryman.ErrRefused, primary.Name, in.Unobservable)
+		}
 		return fmt.Errorf("%w: the primary %s is reachable and accepts writes; "+
 			"use `ferryman switchover` to replace it without data loss", ferryman.ErrRefused, primary.Name)
 	}

@@ -374,6 +374,8 @@ func TestMayFailOver(t *testing.T) {
 		r.Decision.Waits = waits
 		return r
 	}
+	busy := report(true, true)
+	busy.State.Format, busy.View.Nodes["1"].Status.Services[0].Instance.Unobservable = ferryman.FormatOperations, "BUSY"
 	flapping := ferryman.Wait{Rule: ferryman.RulePrimary, Code: "flapping"}
 	dead, to := ferryman.Request{Dead: true}, ferryman.Request{Node: "n2"}
 	for _, tt := range []struct {
@@ -388,6 +390,8 @@ func TestMayFailOver(t *testing.T) {
 		{"which is said to be dead", report(true, true), dead, "ferryman switchover"},
 		{"or to be replaced by another", report(true, true), to, "ferryman switchover"},
 		{"of one that ends again and again", report(true, true, flapping), ferryman.Request{}, ""},
+		{"of one in an endless script", busy, ferryman.Request{}, "add --primary-is-dead"},
+		{"of one in an endless script, with consent", busy, dead, ""},
 		{"to nobody", report(false, false), ferryman.Request{Node: "n9"}, "ferryman nodes"},
 		{"before there is a primary", ferryman.Report{}, dead, "no primary yet"},
 	} {
