@@ -113,7 +113,7 @@ func (w *world) loseBesideRestricted(primary, ahead *simNode) {
 	w.counts["restricted replicas ahead"]++
 	w.writes++
 	primary.db.log = append(primary.db.log, w.writes)
-	if w.stream(ahead); w.confirms(primary, ahead) {
+	if w.stream(ahead); ahead.db.streaming && w.confirms(primary, ahead) {
 		w.acked = append(w.acked, w.writes)
 	}
 	primary.save()

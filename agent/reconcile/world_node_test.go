@@ -156,7 +156,7 @@ func (w *world) run(n *simNode, st ferryman.Step) {
 	if w.kind == kindGroups {
 		w.recheckStop(n, r)
 	} else if st.Op == ferryman.OpStop {
-		n.db.stopped = n.db.streaming || n.db.writable // it counts against maxUnavailable
+		n.db.stopped = n.db.streaming && !n.db.hung || n.db.writable // it counts against maxUnavailable
 	}
 	w.counts["steps"]++
 }
