@@ -12,17 +12,17 @@ import (
 // preferred durability it does not wait for absent replicas, which count again once caught up.
 func applyDurability(c *facts.Cluster, p *proposal) {
 	n, _ := c.Node(c.State.Primary.Node)
-	svc, replication := c.PrimaryService(), c.Replication()
+	svc := c.PrimaryService()
 	in := svc.Instance
 	if !n.View.Reachable || !in.Writable || c.Steps.IsBecomingWritable(n.ID()) {
 		return
 	}
-	setting := replication.SyncSetting(ferryman.Database.Confirms)
+	setting := c.SyncSetting(ferryman.Database.Confirms)
 	if setting == nil {
 		return
 	}
 	db := c.State.Accepted.Document.Database
-	current, wanted, available := in.SyncReplicas, db.Confirms(), replication.Confirming()
+	current, wanted, available := in.SyncReplicas, db.Confirms(), c.ConfirmingReplicas()
 	switch {
 	case !svc.Traits.Can(ferryman.OpSync):
 		p.wait("durability", n.ID(), "database.durability is %s, but the %s engine does not support synchronous "+
@@ -32,7 +32,7 @@ func applyDurability(c *facts.Cluster, p *proposal) {
 		lowerUnobservedDurability(c, p, setting)
 		return
 	case db.Durability == ferryman.DurabilityPreferred:
-		setting.Replicas = min(wanted, available, max(current, replication.CaughtUp()))
+		setting.Replicas = min(wanted, available, max(current, c.CaughtUpReplicas()))
 	}
 	if current != setting.Replicas || current > 0 && in.SyncOf != nil && !slices.Equal(in.SyncOf, setting.Of) {
 		attemptSync(c, p, setting)
@@ -63,7 +63,7 @@ func applyDurability(c *facts.Cluster, p *proposal) {
 func lowerUnobservedDurability(c *facts.Cluster, p *proposal, setting *ferryman.Sync) {
 	primary := c.State.Primary
 	if c.State.Accepted.Document.Database.Durability == ferryman.DurabilityPreferred {
-		setting.Replicas = min(setting.Replicas, c.Replication().Confirming())
+		setting.Replicas = min(setting.Replicas, c.ConfirmingReplicas())
 	}
 	current := max(primary.SyncReplicas, c.Steps.LastSyncCount())
 	// A step lowers the committed count even if it then fails.
@@ -91,7 +91,7 @@ func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	changing := c.Steps.AnyOpen(func(st *ferryman.Step) bool {
 		return st.Node == n.ID() && (st.Op == ferryman.OpSync || st.Op == ferryman.OpConfigure)
 	})
-	if in.SyncReplicas < committed || !changing && c.Replication().CaughtUp() >= in.SyncReplicas {
+	if in.SyncReplicas < committed || !changing && c.CaughtUpReplicas() >= in.SyncReplicas {
 		p.move(ferryman.Transition{
 			Kind: ferryman.MoveSyncReplicas, Node: n.ID(), Epoch: c.State.Primary.Epoch, SyncReplicas: in.SyncReplicas,
 		})
@@ -119,7 +119,7 @@ func commitSyncSet(c *facts.Cluster, p *proposal) {
 			p.wait("durability", n.ID(), "%s may act as a synchronous replica despite its nodeSettings, because "+
 				"Ferryman chooses the synchronous replicas only if database.durability is set", n.Name())
 		case counted:
-		case slices.Contains(s.Asynchronous, n.ID()) || c.Replication().CaughtUp() >= in.SyncReplicas:
+		case slices.Contains(s.Asynchronous, n.ID()) || c.CaughtUpReplicas() >= in.SyncReplicas:
 			excluded = append(excluded, n.ID())
 		}
 	}

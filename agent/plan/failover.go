@@ -15,20 +15,6 @@ import (
 // and commits a new epoch for the best one. That ends the failover; restorePrimary then promotes
 // the new primary like any other. docs/planner.md has the diagram.
 
-// failoverPhase is how far a failover has come. It is never stored: failoverPhaseOf derives it from
-// the replicated state and the leader's view.
-type failoverPhase int
-
-const (
-	failoverCancelled  failoverPhase = iota // failover.mode became manual before any fence
-	failoverFencing                         // the old primary may still accept writes
-	failoverFenced                          // it cannot, and that has yet to be committed
-	failoverSurveying                       // positions are outstanding
-	failoverCatchingUp                      // the candidate fetches writes from another replica
-	failoverBlocked                         // no node can be promoted without an operator
-	failoverCommitting                      // a node has been chosen
-)
-
 // failover is the failover in progress, with the facts that all its phases need.
 type failover struct {
 	*ferryman.Failover
@@ -38,56 +24,32 @@ type failover struct {
 	verdict  election.Verdict
 }
 
-func newFailover(c *facts.Cluster) failover {
+// runFailover advances the failover in progress. Its phase is never stored: each case derives one
+// from the replicated state and the leader's view.
+func runFailover(c *facts.Cluster, p *proposal) {
 	f := failover{Failover: c.State.Failover, c: c, election: c.Election()}
 	f.verdict = f.election.Verdict()
 	f.fences = c.Steps.Attempts(f.From, f.Slot, ferryman.OpFence, f.FirstStep)
-	return f
-}
-
-func failoverPhaseOf(f failover) failoverPhase {
-	if f.Proof == "" {
-		switch {
-		case !f.c.AutomaticFailover() && f.By == "" && len(f.fences) == 0:
-			return failoverCancelled
-		case f.fenceConfirmed() || f.leaseExpired():
-			return failoverFenced
-		}
-		return failoverFencing
-	}
-	switch v := f.verdict; {
-	case f.awaitsAnswers():
-		return failoverSurveying
-	case v.Outcome == election.Promote:
-		return failoverCommitting
-	case v.Outcome == election.CatchUp && len(f.catchUpAttempts(v.Node)) <= facts.MaxAttempts:
-		return failoverCatchingUp
-	}
-	return failoverBlocked
-}
-
-// runFailover advances the failover in progress.
-func runFailover(c *facts.Cluster, p *proposal) {
-	f := newFailover(c)
-	if f.Proof != "" { // answers are kept current in every phase after the fence
+	fenced := f.Proof != ""
+	if fenced { // answers are kept current in every phase after the fence
 		f.askForPositions(p)
 	}
-	switch failoverPhaseOf(f) {
-	case failoverCancelled:
+	switch v := f.verdict; {
+	case !fenced && !c.AutomaticFailover() && f.By == "" && len(f.fences) == 0:
 		p.move(ferryman.Transition{Kind: ferryman.MoveBackFailover, Reason: "failover.mode was changed to manual"})
-	case failoverFencing:
-		f.fence(p)
-	case failoverFenced:
+	case !fenced && (f.fenceConfirmed() || f.leaseExpired()):
 		p.move(ferryman.Transition{Kind: ferryman.MoveFenced, Node: f.From, Expired: !f.fenceConfirmed()})
-	case failoverSurveying:
+	case !fenced: // the old primary may still accept writes
+		f.fence(p)
+	case f.awaitsAnswers():
 		p.wait("survey", "", "the failover is collecting the nodes' replication positions to find the "+
 			"most advanced replica")
-	case failoverCatchingUp:
-		f.catchUp(p)
-	case failoverBlocked:
-		f.askOperator(p)
-	case failoverCommitting:
+	case v.Outcome == election.Promote:
 		f.commit(p)
+	case v.Outcome == election.CatchUp && len(f.catchUpAttempts(v.Node)) <= facts.MaxAttempts:
+		f.catchUp(p)
+	default:
+		f.askOperator(p)
 	}
 }
 

@@ -18,7 +18,7 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	active := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(svc ferryman.ServiceStatus) bool {
 		return !svc.Unit.Active
 	})
-	switch why, needed := whyNotStopped(c, n, gone, depart != nil, p.steps), c.Replication().WhyCopyNeeded(n); {
+	switch why, needed := whyNotStopped(c, n, gone, depart != nil, p.steps), c.WhyCopyNeeded(n); {
 	case n.Primary:
 		switchOverForLeave(c, p, n)
 	case c.SinglePrimary && c.HasOnlyDatabase(n):
@@ -46,8 +46,8 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // whyNotStopped returns why the removal of n may not begin or continue, or "". proposed are the
 // steps that the rule has proposed for other leaving nodes.
 func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, proposed []ferryman.Step) string {
-	allNeeded := c.Replication().WhyAllCopiesNeeded()
-	switch needed := cmp.Or(c.Replication().WhyLastReplica(n), whyPlacedNodeStays(c, n)); {
+	allNeeded := c.WhyAllCopiesNeeded()
+	switch needed := cmp.Or(c.WhyLastReplica(n), whyPlacedNodeStays(c, n)); {
 	case allNeeded != "" && !n.Member.Lost:
 		return allNeeded
 	case c.IsAheadOfPrimary(n):

@@ -87,7 +87,7 @@ func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *ferryman.Wait {
 		return wait("no-primary", n.ID(), "%s has been unreachable for %s and has the only copy of the database; "+
 			"bring that host back",
 			n.Name(), away)
-	case c.Replication().IsConnected(n) && c.PrimaryReachable():
+	case c.IsConnected(n) && c.PrimaryReachable():
 		return wait("agent-lost", n.ID(), "the agent on %s has been unreachable for %s, but its database is still "+
 			"replicating from the primary; restart the agent on that host", n.Name(), away)
 	}
@@ -117,7 +117,7 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 	behind := primary.Instance.Running && (facts.IsLoading(primary.Instance) || c.IsAhead(last, primary.Instance))
 	lost := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Lost && n.Suffrage != "" })
 	lagging := firstNode(live, func(n upgrade.Node) bool { return !n.View.CaughtUp })
-	allNeeded, needed := c.Replication().WhyAllCopiesNeeded(), c.Replication().WhyCopyNeeded(dead)
+	allNeeded, needed := c.WhyAllCopiesNeeded(), c.WhyCopyNeeded(dead)
 	switch ungrouped := c.UnknownGroup(dead, live); {
 	case allNeeded != "":
 		return allNeeded

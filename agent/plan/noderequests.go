@@ -90,7 +90,7 @@ func hasUnreadableData(c *facts.Cluster, n upgrade.Node) bool {
 func isBackInService(c *facts.Cluster, n upgrade.Node, last *ferryman.Step) bool {
 	stale := last.Op == ferryman.OpStop && n.View.HealthySince.Before(last.Since)
 	// The next request would be refused if the primary did not count this replica yet.
-	uncounted := c.State.Primary.SyncReplicas > 0 && !n.Primary && !c.Replication().IsConnected(n) &&
+	uncounted := c.State.Primary.SyncReplicas > 0 && !n.Primary && !c.IsConnected(n) &&
 		c.Now.Sub(n.View.HealthySince) < facts.ReportGrace
 	return n.Down == "" && !last.Open() && !stale && !uncounted && c.RoleChange() == ""
 }

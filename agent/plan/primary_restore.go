@@ -161,7 +161,7 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	in := svc.Instance
 	fenced := in.Fenced && in.Epoch >= primary.Epoch // a promotion lifts the fence of an older epoch
 	syncReplicas := in.SyncReplicas
-	setting := c.Replication().SyncSetting(ferryman.Database.Guarantees)
+	setting := c.SyncSetting(ferryman.Database.Guarantees)
 	if setting != nil && !fenced && !in.Writable && svc.Traits.Can(ferryman.OpSync) {
 		syncReplicas = max(syncReplicas, setting.Replicas) // the promotion applies the setting
 	}

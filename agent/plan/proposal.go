@@ -76,11 +76,11 @@ func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
 	}
 	switch st.Op {
 	case ferryman.OpPromote, ferryman.OpFollow:
-		st.Args.Sync = c.Replication().SyncSetting(ferryman.Database.Guarantees)
+		st.Args.Sync = c.SyncSetting(ferryman.Database.Guarantees)
 	case ferryman.OpPreflight:
-		st.Args.Sync = c.Replication().SyncSetting(ferryman.Database.Confirms)
+		st.Args.Sync = c.SyncSetting(ferryman.Database.Confirms)
 	case ferryman.OpConfigure:
-		st.Args.Sync = c.Replication().UnchangedSyncSetting(st.Node, st.Service)
+		st.Args.Sync = c.UnchangedSyncSetting(st.Node, st.Service)
 	}
 	st.Attempt = len(earlier) + 1
 	if st.Deadline == 0 {

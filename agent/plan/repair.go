@@ -46,7 +46,7 @@ func shouldRun(c *facts.Cluster, n upgrade.Node) bool {
 			return whyPlacedNodeStays(c, n) != ""
 		}
 		return n.Primary || c.SinglePrimary && c.HasOnlyDatabase(n) ||
-			c.Replication().WhyAllCopiesNeeded() != "" || c.Replication().WhyLastReplica(n) != ""
+			c.WhyAllCopiesNeeded() != "" || c.WhyLastReplica(n) != ""
 	case ferryman.WantMaintenance: // a former primary becomes a replica before its agent stops
 		return c.LeaseEnforced() && !n.Primary && facts.AllRunning(n)
 	}

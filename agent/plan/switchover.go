@@ -2,7 +2,6 @@ package plan
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"ferryman"
@@ -13,22 +12,6 @@ import (
 // A switchover fences the old primary, proves that the candidate has every acknowledged write,
 // commits the new epoch and promotes the candidate. It can be aborted until the commit; after that
 // it only goes forward. docs/planner.md has the diagram.
-
-// switchoverPhase is how far a switchover has come. It is never stored: switchoverPhaseOf derives
-// it from the replicated state, so a new leader continues where the last one stopped.
-type switchoverPhase int
-
-const (
-	switchoverPreparing  switchoverPhase = iota // the old primary has not been told to stop writes
-	switchoverFencing                           // the fence has been planned and has not succeeded
-	switchoverVerifying                         // the candidate must reach the fence's position
-	switchoverCommitting                        // the candidate has every write
-	switchoverPromoting                         // the new epoch is committed
-	switchoverDraining                          // aborted; the fence is still running
-	switchoverUnfencing                         // aborted; the fence must be lifted
-	switchoverRestoring                         // aborted and unfenced; the old primary must take writes
-	switchoverFinished                          // nothing is left to do
-)
 
 // switchover is the switchover in progress, with the facts that all its phases need.
 type switchover struct {
@@ -46,71 +29,46 @@ func newSwitchover(c *facts.Cluster) switchover {
 	return sw
 }
 
-func switchoverPhaseOf(sw switchover) switchoverPhase {
-	steps := sw.c.Steps
-	switch {
-	case sw.Committed:
-		if steps.Attempts(sw.To, sw.Slot, ferryman.OpPromote, sw.FirstStep).AnyDone() {
-			return switchoverFinished
-		}
-		return switchoverPromoting
-	case sw.Back != "":
-		switch {
-		case sw.fence == nil:
-			return switchoverFinished
-		case sw.fence.Open():
-			return switchoverDraining
-		case sw.oldPrimaryFailed(): // an open switchover would block the failover or rollout that fixes it
-			return switchoverFinished
-		case steps.Attempts(sw.From, sw.Slot, ferryman.OpUnfence, sw.fence.ID).AnyDone():
-			return switchoverRestoring
-		}
-		return switchoverUnfencing
-	case sw.fence == nil:
-		return switchoverPreparing
-	}
+// phase returns the handler of the current phase, and whether that stops or resumes writes. The
+// phase is derived from the replicated state, so a new leader continues where the last one stopped.
+func (sw switchover) phase() (advance func(*proposal), affectsWrites bool) {
+	steps, aborted := sw.c.Steps, sw.Back != ""
 	switch fenced, verified := sw.c.State.SwitchoverProof(); {
+	case sw.Committed && steps.Attempts(sw.To, sw.Slot, ferryman.OpPromote, sw.FirstStep).AnyDone():
+		return endSwitchover, false
+	case sw.Committed:
+		return sw.promote, true
+	case aborted && sw.fence == nil:
+		return endSwitchover, false
+	case aborted && sw.fence.Open():
+		return sw.drainFence, false
+	case aborted && sw.oldPrimaryFailed(): // staying open would block the failover or rollout that fixes it
+		return endSwitchover, false
+	case aborted && steps.Attempts(sw.From, sw.Slot, ferryman.OpUnfence, sw.fence.ID).AnyDone():
+		return sw.restore, true
+	case aborted:
+		return sw.unfence, true
+	case sw.fence == nil:
+		return sw.prepare, true
 	case sw.fence.Open() || fenced == nil:
-		return switchoverFencing
+		return sw.awaitFence, false
 	case verified == nil:
-		return switchoverVerifying
+		return sw.verify, false
 	}
-	return switchoverCommitting
+	return sw.commit, false
 }
 
 // runSwitchover advances the switchover in progress.
 func runSwitchover(c *facts.Cluster, p *proposal) {
 	sw := newSwitchover(c)
-	if reason := sw.abortReason(); reason != "" {
+	advance, affectsWrites := sw.phase()
+	switch reason, stray := sw.abortReason(), awaitStrayFence(c); {
+	case reason != "":
 		abortSwitchover(p, reason)
-		return
-	}
-	phase := switchoverPhaseOf(sw)
-	// Writes are neither stopped nor resumed beside a second writable server.
-	affectsWrites := []switchoverPhase{switchoverPreparing, switchoverPromoting, switchoverUnfencing, switchoverRestoring}
-	if stray := awaitStrayFence(c); stray != nil && slices.Contains(affectsWrites, phase) {
+	case stray != nil && affectsWrites: // not beside a second writable server
 		p.add(stray)
-		return
-	}
-	switch phase {
-	case switchoverPreparing:
-		sw.prepare(p)
-	case switchoverFencing:
-		sw.awaitFence(p)
-	case switchoverVerifying:
-		sw.verify(p)
-	case switchoverCommitting:
-		sw.commit(p)
-	case switchoverPromoting:
-		sw.promote(p)
-	case switchoverDraining:
-		sw.drainFence(p)
-	case switchoverUnfencing:
-		sw.unfence(p)
-	case switchoverRestoring:
-		sw.restore(p)
-	case switchoverFinished:
-		endSwitchover(p)
+	default:
+		advance(p)
 	}
 }
 

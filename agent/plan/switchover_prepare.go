@@ -30,21 +30,20 @@ func (sw switchover) prepare(p *proposal) {
 			sw.from.Name(), gate.Reason)
 		return
 	}
-	check, checkpoint := sw.checkCandidate(), sw.needsCheckpoint()
-	if check.failure != "" {
-		abortSwitchover(p, check.failure)
+	failure, blocked, preflight := sw.checkCandidate()
+	if failure != "" {
+		abortSwitchover(p, failure)
 		return
 	}
-	p.add(check.wait)
-	if check.preflight != nil {
-		p.attempt(c, *check.preflight, sw.FirstStep)
+	p.add(blocked)
+	if preflight != nil {
+		p.attempt(c, *preflight, sw.FirstStep)
 	}
-	if checkpoint {
+	if sw.needsCheckpoint() {
 		p.attempt(c, ferryman.Step{
 			Op: ferryman.OpCheckpoint, Node: sw.From, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout / 2,
 		}, sw.FirstStep)
-	}
-	if check.passed() && !checkpoint {
+	} else if blocked == nil && preflight == nil {
 		p.step(ferryman.Step{
 			Op: ferryman.OpFence, Node: sw.From, Service: sw.Slot, Attempt: 1, Deadline: sw.maxDowntime(),
 			Args: ferryman.Args{Epoch: c.State.Primary.Epoch},
@@ -68,43 +67,35 @@ func checkFenceBudget(c *facts.Cluster) upgrade.Gate {
 	return disruption.New(c).Admit(primary.Node, primary.Slot, purpose)
 }
 
-// candidateCheck is the state of the check whether the candidate can serve as the primary. At most
-// one field is set.
-type candidateCheck struct {
-	failure   string
-	wait      *ferryman.Wait
-	preflight *ferryman.Step // has yet to succeed
-}
-
-func (check candidateCheck) passed() bool { return check == candidateCheck{} }
-
-func (sw switchover) checkCandidate() candidateCheck {
+// checkCandidate returns why the candidate cannot serve as the primary, what must be waited for, or
+// the preflight that has yet to succeed. It returns none of them if the check has passed.
+func (sw switchover) checkCandidate() (failure string, blocked *ferryman.Wait, preflight *ferryman.Step) {
 	c := sw.c
 	if why := c.WhySwitchoverBlocksCommits(sw.To); why != "" {
-		return candidateCheck{failure: why}
+		return why, nil, nil
 	}
 	svc, _ := sw.to.View.Status.Service(sw.Slot)
 	if !c.PrimaryService().Instance.Writable || !svc.Traits.Can(ferryman.OpPreflight) {
-		return candidateCheck{}
+		return "", nil, nil
 	}
 	if why := c.StandingBlocker(sw.From); why != "" {
-		return candidateCheck{failure: why}
+		return why, nil, nil
 	}
 	for _, n := range c.Serving { // the other replicas must be able to change their source
 		if why := c.StandingBlocker(n.ID()); why != "" && n.ID() != sw.To {
-			return candidateCheck{wait: wait("blocked", n.ID(), "the switchover is waiting: %s", why)}
+			return "", wait("blocked", n.ID(), "the switchover is waiting: %s", why), nil
 		}
 	}
-	preflight := ferryman.Step{
+	preflight = &ferryman.Step{
 		Op: ferryman.OpPreflight, Node: sw.To, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout,
 		Args: ferryman.Args{Engine: c.Engine, Epoch: c.State.Primary.Epoch + 1},
 	}
-	if last := c.Steps.AttemptsOf(preflight, sw.FirstStep).LastClosed(); last != nil {
+	if last := c.Steps.AttemptsOf(*preflight, sw.FirstStep).LastClosed(); last != nil {
 		if why := c.CandidateRejection(last); why != "" || last.Outcome.Done() {
-			return candidateCheck{failure: why}
+			return why, nil, nil
 		}
 	}
-	return candidateCheck{preflight: &preflight}
+	return "", nil, preflight
 }
 
 // needsCheckpoint reports whether a checkpoint should still run to keep the fence's shutdown short.

@@ -1,8 +1,8 @@
 // Package facts derives read-only facts about a cluster from the replicated state, the leader's
 // view and the time. It cannot make decisions: the planner's proposals are not visible from here.
 //
-// Cluster has the facts that several rules share. Election, Rollout and Replication group those of
-// one topic. Facts that come from the step history are in package steplog.
+// Cluster has the facts that several rules share. Election and Rollout group those of one
+// topic. Facts that come from the step history are in package steplog.
 package facts
 
 import (

@@ -8,18 +8,13 @@ import (
 	"ferryman/upgrade"
 )
 
-// Replication has the facts about synchronous replication and about which copies of the data the
+// This file has the facts about synchronous replication and about which copies of the data the
 // cluster can do without.
-type Replication struct{ c *Cluster }
-
-// Replication returns the facts about replication.
-func (c *Cluster) Replication() Replication { return Replication{c} }
 
 // SyncSetting returns the setting that makes an instance wait for as many replicas as count asks
 // for. It returns nil if the desired state leaves that to the database's parameters. Leaving nodes
 // are excluded, so that no write ends up on their disk alone.
-func (r Replication) SyncSetting(count func(ferryman.Database) int) *ferryman.Sync {
-	c := r.c
+func (c *Cluster) SyncSetting(count func(ferryman.Database) int) *ferryman.Sync {
 	if !c.SinglePrimary || c.State.Accepted == nil || c.State.Accepted.Document.Database.Durability == "" {
 		return nil
 	}
@@ -37,12 +32,12 @@ func (r Replication) SyncSetting(count func(ferryman.Database) int) *ferryman.Sy
 
 // UnchangedSyncSetting returns the setting that a configure step on a service must carry so that
 // new parameters do not change how many replicas the primary waits for.
-func (r Replication) UnchangedSyncSetting(node ferryman.NodeID, service string) *ferryman.Sync {
-	setting := r.SyncSetting(ferryman.Database.Guarantees)
-	if setting == nil || node != r.c.State.Primary.Node || service != r.c.State.Primary.Slot {
+func (c *Cluster) UnchangedSyncSetting(node ferryman.NodeID, service string) *ferryman.Sync {
+	setting := c.SyncSetting(ferryman.Database.Guarantees)
+	if setting == nil || node != c.State.Primary.Node || service != c.State.Primary.Slot {
 		return setting
 	}
-	primary := r.c.PrimaryService()
+	primary := c.PrimaryService()
 	if !primary.Traits.Can(ferryman.OpSync) {
 		return nil
 	}
@@ -54,8 +49,7 @@ func (r Replication) UnchangedSyncSetting(node ferryman.NodeID, service string) 
 
 // Confirming counts the replicas that can confirm the primary's writes. A replica whose agent alone
 // is unreachable still can; if its host is down, the primary soon stops listing it.
-func (r Replication) Confirming() (count int) {
-	c := r.c
+func (c *Cluster) ConfirmingReplicas() (count int) {
 	primary := c.PrimaryService().Instance
 	for _, n := range c.Serving {
 		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
@@ -70,12 +64,11 @@ func (r Replication) Confirming() (count int) {
 	return count
 }
 
-// CaughtUp counts the staying synchronous replicas that have everything that the primary wrote
-// before its replicas or synchronous settings last changed, and that keep up with it.
-func (r Replication) CaughtUp() int { return r.caughtUpExcept("") }
+// CaughtUpReplicas counts the staying synchronous replicas that have everything that the primary
+// wrote before its replicas or synchronous settings last changed, and that keep up with it.
+func (c *Cluster) CaughtUpReplicas() int { return c.caughtUpExcept("") }
 
-func (r Replication) caughtUpExcept(except ferryman.NodeID) (count int) {
-	c := r.c
+func (c *Cluster) caughtUpExcept(except ferryman.NodeID) (count int) {
 	primary := c.PrimaryService().Instance
 	if primary.History != c.State.Primary.History || primary.Unobservable != "" {
 		return 0 // the primary's position is only a lower bound
@@ -88,7 +81,7 @@ func (r Replication) caughtUpExcept(except ferryman.NodeID) (count int) {
 		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
 		in := svc.Instance
 		if ok && n.ID() != except && !n.Primary && n.View.Reachable && in.Streaming &&
-			r.isSynchronous(n) && in.History == primary.History && in.Position >= needed {
+			c.isSynchronous(n) && in.History == primary.History && in.Position >= needed {
 			count++
 		}
 	}
@@ -97,8 +90,8 @@ func (r Replication) caughtUpExcept(except ferryman.NodeID) (count int) {
 
 // isSynchronous reports whether a replica's copy of a write counts toward durability: the replica
 // is in the committed synchronous set, and is not about to leave it.
-func (r Replication) isSynchronous(n upgrade.Node) bool {
-	s := &r.c.State
+func (c *Cluster) isSynchronous(n upgrade.Node) bool {
+	s := &c.State
 	if s.Primary.SyncReplicas > 0 && slices.Contains(s.Asynchronous, n.ID()) {
 		return false
 	}
@@ -107,8 +100,7 @@ func (r Replication) isSynchronous(n upgrade.Node) bool {
 
 // WhyAllCopiesNeeded returns why no replica may be removed now, or "". While the primary is
 // unavailable, any replica may have the last copy of an acknowledged write.
-func (r Replication) WhyAllCopiesNeeded() string {
-	c := r.c
+func (c *Cluster) WhyAllCopiesNeeded() string {
 	primary := c.PrimaryService().Instance
 	switch {
 	case c.State.Primary.Epoch == 0:
@@ -124,8 +116,7 @@ func (r Replication) WhyAllCopiesNeeded() string {
 
 // WhyLastReplica returns why the database of the leaving node n must keep running, or "": other
 // replicas exist, but none of them replicates from the primary yet.
-func (r Replication) WhyLastReplica(n upgrade.Node) (why string) {
-	c := r.c
+func (c *Cluster) WhyLastReplica(n upgrade.Node) (why string) {
 	if !c.SinglePrimary || c.State.Primary.Epoch == 0 || n.Primary || !AllRunning(n) {
 		return ""
 	}
@@ -147,11 +138,10 @@ func (r Replication) WhyLastReplica(n upgrade.Node) (why string) {
 // WhyCopyNeeded returns why n, whose database is down, may not be removed yet, or "". It may have
 // acknowledged writes that too few staying replicas have, until enough of them have caught up with
 // the primary after n disconnected.
-func (r Replication) WhyCopyNeeded(n upgrade.Node) string {
-	c := r.c
+func (c *Cluster) WhyCopyNeeded(n upgrade.Node) string {
 	staying := 0
 	for _, other := range c.Serving {
-		if other.ID() != n.ID() && !other.Primary && r.isSynchronous(other) {
+		if other.ID() != n.ID() && !other.Primary && c.isSynchronous(other) {
 			staying++
 		}
 	}
@@ -159,10 +149,10 @@ func (r Replication) WhyCopyNeeded(n upgrade.Node) string {
 	if needed == 0 {
 		return ""
 	}
-	if r.IsConnected(n) {
+	if c.IsConnected(n) {
 		return "the node's database is still replicating from the primary"
 	}
-	if caughtUp := r.caughtUpExcept(n.ID()); caughtUp < needed {
+	if caughtUp := c.caughtUpExcept(n.ID()); caughtUp < needed {
 		return fmt.Sprintf("the node may have acknowledged writes that too few other nodes have (other "+
 			"replicas that have caught up: %d, required: %d)", caughtUp, needed)
 	}
@@ -170,8 +160,8 @@ func (r Replication) WhyCopyNeeded(n upgrade.Node) string {
 }
 
 // IsConnected reports whether the primary last listed a service of n among its replicas.
-func (r Replication) IsConnected(n upgrade.Node) bool {
-	replicas := r.c.PrimaryService().Instance.Replicas
+func (c *Cluster) IsConnected(n upgrade.Node) bool {
+	replicas := c.PrimaryService().Instance.Replicas
 	return slices.ContainsFunc(n.Member.Services, func(svc ferryman.Service) bool {
 		return slices.Contains(replicas, svc.Address)
 	})
