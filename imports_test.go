@@ -155,11 +155,12 @@ var folders = []struct {
 	{"agent/telemetry", []string{"."}},
 	{"agent/state", []string{".", "upgrade", "internal/engine/builtin", "internal/operation"}},
 	{"agent/plan/internal/steplog", []string{"."}},
+	{"agent/plan/internal/layout", []string{"."}},
 	{"agent/plan/internal/facts", []string{
-		".", "upgrade", "agent/plan/internal/steplog", "internal/election", "internal/operation",
+		".", "upgrade", "agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/election",
+		"internal/operation",
 	}},
 	{"agent/plan/internal/disruption", []string{".", "upgrade", "agent/plan/internal/facts"}},
-	{"agent/plan/internal/layout", []string{"."}},
 	{"agent/plan", []string{
 		".", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/layout", "agent/plan/internal/steplog",
 		"agent/plan/internal/disruption", "internal/election", "internal/operation",

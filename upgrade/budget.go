@@ -37,12 +37,12 @@ func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) 
 		}
 		others++
 		if a, b := s.Members[id], s.Members[o]; s.Format >= ferryman.FormatKeys && twoZones(a, b) {
-			return closedGate("zone", "Ferryman has already taken node %s down in zone %s, and takes nodes "+
+			return Closed("zone", "Ferryman has already taken node %s down in zone %s, and takes nodes "+
 				"down in only one zone at a time", b.Name, b.Zone)
 		}
 	}
 	if max := s.Policy().MaxUnavailable; others >= max {
-		return closedGate("budget", "Ferryman has already taken down %d node(s), which is the limit set by "+
+		return Closed("budget", "Ferryman has already taken down %d node(s), which is the limit set by "+
 			"rollout.maxUnavailable", others)
 	}
 	return Gate{}
@@ -75,7 +75,7 @@ func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.Nod
 	if self && len(passages) < max || down+1 <= max {
 		return Gate{}
 	}
-	return closedGate("budget", "maxUnavailable is %d, and %d node(s) are already unavailable %s", max, down, first)
+	return Closed("budget", "maxUnavailable is %d, and %d node(s) are already unavailable %s", max, down, first)
 }
 
 // Settled returns whether enough nodes other than n have been healthy for minHealthy, and if not,
@@ -87,8 +87,8 @@ func Settled(policy ferryman.Policy, nodes []Node, n Node, now time.Time) (ferry
 			continue
 		}
 		if unready++; unready >= policy.MaxUnavailable {
-			return o.ID(), closedGate("min-healthy", "%s will be updated after %s has been healthy for %s%s%s",
-				n.Name(), o.Name(), policy.MinHealthy, detailSuffix(o.Down), o.Remedy())
+			return o.ID(), Closed("min-healthy", "%s will be updated after %s has been healthy for %s%s%s",
+				n.Name(), o.Name(), policy.MinHealthy, Detail(o.Down), o.Remedy())
 		}
 	}
 	return "", Gate{}
@@ -105,8 +105,8 @@ func Apart(nodes []Node, n Node) Gate {
 	}
 	for _, o := range nodes {
 		if o.ID() != n.ID() && twoZones(o.Member, n.Member) && (o.Carried || o.Down != "") {
-			return closedGate("zone", "Ferryman takes nodes down in only one zone at a time, and node %s in "+
-				"zone %s is unavailable%s%s", o.Name(), o.Member.Zone, detailSuffix(o.Down), o.Remedy())
+			return Closed("zone", "Ferryman takes nodes down in only one zone at a time, and node %s in "+
+				"zone %s is unavailable%s%s", o.Name(), o.Member.Zone, Detail(o.Down), o.Remedy())
 		}
 	}
 	return Gate{}
@@ -143,11 +143,11 @@ func inGroup(nodes []Node, n Node, s ferryman.ServiceStatus) Gate {
 		}
 	}
 	if down == 0 && !others {
-		return closedGate("group", "%s has the only copy of the data of group %s; start another member of that group",
+		return Closed("group", "%s has the only copy of the data of group %s; start another member of that group",
 			n.Name(), s.Instance.Group)
 	}
 	if down+1 > s.Traits.MaxDownPerGroup {
-		return closedGate("group", "node %s is down, and it may have the only other copy of the data on node %s (group %s); "+
+		return Closed("group", "node %s is down, and it may have the only other copy of the data on node %s (group %s); "+
 			"start or repair that service", first, n.Name(), s.Instance.Group)
 	}
 	return Gate{}

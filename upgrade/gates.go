@@ -16,7 +16,8 @@ type Gate struct {
 // Open reports whether the action is allowed.
 func (g Gate) Open() bool { return g.Code == "" }
 
-func closedGate(code, format string, args ...any) Gate {
+// Closed returns a gate that refuses the action.
+func Closed(code, format string, args ...any) Gate {
 	return Gate{code, fmt.Sprintf(format, args...)}
 }
 
@@ -26,9 +27,9 @@ func Paused(s ferryman.State, pp ferryman.PartProgress) Gate {
 	holds := func(since time.Time) bool { return pp.Status != ferryman.PartReverting || !pp.Requested.After(since) }
 	switch {
 	case s.Paused != nil && holds(s.Paused.At):
-		return closedGate("paused", "the rollout is paused by %s; run `ferryman rollout resume` to continue", s.Paused.By)
+		return Closed("paused", "the rollout is paused by %s; run `ferryman rollout resume` to continue", s.Paused.By)
 	case s.Accepted != nil && s.Accepted.Document.Paused && holds(s.Accepted.At):
-		return closedGate("paused", "the rollout is paused by the desired state; publish one without `paused: true`")
+		return Closed("paused", "the rollout is paused by the desired state; publish one without `paused: true`")
 	}
 	return Gate{}
 }
@@ -45,7 +46,8 @@ func Gates(s ferryman.State, part ferryman.Part, pp ferryman.PartProgress, nodes
 	return bakeGate(policy, part, pp, nodes, now)
 }
 
-func detailSuffix(s string) string {
+// Detail returns s prefixed with a colon, for appending to a message, or "" if s is empty.
+func Detail(s string) string {
 	if s == "" {
 		return ""
 	}
@@ -63,7 +65,7 @@ func windowGate(windows []ferryman.Window, now time.Time) Gate {
 		}
 		text += ", " + w.String()
 	}
-	return closedGate("window", "nodes are updated only during the maintenance window %s", text[2:])
+	return Closed("window", "nodes are updated only during the maintenance window %s", text[2:])
 }
 
 // bakeGate holds the rollout until its canaries have been healthy for the bake time, or an operator
@@ -74,14 +76,14 @@ func bakeGate(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgre
 	}
 	for _, c := range pp.Carried[:*policy.Canary] {
 		if rest := policy.Bake.Std() - now.Sub(c.Ended); rest > 0 {
-			return closedGate("bake", "the rollout is observing the canary node for another %s (rollout.bake); "+
+			return Closed("bake", "the rollout is observing the canary node for another %s (rollout.bake); "+
 				"run `ferryman rollout continue` to skip the wait",
 				rest.Round(time.Second))
 		}
 		for _, n := range nodes {
 			if n.ID() == c.Node && (n.Slot == "" || n.Slot == c.Service) && !n.HealthyFor(part, policy.Bake, now) {
-				return closedGate("bake", "waiting until the canary %s has been healthy for %s%s; "+
-					"run `ferryman rollout continue` to skip the wait", n.Name(), policy.Bake, detailSuffix(n.Down))
+				return Closed("bake", "waiting until the canary %s has been healthy for %s%s; "+
+					"run `ferryman rollout continue` to skip the wait", n.Name(), policy.Bake, Detail(n.Down))
 			}
 		}
 	}
@@ -109,7 +111,7 @@ func quorumWithout(nodes []Node, id ferryman.NodeID, keepsVote bool) Gate {
 		}
 	}
 	if total > 1 && alive < total/2+1 {
-		return closedGate("quorum", "only %d of %d Raft voters would be reachable, which is not a quorum", alive, total)
+		return Closed("quorum", "only %d of %d Raft voters would be reachable, which is not a quorum", alive, total)
 	}
 	return Gate{}
 }

@@ -89,7 +89,7 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	case !s.Up(), f.Carried && !s.Instance.Running: // a start waits until the server responds
 		return do(ferryman.OpStart)
 	case !s.Instance.Running:
-		return wait("no-answer", n.Name()+": service "+s.Slot+" is running but not responding"+detailSuffix(s.Instance.Reason))
+		return wait("no-answer", n.Name()+": service "+s.Slot+" is running but not responding"+Detail(s.Instance.Reason))
 	}
 	next := nextReplication(n, s, f, do)
 	if next.Done && f.Carried {

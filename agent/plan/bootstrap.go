@@ -16,9 +16,7 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 	if c.State.Initialised || c.State.Restore.Open() {
 		return
 	}
-	create := ferryman.Step{
-		Op: ferryman.OpInitialise, Node: n.ID(), Service: svc.Slot, Args: targetArgs(c, svc.Selected),
-	}
+	create := onService(c, ferryman.OpInitialise, n.ID(), svc.Slot, svc.Selected)
 	for _, other := range c.Serving {
 		if c.AwaitsFirstReport(other) {
 			p.wait("unheard", other.ID(), "the database will not be created until node %s has reported "+

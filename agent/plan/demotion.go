@@ -7,6 +7,7 @@ import (
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/operation"
+	"ferryman/upgrade"
 )
 
 // isDemoting reports whether the demotion of the cluster can proceed. It then excludes the
@@ -39,9 +40,7 @@ func demoteCluster(c *facts.Cluster, p *proposal) {
 	}
 	p.wait("standby-demotion", primary.Node, "the cluster is being demoted to a standby; stopping the primary %s",
 		c.PrimaryName())
-	p.attempt(c, ferryman.Step{
-		Op: ferryman.OpFence, Node: primary.Node, Service: primary.Slot, Args: ferryman.Args{Epoch: primary.Epoch},
-	}, 0)
+	p.attempt(c, onPrimary(c, ferryman.OpFence), 0)
 }
 
 // repositoryCheckValid is how long a successful check of the repository allows a demotion to begin.
@@ -82,5 +81,5 @@ func whyNotDemoting(c *facts.Cluster) *ferryman.Wait {
 	}
 	return wait("standby-demotion", c.State.Primary.Node, "the cluster keeps accepting writes until the primary "+
 		"has archived its WAL%s; if that fails, repair the repository, or publish a desired state without "+
-		"the backups block or the standby block", facts.Detail(ferryman.Brief(failure)))
+		"the backups block or the standby block", upgrade.Detail(ferryman.Brief(failure)))
 }

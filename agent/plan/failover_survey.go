@@ -54,10 +54,8 @@ func (f failover) needsAsking(n upgrade.Node) bool {
 	switch {
 	case last == nil:
 		return true
-	case last.Open():
-		return false
 	case !last.Outcome.Done():
-		return true
+		return !last.Open()
 	case c.Steps.LastClosed(n.ID(), f.Slot, ferryman.OpFollow, last.ID) != nil: // see catchUp
 		return true
 	case f.outgrewAnswer(n):
@@ -153,23 +151,18 @@ func (f failover) isOccupied(node ferryman.NodeID, patience time.Duration) bool 
 
 // cancelObsoleteSteps cancels the steps on node that were planned for the old primary.
 func (f failover) cancelObsoleteSteps(p *proposal, node ferryman.NodeID, survey uint64) {
-	for st := range f.c.Steps.Open() {
-		if st.Node == node && st.Service == f.Slot && isObsolete(st, survey) {
-			p.close(f.c, st, ferryman.StatusCancelled, "the primary has failed")
-		}
-	}
+	p.cancel(f.c, "the primary has failed", func(st *ferryman.Step) bool {
+		return st.Node == node && st.Service == f.Slot && isObsolete(st, survey)
+	})
 }
 
 // isObsolete reports whether a failover cancels st. It spares clones, starts and stops, and the
 // questions of its own survey, whose first step ID is given; that is 0 before the survey.
 func isObsolete(st *ferryman.Step, survey uint64) bool {
-	if survey > 0 && st.ID >= survey && st.Args.Alone {
-		return false
-	}
 	switch st.Op {
 	case ferryman.OpFollow, ferryman.OpVerify, ferryman.OpPreflight, ferryman.OpCheckpoint,
 		ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpRewind:
-		return true
+		return survey == 0 || st.ID < survey || !st.Args.Alone
 	}
 	return false
 }

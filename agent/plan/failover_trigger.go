@@ -3,6 +3,7 @@ package plan
 import (
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
 )
 
 // failoverTrigger returns why an automatic failover must begin now. If the primary has failed and a
@@ -28,7 +29,7 @@ func failoverTrigger(c *facts.Cluster) (failure string, blocked *ferryman.Wait) 
 			return "", wait("no-candidate", n.ID(), "the primary %s has failed (%s%s), and no replica can be "+
 				"promoted safely: %s; fix the primary, or accept possible data loss: stop it and run "+
 				"`ferryman failover NODE --primary-is-dead`",
-				n.Name(), failure, facts.Detail(c.PrimaryService().Instance.LastError), why)
+				n.Name(), failure, upgrade.Detail(c.PrimaryService().Instance.LastError), why)
 		}
 	}
 	if suspended := c.State.FailoverSuspension(c.Now); suspended != "" {

@@ -74,17 +74,12 @@ func observeDuringPause(c *facts.Cluster, p *proposal) {
 // windDownForPause cancels steps that were open when a pause began. Those that change data,
 // packages or processes are allowed to finish.
 func windDownForPause(c *facts.Cluster, p *proposal) {
-	for st := range c.Steps.Open() {
-		if st.Op.ByLeader() {
-			continue
-		}
+	p.cancel(c, "Ferryman was paused", func(st *ferryman.Step) bool {
 		onlyWaits := st.Op == ferryman.OpFollow || st.Op == ferryman.OpVerify || st.Op == ferryman.OpPreflight
 		// An unreachable node would run its step on its return, in the middle of manual work.
 		n, _ := c.Node(st.Node)
-		if onlyWaits || st.Op.InBackupLane() || c.UnreachableFor(n) >= facts.ReportGrace {
-			p.close(c, st, ferryman.StatusCancelled, "Ferryman was paused")
-		}
-	}
+		return !st.Op.ByLeader() && (onlyWaits || st.Op.InBackupLane() || c.UnreachableFor(n) >= facts.ReportGrace)
+	})
 	p.wait("unmanaged", "", "Ferryman was paused by %s and is not managing the databases; "+
 		"run `ferryman resume` to end the pause", holdOwner(c.State.Unmanaged))
 }
@@ -94,11 +89,7 @@ func windDownForPause(c *facts.Cluster, p *proposal) {
 func claimPrimary(c *facts.Cluster, p *proposal) {
 	primary, in := c.State.Primary, c.PrimaryService().Instance
 	unclaimed := in.Running && in.Writable && in.Epoch < primary.Epoch && primary.History != ""
-	if !unclaimed || !c.PrimaryReachable() || c.RoleChange() != "" || c.Steps.PromotedInEpoch() {
-		return
+	if unclaimed && c.PrimaryReachable() && c.RoleChange() == "" && !c.Steps.PromotedInEpoch() {
+		p.attempt(c, onPrimary(c, ferryman.OpPromote), 0)
 	}
-	p.attempt(c, ferryman.Step{
-		Op: ferryman.OpPromote, Node: primary.Node, Service: primary.Slot,
-		Args: ferryman.Args{Epoch: primary.Epoch},
-	}, 0)
 }

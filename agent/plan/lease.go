@@ -91,7 +91,7 @@ func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered ferryman.Leas
 			problem = problems[0]
 		}
 		return wait("lease", n.ID(), "automatic failover will be active once the primary %s holds its lease "+
-			"and its fencing watchdog (ferryman-guard) enforces that lease%s", n.Name(), facts.Detail(problem))
+			"and its fencing watchdog (ferryman-guard) enforces that lease%s", n.Name(), upgrade.Detail(problem))
 	}
 	if !c.PrimaryService().Instance.Writable || c.Steps.IsBecomingWritable(n.ID()) {
 		return wait("lease", n.ID(), "automatic failover will be active once the primary %s accepts writes", n.Name())

@@ -39,16 +39,11 @@ func countSeats(c *facts.Cluster) (s seats) {
 }
 
 // compareZones orders nodes by the number of voters in their zones.
-func (s seats) compareZones(a, b upgrade.Node) (order int) {
-	for _, voter := range s.voters {
-		if voter.Member.Zone == a.Member.Zone {
-			order++
-		}
-		if voter.Member.Zone == b.Member.Zone {
-			order--
-		}
+func (s seats) compareZones(a, b upgrade.Node) int {
+	voters := func(zone string) int {
+		return facts.Tally(s.voters, func(n upgrade.Node) bool { return n.Member.Zone == zone })
 	}
-	return order
+	return voters(a.Member.Zone) - voters(b.Member.Zone)
 }
 
 // balanceVotes keeps an odd number of voters, at most maxVoters, spread over the zones. It makes
@@ -58,8 +53,7 @@ func balanceVotes(c *facts.Cluster, p *proposal) {
 		return
 	}
 	s := countSeats(c)
-	_, voterLeaving := leavingVoter(c)
-	settled := len(s.deadVoters) == 0 && !voterLeaving && len(c.Updates()) == 0
+	settled := len(s.deadVoters) == 0 && leavingVoter(c) == nil && len(c.Updates()) == 0
 	switch live, dead := len(s.voters), len(s.deadVoters); {
 	case live < s.target:
 		changeRaft(c, p, ferryman.OpVote, slices.MinFunc(s.candidates, s.compareZones).ID())
@@ -106,12 +100,9 @@ func demoteSurplusVoter(c *facts.Cluster, p *proposal, s seats) {
 	changeRaft(c, p, ferryman.OpDemote, surplus.ID())
 }
 
-// leavingVoter returns a leaving member that still has its vote.
-func leavingVoter(c *facts.Cluster) (upgrade.Node, bool) {
-	for _, n := range c.Nodes {
-		if n.Member.Want == ferryman.WantLeaving && n.Suffrage == ferryman.Voter {
-			return n, true
-		}
-	}
-	return upgrade.Node{}, false
+// leavingVoter returns a leaving member that still has its vote, or nil.
+func leavingVoter(c *facts.Cluster) *upgrade.Node {
+	return firstNode(c.Nodes, func(n upgrade.Node) bool {
+		return n.Member.Want == ferryman.WantLeaving && n.Suffrage == ferryman.Voter
+	})
 }

@@ -44,7 +44,7 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 		progress, obstacle := r.At, requestObstacle(c, unit, r.Kind)
 		if done != nil {
 			progress = facts.Later(done.Outcome.Ended, n.View.Moved)
-			obstacle = n.Name() + " is not healthy yet" + facts.Detail(unit.Down)
+			obstacle = n.Name() + " is not healthy yet" + upgrade.Detail(unit.Down)
 		} else if last := steps.LastClosed(); last != nil {
 			progress = last.Outcome.Ended
 		}
@@ -54,7 +54,7 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 		case done == nil && len(steps) >= facts.MaxAttempts:
 			endRequest(p, n.ID(), steps.LastReason())
 		case c.Now.Sub(progress) >= deadline.Std():
-			endRequest(p, n.ID(), fmt.Sprintf("no progress within %s%s", deadline, facts.Detail(obstacle)))
+			endRequest(p, n.ID(), fmt.Sprintf("no progress within %s%s", deadline, upgrade.Detail(obstacle)))
 		case obstacle != "":
 			p.wait(r.Command(), n.ID(), "%s of %s is waiting: %s", r.Command(), n.Name(), obstacle)
 		case r.Kind == ferryman.RequestRestartNode && hasUnreadableData(c, unit):
@@ -145,11 +145,9 @@ func nextRequestStep(c *facts.Cluster, n upgrade.Node, r ferryman.NodeRequest) f
 // cancelEarlierRepair cancels a repair step that would occupy the service until its deadline. A
 // stuck step is a common reason for the request.
 func cancelEarlierRepair(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
-	for st := range c.Steps.Open() {
+	p.cancel(c, r.By+" requested a "+r.Command(), func(st *ferryman.Step) bool {
 		earlier := st.ID < r.FirstStep && st.Rule == ferryman.RuleRepair
 		obsolete := r.Kind == ferryman.RequestReinit || st.Op == ferryman.OpFollow
-		if earlier && obsolete && st.Node == n.ID() && st.Service == n.Slot {
-			p.close(c, st, ferryman.StatusCancelled, r.By+" requested a "+r.Command())
-		}
-	}
+		return earlier && obsolete && st.Node == n.ID() && st.Service == n.Slot
+	})
 }

@@ -48,7 +48,7 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 		return "the primary is not accepting writes, so the data on " + n.Name() +
 			" may be needed for a failover"
 	case svc.Unit.Other != "":
-		return "Ferryman does not control the database process on " + n.Name() + facts.Detail(svc.Unit.Unfit)
+		return "Ferryman does not control the database process on " + n.Name() + upgrade.Detail(svc.Unit.Unfit)
 	case !reinit && len(in.Blockers) > 0:
 		return n.Name() + " must not be stopped now: " + in.Blockers[0]
 	case n.Primary && upgrade.RestartsInPlace(c.Policy, svc):

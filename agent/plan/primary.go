@@ -74,24 +74,20 @@ func awaitStrayFence(c *facts.Cluster) *ferryman.Wait {
 // fenceStrayPrimaries fences every writable instance that is not the recorded primary, and kills
 // one that its engine cannot fence.
 func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
-	for _, n := range c.Nodes {
-		if n.Primary || !n.View.Reachable || c.WasFencedBySwitchover(n.ID()) {
+	for n, svc := range facts.Services(c.Nodes) {
+		if n.Primary || !n.View.Reachable || c.WasFencedBySwitchover(n.ID()) ||
+			!svc.Instance.Writable || svc.Traits.Primaries != 1 {
 			continue
 		}
-		for _, svc := range n.View.Status.Services {
-			if !svc.Instance.Writable || svc.Traits.Primaries != 1 {
-				continue
-			}
-			p.wait("stray-primary", n.ID(), "%s is accepting writes although %s is the primary (epoch %d); "+
-				"fencing %[1]s, and killing its database if that keeps failing",
-				n.Name(), c.PrimaryName(), c.State.Primary.Epoch)
-			fences := c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpFence, c.Steps.StartID(n.ID(), svc.Slot))
-			recent := fences[max(0, len(fences)-facts.MaxAttempts):]
-			p.attempt(c, ferryman.Step{
-				Op: ferryman.OpFence, Node: n.ID(), Service: svc.Slot,
-				Args: ferryman.Args{Epoch: svc.Instance.Epoch, Kill: len(recent) == facts.MaxAttempts && !recent.AnyDone()},
-			}, 0)
-		}
+		p.wait("stray-primary", n.ID(), "%s is accepting writes although %s is the primary (epoch %d); "+
+			"fencing %[1]s, and killing its database if that keeps failing",
+			n.Name(), c.PrimaryName(), c.State.Primary.Epoch)
+		fences := c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpFence, c.Steps.StartID(n.ID(), svc.Slot))
+		recent := fences[max(0, len(fences)-facts.MaxAttempts):]
+		p.attempt(c, ferryman.Step{
+			Op: ferryman.OpFence, Node: n.ID(), Service: svc.Slot,
+			Args: ferryman.Args{Epoch: svc.Instance.Epoch, Kill: len(recent) == facts.MaxAttempts && !recent.AnyDone()},
+		}, 0)
 	}
 }
 

@@ -194,11 +194,11 @@ func resumeWrites(c *facts.Cluster, p *proposal, n upgrade.Node, op ferryman.Op)
 	if !complete {
 		reportWritesLostByResuming(c, p, n)
 	}
-	args := ferryman.Args{Epoch: c.State.Primary.Epoch}
+	st := onPrimary(c, op)
 	// What a restore leaves behind was given up on purpose, and is not reported as lost.
 	if op == ferryman.OpPromote && !complete && !c.State.Restore.In(ferryman.RestoreStarting) {
 		in := c.PrimaryInstance()
-		args.History, args.Position = in.History, in.Position
+		st.Args.History, st.Args.Position = in.History, in.Position
 	}
-	p.attempt(c, ferryman.Step{Op: op, Node: n.ID(), Service: c.State.Primary.Slot, Args: args}, 0)
+	p.attempt(c, st, 0)
 }

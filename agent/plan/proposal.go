@@ -53,6 +53,15 @@ func (p *proposal) close(c *facts.Cluster, st *ferryman.Step, status ferryman.Ou
 	p.cancels = append(p.cancels, ferryman.Outcome{Step: st.ID, Status: status, Ended: c.Now, Reason: reason})
 }
 
+// cancel proposes to cancel the open steps that match.
+func (p *proposal) cancel(c *facts.Cluster, reason string, match func(*ferryman.Step) bool) {
+	for st := range c.Steps.Open() {
+		if match(st) {
+			p.close(c, st, ferryman.StatusCancelled, reason)
+		}
+	}
+}
+
 // attempt proposes the next attempt of st. If an attempt is still running, or recent ones failed
 // and the backoff has not passed, it adds a wait instead. Steps with an ID below since are ignored.
 func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
@@ -103,4 +112,15 @@ func targetArgs(c *facts.Cluster, t ferryman.Target) ferryman.Args {
 	return ferryman.Args{
 		Engine: c.Engine, Version: t.Version, RestartGeneration: t.RestartGeneration, Parameters: t.Parameters,
 	}
+}
+
+// onPrimary returns a step for op on the recorded primary, in its epoch.
+func onPrimary(c *facts.Cluster, op ferryman.Op) ferryman.Step {
+	primary := c.State.Primary
+	return ferryman.Step{Op: op, Node: primary.Node, Service: primary.Slot, Args: ferryman.Args{Epoch: primary.Epoch}}
+}
+
+// onService returns a step for op on a service that runs, or is to run, target.
+func onService(c *facts.Cluster, op ferryman.Op, node ferryman.NodeID, slot string, target ferryman.Target) ferryman.Step {
+	return ferryman.Step{Op: op, Node: node, Service: slot, Args: targetArgs(c, target)}
 }

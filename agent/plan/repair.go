@@ -66,9 +66,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 	if isUnpersisted(svc, goal.Target) {
 		w := whyNotReconfigured(c, n, svc)
 		if w == nil { // applying its current parameters again turns persistence on
-			p.attempt(c, ferryman.Step{
-				Op: ferryman.OpConfigure, Node: n.ID(), Service: svc.Slot, Args: targetArgs(c, svc.Launched),
-			}, 0)
+			p.attempt(c, onService(c, ferryman.OpConfigure, n.ID(), svc.Slot, svc.Launched), 0)
 			return
 		}
 		p.add(w)
@@ -185,7 +183,7 @@ func crashBackoff(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) 
 	return wait("flapping", n.ID(),
 		"service %s on %s is down after %d start attempts within %s; the next is in %s%s; "+
 			"fix the cause, or publish a desired state that works",
-		svc.Slot, n.Name(), restarts, facts.CrashWindow, delay.Round(time.Second), facts.Detail(c.WhyDown(n.ID(), svc)))
+		svc.Slot, n.Name(), restarts, facts.CrashWindow, delay.Round(time.Second), upgrade.Detail(c.WhyDown(n.ID(), svc)))
 }
 
 // whyNotStarted returns what a service that is down must wait for, or nil.
@@ -206,12 +204,10 @@ func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 func missingTier(c *facts.Cluster, svc ferryman.ServiceStatus) string {
 	for _, tier := range c.Tiers[:max(0, slices.Index(c.Tiers, svc.Tier))] {
 		exists, running := false, false
-		for _, n := range c.Nodes {
-			for _, other := range n.View.Status.Services {
-				if other.Tier == tier {
-					exists = true
-					running = running || n.View.Reachable && other.Up() && other.Instance.Running
-				}
+		for n, other := range facts.Services(c.Nodes) {
+			if other.Tier == tier {
+				exists = true
+				running = running || n.View.Reachable && other.Up() && other.Instance.Running
 			}
 		}
 		if exists && !running {

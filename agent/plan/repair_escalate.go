@@ -81,7 +81,7 @@ func (r failingReplica) stalledFor() time.Duration {
 	if view.DownSince.IsZero() {
 		return 0
 	}
-	return r.c.Elapsed(facts.Later(facts.Later(view.DownSince, view.Moved), r.c.State.Primary.Since))
+	return r.c.Elapsed(facts.Later(view.DownSince, view.Moved, r.c.State.Primary.Since))
 }
 
 // reconnect returns the remedy for a running replica that does not stream: reconnecting it, or
@@ -150,7 +150,7 @@ func (r failingReplica) mayRestart() bool {
 
 // diagnosis returns the most specific known reason why the replica is failing, as a suffix.
 func (r failingReplica) diagnosis() string {
-	return facts.Detail(cmp.Or(r.svc.Instance.LastError, r.svc.Instance.Reason, r.svc.Unit.Result))
+	return upgrade.Detail(cmp.Or(r.svc.Instance.LastError, r.svc.Instance.Reason, r.svc.Unit.Result))
 }
 
 // checkClone returns whether st may replace the data of its service.

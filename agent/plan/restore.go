@@ -288,11 +288,8 @@ func (r restore) fence(p *proposal) {
 		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore,
 			Reason: "the primary " + c.PrimaryName() + " could not be fenced: " + attempts.LastReason()})
 	default:
-		st := ferryman.Step{
-			Op: ferryman.OpFence, Node: primary.Node, Service: primary.Slot, Attempt: len(attempts) + 1,
-			Args:     ferryman.Args{Epoch: primary.Epoch, Kill: last != nil || !svc.Instance.Running},
-			Deadline: c.Policy.WriteBudget,
-		}
+		st := onPrimary(c, ferryman.OpFence)
+		st.Attempt, st.Deadline, st.Args.Kill = len(attempts)+1, c.Policy.WriteBudget, last != nil || !svc.Instance.Running
 		if svc.Traits.FenceStops {
 			st.Deadline = max(st.Deadline, c.Policy.SwitchoverTimeout)
 		}

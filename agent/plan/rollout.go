@@ -53,7 +53,7 @@ func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
 	if t := c.State.Topology; r.Part != ferryman.PartAgents || t == nil || c.AnyUpdating(r.Part) {
 		return false
 	}
-	if _, leaving := leavingVoter(c); !leaving && !slices.ContainsFunc(r.Nodes(), c.IsDead) {
+	if leavingVoter(c) == nil && !slices.ContainsFunc(r.Nodes(), c.IsDead) {
 		return false
 	}
 	return c.State.Topology.Created && !c.DatabaseUp() || c.AnyPlaced(func(s facts.Placed) bool {
@@ -64,7 +64,7 @@ func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
 // betweenRollouts updates an agent that missed the last rollout, and raises the state format. The
 // format is raised only now, because an agent that is rolled back must understand the state.
 func betweenRollouts(c *facts.Cluster, p *proposal) {
-	if n, ok := outdatedAgent(c); ok {
+	if n := outdatedAgent(c); n != nil {
 		p.move(ferryman.Transition{Kind: ferryman.MoveCarryAgents, Node: n.ID()})
 		return
 	}
@@ -84,17 +84,14 @@ func betweenRollouts(c *facts.Cluster, p *proposal) {
 }
 
 // outdatedAgent returns a node whose agent's version differs from the cluster's, because its host
-// is new or was away.
-func outdatedAgent(c *facts.Cluster) (upgrade.Node, bool) {
+// is new or was away. It returns nil if there is none.
+func outdatedAgent(c *facts.Cluster) *upgrade.Node {
 	complete, known := c.State.Complete[ferryman.PartAgents]
 	complete.Target.RestartGeneration = 0
-	for _, n := range c.Rollout(ferryman.PartAgents).Nodes() {
+	return firstNode(c.Rollout(ferryman.PartAgents).Nodes(), func(n upgrade.Node) bool {
 		available := n.View.Reachable && n.View.CaughtUp && n.Member.Want == ferryman.WantActive
-		if known && available && !n.At(ferryman.PartAgents, complete.Target) {
-			return n, true
-		}
-	}
-	return upgrade.Node{}, false
+		return known && available && !n.At(ferryman.PartAgents, complete.Target)
+	})
 }
 
 // commonFormat returns the newest state format that all agents support, or 0 if one is unreachable.
@@ -207,7 +204,7 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 				!c.Steps.StoppedOnPurpose(n.ID(), svc)
 			if crashed && upgrade.Selects(svc, r.To.Target) && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {
 				return fmt.Sprintf("service %s on %s keeps crashing since its update%s",
-					svc.Slot, n.Name(), facts.Detail(c.WhyDown(n.ID(), svc)))
+					svc.Slot, n.Name(), upgrade.Detail(c.WhyDown(n.ID(), svc)))
 			}
 		}
 	}
@@ -258,7 +255,7 @@ func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 	for _, n := range r.Nodes() {
 		if !n.HealthyFor(r.Part, c.Policy.MinHealthy, c.Now) {
 			return wait("min-healthy", n.ID(), "waiting until %s has been healthy for %s%s",
-				n.Name(), c.Policy.MinHealthy, facts.Detail(n.Down))
+				n.Name(), c.Policy.MinHealthy, upgrade.Detail(n.Down))
 		}
 	}
 	return nil

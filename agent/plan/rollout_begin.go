@@ -106,7 +106,7 @@ func (q updateQueue) check(u nodeUpdate) (w *ferryman.Wait, othersWait bool) {
 		return wait("installing", n.ID(), "%s is new and is not running its database yet", n.Name()), false
 	case n.Primary && (len(q.open) > 0 || q.awaitsReplicas(u)):
 		return wait("budget", n.ID(), "the primary %s will be updated after its replicas%s",
-			n.Name(), facts.Detail(n.Down)), true
+			n.Name(), upgrade.Detail(n.Down)), true
 	case isReconnecting(c, r, n):
 		return wait("primary-first", n.ID(), "%s will be updated once it has reconnected to "+
 			"the restarted primary", n.Name()), false
@@ -134,7 +134,7 @@ func (q updateQueue) awaitsReplicas(u nodeUpdate) bool {
 func (q updateQueue) checkAgent(u nodeUpdate) *ferryman.Wait {
 	c, n := q.c, u.n
 	gate := upgrade.Budget(c.Policy.MaxUnavailable, u.Part, q.r.Nodes(), q.open, n.ID())
-	if leaver, ok := leavingVoter(c); ok && gate.Open() {
+	if leaver := leavingVoter(c); leaver != nil && gate.Open() {
 		return wait("quorum", n.ID(), "the update of %s is waiting for %s, which is leaving, "+
 			"to give up its Raft vote", n.Name(), leaver.Name())
 	}
@@ -151,13 +151,11 @@ func (q updateQueue) checkVersions(n upgrade.Node) *ferryman.Wait {
 	if q.r.Status != ferryman.PartOpen || q.r.Continue || goal == "" || !q.c.Serves(n) {
 		return nil
 	}
-	for _, o := range q.r.Units(q.r.Nodes()) {
-		for _, svc := range o.View.Status.Services {
-			if v := svc.Selected.Version; v == goal {
-				return nil
-			} else if v != "" && (o.ID() != n.ID() || o.Slot != n.Slot) {
-				compared[v] = compared[v] || hasPassed(q.c.Steps.LastClosed(o.ID(), svc.Slot, ferryman.OpPreflight, q.r.FirstStep))
-			}
+	for o, svc := range facts.Services(q.r.Units(q.r.Nodes())) {
+		if v := svc.Selected.Version; v == goal {
+			return nil
+		} else if v != "" && (o.ID() != n.ID() || o.Slot != n.Slot) {
+			compared[v] = compared[v] || hasPassed(q.c.Steps.LastClosed(o.ID(), svc.Slot, ferryman.OpPreflight, q.r.FirstStep))
 		}
 	}
 	if len(compared) < 2 || !slices.Contains(slices.Collect(maps.Values(compared)), false) {

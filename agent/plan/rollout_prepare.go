@@ -82,9 +82,7 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 		if reverting && n.Primary && !maps.Equal(svc.Launched.Parameters, goal.Target.Parameters) {
 			goal = withVersion(goal, svc.Launched.Version) // it may get the parameters first
 		}
-		st := withRelease(c, ferryman.Step{
-			Op: ferryman.OpPreflight, Node: n.ID(), Service: svc.Slot, Args: targetArgs(c, goal.Target),
-		}, goal, svc.Tier)
+		st := withRelease(c, onService(c, ferryman.OpPreflight, n.ID(), svc.Slot, goal.Target), goal, svc.Tier)
 		if reverting {
 			st.Deadline = shortDeadline
 		}

@@ -86,11 +86,9 @@ func (u nodeUpdate) abandon(p *proposal, reason string) {
 
 // cancelVerify frees the service from a verify, which would wait for health until its deadline.
 func (u nodeUpdate) cancelVerify(p *proposal, reason string) {
-	for st := range u.c.Steps.Open() {
-		if st.Node == u.n.ID() && st.Rule == ferryman.RuleUpgrade && st.Op == ferryman.OpVerify {
-			p.close(u.c, st, ferryman.StatusCancelled, reason)
-		}
-	}
+	p.cancel(u.c, reason, func(st *ferryman.Step) bool {
+		return st.Node == u.n.ID() && st.Rule == ferryman.RuleUpgrade && st.Op == ferryman.OpVerify
+	})
 }
 
 func (u nodeUpdate) advance(p *proposal) {
@@ -106,7 +104,7 @@ func (u nodeUpdate) advance(p *proposal) {
 		failPart(c, p, u.r, stranded)
 	case u.r.StalledSince(progress):
 		why := fmt.Sprintf("the update of %s made no progress within progressDeadline (%s)%s",
-			n.Name(), c.Policy.ProgressDeadline, facts.Detail(cmp.Or(c.Steps.LastFailure(n.ID()), n.Down)))
+			n.Name(), c.Policy.ProgressDeadline, upgrade.Detail(cmp.Or(c.Steps.LastFailure(n.ID()), n.Down)))
 		if u.next().Switchover { // the release has not run here, so it is not to blame
 			movePart(p, u.r, ferryman.PartHalted, why)
 		} else {
@@ -158,11 +156,9 @@ func (u nodeUpdate) next() upgrade.Next {
 
 func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 	c, r, n := u.c, u.r, u.n
-	if svc, stray := strayStandby(c, n); stray && next.Op == ferryman.OpVerify {
+	switch svc, stray := strayStandby(c, n); {
+	case stray && next.Op == ferryman.OpVerify:
 		followSource(c, p, n, svc) // repair leaves a node alone during its update
-		return
-	}
-	switch {
 	case next.Done:
 		u.complete(p)
 	case next.Failed != "" && r.Status == ferryman.PartOpen:
@@ -232,7 +228,7 @@ func (u nodeUpdate) attempt(p *proposal, st ferryman.Step) {
 		p.attempt(c, st, u.FirstStep)
 	case last.Outcome.Done():
 		failPart(c, p, u.r, fmt.Sprintf("%s is still not ready after %d %s operations%s",
-			n.Name(), counted, st.Op, facts.Detail(cmp.Or(svc.Instance.LastError, n.Down))))
+			n.Name(), counted, st.Op, upgrade.Detail(cmp.Or(svc.Instance.LastError, n.Down))))
 	default:
 		failPart(c, p, u.r, fmt.Sprintf("operation %s on %s failed: %s", st.Op, n.Name(), attempts.LastReason()))
 	}

@@ -32,13 +32,11 @@ type standbyNode struct {
 
 // standbyNodes returns the reachable nodes that follow the source and whose data are usable.
 func standbyNodes(c *facts.Cluster) (nodes []standbyNode) {
-	for _, n := range c.Serving {
-		for _, svc := range n.View.Status.Services {
-			in := svc.Instance
-			follows := in.Running && in.Initialised && in.Epoch == c.State.Standby.Epoch
-			if n.View.Reachable && follows && !in.Writable && !needsNewCopy(c, n, in) {
-				nodes = append(nodes, standbyNode{n, svc})
-			}
+	for n, svc := range facts.Services(c.Serving) {
+		in := svc.Instance
+		follows := in.Running && in.Initialised && in.Epoch == c.State.Standby.Epoch
+		if n.View.Reachable && follows && !in.Writable && !needsNewCopy(c, *n, in) {
+			nodes = append(nodes, standbyNode{*n, *svc})
 		}
 	}
 	return nodes
@@ -87,15 +85,13 @@ func runStandby(c *facts.Cluster, p *proposal) {
 // fencePromotedStandbys stops members that were promoted by hand. A database that has never been a
 // member is left alone.
 func fencePromotedStandbys(c *facts.Cluster, p *proposal) {
-	for _, n := range c.Nodes {
-		for _, svc := range n.View.Status.Services {
-			// A report from the former primary can be older than its fence.
-			if in := svc.Instance; n.View.Reachable && in.Writable && in.Epoch == c.State.Standby.Epoch {
-				p.wait("stray-primary", n.ID(), "%s is accepting writes in a standby cluster; fencing it", n.Name())
-				p.attempt(c, ferryman.Step{
-					Op: ferryman.OpFence, Node: n.ID(), Service: svc.Slot, Args: ferryman.Args{Epoch: in.Epoch},
-				}, 0)
-			}
+	for n, svc := range facts.Services(c.Nodes) {
+		// A report from the former primary can be older than its fence.
+		if in := svc.Instance; n.View.Reachable && in.Writable && in.Epoch == c.State.Standby.Epoch {
+			p.wait("stray-primary", n.ID(), "%s is accepting writes in a standby cluster; fencing it", n.Name())
+			p.attempt(c, ferryman.Step{
+				Op: ferryman.OpFence, Node: n.ID(), Service: svc.Slot, Args: ferryman.Args{Epoch: in.Epoch},
+			}, 0)
 		}
 	}
 }
@@ -115,11 +111,11 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 	in, check := best.svc.Instance, c.State.PromotionCheck(best.ID())
 	switch checked := check != nil && check.Outcome.Done(); {
 	case planned && in.Position < final.Position:
-		waiting("the node is still catching up; its replication position is %s and must reach %s", ferryman.Place{History: in.History, Position: in.Position}, final)
+		waiting("the node is still catching up; its replication position is %s and must reach %s", in.Place(), final)
 	case planned && in.Position > final.Position:
 		waiting("the node's replication position (%s) is beyond standby.promote.at (%s); copy that "+
 			"value again from the demoted cluster's `ferryman status` or, if the source cluster has accepted "+
-			"writes since, demote it again", ferryman.Place{History: in.History, Position: in.Position}, final)
+			"writes since, demote it again", in.Place(), final)
 	case checked && len(check.Outcome.Result.Blockers) == 0 && c.Now.Sub(check.Outcome.Ended) < promotionCheckValid:
 		move := ferryman.Transition{Kind: ferryman.MovePromoteCluster, Node: best.ID(), Slot: best.svc.Slot}
 		if !planned {
@@ -228,7 +224,7 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 // followSource is the repair of a running database in a standby cluster.
 func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
 	in, epoch := svc.Instance, c.State.Standby.Epoch
-	st := ferryman.Step{Op: ferryman.OpFollow, Node: n.ID(), Service: svc.Slot, Args: targetArgs(c, svc.Selected)}
+	st := onService(c, ferryman.OpFollow, n.ID(), svc.Slot, svc.Selected)
 	st.Args.Standby, st.Args.Epoch = true, epoch
 	switch {
 	case in.Initialised && in.Epoch == 0:

@@ -92,7 +92,7 @@ func (sw switchover) abortReason() string {
 		return sw.to.Name() + " may not be promoted (its nodeSettings have neverPromote or applyDelay)"
 	case c.Elapsed(sw.Began) >= c.Policy.SwitchoverTimeout.Std():
 		return fmt.Sprintf("the switchover took longer than switchoverTimeout (%s)%s",
-			c.Policy.SwitchoverTimeout, facts.Detail(checkFenceBudget(c).Reason))
+			c.Policy.SwitchoverTimeout, upgrade.Detail(checkFenceBudget(c).Reason))
 	case sw.fence == nil:
 		return ""
 	case c.Elapsed(sw.fence.Since) >= sw.maxDowntime().Std():
@@ -240,7 +240,7 @@ func (sw switchover) promote(p *proposal) {
 		endSwitchover(p) // it restarted after the verify; restorePrimary takes over
 		return
 	}
-	st := ferryman.Step{Op: ferryman.OpPromote, Node: sw.To, Service: sw.Slot, Args: ferryman.Args{Epoch: epoch}}
+	st := onPrimary(c, ferryman.OpPromote)
 	if reachable && in.Fenced && in.Epoch >= epoch {
 		st.Op = ferryman.OpUnfence // its lease expired before it was promoted
 	} else if c.OldPrimaryMayHaveRegressed(sw.Switchover) {

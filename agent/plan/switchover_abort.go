@@ -19,10 +19,7 @@ func (sw switchover) unfence(p *proposal) {
 		sw.awaitOldPrimary(p)
 		return
 	}
-	p.attempt(sw.c, ferryman.Step{
-		Op: ferryman.OpUnfence, Node: sw.From, Service: sw.Slot,
-		Args: ferryman.Args{Epoch: sw.c.State.Primary.Epoch},
-	}, sw.fence.ID)
+	p.attempt(sw.c, onPrimary(sw.c, ferryman.OpUnfence), sw.fence.ID)
 }
 
 // restore promotes an old primary that its fence shut down, after repair has started it.

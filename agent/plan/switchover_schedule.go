@@ -5,6 +5,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
 )
 
 // runScheduledSwitchover begins the scheduled switchover when it is due. It drops one that is
@@ -21,7 +22,7 @@ func runScheduledSwitchover(c *facts.Cluster, p *proposal) {
 	case c.State.Primary.Node != scheduled.From:
 		drop("%s is no longer the primary", c.Name(scheduled.From))
 	case c.Now.Sub(scheduled.At) > ferryman.ScheduleGrace:
-		drop("it could not begin within %s%s", ferryman.ScheduleGrace, facts.Detail(obstacle))
+		drop("it could not begin within %s%s", ferryman.ScheduleGrace, upgrade.Detail(obstacle))
 	case obstacle != "":
 		p.wait("schedule", scheduled.To, "the scheduled switchover is waiting: %s", obstacle)
 	default:

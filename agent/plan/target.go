@@ -51,11 +51,9 @@ func movesWithTier(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 		return r.Status == ferryman.PartReverting
 	}
 	updating, serving := false, false
-	for _, o := range c.Nodes {
-		for _, peer := range o.View.Status.Services {
-			updating = updating || peer.Tier == svc.Tier && c.IsUpdatingService(o.ID(), peer.Slot)
-			serving = serving || peer.Tier == svc.Tier && o.View.Reachable && peer.Instance.Healthy
-		}
+	for o, peer := range facts.Services(c.Nodes) {
+		updating = updating || peer.Tier == svc.Tier && c.IsUpdatingService(o.ID(), peer.Slot)
+		serving = serving || peer.Tier == svc.Tier && o.View.Reachable && peer.Instance.Healthy
 	}
 	return updating && !serving && (!c.HasRoles() || c.DatabaseDown()) && keepsFailing(c, n, svc)
 }
@@ -82,12 +80,10 @@ func needsSourceVersion(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceSt
 // if nothing runs that any more, a version that still runs.
 func sourceGoal(c *facts.Cluster, complete ferryman.Goal, tier string) ferryman.Goal {
 	version := c.PrimaryService().Selected.Version
-	for _, n := range c.Serving {
-		for _, svc := range n.View.Status.Services {
-			better := version == "" || svc.Tier == tier || svc.Selected.Version == complete.Target.Version
-			if !c.SinglePrimary && !c.HasRoles() && svc.Up() && better && version != complete.Target.Version {
-				version = svc.Selected.Version
-			}
+	for _, svc := range facts.Services(c.Serving) {
+		better := version == "" || svc.Tier == tier || svc.Selected.Version == complete.Target.Version
+		if !c.SinglePrimary && !c.HasRoles() && svc.Up() && better && version != complete.Target.Version {
+			version = svc.Selected.Version
 		}
 	}
 	goals := []ferryman.Goal{complete, c.Rollout(ferryman.PartDatabase).To}
@@ -105,16 +101,34 @@ func withVersion(goal ferryman.Goal, version string) ferryman.Goal {
 	return goal
 }
 
-// serviceFacts returns the input from which package upgrade chooses the next operation on n. The
-// primary restarts in place if a switchover would lose something, or if its stop is running.
+// serviceFacts returns the input from which package upgrade chooses the next operation that brings
+// n to goal. Steps with an ID below since are ignored. The primary restarts in place if a
+// switchover would lose something, or if its stop is running.
 func serviceFacts(c *facts.Cluster, n upgrade.Node, goal ferryman.Goal, since uint64) upgrade.Facts {
-	f := c.ServiceFacts(n, goal, since)
-	f.GivesWay = slices.ContainsFunc(n.View.Status.Services, func(svc ferryman.ServiceStatus) bool {
-		return c.IsStoppedForSwitchover(n, svc)
-	})
-	f.CanSwitchOver = f.CanSwitchOver && !upgrade.RestartsInPlace(c.Policy, f.PrimaryService) &&
-		!c.Steps.AnyOpen(func(st *ferryman.Step) bool { return st.Node == n.ID() && disruption.IsStop(st) })
-	return f
+	primary := c.PrimaryService()
+	stopped := func(svc ferryman.ServiceStatus) bool { return c.IsStoppedForSwitchover(n, svc) }
+	stops := func(st *ferryman.Step) bool { return st.Node == n.ID() && disruption.IsStop(st) }
+	return upgrade.Facts{
+		Goal:           goal,
+		Engine:         c.Engine,
+		Primary:        c.State.Primary,
+		PrimaryService: primary,
+		PrimaryAnswers: c.PrimaryReachable(),
+		CanSwitchOver:  c.CanSwitchOver(n, goal.Target) && !upgrade.RestartsInPlace(c.Policy, primary) && !c.Steps.AnyOpen(stops),
+		GivesWay:       slices.ContainsFunc(n.View.Status.Services, stopped),
+		FailingOver:    c.State.Failover != nil,
+		LastCopy:       c.State.Topology != nil && !c.CheckClone(n.ID(), n.Slot).Open(),
+		Ended: func(service string, op ferryman.Op) *ferryman.Step {
+			// A failed rewind may stop the process, so it still counts after the next start.
+			if op == ferryman.OpRewind {
+				last := c.Steps.LastClosed(n.ID(), service, op, 0)
+				if last != nil && last.Args.Epoch == c.State.Primary.Epoch {
+					return last
+				}
+			}
+			return c.Steps.LastClosed(n.ID(), service, op, since)
+		},
+	}
 }
 
 // nextOperation adjusts next, which package upgrade has chosen from a service's status, to what

@@ -9,6 +9,7 @@ import (
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/layout"
+	"ferryman/upgrade"
 )
 
 // This file decides which services form the database of an engine with roles. It only changes
@@ -29,14 +30,6 @@ func (ch *topologyChange) commit(d layout.Draft, format string, args ...any) {
 // manageTopology commits the next change of the topology.
 func manageTopology(c *facts.Cluster, p *proposal) { *p = nextTopology(c).proposal }
 
-// recordCreation is the part of manageTopology that a freeze or a pause does not hold up. Clients
-// can write meanwhile, and a database that is believed to be empty is not protected.
-func recordCreation(c *facts.Cluster, p *proposal) {
-	var ch topologyChange
-	markCreated(c, &ch)
-	*p = ch.proposal
-}
-
 // nextTopology returns the most urgent change that can be made now.
 func nextTopology(c *facts.Cluster) topologyChange {
 	ch := topologyChange{missing: map[string]int{}}
@@ -56,11 +49,12 @@ func nextTopology(c *facts.Cluster) topologyChange {
 	case c.State.Topology == nil:
 		createTopology(c, &ch)
 	default:
+		recordCreation(c, &ch.proposal)
 		for _, change := range []func(*facts.Cluster, *topologyChange){
-			markCreated, followAddresses, replaceVacant, removeLeaving, advanceStages, scaleRoles,
+			followAddresses, replaceVacant, removeLeaving, advanceStages, scaleRoles,
 		} {
-			if change(c, &ch); len(ch.moves) > 0 {
-				break
+			if len(ch.moves) == 0 {
+				change(c, &ch)
 			}
 		}
 	}
@@ -159,7 +153,7 @@ func adoptedTopology(c *facts.Cluster) (layout.Draft, string) {
 		case in.Adoption != nil && len(in.Adoption.Wrong) > 0:
 			return d, name + ": " + strings.Join(in.Adoption.Wrong, "; ")
 		case in.Membership == nil || in.Membership.ID == 0 || s.Traits.Grouped && in.Group == "":
-			return d, name + " has not reported its node ID and group" + facts.Detail(in.Reason)
+			return d, name + " has not reported its node ID and group" + upgrade.Detail(in.Reason)
 		}
 		if other, taken := d.ByID(in.Membership.ID); taken {
 			return d, fmt.Sprintf("%s and service %s on %s both have node ID %d", name, other.Slot, other.Host, other.ID)
@@ -199,15 +193,17 @@ func adoptedTopology(c *facts.Cluster) (layout.Draft, string) {
 	return d, whyCritical(c, &d.Topology)
 }
 
-// markCreated records that the database has been up, and may have data from now on.
-func markCreated(c *facts.Cluster, ch *topologyChange) {
-	anyUp := c.AnyPlaced(func(p facts.Placed) bool {
-		return p.Healthy() && (p.Traits.Grouped || p.Status.Instance.Writable)
+// recordCreation records that the database has been up, and may have data from now on. A freeze or
+// a pause does not hold that up: clients can write meanwhile, and a database that is believed to be
+// empty is not protected.
+func recordCreation(c *facts.Cluster, p *proposal) {
+	anyUp := c.AnyPlaced(func(s facts.Placed) bool {
+		return s.Healthy() && (s.Traits.Grouped || s.Status.Instance.Writable)
 	})
 	if anyUp && !c.State.Topology.Created {
 		d := draft(c)
 		d.Created = true
-		ch.commit(d, "the database was created")
+		p.move(ferryman.Transition{Kind: ferryman.MoveTopology, Topology: &d.Topology, Reason: "the database was created"})
 	}
 }
 

@@ -52,7 +52,7 @@ func stopUnwanted(c *facts.Cluster, p *proposal) {
 
 // stopPlaced proposes the next step toward stopping a service. Admission checks its safety.
 func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
-	st := ferryman.Step{Op: ferryman.OpStop, Node: s.Node, Service: s.Slot, Args: targetArgs(c, s.Status.Selected)}
+	st := onService(c, ferryman.OpStop, s.Node, s.Slot, s.Status.Selected)
 	st.Args.Topology = c.State.Topology.Generation
 	switch in := s.Status.Instance; {
 	case s.Status.Unit.Other != "":
@@ -82,9 +82,7 @@ func restoreParameters(c *facts.Cluster, p *proposal) {
 		restored.Parameters = r.Goal().Target.Parameters
 		if s.Tier == 0 && s.IsRunning() && !c.IsUpdatingService(s.Node, s.Slot) &&
 			s.Status.Traits.Can(ferryman.OpConfigure) && !restored.Equal(s.Status.Selected) {
-			p.attempt(c, ferryman.Step{
-				Op: ferryman.OpConfigure, Node: s.Node, Service: s.Slot, Args: targetArgs(c, restored),
-			}, r.FirstStep)
+			p.attempt(c, onService(c, ferryman.OpConfigure, s.Node, s.Slot, restored), r.FirstStep)
 			return
 		}
 	}
@@ -166,7 +164,7 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 	if last := earlier.Last(); last != nil && last.Outcome.Done() {
 		if delay := facts.Backoff(len(earlier)) - c.Now.Sub(last.Outcome.Ended); delay > 0 {
 			p.wait("backoff", s.Node, "the configuration of %s will be retried in %s%s", s.Name(), delay.Round(time.Second),
-				facts.Detail(s.Status.Instance.Membership.Why))
+				upgrade.Detail(s.Status.Instance.Membership.Why))
 			return
 		}
 	}
@@ -175,9 +173,9 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 		// The engine records the first parameters as those with which the process was started.
 		target = adoptedGoal(c).Target
 	}
-	args := targetArgs(c, target)
-	args.Topology = c.State.Topology.Generation
-	p.attempt(c, ferryman.Step{Op: ferryman.OpConfigure, Node: s.Node, Service: s.Slot, Args: args}, 0)
+	st := onService(c, ferryman.OpConfigure, s.Node, s.Slot, target)
+	st.Args.Topology = c.State.Topology.Generation
+	p.attempt(c, st, 0)
 }
 
 // adoptedGoal returns what the services of an adopted database run before their first update: the

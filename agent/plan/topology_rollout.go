@@ -99,7 +99,7 @@ func (u nodeUpdate) whyGroupIsStranded() string {
 		return ""
 	}
 	return "the database is down, and " + peer.Name() + " cannot start with the new parameters" +
-		facts.Detail(peer.Status.Instance.Reason)
+		upgrade.Detail(peer.Status.Instance.Reason)
 }
 
 // withRelease completes a stage, preflight or switch of a service with the release of its role.

@@ -19,11 +19,7 @@ func runUpkeep(c *facts.Cluster, p *proposal) {
 		return
 	}
 	if change := c.RoleChange(); change != "" {
-		for st := range c.Steps.Open() {
-			if st.Rule == ferryman.RuleUpkeep {
-				p.close(c, st, ferryman.StatusCancelled, "a "+change+" began")
-			}
-		}
+		p.cancel(c, "a "+change+" began", func(st *ferryman.Step) bool { return st.Rule == ferryman.RuleUpkeep })
 		return
 	}
 	for _, n := range c.Nodes {
@@ -51,11 +47,7 @@ func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 			return
 		}
 		if delay := facts.Backoff(len(earlier)) - c.Now.Sub(last.Outcome.Ended); delay > 0 {
-			state := "will be retried in " + delay.Round(time.Second).String()
-			if last.Outcome.Reason != "" {
-				state += ": " + last.Outcome.Reason
-			}
-			report("backoff", state)
+			report("backoff", "will be retried in "+delay.Round(time.Second).String()+upgrade.Detail(last.Outcome.Reason))
 			return
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/upgrade"
 )
 
 // keepFailovers is the number of automatic failovers whose times are retained.
@@ -93,7 +94,7 @@ func (a *applier) fenced(t ferryman.Transition) error {
 	}
 	f.Survey = a.s.LastStep + 1
 	a.event("failover", ferryman.EventFailoverFenced, f.From, 0, false,
-		"old primary %s is fenced: %s%s", a.name(f.From), f.Proof, because(t.Reason))
+		"old primary %s is fenced: %s%s", a.name(f.From), f.Proof, upgrade.Detail(t.Reason))
 	return nil
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/upgrade"
 )
 
 // joinWithin is how long after its token expires a node may still join. Its agent may be started by
@@ -94,10 +95,10 @@ func (a *applier) revoke(r ferryman.Request) error {
 	a.s.Outcasts = append(slices.Clip(a.s.Outcasts), out)
 	a.event("member", ferryman.EventMemberRevoked, out.ID, 0, true,
 		"%s was revoked by %s%s; its keys are no longer accepted%s",
-		out.Name, r.By, because(r.Reason), also)
+		out.Name, r.By, upgrade.Detail(r.Reason), also)
 	if member && !m.Lost {
 		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Lost: true,
-			Reason: "revoked by " + r.By + because(r.Reason)})
+			Reason: "revoked by " + r.By + upgrade.Detail(r.Reason)})
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/upgrade"
 )
 
 // join adds a member or updates its record. A name can be reused only after its member has left or
@@ -78,7 +79,7 @@ func (a *applier) want(t ferryman.Transition) error {
 	m.Want = t.Want
 	a.s.Members[t.Node] = m
 	a.event("member", wanted[t.Want].code, t.Node, 0, t.Lost,
-		"%s %s%s", m.Name, wanted[t.Want].text, because(t.Reason))
+		"%s %s%s", m.Name, wanted[t.Want].text, upgrade.Detail(t.Reason))
 	return nil
 }
 

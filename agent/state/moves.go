@@ -223,7 +223,7 @@ func (a *applier) primary(t ferryman.Transition) error {
 		code = ferryman.EventPrimaryChosenWithLoss
 	}
 	a.event("primary", code, t.Node, 0, t.Lost,
-		"%s was chosen as the primary of epoch %d%s", m.Name, t.Epoch, because(t.Reason))
+		"%s was chosen as the primary of epoch %d%s", m.Name, t.Epoch, upgrade.Detail(t.Reason))
 	return nil
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/upgrade"
 )
 
 // request applies an operator's request and records it as an event.
@@ -18,7 +19,7 @@ func (a *applier) request(r ferryman.Request) error {
 	if err == nil && r.Kind != ferryman.RequestMaintain && r.Kind != ferryman.RequestUseToken &&
 		r.Kind != ferryman.RequestToken && r.Kind != ferryman.RequestAdmit && r.Kind != ferryman.RequestNote {
 		a.event("request", ferryman.EventRequested, "", 0, false,
-			"%s requested %s%s", r.By, describeRequest(r), because(r.Reason))
+			"%s requested %s%s", r.By, describeRequest(r), upgrade.Detail(r.Reason))
 	}
 	return err
 }
@@ -107,7 +108,7 @@ func (a *applier) requested(r ferryman.Request) error {
 	case ferryman.RequestLeave:
 		if m.Want != ferryman.WantLeaving {
 			return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving,
-				Reason: "requested by " + r.By + because(r.Reason)})
+				Reason: "requested by " + r.By + upgrade.Detail(r.Reason)})
 		}
 	case ferryman.RequestMaintain:
 		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantMaintenance, Reason: r.Reason,
@@ -295,7 +296,7 @@ func (a *applier) abort(r ferryman.Request) error {
 				"previous version (%s) cannot read; publish another version%s",
 				updated, describe(pp.To.Target), describe(pp.From.Target),
 				a.advise(ferryman.RequestContinue, "goes on with this one"))
-		} else if err := a.rollBack(part, pp, "aborted by "+r.By+because(r.Reason), false); err != nil {
+		} else if err := a.rollBack(part, pp, "aborted by "+r.By+upgrade.Detail(r.Reason), false); err != nil {
 			why = fmt.Errorf("%w; publish a corrected desired state", err)
 		} else {
 			moved = true
@@ -325,7 +326,7 @@ func (a *applier) retryRollback() error {
 
 // undo rolls a completed rollout back to the version before it.
 func (a *applier) undo(r ferryman.Request) error {
-	last, reason := a.s.Rollout, "undone by "+r.By+because(r.Reason)
+	last, reason := a.s.Rollout, "undone by "+r.By+upgrade.Detail(r.Reason)
 	for _, p := range ferryman.Parts {
 		prev, ok := a.s.Previous[p]
 		// Keep the restart generation: undoing a restart would only restart again.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/upgrade"
 )
 
 // open starts a rollout to the desired state and moves the previous one, finished or not, to the
@@ -252,7 +253,7 @@ func (a *applier) part(t ferryman.Transition) error {
 	bad := t.Status == ferryman.PartReverting || t.Status == ferryman.PartHalted || t.Status == ferryman.PartReverted
 	a.event("rollout", partEvents[t.Status].code, "", 0, bad,
 		"the %s of generation %d %s%s",
-		partName(t.Part), a.s.Rollout.Generation, partEvents[t.Status].text, because(t.Reason))
+		partName(t.Part), a.s.Rollout.Generation, partEvents[t.Status].text, upgrade.Detail(t.Reason))
 	a.closeRollout()
 	return nil
 }
@@ -357,11 +358,4 @@ func describe(t ferryman.Target) string {
 		return fmt.Sprintf("%s (restart %d)", version, t.RestartGeneration)
 	}
 	return version
-}
-
-func because(reason string) string {
-	if reason == "" {
-		return ""
-	}
-	return ": " + reason
 }

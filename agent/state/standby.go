@@ -5,6 +5,7 @@ import (
 
 	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/upgrade"
 )
 
 // acceptStandby adapts the state to the standby block of a new desired state.
@@ -130,7 +131,7 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 	}
 	loss := "; nothing was lost"
 	if promotion.AcceptDataLoss {
-		loss = "; any later writes of the source cluster are MISSING here" + because(t.Reason)
+		loss = "; any later writes of the source cluster are MISSING here" + upgrade.Detail(t.Reason)
 	}
 	a.event("standby", ferryman.EventClusterPromoted, t.Node, 0, promotion.AcceptDataLoss,
 		"the standby cluster was promoted at %s%s", reached, loss)

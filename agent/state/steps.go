@@ -188,7 +188,7 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 			what = "service " + st.Service
 		}
 		a.event("database", ferryman.EventDatabaseStarted, st.Node, st.ID, false,
-			"%s on %s was started%s", what, a.name(st.Node), because(o.Reason))
+			"%s on %s was started%s", what, a.name(st.Node), upgrade.Detail(o.Reason))
 	case o.Result.SetAside != "" && (st.Op == ferryman.OpClone || a.s.Format >= ferryman.FormatKeys):
 		a.event("data", ferryman.EventDataPreserved, st.Node, st.ID, true,
 			"the old data on %s were preserved in %s; remove them with `ferryman set-aside` when no longer needed",

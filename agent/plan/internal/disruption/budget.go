@@ -7,7 +7,6 @@ package disruption
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"ferryman"
@@ -190,15 +189,11 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 	switch svc, _ := n.View.Status.Service(n.Slot); {
 	case need == 0:
 	case primary.Instance.Unobservable != "" && (n.Primary || svc.Instance.Streaming):
-		return closed("budget", "the primary cannot be queried, so its synchronous replicas are unknown; "+
+		return upgrade.Closed("budget", "the primary cannot be queried, so its synchronous replicas are unknown; "+
 			"restore its agent's access to the server")
 	case left < need && left < now:
-		return closed("budget", "commits would block without %s (synchronous replicas: %d left, %d required); "+
+		return upgrade.Closed("budget", "commits would block without %s (synchronous replicas: %d left, %d required); "+
 			"add or repair a replica, or lower database.durability", n.Name(), max(0, left), need)
 	}
 	return upgrade.Gate{}
-}
-
-func closed(code, format string, args ...any) upgrade.Gate {
-	return upgrade.Gate{Code: code, Reason: fmt.Sprintf(format, args...)}
 }

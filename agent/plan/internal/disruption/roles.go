@@ -21,38 +21,38 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string) upgrade.Gate {
 	_, hasCopy := peer(func(o facts.Placed) bool { return o.Group == p.Group })
 	switch {
 	case !placed && !c.DatabaseUp(): // it may still hold the node ID that it had
-		return closed("group", "a node group has no healthy member")
+		return upgrade.Closed("group", "a node group has no healthy member")
 	case !placed:
 		return b.AdmitRegrouping()
 	case p.IsStopped():
 		return upgrade.Gate{}
 	case anyStarting && keepsData(p):
-		return closed("budget", "%s", starting.Problem())
+		return upgrade.Closed("budget", "%s", starting.Problem())
 	case c.IsStalledClient(p) && c.DatabaseUp() && roleDegraded:
-		return closed("budget", "%s is not stopped, because it may still recover and no other service "+
+		return upgrade.Closed("budget", "%s is not stopped, because it may still recover and no other service "+
 			"of its role could take its clients", p.Name())
 	case !p.MayServe() || c.DatabaseDown():
 		return upgrade.Gate{}
 	case c.HoldsData(p) && !hasCopy:
-		return closed("group", "%s has the only copy of the data of node group %s", p.Name(), p.Group)
+		return upgrade.Closed("group", "%s has the only copy of the data of node group %s", p.Name(), p.Group)
 	case b.regrouping:
-		return closed("budget", "a new node group is being added, and no service may be stopped until that has finished")
+		return upgrade.Closed("budget", "a new node group is being added, and no service may be stopped until that has finished")
 	}
 	for _, o := range c.Placed {
 		switch host, _ := c.Node(o.Node); {
 		case o.ID == p.ID || !o.Runs() || !b.shareLimit(p, o) || b.mayBeCause(p, o):
 		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
-			return closed("group", "%s, and has the only other copy of the data of node group %s%s",
+			return upgrade.Closed("group", "%s, and has the only other copy of the data of node group %s%s",
 				o.Problem(), p.Group, host.Remedy())
 		case !o.Healthy():
-			return closed("budget", "%s%s", o.Problem(), host.Remedy())
+			return upgrade.Closed("budget", "%s%s", o.Problem(), host.Remedy())
 		case host.Member.Want == ferryman.WantMaintenance:
-			return closed("maintenance", "%s is in maintenance, and its host may be about to restart%s", o.Host, host.Remedy())
+			return upgrade.Closed("maintenance", "%s is in maintenance, and its host may be about to restart%s", o.Host, host.Remedy())
 		}
 	}
 	for _, s := range b.going {
 		if s.node != node || s.slot != slot && s.slot != "" {
-			return closed("budget", "another service is being stopped or restarted")
+			return upgrade.Closed("budget", "another service is being stopped or restarted")
 		}
 	}
 	if !p.Healthy() {
@@ -60,11 +60,11 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string) upgrade.Gate {
 	}
 	// The restart of a member of a group makes all the others write a checkpoint.
 	if full, ok := peer(func(o facts.Placed) bool { return o.Traits.Grouped && whyNoRoom(o) != "" }); ok && p.Traits.Grouped {
-		return closed("group", "%s", whyNoRoom(full))
+		return upgrade.Closed("group", "%s", whyNoRoom(full))
 	}
 	for _, n := range c.Serving {
 		if n.Down == "" && !n.View.HealthySince.IsZero() && !n.HealthyFor(ferryman.PartDatabase, c.Policy.MinHealthy, c.Now) {
-			return closed("min-healthy", "%s has not yet been healthy for the required %s "+
+			return upgrade.Closed("min-healthy", "%s has not yet been healthy for the required %s "+
 				"(rollout.minHealthy)", n.Name(), c.Policy.MinHealthy)
 		}
 	}
@@ -74,7 +74,7 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string) upgrade.Gate {
 // AdmitRegrouping returns whether a step that changes the database's membership may begin.
 func (b *Budget) AdmitRegrouping() upgrade.Gate {
 	if b.regrouping || b.stopping {
-		return closed("budget", "another service is being stopped, or a node group is being added")
+		return upgrade.Closed("budget", "another service is being stopped, or a node group is being added")
 	}
 	return upgrade.Gate{}
 }

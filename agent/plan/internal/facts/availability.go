@@ -58,9 +58,7 @@ func (c *Cluster) failedRestartHint(n upgrade.Node) string {
 // that works ahead of those that need the fix.
 func (c *Cluster) AllNodesFailing() bool {
 	return len(c.Tiers) > 1 && !slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
-		writable := slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
-			return s.Instance.Writable
-		})
+		writable := anyService(n, func(s ferryman.ServiceStatus) bool { return s.Instance.Writable })
 		return writable || !n.View.Reachable || n.Down == "" || !c.IsFailing(n.ID())
 	})
 }

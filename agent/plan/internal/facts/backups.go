@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/layout"
 	"ferryman/upgrade"
 )
 
@@ -15,11 +16,9 @@ type BackupWorker struct {
 
 // BackupTraits returns the engine's backup traits, or nil if no service has reported any.
 func (c *Cluster) BackupTraits() *ferryman.BackupTraits {
-	for i := range c.Serving {
-		for _, svc := range c.Serving[i].View.Status.Services {
-			if svc.Backups != nil {
-				return svc.Backups
-			}
+	for _, svc := range Services(c.Serving) {
+		if svc.Backups != nil {
+			return svc.Backups
 		}
 	}
 	return nil
@@ -29,19 +28,14 @@ func (c *Cluster) BackupTraits() *ferryman.BackupTraits {
 // loads the disk, so the primary comes last and the Raft leader, which renews its lease, next to
 // last.
 func (c *Cluster) BackupWorkers() (workers []BackupWorker) {
-	for _, n := range c.Serving {
-		if !n.View.Reachable || n.Suffrage == "" || n.Member.Want != ferryman.WantActive || c.IsUpdating(n.ID()) {
-			continue
-		}
-		for _, svc := range n.View.Status.Services {
-			if svc.Backups != nil && !svc.Spare {
-				workers = append(workers, BackupWorker{c.Unit(n, svc.Slot), svc})
-			}
+	for n, svc := range Services(c.Serving) {
+		ready := n.View.Reachable && n.Suffrage != "" && n.Member.Want == ferryman.WantActive && !n.Carried
+		if ready && svc.Backups != nil && !svc.Spare {
+			workers = append(workers, BackupWorker{c.Unit(*n, svc.Slot), *svc})
 		}
 	}
-	slices.SortStableFunc(workers, func(a, b BackupWorker) int {
-		return slices.Compare([]int{rank(a.Primary), rank(a.Leader)}, []int{rank(b.Primary), rank(b.Leader)})
-	})
+	load := func(w BackupWorker) []int { return []int{layout.Number(w.Primary), layout.Number(w.Leader)} }
+	slices.SortStableFunc(workers, func(a, b BackupWorker) int { return slices.Compare(load(a), load(b)) })
 	return workers
 }
 
@@ -59,11 +53,9 @@ func (c *Cluster) BackupStepOn(node ferryman.NodeID) *ferryman.Step {
 // differ in their versions.
 func (c *Cluster) RunsMixedVersions() bool {
 	versions := map[string]bool{}
-	for _, n := range c.Serving {
-		for _, svc := range n.View.Status.Services {
-			if svc.Up() && svc.Backups != nil {
-				versions[svc.Launched.Version] = true
-			}
+	for _, svc := range Services(c.Serving) {
+		if svc.Up() && svc.Backups != nil {
+			versions[svc.Launched.Version] = true
 		}
 	}
 	return len(versions) > 1 || c.AnyUpdating(ferryman.PartDatabase)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan/internal/layout"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/upgrade"
 )
@@ -99,6 +100,14 @@ func filter(nodes []upgrade.Node, keep func(*upgrade.Node) bool) []upgrade.Node 
 	return slices.Clip(nodes)
 }
 
+// Tally counts the items that match.
+func Tally[T any](items []T, match func(T) bool) (count int) {
+	for i := range items {
+		count += layout.Number(match(items[i]))
+	}
+	return count
+}
+
 // Node returns the member with the given ID.
 func (c *Cluster) Node(id ferryman.NodeID) (upgrade.Node, bool) {
 	for i := range c.Nodes {
@@ -162,13 +171,8 @@ func (c *Cluster) Elapsed(t time.Time) time.Duration {
 	return c.Now.Sub(Later(t, c.View.Since))
 }
 
-// Later returns the later of two times.
-func Later(a, b time.Time) time.Time {
-	if b.After(a) {
-		return b
-	}
-	return a
-}
+// Later returns the latest of the times.
+func Later(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
 // MaxAttempts is how often an operation is tried before the switchover, rollout or request that
 // needs it gives up.

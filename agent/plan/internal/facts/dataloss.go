@@ -16,7 +16,7 @@ func (e Election) DataLoss(winner ferryman.NodeID) string {
 	i := slices.IndexFunc(e.Answers, func(h ferryman.Held) bool { return h.Node == winner })
 	h := e.Answers[i]
 	var recorded string
-	if w := e.c.State.Written; e.c.IsAhead(writtenAt(w), answered(h)) {
+	if w := e.c.State.Written; e.c.IsAhead(instanceAt(w.Place()), answered(h)) {
 		recorded = e.c.lossSince(w, h.Place())
 	}
 	return cmp.Or(
@@ -82,15 +82,12 @@ func (e Election) unobservedWrites(h ferryman.Held) string {
 	if c.View.Written.Epoch == c.State.Primary.Epoch {
 		return ""
 	}
-	mostAdvanced, primaryAnswered := true, false
-	for _, other := range e.Answers {
-		mostAdvanced = mostAdvanced && !c.IsAhead(answered(other), answered(h))
-		if other.Node == c.State.Primary.Node && !c.IsAhead(answered(h), answered(other)) {
-			primaryAnswered = true
-		}
-	}
-	required := c.State.Required()
-	if mostAdvanced && (primaryAnswered || required > 0 && e.synchronousAnswers() >= required) {
+	mostAdvanced := !slices.ContainsFunc(e.Answers, func(o ferryman.Held) bool { return c.IsAhead(answered(o), answered(h)) })
+	primaryAnswered := slices.ContainsFunc(e.Answers, func(o ferryman.Held) bool {
+		return o.Node == c.State.Primary.Node && !c.IsAhead(answered(h), answered(o))
+	})
+	synchronous := Tally(c.State.Holders(), e.hasAnswered)
+	if required := c.State.Required(); mostAdvanced && (primaryAnswered || required > 0 && synchronous >= required) {
 		return ""
 	}
 	return c.UnknownLoss()

@@ -176,7 +176,7 @@ func (e Election) behindUnansweredReplica(h ferryman.Held) string {
 	if h.Node != e.f.From || e.f.By != "" {
 		return ""
 	}
-	old := instanceAt(h.Result)
+	old := instanceAt(h.Place())
 	for _, n := range e.c.Nodes {
 		in, live := e.c.LiveInstance(n)
 		if live && !e.hasAnswered(n.ID()) && !n.Member.Witness && !n.Member.Lost && e.c.IsAhead(in, old) {
@@ -186,17 +186,6 @@ func (e Election) behindUnansweredReplica(h ferryman.Held) string {
 		}
 	}
 	return ""
-}
-
-// synchronousAnswers counts the answers that are from the synchronous set.
-func (e Election) synchronousAnswers() (count int) {
-	holders := e.c.State.Holders()
-	for _, h := range e.Answers {
-		if slices.Contains(holders, h.Node) {
-			count++
-		}
-	}
-	return count
 }
 
 // AwaitsPreferredNode reports whether a running node that would win a tie with best has yet to
@@ -218,7 +207,7 @@ func (e Election) MayBeAheadOfAnswers(in ferryman.Instance) bool {
 		return true
 	}
 	return !slices.ContainsFunc(e.Answers, func(h ferryman.Held) bool {
-		return !e.c.IsAhead(in, instanceAt(h.Result))
+		return !e.c.IsAhead(in, instanceAt(h.Place()))
 	})
 }
 
@@ -242,7 +231,7 @@ func (e Election) Unanswered() (texts []string) {
 		case e.c.State.IsSuperseded(id):
 			texts = append(texts, e.c.Name(id)+" does not count until it has been re-cloned")
 		default:
-			texts = append(texts, e.c.Name(id)+" has not reported its replication position"+Detail(n.Down))
+			texts = append(texts, e.c.Name(id)+" has not reported its replication position"+upgrade.Detail(n.Down))
 		}
 	}
 	return texts

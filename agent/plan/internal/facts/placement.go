@@ -4,7 +4,6 @@ import (
 	"maps"
 	"slices"
 
-	"ferryman"
 	"ferryman/upgrade"
 )
 
@@ -68,19 +67,16 @@ func (c *Cluster) UnknownGroup(n upgrade.Node, others []upgrade.Node) string {
 		return ""
 	}
 	grouped, firstTierUp := map[string]bool{}, false
-	for _, node := range c.Nodes {
-		for _, svc := range node.View.Status.Services {
-			grouped[svc.Tier] = grouped[svc.Tier] || svc.Instance.Group != ""
-			firstTierUp = firstTierUp || svc.Tier == c.Tiers[0] && node.View.Reachable && svc.Instance.Healthy
-		}
+	for node, svc := range Services(c.Nodes) {
+		grouped[svc.Tier] = grouped[svc.Tier] || svc.Instance.Group != ""
+		firstTierUp = firstTierUp || svc.Tier == c.Tiers[0] && node.View.Reachable && svc.Instance.Healthy
 	}
 	for _, own := range n.Member.Services {
 		if !grouped[own.Tier] && (firstTierUp || own.Tier == c.Tiers[0]) {
 			continue
 		}
-		ungrouped := func(svc ferryman.ServiceStatus) bool { return svc.Tier == own.Tier && svc.Instance.Group == "" }
-		for _, other := range others {
-			if anyService(other, ungrouped) {
+		for other, svc := range Services(others) {
+			if svc.Tier == own.Tier && svc.Instance.Group == "" {
 				return other.Name()
 			}
 		}
@@ -96,12 +92,10 @@ func (c *Cluster) Importance(n upgrade.Node) (importance Importance, why string)
 	for _, svc := range n.View.Status.Services {
 		group := svc.Instance.Group
 		peers, sizes := 0, map[string]int{group: 0}
-		for _, other := range c.Serving {
-			for _, peer := range other.View.Status.Services {
-				if other.ID() != n.ID() && peer.Tier == svc.Tier {
-					peers++
-					sizes[peer.Instance.Group]++
-				}
+		for other, peer := range Services(c.Serving) {
+			if other.ID() != n.ID() && peer.Tier == svc.Tier {
+				peers++
+				sizes[peer.Instance.Group]++
 			}
 		}
 		switch {

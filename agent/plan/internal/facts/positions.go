@@ -20,13 +20,9 @@ const ReportGrace = 5 * time.Second
 // SurveyPatience is how long a promotion waits for a replica that has stopped responding.
 const SurveyPatience = 2 * time.Second
 
-// instanceAt returns an instance that has data up to the place in a step's result, for comparisons.
-func instanceAt(r ferryman.Result) ferryman.Instance {
-	return ferryman.Instance{Initialised: true, History: r.History, Position: r.Position}
-}
-
-func writtenAt(w ferryman.Written) ferryman.Instance {
-	return ferryman.Instance{Initialised: true, History: w.History, Position: w.Position}
+// instanceAt returns an instance that has data up to a place, for comparisons.
+func instanceAt(at ferryman.Place) ferryman.Instance {
+	return ferryman.Instance{Initialised: true, History: at.History, Position: at.Position}
 }
 
 func (c *Cluster) position(in ferryman.Instance) election.Position {
@@ -105,7 +101,7 @@ func (c *Cluster) reached() (all []election.Position) {
 	seen.Position = seen.Previous
 	for _, w := range []ferryman.Written{c.State.Written, seen} {
 		if w.Epoch == c.State.Primary.Epoch {
-			all = append(all, c.position(writtenAt(w)))
+			all = append(all, c.position(instanceAt(w.Place())))
 		}
 	}
 	for _, n := range c.Nodes {
@@ -162,14 +158,6 @@ func (c *Cluster) ComparePrimary() election.Verdict {
 func (c *Cluster) PrimaryMayReopen() bool {
 	_, absent := c.AbsentReplicaAhead()
 	return !absent && c.ComparePrimary() == election.Verdict{Outcome: election.Promote, Node: c.State.Primary.Node}
-}
-
-// rank orders true before false in a score.
-func rank(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
 }
 
 // electionPolicy returns what a promotion may lose without an operator's consent. With required

@@ -22,7 +22,7 @@ func (c *Cluster) LeaseExpiry() string {
 		return ""
 	}
 	return fmt.Sprintf("the primary's lease (duration %s) was not renewed for %s%s",
-		primary.Lease.Length, quiet.Round(time.Millisecond), Detail(c.View.Nodes[primary.Node].Error))
+		primary.Lease.Length, quiet.Round(time.Millisecond), upgrade.Detail(c.View.Nodes[primary.Node].Error))
 }
 
 // PrimaryFailure returns how the database has failed on the primary n, which still holds its lease.
@@ -43,7 +43,7 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 		}
 		return ""
 	case in.Running && !in.Initialised:
-		return "the primary restarted without its data" + Detail(in.Reason)
+		return "the primary restarted without its data" + upgrade.Detail(in.Reason)
 	case in.Running && in.Writable: // a hung server is not Running, and keeps its last Writable
 		return ""
 	}
@@ -57,14 +57,14 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	case c.updateMayRestorePrimary(n):
 		return ""
 	case HasExited(svc) && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, ferryman.OpStart):
-		return "the primary's database exited and could not be restarted" + Detail(svc.Unit.Result)
+		return "the primary's database exited and could not be restarted" + upgrade.Detail(svc.Unit.Result)
 	case HasExited(svc) && c.primaryKeepsCrashing(n, svc):
-		return "the primary's database keeps crashing" + Detail(svc.Unit.Result)
+		return "the primary's database keeps crashing" + upgrade.Detail(svc.Unit.Result)
 	case c.isMakingProgress(n), c.primaryIsComingUp(n, ferryman.OpStart), c.primaryStalledFor(n) < 2*lease:
 		return ""
 	}
 	return fmt.Sprintf("the primary has not accepted writes for %s%s",
-		downtime.Round(time.Millisecond), Detail(in.Reason))
+		downtime.Round(time.Millisecond), upgrade.Detail(in.Reason))
 }
 
 // updateMayRestorePrimary reports whether an open database update of the primary n, which may have
@@ -138,12 +138,9 @@ func (c *Cluster) primaryKeepsCrashing(n upgrade.Node, svc ferryman.ServiceStatu
 	if _, delay := c.CrashLoop(n.ID(), svc); delay > 0 {
 		return true
 	}
-	recent := 0
-	for _, st := range restarts {
-		if st.Rule == ferryman.RuleRepair && c.Now.Sub(st.Outcome.Ended) < time.Minute {
-			recent++
-		}
-	}
+	recent := Tally(restarts, func(st ferryman.Step) bool {
+		return st.Rule == ferryman.RuleRepair && c.Now.Sub(st.Outcome.Ended) < time.Minute
+	})
 	return recent >= 2 && !c.wasShutDown(n.ID(), svc)
 }
 
@@ -154,12 +151,10 @@ func (c *Cluster) primaryIsComingUp(n upgrade.Node, op ferryman.Op) bool {
 	if c.PrimaryService().Instance.Running {
 		grace = promotionGrace
 	}
-	for st := range c.Steps.Open() {
-		if st.Op == op && st.Node == n.ID() && st.Service == c.State.Primary.Slot {
-			return c.Elapsed(Later(st.Since, n.View.Moved)) < grace
-		}
-	}
-	return false
+	return c.Steps.AnyOpen(func(st *ferryman.Step) bool {
+		return st.Op == op && st.Node == n.ID() && st.Service == c.State.Primary.Slot &&
+			c.Elapsed(Later(st.Since, n.View.Moved)) < grace
+	})
 }
 
 // primaryStalledFor returns how long the primary has neither been writable nor made progress. Only

@@ -47,28 +47,25 @@ func (c *Cluster) UnchangedSyncSetting(node ferryman.NodeID, service string) *fe
 	return setting
 }
 
-// Confirming counts the replicas that can confirm the primary's writes. A replica whose agent alone
-// is unreachable still can; if its host is down, the primary soon stops listing it.
-func (c *Cluster) ConfirmingReplicas() (count int) {
+// ConfirmingReplicas counts the replicas that can confirm the primary's writes. A replica whose
+// agent alone is unreachable still can; if its host is down, the primary soon stops listing it.
+func (c *Cluster) ConfirmingReplicas() int {
 	primary := c.PrimaryService().Instance
-	for _, n := range c.Serving {
+	return Tally(c.Serving, func(n upgrade.Node) bool {
 		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
 		streaming := svc.Instance.Streaming || !n.View.Reachable || svc.Instance.Unobservable != ""
 		connected := slices.Contains(primary.Replicas, svc.Address) ||
 			primary.Unobservable != "" && svc.Instance.Healthy
-		if ok && !n.Primary && n.Settings.Synchronous() && connected && streaming &&
-			c.UnreachableFor(n) < c.LeaseTTL().Std() {
-			count++
-		}
-	}
-	return count
+		return ok && !n.Primary && n.Settings.Synchronous() && connected && streaming &&
+			c.UnreachableFor(n) < c.LeaseTTL().Std()
+	})
 }
 
 // CaughtUpReplicas counts the staying synchronous replicas that have everything that the primary
 // wrote before its replicas or synchronous settings last changed, and that keep up with it.
 func (c *Cluster) CaughtUpReplicas() int { return c.caughtUpExcept("") }
 
-func (c *Cluster) caughtUpExcept(except ferryman.NodeID) (count int) {
+func (c *Cluster) caughtUpExcept(except ferryman.NodeID) int {
 	primary := c.PrimaryService().Instance
 	if primary.History != c.State.Primary.History || primary.Unobservable != "" {
 		return 0 // the primary's position is only a lower bound
@@ -77,15 +74,12 @@ func (c *Cluster) caughtUpExcept(except ferryman.NodeID) (count int) {
 	if w := c.View.Written; primary.Writable && w.History == primary.History && w.Position == needed && w.Previous > 0 {
 		needed = w.Previous
 	}
-	for _, n := range c.Serving {
+	return Tally(c.Serving, func(n upgrade.Node) bool {
 		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
 		in := svc.Instance
-		if ok && n.ID() != except && !n.Primary && n.View.Reachable && in.Streaming &&
-			c.isSynchronous(n) && in.History == primary.History && in.Position >= needed {
-			count++
-		}
-	}
-	return count
+		return ok && n.ID() != except && !n.Primary && n.View.Reachable && in.Streaming &&
+			c.isSynchronous(n) && in.History == primary.History && in.Position >= needed
+	})
 }
 
 // isSynchronous reports whether a replica's copy of a write counts toward durability: the replica
@@ -129,7 +123,7 @@ func (c *Cluster) WhyLastReplica(n upgrade.Node) (why string) {
 			return ""
 		case why == "":
 			why = fmt.Sprintf("no other replica is replicating from the primary %s yet (%s%s)",
-				c.PrimaryName(), other.Name(), Detail(other.Down))
+				c.PrimaryName(), other.Name(), upgrade.Detail(other.Down))
 		}
 	}
 	return why
@@ -139,12 +133,7 @@ func (c *Cluster) WhyLastReplica(n upgrade.Node) (why string) {
 // acknowledged writes that too few staying replicas have, until enough of them have caught up with
 // the primary after n disconnected.
 func (c *Cluster) WhyCopyNeeded(n upgrade.Node) string {
-	staying := 0
-	for _, other := range c.Serving {
-		if other.ID() != n.ID() && !other.Primary && c.isSynchronous(other) {
-			staying++
-		}
-	}
+	staying := Tally(c.Serving, func(o upgrade.Node) bool { return o.ID() != n.ID() && !o.Primary && c.isSynchronous(o) })
 	needed := min(c.State.Primary.SyncReplicas, staying)
 	if needed == 0 {
 		return ""

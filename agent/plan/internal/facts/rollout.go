@@ -131,7 +131,7 @@ func (r Rollout) PrimaryFirst() bool { return r.c.Steps.PrimaryFirst(r.PartProgr
 // IdleFor returns how long the part has made no progress, counting at most from since. A step that
 // had to be repeated is no progress.
 func (r Rollout) IdleFor(since time.Time) time.Duration {
-	since = Later(since, Later(r.Progress, r.c.Steps.LastUpdateProgress(r.FirstStep)))
+	since = Later(since, r.Progress, r.c.Steps.LastUpdateProgress(r.FirstStep))
 	for id := range r.c.Updates() {
 		since = Later(since, r.c.View.Nodes[id].Moved)
 	}

@@ -1,6 +1,7 @@
 package facts
 
 import (
+	"iter"
 	"slices"
 	"time"
 
@@ -19,6 +20,20 @@ const StallAfter = 30 * time.Second
 // AllRunning reports whether every service that n reports is up and responding.
 func AllRunning(n upgrade.Node) bool {
 	return !anyService(n, func(svc ferryman.ServiceStatus) bool { return !svc.Up() || !svc.Instance.Running })
+}
+
+// Services yields the services that nodes last reported, each after its node. Both are large, and
+// must not be modified.
+func Services(nodes []upgrade.Node) iter.Seq2[*upgrade.Node, *ferryman.ServiceStatus] {
+	return func(yield func(*upgrade.Node, *ferryman.ServiceStatus) bool) {
+		for i := range nodes {
+			for j := range nodes[i].View.Status.Services {
+				if !yield(&nodes[i], &nodes[i].View.Status.Services[j]) {
+					return
+				}
+			}
+		}
+	}
 }
 
 func anyService(n upgrade.Node, match func(ferryman.ServiceStatus) bool) bool {
@@ -92,29 +107,4 @@ func (c *Cluster) WhyDown(node ferryman.NodeID, svc ferryman.ServiceStatus) stri
 func (c *Cluster) isMakingProgress(n upgrade.Node) bool {
 	return n.View.Reachable && c.Now.Sub(n.View.Moved) < StallAfter &&
 		anyService(n, func(svc ferryman.ServiceStatus) bool { return svc.Instance.Work != nil })
-}
-
-// ServiceFacts returns the input that package upgrade needs to choose the next operation that
-// brings n to goal. Steps with an ID below since are ignored.
-func (c *Cluster) ServiceFacts(n upgrade.Node, goal ferryman.Goal, since uint64) upgrade.Facts {
-	return upgrade.Facts{
-		Goal:           goal,
-		Engine:         c.Engine,
-		Primary:        c.State.Primary,
-		PrimaryService: c.PrimaryService(),
-		PrimaryAnswers: c.PrimaryReachable(),
-		CanSwitchOver:  c.canSwitchOver(n, goal.Target),
-		FailingOver:    c.State.Failover != nil,
-		LastCopy:       c.State.Topology != nil && !c.CheckClone(n.ID(), n.Slot).Open(),
-		Ended: func(service string, op ferryman.Op) *ferryman.Step {
-			// A failed rewind may stop the process, so it still counts after the next start.
-			if op == ferryman.OpRewind {
-				last := c.Steps.LastClosed(n.ID(), service, op, 0)
-				if last != nil && last.Args.Epoch == c.State.Primary.Epoch {
-					return last
-				}
-			}
-			return c.Steps.LastClosed(n.ID(), service, op, since)
-		},
-	}
 }

@@ -1,6 +1,7 @@
 package facts
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -40,8 +41,8 @@ func (c *Cluster) LosslessSuccessor(target ferryman.Target) (to upgrade.Node, wh
 	return to, why, ok
 }
 
-// canSwitchOver reports whether there is a replica that could eventually replace n.
-func (c *Cluster) canSwitchOver(n upgrade.Node, target ferryman.Target) bool {
+// CanSwitchOver reports whether there is a replica that could eventually replace n.
+func (c *Cluster) CanSwitchOver(n upgrade.Node, target ferryman.Target) bool {
 	can := len(c.Serving) > 1 && slices.ContainsFunc(c.Serving, func(other upgrade.Node) bool {
 		return !other.Primary && other.Settings.Promotable()
 	})
@@ -72,11 +73,8 @@ func (c *Cluster) SwitchoverCandidate(named ferryman.NodeID) (ferryman.NodeID, s
 			nodes[i].Down = "its " + r.Command() + " is pending"
 		}
 	}
-	to, why, ok := upgrade.Successor(nodes, c.State.Primary, primary, primary.Selected)
-	if !ok {
-		return "", why
-	}
-	return to.ID(), ""
+	to, why, _ := upgrade.Successor(nodes, c.State.Primary, primary, primary.Selected)
+	return to.ID(), why
 }
 
 // SwitchoverJustFailed reports whether a fence, verify or other step of the primary rule failed on
@@ -172,20 +170,11 @@ func (c *Cluster) CandidateRejection(check *ferryman.Step) string {
 
 // whyRejected returns why a node would fail or recently failed a switchover's preflight, or "".
 func (c *Cluster) whyRejected(id ferryman.NodeID) string {
-	if why := c.StandingBlocker(c.State.Primary.Node); why != "" {
-		return why
+	why := cmp.Or(c.StandingBlocker(c.State.Primary.Node), c.WhySwitchoverBlocksCommits(id), c.whyNotRetried(id))
+	if last := c.Steps.LastCandidateCheck(id); why == "" && last != nil && c.Now.Sub(last.Outcome.Ended) < rejectFor {
+		return c.CandidateRejection(last)
 	}
-	if why := c.WhySwitchoverBlocksCommits(id); why != "" {
-		return why
-	}
-	if why := c.whyNotRetried(id); why != "" {
-		return why
-	}
-	last := c.Steps.LastCandidateCheck(id)
-	if last == nil || c.Now.Sub(last.Outcome.Ended) >= rejectFor {
-		return ""
-	}
-	return c.CandidateRejection(last)
+	return why
 }
 
 // whyNotRetried returns why an aborted switchover is not repeated with the given candidate yet, or
@@ -246,8 +235,8 @@ func (c *Cluster) OldPrimaryMayHaveRegressed(sw *ferryman.Switchover) bool {
 func (c *Cluster) BetterCandidate(sw *ferryman.Switchover, final ferryman.Result) string {
 	to, _ := c.Node(sw.To)
 	most, _ := c.LiveInstance(to)
-	if !c.IsAhead(most, instanceAt(final)) {
-		most = instanceAt(final)
+	if !c.IsAhead(most, instanceAt(final.Place())) {
+		most = instanceAt(final.Place())
 	}
 	v := c.compareWithReplicas(sw.To, most, !c.OldPrimaryMayHaveRegressed(sw))
 	if v.Outcome == election.Promote && v.Node != sw.To {

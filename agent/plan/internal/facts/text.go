@@ -7,14 +7,6 @@ import (
 	"ferryman"
 )
 
-// Detail returns s prefixed with a colon, for appending to a message, or "" if s is empty.
-func Detail(s string) string {
-	if s == "" {
-		return ""
-	}
-	return ": " + s
-}
-
 // Clock formats a time of day for messages.
 func Clock(t time.Time) string { return t.UTC().Format("15:04:05 MST") }
 

@@ -64,7 +64,7 @@ func (p Placed) Problem() string {
 	case in.Work != nil:
 		return p.Name() + " " + in.Work.String()
 	}
-	return p.Name() + " is not healthy" + Detail(in.Reason)
+	return p.Name() + " is not healthy" + upgrade.Detail(in.Reason)
 }
 
 // Needs returns what the service needs in order to run the topology, or "" if that is unknown.
@@ -194,7 +194,7 @@ func (c *Cluster) WhyNotSettled() string {
 			return p.Name() +
 				" has not confirmed that it runs the current cluster configuration"
 		default:
-			return p.Name() + " has not loaded the current cluster configuration" + Detail(m.Why)
+			return p.Name() + " has not loaded the current cluster configuration" + upgrade.Detail(m.Why)
 		}
 	}
 	return ""

@@ -1,6 +1,9 @@
 package facts
 
-import "ferryman"
+import (
+	"ferryman"
+	"ferryman/agent/plan/internal/layout"
+)
 
 // SyncsAcrossZones reports whether database.syncAcrossZones is in effect under the given primary.
 // It is not if the other zones have too few members, because every commit would block.
@@ -54,7 +57,7 @@ func (c *Cluster) whyZonesBlockCommits(to ferryman.NodeID) string {
 	if !c.SyncsAcrossZones(to) || !c.PrimaryService().Instance.Writable {
 		return ""
 	}
-	left := c.syncReplicasAfter(to, c.View) + rank(c.settingsUnder(to, c.State.Primary.Node).Synchronous())
+	left := c.syncReplicasAfter(to, c.View) + layout.Number(c.settingsUnder(to, c.State.Primary.Node).Synchronous())
 	if left >= c.State.Accepted.Document.Database.Guarantees() {
 		return ""
 	}
