@@ -224,7 +224,7 @@ var folders = []struct {
 	{"agent/internal/dispatch", []string{".", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/peers"}},
 	{"agent/internal/statusboard", []string{"."}},
 	{"agent/internal/dupcheck", []string{".", "agent/rpc", "agent/internal/membership", "agent/internal/peers"}},
-	{"agent/internal/resume", []string{".", "internal/election", "agent/rpc", "agent/internal/observe"}},
+	{"agent/internal/resume", []string{".", "internal/election", "agent/rpc", "agent/internal/observe", "internal/wait"}},
 	{"agent", []string{
 		".", "agent/cluster", "agent/config", "agent/guard", "agent/identity", "agent/installer",
 		"agent/plan",

@@ -1,6 +1,7 @@
 package upgrade
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -40,10 +41,7 @@ func Gates(s ferryman.State, part ferryman.Part, pp ferryman.PartProgress, nodes
 		return g
 	}
 	policy := s.Policy()
-	if g := windowGate(policy.Windows, now); !g.Open() {
-		return g
-	}
-	return bakeGate(policy, part, pp, nodes, now)
+	return cmp.Or(windowGate(policy.Windows, now), bakeGate(policy, part, pp, nodes, now))
 }
 
 // Detail returns s prefixed with a colon, for appending to a message, or "" if s is empty.

@@ -83,8 +83,8 @@ func (n Node) At(part ferryman.Part, goal ferryman.Target) bool {
 	if !n.View.Known {
 		return false
 	}
-	if part == ferryman.PartAgents {
-		return agentAt(n.View.Status, goal)
+	if part == ferryman.PartAgents { // an unplanned restart must start the same version
+		return runsAgent(n.View.Status, goal) && nextStartRuns(n.View.Status, goal.Version)
 	}
 	for _, s := range n.Member.Services {
 		st, ok := n.View.Status.Service(s.Slot)
@@ -122,11 +122,6 @@ func matchesGoal(s ferryman.ServiceStatus, t, goal ferryman.Target) bool {
 		t.Version = ""
 	}
 	return t.Equal(goal)
-}
-
-// agentAt reports whether the agent runs goal and would also start it after an unplanned restart.
-func agentAt(s ferryman.NodeStatus, goal ferryman.Target) bool {
-	return runsAgent(s, goal) && nextStartRuns(s, goal.Version)
 }
 
 func runsAgent(s ferryman.NodeStatus, goal ferryman.Target) bool {

@@ -129,9 +129,9 @@ func (a *applier) openStep(match func(ferryman.Step) bool) *ferryman.Step {
 
 // cancelSteps cancels the open steps that match.
 func (a *applier) cancelSteps(reason string, match func(ferryman.Step) bool) {
-	for i, st := range a.s.Ledger {
-		if st.Open() && match(st) {
-			a.cancel(i, reason)
+	for i := range a.s.Ledger {
+		if st := &a.s.Ledger[i]; st.Outcome == nil && match(*st) {
+			st.Outcome = &ferryman.Outcome{Step: st.ID, Status: ferryman.StatusCancelled, Reason: reason, Ended: a.at}
 		}
 	}
 }

@@ -35,14 +35,13 @@ func (a *applier) checkDependency(st ferryman.Step) error {
 // resolveDependents passes the result of a finished step to the steps that depend on it, or cancels
 // them if it failed.
 func (a *applier) resolveDependents(before ferryman.Step) {
-	for i, st := range a.s.Ledger {
-		switch {
-		case !st.Open() || st.After != before.ID:
-		case before.Outcome.Done():
+	if !before.Outcome.Done() {
+		a.cancelSteps(fmt.Sprintf("operation %s on %s did not succeed", before.Op, a.name(before.Node)),
+			func(st ferryman.Step) bool { return st.After == before.ID })
+	}
+	for i := range a.s.Ledger {
+		if st := &a.s.Ledger[i]; st.Outcome == nil && st.After == before.ID {
 			st.Args.History, st.Args.Position = before.Outcome.Result.History, before.Outcome.Result.Position
-			a.s.Ledger[i] = st
-		default:
-			a.cancel(i, fmt.Sprintf("operation %s on %s did not succeed", before.Op, a.name(before.Node)))
 		}
 	}
 }
@@ -57,8 +56,7 @@ func (a *applier) checkDependentOutcome(st ferryman.Step, o ferryman.Outcome) (f
 	if ok && before.Open() {
 		return o, refuse("this operation must wait for operation %d (%s), which has not finished", before.ID, before.Op)
 	}
-	if want := (ferryman.Place{History: st.Args.History, Position: st.Args.Position}); ok && !before.Outcome.Done() ||
-		o.Told == nil || *o.Told != want {
+	if want := st.Args.Place(); ok && !before.Outcome.Done() || o.Told == nil || *o.Told != want {
 		o.Status, o.Reason = ferryman.StatusFailed,
 			"the switchover candidate did not confirm that it has reached the old primary's final "+
 				"position, "+want.String()

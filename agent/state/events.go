@@ -30,26 +30,31 @@ const (
 // the cause, and the latest, which carries a count. Other events may lie between the repeats, so a
 // cycle of several events collapses too. The latest has a new Seq, so that watchers see it.
 func (a *applier) record(e ferryman.Event) {
-	if a.s.Format >= ferryman.FormatControls && !e.ReportsDataLoss() && a.collapsible(e) {
-		if i := a.replaced(e); i >= 0 {
-			old := a.s.Events[i]
-			e.Count, e.First = max(1, old.Count)+1, cmp.Or(old.First, old.Time)
-			a.s.Events = slices.Delete(a.s.Events, i, i+1)
-		}
+	if i := a.replaced(e); i >= 0 {
+		old := a.s.Events[i]
+		e.Count, e.First = max(1, old.Count)+1, cmp.Or(old.First, old.Time)
+		a.s.Events = slices.Delete(a.s.Events, i, i+1)
 	}
 	a.s.Events = append(a.s.Events, e)
 }
 
-// replaced returns the index of the event that e replaces in a series of repeats, or -1.
+// replaced returns the index of the event that e replaces in a series of repeats, or -1. Requests,
+// membership changes and reports of preserved data never replace one; role changes do so only when
+// the history is filling up.
 func (a *applier) replaced(e ferryman.Event) int {
-	length, window := 2, repeatWindow
-	switch e.Kind {
-	case "writes", "primary", "failover", "switchover", "lease":
-		length, window = loopLength, loopWindow
-	case "backup": // an hourly schedule must not push everything else out of the history
+	events, length, window := a.s.Events, 2, repeatWindow
+	roleChange := e.Kind == "primary" && !e.Bad || e.Kind == "failover" || e.Kind == "switchover" || e.Kind == "lease"
+	switch {
+	case a.s.Format < ferryman.FormatControls || e.ReportsDataLoss():
+		return -1
+	case e.Kind == "step", e.Kind == "database", e.Kind == "hook", e.Kind == "document" && e.Bad:
+	case e.Kind == "backup": // an hourly schedule must not push everything else out of the history
 		window = 2 * time.Hour
+	case e.Kind == "writes", roleChange && len(events) >= keepEvents/2:
+		length, window = loopLength, loopWindow
+	default:
+		return -1
 	}
-	events := a.s.Events
 	latest := a.lastRepeat(events, e, window)
 	if latest < 0 || events[latest].Count > 0 {
 		return latest
@@ -60,23 +65,6 @@ func (a *applier) replaced(e ferryman.Event) int {
 		}
 	}
 	return latest
-}
-
-// collapsible reports whether e may replace an earlier repeat. Requests, membership changes and
-// reports of preserved data never do; role changes only when the history is filling up.
-func (a *applier) collapsible(e ferryman.Event) bool {
-	crowded := len(a.s.Events) >= keepEvents/2
-	switch e.Kind {
-	case "step", "database", "hook", "writes", "backup":
-		return true
-	case "document":
-		return e.Bad
-	case "primary":
-		return crowded && !e.Bad
-	case "failover", "switchover", "lease":
-		return crowded
-	}
-	return false
 }
 
 // lastRepeat returns the index of the latest of events that e repeats within window, or -1.

@@ -50,12 +50,6 @@ func (a *applier) beginFailover(f ferryman.Failover) error {
 	return nil
 }
 
-func (a *applier) cancel(i int, reason string) {
-	st := a.s.Ledger[i]
-	st.Outcome = &ferryman.Outcome{Step: st.ID, Status: ferryman.StatusCancelled, Reason: reason, Ended: a.at}
-	a.s.Ledger[i] = st
-}
-
 // backFailover cancels a failover because the primary is available again.
 func (a *applier) backFailover(reason string) error {
 	f := a.s.Failover
@@ -82,10 +76,13 @@ func (a *applier) fenced(t ferryman.Transition) error {
 	if f == nil || f.Proof != "" {
 		return refuse("cannot record that the old primary is fenced: no failover is waiting for that")
 	}
+	killed := func(st ferryman.Step) bool {
+		return st.ID >= f.FirstStep && st.Op == ferryman.OpFence && st.Node == f.From && st.Args.Kill && st.Outcome.Done()
+	}
 	switch {
 	case f.Dead:
 		f.Proof = f.By + " confirmed that the old primary is down"
-	case a.fenceOutcome() != nil:
+	case slices.ContainsFunc(a.s.Ledger, killed):
 		f.Proof = "its agent confirmed that the database is stopped and cannot restart as a primary"
 	case t.Expired && a.s.Primary.Lease != nil:
 		f.Proof = fmt.Sprintf("its lease (%s) has expired", a.s.Primary.Lease.Longest)
@@ -98,17 +95,6 @@ func (a *applier) fenced(t ferryman.Transition) error {
 	return nil
 }
 
-// fenceOutcome returns the outcome of the step that killed the old primary, or nil.
-func (a *applier) fenceOutcome() *ferryman.Outcome {
-	f := a.s.Failover
-	for _, st := range a.s.Ledger {
-		if st.ID >= f.FirstStep && st.Op == ferryman.OpFence && st.Node == f.From && st.Args.Kill && st.Outcome.Done() {
-			return st.Outcome
-		}
-	}
-	return nil
-}
-
 // commitFailover is the commit point of a failover.
 func (a *applier) commitFailover(to ferryman.Member) error {
 	f := a.s.Failover
@@ -116,7 +102,7 @@ func (a *applier) commitFailover(to ferryman.Member) error {
 		return refuse("%s", why)
 	}
 	if f.By == "" {
-		a.s.Failovers = append(slices.Clip(a.s.Failovers[max(0, len(a.s.Failovers)-keepFailovers+1):]), a.at)
+		a.s.Failovers = append(newest(a.s.Failovers, keepFailovers-1), a.at)
 	}
 	a.s.Failover = nil
 	a.event("failover", ferryman.EventFailoverDecided, to.ID, 0, false,
@@ -127,18 +113,17 @@ func (a *applier) commitFailover(to ferryman.Member) error {
 
 // syncReplicas records how many replicas have each acknowledged write.
 func (a *applier) syncReplicas(t ferryman.Transition) error {
+	changing := a.openStep(func(st ferryman.Step) bool {
+		return (st.Op == ferryman.OpConfigure || st.Op == ferryman.OpSync) && st.Node == t.Node
+	})
 	switch {
 	case a.s.Primary.Epoch == 0 || t.SyncReplicas < 0:
 		return refuse("internal error: the number of synchronous replicas was not recorded, because it " +
 			"is negative or the cluster has no stable primary")
 	case t.Node != a.s.Primary.Node || t.Epoch != a.s.Primary.Epoch:
 		return refuse("the primary of epoch %d is %s", a.s.Primary.Epoch, a.name(a.s.Primary.Node))
-	}
-	for _, st := range a.s.Ledger {
-		if st.Open() && (st.Op == ferryman.OpConfigure || st.Op == ferryman.OpSync) && st.Node == t.Node &&
-			t.SyncReplicas > a.s.Primary.SyncReplicas {
-			return refuse("operation %d is still running and may change the number of synchronous replicas", st.ID)
-		}
+	case changing != nil && t.SyncReplicas > a.s.Primary.SyncReplicas:
+		return refuse("operation %d is still running and may change the number of synchronous replicas", changing.ID)
 	}
 	if err := a.setAsynchronous(t.Asynchronous); err != nil {
 		return err
@@ -162,17 +147,14 @@ func describeSync(replicas int) string {
 // history records that the primary's history changed after its promotion.
 func (a *applier) history(t ferryman.Transition) error {
 	p := &a.s.Primary
-	switch {
+	switch promotion := a.openStep(func(st ferryman.Step) bool { return st.Op == ferryman.OpPromote && st.Node == t.Node }); {
 	case p.Epoch == 0 || t.History == "" || t.History == p.History:
 		return refuse("internal error: the primary's new timeline or replication ID was not recorded, " +
 			"because it is empty or unchanged, or the cluster has no stable primary")
 	case t.Node != p.Node || t.Epoch != p.Epoch:
 		return refuse("the primary of epoch %d is %s", p.Epoch, a.name(p.Node))
-	}
-	for _, st := range a.s.Ledger {
-		if st.Open() && st.Op == ferryman.OpPromote && st.Node == t.Node {
-			return refuse("the promotion (operation %d) has not finished", st.ID)
-		}
+	case promotion != nil:
+		return refuse("the promotion (operation %d) has not finished", promotion.ID)
 	}
 	a.nextHistory(t.History)
 	a.event("primary", ferryman.EventHistoryChanged, t.Node, 0, false,
@@ -183,51 +165,42 @@ func (a *applier) history(t ferryman.Transition) error {
 // lease changes the primary's lease. The longest outstanding grant may be shortened only by a
 // leader that has waited for it to expire.
 func (a *applier) lease(next *ferryman.Lease) error {
-	p := a.s.Primary
+	p, old := a.s.Primary, a.s.Primary.Lease
+	const unexpired = "cannot change the primary's lease yet: an earlier lease of %s may not have expired"
 	switch {
 	case p.Epoch == 0:
 		return refuse("there is no primary yet")
-	case next == nil && p.Lease == nil:
+	case next == nil && old == nil:
 		return refuse("the primary has no lease")
 	case next == nil:
-		a.s.Primary.Lease, a.s.Primary.Granted = nil, p.Lease.Longest
+		a.s.Primary.Lease, a.s.Primary.Granted = nil, old.Longest
 		a.event("lease", ferryman.EventLeaseRemoved, p.Node, 0, false,
 			"failover is now manual; primary %s no longer needs a lease", a.name(p.Node))
 		return nil
 	case next.Length < ferryman.MinLeaseTTL || next.Longest < next.Length:
 		return refuse("invalid lease for the primary: its duration (%s) must be between the minimum and "+
 			"the longest duration granted so far (%s)", next.Length, next.Longest)
-	}
-	old := p.Lease
-	if old == nil {
-		if next.Enforced || next.Longest > max(next.Length, p.Granted) {
-			return refuse("internal error: a new primary lease must not be marked as enforced yet, or " +
-				"record a longer maximum duration than it has")
-		}
-		if next.Longest < p.Granted {
-			return refuse("cannot change the primary's lease yet: an earlier lease of %s may not have expired", p.Granted)
-		}
+	case old == nil && (next.Enforced || next.Longest > max(next.Length, p.Granted)):
+		return refuse("internal error: a new primary lease must not be marked as enforced yet, or " +
+			"record a longer maximum duration than it has")
+	case old == nil && next.Longest < p.Granted:
+		return refuse(unexpired, p.Granted)
+	case old == nil:
 		a.event("lease", ferryman.EventLeaseStarted, p.Node, 0, false,
 			"enabling automatic failover: primary %s is acquiring a lease (duration %s)", a.name(p.Node), next.Length)
-	} else {
-		settled := next.Length == old.Length && next.Longest == next.Length
-		if next.Longest < old.Longest && !settled {
-			return refuse("cannot change the primary's lease yet: an earlier lease of %s may not have expired", old.Longest)
-		}
-		if old.Enforced && !next.Enforced {
-			return refuse("internal error: cannot turn off enforcement of the primary's lease " +
-				"without removing the lease")
-		}
-		switch {
-		case next.Enforced && !old.Enforced:
-			a.event("lease", ferryman.EventLeaseEnforced, p.Node, 0, false,
-				"automatic failover is active: primary %s holds its lease, enforced by "+
-					"the fencing watchdog (ferryman-guard)",
-				a.name(p.Node))
-		case next.Length != old.Length:
-			a.event("lease", ferryman.EventLeaseChanged, p.Node, 0, false,
-				"the lease duration of primary %s changed from %s to %s", a.name(p.Node), old.Length, next.Length)
-		}
+	case next.Longest < old.Longest && (next.Length != old.Length || next.Longest != next.Length):
+		return refuse(unexpired, old.Longest)
+	case old.Enforced && !next.Enforced:
+		return refuse("internal error: cannot turn off enforcement of the primary's lease " +
+			"without removing the lease")
+	case next.Enforced && !old.Enforced:
+		a.event("lease", ferryman.EventLeaseEnforced, p.Node, 0, false,
+			"automatic failover is active: primary %s holds its lease, enforced by "+
+				"the fencing watchdog (ferryman-guard)",
+			a.name(p.Node))
+	case next.Length != old.Length:
+		a.event("lease", ferryman.EventLeaseChanged, p.Node, 0, false,
+			"the lease duration of primary %s changed from %s to %s", a.name(p.Node), old.Length, next.Length)
 	}
 	lease := *next
 	if lease.Serial = a.s.LastEvent; old != nil {

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"slices"
 	"time"
 
 	"ferryman"
@@ -67,8 +68,9 @@ func (a *applier) move(t ferryman.Transition) error {
 		return a.restoreMove(t)
 	case ferryman.MoveTopology:
 		return a.topology(t)
-	case ferryman.MoveDemoteCluster, ferryman.MoveStandbySeeded, ferryman.MovePromoteCluster,
-		ferryman.MoveExpirePromotion:
+	case ferryman.MoveDemoteCluster:
+		return a.demoteCluster()
+	case ferryman.MoveStandbySeeded, ferryman.MovePromoteCluster, ferryman.MoveExpirePromotion:
 		return a.standbyMove(t)
 	case ferryman.MoveKeys:
 		return a.keys()
@@ -209,7 +211,7 @@ func (a *applier) primary(t ferryman.Transition) error {
 	if a.s.Restore.In(ferryman.RestoreFencing) { // its proof concerned the old primary
 		a.enterPhase(ferryman.RestoreReady)
 	}
-	a.makeSynchronous(func(id ferryman.NodeID) bool { return id == t.Node })
+	a.s.Asynchronous = slices.DeleteFunc(slices.Clone(a.s.Asynchronous), func(id ferryman.NodeID) bool { return id == t.Node })
 	holds := 0
 	if a.s.Accepted != nil { // the new primary is promoted with the same synchronous setting
 		holds = min(p.SyncReplicas, a.s.Accepted.Document.Database.Guarantees())

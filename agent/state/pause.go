@@ -50,41 +50,40 @@ func (a *applier) resume(r ferryman.Request) error {
 		return refuse("%s cannot become the primary", m.Name)
 	}
 	if r.Resume.Authoritative {
-		a.supersedeOthers(m)
+		a.supersedeAllBut(m.ID)
+		a.event("data", ferryman.EventDataAuthoritative, m.ID, 0, true,
+			"the data on %s were declared authoritative; "+
+				"the other nodes' data will be preserved and then re-cloned", m.Name)
 	}
 	if err := a.checkNotSuperseded(m.ID); err != nil {
 		return err
 	}
-	a.acceptPrimary(m, r.Resume.History)
+	delete(a.s.NodeRequests, m.ID)
+	if r.Resume.History != a.s.Primary.History {
+		a.nextHistory(r.Resume.History)
+	}
+	a.imposePrimary(m, "resume", "the primary was changed during a pause")
 	return nil
 }
 
-// supersedeOthers marks the data of all nodes but m, and the timelines that led to them, as void.
-func (a *applier) supersedeOthers(m ferryman.Member) {
+// supersedeAllBut marks the data of all other nodes, and the timelines that led to them, as void.
+func (a *applier) supersedeAllBut(keep ferryman.NodeID) {
 	a.s.Superseded = slices.DeleteFunc(slices.Sorted(maps.Keys(a.s.Members)), func(id ferryman.NodeID) bool {
-		return id == m.ID || a.s.Members[id].Witness
+		return id == keep || a.s.Members[id].Witness
 	})
 	a.s.Histories, a.s.Primary.Before, a.s.Primary.History = nil, "", ""
-	a.event("data", ferryman.EventDataAuthoritative, m.ID, 0, true,
-		"the data on %s were declared authoritative; "+
-			"the other nodes' data will be preserved and then re-cloned", m.Name)
 }
 
-// acceptPrimary begins an epoch for the primary that the operator chose.
-func (a *applier) acceptPrimary(m ferryman.Member, history string) {
-	a.cancelSteps("the primary was changed during a pause", func(st ferryman.Step) bool {
-		return st.Service != ""
-	})
-	delete(a.s.NodeRequests, m.ID)
+// imposePrimary begins an epoch, without a lease, for the primary that an operator's command chose.
+// It cancels the steps on all services for the given reason.
+func (a *applier) imposePrimary(m ferryman.Member, command, reason string) {
+	a.cancelSteps(reason, func(st ferryman.Step) bool { return st.Service != "" })
 	a.s.Asynchronous = nil
-	if history != a.s.Primary.History {
-		a.nextHistory(history)
-	}
 	p := a.s.Primary
 	a.s.Primary = ferryman.Primary{Node: m.ID, Slot: p.Slot, Epoch: p.Epoch + 1, Since: a.at,
 		History: p.History, Before: p.Before, Granted: p.Granted}
 	a.event("primary", ferryman.EventPrimaryChosen, m.ID, 0, false,
-		"%s is the primary of epoch %d after `ferryman resume`", m.Name, p.Epoch+1)
+		"%s is the primary of epoch %d after `ferryman %s`", m.Name, p.Epoch+1, command)
 }
 
 // checkCandidates refuses the parts of c that would promote superseded data.

@@ -164,23 +164,17 @@ func (a *applier) commitRestore() error {
 // replacePrimary begins an epoch for m that shares no history with the previous ones. The lease is
 // dropped, as in a pause, because there is no replica to fail over to.
 func (a *applier) replacePrimary(m ferryman.Member) {
-	a.cancelSteps("a restore was committed", func(st ferryman.Step) bool { return st.Service != "" })
-	a.s.Superseded = slices.DeleteFunc(slices.Sorted(maps.Keys(a.s.Members)), func(id ferryman.NodeID) bool {
-		return a.s.Members[id].Witness
-	})
+	a.supersedeAllBut("")
 	if a.s.Rollout.Open() { // only the updates of a halted rollout can be left; repair takes over
 		maps.DeleteFunc(a.s.Rollout.Passages, func(_ ferryman.NodeID, p ferryman.Passage) bool {
 			return p.Part == ferryman.PartDatabase
 		})
 	}
-	p := a.s.Primary
-	if p.Lease != nil {
+	if p := &a.s.Primary; p.Lease != nil {
 		p.Granted = p.Lease.Longest
 	}
-	a.s.Primary = ferryman.Primary{Node: m.ID, Slot: p.Slot, Epoch: p.Epoch + 1, Since: a.at, Granted: p.Granted}
-	a.s.Failover, a.s.Histories, a.s.Asynchronous, a.s.NodeRequests = nil, nil, nil, nil
-	a.event("primary", ferryman.EventPrimaryChosen, m.ID, 0, false,
-		"%s is the primary of epoch %d after `ferryman restore`", m.Name, p.Epoch+1)
+	a.s.Failover, a.s.NodeRequests = nil, nil
+	a.imposePrimary(m, "restore", "a restore was committed")
 }
 
 // checkRestoreStep allows a step to make, activate or remove a copy only in the right phase.

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -14,21 +15,16 @@ import (
 // history.
 func (a *applier) open() {
 	if old := a.s.Rollout; old != nil {
-		kept := *old
-		if kept.Open() {
-			kept.Ended = a.at
-			kept.Parts = map[ferryman.Part]ferryman.PartProgress{}
-			for p, pp := range old.Parts {
-				if !pp.Status.Done() {
-					a.keepIrreversible(p, pp)
-					pp.Status = ferryman.PartSuperseded
-				}
-				kept.Parts[p] = pp
+		if old.Open() {
+			for part, pp := range a.parts(ferryman.PartOpen, ferryman.PartReverting, ferryman.PartHalted) {
+				a.keepIrreversible(part, *pp)
+				pp.Status = ferryman.PartSuperseded
 			}
+			old.Ended = a.at
 			a.event("rollout", ferryman.EventRolloutSuperseded, "", 0, false,
 				"the rollout of generation %d was superseded by a newer one", old.Generation)
 		}
-		a.s.Past = append(a.s.Past, kept)
+		a.s.Past = append(a.s.Past, *old)
 	}
 	r := &ferryman.Rollout{
 		Generation: a.s.Accepted.Document.Generation, Opened: a.at, Parts: map[ferryman.Part]ferryman.PartProgress{},
@@ -151,7 +147,7 @@ func (a *applier) beginPassage(t ferryman.Transition) error {
 	})
 	a.event("passage", ferryman.EventNodeUpdateStarted, t.Node, 0, false,
 		"updating the %s on %s to %s", subject(t.Part), a.serviceName(t.Node, slot),
-		describeUpdate(a.forService(pp, t.Node, slot, t.Goal)))
+		describeUpdate(pp, t.Goal, a.role(t.Node, slot)))
 	return nil
 }
 
@@ -173,15 +169,15 @@ func (a *applier) endPassage(t ferryman.Transition) error {
 		return nil
 	}
 	pp := a.s.Rollout.Parts[p.Part]
-	own, goal := a.forService(pp, t.Node, p.Service, p.Goal)
+	role := a.role(t.Node, p.Service)
 	pp.Carried = append(slices.Clip(pp.Carried),
-		ferryman.Carried{Node: t.Node, Service: p.Service, Began: p.Began, Ended: a.at, Version: goal.Version})
+		ferryman.Carried{Node: t.Node, Service: p.Service, Began: p.Began, Ended: a.at, Version: p.Goal.Target.For(role).Version})
 	pp.Progress = a.at
 	a.s.Rollout.Parts[p.Part] = pp
 	a.event("passage", ferryman.EventNodeUpdateCompleted, t.Node, 0, false,
 		"updated the %s on %s to %s in %s",
 		subject(p.Part), a.serviceName(t.Node, p.Service),
-		describeUpdate(own, goal), a.at.Sub(p.Began).Round(1e6))
+		describeUpdate(pp, p.Goal, role), a.at.Sub(p.Began).Round(1e6))
 	return nil
 }
 
@@ -245,13 +241,9 @@ func (a *applier) part(t ferryman.Transition) error {
 	default:
 		return refuse("internal error: %q is not a valid status for a rollout", t.Status)
 	}
-	pp.Status = t.Status
-	if t.Reason != "" {
-		pp.Reason = t.Reason
-	}
+	pp.Status, pp.Reason = t.Status, cmp.Or(t.Reason, pp.Reason)
 	a.s.Rollout.Parts[t.Part] = pp
-	bad := t.Status == ferryman.PartReverting || t.Status == ferryman.PartHalted || t.Status == ferryman.PartReverted
-	a.event("rollout", partEvents[t.Status].code, "", 0, bad,
+	a.event("rollout", partEvents[t.Status].code, "", 0, t.Status != ferryman.PartComplete,
 		"the %s of generation %d %s%s",
 		partName(t.Part), a.s.Rollout.Generation, partEvents[t.Status].text, upgrade.Detail(t.Reason))
 	a.closeRollout()
@@ -338,8 +330,8 @@ func partName(p ferryman.Part) string { return subject(p) + " rollout" }
 
 // describeUpdate names the goal of a node update. If a rollout changes only parameters, the version
 // and restart generation would suggest a restart that may not happen.
-func describeUpdate(pp ferryman.PartProgress, goal ferryman.Target) string {
-	from, to := pp.From.Target, pp.To.Target
+func describeUpdate(pp ferryman.PartProgress, update ferryman.Goal, role string) string {
+	from, to, goal := pp.From.Target.For(role), pp.To.Target.For(role), update.Target.For(role)
 	switch {
 	case from.Version != to.Version || from.RestartGeneration != to.RestartGeneration || from.Equal(to):
 		return describe(goal)
@@ -350,10 +342,7 @@ func describeUpdate(pp ferryman.PartProgress, goal ferryman.Target) string {
 }
 
 func describe(t ferryman.Target) string {
-	version := t.Version
-	if version == "" {
-		version = "the installed version"
-	}
+	version := cmp.Or(t.Version, "the installed version")
 	if t.RestartGeneration > 0 {
 		return fmt.Sprintf("%s (restart %d)", version, t.RestartGeneration)
 	}

@@ -1,19 +1,14 @@
 package state
 
 import (
-	"slices"
-
 	"ferryman"
-	"ferryman/internal/operation"
 	"ferryman/upgrade"
 )
 
 // acceptStandby adapts the state to the standby block of a new desired state.
 func (a *applier) acceptStandby() error {
 	policy := a.s.StandbyPolicy()
-	hasDatabase := a.s.Initialised || a.s.Restore.Open() || slices.ContainsFunc(a.s.Ledger, func(st ferryman.Step) bool {
-		return st.Open() && st.Op == ferryman.OpInitialise
-	})
+	initialising := a.openStep(func(st ferryman.Step) bool { return st.Op == ferryman.OpInitialise })
 	switch {
 	case a.s.Standby != nil && policy == nil && a.s.Initialised:
 		return refuse("this is a standby cluster, but the desired state has no standby block; set " +
@@ -22,7 +17,7 @@ func (a *applier) acceptStandby() error {
 		a.s.Standby = nil
 	case a.s.Standby != nil:
 		a.s.Standby.FirstStep = a.s.LastStep + 1
-	case !hasDatabase:
+	case !a.s.Initialised && !a.s.Restore.Open() && initialising == nil:
 		a.s.Standby = &ferryman.StandbyState{Since: a.at, Epoch: 1, FirstStep: a.s.LastStep + 1}
 	case policy.Promote == nil && !policy.Demote:
 		return refuse("adding a standby block would make this cluster a read-only standby and stop all " +
@@ -71,8 +66,6 @@ func (a *applier) expirePromotion() error {
 // standbyMove applies a transition of a standby cluster.
 func (a *applier) standbyMove(t ferryman.Transition) error {
 	switch {
-	case t.Kind == ferryman.MoveDemoteCluster:
-		return a.demoteCluster()
 	case a.s.Standby == nil:
 		return refuse("this is not a standby cluster")
 	case t.Kind == ferryman.MovePromoteCluster:
@@ -123,7 +116,7 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 	case check == nil || check.Service != t.Slot || !check.Outcome.Done() || len(check.Outcome.Result.Blockers) > 0:
 		return refuse("cannot promote the standby cluster: %s has not passed the preflight check", a.name(t.Node))
 	}
-	reached := ferryman.Place{History: check.Outcome.Result.History, Position: check.Outcome.Result.Position}
+	reached := check.Outcome.Result.Place()
 	if final, planned := ferryman.ParsePlaceToken(promotion.At); planned &&
 		(check.Args.Place() != final || reached.Position != final.Position) {
 		return refuse("%s has not confirmed that it is at the replication position in "+
@@ -147,32 +140,4 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 		b.TakeOver, b.Since, b.Create = true, a.at, ferryman.BackupAttempts{}
 	}
 	return a.primary(first)
-}
-
-// checkStandbyStep enforces the rules of a standby cluster. handled reports that they replace the
-// ordinary rules of the operation.
-func (a *applier) checkStandbyStep(st ferryman.Step) (handled bool, err error) {
-	standby := a.s.Standby
-	switch {
-	case st.Op == ferryman.OpFence && st.Rule == ferryman.RuleStandby && st.Node == a.s.Primary.Node:
-		if !a.s.WantsDemotion() {
-			return true, refuse("the cluster is not being demoted")
-		}
-		return true, a.check(operation.RelyOnPrimary)
-	case standby == nil && st.Args.Standby:
-		return true, refuse("this is not a standby cluster")
-	case standby == nil:
-		return false, nil
-	}
-	switch st.Op {
-	case ferryman.OpInitialise, ferryman.OpRewind:
-		return true, refuse("this is a standby cluster")
-	case ferryman.OpClone, ferryman.OpFollow:
-		if !st.Args.Standby || st.Args.Epoch != standby.Epoch {
-			return true, refuse("the nodes of a standby cluster may replicate only from the source "+
-				"cluster (epoch %d)", standby.Epoch)
-		}
-		return true, nil
-	}
-	return false, nil
 }

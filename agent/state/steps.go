@@ -34,14 +34,9 @@ func (a *applier) step(st ferryman.Step) error {
 		a.checkTopologyStep(st), a.checkDependency(st)); err != nil {
 		return err
 	}
-	if a.changesSyncSet(st) { // lower the guarantee before the step can take effect
-		if st.Args.Sync != nil {
-			a.s.Primary.SyncReplicas = min(a.s.Primary.SyncReplicas, st.Args.Sync.Replicas)
-		} else if st.Op == ferryman.OpConfigure { // a parameter may turn synchronous replication off
-			a.s.Primary.SyncReplicas = 0
-		}
+	if a.changesSyncSet(st) {
+		a.anticipateSyncChange(st)
 	}
-	a.widenSyncSet(st)
 	a.s.LastStep++
 	st.ID, st.Since, st.Outcome = a.s.LastStep, a.at, nil
 	if a.s.Accepted != nil {
@@ -58,12 +53,23 @@ func (a *applier) step(st ferryman.Step) error {
 
 // allowed enforces the safety rules of each operation.
 func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
-	if handled, err := a.checkStandbyStep(st); handled {
-		return err
-	}
 	is := func(ops ...ferryman.Op) bool { return slices.Contains(ops, st.Op) }
-	primary, onPrimary := a.s.Primary, st.Node == a.s.Primary.Node
+	primary, standby, onPrimary := a.s.Primary, a.s.Standby, st.Node == a.s.Primary.Node
 	switch {
+	case is(ferryman.OpFence) && onPrimary && st.Rule == ferryman.RuleStandby:
+		if !a.s.WantsDemotion() {
+			return refuse("the cluster is not being demoted")
+		}
+		return a.check(operation.RelyOnPrimary)
+	case standby == nil && st.Args.Standby:
+		return refuse("this is not a standby cluster")
+	case standby != nil && is(ferryman.OpInitialise, ferryman.OpRewind):
+		return refuse("this is a standby cluster")
+	case standby != nil && is(ferryman.OpClone, ferryman.OpFollow):
+		if !st.Args.Standby || st.Args.Epoch != standby.Epoch {
+			return refuse("the nodes of a standby cluster may replicate only from the source "+
+				"cluster (epoch %d)", standby.Epoch)
+		}
 	case is(ferryman.OpInitialise) && a.s.Initialised:
 		return refuse("the database is already initialised; new nodes must clone it")
 	case is(ferryman.OpInitialise):

@@ -12,7 +12,7 @@ import (
 
 // setAsynchronous commits which members are outside the synchronous set.
 func (a *applier) setAsynchronous(ids []ferryman.NodeID) error {
-	switch {
+	switch changing := a.openStep(a.changesSyncSet); {
 	case len(ids) == 0:
 		a.s.Asynchronous = nil
 		return nil
@@ -21,12 +21,9 @@ func (a *applier) setAsynchronous(ids []ferryman.NodeID) error {
 			"cluster state must have format %d)", ferryman.FormatControls)
 	case slices.Contains(ids, a.s.Primary.Node):
 		return refuse("the primary cannot be an asynchronous replica")
-	}
-	for _, st := range a.s.Ledger {
-		if st.Open() && a.changesSyncSet(st) {
-			return refuse("the list of synchronous replicas cannot be recorded yet, because operation "+
-				"%d is still running and might change it", st.ID)
-		}
+	case changing != nil:
+		return refuse("the list of synchronous replicas cannot be recorded yet, because operation "+
+			"%d is still running and might change it", changing.ID)
 	}
 	a.s.Asynchronous = ids
 	return nil
@@ -37,23 +34,17 @@ func (a *applier) changesSyncSet(st ferryman.Step) bool {
 		(st.Op == ferryman.OpSync || st.Op == ferryman.OpPromote || st.Op == ferryman.OpConfigure)
 }
 
-// widenSyncSet returns to the synchronous set every member that a step may make the primary count.
-func (a *applier) widenSyncSet(st ferryman.Step) {
-	if !a.changesSyncSet(st) {
-		return
+// anticipateSyncChange lowers the committed guarantee before st can take effect, and returns to the
+// synchronous set every member that st may make the primary count.
+func (a *applier) anticipateSyncChange(st ferryman.Step) {
+	setting := st.Args.Sync
+	if setting != nil {
+		a.s.Primary.SyncReplicas = min(a.s.Primary.SyncReplicas, setting.Replicas)
+	} else if st.Op == ferryman.OpConfigure { // a parameter may turn synchronous replication off
+		a.s.Primary.SyncReplicas = 0
 	}
-	a.makeSynchronous(func(id ferryman.NodeID) bool {
-		named := func(s ferryman.Service) bool { return slices.Contains(st.Args.Sync.Of, s.Address) }
-		return st.Args.Sync == nil || slices.ContainsFunc(a.s.Members[id].Services, named)
+	a.s.Asynchronous = slices.DeleteFunc(slices.Clone(a.s.Asynchronous), func(id ferryman.NodeID) bool {
+		named := func(s ferryman.Service) bool { return slices.Contains(setting.Of, s.Address) }
+		return setting == nil || slices.ContainsFunc(a.s.Members[id].Services, named)
 	})
-}
-
-func (a *applier) makeSynchronous(match func(ferryman.NodeID) bool) {
-	var rest []ferryman.NodeID
-	for _, id := range a.s.Asynchronous {
-		if !match(id) {
-			rest = append(rest, id)
-		}
-	}
-	a.s.Asynchronous = rest
 }

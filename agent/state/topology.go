@@ -181,13 +181,10 @@ func (a *applier) checkRoles(d ferryman.Document) error {
 	return nil
 }
 
-// forService returns a part and the target of an update as they apply to the role of one service.
-func (a *applier) forService(
-	pp ferryman.PartProgress, node ferryman.NodeID, slot string, goal ferryman.Goal,
-) (ferryman.PartProgress, ferryman.Target) {
+// role returns the role of a service, or "" if it is not placed in a topology.
+func (a *applier) role(node ferryman.NodeID, slot string) string {
 	p, _ := a.s.Topology.Find(node, slot)
-	pp.From, pp.To = pp.From.For(p.Role), pp.To.For(p.Role)
-	return pp, goal.Target.For(p.Role)
+	return p.Role
 }
 
 // checkRoleReleases is checkRunningReleases for the roles that have a release of their own.

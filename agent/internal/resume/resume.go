@@ -14,6 +14,7 @@ import (
 	"ferryman/agent/internal/observe"
 	"ferryman/agent/rpc"
 	"ferryman/internal/election"
+	"ferryman/internal/wait"
 )
 
 // Prepare inspects the databases and completes a RequestManage, or returns why it is refused.
@@ -46,12 +47,7 @@ func awaitAgents(ctx context.Context, inspect func() []observe.Result) []observe
 	unavailable := func(o observe.Result) bool { return errors.Is(o.Err, ferryman.ErrUnavailable) }
 	for began := time.Now(); ; {
 		found := inspect()
-		if !slices.ContainsFunc(found, unavailable) || time.Since(began) >= reconnectTime {
-			return found
-		}
-		select {
-		case <-time.After(reconnectPause):
-		case <-ctx.Done():
+		if !slices.ContainsFunc(found, unavailable) || time.Since(began) >= reconnectTime || !wait.Sleep(ctx, reconnectPause) {
 			return found
 		}
 	}
