@@ -97,11 +97,8 @@ func Settled(policy ferryman.Policy, nodes []Node, n Node, now time.Time) (ferry
 // Apart returns whether n's services may be stopped without disrupting two zones or too much of a
 // group, given all nodes that are down for any reason.
 func Apart(nodes []Node, n Node) Gate {
-	if g := InGroup(nodes, n); !g.Open() {
+	if g := InGroup(nodes, n); !g.Open() || n.Down != "" && !n.HasLiveCopy(true) {
 		return g
-	}
-	if !n.HasLiveCopy(true) && n.Down != "" {
-		return Gate{}
 	}
 	for _, o := range nodes {
 		if o.ID() != n.ID() && twoZones(o.Member, n.Member) && (o.Carried || o.Down != "") {

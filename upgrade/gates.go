@@ -122,32 +122,23 @@ func Versions(nodes []Node, part ferryman.Part, from, goal ferryman.Target, id f
 	if goal.Version == "" {
 		return true
 	}
-	seen := map[string]bool{goal.Version: true}
-	if from.Version != "" {
-		seen[from.Version] = true // a new node would also install this version
-	}
+	// An empty version counts as the goal's. A new node would install the version of from.
+	seen := map[string]bool{goal.Version: true, cmp.Or(from.Version, goal.Version): true}
 	for _, n := range nodes {
-		if n.ID() == id {
-			continue
-		}
-		if part == ferryman.PartAgents {
-			if n.View.Known && n.View.Status.Agent.Version == goal.Version {
-				return true // new nodes run their hosts' versions, and each update reduces the mix
+		switch s := n.View.Status; {
+		case n.ID() == id:
+		case part != ferryman.PartAgents:
+			seen[cmp.Or(n.Switched, goal.Version)] = true
+			for _, svc := range s.Services {
+				seen[cmp.Or(svc.Selected.Version, goal.Version)] = true
 			}
-			if v := n.View.Status.Agent.Version; n.View.Known && (from.Version != "" || n.View.Status.Release != "") {
-				seen[v] = true
-			} else if n.View.Known {
-				seen[""] = true // all host-installed versions count as one
-			}
-			continue
-		}
-		if n.Switched != "" {
-			seen[n.Switched] = true
-		}
-		for _, s := range n.View.Status.Services {
-			if s.Selected.Version != "" {
-				seen[s.Selected.Version] = true
-			}
+		case !n.View.Known:
+		case s.Agent.Version == goal.Version:
+			return true // new nodes run their hosts' versions, and each update reduces the mix
+		case from.Version != "" || s.Release != "":
+			seen[s.Agent.Version] = true
+		default:
+			seen[""] = true // all host-installed versions count as one
 		}
 	}
 	return len(seen) <= 2

@@ -28,7 +28,7 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		return
 	}
 	for _, other := range c.Nodes {
-		in, _ := c.LiveInstance(other)
+		in := c.ServiceOn(other).Instance
 		if !other.Primary && in.Role != ferryman.RolePrimary && c.IsAhead(in, primary) {
 			reportReplicaAhead(c, p, ferryman.Loss{Node: other.ID(), Held: in.Place(), Kept: kept}, n.ID(), c.Now)
 		}
@@ -54,7 +54,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 	primary := c.PrimaryService().Instance
 	primaryServes := c.PrimaryReachable() && primary.Running && primary.Writable
 	for _, n := range c.Nodes {
-		in, _ := c.LiveInstance(n)
+		in := c.ServiceOn(n).Instance
 		if n.Primary || !n.View.Reachable || !in.Initialised {
 			continue
 		}

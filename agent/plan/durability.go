@@ -10,8 +10,7 @@ import (
 
 // applyDurability makes the primary wait for as many replicas as the desired state asks for. With
 // preferred durability it does not wait for absent replicas, which count again once caught up.
-func applyDurability(c *facts.Cluster, p *proposal) {
-	n, _ := c.Node(c.State.Primary.Node)
+func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	svc := c.PrimaryService()
 	in := svc.Instance
 	if !n.View.Reachable || !in.Writable || c.Steps.IsBecomingWritable(n.ID()) {

@@ -46,7 +46,7 @@ func runFailover(c *facts.Cluster, p *proposal) {
 			"most advanced replica")
 	case v.Outcome == election.Promote:
 		f.commit(p)
-	case v.Outcome == election.CatchUp && len(f.catchUpAttempts(v.Node)) <= facts.MaxAttempts:
+	case v.Outcome == election.CatchUp:
 		f.catchUp(p)
 	default:
 		f.askOperator(p)
@@ -99,35 +99,28 @@ func (f failover) fence(p *proposal) {
 }
 
 // catchUp has the candidate replicate from a replica that is ahead and is never promoted. The
-// survey then asks the candidate again.
+// survey then asks the candidate again. If that keeps failing, it is retried and needs an operator.
 func (f failover) catchUp(p *proposal) {
 	c := f.c
-	if f.verdict.Outcome != election.CatchUp {
-		return
-	}
 	source, _ := c.Node(f.verdict.Ahead)
-	target, _ := c.Node(f.verdict.Node)
-	p.wait("catching-up", target.ID(), "the failover candidate %s is fetching the last writes from %s, which is "+
+	target := f.verdict.Node
+	p.wait("catching-up", target, "the failover candidate %s is fetching the last writes from %s, which is "+
 		"ahead but cannot be promoted (nodeSettings)",
-		target.Name(), source.Name())
-	attempts := f.catchUpAttempts(target.ID())
-	if last := attempts.LastClosed(); last != nil && c.Now.Sub(last.Outcome.Ended) < facts.Backoff(len(attempts)) {
-		return
+		c.Name(target), source.Name())
+	attempts := c.Steps.Attempts(target, f.Slot, ferryman.OpFollow, f.Survey)
+	if last := attempts.LastClosed(); last == nil || c.Now.Sub(last.Outcome.Ended) >= facts.Backoff(len(attempts)) {
+		p.attempt(c, ferryman.Step{
+			Op: ferryman.OpFollow, Node: target, Service: f.Slot, Deadline: minuteDeadline,
+			Args: ferryman.Args{Engine: c.Engine, From: c.ServiceOn(source).Address, Epoch: c.State.Primary.Epoch},
+		}, f.Survey)
 	}
-	svc, _ := source.View.Status.Service(f.Slot)
-	p.attempt(c, ferryman.Step{
-		Op: ferryman.OpFollow, Node: target.ID(), Service: f.Slot, Deadline: minuteDeadline,
-		Args: ferryman.Args{Engine: c.Engine, From: svc.Address, Epoch: c.State.Primary.Epoch},
-	}, f.Survey)
+	if len(attempts) > facts.MaxAttempts {
+		f.askOperator(p)
+	}
 }
 
-func (f failover) catchUpAttempts(target ferryman.NodeID) steplog.Attempts {
-	return f.c.Steps.Attempts(target, f.Slot, ferryman.OpFollow, f.Survey)
-}
-
-// askOperator says why no node can be promoted. A catch-up that keeps failing is still retried.
+// askOperator says why no node can be promoted.
 func (f failover) askOperator(p *proposal) {
-	f.catchUp(p)
 	nodes := append(f.election.Positions(), f.election.Unanswered()...)
 	p.wait("failover-candidate", "", "no node can safely replace the primary %s: %s (%s); bring more nodes back, "+
 		"or accept possible data loss with `ferryman failover NODE --primary-is-dead`",

@@ -28,7 +28,7 @@ func (f failover) question(node ferryman.NodeID) ferryman.Step {
 // askForPositions asks each node that can answer and has no current answer.
 func (f failover) askForPositions(p *proposal) {
 	for _, n := range f.c.Nodes {
-		if isSurveyed(n) && f.canAnswer(n) && f.needsAsking(n) {
+		if isSurveyed(n) && n.View.Reachable && knowsPosition(f.c.ServiceOn(n)) && f.needsAsking(n) {
 			f.cancelObsoleteSteps(p, n.ID(), f.Survey)
 			p.attempt(f.c, f.question(n.ID()), f.Survey)
 		}
@@ -37,12 +37,7 @@ func (f failover) askForPositions(p *proposal) {
 
 func isSurveyed(n upgrade.Node) bool { return !n.Member.Witness && !n.Member.Lost && n.Suffrage != "" }
 
-// canAnswer reports whether n is reachable and can get its position from a session or from disk.
-func (f failover) canAnswer(n upgrade.Node) bool {
-	svc, _ := n.View.Status.Service(f.Slot)
-	return n.View.Reachable && knowsPosition(svc)
-}
-
+// knowsPosition reports whether a service can get its position from a session or from disk.
 func knowsPosition(svc ferryman.ServiceStatus) bool {
 	return svc.Instance.Running || svc.Traits.TellsDown && svc.Instance.History != ""
 }
@@ -61,8 +56,7 @@ func (f failover) needsAsking(n upgrade.Node) bool {
 	case f.outgrewAnswer(n):
 		return true
 	}
-	svc, _ := n.View.Status.Service(f.Slot)
-	answer, in := last.Outcome.Result, svc.Instance
+	answer, in := last.Outcome.Result, c.ServiceOn(n).Instance
 	restarted := c.Steps.StartID(n.ID(), f.Slot) > last.ID && !facts.IsLoading(in)
 	stale := restarted || c.Now.Sub(last.Outcome.Ended) >= answerLifetime
 	return stale && (len(answer.Blockers) > 0 || answer.Place() != in.Place())
@@ -106,7 +100,7 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 		return false
 	case !reported: // this leader may be new
 		return mayBeLate && !n.View.Known && len(n.Member.Services) > 0
-	case !f.canAnswer(n):
+	case !n.View.Reachable || !knowsPosition(svc):
 		return mayBeLate && (knowsPosition(svc) || f.wasAhead(svc))
 	case n.ID() == f.From && !f.fences.AnyDone(): // the old primary counts only if it has just responded
 		return false

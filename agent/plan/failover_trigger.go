@@ -6,11 +6,10 @@ import (
 	"ferryman/upgrade"
 )
 
-// failoverTrigger returns why an automatic failover must begin now. If the primary has failed and a
-// failover must not begin, it returns a wait instead.
-func failoverTrigger(c *facts.Cluster) (failure string, blocked *ferryman.Wait) {
-	n, ok := c.Node(c.State.Primary.Node)
-	if !ok || !c.LeaseEnforced() || !c.AutomaticFailover() || len(c.State.Holders()) == 0 {
+// failoverTrigger returns why an automatic failover must begin now. If the primary n has failed and
+// a failover must not begin, it returns a wait instead.
+func failoverTrigger(c *facts.Cluster, n upgrade.Node) (failure string, blocked *ferryman.Wait) {
+	if !c.LeaseEnforced() || !c.AutomaticFailover() || len(c.State.Holders()) == 0 {
 		return "", nil
 	}
 	if failure = c.LeaseExpiry(); failure == "" {

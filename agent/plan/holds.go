@@ -41,12 +41,12 @@ func keepFrozenPrimary(c *facts.Cluster, p *proposal) {
 		return
 	}
 	if c.LeaseEnforced() {
-		manageLease(c, p)
+		manageLease(c, p, n)
 		p.steps = nil
 	}
 	switch svc := c.PrimaryService(); {
 	case svc.Up():
-		restorePrimary(c, p)
+		restorePrimary(c, p, n)
 	case svc.Instance.Fenced:
 		repairService(c, p, c.Unit(n, svc.Slot), svc)
 	}

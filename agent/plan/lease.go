@@ -15,10 +15,9 @@ const candidateGrace = 5 * time.Second
 // manageLease keeps the committed lease in line with the desired state. Manual failover has no
 // lease. For automatic failover a lease is first offered, and is enforced once the primary holds it
 // with its guard armed.
-func manageLease(c *facts.Cluster, p *proposal) {
+func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	lease, voters := c.State.Primary.Lease, countVoters(c)
-	n, ok := c.Node(c.State.Primary.Node)
-	if c.State.Accepted == nil || !ok {
+	if c.State.Accepted == nil {
 		return
 	}
 	switch {

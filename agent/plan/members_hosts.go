@@ -23,12 +23,9 @@ func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
 	for _, n := range nodes.replaceable {
 		args.Lost = append(args.Lost, n.Name())
 	}
-	for _, n := range c.Nodes {
-		alive := !n.Member.Lost && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std()
-		if n.Member.Want == ferryman.WantLeaving && alive {
-			args.Total++
-		}
-	}
+	args.Total += facts.Tally(c.Nodes, func(n upgrade.Node) bool {
+		return n.Member.Want == ferryman.WantLeaving && !n.Member.Lost && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std()
+	})
 	missing := facts.Count(want-nodes.kept, "more node")
 	switch why := whyNoProvisioning(c); {
 	case why != "" && len(nodes.replaceable) > 0:

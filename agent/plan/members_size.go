@@ -113,7 +113,7 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 	primary := c.PrimaryService()
 	restarts, _ := c.CrashLoop(c.State.Primary.Node, primary)
 	serving := primary.Instance.Running && primary.Instance.Writable
-	last, _ := c.LiveInstance(dead)
+	last := c.ServiceOn(dead).Instance
 	behind := primary.Instance.Running && (facts.IsLoading(primary.Instance) || c.IsAhead(last, primary.Instance))
 	lost := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Lost && n.Suffrage != "" })
 	lagging := firstNode(live, func(n upgrade.Node) bool { return !n.View.CaughtUp })

@@ -88,7 +88,7 @@ var rules = []rule{
 	{ferryman.RuleRepair, repairServices, finishing, always},
 	{ferryman.RuleMembers, recordCreation, bookkeeping, operation.Freeze | operation.Pause},
 	{ferryman.RuleMembers, manageMembers, ordinary, always},
-	{ferryman.RuleUpgrade, runRolloutUnlessSwitchingSites, ordinary, always},
+	{ferryman.RuleUpgrade, runRollout, ordinary, always},
 	{ferryman.RuleUpgrade, advanceUpdates, evenFrozen, operation.Freeze},
 	{ferryman.RuleUpkeep, runUpkeep, ordinary, always},
 	{ferryman.RuleBackup, runBackups, operation.Backup, always},

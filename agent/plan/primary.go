@@ -3,6 +3,7 @@ package plan
 import (
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
 )
 
 // managePrimary keeps exactly one instance writable. It does nothing for an engine without a
@@ -25,7 +26,8 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 		runFailover(c, p)
 		return
 	}
-	failure, blocked := failoverTrigger(c)
+	n, _ := c.Node(c.State.Primary.Node) // Apply never removes the primary from the members
+	failure, blocked := failoverTrigger(c, n)
 	p.add(blocked)
 	switch {
 	case failure != "":
@@ -34,22 +36,21 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 		runSwitchover(c, p)
 	case restoreHoldsServices(c):
 	default:
-		restorePrimary(c, p)
-		recordHistory(c, p)
-		relieveRejectingPrimary(c, p)
-		applyDurability(c, p)
+		restorePrimary(c, p, n)
+		recordHistory(c, p, n)
+		relieveRejectingPrimary(c, p, n)
+		applyDurability(c, p, n)
 		commitSyncSet(c, p)
 		failBack(c, p)
 	}
-	manageLease(c, p)
-	adviseManualFailover(c, p)
+	manageLease(c, p, n)
+	adviseManualFailover(c, p, n)
 }
 
 // adviseManualFailover names the command that replaces a primary which cannot be started or made
 // writable, if no automatic failover will and no update may fix it.
-func adviseManualFailover(c *facts.Cluster, p *proposal) {
+func adviseManualFailover(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	primary, svc := c.State.Primary, c.PrimaryService()
-	n, _ := c.Node(primary.Node)
 	if c.LeaseEnforced() || !n.View.Reachable || svc.Instance.Writable || len(c.State.Holders()) == 0 ||
 		c.IsUpdateRunning(n) {
 		return
@@ -94,9 +95,8 @@ func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 // recordHistory commits the primary's history if it differs from the one its promotion reported.
 // A primary can start a history by itself, as Redis does when its first replica connects, and only
 // a replica on a committed history may be promoted.
-func recordHistory(c *facts.Cluster, p *proposal) {
+func recordHistory(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	primary, in := c.State.Primary, c.PrimaryService().Instance
-	n, _ := c.Node(primary.Node)
 	serving := n.View.Reachable && in.Running && in.Writable && in.Epoch == primary.Epoch
 	if serving && in.History != "" && in.History != primary.History && !c.Steps.IsBecomingWritable(n.ID()) {
 		p.move(ferryman.Transition{Kind: ferryman.MoveHistory, Node: n.ID(), Epoch: primary.Epoch, History: in.History})
@@ -105,8 +105,7 @@ func recordHistory(c *facts.Cluster, p *proposal) {
 
 // relieveRejectingPrimary switches over from a primary that is writable but fails every write, as
 // with a full disk. A switchover loses no data.
-func relieveRejectingPrimary(c *facts.Cluster, p *proposal) {
-	n, _ := c.Node(c.State.Primary.Node)
+func relieveRejectingPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	svc := c.PrimaryService()
 	cause := svc.Instance.Refuses
 	if !n.View.Reachable || !svc.Instance.Writable || cause == "" {

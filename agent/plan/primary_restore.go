@@ -16,11 +16,7 @@ import (
 // restorePrimary makes the recorded primary writable again after a restart or a fence. No other
 // node can have become the primary, since that takes a newer epoch. The primary may have restarted
 // with less data than a replica, however, and then that replica takes over.
-func restorePrimary(c *facts.Cluster, p *proposal) {
-	n, ok := c.Node(c.State.Primary.Node)
-	if !ok {
-		return
-	}
+func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	in := c.PrimaryService().Instance
 	switch stray := awaitStrayFence(c); {
 	case !n.View.Reachable && c.LeaseEnforced():
@@ -95,10 +91,8 @@ func describeAbsence(c *facts.Cluster, n upgrade.Node) string {
 // data.
 func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v election.Verdict) {
 	to, _ := c.Node(cmp.Or(v.Ahead, v.Node))
-	own, _ := c.LiveInstance(primary)
-	other, _ := c.LiveInstance(to)
 	behind := fmt.Sprintf("the primary %s restarted with %s, but replica %s has %s",
-		primary.Name(), facts.DataText(own), to.Name(), facts.DataText(other))
+		primary.Name(), facts.DataText(c.PrimaryService().Instance), to.Name(), facts.DataText(c.ServiceOn(to).Instance))
 	blocked := func(format string, args ...any) {
 		p.wait("primary-behind", primary.ID(), "%s; %s, or promote %s with `ferryman failover %[3]s --primary-is-dead`",
 			behind, fmt.Sprintf(format, args...), to.Name())

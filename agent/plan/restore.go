@@ -250,8 +250,7 @@ func (r restore) whyCommitsWouldBlock(size ferryman.Bytes) *ferryman.Wait {
 	c := r.c
 	missing, causes := c.State.Accepted.Document.Database.Guarantees(), ""
 	for _, n := range c.Serving {
-		svc, _ := n.View.Status.Service(c.State.Primary.Slot)
-		switch d := svc.Instance.Detail; {
+		switch d := c.ServiceOn(n).Instance.Detail; {
 		case n.ID() == r.Node || !n.Settings.Synchronous():
 		case !n.View.Reachable:
 			causes += "; " + n.Name() + " is unreachable"
@@ -306,9 +305,8 @@ func (r restore) followersToStop() (followers []upgrade.Node) {
 		if !c.State.AwaitsReclone(n.ID()) || !n.View.Reachable {
 			continue
 		}
-		svc, _ := n.View.Status.Service(primary.Slot)
-		pending := svc.Instance.Running && svc.Instance.Following != "" &&
-			svc.Instance.Following == c.PrimaryService().Address
+		in := c.ServiceOn(n).Instance
+		pending := in.Running && in.Following != "" && in.Following == c.PrimaryService().Address
 		if last := c.Steps.Attempts(n.ID(), primary.Slot, ferryman.OpStop, 0).Last(); last != nil &&
 			last.Rule == ferryman.RuleRestore && last.Args.Epoch == primary.Epoch {
 			pending = last.Open()

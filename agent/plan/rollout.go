@@ -12,7 +12,10 @@ import (
 // runRollout brings the cluster to the accepted desired state, node by node. A rollout has two
 // parts: the agents are updated first, then the databases.
 func runRollout(c *facts.Cluster, p *proposal) {
-	if c.State.Accepted == nil {
+	// A node update could take the only candidate for a promotion away, and cannot finish without a
+	// source, so none begins during a switch of sites.
+	if c.State.Accepted == nil || isSwitchingSites(c) {
+		advanceUpdates(c, p)
 		return
 	}
 	if c.State.Stale() {

@@ -155,16 +155,6 @@ func describeStandbyLoss(c *facts.Cluster, best standbyNode) string {
 	return strings.Join(known, "; ")
 }
 
-// runRolloutUnlessSwitchingSites starts no node updates during a switch of sites. They could take
-// the only candidate for a promotion away, and cannot finish without a source.
-func runRolloutUnlessSwitchingSites(c *facts.Cluster, p *proposal) {
-	if !isSwitchingSites(c) {
-		runRollout(c, p)
-	} else if c.State.Rollout.Open() {
-		advanceUpdates(c, p)
-	}
-}
-
 // isSwitchingSites reports whether a promotion is pending, or the former primary is restarting
 // after a demotion.
 func isSwitchingSites(c *facts.Cluster) bool {

@@ -53,8 +53,7 @@ func (sw switchover) keptAllWrites() bool {
 		return false
 	}
 	fenced := sw.fence.Outcome.Result
-	candidate, _ := sw.c.LiveInstance(sw.to)
-	return !sw.c.IsAhead(candidate, in) && fenced.History == written.History &&
+	return !sw.c.IsAhead(sw.c.ServiceOn(sw.to).Instance, in) && fenced.History == written.History &&
 		fenced.Position >= written.Position && in.History == fenced.History && in.Position >= fenced.Position
 }
 

@@ -74,8 +74,7 @@ func (sw switchover) checkCandidate() (failure string, blocked *ferryman.Wait, p
 	if why := c.WhySwitchoverBlocksCommits(sw.To); why != "" {
 		return why, nil, nil
 	}
-	svc, _ := sw.to.View.Status.Service(sw.Slot)
-	if !c.PrimaryService().Instance.Writable || !svc.Traits.Can(ferryman.OpPreflight) {
+	if !c.PrimaryService().Instance.Writable || !c.ServiceOn(sw.to).Traits.Can(ferryman.OpPreflight) {
 		return "", nil, nil
 	}
 	if why := c.StandingBlocker(sw.From); why != "" {

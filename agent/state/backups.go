@@ -84,13 +84,18 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 // checkBackupStep enforces the rules for backup and restore steps, and those that a restore imposes
 // on other steps.
 func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
-	args, b := st.Args.Backup, a.s.Backups
+	args, b, policy := st.Args.Backup, a.s.Backups, a.s.BackupPolicy()
 	switch ordinary := !st.Op.InBackupLane() && st.Op != ferryman.OpRestoreActivate; {
 	case ordinary && args != nil:
 		return refuse("internal error: backup arguments were passed to an operation that is " +
 			"not a backup or restore")
+	case st.Op == ferryman.OpInitialise && policy != nil && policy.Bootstrap != nil:
+		return refuse("an empty database cannot be created, because backups.bootstrap asks for " +
+			"a restore from a backup")
+	case (st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence) && a.s.Restore != nil && a.s.IsSuperseded(st.Node):
+		return refuse("a restore is replacing the node's data")
 	case ordinary:
-		return a.checkStepDuringRestore(st)
+		return nil
 	case b == nil || args == nil || args.Repository != b.Repository:
 		return refuse("the backup operation was planned for a repository that the cluster no longer uses")
 	case st.Op.InBackupLane() != (st.Service == ""),

@@ -193,18 +193,6 @@ func (a *applier) checkRestoreStep(st ferryman.Step) error {
 	return nil
 }
 
-// checkStepDuringRestore refuses an ordinary step that would put other data in place of a backup.
-func (a *applier) checkStepDuringRestore(st ferryman.Step) error {
-	switch policy := a.s.BackupPolicy(); {
-	case st.Op == ferryman.OpInitialise && policy != nil && policy.Bootstrap != nil:
-		return refuse("an empty database cannot be created, because backups.bootstrap asks for " +
-			"a restore from a backup")
-	case (st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence) && a.s.Restore != nil && a.s.IsSuperseded(st.Node):
-		return refuse("a restore is replacing the node's data")
-	}
-	return nil
-}
-
 // restoreOutcome advances the restore after one of its steps.
 func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult) {
 	r, o := a.s.Restore, st.Outcome

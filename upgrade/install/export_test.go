@@ -7,6 +7,8 @@ import (
 	"os"
 	"syscall"
 	"time"
+
+	"ferryman/internal/atomicfile"
 )
 
 // Hasten makes the waits of downloads short.
@@ -16,9 +18,9 @@ func (s *Store) Hasten(backOff, stallAfter time.Duration) {
 
 // SetDiskFull makes writes of the trial record fail, or succeed again.
 func (s *Store) SetDiskFull(full bool) {
-	s.write = WriteFile
+	s.write = writeJSON
 	if full {
-		s.write = func(string, []byte, os.FileMode) error { return syscall.ENOSPC }
+		s.write = func(string, any, os.FileMode, ...atomicfile.Option) error { return syscall.ENOSPC }
 	}
 }
 

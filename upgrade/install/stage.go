@@ -47,7 +47,9 @@ func (s *Store) stage(ctx context.Context, engine, version string, r ferryman.Re
 	}
 	in := Installed{Engine: engine, Version: version, SHA256: sha, Package: r.Package, Time: time.Now().UTC(),
 		Path: s.path(engine, releaseName(version, sha))}
+	source := []any{"sha256", sha}
 	if r.Package != nil {
+		source = []any{"package", r.Package.Name, "of", r.Package.Version}
 		err = place(in, func(dir string) error {
 			return errors.Join(writeJSON(filepath.Join(dir, aboutName), map[string]string{"version": version}, 0o644),
 				os.Symlink(programs, filepath.Join(dir, programsDir)))
@@ -60,10 +62,6 @@ func (s *Store) stage(ctx context.Context, engine, version string, r ferryman.Re
 	}
 	if err != nil {
 		return Installed{}, err
-	}
-	source := []any{"sha256", sha}
-	if r.Package != nil {
-		source = []any{"package", r.Package.Name, "of", r.Package.Version}
 	}
 	s.log.With("engine", engine, "version", version, "path", in.Path).Info("release staged", source...)
 	return in, nil

@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/atomicfile"
 )
 
 var (
@@ -74,7 +75,7 @@ type Store struct {
 	check  func(ctx context.Context, engine, version, dir string) error
 
 	packages Packages
-	write    func(path string, content []byte, mode os.FileMode) error // WriteFile, except in tests
+	write    func(path string, v any, mode os.FileMode, opts ...atomicfile.Option) error // writeJSON, except in tests
 
 	busy       chan struct{} // holds a value while files are being changed
 	backOff    time.Duration // delay before the first retry of a download; doubles
@@ -99,7 +100,7 @@ func Open(base string, o Options) (*Store, error) {
 	return &Store{
 		base: base, client: newClient(o.Client, o.Tokens), tokens: o.Tokens,
 		log:    cmp.Or(o.Log, slog.New(slog.DiscardHandler)),
-		limits: o.Limits.orDefault(), check: o.Check, packages: o.Packages, write: WriteFile,
+		limits: o.Limits.orDefault(), check: o.Check, packages: o.Packages, write: writeJSON,
 		busy: make(chan struct{}, 1), backOff: 200 * time.Millisecond, stallAfter: 30 * time.Second,
 	}, nil
 }

@@ -3,7 +3,6 @@ package install
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -264,11 +263,7 @@ func (s *Store) removeTrial(engine string) error {
 }
 
 func (s *Store) saveTrial(engine string, t Trial) error {
-	raw, err := json.Marshal(t)
-	if err != nil {
-		return err
-	}
-	return s.write(s.path(engine, trialFile), append(raw, '\n'), 0o644)
+	return s.write(s.path(engine, trialFile), t, 0o644, atomicfile.RemoveLeftovers())
 }
 
 // Holds returns the engine's release that contains a program, if there is one.

@@ -96,8 +96,8 @@ func (e Election) objection(n upgrade.Node, h ferryman.Held) string {
 		e.beforePromotionPoint(h),
 		e.behindUnansweredReplica(h),
 	)
-	if svc, _ := n.View.Status.Service(e.f.Slot); objection == "" && e.c.State.Primary.Lease != nil {
-		return svc.Unit.Unfit // it would wait for a lease that it never requests
+	if objection == "" && e.c.State.Primary.Lease != nil {
+		return e.c.ServiceOn(n).Unit.Unfit // it would wait for a lease that it never requests
 	}
 	return objection
 }
@@ -259,7 +259,7 @@ func (c *Cluster) rehearsedElection() Election {
 	var answers []ferryman.Step
 	for _, n := range c.Nodes {
 		in, live := c.LiveInstance(n)
-		svc, _ := n.View.Status.Service(primary.Slot)
+		svc := c.ServiceOn(n)
 		fromSession := live && (in.Unobservable == "" || svc.Traits.TellsDown)
 		fromDisk := n.View.Reachable && !svc.Up() && svc.Traits.TellsDown && in.History != ""
 		if !fromSession && !fromDisk || n.Member.Lost || n.Suffrage == "" {

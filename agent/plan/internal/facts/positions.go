@@ -50,6 +50,12 @@ func (c *Cluster) mayBeFromLostPromotion(in ferryman.Instance) bool {
 // IsAhead reports whether a has more than b of what this cluster's primaries wrote.
 func (c *Cluster) IsAhead(a, b ferryman.Instance) bool { return c.position(a).Ahead(c.position(b)) }
 
+// ServiceOn returns the last reported status of the replicated service on n.
+func (c *Cluster) ServiceOn(n upgrade.Node) ferryman.ServiceStatus {
+	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+	return svc
+}
+
 // LiveInstance returns the last reported instance of the replicated service on n. live is true if
 // the report is current: n is reachable, and the instance is running and has loaded its data.
 func (c *Cluster) LiveInstance(n upgrade.Node) (in ferryman.Instance, live bool) {
@@ -78,7 +84,7 @@ func (c *Cluster) IsAheadOfPrimary(n upgrade.Node) bool {
 
 // contender returns n as a node of an election, at the position of in.
 func (c *Cluster) contender(n upgrade.Node, in ferryman.Instance) election.Node {
-	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+	svc := c.ServiceOn(n)
 	_, live := c.LiveInstance(n)
 	e := election.NewNode(n.Member, n.Settings, svc)
 	e.Position, e.Primary, e.Excluded = c.position(in), n.Primary, e.Excluded && !n.Primary
@@ -105,8 +111,8 @@ func (c *Cluster) reached() (all []election.Position) {
 		}
 	}
 	for _, n := range c.Nodes {
-		if in, _ := c.LiveInstance(n); !n.Primary && !n.Member.Lost {
-			all = append(all, c.position(in))
+		if !n.Primary && !n.Member.Lost {
+			all = append(all, c.position(c.ServiceOn(n).Instance))
 		}
 	}
 	return all
@@ -184,10 +190,7 @@ func (c *Cluster) prefersAvailability() bool {
 // can tell, because a new leader may never have heard from the primary.
 func (c *Cluster) requiresDurability() bool {
 	return c.State.Accepted != nil && c.State.Accepted.Document.Database.Guarantees() > 0 &&
-		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
-			svc, _ := n.View.Status.Service(c.State.Primary.Slot)
-			return svc.Traits.Can(ferryman.OpSync)
-		})
+		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool { return c.ServiceOn(n).Traits.Can(ferryman.OpSync) })
 }
 
 // ExpectedReplica returns the name of a member that has not reported its position and is likely to
@@ -233,8 +236,7 @@ func (c *Cluster) AbsentReplicaAhead() (upgrade.Node, bool) {
 // startsBesideRestartedPrimary reports whether the primary has restarted, and n is starting too
 // and knows its position from disk.
 func (c *Cluster) startsBesideRestartedPrimary(n upgrade.Node) bool {
-	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
-	return c.Steps.PrimaryRestartedInEpoch() && n.View.Reachable && svc.Traits.TellsDown &&
+	return c.Steps.PrimaryRestartedInEpoch() && n.View.Reachable && c.ServiceOn(n).Traits.TellsDown &&
 		(c.IsUpdateRunning(n) || c.Elapsed(Later(outSince(n), n.View.Moved)) < StallAfter)
 }
 

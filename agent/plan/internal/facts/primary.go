@@ -61,7 +61,7 @@ func (c *Cluster) Operations() operation.Set {
 func (c *Cluster) RoleChangeBeforeUpdates() string {
 	f := c.State.Failover
 	mayServe := func(n upgrade.Node) bool {
-		svc, _ := n.View.Status.Service(c.State.Primary.Slot)
+		svc := c.ServiceOn(n)
 		restarts, _ := c.CrashLoop(n.ID(), svc)
 		hasData := n.View.Reachable && svc.Instance.Initialised || !n.View.Reachable && n.Primary
 		cannotStart := !svc.Up() && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, ferryman.OpStart) &&
@@ -116,7 +116,7 @@ func (c *Cluster) StrayPrimary() (upgrade.Node, bool) {
 		if n.Primary || !n.View.Reachable || c.WasFencedBySwitchover(n.ID()) {
 			continue
 		}
-		in, _ := c.LiveInstance(n)
+		in := c.ServiceOn(n).Instance
 		// A failover can outrun the timeout of the old primary's last status call.
 		if kill := c.Steps.Attempts(n.ID(), c.State.Primary.Slot, ferryman.OpFence, 0).Last(); kill != nil &&
 			kill.Args.Kill && !kill.Since.After(c.State.Primary.Since) && !n.View.Contact.After(kill.Since) {
@@ -146,9 +146,8 @@ func (c *Cluster) PrimaryFollowsStray() bool {
 	own := c.PrimaryService().Instance
 	return own.Running && own.History != "" && c.State.Order(own.History) == 0 &&
 		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
-			svc, _ := n.View.Status.Service(c.State.Primary.Slot)
 			in, live := c.LiveInstance(n)
 			confirms := live && in.Role == ferryman.RolePrimary && in.History == own.History
-			return !n.Primary && own.Following == svc.Address && (own.Streaming || confirms)
+			return !n.Primary && own.Following == c.ServiceOn(n).Address && (own.Streaming || confirms)
 		})
 }

@@ -36,22 +36,19 @@ func Initial(
 			reservations = append(reservations, s.Node)
 		}
 	}
+	ordered := slices.Clone(roles) // the other roles make way for the data
+	slices.SortStableFunc(ordered, func(a, b ferryman.RoleTraits) int { return Number(b.Grouped) - Number(a.Grouped) })
 	var lowest []int
 	for _, reserved := range reservations {
 		d := Next(ferryman.Topology{Roles: roles}, spares)
 		d.reserved = reserved
 		lacking, total := map[string]int{}, 0
-		for _, grouped := range []bool{true, false} { // the other roles make way for the data
-			for _, role := range roles {
-				if role.Grouped != grouped {
-					continue
-				}
-				if grouped {
-					d.Replicas = specs[role.Name].GroupSize()
-				}
-				if n := d.Grow(role, specs[role.Name].Count, ferryman.StageActive); n > 0 {
-					lacking[role.Name], total = n, total+n
-				}
+		for _, role := range ordered {
+			if role.Grouped {
+				d.Replicas = specs[role.Name].GroupSize()
+			}
+			if n := d.Grow(role, specs[role.Name].Count, ferryman.StageActive); n > 0 {
+				lacking[role.Name], total = n, total+n
 			}
 		}
 		if cost := append([]int{total}, d.flaws()...); lowest == nil || slices.Compare(cost, lowest) < 0 {
