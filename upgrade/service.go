@@ -153,14 +153,12 @@ func stop(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) 
 
 // nextReplication returns the next operation that makes a service a replica of the primary.
 func nextReplication(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
-	if f.Primary.Epoch == 0 || s.Slot != f.Primary.Slot {
-		// Services of other kinds do not replicate.
+	switch {
+	case f.Primary.Epoch == 0 || s.Slot != f.Primary.Slot: // services of other kinds do not replicate
 		return Next{Done: true}
-	}
-	if n.Primary {
-		if f.Carried && !s.Instance.Writable {
-			return wait("no-primary", n.Name()+" is the primary and is not accepting writes yet")
-		}
+	case n.Primary && f.Carried && !s.Instance.Writable:
+		return wait("no-primary", n.Name()+" is the primary and is not accepting writes yet")
+	case n.Primary:
 		return Next{Done: true}
 	}
 	rewind := f.Ended(s.Slot, ferryman.OpRewind)
@@ -210,11 +208,9 @@ func Follows(s, primary ferryman.ServiceStatus, p ferryman.Primary) bool {
 // follows the primary.
 func Replicate(s, primary ferryman.ServiceStatus, p ferryman.Primary, rewindFailed bool) (op ferryman.Op, missing bool) {
 	switch {
-	case !s.Instance.Initialised:
-		return ferryman.OpClone, true
-	case s.Instance.Diverged && s.Traits.Can(ferryman.OpRewind) && !rewindFailed:
+	case s.Instance.Initialised && s.Instance.Diverged && s.Traits.Can(ferryman.OpRewind) && !rewindFailed:
 		return ferryman.OpRewind, true
-	case s.Instance.Diverged:
+	case !s.Instance.Initialised || s.Instance.Diverged:
 		return ferryman.OpClone, true
 	}
 	return ferryman.OpFollow, !Follows(s, primary, p)

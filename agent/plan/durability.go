@@ -91,9 +91,7 @@ func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		return st.Node == n.ID() && (st.Op == ferryman.OpSync || st.Op == ferryman.OpConfigure)
 	})
 	if in.SyncReplicas < committed || !changing && c.CaughtUpReplicas() >= in.SyncReplicas {
-		p.move(ferryman.Transition{
-			Kind: ferryman.MoveSyncReplicas, Node: n.ID(), Epoch: c.State.Primary.Epoch, SyncReplicas: in.SyncReplicas,
-		})
+		commitSync(c, p, in.SyncReplicas, nil)
 	}
 }
 
@@ -123,9 +121,11 @@ func commitSyncSet(c *facts.Cluster, p *proposal) {
 		}
 	}
 	if in.SyncReplicas == s.Primary.SyncReplicas && !slices.Equal(excluded, s.Asynchronous) {
-		p.move(ferryman.Transition{
-			Kind: ferryman.MoveSyncReplicas, Node: s.Primary.Node, Epoch: s.Primary.Epoch,
-			SyncReplicas: s.Primary.SyncReplicas, Asynchronous: excluded,
-		})
+		commitSync(c, p, in.SyncReplicas, excluded)
 	}
+}
+
+func commitSync(c *facts.Cluster, p *proposal, replicas int, asynchronous []ferryman.NodeID) {
+	p.move(ferryman.Transition{Kind: ferryman.MoveSyncReplicas, Node: c.State.Primary.Node, Epoch: c.State.Primary.Epoch,
+		SyncReplicas: replicas, Asynchronous: asynchronous})
 }

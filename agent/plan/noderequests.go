@@ -48,6 +48,7 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 		} else if last := steps.LastClosed(); last != nil {
 			progress = last.Outcome.Ended
 		}
+		svc, _ := n.View.Status.Service(unit.Slot)
 		switch deadline := c.Policy.ProgressDeadline; {
 		case slices.ContainsFunc(steps, ferryman.Step.Open):
 			p.wait(r.Command(), n.ID(), "%s of %s is in progress", r.Command(), n.Name())
@@ -57,7 +58,7 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 			endRequest(p, n.ID(), fmt.Sprintf("no progress within %s%s", deadline, upgrade.Detail(obstacle)))
 		case obstacle != "":
 			p.wait(r.Command(), n.ID(), "%s of %s is waiting: %s", r.Command(), n.Name(), obstacle)
-		case r.Kind == ferryman.RequestRestartNode && hasUnreadableData(c, unit):
+		case r.Kind == ferryman.RequestRestartNode && c.UnreadableBy(svc.Selected.Version, n.ID(), unit.Slot) != "":
 			p.wait(r.Command(), n.ID(), "%s will be started once its data have been re-cloned", n.Name())
 		case unit.Primary:
 			switchOverForRestart(c, p, unit, r)
@@ -78,12 +79,6 @@ func requestUnits(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind) (
 		}
 	}
 	return units
-}
-
-// hasUnreadableData reports whether the version selected for a service cannot read its data.
-func hasUnreadableData(c *facts.Cluster, n upgrade.Node) bool {
-	svc, _ := n.View.Status.Service(n.Slot)
-	return c.UnreadableBy(svc.Selected.Version, n.ID(), n.Slot) != ""
 }
 
 // isBackInService reports whether a service has recovered from the last step of a request.

@@ -170,9 +170,7 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			"failover NODE --primary-is-dead`", n.Name(), ferryman.HistoryText(in.History))
 	case syncReplicas < primary.SyncReplicas:
 		// It started with weaker durability. Commit that before it acknowledges a write.
-		p.move(ferryman.Transition{
-			Kind: ferryman.MoveSyncReplicas, Node: n.ID(), Epoch: primary.Epoch, SyncReplicas: syncReplicas,
-		})
+		commitSync(c, p, syncReplicas, nil)
 	case fenced:
 		resumeWrites(c, p, n, ferryman.OpUnfence)
 	default:

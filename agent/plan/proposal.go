@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -92,9 +93,7 @@ func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
 		st.Args.Sync = c.UnchangedSyncSetting(st.Node, st.Service)
 	}
 	st.Attempt = len(earlier) + 1
-	if st.Deadline == 0 {
-		st.Deadline = c.Policy.StepDeadline
-	}
+	st.Deadline = cmp.Or(st.Deadline, c.Policy.StepDeadline)
 	p.step(st)
 }
 

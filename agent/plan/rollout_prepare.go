@@ -119,12 +119,12 @@ func needsPreflight(c *facts.Cluster, r facts.Rollout, n upgrade.Node, svc ferry
 // again, because the package manager's verdict on it may have changed.
 func needsStaging(c *facts.Cluster, r facts.Rollout, n upgrade.Node, stage ferryman.Step) bool {
 	release, last := *stage.Args.Release, c.Steps.AttemptsOf(stage, r.FirstStep).Last()
-	return release.Digest() != "" && !isStaged(n, release) ||
+	return isUnstaged(n, release) ||
 		release.Package != nil && upgrade.Installs(n, r.To.Target) && (last == nil || !last.Outcome.Done())
 }
 
-func isStaged(n upgrade.Node, release ferryman.Release) bool {
-	return slices.Contains(n.View.Status.Staged, release.Digest())
+func isUnstaged(n upgrade.Node, release ferryman.Release) bool {
+	return release.Digest() != "" && !slices.Contains(n.View.Status.Staged, release.Digest())
 }
 
 func hasPassed(preflight *ferryman.Step) bool {

@@ -188,23 +188,16 @@ func (u nodeUpdate) replicasRemain() bool {
 }
 
 func (u nodeUpdate) stepFor(next upgrade.Next) ferryman.Step {
-	st := ferryman.Step{Op: next.Op, Node: u.n.ID(), Service: next.Service, Args: next.Args}
-	if next.Node != "" {
-		st.Node = next.Node
-	}
+	st := ferryman.Step{Op: next.Op, Node: cmp.Or(next.Node, u.n.ID()), Service: next.Service, Args: next.Args}
 	if st.Op.ByLeader() {
 		st.Deadline = minuteDeadline
 	}
-	release := u.Goal.Release
 	if st.Op == ferryman.OpSwitch && u.Part == ferryman.PartAgents {
 		// The new agent is rolled back unless it rejoins in this time. The old one is then back
 		// before the node counts as dead and before the primary's extended lease expires.
 		st.Deadline = min(max(u.c.View.Limits.DeadAfter/2, facts.MinAgentRestart), ferryman.RestartLease/2)
-		if release.Digest() != "" {
-			st.Args.Release = &release
-			if !isStaged(u.n, release) {
-				st.Op, st.Service, st.Deadline = ferryman.OpStage, "", 0
-			}
+		if isUnstaged(u.n, u.Goal.Release) {
+			st.Op, st.Service, st.Deadline = ferryman.OpStage, "", 0
 		}
 	}
 	svc, _ := u.n.View.Status.Service(u.Service)

@@ -105,8 +105,7 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 		return
 	}
 	waiting := func(format string, args ...any) {
-		p.wait("standby-promotion", best.ID(), "the promotion of %s is waiting: "+format,
-			append([]any{best.Name()}, args...)...)
+		p.wait("standby-promotion", best.ID(), "the promotion of %s is waiting: %s", best.Name(), fmt.Sprintf(format, args...))
 	}
 	in, check := best.svc.Instance, c.State.PromotionCheck(best.ID())
 	switch checked := check != nil && check.Outcome.Done(); {

@@ -45,7 +45,11 @@ func nextTopology(c *facts.Cluster) topologyChange {
 	case c.State.Format < ferryman.FormatControls:
 		ch.wait("topology", "", "database.roles is not supported by an older agent in this cluster; upgrade all agents")
 	case c.State.Topology == nil && c.State.Initialised:
-		adoptTopology(c, &ch)
+		if d, why := adoptedTopology(c); why != "" {
+			ch.wait("topology", "", "the database cannot be adopted yet: %s", why)
+		} else {
+			ch.commit(d, "the existing services were adopted: %s", describePlacements(d.Services))
+		}
 	case c.State.Topology == nil:
 		createTopology(c, &ch)
 	default:
@@ -110,15 +114,6 @@ func whyCritical(c *facts.Cluster, t *ferryman.Topology) string {
 		}
 	}
 	return ""
-}
-
-// adoptTopology takes the node IDs and groups of an existing database from its services.
-func adoptTopology(c *facts.Cluster, ch *topologyChange) {
-	if d, why := adoptedTopology(c); why != "" {
-		ch.wait("topology", "", "the database cannot be adopted yet: %s", why)
-	} else {
-		ch.commit(d, "the existing services were adopted: %s", describePlacements(d.Services))
-	}
 }
 
 // PreviewAdoption returns the topology with which the cluster would adopt the existing database of

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"reflect"
 	"slices"
@@ -36,11 +37,9 @@ func (a *applier) acceptBackups(old *ferryman.Accepted) error {
 		return nil
 	}
 	if b == nil || moved {
-		a.s.Backups = &ferryman.BackupState{Repository: policy.Repository.String(), Since: a.at}
-		if b != nil {
-			a.s.Backups.Leftovers = b.Leftovers
-		}
-		b = a.s.Backups
+		leftovers := cmp.Or(b, &ferryman.BackupState{}).Leftovers
+		b = &ferryman.BackupState{Repository: policy.Repository.String(), Since: a.at, Leftovers: leftovers}
+		a.s.Backups = b
 	}
 	b.Archiving = builtin.Resolve(a.s.Accepted.Document.Database.Engine).ArchivesLog
 	if old != nil && old.Document.Backups != nil &&

@@ -93,7 +93,12 @@ func (a *applier) restoreMove(t ferryman.Transition) error {
 	case t.Kind == ferryman.MovePlaceRestore && r.In(ferryman.RestorePreparing):
 		return a.placeRestore(t)
 	case t.Kind == ferryman.MoveFenceRestore && r.In(ferryman.RestoreReady):
-		return a.fenceRestore()
+		if a.s.Primary.Epoch == 0 {
+			return refuse("there is no primary to fence")
+		}
+		// The downtime begins. From now on no step may make the old primary writable.
+		a.cancelSteps("a restore is fencing the primary", a.targetsPrimary)
+		a.enterPhase(ferryman.RestoreFencing)
 	case t.Kind == ferryman.MoveCommitRestore && (r.In(ferryman.RestoreReady) || r.In(ferryman.RestoreFencing)):
 		return a.commitRestore()
 	case t.Kind == ferryman.MoveBackRestore && r.In(ferryman.RestoreFencing):
@@ -119,16 +124,6 @@ func (a *applier) placeRestore(t ferryman.Transition) error {
 	a.s.Restore.Node, a.s.Restore.Slot = m.ID, t.Slot
 	a.forgetLeftover(m.ID) // the new copy replaces it
 	a.enterPhase(ferryman.RestoreCopying)
-	return nil
-}
-
-// fenceRestore begins the downtime. From now on no step may make the old primary writable.
-func (a *applier) fenceRestore() error {
-	if a.s.Primary.Epoch == 0 {
-		return refuse("there is no primary to fence")
-	}
-	a.cancelSteps("a restore is fencing the primary", a.targetsPrimary)
-	a.enterPhase(ferryman.RestoreFencing)
 	return nil
 }
 

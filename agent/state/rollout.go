@@ -76,19 +76,16 @@ func (a *applier) reopenForAgent(node ferryman.NodeID) error {
 		return refuse("cannot update the node's agent to the cluster's version until a rollout has " +
 			"completed and no other is pending")
 	}
-	old := *a.s.Rollout
+	r, old := a.s.Rollout, *a.s.Rollout
 	a.s.Past = append(a.s.Past, old)
-	next := old
-	next.Opened, next.Ended, next.Passages = a.at, time.Time{}, nil
-	next.Parts = maps.Clone(old.Parts)
+	r.Opened, r.Ended, r.Passages, r.Parts = a.at, time.Time{}, nil, maps.Clone(old.Parts)
 	part := ferryman.PartProgress{
 		Status: ferryman.PartOpen, From: complete, To: complete, Progress: a.at, FirstStep: a.s.LastStep + 1,
 	}
 	if was := old.Parts[ferryman.PartAgents]; !was.To.Target.Equal(complete.Target) {
 		part.Status, part.To, part.Reason = ferryman.PartReverting, was.To, was.Reason // it stays rolled back
 	}
-	next.Parts[ferryman.PartAgents] = part
-	a.s.Rollout = &next
+	r.Parts[ferryman.PartAgents] = part
 	a.event("rollout", ferryman.EventRolloutStarted, node, 0, false,
 		"%s runs a different agent version than the rest of the cluster; updating it to %s", a.name(node),
 		describe(complete.Target))
@@ -110,22 +107,19 @@ func (a *applier) supersede() error {
 
 func (a *applier) beginPassage(t ferryman.Transition) error {
 	m, ok := a.s.Members[t.Node]
-	if !ok || m.Want == ferryman.WantLeaving {
+	pp := a.s.Rollout.Part(t.Part)
+	switch _, updating := a.passage(t.Node); {
+	case !ok || m.Want == ferryman.WantLeaving:
 		return refuse("%s is not a member, or is leaving", t.Node)
-	}
-	if !a.s.Rollout.Open() {
+	case !a.s.Rollout.Open():
 		return refuse("no rollout is in progress")
-	}
-	pp := a.s.Rollout.Parts[t.Part]
-	if pp.Status != ferryman.PartOpen && pp.Status != ferryman.PartReverting {
+	case pp.Status != ferryman.PartOpen && pp.Status != ferryman.PartReverting:
 		return refuse("the %s has status %s", partName(t.Part), pp.Status)
-	}
-	if !t.Goal.Target.Equal(pp.To.Target) && !t.Goal.Target.Equal(pp.From.Target) {
+	case !t.Goal.Target.Equal(pp.To.Target) && !t.Goal.Target.Equal(pp.From.Target):
 		return refuse("internal error: the %s can only update a node to version %s or roll it back to "+
 			"%s, but %s was requested",
 			partName(t.Part), describe(pp.To.Target), describe(pp.From.Target), describe(t.Goal.Target))
-	}
-	if _, twice := a.s.Rollout.Passages[t.Node]; twice {
+	case updating:
 		return refuse("%s is already being updated", m.Name)
 	}
 	if err := a.checkBudget(t.Node); err != nil {

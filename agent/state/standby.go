@@ -55,14 +55,6 @@ func (a *applier) cancelPromotion(reason string) {
 	a.event("standby", ferryman.EventPromotionCancelled, "", 0, true, "%s", a.s.CancelledPromotion())
 }
 
-func (a *applier) expirePromotion() error {
-	if !a.s.PromotionExpired(a.at) {
-		return refuse("no promotion has expired")
-	}
-	a.cancelPromotion("the promotion did not finish within " + ferryman.Period(ferryman.ForcedPromotionTimeout).String())
-	return nil
-}
-
 // standbyMove applies a transition of a standby cluster.
 func (a *applier) standbyMove(t ferryman.Transition) error {
 	switch {
@@ -70,8 +62,11 @@ func (a *applier) standbyMove(t ferryman.Transition) error {
 		return refuse("this is not a standby cluster")
 	case t.Kind == ferryman.MovePromoteCluster:
 		return a.promoteCluster(t)
+	case t.Kind == ferryman.MoveExpirePromotion && !a.s.PromotionExpired(a.at):
+		return refuse("no promotion has expired")
 	case t.Kind == ferryman.MoveExpirePromotion:
-		return a.expirePromotion()
+		a.cancelPromotion("the promotion did not finish within " + ferryman.Period(ferryman.ForcedPromotionTimeout).String())
+		return nil
 	case a.s.Initialised:
 		return refuse("the standby cluster already has a database")
 	}

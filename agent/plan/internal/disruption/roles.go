@@ -2,6 +2,7 @@ package disruption
 
 import (
 	"fmt"
+	"slices"
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
@@ -50,10 +51,8 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string) upgrade.Gate {
 			return upgrade.Closed("maintenance", "%s is in maintenance, and its host may be about to restart%s", o.Host, host.Remedy())
 		}
 	}
-	for _, s := range b.going {
-		if s.node != node || s.slot != slot && s.slot != "" {
-			return upgrade.Closed("budget", "another service is being stopped or restarted")
-		}
+	if slices.ContainsFunc(b.going, func(s service) bool { return s.node != node || s.slot != slot && s.slot != "" }) {
+		return upgrade.Closed("budget", "another service is being stopped or restarted")
 	}
 	if !p.Healthy() {
 		return upgrade.Gate{}

@@ -108,11 +108,8 @@ func (c *Cluster) WhySwitchoverBlocksCommits(to ferryman.NodeID) string {
 	if why := c.whyZonesBlockCommits(to); why != "" && in.Refuses == "" {
 		return why
 	}
-	if !primary.Traits.FenceStops || !in.Writable || in.Refuses != "" || c.State.Accepted == nil {
-		return ""
-	}
 	problem := c.archiveProblem(in)
-	if problem == "" {
+	if problem == "" || !primary.Traits.FenceStops || !in.Writable || in.Refuses != "" || c.State.Accepted == nil {
 		return ""
 	}
 	need := c.State.Accepted.Document.Database.Guarantees()
@@ -221,10 +218,8 @@ func (c *Cluster) isSwitchingFrom(n upgrade.Node) bool {
 func (c *Cluster) OldPrimaryMayHaveRegressed(sw *ferryman.Switchover) bool {
 	start := c.Steps.UnpromotedStart(sw.From, sw.Slot)
 	if written := c.View.Written; written.Epoch == c.State.Primary.Epoch {
-		if sw.Began.Sub(written.At) > ReportGrace {
-			return true // covers a start by hand, which leaves no step
-		}
-		return start != nil && !written.At.After(start.Outcome.Ended)
+		// The first condition covers a start by hand, which leaves no step.
+		return sw.Began.Sub(written.At) > ReportGrace || start != nil && !written.At.After(start.Outcome.Ended)
 	}
 	return start != nil
 }

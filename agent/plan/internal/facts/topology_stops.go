@@ -32,8 +32,8 @@ func (c *Cluster) RestartAdmits(p, o Placed) bool {
 func (c *Cluster) CheckClone(node ferryman.NodeID, slot string) upgrade.Gate {
 	p, _ := c.PlacedAt(node, slot)
 	if c.MayHaveOnlyCopy(p) {
-		return upgrade.Gate{Code: "group", Reason: "the files of " + p.Name() + " are unusable, but no other member " +
-			"of node group " + p.Group + " is up to copy the data from; start one, or restore a backup"}
+		return upgrade.Closed("group", "the files of %s are unusable, but no other member of node group %s is up "+
+			"to copy the data from; start one, or restore a backup", p.Name(), p.Group)
 	}
 	return upgrade.Gate{}
 }
