@@ -27,7 +27,7 @@ func glossaryTables(t *testing.T) map[string]string {
 		t.Fatal(err)
 	}
 	found := map[string]terms{
-		"waits": findCodes(t, `\b(?:wait|closedGate)\((?:[\w.]+,)?|\bCode:|\breturn d,`,
+		"waits": findCodes(t, `\b(?:wait|Closed)\((?:[\w.]+,)?|\bCode:|\breturn d,`,
 			"agent/plan", "agent/reconcile", "upgrade"),
 		"events":     findCodes(t, `\.event\(`, "agent/state"),
 		"writes":     findCodes(t, `\bwrites(?:Unavailable|Unknown)\(|\bCode\w+ =`, "."),
