@@ -63,6 +63,8 @@ func TestUnrequestedSwitchover(t *testing.T) {
 		{"unless the policy consents", leaves().instance("n1", withSlot).
 			document(func(d *ferryman.Document) { d.Rollout.PrimaryUpdate = ferryman.PrimaryUpdateSwitchover }),
 			"begin-switchover n2; vote n4", ""},
+		{"a rollout checks again before the fence", calm(3).instance("n1", withSlot).
+			switching(func(sw *switchover) { sw.By = "rollout" }), "back-switchover", ""},
 		{"except in an emergency", watched(3).diskFull().instance("n1", withSlot), "begin-switchover n3", ""},
 		{"backs off", leaves().failedInEpoch(ferryman.OpFence, 2, 19*time.Second), "vote n4", "switchover-candidate"},
 		{"then tries another candidate", leaves().failedInEpoch(ferryman.OpFence, 2, 20*time.Second).
@@ -90,10 +92,9 @@ func TestPrimaryWaitsForManuallyPromotedReplica(t *testing.T) {
 		{"it is being killed", swapped(true).open(ferryman.OpFence, "n2", func(st *step) { st.Args.Kill, st.Since = true, t0 }),
 			"", "stray-primary"},
 		{"it is fenced", swapped(false), "promote n1 epoch 3", ""},
-		// The engine refuses this promotion for as long as n2 accepts writes.
 		{"it has not reported its promotion yet", watched(3).primaryReadOnly().
 			instance("n1", func(in *instance) { in.History, in.Position, in.Following, in.Streaming = "x", 79, "n2:5000", true }),
-			"promote n1 epoch 3", ""},
+			"", "stray-primary"},
 		{"after an aborted switchover", swapped(true).switching(func(sw *switchover) { sw.Back = "failed" }).
 			did(ferryman.OpFence, "n1", nil), "fence n2 epoch 3", "stray-primary"},
 	})

@@ -26,8 +26,12 @@ func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.wait("primary-lost", n.ID(), "the primary %s is unreachable and failover is manual; bring its host back, "+
 			"or make sure that it accepts no writes and run `ferryman failover --primary-is-dead`", n.Name())
 	case facts.MayBeServing(in) && c.State.Primary.History != "":
+		remedy := "stop it"
+		if c.State.Format >= ferryman.FormatOperations {
+			remedy = "replace it with `ferryman failover --primary-is-dead`"
+		}
 		p.wait("unobservable", n.ID(), "the agent cannot query the primary %s, which is alive and is left running: %s; "+
-			"fix that, or if it serves no clients, replace it with `ferryman failover --primary-is-dead`", n.Name(), in.Unobservable)
+			"fix that, or if it serves no clients, %s", n.Name(), in.Unobservable, remedy)
 	case !in.Running: // repair starts it
 	case in.Writable && in.Adoption == nil: // an adopted primary still has to learn its epoch
 	case facts.IsLoading(in):

@@ -77,6 +77,9 @@ func (sw switchover) checkCandidate() (failure string, blocked *ferryman.Wait, p
 	if !c.PrimaryService().Instance.Writable || !c.ServiceOn(sw.to).Traits.Can(ferryman.OpPreflight) {
 		return "", nil, nil
 	}
+	if svc := c.PrimaryService(); sw.By == byRollout && upgrade.RestartsInPlace(c.Policy, svc) {
+		return "it would now lose " + svc.Instance.Unreplicated[0], nil, nil
+	}
 	if why := c.StandingBlocker(sw.From); why != "" {
 		return why, nil, nil
 	}
@@ -105,6 +108,9 @@ func (sw switchover) needsCheckpoint() bool {
 		sw.c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpCheckpoint, sw.FirstStep) == nil
 }
 
+// byRollout is the requester of a rollout's switchover.
+const byRollout = "rollout"
+
 // switchAway begins a switchover from the primary n, which must be stopped to run target.
 func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target ferryman.Target) {
 	if change := c.RoleChange(); change != "" {
@@ -117,5 +123,5 @@ func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target ferryman.T
 			"and no replica is ready: %s; repair or add a replica, or run `ferryman rollout abort`", n.Name(), why)
 		return
 	}
-	p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: "rollout"})
+	p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: byRollout})
 }

@@ -125,7 +125,9 @@ func (c *Cluster) StrayPrimary() (upgrade.Node, bool) {
 		fencing := c.Steps.AnyOpen(func(st *ferryman.Step) bool {
 			return st.Op == ferryman.OpFence && st.Node == n.ID() && !st.Args.Kill && c.Elapsed(st.Since) < ReportGrace
 		})
-		if in.Epoch > 0 && (in.Running && in.Writable || fencing) {
+		own := c.PrimaryService().Instance // its report can be the first to show the promotion
+		unreported := own.Streaming && own.Following == c.ServiceOn(n).Address && own.History != in.History
+		if in.Epoch > 0 && (in.Running && in.Writable || fencing || unreported && c.PrimaryFollowsStray()) {
 			return n, true
 		}
 	}
