@@ -37,6 +37,17 @@ type BackupBootstrap struct {
 	Repository *Repository `json:"repository,omitempty"`
 	Time       time.Time   `json:"time,omitzero"`
 	Backup     string      `json:"backup,omitempty"`
+	// TakeOverFrom is the ID of the cluster from which the repository may be taken although that
+	// cluster's heartbeat is recent. It requires FormatOperations.
+	TakeOverFrom string `json:"takeOverFrom,omitempty"`
+}
+
+// TakeOverFrom returns Bootstrap.TakeOverFrom, or "". p may be nil.
+func (p *BackupPolicy) TakeOverFrom() string {
+	if p == nil || p.Bootstrap == nil {
+		return ""
+	}
+	return p.Bootstrap.TakeOverFrom
 }
 
 // Repository is where backups are stored. Exactly one of Path and S3 is set.

@@ -42,6 +42,10 @@ const (
 	RequestCancelRestore RequestKind = "cancel-restore" // withdraw a restore before its commit
 )
 
+// RequestReclaimBackups takes the backup repository back from cluster Owner. It requires
+// FormatOperations.
+const RequestReclaimBackups RequestKind = "reclaim-backups"
+
 // The transitions of a restore.
 const (
 	MoveBeginBootstrap TransitionKind = "begin-bootstrap" // restore the first database
@@ -86,6 +90,9 @@ type BackupResult struct {
 	Invalid bool `json:"invalid,omitempty"`
 	// Partial reports that the failed step has left incomplete data in the running database.
 	Partial bool `json:"partial,omitempty"`
+	// ReplacedBy is the ID of the standby cluster that took the repository from this cluster when
+	// it was promoted. It requires FormatOperations.
+	ReplacedBy string `json:"replacedBy,omitempty"`
 }
 
 // BackupProgress is the progress of a running backup or restore step.
@@ -120,6 +127,11 @@ type BackupState struct {
 	Verified *Verification `json:"verified,omitempty"`
 	// Damaged are the IDs of the listed backups whose verification found them or their log damaged.
 	Damaged []string `json:"damaged,omitempty"`
+	// DamagedOn is the node that took the last of those backups, if that is known. It requires
+	// FormatOperations.
+	DamagedOn NodeID `json:"damagedOn,omitempty"`
+	// ReclaimFrom is the Owner of a RequestReclaimBackups that has yet to succeed.
+	ReclaimFrom string `json:"reclaimFrom,omitempty"`
 	// TakeOver is set from a standby cluster's promotion until it owns the repository.
 	TakeOver bool `json:"takeOver,omitempty"`
 	// Leftovers are the nodes that may still have the copy of an abandoned restore or verification.
@@ -140,6 +152,10 @@ func (b *BackupState) Suspect(i int) bool {
 	}
 	return false
 }
+
+// HasOwned reports whether the cluster has owned the repository since it began to use it, or was
+// last promoted.
+func (b *BackupState) HasOwned() bool { return b.Prepare.Step > 0 && !b.Prepare.Began.Before(b.Since) }
 
 // Attempts returns the record of a recurring operation, or nil for any other.
 func (b *BackupState) Attempts(op Op) *BackupAttempts {
@@ -281,6 +297,17 @@ func (s State) BackupToKeep() (id string, ok bool) {
 		return "", false
 	}
 	return s.Backups.Verified.Backup, true
+}
+
+// BackupNode returns the node that took a backup, or "" if the step history no longer shows that.
+func (s State) BackupNode(id string) NodeID {
+	for _, st := range s.Ledger {
+		if st.Op == OpBackupCreate && st.Outcome.Done() && st.Outcome.Result.Backup != nil &&
+			st.Outcome.Result.Backup.Backup == id {
+			return st.Node
+		}
+	}
+	return ""
 }
 
 // isBackup reports whether r concerns backups.

@@ -219,6 +219,9 @@ var folders = []struct {
 		"internal/wait",
 	}},
 	{"agent/internal/hooknotify", []string{".", "agent/hooks", "agent/runner", "agent/state", "internal/wait"}},
+	{"agent/internal/heartbeat", []string{
+		".", "dbhooks", "internal/backupstore", "internal/nativebackup", "internal/wait",
+	}},
 	{"agent/internal/desired", []string{".", "agent/config", "agent/reconcile", "agent/source"}},
 	{"agent/internal/shutdown", []string{".", "agent/internal/liveness", "agent/internal/peers", "internal/wait"}},
 	{"agent/internal/dispatch", []string{".", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/peers"}},
@@ -235,7 +238,7 @@ var folders = []struct {
 		"agent/internal/hooknotify", "agent/internal/launcher", "agent/internal/leasing", "agent/internal/liveness",
 		"agent/internal/membership", "agent/internal/observe", "agent/internal/peers", "agent/internal/recovery", "agent/internal/resume",
 		"agent/internal/shutdown", "agent/internal/statusboard", "agent/internal/trust", "internal/wait", "systemd",
-		"internal/nativebackup", "upgrade/install",
+		"agent/internal/heartbeat", "internal/nativebackup", "upgrade/install",
 		"internal/redact",
 	}},
 

@@ -38,7 +38,8 @@ const FormatKeys = 2
 // Takes returns an error unless every agent in the cluster supports r. An older agent would stop at
 // the Raft log entry, or apply it differently.
 func (s State) Takes(r Request) error {
-	if r.isControl() && s.Format < FormatControls {
+	reclaims := r.Kind == RequestReclaimBackups || r.Owner != ""
+	if r.isControl() && s.Format < FormatControls || reclaims && s.Format < FormatOperations {
 		return fmt.Errorf("%w: an older agent in this cluster does not support this request; "+
 			"upgrade all agents first (`ferryman nodes` lists their versions)", ErrRefused)
 	}

@@ -55,4 +55,6 @@ type Request struct {
 	At time.Time `json:"at,omitzero"`
 	// Restore accompanies RequestRestore.
 	Restore RestoreTarget `json:"restore,omitzero"`
+	// Owner accompanies RequestReclaimBackups. It is the ID of the repository's present owner.
+	Owner string `json:"owner,omitempty"`
 }

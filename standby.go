@@ -73,10 +73,20 @@ const (
 
 // StandbyPolicy returns the standby block in effect, or nil if there is none.
 func (s State) StandbyPolicy() *StandbyPolicy {
-	if s.Accepted == nil {
+	switch {
+	case s.Accepted == nil:
 		return nil
+	case s.ReplacedBy != "": // a promote that is left in the block must not undo the fence
+		return &StandbyPolicy{Demote: true}
 	}
 	return s.Accepted.Document.Standby
+}
+
+// ExplainReplacement describes ReplacedBy and the operator's choices.
+func (s State) ExplainReplacement() string {
+	return "this cluster accepts no writes, because its standby cluster " + s.ReplacedBy + " was promoted " +
+		"and has taken the backup repository over; publish a new standby block, either to follow that " +
+		"cluster or, with promote.acceptDataLoss and without the backups block, to accept writes again"
 }
 
 // PendingPromotion returns the promotion that a standby cluster is to carry out, or nil.

@@ -66,6 +66,9 @@ type State struct {
 
 	// Standby is set while the cluster is a standby of another one. It requires FormatControls.
 	Standby *StandbyState `json:"standby,omitempty"`
+	// ReplacedBy is the ID of a standby cluster that was promoted while this one had a primary. It
+	// demotes this cluster until the standby block changes, and requires FormatOperations.
+	ReplacedBy string `json:"replacedBy,omitempty"`
 
 	Rollout *Rollout `json:"rollout,omitempty"`
 	// Past are the most recent finished rollouts, oldest first.

@@ -26,6 +26,7 @@ import (
 	"ferryman/agent/internal/dupcheck"
 	"ferryman/agent/internal/endpoints"
 	"ferryman/agent/internal/guardctl"
+	"ferryman/agent/internal/heartbeat"
 	"ferryman/agent/internal/hooknotify"
 	"ferryman/agent/internal/launcher"
 	"ferryman/agent/internal/leasing"
@@ -39,6 +40,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
+	"ferryman/dbhooks"
 	"ferryman/internal/database"
 )
 
@@ -70,6 +72,7 @@ type node struct {
 	duplicates  *dupcheck.Checker
 	endpoints   *endpoints.Updater
 	clusterInfo *clusterinfo.Publisher
+	heartbeat   *heartbeat.Keeper
 	hooks       *hooknotify.Notifier
 	localFile   *desired.FileWatcher
 	pending     *launcher.PendingUpgrade
@@ -183,7 +186,8 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 			return n.lease.Hold(ctx, epoch)
 		},
 		Before: func(ctx context.Context, s ferryman.Step) { n.hooks.BeforeStep(ctx, s) },
-		Paused: n.paused, Repository: n.repository,
+		Paused: n.paused, Repository: n.repository, State: func() ferryman.State { return n.group.State() },
+		CheckTakeOver: func(ctx context.Context, r dbhooks.Repository) error { return n.heartbeat.CheckTakeOver(ctx, r) },
 		DialBackup: func(ctx context.Context, s ferryman.Step, address string) (io.ReadWriteCloser, error) {
 			return n.executor.DialBackup(ctx, s, address)
 		},

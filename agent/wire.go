@@ -12,6 +12,7 @@ import (
 	"ferryman/agent/internal/dispatch"
 	"ferryman/agent/internal/dupcheck"
 	"ferryman/agent/internal/endpoints"
+	"ferryman/agent/internal/heartbeat"
 	"ferryman/agent/internal/hooknotify"
 	"ferryman/agent/internal/launcher"
 	"ferryman/agent/internal/leasing"
@@ -35,6 +36,15 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	n.clusterInfo = &clusterinfo.Publisher{
 		Self: g.Self, Store: g.Store, Databases: cfg.All(), Services: n.services, SecretsDir: cfg.Backups.SecretsDir,
 		CaughtUp: n.caughtUp.Load, Trusts: n.trust.Trusts, Changed: n.statusChanged, Log: log,
+	}
+	n.heartbeat = &heartbeat.Keeper{
+		Node: cfg.Node.Name, State: g.State, Changed: g.Store.Changed, SecretsDir: cfg.Backups.SecretsDir,
+		Trusts: n.trust.Trusts, Request: controlAPI{n}.Request, Log: log,
+	}
+	for _, s := range n.services {
+		if s.Backups != nil {
+			n.heartbeat.Engine = s.Backups
+		}
 	}
 	n.executor = &dispatch.Executor{
 		Group: g, Runner: n.runner,

@@ -116,6 +116,14 @@ type BackupJob struct {
 	Restore  uint64 `json:"restore,omitempty"`
 	Dir      string `json:"dir,omitempty"`
 	TakeOver bool   `json:"takeOver,omitempty"`
+	// Reclaim names the cluster from which PrepareBackups takes the repository back, if that is the
+	// owner. What it has added there must no longer be restored.
+	Reclaim string `json:"reclaim,omitempty"`
+	// Existed reports that the cluster has used the repository. If it is empty now, its storage is
+	// missing, and it must not be created again.
+	Existed bool `json:"existed,omitempty"`
+	// Damaged are the IDs of the backups that a verification has found damaged.
+	Damaged []string `json:"damaged,omitempty"`
 
 	// Progress receives the current task and its progress, and Note a fact that the operator should
 	// know, as in ferryman.Result.Notes. They do not block. Use them through Report and Notef.

@@ -113,6 +113,9 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 	if job.Repository, job.TakeOver, err = r.deps.Repository(*args); err != nil {
 		return nil, job, err
 	}
+	if b := r.replicatedState().Backups; b != nil && s.Op == ferryman.OpBackupPrepare {
+		job.Reclaim = b.ReclaimFrom
+	}
 	selected := r.journal.selection(w.svc.Slot)
 	job.Parameters, job.Full, job.Restore = selected.Selected.Parameters, args.Full, args.Restore
 	if version := selected.Selected.Version; version != "" {
@@ -126,6 +129,14 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 		job.Dial = func(ctx context.Context, address string) (io.ReadWriteCloser, error) { return dial(ctx, s, address) }
 	}
 	return w, job, nil
+}
+
+// replicatedState returns the zero value if the runner has no access to it.
+func (r *Runner) replicatedState() (s ferryman.State) {
+	if r.deps.State != nil {
+		s = r.deps.State()
+	}
+	return s
 }
 
 // checkRepositoryIsUnused keeps a cluster that replaces a lost one from serving an empty database.
@@ -202,9 +213,13 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 	case ferryman.OpBackupVerify:
 		err = verifyBackup(ctx, e, job, out)
 	case ferryman.OpRestoreCopy:
-		err = restoreCopy(ctx, e, job, s.Args.Backup.Target, out)
+		if err = w.r.checkTakeOver(ctx, s, job); err == nil {
+			err = restoreCopy(ctx, e, job, s.Args.Backup.Target, out)
+		}
 	case ferryman.OpRestoreActivate:
-		setAside, err = w.activateRestore(ctx, job)
+		if err = w.r.checkTakeOver(ctx, s, job); err == nil { // the copy may have taken hours
+			setAside, err = w.activateRestore(ctx, job)
+		}
 	case ferryman.OpRestoreDiscard:
 		err = e.DiscardRestore(ctx, job)
 	default:
@@ -224,6 +239,14 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 	mu.Lock()
 	defer mu.Unlock()
 	return ferryman.Result{Backup: out, SetAside: setAside, Notes: notes}, err
+}
+
+// checkTakeOver fails if s is a bootstrap that would take the repository from a running cluster.
+func (r *Runner) checkTakeOver(ctx context.Context, s ferryman.Step, job dbhooks.BackupJob) error {
+	if !s.Args.Backup.Bootstrap || !job.TakeOver || r.deps.CheckTakeOver == nil {
+		return nil
+	}
+	return r.deps.CheckTakeOver(ctx, job.Repository)
 }
 
 // readCatalog adds the repository's content to out, and checks that it has out's backup.

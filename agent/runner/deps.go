@@ -90,6 +90,10 @@ type Deps struct {
 	// Repository returns the repository of a backup step, and whether a restore takes it over. Nil
 	// means that there are no backups. Arguments without a repository select the cluster's own.
 	Repository func(ferryman.BackupArgs) (r dbhooks.Repository, takeOver bool, err error)
+	// State, if set, returns this node's copy of the replicated state, for backup steps.
+	State func() ferryman.State
+	// CheckTakeOver, if set, returns why a bootstrap must not take the repository from its owner.
+	CheckTakeOver func(context.Context, dbhooks.Repository) error
 	// DialBackup, if set, opens a stream for a backup step to the member whose service has the
 	// address. That member calls ServeBackup.
 	DialBackup func(ctx context.Context, s ferryman.Step, address string) (io.ReadWriteCloser, error)

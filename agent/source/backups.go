@@ -66,6 +66,10 @@ func (c *checker) backups(d ferryman.Document) {
 		"the date is in the year %d; expected a year from 2000 to 9999", year)
 	c.refuse(from.Backup != "" && !backupPattern.MatchString(from.Backup), "backups.bootstrap.backup",
 		"%q is not the ID of a backup, as shown by `ferryman backups list`", short(from.Backup))
+	c.refuse(from.TakeOverFrom != "" && !backupPattern.MatchString(from.TakeOverFrom), "backups.bootstrap.takeOverFrom",
+		"%q is not the ID of a cluster", short(from.TakeOverFrom))
+	c.refuse(from.TakeOverFrom != "" && from.Repository != nil, "backups.bootstrap", "this block has both "+
+		"takeOverFrom and repository, which is only read; keep only one")
 }
 
 func (c *checker) period(at string, p ferryman.Period) {

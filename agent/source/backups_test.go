@@ -29,14 +29,16 @@ func TestBackupsBlock(t *testing.T) {
 		`repository: {path: "/a\nrepo2=/b"}`:    "absolute path",
 		"repository: {path: /a, secrets: ../b}": "not a valid name",
 
-		dir + ", every: 0s":                                           "not a period",
-		dir + ", every: 7":                                            "not a period",
-		dir + ", retention: never":                                    "is never; expected 1s",
-		dir + ", every: 2d, fullEvery: 1d":                            "shorter than backups.every",
-		dir + ", at: 2am":                                             "not a time of day",
-		dir + ", bootstrap: {time: 2027-01-01 00:00}":                 "no time zone",
-		dir + ", bootstrap: {time: 2027-01-01T00:00:00Z, backup: b1}": "keep only one",
-		dir + ", bootstrap: {backup: --delta}":                        "not the ID of a backup",
+		dir + ", every: 0s":                                              "not a period",
+		dir + ", every: 7":                                               "not a period",
+		dir + ", retention: never":                                       "is never; expected 1s",
+		dir + ", every: 2d, fullEvery: 1d":                               "shorter than backups.every",
+		dir + ", at: 2am":                                                "not a time of day",
+		dir + ", bootstrap: {time: 2027-01-01 00:00}":                    "no time zone",
+		dir + ", bootstrap: {time: 2027-01-01T00:00:00Z, backup: b1}":    "keep only one",
+		dir + ", bootstrap: {takeOverFrom: a b}":                         "not the ID of a cluster",
+		dir + ", bootstrap: {takeOverFrom: a-1, repository: {path: /a}}": "only read",
+		dir + ", bootstrap: {backup: --delta}":                           "not the ID of a backup",
 	} {
 		_, err := source.Parse([]byte("nodes: 3\ndatabase: {engine: redis}\nbackups: {"+block+"}"), "")
 		got := fmt.Sprint(err)

@@ -70,6 +70,8 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 		b.FullFrom = a.s.LastStep + 1
 	case ferryman.RequestListBackups:
 		attempts = &b.Prepare
+	case ferryman.RequestReclaimBackups: // the newest backup may be the other cluster's
+		attempts, b.ReclaimFrom, b.FullFrom = &b.Prepare, r.Owner, a.s.LastStep+1
 	case ferryman.RequestVerifyBackup:
 		if b.Catalog.Newest() == nil {
 			return refuse("there is no backup yet; run `ferryman backups create` first")
@@ -157,7 +159,7 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 	}
 	switch st.Op {
 	case ferryman.OpBackupPrepare:
-		a.s.Blank = false
+		a.s.Blank, b.ReclaimFrom = false, ""
 		if b.TakeOver = false; result.Catalog != nil { // a restore's step does not read the catalog
 			b.PreparedEpoch = st.Args.Epoch
 		}

@@ -45,13 +45,14 @@ var commandNames = map[ferryman.RequestKind]string{
 	ferryman.RequestFullBackup:         "backups create --full",
 	ferryman.RequestVerifyBackup:       "backups verify",
 	ferryman.RequestListBackups:        "backups list --refresh",
+	ferryman.RequestReclaimBackups:     "backups reclaim",
 	ferryman.RequestCancelRestore:      "restore --cancel",
 }
 
 // describeRequest returns a request as an operator would have typed it.
 func describeRequest(r ferryman.Request) string {
 	words := cmp.Or(commandNames[r.Kind], string(r.Kind))
-	if object := cmp.Or(r.Node, r.Release); object != "" && r.At.IsZero() && r.Kind != ferryman.RequestManage {
+	if object := cmp.Or(r.Node, r.Release, r.Owner); object != "" && r.At.IsZero() && r.Kind != ferryman.RequestManage {
 		words += " " + object
 	}
 	return "`" + words + "`"
@@ -151,7 +152,8 @@ func (a *applier) requested(r ferryman.Request) error {
 	case ferryman.RequestCancelSwitchover:
 		_, err := a.takeSchedule()
 		return err
-	case ferryman.RequestBackup, ferryman.RequestFullBackup, ferryman.RequestVerifyBackup, ferryman.RequestListBackups:
+	case ferryman.RequestBackup, ferryman.RequestFullBackup, ferryman.RequestVerifyBackup, ferryman.RequestListBackups,
+		ferryman.RequestReclaimBackups:
 		return a.backupRequest(r)
 	case ferryman.RequestRestore:
 		return a.requestRestore(r)

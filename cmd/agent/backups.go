@@ -18,7 +18,7 @@ var errNoBackups = fmt.Errorf("%w: backups are not configured; add a backups blo
 
 func backupsCommand() *cobra.Command {
 	return commandGroup("backups", "List, take and verify database backups",
-		backupsListCommand(), backupsCreateCommand(), backupsVerifyCommand())
+		backupsListCommand(), backupsCreateCommand(), backupsVerifyCommand(), backupsReclaimCommand())
 }
 
 // backupList is the output of `backups list -o json`.
@@ -54,7 +54,7 @@ The cluster reads the repository after each backup and once an hour.`, ferryman.
 			}
 			return v.with(c, func(client *rpc.ControlClient) error {
 				if refresh {
-					if _, err := v.runBackupRequest(c, client, ferryman.RequestListBackups, 0); err != nil {
+					if _, err := v.runBackupRequest(c, client, ferryman.Request{Kind: ferryman.RequestListBackups}, 0); err != nil {
 						return err
 					}
 				}
@@ -99,6 +99,33 @@ the backup's ID. The running databases are not touched.`,
 		func() ferryman.RequestKind { return ferryman.RequestVerifyBackup })
 }
 
+func backupsReclaimCommand() *cobra.Command {
+	var k console
+	c := &cobra.Command{Use: "reclaim OWNER", Short: "Take the backup repository back from another cluster",
+		Args: cobra.ExactArgs(1),
+		Long: `Make this cluster the owner of its backup repository again, after a drill has taken it over.
+OWNER is the ID of the cluster that owns it now, which "ferryman status" shows.
+
+That cluster can then no longer write to the repository, and the changes that it has stored
+there are no longer restored. Do not run this on a cluster that OWNER has really replaced.
+A full backup follows.`,
+		RunE: func(c *cobra.Command, args []string) error {
+			if args[0] == "" {
+				return usage("OWNER is empty; name the cluster that owns the repository")
+			}
+			return k.with(c, func(client *rpc.ControlClient) error {
+				request := ferryman.Request{Kind: ferryman.RequestReclaimBackups, Owner: args[0]}
+				_, err := k.runBackupRequest(c, client, request, 0)
+				if err == nil {
+					say(c, "this cluster owns the repository, and will take a full backup; see `ferryman status`")
+				}
+				return err
+			})
+		}}
+	k.flags(c)
+	return c
+}
+
 func backupRequestCommand(use, short, long string, kind func() ferryman.RequestKind) *cobra.Command {
 	var k console
 	var noWait bool
@@ -112,7 +139,7 @@ func backupRequestCommand(use, short, long string, kind func() ferryman.RequestK
 					}
 					return err
 				}
-				st, err := k.runBackupRequest(c, client, kind(), 0)
+				st, err := k.runBackupRequest(c, client, ferryman.Request{Kind: kind()}, 0)
 				if err == nil && st.Outcome.Result.Backup != nil {
 					_, err = fmt.Fprintln(c.OutOrStdout(), st.Outcome.Result.Backup.Backup)
 				}
@@ -126,20 +153,21 @@ func backupRequestCommand(use, short, long string, kind func() ferryman.RequestK
 
 // backupOps are the operations that the requests make due.
 var backupOps = map[ferryman.RequestKind]ferryman.Op{
-	ferryman.RequestBackup:       ferryman.OpBackupCreate,
-	ferryman.RequestFullBackup:   ferryman.OpBackupCreate,
-	ferryman.RequestVerifyBackup: ferryman.OpBackupVerify,
-	ferryman.RequestListBackups:  ferryman.OpBackupPrepare,
+	ferryman.RequestBackup:         ferryman.OpBackupCreate,
+	ferryman.RequestFullBackup:     ferryman.OpBackupCreate,
+	ferryman.RequestVerifyBackup:   ferryman.OpBackupVerify,
+	ferryman.RequestListBackups:    ferryman.OpBackupPrepare,
+	ferryman.RequestReclaimBackups: ferryman.OpBackupPrepare,
 }
 
 // runBackupRequest submits a request and returns the step that fulfilled it. limit is as for await.
 func (k *console) runBackupRequest(
-	c *cobra.Command, client *rpc.ControlClient, kind ferryman.RequestKind, limit time.Duration,
+	c *cobra.Command, client *rpc.ControlClient, request ferryman.Request, limit time.Duration,
 ) (done ferryman.Step, err error) {
-	if err := k.submit(c, client, ferryman.Request{Kind: kind}); err != nil {
+	if err := k.submit(c, client, request); err != nil {
 		return done, err
 	}
-	op, first := backupOps[kind], uint64(0)
+	op, first := backupOps[request.Kind], uint64(0)
 	progress := newProgressPrinter(c)
 	last, err := k.await(c, client, limit, func(r ferryman.Report) (bool, error) {
 		if r.State.Backups == nil {

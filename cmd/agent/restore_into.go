@@ -57,7 +57,7 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 	svc, _ := local.Status.Service(db.Slot)
 	if svc.Backups != nil && svc.Backups.PointInTime && target.Backup == "" && local.State.WritesBackups() &&
 		!isArchived(local.State.Backups.Catalog, target) {
-		if _, err := r.runBackupRequest(c, client, ferryman.RequestListBackups, archiveTime); err != nil {
+		if _, err := r.runBackupRequest(c, client, ferryman.Request{Kind: ferryman.RequestListBackups}, archiveTime); err != nil {
 			say(c, "warning: the latest changes may not be in the WAL archive: %s", ferryman.Brief(err.Error()))
 		}
 	}

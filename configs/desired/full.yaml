@@ -210,6 +210,9 @@ backups:
     #time: 2027-01-15T09:30:00Z
     # Restores the backup with this ID, without replaying later changes.
     #backup: 20270110-020000F
+    # The ID of the cluster that owns the repository. Confirms that it is down, although its
+    # heartbeat is less than five minutes old.
+    #takeOverFrom: orders-3f9a1c2e
 
 # Makes the cluster a read-only copy of another one, the source, until it is promoted. With a
 # backups block, the nodes also read the source's backups and WAL from backups.repository.

@@ -133,6 +133,21 @@ func TestManagedBackupBeforeDropDatabase(t *testing.T) {
 // it and deletes the owner record, so that the cluster can archive again.
 func TestManagedBackupIgnoresFormerDrill(t *testing.T) {
 	t.Parallel()
+	testFormerDrill(t, func(c *backupCluster) { succeed(t, os.Remove(c.files("ferryman/shop/owner.json")[0])) })
+}
+
+func TestManagedBackupReclaimsRepositoryFromDrill(t *testing.T) {
+	t.Parallel()
+	testFormerDrill(t, func(c *backupCluster) {
+		job := c.job()
+		job.Reclaim = "another"
+		failsAs(t, c.primary.PrepareBackups(c.context(), job), ferryman.ErrInvalid, "ferryman backups reclaim drill")
+		job.Reclaim = "drill"
+		succeed(t, c.primary.PrepareBackups(c.context(), job))
+	})
+}
+
+func testFormerDrill(t *testing.T, regain func(*backupCluster)) {
 	c := startBackupCluster(t, nil)
 	replica := c.addReplica()
 	c.backUp(c.primary, true)
@@ -159,7 +174,7 @@ func TestManagedBackupIgnoresFormerDrill(t *testing.T) {
 	n.stopImmediately()
 
 	c.insert(2)
-	succeed(t, os.Remove(c.files("ferryman/shop/owner.json")[0]))
+	regain(c)
 	c.prepare()
 	_, err = c.restoreInto(ferryman.RestoreTarget{})
 	failsAs(t, err, ferryman.ErrInvalid, "never had a primary")

@@ -56,6 +56,9 @@ func (e *Engine) UseStores(open func(dbhooks.Repository) (backupstore.Store, fun
 	e.backups.UseStores(open)
 }
 
+// OwnerFolder returns the folder at the repository's location that has its owner record.
+func (e *Engine) OwnerFolder(r dbhooks.Repository) string { return e.backups.OwnerFolder(r) }
+
 // RestoreBackup implements dbhooks.BackupEngine.
 func (e *Engine) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
 	return e.backups.RestoreBackup(ctx, job)

@@ -90,7 +90,7 @@ func (r *Repository) Manifest(ctx context.Context, id string) (Manifest, error) 
 		return Manifest{}, fmt.Errorf("backup %.40q was %w in %s: that is not a backup ID", id, ErrNotFound,
 			r.store)
 	}
-	record, err := r.readRecord(ctx, path.Join(backupsFolder, id, manifestName))
+	record, err := readRecord(ctx, r.store, path.Join(backupsFolder, id, manifestName))
 	if errors.Is(err, fs.ErrNotExist) {
 		return Manifest{}, fmt.Errorf("backup %s was %w in %s; it has expired, or the nodes do not share "+
 			"one repository", id, ErrNotFound, r.store)
@@ -134,6 +134,8 @@ type Entry struct {
 	// Damage is set if the manifest is invalid, or an object is missing or has the wrong size. Only
 	// Download finds altered content.
 	Damage error
+	// Disowned reports that another cluster took the backup before the repository was reclaimed.
+	Disowned bool
 }
 
 // List returns the backups, oldest first.
@@ -148,11 +150,12 @@ func (r *Repository) List(ctx context.Context) ([]Entry, error) {
 			continue
 		}
 		m, err := r.Manifest(ctx, id)
+		disowned := slices.Contains(r.self.Disowned, id)
 		switch {
 		case err == nil:
-			entries = append(entries, Entry{m, r.checkObjects(m, folders[id])})
+			entries = append(entries, Entry{m, r.checkObjects(m, folders[id]), disowned})
 		case errors.Is(err, ErrDamaged):
-			entries = append(entries, Entry{Manifest{ID: id}, err})
+			entries = append(entries, Entry{Manifest{ID: id}, err, disowned})
 		case !errors.Is(err, ErrNotFound): // otherwise it has just expired
 			return nil, err
 		}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"slices"
 	"strings"
 
 	"filippo.io/age"
@@ -53,12 +54,17 @@ type Options struct {
 	Access     Access
 	// Existed reports that the cluster has written to the repository, which is then never created.
 	Existed bool
+	// Reclaim names a cluster from which Write takes the repository back.
+	Reclaim string
 }
 
 // owner is the content of owner.json.
 type owner struct {
 	Cluster string `json:"cluster"`
 	Engine  string `json:"engine"`
+	// Disowned are the IDs of the backups that other clusters took before the repository was
+	// reclaimed from them. They do not have the owner's data.
+	Disowned []string `json:"disowned,omitempty"`
 }
 
 // Repository holds the backups of one cluster.
@@ -71,7 +77,7 @@ type Repository struct {
 
 // Open opens the repository in store and checks its owner and passphrase.
 func Open(ctx context.Context, store Store, o Options) (*Repository, error) {
-	r := &Repository{store: store, self: owner{o.Cluster, o.Engine}, readOnly: o.Access == Read}
+	r := &Repository{store: store, self: owner{Cluster: o.Cluster, Engine: o.Engine}, readOnly: o.Access == Read}
 	if err := r.open(ctx, o); err != nil {
 		return nil, fmt.Errorf("cannot open backup repository %s: %w", store, err)
 	}
@@ -83,27 +89,49 @@ func (r *Repository) open(ctx context.Context, o Options) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		current, err = r.create(ctx, o)
 	}
+	foreign := current.Cluster != o.Cluster
+	reclaims := o.Access == Write && o.Reclaim != "" && foreign && (current.Cluster == o.Reclaim || current.Cluster == "")
 	switch {
 	case err != nil:
 		return err
 	case current.Engine != o.Engine:
 		return fmt.Errorf("%w: this path contains %s backups of cluster %s; choose another path", ErrNotOwner,
 			current.Engine, current.Cluster)
-	case o.Access == Write && current != r.self:
+	case o.Access == Write && foreign && !reclaims:
 		return notOwner(current)
 	}
 	if err := r.unlock(ctx, o.Passphrase); err != nil {
 		return err
 	}
-	if o.Access == TakeOver && current != r.self {
+	if r.self.Disowned = current.Disowned; reclaims {
+		if err := r.disownLaterBackups(ctx); err != nil {
+			return err
+		}
+	}
+	if reclaims || o.Access == TakeOver && foreign {
 		record := encode(r.self)
 		return r.store.Put(ctx, ownerName, bytes.NewReader(record), int64(len(record)))
 	}
 	return nil
 }
 
+// disownLaterBackups marks the backups that other clusters have taken since this one's first.
+// Earlier ones are those of the cluster from which this one was restored.
+func (r *Repository) disownLaterBackups(ctx context.Context) error {
+	entries, err := r.List(ctx)
+	first := slices.IndexFunc(entries, func(e Entry) bool { return e.Cluster == r.self.Cluster })
+	r.self.Disowned = nil
+	for i, e := range entries {
+		if e.Cluster != r.self.Cluster && (i > first || e.Disowned) {
+			r.self.Disowned = append(r.self.Disowned, e.ID)
+		}
+	}
+	return err
+}
+
 func notOwner(current owner) error {
-	return fmt.Errorf("%w, %s; give each cluster its own path", ErrNotOwner, current.Cluster)
+	return fmt.Errorf("%w, %s; %s, and otherwise give each cluster its own path", ErrNotOwner, current.Cluster,
+		ReclaimAdvice(current.Cluster))
 }
 
 // create handles a store without an owner record, and returns the owner to go by.
@@ -116,7 +144,7 @@ func (r *Repository) create(ctx context.Context, o Options) (owner, error) {
 		return owner{}, fmt.Errorf("%w: no backup has been written there; check the path", ErrNotFound)
 	case len(objects) == 0 && o.Existed:
 		return owner{}, ErrEmptied
-	case len(objects) > 0 && o.Access == Write:
+	case len(objects) > 0 && o.Access == Write && o.Reclaim == "":
 		// Expiry would delete backups that may be another cluster's.
 		return owner{}, fmt.Errorf("%w: this path contains backups but no owner file (%s); choose "+
 			"another path", ErrNotOwner,
@@ -143,7 +171,7 @@ func (r *Repository) create(ctx context.Context, o Options) (owner, error) {
 
 func (r *Repository) readOwner(ctx context.Context) (owner, error) {
 	var o owner
-	record, err := r.readRecord(ctx, ownerName)
+	record, err := readRecord(ctx, r.store, ownerName)
 	if err != nil {
 		return o, err
 	}
@@ -160,7 +188,7 @@ func (r *Repository) checkOwner(ctx context.Context) error {
 		return errors.New("the repository was opened only for reading")
 	}
 	current, err := r.readOwner(ctx)
-	if err == nil && current != r.self {
+	if err == nil && current.Cluster != r.self.Cluster {
 		err = notOwner(current)
 	}
 	return err
@@ -189,7 +217,7 @@ func newKey(passphrase string) ([]byte, error) {
 
 // unlock decrypts the repository's key.
 func (r *Repository) unlock(ctx context.Context, passphrase string) error {
-	key, err := r.readRecord(ctx, keyName)
+	key, err := readRecord(ctx, r.store, keyName)
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case missing && passphrase == "":
 		return nil
@@ -224,8 +252,8 @@ func (r *Repository) unlock(ctx context.Context, passphrase string) error {
 }
 
 // readRecord returns the content of a small object.
-func (r *Repository) readRecord(ctx context.Context, name string) ([]byte, error) {
-	body, err := r.store.Get(ctx, name)
+func readRecord(ctx context.Context, store Store, name string) ([]byte, error) {
+	body, err := store.Get(ctx, name)
 	if err != nil {
 		return nil, err
 	}

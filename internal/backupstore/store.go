@@ -4,6 +4,7 @@
 // A repository has this layout, which users rely on to restore without Ferryman:
 //
 //	owner.json                  the only cluster that may write here
+//	heartbeat.json              when that cluster was last known to run
 //	key.age                     the age identity, encrypted with the user's passphrase
 //	backups/ID/NAME.zst.age     a file of a backup; NAME.zst in a repository without a key
 //	backups/ID/manifest.json    sizes and digests; written last, and removed first

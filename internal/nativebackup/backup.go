@@ -68,7 +68,7 @@ func (b *backups) ListBackups(ctx context.Context, job dbhooks.BackupJob) (catal
 			if entry.Damage != nil {
 				job.Notef("%v", entry.Damage)
 			}
-			if len(entry.Files) > 0 {
+			if len(entry.Files) > 0 && !entry.Disowned {
 				catalog.Backups = append(catalog.Backups, describe(entry.Manifest))
 			}
 		}
@@ -139,8 +139,8 @@ func (b *backups) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (_ fe
 	return b.downloadAndCheck(ctx, job)
 }
 
-// ExpireBackups also removes older backups that are not in the catalog because their manifests are
-// damaged.
+// ExpireBackups also removes older backups that are not in the catalog because they are disowned or
+// their manifests are damaged.
 func (b *backups) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) error {
 	return b.withRepository(ctx, job, backupstore.Write, func(repo *backupstore.Repository) error {
 		entries, err := repo.List(ctx)
@@ -157,7 +157,7 @@ func (b *backups) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) erro
 		}
 		for i, entry := range entries[:kept] {
 			expired := slices.ContainsFunc(job.Expired, func(b ferryman.Backup) bool { return b.ID == entry.ID })
-			if expired || len(entry.Files) == 0 && entry.ID < job.Backup.ID {
+			if expired || entry.Disowned || len(entry.Files) == 0 && entry.ID < job.Backup.ID {
 				if err := repo.Remove(ctx, entry.ID); err != nil {
 					return err
 				}

@@ -231,6 +231,39 @@ func TestNewClusterTakesTheRepositoryOver(t *testing.T) {
 	wantError(t, err, ferryman.ErrInvalid, key)
 }
 
+func TestReclaimDisownsTheBackupsOfADrill(t *testing.T) {
+	t.Parallel()
+	ctx, n, drill := t.Context(), newNode(t), newNode(t)
+	own := n.backUp("real")
+	drill.job = own
+	drill.job.Repository.Cluster, drill.job.TakeOver, drill.job.Epoch = "drill", true, 2
+	_, err := drill.RestoreBackup(ctx, drill.job)
+	must(t, err)
+	drill.stop()
+	_, err = drill.ActivateRestore(ctx, drill.job)
+	must(t, err)
+	drill.start()
+	drill.do(ferryman.OpPromote, 2)
+	fake := drill.backUp("fake")
+
+	job := n.job
+	job.Reclaim = "another"
+	wantError(t, n.PrepareBackups(ctx, job), ferryman.ErrInvalid, "ferryman backups reclaim drill")
+	job.Reclaim = "drill"
+	must(t, n.PrepareBackups(ctx, job))
+	wantError(t, drill.PrepareBackups(ctx, drill.job), ferryman.ErrInvalid, "orders-1")
+	if got := n.catalog().Backups; !slices.Equal(got, []ferryman.Backup{own.Backup}) {
+		t.Errorf("got %v, want only the cluster's own backup", got)
+	}
+
+	later := n.backUp("later")
+	later.Expired = []ferryman.Backup{own.Backup}
+	must(t, n.ExpireBackups(ctx, later))
+	if _, err := os.Stat(n.object(fake, "")); err == nil {
+		t.Error("the drill's backup did not expire")
+	}
+}
+
 func TestOutdatedServerIsNotBackedUp(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)

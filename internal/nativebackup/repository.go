@@ -41,6 +41,7 @@ func (b *backups) withRepository(
 	existed := string(used) == identity
 	repo, err := backupstore.Open(ctx, store, backupstore.Options{
 		Cluster: r.Cluster, Engine: b.name, Passphrase: secrets.EncryptionKey, Access: access, Existed: existed,
+		Reclaim: job.Reclaim,
 	})
 	if err == nil && !existed && access != backupstore.Read && os.MkdirAll(b.workDir, 0o700) == nil {
 		_ = atomicfile.Write(usedPath, []byte(identity), 0o600) // the next call tries again
@@ -67,6 +68,15 @@ func OpenStore(r dbhooks.Repository) (backupstore.Store, func(), error) { return
 // storeUser is implemented by an engine whose backup tool leaves some records to the engine.
 type storeUser interface {
 	UseStores(open func(dbhooks.Repository) (backupstore.Store, func(), error))
+	OwnerFolder(dbhooks.Repository) string
+}
+
+// OwnerFolder returns the folder of OpenStore's storage that has the owner record of e's backups.
+func OwnerFolder(e dbhooks.BackupEngine, r dbhooks.Repository) string {
+	if user, ok := e.(storeUser); ok {
+		return user.OwnerFolder(r)
+	}
+	return r.Name
 }
 
 func openFolder(r dbhooks.Repository, folder string) (backupstore.Store, func(), error) {

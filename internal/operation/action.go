@@ -45,6 +45,8 @@ var Requests = map[ferryman.RequestKind]Action{
 	ferryman.RequestFullBackup:   Backup,
 	ferryman.RequestVerifyBackup: Backup,
 	ferryman.RequestListBackups:  Backup,
+
+	ferryman.RequestReclaimBackups: Backup,
 }
 
 // Moves has the action of each transition that an operation can exclude.

@@ -161,7 +161,7 @@ var table = []stage{
 	// Share 3, Wednesday.
 	{name: "agents and power cuts", share: 3, seconds: 780, suite: hosts(3), tests: "AgentsAndPowerCuts"},
 	{name: "backups and restores", share: 3, seconds: 300, suite: e2e,
-		tests: "BackupsSurviveKills RestoreSurvivesKills BootstrapFromBackups"},
+		tests: "BackupsSurviveKills RestoreSurvivesKills BootstrapFromBackups DrillDoesNotTake.*"},
 	{name: "control groups", share: 3, seconds: 5, suite: suite{packages: "./systemd"}, tests: ".*Cgroup.*",
 		needs: "root"},
 	{name: "hosts on bad networks", share: 3, seconds: 150, suite: hosts(3), tests: "HostsOnBadNetworks"},

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/identity"
 	"ferryman/dbhooks"
 	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
@@ -60,6 +61,19 @@ func (c backedUp) awaitVerified(t *testing.T) {
 		return r.Backups != nil && r.Backups.Verified != nil
 	})
 	c.guard(t)
+}
+
+// setID replaces the ID that all test clusters share. It must precede the first host.
+func (c *company) setID(t *testing.T, id string) {
+	t.Helper()
+	dir := filepath.Join(c.Cluster.Dir, "ca")
+	ca, err := identity.CreateCA(id)
+	if err == nil {
+		err = errors.Join(os.RemoveAll(dir), ca.Save(dir))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // await waits until done reports true. It allows further failovers if the cluster asks.
@@ -386,5 +400,36 @@ func TestBootstrapFromBackups(t *testing.T) {
 	c.put(t, "new")
 	if backups := c.guard(t).State.Backups.Catalog.Backups; len(backups) < 3 {
 		t.Errorf("got %+v, want the two backups of the lost cluster and a new one", backups)
+	}
+}
+
+func TestDrillDoesNotTakeTheRepositoryUnasked(t *testing.T) {
+	t.Parallel()
+	policy := unencrypted(t)
+	policy.Repository.Name = "orders"
+	production := newBackedUp(t, light{}, policy, t.TempDir())
+	production.backUp(t, "real")
+	owner := production.guard(t).State.Cluster
+
+	policy.Bootstrap = &ferryman.BackupBootstrap{}
+	drill := backedUp{newCompanyOf(t, light{}, backOnDisk)}
+	drill.setID(t, "demo-drill")
+	drill.publishWithBackups(t, policy, "")
+	drill.awaitEventText(t, "set backups.bootstrap.takeOverFrom to "+owner)
+	production.backUp(t, "still real")
+
+	drill.Doc.Backups.Bootstrap = &ferryman.BackupBootstrap{TakeOverFrom: owner}
+	drill.change(t)
+	drill.awaitVerified(t)
+	drill.awaitRow(t, "still real")
+	drill.backUp(t, "fake")
+	r := drill.guard(t)
+
+	production.ask(t, ferryman.Request{Kind: ferryman.RequestReclaimBackups, Owner: r.State.Cluster, By: "a test"})
+	catalog := production.await(t, "the full backup after the reclaim", func(r ferryman.Report) bool {
+		return r.State.Backups.ReclaimFrom == "" && r.State.Backups.FullFrom == 0
+	}).State.Backups.Catalog
+	if fake := r.State.Backups.Catalog.Newest().ID; catalog.Index(fake) >= 0 {
+		t.Errorf("got %+v, want no backup %s of the drill", catalog, fake)
 	}
 }

@@ -17,7 +17,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"ferryman"
-	"ferryman/agent/identity"
 	"ferryman/dbhooks"
 	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
@@ -38,13 +37,9 @@ func newSite(t *testing.T, id string, nodes int, backups *ferryman.BackupPolicy)
 	password := filepath.Join(secrets, "password")
 	s := site{newCompanyOf(t, hostPostgreSQL{realPostgreSQL(t)},
 		backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\ndatabase: {password_file: %q}\n", secrets, password))}
-	dir := filepath.Join(s.Cluster.Dir, "ca")
-	ca, err := identity.CreateCA(id)
-	if err == nil {
-		err = errors.Join(os.RemoveAll(dir), ca.Save(dir), s.Cluster.Serve(t.Context()),
-			os.WriteFile(password, []byte(sandbox.PostgresPassword), 0o600),
-			os.WriteFile(filepath.Join(secrets, dbhooks.EncryptionKeyFile), []byte("shared by both sites\n"), 0o600))
-	}
+	s.setID(t, id)
+	err := errors.Join(s.Cluster.Serve(t.Context()), os.WriteFile(password, []byte(sandbox.PostgresPassword), 0o600),
+		os.WriteFile(filepath.Join(secrets, dbhooks.EncryptionKeyFile), []byte("shared by both sites\n"), 0o600))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -103,10 +103,11 @@ func TestNDBRestore(t *testing.T) {
 			harness.Soon(t, "the load balancer's check passes", func() error { return checkSQLHealth("n1") })
 		}},
 		scenario{"disaster recovery", func(t *testing.T) {
+			lost := s.now(t).State.Cluster
 			s.onEach(t, `systemctl kill --signal=KILL 'ferryman*' || true; systemctl stop 'ferryman*'
 				find /var/lib/ndb -mindepth 2 -delete; find /var/lib/ferryman -mindepth 1 -delete; ferryman setup`,
 				labHosts[:4]...)
-			s.desire(t, "backups: {", "backups: {bootstrap: {}, ")
+			s.desire(t, "backups: {", "backups: {bootstrap: {takeOverFrom: "+lost+"}, ")
 			s.found(t, "n2", "n3", "n4")
 			t.Log(s.says(t, "n1", "rollout status --watch --timeout 10m"))
 			if r := s.now(t); !r.State.Restore.In(ferryman.RestoreComplete) {

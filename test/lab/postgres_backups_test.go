@@ -293,7 +293,7 @@ func TestPostgreSQLDisasterRecoveryOnHosts(t *testing.T) {
 	}
 	s.onEach(t, "systemctl stop ferryman ferryman-guard "+instance+"; find /var/lib/ferryman "+pgHome+" -mindepth 1 -delete\n"+
 		"echo 'another password' >/etc/ferryman/database-password; sed -i /^backups/d /etc/ferryman/desired.yaml\n"+
-		s.backupsBlock(", verifyEvery: never, bootstrap: {}"))
+		s.backupsBlock(", verifyEvery: never, bootstrap: {takeOverFrom: "+lost.State.Cluster+"}"))
 
 	began, page := time.Now(), commands(t, "New cluster")
 	s.types(t, labHosts[0], page[1])

@@ -87,7 +87,11 @@ func (j *Job) useDataDirectory(path string) error {
 func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Database, error) {
 	var none pgbackrest.Database
 	o, err := j.manager.ReadOwner(ctx, j.Repository)
-	if err == nil && !j.TakeOver {
+	switch {
+	case err != nil, j.TakeOver, o.check(j.Repository) == nil:
+	case o.Cluster == j.Reclaim:
+		o = o.withoutSuccessors(in.System, in.Timeline, j.data)
+	default:
 		err = o.check(j.Repository)
 	}
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"path"
 	"slices"
 	"time"
 
@@ -54,6 +55,11 @@ type storeOpener = func(dbhooks.Repository) (backupstore.Store, func(), error)
 // access so that this package does not link an S3 client.
 func (m *Manager) UseStores(open storeOpener) { m.openStore = open }
 
+// OwnerFolder returns the folder of the owner record.
+func (m *Manager) OwnerFolder(r dbhooks.Repository) string {
+	return path.Dir(pgbackrest.OwnerPath(r.Name))
+}
+
 func (m *Manager) withStore(r dbhooks.Repository, f func(backupstore.Store) error) error {
 	if m.openStore == nil {
 		return fmt.Errorf("backups are %w when this engine is embedded in a program other than ferryman",
@@ -96,9 +102,26 @@ func (o Owner) check(r dbhooks.Repository) error {
 	}
 	return fmt.Errorf("%w: repository %s belongs to cluster %s; if that cluster was promoted or "+
 		"restored to replace this one, both may be accepting writes, so stop this cluster's clients and set "+
-		"standby.demote; otherwise give this cluster another repository name, or recreate it with "+
-		"backups.bootstrap to restore the other's data; delete %s only if the other cluster no longer exists",
-		ferryman.ErrInvalid, r.Repository, o.Cluster, pgbackrest.OwnerPath(r.Name))
+		"standby.demote; %s; otherwise give this cluster another repository name",
+		ferryman.ErrInvalid, r.Repository, o.Cluster, backupstore.ReclaimAdvice(o.Cluster))
+}
+
+// withoutSuccessors returns o without the timelines that were recorded after the last one that
+// leads to the server in data, which is on the given timeline. Those are later owners'.
+func (o Owner) withoutSuccessors(system string, timeline uint32, data string) Owner {
+	ancestors := wal.ReadBranches(data, timeline)
+	origins := map[uint32]string{timeline: originOf(ancestors)}
+	for i, b := range ancestors {
+		origins[b.Timeline] = originOf(ancestors[:i])
+	}
+	for i, t := range slices.Backward(o.Timelines) {
+		if origin, own := origins[t.Timeline]; t.System != system || own && (t.Origin == "" || t.Origin == origin) {
+			o.Timelines = o.Timelines[:i+1]
+			return o
+		}
+	}
+	o.Timelines = nil
+	return o
 }
 
 // requireOwnership fails unless this cluster owns the stanza.

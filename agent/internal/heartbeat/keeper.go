@@ -1,0 +1,146 @@
+// Package heartbeat shows in a backup repository that its owner is running, and keeps a new cluster
+// from taking the repository from such an owner.
+package heartbeat
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/internal/backupstore"
+	"ferryman/internal/nativebackup"
+	"ferryman/internal/wait"
+)
+
+const (
+	// checkEvery is how often each node reads the heartbeat. It renews one that is renewAfter old,
+	// so any surviving node keeps it recent, with or without a quorum.
+	checkEvery = 30 * time.Second
+	renewAfter = time.Minute
+	// silentAfter is the age at which a heartbeat no longer counts. It allows for clock differences.
+	silentAfter = 5 * time.Minute
+)
+
+// Keeper is one node's part in the heartbeat.
+type Keeper struct {
+	Node string
+	// State returns the replicated state, and Changed a channel that is closed at its next change.
+	State   func() ferryman.State
+	Changed func() <-chan struct{}
+	// Engine is nil if the node has no database with backups.
+	Engine dbhooks.BackupEngine
+	// SecretsDir is the host's directory of backup secrets.
+	SecretsDir string
+	// Trusts reports whether the settings of the active desired state may be used.
+	Trusts  func(ferryman.State) bool
+	Request func(context.Context, ferryman.Request) error
+	Log     *slog.Logger
+
+	mu        sync.Mutex
+	firstSeen map[string]time.Time // the first heartbeat that CheckTakeOver read, by owner
+}
+
+// Run renews the heartbeat until ctx is done.
+func (k *Keeper) Run(ctx context.Context) {
+	var due time.Time
+	var prepared uint64
+	var failing bool
+	for k.Engine != nil && ctx.Err() == nil {
+		changed := k.Changed()
+		// A preparation may have made the cluster the owner.
+		if s := k.State(); s.Backups != nil && (s.Backups.Prepare.Step != prepared || time.Until(due) <= 0) {
+			due, prepared = time.Now().Add(checkEvery), s.Backups.Prepare.Step
+			// A hung network file system ignores ctx, and must not keep the agent from exiting.
+			done := make(chan error, 1)
+			go func() { done <- k.renew(ctx, s) }()
+			select {
+			case err := <-done:
+				if err != nil && !failing && ctx.Err() == nil {
+					k.Log.Warn("cannot renew the heartbeat in the backup repository; retrying", "error", err)
+				}
+				failing = err != nil
+			case <-ctx.Done():
+			}
+		}
+		delay := time.Until(due)
+		if delay <= 0 {
+			delay = checkEvery
+		}
+		wait.ForChange(ctx, changed, delay)
+	}
+}
+
+// renew writes a heartbeat if the cluster owns the repository. If it has lost the repository, it
+// has the leader find that out now instead of at the hourly check.
+func (k *Keeper) renew(ctx context.Context, s ferryman.State) error {
+	policy := s.BackupPolicy()
+	if policy == nil || !k.Trusts(s) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkEvery)
+	defer cancel()
+	r := dbhooks.NewRepository(policy.Repository, s.Cluster, k.SecretsDir)
+	store, closeStore, err := nativebackup.OpenStore(r)
+	if err != nil {
+		return err
+	}
+	defer closeStore()
+	folder := nativebackup.OwnerFolder(k.Engine, r)
+	t, err := backupstore.ReadTenure(ctx, store, folder)
+	switch b := s.Backups; {
+	case t.Cluster == s.Cluster && time.Since(t.Heartbeat).Abs() >= renewAfter:
+		return backupstore.WriteHeartbeat(ctx, store, folder, backupstore.Tenure{Cluster: s.Cluster, Heartbeat: time.Now().UTC()})
+	case t.Cluster != s.Cluster && t.Cluster != "" && s.WritesBackups() && b.HasOwned() && b.Prepare.Error == "":
+		return k.Request(ctx, ferryman.Request{Kind: ferryman.RequestListBackups, By: k.Node,
+			Reason: "the backup repository now belongs to cluster " + t.Cluster})
+	}
+	return err
+}
+
+// CheckTakeOver fails if another cluster owns r and may be running, unless the desired state names
+// that cluster.
+func (k *Keeper) CheckTakeOver(ctx context.Context, r dbhooks.Repository) error {
+	store, closeStore, err := nativebackup.OpenStore(r)
+	if err != nil {
+		return err
+	}
+	defer closeStore()
+	t, err := backupstore.ReadTenure(ctx, store, nativebackup.OwnerFolder(k.Engine, r))
+	if t.Cluster == r.Cluster || t.Cluster != "" && t.Cluster == k.State().BackupPolicy().TakeOverFrom() {
+		return nil
+	}
+	var condition string
+	switch last := " (last heartbeat at " + t.Heartbeat.UTC().Format(time.RFC3339) + ")"; {
+	case err != nil && t.Cluster == "":
+		return fmt.Errorf("cannot read the owner of repository %s: %w", r.Repository, err)
+	case err != nil:
+		condition = fmt.Sprintf("may still be running (%v)", err)
+	case k.wasRenewed(t):
+		condition = "has been running since this restore began" + last
+	case time.Since(t.Heartbeat) < silentAfter:
+		condition = "may still be running" + last
+	default:
+		return nil
+	}
+	return fmt.Errorf("%w: cluster %s owns the backup repository and %s; if it is down, set "+
+		"backups.bootstrap.takeOverFrom to %[2]s; for a drill, name its repository under backups.bootstrap and "+
+		"use another for this cluster", ferryman.ErrInvalid, t.Cluster, condition)
+}
+
+// wasRenewed reports whether the owner's heartbeat has changed since this node first read it. A
+// forgotten drill would otherwise take the repository during the owner's next long outage.
+func (k *Keeper) wasRenewed(t backupstore.Tenure) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.firstSeen == nil {
+		k.firstSeen = map[string]time.Time{}
+	}
+	if _, seen := k.firstSeen[t.Cluster]; !seen {
+		k.firstSeen[t.Cluster] = t.Heartbeat
+	}
+	return t.Heartbeat.After(k.firstSeen[t.Cluster])
+}

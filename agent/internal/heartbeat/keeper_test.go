@@ -1,0 +1,111 @@
+package heartbeat
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+// site is one node of a cluster.
+type site struct {
+	*Keeper
+	t        *testing.T
+	state    ferryman.State
+	requests int
+}
+
+func newSite(t *testing.T, cluster, path string) *site {
+	s := &site{t: t, state: ferryman.State{Cluster: cluster, Accepted: &ferryman.Accepted{}, Backups: &ferryman.BackupState{}}}
+	s.state.Accepted.Document.Backups = &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: path, Name: "orders"}}
+	s.Keeper = &Keeper{
+		State:   func() ferryman.State { return s.state },
+		Trusts:  func(ferryman.State) bool { return true },
+		Request: func(context.Context, ferryman.Request) error { s.requests++; return nil },
+	}
+	return s
+}
+
+func (s *site) write(name, content string) {
+	s.t.Helper()
+	dir := filepath.Join(s.state.BackupPolicy().Repository.Path, "orders")
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		s.t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *site) own() { s.write("owner.json", `{"cluster": "`+s.state.Cluster+`"}`) }
+
+func (s *site) beat() {
+	s.t.Helper()
+	if err := s.renew(s.t.Context(), s.state); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *site) wantRefusal(want string) {
+	s.t.Helper()
+	err := s.CheckTakeOver(s.t.Context(), dbhooks.NewRepository(s.state.BackupPolicy().Repository, s.state.Cluster, ""))
+	if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		s.t.Errorf("got %v, want the refusal %q", err, want)
+	}
+}
+
+func TestTakeOverWaitsForSilenceOrConfirmation(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		path := t.TempDir()
+		old := newSite(t, "orders-1", path)
+		old.own()
+		newSite(t, "after an older release", path).wantRefusal("")
+
+		old.beat()
+		heir := newSite(t, "orders-2", path)
+		heir.wantRefusal("set backups.bootstrap.takeOverFrom to orders-1")
+		time.Sleep(silentAfter)
+		heir.wantRefusal("")
+
+		// The owner has proved to be alive, so its next outage is no reason to take over.
+		old.beat()
+		time.Sleep(time.Hour)
+		heir.wantRefusal("has been running since this restore began")
+		for confirmed, want := range map[string]string{"orders-0": "orders-1", "orders-1": ""} {
+			heir.state.Accepted.Document.Backups.Bootstrap = &ferryman.BackupBootstrap{TakeOverFrom: confirmed}
+			heir.wantRefusal(want)
+		}
+	})
+}
+
+func TestDamagedHeartbeatIsNoSilence(t *testing.T) {
+	t.Parallel()
+	path := t.TempDir()
+	old := newSite(t, "orders-1", path)
+	old.own()
+	old.write("heartbeat.json", "{")
+	newSite(t, "orders-2", path).wantRefusal("takeOverFrom to orders-1")
+	old.beat()
+	newSite(t, "orders-2", path).wantRefusal("may still be running")
+}
+
+func TestFormerOwnerAsksForACheckInsteadOfWriting(t *testing.T) {
+	t.Parallel()
+	path := t.TempDir()
+	old := newSite(t, "orders-1", path)
+	old.state.Backups.Prepare.Step = 1
+	newSite(t, "orders-2", path).own()
+	old.beat()
+	old.state.Backups.Prepare.Error = "the repository belongs to another cluster"
+	old.beat()
+	if _, err := os.Stat(path + "/orders/heartbeat.json"); err == nil || old.requests != 1 {
+		t.Errorf("got %d requests and %v; want one request and no heartbeat", old.requests, err)
+	}
+}
