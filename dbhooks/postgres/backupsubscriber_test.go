@@ -39,3 +39,26 @@ func TestManagedBackupCopiesLeaveThePublishersSlot(t *testing.T) {
 		n.answers(subscription, tt.want)
 	}
 }
+
+func TestManagedBackupCloneLeavesTheSourcesArchive(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	// The source's own command is Ferryman's script for the source's host.
+	own := c.primary.ask("show archive_command")
+	c.primary.ask("alter system set archive_command = $$" + own + "$$")
+	c.primary.ask("alter system set work_mem = '5MB'")
+	c.backUp(c.primary, true)
+
+	c.repository.Cluster, c.epoch = "staging", 0
+	n, job := c.configure(newInstance(t, server(t), nil)), c.job()
+	n.start()
+	job.Restore = 1
+	_, err := n.RestoreBackup(c.context(), job)
+	succeed(t, err)
+	n.stopWith(syscall.SIGINT)
+	_, err = n.ActivateRestore(c.context(), job)
+	succeed(t, err)
+	n.start()
+	n.answers("show work_mem", "5MB")
+	n.answers("select current_setting('archive_command') = $$"+own+"$$", "f")
+}

@@ -98,6 +98,11 @@ func (c *RestoredCopy) restoreBeside(ctx context.Context) (point ferryman.Restor
 	if point, err = c.finishRecovery(ctx, taken, conf.Set("archive_mode", "on")); err != nil {
 		return point, err
 	}
+	if c.isClone() {
+		if err := c.detachArchive(); err != nil {
+			return point, err
+		}
+	}
 	c.dirs.InheritGroup(here.Data())
 	record := restoreRecord{ID: j.Restore, Target: j.Target, Epoch: j.Epoch, Timeline: taken + 1,
 		System: c.Plan.Database.System()}
@@ -148,13 +153,38 @@ func (c *RestoredCopy) finishRecovery(
 	if err == nil && c.Dir == "" {
 		err = c.admitAgent(ctx, s, session)
 	}
-	if isClone := c.Dir != "" || c.Epoch == 0 && !c.TakeOver; err == nil && isClone {
+	if err == nil && c.isClone() {
 		err = c.detachSubscriptions(ctx, session)
 	}
 	if err == nil {
 		err = s.shutDown(ctx)
 	}
 	return point, err
+}
+
+// isClone reports whether the copy's source keeps running beside it.
+func (c *RestoredCopy) isClone() bool { return c.Dir != "" || c.Epoch == 0 && !c.TakeOver }
+
+// archiveSettings name places that belong to a clone's source.
+var archiveSettings = []string{
+	"archive_command", "archive_library", "archive_cleanup_command", "recovery_end_command", conf.RestoreSetting,
+}
+
+// detachArchive keeps a clone from writing to, or cleaning up, a WAL archive that the backup's
+// configuration files name. They would override the commands for the clone's own repository.
+func (c *RestoredCopy) detachArchive() error {
+	return filepath.WalkDir(c.dirs.Data(), func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() || entry.Name() != SavedAutoName && filepath.Ext(path) != ".conf" {
+			return err
+		}
+		text, err := os.ReadFile(path)
+		if rest := conf.Without(text, archiveSettings); err == nil && len(rest) < len(text) {
+			c.Notef("removed the settings of the source cluster's WAL archive from the copy's %s",
+				strings.TrimSuffix(entry.Name(), ".original"))
+			err = fsutil.ReplaceConfig(path, rest)
+		}
+		return err
+	})
 }
 
 // detachSubscriptions keeps a copy from using the publishers' slots, which belong to its source: an
