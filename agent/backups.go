@@ -64,6 +64,9 @@ func OpenCopier(
 	status, _ := local.Status.Service(db.Slot)
 	c.job.Repository = dbhooks.NewRepository(policy.Repository, local.State.Cluster, cfg.Backups.SecretsDir)
 	c.job.Parameters = status.Selected.Parameters
+	if b := local.State.Backups; b != nil {
+		c.job.Damaged = b.Damaged
+	}
 	if c.job.Home, err = database.Home(db); err != nil {
 		return nil, err
 	}

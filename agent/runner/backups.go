@@ -113,8 +113,11 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 	if job.Repository, job.TakeOver, err = r.deps.Repository(*args); err != nil {
 		return nil, job, err
 	}
-	if b := r.replicatedState().Backups; b != nil && s.Op == ferryman.OpBackupPrepare {
-		job.Reclaim = b.ReclaimFrom
+	if b := r.replicatedState().Backups; b != nil {
+		job.Damaged = b.Damaged
+		if s.Op == ferryman.OpBackupPrepare {
+			job.Reclaim = b.ReclaimFrom
+		}
 	}
 	selected := r.journal.selection(w.svc.Slot)
 	job.Parameters, job.Full, job.Restore = selected.Selected.Parameters, args.Full, args.Restore

@@ -192,3 +192,32 @@ func testFormerDrill(t *testing.T, regain func(*backupCluster)) {
 	c.prepare()
 	c.restores(target, "1 2 3")
 }
+
+// Situation: a page is corrupt on the node that takes a backup, so the backup's files are intact.
+func TestManagedBackupAvoidsBackupWithCorruptPage(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	c.insert(1)
+	sound := c.backUp(c.primary, true)
+	f, err := os.OpenFile(c.primary.inData(c.primary.ask("select pg_relation_filepath('kv')")), os.O_WRONLY, 0)
+	succeed(t, err)
+	_, err = f.WriteAt([]byte(strings.Repeat("\x00\xff", 8)), 8)
+	succeed(t, err, f.Close())
+	corrupt := c.backUp(c.primary, true)
+	c.prepare()
+
+	var notes []string
+	job := c.job()
+	job.Note = func(note string) { notes = append(notes, note) }
+	job.Damaged, job.Dir = []string{corrupt}, shortTempDir(t)
+	point, err := c.primary.RestoreBackup(c.context(), job)
+	if succeed(t, err); point.Backup != sound || c.askCopy(job.Dir, allRows) != "1" {
+		t.Errorf("restored %s, want the rows of %s", point, sound)
+	}
+
+	job.Damaged, job.Dir, job.Target.Backup = []string{sound}, shortTempDir(t), sound
+	_, err = c.primary.RestoreBackup(c.context(), job)
+	if succeed(t, err); !strings.Contains(strings.Join(notes, "\n"), "check the restored data: backup "+sound) {
+		t.Errorf("got notes %q, want a warning about the named backup", notes)
+	}
+}

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,39 +11,95 @@ import (
 	"ferryman/dbhooks"
 )
 
-// restoreTarget plans a restore to the job's target and carries it out with restore. If a backup's
-// files are damaged, the previous backup and more WAL lead to the same data.
-func (j *Job) restoreTarget(
-	ctx context.Context, restore func(*RestoredCopy, context.Context) (ferryman.RestorePoint, error),
-) (point ferryman.RestorePoint, err error) {
+// restorer recovers a copy and puts it in its place.
+type restorer func(*RestoredCopy, context.Context) (ferryman.RestorePoint, error)
+
+// restoreTarget plans a restore to the job's target and carries it out with restore. If a backup is
+// damaged, an earlier backup and more WAL lead to the same data.
+func (j *Job) restoreTarget(ctx context.Context, restore restorer) (ferryman.RestorePoint, error) {
 	listed, err := j.ReadCatalog(ctx)
 	if err != nil {
-		return point, err
+		return ferryman.RestorePoint{}, err
 	}
 	plan, err := listed.plan(j.Target, j.Reach)
 	if err != nil {
+		return ferryman.RestorePoint{}, err
+	}
+	newest, bases := plan.Base.Label, []BaseBackup{plan.Base}
+	if j.Target.Backup == "" {
+		bases = plan.usableBases()
+	}
+	doubts := map[string]int{}
+	for _, b := range bases {
+		doubts[b.Label] = listed.doubt(b.Label, j.Damaged)
+	}
+	slices.SortStableFunc(bases, func(x, y BaseBackup) int { return cmp.Compare(doubts[x.Label], doubts[y.Label]) })
+	if bases[0].Label != newest {
+		j.Notef("a verification found damage in the files of backup %s, so the restore starts from backup %s",
+			newest, bases[0].Label)
+	}
+	for {
+		plan.Base, bases = bases[0], bases[1:]
+		point, badFiles, err := j.restoreBase(ctx, plan, restore)
+		switch {
+		case err == nil && doubts[plan.Base.Label] > 0:
+			j.Notef("check the restored data: backup %s was restored, although a verification found damage "+
+				"in it or in a backup with which it shares files", plan.Base.Label)
+			return point, nil
+		case err == nil:
+			return point, nil
+		case badFiles:
+		case errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, ferryman.ErrInvalid):
+			// Every older backup needs the same WAL, but a later one that was passed over may not.
+			bases = slices.DeleteFunc(bases, func(b BaseBackup) bool { return b.Start < plan.Base.Start })
+		default:
+			bases = nil
+		}
+		if len(bases) > 0 {
+			j.Notef("backup %s could not be restored, so the restore starts from backup %s: %v",
+				plan.Base.Label, bases[0].Label, err)
+			continue
+		}
+		if plan.Base.Label != newest {
+			err = fmt.Errorf("backup %s is damaged, and an older one could not be restored: %w", newest, err)
+		}
 		return point, err
 	}
-	for first := plan.Base.Label; ; {
+}
+
+// restoreBase carries out one plan. badFiles reports that it failed on the backup's own files.
+func (j *Job) restoreBase(
+	ctx context.Context, plan RecoveryPlan, restore restorer,
+) (point ferryman.RestorePoint, badFiles bool, err error) {
+	for {
 		c, err := j.NewCopy(ctx, plan)
 		if err == nil {
 			point, err = restore(c, ctx)
 		}
-		i := slices.IndexFunc(plan.Backups, func(b BaseBackup) bool { return b.Label == plan.Base.Label })
-		switch past, overshot := errors.AsType[*overshoot](err); {
-		case err == nil:
-			return point, nil
-		case overshot:
-			plan.target, plan.repeats = past.target, &past.reached
-		// Damage that only replay finds is in WAL that every older backup needs too.
-		case errors.Is(err, dbhooks.ErrDamagedBackup) && c != nil && !c.downloaded && j.Target.Backup == "" && i > 0:
-			j.Notef("backup %s is damaged, so the restore starts from backup %s: %v",
-				plan.Base.Label, plan.Backups[i-1].Label, err)
-			plan.Base = plan.Backups[i-1]
-		case plan.Base.Label != first:
-			return point, fmt.Errorf("backup %s is damaged, and an older one could not be restored: %w", first, err)
-		default:
-			return point, err
+		past, overshot := errors.AsType[*overshoot](err)
+		if !overshot {
+			return point, errors.Is(err, dbhooks.ErrDamagedBackup) && c != nil && !c.downloaded, err
+		}
+		plan.target, plan.repeats = past.target, &past.reached
+	}
+}
+
+// usableBases returns the plan's backup and the earlier ones of its span, newest first.
+func (p RecoveryPlan) usableBases() []BaseBackup {
+	i := slices.IndexFunc(p.Backups, func(b BaseBackup) bool { return b.Label == p.Base.Label })
+	bases := slices.Clone(p.Backups[:i+1])
+	slices.Reverse(bases)
+	return bases
+}
+
+// doubt returns 2 if a backup is among the damaged ones or builds on one, 1 if one builds on it,
+// and otherwise 0.
+func (c Catalog) doubt(label string, damaged []string) (level int) {
+	i := ferryman.Catalog{Backups: c.backups}.Index(label)
+	for _, backups := range [][]ferryman.Backup{c.backups, c.backups[:i+1]} {
+		if b := (ferryman.BackupState{Catalog: ferryman.Catalog{Backups: backups}, Damaged: damaged}); b.Suspect(i) {
+			level++
 		}
 	}
+	return level
 }
