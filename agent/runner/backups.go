@@ -113,8 +113,9 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 	if job.Repository, job.TakeOver, err = r.deps.Repository(*args); err != nil {
 		return nil, job, err
 	}
-	if b := r.replicatedState().Backups; b != nil {
-		job.Damaged = b.Damaged
+	if state := r.replicatedState(); state.Backups != nil {
+		b := state.Backups
+		job.Damaged, job.Existed = b.Damaged, b.Prepare.Step > 0 || wasBootstrappedFromOwnRepository(state)
 		if s.Op == ferryman.OpBackupPrepare {
 			job.Reclaim = b.ReclaimFrom
 		}
@@ -132,6 +133,14 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 		job.Dial = func(ctx context.Context, address string) (io.ReadWriteCloser, error) { return dial(ctx, s, address) }
 	}
 	return w, job, nil
+}
+
+// wasBootstrappedFromOwnRepository reports whether the cluster's database came from the repository
+// that it uses now.
+func wasBootstrappedFromOwnRepository(s ferryman.State) bool {
+	p, r := s.BackupPolicy(), s.Restore
+	return r != nil && r.Bootstrap && r.Restored != nil && !r.Began.Before(s.Backups.Since) &&
+		p != nil && p.Bootstrap != nil && p.Bootstrap.Repository == nil
 }
 
 // replicatedState returns the zero value if the runner has no access to it.

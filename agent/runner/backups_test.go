@@ -95,3 +95,27 @@ func TestHungBackupFailsAndBlocksOnlyItsLane(t *testing.T) {
 		expect(4, "the repository does not list it")
 	})
 }
+
+func TestBackupJobsCarryWhatTheClusterKnowsOfItsRepository(t *testing.T) {
+	t.Parallel()
+	used := ferryman.State{Backups: &ferryman.BackupState{Prepare: ferryman.BackupAttempts{Step: 1}, Damaged: []string{"b0"}}}
+	restored := ferryman.State{Backups: &ferryman.BackupState{}, Accepted: &ferryman.Accepted{},
+		Restore: &ferryman.Restore{Bootstrap: true, Restored: &ferryman.RestorePoint{}}}
+	restored.Accepted.Document.Backups = &ferryman.BackupPolicy{Bootstrap: &ferryman.BackupBootstrap{}}
+	for want, s := range map[string]ferryman.State{
+		"false []": {Backups: &ferryman.BackupState{}}, "true [b0]": used, "true []": restored,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			d := newHost(t).deps()
+			d.Services[0].Backups = scriptedBackups{create: func(_ context.Context, job dbhooks.BackupJob) (string, error) {
+				if got := fmt.Sprint(job.Existed, job.Damaged); got != want {
+					t.Errorf("got %s, want %s", got, want)
+				}
+				return "b1", nil
+			}}
+			d.Repository = func(ferryman.BackupArgs) (dbhooks.Repository, bool, error) { return dbhooks.Repository{}, false, nil }
+			d.State = func() ferryman.State { return s }
+			run(t, d).must(t, backupStep(1, ferryman.OpBackupCreate))
+		})
+	}
+}

@@ -18,8 +18,8 @@ func TestManagedBackupWithLostMount(t *testing.T) {
 	replica := c.addReplica()
 	c.backUp(c.primary, true)
 	mounted := c.repository.Path + ".mounted"
-	replica.tendTwice()
 	succeed(t, os.Rename(c.repository.Path, mounted), os.Mkdir(c.repository.Path, 0o700))
+	c.existed = true // which the replica does not know by itself
 	c.insert(1)
 	failsWith(t, c.primary.PrepareBackups(c.context(), c.job()), "is empty")
 
@@ -36,7 +36,7 @@ func TestManagedBackupWithLostMount(t *testing.T) {
 	c.prepare()
 	c.restores(ferryman.RestoreTarget{}, "1 2")
 
-	c.repository.Name = "shop-new"
+	c.repository.Name, c.existed = "shop-new", false
 	c.primary.setCluster(dbhooks.ClusterInfo{Backups: &c.repository})
 	c.prepare()
 }

@@ -30,6 +30,7 @@ type backupCluster struct {
 	parameters map[string]string
 	primary    *instance
 	epoch      uint64
+	existed    bool
 }
 
 func newBackupCluster(t *testing.T, parameters map[string]string) *backupCluster {
@@ -84,7 +85,7 @@ func (c *backupCluster) addReplica() *instance {
 }
 
 func (c *backupCluster) job() dbhooks.BackupJob {
-	return dbhooks.BackupJob{Repository: c.repository, Parameters: c.parameters, Epoch: c.epoch}
+	return dbhooks.BackupJob{Repository: c.repository, Parameters: c.parameters, Epoch: c.epoch, Existed: c.existed}
 }
 
 func (c *backupCluster) context() context.Context {

@@ -124,6 +124,8 @@ func TestLostMountIsNotTakenForANewRepository(t *testing.T) {
 	ctx, n := t.Context(), newNode(t)
 	n.backUp("old")
 	path := n.job.Repository.Path
+	n.job.Existed = true
+	n.BackupEngine = nativebackup.For(n.engine, "demodb", t.TempDir()) // a node that never saw it
 	must(t, errors.Join(os.Rename(path, path+".mounted"), os.Mkdir(path, 0o700)))
 	wantError(t, n.PrepareBackups(ctx, n.job), nil, "backups.repository.name")
 	_, err := n.CreateBackup(ctx, n.job)
@@ -131,7 +133,7 @@ func TestLostMountIsNotTakenForANewRepository(t *testing.T) {
 
 	must(t, errors.Join(os.Remove(path), os.Rename(path+".mounted", path)))
 	n.backUp("new")
-	n.job.Repository.Name = "orders-new"
+	n.job.Repository.Name, n.job.Existed = "orders-new", false
 	must(t, n.PrepareBackups(ctx, n.job))
 }
 

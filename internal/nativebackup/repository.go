@@ -4,20 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path"
 	"path/filepath"
 
 	"ferryman"
 	"ferryman/dbhooks"
-	"ferryman/internal/atomicfile"
 	"ferryman/internal/backupstore"
 	"ferryman/internal/backupstore/s3"
 )
-
-// usedName is the file in workDir that names the repository to which this node last wrote. Without
-// it, the empty directory of an unmounted file system would look like a new repository.
-const usedName = "ferryman-repository"
 
 // withRepository opens the job's repository and calls use.
 func (b *backups) withRepository(
@@ -36,16 +30,10 @@ func (b *backups) withRepository(
 		return err
 	}
 	defer closeStore()
-	usedPath, identity := filepath.Join(b.workDir, usedName), r.Cluster+" "+r.Repository.String()+"\n"
-	used, _ := os.ReadFile(usedPath) // absent before the first use
-	existed := string(used) == identity
 	repo, err := backupstore.Open(ctx, store, backupstore.Options{
-		Cluster: r.Cluster, Engine: b.name, Passphrase: secrets.EncryptionKey, Access: access, Existed: existed,
-		Reclaim: job.Reclaim,
+		Cluster: r.Cluster, Engine: b.name, Passphrase: secrets.EncryptionKey, Access: access,
+		Existed: job.Existed, Reclaim: job.Reclaim,
 	})
-	if err == nil && !existed && access != backupstore.Read && os.MkdirAll(b.workDir, 0o700) == nil {
-		_ = atomicfile.Write(usedPath, []byte(identity), 0o600) // the next call tries again
-	}
 	if err == nil {
 		err = use(repo)
 	}

@@ -14,7 +14,6 @@ import (
 	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
-	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -66,10 +65,7 @@ func (m *Manager) checkRepository(ctx context.Context, r dbhooks.Repository) err
 // checkKey reads the repository. The error wraps ferryman.ErrInvalid if the key is wrong.
 func (m *Manager) checkKey(ctx context.Context, r dbhooks.Repository) error {
 	return m.RunJob(ctx, dbhooks.BackupJob{Repository: r}, func(ctx context.Context, j *Job) error {
-		stanza, err := j.Tool.Info(ctx)
-		if err == nil && CurrentDatabase(stanza).System() == m.data.SystemID(datadir.State{}) {
-			pgbackrest.RememberStanza(m.settings.ArchiveDir(), r)
-		}
+		_, err := j.Tool.Info(ctx)
 		return err
 	})
 }
@@ -81,8 +77,7 @@ type keyCheck struct {
 }
 
 // TendKey tests a replica's encryption key whenever it has changed. A wrong one would
-// otherwise show only when the node is promoted and cannot archive. It also looks for the stanza
-// until it has seen it, so that a promotion cannot create a second one in place of a lost mount.
+// otherwise show only when the node is promoted and cannot archive.
 func (m *Manager) TendKey(ctx context.Context) {
 	last := &m.keyCheck
 	if time.Since(last.at) < 30*time.Second {
@@ -93,8 +88,7 @@ func (m *Manager) TendKey(ctx context.Context) {
 	if cluster, _ := dbhooks.ReadClusterInfo(m.cfg.Dir); cluster.Backups != nil { // Status reports an error
 		secrets, err := cluster.Backups.ReadSecrets()
 		digest := sha256.Sum256([]byte(cluster.Backups.Repository.String() + secrets.EncryptionKey))
-		seen := pgbackrest.StanzaWasSeen(m.settings.ArchiveDir(), *cluster.Backups)
-		if wrong = err; err == nil && (digest != last.accepted || !seen) {
+		if wrong = err; err == nil && digest != last.accepted {
 			ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
 			defer cancel()
 			if wrong = m.checkKey(ctx, *cluster.Backups); wrong == nil {

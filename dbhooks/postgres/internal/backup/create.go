@@ -106,7 +106,7 @@ func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Data
 	case current.System() == in.System:
 	case o.check(j.Repository) != nil: // only the archive of this very database is taken over
 		err = o.check(j.Repository)
-	case current == none && pgbackrest.StanzaWasSeen(j.manager.settings.ArchiveDir(), j.Repository):
+	case current == none && j.Existed:
 		err = fmt.Errorf("%s: %w", j.Repository.Repository, backupstore.ErrEmptied)
 	case current == none:
 		err = j.Tool.CreateStanza(ctx)
@@ -123,7 +123,6 @@ func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Data
 	if err != nil {
 		return none, err
 	}
-	pgbackrest.RememberStanza(j.manager.settings.ArchiveDir(), j.Repository)
 	promoted, _ := fsutil.ModTime(wal.HistoryPath(j.data, in.Timeline)) // zero on the first timeline
 	timeline := OwnedTimeline{in.System, in.Timeline, promoted.UTC(), originOf(wal.ReadBranches(j.data, in.Timeline))}
 	return CurrentDatabase(stanza), j.manager.claim(ctx, j.Repository, o, timeline)

@@ -22,7 +22,6 @@ const (
 	getName     = "pgbackrest-archive-get"
 	failedName  = "archive-failed"  // the messages of the last push, if that failed
 	droppedName = "archive-dropped" // the last file that was discarded
-	stanzaSeen  = "stanza-seen"     // the cluster and the repository in which its stanza existed
 )
 
 // OwnerPath returns the name of the stanza's owner record in the repository. The record is JSON
@@ -159,7 +158,7 @@ func (t *Tool) WriteScripts(backlog Backlog) error {
 func Disable(dir string) error {
 	t := Tool{Dir: dir}
 	err := t.write(pushName, []byte("exit 0 # backups are turned off\n"), 0o600)
-	for _, name := range []string{ConfigName, getName, failedName, droppedName, stanzaSeen} {
+	for _, name := range []string{ConfigName, getName, failedName, droppedName} {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, name)))
 	}
 	return err
