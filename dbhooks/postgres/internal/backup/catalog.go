@@ -99,7 +99,13 @@ func (c Catalog) gap() string {
 }
 
 // ReadCatalog lists the repository's backups and the WAL that continues them.
-func (j *Job) ReadCatalog(ctx context.Context) (c Catalog, err error) {
+func (j *Job) ReadCatalog(ctx context.Context) (Catalog, error) {
+	return j.ReadCatalogAfter(ctx, wal.Lineage{})
+}
+
+// ReadCatalogAfter is like ReadCatalog, but may leave out the WAL that precedes the last backup
+// before own.
+func (j *Job) ReadCatalogAfter(ctx context.Context, own wal.Lineage) (c Catalog, err error) {
 	j.begin("is reading the backup repository", 0)
 	if err := pgbackrest.CheckVersion(ctx, j.Repository.Repository, 0); err != nil {
 		return c, err
@@ -118,7 +124,7 @@ func (j *Job) ReadCatalog(ctx context.Context) (c Catalog, err error) {
 		if c.Current = false; len(a.backups) == 0 {
 			continue
 		}
-		if err := j.listArchive(ctx, a); err != nil {
+		if err := j.listArchive(ctx, a, a.firstFolderFor(own)); err != nil {
 			return c, err
 		}
 		var spans []Span
@@ -174,11 +180,14 @@ func newArchive(d pgbackrest.Database, backups []pgbackrest.Backup, o Owner) *wa
 }
 
 // listArchive fills in the segments and the history files that a's spans depend on.
-func (j *Job) listArchive(ctx context.Context, a *walArchive) error {
-	archive := j.Tool.Archive(a.Database)
-	archived, err := archive.List(ctx, a.addSegment)
+func (j *Job) listArchive(ctx context.Context, a *walArchive, from string) error {
+	archive, key := j.Tool.Archive(a.Database), fmt.Sprint(j.Repository.Repository, a.Database)
+	archived, complete, err := a.listSegments(ctx, archive, from, j.manager.folders.get(key), func() { j.advance(folderSize) })
 	if err != nil {
 		return err
+	}
+	if from == "" {
+		j.manager.folders.set(key, complete)
 	}
 	for _, all := range a.segments {
 		slices.Sort(all)

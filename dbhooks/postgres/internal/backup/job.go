@@ -110,6 +110,14 @@ func (j *Job) begin(what string, total ferryman.Bytes) {
 	j.Report(j.task)
 }
 
+// advance reports progress of a task that no process measures.
+func (j *Job) advance(done ferryman.Bytes) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.task.Done += done
+	j.Report(j.task)
+}
+
 // watch makes the I/O of a process and its descendants the measure of the current task.
 func (j *Job) watch(pid int) {
 	j.mu.Lock()

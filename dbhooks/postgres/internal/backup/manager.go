@@ -28,6 +28,7 @@ type Manager struct {
 	server    *server.Controller
 
 	archivedStarts sync.Map // each timelineStart that was found in the repository
+	folders        folderMemory
 	openStore      storeOpener
 	keyCheck       keyCheck
 

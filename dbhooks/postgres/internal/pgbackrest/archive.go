@@ -15,6 +15,7 @@ import (
 	"os/exec"
 	"path"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -41,16 +42,38 @@ var segmentFile = regexp.MustCompile(`^([0-9A-F]{24})-([0-9a-f]{40})(?:\.(zst|gz
 // List calls segment with the name of each complete segment, and returns the timelines that have a
 // history file.
 func (a Archive) List(ctx context.Context, segment func(name string)) (histories []uint32, err error) {
-	return a.list(ctx, segment, "--recurse", a.path)
+	return a.list(ctx, segmentFile, segment, "--recurse", a.path)
 }
 
-func (a Archive) list(ctx context.Context, segment func(string), args ...string) (histories []uint32, err error) {
+// FolderLength is the length of a folder's name, with which the names of its segments begin.
+const FolderLength = 16
+
+var folderName = regexp.MustCompile(`^([0-9A-F]{16})$`)
+
+// Folders returns the sorted names of the folders that hold segments, and the timelines that have a
+// history file.
+func (a Archive) Folders(ctx context.Context) (folders []string, histories []uint32, err error) {
+	histories, err = a.list(ctx, folderName, func(name string) { folders = append(folders, name) }, a.path)
+	slices.Sort(folders)
+	return folders, histories, err
+}
+
+// ListFolder calls segment with the name of each complete segment in one folder.
+func (a Archive) ListFolder(ctx context.Context, folder string, segment func(name string)) error {
+	_, err := a.list(ctx, segmentFile, segment, a.path+"/"+folder)
+	return err
+}
+
+// list calls found with the first group of each name that matches the pattern.
+func (a Archive) list(
+	ctx context.Context, pattern *regexp.Regexp, found func(string), args ...string,
+) (histories []uint32, err error) {
 	err = a.read(ctx, func(r io.Reader) error {
 		lines := bufio.NewScanner(r)
 		for lines.Scan() {
 			name := path.Base(lines.Text())
-			if m := segmentFile.FindStringSubmatch(name); m != nil {
-				segment(m[1])
+			if m := pattern.FindStringSubmatch(name); m != nil {
+				found(m[1])
 			} else if number, ok := strings.CutSuffix(name, ".history"); ok {
 				if n, err := strconv.ParseUint(number, 16, 32); err == nil {
 					histories = append(histories, uint32(n))
@@ -64,7 +87,8 @@ func (a Archive) list(ctx context.Context, segment func(string), args ...string)
 
 // Histories returns the timelines that have a history file.
 func (a Archive) Histories(ctx context.Context) ([]uint32, error) {
-	return a.list(ctx, func(string) {}, a.path)
+	_, histories, err := a.Folders(ctx)
+	return histories, err
 }
 
 // read passes a command's output to consume while the command runs.
@@ -95,7 +119,7 @@ func (a Archive) History(ctx context.Context, timeline uint32) (string, error) {
 // data directory.
 func (a Archive) Fetch(ctx context.Context, segment, to string) error {
 	var listing bytes.Buffer
-	folder := a.path + "/" + segment[:16]
+	folder := a.path + "/" + segment[:FolderLength]
 	if err := a.tool.run(ctx, &listing, "repo-ls", readTimeout, "--filter=^"+segment+"-", folder); err != nil {
 		return err
 	}

@@ -238,7 +238,7 @@ func (m *Manager) readRemoteCatalog(
 	ctx context.Context, r dbhooks.Repository, own wal.Lineage,
 ) (last *backup.Span, err error) {
 	err = m.backups.RunJob(ctx, dbhooks.BackupJob{Repository: r}, func(ctx context.Context, j *backup.Job) error {
-		catalog, err := j.ReadCatalog(ctx)
+		catalog, err := j.ReadCatalogAfter(ctx, own)
 		if err != nil || len(catalog.Spans) == 0 {
 			return err
 		}
