@@ -221,3 +221,14 @@ func TestManagedBackupAvoidsBackupWithCorruptPage(t *testing.T) {
 		t.Errorf("got notes %q, want a warning about the named backup", notes)
 	}
 }
+
+func TestManagedBackupRestoreOnReplicaKeepsAlterSystem(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	replica := c.addReplica()
+	c.backUp(c.primary, true)
+	c.primary.ask("alter system set work_mem = '5MB'")
+	c.primary.ask("alter system set max_connections = 150")
+	c.restoreCluster(replica, ferryman.RestoreTarget{})
+	replica.answers("select current_setting('work_mem') || ' ' || current_setting('max_connections')", "5MB 150")
+}

@@ -41,6 +41,8 @@ type restoreRecord struct {
 	System   string `json:"system"`
 	// Volumes are the copy's final directories, each a link and a path.
 	Volumes [][2]string `json:"volumes"`
+	// HasSettings reports that the copy has the primary's ALTER SYSTEM settings.
+	HasSettings bool `json:"hasSettings,omitempty"`
 	// Aside is the suffix for the old data, once activation has begun. Preserved is their path.
 	Aside     string `json:"aside,omitempty"`
 	Preserved string `json:"preserved,omitempty"`
@@ -103,15 +105,44 @@ func (c *RestoredCopy) restoreBeside(ctx context.Context) (point ferryman.Restor
 			return point, err
 		}
 	}
-	c.dirs.InheritGroup(here.Data())
 	record := restoreRecord{ID: j.Restore, Target: j.Target, Epoch: j.Epoch, Timeline: taken + 1,
 		System: c.Plan.Database.System()}
+	if record.HasSettings, err = c.copyPrimarySettings(ctx); err != nil {
+		return point, err
+	}
+	c.dirs.InheritGroup(here.Data())
 	for _, v := range here {
 		if v.Link == "" || fsutil.Exists(filepath.Join(c.dirs.Data(), v.Link)) { // recovery may drop a tablespace
 			record.Volumes = append(record.Volumes, [2]string{v.Link, v.Dir})
 		}
 	}
 	return point, fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, record)
+}
+
+// copyPrimarySettings gives a replica's copy the primary's ALTER SYSTEM settings, and reports
+// whether it did. They are not replicated, and all nodes are about to be cloned from the copy.
+func (c *RestoredCopy) copyPrimarySettings(ctx context.Context) (bool, error) {
+	st, err := c.manager.data.LoadState()
+	if err != nil || st.From == "" {
+		return false, err
+	}
+	var text string
+	asking, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
+	defer cancel()
+	primary, err := c.manager.dialer.Dial(asking, st.From)
+	if err == nil {
+		defer primary.Close()
+		err = primary.Query(asking, "select to_json(pg_read_file('"+conf.AutoName+"'))", &text)
+	}
+	if err != nil { // a restore must work without a primary
+		c.Notef("the restored database gets this node's ALTER SYSTEM settings, because the primary's "+
+			"could not be read: %v", err)
+		return false, nil
+	}
+	if err := atomicfile.Write(filepath.Join(c.dirs.Data(), conf.AutoName), []byte(text), 0o600); err != nil {
+		return false, err
+	}
+	return true, c.manager.settings.DisableInvalidSettings(ctx, c.dirs.Data())
 }
 
 // takenTimeline returns the highest timeline number that the copy must not use.
@@ -388,8 +419,10 @@ func (m *Manager) preserveOldData(ctx context.Context, st *datadir.State, r *res
 		if err != nil || blank {
 			text, _ = os.ReadFile(filepath.Join(copied, SavedAutoName)) // a backup need not have one
 		}
-		if err := atomicfile.Write(filepath.Join(copied, conf.AutoName), text, 0o600); err != nil {
-			return err
+		if !r.HasSettings {
+			if err := atomicfile.Write(filepath.Join(copied, conf.AutoName), text, 0o600); err != nil {
+				return err
+			}
 		}
 		if err := fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, r); err != nil {
 			return err
