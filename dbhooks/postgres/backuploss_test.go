@@ -232,3 +232,16 @@ func TestManagedBackupRestoreOnReplicaKeepsAlterSystem(t *testing.T) {
 	c.restoreCluster(replica, ferryman.RestoreTarget{})
 	replica.answers("select current_setting('work_mem') || ' ' || current_setting('max_connections')", "5MB 150")
 }
+
+func TestManagedBackupRestoresListedTimesWithoutLaterCommit(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, map[string]string{"autovacuum": "off"})
+	c.insert(1)
+	c.switchSegment()
+	c.backUp(c.primary, true)
+	awaitNextSecond()
+	c.backUp(c.primary, false)
+	listed := c.catalog().Ranges[0]
+	c.restores(ferryman.RestoreTarget{Time: listed.From}, "1")
+	c.restores(ferryman.RestoreTarget{Time: listed.To}, "1")
+}

@@ -301,6 +301,7 @@ func (j *Job) findEnd(ctx context.Context, s *Span) error {
 			return err
 		default:
 			s.LastRecord, s.LastCommit = cmp.Or(s.LastRecord, summary.LastRecord), summary.LastCommit
+			s.idle = n == first && s.LastCommit.IsZero()
 		}
 	}
 	s.Backups = slices.DeleteFunc(s.Backups, func(b BaseBackup) bool {

@@ -105,7 +105,7 @@ func (s Span) planLSN(at wal.LSN) RecoveryPlan {
 }
 
 func (s Span) planTime(t time.Time) RecoveryPlan {
-	if !s.LastCommit.IsZero() && !t.Before(s.LastCommit) { // no later commit could stop the recovery
+	if s.idle || !s.LastCommit.IsZero() && !t.Before(s.LastCommit) { // no later commit could stop the recovery
 		return s.PlanEnd(s.Backups[len(s.Backups)-1])
 	}
 	return RecoveryPlan{Span: s, target: conf.Set("recovery_target_time", t.UTC().Format(targetTimeFormat)),

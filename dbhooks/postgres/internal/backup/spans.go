@@ -125,6 +125,8 @@ type Span struct {
 	since, until time.Time
 	// fork is the LSN at which the lineage left the previous one.
 	fork wal.LSN
+	// idle reports that its WAL is known to contain no commit.
+	idle bool
 	wal.SegmentSummary
 }
 
