@@ -143,6 +143,10 @@ func (s backupSchedule) create(p *proposal) {
 	workers := slices.DeleteFunc(s.healthyWorkers(), func(w facts.BackupWorker) bool {
 		return s.c.SinglePrimary && !w.Primary && (s.traits.PrimaryOnly || w.Settings.ApplyDelay > 0)
 	})
+	// The damage may be in the data of the node that took the backup.
+	if len(workers) > 1 && s.Create.Failures < 3 && slices.ContainsFunc(s.Damaged, func(id string) bool { return s.Catalog.Index(id) >= 0 }) {
+		workers = slices.DeleteFunc(workers, func(w facts.BackupWorker) bool { return w.ID() == s.DamagedOn })
+	}
 	s.attempt(p, ferryman.OpBackupCreate, ferryman.BackupArgs{Full: s.fullIsDue() || !s.traits.Incremental}, workers)
 }
 

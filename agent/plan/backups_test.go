@@ -53,6 +53,9 @@ func TestBackupSchedule(t *testing.T) {
 			b.Create.Failures, b.Create.Node, b.Create.Failed, b.Create.Error = times, node, t0.Add(-ago), "it broke"
 		}
 	}
+	damaged := func(id string) func(*backupState) {
+		return func(b *backupState) { due(b); b.Damaged, b.DamagedOn = []string{id}, "n2" }
+	}
 	old := func(b *backupState) {
 		b.Catalog.Backups = []ferryman.Backup{{ID: "b0", Ended: t0.AddDate(0, 0, -30)}, {ID: "b1", Ended: t0.AddDate(0, 0, -20)}}
 	}
@@ -73,6 +76,8 @@ func TestBackupSchedule(t *testing.T) {
 	try(t, []row{
 		{"nothing is due", backedUp(nil), "", ""},
 		{"on a replica", backedUp(due), "backup-create n2", ""},
+		{"not where a damaged one was taken", backedUp(damaged("b1")), "backup-create n3", ""},
+		{"until that one has expired", backedUp(damaged("b0")), "backup-create n2", ""},
 		{"not on a delayed replica", backedUp(due).set(ferryman.NodeSettings{ApplyDelay: seconds(60)}, "n2"), "backup-create n3", ""},
 		{"on the primary alone", backedUp(due).silent("n2", time.Second).silent("n3", time.Second), "backup-create n1", ""},
 		{"engine needs the primary", backedUp(due).backupTraits(ferryman.BackupTraits{PrimaryOnly: true}), "backup-create n1", ""},

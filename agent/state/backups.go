@@ -211,6 +211,9 @@ func (a *applier) backupFailed(st ferryman.Step, result ferryman.BackupResult) {
 		if a.forgetDamage(result.Backup); result.Backup != "" {
 			b.Damaged = append(b.Damaged, result.Backup)
 		}
+		if a.s.Format >= ferryman.FormatOperations {
+			b.DamagedOn = a.s.BackupNode(result.Backup)
+		}
 		if b.Verified != nil && b.Verified.Backup == result.Backup {
 			b.Verified = nil
 		}
