@@ -74,6 +74,8 @@ func runStandby(c *facts.Cluster, p *proposal) {
 	case !c.State.Initialised:
 		p.wait("standby-seeding", "", "this standby cluster is waiting for its first node to clone the source "+
 			"cluster's database")
+	case c.State.ReplacedBy != "":
+		p.wait("standby-demoted", "", "%s", c.State.ExplainReplacement())
 	case c.State.PendingPromotion() != nil:
 		promoteCluster(c, p, nodes)
 	case final != nil && !slices.ContainsFunc(nodes, func(n standbyNode) bool { return n.svc.Instance.Position > final.Position }):

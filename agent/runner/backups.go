@@ -247,6 +247,10 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 			"backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent: %w", dir, err)
 	}
 	out.Damaged, out.Invalid = errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, ferryman.ErrInvalid)
+	if replaced, ok := errors.AsType[backupstore.ReplacedError](err); ok &&
+		w.r.replicatedState().Format >= ferryman.FormatOperations { // older agents reject the field
+		out.ReplacedBy = replaced.By
+	}
 	out.Partial = errors.Is(err, dbhooks.ErrPartlyRestored)
 	mu.Lock()
 	defer mu.Unlock()

@@ -202,6 +202,10 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 func (a *applier) backupFailed(st ferryman.Step, result ferryman.BackupResult) {
 	b := a.s.Backups
 	if st.Op == ferryman.OpBackupPrepare {
+		// An operator's decision, or a promotion since the record was written, takes precedence.
+		if result.ReplacedBy != "" && b.HasOwned() && b.ReclaimFrom == "" && !a.s.WantsDemotion() {
+			a.s.ReplacedBy = result.ReplacedBy
+		}
 		return
 	}
 	// Find out cheaply whether the repository is the cause, and when it is back.

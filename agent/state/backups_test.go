@@ -49,3 +49,29 @@ func TestReclaimLastsUntilTheRepositoryIsPrepared(t *testing.T) {
 		t.Errorf("got %+v, want the reclaim to be over", b)
 	}
 }
+
+func TestPromotionOfTheStandbyDemotesTheCluster(t *testing.T) {
+	t.Parallel()
+	// The block is left over from the promotion that made this cluster the active one.
+	stale := ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true}}
+	replaced := func(s ferryman.State) ferryman.State {
+		return failedWith(t, s, ferryman.OpBackupPrepare, ferryman.BackupResult{Invalid: true, ReplacedBy: "west"})
+	}
+	s := apply(t, running(t), standbyDocument(2, stale))
+	if replaced(s).WantsDemotion() {
+		t.Error("a record from before the cluster owned the repository demotes it")
+	}
+	s = succeeded(t, s, ferryman.OpBackupPrepare)
+	if replaced(apply(t, s, standbyDocument(3, ferryman.StandbyPolicy{Demote: true}))).ReplacedBy != "" {
+		t.Error("the record overrides the operator's standby block")
+	}
+	s = apply(t, replaced(s), standbyStep(ferryman.OpFence, "n1", ferryman.Args{Epoch: 1}))
+	s = apply(t, s, finishing(s, finalPlace, demotion), standbyDocument(3, stale))
+	if s.Standby == nil || s.PendingPromotion() != nil {
+		t.Fatalf("got standby %+v with promotion %+v, want it to stay a standby", s.Standby, s.PendingPromotion())
+	}
+	again := ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}}
+	if s = apply(t, s, standbyDocument(4, again)); s.PendingPromotion() == nil {
+		t.Error("a new standby block does not promote the cluster")
+	}
+}

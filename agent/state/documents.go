@@ -31,7 +31,7 @@ func (a *applier) accept(n ferryman.Accepted) error {
 	}
 	n.At = a.at
 	a.s.Accepted, a.s.Refused = &n, nil
-	if err := cmp.Or(a.acceptStandby(), a.acceptBackups(old)); err != nil {
+	if err := cmp.Or(a.acceptStandby(old), a.acceptBackups(old)); err != nil {
 		return err
 	}
 	a.event("document", ferryman.EventDesiredAccepted, "", 0, false,

@@ -1,12 +1,17 @@
 package state
 
 import (
+	"reflect"
+
 	"ferryman"
 	"ferryman/upgrade"
 )
 
 // acceptStandby adapts the state to the standby block of a new desired state.
-func (a *applier) acceptStandby() error {
+func (a *applier) acceptStandby(old *ferryman.Accepted) error {
+	if block := a.s.Accepted.Document.Standby; block != nil && old != nil && !reflect.DeepEqual(block, old.Document.Standby) {
+		a.s.ReplacedBy = ""
+	}
 	policy := a.s.StandbyPolicy()
 	initialising := a.openStep(func(st ferryman.Step) bool { return st.Op == ferryman.OpInitialise })
 	switch {

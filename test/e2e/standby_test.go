@@ -263,12 +263,28 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			east.refusesPromotion(t, "set standby.promote.attempt to 1")
 		}},
 		{"a forced promotion leaves the old site behind", func(t *testing.T) {
+			// A pause stands in for the outage in which the old site learns nothing.
+			primary := west.hasRows(t, "1 2 3 4 5")
+			west.ask(t, ferryman.Request{Kind: ferryman.RequestUnmanage, By: "a test"})
 			east.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}})
 			east.onPrimary(t, insertRow(6))
-			west.onPrimary(t, insertRow(99))
-			west.hasRows(t, "1 2 3 4 5 99")
 			r := east.backsUp(t)
 			wantOwner(t, "demo-east")
+			if _, err := query(t.Context(), databaseOf(primary, primary.State.Primary.Node), insertRow(99)); err != nil {
+				t.Fatal(err)
+			}
+			west.ask(t, ferryman.Request{Kind: ferryman.RequestManage, By: "a test"})
+			west.until(t, "the fence of the old site, with its data in place", func(r ferryman.Report) error {
+				if r.State.Standby == nil || r.State.ReplacedBy != "demo-east" || preservedCopies(r) > 0 {
+					return fmt.Errorf("standby %+v, replaced by %q", r.State.Standby, r.State.ReplacedBy)
+				}
+				got, err := query(t.Context(), databaseOf(r, primary.State.Primary.Node),
+					"select max(k) from rows where pg_is_in_recovery()")
+				if got != "99" {
+					return fmt.Errorf("the former primary has %q: %v", got, err)
+				}
+				return nil
+			})
 			west.demote(t, databasesOf(r)...)
 			west.hasRows(t, "1 2 3 4 5 6")
 			west.until(t, "the preserved data", func(r ferryman.Report) error {

@@ -256,8 +256,11 @@ func (s *twoSites) sourceIsLost(t *testing.T) {
 	s.prints(t, s.east[0], "events", "MISSING here: the last transaction replicated from the source cluster was committed at")
 	s.standbysHave(t, without(s.east, harness.PrimaryHost(r)), "1 2 3 4 5 6 7")
 
+	s.await(t, s.east[0], "the takeover of the repository", func(r ferryman.Report) bool { return r.State.Backups.HasOwned() })
 	s.lab(t, "start", s.west[0])
-	s.insert(t, s.west[0], 99)
+	s.await(t, s.west[0], "the fence of the former site", func(r ferryman.Report) bool {
+		return r.State.Standby != nil && r.State.ReplacedBy != ""
+	})
 	s.setStandby(t, s.west, strings.Replace(s.yamlBlocks(t, "Switching sites")[0], west, east, 1))
 	s.standbysHave(t, s.west, "1 2 3 4 5 6 7")
 	s.await(t, s.west[0], "the lost writes are preserved", func(r ferryman.Report) bool {

@@ -166,7 +166,8 @@ func standbySource(s ferryman.State, secretsDir string) *dbhooks.StandbySource {
 		return nil
 	}
 	source := &dbhooks.StandbySource{Addresses: s.StandbyPolicy().Sources}
-	if policy := s.BackupPolicy(); policy != nil {
+	// Following the cluster that has replaced this one can replace data, which the operator decides.
+	if policy := s.BackupPolicy(); policy != nil && s.ReplacedBy == "" {
 		repository := dbhooks.NewRepository(policy.Repository, s.Cluster, secretsDir)
 		source.Repository = &repository
 	}

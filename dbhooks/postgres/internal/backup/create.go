@@ -125,7 +125,7 @@ func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Data
 	}
 	promoted, _ := fsutil.ModTime(wal.HistoryPath(j.data, in.Timeline)) // zero on the first timeline
 	timeline := OwnedTimeline{in.System, in.Timeline, promoted.UTC(), originOf(wal.ReadBranches(j.data, in.Timeline))}
-	return CurrentDatabase(stanza), j.manager.claim(ctx, j.Repository, o, timeline)
+	return CurrentDatabase(stanza), j.manager.claim(ctx, j.Repository, o, j.TakeOver, timeline)
 }
 
 // CurrentDatabase returns the database that archives to the stanza, or the zero value.

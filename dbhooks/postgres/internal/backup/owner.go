@@ -24,6 +24,8 @@ import (
 // pgBackRest cannot tell a cluster from its copies, because they share the system identifier.
 type Owner struct {
 	Cluster string `json:"cluster"`
+	// Replaced is the previous owner, if Cluster was its standby and was promoted.
+	Replaced string `json:"replaced,omitempty"`
 	// Timelines are those on which the cluster and its predecessors had a primary, oldest first.
 	Timelines []OwnedTimeline `json:"timelines,omitempty"`
 }
@@ -100,6 +102,10 @@ func (o Owner) check(r dbhooks.Repository) error {
 	if o.Cluster == "" || o.Cluster == r.Cluster {
 		return nil
 	}
+	if o.Replaced == r.Cluster {
+		return fmt.Errorf("%w: %w, and owns repository %s; stop this cluster's clients and set standby.demote",
+			ferryman.ErrInvalid, backupstore.ReplacedError{By: o.Cluster}, r.Repository)
+	}
 	return fmt.Errorf("%w: repository %s belongs to cluster %s; if that cluster was promoted or "+
 		"restored to replace this one, both may be accepting writes, so stop this cluster's clients and set "+
 		"standby.demote; %s; otherwise give this cluster another repository name",
@@ -134,9 +140,15 @@ func (m *Manager) requireOwnership(ctx context.Context, r dbhooks.Repository) er
 	return errors.Join(err, o.check(r))
 }
 
-// claim makes this cluster the owner in place of o, and adds the given timelines.
-func (m *Manager) claim(ctx context.Context, r dbhooks.Repository, o Owner, add ...OwnedTimeline) error {
-	next := Owner{r.Cluster, slices.Clone(o.Timelines)}
+// claim makes this cluster the owner in place of o, and adds the given timelines. promoted reports
+// that this cluster was a standby.
+func (m *Manager) claim(ctx context.Context, r dbhooks.Repository, o Owner, promoted bool, add ...OwnedTimeline) error {
+	next := Owner{Cluster: r.Cluster, Timelines: slices.Clone(o.Timelines)}
+	if o.Cluster == r.Cluster {
+		next.Replaced = o.Replaced
+	} else if promoted {
+		next.Replaced = o.Cluster
+	}
 	for _, t := range add {
 		i := slices.IndexFunc(o.Timelines, func(known OwnedTimeline) bool {
 			return known.System == t.System && known.Timeline == t.Timeline

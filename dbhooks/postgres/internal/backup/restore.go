@@ -316,7 +316,7 @@ func (m *Manager) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 		if err != nil {
 			return "", err
 		}
-		if err := m.claim(ctx, job.Repository, o); err != nil {
+		if err := m.claim(ctx, job.Repository, o, false); err != nil {
 			return "", err
 		}
 	}
