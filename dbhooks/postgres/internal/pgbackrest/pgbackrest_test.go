@@ -22,6 +22,9 @@ func TestVersionRequirements(t *testing.T) {
 		{33, 13, ferryman.Repository{}, "Ferryman needs 2.45"},
 		{55, 17, plain, "without TLS needs 2.58"},
 		{60, 18, plain, ""},
+		{60, 18, ferryman.Repository{S3: &ferryman.S3Repository{Bucket: "a.b"}}, "only with s3.pathStyle"},
+		{55, 17, ferryman.Repository{S3: &ferryman.S3Repository{Bucket: "a.b", PathStyle: true}}, "with dots needs 2.58"},
+		{60, 18, ferryman.Repository{S3: &ferryman.S3Repository{Bucket: "a.b", PathStyle: true}}, ""},
 	} {
 		err := checkMinor(c.minor, c.repository, c.postgres)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {

@@ -156,6 +156,15 @@ func checkMinor(minor int, r ferryman.Repository, postgres int) error {
 	if r.S3 != nil && strings.HasPrefix(r.S3.Endpoint, "http:") && need < 58 {
 		need, purpose = 58, "an S3 endpoint without TLS"
 	}
+	if r.S3 != nil && strings.Contains(r.S3.Bucket, ".") {
+		if !r.S3.PathStyle {
+			return fmt.Errorf("%w: pgBackRest accepts the dots in bucket name %s only with s3.pathStyle; "+
+				"set that key, or use another bucket", ferryman.ErrInvalid, r.S3.Bucket)
+		}
+		if need < 58 {
+			need, purpose = 58, "a bucket name with dots"
+		}
+	}
 	if minor < need {
 		return fmt.Errorf("%w: pgBackRest 2.%d is installed, but %s needs 2.%d or later; upgrade it on "+
 			"every database host", ferryman.ErrInvalid, minor, purpose, need)
