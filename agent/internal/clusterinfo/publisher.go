@@ -166,7 +166,7 @@ func standbySource(s ferryman.State, secretsDir string) *dbhooks.StandbySource {
 		return nil
 	}
 	source := &dbhooks.StandbySource{Addresses: s.StandbyPolicy().Sources}
-	// Following the cluster that has replaced this one can replace data, which the operator decides.
+	// Following the cluster that has replaced this one can replace data, so the operator decides.
 	if policy := s.BackupPolicy(); policy != nil && s.ReplacedBy == "" {
 		repository := dbhooks.NewRepository(policy.Repository, s.Cluster, secretsDir)
 		source.Repository = &repository

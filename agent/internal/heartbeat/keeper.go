@@ -21,7 +21,7 @@ const (
 	// so any surviving node keeps it recent, with or without a quorum.
 	checkEvery = 30 * time.Second
 	renewAfter = time.Minute
-	// silentAfter is the age at which a heartbeat no longer counts. It allows for clock differences.
+	// silentAfter is the age at which a heartbeat no longer counts. It allows for clock skew.
 	silentAfter = 5 * time.Minute
 )
 
