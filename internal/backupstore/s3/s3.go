@@ -29,12 +29,6 @@ import (
 )
 
 const (
-	// An upload has at most 10,000 parts, and buffers `parallel` of them. Files of up to 62 GiB use
-	// the smallest size.
-	minPartSize = 8 << 20
-	maxParts    = 8000
-	parallel    = 2
-
 	// stallTimeout is how long a connection may make no progress.
 	stallTimeout = time.Minute
 	attempts     = 5
@@ -138,28 +132,6 @@ func (s *Store) Close() { s.transport.CloseIdleConnections() }
 
 // String returns the location as an s3:// URL.
 func (s *Store) String() string { return strings.TrimSuffix("s3://"+s.bucket+"/"+s.prefix, "/") }
-
-// Put implements backupstore.Store.
-func (s *Store) Put(ctx context.Context, name string, content io.Reader, size int64) error {
-	partSize := max(minPartSize, size/maxParts)
-	_, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, strictReader{content}, -1, minio.PutObjectOptions{
-		PartSize: uint64(partSize), ConcurrentStreamParts: true, NumThreads: parallel,
-		SendContentMd5: true, // buckets with object lock require a checksum
-	})
-	return s.explain(err)
-}
-
-// strictReader hides the identity of errors. The library takes io.ErrUnexpectedEOF for the end of
-// the content, and would store a truncated object.
-type strictReader struct{ r io.Reader }
-
-func (r strictReader) Read(p []byte) (int, error) {
-	n, err := r.r.Read(p)
-	if errors.Is(err, io.ErrUnexpectedEOF) {
-		err = errors.New(err.Error())
-	}
-	return n, err
-}
 
 // Create implements backupstore.Store.
 func (s *Store) Create(ctx context.Context, name string, content []byte) error {
