@@ -31,6 +31,9 @@ type fsyncCall struct {
 	began, ended  time.Time
 }
 
+// isForeign reports whether the database made the call, as opposed to an agent or a guard.
+func (c fsyncCall) isForeign() bool { return !strings.HasPrefix(c.program, "ferryman") }
+
 // seccompNotif and seccompResponse are struct seccomp_notif and struct seccomp_notif_resp.
 type (
 	seccompNotif struct {

@@ -5,7 +5,6 @@ package bench
 import (
 	"os"
 	"slices"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -40,6 +39,7 @@ type contender struct {
 
 	impacts       map[string]deeds // by kind of write
 	fsyncs, agent []int            // consecutive calls in each round: all, and Ferryman's own
+	took          time.Duration    // by all its rounds
 }
 
 // interleave runs one round of each contender in turn, so that a change in the machine's speed
@@ -72,6 +72,7 @@ func (c *contender) eachClient(f func(*scribes)) {
 }
 
 func (c *contender) play(b *testing.B, disk *slowDisk, n int) {
+	defer func(began time.Time) { c.took += time.Since(began) }(time.Now())
 	if c.prepare != nil {
 		c.prepare(n)
 	}
@@ -89,17 +90,28 @@ func (c *contender) play(b *testing.B, disk *slowDisk, n int) {
 		return
 	}
 	from, until := impacts[0].From, impacts[0].From.Add(impacts[0].Gap)
+	if c.name != "ferryman" { // the agents' calls belong to their own, idle cluster
+		calls = slices.DeleteFunc(calls, func(call fsyncCall) bool { return !call.isForeign() })
+	}
 	sequence := consecutive(calls, from, until)
-	own := slices.DeleteFunc(calls, func(call fsyncCall) bool { return !strings.HasPrefix(call.program, "ferryman") })
-	c.fsyncs, c.agent = append(c.fsyncs, len(sequence)), append(c.agent, len(consecutive(own, from, until)))
-	if os.Getenv("FERRYMAN_BENCH_TRACE") != "" {
-		for _, call := range sequence {
-			b.Logf("fsync at %3d ms by %s: %s", call.began.Sub(from).Milliseconds(), call.program, call.path)
+	own := consecutive(slices.DeleteFunc(slices.Clone(calls), fsyncCall.isForeign), from, until)
+	c.fsyncs, c.agent = append(c.fsyncs, len(sequence)), append(c.agent, len(own))
+	if os.Getenv("FERRYMAN_BENCH_TRACE") == "" {
+		return
+	}
+	for _, call := range calls {
+		mark := " "
+		if slices.Contains(own, call) {
+			mark = "*" // counted in Ferryman's share
+		}
+		if call.ended.After(from) && call.began.Before(until) {
+			b.Logf("%s fsync at %3d ms by %s: %s", mark, call.began.Sub(from).Milliseconds(), call.program, call.path)
 		}
 	}
 }
 
 func (c *contender) report(b *testing.B) {
+	b.Logf("%s: all rounds took %s", c.name, c.took.Round(time.Second))
 	for _, s := range c.clients() {
 		c.impacts[s.kind].tell(b, c.name+"-"+s.kind)
 	}
@@ -191,7 +203,7 @@ func BenchmarkInterleaved(b *testing.B) {
 			w := sentinel(b, harness.SentinelFast)
 			all = append(all, &contender{name: "sentinel", clients: func() []*scribes { return w.scribes },
 				round: func() []harness.Impact {
-					w.round(w.handOver, nil)
+					w.round(w.handOver, w.demote)
 					return newest(w.deeds...)
 				}})
 		}

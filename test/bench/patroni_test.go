@@ -150,10 +150,7 @@ func (w *patronis) ready() (leader *rival) {
 				return err
 			}
 			var seen struct {
-				Members []struct {
-					Name, Role, State string
-					Lag               any
-				}
+				Members []struct{ Name, Role, State string }
 			}
 			if err := json.Unmarshal(said, &seen); err != nil {
 				return err
@@ -167,7 +164,7 @@ func (w *patronis) ready() (leader *rival) {
 							leader = n
 						}
 					}
-				case m.State == "streaming" && m.Lag == 0.0:
+				case m.State == "streaming":
 					streaming++
 				}
 			}

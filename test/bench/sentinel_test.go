@@ -393,6 +393,21 @@ func (w *sentinels) handOver(*daemon) {
 	}
 }
 
+// demote makes the old primary a replica, which Sentinel would do only after some ten seconds. It
+// first waits until that server rejects writes, so that as many are lost as without help.
+func (w *sentinels) demote(old, primary *daemon) {
+	w.until(func() error {
+		if err := old.client.Set(w.b.Context(), "probe", "", 0).Err(); err == nil {
+			return errors.New("the old primary still accepts writes")
+		}
+		return nil
+	})
+	host, port, _ := net.SplitHostPort(primary.addr)
+	if err := old.client.Do(w.b.Context(), "replicaof", host, port).Err(); err != nil {
+		w.b.Fatal(err)
+	}
+}
+
 // host is the Sentinel beside a server.
 func (w *sentinels) host(d *daemon) *daemon { return w.guards[slices.Index(w.servers, d)] }
 
