@@ -17,6 +17,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/guard"
 	"ferryman/agent/identity"
+	"ferryman/agent/installer"
 	"ferryman/agent/internal/certrenew"
 	"ferryman/agent/internal/clusterinfo"
 	"ferryman/agent/internal/contacts"
@@ -188,6 +189,7 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		Before: func(ctx context.Context, s ferryman.Step) { n.hooks.BeforeStep(ctx, s) },
 		Paused: n.paused, Repository: n.repository, State: func() ferryman.State { return n.group.State() },
 		CheckTakeOver: func(ctx context.Context, r dbhooks.Repository) error { return n.heartbeat.CheckTakeOver(ctx, r) },
+		ManagerIsBusy: installer.ManagerIsBusy,
 		DialBackup: func(ctx context.Context, s ferryman.Step, address string) (io.ReadWriteCloser, error) {
 			return n.executor.DialBackup(ctx, s, address)
 		},

@@ -87,6 +87,8 @@ type Deps struct {
 	Paused func() bool
 	// PlansUpkeep reports whether the state format has upkeep steps. Nil means always.
 	PlansUpkeep func() bool
+	// ManagerIsBusy reports whether the package manager is changing packages. Nil means never.
+	ManagerIsBusy func() bool
 	// Repository returns the repository of a backup step, and whether a restore takes it over. Nil
 	// means that there are no backups. Arguments without a repository select the cluster's own.
 	Repository func(ferryman.BackupArgs) (r dbhooks.Repository, takeOver bool, err error)
@@ -132,6 +134,9 @@ func (d Deps) withDefaults() Deps {
 	}
 	if d.PlansUpkeep == nil {
 		d.PlansUpkeep = func() bool { return true }
+	}
+	if d.ManagerIsBusy == nil {
+		d.ManagerIsBusy = func() bool { return false }
 	}
 	if d.Before == nil {
 		d.Before = func(context.Context, ferryman.Step) {}

@@ -30,3 +30,22 @@ func (w *watcher) currentRelease() (install.Installed, error) {
 	}
 	return in, err
 }
+
+// manualUpgradeTime limits the wait for a package manager, which may be busy with something else.
+const manualUpgradeTime = 5 * time.Minute
+
+// awaitManualUpgrade waits while the package manager is at work and the service's package cannot be
+// started. A package's scripts stop the server during an upgrade. Asking the installer then would
+// keep the server down until the whole transaction ends, and would undo the upgrade.
+func (w *watcher) awaitManualUpgrade(ctx context.Context) error {
+	for end := time.Now().Add(manualUpgradeTime); w.r.deps.ManagerIsBusy() && time.Now().Before(end); {
+		_, unusable := w.currentRelease()
+		if unusable == nil {
+			break
+		}
+		if err := pause(ctx, w.r.deps.Busy); err != nil {
+			return fmt.Errorf("cannot start %s while the package manager is running: %w: %w", w.svc.Slot, err, unusable)
+		}
+	}
+	return nil
+}

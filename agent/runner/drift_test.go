@@ -1,6 +1,8 @@
 package runner_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -41,4 +43,65 @@ func TestManualUpgradeIsAWarning(t *testing.T) {
 			}
 		}
 	})
+}
+
+// upgradingStore has a package that is only partly installed until configured. Switch would then
+// need the package manager's lock.
+type upgradingStore struct {
+	runner.Store
+	configured atomic.Pointer[time.Time]
+	repairs    atomic.Int32
+}
+
+func (s *upgradingStore) partial() bool {
+	at := s.configured.Load()
+	return at != nil && time.Now().Before(*at)
+}
+
+func (s *upgradingStore) CurrentOf(engine, slot string) (install.Installed, error) {
+	if s.partial() {
+		return install.Installed{}, errors.New("partly installed")
+	}
+	return s.Store.CurrentOf(engine, slot)
+}
+
+func (s *upgradingStore) Switch(ctx context.Context, engine, version, digest string) error {
+	if s.partial() {
+		s.repairs.Add(1)
+	}
+	return s.Store.Switch(ctx, engine, version, digest)
+}
+
+func TestStartDuringManualUpgrade(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		busy            bool
+		configured, end time.Duration
+		repairs         int32
+	}{
+		"waits for its package, not for the lock": {true, 3 * time.Second, 3 * time.Second, 0},
+		"repairs an interrupted upgrade at once":  {false, time.Hour, 0, 1},
+		"does not wait indefinitely":              {true, time.Hour, 5 * time.Minute, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				deps := newHost(t).deps()
+				store := &upgradingStore{Store: deps.Store}
+				deps.Store, deps.ManagerIsBusy = store, func() bool { return tt.busy }
+				a := run(t, deps)
+				to := ferryman.Args{Engine: "fakedb", Version: "2.0", Keep: 2,
+					Release: &ferryman.Release{Package: &ferryman.Package{Name: "fakedb", Version: "2.0-1"}}}
+				a.must(t, node(1, ferryman.OpStage, to))
+				a.must(t, step(2, ferryman.OpSwitch, to))
+				began := time.Now()
+				store.configured.Store(new(began.Add(tt.configured)))
+				start := step(3, ferryman.OpStart, ferryman.Args{})
+				start.Deadline = ferryman.DefaultStepDeadline
+				a.must(t, start)
+				if took := time.Since(began).Round(time.Second); took != tt.end || store.repairs.Load() != tt.repairs {
+					t.Errorf("started after %s with %d repairs, want %s and %d", took, store.repairs.Load(), tt.end, tt.repairs)
+				}
+			})
+		})
+	}
 }

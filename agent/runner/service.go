@@ -172,6 +172,11 @@ func (w *watcher) activateRelease(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if in.Package != nil {
+		if err := w.awaitManualUpgrade(ctx); err != nil {
+			return "", err
+		}
+	}
 	if in.Package != nil && w.sharesEngine() {
 		// Another service's step may have changed the host's package. A start never reverts that.
 		if now, err := w.r.deps.Store.CurrentOf(in.Engine, w.svc.Slot); err == nil && now.Package != nil {

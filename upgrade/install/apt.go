@@ -35,7 +35,7 @@ func (a Apt) Installed(ctx context.Context, name string) (string, error) {
 		return "", err
 	}
 	for _, f := range rows(out, 2) {
-		if f[0] == "installed" {
+		if f[0] == "installed" || strings.HasPrefix(f[0], "triggers-") { // triggers follow configuration
 			return f[1], nil
 		}
 	}

@@ -2,7 +2,6 @@ package install
 
 import (
 	"regexp"
-	"slices"
 	"strconv"
 
 	"ferryman"
@@ -40,12 +39,8 @@ func (s *Store) selected(engine, link string) (Installed, error) {
 	if err != nil || !isPatchOf(found, in.Package.Version) {
 		return in, mismatch
 	}
-	// A staged release may be left from an interrupted switch, and may be the one that failed.
-	staged, err := s.List(engine)
-	if err != nil || slices.ContainsFunc(staged, func(other Installed) bool {
-		return other.Package != nil && other.Package.Name == in.Package.Name && other.Package.Version == found
-	}) {
-		return in, mismatch
+	if last, _ := s.linked(engine, attemptedLink); last.Package != nil && last.Package.Version == found {
+		return in, mismatch // left by an interrupted switch, and may be the release that failed
 	}
 	in.Drift = found
 	return in, nil

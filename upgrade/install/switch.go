@@ -13,8 +13,9 @@ import (
 )
 
 const (
-	currentLink  = "current"
-	previousLink = "previous"
+	currentLink   = "current"
+	previousLink  = "previous"
+	attemptedLink = "attempted" // the package release that the last switch began to install
 )
 
 // errHostProgram is ErrNone for a link that selects the host's program.
@@ -114,6 +115,11 @@ func (s *Store) switchLinks(ctx context.Context, engine, version, digest, curren
 			return err
 		}
 		name, p := filepath.Base(in.Path), in.Package
+		if p != nil && now != name {
+			if err := s.link(engine, attemptedLink, name); err != nil {
+				return err
+			}
+		}
 		if p != nil && (now != name || s.checkInstalledVersion(*p) != nil) {
 			if err := s.install(ctx, ferryman.ReleaseKey(engine, version), *p); err != nil {
 				return fmt.Errorf("package %s %s: %w", p.Name, p.Version, err)
