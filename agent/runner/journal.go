@@ -23,9 +23,10 @@ type journal struct {
 	state journalState
 	// aside is the problem to report if a corrupt journal was found at startup.
 	aside string
-	// failed is the error of the last write, made at failedAt, or nil if it succeeded.
-	failed   error
-	failedAt time.Time
+	// failed is the error of the last write, or nil if it succeeded.
+	failed error
+	// due is when changes that are only in memory must be written; zero if there are none.
+	due time.Time
 }
 
 // openJournal reads the state. A corrupt file is backed up and never treated as empty: the steps it
@@ -92,14 +93,17 @@ func (j *journal) save(b journalState) error {
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.failed, j.failedAt = err, time.Now()
+	if j.failed = err; err != nil {
+		j.due = time.Now().Add(writeRetryInterval)
+	}
 	return err
 }
 
-// snapshot returns a copy of the state.
+// snapshot returns a copy of the state, which the caller must save.
 func (j *journal) snapshot() journalState {
 	j.mu.Lock()
 	defer j.mu.Unlock()
+	j.due = time.Time{}
 	return j.state.clone()
 }
 
@@ -113,10 +117,20 @@ func (j *journal) write() error {
 // writeRetryInterval is the retry interval for a failed journal write when no step triggers one.
 const writeRetryInterval = 10 * time.Second
 
-// retryWrite retries a failed write, which persists the changes made since and clears the problem.
-func (j *journal) retryWrite() {
+// writeDelay is how long writeLater waits. Most switchovers are over by then.
+const writeDelay = time.Second
+
+// writeLater schedules a write, unless another one saves the state first.
+func (j *journal) writeLater() {
 	j.mu.Lock()
-	due := j.failed != nil && time.Since(j.failedAt) >= writeRetryInterval
+	defer j.mu.Unlock()
+	j.due = time.Now().Add(writeDelay)
+}
+
+// writeIfDue makes a scheduled write, or retries a failed one.
+func (j *journal) writeIfDue(now time.Time) {
+	j.mu.Lock()
+	due := !j.due.IsZero() && !now.Before(j.due)
 	j.mu.Unlock()
 	if due {
 		_ = j.write() // reported by problems

@@ -110,6 +110,7 @@ func (r *Runner) Loop(ctx context.Context) error {
 	cancel(errShutdown)
 	r.mu.Unlock()
 	r.work.Wait()
+	r.journal.writeIfDue(time.Now().Add(writeRetryInterval))
 	return nil
 }
 
@@ -203,8 +204,8 @@ func movesPrimary(op ferryman.Op) bool {
 }
 
 // reportsBeforeSync reports whether op's outcome is published before the journal is synced. Fence
-// and verify run while writes are blocked, so they do not wait for the disk. Promote and unfence
-// are journaled first, because data-loss detection relies on their outcomes.
+// and verify run while writes are blocked, so they leave the disk to the Raft log and the database.
+// Promote and unfence are journaled first, because data-loss detection relies on their outcomes.
 func reportsBeforeSync(op ferryman.Op) bool { return op == ferryman.OpFence || op == ferryman.OpVerify }
 
 // conflictingAttempt returns the attempt running on the service of s, or nil. Node-level steps can
@@ -324,9 +325,6 @@ func (r *Runner) execute(ctx context.Context, s ferryman.Step, began time.Time, 
 	}
 	log.Info("step finished", "status", out.Status, "reason", out.Reason, "took", out.Ended.Sub(out.Began))
 	r.drop(s.ID)
-	if reportsBeforeSync(s.Op) {
-		r.write(s.ID)
-	}
 	if err == nil && e.then != nil {
 		e.then()
 	}
@@ -336,14 +334,10 @@ func (r *Runner) execute(ctx context.Context, s ferryman.Step, began time.Time, 
 // the step is requested again and resolved from the observed state.
 func (r *Runner) recordOutcome(s ferryman.Step, out ferryman.Outcome) {
 	r.journal.updateInMemory(func(b *journalState) { b.end(out) })
-	if !reportsBeforeSync(s.Op) {
-		r.write(s.ID)
-	}
-}
-
-func (r *Runner) write(step uint64) {
-	if err := r.journal.write(); err != nil {
-		r.log.Error("could not write the result of an operation to the agent's journal file", "step", step, "err", err)
+	if reportsBeforeSync(s.Op) {
+		r.journal.writeLater()
+	} else if err := r.journal.write(); err != nil {
+		r.log.Error("could not write the result of an operation to the agent's journal file", "step", s.ID, "err", err)
 	}
 }
 

@@ -590,6 +590,26 @@ func TestAFenceWaitsForNoRecord(t *testing.T) {
 	})
 }
 
+func TestJournalIsNotWrittenWhileWritesAreStopped(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost(t)
+		a := h.run(t)
+		id := a.follower(t, 1)
+		before := h.file.Saves()
+		a.must(t, step(id, ferryman.OpVerify, ferryman.Args{}))
+		a.must(t, step(id+1, ferryman.OpFence, ferryman.Args{Epoch: 1}))
+		time.Sleep(500 * time.Millisecond)
+		if n := h.file.Saves() - before; n > 0 {
+			t.Errorf("the journal was written %d times", n)
+		}
+		a.end()
+		if raw, err := h.file.Load(); err != nil || !strings.Contains(string(raw), `"op":"fence"`) {
+			t.Errorf("a stopping agent did not save the outcome: %s, %v", raw, err)
+		}
+	})
+}
+
 func TestJournalIsBounded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -229,7 +229,7 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 	}
 	w.instance, w.unit, w.problem = instance, unit, problem
 	w.mu.Unlock()
-	w.r.journal.retryWrite()
+	w.r.journal.writeIfDue(time.Now())
 	w.r.mu.Lock()
 	defer w.r.mu.Unlock()
 	w.r.publish()

@@ -42,7 +42,7 @@ var halts = map[string][]struct{ before, put string }{
 	},
 	"agent/runner/runner.go": {
 		{"\te, err := r.attempt(ctx, s, doubt)", `halt(string(s.Op) + " begins")`},
-		{"\tr.drop(s.ID)\n\tif reportsBeforeSync(s.Op)", `halt(string(s.Op) + " ended")`},
+		{"\tr.drop(s.ID)\n\tif err == nil && e.then != nil", `halt(string(s.Op) + " ended")`},
 	},
 	"agent/runner/node.go": {
 		{"\tif _, carried := s.Rollout.Passages[self]; carried {", `if t.Arrived { halt("arrived") }`},
