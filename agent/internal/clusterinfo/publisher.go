@@ -154,6 +154,10 @@ func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.C
 	info.Members = slices.Compact(info.Members)
 	if s.Primary.Slot == service {
 		info.Epoch = s.Primary.Epoch
+		// No engine needs the new epoch yet, and writing the file would delay the promotion.
+		if sw := s.Switchover; sw != nil && sw.Committed && !info.Paused {
+			info.Epoch--
+		}
 		all := append(slices.Clone(s.Histories), s.Primary.Before, s.Primary.History)
 		info.Histories = slices.Compact(slices.DeleteFunc(all, func(h string) bool { return h == "" }))
 	}

@@ -23,3 +23,16 @@ func TestEnginesLearnTheApplyDelaysOfOtherMembers(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+func TestEpochIsPublishedAfterTheSwitchover(t *testing.T) {
+	t.Parallel()
+	s := ferryman.State{Switchover: &ferryman.Switchover{Committed: true}}
+	s.Primary.Slot, s.Primary.Epoch = "db", 5
+	if got := fromState(s, "a", "db").Epoch; got != 4 {
+		t.Errorf("during the promotion: got epoch %d, want 4", got)
+	}
+	s.Switchover = nil
+	if got := fromState(s, "a", "db").Epoch; got != 5 {
+		t.Errorf("afterwards: got epoch %d, want 5", got)
+	}
+}
