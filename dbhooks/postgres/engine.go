@@ -189,6 +189,9 @@ func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.
 		result := ferryman.Result{History: in.Position().History(), Position: uint64(in.LSN)}
 		return result, c.Query(ctx, "checkpoint", nil)
 	default:
+		if args.Epoch > st.Epoch && in.Replica {
+			e.server.PrepareSwitchover(st, data, args.Epoch)
+		}
 		return e.checker.CheckRunning(ctx, st, c, in, args)
 	}
 }

@@ -45,3 +45,26 @@ func TestDeletingACorruptMarker(t *testing.T) {
 	replica.followAt(1, primary)
 	replica.comesTo("t", "select to_regclass('t')")
 }
+
+func TestPromotionUsesTheFilesThatItsPreflightPrepared(t *testing.T) {
+	t.Parallel()
+	primary, replica := pair(t, server(t), nil)
+	prepared := func() (found []string) {
+		for _, dir := range []string{"", "*/pgsql_tmp"} {
+			files, err := filepath.Glob(filepath.Join(replica.cfg.Dir, dir, "*.next-*"))
+			succeed(t, err)
+			found = append(found, files...)
+		}
+		return found
+	}
+	replica.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2})
+	if files := prepared(); len(files) != 2 {
+		t.Errorf("got %q, want a marker and an interlock", files)
+	}
+	replica.until("it is still a standby", func(in ferryman.Instance) bool { return in.Streaming && in.Epoch == 1 })
+	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	if files := prepared(); len(files) > 0 {
+		t.Errorf("the promotion did not use %q", files)
+	}
+}

@@ -164,7 +164,15 @@ func writeInterlock(data string, text []byte) error {
 	if err := makeInterlockDir(data); err != nil {
 		return err
 	}
-	return fsutil.EnsureFile(filepath.Join(data, conf.InterlockName), text)
+	return fsutil.EnsureFile(filepath.Join(data, conf.InterlockName), text, atomicfile.UsePrepared())
+}
+
+// PrepareInterlock saves the interlock for the process pid without putting it into effect.
+func PrepareInterlock(data string, pid int) error {
+	if err := makeInterlockDir(data); err != nil {
+		return err
+	}
+	return atomicfile.Prepare(filepath.Join(data, conf.InterlockName), interlockText(pid), 0o600)
 }
 
 // ProtectPrimary ensures that a manual start of a running primary's data would not be writable.

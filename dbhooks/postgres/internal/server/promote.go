@@ -96,6 +96,20 @@ func (c *Controller) Promote(ctx context.Context, args ferryman.Args) (ferryman.
 	return ferryman.Result{History: at.History(), Position: uint64(at.LSN)}, nil
 }
 
+// PrepareSwitchover saves the files that a promotion at epoch is likely to need, while the old
+// primary still accepts writes. A failure or a wrong guess only makes the promotion slower.
+func (c *Controller) PrepareSwitchover(st datadir.State, data string, epoch uint64) {
+	var err error
+	if st.Marker, err = st.Promote(epoch); err != nil {
+		return
+	}
+	st.System = c.data.SystemID(st)
+	_ = dbhooks.PrepareMarker(c.cfg.Dir, st)
+	if p, _ := postmaster.Find(data); p != nil {
+		_ = datadir.PrepareInterlock(data, p.Pid)
+	}
+}
+
 // recordPromotion checks that the promotion is allowed, and saves and returns the new state.
 func (c *Controller) recordPromotion(
 	st datadir.State, p *postmaster.Process, data string, args ferryman.Args,
