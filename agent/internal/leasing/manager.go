@@ -90,10 +90,10 @@ func (m *Manager) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (
 	if _, err := m.cfg.Group.Leadership(); err != nil {
 		return 0, err
 	}
-	// A promotion waits for the first grant of its epoch, which therefore avoids the disks.
 	// Renewals commit an entry, so that a leader with a failed disk steps down before it is needed.
+	// An epoch's first grant and those during a switchover would delay a promotion, so they do not.
 	confirm := m.cfg.Group.Raft.ConfirmLeadership
-	if m.granted.Load() != epoch {
+	if m.granted.Load() != epoch || m.cfg.Group.State().Switchover != nil {
 		confirm = m.cfg.Group.Raft.ConfirmTerm
 	}
 	if err := confirm(ctx); err != nil {
