@@ -188,7 +188,10 @@ func crashBackoff(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) 
 
 // whyNotStarted returns what a service that is down must wait for, or nil.
 func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
-	switch tier := missingTier(c, svc); {
+	switch tier, sw := missingTier(c, svc), c.State.Switchover; {
+	case sw != nil && sw.Committed && sw.From == n.ID() && c.Now.Sub(c.State.Primary.Since) < time.Second &&
+		len(c.Serving)-2 >= c.State.Primary.SyncReplicas: // its start would delay the promotion
+		return wait("step", n.ID(), "%s will be started once %s accepts writes", n.Name(), c.Name(sw.To))
 	case tier != "":
 		return wait("tier", n.ID(), "service %s on %s will be started once a service of tier %s is running",
 			svc.Slot, n.Name(), tier)

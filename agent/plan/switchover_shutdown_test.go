@@ -72,7 +72,16 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 			v.Status.Outcomes = []ferryman.Outcome{{Step: x.s.LastStep, Status: ferryman.StatusDone, Began: t0, Ended: t0.Add(d)}}
 		})
 	}
+	promoting := func(nodes, replicas int, since time.Duration) *sit { // from n2 to n1
+		x := sync(kind(calm(nodes)), replicas).stopped("n2")
+		x.switching(func(sw *ferryman.Switchover) { sw.From, sw.To, sw.Committed = "n2", "n1", true })
+		x.s.Primary.Since = t0.Add(-since)
+		return x.open(ferryman.OpPromote, "n1", ago(since))
+	}
 	try(t, []row{
+		{"the old primary's start does not compete with the promotion", promoting(3, 1, 0), "", "step"},
+		{"unless the promotion is slow", promoting(3, 1, time.Second), "start n2", ""},
+		{"or commits will wait for that node", promoting(3, 2, 0), "start n2", ""},
 		{"the successor has writeBudget from the end of the shutdown", took(26 * time.Second), "", "step"},
 		{"and no more", took(25 * time.Second), "back-switchover", ""},
 		{"a primary with unsent writes keeps its place", unsent(1, 71).says("n3", "h", 69), "primary n1 epoch 4; start n1", ""},
