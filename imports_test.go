@@ -48,12 +48,13 @@ var folders = []struct {
 	{"dbhooks/ndb/internal/mgm", nil},
 	{"dbhooks/ndb/internal/mgm/fake", []string{"dbhooks/ndb/internal/mgm"}},
 	{"dbhooks/ndb/internal/configini", nil},
+	{"dbhooks/ndb/internal/sqlobjects", nil},
 	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm", "internal/spelling"}},
 	{"dbhooks/ndb/importer", []string{"dbhooks/ndb/internal/configini"}},
 	{"dbhooks/postgres/internal/pgbackrest", []string{".", "dbhooks"}},
 	{"dbhooks/ndb", []string{
 		".", "dbhooks", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
-		"dbhooks/ndb/internal/mgm", "internal/engine", "internal/wait",
+		"dbhooks/ndb/internal/mgm", "dbhooks/ndb/internal/sqlobjects", "internal/engine", "internal/wait",
 	}},
 	{pg + "testfiles", nil},
 	{pg + "fsutil", []string{"."}},
@@ -293,7 +294,7 @@ var modules = map[string][]string{
 	"github.com/Jille/raft-grpc-transport":      {"agent/cluster"},
 	"github.com/anishathalye/porcupine":         nil, // end-to-end tests
 	"github.com/coreos/go-systemd/v22":          {"systemd"},
-	"github.com/go-sql-driver/mysql":            {"dbhooks/ndb"},
+	"github.com/go-sql-driver/mysql":            {"dbhooks/ndb", "dbhooks/ndb/internal/sqlobjects"},
 	"github.com/go-viper/mapstructure/v2":       {"agent/config"},
 	"github.com/godbus/dbus/v5":                 {"systemd"},
 	"github.com/google/renameio/v2":             {"internal/atomicfile"},

@@ -17,6 +17,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/sqlobjects"
 )
 
 // summaryName is the file in a backup that describes the cluster from which it was taken.
@@ -132,6 +133,8 @@ func (l loader) restore(ctx context.Context, task string, p backupPart, args ...
 			}
 		}
 	})
+	// That table describes the SQL nodes of the backup's time, not the present ones.
+	args = append(args, "--exclude-tables=mysql."+sqlobjects.TableName)
 	args = append(args, fmt.Sprint("--nodeid=", p.node), fmt.Sprint("--backupid=", p.backup), "--backup-path="+p.dir)
 	if err := l.run(ctx, &tail{}, "ndb_restore", args...); err != nil {
 		return fmt.Errorf("%s: %w", task, err)
@@ -184,7 +187,7 @@ func (d dictionary) has(kind string) bool {
 func (d dictionary) userTables() []object {
 	return slices.DeleteFunc(slices.Clone(d), func(o object) bool {
 		return o.kind != "UserTable" || strings.HasPrefix(o.name, "NDB$BLOB_") ||
-			o.database == "mysql" && slices.Contains(systemTables, o.name)
+			o.database == "mysql" && (slices.Contains(systemTables, o.name) || o.name == sqlobjects.TableName)
 	})
 }
 

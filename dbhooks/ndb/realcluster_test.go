@@ -321,10 +321,20 @@ func (c *realCluster) awaitHealthy(id int) {
 			c.t.Fatalf("node %d has exited: %s", id, in.LastError)
 		default:
 		}
+		if exists(filepath.Join(c.nodes[id].cfg.Dir, newNodeFile)) {
+			c.tendSQLNodes()
+		}
 		return in.Healthy
 	})
 	if tender, ok := c.nodes[id].Engine.(dbhooks.Tender); ok {
 		must(c.t, tender.Tend(c.t.Context()))
+	}
+}
+
+// tendSQLNodes runs one round of upkeep on every SQL node, as their agents would.
+func (c *realCluster) tendSQLNodes() {
+	for _, p := range c.topology.OfRole(RoleSQL) {
+		must(c.t, c.nodes[p.ID].Engine.(dbhooks.Tender).Tend(c.t.Context()))
 	}
 }
 
@@ -350,8 +360,10 @@ func (c *realCluster) expectStopBlocked(id int, want string) {
 
 const sqlID = 57
 
-func (c *realCluster) db() *sql.DB {
-	db, err := c.nodes[sqlID].Engine.(*sqlNode).db()
+func (c *realCluster) db() *sql.DB { return c.dbOf(sqlID) }
+
+func (c *realCluster) dbOf(id int) *sql.DB {
+	db, err := c.nodes[id].Engine.(*sqlNode).db()
 	must(c.t, err)
 	return db
 }

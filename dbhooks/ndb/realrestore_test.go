@@ -107,6 +107,8 @@ func TestRealRestore(t *testing.T) {
 		t.Skip(err)
 	}
 	c.exec(shop...)
+	c.exec("CREATE USER local") // so that the cluster and the backup have the table of SQL objects
+	c.publish(sqlID)
 	c.exec("SET GLOBAL ndb_metadata_check_interval = 3600") // so that only the engine finds restored tables
 	var before, after string
 	must(t, c.db().QueryRow(shopDigest).Scan(&before))

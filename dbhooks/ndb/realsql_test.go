@@ -1,41 +1,201 @@
 package ndb
 
 import (
+	"database/sql"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/sqlobjects"
 )
 
+// localObjects has every kind of object that NDB does not distribute. The statements share a
+// session.
+var localObjects = []string{
+	"CREATE DATABASE shop", "USE shop",
+	"CREATE TABLE orders (id INT PRIMARY KEY, trail VARCHAR(40) NOT NULL DEFAULT '') ENGINE=NDB",
+	"CREATE TABLE audit (id INT PRIMARY KEY, who VARCHAR(40)) ENGINE=NDB",
+	"CREATE TABLE scratch (id INT PRIMARY KEY) ENGINE=InnoDB",
+	"CREATE TRIGGER on_scratch BEFORE INSERT ON scratch FOR EACH ROW SET @a = 1",
+	"CREATE ROLE writer", "GRANT SELECT, INSERT ON shop.* TO writer",
+	"CREATE USER auditor ACCOUNT LOCK", "GRANT ALL ON shop.* TO auditor",
+	"CREATE USER `it's` IDENTIFIED BY 'local password' DEFAULT ROLE writer",
+	"CREATE DEFINER = auditor TRIGGER audit AFTER INSERT ON orders FOR EACH ROW " +
+		"BEGIN /* why; € */ INSERT INTO audit VALUES (NEW.id, CURRENT_USER()); END",
+	"SET sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES'",
+	`CREATE TRIGGER a BEFORE INSERT ON "orders" FOR EACH ROW SET NEW.trail = NEW.trail || '\n€'`,
+	"SET sql_mode = DEFAULT, NAMES latin1",
+	"CREATE TRIGGER z BEFORE INSERT ON orders FOR EACH ROW PRECEDES a SET NEW.trail = '\xe4'",
+	"CREATE VIEW z_inner AS SELECT id, '\xe4' AS mark FROM orders",
+	"SET NAMES utf8mb4",
+	"CREATE VIEW a_outer AS SELECT * FROM z_inner",
+	"CREATE FUNCTION `twice``ü`(n INT) RETURNS INT DETERMINISTIC RETURN 2 * n",
+	"CREATE PROCEDURE nothing() BEGIN END",
+	"CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY DO SET @a = ' ON COMPLETION PRESERVE ENABLE '",
+	"CREATE USER stored_user IDENTIFIED BY 'stored password'",
+	"GRANT EXECUTE ON PROCEDURE nothing TO stored_user", "GRANT NDB_STORED_USER ON *.* TO stored_user",
+}
+
+// session runs statements on one connection, and returns the value that the last one selects.
+func (c *realCluster) session(db *sql.DB, statements ...string) (value string) {
+	c.t.Helper()
+	conn, err := db.Conn(c.t.Context())
+	must(c.t, err)
+	defer conn.Close()
+	for _, statement := range statements {
+		if strings.HasPrefix(statement, "SELECT") {
+			err = conn.QueryRowContext(c.t.Context(), statement).Scan(&value)
+		} else {
+			_, err = conn.ExecContext(c.t.Context(), statement)
+		}
+		if err != nil {
+			c.t.Fatalf("%s: %v", statement, err)
+		}
+	}
+	return value
+}
+
+func (c *realCluster) login(id int, user, password string) *sql.DB {
+	db, err := openDB(c.nodes[id].Engine.(*sqlNode).socket(), user, password)
+	must(c.t, err)
+	c.t.Cleanup(func() { db.Close() })
+	return db
+}
+
+// publish has SQL nodes publish and compare their objects, as they do once a minute.
+func (c *realCluster) publish(ids ...int) {
+	c.t.Helper()
+	for _, id := range ids {
+		n := c.nodes[id].Engine.(*sqlNode)
+		n.sharing.readAt = time.Time{}
+		must(c.t, n.Tend(c.t.Context()))
+		must(c.t, n.sharing.lastError())
+	}
+}
+
+// launchNewSQLNode starts an SQL node on a new host, and waits until it could write.
+func (c *realCluster) launchNewSQLNode(id int) {
+	c.t.Helper()
+	c.place(ferryman.StageActive, id)
+	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.launch(id)
+	in := c.awaitStatus(id, func(in ferryman.Instance) bool { return in.Healthy || strings.Contains(in.Reason, "is new") })
+	if in.Healthy || in.Writable {
+		c.t.Errorf("SQL node %d serves before it has the others' objects", id)
+	}
+}
+
+// awaitCopy lets a new SQL node copy its objects, and restarts it if it asks for that.
+func (c *realCluster) awaitCopy(id int) {
+	c.t.Helper()
+	last := map[int]string{}
+	in := c.awaitStatus(id, func(in ferryman.Instance) bool {
+		c.tendSQLNodes()
+		for _, p := range c.topology.OfRole(RoleSQL) {
+			if err := c.nodes[p.ID].Engine.(*sqlNode).sharing.lastError(); err != nil && err.Error() != last[p.ID] {
+				last[p.ID] = err.Error()
+				c.t.Logf("SQL node %d: %v", p.ID, err)
+			}
+		}
+		return in.Healthy || in.Membership.Needs == ferryman.NeedsRestart
+	})
+	if !in.Healthy {
+		c.t.Log(in.Reason)
+		c.restart(id)
+	}
+}
+
+// expectLocalObjects checks by their effects that an SQL node has the objects of localObjects.
+func (c *realCluster) expectLocalObjects(id, row int, event string) {
+	c.t.Helper()
+	got := c.session(c.login(id, "it's", "local password"), fmt.Sprintf("INSERT INTO shop.orders (id) VALUES (%d)", row),
+		fmt.Sprint("SELECT CONCAT_WS(' ', trail, who, mark) FROM shop.orders JOIN shop.audit USING (id) "+
+			"JOIN shop.a_outer USING (id) WHERE id = ", row))
+	if want := `ä\n€ auditor@% ä`; got != want {
+		c.t.Errorf("a row written through SQL node %d is %q, want %q", id, got, want)
+	}
+	c.session(c.login(id, "stored_user", "stored password"), "CALL shop.nothing()")
+	got = c.session(c.dbOf(id), "SELECT CONCAT_WS(' ', shop.`twice``ü`(2), status, event_definition) "+
+		"FROM information_schema.events")
+	if want := "4 " + event + " SET @a = ' ON COMPLETION PRESERVE ENABLE '"; got != want {
+		c.t.Errorf("SQL node %d has the function and event %q, want %q", id, got, want)
+	}
+}
+
+func (c *realCluster) expectWarning(id int, want string) {
+	c.t.Helper()
+	in := c.status(id)
+	if got := strings.Join(in.Warnings, "\n"); !in.Writable || !strings.Contains(got, want) || want == "" && got != "" {
+		c.t.Errorf("SQL node %d: writable %v, warnings %q; want %q", id, in.Writable, got, want)
+	}
+}
+
 func TestRealSQLNodeState(t *testing.T) {
+	const second = sqlID + 1
 	c := newRealCluster(t, 49, 1, 2, sqlID)
-	warnings := func() string { return fmt.Sprint(c.status(sqlID).Warnings) }
-	if got := warnings(); strings.Contains(got, "triggers") {
-		t.Errorf("an SQL node of a new cluster warns: %s", got)
+	c.expectWarning(sqlID, "")
+	if _, err := sqlobjects.List(t.Context(), c.db()); err != sqlobjects.ErrNoTable {
+		t.Errorf("a cluster without local objects has their table: %v", err)
 	}
 
 	c.step("a server restarts with a connection pool that does not begin with its recorded ID")
 	file := filepath.Join(c.dir, "my.cnf")
 	must(t, os.WriteFile(file, fmt.Appendf(nil, "[mysqld]\nndb_cluster_connection_pool = 2\n"+
-		"ndb_cluster_connection_pool_nodeids = %d,%d\n", sqlID+1, sqlID), 0o600))
+		"ndb_cluster_connection_pool_nodeids = %d,%d\n", sqlID+2, sqlID), 0o600))
 	c.nodes[sqlID].cfg.Extra[keyConfigFile] = file
 	c.restart(sqlID)
 	c.write(10)
 
-	c.step("a replacement warns until the operator has copied what NDB does not distribute")
+	c.step("a new SQL node waits for a node whose agent does not publish")
+	c.session(c.login(sqlID, "root", testPassword), localObjects...)
+	c.expectLocalObjects(sqlID, 1, "ENABLED")
+	c.launchNewSQLNode(second)
+	c.awaitStatus(second, func(in ferryman.Instance) bool {
+		must(t, c.nodes[second].Engine.(dbhooks.Tender).Tend(t.Context()))
+		return in.Healthy || strings.Contains(in.Reason, "no other SQL node has published")
+	})
+	c.expectWarning(sqlID, "")
+
+	c.step("it serves once it has all objects, and runs no event")
+	c.awaitCopy(second)
+	c.expectLocalObjects(second, 2, "DISABLED")
+	c.publish(second, sqlID, second)
+	c.expectWarning(sqlID, "")
+	c.expectWarning(second, "")
+
+	c.step("drift is reported, and takes no node out of service")
+	c.session(c.dbOf(second), "CREATE VIEW shop.of_scratch AS SELECT 1")
+	c.publish(second, sqlID)
+	c.expectWarning(sqlID, "differs from SQL node 58: view `shop`.`of_scratch` is missing here")
+	c.expectWarning(second, "differs from SQL node 57: view `shop`.`of_scratch` is missing there")
+
+	c.step("a replacement gets the current objects, and names what needs the operator")
 	c.kill(sqlID)
-	c.place(ferryman.StageActive, sqlID)
-	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
-	c.start(sqlID)
-	_, marker, found := strings.Cut(strings.TrimSuffix(warnings(), "]"), "then delete ")
-	if !found {
-		t.Fatalf("got warnings %s, want one about triggers", warnings())
-	}
-	must(t, os.Remove(marker))
-	if got := warnings(); strings.Contains(got, "triggers") {
-		t.Errorf("the warning remains: %s", got)
-	}
+	c.session(c.dbOf(second), "CREATE TABLE shop.scratch (id INT PRIMARY KEY) ENGINE=InnoDB",
+		"ALTER VIEW shop.of_scratch AS SELECT id FROM shop.scratch")
+	c.launchNewSQLNode(sqlID)
+	c.awaitCopy(sqlID)
+	c.expectLocalObjects(sqlID, 3, "DISABLED")
+	c.expectWarning(sqlID, "are now disabled: `shop`.`nightly`")
+	c.expectWarning(sqlID, "cannot create view `shop`.`of_scratch`")
+	must(t, os.Remove(filepath.Join(c.nodes[sqlID].cfg.Dir, copyNotesFile)))
+	c.session(c.dbOf(second), "DROP VIEW shop.of_scratch")
+	c.publish(second, sqlID)
+	c.expectWarning(sqlID, "")
+
+	c.step("the last SQL node is replaced, and its events run again")
+	c.kill(second)
+	c.change(func() { c.topology.Services = c.topology.Services[:len(c.topology.Services)-1] })
+	c.session(c.db(), "ALTER EVENT shop.nightly ENABLE")
+	c.publish(sqlID)
+	c.kill(sqlID)
+	c.launchNewSQLNode(sqlID)
+	c.awaitCopy(sqlID)
+	c.expectLocalObjects(sqlID, 4, "ENABLED")
+	c.expectWarning(sqlID, "that SQL node 57 had at")
 }

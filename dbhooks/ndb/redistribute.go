@@ -4,12 +4,12 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"strings"
 	"sync"
 	"time"
 
 	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/sqlobjects"
 	"ferryman/internal/wait"
 )
 
@@ -98,12 +98,10 @@ func listTables(ctx context.Context, db *sql.DB, groups int) (names []string, er
 		if err := rows.Scan(&schema, &table); err != nil {
 			return nil, err
 		}
-		names = append(names, quoteName(schema)+"."+quoteName(table))
+		names = append(names, sqlobjects.QuoteName(schema)+"."+sqlobjects.QuoteName(table))
 	}
 	return names, rows.Err()
 }
-
-func quoteName(name string) string { return "`" + strings.ReplaceAll(name, "`", "``") + "`" }
 
 // reorganize moves a table's rows to the new node groups, and then frees their old space.
 func (s *sqlNode) reorganize(ctx context.Context, db *sql.DB, table string, remaining int) error {

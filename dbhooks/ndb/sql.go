@@ -18,6 +18,7 @@ import (
 	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/sqlobjects"
 	"ferryman/internal/wait"
 )
 
@@ -47,6 +48,7 @@ type sqlNode struct {
 	work       *ferryman.Work // of a redistribution
 
 	discovery discovery
+	sharing   sharing
 }
 
 func (s *sqlNode) Traits() ferryman.Traits {
@@ -127,7 +129,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		in.Initialised, in.Version = true, v.launch.Version
 		setUnobservable(&in, fmt.Errorf("mysqld refuses the agent's connection as user %s: %w", s.username(), err))
 		// Applications have accounts of their own, so load balancers must keep using the server.
-		in.Writable = !exists(s.path(drainedFile)) && !v.incomplete && s.isConnected(ctx, v)
+		in.Writable = !exists(s.path(drainedFile)) && !exists(s.path(newNodeFile)) && !v.incomplete && s.isConnected(ctx, v)
 		return in, nil
 	case err != nil:
 		in.Running, in.Reason = true, "mysqld is not responding: "+err.Error()
@@ -148,7 +150,8 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	s.stateMu.Lock()
 	in.Work, in.Detail = s.work, &ferryman.Detail{Node: &ferryman.NodeDetail{Arbitrator: s.arbitrator}}
 	s.stateMu.Unlock()
-	if in.Reason = s.discovery.whyNotReady(ctx, db, whyNotReady(ctx, db, status)); in.Reason != "" {
+	in.Reason = s.discovery.whyNotReady(ctx, db, whyNotReady(ctx, db, status))
+	if in.Reason != "" || s.describeNewNode(&in) {
 		in.Detail.Node.State = "NOT_READY"
 		return in, nil
 	}
@@ -156,7 +159,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	if v.incomplete {
 		in.Reason = "the health check fails, because a restore has not finished loading the tables"
 	}
-	in.Warnings = s.latecomerWarnings()
+	in.Warnings = append(s.copyWarnings(), s.sharing.warnings()...)
 	if n := status["Ndb_metadata_excluded_count"]; n > 0 {
 		in.Warnings = append(in.Warnings, fmt.Sprintf("mysqld cannot use %d of NDB's tables or other objects, "+
 			"for example because a local table has the same name; see its error log", n))
@@ -213,12 +216,19 @@ func whyNotReady(ctx context.Context, db *sql.DB, status map[string]int) string 
 	return ""
 }
 
-// Tend looks up the arbitrator, which only the data nodes know.
+// Tend looks up the arbitrator, and exchanges the objects that NDB does not distribute.
 func (s *sqlNode) Tend(ctx context.Context) error {
 	db, err := s.db()
 	if err != nil {
 		return err
 	}
+	s.findArbitrator(ctx, db)
+	s.shareObjects(ctx, db)
+	return nil
+}
+
+// findArbitrator asks the data nodes, because only they know it.
+func (s *sqlNode) findArbitrator(ctx context.Context, db *sql.DB) {
 	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
 	defer cancel()
 	// Without the cast, the view's collation conflicts with that of the connection.
@@ -228,7 +238,6 @@ func (s *sqlNode) Tend(ctx context.Context) error {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
 	s.arbitrator = arbitrator
-	return nil
 }
 
 func (s *sqlNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
@@ -301,7 +310,8 @@ func (s *sqlNode) checkSchemaChanges(ctx context.Context) error {
 
 // adoption describes an SQL node that was running before the cluster had a topology.
 func (s *sqlNode) adoption(ctx context.Context, db *sql.DB, id int) *ferryman.Adoption {
-	a := &ferryman.Adoption{}
+	a := &ferryman.Adoption{Changes: []string{"the definitions of any triggers, views, routines, events and local " +
+		"accounts will be kept in the NDB table mysql." + sqlobjects.TableName + ", for new SQL nodes"}}
 	if id == 0 {
 		a.Wrong = append(a.Wrong, "mysqld is not connected to an NDB cluster")
 	}

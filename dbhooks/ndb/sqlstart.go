@@ -80,8 +80,11 @@ func (s *sqlNode) Command(ctx context.Context, home string) (dbhooks.Command, er
 	}
 	if !v.running() {
 		err := errors.Join(s.writeFile(optionFile, s.options(v.stored.Parameters)), removeIfExists(s.path(drainedFile)))
+		if err == nil && s.awaitsRestart() {
+			err = removeIfExists(s.path(newNodeFile))
+		}
 		if err == nil && !exists(s.dataDir()) {
-			if err = s.markLatecomer(v); err == nil {
+			if err = s.markIfNew(v); err == nil {
 				err = s.initialize(ctx, home)
 			}
 		}
@@ -107,27 +110,6 @@ func (s *sqlNode) Command(ctx context.Context, home string) (dbhooks.Command, er
 		args = append(args, "--bind-address="+cmp.Or(host, "*"))
 	}
 	return s.command(ctx, v, home, args...)
-}
-
-// latecomerFile marks an SQL node whose own data directory is younger than the cluster.
-const latecomerFile = "ferryman-copy-sql-objects"
-
-func (s *sqlNode) markLatecomer(v snapshot) error {
-	if v.self.Since <= 1 && v.launch.ID == 0 {
-		return nil
-	}
-	return s.writeFile(latecomerFile, nil)
-}
-
-// latecomerWarnings reminds the operator of what NDB does not distribute. The agents cannot compare
-// the SQL nodes, because their accounts are local.
-func (s *sqlNode) latecomerWarnings() []string {
-	if !exists(s.path(latecomerFile)) {
-		return nil
-	}
-	return []string{"this SQL node is new and lacks the triggers, views, routines, events and local accounts " +
-		"of the others, so writes through it fire no triggers; copy any that you use, then delete " +
-		s.path(latecomerFile)}
 }
 
 var poolOption = regexp.MustCompile(`--(?:loose[-_])?ndb[-_]cluster[-_]connection[-_]pool[-_]nodeids=([\d, ]*)`)

@@ -1,0 +1,153 @@
+package sqlobjects
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+	"regexp"
+	"slices"
+)
+
+// eventStatus finds the status in the output of SHOW CREATE EVENT. It precedes the comment and the
+// body, and quoted names are skipped, so the user's text cannot match.
+var eventStatus = regexp.MustCompile("^(?:[^`\"']|`[^`]*`|\"[^\"]*\"|'[^']*')*?" +
+	" ON COMPLETION (?:NOT )?PRESERVE (ENABLE|DISABLE) ")
+
+// WithEventsDisabled returns a copy of s in which no event is enabled, and the events that were.
+func (s Set) WithEventsDisabled() (disabled Set, names []string, err error) {
+	disabled = slices.Clone(s)
+	for i, o := range s {
+		if o.Kind != Event {
+			continue
+		}
+		at := eventStatus.FindSubmatchIndex(o.Create)
+		if at == nil {
+			return nil, nil, fmt.Errorf("the definition of %s has an unknown format", o)
+		}
+		if string(o.Create[at[2]:at[3]]) == "ENABLE" {
+			disabled[i].Create = slices.Concat(o.Create[:at[2]], []byte("DISABLE"), o.Create[at[3]:])
+			names = append(names, o.Name)
+		}
+	}
+	return disabled, names, nil
+}
+
+// task creates an object or, if grant is set, gives an account a privilege.
+type task struct {
+	Object
+	grant string
+	err   error // of the last attempt
+}
+
+// Create creates the objects of source that a server lacks, and changes no others. It can be
+// repeated after a failure. It returns why it skipped views, events and privileges that the server
+// rejects, as it does those that refer to a local table. Any other rejection is an error.
+func Create(ctx context.Context, db *sql.DB, source Set) (skipped []string, err error) {
+	own, err := Read(ctx, db)
+	if err != nil {
+		return nil, err
+	}
+	tasks := missing(own, source)
+	err = withSession(ctx, db, func(conn *sql.Conn) error {
+		// Views and roles can depend on each other, so passes are repeated while they make progress.
+		for before := -1; len(tasks) != before; {
+			before = len(tasks)
+			if tasks, err = runPass(ctx, conn, tasks); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range tasks {
+		if !t.mayBeSkipped() {
+			return nil, t.failure()
+		}
+		skipped = append(skipped, t.failure().Error())
+	}
+	return skipped, nil
+}
+
+func missing(own, source Set) []task {
+	var objects, grants []task
+	present := own.byName()
+	for _, o := range source {
+		existing, exists := present[o.String()]
+		if o.Stored || existing.Stored || existing.Administrative {
+			continue
+		}
+		if !exists {
+			objects = append(objects, task{Object: o})
+		}
+		// All are repeated, because a GRANT can undo the partial REVOKE that follows it.
+		for _, grant := range o.Grants {
+			grants = append(grants, task{Object: o, grant: grant})
+		}
+	}
+	return append(objects, grants...)
+}
+
+// runPass returns the tasks that the server rejected or that have to wait for such a task.
+func runPass(ctx context.Context, conn *sql.Conn, tasks []task) (left []task, err error) {
+	var triggerErr error
+	for _, t := range tasks {
+		if t.Kind == Trigger && triggerErr != nil { // triggers fire in the order of their creation
+			t.err = triggerErr
+			left = append(left, t)
+			continue
+		}
+		t.err = t.run(ctx, conn)
+		switch errorNumber(t.err) {
+		case 0, erLockWaitTimeout, erEngine, erEngineTemporary, erQueryInterrupted:
+			if t.err != nil {
+				return nil, t.failure()
+			}
+		default:
+			left = append(left, t)
+			if t.Kind == Trigger {
+				triggerErr = t.err
+			}
+		}
+	}
+	return left, nil
+}
+
+func (t task) run(ctx context.Context, conn *sql.Conn) error {
+	statements := []string{plainSession}
+	if t.Schema != "" {
+		statements = append(statements, "USE "+QuoteName(t.Schema))
+	}
+	for _, name := range sessionVariables {
+		if value, ok := t.Session[name]; ok { // these are keywords, without quotes or backslashes
+			statements = append(statements, "SET SESSION "+name+" = '"+value+"'")
+		}
+	}
+	if t.grant != "" {
+		statements = append(statements, t.grant)
+	} else {
+		statements = append(statements, string(t.Create))
+	}
+	for _, statement := range statements {
+		if _, err := conn.ExecContext(ctx, statement); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t task) mayBeSkipped() bool {
+	return t.Kind == View || t.Kind == Event ||
+		t.grant != "" && slices.Contains([]int{erBadDatabase, erNoSuchTable, erNoSuchRoutine}, errorNumber(t.err))
+}
+
+func (t task) failure() error {
+	switch number := errorNumber(t.err); {
+	case t.grant != "":
+		return fmt.Errorf("cannot grant a privilege to %s: %w", t.Object, t.err)
+	case t.Kind == Account && number != 0: // the message can quote the password's hash
+		return fmt.Errorf("cannot create %s: MySQL error %d", t.Object, number)
+	}
+	return fmt.Errorf("cannot create %s: %w", t.Object, t.err)
+}

@@ -1,0 +1,196 @@
+package ndb
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb/internal/sqlobjects"
+)
+
+const (
+	// newNodeFile keeps an SQL node out of service until it has the other SQL nodes' objects. It
+	// is written only before a data directory is created, so it never affects a node that serves.
+	newNodeFile = "ferryman-awaiting-objects"
+	// awaitsRestart is the content of that file once only a restart remains.
+	awaitsRestart = "restart\n"
+	// copyNotesFile lists what the operator should know about the copy.
+	copyNotesFile = "ferryman-copy-notes.json"
+
+	// sourcePatience is how long a new SQL node waits for another to publish its current objects.
+	sourcePatience = 30 * time.Second
+)
+
+// markIfNew is called before the data directory is created. The first SQL nodes of a cluster have
+// nothing to copy.
+func (s *sqlNode) markIfNew(v snapshot) error {
+	if v.self.Since <= 1 && v.launch.ID == 0 {
+		return nil
+	}
+	return s.writeFile(newNodeFile, nil)
+}
+
+func (s *sqlNode) awaitsRestart() bool {
+	content, _ := os.ReadFile(s.path(newNodeFile))
+	return string(content) == awaitsRestart
+}
+
+// describeNewNode reports whether the server is still waiting for its objects, and if so says why.
+func (s *sqlNode) describeNewNode(in *ferryman.Instance) bool {
+	if !exists(s.path(newNodeFile)) {
+		return false
+	}
+	in.Reason = "this SQL node is new, and is waiting for the triggers, views, routines, events and " +
+		"local accounts of the others"
+	if s.awaitsRestart() {
+		in.Reason = "mysqld must restart, so that NDB grants its stored users their privileges on the copied objects"
+		in.Membership.Needs, in.Membership.Why = ferryman.NeedsRestart, in.Reason
+	} else if err := s.sharing.lastError(); err != nil {
+		in.Reason += fmt.Sprintf(": %v; to let it serve as it is, delete %s", err, s.path(newNodeFile))
+	}
+	return true
+}
+
+// copyObjects gives a new SQL node the objects of another, and then lets it serve.
+func (s *sqlNode) copyObjects(ctx context.Context, db *sql.DB, v snapshot) error {
+	if s.awaitsRestart() {
+		return nil
+	}
+	var readOnly bool
+	if err := db.QueryRowContext(ctx, "SELECT @@super_read_only").Scan(&readOnly); err != nil {
+		return err
+	} else if readOnly { // no write can miss a trigger either
+		return s.finishCopy(false, "super_read_only kept this SQL node from copying the triggers, views, routines, "+
+			"events and local accounts of the others; create those that you use")
+	}
+	// Of several new nodes, the first does not wait for the others.
+	hasElder := slices.ContainsFunc(v.topology.OfRole(RoleSQL), func(p ferryman.Placement) bool {
+		return p.Runs() && cmp.Or(cmp.Compare(p.Since, v.self.Since), cmp.Compare(p.ID, v.self.ID)) < 0
+	})
+	entries, err := sqlobjects.List(ctx, db)
+	if errors.Is(err, sqlobjects.ErrNoTable) {
+		if err = nil; hasElder { // the others publish as soon as the table exists
+			err = s.createObjectTable(ctx, db, v)
+		}
+	}
+	switch {
+	case err != nil:
+		return err
+	case len(entries) == 0 && hasElder:
+		return errors.New("no other SQL node has published them yet, which needs a running agent of this version")
+	case len(entries) == 0:
+		return s.finishCopy(false, "no earlier SQL node had published any triggers, views, routines, events or "+
+			"local accounts, so this one has none; create those that you use")
+	}
+	source, current, found := s.sharing.chooseSource(v, entries, time.Now())
+	if !found {
+		return nil
+	}
+	return s.copyFrom(ctx, db, v, source, current)
+}
+
+// chooseSource returns the oldest node that has published since this one began to wait. If none
+// does in time, it returns the most recent entry, which may be that of this node's predecessor.
+func (sh *sharing) chooseSource(
+	v snapshot, entries []sqlobjects.Entry, now time.Time,
+) (source sqlobjects.Entry, current, found bool) {
+	if sh.awaitUntil.IsZero() {
+		sh.firstSeen, sh.awaitUntil = entries, now.Add(sourcePatience)
+	}
+	for _, e := range entries {
+		if !slices.Contains(sh.firstSeen, e) {
+			return e, true, true
+		}
+	}
+	if len(v.topology.OfRole(RoleSQL)) > 1 && now.Before(sh.awaitUntil) {
+		return source, false, false
+	}
+	return slices.MaxFunc(entries, func(a, b sqlobjects.Entry) int { return a.At.Compare(b.At) }), false, true
+}
+
+func (s *sqlNode) copyFrom(ctx context.Context, db *sql.DB, v snapshot, source sqlobjects.Entry, current bool) error {
+	objects, err := sqlobjects.Fetch(ctx, db, source.NodeID)
+	if err != nil {
+		return err
+	}
+	var notes []string
+	if !current {
+		notes = append(notes, fmt.Sprintf("this SQL node has the triggers, views, routines, events and local accounts "+
+			"that SQL node %d had at %s; repeat any later changes", source.NodeID, source.At.Format(time.RFC3339)))
+	}
+	// Only the successor of the sole SQL node can be sure that an event runs nowhere else.
+	if source.NodeID != v.self.ID || len(v.topology.OfRole(RoleSQL)) > 1 {
+		if objects, notes, err = s.disableEvents(ctx, db, v, objects, notes); err != nil {
+			return err
+		}
+	}
+	skipped, err := sqlobjects.Create(ctx, db, objects)
+	if err != nil {
+		return err
+	}
+	if len(skipped) > 0 {
+		notes = append(notes, "not everything was copied to this SQL node: "+firstFew(skipped)+"; create what it needs")
+	}
+	own, err := sqlobjects.Read(ctx, db)
+	if err != nil {
+		return err
+	}
+	return s.finishCopy(own.LacksStoredGrants(objects), notes...)
+}
+
+// disableEvents returns objects with all events disabled. It adds the events of the node that this
+// one replaces, which may have been their only home, and a note on those that were running there.
+func (s *sqlNode) disableEvents(
+	ctx context.Context, db *sql.DB, v snapshot, objects sqlobjects.Set, notes []string,
+) (sqlobjects.Set, []string, error) {
+	previous, err := sqlobjects.Fetch(ctx, db, v.self.ID)
+	if err != nil && !errors.Is(err, sql.ErrNoRows) {
+		return nil, nil, err
+	}
+	previous, stopped, err := previous.WithEventsDisabled()
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(stopped) > 0 {
+		notes = append(notes, "events that ran on the SQL node that this one replaces are now disabled: "+
+			firstFew(stopped)+"; enable each on one SQL node")
+	}
+	objects, _, err = objects.WithEventsDisabled()
+	for _, o := range previous {
+		if o.Kind == sqlobjects.Event && !slices.ContainsFunc(objects, func(other sqlobjects.Object) bool {
+			return other.String() == o.String()
+		}) {
+			objects = append(objects, o)
+		}
+	}
+	return objects, notes, err
+}
+
+func (s *sqlNode) finishCopy(restart bool, notes ...string) error {
+	if len(notes) > 0 {
+		if err := s.writeRecord(copyNotesFile, notes); err != nil {
+			return err
+		}
+	}
+	s.sharing.awaitUntil = time.Time{}
+	if restart {
+		return s.writeFile(newNodeFile, []byte(awaitsRestart))
+	}
+	return removeIfExists(s.path(newNodeFile))
+}
+
+func (s *sqlNode) copyWarnings() (all []string) {
+	if err := s.readRecord(copyNotesFile, &all); err != nil {
+		return []string{err.Error()}
+	}
+	for i := range all {
+		all[i] += ", then delete " + s.path(copyNotesFile)
+	}
+	return all
+}
