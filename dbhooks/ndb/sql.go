@@ -19,14 +19,9 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
-	"ferryman/internal/wait"
 )
 
 const (
-	// drainedFile makes the health checks fail. The guard, which serves them, is another process.
-	drainedFile = "ferryman-drained"
-	// drainTimeout is how long clients get to finish, and load balancers to notice.
-	drainTimeout = 5 * time.Second
 	// probeTimeout limits a read of an NDB table, which stalls while a data node's failure is
 	// handled.
 	probeTimeout = time.Second
@@ -247,39 +242,13 @@ func (s *sqlNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (f
 	case ferryman.OpPreflight:
 		return s.preflight(ctx, s, args, s.checkOptions)
 	case ferryman.OpDrain:
-		return ferryman.Result{}, s.drain(ctx)
+		return s.drain(ctx)
 	case ferryman.OpUndrain:
 		return ferryman.Result{}, removeIfExists(s.path(drainedFile))
 	case ferryman.OpRedistribute:
 		return s.redistribute(ctx)
 	}
 	return ferryman.Result{}, s.unsupported(op)
-}
-
-// drain takes the server out of load balancing, and waits briefly for its clients to leave.
-func (s *sqlNode) drain(ctx context.Context) error {
-	// Otherwise the server would stay drained for as long as the schema change takes.
-	if err := s.checkSchemaChanges(ctx); err != nil {
-		return err
-	}
-	if err := s.writeFile(drainedFile, nil); err != nil {
-		return err
-	}
-	db, err := s.db()
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
-	defer cancel()
-	for {
-		var clients int
-		err := db.QueryRowContext(ctx, "SELECT COUNT(*) FROM information_schema.processlist "+
-			"WHERE host LIKE '%:%' AND id <> CONNECTION_ID() AND command NOT LIKE 'Binlog%'").Scan(&clients)
-		if err != nil || clients == 0 {
-			return nil // the shutdown disconnects whoever remains
-		}
-		wait.Sleep(ctx, 100*time.Millisecond)
-	}
 }
 
 // Stop only checks that the server may stop. The unit's signal then stops it cleanly.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -70,6 +71,9 @@ func (s *sqlNode) options(parameters map[string]string) []byte {
 		defaults += "loose-mysqlx=OFF\n" + // it would listen on all addresses
 			"secure-file-priv=NULL\n" // the default directory may not exist
 	}
+	if id := readNumber(s.path(serverIDFile)); id != 0 {
+		defaults += fmt.Sprintf("server-id=%d\n", id)
+	}
 	return append([]byte(defaults), s.formatOptions(serverOptions(parameters))...)
 }
 
@@ -79,16 +83,7 @@ func (s *sqlNode) Command(ctx context.Context, home string) (dbhooks.Command, er
 		return dbhooks.Command{}, err
 	}
 	if !v.running() {
-		err := errors.Join(s.writeFile(optionFile, s.options(v.stored.Parameters)), removeIfExists(s.path(drainedFile)))
-		if err == nil && s.awaitsRestart() {
-			err = removeIfExists(s.path(newNodeFile))
-		}
-		if err == nil && !exists(s.dataDir()) {
-			if err = s.markIfNew(v); err == nil {
-				err = s.initialize(ctx, home)
-			}
-		}
-		if err != nil {
+		if err := s.prepareStart(ctx, v, home); err != nil {
 			return dbhooks.Command{}, err
 		}
 	}
@@ -110,6 +105,37 @@ func (s *sqlNode) Command(ctx context.Context, home string) (dbhooks.Command, er
 		args = append(args, "--bind-address="+cmp.Or(host, "*"))
 	}
 	return s.command(ctx, v, home, args...)
+}
+
+// prepareStart writes the files that a stopped server needs.
+func (s *sqlNode) prepareStart(ctx context.Context, v snapshot, home string) error {
+	isNew := !exists(s.dataDir())
+	if isNew {
+		if err := errors.Join(s.markIfNew(v), s.chooseServerID(v.self.ID)); err != nil {
+			return err
+		}
+	} else if s.awaitsRestart() {
+		if err := removeIfExists(s.path(newNodeFile)); err != nil {
+			return err
+		}
+	}
+	err := errors.Join(s.writeFile(optionFile, s.options(v.stored.Parameters)), removeIfExists(s.path(drainedFile)))
+	if err != nil || !isNew {
+		return err
+	}
+	return s.initialize(ctx, home)
+}
+
+// serverIDFile holds the default server_id. Older data directories have none and keep their ID,
+// because replicas record their positions by it.
+const serverIDFile = "ferryman-server-id"
+
+// chooseServerID appends the node ID to a random number, so that the result differs from those of
+// the other SQL nodes, and almost certainly from those of a replica cluster with the same node IDs.
+// NDB reserves the values from 1<<31.
+func (s *sqlNode) chooseServerID(nodeID int) error {
+	const nodeIDs = 10_000
+	return s.writeFile(serverIDFile, fmt.Appendln(nil, (1+rand.IntN(200_000))*nodeIDs+nodeID))
 }
 
 var poolOption = regexp.MustCompile(`--(?:loose[-_])?ndb[-_]cluster[-_]connection[-_]pool[-_]nodeids=([\d, ]*)`)

@@ -190,6 +190,8 @@ var table = []stage{
 		skip: "StopWaitsForWhatIsWritten"},
 	{name: "Ansible refusals", share: 4, seconds: 180, suite: ansibleHosts,
 		tests: "AnsibleCreatesNoClusterByMistake"},
+	{name: "NDB engine drain", share: 4, seconds: 90, suite: ndbEngine, tests: "RealDrain",
+		needs: "ndb apt=haproxy"},
 	{name: "NDB engine new node group", share: 4, seconds: 360, suite: ndbEngine, tests: "RealNewGroup",
 		needs: "ndb"},
 	{name: "NDB engine SQL nodes", share: 4, seconds: 100, suite: ndbEngine, tests: "RealSQLNodeState",

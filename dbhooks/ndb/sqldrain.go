@@ -1,0 +1,66 @@
+package ndb
+
+import (
+	"context"
+	"database/sql"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/wait"
+)
+
+const (
+	// drainedFile makes the health checks fail. The guard, which serves them, is another process.
+	drainedFile = "ferryman-drained"
+	// balancerDelay is how long load balancers get to notice. By default HAProxy needs three failed
+	// checks, two seconds apart.
+	balancerDelay = 7 * time.Second
+	// drainTimeout is how long clients then get to finish.
+	drainTimeout = 5 * time.Second
+)
+
+// drain takes the server out of load balancing, and waits briefly for its clients to leave.
+func (s *sqlNode) drain(ctx context.Context) (result ferryman.Result, err error) {
+	// Otherwise the server would stay drained for as long as the schema change takes.
+	if err := s.checkSchemaChanges(ctx); err != nil {
+		return result, err
+	}
+	v, err := s.snapshot()
+	if err != nil {
+		return result, err
+	}
+	db, err := s.db()
+	if err != nil {
+		return result, err
+	}
+	if err := s.writeFile(drainedFile, nil); err != nil {
+		return result, err
+	}
+	// An absence of clients proves nothing, because their connections may be short. If they have
+	// no other SQL node, however, waiting only lengthens the outage.
+	if len(v.topology.OfRole(RoleSQL)) > 1 {
+		wait.Sleep(ctx, balancerDelay)
+	}
+	limited, cancel := context.WithTimeout(ctx, drainTimeout)
+	defer cancel()
+	if feedsReplica(limited, db) {
+		result.Notes = []string{"a replica reads this SQL node's binary log, which will lack the changes " +
+			"made while mysqld is down; switch the replica to another SQL node"}
+	}
+	for {
+		var clients int
+		err := db.QueryRowContext(limited, "SELECT COUNT(*) FROM information_schema.processlist "+
+			"WHERE host LIKE '%:%' AND id <> CONNECTION_ID() AND command NOT LIKE 'Binlog%'").Scan(&clients)
+		if err != nil || clients == 0 {
+			return result, ctx.Err() // the shutdown disconnects whoever remains
+		}
+		wait.Sleep(limited, 100*time.Millisecond)
+	}
+}
+
+// feedsReplica reports whether the server is known to send the changes of NDB tables to a replica.
+func feedsReplica(ctx context.Context, db *sql.DB) (feeds bool) {
+	err := db.QueryRowContext(ctx, "SELECT @@ndb_log_bin AND EXISTS "+
+		"(SELECT 1 FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%')").Scan(&feeds)
+	return err == nil && feeds
+}
