@@ -165,12 +165,40 @@ func (m *managementNode) checkCanJoin(v snapshot) error {
 	return err
 }
 
+// idInConfig returns the ID of the one data node that the served configuration has on this host, or
+// in this service's directory if the host has several. Otherwise it returns 0. It is for a node
+// that leaves no file with its ID there, as with FileSystemPath and --nodaemon.
+func (d *dataNode) idInConfig(ctx context.Context, v snapshot) int {
+	client, err := d.client(d.managementAddrs(v)...)
+	if err != nil {
+		return 0
+	}
+	served, err := client.Config(ctx)
+	if err != nil {
+		return 0
+	}
+	status, err := client.Status(ctx)
+	if err != nil {
+		return 0
+	}
+	nodes := slices.DeleteFunc(status.OfType(mgm.Data), func(n mgm.Node) bool {
+		return !hasNodeAt(served, n.ID, d.cfg.Address)
+	})
+	if len(nodes) > 1 {
+		nodes = slices.DeleteFunc(nodes, func(n mgm.Node) bool { return !sameDir(served.Nodes[n.ID]["datadir"], d.cfg.Dir) })
+	}
+	if len(nodes) != 1 {
+		return 0
+	}
+	return nodes[0].ID
+}
+
 // adoption describes a data node that was running before the cluster had a topology.
 func (d *dataNode) adoption(ctx context.Context, v snapshot, id int) *ferryman.Adoption {
 	a := &ferryman.Adoption{}
 	if id == 0 {
-		a.Wrong = append(a.Wrong, fmt.Sprintf("cannot determine the data node's ID from the files in %s; give each "+
-			"data node a DataDir of its own, and set data_dir to it", d.cfg.Dir))
+		a.Wrong = append(a.Wrong, fmt.Sprintf("cannot determine the data node's ID; use its HostName in the "+
+			"service's address, give each data node a DataDir of its own, and set data_dir (%s) to it", d.cfg.Dir))
 	}
 	var served mgm.Config
 	client, err := d.client(d.managementAddrs(v)...)

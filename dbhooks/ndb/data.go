@@ -25,6 +25,8 @@ type dataNode struct {
 	*service
 	// readTables is selectAll, except in tests.
 	readTables func(ctx context.Context, v snapshot, names ...string) ([][]row, error)
+	// hostMemory is the function of that name, except in tests.
+	hostMemory func() (total, available ferryman.Bytes)
 
 	paths pathCheck
 	start startMeter
@@ -32,6 +34,7 @@ type dataNode struct {
 	seenMu sync.Mutex
 	memory mgm.Memory
 	asked  time.Time                 // for memory
+	kills  *int                      // oomKills when the node was last seen started
 	sizes  map[string]ferryman.Bytes // of the preserved directories, which never change
 }
 
@@ -59,12 +62,15 @@ func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		return ferryman.Instance{}, err
 	}
 	id := d.id(v)
+	if id == 0 && v.running() {
+		id = d.idInConfig(ctx, v)
+	}
 	in := ferryman.Instance{
 		PID: v.process.PID, Group: v.self.Group, Initialised: d.hasData(v, id), SetAside: d.preserved(v, id),
 		Detail: &ferryman.Detail{Node: &ferryman.NodeDetail{}, Disk: diskOf(d.fileSystemParent(v))},
 	}
 	if !v.running() {
-		in.Reason, in.LastError = "the data node is not running", d.lastFailure(v, id).String()
+		in.Reason, in.LastError = "the data node is not running", d.whyExited(v, id)
 		if why := d.whyUnusable(v, id); why != "" {
 			in.Diverged, in.Reason = true, why
 		}
@@ -157,7 +163,7 @@ func (d *dataNode) Tend(ctx context.Context) error {
 	usage, err := client.Memory(ctx, id)
 	d.seenMu.Lock()
 	defer d.seenMu.Unlock()
-	d.asked = time.Now()
+	d.asked, d.kills = time.Now(), oomKills()
 	if len(usage) == 1 {
 		d.memory = usage[0]
 	}
@@ -204,7 +210,7 @@ func (d *dataNode) configure(ctx context.Context, args ferryman.Args) (ferryman.
 	next := settings{Parameters: args.Parameters, Initial: v.stored.Initial}
 	// Parameters that have worked are not checked again, so that no check can keep a node down.
 	if v.launch.ID == 0 || !maps.Equal(own, ferryman.ParametersOf(v.stored.Parameters, RoleData)) {
-		if err := checkMemory(own); err != nil && !v.running() {
+		if err := d.checkMemory(v, own); err != nil && !v.running() {
 			return ferryman.Result{}, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
 		}
 		if next.Initial, err = d.initialParameters(ctx, cmp.Or(args.Home, v.launch.Home), own); err != nil {

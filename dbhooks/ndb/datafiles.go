@@ -99,24 +99,6 @@ func (d *dataNode) initialRestartAdvice(v snapshot) string {
 	return "if the group is down, roll back to the previous parameters"
 }
 
-// checkRoomForCopy fails if parameters need an initial restart for which the disk is too small. The
-// old files are preserved, so the data must fit twice.
-func (d *dataNode) checkRoomForCopy(ctx context.Context, v snapshot, home string, own map[string]string) error {
-	if v.launch.ID == 0 || maps.Equal(own, ferryman.ParametersOf(v.launch.Parameters, RoleData)) {
-		return nil
-	}
-	initial, err := d.initialParameters(ctx, home, own)
-	if err != nil || maps.EqualFunc(initial, v.launch.Initial, configini.SameValue) {
-		return err
-	}
-	need := sizeOf(d.fileSystem(v, v.launch.ID)) + minFreeSpace
-	if disk := diskOf(d.fileSystemParent(v)); disk != nil && disk.Free < need {
-		return fmt.Errorf("the parameters need an initial restart, which keeps the old files, so %s needs %s of "+
-			"free space but has %s", disk.Path, need.Human(), disk.Free.Human())
-	}
-	return nil
-}
-
 // requirePeer returns nil if another data node of the group is in one of the given states.
 func (d *dataNode) requirePeer(ctx context.Context, v snapshot, states ...mgm.State) error {
 	for _, p := range v.topology.OfRole(RoleData) {
@@ -169,6 +151,10 @@ func (d *dataNode) preserveFiles(ctx context.Context) (ferryman.Result, error) {
 		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because they may be the last copy of "+
 			"the data: %v; start another data node of that group, or restore a "+
 			"backup into a new cluster", dir, err))
+	}
+	if err := d.checkStart(v, ferryman.ParametersOf(v.stored.Parameters, RoleData)); err != nil {
+		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because the data "+
+			"node could not start: %v", dir, err))
 	}
 	to := dir + preservedInfix + time.Now().UTC().Format(preservedTime)
 	if err := atomicfile.Rename(dir, to); err != nil {

@@ -129,6 +129,9 @@ func (d *dataNode) contact(ctx context.Context, v snapshot, id int) (*mgm.Client
 
 // checkCluster runs the checks that are too costly for Status.
 func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Client, id int) error {
+	if err := d.checkStart(v, ferryman.ParametersOf(v.stored.Parameters, RoleData)); err != nil {
+		return blocked("the data node could not start again: " + err.Error())
+	}
 	backup, err := client.RunningBackup(ctx)
 	if err != nil {
 		return blocked("cannot determine whether a backup is running: " + err.Error())

@@ -94,7 +94,7 @@ func (p product) newEngine(cfg dbhooks.Config) (dbhooks.Engine, error) {
 	case s.role == RoleManagement:
 		return &managementNode{service: s}, nil
 	case s.role == RoleData:
-		return &dataNode{service: s, readTables: s.selectAll}, nil
+		return &dataNode{service: s, readTables: s.selectAll, hostMemory: hostMemory}, nil
 	case s.role == RoleSQL:
 		return &sqlNode{service: s}, nil
 	case s.role == RoleREST && p.rondb:

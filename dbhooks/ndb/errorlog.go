@@ -84,5 +84,24 @@ func (d *dataNode) Diagnose(context.Context) string {
 	if err != nil {
 		return ""
 	}
-	return d.lastFailure(v, d.id(v)).String()
+	return d.whyExited(v, d.id(v))
+}
+
+// whyExited returns the known cause of the last process's exit, or "". A node that is killed for
+// lack of memory logs nothing, so the only trace is the kernel's count of such kills.
+func (d *dataNode) whyExited(v snapshot, id int) string {
+	if failure := d.lastFailure(v, id); failure.code != 0 {
+		return failure.String()
+	}
+	d.seenMu.Lock()
+	before := v.launch.OOMKills
+	if d.asked.After(v.launch.At) {
+		before = d.kills
+	}
+	d.seenMu.Unlock()
+	if now := oomKills(); before == nil || now == nil || *now <= *before {
+		return ""
+	}
+	return "the host ran out of memory, and the kernel's OOM killer probably killed the data node; see " +
+		"`journalctl -k`, and lower DataMemory or free some memory"
 }

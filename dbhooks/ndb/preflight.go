@@ -1,7 +1,6 @@
 package ndb
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +13,6 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/catalog"
 	"ferryman/dbhooks/ndb/internal/configini"
-	"ferryman/internal/proc"
 )
 
 // roleCheck returns why a role cannot run the release in home with the given parameters.
@@ -154,70 +152,4 @@ func (m *managementNode) parseWithRelease(ctx context.Context, home string, conf
 	defer os.Remove(m.path(name))
 	_, err = run(ctx, program, "--no-defaults", "--config-file="+m.path(name), "--query=nodeid")
 	return err
-}
-
-// checkHost checks that the host can run a data node with the given parameters.
-func (d *dataNode) checkHost(ctx context.Context, v snapshot, home string, parameters map[string]string) error {
-	own := ferryman.ParametersOf(parameters, RoleData)
-	if err := cmp.Or(checkMemory(own), d.checkDataMemory(v, own)); err != nil {
-		return err
-	}
-	return d.checkRoomForCopy(ctx, v, home, own)
-}
-
-// checkDataMemory fails if DataMemory is lowered so far that the node could not load its data. NDB
-// would report that as an internal error.
-func (d *dataNode) checkDataMemory(v snapshot, own configini.Params) error {
-	const name, fallback = "DataMemory", "98M"
-	value, set := own.Get(name)
-	old, _ := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData)).Get(name)
-	if value == old || !set && d.product.rondb { // RonDB sizes it automatically
-		return nil
-	}
-	value = cmp.Or(value, fallback)
-	d.seenMu.Lock()
-	used := ferryman.Bytes(d.memory.DataUsed)
-	d.seenMu.Unlock()
-	// NDB keeps 5% free for restarts.
-	if size, err := configini.ParseSize(value); err == nil && size-size/20 < uint64(used) {
-		return fmt.Errorf("%s=%s is too small for the %s that this data node has in use", name, value, used.Human())
-	}
-	return nil
-}
-
-// memoryParameters are the large allocations of a data node, all of which it makes at its start.
-var memoryParameters = []string{
-	"DataMemory", "IndexMemory", "SharedGlobalMemory", "DiskPageBufferMemory", "RedoBuffer",
-	"TransactionMemory", "LongMessageBuffer", "TotalSendBufferMemory",
-}
-
-func checkMemory(params configini.Params) error {
-	size := func(name string) ferryman.Bytes {
-		value, _ := params.Get(name)
-		n, _ := configini.ParseSize(value) // the management node reports an invalid value
-		return ferryman.Bytes(min(n, 1<<56))
-	}
-	var need ferryman.Bytes
-	for _, name := range memoryParameters {
-		need += size(name)
-	}
-	need = max(need, size("TotalMemoryConfig"))
-	if have := hostMemory(); have > 0 && need > have {
-		return fmt.Errorf("the data node's parameters need at least %s of memory, but this host has %s; "+
-			"lower DataMemory or use larger hosts", need.Human(), have.Human())
-	}
-	return nil
-}
-
-// hostMemory returns the physical memory or, if that is lower, the limit of the container that
-// serves as the host. It returns 0 if the memory is unknown.
-func hostMemory() ferryman.Bytes {
-	physical, _ := proc.Memory()
-	total := ferryman.Bytes(physical)
-	for _, file := range []string{"/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"} {
-		if limit := readNumber(file); limit > 0 {
-			total = min(total, ferryman.Bytes(limit))
-		}
-	}
-	return total
 }

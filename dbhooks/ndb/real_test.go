@@ -342,6 +342,9 @@ func newHandmadeCluster(t *testing.T, defaults string) *realCluster {
 	for _, id := range []int{1, 2} { // with dynamic ports
 		cfg := c.nodes[id].cfg
 		text += fmt.Sprintf("[ndbd]\nNodeId=%d\nHostName=%s\nDataDir=%s\n", id, hostOf(cfg.Address), cfg.Dir)
+		if id == 2 { // which leaves no file with the node's ID in DataDir
+			text += "FileSystemPath=" + t.TempDir() + "\n"
+		}
 		cfg.Extra[keyConnect] = address
 	}
 	must(t, os.WriteFile(file, []byte(text), 0o600))

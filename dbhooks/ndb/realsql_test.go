@@ -199,3 +199,34 @@ func TestRealSQLNodeState(t *testing.T) {
 	c.expectLocalObjects(sqlID, 4, "ENABLED")
 	c.expectWarning(sqlID, "that SQL node 57 had at")
 }
+
+func TestRealFullTable(t *testing.T) {
+	c := newRealCluster(t, 49, 1, 2, sqlID)
+	c.exec("CREATE DATABASE shop", "CREATE TABLE shop.big (id BIGINT UNSIGNED PRIMARY KEY, pad VARBINARY(8000)) "+
+		"ENGINE=NDB COMMENT='NDB_TABLE=NOLOGGING=1'") // the small redo log would slow the inserts down
+	readOnly := func() string {
+		c.tendSQLNodes()
+		in := c.status(sqlID)
+		if !in.Healthy || !in.Writable {
+			t.Errorf("the SQL node is out of service: %s", in.Reason)
+		}
+		return in.ReadOnly
+	}
+	const erRecordFileFull = 1114
+	for rows := 0; ; rows += 10 {
+		if rows == 2000 && readOnly() != "" {
+			t.Errorf("DataMemory is half empty, but: %s", readOnly())
+		}
+		_, err := c.db().Exec("INSERT INTO shop.big VALUES " + strings.Repeat(", (UUID_SHORT(), REPEAT('x', 8000))", 10)[1:])
+		if number := errorNumber(err); number == erRecordFileFull {
+			break
+		} else if number != 1297 { // a temporary error
+			must(t, err)
+		}
+	}
+	if got := readOnly(); !strings.Contains(got, "table is full") {
+		t.Errorf("inserts fail, but the status says %q", got)
+	}
+	c.exec("DROP TABLE shop.big")
+	c.awaitStatus(sqlID, func(ferryman.Instance) bool { return readOnly() == "" })
+}

@@ -45,6 +45,8 @@ type launch struct {
 	Nodes []int `json:"nodes,omitempty"`
 	// FileSystem is a data node's FileSystemPath.
 	FileSystem string `json:"fileSystem,omitempty"`
+	// OOMKills is the result of oomKills at that time.
+	OOMKills *int `json:"oomKills,omitempty"`
 }
 
 // readRecord leaves v unchanged if the file does not exist.
@@ -88,7 +90,7 @@ func exists(path string) bool {
 
 // newLaunch describes a process that is about to fetch its configuration from a management node.
 func (s *service) newLaunch(ctx context.Context, v snapshot) launch {
-	l := launch{settings: v.stored, At: time.Now(), ID: v.self.ID}
+	l := launch{settings: v.stored, At: time.Now(), ID: v.self.ID, OOMKills: oomKills()}
 	config, err := s.servedConfig(ctx, v)
 	if err != nil { // assume the least, which at worst causes another restart
 		l.Peers, l.Nodes, l.FileSystem = v.launch.Peers, v.launch.Nodes, v.launch.FileSystem

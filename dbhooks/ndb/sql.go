@@ -40,6 +40,7 @@ type sqlNode struct {
 	stateMu    sync.Mutex
 	pool       *sql.DB
 	arbitrator *int
+	full       string         // why inserts fail, if they do
 	work       *ferryman.Work // of a redistribution
 
 	discovery discovery
@@ -144,6 +145,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	}
 	s.stateMu.Lock()
 	in.Work, in.Detail = s.work, &ferryman.Detail{Node: &ferryman.NodeDetail{Arbitrator: s.arbitrator}}
+	in.ReadOnly = s.full
 	s.stateMu.Unlock()
 	in.Reason = s.discovery.whyNotReady(ctx, db, whyNotReady(ctx, db, status))
 	if in.Reason != "" || s.describeNewNode(&in) {
@@ -211,13 +213,14 @@ func whyNotReady(ctx context.Context, db *sql.DB, status map[string]int) string 
 	return ""
 }
 
-// Tend looks up the arbitrator, and exchanges the objects that NDB does not distribute.
+// Tend observes the data nodes, and exchanges the objects that NDB does not distribute.
 func (s *sqlNode) Tend(ctx context.Context) error {
 	db, err := s.db()
 	if err != nil {
 		return err
 	}
 	s.findArbitrator(ctx, db)
+	s.findFullNode(ctx, db)
 	s.shareObjects(ctx, db)
 	return nil
 }
@@ -233,6 +236,25 @@ func (s *sqlNode) findArbitrator(ctx context.Context, db *sql.DB) {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
 	s.arbitrator = arbitrator
+}
+
+// findFullNode looks for a data node that has no DataMemory left but the part that it keeps for
+// restarts. That does not make a node unhealthy, because the remedy may be a rollout.
+func (s *sqlNode) findFullNode(ctx context.Context, db *sql.DB) {
+	ctx, cancel := context.WithTimeout(ctx, selectTimeout)
+	defer cancel()
+	// The unit is a page of 32 KiB. A table grows by several at a time.
+	const query = "SELECT node_id FROM ndbinfo.resources WHERE CAST(resource_name AS BINARY) = 'DATA_MEMORY' " +
+		"AND max > 0 AND used + spare + 8 >= max ORDER BY node_id LIMIT 1"
+	var id int
+	var full string
+	if db.QueryRowContext(ctx, query).Scan(&id) == nil {
+		full = fmt.Sprintf("the DataMemory of data node %d is used up, so inserts fail with \"table is full\"; "+
+			"raise DataMemory or delete rows", id)
+	}
+	s.stateMu.Lock()
+	defer s.stateMu.Unlock()
+	s.full = full
 }
 
 func (s *sqlNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {

@@ -17,7 +17,6 @@ import (
 	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
-	"ferryman/internal/proc"
 	"ferryman/internal/wait"
 )
 
@@ -66,7 +65,7 @@ func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) err
 		return fmt.Errorf("%w; or set backups.verifyEvery to never", err)
 	}
 	memory := max(files.memoryToLoad(), sizeOf(job.Dir)) + 64<<20
-	if free := availableMemory(); memory+scratchOverhead > free*3/4 {
+	if _, free := hostMemory(); memory+scratchOverhead > free*3/4 {
 		return fmt.Errorf("a test restore needs %s of memory and may use three quarters of the %s that are "+
 			"available; set backups.verifyEvery to never, and test the backups in another cluster with "+
 			"backups.bootstrap", (memory + scratchOverhead).Human(), free.Human())
@@ -87,16 +86,6 @@ func (d *dataNode) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) err
 			"never, and test the backups in another cluster with backups.bootstrap")
 	}
 	return err
-}
-
-// availableMemory returns the memory that is free on the host and in its container, if it is one.
-func availableMemory() ferryman.Bytes {
-	_, available := proc.Memory()
-	used := max(readNumber("/sys/fs/cgroup/memory.current"), readNumber("/sys/fs/cgroup/memory/memory.usage_in_bytes"))
-	if physical, _ := proc.Memory(); uint64(hostMemory()) < physical {
-		return min(ferryman.Bytes(available), max(0, hostMemory()-ferryman.Bytes(used)))
-	}
-	return ferryman.Bytes(available)
 }
 
 // scratchCluster is a management node and a data node on the loopback interface.

@@ -345,9 +345,13 @@ func (r report) preserved(v ferryman.NodeStatus) string {
 	if len(paths) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%s of old data are preserved (oldest: %s ago); check them for lost writes, "+
-		"then run `ferryman set-aside remove` on that host: %s",
-		size.Human(), r.ago(oldest), strings.Join(paths, " "))
+	advice := "check them for lost writes, then"
+	if r.State.Topology != nil { // files are replaced only while the rest of the group has all writes
+		advice = "once the service is healthy,"
+	}
+	return fmt.Sprintf("%s of old data are preserved (oldest: %s ago); %s "+
+		"run `ferryman set-aside remove` on that host: %s",
+		size.Human(), r.ago(oldest), advice, strings.Join(paths, " "))
 }
 
 // rolloutShows reports whether the rollout's lines already contain reason.

@@ -15,6 +15,8 @@ import (
 const (
 	agentPort = "7440"
 	sqlPort   = "3306"
+	// healthListen is where load balancers check an SQL node.
+	healthListen = ":8008"
 
 	// PasswordFile, within Options.Dir, is where the operator puts the password of the SQL account.
 	PasswordFile = "database-password"
@@ -100,7 +102,7 @@ func (c *conversion) services() (all []service) {
 	if slices.Contains(c.SQLHosts, c.Host) {
 		all = append(all, service{tier: "sql", slot: "sql", keys: map[string]string{
 			"address": net.JoinHostPort(c.Host, sqlPort), "data_dir": "/var/lib/mysql", "username": "ferryman",
-			"password_file": path.Join(c.Dir, PasswordFile), "unit": "mysql.service",
+			"password_file": path.Join(c.Dir, PasswordFile), "health_listen": healthListen, "unit": "mysql.service",
 		}})
 	}
 	return all

@@ -82,6 +82,7 @@ func Convert(text []byte, o Options) (Result, error) {
 		return Result{}, err
 	}
 	r.Desired = c.desired()
+	c.checkFreeSlot()
 	c.reportKept()
 	slices.SortStableFunc(c.remarks, func(a, b Remark) int {
 		rank := map[bool]int{false: 1}
@@ -185,6 +186,25 @@ func unique(all []string) (kept []string) {
 		}
 	}
 	return kept
+}
+
+// checkFreeSlot reports a configuration that leaves no API slot for the agents' tools. An SQL node
+// without a slot for its host takes one of those that any host may use.
+func (c *conversion) checkFreeSlot() {
+	free, slotless := 0, slices.Clone(c.SQLHosts)
+	for _, n := range c.active(configini.API) {
+		dedicated, _ := c.config.Value(n, "Dedicated")
+		if n.Host != "" {
+			slotless = slices.DeleteFunc(slotless, func(host string) bool { return host == n.Host })
+		} else if !slices.Contains([]string{"1", "true", "yes", "y"}, strings.ToLower(dedicated)) {
+			free++
+		}
+	}
+	if free <= len(slotless) {
+		c.remark(true, "[api]", "the adoption needs a free [api] slot without a HostName, and this file leaves "+
+			"none; add an empty [api] section, restart the management nodes with --reload and then the data "+
+			"nodes one at a time, and import the file again")
+	}
 }
 
 // reportKept lists the settings that the engine carries over from its copy of config.ini.

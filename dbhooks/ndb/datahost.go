@@ -1,0 +1,157 @@
+package ndb
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb/internal/configini"
+)
+
+// This file checks what the start of a data node needs from its host.
+
+// checkHost checks that the host can run a data node with the given parameters.
+func (d *dataNode) checkHost(ctx context.Context, v snapshot, home string, parameters map[string]string) error {
+	own := ferryman.ParametersOf(parameters, RoleData)
+	if err := cmp.Or(d.checkStart(v, own), d.checkDataMemory(v, own)); err != nil {
+		return err
+	}
+	return d.checkRoomForCopy(ctx, v, home, own)
+}
+
+// checkStart makes the checks that are cheap enough to repeat before the node is stopped or its
+// files are moved, because the host may have changed since the preflight.
+func (d *dataNode) checkStart(v snapshot, own configini.Params) error {
+	return cmp.Or(d.checkMemory(v, own), d.checkDirectories(v, own))
+}
+
+// memoryParameters are the large allocations of a data node, with NDB's defaults. The node takes
+// all of them at its start.
+var memoryParameters = map[string]ferryman.Bytes{
+	"DataMemory": 98 << 20, "SharedGlobalMemory": 128 << 20, "DiskPageBufferMemory": 64 << 20,
+	"RedoBuffer": 32 << 20, "LongMessageBuffer": 64 << 20,
+	"IndexMemory": 0, "TransactionMemory": 0, "TotalSendBufferMemory": 0,
+}
+
+// baseMemory is the least that a data node needs besides them.
+const baseMemory ferryman.Bytes = 128 << 20
+
+// sizeParameter returns fallback for a missing value. The management node reports an invalid one.
+func sizeParameter(params configini.Params, name string, fallback ferryman.Bytes) ferryman.Bytes {
+	value, _ := params.Get(name)
+	n, err := configini.ParseSize(value)
+	if err != nil {
+		return fallback
+	}
+	return ferryman.Bytes(min(n, 1<<56))
+}
+
+// memoryNeed returns a lower bound of a data node's memory.
+func memoryNeed(params configini.Params) ferryman.Bytes {
+	need := baseMemory
+	for name, fallback := range memoryParameters {
+		need += sizeParameter(params, name, fallback)
+	}
+	return max(need, sizeParameter(params, "TotalMemoryConfig", 0))
+}
+
+// checkMemory fails if the host is too small for the parameters, or if other processes are using
+// what a running node would need in addition.
+func (d *dataNode) checkMemory(v snapshot, own configini.Params) error {
+	need := memoryNeed(own)
+	growth := need - memoryNeed(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	isKnown := v.running() && v.launch.ID != 0
+	// A process that was restarted by hand may have the new parameters already.
+	if isKnown && (growth <= 0 || residentMemory(v.process.PID) >= need) {
+		return nil
+	}
+	total, available := d.hostMemory()
+	switch {
+	case total == 0:
+	case need > total:
+		return fmt.Errorf("the data node's parameters need at least %s of memory, but this host has %s; "+
+			"lower DataMemory or use larger hosts", need.Human(), total.Human())
+	case isKnown && !d.product.rondb && growth > available: // RonDB takes it from its other pools
+		return fmt.Errorf("the data node's parameters need %s more memory than it has now, but only %s are "+
+			"available on this host; lower DataMemory, or free some memory", growth.Human(), available.Human())
+	}
+	return nil
+}
+
+// checkDirectories fails for a new directory without which the node would exit at its start.
+func (d *dataNode) checkDirectories(v snapshot, own configini.Params) error {
+	launched := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	for _, name := range []string{"FileSystemPath", "BackupDataDir"} {
+		dir, set := own.Get(name)
+		// The agent's sandbox can hide a directory that an adopted node uses.
+		if old, _ := launched.Get(name); !set || dir == old {
+			continue
+		}
+		if !filepath.IsAbs(dir) {
+			dir = d.path(dir)
+		}
+		if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
+			return fmt.Errorf("the data node's %s, %s, does not exist on this host; create it for the "+
+				"database's user", name, dir)
+		}
+	}
+	return nil
+}
+
+// checkDataMemory fails if DataMemory is lowered so far that the node could not load its data. NDB
+// would report that as an internal error.
+func (d *dataNode) checkDataMemory(v snapshot, own configini.Params) error {
+	const name, fallback = "DataMemory", "98M"
+	value, set := own.Get(name)
+	old, _ := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData)).Get(name)
+	if value == old || !set && d.product.rondb { // RonDB sizes it automatically
+		return nil
+	}
+	value = cmp.Or(value, fallback)
+	d.seenMu.Lock()
+	used := ferryman.Bytes(d.memory.DataUsed)
+	d.seenMu.Unlock()
+	// NDB keeps 5% free for restarts.
+	if size, err := configini.ParseSize(value); err == nil && size-size/20 < uint64(used) {
+		return fmt.Errorf("%s=%s is too small for the %s that this data node has in use", name, value, used.Human())
+	}
+	return nil
+}
+
+// checkRoomForCopy fails if parameters need an initial restart for which the disk is too small. The
+// old files are preserved, so the data must fit twice.
+func (d *dataNode) checkRoomForCopy(ctx context.Context, v snapshot, home string, own map[string]string) error {
+	if v.launch.ID == 0 || maps.Equal(own, ferryman.ParametersOf(v.launch.Parameters, RoleData)) {
+		return nil
+	}
+	initial, err := d.initialParameters(ctx, home, own)
+	if err != nil || maps.EqualFunc(initial, v.launch.Initial, configini.SameValue) {
+		return err
+	}
+	need := sizeOf(d.fileSystem(v, v.launch.ID)) + minFreeSpace
+	need += max(0, d.redoSize(own)-d.redoSize(ferryman.ParametersOf(v.launch.Parameters, RoleData)))
+	if disk := diskOf(d.fileSystemParent(v)); disk != nil && disk.Free < need {
+		return fmt.Errorf("the parameters need an initial restart, which keeps the old files, so %s needs %s of "+
+			"free space but has %s", disk.Path, need.Human(), disk.Free.Human())
+	}
+	return nil
+}
+
+// redoSize returns the size of a data node's redo log.
+func (d *dataNode) redoSize(own configini.Params) ferryman.Bytes {
+	file := ferryman.Bytes(16 << 20)
+	if d.product.rondb {
+		file = 1 << 30
+	}
+	// The limits prevent an overflow. NDB's own are lower.
+	return min(sizeParameter(own, "NoOfFragmentLogParts", 4), 1<<6) *
+		min(sizeParameter(own, "NoOfFragmentLogFiles", 16), 1<<20) *
+		min(sizeParameter(own, "FragmentLogFileSize", file), 1<<32)
+}

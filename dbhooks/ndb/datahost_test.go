@@ -1,0 +1,72 @@
+package ndb
+
+import (
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+func TestHostIsCheckedBeforeHarmIsDone(t *testing.T) {
+	t.Parallel()
+	for _, tc := range []struct {
+		name, value string
+		available   ferryman.Bytes
+		want        string
+		moves       bool
+	}{
+		{"DataMemory", "2G", 2 << 30, "", true},
+		{"DataMemory", "50M", 0, "", true},
+		{"DataMemory", "3000M", 3 << 30, "this host has 3 GiB", false},
+		{"DataMemory", "2G", 1 << 30, "only 1 GiB are available", true},
+		{"BackupDataDir", "/", 0, "", true},
+		{"BackupDataDir", "missing", 0, "missing, does not exist", false},
+	} {
+		c := newFakeCluster(t, productNDB, 1)
+		c.engine.(*dataNode).hostMemory = func() (_, _ ferryman.Bytes) { return 3 << 30, tc.available }
+		home := c.release("9.7.2", "ndbmtd", "ndbinfo_select_all")
+		c.create("release/bin/ndb_config", fakeNDBConfig)
+		c.create(sysfile, "data")
+		parameters := map[string]string{"data/" + tc.name: tc.value}
+		result, err := c.engine.Do(t.Context(), ferryman.OpPreflight,
+			ferryman.Args{Version: "9.7.2", Home: home, Parameters: parameters})
+		must(t, err)
+		expectError(t, blocked(result.Blockers...), tc.want)
+
+		must(t, c.writeRecord(settingsFile, settings{Parameters: parameters}))
+		expectError(t, c.engine.(dbhooks.Stopper).Stop(t.Context()), tc.want)
+
+		c.running = false
+		if _, err = c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{}); exists(c.path(sysfile)) == tc.moves {
+			t.Errorf("%+v: replacing the files: %v", tc, err)
+		}
+	}
+}
+
+func TestLargerRedoLogNeedsRoom(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 1)
+	home := c.release("9.7.2", "ndbmtd", "ndbinfo_select_all")
+	c.create("release/bin/ndb_config", fakeNDBConfig)
+	result, err := c.engine.Do(t.Context(), ferryman.OpPreflight, ferryman.Args{Version: "9.7.2", Home: home,
+		Parameters: map[string]string{"data/FragmentLogFileSize": "1G", "data/NoOfFragmentLogFiles": "1000000"}})
+	must(t, err)
+	expectError(t, blocked(result.Blockers...), "of free space")
+}
+
+func TestOutOfMemoryKillIsNamed(t *testing.T) {
+	t.Parallel()
+	kills := oomKills()
+	if kills == nil {
+		t.Skip("the kernel does not count out-of-memory kills")
+	}
+	c := newFakeCluster(t, productNDB, 1)
+	c.running = false
+	for before, want := range map[int]bool{*kills - 1: true, *kills + 1000: false} {
+		must(t, c.writeRecord(launchFile, launch{ID: 1, OOMKills: &before}))
+		if got := c.status().LastError; strings.Contains(got, "out of memory") != want {
+			t.Errorf("with %d kills before the start and %d now: %q", before, *kills, got)
+		}
+	}
+}
