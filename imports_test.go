@@ -272,7 +272,7 @@ var folders = []struct {
 		"internal/engine/builtin", "internal/render",
 	}},
 	{"cmd/agent", []string{
-		"internal/engine", "dbhooks/ndb/importer",
+		"internal/engine", "dbhooks/ndb/importer", "internal/database",
 		"internal/fleet",
 		"agent/plan", "agent/state", "cmd/agent/internal/edit", "cmd/agent/internal/when", "internal/engine/builtin",
 		".", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/render",

@@ -84,7 +84,7 @@ func newRoot() *cobra.Command {
 	add(groupChange, "Operations:", switchoverCommand(), failoverCommand(), restartCommand(),
 		reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(),
 		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupsCommand(), restoreCommand(),
-		backupCommand(), recoverCommand())
+		backupCommand(), recoverCommand(), partialStartCommand())
 	add(groupSetUp, "Setup:", setupCommand(), initCommand(), joinCommand(), certsCommand(),
 		configCommand(), desiredCommand(), importCommand(), engineCommand())
 	add(groupRun, "Servers and demo:", agentCommand(), apiServerCommand(), demoCommand())

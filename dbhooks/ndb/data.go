@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -69,6 +70,7 @@ func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		PID: v.process.PID, Group: v.self.Group, Initialised: d.hasData(v, id), SetAside: d.preserved(v, id),
 		Detail: &ferryman.Detail{Node: &ferryman.NodeDetail{}, Disk: diskOf(d.fileSystemParent(v))},
 	}
+	in.Warnings = d.failures(v, id).warnings(v)
 	if !v.running() {
 		in.Reason, in.LastError = "the data node is not running", d.whyExited(v, id)
 		if why := d.whyUnusable(v, id); why != "" {
@@ -105,6 +107,7 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 	}
 	in.Version = cmp.Or(in.Version, node.Version.String())
 	in.Warnings = append(in.Warnings, d.paths.observe(status, id, time.Now())...)
+	describePartialStart(in, v, status)
 	if v.topology == nil && node.Group != mgm.NoGroup {
 		in.Group = strconv.Itoa(node.Group)
 	}
@@ -134,6 +137,9 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 	}
 }
 
+// startFiles apply until the node has started.
+var startFiles = []string{copyingFile, failuresFile, consentFile}
+
 // Tend diagnoses a stuck start, records that the node has a complete copy, and refreshes its memory
 // use.
 func (d *dataNode) Tend(ctx context.Context) error {
@@ -145,7 +151,7 @@ func (d *dataNode) Tend(ctx context.Context) error {
 	d.seenMu.Lock()
 	due := time.Since(d.asked) >= memoryRefresh
 	d.seenMu.Unlock()
-	if !due && !exists(d.path(copyingFile)) {
+	if !due && !slices.ContainsFunc(startFiles, func(name string) bool { return exists(d.path(name)) }) {
 		return nil
 	}
 	id := d.id(v)
@@ -153,8 +159,10 @@ func (d *dataNode) Tend(ctx context.Context) error {
 	if node, _ := status.Node(id); err != nil || node.State != mgm.Started {
 		return nil // Status reports it
 	}
-	if err := removeIfExists(d.path(copyingFile)); err != nil {
-		return err
+	for _, name := range startFiles {
+		if err := removeIfExists(d.path(name)); err != nil {
+			return err
+		}
 	}
 	client, err := d.patientClient(status.Server)
 	if err != nil {
@@ -181,10 +189,14 @@ func (d *dataNode) Command(ctx context.Context, home string) (dbhooks.Command, e
 		if err := cmp.Or(d.prepareFiles(ctx, v), d.writeOptions(nil)); err != nil {
 			return dbhooks.Command{}, err
 		}
+		d.recordFailure(v)
 	}
-	return d.command(ctx, v, home, d.defaultsFlag(), "--nodaemon", "--bind-address="+hostOf(d.cfg.Address),
-		"--ndb-nodeid="+strconv.Itoa(v.self.ID), "--ndb-connectstring="+v.connectString(),
-		"--connect-retries=-1", "--connect-retry-delay=1") // after a power loss, hosts return in any order
+	args := []string{
+		d.defaultsFlag(), "--nodaemon", "--bind-address=" + hostOf(d.cfg.Address),
+		"--ndb-nodeid=" + strconv.Itoa(v.self.ID), "--ndb-connectstring=" + v.connectString(),
+		"--connect-retries=-1", "--connect-retry-delay=1", // after a power loss, hosts return in any order
+	}
+	return d.command(ctx, v, home, append(args, nowaitArgs(d.consentedAbsence())...)...)
 }
 
 func (d *dataNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {

@@ -129,8 +129,17 @@ func (d *dataNode) whyUnusable(v snapshot, id int) string {
 			"from the other members of its node group"
 	case failure.blamesFiles():
 		return "the data node's files are damaged: " + failure.String()
+	case failure.code != 0 && d.failures(v, id).suggestsDamage() && d.mayTryNewFiles(v, id):
+		return "the data node's files may be damaged, because every start fails: " + failure.String()
 	}
 	return ""
+}
+
+// mayTryNewFiles reports whether files that are only suspect may be replaced: no earlier ones are
+// preserved, so that it happens once, and the disk has room for both.
+func (d *dataNode) mayTryNewFiles(v snapshot, id int) bool {
+	disk := diskOf(d.fileSystemParent(v))
+	return len(d.preserved(v, id)) == 0 && disk != nil && disk.Free >= sizeOf(d.fileSystem(v, id))+minFreeSpace
 }
 
 // preserveFiles moves a stopped node's file system aside, so that the next start copies the data

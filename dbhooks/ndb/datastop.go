@@ -207,10 +207,8 @@ func (d *dataNode) terminate(ctx context.Context) error {
 		if err != nil || p.PID == 0 {
 			return err
 		}
-		for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGCONT} {
-			if err := syscall.Kill(p.PID, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
-				return fmt.Errorf("cannot signal process %d: %w", p.PID, err)
-			}
+		if err := signalWorker(p.PID); err != nil {
+			return err
 		}
 		patience, cancel := context.WithTimeout(ctx, 5*time.Second)
 		_ = d.awaitExit(patience) // a process that is still there is signaled again
@@ -219,6 +217,15 @@ func (d *dataNode) terminate(ctx context.Context) error {
 			return fmt.Errorf("the data node's process has not exited: %w", ctx.Err())
 		}
 	}
+}
+
+func signalWorker(pid int) error {
+	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGCONT} {
+		if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
+			return fmt.Errorf("cannot signal process %d: %w", pid, err)
+		}
+	}
+	return nil
 }
 
 func (d *dataNode) awaitExit(ctx context.Context) error {

@@ -85,3 +85,45 @@ func TestRealLoserOfArbitrationWaits(t *testing.T) {
 	partition(c, "del")
 	c.awaitHealthy(loser)
 }
+
+func TestRealPartialStart(t *testing.T) {
+	c := newEmptyCluster(t)
+	c.parameters["data/StartPartialTimeout"] = "1000"
+	c.place(ferryman.StageActive, 49, 1, 2, sqlID)
+	for _, role := range productNDB.tiers() {
+		c.startAll(role)
+	}
+	c.change(func() { c.topology.Created = true })
+	c.write(10)
+	c.await(func() error { // a backup completes only when the rows are on disk
+		_, err := c.management().StartBackup(t.Context(), 0)
+		return err
+	})
+
+	c.step("after a power loss, a data node waits for its peer and the status names the remedy")
+	c.kill(1, 2, sqlID)
+	c.launch(1)
+	c.awaitStatus(1, func(in ferryman.Instance) bool {
+		return in.Healthy || strings.Contains(fmt.Sprint(in.Warnings), "ferryman partial-start")
+	})
+
+	c.step("with consent it starts alone, with all rows")
+	must(t, c.nodes[1].Engine.(*dataNode).PartialStart(t.Context(), func(absent string) bool {
+		return strings.HasPrefix(absent, "data node 2 on ")
+	}))
+	<-c.nodes[1].exited
+	c.start(1)
+	c.start(sqlID)
+	c.write(10)
+	c.expectNeeds("", 1)
+
+	c.step("the peer returns after all, and the consent ends with a restart")
+	c.start(2)
+	c.expectNeeds(ferryman.NeedsRestart, 1)
+	c.stop(1)
+	c.write(1)
+	c.launch(1)
+	if args := fmt.Sprint(c.nodes[1].cmd.Args); strings.Contains(args, "nowait") {
+		t.Errorf("the next start has the arguments %s", args)
+	}
+}

@@ -45,6 +45,8 @@ type launch struct {
 	Nodes []int `json:"nodes,omitempty"`
 	// FileSystem is a data node's FileSystemPath.
 	FileSystem string `json:"fileSystem,omitempty"`
+	// Without lists the data nodes that an operator has allowed a data node to start without.
+	Without []int `json:"without,omitempty"`
 	// OOMKills is the result of oomKills at that time.
 	OOMKills *int `json:"oomKills,omitempty"`
 }

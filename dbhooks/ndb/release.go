@@ -162,6 +162,6 @@ func (s *service) command(ctx context.Context, v snapshot, home string, args ...
 	if l.Version, err = s.releaseVersion(ctx, home); err != nil {
 		return dbhooks.Command{}, err
 	}
-	l.Home = home
+	l.Home, l.Without = home, s.consentedAbsence()
 	return c, s.writeRecord(launchFile, l)
 }

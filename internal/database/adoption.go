@@ -45,7 +45,7 @@ const probeTimeout = 3 * time.Second
 func ConnectionProblem(ctx context.Context, db config.Database) string {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	e, err := newEngine(ctx, db)
+	e, err := OpenEngine(ctx, db)
 	if err != nil {
 		return err.Error()
 	}

@@ -34,7 +34,8 @@ func NewEngine(
 	return create(ctx, cfg, program)
 }
 
-func newEngine(ctx context.Context, db config.Database) (dbhooks.Engine, error) {
+// OpenEngine creates the engine of a configured service.
+func OpenEngine(ctx context.Context, db config.Database) (dbhooks.Engine, error) {
 	cfg := engine.ServiceOf(db).Config
 	if len(builtin.Get(db.Engine).Roles) > 0 { // it identifies a process that is being adopted
 		cfg.Extra["unit"] = db.Unit

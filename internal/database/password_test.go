@@ -29,7 +29,7 @@ func TestTheEngineIsToldHowItRunsAndLogsIn(t *testing.T) {
 echo "$FERRYMAN_LISTEN $FERRYMAN_PROGRAM $FERRYMAN_USERNAME $FERRYMAN_PASSWORD" >"$FERRYMAN_DIR/seen"
 echo '{"primaries": 1}'
 `, 0o755)}
-	if _, err := newEngine(t.Context(), db); err != nil {
+	if _, err := OpenEngine(t.Context(), db); err != nil {
 		t.Fatal(err)
 	}
 	got, err := os.ReadFile(filepath.Join(dir, "seen"))
@@ -37,7 +37,7 @@ echo '{"primaries": 1}'
 		t.Errorf("got %q, %v; want %q", got, err, want)
 	}
 	db.PasswordFile = filepath.Join(dir, "nowhere")
-	if _, err := newEngine(t.Context(), db); !errors.Is(err, os.ErrNotExist) || !strings.Contains(err.Error(), "database.password_file") {
+	if _, err := OpenEngine(t.Context(), db); !errors.Is(err, os.ErrNotExist) || !strings.Contains(err.Error(), "database.password_file") {
 		t.Errorf("without the file: got %v, want an error that names the key", err)
 	}
 }

@@ -20,7 +20,7 @@ import (
 
 // NewService returns the runner's description of one of the node's databases.
 func NewService(ctx context.Context, cfg config.Config, db config.Database) (runner.Service, error) {
-	e, err := newEngine(ctx, db)
+	e, err := OpenEngine(ctx, db)
 	if err != nil {
 		return runner.Service{}, err
 	}

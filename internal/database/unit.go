@@ -23,7 +23,7 @@ func Command(ctx context.Context, db config.Database, log *slog.Logger) (dbhooks
 	if err != nil {
 		return dbhooks.Command{}, err
 	}
-	e, err := newEngine(ctx, db)
+	e, err := OpenEngine(ctx, db)
 	if err != nil {
 		return dbhooks.Command{}, err
 	}
@@ -71,7 +71,7 @@ func PrepareStop(ctx context.Context, db config.Database, log *slog.Logger) erro
 	}
 	bounded, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
-	e, err := newEngine(bounded, db)
+	e, err := OpenEngine(bounded, db)
 	if err != nil || !e.Traits().Can(ferryman.OpCheckpoint) {
 		return err
 	}
@@ -101,7 +101,7 @@ func recordRole(ctx context.Context, db config.Database) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
-	e, err := newEngine(ctx, db)
+	e, err := OpenEngine(ctx, db)
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ const shutdownTimeout = 3 * time.Minute
 func shutDown(ctx context.Context, db config.Database) error {
 	ctx, cancel := context.WithTimeout(ctx, shutdownTimeout)
 	defer cancel()
-	e, err := newEngine(ctx, db)
+	e, err := OpenEngine(ctx, db)
 	if server, ok := e.(engine.Shutdowner); ok {
 		return server.Shutdown(ctx)
 	}

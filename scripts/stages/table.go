@@ -255,6 +255,8 @@ var table = []stage{
 		tests: "FaultsInPairs ReadsAndWritesAreThoseOfOneRegister"},
 	{name: "fleet with Ansible", share: 6, seconds: 240, suite: ansibleHosts, tests: "FleetWithAnsible",
 		needs: "release=cb26b98"},
+	{name: "NDB engine partial start", share: 6, seconds: 200, suite: ndbEngine, tests: "RealPartialStart",
+		needs: "ndb"},
 	{name: "NDB engine returning host", share: 6, seconds: 130, suite: ndbEngine, needs: "ndb",
 		tests: "RealReplacedManagementNodeReturns"},
 	{name: "NDB engine restore", share: 6, seconds: 310, suite: ndbEngine, tests: "RealRestore",

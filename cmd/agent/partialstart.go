@@ -1,0 +1,66 @@
+package main
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"ferryman/internal/database"
+)
+
+// partialStarter is an engine whose service can start without the absent members of its groups.
+type partialStarter interface {
+	PartialStart(ctx context.Context, confirm func(absent string) bool) error
+}
+
+// partialStartCommand changes only this host's files, so that it needs no Raft quorum.
+func partialStartCommand() *cobra.Command {
+	var path, slot string
+	var yes bool
+	c := &cobra.Command{Use: "partial-start", Short: "Start this host's NDB data node without the absent ones", Args: cobra.NoArgs,
+		Long: `Let this host's data node start without the data nodes for which it is waiting, as it
+does when a data host has not returned after an outage of the whole cluster. Run the
+command as the database's user, on each remaining data host.
+
+Make sure that the absent data nodes are down. If they are running, the result is a
+split brain. If they ran for longer than this one, their newer writes are lost.`,
+		RunE: func(c *cobra.Command, _ []string) error {
+			cfg, err := loadConfig(path)
+			if err != nil {
+				return err
+			}
+			db, err := cfg.Service(slot)
+			if err != nil {
+				return invalidInput(err)
+			}
+			if err := checkOwner(db.DataDir); err != nil {
+				return err
+			}
+			e, err := database.OpenEngine(c.Context(), db)
+			if err != nil {
+				return err
+			}
+			defer database.CloseEngine(e)
+			starter, ok := e.(partialStarter)
+			if !ok {
+				return usage("service %s is not a data node of NDB Cluster or RonDB", db.Slot)
+			}
+			err = starter.PartialStart(c.Context(), func(absent string) bool {
+				say(c, "absent: %s", absent)
+				say(c, "warning: an absent node that is running causes a split brain, and writes that only it has are lost")
+				if !yes && !isTerminal(c.InOrStdin()) {
+					say(c, "pass --yes to confirm")
+					return false
+				}
+				return yes || agreed(c, "Are these data nodes down, and should this one start without them?")
+			})
+			if err == nil {
+				say(c, "the agent will restart the data node; `ferryman status` shows the progress")
+			}
+			return err
+		}}
+	configFlag(c, &path)
+	c.Flags().StringVar(&slot, "slot", "", "service name, if this node runs several services")
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
+	return c
+}

@@ -1,0 +1,105 @@
+package ndb
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/mgm"
+)
+
+// failStart starts the data node as the agent and then its unit do, and has it exit with an error.
+func (c *fakeCluster) failStart(home string, code int, status string) ferryman.Instance {
+	c.running = false
+	for range 2 {
+		_, err := c.engine.Command(c.t.Context(), home)
+		must(c.t, err)
+		must(c.t, removeIfExists(c.path("ndb_1_error.log")))
+	}
+	c.create("ndb_1_error.log", errorLog(errorEntry(code, status)))
+	must(c.t, os.Chtimes(c.path("ndb_1_error.log"), time.Time{}, time.Now().Add(time.Hour)))
+	return c.status()
+}
+
+func TestRepairFollowsTheClassOfARepeatedFailure(t *testing.T) {
+	t.Parallel()
+	const temporary, permanent = "Temporary error, restart node", "Permanent error, external action needed"
+	for _, tc := range []struct {
+		code         int
+		status, want string
+		replaces     bool
+	}{
+		{2308, temporary, "data node 2 has the last working copy", false},
+		{2350, permanent, "no restart will help", false},
+		{2341, temporary, "failed 3 times in a row: NDB error 2341", true},
+	} {
+		c := newFakeCluster(t, productNDB, 1)
+		home := c.release("9.7.2", "ndbmtd")
+		c.create(sysfile, "data")
+		for _, code := range []int{tc.code, 2315, tc.code, tc.code} {
+			if in := c.failStart(home, code, tc.status); in.Diverged || len(in.Warnings) > 0 {
+				t.Fatalf("before error %d is persistent: %+v", tc.code, in)
+			}
+		}
+		in := c.failStart(home, tc.code, tc.status)
+		if in.Diverged != tc.replaces || !strings.Contains(fmt.Sprint(in.Warnings), tc.want) {
+			t.Errorf("error %d: %+v", tc.code, in)
+		}
+		_, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{})
+		must(t, err)
+		c.create(sysfile, "new data")
+		if in := c.failStart(home, tc.code, tc.status); in.Diverged {
+			t.Errorf("error %d: the files are replaced again", tc.code)
+		}
+
+		c.running = true
+		_ = c.engine.(dbhooks.Tender).Tend(t.Context()) // only its first part matters here
+		if in := c.status(); len(in.Warnings) > 0 {
+			t.Errorf("error %d: the node has started, but: %q", tc.code, in.Warnings)
+		}
+	}
+}
+
+func TestPartialStartIsRefusedUnlessItIsNeeded(t *testing.T) {
+	t.Parallel()
+	const up, waits, away = mgm.Started, mgm.Starting, mgm.NoContact
+	for _, tc := range []struct {
+		states        [4]mgm.State
+		empty, denied bool
+		want          string
+	}{
+		{states: [4]mgm.State{waits, away, waits, away}},
+		{states: [4]mgm.State{waits, away, waits, away}, denied: true, want: "nothing was changed"},
+		{states: [4]mgm.State{waits, away, waits, away}, empty: true, want: "no complete copy"},
+		{states: [4]mgm.State{waits, up, away, up}, want: "data node 2 is STARTED"},
+		{states: [4]mgm.State{waits, away, waits, waits}, want: "node group 1 is complete"},
+		{states: [4]mgm.State{waits, away, away, away}, want: "no member of node group 1"},
+		{states: [4]mgm.State{away, waits, waits, away}, want: "has not reached"},
+	} {
+		c := newFakeCluster(t, productNDB, 1)
+		for i, state := range tc.states {
+			c.setState(i+1, state)
+		}
+		if !tc.empty {
+			c.create(sysfile, "data")
+		}
+		expectError(t, c.engine.(*dataNode).PartialStart(t.Context(), func(string) bool { return !tc.denied }), tc.want)
+		c.running = false
+		home := c.release("9.7.2", "ndbmtd")
+		isPartial := func() bool {
+			command, _ := c.engine.Command(t.Context(), home)
+			return strings.Contains(fmt.Sprint(command.Exec), "--nowait-nodes=2,4")
+		}
+		if isPartial() != (tc.want == "") {
+			t.Errorf("%+v: the wrong kind of start follows", tc)
+		}
+		must(t, c.writeRecord(consentFile, consent{Absent: []int{2, 4}, At: time.Now().Add(-time.Hour)}))
+		if isPartial() {
+			t.Error("an old consent was used")
+		}
+	}
+}
