@@ -110,8 +110,8 @@ func checkFailoverAllowed(r ferryman.Report, req ferryman.Request) error {
 	asked := slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool {
 		return w.Rule == ferryman.RulePrimary && w.Code == "flapping"
 	})
-	// A primary that hangs, rejects writes or cannot be queried is fenced first, which older leaders
-	// would not do.
+	// A primary that hangs, rejects writes or cannot be queried is fenced first, which older
+	// leaders would not do.
 	in, killable := svc.Instance, s.Format >= ferryman.FormatOperations
 	broken := req.Dead && killable && (!in.Running || in.Refuses != "" || in.Unobservable != "")
 	if r.View.Nodes[primary.ID].Reachable && in.Writable && !broken && (req.Dead || req.Node != "" || !asked) {

@@ -129,7 +129,8 @@ func redundancyWarnings(before, after ferryman.State) (warnings []string) {
 	return warnings
 }
 
-// remoteSynchronous counts the members outside the primary's zone that may be synchronous under doc.
+// remoteSynchronous counts the members outside the primary's zone that may be synchronous under
+// doc.
 func remoteSynchronous(s ferryman.State, doc ferryman.Document) (count int) {
 	home := s.Members[s.Primary.Node].Zone
 	for _, m := range s.Members {

@@ -49,7 +49,8 @@ func Create(ctx context.Context, db *sql.DB, source Set) (skipped []string, err 
 	}
 	tasks := missing(own, source)
 	err = withSession(ctx, db, func(conn *sql.Conn) error {
-		// Views and roles can depend on each other, so passes are repeated while they make progress.
+		// Views and roles can depend on each other, so passes are repeated while they make
+		// progress.
 		for before := -1; len(tasks) != before; {
 			before = len(tasks)
 			if tasks, err = runPass(ctx, conn, tasks); err != nil {
