@@ -188,9 +188,13 @@ func crashBackoff(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) 
 
 // whyNotStarted returns what a service that is down must wait for, or nil.
 func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
+	mayConfirm := func(o upgrade.Node) bool {
+		_, live := c.LiveInstance(o)
+		return live && !o.Primary && o.ID() != n.ID() && o.Settings.Synchronous()
+	}
 	switch tier, sw := missingTier(c, svc), c.State.Switchover; {
 	case sw != nil && sw.Committed && sw.From == n.ID() && c.Now.Sub(c.State.Primary.Since) < time.Second &&
-		len(c.Serving)-2 >= c.State.Primary.SyncReplicas: // its start would delay the promotion
+		facts.Tally(c.Serving, mayConfirm) >= c.State.Primary.SyncReplicas: // its start would delay the promotion
 		return wait("step", n.ID(), "%s will be started once %s accepts writes", n.Name(), c.Name(sw.To))
 	case tier != "":
 		return wait("tier", n.ID(), "service %s on %s will be started once a service of tier %s is running",

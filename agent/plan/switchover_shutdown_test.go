@@ -82,6 +82,7 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 		{"the old primary's start does not compete with the promotion", promoting(3, 1, 0), "", "step"},
 		{"unless the promotion is slow", promoting(3, 1, time.Second), "start n2", ""},
 		{"or commits will wait for that node", promoting(3, 2, 0), "start n2", ""},
+		{"as when the other replica is down", promoting(3, 1, 0).stopped("n3"), "start n2; start n3", ""},
 		{"the successor has writeBudget from the end of the shutdown", took(26 * time.Second), "", "step"},
 		{"and no more", took(25 * time.Second), "back-switchover", ""},
 		{"a primary with unsent writes keeps its place", unsent(1, 71).says("n3", "h", 69), "primary n1 epoch 4; start n1", ""},
