@@ -97,7 +97,7 @@ func (w *world) layOut() {
 	}
 }
 
-// place gives a new host the layout that has the fewest hosts.
+// place gives a new host the layout that has the fewest staying hosts.
 func (w *world) place(n *simNode) {
 	if w.kind == kindRoles {
 		w.offerRoles(n)
@@ -107,10 +107,10 @@ func (w *world) place(n *simNode) {
 	}
 	count := make([]int, len(w.places))
 	for _, o := range w.nodes {
-		if !o.gone {
-			count[o.at]++
+		if o.gone || w.state.Members[o.id].Want == ferryman.WantLeaving {
+			continue
 		}
-		if !o.gone && o.alive {
+		if count[o.at]++; o.alive {
 			count[o.at]++
 		}
 	}
