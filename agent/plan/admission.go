@@ -95,7 +95,11 @@ func (a *admission) admitMove(move ferryman.Transition) *ferryman.Wait {
 // admitStep adds a step to the decision unless it is running, or returns why it must wait.
 func (a *admission) admitStep(st ferryman.Step) *ferryman.Wait {
 	node := a.c.Name(st.Node)
-	if op, busy := a.busy[laneOf(st)]; op == st.Op {
+	op, busy := a.busy[laneOf(st)]
+	if slot, stops := disruption.Stops(st); stops && !busy { // upkeep stops a service from another lane
+		op, busy = a.busy[lane{node: st.Node, service: slot}]
+	}
+	if op == st.Op {
 		return nil
 	} else if busy {
 		return wait("busy", st.Node, "operation %s on %s is waiting for operation %s to finish", st.Op, node, op)

@@ -52,7 +52,7 @@ func isBefore(c *facts.Cluster, kept, written ferryman.Place) bool {
 // replica's agent remembers only a few such positions.
 func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 	primary := c.PrimaryService().Instance
-	primaryServes := c.PrimaryReachable() && primary.Running && primary.Writable
+	primaryServes := c.PrimaryReachable() && primary.Running && primary.Writable && c.State.Unmanaged == nil
 	for _, n := range c.Nodes {
 		in := c.ServiceOn(n).Instance
 		if n.Primary || !n.View.Reachable || !in.Initialised {
@@ -82,9 +82,9 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// reportLossWhileFrozen does not wait for the end of a freeze, because a replica's agent forgets
-// its previous position when it restarts. During a role change managePrimary reports instead.
-func reportLossWhileFrozen(c *facts.Cluster, p *proposal) {
+// reportLossDuringHold does not wait for the end of a freeze or pause, because a replica's agent
+// forgets its previous position when it restarts. During a role change managePrimary reports.
+func reportLossDuringHold(c *facts.Cluster, p *proposal) {
 	if c.SinglePrimary && c.State.Standby == nil && c.RoleChange() == "" && !c.State.Restore.BlocksWrites() {
 		reportDiscardedWrites(c, p)
 	}

@@ -72,6 +72,11 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 			x.s.Ledger[0].Outcome = &ferryman.Outcome{Status: ferryman.StatusFailed}
 			return x
 		}(), "n3", more},
+		"during a pause": {func() *sit {
+			x := has("h", 75)
+			x.s.Unmanaged = &ferryman.Hold{}
+			return x
+		}(), "n3", more},
 		"it held as much":                        {has("h", 70), "", ""},
 		"it has what the primary writes":         {has("i", 99), "", ""},
 		"nobody knows where its history went on": {has("g", 99), "", ""},

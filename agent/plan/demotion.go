@@ -16,8 +16,8 @@ func isDemoting(c *facts.Cluster) bool {
 	if !c.State.WantsDemotion() || operation.Conflict(c.Operations(), operation.Moves[ferryman.MoveDemoteCluster]) != nil {
 		return false
 	}
-	if _, fenced := c.State.DemotionProof(c.Now); fenced {
-		return true
+	if final, fenced := c.State.DemotionProof(c.Now); fenced {
+		return !c.AnyReplicaAheadOf(final) // a kill may have cut the shutdown short
 	}
 	// A primary that has restarted may be behind a replica, so it is compared and reopened first.
 	// So is one that crashed during the fence, because only a clean shutdown gives a final

@@ -84,11 +84,13 @@ func windDownForPause(c *facts.Cluster, p *proposal) {
 		"run `ferryman resume` to end the pause", holdOwner(c.State.Unmanaged))
 }
 
-// claimPrimary promotes a primary that an operator made writable during a pause, so that its engine
-// learns the new epoch and the durability settings.
+// claimPrimary promotes a primary that became writable without a promotion, during a pause or after
+// an aborted switchover, so that its engine learns the new epoch and the durability settings.
 func claimPrimary(c *facts.Cluster, p *proposal) {
 	primary, in := c.State.Primary, c.PrimaryService().Instance
-	unclaimed := in.Running && in.Writable && in.Epoch < primary.Epoch && primary.History != ""
+	unfence := c.Steps.LastSuccess(primary.Node, primary.Slot, ferryman.OpUnfence)
+	unclaimed := in.Running && in.Writable && in.Epoch < primary.Epoch &&
+		(primary.History != "" || unfence != nil && unfence.Args.Epoch == primary.Epoch)
 	if unclaimed && c.PrimaryReachable() && c.RoleChange() == "" && !c.Steps.PromotedInEpoch() {
 		p.attempt(c, onPrimary(c, ferryman.OpPromote), 0)
 	}

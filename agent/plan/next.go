@@ -78,7 +78,7 @@ var rules = []rule{
 	{ferryman.RuleStandby, runStandby, ordinary, always},
 	{ferryman.RulePrimary, claimPrimary, evenFrozen, always},
 	{ferryman.RulePrimary, keepFrozenPrimary, evenFrozen, operation.Freeze},
-	{ferryman.RulePrimary, reportLossWhileFrozen, evenFrozen, operation.Freeze},
+	{ferryman.RulePrimary, reportLossDuringHold, bookkeeping, operation.Freeze | operation.Pause},
 	{ferryman.RulePrimary, managePrimary, finishing, always},
 	{ferryman.RuleResume, superviseSteps, bookkeeping, always},
 	{ferryman.RulePrimary, runScheduledSwitchover, ordinary, always},

@@ -113,6 +113,39 @@ func TestOldPrimaryOnAnUnrecordedHistory(t *testing.T) {
 	})
 }
 
+func TestPrimaryThatIsNotPromotedYet(t *testing.T) {
+	t.Parallel()
+	chosen := func() *sit {
+		x := calm(3).primaryReadOnly()
+		x.s.Primary.History, x.s.Primary.Before = "", "h"
+		return x
+	}
+	at := func(history string, position uint64) func(*instance) {
+		return func(in *instance) { in.History, in.Position, in.Streaming = history, position, false }
+	}
+	unreported := func(node string) *sit {
+		return chosen().ended(ferryman.OpPromote, node, ferryman.Outcome{Status: ferryman.StatusCancelled},
+			func(st *step) {
+				ago(time.Minute)(st)
+				st.Args = ferryman.Args{Epoch: 2, History: "h", Position: 70}
+			})
+	}
+	unfenced := chosen().did(ferryman.OpUnfence, "n1", func(st *step) { st.Args.Epoch = 3 }).
+		instance("n1", func(in *instance) { in.Role, in.Writable, in.Epoch = ferryman.RolePrimary, true, 2 })
+	const promotes = "promote n1 epoch 3"
+	try(t, []row{
+		{"it wrote after an unreported promotion", unreported("n1").instance("n1", at("next", 72)).instance("n2", at("h", 75)),
+			"want n2 active lost; " + promotes, ""},
+		{"it restarted with a new history and no writes", unreported("n1").instance("n1", at("next", 0)).instance("n2", at("h", 70)).
+			instance("n3", at("h", 70)), "begin-switchover n2", ""},
+		{"the former primary wrote after an unreported promotion", unreported("n2").instance("n2", at("next", 72)), "begin-switchover n2", ""},
+		{"another node is on an unknown history", unreported("n3").instance("n2", at("next", 72)), promotes, ""},
+		{"a node that is ahead is being fenced", chosen().instance("n2", at("h", 75)).
+			open(ferryman.OpFence, "n2", ago(20*time.Second)), "", "comparing"},
+		{"an aborted switchover has made it writable", unfenced, promotes, ""},
+	})
+}
+
 func TestReplicaWithDelayedReplayLosesTies(t *testing.T) {
 	t.Parallel()
 	delayed := func(x *sit) *sit { return x.instance("n3", func(in *instance) { in.Unapplied = true }) }

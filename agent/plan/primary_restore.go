@@ -118,6 +118,8 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 			"leaving node: upgrade all agents")
 	case v.Outcome != election.Promote:
 		blocked("%s: bring %s back", v.Reason, missingReplicas(c))
+	case c.Steps.AnyOpen(func(st *ferryman.Step) bool { return st.Node == to.ID() && st.Op == ferryman.OpFence }):
+		p.wait("comparing", primary.ID(), "%s; waiting for the fence operation on that node to finish", behind)
 	case hasOutdatedRival(c, to):
 		p.wait("comparing", primary.ID(), "%s; waiting up to %s for the other replicas to report their final "+
 			"positions", behind, reportAge)

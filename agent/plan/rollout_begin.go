@@ -114,7 +114,7 @@ func (q updateQueue) check(u nodeUpdate) (w *ferryman.Wait, othersWait bool) {
 	if w := cmp.Or(u.blocker(q.budget, u.next()), q.checkVersions(n)); w != nil {
 		return w, w.Code == "budget"
 	}
-	if other, gate := upgrade.Settled(c.Policy, c.Serving, n, c.Now); !gate.Open() && !c.AllNodesFailing() {
+	if other, gate := upgrade.Settled(c.Policy, c.ExcuseLaterTiers(c.Serving, n), n, c.Now); !gate.Open() {
 		return wait(gate.Code, other, "%s", gate.Reason), true
 	}
 	return nil, false

@@ -111,11 +111,17 @@ func TestClusterDemotion(t *testing.T) {
 	try(t, []row{
 		{"the primary is fenced", demoting(), "fence n1 epoch 3", "standby-demotion"},
 		{"and then there is none", fenced(demoting(), 0), "demote-cluster n1", ""},
+		{"unless it was killed with less than a replica", fenced(demoting(), 0).
+			instance("n2", func(in *instance) { in.Position, in.Streaming = 75, false }), "begin-switchover n2", ""},
 		{"an old fence is repeated", fenced(demoting(), time.Minute), "fence n1 epoch 3", ""},
 		{"a withdrawn demotion is undone", fenced(calm(3), time.Minute), "unfence n1 epoch 3", ""},
 		{"a replica that Ferryman has stopped starts first", demoting().
 			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }).stopped("n2").
 			did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }), "start n2", "standby-demotion"},
+		{"also if its first start has failed", demoting().
+			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }).stopped("n2").
+			did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }).
+			failed(ferryman.OpStart, "n2", ago(time.Minute)), "start n2", "standby-demotion"},
 		{"an unreachable primary", demoting().silent("n1", time.Second), "", "standby-demotion primary-lost"},
 	})
 }

@@ -102,7 +102,14 @@ func TestTiers(t *testing.T) {
 	blocked := func(d time.Duration) *sit {
 		return of(carrying(managers(), "n1", "data"), "n2", "data", down).updatingFor("n1", d)
 	}
+	failing := func(x *sit, slot string, d time.Duration) *sit {
+		return of(x, "n2", slot, unhealthy).view("n2", func(v *ferryman.NodeView) { v.DownSince, v.HealthySince = t0.Add(-d), time.Time{} })
+	}
 	try(t, []row{
+		{"a failing later tier does not block the update that it waits for", failing(upgrade(), "sql", time.Minute),
+			"begin-passage n1 database 2", ""},
+		{"unless it has only just failed", failing(upgrade(), "sql", time.Second), "", "budget"},
+		{"or has the new version", done(failing(upgrade(), "sql", time.Minute), "sql", "n2"), "", "budget"},
 		{"a lowered limit applies to open updates", lowered(), "stop n1", "budget"},
 		{"the stopped one finishes first", of(lowered(), "n1", "data", down), "switch n1 2", "budget"},
 		{"both stop within the limit", lowered().document(two), "stop n1; stop n3", ""},

@@ -2,6 +2,7 @@ package state
 
 import (
 	"reflect"
+	"slices"
 
 	"ferryman"
 	"ferryman/upgrade"
@@ -100,7 +101,11 @@ func (a *applier) demoteCluster() error {
 	a.s.Standby = &ferryman.StandbyState{
 		Since: a.at, Epoch: a.s.Primary.Epoch + 1, Final: &final, FirstStep: a.s.LastStep + 1,
 	}
-	a.s.Primary, a.s.Histories, a.s.Asynchronous = ferryman.Primary{}, nil, nil
+	var past []string
+	if p := a.s.Primary; a.s.Format >= ferryman.FormatOperations { // a node that is away still has one
+		past = slices.DeleteFunc(slices.Concat(a.s.Histories, []string{p.Before, p.History}), func(h string) bool { return h == "" })
+	}
+	a.s.Primary, a.s.Histories, a.s.Asynchronous = ferryman.Primary{}, newest(past, keepHistories), nil
 	a.s.NodeRequests, a.s.Scheduled, a.s.Outage = nil, nil, nil
 	return nil
 }

@@ -124,11 +124,11 @@ func (b *Budget) Admit(node ferryman.NodeID, slot string, purpose Purpose) upgra
 	if purpose == Repair {
 		return upgrade.Room(c.State, taken, node)
 	}
-	gate := upgrade.Budget(c.Policy.MaxUnavailable, ferryman.PartDatabase, nodes, nil, node)
-	if gate.Open() && !c.AllNodesFailing() {
-		gate = upgrade.Apart(nodes, n)
+	if purpose == Update {
+		nodes = c.ExcuseLaterTiers(nodes, n)
 	}
-	return cmp.Or(gate, upgrade.Room(c.State, taken, node))
+	gate := upgrade.Budget(c.Policy.MaxUnavailable, ferryman.PartDatabase, nodes, nil, node)
+	return cmp.Or(gate, upgrade.Apart(nodes, n), upgrade.Room(c.State, taken, node))
 }
 
 // beside returns the nodes against which a stop of n is judged, as they will be once the committed

@@ -53,14 +53,21 @@ func (c *Cluster) failedRestartHint(n upgrade.Node) string {
 		"and reinstall the previous version if the new one does not start"
 }
 
-// AllNodesFailing reports whether every node has had a failing service for StallAfter, and none
-// accepts writes. Zones then protect nothing, and the tier order may put the update of a service
-// that works ahead of those that need the fix.
-func (c *Cluster) AllNodesFailing() bool {
-	return len(c.Tiers) > 1 && !slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
-		writable := anyService(n, func(s ferryman.ServiceStatus) bool { return s.Instance.Writable })
-		return writable || !n.View.Reachable || n.Down == "" || !c.IsFailing(n.ID())
-	})
+// ExcuseLaterTiers returns nodes with those marked as healthy that are failing only in services
+// which the rollout will update after the unit n. That update may be their repair.
+func (c *Cluster) ExcuseLaterTiers(nodes []upgrade.Node, n upgrade.Node) []upgrade.Node {
+	goal, tier := c.Rollout(ferryman.PartDatabase).Goal().Target, upgrade.TierOf(c.Tiers, n)
+	later := func(s ferryman.ServiceStatus) bool {
+		return slices.Index(c.Tiers, s.Tier) > tier && !upgrade.Selects(s, goal)
+	}
+	for i, o := range nodes {
+		if o.ID() != n.ID() && !o.Carried && o.View.Reachable && c.IsFailing(o.ID()) && anyService(o, later) &&
+			!anyService(o, func(s ferryman.ServiceStatus) bool { return !s.Instance.Healthy && !later(s) }) {
+			nodes = slices.Clone(nodes)
+			nodes[i].Down, nodes[i].View.HealthySince = "", c.Now.Add(-c.Policy.MinHealthy.Std())
+		}
+	}
+	return nodes
 }
 
 // UnreachableFor returns how long this leader has had no response from n, counting at most from

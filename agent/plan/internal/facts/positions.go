@@ -36,12 +36,16 @@ func (c *Cluster) position(in ferryman.Instance) election.Position {
 }
 
 // mayBeFromLostPromotion reports whether the unrecorded history of in may have been begun by a
-// promotion that reported no result, and that the primary has lost in a crash since. A history on
-// which a node was fenced was begun by hand.
+// promotion that reported no result: its node has written on that history, or is the primary and has
+// lost it in a crash. A history on which a node was fenced was begun by hand.
 func (c *Cluster) mayBeFromLostPromotion(in ferryman.Instance) bool {
 	own := c.PrimaryService().Instance
-	return c.State.Failover == nil && c.Steps.LastPromotionFailed(c.State.Primary.Node) &&
-		c.State.Order(own.History) > 0 && in.Position > own.Position && !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+	explained := c.Steps.LastPromotionFailed(c.State.Primary.Node) && c.State.Order(own.History) > 0 && in.Position > own.Position
+	if last := c.Steps.LastPromotion(); last != nil && !last.Outcome.Done() && in.Position > last.Args.Position {
+		promoted, _ := c.Node(last.Node)
+		explained = explained || c.ServiceOn(promoted).Instance.History == in.History
+	}
+	return explained && c.State.Failover == nil && !slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 		at, _ := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot)
 		return !n.Primary && at.History == in.History
 	})
@@ -80,6 +84,14 @@ func (c *Cluster) IsAheadOfPrimary(n upgrade.Node) bool {
 	// A fence may have stopped the primary; some engines then read the position from disk.
 	known := primary.Running || c.PrimaryService().Traits.TellsDown && primary.History != ""
 	return live && known && !primary.Writable && c.IsAhead(in, primary)
+}
+
+// AnyReplicaAheadOf reports whether a running replica has data beyond a place.
+func (c *Cluster) AnyReplicaAheadOf(at ferryman.Place) bool {
+	return slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
+		in, live := c.LiveInstance(n)
+		return live && !n.Primary && c.IsAhead(in, instanceAt(at))
+	})
 }
 
 // contender returns n as a node of an election, at the position of in.

@@ -178,6 +178,11 @@ func (l Log) PromotionMayExplain(history string) bool {
 	return len(promotions) > 0 && !promotions.Last().Outcome.Done()
 }
 
+// LastPromotion returns the newest promotion of any node, or nil.
+func (l Log) LastPromotion() *ferryman.Step {
+	return l.newest(func(st *ferryman.Step) bool { return st.Op == ferryman.OpPromote })
+}
+
 // LastPromotionFailed reports whether the last attempt to promote node failed or timed out.
 func (l Log) LastPromotionFailed(node ferryman.NodeID) bool {
 	return Failed(l.newest(func(st *ferryman.Step) bool {

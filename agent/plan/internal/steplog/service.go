@@ -55,10 +55,18 @@ func (l Log) CrashRestarts(node ferryman.NodeID, svc ferryman.ServiceStatus) (re
 	return restarts
 }
 
+// MaxAttempts is the number of failures after which an operation is taken to keep failing.
+const MaxAttempts = 3
+
 // StoppedOnPurpose reports whether repair, upkeep or a switchover's fence stopped a service, and
-// no start has finished since.
+// its start has since neither succeeded nor kept failing.
 func (l Log) StoppedOnPurpose(node ferryman.NodeID, svc ferryman.ServiceStatus) bool {
+	failedStarts := 0
 	last := l.newest(func(st *ferryman.Step) bool {
+		if st.Op == ferryman.OpStart && st.Node == node && st.Service == svc.Slot && Failed(st) {
+			failedStarts++
+			return failedStarts == MaxAttempts
+		}
 		stopsOrStarts := st.Op == ferryman.OpStart || st.Op == ferryman.OpStop ||
 			st.Op == ferryman.OpFence && svc.Traits.FenceStops && !st.Args.Kill
 		return st.Node == node && !st.Open() &&
