@@ -2,6 +2,8 @@ package upgrade
 
 import (
 	"cmp"
+	"maps"
+	"slices"
 	"time"
 
 	"ferryman"
@@ -31,7 +33,7 @@ func Taken(s ferryman.State) map[ferryman.NodeID]bool {
 // failed by themselves do not count, so that they cannot block the repair of another.
 func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) Gate {
 	others := 0
-	for o := range taken {
+	for _, o := range slices.Sorted(maps.Keys(taken)) {
 		if o == id {
 			continue
 		}

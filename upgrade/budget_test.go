@@ -1,6 +1,7 @@
 package upgrade_test
 
 import (
+	"strings"
 	"testing"
 
 	"ferryman"
@@ -118,5 +119,11 @@ func TestRoom(t *testing.T) {
 				t.Errorf("got %q (%s), want %q", g.Code, g.Reason, tt.want)
 			}
 		})
+	}
+	two := carried(state(2, 3), "a1", "a2")
+	for range 100 { // the order of a map is random
+		if g := upgrade.Room(two, upgrade.Taken(two), "b1"); !strings.Contains(g.Reason, "node a1 ") {
+			t.Fatalf("got %q, want the first node named", g.Reason)
+		}
 	}
 }
