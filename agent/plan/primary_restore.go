@@ -20,8 +20,12 @@ func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	in := c.PrimaryService().Instance
 	switch stray := awaitStrayFence(c); {
 	case !n.View.Reachable && c.LeaseEnforced():
-		p.wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; "+
-			"a failover will begin if its lease expires", n.Name(), c.UnreachableFor(n).Round(time.Second))
+		outlook := cmp.Or(c.State.FailoverSuspension(c.Now), "a failover will begin if its lease expires")
+		if !c.AutomaticFailover() || len(c.State.Holders()) == 0 || c.State.Frozen != nil {
+			outlook = "no failover will begin automatically; bring its host back"
+		}
+		p.wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; %s",
+			n.Name(), c.UnreachableFor(n).Round(time.Second), outlook)
 	case !n.View.Reachable:
 		p.wait("primary-lost", n.ID(), "the primary %s is unreachable and failover is manual; bring its host back, "+
 			"or make sure that it accepts no writes and run `ferryman failover --primary-is-dead`", n.Name())
