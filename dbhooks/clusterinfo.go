@@ -43,6 +43,8 @@ type ClusterInfo struct {
 	Incomplete bool `json:"incomplete,omitempty"`
 	// Paused reports that an operator manages the database by hand.
 	Paused bool `json:"paused,omitempty"`
+	// Leaving reports that this node is being removed, so its server need not start again.
+	Leaving bool `json:"leaving,omitempty"`
 }
 
 // ClusterInfoListener is implemented by engines that act on a change of the ClusterInfo.

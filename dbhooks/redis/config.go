@@ -143,11 +143,7 @@ func (e *Engine) configuration(parameters map[string]string) ([]directive, []Cha
 	if err != nil {
 		return nil, nil, err
 	}
-	home := e.cfg.Dir
-	if d, ok := lastDirective(own, "dir"); ok && filepath.IsAbs(d.value()) {
-		home = d.value()
-	}
-	own = withAbsolutePaths(own, home)
+	own = withAbsolutePaths(own, e.homeOf(own))
 	var given []directive
 	for _, name := range slices.Sorted(maps.Keys(parameters)) {
 		given = append(given, parameter(name, parameters[name]))
@@ -173,6 +169,14 @@ func (e *Engine) configuration(parameters map[string]string) ([]directive, []Cha
 		lines = append(lines, directive{name: "save", args: []string{""}})
 	}
 	return append(lines, ours...), changes, nil
+}
+
+// homeOf returns the directory to which the paths in the host's redis.conf are relative.
+func (e *Engine) homeOf(own []directive) string {
+	if d, ok := lastDirective(own, "dir"); ok && filepath.IsAbs(d.value()) {
+		return d.value()
+	}
+	return e.cfg.Dir
 }
 
 // lastDirective returns the last directive with the given name, which is the effective one.

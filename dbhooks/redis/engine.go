@@ -32,6 +32,9 @@ type Engine struct {
 	closedAt time.Time
 	pid      string // process_id from the last INFO
 
+	tended    bool // Tend has run, so this is the agent's engine
+	nextStart startVerdict
+
 	overrun   overrunError // until a follow or clone succeeds
 	preserved string       // where an unfinished clone has preserved the old data
 
@@ -128,6 +131,7 @@ func (e *Engine) status(ctx context.Context, st state, out ferryman.Instance) fe
 	if err != nil {
 		out.Healthy, out.Reason = false, err.Error()
 	}
+	e.describeNextStart(ctx, in["executable"], &out)
 	return e.rememberStatus(out, closed)
 }
 

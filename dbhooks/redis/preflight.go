@@ -25,7 +25,7 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 		result.Blockers = append(result.Blockers, e.promotionBlockers(ctx, st, in, args)...)
 		return result, nil
 	}
-	wrong, err := e.check(ctx, program, args.Parameters)
+	wrong, err := e.startBlockers(ctx, program, args.Parameters)
 	if result.Blockers = append(result.Blockers, wrong...); err != nil || len(result.Blockers) > 0 {
 		return result, err
 	}
@@ -49,7 +49,7 @@ func (e *Engine) preflightStopped(ctx context.Context, args ferryman.Args) (resu
 		}
 		checkFormats(&result, writer, e.requestedBuild(ctx, args))
 	}
-	wrong, err := e.check(ctx, e.stagedProgram(args), args.Parameters)
+	wrong, err := e.startBlockers(ctx, e.stagedProgram(args), args.Parameters)
 	result.Blockers = append(result.Blockers, wrong...)
 	return result, err
 }

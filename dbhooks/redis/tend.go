@@ -70,7 +70,7 @@ func (e *Engine) differs(in info) []string {
 }
 
 // Tend implements dbhooks.Tender. It makes a replica read-only again, gives a disconnected one the
-// rotated password, and looks for overridden parameters.
+// rotated password, and looks for overridden parameters and an invalid configuration.
 func (e *Engine) Tend(ctx context.Context) error {
 	e.mu.Lock()
 	last, writable := e.looks.last, e.drift.writable
@@ -78,6 +78,7 @@ func (e *Engine) Tend(ctx context.Context) error {
 	if last.Epoch == 0 {
 		return nil
 	}
+	e.tendNextStart(ctx)
 	if last.Healthy {
 		_ = e.prepareRoleChange() // only saves time
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -44,6 +45,9 @@ func (e *Engine) trial(ctx context.Context, program string, lines []directive,
 	return ask(ctx, c)
 }
 
+// quotedRule matches the server's quotation of an invalid ACL rule, which may be a password.
+var quotedRule = regexp.MustCompile(`(Error in user declaration) '.*':`)
+
 // exitReason extracts from a server's output why it exited: the rejected directive, or else the
 // last warning. It returns "" if the program never read its configuration.
 func exitReason(lines []directive, said string) string {
@@ -54,7 +58,7 @@ func exitReason(lines []directive, said string) string {
 			return fmt.Sprintf("Redis %s is too old; %s or newer is required", version, oldestRelease)
 		}
 		said := strings.Split(strings.TrimSpace(after), "\n")
-		why := strings.TrimSpace(said[len(said)-1])
+		why := quotedRule.ReplaceAllString(strings.TrimSpace(said[len(said)-1]), "$1:")
 		_, number, _ := strings.Cut(after, "at line ")
 		number, _, _ = strings.Cut(number, "\n")
 		if n, err := strconv.Atoi(strings.TrimSpace(number)); err == nil && n >= 2 && n <= len(lines)+1 {
@@ -72,6 +76,7 @@ func exitReason(lines []directive, said string) string {
 	}
 	why := ""
 	for line := range strings.Lines(said) {
+		line, _, _ = strings.Cut(line, "WARNING: ACL errors detected") // follows the errors on their line
 		if _, warning, ok := strings.Cut(line, " # "); ok && !strings.Contains(warning, "WARNING") &&
 			!strings.Contains(warning, "Check logs") {
 			why = strings.TrimSpace(warning)

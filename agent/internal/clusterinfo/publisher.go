@@ -133,6 +133,7 @@ func (p *Publisher) write(ctx context.Context, db config.Database, info dbhooks.
 // fromState returns what the engine of a service on node self needs to know of s.
 func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.ClusterInfo {
 	info := dbhooks.ClusterInfo{Settings: s.Settings(self), Paused: s.Unmanaged != nil}
+	info.Leaving = s.Members[self].Want == ferryman.WantLeaving
 	placement, _ := s.Topology.Find(self, service)
 	info.Topology, info.ID = s.Topology, placement.ID
 	info.Incomplete = s.PartlyRestored || s.Topology != nil && s.Restore.Committed()

@@ -36,3 +36,15 @@ func TestEpochIsPublishedAfterTheSwitchover(t *testing.T) {
 		t.Errorf("afterwards: got epoch %d, want 5", got)
 	}
 }
+
+func TestOnlyTheLeavingNodeIsMarked(t *testing.T) {
+	t.Parallel()
+	s := ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{
+		"a": {Want: ferryman.WantActive}, "b": {Want: ferryman.WantMaintenance}, "c": {Want: ferryman.WantLeaving},
+	}}
+	for id := range s.Members {
+		if got := fromState(s, id, "db").Leaving; got != (id == "c") {
+			t.Errorf("%s: got Leaving %t", id, got)
+		}
+	}
+}
