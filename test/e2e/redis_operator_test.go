@@ -73,6 +73,8 @@ func TestRedisManualFailover(t *testing.T) {
 	found, err := c.Cluster.Engine.Read(t.Context(), serviceAddress(r, r.State.Primary.Node), keys)
 	if err != nil || len(found) != len(keys) {
 		t.Errorf("the primary has %d of %d accepted writes: %v\n%s", len(found), len(keys), err, harness.EventLog(r))
+	} else if log := harness.EventLog(r); strings.Contains(log, "MISSING") {
+		t.Errorf("no write was lost, but an event reports a loss:\n%s", log)
 	}
 	c.checkWrites(t)
 }
