@@ -268,8 +268,8 @@ var folders = []struct {
 		"agent/patroni", "dbhooks", "dbhooks/ndb/importer",
 	}},
 	{"cmd/agent/internal/preview", []string{
-		".", "agent/plan", "agent/source", "agent/state", "cmd/agent/internal/edit", "internal/engine",
-		"internal/engine/builtin", "internal/render",
+		".", "agent/plan", "agent/rpc", "agent/source", "agent/state", "cmd/agent/internal/edit",
+		"internal/engine", "internal/engine/builtin", "internal/render", "upgrade",
 	}},
 	{"cmd/agent", []string{
 		"internal/engine", "dbhooks/ndb/importer", "internal/database",

@@ -114,6 +114,9 @@ type Args struct {
 	// Home is the release's directory on the node that runs the operation. That node's agent fills
 	// it in.
 	Home string `json:"-"`
+	// DryRun marks a preflight that no operation follows, so the engine must prepare nothing. The
+	// node's agent sets it.
+	DryRun bool `json:"-"`
 	// Keep is how many versions a stage leaves installed.
 	Keep int `json:"keep,omitempty"`
 	// To is the node that leadership goes to.

@@ -39,7 +39,7 @@ func NewControlServer(backend Control, log *slog.Logger) *Server {
 	server.grpc.RegisterService(&grpc.ServiceDesc{
 		ServiceName: s,
 		HandlerType: (*Control)(nil),
-		Methods: []grpc.MethodDesc{
+		Methods: append(preflightMethods(s, backend),
 			handleQuery(s, callReport, backend.Report),
 			command(s, callRequest, func(ctx context.Context, r ferryman.Request) error {
 				r.By = userOf(ctx) // from the socket's peer credentials
@@ -50,7 +50,7 @@ func NewControlServer(backend Control, log *slog.Logger) *Server {
 			handle(s, callToken, backend.Token),
 			command(s, callStop, backend.Stop),
 			command(s, callDiscard, backend.Discard),
-		},
+		),
 	}, backend)
 	return server
 }

@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -59,7 +60,7 @@ func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 		ServiceName: s,
 		HandlerType: (*Peer)(nil),
 		Streams:     backupStreams(b),
-		Methods: append(directMethods(b),
+		Methods: append(slices.Concat(directMethods(b), preflightMethods(s, b)),
 			handle(s, callStatus, func(ctx context.Context, req StatusRequest) (ferryman.NodeStatus, error) {
 				return awaitStatus(ctx, b, req, stopping)
 			}),

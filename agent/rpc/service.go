@@ -32,6 +32,7 @@ const (
 	callToken        = "Token"
 	callStop         = "Stop"
 	callDiscard      = "Discard"
+	callPreflight    = "Preflight"
 )
 
 func fullMethod(service, call string) string { return "/" + service + "/" + call }

@@ -289,6 +289,9 @@ func (r *Runner) Cancel(step uint64, why string) {
 func (r *Runner) execute(ctx context.Context, s ferryman.Step, began time.Time, doubt error) {
 	log := r.log.With("step", s.ID, "op", s.Op, "service", s.Service, "attempt", s.Attempt)
 	log.Info("step started", "again", doubt != nil)
+	if w := r.watcher(s.Service); w != nil {
+		w.endDryRun()
+	}
 	e, err := r.attempt(ctx, s, doubt)
 	if err != nil && errors.Is(context.Cause(ctx), errShutdown) {
 		log.Info("an operation was interrupted by the agent's shutdown; its result will be checked "+

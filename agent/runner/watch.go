@@ -39,6 +39,8 @@ type watcher struct {
 	promotions     atomic.Uint64
 	promotionsSeen uint64
 
+	dryRun atomic.Pointer[dryRun]
+
 	mu       sync.Mutex
 	instance ferryman.Instance
 	place    ferryman.Place // the last position that the database reported

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -174,6 +175,9 @@ func (e *desiredEditor) review(edited []byte, name string) ([]byte, ferryman.Doc
 	if err != nil {
 		return nil, doc, err
 	}
+	ctx, cancel := context.WithTimeout(e.cmd.Context(), e.timeout)
+	defer cancel()
+	p.Check(ctx, e.client)
 	return edited, doc, p.Print(e.cmd.OutOrStdout())
 }
 

@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"fmt"
+	"io"
 
 	"github.com/spf13/cobra"
 
@@ -56,14 +58,21 @@ func (v *viewer) planFile(c *cobra.Command, name string) error {
 		if err != nil {
 			return err
 		}
-		out := c.OutOrStdout()
-		if v.form != formTable {
-			return v.write(out, p)
-		}
-		if err := p.Print(out); err != nil {
+		p.Check(ctx, client)
+		if err := v.printPreview(c.OutOrStdout(), r, p); err != nil || len(p.Blockers) == 0 {
 			return err
 		}
-		r.Decision, r.State.Complete = p.Decision, nil // the preview has printed the warnings
-		return render.Plan(out, r, renderStyle(out))
+		return fmt.Errorf("%w: the rollout would be blocked: %s", ferryman.ErrRefused, p.Blockers[0])
 	})
+}
+
+func (v *viewer) printPreview(out io.Writer, r ferryman.Report, p preview.Preview) error {
+	if v.form != formTable {
+		return v.write(out, p)
+	}
+	if err := p.Print(out); err != nil {
+		return err
+	}
+	r.Decision, r.State.Complete = p.Decision, nil // the preview has printed the warnings
+	return render.Plan(out, r, renderStyle(out))
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -14,6 +15,7 @@ import (
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
+	"ferryman/cmd/agent/internal/preview"
 	"ferryman/internal/render"
 	"ferryman/upgrade"
 )
@@ -52,7 +54,7 @@ primary has changed by then, or if it cannot begin within five minutes of that t
 	c.Flags().StringVar(&at, "at", "",
 		`schedule it for a time such as "2030-01-31 02:00", "tomorrow 02:00 UTC" or "+45m"`)
 	c.Flags().BoolVar(&cancel, "cancel", false, "withdraw the scheduled switchover")
-	c.Flags().BoolVar(&dry, "dry-run", false, "show the candidate and what would be lost, without changing anything")
+	c.Flags().BoolVar(&dry, "dry-run", false, "check the candidate and show what would be lost, without changing anything")
 	return c
 }
 
@@ -67,7 +69,9 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) err
 			return err
 		}
 		if dry {
-			return previewSwitchover(c.OutOrStdout(), before, to)
+			return k.within(c, func(ctx context.Context) error {
+				return previewSwitchover(ctx, c.OutOrStdout(), client, before, to)
+			})
 		}
 		if err := confirmImmediate(c, before, to, yes); err != nil {
 			return err
@@ -82,32 +86,62 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) err
 }
 
 // previewSwitchover prints what a switchover would do, or returns why it would be refused.
-func previewSwitchover(w io.Writer, r ferryman.Report, to string) error {
-	if err := rehearseSwitchover(r, to); err != nil {
-		return err
-	}
-	text := fmt.Sprintf("%s would replace %s as the primary, if the preflight check passes\n", to, primaryOf(r))
-	for _, warning := range append(differences(r, to), interruptions(r, to)...) {
-		text += "warning: " + warning + "\n"
-	}
-	_, err := io.WriteString(w, text)
-	return err
-}
-
-// rehearseSwitchover returns why the cluster would refuse a switchover to the named node, or abort
-// it before asking any database.
-func rehearseSwitchover(r ferryman.Report, to string) error {
-	request := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to}
-	begun, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request})
+func previewSwitchover(ctx context.Context, w io.Writer, agent rpc.Preflighter, r ferryman.Report, to string) error {
+	first, err := rehearseSwitchover(r, to)
 	if err != nil {
 		return err
 	}
-	for _, move := range plan.Next(begun, r.View, r.Time).Moves {
-		if move.Kind == ferryman.MoveBackSwitchover {
-			return fmt.Errorf("%w: the switchover would be aborted: %s", ferryman.ErrRefused, move.Reason)
+	v := checkCandidate(ctx, agent, first)
+	if len(v.Blockers) > 0 {
+		return fmt.Errorf("%w: the switchover would be aborted: %s cannot serve as the primary: %s",
+			ferryman.ErrRefused, to, strings.Join(v.Blockers, "; "))
+	}
+	text := fmt.Sprintf("%s would replace %s as the primary\n", to, primaryOf(r))
+	if v.Unchecked != "" {
+		text += "not checked: " + preview.NotMade(to, v.Unchecked) + "\n"
+	}
+	for _, warning := range append(differences(r, to), interruptions(r, to)...) {
+		text += "warning: " + warning + "\n"
+	}
+	_, err = io.WriteString(w, text)
+	return err
+}
+
+// checkCandidate runs the preflight step in a switchover's first decision. A switchover that begins
+// with its fence has no such step.
+func checkCandidate(ctx context.Context, agent rpc.Preflighter, first ferryman.Decision) preview.Verdict {
+	for _, st := range first.Steps {
+		switch {
+		case st.Rule != ferryman.RulePrimary:
+		case st.Op == ferryman.OpPreflight:
+			return preview.Ask(ctx, agent, st, nil)
+		case st.Op == ferryman.OpFence:
+			return preview.Verdict{}
 		}
 	}
-	return nil
+	for _, w := range first.Waits {
+		if w.Rule == ferryman.RulePrimary {
+			return preview.Verdict{Unchecked: w.Reason}
+		}
+	}
+	return preview.Verdict{}
+}
+
+// rehearseSwitchover returns the first decision of a switchover to the named node, or why the
+// cluster would refuse it, or abort it before asking any database.
+func rehearseSwitchover(r ferryman.Report, to string) (ferryman.Decision, error) {
+	request := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to}
+	begun, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request})
+	if err != nil {
+		return ferryman.Decision{}, err
+	}
+	first := plan.Next(begun, r.View, r.Time)
+	for _, move := range first.Moves {
+		if move.Kind == ferryman.MoveBackSwitchover {
+			return first, fmt.Errorf("%w: the switchover would be aborted: %s", ferryman.ErrRefused, move.Reason)
+		}
+	}
+	return first, nil
 }
 
 // confirmDifferences warns of what will work differently on the new primary, and asks to go on.
@@ -265,7 +299,10 @@ func switchoverCandidate(r ferryman.Report, named []string) (string, error) {
 	}
 	if len(named) == 0 {
 		target := s.Desired(ferryman.PartDatabase).Target
-		passing := slices.DeleteFunc(slices.Clone(nodes), func(n upgrade.Node) bool { return rehearseSwitchover(r, n.Name()) != nil })
+		passing := slices.DeleteFunc(slices.Clone(nodes), func(n upgrade.Node) bool {
+			_, err := rehearseSwitchover(r, n.Name())
+			return err != nil
+		})
 		to, why, ok := upgrade.Successor(passing, s.Primary, running, target)
 		if !ok { // the cluster will say what prevents it
 			to, why, ok = upgrade.Successor(nodes, s.Primary, running, target)

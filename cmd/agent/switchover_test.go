@@ -1,7 +1,9 @@
 package main
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -9,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman"
+	"ferryman/agent/rpc"
 )
 
 func TestSwitchoverWarnsOfInterruptedWork(t *testing.T) {
@@ -83,16 +86,16 @@ func TestSwitchoverDryRun(t *testing.T) {
 		"a": {Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{primary}}},
 	}
 	var out strings.Builder
-	if err := previewSwitchover(&out, r, "n2"); err != nil || !strings.Contains(out.String(), "lose unlogged table cache") {
+	if err := previewSwitchover(t.Context(), &out, answer{}, r, "n2"); err != nil || !strings.Contains(out.String(), "lose unlogged table cache") {
 		t.Errorf("got %q, %v", out.String(), err)
 	}
 	r.State.Frozen = &ferryman.Hold{}
-	if previewSwitchover(&out, r, "n2") == nil {
+	if previewSwitchover(t.Context(), &out, answer{}, r, "n2") == nil {
 		t.Error("the dry run passed in a frozen cluster")
 	}
 }
 
-func TestSwitchoverDryRunAsksThePlanner(t *testing.T) {
+func TestSwitchoverDryRunAsksThePlannerAndTheCandidate(t *testing.T) {
 	t.Parallel()
 	const problem = "postgresql.conf has a syntax error"
 	r := ferryman.Report{
@@ -115,7 +118,31 @@ func TestSwitchoverDryRunAsksThePlanner(t *testing.T) {
 			Services: []ferryman.ServiceStatus{{Service: db, Instance: in, Unit: ferryman.UnitState{Active: true},
 				Traits: ferryman.Traits{Primaries: 1, Ops: []ferryman.Op{ferryman.OpPreflight}}}}}}
 	}
-	if err := previewSwitchover(io.Discard, r, "n2"); !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), problem) {
+	if err := previewSwitchover(t.Context(), io.Discard, answer{}, r, "n2"); !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), problem) {
 		t.Errorf("got %v, want a refusal that names the primary's problem", err)
 	}
+
+	r.View.Nodes["n1"].Status.Services[0].Instance.Blockers = nil
+	for want, agent := range map[string]answer{
+		"n2 would replace n1 as the primary\n<nil>":    {},
+		"n2 cannot serve as the primary: no such user": {blockers: []string{"no such user"}},
+		"on n2 was not made: that agent or the local":  {err: ferryman.ErrUnsupported},
+	} {
+		var out strings.Builder
+		err := previewSwitchover(t.Context(), &out, agent, r, "n2")
+		if got := out.String() + fmt.Sprint(err); !strings.Contains(got, want) ||
+			errors.Is(err, ferryman.ErrRefused) != (agent.blockers != nil) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+// answer is an agent that gives the same answer to every preflight check.
+type answer struct {
+	blockers []string
+	err      error
+}
+
+func (a answer) Preflight(context.Context, rpc.PreflightRequest) (ferryman.Result, error) {
+	return ferryman.Result{Blockers: a.blockers}, a.err
 }

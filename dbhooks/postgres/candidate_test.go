@@ -2,6 +2,8 @@ package postgres_test
 
 import (
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -22,7 +24,19 @@ func TestSwitchoverPreflight(t *testing.T) {
 			t.Errorf("failover: got blockers %q, want none", failover.Blockers)
 		}
 	}
+	files := func() []string {
+		names, _ := filepath.Glob(filepath.Join(n.cfg.Dir, "*.next-*"))
+		return names
+	}
+	before := files()
+	n.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, DryRun: true})
+	if after := files(); !slices.Equal(after, before) {
+		t.Errorf("a dry run changed the prepared files from %q to %q", before, after)
+	}
 	check("", nil)
+	if slices.Equal(files(), before) {
+		t.Error("a real preflight prepared no file")
+	}
 
 	original, err := os.ReadFile(n.inData("pg_hba.conf"))
 	succeed(t, err)

@@ -189,7 +189,7 @@ func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.
 		result := ferryman.Result{History: in.Position().History(), Position: uint64(in.LSN)}
 		return result, c.Query(ctx, "checkpoint", nil)
 	default:
-		if args.Epoch > st.Epoch && in.Replica {
+		if args.Epoch > st.Epoch && in.Replica && !args.DryRun {
 			e.server.PrepareSwitchover(st, data, args.Epoch)
 		}
 		return e.checker.CheckRunning(ctx, st, c, in, args)

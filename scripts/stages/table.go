@@ -311,7 +311,7 @@ var table = []stage{
 		tests: "RedisKeepsItsPromises TheClientFindsASecondPrimary ParametersOfRedis"},
 	{name: "Redis operator actions", share: 7, seconds: 20, cpu: 12, suite: e2e, needs: "redis redis-newer",
 		tests: "RedisManualFailover RedisUserOnThePrimaryOnly RedisBootstrapWithSmallerMaxmemory " +
-			"RedisRollbackAcrossFormats"},
+			"RedisRollbackAcrossFormats RedisPrerequisites"},
 	{name: "unit", share: 7, seconds: 160, suite: everything, maySkip: true},
 	{name: "Valkey 9.1", share: 7, seconds: 110, cpu: 82, suite: redisEngine,
 		skip: ".*BetweenBuilds .*AcrossReleases", needs: "redis-releases redis-newer redis-conda=valkey-9.1.0"},

@@ -30,6 +30,8 @@ func TestAgentsOfTheReleaseBesideOurs(t *testing.T) {
 	}
 	format := c.guard(t).State.Format
 	m.runs(t, hosts[0], ours)
+	restart := c.draft(t, func(d *ferryman.Document) { d.Database.RestartGeneration++ })
+	c.awaitOutput(t, ours, hosts[0], 0, "on "+hosts[1]+" was not made: that agent", "plan", "--file", restart)
 	for i, name := range hosts {
 		m.lead(t, name)
 		c.release(t, lightVersion(1+i))

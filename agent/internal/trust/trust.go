@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -142,6 +143,32 @@ func (v *Verifier) CheckStep(s ferryman.State, st ferryman.Step) error {
 	if r := st.Args.Release; r != nil && !v.memory.Names(key, *r) {
 		return fmt.Errorf("%w: no desired state verified by this node lists release %s with digest %s; "+
 			"add it under releases and publish a new generation", source.ErrUntrusted, key, r.Digest())
+	}
+	return nil
+}
+
+// CheckDryRun returns an error unless this node may test the parameters in args. A test runs the
+// database's programs, which parameters can make load code, so they must be those of a signed
+// desired state: the one in envelope, or else the active one.
+func (v *Verifier) CheckDryRun(s ferryman.State, args ferryman.Args, envelope []byte) error {
+	if v.keys.None() || len(args.Parameters) == 0 {
+		return nil
+	}
+	if len(envelope) > 0 {
+		signed, err := v.Parse(envelope)
+		if err != nil {
+			return err
+		}
+		s.Accepted = &signed
+	} else if problem := v.Problem(s); problem != "" {
+		return errors.New(problem)
+	}
+	asked, signed := maps.Clone(args.Parameters), s.Desired(ferryman.PartDatabase).Target.Parameters
+	delete(asked, ferryman.ParameterArchive) // it depends on the state, and names no program
+	delete(signed, ferryman.ParameterArchive)
+	if !maps.Equal(asked, signed) {
+		return fmt.Errorf("%w: this node tests only signed parameters; sign the desired state with "+
+			"`ferryman desired sign`", source.ErrUntrusted)
 	}
 	return nil
 }

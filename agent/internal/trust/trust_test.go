@@ -271,3 +271,27 @@ func TestTheLargestSignedDocumentIsCommitted(t *testing.T) {
 	}
 	t.Logf("%d of %d bytes", len(data), cluster.MaxEntry)
 }
+
+func TestDryRunTestsOnlySignedParameters(t *testing.T) {
+	t.Parallel()
+	active := ferryman.State{Accepted: acceptedBy(t, envelope(gen7+"database: {parameters: {a: old}}\n", 1), 1)}
+	const next = gen8 + "database: {parameters: {a: new}}\n"
+	for name, tt := range map[string]struct {
+		keys     []byte
+		value    string
+		envelope []byte
+		allowed  bool
+	}{
+		"no trusted keys":       {nil, "new", nil, true},
+		"active parameters":     {[]byte{1}, "old", nil, true},
+		"unsigned":              {[]byte{1}, "new", nil, false},
+		"signed":                {[]byte{1}, "new", envelope(next, 1), true},
+		"signed by another key": {[]byte{1}, "new", envelope(next, 2), false},
+		"not those signed":      {[]byte{1}, "other", envelope(next, 1), false},
+	} {
+		args := ferryman.Args{Parameters: map[string]string{"a": tt.value, ferryman.ParameterArchive: "on"}}
+		if err := trusting(t, t.TempDir(), tt.keys...).CheckDryRun(active, args, tt.envelope); (err == nil) != tt.allowed {
+			t.Errorf("%s: got %v, want allowed: %t", name, err, tt.allowed)
+		}
+	}
+}

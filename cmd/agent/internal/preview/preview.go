@@ -24,8 +24,14 @@ type Preview struct {
 	Changes  []edit.Change `json:"changes"`
 	Effects  []string      `json:"effects,omitempty"`
 	Warnings []string      `json:"warnings,omitempty"`
+	// Blockers would keep the rollout from updating any database. Check finds them.
+	Blockers []string `json:"blockers,omitempty"`
+	// Unchecked lists the preflight checks that Check could not make, or only in part.
+	Unchecked []string `json:"unchecked,omitempty"`
 	// Decision holds the first steps. Later ones depend on their outcomes.
 	Decision ferryman.Decision `json:"decision"`
+
+	after ferryman.Report // with the desired state accepted
 }
 
 // New applies doc to a copy of the cluster's state and runs the planner on the result. It
@@ -48,7 +54,7 @@ func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, er
 			return Preview{}, err
 		}
 	}
-	p := Preview{Effects: effects(before, r.State), Warnings: render.SettingsWarnings(r)}
+	p := Preview{Effects: effects(before, r.State), Warnings: render.SettingsWarnings(r), after: r}
 	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
 	p.Warnings = append(p.Warnings, render.UnreplicatedWarnings(r)...)
 	p.Warnings = append(p.Warnings, redundancyWarnings(before, r.State)...)
@@ -184,7 +190,7 @@ func effects(before, after ferryman.State) (lines []string) {
 	return lines
 }
 
-// Print writes the changes, effects and warnings.
+// Print writes the changes, effects, warnings and results of the checks.
 func (p Preview) Print(w io.Writer) error {
 	var out strings.Builder
 	if len(p.Changes) == 0 {
@@ -198,6 +204,12 @@ func (p Preview) Print(w io.Writer) error {
 	}
 	for _, warning := range p.Warnings {
 		fmt.Fprintln(&out, "warning:", warning)
+	}
+	for _, what := range p.Unchecked {
+		fmt.Fprintln(&out, "not checked:", what)
+	}
+	for _, why := range p.Blockers {
+		fmt.Fprintln(&out, "blocked:", why)
 	}
 	_, err := fmt.Fprintln(w, out.String())
 	return err

@@ -47,8 +47,7 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 		lines = append(lines, "services will be restarted one at a time: "+strings.Join(restarted, ", then "))
 	}
 	if !maps.Equal(from.Parameters, to.Parameters) {
-		lines = append(lines, "the hosts will check the parameters, which this preview cannot, and hold the rollout "+
-			"if one is invalid", "parameters will be applied one service at a time; some need a restart, and some "+
+		lines = append(lines, "parameters will be applied one service at a time; some need a restart, and some "+
 			"make each data node copy its data again")
 	}
 	return lines

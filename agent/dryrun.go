@@ -1,0 +1,41 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+
+	"ferryman"
+	"ferryman/agent/rpc"
+)
+
+var (
+	_ rpc.Preflighter = controlAPI{}
+	_ rpc.Preflighter = peerAPI{}
+)
+
+func (c controlAPI) Preflight(ctx context.Context, req rpc.PreflightRequest) (ferryman.Result, error) {
+	g := &c.n.group
+	if req.Node == g.Self {
+		return c.n.peerAPI().Preflight(ctx, req)
+	}
+	m, ok := g.State().Members[req.Node]
+	if !ok {
+		return ferryman.Result{}, fmt.Errorf("%w: node %s is not a member", ferryman.ErrInvalid, req.Node)
+	}
+	peer, err := g.Network.Peer(m.Name, m.Address)
+	if err != nil {
+		return ferryman.Result{}, err
+	}
+	checker, ok := peer.(rpc.Preflighter)
+	if !ok {
+		return ferryman.Result{}, fmt.Errorf("preflight check on %s: %w", m.Name, ferryman.ErrUnsupported)
+	}
+	return checker.Preflight(ctx, req)
+}
+
+func (p peerAPI) Preflight(ctx context.Context, req rpc.PreflightRequest) (ferryman.Result, error) {
+	if err := p.n.trust.CheckDryRun(p.n.group.State(), req.Args, req.Envelope); err != nil {
+		return ferryman.Result{}, err
+	}
+	return p.n.runner.Preflight(ctx, req.Service, req.Args)
+}

@@ -1,0 +1,45 @@
+package rpc
+
+import (
+	"context"
+	"encoding/json"
+
+	"google.golang.org/grpc"
+
+	"ferryman"
+)
+
+// Preflighter runs a preflight check for a dry run, which commits no step. A Peer or a Control may
+// implement it, and both clients do. An older agent answers with ferryman.ErrUnsupported.
+type Preflighter interface {
+	// Preflight returns the engine's verdict. An error means that the check was not made. On the
+	// control socket, the call is forwarded to the node that the request names.
+	Preflight(context.Context, PreflightRequest) (ferryman.Result, error)
+}
+
+// PreflightRequest describes the preflight step that the planner would commit.
+type PreflightRequest struct {
+	Node    ferryman.NodeID `json:"node"`
+	Service string          `json:"service"`
+	Args    ferryman.Args   `json:"args"`
+	// Envelope is the signed desired state from which Args come, if it is not active yet.
+	Envelope json.RawMessage `json:"envelope,omitempty"`
+}
+
+func preflightMethods(service string, backend any) []grpc.MethodDesc {
+	p, ok := backend.(Preflighter)
+	if !ok {
+		return nil
+	}
+	return []grpc.MethodDesc{handle(service, callPreflight, p.Preflight)}
+}
+
+// Preflight implements Preflighter.
+func (p *PeerClient) Preflight(ctx context.Context, req PreflightRequest) (ferryman.Result, error) {
+	return invoke[ferryman.Result](ctx, p.caller, callPreflight, req)
+}
+
+// Preflight implements Preflighter.
+func (c *ControlClient) Preflight(ctx context.Context, req PreflightRequest) (ferryman.Result, error) {
+	return ask[ferryman.Result](ctx, c, callPreflight, req)
+}

@@ -1,0 +1,211 @@
+package preview
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+	"ferryman/internal/render"
+	"ferryman/upgrade"
+)
+
+// Verdict is what a node answered to a preflight step.
+type Verdict struct {
+	ferryman.Result
+	// Unchecked says why the check was not made, or is empty.
+	Unchecked string
+
+	doubts []string // objections that the new version may not share
+}
+
+// Ask runs a preflight step on its node without committing it.
+func Ask(ctx context.Context, agent rpc.Preflighter, st ferryman.Step, envelope []byte) Verdict {
+	result, err := agent.Preflight(ctx, rpc.PreflightRequest{
+		Node: st.Node, Service: st.Service, Args: st.Args, Envelope: envelope,
+	})
+	switch {
+	case err == nil:
+		return Verdict{Result: result}
+	case errors.Is(err, ferryman.ErrUnsupported):
+		return Verdict{Unchecked: "that agent or the local one is too old to run it in a dry run"}
+	case errors.Is(err, context.DeadlineExceeded):
+		return Verdict{Unchecked: "there was no response in time; increase --timeout"}
+	}
+	return Verdict{Unchecked: ferryman.TrimRefusal(err).Error()}
+}
+
+// Check runs the preflight checks with which the rollout would begin, and adds their results to p.
+func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
+	r := p.after
+	from, deployed := r.State.Complete[ferryman.PartDatabase]
+	if !deployed { // a first installation has no server to ask
+		return
+	}
+	steps, waits := rolloutPreflights(r)
+	verdicts := make([]Verdict, len(steps))
+	var calls sync.WaitGroup
+	for i, st := range steps {
+		calls.Go(func() { verdicts[i] = p.ask(ctx, agent, st) })
+	}
+	calls.Wait()
+	for _, w := range waits {
+		if w.Code == "preflight" {
+			p.Blockers = append(p.Blockers, w.Reason)
+		}
+	}
+	for i, st := range steps {
+		p.addVerdict(st, verdicts[i])
+	}
+	to := r.State.Desired(ferryman.PartDatabase).Target
+	if to.Equal(from.Target) {
+		return
+	}
+	for _, m := range render.Members(r) {
+		if why := whyNotAsked(r, m, steps, waits); why != "" {
+			p.Unchecked = append(p.Unchecked, NotMade(m.Name, why))
+		}
+	}
+	if len(steps)+len(p.Blockers)+len(p.Unchecked) == 0 {
+		p.Unchecked = []string{"no preflight check was made, because no database needs or can answer one now"}
+	}
+	if to.Parameters[ferryman.ParameterArchive] != "" && from.Target.Parameters[ferryman.ParameterArchive] == "" {
+		p.Unchecked = append(p.Unchecked, "the nodes will test the backup repository when the rollout begins")
+	}
+}
+
+// ask runs a step of the rollout. A node that has not downloaded the release tarball tests the
+// parameters with its current programs, which may not know a new one. Only objections that also
+// apply to its current parameters are then certain.
+func (p *Preview) ask(ctx context.Context, agent rpc.Preflighter, st ferryman.Step) Verdict {
+	v := Ask(ctx, agent, st, p.after.State.Accepted.Envelope)
+	status := p.after.View.Nodes[st.Node].Status
+	svc, _ := status.Service(st.Service)
+	if release := st.Args.Release; len(v.Blockers) == 0 || release == nil || release.Archive == nil ||
+		slices.Contains(status.Staged, release.Digest()) || maps.Equal(svc.Selected.Parameters, st.Args.Parameters) {
+		return v
+	}
+	st.Args.Parameters = svc.Selected.Parameters
+	current, objections := Ask(ctx, agent, st, nil), v.Blockers
+	v.Blockers = nil
+	for _, why := range objections {
+		if slices.Contains(current.Blockers, why) {
+			v.Blockers = append(v.Blockers, why)
+		} else {
+			v.doubts = append(v.doubts, why)
+		}
+	}
+	return v
+}
+
+// whyNotAsked returns why steps lack the check of a database on m that is going to change, or "".
+func whyNotAsked(r ferryman.Report, m ferryman.Member, steps []ferryman.Step, waits []ferryman.Wait) string {
+	node := r.View.Nodes[m.ID]
+	if len(m.Services) > 0 && !node.Reachable {
+		return "its agent is unreachable"
+	}
+	target := r.State.Desired(ferryman.PartDatabase).Target
+	for _, svc := range node.Status.Services {
+		asked := slices.ContainsFunc(steps, func(st ferryman.Step) bool { return st.Node == m.ID && st.Service == svc.Slot })
+		if asked || !svc.Traits.Can(ferryman.OpPreflight) || upgrade.Selects(svc, target.For(svc.Tier)) {
+			continue
+		}
+		i := slices.IndexFunc(waits, func(w ferryman.Wait) bool { return w.Node == m.ID && w.Rule == ferryman.RuleUpgrade })
+		switch {
+		case i >= 0 && waits[i].Code == "preflight":
+			return "" // reported as a blocker
+		case !svc.Instance.Running:
+			return "service " + svc.Slot + " is not running"
+		case i >= 0:
+			return waits[i].Reason
+		}
+		return "the rollout would not begin on that node yet"
+	}
+	return ""
+}
+
+// NotMade says why the preflight check on the named node was not made.
+func NotMade(node, why string) string {
+	return "the preflight check on " + node + " was not made: " + why
+}
+
+func (p *Preview) addVerdict(st ferryman.Step, v Verdict) {
+	name, status := p.after.State.Members[st.Node].Name, p.after.View.Nodes[st.Node].Status
+	if len(status.Services) > 1 {
+		name += " (service " + st.Service + ")"
+	}
+	for _, why := range v.Blockers {
+		p.Blockers = append(p.Blockers, "the preflight check on "+name+" failed: "+why)
+	}
+	for _, why := range v.doubts {
+		p.Warnings = append(p.Warnings, "the current version on "+name+" rejects the parameters, and version "+
+			st.Args.Version+" may too: "+why)
+	}
+	if v.Unchecked != "" {
+		p.Unchecked = append(p.Unchecked, NotMade(name, v.Unchecked))
+	} else if release := st.Args.Release; release != nil && !slices.Contains(status.Staged, release.Digest()) {
+		p.Unchecked = append(p.Unchecked, fmt.Sprintf("the programs of version %s were not tested on %s, "+
+			"which has not downloaded them yet", st.Args.Version, name))
+	}
+	oneWay := "the previous version cannot read the data of version " + st.Args.Version + ", so a rollback " +
+		"will be impossible once the primary runs it"
+	if v.NoReturn && len(v.Blockers) == 0 && p.after.State.Topology == nil && !slices.Contains(p.Warnings, oneWay) {
+		p.Warnings = append(p.Warnings, oneWay)
+	}
+}
+
+// rolloutPreflights returns the preflight steps and the waits with which the planner would begin to
+// update the databases, once nothing precedes that: no hold, earlier work, agent update or
+// download.
+func rolloutPreflights(r ferryman.Report) (steps []ferryman.Step, waits []ferryman.Wait) {
+	s, v := r.State, r.View
+	accepted := *s.Accepted
+	accepted.Document.Paused = false
+	s.Accepted, s.Rollout, s.Paused, s.Frozen, s.Unmanaged = &accepted, nil, nil, nil, nil
+	s.Ledger = slices.DeleteFunc(slices.Clone(s.Ledger), ferryman.Step.Open)
+	s, _, err := state.Apply(s, state.Command{At: r.Time, Moves: []ferryman.Transition{{Kind: ferryman.MoveSupersede}}})
+	if err != nil {
+		return nil, nil // Check reports that nothing was checked
+	}
+	agents := s.Rollout.Parts[ferryman.PartAgents]
+	agents.Status = ferryman.PartComplete
+	s.Rollout.Parts[ferryman.PartAgents] = agents
+	v.Nodes = maps.Clone(v.Nodes)
+	const maxReleases = 16 // a node stages one in each pass
+	for range maxReleases {
+		d, lastStep := plan.Next(s, v, r.Time), s.LastStep
+		steps, waits = nil, d.Waits
+		for _, st := range d.Steps {
+			switch {
+			case st.Rule != ferryman.RuleUpgrade:
+			case st.Op == ferryman.OpPreflight:
+				steps = append(steps, st)
+			case st.Op == ferryman.OpStage:
+				s = assumeStaged(s, v, st, r.Time)
+			}
+		}
+		if s.LastStep == lastStep {
+			break
+		}
+	}
+	return steps, waits
+}
+
+// assumeStaged records in v and in the returned state that a stage step has succeeded.
+func assumeStaged(s ferryman.State, v ferryman.View, st ferryman.Step, now time.Time) ferryman.State {
+	node := v.Nodes[st.Node]
+	node.Status.Staged = append(slices.Clone(node.Status.Staged), st.Args.Release.Digest())
+	v.Nodes[st.Node] = node
+	s.LastStep++
+	st.ID, st.Since, st.Generation = s.LastStep, now, s.Accepted.Document.Generation
+	st.Outcome = &ferryman.Outcome{Step: st.ID, Status: ferryman.StatusDone, Ended: now}
+	s.Ledger = append(slices.Clip(s.Ledger), st)
+	return s
+}
