@@ -89,6 +89,8 @@ func TestDurabilityOfPostgreSQL(t *testing.T) {
 	})
 	c.write(t)
 	c.revive(t, old)
+	t.Run("across zones", c.syncAcrossZones)
+	t.Run("failback", c.failBack)
 	c.checkWrites(t)
 	holds(1)
 }

@@ -1,0 +1,128 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// moveToZone restarts a host's agent with node.zone set.
+func (c *company) moveToZone(t *testing.T, name, zone string) {
+	t.Helper()
+	path := filepath.Join(c.host(name), "agent.yaml")
+	config := strings.Replace(harness.ReadFile(t, path), "node: {", "node: {zone: "+zone+", ", 1)
+	if err := os.WriteFile(path, []byte(config), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	c.stop(t, name)
+	c.reviveAgent(t, name)
+	c.wait(t, name+" is in zone "+zone, func(r ferryman.Report) error {
+		if m, _ := r.State.Member(name); m.Zone != zone {
+			return errors.New("it has not joined again")
+		}
+		return c.quiet()(r)
+	})
+}
+
+// awaitReason waits until the planner gives a reason for waiting that contains text.
+func (c *company) awaitReason(t *testing.T, text string) ferryman.Report {
+	t.Helper()
+	return c.wait(t, "a wait with "+text, func(r ferryman.Report) error {
+		if !slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return strings.Contains(w.Reason, text) }) {
+			return fmt.Errorf("the waits are %v", r.Decision.Waits)
+		}
+		return nil
+	})
+}
+
+// awaitSynchronous waits until PostgreSQL counts n replicas as synchronous.
+func (c *company) awaitSynchronous(t *testing.T, n int) ferryman.Report {
+	t.Helper()
+	return c.wait(t, fmt.Sprintf("%d synchronous replicas", n), func(r ferryman.Report) error {
+		if err := c.watching()(r); err != nil {
+			return err
+		}
+		const query = "select count(*) filter (where sync_state <> 'async') || ' of ' || count(*) " +
+			"from pg_stat_replication where state = 'streaming'" // the agents' own sessions are listed too
+		if got := queryPrimary(t, r, query); got != fmt.Sprintf("%d of 2", n) {
+			return errors.New("there are " + got)
+		}
+		return nil
+	})
+}
+
+// syncAcrossZones needs a PostgreSQL cluster with automatic failover and required durability.
+func (c *company) syncAcrossZones(t *testing.T) {
+	r := c.settle(t)
+	primary, near, far := harness.PrimaryHost(r), harness.Others(r)[0], harness.Others(r)[1]
+	c.moveToZone(t, primary, "a")
+	c.moveToZone(t, near, "a")
+	c.moveToZone(t, far, "b")
+	c.Doc.Database.SyncAcrossZones = true
+	c.change(t)
+	c.awaitSynchronous(t, 1)
+
+	c.destroy(t, far)
+	c.awaitReason(t, "commits on "+primary+" are blocked")
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	if c.Writes(ctx, 1) == nil {
+		t.Error("a write was acknowledged that only the primary's zone has")
+	}
+	c.revive(t, far)
+	c.awaitSynchronous(t, 1)
+	c.write(t)
+
+	// The replicas that count depend on the primary's zone.
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: far, By: "a test"})
+	if r = c.awaitSynchronous(t, 2); harness.PrimaryHost(r) != far {
+		t.Errorf("both replicas of %s are synchronous\n%s", harness.PrimaryHost(r), harness.EventLog(r))
+	}
+	c.write(t)
+}
+
+// failBack checks what a failback waits for. It begins only after five minutes, so only a long run
+// sees it happen.
+func (c *company) failBack(t *testing.T) {
+	preferred := harness.Others(c.settle(t))[0]
+	windowAt := func(start time.Time) {
+		sinceMidnight := func(at time.Time) time.Duration { return at.Sub(at.Truncate(24 * time.Hour)).Truncate(time.Minute) }
+		c.Doc.Rollout.Windows = []ferryman.Window{{
+			Days:  []time.Weekday{start.UTC().Weekday()},
+			Start: sinceMidnight(start), End: sinceMidnight(start.Add(2 * time.Hour)),
+		}}
+		c.change(t)
+	}
+	c.Doc.Database.Failover.Failback = true
+	c.Doc.NodeSettings = map[string]ferryman.NodeSettings{preferred: {FailoverPriority: 10}}
+	windowAt(time.Now().Add(6 * time.Hour))
+	c.awaitReason(t, "outside rollout.windows")
+	windowAt(time.Now().Add(-time.Hour))
+	c.awaitReason(t, "under the same primary for 5 minutes")
+	if !harness.Long() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 7*time.Minute)
+	defer cancel()
+	err := c.Until(ctx, func(r ferryman.Report) error {
+		if harness.PrimaryHost(r) != preferred {
+			return fmt.Errorf("the waits are %v", r.Decision.Waits)
+		}
+		return c.quiet()(r)
+	})
+	if err != nil {
+		t.Fatalf("no failback to %s: %v", preferred, err)
+	}
+	c.write(t)
+}
