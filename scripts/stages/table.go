@@ -285,7 +285,7 @@ var table = []stage{
 	{name: "a restarted primary", share: 7, seconds: 80, cpu: 87, suite: e2ePostgres,
 		tests: "PostgreSQLPrimaryRestoredFromSnapshot PrimaryOfTwoRestartsAlone"},
 	{name: "adoption on hosts", share: 7, seconds: 170, cpu: 161, suite: hosts(3), tests: "Adoption"},
-	{name: "clusters of PostgreSQL", share: 7, seconds: 95, cpu: 100, suite: e2eAsNobody,
+	{name: "clusters of PostgreSQL", share: 7, seconds: 130, cpu: 140, suite: e2eAsNobody,
 		tests: "ClientsOfPostgreSQL DurabilityOfPostgreSQL PostgreSQLPrimaryRestartsEmpty",
 		needs: "postgresql apt=haproxy apt=pgbouncer"},
 	{name: "NDB engine restarts", share: 7, seconds: 90, cpu: 13, suite: ndbEngine, tests: "RealRestarts",
@@ -309,7 +309,7 @@ var table = []stage{
 			"AFullDiskMovesThePrimary"},
 	{name: "Redis loses its primary", share: 7, seconds: 30, cpu: 28, suite: e2e, needs: "redis-releases",
 		tests: "RedisKeepsItsPromises TheClientFindsASecondPrimary ParametersOfRedis"},
-	{name: "Redis operator actions", share: 7, seconds: 20, cpu: 12, suite: e2e, needs: "redis redis-newer",
+	{name: "Redis operator actions", share: 7, seconds: 25, cpu: 18, suite: e2e, needs: "redis redis-newer",
 		tests: "RedisManualFailover RedisUserOnThePrimaryOnly RedisBootstrapWithSmallerMaxmemory " +
 			"RedisRollbackAcrossFormats RedisPrerequisites"},
 	{name: "unit", share: 7, seconds: 160, suite: everything, maySkip: true},
