@@ -34,6 +34,8 @@ type ClusterInfo struct {
 	// service's node ID in it, or zero for a spare.
 	Topology *ferryman.Topology `json:"topology,omitempty"`
 	ID       int                `json:"id,omitempty"`
+	// Wave holds the node IDs that a rollout is restarting together, if there are several.
+	Wave []int `json:"wave,omitempty"`
 	// Backups is the repository to which the cluster writes, or nil.
 	Backups *Repository `json:"backups,omitempty"`
 	// Standby is set while the cluster is a standby of another one.

@@ -35,12 +35,12 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 	for id, update := range c.Updates() {
 		q.add(id, update)
 	}
-	limit := c.Policy.MaxUnavailable
-	if r.Part == ferryman.PartAgents || c.HasRoles() {
-		limit = 1 // an agent may be a voter, and the quorum is judged again once it is back
-	}
 	if upgrade.Order(r.Part, c.Tiers, q.due); r.Part == ferryman.PartDatabase && c.HasRoles() {
 		q.due = dueByRole(c, r, q.due)
+	}
+	limit, waves := c.Policy.MaxUnavailable, formsWaves(c, q.due[0])
+	if r.Part == ferryman.PartAgents || c.HasRoles() && !waves {
+		limit = 1 // an agent may be a voter, and the quorum is judged again once it is back
 	}
 	for _, n := range q.due {
 		if _, open := q.open[n.ID()]; open || len(q.open) >= limit {
@@ -53,7 +53,13 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 			}
 			continue
 		}
-		if outdated := preflights(c, r, n, c.Now.Add(-preflightLifetime)); len(outdated) > 0 && c.Serves(n) {
+		var outdated []preparation
+		for _, o := range q.due { // the first of a wave would not wait for the preflights of the others
+			if o.ID() == n.ID() && o.Slot == n.Slot || waves && len(q.open) == 0 && c.Serves(o) {
+				outdated = append(outdated, preflights(c, r, o, c.Now.Add(-preflightLifetime))...)
+			}
+		}
+		if len(outdated) > 0 && c.Serves(n) {
 			prepare(c, p, r, outdated)
 			return
 		}

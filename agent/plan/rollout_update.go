@@ -119,7 +119,10 @@ func (u nodeUpdate) advance(p *proposal) {
 				"role after the aborted switchover", n.Name())
 	default:
 		next := u.next()
+		first, follows := u.waveLeader(next)
 		switch w := u.blocker(disruption.New(c), next); {
+		case follows:
+			p.wait("group", n.ID(), "%s is restarted together with %s, which must stop first", u.name(), first)
 		case w == nil:
 			u.perform(p, next)
 		case u.givesWay(w):

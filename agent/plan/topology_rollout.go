@@ -31,11 +31,30 @@ func dueByRole(c *facts.Cluster, r facts.Rollout, remaining []upgrade.Node) []up
 	slices.SortFunc(remaining, func(a, b upgrade.Node) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(placed(a).ID, placed(b).ID))
 	})
-	if placed(remaining[0]).MayServe() {
+	switch first := remaining[0]; {
+	case formsWaves(c, first):
+		return slices.DeleteFunc(remaining, func(n upgrade.Node) bool { return placed(n).Tier != placed(first).Tier })
+	case placed(first).MayServe():
 		return remaining[:1]
+	default:
+		return slices.DeleteFunc(remaining, func(n upgrade.Node) bool { return rank(n) != rank(first) })
 	}
-	first := rank(remaining[0])
-	return slices.DeleteFunc(remaining, func(n upgrade.Node) bool { return rank(n) != first })
+}
+
+// formsWaves reports whether the unit n may be updated together with members of other groups.
+func formsWaves(c *facts.Cluster, n upgrade.Node) bool {
+	s, _ := c.PlacedAt(n.ID(), n.Slot)
+	return s.Traits.Grouped && c.Policy.MaxUnavailable > 1
+}
+
+// waveLeader returns the member of u's wave that must stop before u goes on with next, if any.
+func (u nodeUpdate) waveLeader(next upgrade.Next) (string, bool) {
+	c := u.c
+	o, found := c.FirstPlaced(func(o facts.Placed) bool {
+		stop := c.Steps.Attempts(o.Node, o.Slot, ferryman.OpStop, 0).Last()
+		return c.InWave(o) && (o.Healthy() || stop != nil && stop.Open())
+	})
+	return o.Name(), found && o.Node != u.n.ID() && (next.Op == ferryman.OpStop || next.Op == ferryman.OpStart)
 }
 
 // isBrokenByParameters reports whether s keeps failing in a working database, and the rollout has

@@ -71,7 +71,11 @@ func (w *world) checkPlacedStop(n *simNode, p *process, st ferryman.Step) {
 	for _, o := range w.state.Topology.OfRole(tierData) {
 		own, placed := w.state.Topology.Find(n.id, p.tier)
 		q := w.byID(o.Node).proc(tierData)
-		if p.tier == tierData && p.started && placed && o.ID != own.ID && o.Runs() && !q.started && w.databaseUp() {
+		switch {
+		case p.tier != tierData || !p.started || !placed || o.ID == own.ID || !o.Runs() || q.started:
+		case w.restartsWith(p, o):
+			w.counts["stops in waves"]++
+		case w.databaseUp():
 			w.violated("groups", "data service %d was stopped while %d was not started", own.ID, o.ID)
 		}
 	}

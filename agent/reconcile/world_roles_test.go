@@ -285,11 +285,18 @@ func (w *world) blockers(n *simNode, p *process) (why []string) {
 		why = append(why, "no arbitrator is connected")
 	}
 	for _, o := range n.topology.OfRole(tierData) {
-		if q := w.byID(o.Node).proc(tierData); o.Runs() && !q.started {
+		if q := w.byID(o.Node).proc(tierData); o.Runs() && !q.started && !w.restartsWith(p, o) {
 			why = append(why, fmt.Sprintf("data node %d is not STARTED", o.ID))
 		}
 	}
 	return why
+}
+
+// restartsWith reports whether the user has allowed p to stop although the data service o is down:
+// a rollout has stopped o in another group, and o is not starting yet.
+func (w *world) restartsWith(p *process, o ferryman.Placement) bool {
+	return w.maxUnavailable() > 1 && o.Group != p.placement.Group && !w.byID(o.Node).proc(tierData).running &&
+		w.state.Rollout.Open() && w.state.Rollout.Passages[o.Node].Service == o.Slot
 }
 
 // inform passes the topology to a node's engines.

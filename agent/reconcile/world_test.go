@@ -109,6 +109,9 @@ func newWorld(seed uint64) *world {
 	}
 	if w.kind == kindRoles {
 		w.describeRoles()
+		if w.format >= ferryman.FormatOperations && seed/kinds%2 == 1 {
+			w.doc.Rollout.MaxUnavailable = 2 + int(seed/kinds/2%2)
+		}
 	}
 	w.chooseBackups(seed)
 	w.publish()

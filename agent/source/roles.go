@@ -50,8 +50,14 @@ func (c *checker) roles(d ferryman.Document) {
 	unused(db.Failover != ferryman.FailoverPolicy{}, "database.failover", ", which has no primary")
 	unused(db.Durability != "", "database.durability", ", which writes to all members of a node group")
 	unused(len(d.NodeSettings) > 0, "nodeSettings", ", which has no primary")
-	c.refuse(d.Rollout.MaxUnavailable > 1, "rollout.maxUnavailable",
-		"the value is %d, but the services of %s must be restarted one at a time", d.Rollout.MaxUnavailable, engine.Title)
+	groups := 1
+	for _, role := range engine.Roles {
+		if spec := db.Roles[role.Name]; role.Grouped && spec.GroupSize() > 0 {
+			groups = max(groups, spec.Count/spec.GroupSize())
+		}
+	}
+	c.refuse(d.Rollout.MaxUnavailable > groups, "rollout.maxUnavailable", "the value is %d, but the members of "+
+		"a node group must be restarted one at a time; use at most %d", d.Rollout.MaxUnavailable, groups)
 }
 
 func (c *checker) roleSize(path string, role ferryman.RoleTraits, spec ferryman.RoleSpec, nodes int) {

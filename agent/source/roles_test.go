@@ -39,7 +39,7 @@ database:
 		{"DataMemory: 4G", "NodeId: 7", "database.roles[data].parameters[NodeId]"},
 		{"  roles:", "  parameters: {a: b}\n  roles:", "set the parameters of each role"},
 		{"  roles:", "  failover: {mode: automatic}\n  roles:", "has no primary"},
-		{"nodes: 3", "nodes: 3\nrollout: {maxUnavailable: 2}", "one at a time"},
+		{"nodes: 3", "nodes: 3\nrollout: {maxUnavailable: 2}", "one at a time; use at most 1"},
 		{"engine: ndb", "engine: redis", "can only have a count"},
 	} {
 		_, err := source.Parse([]byte(strings.Replace(good, tt.old, tt.new, 1)), "d.yaml")

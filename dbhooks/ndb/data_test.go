@@ -378,3 +378,26 @@ func TestPreflight(t *testing.T) {
 		expectError(t, blocked(result.Blockers...), tc.want)
 	}
 }
+
+func TestDataNodeStopsBesideItsWave(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		wave    []int
+		other   int
+		state   mgm.State
+		blocked bool
+	}{
+		"another group's node has stopped": {[]int{1, 3}, 3, mgm.NoContact, false},
+		"it is starting":                   {[]int{1, 3}, 3, mgm.Starting, true},
+		"it is not in the wave":            {[]int{1, 4}, 3, mgm.NoContact, true},
+		"this node is not in the wave":     {[]int{2, 3}, 3, mgm.NoContact, true},
+		"the same group's node":            {[]int{1, 2}, 2, mgm.NoContact, true},
+	} {
+		c := newFakeCluster(t, productNDB, 1)
+		must(t, dbhooks.WriteClusterInfo(c.cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: 1, Wave: tt.wave}))
+		c.setState(tt.other, tt.state)
+		if got := c.status().Blockers; len(got) > 0 != tt.blocked {
+			t.Errorf("%s: got the blockers %q", name, got)
+		}
+	}
+}

@@ -26,7 +26,9 @@ const (
 func dataBlockers(v snapshot, status mgm.Status, id int) (reasons []string) {
 	var absent []int
 	for _, n := range status.OfType(mgm.Data) {
-		if p, placed := v.topology.ByID(n.ID); v.topology != nil && (!placed || !p.Runs()) && n.ID != id {
+		p, placed := v.topology.ByID(n.ID)
+		together := slices.Contains(v.wave, id) && slices.Contains(v.wave, n.ID) && p.Group != v.self.Group
+		if v.topology != nil && (!placed || !p.Runs() || together) && n.ID != id {
 			absent = append(absent, n.ID)
 		}
 	}

@@ -60,7 +60,9 @@ type snapshot struct {
 	launch   launch
 	process  process // zero if none is running
 
-	incomplete bool // as in dbhooks.ClusterInfo
+	// These are as in dbhooks.ClusterInfo.
+	incomplete bool
+	wave       []int
 }
 
 func (v snapshot) running() bool { return v.process.PID != 0 }
@@ -78,7 +80,7 @@ func (s *service) takeSnapshot(searchEvery time.Duration) (v snapshot, err error
 	if err != nil {
 		return v, err
 	}
-	v.topology, v.incomplete = info.Topology, info.Incomplete
+	v.topology, v.incomplete, v.wave = info.Topology, info.Incomplete, info.Wave
 	v.self, _ = v.topology.ByID(info.ID)
 	err = errors.Join(s.readRecord(settingsFile, &v.stored), s.readRecord(launchFile, &v.launch))
 	if err != nil {

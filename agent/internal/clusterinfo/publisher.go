@@ -137,6 +137,14 @@ func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.C
 	placement, _ := s.Topology.Find(self, service)
 	info.Topology, info.ID = s.Topology, placement.ID
 	info.Incomplete = s.PartlyRestored || s.Topology != nil && s.Restore.Committed()
+	if s.Rollout.Open() && len(s.Rollout.Passages) > 1 {
+		for node, update := range s.Rollout.Passages {
+			if p, placed := s.Topology.Find(node, update.Service); placed {
+				info.Wave = append(info.Wave, p.ID)
+			}
+		}
+		slices.Sort(info.Wave)
+	}
 	for _, m := range s.Members {
 		for _, svc := range m.Services {
 			if svc.Slot != service {

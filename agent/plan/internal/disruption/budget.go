@@ -113,7 +113,7 @@ func (b *Budget) Admit(node ferryman.NodeID, slot string, purpose Purpose) upgra
 		return upgrade.Gate{}
 	}
 	if c.State.Topology != nil {
-		return b.admitPlaced(node, slot)
+		return b.admitPlaced(node, slot, purpose)
 	}
 	n, _ := c.Node(node)
 	n = c.Unit(n, slot)

@@ -2,20 +2,23 @@ package disruption
 
 import (
 	"fmt"
-	"slices"
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/upgrade"
 )
 
-// admitPlaced is Admit for an engine with roles, where every set of services has a limit of one. A
-// service that cannot be observed is neither healthy nor down.
-func (b *Budget) admitPlaced(node ferryman.NodeID, slot string) upgrade.Gate {
+// admitPlaced is Admit for an engine with roles, where every set of services has a limit of one,
+// except in a wave. A service that cannot be observed is neither healthy nor down.
+func (b *Budget) admitPlaced(node ferryman.NodeID, slot string, purpose Purpose) upgrade.Gate {
 	c := b.c
 	p, placed := c.PlacedAt(node, slot)
 	peer := func(match func(facts.Placed) bool) (facts.Placed, bool) {
 		return c.FirstPlaced(func(o facts.Placed) bool { return o.ID != p.ID && o.Runs() && match(o) })
+	}
+	together := func(o facts.Placed) bool {
+		return purpose == Update && p.Traits.Grouped && o.Group != p.Group && c.InWave(o) &&
+			(o.Healthy() || o.IsStopped()) && upgrade.Room(c.State, map[ferryman.NodeID]bool{o.Node: true}, node).Open()
 	}
 	starting, anyStarting := c.FirstPlaced(b.isRecovering)
 	_, roleDegraded := peer(func(o facts.Placed) bool { return o.Role == p.Role && !o.Healthy() })
@@ -41,7 +44,7 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string) upgrade.Gate {
 	}
 	for _, o := range c.Placed {
 		switch host, _ := c.Node(o.Node); {
-		case o.ID == p.ID || !o.Runs() || !b.shareLimit(p, o) || b.mayBeCause(p, o):
+		case o.ID == p.ID || !o.Runs() || !b.shareLimit(p, o) || b.mayBeCause(p, o) || together(o):
 		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
 			return upgrade.Closed("group", "%s, and has the only other copy of the data of node group %s%s",
 				o.Problem(), p.Group, host.Remedy())
@@ -51,8 +54,10 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string) upgrade.Gate {
 			return upgrade.Closed("maintenance", "%s is in maintenance, and its host may be about to restart%s", o.Host, host.Remedy())
 		}
 	}
-	if slices.ContainsFunc(b.going, func(s service) bool { return s.node != node || s.slot != slot && s.slot != "" }) {
-		return upgrade.Closed("budget", "another service is being stopped or restarted")
+	for _, s := range b.going {
+		if o, _ := c.PlacedAt(s.node, s.slot); (s.node != node || s.slot != slot && s.slot != "") && !together(o) {
+			return upgrade.Closed("budget", "another service is being stopped or restarted")
+		}
 	}
 	if !p.Healthy() {
 		return upgrade.Gate{}

@@ -82,8 +82,9 @@ func (s Status) OfType(t NodeType) []Node {
 // The server's own check is not enough: it accepts two stops in one node group if they overlap,
 // and a starting node exits when any other data node disconnects.
 //
-// The nodes in absent may be disconnected, because they belong to no node group yet or are
-// deactivated. The caller must also check the arbitrator, backups and schema changes.
+// The nodes in absent may be disconnected, because they belong to no node group yet, are
+// deactivated, or restart together with id. The caller must also check the arbitrator, backups and
+// schema changes.
 func (s Status) CanStop(id int, absent ...int) error {
 	node, ok := s.Node(id)
 	if !ok || node.Type != Data {

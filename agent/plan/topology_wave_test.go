@@ -1,0 +1,49 @@
+package plan_test
+
+import (
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+func TestDataNodesRestartInWaves(t *testing.T) {
+	t.Parallel()
+	// Data nodes 1 and 2 form one group, and 3 and 4 the other. The odd ones are in zone a.
+	upgrade := func(limit int, updating ...string) *sit {
+		x := running(t).rollout(func(d *ferryman.Document) {
+			d.Database.Version, d.Rollout.MaxUnavailable = "2", limit
+		}).runs("n5", "2")
+		for _, name := range updating {
+			x.carrying(ferryman.PartDatabase, name)
+			update := x.s.Rollout.Passages[ferryman.NodeID(name)]
+			update.Service, update.Began = "data", t0.Add(-time.Second)
+			x.s.Rollout.Passages[ferryman.NodeID(name)] = update
+		}
+		return x
+	}
+	switched := func(x *sit, name string) *sit {
+		return x.stopped(name).service(name, func(s *ferryman.ServiceStatus) { s.Selected.Version = "2" })
+	}
+	byRollout := func(st *ferryman.Step) { st.Service, st.Rule = "data", ferryman.RuleUpgrade }
+	for name, tt := range map[string]struct {
+		x    *sit
+		want string
+	}{
+		"one at a time by default":        {upgrade(1, "n1"), "stop n1"},
+		"the first begins":                {upgrade(2), "begin-passage n1"},
+		"the other group joins, in zone":  {upgrade(2, "n1"), "begin-passage n3; stop n1"},
+		"they stop one after another":     {upgrade(2, "n1", "n3"), "stop n1"},
+		"none starts before all stopped":  {switched(upgrade(2, "n1", "n3"), "n1"), "stop n3"},
+		"they start together":             {switched(switched(upgrade(2, "n1", "n3"), "n1"), "n3"), "start n1; start n3"},
+		"none joins a wave that starts":   {switched(upgrade(2, "n1"), "n1").open(ferryman.OpStart, "n1", byRollout), ""},
+		"none stops beside a start":       {switched(upgrade(2, "n1", "n3"), "n1").open(ferryman.OpStart, "n1", byRollout), ""},
+		"none stops beside a failure":     {switched(upgrade(2, "n1", "n3"), "n1").silent("n2", time.Second), ""},
+		"none joins an unreachable node":  {upgrade(2, "n1").silent("n1", time.Second), ""},
+		"SQL nodes go after the last one": {upgrade(2, "n4").runs("n1", "2").runs("n2", "2").runs("n3", "2"), "stop n4"},
+	} {
+		if got := actions(t, tt.x); got != tt.want {
+			t.Errorf("%s: got %q, want %q", name, got, tt.want)
+		}
+	}
+}
