@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 
 	"ferryman"
@@ -17,6 +18,12 @@ type lane struct {
 }
 
 func laneOf(st ferryman.Step) lane { return lane{st.Node, st.Service, st.Op.InBackupLane()} }
+
+// affectedLane differs from laneOf for upkeep that stops a service from the node's lane.
+func affectedLane(st ferryman.Step) lane {
+	st.Service, _ = disruption.Stops(st)
+	return laneOf(st)
+}
 
 // admission is the one place where rules compete: for lanes, for the single change that the Raft
 // configuration allows at a time, and for the disruption budget.
@@ -40,6 +47,7 @@ func newAdmission(c *facts.Cluster) *admission {
 
 func (a *admission) occupy(st ferryman.Step) {
 	a.busy[laneOf(st)] = st.Op
+	a.busy[affectedLane(st)] = cmp.Or(a.busy[affectedLane(st)], st.Op)
 	if st.Op.Reconfigures() {
 		a.raftChange = st.Op
 	}
@@ -95,13 +103,9 @@ func (a *admission) admitMove(move ferryman.Transition) *ferryman.Wait {
 // admitStep adds a step to the decision unless it is running, or returns why it must wait.
 func (a *admission) admitStep(st ferryman.Step) *ferryman.Wait {
 	node := a.c.Name(st.Node)
-	op, busy := a.busy[laneOf(st)]
-	if slot, stops := disruption.Stops(st); stops && !busy { // upkeep stops a service from another lane
-		op, busy = a.busy[lane{node: st.Node, service: slot}]
-	}
-	if op == st.Op {
+	if op := cmp.Or(a.busy[laneOf(st)], a.busy[affectedLane(st)]); op == st.Op {
 		return nil
-	} else if busy {
+	} else if op != "" && (op != ferryman.OpUpkeepStop || st.Op != ferryman.OpFence) {
 		return wait("busy", st.Node, "operation %s on %s is waiting for operation %s to finish", st.Op, node, op)
 	}
 	if gate := a.checkBudget(st); !gate.Open() {

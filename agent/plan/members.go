@@ -57,7 +57,7 @@ func admitMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		return o.Suffrage != "" && (o.Member.Address == n.Member.Address || o.Name() == n.Name())
 	}); old != nil {
 		p.wait("admit", n.ID(), "%s cannot join until the existing member %s, which has the same "+
-			"name or address, has been removed", n.Name(), old.ID())
+			"name or address, has been removed; run `ferryman leave %[2]s`", n.Name(), old.ID())
 		return
 	}
 	changeRaft(c, p, ferryman.OpAdmit, n.ID())

@@ -94,7 +94,7 @@ func demoteSurplusVoter(c *facts.Cluster, p *proposal, s seats) {
 		return cmp.Or(s.compareZones(a, b), a.Member.Joined.Compare(b.Member.Joined))
 	})
 	if gate := upgrade.WithoutVote(c.Nodes, surplus.ID()); !gate.Open() {
-		p.wait(gate.Code, surplus.ID(), "%s cannot give up its Raft vote yet: %s", surplus.Name(), gate.Reason)
+		p.wait(gate.Code, surplus.ID(), "%s cannot give up its Raft vote yet: %s; start the other voters' agents", surplus.Name(), gate.Reason)
 		return
 	}
 	changeRaft(c, p, ferryman.OpDemote, surplus.ID())

@@ -204,7 +204,7 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 		}
 		for _, svc := range n.View.Status.Services {
 			crashed := facts.HasExited(svc) && !c.IsStoppedForSwitchover(n, svc) &&
-				!c.Steps.StoppedOnPurpose(n.ID(), svc)
+				!c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now)
 			if crashed && upgrade.Selects(svc, r.To.Target) && slices.ContainsFunc(c.Steps.CrashRestarts(n.ID(), svc), repaired) {
 				return fmt.Sprintf("service %s on %s keeps crashing since its update%s",
 					svc.Slot, n.Name(), upgrade.Detail(c.WhyDown(n.ID(), svc)))

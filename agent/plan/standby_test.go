@@ -113,6 +113,8 @@ func TestClusterDemotion(t *testing.T) {
 		{"and then there is none", fenced(demoting(), 0), "demote-cluster n1", ""},
 		{"unless it was killed with less than a replica", fenced(demoting(), 0).
 			instance("n2", func(in *instance) { in.Position, in.Streaming = 75, false }), "begin-switchover n2", ""},
+		{"even one that has just become unreachable", fenced(demoting(), 0).
+			instance("n2", func(in *instance) { in.Position, in.Streaming = 75, false }).silent("n2", time.Second), "", ""},
 		{"an old fence is repeated", fenced(demoting(), time.Minute), "fence n1 epoch 3", ""},
 		{"a withdrawn demotion is undone", fenced(calm(3), time.Minute), "unfence n1 epoch 3", ""},
 		{"a replica that Ferryman has stopped starts first", demoting().
@@ -121,7 +123,11 @@ func TestClusterDemotion(t *testing.T) {
 		{"also if its first start has failed", demoting().
 			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }).stopped("n2").
 			did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }).
-			failed(ferryman.OpStart, "n2", ago(time.Minute)), "start n2", "standby-demotion"},
+			failed(ferryman.OpStart, "n2", ago(10*time.Second)), "start n2", "standby-demotion"},
+		{"but not if its host failed long after that", demoting().
+			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }).
+			did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair; ago(2 * time.Hour)(st) }).
+			failed(ferryman.OpStart, "n2", ago(time.Hour)).silent("n2", time.Minute), "fence n1 epoch 3", ""},
 		{"an unreachable primary", demoting().silent("n1", time.Second), "", "standby-demotion primary-lost"},
 	})
 }

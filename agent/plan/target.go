@@ -47,7 +47,9 @@ func movesWithTier(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 	if len(c.Tiers) < 2 || svc.Up() || !c.State.Rollout.Open() {
 		return false
 	}
-	if r.Status != ferryman.PartOpen || c.State.NoReturn(r.PartProgress) && !c.HasRoles() && !r.Continue {
+	placed, _ := c.PlacedAt(n.ID(), svc.Slot)
+	oneWay := c.State.NoReturn(r.PartProgress) && (!c.HasRoles() || placed.Traits.NoDowngrade)
+	if r.Status != ferryman.PartOpen || oneWay && !r.Continue {
 		return r.Status == ferryman.PartReverting
 	}
 	updating, serving := false, false

@@ -108,7 +108,10 @@ func TestTiers(t *testing.T) {
 	try(t, []row{
 		{"a failing later tier does not block the update that it waits for", failing(upgrade(), "sql", time.Minute),
 			"begin-passage n1 database 2", ""},
-		{"unless it has only just failed", failing(upgrade(), "sql", time.Second), "", "budget"},
+		{"unless its host may be about to restart", failing(upgrade(), "sql", time.Minute).member("n2", func(m *ferryman.Member) {
+			m.Want, m.Maintenance = ferryman.WantMaintenance, &ferryman.Maintenance{Until: t0.Add(time.Hour)}
+		}), "", "budget"},
+		{"or it has only just failed", failing(upgrade(), "sql", time.Second), "", "budget"},
 		{"or has the new version", done(failing(upgrade(), "sql", time.Minute), "sql", "n2"), "", "budget"},
 		{"a lowered limit applies to open updates", lowered(), "stop n1", "budget"},
 		{"the stopped one finishes first", of(lowered(), "n1", "data", down), "switch n1 2", "budget"},

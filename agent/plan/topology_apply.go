@@ -59,7 +59,7 @@ func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
 		p.wait("other-process", s.Node, "service %s on %s must be stopped by hand: %s", s.Slot, s.Host, s.Status.Unit.Unfit)
 		return
 	case len(in.Blockers) > 0:
-		p.wait("blocked", s.Node, "service %s on %s cannot be stopped safely now: %s", s.Slot, s.Host, in.Blockers[0])
+		p.wait("blocked", s.Node, "service %s on %s cannot be stopped safely now: %s; fix that if it lasts", s.Slot, s.Host, in.Blockers[0])
 		return
 	case s.Healthy() && !in.Drained && s.Status.Traits.Can(ferryman.OpDrain):
 		st.Op = ferryman.OpDrain
@@ -197,8 +197,8 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 		return !st.Outcome.Done() || st.ID < since
 	})
 	if len(restarts) >= maxTopologyRestarts {
-		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped; see the service's "+
-			"log", needs, len(restarts))
+		return wait("repair-exhausted", s.Node, "%s, but %d restarts have not helped; fix the cause "+
+			"in the service's log, or correct the desired state", needs, len(restarts))
 	}
 	if c.AnyPlaced(func(o facts.Placed) bool { return o.ID != s.ID && o.Runs() && c.RestartAdmits(s, o) }) || !s.MayServe() {
 		return nil

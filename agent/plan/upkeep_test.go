@@ -40,6 +40,8 @@ func TestUpkeep(t *testing.T) {
 		{"on the primary", needs(base(), drop, "n1"), "upkeep n1", ""},
 		{"beside a step of the service", needs(base(), drop, "n2").open(ferryman.OpVerify, "n2", nil), "upkeep n2", ""},
 		{"but no stop beside one", needs(base(), stop, "n2").open(ferryman.OpFollow, "n2", nil), "", "busy"},
+		{"and no step beside a stop", base().open(stop.Op(), "n2", of(stop, 0)).
+			instance("n2", func(in *instance) { in.Streaming, in.Following = false, "" }), "", "busy"},
 		{"running", needs(base(), drop, "n1").open(drop.Op(), "n1", of(drop, 0)), "", "step"},
 		{"after a failure", needs(base(), drop, "n1").failed(drop.Op(), "n1", of(drop, 0)), "", "backoff"},
 		{"after the backoff", needs(base(), drop, "n1").failed(drop.Op(), "n1", of(drop, time.Second)), "upkeep n1", ""},

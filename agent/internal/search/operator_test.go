@@ -114,18 +114,19 @@ var (
 	namesRepair       = regexp.MustCompile(`[;,] (or )?(add|bring|repair|fix|start|set) `)
 )
 
-// standingWaits are the codes of the rollout's waits that can last until an operator acts. The
+// standingWaits are the codes of the waits that can last until an operator acts. The
 // others refer to a deadline, or to an operation that has its own wait.
 var standingWaits = []string{
-	"blocked", "budget", "group", "halted", "paused", "switchover-candidate", "unreachable", "versions", "zone",
+	"blocked", "budget", "group", "halted", "paused", "primary-behind", "repair-exhausted",
+	"switchover-candidate", "unreachable", "versions", "zone",
 }
 
-// checkAdvice checks that each of the rollout's standing waits says how to end it.
+// checkAdvice checks that each standing wait says how to end it.
 func (c *cluster) checkAdvice() {
 	for _, w := range c.waits {
 		advises := namesCommand.MatchString(w.Reason) || namesDesiredState.MatchString(w.Reason) ||
 			namesRepair.MatchString(w.Reason)
-		if w.Rule == ferryman.RuleUpgrade && slices.Contains(standingWaits, w.Code) && !advises {
+		if slices.Contains(standingWaits, w.Code) && !advises {
 			c.fail("wait "+w.Code+" names no remedy", "%s", w.Reason)
 		}
 	}

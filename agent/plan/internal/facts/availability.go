@@ -61,7 +61,8 @@ func (c *Cluster) ExcuseLaterTiers(nodes []upgrade.Node, n upgrade.Node) []upgra
 		return slices.Index(c.Tiers, s.Tier) > tier && !upgrade.Selects(s, goal)
 	}
 	for i, o := range nodes {
-		if o.ID() != n.ID() && !o.Carried && o.View.Reachable && c.IsFailing(o.ID()) && anyService(o, later) &&
+		active := o.View.Reachable && o.Member.Want == ferryman.WantActive
+		if o.ID() != n.ID() && !o.Carried && active && c.IsFailing(o.ID()) && anyService(o, later) &&
 			!anyService(o, func(s ferryman.ServiceStatus) bool { return !s.Instance.Healthy && !later(s) }) {
 			nodes = slices.Clone(nodes)
 			nodes[i].Down, nodes[i].View.HealthySince = "", c.Now.Add(-c.Policy.MinHealthy.Std())
@@ -109,7 +110,7 @@ func (c *Cluster) Serves(n upgrade.Node) bool {
 // IsLeftStopped reports whether Ferryman has stopped a service that is not running again yet.
 func (c *Cluster) IsLeftStopped(n upgrade.Node, svc ferryman.ServiceStatus) bool {
 	return (!svc.Up() || !n.View.Reachable) && n.Member.Want != ferryman.WantLeaving &&
-		(c.Steps.StoppedOnPurpose(n.ID(), svc) || c.Steps.StoppedByRollout(n.ID(), svc.Slot))
+		(c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now.Add(-StallAfter)) || c.Steps.StoppedByRollout(n.ID(), svc.Slot))
 }
 
 // RequestBegun reports whether a pending restart or reinit has taken the node out of service, which

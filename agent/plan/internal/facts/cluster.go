@@ -176,7 +176,7 @@ func Later(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Tim
 
 // MaxAttempts is how often an operation is tried before the switchover, rollout or request that
 // needs it gives up.
-const MaxAttempts = steplog.MaxAttempts
+const MaxAttempts = 3
 
 // Backoff returns how long to wait before the next attempt after a number of failures.
 func Backoff(failures int) time.Duration {

@@ -86,11 +86,10 @@ func (c *Cluster) IsAheadOfPrimary(n upgrade.Node) bool {
 	return live && known && !primary.Writable && c.IsAhead(in, primary)
 }
 
-// AnyReplicaAheadOf reports whether a running replica has data beyond a place.
+// AnyReplicaAheadOf reports whether a replica was last known to have data beyond a place.
 func (c *Cluster) AnyReplicaAheadOf(at ferryman.Place) bool {
 	return slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
-		in, live := c.LiveInstance(n)
-		return live && !n.Primary && c.IsAhead(in, instanceAt(at))
+		return !n.Primary && !n.Member.Lost && c.IsAhead(c.ServiceOn(n).Instance, instanceAt(at))
 	})
 }
 

@@ -55,19 +55,12 @@ func (l Log) CrashRestarts(node ferryman.NodeID, svc ferryman.ServiceStatus) (re
 	return restarts
 }
 
-// MaxAttempts is the number of failures after which an operation is taken to keep failing.
-const MaxAttempts = 3
-
-// StoppedOnPurpose reports whether repair, upkeep or a switchover's fence stopped a service, and
-// its start has since neither succeeded nor kept failing.
-func (l Log) StoppedOnPurpose(node ferryman.NodeID, svc ferryman.ServiceStatus) bool {
-	failedStarts := 0
+// StoppedOnPurpose reports whether repair, upkeep or a switchover's fence stopped a service, and no
+// start has finished since. Starts that failed after retriedSince do not count.
+func (l Log) StoppedOnPurpose(node ferryman.NodeID, svc ferryman.ServiceStatus, retriedSince time.Time) bool {
 	last := l.newest(func(st *ferryman.Step) bool {
-		if st.Op == ferryman.OpStart && st.Node == node && st.Service == svc.Slot && Failed(st) {
-			failedStarts++
-			return failedStarts == MaxAttempts
-		}
-		stopsOrStarts := st.Op == ferryman.OpStart || st.Op == ferryman.OpStop ||
+		retried := Failed(st) && st.Outcome.Ended.After(retriedSince)
+		stopsOrStarts := st.Op == ferryman.OpStart && !retried || st.Op == ferryman.OpStop ||
 			st.Op == ferryman.OpFence && svc.Traits.FenceStops && !st.Args.Kill
 		return st.Node == node && !st.Open() &&
 			(stopsOrStarts && st.Service == svc.Slot || stopsForUpkeep(st, svc.Slot))
