@@ -10,14 +10,11 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestNDBRollingRestartBenchmark restarts four data nodes by script and then by a change of the
-// desired state. It needs six hosts. Only a long run enforces the ratio, which needs an idle
-// machine.
+// TestNDBRollingRestartBenchmark restarts four data nodes by script, and then by changes of the
+// desired state: one at a time, and one of each group at once. It needs six hosts. Only a long run
+// enforces the ratios, which need an idle machine.
 func TestNDBRollingRestartBenchmark(t *testing.T) {
-	const (
-		maxRatio    = 1.1
-		maxAgentKiB = 45 << 10
-	)
+	const maxAgentKiB = 45 << 10
 	s := newNDBSite(t)
 	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3", "n5", "n6"})
 	s.desire(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
@@ -34,9 +31,21 @@ func TestNDBRollingRestartBenchmark(t *testing.T) {
 		done`, s.tool("ndb_mgm")))
 	script := time.Since(began)
 
-	before := s.settle(t, s.version)
-	began = time.Now()
-	s.desire(t, "DataMemory: 40M", "DataMemory: 41M")
+	s.measureRestart(t, script, 1.1, "DataMemory: 40M", "DataMemory: 41M")
+	s.measureRestart(t, script, 0.65, "DataMemory: 41M", "DataMemory: 42M", "rollout: {", "rollout: {maxUnavailable: 2, ")
+	for _, h := range labHosts {
+		line := s.run(t, h, "grep VmRSS /proc/$(systemctl show -P MainPID ferryman)/status")
+		t.Logf("agent on %s: %s", h, line)
+		if numbersIn(line)[0] > maxAgentKiB {
+			t.Errorf("the agent on %s uses more than %d MB", h, maxAgentKiB>>10)
+		}
+	}
+}
+
+// measureRestart applies edits that restart the data nodes, and compares the time with the script's.
+func (s *ndbSite) measureRestart(t *testing.T, script time.Duration, maxRatio float64, edits ...string) {
+	before, began := s.settle(t, s.version), time.Now()
+	s.desire(t, edits...)
 	after := s.settle(t, s.version)
 	managed := time.Since(began)
 	for _, step := range after.State.Ledger {
@@ -45,7 +54,6 @@ func TestNDBRollingRestartBenchmark(t *testing.T) {
 				harness.NameOf(after, step.Node), step.Service, step.Outcome.Ended.Sub(step.Since).Seconds(), step.Outcome.Reason)
 		}
 	}
-
 	for _, p := range after.State.Topology.Services {
 		if restarted := pids(before)[p.ID] != pids(after)[p.ID]; restarted != (p.Role == "data") {
 			t.Errorf("%s node %d: restarted is %t", p.Role, p.ID, restarted)
@@ -56,13 +64,6 @@ func TestNDBRollingRestartBenchmark(t *testing.T) {
 	ratio := managed.Seconds() / script.Seconds()
 	t.Logf("script %.0f s, Ferryman %.0f s, ratio %.2f", script.Seconds(), managed.Seconds(), ratio)
 	if ratio > maxRatio && harness.Long() {
-		t.Errorf("the ratio exceeds %.1f", maxRatio)
-	}
-	for _, h := range labHosts {
-		line := s.run(t, h, "grep VmRSS /proc/$(systemctl show -P MainPID ferryman)/status")
-		t.Logf("agent on %s: %s", h, line)
-		if numbersIn(line)[0] > maxAgentKiB {
-			t.Errorf("the agent on %s uses more than %d MB", h, maxAgentKiB>>10)
-		}
+		t.Errorf("the ratio exceeds %.2f", maxRatio)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 	"time"
@@ -16,39 +17,83 @@ import (
 	"ferryman/test/internal/random"
 )
 
-// TestNDBRandom runs what an NDB administrator does by hand, in random order.
+// TestNDBRandom runs what an NDB administrator does by hand, and failures of hosts and links, in
+// random order. It ends with a restore. The actions that replace a host need six hosts.
 func TestNDBRandom(t *testing.T) {
-	s := newNDBSite(t)
-	s.bootstrap(t)
-	s.asRoot(t, "n1", "CREATE TABLE shop.random (id BIGINT PRIMARY KEY) ENGINE=NDB")
+	s := &ndbRandomSite{ndbSite: newNDBSite(t), spareData: "n5", spareSQL: "n6"}
+	s.onEach(t, fmt.Sprintf("mkdir -p /etc/ferryman/agent.d; echo 'cluster: {dead_after: %s}' "+
+		">/etc/ferryman/agent.d/dead.yaml", ndbDeadAfter), labHosts...)
+	s.bootstrapWithBackups(t)
+	s.asRoot(t, "n1", `CREATE TABLE shop.random (id BIGINT PRIMARY KEY) ENGINE=NDB;
+		CREATE TABLE shop.canary (id INT PRIMARY KEY) ENGINE=NDB COMMENT='NDB_TABLE=NOLOGGING=1';
+		INSERT INTO shop.canary VALUES (1)`)
+	actions := []random.Action{
+		{Name: "restart-by-hand", Kind: random.Task, Do: s.restartByHand("RESTART")},
+		{Name: "stop-by-hand", Kind: random.Task, Do: s.restartByHand("STOP")},
+		{Name: "stop-management-by-hand", Kind: random.Task, Do: s.stopManagementByHand},
+		{Name: "ddl", Kind: random.Task, Do: s.changeSchema},
+		{Name: "backup", Kind: random.Task, Do: s.backUpByHand},
+		{Name: "single-user", Kind: random.Fault, Do: s.singleUserMode},
+		{Name: "password", Kind: random.Task, Do: s.changePassword},
+		{Name: "ddl-while-sql-node-starts", Kind: random.Fault, Do: s.changeSchemaWhileStarting},
+		{Name: "partition", Kind: random.Fault, Do: s.partition},
+		{Name: "host-returns", Kind: random.Fault, Do: s.hostReturns},
+		{Name: "replaced-host-returns", Kind: random.Fault, Do: s.replacedHostReturns},
+		{Name: "timeouts", Kind: random.Task, Do: s.changeTimeouts},
+	}
+	for i, action := range actions {
+		actions[i].Do = func(t *testing.T, target random.Target) {
+			target.Replica, target.Others = s.sqlHost(target.Replica), []string{s.sqlHost(target.Others[0])}
+			action.Do(t, target)
+			s.expectNoOutage(t)
+		}
+	}
 	random.Test{
-		Cluster: ndbCluster{s},
-		Actions: []random.Action{
-			{Name: "restart-by-hand", Kind: random.Task, Do: s.restartByHand("RESTART")},
-			{Name: "stop-by-hand", Kind: random.Task, Do: s.restartByHand("STOP")},
-			{Name: "stop-management-by-hand", Kind: random.Task, Do: s.stopManagementByHand},
-			{Name: "ddl", Kind: random.Task, Do: s.changeSchema},
-			{Name: "backup", Kind: random.Task, Do: s.backUpByHand},
-			{Name: "single-user", Kind: random.Fault, Do: s.singleUserMode},
-			{Name: "password", Kind: random.Task, Do: s.changePassword},
-			{Name: "ddl-while-sql-node-starts", Kind: random.Fault, Do: s.changeSchemaWhileStarting},
-		},
-		Defaults: random.Options{Seed: 1, Actions: "all"},
-		Command:  `scripts/lab/test "NDB random on hosts"`,
+		Cluster:  ndbCluster{s},
+		Actions:  actions,
+		Defaults: random.Options{Seed: 1, Duration: time.Hour},
+		Command:  `scripts/lab/test "NDB random with replacements on hosts"`,
 		Diagnose: func(*testing.T, time.Time) {}, // the site logs the cluster's state
 	}.Run(t)
-	s.load.verify(t)
+	t.Run("restore", s.restoreAllRows)
 }
 
-// dataHost maps the SQL host that a step has chosen to a data host.
-func dataHost(target random.Target) string {
-	return map[string]string{"n1": "n2", "n4": "n3"}[target.Replica]
+// expectNoOutage checks a row that NDB keeps only in memory, and so loses if a node group stops.
+func (s *ndbRandomSite) expectNoOutage(t *testing.T) {
+	s.settle(t, s.version)
+	if s.rows(t, s.sqlHosts[0], "canary")[1] {
+		return
+	}
+	t.Error("the cluster has stopped, although every node group kept a member")
+}
+
+func (s *ndbRandomSite) rows(t *testing.T, host, table string) (rows map[int64]bool) {
+	db := openSQL(host)
+	defer db.Close()
+	harness.Soon(t, "reading through "+host, func() (err error) {
+		rows, err = readRows(t.Context(), db, table)
+		return err
+	})
+	return rows
+}
+
+func (s *ndbRandomSite) restoreAllRows(t *testing.T) {
+	want, backup := s.rows(t, s.sqlHosts[0], "random"), s.backUp(t)
+	s.asRoot(t, s.sqlHosts[0], "DROP DATABASE shop")
+	s.says(t, s.sqlHosts[0], "restore --yes --to "+backup)
+	s.awaitRestore(t)
+	s.expectRows(t)
+	for _, host := range s.sqlHosts {
+		if got := s.rows(t, host, "random"); len(want) == 0 || !maps.Equal(got, want) {
+			t.Errorf("%s has %d rows, which differ from the %d that were backed up", host, len(got), len(want))
+		}
+	}
 }
 
 func (s *ndbSite) restartByHand(command string) func(*testing.T, random.Target) {
 	return func(t *testing.T, target random.Target) {
 		r := s.now(t)
-		p := placedOn(t, r, "data", dataHost(target))
+		p := placedOn(t, r, "data", s.dataHosts[target.Choice%2])
 		s.ndbMgm(t, fmt.Sprint(p.ID, " ", command))
 		s.awaitRestart(t, p, placedInstance(r, p).PID)
 	}
@@ -90,7 +135,7 @@ func (s *ndbSite) singleUserMode(t *testing.T, target random.Target) {
 	s.ndbMgm(t, fmt.Sprint("ENTER SINGLE USER MODE ", placedOn(t, before, "sql", target.Replica).ID))
 	entered := time.Now()
 	harness.Soon(t, "the status has shown single user mode for a while", func() error {
-		out := s.says(t, "n1", "status || true")
+		out := s.says(t, target.Replica, "status || true")
 		if !strings.Contains(strings.ToLower(out), "single user") || time.Since(entered) < 10*time.Second {
 			return errors.New(out)
 		}
@@ -125,14 +170,16 @@ func (s *ndbSite) changePassword(t *testing.T, target random.Target) {
 }
 
 // ndbCluster presents the SQL nodes to package random.
-type ndbCluster struct{ s *ndbSite }
+type ndbCluster struct{ s *ndbRandomSite }
 
-func (ndbCluster) Nodes() []string { return []string{"n1", "n4"} }
+func (ndbCluster) Nodes() []string { return sqlNodeNames }
 
-func (ndbCluster) Client(node string, _ bool) random.Client { return ndbClient{openSQL(node)} }
+func (c ndbCluster) Client(node string, _ bool) random.Client {
+	return &ndbClient{s: c.s, node: node}
+}
 
-func (ndbCluster) Rows(ctx context.Context, node string) (map[int64]bool, error) {
-	db := openSQL(node)
+func (c ndbCluster) Rows(ctx context.Context, node string) (map[int64]bool, error) {
+	db := openSQL(c.s.sqlHost(node))
 	defer db.Close()
 	return readRows(ctx, db, "random")
 }
@@ -155,10 +202,19 @@ func (c ndbCluster) Writable(ctx context.Context) (bool, error) {
 
 const erDuplicateKey = 1062
 
-// ndbClient retries temporary errors, as NDB expects of an application.
-type ndbClient struct{ db *sql.DB }
+// ndbClient retries temporary errors, as NDB expects of an application. It follows its SQL node to
+// a new host.
+type ndbClient struct {
+	s          *ndbRandomSite
+	node, host string
+	db         *sql.DB
+}
 
-func (c ndbClient) Write(ctx context.Context, row int64) error {
+func (c *ndbClient) Write(ctx context.Context, row int64) error {
+	if host := c.s.sqlHost(c.node); host != c.host {
+		c.Close()
+		c.host, c.db = host, openSQL(host)
+	}
 	for retried, ticks := false, time.Tick(400*time.Millisecond); ; retried = true {
 		<-ticks // also keeps the load light
 		_, err := c.db.ExecContext(ctx, "INSERT INTO random VALUES (?)", row)
@@ -171,4 +227,8 @@ func (c ndbClient) Write(ctx context.Context, row int64) error {
 	}
 }
 
-func (c ndbClient) Close() { c.db.Close() }
+func (c *ndbClient) Close() {
+	if c.db != nil {
+		c.db.Close()
+	}
+}

@@ -17,15 +17,11 @@ import (
 func (s *ndbSite) bootstrapWithBackups(t *testing.T) {
 	t.Helper()
 	server := s3test.Start(t, clientsAddress)
-	secrets := map[string]string{"/etc/ferryman/backup/encryption-key": backupKey + "\n"}
+	s.secrets = map[string]string{"/etc/ferryman/backup/encryption-key": backupKey + "\n"}
 	for name, content := range server.Secrets() {
-		secrets["/etc/ferryman/backup/"+name] = content
+		s.secrets["/etc/ferryman/backup/"+name] = content
 	}
 	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3"})
-	for _, host := range []string{"n2", "n3"} {
-		s.put(t, host, secrets)
-		s.run(t, host, "chown -R mysql /etc/ferryman/backup; chmod -R go= /etc/ferryman/backup")
-	}
 	s.desire(t, "\nreleases:", fmt.Sprintf("\nbackups: {repository: {s3: {endpoint: %q, region: %s, bucket: %s, "+
 		"pathStyle: true}}}\nreleases:", server.Endpoint, s3test.Region, s3test.Bucket))
 	s.found(t, "n2", "n3", "n4")
@@ -38,8 +34,8 @@ func (s *ndbSite) bootstrapWithBackups(t *testing.T) {
 // backUp takes and verifies a backup, and returns its ID.
 func (s *ndbSite) backUp(t *testing.T) string {
 	t.Helper()
-	backup := s.says(t, "n1", "backups create 2>/dev/null")
-	if verified := s.says(t, "n1", "backups verify 2>/dev/null"); verified != backup {
+	backup := s.says(t, s.sqlHosts[0], "backups create 2>/dev/null")
+	if verified := s.says(t, s.sqlHosts[0], "backups verify 2>/dev/null"); verified != backup {
 		t.Fatalf("backup %s was verified instead of %s", verified, backup)
 	}
 	return backup
@@ -48,7 +44,7 @@ func (s *ndbSite) backUp(t *testing.T) string {
 // expectRows checks for the rows of bootstrapWithBackups.
 func (s *ndbSite) expectRows(t *testing.T) {
 	t.Helper()
-	for _, host := range []string{"n1", "n4"} {
+	for _, host := range s.sqlHosts {
 		if got := s.asRoot(t, host, "SELECT COUNT(*), SUM(id) FROM shop.orders"); got != "1000\t500500" {
 			t.Fatalf("%s has the count and sum %q", host, got)
 		}

@@ -47,11 +47,16 @@ type ndbSite struct {
 	releases      string // as built by scripts/ndb-releases
 	version, next string
 	load          *sqlLoad
+	secrets       map[string]string // the files that a data host needs for backups
+
+	// The hosts with the guide's two kinds of services. Only the random test replaces them.
+	sqlHosts, dataHosts [2]string
 }
 
 func newNDBSite(t *testing.T) *ndbSite {
 	t.Helper()
 	s := &ndbSite{site: newSite(t), releases: os.Getenv("FERRYMAN_NDB_RELEASES")}
+	s.sqlHosts, s.dataHosts = [2]string{"n1", "n4"}, [2]string{"n2", "n3"}
 	tarballs, _ := filepath.Glob(filepath.Join(s.releases, "ndb-*.tar.gz"))
 	if s.releases == "" || len(tarballs) < 2 {
 		t.Fatal("FERRYMAN_NDB_RELEASES must name a directory built by scripts/ndb-releases")
@@ -147,6 +152,12 @@ func (s *ndbSite) prepare(t *testing.T, sqlHosts, dataHosts []string) {
 	s.onEach(t, blocks[0]+labSettings, slices.Concat(sqlHosts, dataHosts)...)
 	s.onEach(t, blocks[1], sqlHosts...)
 	s.onEach(t, blocks[2], dataHosts...)
+	for _, host := range dataHosts {
+		if s.secrets != nil {
+			s.put(t, host, s.secrets)
+			s.run(t, host, "chown -R mysql /etc/ferryman/backup; chmod -R go= /etc/ferryman/backup")
+		}
+	}
 }
 
 // found starts the first agent on n1, and joins the others.
@@ -180,7 +191,7 @@ func (s *ndbSite) bootstrap(t *testing.T) {
 func (s *ndbSite) awaitArbitrator(t *testing.T) {
 	t.Helper()
 	harness.Soon(t, "the status names the arbitrator", func() error {
-		if out := s.says(t, "n1", "status || true"); !strings.Contains(out, "Arbitrator management node") {
+		if out := s.says(t, s.sqlHosts[0], "status || true"); !strings.Contains(out, "Arbitrator management node") {
 			return errors.New(out)
 		}
 		return nil
@@ -317,7 +328,8 @@ func (s *ndbSite) tool(name string) string {
 // ndbMgm runs a command of the management client, as an operator would.
 func (s *ndbSite) ndbMgm(t *testing.T, command string) string {
 	t.Helper()
-	return s.run(t, "n2", "$(command -v ndb_mgm || echo "+s.tool("ndb_mgm")+") -c n1,n4 -e '"+command+"'")
+	return s.run(t, s.dataHosts[0], fmt.Sprintf("$(command -v ndb_mgm || echo %s) -c %s -e '%s'",
+		s.tool("ndb_mgm"), strings.Join(s.sqlHosts[:], ","), command))
 }
 
 // asRoot runs SQL statements on an SQL host and returns their output.

@@ -191,7 +191,7 @@ func (m *Monitor) target(choice int) Target {
 	})
 	i := choice % len(replicas)
 	others := slices.Concat(replicas[:i], replicas[i+1:])
-	return Target{Primary: m.roles.Primary, Replica: replicas[i], Others: others, Clients: m}
+	return Target{Primary: m.roles.Primary, Replica: replicas[i], Others: others, Choice: choice, Clients: m}
 }
 
 func (m *Monitor) writeTo(ctx context.Context, node string, g *gate, durable bool) {

@@ -60,6 +60,7 @@ type Target struct {
 	Primary string
 	Replica string   // selected by the step's choice
 	Others  []string // the remaining replicas
+	Choice  int      // from 0 to 11, for an action that has variants
 	Clients *Monitor
 }
 

@@ -1,0 +1,145 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+	"ferryman/test/internal/random"
+)
+
+const ndbDeadAfter = 45 * time.Second
+
+// sqlNodeNames identify the two SQL nodes, whichever hosts run them.
+var sqlNodeNames = []string{"first", "second"}
+
+// ndbRandomSite is an ndbSite whose hosts are replaced. A replaced host becomes the next spare.
+type ndbRandomSite struct {
+	*ndbSite
+	spareSQL, spareData string
+
+	mu sync.Mutex // guards sqlHosts against the clients' goroutines
+}
+
+func (s *ndbRandomSite) sqlHost(node string) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.sqlHosts[slices.Index(sqlNodeNames, node)]
+}
+
+func (s *ndbRandomSite) hosts() []string { return slices.Concat(s.dataHosts[:], s.sqlHosts[:]) }
+
+// partition cuts the link between any two hosts: for less time than NDB needs to notice, or until
+// after its arbitration and Ferryman's restart of the loser.
+func (s *ndbRandomSite) partition(t *testing.T, target random.Target) {
+	pair := [][2]int{{0, 1}, {0, 2}, {0, 3}, {1, 2}, {1, 3}, {2, 3}}[target.Choice%6]
+	duration := []time.Duration{2 * ndbDeadAfter, 10 * time.Second}[target.Choice/6]
+	s.awaitArbitrator(t)
+	t.Logf("cutting %s from %s for %s", s.hosts()[pair[0]], s.hosts()[pair[1]], duration)
+	s.lab(t, "cut", s.hosts()[pair[0]], s.hosts()[pair[1]])
+	time.Sleep(duration) // the length of the fault
+	s.lab(t, "heal")
+}
+
+// hostReturns boots a host at once after a power failure, later, or after it has been declared dead.
+func (s *ndbRandomSite) hostReturns(t *testing.T, target random.Target) {
+	host := s.hosts()[target.Choice%4]
+	duration := []time.Duration{0, ndbDeadAfter / 2, 3 * ndbDeadAfter / 2}[target.Choice/4]
+	s.awaitArbitrator(t)
+	before := s.now(t)
+	t.Logf("%s is down for %s", host, duration)
+	s.lab(t, "kill", host)
+	time.Sleep(duration) // the length of the fault
+	s.lab(t, "start", host)
+	s.await(t, "only the services of "+host+" have restarted", func(r ferryman.Report) error {
+		if m, _ := r.State.Member(host); r.View.Nodes[m.ID].Status.BootID == before.View.Nodes[m.ID].Status.BootID {
+			return errors.New("its agent has not reported yet")
+		}
+		if err := ndbSettled(r); err != nil {
+			return err
+		}
+		for _, p := range r.State.Topology.Services {
+			if p.Host != host && pids(r)[p.ID] != pids(before)[p.ID] {
+				t.Errorf("%s node %d was restarted, although only %s had failed", p.Role, p.ID, host)
+			}
+		}
+		return nil
+	})
+}
+
+// replacedHostReturns boots a lost host as soon as its node IDs have moved to a spare, or once the
+// replacement is complete.
+func (s *ndbRandomSite) replacedHostReturns(t *testing.T, target random.Target) {
+	if len(labHosts) < 6 {
+		t.Fatal("this action needs six hosts")
+	}
+	i, returnsEarly := target.Choice%4, target.Choice < 8
+	lost, member := s.hosts()[i], s.hosts()[(i+2)%4]
+	place, spare := &s.dataHosts[i%2], &s.spareData
+	if i >= 2 {
+		place, spare = &s.sqlHosts[i%2], &s.spareSQL
+	}
+	s.reinstall(t, *spare, i >= 2)
+	s.awaitArbitrator(t)
+	t.Logf("%s replaces %s, which returns early: %t", *spare, lost, returnsEarly)
+	s.lab(t, "kill", lost)
+	s.await(t, lost+" is unreachable", func(r ferryman.Report) error {
+		if m, _ := r.State.Member(lost); r.View.Nodes[m.ID].Reachable {
+			return errors.New("a host that joined now would be surplus")
+		}
+		return nil
+	})
+	s.join(t, member, *spare)
+	removed := func(r ferryman.Report) error {
+		if _, isMember := r.State.Member(lost); isMember {
+			return errors.New("it is still a member")
+		}
+		return ndbSettled(r)
+	}
+	s.await(t, lost+" has been replaced", func(r ferryman.Report) error {
+		if !returnsEarly {
+			return removed(r)
+		}
+		if slices.ContainsFunc(r.State.Topology.Services, func(p ferryman.Placement) bool { return p.Host == lost }) {
+			return errors.New("it still has a node ID")
+		}
+		return nil
+	})
+	s.lab(t, "start", lost)
+	s.await(t, lost+" has been removed", removed)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	*place, *spare = *spare, lost
+}
+
+// reinstall makes a spare of a host, which may have been a member before.
+func (s *ndbRandomSite) reinstall(t *testing.T, host string, sql bool) {
+	s.run(t, host, `systemctl disable ferryman || true; systemctl kill --signal=KILL 'ferryman*' || true
+		systemctl stop 'ferryman*'; userdel mysql || true; rm -rf /var/lib/ndb /var/lib/ferryman/*`)
+	desired := harness.ReadFile(t, "/run/lab/"+s.dataHosts[0]+"/root"+ndbDesired)
+	if sql {
+		s.prepare(t, []string{host}, nil)
+	} else {
+		s.prepare(t, nil, []string{host})
+	}
+	s.put(t, host, map[string]string{ndbDesired: desired})
+}
+
+// changeTimeouts replaces the timeouts that decide how NDB reacts to failures. They stay in effect.
+func (s *ndbRandomSite) changeTimeouts(t *testing.T, target random.Target) {
+	timeouts := []string{
+		"StartPartitionedTimeout: 20000",
+		"HeartbeatIntervalDbDb: 7000, ArbitrationTimeout: 15000",
+		"StartPartialTimeout: 5000, StartFailureTimeout: 90000",
+		"StartPartitionedTimeout: 60000, StartPartialTimeout: 1000, HeartbeatIntervalDbDb: 4000",
+	}[target.Choice%4]
+	t.Log(timeouts)
+	s.desire(t, `parameters: \{.*DataMemory:`, fmt.Sprintf("parameters: {%s, DataMemory:", timeouts))
+}
