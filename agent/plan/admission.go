@@ -127,12 +127,14 @@ func (a *admission) admitStep(st ferryman.Step) *ferryman.Wait {
 func (a *admission) checkBudget(st ferryman.Step) (gate upgrade.Gate) {
 	c := a.c
 	slot, stops := disruption.Stops(st)
+	n, _ := c.Node(st.Node)
+	repairsNothing := st.Rule == ferryman.RuleUpkeep && c.Unit(n, slot).Down == ""
 	switch placed, _ := c.PlacedAt(st.Node, slot); {
 	case c.State.AwaitsReclone(st.Node):
 		return gate
 	case stops && placed.MayServe() && a.hasMove(ferryman.MoveTopology): // the next pass judges it
 		gate = upgrade.Gate{Code: "topology", Reason: "the assignment of services to hosts is changing"}
-	case stops && st.Rule == ferryman.RuleUpgrade:
+	case stops && (st.Rule == ferryman.RuleUpgrade || repairsNothing):
 		gate = a.budget.Admit(st.Node, slot, disruption.Update)
 	case stops:
 		gate = a.budget.Admit(st.Node, slot, disruption.Repair)

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"ferryman"
-	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/upgrade"
 )
@@ -57,30 +56,10 @@ func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 			report("blocked", "is waiting: "+why)
 			return
 		}
-		if gate := checkUpkeepStop(c, c.Unit(n, svc.Slot), p.steps); !gate.Open() {
-			report(gate.Code, "is waiting: "+gate.Reason)
-			return
-		}
 		deadline = minuteDeadline
 	}
 	p.step(ferryman.Step{Op: task.Op(), Node: n.ID(), Args: ferryman.Args{Upkeep: &task},
 		Attempt: len(earlier) + 1, Deadline: deadline})
-}
-
-// checkUpkeepStop returns whether n may be stopped beside the proposed steps and the open updates.
-// Stopping a healthy server repairs nothing, so it is judged like a rollout's stop.
-func checkUpkeepStop(c *facts.Cluster, n upgrade.Node, proposed []ferryman.Step) upgrade.Gate {
-	if n.Down != "" {
-		return upgrade.Gate{} // admission judges it as a repair
-	}
-	budget := disruption.New(c)
-	for _, st := range proposed {
-		budget.Count(st)
-	}
-	for id, update := range c.Updates() {
-		budget.Take(id, update.Service)
-	}
-	return budget.Admit(n.ID(), n.Slot, disruption.Update)
 }
 
 // whyNotStopForUpkeep returns why a server must keep running, or "".

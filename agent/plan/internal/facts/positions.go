@@ -36,8 +36,8 @@ func (c *Cluster) position(in ferryman.Instance) election.Position {
 }
 
 // mayBeFromLostPromotion reports whether the unrecorded history of in may have been begun by a
-// promotion that reported no result: its node has written on that history, or is the primary and has
-// lost it in a crash. A history on which a node was fenced was begun by hand.
+// promotion that reported no result: its node has written on that history, or is the primary and
+// has lost it in a crash. A history on which a node was fenced was begun by hand.
 func (c *Cluster) mayBeFromLostPromotion(in ferryman.Instance) bool {
 	own := c.PrimaryService().Instance
 	explained := c.Steps.LastPromotionFailed(c.State.Primary.Node) && c.State.Order(own.History) > 0 && in.Position > own.Position
