@@ -104,6 +104,11 @@ func TestAnAuthorityOfTheCompanyOnHosts(t *testing.T) {
 	m.run(t, labHosts[0], asAgent+"ferryman init orders")
 	m.everywhere(t, labHosts, startAgent)
 	before := m.whole(t)
+	for _, member := range before.State.Members {
+		if !member.Foreign {
+			t.Fatalf("the cluster does not know that an external CA renews the certificate of %s", member.Name)
+		}
+	}
 	e := harness.StartRecorder(t, m.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 	began := time.Now()
 	for range 3 {

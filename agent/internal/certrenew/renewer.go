@@ -193,8 +193,10 @@ func (r *Renewer) activateNextKey(s ferryman.State) {
 	r.Log.Info("switched to this node's new key")
 }
 
-// Recorded reports whether self, this node's member record, has all the keys that it should have.
+// Recorded reports whether self, this node's member record, has all the keys that it should have,
+// and says whether an external CA may replace them. Older agents omitted that for the first node.
 func (r *Renewer) Recorded(s ferryman.State, self ferryman.Member) bool {
 	announced := s.Renewal == nil || s.Renewal.Use || self.Next != ""
-	return s.Format < ferryman.FormatKeys || slices.Contains(self.Keys, r.Identity.Key()) && announced
+	issuerKnown := self.Foreign || !r.Identity.Foreign() || self.Want == ferryman.WantLeaving
+	return s.Format < ferryman.FormatKeys || slices.Contains(self.Keys, r.Identity.Key()) && announced && issuerKnown
 }

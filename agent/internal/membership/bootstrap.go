@@ -50,7 +50,7 @@ func Bootstrap(g *peers.Group, dataDir, address, clusterID string, log *slog.Log
 // that this node has just created the Raft group.
 func (srv *Server) CommitBootstrap(ctx context.Context, l cluster.Leader, self ferryman.Member) error {
 	for ctx.Err() == nil && srv.Group.State().Cluster == "" {
-		self.Keys, self.Signs = []string{srv.Identity.Key()}, srv.Identity.Signs()
+		self.Keys, self.Signs, self.Foreign = []string{srv.Identity.Key()}, srv.Identity.Signs(), srv.Identity.Foreign()
 		bootstrap := state.Bootstrap{Cluster: srv.Identity.Self().Cluster, Format: state.Format, Member: self}
 		err := srv.Loop.Propose(ctx, l, state.Command{At: time.Now(), Bootstrap: &bootstrap})
 		if err == nil || errors.Is(err, ferryman.ErrRefused) {
