@@ -42,7 +42,7 @@ func TestNDBRollingRestartBenchmark(t *testing.T) {
 	}
 }
 
-// measureRestart applies edits that restart the data nodes, and compares the time with the script's.
+// measureRestart applies edits that restart the data nodes, and compares the time with script.
 func (s *ndbSite) measureRestart(t *testing.T, script time.Duration, maxRatio float64, edits ...string) {
 	before, began := s.settle(t, s.version), time.Now()
 	s.desire(t, edits...)

@@ -48,7 +48,7 @@ func (s *ndbRandomSite) partition(t *testing.T, target random.Target) {
 	s.lab(t, "heal")
 }
 
-// hostReturns boots a host at once after a power failure, later, or after it has been declared dead.
+// hostReturns boots a host at once after a power failure, later, or once it counts as dead.
 func (s *ndbRandomSite) hostReturns(t *testing.T, target random.Target) {
 	host := s.hosts()[target.Choice%4]
 	duration := []time.Duration{0, ndbDeadAfter / 2, 3 * ndbDeadAfter / 2}[target.Choice/4]

@@ -27,9 +27,9 @@ func (c *Cluster) RestartAdmits(p, o Placed) bool {
 	return p.Tier == 0 && (empty || o.Role == p.Role) || p.Traits.Clients && o.Traits.Grouped && empty && o.IsStopped()
 }
 
-// InWave reports whether p is a member of a group whose update has begun and has not started it yet.
-// A wave has at most one member of each group. They all stop before any starts, because a starting
-// member exits when another one stops.
+// InWave reports whether p is a member of a group whose update has begun and has not started it
+// yet. A wave has at most one member of each group. They all stop before any starts, because a
+// starting member exits when another one stops.
 func (c *Cluster) InWave(p Placed) bool {
 	update, open := c.Updates()[p.Node]
 	return open && update.Service == p.Slot && p.Traits.Grouped &&
