@@ -24,13 +24,13 @@ func TestBudget(t *testing.T) {
 		{"one is down and two may be", 2, database, []upgrade.Node{replica("n1", stopped), replica("n2")}, nil, true},
 		{"the node itself is down", 1, database, []upgrade.Node{replica("n1"), replica("n2", stopped)}, nil, true},
 		{"both are down", 1, database, []upgrade.Node{replica("n1", stopped), replica("n2", stopped)}, nil, true},
-		{"one is down, and the node itself follows with a full disk", 1, database, []upgrade.Node{replica("n1", stopped), replica("n2", full)}, nil, false},
-		{"its agent beside that", 1, agents, []upgrade.Node{replica("n1", silent), replica("n2", full)}, nil, false},
-		{"both are down and one is carried", 1, database, []upgrade.Node{replica("n1", stopped), replica("n2", stopped)}, []ferryman.NodeID{"n1"}, false},
-		{"one is carried", 1, database, []upgrade.Node{replica("n1"), replica("n2")}, []ferryman.NodeID{"n1"}, false},
+		{"one is down, and the node itself replicates with a full disk", 1, database, []upgrade.Node{replica("n1", stopped), replica("n2", diskFull)}, nil, false},
+		{"an agent update while another agent is unreachable and the disk is full", 1, agents, []upgrade.Node{replica("n1", unreachable), replica("n2", diskFull)}, nil, false},
+		{"both are down and the other is being updated", 1, database, []upgrade.Node{replica("n1", stopped), replica("n2", stopped)}, []ferryman.NodeID{"n1"}, false},
+		{"another node is being updated", 1, database, []upgrade.Node{replica("n1"), replica("n2")}, []ferryman.NodeID{"n1"}, false},
 		{"one is in maintenance", 1, database, []upgrade.Node{replica("n1", absent), replica("n2")}, nil, false},
 		{"agents beside a broken database", 1, agents, []upgrade.Node{replica("n1", stopped), replica("n2")}, nil, true},
-		{"agents beside one that does not answer", 1, agents, []upgrade.Node{replica("n1", silent), replica("n2")}, nil, false},
+		{"agents beside an unreachable node", 1, agents, []upgrade.Node{replica("n1", unreachable), replica("n2")}, nil, false},
 		{"agents beside one in maintenance", 1, agents, []upgrade.Node{replica("n1", absent), replica("n2")}, nil, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -46,7 +46,7 @@ func TestBudget(t *testing.T) {
 	}
 }
 
-// TestApart is about who must not be down together.
+// TestApart checks which nodes must not be down together.
 func TestApart(t *testing.T) {
 	t.Parallel()
 	zone := func(z string) func(*upgrade.Node) { return func(n *upgrade.Node) { n.Member.Zone = z } }
@@ -61,14 +61,14 @@ func TestApart(t *testing.T) {
 	}{
 		{"all are up", []upgrade.Node{replica("n1", zone("a")), replica("n2", zone("b"))}, ""},
 		{"one is down in its own zone", []upgrade.Node{replica("n1", zone("a")), replica("n2", zone("a"), stopped)}, ""},
-		{"one is down in another", []upgrade.Node{replica("n1", zone("a")), replica("n2", zone("b"), stopped)}, "zone"},
-		{"one is carried in another", []upgrade.Node{replica("n1", zone("a")), replica("n2", zone("b"), carried)}, "zone"},
-		{"who is down itself leaves no zone short", []upgrade.Node{replica("n1", zone("a"), stopped), replica("n2", zone("b"), stopped)}, ""},
+		{"a node is down in another zone", []upgrade.Node{replica("n1", zone("a")), replica("n2", zone("b"), stopped)}, "zone"},
+		{"a node is being updated in another zone", []upgrade.Node{replica("n1", zone("a")), replica("n2", zone("b"), updating)}, "zone"},
+		{"a node that is already down is exempt from the zone rule", []upgrade.Node{replica("n1", zone("a"), stopped), replica("n2", zone("b"), stopped)}, ""},
 		{"without zones", []upgrade.Node{replica("n1"), replica("n2", stopped)}, ""},
 		{"the other of its group is up", []upgrade.Node{replica("n1", group("0")), replica("n2", group("0"))}, ""},
 		{"the other of its group is down", []upgrade.Node{replica("n1", group("0")), replica("n2", stopped, group("0"))}, "group"},
-		{"one of another group is", []upgrade.Node{replica("n1", group("0")), replica("n2", stopped, group("1")), replica("n3", group("0"))}, ""},
-		{"one is down that does not say of which it is", []upgrade.Node{replica("n1", group("0")), replica("n2", group("0")), replica("n3", gone)}, "group"},
+		{"a node of another group is down", []upgrade.Node{replica("n1", group("0")), replica("n2", stopped, group("1")), replica("n3", group("0"))}, ""},
+		{"a node of an unknown group is down", []upgrade.Node{replica("n1", group("0")), replica("n2", group("0")), replica("n3", gone)}, "group"},
 		{"the only one of its group", []upgrade.Node{replica("n1", group("0")), replica("n2", group("1"))}, "group"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -80,7 +80,7 @@ func TestApart(t *testing.T) {
 	}
 }
 
-// TestRoom is about what we take down at once, as it is committed.
+// TestRoom checks the limit on committed disruptions.
 func TestRoom(t *testing.T) {
 	t.Parallel()
 	state := func(format uint32, max int) ferryman.State {
@@ -106,12 +106,12 @@ func TestRoom(t *testing.T) {
 		want string
 	}{
 		{"nothing is down", state(2, 1), "a1", ""},
-		{"the node itself is", carried(state(2, 1), "a1"), "a1", ""},
-		{"another is carried", carried(state(2, 1), "a1"), "a2", "budget"},
+		{"the node itself is being updated", carried(state(2, 1), "a1"), "a1", ""},
+		{"another node is being updated", carried(state(2, 1), "a1"), "a2", "budget"},
 		{"another is being stopped", stops, "a2", "budget"},
-		{"and two may be", carried(state(2, 2), "a1"), "a2", ""},
-		{"but not in two zones", carried(state(2, 2), "a1"), "b1", "zone"},
-		{"of which agents of before know nothing", carried(state(1, 2), "a1"), "b1", ""},
+		{"a second node is allowed if maxUnavailable is 2", carried(state(2, 2), "a1"), "a2", ""},
+		{"a second node in another zone is refused", carried(state(2, 2), "a1"), "b1", "zone"},
+		{"format 1 does not check zones", carried(state(1, 2), "a1"), "b1", ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()

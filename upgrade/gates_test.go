@@ -44,23 +44,23 @@ func TestGates(t *testing.T) {
 		node upgrade.Node
 		want string
 	}{
-		{"nothing was carried", state(plain), ferryman.PartProgress{}, replica("n2"), ""},
-		{"paused by a person", paused, ferryman.PartProgress{}, replica("n2"), "paused"},
+		{"no node has been updated", state(plain), ferryman.PartProgress{}, replica("n2"), ""},
+		{"paused by an operator", paused, ferryman.PartProgress{}, replica("n2"), "paused"},
 		{"paused by the desired state", document, ferryman.PartProgress{}, replica("n2"), "paused"},
-		{"a way back, paused by a person", paused, back, replica("n2"), "paused"},
+		{"a rollback, paused by an operator", paused, back, replica("n2"), "paused"},
 		{"outside of the window", state(windows(night)), ferryman.PartProgress{}, replica("n2"), "window"},
 		{"on another day", state(windows(sunday)), ferryman.PartProgress{}, replica("n2"), "window"},
 		{"inside of one of two", state(windows(night, noon)), ferryman.PartProgress{}, replica("n2"), ""},
-		{"a way back outside of the window", state(windows(night)), back, replica("n2"), ""},
+		{"a rollback outside the window", state(windows(night)), back, replica("n2"), ""},
 		{"the canary bakes", state(plain), canary(59 * time.Second), replica("n2"), "bake"},
-		{"it has", state(plain), canary(time.Minute), replica("n2"), ""},
-		{"it has, and is not healthy", state(plain), canary(time.Minute), replica("n2", stopped), "bake"},
-		{"it has, and was not healthy for all of it", state(plain), canary(time.Minute), replica("n2", healthy(time.Second)), "bake"},
-		{"it has gone since", state(plain), canary(time.Minute), replica("n3"), ""},
-		{"a person says continue", state(plain), told, replica("n2", stopped), ""},
+		{"the bake time has passed", state(plain), canary(time.Minute), replica("n2"), ""},
+		{"the bake time has passed, but the canary is down", state(plain), canary(time.Minute), replica("n2", stopped), "bake"},
+		{"the canary was not healthy for the whole bake time", state(plain), canary(time.Minute), replica("n2", healthy(time.Second)), "bake"},
+		{"the canary has left the cluster", state(plain), canary(time.Minute), replica("n3"), ""},
+		{"rollout continue skips the bake time", state(plain), told, replica("n2", stopped), ""},
 		{"without a canary", state(func(p *ferryman.Policy) { zero := 0; p.Canary = &zero }), canary(0), replica("n2"), ""},
 		{"without a bake", state(func(p *ferryman.Policy) { p.Bake, p.ZeroBake = 0, true }), canary(0), replica("n2"), ""},
-		{"two canaries, one carried", state(func(p *ferryman.Policy) { two := 2; p.Canary = &two }), canary(0), replica("n2"), ""},
+		{"only one of two canaries has been updated", state(func(p *ferryman.Policy) { two := 2; p.Canary = &two }), canary(0), replica("n2"), ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -87,17 +87,17 @@ func TestQuorum(t *testing.T) {
 	}{
 		{"one", group(up), true, true},
 		{"two", group(up, up), false, true},
-		{"two, one silent", group(up, silent), false, true},
+		{"two, one unreachable", group(up, unreachable), false, true},
 		{"three", group(up, up, up), true, true},
-		{"three, one silent", group(up, up, silent), false, false},
-		{"three, one catches up", group(up, up, func(n *upgrade.Node) { n.View.CaughtUp = false }), false, false},
-		{"three, itself silent", group(silent, up, up), true, true},
+		{"three, one unreachable", group(up, up, unreachable), false, false},
+		{"three, one not caught up", group(up, up, func(n *upgrade.Node) { n.View.CaughtUp = false }), false, false},
+		{"three, the node itself unreachable", group(unreachable, up, up), true, true},
 		{"four", group(up, up, up, up), true, true},
-		{"four, one silent", group(up, up, up, silent), false, true},
-		{"five, one silent", group(up, up, up, up, silent), true, true},
-		{"five, two silent", group(up, up, up, silent, silent), false, false},
+		{"four, one unreachable", group(up, up, up, unreachable), false, true},
+		{"five, one unreachable", group(up, up, up, up, unreachable), true, true},
+		{"five, two unreachable", group(up, up, up, unreachable, unreachable), false, false},
 		{"nonvoters do not count", group(up, up, up, nonvoter, nonvoter), true, true},
-		{"a nonvoter beside a broken group", group(nonvoter, up, silent, silent), false, false},
+		{"a non-voter in a group without a quorum", group(nonvoter, up, unreachable, unreachable), false, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -126,18 +126,18 @@ func TestVersions(t *testing.T) {
 		nodes []upgrade.Node // the question is about n1
 		want  bool
 	}{
-		{"one", database, goal, []upgrade.Node{replica("n1"), replica("n2")}, true},
-		{"both sides", database, goal, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", runs("2"))}, true},
-		{"a third", database, goal, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", runs("3"))}, false},
-		{"its own does not count", database, goal, []upgrade.Node{replica("n1", runs("3")), replica("n2"), replica("n3", runs("2"))}, true},
-		{"all others are there already", database, goal, []upgrade.Node{replica("n1"), replica("n2", runs("2"))}, true},
-		{"no others are on either side", database, goal, []upgrade.Node{replica("n1", runs("3")), replica("n2", runs("3"))}, false},
-		{"the way back does not make three", database, back[database], []upgrade.Node{replica("n1", runs("3")), replica("n2", runs("3"))}, true},
-		{"unless it would", database, back[database], []upgrade.Node{replica("n1", runs("3")), replica("n2", runs("3")), replica("n3", runs("2"))}, false},
-		{"what a newcomer will install counts", database, goal, []upgrade.Node{replica("n1"), replica("n2", newcomer), replica("n3", runs("3"))}, false},
-		{"a restart brings none", database, ferryman.Target{RestartGeneration: 1}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", runs("3"))}, true},
-		{"agents", agents, ferryman.Target{Version: "0.2"}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", agent("0.2"))}, true},
-		{"a third agent", agents, ferryman.Target{Version: "0.2"}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", agent("0.3"))}, false},
+		{"all nodes run the old version", database, goal, []upgrade.Node{replica("n1"), replica("n2")}, true},
+		{"nodes run the old and the new version", database, goal, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", runs("2"))}, true},
+		{"another node runs a third version", database, goal, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", runs("3"))}, false},
+		{"the node's own third version does not count", database, goal, []upgrade.Node{replica("n1", runs("3")), replica("n2"), replica("n3", runs("2"))}, true},
+		{"all other nodes run the new version", database, goal, []upgrade.Node{replica("n1"), replica("n2", runs("2"))}, true},
+		{"an update beside a third version is refused", database, goal, []upgrade.Node{replica("n1", runs("3")), replica("n2", runs("3"))}, false},
+		{"a rollback that leaves two versions is allowed", database, back[database], []upgrade.Node{replica("n1", runs("3")), replica("n2", runs("3"))}, true},
+		{"a rollback that makes three versions is refused", database, back[database], []upgrade.Node{replica("n1", runs("3")), replica("n2", runs("3")), replica("n3", runs("2"))}, false},
+		{"the version that a new node will install counts", database, goal, []upgrade.Node{replica("n1"), replica("n2", newcomer), replica("n3", runs("3"))}, false},
+		{"a restart adds no version", database, ferryman.Target{RestartGeneration: 1}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", runs("3"))}, true},
+		{"agents run the old and the new version", agents, ferryman.Target{Version: "0.2"}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", agent("0.2"))}, true},
+		{"another agent runs a third version", agents, ferryman.Target{Version: "0.2"}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", agent("0.3"))}, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()

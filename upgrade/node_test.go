@@ -15,8 +15,8 @@ const (
 	database = ferryman.PartDatabase
 )
 
-// replica is a node that runs version 1 as a replica of n1, votes, and has
-// been healthy for an hour; the changes make it something else.
+// replica returns a voter that runs version 1 as a replica of n1 and has been healthy for an hour,
+// with the given changes applied.
 func replica(name string, changes ...func(*upgrade.Node)) upgrade.Node {
 	svc := ferryman.Service{Slot: "db", Engine: "demodb", Address: name + ":5000"}
 	v1 := ferryman.Target{Version: "1"}
@@ -56,21 +56,21 @@ func stopped(n *upgrade.Node) {
 	on(func(s *ferryman.ServiceStatus) { s.Unit.Active, s.Instance = false, ferryman.Instance{} })(n)
 }
 
-func silent(n *upgrade.Node) {
+func unreachable(n *upgrade.Node) {
 	n.View.Reachable, n.View.CaughtUp, n.Down = false, false, "does not answer"
 }
-func full(n *upgrade.Node)     { n.Down = "the disk is full" }
+func diskFull(n *upgrade.Node) { n.Down = "the disk is full" }
 func behind(n *upgrade.Node)   { n.View.CaughtUp = false }
 func leader(n *upgrade.Node)   { n.Leader = true }
 func nonvoter(n *upgrade.Node) { n.Suffrage = ferryman.Nonvoter }
-func carried(n *upgrade.Node)  { n.Carried = true }
+func updating(n *upgrade.Node) { n.Carried = true }
 func leaving(n *upgrade.Node)  { n.Member.Want = ferryman.WantLeaving }
 func witness(n *upgrade.Node) {
 	n.Member.Witness, n.Member.Services, n.View.Status.Services = true, nil, nil
 }
 
-// TestAt shows what has to be observed before a node counts as carried: what
-// the next start would run, what the process was started as, and what it says.
+// TestAt checks that a node counts as updated only if its selected, launched and reported versions
+// all match the target.
 func TestAt(t *testing.T) {
 	t.Parallel()
 	v2 := ferryman.Target{Version: "2"}
@@ -82,19 +82,19 @@ func TestAt(t *testing.T) {
 		goal ferryman.Target
 		want bool
 	}{
-		{"it runs the goal", replica("n2", runs("2")), database, v2, true},
-		{"it runs another", replica("n2"), database, v2, false},
-		{"only the next start would", replica("n2", on(func(s *ferryman.ServiceStatus) { s.Selected = v2 })), database, v2, false},
-		{"it was started as the goal and says another", replica("n2", runs("2"), on(func(s *ferryman.ServiceStatus) { s.Instance.Version = "1" })), database, v2, false},
-		{"it does not answer", replica("n2", runs("2"), on(func(s *ferryman.ServiceStatus) { s.Instance.Running = false })), database, v2, false},
-		{"its unit ended", replica("n2", runs("2"), on(func(s *ferryman.ServiceStatus) { s.Unit.Active = false })), database, v2, false},
-		{"a goal without a version takes any", replica("n2"), database, ferryman.Target{}, true},
-		{"but not another restart", replica("n2"), database, restart, false},
-		{"nor other parameters", replica("n2"), database, ferryman.Target{Version: "1", Parameters: map[string]string{"a": "b"}}, false},
+		{"the target version is running", replica("n2", runs("2")), database, v2, true},
+		{"another version is running", replica("n2"), database, v2, false},
+		{"the target version is selected but not launched", replica("n2", on(func(s *ferryman.ServiceStatus) { s.Selected = v2 })), database, v2, false},
+		{"the target version is launched but another is reported", replica("n2", runs("2"), on(func(s *ferryman.ServiceStatus) { s.Instance.Version = "1" })), database, v2, false},
+		{"the database does not respond", replica("n2", runs("2"), on(func(s *ferryman.ServiceStatus) { s.Instance.Running = false })), database, v2, false},
+		{"the unit is inactive", replica("n2", runs("2"), on(func(s *ferryman.ServiceStatus) { s.Unit.Active = false })), database, v2, false},
+		{"a target without a version matches any version", replica("n2"), database, ferryman.Target{}, true},
+		{"a different restart generation does not match", replica("n2"), database, restart, false},
+		{"different parameters do not match", replica("n2"), database, ferryman.Target{Version: "1", Parameters: map[string]string{"a": "b"}}, false},
 		{"a service that is not reported", replica("n2", func(n *upgrade.Node) { n.View.Status.Services = nil }), database, ferryman.Target{}, false},
 		{"a node without services", replica("w", witness), database, v2, true},
-		{"a node that was never heard", replica("n2", func(n *upgrade.Node) { n.View.Known = false }), database, ferryman.Target{}, false},
-		{"an agent of the goal", replica("n2"), agents, ferryman.Target{Version: "0.1"}, true},
+		{"a node that has never reported", replica("n2", func(n *upgrade.Node) { n.View.Known = false }), database, ferryman.Target{}, false},
+		{"an agent of the target version", replica("n2"), agents, ferryman.Target{Version: "0.1"}, true},
 		{"an agent of another version", replica("n2"), agents, ferryman.Target{Version: "0.2"}, false},
 		{"an agent before its restart", replica("n2"), agents, restart, false},
 		{"an agent after a later restart", replica("n2", func(n *upgrade.Node) { n.View.Status.Agent.RestartGeneration = 2 }), agents, restart, true},

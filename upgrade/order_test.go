@@ -31,20 +31,20 @@ func TestOrder(t *testing.T) {
 		want  string
 	}{
 		{"replicas before the primary, then by name", database, nil, []upgrade.Node{replica("n1", primary), replica("n2"), replica("n3")}, "n2 n3 n1"},
-		{"what is down before all", database, nil, []upgrade.Node{replica("n1", primary), replica("n2"), replica("n3", stopped)}, "n3 n2 n1"},
-		{"and before what is not well and serves", database, nil, []upgrade.Node{replica("n1"), replica("n2", full), replica("n3", stopped)}, "n3 n2 n1"},
-		{"also the primary", database, nil, []upgrade.Node{replica("n1", primary, stopped), replica("n2"), replica("n3")}, "n1 n2 n3"},
+		{"a node that is down comes first", database, nil, []upgrade.Node{replica("n1", primary), replica("n2"), replica("n3", stopped)}, "n3 n2 n1"},
+		{"a stopped node comes before an unhealthy one that still serves", database, nil, []upgrade.Node{replica("n1"), replica("n2", diskFull), replica("n3", stopped)}, "n3 n2 n1"},
+		{"a primary that is down comes first", database, nil, []upgrade.Node{replica("n1", primary, stopped), replica("n2"), replica("n3")}, "n1 n2 n3"},
 		{"tiers in their order", database, tiers, []upgrade.Node{replica("a", tier("sql")), replica("b", tier("data")), replica("c", tier("management"))}, "c b a"},
 		{"a primary of an early tier before a later tier", database, tiers, []upgrade.Node{replica("a", tier("sql")), replica("b", tier("data"), primary), replica("c", tier("data"))}, "c b a"},
 		{"agents: nonvoters, voters, the leader", agents, nil, []upgrade.Node{replica("n1", leader), replica("n2"), replica("n3", nonvoter)}, "n3 n2 n1"},
-		{"agents: the leader also where its database is down", agents, nil, []upgrade.Node{replica("n1", leader, stopped), replica("n2"), replica("n3", stopped)}, "n3 n2 n1"},
-		{"agents: the primary also where its database is down", agents, nil, []upgrade.Node{replica("n1", primary, stopped), replica("n2"), replica("n3", leader)}, "n2 n1 n3"},
+		{"agents: the leader is last even if its database is down", agents, nil, []upgrade.Node{replica("n1", leader, stopped), replica("n2"), replica("n3", stopped)}, "n3 n2 n1"},
+		{"agents: the primary follows the other voters even if its database is down", agents, nil, []upgrade.Node{replica("n1", primary, stopped), replica("n2"), replica("n3", leader)}, "n2 n1 n3"},
 		{"agents: the primary after the other voters", agents, nil, []upgrade.Node{replica("n1", primary), replica("n2"), replica("n3", leader)}, "n2 n1 n3"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			rng := rand.New(rand.NewPCG(1, 1))
-			for range 10 { // whatever order a map gave them
+			for range 10 { // the input order must not matter
 				rng.Shuffle(len(tt.nodes), func(i, j int) { tt.nodes[i], tt.nodes[j] = tt.nodes[j], tt.nodes[i] })
 				upgrade.Order(tt.part, tt.tiers, tt.nodes)
 				if got := names(tt.nodes); got != tt.want {
@@ -69,24 +69,24 @@ func TestSuccessor(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		nodes []upgrade.Node
-		want  string // a name, or the reason why nobody
+		want  string // a node's name, or the reason why there is no candidate
 	}{
-		{"the only other", []upgrade.Node{old, replica("n2")}, "n2"},
-		{"nobody else is there", []upgrade.Node{old}, "no other node"},
-		{"a witness is nobody", []upgrade.Node{old, replica("w", witness)}, "no other node"},
-		{"one that was carried already", []upgrade.Node{old, replica("n2", position(1<<20)), replica("n3", runs("2"))}, "n3"},
-		{"then the one that has most", []upgrade.Node{old, replica("n2"), replica("n3", position(1<<20))}, "n3"},
-		{"a few bytes make no difference to who leads Raft", []upgrade.Node{old, replica("n2", leader, position(71)), replica("n3")}, "n3"},
-		{"the first of equals", []upgrade.Node{old, replica("n2"), replica("n3")}, "n2"},
-		{"not one that does not stream", []upgrade.Node{old, replica("n2", still)}, "is not replicating"},
-		{"not one that streams from another", []upgrade.Node{old, replica("n2", cascades)}, "is not replicating"},
-		{"nor from the one before it", []upgrade.Node{old, replica("n2", earlier)}, "is not replicating"},
-		{"not one that diverged", []upgrade.Node{old, replica("n2", diverged)}, "has diverged"},
-		{"not one whose unit makes a lease worthless", []upgrade.Node{old, replica("n2", unfit)}, "n2: its unit does as it likes"},
-		{"not one that is carried", []upgrade.Node{old, replica("n2", carried)}, "is being updated"},
-		{"not one that leaves", []upgrade.Node{old, replica("n2", leaving)}, "is leaving the cluster"},
-		{"not one that is down", []upgrade.Node{old, replica("n2", silent)}, "does not answer"},
-		{"not one without the service", []upgrade.Node{old, replica("n2", func(n *upgrade.Node) { n.View.Status.Services = nil })}, "has no service db"},
+		{"the only replica is chosen", []upgrade.Node{old, replica("n2")}, "n2"},
+		{"there is no replica", []upgrade.Node{old}, "no other node"},
+		{"a witness is not a candidate", []upgrade.Node{old, replica("w", witness)}, "no other node"},
+		{"an updated replica is preferred", []upgrade.Node{old, replica("n2", position(1<<20)), replica("n3", runs("2"))}, "n3"},
+		{"the most advanced replica is preferred", []upgrade.Node{old, replica("n2"), replica("n3", position(1<<20))}, "n3"},
+		{"a small lead does not outweigh being the Raft leader", []upgrade.Node{old, replica("n2", leader, position(71)), replica("n3")}, "n3"},
+		{"the first of equal replicas is chosen", []upgrade.Node{old, replica("n2"), replica("n3")}, "n2"},
+		{"a replica that is not streaming is refused", []upgrade.Node{old, replica("n2", still)}, "is not replicating"},
+		{"a cascading replica is refused", []upgrade.Node{old, replica("n2", cascades)}, "is not replicating"},
+		{"a replica in an older epoch is refused", []upgrade.Node{old, replica("n2", earlier)}, "is not replicating"},
+		{"a diverged replica is refused", []upgrade.Node{old, replica("n2", diverged)}, "has diverged"},
+		{"a replica with an unsafe unit is refused", []upgrade.Node{old, replica("n2", unfit)}, "n2: its unit does as it likes"},
+		{"a replica that is being updated is refused", []upgrade.Node{old, replica("n2", updating)}, "is being updated"},
+		{"a leaving replica is refused", []upgrade.Node{old, replica("n2", leaving)}, "is leaving the cluster"},
+		{"an unreachable replica is refused", []upgrade.Node{old, replica("n2", unreachable)}, "does not answer"},
+		{"a node without the service is refused", []upgrade.Node{old, replica("n2", func(n *upgrade.Node) { n.View.Status.Services = nil })}, "has no service db"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -97,6 +97,6 @@ func TestSuccessor(t *testing.T) {
 		})
 	}
 	if why := upgrade.CannotSucceed(replica("n2", unfit), ferryman.Primary{Node: "n1", Slot: "db", Epoch: 3}, old.View.Status.Services[0]); why != "" {
-		t.Errorf("where no lease is needed: got %q, want that its unit does not matter", why)
+		t.Errorf("without a lease: got %q, want the unit to be accepted", why)
 	}
 }

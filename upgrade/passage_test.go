@@ -9,8 +9,8 @@ import (
 	"ferryman/upgrade"
 )
 
-// say writes down what a passage does next.
-func say(n upgrade.Next) string {
+// describeNext summarizes the next action of a node update.
+func describeNext(n upgrade.Next) string {
 	switch {
 	case n.Done:
 		return "done"
@@ -35,9 +35,9 @@ func say(n upgrade.Next) string {
 	return text
 }
 
-// TestDatabasePassage goes through a passage op by op: the next is the first
-// that is not yet true in the world.
-func TestDatabasePassage(t *testing.T) {
+// TestDatabaseUpdate goes through a node update. The next operation is always the first whose
+// effect has not been observed.
+func TestDatabaseUpdate(t *testing.T) {
 	t.Parallel()
 	goal := ferryman.Target{Version: "2"}
 	can := func(ops ...ferryman.Op) func(*upgrade.Node) {
@@ -55,7 +55,7 @@ func TestDatabasePassage(t *testing.T) {
 	release := ferryman.Release{Package: &ferryman.Package{Name: "demodb", Version: "2"}}
 	packaged := func(f *upgrade.Facts) { f.Goal.Release = release }
 	kept := func(n *upgrade.Node) { n.View.Status.Staged = []string{release.Digest()} }
-	type steps []ferryman.Step // what was tried in the passage, in order
+	type steps []ferryman.Step // the steps already attempted in the node update, in order
 	did := func(op ferryman.Op, r ferryman.Result) ferryman.Step {
 		return ferryman.Step{Op: op, Outcome: &ferryman.Outcome{Status: ferryman.StatusDone, Result: r}}
 	}
@@ -71,60 +71,60 @@ func TestDatabasePassage(t *testing.T) {
 		facts func(*upgrade.Facts)
 		want  string
 	}{
-		{"it stops", replica("n2"), goal, nil, nil, "stop"},
-		{"drained where the engine can", replica("n2", can(ferryman.OpDrain)), goal, nil, nil, "drain"},
-		{"once", replica("n2", can(ferryman.OpDrain), drained), goal, nil, nil, "stop"},
-		{"after a checkpoint where the engine can", replica("n2", can(ferryman.OpCheckpoint)), goal, nil, nil, "checkpoint"},
-		{"once", replica("n2", can(ferryman.OpCheckpoint)), goal, steps{did(ferryman.OpCheckpoint, ferryman.Result{})}, nil, "stop"},
+		{"a replica is stopped", replica("n2"), goal, nil, nil, "stop"},
+		{"the node is drained first if the engine supports it", replica("n2", can(ferryman.OpDrain)), goal, nil, nil, "drain"},
+		{"a drained node is stopped", replica("n2", can(ferryman.OpDrain), drained), goal, nil, nil, "stop"},
+		{"a checkpoint runs first if the engine supports it", replica("n2", can(ferryman.OpCheckpoint)), goal, nil, nil, "checkpoint"},
+		{"the node is stopped after the checkpoint", replica("n2", can(ferryman.OpCheckpoint)), goal, steps{did(ferryman.OpCheckpoint, ferryman.Result{})}, nil, "stop"},
 		{"a failed checkpoint does not block the stop", replica("n2", can(ferryman.OpCheckpoint)), goal, steps{failed(ferryman.OpCheckpoint)}, nil, "stop"},
-		{"not while the engine says no", replica("n2", in(func(i *ferryman.Instance) { i.Blockers = []string{"a backup runs"} })), goal, nil, nil, "wait: n2 cannot be stopped safely now: a backup runs"},
-		{"what does not answer is stopped without more", replica("n2", can(ferryman.OpDrain, ferryman.OpCheckpoint), in(func(i *ferryman.Instance) { *i = ferryman.Instance{} })), goal, nil, nil, "stop"},
-		{"the primary hands over first", replica("n1", primary), goal, nil, func(f *upgrade.Facts) { f.CanSwitchOver = true }, "switchover"},
-		{"if there is another", replica("n1", primary), goal, nil, nil, "stop"},
-		{"a package is looked at before, also if it is kept", replica("n2"), goal, nil, packaged, "stage"},
-		{"and before the primary hands over", replica("n1", primary), goal, steps{failed(ferryman.OpStage)}, func(f *upgrade.Facts) { packaged(f); f.CanSwitchOver = true }, "stage"},
-		{"once", replica("n2"), goal, steps{did(ferryman.OpStage, ferryman.Result{})}, packaged, "stop"},
-		{"and what is not there also where nothing runs", replica("n2", stopped), goal, nil, packaged, "stage"},
-		{"but not again then", replica("n2", stopped, kept), goal, nil, packaged, "switch"},
-		{"then it is switched", replica("n2", stopped), goal, nil, nil, "switch"},
-		{"then it starts", replica("n2", selected, stopped), goal, nil, nil, "start"},
-		{"started, and not up yet", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Running = false })), goal, nil, nil, "start"},
-		{"what was switched and still runs the old is stopped", replica("n2", selected), goal, nil, nil, "stop"},
-		{"then it follows", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following = "" })), goal, nil, nil, "follow n1:5000 epoch 3"},
-		{"under the epoch", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Epoch = 2 })), goal, nil, nil, "follow n1:5000 epoch 3"},
-		{"it clones if it has nothing", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Initialised = false })), goal, nil, nil, "clone n1:5000 epoch 3"},
-		{"it clones if it diverged", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Diverged = true })), goal, nil, nil, "clone n1:5000 epoch 3"},
-		{"or rewinds where the engine can", replica("n2", runs("2"), can(ferryman.OpRewind), in(func(i *ferryman.Instance) { i.Diverged = true })), goal, nil, nil, "rewind n1:5000 epoch 3"},
-		{"unless that failed", replica("n2", runs("2"), can(ferryman.OpRewind), in(func(i *ferryman.Instance) { i.Diverged = true })), goal, steps{failed(ferryman.OpRewind)}, nil, "clone n1:5000 epoch 3"},
-		{"it waits for a primary of the goal that is not writable yet", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Epoch = 2 })), goal, nil,
+		{"the stop waits while the engine reports a blocker", replica("n2", in(func(i *ferryman.Instance) { i.Blockers = []string{"a backup runs"} })), goal, nil, nil, "wait: n2 cannot be stopped safely now: a backup runs"},
+		{"an unresponsive server is stopped without a drain or checkpoint", replica("n2", can(ferryman.OpDrain, ferryman.OpCheckpoint), in(func(i *ferryman.Instance) { *i = ferryman.Instance{} })), goal, nil, nil, "stop"},
+		{"the primary switches over first", replica("n1", primary), goal, nil, func(f *upgrade.Facts) { f.CanSwitchOver = true }, "switchover"},
+		{"the primary is stopped if it cannot switch over", replica("n1", primary), goal, nil, nil, "stop"},
+		{"a package is staged before the stop", replica("n2"), goal, nil, packaged, "stage"},
+		{"a package is staged before the switchover", replica("n1", primary), goal, steps{failed(ferryman.OpStage)}, func(f *upgrade.Facts) { packaged(f); f.CanSwitchOver = true }, "stage"},
+		{"a package is staged only once", replica("n2"), goal, steps{did(ferryman.OpStage, ferryman.Result{})}, packaged, "stop"},
+		{"a missing package is staged on a stopped node", replica("n2", stopped), goal, nil, packaged, "stage"},
+		{"a cached package is not staged again on a stopped node", replica("n2", stopped, kept), goal, nil, packaged, "switch"},
+		{"a stopped node is switched to the new version", replica("n2", stopped), goal, nil, nil, "switch"},
+		{"a switched node is started", replica("n2", selected, stopped), goal, nil, nil, "start"},
+		{"the start is repeated until the server responds", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Running = false })), goal, nil, nil, "start"},
+		{"a switched node that still runs the old version is stopped", replica("n2", selected), goal, nil, nil, "stop"},
+		{"an updated replica is told to follow", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following = "" })), goal, nil, nil, "follow n1:5000 epoch 3"},
+		{"an updated replica in an older epoch is told to follow", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Epoch = 2 })), goal, nil, nil, "follow n1:5000 epoch 3"},
+		{"an empty replica is cloned", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Initialised = false })), goal, nil, nil, "clone n1:5000 epoch 3"},
+		{"a diverged replica is cloned", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Diverged = true })), goal, nil, nil, "clone n1:5000 epoch 3"},
+		{"a diverged replica is rewound if the engine supports it", replica("n2", runs("2"), can(ferryman.OpRewind), in(func(i *ferryman.Instance) { i.Diverged = true })), goal, nil, nil, "rewind n1:5000 epoch 3"},
+		{"a diverged replica is cloned if the rewind fails", replica("n2", runs("2"), can(ferryman.OpRewind), in(func(i *ferryman.Instance) { i.Diverged = true })), goal, steps{failed(ferryman.OpRewind)}, nil, "clone n1:5000 epoch 3"},
+		{"the replica waits for an updated primary to accept writes", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Epoch = 2 })), goal, nil,
 			func(f *upgrade.Facts) {
 				p := replica("n1", primary, runs("2"), in(func(i *ferryman.Instance) { i.Writable = false }))
 				f.PrimaryService = p.View.Status.Services[0]
 			}, "wait: n2 cannot start replicating: the primary is not accepting writes yet"},
-		{"not for one that is still to be carried", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Epoch, i.Streaming = 2, false })), goal, nil,
+		{"the replica does not wait for a primary that is down and not updated yet", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Epoch, i.Streaming = 2, false })), goal, nil,
 			func(f *upgrade.Facts) { f.PrimaryService.Instance = ferryman.Instance{} }, "verify"},
-		{"but for one that a new leader has not heard of", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following, i.Streaming = "", false })), goal, nil,
+		{"the replica waits for a primary that has not reported to a new leader", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following, i.Streaming = "", false })), goal, nil,
 			func(f *upgrade.Facts) { f.PrimaryService, f.PrimaryAnswers = ferryman.ServiceStatus{}, false }, "wait: n2 cannot start replicating: the primary's agent is unreachable"},
-		{"it catches up", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Streaming = false })), goal, nil, nil, "wait: n2 is catching up with the primary"},
-		{"then it is verified: version and position", replica("n2", runs("2")), goal, nil, nil, "verify h:70"},
-		{"again if that failed", replica("n2", runs("2")), goal, steps{failed(ferryman.OpVerify)}, nil, "verify h:70"},
-		{"again if it was started since", replica("n2", runs("2")), goal, steps{did(ferryman.OpVerify, ferryman.Result{}), did(ferryman.OpStart, ferryman.Result{})}, nil, "verify h:70"},
-		{"then clients come back", replica("n2", runs("2"), can(ferryman.OpUndrain), drained), goal, verified, nil, "undrain"},
-		{"then it is done", replica("n2", runs("2")), goal, verified, nil, "done"},
-		{"a primary alone waits for its writes", replica("n1", primary, runs("2"), in(func(i *ferryman.Instance) { i.Writable = false })), goal, nil, nil, "wait: n1 is the primary and is not accepting writes yet"},
-		{"a primary alone is verified", replica("n1", primary, runs("2")), goal, nil, nil, "verify"},
-		{"an engine without a primary follows nobody", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following, i.Streaming = "", false })), goal, verified,
+		{"the update waits until the replica streams", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Streaming = false })), goal, nil, nil, "wait: n2 is catching up with the primary"},
+		{"the version and position are verified", replica("n2", runs("2")), goal, nil, nil, "verify h:70"},
+		{"a failed verification is repeated", replica("n2", runs("2")), goal, steps{failed(ferryman.OpVerify)}, nil, "verify h:70"},
+		{"the verification is repeated after another start", replica("n2", runs("2")), goal, steps{did(ferryman.OpVerify, ferryman.Result{}), did(ferryman.OpStart, ferryman.Result{})}, nil, "verify h:70"},
+		{"a verified node is undrained", replica("n2", runs("2"), can(ferryman.OpUndrain), drained), goal, verified, nil, "undrain"},
+		{"the update is done after the verification", replica("n2", runs("2")), goal, verified, nil, "done"},
+		{"a primary that is updated in place waits until it accepts writes", replica("n1", primary, runs("2"), in(func(i *ferryman.Instance) { i.Writable = false })), goal, nil, nil, "wait: n1 is the primary and is not accepting writes yet"},
+		{"a primary that is updated in place is verified", replica("n1", primary, runs("2")), goal, nil, nil, "verify"},
+		{"an engine without a primary needs no follow step", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following, i.Streaming = "", false })), goal, verified,
 			func(f *upgrade.Facts) { f.Primary = ferryman.Primary{} }, "done"},
 		{"a service that is not reported", replica("n2", func(n *upgrade.Node) { n.View.Status.Services = nil }), goal, nil, nil, "wait: the agent on n2 reports no status for service db"},
-		{"a witness has nothing to carry", replica("w", witness), goal, nil, nil, "done"},
+		{"a witness has nothing to update", replica("w", witness), goal, nil, nil, "done"},
 
-		{"parameters are taken while it runs", replica("n2"), params, nil, nil, "configure"},
-		{"again if that did not take", replica("n2"), params, steps{did(ferryman.OpConfigure, ferryman.Result{})}, nil, "configure"},
-		{"with a restart if that is needed", replica("n2"), params, steps{did(ferryman.OpConfigure, ferryman.Result{RestartNeeded: true})}, nil, "stop"},
-		{"on a primary after a switchover", replica("n1", primary), params, steps{did(ferryman.OpConfigure, ferryman.Result{RestartNeeded: true})}, func(f *upgrade.Facts) { f.CanSwitchOver = true }, "switchover"},
-		{"parameters of what is down come with the start", replica("n2", stopped), params, nil, nil, "switch"},
-		{"a restart stops as well", replica("n2"), ferryman.Target{Version: "1", RestartGeneration: 1}, nil, nil, "stop"},
-		{"a restart is seen in what was launched", replica("n2", launched(ferryman.Target{Version: "0"})), ferryman.Target{Version: "1"}, nil, nil, "stop"},
+		{"parameters are applied without a restart", replica("n2"), params, nil, nil, "configure"},
+		{"parameters are applied again if they did not take effect", replica("n2"), params, steps{did(ferryman.OpConfigure, ferryman.Result{})}, nil, "configure"},
+		{"a replica is restarted if the parameters require it", replica("n2"), params, steps{did(ferryman.OpConfigure, ferryman.Result{RestartNeeded: true})}, nil, "stop"},
+		{"the primary switches over if the parameters require a restart", replica("n1", primary), params, steps{did(ferryman.OpConfigure, ferryman.Result{RestartNeeded: true})}, func(f *upgrade.Facts) { f.CanSwitchOver = true }, "switchover"},
+		{"a stopped node gets its parameters with the switch", replica("n2", stopped), params, nil, nil, "switch"},
+		{"a new restart generation stops the node", replica("n2"), ferryman.Target{Version: "1", RestartGeneration: 1}, nil, nil, "stop"},
+		{"a node that was launched with another version is stopped", replica("n2", launched(ferryman.Target{Version: "0"})), ferryman.Target{Version: "1"}, nil, nil, "stop"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -143,15 +143,15 @@ func TestDatabasePassage(t *testing.T) {
 			if tt.facts != nil {
 				tt.facts(&f)
 			}
-			if got := say(upgrade.Database(tt.node, ferryman.Passage{}, f)); got != tt.want {
+			if got := describeNext(upgrade.Database(tt.node, ferryman.Passage{}, f)); got != tt.want {
 				t.Errorf("got %s, want %s", got, tt.want)
 			}
 		})
 	}
 }
 
-// TestAgentPassage goes through the restart of an agent, with its vote.
-func TestAgentPassage(t *testing.T) {
+// TestAgentUpdate goes through the restart of an agent, including changes to its vote.
+func TestAgentUpdate(t *testing.T) {
 	t.Parallel()
 	restarted := func(n *upgrade.Node) { n.View.Status.Agent.RestartGeneration = 1 }
 	two := func() []upgrade.Node { return []upgrade.Node{replica("n2"), replica("n3")} }
@@ -169,53 +169,53 @@ func TestAgentPassage(t *testing.T) {
 		always bool
 		want   string
 	}{
-		{"of one", replica("n1", leader), nil, restart, false, "exit"},
-		{"of one with a nonvoter", replica("n1", leader), []upgrade.Node{spare}, restart, false, "exit"},
-		{"of two", replica("n1"), []upgrade.Node{replica("n2", leader)}, restart, false, "exit"},
-		{"of three, one of them down", replica("n1"), []upgrade.Node{replica("n2"), replica("n3", silent)}, restart, false,
+		{"one voter: the agent exits", replica("n1", leader), nil, restart, false, "exit"},
+		{"one voter and a non-voter: the agent exits", replica("n1", leader), []upgrade.Node{spare}, restart, false, "exit"},
+		{"two voters: the agent exits", replica("n1"), []upgrade.Node{replica("n2", leader)}, restart, false, "exit"},
+		{"three voters, one down: the restart waits", replica("n1"), []upgrade.Node{replica("n2"), replica("n3", unreachable)}, restart, false,
 			"wait: the agent on n1 cannot be restarted yet: only 1 of 3 Raft voters would be reachable, which is not a quorum"},
-		{"of five, two of them down", replica("n1"), append(two(), replica("n4", silent), replica("n5", silent)), restart, false,
+		{"five voters, two down: the demotion waits", replica("n1"), append(two(), replica("n4", unreachable), replica("n5", unreachable)), restart, false,
 			"wait: n1 cannot give up its Raft vote yet: only 2 of 4 Raft voters would be reachable, which is not a quorum"},
-		{"of three", replica("n1"), two(), restart, false, "exit"},
-		{"of three, if it is wished so", replica("n1"), two(), restart, true, "demote"},
-		{"of three and a spare", replica("n1"), append(two(), spare), restart, false, "vote n4"},
-		{"of three and a spare that is behind", replica("n1"), append(two(), replica("n4", nonvoter, behind)), restart, false, "exit"},
-		{"of three and a spare that leaves", replica("n1"), append(two(), replica("n4", nonvoter, leaving)), restart, false, "exit"},
-		{"of four", replica("n1"), append(two(), replica("n4")), restart, false, "demote"},
-		{"of five", replica("n1"), four(), restart, false, "demote"},
-		{"a nonvoter", replica("n1", nonvoter), four(), restart, false, "exit"},
+		{"three voters: the agent exits with its vote", replica("n1"), two(), restart, false, "exit"},
+		{"three voters with demoteOnRestart always: the agent is demoted", replica("n1"), two(), restart, true, "demote"},
+		{"three voters and a spare: the spare gets a vote", replica("n1"), append(two(), spare), restart, false, "vote n4"},
+		{"three voters and a lagging spare: the agent exits", replica("n1"), append(two(), replica("n4", nonvoter, behind)), restart, false, "exit"},
+		{"three voters and a leaving spare: the agent exits", replica("n1"), append(two(), replica("n4", nonvoter, leaving)), restart, false, "exit"},
+		{"four voters: the agent is demoted", replica("n1"), append(two(), replica("n4")), restart, false, "demote"},
+		{"five voters: the agent is demoted", replica("n1"), four(), restart, false, "demote"},
+		{"a non-voter exits", replica("n1", nonvoter), four(), restart, false, "exit"},
 
-		{"the leader hands over to a voter", replica("n1", leader), two(), restart, false, "transfer n2"},
-		{"not to the primary's node", replica("n1", leader), []upgrade.Node{replica("n2", primary), replica("n3")}, restart, false, "transfer n3"},
-		{"unless there is no other", replica("n1", leader), []upgrade.Node{replica("n2", primary), replica("n3", behind)}, restart, false, "transfer n2"},
-		{"not to a nonvoter", replica("n1", leader), []upgrade.Node{spare, replica("n5")}, restart, false, "transfer n5"},
-		{"nor to one that leaves", replica("n1", leader), []upgrade.Node{replica("n2", leaving), replica("n3")}, restart, false, "transfer n3"},
-		{"it waits for one that has caught up", replica("n1", leader), []upgrade.Node{replica("n2", behind), replica("n3", silent)}, restart, false,
+		{"the leader transfers leadership to a voter", replica("n1", leader), two(), restart, false, "transfer n2"},
+		{"the transfer avoids the primary's node", replica("n1", leader), []upgrade.Node{replica("n2", primary), replica("n3")}, restart, false, "transfer n3"},
+		{"the transfer goes to the primary's node if no other has caught up", replica("n1", leader), []upgrade.Node{replica("n2", primary), replica("n3", behind)}, restart, false, "transfer n2"},
+		{"the transfer skips a non-voter", replica("n1", leader), []upgrade.Node{spare, replica("n5")}, restart, false, "transfer n5"},
+		{"the transfer skips a leaving node", replica("n1", leader), []upgrade.Node{replica("n2", leaving), replica("n3")}, restart, false, "transfer n3"},
+		{"the transfer waits for a voter that has caught up", replica("n1", leader), []upgrade.Node{replica("n2", behind), replica("n3", unreachable)}, restart, false,
 			"wait: no other voter is up to date enough to take over Raft leadership from n1"},
 
 		{"a version is switched first", replica("n1"), two(), version, false, "switch"},
-		{"then the agent ends", replica("n1", selected), two(), version, false, "exit"},
-		{"then it has to come back", replica("n1", upgraded, silent), two(), version, false, "wait: n1 has restarted its agent and is catching up with the Raft log"},
-		{"and to catch up", replica("n1", upgraded, behind), two(), version, false, "wait: n1 has restarted its agent and is catching up with the Raft log"},
-		{"then it is done", replica("n1", upgraded), two(), version, false, "done"},
-		{"a spare has its seat", replica("n1", restarted, nonvoter), append(two(), replica("n4")), restart, false, "done"},
-		{"its vote comes back in a group of four", replica("n1", restarted, nonvoter), four(), restart, false, "vote"},
-		{"and in a group of two", replica("n1", restarted, nonvoter), two(), restart, false, "vote"},
+		{"the agent exits after the switch", replica("n1", selected), two(), version, false, "exit"},
+		{"the update waits until the new agent is reachable", replica("n1", upgraded, unreachable), two(), version, false, "wait: n1 has restarted its agent and is catching up with the Raft log"},
+		{"the update waits until the new agent has caught up", replica("n1", upgraded, behind), two(), version, false, "wait: n1 has restarted its agent and is catching up with the Raft log"},
+		{"the update is done when the new agent has caught up", replica("n1", upgraded), two(), version, false, "done"},
+		{"the vote is not restored if a spare has taken it", replica("n1", restarted, nonvoter), append(two(), replica("n4")), restart, false, "done"},
+		{"the vote is restored beside four voters", replica("n1", restarted, nonvoter), four(), restart, false, "vote"},
+		{"the vote is restored beside two voters", replica("n1", restarted, nonvoter), two(), restart, false, "vote"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			f := upgrade.Facts{Goal: ferryman.Goal{Target: tt.goal}}
 			all := append([]upgrade.Node{tt.node}, tt.others...)
-			if got := say(upgrade.Agent(tt.node, ferryman.Passage{Voter: true}, f, all, tt.always)); got != tt.want {
+			if got := describeNext(upgrade.Agent(tt.node, ferryman.Passage{Voter: true}, f, all, tt.always)); got != tt.want {
 				t.Errorf("got %s, want %s", got, tt.want)
 			}
 		})
 	}
 }
 
-// An agent whose exit was done still answers for a moment, as what it was. It is
-// not asked again before another process of it has answered.
-func TestAnAgentThatEndsIsNotAskedToEndAgain(t *testing.T) {
+// An agent keeps responding for a moment after its exit step. The exit is not repeated until a new
+// process has reported.
+func TestAgentExitIsNotRepeated(t *testing.T) {
 	t.Parallel()
 	done := &ferryman.Step{ID: 1, Op: ferryman.OpExit, Outcome: &ferryman.Outcome{Status: ferryman.StatusDone}}
 	for _, tt := range []struct {
@@ -224,25 +224,25 @@ func TestAnAgentThatEndsIsNotAskedToEndAgain(t *testing.T) {
 		boot string
 		want string
 	}{
-		{"it was not asked yet", nil, "b1", "exit"},
-		{"its exit was done", done, "b1", "wait: n1 is restarting its agent, which is not reachable yet"},
-		{"it came back as what it was", done, "b2", "exit"},
+		{"the first exit is planned", nil, "b1", "exit"},
+		{"the update waits after the exit", done, "b1", "wait: n1 is restarting its agent, which is not reachable yet"},
+		{"the exit is repeated if the agent restarted unchanged", done, "b2", "exit"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			n := replica("n1")
 			n.View.Status.BootID = tt.boot
 			f := upgrade.Facts{Goal: ferryman.Goal{Target: ferryman.Target{RestartGeneration: 1}}, Ended: func(string, ferryman.Op) *ferryman.Step { return tt.exit }}
-			if got := say(upgrade.Agent(n, ferryman.Passage{BootID: "b1", Voter: true}, f, []upgrade.Node{n, replica("n2"), replica("n3")}, false)); got != tt.want {
+			if got := describeNext(upgrade.Agent(n, ferryman.Passage{BootID: "b1", Voter: true}, f, []upgrade.Node{n, replica("n2"), replica("n3")}, false)); got != tt.want {
 				t.Errorf("got %s, want %s", got, tt.want)
 			}
 		})
 	}
 }
 
-// The agent of a primary whose lease is in force ends only under one that
-// outlasts its restart.
-func TestAPrimarysAgentTakesALongerLeaseFirst(t *testing.T) {
+// Under an enforced lease, the primary's agent exits only when it holds a lease that outlasts its
+// restart.
+func TestPrimaryExtendsItsLeaseBeforeItsAgentRestarts(t *testing.T) {
 	t.Parallel()
 	const second = ferryman.Duration(time.Second)
 	holds := func(epoch uint64, length ferryman.Duration) func(*upgrade.Node) {
@@ -261,38 +261,38 @@ func TestAPrimarysAgentTakesALongerLeaseFirst(t *testing.T) {
 		always bool
 		want   string
 	}{
-		{"it holds none", replica("n1", primary), force, restart, false, wait},
-		{"it holds the usual one", replica("n1", primary, holds(3, 5*second)), force, restart, false, wait},
-		{"it holds that of another epoch", replica("n1", primary, holds(2, 30*second)), force, restart, false, wait},
-		{"it holds a longer one", replica("n1", primary, holds(3, 30*second)), force, restart, false, "exit"},
-		{"or one that is longer still", replica("n1", primary, holds(3, 60*second)), force, restart, false, "exit"},
-		{"before its version is switched, too", replica("n1", primary, holds(3, 5*second)), force, ferryman.Target{Version: "0.2"}, false, wait},
-		{"then it is switched", replica("n1", primary, holds(3, 30*second)), force, ferryman.Target{Version: "0.2"}, false, "switch"},
-		{"its vote and leadership go before", replica("n1", primary), force, restart, true, "demote"},
-		{"the leader hands over before", replica("n1", primary, leader), force, restart, false, "transfer n2"},
-		{"a lease that is not in force is not waited for", replica("n1", primary), offer, restart, false, "exit"},
-		{"nor one that there is not", replica("n1", primary), nil, restart, false, "exit"},
-		{"a replica needs none", replica("n1"), force, restart, false, "exit"},
-		{"when it has come back it takes its lease", replica("n1", primary, back), force, restart, false, "wait: n1 has restarted its agent and has not reacquired the primary lease yet"},
-		{"not that of another epoch", replica("n1", primary, back, holds(2, 30*second)), force, restart, false, "wait: n1 has restarted its agent and has not reacquired the primary lease yet"},
-		{"and is done with that", replica("n1", primary, back, holds(3, 30*second)), force, restart, false, "done"},
-		{"or if there is none to take", replica("n1", primary, back), offer, restart, false, "done"},
-		{"or if it is no primary", replica("n1", back), force, restart, false, "done"},
+		{"the agent waits if it holds no lease", replica("n1", primary), force, restart, false, wait},
+		{"the agent waits if it holds the short lease", replica("n1", primary, holds(3, 5*second)), force, restart, false, wait},
+		{"the agent waits if its lease is from another epoch", replica("n1", primary, holds(2, 30*second)), force, restart, false, wait},
+		{"the agent exits once it holds the extended lease", replica("n1", primary, holds(3, 30*second)), force, restart, false, "exit"},
+		{"the agent exits if its lease is longer than required", replica("n1", primary, holds(3, 60*second)), force, restart, false, "exit"},
+		{"a version switch also waits for the extended lease", replica("n1", primary, holds(3, 5*second)), force, ferryman.Target{Version: "0.2"}, false, wait},
+		{"the version is switched once the lease is extended", replica("n1", primary, holds(3, 30*second)), force, ferryman.Target{Version: "0.2"}, false, "switch"},
+		{"the demotion precedes the extension", replica("n1", primary), force, restart, true, "demote"},
+		{"the leadership transfer precedes the extension", replica("n1", primary, leader), force, restart, false, "transfer n2"},
+		{"a lease that is not enforced needs no extension", replica("n1", primary), offer, restart, false, "exit"},
+		{"a primary without a lease needs no extension", replica("n1", primary), nil, restart, false, "exit"},
+		{"a replica needs no extension", replica("n1"), force, restart, false, "exit"},
+		{"the restarted agent must reacquire the lease", replica("n1", primary, back), force, restart, false, "wait: n1 has restarted its agent and has not reacquired the primary lease yet"},
+		{"a lease from another epoch does not count as reacquired", replica("n1", primary, back, holds(2, 30*second)), force, restart, false, "wait: n1 has restarted its agent and has not reacquired the primary lease yet"},
+		{"the update is done once the lease is reacquired", replica("n1", primary, back, holds(3, 30*second)), force, restart, false, "done"},
+		{"a lease that is not enforced need not be reacquired", replica("n1", primary, back), offer, restart, false, "done"},
+		{"a replica need not reacquire a lease", replica("n1", back), force, restart, false, "done"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			f := upgrade.Facts{Goal: ferryman.Goal{Target: tt.goal}, Primary: ferryman.Primary{Node: "n1", Slot: "db", Epoch: 3, Lease: tt.lease}}
 			all := []upgrade.Node{tt.node, replica("n2"), replica("n3")}
-			if got := say(upgrade.Agent(tt.node, ferryman.Passage{Voter: true}, f, all, tt.always)); got != tt.want {
+			if got := describeNext(upgrade.Agent(tt.node, ferryman.Passage{Voter: true}, f, all, tt.always)); got != tt.want {
 				t.Errorf("got %s, want %s", got, tt.want)
 			}
 		})
 	}
-	t.Run("while it is replaced nobody grants it", func(t *testing.T) {
+	t.Run("the lease need not be reacquired during a failover", func(t *testing.T) {
 		t.Parallel()
 		n := replica("n1", primary, back)
 		f := upgrade.Facts{Goal: ferryman.Goal{Target: restart}, Primary: ferryman.Primary{Node: "n1", Slot: "db", Epoch: 3, Lease: force}, FailingOver: true}
-		if got := say(upgrade.Agent(n, ferryman.Passage{Voter: true}, f, []upgrade.Node{n, replica("n2"), replica("n3")}, false)); got != "done" {
+		if got := describeNext(upgrade.Agent(n, ferryman.Passage{Voter: true}, f, []upgrade.Node{n, replica("n2"), replica("n3")}, false)); got != "done" {
 			t.Errorf("got %s, want done", got)
 		}
 	})

@@ -75,34 +75,34 @@ func TestBackupSchedule(t *testing.T) {
 
 	try(t, []row{
 		{"nothing is due", backedUp(nil), "", ""},
-		{"on a replica", backedUp(due), "backup-create n2", ""},
-		{"not where a damaged one was taken", backedUp(damaged("b1")), "backup-create n3", ""},
-		{"until that one has expired", backedUp(damaged("b0")), "backup-create n2", ""},
-		{"not on a delayed replica", backedUp(due).set(ferryman.NodeSettings{ApplyDelay: seconds(60)}, "n2"), "backup-create n3", ""},
-		{"on the primary alone", backedUp(due).silent("n2", time.Second).silent("n3", time.Second), "backup-create n1", ""},
-		{"engine needs the primary", backedUp(due).backupTraits(ferryman.BackupTraits{PrimaryOnly: true}), "backup-create n1", ""},
-		{"backoff", backedUp(failed(2, "n3", 7*time.Second)), "", "backup"},
+		{"a due backup runs on a replica", backedUp(due), "backup-create n2", ""},
+		{"the node that took a damaged backup is avoided", backedUp(damaged("b1")), "backup-create n3", ""},
+		{"the node is used again once its damaged backup has expired", backedUp(damaged("b0")), "backup-create n2", ""},
+		{"a delayed replica is avoided", backedUp(due).set(ferryman.NodeSettings{ApplyDelay: seconds(60)}, "n2"), "backup-create n3", ""},
+		{"the primary takes the backup if no replica is reachable", backedUp(due).silent("n2", time.Second).silent("n3", time.Second), "backup-create n1", ""},
+		{"the primary takes the backup if the engine requires it", backedUp(due).backupTraits(ferryman.BackupTraits{PrimaryOnly: true}), "backup-create n1", ""},
+		{"a failed backup is retried only after a backoff", backedUp(failed(2, "n3", 7*time.Second)), "", "backup"},
 		{"retry on another replica", backedUp(failed(1, "n2", time.Minute)), "backup-create n3", ""},
-		{"then on the primary", backedUp(failed(2, "n3", time.Minute)), "backup-create n1", ""},
-		{"no deadline while it runs", long, "", ""},
-		{"its node is briefly unreachable", running(backedUp(due), ferryman.OpBackupCreate, "n2").silent("n2", time.Second), "", "unreachable"},
+		{"after two failures on replicas the primary takes the backup", backedUp(failed(2, "n3", time.Minute)), "backup-create n1", ""},
+		{"a running backup has no deadline", long, "", ""},
+		{"a running backup is kept while its node is briefly unreachable", running(backedUp(due), ferryman.OpBackupCreate, "n2").silent("n2", time.Second), "", "unreachable"},
 		{"a new epoch prepares first", backedUp(func(b *backupState) { due(b); b.PreparedEpoch = 2 }), "backup-prepare n1", ""},
-		{"a gap", backedUp(func(b *backupState) { b.Catalog.Gap = "WAL is missing" }), "backup-create n2", ""},
-		{"dropped WAL", backedUp(nil).instance("n1", dropped), "backup-create n2", ""},
-		{"archiving is not on yet", backedUp(func(b *backupState) { due(b); b.Archiving = true }).withArchiveTarget(), "", "backup"},
-		{"never verified", backedUp(func(b *backupState) { old(b); b.Verified = nil }), "backup-verify n2", ""},
-		{"expiry", backedUp(old), "backup-expire n2", ""},
-		{"no expiry beside a backup", running(backedUp(old), ferryman.OpBackupCreate, "n3"), "", ""},
+		{"a gap in the WAL archive triggers a backup", backedUp(func(b *backupState) { b.Catalog.Gap = "WAL is missing" }), "backup-create n2", ""},
+		{"dropped WAL triggers a backup", backedUp(nil).instance("n1", dropped), "backup-create n2", ""},
+		{"a backup waits until archiving is enabled", backedUp(func(b *backupState) { due(b); b.Archiving = true }).withArchiveTarget(), "", "backup"},
+		{"an unverified backup is verified", backedUp(func(b *backupState) { old(b); b.Verified = nil }), "backup-verify n2", ""},
+		{"old backups are expired", backedUp(old), "backup-expire n2", ""},
+		{"expiry waits for a running backup", running(backedUp(old), ferryman.OpBackupCreate, "n3"), "", ""},
 		{"a freeze stops only expiry", frozen(backedUp(func(b *backupState) { old(b); due(b) })), "backup-create n2", ""},
 		{"an upgrade needs a backup", gated(time.Hour), "backup-create n2", "backup"},
-		{"the backup is fresh enough", gated(12 * time.Hour), "begin-passage n2 database 2", ""},
+		{"an upgrade begins if the backup is recent enough", gated(12 * time.Hour), "begin-passage n2 database 2", ""},
 		{"an upgrade waits for the running backup",
 			running(gated(0).backupTraits(exclusive), ferryman.OpBackupCreate, "n3"), "", "backup"},
 	})
 }
 
-// withArchiveTarget keeps the rollout rule quiet about a target that has gained the archive
-// parameter.
+// withArchiveTarget adds the archive parameter to the rollout's target, so that the rollout rule
+// has nothing to do.
 func (x *sit) withArchiveTarget() *sit {
 	return x.database(func(pp *ferryman.PartProgress) { pp.To = x.s.Desired(ferryman.PartDatabase) })
 }
@@ -136,20 +136,20 @@ func TestRestorePhases(t *testing.T) {
 	try(t, []row{
 		{"the primary's replicas stop", onPrimary(ferryman.RestoreActivating),
 			"stop n2; stop n3; restore-activate n1", ""},
-		{"the start waits for them", stopping().open(ferryman.OpStop, "n3", stop), "", "restore"},
-		{"unless they are unreachable", stopping().silent("n3", time.Second), "start n1", ""},
-		{"on a replica", in(ferryman.RestorePreparing), "place-restore n2", ""},
-		{"that may be promoted", in(ferryman.RestorePreparing).set(ferryman.NodeSettings{NeverPromote: true}, "n2"), "place-restore n3", ""},
-		{"archive first", in(ferryman.RestorePreparing).backupTraits(archives), "backup-prepare n1", ""},
-		{"but only once", in(ferryman.RestorePreparing).backupTraits(archives).failed(ferryman.OpBackupPrepare, "n1", backupArgs),
+		{"the start waits for the replicas to stop", stopping().open(ferryman.OpStop, "n3", stop), "", "restore"},
+		{"the start does not wait for an unreachable replica", stopping().silent("n3", time.Second), "start n1", ""},
+		{"the restore is placed on a replica", in(ferryman.RestorePreparing), "place-restore n2", ""},
+		{"the restore avoids a replica with neverPromote", in(ferryman.RestorePreparing).set(ferryman.NodeSettings{NeverPromote: true}, "n2"), "place-restore n3", ""},
+		{"the primary archives its WAL first", in(ferryman.RestorePreparing).backupTraits(archives), "backup-prepare n1", ""},
+		{"a failed attempt to archive is not repeated", in(ferryman.RestorePreparing).backupTraits(archives).failed(ferryman.OpBackupPrepare, "n1", backupArgs),
 			"place-restore n2", ""},
-		{"copy", in(ferryman.RestoreCopying), "restore-copy n2", "restore"},
-		{"ready", in(ferryman.RestoreReady), "fence-restore n1", ""},
-		{"no fence without the copy's node", in(ferryman.RestoreReady).silent("n2", time.Second), "", "restore"},
-		{"nor without the primary", in(ferryman.RestoreReady).silent("n1", time.Second), "", "restore"},
-		{"fence", in(ferryman.RestoreFencing), "fence n1 epoch 3", ""},
-		{"then kill", in(ferryman.RestoreFencing).failed(ferryman.OpFence, "n1", epoch), "fence n1 epoch 3 kill", ""},
-		{"commit", in(ferryman.RestoreFencing).did(ferryman.OpFence, "n1", epoch), "commit-restore n2", ""},
+		{"the backup is copied to the chosen node", in(ferryman.RestoreCopying), "restore-copy n2", "restore"},
+		{"fencing begins when the copy is ready", in(ferryman.RestoreReady), "fence-restore n1", ""},
+		{"fencing waits while the copy's node is unreachable", in(ferryman.RestoreReady).silent("n2", time.Second), "", "restore"},
+		{"fencing waits while the primary is unreachable", in(ferryman.RestoreReady).silent("n1", time.Second), "", "restore"},
+		{"the primary is fenced", in(ferryman.RestoreFencing), "fence n1 epoch 3", ""},
+		{"the primary is killed if the fence fails", in(ferryman.RestoreFencing).failed(ferryman.OpFence, "n1", epoch), "fence n1 epoch 3 kill", ""},
+		{"the restore is committed after the fence", in(ferryman.RestoreFencing).did(ferryman.OpFence, "n1", epoch), "commit-restore n2", ""},
 		{"crashes of the old data do not delay the start", crashed, "start n1", ""},
 		{"writes resume if the copy's node is lost",
 			in(ferryman.RestoreFencing).did(ferryman.OpFence, "n1", epoch).silent("n2", 10*time.Second), "back-restore n2", ""},
@@ -176,11 +176,11 @@ func TestRecoveryRolloutWaitsForCommits(t *testing.T) {
 	}
 	const complete = "part database complete"
 	try(t, []row{
-		{"after a bootstrap", blocked(bootstrapped(t0)), "", "first-commit"},
-		{"until commits work", bootstrapped(t0), complete, ""},
-		{"not in a later generation", blocked(bootstrapped(t0.Add(-time.Hour))), complete, ""},
-		{"after a promotion", blocked(promoted()), "", "first-commit"},
-		{"until commits work there", promoted(), complete, ""},
+		{"after a bootstrap the rollout waits while commits block", blocked(bootstrapped(t0)), "", "first-commit"},
+		{"after a bootstrap the rollout completes once commits succeed", bootstrapped(t0), complete, ""},
+		{"a later generation does not wait for commits", blocked(bootstrapped(t0.Add(-time.Hour))), complete, ""},
+		{"after a standby promotion the rollout waits while commits block", blocked(promoted()), "", "first-commit"},
+		{"after a standby promotion the rollout completes once commits succeed", promoted(), complete, ""},
 	})
 }
 

@@ -29,9 +29,9 @@ func TestRestoreBesideOtherRules(t *testing.T) {
 		move ferryman.TransitionKind
 		want bool
 	}{
-		"it waits for a node update":       {updating(calm(3)), ferryman.MoveFenceRestore, false},
-		"unless the primary has been lost": {updating(dead), ferryman.MoveCommitRestore, true},
-		"its fence causes no failover":     {restoring(readOnly, ferryman.RestoreFencing), ferryman.MoveBeginFailover, false},
+		"a restore waits for a node update":                                {updating(calm(3)), ferryman.MoveFenceRestore, false},
+		"a restore does not wait for a node update if the primary is dead": {updating(dead), ferryman.MoveCommitRestore, true},
+		"a restore's fence causes no failover":                             {restoring(readOnly, ferryman.RestoreFencing), ferryman.MoveBeginFailover, false},
 	} {
 		d, got := plan.Next(tt.x.s, tt.x.v, t0), false
 		for _, m := range d.Moves {
@@ -43,7 +43,7 @@ func TestRestoreBesideOtherRules(t *testing.T) {
 	}
 }
 
-func TestDatabaseFixOvertakesAgentsThatWaitForALeavingVoter(t *testing.T) {
+func TestDatabaseFixProceedsWhileAgentUpdatesWaitForALeavingVoter(t *testing.T) {
 	t.Parallel()
 	for down, want := range map[time.Duration]string{time.Second: "start n6", time.Hour: "begin-passage n6; start n6"} {
 		x := running(t).stopped("n6").down("n6", down).member("n2", leaving)

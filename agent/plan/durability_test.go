@@ -10,9 +10,9 @@ import (
 	"ferryman/agent/plan"
 )
 
-// durably returns a healthy cluster of three with the given durability and number of synchronous
-// replicas.
-func durably(d ferryman.Durability, wanted, now int, replicas ...string) *sit {
+// withDurability returns a healthy cluster of three with the given durability and number of
+// synchronous replicas.
+func withDurability(d ferryman.Durability, wanted, now int, replicas ...string) *sit {
 	x := watched(3)
 	x.document(func(doc *ferryman.Document) {
 		doc.Database.Durability, doc.Database.SyncReplicas = d, wanted
@@ -38,36 +38,36 @@ func TestDurability(t *testing.T) {
 	behind := func(in *instance) { in.Position = 69 }
 	busy := func(replicas uint64) *sit {
 		at := func(in *instance) { in.Position = replicas }
-		x := durably(preferred, 1, 0, "n2").instance("n2", at).instance("n3", at)
+		x := withDurability(preferred, 1, 0, "n2").instance("n2", at).instance("n3", at)
 		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: 70, Previous: 69, At: t0}
 		return x
 	}
 	try(t, []row{
-		{"required and kept", durably(required, 1, 1, "n2", "n3"), "", "complete"},
-		{"it comes into force", durably(required, 0, 0, "n2", "n3"), "sync n1 1", "unprotected-writes"},
-		{"with none there it stays so", durably(required, 1, 1), "", "writes-wait"},
-		{"two are two", durably(required, 2, 2, "n2"), "", "writes-wait"},
-		{"a member more counts, too", durably(required, 1, 1, "n2", "n3").instance("n1", func(in *instance) { in.SyncOf = in.SyncOf[:2] }), "sync n1 1", ""},
-		{"one that leaves does not", durably(required, 1, 1, "n2").member("n3", func(m *ferryman.Member) { m.Want = ferryman.WantLeaving }), "sync n1 1; stop n3; request-hosts 4 remove [] lost []", ""},
-		{"preferred and kept", durably(preferred, 1, 1, "n2"), "", "complete"},
-		{"with none there writes go on", durably(preferred, 1, 1), "sync n1 0", ""},
-		{"with fewer, on those", durably(preferred, 2, 2, "n3"), "sync n1 1", ""},
-		{"and say so", durably(preferred, 1, 0), "", "unprotected-writes"},
-		{"one that is there and holds all counts again", durably(preferred, 1, 0, "n2"), "sync n1 1", "unprotected-writes"},
-		{"and not before", durably(preferred, 1, 0, "n2").instance("n2", behind).instance("n3", behind), "", "unprotected-writes"},
+		{"required: nothing changes while the replicas are connected", withDurability(required, 1, 1, "n2", "n3"), "", "complete"},
+		{"required: synchronous replication is enabled", withDurability(required, 0, 0, "n2", "n3"), "sync n1 1", "unprotected-writes"},
+		{"required: writes block if no replica is connected", withDurability(required, 1, 1), "", "writes-wait"},
+		{"required: writes block if one of two required replicas is connected", withDurability(required, 2, 2, "n2"), "", "writes-wait"},
+		{"a new member is added to the synchronous set", withDurability(required, 1, 1, "n2", "n3").instance("n1", func(in *instance) { in.SyncOf = in.SyncOf[:2] }), "sync n1 1", ""},
+		{"a leaving member is removed from the synchronous set", withDurability(required, 1, 1, "n2").member("n3", func(m *ferryman.Member) { m.Want = ferryman.WantLeaving }), "sync n1 1; stop n3; request-hosts 4 remove [] lost []", ""},
+		{"preferred: nothing changes while a replica is connected", withDurability(preferred, 1, 1, "n2"), "", "complete"},
+		{"preferred: commits become asynchronous if no replica is connected", withDurability(preferred, 1, 1), "sync n1 0", ""},
+		{"preferred: the count is lowered to the number of connected replicas", withDurability(preferred, 2, 2, "n3"), "sync n1 1", ""},
+		{"preferred: asynchronous commits are reported", withDurability(preferred, 1, 0), "", "unprotected-writes"},
+		{"preferred: a replica that has caught up becomes synchronous again", withDurability(preferred, 1, 0, "n2"), "sync n1 1", "unprotected-writes"},
+		{"preferred: a lagging replica stays asynchronous", withDurability(preferred, 1, 0, "n2").instance("n2", behind).instance("n3", behind), "", "unprotected-writes"},
 		{"a busy primary is compared by its previous report", busy(69), "sync n1 1", "unprotected-writes"},
 		{"a replica that is behind that report does not count", busy(68), "", "unprotected-writes"},
-		{"a host that went silent is not waited for", durably(preferred, 1, 1, "n2").silent("n2", 6*time.Second), "sync n1 0", ""},
-		{"an agent that did is", durably(preferred, 1, 1, "n2").silent("n2", 2*time.Second), "", "complete"},
-		{"a promotion brings it to one that was never told", durably(required, 1, 1).instance("n1", func(in *instance) { in.Writable, in.SyncReplicas = false, 0 }), "promote n1 epoch 3", ""},
-		{"local", durably(local, 0, 1, "n2", "n3"), "sync n1 0", ""},
-		{"nothing is said", durably("", 0, 1, "n2", "n3"), "", "complete"},
-		{"an engine that cannot", durably(required, 1, 0, "n2").service("n1", func(s *ferryman.ServiceStatus) { s.Traits.Ops = nil }), "", "durability"},
+		{"preferred: a replica that is unreachable for 6s stops being synchronous", withDurability(preferred, 1, 1, "n2").silent("n2", 6*time.Second), "sync n1 0", ""},
+		{"preferred: a replica that is unreachable for 2s stays synchronous", withDurability(preferred, 1, 1, "n2").silent("n2", 2*time.Second), "", "complete"},
+		{"a read-only primary without the setting is promoted with no separate sync step", withDurability(required, 1, 1).instance("n1", func(in *instance) { in.Writable, in.SyncReplicas = false, 0 }), "promote n1 epoch 3", ""},
+		{"local: synchronous replication is disabled", withDurability(local, 0, 1, "n2", "n3"), "sync n1 0", ""},
+		{"without a durability setting nothing changes", withDurability("", 0, 1, "n2", "n3"), "", "complete"},
+		{"an engine without synchronous replication is reported", withDurability(required, 1, 0, "n2").service("n1", func(s *ferryman.ServiceStatus) { s.Traits.Ops = nil }), "", "durability"},
 	})
-	x := durably(required, 2, 2, "n2", "n3").instance("n1", func(in *instance) { in.Writable, in.Role = false, ferryman.RoleReplica })
+	x := withDurability(required, 2, 2, "n2", "n3").instance("n1", func(in *instance) { in.Writable, in.Role = false, ferryman.RoleReplica })
 	for _, st := range plan.Next(x.s, x.v, t0).Steps {
 		if s := st.Args.Sync; st.Op != ferryman.OpPromote || s == nil || s.Replicas != 2 || strings.Join(s.Of, " ") != "n1:5000 n2:5000 n3:5000" {
-			t.Errorf("got %s with %+v, want a promotion that waits for 2 of all", st.Op, s)
+			t.Errorf("got %s with %+v, want a promotion with 2 synchronous replicas among all nodes", st.Op, s)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func TestDurability(t *testing.T) {
 func TestPauseRecordsWhetherCommitsAreSynchronous(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ committed, observed int }{{1, 0}, {0, 1}} {
-		x := durably(ferryman.DurabilityRequired, 1, tt.observed, "n2", "n3")
+		x := withDurability(ferryman.DurabilityRequired, 1, tt.observed, "n2", "n3")
 		x.s.Primary.SyncReplicas, x.s.Unmanaged = tt.committed, &ferryman.Hold{}
 		d := plan.Next(x.s, x.v, t0)
 		if len(d.Steps) > 0 || len(d.Moves) != 1 || d.Moves[0].Kind != ferryman.MoveSyncReplicas ||
@@ -98,10 +98,10 @@ func TestDurabilityOfAnUnobservablePrimary(t *testing.T) {
 	}
 	const preferred = ferryman.DurabilityPreferred
 	try(t, []row{
-		{"kept while a replica streams", with(preferred), "", ""},
-		{"lowered when the last one stops", with(preferred).stopped("n2"), "sync n1 0; start n2", ""},
-		{"once", with(preferred).stopped("n2").did(ferryman.OpSync, "n1", set(0)), "start n2", ""},
-		{"not raised", with(preferred).did(ferryman.OpSync, "n1", set(0)), "", ""},
-		{"required is kept", with(ferryman.DurabilityRequired).stopped("n2"), "start n2", ""},
+		{"preferred: the count is kept while a replica streams", with(preferred), "", ""},
+		{"preferred: the count is lowered when the last replica stops", with(preferred).stopped("n2"), "sync n1 0; start n2", ""},
+		{"preferred: the count is lowered only once", with(preferred).stopped("n2").did(ferryman.OpSync, "n1", set(0)), "start n2", ""},
+		{"preferred: the count is not raised", with(preferred).did(ferryman.OpSync, "n1", set(0)), "", ""},
+		{"required: the count is kept when the last replica stops", with(ferryman.DurabilityRequired).stopped("n2"), "start n2", ""},
 	})
 }

@@ -30,18 +30,18 @@ func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
 		})
 	}
 	try(t, []row{
-		{"hung, the replica needs a session to answer", lockedOut(false), "", "no-candidate"},
-		{"hung, the replica answers from disk", lockedOut(true), "begin-failover n1", ""},
-		{"unobservable", sync(unobservable(), 1), "", "unobservable"},
-		{"unobservable, lease expired", unobservable().quiet(time.Minute), "begin-failover n1", ""},
-		{"hung, with a candidate", sync(hung(), 1), "begin-failover n1", ""},
-		{"hung, without the quorum", sync(hung(), 1).silent("n3", time.Second), "", "no-candidate"},
-		{"hung, replicas empty", empty(empty(hung(), "n2"), "n3"), "", "no-candidate"},
-		{"hung, replicas lag", hung().instance("n1", func(in *instance) { in.Position = 1 << 30 }), "", "no-candidate"},
-		{"it would be chosen again", standby().instance("n1", func(in *instance) { in.Position++ }), "promote n1 epoch 3", "no-candidate"},
-		{"slow promotion", promoting(time.Minute), "", "step"},
-		{"stuck promotion", promoting(2 * time.Minute), "begin-failover n1", ""},
-		{"just started", standby().did(ferryman.OpStart, "n1", nil), "promote n1 epoch 3", ""},
+		{"a hung primary is kept if the replica needs a login to answer", lockedOut(false), "", "no-candidate"},
+		{"a hung primary is replaced if the replica can answer from disk", lockedOut(true), "begin-failover n1", ""},
+		{"an unobservable primary is kept", sync(unobservable(), 1), "", "unobservable"},
+		{"an unobservable primary is replaced when its lease expires", unobservable().unrenewedFor(time.Minute), "begin-failover n1", ""},
+		{"a hung primary is replaced if there is a candidate", sync(hung(), 1), "begin-failover n1", ""},
+		{"a hung primary is kept if too few replicas are reachable", sync(hung(), 1).silent("n3", time.Second), "", "no-candidate"},
+		{"a hung primary is kept if the replicas are empty", empty(empty(hung(), "n2"), "n3"), "", "no-candidate"},
+		{"a hung primary is kept if the replicas lag", hung().instance("n1", func(in *instance) { in.Position = 1 << 30 }), "", "no-candidate"},
+		{"a primary that would be elected again is promoted in place", standby().instance("n1", func(in *instance) { in.Position++ }), "promote n1 epoch 3", "no-candidate"},
+		{"a slow promotion is awaited", promoting(time.Minute), "", "step"},
+		{"a stuck promotion begins a failover", promoting(2 * time.Minute), "begin-failover n1", ""},
+		{"a primary that has just started is promoted in place", standby().did(ferryman.OpStart, "n1", nil), "promote n1 epoch 3", ""},
 	})
 }
 
@@ -56,11 +56,11 @@ func TestChosenPrimaryThatNeverStarts(t *testing.T) {
 	}
 	surveyed := fencedNow(sync(chosen(), 1).format3().failing(nil)).says("n1", "h", 75).says("n2", "h", 70).says("n3", "h", 70)
 	try(t, []row{
-		{"is replaced", sync(chosen(), 1).format3(), "begin-failover n1", ""},
-		{"by a replica", surveyed, "primary n3 lost epoch 4", ""},
-		{"not beside older agents", sync(chosen(), 1), "", "no-candidate"},
-		{"not while a replica is silent", chosen().format3().silent("n3", time.Second), "", "no-candidate"},
-		{"not beyond maxLagBytes", chosen().format3().instance("n1", func(in *instance) { in.Position = 1 << 30 }), "", "no-candidate"},
+		{"a failover begins", sync(chosen(), 1).format3(), "begin-failover n1", ""},
+		{"a replica wins, and data loss is reported", surveyed, "primary n3 lost epoch 4", ""},
+		{"no failover begins in an older state format", sync(chosen(), 1), "", "no-candidate"},
+		{"no failover begins while a replica is unreachable", chosen().format3().silent("n3", time.Second), "", "no-candidate"},
+		{"no failover begins if the replicas lag beyond maxLagBytes", chosen().format3().instance("n1", func(in *instance) { in.Position = 1 << 30 }), "", "no-candidate"},
 	})
 }
 
@@ -72,10 +72,10 @@ func TestForeignHistory(t *testing.T) {
 	forced := safe(3).silent("n3", 30*time.Second).did(ferryman.OpFence, "n2", func(st *step) { st.Outcome.Result.History = "x" })
 	forced.s.Failover.By = "operator"
 	try(t, []row{
-		{"the primary is not promoted on it", restored, "", "foreign-history"},
-		{"nor is a replica", safe(3).says("n2", "x", 99).says("n3", "h", 70), "primary n3 epoch 4", ""},
-		{"even by a forced failover", forced.says("n2", "x", 99), "", "failover-candidate"},
-		{"its answer is no part of the quorum", sync(safe(3), 1).says("n2", "x", 99).says("n3", "h", 70), "", "failover-candidate"},
+		{"a primary on a foreign history is not promoted", restored, "", "foreign-history"},
+		{"a replica on a foreign history is not elected", safe(3).says("n2", "x", 99).says("n3", "h", 70), "primary n3 epoch 4", ""},
+		{"a forced failover does not elect a replica on a foreign history", forced.says("n2", "x", 99), "", "failover-candidate"},
+		{"an answer from a foreign history does not count toward the quorum", sync(safe(3), 1).says("n2", "x", 99).says("n3", "h", 70), "", "failover-candidate"},
 	})
 }
 
@@ -89,9 +89,9 @@ func TestRestartedPrimaryWaitsForAStoppedNodeThatIsAhead(t *testing.T) {
 	}
 	committed := func(sw *switchover) { sw.From, sw.To, sw.Committed = "n2", "n1", true }
 	try(t, []row{
-		{"while it starts", ahead(10 * time.Second), "start n2", "comparing"},
-		{"also after a switchover", ahead(time.Second).switching(committed), "end-switchover; start n2", ""},
-		{"not indefinitely", ahead(time.Minute), "want n2 active lost; promote n1 epoch 3; start n2", ""},
+		{"the primary waits while the node starts", ahead(10 * time.Second), "start n2", "comparing"},
+		{"the primary also waits after a switchover", ahead(time.Second).switching(committed), "end-switchover; start n2", ""},
+		{"after a minute the primary is promoted and data loss is reported", ahead(time.Minute), "want n2 active lost; promote n1 epoch 3; start n2", ""},
 	})
 }
 
@@ -114,13 +114,13 @@ func TestPrimaryFailsToStartDuringItsUpdate(t *testing.T) {
 	}
 	try(t, []row{
 		{"the update is retried", fails(down(open, "2"), start, "2", 2), "", "backoff"},
-		{"then rolled back", fails(down(open, "2"), start, "2", 3), "part database reverting", ""},
-		{"the rollback is tried first", rolledBack("2"), "switch n1 1", ""},
-		{"and retried", fails(rolledBack("1"), start, "1", 2), "", "backoff"},
-		{"the rollback cannot start it", fails(down(reverting, "1"), start, "1", 3), "begin-failover n1", ""},
-		{"the rollback cannot be installed", fails(down(reverting, "2"), ferryman.OpSwitch, "1", 3), "begin-failover n1", ""},
-		{"the rollout is halted", fails(down(ferryman.PartHalted, "2"), start, "2", 3), "begin-failover n1; end-passage n1 lost", ""},
-		{"no replica qualifies", empty(empty(fails(down(reverting, "1"), start, "1", 3), "n2"), "n3"), "", "no-candidate"},
+		{"the update is rolled back after three failed starts", fails(down(open, "2"), start, "2", 3), "part database reverting", ""},
+		{"the rollback is tried before a failover", rolledBack("2"), "switch n1 1", ""},
+		{"the rollback is retried", fails(rolledBack("1"), start, "1", 2), "", "backoff"},
+		{"a failover begins if the old version does not start", fails(down(reverting, "1"), start, "1", 3), "begin-failover n1", ""},
+		{"a failover begins if the old version cannot be installed", fails(down(reverting, "2"), ferryman.OpSwitch, "1", 3), "begin-failover n1", ""},
+		{"a failover begins if the rollout is halted", fails(down(ferryman.PartHalted, "2"), start, "2", 3), "begin-failover n1; end-passage n1 lost", ""},
+		{"no failover begins if no replica qualifies", empty(empty(fails(down(reverting, "1"), start, "1", 3), "n2"), "n3"), "", "no-candidate"},
 	})
 }
 
@@ -150,8 +150,8 @@ func TestCleanShutdownAfterCrashes(t *testing.T) {
 		return x
 	}
 	try(t, []row{
-		{"a restart by hand causes no failover", exited("success"), "start n1", ""},
-		{"a third crash does", exited("signal 9"), "begin-failover n1", ""},
+		{"a manual restart causes no failover", exited("success"), "start n1", ""},
+		{"a third crash causes a failover", exited("signal 9"), "begin-failover n1", ""},
 	})
 }
 
@@ -166,7 +166,7 @@ func TestLastReportOfALostPrimaryDoesNotDelayThePromotion(t *testing.T) {
 		return x
 	}
 	try(t, []row{
-		{"the report is older than the failover", reported(2 * time.Second), "promote n1 epoch 3", ""},
-		{"the old primary still accepts writes", reported(0), "", "stray-primary"},
+		{"a report from before the failover is ignored", reported(2 * time.Second), "promote n1 epoch 3", ""},
+		{"the promotion waits while the old primary accepts writes", reported(0), "", "stray-primary"},
 	})
 }

@@ -108,8 +108,8 @@ func (x *sit) silent(name string, d time.Duration) *sit {
 	return x.view(name, func(v *ferryman.NodeView) { v.Reachable, v.CaughtUp, v.Contact = false, false, t0.Add(-d) })
 }
 
-// unheard makes the leader a second old, without any report from the node.
-func (x *sit) unheard(name string) *sit {
+// neverReported simulates a leader that was elected a second ago and has no report from the node.
+func (x *sit) neverReported(name string) *sit {
 	x.v.Since = t0.Add(-time.Second)
 	return x.view(name, func(v *ferryman.NodeView) { *v = ferryman.NodeView{Error: "connection refused"} })
 }
@@ -177,8 +177,8 @@ func (x *sit) carrying(part ferryman.Part, name string) *sit {
 	return x
 }
 
-// carried adds a node update that finished two minutes ago.
-func (x *sit) carried(name string) *sit {
+// updated adds a node update that finished two minutes ago.
+func (x *sit) updated(name string) *sit {
 	return x.database(func(pp *ferryman.PartProgress) {
 		pp.Carried = append(pp.Carried, ferryman.Carried{Node: ferryman.NodeID(name), Ended: t0.Add(-2 * time.Minute), Version: "2"})
 	})
@@ -345,15 +345,15 @@ func try(t *testing.T, rows []row) {
 				}
 			}
 			if len(d.Steps)+len(d.Moves)+len(d.Cancel)+len(d.Waits) == 0 {
-				t.Error("nothing is done and nothing says why")
+				t.Error("the decision has neither an action nor a wait")
 			}
-			oneALane(t, tt.in.s, d)
+			checkOneStepPerService(t, tt.in.s, d)
 		})
 	}
 }
 
-// oneALane checks that a decision leaves at most one open step on each service.
-func oneALane(t *testing.T, s ferryman.State, d ferryman.Decision) {
+// checkOneStepPerService checks that a decision leaves at most one open step on each service.
+func checkOneStepPerService(t *testing.T, s ferryman.State, d ferryman.Decision) {
 	t.Helper()
 	taken := map[string]bool{}
 	for _, st := range slices.Concat(s.Ledger, d.Steps) {

@@ -32,8 +32,8 @@ func TestLeaseIsEnforcedOnlyWithCurrentSerial(t *testing.T) {
 			view("n1", func(v *ferryman.NodeView) { v.Status.Lease.Serial = serial })
 	}
 	try(t, []row{
-		{"it is held", offered(8), "lease n1 5s of 5s enforced", ""},
-		{"another is", offered(7), "", "lease"},
+		{"the current serial is enforced", offered(8), "lease n1 5s of 5s enforced", ""},
+		{"an older serial is not enforced", offered(7), "", "lease"},
 	})
 }
 
@@ -48,10 +48,10 @@ func TestLeaseIsShortenedAfterLongerGrantsExpire(t *testing.T) {
 		})
 	}
 	try(t, []row{
-		{"in force", leased(nil), "", "complete"},
-		{"the longest may run", shortened(21, 5), "", "complete"},
-		{"it cannot any more", shortened(22, 5), "lease n1 5s of 5s enforced", ""},
-		{"the view is of before, and its time that of another length", shortened(3600, 20), "", "complete"},
+		{"a lease at its configured length is unchanged", leased(nil), "", "complete"},
+		{"Longest is kept while a longer grant may be valid", shortened(21, 5), "", "complete"},
+		{"Longest is lowered once the longer grants have expired", shortened(22, 5), "lease n1 5s of 5s enforced", ""},
+		{"Longest is kept while the view still describes the longer lease", shortened(3600, 20), "", "complete"},
 	})
 }
 
@@ -62,11 +62,11 @@ func TestExpiredLeaseTriggersFailover(t *testing.T) {
 	}
 	manual := quiet(6, 3600).document(func(d *ferryman.Document) { d.Database.Failover.Mode = ferryman.FailoverManual })
 	try(t, []row{
-		{"it may still renew", quiet(4, 3600), "", "complete"},
-		{"it does not", quiet(5, 3600), "begin-failover n1", ""},
-		{"the lease was made shorter, and it may not know yet", quiet(6, 1), "", "complete"},
-		{"it knows", quiet(6, 5), "begin-failover n1", ""},
-		{"failover is manual now", manual, "lease", ""},
+		{"no failover begins before the lease expires", quiet(4, 3600), "", "complete"},
+		{"a failover begins when the lease expires", quiet(5, 3600), "begin-failover n1", ""},
+		{"no failover begins just after the lease was shortened", quiet(6, 1), "", "complete"},
+		{"a failover begins once the shorter lease has applied for a full period", quiet(6, 5), "begin-failover n1", ""},
+		{"in manual mode the lease is released instead", manual, "lease", ""},
 	})
 }
 
@@ -79,10 +79,10 @@ func TestPreflightsOfDifferentRulesAreSeparate(t *testing.T) {
 	alone := func(st *ferryman.Step) { st.Args.Alone = true }
 	told := func(x *sit) *sit { return x.did(ferryman.OpPreflight, "n3", alone) }
 	try(t, []row{
-		{"the others are asked", surveying(), "preflight n2 alone; preflight n3 alone", "survey"},
-		{"the rollout's question says nothing of what is held", told(surveying()).did(ferryman.OpPreflight, "n2", nil), "preflight n2 alone", "survey"},
-		{"nor while it is asked", told(surveying()).open(ferryman.OpPreflight, "n2", nil), "close 102 cancelled", "survey"},
-		{"what is held says nothing to the rollout", told(calm(3).upgrade()), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
+		{"a failover surveys the replicas", surveying(), "preflight n2 alone; preflight n3 alone", "survey"},
+		{"a rollout's finished preflight is not an answer to the survey", told(surveying()).did(ferryman.OpPreflight, "n2", nil), "preflight n2 alone", "survey"},
+		{"a rollout's running preflight is cancelled for the survey", told(surveying()).open(ferryman.OpPreflight, "n2", nil), "close 102 cancelled", "survey"},
+		{"an answer to a survey is not a rollout's preflight", told(calm(3).upgrade()), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
 	})
 }
 
@@ -99,16 +99,16 @@ func TestNoReplicaIsRemovedWithoutAPrimary(t *testing.T) {
 		return x.instance("n1", func(in *ferryman.Instance) { in.Initialised, in.Writable = false, false })
 	}
 	try(t, []row{
-		{"the dead is replaced", dead(calm(3)), "want n3 leaving lost; vote n4", ""},
-		{"not while the primary has no data", empty(dead(calm(3))), "begin-switchover n4; vote n4", "swap"},
-		{"not while the primary does not answer", dead(calm(3)).silent("n1", time.Second), "vote n4", "swap"},
-		{"nor while it hangs and others may hold more", func() *sit {
+		{"a dead node is replaced while the primary is healthy", dead(calm(3)), "want n3 leaving lost; vote n4", ""},
+		{"a dead node is kept while the primary has no data", empty(dead(calm(3))), "begin-switchover n4; vote n4", "swap"},
+		{"a dead node is kept while the primary is unreachable", dead(calm(3)).silent("n1", time.Second), "vote n4", "swap"},
+		{"a dead node is kept while a primary with synchronous replicas hangs", func() *sit {
 			x := dead(calm(3)).instance("n1", func(in *ferryman.Instance) { in.Running, in.Healthy = false, false })
 			x.s.Primary.SyncReplicas = 1
 			return x
 		}(), "vote n4", "swap"},
-		{"nor while it is down: it may come up with less than it wrote", dead(calm(3)).stopped("n1").instance("n1", func(in *ferryman.Instance) { in.Initialised = true }), "start n1; vote n4", "swap"},
-		{"unless it ends again and again: what mends it may wait for that", dead(calm(3)).stopped("n1").instance("n1", func(in *ferryman.Instance) { in.Initialised = true }).
+		{"a dead node is kept while the primary is down and may have lost writes", dead(calm(3)).stopped("n1").instance("n1", func(in *ferryman.Instance) { in.Initialised = true }), "start n1; vote n4", "swap"},
+		{"a dead node is replaced if the primary keeps crashing, because the fix may depend on that", dead(calm(3)).stopped("n1").instance("n1", func(in *ferryman.Instance) { in.Initialised = true }).
 			did(ferryman.OpStart, "n1", repaired).did(ferryman.OpStart, "n1", repaired).did(ferryman.OpStart, "n1", repaired), "want n3 leaving lost; start n1; vote n4", ""},
 	})
 }
@@ -127,10 +127,10 @@ func TestRunningPrimaryThatDoesNotServeIsReplaced(t *testing.T) {
 		return x.instance("n1", func(in *ferryman.Instance) { in.Initialised, in.Writable = false, false })
 	}
 	try(t, []row{
-		{"it hangs for a moment", hangs(9), "", "no-answer"},
-		{"it hangs for two lengths of the lease", hangs(10), "begin-failover n1", ""},
-		{"the successor of a switchover that was committed has no data", empty(true), "begin-failover n1", ""},
-		{"a switchover that was not can go back", empty(false), "fence n1 epoch 3", ""},
+		{"a primary that hangs briefly is kept", hangs(9), "", "no-answer"},
+		{"a primary that hangs for two lease periods is replaced", hangs(10), "begin-failover n1", ""},
+		{"an empty primary is replaced after a committed switchover", empty(true), "begin-failover n1", ""},
+		{"an uncommitted switchover from an empty primary continues", empty(false), "fence n1 epoch 3", ""},
 	})
 }
 
@@ -155,9 +155,9 @@ func TestSurveyIncludesLeavingMembers(t *testing.T) {
 		return holds(holds(x, "n2", n2), "n3", n3)
 	}
 	try(t, []row{
-		{"it is asked", leaves(surveying()), "preflight n2 alone; preflight n3 alone", "survey"},
-		{"its database is started to be asked", leaves(surveying()).stopped("n3"), "preflight n2 alone; start n3", "survey"},
-		{"another that holds as much goes before it", told(70, 70), "primary n2 epoch 4", ""},
-		{"it becomes the primary where it holds most", told(70, 71), "primary n3 epoch 4", ""},
+		{"a leaving member is surveyed", leaves(surveying()), "preflight n2 alone; preflight n3 alone", "survey"},
+		{"a stopped leaving member is started for the survey", leaves(surveying()).stopped("n3"), "preflight n2 alone; start n3", "survey"},
+		{"a leaving member loses a tie", told(70, 70), "primary n2 epoch 4", ""},
+		{"a leaving member wins if it is the most advanced", told(70, 71), "primary n3 epoch 4", ""},
 	})
 }

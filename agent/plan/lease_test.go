@@ -32,13 +32,13 @@ func (x *sit) lease(length, longest ferryman.Duration, enforced bool) *sit {
 	return x
 }
 
-// holds makes the primary's agent report that it holds a lease.
-func (x *sit) holds(epoch uint64, length ferryman.Duration) *sit {
+// holdsLease makes the primary's agent report that it holds a lease.
+func (x *sit) holdsLease(epoch uint64, length ferryman.Duration) *sit {
 	return x.view("n1", func(v *ferryman.NodeView) { v.Status.Lease = &ferryman.LeaseStatus{Epoch: epoch, Length: length} })
 }
 
-// smallest returns a healthy cluster whose desired state is only {"NumberReplicas": n}.
-func smallest(n int) *sit {
+// minimalDesiredState returns a healthy cluster whose desired state is only {"NumberReplicas": n}.
+func minimalDesiredState(n int) *sit {
 	x := calm(n)
 	x.s.Accepted = &ferryman.Accepted{Document: ferryman.Document{Generation: 1, Nodes: n}, Implicit: true}
 	for _, p := range ferryman.Parts {
@@ -50,19 +50,19 @@ func smallest(n int) *sit {
 
 // watched returns a cluster with automatic failover active and a primary on history h.
 func watched(nodes int) *sit {
-	x := automatic(nodes).lease(5*second, 5*second, true).holds(3, 5*second)
+	x := automatic(nodes).lease(5*second, 5*second, true).holdsLease(3, 5*second)
 	x.s.Primary.History = "h"
 	return x
 }
 
 func (x *sit) lead(name string) *sit { x.v.Self = ferryman.NodeID(name); return x }
 
-func (x *sit) steady(d time.Duration) *sit { x.v.Lease.Steady = ferryman.Duration(d); return x }
+func (x *sit) leaseStableFor(d time.Duration) *sit { x.v.Lease.Steady = ferryman.Duration(d); return x }
 
 func TestLease(t *testing.T) {
 	t.Parallel()
 	offered := func() *sit { return automatic(3).lease(5*second, 5*second, false) }
-	held := func() *sit { return offered().holds(3, 5*second) }
+	held := func() *sit { return offered().holdsLease(3, 5*second) }
 	ttl := func(x *sit, d ferryman.Duration) *sit {
 		return x.document(func(doc *ferryman.Document) { doc.Database.Failover.LeaseTTL = d })
 	}
@@ -76,82 +76,82 @@ func TestLease(t *testing.T) {
 		for _, name := range names {
 			x.v.Raft[ferryman.NodeID(name)] = ferryman.Voter
 		}
-		x.v.Limits.MaxVoters = 0 // nobody gets a vote meanwhile
+		x.v.Limits.MaxVoters = 0 // prevents new votes during the test
 		return x
 	}
 	bare := calm(3).lease(5*second, 5*second, true)
 	bare.s.Accepted = nil
-	t.Run("begins", func(t *testing.T) {
+	t.Run("activation", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
-			{"none in manual mode", calm(3), "", "complete"},
-			{"what there is ends in manual mode", calm(3).lease(5*second, 5*second, true), "lease", ""},
-			{"without a document it stays", bare, "", "no-document"},
-			{"it is offered in automatic mode", automatic(3), "lease n1 5s of 5s", ""},
-			{"with the document's length", ttl(automatic(3), 20*second), "lease n1 20s of 20s", ""},
-			{"and what was granted before it ended in manual mode", func() *sit { x := automatic(3); x.s.Primary.Granted = 30 * second; return x }(), "lease n1 5s of 30s", ""},
-			{"the smallest document is to heal, too", smallest(3), "lease n1 5s of 5s", ""},
-			{"not one that speaks of the database", smallest(3).document(func(d *ferryman.Document) { d.Database.Failover.LeaseTTL = 5 * second }), "", ""},
-			{"nor one with a generation, which has other words", func() *sit { x := smallest(3); x.s.Accepted.Implicit = false; return x }(), "", ""},
-			{"of two nodes it says why it cannot", smallest(2), "", "two-voters"},
-			{"one is nothing that could heal", smallest(1), "", ""},
-			{"not with two voters", voters(automatic(3), "n1", "n2"), "", "two-voters"},
-			{"a witness is a voter", voters(automatic(3).member("n3", func(m *ferryman.Member) { m.Witness, m.Services = true, nil }).document(nodes(2)), "n1", "n2", "n3"), "lease n1 5s of 5s", ""},
-			{"not before there is a primary", func() *sit { x := unborn().document(mode(ferryman.FailoverAutomatic)); return x }(), "primary n2 1 epoch 1", ""},
-			{"it is in force when it is held", held(), "lease n1 5s of 5s enforced", ""},
-			{"not before", offered(), "", "lease"},
-			{"not when another epoch's is", offered().holds(2, 5*second), "", "lease"},
-			{"not when its node does not answer", held().silent("n1", time.Second), "", "lease"},
-			{"not while it accepts no writes", held().instance("n1", func(in *instance) { in.Writable = false }), "promote n1 epoch 3", "lease"},
-			{"nor while that is being changed", held().open(ferryman.OpPromote, "n1", nil), "", "lease"},
-			{"nor while its fence is taken away", held().open(ferryman.OpUnfence, "n1", nil), "", "lease"},
-			{"another's promotion does not matter", held().open(ferryman.OpPromote, "n3", nil), "lease n1 5s of 5s enforced", ""},
+			{"manual mode offers no lease", calm(3), "", "complete"},
+			{"manual mode releases an existing lease", calm(3).lease(5*second, 5*second, true), "lease", ""},
+			{"the lease is kept without a desired state", bare, "", "no-document"},
+			{"automatic mode offers a lease", automatic(3), "lease n1 5s of 5s", ""},
+			{"the lease has the configured length", ttl(automatic(3), 20*second), "lease n1 20s of 20s", ""},
+			{"Longest covers a grant from before a period in manual mode", func() *sit { x := automatic(3); x.s.Primary.Granted = 30 * second; return x }(), "lease n1 5s of 30s", ""},
+			{"a minimal desired state enables automatic failover", minimalDesiredState(3), "lease n1 5s of 5s", ""},
+			{"a desired state with database settings does not enable automatic failover", minimalDesiredState(3).document(func(d *ferryman.Document) { d.Database.Failover.LeaseTTL = 5 * second }), "", ""},
+			{"a desired state with an explicit generation does not enable automatic failover", func() *sit { x := minimalDesiredState(3); x.s.Accepted.Implicit = false; return x }(), "", ""},
+			{"a minimal desired state with two nodes reports too few voters", minimalDesiredState(2), "", "two-voters"},
+			{"a minimal desired state with one node gets no lease", minimalDesiredState(1), "", ""},
+			{"no lease is offered with two voters", voters(automatic(3), "n1", "n2"), "", "two-voters"},
+			{"a witness counts as a voter", voters(automatic(3).member("n3", func(m *ferryman.Member) { m.Witness, m.Services = true, nil }).document(nodes(2)), "n1", "n2", "n3"), "lease n1 5s of 5s", ""},
+			{"no lease is offered before there is a primary", func() *sit { x := withoutPrimary().document(mode(ferryman.FailoverAutomatic)); return x }(), "primary n2 1 epoch 1", ""},
+			{"the lease is enforced once the primary holds it", held(), "lease n1 5s of 5s enforced", ""},
+			{"the lease is not enforced before the primary holds it", offered(), "", "lease"},
+			{"the lease is not enforced if the primary holds one from another epoch", offered().holdsLease(2, 5*second), "", "lease"},
+			{"the lease is not enforced while the primary is unreachable", held().silent("n1", time.Second), "", "lease"},
+			{"the lease is not enforced while the primary is read-only", held().instance("n1", func(in *instance) { in.Writable = false }), "promote n1 epoch 3", "lease"},
+			{"the lease is not enforced while the primary is being promoted", held().open(ferryman.OpPromote, "n1", nil), "", "lease"},
+			{"the lease is not enforced while the primary is being unfenced", held().open(ferryman.OpUnfence, "n1", nil), "", "lease"},
+			{"a promotion step on another node does not delay enforcement", held().open(ferryman.OpPromote, "n3", nil), "lease n1 5s of 5s enforced", ""},
 		})
 	})
-	t.Run("is as long as it must be", func(t *testing.T) {
+	t.Run("length", func(t *testing.T) {
 		t.Parallel()
 		stops := func(until time.Duration) *sit { return watched(3).member("n1", maintenance(until)) }
-		alone := func(x *sit) *sit { return x.instance("n2", still).instance("n3", still) }
+		alone := func(x *sit) *sit { return x.instance("n2", stopReplicating).instance("n3", stopReplicating) }
 		follows := "follow n2 epoch 3 from n1:5000; follow n3 epoch 3 from n1:5000"
 		try(t, []row{
-			{"it stays", watched(3), "", "complete"},
-			{"the document makes it longer", ttl(watched(3), 20*second), "lease n1 20s of 20s enforced", ""},
-			{"and shorter, while a longer one may run", ttl(watched(3), 2*second), "lease n1 2s of 5s enforced", ""},
-			{"also before it is in force", ttl(offered(), 20*second), "lease n1 20s of 20s", "lease"},
-			{"which then settles", watched(3).lease(5*second, 30*second, true).steady(33 * time.Second), "lease n1 5s of 5s enforced", ""},
-			{"not before none can run any more", watched(3).lease(5*second, 30*second, true).steady(33*time.Second - 1), "", ""},
-			{"an agent that is carried takes a longer one", agents(watched(3)).carrying(ferryman.PartAgents, "n1"), "lease n1 30s of 30s enforced", "passage"},
-			{"unless the document's is longer", agents(ttl(watched(3).lease(40*second, 40*second, true).holds(3, 40*second), 40*second)).carrying(ferryman.PartAgents, "n1"), "exit n1", ""},
-			{"then it ends", agents(watched(3).lease(30*second, 30*second, true).holds(3, 30*second)).carrying(ferryman.PartAgents, "n1"), "exit n1", ""},
-			{"and comes back to the document's", watched(3).lease(30*second, 30*second, true), "lease n1 5s of 30s enforced", ""},
-			{"another's agent needs none", agents(watched(3)).carrying(ferryman.PartAgents, "n3"), "exit n3", ""},
+			{"a lease at its configured length is unchanged", watched(3), "", "complete"},
+			{"a higher leaseTTL extends the lease", ttl(watched(3), 20*second), "lease n1 20s of 20s enforced", ""},
+			{"a lower leaseTTL shortens the lease and keeps Longest", ttl(watched(3), 2*second), "lease n1 2s of 5s enforced", ""},
+			{"a lease that is not enforced yet follows leaseTTL", ttl(offered(), 20*second), "lease n1 20s of 20s", "lease"},
+			{"Longest is lowered once the longer grants have expired", watched(3).lease(5*second, 30*second, true).leaseStableFor(33 * time.Second), "lease n1 5s of 5s enforced", ""},
+			{"Longest is kept while a longer grant may be valid", watched(3).lease(5*second, 30*second, true).leaseStableFor(33*time.Second - 1), "", ""},
+			{"the lease is extended for an update of the primary's agent", agents(watched(3)).carrying(ferryman.PartAgents, "n1"), "lease n1 30s of 30s enforced", "passage"},
+			{"a lease that is long enough is not extended for an agent update", agents(ttl(watched(3).lease(40*second, 40*second, true).holdsLease(3, 40*second), 40*second)).carrying(ferryman.PartAgents, "n1"), "exit n1", ""},
+			{"the agent exits once it holds the extended lease", agents(watched(3).lease(30*second, 30*second, true).holdsLease(3, 30*second)).carrying(ferryman.PartAgents, "n1"), "exit n1", ""},
+			{"the lease returns to leaseTTL after the agent update", watched(3).lease(30*second, 30*second, true), "lease n1 5s of 30s enforced", ""},
+			{"an update of a replica's agent does not extend the lease", agents(watched(3)).carrying(ferryman.PartAgents, "n3"), "exit n3", ""},
 
-			{"a primary that stops hands over", stops(15 * time.Minute), "begin-switchover n3", "maintenance"},
-			{"or keeps its lease for all of its absence", alone(stops(15 * time.Minute)), "lease n1 15m0s of 15m0s enforced; " + follows, "maintenance switchover-candidate"},
-			{"after a moment for those that are about to follow", alone(stops(15*time.Minute)).member("n1", func(m *ferryman.Member) { m.Maintenance.Began = t0.Add(-time.Second) }), follows, "maintenance switchover-candidate"},
-			{"and no more than that", alone(stops(15*time.Minute)).member("n1", func(m *ferryman.Member) { m.Maintenance.Began = t0.Add(-5 * time.Second) }), "lease n1 15m0s of 15m0s enforced; " + follows, "maintenance switchover-candidate"},
-			{"which does not get shorter meanwhile", alone(stops(time.Minute).lease(900*second, 900*second, true)), follows, "maintenance"},
-			{"once it is gone nothing more is decided", stops(15*time.Minute).silent("n1", time.Second), "", "maintenance"},
-			{"nor when it has come back", stops(15*time.Minute).lease(900*second, 900*second, true).view("n1", func(v *ferryman.NodeView) { v.Status.BootID = "b2" }), "want n1 active", ""},
-			{"nor while it hands over", stops(15*time.Minute).switching(nil).open(ferryman.OpFence, "n1", nil), "", "maintenance"},
-			{"a lease that is not in force is made as long too", stops(15*time.Minute).lease(5*second, 5*second, false), "lease n1 15m0s of 15m0s enforced", "maintenance"},
+			{"a primary whose agent is stopping switches over", stops(15 * time.Minute), "begin-switchover n3", "maintenance"},
+			{"without a candidate the lease is extended for the whole maintenance period", alone(stops(15 * time.Minute)), "lease n1 15m0s of 15m0s enforced; " + follows, "maintenance switchover-candidate"},
+			{"the extension waits briefly for replicas that are about to reconnect", alone(stops(15*time.Minute)).member("n1", func(m *ferryman.Member) { m.Maintenance.Began = t0.Add(-time.Second) }), follows, "maintenance switchover-candidate"},
+			{"the extension waits for reconnecting replicas for only 5s", alone(stops(15*time.Minute)).member("n1", func(m *ferryman.Member) { m.Maintenance.Began = t0.Add(-5 * time.Second) }), "lease n1 15m0s of 15m0s enforced; " + follows, "maintenance switchover-candidate"},
+			{"the extended lease is not shortened during maintenance", alone(stops(time.Minute).lease(900*second, 900*second, true)), follows, "maintenance"},
+			{"the lease is not extended once the agent is unreachable", stops(15*time.Minute).silent("n1", time.Second), "", "maintenance"},
+			{"the lease is unchanged while the agent's return is recorded", stops(15*time.Minute).lease(900*second, 900*second, true).view("n1", func(v *ferryman.NodeView) { v.Status.BootID = "b2" }), "want n1 active", ""},
+			{"the lease is not extended during a switchover", stops(15*time.Minute).switching(nil).open(ferryman.OpFence, "n1", nil), "", "maintenance"},
+			{"a lease that is not enforced yet is also extended for maintenance", stops(15*time.Minute).lease(5*second, 5*second, false), "lease n1 15m0s of 15m0s enforced", "maintenance"},
 		})
 	})
-	t.Run("is away from Raft's leader", func(t *testing.T) {
+	t.Run("Raft leadership", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
-			{"the leader beside the primary hands over", watched(3).lead("n1"), "transfer n1 to n2", ""},
-			{"not in manual mode", calm(3), "", "complete"},
-			{"not before the lease is in force", offered().lead("n1"), "", "lease"},
-			{"not while a node is carried", agents(watched(3)).lead("n1").carrying(ferryman.PartAgents, "n3"), "exit n3", ""},
-			{"not in a switchover", watched(3).lead("n1").switching(nil).open(ferryman.OpFence, "n1", nil), "", "step"},
-			{"not to one that is behind", watched(3).lead("n1").view("n2", func(v *ferryman.NodeView) { v.CaughtUp = false }), "transfer n1 to n3", ""},
-			{"not to nobody", watched(3).lead("n1").view("n2", func(v *ferryman.NodeView) { v.CaughtUp = false }).view("n3", func(v *ferryman.NodeView) { v.CaughtUp = false }), "", "complete"},
-			{"again after a while if that failed", watched(3).lead("n1").failed(ferryman.OpTransfer, "n1", nil), "", "backoff"},
+			{"leadership is transferred away from the primary's node", watched(3).lead("n1"), "transfer n1 to n2", ""},
+			{"leadership stays in manual mode", calm(3), "", "complete"},
+			{"leadership stays until the lease is enforced", offered().lead("n1"), "", "lease"},
+			{"leadership stays during a node update", agents(watched(3)).lead("n1").carrying(ferryman.PartAgents, "n3"), "exit n3", ""},
+			{"leadership stays during a switchover", watched(3).lead("n1").switching(nil).open(ferryman.OpFence, "n1", nil), "", "step"},
+			{"the transfer skips a voter that has not caught up", watched(3).lead("n1").view("n2", func(v *ferryman.NodeView) { v.CaughtUp = false }), "transfer n1 to n3", ""},
+			{"leadership stays if no voter has caught up", watched(3).lead("n1").view("n2", func(v *ferryman.NodeView) { v.CaughtUp = false }).view("n3", func(v *ferryman.NodeView) { v.CaughtUp = false }), "", "complete"},
+			{"a failed transfer is retried only after a backoff", watched(3).lead("n1").failed(ferryman.OpTransfer, "n1", nil), "", "backoff"},
 		})
 	})
 
-	t.Run("says what the primary's node lacks", func(t *testing.T) {
+	t.Run("the wait names the problem on the primary's node", func(t *testing.T) {
 		t.Parallel()
 		x := offered().view("n1", func(v *ferryman.NodeView) { v.Status.Problems = []string{"the guard does not answer"} })
 		if d := plan.Next(x.s, x.v, t0); !strings.Contains(waits(d), "the guard does not answer") {
@@ -169,21 +169,21 @@ func TestSyncReplicas(t *testing.T) {
 	behind := func(in *instance) { in.Position = 69 }
 	other := func(in *instance) { in.History = "g" }
 	try(t, []row{
-		{"nothing changes", committed(1), "", "complete"},
-		{"one is seen in force", syncs(watched(3), 1), "sync-replicas n1 epoch 3 1", ""},
-		{"when one holds all that was acknowledged before", syncs(watched(3), 1).instance("n2", behind), "sync-replicas n1 epoch 3 1", ""},
-		{"when none does, not yet", syncs(watched(3), 1).instance("n2", behind).instance("n3", behind), "", "complete"},
-		{"two need two", syncs(watched(3), 2).instance("n2", behind), "", "complete"},
-		{"and have them", syncs(watched(3), 2), "sync-replicas n1 epoch 3 2", ""},
-		{"who does not stream is none", syncs(watched(3), 2).instance("n2", func(in *instance) { in.Streaming = false }), "", ""},
-		{"who holds another history is none", syncs(watched(3), 2).instance("n2", other), "", "complete"},
-		{"not before the promotion has told its history", func() *sit { x := syncs(watched(3), 1); x.s.Primary.History = ""; return x }(), "history n1 epoch 3", ""},
-		{"nor under another history than that", syncs(watched(3), 1).instance("n1", other).instance("n2", other).instance("n3", other), "history n1 epoch 3", ""},
-		{"fewer count at once", syncs(committed(2), 1), "sync-replicas n1 epoch 3 1", ""},
-		{"whoever holds what", syncs(committed(1), 0).instance("n2", behind).instance("n3", other), "sync-replicas n1 epoch 3 0", ""},
-		{"not when the primary does not answer", syncs(committed(1), 0).silent("n1", time.Second), "", "primary-lost"},
-		{"before it accepts writes by them, where it came up with other parameters", syncs(committed(1), 0).instance("n1", func(in *instance) { in.Writable = false }), "sync-replicas n1 epoch 3 0", ""},
-		{"not in a switchover", syncs(committed(1), 0).switching(nil).open(ferryman.OpFence, "n1", nil), "", "step"},
+		{"an unchanged count is not committed again", committed(1), "", "complete"},
+		{"a higher observed count is committed", syncs(watched(3), 1), "sync-replicas n1 epoch 3 1", ""},
+		{"a count of one is committed if one replica has caught up", syncs(watched(3), 1).instance("n2", behind), "sync-replicas n1 epoch 3 1", ""},
+		{"a count of one is not committed while both replicas lag", syncs(watched(3), 1).instance("n2", behind).instance("n3", behind), "", "complete"},
+		{"a count of two is not committed while one replica lags", syncs(watched(3), 2).instance("n2", behind), "", "complete"},
+		{"a count of two is committed if both replicas have caught up", syncs(watched(3), 2), "sync-replicas n1 epoch 3 2", ""},
+		{"a replica that is not streaming does not count", syncs(watched(3), 2).instance("n2", func(in *instance) { in.Streaming = false }), "", ""},
+		{"a replica on another history does not count", syncs(watched(3), 2).instance("n2", other), "", "complete"},
+		{"the primary's history is committed before the count", func() *sit { x := syncs(watched(3), 1); x.s.Primary.History = ""; return x }(), "history n1 epoch 3", ""},
+		{"a changed history is committed before the count", syncs(watched(3), 1).instance("n1", other).instance("n2", other).instance("n3", other), "history n1 epoch 3", ""},
+		{"a lower count is committed immediately", syncs(committed(2), 1), "sync-replicas n1 epoch 3 1", ""},
+		{"a lower count is committed regardless of the replicas' positions", syncs(committed(1), 0).instance("n2", behind).instance("n3", other), "sync-replicas n1 epoch 3 0", ""},
+		{"the count is unchanged while the primary is unreachable", syncs(committed(1), 0).silent("n1", time.Second), "", "primary-lost"},
+		{"a primary that restarted with a lower count is not promoted before that is committed", syncs(committed(1), 0).instance("n1", func(in *instance) { in.Writable = false }), "sync-replicas n1 epoch 3 0", ""},
+		{"the count is unchanged during a switchover", syncs(committed(1), 0).switching(nil).open(ferryman.OpFence, "n1", nil), "", "step"},
 	})
 }
 
@@ -199,9 +199,9 @@ func TestStoppingPrimaryStaysIfCommitsNeedIt(t *testing.T) {
 		})
 	}
 	try(t, []row{
-		{"another replica confirms", stopping(true), "begin-switchover n3", ""},
-		{"its agent is stopping too", stopping(true).member("n2", maintenance(time.Hour)),
+		{"the primary switches over if another replica can confirm commits", stopping(true), "begin-switchover n3", ""},
+		{"the primary stays if the other replica's agent is also stopping", stopping(true).member("n2", maintenance(time.Hour)),
 			"lease n1 15m0s of 15m0s enforced", "switchover-candidate"},
-		{"the old primary keeps running", stopping(false).member("n2", maintenance(time.Hour)), "begin-switchover n3", ""},
+		{"the primary switches over if its fence leaves it running", stopping(false).member("n2", maintenance(time.Hour)), "begin-switchover n3", ""},
 	})
 }

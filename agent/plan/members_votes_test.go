@@ -9,14 +9,14 @@ import (
 
 func TestVotes(t *testing.T) {
 	t.Parallel()
-	all := func(n int) *sit { // everybody votes
+	all := func(n int) *sit { // every node is a voter
 		x := calm(n)
 		for i := 1; i <= n; i++ {
 			x.v.Raft[id(i)] = ferryman.Voter
 		}
 		return x
 	}
-	none := func(n int) *sit { // nobody but the leader votes
+	none := func(n int) *sit { // only the leader is a voter
 		x := calm(n)
 		for i := 2; i <= n; i++ {
 			x.v.Raft[id(i)] = ferryman.Nonvoter
@@ -43,29 +43,29 @@ func TestVotes(t *testing.T) {
 	}
 	try(t, []row{
 		{"two nodes have one voter", none(2), "", ""},
-		{"three have three: the first", none(3), "vote n2", ""},
-		{"and the next", func() *sit { x := none(3); x.v.Raft["n2"] = ferryman.Voter; return x }(), "vote n3", ""},
-		{"four have three", calm(4), "", ""},
-		{"seven have five", calm(7), "", ""},
-		{"or as many as maxVoters says", most(none(7), 7).silent("n2", 0), "vote n3", ""},
-		{"at most maxVoters", most(calm(5), 3), "demote n5", ""},
-		{"who has not caught up gets none", behind(none(3), "n2", "n3"), "", ""},
-		{"nor if that would make the number even", behind(none(3), "n2"), "", ""},
-		{"nor who does not answer", none(3).silent("n2", time.Second), "", ""},
-		{"nor who is in maintenance", none(3).member("n2", maintenance(time.Minute)), "", ""},
-		{"nor who is being carried", none(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2"), "stop n2", ""},
-		{"a vote goes to the zone that has fewest", zones(none(4), "a", "a", "b", "c"), "vote n3", ""},
-		{"one vote at a time", none(3).open(ferryman.OpVote, "n2", nil), "", "step"},
-		{"none while leadership moves", none(3).open(ferryman.OpTransfer, "n1", nil), "", "busy"},
-		{"one too many loses its vote, who joined last", all(4), "demote n4", ""},
-		{"who joined last in the fullest zone", zones(all(4), "a", "b", "b", "c"), "demote n3", ""},
-		{"never the leader", func() *sit { x := all(4); x.v.Self = "n4"; return x }(), "demote n3", ""},
-		{"never who does not answer", all(4).silent("n4", time.Second), "demote n3", ""},
-		{"nor while a node is carried", all(4).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2"), "stop n2", ""},
-		{"a vote that was lent is still one's own", lent(all(3).add("n4").document(nodes(4)), "n2"), "exit n2", ""},
-		{"of three, a dead one keeps its vote until a newcomer has one", calm(3).silent("n3", time.Hour), "request-hosts 3 remove [] lost [n3]", ""},
-		{"of four, it loses it", all(4).silent("n4", time.Hour), "demote n4; request-hosts 4 remove [] lost [n4]", ""},
-		{"unless that leaves no majority", all(4).silent("n4", time.Hour).silent("n3", time.Second).silent("n2", time.Second), "request-hosts 4 remove [] lost [n4]", ""},
+		{"three nodes get a second voter", none(3), "vote n2", ""},
+		{"three nodes get a third voter", func() *sit { x := none(3); x.v.Raft["n2"] = ferryman.Voter; return x }(), "vote n3", ""},
+		{"four nodes have three voters", calm(4), "", ""},
+		{"seven nodes have five voters", calm(7), "", ""},
+		{"voters are added if max_voters is seven", most(none(7), 7).silent("n2", 0), "vote n3", ""},
+		{"a voter beyond max_voters is demoted", most(calm(5), 3), "demote n5", ""},
+		{"a node that has not caught up gets no vote", behind(none(3), "n2", "n3"), "", ""},
+		{"no vote is added if the number of voters would stay even", behind(none(3), "n2"), "", ""},
+		{"an unreachable node gets no vote", none(3).silent("n2", time.Second), "", ""},
+		{"a node in maintenance gets no vote", none(3).member("n2", maintenance(time.Minute)), "", ""},
+		{"a node that is being updated gets no vote", none(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2"), "stop n2", ""},
+		{"a vote goes to the zone with the fewest voters", zones(none(4), "a", "a", "b", "c"), "vote n3", ""},
+		{"votes are added one at a time", none(3).open(ferryman.OpVote, "n2", nil), "", "step"},
+		{"no vote is added during a leadership transfer", none(3).open(ferryman.OpTransfer, "n1", nil), "", "busy"},
+		{"the newest of four voters is demoted", all(4), "demote n4", ""},
+		{"the newest voter in the largest zone is demoted", zones(all(4), "a", "b", "b", "c"), "demote n3", ""},
+		{"the leader is never demoted", func() *sit { x := all(4); x.v.Self = "n4"; return x }(), "demote n3", ""},
+		{"a briefly unreachable voter is not demoted", all(4).silent("n4", time.Second), "demote n3", ""},
+		{"no voter is demoted during a node update", all(4).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2"), "stop n2", ""},
+		{"a voter that is demoted for its restart is not replaced", lent(all(3).add("n4").document(nodes(4)), "n2"), "exit n2", ""},
+		{"a dead voter of three keeps its vote until it is replaced", calm(3).silent("n3", time.Hour), "request-hosts 3 remove [] lost [n3]", ""},
+		{"a dead voter of four is demoted", all(4).silent("n4", time.Hour), "demote n4; request-hosts 4 remove [] lost [n4]", ""},
+		{"a dead voter is not demoted if no majority would remain", all(4).silent("n4", time.Hour).silent("n3", time.Second).silent("n2", time.Second), "request-hosts 4 remove [] lost [n4]", ""},
 	})
 }
 
@@ -91,22 +91,22 @@ func TestDemotion(t *testing.T) {
 	}
 	behind := func(v *ferryman.NodeView) { v.CaughtUp = false }
 	try(t, []row{
-		{"two: the only voter is another", restart(2, false), "exit n2", ""},
-		{"two voters keep their votes", raft(restart(2, false), ferryman.Voter, "n2"), "exit n2", ""},
-		{"three keep theirs", restart(3, false), "exit n2", ""},
-		{"three and always: it is demoted", restart(3, true), "demote n2", ""},
-		{"three and a spare: the spare gets a vote first", restart(4, false), "vote n4", ""},
-		{"then the voter is demoted", raft(restart(4, false), ferryman.Voter, "n4"), "demote n2", ""},
-		{"then its agent ends", raft(raft(restart(4, false), ferryman.Voter, "n4"), ferryman.Nonvoter, "n2"), "exit n2", ""},
-		{"and it does not get its vote back, the spare has its seat",
+		{"two nodes: the non-voter restarts", restart(2, false), "exit n2", ""},
+		{"two voters: the voter keeps its vote", raft(restart(2, false), ferryman.Voter, "n2"), "exit n2", ""},
+		{"three voters: the voter keeps its vote", restart(3, false), "exit n2", ""},
+		{"three voters with demoteOnRestart always: the voter is demoted", restart(3, true), "demote n2", ""},
+		{"three voters and a spare: the spare gets a vote first", restart(4, false), "vote n4", ""},
+		{"three voters and a spare: the voter is demoted next", raft(restart(4, false), ferryman.Voter, "n4"), "demote n2", ""},
+		{"three voters and a spare: the demoted agent exits", raft(raft(restart(4, false), ferryman.Voter, "n4"), ferryman.Nonvoter, "n2"), "exit n2", ""},
+		{"three voters and a spare: the spare keeps the vote after the restart",
 			back(raft(raft(restart(4, false), ferryman.Voter, "n4"), ferryman.Nonvoter, "n2")), "end-passage n2", ""},
-		{"a spare that has not caught up is none", restart(4, false).view("n4", behind), "exit n2", ""},
-		{"five: it is demoted", restart(5, false), "demote n2", ""},
-		{"then its agent ends, no other gets a vote", raft(restart(6, false), ferryman.Nonvoter, "n2"), "exit n2", ""},
-		{"it has to catch up", back(raft(restart(5, false), ferryman.Nonvoter, "n2")).view("n2", behind), "", "passage"},
-		{"and gets its vote back", back(raft(restart(5, false), ferryman.Nonvoter, "n2")), "vote n2", ""},
-		{"then it is carried", back(restart(5, false)), "end-passage n2", ""},
-		{"who had no vote gets none", func() *sit {
+		{"a spare that has not caught up is not used", restart(4, false).view("n4", behind), "exit n2", ""},
+		{"five voters: the voter is demoted", restart(5, false), "demote n2", ""},
+		{"five voters: the demoted agent exits, and the spare gets no vote", raft(restart(6, false), ferryman.Nonvoter, "n2"), "exit n2", ""},
+		{"five voters: the restarted agent must catch up", back(raft(restart(5, false), ferryman.Nonvoter, "n2")).view("n2", behind), "", "passage"},
+		{"five voters: the restarted agent regains its vote", back(raft(restart(5, false), ferryman.Nonvoter, "n2")), "vote n2", ""},
+		{"five voters: the update finishes once the vote is restored", back(restart(5, false)), "end-passage n2", ""},
+		{"a node that had no vote before its restart gets none", func() *sit {
 			x := raft(restart(5, false), ferryman.Nonvoter, "n2", "n3")
 			x.s.Rollout.Passages["n2"] = ferryman.Passage{Part: ferryman.PartAgents, Began: t0, FirstStep: 101, Goal: x.s.Desired(ferryman.PartAgents)}
 			return back(x)

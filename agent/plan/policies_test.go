@@ -12,7 +12,7 @@ import (
 func TestSyncAcrossZones(t *testing.T) {
 	t.Parallel()
 	in := func(zones ...string) *sit {
-		x := durably(ferryman.DurabilityRequired, 1, 1, "n2", "n3")
+		x := withDurability(ferryman.DurabilityRequired, 1, 1, "n2", "n3")
 		x.s.Format = ferryman.FormatOperations
 		for i, zone := range zones {
 			x.member(string(id(i+1)), func(m *ferryman.Member) { m.Zone = zone })
@@ -30,13 +30,13 @@ func TestSyncAcrossZones(t *testing.T) {
 	x.s.Asynchronous = []ferryman.NodeID{"n2"}
 	x.lead("n3").silent("n1", 6*time.Second).silent("n2", 6*time.Second)
 	try(t, []row{
-		{"the primary's zone is lost", fencedNow(x.failing(nil)).says("n3", "h", 70), "primary n3 epoch 4", ""},
-		{"three zones", in("a", "b", "c"), "", "complete"},
-		{"one zone", in("a", "a", "a"), "", "durability"},
-		{"no zones", in(), "", "durability"},
+		{"the replica in the other zone is promoted if the primary's zone is lost", fencedNow(x.failing(nil)).says("n3", "h", 70), "primary n3 epoch 4", ""},
+		{"nothing changes with three zones", in("a", "b", "c"), "", "complete"},
+		{"a single zone is reported", in("a", "a", "a"), "", "durability"},
+		{"missing zones are reported", in(), "", "durability"},
 		{"a switchover needs a replica in another zone",
-			in("a", "a", "b").silent("n3", time.Second).switching(nil).checked(), "back-switchover", ""},
-		{"which may be the old primary", in("a", "b", "b").switching(nil).checked(), "fence n1 epoch 3", ""},
+			in("a", "a", "b").silent("n3", time.Second).switching(nil).candidateChecked(), "back-switchover", ""},
+		{"the old primary can be the replica in another zone", in("a", "b", "b").switching(nil).candidateChecked(), "fence n1 epoch 3", ""},
 	})
 }
 
@@ -56,15 +56,15 @@ func TestFailback(t *testing.T) {
 	aborted := prefers("n2")
 	aborted.s.Events = []ferryman.Event{{Code: ferryman.EventSwitchoverAborted, Time: t0.Add(-30 * time.Minute)}}
 	try(t, []row{
-		{"at any time", prefers("n2"), "begin-switchover n2", ""},
-		{"in the window", prefers("n2").document(window(12 * time.Hour)), "begin-switchover n2", ""},
-		{"outside the window", prefers("n2").document(window(2 * time.Hour)), "", "failback"},
-		{"turned off", prefers("n2").document(func(d *ferryman.Document) { d.Database.Failover.Failback = false }), "", ""},
-		{"already there", prefers("n1"), "", "complete"},
-		{"just recovered", prefers("n2").view("n2", func(v *ferryman.NodeView) { v.HealthySince = t0 }), "", "failback"},
-		{"another node is down", prefers("n2").silent("n3", time.Second), "", "failback"},
-		{"delayed replay", prefers("n2").instance("n2", func(in *instance) { in.Unapplied = true }), "", "failback"},
-		{"it would lose a slot", prefers("n2").instance("n1", func(in *instance) { in.Unreplicated = []string{"a slot"} }), "", "failback"},
-		{"after an aborted switchover", aborted, "", "failback"},
+		{"without windows the failback begins immediately", prefers("n2"), "begin-switchover n2", ""},
+		{"the failback begins inside a window", prefers("n2").document(window(12 * time.Hour)), "begin-switchover n2", ""},
+		{"the failback waits outside a window", prefers("n2").document(window(2 * time.Hour)), "", "failback"},
+		{"nothing happens if failback is disabled", prefers("n2").document(func(d *ferryman.Document) { d.Database.Failover.Failback = false }), "", ""},
+		{"nothing happens if the preferred node is the primary", prefers("n1"), "", "complete"},
+		{"the failback waits if the preferred node has just recovered", prefers("n2").view("n2", func(v *ferryman.NodeView) { v.HealthySince = t0 }), "", "failback"},
+		{"the failback waits while another node is down", prefers("n2").silent("n3", time.Second), "", "failback"},
+		{"the failback waits while the preferred node has unapplied changes", prefers("n2").instance("n2", func(in *instance) { in.Unapplied = true }), "", "failback"},
+		{"the failback waits if it would lose a replication slot", prefers("n2").instance("n1", func(in *instance) { in.Unreplicated = []string{"a slot"} }), "", "failback"},
+		{"the failback waits after an aborted switchover", aborted, "", "failback"},
 	})
 }

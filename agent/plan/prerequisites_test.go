@@ -46,11 +46,11 @@ func TestDemotionChecksTheRepositoryFirst(t *testing.T) {
 	}
 	rejected := ferryman.Outcome{Status: ferryman.StatusFailed, Result: ferryman.Result{Backup: &ferryman.BackupResult{Invalid: true}}}
 	try(t, []row{
-		{"unchecked", demoting(), "backup-prepare n1", "standby-demotion"},
-		{"checked before the request", demoting().did(prepare, "n1", ago(2*time.Hour)), "backup-prepare n1", ""},
-		{"unreachable", demoting().failed(prepare, "n1", backupArgs), "backup-prepare n1", "standby-demotion"},
-		{"reachable", demoting().did(prepare, "n1", backupArgs), "fence n1 epoch 3", ""},
-		{"owned by the other site", demoting().ended(prepare, "n1", rejected, backupArgs), "fence n1 epoch 3", ""},
+		{"the repository is checked before the fence", demoting(), "backup-prepare n1", "standby-demotion"},
+		{"a check from before the request is repeated", demoting().did(prepare, "n1", ago(2*time.Hour)), "backup-prepare n1", ""},
+		{"an unreachable repository is checked again", demoting().failed(prepare, "n1", backupArgs), "backup-prepare n1", "standby-demotion"},
+		{"the primary is fenced if the repository is reachable", demoting().did(prepare, "n1", backupArgs), "fence n1 epoch 3", ""},
+		{"the primary is fenced if the other site owns the repository", demoting().ended(prepare, "n1", rejected, backupArgs), "fence n1 epoch 3", ""},
 	})
 }
 
@@ -62,9 +62,9 @@ func TestNewNodeIsNotRemovedAsSurplusAtOnce(t *testing.T) {
 	lowered := joined(time.Second)
 	lowered.s.Accepted.At = t0
 	try(t, []row{
-		{"it has just joined", joined(time.Second), "", "shrink"},
-		{"nodes was not raised", joined(6 * time.Minute), "want n4 leaving", ""},
-		{"nodes was lowered since", lowered, "want n4 leaving", ""},
+		{"a node that has just joined is kept", joined(time.Second), "", "shrink"},
+		{"the node leaves if nodes is not raised in time", joined(6 * time.Minute), "want n4 leaving", ""},
+		{"the node leaves immediately if nodes was lowered after it joined", lowered, "want n4 leaving", ""},
 	})
 }
 
@@ -79,7 +79,7 @@ func TestDemotionRecoversAPrimaryThatCrashedDuringItsFence(t *testing.T) {
 		return x.instance("n1", func(in *instance) { in.Fenced = true })
 	}
 	try(t, []row{
-		{"the shutdown may only have been slow", crashed(1), "fence n1 epoch 3", ""},
-		{"its position stays unknown", crashed(3), "start n1", "standby-demotion"},
+		{"the fence is retried after one failure", crashed(1), "fence n1 epoch 3", ""},
+		{"the primary is started after three failed fences", crashed(3), "start n1", "standby-demotion"},
 	})
 }

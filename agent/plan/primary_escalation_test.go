@@ -27,7 +27,7 @@ func (x *sit) primaryReadOnly() *sit {
 func TestFailingStepsEscalate(t *testing.T) {
 	t.Parallel()
 	preparing := func() *sit {
-		return calm(3).switching(nil).checked().service("n1", func(s *ferryman.ServiceStatus) {
+		return calm(3).switching(nil).candidateChecked().service("n1", func(s *ferryman.ServiceStatus) {
 			s.Traits.FenceStops, s.Traits.Ops = true, append(slices.Clone(s.Traits.Ops), ferryman.OpCheckpoint)
 		})
 	}
@@ -36,17 +36,17 @@ func TestFailingStepsEscalate(t *testing.T) {
 	try(t, []row{
 		{"a failed checkpoint is skipped", preparing().failed(ferryman.OpCheckpoint, "n1", nil), "fence n1 epoch 3", ""},
 		{"no checkpoint on a full disk", preparing().diskFull(), "fence n1 epoch 3", ""},
-		{"one failed switchover", watched(3).diskFull().failedInEpoch(fence, 1, 6*time.Second), "begin-switchover n3", ""},
-		{"two failed switchovers", watched(3).diskFull().failedInEpoch(fence, 2, 6*time.Second), "begin-failover n1", ""},
-		{"and no login succeeds", watched(3).diskFull().failedInEpoch(fence, 2, 6*time.Second).
+		{"a switchover is retried after one failed fence", watched(3).diskFull().failedInEpoch(fence, 1, 6*time.Second), "begin-switchover n3", ""},
+		{"a failover begins after two failed fences", watched(3).diskFull().failedInEpoch(fence, 2, 6*time.Second), "begin-failover n1", ""},
+		{"a failover begins after two failed fences of an unobservable primary", watched(3).diskFull().failedInEpoch(fence, 2, 6*time.Second).
 			instance("n1", func(in *instance) { in.Unobservable = "no space left" }), "begin-failover n1", ""},
-		{"two failed promotions", watched(3).primaryReadOnly().failedInEpoch(promote, 2, 0), "", "backoff"},
-		{"three failed promotions", watched(3).primaryReadOnly().failedInEpoch(promote, 3, 0), "begin-failover n1", ""},
-		{"in manual mode", calm(3).primaryReadOnly().failedInEpoch(promote, 3, 0), "", "primary-down"},
-		{"after an aborted switchover", watched(3).primaryReadOnly().switching(func(sw *switchover) { sw.Back = "failed" }).
+		{"a promotion is retried after two failures", watched(3).primaryReadOnly().failedInEpoch(promote, 2, 0), "", "backoff"},
+		{"a failover begins after three failed promotions", watched(3).primaryReadOnly().failedInEpoch(promote, 3, 0), "begin-failover n1", ""},
+		{"failed promotions begin no failover in manual mode", calm(3).primaryReadOnly().failedInEpoch(promote, 3, 0), "", "primary-down"},
+		{"an aborted switchover ends after three failures to unfence", watched(3).primaryReadOnly().switching(func(sw *switchover) { sw.Back = "failed" }).
 			did(fence, "n1", nil).failedInEpoch(ferryman.OpUnfence, 3, 0), "end-switchover", ""},
 		{"a live primary that is declared dead is fenced", declaredDead(calm(3).diskFull()), "fence n1 epoch 3 kill", "step"},
-		{"and is not elected again", fencedNow(declaredDead(calm(3).diskFull())).
+		{"a primary that is declared dead is not elected again", fencedNow(declaredDead(calm(3).diskFull())).
 			says("n1", "h", 71).says("n2", "h", 70).says("n3", "h", 70), "primary n2 lost epoch 4", ""},
 	})
 }
@@ -57,17 +57,17 @@ func TestUnrequestedSwitchover(t *testing.T) {
 	withSlot := func(in *instance) { in.Unreplicated = []string{"logical replication slot cdc"} }
 	stalled := func(v *ferryman.NodeView) { v.StalledSince = t0.Add(-6 * time.Second) }
 	try(t, []row{
-		{"begins", leaves(), "begin-switchover n2; vote n4", ""},
-		{"avoids a stalled replica", leaves().view("n2", stalled), "begin-switchover n3; vote n4", ""},
-		{"keeps what is not replicated", leaves().instance("n1", withSlot), "vote n4", "switchover-candidate"},
-		{"unless the policy consents", leaves().instance("n1", withSlot).
+		{"a leaving primary begins a switchover", leaves(), "begin-switchover n2; vote n4", ""},
+		{"a stalled replica is not the candidate", leaves().view("n2", stalled), "begin-switchover n3; vote n4", ""},
+		{"no switchover begins if it would lose a replication slot", leaves().instance("n1", withSlot), "vote n4", "switchover-candidate"},
+		{"primaryUpdate switchover permits the loss of a replication slot", leaves().instance("n1", withSlot).
 			document(func(d *ferryman.Document) { d.Rollout.PrimaryUpdate = ferryman.PrimaryUpdateSwitchover }),
 			"begin-switchover n2; vote n4", ""},
-		{"a rollout checks again before the fence", calm(3).instance("n1", withSlot).
+		{"a rollout checks for replication slots again before the fence", calm(3).instance("n1", withSlot).
 			switching(func(sw *switchover) { sw.By = "rollout" }), "back-switchover", ""},
-		{"except in an emergency", watched(3).diskFull().instance("n1", withSlot), "begin-switchover n3", ""},
-		{"backs off", leaves().failedInEpoch(ferryman.OpFence, 2, 19*time.Second), "vote n4", "switchover-candidate"},
-		{"then tries another candidate", leaves().failedInEpoch(ferryman.OpFence, 2, 20*time.Second).
+		{"a full disk permits the loss of a replication slot", watched(3).diskFull().instance("n1", withSlot), "begin-switchover n3", ""},
+		{"the next attempt waits after failed fences", leaves().failedInEpoch(ferryman.OpFence, 2, 19*time.Second), "vote n4", "switchover-candidate"},
+		{"after the backoff another candidate is tried", leaves().failedInEpoch(ferryman.OpFence, 2, 20*time.Second).
 			failed(ferryman.OpVerify, "n2", nil), "begin-switchover n3; vote n4", ""},
 	})
 }
@@ -84,18 +84,18 @@ func TestPrimaryWaitsForManuallyPromotedReplica(t *testing.T) {
 			})
 	}
 	try(t, []row{
-		{"it accepts writes", swapped(true), "fence n2 epoch 3", "stray-primary"},
-		{"its fence is running", swapped(false).open(ferryman.OpFence, "n2", nil), "", "stray-primary"},
-		{"its fence keeps failing", swapped(true).failed(ferryman.OpFence, "n2", ago(time.Minute)).
+		{"a writable replica is fenced first", swapped(true), "fence n2 epoch 3", "stray-primary"},
+		{"the primary waits while the replica's fence is running", swapped(false).open(ferryman.OpFence, "n2", nil), "", "stray-primary"},
+		{"the replica is killed if its fence keeps failing", swapped(true).failed(ferryman.OpFence, "n2", ago(time.Minute)).
 			failed(ferryman.OpFence, "n2", ago(time.Minute)).failed(ferryman.OpFence, "n2", ago(time.Minute)),
 			"fence n2 epoch 3 kill", "stray-primary"},
-		{"it is being killed", swapped(true).open(ferryman.OpFence, "n2", func(st *step) { st.Args.Kill, st.Since = true, t0 }),
+		{"the primary waits while the replica is being killed", swapped(true).open(ferryman.OpFence, "n2", func(st *step) { st.Args.Kill, st.Since = true, t0 }),
 			"", "stray-primary"},
-		{"it is fenced", swapped(false), "promote n1 epoch 3", ""},
-		{"it has not reported its promotion yet", watched(3).primaryReadOnly().
+		{"the primary is promoted once the replica is fenced", swapped(false), "promote n1 epoch 3", ""},
+		{"the primary waits if it streams from a replica that has not reported its promotion", watched(3).primaryReadOnly().
 			instance("n1", func(in *instance) { in.History, in.Position, in.Following, in.Streaming = "x", 79, "n2:5000", true }),
 			"", "stray-primary"},
-		{"after an aborted switchover", swapped(true).switching(func(sw *switchover) { sw.Back = "failed" }).
+		{"the replica is also fenced after an aborted switchover", swapped(true).switching(func(sw *switchover) { sw.Back = "failed" }).
 			did(ferryman.OpFence, "n1", nil), "fence n2 epoch 3", "stray-primary"},
 	})
 }
@@ -109,9 +109,9 @@ func TestOnlyVoteFollowsThePrimary(t *testing.T) {
 	}
 	try(t, []row{
 		{"the primary gets a vote", pair("n2", ferryman.Nonvoter), "vote n1", ""},
-		{"then the leadership", pair("n2", ferryman.Voter), "transfer n2 to n1", ""},
-		{"then the replica is demoted", pair("n1", ferryman.Voter), "demote n2", ""},
-		{"not to a failing primary", pair("n2", ferryman.Nonvoter).diskFull(), "", "refuses-writes"},
+		{"leadership is transferred once the primary votes", pair("n2", ferryman.Voter), "transfer n2 to n1", ""},
+		{"the replica is demoted once the primary leads", pair("n1", ferryman.Voter), "demote n2", ""},
+		{"a failing primary gets no vote", pair("n2", ferryman.Nonvoter).diskFull(), "", "refuses-writes"},
 	})
 }
 

@@ -16,8 +16,8 @@ type (
 	step       = ferryman.Step
 )
 
-// unborn returns a cluster whose database has no primary yet.
-func unborn() *sit {
+// withoutPrimary returns a cluster whose database has no primary yet.
+func withoutPrimary() *sit {
 	x := calm(3)
 	x.s.Primary, x.s.Founder = ferryman.Primary{}, "n2"
 	for _, n := range []string{"n1", "n2", "n3"} {
@@ -34,30 +34,30 @@ func TestPrimary(t *testing.T) {
 	another := func(in *instance) { in.History = "g" }
 	unrecorded := func(x *sit) *sit { x.s.Primary.History = ""; return x }
 	try(t, []row{
-		{"nothing is to be done", calm(3), "", "complete"},
-		{"the initialised node is the first primary", unborn(), "primary n2 1 epoch 1", ""},
-		{"also when it leaves", unborn().document(nodes(2)).member("n2", leaving), "primary n2 1 epoch 1", "no-primary"},
-		{"the initialised node does not answer", unborn().silent("n2", time.Second), "", "no-primary"},
+		{"a healthy cluster needs no action", calm(3), "", "complete"},
+		{"the initialised node is the first primary", withoutPrimary(), "primary n2 1 epoch 1", ""},
+		{"a leaving bootstrap node is still the first primary", withoutPrimary().document(nodes(2)).member("n2", leaving), "primary n2 1 epoch 1", "no-primary"},
+		{"the first primary is not chosen while the bootstrap node is unreachable", withoutPrimary().silent("n2", time.Second), "", "no-primary"},
 		{"a stray primary is fenced at its own epoch",
 			calm(3).instance("n3", func(in *instance) { in.Writable, in.Epoch = true, 2 }), "fence n3 epoch 2", "stray-primary"},
-		{"a stray primary that does not answer cannot be",
+		{"an unreachable stray primary is not fenced",
 			calm(3).instance("n3", func(in *instance) { in.Writable = true }).silent("n3", time.Second), "", ""},
-		{"the primary is promoted again in place", calm(3).instance("n1", notWritable), "promote n1 epoch 3", ""},
-		{"after a delay if that failed", calm(3).instance("n1", notWritable).failed(ferryman.OpPromote, "n1", inEpoch3), "", "backoff"},
-		{"at once if its parameters have changed since", calm(3).instance("n1", notWritable).
+		{"a read-only primary is promoted again in place", calm(3).instance("n1", notWritable), "promote n1 epoch 3", ""},
+		{"a failed promotion is retried only after a backoff", calm(3).instance("n1", notWritable).failed(ferryman.OpPromote, "n1", inEpoch3), "", "backoff"},
+		{"a failed promotion is retried immediately after a parameter change", calm(3).instance("n1", notWritable).
 			failed(ferryman.OpPromote, "n1", inEpoch3).did(ferryman.OpConfigure, "n1", nil), "promote n1 epoch 3", ""},
-		{"an adopted one that takes writes is told that it is the primary", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption = 0, &ferryman.Adoption{} }), "promote n1 epoch 3", ""},
-		{"also where a replica was seen later, with more", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption, in.Position = 0, &ferryman.Adoption{}, in.Position-1 }), "promote n1 epoch 3", ""},
-		{"the primary is freed of a fence", calm(3).instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true }), "unfence n1 epoch 3", ""},
-		{"the primary began another history by itself", calm(3).instance("n1", another), "history n1 epoch 3", ""},
-		{"or nobody recorded the one that it has", unrecorded(calm(3)), "history n1 epoch 3", ""},
-		{"a primary that does not answer may have", calm(3).instance("n1", another).silent("n1", time.Second), "", "primary-lost"},
-		{"what does not accept writes is not the primary's", calm(3).instance("n1", another).instance("n1", notWritable), "promote n1 epoch 3", ""},
-		{"nor that of another epoch", calm(3).instance("n1", another).instance("n1", func(in *instance) { in.Epoch = 2 }), "promote n1 epoch 3", ""},
-		{"a promotion that runs will tell", unrecorded(calm(3)).open(ferryman.OpPromote, "n1", nil), "", "complete"},
-		{"nobody has any data", empty(empty(empty(calm(3), "n1"), "n2"), "n3"), "", "primary-empty"},
-		{"the primary is started like any other", calm(3).stopped("n1"), "start n1", ""},
-		{"nobody takes the place of a primary that does not answer",
+		{"an adopted writable primary is promoted to give it the epoch", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption = 0, &ferryman.Adoption{} }), "promote n1 epoch 3", ""},
+		{"an adopted primary is promoted even if a replica's report is ahead of it", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption, in.Position = 0, &ferryman.Adoption{}, in.Position-1 }), "promote n1 epoch 3", ""},
+		{"a fenced primary is unfenced", calm(3).instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true }), "unfence n1 epoch 3", ""},
+		{"a new history of the primary is recorded", calm(3).instance("n1", another), "history n1 epoch 3", ""},
+		{"an unrecorded history of the primary is recorded", unrecorded(calm(3)), "history n1 epoch 3", ""},
+		{"the history of an unreachable primary is not recorded", calm(3).instance("n1", another).silent("n1", time.Second), "", "primary-lost"},
+		{"the history of a read-only primary is not recorded", calm(3).instance("n1", another).instance("n1", notWritable), "promote n1 epoch 3", ""},
+		{"a history from another epoch is not recorded", calm(3).instance("n1", another).instance("n1", func(in *instance) { in.Epoch = 2 }), "promote n1 epoch 3", ""},
+		{"the history is not recorded while a promotion is running", unrecorded(calm(3)).open(ferryman.OpPromote, "n1", nil), "", "complete"},
+		{"a cluster in which every node is empty is reported", empty(empty(empty(calm(3), "n1"), "n2"), "n3"), "", "primary-empty"},
+		{"a stopped primary is started", calm(3).stopped("n1"), "start n1", ""},
+		{"an unreachable primary is not replaced in manual mode",
 			func() *sit { x := calm(3).silent("n1", time.Hour); x.v.Self = "n2"; return x }(), "", "primary-lost"},
 	})
 }
@@ -81,58 +81,58 @@ func TestPrimaryRestartsWithLessData(t *testing.T) {
 	keyed := func(x *sit) *sit { x.s.Format = ferryman.FormatKeys; return x }
 	promoted := "promote n1 epoch 3"
 	try(t, []row{
-		{"it has all", up(70, "h"), promoted, ""},
-		{"it has more", up(71, "h"), promoted, ""},
-		{"another has more", has(up(70, "h"), "n2", "h", 71), "begin-switchover n2", ""},
-		{"the replicas lack some of its unproven data", up(60, "h").instance("n1", unproven(11)), promoted, ""},
-		{"the replicas have all of its unproven data", up(60, "h").instance("n1", unproven(9)), "begin-switchover n2", ""},
-		{"it is on a foreign history at a lower position", up(50, "x").
+		{"a primary that is level with the replicas is promoted", up(70, "h"), promoted, ""},
+		{"a primary that is ahead is promoted", up(71, "h"), promoted, ""},
+		{"a replica that is ahead takes over", has(up(70, "h"), "n2", "h", 71), "begin-switchover n2", ""},
+		{"the primary is promoted if the replicas lack some of its unproven data", up(60, "h").instance("n1", unproven(11)), promoted, ""},
+		{"a replica takes over if it has all of the primary's unproven data", up(60, "h").instance("n1", unproven(9)), "begin-switchover n2", ""},
+		{"a primary on a foreign history at a lower position waits", up(50, "x").
 			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.TellsDown = true }), "", "foreign-history"},
-		{"another has more, and the cluster is frozen", func() *sit {
+		{"during a freeze a primary that is behind waits", func() *sit {
 			x := up(60, "h")
 			x.s.Format, x.s.Frozen = ferryman.FormatControls, &ferryman.Hold{By: "root", At: t0}
 			return x
 		}(), "", "frozen primary-behind"},
-		{"two have, one more than the other", has(has(up(70, "h"), "n2", "h", 71), "n3", "h", 72), "begin-switchover n3", ""},
-		{"two have the same, and one refuses writes", has(has(up(70, "h"), "n2", "h", 71), "n3", "h", 71).instance("n3", func(in *instance) { in.Refuses = "its disk is full" }), "begin-switchover n2", ""},
-		{"it has an older history", up(99, "g"), "begin-switchover n2", ""},
-		{"another has an older one", has(up(7, "h"), "n2", "g", 99), "begin-switchover n3", ""},
-		{"all have an older one", has(has(up(69, "g"), "n2", "g", 70), "n3", "f", 99), "begin-switchover n2", ""},
-		{"another has one that nobody knows", has(has(up(70, "h"), "n2", "x", 99), "n3", "h", 70), promoted, ""},
-		{"it has one that it began a moment ago", up(70, "x"), promoted, ""},
-		{"it has the first, which nobody recorded", up(3, "e"), "begin-switchover n2", ""},
-		{"it has no data", empty(up(0, ""), "n1"), "begin-switchover n2", ""},
-		{"it is fenced, and another has more", has(up(70, "h"), "n2", "h", 71).instance("n1", func(in *instance) { in.Fenced = true }), "begin-switchover n2", ""},
-		{"who has more leaves: it is the primary until others have that too", keyed(has(up(70, "h"), "n2", "h", 71)).member("n2", leaving).document(nodes(2)), "begin-switchover n2 lost", ""},
-		{"which agents of before do not know", has(up(70, "h"), "n2", "h", 71).member("n2", leaving).document(nodes(2)), "", "primary-behind leave"},
-		{"who has more is in maintenance", keyed(has(up(70, "h"), "n2", "h", 71)).member("n2", maintenance(time.Hour)), "", "primary-behind"},
-		{"who has more could not take its place a moment ago", has(up(70, "h"), "n2", "h", 71).failed(ferryman.OpVerify, "n2", nil), "", "primary-behind"},
-		{"then it is tried again", has(up(70, "h"), "n2", "h", 71).failed(ferryman.OpVerify, "n2", ago(5*time.Second)), "begin-switchover n2", ""},
-		{"another has more than was seen here, and not than was proven here",
+		{"the more advanced of two replicas takes over", has(has(up(70, "h"), "n2", "h", 71), "n3", "h", 72), "begin-switchover n3", ""},
+		{"a tie goes to the replica that would accept writes", has(has(up(70, "h"), "n2", "h", 71), "n3", "h", 71).instance("n3", func(in *instance) { in.Refuses = "its disk is full" }), "begin-switchover n2", ""},
+		{"a replica takes over from a primary on an older history", up(99, "g"), "begin-switchover n2", ""},
+		{"a replica on an older history is skipped", has(up(7, "h"), "n2", "g", 99), "begin-switchover n3", ""},
+		{"if all nodes are on older histories, the most advanced on the latest takes over", has(has(up(69, "g"), "n2", "g", 70), "n3", "f", 99), "begin-switchover n2", ""},
+		{"a replica on an unknown history is ignored", has(has(up(70, "h"), "n2", "x", 99), "n3", "h", 70), promoted, ""},
+		{"a primary on a history that it has just begun is promoted", up(70, "x"), promoted, ""},
+		{"a replica takes over from a primary on the unrecorded first history", up(3, "e"), "begin-switchover n2", ""},
+		{"a replica takes over from an empty primary", empty(up(0, ""), "n1"), "begin-switchover n2", ""},
+		{"a replica that is ahead takes over from a fenced primary", has(up(70, "h"), "n2", "h", 71).instance("n1", func(in *instance) { in.Fenced = true }), "begin-switchover n2", ""},
+		{"a leaving replica that is ahead takes over", keyed(has(up(70, "h"), "n2", "h", 71)).member("n2", leaving).document(nodes(2)), "begin-switchover n2 lost", ""},
+		{"in an older state format a leaving replica does not take over", has(up(70, "h"), "n2", "h", 71).member("n2", leaving).document(nodes(2)), "", "primary-behind leave"},
+		{"the primary waits if the replica that is ahead is in maintenance", keyed(has(up(70, "h"), "n2", "h", 71)).member("n2", maintenance(time.Hour)), "", "primary-behind"},
+		{"the primary waits if the replica that is ahead has just failed to verify", has(up(70, "h"), "n2", "h", 71).failed(ferryman.OpVerify, "n2", nil), "", "primary-behind"},
+		{"the switchover is retried 5s after a failed verification", has(up(70, "h"), "n2", "h", 71).failed(ferryman.OpVerify, "n2", ago(5*time.Second)), "begin-switchover n2", ""},
+		{"the primary is promoted if it has verified the replica's position",
 			has(up(70, "h"), "n2", "h", 71).did(ferryman.OpVerify, "n1", func(st *step) { st.Args = ferryman.Args{History: "h", Position: 71} }), promoted, ""},
-		{"who was to take its place does not hold more any longer", up(70, "h").instance("n2", func(in *instance) { in.Streaming = false }).switching(nil), "back-switchover", ""},
-		{"another has not been heard yet", up(70, "h").unheard("n3"), "", "comparing"},
-		{"but it was chosen a moment ago, by what those hold that answer", func() *sit {
+		{"the switchover is aborted if the candidate is no longer ahead", up(70, "h").instance("n2", func(in *instance) { in.Streaming = false }).switching(nil), "back-switchover", ""},
+		{"the primary waits for a replica that has not reported yet", up(70, "h").neverReported("n3"), "", "comparing"},
+		{"a newly elected primary does not wait for an unreachable replica", func() *sit {
 			x := up(70, "g").silent("n3", time.Second)
 			x.s.Primary.History, x.s.Primary.Since = "", t0.Add(-time.Second)
 			return x.instance("n2", func(in *instance) { in.History = "g" })
 		}(), promoted, ""},
-		{"unless one that has just gone silent had more", func() *sit {
+		{"a newly elected primary waits for an unreachable replica that was ahead", func() *sit {
 			x := has(has(up(70, "g"), "n2", "g", 70), "n3", "g", 71).silent("n3", time.Second)
 			x.s.Primary.History, x.s.Primary.Since = "", t0.Add(-time.Second)
 			return x
 		}(), "", "comparing"},
-		{"and need not be, as it was only fenced and ran on", up(70, "h").unheard("n3").instance("n1", fencedOnly), "unfence n1 epoch 3", ""},
-		{"for long", func() *sit { x := up(70, "h").unheard("n3"); x.v.Since = t0.Add(-5 * time.Second); return x }(), promoted, ""},
-		{"another does not answer just now", up(70, "h").silent("n3", time.Second), "", "comparing"},
-		{"another's database is about to start", up(70, "h").stopped("n3").down("n3", time.Second), "start n3", "comparing"},
-		{"it does not for long", up(70, "h").stopped("n3").down("n3", 5*time.Second), promoted + "; start n3", ""},
-		{"a replica that was disconnected for long has just stopped", up(70, "h").stopped("n3").down("n3", time.Minute).
+		{"a primary that was fenced without a restart does not wait for reports", up(70, "h").neverReported("n3").instance("n1", fencedOnly), "unfence n1 epoch 3", ""},
+		{"the primary waits for a first report for only 5s", func() *sit { x := up(70, "h").neverReported("n3"); x.v.Since = t0.Add(-5 * time.Second); return x }(), promoted, ""},
+		{"the primary waits for a briefly unreachable replica", up(70, "h").silent("n3", time.Second), "", "comparing"},
+		{"the primary waits for a replica that is about to start", up(70, "h").stopped("n3").down("n3", time.Second), "start n3", "comparing"},
+		{"the primary waits for a stopped replica for only 5s", up(70, "h").stopped("n3").down("n3", 5*time.Second), promoted + "; start n3", ""},
+		{"the primary waits for a long-disconnected replica that has just stopped", up(70, "h").stopped("n3").down("n3", time.Minute).
 			view("n3", func(v *ferryman.NodeView) { v.StoppedAt = t0.Add(-time.Second) }), "start n3", "comparing"},
-		{"another loads its data", up(70, "h").instance("n3", loads).down("n3", time.Second), "", "comparing"},
-		{"it loads them itself", up(70, "h").instance("n1", loads), "", "working"},
-		{"others may hold what was acknowledged", sync(has(up(70, "h"), "n2", "h", 71).silent("n3", time.Minute/2), 1), "", "primary-behind"},
-		{"enough of them have said it", sync(has(up(70, "h"), "n2", "h", 71).silent("n3", time.Minute/2), 2), "begin-switchover n2", ""},
+		{"the primary waits for a replica that is loading its data", up(70, "h").instance("n3", loads).down("n3", time.Second), "", "comparing"},
+		{"a primary that is loading its data is not promoted", up(70, "h").instance("n1", loads), "", "working"},
+		{"the switchover waits if an unreachable replica may have acknowledged writes", sync(has(up(70, "h"), "n2", "h", 71).silent("n3", time.Minute/2), 1), "", "primary-behind"},
+		{"the switchover begins if a quorum of replicas has reported", sync(has(up(70, "h"), "n2", "h", 71).silent("n3", time.Minute/2), 2), "begin-switchover n2", ""},
 	})
 }
 
@@ -142,13 +142,13 @@ func TestPrimaryRejectsWrites(t *testing.T) {
 		return x.instance("n1", func(in *instance) { in.Healthy, in.Refuses = false, "its disk is full" })
 	}
 	try(t, []row{
-		{"for two leases", full(watched(3)).down("n1", 10*time.Second), "begin-switchover n3", ""},
-		{"for less", full(watched(3)).down("n1", 10*time.Second-1), "", "refuses-writes"},
-		{"in manual mode", full(calm(3)).down("n1", time.Hour), "", "refuses-writes"},
-		{"and so would another", full(watched(3)).down("n1", time.Hour).instance("n3", func(in *instance) { in.Refuses = "its disk is full" }).
+		{"a switchover begins after two lease periods", full(watched(3)).down("n1", 10*time.Second), "begin-switchover n3", ""},
+		{"no switchover begins before two lease periods", full(watched(3)).down("n1", 10*time.Second-1), "", "refuses-writes"},
+		{"no switchover begins in manual mode", full(calm(3)).down("n1", time.Hour), "", "refuses-writes"},
+		{"a replica that would also reject writes is skipped", full(watched(3)).down("n1", time.Hour).instance("n3", func(in *instance) { in.Refuses = "its disk is full" }).
 			view("n3", func(v *ferryman.NodeView) { v.HealthySince = time.Time{} }), "begin-switchover n2", ""},
-		{"and all would", full(watched(3)).down("n1", time.Hour).member("n2", maintenance(time.Hour)).member("n3", maintenance(time.Hour)), "", "refuses-writes"},
-		{"and could not hand over a moment ago", full(watched(3)).down("n1", time.Hour).failed(ferryman.OpFence, "n1", nil), "", "refuses-writes"},
+		{"no switchover begins if all replicas are in maintenance", full(watched(3)).down("n1", time.Hour).member("n2", maintenance(time.Hour)).member("n3", maintenance(time.Hour)), "", "refuses-writes"},
+		{"no switchover begins just after a failed fence", full(watched(3)).down("n1", time.Hour).failed(ferryman.OpFence, "n1", nil), "", "refuses-writes"},
 	})
 }
 
@@ -191,19 +191,19 @@ func TestUnobservedWritesAreReportedAsPossibleLoss(t *testing.T) {
 		x    *sit
 		lost bool
 	}{
-		"replication is asynchronous":                    {asked(0, "", "").says("n2", "h", 70).says("n3", "h", 70), true},
-		"each write is on one more, and both answer":     {asked(1, "", "").says("n2", "h", 70).says("n3", "h", 70), false},
-		"a person takes the only one that answers":       {asked(1, "anna", "").silent("n3", time.Minute).says("n2", "h", 70), true},
-		"a person takes the one that holds less":         {asked(1, "anna", "n3").says("n2", "h", 71).says("n3", "h", 70), true},
-		"the old primary answers and holds no more":      {back().says("n1", "h", 70).says("n2", "h", 70).says("n3", "h", 70), false},
-		"the old primary answers, and lost what it held": {back().says("n1", "", 0).says("n2", "h", 70).says("n3", "h", 70), true},
-		"a switchover proved it":                         {fenced(calm(3)), false},
-		"it was started, and came up with less":          {fenced(calm(3).did(ferryman.OpStart, "n1", nil)), true},
+		"replication is asynchronous":                        {asked(0, "", "").says("n2", "h", 70).says("n3", "h", 70), true},
+		"one synchronous replica, and both replicas answer":  {asked(1, "", "").says("n2", "h", 70).says("n3", "h", 70), false},
+		"an operator promotes the only replica that answers": {asked(1, "anna", "").silent("n3", time.Minute).says("n2", "h", 70), true},
+		"an operator promotes the replica that is behind":    {asked(1, "anna", "n3").says("n2", "h", 71).says("n3", "h", 70), true},
+		"the old primary answers and is not ahead":           {back().says("n1", "h", 70).says("n2", "h", 70).says("n3", "h", 70), false},
+		"the old primary answers and has lost its data":      {back().says("n1", "", 0).says("n2", "h", 70).says("n3", "h", 70), true},
+		"a switchover verified the position":                 {fenced(calm(3)), false},
+		"the primary restarted before the switchover":        {fenced(calm(3).did(ferryman.OpStart, "n1", nil)), true},
 	} {
 		tt.x.v.Written = ferryman.Written{}
 		d := plan.Next(tt.x.s, tt.x.v, t0)
 		if len(d.Moves) == 0 || d.Moves[0].Kind != ferryman.MovePrimary || d.Moves[0].Lost != tt.lost || strings.Contains(d.Moves[0].Reason, "the last writes of n1 may be MISSING") != tt.lost {
-			t.Errorf("%s: moves %+v, lost is to be %t; %s", name, d.Moves, tt.lost, waits(d))
+			t.Errorf("%s: got moves %+v, want Lost = %t; waits %s", name, d.Moves, tt.lost, waits(d))
 		}
 	}
 }
@@ -256,79 +256,79 @@ func TestSwitchover(t *testing.T) {
 	t.Run("forward", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
-			{"first the old primary is fenced", begun().checked(), "fence n1 epoch 3", ""},
+			{"first the old primary is fenced", begun().candidateChecked(), "fence n1 epoch 3", ""},
 			{"a primary that restarted without data has no position", func() *sit {
 				x := empty(calm(3), "n1").did(ferryman.OpStart, "n1", nil).switching(nil).did(ferryman.OpFence, "n1", nil)
 				x.s.Format = ferryman.FormatControls
 				return x.instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true })
 			}(), "verify n2 h:70", ""},
-			{"the fence runs", begun().open(ferryman.OpFence, "n1", nil), "", "step"},
-			{"the successor is asked beforehand", keyed(begun().open(ferryman.OpFence, "n1", nil)), "verify n2 :0", "step"},
-			{"once", keyed(begun().open(ferryman.OpFence, "n1", nil).open(ferryman.OpVerify, "n2", nil)), "", "step"},
-			{"then the successor proves that it has everything", fenced(begun()), "verify n2 h:71", ""},
-			{"the proof runs", fenced(begun()).open(ferryman.OpVerify, "n2", proof), "", "step"},
-			{"then the epoch is committed", wrote(verified(begun()), 71), "primary n2 epoch 4", ""},
-			{"unless another holds more than the old primary came up with", verified(begun()).instance("n3", func(in *instance) { in.Position = 72 }), "back-switchover", ""},
-			{"a proof of another position is none", fenced(begun()).did(ferryman.OpVerify, "n2", func(st *step) { st.Args = ferryman.Args{Position: 70, History: "h"} }),
+			{"a running fence is awaited", begun().open(ferryman.OpFence, "n1", nil), "", "step"},
+			{"the candidate is checked while the fence runs", keyed(begun().open(ferryman.OpFence, "n1", nil)), "verify n2 :0", "step"},
+			{"the candidate is checked only once while the fence runs", keyed(begun().open(ferryman.OpFence, "n1", nil).open(ferryman.OpVerify, "n2", nil)), "", "step"},
+			{"after the fence the candidate verifies the final position", fenced(begun()), "verify n2 h:71", ""},
+			{"a running verification is awaited", fenced(begun()).open(ferryman.OpVerify, "n2", proof), "", "step"},
+			{"the epoch is committed after the verification", wrote(verified(begun()), 71), "primary n2 epoch 4", ""},
+			{"the switchover is aborted if another replica is ahead of the fenced position", verified(begun()).instance("n3", func(in *instance) { in.Position = 72 }), "back-switchover", ""},
+			{"the switchover is aborted if a different position was verified", fenced(begun()).did(ferryman.OpVerify, "n2", func(st *step) { st.Args = ferryman.Args{Position: 70, History: "h"} }),
 				"back-switchover", ""},
-			{"then the successor is promoted", committed(begun()), "promote n2 epoch 4", "no-primary"},
-			{"others follow when it accepts writes", promoted(begun()), "end-switchover; follow n1 epoch 4 from n2:5000; follow n3 epoch 4 from n2:5000", ""},
-			{"after the commit it only goes forward, whatever it takes", past(committed(long())), "promote n2 epoch 4", ""},
-			{"a successor whose lease ran out meanwhile is freed of the fence", committed(begun()).instance("n2", func(in *instance) { in.Fenced, in.Epoch = true, 4 }), "unfence n2 epoch 4", ""},
-			{"a successor that came up without its data gives way again", committed(begun()).instance("n2", func(in *instance) { in.Initialised = false }), "end-switchover", ""},
-			{"but not one that proved to have everything, and was seen before", committed(verified(begun())).instance("n2", func(in *instance) { in.Position = 69 }), "promote n2 epoch 4", ""},
-			{"a successor that replays its log is promoted", committed(begun()).instance("n2", loads).silent("n1", 9*time.Second).silent("n3", 9*time.Second), "promote n2 epoch 4", ""},
-			{"unless it has restarted", committed(begun()).did(ferryman.OpStart, "n2", nil).instance("n2", loads), "", "working"},
-			{"a candidate whose agent is stopping is given up", begun().member("n2", maintenance(time.Hour)), "back-switchover", ""},
-			{"after the commit a lost successor is waited for", committed(begun()).silent("n2", time.Hour), "promote n2 epoch 4", "primary-lost"},
+			{"the candidate is promoted after the commit", committed(begun()), "promote n2 epoch 4", "no-primary"},
+			{"the other nodes follow once the new primary is writable", promoted(begun()), "end-switchover; follow n1 epoch 4 from n2:5000; follow n3 epoch 4 from n2:5000", ""},
+			{"timeouts do not abort a committed switchover", past(committed(long())), "promote n2 epoch 4", ""},
+			{"a new primary whose lease has expired meanwhile is unfenced", committed(begun()).instance("n2", func(in *instance) { in.Fenced, in.Epoch = true, 4 }), "unfence n2 epoch 4", ""},
+			{"the switchover ends if the new primary has restarted without data", committed(begun()).instance("n2", func(in *instance) { in.Initialised = false }), "end-switchover", ""},
+			{"a verified candidate is promoted despite a stale report of a lower position", committed(verified(begun())).instance("n2", func(in *instance) { in.Position = 69 }), "promote n2 epoch 4", ""},
+			{"a candidate that is replaying WAL is promoted", committed(begun()).instance("n2", loads).silent("n1", 9*time.Second).silent("n3", 9*time.Second), "promote n2 epoch 4", ""},
+			{"a candidate that is replaying WAL after a restart is awaited", committed(begun()).did(ferryman.OpStart, "n2", nil).instance("n2", loads), "", "working"},
+			{"the switchover is aborted if the candidate's agent is stopping", begun().member("n2", maintenance(time.Hour)), "back-switchover", ""},
+			{"after the commit an unreachable candidate is not replaced", committed(begun()).silent("n2", time.Hour), "promote n2 epoch 4", "primary-lost"},
 			{"after the commit a failed promotion is tried again",
 				committed(begun()).failed(ferryman.OpPromote, "n2", ago(2*time.Second)), "promote n2 epoch 4", ""},
-			{"not at once", committed(begun()).failed(ferryman.OpPromote, "n2", nil), "", "backoff"},
-			{"a freeze does not stop it", frozen(fenced(begun())), "verify n2 h:71", ""},
-			{"but everything else", frozen(calm(3).upgrade().preflighted(ferryman.Result{}).switching(nil).open(ferryman.OpFence, "n1", nil).document(nodes(5))), "", "frozen"},
-			{"it brings up the database that it needs", frozen(committed(begun()).stopped("n2")), "start n2", "frozen primary-down"},
-			{"a pause does not stop it", paused(fenced(begun())), "verify n2 h:71", ""},
+			{"a failed promotion is retried only after a backoff", committed(begun()).failed(ferryman.OpPromote, "n2", nil), "", "backoff"},
+			{"a freeze does not stop a switchover", frozen(fenced(begun())), "verify n2 h:71", ""},
+			{"a freeze stops the other rules during a switchover", frozen(calm(3).upgrade().preflighted(ferryman.Result{}).switching(nil).open(ferryman.OpFence, "n1", nil).document(nodes(5))), "", "frozen"},
+			{"during a freeze a stopped candidate is started after the commit", frozen(committed(begun()).stopped("n2")), "start n2", "frozen primary-down"},
+			{"a pause does not stop a switchover", paused(fenced(begun())), "verify n2 h:71", ""},
 			{"the old primary is not fenced once more for an old report",
 				committed(begun()).instance("n1", func(in *instance) { in.Writable = true }), "promote n2 epoch 4", ""},
 		})
 	})
-	t.Run("back", func(t *testing.T) {
+	t.Run("abort", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
-			{"it waits for a successor that does not stream", begun().instance("n2", func(in *instance) { in.Streaming = false }), "", "switchover-candidate"},
-			{"or streams from another", begun().instance("n2", func(in *instance) { in.Following = "n3:5000" }), "follow n2 epoch 3 from n1:5000", "switchover-candidate"},
-			{"the successor leaves", begun().member("n2", leaving).document(nodes(2)), "back-switchover; stop n2", ""},
-			{"but not one that hands over what the old primary lacks", begun().instance("n1", func(in *instance) { in.Writable, in.Position = false, 60 }).member("n2", leaving).document(nodes(2)),
+			{"the switchover waits for a candidate that is not streaming", begun().instance("n2", func(in *instance) { in.Streaming = false }), "", "switchover-candidate"},
+			{"the switchover waits for a candidate that streams from another replica", begun().instance("n2", func(in *instance) { in.Following = "n3:5000" }), "follow n2 epoch 3 from n1:5000", "switchover-candidate"},
+			{"aborted if the candidate is leaving", begun().member("n2", leaving).document(nodes(2)), "back-switchover; stop n2", ""},
+			{"not aborted if the leaving candidate is ahead of the primary", begun().instance("n1", func(in *instance) { in.Writable, in.Position = false, 60 }).member("n2", leaving).document(nodes(2)),
 				"fence n1 epoch 3", "leave"},
-			{"the successor is gone", func() *sit { x := begun(); x.s.Switchover.To = "n9"; return x }(), "back-switchover", ""},
-			{"the old primary does not answer", begun().silent("n1", time.Second), "back-switchover", ""},
-			{"the fence failed", begun().failed(ferryman.OpFence, "n1", nil), "back-switchover", ""},
-			{"the proof failed", fenced(begun()).failed(ferryman.OpVerify, "n2", proof), "back-switchover", ""},
-			{"the old primary was seen to write more than its fence says", wrote(verified(begun()), 72), "back-switchover", ""},
-			{"switchoverTimeout", long(), "back-switchover", ""},
-			{"switchoverTimeout is the leader's own", newLeader(long().checked()), "fence n1 epoch 3", ""},
-			{"writeBudget before the fence ended", begun().open(ferryman.OpFence, "n1", ago(5*time.Second)), "back-switchover", ""},
-			{"writeBudget before the proof", past(fenced(begun())), "back-switchover", ""},
-			{"writeBudget is the leader's own", newLeader(past(fenced(begun()))), "verify n2 h:71", ""},
-			{"back before anything happened", back(), "end-switchover", ""},
-			{"back while the fence runs", back().open(ferryman.OpFence, "n1", nil), "", "step"},
-			{"back takes the fence away", fenced(back()), "unfence n1 epoch 3", ""},
-			{"back after a fence that may have worked", back().failed(ferryman.OpFence, "n1", nil), "unfence n1 epoch 3", ""},
-			{"back waits for a primary that does not answer", fenced(back()).silent("n1", time.Second), "", "unreachable"},
-			{"back ends when the fence is away", fenced(back()).did(ferryman.OpUnfence, "n1", nil), "end-switchover", ""},
-			{"back ends when the primary crashes after its restart", fenced(back()).did(ferryman.OpStart, "n1", nil).stopped("n1"), "end-switchover; start n1", ""},
-			{"back ends when the primary hangs", fenced(back()).failed(ferryman.OpUnfence, "n1", nil).instance("n1", func(in *instance) { in.Running = false }), "end-switchover", ""},
-			{"a primary that restarted with less is replaced after an aborted attempt",
+			{"aborted if the candidate is not a member", func() *sit { x := begun(); x.s.Switchover.To = "n9"; return x }(), "back-switchover", ""},
+			{"aborted if the old primary is unreachable", begun().silent("n1", time.Second), "back-switchover", ""},
+			{"aborted if the fence fails", begun().failed(ferryman.OpFence, "n1", nil), "back-switchover", ""},
+			{"aborted if the verification fails", fenced(begun()).failed(ferryman.OpVerify, "n2", proof), "back-switchover", ""},
+			{"aborted if the primary was seen ahead of the fenced position", wrote(verified(begun()), 72), "back-switchover", ""},
+			{"aborted after switchoverTimeout", long(), "back-switchover", ""},
+			{"a new leader restarts switchoverTimeout", newLeader(long().candidateChecked()), "fence n1 epoch 3", ""},
+			{"aborted if writeBudget expires during the fence", begun().open(ferryman.OpFence, "n1", ago(5*time.Second)), "back-switchover", ""},
+			{"aborted if writeBudget expires before the verification", past(fenced(begun())), "back-switchover", ""},
+			{"a new leader restarts writeBudget", newLeader(past(fenced(begun()))), "verify n2 h:71", ""},
+			{"an abort before any step ends immediately", back(), "end-switchover", ""},
+			{"an abort waits for a running fence", back().open(ferryman.OpFence, "n1", nil), "", "step"},
+			{"an abort unfences the primary", fenced(back()), "unfence n1 epoch 3", ""},
+			{"an abort unfences the primary after a failed fence", back().failed(ferryman.OpFence, "n1", nil), "unfence n1 epoch 3", ""},
+			{"an abort waits for an unreachable primary", fenced(back()).silent("n1", time.Second), "", "unreachable"},
+			{"an abort ends once the primary is unfenced", fenced(back()).did(ferryman.OpUnfence, "n1", nil), "end-switchover", ""},
+			{"an abort ends if the primary crashes after its restart", fenced(back()).did(ferryman.OpStart, "n1", nil).stopped("n1"), "end-switchover; start n1", ""},
+			{"an abort ends if the primary hangs", fenced(back()).failed(ferryman.OpUnfence, "n1", nil).instance("n1", func(in *instance) { in.Running = false }), "end-switchover", ""},
+			{"a primary that restarted with less data is replaced after an aborted attempt",
 				wrote(verified(calm(3).did(ferryman.OpStart, "n1", nil).did(ferryman.OpUnfence, "n1", nil).switching(nil)), 72), "primary n2 lost epoch 4", ""},
-			{"back never promotes the successor", verified(back()), "unfence n1 epoch 3", ""},
+			{"an abort never promotes the candidate", verified(back()), "unfence n1 epoch 3", ""},
 		})
 	})
 	t.Run("one at a time", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
-			{"a primary that leaves asks for one", calm(3).member("n1", leaving).document(nodes(2)), "begin-switchover n2", ""},
-			{"a primary that leaves waits for the one that runs", fenced(begun()).member("n1", leaving).document(nodes(2)), "verify n2 h:71", ""},
-			{"so does a primary that is carried",
+			{"a leaving primary begins a switchover", calm(3).member("n1", leaving).document(nodes(2)), "begin-switchover n2", ""},
+			{"a leaving primary waits for the running switchover", fenced(begun()).member("n1", leaving).document(nodes(2)), "verify n2 h:71", ""},
+			{"the primary's update waits for the running switchover",
 				fenced(calm(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n1").switching(nil)), "verify n2 h:71", "switchover"},
 		})
 	})
@@ -336,7 +336,7 @@ func TestSwitchover(t *testing.T) {
 
 func inEpoch3(st *ferryman.Step) { st.Args.Epoch = 3 }
 
-func TestRestartedPrimaryWaitsOnlyForAnUpdateThatRuns(t *testing.T) {
+func TestRestartedPrimaryWaitsOnlyForARunningUpdate(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {
 		name  string
@@ -371,7 +371,7 @@ func TestRestartedPrimaryWaitsOnlyForAnUpdateThatRuns(t *testing.T) {
 	}
 }
 
-func TestRestartedPrimaryYieldsOnFinalPositions(t *testing.T) {
+func TestRestartedPrimaryComparesFinalPositions(t *testing.T) {
 	t.Parallel()
 	restarted := func(d time.Duration) *sit {
 		return calm(3).did(ferryman.OpStart, "n1", ago(d)).
@@ -381,7 +381,7 @@ func TestRestartedPrimaryYieldsOnFinalPositions(t *testing.T) {
 	final := func(in *instance) { in.Streaming, in.Position = false, 72 }
 	try(t, []row{
 		{"a report from before the crash is not trusted", restarted(0), "", "comparing"},
-		{"the next one decides", restarted(0).instance("n3", final), "begin-switchover n3", ""},
+		{"the replica's next report decides the candidate", restarted(0).instance("n3", final), "begin-switchover n3", ""},
 		{"a replica that keeps streaming is not waited for", restarted(3 * time.Second), "begin-switchover n2", ""},
 	})
 }

@@ -20,7 +20,7 @@ func TestUpdateAfterTheClusterGotWorse(t *testing.T) {
 	t.Parallel()
 	byRollout := func(st *step) { st.Rule = ferryman.RuleUpgrade; ago(time.Minute)(st) }
 	leftDown := func(name string) *sit { // an abandoned update stopped n3
-		return ready(3).did(ferryman.OpStop, "n3", byRollout).silent("n3", 30*time.Second).
+		return preflightedUpgrade(3).did(ferryman.OpStop, "n3", byRollout).silent("n3", 30*time.Second).
 			carrying(ferryman.PartDatabase, name).updatingFor(name, time.Minute)
 	}
 	fenceStops := func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }
@@ -30,23 +30,23 @@ func TestUpdateAfterTheClusterGotWorse(t *testing.T) {
 			carrying(ferryman.PartAgents, "n2").updatingFor("n2", d).silent("n3", 30*time.Second)
 	}
 	refuses := func(d time.Duration) *sit {
-		return ready(3).carrying(ferryman.PartDatabase, "n2").updatingFor("n2", d).
+		return preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").updatingFor("n2", d).
 			instance("n2", func(in *instance) { in.Blockers = []string{"a backup is running"} })
 	}
 	try(t, []row{
-		{"a replica is not stopped beside a node that a rollout left down", leftDown("n2"), "end-passage n2 lost", ""},
-		{"unless the budget allows both", leftDown("n2").document(two), "stop n2", ""},
-		{"nor beside one that failed by itself", ready(3).carrying(ferryman.PartDatabase, "n2").stopped("n3"), "start n3", "budget"},
-		{"the primary does not switch over", leftDown("n1"), "end-passage n1 lost", ""},
-		{"a switchover does not shut it down", leftDown("n1").service("n1", fenceStops).switching(nil), "", "budget"},
+		{"a replica is not stopped while a rollout has left another node down", leftDown("n2"), "end-passage n2 lost", ""},
+		{"a replica is stopped if the budget allows two nodes to be down", leftDown("n2").document(two), "stop n2", ""},
+		{"a replica is not stopped while another has crashed", preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").stopped("n3"), "start n3", "budget"},
+		{"the primary does not switch over while a node is down", leftDown("n1"), "end-passage n1 lost", ""},
+		{"a switchover does not shut down the primary while a node is down", leftDown("n1").service("n1", fenceStops).switching(nil), "", "budget"},
 		{"an agent is not restarted at the cost of the quorum", agent(time.Second), "", "passage"},
-		{"its update gives way to the replacement of the other voter", agent(time.Minute), "end-passage n2 lost", ""},
-		{"so does that of a leader without a successor",
+		{"a blocked agent update ends so that the other voter can be replaced", agent(time.Minute), "end-passage n2 lost", ""},
+		{"the leader's update ends if no voter can take over",
 			calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).
 				carrying(ferryman.PartAgents, "n1").updatingFor("n1", time.Minute).silent("n2", time.Second).silent("n3", time.Second),
 			"end-passage n1 lost", ""},
 		{"an engine that refuses the stop is waited for", refuses(time.Second), "", "passage"},
-		{"but the update does not stay open", refuses(time.Minute), "end-passage n2 lost", ""},
+		{"an update ends if the engine keeps refusing the stop", refuses(time.Minute), "end-passage n2 lost", ""},
 	})
 }
 
@@ -56,7 +56,7 @@ func TestDemotionKeepsTheQuorum(t *testing.T) {
 	surplus := func() *sit { x := calm(5); x.v.Limits.MaxVoters = 3; return x }
 	try(t, []row{
 		{"a surplus voter is demoted", surplus(), "demote n5", ""},
-		{"not while two others are unreachable", away(surplus()), "", "quorum"},
+		{"a surplus voter is not demoted while two others are unreachable", away(surplus()), "", "quorum"},
 	})
 }
 
@@ -68,7 +68,7 @@ func TestPlannedSwitchoverFromAPrimaryThatIsBehind(t *testing.T) {
 			instance("n2", func(in *instance) { in.Position = 71 }).silent("n3", 30*time.Second)
 	}
 	try(t, []row{
-		{"it waits for the replica that may be further ahead", behind(), "", "primary-behind switchover-candidate"},
+		{"the switchover waits for an unreachable replica that may be further ahead", behind(), "", "primary-behind switchover-candidate"},
 	})
 }
 
@@ -80,8 +80,8 @@ func TestSurveyAfterAFailedPromotion(t *testing.T) {
 	}
 	failed := func() *sit { return watched(3).failed(ferryman.OpPromote, "n1", nil) }
 	try(t, []row{
-		{"a slow answer is waited for", slow(failed(), 3*time.Second), "", "survey"},
-		{"not if the old primary may work", slow(watched(3), 3*time.Second), "primary n1 epoch 4", ""},
+		{"a slow answer is awaited after a failed promotion", slow(failed(), 3*time.Second), "", "survey"},
+		{"a slow answer is not awaited if no promotion has failed", slow(watched(3), 3*time.Second), "primary n1 epoch 4", ""},
 	})
 }
 
@@ -93,8 +93,8 @@ func TestChosenPrimaryThatRestartedWaitsForTheOthers(t *testing.T) {
 		return x
 	}
 	try(t, []row{
-		{"it has kept running", chosen(), "promote n1 epoch 3", ""},
-		{"it has restarted", chosen().did(ferryman.OpStart, "n1", nil), "", "comparing"},
+		{"a primary that has kept running is promoted", chosen(), "promote n1 epoch 3", ""},
+		{"a primary that has restarted waits", chosen().did(ferryman.OpStart, "n1", nil), "", "comparing"},
 	})
 }
 
@@ -102,5 +102,5 @@ func TestRestartOfANewNode(t *testing.T) {
 	t.Parallel()
 	x := calm(3).stopped("n2").requested(ferryman.RequestRestartNode, 0, "n2").
 		service("n2", func(s *ferryman.ServiceStatus) { s.Selected = ferryman.Target{} })
-	try(t, []row{{"waits for the installation", x, "switch n2 1", "restart"}})
+	try(t, []row{{"the restart waits for the installation", x, "switch n2 1", "restart"}})
 }

@@ -26,28 +26,28 @@ func TestRepairEscalates(t *testing.T) {
 	cloned := func(x *sit) *sit { return x.did(ferryman.OpClone, "n2", earlier) }
 	older := func(x *sit) *sit { x.s.Format = ferryman.FormatKeys; return x }
 	try(t, []row{
-		{"a short interruption", stuck().down("n2", time.Second), "", ""},
-		{"reconnect", stuck(), follow, "not-streaming"},
+		{"a short interruption is ignored", stuck().down("n2", time.Second), "", ""},
+		{"a disconnected replica is told to follow again", stuck(), follow, "not-streaming"},
 		{"a delayed replica keeps its delay", retried().set(ferryman.NodeSettings{ApplyDelay: seconds(3600)}, "n2"), "", "not-streaming"},
-		{"restart", retried(), "stop n2", "not-streaming"},
-		{"only once", retried().did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }), follow, "not-streaming"},
+		{"the replica is restarted after three failures to follow", retried(), "stop n2", "not-streaming"},
+		{"the replica is restarted only once", retried().did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }), follow, "not-streaming"},
 		{"a requested restart before the outage does not count", retried().did(ferryman.OpStop, "n2", func(st *step) {
 			st.Rule, st.Args.Engine = ferryman.RuleRepair, "demodb"
 			ago(11 * time.Minute)(st)
 		}), "stop n2", "not-streaming"},
-		{"not for an external cause", retried().blockers("login refused"), follow, "not-streaming"},
-		{"not while unobservable", retried().instance("n2", func(in *instance) { in.Unobservable = "login refused" }), "", ""},
-		{"not without a primary", retried().silent("n1", time.Second), "", ""},
-		{"a hung replica", stuck().instance("n2", func(in *instance) { in.Running = false }), "stop n2", ""},
-		{"a configuration error", crashing(), "start n2", "cannot-start"},
-		{"rewind while stopped", damaged(crashing()).service("n2", rewinds), "rewind n2", ""},
-		{"clone while stopped", damaged(crashing()), clone + " force", ""},
+		{"the replica is not restarted for an external cause", retried().blockers("login refused"), follow, "not-streaming"},
+		{"an unobservable replica is not restarted", retried().instance("n2", func(in *instance) { in.Unobservable = "login refused" }), "", ""},
+		{"the replica is not restarted without a primary", retried().silent("n1", time.Second), "", ""},
+		{"a hung replica is restarted", stuck().instance("n2", func(in *instance) { in.Running = false }), "stop n2", ""},
+		{"start failures without data damage cause no clone", crashing(), "start n2", "cannot-start"},
+		{"a damaged stopped replica is rewound", damaged(crashing()).service("n2", rewinds), "rewind n2", ""},
+		{"a damaged stopped replica is cloned if it cannot be rewound", damaged(crashing()), clone + " force", ""},
 		{"no clone without a primary", damaged(crashing()).silent("n1", time.Second), "start n2", ""},
 		{"start after the clone", cloned(damaged(crashing())), "start n2", ""},
-		{"rewinds that do not help", damaged(stuck()).service("n2", rewinds).did(ferryman.OpRewind, "n2", nil).did(ferryman.OpRewind, "n2", nil), clone, ""},
-		{"a clone that does not help", cloned(damaged(stuck())), clone + " force", ""},
-		{"beside older agents", older(cloned(damaged(stuck()))), clone, ""},
-		{"three clones", cloned(cloned(cloned(damaged(stuck())))), follow, "repair-exhausted"},
-		{"three preserved directories", damaged(crashing()).instance("n2", func(in *instance) { in.SetAside = make([]ferryman.Aside, 3) }), "start n2", "repair-exhausted"},
+		{"the replica is cloned after two ineffective rewinds", damaged(stuck()).service("n2", rewinds).did(ferryman.OpRewind, "n2", nil).did(ferryman.OpRewind, "n2", nil), clone, ""},
+		{"a clone is forced after an ineffective one", cloned(damaged(stuck())), clone + " force", ""},
+		{"a clone is not forced in an older state format", older(cloned(damaged(stuck()))), clone, ""},
+		{"no fourth clone is made", cloned(cloned(cloned(damaged(stuck())))), follow, "repair-exhausted"},
+		{"no clone is made if three data directories are preserved", damaged(crashing()).instance("n2", func(in *instance) { in.SetAside = make([]ferryman.Aside, 3) }), "start n2", "repair-exhausted"},
 	})
 }

@@ -29,14 +29,14 @@ func TestRepair(t *testing.T) {
 		s.Traits.Ops = append(s.Traits.Ops[:len(s.Traits.Ops):len(s.Traits.Ops)], ferryman.OpRewind)
 	}
 	diverged := func(in *instance) { in.Diverged, in.Streaming = true, false }
-	fresh := func() *sit { // all run and none has data
-		x := empty(unborn())
+	fresh := func() *sit { // all nodes run and none has data
+		x := empty(withoutPrimary())
 		for _, n := range []string{"n1", "n2", "n3"} {
 			x.instance(n, func(in *instance) { in.Initialised = false })
 		}
 		return x
 	}
-	found := func() *sit { // n1 ran with data before it had an agent, and ended
+	found := func() *sit { // n1 has data from before its agent was installed, and is stopped
 		return fresh().stopped("n1").instance("n1", func(in *instance) { in.Initialised = true })
 	}
 	noDocument := func(x *sit) *sit { x.s.Accepted, x.s.Rollout, x.s.Complete = nil, nil, nil; return x }
@@ -45,69 +45,69 @@ func TestRepair(t *testing.T) {
 	}
 	start := func(x *sit, at time.Duration) *sit { return x.did(ferryman.OpStart, "n2", ago(at)) }
 	try(t, []row{
-		{"the database is made once, on one node", fresh(), "initialise n1", ""},
-		{"and not again while that runs", fresh().open(ferryman.OpInitialise, "n1", nil), "", ""},
-		{"and not over data that are there", fresh().instance("n1", func(in *instance) { in.Initialised = true }), "", "foreign-data"},
-		{"unless they may be what was made there, of which it could not tell", fresh().instance("n2", func(in *instance) { in.Initialised = true }).
+		{"the database is initialised on one node", fresh(), "initialise n1", ""},
+		{"no second initialisation begins while one is running", fresh().open(ferryman.OpInitialise, "n1", nil), "", ""},
+		{"existing data prevents initialisation", fresh().instance("n1", func(in *instance) { in.Initialised = true }), "", "foreign-data"},
+		{"a timed-out initialisation is retried on the node that has data", fresh().instance("n2", func(in *instance) { in.Initialised = true }).
 			ended(ferryman.OpInitialise, "n2", ferryman.Outcome{Status: ferryman.StatusTimedOut}, ago(time.Minute)), "initialise n2", "unheard"},
-		{"then it says that they are not", fresh().instance("n2", func(in *instance) { in.Initialised = true }).
+		{"the data counts as foreign if the retry fails", fresh().instance("n2", func(in *instance) { in.Initialised = true }).
 			ended(ferryman.OpInitialise, "n2", ferryman.Outcome{Status: ferryman.StatusTimedOut}, ago(time.Hour)).failed(ferryman.OpInitialise, "n2", ago(time.Minute)), "", "foreign-data"},
-		{"and one that was there and is down is not started", found(), "", "found-down"},
-		{"unless the cluster may have made it there", found().ended(ferryman.OpInitialise, "n1", ferryman.Outcome{Status: ferryman.StatusTimedOut}, ago(time.Minute)), "start n1", ""},
-		{"until it is adopted", func() *sit { x := found(); x.s.Initialised, x.s.Founder = true, "n1"; return x }(), "start n1", "no-primary"},
-		{"nor before it is known that there are none", fresh().unheard("n3"), "", "unheard"},
-		{"of who is dead that is not waited for", fresh().silent("n3", time.Minute).view("n3", func(v *ferryman.NodeView) { v.Known = false }), "initialise n1; request-hosts 3 remove [] lost [n3]", ""},
-		{"without a document nothing is started", noDocument(newcomer(calm(3))), "", "no-document"},
+		{"a stopped database from before the agent is not started", found(), "", "found-down"},
+		{"a stopped database is started if a timed-out initialisation may have created it", found().ended(ferryman.OpInitialise, "n1", ferryman.Outcome{Status: ferryman.StatusTimedOut}, ago(time.Minute)), "start n1", ""},
+		{"a stopped database is started once it is adopted", func() *sit { x := found(); x.s.Initialised, x.s.Founder = true, "n1"; return x }(), "start n1", "no-primary"},
+		{"initialisation waits until every node has reported", fresh().neverReported("n3"), "", "unheard"},
+		{"initialisation does not wait for a dead node", fresh().silent("n3", time.Minute).view("n3", func(v *ferryman.NodeView) { v.Known = false }), "initialise n1; request-hosts 3 remove [] lost [n3]", ""},
+		{"nothing is started without a desired state", noDocument(newcomer(calm(3))), "", "no-document"},
 
-		{"what ended is started", calm(3).stopped("n2"), "start n2", ""},
-		{"one that was stopped to be mended is down until it is started", calm(3).did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }).stopped("n2").
+		{"a stopped replica is started", calm(3).stopped("n2"), "start n2", ""},
+		{"a replica that repair has stopped counts against the budget", calm(3).did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }).stopped("n2").
 			service("n2", func(s *ferryman.ServiceStatus) { s.Selected.Version = "0" }).service("n3", func(s *ferryman.ServiceStatus) { s.Selected.Version = "0" }), "switch n2 1", "budget"},
-		{"what does not keep its data is configured anew", unsaved(calm(3)), "configure n2", ""},
-		{"but not what was not adopted yet", unsaved(calm(3)).instance("n2", func(in *instance) { in.Adoption = &ferryman.Adoption{} }), "", ""},
-		{"not again and again", unsaved(calm(3)).did(ferryman.OpConfigure, "n2", nil), "", "unsaved"},
-		{"nor while it is at it", unsaved(calm(3)).instance("n2", func(in *instance) { in.Work = &ferryman.Work{What: "writes its log", Done: 5} }), "", "unsaved"},
-		{"but after a while", unsaved(calm(3)).did(ferryman.OpConfigure, "n2", ago(time.Minute)), "configure n2", ""},
-		{"what another runs did not end", calm(3).service("n2", others), "", ""},
-		{"nor is the primary lost that another runs", calm(3).service("n1", others), "", ""},
-		{"and nothing is installed beside it", calm(3).service("n2", others).service("n2", func(s *ferryman.ServiceStatus) { s.Selected.Version = "0" }), "", "other-process"},
-		{"what ended a second time waits a little", start(start(calm(3), 2*time.Minute), 100*time.Millisecond).stopped("n2"), "", "flapping"},
-		{"unless its fence is a stop, and it ended in good order", start(start(calm(3), 2*time.Minute), 100*time.Millisecond).stopped("n2").
+		{"a replica with persistence disabled is reconfigured", unsaved(calm(3)), "configure n2", ""},
+		{"a replica with persistence disabled is not reconfigured before its adoption", unsaved(calm(3)).instance("n2", func(in *instance) { in.Adoption = &ferryman.Adoption{} }), "", ""},
+		{"persistence is not reconfigured again immediately", unsaved(calm(3)).did(ferryman.OpConfigure, "n2", nil), "", "unsaved"},
+		{"persistence is not reconfigured while the server is writing its data", unsaved(calm(3)).instance("n2", func(in *instance) { in.Work = &ferryman.Work{What: "writes its log", Done: 5} }), "", "unsaved"},
+		{"persistence is reconfigured again after a minute", unsaved(calm(3)).did(ferryman.OpConfigure, "n2", ago(time.Minute)), "configure n2", ""},
+		{"a replica that runs outside its unit is not started", calm(3).service("n2", others), "", ""},
+		{"a primary that runs outside its unit does not count as down", calm(3).service("n1", others), "", ""},
+		{"nothing is installed while the database runs outside its unit", calm(3).service("n2", others).service("n2", func(s *ferryman.ServiceStatus) { s.Selected.Version = "0" }), "", "other-process"},
+		{"the restart after a second crash is delayed", start(start(calm(3), 2*time.Minute), 100*time.Millisecond).stopped("n2"), "", "flapping"},
+		{"a clean shutdown does not delay the restart if the engine fences by stopping", start(start(calm(3), 2*time.Minute), 100*time.Millisecond).stopped("n2").
 			service("n2", func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }), "start n2", ""},
-		{"unless its host was started since, and nothing ended by itself",
+		{"a reboot does not delay the restart",
 			start(start(calm(3), 2*time.Minute), 100*time.Millisecond).stopped("n2").service("n2", func(s *ferryman.ServiceStatus) { s.Unit.StartID = "" }), "start n2", ""},
-		{"and is started then", start(start(calm(3), 2*time.Minute), 2*time.Second).stopped("n2"), "start n2", ""},
-		{"what ended long ago does not count", start(start(calm(3), 11*time.Minute), time.Millisecond).stopped("n2"), "start n2", ""},
-		{"what does not answer is waited for", calm(3).instance("n2", func(in *instance) { *in = instance{} }), "", "no-answer"},
-		{"a node that does not answer is left alone", calm(3).stopped("n2").silent("n2", time.Second), "", ""},
-		{"so is one in maintenance", calm(3).stopped("n2").member("n2", maintenance(time.Minute)), "", "maintenance"},
-		{"but an old primary that handed over to be stopped follows first", watched(3).instance("n3", func(in *instance) { in.Fenced, in.Epoch, in.Streaming = true, 2, false }).member("n3", maintenance(time.Minute)),
+		{"the restart after a second crash follows the delay", start(start(calm(3), 2*time.Minute), 2*time.Second).stopped("n2"), "start n2", ""},
+		{"a crash more than ten minutes ago does not count", start(start(calm(3), 11*time.Minute), time.Millisecond).stopped("n2"), "start n2", ""},
+		{"an unresponsive database is awaited", calm(3).instance("n2", func(in *instance) { *in = instance{} }), "", "no-answer"},
+		{"an unreachable node is not repaired", calm(3).stopped("n2").silent("n2", time.Second), "", ""},
+		{"a node in maintenance is not repaired", calm(3).stopped("n2").member("n2", maintenance(time.Minute)), "", "maintenance"},
+		{"a fenced former primary in maintenance is told to follow", watched(3).instance("n3", func(in *instance) { in.Fenced, in.Epoch, in.Streaming = true, 2, false }).member("n3", maintenance(time.Minute)),
 			"follow n3 epoch 3 from n1:5000", ""},
-		{"and one that leaves", calm(3).stopped("n2").member("n2", leaving).document(nodes(2)), "demote n2", ""},
-		{"but not one that holds the only database", unborn().stopped("n2").member("n2", leaving).document(nodes(2)), "start n2", "no-primary"},
-		{"and one that is not admitted yet", func() *sit { x := calm(3).stopped("n3"); delete(x.v.Raft, "n3"); return x }(), "admit n3; demote n2", ""},
-		{"a service that is not reported is asked for", calm(3).view("n2", func(v *ferryman.NodeView) { v.Status.Services = nil }), "", "no-service"},
+		{"a leaving node is not repaired", calm(3).stopped("n2").member("n2", leaving).document(nodes(2)), "demote n2", ""},
+		{"a leaving node is started if it has the only copy of the database", withoutPrimary().stopped("n2").member("n2", leaving).document(nodes(2)), "start n2", "no-primary"},
+		{"a node outside the Raft group is not repaired", func() *sit { x := calm(3).stopped("n3"); delete(x.v.Raft, "n3"); return x }(), "admit n3; demote n2", ""},
+		{"a service that the agent does not report causes a wait", calm(3).view("n2", func(v *ferryman.NodeView) { v.Status.Services = nil }), "", "no-service"},
 
-		{"a newcomer is switched to the complete version", newcomer(calm(3)), "switch n3 1", ""},
+		{"a new node gets the last fully deployed version", newcomer(calm(3)), "switch n3 1", ""},
 		{"a release is staged first", released(newcomer(calm(3))), "stage n3 1", ""},
-		{"what is staged already is not", released(newcomer(calm(3))).view("n3", func(v *ferryman.NodeView) { v.Status.Staged = []string{"sha256:s1"} }), "switch n3 1", ""},
-		{"a newcomer during an upgrade gets the primary's version", newcomer(calm(3).upgrade().preflighted(ferryman.Result{}).runs("n2", "2")), "switch n3 1", ""},
-		{"also if that is the new one", newcomer(calm(3).upgrade().preflighted(ferryman.Result{}).runs("n1", "2").runs("n2", "2").carried("n2")), "switch n3 2", ""},
-		{"and none before the primary was heard, which it has to follow", newcomer(calm(3).lead("n2")).unheard("n1"), "", "no-primary"},
-		{"but not for one that is dead", newcomer(calm(3).lead("n2").silent("n1", time.Minute)).view("n1", func(v *ferryman.NodeView) { v.Known = false }), "switch n3 1", "primary-lost"},
-		{"a node that was away while others were carried is brought along", calm(3).runs("n2", "0"), "stop n2", ""},
-		{"but not in the middle of a rollout", calm(3).upgrade().runs("n2", "0").did(ferryman.OpPreflight, "n1", nil), "preflight n2 2; preflight n3 2", ""},
+		{"a staged release is not staged again", released(newcomer(calm(3))).view("n3", func(v *ferryman.NodeView) { v.Status.Staged = []string{"sha256:s1"} }), "switch n3 1", ""},
+		{"during an upgrade a new node gets the primary's old version", newcomer(calm(3).upgrade().preflighted(ferryman.Result{}).runs("n2", "2")), "switch n3 1", ""},
+		{"during an upgrade a new node gets the primary's new version", newcomer(calm(3).upgrade().preflighted(ferryman.Result{}).runs("n1", "2").runs("n2", "2").updated("n2")), "switch n3 2", ""},
+		{"a new node gets no version until the primary has reported", newcomer(calm(3).lead("n2")).neverReported("n1"), "", "no-primary"},
+		{"a new node does not wait for a dead primary's report", newcomer(calm(3).lead("n2").silent("n1", time.Minute)).view("n1", func(v *ferryman.NodeView) { v.Known = false }), "switch n3 1", "primary-lost"},
+		{"a node that missed a rollout is updated", calm(3).runs("n2", "0"), "stop n2", ""},
+		{"repair does not update an outdated node during a rollout", calm(3).upgrade().runs("n2", "0").did(ferryman.OpPreflight, "n1", nil), "preflight n2 2; preflight n3 2", ""},
 
-		{"what has no data clones", calm(3).instance("n2", func(in *instance) { in.Initialised, in.Streaming = false, false }), "clone n2 epoch 3 from n1:5000", ""},
-		{"what follows another is told", calm(3).instance("n2", func(in *instance) { in.Following = "n9:5000" }), "follow n2 epoch 3 from n1:5000", ""},
-		{"what heard of an older epoch is told", calm(3).instance("n2", func(in *instance) { in.Epoch = 2 }), "follow n2 epoch 3 from n1:5000", ""},
-		{"what diverged clones", calm(3).instance("n2", diverged), "clone n2 epoch 3 from n1:5000", ""},
-		{"or is rewound where the engine can", calm(3).instance("n2", diverged).service("n2", rewinds), "rewind n2", ""},
-		{"and clones when that failed", calm(3).instance("n2", diverged).service("n2", rewinds).failed(ferryman.OpRewind, "n2", nil), "clone n2 epoch 3 from n1:5000", ""},
-		{"nobody follows a primary that accepts no writes", calm(3).instance("n1", func(in *instance) { in.Running, in.Writable = false, false }).instance("n2", func(in *instance) { in.Epoch = 2 }), "", "no-primary"},
-		{"who was copied since it could not follow does at once", calm(3).instance("n2", func(in *instance) { in.Epoch = 2 }).failed(ferryman.OpFollow, "n2", nil).did(ferryman.OpClone, "n2", nil), "follow n2 epoch 3 from n1:5000", ""},
-		{"a failed attempt is repeated after a while", calm(3).stopped("n2").failed(ferryman.OpStart, "n2", nil), "", "backoff"},
-		{"one that a passage carries is the passage's", calm(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2").stopped("n2"), "switch n2 2", ""},
-		{"one whose agent is carried is mended", calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).carrying(ferryman.PartAgents, "n2").stopped("n2"), "start n2; exit n2", ""},
+		{"an empty replica is cloned", calm(3).instance("n2", func(in *instance) { in.Initialised, in.Streaming = false, false }), "clone n2 epoch 3 from n1:5000", ""},
+		{"a replica of the wrong source is told to follow the primary", calm(3).instance("n2", func(in *instance) { in.Following = "n9:5000" }), "follow n2 epoch 3 from n1:5000", ""},
+		{"a replica in an older epoch is told to follow the primary", calm(3).instance("n2", func(in *instance) { in.Epoch = 2 }), "follow n2 epoch 3 from n1:5000", ""},
+		{"a diverged replica is cloned", calm(3).instance("n2", diverged), "clone n2 epoch 3 from n1:5000", ""},
+		{"a diverged replica is rewound if the engine supports it", calm(3).instance("n2", diverged).service("n2", rewinds), "rewind n2", ""},
+		{"a diverged replica is cloned if the rewind fails", calm(3).instance("n2", diverged).service("n2", rewinds).failed(ferryman.OpRewind, "n2", nil), "clone n2 epoch 3 from n1:5000", ""},
+		{"no replica is told to follow a primary that is not writable", calm(3).instance("n1", func(in *instance) { in.Running, in.Writable = false, false }).instance("n2", func(in *instance) { in.Epoch = 2 }), "", "no-primary"},
+		{"a clone ends the backoff after a failure to follow", calm(3).instance("n2", func(in *instance) { in.Epoch = 2 }).failed(ferryman.OpFollow, "n2", nil).did(ferryman.OpClone, "n2", nil), "follow n2 epoch 3 from n1:5000", ""},
+		{"a failed start is retried only after a backoff", calm(3).stopped("n2").failed(ferryman.OpStart, "n2", nil), "", "backoff"},
+		{"repair leaves a database that is being updated to the rollout", calm(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2").stopped("n2"), "switch n2 2", ""},
+		{"a database is repaired while its agent is being updated", calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).carrying(ferryman.PartAgents, "n2").stopped("n2"), "start n2; exit n2", ""},
 	})
 }
 

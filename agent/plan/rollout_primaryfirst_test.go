@@ -37,14 +37,14 @@ func TestPrimaryFirst(t *testing.T) {
 	try(t, []row{
 		{"replicas get time to reconnect", disconnected(time.Second), "", "primary-first"},
 		{"a replica that does not reconnect is updated", disconnected(time.Minute), "begin-passage n2 database 1", ""},
-		{"it is restarted in place", configured(changed(true)), "stop n1", ""},
-		{"where it otherwise hands over", configured(changed(false)), "begin-switchover n2", ""},
-		{"no replica goes beside it", changed(true).document(two), "begin-passage n1 database 1", "primary-first"},
-		{"but after it", changed(true).service("n1", has), "begin-passage n2 database 1", ""},
-		{"it is asked about the way back", back(), "preflight n1 1", ""},
-		{"which may begin with it", back().did(ferryman.OpPreflight, "n1", first), "begin-passage n1 database 1", ""},
-		{"a replica that is under way waits for the answer", back().carrying(ferryman.PartDatabase, "n2"), "preflight n1 1", ""},
-		{"and makes room", back().carrying(ferryman.PartDatabase, "n2").did(ferryman.OpPreflight, "n1", first), "end-passage n2 lost", ""},
-		{"it does not begin without an answer", back().failed(ferryman.OpPreflight, "n1", nil), "", "preflight"},
+		{"the primary is restarted in place", configured(changed(true)), "stop n1", ""},
+		{"without PrimaryFirst the primary switches over", configured(changed(false)), "begin-switchover n2", ""},
+		{"no replica is updated together with the primary", changed(true).document(two), "begin-passage n1 database 1", "primary-first"},
+		{"the replicas are updated after the primary", changed(true).service("n1", has), "begin-passage n2 database 1", ""},
+		{"a rollback runs a preflight on the primary", back(), "preflight n1 1", ""},
+		{"a rollback begins with the primary if the preflight says so", back().did(ferryman.OpPreflight, "n1", first), "begin-passage n1 database 1", ""},
+		{"a replica's rollback waits for the primary's preflight", back().carrying(ferryman.PartDatabase, "n2"), "preflight n1 1", ""},
+		{"a replica's rollback is abandoned if the primary must go first", back().carrying(ferryman.PartDatabase, "n2").did(ferryman.OpPreflight, "n1", first), "end-passage n2 lost", ""},
+		{"a rollback does not begin after a failed preflight on the primary", back().failed(ferryman.OpPreflight, "n1", nil), "", "preflight"},
 	})
 }

@@ -16,8 +16,8 @@ var (
 	allowed = ferryman.Result{}
 )
 
-// ready returns an upgrade to version 2 whose preflights have all passed.
-func ready(n int) *sit { return calm(n).upgrade().preflighted(allowed) }
+// preflightedUpgrade returns an upgrade to version 2 whose preflights have all passed.
+func preflightedUpgrade(n int) *sit { return calm(n).upgrade().preflighted(allowed) }
 
 // An agent that does not return from its restart blocks the rollout, so the wait says where to
 // look.
@@ -34,7 +34,7 @@ func TestHintWhenRestartedAgentDoesNotReturn(t *testing.T) {
 	const hint = "when its agent was restarted; check `journalctl -u ferryman`"
 	x := calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).silent("n2", 30*time.Second)
 	if got := says(x); !strings.Contains(got, "unreachable since 11:59:30 UTC") || strings.Contains(got, hint) {
-		t.Errorf("a host that is away: got %q", got)
+		t.Errorf("an unreachable host: got %q", got)
 	}
 	x.did(ferryman.OpExit, "n2", ago(30*time.Second))
 	if got := says(x); !strings.Contains(got, hint) {
@@ -54,8 +54,8 @@ func newLeader(x *sit) *sit { x.v.Since = t0.Add(-time.Second); return x }
 
 func paused(x *sit) *sit { x.s.Paused = &ferryman.Hold{By: "a person"}; return x }
 
-// full adds four attempts on a node that each reported a blocker.
-func full(x *sit, name string, since time.Duration) *sit {
+// stagingBlocked adds four attempts on a node that each reported a blocker.
+func stagingBlocked(x *sit, name string, since time.Duration) *sit {
 	for i := range 4 {
 		x.failed(ferryman.OpStage, name, func(st *step) {
 			ago(max(since-time.Duration(i)*time.Minute, time.Minute))(st)
@@ -116,7 +116,7 @@ func TestRolloutBegins(t *testing.T) {
 	looked := func(x *sit) *sit {
 		return x.did(ferryman.OpStage, "n1", nil).did(ferryman.OpStage, "n2", nil).did(ferryman.OpStage, "n3", nil)
 	}
-	otherVersion := func(x *sit) *sit { // as a newcomer gets
+	otherVersion := func(x *sit) *sit { // as if staged for a new node
 		for i := range x.s.Ledger {
 			x.s.Ledger[i].Args.Version = "1"
 		}
@@ -131,76 +131,76 @@ func TestRolloutBegins(t *testing.T) {
 	agentsOpen := func(x *sit) *sit {
 		return x.part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen })
 	}
-	never := func(x *sit, name string) *sit { // heard by this leader
+	never := func(x *sit, name string) *sit { // the node has never reported to this leader
 		return x.view(name, func(v *ferryman.NodeView) { *v = ferryman.NodeView{} })
 	}
-	stale := func(x *sit) *sit { // generation 3 came while generation 2 is carried
+	stale := func(x *sit) *sit { // generation 3 is accepted during the rollout of generation 2
 		return x.republished("3", 0)
 	}
 	slow := func(x *sit) *sit {
 		return x.database(func(pp *progress) { pp.Progress = t0.Add(-20 * time.Minute) })
 	}
 	try(t, []row{
-		{"a new document begins a rollout", stale(calm(3)), "supersede", ""},
+		{"a new desired state begins a rollout", stale(calm(3)), "supersede", ""},
 		{"agents come before the database", both(), "begin-passage n2 agents", ""},
-		{"a release is staged on all first", staging(), "stage n1 2; stage n2 2; stage n3 2", ""},
-		{"then all engines are asked", staged(staging(), "n1", "n2", "n3"), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
-		{"one that is not staged holds up all", others(staged(staging(), "n1", "n3")).did(ferryman.OpPreflight, "n2", nil), "stage n2 2", ""},
-		{"one engine that says no holds up all", blocked(others(calm(3).upgrade()), time.Second), "", "preflight"},
-		{"it is asked again after a while", blocked(others(calm(3).upgrade()), 11*time.Second), "preflight n2 2", "preflight"},
-		{"and not for ever", blocked(slow(others(calm(3).upgrade())), 20*time.Minute), "part database reverting", "preflight"},
-		{"a package is staged also where it is kept", packaged(calm(3)), "stage n1 2; stage n2 2; stage n3 2", ""},
-		{"once in each rollout", looked(packaged(calm(3))), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
-		{"but not where it is installed and only restarts", packaged(calm(3)).service("n2", func(s *ferryman.ServiceStatus) { s.Selected.Version = "2" }), "stage n1 2; stage n3 2", ""},
-		{"also if one before did it", packaged(looked(calm(3))), "stage n1 2; stage n2 2; stage n3 2", ""},
-		{"so does a unit that is not there", missing(calm(3).upgrade()), "preflight n1 2; preflight n3 2", "preflight"},
-		{"for as long as it is so, as that speaks against no release", missing(slow(others(calm(3).upgrade()))), "", "preflight"},
-		{"also where its database does not run", missing(others(calm(3).upgrade()).stopped("n2")), "start n2", "preflight"},
-		{"unless a package may bring it", missing(looked(packaged(calm(3).stopped("n2")))), "start n2; preflight n1 2; preflight n3 2", ""},
-		{"but not below one that runs", missing(looked(packaged(calm(3)))), "preflight n1 2; preflight n3 2", "preflight"},
-		{"nor below one that answers, whose unit this agent never saw", missing(looked(packaged(calm(3)))).service("n2", func(s *ferryman.ServiceStatus) { s.Unit.Active = false }), "start n2; preflight n1 2; preflight n3 2", "preflight"},
-		{"a unit that would not be started again under a lease", unfit(leased(nil).upgrade()), "preflight n1 2; preflight n3 2", "preflight"},
-		{"and is without one", unfit(calm(3).upgrade()), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
-		{"which each leader measures anew", newLeader(blocked(slow(others(calm(3).upgrade())), time.Second)), "", "preflight"},
-		{"a node that does not answer is staged later", others(calm(3).upgrade()).silent("n2", time.Second), "", "budget"},
-		{"a node that this leader has not heard of holds up all", newLeader(others(calm(3).upgrade()).view("n2", func(v *ferryman.NodeView) { *v = ferryman.NodeView{} })), "", "unreachable"},
-		{"but for a dead one, whose agent is to stay as it is", never(agentsOpen(calm(3).upgrade()), "n3"), "part agents complete; request-hosts 3 remove [] lost [n3]", "hosts"},
-		{"not where all agents are to restart", never(calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }), "n3"), "request-hosts 3 remove [] lost [n3]", "budget hosts unreachable"},
-		{"which is waited for as long as it may answer", newLeader(never(agentsOpen(calm(3).upgrade()), "n3")), "", "unreachable"},
-		{"and a release is staged without a dead one", never(staging(), "n3"), "request-hosts 3 remove [] lost [n3]; stage n2 2", ""},
-		{"staging is tried a few times", staging().failed(ferryman.OpStage, "n1", ago(time.Minute)).failed(ferryman.OpStage, "n1", ago(time.Minute)), "stage n1 2; stage n2 2; stage n3 2", ""},
-		{"and then the part has failed", thrice(staging(), ferryman.OpStage, "n1"), "part database reverting; stage n2 2; stage n3 2", ""},
-		{"a host that is not ready proves nothing", full(staging(), "n1", 4*time.Minute), "stage n1 2; stage n2 2; stage n3 2", "preflight"},
-		{"nor does the stage of another version", otherVersion(full(slow(staging()), "n1", time.Hour)), "stage n1 2; stage n2 2; stage n3 2", ""},
-		{"and has progressDeadline", full(slow(staging()), "n1", 20*time.Minute), "part database reverting; stage n2 2; stage n3 2", "preflight"},
-		{"from when that was first told", full(slow(staging()), "n1", 19*time.Minute), "stage n1 2; stage n2 2; stage n3 2", "preflight"},
-		{"an instance that could not be asked proves nothing", thrice(others(calm(3).upgrade()), ferryman.OpPreflight, "n2"), "preflight n2 2", ""},
-		{"until progressDeadline", times(slow(others(calm(3).upgrade())), 3, ferryman.OpPreflight, "n2", 20*time.Minute), "part database reverting", ""},
-		{"from when it failed first", times(slow(others(calm(3).upgrade())), 3, ferryman.OpPreflight, "n2", 19*time.Minute), "preflight n2 2", ""},
-		{"an agent that cannot be staged says nothing of the database's release", agentsOf(thrice(staging(), ferryman.OpStage, "n1")), "stage n1 2; stage n2 2; stage n3 2", ""},
+		{"a release is first staged on all nodes", staging(), "stage n1 2; stage n2 2; stage n3 2", ""},
+		{"preflights run on all nodes after staging", staged(staging(), "n1", "n2", "n3"), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
+		{"no update begins while one node lacks the release", others(staged(staging(), "n1", "n3")).did(ferryman.OpPreflight, "n2", nil), "stage n2 2", ""},
+		{"no update begins while one preflight reports a blocker", blocked(others(calm(3).upgrade()), time.Second), "", "preflight"},
+		{"a blocked preflight is repeated after 10s", blocked(others(calm(3).upgrade()), 11*time.Second), "preflight n2 2", "preflight"},
+		{"a preflight that is blocked for progressDeadline causes a rollback", blocked(slow(others(calm(3).upgrade())), 20*time.Minute), "part database reverting", "preflight"},
+		{"a package is staged again even if it is cached", packaged(calm(3)), "stage n1 2; stage n2 2; stage n3 2", ""},
+		{"a package is staged only once in each rollout", looked(packaged(calm(3))), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
+		{"a package is not staged where it is already installed", packaged(calm(3)).service("n2", func(s *ferryman.ServiceStatus) { s.Selected.Version = "2" }), "stage n1 2; stage n3 2", ""},
+		{"staging from before the rollout does not count", packaged(looked(calm(3))), "stage n1 2; stage n2 2; stage n3 2", ""},
+		{"a missing unit blocks the rollout", missing(calm(3).upgrade()), "preflight n1 2; preflight n3 2", "preflight"},
+		{"a missing unit causes no rollback after progressDeadline", missing(slow(others(calm(3).upgrade()))), "", "preflight"},
+		{"a missing unit blocks the rollout even if the database is stopped", missing(others(calm(3).upgrade()).stopped("n2")), "start n2", "preflight"},
+		{"a missing unit does not block a package for a stopped database", missing(looked(packaged(calm(3).stopped("n2")))), "start n2; preflight n1 2; preflight n3 2", ""},
+		{"a missing unit blocks a package for a running database", missing(looked(packaged(calm(3)))), "preflight n1 2; preflight n3 2", "preflight"},
+		{"a missing unit blocks a package for a database that runs outside the unit", missing(looked(packaged(calm(3)))).service("n2", func(s *ferryman.ServiceStatus) { s.Unit.Active = false }), "start n2; preflight n1 2; preflight n3 2", "preflight"},
+		{"a unit that could start writable blocks the rollout under a lease", unfit(leased(nil).upgrade()), "preflight n1 2; preflight n3 2", "preflight"},
+		{"a unit that could start writable is accepted without a lease", unfit(calm(3).upgrade()), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
+		{"a new leader restarts progressDeadline for a blocked preflight", newLeader(blocked(slow(others(calm(3).upgrade())), time.Second)), "", "preflight"},
+		{"an unreachable node blocks the budget instead of the preflight", others(calm(3).upgrade()).silent("n2", time.Second), "", "budget"},
+		{"the rollout waits for a node that has not reported to a new leader", newLeader(others(calm(3).upgrade()).view("n2", func(v *ferryman.NodeView) { *v = ferryman.NodeView{} })), "", "unreachable"},
+		{"an unchanged agent part completes without a dead node's report", never(agentsOpen(calm(3).upgrade()), "n3"), "part agents complete; request-hosts 3 remove [] lost [n3]", "hosts"},
+		{"an agent restart does not complete without a dead node's report", never(calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }), "n3"), "request-hosts 3 remove [] lost [n3]", "budget hosts unreachable"},
+		{"an unchanged agent part waits for a node that is not dead yet", newLeader(never(agentsOpen(calm(3).upgrade()), "n3")), "", "unreachable"},
+		{"staging skips a dead node", never(staging(), "n3"), "request-hosts 3 remove [] lost [n3]; stage n2 2", ""},
+		{"staging is retried after two failures", staging().failed(ferryman.OpStage, "n1", ago(time.Minute)).failed(ferryman.OpStage, "n1", ago(time.Minute)), "stage n1 2; stage n2 2; stage n3 2", ""},
+		{"three staging failures cause a rollback", thrice(staging(), ferryman.OpStage, "n1"), "part database reverting; stage n2 2; stage n3 2", ""},
+		{"staging failures with blockers are retried", stagingBlocked(staging(), "n1", 4*time.Minute), "stage n1 2; stage n2 2; stage n3 2", "preflight"},
+		{"staging failures of another version do not count", otherVersion(stagingBlocked(slow(staging()), "n1", time.Hour)), "stage n1 2; stage n2 2; stage n3 2", ""},
+		{"staging that is blocked for progressDeadline causes a rollback", stagingBlocked(slow(staging()), "n1", 20*time.Minute), "part database reverting; stage n2 2; stage n3 2", "preflight"},
+		{"progressDeadline counts from the first staging blocker", stagingBlocked(slow(staging()), "n1", 19*time.Minute), "stage n1 2; stage n2 2; stage n3 2", "preflight"},
+		{"a preflight that could not run is retried", thrice(others(calm(3).upgrade()), ferryman.OpPreflight, "n2"), "preflight n2 2", ""},
+		{"a preflight that fails for progressDeadline causes a rollback", times(slow(others(calm(3).upgrade())), 3, ferryman.OpPreflight, "n2", 20*time.Minute), "part database reverting", ""},
+		{"progressDeadline counts from the first preflight failure", times(slow(others(calm(3).upgrade())), 3, ferryman.OpPreflight, "n2", 19*time.Minute), "preflight n2 2", ""},
+		{"staging failures of the agent do not count against the database release", agentsOf(thrice(staging(), ferryman.OpStage, "n1")), "stage n1 2; stage n2 2; stage n3 2", ""},
 		{"attempts before this rollout do not count", thrice(calm(3), ferryman.OpPreflight, "n2").upgrade(), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
-		{"a pause comes first", paused(staging()), "", "paused"},
-		{"so does the document's", staging().document(func(d *ferryman.Document) { d.Paused = true }), "", "paused"},
+		{"an operator's pause prevents staging", paused(staging()), "", "paused"},
+		{"a pause in the desired state prevents staging", staging().document(func(d *ferryman.Document) { d.Paused = true }), "", "paused"},
 
-		{"a rollout is superseded before its first node", stale(ready(3)), "supersede", ""},
-		{"and between two", stale(ready(3).runs("n2", "2").carried("n2")), "supersede", ""},
-		{"not while one is carried", stale(ready(3).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "switch n2 2", "supersede"},
-		{"and no other begins towards what is not wanted any more",
-			stale(ready(4).document(policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "switch n2 2", "supersede"},
-		{"not while it goes back, and the way back goes on", stale(reverting(ready(3).runs("n2", "2").carried("n2"))), "begin-passage n2 database 1", "supersede"},
-		{"which agents that are not carried any more do not hold up",
-			stale(reverting(both().preflighted(allowed).runs("n2", "2").carried("n2")).part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen })), "begin-passage n2 database 1", "supersede"},
-		{"one that stands still holds nothing up",
-			stale(ready(3).carrying(ferryman.PartDatabase, "n2").database(func(pp *progress) { pp.Status = ferryman.PartHalted })), "supersede", ""},
-		{"one that stands still says so", ready(3).database(func(pp *progress) { pp.Status, pp.Reason = ferryman.PartHalted, "it broke" }), "", "halted"},
-		{"a first installation is no rollout", ready(3).database(func(pp *progress) { pp.First = true }), "", "installing"},
+		{"a rollout is superseded before its first node", stale(preflightedUpgrade(3)), "supersede", ""},
+		{"a rollout is superseded between two node updates", stale(preflightedUpgrade(3).runs("n2", "2").updated("n2")), "supersede", ""},
+		{"a rollout is not superseded during a node update", stale(preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "switch n2 2", "supersede"},
+		{"no further node update begins toward an outdated target",
+			stale(preflightedUpgrade(4).document(policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "switch n2 2", "supersede"},
+		{"a rollback continues before the rollout is superseded", stale(reverting(preflightedUpgrade(3).runs("n2", "2").updated("n2"))), "begin-passage n2 database 1", "supersede"},
+		{"an outdated open agent part does not delay the rollback",
+			stale(reverting(both().preflighted(allowed).runs("n2", "2").updated("n2")).part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen })), "begin-passage n2 database 1", "supersede"},
+		{"a halted rollout is superseded despite an open node update",
+			stale(preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").database(func(pp *progress) { pp.Status = ferryman.PartHalted })), "supersede", ""},
+		{"a halted rollout is reported", preflightedUpgrade(3).database(func(pp *progress) { pp.Status, pp.Reason = ferryman.PartHalted, "it broke" }), "", "halted"},
+		{"a first installation is no rollout", preflightedUpgrade(3).database(func(pp *progress) { pp.First = true }), "", "installing"},
 	})
 }
 
 func TestRolloutOrder(t *testing.T) {
 	t.Parallel()
-	second := func() *sit { return ready(3).runs("n2", "2").carried("n2") }
-	third := func() *sit { return second().runs("n3", "2").carried("n3") }
+	second := func() *sit { return preflightedUpgrade(3).runs("n2", "2").updated("n2") }
+	third := func() *sit { return second().runs("n3", "2").updated("n3") }
 	since := func(x *sit, name string, d time.Duration) *sit {
 		return x.view(name, func(v *ferryman.NodeView) { v.HealthySince = t0.Add(-d) })
 	}
@@ -225,64 +225,64 @@ func TestRolloutOrder(t *testing.T) {
 	noon := policy(func(p *ferryman.Policy) { p.Windows = []ferryman.Window{{Start: 11 * time.Hour, End: 13 * time.Hour}} })
 	manual := policy(func(p *ferryman.Policy) { p.Finalize = ferryman.FinalizeManual })
 	try(t, []row{
-		{"replicas first", ready(3), "begin-passage n2 database 2", ""},
+		{"replicas first", preflightedUpgrade(3), "begin-passage n2 database 2", ""},
 		{"then the next replica", second(), "begin-passage n3 database 2", ""},
 		{"the primary last", third(), "begin-passage n1 database 2", ""},
-		{"one that is down already comes first and costs nothing", ready(3).stopped("n3"), "begin-passage n3 database 2; start n3", ""},
-		{"parameters that want it reach the primary first",
+		{"a node that is already down is updated first", preflightedUpgrade(3).stopped("n3"), "begin-passage n3 database 2; start n3", ""},
+		{"parameters that require it are applied to the primary first",
 			calm(3).rollout(func(d *ferryman.Document) { d.Database.Parameters = map[string]string{"a": "b"} }).preflighted(ferryman.Result{PrimaryFirst: true}), "begin-passage n1 database 1", ""},
 
-		{"no more at once than maxUnavailable", ready(3).carrying(ferryman.PartDatabase, "n2"), "stop n2", ""},
-		{"two if it is two", ready(4).document(two), "begin-passage n2 database 2; begin-passage n3 database 2", ""},
-		{"and not two more at the next look", ready(4).document(two).carrying(ferryman.PartDatabase, "n2").carrying(ferryman.PartDatabase, "n3"), "stop n2; stop n3", ""},
-		{"but one more when one is carried", ready(4).document(two).carrying(ferryman.PartDatabase, "n2"), "begin-passage n3 database 2; stop n2", ""},
-		{"the primary alone", ready(3).document(two).runs("n2", "2").carried("n2").carrying(ferryman.PartDatabase, "n3"), "stop n3", ""},
-		{"what is down for another reason counts", ready(4).silent("n4", time.Second), "", "budget"},
-		{"also what is in maintenance", ready(4).member("n4", maintenance(time.Minute)), "", "budget"},
-		{"a node that cannot be reached is not carried", second().runs("n1", "2").silent("n3", time.Second), "", "unreachable"},
-		{"others have been healthy for minHealthy", since(second(), "n2", 5*time.Second).database(func(pp *progress) { pp.Continue = true }), "", "min-healthy"},
-		{"none begins in a switchover", ready(3).switching(nil).open(ferryman.OpFence, "n1", nil), "", "switchover"},
-		{"a pause lets no passage begin", paused(second()), "", "paused"},
-		{"but those that began end", paused(ready(3).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "switch n2 2", ""},
-		{"time paused fails nothing", paused(second().database(func(pp *progress) { pp.Progress = t0.Add(-24 * time.Hour) })), "", "paused"},
+		{"no second update begins if maxUnavailable is 1", preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2"), "stop n2", ""},
+		{"two updates begin if maxUnavailable is 2", preflightedUpgrade(4).document(two), "begin-passage n2 database 2; begin-passage n3 database 2", ""},
+		{"no third update begins if maxUnavailable is 2", preflightedUpgrade(4).document(two).carrying(ferryman.PartDatabase, "n2").carrying(ferryman.PartDatabase, "n3"), "stop n2; stop n3", ""},
+		{"a second update joins a running one if maxUnavailable is 2", preflightedUpgrade(4).document(two).carrying(ferryman.PartDatabase, "n2"), "begin-passage n3 database 2; stop n2", ""},
+		{"the primary is not updated together with a replica", preflightedUpgrade(3).document(two).runs("n2", "2").updated("n2").carrying(ferryman.PartDatabase, "n3"), "stop n3", ""},
+		{"an unreachable node counts against the budget", preflightedUpgrade(4).silent("n4", time.Second), "", "budget"},
+		{"a node in maintenance counts against the budget", preflightedUpgrade(4).member("n4", maintenance(time.Minute)), "", "budget"},
+		{"an unreachable node is not updated", second().runs("n1", "2").silent("n3", time.Second), "", "unreachable"},
+		{"the next update waits until the other nodes have been healthy for minHealthy", since(second(), "n2", 5*time.Second).database(func(pp *progress) { pp.Continue = true }), "", "min-healthy"},
+		{"no update begins during a switchover", preflightedUpgrade(3).switching(nil).open(ferryman.OpFence, "n1", nil), "", "switchover"},
+		{"no update begins during a pause", paused(second()), "", "paused"},
+		{"a running update continues during a pause", paused(preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "switch n2 2", ""},
+		{"progressDeadline does not apply during a pause", paused(second().database(func(pp *progress) { pp.Progress = t0.Add(-24 * time.Hour) })), "", "paused"},
 
 		{"the canary bakes", baking(second(), time.Second), "", "bake"},
-		{"until it has", baking(second(), 0), "begin-passage n3 database 2", ""},
-		{"or a person says continue", told(baking(second(), time.Second)), "begin-passage n3 database 2", ""},
-		{"it has to be healthy for as long", since(second(), "n2", 30*time.Second), "", "bake"},
-		{"later ones do not bake", since(third(), "n3", 30*time.Second), "begin-passage n1 database 2", ""},
-		{"none outside of the windows", ready(3).document(night), "", "window"},
-		{"inside of one", ready(3).document(noon), "begin-passage n2 database 2", ""},
+		{"the next update begins after the bake time", baking(second(), 0), "begin-passage n3 database 2", ""},
+		{"rollout continue skips the bake time", told(baking(second(), time.Second)), "begin-passage n3 database 2", ""},
+		{"the canary must be healthy for the whole bake time", since(second(), "n2", 30*time.Second), "", "bake"},
+		{"nodes after the canary do not bake", since(third(), "n3", 30*time.Second), "begin-passage n1 database 2", ""},
+		{"no update begins outside the windows", preflightedUpgrade(3).document(night), "", "window"},
+		{"an update begins inside a window", preflightedUpgrade(3).document(noon), "begin-passage n2 database 2", ""},
 
-		{"agents: nonvoters, voters by name, the leader last", agents(4), "begin-passage n4 agents", ""},
+		{"agents: non-voters first", agents(4), "begin-passage n4 agents", ""},
 		{"agents: then the voters", restarted(agents(4), "n4"), "begin-passage n2 agents", ""},
 		{"agents: the leader last", restarted(agents(4), "n2", "n3", "n4"), "begin-passage n1 agents", ""},
-		{"agents: not if Raft would lose its majority", agents(3).silent("n3", time.Second), "", "budget"},
-		{"agents: nor with a larger budget", agents(3).document(two).silent("n3", time.Second), "", "quorum"},
+		{"agents: no update begins while another agent is unreachable", agents(3).silent("n3", time.Second), "", "budget"},
+		{"agents: a larger budget does not override the quorum", agents(3).document(two).silent("n3", time.Second), "", "quorum"},
 		{"agents: one at a time, however large the budget", agents(4).document(two), "begin-passage n4 agents", ""},
-		{"agents: also at the next look", agents(3).document(two).carrying(ferryman.PartAgents, "n2"), "exit n2", ""},
-		{"agents: not while one is on its way out with its vote", agents(4).document(nodes(3)).member("n2", leaving).stopped("n2"), "vote n4", "quorum"},
-		{"agents: not in a switchover", agents(3).switching(nil).open(ferryman.OpFence, "n1", nil), "", "switchover"},
+		{"agents: no second update joins a running one", agents(3).document(two).carrying(ferryman.PartAgents, "n2"), "exit n2", ""},
+		{"agents: no update begins while a voter is leaving", agents(4).document(nodes(3)).member("n2", leaving).stopped("n2"), "vote n4", "quorum"},
+		{"agents: no update begins during a switchover", agents(3).switching(nil).open(ferryman.OpFence, "n1", nil), "", "switchover"},
 
-		{"agents: not one that came up after the restart was asked for", restarted(agents(3), "n1", "n2", "n3").add("n4").document(nodes(4)).member("n4", joined(time.Second)), "part agents complete", ""},
-		{"agents: one that did before", restarted(agents(3), "n1", "n2", "n3").add("n4").document(nodes(4)), "begin-passage n4 agents", ""},
-		{"agents: nor when the restart is over, whatever changes", func() *sit {
+		{"agents: a node that joined after the restart request is skipped", restarted(agents(3), "n1", "n2", "n3").add("n4").document(nodes(4)).member("n4", joined(time.Second)), "part agents complete", ""},
+		{"agents: a node that joined before the restart request is restarted", restarted(agents(3), "n1", "n2", "n3").add("n4").document(nodes(4)), "begin-passage n4 agents", ""},
+		{"agents: a completed restart is not repeated by a later rollout", func() *sit {
 			x := agents(3)
 			x.s.Complete[ferryman.PartAgents] = x.s.Desired(ferryman.PartAgents)
 			return x.rollout(func(d *ferryman.Document) { d.Nodes = 4 }).part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen }).add("n4")
 		}(), "part agents complete", ""},
 
-		{"when all are there the part is complete", third().runs("n1", "2").carried("n1"), "part database complete", ""},
-		{"when they have been healthy for minHealthy", since(third().runs("n1", "2").carried("n1"), "n3", time.Second), "", "min-healthy"},
-		{"or when a person makes it final", third().runs("n1", "2").carried("n1").document(manual), "", "finalize"},
-		{"who did", told(third().runs("n1", "2").carried("n1").document(manual)), "part database complete", ""},
-		{"nobody is waited for when nothing was carried", ready(3).runs("n1", "2").runs("n2", "2").runs("n3", "2").document(manual), "part database complete", ""},
+		{"the part completes when all nodes are updated", third().runs("n1", "2").updated("n1"), "part database complete", ""},
+		{"completion waits for minHealthy", since(third().runs("n1", "2").updated("n1"), "n3", time.Second), "", "min-healthy"},
+		{"completion waits for the operator if finalize is manual", third().runs("n1", "2").updated("n1").document(manual), "", "finalize"},
+		{"rollout continue completes a manually finalized part", told(third().runs("n1", "2").updated("n1").document(manual)), "part database complete", ""},
+		{"manual finalization is not needed if no node had to be updated", preflightedUpgrade(3).runs("n1", "2").runs("n2", "2").runs("n3", "2").document(manual), "part database complete", ""},
 	})
 }
 
 func TestNodeUpdate(t *testing.T) {
 	t.Parallel()
-	carry := func() *sit { return ready(3).carrying(ferryman.PartDatabase, "n2") }
+	carry := func() *sit { return preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2") }
 	selects := func(x *sit, version string) *sit {
 		return x.service("n2", func(s *ferryman.ServiceStatus) { s.Selected.Version = version })
 	}
@@ -302,24 +302,24 @@ func TestNodeUpdate(t *testing.T) {
 		return x.database(func(pp *progress) { pp.Progress = t0.Add(-d) })
 	}
 	primary := func() *sit {
-		return ready(3).runs("n2", "2").carried("n2").runs("n3", "2").carried("n3").carrying(ferryman.PartDatabase, "n1")
+		return preflightedUpgrade(3).runs("n2", "2").updated("n2").runs("n3", "2").updated("n3").carrying(ferryman.PartDatabase, "n1")
 	}
-	before := func(in *instance) { in.Following, in.Epoch = "n4:5000", 2 } // the primary of then
+	before := func(in *instance) { in.Following, in.Epoch = "n4:5000", 2 } // a former primary
 	again := func(x *sit) *sit {
 		x.s.Rollout.Opened = t0.Add(-time.Hour)
 		return x.database(func(pp *progress) { pp.FirstStep = x.s.LastStep + 1 })
 	}
 	packaged := func() *sit { // n2 is to be stopped for a package
 		r := ferryman.Release{Package: &ferryman.Package{Name: "demodb", Version: "2"}}
-		x := ready(3).database(func(pp *progress) { pp.To.Release = r })
+		x := preflightedUpgrade(3).database(func(pp *progress) { pp.To.Release = r })
 		for _, n := range []string{"n1", "n2", "n3"} {
 			x.view(n, func(v *ferryman.NodeView) { v.Status.Staged = []string{r.Digest()} })
 			x.did(ferryman.OpStage, n, nil)
 		}
 		return x.carrying(ferryman.PartDatabase, "n2")
 	}
-	lone := func() *sit { // the primary, carried in place for too long
-		x := ready(3).carrying(ferryman.PartDatabase, "n1")
+	lone := func() *sit { // the primary's update has reached progressDeadline
+		x := preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n1")
 		pg := x.s.Rollout.Passages["n1"]
 		pg.Began = t0.Add(-20 * time.Minute)
 		x.s.Rollout.Passages["n1"] = pg
@@ -340,7 +340,7 @@ func TestNodeUpdate(t *testing.T) {
 		})
 	}
 	exited := func(x *sit) *sit { return x.did(ferryman.OpExit, "n2", ago(time.Minute)) }
-	straggler := func(x *sit, version string) *sit { // the last node came with another agent
+	straggler := func(x *sit, version string) *sit { // n4 has joined with a different agent version
 		return x.add("n4").document(nodes(4)).view("n4", func(v *ferryman.NodeView) {
 			v.Status.Release, v.Status.Agent.Version, v.Status.Selected = "sha256:x", version, []string{"ferryman/" + version}
 		})
@@ -351,13 +351,13 @@ func TestNodeUpdate(t *testing.T) {
 		}
 		return x
 	}
-	gone := func(x *sit) *sit { // and is carried to what all have
+	gone := func(x *sit) *sit { // n4 is being updated to the cluster's agent version
 		x.s.Rollout.Ended = time.Time{}
 		c := x.s.Complete[ferryman.PartAgents]
 		return straggler(x, "9").part(ferryman.PartAgents, func(pp *progress) { pp.Status, pp.From, pp.To = ferryman.PartOpen, c, c }).carrying(ferryman.PartAgents, "n4")
 	}
 	crashes := func(restarts int) *sit {
-		x := ready(3).runs("n2", "2").carried("n2").stopped("n2")
+		x := preflightedUpgrade(3).runs("n2", "2").updated("n2").stopped("n2")
 		for range restarts {
 			x.did(ferryman.OpStart, "n2", func(st *step) { ago(9 * time.Minute)(st); st.Rule = ferryman.RuleRepair })
 		}
@@ -365,107 +365,107 @@ func TestNodeUpdate(t *testing.T) {
 	}
 	failing := func() *sit { return times(selects(carry(), "2").stopped("n2"), 3, ferryman.OpStart) }
 	first := func(pp *progress) { pp.First = true }
-	t.Run("goes on", func(t *testing.T) {
+	t.Run("progress", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
-			{"one that came with another agent is carried when nothing else is", straggler(calm(3), "9"), "carry-agents n4", ""},
-			{"to what all have", gone(calm(3)), "switch n4 ", ""},
-			{"a format that all understand is taken when nothing is carried", knows(calm(3), 3, 2, 2), "raise-format to 2", ""},
-			{"not one that somebody does not", knows(calm(3), 3, 1, 3), "", ""},
-			{"nor while somebody does not say", knows(calm(3), 2, 2, 2).silent("n2", time.Second), "", ""},
-			{"nor before one with another agent is carried", knows(straggler(calm(3), "9"), 2, 2, 2), "carry-agents n4", ""},
-			{"nor while an agent may be put back", knows(agent("9"), 2, 2, 2), "switch n2 9", ""},
-			{"an agent that is there has arrived, also while the rest stands still", func() *sit {
+			{"a different agent version begins an agent rollout in an idle cluster", straggler(calm(3), "9"), "carry-agents n4", ""},
+			{"a new node's agent is switched to the cluster's version", gone(calm(3)), "switch n4 ", ""},
+			{"an idle cluster raises the format to the highest that all agents support", knows(calm(3), 3, 2, 2), "raise-format to 2", ""},
+			{"the format is not raised beyond the oldest agent", knows(calm(3), 3, 1, 3), "", ""},
+			{"the format is not raised while a node is unreachable", knows(calm(3), 2, 2, 2).silent("n2", time.Second), "", ""},
+			{"the format is not raised before a different agent version is replaced", knows(straggler(calm(3), "9"), 2, 2, 2), "carry-agents n4", ""},
+			{"the format is not raised while an agent may be rolled back", knows(agent("9"), 2, 2, 2), "switch n2 9", ""},
+			{"a finished agent update ends even if the part is halted", func() *sit {
 				x := agent("9").view("n2", func(v *ferryman.NodeView) {
 					v.Status.Agent, v.Status.BootID = ferryman.Target{Version: "9", RestartGeneration: 1}, "b2"
 				})
 				return x.part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartHalted })
 			}(), "end-passage n2", "halted"},
-			{"one that was switched and did not end yet is switched back", func() *sit {
+			{"a rollback switches back an agent that has not restarted yet", func() *sit {
 				x := agent("9").view("n2", func(v *ferryman.NodeView) { v.Status.Selected = []string{"ferryman/9"} })
 				pg := x.s.Rollout.Passages["n2"]
 				pg.Goal = x.s.Complete[ferryman.PartAgents]
 				x.s.Rollout.Passages["n2"] = pg
 				return x.part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartReverting })
 			}(), "switch n2 ", ""},
-			{"it stops", carry(), "stop n2", ""},
-			{"is switched", carry().stopped("n2"), "switch n2 2", ""},
-			{"starts", selects(carry(), "2").stopped("n2"), "start n2", ""},
-			{"follows", carry().runs("n2", "2").instance("n2", still), "follow n2 epoch 3 from n1:5000", ""},
-			{"catches up", carry().runs("n2", "2").instance("n2", func(in *instance) { in.Streaming = false }), "", "passage"},
-			{"is verified", carry().runs("n2", "2"), "verify n2 h:70", ""},
-			{"and has ended", carry().runs("n2", "2").did(ferryman.OpVerify, "n2", nil), "end-passage n2", ""},
-			{"the primary hands over first", primary(), "begin-switchover n2", ""},
-			{"to a successor that streams", primary().instance("n2", still).instance("n3", still), "follow n2 epoch 3 from n1:5000; follow n3 epoch 3 from n1:5000", "switchover-candidate"},
-			{"from the primary", primary().instance("n2", before).instance("n3", before), "follow n2 epoch 3 from n1:5000; follow n3 epoch 3 from n1:5000", "switchover-candidate"},
-			{"a release that is missing here is staged", carry().stopped("n2").release(v2), "stage n2 2; stage n1 2; stage n3 2", ""},
-			{"a node goes back as its own part does, whatever the agents' part is about",
+			{"the replica is stopped", carry(), "stop n2", ""},
+			{"the stopped replica is switched to the new version", carry().stopped("n2"), "switch n2 2", ""},
+			{"the switched replica is started", selects(carry(), "2").stopped("n2"), "start n2", ""},
+			{"the started replica is told to follow", carry().runs("n2", "2").instance("n2", stopReplicating), "follow n2 epoch 3 from n1:5000", ""},
+			{"the update waits until the replica streams", carry().runs("n2", "2").instance("n2", func(in *instance) { in.Streaming = false }), "", "passage"},
+			{"the streaming replica is verified", carry().runs("n2", "2"), "verify n2 h:70", ""},
+			{"the update ends after the verification", carry().runs("n2", "2").did(ferryman.OpVerify, "n2", nil), "end-passage n2", ""},
+			{"the primary switches over first", primary(), "begin-switchover n2", ""},
+			{"the switchover waits for a candidate that streams", primary().instance("n2", stopReplicating).instance("n3", stopReplicating), "follow n2 epoch 3 from n1:5000; follow n3 epoch 3 from n1:5000", "switchover-candidate"},
+			{"the switchover waits for a candidate that streams from the current primary", primary().instance("n2", before).instance("n3", before), "follow n2 epoch 3 from n1:5000; follow n3 epoch 3 from n1:5000", "switchover-candidate"},
+			{"a missing release is staged", carry().stopped("n2").release(v2), "stage n2 2; stage n1 2; stage n3 2", ""},
+			{"a database rollback continues while the agent part is open",
 				times(selects(carry(), "2").stopped("n2"), 3, ferryman.OpStart).database(func(pp *progress) { pp.Status = ferryman.PartReverting }).
 					part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen }), "part agents complete; start n2", ""},
 			{"a failed step is tried again", times(selects(carry(), "2").stopped("n2"), 2, ferryman.OpStart), "start n2", ""},
-			{"who does not answer is waited for", carry().silent("n2", time.Second), "", "unreachable"},
-			{"a slow one has progressDeadline", began(carry().runs("n2", "2").instance("n2", func(in *instance) { in.Streaming = false }), 19*time.Minute), "", "passage"},
-			{"which each leader measures anew", newLeader(began(carry(), time.Hour)), "stop n2", ""},
-			{"progress elsewhere moves it on", began(carry(), time.Hour).database(func(pp *progress) { pp.Progress = t0 }), "stop n2", ""},
-			{"what depends on others proves nothing", times(carry().runs("n2", "2").instance("n2", still), 9, ferryman.OpFollow), "follow n2 epoch 3 from n1:5000", ""},
-			{"who is not ready is waited for", full(packaged(), "n2", 4*time.Minute), "stage n2 2", "preflight"},
-			{"since its passage began", began(full(packaged(), "n2", 4*time.Minute), 19*time.Minute), "stage n2 2", "preflight"},
-			{"whatever was done when the rollout began", full(packaged(), "n2", 4*time.Minute).database(func(pp *progress) { pp.Progress = t0.Add(-20 * time.Minute) }), "stage n2 2", "preflight"},
-			{"with its database down it is not", times(carry().stopped("n2"), 3, ferryman.OpSwitch).blockers("no room"), "part database reverting", ""},
-			{"and what comes then counts", times(full(packaged(), "n2", 4*time.Minute), 3, ferryman.OpStage), "part database reverting", ""},
-			{"one crash is anyone's", crashes(0), "start n2", "bake"},
-			{"a host that was started again is no crash", crashes(2).service("n2", func(s *ferryman.ServiceStatus) { s.Unit.StartID = "" }), "start n2", "bake"},
+			{"an unreachable node is awaited", carry().silent("n2", time.Second), "", "unreachable"},
+			{"a slow update is awaited until progressDeadline", began(carry().runs("n2", "2").instance("n2", func(in *instance) { in.Streaming = false }), 19*time.Minute), "", "passage"},
+			{"a new leader restarts progressDeadline", newLeader(began(carry(), time.Hour)), "stop n2", ""},
+			{"progress on another node restarts progressDeadline", began(carry(), time.Hour).database(func(pp *progress) { pp.Progress = t0 }), "stop n2", ""},
+			{"failures to follow do not count against the release", times(carry().runs("n2", "2").instance("n2", stopReplicating), 9, ferryman.OpFollow), "follow n2 epoch 3 from n1:5000", ""},
+			{"a host that reports blockers is awaited", stagingBlocked(packaged(), "n2", 4*time.Minute), "stage n2 2", "preflight"},
+			{"a blocked host is awaited until progressDeadline", began(stagingBlocked(packaged(), "n2", 4*time.Minute), 19*time.Minute), "stage n2 2", "preflight"},
+			{"progressDeadline counts from the beginning of the node update", stagingBlocked(packaged(), "n2", 4*time.Minute).database(func(pp *progress) { pp.Progress = t0.Add(-20 * time.Minute) }), "stage n2 2", "preflight"},
+			{"blockers cause a rollback if the database is already stopped", times(carry().stopped("n2"), 3, ferryman.OpSwitch).blockers("no room"), "part database reverting", ""},
+			{"three real failures after blockers cause a rollback", times(stagingBlocked(packaged(), "n2", 4*time.Minute), 3, ferryman.OpStage), "part database reverting", ""},
+			{"a single crash causes no rollback", crashes(0), "start n2", "bake"},
+			{"a reboot does not count as a crash", crashes(2).service("n2", func(s *ferryman.ServiceStatus) { s.Unit.StartID = "" }), "start n2", "bake"},
 		})
 	})
-	t.Run("fails", func(t *testing.T) {
+	t.Run("failure", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
-			{"what is tried too often goes back", failing(), "part database reverting", ""},
-			{"what is done and does not hold too", times(selects(carry(), "2").stopped("n2"), 2, ferryman.OpStart).did(ferryman.OpStart, "n2", ago(time.Minute)), "part database reverting", ""},
-			{"or stands still, if the policy says so", halts(failing()), "part database halted", ""},
-			{"or nothing was ever complete", failing().database(first), "part database halted", ""},
-			{"progressDeadline", began(carry(), 20*time.Minute), "part database reverting", ""},
-			{"a way back that fails stands still", reverting(began(carry(), 20*time.Minute)), "part database halted", ""},
-			{"a way back tries for as long as that takes", reverting(failing()), "start n2", ""},
-			{"after the point of no return it stands still", noReturn(began(carry(), 20*time.Minute)).runs("n1", "2"), "part database halted", ""},
-			{"also when a new leader has not heard of its primary", noReturn(times(selects(carry().carried("n1"), "2").stopped("n2"), 3, ferryman.OpStart)).unheard("n1"), "part database halted", ""},
-			{"or it is down in its own passage, where it had come up", noReturn(lone()).did(ferryman.OpStart, "n1", func(st *step) { st.Args.Version = "2" }).stopped("n1"), "part database halted", ""},
-			{"where it never came up it goes back", noReturn(lone()).failed(ferryman.OpStart, "n1", ago(time.Minute)).stopped("n1"), "part database reverting", ""},
-			{"also after a person let it go on", again(noReturn(began(carry().carried("n1"), 20*time.Minute))), "part database halted; preflight n1 2; preflight n3 2", ""},
-			{"or after the passage was lost in which it had come up", noReturn(began(carry(), 20*time.Minute)).did(ferryman.OpStart, "n1", func(st *step) { st.Args.Version = "2" }).stopped("n1"), "part database halted; start n1", ""},
-			{"before it goes back", noReturn(began(carry(), 20*time.Minute)), "part database reverting", ""},
-			{"a carried one that crashed again and again", crashes(2), "part database reverting; start n2", ""},
-			{"who is silent for too long is given up", carry().silent("n2", time.Minute), "end-passage n2 lost; request-hosts 3 remove [] lost [n2]", ""},
-			{"so is its restarted agent", agent("").silent("n2", time.Minute), "end-passage n2 lost", "hosts"},
-			{"an agent of a new version is blamed", agent("9").silent("n2", time.Minute), "part agents reverting; end-passage n2 lost", "hosts"},
-			{"not before it could be back, however soon others are dead", hasty(agent("9").silent("n2", 19*time.Second)), "switch n2 9", ""},
-			{"but then", hasty(agent("9").silent("n2", 20*time.Second)), "part agents reverting; end-passage n2 lost", "hosts"},
-			{"an agent that its host put back", putBack(exited(agent("9")), "n2", "9"), "part agents reverting", ""},
-			{"not for an earlier try", putBack(agent("9"), "n2", "9"), "switch n2 9", ""},
-			{"nor for another release", putBack(exited(agent("9")), "n2", "8"), "switch n2 9", ""},
-			{"also one that was carried and is put back later",
+			{"three failed starts cause a rollback", failing(), "part database reverting", ""},
+			{"a crash after a successful start counts as a failed attempt", times(selects(carry(), "2").stopped("n2"), 2, ferryman.OpStart).did(ferryman.OpStart, "n2", ago(time.Minute)), "part database reverting", ""},
+			{"the rollout halts if onFailure is halt", halts(failing()), "part database halted", ""},
+			{"the rollout halts if no version was ever fully deployed", failing().database(first), "part database halted", ""},
+			{"progressDeadline causes a rollback", began(carry(), 20*time.Minute), "part database reverting", ""},
+			{"a rollback that reaches progressDeadline halts", reverting(began(carry(), 20*time.Minute)), "part database halted", ""},
+			{"a rollback is retried until progressDeadline", reverting(failing()), "start n2", ""},
+			{"a failure after the point of no return halts the rollout", noReturn(began(carry(), 20*time.Minute)).runs("n1", "2"), "part database halted", ""},
+			{"no return: the rollout halts even if the updated primary has not reported", noReturn(times(selects(carry().updated("n1"), "2").stopped("n2"), 3, ferryman.OpStart)).neverReported("n1"), "part database halted", ""},
+			{"no return: the rollout halts if the primary has started the new version and is down", noReturn(lone()).did(ferryman.OpStart, "n1", func(st *step) { st.Args.Version = "2" }).stopped("n1"), "part database halted", ""},
+			{"no return: a rollback begins if the primary never started the new version", noReturn(lone()).failed(ferryman.OpStart, "n1", ago(time.Minute)).stopped("n1"), "part database reverting", ""},
+			{"no return: the rollout halts again after rollout continue", again(noReturn(began(carry().updated("n1"), 20*time.Minute))), "part database halted; preflight n1 2; preflight n3 2", ""},
+			{"no return: the rollout halts if the primary started the new version in an abandoned update", noReturn(began(carry(), 20*time.Minute)).did(ferryman.OpStart, "n1", func(st *step) { st.Args.Version = "2" }).stopped("n1"), "part database halted; start n1", ""},
+			{"a failure before the point of no return causes a rollback", noReturn(began(carry(), 20*time.Minute)), "part database reverting", ""},
+			{"repeated crashes of an updated node cause a rollback", crashes(2), "part database reverting; start n2", ""},
+			{"the update of a dead node is abandoned", carry().silent("n2", time.Minute), "end-passage n2 lost; request-hosts 3 remove [] lost [n2]", ""},
+			{"the restart of a dead agent is abandoned", agent("").silent("n2", time.Minute), "end-passage n2 lost", "hosts"},
+			{"a new agent version that does not return is rolled back", agent("9").silent("n2", time.Minute), "part agents reverting; end-passage n2 lost", "hosts"},
+			{"a short dead_after does not fail an agent update before 20s", hasty(agent("9").silent("n2", 19*time.Second)), "switch n2 9", ""},
+			{"with a short dead_after an agent update fails after 20s", hasty(agent("9").silent("n2", 20*time.Second)), "part agents reverting; end-passage n2 lost", "hosts"},
+			{"an agent's local rollback rolls back the part", putBack(exited(agent("9")), "n2", "9"), "part agents reverting", ""},
+			{"a local rollback from an earlier attempt is ignored", putBack(agent("9"), "n2", "9"), "switch n2 9", ""},
+			{"a local rollback of another version is ignored", putBack(exited(agent("9")), "n2", "8"), "switch n2 9", ""},
+			{"a local rollback after a finished update rolls back the part",
 				putBack(calm(3).rollout(func(d *ferryman.Document) { d.Agent.Version = "9" }).part(ferryman.PartAgents, func(pp *progress) {
 					pp.Carried = []ferryman.Carried{{Node: "n2", Ended: t0}}
 				}), "n2", "9"), "part agents reverting", ""},
-			{"one that came with another agent and puts back that of all", putBack(gone(calm(3)).did(ferryman.OpExit, "n4", ago(time.Minute)), "n4", ""), "part agents halted", ""},
-			{"silence is measured by each leader anew", newLeader(carry().silent("n2", time.Hour)), "", "unreachable"},
+			{"a new node's local rollback of the cluster's agent version halts the part", putBack(gone(calm(3)).did(ferryman.OpExit, "n4", ago(time.Minute)), "n4", ""), "part agents halted", ""},
+			{"a new leader restarts the dead_after timer", newLeader(carry().silent("n2", time.Hour)), "", "unreachable"},
 		})
 	})
-	t.Run("goes back", func(t *testing.T) {
+	t.Run("rollback", func(t *testing.T) {
 		t.Parallel()
-		undone := func() *sit { return reverting(ready(3).runs("n2", "2").carried("n2")) }
+		undone := func() *sit { return reverting(preflightedUpgrade(3).runs("n2", "2").updated("n2")) }
 		night := policy(func(p *ferryman.Policy) { p.Windows = []ferryman.Window{{Start: 2 * time.Hour, End: 5 * time.Hour}} })
 		try(t, []row{
-			{"those that were carried are carried back", undone(), "begin-passage n2 database 1", ""},
-			{"outside of windows and without baking",
+			{"updated nodes are rolled back", undone(), "begin-passage n2 database 1", ""},
+			{"a rollback ignores windows and bake time",
 				undone().document(night).database(func(pp *progress) { pp.Carried[0].Ended = t0 }), "begin-passage n2 database 1", ""},
-			{"also one that is down", undone().stopped("n2"), "begin-passage n2 database 1; start n2", ""},
-			{"a person's pause holds it", paused(undone()), "", "paused"},
-			{"the budget counts", undone().silent("n3", time.Second), "", "budget"},
-			{"it ends when all are back", undone().runs("n2", "1"), "part database reverted", ""},
-			{"it begins with a preflight", reverting(calm(3).upgrade().runs("n2", "2")), "preflight n2 1", ""},
-			{"a node on neither side needs no way back itself", ready(4).runs("n2", "0"), "begin-passage n2 database 2", ""},
-			{"a restart brings no version",
+			{"a node that is down is rolled back", undone().stopped("n2"), "begin-passage n2 database 1; start n2", ""},
+			{"an operator's pause stops a rollback", paused(undone()), "", "paused"},
+			{"a rollback respects the budget", undone().silent("n3", time.Second), "", "budget"},
+			{"a rollback ends when all nodes run the old version", undone().runs("n2", "1"), "part database reverted", ""},
+			{"a rollback begins with a preflight", reverting(calm(3).upgrade().runs("n2", "2")), "preflight n2 1", ""},
+			{"a node on a third version is updated directly", preflightedUpgrade(4).runs("n2", "0"), "begin-passage n2 database 2", ""},
+			{"a rolling restart keeps the version",
 				calm(4).rollout(func(d *ferryman.Document) { d.Database.RestartGeneration = 1 }).preflighted(allowed).runs("n1", "1"), "begin-passage n2 database 1", ""},
 		})
 	})

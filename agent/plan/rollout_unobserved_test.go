@@ -21,13 +21,13 @@ func withSlot(in *instance) { in.Unreplicated = []string{"logical replication sl
 func TestRollbackNeedsAnAnswerFromAWorkingServer(t *testing.T) {
 	t.Parallel()
 	unanswered := func() *sit {
-		return ready(3).runs("n2", "2").carried("n2").rollingBack(0).failed(ferryman.OpPreflight, "n2", nil)
+		return preflightedUpgrade(3).runs("n2", "2").updated("n2").rollingBack(0).failed(ferryman.OpPreflight, "n2", nil)
 	}
 	try(t, []row{
-		{"it works and has not answered", unanswered(), "", "backoff preflight"},
-		{"it is a replica that rejects its agent", unanswered().instance("n2", noSession), "begin-passage n2 database 1", ""},
-		{"it hangs", unanswered().instance("n2", notResponding), "begin-passage n2 database 1", ""},
-		{"it has stopped", unanswered().stopped("n2"), "begin-passage n2 database 1; start n2", ""},
+		{"the rollback waits for a healthy server's preflight", unanswered(), "", "backoff preflight"},
+		{"a replica that rejects its agent's login is rolled back without a preflight", unanswered().instance("n2", noSession), "begin-passage n2 database 1", ""},
+		{"a hung server is rolled back without a preflight", unanswered().instance("n2", notResponding), "begin-passage n2 database 1", ""},
+		{"a stopped server is rolled back without a preflight", unanswered().stopped("n2"), "begin-passage n2 database 1; start n2", ""},
 	})
 }
 
@@ -45,33 +45,33 @@ func TestRollbackWithRolesChecksTheParameters(t *testing.T) {
 	}
 }
 
-func TestNoSwitchoverWhileItsLossIsUnknown(t *testing.T) {
+func TestNoSwitchoverWhileUnreplicatedObjectsAreUnknown(t *testing.T) {
 	t.Parallel()
-	last := func() *sit { return ready(3).runs("n2", "2").carried("n2").runs("n3", "2").carried("n3") }
+	last := func() *sit { return preflightedUpgrade(3).runs("n2", "2").updated("n2").runs("n3", "2").updated("n3") }
 	begun := func() *sit { return last().carrying(ferryman.PartDatabase, "n1") }
 	drifted := func() *sit { return calm(3).runs("n1", "0") }
 	consent := policy(func(p *ferryman.Policy) { p.PrimaryUpdate = ferryman.PrimaryUpdateSwitchover })
 	try(t, []row{
-		{"the primary hangs", last().instance("n1", notResponding), "promote n1 epoch 3", "blocked"},
-		{"it gives no session", begun().instance("n1", noSession), "", "passage"},
-		{"the desired state consents", begun().instance("n1", noSession).document(consent), "begin-switchover n2", ""},
-		{"repair waits too", drifted().instance("n1", noSession), "", "blocked"},
-		{"repair keeps a slot", drifted().instance("n1", withSlot), "stop n1", ""},
+		{"the update waits while the primary hangs", last().instance("n1", notResponding), "promote n1 epoch 3", "blocked"},
+		{"the update waits while the primary is unobservable", begun().instance("n1", noSession), "", "passage"},
+		{"primaryUpdate switchover permits a switchover from an unobservable primary", begun().instance("n1", noSession).document(consent), "begin-switchover n2", ""},
+		{"repair waits while the primary is unobservable", drifted().instance("n1", noSession), "", "blocked"},
+		{"repair restarts the primary in place to keep a replication slot", drifted().instance("n1", withSlot), "stop n1", ""},
 	})
 }
 
 func TestCloneEndsTheCrashBackoffOfAnUpdate(t *testing.T) {
 	t.Parallel()
-	x := ready(3).rollingBack(0).carrying(ferryman.PartDatabase, "n2").stopped("n2")
+	x := preflightedUpgrade(3).rollingBack(0).carrying(ferryman.PartDatabase, "n2").stopped("n2")
 	for range 4 {
 		x.did(ferryman.OpStart, "n2", func(st *step) { st.Outcome.PriorExit = ferryman.ExitAbnormal })
 	}
-	try(t, []row{{"it starts", x.did(ferryman.OpClone, "n2", nil), "start n2", ""}})
+	try(t, []row{{"the node starts immediately after the clone", x.did(ferryman.OpClone, "n2", nil), "start n2", ""}})
 }
 
 func TestStopOfALeavingNodeIsNotBlamedOnTheRelease(t *testing.T) {
 	t.Parallel()
-	x := ready(4).runs("n2", "2").carried("n2").member("n2", leaving).
+	x := preflightedUpgrade(4).runs("n2", "2").updated("n2").member("n2", leaving).
 		did(ferryman.OpStart, "n2", func(st *step) { st.Rule, st.Outcome.PriorExit = ferryman.RuleRepair, ferryman.ExitAbnormal }).
 		did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleMembers }).stopped("n2")
 	if got := acts(plan.Next(x.s, x.v, t0)); strings.Contains(got, "reverting") {
@@ -82,7 +82,7 @@ func TestStopOfALeavingNodeIsNotBlamedOnTheRelease(t *testing.T) {
 func TestAbortOverridesAnEarlierPause(t *testing.T) {
 	t.Parallel()
 	after := func(format uint32, inDocument bool, kinds ...ferryman.RequestKind) *sit {
-		x := ready(3).runs("n2", "2").carried("n2").document(func(d *ferryman.Document) { d.Paused = inDocument })
+		x := preflightedUpgrade(3).runs("n2", "2").updated("n2").document(func(d *ferryman.Document) { d.Paused = inDocument })
 		x.s.Format = format
 		for i, kind := range kinds {
 			var err error
@@ -98,7 +98,7 @@ func TestAbortOverridesAnEarlierPause(t *testing.T) {
 		{"paused by a command", after(state.Format, false, pause, abort), begins, ""},
 		{"paused by the desired state", after(state.Format, true, abort), begins, ""},
 		{"a later pause holds the rollback", after(state.Format, true, abort, pause), "", "paused"},
-		{"older agents would disagree", after(ferryman.FormatControls, false, pause, abort), "", "paused"},
+		{"an older state format keeps the pause", after(ferryman.FormatControls, false, pause, abort), "", "paused"},
 	})
 	x := after(state.Format, false, pause, abort)
 	if _, _, err := state.Apply(x.s, state.Command{At: t0, Moves: plan.Next(x.s, x.v, t0).Moves}); err != nil {
@@ -113,13 +113,13 @@ func TestWaitsOfARolloutNameTheirRemedy(t *testing.T) {
 		x          *sit
 		code, want string
 	}{
-		"budget":      {ready(3).silent("n3", time.Second), "budget", "bring n3 back, or remove it with `ferryman leave n3`"},
-		"unhealthy":   {ready(3).runs("n3", "2").instance("n3", notStreaming), "budget", "repair n3"},
-		"maintenance": {ready(3).member("n3", maintenance(time.Minute)), "budget", "start the agent on n3"},
-		"unreachable": {ready(3).silent("n3", time.Second), "unreachable", "bring n3 back"},
-		"mid-update":  {ready(3).carrying(ferryman.PartDatabase, "n2").silent("n2", time.Second), "unreachable", "bring n2 back"},
+		"budget":      {preflightedUpgrade(3).silent("n3", time.Second), "budget", "bring n3 back, or remove it with `ferryman leave n3`"},
+		"unhealthy":   {preflightedUpgrade(3).runs("n3", "2").instance("n3", notStreaming), "budget", "repair n3"},
+		"maintenance": {preflightedUpgrade(3).member("n3", maintenance(time.Minute)), "budget", "start the agent on n3"},
+		"unreachable": {preflightedUpgrade(3).silent("n3", time.Second), "unreachable", "bring n3 back"},
+		"mid-update":  {preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").silent("n2", time.Second), "unreachable", "bring n2 back"},
 		"roles":       {running(t).upgrade().silent("n1", time.Second), "budget", "bring n1 back"},
-		"pause":       {ready(3).document(func(d *ferryman.Document) { d.Paused = true }), "paused", "without `paused: true`"},
+		"pause":       {preflightedUpgrade(3).document(func(d *ferryman.Document) { d.Paused = true }), "paused", "without `paused: true`"},
 	} {
 		d, found := plan.Next(tt.x.s, tt.x.v, t0), false
 		for _, w := range d.Waits {

@@ -31,23 +31,23 @@ func TestNodeSettings(t *testing.T) {
 	updating := func(name string) *sit {
 		return calm(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, name)
 	}
-	blank := func() *sit { x := empty(unborn(), "n2"); x.s.Initialised = false; return x }
+	blank := func() *sit { x := empty(withoutPrimary(), "n2"); x.s.Initialised = false; return x }
 	try(t, []row{
 		{"priority breaks a tie", answered(70).set(first, "n2"), "primary n2 epoch 4", ""},
-		{"priority loses no data", answered(71).set(first, "n2"), "primary n3 epoch 4", ""},
-		{"neverPromote, equal", sync(answered(70), 1).set(never, "n3"), "primary n2 epoch 4", ""},
-		{"neverPromote, ahead", answered(71).set(never, "n3"), "primary n2 lost epoch 4", ""},
-		{"neverPromote, far ahead", answered(1<<30).set(never, "n3"), "", "failover-candidate"},
-		{"neverPromote, ahead and synchronous", sync(answered(71), 1).set(never, "n3"), "follow n2 epoch 3 from n3:5000", "catching-up"},
-		{"the candidate is then asked again", sync(answered(71), 1).set(never, "n3").did(ferryman.OpFollow, "n2", nil), "preflight n2 alone", ""},
-		{"an operator may name it", named(answered(70)).set(never, "n3"), "primary n3 epoch 4", ""},
+		{"priority does not beat a more advanced replica", answered(71).set(first, "n2"), "primary n3 epoch 4", ""},
+		{"a replica with neverPromote loses a tie", sync(answered(70), 1).set(never, "n3"), "primary n2 epoch 4", ""},
+		{"a replica with neverPromote that is ahead is skipped, and data loss is reported", answered(71).set(never, "n3"), "primary n2 lost epoch 4", ""},
+		{"the election waits if a replica with neverPromote is far ahead", answered(1<<30).set(never, "n3"), "", "failover-candidate"},
+		{"the candidate catches up from a synchronous replica with neverPromote", sync(answered(71), 1).set(never, "n3"), "follow n2 epoch 3 from n3:5000", "catching-up"},
+		{"the candidate is surveyed again after catching up", sync(answered(71), 1).set(never, "n3").did(ferryman.OpFollow, "n2", nil), "preflight n2 alone", ""},
+		{"an operator may choose a replica with neverPromote", named(answered(70)).set(never, "n3"), "primary n3 epoch 4", ""},
 		{"a delayed replica is passed over", excluded(answered(71)).set(delayed, "n3"), "primary n2 lost epoch 4", ""},
-		{"and not waited for", excluded(safe(3)).set(delayed, "n3").silent("n3", 9*time.Second).says("n2", "h", 70), "primary n2 epoch 4", ""},
-		{"until that is committed", sync(safe(3), 1).set(delayed, "n3").silent("n3", 9*time.Second).says("n2", "h", 70), "", "failover-candidate"},
-		{"a restarted primary reports what it lacks", restarted(), "want n3 active lost; promote n1 epoch 3", ""},
-		{"but drops no acknowledged write", sync(restarted(), 1), "", "primary-behind"},
-		{"it yields once the restriction is lifted", restarted().set(never), "begin-switchover n3", ""},
-		{"unless its promotion is running", restarted().set(never).open(ferryman.OpPromote, "n1", nil), "", "step"},
+		{"an unreachable delayed replica is not awaited", excluded(safe(3)).set(delayed, "n3").silent("n3", 9*time.Second).says("n2", "h", 70), "primary n2 epoch 4", ""},
+		{"a delayed replica is awaited until it is recorded as asynchronous", sync(safe(3), 1).set(delayed, "n3").silent("n3", 9*time.Second).says("n2", "h", 70), "", "failover-candidate"},
+		{"a restarted primary behind a replica with neverPromote reports data loss", restarted(), "want n3 active lost; promote n1 epoch 3", ""},
+		{"a restarted primary waits instead of dropping acknowledged writes", sync(restarted(), 1), "", "primary-behind"},
+		{"a restarted primary switches over once neverPromote is removed", restarted().set(never), "begin-switchover n3", ""},
+		{"a running promotion continues after neverPromote is removed", restarted().set(never).open(ferryman.OpPromote, "n1", nil), "", "step"},
 		{"switchover by priority", leaves().set(first, "n3"), "begin-switchover n3", ""},
 		{"switchover avoids neverPromote", leaves().set(never, "n2"), "begin-switchover n3", ""},
 		{"a rollout restarts the only promotable node in place", updating("n1").set(never, "n2", "n3"), "stop n1", ""},

@@ -12,19 +12,19 @@ func TestSuperviseSteps(t *testing.T) {
 	newLeader := func(x *sit) *sit { x.v.Since = t0.Add(-time.Second); return x }
 	frozen := func(x *sit) *sit { x.s.Frozen = &ferryman.Hold{By: "a person"}; return x }
 	try(t, []row{
-		{"a step has its time", calm(3).open(ferryman.OpStage, "n2", nil), "", ""},
-		{"then it is timed out", calm(3).open(ferryman.OpStage, "n2", ago(time.Minute)), "close 101 timed out", ""},
-		{"its time is measured by each leader anew", newLeader(calm(3).open(ferryman.OpStage, "n2", ago(time.Hour))), "", ""},
-		{"also while the cluster is frozen", frozen(calm(3).open(ferryman.OpStage, "n2", ago(time.Minute))), "close 101 timed out", "frozen"},
-		{"a freeze stops everything else", frozen(calm(3).stopped("n2")), "", "frozen"},
-		{"for as long as its service gets on it has time", calm(3).open(ferryman.OpStart, "n2", func(st *step) { st.Since = t0.Add(-time.Hour) }).
+		{"a step stays open until its deadline", calm(3).open(ferryman.OpStage, "n2", nil), "", ""},
+		{"a step times out at its deadline", calm(3).open(ferryman.OpStage, "n2", ago(time.Minute)), "close 101 timed out", ""},
+		{"a new leader restarts the deadline", newLeader(calm(3).open(ferryman.OpStage, "n2", ago(time.Hour))), "", ""},
+		{"a step also times out during a freeze", frozen(calm(3).open(ferryman.OpStage, "n2", ago(time.Minute))), "close 101 timed out", "frozen"},
+		{"a freeze stops repair", frozen(calm(3).stopped("n2")), "", "frozen"},
+		{"progress of the service extends the deadline", calm(3).open(ferryman.OpStart, "n2", func(st *step) { st.Since = t0.Add(-time.Hour) }).
 			view("n2", func(v *ferryman.NodeView) { v.Moved = t0.Add(-59 * time.Second) }), "", ""},
-		{"and no longer", calm(3).open(ferryman.OpStart, "n2", func(st *step) { st.Since = t0.Add(-time.Hour) }).
+		{"a step times out a full deadline after the last progress", calm(3).open(ferryman.OpStart, "n2", func(st *step) { st.Since = t0.Add(-time.Hour) }).
 			view("n2", func(v *ferryman.NodeView) { v.Moved = t0.Add(-60 * time.Second) }), "close 101 timed out", ""},
-		{"a node that does not answer is named", calm(3).silent("n2", time.Second).open(ferryman.OpStage, "n2", nil), "", "unreachable"},
-		{"what the leader does itself needs no answer", calm(3).silent("n2", time.Second).open(ferryman.OpDemote, "n2", nil), "", ""},
-		{"a look at a process that has ended is in the way of its start", calm(3).stopped("n2").open(ferryman.OpVerify, "n2", nil), "close 101 cancelled", "busy"},
-		{"one at a process that runs is not", calm(3).open(ferryman.OpVerify, "n2", nil), "", ""},
-		{"a lane is busy until its step ended", calm(3).stopped("n2").open(ferryman.OpCheckpoint, "n2", nil), "", "busy"},
+		{"a step on an unreachable node is reported", calm(3).silent("n2", time.Second).open(ferryman.OpStage, "n2", nil), "", "unreachable"},
+		{"a step that the leader runs does not wait for the node", calm(3).silent("n2", time.Second).open(ferryman.OpDemote, "n2", nil), "", ""},
+		{"a verification of a stopped server is cancelled to allow its start", calm(3).stopped("n2").open(ferryman.OpVerify, "n2", nil), "close 101 cancelled", "busy"},
+		{"a verification of a running server continues", calm(3).open(ferryman.OpVerify, "n2", nil), "", ""},
+		{"a start waits for another open step on the service", calm(3).stopped("n2").open(ferryman.OpCheckpoint, "n2", nil), "", "busy"},
 	})
 }

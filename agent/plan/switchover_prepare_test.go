@@ -7,8 +7,8 @@ import (
 	"ferryman"
 )
 
-// checked adds a switchover's preflight on n2.
-func (x *sit) checked(blockers ...string) *sit {
+// candidateChecked adds a switchover's preflight on n2.
+func (x *sit) candidateChecked(blockers ...string) *sit {
 	return x.did(ferryman.OpPreflight, "n2", func(st *step) { st.Args.Epoch, st.Outcome.Result.Blockers = 4, blockers })
 }
 
@@ -23,16 +23,16 @@ func TestSwitchoverPreflight(t *testing.T) {
 	busy := func(in *ferryman.Instance) { in.Blockers = []string{"a reason"} }
 	invalid := func(in *ferryman.Instance) { busy(in); in.Warnings = in.Blockers }
 	try(t, []row{
-		{"the primary could not restart", begun().instance("n1", invalid), "back-switchover", ""},
-		{"a replica could not reload", begun().instance("n3", invalid), "", "blocked"},
-		{"a replica is only busy", begun().instance("n3", busy), "preflight n2 ", ""},
-		{"precedes the fence", begun(), "preflight n2 ", ""},
-		{"a blocker aborts", begun().checked("pg_hba.conf admits no replicas"), "back-switchover", ""},
+		{"aborted if the primary has an invalid configuration", begun().instance("n1", invalid), "back-switchover", ""},
+		{"the switchover waits if a replica has an invalid configuration", begun().instance("n3", invalid), "", "blocked"},
+		{"a busy replica does not block the switchover", begun().instance("n3", busy), "preflight n2 ", ""},
+		{"the preflight precedes the fence", begun(), "preflight n2 ", ""},
+		{"a blocker aborts", begun().candidateChecked("pg_hba.conf admits no replicas"), "back-switchover", ""},
 		{"an error is retried", failed(1), "preflight n2 ", ""},
 		{"repeated errors abort", failed(3), "back-switchover", ""},
 		{"a rollout's preflight is no substitute", begun().did(ferryman.OpPreflight, "n2", nil), "preflight n2 ", ""},
-		{"nor the reverse", calm(3).upgrade().checked(), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
-		{"another candidate is chosen next", calm(3).checked("no").member("n1", leaving).document(nodes(2)), "begin-switchover n3", ""},
+		{"a switchover's preflight does not count for a rollout", calm(3).upgrade().candidateChecked(), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
+		{"another candidate is chosen next", calm(3).candidateChecked("no").member("n1", leaving).document(nodes(2)), "begin-switchover n3", ""},
 	})
 }
 
@@ -47,19 +47,19 @@ func TestSwitchoverWithArchiveBacklog(t *testing.T) {
 			})
 	}
 	const required, fence, abort = ferryman.DurabilityRequired, "fence n1 epoch 3", "back-switchover"
-	begun := func() *sit { return calm(3).switching(nil).checked() }
+	begun := func() *sit { return calm(3).switching(nil).candidateChecked() }
 	alone := func(a archiving) *sit { return with(begun(), required, a, "n2:5000") }
 	failing := archiving{Waiting: 1, Failed: t0, Last: t0.Add(-time.Second)}
-	updating := ready(2).runs("n2", "2").carried("n2").carrying(ferryman.PartDatabase, "n1")
+	updating := preflightedUpgrade(2).runs("n2", "2").updated("n2").carrying(ferryman.PartDatabase, "n1")
 	try(t, []row{
-		{"failing", alone(failing), abort, ""},
-		{"hung", alone(archiving{Waiting: 2, Last: t0.Add(-time.Minute)}), abort, ""},
-		{"far behind", alone(archiving{Waiting: 10, Last: t0}), abort, ""},
-		{"busy", alone(archiving{Waiting: 9, Last: t0}), fence, ""},
-		{"idle until now", alone(archiving{Waiting: 1}), fence, ""},
-		{"another replica can confirm", with(begun(), required, failing, "n2:5000", "n3:5000"), fence, ""},
-		{"durability is preferred", with(begun(), ferryman.DurabilityPreferred, failing, "n2:5000"), fence, ""},
-		{"the primary rejects writes", alone(failing).instance("n1", func(in *instance) { in.Refuses = "disk full" }), fence, ""},
+		{"aborted if archiving fails", alone(failing), abort, ""},
+		{"aborted if archiving hangs", alone(archiving{Waiting: 2, Last: t0.Add(-time.Minute)}), abort, ""},
+		{"aborted if archiving is far behind", alone(archiving{Waiting: 10, Last: t0}), abort, ""},
+		{"a small backlog is accepted", alone(archiving{Waiting: 9, Last: t0}), fence, ""},
+		{"an archiver that was idle until now is accepted", alone(archiving{Waiting: 1}), fence, ""},
+		{"a failing archiver is accepted if another replica can confirm commits", with(begun(), required, failing, "n2:5000", "n3:5000"), fence, ""},
+		{"a failing archiver is accepted if durability is preferred", with(begun(), ferryman.DurabilityPreferred, failing, "n2:5000"), fence, ""},
+		{"a failing archiver is accepted if the primary rejects writes", alone(failing).instance("n1", func(in *instance) { in.Refuses = "disk full" }), fence, ""},
 		{"a rollout waits", with(updating, required, failing, "n2:5000"), "", "switchover-candidate"},
 	})
 }

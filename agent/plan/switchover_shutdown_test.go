@@ -21,7 +21,7 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 	checkpoints := func(s *ferryman.ServiceStatus) {
 		s.Traits.Ops = append(s.Traits.Ops[:len(s.Traits.Ops):len(s.Traits.Ops)], ferryman.OpCheckpoint)
 	}
-	down := func(x *sit) *sit { // by its fence
+	down := func(x *sit) *sit { // n1 has been shut down by its fence
 		return x.did(ferryman.OpFence, "n1", func(st *step) { st.Outcome.Result = ferryman.Result{History: "h", Position: 70} }).
 			service("n1", func(s *ferryman.ServiceStatus) {
 				s.Unit.Active = false
@@ -34,8 +34,8 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 			s.Unit.Active, s.Instance.Running, s.Instance.Fenced, s.Instance.Role = true, true, false, ferryman.RoleReplica
 		})
 	}
-	last := func() *sit { // all replicas were carried, and the primary is being
-		return ready(3).runs("n2", "2").carried("n2").runs("n3", "2").carried("n3").carrying(ferryman.PartDatabase, "n1")
+	last := func() *sit { // the replicas are updated, and the primary's update has begun
+		return preflightedUpgrade(3).runs("n2", "2").updated("n2").runs("n3", "2").updated("n3").carrying(ferryman.PartDatabase, "n1")
 	}
 	slow := func(x *sit, after time.Duration) *sit {
 		x.s.Switchover.Began = t0.Add(-after)
@@ -50,7 +50,7 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 			FirstStep: x.s.LastStep + 1, Survey: x.s.LastStep + 1}
 		return x
 	}
-	chosen := func(position uint64) *sit { // while it was down, and it does not start
+	chosen := func(position uint64) *sit { // n1 was elected while it was down, and fails to start
 		x := kind(watched(3)).stopped("n1").failed(ferryman.OpStart, "n1", nil)
 		x.s.Primary.History, x.s.Primary.Before = "", "h"
 		return x.instance("n1", func(in *instance) { in.Initialised, in.History, in.Position = true, "h", position })
@@ -61,7 +61,7 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 		return x.instance("n1", func(in *instance) { in.Initialised, in.History, in.Position = true, "h", position }).
 			says("n1", "h", position).says("n2", "h", 70)
 	}
-	writing := func(x *sit, position uint64) *sit { // as it was seen when the switchover began
+	writing := func(x *sit, position uint64) *sit { // the primary's position when the switchover began
 		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: position, At: x.s.Switchover.Began}
 		return x
 	}
@@ -80,43 +80,43 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 	}
 	try(t, []row{
 		{"the old primary's start does not compete with the promotion", promoting(3, 1, 0), "", "step"},
-		{"unless the promotion is slow", promoting(3, 1, time.Second), "start n2", ""},
-		{"or commits will wait for that node", promoting(3, 2, 0), "start n2", ""},
-		{"as when the other replica is down", promoting(3, 1, 0).stopped("n3"), "start n2; start n3", ""},
-		{"the successor has writeBudget from the end of the shutdown", took(26 * time.Second), "", "step"},
-		{"and no more", took(25 * time.Second), "back-switchover", ""},
-		{"a primary with unsent writes keeps its place", unsent(1, 71).says("n3", "h", 69), "primary n1 epoch 4; start n1", ""},
-		{"unless it cannot start", broken(unsent(1, 71).says("n3", "h", 69)), "primary n2 lost epoch 4", ""},
-		{"but not for one that has lost what it confirmed", broken(unsent(1, 71).says("n3", "blank", 1, "no data")), "primary n1 epoch 4", ""},
-		{"one that cannot tell yet what it holds is waited for",
+		{"the old primary is started if the promotion is slow", promoting(3, 1, time.Second), "start n2", ""},
+		{"the old primary is started if commits will need it", promoting(3, 2, 0), "start n2", ""},
+		{"the old primary is started if the other replica is down", promoting(3, 1, 0).stopped("n3"), "start n2; start n3", ""},
+		{"writeBudget counts from the end of the shutdown", took(26 * time.Second), "", "step"},
+		{"aborted when writeBudget has passed since the shutdown", took(25 * time.Second), "back-switchover", ""},
+		{"a crashed primary with unsent writes is elected again", unsent(1, 71).says("n3", "h", 69), "primary n1 epoch 4; start n1", ""},
+		{"a replica is elected if the primary with unsent writes cannot start", broken(unsent(1, 71).says("n3", "h", 69)), "primary n2 lost epoch 4", ""},
+		{"a primary that cannot start is elected again if a synchronous replica has lost its data", broken(unsent(1, 71).says("n3", "blank", 1, "no data")), "primary n1 epoch 4", ""},
+		{"a replica that cannot report its position yet is awaited",
 			sync(fencedNow(kind(watched(3)).failing(nil)), 1).silent("n1", time.Minute).says("n2", "h", 70).says("n3", "", 0, "it loads"), "", "failover-candidate"},
-		{"then all answer that may hold an acknowledged one", broken(unsent(1, 71)), "preflight n3 alone", "survey"},
-		{"or maxLagBytes bounds the loss", broken(unsent(0, 1<<30).says("n3", "h", 69)), "", "failover-candidate"},
-		{"who alone holds all is not replaced by itself", chosen(71), "", "no-candidate"},
-		{"but by an equal", chosen(70), "begin-failover n1", ""},
-		{"a shutdown is made quick first", kind(calm(3).service("n1", checkpoints)).switching(nil).checked(), "checkpoint n1", ""},
-		{"once", kind(calm(3).service("n1", checkpoints)).switching(nil).did(ferryman.OpCheckpoint, "n1", nil).checked(), "fence n1 epoch 3", ""},
-		{"and not for a fence that stops nothing", calm(3).service("n1", checkpoints).switching(nil).checked(), "fence n1 epoch 3", ""},
-		{"it may take longer than writeBudget", slow(kind(calm(3)).switching(nil), 30*time.Second), "", "step"},
-		{"who was stopped is not started before another has taken its place", down(kind(calm(3)).switching(nil)), "verify n2 h:70", "switchover"},
-		{"nor is another version installed there", down(kind(last()).switching(nil)), "verify n2 h:70", "switchover"},
-		{"a switchover that goes back takes the fence away", down(kind(calm(3)).switching(back)), "unfence n1 epoch 3", ""},
-		{"starts what was stopped", unfenced(down(kind(calm(3)).switching(back))), "start n1", "primary-down"},
-		{"as it was, also where a rollout wants another version of it", unfenced(down(kind(last()).switching(back))), "start n1", "primary-down switchover"},
-		{"gives it its writes", up(unfenced(down(kind(calm(3)).switching(back)))), "promote n1 epoch 3", ""},
-		{"without waiting for a lost candidate, if it has lost nothing", writing(up(unfenced(down(kind(calm(3)).switching(back)))), 70).
+		{"all synchronous replicas must answer before a primary that cannot start is skipped", broken(unsent(1, 71)), "preflight n3 alone", "survey"},
+		{"a primary that cannot start is not skipped beyond maxLagBytes", broken(unsent(0, 1<<30).says("n3", "h", 69)), "", "failover-candidate"},
+		{"an elected primary that cannot start is kept if it is ahead of all replicas", chosen(71), "", "no-candidate"},
+		{"an elected primary that cannot start is replaced by a replica at the same position", chosen(70), "begin-failover n1", ""},
+		{"a checkpoint precedes the shutdown", kind(calm(3).service("n1", checkpoints)).switching(nil).candidateChecked(), "checkpoint n1", ""},
+		{"the checkpoint runs only once", kind(calm(3).service("n1", checkpoints)).switching(nil).did(ferryman.OpCheckpoint, "n1", nil).candidateChecked(), "fence n1 epoch 3", ""},
+		{"no checkpoint precedes a fence without a shutdown", calm(3).service("n1", checkpoints).switching(nil).candidateChecked(), "fence n1 epoch 3", ""},
+		{"the shutdown may take longer than writeBudget", slow(kind(calm(3)).switching(nil), 30*time.Second), "", "step"},
+		{"the fenced primary is not started before the commit", down(kind(calm(3)).switching(nil)), "verify n2 h:70", "switchover"},
+		{"no new version is installed on the fenced primary before the commit", down(kind(last()).switching(nil)), "verify n2 h:70", "switchover"},
+		{"an abort unfences the primary", down(kind(calm(3)).switching(back)), "unfence n1 epoch 3", ""},
+		{"an abort starts the unfenced primary", unfenced(down(kind(calm(3)).switching(back))), "start n1", "primary-down"},
+		{"an abort during a rollout starts the primary on its old version", unfenced(down(kind(last()).switching(back))), "start n1", "primary-down switchover"},
+		{"an abort promotes the restarted primary", up(unfenced(down(kind(calm(3)).switching(back)))), "promote n1 epoch 3", ""},
+		{"an abort does not wait for an unreachable candidate if the primary has lost nothing", writing(up(unfenced(down(kind(calm(3)).switching(back)))), 70).
 			silent("n2", 3*time.Second), "promote n1 epoch 3", ""},
-		{"but not if it had written more", writing(up(unfenced(down(kind(calm(3)).switching(back)))), 71).
+		{"an abort waits for an unreachable candidate if the primary has lost writes", writing(up(unfenced(down(kind(calm(3)).switching(back)))), 71).
 			silent("n2", 3*time.Second), "", "comparing"},
 		{"a candidate that stops responding is given up early", down(kind(calm(3)).switching(nil)).silent("n2", 2*time.Second), "back-switchover", ""},
-		{"lifts a later fence by the guard first",
+		{"an abort first lifts a later fence by the guard",
 			up(unfenced(down(kind(calm(3)).switching(back)))).instance("n1", func(in *instance) { in.Fenced = true }),
 			"unfence n1 epoch 3", ""},
-		{"and has gone back then", up(unfenced(down(kind(calm(3)).switching(back)))).instance("n1", func(in *instance) { in.Writable = true }), "end-switchover", ""},
-		{"it waits while a rollout has another down", kind(ready(3).carrying(ferryman.PartDatabase, "n3")).open(ferryman.OpStop, "n3", nil).switching(nil), "", "budget"},
-		{"an update that has stopped nothing waits for it", kind(ready(3).carrying(ferryman.PartDatabase, "n3")).switching(nil), "preflight n2 ", "budget"},
-		{"switchovers are no crashes of a release", down(kind(ready(3).runs("n1", "2").carried("n1")).
+		{"an abort ends once the primary is writable", up(unfenced(down(kind(calm(3)).switching(back)))).instance("n1", func(in *instance) { in.Writable = true }), "end-switchover", ""},
+		{"the switchover waits while a rollout is stopping another node", kind(preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n3")).open(ferryman.OpStop, "n3", nil).switching(nil), "", "budget"},
+		{"an update that has stopped nothing waits for the switchover", kind(preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n3")).switching(nil), "preflight n2 ", "budget"},
+		{"a shutdown for a switchover does not count as a crash of the release", down(kind(preflightedUpgrade(3).runs("n1", "2").updated("n1")).
 			did(ferryman.OpStart, "n1", func(st *step) { st.Rule = ferryman.RuleRepair }).switching(nil)), "verify n2 h:70", "switchover"},
-		{"a failover asks also who is down and tells what it holds", failing(lost()), "preflight n1 alone; preflight n2 alone; preflight n3 alone", "survey"},
+		{"a failover also surveys stopped nodes that can report their positions", failing(lost()), "preflight n1 alone; preflight n2 alone; preflight n3 alone", "survey"},
 	})
 }

@@ -41,10 +41,10 @@ func TestThirdVersion(t *testing.T) {
 		return x
 	}
 	try(t, []row{
-		{"it runs if all preflights have passed", ready(3).runs("n3", "0"), "begin-passage n2 database 2", ""},
-		{"without preflights the order avoids it", unchecked(), "begin-passage n3 database 2", ""},
-		{"if no order can, the operator decides", unchecked().runs("n2", "0"), "", "versions"},
-		{"by continuing the rollout",
+		{"a third version is allowed if all preflights have passed", preflightedUpgrade(3).runs("n3", "0"), "begin-passage n2 database 2", ""},
+		{"without preflights the order avoids a third version", unchecked(), "begin-passage n3 database 2", ""},
+		{"the rollout waits for the operator if no order avoids a third version", unchecked().runs("n2", "0"), "", "versions"},
+		{"rollout continue permits a third version",
 			unchecked().runs("n2", "0").database(func(pp *progress) { pp.Continue = true }), "begin-passage n2 database 2", ""},
 	})
 }
@@ -59,14 +59,14 @@ func TestOneWayDataFormat(t *testing.T) {
 	switched := func() *sit {
 		return updated("n2").rollingBack(0).carrying(ferryman.PartDatabase, "n2").stopped("n2").selects("n2", "1")
 	}
-	trimmed := switched().carried("n2")
+	trimmed := switched().updated("n2")
 	trimmed.s.Ledger = trimmed.s.Ledger[:1]
 	halted := func(pp *progress) { pp.Status = ferryman.PartHalted }
 	try(t, []row{
 		{"the canary is re-cloned before the old version starts", switched(), "clone n2 epoch 3 from n1:5000 force", ""},
-		{"also after its start has been trimmed", trimmed, "clone n2 epoch 3 from n1:5000 force", ""},
-		{"and then started", switched().did(ferryman.OpClone, "n2", withVersion("1")), "start n2", ""},
-		{"it keeps running while there is no source", updated("n2").rollingBack(0).silent("n1", time.Second), "", "no-primary"},
+		{"the canary is re-cloned even if its start was trimmed from the step history", trimmed, "clone n2 epoch 3 from n1:5000 force", ""},
+		{"the canary is started after the clone", switched().did(ferryman.OpClone, "n2", withVersion("1")), "start n2", ""},
+		{"the canary keeps running while there is no source to clone from", updated("n2").rollingBack(0).silent("n1", time.Second), "", "no-primary"},
 		{"a promoted canary ends the rollback", updated("n1").rollingBack(0), "part database halted", ""},
 		{"a replica that cannot read the primary's data gets its version",
 			updated("n1").database(halted).stopped("n2"), "switch n2 2", ""},
@@ -76,7 +76,7 @@ func TestOneWayDataFormat(t *testing.T) {
 func TestRejectedRollback(t *testing.T) {
 	t.Parallel()
 	rejected := func() *sit {
-		return ready(3).runs("n1", "2").runs("n2", "2").runs("n3", "2").rollingBack(time.Minute).preflighted(allowed).
+		return preflightedUpgrade(3).runs("n1", "2").runs("n2", "2").runs("n3", "2").rollingBack(time.Minute).preflighted(allowed).
 			did(ferryman.OpPreflight, "n1", func(st *step) { st.Outcome.Result.Blockers = []string{"a logical slot exists"} })
 	}
 	try(t, []row{
@@ -88,7 +88,7 @@ func TestRejectedRollback(t *testing.T) {
 
 func TestUpdateOfThePrimary(t *testing.T) {
 	t.Parallel()
-	last := func() *sit { return ready(3).runs("n2", "2").carried("n2").runs("n3", "2").carried("n3") }
+	last := func() *sit { return preflightedUpgrade(3).runs("n2", "2").updated("n2").runs("n3", "2").updated("n3") }
 	begun := func() *sit { return last().carrying(ferryman.PartDatabase, "n1") }
 	slot := func(in *instance) { in.Unreplicated = []string{"logical replication slot cdc"} }
 	consent := policy(func(p *ferryman.Policy) { p.PrimaryUpdate = ferryman.PrimaryUpdateSwitchover })
@@ -100,20 +100,20 @@ func TestUpdateOfThePrimary(t *testing.T) {
 		}).rollingBack(0).preflighted(ferryman.Result{PrimaryFirst: true}).carrying(ferryman.PartDatabase, "n1")
 	}
 	try(t, []row{
-		{"it restarts in place if a switchover would lose something", begun().instance("n1", slot), "stop n1", ""},
+		{"the primary restarts in place if a switchover would lose a replication slot", begun().instance("n1", slot), "stop n1", ""},
 		{"a restart in place does not turn into a switchover", begun().open(ferryman.OpStop, "n1", nil), "", "step"},
-		{"nor does a slow shutdown", begun().failed(ferryman.OpStop, "n1", nil).instance("n1", notResponding), "promote n1 epoch 3", "passage"},
-		{"unless the desired state consents", begun().instance("n1", slot).document(consent), "begin-switchover n2", ""},
-		{"an unhealthy one does not become the canary",
-			ready(3).instance("n1", slot).instance("n1", func(in *instance) { in.Healthy = false }), "", "budget"},
+		{"a slow shutdown does not turn into a switchover", begun().failed(ferryman.OpStop, "n1", nil).instance("n1", notResponding), "promote n1 epoch 3", "passage"},
+		{"primaryUpdate switchover permits the loss of a replication slot", begun().instance("n1", slot).document(consent), "begin-switchover n2", ""},
+		{"an unhealthy primary does not become the canary",
+			preflightedUpgrade(3).instance("n1", slot).instance("n1", func(in *instance) { in.Healthy = false }), "", "budget"},
 		{"an old preflight is repeated", last().did(ferryman.OpPreflight, "n1", ago(time.Hour)), "preflight n1 2", ""},
 		{"three aborted switchovers halt the rollout",
 			begun().did(ferryman.OpFence, "n1", fence).did(ferryman.OpFence, "n1", fence).did(ferryman.OpFence, "n1", fence),
 			"part database halted", ""},
-		{"a crash does not make it the canary", ready(3).stopped("n1"), "start n1", ""},
-		{"it restarts first to lower a limit", undo(), "stop n1", ""},
-		{"nothing is installed while it is stopped for that", undo().stopped("n1"), "start n1", ""},
-		{"also if no replica was updated", undo().runs("n2", "1").runs("n3", "1").stopped("n1"), "start n1", ""},
+		{"a crashed primary does not become the canary", preflightedUpgrade(3).stopped("n1"), "start n1", ""},
+		{"the primary restarts first to lower a limit", undo(), "stop n1", ""},
+		{"no version is installed during the restart that lowers a limit", undo().stopped("n1"), "start n1", ""},
+		{"no version is installed during that restart even if no replica was updated", undo().runs("n2", "1").runs("n3", "1").stopped("n1"), "start n1", ""},
 	})
 
 	restarted := undo().service("n1", func(s *ferryman.ServiceStatus) { s.Launched = s.Selected }).did(ferryman.OpVerify, "n1", nil)
@@ -132,7 +132,7 @@ func TestUpdateOfThePrimary(t *testing.T) {
 func TestUpdateBesideFailures(t *testing.T) {
 	t.Parallel()
 	// The primary was replaced while the canary's verify was waiting for it.
-	verifying := ready(3).carrying(ferryman.PartDatabase, "n2").runs("n2", "2").
+	verifying := preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").runs("n2", "2").
 		open(ferryman.OpVerify, "n2", func(st *step) { st.Rule = ferryman.RuleUpgrade }).
 		instance("n2", func(in *instance) { in.Following, in.Epoch, in.Streaming = "n3:5000", 2, false })
 	crashing := func(x *sit) *sit {
@@ -144,9 +144,9 @@ func TestUpdateBesideFailures(t *testing.T) {
 	try(t, []row{
 		{"a verify does not keep a replica from its new primary", verifying, "close 104 cancelled", ""},
 		{"a rollback backs off from a crashing server",
-			crashing(ready(3).rollingBack(0).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "", "flapping"},
+			crashing(preflightedUpgrade(3).rollingBack(0).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "", "flapping"},
 		{"a crashing server need not answer a preflight",
-			crashing(ready(3)).failed(ferryman.OpPreflight, "n2", nil), "begin-passage n2 database 2", ""},
-		{"crashes of the old version do not fail the new one", crashing(ready(3).carried("n2").stopped("n2")), "", "flapping"},
+			crashing(preflightedUpgrade(3)).failed(ferryman.OpPreflight, "n2", nil), "begin-passage n2 database 2", ""},
+		{"crashes of the old version do not fail the new one", crashing(preflightedUpgrade(3).updated("n2").stopped("n2")), "", "flapping"},
 	})
 }

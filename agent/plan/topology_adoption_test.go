@@ -128,7 +128,7 @@ func TestAdoptedDatabaseKeepsTheIDsOfItsClients(t *testing.T) {
 
 func TestAdoptionOfACriticalHostNeedsConsent(t *testing.T) {
 	t.Parallel()
-	x := offering(1, 2, 0, "a mgm data", "b data")
+	x := hostsWithRoles(1, 2, 0, "a mgm data", "b data")
 	x.s.Initialised = true
 	for name, ids := range map[string][]int{"n1": {49, 1}, "n2": {2}} {
 		x.view(name, func(v *ferryman.NodeView) {

@@ -35,7 +35,7 @@ func TestReplacementWaitsForAStalledSQLNode(t *testing.T) {
 	}
 }
 
-func TestStalledSQLNodeOutlastsTheRestartOfTheOther(t *testing.T) {
+func TestStalledSQLNodeRestartsOnlyAfterAGracePeriod(t *testing.T) {
 	t.Parallel()
 	for stall, wantStop := range map[time.Duration]bool{time.Second: false, time.Minute: true} {
 		x := running(t).count("sql", 2)

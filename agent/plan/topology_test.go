@@ -19,8 +19,8 @@ var roleTraits = []ferryman.RoleTraits{
 	{Name: "sql", FirstID: 53, LastID: 99, Clients: true, NoDowngrade: true},
 }
 
-// offering returns a cluster without a database. Each host is described as "ZONE ROLE...".
-func offering(mgm, data, sql int, hosts ...string) *sit {
+// hostsWithRoles returns a cluster without a database. Each host is described as "ZONE ROLE...".
+func hostsWithRoles(mgm, data, sql int, hosts ...string) *sit {
 	x := calm(len(hosts))
 	x.s.Format, x.s.Initialised, x.s.Primary = state.Format, false, ferryman.Primary{}
 	x.count("mgm", mgm).count("data", data).count("sql", sql)
@@ -54,7 +54,7 @@ func (x *sit) count(role string, n int) *sit {
 // running returns a healthy database: data nodes 1 to 4 on n1 to n4, management node 49 on n5, SQL
 // node 53 on n6, and spares on n7 and n8.
 func running(t *testing.T) *sit {
-	x := offering(1, 4, 1, "a data", "b data", "a data", "b data", "c mgm", "c sql", "b data", "a data")
+	x := hostsWithRoles(1, 4, 1, "a data", "b data", "a data", "b data", "c mgm", "c sql", "b data", "a data")
 	x.s.Initialised = true
 	x.s.Topology = &ferryman.Topology{Generation: 1, Roles: roleTraits, Replicas: 2, Created: true}
 	for i, nodeID := range []int{1, 2, 3, 4, 49, 53} {
@@ -126,29 +126,29 @@ func TestPlacement(t *testing.T) {
 		want, wait string
 	}{
 		"the arbitrator gets the host without data": {
-			x: offering(1, 2, 2, "a"+any3, "a data sql", "a data sql"), want: "1@n2/0 2@n3/0 49@n1 53@n1 54@n2",
+			x: hostsWithRoles(1, 2, 2, "a"+any3, "a data sql", "a data sql"), want: "1@n2/0 2@n3/0 49@n1 53@n1 54@n2",
 		},
 		"groups span zones": {
-			x:    offering(1, 4, 1, "a data", "a data", "b data", "b data", "c mgm sql"),
+			x:    hostsWithRoles(1, 4, 1, "a data", "a data", "b data", "b data", "c mgm sql"),
 			want: "1@n1/0 2@n3/0 3@n2/1 4@n4/1 49@n5 53@n5",
 		},
 		"data avoid the only host that can arbitrate": {
-			x: offering(1, 2, 1, "a mgm data", "b data sql", "b data"), want: "1@n2/0 2@n3/0 49@n1 53@n2",
+			x: hostsWithRoles(1, 2, 1, "a mgm data", "b data sql", "b data"), want: "1@n2/0 2@n3/0 49@n1 53@n2",
 		},
-		"two hosts need consent": {x: offering(1, 2, 1, "a"+any3, "b"+any3), wait: "allowColocation"},
+		"two hosts need consent": {x: hostsWithRoles(1, 2, 1, "a"+any3, "b"+any3), wait: "allowColocation"},
 		"two hosts with consent": {
-			x: offering(1, 2, 1, "a"+any3, "b"+any3).document(func(d *ferryman.Document) {
+			x: hostsWithRoles(1, 2, 1, "a"+any3, "b"+any3).document(func(d *ferryman.Document) {
 				d.Database.Roles["mgm"] = ferryman.RoleSpec{Count: 1, AllowColocation: true}
 			}),
 			want: "1@n1/0 2@n2/0 49@n1 53@n2",
 		},
-		"a group needs separate hosts": {x: offering(1, 2, 1, "a data", "b mgm sql"), wait: "1 more data service"},
+		"a group needs separate hosts": {x: hostsWithRoles(1, 2, 1, "a data", "b mgm sql"), wait: "1 more data service"},
 		"a host has not joined": {
-			x:    offering(1, 2, 1, "a data", "b data", "c mgm sql").document(func(d *ferryman.Document) { d.Nodes = 4 }),
+			x:    hostsWithRoles(1, 2, 1, "a data", "b data", "c mgm sql").document(func(d *ferryman.Document) { d.Nodes = 4 }),
 			wait: "when all 4 nodes are ready",
 		},
 		"a host has data": {
-			x: offering(1, 2, 1, "a data", "b data", "c mgm sql").
+			x: hostsWithRoles(1, 2, 1, "a data", "b data", "c mgm sql").
 				instance("n2", func(in *ferryman.Instance) { in.Initialised = true }),
 			wait: "ferryman adopt n2",
 		},
@@ -219,7 +219,7 @@ func TestTopologyDecisions(t *testing.T) {
 		},
 		"no second host is requested while the first is joining": {
 			change: func(x *sit) {
-				x.silent("n6", time.Hour).add("n9").unheard("n9").v.Since = t0.Add(-time.Hour)
+				x.silent("n6", time.Hour).add("n9").neverReported("n9").v.Since = t0.Add(-time.Hour)
 				x.member("n9", func(m *ferryman.Member) { m.Joined, m.Services[0].Tier = t0, "sql" })
 			},
 			wait: "1 more sql service",
@@ -318,7 +318,7 @@ func TestTopologyDecisions(t *testing.T) {
 		},
 		"a rollout is not complete until the configuration is confirmed": {
 			change: func(x *sit) {
-				x.upgrade().carried("n5").membership("n3", func(m *ferryman.Membership) { m.Generation = 0 })
+				x.upgrade().updated("n5").membership("n3", func(m *ferryman.Membership) { m.Generation = 0 })
 				for i := 1; i <= 6; i++ {
 					x.runs(string(id(i)), "2")
 				}

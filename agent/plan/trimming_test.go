@@ -71,7 +71,7 @@ func TestDecisionsAfterTrimming(t *testing.T) {
 
 	try(t, []row{
 		{"an aborted switchover ends without its fence", aborted(), "end-switchover", ""},
-		{"and the primary is then unfenced", ended, "unfence n1 epoch 3", ""},
+		{"the primary is unfenced after the aborted switchover has ended", ended, "unfence n1 epoch 3", ""},
 		{"a failover asks for trimmed positions again", safe(3).says("n2", "h", 70).says("n3", "h", 70).trimmed(t),
 			"preflight n2 alone; preflight n3 alone", "survey"},
 		{"an open step still times out", calm(3).open(ferryman.OpFollow, "n2", ago(time.Hour)).trimmed(t),

@@ -44,7 +44,7 @@ func build(t *testing.T, commands ...state.Command) ferryman.State {
 	return s
 }
 
-func founded() []state.Command {
+func bootstrapped() []state.Command {
 	n2, n3 := member("n2"), member("n3")
 	return []state.Command{
 		{Bootstrap: &state.Bootstrap{Cluster: "test-1", Format: state.Format, Member: member("n1")}},
@@ -76,11 +76,11 @@ func must(t *testing.T, s ferryman.State, c state.Command) ferryman.State {
 	return after
 }
 
-// What the switchover's commit point needs comes in one entry: the outcome, the
-// epoch, and the promotion.
-func TestBatchGoesOnUntilThePlanHasNoMoreToSay(t *testing.T) {
+// A batch calls the planner until it proposes nothing more, so the new epoch and the promotion are
+// committed in one entry.
+func TestBatchRunsUntilThePlannerProposesNothing(t *testing.T) {
 	t.Parallel()
-	s := build(t, append(founded(),
+	s := build(t, append(bootstrapped(),
 		state.Command{Steps: []ferryman.Step{step("n1", ferryman.OpInitialise, nil)}},
 		state.Command{Outcomes: []ferryman.Outcome{done(1)}})...)
 	plan := func(s ferryman.State, _ ferryman.View, _ time.Time) ferryman.Decision {
@@ -104,32 +104,32 @@ func TestBatchGoesOnUntilThePlanHasNoMoreToSay(t *testing.T) {
 
 func TestBatchTakesOutcomesOfOpenStepsOnce(t *testing.T) {
 	t.Parallel()
-	s := build(t, append(founded(),
+	s := build(t, append(bootstrapped(),
 		state.Command{Steps: []ferryman.Step{step("n1", ferryman.OpStart, nil), step("n2", ferryman.OpStart, nil), step("n3", ferryman.OpStart, nil)}},
 		state.Command{Outcomes: []ferryman.Outcome{done(1)}})...)
 	quiet := func(ferryman.State, ferryman.View, time.Time) ferryman.Decision { return ferryman.Decision{} }
 
 	outcomes := []ferryman.Outcome{
 		done(1),                                           // closed already
-		done(99),                                          // never there
-		done(2), {Step: 2, Status: ferryman.StatusFailed}, // the second word on it
-		{Step: 3, Status: ferryman.StatusRunning}, // no end
+		done(99),                                          // unknown step
+		done(2), {Step: 2, Status: ferryman.StatusFailed}, // a second outcome of the same step
+		{Step: 3, Status: ferryman.StatusRunning}, // not finished
 	}
 	cmd, d := reconcile.BatchWith(quiet, s, ferryman.View{}, outcomes, t0)
 	if len(cmd.Outcomes) != 1 || cmd.Outcomes[0].Step != 2 || !cmd.Outcomes[0].Done() {
 		t.Errorf("outcomes = %+v, want step 2 done, alone", cmd.Outcomes)
 	}
 	if len(d.Cancel) != 0 {
-		t.Errorf("cancel = %+v: outcomes that came in are no decision", d.Cancel)
+		t.Errorf("cancel = %+v, want none: reported outcomes are not part of the decision", d.Cancel)
 	}
 	if cmd, _ := reconcile.BatchWith(quiet, s, ferryman.View{}, nil, t0); !cmd.Empty() {
 		t.Errorf("command = %+v, want an empty one when nothing is to be done", cmd)
 	}
 }
 
-func TestBatchLeavesOutWhatIsRefused(t *testing.T) {
+func TestBatchOmitsRefusedProposals(t *testing.T) {
 	t.Parallel()
-	s := build(t, founded()...)
+	s := build(t, bootstrapped()...)
 	plan := func(s ferryman.State, _ ferryman.View, _ time.Time) ferryman.Decision {
 		d := ferryman.Decision{
 			// Not before the database is initialised.
@@ -150,7 +150,7 @@ func TestBatchLeavesOutWhatIsRefused(t *testing.T) {
 	if got, want := open(must(t, s, cmd)), []string{"start n2", "start n3"}; !slices.Equal(got, want) {
 		t.Errorf("open = %q, want %q", got, want)
 	}
-	// The last round's waits: the steps that were refused are not asked for again.
+	// Only the last round's waits are reported, and it does not propose the refused steps again.
 	var codes []string
 	for _, w := range d.Waits {
 		codes = append(codes, w.Code)
@@ -163,10 +163,10 @@ func TestBatchLeavesOutWhatIsRefused(t *testing.T) {
 	}
 }
 
-// A plan that always wants more must not hold up the leader.
+// A planner that never stops proposing must not block the leader.
 func TestBatchIsBounded(t *testing.T) {
 	t.Parallel()
-	s := build(t, founded()...)
+	s := build(t, bootstrapped()...)
 	asked := 0
 	plan := func(s ferryman.State, _ ferryman.View, _ time.Time) ferryman.Decision {
 		asked++
@@ -179,15 +179,15 @@ func TestBatchIsBounded(t *testing.T) {
 	cmd, _ := reconcile.BatchWith(plan, s, ferryman.View{}, nil, t0)
 	must(t, s, cmd)
 	if asked > 16 {
-		t.Errorf("the plan was asked %d times for one batch", asked)
+		t.Errorf("the planner was called %d times for one batch", asked)
 	}
 }
 
-// The plan decides on exactly the state that the entry will make, whatever the
-// order within the entry: a move of a later round comes before earlier steps.
-func TestBatchShowsThePlanWhatTheEntryWillMake(t *testing.T) {
+// The planner sees exactly the state that the entry will produce, although Apply runs a transition
+// from a later round before the steps of earlier rounds.
+func TestPlannerSeesTheStateThatTheBatchProduces(t *testing.T) {
 	t.Parallel()
-	s := build(t, founded()...)
+	s := build(t, bootstrapped()...)
 	var seen []ferryman.State
 	plan := func(s ferryman.State, _ ferryman.View, _ time.Time) ferryman.Decision {
 		seen = append(seen, s)
@@ -203,15 +203,15 @@ func TestBatchShowsThePlanWhatTheEntryWillMake(t *testing.T) {
 	after := must(t, s, cmd)
 	last := seen[len(seen)-1]
 	if fmt.Sprintf("%+v", last) != fmt.Sprintf("%+v", after) {
-		t.Errorf("the plan saw\n%+v\nand the entry makes\n%+v", last, after)
+		t.Errorf("the planner saw\n%+v\nbut the entry produces\n%+v", last, after)
 	}
 }
 
-// A lease that is made shorter is not so for good in the same breath: how long
-// the length has been what it is was looked at before.
+// The batch that shortens a lease must not also lower Longest, because the view still describes the
+// previous length.
 func TestBatchDoesNotForgetALongerLease(t *testing.T) {
 	t.Parallel()
-	s := build(t, founded()...)
+	s := build(t, bootstrapped()...)
 	seconds := func(n int) ferryman.Duration { return ferryman.Duration(n) * ferryman.Duration(time.Second) }
 	s.Initialised = true
 	s.Primary = ferryman.Primary{Node: "n1", Slot: "db", Epoch: 1, Lease: &ferryman.Lease{Length: seconds(20), Longest: seconds(20), Enforced: true}}
@@ -227,6 +227,6 @@ func TestBatchDoesNotForgetALongerLease(t *testing.T) {
 	cmd, _ := reconcile.Batch(s, v, nil, t0)
 	after, _, err := state.Apply(s, cmd)
 	if l := after.Primary.Lease; err != nil || l.Length != seconds(2) || l.Longest != seconds(20) {
-		t.Errorf("lease = %+v, %v, want 2s now and 20s still remembered", l, err)
+		t.Errorf("lease = %+v, %v, want Length 2s and Longest 20s", l, err)
 	}
 }

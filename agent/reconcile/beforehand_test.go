@@ -8,8 +8,9 @@ import (
 	"ferryman/agent/reconcile"
 )
 
-// A fence's outcome is committed with the successor's answer, unless there will be none.
-func TestTogether(t *testing.T) {
+// A fence's outcome is committed together with the candidate's verification, unless there will be
+// no verification.
+func TestFenceAndVerificationAreCommittedTogether(t *testing.T) {
 	t.Parallel()
 	s := ferryman.State{Ledger: []ferryman.Step{{ID: 3, Op: ferryman.OpStart}, {ID: 4, Op: ferryman.OpFence}, {ID: 5, Op: ferryman.OpVerify, Node: "n2", After: 4}}}
 	fence, failed := done(4), ferryman.Outcome{Step: 4, Status: ferryman.StatusFailed}
@@ -21,17 +22,17 @@ func TestTogether(t *testing.T) {
 		want    []uint64 // to be committed
 		asks    bool
 	}{
-		{"nothing yet", nil, true, nil, false},
-		{"another step", []ferryman.Outcome{done(3)}, true, []uint64{3}, false},
-		{"the fence", []ferryman.Outcome{done(3), fence}, true, []uint64{3}, true},
-		{"the fence, and the successor is silent", []ferryman.Outcome{fence}, false, []uint64{4}, true},
-		{"the fence failed", []ferryman.Outcome{failed}, true, []uint64{4}, false},
-		{"both", []ferryman.Outcome{fence, done(5)}, true, []uint64{4, 5}, true},
-		{"the answer, and the old primary is silent", []ferryman.Outcome{done(5)}, true, nil, false},
+		{"no outcome has arrived", nil, true, nil, false},
+		{"another step's outcome is committed", []ferryman.Outcome{done(3)}, true, []uint64{3}, false},
+		{"the fence's outcome waits for the verification", []ferryman.Outcome{done(3), fence}, true, []uint64{3}, true},
+		{"the fence's outcome is committed if the candidate is unreachable", []ferryman.Outcome{fence}, false, []uint64{4}, true},
+		{"a failed fence is committed immediately", []ferryman.Outcome{failed}, true, []uint64{4}, false},
+		{"both outcomes are committed together", []ferryman.Outcome{fence, done(5)}, true, []uint64{4, 5}, true},
+		{"the verification's outcome waits for the fence's", []ferryman.Outcome{done(5)}, true, nil, false},
 	} {
 		told, due := reconcile.Told(s, s.Ledger[2], tt.heard)
 		if due != tt.asks || due && *told != (ferryman.Place{Position: 7, History: "h"}) {
-			t.Errorf("%s: the successor is asked: %v, for %+v; want %v", tt.name, due, told, tt.asks)
+			t.Errorf("%s: verification due: %v, at %+v; want %v", tt.name, due, told, tt.asks)
 		}
 		var got []uint64
 		for _, o := range reconcile.Together(s, slices.Clone(tt.heard), func(ferryman.NodeID) bool { return tt.answers }) {

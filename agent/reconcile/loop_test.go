@@ -20,21 +20,21 @@ import (
 	"ferryman/agent/state"
 )
 
-// group is a Raft group of one process: what is proposed is applied.
+// group is a fake Raft group that applies every proposal.
 type group struct {
 	store *state.Store
 
 	mu      sync.Mutex
 	index   uint64
 	servers map[ferryman.NodeID]ferryman.Suffrage
-	// fail is asked before each change of the group.
+	// fail is called before each membership change and may return an error for it.
 	fail func(op ferryman.Op) error
-	at   map[ferryman.Op]int // how often each was asked for
+	at   map[ferryman.Op]int // the number of calls for each operation
 	busy int
-	most int // changes at the same time
+	most int // the highest number of concurrent membership changes
 
 	slow      time.Duration // how long a commit takes
-	overtaken int           // commands that another was applied before, after they were decided
+	overtaken int           // proposals during which another command was applied
 }
 
 func newGroup(t *testing.T, commands ...state.Command) *group {
@@ -49,7 +49,7 @@ func newGroup(t *testing.T, commands ...state.Command) *group {
 	return g
 }
 
-// commit applies what somebody else had committed.
+// commit applies a command that did not come from the loop.
 func (g *group) commit(t *testing.T, c state.Command) {
 	t.Helper()
 	c.At = time.Now()
@@ -140,7 +140,7 @@ func (g *group) count(op ferryman.Op) int {
 	return g.at[op]
 }
 
-// nodes are the agents, as far as the loop sees them.
+// nodes is a fake of the agents that the loop calls.
 type nodes struct {
 	g *group
 
@@ -148,11 +148,11 @@ type nodes struct {
 	calls map[uint64]int // RunStep, by step
 	// run answers RunStep.
 	run func(step uint64) (ferryman.Outcome, error)
-	// deaf answers, and hears nothing of the log.
+	// deaf is a node that responds but does not receive the Raft log.
 	deaf ferryman.NodeID
-	// offer is what n2 has in its own file.
+	// offer is the desired state in n2's local file.
 	offer []byte
-	// cutOff is who never answers, nor refuses to.
+	// cutOff is a node whose status calls hang.
 	cutOff ferryman.NodeID
 }
 
@@ -207,7 +207,7 @@ func lead(g *group, n *nodes, change func(*reconcile.Config)) (loop *reconcile.L
 	}
 }
 
-// frozen keeps the plan from wanting anything of its own.
+// frozen returns a freeze request, which keeps the planner from proposing anything.
 func frozen() state.Command {
 	return state.Command{Request: &ferryman.Request{Kind: ferryman.RequestFreeze, By: "test"}}
 }
@@ -218,12 +218,11 @@ func stepOf(g *group, id uint64) ferryman.Step {
 	return st
 }
 
-// What a person asks for is committed before the leader decides, or after that is
-// committed: never in between.
-func TestCommandsAreDecidedOnWhatIsCommitted(t *testing.T) {
+// An operator's request is never committed between a decision of the leader and its commit.
+func TestRequestsDoNotOvertakeDecisions(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, founded()...)
+		g := newGroup(t, bootstrapped()...)
 		g.slow = 30 * time.Millisecond
 		n := &nodes{g: g, calls: map[uint64]int{}, run: func(id uint64) (ferryman.Outcome, error) { return done(id), nil }}
 		loop, stop := lead(g, n, nil)
@@ -243,10 +242,10 @@ func TestCommandsAreDecidedOnWhatIsCommitted(t *testing.T) {
 	})
 }
 
-func TestAStepIsAskedForUntilItsOutcomeComes(t *testing.T) {
+func TestRunStepIsRetriedUntilItReturnsAnOutcome(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, append(founded(), state.Command{Steps: []ferryman.Step{step("n2", ferryman.OpStart, nil)}}, frozen())...)
+		g := newGroup(t, append(bootstrapped(), state.Command{Steps: []ferryman.Step{step("n2", ferryman.OpStart, nil)}}, frozen())...)
 		n := &nodes{g: g, calls: map[uint64]int{}}
 		n.run = func(id uint64) (ferryman.Outcome, error) {
 			if n.calls[id] < 4 {
@@ -263,8 +262,8 @@ func TestAStepIsAskedForUntilItsOutcomeComes(t *testing.T) {
 	})
 }
 
-// Leadership goes to a node only that was just seen to follow the log.
-func TestLeadershipGoesToNobodyWhoDoesNotHear(t *testing.T) {
+// Leadership is transferred only to a node that was just seen to receive the Raft log.
+func TestLeadershipTransferNeedsANodeThatReceivesTheLog(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name string
@@ -272,29 +271,29 @@ func TestLeadershipGoesToNobodyWhoDoesNotHear(t *testing.T) {
 		want string
 		asks bool
 	}{
-		{"it hears", "", "not here", true},
-		{"it does not", "n2", "to n2: that node is not receiving the Raft log", false},
+		{"the transfer is attempted if the node receives the log", "", "not here", true},
+		{"the transfer fails if the node does not receive the log", "n2", "to n2: that node is not receiving the Raft log", false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				to := func(st *ferryman.Step) { st.Args.To = "n2" }
-				g := newGroup(t, append(founded(), state.Command{Steps: []ferryman.Step{step("n1", ferryman.OpTransfer, to)}}, frozen())...)
+				g := newGroup(t, append(bootstrapped(), state.Command{Steps: []ferryman.Step{step("n1", ferryman.OpTransfer, to)}}, frozen())...)
 				_, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}, deaf: tt.deaf}, nil)
 				defer stop()
 				time.Sleep(20 * time.Second)
 				st := stepOf(g, 1)
 				if asked := g.count(ferryman.OpTransfer) > 0; asked != tt.asks || st.Open() || !strings.Contains(st.Outcome.Reason, tt.want) {
-					t.Errorf("raft was asked (%v), and the step ended as %+v; want asked %v, and %q", asked, st.Outcome, tt.asks, tt.want)
+					t.Errorf("transfer attempted: %v, outcome %+v; want %v and %q", asked, st.Outcome, tt.asks, tt.want)
 				}
 			})
 		})
 	}
 }
 
-// A new leader that cannot reach a node looks around for half a lease where the
-// primary is replaced by itself, and for longer where nothing is in a hurry.
-func TestANewLeaderLooksAroundForLessThanTheLease(t *testing.T) {
+// A new leader waits for an unreachable node's first report for half a lease period if failover is
+// automatic, and longer otherwise.
+func TestNewLeaderObservesForLessThanTheLease(t *testing.T) {
 	t.Parallel()
 	promoted := []state.Command{
 		{Steps: []ferryman.Step{step("n1", ferryman.OpInitialise, nil)}},
@@ -311,13 +310,13 @@ func TestANewLeaderLooksAroundForLessThanTheLease(t *testing.T) {
 		want     time.Duration
 	}{
 		{"manual", promoted, 3 * time.Second},
-		{"not in force yet", append(slices.Clone(promoted), lease(false)), 3 * time.Second},
+		{"the lease is not enforced yet", append(slices.Clone(promoted), lease(false)), 3 * time.Second},
 		{"automatic", append(slices.Clone(promoted), lease(false), lease(true)), time.Second},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				g := newGroup(t, append(append(founded(), tt.commands...), frozen())...)
+				g := newGroup(t, append(append(bootstrapped(), tt.commands...), frozen())...)
 				loop, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}, cutOff: "n3"}, nil)
 				defer stop()
 				began := time.Now()
@@ -330,7 +329,7 @@ func TestANewLeaderLooksAroundForLessThanTheLease(t *testing.T) {
 					time.Sleep(10 * time.Millisecond)
 				}
 				if got := time.Since(began).Round(100 * time.Millisecond); got != tt.want {
-					t.Errorf("it looked around for %v, want %v", got, tt.want)
+					t.Errorf("the leader observed for %v, want %v", got, tt.want)
 				}
 			})
 		})
@@ -340,7 +339,7 @@ func TestANewLeaderLooksAroundForLessThanTheLease(t *testing.T) {
 func TestTheLeaderChangesTheGroupOneStepAtATime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, append(founded(), state.Command{Steps: []ferryman.Step{step("n2", ferryman.OpAdmit, nil), step("n3", ferryman.OpAdmit, nil)}}, frozen())...)
+		g := newGroup(t, append(bootstrapped(), state.Command{Steps: []ferryman.Step{step("n2", ferryman.OpAdmit, nil), step("n3", ferryman.OpAdmit, nil)}}, frozen())...)
 		failed := false
 		g.fail = func(ferryman.Op) error {
 			if failed {
@@ -366,12 +365,11 @@ func TestTheLeaderChangesTheGroupOneStepAtATime(t *testing.T) {
 	})
 }
 
-// What this node does not allow as the leader, and what a node refuses, stays
-// open and is told, until it is allowed.
-func TestAStepThatIsRefusedIsTold(t *testing.T) {
+// A step that the leader or a node refuses stays open and is reported until it is allowed.
+func TestRefusedStepIsReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, append(founded(), state.Command{Steps: []ferryman.Step{step("n2", ferryman.OpAdmit, nil), step("n3", ferryman.OpStart, nil)}}, frozen())...)
+		g := newGroup(t, append(bootstrapped(), state.Command{Steps: []ferryman.Step{step("n2", ferryman.OpAdmit, nil), step("n3", ferryman.OpStart, nil)}}, frozen())...)
 		var trusted atomic.Bool
 		n := &nodes{g: g, calls: map[uint64]int{}}
 		n.run = func(id uint64) (ferryman.Outcome, error) {
@@ -395,20 +393,20 @@ func TestAStepThatIsRefusedIsTold(t *testing.T) {
 		}
 		time.Sleep(20 * time.Second)
 		if g.count(ferryman.OpAdmit) != 0 || !told("admit on n2 was refused: nobody signed it here") {
-			t.Errorf("the leader's own step was carried out %d times, or its refusal is not told", g.count(ferryman.OpAdmit))
+			t.Errorf("the leader's own step ran %d times, or its refusal is not reported", g.count(ferryman.OpAdmit))
 		}
 		if !stepOf(g, 2).Open() || !told("start on n3 was refused: step 2: nobody signed it there") {
-			t.Errorf("the node's refusal is not told; its step is %+v", stepOf(g, 2).Outcome)
+			t.Errorf("the node's refusal is not reported; its outcome is %+v", stepOf(g, 2).Outcome)
 		}
 		trusted.Store(true)
 		time.Sleep(20 * time.Second)
 		if !stepOf(g, 1).Outcome.Done() || !stepOf(g, 2).Outcome.Done() || told("") {
-			t.Errorf("allowed, and the steps ended as %+v and %+v", stepOf(g, 1).Outcome, stepOf(g, 2).Outcome)
+			t.Errorf("once allowed, the steps ended as %+v and %+v; want both done and no refusal", stepOf(g, 1).Outcome, stepOf(g, 2).Outcome)
 		}
 	})
 }
 
-// apiServer is the hosts' side.
+// apiServer is a fake API server.
 type apiServer struct {
 	mu      sync.Mutex
 	asked   []reconcile.Ask
@@ -431,11 +429,12 @@ func (a *apiServer) Report(context.Context, ferryman.Report) error {
 	return a.err
 }
 
-// A proxy may have said for a server that restarts that there is no such page.
-func TestAServerThatTookNoReportIsSentAnother(t *testing.T) {
+// Reports are retried after ErrUnsupported, because a proxy may return 404 while the server
+// restarts.
+func TestReportsAreRetriedAfterErrUnsupported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, append(founded(), frozen())...)
+		g := newGroup(t, append(bootstrapped(), frozen())...)
 		api := &apiServer{err: ferryman.ErrUnsupported}
 		_, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) { c.Hosts = api })
 		defer stop()
@@ -450,7 +449,7 @@ func TestAServerThatTookNoReportIsSentAnother(t *testing.T) {
 	})
 }
 
-func TestAHostRequestIsPutOnce(t *testing.T) {
+func TestHostRequestIsSentOnce(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
 		name      string
@@ -461,17 +460,17 @@ func TestAHostRequestIsPutOnce(t *testing.T) {
 		done      bool
 	}{
 		{"answered", false, false, nil, 1, true},
-		{"failed: it may have been heard all the same", false, false, errors.New("timed out"), 1, false},
-		{"not heard: it made none", true, false, reconcile.Unheard{Err: errors.New("connection refused")}, 1, false},
-		{"it makes no hosts", false, false, fmt.Errorf("%w: no provisioner", ferryman.ErrUnsupported), 1, false},
-		{"of the leader before, a total counts once", false, true, nil, 1, true},
-		{"of the leader before, a minimal server would count again", true, true, nil, 0, false},
+		{"a request that timed out is not repeated", false, false, errors.New("timed out"), 1, false},
+		{"an undelivered request fails with a blocker", true, false, reconcile.Unheard{Err: errors.New("connection refused")}, 1, false},
+		{"the server has no provisioner", false, false, fmt.Errorf("%w: no provisioner", ferryman.ErrUnsupported), 1, false},
+		{"a previous leader's request is sent again", false, true, nil, 1, true},
+		{"a previous leader's request is not sent again to a minimal server", true, true, nil, 0, false},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				g := newGroup(t, founded()...)
+				g := newGroup(t, bootstrapped()...)
 				request := state.Command{Steps: []ferryman.Step{step("n1", ferryman.OpRequestHosts, func(st *ferryman.Step) { st.Args.Total = 5 })}}
 				api := &apiServer{minimal: test.minimal, err: test.err}
 				n := &nodes{g: g, calls: map[uint64]int{}}
@@ -495,7 +494,7 @@ func TestAHostRequestIsPutOnce(t *testing.T) {
 					t.Errorf("asked %d times, outcome %+v; want %d and done %v", len(api.asked), st.Outcome, test.asked, test.done)
 				}
 				if unheard := errors.As(test.err, new(reconcile.Unheard)); unheard != (len(st.Outcome.Result.Blockers) > 0) {
-					t.Errorf("the outcome says %q of a request that was not heard: %t", st.Outcome.Result.Blockers, unheard)
+					t.Errorf("got blockers %q; the request was undelivered: %t", st.Outcome.Result.Blockers, unheard)
 				}
 				if test.asked > 0 && (api.asked[0].Total != 5 || api.asked[0].Term != 7) {
 					t.Errorf("asked %+v", api.asked[0])
@@ -503,7 +502,7 @@ func TestAHostRequestIsPutOnce(t *testing.T) {
 				if r, ok := loop.Report(); !ok || len(r.View.Hosts.Names) != 2 || r.View.Hosts.Names[0] != "n1" {
 					t.Errorf("hosts in the view: %+v", r.View.Hosts)
 				} else if none := errors.Is(test.err, ferryman.ErrUnsupported); r.View.Hosts.Unmade.IsZero() == none {
-					t.Errorf("it makes no hosts since %v, want %v", r.View.Hosts.Unmade, none)
+					t.Errorf("got Unmade %v, want it set: %v", r.View.Hosts.Unmade, none)
 				}
 			})
 		})
@@ -513,7 +512,7 @@ func TestAHostRequestIsPutOnce(t *testing.T) {
 func TestAnIdleLeaderCommitsNothing(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, append(founded(), frozen())...)
+		g := newGroup(t, append(bootstrapped(), frozen())...)
 		_, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, nil)
 		defer stop()
 		time.Sleep(time.Minute)
@@ -551,12 +550,11 @@ func (f *flaky) Fetch(ctx context.Context, etag string) ([]byte, string, error) 
 	return nil, etag, ctx.Err()
 }
 
-// A source that answers again is no trouble any more, also when it says what it
-// said before.
-func TestASourceThatIsBackIsNotComplainedAbout(t *testing.T) {
+// The wait for a failing source ends when the source recovers, even if its content is unchanged.
+func TestRecoveredSourceIsNoLongerReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, append(founded(), frozen())...)
+		g := newGroup(t, append(bootstrapped(), frozen())...)
 		f := &flaky{}
 		loop, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) {
 			c.Source = f
@@ -571,20 +569,20 @@ func TestASourceThatIsBackIsNotComplainedAbout(t *testing.T) {
 		}
 		time.Sleep(time.Minute + 50*time.Millisecond)
 		if !complains() {
-			t.Error("a source that fails is not told of")
+			t.Error("a failing source is not reported")
 		}
 		if r, _ := loop.Report(); r.View.Source.Error != "nobody listens" || r.View.Source.Generation != 9 || r.View.Source.Answered.IsZero() {
-			t.Errorf("got %+v, want why it fails, and the generation that it gave before", r.View.Source)
+			t.Errorf("got %+v, want the error and the last fetched generation", r.View.Source)
 		}
 		time.Sleep(10 * time.Second)
 		if complains() {
-			t.Error("a source that answers again is still complained about")
+			t.Error("a source that has recovered is still reported as failing")
 		}
 	})
 }
 
-// Where each node has the desired state in a file of its own, the newest counts,
-// whoever leads.
+// If each node reads the desired state from a local file, the newest generation wins, whichever
+// node leads.
 func TestTheNewestFileCounts(t *testing.T) {
 	t.Parallel()
 	parse := func(raw []byte) (ferryman.Accepted, error) {
@@ -598,16 +596,16 @@ func TestTheNewestFileCounts(t *testing.T) {
 		accepted   uint64
 		refused    bool
 	}{
-		{"the leader's", true, "2", "", 2, false},
-		{"another node's", true, "2", "3", 3, false},
-		{"the leader's is older than what is in force", true, "1", "3", 3, false},
-		{"another's that is wrong is told", true, "2", "x", 2, true},
-		{"nobody's where the source is not a file", false, "2", "3", 2, false},
+		{"the leader's file is used", true, "2", "", 2, false},
+		{"another node's newer file is used", true, "2", "3", 3, false},
+		{"another node's file is used if the leader's is outdated", true, "1", "3", 3, false},
+		{"another node's invalid file is reported", true, "2", "x", 2, true},
+		{"other nodes' files are ignored if the source is not a file", false, "2", "3", 2, false},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				g := newGroup(t, append(founded(), state.Command{Accept: &ferryman.Accepted{Digest: "2", Document: ferryman.Document{Generation: 2, Nodes: 2}}}, frozen())...)
+				g := newGroup(t, append(bootstrapped(), state.Command{Accept: &ferryman.Accepted{Digest: "2", Document: ferryman.Document{Generation: 2, Nodes: 2}}}, frozen())...)
 				loop, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}, offer: []byte(test.offer)}, func(c *reconcile.Config) {
 					c.Files, c.Parse, c.Source = test.files, parse, &fixed{raw: []byte(test.own)}
 				})
@@ -615,7 +613,7 @@ func TestTheNewestFileCounts(t *testing.T) {
 				time.Sleep(20 * time.Second)
 				s, _ := g.store.State()
 				if got := s.Accepted.Document.Generation; got != test.accepted || (s.Refused != nil) != test.refused {
-					t.Errorf("generation %d is in force, refused %+v; want %d, %t", got, s.Refused, test.accepted, test.refused)
+					t.Errorf("generation %d is accepted, refused %+v; want %d, %t", got, s.Refused, test.accepted, test.refused)
 				}
 				if r, ok := loop.Report(); !ok || r.View.Nodes["n2"].Status.Offer != nil {
 					t.Error("the report repeats the document of a node's file")
@@ -625,9 +623,9 @@ func TestTheNewestFileCounts(t *testing.T) {
 	}
 }
 
-// A document without a generation is as new as its file: another node's that
-// begins to lead must not take the cluster back.
-func TestAnOlderFileIsNoNews(t *testing.T) {
+// A desired state without a generation is ordered by its file's modification time, so that a new
+// leader's older file does not revert the cluster.
+func TestOlderFileIsIgnored(t *testing.T) {
 	t.Parallel()
 	parse := func(raw []byte) (ferryman.Accepted, error) {
 		nodes, err := strconv.Atoi(string(raw))
@@ -635,14 +633,14 @@ func TestAnOlderFileIsNoNews(t *testing.T) {
 	}
 	for after, want := range map[time.Duration]int{-time.Hour: 4, time.Hour: 3} {
 		synctest.Test(t, func(t *testing.T) {
-			g := newGroup(t, append(founded(), state.Command{Accept: &ferryman.Accepted{Digest: "4", Document: ferryman.Document{Nodes: 4}}}, frozen())...)
+			g := newGroup(t, append(bootstrapped(), state.Command{Accept: &ferryman.Accepted{Digest: "4", Document: ferryman.Document{Nodes: 4}}}, frozen())...)
 			_, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) {
 				c.Files, c.Parse, c.Source = true, parse, &fixed{raw: []byte("3"), edited: time.Now().Add(after)}
 			})
 			defer stop()
 			time.Sleep(20 * time.Second)
 			if s, _ := g.store.State(); s.Accepted.Document.Nodes != want {
-				t.Errorf("a file of %s after what is in force: %d nodes are wanted, want %d", after, s.Accepted.Document.Nodes, want)
+				t.Errorf("file modified %s after the accepted desired state: got %d nodes, want %d", after, s.Accepted.Document.Nodes, want)
 			}
 		})
 	}

@@ -8,7 +8,7 @@ import (
 	"ferryman/agent/reconcile"
 )
 
-func TestCaughtUpTakesTwoProofsUnderThisLeader(t *testing.T) {
+func TestCaughtUpNeedsTwoReportsUnderThisLeader(t *testing.T) {
 	t.Parallel()
 	const barrier, term = 100, 7
 	good := ferryman.NodeStatus{BootID: "a", Applied: barrier, Term: term, Leader: "n1"}
@@ -24,21 +24,21 @@ func TestCaughtUpTakesTwoProofsUnderThisLeader(t *testing.T) {
 		index   uint64 // known to the leader at each answer
 		want    bool
 	}{
-		{"never", nil, barrier, false},
-		{"once", []ferryman.NodeStatus{good}, barrier, false},
-		{"twice", []ferryman.NodeStatus{good, good}, barrier, true},
-		{"a wiped node has applied all of nothing", []ferryman.NodeStatus{
+		{"no report", nil, barrier, false},
+		{"one report", []ferryman.NodeStatus{good}, barrier, false},
+		{"two reports", []ferryman.NodeStatus{good, good}, barrier, true},
+		{"a wiped node that has applied nothing", []ferryman.NodeStatus{
 			with(func(s *ferryman.NodeStatus) { s.Applied = 0 }), with(func(s *ferryman.NodeStatus) { s.Applied = 0 })}, barrier, false},
-		{"under an older term", []ferryman.NodeStatus{
+		{"reports from an older term", []ferryman.NodeStatus{
 			with(func(s *ferryman.NodeStatus) { s.Term-- }), with(func(s *ferryman.NodeStatus) { s.Term-- })}, barrier, false},
-		{"of another leader", []ferryman.NodeStatus{
+		{"reports that name another leader", []ferryman.NodeStatus{
 			with(func(s *ferryman.NodeStatus) { s.Leader = "n2" }), with(func(s *ferryman.NodeStatus) { s.Leader = "n2" })}, barrier, false},
-		{"not in a row", []ferryman.NodeStatus{good, with(func(s *ferryman.NodeStatus) { s.Leader = "" }), good}, barrier, false},
-		{"a silence in between", []ferryman.NodeStatus{good, missed, good}, barrier, false},
-		{"restarted after it was", []ferryman.NodeStatus{good, good, with(func(s *ferryman.NodeStatus) { s.BootID = "b" })}, barrier, false},
-		{"restarted, and twice anew", []ferryman.NodeStatus{good, good,
+		{"two reports that are not consecutive", []ferryman.NodeStatus{good, with(func(s *ferryman.NodeStatus) { s.Leader = "" }), good}, barrier, false},
+		{"a missed report in between", []ferryman.NodeStatus{good, missed, good}, barrier, false},
+		{"one report after a restart", []ferryman.NodeStatus{good, good, with(func(s *ferryman.NodeStatus) { s.BootID = "b" })}, barrier, false},
+		{"two reports after a restart", []ferryman.NodeStatus{good, good,
 			with(func(s *ferryman.NodeStatus) { s.BootID = "b" }), with(func(s *ferryman.NodeStatus) { s.BootID = "b" })}, barrier, true},
-		{"behind what was committed before it was seen", []ferryman.NodeStatus{good, good}, barrier + 20, false},
+		{"reports behind the leader's index", []ferryman.NodeStatus{good, good}, barrier + 20, false},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -47,11 +47,11 @@ func TestCaughtUpTakesTwoProofsUnderThisLeader(t *testing.T) {
 			got := false
 			for _, a := range test.answers {
 				if a.BootID == missed.BootID {
-					judge.Miss()
+					judge.RecordMissedReport()
 					got = false
 					continue
 				}
-				got = judge.Hear(a, "n1", test.index, barrier, term)
+				got = judge.RecordReport(a, "n1", test.index, barrier, term)
 			}
 			if got != test.want {
 				t.Errorf("caught up = %v, want %v", got, test.want)
@@ -78,9 +78,9 @@ func TestHealthySince(t *testing.T) {
 	}{
 		{"becomes healthy", ferryman.NodeView{Status: status(false, "1")}, status(true, "1"), now},
 		{"stays healthy", ferryman.NodeView{Status: status(true, "1"), HealthySince: before}, status(true, "1"), before},
-		{"falls ill", ferryman.NodeView{Status: status(true, "1"), HealthySince: before}, status(false, "1"), time.Time{}},
-		{"was started anew", ferryman.NodeView{Status: status(true, "1"), HealthySince: before}, status(true, "2"), now},
-		{"a witness has nothing to be ill", ferryman.NodeView{}, ferryman.NodeStatus{}, now},
+		{"becomes unhealthy", ferryman.NodeView{Status: status(true, "1"), HealthySince: before}, status(false, "1"), time.Time{}},
+		{"has restarted", ferryman.NodeView{Status: status(true, "1"), HealthySince: before}, status(true, "2"), now},
+		{"a witness is always healthy", ferryman.NodeView{}, ferryman.NodeStatus{}, now},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

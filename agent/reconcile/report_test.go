@@ -42,7 +42,7 @@ func (s *eventSink) setDown(down bool) uint64 {
 func TestEventsAreReportedPromptly(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g, sink := newGroup(t, append(founded(), frozen())...), &eventSink{}
+		g, sink := newGroup(t, append(bootstrapped(), frozen())...), &eventSink{}
 		_, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) { c.Hosts = sink })
 		defer stop()
 		kinds := []ferryman.RequestKind{ferryman.RequestFreeze, ferryman.RequestUnfreeze}

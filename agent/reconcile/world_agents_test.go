@@ -11,23 +11,23 @@ import (
 // agentReleases are the agent versions on a host. The empty version is the installed one, version
 // 1.
 type agentReleases struct {
-	version  string // runs
-	selected string // runs with the next start
-	back     string // is restored if that fails
+	version  string // the running version
+	selected string // the version of the next start
+	back     string // the version to restore if the selected one fails
 	trial    bool
 	failing  bool      // the new one was started and failed
-	dies     time.Time // when the one that runs will end by itself
+	dies     time.Time // when the running version will crash
 	putBack  *ferryman.PutBack
 }
 
 // Faulty agent versions: one never starts, and the other exits after a while.
 const (
-	agentNever = "3"
-	agentLater = "4"
+	agentNeverStarts  = "3"
+	agentCrashesLater = "4"
 )
 
-// comeback is the time after which a host rolls a failing agent back.
-const comeback = 15 * time.Second
+// agentRollbackDelay is the time after which a host rolls a failing agent back.
+const agentRollbackDelay = 15 * time.Second
 
 func agentRelease(version string) ferryman.Release {
 	return ferryman.Release{Archive: &ferryman.Archive{URL: "file:///agent" + version, SHA256: "agent" + version, Size: 1}}
@@ -56,22 +56,22 @@ func (a *agentReleases) try(version string) {
 func (w *world) launch(n *simNode) bool {
 	a := &n.agentReleases
 	if a.trial && a.failing {
-		a.putBack = &ferryman.PutBack{Version: a.selected, Reason: "it did not hold"}
+		a.putBack = &ferryman.PutBack{Version: a.selected, Reason: "it kept crashing"}
 		if a.selected != "" {
 			a.putBack.Digest = agentRelease(a.selected).Digest()
 		}
 		a.selected, a.trial, a.failing = a.back, false, false
 		w.counts["agents put back"]++
-		w.log("%s put back agent %q in the place of %q", n.name, a.back, a.putBack.Version)
+		w.log("%s rolled its agent back to %q from %q", n.name, a.back, a.putBack.Version)
 	}
-	if a.trial && a.selected == agentNever {
+	if a.trial && a.selected == agentNeverStarts {
 		a.failing = true
-		n.wakes = w.now.Add(comeback)
+		n.wakes = w.now.Add(agentRollbackDelay)
 		return false
 	}
 	a.version, a.dies = a.selected, time.Time{}
-	if a.trial && a.selected == agentLater {
-		a.dies = w.now.Add(comeback)
+	if a.trial && a.selected == agentCrashesLater {
+		a.dies = w.now.Add(agentRollbackDelay)
 	}
 	return true
 }
@@ -91,7 +91,7 @@ func (w *world) superviseAgent(n *simNode) {
 		n.wakes = w.now.Add(time.Second)
 		w.killAgent(n)
 		w.lastTrouble = w.now
-		w.log("the agent %s of %s ends by itself", a.version, n.name)
+		w.log("agent version %s crashes on %s", a.version, n.name)
 	}
 }
 
@@ -100,7 +100,7 @@ func (w *world) publishAgents() {
 	if w.rng.IntN(3) == 0 {
 		w.doc.Agent.RestartGeneration++
 	} else {
-		w.doc.Agent.Version = []string{"", "2", agentNever, agentLater, "5"}[w.rng.IntN(5)]
+		w.doc.Agent.Version = []string{"", "2", agentNeverStarts, agentCrashesLater, "5"}[w.rng.IntN(5)]
 	}
 	w.log("the agents' version is %q", w.doc.Agent.Version)
 	w.publish()
@@ -114,7 +114,7 @@ func (w *world) agentsUnsettled() string {
 	want := w.state.Complete[ferryman.PartAgents].Target.Version
 	for id := range w.state.Members {
 		if n := w.byID(id); n.version != want {
-			return fmt.Sprintf("%s runs agent %q, and %q is that of all", n.name, n.version, want)
+			return fmt.Sprintf("%s runs agent %q, but the cluster's version is %q", n.name, n.version, want)
 		}
 	}
 	if want == w.doc.Agent.Version {
@@ -125,5 +125,5 @@ func (w *world) agentsUnsettled() string {
 			return ""
 		}
 	}
-	return fmt.Sprintf("all run agent %q, wanted is %q", want, w.doc.Agent.Version)
+	return fmt.Sprintf("all nodes run agent %q, want %q", want, w.doc.Agent.Version)
 }

@@ -22,7 +22,7 @@ type backupModel struct {
 	archivist    *rand.Rand // nil if the world has no backups
 	backupTraits ferryman.BackupTraits
 	stored       []storedBackup
-	storeDown    time.Time // until then
+	storeDown    time.Time // when the repository's outage ends
 	copies       map[*simNode]restoredCopy
 }
 
@@ -125,7 +125,7 @@ func (w *world) interruptRestore() {
 	}
 	allUp := !slices.ContainsFunc(w.nodes, func(o *simNode) bool { return !o.gone && !o.up() })
 	forever := n.id == r.Node && r.In(ferryman.RestoreActivating) && !r.Bootstrap && allUp && w.raftSurvives(n)
-	w.log("host %s dies during the restore (for ever %v)", n.name, forever)
+	w.log("host %s dies during the restore (permanently: %v)", n.name, forever)
 	w.powerOff(n)
 	if n.wakes = wakes; forever {
 		w.counts["restoring hosts lost after the commit"]++
@@ -280,7 +280,7 @@ func (w *world) checkBackups() {
 		if !w.state.IsSuperseded(n.id) {
 			continue
 		}
-		n.db.stopped = false // its data are void, so it is not missed
+		n.db.stopped = false // its data is obsolete, so it does not count against the budget
 		if n.alive && n.db.running && n.db.writable {
 			w.violated("I1", "%s accepts writes although a restore has superseded its data", n.name)
 		}
@@ -363,7 +363,7 @@ func (w *world) moveAbandonedBootstrapAway(n *simNode) {
 	}
 }
 
-// backupsUnsettled says what the backups lack in a cluster that has no faults.
+// backupsUnsettled returns what is missing from the backups of a cluster without faults, or "".
 func (w *world) backupsUnsettled() string {
 	b := w.state.Backups
 	switch {

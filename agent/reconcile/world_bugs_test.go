@@ -17,52 +17,52 @@ type bug string
 
 const (
 	commitBeforeFence  bug = "the epoch is committed before the old primary is fenced"
-	commitWithoutProof bug = "the epoch is committed before the successor has everything"
-	provesBefore       bug = "the successor proves that it has what it had before the fence"
-	largerBudget       bug = "more nodes are taken down than the document allows"
-	voteOfTheLiving    bug = "a live voter loses its vote while another is dead"
-	olderDocument      bug = "an older document is accepted again"
-	noJournal          bug = "a node runs what it has a record of"
-	neverStarts        bug = "what ended is never started again"
-	neverAsks          bug = "no hosts are asked for"
-	neverSwaps         bug = "a dead node stays a member for ever"
-	neverEnds          bug = "a passage never ends"
-	silence            bug = "nothing says why nothing happens"
+	commitWithoutProof bug = "the epoch is committed before the candidate has all writes"
+	provesBefore       bug = "the candidate verifies the position that it had before the fence"
+	largerBudget       bug = "more nodes are taken down than the desired state allows"
+	demotesLiveVoter   bug = "a live voter loses its vote while another is dead"
+	olderDocument      bug = "an older desired state is accepted again"
+	noJournal          bug = "a node runs a journaled step again"
+	neverStarts        bug = "a crashed database is never restarted"
+	neverAsks          bug = "no hosts are requested"
+	neverSwaps         bug = "a dead node is never replaced"
+	neverEnds          bug = "a node update never ends"
+	silence            bug = "the planner reports no waits"
 
-	noBarrier        bug = "a leader that is deposed grants the lease"
-	countsFromAnswer bug = "the holder counts from the answer"
-	noWait           bug = "a new leader does not wait for what earlier ones granted"
-	promoteUnheld    bug = "a primary is promoted without its lease"
-	heldUnarmed      bug = "the lease counts as held before the guard is armed"
-	revives          bug = "a primary that was killed comes up as one"
-	givenAfterFence  bug = "a command gives writes back that the guard has just taken"
-	trustsBypass     bug = "a lease is enforced although an unfence has outlasted the guard's deadline"
-	acrossHistories  bug = "positions of two histories are compared"
-	shortRestart     bug = "the primary's agent restarts without a longer lease"
-	forgetsLonger    bug = "a lease that is made shorter does not wait for the longer one"
-	viewOfBefore     bug = "a failover trusts what was seen of the lease before it began"
-	tooFewAnswers    bug = "a failover takes the best of any answers"
-	staleSurvey      bug = "a survey is answered with what was before the fence"
+	noBarrier          bug = "a deposed leader grants the lease"
+	countsFromAnswer   bug = "the holder counts the lease from the reply instead of the request"
+	noWait             bug = "a new leader does not wait for earlier grants to expire"
+	promoteUnheld      bug = "a primary is promoted without its lease"
+	heldUnarmed        bug = "the lease counts as held before the guard is armed"
+	revives            bug = "a killed primary restarts writable"
+	writableAfterFence bug = "a step makes the database writable just after the guard has fenced it"
+	trustsBypass       bug = "a lease is enforced although an unfence has outlasted the guard's deadline"
+	acrossHistories    bug = "positions of two histories are compared"
+	shortRestart       bug = "the primary's agent restarts without a longer lease"
+	forgetsLonger      bug = "a shortened lease does not wait for longer grants to expire"
+	staleLeaseView     bug = "a failover trusts a view of the lease from before it began"
+	tooFewAnswers      bug = "a failover does not wait for a quorum of answers"
+	staleSurvey        bug = "a survey returns positions from before the fence"
 
-	byRecord  bug = "the recorded primary gets its writes back whatever it holds"
-	impatient bug = "a database that loads its data counts as one that hangs"
-	allIsWell bug = "nobody hears that writes are answered with errors"
+	skipsComparison       bug = "a restarted primary is promoted without a comparison with the replicas"
+	loadingIsHung         bug = "a database that is loading its data counts as hung"
+	ignoresRejectedWrites bug = "a primary that rejects writes is not reported"
 
-	wakesWriting bug = "what its fence stopped comes up with its writes"
-	freeFence    bug = "a fence that stops counts for nothing"
-	deafToDisk   bug = "nobody hears what a database that is down holds"
+	restartsWritable       bug = "a primary that its fence shut down restarts writable"
+	freeFence              bug = "a fence by shutdown does not count against the budget"
+	ignoresStoppedPosition bug = "the position of a stopped database is not reported"
 
-	refusalIsDeath bug = "a server that refuses a login counts as hung"
-	killsPromotion bug = "a slow promotion counts as a failure"
-	needsNoHeir    bug = "the primary is fenced without a candidate"
-	clonesAnyway   bug = "every replica that fails is cloned"
-	neverForces    bug = "a clone is never forced"
-	excludesEarly  bug = "a member leaves the synchronous set while the primary still counts it"
-	ignoresDelay   bug = "a rollout waits for delayed replay"
+	refusalIsDeath         bug = "a server that refuses a login counts as hung"
+	killsPromotion         bug = "a slow promotion counts as a failure"
+	fencesWithoutCandidate bug = "the primary is fenced without a candidate"
+	clonesAnyway           bug = "every replica that fails is cloned"
+	neverForces            bug = "a clone is never forced"
+	excludesEarly          bug = "a member leaves the synchronous set while the primary still counts it"
+	ignoresDelay           bug = "a rollout waits for delayed replay"
 
-	anyOrder   bug = "tiers are carried in any order"
+	anyOrder   bug = "tiers are updated in any order"
 	wholeGroup bug = "a group loses all of its members"
-	eachZone   bug = "a zone is taken down beside one that is short"
+	eachZone   bug = "a node is stopped while another zone is degraded"
 
 	startingIsHealthy bug = "a data service that is starting counts as healthy"
 )
@@ -94,7 +94,7 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 	switch l, f := s.Primary.Lease, s.Failover; {
 	case w.plant == noWait:
 		v.Lease.Quiet = max(v.Lease.Quiet, ferryman.Duration(time.Hour))
-	case w.plant == viewOfBefore && f != nil:
+	case w.plant == staleLeaseView && f != nil:
 		v.Lease.Closed, v.Lease.Quiet = f.FirstStep, ferryman.Duration(w.clock(w.leader)-w.seen)
 	case w.plant == staleSurvey && len(w.before) > 0: // the planner also compares the status reports
 		v = changedService(v, func(s *ferryman.ServiceStatus) {
@@ -102,7 +102,7 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 		})
 	case w.plant == shortRestart:
 		v = w.withLongLease(s, v)
-	case w.plant == impatient:
+	case w.plant == loadingIsHung:
 		v = changed(v, func(in *ferryman.Instance) { in.Work = nil })
 		for id, n := range v.Nodes {
 			n.Moved = time.Time{}
@@ -129,11 +129,11 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 	case w.plant == ignoresDelay && s.Accepted != nil:
 		accepted := *s.Accepted
 		accepted.Document.NodeSettings, s.Accepted = nil, &accepted
-	case w.plant == allIsWell:
+	case w.plant == ignoresRejectedWrites:
 		v = changed(v, func(in *ferryman.Instance) { in.Refuses = "" })
 	case w.plant == freeFence:
 		v = changedService(v, func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = false })
-	case w.plant == deafToDisk:
+	case w.plant == ignoresStoppedPosition:
 		v = changedService(v, func(s *ferryman.ServiceStatus) {
 			if s.Traits.TellsDown = false; !s.Instance.Running {
 				s.Instance.History, s.Instance.Position = "", 0
@@ -157,7 +157,7 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 			m.Zone = ""
 			s.Members[id] = m
 		}
-	case w.plant == byRecord:
+	case w.plant == skipsComparison:
 		v = w.withoutReplicaPositions(s, v)
 	case w.plant == forgetsLonger && l != nil:
 		v.Lease.Steady, v.Lease.Length = ferryman.Duration(time.Hour), l.Length
@@ -181,7 +181,7 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 				d.Moves[i].Lease.Length = w.doc.Database.Failover.LeaseTTL
 			}
 		}
-	case needsNoHeir:
+	case fencesWithoutCandidate:
 		if slices.ContainsFunc(d.Waits, func(x ferryman.Wait) bool { return x.Code == "no-candidate" }) {
 			d.Moves = []ferryman.Transition{{Kind: ferryman.MoveBeginFailover, Node: s.Primary.Node}}
 		}
@@ -195,7 +195,7 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 		never(func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveWant && t.Lost })
 	case neverEnds:
 		never(func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveEndPassage })
-	case voteOfTheLiving:
+	case demotesLiveVoter:
 		if id, ok := w.liveVoter(v); ok {
 			d.Steps = append(d.Steps, ferryman.Step{Op: ferryman.OpDemote, Node: id, Attempt: 1, Deadline: ferryman.Duration(time.Minute), Rule: ferryman.RuleMembers})
 		}

@@ -39,7 +39,7 @@ func (w *world) check() {
 	if len(writable) > 1 {
 		w.violated("I1", "%v accept writes at once", writable)
 	}
-	// An agent that restarts leaves its database alone: they count apart.
+	// An agent restart does not affect its database, so the two are counted separately.
 	agents, databases := 0, 0
 	for id, m := range w.state.Members {
 		n := w.byID(id)
@@ -103,7 +103,7 @@ func (w *world) endFaults() {
 		w.doc.Database.Version = "2"
 		w.publish()
 	}
-	if v := w.doc.Agent.Version; v == agentNever || v == agentLater {
+	if v := w.doc.Agent.Version; v == agentNeverStarts || v == agentCrashesLater {
 		w.doc.Agent.Version = "5"
 		w.publish()
 	}

@@ -13,7 +13,7 @@ import (
 // diskModel is the state of a world in which a crashed database loses its unsaved writes.
 type diskModel struct {
 	disks   bool
-	resyncs bool // a replica whose data are no prefix of the primary's fetches a copy by itself
+	resyncs bool // a diverged replica does a full resync by itself
 	fate    *rand.Rand
 	damaged map[int]bool      // the writes of which a fault has destroyed a copy
 	once    []int             // every write that was ever acknowledged
@@ -25,12 +25,12 @@ type diskModel struct {
 type storage struct {
 	saved        savedData
 	torn         bool            // the next start loads only what was saved
-	loads        time.Time       // until when it loads
-	work         int             // what it has loaded so far
-	refuses      bool            // the disk is full: writes are answered with errors
-	full         bool            // and stays so for as long as this is the primary
-	place        ferryman.Place  // what it held when the agent looked last
-	before       *ferryman.Place // the last of that in the history before
+	loads        time.Time       // when loading ends
+	work         int             // the loading progress
+	refuses      bool            // the disk is full, so writes fail
+	full         bool            // the disk stays full while this node is the primary
+	place        ferryman.Place  // the position that the agent last saw
+	before       *ferryman.Place // the last position that it saw in the previous history
 	earlier      []ferryman.Place
 	visibleSince time.Time // since when the leader can read its position, or zero
 }
@@ -58,7 +58,7 @@ func (w *world) span(d time.Duration) time.Duration {
 
 func (w *world) loading(n *simNode) bool { return n.db.running && w.now.Before(n.db.loads) }
 
-// save is a snapshot.
+// save writes the database's current data to its disk.
 func (n *simNode) save() {
 	d := &n.db
 	d.saved = savedData{d.initialised, slices.Clone(d.log), d.history, d.past}
@@ -77,7 +77,7 @@ func (w *world) loseUnsaved(n *simNode) {
 	d.torn = true
 	w.noteDestroyed(missing(d.log, d.saved.log))
 	if w.kind == kindStops {
-		w.revertToSaved(n) // it tells at once what is left
+		w.revertToSaved(n) // this engine reports its position while it is stopped
 	}
 }
 
@@ -87,7 +87,7 @@ func (w *world) revertToSaved(n *simNode) {
 	if d.torn {
 		if len(d.saved.log) < len(d.log) {
 			w.counts["databases that came back older"]++
-			w.log("%s comes up with %d of %d writes", n.name, len(d.saved.log), len(d.log))
+			w.log("%s restarts with %d of %d writes", n.name, len(d.saved.log), len(d.log))
 		}
 		if d.initialised && !d.saved.initialised {
 			w.counts["databases that came back empty"]++
@@ -166,7 +166,7 @@ func (w *world) blackoutExceptReplica() {
 		if r.gone || !r.alive || !r.db.streaming {
 			continue
 		}
-		w.log("%s is cut off, and all others lose their power", r.name)
+		w.log("%s is partitioned, and all other hosts lose power", r.name)
 		w.counts["blackouts of all but one"]++
 		w.lastTrouble, r.cut, w.leader = w.now, true, nil
 		for _, n := range w.nodes {
@@ -232,8 +232,8 @@ func (w *world) blackout() {
 	w.leader = nil
 }
 
-// holds reports whether the data reach that position of that history, also where
-// they went on with another one since.
+// holds reports whether the data includes the given position of history, even if a newer history
+// has begun since.
 func (d *database) holds(history string, position uint64) bool {
 	if d.history == history {
 		return uint64(len(d.log)) >= position
@@ -242,7 +242,7 @@ func (d *database) holds(history string, position uint64) bool {
 	return ok && uint64(end) >= position && uint64(len(d.log)) >= position
 }
 
-// checkFailoverCause checks that neither an agent restart nor loading has caused a failover.
+// next begins a new history and records where the previous one ended.
 func (d *database) next(history string) {
 	past := map[string]int{}
 	for h, end := range d.past {
@@ -271,8 +271,8 @@ func (w *world) showDisk(n *simNode, in *ferryman.Instance) {
 type discardedWrite struct {
 	node  *simNode
 	first int
-	boot  int  // of the agent that saw it
-	heard bool // a leader could hear of that, before the node was given up
+	boot  int  // the boot ID of the agent that saw the loss
+	heard bool // a leader could have seen the loss before the node was removed
 }
 
 // noteResync records the acknowledged writes that a replica discards in a resynchronization, if its
@@ -284,7 +284,7 @@ func (w *world) noteResync(n, src *simNode) {
 	for _, id := range missing(n.db.log, src.db.log) {
 		seen := uint64(slices.Index(n.db.log, id)) < n.db.place.Position
 		if _, acked := slices.BinarySearch(w.once, id); acked && seen {
-			w.log("%s replaces write %d, which was acknowledged, and what came after it", n.name, id)
+			w.log("%s discards acknowledged write %d and all later ones", n.name, id)
 			w.counts["copies that replaced acknowledged writes"]++
 			w.gone = append(w.gone, &discardedWrite{node: n, first: id, boot: n.bootID})
 			return
@@ -318,7 +318,7 @@ func (w *world) noteLossEvent(e ferryman.Event) {
 func (w *world) checkLossesReported() {
 	for _, g := range w.gone {
 		if g.heard && w.missed[g.node.name] < g.first {
-			w.violated("I2", "%s replaced write %d, which was acknowledged, and no event told that", g.node.name, g.first)
+			w.violated("I2", "%s discarded acknowledged write %d, and no event reported it", g.node.name, g.first)
 		}
 	}
 }

@@ -60,7 +60,7 @@ func (w *world) await(what string, done func() bool) {
 }
 
 func (w *world) inflict(n *simNode, d defect) {
-	w.log("%s is one of the %s", n.name, d)
+	w.log("%s gets a defect: %s", n.name, d)
 	w.counts[string(d)]++
 	if n.db.defect, n.db.clones = d, 0; d.preventsStart() || d == badRecovery {
 		n.save()

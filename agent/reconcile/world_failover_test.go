@@ -19,16 +19,16 @@ type failoverModel struct {
 
 	queue     eventQueue
 	told      int
-	blocked   map[[2]*simNode]bool // one way from one host to another
-	ready     bool                 // the leader took its first barrier
+	blocked   map[[2]*simNode]bool // the links, from one host to another, that drop messages
+	ready     bool                 // the leader has committed its first barrier
 	proposing bool
 	asks      []ferryman.Request // requests that wait for the commit
 	edgeAt    time.Time
 	judged    ferryman.ServiceStatus // the primary's status at the last decision
 	yielded   bool                   // a failover was followed by a corrective switchover
-	slow      time.Time              // until when answers take long
-	seen      time.Duration          // the last grant, as it was seen when a failover was proposed
-	quiet     bool                   // nothing but agents is restarted
+	slow      time.Time              // lease grants are slow until this time
+	seen      time.Duration          // the time of the last grant that the leader knew when it proposed a failover
+	quiet     bool                   // the only disturbance is a restart of the agents
 	before    map[*simNode]ferryman.Result
 }
 
@@ -38,7 +38,7 @@ func (w *world) automatic(seed uint64) {
 		return
 	}
 	w.sync = w.rng.IntN(2)
-	w.volatile = w.rng.IntN(4) == 0 && w.kind != kindStops // what is on its disk is not lost with the process
+	w.volatile = w.rng.IntN(4) == 0 && w.kind != kindStops // data on disk survives the process
 	w.blocked = map[[2]*simNode]bool{}
 	w.before = map[*simNode]ferryman.Result{}
 	w.policy = ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic, LeaseTTL: w.someTTL(), MaxLagBytes: []ferryman.Bytes{1, 3, 1 << 20}[w.rng.IntN(3)]}
@@ -74,7 +74,7 @@ func (w *world) awaitsLease(n *simNode, st ferryman.Step) bool {
 		return false
 	}
 	l := n.knows.Primary.Lease
-	return l != nil && l.Enforced && (!w.holds(n, st.Args.Epoch) || n.guard.fenced == st.Args.Epoch && w.plant != givenAfterFence)
+	return l != nil && l.Enforced && (!w.holds(n, st.Args.Epoch) || n.guard.fenced == st.Args.Epoch && w.plant != writableAfterFence)
 }
 
 // noteBypass counts a step that may make a database writable and did not wait for the lease.
@@ -91,7 +91,7 @@ func (w *world) isGuarded(n *simNode) bool { return n.covered == n.bypassed || w
 // preflight returns the result of a preflight.
 func (w *world) preflight(n *simNode, st ferryman.Step) ferryman.Result {
 	r := ferryman.Result{Position: uint64(len(n.db.log)), History: n.db.history}
-	if !n.db.initialised && st.Args.Epoch > 0 { // a rollout does not ask it to be the primary
+	if !n.db.initialised && st.Args.Epoch > 0 { // a rollout's preflight does not check for a promotion
 		r.Blockers = append(r.Blockers, "there are no data here")
 	}
 	r.PrimaryFirst = w.inPlace && n.db.writable && !st.Args.Alone
@@ -134,11 +134,11 @@ func (w *world) notePrimaryChange(before ferryman.State) {
 func (w *world) checkFailoverCause() {
 	w.counts["failovers begun"]++
 	if w.quiet {
-		w.violated("I9", "agents were restarted, and nothing else, and a failover began: %s", w.state.Failover.Why)
+		w.violated("I9", "a restart of the agents caused a failover: %s", w.state.Failover.Why)
 	}
 	if n := w.byID(w.state.Failover.From); n.up() && w.loading(n) && w.judged.Instance.Work != nil &&
 		(strings.Contains(w.state.Failover.Why, "has not accepted writes") || strings.Contains(w.state.Failover.Why, "restarted with data")) {
-		w.violated("I9", "%s loads its data, and is replaced: %s", n.name, w.state.Failover.Why)
+		w.violated("I9", "%s is replaced while it is loading its data: %s", n.name, w.state.Failover.Why)
 	}
 	for _, n := range w.nodes {
 		w.before[n] = ferryman.Result{Position: uint64(len(n.db.log)), History: n.db.history}
@@ -159,12 +159,12 @@ func (w *world) checkFailoverLoss(before ferryman.State) {
 	}
 	w.counts["failovers"]++
 	w.counts["writes lost"] += len(lost)
-	w.log("%s takes the place of %s without %d acknowledged writes", to.name, from.name, len(lost))
+	w.log("%s replaces %s without %d acknowledged writes", to.name, from.name, len(lost))
 	if !consent && w.disks && (!to.alive || !to.db.running) {
 		return // it failed after it answered; checkWritable checks whoever accepts writes next
 	}
 	if !consent && (w.disks || w.namedSync && p.SyncReplicas == 0) {
-		w.forgive(to, from, w.decided, ruledOut(w.state), "takes the place of "+from.name)
+		w.excuseLoss(to, from, w.decided, ruledOut(w.state), "replaces "+from.name)
 		return
 	}
 	w.acked = slices.DeleteFunc(w.acked, func(id int) bool { _, gone := slices.BinarySearch(lost, id); return gone })
@@ -221,13 +221,13 @@ func (w *world) failoverUnsettled() string {
 	case policy.Mode != ferryman.FailoverAutomatic || w.doc.Nodes < 3:
 		return ""
 	case l == nil || !l.Enforced:
-		return "failover is not automatic in force"
+		return "automatic failover is not active"
 	case l.Length != policy.LeaseTTL || l.Longest != l.Length:
 		return "the lease has another length"
 	case !w.holds(w.byID(p.Node), p.Epoch):
 		return "the lease is not held"
 	case w.leader == nil || w.leader.id == p.Node:
-		return "nobody leads, or the primary's agent"
+		return "there is no Raft leader, or it is on the primary's node"
 	}
 	return ""
 }
@@ -252,7 +252,7 @@ func (w *world) restartAgents() {
 		return
 	}
 	for range 60 {
-		w.turn(time.Second) // what the faults began ends
+		w.turn(time.Second) // lets the operations that the faults caused finish
 	}
 	w.settle()
 	w.counts["quiet restarts of agents"]++

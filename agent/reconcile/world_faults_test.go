@@ -92,11 +92,11 @@ func (w *world) deposeLeader() {
 // raftSurvives reports whether the voters other than n have a quorum.
 func (w *world) raftSurvives(n *simNode) bool {
 	if w.proposing {
-		return false // such a step may be on its way into the ledger
+		return false // a membership change may be about to be committed
 	}
 	for _, st := range w.state.Ledger {
 		if st.Open() && st.Op.Reconfigures() {
-			return false // between two and three voters nobody may be lost
+			return false // a group that is changing size may not survive a failure
 		}
 	}
 	alive := n.alive
@@ -194,13 +194,13 @@ func (w *world) suspendGuard(n *simNode) {
 func (w *world) killGuard(n *simNode) {
 	if !n.guard.out {
 		w.noteFault("guards killed")
-		w.guardFails(n, w.upTo(killing))
+		w.guardFails(n, w.upTo(maxKillTime))
 	}
 }
 
 // reconnect ends the partitions and the suspension that separate n from the leader.
 func (w *world) reconnect(n *simNode) {
-	w.log("%s comes back just when it is given up", n.name)
+	w.log("%s reconnects just as its failover begins", n.name)
 	clear(w.blocked)
 	n.cut = false
 	if n.paused {

@@ -8,7 +8,7 @@ import (
 	"ferryman"
 )
 
-// The tiers of the database that has several kinds of service, as MySQL NDB Cluster is.
+// The tiers of a database with several kinds of service, such as MySQL NDB Cluster.
 const (
 	tierManagement = "mgmd"
 	tierData       = "ndbd"
@@ -43,14 +43,14 @@ type hostServices struct {
 type process struct {
 	tier               string
 	running            bool
-	started            bool      // it does its work
-	served             bool      // it did once
-	ready              time.Time // when it can at the earliest
-	stopped            bool      // by a step, when it did its work
+	started            bool      // it has finished starting and is serving
+	served             bool      // it has served at least once
+	ready              time.Time // the earliest time at which it can finish starting
+	stopped            bool      // a step stopped it while it was serving
 	drained            bool
 	selected, launched ferryman.Target
 	start              int
-	begun              bool // since its host was started
+	begun              bool // it has been started since its host booted
 	fell               time.Time
 	rose               time.Time // when it last finished starting
 	dies               time.Time
@@ -120,7 +120,7 @@ func (w *world) place(n *simNode) {
 	for _, t := range p.tiers {
 		n.procs = append(n.procs, &process{tier: t})
 	}
-	w.log("%s is made in zone %s, group %q, for %v", n.name, n.zone, n.group, p.tiers)
+	w.log("%s is created in zone %s, group %q, for %v", n.name, n.zone, n.group, p.tiers)
 }
 
 func (n *simNode) proc(tier string) *process {
@@ -174,7 +174,7 @@ func (w *world) heartbeat() {
 		for _, p := range n.procs {
 			if p.running && !p.dies.IsZero() && !w.now.Before(p.dies) {
 				w.counts["crashing releases"]++
-				w.crashService(n, p, "ends by itself")
+				w.crashService(n, p, "crashes because of its release")
 			}
 		}
 		p := n.proc(tierData)
@@ -182,7 +182,7 @@ func (w *world) heartbeat() {
 			continue
 		}
 		if n.cut && p.started {
-			w.crashService(n, p, "is cut off, and ends")
+			w.crashService(n, p, "is partitioned and shuts down")
 		}
 		if p.started {
 			up++
@@ -194,12 +194,12 @@ func (w *world) heartbeat() {
 	for _, g := range w.groups() {
 		all = all && w.groupUp(g)
 	}
-	if up > 0 && !all { // a part of the data is nowhere: the others end too
-		w.log("a group has no member, and all data services end")
+	if up > 0 && !all { // part of the data is unavailable, so the other data services shut down
+		w.log("a group has no member, and all data services shut down")
 		w.counts["databases without a group"]++
 		for _, n := range w.nodes {
 			if p := n.proc(tierData); p != nil && p.started {
-				w.crashService(n, p, "ends, as a group is missing")
+				w.crashService(n, p, "shuts down because a group is missing")
 			}
 		}
 		up = 0
@@ -267,7 +267,7 @@ func (w *world) stopBlockers(n *simNode, p *process) (out []string) {
 		q := o.proc(tierData)
 		up[o.at] = up[o.at] || q != nil && q.started && !o.cut
 	}
-	for i, place := range w.places { // the management knows them all, also one that was never there
+	for i, place := range w.places { // the management service also knows nodes that never joined
 		if place.group != "" && !up[i] {
 			out = append(out, fmt.Sprintf("data node %d is not STARTED", i+1))
 		}
@@ -336,9 +336,9 @@ func (w *world) effectOn(n *simNode, st ferryman.Step) (res ferryman.Result, fai
 	return res, "", false
 }
 
-// fixLayout is the operator who notices that a place of the layout never had a member, because its
-// host was released before it could join. Ferryman knows only its members. The operator removes a
-// node that duplicates another, so that a host is made for the empty place.
+// fixLayout simulates an operator who notices that a position in the layout never had a member,
+// because its host was released before it could join. Ferryman knows only its members. The operator
+// removes a node that duplicates another, so that a host is created for the empty position.
 func (w *world) fixLayout() {
 	// Groups stay unknown while a broken release keeps the first tier down.
 	for _, x := range w.decision.Waits {

@@ -26,7 +26,7 @@ const (
 type healthState struct {
 	defect       defect
 	clones       int       // since the defect appeared
-	refusesLogin time.Time // until then
+	refusesLogin time.Time // when logins succeed again
 	began        string    // the history that it last wrote as the primary
 	syncOf       []string
 	upkeep       []ferryman.Upkeep
@@ -101,8 +101,8 @@ func (w *world) applyDefect(n *simNode, st ferryman.Step) (fail string) {
 	return ""
 }
 
-// beginHistory starts a new history at a promotion. As in PostgreSQL, a restarted primary of the
-// kind is the type of database that a world has.
+// beginHistory starts a new history at a promotion. As in PostgreSQL, a restarted primary of
+// kindStops keeps its history unless it has lost writes.
 func (w *world) beginHistory(n *simNode, epoch uint64) {
 	d := &n.db
 	lost := slices.ContainsFunc(w.nodes, func(o *simNode) bool {
@@ -117,8 +117,8 @@ func (w *world) beginHistory(n *simNode, epoch uint64) {
 	d.began = d.history
 }
 
-// checkFailoverStart checks a decision to fail over from a primary that still holds its lease,
-// stopBlockers returns the reasons not to stop a started data service.
+// checkFailoverStart checks a decision to fail over from a primary that still holds its lease.
+// There must be a candidate, and neither a refused login nor a slow promotion may be the cause.
 func (w *world) checkFailoverStart(d ferryman.Decision, outcomes []ferryman.Outcome) {
 	p := w.state.Primary
 	i := slices.IndexFunc(d.Moves, func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveBeginFailover })

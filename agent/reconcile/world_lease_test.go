@@ -12,23 +12,23 @@ import (
 // sent the request, holds a lease only once the guard is armed, and releases it only if the
 // database is read-only or needs no lease.
 type leaseState struct {
-	rate    float64 // how fast its clock runs, within a twenty-fifth of true
+	rate    float64 // the speed of the host's clock, within 4% of true time
 	granter *lease.Granter
 	paused  bool
-	missed  []func() // what the paused agent will do
+	missed  []func() // the actions that run when the suspended agent resumes
 
-	// What its own state says, which is older than what is committed.
+	// knows is the node's copy of the state, which may lag behind the committed one.
 	knows    ferryman.State
-	informed bool // since it was started
+	informed bool // it has received the state since its agent started
 	leader   *simNode
-	leads    uint64 // the term that it believes to lead; zero for none
+	leads    uint64 // the term in which it believes that it is the leader, or zero
 
 	held  heldLease
-	want  wantedLease // as it was looked at last
-	armed bool        // as far as the agent knows
-	ask   int         // number of the renewal under way; zero for none
+	want  wantedLease // as of the holder's last iteration
+	armed bool        // the agent believes that the guard is armed
+	ask   int         // the number of the running renewal, or zero
 	asked int
-	timer int // number of the look that comes next
+	timer int // the number of the holder's next iteration
 
 	bypassed int // promotions and unfences that ran without the lease
 	covered  int // how many of those had ended when the guard was last armed
@@ -56,8 +56,8 @@ type wantedLease struct {
 type guardState struct {
 	epoch    uint64
 	deadline time.Duration // zero: none
-	out      bool          // paused, or killed and not yet followed
-	fenced   uint64        // the epoch that it fenced in place, until it is armed anew
+	out      bool          // suspended, or killed and not yet replaced by its standby
+	fenced   uint64        // the epoch that it fenced in place, until it is armed again
 }
 
 // clock returns the host's clock, which also runs during a suspension.
@@ -65,8 +65,10 @@ func (w *world) clock(n *simNode) time.Duration {
 	return time.Duration(float64(w.now.Sub(begin)+time.Hour) * n.rate)
 }
 
-// own converts a duration on the host's clock to true time.
-func own(n *simNode, d time.Duration) time.Duration { return time.Duration(float64(d)/n.rate) + 1 }
+// trueDuration converts a duration on the host's clock to true time.
+func trueDuration(n *simNode, d time.Duration) time.Duration {
+	return time.Duration(float64(d)/n.rate) + 1
+}
 
 // start starts the agent of a host.
 func (w *world) start(n *simNode) {
@@ -81,7 +83,7 @@ func (w *world) start(n *simNode) {
 	n.paused, n.missed, n.informed, n.leader, n.leads = false, nil, false, nil, 0
 	n.held, n.want, n.armed, n.ask = heldLease{}, wantedLease{}, true, 0
 	if w.leader == n {
-		w.leader = nil // it led before it was started
+		w.leader = nil // leadership does not survive a restart
 	}
 }
 
@@ -125,7 +127,7 @@ func (w *world) hold(n *simNode) {
 func (w *world) holdIn(n *simNode, d time.Duration) {
 	n.timer++
 	timer := n.timer
-	w.later(n, own(n, d), func() {
+	w.later(n, trueDuration(n, d), func() {
 		if n.timer == timer {
 			w.hold(n)
 		}
@@ -150,9 +152,9 @@ func (w *world) renew(n *simNode, want wantedLease) {
 		w.holdIn(n, max(50*time.Millisecond, next))
 	}
 	retry := want.length / 20
-	w.later(n, own(n, max(want.length/4, 200*time.Millisecond)), func() { done(retry) })
+	w.later(n, trueDuration(n, max(want.length/4, 200*time.Millisecond)), func() { done(retry) })
 	if n.guard.out {
-		return // it does not answer, until there is no time left
+		return // the guard does not respond, so the renewal times out
 	}
 	sent := w.clock(n)
 	w.requestLease(n, want.epoch, func(length time.Duration, ok bool) {
@@ -171,18 +173,18 @@ func (w *world) renew(n *simNode, want wantedLease) {
 		bypassed := n.bypassed
 		arms := w.upTo(20 * time.Millisecond)
 		if w.plant != heldUnarmed {
-			// What is on its way to the guard arrives, whatever becomes of the agent.
+			// A request that has been sent to the guard arrives even if the agent dies.
 			w.after(arms, func() { w.arm(n, want.epoch, until) })
 		}
 		w.later(n, arms+1, func() {
 			switch {
 			case n.ask != ask:
-			case n.guard.out && w.plant != heldUnarmed: // it did not answer
+			case n.guard.out && w.plant != heldUnarmed: // the guard did not respond
 			case w.clock(n) >= until:
 				done(retry)
 			default:
 				n.held, n.covered = heldLease{want.epoch, want.serial, length, until}, bypassed
-				w.later(n, own(n, until-w.clock(n)), func() { w.expire(n, until) })
+				w.later(n, trueDuration(n, until-w.clock(n)), func() { w.expire(n, until) })
 				w.counts["leases held"]++
 				done(length/5 - (w.clock(n) - began))
 			}
@@ -195,11 +197,11 @@ func (w *world) expire(n *simNode, until time.Duration) {
 	if n.held.until != until {
 		return
 	}
-	w.log("the lease of %s runs out", n.name)
+	w.log("the lease of %s expires", n.name)
 	w.counts["leases expired"]++
 	epoch := n.held.epoch
 	n.held = heldLease{}
-	w.later(n, w.upTo(killing), func() {
+	w.later(n, w.upTo(maxKillTime), func() {
 		if n.guard.fenced != epoch {
 			w.kill(n, epoch)
 		}
@@ -237,24 +239,24 @@ func (w *world) arm(n *simNode, epoch uint64, until time.Duration) {
 	w.watch(n)
 }
 
-// watch has the guard act at its deadline.
+// watch schedules the guard's fence and kill for its deadline.
 func (w *world) watch(n *simNode) {
 	deadline := n.guard.deadline
 	if deadline == 0 {
 		return
 	}
 	left := deadline - w.clock(n)
-	w.after(own(n, left-left/8), func() {
+	w.after(trueDuration(n, left-left/8), func() {
 		if n.guard.deadline == deadline && !n.guard.out && n.alive && n.db.running && !n.db.hung && !w.loading(n) {
 			w.fenceInPlace(n)
 		}
 	})
-	w.after(own(n, left), func() {
+	w.after(trueDuration(n, left), func() {
 		if n.guard.deadline != deadline || n.guard.out || !n.alive {
 			return
 		}
 		epoch := n.guard.epoch
-		w.after(w.upTo(killing), func() {
+		w.after(w.upTo(maxKillTime), func() {
 			if !n.alive || n.guard.out {
 				return
 			}
@@ -280,16 +282,16 @@ func (w *world) fenceInPlace(n *simNode) {
 	d.named = d.named && n.guard.epoch <= d.epoch
 	d.epoch, d.fenced, d.writable = max(n.guard.epoch, d.epoch), max(n.guard.epoch, d.fenced), false
 	n.guard.fenced = n.guard.epoch
-	if w.kind == kindStops { // what is not down by the deadline is killed
+	if w.kind == kindStops { // a server that is still running at the deadline is killed
 		d.ending, d.wasWritableWhenFenced = d.running, false
 		return
 	}
 	n.guard.deadline = 0
 }
 
-// killing is the longest duration of a kill. Together with the takeover of a standby guard, it fits
-// into the allowance of the shortest lease.
-const killing = 40 * time.Millisecond
+// maxKillTime is the longest duration of a kill. Together with the takeover of a standby guard, it
+// fits into the allowance of the shortest lease.
+const maxKillTime = 40 * time.Millisecond
 
 // guardFails disables the guard for a while. The agent must keep running, because the safety proof
 // assumes that one of the two can act.
@@ -309,7 +311,7 @@ func (w *world) guardReturns(n *simNode) {
 func (w *world) kill(n *simNode, epoch uint64) {
 	was := n.db.running
 	w.killDatabase(n)
-	if d := &n.db; epoch >= d.epoch { // an older order says nothing of a newer primary
+	if d := &n.db; epoch >= d.epoch { // a kill from an older epoch does not fence a newer primary
 		d.named = d.named && epoch == d.epoch
 		d.epoch, d.fenced = epoch, epoch
 	}

@@ -30,16 +30,16 @@ func (d *database) durableLog() []int {
 // checkWritable checks a database that begins to accept writes.
 func (w *world) checkWritable(n *simNode, st ferryman.Step) {
 	if w.disks || w.volatile || w.yielded {
-		w.forgive(n, nil, w.decidedAt[st.ID], w.ruledOutAt[st.ID], "accepts writes")
+		w.excuseLoss(n, nil, w.decidedAt[st.ID], w.ruledOutAt[st.ID], "accepts writes")
 	}
 }
 
-// forgive gives up the acknowledged writes that the new primary to lacks. That is a violation if a
-// member other than the failed primary could have reported them when the decision was made.
+// excuseLoss gives up the acknowledged writes that the new primary to lacks. That is a violation if
+// a member other than the failed primary could have reported them when the decision was made.
 //
 // With required durability an unreachable holder is no excuse, unless a fault has destroyed one of
 // the write's copies: a node that has silently lost a write looks like one that never received it.
-func (w *world) forgive(to, failed *simNode, decided time.Time, ruledOut []ferryman.NodeID, what string) {
+func (w *world) excuseLoss(to, failed *simNode, decided time.Time, ruledOut []ferryman.NodeID, what string) {
 	lost := missing(w.acked, to.db.log)
 	if len(lost) == 0 {
 		return

@@ -57,7 +57,7 @@ func (w *world) leaderEffect(st ferryman.Step) ferryman.Outcome {
 	return done
 }
 
-// reconfigure changes the Raft group, and checks that we did not break it.
+// reconfigure changes the Raft group, and checks that the change does not cost its quorum.
 func (w *world) reconfigure(id ferryman.NodeID, s ferryman.Suffrage) {
 	before := w.quorum()
 	if s == "" {
@@ -83,7 +83,7 @@ func (w *world) quorum() bool {
 	return up >= total/2+1
 }
 
-// provision is the api-server: the reference one, or one that only counts.
+// provision simulates the reference API server, or a minimal one that only counts hosts.
 func (w *world) provision(a ferryman.Args) {
 	w.counts["host requests"]++
 	if w.kind == kindRoles {
@@ -92,7 +92,7 @@ func (w *world) provision(a ferryman.Args) {
 	}
 	running := len(w.hosts)
 	if w.minimal {
-		running = 0 // it counts what runs, not what it has promised
+		running = 0 // a minimal server does not count pending hosts
 	}
 	var alive []*simNode
 	for _, n := range w.nodes {
@@ -147,15 +147,15 @@ func (w *world) arrive() {
 	}
 	for _, n := range w.nodes {
 		if _, member := w.state.Members[n.id]; !member && !w.departed(n) && n.up() && !n.gone && w.rng.IntN(2) == 0 {
-			if m := w.member(n); !w.proposing { // it asks again
+			if m := w.member(n); !w.proposing { // otherwise the node retries in a later turn
 				w.commit(state.Command{Join: &m})
 			}
 		}
 	}
 }
 
-// departed ends a node that left while it was away, as its agent does when it
-// asks to join.
+// departed reports whether n was removed while it was unreachable. If so, it shuts n down, as the
+// agent does when it tries to rejoin.
 func (w *world) departed(n *simNode) bool {
 	if !slices.Contains(w.state.Departed, n.id) {
 		return false

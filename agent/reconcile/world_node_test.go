@@ -50,7 +50,7 @@ type database struct {
 	selected, launched    ferryman.Target
 	launchedOnce          bool
 	start                 int
-	begun                 bool // since its host was started
+	begun                 bool // it has been started since its host booted
 	role                  ferryman.Role
 	writable              bool
 	fenced                uint64 // the epoch it was fenced at
@@ -61,17 +61,17 @@ type database struct {
 	following             string
 	streaming, diverged   bool
 	dies                  time.Time // when the process will crash
-	lags                  time.Time // until when nothing new arrives
+	lags                  time.Time // replication is stalled until this time
 	stalled               bool      // a script keeps it from receiving anything
 	wasWritableWhenFenced bool
-	hung                  bool           // the process is there and does nothing
+	hung                  bool           // the process exists but does not respond
 	named                 bool           // it was promoted or made a replica in its epoch
-	lost                  bool           // its data ended with the process
-	had                   int            // the most it held as the primary
-	past                  map[string]int // where the histories before ended
+	lost                  bool           // its data was lost with the process
+	had                   int            // its highest position as the primary
+	past                  map[string]int // the position at which each earlier history ended
 	ending                bool           // a fence is shutting it down
 	positionUnknown       bool           // it is down, and its position cannot be read
-	crashed               bool           // since it was started last
+	crashed               bool           // it has crashed since its last start
 	storage
 	healthState
 }
@@ -150,7 +150,7 @@ func (w *world) run(n *simNode, st ferryman.Step) {
 	n.running[laneOf(st)] = r
 	w.log("%s begins step %d: %s %s", n.name, st.ID, st.Op, st.Args.Version)
 	if w.auto {
-		w.deliverState(n) // it waits for the intent
+		w.deliverState(n) // a node reads the step from its own copy of the state
 		w.after(r.ends.Sub(w.now), func() { w.finish(n) })
 	}
 	if w.kind == kindGroups {
@@ -274,7 +274,7 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 		if d.standby {
 			d.following = w.source.address()
 		}
-		if w.plant == wakesWriting && d.fenced > 0 && d.held == d.epoch {
+		if w.plant == restartsWritable && d.fenced > 0 && d.held == d.epoch {
 			d.writable, d.role = true, ferryman.RolePrimary
 		}
 		w.loadData(n)
@@ -332,7 +332,7 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 			d.diverged = true
 			return res, "diverged", false
 		}
-		d.named, d.fenced, d.wasWritableWhenFenced = true, 0, false // a replica has no writes to get back
+		d.named, d.fenced, d.wasWritableWhenFenced = true, 0, false // an unfence must not make a replica writable
 		d.epoch, d.writable, d.role, d.following, d.diverged = st.Args.Epoch, false, ferryman.RoleReplica, st.Args.From, false
 		d.cascades, d.began = st.Rule == ferryman.RulePrimary, ""
 		w.stream(n)
@@ -366,8 +366,7 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 	return res, "", false
 }
 
-// stream copies from the primary that the node follows, as far as it can reach
-// it. A replica may lag behind although it streams.
+// stream replicates from the node's source if that is reachable. A streaming replica may still lag.
 func (w *world) stream(n *simNode) {
 	d := &n.db
 	d.streaming = false

@@ -29,7 +29,7 @@ func (w *world) stopService(n *simNode, p *process, st ferryman.Step) {
 	for _, o := range w.nodes {
 		q := o.proc(tierData)
 		if q != nil && o != n && o.group == n.group && (q.fell.After(st.Since) || q.started && o.cutAt.After(st.Since)) {
-			return // it failed or was partitioned while this one was being stopped
+			return // the other member failed or was partitioned during the stop
 		}
 	}
 	w.violated("groups", "%s of %s was stopped, and group %s has no member that is started", p.tier, n.name, n.group)
@@ -62,7 +62,7 @@ func (w *world) checkGroups() {
 		}
 	}
 	if len(zones) > 1 {
-		w.violated("zones", "%d zones are short because of us", len(zones))
+		w.violated("zones", "%d zones are degraded because of Ferryman", len(zones))
 	}
 }
 
@@ -99,14 +99,14 @@ func (w *world) checkNewSteps(before ferryman.State) {
 		for id, m := range w.state.Members {
 			o := w.view.Nodes[id]
 			if w.byID(id).isNew() {
-				continue // a newcomer leaves nobody short
+				continue // a new node does not degrade its zone
 			}
 			ok, why := o.Status.Healthy()
 			if !o.Reachable {
-				ok, why = false, "it does not answer since "+o.Contact.Format("15:04:05")
+				ok, why = false, "it has been unreachable since "+o.Contact.Format("15:04:05")
 			}
 			if m.Zone != n.zone && m.Want != ferryman.WantLeaving && w.state.Members[st.Node].Want != ferryman.WantLeaving && !ok {
-				w.violated("zones", "%s of %s is to be stopped in zone %s, and %s in zone %s is short: %s", st.Service, n.name, n.zone, m.Name, m.Zone, why)
+				w.violated("zones", "%s of %s is to be stopped in zone %s, and %s in zone %s is down: %s", st.Service, n.name, n.zone, m.Name, m.Zone, why)
 			}
 		}
 	}
@@ -127,7 +127,7 @@ func (w *world) checkTierOrder(id ferryman.NodeID, pg ferryman.Passage) {
 		}
 		for _, svc := range o.Status.Services {
 			if slices.Index(tierOrder, svc.Tier) < tier && svc.Instance.Running && !upgrade.Runs(svc, pg.Goal.Target) {
-				w.violated("tiers", "%s of %s is carried before %s of %s, which runs %s (restart %d) and not %s (restart %d)", pg.Service, w.byID(id).name,
+				w.violated("tiers", "%s of %s is updated before %s of %s, which runs %s (restart %d) and not %s (restart %d)", pg.Service, w.byID(id).name,
 					svc.Slot, m.Name, svc.Instance.Version, svc.Launched.RestartGeneration, pg.Goal.Target.Version, pg.Goal.Target.RestartGeneration)
 			}
 		}

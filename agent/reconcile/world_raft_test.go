@@ -53,7 +53,7 @@ func (w *world) electAmong() {
 // beginTerm starts a leadership. The previous leader may believe for a while that it still leads.
 func (w *world) beginTerm(n *simNode) {
 	term := w.term
-	w.proposing, w.ready, w.asks = false, false, nil // they fail with the leader
+	w.proposing, w.ready, w.asks = false, false, nil // pending proposals fail with the old leader
 	n.leads, n.leader = term, n
 	for _, o := range w.nodes {
 		if believed := o.leads; o != n && believed != 0 {
@@ -142,7 +142,7 @@ func (w *world) requestLease(n *simNode, epoch uint64, reply func(time.Duration,
 			if w.link(from, to) {
 				w.later(to, 0, do)
 				if last && w.faults {
-					w.log("%s is cut off", n.name)
+					w.log("%s is partitioned", n.name)
 					n.cut, w.lastTrouble = true, w.now
 				}
 			}
@@ -155,11 +155,11 @@ func (w *world) requestLease(n *simNode, epoch uint64, reply func(time.Duration,
 	})
 }
 
-var errNot = errors.New("not granted")
+var errNotGranted = errors.New("not granted")
 
-// grant answers a holder: a barrier, and then the real Granter with what this
-// leader's own state says by then. An old leader answers too, if its barrier
-// was confirmed before the new one was elected.
+// grant answers a lease request: it commits a barrier, and then calls the real Granter with this
+// leader's copy of the state. A deposed leader also answers if its barrier was confirmed before the
+// new leader was elected.
 func (w *world) grant(l, n *simNode, epoch uint64, reply func(time.Duration, bool)) {
 	term := l.leads
 	if term == 0 {
@@ -168,13 +168,13 @@ func (w *world) grant(l, n *simNode, epoch uint64, reply func(time.Duration, boo
 	}
 	w.later(l, w.delay(), func() {
 		if now := w.leader == l && w.term == term && w.ready && w.majority(l); !now && w.plant != noBarrier {
-			return // nobody confirms it any more
+			return // the barrier cannot reach a quorum
 		}
 		w.later(l, w.delay(), func() {
 			length, err := l.granter.Grant(func() (uint64, ferryman.Duration, error) {
 				p := l.knows.Primary
 				if p.Node != n.id || p.Epoch != epoch || p.Lease == nil || l.knows.Failover != nil {
-					return 0, 0, errNot
+					return 0, 0, errNotGranted
 				}
 				return p.Epoch, p.Lease.Length, nil
 			})
@@ -196,7 +196,7 @@ func (w *world) propose(cmd state.Command) {
 		w.seen = w.clock(l) - w.view.Lease.Quiet.Std()
 	}
 	if began && w.faults && w.rng.IntN(2) == 0 {
-		w.reconnect(w.byID(w.state.Primary.Node)) // at the worst of all moments
+		w.reconnect(w.byID(w.state.Primary.Node)) // the primary returns at the worst moment
 	}
 	w.later(l, w.commitDelay+w.delay(), func() {
 		if w.leader != l || w.term != term {
@@ -208,7 +208,7 @@ func (w *world) propose(cmd state.Command) {
 		if w.majority(l) {
 			w.commit(cmd)
 			for _, r := range asks {
-				if !r.Dead || w.primary() != nil && w.isDead(w.primary()) { // or it is not true any more
+				if !r.Dead || w.primary() != nil && w.isDead(w.primary()) { // drop a declaration of death that is no longer true
 					w.ask(r)
 				}
 			}
@@ -232,9 +232,9 @@ func (w *world) wakeAtLeaseExpiry() {
 	case quiet > length/2:
 		rest = length - quiet
 	}
-	if at := w.now.Add(own(l, rest)); rest > 0 && !at.Equal(w.edgeAt) {
+	if at := w.now.Add(trueDuration(l, rest)); rest > 0 && !at.Equal(w.edgeAt) {
 		w.edgeAt = at
-		w.later(l, own(l, rest), func() {
+		w.later(l, trueDuration(l, rest), func() {
 			if w.leader == l && w.term == term && l.up() && w.majority(l) {
 				w.observe()
 				w.decide()
@@ -265,7 +265,7 @@ func (w *world) status(n *simNode) ferryman.NodeStatus {
 	if w.auto {
 		in := &st.Services[0].Instance
 		if n.db.hung {
-			// Nobody answers: what was seen of it before stays, as the runner has it.
+			// As in the runner, the other fields of a hung database keep their last values.
 			in.Running, in.Healthy, in.Streaming, in.Reason = false, false, false, "does not answer within 2s"
 		}
 		in.SyncReplicas = w.sync

@@ -17,13 +17,13 @@ import (
 )
 
 var (
-	worldSeed  = flag.Uint64("world.seed", 0, "replay this seed of the world, with its whole story")
+	worldSeed  = flag.Uint64("world.seed", 0, "replay this seed of the simulation, with its full log")
 	worldSeeds = flag.Int("world.seeds", 100, "how many seeds of the world are tried")
-	worldFrom  = flag.Int("world.from", 0, "how many seeds are left out before them")
+	worldFrom  = flag.Int("world.from", 0, "how many seeds to skip first")
 	worldDump  = flag.String("world.dump", "", "write the replayed seed's final state and view to this file")
 
 	worldKind   = flag.String("world.kind", "all", "the kind of database: replicas, stops, groups, roles, or all for a share of each")
-	worldIgnore = flag.String("world.ignore", "", "invariants that are not looked at, such as I3,zones, to see what lies behind them")
+	worldIgnore = flag.String("world.ignore", "", "comma-separated invariants to ignore, such as I3,zones, to reveal later violations")
 )
 
 // kind is the type of database that a world has.
@@ -31,8 +31,8 @@ type kind uint64
 
 const (
 	kindReplicas kind = iota // one primary, which is fenced in place
-	kindStops                // one primary, the fence of which ends the process
-	kindGroups               // several services a node, in groups and tiers
+	kindStops                // one primary, which is fenced by a shutdown
+	kindGroups               // several services per node, in groups and tiers
 	kindRoles                // the same, but Ferryman places the services
 )
 
@@ -41,8 +41,8 @@ const kinds = 1_000_000_000_000
 
 func kindOf(seed uint64) kind { return kind(seed / kinds) }
 
-// seedOf is a seed of the kind that is asked for. Of a share of each, every tenth world has
-// a fence that stops, every tenth has groups, and every twentieth has roles. Every eleventh world
+// seedOf returns the ith seed of the kind that -world.kind selects. With "all", every tenth world
+// fences by shutdown, every tenth has groups, and every twentieth has roles. Every eleventh world
 // with a primary has backups and operator requests.
 func seedOf(i int) uint64 {
 	k := kindReplicas

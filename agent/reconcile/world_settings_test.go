@@ -13,7 +13,7 @@ import (
 type settingsModel struct {
 	dice      *rand.Rand // separate, so that these draws do not shift the others
 	format    uint32     // of the agents that the cluster starts with
-	upgradeAt time.Time  // when the last of them knows the newest format
+	upgradeAt time.Time  // when all agents support the newest format
 	eventful  bool       // settings change, logins are refused and promotions are slow
 	namedSync bool       // durability is required, and the primary counts replicas by name
 

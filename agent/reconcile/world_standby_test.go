@@ -32,7 +32,7 @@ func (w *world) noteStandby(before ferryman.State) {
 	case standby != nil && before.Standby == nil:
 		w.counts["clusters demoted"]++
 		old := w.byID(before.Primary.Node)
-		w.forgive(old, nil, w.decided, ruledOut(before), "hands its data to the other site")
+		w.excuseLoss(old, nil, w.decided, ruledOut(before), "is demoted")
 		w.writes++
 		w.acked = append(w.acked, w.writes)
 		w.source = &simNode{name: "source", alive: true, db: database{

@@ -10,10 +10,9 @@ import (
 	"ferryman/agent/state"
 )
 
-// anything makes a command that may be right or wrong for s: the kinds are
-// drawn from all that there are, the names and ids from few, so that both
-// happen often.
-func anything(rng *rand.Rand, s ferryman.State) command {
+// randomCommand returns a command that may or may not be valid for s. It draws names and IDs from
+// small sets, so that both cases are frequent.
+func randomCommand(rng *rand.Rand, s ferryman.State) command {
 	one := func(of ...string) string { return of[rng.IntN(len(of))] }
 	id := func() ferryman.NodeID { return ferryman.NodeID("id-" + one("n1", "n2", "n3", "n4")) }
 	number := func() uint64 { return uint64(rng.IntN(4)) }
@@ -66,9 +65,8 @@ func anything(rng *rand.Rand, s ferryman.State) command {
 	return c
 }
 
-// TestApplyProperties holds Apply against what raft asks of it, over states
-// that random commands come to: it changes nothing that it was given, a refusal
-// leaves everything as it was, and every node comes to the same.
+// TestApplyProperties checks Raft's requirements on states that random commands produce: Apply does
+// not modify its input, a refused command changes nothing, and the result is deterministic.
 func TestApplyProperties(t *testing.T) {
 	t.Parallel()
 	taken, refused := 0, 0
@@ -78,10 +76,10 @@ func TestApplyProperties(t *testing.T) {
 		seen := []ferryman.State{s}
 		texts := []string{text(t, s)}
 		for i := range 150 {
-			c := anything(rng, s)
+			c := randomCommand(rng, s)
 			next, events, err := state.Apply(s, c)
 			want := text(t, next)
-			_, _, _ = state.Apply(s, anything(rng, s)) // another try from the same state, as the leader makes them
+			_, _, _ = state.Apply(s, randomCommand(rng, s)) // another try from the same state, as the leader makes them
 			if text(t, next) != want {
 				t.Fatalf("seed %d, command %d: another command for the same state changed the result of %s", seed, i, text(t, c))
 			}
@@ -90,9 +88,9 @@ func TestApplyProperties(t *testing.T) {
 				t.Fatalf("seed %d, command %d: Apply changed the state that it was given: %s", seed, i, text(t, c))
 			}
 			if text(t, again) != want {
-				t.Fatalf("seed %d, command %d: Apply came to two results: %s", seed, i, text(t, c))
+				t.Fatalf("seed %d, command %d: Apply is not deterministic: %s", seed, i, text(t, c))
 			}
-			sound(t, fmt.Sprintf("seed %d, command %d (%s)", seed, i, text(t, c)), s, next)
+			checkInvariants(t, fmt.Sprintf("seed %d, command %d (%s)", seed, i, text(t, c)), s, next)
 			if err != nil {
 				refused++
 				if text(t, next) != texts[len(texts)-1] || len(events) > 0 {
@@ -111,13 +109,14 @@ func TestApplyProperties(t *testing.T) {
 		}
 	}
 	if taken < 300 || refused < 300 {
-		t.Errorf("%d commands were taken and %d refused: the test does not try what it says", taken, refused)
+		t.Errorf("%d commands were accepted and %d refused; want at least 300 of each", taken, refused)
 	}
-	t.Logf("%d commands were taken, %d refused", taken, refused)
+	t.Logf("%d commands were accepted, %d refused", taken, refused)
 }
 
-// sound is what holds after any command whatever a leader believes.
-func sound(t *testing.T, when string, before, after ferryman.State) {
+// checkInvariants checks the conditions that must hold after any command, even from a faulty
+// leader.
+func checkInvariants(t *testing.T, when string, before, after ferryman.State) {
 	t.Helper()
 	lanes, reconfigures := map[string]bool{}, 0
 	for _, st := range after.Ledger {
@@ -144,18 +143,18 @@ func sound(t *testing.T, when string, before, after ferryman.State) {
 	case after.Accepted.Document.Generation < before.Accepted.Document.Generation:
 		t.Fatalf("%s: generation %d came after %d", when, after.Accepted.Document.Generation, before.Accepted.Document.Generation)
 	case after.LastStep < before.LastStep || after.LastEvent < before.LastEvent:
-		t.Fatalf("%s: numbers run backwards", when)
+		t.Fatalf("%s: the step or event counter decreased", when)
 	}
 	if r := after.Rollout; r.Open() && len(r.Passages) > after.Policy().MaxUnavailable {
-		t.Fatalf("%s: %d nodes are carried at once", when, len(r.Passages))
+		t.Fatalf("%s: %d nodes are being updated at once", when, len(r.Passages))
 	}
 	if _, ok := after.Members[after.Primary.Node]; !ok {
-		t.Fatalf("%s: the primary is no member any more", when)
+		t.Fatalf("%s: the primary is no longer a member", when)
 	}
 }
 
-// What a rollout learned of the way back is known for as long as it is open.
-func TestTheLedgerKeepsThatThereIsNoWayBack(t *testing.T) {
+// A preflight that reports NoReturn is kept for as long as its rollout is open.
+func TestNoReturnResultSurvivesTrimming(t *testing.T) {
 	t.Parallel()
 	s := apply(t, upgrading(t), steps(step(ferryman.OpPreflight, "n1")))
 	s = apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{NoReturn: true})}})
@@ -164,12 +163,11 @@ func TestTheLedgerKeepsThatThereIsNoWayBack(t *testing.T) {
 		s = apply(t, s, command{Outcomes: []ferryman.Outcome{{Step: s.LastStep, Status: ferryman.StatusFailed}}})
 	}
 	if !s.NoReturn(s.Rollout.Parts[ferryman.PartDatabase]) {
-		t.Error("after 1100 steps it was forgotten")
+		t.Error("the NoReturn result was trimmed after 1100 steps")
 	}
 }
 
-// TestBounds shows that the state stays small however long it lives, and that
-// nothing open is forgotten.
+// TestBounds checks that the size of the state is bounded and that open steps are never trimmed.
 func TestBounds(t *testing.T) {
 	t.Parallel()
 	s := apply(t, running(t), steps(step(ferryman.OpStage, "n1")))
@@ -185,10 +183,10 @@ func TestBounds(t *testing.T) {
 		t.Errorf("%d steps, %d events and %d rollouts are remembered; want at most 1024, 256 and 16", len(s.Ledger), len(s.Events), len(s.Past))
 	}
 	if st, ok := s.Step(openID); !ok || !st.Open() {
-		t.Error("an open step was forgotten")
+		t.Error("an open step was trimmed")
 	}
 	if _, ok := s.Step(s.LastStep); !ok {
-		t.Error("the newest step was forgotten")
+		t.Error("the newest step was trimmed")
 	}
 	if last := s.Events[len(s.Events)-1]; last.Seq != s.LastEvent {
 		t.Errorf("the last event is %d, want %d", last.Seq, s.LastEvent)

@@ -53,7 +53,7 @@ func moves(m ...change) command { return command{Moves: m} }
 
 func steps(st ...ferryman.Step) command { return command{Steps: st} }
 
-// step is one on the database of a node, or on the node where the op is.
+// step returns a step on the named node, or on its database if op applies to a service.
 func step(op ferryman.Op, name string) ferryman.Step {
 	st := ferryman.Step{Op: op, Node: ferryman.NodeID("id-" + name), Attempt: 1, Deadline: ferryman.Duration(time.Minute), Rule: ferryman.RulePrimary}
 	if op.ByEngine() || op == ferryman.OpStop || op == ferryman.OpStart {
@@ -68,7 +68,7 @@ func done(id uint64, r ferryman.Result) ferryman.Outcome {
 	return ferryman.Outcome{Step: id, Status: ferryman.StatusDone, Result: r}
 }
 
-// apply applies commands in order, a second apart; each has to be taken.
+// apply applies commands in order, with increasing times, and fails the test if one is refused.
 func apply(t *testing.T, s ferryman.State, commands ...command) ferryman.State {
 	t.Helper()
 	for i, c := range commands {
@@ -82,8 +82,8 @@ func apply(t *testing.T, s ferryman.State, commands ...command) ferryman.State {
 	return s
 }
 
-// born is a cluster of three nodes that has no document yet.
-func born(t *testing.T) ferryman.State {
+// bootstrapped returns a cluster of three nodes that has no desired state yet.
+func bootstrapped(t *testing.T) ferryman.State {
 	n2, n3 := node("n2"), node("n3")
 	return apply(t, ferryman.State{}, command{Bootstrap: &state.Bootstrap{Cluster: "orders-1a2b", Format: state.Format, Member: node("n1")}}, command{Join: &n2}, command{Join: &n3})
 }
@@ -91,7 +91,7 @@ func born(t *testing.T) ferryman.State {
 // running is a cluster whose first rollout, of version 1, is complete; n1 is
 // the primary of epoch 1.
 func running(t *testing.T) ferryman.State {
-	s := apply(t, born(t), accept(document(1, "1")), steps(step(ferryman.OpInitialise, "n1")))
+	s := apply(t, bootstrapped(t), accept(document(1, "1")), steps(step(ferryman.OpInitialise, "n1")))
 	return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{})}},
 		moves(change{Kind: ferryman.MovePrimary, Node: "id-n1", Slot: "db", Epoch: 1, Goal: s.Desired(ferryman.PartDatabase)},
 			change{Kind: ferryman.MovePart, Part: ferryman.PartAgents, Status: ferryman.PartComplete},
@@ -120,8 +120,8 @@ func switching(t *testing.T) ferryman.State {
 	return apply(t, running(t), moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n2"}))
 }
 
-// proven has everything that the commit point of the switchover asks for.
-func proven(t *testing.T) ferryman.State {
+// verifiedSwitchover returns a switchover that is ready to be committed.
+func verifiedSwitchover(t *testing.T) ferryman.State {
 	at := ferryman.Args{Position: 7, History: "h"}
 	s := apply(t, switching(t), steps(step(ferryman.OpFence, "n1")))
 	s = apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{Position: 7, History: "h"})}}, steps(with(step(ferryman.OpVerify, "n2"), at)))
@@ -130,8 +130,8 @@ func proven(t *testing.T) ferryman.State {
 
 var commit = change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 2}
 
-// row is one line of a table: what a command comes to. A want of "" means that
-// it is taken; anything else is a part of the sentence with which it is refused.
+// row is a test case. If want is empty, the command must be accepted; otherwise it must be refused
+// with an error that contains want.
 type row struct {
 	name string
 	in   ferryman.State
@@ -148,7 +148,7 @@ func try(t *testing.T, rows []row) {
 			tt.do.At = t0.Add(time.Hour)
 			after, events, err := state.Apply(tt.in, tt.do)
 			if text(t, tt.in) != before {
-				t.Error("the state that it was applied to changed")
+				t.Error("Apply modified its input")
 			}
 			if tt.want == "" {
 				if err != nil {
@@ -157,7 +157,7 @@ func try(t *testing.T, rows []row) {
 				return
 			}
 			if err == nil {
-				t.Fatalf("it was taken, and should be refused with %q", tt.want)
+				t.Fatalf("the command was accepted, want it refused with %q", tt.want)
 			}
 			if !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("got %q, want it refused with %q", err, tt.want)

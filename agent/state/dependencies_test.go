@@ -6,9 +6,9 @@ import (
 	"ferryman"
 )
 
-// The successor is asked with the fence's own entry, and its answer proves what the fence came to
-// and nothing else, in whatever order the two are told.
-func TestBeforehand(t *testing.T) {
+// The candidate's verification is committed together with the fence. It counts only for the fence's
+// final position, and its outcome is refused before that of the fence.
+func TestVerificationThatDependsOnTheFence(t *testing.T) {
 	t.Parallel()
 	var (
 		fencing = apply(t, switching(t), steps(step(ferryman.OpFence, "n1")))
@@ -30,35 +30,35 @@ func TestBeforehand(t *testing.T) {
 		fenced   = apply(t, asked, outcomes(stopped))
 	)
 	try(t, []row{
-		{"asked with the fence", switching(t), steps(step(ferryman.OpFence, "n1"), asks), ""},
+		{"a verification is accepted together with the fence", switching(t), steps(step(ferryman.OpFence, "n1"), asks), ""},
 		{"unsupported by older agents", older(fencing), steps(asks), "cannot be scheduled to follow another until all agents are upgraded"},
-		{"another is asked", fencing, steps(after(step(ferryman.OpVerify, "n3"), fence)), "only the check of a switchover candidate"},
-		{"something is done beforehand", fencing, steps(after(with(step(ferryman.OpFollow, "n2"), ferryman.Args{Epoch: 1}), fence)), "only the check of a switchover candidate"},
-		{"asked without a switchover", running(t), steps(asks), "only the check of a switchover candidate"},
-		{"asked without a fence", switching(t), steps(asks), "operation 2, which is not a running fence of the primary n1"},
-		{"asked when the fence has ended", apply(t, fencing, outcomes(stopped)), steps(asks), "operation 2, which is not a running fence of the primary n1"},
-		{"asked for a position of somebody's choice", fencing, steps(after(with(step(ferryman.OpVerify, "n2"), ferryman.Args{Position: 1, History: "h"}), fence)), "not one of its own"},
+		{"a dependent verification of another node is refused", fencing, steps(after(step(ferryman.OpVerify, "n3"), fence)), "only the check of a switchover candidate"},
+		{"a dependent step other than a verification is refused", fencing, steps(after(with(step(ferryman.OpFollow, "n2"), ferryman.Args{Epoch: 1}), fence)), "only the check of a switchover candidate"},
+		{"a dependent verification without a switchover is refused", running(t), steps(asks), "only the check of a switchover candidate"},
+		{"a dependent verification without a fence is refused", switching(t), steps(asks), "operation 2, which is not a running fence of the primary n1"},
+		{"a dependent verification after the fence has finished is refused", apply(t, fencing, outcomes(stopped)), steps(asks), "operation 2, which is not a running fence of the primary n1"},
+		{"a dependent verification with its own position is refused", fencing, steps(after(with(step(ferryman.OpVerify, "n2"), ferryman.Args{Position: 1, History: "h"}), fence)), "not one of its own"},
 
-		{"both are told, and the epoch is committed at once", asked, handOver(stopped, holds(7, "h")), ""},
-		{"one after the other", fenced, handOver(holds(7, "h")), ""},
-		{"the answer alone", asked, outcomes(holds(7, "h")), "operation 2 (fence)"},
-		{"the answer comes first", asked, outcomes(holds(7, "h"), stopped), "operation 2 (fence)"},
-		{"the fence alone proves nothing", asked, handOver(stopped), "n2 has not confirmed that it has all writes of n1"},
-		{"an answer about less", asked, handOver(stopped, holds(6, "h")), "n2 has not confirmed that it has all writes of n1"},
-		{"an answer about more", asked, handOver(stopped, holds(8, "h")), "n2 has not confirmed that it has all writes of n1"},
-		{"an answer about another history", asked, handOver(stopped, holds(7, "g")), "n2 has not confirmed that it has all writes of n1"},
-		{"an answer about nothing", asked, handOver(stopped, done(verify, ferryman.Result{Position: 7, History: "h"})), "n2 has not confirmed that it has all writes of n1"},
-		{"the fence failed", asked, handOver(failed, holds(7, "h")), "n1 is not fenced"},
+		{"both outcomes and the commit are accepted in one command", asked, handOver(stopped, holds(7, "h")), ""},
+		{"the outcomes are accepted in separate commands", fenced, handOver(holds(7, "h")), ""},
+		{"the verification's outcome is refused without the fence's", asked, outcomes(holds(7, "h")), "operation 2 (fence)"},
+		{"the verification's outcome is refused before the fence's", asked, outcomes(holds(7, "h"), stopped), "operation 2 (fence)"},
+		{"the commit is refused without the verification", asked, handOver(stopped), "n2 has not confirmed that it has all writes of n1"},
+		{"the commit is refused if a lower position was verified", asked, handOver(stopped, holds(6, "h")), "n2 has not confirmed that it has all writes of n1"},
+		{"the commit is refused if a higher position was verified", asked, handOver(stopped, holds(8, "h")), "n2 has not confirmed that it has all writes of n1"},
+		{"the commit is refused if another history was verified", asked, handOver(stopped, holds(7, "g")), "n2 has not confirmed that it has all writes of n1"},
+		{"the commit is refused if the verification names no position", asked, handOver(stopped, done(verify, ferryman.Result{Position: 7, History: "h"})), "n2 has not confirmed that it has all writes of n1"},
+		{"the commit is refused if the fence failed", asked, handOver(failed, holds(7, "h")), "n1 is not fenced"},
 	})
 	for name, s := range map[string]ferryman.State{
-		"the fence failed":         apply(t, asked, outcomes(failed)),
-		"the switchover goes back": apply(t, asked, moves(change{Kind: ferryman.MoveBackSwitchover, Reason: "slow"})),
+		"the fence failed":          apply(t, asked, outcomes(failed)),
+		"the switchover is aborted": apply(t, asked, moves(change{Kind: ferryman.MoveBackSwitchover, Reason: "slow"})),
 	} {
 		if st, _ := s.Step(verify); st.Open() || st.Outcome.Status != ferryman.StatusCancelled {
-			t.Errorf("%s: the question ended as %+v, want cancelled", name, st.Outcome)
+			t.Errorf("%s: the verification ended as %+v, want cancelled", name, st.Outcome)
 		}
 	}
 	if st, _ := fenced.Step(verify); st.Args.Position != 7 || st.Args.History != "h" {
-		t.Errorf("after the fence the question is %+v, want 7 of h", st.Args)
+		t.Errorf("after the fence the verification has %+v, want position 7 of history h", st.Args)
 	}
 }

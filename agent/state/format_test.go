@@ -23,8 +23,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the file of the current, unreleased format")
 
-// An agent of the release before reads what is written until all understand
-// more, and stops at the entry that says so.
+// Entries use the state's format, so that older agents can read them until the format is raised.
+// Such an agent stops at the entry that raises it.
 func TestEntriesHaveTheFormatOfTheState(t *testing.T) {
 	t.Parallel()
 	raise := moves(change{Kind: ferryman.MoveRaiseFormat, Format: state.Format + 1})
@@ -33,9 +33,9 @@ func TestEntriesHaveTheFormatOfTheState(t *testing.T) {
 		c    command
 		want uint32
 	}{
-		"the first one has the founder's": {ferryman.State{}, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: 3}}, 3},
-		"that of the state":               {ferryman.State{Format: 7}, ask(ferryman.RequestPause, nil), 7},
-		"or what it makes it":             {ferryman.State{Format: state.Format}, raise, state.Format + 1},
+		"the first entry has the bootstrap node's format": {ferryman.State{}, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: 3}}, 3},
+		"an ordinary entry has the state's format":        {ferryman.State{Format: 7}, ask(ferryman.RequestPause, nil), 7},
+		"an entry that raises the format has the new one": {ferryman.State{Format: state.Format}, raise, state.Format + 1},
 	} {
 		data, err := state.Encode(tt.s, tt.c)
 		if err != nil || uint32(data[0]) != tt.want {
@@ -45,7 +45,7 @@ func TestEntriesHaveTheFormatOfTheState(t *testing.T) {
 	s, failed := newStore(t)
 	data, err := state.Encode(ferryman.State{Format: state.Format}, raise)
 	if a := s.Apply(9, data).(state.Applied); err != nil || a.Err == nil || *failed == nil {
-		t.Errorf("an agent that knows %d applied the rise to %d: %v, %v, %v", state.Format, state.Format+1, err, a.Err, *failed)
+		t.Errorf("an agent that supports format %d applied the change to %d: %v, %v, %v", state.Format, state.Format+1, err, a.Err, *failed)
 	}
 	snap, err := s.Snapshot()
 	if err != nil || !strings.HasPrefix(string(snap), `{"format":0,`) {
@@ -73,12 +73,12 @@ func TestNewFieldsAreEncodedOnlyFromFormatControls(t *testing.T) {
 	}
 }
 
-// What is in a format is in a file. Once an agent was released that knows it,
-// the file stays as it is: a field more is a format more.
-func TestTheFormatIsWhatItWas(t *testing.T) {
+// Each format is described by a file in testdata. The file must not change after its release: a new
+// field needs a new format.
+func TestFormatMatchesItsFile(t *testing.T) {
 	t.Parallel()
 	file := fmt.Sprintf("testdata/format-%d.txt", state.Format)
-	got := "command\n" + fields(reflect.TypeFor[state.Command](), 1) + "state\n" + fields(reflect.TypeFor[ferryman.State](), 1) + "words\n" + words(t)
+	got := "command\n" + fields(reflect.TypeFor[state.Command](), 1) + "state\n" + fields(reflect.TypeFor[ferryman.State](), 1) + "words\n" + stringConstants(t)
 	if *update {
 		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
 			t.Fatal(err)
@@ -89,13 +89,13 @@ func TestTheFormatIsWhatItWas(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got != string(want) {
-		t.Errorf("commands or the state have other fields or words than %s says. Agents of the release before cannot read them: raise state.Format, write the file of the new format, "+
-			"use what is new only where State.Format has it, and leave a new field out where it is empty (omitempty, omitzero), as older agents stop at it. They are now:\n%s", file, got)
+		t.Errorf("the fields or constants of commands or the state differ from %s, so older agents cannot read them. Raise state.Format, write the file of the new format, "+
+			"use new fields only if State.Format allows them, and omit them when empty (omitempty, omitzero), because older agents stop at an unknown field. The current format is:\n%s", file, got)
 	}
 }
 
-// What an older agent wrote is read: nothing that a format had is gone from the next.
-func TestAFormatHoldsTheOneBefore(t *testing.T) {
+// Each format keeps every field of the previous one, so that data from older agents stays readable.
+func TestEachFormatIncludesThePreviousOne(t *testing.T) {
 	t.Parallel()
 	for format := uint32(1); format < state.Format; format++ {
 		before, err := os.ReadFile(fmt.Sprintf("testdata/format-%d.txt", format))
@@ -117,8 +117,7 @@ func TestAFormatHoldsTheOneBefore(t *testing.T) {
 	}
 }
 
-// fields are those of a type as JSON has them, a line each, what is in them
-// below.
+// fields returns the JSON fields of a type, one per line, with nested fields indented.
 func fields(of reflect.Type, depth int) (out string) {
 	for _, f := range reflect.VisibleFields(of) {
 		name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
@@ -137,9 +136,9 @@ func fields(of reflect.Type, depth int) (out string) {
 	return out
 }
 
-// words are what values of the types in package ferryman are called: of an
-// operation, a transition, a request, a status.
-func words(t *testing.T) (out string) {
+// stringConstants returns the values of the typed string constants in package ferryman, such as
+// operations, transitions, requests and statuses.
+func stringConstants(t *testing.T) (out string) {
 	t.Helper()
 	files, err := filepath.Glob("../../*.go")
 	if err != nil {
@@ -166,7 +165,7 @@ func words(t *testing.T) (out string) {
 	return out
 }
 
-// shape is what a type is in JSON, and the struct that it holds.
+// shape returns a type's JSON kind and the struct type that it contains, if any.
 func shape(of reflect.Type) (string, reflect.Type) {
 	switch of.Kind() {
 	case reflect.Pointer:

@@ -34,7 +34,7 @@ func TestMembers(t *testing.T) {
 		{"bootstrap", ferryman.State{}, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: state.Format, Member: node("n1")}}, ""},
 		{"bootstrap twice", run, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: state.Format, Member: node("n1")}}, "cluster orders-1a2b already exists"},
 		{"bootstrap without an id", ferryman.State{}, command{Bootstrap: &state.Bootstrap{Member: node("n1")}}, "an ID"},
-		{"join nothing", ferryman.State{}, joins(node("n1"), same), "the cluster has not been created yet"},
+		{"join before the bootstrap", ferryman.State{}, joins(node("n1"), same), "the cluster has not been created yet"},
 		{"join", run, joins(node("n4"), same), ""},
 		{"join again", run, joins(node("n3"), func(m *ferryman.Member) { m.Address = "elsewhere:7400" }), ""},
 		{"without a name", run, joins(node("n4"), func(m *ferryman.Member) { m.Name = "" }), "a member needs an ID, a name and an address"},
@@ -42,25 +42,25 @@ func TestMembers(t *testing.T) {
 		{"without an address", run, joins(node("n4"), func(m *ferryman.Member) { m.Address = "" }), "a member needs an ID, a name and an address"},
 		{"with a name that is taken", run, joins(node("n3"), other), "the name n3 belongs to node id-n3"},
 		{"with an address that is taken", run, joins(node("n3"), func(m *ferryman.Member) { other(m); m.Name = "n4" }), "the address n3:7400 belongs to n3"},
-		{"with the name and address of one that leaves", leaver, joins(node("n3"), other), "the name n3 belongs"},
-		{"with the name and address of one that is lost", lost, joins(node("n3"), other), ""},
-		{"again while leaving", leaver, joins(node("n3"), same), "n3 is leaving"},
+		{"with the name and address of a leaving node", leaver, joins(node("n3"), other), "the name n3 belongs"},
+		{"with the name and address of a lost node", lost, joins(node("n3"), other), ""},
+		{"rejoin while leaving", leaver, joins(node("n3"), same), "n3 is leaving"},
 
 		{"leave", run, moves(want("n3", ferryman.WantLeaving, false)), ""},
-		{"leave, and be lost on the way", leaver, moves(want("n3", ferryman.WantLeaving, true)), ""},
-		{"come back from leaving", leaver, moves(want("n3", ferryman.WantActive, false)), "is leaving"},
+		{"mark a leaving node as lost", leaver, moves(want("n3", ferryman.WantLeaving, true)), ""},
+		{"reactivate a leaving node", leaver, moves(want("n3", ferryman.WantActive, false)), "is leaving"},
 		{"maintenance while leaving", leaver, ask(ferryman.RequestMaintain, func(r *request) { r.Node = "n3" }), "is leaving"},
 		{"come back from maintenance", absent, moves(want("n3", ferryman.WantActive, false)), ""},
 		{"maintenance without an end", run, moves(want("n3", ferryman.WantMaintenance, false)), "needs an owner and an end"},
-		{"nobody", run, moves(want("n9", ferryman.WantActive, false)), "is not a member of the cluster"},
-		{"nothing", run, moves(want("n3", "happy", false)), "unknown membership state \"happy\""},
+		{"change an unknown node", run, moves(want("n9", ferryman.WantActive, false)), "is not a member of the cluster"},
+		{"an unknown membership state", run, moves(want("n3", "happy", false)), "unknown membership state \"happy\""},
 		{"forget", leaver, forget("n3"), ""},
-		{"forget who stays", run, forget("n3"), "has not been asked to leave"},
+		{"forget an active node", run, forget("n3"), "has not been asked to leave"},
 		{"forget the primary", apply(t, run, moves(want("n1", ferryman.WantLeaving, false))), forget("n1"), "is the primary"},
-		{"forget nobody", run, forget("n9"), "is not a member of the cluster"},
+		{"forget an unknown node", run, forget("n9"), "is not a member of the cluster"},
 	})
 
-	t.Run("the name of a lost node is the newcomer's", func(t *testing.T) {
+	t.Run("a new node takes over the name of a lost one", func(t *testing.T) {
 		for range 20 { // maps have no order
 			if m, _ := takeOver.Member("n3"); m.ID != "id-other" {
 				t.Fatalf("n3 is %s, want id-other", m.ID)
@@ -70,7 +70,7 @@ func TestMembers(t *testing.T) {
 			t.Errorf("id-n3 is %s", m.ID)
 		}
 	})
-	t.Run("joining again renews what the node says and nothing else", func(t *testing.T) {
+	t.Run("rejoining updates only the fields that the node reports", func(t *testing.T) {
 		s := apply(t, absent, joins(node("n3"), func(m *ferryman.Member) {
 			m.Address, m.Want, m.Joined = "elsewhere:7400", ferryman.WantActive, t0.Add(time.Hour)
 		}))
@@ -78,7 +78,7 @@ func TestMembers(t *testing.T) {
 			t.Errorf("it is %+v, want the new address in maintenance as before", m)
 		}
 	})
-	t.Run("what is open on a lost node ends", func(t *testing.T) {
+	t.Run("open steps on a lost node are closed", func(t *testing.T) {
 		s := apply(t, run, steps(step(ferryman.OpStart, "n3"), step(ferryman.OpDemote, "n3")))
 		s = apply(t, s, moves(want("n3", ferryman.WantLeaving, true)))
 		start, _ := s.Step(s.LastStep - 1)
@@ -87,22 +87,22 @@ func TestMembers(t *testing.T) {
 			t.Errorf("start is open: %v, the leader's own demote: %v; want false and true", start.Open(), demote.Open())
 		}
 	})
-	t.Run("who stays without some of its data is told of as that", func(t *testing.T) {
+	t.Run("data loss on an active node is reported as a data event", func(t *testing.T) {
 		s := apply(t, run, moves(want("n3", ferryman.WantActive, true)))
 		if e := s.Events[len(s.Events)-1]; e.Kind != "data" || !e.Bad || e.Text != "a reason" || s.Members["id-n3"].Want != ferryman.WantActive {
 			t.Errorf("the event is %+v", e)
 		}
 	})
-	t.Run("who leaves is carried no further", func(t *testing.T) {
+	t.Run("the update of a leaving node ends", func(t *testing.T) {
 		s := upgrading(t)
 		s = apply(t, s, moves(begin(s, "n3", ferryman.PartDatabase)), moves(want("n3", ferryman.WantLeaving, false)))
 		if len(s.Rollout.Passages) != 0 {
-			t.Errorf("passages are %v, want none", s.Rollout.Passages)
+			t.Errorf("got node updates %v, want none", s.Rollout.Passages)
 		}
 	})
 }
 
-func TestDataLossEventsCarryTheLossAndAreNeverCollapsed(t *testing.T) {
+func TestDataLossEventsRecordTheLossAndAreNeverCollapsed(t *testing.T) {
 	t.Parallel()
 	loss := ferryman.Loss{Node: "id-n2", Held: ferryman.Place{History: "h", Position: 7}}
 	report := moves(change{Kind: ferryman.MoveWant, Node: "id-n2", Want: ferryman.WantActive, Lost: true, Loss: loss})

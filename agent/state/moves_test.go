@@ -19,7 +19,7 @@ func TestSwitchover(t *testing.T) {
 		finish    = change{Kind: ferryman.MoveEndSwitchover}
 		fencing   = apply(t, sw, steps(step(ferryman.OpFence, "n1")))
 		fenced    = apply(t, fencing, command{Outcomes: []ferryman.Outcome{done(fencing.LastStep, ferryman.Result{Position: 7, History: "h"})}})
-		committed = apply(t, proven(t), moves(commit))
+		committed = apply(t, verifiedSwitchover(t), moves(commit))
 		witness   = ferryman.Member{ID: "id-w", Name: "w", Address: "w:7400", Witness: true}
 		verify    = func(s ferryman.State, pos uint64, history string) ferryman.State {
 			s = apply(t, s, steps(with(step(ferryman.OpVerify, "n2"), ferryman.Args{Position: pos, History: history})))
@@ -30,13 +30,13 @@ func TestSwitchover(t *testing.T) {
 		{"begins", run, moves(begin), ""},
 		{"a second one", sw, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n3"}), "a switchover to n2 is in progress"},
 		{"two at once", run, moves(begin, change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n3"}), "is in progress"},
-		{"a second one, asked by a person", sw, ask(ferryman.RequestSwitchover, func(r *request) { r.Node = "n3" }), "is in progress"},
-		{"before there is a primary", born(t), moves(begin), "no primary yet"},
+		{"a second one, requested by an operator", sw, ask(ferryman.RequestSwitchover, func(r *request) { r.Node = "n3" }), "is in progress"},
+		{"before there is a primary", bootstrapped(t), moves(begin), "no primary yet"},
 		{"to the primary", run, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n1"}), "n1 is already the primary"},
-		{"to nobody", run, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n9"}), "cannot become the primary: it is not an active database node"},
+		{"to an unknown node", run, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n9"}), "cannot become the primary: it is not an active database node"},
 		{"to a witness", apply(t, run, command{Join: &witness}), moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-w"}), "cannot become the primary: it is not an active database node"},
-		{"to one that leaves", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" })), moves(begin), "cannot become the primary: it is not an active database node"},
-		{"to one that leaves with what the others lack", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" })), moves(handsOver), ""},
+		{"to a leaving node", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" })), moves(begin), "cannot become the primary: it is not an active database node"},
+		{"to a leaving node that is ahead", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" })), moves(handsOver), ""},
 		{"unsupported by older agents", func() ferryman.State {
 			s := apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" }))
 			s.Format = ferryman.FormatKeys - 1
@@ -44,45 +44,45 @@ func TestSwitchover(t *testing.T) {
 		}(), moves(handsOver), "cannot become the primary: it is not an active database node"},
 		{"while frozen", apply(t, run, ask(ferryman.RequestFreeze, nil)), moves(begin), "frozen"},
 
-		{"commit with proof", proven(t), moves(commit), ""},
+		{"commit after the verification", verifiedSwitchover(t), moves(commit), ""},
 		{"commit without a switchover", run, moves(commit), "no switchover to n2"},
 		{"commit without a fence", sw, moves(commit), "n1 is not fenced"},
 		{"commit while the fence runs", fencing, moves(commit), "n1 is not fenced"},
-		{"commit without the successor's proof", fenced, moves(commit), "n2 has not confirmed that it has all writes of n1"},
-		{"commit with a proof of less", verify(fenced, 6, "h"), moves(commit), "n2 has not confirmed that it has all writes of n1"},
-		{"commit with a proof of another history", verify(fenced, 7, "g"), moves(commit), "n2 has not confirmed that it has all writes of n1"},
-		{"commit with a proof from before the fence", func() ferryman.State {
+		{"commit without a verification", fenced, moves(commit), "n2 has not confirmed that it has all writes of n1"},
+		{"commit after verifying a lower position", verify(fenced, 6, "h"), moves(commit), "n2 has not confirmed that it has all writes of n1"},
+		{"commit after verifying another history", verify(fenced, 7, "g"), moves(commit), "n2 has not confirmed that it has all writes of n1"},
+		{"commit with a verification from before the fence", func() ferryman.State {
 			s := verify(sw, 7, "h")
 			s = apply(t, s, steps(step(ferryman.OpFence, "n1")))
 			return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{Position: 7, History: "h"})}})
 		}(), moves(commit), "n2 has not confirmed that it has all writes of n1"},
-		{"commit with the proof of an earlier switchover", func() ferryman.State {
-			s := apply(t, proven(t), moves(back))
+		{"commit with the verification of an earlier switchover", func() ferryman.State {
+			s := apply(t, verifiedSwitchover(t), moves(back))
 			s = apply(t, s, steps(step(ferryman.OpUnfence, "n1")))
 			return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{})}}, moves(finish), moves(begin))
 		}(), moves(commit), "n1 is not fenced"},
-		{"commit to another", proven(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n3", Slot: "db", Epoch: 2}), "no switchover to n3"},
-		{"commit of an epoch that was", proven(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 1}), "the next must be 2, not"},
-		{"commit of an epoch too far", proven(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "the next must be 2, not"},
-		{"commit when it goes back", apply(t, proven(t), moves(back)), moves(commit), "no switchover to n2"},
-		{"a first primary before the database was made", born(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n1", Slot: "db", Epoch: 1}), "not initialised"},
-		{"twice", committed, moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "no switchover"},
+		{"commit to another node", verifiedSwitchover(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n3", Slot: "db", Epoch: 2}), "no switchover to n3"},
+		{"commit the current epoch again", verifiedSwitchover(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 1}), "the next must be 2, not"},
+		{"commit that skips an epoch", verifiedSwitchover(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "the next must be 2, not"},
+		{"commit after an abort", apply(t, verifiedSwitchover(t), moves(back)), moves(commit), "no switchover to n2"},
+		{"a first primary before initialisation", bootstrapped(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n1", Slot: "db", Epoch: 1}), "not initialised"},
+		{"commit twice", committed, moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "no switchover"},
 
-		{"back", sw, moves(back), ""},
-		{"back without a switchover", run, moves(back), "the switchover cannot be aborted"},
-		{"back twice", apply(t, sw, moves(back)), moves(back), "the switchover cannot be aborted"},
-		{"back after the commit", committed, moves(back), "the switchover cannot be aborted"},
+		{"abort", sw, moves(back), ""},
+		{"abort without a switchover", run, moves(back), "the switchover cannot be aborted"},
+		{"abort twice", apply(t, sw, moves(back)), moves(back), "the switchover cannot be aborted"},
+		{"abort after the commit", committed, moves(back), "the switchover cannot be aborted"},
 		{"end without a switchover", run, moves(finish), "no switchover"},
 		{"end before the commit", sw, moves(finish), "the switchover is in progress"},
 		{"end after the commit", committed, moves(finish), ""},
 		{"end while the fence runs", apply(t, fencing, moves(back)), moves(finish), "operation 2 (fence)"},
 	})
 
-	t.Run("going back withdraws what must not end under an unfenced primary", func(t *testing.T) {
+	t.Run("an abort cancels the running verification", func(t *testing.T) {
 		s := apply(t, fenced, steps(with(step(ferryman.OpVerify, "n2"), ferryman.Args{Position: 7, History: "h"})))
 		s = apply(t, s, moves(back))
 		if st, _ := s.Step(s.LastStep); st.Outcome == nil || st.Outcome.Status != ferryman.StatusCancelled {
-			t.Errorf("the proof under way ended as %+v, want cancelled", st.Outcome)
+			t.Errorf("the verification ended as %+v, want cancelled", st.Outcome)
 		}
 	})
 }
@@ -98,74 +98,74 @@ func TestRollout(t *testing.T) {
 		back       = apply(t, carried, moves(part(db, ferryman.PartReverting)))
 		halted     = apply(t, carried, moves(part(db, ferryman.PartHalted)))
 		reverted   = apply(t, back, moves(part(db, ferryman.PartReverted)))
-		first      = apply(t, born(t), accept(document(1, "1")))
+		first      = apply(t, bootstrapped(t), accept(document(1, "1")))
 		leave      = ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" })
 		third      = accept(document(3, "3"))
 		bad        = func() change { c := begin(up, "n2", db); c.Goal.Release = release("2"); return c }()
 	)
 	try(t, []row{
-		{"carry a node", up, moves(begin(up, "n2", db)), ""},
-		{"carry it twice", one, moves(begin(up, "n2", db)), "n2 is already being updated"},
-		{"carry one too many", one, moves(begin(up, "n3", db)), "the limit set by rollout.maxUnavailable"},
-		{"carry two at once", up, moves(begin(up, "n2", db), begin(up, "n3", db)), "the limit set by rollout.maxUnavailable"},
-		{"carry one beside a stop", apply(t, up, steps(step(ferryman.OpStop, "n3"))), moves(begin(up, "n2", db)), "the limit set by rollout.maxUnavailable"},
-		{"carry the one that is stopped", apply(t, up, steps(step(ferryman.OpStop, "n2"))), moves(begin(up, "n2", db)), ""},
-		{"carry nobody", up, moves(begin(up, "n9", db)), "is not a member, or is leaving"},
-		{"carry one that leaves", apply(t, up, leave), moves(begin(up, "n2", db)), "is not a member, or is leaving"},
-		{"carry it elsewhere", up, moves(change{Kind: ferryman.MoveBeginPassage, Node: "id-n2", Part: db, Goal: ferryman.Goal{Target: ferryman.Target{Version: "9"}}}), "the database rollout can only update a node to version 2 or roll it back to 1, but 9 was"},
-		{"carry without a rollout", run, moves(begin(up, "n2", db)), "no rollout is in progress"},
-		{"carry for a part that is done", up, moves(begin(up, "n2", agents)), "the agent rollout has status complete"},
+		{"update a node", up, moves(begin(up, "n2", db)), ""},
+		{"update a node twice", one, moves(begin(up, "n2", db)), "n2 is already being updated"},
+		{"update a second node beyond maxUnavailable", one, moves(begin(up, "n3", db)), "the limit set by rollout.maxUnavailable"},
+		{"update two nodes in one command", up, moves(begin(up, "n2", db), begin(up, "n3", db)), "the limit set by rollout.maxUnavailable"},
+		{"update a node while another is being stopped", apply(t, up, steps(step(ferryman.OpStop, "n3"))), moves(begin(up, "n2", db)), "the limit set by rollout.maxUnavailable"},
+		{"update the node that is being stopped", apply(t, up, steps(step(ferryman.OpStop, "n2"))), moves(begin(up, "n2", db)), ""},
+		{"update an unknown node", up, moves(begin(up, "n9", db)), "is not a member, or is leaving"},
+		{"update a leaving node", apply(t, up, leave), moves(begin(up, "n2", db)), "is not a member, or is leaving"},
+		{"update a node to a third version", up, moves(change{Kind: ferryman.MoveBeginPassage, Node: "id-n2", Part: db, Goal: ferryman.Goal{Target: ferryman.Target{Version: "9"}}}), "the database rollout can only update a node to version 2 or roll it back to 1, but 9 was"},
+		{"update a node without a rollout", run, moves(begin(up, "n2", db)), "no rollout is in progress"},
+		{"update a node for a completed part", up, moves(begin(up, "n2", agents)), "the agent rollout has status complete"},
 		{"update a node for a halted part", halted, moves(begin(up, "n3", db)), "the database rollout has status halted"},
-		{"carry for a part that goes back", back, moves(begin(back, "n2", db)), ""},
-		{"carry while a person pauses", apply(t, up, ask(ferryman.RequestPause, nil)), moves(begin(up, "n2", db)), "paused by anna"},
-		{"carry while the document pauses", apply(t, up, accept(func() ferryman.Document { d := document(3, "2"); d.Paused = true; return d }())), moves(begin(up, "n2", db)), "the rollout is paused by the desired state"},
-		{"carry while frozen", apply(t, up, ask(ferryman.RequestFreeze, nil)), moves(begin(up, "n2", db)), "frozen"},
-		{"carry to what is in quarantine", back, moves(bad), "quarantine"},
-		{"end a passage", one, moves(end("n2")), ""},
-		{"end one that never began", up, moves(end("n2")), "is not being updated"},
+		{"update a node for a rollback", back, moves(begin(back, "n2", db)), ""},
+		{"update a node during an operator's pause", apply(t, up, ask(ferryman.RequestPause, nil)), moves(begin(up, "n2", db)), "paused by anna"},
+		{"update a node during a pause in the desired state", apply(t, up, accept(func() ferryman.Document { d := document(3, "2"); d.Paused = true; return d }())), moves(begin(up, "n2", db)), "the rollout is paused by the desired state"},
+		{"update a node during a freeze", apply(t, up, ask(ferryman.RequestFreeze, nil)), moves(begin(up, "n2", db)), "frozen"},
+		{"update a node to a quarantined release", back, moves(bad), "quarantine"},
+		{"end a node update", one, moves(end("n2")), ""},
+		{"end a node update that never began", up, moves(end("n2")), "is not being updated"},
 
 		{"complete", carried, moves(part(db, ferryman.PartComplete)), ""},
-		{"complete while a node is carried", one, moves(part(db, ferryman.PartComplete)), "n2 is still being updated"},
-		{"complete what goes back", back, moves(part(db, ferryman.PartComplete)), "the database rollout has status reverting"},
+		{"complete during a node update", one, moves(part(db, ferryman.PartComplete)), "n2 is still being updated"},
+		{"complete during a rollback", back, moves(part(db, ferryman.PartComplete)), "the database rollout has status reverting"},
 		{"complete a halted part", halted, moves(part(db, ferryman.PartComplete)), "the database rollout has status halted"},
 		{"complete twice", carried, moves(part(agents, ferryman.PartComplete)), "the agent rollout has status complete"},
 		{"without a rollout", run, moves(part(db, ferryman.PartComplete)), "no rollout is in progress"},
 		{"an unknown part", carried, moves(part("moon", ferryman.PartComplete)), "moon"},
 		{"an unknown status", carried, moves(part(db, "upside down")), "is not a valid status"},
-		{"superseded is not for the plan to say", carried, moves(part(db, ferryman.PartSuperseded)), "is not a valid status"},
-		{"go back while a node is carried", one, moves(part(db, ferryman.PartReverting)), ""},
-		{"go back twice", back, moves(part(db, ferryman.PartReverting)), "rollout is already being rolled back"},
-		{"go back where nothing was", first, moves(part(db, ferryman.PartReverting)), "this is the first rollout, so there is no version to roll back to"},
-		{"be back without going", carried, moves(part(db, ferryman.PartReverted)), "the database rollout has status open"},
-		{"be back", back, moves(part(db, ferryman.PartReverted)), ""},
-		{"stand still", one, moves(part(db, ferryman.PartHalted)), ""},
-		{"stand still twice", halted, moves(part(db, ferryman.PartHalted)), "the database rollout is already halted"},
-		{"stand still on the way back", back, moves(part(db, ferryman.PartHalted)), ""},
-		{"anything after the end", reverted, moves(part(db, ferryman.PartReverting)), "no rollout is in progress"},
+		{"the planner may not set the status superseded", carried, moves(part(db, ferryman.PartSuperseded)), "is not a valid status"},
+		{"roll back during a node update", one, moves(part(db, ferryman.PartReverting)), ""},
+		{"roll back twice", back, moves(part(db, ferryman.PartReverting)), "rollout is already being rolled back"},
+		{"roll back the first rollout", first, moves(part(db, ferryman.PartReverting)), "this is the first rollout, so there is no version to roll back to"},
+		{"finish a rollback that never began", carried, moves(part(db, ferryman.PartReverted)), "the database rollout has status open"},
+		{"finish a rollback", back, moves(part(db, ferryman.PartReverted)), ""},
+		{"halt", one, moves(part(db, ferryman.PartHalted)), ""},
+		{"halt twice", halted, moves(part(db, ferryman.PartHalted)), "the database rollout is already halted"},
+		{"halt a rollback", back, moves(part(db, ferryman.PartHalted)), ""},
+		{"change a part after the rollout has ended", reverted, moves(part(db, ferryman.PartReverting)), "no rollout is in progress"},
 
-		{"carry agents on while a rollout runs", up, moves(change{Kind: ferryman.MoveCarryAgents, Node: "id-n2"}), "until a rollout has completed"},
-		{"carry agents on when it is over", running(t), moves(change{Kind: ferryman.MoveCarryAgents, Node: "id-n2"}), ""},
-		{"supersede what is wanted", up, moves(change{Kind: ferryman.MoveSupersede}), "no new rollout is needed"},
-		{"supersede while a node is carried", apply(t, one, third), moves(change{Kind: ferryman.MoveSupersede}), "a node update or a rollback must finish first"},
-		{"supersede a way back", apply(t, back, third), moves(change{Kind: ferryman.MoveSupersede}), "a node update or a rollback must finish first"},
+		{"reopen the agent part during a rollout", up, moves(change{Kind: ferryman.MoveCarryAgents, Node: "id-n2"}), "until a rollout has completed"},
+		{"reopen the agent part after a rollout", running(t), moves(change{Kind: ferryman.MoveCarryAgents, Node: "id-n2"}), ""},
+		{"supersede a rollout that is up to date", up, moves(change{Kind: ferryman.MoveSupersede}), "no new rollout is needed"},
+		{"supersede during a node update", apply(t, one, third), moves(change{Kind: ferryman.MoveSupersede}), "a node update or a rollback must finish first"},
+		{"supersede during a rollback", apply(t, back, third), moves(change{Kind: ferryman.MoveSupersede}), "a node update or a rollback must finish first"},
 		{"supersede between two nodes", apply(t, apply(t, one, third), moves(end("n2"))), moves(change{Kind: ferryman.MoveSupersede}), ""},
 		{"an unknown transition", up, moves(change{Kind: "beam-up"}), "does not support the requested change"},
-		{"the format does not fall", up, moves(change{Kind: ferryman.MoveRaiseFormat, Format: 1}), "cannot raise the cluster state's format version from"},
-		{"nor rise above what is understood", up, moves(change{Kind: ferryman.MoveRaiseFormat, Format: 99}), "cannot raise the cluster state's format version from"},
-		{"all or nothing", up, moves(begin(up, "n2", db), end("n3")), "is not being updated"},
+		{"lower the format", up, moves(change{Kind: ferryman.MoveRaiseFormat, Format: 1}), "cannot raise the cluster state's format version from"},
+		{"raise the format beyond the supported one", up, moves(change{Kind: ferryman.MoveRaiseFormat, Format: 99}), "cannot raise the cluster state's format version from"},
+		{"one refused transition refuses the whole command", up, moves(begin(up, "n2", db), end("n3")), "is not being updated"},
 	})
 
-	t.Run("going back", func(t *testing.T) {
+	t.Run("a rollback quarantines the release", func(t *testing.T) {
 		s := apply(t, one, moves(part(db, ferryman.PartReverting)))
 		if got := s.Rollout.Passages["id-n2"].Goal.Target.Version; got != "1" {
-			t.Errorf("the node under way is carried to %s, want 1", got)
+			t.Errorf("the open node update has target %s, want 1", got)
 		}
 		if q := s.Quarantined["sha256:s2"]; q.Key != "demodb/2" || q.Generation != 2 {
 			t.Errorf("quarantined are %v, want the digest of demodb/2", s.Quarantined)
 		}
 		again := apply(t, reverted, accept(document(3, "2")))
 		if pp := again.Rollout.Parts[db]; pp.Status != ferryman.PartHalted {
-			t.Errorf("the release in quarantine is %s by the next document, want halted", pp.Status)
+			t.Errorf("the next rollout of the quarantined release is %s, want halted", pp.Status)
 		}
 		d := document(3, "2b")
 		d.Releases["demodb/2b"] = release("2") // by another name
@@ -189,17 +189,17 @@ func TestRollout(t *testing.T) {
 			t.Errorf("open %v, complete %s; want ended and 1", reverted.Rollout.Open(), reverted.Complete[db].Target.Version)
 		}
 	})
-	t.Run("a document that comes in the middle waits", func(t *testing.T) {
+	t.Run("a desired state that arrives during a node update waits", func(t *testing.T) {
 		s := apply(t, one, third)
 		if s.Accepted.Document.Generation != 3 || s.Rollout.Generation != 2 || s.Rollout.Passages["id-n2"].Goal.Target.Version != "2" {
-			t.Errorf("generation %d is accepted, %d carried; want 3 accepted and 2 carried on", s.Accepted.Document.Generation, s.Rollout.Generation)
+			t.Errorf("generation %d is accepted and %d is being rolled out; want 3 and 2", s.Accepted.Document.Generation, s.Rollout.Generation)
 		}
 		s = apply(t, s, moves(end("n2")), moves(change{Kind: ferryman.MoveSupersede}))
 		if old := s.Past[len(s.Past)-1]; s.Rollout.Generation != 3 || old.Generation != 2 || old.Parts[db].Status != ferryman.PartSuperseded {
-			t.Errorf("generation %d is carried after %d (%s); want 3 after 2, superseded", s.Rollout.Generation, old.Generation, old.Parts[db].Status)
+			t.Errorf("generation %d is being rolled out after %d (%s); want 3 after 2, superseded", s.Rollout.Generation, old.Generation, old.Parts[db].Status)
 		}
 	})
-	t.Run("nothing goes back beyond the point of no return", func(t *testing.T) {
+	t.Run("no rollback is possible after the point of no return", func(t *testing.T) {
 		asked := func(r ferryman.Result) ferryman.State {
 			s := apply(t, upgrading(t), steps(step(ferryman.OpPreflight, "n1")))
 			return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, r)}})
@@ -211,7 +211,7 @@ func TestRollout(t *testing.T) {
 		again := func(s ferryman.State) ferryman.State {
 			return apply(t, s, moves(part(db, ferryman.PartHalted)), ask(ferryman.RequestContinue, nil))
 		}
-		lost := func(s ferryman.State, name string) ferryman.State { // after it came up
+		lost := func(s ferryman.State, name string) ferryman.State { // abandons the update after the new version has started
 			s = apply(t, s, moves(begin(s, name, db)), steps(with(step(ferryman.OpStart, name), ferryman.Args{Version: "2"})))
 			return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{})}},
 				moves(change{Kind: ferryman.MoveEndPassage, Node: ferryman.NodeID("id-" + name), Lost: true}))
@@ -221,19 +221,19 @@ func TestRollout(t *testing.T) {
 			in   ferryman.State
 			want string
 		}{
-			{"the primary took writes", to(never, "n1"), "2"},
-			{"also where its host was lost in its passage", lost(never, "n1"), "2"},
-			{"a replica's host was lost", lost(never, "n2"), "1"},
-			{"and then it stood still", apply(t, to(never, "n1"), moves(part(db, ferryman.PartHalted))), "2"},
-			{"only a replica was carried", to(never, "n2"), "1"},
-			{"a person let it go on after a failure", again(to(never, "n1")), "2"},
-			{"the engine can go back", to(asked(ferryman.Result{}), "n1"), "1"},
+			{"the primary was updated", to(never, "n1"), "2"},
+			{"the primary's update was abandoned after its start", lost(never, "n1"), "2"},
+			{"a replica's update was abandoned after its start", lost(never, "n2"), "1"},
+			{"the rollout halted after the primary's update", apply(t, to(never, "n1"), moves(part(db, ferryman.PartHalted))), "2"},
+			{"only a replica was updated", to(never, "n2"), "1"},
+			{"an operator continued the rollout after a halt", again(to(never, "n1")), "2"},
+			{"the engine supports a downgrade", to(asked(ferryman.Result{}), "n1"), "1"},
 		} {
 			if got := apply(t, tt.in, third).Rollout.Parts[db].From.Target.Version; got != tt.want {
-				t.Errorf("%s: the next rollout would go back to %s, want %s", tt.name, got, tt.want)
+				t.Errorf("%s: the next rollout would roll back to %s, want %s", tt.name, got, tt.want)
 			}
 			if _, _, err := state.Apply(tt.in, ask(ferryman.RequestAbort, nil)); (err == nil) != (tt.want == "1") {
-				t.Errorf("%s: abort: %v, want it refused where there is no way back", tt.name, err)
+				t.Errorf("%s: abort: got %v, want a refusal only if a rollback is impossible", tt.name, err)
 			}
 		}
 		for _, tt := range []struct {
@@ -242,11 +242,11 @@ func TestRollout(t *testing.T) {
 		}{{never, false}, {asked(ferryman.Result{}), true}} {
 			s := apply(t, tt.in, moves(part(db, ferryman.PartComplete)))
 			if _, _, err := state.Apply(s, ask(ferryman.RequestUndo, nil)); (err == nil) != tt.back {
-				t.Errorf("undo of what is complete: %v, want it carried out: %v", err, tt.back)
+				t.Errorf("undo of a completed rollout: got %v, want accepted = %v", err, tt.back)
 			}
 		}
 	})
-	t.Run("time that was held counts for nothing", func(t *testing.T) {
+	t.Run("time during a pause or freeze does not count toward progressDeadline", func(t *testing.T) {
 		for _, kinds := range [][2]ferryman.RequestKind{{ferryman.RequestPause, ferryman.RequestResume}, {ferryman.RequestFreeze, ferryman.RequestUnfreeze}} {
 			s := apply(t, one, ask(kinds[0], nil))
 			c := ask(kinds[1], nil)
@@ -258,15 +258,15 @@ func TestRollout(t *testing.T) {
 			c = moves(change{Kind: ferryman.MoveEndHold})
 			c.At = t0.Add(time.Hour)
 			if got := must(t, s, c).Rollout.Parts[db].Progress; !got.Equal(c.At) {
-				t.Errorf("after a %s that ran out progress is measured from %s, want %s", kinds[0], got, c.At)
+				t.Errorf("after an expired %s progress is measured from %s, want %s", kinds[0], got, c.At)
 			}
 		}
 	})
 }
 
-// A node that comes with another agent after a version failed is carried to what
-// all have, and the version that failed is not tried again for it.
-func TestAgentsAreCarriedOnAfterAWayBack(t *testing.T) {
+// A node that joins with a different agent after a rollback is updated to the cluster's version.
+// The version that failed is not tried again.
+func TestNewNodeGetsTheOldAgentVersionAfterARollback(t *testing.T) {
 	t.Parallel()
 	d := document(2, "1")
 	d.Agent.Version, d.Releases["ferryman/9"] = "9", release("agent")
@@ -279,6 +279,6 @@ func TestAgentsAreCarriedOnAfterAWayBack(t *testing.T) {
 	s = apply(t, s, moves(change{Kind: ferryman.MoveCarryAgents, Node: "id-n2"}))
 	pp := s.Rollout.Part(ferryman.PartAgents)
 	if pp.Status != ferryman.PartReverting || pp.Goal().Target.Version != "" || s.Stale() || !s.Rollout.Open() {
-		t.Errorf("agents are %s, to %q, stale %t, open %t; want them on the way back", pp.Status, pp.Goal().Target.Version, s.Stale(), s.Rollout.Open())
+		t.Errorf("the agent part is %s, to %q, stale %t, open %t; want an open rollback", pp.Status, pp.Goal().Target.Version, s.Stale(), s.Rollout.Open())
 	}
 }

@@ -42,7 +42,7 @@ func situations(t *testing.T, format uint32) map[string]ferryman.State {
 
 	m := map[string]ferryman.State{"idle": idle}
 	next := func(name, from string, c ...command) { m[name] = apply(t, m[from], c...) }
-	m["new"] = apply(t, start(born(t)), accept(document(1, "1")))
+	m["new"] = apply(t, start(bootstrapped(t)), accept(document(1, "1")))
 	m["first-update"] = update(m["new"])
 	m["bootstrap-pending"] = edit(m["new"], func(d *ferryman.Document) {
 		d.Backups = &ferryman.BackupPolicy{Repository: backups.Repository, Bootstrap: &ferryman.BackupBootstrap{}}
@@ -50,7 +50,7 @@ func situations(t *testing.T, format uint32) map[string]ferryman.State {
 	next("bootstrap", "bootstrap-pending", moves(change{Kind: ferryman.MoveBeginBootstrap}))
 	next("switchover", "idle", askNode(ferryman.RequestSwitchover, "n2"))
 	next("switchover-aborted", "switchover", moves(change{Kind: ferryman.MoveBackSwitchover, Reason: "a reason"}))
-	m["switchover-committed"] = apply(t, start(proven(t)), moves(commit))
+	m["switchover-committed"] = apply(t, start(verifiedSwitchover(t)), moves(commit))
 	next("scheduled", "idle", ask(ferryman.RequestScheduleSwitchover, func(r *request) { r.At = t0.Add(time.Hour) }))
 	next("failover", "idle", moves(beginFailover))
 	next("restart", "idle", askNode(ferryman.RequestRestartNode, "n3"))

@@ -11,8 +11,8 @@ import (
 	"ferryman/agent/state"
 )
 
-// kept is a backup of a state, as a file has it.
-func kept(t *testing.T, s ferryman.State) []byte {
+// backupFile returns the contents of a backup file of s.
+func backupFile(t *testing.T, s ferryman.State) []byte {
 	t.Helper()
 	raw, err := json.Marshal(state.Backup{Format: s.Format, Index: 9, Term: 2, At: t0, State: s})
 	if err != nil {
@@ -25,7 +25,7 @@ func TestRecover(t *testing.T) {
 	t.Parallel()
 	before := apply(t, keyed(t), moves(want("n2", ferryman.WantLeaving, false)))
 	store := state.NewStore(slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
-	if err := store.Restore(kept(t, before)); err != nil {
+	if err := store.Restore(backupFile(t, before)); err != nil {
 		t.Fatal(err)
 	}
 	if err := store.Recover("id-n2", "anna", t0); err != nil {
@@ -38,7 +38,7 @@ func TestRecover(t *testing.T) {
 	for id, m := range s.Members {
 		alone := id == "id-n2"
 		if m.Lost == alone || s.Admits(m.Name, m.Keys[0], t0) == alone || (m.Want == ferryman.WantActive) != alone || slices.Contains(s.Departed, id) == alone {
-			t.Errorf("%s is %+v; that left are %v", m.Name, m, s.Departed)
+			t.Errorf("%s is %+v; the departed nodes are %v", m.Name, m, s.Departed)
 		}
 	}
 	if text := s.Events[len(before.Events)].Text; !strings.Contains(text, "anna rebuilt the cluster from node n2 alone") {
@@ -49,11 +49,11 @@ func TestRecover(t *testing.T) {
 func TestReadBackup(t *testing.T) {
 	t.Parallel()
 	s := running(t)
-	if b, err := state.ReadBackup(kept(t, s)); err != nil || b.State.Cluster != s.Cluster {
+	if b, err := state.ReadBackup(backupFile(t, s)); err != nil || b.State.Cluster != s.Cluster {
 		t.Errorf("got %q, %v", b.State.Cluster, err)
 	}
 	s.Format = state.Format + 1
-	for what, raw := range map[string][]byte{"install the version": kept(t, s), "not written by `ferryman backup`": []byte(`{}`), "invalid backup": []byte("\x00")} {
+	for what, raw := range map[string][]byte{"install the version": backupFile(t, s), "not written by `ferryman backup`": []byte(`{}`), "invalid backup": []byte("\x00")} {
 		if _, err := state.ReadBackup(raw); err == nil || !strings.Contains(err.Error(), what) {
 			t.Errorf("got %v, want %q", err, what)
 		}

@@ -38,57 +38,57 @@ func TestRequests(t *testing.T) {
 		paused   = apply(t, run, ask(ferryman.RequestPause, nil))
 		brief    = apply(t, run, ask(ferryman.RequestPause, func(r *request) { r.For = ferryman.Duration(30 * time.Minute) }))
 		long     = apply(t, run, ask(ferryman.RequestPause, func(r *request) { r.For = ferryman.Duration(2 * time.Hour) }))
-		first    = apply(t, born(t), accept(document(1, "1")))
+		first    = apply(t, bootstrapped(t), accept(document(1, "1")))
 		endHold  = moves(change{Kind: ferryman.MoveEndHold})
 		tokens   = apply(t, run, token(ferryman.RequestToken, "a", t0.Add(2*time.Hour)), token(ferryman.RequestToken, "b", t0.Add(30*time.Minute)))
 	)
 	try(t, []row{
-		{"resume what is paused", paused, ask(ferryman.RequestResume, nil), ""},
-		{"resume what is not", run, ask(ferryman.RequestResume, nil), "rollouts are not paused"},
-		{"resume what the document pauses", apply(t, run, accept(func() ferryman.Document { d := document(2, "1"); d.Paused = true; return d }())), ask(ferryman.RequestResume, nil), "in the desired state; change it there"},
-		{"unfreeze what is not frozen", run, ask(ferryman.RequestUnfreeze, nil), "the cluster is not frozen"},
-		{"a pause ran out", brief, endHold, ""},
-		{"a pause that has not run out", long, endHold, "no freeze or rollout pause has expired"},
-		{"a pause without an end", paused, endHold, "no freeze or rollout pause has expired"},
+		{"resume paused rollouts", paused, ask(ferryman.RequestResume, nil), ""},
+		{"resume without a pause", run, ask(ferryman.RequestResume, nil), "rollouts are not paused"},
+		{"resume a pause from the desired state", apply(t, run, accept(func() ferryman.Document { d := document(2, "1"); d.Paused = true; return d }())), ask(ferryman.RequestResume, nil), "in the desired state; change it there"},
+		{"unfreeze without a freeze", run, ask(ferryman.RequestUnfreeze, nil), "the cluster is not frozen"},
+		{"end an expired pause", brief, endHold, ""},
+		{"end a pause that has not expired", long, endHold, "no freeze or rollout pause has expired"},
+		{"end a pause that has no deadline", paused, endHold, "no freeze or rollout pause has expired"},
 
 		{"continue", up, ask(ferryman.RequestContinue, nil), ""},
 		{"continue without a rollout", run, ask(ferryman.RequestContinue, nil), "no rollout is in progress"},
 		{"continue after a halt", halted, ask(ferryman.RequestContinue, nil), ""},
-		{"continue with what is in quarantine", blocked, ask(ferryman.RequestContinue, nil), "release demodb/2 is quarantined"},
+		{"continue with a quarantined release", blocked, ask(ferryman.RequestContinue, nil), "release demodb/2 is quarantined"},
 
 		{"abort", one, ask(ferryman.RequestAbort, nil), ""},
 		{"abort after a halt", halted, ask(ferryman.RequestAbort, nil), ""},
-		{"abort nothing", run, ask(ferryman.RequestAbort, nil), "no rollout is in progress"},
-		{"abort where nothing was", first, ask(ferryman.RequestAbort, nil), "this is the first rollout, so there is no version to roll back to"},
+		{"abort without a rollout", run, ask(ferryman.RequestAbort, nil), "no rollout is in progress"},
+		{"abort the first rollout", first, ask(ferryman.RequestAbort, nil), "this is the first rollout, so there is no version to roll back to"},
 		{"undo", complete, ask(ferryman.RequestUndo, nil), ""},
-		{"undo while one is open", up, ask(ferryman.RequestUndo, nil), "rollout abort"},
-		{"undo the first", run, ask(ferryman.RequestUndo, nil), "there is no previous version to roll back to, or the previous version cannot read the current data"},
+		{"undo during a rollout", up, ask(ferryman.RequestUndo, nil), "rollout abort"},
+		{"undo the first rollout", run, ask(ferryman.RequestUndo, nil), "there is no previous version to roll back to, or the previous version cannot read the current data"},
 		{"undo twice", apply(t, apply(t, complete, ask(ferryman.RequestUndo, nil)), moves(part(db, ferryman.PartReverted))), ask(ferryman.RequestUndo, nil), "there is no previous version to roll back to, or the previous version cannot read the current data"},
 		{"lift", reverted, ask(ferryman.RequestLift, func(r *request) { r.Release = "demodb/2" }), ""},
 		{"lift by digest", reverted, ask(ferryman.RequestLift, func(r *request) { r.Release = "sha256:s2" }), ""},
-		{"lift what is not there", reverted, ask(ferryman.RequestLift, func(r *request) { r.Release = "demodb/9" }), "release \"demodb/9\" is not quarantined"},
+		{"lift a release that is not quarantined", reverted, ask(ferryman.RequestLift, func(r *request) { r.Release = "demodb/9" }), "release \"demodb/9\" is not quarantined"},
 
 		{"switchover by name", run, on(ferryman.RequestSwitchover, "n2"), ""},
-		{"switchover to nobody", run, on(ferryman.RequestSwitchover, "n9"), "ferryman nodes"},
+		{"switchover to an unknown node", run, on(ferryman.RequestSwitchover, "n9"), "ferryman nodes"},
 		{"restart", run, ask(ferryman.RequestRestart, nil), ""},
-		{"restart before a document", born(t), ask(ferryman.RequestRestart, nil), "no desired state has been accepted yet"},
+		{"restart without a desired state", bootstrapped(t), ask(ferryman.RequestRestart, nil), "no desired state has been accepted yet"},
 		{"leave twice", apply(t, run, on(ferryman.RequestLeave, "n3")), on(ferryman.RequestLeave, "n3"), ""},
-		{"leave of nobody", run, on(ferryman.RequestLeave, "n9"), "ferryman nodes"},
-		{"maintain nobody", run, on(ferryman.RequestMaintain, "n9"), "ferryman nodes"},
+		{"leave for an unknown node", run, on(ferryman.RequestLeave, "n9"), "ferryman nodes"},
+		{"maintenance for an unknown node", run, on(ferryman.RequestMaintain, "n9"), "ferryman nodes"},
 		{"use a token", tokens, token(ferryman.RequestUseToken, "a", t0), ""},
-		{"use one that ran out", tokens, token(ferryman.RequestUseToken, "b", t0), "the join token has been used or has expired"},
-		{"use one twice", apply(t, tokens, token(ferryman.RequestUseToken, "a", t0)), token(ferryman.RequestUseToken, "a", t0), "the join token has been used or has expired"},
+		{"use an expired token", tokens, token(ferryman.RequestUseToken, "b", t0), "the join token has been used or has expired"},
+		{"use a token twice", apply(t, tokens, token(ferryman.RequestUseToken, "a", t0)), token(ferryman.RequestUseToken, "a", t0), "the join token has been used or has expired"},
 		{"a token without an id", run, token(ferryman.RequestToken, "", t0), "an ID"},
 		{"an unknown request", run, ask("sing", nil), "this agent does not support the request"},
 	})
 
-	t.Run("abort", func(t *testing.T) {
+	t.Run("abort rolls back without a quarantine", func(t *testing.T) {
 		s := apply(t, one, ask(ferryman.RequestAbort, nil))
 		if pp := s.Rollout.Parts[db]; pp.Status != ferryman.PartReverting || len(s.Quarantined) != 0 || s.Rollout.Passages["id-n2"].Goal.Target.Version != "1" {
-			t.Errorf("it is %s with %v in quarantine; want reverting, the release without blame, and n2 carried to 1", pp.Status, s.Quarantined)
+			t.Errorf("the part is %s with %v in quarantine; want reverting, no quarantine, and n2 rolled back to 1", pp.Status, s.Quarantined)
 		}
 	})
-	t.Run("undo", func(t *testing.T) {
+	t.Run("undo rolls back and quarantines the release", func(t *testing.T) {
 		s := apply(t, complete, ask(ferryman.RequestUndo, nil))
 		if pp := s.Rollout.Parts[db]; pp.Status != ferryman.PartReverting || pp.Goal().Target.Version != "1" || s.Quarantined["sha256:s2"].Key != "demodb/2" {
 			t.Errorf("it is %s to %s with %v in quarantine; want reverting to 1, demodb/2 in quarantine", pp.Status, pp.Goal().Target.Version, s.Quarantined)
@@ -98,13 +98,13 @@ func TestRequests(t *testing.T) {
 		}
 		s = apply(t, s, moves(part(db, ferryman.PartReverted)))
 		if s.Complete[db].Target.Version != "1" || s.Stale() {
-			t.Errorf("complete is %s, stale %v; want 1, and not at once the document's version again", s.Complete[db].Target.Version, s.Stale())
+			t.Errorf("the deployed version is %s, stale %v; want 1, and no new rollout of the desired version", s.Complete[db].Target.Version, s.Stale())
 		}
 	})
 	t.Run("undo does not undo a restart", func(t *testing.T) {
 		s := apply(t, complete, ask(ferryman.RequestRestart, nil), moves(part(ferryman.PartAgents, ferryman.PartComplete)), moves(part(db, ferryman.PartComplete)))
 		if s = apply(t, s, ask(ferryman.RequestUndo, nil)); s.Rollout.Parts[db].Goal().Target.RestartGeneration != 1 {
-			t.Errorf("it goes back to restart %d, want 1", s.Rollout.Parts[db].Goal().Target.RestartGeneration)
+			t.Errorf("the rollback has restart generation %d, want 1", s.Rollout.Parts[db].Goal().Target.RestartGeneration)
 		}
 	})
 	t.Run("a restart begins a rollout, or is kept for the next", func(t *testing.T) {
@@ -112,7 +112,7 @@ func TestRequests(t *testing.T) {
 			t.Errorf("no rollout to restart 1 is open: %+v", s.Rollout.Parts[db])
 		}
 		if s := apply(t, one, ask(ferryman.RequestRestart, nil)); !s.Stale() || s.Rollout.Parts[db].To.Target.RestartGeneration != 0 {
-			t.Error("the restart broke into the passage under way, or was forgotten")
+			t.Error("the restart changed the running rollout, or was dropped")
 		}
 	})
 	t.Run("continue after a halt gives new attempts", func(t *testing.T) {
@@ -121,16 +121,16 @@ func TestRequests(t *testing.T) {
 			t.Errorf("it is %+v, want open, with attempts counted from step %d", pp, s.LastStep+1)
 		}
 	})
-	t.Run("continue after a halt goes forward, also from a way back", func(t *testing.T) {
+	t.Run("continue resumes the update after a halt, even from a halted rollback", func(t *testing.T) {
 		still := part(db, ferryman.PartHalted)
 		if s := apply(t, one, moves(still), ask(ferryman.RequestContinue, nil)); s.Rollout.Passages["id-n2"].FirstStep != s.LastStep+1 {
-			t.Errorf("the passages are %v, want n2's with new attempts", s.Rollout.Passages)
+			t.Errorf("got node updates %v, want that of n2 with its attempts reset", s.Rollout.Passages)
 		}
 		if s := apply(t, one, ask(ferryman.RequestAbort, nil), moves(still), ask(ferryman.RequestContinue, nil)); len(s.Rollout.Passages) != 0 {
-			t.Errorf("the passages are %v, want none that still goes back", s.Rollout.Passages)
+			t.Errorf("got node updates %v, want no remaining rollback", s.Rollout.Passages)
 		}
 	})
-	t.Run("tokens that ran out are swept", func(t *testing.T) {
+	t.Run("expired tokens are removed", func(t *testing.T) {
 		c := token(ferryman.RequestToken, "c", t0.Add(2*time.Hour))
 		c.At = t0.Add(time.Hour)
 		if s := must(t, tokens, c); len(s.Tokens) != 2 {

@@ -51,7 +51,7 @@ func beingChecked(t *testing.T) ferryman.State {
 func TestStandbyClusterRules(t *testing.T) {
 	t.Parallel()
 	fencing, standby, checking := beingDemoted(t), demoted(t), beingChecked(t)
-	fresh := apply(t, born(t), standbyDocument(1, ferryman.StandbyPolicy{}))
+	fresh := apply(t, bootstrapped(t), standbyDocument(1, ferryman.StandbyPolicy{}))
 	older := running(t)
 	older.Format = ferryman.FormatKeys
 	follow := ferryman.Args{Standby: true, Epoch: 2}
@@ -71,10 +71,10 @@ func TestStandbyClusterRules(t *testing.T) {
 		{"no ordinary follow", standby, steps(step(ferryman.OpFollow, "n1")), "only from the source cluster"},
 		{"follow the source", standby, standbyStep(ferryman.OpFollow, "n1", follow), ""},
 		{"only a standby follows a source", running(t), standbyStep(ferryman.OpFollow, "n2", follow), "not a standby"},
-		{"no promotion unasked", standby, moves(clusterPromote), "does not promote"},
-		{"no promotion unchecked", checking, moves(clusterPromote), "has not passed"},
+		{"no promotion without a request", standby, moves(clusterPromote), "does not promote"},
+		{"no promotion without a check", checking, moves(clusterPromote), "has not passed"},
 		{"no promotion when blocked", checking, finishing(checking, ferryman.Result{Blockers: []string{"no"}}, clusterPromote), "has not passed"},
-		{"no promotion elsewhere", checking, finishing(checking, ferryman.Result{History: "h", Position: 8}, clusterPromote), "has not confirmed"},
+		{"no promotion at another position", checking, finishing(checking, ferryman.Result{History: "h", Position: 8}, clusterPromote), "has not confirmed"},
 		{"a new desired state needs a new check", apply(t, checking, finishing(checking, finalPlace),
 			standbyDocument(4, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{At: "h@0/9"}})),
 			moves(clusterPromote), "has not passed"},

@@ -9,14 +9,14 @@ import (
 	"ferryman"
 )
 
-// TestSteps is about the intents that no plan may have committed.
+// TestSteps checks that Apply refuses unsafe steps, whatever the planner proposes.
 func TestSteps(t *testing.T) {
 	t.Parallel()
 	var (
 		epoch    = func(st ferryman.Step, e uint64) ferryman.Step { return with(st, ferryman.Args{Epoch: e}) }
 		run      = running(t)
 		sw       = switching(t)
-		promoted = apply(t, proven(t), moves(commit))
+		promoted = apply(t, verifiedSwitchover(t), moves(commit))
 		back     = apply(t, switching(t), moves(change{Kind: ferryman.MoveBackSwitchover, Reason: "slow"}))
 		up       = upgrading(t)
 		carried  = apply(t, up, moves(begin(up, "n2", ferryman.PartDatabase)))
@@ -37,25 +37,25 @@ func TestSteps(t *testing.T) {
 		{"no operation", run, steps(step("", "n2")), "needs an operation"},
 		{"no deadline", run, steps(func() ferryman.Step { st := step(ferryman.OpStart, "n2"); st.Deadline = 0; return st }()), "deadline"},
 		{"no such service", run, steps(func() ferryman.Step { st := step(ferryman.OpStart, "n2"); st.Service = "web"; return st }()), "no service"},
-		{"a busy lane", open(run, step(ferryman.OpStart, "n2")), steps(step(ferryman.OpVerify, "n2")), "operation 2 (start) is still running on the node"},
-		{"another lane of the node", open(run, step(ferryman.OpStart, "n2")), steps(step(ferryman.OpStage, "n2")), ""},
-		{"two for one lane at once", run, steps(step(ferryman.OpStart, "n2"), step(ferryman.OpVerify, "n2")), "operation 2 (start) is still running on the node"},
+		{"a second step on a busy service", open(run, step(ferryman.OpStart, "n2")), steps(step(ferryman.OpVerify, "n2")), "operation 2 (start) is still running on the node"},
+		{"a node step beside a service step", open(run, step(ferryman.OpStart, "n2")), steps(step(ferryman.OpStage, "n2")), ""},
+		{"two steps on one service in one command", run, steps(step(ferryman.OpStart, "n2"), step(ferryman.OpVerify, "n2")), "operation 2 (start) is still running on the node"},
 		{"two changes of the Raft group", open(run, step(ferryman.OpVote, "n2")), steps(step(ferryman.OpDemote, "n3")), "operation 2 (vote of n2) is still running"},
 		{"a vote beside an admission", open(run, step(ferryman.OpAdmit, "n2")), steps(step(ferryman.OpVote, "n3")), ""},
 		{"frozen", frozen, steps(step(ferryman.OpStart, "n2")), "frozen by anna"},
 		{"frozen in a switchover: its own step", apply(t, sw, ask(ferryman.RequestFreeze, nil)), steps(step(ferryman.OpFence, "n1")), ""},
-		{"frozen in a switchover: another's", apply(t, sw, ask(ferryman.RequestFreeze, nil)), steps(func() ferryman.Step { st := step(ferryman.OpStage, "n2"); st.Rule = ferryman.RuleUpgrade; return st }()), "frozen"},
+		{"frozen in a switchover: another rule's step", apply(t, sw, ask(ferryman.RequestFreeze, nil)), steps(func() ferryman.Step { st := step(ferryman.OpStage, "n2"); st.Rule = ferryman.RuleUpgrade; return st }()), "frozen"},
 
 		{"a second initialisation", run, steps(step(ferryman.OpInitialise, "n2")), "the database is already initialised"},
-		{"two initialisations at once", open(apply(t, born(t), accept(document(1, "1"))), step(ferryman.OpInitialise, "n1")), steps(step(ferryman.OpInitialise, "n2")), "already being initialised (operation 1 on n1)"},
+		{"two initialisations at once", open(apply(t, bootstrapped(t), accept(document(1, "1"))), step(ferryman.OpInitialise, "n1")), steps(step(ferryman.OpInitialise, "n2")), "already being initialised (operation 1 on n1)"},
 
 		{"promote the primary again", run, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), ""},
-		{"promote another", run, steps(epoch(step(ferryman.OpPromote, "n2"), 1)), "the primary of epoch 1 is n1"},
-		{"promote another under the next epoch", run, steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
+		{"promote a replica", run, steps(epoch(step(ferryman.OpPromote, "n2"), 1)), "the primary of epoch 1 is n1"},
+		{"promote a replica in the next epoch", run, steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
 		{"promote under an old epoch", promoted, steps(epoch(step(ferryman.OpPromote, "n2"), 1)), "epoch 2"},
-		{"promote before there is a primary", born(t), steps(step(ferryman.OpPromote, "n1")), "epoch 0"},
+		{"promote before there is a primary", bootstrapped(t), steps(step(ferryman.OpPromote, "n1")), "epoch 0"},
 		{"promote the old one before the commit", sw, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "a switchover to n2 is in progress"},
-		{"promote the new one before the commit", proven(t), steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
+		{"promote the new one before the commit", verifiedSwitchover(t), steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
 		{"promote the new one after the commit", promoted, steps(epoch(step(ferryman.OpPromote, "n2"), 2)), ""},
 		{"promote the old one after the commit", promoted, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "the primary of epoch 2 is n2"},
 
@@ -63,45 +63,45 @@ func TestSteps(t *testing.T) {
 		{"follow under an old epoch", promoted, steps(epoch(step(ferryman.OpFollow, "n3"), 1)), "the current primary has epoch 2"},
 		{"the primary follows", run, steps(epoch(step(ferryman.OpFollow, "n1"), 1)), "the node is the primary"},
 		{"fence the primary", run, steps(step(ferryman.OpFence, "n1")), "the primary may be fenced only during a switchover or a failover"},
-		{"fence it in a switchover", sw, steps(step(ferryman.OpFence, "n1")), ""},
-		{"fence it in one that goes back", back, steps(step(ferryman.OpFence, "n1")), "the primary may be fenced only during a switchover or a failover"},
+		{"fence the primary in a switchover", sw, steps(step(ferryman.OpFence, "n1")), ""},
+		{"fence the primary in an aborted switchover", back, steps(step(ferryman.OpFence, "n1")), "the primary may be fenced only during a switchover or a failover"},
 		{"fence the new primary", promoted, steps(step(ferryman.OpFence, "n2")), "the primary may be fenced only during a switchover or a failover"},
-		{"fence a stray", run, steps(step(ferryman.OpFence, "n3")), ""},
-		{"unfence before the switchover goes back", sw, steps(step(ferryman.OpUnfence, "n1")), "a switchover to n2 is in progress"},
+		{"fence a stray primary", run, steps(step(ferryman.OpFence, "n3")), ""},
+		{"unfence before the switchover is aborted", sw, steps(step(ferryman.OpUnfence, "n1")), "a switchover to n2 is in progress"},
 		{"unfence the primary that was found fenced", run, steps(step(ferryman.OpUnfence, "n1")), ""},
-		{"unfence when it does", back, steps(step(ferryman.OpUnfence, "n1")), ""},
-		{"unfence another", back, steps(step(ferryman.OpUnfence, "n2")), "may be unfenced"},
+		{"unfence after the switchover is aborted", back, steps(step(ferryman.OpUnfence, "n1")), ""},
+		{"unfence a replica", back, steps(step(ferryman.OpUnfence, "n2")), "may be unfenced"},
 		{"unfence after the commit", promoted, steps(step(ferryman.OpUnfence, "n1")), "may be unfenced"},
-		{"unfence the new primary then, whose lease ran out", promoted, steps(step(ferryman.OpUnfence, "n2")), ""},
+		{"unfence the new primary after the commit", promoted, steps(step(ferryman.OpUnfence, "n2")), ""},
 		{"clone over the primary", run, steps(step(ferryman.OpClone, "n1")), "the primary's data must not be replaced"},
 		{"rewind the primary", run, steps(step(ferryman.OpRewind, "n1")), "the primary's data must not be replaced"},
 
 		{"stop a replica within the budget", run, steps(repaired(step(ferryman.OpStop, "n2"))), ""},
-		{"stop two", run, steps(step(ferryman.OpStop, "n2"), step(ferryman.OpStop, "n3")), "the limit set by rollout.maxUnavailable"},
-		{"stop one beside a passage", carried, steps(step(ferryman.OpStop, "n3")), "the limit set by rollout.maxUnavailable"},
-		{"stop the one that is carried", carried, steps(step(ferryman.OpStop, "n2")), ""},
-		{"stop one beside a passage that leaves", apply(t, carried, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n3" })), steps(step(ferryman.OpStop, "n3")), "already taken down 1 node"},
-		{"stop the primary outside of a passage", run, steps(step(ferryman.OpStop, "n1")), "the node is the primary"},
-		{"end an agent outside of a passage", run, steps(step(ferryman.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
-		{"end an agent in the database's passage", carried, steps(step(ferryman.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
-		{"end the agent that is carried", agents, steps(step(ferryman.OpExit, "n2")), ""},
-		{"end the agent beside it", agents, steps(step(ferryman.OpExit, "n3")), "an agent may be restarted only while a rollout is updating it"},
-		{"depart who stays", run, steps(step(ferryman.OpDepart, "n3")), "has not been asked to leave"},
-		{"depart who leaves", leaver, steps(step(ferryman.OpDepart, "n3")), ""},
-		{"remove who stays", run, steps(step(ferryman.OpRemove, "n3")), "has not been asked to leave"},
+		{"stop two replicas", run, steps(step(ferryman.OpStop, "n2"), step(ferryman.OpStop, "n3")), "the limit set by rollout.maxUnavailable"},
+		{"stop a replica during another node's update", carried, steps(step(ferryman.OpStop, "n3")), "the limit set by rollout.maxUnavailable"},
+		{"stop the node that is being updated", carried, steps(step(ferryman.OpStop, "n2")), ""},
+		{"stop a leaving node during another node's update", apply(t, carried, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n3" })), steps(step(ferryman.OpStop, "n3")), "already taken down 1 node"},
+		{"stop the primary outside a node update", run, steps(step(ferryman.OpStop, "n1")), "the node is the primary"},
+		{"restart an agent outside a node update", run, steps(step(ferryman.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
+		{"restart an agent during a database update", carried, steps(step(ferryman.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
+		{"restart the agent that is being updated", agents, steps(step(ferryman.OpExit, "n2")), ""},
+		{"restart an agent while another is being updated", agents, steps(step(ferryman.OpExit, "n3")), "an agent may be restarted only while a rollout is updating it"},
+		{"an active node departs", run, steps(step(ferryman.OpDepart, "n3")), "has not been asked to leave"},
+		{"a leaving node departs", leaver, steps(step(ferryman.OpDepart, "n3")), ""},
+		{"remove an active node", run, steps(step(ferryman.OpRemove, "n3")), "has not been asked to leave"},
 		{"remove the primary", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n1" })), steps(step(ferryman.OpRemove, "n1")), "the node is the primary"},
 	})
 }
 
-// TestOutcomes is about how steps end.
+// TestOutcomes checks how the outcomes of steps are recorded.
 func TestOutcomes(t *testing.T) {
 	t.Parallel()
 	s := apply(t, running(t), steps(step(ferryman.OpClone, "n2")))
 	id := s.LastStep
 	try(t, []row{
-		{"as running", s, command{Outcomes: []ferryman.Outcome{{Step: id, Status: ferryman.StatusRunning}}}, "has invalid outcome"},
-		{"as nothing", s, command{Outcomes: []ferryman.Outcome{{Step: id}}}, "has invalid outcome"},
-		{"of an unknown step", s, command{Outcomes: []ferryman.Outcome{{Step: 999, Status: ferryman.StatusDone}}}, ""},
+		{"the status running is refused", s, command{Outcomes: []ferryman.Outcome{{Step: id, Status: ferryman.StatusRunning}}}, "has invalid outcome"},
+		{"an empty status is refused", s, command{Outcomes: []ferryman.Outcome{{Step: id}}}, "has invalid outcome"},
+		{"the outcome of an unknown step is ignored", s, command{Outcomes: []ferryman.Outcome{{Step: 999, Status: ferryman.StatusDone}}}, ""},
 	})
 
 	began := t0.Add(-100 * time.Hour) // the node's clock is wrong
@@ -112,7 +112,7 @@ func TestOutcomes(t *testing.T) {
 		t.Errorf("it took %s until %s, want 3s by the leader's clock", took, st.Outcome.Ended)
 	}
 	if last := s.Events[len(s.Events)-1]; last.Kind != "data" || !last.Bad {
-		t.Errorf("the last event is %+v, want one about the data that were set aside", last)
+		t.Errorf("the last event is %+v, want one about the preserved data directory", last)
 	}
 	s = apply(t, s, command{Outcomes: []ferryman.Outcome{{Step: id, Status: ferryman.StatusFailed, Reason: "late news"}}})
 	if st, _ := s.Step(id); !st.Outcome.Done() {
@@ -128,8 +128,8 @@ func TestOutcomes(t *testing.T) {
 	}
 }
 
-// What stands in a node's way is one event for each document, however often the node is asked.
-func TestANodeThatIsNotReadyIsToldOnce(t *testing.T) {
+// A repeated preflight blocker causes one event for each desired state.
+func TestPreflightBlockerIsReportedOnce(t *testing.T) {
 	t.Parallel()
 	s := running(t)
 	ask := func(blockers ...string) {
@@ -155,12 +155,12 @@ func TestANodeThatIsNotReadyIsToldOnce(t *testing.T) {
 	}
 	s = apply(t, s, accept(document(2, "1")))
 	if ask("maxmemry: unknown"); told() != 3 {
-		t.Errorf("after the next document: got %d events, want 3", told())
+		t.Errorf("after the next desired state: got %d events, want 3", told())
 	}
 }
 
-// The number of the last event goes into a lease, which the primary's node and the leader have to
-// have alike: an agent of the release before counts no event for a preflight that found something.
+// A lease's serial is the event counter, so the primary's node and the leader must agree on it.
+// Older agents emit no event for a preflight blocker.
 func TestAllAgentsOfAMixedClusterCountTheSameEvents(t *testing.T) {
 	t.Parallel()
 	for format, want := range map[uint32]uint64{1: 0, ferryman.FormatKeys: 1} {
@@ -175,8 +175,8 @@ func TestAllAgentsOfAMixedClusterCountTheSameEvents(t *testing.T) {
 	}
 }
 
-// A service beside the primary is of another kind: it may be stopped, and its parameters do not
-// change who holds an acknowledged write.
+// Another service on the primary's node may be stopped, and its parameters do not affect the number
+// of synchronous replicas.
 func TestAServiceBesideThePrimaryIsNotThePrimary(t *testing.T) {
 	t.Parallel()
 	s := running(t)
@@ -190,12 +190,12 @@ func TestAServiceBesideThePrimaryIsNotThePrimary(t *testing.T) {
 		return st
 	}
 	if got := apply(t, s, steps(beside(ferryman.OpConfigure))).Primary.SyncReplicas; got != 1 {
-		t.Errorf("after parameters of its neighbour the primary has %d synchronous replicas, want 1", got)
+		t.Errorf("got %d synchronous replicas after another service was configured, want 1", got)
 	}
-	s.Format = 1 // agents of the release before judge by the node
+	s.Format = 1 // older agents compare only the node
 	try(t, []row{{"in format 1", s, steps(beside(ferryman.OpStop)), "the node is the primary"}})
 	s.Format = ferryman.FormatKeys
-	try(t, []row{{"a neighbour", s, steps(beside(ferryman.OpStop)), ""}, {"itself", s, steps(step(ferryman.OpStop, "n1")), "the node is the primary"}})
+	try(t, []row{{"another service may be stopped", s, steps(beside(ferryman.OpStop)), ""}, {"the primary may not be stopped", s, steps(step(ferryman.OpStop, "n1")), "the node is the primary"}})
 }
 
 func TestNodeUpdateEventsNameTheChange(t *testing.T) {

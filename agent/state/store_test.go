@@ -36,13 +36,13 @@ func TestDecode(t *testing.T) {
 		t.Errorf("what was encoded decodes to %s (%v)", text(t, c), err)
 	}
 	for name, data := range map[string][]byte{
-		"nothing":           {},
-		"a newer format":    append([]byte{byte(state.Format) + 1}, good[1:]...),
-		"an unknown field":  append([]byte{byte(state.Format)}, `{"at":"2026-01-01T00:00:00Z","teleport":{}}`...),
-		"one further in":    append([]byte{byte(state.Format)}, `{"at":"2026-01-01T00:00:00Z","steps":[{"id":1,"warp":9}]}`...),
-		"cut off":           good[:len(good)/2],
-		"no JSON":           {byte(state.Format), 'x'},
-		"a time of its own": append([]byte{byte(state.Format)}, `{"at":"noon"}`...),
+		"empty":                   {},
+		"a newer format":          append([]byte{byte(state.Format) + 1}, good[1:]...),
+		"an unknown field":        append([]byte{byte(state.Format)}, `{"at":"2026-01-01T00:00:00Z","teleport":{}}`...),
+		"an unknown nested field": append([]byte{byte(state.Format)}, `{"at":"2026-01-01T00:00:00Z","steps":[{"id":1,"warp":9}]}`...),
+		"truncated":               good[:len(good)/2],
+		"invalid JSON":            {byte(state.Format), 'x'},
+		"an invalid time":         append([]byte{byte(state.Format)}, `{"at":"noon"}`...),
 	} {
 		if _, err := state.Decode(data); !errors.Is(err, state.ErrUnknownCommand) {
 			t.Errorf("%s: got %v, want it refused as unknown", name, err)
@@ -72,16 +72,16 @@ func TestStore(t *testing.T) {
 	changed := s.Changed()
 	m := node("n1")
 	if a := s.Apply(3, encode(t, command{At: t0, Bootstrap: &state.Bootstrap{Cluster: "orders-1", Format: state.Format, Member: m}})).(state.Applied); a.Err != nil || len(a.Events) == 0 {
-		t.Fatalf("bootstrap came to %+v", a)
+		t.Fatalf("bootstrap returned %+v", a)
 	}
 	select {
 	case <-changed:
 	default:
-		t.Error("who waits for a change was not told")
+		t.Error("the Changed channel was not signalled")
 	}
 	before, _ := s.State()
 	if a := s.Apply(4, encode(t, command{At: t0, Bootstrap: &state.Bootstrap{Cluster: "other", Format: state.Format, Member: m}})).(state.Applied); !errors.Is(a.Err, ferryman.ErrRefused) {
-		t.Errorf("a second bootstrap came to %v, want it refused", a.Err)
+		t.Errorf("a second bootstrap returned %v, want a refusal", a.Err)
 	}
 	if after, index := s.State(); index != 4 || text(t, after) != text(t, before) {
 		t.Errorf("after a refusal the index is %d, want 4 and the same state", index)
@@ -90,12 +90,12 @@ func TestStore(t *testing.T) {
 		t.Errorf("a refusal stops the node: %v", *failed)
 	}
 	if a := s.Apply(5, []byte{99}).(state.Applied); !errors.Is(a.Err, state.ErrUnknownCommand) || *failed == nil || !strings.Contains((*failed).Error(), "log entry 5") {
-		t.Errorf("a log entry of a newer agent came to %v and %v, want the node to stop and say which", a.Err, *failed)
+		t.Errorf("a newer agent's log entry gave %v and %v, want the node to stop and name the entry", a.Err, *failed)
 	}
 }
 
-// TestSnapshot shows that a node that begins with a snapshot comes to the same
-// as one that saw every log entry, wherever the snapshot was taken.
+// TestSnapshot checks that a node that starts from a snapshot reaches the same state as one that
+// applied every log entry.
 func TestSnapshot(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(20) {
@@ -108,7 +108,7 @@ func TestSnapshot(t *testing.T) {
 		all.Apply(1, data)
 		for range 80 {
 			current, _ := all.State()
-			c := anything(rng, next)
+			c := randomCommand(rng, next)
 			if current.Accepted == nil {
 				c.Accept = accept(document(1, "1")).Accept
 			}
@@ -139,23 +139,23 @@ func TestSnapshot(t *testing.T) {
 	s, failed := newStore(t)
 	changed := s.Changed()
 	if err := s.Restore([]byte("{")); err == nil || *failed != nil {
-		t.Errorf("half a snapshot came to %v, %v; want an error that raft sees", err, *failed)
+		t.Errorf("a truncated snapshot gave %v, %v; want an error for Raft and no fatal error", err, *failed)
 	}
 	if err := s.Restore(fmt.Appendf(nil, `{"format":%d,"index":9,"state":{"cluster":"c"}}`, state.Format+1)); !errors.Is(err, state.ErrUnknownCommand) || *failed == nil {
-		t.Errorf("a newer snapshot came to %v, want the node to stop", err)
+		t.Errorf("a newer snapshot gave %v, want the node to stop", err)
 	}
 	if got, index := s.State(); got.Cluster != "" || index != 0 {
-		t.Errorf("what was refused is in force: %s at %d", got.Cluster, index)
+		t.Errorf("a refused snapshot was installed: %s at %d", got.Cluster, index)
 	}
 	select {
 	case <-changed:
-		t.Error("a refused snapshot woke who waits for a change")
+		t.Error("a refused snapshot signalled the Changed channel")
 	default:
 	}
 }
 
-// FuzzDecode shows that no log entry makes a node panic, and that what decodes
-// applies or is refused, without changing what was there.
+// FuzzDecode checks that no log entry causes a panic, and that a decoded command is applied or
+// refused without modifying the input state.
 func FuzzDecode(f *testing.F) {
 	d := document(2, "2")
 	n4 := node("n4")
@@ -173,7 +173,7 @@ func FuzzDecode(f *testing.F) {
 		if err != nil {
 			return
 		}
-		for _, s := range []ferryman.State{{}, born(t), running(t), upgrading(t), proven(t)} {
+		for _, s := range []ferryman.State{{}, bootstrapped(t), running(t), upgrading(t), verifiedSwitchover(t)} {
 			before := text(t, s)
 			next, _, err := state.Apply(s, c)
 			if text(t, s) != before {
