@@ -43,7 +43,9 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 		limit = 1 // an agent may be a voter, and the quorum is judged again once it is back
 	}
 	for _, n := range q.due {
-		if _, open := q.open[n.ID()]; open || len(q.open) >= limit {
+		// An update that begins with its parameters would otherwise be judged only at its stop.
+		cannotJoin := waves && len(q.open) > 0 && !q.budget.Admit(n.ID(), n.Slot, disruption.Update).Open()
+		if _, open := q.open[n.ID()]; open || len(q.open) >= limit || cannotJoin {
 			continue
 		}
 		u := newUpdate(c, n, ferryman.Passage{Part: r.Part, Service: n.Slot, Goal: r.Goal(), FirstStep: c.State.LastStep + 1})

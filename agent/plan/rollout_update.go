@@ -119,10 +119,10 @@ func (u nodeUpdate) advance(p *proposal) {
 				"role after the aborted switchover", n.Name())
 	default:
 		next := u.next()
-		first, follows := u.waveLeader(next)
+		other, held := c.FirstPlaced(c.HoldsWave)
 		switch w := u.blocker(disruption.New(c), next); {
-		case follows:
-			p.wait("group", n.ID(), "%s is restarted together with %s, which must stop first", u.name(), first)
+		case held && next.Op == ferryman.OpStart:
+			p.wait("passage", n.ID(), "%s will start once %s has stopped", u.name(), other.Name())
 		case w == nil:
 			u.perform(p, next)
 		case u.givesWay(w):

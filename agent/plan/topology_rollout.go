@@ -47,16 +47,6 @@ func formsWaves(c *facts.Cluster, n upgrade.Node) bool {
 	return s.Traits.Grouped && c.Policy.MaxUnavailable > 1
 }
 
-// waveLeader returns the member of u's wave that must stop before u goes on with next, if any.
-func (u nodeUpdate) waveLeader(next upgrade.Next) (string, bool) {
-	c := u.c
-	o, found := c.FirstPlaced(func(o facts.Placed) bool {
-		stop := c.Steps.Attempts(o.Node, o.Slot, ferryman.OpStop, 0).Last()
-		return c.InWave(o) && (o.Healthy() || stop != nil && stop.Open())
-	})
-	return o.Name(), found && o.Node != u.n.ID() && (next.Op == ferryman.OpStop || next.Op == ferryman.OpStart)
-}
-
 // isBrokenByParameters reports whether s keeps failing in a working database, and the rollout has
 // other parameters for it. Nothing else can be stopped meanwhile, so it is updated out of turn.
 func isBrokenByParameters(c *facts.Cluster, r facts.Rollout, s facts.Placed) bool {

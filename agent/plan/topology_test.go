@@ -414,8 +414,13 @@ func TestTopologyRefusals(t *testing.T) {
 		"cannot change from 2 to 4":            accept(state.Format, ferryman.RoleSpec{Count: 8, Replicas: 4}),
 		"not supported by an older agent":      accept(ferryman.FormatKeys, ferryman.RoleSpec{Count: 4, Replicas: 2}),
 		"cannot go back to the executable":     accept(state.Format, ferryman.RoleSpec{Count: 4, Version: ferryman.HostVersion}),
-		"is still stopping data node 1": func(*sit) state.Command {
-			return state.Command{Steps: []ferryman.Step{stop("n1"), stop("n3")}}
+		"is still stopping data node 1": func(x *sit) state.Command {
+			x.member("n2", func(m *ferryman.Member) { m.Zone = "a" })
+			return state.Command{Steps: []ferryman.Step{stop("n1"), stop("n2")}}
+		},
+		"is still stopping data node 3": func(x *sit) state.Command { // older agents allow no wave
+			x.s.Format = ferryman.FormatControls
+			return state.Command{Steps: []ferryman.Step{stop("n3"), stop("n1")}}
 		},
 	} {
 		x := running(t).document(func(d *ferryman.Document) { d.Rollout.MaxUnavailable = 2 })

@@ -10,11 +10,8 @@ import (
 func TestDataNodesRestartInWaves(t *testing.T) {
 	t.Parallel()
 	// Data nodes 1 and 2 form one group, and 3 and 4 the other. The odd ones are in zone a.
-	upgrade := func(limit int, updating ...string) *sit {
-		x := running(t).rollout(func(d *ferryman.Document) {
-			d.Database.Version, d.Rollout.MaxUnavailable = "2", limit
-		}).runs("n5", "2")
-		for _, name := range updating {
+	updating := func(x *sit, names ...string) *sit {
+		for _, name := range names {
 			x.carrying(ferryman.PartDatabase, name)
 			update := x.s.Rollout.Passages[ferryman.NodeID(name)]
 			update.Service, update.Began = "data", t0.Add(-time.Second)
@@ -22,9 +19,22 @@ func TestDataNodesRestartInWaves(t *testing.T) {
 		}
 		return x
 	}
+	upgrade := func(limit int, names ...string) *sit {
+		return updating(running(t).rollout(func(d *ferryman.Document) {
+			d.Database.Version, d.Rollout.MaxUnavailable = "2", limit
+		}).runs("n5", "2"), names...)
+	}
 	switched := func(x *sit, name string) *sit {
 		return x.stopped(name).service(name, func(s *ferryman.ServiceStatus) { s.Selected.Version = "2" })
 	}
+	parameters := running(t).rollout(func(d *ferryman.Document) {
+		d.Database.Parameters, d.Rollout.MaxUnavailable = map[string]string{"data/p": "1"}, 2
+	})
+	parameters.service("n5", func(s *ferryman.ServiceStatus) {
+		s.Selected = parameters.s.Desired(ferryman.PartDatabase).Target
+		s.Launched = s.Selected
+	})
+	parameters.member("n2", func(m *ferryman.Member) { m.Zone = "a" }).s.Topology.Services[1].Zone = "a"
 	byRollout := func(st *ferryman.Step) { st.Service, st.Rule = "data", ferryman.RuleUpgrade }
 	for name, tt := range map[string]struct {
 		x    *sit
@@ -33,7 +43,8 @@ func TestDataNodesRestartInWaves(t *testing.T) {
 		"one at a time by default":        {upgrade(1, "n1"), "stop n1"},
 		"the first begins":                {upgrade(2), "begin-passage n1"},
 		"the other group joins, in zone":  {upgrade(2, "n1"), "begin-passage n3; stop n1"},
-		"they stop one after another":     {upgrade(2, "n1", "n3"), "stop n1"},
+		"so it does for parameters":       {updating(parameters, "n1"), "begin-passage n3; configure n1"},
+		"they stop together":              {upgrade(2, "n1", "n3"), "stop n1; stop n3"},
 		"none starts before all stopped":  {switched(upgrade(2, "n1", "n3"), "n1"), "stop n3"},
 		"they start together":             {switched(switched(upgrade(2, "n1", "n3"), "n1"), "n3"), "start n1; start n3"},
 		"none joins a wave that starts":   {switched(upgrade(2, "n1"), "n1").open(ferryman.OpStart, "n1", byRollout), ""},

@@ -109,7 +109,7 @@ func (a *applier) releaseServices(old *ferryman.Topology) {
 }
 
 // checkTopologyStep refuses a step that only a topology gives a meaning to if there is none, and a
-// second stop within the role that holds the data.
+// second stop within the role that holds the data, unless the user allows one in another group.
 func (a *applier) checkTopologyStep(st ferryman.Step) error {
 	t := a.s.Topology
 	p, placed := t.Find(st.Node, st.Service)
@@ -122,8 +122,10 @@ func (a *applier) checkTopologyStep(st ferryman.Step) error {
 	case st.Op != ferryman.OpStop || p.Group == "":
 		return nil
 	}
+	waves := a.s.Format >= ferryman.FormatOperations && a.s.Policy().MaxUnavailable > 1
 	for _, o := range a.s.Ledger {
-		if other, _ := t.Find(o.Node, o.Service); o.Open() && o.Op == ferryman.OpStop && other.Group != "" {
+		other, _ := t.Find(o.Node, o.Service)
+		if o.Open() && o.Op == ferryman.OpStop && other.Group != "" && (!waves || other.Group == p.Group) {
 			return refuse("operation %d is still stopping %s node %d", o.ID, other.Role, other.ID)
 		}
 	}

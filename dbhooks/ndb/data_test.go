@@ -388,6 +388,7 @@ func TestDataNodeStopsBesideItsWave(t *testing.T) {
 		blocked bool
 	}{
 		"another group's node has stopped": {[]int{1, 3}, 3, mgm.NoContact, false},
+		"it is stopping":                   {[]int{1, 3}, 3, mgm.ShuttingDown, false},
 		"it is starting":                   {[]int{1, 3}, 3, mgm.Starting, true},
 		"it is not in the wave":            {[]int{1, 4}, 3, mgm.NoContact, true},
 		"this node is not in the wave":     {[]int{2, 3}, 3, mgm.NoContact, true},

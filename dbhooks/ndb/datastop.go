@@ -25,11 +25,15 @@ const (
 // dataBlockers returns why the states of the nodes forbid stopping the started data node id.
 func dataBlockers(v snapshot, status mgm.Status, id int) (reasons []string) {
 	var absent []int
-	for _, n := range status.OfType(mgm.Data) {
+	status.Nodes = slices.Clone(status.Nodes)
+	for i, n := range status.Nodes {
 		p, placed := v.topology.ByID(n.ID)
 		together := slices.Contains(v.wave, id) && slices.Contains(v.wave, n.ID) && p.Group != v.self.Group
-		if v.topology != nil && (!placed || !p.Runs() || together) && n.ID != id {
-			absent = append(absent, n.ID)
+		if n.Type != mgm.Data || n.ID == id || v.topology == nil || placed && p.Runs() && !together {
+			continue
+		}
+		if absent = append(absent, n.ID); together && n.State == mgm.ShuttingDown {
+			status.Nodes[i].State = mgm.NoContact
 		}
 	}
 	if err := status.CanStop(id, absent...); err != nil {

@@ -11,7 +11,7 @@ import (
 )
 
 // TestNDBRollingRestartBenchmark restarts four data nodes by script, and then by changes of the
-// desired state: one at a time, and one of each group at once. It needs six hosts. Only a long run
+// desired state: one of each group at once, and one at a time. It needs six hosts. Only a long run
 // enforces the ratios, which need an idle machine.
 func TestNDBRollingRestartBenchmark(t *testing.T) {
 	const maxAgentKiB = 45 << 10
@@ -31,8 +31,8 @@ func TestNDBRollingRestartBenchmark(t *testing.T) {
 		done`, s.tool("ndb_mgm")))
 	script := time.Since(began)
 
-	s.measureRestart(t, script, 1.1, "DataMemory: 40M", "DataMemory: 41M")
-	s.measureRestart(t, script, 0.65, "DataMemory: 41M", "DataMemory: 42M", "rollout: {", "rollout: {maxUnavailable: 2, ")
+	s.measureRestart(t, script, 0.65, "DataMemory: 40M", "DataMemory: 41M", "rollout: {", "rollout: {maxUnavailable: 2, ")
+	s.measureRestart(t, script, 1.1, "DataMemory: 41M", "DataMemory: 42M", "maxUnavailable: 2, ", "")
 	for _, h := range labHosts {
 		line := s.run(t, h, "grep VmRSS /proc/$(systemctl show -P MainPID ferryman)/status")
 		t.Logf("agent on %s: %s", h, line)

@@ -17,8 +17,8 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string, purpose Purpose)
 		return c.FirstPlaced(func(o facts.Placed) bool { return o.ID != p.ID && o.Runs() && match(o) })
 	}
 	together := func(o facts.Placed) bool {
-		return purpose == Update && p.Traits.Grouped && o.Group != p.Group && c.InWave(o) &&
-			(o.Healthy() || o.IsStopped()) && upgrade.Room(c.State, map[ferryman.NodeID]bool{o.Node: true}, node).Open()
+		return purpose == Update && p.Traits.Grouped && o.Group != p.Group &&
+			(c.HoldsWave(o) || c.InWave(o) && o.IsStopped()) && upgrade.Room(c.State, map[ferryman.NodeID]bool{o.Node: true}, node).Open()
 	}
 	starting, anyStarting := c.FirstPlaced(b.isRecovering)
 	_, roleDegraded := peer(func(o facts.Placed) bool { return o.Role == p.Role && !o.Healthy() })

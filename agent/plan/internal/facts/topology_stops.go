@@ -32,8 +32,14 @@ func (c *Cluster) RestartAdmits(p, o Placed) bool {
 // starting member exits when another one stops.
 func (c *Cluster) InWave(p Placed) bool {
 	update, open := c.Updates()[p.Node]
-	return open && update.Service == p.Slot && p.Traits.Grouped &&
+	return open && update.Service == p.Slot && p.Traits.Grouped && c.State.Format >= ferryman.FormatOperations &&
 		len(c.Steps.Attempts(p.Node, p.Slot, ferryman.OpStart, update.FirstStep)) == 0
+}
+
+// HoldsWave reports whether p is a member of a wave that is about to stop, or is stopping.
+func (c *Cluster) HoldsWave(p Placed) bool {
+	stop := c.Steps.Attempts(p.Node, p.Slot, ferryman.OpStop, 0).Last()
+	return c.InWave(p) && (p.Healthy() || stop != nil && stop.Open())
 }
 
 // CheckClone returns whether the unusable files of a stopped service may be moved aside, so that it

@@ -50,6 +50,10 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 		lines = append(lines, "parameters will be applied one service at a time; some need a restart, and some "+
 			"make each data node copy its data again")
 	}
+	if limit := after.Policy().MaxUnavailable; limit > 1 && !from.Equal(to) {
+		lines = append(lines, fmt.Sprintf("as an exception, up to %d data nodes of different groups will "+
+			"restart together (rollout.maxUnavailable)", limit))
+	}
 	return lines
 }
 
