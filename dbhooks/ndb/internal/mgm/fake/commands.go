@@ -74,6 +74,9 @@ func (s *State) answer(req Request) string {
 		node.State = mgm.Started
 		return result("start reply", ok)
 	case "reload config":
+		if s.RonDB {
+			return result("reload config reply", s.load(req.Args["config_filename"]))
+		}
 		s.Generation++
 		return result("reload config reply", ok)
 	case "create nodegroup":
@@ -88,8 +91,10 @@ func (s *State) answer(req Request) string {
 		return result("exit single user reply", ok)
 	case "activate", "deactivate", "set_hostname", "set_location_domain_id":
 		if s.RonDB {
-			return result(req.Command+" reply", s.rondb(req, node))
+			return result(req.Command+" reply", s.inform(req.Command, node, req.Args["new_hostname"]))
 		}
+	case "ndb_mgm": // not part of the protocol; see ClientScript
+		return s.execute(req.Args["execute"]) + "\n"
 	}
 	return fmt.Sprintf("result: Unknown command, '%s'\n\n", req.Command)
 }
@@ -235,27 +240,4 @@ func (s *State) createGroup(ids []string) string {
 		s.node(id).Group = group
 	}
 	return fmt.Sprintf("create nodegroup reply\nng: %d\nresult: Ok\n\n", group)
-}
-
-func (s *State) rondb(req Request, node *mgm.Node) string {
-	if node == nil {
-		return "Failed to find node"
-	}
-	switch req.Command {
-	case "activate":
-		delete(s.Inactive, node.ID)
-	case "deactivate":
-		if node.State != mgm.NoContact {
-			if text := s.stop(node); text != ok {
-				return text
-			}
-		}
-		s.Inactive[node.ID] = true
-	case "set_hostname":
-		if !s.Inactive[node.ID] {
-			return "Failed to set hostname"
-		}
-		s.Hostnames[node.ID] = req.Args["new_hostname"]
-	}
-	return ok
 }

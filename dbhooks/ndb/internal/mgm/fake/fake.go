@@ -32,8 +32,13 @@ type State struct {
 	Backup         uint32             // the ID of a running backup
 	Memory         []mgm.Memory
 	TLS            *tls.Config // if set, the server requires TLS
-	Inactive       map[int]bool
-	Hostnames      map[int]string
+
+	// Inactive and Hostnames are part of the served configuration.
+	Inactive  map[int]bool
+	Hostnames map[int]string
+	// FailOnce names a command of RonDB that fails the next time, before it informs any process.
+	FailOnce string
+	peers    map[int]Peer // where it may differ from the served configuration
 }
 
 // A Request is a command that the server has received.
@@ -82,7 +87,7 @@ func New(t testing.TB, nodes ...mgm.Node) *Server {
 		state: State{
 			Nodes: slices.Clone(nodes), Version: Version, NodeID: 49, Generation: 1,
 			NodeGeneration: map[int]uint32{}, Values: map[int]mgm.Values{},
-			Inactive: map[int]bool{}, Hostnames: map[int]string{},
+			Inactive: map[int]bool{}, Hostnames: map[int]string{}, peers: map[int]Peer{},
 		},
 	}
 	for _, n := range nodes {
