@@ -27,7 +27,7 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Conf
 	for _, n := range status.Nodes {
 		if n.Type == mgm.API {
 			in.Membership.Reserved = append(in.Membership.Reserved, n.ID)
-		} else if served.Nodes[n.ID]["nodeactive"] != "0" {
+		} else if served.Active(n.ID) {
 			in.Membership.Configured = append(in.Membership.Configured, n.ID)
 		}
 	}

@@ -192,50 +192,6 @@ func TestRedistributionWaitsForSQLNodes(t *testing.T) {
 	expectError(t, err, "SQL node 58 is not connected")
 }
 
-func TestRonDBActivation(t *testing.T) {
-	t.Parallel()
-	nodes := fake.Cluster(3, 3)
-	nodes[2].State = mgm.NoContact
-	server := fake.New(t, nodes...)
-	server.Update(func(s *fake.State) { s.RonDB, s.Inactive[3] = true, true })
-	s := &service{product: productRonDB}
-	s.cfg.Dir = t.TempDir()
-	apply := func(third string) ([]string, error) {
-		topology := ferryman.Topology{Replicas: 2, Services: []ferryman.Placement{
-			placement(49, server.Addr()), placement(1, "127.0.0.1:1"), placement(2, "127.0.0.1:2"),
-		}}
-		if third != "" {
-			topology.Services = append(topology.Services,
-				ferryman.Placement{ID: 3, Role: RoleData, Group: "0", Address: third + ":3"})
-		}
-		want, err := s.generate(&topology, nil)
-		must(t, err)
-		if want.Replicas() != 3 {
-			t.Fatalf("NoOfReplicas is %d", want.Replicas())
-		}
-		return syncActivation(t.Context(), &mgm.Client{Addrs: []string{server.Addr()}}, want)
-	}
-	for _, tc := range []struct{ third, want string }{
-		{"", ""},
-		{"192.0.2.7", "moved data node 3 to 192.0.2.7; activated data node 3"},
-		{"192.0.2.7", ""},
-		{"192.0.2.8", "deactivated data node 3; moved data node 3 to 192.0.2.8; activated data node 3"},
-		{"", "deactivated data node 3"},
-	} {
-		if notes, err := apply(tc.third); err != nil || strings.Join(notes, "; ") != tc.want {
-			t.Fatalf("with the third replica on %q: %q, %v; want %q", tc.third, notes, err, tc.want)
-		}
-	}
-
-	server.Reply("activate", "activate reply\nresult: Ok\n\n")
-	_, err := apply("192.0.2.8")
-	expectError(t, err, "does not show that")
-
-	server.Update(func(s *fake.State) { s.Inactive[3], s.Nodes[2].State = false, mgm.Started })
-	_, err = apply("")
-	expectError(t, err, "data node 3 is still running")
-}
-
 func TestRESTServer(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productRonDB, 185)

@@ -77,7 +77,13 @@ func (s *service) generate(t *ferryman.Topology, parameters map[string]string) (
 		inherit(config, adopted)
 	}
 	addSpareSlots(config, t)
-	config.Other = append(config.Other, connectionSections(t, config.Other)...)
+	// RonDB's running nodes learn a new host, but keep the port and the direction of each
+	// connection.
+	if !s.product.rondb {
+		config.Other = append(config.Other, connectionSections(t, config.Other)...)
+	} else if adopted != nil {
+		keepAdoptedPorts(config, adopted)
+	}
 	return config, nil
 }
 

@@ -196,7 +196,10 @@ func TestRestartIsNeededOnlyForUnknownNodes(t *testing.T) {
 		{productNDB, 1, move(57), ""},
 		{productNDB, 1, add, ferryman.NeedsRestart},
 		{productNDB, 57, add, ""},
-		{productRonDB, 1, move(2), ""},
+		{productRonDB, 1, move(2), ferryman.NeedsRestart}, // to another port
+		{productRonDB, 1, func(c *fakeCluster) {
+			c.edit(2, func(p *ferryman.Placement) { p.Address = "192.0.2.7:11860" })
+		}, ""},
 		{productRonDB, 1, move(49), ferryman.NeedsRestart},
 	} {
 		c := newFakeCluster(t, tc.product, tc.id)

@@ -191,13 +191,13 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 		needs(ferryman.NeedsConfigure, err.Error())
 		return
 	}
-	if why := m.whyReload(v, served, text); why != "" {
+	if why := m.whyReload(v, served, want, text); why != "" {
 		needs(ferryman.NeedsConfigure, why)
 	}
 	if given, err := m.generate(v.topology, v.stored.Parameters); err == nil && forbidPartitionedStart(given) {
 		in.Warnings = append(in.Warnings, partitionedStartWarning)
 	}
-	if !m.product.rondb && !hasCommonDataPort(want) {
+	if !(m.product.rondb && v.topology.Adopted) && !hasCommonDataPort(want) {
 		in.Warnings = append(in.Warnings, "the data nodes do not all use the same fixed port "+
 			"(ServerPort), so the replacement for a lost data node's host must reuse that host's address")
 	}
@@ -207,7 +207,7 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 // has removed or has at another address, or returns "".
 func movedManagementNode(v snapshot, served mgm.Config) string {
 	for id, node := range served.Nodes {
-		if _, isManagement := node["portnumber"]; !isManagement || node["nodeactive"] == "0" {
+		if _, isManagement := node["portnumber"]; !isManagement || !served.Active(id) {
 			continue
 		}
 		if p, placed := v.topology.ByID(id); !placed {
@@ -220,7 +220,7 @@ func movedManagementNode(v snapshot, served mgm.Config) string {
 }
 
 // whyReload returns how the served configuration differs from the desired one, or "".
-func (m *managementNode) whyReload(v snapshot, served mgm.Config, want []byte) string {
+func (m *managementNode) whyReload(v snapshot, served mgm.Config, want *configini.Config, text []byte) string {
 	for id, address := range v.peers() {
 		if !hasNodeAt(served, id, address) {
 			return fmt.Sprintf("the loaded cluster configuration does not list node %d at %s", id, address)
@@ -229,10 +229,13 @@ func (m *managementNode) whyReload(v snapshot, served mgm.Config, want []byte) s
 	if allowsPartitionedStart(served) { // as an adopted cluster may
 		return "the loaded cluster configuration sets " + partitionedTimeout
 	}
-	if loaded, _ := os.ReadFile(m.path(configFile)); !bytes.Equal(loaded, want) {
+	if loaded, _ := os.ReadFile(m.path(configFile)); !bytes.Equal(loaded, text) {
 		return "the generated config.ini has not been loaded"
 	}
-	return ""
+	if m.product.rondb && exists(m.path(nextConfigFile)) { // an activation may be half done
+		return "the last change of the cluster configuration was interrupted"
+	}
+	return whyActivate(served, want)
 }
 
 func (m *managementNode) desiredConfig(v snapshot) (*configini.Config, []byte, error) {
@@ -402,19 +405,23 @@ func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (fer
 		result.RestartNeeded = true
 		return result, nil
 	}
-	if m.product.rondb {
-		if result.Notes, err = syncActivation(ctx, client, want); err != nil {
-			return result, err
-		}
-	}
-	if m.whyReload(v, served, text) == "" && missingParameter(served, want, configini.Data) == "" {
+	if m.whyReload(v, served, want, text) == "" && missingParameter(served, want, configini.Data) == "" {
 		return result, nil
 	}
-	return result, m.reload(ctx, client, want, text)
+	if err := checkManagementConnected(ctx, client); err != nil {
+		return result, err
+	}
+	if err = m.writeFile(nextConfigFile, text); err == nil && m.product.rondb {
+		result.Notes, err = m.syncActivation(ctx, v, client, want)
+	}
+	if err != nil {
+		return result, err
+	}
+	return result, m.reload(ctx, client, want)
 }
 
-// reload distributes a configuration and checks that it is served.
-func (m *managementNode) reload(ctx context.Context, client *mgm.Client, want *configini.Config, text []byte) error {
+// checkManagementConnected fails unless all management nodes can take part in a change.
+func checkManagementConnected(ctx context.Context, client *mgm.Client) error {
 	status, err := client.Status(ctx)
 	if err != nil {
 		return err
@@ -424,9 +431,11 @@ func (m *managementNode) reload(ctx context.Context, client *mgm.Client, want *c
 			return blocked(fmt.Sprintf("the configuration cannot change while management node %d is down", n.ID))
 		}
 	}
-	if err := m.writeFile(nextConfigFile, text); err != nil {
-		return err
-	}
+	return nil
+}
+
+// reload distributes nextConfigFile and checks that it is served.
+func (m *managementNode) reload(ctx context.Context, client *mgm.Client, want *configini.Config) error {
 	if err := client.ReloadConfig(ctx, m.path(nextConfigFile)); errors.Is(err, mgm.ErrBusy) {
 		return blocked(err.Error())
 	} else if err != nil {

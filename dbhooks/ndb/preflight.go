@@ -70,6 +70,9 @@ func (s *service) checkRelease(ctx context.Context, home string) (string, error)
 	if err == nil && s.role == RoleData {
 		_, err = s.tool(home, "ndbinfo_select_all") // without it, the node could not be stopped again
 	}
+	if err == nil && s.role == RoleManagement && s.product.rondb {
+		_, err = s.tool(home, "ndb_mgm") // without it, no data node could be replaced
+	}
 	if err != nil {
 		return "", err
 	}

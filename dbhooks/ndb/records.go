@@ -136,7 +136,7 @@ func (s *service) whyStale(v snapshot) string {
 	for _, p := range v.topology.Services {
 		address, isPeer := peers[p.ID]
 		switch known := slices.Contains(v.launch.Nodes, p.ID); {
-		case known && s.product.rondb && p.Role == RoleData: // RonDB tells running nodes of a move
+		case s.product.rondb && p.Role == RoleData && learnsOfMove(v, p):
 		case isPeer && v.launch.Peers[p.ID] != address:
 			return fmt.Sprintf("the process has not loaded the new cluster configuration, in which %s "+
 				"node %d has the address %s", p.Role, p.ID, address)

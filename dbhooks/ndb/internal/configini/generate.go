@@ -258,6 +258,9 @@ func (l Layout) heartbeatOrder() []int {
 		if m.Kind != Data {
 			continue
 		}
+		if m.Inactive { // it will get a host of its own, which must not change the order
+			m.Host = "#" + strconv.Itoa(m.ID)
+		}
 		if onHost[m.Host] == nil {
 			hosts = append(hosts, m.Host)
 		}

@@ -179,13 +179,12 @@ func TestRonDBCommands(t *testing.T) {
 	if v, err := c.Version(ctx); err != nil || !v.RonDB {
 		t.Errorf("got %+v, %v; want RonDB", v, err)
 	}
-	if err := c.SetHostname(ctx, 3, "db9"); err == nil {
-		t.Error("an active node was moved")
-	}
-	expectError(t, errors.Join(c.Deactivate(ctx, 3), c.SetHostname(ctx, 3, "db9"), c.SetLocationDomain(ctx, 3, 2),
-		c.Activate(ctx, 3)), nil)
+	expectError(t, c.Deactivate(ctx, 3), nil)
 	config, err := c.Config(ctx)
-	expect(t, map[string]string{"nodeid": "3", "hostname": "db9"})(config.Nodes[3], err)
+	expect(t, true)(config.Active(3), err)
+	s.Update(func(s *fake.State) { expect(t, true)(s.Peer(3).Inactive, nil) })
+	expectError(t, c.Activate(ctx, 3), nil)
+	s.Update(func(s *fake.State) { expect(t, false)(s.Peer(3).Inactive, nil) })
 }
 
 func TestTLS(t *testing.T) {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
-	"unicode"
 )
 
 // nodeCommand sends a command whose first argument is a node ID.
@@ -93,29 +91,15 @@ func (c *Client) ExitSingleUser(ctx context.Context) error {
 	return err
 }
 
-// The remaining commands exist only in RonDB; NDB answers ErrUnsupported. They change the running
-// nodes but not config.ini, and succeed without effect when no data node is connected.
+// The remaining commands exist only in RonDB; NDB answers ErrUnsupported. They only inform the
+// running nodes, and may be repeated. The served configuration is changed by ndb_mgm.
 
 // Activate allows a deactivated node to connect.
 func (c *Client) Activate(ctx context.Context, node int) error {
 	return c.nodeCommand(ctx, "activate", "activate reply", node)
 }
 
-// Deactivate excludes a node from the cluster.
+// Deactivate keeps a node from connecting. It does not stop one that is running.
 func (c *Client) Deactivate(ctx context.Context, node int) error {
 	return c.nodeCommand(ctx, "deactivate", "deactivate reply", node)
-}
-
-// SetHostname moves a deactivated node to another host.
-func (c *Client) SetHostname(ctx context.Context, node int, host string) error {
-	if host == "" || strings.ContainsFunc(host, unicode.IsSpace) {
-		return fmt.Errorf("cannot move node %d: %q is not a host name", node, host)
-	}
-	return c.nodeCommand(ctx, "set_hostname", "set_hostname reply", node, arg{"new_hostname", host})
-}
-
-// SetLocationDomain assigns a node to an availability zone.
-func (c *Client) SetLocationDomain(ctx context.Context, node, domain int) error {
-	return c.nodeCommand(ctx, "set_location_domain_id", "set_location_domain_id reply", node,
-		arg{"new_location_domain_id", domain})
 }

@@ -12,6 +12,9 @@ type Config struct {
 	Nodes      map[int]map[string]string // by node ID and lower-case parameter name; sizes in bytes
 }
 
+// Active reports whether a node may connect. Only RonDB has inactive nodes.
+func (c Config) Active(id int) bool { return c.Nodes[id]["nodeactive"] != "0" }
+
 // Config returns the configuration in a management node's cache, which may differ from config.ini.
 func (c *Client) Config(ctx context.Context) (config Config, err error) {
 	err = c.query(ctx, func(s *session) error {

@@ -89,7 +89,7 @@ func (s *State) answer(req Request) string {
 	case "exit single user":
 		s.changeStates(mgm.SingleUser, mgm.Started)
 		return result("exit single user reply", ok)
-	case "activate", "deactivate", "set_hostname", "set_location_domain_id":
+	case "activate", "deactivate", "set_hostname":
 		if s.RonDB {
 			return result(req.Command+" reply", s.inform(req.Command, node, req.Args["new_hostname"]))
 		}
@@ -125,6 +125,8 @@ func (s *State) config() string {
 		fmt.Fprintf(&b, "[%s]\nNodeId=%d\nHostName=%s\n", n.Type, n.ID, cmp.Or(s.Hostnames[n.ID], n.Address))
 		if s.Inactive[n.ID] {
 			b.WriteString("NodeActive=0\n")
+		} else if s.RonDB {
+			b.WriteString("NodeActive=1\n")
 		}
 	}
 	return b.String() + "\n"
