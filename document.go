@@ -106,7 +106,7 @@ type Release struct {
 	Package *Package `json:"package,omitempty"`
 }
 
-// Archive is a release tarball (tar.gz or tar.zst), pinned by digest and size.
+// Archive is a release tarball (tar.gz, tar.xz or tar.zst), pinned by digest and size.
 type Archive struct {
 	URL    string `json:"url"`
 	SHA256 string `json:"sha256"`

@@ -304,6 +304,7 @@ var modules = map[string][]string{
 	"github.com/jackc/pgx/v5":                   {pg + "session", "dbhooks/postgres", "test/internal/harness"},
 	"golang.org/x/text":                         {pg + "session"},
 	"github.com/klauspost/compress":             {"apiserver", "dbhooks/postgres/internal/pgbackrest", "internal/backupstore", "upgrade/install"},
+	"github.com/mikelolasagasti/xz":             {"upgrade/install"},
 	"github.com/minio/minio-go/v7":              {"internal/backupstore/s3"},
 	"github.com/prometheus/client_golang":       {"agent/telemetry", "apiserver"},
 	"github.com/prometheus/procfs":              {"internal/proc"},

@@ -188,6 +188,7 @@ func TestParseRefuses(t *testing.T) {
 		"release of nothing": {rest + "releases: {redis/7: {}}\n", []string{"releases[redis/7]: the release needs either archive (a tarball) or package (an OS package)"}},
 		"release twice":      {rest + "releases:\n  redis/7: {archive: " + archive + "}\n  redis/7: {archive: " + archive + "}\n", []string{"orders.yaml:5: releases.redis/7: this key is set twice, first on line 4"}},
 		"bad digest":         {rest + "releases:\n  redis/7:\n    archive: {url: \"http://x/y\", sha256: abc, size: 1}\n", []string{"orders.yaml:5: releases[redis/7].archive.sha256: the value is not a SHA-256 digest"}},
+		"MD5":                {rest + "releases: {redis/7: {archive: {url: \"http://x/y\", size: 1, sha256: \"" + hex64[:32] + "\"}}}\n", []string{"looks like an MD5 checksum"}},
 		"no digest":          {rest + "releases: {redis/7: {archive: {url: \"http://x/y\", size: 1}}}\n", []string{"releases[redis/7].archive.sha256: is missing"}},
 		"no size":            {rest + "releases: {redis/7: {archive: {url: \"http://x/y\", size: 0, sha256: \"" + hex64 + "\"}}}\n", []string{"archive.size: the tarball's size is 0; expected 1 to 17179869184 bytes"}},
 		"too big":            {rest + "releases: {redis/7: {archive: {url: \"http://x/y\", size: 17179869185, sha256: \"" + hex64 + "\"}}}\n", []string{"archive.size: the tarball's size is 17179869185"}},

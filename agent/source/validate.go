@@ -149,7 +149,10 @@ func (c *checker) release(key string, r ferryman.Release) {
 	if a := r.Archive; a != nil {
 		at := path + ".archive"
 		c.archiveURL(at+".url", a.URL)
-		c.refuse(!sha256Pattern.MatchString(a.SHA256), at+".sha256",
+		isMD5 := len(a.SHA256) == 32 // what Oracle publishes
+		c.refuse(isMD5, at+".sha256", "the value looks like an MD5 checksum, which can be forged; verify the "+
+			"download by the vendor's signature, and use the digest that sha256sum prints for it")
+		c.refuse(!isMD5 && !sha256Pattern.MatchString(a.SHA256), at+".sha256",
 			"the value is not a SHA-256 digest; expected 64 lower-case hexadecimal digits, as printed by sha256sum")
 		c.refuse(a.Size <= 0 || a.Size > MaxArchive, at+".size", "the tarball's size is %d; expected 1 "+
 			"to %d bytes", a.Size, int64(MaxArchive))

@@ -80,7 +80,7 @@ agent:
 # versions that a rollback may need.
 releases:
   redis/8.9:
-    # A release tarball (tar.gz or tar.zst).
+    # A release tarball (tar.gz, tar.xz or tar.zst).
     archive:
       # Location of the tarball: an https, http or file URL.
       url: https://artefacts.example.com/redis-8.9.tar.gz

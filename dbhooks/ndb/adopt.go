@@ -15,7 +15,7 @@ import (
 )
 
 // describeAdoption describes a management node that was running before the cluster had a topology.
-func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Config, status mgm.Status) {
+func (m *managementNode) describeAdoption(in *ferryman.Instance, home string, served mgm.Config, status mgm.Status) {
 	a := &ferryman.Adoption{Changes: []string{"Ferryman will replace config.ini with a generated file " +
 		"when the desired state or a host first changes; settings of individual nodes are kept, but " +
 		"later edits of the original file have no effect"}}
@@ -30,6 +30,9 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, served mgm.Conf
 		} else if served.Active(n.ID) {
 			in.Membership.Configured = append(in.Membership.Configured, n.ID)
 		}
+	}
+	if err := m.checkTools(home); err != nil {
+		a.Wrong = append(a.Wrong, err.Error())
 	}
 	if in.Membership.ID == 0 {
 		a.Wrong = append(a.Wrong, fmt.Sprintf("config.ini has no management node at %s; "+
@@ -199,6 +202,9 @@ func (d *dataNode) adoption(ctx context.Context, v snapshot, id int) *ferryman.A
 	if id == 0 {
 		a.Wrong = append(a.Wrong, fmt.Sprintf("cannot determine the data node's ID; use its HostName in the "+
 			"service's address, give each data node a DataDir of its own, and set data_dir (%s) to it", d.cfg.Dir))
+	}
+	if err := d.checkTools(v.launch.Home); err != nil {
+		a.Wrong = append(a.Wrong, err.Error())
 	}
 	var served mgm.Config
 	client, err := d.client(d.managementAddrs(v)...)

@@ -105,7 +105,7 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 		in.Reason = "the configuration is not in effect until all management nodes have started"
 	}
 	if v.topology == nil {
-		m.describeAdoption(&in, served.Config, status)
+		m.describeAdoption(&in, v.launch.Home, served.Config, status)
 	} else if v.self.ID != 0 {
 		m.compare(&in, v, served.Config)
 	}

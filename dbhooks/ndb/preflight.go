@@ -46,6 +46,9 @@ func (s *service) preflight(
 	home := args.Home
 	if home == "" { // the same release, or a package that is not installed yet
 		home = v.launch.Home
+		if usesHostPrograms(home) && in.Running { // an upgrade of packages adds no missing one
+			add(s.checkTools(home))
+		}
 	} else if version, err := s.checkRelease(ctx, home); err != nil {
 		add(err)
 		return result, ctx.Err()
@@ -67,16 +70,28 @@ func (s *service) checkRelease(ctx context.Context, home string) (string, error)
 	} else {
 		_, err = programVersion(ctx, program)
 	}
-	if err == nil && s.role == RoleData {
-		_, err = s.tool(home, "ndbinfo_select_all") // without it, the node could not be stopped again
-	}
-	if err == nil && s.role == RoleManagement && s.product.rondb {
-		_, err = s.tool(home, "ndb_mgm") // without it, no data node could be replaced
+	if err == nil {
+		err = s.checkTools(home)
 	}
 	if err != nil {
 		return "", err
 	}
 	return s.releaseVersion(ctx, home)
+}
+
+// checkTools fails if a release lacks a utility without which the service could not be
+// reconfigured, stopped or replaced.
+func (s *service) checkTools(home string) error {
+	names := map[string][]string{RoleManagement: {"ndb_config"}, RoleData: {"ndb_config", "ndbinfo_select_all"}}[s.role]
+	if s.role == RoleManagement && s.product.rondb {
+		names = append(names, "ndb_mgm")
+	}
+	for _, name := range names {
+		if _, err := s.tool(home, name); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *service) catalog(ctx context.Context, home string) (*catalog.Catalog, error) {

@@ -40,15 +40,38 @@ func (s *service) tool(home, name string) (string, error) {
 	return findProgram(home, name)
 }
 
+// releaseRoot returns the directory of a release that has bin. Oracle's and RonDB's tarballs have
+// one directory above it.
+func releaseRoot(home string) string {
+	entries, _ := os.ReadDir(home)
+	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return strings.HasPrefix(e.Name(), ".") })
+	if len(entries) == 1 && entries[0].IsDir() && entries[0].Name() != "bin" && entries[0].Name() != "sbin" {
+		return filepath.Join(home, entries[0].Name())
+	}
+	return home
+}
+
+// usesHostPrograms reports whether home has no programs of its own. The bin of a package release is
+// a link to /usr/bin, but Oracle's servers are in /usr/sbin. A tarball cannot have such a link.
+func usesHostPrograms(home string) bool {
+	target, _ := os.Readlink(filepath.Join(home, "bin"))
+	return home == "" || filepath.IsAbs(target)
+}
+
 func findProgram(home, name string) (string, error) {
 	var paths []string
-	if home != "" {
+	switch root := releaseRoot(home); {
+	case home == "":
+		paths = []string{name}
+	case usesHostPrograms(home):
+		bin, _ := os.Readlink(filepath.Join(home, "bin"))
+		paths = []string{filepath.Join(bin, name), filepath.Join(bin, "../sbin", name)}
+	default:
 		for _, dir := range []string{"bin", "sbin", "."} {
-			paths = append(paths, filepath.Join(home, dir, name))
+			paths = append(paths, filepath.Join(root, dir, name))
 		}
 	}
-	if isPackage := home != "" && !exists(filepath.Join(home, "bin")); home == "" || isPackage {
-		paths = append(paths, name)
+	if usesHostPrograms(home) {
 		for _, dir := range hostDirs {
 			paths = append(paths, filepath.Join(dir, name))
 		}
@@ -58,10 +81,16 @@ func findProgram(home, name string) (string, error) {
 			return found, nil
 		}
 	}
-	if home != "" {
+	if !usesHostPrograms(home) {
 		return "", fmt.Errorf("release %s has no program bin/%s", home, name)
 	}
-	return "", fmt.Errorf("%s is not installed on this host; install it, or list a release in the desired state", name)
+	return "", fmt.Errorf("%s is not installed on this host; install it, or list a tarball in the desired state "+
+		"(of Oracle's packages, mysql-cluster-community-%s has it)", name, cmp.Or(oraclePackages[name], "client"))
+}
+
+// oraclePackages names the package of each server. None of them brings the tools along.
+var oraclePackages = map[string]string{
+	"ndb_mgmd": "management-server", "ndbd": "data-node", "ndbmtd": "data-node", "mysqld": "server",
 }
 
 var (
@@ -99,7 +128,7 @@ func (s *service) releaseVersion(ctx context.Context, home string) (string, erro
 		return "", err
 	}
 	var about struct{ Version string }
-	if raw, err := os.ReadFile(filepath.Join(home, "release.json")); home != "" && err == nil {
+	if raw, err := os.ReadFile(filepath.Join(releaseRoot(home), "release.json")); home != "" && err == nil {
 		if json.Unmarshal(raw, &about) == nil && about.Version != "" {
 			return about.Version, nil
 		}

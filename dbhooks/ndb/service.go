@@ -98,7 +98,9 @@ func (s *service) takeSnapshot(searchEvery time.Duration) (v snapshot, err error
 		s.foundNone = time.Now()
 	}
 	if v.launch.Version == "" && len(v.process.args) > 0 && filepath.IsAbs(v.process.args[0]) {
-		v.launch.Home = filepath.Dir(filepath.Dir(v.process.args[0])) // an adopted server's installation
+		if home := filepath.Dir(filepath.Dir(v.process.args[0])); exists(filepath.Join(home, "bin")) {
+			v.launch.Home = home // an adopted server's installation
+		}
 	}
 	return v, err
 }

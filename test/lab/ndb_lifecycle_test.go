@@ -38,7 +38,11 @@ func TestNDBLifecycle(t *testing.T) {
 			s.brokenRelease(t, s.version)
 			s.withdrawBrokenRelease(t)
 		}},
-		scenario{"upgrade", s.upgradeByGuide},
+		scenario{"upgrade", func(t *testing.T) {
+			// This tarball has a top-level directory, as Oracle's do.
+			s.local(t, `tar -C "$0" -c ndb-`+s.next+` | gzip -1 >/run/lab/.shared/ndb-`+s.next+`.tar.gz`)
+			s.upgradeByGuide(t)
+		}},
 	)
 }
 

@@ -116,7 +116,11 @@ func (s *ndbSite) guide(t *testing.T, section string, count int) []string {
 	if len(blocks) != count {
 		t.Fatalf("section %q of docs/ndb.md has %d code blocks; the test expects %d", section, len(blocks), count)
 	}
-	substitute := strings.NewReplacer(guideVersion, s.version, guideNextVersion, s.next,
+	// The tests' tarballs have other names than Oracle's, and no top-level directory.
+	const platform = "-linux-glibc2.28-x86_64.tar.xz"
+	substitute := strings.NewReplacer("mysql-cluster-"+guideVersion+platform, "ndb-"+s.version+".tar.gz",
+		"mysql-cluster-"+guideNextVersion+platform, "ndb-"+s.next+".tar.gz", "/mysql-cluster-*/", "/",
+		guideVersion, s.version, guideNextVersion, s.next,
 		"DataMemory: 1G", smallDataNode, "\ndatabase:", fastRollouts)
 	for i, block := range blocks {
 		blocks[i] = inSrv + substitute.Replace(block)

@@ -21,6 +21,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/klauspost/compress/zstd"
+	"github.com/mikelolasagasti/xz"
 
 	"ferryman/internal/atomicfile"
 )
@@ -28,18 +29,18 @@ import (
 // Limits bound the unpacked size of a tarball. A digest proves its origin, not that it is
 // reasonable.
 type Limits struct {
-	Bytes   int64 // total size of all files; 8 GiB when 0
+	Bytes   int64 // total size of all files; 32 GiB when 0
 	Entries int   // files, links and directories, including implied ones; 200,000 when 0
 }
 
 // maxPath is the longest path in an archive, in bytes.
 const maxPath = 1024
 
-// maxWindow limits the memory for a zstd stream. It equals the default of the zstd program.
+// maxWindow limits the memory for decompression. It equals the default of the zstd program.
 const maxWindow = 128 << 20
 
 func (l Limits) orDefault() Limits {
-	return Limits{Bytes: cmp.Or(max(0, l.Bytes), 8<<30), Entries: cmp.Or(max(0, l.Entries), 200_000)}
+	return Limits{Bytes: cmp.Or(max(0, l.Bytes), 32<<30), Entries: cmp.Or(max(0, l.Entries), 200_000)}
 }
 
 // refuse returns an error that blames the tarball.
@@ -47,29 +48,27 @@ func refuse(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", ErrRefused, fmt.Errorf(format, args...))
 }
 
-// unpack extracts a tar.gz or tar.zst durably into the empty directory dir. It rejects the whole
+// unpack extracts a compressed tarball durably into the empty directory dir. It rejects the whole
 // tarball if any entry is not a regular file, a directory or a link that stays inside. It returns
 // ENOSPC rather than write more than room bytes.
-func unpack(ctx context.Context, r io.Reader, dir string, l Limits, room int64) error {
+func unpack(ctx context.Context, r io.Reader, dir string, l Limits, room int64) (err error) {
 	b := bufio.NewReader(r)
-	switch head, err := b.Peek(4); {
-	case err != nil && err != io.EOF:
-		return err
+	switch head, peekErr := b.Peek(4); {
+	case peekErr != nil && peekErr != io.EOF:
+		return peekErr
 	case bytes.HasPrefix(head, []byte{0x1f, 0x8b}):
-		z, err := gzip.NewReader(b)
-		if err != nil {
-			return refuse("gzip: %w", err)
-		}
-		return untar(ctx, z, dir, l, room)
-	case bytes.Equal(head, []byte{0x28, 0xb5, 0x2f, 0xfd}):
-		z, err := zstd.NewReader(b, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxWindow))
-		if err != nil {
-			return refuse("zstd: %w", err)
-		}
-		defer z.Close()
-		return untar(ctx, z, dir, l, room)
+		r, err = gzip.NewReader(b)
+	case string(head) == "\xfd7zX":
+		r, err = xz.NewReader(b, maxWindow)
+	case bytes.Equal(head, []byte{0x28, 0xb5, 0x2f, 0xfd}): // without goroutines, it needs no Close
+		r, err = zstd.NewReader(b, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxWindow))
+	default:
+		return refuse("the file is neither a tar.gz, a tar.xz nor a tar.zst")
 	}
-	return refuse("the file is neither a tar.gz nor a tar.zst")
+	if err != nil {
+		return refuse("cannot decompress the tarball: %w", err)
+	}
+	return untar(ctx, r, dir, l, room)
 }
 
 // untar is unpack without the compression.

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"context"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -177,6 +178,40 @@ sub/.complete -rw-r--r-- not at the top
 	}
 }
 
+// One small tarball, compressed by xz -9 and with a dictionary of 192 MiB.
+const (
+	xzTarball = "/Td6WFoAAATm1rRGAgAhARwAAAAQz1jM4Cf/AMFdADIYgaGoxzhTxHy/AZMfvVwP+OfjjKgJd5YjMYbRWNWc" +
+		"EEADJT7UNR4GYIzn3moxDL14mfi59qmTuQlnR6ZhT/rsCMIK31U9xADnrrVLnXVkc2YCD2lBMibqftDeKnGu" +
+		"RF3tNXhLI0IKOtFv3MlGclr15l3aS6VqmE8rbWG6GoqHQz/wCfguSwJSvI1K4/iqT2Uy4rZJSEGtcuF4jOfG" +
+		"OYiM0bewn87bPukPaKgT5VEsc/TSGM3TC/roVg1L1hbGHAAAAAAAjDRcUBuCIcAAAd0BgFAAABdqcNGxxGf7" +
+		"AgAAAAAEWVo="
+	xzVastDictionary = "/Td6WFoAAATm1rRGAgAhAR8AAAD+YO3e4Cf/AMFdADIYgaGoxzhTxHy/AZMfvVwP+OfjjJyxgZbEq+g+dQC5" +
+		"Ll+QQ3Ew9xpbV2v31v7HeKhKn3brtKc95xb5MJy5NimCnErdEI+pifqQQhS2L4BAk2avzOK0U0bv7n9f3D5Q" +
+		"s4cdoHWr1A4D2588MAKHpBuFuIyptgVRcQT22hhI4l85LU2QBIhYEHkqbTZDMoDUe3opMSGIJsC8jWeQhlK3" +
+		"hOcXx0k847GuQWdHr87gdoHY3Y/VAZ3wOiGt1lvGeN3mEAAAAAAAjDRcUBuCIcAAAd0BgFAAABdqcNGxxGf7" +
+		"AgAAAAAEWVo="
+)
+
+func decode(t testing.TB, text string) []byte {
+	t.Helper()
+	raw, err := base64.StdEncoding.DecodeString(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return raw
+}
+
+func TestUnpackXZ(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	must(t, install.Unpack(t.Context(), bytes.NewReader(decode(t, xzTarball)), dir, install.Limits{}))
+	for name, want := range map[string]string{"bin/server": "run", "lib/libdb.so": "code"} {
+		if got, err := os.ReadFile(filepath.Join(dir, "db-1.0-linux", name)); string(got) != want {
+			t.Errorf("%s: got %q, %v; want %q", name, got, err, want)
+		}
+	}
+}
+
 // malicious are archives of which each must be refused, with the reason.
 func malicious(t testing.TB) []struct {
 	name    string
@@ -286,6 +321,8 @@ func TestUnpackNotAnArchive(t *testing.T) {
 		"gzip changed":      flipped,
 		"gzip of half":      gz(t, good[:2000]),
 		"zstd of half":      zst(t, good[:2000]),
+		"xz cut off":        decode(t, xzTarball)[:100],
+		"xz, vast window":   decode(t, xzVastDictionary),
 		"zstd, vast window": {0x28, 0xb5, 0x2f, 0xfd, 0x00, 0xf8, 1, 0, 0},
 	} {
 		if err := install.Unpack(t.Context(), bytes.NewReader(raw), t.TempDir(), install.Limits{}); !errors.Is(err, install.ErrRefused) {
