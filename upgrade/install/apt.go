@@ -157,39 +157,8 @@ func (a Apt) needs(ctx context.Context, p ferryman.Package, installed bool) (nee
 	return needs, err
 }
 
-// siblings returns the installed packages built from the same source package as p. Dependencies do
-// not reveal them: Debian's postgresql-15 accepts any version of postgresql-client-15 and libpq5,
-// which would miss their fixes, and does not mention postgresql-plpython3-15, which requires its
-// exact version.
-func (a Apt) siblings(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error) {
-	const format = "${db:Status-Status} ${source:Package} ${Package} ${Version}\n"
-	out, err := run(ctx, a.Host, "", "dpkg-query", "-W", "-f", format)
-	if err != nil {
-		return nil, err
-	}
-	source, built := "", map[string][]ferryman.Package{}
-	for _, f := range rows(out, 4) {
-		switch {
-		case f[0] != "installed":
-		case f[2] == p.Name:
-			source = f[1]
-		default:
-			built[f[1]] = append(built[f[1]], ferryman.Package{Name: f[2], Version: f[3]})
-		}
-	}
-	var siblings []ferryman.Package
-	for _, other := range slices.Compact(built[source]) { // listed once for each architecture
-		versions := []string{other.Version}
-		if !installed {
-			if versions, err = a.versions(ctx, other.Name, false); err != nil {
-				return nil, err
-			}
-		}
-		if slices.Contains(versions, p.Version) {
-			siblings = append(siblings, ferryman.Package{Name: other.Name, Version: p.Version})
-		}
-	}
-	return siblings, nil
+func (a Apt) builds(ctx context.Context) (string, error) {
+	return run(ctx, a.Host, "", "dpkg-query", "-W", "-f", "${db:Status-Status} ${source:Package} ${Package} ${Version}\n")
 }
 
 func (a Apt) sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64) {

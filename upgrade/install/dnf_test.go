@@ -1,6 +1,7 @@
 package install_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -127,6 +128,15 @@ func (r *redhat) Run(ctx context.Context, _, program string, args ...string) (st
 			return "", errors.New("exit status 1: package " + last[0] + " is not installed")
 		}
 		return out, nil
+	case strings.HasPrefix(line, "rpm -qa --qf"):
+		out := ""
+		for _, name := range slices.Sorted(maps.Keys(r.installed)) {
+			for _, v := range r.installed[name] {
+				source := cmp.Or(strings.TrimSpace(says("source", r.offered[name][v])), name)
+				out += fmt.Sprintf("installed %s-%s.src.rpm %s 0:%[2]s\n", source, v, name)
+			}
+		}
+		return out, nil
 	case strings.HasPrefix(line, "rpm -q --requires"):
 		return says("requires", r.offered[last[0]][r.installed[last[0]][0]]), nil
 	case strings.HasPrefix(line, "rpm -qp --qf"):
@@ -249,6 +259,25 @@ func TestRpmsGoForthAndBack(t *testing.T) {
 	must(t, m.Switch(t.Context(), db("7-2")))
 	if strings.Contains(strings.Join(r.ran[n:], "\n"), "--upgrade") {
 		t.Errorf("once more: %q; there was nothing to do", r.ran[n:])
+	}
+}
+
+// Oracle's NDB servers and their tools come from one build, but do not require each other.
+func TestRpmsOfOneBuildChangeTogether(t *testing.T) {
+	t.Parallel()
+	r := newRedhat()
+	r.installed["db-node"] = []string{"7-1"}
+	for _, name := range []string{"db-node", "db-absent"} {
+		r.offer(name, "7-1", "source db")
+		r.offer(name, "7-2", "source db")
+	}
+	m, _ := r.dnf(t)
+	must(t, m.Stage(t.Context(), db("7-2"), 2))
+	for _, version := range []string{"7-2", "7-1"} {
+		must(t, m.Switch(t.Context(), db(version)))
+		if !slices.Equal(r.installed["db-node"], []string{version}) || r.installed["db-absent"] != nil {
+			t.Errorf("switched to %s: the host has %v", version, r.installed)
+		}
 	}
 }
 

@@ -39,9 +39,8 @@ type Tool interface {
 	versions(ctx context.Context, name string, refresh bool) ([]string, error)
 	// needs returns the exact-version dependencies of an installed or available package.
 	needs(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error)
-	// siblings returns the host's packages that come from the same build as p although p does not
-	// require their version. They must be installed or available in p's version.
-	siblings(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error)
+	// builds lists the host's packages, each as a line of status, source package, name and version.
+	builds(ctx context.Context) (string, error)
 	// sizes returns the download size and the installed size of available packages.
 	sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64)
 	// gather downloads parts and their missing dependencies into dir. It rejects changes to
@@ -306,7 +305,7 @@ func (m Manager) checkAvailable(ctx context.Context, p ferryman.Package) error {
 // withCompanions returns a package, its siblings and their exact-version dependencies, such as
 // redis-tools for Debian's redis-server. apt would not select an older version of these by itself.
 func (m Manager) withCompanions(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error) {
-	siblings, err := m.Tool.siblings(ctx, p, installed)
+	siblings, err := m.siblings(ctx, p, installed)
 	if err != nil {
 		return nil, err
 	}
@@ -327,6 +326,33 @@ func (m Manager) withCompanions(ctx context.Context, p ferryman.Package, install
 		}
 	}
 	return all, nil
+}
+
+// siblings returns the host's packages from the same source package as p that are installed or
+// available in p's version. Dependencies do not reveal them: Debian's postgresql-15 accepts any
+// libpq5, which would miss its fixes, and Oracle's NDB servers and tools are not tied at all.
+func (m Manager) siblings(ctx context.Context, p ferryman.Package, installed bool) (siblings []ferryman.Package, err error) {
+	out, err := m.Tool.builds(ctx)
+	source, built := "", map[string][]ferryman.Package{}
+	for _, f := range rows(out, 4) {
+		switch {
+		case f[0] != "installed":
+		case f[2] == p.Name:
+			source = f[1]
+		default:
+			built[f[1]] = append(built[f[1]], ferryman.Package{Name: f[2], Version: strings.TrimPrefix(f[3], "0:")})
+		}
+	}
+	for _, other := range slices.Compact(built[source]) { // listed once for each architecture
+		versions := []string{other.Version}
+		if !installed && err == nil {
+			versions, err = m.Tool.versions(ctx, other.Name, false)
+		}
+		if slices.Contains(versions, p.Version) {
+			siblings = append(siblings, ferryman.Package{Name: other.Name, Version: p.Version})
+		}
+	}
+	return siblings, err
 }
 
 // checkDiskSpace checks that there is enough disk space for the packages.

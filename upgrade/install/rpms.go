@@ -87,10 +87,8 @@ func (d Dnf) needs(ctx context.Context, p ferryman.Package, installed bool) (nee
 	return needs, nil
 }
 
-// siblings returns nothing: rpms of one build require each other's version, so needs and gather
-// find them.
-func (Dnf) siblings(context.Context, ferryman.Package, bool) ([]ferryman.Package, error) {
-	return nil, nil
+func (d Dnf) builds(ctx context.Context) (string, error) {
+	return run(ctx, d.Host, "", "rpm", "-qa", "--qf", `installed %{SOURCERPM} %{NAME} %{EPOCHNUM}:%{VERSION}-%{RELEASE}\n`)
 }
 
 // nevrs formats packages and their versions for dnf.
