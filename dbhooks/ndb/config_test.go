@@ -195,36 +195,57 @@ func TestRedistributionWaitsForSQLNodes(t *testing.T) {
 func TestRESTServer(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productRonDB, 185)
-	replies := make(chan string, 1)
+	type reply struct {
+		code                  int
+		body                  string
+		healthy, unobservable bool
+	}
+	replies := make(chan reply, 1)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if reply := <-replies; reply == "" || r.URL.Path != "/0.1.0/health" {
-			w.WriteHeader(http.StatusUnauthorized)
-		} else {
-			_, _ = io.WriteString(w, reply)
+		if r.URL.Path == "/0.1.0/health" {
+			next := <-replies
+			w.WriteHeader(next.code)
+			_, _ = io.WriteString(w, next.body)
 		}
 	}))
 	defer server.Close()
 	c.cfg.Address = server.Listener.Addr().String()
-	for _, body := range []string{"1", "0", ""} {
-		replies <- body
-		if in := c.status(); !in.Running || in.Healthy != (body == "1") || (in.Unobservable != "") != (body == "") {
-			t.Errorf("health %q: %+v", body, in)
+	for _, r := range []reply{
+		{200, "1", true, false}, {200, "0", false, false}, {503, "", false, false},
+		{401, "", false, true}, {200, "<html>", false, true},
+	} {
+		replies <- r
+		in := c.status()
+		if !in.Running || in.Healthy != r.healthy || (in.Unobservable != "") != r.unobservable ||
+			!slices.Contains(in.Warnings, authenticationWarning) {
+			t.Errorf("health %+v: %+v", r, in)
 		}
 	}
 
 	result, err := c.engine.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{
-		Parameters: map[string]string{"rest/REST.NumThreads": "4", "rest/Log.Level": "warn"},
+		Parameters: map[string]string{
+			"rest/REST.NumThreads": "4", "rest/Log.Level": "warn", "rest/Security.APIKey.UseHopsworksAPIKeys": "true",
+		},
 	})
 	if err != nil || !result.RestartNeeded {
 		t.Fatalf("configure: %+v, %v", result, err)
 	}
-	c.running = false
+	c.running, c.cfg.Listen = false, "localhost:4406"
+	_, err = c.engine.Command(t.Context(), c.release("22.10.1", "rdrs", "ndb_mgmd"))
+	expectError(t, err, "needs RonDB 24.10")
 	command, err := c.engine.Command(t.Context(), c.release("24.10.1", "rdrs2", "ndb_mgmd"))
 	must(t, err)
+	replies <- reply{code: 200, body: "1"}
+	if in := c.status(); len(in.Warnings) > 0 {
+		t.Errorf("with a choice of authentication: %q", in.Warnings)
+	}
 	raw, err := os.ReadFile(command.Exec[2])
 	must(t, err)
 	var config struct {
-		REST  struct{ NumThreads int }
+		REST struct {
+			NumThreads int
+			ServerIP   string
+		}
 		Log   struct{ Level string }
 		RonDB struct {
 			NodeIDs []int
@@ -232,7 +253,7 @@ func TestRESTServer(t *testing.T) {
 		}
 	}
 	must(t, json.Unmarshal(raw, &config))
-	if config.REST.NumThreads != 4 || config.Log.Level != "warn" ||
+	if config.REST.NumThreads != 4 || config.REST.ServerIP != "127.0.0.1" || config.Log.Level != "warn" ||
 		!slices.Equal(config.RonDB.NodeIDs, []int{185}) || len(config.RonDB.Mgmds) != 1 {
 		t.Errorf("configuration: %s", raw)
 	}

@@ -27,7 +27,11 @@ func (s *service) server(home string) (string, error) {
 	if home == "" && filepath.IsAbs(s.cfg.Program) {
 		return s.cfg.Program, nil
 	}
-	return findProgram(home, filepath.Base(cmp.Or(s.cfg.Program, programs[s.role][0])))
+	program, err := findProgram(home, filepath.Base(cmp.Or(s.cfg.Program, programs[s.role][0])))
+	if err != nil && s.role == RoleREST {
+		err = fmt.Errorf("%w; the role %s needs RonDB 24.10 or later", err, RoleREST)
+	}
+	return program, err
 }
 
 // tool returns the path of a utility that belongs to the same installation as the server.
@@ -84,8 +88,11 @@ func findProgram(home, name string) (string, error) {
 	if !usesHostPrograms(home) {
 		return "", fmt.Errorf("release %s has no program bin/%s", home, name)
 	}
-	return "", fmt.Errorf("%s is not installed on this host; install it, or list a tarball in the desired state "+
-		"(of Oracle's packages, mysql-cluster-community-%s has it)", name, cmp.Or(oraclePackages[name], "client"))
+	err := fmt.Errorf("%s is not installed on this host; install it, or list a tarball in the desired state", name)
+	if name != programs[RoleREST][0] {
+		err = fmt.Errorf("%w (Oracle's package is mysql-cluster-community-%s)", err, cmp.Or(oraclePackages[name], "client"))
+	}
+	return "", err
 }
 
 // oraclePackages names the package of each server. None of them brings the tools along.

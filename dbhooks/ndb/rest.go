@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -41,6 +42,38 @@ func checkRESTParameter(name string) error {
 	return nil
 }
 
+// Without Hopsworks, the server's default authentication refuses every request. Ferryman does not
+// turn it off, because the only alternative admits everyone.
+const authenticationWarning = "by default the REST server refuses all requests without a Hopsworks API key; set " +
+	"Security.APIKey.UseHopsworksAPIKeys to true if you use Hopsworks, or else to false and " +
+	"Security.InsecureAllowAll to true, which gives every client full access"
+
+// choosesAuthentication reports whether the parameters say if Hopsworks' keys are required. The
+// server itself rejects a combination that makes no sense.
+func choosesAuthentication(parameters map[string]string) bool {
+	for name, value := range ferryman.ParametersOf(parameters, RoleREST) {
+		if strings.Contains(name+value, "UseHopsworksAPIKeys") { // the value may be a JSON object
+			return true
+		}
+	}
+	return false
+}
+
+// numericHost returns the IP address of a host to listen on. The server aborts if it gets a name.
+func numericHost(ctx context.Context, host string) (string, error) {
+	if _, err := netip.ParseAddr(host); host == "" || err == nil {
+		return cmp.Or(host, net.IPv4zero.String()), nil
+	}
+	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	if err != nil {
+		return "", fmt.Errorf("the REST server needs an IP address to listen on: %w; correct the name, or "+
+			"set listen to an IP address and port", err)
+	}
+	// As in NDB, IPv4 is preferred.
+	first := max(0, slices.IndexFunc(addrs, func(a netip.Addr) bool { return a.Unmap().Is4() }))
+	return addrs[first].Unmap().String(), nil
+}
+
 func (r *restServer) Status(ctx context.Context) (ferryman.Instance, error) {
 	v, err := r.statusSnapshot()
 	if err != nil {
@@ -58,15 +91,20 @@ func (r *restServer) Status(ctx context.Context) (ferryman.Instance, error) {
 	}
 	defer resp.Body.Close()
 	in.Running, in.Version, in.Membership = true, cmp.Or(v.launch.Version, "unknown"), r.membership(v)
-	// The status code is 200 whether or not the server is connected.
-	switch body, _ := io.ReadAll(io.LimitReader(resp.Body, 16)); {
-	case resp.StatusCode != http.StatusOK:
-		setUnobservable(&in, errors.New("the REST server's health check answered "+resp.Status))
-	case strings.TrimSpace(string(body)) == "1":
+	if !choosesAuthentication(v.launch.Parameters) && v.launch.Version != "" {
+		in.Warnings = append(in.Warnings, authenticationWarning)
+	}
+	// A server that is not connected answers 200 with the body 0, or 503 in newer releases.
+	body, _ := io.ReadAll(io.LimitReader(resp.Body, 16))
+	switch ok, text := resp.StatusCode == http.StatusOK, strings.TrimSpace(string(body)); {
+	case ok && text == "1":
 		in.Healthy, in.Writable = true, true
 		in.Blockers = r.clientBlockers(ctx, v)
-	default:
+	case ok && text == "0", resp.StatusCode == http.StatusServiceUnavailable:
 		in.Reason = "the REST server is not connected to the data nodes"
+	default:
+		setUnobservable(&in, fmt.Errorf("the REST server's health check answered %s with %q; it must not "+
+			"require an API key", resp.Status, text))
 	}
 	return in, nil
 }
@@ -91,8 +129,12 @@ func (r *restServer) writeConfig(ctx context.Context, name string, v snapshot, p
 	status, _ := r.clusterStatus(ctx, addrs, 0)
 	mgmHost, mgmPort := splitAddress(cmp.Or(status.Server, addrs[0]))
 	host, port := splitAddress(r.cfg.Bind())
+	host, err := numericHost(ctx, host)
+	if err != nil {
+		return err
+	}
 	values := map[string]any{
-		"REST.ServerIP": cmp.Or(host, net.IPv4zero.String()), "REST.ServerPort": port,
+		"REST.ServerIP": host, "REST.ServerPort": port,
 		"RonDB.Mgmds":   []any{map[string]any{"IP": mgmHost, "Port": mgmPort}},
 		"RonDB.NodeIDs": []int{v.self.ID}, "RonDB.ConnectionPoolSize": 1,
 	}
