@@ -37,6 +37,8 @@ type dataNode struct {
 	asked  time.Time                 // for memory
 	kills  *int                      // oomKills when the node was last seen started
 	sizes  map[string]ferryman.Bytes // of the preserved directories, which never change
+
+	unwritten ferryman.Bytes // the last result of unwrittenSize; also guarded by seenMu
 }
 
 func (d *dataNode) Traits() ferryman.Traits { return d.traits(ferryman.OpClone, ferryman.OpVerify) }
@@ -70,7 +72,7 @@ func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		PID: v.process.PID, Group: v.self.Group, Initialised: d.hasData(v, id), SetAside: d.preserved(v, id),
 		Detail: &ferryman.Detail{Node: &ferryman.NodeDetail{}, Disk: diskOf(d.fileSystemParent(v))},
 	}
-	in.Warnings = d.failures(v, id).warnings(v)
+	in.Warnings = slices.Concat(d.failures(v, id).warnings(v), d.memoryWarnings(v), d.diskWarnings(in.Detail.Disk))
 	if !v.running() {
 		in.Reason, in.LastError = "the data node is not running", d.whyExited(v, id)
 		if why := d.whyUnusable(v, id); why != "" {
@@ -140,8 +142,8 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 // startFiles apply until the node has started.
 var startFiles = []string{copyingFile, failuresFile, consentFile}
 
-// Tend diagnoses a stuck start, records that the node has a complete copy, and refreshes its memory
-// use.
+// Tend diagnoses a stuck start, records that the node has a complete copy, and refreshes its use of
+// memory and disk space.
 func (d *dataNode) Tend(ctx context.Context) error {
 	v, err := d.snapshot()
 	if err != nil || !v.running() || v.self.ID == 0 {
@@ -169,9 +171,10 @@ func (d *dataNode) Tend(ctx context.Context) error {
 		return err
 	}
 	usage, err := client.Memory(ctx, id)
+	unwritten := unwrittenSize(d.fileSystem(v, id))
 	d.seenMu.Lock()
 	defer d.seenMu.Unlock()
-	d.asked, d.kills = time.Now(), oomKills()
+	d.asked, d.kills, d.unwritten = time.Now(), oomKills(), unwritten
 	if len(usage) == 1 {
 		d.memory = usage[0]
 	}
@@ -222,7 +225,7 @@ func (d *dataNode) configure(ctx context.Context, args ferryman.Args) (ferryman.
 	next := settings{Parameters: args.Parameters, Initial: v.stored.Initial}
 	// Parameters that have worked are not checked again, so that no check can keep a node down.
 	if v.launch.ID == 0 || !maps.Equal(own, ferryman.ParametersOf(v.stored.Parameters, RoleData)) {
-		if err := d.checkMemory(v, own); err != nil && !v.running() {
+		if err := cmp.Or(d.checkMemory(v, own), d.checkRedoLog(v, own)); err != nil && !v.running() {
 			return ferryman.Result{}, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
 		}
 		if next.Initial, err = d.initialParameters(ctx, cmp.Or(args.Home, v.launch.Home), own); err != nil {

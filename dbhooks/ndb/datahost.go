@@ -20,7 +20,7 @@ import (
 // checkHost checks that the host can run a data node with the given parameters.
 func (d *dataNode) checkHost(ctx context.Context, v snapshot, home string, parameters map[string]string) error {
 	own := ferryman.ParametersOf(parameters, RoleData)
-	if err := cmp.Or(d.checkStart(v, own), d.checkDataMemory(v, own)); err != nil {
+	if err := cmp.Or(d.checkStart(v, own), d.checkDataMemory(v, own), d.checkRedoLog(v, own)); err != nil {
 		return err
 	}
 	return d.checkRoomForCopy(ctx, v, home, own)
@@ -59,14 +59,18 @@ func memoryNeed(params configini.Params) ferryman.Bytes {
 	for name, fallback := range memoryParameters {
 		need += sizeParameter(params, name, fallback)
 	}
-	return max(need, sizeParameter(params, "TotalMemoryConfig", 0))
+	return need
 }
 
 // checkMemory fails if the host is too small for the parameters, or if other processes are using
 // what a running node would need in addition.
 func (d *dataNode) checkMemory(v snapshot, own configini.Params) error {
+	if d.product.isMemoryAutomatic(own) {
+		return d.checkAutomaticMemory(v, own)
+	}
 	need := memoryNeed(own)
-	growth := need - memoryNeed(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	launched := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	growth := need - memoryNeed(launched)
 	isKnown := v.running() && v.launch.ID != 0
 	// A process that was restarted by hand may have the new parameters already.
 	if isKnown && (growth <= 0 || residentMemory(v.process.PID) >= need) {
@@ -78,7 +82,7 @@ func (d *dataNode) checkMemory(v snapshot, own configini.Params) error {
 	case need > total:
 		return fmt.Errorf("the data node's parameters need at least %s of memory, but this host has %s; "+
 			"lower DataMemory or use larger hosts", need.Human(), total.Human())
-	case isKnown && !d.product.rondb && growth > available: // RonDB takes it from its other pools
+	case isKnown && !d.product.isMemoryAutomatic(launched) && growth > available:
 		return fmt.Errorf("the data node's parameters need %s more memory than it has now, but only %s are "+
 			"available on this host; lower DataMemory, or free some memory", growth.Human(), available.Human())
 	}
@@ -110,8 +114,10 @@ func (d *dataNode) checkDirectories(v snapshot, own configini.Params) error {
 func (d *dataNode) checkDataMemory(v snapshot, own configini.Params) error {
 	const name, fallback = "DataMemory", "98M"
 	value, set := own.Get(name)
-	old, _ := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData)).Get(name)
-	if value == old || !set && d.product.rondb { // RonDB sizes it automatically
+	launched := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	old, _ := launched.Get(name)
+	isComputed := (!set || value == "0") && d.product.isMemoryAutomatic(own)
+	if value == old && d.product.isMemoryAutomatic(own) == d.product.isMemoryAutomatic(launched) || isComputed {
 		return nil
 	}
 	value = cmp.Or(value, fallback)
@@ -135,13 +141,56 @@ func (d *dataNode) checkRoomForCopy(ctx context.Context, v snapshot, home string
 	if err != nil || maps.EqualFunc(initial, v.launch.Initial, configini.SameValue) {
 		return err
 	}
-	need := sizeOf(d.fileSystem(v, v.launch.ID)) + minFreeSpace
-	need += max(0, d.redoSize(own)-d.redoSize(ferryman.ParametersOf(v.launch.Parameters, RoleData)))
+	// The old redo log is not copied.
+	oldRedo := d.redoSize(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	need := max(0, sizeOf(d.fileSystem(v, v.launch.ID))-oldRedo) + d.redoSize(own) + minFreeSpace
 	if disk := diskOf(d.fileSystemParent(v)); disk != nil && disk.Free < need {
 		return fmt.Errorf("the parameters need an initial restart, which keeps the old files, so %s needs %s of "+
 			"free space but has %s", disk.Path, need.Human(), disk.Free.Human())
 	}
 	return nil
+}
+
+// checkRedoLog fails if the disk of a new cluster's node is smaller than its redo log. The files
+// are sparse, so the start would succeed, and later all nodes would fill their disks together. An
+// existing cluster gets only a warning, because it needs the node more.
+func (d *dataNode) checkRedoLog(v snapshot, own configini.Params) error {
+	if v.self.ID == 0 || v.topology.Created || v.running() || v.launch.ID != 0 {
+		return nil
+	}
+	dir := d.cfg.Dir
+	if path, _ := own.Get("FileSystemPath"); filepath.IsAbs(path) {
+		dir = path
+	}
+	diskless, _ := own.Get("Diskless")
+	if disk := diskOf(dir); disk != nil && disk.Free < d.redoSize(own) && !configini.SameValue(diskless, "true") {
+		return fmt.Errorf("the redo log will grow to %s, but %s has %s of free space; lower "+
+			"NoOfFragmentLogFiles or FragmentLogFileSize, or use a larger disk", d.redoSize(own).Human(), dir, disk.Free.Human())
+	}
+	return nil
+}
+
+// unwrittenSize returns how much more disk space the sparse redo log of a node will take.
+func unwrittenSize(dir string) (size ferryman.Bytes) {
+	files, _ := filepath.Glob(filepath.Join(dir, "D*/DBLQH/*.FragLog"))
+	for _, file := range files {
+		var stat syscall.Stat_t
+		if syscall.Stat(file, &stat) == nil {
+			size += ferryman.Bytes(max(0, stat.Size-stat.Blocks*512))
+		}
+	}
+	return size
+}
+
+// diskWarnings reports a redo log that will outgrow the disk.
+func (d *dataNode) diskWarnings(disk *ferryman.Disk) []string {
+	d.seenMu.Lock()
+	defer d.seenMu.Unlock()
+	if disk == nil || d.unwritten <= disk.Free+minFreeSpace { // Free is rounded down
+		return nil
+	}
+	return []string{"the redo log's files are sparse and will outgrow the free space of " + disk.Path +
+		", which stops the data node; lower NoOfFragmentLogFiles, or enlarge the disk"}
 }
 
 // redoSize returns the size of a data node's redo log.

@@ -32,6 +32,9 @@ func hostMemory() (total, available ferryman.Bytes) {
 	return total, available
 }
 
+// inContainer reports whether the root control group limits the memory, in the way that RonDB sees.
+func inContainer() bool { return readNumber("/sys/fs/cgroup/memory.max") != 0 }
+
 // residentMemory returns the physical memory that a process uses, or 0 if it is unknown.
 func residentMemory(pid int) ferryman.Bytes {
 	var size, pages int

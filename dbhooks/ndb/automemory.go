@@ -1,0 +1,144 @@
+package ndb
+
+import (
+	"cmp"
+	"fmt"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb/internal/configini"
+)
+
+// RonDB sizes a data node's memory by itself. It takes a budget, which by default is the whole
+// host, subtracts its buffers, and divides the rest between DataMemory and DiskPageBufferMemory.
+// The buffers depend on the release and the number of threads, so this file uses their lower
+// bounds.
+
+// automaticBuffers are the large buffers, at their sizes for one thread.
+var automaticBuffers = map[string]ferryman.Bytes{
+	"TransactionMemory": 345 << 20, "SharedGlobalMemory": 750 << 20, "LongMessageBuffer": 32 << 20,
+	"TotalSendBufferMemory": 0,
+}
+
+const (
+	minAutomaticBudget ferryman.Bytes = 2 << 30
+	minAutomaticRest   ferryman.Bytes = 512 << 20
+	minPageBuffer      ferryman.Bytes = 64 << 20
+)
+
+// automaticMemory holds the parameters of the calculation. Zero means computed.
+type automaticMemory struct {
+	budget, data, pageBuffer ferryman.Bytes
+	buffers, system          ferryman.Bytes
+}
+
+// isMemoryAutomatic reports whether a data node with these parameters sizes its memory by itself.
+func (p product) isMemoryAutomatic(params configini.Params) bool {
+	value, _ := params.Get("AutomaticMemoryConfig")
+	return p.rondb && !configini.SameValue(value, "false")
+}
+
+func parseAutomaticMemory(params configini.Params, inContainer bool) automaticMemory {
+	size := func(name string, computed ferryman.Bytes) ferryman.Bytes {
+		return cmp.Or(sizeParameter(params, name, 0), computed)
+	}
+	m := automaticMemory{
+		budget: size("TotalMemoryConfig", 0), data: size("DataMemory", 0), pageBuffer: size("DiskPageBufferMemory", 0),
+		buffers: baseMemory,
+	}
+	for name, computed := range automaticBuffers {
+		m.buffers += size(name, computed)
+	}
+	if static := ferryman.Bytes(1400 << 20); m.budget == 0 {
+		if inContainer {
+			static = 200 << 20
+		}
+		m.system = size("OsStaticOverhead", static) + size("OsCpuOverhead", 100<<20)
+	}
+	return m
+}
+
+// isFixed reports whether the parameters leave nothing that grows to fill the budget.
+func (m automaticMemory) isFixed() bool { return m.data != 0 && m.pageBuffer != 0 }
+
+func (m automaticMemory) takesWholeHost() bool { return m.budget == 0 && !m.isFixed() }
+
+// footprint returns how much the process allocates on a host with total memory.
+func (m automaticMemory) footprint(total ferryman.Bytes) ferryman.Bytes {
+	if m.isFixed() {
+		return m.buffers + m.data + m.pageBuffer
+	}
+	return cmp.Or(m.budget, total-m.system)
+}
+
+// check fails if the node could not start on a host with total memory, or not load the data that it
+// has in use.
+func (m automaticMemory) check(total, used ferryman.Bytes) error {
+	budget, source := total, "this host has"
+	if m.budget != 0 {
+		budget, source = m.budget, "TotalMemoryConfig is"
+	}
+	rest := max(minAutomaticRest, cmp.Or(m.data, used)+cmp.Or(m.pageBuffer, minPageBuffer))
+	switch need := max(minAutomaticBudget, m.system+m.buffers+rest); {
+	case m.footprint(total) > total && m.budget != 0:
+		return fmt.Errorf("the data node would take %s of memory, but this host has %s; lower TotalMemoryConfig",
+			m.footprint(total).Human(), total.Human())
+	case need > budget:
+		return fmt.Errorf("RonDB's automatic memory configuration needs at least %s with these parameters and "+
+			"the data in use, but %s %s; provide more memory, or lower DataMemory, SharedGlobalMemory or "+
+			"TransactionMemory", need.Human(), source, budget.Human())
+	}
+	return nil
+}
+
+// checkAutomaticMemory is checkMemory for a node that sizes its memory by itself.
+func (d *dataNode) checkAutomaticMemory(v snapshot, own configini.Params) error {
+	launched := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	next, current := parseAutomaticMemory(own, inContainer()), parseAutomaticMemory(launched, inContainer())
+	wasAutomatic := v.launch.ID != 0 && d.product.isMemoryAutomatic(launched)
+	total, available := d.hostMemory()
+	if wasAutomatic && next == current || total == 0 {
+		return nil // it has worked, or nothing is known
+	}
+	if other, shared := neighbor(v, RoleData); shared && next.takesWholeHost() && (v.launch.ID != 0 || !v.running()) {
+		return fmt.Errorf("by default RonDB takes all of a host's memory, but data node %d is on the same "+
+			"host; set TotalMemoryConfig", other.ID)
+	}
+	d.seenMu.Lock()
+	used := ferryman.Bytes(d.memory.DataUsed)
+	d.seenMu.Unlock()
+	if err := next.check(total, used); err != nil || !wasAutomatic || !v.running() || next.takesWholeHost() {
+		return err
+	}
+	growth := next.footprint(total) - max(current.footprint(total), residentMemory(v.process.PID))
+	if growth > available {
+		return fmt.Errorf("the data node's parameters need %s more memory than it has now, but only %s are "+
+			"available on this host; lower TotalMemoryConfig, or free some memory", growth.Human(), available.Human())
+	}
+	return nil
+}
+
+// memoryWarnings reports a server that competes with a data node for its host's memory. RonDB
+// leaves enough only for the system and a management node.
+func (d *dataNode) memoryWarnings(v snapshot) []string {
+	own := configini.Params(ferryman.ParametersOf(v.stored.Parameters, RoleData))
+	if !d.product.isMemoryAutomatic(own) || !parseAutomaticMemory(own, false).takesWholeHost() {
+		return nil
+	}
+	for _, role := range []string{RoleData, RoleSQL, RoleREST} {
+		if other, shared := neighbor(v, role); shared {
+			return []string{fmt.Sprintf("the data node takes nearly all of its host's memory, although %s node %d "+
+				"runs there too; set TotalMemoryConfig, or the kernel may kill one of them", role, other.ID)}
+		}
+	}
+	return nil
+}
+
+// neighbor returns another service of a role on this service's host.
+func neighbor(v snapshot, role string) (ferryman.Placement, bool) {
+	for _, p := range v.topology.OfRole(role) {
+		if v.self.ID != 0 && p.ID != v.self.ID && hostOf(p.Address) == hostOf(v.self.Address) {
+			return p, true
+		}
+	}
+	return ferryman.Placement{}, false
+}
