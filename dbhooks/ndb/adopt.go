@@ -25,10 +25,11 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, home string, se
 	}
 	in.Adoption = a
 	for _, n := range status.Nodes {
-		if n.Type == mgm.API {
-			in.Membership.Reserved = append(in.Membership.Reserved, n.ID)
-		} else if served.Active(n.ID) {
+		switch {
+		case n.Type != mgm.API && served.Active(n.ID):
 			in.Membership.Configured = append(in.Membership.Configured, n.ID)
+		case n.Type == mgm.API || !m.product.assignsID(n):
+			in.Membership.Reserved = append(in.Membership.Reserved, n.ID) // a node's type cannot change
 		}
 	}
 	if err := m.checkTools(home); err != nil {
@@ -40,7 +41,7 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, home string, se
 	}
 	if !slices.ContainsFunc(status.OfType(mgm.API), func(n mgm.Node) bool {
 		slot := served.Nodes[n.ID]
-		return n.State != mgm.Connected && slot["hostname"] == "" && slot["dedicated"] != "1"
+		return n.State != mgm.Connected && served.Active(n.ID) && slot["hostname"] == "" && slot["dedicated"] != "1"
 	}) {
 		a.Wrong = append(a.Wrong, "config.ini has no free [api] slot without a HostName; add one first, "+
 			"because Ferryman needs it to check the cluster before restarting a data node")
@@ -57,6 +58,13 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, home string, se
 	for _, risk := range original.Risks() {
 		in.Warnings = append(in.Warnings, risk.Text)
 	}
+}
+
+// assignsID reports whether the planner would give the ID of a management or data node to a node of
+// the same type.
+func (p product) assignsID(n mgm.Node) bool {
+	role, _ := ferryman.FindRole(p.roles(), map[mgm.NodeType]string{mgm.Management: RoleManagement, mgm.Data: RoleData}[n.Type])
+	return role.FirstID <= n.ID && n.ID <= role.LastID
 }
 
 // checkAdoptedParameters refuses to adopt a cluster with other parameters than it runs.
@@ -124,6 +132,9 @@ func differsFromFile(served mgm.Config, file *configini.Config) string {
 		if _, ok := served.Nodes[n.ID]; !ok {
 			return fmt.Sprintf("the cluster has no node %d", n.ID)
 		}
+		if served.Active(n.ID) != file.Active(n) { // ndb_mgm does not change the file
+			return fmt.Sprintf("node %d has another value of NodeActive", n.ID)
+		}
 	}
 	return missingParameter(served, file, configini.Data)
 }
@@ -185,7 +196,7 @@ func (d *dataNode) idInConfig(ctx context.Context, v snapshot) int {
 		return 0
 	}
 	nodes := slices.DeleteFunc(status.OfType(mgm.Data), func(n mgm.Node) bool {
-		return !hasNodeAt(served, n.ID, d.cfg.Address)
+		return !served.Active(n.ID) || !hasNodeAt(served, n.ID, d.cfg.Address)
 	})
 	if len(nodes) > 1 {
 		nodes = slices.DeleteFunc(nodes, func(n mgm.Node) bool { return !sameDir(served.Nodes[n.ID]["datadir"], d.cfg.Dir) })
@@ -196,8 +207,9 @@ func (d *dataNode) idInConfig(ctx context.Context, v snapshot) int {
 	return nodes[0].ID
 }
 
-// adoption describes a data node that was running before the cluster had a topology.
-func (d *dataNode) adoption(ctx context.Context, v snapshot, id int) *ferryman.Adoption {
+// adoption describes a data node that was running before the cluster had a topology. It also
+// returns the served configuration, which is empty if no management node is reachable.
+func (d *dataNode) adoption(ctx context.Context, v snapshot, id int) (*ferryman.Adoption, mgm.Config) {
 	a := &ferryman.Adoption{}
 	if id == 0 {
 		a.Wrong = append(a.Wrong, fmt.Sprintf("cannot determine the data node's ID; use its HostName in the "+
@@ -218,5 +230,5 @@ func (d *dataNode) adoption(ctx context.Context, v snapshot, id int) *ferryman.A
 		a.Wrong = append(a.Wrong, fmt.Sprintf("data node %d has HostName=%s; use exactly that host in the "+
 			"service's address", id, served.Nodes[id]["hostname"]))
 	}
-	return a
+	return a, served
 }

@@ -176,7 +176,7 @@ func (s *service) adoptedConfig() (*configini.Config, error) {
 
 // inherit keeps what the desired state cannot express, or what cannot change in a running cluster:
 // the settings of individual nodes that are still on their hosts, the slots of other NDB API
-// clients, and the connection sections.
+// clients, inactive management nodes, and the connection sections.
 func inherit(config, adopted *configini.Config) {
 	for i := range config.Nodes {
 		n := &config.Nodes[i]
@@ -206,10 +206,14 @@ func inherit(config, adopted *configini.Config) {
 		}
 	}
 	continueHeartbeatOrder(config, adopted)
-	for _, n := range adopted.OfKind(configini.API) {
-		if _, placed := config.Node(n.ID); !placed {
-			config.Nodes = append(config.Nodes, n)
+	for _, n := range slices.Concat(adopted.OfKind(configini.Management), adopted.OfKind(configini.API)) {
+		if _, placed := config.Node(n.ID); placed || n.Kind == configini.Management && adopted.Active(n) {
+			continue
 		}
+		if _, own := n.Params.Get("NodeActive"); !own && !adopted.Active(n) {
+			n.Params["NodeActive"] = "0" // it came from a default section
+		}
+		config.Nodes = append(config.Nodes, n)
 	}
 	config.Other = adopted.Other
 }

@@ -87,7 +87,9 @@ func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	in.Membership.ID = id
 	status, err := d.clusterStatus(ctx, d.managementAddrs(v), id)
 	if v.topology == nil {
-		in.Initialised, in.Adoption = true, d.adoption(ctx, v, id)
+		var served mgm.Config
+		in.Adoption, served = d.adoption(ctx, v, id)
+		in.Initialised, status = true, status.WithoutInactive(served)
 	}
 	if err != nil {
 		setUnobservable(&in, fmt.Errorf("the data node's process is running, but its state is unknown: %w", err))
@@ -107,7 +109,7 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 			"contact with it; it may be connecting, hung or partitioned"))
 		return
 	}
-	in.Version = cmp.Or(in.Version, node.Version.String())
+	in.Version = cmp.Or(in.Version, d.product.formatVersion(node.Version))
 	in.Warnings = append(in.Warnings, d.paths.observe(status, id, time.Now())...)
 	describePartialStart(in, v, status)
 	if v.topology == nil && node.Group != mgm.NoGroup {
@@ -116,7 +118,7 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 	switch node.State {
 	case mgm.Started:
 		in.Healthy, in.Streaming, in.Initialised = true, node.Group != mgm.NoGroup, true
-		in.Blockers = dataBlockers(v, status, id)
+		in.Blockers = d.blockers(v, status, id)
 		if disk := in.Detail.Disk; disk != nil && disk.Free < minFreeSpace {
 			in.Blockers = append(in.Blockers, fmt.Sprintf("%s has less than the %s of free disk space that a data node restart needs",
 				disk.Path, minFreeSpace.Human()))

@@ -22,8 +22,8 @@ const (
 	exitPoll = 50 * time.Millisecond
 )
 
-// dataBlockers returns why the states of the nodes forbid stopping the started data node id.
-func dataBlockers(v snapshot, status mgm.Status, id int) (reasons []string) {
+// blockers returns why the states of the nodes forbid stopping the started data node id.
+func (d *dataNode) blockers(v snapshot, status mgm.Status, id int) (reasons []string) {
 	var absent []int
 	status.Nodes = slices.Clone(status.Nodes)
 	for i, n := range status.Nodes {
@@ -40,7 +40,9 @@ func dataBlockers(v snapshot, status mgm.Status, id int) (reasons []string) {
 		reasons = append(reasons, err.Error())
 	}
 	for _, n := range status.OfType(mgm.Management) {
-		if p, placed := v.topology.ByID(n.ID); n.State != mgm.Connected && (!placed || p.Runs()) {
+		p, placed := v.topology.ByID(n.ID)
+		inactive := d.product.rondb && v.topology != nil && !placed
+		if n.State != mgm.Connected && !inactive && (!placed || p.Runs()) {
 			reasons = append(reasons, fmt.Sprintf("management node %d is not connected", n.ID))
 		}
 	}
@@ -79,7 +81,7 @@ func (d *dataNode) Stop(ctx context.Context) error {
 	if err != nil {
 		return blocked("the state of the data nodes is unknown: " + err.Error())
 	}
-	if err := blocked(dataBlockers(v, status, id)...); err != nil {
+	if err := blocked(d.blockers(v, status, id)...); err != nil {
 		return err
 	}
 	switch err := client.Stop(ctx, id); {

@@ -9,6 +9,7 @@ import (
 	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/engine"
 )
 
@@ -79,6 +80,14 @@ func (p product) roles() []ferryman.RoleTraits {
 			ferryman.RoleTraits{Name: RoleREST, FirstID: 185, LastID: 232, Optional: true, Clients: true})
 	}
 	return roles
+}
+
+// formatVersion returns a version from the wire as the product's programs print it.
+func (p product) formatVersion(v mgm.Version) string {
+	if p.rondb {
+		return v.RonDBString()
+	}
+	return v.String()
 }
 
 func (p product) tiers() (names []string) {

@@ -97,7 +97,7 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 	id := m.ownID(served.Config)
 	self, _ := status.Node(id)
 	in.Running, in.Initialised, in.Healthy = true, true, served.confirmed
-	in.Version = cmp.Or(v.launch.Version, self.Version.String())
+	in.Version = cmp.Or(v.launch.Version, m.product.formatVersion(self.Version))
 	in.Membership = &ferryman.Membership{ID: id, Connected: connectedIDs(status)}
 	in.Detail = &ferryman.Detail{Node: &ferryman.NodeDetail{State: string(self.State)}}
 	in.Warnings = m.heartbeats.warnings(time.Now())
@@ -110,7 +110,7 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 		m.compare(&in, v, served.Config)
 	}
 	if in.Membership.Needs != ferryman.NeedsRestart && served.confirmed && !m.isReplaced(v) {
-		in.Blockers = managementBlockers(status, id)
+		in.Blockers = managementBlockers(status.WithoutInactive(served.Config), id)
 	}
 	return in, nil
 }
@@ -339,7 +339,8 @@ func (m *managementNode) loadedCurrentManagementNodes(v snapshot) bool {
 	return !slices.ContainsFunc(loaded.OfKind(configini.Management), func(n configini.Node) bool {
 		p, placed := v.topology.ByID(n.ID)
 		host, port := splitAddress(p.Address)
-		return !placed || n.Host != host || loaded.Number(n, "PortNumber", configini.ManagementPort) != port
+		moved := !placed || n.Host != host || loaded.Number(n, "PortNumber", configini.ManagementPort) != port
+		return moved && loaded.Active(n)
 	})
 }
 
@@ -408,7 +409,7 @@ func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (fer
 	if m.whyReload(v, served, want, text) == "" && missingParameter(served, want, configini.Data) == "" {
 		return result, nil
 	}
-	if err := checkManagementConnected(ctx, client); err != nil {
+	if err := checkManagementConnected(ctx, client, served); err != nil {
 		return result, err
 	}
 	if err = m.writeFile(nextConfigFile, text); err == nil && m.product.rondb {
@@ -421,12 +422,12 @@ func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (fer
 }
 
 // checkManagementConnected fails unless all management nodes can take part in a change.
-func checkManagementConnected(ctx context.Context, client *mgm.Client) error {
+func checkManagementConnected(ctx context.Context, client *mgm.Client, served mgm.Config) error {
 	status, err := client.Status(ctx)
 	if err != nil {
 		return err
 	}
-	for _, n := range status.OfType(mgm.Management) {
+	for _, n := range status.WithoutInactive(served).OfType(mgm.Management) {
 		if n.State != mgm.Connected {
 			return blocked(fmt.Sprintf("the configuration cannot change while management node %d is down", n.ID))
 		}

@@ -2,11 +2,13 @@ package ndb
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
 
 	"ferryman"
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
@@ -164,5 +166,106 @@ func TestActivationChangesNoConnection(t *testing.T) {
 				t.Errorf("%s: the activation changes %+v", name, change)
 			}
 		}
+	}
+}
+
+// newHandmadeRonDB returns a node of a running cluster without a topology. The cluster has inactive
+// nodes of every type, and an API slot with a high ID.
+func newHandmadeRonDB(t *testing.T, id int) *fakeCluster {
+	c := newFakeCluster(t, productRonDB, id)
+	c.server.Update(func(s *fake.State) {
+		s.Nodes = slices.DeleteFunc(s.Nodes, func(n mgm.Node) bool { return n.ID == 4 })
+		s.Nodes[2].State = mgm.NoContact
+		s.Nodes = append(s.Nodes, mgm.Node{ID: 66, Type: mgm.Management, State: mgm.NoContact},
+			mgm.Node{ID: 600, Type: mgm.API, State: mgm.NoContact})
+		s.RonDB, s.Version, s.Inactive = true, 21<<16|4<<8|16, map[int]bool{3: true, 66: true, 600: true}
+		for i := range s.Nodes {
+			s.Nodes[i].Version = s.Version
+		}
+	})
+	c.create("config.ini", handmadeRonDB)
+	c.create("release/bin/ndb_mgm", fake.ClientScript)
+	home := c.release("21.04.16", "ndb_config", "ndbinfo_select_all")
+	c.cfg.Extra[keyConfigFile], c.cfg.Extra[keyConnect] = c.path("config.ini"), c.server.Addr()
+	must(t, c.writeRecord(launchFile, launch{Home: home}))
+	must(t, os.Remove(c.path(dbhooks.ClusterInfoFile)))
+	c.topology.Adopted = true
+	c.topology.Services = slices.DeleteFunc(c.topology.Services,
+		func(p ferryman.Placement) bool { return p.ID == 3 || p.ID == 4 })
+	return c
+}
+
+const handmadeRonDB = `[ndbd default]
+NoOfReplicas=3
+[ndbd]
+NodeId=1
+HostName=127.0.0.1
+[ndbd]
+NodeId=2
+HostName=127.0.0.2
+[ndbd]
+NodeId=3
+NodeActive=false
+[ndb_mgmd]
+NodeId=49
+HostName=127.0.0.1
+[ndb_mgmd]
+NodeId=66
+NodeActive=no
+[mysqld]
+NodeId=57
+[mysqld]
+NodeId=58
+[api]
+NodeId=600
+NodeActive=0
+`
+
+func TestInactiveNodesBlockNoDataNode(t *testing.T) {
+	t.Parallel()
+	c := newHandmadeRonDB(t, 1)
+	if in := c.status(); !in.Healthy || in.Version != "21.04.16" || len(in.Blockers)+len(in.Adoption.Wrong) > 0 {
+		t.Errorf("before the adoption: %+v, %+v", in, in.Adoption)
+	}
+	c.publish()
+	_, err := c.engine.Do(t.Context(), ferryman.OpVerify, ferryman.Args{}) // fetches the packed configuration
+	must(t, err)
+	must(t, c.engine.(dbhooks.Stopper).Stop(t.Context()))
+}
+
+func TestInactiveNodesBlockNoManagementNode(t *testing.T) {
+	t.Parallel()
+	c := newHandmadeRonDB(t, 49)
+	in := c.status()
+	if len(in.Blockers) > 0 || in.Version != "21.04.16" ||
+		fmt.Sprint(in.Membership.Configured, in.Membership.Reserved) != "[1 2 49] [57 58 66 600]" {
+		t.Errorf("before the adoption: %+v, %+v", in, in.Membership)
+	}
+	wrong := strings.Join(in.Adoption.Wrong, "; ")
+	if !strings.Contains(wrong, "no free [api] slot") || strings.Contains(wrong, "differs") {
+		t.Errorf("the only unused slot is inactive: %s", wrong)
+	}
+	c.create("config.ini", strings.Replace(handmadeRonDB, "NodeActive=no", "", 1))
+	expectError(t, blocked(c.status().Adoption.Wrong...), "node 66 has another value of NodeActive")
+
+	c.create(adoptedFile, handmadeRonDB)
+	c.create(configFile, "")
+	must(t, c.writeRecord(launchFile, launch{ID: 49, Home: c.path("release")}))
+	c.placeThird("192.0.2.7")
+	_, err := c.configure()
+	must(t, err)
+	c.expectThird("192.0.2.7")
+	v, err := c.snapshot()
+	must(t, err)
+	m := c.engine.(*managementNode)
+	config, _, err := m.desiredConfig(v)
+	must(t, err)
+	for id, kind := range map[int]configini.Kind{66: configini.Management, 600: configini.API} {
+		if n, _ := config.Node(id); n.Kind != kind || config.Active(n) {
+			t.Errorf("node %d has become %+v", id, n)
+		}
+	}
+	if !m.loadedCurrentManagementNodes(v) {
+		t.Error("a restart would discard the configuration cache")
 	}
 }

@@ -35,6 +35,7 @@ const (
 	maxReplicas     = 4
 	maxDataID       = 144
 	maxID           = 255
+	maxRonDBAPIID   = 8191 // an upper bound; each release checks its own
 )
 
 // Params holds the parameters of one section. NDB ignores the case of their names.
@@ -128,7 +129,22 @@ func (c *Config) Number(n Node, name string, fallback int) int {
 }
 
 // Active reports whether the node may connect. Only RonDB has inactive nodes.
-func (c *Config) Active(n Node) bool { return c.Number(n, "NodeActive", 1) != 0 }
+func (c *Config) Active(n Node) bool {
+	value, _ := c.Value(n, "NodeActive")
+	return !SameValue(value, "false")
+}
+
+// NeedsRonDB names a feature of the configuration that NDB lacks, or returns "".
+func (c *Config) NeedsRonDB() string {
+	for _, n := range c.Nodes {
+		if _, ok := c.Value(n, "NodeActive"); ok {
+			return "NodeActive"
+		} else if n.ID > maxID {
+			return fmt.Sprintf("a node ID above %d", maxID)
+		}
+	}
+	return ""
+}
 
 // Replicas returns NoOfReplicas.
 func (c *Config) Replicas() int {

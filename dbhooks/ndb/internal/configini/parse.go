@@ -167,7 +167,7 @@ func (p *parser) addNode(kind Kind, s rawSection) error {
 		if err != nil {
 			return fmt.Errorf("invalid NodeId: %w", err)
 		}
-		n.ID = int(min(number, maxID+1))
+		n.ID = int(min(number, maxRonDBAPIID+1))
 	} else {
 		for n.ID = p.nextID; p.lineOfID[n.ID] != 0; {
 			n.ID++
@@ -196,10 +196,7 @@ func (p *parser) addNode(kind Kind, s rawSection) error {
 }
 
 func checkID(kind Kind, id int) error {
-	limit := maxID
-	if kind == Data {
-		limit = maxDataID
-	}
+	limit := map[Kind]int{Data: maxDataID, Management: maxID, API: maxRonDBAPIID}[kind]
 	if id < 1 || id > limit {
 		return fmt.Errorf("the ID of a [%s] node must be between 1 and %d", kind, limit)
 	}

@@ -78,6 +78,14 @@ func (s Status) OfType(t NodeType) []Node {
 	return slices.DeleteFunc(slices.Clone(s.Nodes), func(n Node) bool { return n.Type != t })
 }
 
+// WithoutInactive leaves out RonDB's inactive nodes, which a status lists like stopped ones.
+func (s Status) WithoutInactive(config Config) Status {
+	s.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(n Node) bool {
+		return !config.Active(n.ID) && (n.State == NoContact || n.State == Unknown)
+	})
+	return s
+}
+
 // CanStop returns an error unless the states of the data nodes make it safe to stop data node id.
 // The server's own check is not enough: it accepts two stops in one node group if they overlap,
 // and a starting node exits when any other data node disconnects.

@@ -30,7 +30,12 @@ type Values struct {
 // configuration that the management node serves.
 func (c *Client) Values(ctx context.Context, node int) (values Values, err error) {
 	err = c.query(ctx, func(s *session) error {
-		req := request{command: "get config_v2", args: []arg{{"version", 0}}, reply: "get config reply"}
+		// RonDB's management node aborts if the client's version is too old for its node IDs.
+		server, err := s.version()
+		if err != nil {
+			return err
+		}
+		req := request{command: "get config_v2", args: []arg{{"version", uint32(server.Version)}}, reply: "get config reply"}
 		if node != 0 {
 			req.args = append(req.args, arg{"from_node", node})
 		}

@@ -35,6 +35,11 @@ func (v Version) Build() int { return int(v & 0xff) }
 
 func (v Version) String() string { return fmt.Sprintf("%d.%d.%d", v.Major(), v.Minor(), v.Build()) }
 
+// RonDBString formats the version as RonDB does, whose second number is a month: 21.04.16.
+func (v Version) RonDBString() string {
+	return fmt.Sprintf("%d.%02d.%d", v.Major(), v.Minor(), v.Build())
+}
+
 // A ServerVersion identifies the program of a management node.
 type ServerVersion struct {
 	Version Version
@@ -44,17 +49,21 @@ type ServerVersion struct {
 
 // Version returns the version of the management node that answers.
 func (c *Client) Version(ctx context.Context) (v ServerVersion, err error) {
-	err = c.query(ctx, func(s *session) error {
-		reply, err := s.call(request{command: "get version", reply: "version", noResult: true})
-		if err != nil {
-			return err
-		}
-		id, err := reply.number("id")
-		if err != nil {
-			return err
-		}
-		v = ServerVersion{Version(id), reply["string"], strings.Contains(reply["string"], "RonDB")}
-		return nil
+	err = c.query(ctx, func(s *session) (err error) {
+		v, err = s.version()
+		return err
 	})
 	return v, err
+}
+
+func (s *session) version() (ServerVersion, error) {
+	reply, err := s.call(request{command: "get version", reply: "version", noResult: true})
+	if err != nil {
+		return ServerVersion{}, err
+	}
+	id, err := reply.number("id")
+	if err != nil {
+		return ServerVersion{}, err
+	}
+	return ServerVersion{Version(id), reply["string"], strings.Contains(reply["string"], "RonDB")}, nil
 }

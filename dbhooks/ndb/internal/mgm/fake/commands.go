@@ -50,7 +50,7 @@ func (s *State) answer(req Request) string {
 	case "get version":
 		text := "Version " + s.Version.String()
 		if s.RonDB {
-			text = "RonDB-" + s.Version.String()
+			text = "RonDB-" + s.Version.RonDBString()
 		}
 		return fmt.Sprintf("version\nid: %d\nstring: %s\n\n", s.Version, text)
 	case "get mgmd nodeid":
@@ -123,6 +123,9 @@ func (s *State) config() string {
 	fmt.Fprintf(&b, "show config reply\n[SYSTEM]\nConfigGenerationNumber=%d\n", s.Generation)
 	for _, n := range s.Nodes {
 		fmt.Fprintf(&b, "[%s]\nNodeId=%d\nHostName=%s\n", n.Type, n.ID, cmp.Or(s.Hostnames[n.ID], n.Address))
+		if n.Type == mgm.Management && s.RonDB {
+			fmt.Fprintf(&b, "PortNumber=%d\n", s.port)
+		}
 		if s.Inactive[n.ID] {
 			b.WriteString("NodeActive=0\n")
 		} else if s.RonDB {

@@ -7,6 +7,7 @@ package fake
 import (
 	"bufio"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
 	"slices"
@@ -38,6 +39,7 @@ type State struct {
 	Hostnames map[int]string
 	// FailOnce names a command of RonDB that fails the next time, before it informs any process.
 	FailOnce string
+	port     int
 	peers    map[int]Peer // where it may differ from the served configuration
 }
 
@@ -88,6 +90,7 @@ func New(t testing.TB, nodes ...mgm.Node) *Server {
 			Nodes: slices.Clone(nodes), Version: Version, NodeID: 49, Generation: 1,
 			NodeGeneration: map[int]uint32{}, Values: map[int]mgm.Values{},
 			Inactive: map[int]bool{}, Hostnames: map[int]string{}, peers: map[int]Peer{},
+			port: listener.Addr().(*net.TCPAddr).Port,
 		},
 	}
 	for _, n := range nodes {
@@ -188,6 +191,10 @@ func (s *Server) handle(req Request, secure bool) (reply string, canned bool, co
 		if value := req.Args[name]; value != "" && value != "0" {
 			s.t.Errorf("%q was sent with %s: %s", req.Command, name, value)
 		}
+	}
+	hasHighID := slices.ContainsFunc(s.state.Nodes, func(n mgm.Node) bool { return n.ID > 255 })
+	if version := req.Args["version"]; req.Command == "get config_v2" && hasHighID && version != fmt.Sprint(uint32(s.state.Version)) {
+		s.t.Errorf("RonDB's management node aborts on %q with version %s", req.Command, version)
 	}
 	if reply, ok := s.replies[req.Command]; ok {
 		return reply, true, nil
