@@ -42,6 +42,11 @@ func (s *service) preflight(
 			add(fmt.Errorf("mysqld cannot be downgraded from %s to %s; set roles.sql.version to "+
 				"keep the SQL nodes on their current version", from, to))
 		}
+		if server, isSQL := e.(*sqlNode); isSQL && in.Running {
+			blockers, err := server.checkAccounts(ctx, s.product.accountChanges(from, to), v.launch.Home, args.Parameters)
+			result.Blockers = append(result.Blockers, blockers...)
+			add(err)
+		}
 	}
 	home := args.Home
 	if home == "" { // the same release, or a package that is not installed yet

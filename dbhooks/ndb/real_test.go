@@ -75,6 +75,9 @@ func TestRealRestarts(t *testing.T) {
 		}
 	}
 
+	c.step("preflight names the accounts that an upgrade would break")
+	c.checkAccountMigration()
+
 	c.step("a management node that restarts from its cache does not count as applying a change")
 	c.parameters["data/DataMemory"] = "48M"
 	c.restart(49)

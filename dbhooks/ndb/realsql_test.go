@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -229,4 +230,35 @@ func TestRealFullTable(t *testing.T) {
 	}
 	c.exec("DROP TABLE shop.big")
 	c.awaitStatus(sqlID, func(ferryman.Instance) bool { return readOnly() == "" })
+}
+
+// checkAccountMigration makes the SQL node look like one of MySQL 8.0. The grant tables are edited
+// directly, because a newer server would refuse such accounts.
+func (c *realCluster) checkAccountMigration() {
+	c.t.Helper()
+	n := c.nodes[sqlID].Engine.(*sqlNode)
+	var actual launch
+	must(c.t, n.readRecord(launchFile, &actual))
+	old, next := actual, "8.4.0"
+	if old.Version = "8.0.40"; n.product.rondb {
+		old.Version, next = "22.10.9", "24.10.0"
+	}
+	must(c.t, n.writeRecord(launchFile, old))
+	expect := func(parameters params, want ...string) {
+		c.t.Helper()
+		blockers := c.succeed(sqlID, ferryman.OpPreflight, ferryman.Args{Version: next, Parameters: parameters}).Blockers
+		blockers = slices.DeleteFunc(blockers, func(text string) bool { return !strings.Contains(text, "'legacy'@'%'") })
+		if !slices.EqualFunc(blockers, want, strings.Contains) {
+			c.t.Errorf("with %v: got %q, want %q", parameters, blockers, want)
+		}
+	}
+	c.session(c.db(), "CREATE USER legacy IDENTIFIED BY 'password'",
+		"INSERT INTO mysql.global_grants VALUES ('legacy', '%', 'SET_USER_ID', 'N')")
+	expect(params{})
+	c.session(c.db(), "INSERT INTO mysql.global_grants VALUES ('legacy', '%', 'NDB_STORED_USER', 'N')",
+		"UPDATE mysql.user SET plugin = 'mysql_native_password' WHERE user = 'legacy'")
+	expect(params{}, "REVOKE SET_USER_ID", "loose_mysql_native_password")
+	expect(params{"sql/loose_mysql_native_password": "ON"}, "REVOKE SET_USER_ID")
+	c.session(c.db(), "DROP USER legacy")
+	must(c.t, n.writeRecord(launchFile, actual))
 }

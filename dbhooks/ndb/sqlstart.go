@@ -140,20 +140,22 @@ func (s *sqlNode) chooseServerID(nodeID int) error {
 
 var poolOption = regexp.MustCompile(`--(?:loose[-_])?ndb[-_]cluster[-_]connection[-_]pool[-_]nodeids=([\d, ]*)`)
 
+// ownOptions returns the options of config_file and its includes as a command line, or "". mysqld
+// itself reports a file that it cannot read.
+func (s *sqlNode) ownOptions(ctx context.Context, home string) string {
+	program, err := s.server(home)
+	if err != nil || s.cfg.Extra[keyConfigFile] == "" {
+		return ""
+	}
+	options, _ := run(ctx, program, "--defaults-file="+s.cfg.Extra[keyConfigFile], "--print-defaults")
+	return options
+}
+
 // poolIDs returns the node IDs of the connection pool that config_file sets up, if any.
 func (s *sqlNode) poolIDs(ctx context.Context, home string) ([]string, error) {
-	if s.cfg.Extra[keyConfigFile] == "" {
-		return nil, nil
-	}
-	program, err := s.server(home)
-	if err != nil {
-		return nil, err
-	}
-	// This follows the file's includes.
-	options, err := run(ctx, program, "--defaults-file="+s.cfg.Extra[keyConfigFile], "--print-defaults")
-	all := poolOption.FindAllStringSubmatch(options, -1)
-	if err != nil || len(all) == 0 {
-		return nil, ctx.Err() // mysqld itself reports a file that it cannot read
+	all := poolOption.FindAllStringSubmatch(s.ownOptions(ctx, home), -1)
+	if len(all) == 0 {
+		return nil, ctx.Err()
 	}
 	return strings.Fields(strings.ReplaceAll(all[len(all)-1][1], ",", " ")), nil
 }
