@@ -40,7 +40,7 @@ func TestRealRestarts(t *testing.T) {
 	c.step("a refused login proves that mysqld is alive, and a new password is used at once")
 	cfg, password := c.nodes[sqlID].cfg, "wrong"
 	cfg.ReadPassword = func() (string, error) { return password, nil }
-	locked, _ := productNDB.newEngine(cfg)
+	locked, _ := c.product.newEngine(cfg)
 	defer locked.(*sqlNode).Close()
 	if in, err := locked.Status(t.Context()); err != nil || !in.Running || in.Unobservable == "" || in.Healthy || !in.Writable {
 		t.Errorf("with a wrong password: %+v, %v", in, err)
@@ -243,8 +243,10 @@ func TestRealReplacements(t *testing.T) {
 	c.expectNeeds(ferryman.NeedsConfigure, 49, 50)
 	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
 	c.succeed(50, ferryman.OpConfigure, ferryman.Args{})
-	c.expectNeeds(ferryman.NeedsRestart, 2, sqlID)
-	c.restart(sqlID) // first, because the new node waits for every SQL node to connect to it
+	if !c.product.rondb { // RonDB tells the running nodes
+		c.expectNeeds(ferryman.NeedsRestart, 2, sqlID)
+		c.restart(sqlID) // first, because the new node waits for every SQL node to connect to it
+	}
 	c.write(10)
 	c.start(1)
 	c.expectNeeds("", 49, 50, 1, sqlID)
@@ -252,6 +254,10 @@ func TestRealReplacements(t *testing.T) {
 	c.write(10)
 	c.start(2)
 	c.expectNeeds("", 2, sqlID)
+
+	if c.product.rondb {
+		c.checkRonDBRoles()
+	}
 
 	c.step("a management node moves to a new address")
 	c.kill(49)
@@ -270,12 +276,30 @@ func TestRealReplacements(t *testing.T) {
 
 	c.step("a management node is removed")
 	c.kill(49)
-	c.change(func() {
-		c.topology.Services = slices.DeleteFunc(c.topology.Services, func(p ferryman.Placement) bool { return p.ID == 49 })
-	})
+	c.remove(49)
 	c.expectNeeds(ferryman.NeedsRestart, 50)
 	c.restart(50)
 	c.expectNeeds("", 50, 2)
+}
+
+// checkRonDBRoles adds and removes the services that only RonDB has.
+func (c *realCluster) checkRonDBRoles() {
+	configure := func() {
+		c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+		c.succeed(50, ferryman.OpConfigure, ferryman.Args{})
+		c.expectNeeds("", 49, 50, 1, 2, sqlID)
+	}
+	for _, id := range []int{3, 185} {
+		c.step(fmt.Sprintf("%s node %d is added and removed, and no other node restarts", placement(id, "").Role, id))
+		c.place(ferryman.StageActive, id)
+		configure()
+		c.start(id)
+		c.write(10)
+		c.stop(id)
+		c.remove(id)
+		configure()
+		c.write(10)
+	}
 }
 
 func TestRealNewGroup(t *testing.T) {

@@ -28,6 +28,7 @@ const testPassword = `it's a \secret`
 // realCluster runs NDB's own programs through the engine, and plays the planner's part.
 type realCluster struct {
 	t          *testing.T
+	product    product
 	dir        string
 	releases   []string
 	topology   ferryman.Topology
@@ -69,8 +70,8 @@ func newEmptyCluster(t *testing.T) *realCluster {
 	dir, err := os.MkdirTemp("", "ndb") // t.TempDir can be too long for a Unix socket
 	must(t, err)
 	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
-	return &realCluster{
-		t: t, dir: dir, releases: []string{filepath.Dir(bins[0]), filepath.Dir(bins[1])},
+	c := &realCluster{
+		t: t, product: productNDB, dir: dir, releases: []string{filepath.Dir(bins[0]), filepath.Dir(bins[1])},
 		topology: ferryman.Topology{Roles: productNDB.roles(), Replicas: 2}, nodes: map[int]*realNode{},
 		parameters: map[string]string{
 			"data/DataMemory": "40M", "data/SharedGlobalMemory": "20M", "data/DiskPageBufferMemory": "4M",
@@ -83,6 +84,18 @@ func newEmptyCluster(t *testing.T) *realCluster {
 			"sql/performance_schema": "OFF", "sql/skip_log_bin": "ON", "sql/ndb_index_stat_enable": "OFF",
 		},
 	}
+	version, err := run(t.Context(), filepath.Join(bins[0], "ndb_mgmd"), "--no-defaults", "--version")
+	if must(t, err); strings.Contains(version, "RonDB") { // as given to scripts/ndb-check
+		c.product, c.topology.Roles = productRonDB, productRonDB.roles()
+		maps.Copy(c.parameters, params{
+			"data/AutomaticMemoryConfig": "false", "data/NumCPUs": "2", "data/SpinMethod": "StaticSpinning",
+			"data/SharedGlobalMemory": "256M", "data/TransactionMemory": "128M", "data/DiskPageBufferMemory": "64M",
+			"data/RedoBuffer": "16M", "data/LongMessageBuffer": "32M", "data/TotalSendBufferMemory": "32M",
+			"data/NoOfFragmentLogFiles": "4", "data/FragmentLogFileSize": "16M",
+			"rest/Security.APIKey.UseHopsworksAPIKeys": "false", "rest/Security.InsecureAllowAll": "true",
+		})
+	}
+	return c
 }
 
 func must(t *testing.T, err error) {
@@ -116,15 +129,23 @@ func (c *realCluster) place(stage ferryman.PlacementStage, ids ...int) {
 				Address: p.Address, Dir: filepath.Join(c.dir, fmt.Sprint("host", c.hosts)),
 				Password: testPassword, Extra: map[string]string{keyTier: p.Role},
 			}
-			if p.Role == RoleData {
-				cfg.Program = "ndbd"
+			if p.Role == RoleData && c.product.rondb {
+				p.Group = fmt.Sprint((id - 1) / rondbReplicas)
+			} else if p.Role == RoleData {
+				cfg.Program = "ndbd" // it needs less memory
 			}
-			e, err := productNDB.newEngine(cfg)
+			e, err := c.product.newEngine(cfg)
 			must(c.t, err)
 			c.nodes[id] = &realNode{Engine: e, cfg: cfg}
 			c.topology.Services = append(slices.DeleteFunc(c.topology.Services,
 				func(old ferryman.Placement) bool { return old.ID == id }), p)
 		}
+	})
+}
+
+func (c *realCluster) remove(id int) {
+	c.change(func() {
+		c.topology.Services = slices.DeleteFunc(c.topology.Services, func(p ferryman.Placement) bool { return p.ID == id })
 	})
 }
 
