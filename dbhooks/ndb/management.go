@@ -39,6 +39,7 @@ type managementNode struct {
 	served   servedConfig
 
 	heartbeats heartbeatWatch
+	hang       hangWatch
 }
 
 type servedConfig struct {
@@ -79,6 +80,9 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 	if err == nil {
 		served, err = m.servedConfig(ctx, client, v.process.PID)
 	}
+	if err == nil || isRefusal(err) {
+		m.hang.reset()
+	}
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		in.Reason = "ndb_mgmd is not listening on " + m.address()
@@ -92,6 +96,7 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 		return in, nil
 	case err != nil:
 		in.Running, in.Reason = true, err.Error()
+		m.describeHang(&in, v)
 		return in, nil
 	}
 	id := m.ownID(served.Config)
@@ -107,7 +112,7 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 	if v.topology == nil {
 		m.describeAdoption(&in, v.launch.Home, served.Config, status)
 	} else if v.self.ID != 0 {
-		m.compare(&in, v, served.Config)
+		m.compare(&in, v, served.Config, status)
 	}
 	if in.Membership.Needs != ferryman.NeedsRestart && served.confirmed && !m.isReplaced(v) {
 		in.Blockers = managementBlockers(status.WithoutInactive(served.Config), id)
@@ -172,7 +177,7 @@ func managementBlockers(status mgm.Status, id int) (reasons []string) {
 }
 
 // compare reports what the management node needs to serve the topology and the stored parameters.
-func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.Config) {
+func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.Config, status mgm.Status) {
 	in.Membership.Generation = v.topology.Generation
 	needs := func(action ferryman.ConfigAction, why string) {
 		in.Membership.Needs, in.Membership.Why = action, why
@@ -191,7 +196,12 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 		needs(ferryman.NeedsConfigure, err.Error())
 		return
 	}
-	if why := m.whyReload(v, served, want, text); why != "" {
+	switch why := m.whyReload(v, served, want, text); {
+	case why == "":
+	case exists(m.path(configFile)) && checkManagementConnected(status, served) != nil:
+		// The planner reconfigures one node at a time, and the other one may be hung.
+		in.Membership.Generation = 0
+	default:
 		needs(ferryman.NeedsConfigure, why)
 	}
 	if given, err := m.generate(v.topology, v.stored.Parameters); err == nil && forbidPartitionedStart(given) {
@@ -394,7 +404,7 @@ func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (fer
 	}
 	served, err := client.Config(ctx)
 	if err != nil {
-		return ferryman.Result{}, err
+		return m.killIfHung(ctx, v, err)
 	}
 	if adopting { // the running configuration stays until something changes
 		if err := m.writeFile(configFile, text); err != nil {
@@ -409,7 +419,8 @@ func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (fer
 	if m.whyReload(v, served, want, text) == "" && missingParameter(served, want, configini.Data) == "" {
 		return result, nil
 	}
-	if err := checkManagementConnected(ctx, client, served); err != nil {
+	status, err := client.Status(ctx)
+	if err := cmp.Or(err, checkManagementConnected(status, served)); err != nil {
 		return result, err
 	}
 	if err = m.writeFile(nextConfigFile, text); err == nil && m.product.rondb {
@@ -422,11 +433,7 @@ func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (fer
 }
 
 // checkManagementConnected fails unless all management nodes can take part in a change.
-func checkManagementConnected(ctx context.Context, client *mgm.Client, served mgm.Config) error {
-	status, err := client.Status(ctx)
-	if err != nil {
-		return err
-	}
+func checkManagementConnected(status mgm.Status, served mgm.Config) error {
 	for _, n := range status.WithoutInactive(served).OfType(mgm.Management) {
 		if n.State != mgm.Connected {
 			return blocked(fmt.Sprintf("the configuration cannot change while management node %d is down", n.ID))
