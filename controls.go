@@ -30,6 +30,8 @@ type NodeRequest struct {
 	At   time.Time   `json:"at"`
 	// FirstStep is the first step id that can belong to the request.
 	FirstStep uint64 `json:"firstStep"`
+	// Slot, if set, limits the request to one of the node's services.
+	Slot string `json:"slot,omitempty"`
 }
 
 // Command returns "reinit" or "restart", which is also the kind of the request's final event.

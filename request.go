@@ -57,4 +57,6 @@ type Request struct {
 	Restore RestoreTarget `json:"restore,omitzero"`
 	// Owner accompanies RequestReclaimBackups. It is the ID of the repository's present owner.
 	Owner string `json:"owner,omitempty"`
+	// Slot limits a reinit to one of the node's services, for an engine with roles.
+	Slot string `json:"slot,omitempty"`
 }

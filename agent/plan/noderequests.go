@@ -35,13 +35,18 @@ func endRequest(p *proposal, id ferryman.NodeID, failure string) {
 
 // advanceRequest works on the first service of n for which r is unfinished.
 func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
+	progress, attempts := r.At, facts.MaxAttempts
+	if r.Kind == ferryman.RequestReinit && c.HasRoles() {
+		attempts = 1 // each would need another stop
+	}
 	for _, unit := range requestUnits(c, n, r.Kind) {
 		steps := requestSteps(c, unit, r)
 		done := steps.FirstDone()
 		if done != nil && isBackInService(c, unit, steps.Last()) {
+			progress = facts.Later(done.Outcome.Ended, n.View.Moved) // the next service's time begins
 			continue
 		}
-		progress, obstacle := r.At, requestObstacle(c, unit, r.Kind)
+		obstacle := requestObstacle(c, unit, r.Kind)
 		if done != nil {
 			progress = facts.Later(done.Outcome.Ended, n.View.Moved)
 			obstacle = n.Name() + " is not healthy yet" + upgrade.Detail(unit.Down)
@@ -52,7 +57,7 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 		switch deadline := c.Policy.ProgressDeadline; {
 		case slices.ContainsFunc(steps, ferryman.Step.Open):
 			p.wait(r.Command(), n.ID(), "%s of %s is in progress", r.Command(), n.Name())
-		case done == nil && len(steps) >= facts.MaxAttempts:
+		case done == nil && len(steps) >= attempts:
 			endRequest(p, n.ID(), steps.LastReason())
 		case c.Now.Sub(progress) >= deadline.Std():
 			endRequest(p, n.ID(), fmt.Sprintf("no progress within %s%s", deadline, upgrade.Detail(obstacle)))
@@ -73,8 +78,12 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 
 // requestUnits returns the services of n that a request concerns.
 func requestUnits(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind) (units []upgrade.Node) {
+	only := c.State.NodeRequests[n.ID()].Slot
+	if kind == ferryman.RequestReinit && !c.HasRoles() {
+		only = c.State.Primary.Slot
+	}
 	for _, service := range n.Member.Services {
-		if kind != ferryman.RequestReinit || service.Slot == c.State.Primary.Slot {
+		if only == "" || only == service.Slot {
 			units = append(units, c.Unit(n, service.Slot))
 		}
 	}
@@ -124,6 +133,8 @@ func nextRequestStep(c *facts.Cluster, n upgrade.Node, r ferryman.NodeRequest) f
 		st.Op = ferryman.OpStop
 	case !svc.Instance.Drained && prepares(ferryman.OpDrain):
 		st.Op = ferryman.OpDrain
+	case r.Kind == ferryman.RequestReinit && c.HasRoles() && svc.Up():
+		st.Op = ferryman.OpStop // the clone only moves the files aside
 	case r.Kind == ferryman.RequestReinit:
 		st.Op, st.Args.Force = ferryman.OpClone, true
 		st.Args.From, st.Args.Epoch = c.PrimaryService().Address, c.State.Primary.Epoch

@@ -14,6 +14,9 @@ import (
 func CheckNodeRequest(r ferryman.Report, kind ferryman.RequestKind, id ferryman.NodeID) error {
 	c := facts.New(r.State, r.View, r.Time)
 	n, _ := c.Node(id)
+	if c.HasRoles() && len(requestUnits(c, n, kind)) == 0 {
+		return refusal("no such service should be running on " + n.Name())
+	}
 	for _, unit := range requestUnits(c, n, kind) {
 		if why := requestObstacle(c, unit, kind); why != "" {
 			return refusal(why)
@@ -43,17 +46,20 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 	case reinit && n.Primary:
 		return n.Name() + " is the primary"
 	case reinit && !svc.Traits.Can(ferryman.OpClone):
-		return "the engine of " + n.Name() + " does not support cloning"
-	case reinit && !primaryServes:
+		return "the engine of " + n.Name() + " does not support cloning service " + n.Slot
+	case reinit && !primaryServes && !c.HasRoles():
 		return "the primary is not accepting writes, so the data on " + n.Name() +
 			" may be needed for a failover"
 	case svc.Unit.Other != "":
 		return "Ferryman does not control the database process on " + n.Name() + upgrade.Detail(svc.Unit.Unfit)
-	case !reinit && len(in.Blockers) > 0:
+	case (!reinit || c.HasRoles() && svc.Up()) && len(in.Blockers) > 0:
 		return n.Name() + " must not be stopped now: " + in.Blockers[0]
 	case n.Primary && upgrade.RestartsInPlace(c.Policy, svc):
 		return n.Name() + " is the primary, and a switchover would lose " + in.Unreplicated[0] + "; run " +
 			"`ferryman restart` without a node to restart it in place, or `ferryman switchover` to accept the loss"
+	}
+	if gate := checkClone(c, ferryman.Step{Node: n.ID(), Service: n.Slot}); reinit && !gate.Open() {
+		return gate.Reason // before the stop, which would otherwise be repeated in vain
 	}
 	if why := whyCannotRestart(c, svc, ferryman.Release{}); why != "" {
 		return "the database on " + n.Name() + " could not be started again: " + why
@@ -72,10 +78,8 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 func awaitNodeRequests(c *facts.Cluster) *ferryman.Wait {
 	for _, n := range c.Nodes {
 		r, ok := c.State.NodeRequests[n.ID()]
-		ready := func(svc ferryman.Service) bool {
-			return requestObstacle(c, c.Unit(n, svc.Slot), r.Kind) == ""
-		}
-		if ok && (c.RequestBegun(n.ID()) || slices.ContainsFunc(n.Member.Services, ready)) {
+		ready := func(unit upgrade.Node) bool { return requestObstacle(c, unit, r.Kind) == "" }
+		if ok && (c.RequestBegun(n.ID()) || slices.ContainsFunc(requestUnits(c, n, r.Kind), ready)) {
 			return wait("node-request", n.ID(), "the rollout is waiting for the %s of %s", r.Command(), n.Name())
 		}
 	}

@@ -1,10 +1,12 @@
 package plan_test
 
 import (
+	"errors"
 	"testing"
 	"time"
 
 	"ferryman"
+	"ferryman/agent/plan"
 )
 
 func (x *sit) requested(kind ferryman.RequestKind, age time.Duration, ids ...ferryman.NodeID) *sit {
@@ -75,4 +77,42 @@ func TestScheduledSwitchover(t *testing.T) {
 		{"overdue", due("n1", "n3", -time.Hour), "drop-schedule", ""},
 		{"primary changed", due("n2", "n3", 0), "drop-schedule", ""},
 	})
+}
+
+func TestReinitWithRoles(t *testing.T) {
+	t.Parallel()
+	reinit := func(name ferryman.NodeID, slot string) *sit {
+		x := running(t)
+		x.s.NodeRequests = map[ferryman.NodeID]ferryman.NodeRequest{
+			name: {Kind: ferryman.RequestReinit, At: t0, FirstStep: x.s.LastStep + 1, Slot: slot},
+		}
+		return x
+	}
+	forced := func(st *ferryman.Step) { st.Service, st.Args.Force, st.Rule = "data", true, ferryman.RuleRepair }
+	blocked := func(in *ferryman.Instance) { in.Blockers = []string{"a data node is starting"} }
+	for name, tt := range map[string]struct {
+		x    *sit
+		want string
+	}{
+		"a data node is stopped first": {reinit("n1", ""), "stop n1"},
+		"so is a management node":      {reinit("n5", "mgm"), "stop n5"},
+		"and an SQL node":              {reinit("n6", ""), "stop n6"},
+		"another slot":                 {reinit("n6", "data"), ""},
+		"then its files are moved":     {reinit("n1", "").stopped("n1"), "clone n1"},
+		"and repair starts it":         {reinit("n1", "").stopped("n1").did(ferryman.OpClone, "n1", forced), "start n1"},
+		"a failure is not repeated":    {reinit("n1", "").failed(ferryman.OpClone, "n1", forced), ""},
+		"the engine objects":           {reinit("n5", "").instance("n5", blocked), ""},
+		"the last running copy":        {reinit("n1", "").silent("n2", time.Second), ""},
+		"perhaps the last copy":        {reinit("n1", "").stopped("n1").silent("n2", time.Second), "start n1"},
+	} {
+		if got := actions(t, tt.x); got != tt.want {
+			t.Errorf("%s: got %q, want %q", name, got, tt.want)
+		}
+	}
+
+	x := reinit("n7", "")
+	report := ferryman.Report{State: x.s, View: x.v, Time: t0}
+	if err := plan.CheckNodeRequest(report, ferryman.RequestReinit, "n7"); !errors.Is(err, ferryman.ErrRefused) {
+		t.Errorf("for a spare host: got %v", err)
+	}
 }

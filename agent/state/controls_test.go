@@ -26,6 +26,12 @@ func TestControlRequests(t *testing.T) {
 	up, mixed, paused := running(t), running(t), running(t)
 	mixed.Format, paused.Unmanaged = ferryman.FormatKeys, &ferryman.Hold{}
 	pending := apply(t, up, of(ferryman.RequestReinit, "n2"))
+	roles, oldRoles := running(t), running(t)
+	roles.Primary, roles.Topology = ferryman.Primary{}, &ferryman.Topology{Services: []ferryman.Placement{{Node: "id-n2", Slot: "db"}}}
+	oldRoles.Primary, oldRoles.Topology, oldRoles.Format = roles.Primary, roles.Topology, ferryman.FormatControls
+	reinitSlot := func(slot string) command {
+		return ask(ferryman.RequestReinit, func(r *request) { r.Node, r.Slot = "n2", slot })
+	}
 	run := moves(change{Kind: ferryman.MoveRunSchedule, Node: "id-n2"})
 	try(t, []row{
 		{"settings with old agents", mixed, accept(settings), "older agent"},
@@ -34,6 +40,10 @@ func TestControlRequests(t *testing.T) {
 		{"schedule with old agents", mixed, schedule("", 2*time.Hour), "older agent"},
 		{"delay for the members' engine", bootstrapped(t), accept(delayed), "only for PostgreSQL"},
 		{"reinit of the primary", up, of(ferryman.RequestReinit, "n1"), "is the primary"},
+		{"reinit with roles", roles, reinitSlot("db"), ""},
+		{"reinit with roles and old agents", oldRoles, reinitSlot(""), "no primary"},
+		{"reinit of a slot with old agents", oldRoles, reinitSlot("db"), "older agent"},
+		{"reinit of an unknown slot", roles, reinitSlot("sql"), "no role is assigned"},
 		{"restart while paused", paused, of(ferryman.RequestRestartNode, "n2"), "paused"},
 		{"second request", pending, of(ferryman.RequestRestartNode, "n2"), "is pending"},
 		{"cancel", pending, of(ferryman.RequestCancelReinit, "n2"), ""},

@@ -12,6 +12,7 @@ import (
 func (a *applier) beginNodeRequest(m ferryman.Member, r ferryman.Request) error {
 	pending, busy := a.s.NodeRequests[m.ID]
 	update, updating := a.passage(m.ID)
+	_, placed := a.s.Topology.Find(m.ID, r.Slot)
 	switch reinit := r.Kind == ferryman.RequestReinit; {
 	case m.Witness || len(m.Services) == 0:
 		return refuse("%s runs no database", m.Name)
@@ -22,7 +23,9 @@ func (a *applier) beginNodeRequest(m ferryman.Member, r ferryman.Request) error 
 			pending.Command(), m.Name)
 	case updating && !a.mayOverride(update):
 		return refuse("%s is being updated: %s", m.Name, operation.ExplainRollout(&a.s))
-	case reinit && a.s.Primary.Epoch == 0:
+	case r.Slot != "" && !placed:
+		return refuse("no role is assigned to a service %q on %s; omit --slot, or see `ferryman status`", r.Slot, m.Name)
+	case reinit && a.s.Primary.Epoch == 0 && (a.s.Topology == nil || a.s.Format < ferryman.FormatOperations):
 		return refuse("there is no primary to clone from")
 	case reinit && a.s.Primary.Node == m.ID:
 		return cmp.Or(a.check(operation.BeginSwitchover),
@@ -39,7 +42,7 @@ func (a *applier) beginNodeRequest(m ferryman.Member, r ferryman.Request) error 
 		}
 	}
 	a.s.NodeRequests = put(a.s.NodeRequests, m.ID,
-		ferryman.NodeRequest{Kind: r.Kind, By: r.By, At: a.at, FirstStep: a.s.LastStep + 1})
+		ferryman.NodeRequest{Kind: r.Kind, By: r.By, At: a.at, FirstStep: a.s.LastStep + 1, Slot: r.Slot})
 	return nil
 }
 

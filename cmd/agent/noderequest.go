@@ -19,7 +19,7 @@ var errDeclined = errors.New("nothing was changed")
 type nodeRequest struct {
 	console
 	kind, cancelKind    ferryman.RequestKind
-	reason              string
+	reason, slot        string
 	yes, noWait, cancel bool
 }
 
@@ -35,7 +35,7 @@ func (n *nodeRequest) flags(c *cobra.Command) {
 func (n *nodeRequest) run(
 	c *cobra.Command, node string, confirm func(ferryman.Report, ferryman.Member) error,
 ) error {
-	request := ferryman.Request{Kind: n.kind, Node: node, Reason: n.reason}
+	request := ferryman.Request{Kind: n.kind, Node: node, Reason: n.reason, Slot: n.slot}
 	return n.with(c, func(client *rpc.ControlClient) error {
 		if n.cancel {
 			request.Kind = n.cancelKind

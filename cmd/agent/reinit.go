@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -12,19 +13,26 @@ func reinitCommand() *cobra.Command {
 	n := nodeRequest{kind: ferryman.RequestReinit, cancelKind: ferryman.RequestCancelReinit}
 	c := &cobra.Command{
 		Use:   "reinit NODE",
-		Short: "Rebuild a replica from the primary",
+		Short: "Rebuild a replica, or the services of an NDB host",
 		Long: `Replace the data of a replica with a new clone, and wait until the replica is streaming.
 The old data are preserved on that host until you remove them with "ferryman set-aside".
 
 The request is refused for the primary, while the primary is down, if commits would block
-without NODE, and if it would exceed rollout.maxUnavailable.`,
+without NODE, and if it would exceed rollout.maxUnavailable.
+
+With NDB Cluster or RonDB, the services of NODE are rebuilt in turn from the other nodes,
+or only the one that --slot names.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
 			return n.run(c, args[0], func(r ferryman.Report, m ferryman.Member) error {
 				if !isTerminal(c.InOrStdin()) {
 					return usage("reinit replaces the data on %s; pass --yes to confirm", m.Name)
 				}
-				if !agreed(c, fmt.Sprintf("Replace the data on %s with a clone of %s?", m.Name, primaryOf(r))) {
+				question := fmt.Sprintf("Replace the data on %s with a clone of %s?", m.Name, primaryOf(r))
+				if r.State.Topology != nil {
+					question = fmt.Sprintf("Rebuild %s on %s from the other nodes?", cmp.Or(n.slot, "all services"), m.Name)
+				}
+				if !agreed(c, question) {
 					return errDeclined
 				}
 				return nil
@@ -32,5 +40,6 @@ without NODE, and if it would exceed rollout.maxUnavailable.`,
 		},
 	}
 	n.flags(c)
+	c.Flags().StringVar(&n.slot, "slot", "", "the only service to rebuild, for an engine with roles")
 	return c
 }

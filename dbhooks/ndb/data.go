@@ -29,14 +29,14 @@ type dataNode struct {
 	// hostMemory is the function of that name, except in tests.
 	hostMemory func() (total, available ferryman.Bytes)
 
-	paths pathCheck
-	start startMeter
+	paths         pathCheck
+	start         startMeter
+	preservedDirs preservedDirs
 
 	seenMu sync.Mutex
 	memory mgm.Memory
-	asked  time.Time                 // for memory
-	kills  *int                      // oomKills when the node was last seen started
-	sizes  map[string]ferryman.Bytes // of the preserved directories, which never change
+	asked  time.Time // for memory
+	kills  *int      // oomKills when the node was last seen started
 
 	unwritten ferryman.Bytes // the last result of unwrittenSize; also guarded by seenMu
 }
@@ -213,7 +213,7 @@ func (d *dataNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (
 	case ferryman.OpVerify:
 		return ferryman.Result{}, d.verify(ctx)
 	case ferryman.OpClone:
-		return d.preserveFiles(ctx)
+		return d.preserveFiles(ctx, args.Force)
 	}
 	return ferryman.Result{}, d.unsupported(op)
 }

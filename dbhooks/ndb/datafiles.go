@@ -11,24 +11,16 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 	"syscall"
-	"time"
 
 	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
-	"ferryman/internal/atomicfile"
 )
 
-const (
-	// copyingFile exists from the start of an empty data node of an existing group until that node
-	// has been seen STARTED. Its files are worthless until then.
-	copyingFile = "ferryman-copying"
-
-	preservedInfix = ".set-aside."
-	preservedTime  = "20060102T150405Z"
-)
+// copyingFile exists from the start of an empty data node of an existing group until that node has
+// been seen STARTED. Its files are worthless until then.
+const copyingFile = "ferryman-copying"
 
 // fileSystemParent returns the directory that contains ndb_ID_fs.
 func (d *dataNode) fileSystemParent(v snapshot) string {
@@ -138,23 +130,25 @@ func (d *dataNode) whyUnusable(v snapshot, id int) string {
 // mayTryNewFiles reports whether files that are only suspect may be replaced: no earlier ones are
 // preserved, so that it happens once, and the disk has room for both.
 func (d *dataNode) mayTryNewFiles(v snapshot, id int) bool {
+	return len(d.preserved(v, id)) == 0 && d.hasRoomForCopy(v, id)
+}
+
+func (d *dataNode) hasRoomForCopy(v snapshot, id int) bool {
 	disk := diskOf(d.fileSystemParent(v))
-	return len(d.preserved(v, id)) == 0 && disk != nil && disk.Free >= sizeOf(d.fileSystem(v, id))+minFreeSpace
+	return disk != nil && disk.Free >= sizeOf(d.fileSystem(v, id))+minFreeSpace
 }
 
 // preserveFiles moves a stopped node's file system aside, so that the next start copies the data
 // from its group. It is the only initial restart that Ferryman performs.
-func (d *dataNode) preserveFiles(ctx context.Context) (ferryman.Result, error) {
-	v, err := d.placedSnapshot()
-	if err != nil {
+func (d *dataNode) preserveFiles(ctx context.Context, requested bool) (ferryman.Result, error) {
+	v, err := d.stoppedSnapshot()
+	dir := d.fileSystem(v, v.self.ID)
+	if err != nil || !exists(dir) {
 		return ferryman.Result{}, err
 	}
-	dir := d.fileSystem(v, v.self.ID)
-	switch {
-	case v.running():
-		return ferryman.Result{}, blocked("the data node is running")
-	case !exists(dir):
-		return ferryman.Result{}, nil
+	if requested && d.whyUnusable(v, v.self.ID) == "" && !d.hasRoomForCopy(v, v.self.ID) {
+		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because the disk has no "+
+			"space for a second copy; free some, and see `ferryman set-aside`", dir))
 	}
 	if err := d.requirePeer(ctx, v, mgm.Started); err != nil {
 		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because they may be the last copy of "+
@@ -165,35 +159,11 @@ func (d *dataNode) preserveFiles(ctx context.Context) (ferryman.Result, error) {
 		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because the data "+
 			"node could not start: %v", dir, err))
 	}
-	to := dir + preservedInfix + time.Now().UTC().Format(preservedTime)
-	if err := atomicfile.Rename(dir, to); err != nil {
-		return ferryman.Result{}, fmt.Errorf("cannot preserve the data node's files: %w", err)
-	}
-	return ferryman.Result{SetAside: to}, nil
+	return preserve(dir)
 }
 
-// preserved lists the file systems that preserveFiles has moved, oldest first.
-func (d *dataNode) preserved(v snapshot, id int) (all []ferryman.Aside) {
-	parent, prefix := filepath.Split(d.fileSystem(v, id) + preservedInfix)
-	entries, _ := os.ReadDir(parent)
-	d.seenMu.Lock()
-	defer d.seenMu.Unlock()
-	for _, entry := range entries {
-		stamp, ok := strings.CutPrefix(entry.Name(), prefix)
-		since, err := time.Parse(preservedTime, stamp)
-		if !ok || err != nil {
-			continue
-		}
-		path := filepath.Join(parent, entry.Name())
-		if _, known := d.sizes[path]; !known {
-			if d.sizes == nil {
-				d.sizes = map[string]ferryman.Bytes{}
-			}
-			d.sizes[path] = sizeOf(path)
-		}
-		all = append(all, ferryman.Aside{Path: path, Bytes: d.sizes[path], Since: since})
-	}
-	return all
+func (d *dataNode) preserved(v snapshot, id int) []ferryman.Aside {
+	return d.preservedDirs.list(d.fileSystem(v, id))
 }
 
 func sizeOf(dir string) (size ferryman.Bytes) {

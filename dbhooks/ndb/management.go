@@ -50,7 +50,7 @@ type servedConfig struct {
 }
 
 func (m *managementNode) Traits() ferryman.Traits {
-	t := m.traits(ferryman.OpAddGroup, ferryman.OpVerify)
+	t := m.traits(ferryman.OpAddGroup, ferryman.OpVerify, ferryman.OpClone)
 	// On SIGTERM, ndb_mgmd stops listening and then waits up to 30 seconds for idle sessions to
 	// time out. It has nothing to save: its configuration cache is replaced atomically.
 	t.StopSignal = "SIGINT"
@@ -284,15 +284,11 @@ func (m *managementNode) Command(ctx context.Context, home string) (dbhooks.Comm
 // the cache, then another management node, because ndb_mgmd exits if the two disagree, and a file
 // takes effect only once all management nodes are running.
 func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]string, error) {
-	cached, _ := filepath.Glob(m.path(cacheDir + "/ndb_*_config.bin.*"))
-	if len(cached) > 0 && v.launch.ID == v.self.ID && m.loadedCurrentManagementNodes(v) {
+	if len(m.cachedFiles()) > 0 && v.launch.ID == v.self.ID && m.loadedCurrentManagementNodes(v) {
 		return nil, m.checkNotReplaced(ctx, v)
 	}
-	// The cache holds only what can be generated or fetched again.
-	for _, file := range cached {
-		if err := os.Remove(file); err != nil {
-			return nil, err
-		}
+	if err := m.clearCache(); err != nil {
+		return nil, err
 	}
 	if err := m.copyAdoptedConfig(v); err != nil {
 		return nil, err
@@ -319,6 +315,21 @@ func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]strin
 		}
 	}
 	return []string{"--initial", "--config-file=" + m.path(configFile)}, nil
+}
+
+func (m *managementNode) cachedFiles() []string {
+	files, _ := filepath.Glob(m.path(cacheDir + "/ndb_*_config.bin.*"))
+	return files
+}
+
+// clearCache preserves nothing, because the configuration can be generated or fetched again.
+func (m *managementNode) clearCache() error {
+	for _, file := range m.cachedFiles() {
+		if err := os.Remove(file); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkNotReplaced fails if another management node does not have this one in its configuration.
@@ -368,6 +379,11 @@ func (m *managementNode) Do(ctx context.Context, op ferryman.Op, args ferryman.A
 		return m.preflight(ctx, m, args, m.checkConfig)
 	case ferryman.OpAddGroup:
 		return m.addGroup(ctx, args.Group)
+	case ferryman.OpClone:
+		if _, err := m.stoppedSnapshot(); err != nil {
+			return ferryman.Result{}, err
+		}
+		return ferryman.Result{}, m.clearCache()
 	}
 	return ferryman.Result{}, m.unsupported(op)
 }

@@ -26,7 +26,7 @@ const restConfigFile = "ferryman-rest.json"
 // configuration, such as REST.NumThreads, with JSON values or plain text.
 type restServer struct{ *service }
 
-func (r *restServer) Traits() ferryman.Traits { return r.traits() }
+func (r *restServer) Traits() ferryman.Traits { return r.traits(ferryman.OpClone) }
 
 var restClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}} // without a proxy
 
@@ -167,6 +167,8 @@ func (r *restServer) Do(ctx context.Context, op ferryman.Op, args ferryman.Args)
 		return r.configureClient(ctx, args)
 	case ferryman.OpPreflight:
 		return r.preflight(ctx, r, args, r.checkConfig)
+	case ferryman.OpClone: // its only file is generated at each start
+		return ferryman.Result{}, nil
 	}
 	return ferryman.Result{}, r.unsupported(op)
 }

@@ -114,6 +114,15 @@ func (s *service) placedSnapshot() (snapshot, error) {
 	return v, err
 }
 
+// stoppedSnapshot is like placedSnapshot, but also fails while the server is running.
+func (s *service) stoppedSnapshot() (snapshot, error) {
+	v, err := s.placedSnapshot()
+	if err == nil && v.running() {
+		err = blocked("the " + s.role + " node is running")
+	}
+	return v, err
+}
+
 // startSnapshot is like placedSnapshot, but also fails for a service that must not start yet. The
 // host starts every unit at boot.
 func (s *service) startSnapshot() (snapshot, error) {

@@ -43,12 +43,17 @@ type sqlNode struct {
 	full       string         // why inserts fail, if they do
 	work       *ferryman.Work // of a redistribution
 
-	discovery discovery
-	sharing   sharing
+	discovery     discovery
+	sharing       sharing
+	preservedDirs preservedDirs
 }
 
 func (s *sqlNode) Traits() ferryman.Traits {
-	return s.traits(ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpRedistribute)
+	t := s.traits(ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpRedistribute)
+	if s.dataDir() != s.cfg.Dir { // see preserveFiles
+		t.Ops = append(t.Ops, ferryman.OpClone)
+	}
+	return t
 }
 
 // db returns the agent's connections. Each new one reads the password again.
@@ -116,6 +121,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	}
 	// An SQL node holds none of the cluster's data, so only a running one can be adopted.
 	in := ferryman.Instance{PID: v.process.PID, Initialised: v.self.ID != 0 && exists(s.dataDir())}
+	in.SetAside = s.preservedDirs.list(s.dataDir())
 	status, err := globalStatus(ctx, db)
 	switch number := errorNumber(err); {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist), number == erServerShutdown:
@@ -269,6 +275,8 @@ func (s *sqlNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (f
 		return ferryman.Result{}, removeIfExists(s.path(drainedFile))
 	case ferryman.OpRedistribute:
 		return s.redistribute(ctx)
+	case ferryman.OpClone:
+		return s.preserveFiles()
 	}
 	return ferryman.Result{}, s.unsupported(op)
 }

@@ -69,9 +69,11 @@ func (s *sqlNode) copyObjects(ctx context.Context, db *sql.DB, v snapshot) error
 		return s.finishCopy(false, "super_read_only kept this SQL node from copying the triggers, views, routines, "+
 			"events and local accounts of the others; create those that you use")
 	}
-	// Of several new nodes, the first does not wait for the others.
+	// Of several new nodes, the first does not wait for the others. A rebuilt one is the newest.
+	rebuilt := len(s.preservedDirs.list(s.dataDir())) > 0
 	hasElder := slices.ContainsFunc(v.topology.OfRole(RoleSQL), func(p ferryman.Placement) bool {
-		return p.Runs() && cmp.Or(cmp.Compare(p.Since, v.self.Since), cmp.Compare(p.ID, v.self.ID)) < 0
+		older := cmp.Or(cmp.Compare(p.Since, v.self.Since), cmp.Compare(p.ID, v.self.ID)) < 0
+		return p.Runs() && (older || rebuilt && p.ID != v.self.ID)
 	})
 	entries, err := sqlobjects.List(ctx, db)
 	if errors.Is(err, sqlobjects.ErrNoTable) {
@@ -82,6 +84,8 @@ func (s *sqlNode) copyObjects(ctx context.Context, db *sql.DB, v snapshot) error
 	switch {
 	case err != nil:
 		return err
+	case slices.ContainsFunc(entries, func(e sqlobjects.Entry) bool { return isEntryOf(e, v.self) }):
+		return sqlobjects.MarkRebuilt(ctx, db, v.self.ID) // the next round goes on
 	case len(entries) == 0 && hasElder:
 		return errors.New("no other SQL node has published them yet, which needs a running agent of this version")
 	case len(entries) == 0:

@@ -126,6 +126,18 @@ func (s *sqlNode) prepareStart(ctx context.Context, v snapshot, home string) err
 	return s.initialize(ctx, home)
 }
 
+// preserveFiles moves a stopped server's datadir aside, so that it starts as a new SQL node. An
+// adopted server's datadir also holds the agent's files, and its my.cnf may name paths in it.
+func (s *sqlNode) preserveFiles() (ferryman.Result, error) {
+	switch _, err := s.stoppedSnapshot(); {
+	case s.dataDir() == s.cfg.Dir:
+		return ferryman.Result{}, s.unsupported(ferryman.OpClone)
+	case err != nil || !exists(s.dataDir()):
+		return ferryman.Result{}, err
+	}
+	return preserve(s.dataDir())
+}
+
 // serverIDFile holds the default server_id. Older data directories have none and keep their ID,
 // because replicas record their positions by it.
 const serverIDFile = "ferryman-server-id"

@@ -290,6 +290,8 @@ var table = []stage{
 	{name: "clusters of PostgreSQL", share: 7, seconds: 130, cpu: 140, suite: e2eAsNobody,
 		tests: "ClientsOfPostgreSQL DurabilityOfPostgreSQL PostgreSQLPrimaryRestartsEmpty",
 		needs: "postgresql apt=haproxy apt=pgbouncer"},
+	{name: "NDB repairs of each role", share: 7, seconds: 360, cpu: 170, suite: e2eAsNobody,
+		tests: "NDBRepairsOfEachRole", needs: "ndb"},
 	{name: "NDB engine restarts", share: 7, seconds: 90, cpu: 13, suite: ndbEngine, tests: "RealRestarts",
 		needs: "ndb"},
 	{name: "NDB engine TLS", share: 7, seconds: 65, cpu: 8, suite: ndbEngine, tests: "RealTLS", needs: "ndb"},

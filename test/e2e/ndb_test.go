@@ -4,9 +4,13 @@ package e2e
 
 import (
 	"context"
+	"database/sql"
 	"errors"
+	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -131,5 +135,100 @@ func TestNDBInitialRestart(t *testing.T) {
 		if svc, _ := r.View.Observed(p); len(svc.Instance.SetAside) == 0 {
 			t.Errorf("data node %d has no preserved files", p.ID)
 		}
+	}
+}
+
+func TestNDBRepairsOfEachRole(t *testing.T) {
+	c := newNDBCompany(t, "")
+	c.setCount(ndb.RoleSQL, 2)
+	c.change(t)
+	c.awaitNDB(t, c.quiet())
+	c.Writer.Start(t.Context(), "repairs")
+	c.write(t)
+	if t.Run("hung management node", c.hungManagementNode) && t.Run("reinit", c.reinitEachRole) {
+		c.checkWrites(t)
+	}
+}
+
+// hungManagementNode freezes the only management node while a data node's update, which cannot go
+// on without it, has used up the disruption budget.
+func (c *company) hungManagementNode(t *testing.T) {
+	before := c.awaitNDB(t, c.quiet())
+	(*c.Doc.Database.Roles[ndb.RoleData].Parameters)["DataMemory"] = "48M"
+	c.change(t)
+	c.awaitNDB(t, func(r ferryman.Report) error {
+		if !slices.ContainsFunc(r.State.Ledger, func(st ferryman.Step) bool {
+			return st.ID > before.State.LastStep && st.Op == ferryman.OpStart && st.Service == ndb.RoleData
+		}) {
+			return errors.New("no data node is being restarted")
+		}
+		return nil
+	})
+	hung, _ := before.View.Observed(before.State.Topology.OfRole(ndb.RoleManagement)[0])
+	if err := syscall.Kill(hung.Instance.PID, syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestAbort, By: "a test"})
+	r := c.awaitNDB(t, func(r ferryman.Report) error {
+		if r.State.Rollout.Part(ferryman.PartDatabase).Status == ferryman.PartHalted {
+			return nil
+		}
+		return c.quiet()(r)
+	})
+	events := harness.EventLog(r)
+	t.Log(events)
+	if status := r.State.Rollout.Part(ferryman.PartDatabase).Status; status != ferryman.PartReverted ||
+		strings.Count(events, "killed ndb_mgmd") != 1 {
+		t.Fatalf("the rollout is %s; want a rollback, and ndb_mgmd to be killed once", status)
+	}
+}
+
+// reinitEachRole rebuilds the older SQL node while only the other has a procedure.
+func (c *company) reinitEachRole(t *testing.T) {
+	r := c.awaitNDB(t, c.quiet())
+	execute := func(p ferryman.Placement, statement string) {
+		db, err := sql.Open("mysql", "root:"+sandbox.NDBPassword+"@unix("+
+			filepath.Join(c.host(p.Host), ndb.RoleSQL, "mysql.sock")+")/ferryman_demo")
+		if err == nil {
+			defer db.Close()
+			_, err = db.ExecContext(t.Context(), statement)
+		}
+		if err != nil {
+			t.Fatalf("%s on SQL node %d: %v", statement, p.ID, err)
+		}
+	}
+	reinit := func(role string, preserved int) {
+		before, p := r, r.State.Topology.OfRole(role)[0]
+		c.ask(t, ferryman.Request{Kind: ferryman.RequestReinit, Node: p.Host, Slot: p.Slot, By: "a test"})
+		r = c.awaitNDB(t, func(r ferryman.Report) error {
+			if !slices.ContainsFunc(r.State.Events, func(e ferryman.Event) bool {
+				return e.Seq > before.State.LastEvent && e.Kind == "reinit"
+			}) {
+				return errors.New("the request is pending")
+			}
+			return c.quiet()(r)
+		})
+		for _, other := range r.State.Topology.Services {
+			old, _ := before.View.Observed(other)
+			now, _ := r.View.Observed(other)
+			if restarted := now.Instance.PID != old.Instance.PID; restarted != (other.ID == p.ID) ||
+				restarted && len(now.Instance.SetAside)-len(old.Instance.SetAside) != preserved {
+				t.Fatalf("after the reinit of node %d, node %d is %+v\n%s", p.ID, other.ID, now.Instance, harness.EventLog(r))
+			}
+		}
+	}
+	reinit(ndb.RoleManagement, 0)
+	reinit(ndb.RoleData, 1)
+	nodes := r.State.Topology.OfRole(ndb.RoleSQL)
+	for i, name := range []string{"first", "second"} { // without and with earlier published objects
+		execute(nodes[1], "CREATE PROCEDURE "+name+"_procedure() DO 1")
+		reinit(ndb.RoleSQL, 1)
+		execute(nodes[0], "CALL "+name+"_procedure()")
+		if svc, _ := r.View.Observed(nodes[0]); strings.Contains(fmt.Sprint(svc.Instance.Warnings), "repeat any later") {
+			t.Errorf("reinit %d did not copy the current objects: %q", i+1, svc.Instance.Warnings)
+		}
+	}
+	if events := harness.EventLog(r); strings.Contains(events, "did not complete") {
+		t.Error(events)
 	}
 }

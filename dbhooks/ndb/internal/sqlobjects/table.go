@@ -125,6 +125,15 @@ func Fetch(ctx context.Context, db *sql.DB, nodeID int) (objects Set, err error)
 	return objects, nil
 }
 
+// MarkRebuilt makes a node's entry look like that of an earlier node with its ID. The other nodes
+// then publish at once, as they do for a replacement.
+func MarkRebuilt(ctx context.Context, db *sql.DB, nodeID int) error {
+	return withSession(ctx, db, func(conn *sql.Conn) error {
+		_, err := conn.ExecContext(ctx, "UPDATE "+table+" SET since = 0 WHERE node_id = ?", nodeID)
+		return err
+	})
+}
+
 // Remove deletes an entry.
 func Remove(ctx context.Context, db *sql.DB, e Entry) error {
 	return withSession(ctx, db, func(conn *sql.Conn) error {

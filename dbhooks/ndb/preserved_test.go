@@ -1,0 +1,43 @@
+package ndb
+
+import (
+	"testing"
+
+	"ferryman"
+)
+
+func TestCloneOfEachRole(t *testing.T) {
+	t.Parallel()
+	const cache = cacheDir + "/ndb_49_config.bin.1"
+	for name, tt := range map[string]struct {
+		id                 int
+		file               string
+		running, preserves bool
+		want               string
+	}{
+		"management node":         {id: 49, file: cache},
+		"running management node": {id: 49, file: cache, running: true, want: "is running"},
+		"data node":               {id: 1, file: "ndb_1_fs/D1/DBDIH/P0.sysfile", preserves: true},
+		"SQL node":                {id: 57, file: "data/mysql.ibd", preserves: true},
+		"running SQL node":        {id: 57, file: "data/mysql.ibd", running: true, want: "is running"},
+		"adopted SQL node":        {id: 57, file: "mysql.ibd", want: ferryman.ErrUnsupported.Error()},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newFakeCluster(t, productNDB, tt.id)
+			c.running = tt.running
+			c.create(tt.file, "")
+			result, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{Force: true})
+			expectError(t, err, tt.want)
+			if exists(c.path(tt.file)) != (tt.want != "") {
+				t.Errorf("%s exists: %t", tt.file, tt.want == "")
+			}
+			if can := c.engine.Traits().Can(ferryman.OpClone); can != (tt.want == "" || tt.running) {
+				t.Errorf("offers a clone: %t", can)
+			}
+			listed := c.status().SetAside
+			if tt.preserves != (len(listed) == 1 && listed[0].Path == result.SetAside) {
+				t.Errorf("preserved %q, and lists %v", result.SetAside, listed)
+			}
+		})
+	}
+}
