@@ -119,7 +119,7 @@ func (u nodeUpdate) advance(p *proposal) {
 				"role after the aborted switchover", n.Name())
 	default:
 		next := u.next()
-		other, held := c.FirstPlaced(c.HoldsWave)
+		other, held := u.awaitedInWave()
 		switch w := u.blocker(disruption.New(c), next); {
 		case held && next.Op == ferryman.OpStart:
 			p.wait("passage", n.ID(), "%s will start once %s has stopped", u.name(), other.Name())

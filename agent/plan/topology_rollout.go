@@ -31,20 +31,29 @@ func dueByRole(c *facts.Cluster, r facts.Rollout, remaining []upgrade.Node) []up
 	slices.SortFunc(remaining, func(a, b upgrade.Node) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(placed(a).ID, placed(b).ID))
 	})
-	switch first := remaining[0]; {
-	case formsWaves(c, first):
+	first := remaining[0]
+	if formsWaves(c, first) {
 		return slices.DeleteFunc(remaining, func(n upgrade.Node) bool { return placed(n).Tier != placed(first).Tier })
-	case placed(first).MayServe():
+	} else if placed(first).MayServe() {
 		return remaining[:1]
-	default:
-		return slices.DeleteFunc(remaining, func(n upgrade.Node) bool { return rank(n) != rank(first) })
 	}
+	return slices.DeleteFunc(remaining, func(n upgrade.Node) bool { return rank(n) != rank(first) })
 }
 
 // formsWaves reports whether the unit n may be updated together with members of other groups.
 func formsWaves(c *facts.Cluster, n upgrade.Node) bool {
 	s, _ := c.PlacedAt(n.ID(), n.Slot)
 	return s.Traits.Grouped && c.Policy.MaxUnavailable > 1
+}
+
+// awaitedInWave returns a member of u's wave that has yet to stop, once u has stopped its own.
+func (u nodeUpdate) awaitedInWave() (facts.Placed, bool) {
+	own, _ := u.c.PlacedAt(u.n.ID(), u.Service)
+	_, waiting := u.c.InWave(own)
+	return u.c.FirstPlaced(func(o facts.Placed) bool {
+		member, stopped := u.c.InWave(o)
+		return waiting && member && !stopped
+	})
 }
 
 // isBrokenByParameters reports whether s keeps failing in a working database, and the rollout has

@@ -24,8 +24,9 @@ func TestDataNodesRestartInWaves(t *testing.T) {
 			d.Database.Version, d.Rollout.MaxUnavailable = "2", limit
 		}).runs("n5", "2"), names...)
 	}
+	byRollout := func(st *ferryman.Step) { st.Service, st.Rule = "data", ferryman.RuleUpgrade }
 	switched := func(x *sit, name string) *sit {
-		return x.stopped(name).service(name, func(s *ferryman.ServiceStatus) { s.Selected.Version = "2" })
+		return x.did(ferryman.OpStop, name, byRollout).stopped(name).service(name, func(s *ferryman.ServiceStatus) { s.Selected.Version = "2" })
 	}
 	parameters := running(t).rollout(func(d *ferryman.Document) {
 		d.Database.Parameters, d.Rollout.MaxUnavailable = map[string]string{"data/p": "1"}, 2
@@ -35,23 +36,25 @@ func TestDataNodesRestartInWaves(t *testing.T) {
 		s.Launched = s.Selected
 	})
 	parameters.member("n2", func(m *ferryman.Member) { m.Zone = "a" }).s.Topology.Services[1].Zone = "a"
-	byRollout := func(st *ferryman.Step) { st.Service, st.Rule = "data", ferryman.RuleUpgrade }
 	for name, tt := range map[string]struct {
 		x    *sit
 		want string
 	}{
-		"one at a time by default":        {upgrade(1, "n1"), "stop n1"},
-		"the first begins":                {upgrade(2), "begin-passage n1"},
-		"the other group joins, in zone":  {upgrade(2, "n1"), "begin-passage n3; stop n1"},
-		"so it does for parameters":       {updating(parameters, "n1"), "begin-passage n3; configure n1"},
-		"they stop together":              {upgrade(2, "n1", "n3"), "stop n1; stop n3"},
-		"none starts before all stopped":  {switched(upgrade(2, "n1", "n3"), "n1"), "stop n3"},
-		"they start together":             {switched(switched(upgrade(2, "n1", "n3"), "n1"), "n3"), "start n1; start n3"},
-		"none joins a wave that starts":   {switched(upgrade(2, "n1"), "n1").open(ferryman.OpStart, "n1", byRollout), ""},
-		"none stops beside a start":       {switched(upgrade(2, "n1", "n3"), "n1").open(ferryman.OpStart, "n1", byRollout), ""},
-		"none stops beside a failure":     {switched(upgrade(2, "n1", "n3"), "n1").silent("n2", time.Second), ""},
-		"none joins an unreachable node":  {upgrade(2, "n1").silent("n1", time.Second), ""},
-		"SQL nodes go after the last one": {upgrade(2, "n4").runs("n1", "2").runs("n2", "2").runs("n3", "2"), "stop n4"},
+		"one at a time by default":            {upgrade(1, "n1"), "stop n1"},
+		"the first begins":                    {upgrade(2), "begin-passage n1"},
+		"the other group joins, in zone":      {upgrade(2, "n1"), "begin-passage n3; stop n1"},
+		"so it does for parameters":           {updating(parameters, "n1"), "begin-passage n3; configure n1"},
+		"they stop together":                  {upgrade(2, "n1", "n3"), "stop n1; stop n3"},
+		"none starts before all stopped":      {switched(upgrade(2, "n1", "n3"), "n1"), "stop n3"},
+		"none joins a node that has crashed":  {upgrade(2, "n1").stopped("n1"), "switch n1"},
+		"a refused stop releases the others":  {switched(upgrade(2, "n1", "n3"), "n1").failed(ferryman.OpStop, "n3", byRollout), "start n1"},
+		"so does the loss of a stopping host": {switched(upgrade(2, "n1", "n3"), "n1").open(ferryman.OpStop, "n3", byRollout).silent("n3", time.Second), "start n1"},
+		"they start together":                 {switched(switched(upgrade(2, "n1", "n3"), "n1"), "n3"), "start n1; start n3"},
+		"none joins a wave that starts":       {switched(upgrade(2, "n1"), "n1").open(ferryman.OpStart, "n1", byRollout), ""},
+		"none stops beside a start":           {switched(upgrade(2, "n1", "n3"), "n1").open(ferryman.OpStart, "n1", byRollout), ""},
+		"none stops beside a failure":         {switched(upgrade(2, "n1", "n3"), "n1").silent("n2", time.Second), ""},
+		"none joins an unreachable node":      {upgrade(2, "n1").silent("n1", time.Second), ""},
+		"SQL nodes go after the last one":     {upgrade(2, "n4").runs("n1", "2").runs("n2", "2").runs("n3", "2"), "stop n4"},
 	} {
 		if got := actions(t, tt.x); got != tt.want {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)

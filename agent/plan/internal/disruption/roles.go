@@ -16,9 +16,11 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string, purpose Purpose)
 	peer := func(match func(facts.Placed) bool) (facts.Placed, bool) {
 		return c.FirstPlaced(func(o facts.Placed) bool { return o.ID != p.ID && o.Runs() && match(o) })
 	}
+	inWave, _ := c.InWave(p)
+	mayJoin := purpose == Update && p.Traits.Grouped && (inWave || !c.IsUpdatingService(node, slot))
 	together := func(o facts.Placed) bool {
-		return purpose == Update && p.Traits.Grouped && o.Group != p.Group &&
-			(c.HoldsWave(o) || c.InWave(o) && o.IsStopped()) && upgrade.Room(c.State, map[ferryman.NodeID]bool{o.Node: true}, node).Open()
+		member, _ := c.InWave(o)
+		return mayJoin && member && o.Group != p.Group && upgrade.Room(c.State, map[ferryman.NodeID]bool{o.Node: true}, node).Open()
 	}
 	starting, anyStarting := c.FirstPlaced(b.isRecovering)
 	_, roleDegraded := peer(func(o facts.Placed) bool { return o.Role == p.Role && !o.Healthy() })

@@ -157,12 +157,7 @@ func (c *Cluster) IsUpdatingService(id ferryman.NodeID, slot string) bool {
 
 // AnyUpdating reports whether a rollout is updating the given part on any node.
 func (c *Cluster) AnyUpdating(part ferryman.Part) bool {
-	for _, update := range c.Updates() {
-		if update.Part == part {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool { return c.Updates()[n.ID()].Part == part })
 }
 
 // Elapsed returns the time since t, counting only this leader's term. A new leader therefore gives

@@ -27,19 +27,22 @@ func (c *Cluster) RestartAdmits(p, o Placed) bool {
 	return p.Tier == 0 && (empty || o.Role == p.Role) || p.Traits.Clients && o.Traits.Grouped && empty && o.IsStopped()
 }
 
-// InWave reports whether p is a member of a group whose update has begun and has not started it
-// yet. A wave has at most one member of each group. They all stop before any starts, because a
-// starting member exits when another one stops.
-func (c *Cluster) InWave(p Placed) bool {
+// InWave reports whether p's update is taking it down as planned, and whether it has stopped. A
+// wave has at most one member of each group. They all stop before any starts, because a starting
+// member exits when another one stops. A member that fails or refuses to stop has left the wave.
+func (c *Cluster) InWave(p Placed) (member, stopped bool) {
 	update, open := c.Updates()[p.Node]
-	return open && update.Service == p.Slot && p.Traits.Grouped && c.State.Format >= ferryman.FormatOperations &&
-		len(c.Steps.Attempts(p.Node, p.Slot, ferryman.OpStart, update.FirstStep)) == 0
-}
-
-// HoldsWave reports whether p is a member of a wave that is about to stop, or is stopping.
-func (c *Cluster) HoldsWave(p Placed) bool {
-	stop := c.Steps.Attempts(p.Node, p.Slot, ferryman.OpStop, 0).Last()
-	return c.InWave(p) && (p.Healthy() || stop != nil && stop.Open())
+	last := func(op ferryman.Op) *ferryman.Step {
+		return c.Steps.Attempts(p.Node, p.Slot, op, update.FirstStep).Last()
+	}
+	if !open || update.Service != p.Slot || !p.Traits.Grouped || !p.Observed ||
+		c.State.Format < ferryman.FormatOperations || last(ferryman.OpStart) != nil {
+		return false, false
+	}
+	if stop := last(ferryman.OpStop); stop != nil {
+		return stop.Open() || stop.Outcome.Done(), stop.Outcome.Done()
+	}
+	return p.Healthy(), false
 }
 
 // CheckClone returns whether the unusable files of a stopped service may be moved aside, so that it
