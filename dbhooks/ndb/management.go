@@ -332,6 +332,28 @@ func (m *managementNode) clearCache() error {
 	return nil
 }
 
+// rebuild discards the cache, unless the server could then not start: a new configuration needs all
+// management nodes, so of several, another must be serving the present one.
+func (m *managementNode) rebuild(ctx context.Context) error {
+	v, err := m.stoppedSnapshot()
+	if err != nil {
+		return err
+	}
+	others := slices.DeleteFunc(v.managementAddrs(), func(addr string) bool { return addr == v.self.Address })
+	for _, addr := range others {
+		if client, err := m.patientClient(addr); err == nil {
+			if served, err := client.Config(ctx); err == nil && served.Generation > 0 {
+				return m.clearCache()
+			}
+		}
+	}
+	if len(others) > 0 {
+		return blocked("the configuration cache is kept, because no other management node could supply " +
+			"the configuration; start the other one first")
+	}
+	return m.clearCache()
+}
+
 // checkNotReplaced fails if another management node does not have this one in its configuration.
 // The topology cannot tell: a host that boots has the one from before it went down.
 func (m *managementNode) checkNotReplaced(ctx context.Context, v snapshot) error {
@@ -380,10 +402,7 @@ func (m *managementNode) Do(ctx context.Context, op ferryman.Op, args ferryman.A
 	case ferryman.OpAddGroup:
 		return m.addGroup(ctx, args.Group)
 	case ferryman.OpClone:
-		if _, err := m.stoppedSnapshot(); err != nil {
-			return ferryman.Result{}, err
-		}
-		return ferryman.Result{}, m.clearCache()
+		return ferryman.Result{}, m.rebuild(ctx)
 	}
 	return ferryman.Result{}, m.unsupported(op)
 }

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"ferryman"
+	"ferryman/dbhooks/ndb/internal/mgm/fake"
 )
 
 func TestCloneOfEachRole(t *testing.T) {
@@ -39,5 +40,23 @@ func TestCloneOfEachRole(t *testing.T) {
 				t.Errorf("preserved %q, and lists %v", result.SetAside, listed)
 			}
 		})
+	}
+}
+
+func TestManagementNodeKeepsItsCacheWhileTheOtherIsDown(t *testing.T) {
+	t.Parallel()
+	const cache = cacheDir + "/ndb_49_config.bin.1"
+	for generation, want := range []string{"no other management node", ""} {
+		c := newFakeCluster(t, productNDB, 49)
+		other := fake.New(t, fake.Cluster(4, 2)...)
+		other.Update(func(s *fake.State) { s.Generation = uint32(generation) })
+		c.topology.Services = append(c.topology.Services, placement(50, other.Addr()))
+		c.publish()
+		c.running = false
+		c.create(cache, "")
+		_, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{Force: true})
+		if expectError(t, err, want); exists(c.path(cache)) != (want != "") {
+			t.Errorf("the other node serves generation %d; the cache exists: %t", generation, want == "")
+		}
 	}
 }
