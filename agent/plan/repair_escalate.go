@@ -160,9 +160,10 @@ func checkClone(c *facts.Cluster, st ferryman.Step) upgrade.Gate {
 		return upgrade.Gate{Code: "versions", Reason: whyPrimaryIsNewer(c, st.Args.Version, newer)}
 	case c.State.Topology == nil:
 		return upgrade.Gate{}
-	case c.Steps.Remedies(st.Node, st.Service, time.Time{}, c.Now.Add(-repairWindow)).RecentClones >= maxClones:
+	case c.State.NodeRequests[st.Node].Kind != ferryman.RequestReinit &&
+		c.Steps.Remedies(st.Node, st.Service, time.Time{}, c.Now.Add(-repairWindow)).RecentClones >= maxClones:
 		return upgrade.Gate{Code: "repair-exhausted", Reason: "the service's data files have already been rebuilt " +
-			facts.Count(maxClones, "time") + " within an hour; see the service's log"}
+			facts.Count(maxClones, "time") + " within an hour; fix the cause, then run `ferryman reinit " + c.Name(st.Node) + "`"}
 	}
 	return c.CheckClone(st.Node, st.Service)
 }

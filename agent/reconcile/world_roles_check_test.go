@@ -3,6 +3,7 @@ package reconcile_test
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"ferryman"
@@ -138,12 +139,16 @@ func (w *world) healRoles() {
 }
 
 // fixHosts is the operator who does what the waits ask for when the hosts offer the wrong roles: it
-// removes an unused host, so that another is created, or adds one.
+// removes an unused host, so that another is created, or adds one. It also rebuilds a service that
+// repair has given up.
 func (w *world) fixHosts() {
 	for _, x := range w.decision.Waits {
 		if x.Code == "only-service" && w.doc.Database.Roles[tierManagement].Count == 1 {
 			w.editRole(tierManagement, func(r *ferryman.RoleSpec) { r.Count++ })
 			w.publish()
+		}
+		if x.Code == "repair-exhausted" && strings.Contains(x.Reason, "`ferryman reinit ") && len(w.state.NodeRequests) == 0 {
+			w.request(ferryman.Request{Kind: ferryman.RequestReinit, Node: w.byID(x.Node).name})
 		}
 		if x.Code == "colocation" && w.state.Topology != nil && !w.doc.Database.Roles[tierManagement].AllowColocation {
 			w.editRole(tierManagement, func(r *ferryman.RoleSpec) { r.AllowColocation = true })
