@@ -49,7 +49,7 @@ func whyFailbackPostponed(c *facts.Cluster) string {
 	_, held := s.RolloutHold()
 	unstable := func(n upgrade.Node) bool { return n.Down != "" || c.Elapsed(n.View.HealthySince) < failbackAfter }
 	justAborted := func(e ferryman.Event) bool {
-		return e.Code == ferryman.EventSwitchoverAborted && c.Now.Sub(e.Time) < failbackRetry
+		return e.Code == ferryman.EventSwitchoverAborted && c.Now.Sub(e.Time) < failbackRetry && e.Time.After(s.Primary.Since)
 	}
 	switch {
 	case len(windows) > 0 && !slices.ContainsFunc(windows, func(w ferryman.Window) bool { return w.Contains(c.Now) }):

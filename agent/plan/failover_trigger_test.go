@@ -1,6 +1,7 @@
 package plan_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -28,6 +29,31 @@ func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
 		return hung().silent("n3", time.Second).service("n2", func(s *ferryman.ServiceStatus) {
 			s.Instance.Unobservable, s.Traits.TellsDown = "login refused", tellsDown
 		})
+	}
+	updated := func(failures int, rollsBack bool) *sit {
+		x := standby().upgrade().preflighted(ferryman.Result{}).runs("n1", "2").carrying(ferryman.PartDatabase, "n1")
+		for range failures {
+			x.failed(ferryman.OpPromote, "n1", func(st *step) { st.Args.Epoch = 3 })
+		}
+		if rollsBack {
+			x.database(func(pp *progress) { pp.Status = ferryman.PartReverting }).carrying(ferryman.PartDatabase, "n1")
+		}
+		return x
+	}
+	for name, tt := range map[string]struct {
+		x     *sit
+		fails bool
+	}{
+		"three failed promotions in an update": {updated(3, false), false},
+		"six of them":                          {updated(6, false), true},
+		"they preceded the rollback":           {updated(6, true), false},
+	} {
+		begins := slices.ContainsFunc(plan.Next(tt.x.s, tt.x.v, t0).Moves, func(m ferryman.Transition) bool {
+			return m.Kind == ferryman.MoveBeginFailover
+		})
+		if begins != tt.fails {
+			t.Errorf("%s: a failover begins: %t", name, begins)
+		}
 	}
 	try(t, []row{
 		{"a hung primary is kept if the replica needs a login to answer", lockedOut(false), "", "no-candidate"},

@@ -85,7 +85,7 @@ func (sw switchover) checkCandidate() (failure string, blocked *ferryman.Wait, p
 	}
 	for _, n := range c.Serving { // the other replicas must be able to change their source
 		if why := c.StandingBlocker(n.ID()); why != "" && n.ID() != sw.To {
-			return "", wait("blocked", n.ID(), "the switchover is waiting: %s", why), nil
+			return "", wait("blocked", n.ID(), "the switchover cannot go on: %s", why), nil
 		}
 	}
 	preflight = &ferryman.Step{

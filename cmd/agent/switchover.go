@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
@@ -64,7 +65,11 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) err
 		if err != nil {
 			return err
 		}
-		to, err := switchoverCandidate(before, args)
+		var to string
+		err = k.within(c, func(ctx context.Context) (err error) {
+			to, err = checkedCandidate(ctx, client, before, args)
+			return err
+		})
 		if err != nil {
 			return err
 		}
@@ -83,6 +88,31 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) err
 		say(c, "switching over from %s to %s", primaryOf(before), to)
 		return k.awaitSwitchover(c, client, before, to)
 	})
+}
+
+// checkedCandidate is switchoverCandidate for an immediate switchover. It passes over nodes that
+// fail their preflight check, unless all do, and refuses a switchover that could only time out.
+func checkedCandidate(ctx context.Context, agent rpc.Preflighter, r ferryman.Report, named []string) (string, error) {
+	best, err := switchoverCandidate(r, named)
+	others := r
+	others.State.Members = maps.Clone(r.State.Members)
+	for to, none := best, err; none == nil; to, none = switchoverCandidate(others, nil) {
+		first, refusal := rehearseSwitchover(r, to)
+		if i := slices.IndexFunc(first.Waits, isSwitchoverBlocker); i >= 0 && refusal == nil {
+			return "", fmt.Errorf("%w: %s", ferryman.ErrRefused, first.Waits[i].Reason)
+		}
+		if len(named) > 0 || refusal == nil && len(checkCandidate(ctx, agent, first).Blockers) == 0 {
+			return to, nil
+		}
+		m, _ := r.State.Member(to)
+		delete(others.State.Members, m.ID)
+	}
+	return best, err
+}
+
+// isSwitchoverBlocker reports whether a switchover would wait for an operator to repair a node.
+func isSwitchoverBlocker(w ferryman.Wait) bool {
+	return w.Rule == ferryman.RulePrimary && w.Code == "blocked"
 }
 
 // previewSwitchover prints what a switchover would do, or returns why it would be refused.

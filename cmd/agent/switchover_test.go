@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 
@@ -135,6 +136,30 @@ func TestSwitchoverDryRunAsksThePlannerAndTheCandidate(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
+
+	third, view := r.State.Members["n2"], r.View.Nodes["n2"]
+	third.ID, third.Name, view.Status.Services = "n3", "n3", slices.Clone(view.Status.Services)
+	r.State.Members["n3"], r.View.Nodes["n3"], r.View.Raft["n3"] = third, view, ferryman.Voter
+	for rejected, want := range map[ferryman.NodeID]string{"n2": "n3", "n3": "n2"} {
+		if got, err := checkedCandidate(t.Context(), rejects(rejected), r, nil); got != want {
+			t.Errorf("%s fails its preflight check: chose %q (%v), want %s", rejected, got, err, want)
+		}
+	}
+	in := &view.Status.Services[0].Instance
+	in.Blockers, in.Warnings = []string{problem}, []string{problem}
+	if _, err := checkedCandidate(t.Context(), answer{}, r, []string{"n2"}); !strings.Contains(fmt.Sprint(err), problem) {
+		t.Errorf("got %v, want a refusal that names the other replica's problem", err)
+	}
+}
+
+// rejects is an agent for which only the named node fails its preflight check.
+type rejects ferryman.NodeID
+
+func (node rejects) Preflight(_ context.Context, req rpc.PreflightRequest) (result ferryman.Result, _ error) {
+	if req.Node == ferryman.NodeID(node) {
+		result.Blockers = []string{"no such user"}
+	}
+	return result, nil
 }
 
 // answer is an agent that gives the same answer to every preflight check.

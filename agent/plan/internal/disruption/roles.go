@@ -46,7 +46,8 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string, purpose Purpose)
 	}
 	for _, o := range c.Placed {
 		switch host, _ := c.Node(o.Node); {
-		case o.ID == p.ID || !o.Runs() || !b.shareLimit(p, o) || b.mayBeCause(p, o) || together(o):
+		case o.ID == p.ID || !o.Runs() || b.mayBeCause(p, o) || together(o):
+		case o.Role != p.Role && !keepsData(o) && host.Member.Want == ferryman.WantLeaving: // p does not need it
 		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
 			return upgrade.Closed("group", "%s, and has the only other copy of the data of node group %s%s",
 				o.Problem(), p.Group, host.Remedy())
@@ -87,12 +88,6 @@ func (b *Budget) AdmitRegrouping() upgrade.Gate {
 
 // keepsData reports whether the availability of the data depends on p.
 func keepsData(p facts.Placed) bool { return p.Traits.Grouped || p.Traits.Arbitrates }
-
-// shareLimit reports whether o is in a set that must be whole before p stops: p's role, the
-// services that keep the data available, or the staying hosts.
-func (b *Budget) shareLimit(p, o facts.Placed) bool {
-	return o.Role == p.Role || keepsData(o) || b.c.State.Members[o.Node].Want != ferryman.WantLeaving
-}
 
 // mayBeCause reports whether o may be unhealthy because of p, so that waiting for it would be a
 // deadlock: o needs p's restart, or p has failed too and is in a tier on which o depends.

@@ -50,7 +50,10 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	if regression := c.primaryRegression(n, in); in.Running && regression != "" && !c.PrimaryFollowsStray() {
 		return regression
 	}
-	if failed := c.Steps.FailedPromotions(); len(failed) >= MaxAttempts {
+	// An update that has broken the primary is rolled back first, which resets its FirstStep.
+	failed, update := c.Steps.FailedPromotions(), c.Updates()[n.ID()]
+	count := Tally(failed, func(st ferryman.Step) bool { return st.ID >= update.FirstStep })
+	if count >= 2*MaxAttempts || count >= MaxAttempts && (update.Part == "" || c.Rollout(update.Part).Status != ferryman.PartOpen) {
 		return "the primary cannot be made writable: " + failed.LastReason()
 	}
 	switch {
