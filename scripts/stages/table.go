@@ -142,7 +142,7 @@ var table = []stage{
 	{name: "hosts that are seen", share: 2, seconds: 100, cpu: 75, suite: hosts(3), tests: "HostsThatAreSeen",
 		needs: "apt=prometheus"},
 	{name: "NDB random on hosts", share: 2, seconds: 380, suite: ndbHosts(4), tests: "NDBRandom",
-		needs: "ndb-restore s3", env: "FERRYMAN_ACTIONS=restart-by-hand,ddl,partition:6,password:1,stop-by-hand:1," +
+		needs: "ndb-restore s3", env: "FERRYMAN_ACTIONS=restart-by-hand,ddl,partition:11,password:1,stop-by-hand:1," +
 			"single-user,stop-management-by-hand,backup,host-returns:3,ddl-while-sql-node-starts"},
 	{name: "NDB upgrade with failures on hosts", share: 2, seconds: 400, suite: ndbHosts(4),
 		tests: "NDBUpgradeWithNodesKilled"},
