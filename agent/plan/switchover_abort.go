@@ -59,7 +59,7 @@ func (sw switchover) keptAllWrites() bool {
 
 func (sw switchover) awaitOldPrimary(p *proposal) {
 	p.wait("unreachable", sw.From, "the switchover was aborted; the primary %s is unreachable "+
-		"and will be made writable again when it responds", sw.from.Name())
+		"and will be made writable again when it responds%s", sw.from.Name(), sw.from.Remedy())
 	if !sw.c.LeaseEnforced() {
 		p.wait("primary-lost", sw.From, "failover is manual; if %s is lost, make sure that it accepts no writes "+
 			"and run `ferryman failover --primary-is-dead`", sw.from.Name())
