@@ -119,8 +119,8 @@ var table = []stage{
 	{name: "agents on hosts", share: 1, seconds: 400, cpu: 460, suite: hosts(3), tests: "AgentsOnHosts"},
 	{name: "removal of a member", share: 1, seconds: 70, cpu: 39, suite: insideHost("./packaging"),
 		tests: "RemovalOnAHost", needs: "packages"},
-	{name: "PostgreSQL rollouts with slots", share: 1, seconds: 90, cpu: 58, suite: e2ePostgres,
-		tests: "PostgreSQLRolloutsKeepUnreplicatedState"},
+	{name: "PostgreSQL rollouts with slots", share: 1, seconds: 90, cpu: 100, suite: e2ePostgres,
+		tests: "PostgreSQLRolloutsKeepUnreplicatedState PostgreSQLRollsBackBeforeItFailsOver"},
 	{name: "Grafana queries", share: 1, seconds: 20, cpu: 1, suite: suite{packages: "./test/dashboard", tag: "e2e"},
 		tests: "GrafanaQueries", needs: "apt=prometheus"},
 	{name: "NDB adoption on hosts", share: 1, seconds: 310, cpu: 157, suite: ndbHosts(3), tests: "NDBAdoption"},
@@ -148,11 +148,8 @@ var table = []stage{
 			"single-user,stop-management-by-hand,backup,host-returns:3,ddl-while-sql-node-starts"},
 	{name: "NDB upgrade with failures on hosts", share: 2, seconds: 400, cpu: 246, suite: ndbHosts(4),
 		tests: "NDBUpgradeWithNodesKilled"},
-	{name: "network cuts", share: 2, seconds: 200, cpu: 170, suite: e2e, tests: "NetworkCuts"},
 	{name: "PostgreSQL 18", share: 2, seconds: 380, cpu: 580, suite: postgresEngine, skip: "ManagedBackup.*",
 		needs: "postgresql=18 pgbackrest=18"},
-	{name: "PostgreSQL backups survive kills", share: 2, seconds: 220, cpu: 184, suite: e2ePostgres,
-		tests: "PostgreSQLBackupsSurviveKills"},
 	{name: "Redis backups and restores survive kills", share: 2, seconds: 150, suite: e2eAsNobody,
 		needs: "redis", tests: "RedisBackupsSurviveKills RedisRestoreSurvivesKills"},
 	{name: "Redis backups on hosts", share: 2, seconds: 85, cpu: 45, suite: hosts(3), tests: "RedisBackupsOnHosts",
@@ -187,6 +184,7 @@ var table = []stage{
 	{name: "units of PostgreSQL", share: 3, seconds: 80, suite: postgresHosts, tests: "UnitsOfPostgreSQL"},
 
 	// Share 4, Thursday.
+	{name: "network cuts", share: 4, seconds: 200, cpu: 170, suite: e2e, tests: "NetworkCuts"},
 	// The skipped test needs a real disk, and runs in the unit stage.
 	{name: "a host with systemd", share: 4, seconds: 25, suite: insideHost("./systemd"),
 		skip: "StopWaitsForWhatIsWritten"},
@@ -251,6 +249,8 @@ var table = []stage{
 		env: "FERRYMAN_LAB_ITSELF=1 LAB_CGROUP="},
 
 	// Share 6, Saturday.
+	{name: "PostgreSQL backups survive kills", share: 6, seconds: 220, cpu: 184, suite: e2ePostgres,
+		tests: "PostgreSQLBackupsSurviveKills"},
 	{name: "dashboard of real clusters", share: 6, seconds: 140, suite: browser,
 		tests: "RealCluster AgentsOfTheRelease", needs: "release=cb26b98"},
 	{name: "faults in all pairs", share: 6, seconds: 240, suite: e2e, env: long,

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -69,6 +70,27 @@ func TestPostgreSQLRolloutsKeepUnreplicatedState(t *testing.T) {
 		"where slot_type = 'logical'"
 	if got, want := queryPrimary(t, after, kept), "100 rows, slot cdc"; got != want {
 		t.Errorf("the primary has %q, want %q\n%s", got, want, harness.EventLog(after))
+	}
+	c.checkWrites(t)
+}
+
+// A failover would empty the unlogged table for whose sake the primary is restarted in place.
+func TestPostgreSQLRollsBackBeforeItFailsOver(t *testing.T) {
+	t.Parallel()
+	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
+	c.failover = harness.Automatic(20 * time.Second)
+	c.open(t)
+	before := c.guard(t)
+	queryPrimary(t, before, "create unlogged table cache as select generate_series(1, 100)")
+	// Only the primary has a file where the log directory is to be.
+	queryPrimary(t, before, "copy (select 1) to '"+queryPrimary(t, before, "show data_directory")+"/logs'")
+
+	first, _, _ := c.Cluster.Engine.Versions()
+	c.Doc.Database.Parameters = map[string]string{"logging_collector": "on", "log_directory": "logs"}
+	c.change(t)
+	after := c.awaitRollout(t, ferryman.PartReverted, first)
+	if got := queryPrimary(t, after, "select count(*) from cache"); got != "100" {
+		t.Errorf("the unlogged table has %s of 100 rows\n%s", got, harness.EventLog(after))
 	}
 	c.checkWrites(t)
 }
