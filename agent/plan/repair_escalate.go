@@ -163,7 +163,7 @@ func checkClone(c *facts.Cluster, st ferryman.Step) upgrade.Gate {
 	case c.State.NodeRequests[st.Node].Kind != ferryman.RequestReinit &&
 		c.Steps.Remedies(st.Node, st.Service, time.Time{}, c.Now.Add(-repairWindow)).RecentClones >= maxClones:
 		return upgrade.Gate{Code: "repair-exhausted", Reason: "the service's data files have already been rebuilt " +
-			facts.Count(maxClones, "time") + " within an hour; fix the cause, then run `ferryman reinit " + c.Name(st.Node) + "`"}
+			facts.Count(maxClones, "time") + " within an hour; fix the cause, then run `ferryman reinit " + c.Name(st.Node) + " --slot " + st.Service + "`"}
 	}
 	return c.CheckClone(st.Node, st.Service)
 }
