@@ -125,6 +125,9 @@ type Instance struct {
 	Refuses string `json:"refuses,omitempty"`
 	// MayAccept reports that Refuses is a prediction: writes succeed until they need more space.
 	MayAccept bool `json:"mayAccept,omitempty"`
+	// CommitsStalled reports that commits have made no progress for several seconds, although the
+	// instance accepts them. It causes no repair or failover.
+	CommitsStalled bool `json:"commitsStalled,omitempty"`
 	// Unsaved is why recently acknowledged writes might not survive a power failure although they
 	// should. OpConfigure fixes that, unless Work shows that a fix is under way.
 	Unsaved string `json:"unsaved,omitempty"`

@@ -167,6 +167,9 @@ func (r Report) writesOn(name string, svc ServiceStatus) Writes {
 		return writesUnavailable("sync-replicas",
 			"commits on %s are waiting for synchronous replicas (%d streaming, %d required)%s",
 			name, certain+doubtful, in.SyncReplicas, r.describeStoppedReplay(svc))
+	case in.CommitsStalled:
+		return writesUnavailable("sync-replicas",
+			"commits on %s are waiting for a synchronous replica that is connected but does not confirm them", name)
 	case certain < in.SyncReplicas:
 		return writesUnknown("sync-replicas",
 			"commits on %s depend on a synchronous replica whose agent is unreachable", name)

@@ -63,6 +63,7 @@ func TestAssessWrites(t *testing.T) {
 			node.StalledSince, node.Contact = time.Unix(100, 0), time.Unix(110, 0)
 			p.View.Nodes["n2"] = node
 		}, no, "0 streaming"},
+		{"replica connected but silent", func(p *pair) { p.primary.CommitsStalled = true }, no, "does not confirm"},
 		{"replica unreachable", func(p *pair) { p.lose("n2") }, unknown, "synchronous"},
 		{"engine lists no replicas", func(p *pair) { p.primary.Replicas = nil }, yes, "n1"},
 		{"only a backup streams", func(p *pair) {

@@ -118,7 +118,7 @@ writes:
   standby: The cluster is a standby of another one.
   starting: The primary is loading or recovering its data.
   switchover: A switchover is in progress.
-  sync-replicas: Too few synchronous replicas are streaming, or the agent of a required one is unreachable.
+  sync-replicas: Too few synchronous replicas are streaming or confirming commits, or the agent of a required one is unreachable.
   unobservable: The agent cannot query the primary. Availability is unknown.
   unreachable: The primary's agent is unreachable. Availability is unknown.
 
@@ -210,6 +210,7 @@ status:
   upkeep: Destructive maintenance tasks that the instance needs; each runs as an `upkeep` step.
   refuses: Why writes fail, or would fail after a promotion, for example a full disk.
   mayAccept: Writes can still succeed although `refuses` is set, until they need more space.
+  commitsStalled: Commits have made no progress for several seconds. It is only reported, and causes no repair.
   replicas: Addresses of the replicas that stream from this instance.
   role: Either `primary` or `replica`.
   running: The server is running.
