@@ -76,6 +76,9 @@ func (r Report) writesOnTopology() Writes {
 		case in.Unobservable != "":
 			unknown = writesUnknown("unobservable", "%s node %s is running, but its agent cannot query it: %s",
 				p.Role, p.Host, in.Unobservable)
+		case in.Running && in.Writable && in.CommitsStalled:
+			unavailable = writesUnavailable("commits-stalled", "commits on %s node %s have stalled; "+
+				"a data node may be unreachable or overloaded", p.Role, p.Host)
 		case in.Running && in.Writable && in.Refuses == "" && in.ReadOnly == "":
 			names = append(names, p.Host)
 		default:

@@ -2,11 +2,13 @@ package ndb
 
 import (
 	"database/sql"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -230,6 +232,35 @@ func TestRealFullTable(t *testing.T) {
 	}
 	c.exec("DROP TABLE shop.big")
 	c.awaitStatus(sqlID, func(ferryman.Instance) bool { return readOnly() == "" })
+	c.checkStalledCommits()
+}
+
+// checkStalledCommits suspends a data node for less time than NDB needs to declare it dead.
+func (c *realCluster) checkStalledCommits() {
+	c.step("an idle cluster has not stalled")
+	idle := time.Now()
+	c.awaitStatus(sqlID, func(in ferryman.Instance) bool {
+		if in.CommitsStalled {
+			c.t.Fatal("commits have stalled")
+		}
+		return time.Since(idle) > 2*epochDelayLimit
+	})
+
+	c.step("a silent data node stops the epochs")
+	n := c.nodes[sqlID].Engine.(*sqlNode)
+	stalled := func() bool { // Status would not get this far if its probe needs the silent node
+		return n.epochs.stalled(time.Now(), 0, func() string { return readEpochs(c.t.Context(), c.db()) })
+	}
+	worker := c.status(2).PID
+	must(c.t, syscall.Kill(worker, syscall.SIGSTOP))
+	c.await(func() error {
+		if !stalled() {
+			return errors.New("no stall has been noticed")
+		}
+		return nil
+	})
+	must(c.t, syscall.Kill(worker, syscall.SIGCONT))
+	c.awaitStatus(sqlID, func(in ferryman.Instance) bool { return in.Writable && !in.CommitsStalled })
 }
 
 // checkAccountMigration makes the SQL node look like one of MySQL 8.0. The grant tables are edited

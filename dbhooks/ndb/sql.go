@@ -44,6 +44,7 @@ type sqlNode struct {
 	work       *ferryman.Work // of a redistribution
 
 	discovery     discovery
+	epochs        epochWatch
 	sharing       sharing
 	preservedDirs preservedDirs
 }
@@ -167,6 +168,8 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		in.Warnings = append(in.Warnings, fmt.Sprintf("mysqld cannot use %d of NDB's tables or other objects, "+
 			"for example because a local table has the same name; see its error log", n))
 	}
+	interval := max(epochInterval(v.stored.Parameters), epochInterval(v.launch.Parameters))
+	in.CommitsStalled = s.epochs.stalled(time.Now(), interval, func() string { return readEpochs(ctx, db) })
 	in.Blockers = s.clientBlockers(ctx, v)
 	if in.Work != nil {
 		in.Blockers = append(in.Blockers, "it "+in.Work.What)

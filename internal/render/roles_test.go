@@ -116,6 +116,11 @@ func TestWritesWithRoles(t *testing.T) {
 		"the only SQL node is down": {
 			func(r ferryman.Report) { change(r, "n5", 1, stop) }, ferryman.WritesUnavailable, "no-server",
 		},
+		"commits have stalled on the only SQL node": {
+			func(r ferryman.Report) {
+				change(r, "n5", 1, func(s *ferryman.ServiceStatus) { s.Instance.CommitsStalled = true })
+			}, ferryman.WritesUnavailable, "commits-stalled",
+		},
 		"the agent of the only SQL node is unreachable": {
 			func(r ferryman.Report) { delete(r.View.Nodes, "n5") }, ferryman.WritesUnknown, "unreachable",
 		},

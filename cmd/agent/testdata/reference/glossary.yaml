@@ -105,6 +105,7 @@ waits:
 writes:
   restore: A restore has fenced the primary, and the restored database is not accepting writes yet.
   group-down: No member of a node group is up.
+  commits-stalled: Commits are making no progress, as when NDB has not yet detected the failure of a data node.
   no-server: No service that clients connect to accepts writes.
   read-only-default: "The primary is healthy, but a setting rejects writes: `default_transaction_read_only`, or `maxmemory` or `min-replicas-to-write` in Redis."
   failover: A failover is in progress.
