@@ -60,6 +60,7 @@ var folders = []struct {
 	{pg + "fsutil", []string{"."}},
 	{pg + "report", []string{".", "dbhooks"}},
 	{pg + "option", nil},
+	{pg + "hba", nil},
 	{pg + "subprocess", []string{".", pg + "fsutil"}},
 	{pg + "wal", []string{pg + "fsutil"}},
 	{pg + "control", []string{pg + "fsutil", pg + "subprocess", pg + "wal"}},
@@ -105,9 +106,9 @@ var folders = []struct {
 		pg + "session", pg + "subprocess", pg + "wal",
 	}},
 	{pg + "replication", []string{
-		".", "dbhooks", pg + "archiving", pg + "binaries", pg + "conf", pg + "control", pg + "datadir",
-		pg + "fsutil", pg + "monitor", pg + "postmaster", pg + "repair", pg + "replslot", pg + "report",
-		pg + "server", pg + "serverconf", pg + "session", pg + "wal",
+		".", "dbhooks", pg + "access", pg + "archiving", pg + "binaries", pg + "conf", pg + "control",
+		pg + "datadir", pg + "fsutil", pg + "hba", pg + "monitor", pg + "postmaster", pg + "repair",
+		pg + "replslot", pg + "report", pg + "server", pg + "serverconf", pg + "session", pg + "wal",
 	}},
 	{pg + "backup", []string{
 		".", "dbhooks", "internal/backupstore", "internal/wait", pg + "archiving", pg + "binaries",
@@ -122,7 +123,7 @@ var folders = []struct {
 	}},
 	{pg + "preflight", []string{
 		".", "dbhooks", pg + "access", pg + "backup", pg + "conf", pg + "control", pg + "datadir",
-		pg + "fsutil", pg + "monitor", pg + "option", pg + "postmaster", pg + "replication",
+		pg + "fsutil", pg + "hba", pg + "monitor", pg + "option", pg + "postmaster", pg + "replication",
 		pg + "replslot", pg + "report", pg + "server", pg + "serverconf", pg + "session",
 	}},
 	{"dbhooks/postgres", []string{
@@ -315,7 +316,7 @@ var modules = map[string][]string{
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster", "internal/fleetstore"},
 	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", "cmd/agent", "cmd/agent/internal/edit"},
-	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", pg + "datadir", pg + "session", "systemd", "upgrade/install"},
+	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", pg + "datadir", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {"cmd/agent"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
 	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "agent/internal/peers"},

@@ -1,18 +1,33 @@
 package postgres_test
 
 import (
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"ferryman"
 )
 
+// connectFrom keeps a session open until the test ends, as a client on the host source would.
+func connectFrom(t *testing.T, source, server string) {
+	t.Helper()
+	cfg, err := pgconn.ParseConfig("postgres://postgres@" + server + "/postgres?sslmode=disable")
+	succeed(t, err)
+	cfg.Password = password
+	cfg.DialFunc = (&net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(source)}}).DialContext
+	c, err := pgconn.ConnectConfig(t.Context(), cfg)
+	succeed(t, err)
+	t.Cleanup(func() { _ = c.Conn().Close() })
+}
+
 func TestSwitchoverPreflight(t *testing.T) {
 	t.Parallel()
-	_, n := pair(t, server(t), nil)
+	primary, n := pair(t, server(t), nil)
 	check := func(want string, sync *ferryman.Sync) {
 		t.Helper()
 		blockers := n.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Sync: sync}).Blockers
@@ -54,6 +69,19 @@ func TestSwitchoverPreflight(t *testing.T) {
 		n.plantFiles(clients+rules+"\n", "pg_hba.conf")
 		check(want, nil)
 	}
+
+	const members, application = "host all,replication all 127.0.0.1/32 md5\n", "host all all all md5\n"
+	primary.plantFiles(members+application, "pg_hba.conf")
+	primary.ask("select pg_reload_conf()")
+	n.plantFiles(members, "pg_hba.conf")
+	n.tended("the missing line is reported", func(in ferryman.Instance) bool {
+		return strings.Contains(strings.Join(in.Differs, ""), "the primary admits (host all all all md5)")
+	})
+	check("", nil)
+	connectFrom(t, "127.0.0.9", primary.cfg.Address)
+	check("role postgres in database postgres from 127.0.0.9", nil)
+	n.plantFiles(members+application, "pg_hba.conf")
+	check("", nil)
 	n.plantFiles(string(original), "pg_hba.conf")
 
 	n.ask("alter system set default_transaction_read_only = on")

@@ -33,7 +33,7 @@
 // a package imports only those listed before it:
 //
 //   - Helpers: fsutil, report, option, subprocess and pgbackrest.
-//   - Formats and rules: wal, control, conf and replslot.
+//   - Formats and rules: wal, control, conf, hba and replslot.
 //   - The local server: postmaster, datadir, binaries, session, monitor and serverconf.
 //   - Operations: access, archiving, server, repair, replication, backup, standby and preflight.
 //

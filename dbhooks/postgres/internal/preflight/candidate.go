@@ -13,6 +13,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/hba"
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -26,6 +27,9 @@ type capacity struct {
 	Listen                string
 	SyncNames             string
 	Senders               []struct{ Name, Host string }
+	Clients               []hba.Login // those that are connected over TCP, without the agents
+
+	rules hba.Rules
 }
 
 const capacityQuery = `select json_build_object(
@@ -36,7 +40,21 @@ const capacityQuery = `select json_build_object(
 	'readOnly', ` + session.ReadOnlyByDefault + `,
 	'syncNames', current_setting('synchronous_standby_names'),
 	'senders', (select json_agg(json_build_object('name', application_name, 'host', host(client_addr)))
-		from pg_stat_replication))`
+		from pg_stat_replication),
+	'clients', (select json_agg(distinct jsonb_build_object('source', host(client_addr), 'database', datname,
+			'role', usename, 'tls', ssl))
+		from pg_stat_activity join pg_stat_ssl using (pid) where client_addr is not null and datname is not null
+			and usename is not null and application_name not like '` + session.ApplicationName + `%'))`
+
+func queryCapacity(ctx context.Context, c *session.Client) (found capacity, err error) {
+	if err := c.Query(ctx, capacityQuery, &found); err != nil {
+		return found, err
+	}
+	if c.Query(ctx, hba.Query, &found.rules) != nil { // the server keeps its rules if the file is unreadable
+		found.rules = nil
+	}
+	return found, nil
+}
 
 // switchoverBlockers returns the reasons why this standby could not commit or serve the other
 // members after a promotion. A check that cannot be completed does not block.
@@ -51,20 +69,17 @@ func (k *Checker) switchoverBlockers(
 	if err != nil {
 		return nil, err
 	}
-	var own capacity
-	if err := c.Query(ctx, capacityQuery, &own); err != nil {
+	own, err := queryCapacity(ctx, c)
+	if err != nil {
 		return nil, err
-	}
-	var rules hbaRules
-	if c.Query(ctx, hbaQuery, &rules) != nil { // the server keeps its rules if the file is unreadable
-		rules = nil
 	}
 	primary := k.primaryCapacity(ctx, st.From)
 	standbys := k.futureStandbys(st, primary)
 	blockers := slices.Concat(own.connectionBlockers(standbys), k.networkBlockers(own),
-		k.hbaBlockers(ctx, rules, own.TLS, standbys, primary))
+		k.hbaBlockers(ctx, own.rules, own.TLS, standbys, primary))
 	if primary != nil {
-		blockers = append(blockers, own.commitBlockers(*primary, st.Sync.Managed, standbys)...)
+		blockers = slices.Concat(blockers, own.commitBlockers(*primary, st.Sync.Managed, standbys),
+			clientBlockers(ctx, own.rules, *primary, st.From))
 	}
 	if why := k.settings.StartProblem(ctx, data); why != "" {
 		blockers = append(blockers, why)
@@ -87,8 +102,8 @@ func (k *Checker) primaryCapacity(ctx context.Context, addr string) *capacity {
 		return nil
 	}
 	defer c.Close()
-	var primary capacity
-	if c.Query(ctx, capacityQuery, &primary) != nil {
+	primary, err := queryCapacity(ctx, c)
+	if err != nil {
 		return nil
 	}
 	return &primary

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/hba"
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/session"
 )
@@ -33,7 +34,7 @@ func TestHBABlockers(t *testing.T) {
 		{"unknown, but loopback only", "127.0.0.1/32", nil, 2},
 	} {
 		p := netip.MustParsePrefix(tt.admitted)
-		rules := hbaRules{{Type: "host", Databases: []string{"all", "replication"},
+		rules := hba.Rules{{Type: "host", Databases: []string{"all", "replication"},
 			Users: []string{"all"}, Method: "md5", Address: p.Addr().String(),
 			Netmask: net.IP(net.CIDRMask(p.Bits(), p.Addr().BitLen())).String()}}
 		got := k.hbaBlockers(t.Context(), rules, false, []string{old, third}, tt.primary)

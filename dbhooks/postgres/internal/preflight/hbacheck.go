@@ -3,47 +3,23 @@ package preflight
 import (
 	"context"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
 
 	"ferryman/dbhooks/postgres/internal/access"
+	"ferryman/dbhooks/postgres/internal/hba"
 	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-// hbaRule is a row of pg_hba_file_rules. Type is empty if the line is invalid.
-type hbaRule struct {
-	Type      string   `json:"type"`
-	Databases []string `json:"database"`
-	Users     []string `json:"user_name"`
-	Address   string   `json:"address"`
-	Netmask   string   `json:"netmask"`
-	Method    string   `json:"auth_method"`
-}
-
-// hbaRules are the rules on disk, which take effect when the promotion reloads the configuration.
-type hbaRules []hbaRule
-
-const hbaQuery = "select coalesce(json_agg(r), '[]') from pg_hba_file_rules r"
-
-// physicalReplication is the keyword that stands in the database column for streaming.
-const physicalReplication = "replication"
-
-// hbaLogin is a connection over TCP. A zero source is an unknown address of another host.
-type hbaLogin struct {
-	source         netip.Addr
-	database, role string
-	tls            bool
-}
-
 // hbaBlockers returns a blocker for each standby that the rules certainly refuse.
 func (k *Checker) hbaBlockers(
-	ctx context.Context, rules hbaRules, tls bool, standbys []string, primary *capacity,
+	ctx context.Context, rules hba.Rules, tls bool, standbys []string, primary *capacity,
 ) (blockers []string) {
-	if len(rules) == 0 || slices.ContainsFunc(rules, func(r hbaRule) bool { return r.Type == "" }) {
-		return nil // the server ignores such a file and keeps rules that cannot be queried
+	if !rules.Known() {
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, session.LookupTimeout)
 	defer cancel()
@@ -51,13 +27,15 @@ func (k *Checker) hbaBlockers(
 		sources := k.possibleSources(ctx, member, primary)
 		admits := func(database string) bool {
 			return slices.ContainsFunc(sources, func(source netip.Addr) bool {
-				return tls && rules.mayAdmit(hbaLogin{source, database, k.dialer.User(), true}) ||
-					k.cfg.Extra[option.TLSCA] == "" && rules.mayAdmit(hbaLogin{source, database, k.dialer.User(), false})
+				mayAdmit := func(tls bool) bool {
+					return rules.MayAdmit(hba.Login{Source: source, Database: database, Role: k.dialer.User(), TLS: tls})
+				}
+				return tls && mayAdmit(true) || k.cfg.Extra[option.TLSCA] == "" && mayAdmit(false)
 			})
 		}
 		var refused []string
-		if !admits(physicalReplication) {
-			refused = append(refused, physicalReplication)
+		if !admits(hba.PhysicalReplication) {
+			refused = append(refused, hba.PhysicalReplication)
 		}
 		if !admits(session.MainDatabase) && !admits("template1") { // for the member's agent
 			refused = append(refused, session.MainDatabase)
@@ -89,80 +67,22 @@ func (k *Checker) possibleSources(ctx context.Context, member string, primary *c
 	return sources
 }
 
-// ruleMatch is ordered, so that the match of a rule is the minimum of those of its columns.
-type ruleMatch int
-
-const (
-	noMatch ruleMatch = iota
-	possibleMatch
-	certainMatch
-)
-
-func matchIf(ok bool) ruleMatch {
-	if ok {
-		return certainMatch
+// clientBlockers returns a blocker if the rules would lock out clients that are connected to the
+// primary at address from. Clients on the primary's own host may be meant for that server alone.
+func clientBlockers(ctx context.Context, rules hba.Rules, primary capacity, from string) []string {
+	locked := slices.DeleteFunc(slices.Clone(primary.Clients), func(l hba.Login) bool {
+		return !rules.LocksOut(primary.rules, l)
+	})
+	if len(locked) == 0 {
+		return nil
 	}
-	return noMatch
-}
-
-// mayAdmit returns false only if the server would certainly refuse the login.
-func (rules hbaRules) mayAdmit(l hbaLogin) bool {
-	for _, r := range rules {
-		m := min(r.matchType(l.tls), r.matchDatabase(l), r.matchRole(l.role), r.matchSource(l.source))
-		if rejects := r.Method == "reject"; m == certainMatch || m == possibleMatch && !rejects {
-			return !rejects
+	host := access.Resolve(ctx, from)
+	var clients []string
+	for _, l := range locked {
+		if !slices.Contains(host, l.Source) && (!l.Source.IsLoopback() || slices.ContainsFunc(host, netip.Addr.IsLoopback)) {
+			clients = append(clients, fmt.Sprintf("role %s in database %s from %s", l.Role, l.Database, l.Source))
 		}
 	}
-	return false
-}
-
-func (r hbaRule) matchType(tls bool) ruleMatch {
-	switch r.Type {
-	case "local", "host":
-		return matchIf(r.Type == "host")
-	case "hostssl", "hostnossl":
-		return matchIf(tls == (r.Type == "hostssl"))
-	}
-	return possibleMatch
-}
-
-func (r hbaRule) matchDatabase(l hbaLogin) (m ruleMatch) {
-	if l.database == physicalReplication { // which "all" does not cover
-		return matchIf(slices.Contains(r.Databases, physicalReplication))
-	}
-	for _, name := range r.Databases {
-		if name == "samerole" || name == "samegroup" || strings.HasPrefix(name, "/") {
-			m = max(m, possibleMatch)
-		}
-		sameUser := name == "sameuser" && l.database == l.role
-		m = max(m, matchIf(name == "all" || name == l.database || sameUser))
-	}
-	return m
-}
-
-func (r hbaRule) matchRole(role string) (m ruleMatch) {
-	for _, name := range r.Users {
-		if strings.HasPrefix(name, "+") || strings.HasPrefix(name, "/") { // a group or a pattern
-			m = max(m, possibleMatch)
-		}
-		m = max(m, matchIf(name == "all" || name == role))
-	}
-	return m
-}
-
-func (r hbaRule) matchSource(source netip.Addr) ruleMatch {
-	address, badAddress := netip.ParseAddr(r.Address)
-	mask, badMask := netip.ParseAddr(r.Netmask)
-	switch {
-	case r.Address == "all":
-		return certainMatch
-	case r.Address == "localhost" && !source.IsLoopback():
-		return noMatch
-	case badAddress != nil || badMask != nil: // a host name, samehost or samenet
-		return possibleMatch
-	case !source.IsValid():
-		return min(possibleMatch, matchIf(!address.IsLoopback()))
-	}
-	network := net.IPNet{IP: address.AsSlice(), Mask: mask.AsSlice()}
-	return matchIf(network.Contains(source.AsSlice()))
+	return report.List("pg_hba.conf refuses clients that are connected to the primary (%s); add the "+
+		"primary's lines for them, or set database.access for all nodes", clients)
 }

@@ -246,8 +246,8 @@ func (k *SlotKeeper) tendStandby(
 	if err != nil {
 		return nil, err
 	}
-	k.upkeep.differences = append(replslot.UnsyncedWarnings(s.slots, s.primarySlots),
-		differingSettings(s.settings, s.primarySettings)...)
+	k.upkeep.differences = slices.Concat(replslot.UnsyncedWarnings(s.slots, s.primarySlots),
+		differingSettings(s.settings, s.primarySettings), k.differingAccess(ctx, c, primary))
 	k.upkeep.warnings = replslot.StrandedWarnings(s.slots, s.primarySlots)
 	unarchived, err := k.archive.TrackPrimary(ctx, primary, in.Position(), s.space)
 	wanted := s.wantedSlots()
