@@ -39,8 +39,14 @@ func TestWritesWaitForReplicasOfTheCluster(t *testing.T) {
 	if primary.acknowledged(300 * time.Millisecond) {
 		t.Error("a write was acknowledged that only who is no instance of the cluster confirmed")
 	}
+	c, err := client(t.Context(), primary.cfg, "postgres")
+	succeed(t, err)
+	defer c.Close(t.Context())
+	commit := c.Exec(t.Context(), "insert into written values (2)")
+	primary.until("the waiting commit is reported", func(in ferryman.Instance) bool { return in.CommitsStalled })
 	primary.must(ferryman.OpSync, ferryman.Args{Sync: &ferryman.Sync{Of: all}})
-	if in := in(); in.SyncReplicas != 0 || !primary.acknowledged(patience) {
+	succeed(t, commit.Close())
+	if in := in(); in.SyncReplicas != 0 || in.CommitsStalled || !primary.acknowledged(patience) {
 		t.Errorf("without a replica that has to: %+v, or no write was acknowledged", in)
 	}
 

@@ -183,6 +183,7 @@ func (e *Engine) describeServing(
 	default:
 		describePrimary(st, out)
 		out.Unreplicated = e.slots.Unreplicated()
+		out.CommitsStalled = e.monitor.CommitsStalled(in, time.Now())
 	}
 	if out.Initialised && out.Healthy {
 		out.Differs = e.differences()

@@ -29,6 +29,7 @@ type Monitor struct {
 	lent    *session.Client
 	pinged  time.Time
 	stalled receiverPosition
+	waiting waitingCommit
 	last    session.Info // result of the last successful query
 	lastPID int          // postmaster that last describes
 	drained drained

@@ -30,6 +30,7 @@ type Info struct {
 	Copies   int     `json:"copies"`  // number of base backups in progress
 	Sync     string  `json:"sync"`
 	Applies  bool    `json:"applies"` // synchronous_commit is remote_apply
+	Waiting  string  `json:"waiting"` // identifies the oldest commit that waits for standbys, if any
 	Config   string  `json:"config"`  // the generated file, unless started outside Ferryman
 	// Mainly for display to operators; see monitor.Detail.
 	Number    int       `json:"number"`
@@ -93,6 +94,9 @@ const infoQuery = `select json_build_object(
 	'sync', case when current_setting('synchronous_standby_names') = '' then ''
 		when ` + CommitWaits + ` then current_setting('synchronous_standby_names') else '' end,
 	'applies', current_setting('synchronous_commit') = 'remote_apply',
+	'waiting', case when current_setting('synchronous_standby_names') <> '' then
+		(select min(query_start)::text from pg_stat_get_activity(null) where wait_event = 'SyncRep') ||
+		(select concat(' ', min(flush_lsn)) from pg_stat_get_wal_senders() where sync_priority > 0) end,
 	'loaded', extract(epoch from pg_conf_load_time()),
 	'config', current_setting('config_file'),
 	'number', current_setting('server_version_num')::int,
