@@ -1,6 +1,7 @@
 package preflight
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -110,7 +111,7 @@ func (k *Checker) CheckParameters(ctx context.Context, args ferryman.Args) ([]st
 	if _, err := t.Show(ctx, "max_connections"); err != nil {
 		return []string{serverconf.ConfigErrors(err.Error())}, ctx.Err()
 	}
-	if why := t.DescribeConflict(ctx, parameters); why != "" {
+	if why := cmp.Or(t.DescribeHostProblem(ctx, parameters), t.DescribeConflict(ctx, parameters)); why != "" {
 		return []string{why}, ctx.Err()
 	}
 	if _, managed := parameters[ferryman.ParameterAccess]; managed {
