@@ -155,6 +155,8 @@ type Result struct {
 	// NoReturn reports that the old version cannot replicate from the new one or open its data, so
 	// the rollout cannot be rolled back after the switchover.
 	NoReturn bool `json:"noReturn,omitempty"`
+	// Unreplicated is a primary's Instance.Unreplicated as a dry run's preflight has just found it.
+	Unreplicated []string `json:"unreplicated,omitempty"`
 	// LiveSource is a server of the source cluster that answered a preflight with Args.Standby.
 	LiveSource string `json:"liveSource,omitempty"`
 	// SetAside is the directory to which replaced data was moved.

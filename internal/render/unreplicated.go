@@ -7,10 +7,14 @@ import (
 	"ferryman/upgrade"
 )
 
-// UnreplicatedWarnings says how the pending rollout treats what only the primary has.
-func UnreplicatedWarnings(r ferryman.Report) []string {
+// UnreplicatedWarnings says how the pending rollout treats what only the primary has. If found is
+// not empty, it replaces the primary's report of that.
+func UnreplicatedWarnings(r ferryman.Report, found ...string) []string {
 	s := r.State
 	primary, _ := r.View.Nodes[s.Primary.Node].Status.Service(s.Primary.Slot)
+	if len(found) > 0 {
+		primary.Instance.Unreplicated = found
+	}
 	part := s.Rollout.Part(ferryman.PartDatabase)
 	complete, known := s.Complete[ferryman.PartDatabase]
 	pending := s.Rollout.Open() && !part.Status.Done() && !part.From.Target.Equal(part.To.Target) ||

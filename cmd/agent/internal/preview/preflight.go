@@ -154,6 +154,11 @@ func (p *Preview) addVerdict(st ferryman.Step, v Verdict) {
 		p.Unchecked = append(p.Unchecked, fmt.Sprintf("the programs of version %s were not tested on %s, "+
 			"which has not downloaded them yet", st.Args.Version, name))
 	}
+	if len(v.Unreplicated) > 0 { // newer than the status
+		outdated := render.UnreplicatedWarnings(p.after)
+		p.Warnings = slices.DeleteFunc(p.Warnings, func(w string) bool { return slices.Contains(outdated, w) })
+		p.Warnings = append(p.Warnings, render.UnreplicatedWarnings(p.after, v.Unreplicated...)...)
+	}
 	oneWay := "the previous version cannot read the data of version " + st.Args.Version + ", so a rollback " +
 		"will be impossible once the primary runs it"
 	if v.NoReturn && len(v.Blockers) == 0 && p.after.State.Topology == nil && !slices.Contains(p.Warnings, oneWay) {

@@ -114,3 +114,24 @@ func TestCheckRunsTheRolloutsPreflights(t *testing.T) {
 		}
 	}
 }
+
+// A table or slot that was created seconds ago is not in the status yet.
+func TestCheckAnnouncesRestartInPlace(t *testing.T) {
+	t.Parallel()
+	r := deployed()
+	doc := r.State.Accepted.Document
+	doc.Generation, doc.Database.Parameters = 2, map[string]string{"new": "1"}
+	p, err := New(r, doc, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p.Check(t.Context(), agentFunc(func(req rpc.PreflightRequest) (result ferryman.Result, _ error) {
+		if req.Node == "n1" {
+			result.Unreplicated = []string{"slot cdc"}
+		}
+		return result, nil
+	}))
+	if len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "in place") || !strings.Contains(p.Warnings[0], "slot cdc") {
+		t.Errorf("got warnings %q, want one about a restart in place for slot cdc", p.Warnings)
+	}
+}

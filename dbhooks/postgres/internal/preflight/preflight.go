@@ -27,6 +27,9 @@ func (k *Checker) CheckRunning(
 		if err := k.slots.FindUnreplicated(ctx, c, 0); err != nil {
 			return result, err
 		}
+		if args.DryRun { // the caller has already read the status
+			result.Unreplicated = k.slots.Unreplicated()
+		}
 	}
 	block(otherMajor(in.VersionNumber(), versionNumber(args)))
 	if args.Epoch == 0 && len(result.Blockers) == 0 {
