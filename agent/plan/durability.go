@@ -34,6 +34,14 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		setting.Replicas = min(wanted, available, max(current, c.CaughtUpReplicas()))
 	}
 	if current != setting.Replicas || current > 0 && in.SyncOf != nil && !slices.Equal(in.SyncOf, setting.Of) {
+		restarting := firstNode(c.Serving, func(o upgrade.Node) bool {
+			return !o.Primary && o.Settings.Synchronous() && (o.Carried || c.RequestBegun(o.ID()))
+		})
+		if restarting != nil && available < setting.Replicas {
+			p.wait("durability", n.ID(), "database.durability will take effect when the restart of %s is "+
+				"complete, because commits would block until then", restarting.Name())
+			return
+		}
 		attemptSync(c, p, setting)
 	}
 	if db.SyncAcrossZones && !c.SyncsAcrossZones(n.ID()) {

@@ -72,6 +72,29 @@ func TestDurability(t *testing.T) {
 	}
 }
 
+func TestDurabilityIsNotRaisedWhileFerrymanRestartsTheReplicaThatItNeeds(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name      string
+		connected []string
+		updating  bool
+		want      bool
+	}{
+		{"the only replica is being updated", nil, true, false},
+		{"another replica can confirm", []string{"n2"}, true, true},
+		{"the replicas are down for other reasons", nil, false, true},
+	} {
+		x := withDurability(ferryman.DurabilityRequired, 1, 0, tt.connected...)
+		if tt.updating {
+			x.carrying(ferryman.PartDatabase, "n3")
+		}
+		steps := plan.Next(x.s, x.v, t0).Steps
+		if got := slices.ContainsFunc(steps, func(st step) bool { return st.Op == ferryman.OpSync }); got != tt.want {
+			t.Errorf("%s: got a sync step: %v, want %v", tt.name, got, tt.want)
+		}
+	}
+}
+
 func TestPauseRecordsWhetherCommitsAreSynchronous(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ committed, observed int }{{1, 0}, {0, 1}} {
