@@ -130,7 +130,9 @@ func (e *execution) runTests(ctx context.Context, env []string) error {
 
 func (e *execution) goTest(root string) []string {
 	run := pattern(e.tests)
-	if e.subtest != "" {
+	if e.subtest != "" && e.tests == "" { // the stage runs a whole package, so this selects tests
+		run = e.subtest
+	} else if e.subtest != "" {
 		run += "/" + e.subtest
 	}
 	args := []string{"go", "test", "-json", "-count=1", "-vet=off", // the lint stage runs vet
