@@ -97,11 +97,23 @@ type HostsView struct {
 	Unmade time.Time `json:"unmade,omitzero"`
 }
 
+// Voters returns the number of Raft voters.
+func (v View) Voters() (count int) {
+	for _, suffrage := range v.Raft {
+		if suffrage == Voter {
+			count++
+		}
+	}
+	return count
+}
+
 // Limits are the leader's own settings that the planner obeys.
 type Limits struct {
 	MaxVoters        int      `json:"maxVoters"`
 	DeadAfter        Duration `json:"deadAfter"`
 	ProvisionTimeout Duration `json:"provisionTimeout"`
+	// ReassignAfter is how long a dead host keeps its places in the Topology, from its last contact.
+	ReassignAfter Duration `json:"reassignAfter,omitempty"`
 }
 
 // The defaults of Limits.
@@ -109,6 +121,7 @@ const (
 	DefaultMaxVoters        = 5
 	DefaultDeadAfter        = Duration(60 * time.Second)
 	DefaultProvisionTimeout = Duration(5 * time.Minute)
+	DefaultReassignAfter    = Duration(15 * time.Minute)
 )
 
 // Wait explains why the planner is not taking an action.

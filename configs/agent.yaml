@@ -68,6 +68,9 @@ cluster:
   dead_after: 1m0s
   # How long to wait for the api-server to provision a host before retrying.
   provision_timeout: 5m0s
+  # With roles (NDB), a spare takes over from a node only after this long, and not before dead_after.
+  # That restarts the data nodes, so allow more than your slowest reboot.
+  reassign_after: 15m0s
 
 # Whether SIGTERM removes the node from the cluster permanently.
 leave_on_terminate: false

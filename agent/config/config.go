@@ -102,11 +102,14 @@ type Cluster struct {
 	MaxVoters        int               `yaml:"max_voters"`
 	DeadAfter        ferryman.Duration `yaml:"dead_after"`
 	ProvisionTimeout ferryman.Duration `yaml:"provision_timeout"`
+	ReassignAfter    ferryman.Duration `yaml:"reassign_after"`
 }
 
 // Limits returns the settings that the planner uses.
 func (c Cluster) Limits() ferryman.Limits {
-	return ferryman.Limits{MaxVoters: c.MaxVoters, DeadAfter: c.DeadAfter, ProvisionTimeout: c.ProvisionTimeout}
+	return ferryman.Limits{
+		MaxVoters: c.MaxVoters, DeadAfter: c.DeadAfter, ProvisionTimeout: c.ProvisionTimeout, ReassignAfter: c.ReassignAfter,
+	}
 }
 
 // The supervisors that can run a database.
@@ -217,6 +220,7 @@ func Default() Config {
 			MaxVoters:        ferryman.DefaultMaxVoters,
 			DeadAfter:        ferryman.DefaultDeadAfter,
 			ProvisionTimeout: ferryman.DefaultProvisionTimeout,
+			ReassignAfter:    ferryman.DefaultReassignAfter,
 		},
 		Maintenance: ferryman.Duration(15 * time.Minute),
 		Database:    Database{Slot: "db", Supervisor: SupervisorProcess, SyncReplicas: 1},

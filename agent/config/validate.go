@@ -142,6 +142,7 @@ func (c Config) validate(file string, origin map[string]place) error {
 			"number needs a larger quorum without tolerating more failures", n)
 	}
 	v.positive("cluster.dead_after", c.Cluster.DeadAfter)
+	v.positive("cluster.reassign_after", c.Cluster.ReassignAfter)
 	v.positive("cluster.provision_timeout", c.Cluster.ProvisionTimeout)
 	v.positive("maintenance", c.Maintenance)
 	if len(c.Services) > 0 {

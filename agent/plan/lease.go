@@ -16,7 +16,7 @@ const candidateGrace = 5 * time.Second
 // lease. For automatic failover a lease is first offered, and is enforced once the primary holds it
 // with its guard armed.
 func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	lease, voters := c.State.Primary.Lease, countVoters(c)
+	lease, voters := c.State.Primary.Lease, c.View.Voters()
 	if c.State.Accepted == nil {
 		return
 	}
@@ -41,15 +41,6 @@ func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		moveLeaderOffPrimary(c, p, n)
 	}
 	commitSyncCount(c, p, n) // a restarted primary relies on it in manual mode too
-}
-
-func countVoters(c *facts.Cluster) (count int) {
-	for _, suffrage := range c.View.Raft {
-		if suffrage == ferryman.Voter {
-			count++
-		}
-	}
-	return count
 }
 
 // updateLease enforces the lease of the primary n as soon as that is safe, and extends it while n's
@@ -154,7 +145,7 @@ func almostReadyCandidate(c *facts.Cluster) (name, activity string) {
 // would otherwise cost an election, followed by the new leader's wait for the longest lease.
 func moveLeaderOffPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	busy := c.State.Switchover != nil || len(c.Updates()) > 0 || n.Member.Want != ferryman.WantActive
-	if !c.LeaseEnforced() || !n.Leader || busy || countVoters(c) < 3 {
+	if !c.LeaseEnforced() || !n.Leader || busy || c.View.Voters() < 3 {
 		return
 	}
 	if to, ok := upgrade.Heir(c.Nodes, n.ID()); ok {

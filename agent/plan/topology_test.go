@@ -203,6 +203,19 @@ func TestTopologyDecisions(t *testing.T) {
 			change: func(x *sit) { x.silent("n1", time.Hour).connected(2, 3, 4, 49) },
 			want:   "data node 1 on n1 was replaced by a service on n8",
 		},
+		"a host that may be rebooting is not replaced": {
+			change: func(x *sit) {
+				x.silent("n1", 10*time.Minute).connected(2, 3, 4, 49).v.Limits.ReassignAfter = ferryman.DefaultReassignAfter
+			},
+			wait: "if it is lost, run `ferryman leave n1`",
+		},
+		"leave replaces it at once": {
+			change: func(x *sit) {
+				x.silent("n1", 10*time.Minute).connected(2, 3, 4, 49).v.Limits.ReassignAfter = ferryman.DefaultReassignAfter
+				x.member("n1", func(m *ferryman.Member) { m.Want = ferryman.WantLeaving })
+			},
+			want: "data node 1 on n1 was replaced by a service on n8",
+		},
 		"a lost agent is not a lost host": {
 			change: func(x *sit) { x.silent("n1", time.Hour).connected(1, 2, 3, 4, 49) }, wait: "still connected",
 		},

@@ -177,14 +177,9 @@ func (f *findings) attention(r ferryman.Report) {
 // failoverInactive reports whether automatic failover is configured but would not happen, outside
 // the changes that suspend it briefly.
 func failoverInactive(r ferryman.Report) bool {
-	s, voters := r.State, 0
-	for _, suffrage := range r.View.Raft {
-		if suffrage == ferryman.Voter {
-			voters++
-		}
-	}
+	s := r.State
 	steady := s.Primary.Epoch > 0 && s.Switchover == nil && s.Failover == nil && !s.Rollout.Open()
-	active := s.Primary.Lease != nil && s.Primary.Lease.Enforced && voters >= 3
+	active := s.Primary.Lease != nil && s.Primary.Lease.Enforced && r.View.Voters() >= 3
 	return steady && !active && s.FailoverMode() == ferryman.FailoverAutomatic
 }
 

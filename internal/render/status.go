@@ -94,8 +94,8 @@ func (r report) failoverMode() text {
 		return text{"no failover while Ferryman is paused", amber}
 	case s.Frozen != nil:
 		return text{"no automatic failover while the cluster is frozen", amber}
-	case enforced && r.votes() < 3:
-		return text{fmt.Sprintf("automatic failover is impossible (needs 3 Raft voters, has %d)", r.votes()), amber}
+	case enforced && r.View.Voters() < 3:
+		return text{fmt.Sprintf("automatic failover is impossible (needs 3 Raft voters, has %d)", r.View.Voters()), amber}
 	case enforced && s.FailoverSuspension(r.Time) != "":
 		return text{s.FailoverSuspension(r.Time), amber}
 	case enforced && l.Longest > l.Length && l.Longest > ferryman.MaxLeaseTTL:
@@ -136,15 +136,6 @@ func (r report) replicationMode() string {
 		return ", asynchronous replication (maxLagBytes " + limit.Human() + ")"
 	}
 	return ""
-}
-
-func (r report) votes() (n int) {
-	for _, s := range r.View.Raft {
-		if s == ferryman.Voter {
-			n++
-		}
-	}
-	return n
 }
 
 // summarize returns the node count and versions of a desired state.
@@ -271,7 +262,7 @@ func (r report) attention(p *page) {
 	for _, warning := range SettingsWarnings(r.Report) {
 		add(amber, "settings", warning)
 	}
-	voters, answer := r.votes(), 0
+	voters, answer := r.View.Voters(), 0
 	for id, s := range r.View.Raft {
 		if s == ferryman.Voter && r.View.Nodes[id].Reachable {
 			answer++

@@ -132,7 +132,7 @@ func (s *Cluster) Config(name, dir, peer, database string, join []string) string
 	}
 	fmt.Fprintf(&b, "source: {url: \"http://%s\"}\n", s.Address)
 	if roles, ok := s.Engine.(RoleEngine); ok { // its servers can keep a small machine busy for seconds
-		return b.String() + "cluster: {dead_after: 20s, provision_timeout: 60s}\n" + roles.Services(s, dir)
+		return b.String() + "cluster: {dead_after: 20s, reassign_after: 20s, provision_timeout: 60s}\n" + roles.Services(s, dir)
 	}
 	fmt.Fprintf(&b, "cluster: {dead_after: 3s, provision_timeout: 20s}\n")
 	fmt.Fprintf(&b, "database: {engine: %s, address: %q, data_dir: %q}\n", s.Engine.Name(), database, filepath.Join(dir, "db"))

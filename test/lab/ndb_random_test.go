@@ -21,7 +21,7 @@ import (
 // random order. It ends with a restore. The actions that replace a host need six hosts.
 func TestNDBRandom(t *testing.T) {
 	s := &ndbRandomSite{ndbSite: newNDBSite(t), spareData: "n5", spareSQL: "n6"}
-	s.onEach(t, fmt.Sprintf("mkdir -p /etc/ferryman/agent.d; echo 'cluster: {dead_after: %s}' "+
+	s.onEach(t, fmt.Sprintf("mkdir -p /etc/ferryman/agent.d; echo 'cluster: {dead_after: %s, reassign_after: %[1]s}' "+
 		">/etc/ferryman/agent.d/dead.yaml", ndbDeadAfter), labHosts...)
 	s.bootstrapWithBackups(t)
 	s.asRoot(t, "n1", `CREATE TABLE shop.random (id BIGINT PRIMARY KEY) ENGINE=NDB;

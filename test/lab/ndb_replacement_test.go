@@ -16,7 +16,8 @@ import (
 // nodes restart for that. It needs six hosts.
 func TestNDBReplacement(t *testing.T) {
 	s := newNDBSite(t)
-	s.onEach(t, "mkdir -p /etc/ferryman/agent.d; echo 'cluster: {dead_after: 20s}' >/etc/ferryman/agent.d/dead.yaml",
+	s.onEach(t, "mkdir -p /etc/ferryman/agent.d; "+
+		"echo 'cluster: {dead_after: 20s, reassign_after: 20s}' >/etc/ferryman/agent.d/dead.yaml",
 		labHosts...)
 	s.bootstrap(t)
 	s.load.balanced.Store(true)

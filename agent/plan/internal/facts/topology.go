@@ -259,6 +259,10 @@ func (c *Cluster) WhyIrreplaceable(p Placed) string {
 	case t.Created && !c.DatabaseUp() && !p.Pinned:
 		return "the host is not considered lost: the whole database is down, so the host may only be slow to restart"
 	}
+	if n, member := c.Node(p.Node); member && c.IsDead(n) && c.UnreachableFor(n) < c.View.Limits.ReassignAfter.Std() {
+		return fmt.Sprintf("the host may only be rebooting, and has %s to return (cluster.reassign_after); if it "+
+			"is lost, run `ferryman leave %s`", c.View.Limits.ReassignAfter, p.Host)
+	}
 	return ""
 }
 
