@@ -112,7 +112,7 @@ type Limits struct {
 	MaxVoters        int      `json:"maxVoters"`
 	DeadAfter        Duration `json:"deadAfter"`
 	ProvisionTimeout Duration `json:"provisionTimeout"`
-	// ReassignAfter is how long a dead host keeps its places in the Topology, from its last contact.
+	// ReassignAfter is how long an unreachable host keeps its places in the Topology.
 	ReassignAfter Duration `json:"reassignAfter,omitempty"`
 }
 

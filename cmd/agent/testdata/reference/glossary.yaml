@@ -268,4 +268,5 @@ result:
   primaryFirst: The parameters must be applied to the primary before the replicas.
   restartNeeded: The parameters take effect only after a restart.
   liveSource: Only for standby clusters, which `exec` engines do not support.
+  unreplicated: For the `preflight` of a dry run on the primary, what a switchover would lose now.
   setAside: Directory to which the replaced data were moved.
