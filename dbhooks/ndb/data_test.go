@@ -251,11 +251,15 @@ func TestEmptyNodeStartsOnlyBesideItsPeer(t *testing.T) {
 	start("")
 
 	must(t, os.RemoveAll(c.path("ndb_1_fs")))
+	c.setState(2, mgm.Starting) // with data that may be older than those that are missing
+	start("ferryman partial-start")
 	c.setState(2, mgm.Started)
 	start("")
 	c.create(sysfile, "") // the copy begins, and then the whole group fails
 	c.setState(2, mgm.NoContact)
 	start("no complete copy")
+	c.setState(2, mgm.Starting)
+	start("")
 
 	c.topology.Created = false
 	c.publish()

@@ -73,10 +73,16 @@ func (d *dataNode) prepareFiles(ctx context.Context, v snapshot) error {
 	if !empty || !v.topology.Created || !v.topology.GroupExists(v.self.Group) {
 		return nil
 	}
-	// After a power loss the peer waits for this node. It would not have started without data.
-	if err := d.requirePeer(ctx, v, mgm.Started, mgm.Starting); err != nil {
-		return blocked(fmt.Sprintf("data node %d has no complete copy of its data, and %v; start another "+
-			"data node of that group, or restore a backup into a new cluster if all copies are lost", id, err))
+	// After an outage the peer waits for this node, whose missing files may be the newer ones. An
+	// empty node would end that wait, which is safe only if it was copying from that group.
+	states := []mgm.State{mgm.Started}
+	if exists(d.path(copyingFile)) {
+		states = append(states, mgm.Starting)
+	}
+	if err := d.requirePeer(ctx, v, states...); err != nil {
+		return blocked(fmt.Sprintf("data node %d has no complete copy of its data in %s, and %v; mount its "+
+			"volume, start another data node of that group (with `ferryman partial-start` if it is waiting), "+
+			"or restore a backup into a new cluster if all copies are lost", id, d.fileSystemParent(v), err))
 	}
 	return d.writeFile(copyingFile, nil)
 }
@@ -105,7 +111,7 @@ func (d *dataNode) requirePeer(ctx context.Context, v snapshot, states ...mgm.St
 			return nil
 		}
 	}
-	return fmt.Errorf("no other data node of node group %s is running", v.self.Group)
+	return fmt.Errorf("no other data node of node group %s has started", v.self.Group)
 }
 
 func (d *dataNode) initialChanged(v snapshot) bool {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -106,6 +107,13 @@ func TestRealPartialStart(t *testing.T) {
 	c.awaitStatus(1, func(in ferryman.Instance) bool {
 		return in.Healthy || strings.Contains(fmt.Sprint(in.Warnings), "ferryman partial-start")
 	})
+
+	c.step("a peer whose files are missing does not end that wait")
+	files := filepath.Join(c.nodes[2].cfg.Dir, "ndb_2_fs")
+	must(t, os.Rename(files, files+".unmounted"))
+	_, err := c.nodes[2].Command(t.Context(), c.releases[0])
+	expectError(t, err, "ferryman partial-start")
+	must(t, os.Rename(files+".unmounted", files))
 
 	c.step("with consent it starts alone, with all rows")
 	must(t, c.nodes[1].Engine.(*dataNode).PartialStart(t.Context(), func(absent string) bool {
