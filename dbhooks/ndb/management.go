@@ -85,7 +85,7 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 	}
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
-		in.Reason = "ndb_mgmd is not listening on " + m.address()
+		in.Reason, in.Warnings = "ndb_mgmd is not listening on "+m.address(), m.cacheWarnings(v)
 		if err := m.checkCanJoin(v); err != nil {
 			in.Reason, in.Blockers = err.Error(), []string{err.Error()}
 		}
@@ -284,7 +284,8 @@ func (m *managementNode) Command(ctx context.Context, home string) (dbhooks.Comm
 // the cache, then another management node, because ndb_mgmd exits if the two disagree, and a file
 // takes effect only once all management nodes are running.
 func (m *managementNode) prepareSource(ctx context.Context, v snapshot) ([]string, error) {
-	if len(m.cachedFiles()) > 0 && v.launch.ID == v.self.ID && m.loadedCurrentManagementNodes(v) {
+	if len(m.cachedFiles()) > 0 && v.launch.ID == v.self.ID && m.loadedCurrentManagementNodes(v) &&
+		!m.mustDiscardCache(v) {
 		return nil, m.checkNotReplaced(ctx, v)
 	}
 	if err := m.clearCache(); err != nil {

@@ -60,6 +60,7 @@ func (s *service) preflight(
 	} else if version != args.Version {
 		add(fmt.Errorf("the release listed as version %s actually contains version %s", args.Version, version))
 	}
+	add(s.checkTLS(v, args.Parameters))
 	add(check(ctx, v, home, args.Parameters))
 	return result, ctx.Err()
 }

@@ -9,6 +9,7 @@ import (
 	"encoding/pem"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -95,4 +96,36 @@ func TestRealTLS(t *testing.T) {
 		}
 	}
 	c.expectStopBlocked(2, "requires TLS")
+}
+
+func TestRealRollbackOfManagementParameter(t *testing.T) {
+	t.Setenv("HOME", t.TempDir())
+	for _, ids := range [][]int{{49}, {49, 50}} {
+		c := newEmptyCluster(t)
+		c.place(ferryman.StageActive, append(ids, 1, 2, sqlID)...)
+		c.startAll(RoleManagement)
+		c.change(func() { c.topology.Created = true })
+
+		c.step("a parameter is distributed with which the node cannot start")
+		c.parameters["management/RequireCertificate"] = "true"
+		c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+		c.kill(49)
+		c.launch(49)
+		<-c.nodes[49].exited
+
+		c.step("it is withdrawn")
+		delete(c.parameters, "management/RequireCertificate")
+		if len(ids) > 1 {
+			c.launch(49)
+			<-c.nodes[49].exited
+			if in := c.status(49); len(in.Warnings) != 1 || !strings.Contains(in.Warnings[0], cacheDir) {
+				t.Fatalf("got warnings %q, want one that names the repair", in.Warnings)
+			}
+			c.kill(50)
+			for _, id := range ids {
+				must(t, c.nodes[id].Engine.(*managementNode).clearCache())
+			}
+		}
+		c.start(ids...)
+	}
 }
