@@ -54,7 +54,7 @@ func (r runner) runJob(ctx context.Context, j job) *result {
 		}
 		err = e.run(ctx)
 	}
-	e.res.finish(err, j.subtest != "")
+	e.res.finish(err, j.subtest != "" && j.tests != "")
 	return e.res
 }
 
