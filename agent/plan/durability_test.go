@@ -86,7 +86,7 @@ func TestDurabilityIsNotRaisedWhileFerrymanRestartsTheReplicaThatItNeeds(t *test
 	} {
 		x := withDurability(ferryman.DurabilityRequired, 1, 0, tt.connected...)
 		if tt.updating {
-			x.carrying(ferryman.PartDatabase, "n3")
+			x.upgrade().carrying(ferryman.PartDatabase, "n3")
 		}
 		steps := plan.Next(x.s, x.v, t0).Steps
 		if got := slices.ContainsFunc(steps, func(st step) bool { return st.Op == ferryman.OpSync }); got != tt.want {
