@@ -37,6 +37,10 @@ func (c *checker) roles(d ferryman.Document) {
 			c.roleSize(path, role, spec, d.Nodes)
 			c.roleVersion(path, name, d)
 			c.roleParameters(path, name, spec, engine.CheckParameter)
+			if engine.CheckRole != nil {
+				err := engine.CheckRole(name, spec)
+				c.refuse(err != nil, path, "%v", err)
+			}
 		}
 	}
 	if len(engine.Roles) == 0 {

@@ -34,6 +34,7 @@ database:
 		{"management: {count: 1", "management: {count: 0", "count: is 0; expected 1 to"},
 		{"management: {count: 1", "management: {count: 1, replicas: 2", "applies only to the role that stores the data"},
 		{"version: host", "allowColocation: true", "applies only to the role that provides the arbitrator"},
+		{"count: 2, version: host", `count: 17, parameters: {ndb_cluster_connection_pool: "2"}`, "at most 16 SQL nodes"},
 		{"version: host", "version: 9.7.4", "add releases[ndb/9.7.4]"},
 		{"DataMemory: 4G", `DataMemory: "4G\nNodeId=7"`, "must not contain line breaks"},
 		{"DataMemory: 4G", "NodeId: 7", "database.roles[data].parameters[NodeId]"},

@@ -31,6 +31,9 @@ func TestCheckParameter(t *testing.T) {
 		{RoleSQL, "HostName", "x", "layout"},
 		{RoleSQL, "skip_grant_tables", "1", "manages"},
 		{RoleSQL, "loose-ndb_nodeid", "1", "manages"},
+		{RoleSQL, "ndb_cluster_connection_pool", "8", ""},
+		{RoleSQL, "loose-ndb-cluster-connection-pool", "9", "1 to 8"},
+		{RoleSQL, "ndb_cluster_connection_pool_nodeids", "57,58", "manages"},
 		{RoleREST, "REST.NumThreads", "9", ""},
 		{RoleREST, "RonDB", "{}", "manages"},
 	} {

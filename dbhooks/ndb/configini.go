@@ -76,6 +76,7 @@ func (s *service) generate(t *ferryman.Topology, parameters map[string]string) (
 	if adopted != nil {
 		inherit(config, adopted)
 	}
+	addPoolSlots(config, t, max(poolSize(serverOptions(parameters)), readNumber(s.path(usedPoolFile))))
 	addSpareSlots(config, t)
 	// RonDB's running nodes learn a new host, but keep the port and the direction of each
 	// connection.

@@ -245,7 +245,7 @@ func (d *dataNode) configure(ctx context.Context, args ferryman.Args) (ferryman.
 		v.launch.settings = next
 		err = d.writeRecord(launchFile, v.launch)
 	}
-	return ferryman.Result{RestartNeeded: restart}, err
+	return ferryman.Result{RestartNeeded: restart || lacksPoolSlots(v)}, err
 }
 
 // initialParameters returns those of a data node's parameters whose change requires an initial

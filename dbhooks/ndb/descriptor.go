@@ -21,6 +21,9 @@ const (
 	RoleREST       = "rest"
 )
 
+// The node IDs of SQL nodes and their connection pools.
+const firstSQLID, lastSQLID = 57, 184
+
 // Keys of dbhooks.Config.Extra.
 const (
 	keyTier          = "tier"
@@ -59,6 +62,7 @@ func (p product) descriptor() engine.Descriptor {
 		},
 		Roles:          p.roles(),
 		CheckParameter: checkParameter,
+		CheckRole:      checkRole,
 		NoBackups:      p.rondb,
 		Keys: []string{
 			keyConfigFile, "password_file", keyConnect, keyTLSCA, keyTLSCert, keyTLSKey, keyTLSServerName,
@@ -72,7 +76,7 @@ func (p product) roles() []ferryman.RoleTraits {
 		// With three management nodes, the survivors of a lost one would have to stop together.
 		{Name: RoleManagement, FirstID: 49, LastID: 50, Arbitrates: true},
 		{Name: RoleData, FirstID: 1, LastID: 48, Grouped: true, MaxReplicas: 4},
-		{Name: RoleSQL, FirstID: 57, LastID: 184, Optional: true, Clients: true, NoDowngrade: true},
+		{Name: RoleSQL, FirstID: firstSQLID, LastID: lastSQLID, Optional: true, Clients: true, NoDowngrade: true},
 	}
 	if p.rondb {
 		roles[1].MaxReplicas, roles[1].Resizable = rondbReplicas, true
@@ -152,6 +156,8 @@ func checkParameter(role, name, value string) error {
 		return fmt.Errorf("the value of %s must be a single line", name)
 	case role == RoleREST:
 		return checkRESTParameter(name)
+	case role == RoleSQL && isPoolParameter(name):
+		return checkPoolSize(name, value)
 	case role == RoleSQL && isServerOption(name):
 		return checkServerOption(name)
 	case configini.Reserved(name) || strings.EqualFold(name, "Dedicated"):

@@ -430,10 +430,6 @@ func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (fer
 	if err := m.store(ctx, &v, settings{Parameters: args.Parameters}); err != nil || !v.running() {
 		return ferryman.Result{}, err
 	}
-	want, text, err := m.desiredConfig(v)
-	if err != nil {
-		return ferryman.Result{}, err
-	}
 	client, err := m.patientClient(m.address())
 	if err != nil {
 		return ferryman.Result{}, err
@@ -441,6 +437,13 @@ func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (fer
 	served, err := client.Config(ctx)
 	if err != nil {
 		return m.killIfHung(ctx, v, err)
+	}
+	if err := m.recordUsedPool(ctx, v, client); err != nil {
+		return ferryman.Result{}, err
+	}
+	want, text, err := m.desiredConfig(v)
+	if err != nil {
+		return ferryman.Result{}, err
 	}
 	if adopting { // the running configuration stays until something changes
 		if err := m.writeFile(configFile, text); err != nil {

@@ -1,6 +1,7 @@
 package ndb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -139,7 +140,7 @@ func (m *managementNode) checkConfig(ctx context.Context, v snapshot, home strin
 		return nil
 	}
 	next, err := m.generate(v.topology, parameters)
-	if err != nil {
+	if err := cmp.Or(checkPool(v.topology, parameters), err); err != nil {
 		return err
 	}
 	if v.topology.Created && exists(m.path(configFile)) {

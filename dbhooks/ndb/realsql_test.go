@@ -201,6 +201,51 @@ func TestRealSQLNodeState(t *testing.T) {
 	c.awaitCopy(sqlID)
 	c.expectLocalObjects(sqlID, 4, "ENABLED")
 	c.expectWarning(sqlID, "that SQL node 57 had at")
+
+	c.step("a connection pool is rolled out")
+	c.rollOutPool(3, 1, 2, sqlID)
+	c.expectPool("57,153,169")
+
+	c.step("it keeps working until its SQL node has restarted with a smaller one")
+	c.parameters[poolKey] = "2"
+	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.restart(1)
+	c.expectPool("57,153,169")
+	c.rollOutPool(2, sqlID)
+	c.expectPool("57,169")
+}
+
+// rollOutPool changes the size of the pools, and checks that only the given nodes ask to restart.
+func (c *realCluster) rollOutPool(size int, restarts ...int) {
+	c.t.Helper()
+	c.parameters[poolKey] = fmt.Sprint(size)
+	for _, id := range []int{49, 1, 2, sqlID} {
+		if blockers := c.succeed(id, ferryman.OpPreflight, ferryman.Args{}).Blockers; len(blockers) > 0 {
+			c.t.Fatalf("node %d: %q", id, blockers)
+		}
+		needed := c.succeed(id, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded
+		if needed != slices.Contains(restarts, id) {
+			c.t.Fatalf("node %d asks for a restart: %t", id, needed)
+		}
+		if needed {
+			c.restart(id)
+		}
+		c.succeed(id, ferryman.OpVerify, ferryman.Args{})
+		c.expectNeeds("", id)
+	}
+}
+
+// expectPool checks the node IDs with which the SQL node is connected to data node 1.
+func (c *realCluster) expectPool(want string) {
+	c.t.Helper()
+	c.await(func() error {
+		if got := c.session(c.db(), "SELECT GROUP_CONCAT(remote_node_id ORDER BY remote_node_id) FROM ndbinfo.transporters "+
+			"WHERE node_id = 1 AND remote_node_id BETWEEN 57 AND 184 AND CAST(status AS BINARY) = 'CONNECTED'"); got != want {
+			return fmt.Errorf("the pool has the node IDs %s, want %s", got, want)
+		}
+		return nil
+	})
+	c.write(10)
 }
 
 func TestRealFullTable(t *testing.T) {

@@ -145,6 +145,9 @@ func (s *service) whyStale(v snapshot) string {
 				"node %d", p.Role, p.ID)
 		}
 	}
+	if s.role == RoleData && lacksPoolSlots(v) {
+		return "the process has not loaded the new cluster configuration, which adds slots for connection pools"
+	}
 	return ""
 }
 

@@ -50,7 +50,7 @@ type sqlNode struct {
 }
 
 func (s *sqlNode) Traits() ferryman.Traits {
-	t := s.traits(ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpRedistribute)
+	t := s.traits(ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpRedistribute, ferryman.OpVerify)
 	if s.dataDir() != s.cfg.Dir { // see preserveFiles
 		t.Ops = append(t.Ops, ferryman.OpClone)
 	}
@@ -146,7 +146,8 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		in.Version = serverVersion.FindString(in.Version)
 	}
 	in.Membership, in.Drained = s.membership(v), exists(s.path(drainedFile))
-	in.Membership.ID = cmp.Or(status["Ndb_cluster_node_id"], in.Membership.ID)
+	// With a connection pool, mysqld reports the ID that the asking session happens to use.
+	in.Membership.ID = cmp.Or(in.Membership.ID, status["Ndb_cluster_node_id"])
 	if v.topology == nil {
 		in.Adoption = s.adoption(ctx, db, in.Membership.ID)
 	}
@@ -272,6 +273,8 @@ func (s *sqlNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (f
 		return s.configureClient(ctx, args)
 	case ferryman.OpPreflight:
 		return s.preflight(ctx, s, args, s.checkOptions)
+	case ferryman.OpVerify:
+		return ferryman.Result{}, s.awaitPool(ctx)
 	case ferryman.OpDrain:
 		return s.drain(ctx)
 	case ferryman.OpUndrain:

@@ -9,8 +9,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -93,14 +91,11 @@ func (s *sqlNode) Command(ctx context.Context, home string) (dbhooks.Command, er
 	args := append(baseArgs(s.path(optionFile)),
 		"--datadir="+s.dataDir(), "--socket="+s.socket(), "--pid-file="+s.path("mysqld.pid"), "--port="+strconv.Itoa(port),
 		"--ndbcluster", "--ndb-connectstring="+connect)
-	// mysqld refuses any --ndb-nodeid but the first of its pool, and reports any one as its own.
-	if pool, err := s.poolIDs(ctx, home); err != nil {
+	ids, err := s.nodeIDArgs(ctx, v, home)
+	if err != nil {
 		return dbhooks.Command{}, err
-	} else if slices.Contains(pool, strconv.Itoa(v.self.ID)) {
-		args = append(args, "--ndb-nodeid="+pool[0])
-	} else {
-		args = append(args, "--ndb-nodeid="+strconv.Itoa(v.self.ID))
 	}
+	args = append(args, ids...)
 	if s.cfg.Listen != "" || !s.keepsOwnOptions() {
 		args = append(args, "--bind-address="+cmp.Or(host, "*"))
 	}
@@ -150,8 +145,6 @@ func (s *sqlNode) chooseServerID(nodeID int) error {
 	return s.writeFile(serverIDFile, fmt.Appendln(nil, (1+rand.IntN(200_000))*nodeIDs+nodeID))
 }
 
-var poolOption = regexp.MustCompile(`--(?:loose[-_])?ndb[-_]cluster[-_]connection[-_]pool[-_]nodeids=([\d, ]*)`)
-
 // ownOptions returns the options of config_file and its includes as a command line, or "". mysqld
 // itself reports a file that it cannot read.
 func (s *sqlNode) ownOptions(ctx context.Context, home string) string {
@@ -161,15 +154,6 @@ func (s *sqlNode) ownOptions(ctx context.Context, home string) string {
 	}
 	options, _ := run(ctx, program, "--defaults-file="+s.cfg.Extra[keyConfigFile], "--print-defaults")
 	return options
-}
-
-// poolIDs returns the node IDs of the connection pool that config_file sets up, if any.
-func (s *sqlNode) poolIDs(ctx context.Context, home string) ([]string, error) {
-	all := poolOption.FindAllStringSubmatch(s.ownOptions(ctx, home), -1)
-	if len(all) == 0 {
-		return nil, ctx.Err()
-	}
-	return strings.Fields(strings.ReplaceAll(all[len(all)-1][1], ",", " ")), nil
 }
 
 // initialize creates mysqld's own data directory. Its only accounts are local and have the password
@@ -229,8 +213,11 @@ func redact(text, password string) string {
 }
 
 // checkOptions has the release's mysqld check the options.
-func (s *sqlNode) checkOptions(ctx context.Context, _ snapshot, home string, parameters map[string]string) error {
+func (s *sqlNode) checkOptions(ctx context.Context, v snapshot, home string, parameters map[string]string) error {
 	const name = "ferryman.check.cnf"
+	if err := checkPool(v.topology, parameters); err != nil {
+		return err
+	}
 	program, err := s.server(home)
 	if err == nil {
 		err = s.writeFile(name, s.options(parameters))

@@ -51,6 +51,8 @@ type Descriptor struct {
 	// CheckParameter rejects a parameter that no release accepts, such as one that Ferryman sets
 	// itself. role is empty for database.parameters. It must not access the host.
 	CheckParameter func(role, name, value string) error
+	// CheckRole rejects a role whose count and parameters conflict. It must not access the host.
+	CheckRole func(role string, spec ferryman.RoleSpec) error
 	// CheckSynchronous rejects a parameter that conflicts with synchronous replication.
 	CheckSynchronous func(name, value string) error
 	// ParameterWarnings describes the disruption that a change of database.parameters may cause

@@ -194,7 +194,7 @@ var table = []stage{
 		needs: "ndb apt=haproxy"},
 	{name: "NDB engine new node group", share: 4, seconds: 360, suite: ndbEngine, tests: "RealNewGroup",
 		needs: "ndb"},
-	{name: "NDB engine SQL nodes", share: 4, seconds: 120, suite: ndbEngine, tests: "RealSQLNodeState RealFullTable",
+	{name: "NDB engine SQL nodes", share: 4, seconds: 340, cpu: 74, suite: ndbEngine, tests: "RealSQLNodeState RealFullTable",
 		needs: "ndb"},
 	{name: "NDB growth on hosts", share: 4, seconds: 280, cpu: 190, suite: ndbHosts(6), tests: "NDBGrowth"},
 	{name: "NDB initial restart", share: 4, seconds: 260, suite: e2eAsNobody, tests: "NDBInitialRestart",

@@ -1,0 +1,95 @@
+package ndb
+
+import (
+	"context"
+	"slices"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/dbhooks/ndb/internal/mgm/fake"
+)
+
+const poolKey = "sql/ndb_cluster_connection_pool"
+
+func (c *fakeCluster) connect(id int) {
+	c.server.Update(func(s *fake.State) {
+		s.Nodes = append(s.Nodes, mgm.Node{ID: id, Type: mgm.API, State: mgm.Connected, Address: "127.0.0.1"})
+	})
+}
+
+func TestPoolSlots(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 49)
+	m := c.engine.(*managementNode)
+	expect := func(size string, hosts map[int]string, absent int) {
+		t.Helper()
+		v, err := m.snapshot()
+		must(t, err)
+		client, err := m.patientClient(m.address())
+		must(t, err)
+		must(t, m.recordUsedPool(t.Context(), v, client))
+		config, err := c.generate(&c.topology, params{poolKey: size})
+		must(t, err)
+		for id, host := range hosts {
+			if n, ok := config.Node(id); !ok || n.Host != host || config.Number(n, "Dedicated", 0) != 1 {
+				t.Errorf("size %s, slot %d: %+v", size, id, n)
+			}
+		}
+		if _, ok := config.Node(absent); ok {
+			t.Errorf("size %s: slot %d is declared", size, absent)
+		}
+	}
+	expect("8", map[int]string{57: "127.0.0.57", 72: "", 73: "127.0.0.57", 170: "127.0.0.58", 184: ""}, 185)
+	expect("1", nil, 184) // unused slots go, as in the rollback of a larger pool
+	c.connect(154)
+	expect("1", map[int]string{153: "127.0.0.57", 184: ""}, 152)
+}
+
+func TestPoolIsRefusedWithoutNodeIDs(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		size    string
+		id      int
+		adopted bool
+		want    string
+	}{{"2", 72, false, ""}, {"2", 73, false, "below 73"}, {"1", 73, false, ""}, {"2", 57, true, "config_file"}} {
+		topology := &ferryman.Topology{Adopted: tt.adopted, Services: []ferryman.Placement{placement(tt.id, "")}}
+		expectError(t, checkPool(topology, params{poolKey: tt.size}), tt.want)
+	}
+}
+
+func TestDataNodeRestartsForALargerPool(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 1)
+	for size, want := range map[string]bool{"1": false, "2": true} {
+		result, err := c.engine.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: params{poolKey: size}})
+		must(t, err)
+		if m := c.status().Membership; result.RestartNeeded != want || (m.Needs == ferryman.NeedsRestart) != want {
+			t.Errorf("size %s: %+v, %+v", size, result, m)
+		}
+	}
+}
+
+func TestSQLNodeStartsAndVerifiesItsPool(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 58)
+	c.running = false
+	c.create("data/mysql.ibd", "")
+	must(t, c.writeRecord(settingsFile, settings{Parameters: params{poolKey: "3"}}))
+	command, err := c.engine.Command(t.Context(), c.release("9.7.2", "mysqld"))
+	if must(t, err); !slices.Contains(command.Exec, "--ndb-cluster-connection-pool-nodeids=58,170,154") {
+		t.Errorf("got %q", command.Exec)
+	}
+	if ids := (settings{Parameters: params{poolKey: "3"}}).poolIDs(73); !slices.Equal(ids, []int{73}) {
+		t.Errorf("the 17th SQL node gets %v", ids)
+	}
+	expired, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, err = c.engine.Do(expired, ferryman.OpVerify, ferryman.Args{})
+	expectError(t, err, "node ID 170")
+	c.connect(170)
+	c.connect(154)
+	_, err = c.engine.Do(t.Context(), ferryman.OpVerify, ferryman.Args{})
+	must(t, err)
+}
