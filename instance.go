@@ -113,7 +113,9 @@ type Instance struct {
 	LastError string `json:"lastError,omitempty"`
 	// Blockers say why it must not be stopped now.
 	Blockers []string `json:"blockers,omitempty"`
-	Drained  bool     `json:"drained,omitempty"`
+	// CannotClone is why a running service would refuse OpClone once it has been stopped for that.
+	CannotClone string `json:"cannotClone,omitempty"`
+	Drained     bool   `json:"drained,omitempty"`
 	// Work is a long-running task, such as loading the data. The planner waits for it while it
 	// makes progress. History may be empty in the meantime.
 	Work *Work `json:"work,omitempty"`

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 
 	"ferryman"
@@ -29,7 +30,6 @@ func CheckNodeRequest(r ferryman.Report, kind ferryman.RequestKind, id ferryman.
 func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind) string {
 	svc, reported := n.View.Status.Service(n.Slot)
 	in, reinit := svc.Instance, kind == ferryman.RequestReinit
-	primaryServes := c.PrimaryReachable() && c.PrimaryService().Instance.Writable
 	switch {
 	case !n.View.Reachable || !reported:
 		return "the agent on " + n.Name() + " is unreachable"
@@ -47,7 +47,7 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 		return n.Name() + " is the primary"
 	case reinit && !svc.Traits.Can(ferryman.OpClone):
 		return "the engine of " + n.Name() + " does not support cloning service " + n.Slot
-	case reinit && !primaryServes && !c.HasRoles():
+	case reinit && !c.HasRoles() && (!c.PrimaryReachable() || !c.PrimaryService().Instance.Writable):
 		return "the primary is not accepting writes, so the data on " + n.Name() +
 			" may be needed for a failover"
 	case svc.Unit.Other != "":
@@ -58,8 +58,8 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 		return n.Name() + " is the primary, and a switchover would lose " + in.Unreplicated[0] + "; run " +
 			"`ferryman restart` without a node to restart it in place, or `ferryman switchover` to accept the loss"
 	}
-	if gate := checkClone(c, ferryman.Step{Node: n.ID(), Service: n.Slot}); reinit && !gate.Open() {
-		return gate.Reason // before the stop, which would otherwise be repeated in vain
+	if why := cmp.Or(checkClone(c, ferryman.Step{Node: n.ID(), Service: n.Slot}).Reason, in.CannotClone); reinit && why != "" {
+		return why // before the stop, which would otherwise be repeated in vain
 	}
 	if why := whyCannotRestart(c, svc, ferryman.Release{}); why != "" {
 		return "the database on " + n.Name() + " could not be started again: " + why

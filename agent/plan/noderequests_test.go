@@ -90,6 +90,7 @@ func TestReinitWithRoles(t *testing.T) {
 	}
 	forced := func(st *ferryman.Step) { st.Service, st.Args.Force, st.Rule = "data", true, ferryman.RuleRepair }
 	blocked := func(in *ferryman.Instance) { in.Blockers = []string{"a data node is starting"} }
+	full := func(in *ferryman.Instance) { in.CannotClone = "the disk is too small" }
 	for name, tt := range map[string]struct {
 		x    *sit
 		want string
@@ -102,6 +103,7 @@ func TestReinitWithRoles(t *testing.T) {
 		"and repair starts it":         {reinit("n1", "").stopped("n1").did(ferryman.OpClone, "n1", forced), "start n1"},
 		"a failure is not repeated":    {reinit("n1", "").failed(ferryman.OpClone, "n1", forced), ""},
 		"the engine objects":           {reinit("n5", "").instance("n5", blocked), ""},
+		"the engine could not clone":   {reinit("n1", "").instance("n1", full), ""},
 		"the last running copy":        {reinit("n1", "").silent("n2", time.Second), ""},
 		"perhaps the last copy":        {reinit("n1", "").stopped("n1").silent("n2", time.Second), "start n1"},
 	} {

@@ -38,7 +38,7 @@ type dataNode struct {
 	asked  time.Time // for memory
 	kills  *int      // oomKills when the node was last seen started
 
-	unwritten ferryman.Bytes // the last result of unwrittenSize; also guarded by seenMu
+	size, unwritten ferryman.Bytes // the last results of sizeOf and unwrittenSize; also under seenMu
 }
 
 func (d *dataNode) Traits() ferryman.Traits { return d.traits(ferryman.OpClone, ferryman.OpVerify) }
@@ -118,7 +118,7 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 	switch node.State {
 	case mgm.Started:
 		in.Healthy, in.Streaming, in.Initialised = true, node.Group != mgm.NoGroup, true
-		in.Blockers = d.blockers(v, status, id)
+		in.Blockers, in.CannotClone = d.blockers(v, status, id), d.whyCannotClone(v)
 		if disk := in.Detail.Disk; disk != nil && disk.Free < minFreeSpace {
 			in.Blockers = append(in.Blockers, fmt.Sprintf("%s has less than the %s of free disk space that a data node restart needs",
 				disk.Path, minFreeSpace.Human()))
@@ -173,10 +173,10 @@ func (d *dataNode) Tend(ctx context.Context) error {
 		return err
 	}
 	usage, err := client.Memory(ctx, id)
-	unwritten := unwrittenSize(d.fileSystem(v, id))
+	size, unwritten := sizeOf(d.fileSystem(v, id)), unwrittenSize(d.fileSystem(v, id))
 	d.seenMu.Lock()
 	defer d.seenMu.Unlock()
-	d.asked, d.kills, d.unwritten = time.Now(), oomKills(), unwritten
+	d.asked, d.kills, d.size, d.unwritten = time.Now(), oomKills(), size, unwritten
 	if len(usage) == 1 {
 		d.memory = usage[0]
 	}

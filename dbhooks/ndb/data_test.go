@@ -350,7 +350,7 @@ func TestInitialRestartNeedsRoomForACopy(t *testing.T) {
 	c.create("release/bin/ndb_config", fakeNDBConfig)
 	c.create(sysfile, "")
 	must(t, os.Truncate(c.path(sysfile), int64(diskOf(c.cfg.Dir).Size+1<<30))) // sparse, with the redo log
-	for name, want := range map[string]string{"data/DataMemory": "", "data/FragmentLogFileSize": "keeps the old files"} {
+	for name, want := range map[string]string{"data/DataMemory": "", "data/FragmentLogFileSize": "need an initial restart"} {
 		result, err := c.engine.Do(t.Context(), ferryman.OpPreflight, ferryman.Args{
 			Version: "9.7.2", Home: home, Parameters: map[string]string{name: "8M"},
 		})

@@ -1,6 +1,7 @@
 package ndb
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -136,12 +137,39 @@ func (d *dataNode) whyUnusable(v snapshot, id int) string {
 // mayTryNewFiles reports whether files that are only suspect may be replaced: no earlier ones are
 // preserved, so that it happens once, and the disk has room for both.
 func (d *dataNode) mayTryNewFiles(v snapshot, id int) bool {
-	return len(d.preserved(v, id)) == 0 && d.hasRoomForCopy(v, id)
+	own := ferryman.ParametersOf(v.stored.Parameters, RoleData)
+	return len(d.preserved(v, id)) == 0 && d.checkRoomToReplace(v, sizeOf(d.fileSystem(v, id)), own) == nil
 }
 
-func (d *dataNode) hasRoomForCopy(v snapshot, id int) bool {
-	disk := diskOf(d.fileSystemParent(v))
-	return disk != nil && disk.Free >= sizeOf(d.fileSystem(v, id))+minFreeSpace
+// checkRoomToReplace fails unless the disk can hold new files beside old ones of the given size.
+// The redo log is not copied, and its size may change.
+func (d *dataNode) checkRoomToReplace(v snapshot, size ferryman.Bytes, own configini.Params) error {
+	oldRedo := d.redoSize(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	return checkFreeSpace(d.fileSystemParent(v), max(0, size-oldRedo)+d.redoSize(own)+minFreeSpace)
+}
+
+// checkFreeSpace fails unless dir has the space for files that replace preserved ones.
+func checkFreeSpace(dir string, need ferryman.Bytes) error {
+	// need is rounded, because the message may become part of the status.
+	if disk := diskOf(dir); disk != nil && disk.Free < need {
+		return fmt.Errorf("the old files are preserved, so %s needs %s of free space but has %s; free some, "+
+			"and see `ferryman set-aside`", dir, (need | (16<<20 - 1) + 1).Human(), disk.Free.Human())
+	}
+	return nil
+}
+
+// whyCannotClone returns why the host would keep preserveFiles from replacing the files of the
+// running node, or "".
+func (d *dataNode) whyCannotClone(v snapshot) string {
+	d.seenMu.Lock()
+	size := d.size
+	d.seenMu.Unlock()
+	own := ferryman.ParametersOf(v.stored.Parameters, RoleData)
+	v.process = process{} // the checks are more lenient with a node that is running
+	if err := cmp.Or(d.checkRoomToReplace(v, size, own), d.checkStart(v, own)); err != nil {
+		return "the data node's files cannot be replaced: " + err.Error()
+	}
+	return ""
 }
 
 // preserveFiles moves a stopped node's file system aside, so that the next start copies the data
@@ -152,16 +180,18 @@ func (d *dataNode) preserveFiles(ctx context.Context, requested bool) (ferryman.
 	if err != nil || !exists(dir) {
 		return ferryman.Result{}, err
 	}
-	if requested && d.whyUnusable(v, v.self.ID) == "" && !d.hasRoomForCopy(v, v.self.ID) {
-		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because the disk has no "+
-			"space for a second copy; free some, and see `ferryman set-aside`", dir))
+	own := ferryman.ParametersOf(v.stored.Parameters, RoleData)
+	// The need is an estimate, so a node whose files are of no use in any case may try.
+	usable := requested && d.whyUnusable(v, v.self.ID) == "" || d.initialChanged(v) && !exists(d.path(copyingFile))
+	if err := d.checkRoomToReplace(v, sizeOf(dir), own); err != nil && usable {
+		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced: %v", dir, err))
 	}
 	if err := d.requirePeer(ctx, v, mgm.Started); err != nil {
 		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because they may be the last copy of "+
 			"the data: %v; start another data node of that group, or restore a "+
 			"backup into a new cluster", dir, err))
 	}
-	if err := d.checkStart(v, ferryman.ParametersOf(v.stored.Parameters, RoleData)); err != nil {
+	if err := d.checkStart(v, own); err != nil {
 		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because the data "+
 			"node could not start: %v", dir, err))
 	}

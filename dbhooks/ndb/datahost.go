@@ -141,12 +141,12 @@ func (d *dataNode) checkRoomForCopy(ctx context.Context, v snapshot, home string
 	if err != nil || maps.EqualFunc(initial, v.launch.Initial, configini.SameValue) {
 		return err
 	}
-	// The old redo log is not copied.
-	oldRedo := d.redoSize(ferryman.ParametersOf(v.launch.Parameters, RoleData))
-	need := max(0, sizeOf(d.fileSystem(v, v.launch.ID))-oldRedo) + d.redoSize(own) + minFreeSpace
-	if disk := diskOf(d.fileSystemParent(v)); disk != nil && disk.Free < need {
-		return fmt.Errorf("the parameters need an initial restart, which keeps the old files, so %s needs %s of "+
-			"free space but has %s", disk.Path, need.Human(), disk.Free.Human())
+	return d.checkRoomForInitialRestart(v, own)
+}
+
+func (d *dataNode) checkRoomForInitialRestart(v snapshot, own configini.Params) error {
+	if err := d.checkRoomToReplace(v, sizeOf(d.fileSystem(v, v.launch.ID)), own); err != nil {
+		return fmt.Errorf("the parameters need an initial restart: %w", err)
 	}
 	return nil
 }

@@ -137,7 +137,12 @@ func (d *dataNode) contact(ctx context.Context, v snapshot, id int) (*mgm.Client
 
 // checkCluster runs the checks that are too costly for Status.
 func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Client, id int) error {
-	if err := d.checkStart(v, ferryman.ParametersOf(v.stored.Parameters, RoleData)); err != nil {
+	own := ferryman.ParametersOf(v.stored.Parameters, RoleData)
+	err := d.checkStart(v, own)
+	if err == nil && d.initialChanged(v) {
+		err = d.checkRoomForInitialRestart(v, own)
+	}
+	if err != nil {
 		return blocked("the data node could not start again: " + err.Error())
 	}
 	backup, err := client.RunningBackup(ctx)

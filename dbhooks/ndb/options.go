@@ -19,9 +19,14 @@ var reservedOptions = []string{
 	"socket", "user",
 }
 
+// plainOption returns one name for all spellings of an option.
+func plainOption(name string) string {
+	return strings.TrimPrefix(strings.ReplaceAll(strings.ToLower(name), "_", "-"), "loose-")
+}
+
 func checkServerOption(name string) error {
-	plain := strings.ReplaceAll(strings.ToLower(name), "_", "-")
-	for _, prefix := range []string{"loose-", "skip-", "disable-", "enable-"} {
+	plain := plainOption(name)
+	for _, prefix := range []string{"skip-", "disable-", "enable-"} {
 		plain = strings.TrimPrefix(plain, prefix)
 	}
 	if slices.Contains(reservedOptions, plain) {

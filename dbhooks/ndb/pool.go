@@ -38,7 +38,7 @@ func poolSize(options map[string]string) (size int) {
 }
 
 func isPoolParameter(name string) bool {
-	return strings.TrimPrefix(strings.ReplaceAll(name, "_", "-"), "loose-") == poolParameter
+	return isServerOption(name) && plainOption(name) == poolParameter
 }
 
 func (s settings) poolSize() int { return poolSize(serverOptions(s.Parameters)) }

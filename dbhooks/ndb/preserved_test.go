@@ -1,6 +1,9 @@
 package ndb
 
 import (
+	"errors"
+	"fmt"
+	"os"
 	"testing"
 
 	"ferryman"
@@ -58,5 +61,46 @@ func TestManagementNodeKeepsItsCacheWhileTheOtherIsDown(t *testing.T) {
 		if expectError(t, err, want); exists(c.path(cache)) != (want != "") {
 			t.Errorf("the other node serves generation %d; the cache exists: %t", generation, want == "")
 		}
+	}
+}
+
+func TestLackOfRoomIsKnownBeforeTheStop(t *testing.T) {
+	t.Parallel()
+	const want = "of free space"
+	for name, tt := range map[string]struct {
+		id      int
+		file    string
+		initial bool
+	}{
+		"reinit of a data node": {id: 1, file: sysfile},
+		"initial restart":       {id: 1, file: sysfile, initial: true},
+		"reinit of an SQL node": {id: 57, file: "data/mysql.ibd"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newFakeCluster(t, productNDB, tt.id)
+			c.create(tt.file, "")
+			if why := c.status().CannotClone; why != "" {
+				t.Errorf("with small files: %s", why)
+			}
+			tooLarge := diskOf(c.cfg.Dir).Size + 1<<30
+			next := settings{Parameters: params{"sql/innodb_redo_log_capacity": fmt.Sprint(int64(tooLarge))}}
+			if tt.initial {
+				next.Initial = params{"fragmentlogfilesize": "8M"}
+			}
+			must(t, c.writeRecord(settingsFile, next))
+			if d, isData := c.engine.(*dataNode); isData {
+				must(t, os.Truncate(c.path(sysfile), int64(tooLarge))) // sparse
+				must(t, d.Tend(t.Context()))
+			}
+			expectError(t, errors.New(c.status().CannotClone), want)
+			if tt.initial {
+				expectError(t, c.engine.(*dataNode).Stop(t.Context()), want)
+			}
+			c.running = false
+			_, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{Force: !tt.initial})
+			if expectError(t, err, want); !exists(c.path(tt.file)) {
+				t.Error("the files were moved")
+			}
+		})
 	}
 }

@@ -123,6 +123,9 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	// An SQL node holds none of the cluster's data, so only a running one can be adopted.
 	in := ferryman.Instance{PID: v.process.PID, Initialised: v.self.ID != 0 && exists(s.dataDir())}
 	in.SetAside = s.preservedDirs.list(s.dataDir())
+	if v.running() {
+		in.CannotClone = s.whyCannotClone(v)
+	}
 	status, err := globalStatus(ctx, db)
 	switch number := errorNumber(err); {
 	case errors.Is(err, syscall.ECONNREFUSED), errors.Is(err, fs.ErrNotExist), number == erServerShutdown:

@@ -14,6 +14,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/internal/atomicfile"
 )
 
@@ -124,13 +125,28 @@ func (s *sqlNode) prepareStart(ctx context.Context, v snapshot, home string) err
 // preserveFiles moves a stopped server's datadir aside, so that it starts as a new SQL node. An
 // adopted server's datadir also holds the agent's files, and its my.cnf may name paths in it.
 func (s *sqlNode) preserveFiles() (ferryman.Result, error) {
-	switch _, err := s.stoppedSnapshot(); {
+	switch v, err := s.stoppedSnapshot(); {
 	case s.dataDir() == s.cfg.Dir:
 		return ferryman.Result{}, s.unsupported(ferryman.OpClone)
 	case err != nil || !exists(s.dataDir()):
 		return ferryman.Result{}, err
+	case s.whyCannotClone(v) != "":
+		return ferryman.Result{}, blocked(s.whyCannotClone(v))
 	}
 	return preserve(s.dataDir())
+}
+
+// whyCannotClone returns why the host has no room for a new datadir, or "".
+func (s *sqlNode) whyCannotClone(v snapshot) string {
+	const tablespaces = 128 << 20 // and the other files of a new datadir, except for the redo log
+	options := configini.Params{}
+	for name, value := range serverOptions(v.stored.Parameters) {
+		options[plainOption(name)] = value
+	}
+	if err := checkFreeSpace(s.cfg.Dir, tablespaces+sizeParameter(options, "innodb-redo-log-capacity", 100<<20)); err != nil {
+		return "the SQL node's data directory cannot be replaced: " + err.Error()
+	}
+	return ""
 }
 
 // serverIDFile holds the default server_id. Older data directories have none and keep their ID,

@@ -185,6 +185,7 @@ status:
   adoption: For a database not yet adopted, lists of problems to fix first (`wrong`) and of what adoption will change (`changes`).
   before: Last `history` and `position` before the current history. Set by the agent.
   blockers: Reasons why the instance must not be stopped now.
+  cannotClone: Why a running service of an engine with roles could not be rebuilt; `reinit` is refused before it stops the service.
   detail: Optional monitoring data; see `Detail` in [detail.go](../../detail.go).
   differs: Behaviour that would change if the primary role moved to or from this instance.
   earlier: The last few values of `before`, newest first. Set by the agent.
