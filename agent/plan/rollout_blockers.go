@@ -2,7 +2,6 @@ package plan
 
 import (
 	"maps"
-	"slices"
 	"time"
 
 	"ferryman"
@@ -17,11 +16,15 @@ import (
 // blocker returns what, outside the update itself, keeps it from going on with next, or nil.
 func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *ferryman.Wait {
 	c, n := u.c, u.n
-	switch {
+	switch source, hung := c.FirstPlaced(func(o facts.Placed) bool {
+		return o.Node != n.ID() && o.IsRunning() && len(o.Status.Instance.Upkeep) > 0
+	}); {
 	case next.Code == "quorum", next.Code == "blocked", next.Code == "other-process":
 		return wait(next.Code, n.ID(), "%s", next.Wait)
 	case u.Part == ferryman.PartAgents || next.Done:
 		return nil
+	case hung: // the update needs that service, whose restart needs the update's place in the budget
+		return wait("blocked", n.ID(), "the update of %s is waiting for the restart of %s", u.name(), source.Name())
 	case awaitsReclone(c, n, u.Goal):
 		return wait("superseded", n.ID(), "%s will be updated once the primary accepts writes", n.Name())
 	case next.Code == "no-primary" && !n.Primary:
@@ -65,9 +68,8 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *ferry
 }
 
 func leadsToStop(next upgrade.Next) bool {
-	return next.Switchover || slices.Contains([]ferryman.Op{
-		ferryman.OpStage, ferryman.OpDrain, ferryman.OpCheckpoint, ferryman.OpStop,
-	}, next.Op)
+	return next.Switchover || next.Op == ferryman.OpStage || next.Op == ferryman.OpDrain ||
+		next.Op == ferryman.OpCheckpoint || next.Op == ferryman.OpStop
 }
 
 // givesWay reports whether an update that is blocked by w ends now, to begin again when it can act.
@@ -75,8 +77,7 @@ func leadsToStop(next upgrade.Next) bool {
 func (u nodeUpdate) givesWay(w *ferryman.Wait) bool {
 	placed, _ := u.c.PlacedAt(u.n.ID(), u.Service)
 	needsOtherUpdate := w.Code == "primary-first" || w.Code == "superseded"
-	return u.isBetweenSteps() &&
-		(needsOtherUpdate || placed.Status.Instance.Drained || u.r.IdleFor(u.Began) >= facts.StallAfter)
+	return u.isBetweenSteps() && (needsOtherUpdate || placed.Status.Instance.Drained || u.r.IdleFor(u.Began) >= facts.StallAfter)
 }
 
 // isBetweenSteps reports whether the update can end without leaving anything half done. A verify

@@ -229,3 +229,30 @@ func TestOnlyRunningManagementNodeIsNotRemoved(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestUpdateGivesWayToTheRestartOfAHungManagementNode(t *testing.T) {
+	t.Parallel()
+	hung := func() *sit {
+		x := running(t).rollout(func(d *ferryman.Document) { d.Database.Version = "2" }).runs("n5", "2").runs("n1", "2")
+		x.instance("n1", func(in *ferryman.Instance) { in.Healthy, in.Unobservable = false, "no management node" })
+		return x.service("n5", func(s *ferryman.ServiceStatus) {
+			s.Traits.Ops = append(s.Traits.Ops, ferryman.OpUpkeep)
+			s.Instance.Healthy, s.Instance.Membership = false, nil
+			s.Instance.Upkeep = []ferryman.Upkeep{{ID: "kill", Stops: true}}
+		})
+	}
+	x := hung().carrying(ferryman.PartDatabase, "n1")
+	update := x.s.Rollout.Passages["n1"]
+	update.Service, update.Began = "data", t0.Add(-time.Minute)
+	x.s.Rollout.Passages["n1"] = update
+	part := x.s.Rollout.Parts[ferryman.PartDatabase]
+	part.Progress = update.Began
+	x.s.Rollout.Parts[ferryman.PartDatabase] = part
+	if d := plan.Next(x.s, x.v, t0); len(d.Moves) != 1 || !d.Moves[0].Lost || len(d.Steps) > 0 {
+		t.Errorf("the update keeps its place in the budget: %+v", d)
+	}
+	x = hung()
+	if d := plan.Next(x.s, x.v, t0); actions(t, x) != "" || len(d.Steps) != 1 || d.Steps[0].Op != ferryman.OpUpkeepStop {
+		t.Errorf("the management node is not restarted: %+v", d)
+	}
+}

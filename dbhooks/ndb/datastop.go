@@ -11,16 +11,11 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
-	"ferryman/internal/wait"
 )
 
-const (
-	// minFreeSpace is the least free space with which a data node is stopped. A start writes a
-	// checkpoint, and a data node exits when a write fails.
-	minFreeSpace ferryman.Bytes = 64 << 20
-	// exitPoll is the interval between checks whether a stopped node has exited.
-	exitPoll = 50 * time.Millisecond
-)
+// minFreeSpace is the least free space with which a data node is stopped. A start writes a
+// checkpoint, and a data node exits when a write fails.
+const minFreeSpace ferryman.Bytes = 64 << 20
 
 // blockers returns why the states of the nodes forbid stopping the started data node id.
 func (d *dataNode) blockers(v snapshot, status mgm.Status, id int) (reasons []string) {
@@ -239,15 +234,4 @@ func signalWorker(pid int) error {
 		}
 	}
 	return nil
-}
-
-func (d *dataNode) awaitExit(ctx context.Context) error {
-	for {
-		if p, err := d.process(); err != nil || p.PID == 0 {
-			return err
-		}
-		if wait.Sleep(ctx, exitPoll); ctx.Err() != nil {
-			return fmt.Errorf("the data node's process has not exited: %w", ctx.Err())
-		}
-	}
 }

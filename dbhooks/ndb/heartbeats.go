@@ -33,12 +33,14 @@ type heartbeatWatch struct {
 	at     time.Time
 }
 
-// Tend reads the new lines of the cluster log, if LogDestination has left it in its default place.
-func (m *managementNode) Tend(context.Context) error {
+// Tend examines a server that has stopped responding, and reads the new lines of the cluster log,
+// if LogDestination has left it in its default place.
+func (m *managementNode) Tend(ctx context.Context) error {
 	v, err := m.statusSnapshot()
 	if err != nil || !v.running() {
 		return err
 	}
+	m.judgeHang(ctx, v)
 	err = m.heartbeats.read(m.path(fmt.Sprintf("ndb_%d_cluster.log", v.launch.ID)), time.Now())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -50,7 +50,7 @@ type servedConfig struct {
 }
 
 func (m *managementNode) Traits() ferryman.Traits {
-	t := m.traits(ferryman.OpAddGroup, ferryman.OpVerify, ferryman.OpClone)
+	t := m.traits(ferryman.OpAddGroup, ferryman.OpVerify, ferryman.OpClone, ferryman.OpUpkeep)
 	// On SIGTERM, ndb_mgmd stops listening and then waits up to 30 seconds for idle sessions to
 	// time out. It has nothing to save: its configuration cache is replaced atomically.
 	t.StopSignal = "SIGINT"
@@ -199,7 +199,7 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 	switch why := m.whyReload(v, served, want, text); {
 	case why == "":
 	case exists(m.path(configFile)) && checkManagementConnected(status, served) != nil:
-		// The planner reconfigures one node at a time, and the other one may be hung.
+		// The reload would fail until the other one is back.
 		in.Membership.Generation = 0
 	default:
 		needs(ferryman.NeedsConfigure, why)
@@ -402,6 +402,8 @@ func (m *managementNode) Do(ctx context.Context, op ferryman.Op, args ferryman.A
 		return m.preflight(ctx, m, args, m.checkConfig)
 	case ferryman.OpAddGroup:
 		return m.addGroup(ctx, args.Group)
+	case ferryman.OpUpkeep:
+		return m.killIfHung(ctx, args.Upkeep)
 	case ferryman.OpClone:
 		return ferryman.Result{}, m.rebuild(ctx)
 	}
@@ -435,8 +437,10 @@ func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (fer
 		return ferryman.Result{}, err
 	}
 	served, err := client.Config(ctx)
-	if err != nil {
-		return m.killIfHung(ctx, v, err)
+	if isRefusal(err) {
+		return ferryman.Result{}, err
+	} else if err != nil {
+		return ferryman.Result{}, blocked("ndb_mgmd is not responding: " + err.Error())
 	}
 	if err := m.recordUsedPool(ctx, v, client); err != nil {
 		return ferryman.Result{}, err

@@ -16,11 +16,14 @@ import (
 	"ferryman/internal/proc"
 )
 
-// A hung ndb_mgmd is killed by a configure step, and then started like any that has crashed. A
-// planned stop would wait for the end of another node's update, which may need the management node.
+// A hung ndb_mgmd is reported as upkeep that stops the server. Repair then starts it again.
 
 // hungAfter is how long ndb_mgmd may fail to respond before it counts as hung.
 const hungAfter = time.Minute
+
+var killTask = ferryman.Upkeep{
+	ID: "kill-hung", Action: "kill ndb_mgmd", Reason: "it has not responded for a minute", Stops: true,
+}
 
 // hangWatch follows a process that does not respond.
 type hangWatch struct {
@@ -29,29 +32,37 @@ type hangWatch struct {
 	since    time.Time // the first failure
 	cpu      time.Duration
 	computed time.Time // when cpu last changed
+	// verdict is the last result of checkKill, if judged is set. Status has no time for that check.
+	verdict error
+	judged  bool
 }
 
 func (w *hangWatch) reset() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.process = proc.ID{}
+	w.process, w.judged = proc.ID{}, false
 }
 
-// observe records that a process has not responded. It reports whether that has lasted for
-// hungAfter, and whether the process has also used no CPU time for as long.
-func (w *hangWatch) observe(pid int, now time.Time) (hung, frozen bool) {
+// recordFailure notes that a process has not responded.
+func (w *hangWatch) recordFailure(pid int, now time.Time) {
 	stat, err := proc.ReadStat(pid)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
-	case err != nil:
-		return false, false
-	case stat.ID != w.process:
-		w.process, w.since, w.cpu, w.computed = stat.ID, now, stat.CPU, now
+	case err != nil || stat.ID != w.process:
+		w.process, w.since, w.cpu, w.computed, w.judged = stat.ID, now, stat.CPU, now, false
 	case stat.CPU != w.cpu:
 		w.cpu, w.computed = stat.CPU, now
 	}
-	return now.Sub(w.since) >= hungAfter, now.Sub(w.computed) >= hungAfter
+}
+
+// state reports whether a process has not responded for hungAfter, and whether it has also used no
+// CPU time for as long.
+func (w *hangWatch) state(pid int, now time.Time) (hung, frozen bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	hung = pid != 0 && w.process.PID == pid && now.Sub(w.since) >= hungAfter
+	return hung, hung && now.Sub(w.computed) >= hungAfter
 }
 
 // isManaged reports whether Ferryman controls the running process, and could start another.
@@ -59,40 +70,78 @@ func (m *managementNode) isManaged(v snapshot) bool {
 	return v.self.ID != 0 && v.launch.ID != 0 && v.running() && (m.isOwn(v.process.args) || m.inUnit(v.process.PID))
 }
 
-// describeHang asks for a configure step once a server that does not respond counts as hung.
+// describeHang adds to the status of a server that has not responded whether it is to be killed.
 func (m *managementNode) describeHang(in *ferryman.Instance, v snapshot) {
-	if hung, _ := m.hang.observe(v.process.PID, time.Now()); hung && m.isManaged(v) {
-		// The agent disregards a report without a version, and would keep the last Blockers too.
-		in.Initialised, in.Version = true, cmp.Or(v.launch.Version, "unknown")
-		in.Membership = &ferryman.Membership{
-			ID: v.launch.ID, Generation: v.topology.Generation,
-			Needs: ferryman.NeedsConfigure, Why: "ndb_mgmd has not responded for a minute",
-		}
+	m.hang.recordFailure(v.process.PID, time.Now())
+	m.hang.mu.Lock()
+	defer m.hang.mu.Unlock()
+	switch {
+	case !m.hang.judged:
+	case m.hang.verdict != nil:
+		in.Reason = m.hang.verdict.Error()
+	default: // the agent disregards a report without a version
+		in.Initialised, in.Version, in.Upkeep = true, cmp.Or(v.launch.Version, "unknown"), []ferryman.Upkeep{killTask}
 	}
 }
 
-// killIfHung handles a server whose query has failed with cause. It kills the process only if that
+// judgeHang decides whether a server that counts as hung is to be killed.
+func (m *managementNode) judgeHang(ctx context.Context, v snapshot) {
+	if hung, _ := m.hang.state(v.process.PID, time.Now()); hung {
+		verdict := m.checkKill(ctx, v)
+		m.hang.mu.Lock()
+		defer m.hang.mu.Unlock()
+		m.hang.verdict, m.hang.judged = verdict, m.hang.process.PID == v.process.PID
+	}
+}
+
+var errNotHung = errors.New("ndb_mgmd is not hung")
+
+// checkKill returns nil if the server is hung, not merely out of the agent's reach, and its end
 // cannot cost the cluster its arbitrator: the process is frozen, or another one can take over.
-func (m *managementNode) killIfHung(ctx context.Context, v snapshot, cause error) (ferryman.Result, error) {
-	if isRefusal(cause) || ctx.Err() != nil {
-		return ferryman.Result{}, cause
+func (m *managementNode) checkKill(ctx context.Context, v snapshot) error {
+	client, err := m.patientClient(m.address())
+	if err != nil {
+		return err
+	}
+	if _, err = client.Status(ctx); err == nil {
+		_, err = client.Config(ctx)
+	}
+	if err == nil || isRefusal(err) {
+		m.hang.reset()
 	}
 	const remedy = "; check the service's address and the firewall, or run `ferryman restart NODE` for its host"
-	switch hung, frozen := m.hang.observe(v.process.PID, time.Now()); {
-	case !hung || !m.isManaged(v):
-		return ferryman.Result{}, blocked("ndb_mgmd is not responding: " + cause.Error())
+	switch hung, frozen := m.hang.state(v.process.PID, time.Now()); {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case !hung:
+		return errNotHung
+	case !m.isManaged(v):
+		return errors.New("ndb_mgmd is not responding, and Ferryman does not control its process; restart it by hand")
 	case frozen:
 	case !acceptsConnections(ctx, m.address()):
-		return ferryman.Result{}, blocked("ndb_mgmd is unreachable, but its process is active" + remedy)
+		return errors.New("ndb_mgmd is unreachable, but its process is active" + remedy)
 	case !m.hasSubstitute(ctx, v):
-		return ferryman.Result{}, blocked("ndb_mgmd is not responding, but its process is active and may be " +
-			"the only arbitrator" + remedy)
+		return errors.New("ndb_mgmd is not responding, but its process is active and may be the only arbitrator" + remedy)
+	}
+	return nil
+}
+
+// killIfHung runs killTask if it is still needed.
+func (m *managementNode) killIfHung(ctx context.Context, task *ferryman.Upkeep) (ferryman.Result, error) {
+	v, err := m.snapshot()
+	if err != nil || task == nil || task.ID != killTask.ID {
+		return ferryman.Result{}, err
+	}
+	if err := m.checkKill(ctx, v); errors.Is(err, errNotHung) {
+		return ferryman.Result{}, nil
+	} else if err != nil {
+		return ferryman.Result{}, blocked(err.Error())
 	}
 	// It has nothing to save, and would not react to another signal.
 	if err := syscall.Kill(v.process.PID, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return ferryman.Result{}, fmt.Errorf("cannot kill the hung ndb_mgmd (process %d): %w", v.process.PID, err)
 	}
-	return ferryman.Result{RestartNeeded: true, Notes: []string{"killed ndb_mgmd, which had not responded for a minute"}}, nil
+	return ferryman.Result{Notes: []string{"killed ndb_mgmd, which had not responded for a minute"}}, m.awaitExit(ctx)
 }
 
 func acceptsConnections(ctx context.Context, address string) bool {

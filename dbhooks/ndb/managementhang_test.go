@@ -1,10 +1,10 @@
 package ndb
 
 import (
-	"errors"
 	"net"
 	"os/exec"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -18,14 +18,15 @@ import (
 func TestHungManagementNode(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		recent, frozen, foreign, unreachable bool
-		other                                mgm.State // how node 49 sees this one; "" if it is down
-		dataNode                             mgm.State
-		want                                 string // "" if it is killed
+		recent, frozen, foreign, unreachable, recovers bool
+		other                                          mgm.State // how node 49 sees this one; "" if it is down
+		dataNode                                       mgm.State
+		want                                           string // in the reason; "" if it is to be killed
 	}{
 		"frozen":                      {frozen: true, unreachable: true},
-		"only just":                   {recent: true, frozen: true, want: "not responding"},
-		"started by someone else":     {foreign: true, frozen: true, want: "not responding"},
+		"only just":                   {recent: true, frozen: true, want: "127.0.0.1"},
+		"recovers before the step":    {frozen: true, recovers: true},
+		"started by someone else":     {foreign: true, frozen: true, want: "by hand"},
 		"behind a firewall":           {unreachable: true, other: mgm.Connected, want: "unreachable"},
 		"may be the only arbitrator":  {want: "only arbitrator"},
 		"another can arbitrate":       {other: mgm.Connected},
@@ -35,11 +36,16 @@ func TestHungManagementNode(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := newFakeCluster(t, productNDB, 50)
 			m := c.engine.(*managementNode)
-			listener, err := net.Listen("tcp", "127.0.0.1:0") // it never answers
+			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			must(t, err)
 			defer listener.Close()
+			go func() { // it never answers
+				for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+					conn.Close()
+				}
+			}()
 			m.cfg.Address = listener.Addr().String()
-			m.clients[m.address()] = &mgm.Client{Addrs: []string{m.address()}, Timeout: 10 * time.Millisecond}
+			m.clients[m.address()] = &mgm.Client{Addrs: []string{m.address()}, Timeout: time.Nanosecond}
 			server := exec.CommandContext(t.Context(), "sleep", "600")
 			must(t, server.Start())
 			must(t, server.Process.Signal(syscall.SIGSTOP)) // so that its CPU time cannot change
@@ -49,7 +55,12 @@ func TestHungManagementNode(t *testing.T) {
 			if tt.foreign {
 				p.args = nil
 			}
-			m.findProcess = func() (process, error) { return p, nil }
+			m.findProcess = func() (process, error) {
+				if stat, err := proc.ReadStat(p.PID); err != nil || stat.Exited() {
+					return process{}, nil
+				}
+				return p, nil
+			}
 			c.server.Update(func(s *fake.State) {
 				s.Nodes = append(s.Nodes, mgm.Node{ID: 50, Type: mgm.Management, State: tt.other})
 			})
@@ -59,38 +70,40 @@ func TestHungManagementNode(t *testing.T) {
 				c.setState(1, tt.dataNode)
 			}
 
-			if in := c.status(); !in.Running || in.Membership != nil {
+			if in := c.status(); !in.Running || in.Upkeep != nil {
 				t.Errorf("after one failure: %+v", in)
 			}
 			if !tt.recent {
 				m.hang.since = m.hang.since.Add(-hungAfter)
 			}
-			in := c.status()
-			asks := in.Membership != nil && in.Version != ""
-			if asks != (!tt.recent && !tt.foreign) {
-				t.Errorf("asks for a step: %t", asks)
-			}
-			if tt.frozen && !tt.recent {
+			if tt.frozen {
 				m.hang.computed = m.hang.since
 			}
 			if tt.unreachable {
 				listener.Close()
 			}
-			v, err := m.snapshot()
-			must(t, err)
-			result, err := m.killIfHung(t.Context(), v, errors.New("timeout"))
-			expectError(t, err, tt.want)
+			must(t, m.Tend(t.Context()))
+			in := c.status()
+			if asks := len(in.Upkeep) == 1 && in.Version != ""; asks != (tt.want == "") || !strings.Contains(in.Reason, tt.want) {
+				t.Errorf("got %+v", in)
+			}
+			c.create(configFile, "")
+			_, err = m.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{})
+			expectError(t, err, "not responding") // and kills nothing
+			if tt.recovers {
+				m.cfg.Address = c.server.Addr()
+			}
+			result, err := m.Do(t.Context(), ferryman.OpUpkeep, ferryman.Args{Upkeep: &killTask})
 			_ = signalWorker(p.PID)
 			_ = server.Wait()
 			killed := server.ProcessState.Sys().(syscall.WaitStatus).Signal() == syscall.SIGKILL
-			if killed != (tt.want == "") || result.RestartNeeded != killed || err != nil && !isBlocked(err) {
+			if killed != (tt.want == "" && !tt.recovers) || killed != (len(result.Notes) > 0) || err != nil && !isBlocked(err) {
 				t.Errorf("killed: %t, with %+v and %v", killed, result, err)
 			}
 		})
 	}
 }
 
-// The planner would keep reconfiguring this node, and never get to the hung one.
 func TestNoReloadIsRequestedWhileAManagementNodeIsAbsent(t *testing.T) {
 	t.Parallel()
 	for _, state := range []mgm.State{mgm.Connected, mgm.NoContact} {

@@ -1,11 +1,15 @@
 package ndb
 
 import (
+	"context"
+	"fmt"
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"ferryman/internal/proc"
+	"ferryman/internal/wait"
 )
 
 // programs lists the servers of each role. The first is the default.
@@ -53,6 +57,20 @@ func (s *service) process() (process, error) {
 		angel = p
 	}
 	return angel, nil // it is about to start a worker or to exit, so the next call searches again
+}
+
+// exitPoll is the interval between checks whether a stopped node has exited.
+const exitPoll = 50 * time.Millisecond
+
+func (s *service) awaitExit(ctx context.Context) error {
+	for {
+		if p, err := s.process(); err != nil || p.PID == 0 {
+			return err
+		}
+		if wait.Sleep(ctx, exitPoll); ctx.Err() != nil {
+			return fmt.Errorf("the %s node's process has not exited: %w", s.role, ctx.Err())
+		}
+	}
 }
 
 // isServer reports whether a process is this service's server: Ferryman started it with the
