@@ -48,6 +48,7 @@ type watcher struct {
 	problem  string
 	drift    []string  // warnings about the installed package
 	heard    bool      // the database has responded since this agent started
+	replied  time.Time // when the engine last gave a complete report
 	moved    time.Time // when Instance.Work last made progress
 	ending   string    // the start whose server an operation has stopped
 }
@@ -257,20 +258,27 @@ func (w *watcher) describeUnobservable(err error) ferryman.Instance {
 	in.Running, in.Unobservable, in.Reason = true, err.Error(), "the agent cannot read the server's status: "+err.Error()
 	in.Healthy, in.Streaming, in.Diverged, in.Replicas = false, false, false, nil
 	in.Work, in.Detail, in.Refuses, in.Unsaved, in.LastError = nil, nil, "", "", ""
-	in.Membership = nil
+	in.Membership, in.Upkeep, in.CannotClone = nil, nil, ""
 	if w.promotions.Load() != w.promotionsSeen && !in.Writable {
 		in.Role, in.Fenced, in.Following = "", false, "" // it may be the primary by now
 	}
 	return in
 }
 
+// objectionLifetime is how long a server that does not respond keeps what it last said against a
+// stop or a rebuild. A brief stall must not void that, and a hang must not make it permanent.
+const objectionLifetime = time.Minute
+
 // interpret interprets the engine's reply. If the server did not respond, which a missing version
 // indicates, the last known state of its data is kept: otherwise an existing database could look
 // like an empty directory. w.mu is held.
 func (w *watcher) interpret(i ferryman.Instance, err error) ferryman.Instance {
 	last := w.instance
-	switch {
-	case err != nil || i.Running && i.Version == "":
+	if err != nil || i.Running && i.Version == "" {
+		if time.Since(w.replied) >= objectionLifetime {
+			last.Blockers, last.CannotClone, last.Upkeep = i.Blockers, i.CannotClone, i.Upkeep
+			last.Refuses, last.MayAccept = i.Refuses, i.MayAccept
+		}
 		last.Running, last.Healthy, last.Streaming, last.Replicas = false, false, false, nil
 		last.Reason, last.Work, last.LastError = i.Reason, i.Work, i.LastError
 		last.Unobservable = "" // nothing proves any longer that it is alive
@@ -279,6 +287,9 @@ func (w *watcher) interpret(i ferryman.Instance, err error) ferryman.Instance {
 			last.Reason = err.Error()
 		}
 		return last
+	}
+	w.replied = time.Now()
+	switch {
 	case len(w.svc.Engine.Traits().Roles) > 0: // such an engine reads the data directory
 	case !i.Running && i.History == "" && w.heard && !w.svc.Engine.Traits().TellsDown:
 		// This engine cannot inspect a stopped database.

@@ -275,3 +275,44 @@ func TestAPromotionIsNotSlowedByQueries(t *testing.T) {
 		}
 	})
 }
+
+// objecting is an engine whose server gives every reason against a stop or a rebuild.
+type objecting struct{ dbhooks.Engine }
+
+func (e objecting) Status(ctx context.Context) (ferryman.Instance, error) {
+	in, err := e.Engine.Status(ctx)
+	if in.Running && in.Version != "" {
+		in.Blockers, in.CannotClone, in.Refuses = []string{"a peer is starting"}, "no room", "the disk is full"
+		in.Upkeep = []ferryman.Upkeep{{ID: "restart", Stops: true}}
+	}
+	return in, err
+}
+
+func TestObjectionsOfAHungServerExpire(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost(t)
+		deps, engine := h.deps(), &broken{Engine: objecting{h.db}}
+		deps.Services[0].Engine = engine
+		a := run(t, deps)
+		a.follower(t, 1)
+		expect := func(after time.Duration, want [4]bool) {
+			t.Helper()
+			time.Sleep(after)
+			in := a.service(t).Instance
+			if got := [4]bool{in.Blockers != nil, in.CannotClone != "", in.Refuses != "", in.Upkeep != nil}; got != want {
+				t.Errorf("after %s: got %+v", after, in)
+			}
+		}
+		h.db.Faults(database.Faults{Hang: true})
+		expect(20*time.Second, [4]bool{true, true, true, true})
+		expect(time.Minute, [4]bool{})
+		h.db.Faults(database.Faults{})
+		expect(30*time.Second, [4]bool{true, true, true, true})
+
+		// An unobservable server may be serving, so nothing speaks for its stop.
+		failure := errors.New("corrupt marker")
+		engine.err.Store(&failure)
+		expect(2*time.Minute, [4]bool{true})
+	})
+}
