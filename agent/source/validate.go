@@ -150,8 +150,8 @@ func (c *checker) release(key string, r ferryman.Release) {
 		at := path + ".archive"
 		c.archiveURL(at+".url", a.URL)
 		isMD5 := len(a.SHA256) == 32 // what Oracle publishes
-		c.refuse(isMD5, at+".sha256", "the value looks like an MD5 checksum, which can be forged; verify the "+
-			"download by the vendor's signature, and use the digest that sha256sum prints for it")
+		c.refuse(isMD5, at+".sha256", "the value looks like an MD5 checksum, which can be forged; run "+
+			"`ferryman desired archive TARBALL --checksum MD5` to check the download and print its entry")
 		c.refuse(!isMD5 && !sha256Pattern.MatchString(a.SHA256), at+".sha256",
 			"the value is not a SHA-256 digest; expected 64 lower-case hexadecimal digits, as printed by sha256sum")
 		c.refuse(a.Size <= 0 || a.Size > MaxArchive, at+".size", "the tarball's size is %d; expected 1 "+

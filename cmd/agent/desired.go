@@ -15,7 +15,7 @@ import (
 
 func desiredCommand() *cobra.Command {
 	return commandGroup("desired", "Show, edit, validate and sign the desired state",
-		desiredShowCommand(), desiredEditCommand(),
+		desiredShowCommand(), desiredEditCommand(), desiredArchiveCommand(),
 		desiredValidateCommand(), desiredKeygenCommand(), desiredSignCommand(), desiredVerifyCommand())
 }
 
