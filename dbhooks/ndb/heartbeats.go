@@ -2,6 +2,7 @@ package ndb
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,7 +23,9 @@ const (
 	maxLogRead = 1 << 20
 )
 
-var missedHeartbeat = regexp.MustCompile(`Node (\d+) missed heartbeat \d+`)
+// missedHeartbeat has the silent node in one of its two groups. A data node's report begins with
+// that node, and a management node's own report ends with it.
+var missedHeartbeat = regexp.MustCompile(`Node (\d+) missed heartbeat \d+(?: from node (\d+))?`)
 
 // heartbeatWatch follows a cluster log.
 type heartbeatWatch struct {
@@ -72,7 +75,8 @@ func (w *heartbeatWatch) read(path string, now time.Time) error {
 	text = text[:bytes.LastIndexByte(text, '\n')+1]
 	w.offset += int64(len(text))
 	if all := missedHeartbeat.FindAllSubmatch(text, -1); len(all) > 0 {
-		w.node, w.at = string(all[len(all)-1][1]), now
+		last := all[len(all)-1]
+		w.node, w.at = cmp.Or(string(last[2]), string(last[1])), now
 	}
 	return err
 }

@@ -21,6 +21,7 @@ func TestMissedHeartbeatsAreReadFromTheClusterLog(t *testing.T) {
 		{"half a line", "WARNING -- Node 1: Node 3 missed", "[]", false},
 		{"its end", " heartbeat 2\n", "node 3 missed", false},
 		{"another message", "INFO -- Node 1: Local checkpoint 4 started\n", "node 3 missed", false},
+		{"its own report", "WARNING -- Node 49 missed heartbeat 1 from node 1.\n", "node 1 missed", false},
 		{"a new file", "WARNING -- Node 1: Node 4 missed heartbeat 3\n", "node 4 missed", true},
 	} {
 		if step.rotate {
