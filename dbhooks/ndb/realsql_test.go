@@ -252,6 +252,7 @@ func TestRealFullTable(t *testing.T) {
 	c := newRealCluster(t, 49, 1, 2, sqlID)
 	c.exec("CREATE DATABASE shop", "CREATE TABLE shop.big (id BIGINT UNSIGNED PRIMARY KEY, pad VARBINARY(8000)) "+
 		"ENGINE=NDB COMMENT='NDB_TABLE=NOLOGGING=1'") // the small redo log would slow the inserts down
+	c.checkAccessSettings()
 	readOnly := func() string {
 		c.tendSQLNodes()
 		in := c.status(sqlID)
@@ -306,6 +307,27 @@ func (c *realCluster) checkStalledCommits() {
 	})
 	must(c.t, syscall.Kill(worker, syscall.SIGCONT))
 	c.awaitStatus(sqlID, func(in ferryman.Instance) bool { return in.Writable && !in.CommitsStalled })
+}
+
+// checkAccessSettings tries the settings that refuse applications but not the agent.
+func (c *realCluster) checkAccessSettings() {
+	c.t.Helper()
+	for _, tt := range []struct {
+		name, value, want string
+		serves            bool
+	}{
+		{"offline_mode", "ON", "offline_mode is ON", false},
+		{"read_only", "ON", "read_only is ON", true},
+		{"max_connections", "1", "Too many connections", true},
+	} {
+		c.session(c.db(), "SET GLOBAL "+tt.name+" = "+tt.value)
+		in := c.status(sqlID)
+		if in.Healthy != tt.serves || in.Writable != tt.serves || !strings.Contains(fmt.Sprint(in.Reason, in.ReadOnly, in.Warnings), tt.want) {
+			c.t.Errorf("with %s = %s: %+v", tt.name, tt.value, in)
+		}
+		c.session(c.db(), "SET GLOBAL "+tt.name+" = DEFAULT")
+		c.expectWarning(sqlID, "")
+	}
 }
 
 // checkAccountMigration makes the SQL node look like one of MySQL 8.0. The grant tables are edited

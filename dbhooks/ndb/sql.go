@@ -159,7 +159,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	in.ReadOnly = s.full
 	s.stateMu.Unlock()
 	in.Reason = s.discovery.whyNotReady(ctx, db, whyNotReady(ctx, db, status))
-	if in.Reason != "" || s.describeNewNode(&in) {
+	if in.Reason != "" || s.describeNewNode(&in) || !describeAccess(ctx, db, &in, status["Threads_connected"]) {
 		in.Detail.Node.State = "NOT_READY"
 		return in, nil
 	}
@@ -167,7 +167,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	if v.incomplete {
 		in.Reason = "the health check fails, because a restore has not finished loading the tables"
 	}
-	in.Warnings = append(s.copyWarnings(), s.sharing.warnings()...)
+	in.Warnings = slices.Concat(in.Warnings, s.copyWarnings(), s.sharing.warnings())
 	if n := status["Ndb_metadata_excluded_count"]; n > 0 {
 		in.Warnings = append(in.Warnings, fmt.Sprintf("mysqld cannot use %d of NDB's tables or other objects, "+
 			"for example because a local table has the same name; see its error log", n))
@@ -191,10 +191,10 @@ func (s *sqlNode) isConnected(ctx context.Context, v snapshot) bool {
 		slices.ContainsFunc(status.OfType(mgm.Data), func(n mgm.Node) bool { return n.State == mgm.Started })
 }
 
-// globalStatus returns the counters that describe the server's connection to the cluster.
+// globalStatus returns the counters that describe the server's connections.
 func globalStatus(ctx context.Context, db *sql.DB) (map[string]int, error) {
 	rows, err := db.QueryContext(ctx, "SHOW GLOBAL STATUS WHERE Variable_name IN "+
-		"('Ndb_cluster_node_id', 'Ndb_number_of_ready_data_nodes', 'Ndb_metadata_excluded_count')")
+		"('Ndb_cluster_node_id', 'Ndb_number_of_ready_data_nodes', 'Ndb_metadata_excluded_count', 'Threads_connected')")
 	if err != nil {
 		return nil, err
 	}
