@@ -155,7 +155,8 @@ func (s *sqlNode) compareObjects(
 		others[e.Digest] = theirs
 		if found := own.Differences(theirs); len(found) > 0 && drift == nil {
 			drift = []string{fmt.Sprintf("this SQL node differs from SQL node %d: %s; NDB does not distribute "+
-				"these objects, so create or change them on every SQL node", p.ID, firstFew(found))}
+				"these objects, and mysqld can drop a table's triggers after missing an ALTER TABLE; create or "+
+				"change them on every SQL node", p.ID, firstFew(found))}
 		}
 	}
 	s.sharing.others = others
