@@ -25,6 +25,9 @@ func (s *service) clientBlockers(ctx context.Context, v snapshot) []string {
 	if v.self.ID == 0 || !v.self.Runs() {
 		return nil
 	}
+	if full := s.diskBlockers(); full != nil {
+		return full
+	}
 	status, err := s.clusterStatus(ctx, v.managementAddrs(), v.self.ID)
 	if err != nil {
 		return []string{"this node must not be stopped: it could not start again, because no management " +

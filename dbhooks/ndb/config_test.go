@@ -278,3 +278,17 @@ func TestServedConfigForbidsPartitionedStarts(t *testing.T) {
 		}
 	}
 }
+
+func TestNoServiceIsStoppedOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	for free, want := range map[ferryman.Bytes]string{0: "is full", 16 << 20: ""} {
+		management, sql := newFakeCluster(t, productNDB, 49), newFakeCluster(t, productNDB, 57)
+		disk := func(dir string) *ferryman.Disk { return &ferryman.Disk{Path: dir, Size: 1 << 30, Free: free} }
+		management.disk, sql.disk = disk, disk
+		management.create(configFile, "")
+		expectError(t, blocked(management.status().Blockers...), want)
+		v, err := sql.snapshot()
+		must(t, err)
+		expectError(t, blocked(sql.clientBlockers(t.Context(), v)...), want)
+	}
+}

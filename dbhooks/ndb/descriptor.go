@@ -102,7 +102,7 @@ func (p product) tiers() (names []string) {
 }
 
 func (p product) newEngine(cfg dbhooks.Config) (dbhooks.Engine, error) {
-	s := &service{product: p, cfg: cfg, role: cfg.Extra[keyTier]}
+	s := &service{product: p, cfg: cfg, role: cfg.Extra[keyTier], disk: diskOf}
 	switch {
 	case s.role == RoleManagement:
 		return &managementNode{service: s}, nil

@@ -115,7 +115,7 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 		m.compare(&in, v, served.Config, status)
 	}
 	if in.Membership.Needs != ferryman.NeedsRestart && served.confirmed && !m.isReplaced(v) {
-		in.Blockers = managementBlockers(status.WithoutInactive(served.Config), id)
+		in.Blockers = append(managementBlockers(status.WithoutInactive(served.Config), id), m.diskBlockers()...)
 	}
 	return in, nil
 }

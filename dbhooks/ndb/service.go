@@ -31,6 +31,8 @@ type service struct {
 	clients   map[string]*mgm.Client // by their addresses, because a client remembers which one answers
 	// findProcess replaces the search of /proc in tests.
 	findProcess func() (process, error)
+	// disk is diskOf, except in tests.
+	disk func(dir string) *ferryman.Disk
 }
 
 // process is a running server.
@@ -171,6 +173,14 @@ func hostOf(address string) string {
 func portOf(address string) int {
 	_, port := splitAddress(address)
 	return port
+}
+
+// diskBlockers objects to a stop on a full disk, because every start writes files.
+func (s *service) diskBlockers() []string {
+	if why := whyFull(s.disk(s.cfg.Dir)); why != "" {
+		return []string{"the " + s.role + " node could not start again: " + why}
+	}
+	return nil
 }
 
 // blocked returns an error for reasons, or nil if there are none.
