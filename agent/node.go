@@ -190,6 +190,7 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		Paused: n.paused, Repository: n.repository, State: func() ferryman.State { return n.group.State() },
 		CheckTakeOver: func(ctx context.Context, r dbhooks.Repository) error { return n.heartbeat.CheckTakeOver(ctx, r) },
 		ManagerIsBusy: installer.ManagerIsBusy,
+		HasLeader:     func() bool { return n.group.Raft.Status().LeaderID != "" },
 		DialBackup: func(ctx context.Context, s ferryman.Step, address string) (io.ReadWriteCloser, error) {
 			return n.executor.DialBackup(ctx, s, address)
 		},

@@ -85,6 +85,8 @@ type Deps struct {
 	Leased func() bool
 	// Paused reports whether the engines' upkeep is suspended. Nil means never.
 	Paused func() bool
+	// HasLeader reports whether this node knows of a Raft leader. Nil means always.
+	HasLeader func() bool
 	// PlansUpkeep reports whether the state format has upkeep steps. Nil means always.
 	PlansUpkeep func() bool
 	// ManagerIsBusy reports whether the package manager is changing packages. Nil means never.
@@ -131,6 +133,9 @@ func (d Deps) withDefaults() Deps {
 	}
 	if d.Paused == nil {
 		d.Paused = func() bool { return false }
+	}
+	if d.HasLeader == nil {
+		d.HasLeader = func() bool { return true }
 	}
 	if d.PlansUpkeep == nil {
 		d.PlansUpkeep = func() bool { return true }

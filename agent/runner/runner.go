@@ -98,6 +98,7 @@ func (r *Runner) Loop(ctx context.Context) error {
 		r.work.Go(func() { w.tend(inner) })
 		r.work.Go(func() { w.watchUpkeep(inner) })
 		r.work.Go(func() { w.watchDrift(inner) })
+		r.work.Go(func() { w.restartWithoutLeader(inner) })
 	}
 	if len(r.watchers) > 0 {
 		r.work.Go(func() { r.forwardUnitChanges(inner) })
@@ -290,7 +291,7 @@ func (r *Runner) execute(ctx context.Context, s ferryman.Step, began time.Time, 
 	log := r.log.With("step", s.ID, "op", s.Op, "service", s.Service, "attempt", s.Attempt)
 	log.Info("step started", "again", doubt != nil)
 	if w := r.watcher(s.Service); w != nil {
-		w.endDryRun()
+		w.cancelUnplanned()
 	}
 	e, err := r.attempt(ctx, s, doubt)
 	if err != nil && errors.Is(context.Cause(ctx), errShutdown) {

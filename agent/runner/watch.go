@@ -39,7 +39,7 @@ type watcher struct {
 	promotions     atomic.Uint64
 	promotionsSeen uint64
 
-	dryRun atomic.Pointer[dryRun]
+	unplanned atomic.Pointer[unplanned]
 
 	mu       sync.Mutex
 	instance ferryman.Instance

@@ -1,0 +1,43 @@
+package runner
+
+import (
+	"context"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/wait"
+)
+
+// leaderlessDelay is how long a crashed service waits for a leader. It is longer than an election,
+// and also separates the attempts.
+const leaderlessDelay = 10 * time.Second
+
+// restartWithoutLeader does what the vendor's unit would have done with Restart=on-failure, while
+// no leader can. It is only for engines with roles: such a database decides by itself which
+// processes may serve, and goes on serving when the agents have no quorum.
+func (w *watcher) restartWithoutLeader(ctx context.Context) {
+	since := time.Now()
+	for len(w.svc.Engine.Traits().Roles) > 0 && pause(ctx, wait.Tick(tendEvery)) == nil {
+		unit := w.status().Unit
+		crashed := exitedAbnormally(unit) && unit.Result != "timeout" // which is a stop that took too long
+		if !crashed || w.r.deps.HasLeader() || w.r.deps.Paused() || w.r.Departed() != "" {
+			since = time.Now()
+		} else if time.Since(since) >= leaderlessDelay {
+			err := w.startUnplanned(ctx)
+			w.r.log.Warn("restarting a crashed service without a Raft leader", "service", w.svc.Slot, "error", err)
+			since = time.Now()
+		}
+	}
+}
+
+func (w *watcher) startUnplanned(ctx context.Context) error {
+	ctx, end, err := w.beginUnplanned(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	ctx, cancel := context.WithTimeout(ctx, ferryman.DefaultStepDeadline.Std())
+	defer cancel()
+	_, err = w.start(ctx)
+	return err
+}

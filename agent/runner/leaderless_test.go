@@ -1,0 +1,56 @@
+package runner_test
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+type engineWithRoles struct{ dbhooks.Engine }
+
+func (e engineWithRoles) Traits() ferryman.Traits {
+	t := e.Engine.Traits()
+	t.Primaries, t.Roles = 0, []ferryman.RoleTraits{{Name: "sql"}}
+	return t
+}
+
+func TestRestartWithoutLeader(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		roles, leader, paused, stopped, want bool
+	}{
+		"a crash":                  {roles: true, want: true},
+		"a stop":                   {roles: true, stopped: true},
+		"the leader decides":       {roles: true, leader: true},
+		"a pause":                  {roles: true, paused: true},
+		"an engine with a primary": {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				h := newHost(t)
+				deps := h.deps()
+				deps.HasLeader, deps.Paused = func() bool { return tt.leader }, func() bool { return tt.paused }
+				if tt.roles {
+					deps.Services[0].Engine = engineWithRoles{h.db}
+				}
+				a := run(t, deps)
+				a.must(t, step(1, ferryman.OpStart, ferryman.Args{}))
+				if tt.stopped {
+					a.must(t, step(2, ferryman.OpStop, ferryman.Args{}))
+				}
+				h.units.Exit("db", 1)
+				time.Sleep(5 * time.Second)
+				if a.service(t).Unit.Active {
+					t.Fatal("it was restarted before an election could end")
+				}
+				time.Sleep(15 * time.Second)
+				if got := a.service(t).Unit.Active; got != tt.want {
+					t.Errorf("restarted: got %v, want %v", got, tt.want)
+				}
+			})
+		})
+	}
+}
