@@ -77,7 +77,8 @@ func leadsToStop(next upgrade.Next) bool {
 func (u nodeUpdate) givesWay(w *ferryman.Wait) bool {
 	placed, _ := u.c.PlacedAt(u.n.ID(), u.Service)
 	needsOtherUpdate := w.Code == "primary-first" || w.Code == "superseded"
-	return u.isBetweenSteps() && (needsOtherUpdate || placed.Status.Instance.Drained || u.r.IdleFor(u.Began) >= facts.StallAfter)
+	return u.isBetweenSteps() &&
+		(needsOtherUpdate || placed.Status.Instance.Drained || u.r.IdleFor(u.Began) >= facts.StallAfter)
 }
 
 // isBetweenSteps reports whether the update can end without leaving anything half done. A verify

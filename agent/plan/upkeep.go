@@ -72,7 +72,8 @@ func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceS
 	case len(svc.Instance.Blockers) > 0:
 		return svc.Instance.Blockers[0]
 	case n.Member.Want != ferryman.WantActive || svc.Unit.Other != "" || svc.Unit.Missing != "":
-		return "the agent would not be able to start the database server again; repair its unit, or end the node's maintenance"
+		return "the agent would not be able to start the database server again; repair its unit, " +
+			"or end the node's maintenance"
 	}
 	return ""
 }

@@ -1,6 +1,7 @@
 package steplog
 
 import (
+	"slices"
 	"time"
 
 	"ferryman"
@@ -68,14 +69,10 @@ func (l Log) OneWayWriter(node ferryman.NodeID, service string) string {
 }
 
 // FencesInEpoch counts the fences of the current primary whose ID is at least since.
-func (l Log) FencesInEpoch(since uint64) (count int) {
+func (l Log) FencesInEpoch(since uint64) int {
 	primary := l.state.Primary
-	for _, st := range l.Attempts(primary.Node, primary.Slot, ferryman.OpFence, since) {
-		if st.Args.Epoch == primary.Epoch {
-			count++
-		}
-	}
-	return count
+	fences := l.Attempts(primary.Node, primary.Slot, ferryman.OpFence, since)
+	return len(slices.DeleteFunc(fences, func(st ferryman.Step) bool { return st.Args.Epoch != primary.Epoch }))
 }
 
 // LastFailure returns why the newest closed step on node failed, or "" if it succeeded.
