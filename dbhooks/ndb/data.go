@@ -72,7 +72,7 @@ func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		PID: v.process.PID, Group: v.self.Group, Initialised: d.hasData(v, id), SetAside: d.preserved(v, id),
 		Detail: &ferryman.Detail{Node: &ferryman.NodeDetail{}, Disk: diskOf(d.fileSystemParent(v))},
 	}
-	in.Warnings = slices.Concat(d.failures(v, id).warnings(v), d.memoryWarnings(v), d.diskWarnings(in.Detail.Disk))
+	in.Warnings = slices.Concat(d.failures(v, id).warnings(v, exists(d.path(copyingFile))), d.memoryWarnings(v), d.diskWarnings(in.Detail.Disk))
 	if !v.running() {
 		in.Reason, in.LastError = "the data node is not running", d.whyExited(v, id)
 		if why := d.whyUnusable(v, id); why != "" {

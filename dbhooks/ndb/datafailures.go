@@ -21,6 +21,8 @@ type failures struct {
 	Text  string `json:"text"`
 	// Permanent reports that NDB blames the configuration or the host.
 	Permanent bool `json:"permanent,omitempty"`
+	// Files reports that NDB blames the node's files.
+	Files bool `json:"files,omitempty"`
 	// Launch identifies the last process that was counted.
 	Launch time.Time `json:"launch"`
 }
@@ -40,7 +42,7 @@ func (d *dataNode) failures(v snapshot, id int) (f failures) {
 	}
 	return failures{
 		Count: f.Count + 1, Code: last.code, Text: text, Launch: v.launch.At,
-		Permanent: strings.HasPrefix(last.status, "Permanent error"),
+		Permanent: strings.HasPrefix(last.status, "Permanent error"), Files: last.blamesFiles(),
 	}
 }
 
@@ -58,8 +60,14 @@ func (f failures) suggestsDamage() bool {
 	return f.Count >= persistentFailures && slices.Contains([]int{assertion, internalError}, f.Code)
 }
 
-// warnings describes a persistent failure and the risk that it causes.
-func (f failures) warnings(v snapshot) []string {
+// warnings describes a persistent failure and the risk that it causes. copying says that the
+// node's files have been replaced since.
+func (f failures) warnings(v snapshot, copying bool) []string {
+	// Such a node restarts and then waits, while the failures that it causes elsewhere are in view.
+	if f.Files && v.running() && !copying {
+		return []string{"the data node's last start failed because of its files: " + f.Text + "; if its node group " +
+			"is down, see \"A whole node group is down\" in ndb-operations.md"}
+	}
 	if f.Count < persistentFailures {
 		return nil
 	}

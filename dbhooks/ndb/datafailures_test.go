@@ -103,3 +103,18 @@ func TestPartialStartIsRefusedUnlessItIsNeeded(t *testing.T) {
 		}
 	}
 }
+
+func TestRestartedNodeStillNamesItsDamagedFiles(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 1)
+	home := c.release("9.7.2", "ndbmtd")
+	c.create(sysfile, "data")
+	c.failStart(home, 2815, "Ndbd file system error, restart node initial")
+	_, err := c.engine.Command(t.Context(), home)
+	must(t, err)
+	c.running = true
+	c.setState(1, mgm.Starting)
+	if in := c.status(); !strings.Contains(fmt.Sprint(in.Warnings), "because of its files: NDB error 2815") {
+		t.Errorf("got warnings %q, want one that names the error", in.Warnings)
+	}
+}

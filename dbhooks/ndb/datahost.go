@@ -9,6 +9,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"syscall"
 
 	"ferryman"
@@ -29,7 +30,22 @@ func (d *dataNode) checkHost(ctx context.Context, v snapshot, home string, param
 // checkStart makes the checks that are cheap enough to repeat before the node is stopped or its
 // files are moved, because the host may have changed since the preflight.
 func (d *dataNode) checkStart(v snapshot, own configini.Params) error {
-	return cmp.Or(d.checkMemory(v, own), d.checkDirectories(v, own))
+	return cmp.Or(d.checkMemory(v, own), d.checkDirectories(v, own), d.checkPassword(own))
+}
+
+// mayHavePassword matches an option file that sets the password, or includes others.
+var mayHavePassword = regexp.MustCompile(`(?m)^\s*((loose[-_])?filesystem[-_]password\s*=|!include)`)
+
+// checkPassword fails if the node would exit because nothing gives it the password for its files.
+func (d *dataNode) checkPassword(own configini.Params) error {
+	if sizeParameter(own, "EncryptedFileSystem", 0) == 0 {
+		return nil
+	}
+	if options, _ := os.ReadFile(d.cfg.Extra[keyConfigFile]); mayHavePassword.Match(options) {
+		return nil
+	}
+	return errors.New("EncryptedFileSystem needs a password; set filesystem-password in the [ndbd] group " +
+		"of an option file, and name that file as the data service's config_file")
 }
 
 // memoryParameters are the large allocations of a data node, with NDB's defaults. The node takes

@@ -20,6 +20,7 @@ func TestHostIsCheckedBeforeHarmIsDone(t *testing.T) {
 		{"DataMemory", "50M", 0, "", true},
 		{"DataMemory", "3000M", 3 << 30, "this host has 3 GiB", false},
 		{"DataMemory", "2G", 1 << 30, "only 1 GiB are available", true},
+		{"EncryptedFileSystem", "1", 0, "needs a password", false},
 		{"BackupDataDir", "/", 0, "", true},
 		{"BackupDataDir", "missing", 0, "missing, does not exist", false},
 	} {
@@ -68,5 +69,17 @@ func TestOutOfMemoryKillIsNamed(t *testing.T) {
 		if got := c.status().LastError; strings.Contains(got, "out of memory") != want {
 			t.Errorf("with %d kills before the start and %d now: %q", before, *kills, got)
 		}
+	}
+}
+
+func TestPasswordOfEncryptedFiles(t *testing.T) {
+	t.Parallel()
+	c := newFakeCluster(t, productNDB, 1)
+	c.cfg.Extra[keyConfigFile] = c.path("my.cnf")
+	for options, want := range map[string]string{
+		"[ndbd]\nfilesystem_password = x\n": "", "!includedir /etc/x\n": "", "[ndbd]\n# filesystem-password=x\n": "needs",
+	} {
+		c.create("my.cnf", options)
+		expectError(t, c.engine.(*dataNode).checkPassword(params{"EncryptedFileSystem": "1"}), want)
 	}
 }

@@ -19,7 +19,7 @@ type failure struct {
 var causes = map[int]string{
 	2305: "the data node could not reach a majority of the data nodes or the arbitrator",
 	2307: "another partition of the cluster was running; writes that this partition accepted are lost",
-	2308: "another data node stopped while this one was starting; a normal restart is enough",
+	2308: "another data node stopped while this one was starting; if this repeats, see that node's errors",
 	2315: "the other nodes declared this data node dead after missed heartbeats; a normal restart is enough",
 }
 
