@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -130,6 +131,9 @@ func (s *ndbRandomSite) reinstall(t *testing.T, host string, sql bool) {
 		s.prepare(t, nil, []string{host})
 	}
 	s.put(t, host, map[string]string{ndbDesired: desired})
+	// All of the hosts that the guide lists may have been replaced by now.
+	s.run(t, host, fmt.Sprintf(`sed -i 's/^join:.*/join: ["%s:7440"]/' /etc/ferryman/agent.d/node.yaml`,
+		strings.Join(s.hosts(), `:7440", "`)))
 }
 
 // changeTimeouts replaces the timeouts that decide how NDB reacts to failures. They stay in effect.
