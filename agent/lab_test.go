@@ -83,6 +83,19 @@ func (u *stubborn) Kill(ctx context.Context, name string) error {
 	return u.Units.Kill(ctx, name)
 }
 
+// firstStopFails is a service manager whose first stop times out.
+type firstStopFails struct {
+	runner.Units
+	tried atomic.Bool
+}
+
+func (u *firstStopFails) Stop(ctx context.Context, name string) error {
+	if !u.tried.Swap(true) {
+		return context.DeadlineExceeded
+	}
+	return u.Units.Stop(ctx, name)
+}
+
 // running is a process of the agent.
 type running struct {
 	cancel context.CancelFunc

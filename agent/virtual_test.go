@@ -313,8 +313,8 @@ func TestLeaveOnTerminateIsForGood(t *testing.T) {
 	})
 }
 
-// A node is taken out of the cluster while it is silent. When it comes back on
-// its old disk it hears that it left, stops its database, and ends.
+// A node is removed while it is unreachable. When it returns with its old disk, it stops its
+// database, although the first attempt fails, and exits.
 func TestANodeThatLeftWhileItWasAwayEnds(t *testing.T) {
 	inLab(t, 18, four, func(t *testing.T, l *lab) {
 		r, leader := l.form()
@@ -333,8 +333,13 @@ func TestANodeThatLeftWhileItWasAwayEnds(t *testing.T) {
 		}
 		l.until("three nodes", 5*time.Minute, settled(3))
 		l.links.Rejoin(lost.cfg.Node.Address)
+		lost.change = func(d *agent.Deps) { d.Units = &firstStopFails{Units: d.Units} }
 		lost.start()
-		<-lost.running.done
+		select {
+		case <-lost.running.done:
+		case <-time.After(5 * time.Minute):
+			t.Fatal("its agent is still running")
+		}
 		if err := lost.running.err; !errors.Is(err, agent.ErrDeparted) {
 			t.Errorf("it ended with %v, want that it departed", err)
 		}

@@ -97,6 +97,11 @@ func (b *journalState) end(o ferryman.Outcome) {
 	}
 }
 
+// forget drops the entry of a step, so that the step can run again.
+func (b *journalState) forget(step uint64) {
+	b.Entries = slices.DeleteFunc(b.Entries, func(e entry) bool { return e.Step == step })
+}
+
 // service applies f to the selection of a service.
 func (b *journalState) service(slot string, f func(*selection)) {
 	s := b.Services[slot]

@@ -107,9 +107,14 @@ func (r *Runner) exit(s ferryman.Step) (effect, error) {
 }
 
 // Depart makes a node leave that is no longer a member and so cannot receive a step. A node may do
-// this without the leader, because it only stops its own services.
+// this without the leader, because it only stops its own services. Depart does not wait, so call it
+// until the agent exits: one call returns the error of a failed attempt, and the next one retries.
 func (r *Runner) Depart(why string) error {
-	_, err := r.Run(ferryman.Step{Op: ferryman.OpDepart, Attempt: 1, Deadline: ferryman.Duration(time.Minute)})
+	out, err := r.Run(ferryman.Step{Op: ferryman.OpDepart, Attempt: 1, Deadline: ferryman.Duration(time.Minute)})
+	if err == nil && out.Status == ferryman.StatusFailed {
+		r.journal.updateInMemory(func(b *journalState) { b.forget(out.Step) })
+		err = errors.New(out.Reason)
+	}
 	if err != nil {
 		return fmt.Errorf("depart (%s): %w", why, err)
 	}

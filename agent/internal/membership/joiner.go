@@ -43,7 +43,7 @@ type Joiner struct {
 	Contacts        contacts.List
 	DataDir, TLSDir string
 	BootID, Version string
-	// Depart stops the database permanently.
+	// Depart begins to stop the database permanently, and can be repeated.
 	Depart func(reason string) error
 	Loops  *liveness.Loops
 	Log    *slog.Logger
@@ -64,8 +64,8 @@ func differs(a, b ferryman.Member) bool {
 		len(a.Services)+len(b.Services) > 0 && !reflect.DeepEqual(a.Services, b.Services)
 }
 
-// Run sends join requests whenever the state lacks a current record of this node. It returns when
-// ctx is done or the node learns that it was removed.
+// Run sends join requests whenever the state lacks a current record of this node. It makes a node
+// depart that was removed, and returns when ctx is done.
 func (j *Joiner) Run(ctx context.Context) {
 	defer j.Loops.Done(loopName)
 	var (
@@ -109,9 +109,8 @@ func (j *Joiner) Run(ctx context.Context) {
 		// If there are two clusters, the one that failed to answer may only lack a leader.
 		if reply.Left != "" && (err == nil || time.Since(removedSince) >= LeaderlessTimeout) {
 			j.Log.Warn("this node is no longer a member; stopping the database and exiting", "reason", reply.Left)
-			if err = j.Depart(reply.Left); err == nil {
-				return
-			}
+			j.depart(ctx, reply.Left)
+			return
 		}
 		if err == nil {
 			j.Members.Admit(slices.Concat(j.Contacts.Members, reply.Members)...)
@@ -123,6 +122,19 @@ func (j *Joiner) Run(ctx context.Context) {
 		j.Loops.Beat(loopName, retry)
 		wait.ForChange(ctx, changed, retry)
 		retry = min(2*retry, wait.MaxRetry)
+	}
+}
+
+// depart keeps trying to stop the database until the agent exits, because no leader will.
+func (j *Joiner) depart(ctx context.Context, reason string) {
+	var lastError string
+	for retry := wait.MinRetry; ctx.Err() == nil; retry = min(2*retry, wait.MaxRetry) {
+		if err := j.Depart(reason); err != nil && err.Error() != lastError {
+			j.Log.Warn("cannot take this node out of service after its removal from the cluster; retrying", "error", err)
+			lastError = err.Error()
+		}
+		j.Loops.Beat(loopName, retry)
+		wait.Sleep(ctx, retry)
 	}
 }
 
