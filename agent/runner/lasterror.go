@@ -33,7 +33,7 @@ type outputError struct {
 func (w *watcher) lastError(ctx context.Context, in ferryman.Instance) string {
 	finder, ok := w.svc.Engine.(errorFinder)
 	switch {
-	case !ok || in.Writable || in.Streaming:
+	case !ok || in.Writable || in.Streaming || in.Healthy && in.Membership != nil:
 		w.output = outputError{}
 	case w.output.due.IsZero():
 		w.output.due = time.Now().Add(outputEvery / 2)

@@ -316,3 +316,25 @@ func TestObjectionsOfAHungServerExpire(t *testing.T) {
 		expect(2*time.Minute, [4]bool{true})
 	})
 }
+
+// arbitrator is an engine whose healthy server neither accepts writes nor replicates.
+type arbitrator struct{ lockedOut }
+
+func (arbitrator) Status(context.Context) (ferryman.Instance, error) {
+	return ferryman.Instance{Running: true, Version: "1", Healthy: true, Membership: &ferryman.Membership{}}, nil
+}
+
+func TestOutputOfAHealthyServiceWithARoleIsNotSearched(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost(t)
+		deps := h.deps()
+		deps.Services[0].Engine = arbitrator{lockedOut{h.db}}
+		deps.Services[0].Log = func() string { return "an old error" }
+		a := run(t, deps)
+		time.Sleep(time.Minute)
+		if got := a.service(t).Instance.LastError; got != "" {
+			t.Errorf("got the last error %q", got)
+		}
+	})
+}
