@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -10,7 +11,7 @@ import (
 
 // partialStarter is an engine whose service can start without the absent members of its groups.
 type partialStarter interface {
-	PartialStart(ctx context.Context, confirm func(absent string) bool) error
+	PartialStart(ctx context.Context, confirm func(absent string, saved time.Time) bool) error
 }
 
 // partialStartCommand changes only this host's files, so that it needs no Raft quorum.
@@ -45,9 +46,12 @@ split brain. If they ran for longer than this one, their newer writes are lost.`
 			if !ok {
 				return usage("service %s is not a data node of NDB Cluster or RonDB", db.Slot)
 			}
-			err = starter.PartialStart(c.Context(), func(absent string) bool {
+			err = starter.PartialStart(c.Context(), func(absent string, saved time.Time) bool {
 				say(c, "absent: %s", absent)
-				say(c, "warning: an absent node that is running causes a split brain, and writes that only it has are lost")
+				say(c, "this node has the data up to %s; `ferryman status` shows until when the cluster accepted writes",
+					saved.UTC().Format("2006-01-02 15:04:05 MST"))
+				say(c, "warning: an absent node that is running causes a split brain; writes that only it has are "+
+					"lost, and its files are overwritten when it returns")
 				if !yes && !isTerminal(c.InOrStdin()) {
 					say(c, "pass --yes to confirm")
 					return false

@@ -87,7 +87,8 @@ func TestPartialStartIsRefusedUnlessItIsNeeded(t *testing.T) {
 		if !tc.empty {
 			c.create(sysfile, "data")
 		}
-		expectError(t, c.engine.(*dataNode).PartialStart(t.Context(), func(string) bool { return !tc.denied }), tc.want)
+		confirm := func(_ string, saved time.Time) bool { return !tc.denied && !saved.IsZero() }
+		expectError(t, c.engine.(*dataNode).PartialStart(t.Context(), confirm), tc.want)
 		c.running = false
 		home := c.release("9.7.2", "ndbmtd")
 		isPartial := func() bool {

@@ -56,8 +56,13 @@ func (d *dataNode) idOnDisk() int {
 
 // hasData reports whether the node's file system has the file from which NDB begins a recovery.
 func (d *dataNode) hasData(v snapshot, id int) bool {
+	return slices.ContainsFunc(d.sysfiles(v, id), exists)
+}
+
+// sysfiles returns both copies of that file, which every global checkpoint rewrites.
+func (d *dataNode) sysfiles(v snapshot, id int) []string {
 	dir := d.fileSystem(v, id)
-	return exists(dir+"/D1/DBDIH/P0.sysfile") || exists(dir+"/D2/DBDIH/P0.sysfile")
+	return []string{dir + "/D1/DBDIH/P0.sysfile", dir + "/D2/DBDIH/P0.sysfile"}
 }
 
 // prepareFiles refuses a start that could create an empty database in place of a lost one, or that

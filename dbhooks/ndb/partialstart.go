@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -99,13 +100,18 @@ func nowaitArgs(absent []int) []string {
 }
 
 // PartialStart lets the data node start without the absent ones for which it is waiting, if
-// confirm agrees to their description. It stops the waiting process, which the agent then restarts.
-func (d *dataNode) PartialStart(ctx context.Context, confirm func(absent string) bool) error {
+// confirm agrees to their description and to the time at which this node last saved its data. It
+// stops the waiting process, which the agent then restarts.
+func (d *dataNode) PartialStart(ctx context.Context, confirm func(absent string, saved time.Time) bool) error {
 	absent, err := d.checkPartialStart(ctx)
 	if err != nil {
 		return err
 	}
-	if !confirm(describeNodes(absent)) {
+	saved, err := d.lastSaved()
+	if err != nil {
+		return err
+	}
+	if !confirm(describeNodes(absent), saved) {
 		return fmt.Errorf("%w: nothing was changed", ferryman.ErrRefused)
 	}
 	// The answer may have taken long.
@@ -127,6 +133,17 @@ func (d *dataNode) PartialStart(ctx context.Context, confirm func(absent string)
 	}
 	// Only this process, because the agent may start the next one at any moment.
 	return signalWorker(waiting.PID)
+}
+
+// lastSaved returns when the node took part in a global checkpoint for the last time.
+func (d *dataNode) lastSaved() (saved time.Time, err error) {
+	v, err := d.placedSnapshot()
+	for _, path := range d.sysfiles(v, v.self.ID) {
+		if file, err := os.Stat(path); err == nil && file.ModTime().After(saved) {
+			saved = file.ModTime()
+		}
+	}
+	return saved, err
 }
 
 func (d *dataNode) checkPartialStart(ctx context.Context) ([]ferryman.Placement, error) {

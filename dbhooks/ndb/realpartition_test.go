@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"ferryman"
 )
@@ -103,6 +104,7 @@ func TestRealPartialStart(t *testing.T) {
 
 	c.step("after a power loss, a data node waits for its peer and the status names the remedy")
 	c.kill(1, 2, sqlID)
+	outage := time.Now()
 	c.launch(1)
 	c.awaitStatus(1, func(in ferryman.Instance) bool {
 		return in.Healthy || strings.Contains(fmt.Sprint(in.Warnings), "ferryman partial-start")
@@ -116,8 +118,8 @@ func TestRealPartialStart(t *testing.T) {
 	must(t, os.Rename(files+".unmounted", files))
 
 	c.step("with consent it starts alone, with all rows")
-	must(t, c.nodes[1].Engine.(*dataNode).PartialStart(t.Context(), func(absent string) bool {
-		return strings.HasPrefix(absent, "data node 2 on ")
+	must(t, c.nodes[1].Engine.(*dataNode).PartialStart(t.Context(), func(absent string, saved time.Time) bool {
+		return strings.HasPrefix(absent, "data node 2 on ") && saved.Before(outage)
 	}))
 	<-c.nodes[1].exited
 	c.start(1)
