@@ -98,6 +98,10 @@ func (s *ndbRandomSite) replacedHostReturns(t *testing.T, target random.Target) 
 		return nil
 	})
 	s.join(t, member, *spare)
+	// The clients move now, because the new SQL node serves alone while the other one restarts.
+	s.mu.Lock()
+	*place, *spare = *spare, lost
+	s.mu.Unlock()
 	removed := func(r ferryman.Report) error {
 		if _, isMember := r.State.Member(lost); isMember {
 			return errors.New("it is still a member")
@@ -115,9 +119,6 @@ func (s *ndbRandomSite) replacedHostReturns(t *testing.T, target random.Target) 
 	})
 	s.lab(t, "start", lost)
 	s.await(t, lost+" has been removed", removed)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	*place, *spare = *spare, lost
 }
 
 // reinstall makes a spare of a host, which may have been a member before.
