@@ -23,8 +23,10 @@ func (w *watcher) restartWithoutLeader(ctx context.Context) {
 		if !crashed || w.r.deps.HasLeader() || w.r.deps.Paused() || w.r.Departed() != "" {
 			since = time.Now()
 		} else if time.Since(since) >= leaderlessDelay {
-			err := w.startUnplanned(ctx)
-			w.r.log.Warn("restarting a crashed service without a Raft leader", "service", w.svc.Slot, "error", err)
+			w.r.log.Warn("restarting a crashed service without a Raft leader", "service", w.svc.Slot)
+			if err := w.startUnplanned(ctx); err != nil {
+				w.r.log.Warn("could not restart the service", "service", w.svc.Slot, "error", err)
+			}
 			since = time.Now()
 		}
 	}
