@@ -85,7 +85,9 @@ func (a *admission) admitMove(move ferryman.Transition) *ferryman.Wait {
 	// A planned switchover proves only that its candidate has what the primary has now, so it would
 	// bypass the refusal to replace a primary that restarted with less data than a replica.
 	behind := slices.ContainsFunc(a.decision.Waits, func(w ferryman.Wait) bool { return w.Code == "primary-behind" })
-	switch {
+	switch room := upgrade.Room(a.c.State, a.taken, move.Node); {
+	case move.Kind == ferryman.MoveBeginPassage && !room.Open(): // Apply asks this even of a node that is down
+		return wait(room.Code, move.Node, "the update of %s is waiting: %s", a.c.Name(move.Node), room.Reason)
 	case move.Kind == ferryman.MoveBeginPassage && move.Part == ferryman.PartAgents && a.hostRequest:
 		return wait("hosts", move.Node, "the restart of the agent on %s is waiting for the "+
 			"api-server to answer a request for hosts; otherwise the api-server might mistake the "+
