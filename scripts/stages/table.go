@@ -323,7 +323,7 @@ var table = []stage{
 
 	// Benchmarks, soak tests and longer variants.
 	{name: "fuzz", tier: manual, seconds: 420, script: "scripts/fuzz"},
-	{name: "large search", tier: manual, seconds: 300, suite: search, flags: "-search.bound=3"},
+	{name: "large search", tier: manual, seconds: 550, cpu: 993, suite: search, flags: "-search.bound=3"},
 	{name: "simulation with new seeds", tier: manual, seconds: 1200, suite: simulation, tests: "World",
 		flags: fmt.Sprint("-world.seeds=20000 -world.from=", time.Now().Unix())},
 	{name: "PostgreSQL all random actions on hosts", tier: manual, seconds: 600, suite: postgresHosts,

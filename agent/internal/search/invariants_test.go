@@ -151,9 +151,12 @@ func (c *cluster) checkStalled() {
 }
 
 // couldTakeOver reports whether s is intact and is known to have the primary's writes. With roles
-// it must be the management server, without which no other can start.
+// it must be the management server, without which no other can start, and a working host must have
+// a copy of the data.
 func (c *cluster) couldTakeOver(s *server) bool {
 	h, history := &c.hosts[s.node], c.state.Primary.History
-	return !h.agentDown && h.failing == "" && !c.crashes(s.selected.Version) && (!c.roles || s.slot == "mgm") &&
+	hasCopy := func(o *server) bool { return o.initialised && !c.hosts[o.node].agentDown }
+	return !h.agentDown && h.failing == "" && !c.crashes(s.selected.Version) &&
+		(!c.roles || s.slot == "mgm" && c.hasDataServer(hasCopy)) &&
 		strings.HasPrefix(s.writes, c.acked) && (history == "" || s.history == history)
 }

@@ -62,3 +62,12 @@ func (c *cluster) describeRole(s *server, status *ferryman.ServiceStatus) {
 	}
 	status.Instance.Membership = m
 }
+
+func (c *cluster) hasDataServer(match func(*server) bool) bool {
+	for s := range c.all {
+		if s.slot == "data" && match(s) {
+			return true
+		}
+	}
+	return false
+}

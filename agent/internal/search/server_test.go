@@ -330,6 +330,9 @@ func (c *cluster) preflight(s *server, args *ferryman.Args) (r ferryman.Result) 
 
 func (c *cluster) clone(s *server, args *ferryman.Args, r *ferryman.Result) error {
 	var copied data
+	if c.roles && !c.hasDataServer(func(o *server) bool { return o != s && o.connected }) {
+		return errUnreachable // the engine keeps what may be the last copy
+	}
 	if !c.roles {
 		from := &c.servers[slices.Index(addresses, args.From)-1]
 		if !from.running {
