@@ -175,6 +175,8 @@ func (r report) serviceState(v ferryman.NodeView, s ferryman.ServiceStatus) text
 		return text{in.Work.String() + still, amber}
 	case in.Diverged:
 		return text{because("diverged", in.Reason), red}
+	case !in.Running && s.Unit.Active:
+		return text{because("not responding", in.Reason), red}
 	case !in.Running:
 		return text{because("not running", cmp.Or(in.Reason, s.Unit.Result)), red}
 	case in.Unobservable != "":
