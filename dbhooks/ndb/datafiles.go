@@ -19,8 +19,8 @@ import (
 	"ferryman/dbhooks/ndb/internal/mgm"
 )
 
-// copyingFile exists from the start of an empty data node of an existing group until that node has
-// been seen STARTED. Its files are worthless until then.
+// copyingFile exists from the moment at which a data node is empty beside a started peer until that
+// node has been seen STARTED. Its files are worthless until then.
 const copyingFile = "ferryman-copying"
 
 // fileSystemParent returns the directory that contains ndb_ID_fs.
@@ -200,7 +200,11 @@ func (d *dataNode) preserveFiles(ctx context.Context, requested bool) (ferryman.
 		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because the data "+
 			"node could not start: %v", dir, err))
 	}
-	return preserve(dir)
+	result, err := preserve(dir)
+	if err == nil {
+		_ = d.writeFile(copyingFile, nil) // the start writes it too, unless the peer has failed by then
+	}
+	return result, err
 }
 
 func (d *dataNode) preserved(v snapshot, id int) []ferryman.Aside {

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -228,7 +229,13 @@ func TestRealRepairs(t *testing.T) {
 		t.Fatalf("starting an empty node of a group that is down: %v", err)
 	}
 	c.kill(sqlID)
-	c.start(1, 2)
+	c.launch(1)
+	c.await(func() error {
+		return c.nodes[1].Engine.(*dataNode).PartialStart(t.Context(), func(string, time.Time) bool { return true })
+	})
+	<-c.nodes[1].exited
+	c.start(1)
+	c.start(2)
 	c.start(sqlID)
 	c.write(10)
 }

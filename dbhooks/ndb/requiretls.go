@@ -53,15 +53,12 @@ func isOn(parameters map[string]string, role, name string) bool {
 	return on
 }
 
-// mayHaveOwnSearchPath reports whether an SQL node's options could name another directory.
+// mayHaveOwnSearchPath reports whether the node's options could name another directory.
 func (s *service) mayHaveOwnSearchPath(parameters map[string]string) bool {
-	if s.role != RoleSQL {
-		return false
-	}
-	for name := range ferryman.ParametersOf(parameters, RoleSQL) {
+	for name := range ferryman.ParametersOf(parameters, s.role) {
 		if strings.HasSuffix(strings.ReplaceAll(name, "_", "-"), "ndb-tls-search-path") {
 			return true
 		}
 	}
-	return s.cfg.Extra[keyConfigFile] != ""
+	return s.role != RoleManagement && s.cfg.Extra[keyConfigFile] != ""
 }
