@@ -20,7 +20,7 @@ func (w *watcher) restartWithoutLeader(ctx context.Context) {
 	for len(w.svc.Engine.Traits().Roles) > 0 && pause(ctx, wait.Tick(tendEvery)) == nil {
 		unit := w.status().Unit
 		crashed := exitedAbnormally(unit) && unit.Result != "timeout" // which is a stop that took too long
-		if !crashed || w.r.deps.HasLeader() || w.r.deps.Paused() || w.r.Departed() != "" {
+		if !crashed || w.r.deps.HasLeader() || w.r.isOnHold() {
 			since = time.Now()
 		} else if time.Since(since) >= leaderlessDelay {
 			w.r.log.Warn("restarting a crashed service without a Raft leader", "service", w.svc.Slot)
@@ -30,6 +30,11 @@ func (w *watcher) restartWithoutLeader(ctx context.Context) {
 			since = time.Now()
 		}
 	}
+}
+
+// isOnHold reports whether the operator has stopped repairs, or the node is leaving its cluster.
+func (r *Runner) isOnHold() bool {
+	return r.deps.Paused() || r.deps.State != nil && r.deps.State().Frozen != nil || r.departing.Load()
 }
 
 func (w *watcher) startUnplanned(ctx context.Context) error {

@@ -20,11 +20,12 @@ func (e engineWithRoles) Traits() ferryman.Traits {
 func TestRestartWithoutLeader(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		roles, leader, paused, stopped, want bool
+		roles, leader, paused, frozen, stopped, want bool
 	}{
 		"a crash":                  {roles: true, want: true},
 		"a stop":                   {roles: true, stopped: true},
 		"the leader decides":       {roles: true, leader: true},
+		"a freeze":                 {roles: true, frozen: true},
 		"a pause":                  {roles: true, paused: true},
 		"an engine with a primary": {},
 	} {
@@ -33,6 +34,9 @@ func TestRestartWithoutLeader(t *testing.T) {
 				h := newHost(t)
 				deps := h.deps()
 				deps.HasLeader, deps.Paused = func() bool { return tt.leader }, func() bool { return tt.paused }
+				if tt.frozen {
+					deps.State = func() ferryman.State { return ferryman.State{Frozen: &ferryman.Hold{}} }
+				}
 				if tt.roles {
 					deps.Services[0].Engine = engineWithRoles{h.db}
 				}

@@ -123,8 +123,10 @@ func (r *Runner) Depart(why string) error {
 
 // depart stops the services and shuts the agent down permanently.
 func (r *Runner) depart(ctx context.Context, s ferryman.Step) (effect, error) {
+	r.departing.Store(true)
 	var errs []error
 	for _, w := range r.watchers {
+		w.cancelUnplanned()
 		errs = append(errs, w.stop(ctx))
 	}
 	if err := errors.Join(errs...); err != nil {

@@ -19,7 +19,8 @@ import (
 
 // Runner executes steps on this node and observes its services.
 type Runner struct {
-	tending atomic.Int32 // rounds of upkeep in progress
+	tending   atomic.Int32 // rounds of upkeep in progress
+	departing atomic.Bool  // a departure has been attempted
 
 	deps    Deps
 	log     *slog.Logger
