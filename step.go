@@ -101,8 +101,9 @@ type Args struct {
 	Kill bool `json:"kill,omitempty"`
 	// Alone tells a preflight that the primary has failed, so that not streaming is no blocker.
 	Alone bool `json:"alone,omitempty"`
-	// Force makes a clone preserve and replace the local data even if they look usable. It
-	// requires FormatControls.
+	// Force makes a clone preserve and replace the local data even if they look usable. It tells a
+	// candidate's preflight that the primary rejects writes, so that a switchover which serves most
+	// clients is better than none. It requires FormatControls.
 	Force bool `json:"force,omitempty"`
 	// Standby makes a clone, follow or preflight concern the source of a standby cluster; see
 	// dbhooks.StandbySource. It requires FormatControls.

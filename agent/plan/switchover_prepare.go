@@ -88,10 +88,9 @@ func (sw switchover) checkCandidate() (failure string, blocked *ferryman.Wait, p
 			return "", wait("blocked", n.ID(), "the switchover cannot go on: %s", why), nil
 		}
 	}
-	preflight = &ferryman.Step{
-		Op: ferryman.OpPreflight, Node: sw.To, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout,
-		Args: ferryman.Args{Engine: c.Engine, Epoch: c.State.Primary.Epoch + 1},
-	}
+	urgent := c.PrimaryService().Instance.Refuses != "" && c.State.Format >= ferryman.FormatControls
+	preflight = &ferryman.Step{Op: ferryman.OpPreflight, Node: sw.To, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout,
+		Args: ferryman.Args{Engine: c.Engine, Epoch: c.State.Primary.Epoch + 1, Force: urgent}}
 	if last := c.Steps.AttemptsOf(*preflight, sw.FirstStep).LastClosed(); last != nil {
 		if why := c.CandidateRejection(last); why != "" || last.Outcome.Done() {
 			return why, nil, nil

@@ -80,8 +80,17 @@ func TestSwitchoverPreflight(t *testing.T) {
 	check("", nil)
 	connectFrom(t, "127.0.0.9", primary.cfg.Address)
 	check("role postgres in database postgres from 127.0.0.9", nil)
+	if r := n.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Force: true}); len(r.Blockers) > 0 {
+		t.Errorf("from a primary that rejects writes: got blockers %q, want none", r.Blockers)
+	}
+	n.plantFiles("# From database.access\n"+members, "pg_hba.conf")
+	check("", nil)
 	n.plantFiles(members+application, "pg_hba.conf")
 	check("", nil)
+	missing := ferryman.Args{Parameters: map[string]string{"unix_socket_directories": "/nowhere"}}
+	if got := strings.Join(n.must(ferryman.OpPreflight, missing).Blockers, ""); !strings.Contains(got, "/nowhere does not exist") {
+		t.Errorf("a missing socket directory: got blockers %q", got)
+	}
 	n.plantFiles(string(original), "pg_hba.conf")
 
 	n.ask("alter system set default_transaction_read_only = on")

@@ -239,7 +239,7 @@ arguments:
   engine: Engine name of the target release.
   epoch: Epoch of the primary. Refuse an epoch older than the latest one seen.
   standby: Reserved for standby clusters, which exec engines do not support.
-  force: For `clone`, preserve and replace the local data even if they look usable.
+  force: For `clone`, preserve and replace the local data even if they look usable. For the `preflight` of a switchover, the primary rejects writes.
   from: Address of the instance to replicate or clone from.
   history: History to which `position` refers.
   keep: Used only by the agent.

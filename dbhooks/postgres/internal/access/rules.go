@@ -19,7 +19,13 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-const rulesHead = `# From database.access of the desired state: changes here are lost. What was here before is in
+const rulesMark = "# From database.access"
+
+// ManagedQuery returns whether a server's pg_hba.conf has the rules of the desired state.
+const ManagedQuery = `select to_json(position('` + rulesMark + `'::bytea in
+	pg_read_binary_file(current_setting('hba_file'), 0, 100)) = 1)`
+
+const rulesHead = rulesMark + ` of the desired state: changes here are lost. What was here before is in
 # the file beside this with ` + datadir.OwnerSuffix + ` in its name.
 `
 

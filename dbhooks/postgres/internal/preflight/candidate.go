@@ -10,6 +10,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/access"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -29,7 +30,8 @@ type capacity struct {
 	Senders               []struct{ Name, Host string }
 	Clients               []hba.Login // those that are connected over TCP, without the agents
 
-	rules hba.Rules
+	rules        hba.Rules
+	managedRules bool // they come from the desired state
 }
 
 const capacityQuery = `select json_build_object(
@@ -50,8 +52,8 @@ func queryCapacity(ctx context.Context, c *session.Client) (found capacity, err 
 	if err := c.Query(ctx, capacityQuery, &found); err != nil {
 		return found, err
 	}
-	if c.Query(ctx, hba.Query, &found.rules) != nil { // the server keeps its rules if the file is unreadable
-		found.rules = nil
+	if c.Query(ctx, hba.Query, &found.rules) != nil || c.Query(ctx, access.ManagedQuery, &found.managedRules) != nil {
+		found.rules = nil // the server keeps its rules if the file is unreadable
 	}
 	return found, nil
 }
@@ -78,8 +80,11 @@ func (k *Checker) switchoverBlockers(
 	blockers := slices.Concat(own.connectionBlockers(standbys), k.networkBlockers(own),
 		k.hbaBlockers(ctx, own.rules, own.TLS, standbys, primary))
 	if primary != nil {
-		blockers = slices.Concat(blockers, own.commitBlockers(*primary, st.Sync.Managed, standbys),
-			clientBlockers(ctx, own.rules, *primary, st.From))
+		blockers = append(blockers, own.commitBlockers(*primary, st.Sync.Managed, standbys)...)
+	}
+	// With database.access, the rules differ only because a rollout is changing them on purpose.
+	if primary != nil && !args.Force && !own.managedRules && !primary.managedRules {
+		blockers = append(blockers, clientBlockers(ctx, own.rules, *primary, st.From)...)
 	}
 	if why := k.settings.StartProblem(ctx, data); why != "" {
 		blockers = append(blockers, why)

@@ -1,7 +1,6 @@
 package preflight
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,7 +110,7 @@ func (k *Checker) CheckParameters(ctx context.Context, args ferryman.Args) ([]st
 	if _, err := t.Show(ctx, "max_connections"); err != nil {
 		return []string{serverconf.ConfigErrors(err.Error())}, ctx.Err()
 	}
-	if why := cmp.Or(t.DescribeHostProblem(ctx, parameters), t.DescribeConflict(ctx, parameters)); why != "" {
+	if why := t.DescribeConflict(ctx, parameters); why != "" {
 		return []string{why}, ctx.Err()
 	}
 	if _, managed := parameters[ferryman.ParameterAccess]; managed {
@@ -120,6 +119,17 @@ func (k *Checker) CheckParameters(ctx context.Context, args ferryman.Args) ([]st
 		}
 	}
 	return nil, nil
+}
+
+// checkHost returns what the host lacks for a start with the parameters, or "". It is only for a
+// preflight: once the server has been stopped, a wrong guess must not keep it from trying.
+func (k *Checker) checkHost(ctx context.Context, args ferryman.Args) string {
+	t, _ := k.settings.NewTrial(args.Home, args.Parameters) // CheckParameters reports an error
+	if t == nil {
+		return ""
+	}
+	defer t.Close()
+	return t.DescribeHostProblem(ctx, args.Parameters)
 }
 
 // CheckAgainstData returns the settings with which the server could not load the state that it has
