@@ -74,6 +74,15 @@ type S3Repository struct {
 	Prefix string `json:"prefix,omitempty"`
 	// PathStyle puts the bucket in the URL's path instead of its host name.
 	PathStyle bool `json:"pathStyle,omitempty"`
+	// InstanceRole takes temporary credentials from the host's EC2 instance metadata service,
+	// instead of keys from files. It requires FormatOperations.
+	InstanceRole bool `json:"instanceRole,omitempty"`
+}
+
+// UsesInstanceRole reports whether a repository of p has S3.InstanceRole. p may be nil.
+func (p *BackupPolicy) UsesInstanceRole() bool {
+	uses := func(r *Repository) bool { return r != nil && r.S3 != nil && r.S3.InstanceRole }
+	return p != nil && (uses(&p.Repository) || p.Bootstrap != nil && uses(p.Bootstrap.Repository))
 }
 
 // String returns the repository's location and name, which together identify it.

@@ -94,6 +94,8 @@ var ErrPartlyRestored = errors.New("the cluster's tables are incomplete")
 // BackupJob holds the arguments of a BackupEngine's methods.
 type BackupJob struct {
 	Repository Repository `json:"repository"`
+	// Second reports that Repository is the cluster's second one, ClusterInfo.SecondBackups.
+	Second bool `json:"second,omitempty"`
 	// Home is the directory of the selected release, as in Engine.Command, and Parameters are the
 	// selected database parameters.
 	Home       string            `json:"home,omitempty"`
@@ -174,7 +176,7 @@ const (
 type BackupSecrets struct {
 	// EncryptionKey is empty for an unencrypted repository.
 	EncryptionKey string
-	// AccessKeyID and SecretKey are empty for a directory.
+	// AccessKeyID and SecretKey are empty for a directory, and with an instance role.
 	AccessKeyID, SecretKey string
 	// CAFile is the path of the CA certificates of the S3 endpoint; empty means the system's.
 	CAFile string
@@ -194,7 +196,9 @@ func (r Repository) ReadSecrets() (BackupSecrets, error) {
 		s.EncryptionKey = read(EncryptionKeyFile)
 	}
 	if r.S3 != nil {
-		s.AccessKeyID, s.SecretKey = read(AccessKeyIDFile), read(SecretKeyFile)
+		if !r.S3.InstanceRole {
+			s.AccessKeyID, s.SecretKey = read(AccessKeyIDFile), read(SecretKeyFile)
+		}
 		ca := filepath.Join(r.SecretsDir, CAFile)
 		if _, err := os.Stat(ca); !errors.Is(err, fs.ErrNotExist) {
 			s.CAFile = ca

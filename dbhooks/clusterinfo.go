@@ -38,6 +38,9 @@ type ClusterInfo struct {
 	Wave []int `json:"wave,omitempty"`
 	// Backups is the repository to which the cluster writes, or nil.
 	Backups *Repository `json:"backups,omitempty"`
+	// SecondBackups is the second repository to which the cluster writes, or nil. A standby cluster
+	// can have one without Backups.
+	SecondBackups *Repository `json:"secondBackups,omitempty"`
 	// Standby is set while the cluster is a standby of another one.
 	Standby *StandbySource `json:"standby,omitempty"`
 	// Incomplete reports that a restore is loading data into the running servers, or has failed in

@@ -177,6 +177,8 @@ backups:
       # Puts the bucket in the URL's path instead of its host name, as most self-hosted
       # stores require.
       pathStyle: false
+      # Uses the credentials of each host's EC2 instance profile instead of key files.
+      instanceRole: false
     # Name of this cluster's backups in the repository (pgBackRest's stanza). Defaults to
     # the cluster's name.
     name: orders

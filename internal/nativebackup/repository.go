@@ -75,11 +75,15 @@ func openFolder(r dbhooks.Repository, folder string) (backupstore.Store, func(),
 	if err != nil {
 		return nil, nil, err
 	}
-	store, err := s3.New(s3.Config{
+	cfg := s3.Config{
 		Endpoint: r.S3.Endpoint, Region: r.S3.Region, Bucket: r.S3.Bucket, VirtualHost: !r.S3.PathStyle,
 		Prefix: path.Join(r.S3.Prefix, folder), CAFile: secrets.CAFile,
 		AccessKeyID: secrets.AccessKeyID, SecretAccessKey: secrets.SecretKey,
-	})
+	}
+	if r.S3.InstanceRole {
+		cfg.MetadataService = s3.EC2MetadataService
+	}
+	store, err := s3.New(cfg)
 	if err != nil {
 		return nil, nil, classified{err, ferryman.ErrInvalid}
 	}

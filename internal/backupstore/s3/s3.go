@@ -1,8 +1,8 @@
 // Package s3 implements backupstore.Store for S3 and compatible services. It is a package of its
 // own so that only programs that need the client library link it.
 //
-// The client contacts only the configured endpoint, with the configured keys. It uses no proxy, no
-// credentials from the environment and no instance metadata.
+// The client contacts only the configured endpoint and, if one is configured, the metadata service.
+// It uses no proxy, and does not look for credentials.
 package s3
 
 import (
@@ -34,7 +34,8 @@ const (
 	attempts     = 5
 )
 
-// Config locates a repository. Endpoint, Region, Bucket and both keys are required.
+// Config locates a repository. Endpoint, Region and Bucket are required, and either both keys or
+// MetadataService.
 type Config struct {
 	Endpoint string // http:// or https:// and a host, optionally with a port
 	Region   string
@@ -47,6 +48,8 @@ type Config struct {
 
 	AccessKeyID     string
 	SecretAccessKey string
+	// MetadataService is the URL from which the credentials of the host's role are fetched.
+	MetadataService string
 }
 
 // Store is a folder in a bucket.
@@ -66,7 +69,7 @@ func New(cfg Config) (*Store, error) {
 		return nil, errors.New("the S3 endpoint must have the form https://HOST or https://HOST:PORT")
 	case cfg.Region == "" || cfg.Bucket == "":
 		return nil, errors.New("the S3 region and bucket must be set")
-	case cfg.AccessKeyID == "" || cfg.SecretAccessKey == "":
+	case cfg.MetadataService == "" && (cfg.AccessKeyID == "" || cfg.SecretAccessKey == ""):
 		return nil, errors.New("the S3 access key ID and secret access key must be set")
 	}
 	s := &Store{bucket: cfg.Bucket, prefix: strings.TrimLeft(path.Clean("/"+cfg.Prefix)+"/", "/")}
@@ -77,9 +80,12 @@ func New(cfg Config) (*Store, error) {
 	if cfg.VirtualHost {
 		lookup = minio.BucketLookupDNS
 	}
+	keys := credentials.NewStaticV4(cfg.AccessKeyID, cfg.SecretAccessKey, "")
+	if cfg.MetadataService != "" {
+		keys = roleCredentials(cfg.MetadataService)
+	}
 	s.client, err = minio.New(endpoint.Host, &minio.Options{
-		Creds:  credentials.NewStaticV4(cfg.AccessKeyID, cfg.SecretAccessKey, ""),
-		Secure: endpoint.Scheme == "https", Region: cfg.Region, BucketLookup: lookup,
+		Creds: keys, Secure: endpoint.Scheme == "https", Region: cfg.Region, BucketLookup: lookup,
 		Transport: s.transport, MaxRetries: attempts,
 	})
 	if err != nil {
@@ -224,7 +230,7 @@ func (s *Store) explain(err error) error {
 		return fmt.Errorf("the S3 service rejected the keys (%s); check the access key ID and the secret "+
 			"access key", code)
 	case "AccessDenied":
-		return fmt.Errorf("the S3 service denied access (%s); allow the access key to list the bucket "+
+		return fmt.Errorf("the S3 service denied access (%s); allow the key or role to list the bucket "+
 			"and to read, write and delete objects in %s", code, s)
 	case "NoSuchBucket":
 		return fmt.Errorf("bucket %s does not exist; create it first", s.bucket)

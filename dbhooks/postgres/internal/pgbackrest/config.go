@@ -151,6 +151,9 @@ func repositoryOptions(r ferryman.Repository, secrets dbhooks.BackupSecrets) (al
 	if r.S3.PathStyle {
 		style = "path"
 	}
+	if r.S3.InstanceRole {
+		all = append(all, option{"repo1-s3-key-type", "auto"})
+	}
 	return append(all,
 		option{"repo1-type", "s3"},
 		option{"repo1-path", path.Join("/", r.S3.Prefix)},

@@ -70,3 +70,16 @@ func TestServeAcceptsOnlyIdentifiers(t *testing.T) {
 		}
 	}
 }
+
+// pgBackRest is not run here, because the address of its metadata service cannot be changed.
+func TestInstanceRoleNeedsNoKeyFiles(t *testing.T) {
+	for _, role := range []bool{false, true} {
+		r := dbhooks.NewRepository(ferryman.Repository{Name: "shop", Unencrypted: true,
+			S3: &ferryman.S3Repository{Endpoint: "https://s3.example", InstanceRole: role}}, "shop-1", t.TempDir())
+		secrets, err := r.ReadSecrets()
+		text, _ := (&Tool{Repository: r}).config(secrets)
+		if (err == nil) != role || bytes.Contains(text, []byte("\nrepo1-s3-key-type=auto\n")) != role {
+			t.Errorf("instanceRole %t: got %v and\n%s", role, err, text)
+		}
+	}
+}
