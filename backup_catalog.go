@@ -3,7 +3,9 @@ package ferryman
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
+	"unicode/utf8"
 )
 
 // BackupTraits describe what an engine's backups can do.
@@ -107,23 +109,76 @@ func (c Catalog) Expired(cutoff time.Time, keep string) int {
 	return 0
 }
 
-// RestoreTarget is the point to restore. At most one field is set; none means the latest point.
+// RestoreTarget is the point to restore. Apart from FromBackup, at most one field is set; none
+// means the latest point.
 type RestoreTarget struct {
 	Time     time.Time `json:"time,omitzero"`
 	Position uint64    `json:"position,omitempty"`
 	// Backup means the end of the backup with this ID.
 	Backup string `json:"backup,omitempty"`
+
+	// The remaining fields require FormatOperations and an engine with PointInTime.
+
+	// RestorePoint is a name that was given to pg_create_restore_point.
+	RestorePoint string `json:"restorePoint,omitempty"`
+	// BeforeXID and AfterXID mean the moment just before or after that transaction's commit.
+	BeforeXID uint64 `json:"beforeXid,omitempty"`
+	AfterXID  uint64 `json:"afterXid,omitempty"`
+	// FromBackup is the ID of the backup to start from, instead of the last one before the target.
+	FromBackup string `json:"fromBackup,omitempty"`
+}
+
+// NeedsSearch reports whether only the content of the archived log can show where t lies.
+func (t RestoreTarget) NeedsSearch() bool {
+	return t.RestorePoint != "" || t.BeforeXID != 0 || t.AfterXID != 0
+}
+
+// IsExtended reports whether t has a field that an older agent would ignore.
+func (t RestoreTarget) IsExtended() bool { return t.NeedsSearch() || t.FromBackup != "" }
+
+// IsLatest reports whether t means the latest point.
+func (t RestoreTarget) IsLatest() bool { return t == RestoreTarget{FromBackup: t.FromBackup} }
+
+// Check returns why t cannot be a target for an engine with or without pointInTime, or nil. The
+// error wraps ErrInvalid.
+func (t RestoreTarget) Check(pointInTime bool) error {
+	const maxName = 63
+	set := []bool{!t.Time.IsZero(), t.Position != 0, t.Backup != "", t.RestorePoint != "", t.BeforeXID != 0, t.AfterXID != 0}
+	var why string
+	switch name := t.RestorePoint; {
+	case slices.Contains(set[slices.Index(set, true)+1:], true):
+		why = "a restore has a single target; keep only one"
+	case t.IsExtended() && !pointInTime:
+		why = "this engine has no WAL archive, so it cannot restore to a restore point or a transaction, " +
+			"or replay changes onto a chosen backup; specify a time or a backup as the target"
+	case t.Backup != "" && t.FromBackup != "":
+		why = "a restore to the end of a backup cannot start from a chosen backup; keep only one"
+	case len(name) > maxName || !utf8.ValidString(name) || strings.ContainsRune(name, 0):
+		why = fmt.Sprintf("the name of a restore point is text of at most %d bytes", maxName)
+	default:
+		return nil
+	}
+	return fmt.Errorf("%w: %s", ErrInvalid, why)
 }
 
 // String describes the target, to follow "restore to".
 func (t RestoreTarget) String() string {
-	switch {
+	switch from := t.FromBackup; {
+	case from != "":
+		t.FromBackup = ""
+		return t.String() + " from backup " + from
 	case !t.Time.IsZero():
 		return timestamp(t.Time)
 	case t.Position != 0:
 		return fmt.Sprintf("LSN %X/%X", t.Position>>32, uint32(t.Position))
 	case t.Backup != "":
 		return "the end of backup " + t.Backup
+	case t.RestorePoint != "":
+		return fmt.Sprintf("restore point %q", t.RestorePoint)
+	case t.BeforeXID != 0:
+		return fmt.Sprintf("just before the commit of transaction %d", t.BeforeXID)
+	case t.AfterXID != 0:
+		return fmt.Sprintf("just after the commit of transaction %d", t.AfterXID)
 	}
 	return "the latest restorable point"
 }
@@ -131,12 +186,19 @@ func (t RestoreTarget) String() string {
 func timestamp(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05.999999 UTC") }
 
 // Base returns the backup from which a restore to t starts. Without pointInTime, a time selects the
-// last backup that ended by then. The error wraps ErrInvalid and says what can be restored instead.
+// last backup that ended by then. The backup is zero if it depends on a search of the log. The
+// error wraps ErrInvalid and says what can be restored instead.
 func (c Catalog) Base(t RestoreTarget, pointInTime bool) (Backup, error) {
 	usable := func(b Backup) bool { return t.Time.IsZero() || !b.Ended.After(t.Time) }
-	switch {
+	switch err := t.Check(pointInTime); {
+	case err != nil:
+		return Backup{}, err
 	case len(c.Backups) == 0:
 		return Backup{}, fmt.Errorf("%w: the repository has no backup", ErrInvalid)
+	case t.FromBackup != "":
+		return c.chosenBase(t)
+	case t.NeedsSearch():
+		return Backup{}, nil
 	case t.Backup != "":
 		usable = func(b Backup) bool { return b.ID == t.Backup }
 	case t.Position != 0 && !pointInTime:
@@ -161,6 +223,23 @@ func (c Catalog) Base(t RestoreTarget, pointInTime bool) (Backup, error) {
 	}
 	return Backup{}, fmt.Errorf("%w: cannot restore to %s: the oldest backup ended at %s",
 		ErrInvalid, t, timestamp(c.Backups[0].Ended))
+}
+
+// chosenBase returns t.FromBackup, unless that backup ended after the target.
+func (c Catalog) chosenBase(t RestoreTarget) (Backup, error) {
+	chosen, err := c.Base(RestoreTarget{Backup: t.FromBackup}, true)
+	if t.FromBackup = ""; err != nil || t.NeedsSearch() {
+		return chosen, err
+	}
+	last, err := c.Base(t, true)
+	if err == nil && c.Index(chosen.ID) > c.Index(last.ID) {
+		err = fmt.Errorf("%w: cannot restore to %s from backup %s, which ended later; the last backup before "+
+			"the target is %s", ErrInvalid, t, chosen.ID, last.ID)
+	}
+	if err != nil {
+		return Backup{}, err
+	}
+	return chosen, nil
 }
 
 // EndsBefore reports whether the time or position of t lies after the end of the newest range.

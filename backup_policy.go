@@ -30,16 +30,31 @@ type BackupPolicy struct {
 	Bootstrap *BackupBootstrap `json:"bootstrap,omitempty"`
 }
 
-// BackupBootstrap says what a new cluster restores. Without Time and Backup, that is everything.
+// BackupBootstrap says what a new cluster restores. Without a target, that is everything.
 type BackupBootstrap struct {
 	// Repository is only read. If it is nil, the cluster restores from BackupPolicy.Repository and
 	// takes that over from the cluster that wrote it.
 	Repository *Repository `json:"repository,omitempty"`
 	Time       time.Time   `json:"time,omitzero"`
 	Backup     string      `json:"backup,omitempty"`
+	// These four are as in RestoreTarget, and require FormatOperations.
+	RestorePoint string `json:"restorePoint,omitempty"`
+	BeforeXID    uint64 `json:"beforeXid,omitempty"`
+	AfterXID     uint64 `json:"afterXid,omitempty"`
+	FromBackup   string `json:"fromBackup,omitempty"`
 	// TakeOverFrom is the ID of the cluster from which the repository may be taken although that
 	// cluster's heartbeat is recent. It requires FormatOperations.
 	TakeOverFrom string `json:"takeOverFrom,omitempty"`
+}
+
+// BootstrapTarget returns what Bootstrap restores, or the zero value. p may be nil.
+func (p *BackupPolicy) BootstrapTarget() RestoreTarget {
+	if p == nil || p.Bootstrap == nil {
+		return RestoreTarget{}
+	}
+	b := p.Bootstrap
+	return RestoreTarget{Time: b.Time, Backup: b.Backup, RestorePoint: b.RestorePoint,
+		BeforeXID: b.BeforeXID, AfterXID: b.AfterXID, FromBackup: b.FromBackup}
 }
 
 // TakeOverFrom returns Bootstrap.TakeOverFrom, or "". p may be nil.

@@ -43,6 +43,10 @@ func (s State) Takes(r Request) error {
 		return fmt.Errorf("%w: an older agent in this cluster does not support this request; "+
 			"upgrade all agents first (`ferryman nodes` lists their versions)", ErrRefused)
 	}
+	if r.Restore.IsExtended() && s.Format < FormatOperations {
+		return fmt.Errorf("%w: an older agent in this cluster cannot restore to %s; upgrade all agents first "+
+			"(`ferryman nodes` lists their versions), or restore a copy with --into", ErrRefused, r.Restore)
+	}
 	what := ""
 	switch {
 	case r.Revoke:

@@ -59,13 +59,16 @@ func (c *checker) backups(d ferryman.Document) {
 	if from.Repository != nil {
 		c.repository("backups.bootstrap.repository", *from.Repository)
 	}
-	c.refuse(!from.Time.IsZero() && from.Backup != "", "backups.bootstrap", "this block has both time "+
-		"and backup; keep only one")
+	if err := b.BootstrapTarget().Check(engine.ArchivesLog); err != nil {
+		c.refuse(true, "backups.bootstrap", "%s", strings.TrimPrefix(err.Error(), ferryman.ErrInvalid.Error()+": "))
+	}
 	year := from.Time.UTC().Year()
 	c.refuse(!from.Time.IsZero() && (year < 2000 || year > 9999), "backups.bootstrap.time",
 		"the date is in the year %d; expected a year from 2000 to 9999", year)
 	c.refuse(from.Backup != "" && !backupPattern.MatchString(from.Backup), "backups.bootstrap.backup",
 		"%q is not the ID of a backup, as shown by `ferryman backups list`", short(from.Backup))
+	c.refuse(from.FromBackup != "" && !backupPattern.MatchString(from.FromBackup), "backups.bootstrap.fromBackup",
+		"%q is not the ID of a backup, as shown by `ferryman backups list`", short(from.FromBackup))
 	c.refuse(from.TakeOverFrom != "" && !backupPattern.MatchString(from.TakeOverFrom), "backups.bootstrap.takeOverFrom",
 		"%q is not the ID of a cluster", short(from.TakeOverFrom))
 	c.refuse(from.TakeOverFrom != "" && from.Repository != nil, "backups.bootstrap", "this block has both "+

@@ -234,6 +234,10 @@ func (d *decoder) zeros(doc ferryman.Document) []Problem {
 	refuse(doc.Rollout.KeepVersions == 0, "rollout.keepVersions", "must be at least 1")
 	refuse(doc.Database.Failover.LeaseTTL == 0, "database.failover.leaseTTL", "is 0s; expected %s to %s",
 		ferryman.MinLeaseTTL, ferryman.MaxLeaseTTL)
+	refuse(doc.Backups.BootstrapTarget().BeforeXID == 0, "backups.bootstrap.beforeXid", "0 is not a transaction ID")
+	refuse(doc.Backups.BootstrapTarget().AfterXID == 0, "backups.bootstrap.afterXid", "0 is not a transaction ID")
+	refuse(doc.Backups.BootstrapTarget().Time.IsZero(), "backups.bootstrap.time",
+		"the date is in the year 1; expected a year from 2000 to 9999")
 	for _, v := range durations(doc.Rollout) {
 		if v.path != "rollout.bake" {
 			refuse(v.value == 0, v.path, "the value must be more than 0s; leave the key out for the default")

@@ -43,10 +43,7 @@ func (a *applier) beginBootstrap() error {
 	if policy == nil || policy.Bootstrap == nil || a.s.Initialised && !a.s.Blank {
 		return refuse("backups.bootstrap does not apply: the cluster is not waiting for its first database")
 	}
-	a.beginRestore(ferryman.Restore{
-		Target: ferryman.RestoreTarget{Time: policy.Bootstrap.Time, Backup: policy.Bootstrap.Backup},
-		By:     "backups.bootstrap", Bootstrap: true,
-	})
+	a.beginRestore(ferryman.Restore{Target: policy.BootstrapTarget(), By: "backups.bootstrap", Bootstrap: true})
 	return nil
 }
 

@@ -137,3 +137,28 @@ func TestBackupStepsDoNotCrowdOutOtherSteps(t *testing.T) {
 		t.Errorf("got %d steps beside %d others; the last result is %+v", len(s.Ledger)-others, others, last.Outcome.Result.Backup)
 	}
 }
+
+// An older agent would ignore these targets, and restore the latest point.
+func TestExtendedTargetsNeedTheNewestFormat(t *testing.T) {
+	t.Parallel()
+	for _, bootstrap := range []ferryman.BackupBootstrap{
+		{RestorePoint: "a"}, {BeforeXID: 900}, {AfterXID: 900}, {FromBackup: "b1"},
+	} {
+		for _, format := range []uint32{ferryman.FormatControls, ferryman.FormatOperations} {
+			s := promoted(t)
+			s.Format = format
+			s = apply(t, s, withBackups(s, "/a"))
+			d := s.Accepted.Document
+			d.Generation++
+			d.Backups = &ferryman.BackupPolicy{Repository: d.Backups.Repository, Bootstrap: &bootstrap}
+			restore := ask(ferryman.RequestRestore, nil)
+			restore.Request.Restore = d.Backups.BootstrapTarget()
+			for _, c := range []command{restore, accept(d)} {
+				c.At = t0.Add(time.Minute)
+				if _, _, err := state.Apply(s, c); errors.Is(err, ferryman.ErrRefused) != (format < ferryman.FormatOperations) {
+					t.Errorf("%+v in format %d: got %v", bootstrap, format, err)
+				}
+			}
+		}
+	}
+}

@@ -27,6 +27,8 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 		{"maxLagBytes: 0", d.Database.Failover.ZeroLag, ferryman.FormatControls},
 		{"bake: 0s without canary", d.Rollout.ZeroBake && d.Rollout.Canary == nil, ferryman.FormatControls},
 		{"backups.bootstrap.takeOverFrom", d.Backups.TakeOverFrom() != "", ferryman.FormatOperations},
+		{"restorePoint, beforeXid, afterXid or fromBackup in backups.bootstrap",
+			d.Backups.BootstrapTarget().IsExtended(), ferryman.FormatOperations},
 		{"s3.instanceRole", d.Backups.UsesInstanceRole(), ferryman.FormatOperations},
 		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", ferryman.FormatOperations},
 	}

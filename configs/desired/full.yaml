@@ -212,6 +212,15 @@ backups:
     #time: 2027-01-15T09:30:00Z
     # Restores the backup with this ID, without replaying later changes.
     #backup: 20270110-020000F
+    # Restores to the newest restore point with this name. PostgreSQL only.
+    #restorePoint: before-migration
+    # Stops just before the commit of this transaction. PostgreSQL only.
+    #beforeXid: 48213377
+    # Stops just after the commit of this transaction. PostgreSQL only.
+    #afterXid: 48213377
+    # Starts from the backup with this ID, instead of the last one before the target, and
+    # replays the later changes. PostgreSQL only.
+    #fromBackup: 20270103-020000F
     # The ID of the cluster that owns the repository. Confirms that it is down, although its
     # heartbeat is less than five minutes old.
     #takeOverFrom: orders-3f9a1c2e
