@@ -130,7 +130,7 @@ func (e *execution) runTests(ctx context.Context, env []string) error {
 
 func (e *execution) goTest(root string) []string {
 	run := pattern(e.tests)
-	if e.subtest != "" && e.tests == "" { // the stage runs a whole package, so this selects tests
+	if e.namesTests() {
 		run = e.subtest
 	} else if e.subtest != "" {
 		run += "/" + e.subtest

@@ -54,8 +54,13 @@ func (r runner) runJob(ctx context.Context, j job) *result {
 		}
 		err = e.run(ctx)
 	}
-	e.res.finish(err, j.subtest != "" && j.tests != "")
+	e.res.finish(err, j.subtest != "" && !j.namesTests())
 	return e.res
+}
+
+// namesTests reports whether the part after the stage's name selects tests instead of subtests.
+func (j job) namesTests() bool {
+	return j.subtest != "" && (j.tests == "" || strings.HasPrefix(j.subtest, "Test"))
 }
 
 var notInFileNames = regexp.MustCompile(`[^a-z0-9.]+`)
