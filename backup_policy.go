@@ -11,6 +11,7 @@ import (
 
 // BackupPolicy is the backups block of the desired state. It requires FormatControls.
 type BackupPolicy struct {
+	// Repository may be zero in a standby cluster that has Second.
 	Repository Repository `json:"repository"`
 	// Every is the interval between backups. They are incremental if the engine supports that.
 	Every Period `json:"every,omitempty"`
@@ -28,6 +29,8 @@ type BackupPolicy struct {
 	// Bootstrap makes a new cluster restore its first database instead of creating an empty one. It
 	// has no effect once the cluster has a database.
 	Bootstrap *BackupBootstrap `json:"bootstrap,omitempty"`
+	// Second is nil without a second repository.
+	Second *SecondBackupPolicy `json:"second,omitempty"`
 }
 
 // BackupBootstrap says what a new cluster restores. Without a target, that is everything.
@@ -65,6 +68,13 @@ func (p *BackupPolicy) TakeOverFrom() string {
 	return p.Bootstrap.TakeOverFrom
 }
 
+// TakesOver reports whether p has a Bootstrap that makes the cluster the owner of the repository
+// that it restores. p may be nil, and must have its default names.
+func (p *BackupPolicy) TakesOver() bool {
+	return p != nil && p.Bootstrap != nil &&
+		(p.Bootstrap.Repository == nil || p.Bootstrap.Repository.String() == p.Repository.String())
+}
+
 // Repository is where backups are stored. Exactly one of Path and S3 is set.
 type Repository struct {
 	// Path is a directory that all database nodes share.
@@ -97,7 +107,8 @@ type S3Repository struct {
 // UsesInstanceRole reports whether a repository of p has S3.InstanceRole. p may be nil.
 func (p *BackupPolicy) UsesInstanceRole() bool {
 	uses := func(r *Repository) bool { return r != nil && r.S3 != nil && r.S3.InstanceRole }
-	return p != nil && (uses(&p.Repository) || p.Bootstrap != nil && uses(p.Bootstrap.Repository))
+	return p != nil && (uses(&p.Repository) || p.Bootstrap != nil && uses(p.Bootstrap.Repository) ||
+		p.Second != nil && uses(&p.Second.Repository))
 }
 
 // String returns the repository's location and name, which together identify it.
@@ -133,21 +144,30 @@ func (p BackupPolicy) WithDefaults() BackupPolicy {
 // It is part of the database's Target, so that a rollout performs any restart that this needs.
 const ParameterArchive = "backup-archive"
 
+// ArchiveAlways is the value of ParameterArchive with a second repository, to which the nodes of a
+// standby cluster archive too. It does not depend on the cluster's role, so that a site switch
+// needs no rollout.
+const ArchiveAlways = "always"
+
 // withArchiving adds ParameterArchive to t, which the caller owns, if the engine needs it.
 func (s State) withArchiving(t Target) Target {
-	if s.Backups == nil || !s.Backups.Archiving {
+	value := "on"
+	if s.SecondBackups != nil && s.SecondBackups.Archiving {
+		value = ArchiveAlways
+	} else if s.Backups == nil || !s.Backups.Archiving {
 		return t
 	}
 	if t.Parameters == nil {
 		t.Parameters = map[string]string{}
 	}
-	t.Parameters[ParameterArchive] = "on"
+	t.Parameters[ParameterArchive] = value
 	return t
 }
 
-// BackupPolicy returns the backups block in effect, with defaults, or nil if there is none.
+// BackupPolicy returns the backups block in effect, with defaults, or nil if there is none or it
+// has only a second repository.
 func (s State) BackupPolicy() *BackupPolicy {
-	if s.Accepted == nil || s.Accepted.Document.Backups == nil {
+	if s.Accepted == nil || !s.Accepted.Document.Backups.HasFirst() {
 		return nil
 	}
 	p := s.Accepted.Document.Backups.WithDefaults()
@@ -161,9 +181,9 @@ func (s State) BackupPolicy() *BackupPolicy {
 	return &p
 }
 
-// WritesBackups reports whether the cluster may write to its repository.
+// WritesBackups reports whether the cluster may write to its first repository.
 func (s State) WritesBackups() bool {
-	return s.Accepted != nil && s.Accepted.Document.Backups != nil && s.Standby == nil
+	return s.Accepted != nil && s.Accepted.Document.Backups.HasFirst() && s.Standby == nil
 }
 
 // NextAfter returns the first scheduled time after t for an interval. The times are fixed, so that

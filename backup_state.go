@@ -63,6 +63,8 @@ type BackupArgs struct {
 	// Repository is the String of the repository for which the step was planned. The node takes the
 	// settings from the desired state, which it has verified.
 	Repository string `json:"repository"`
+	// Second reports that it is the second repository. It requires FormatOperations.
+	Second bool `json:"second,omitempty"`
 	// Full makes a backup a full one.
 	Full bool `json:"full,omitempty"`
 	// Cutoff and Keep are the arguments of Catalog.Expired. An empty Keep means the newest backup.
@@ -101,7 +103,7 @@ type BackupProgress struct {
 	Work Work   `json:"work"`
 }
 
-// BackupState is what the cluster remembers of its repository. It outlasts the step history, and
+// BackupState is what the cluster remembers of one repository. It outlasts the step history, and
 // starts afresh when the repository changes. Its times are those of the leader.
 type BackupState struct {
 	// Repository is the String of the repository, and Since when the cluster began to use it.
@@ -132,9 +134,11 @@ type BackupState struct {
 	DamagedOn NodeID `json:"damagedOn,omitempty"`
 	// ReclaimFrom is the Owner of a RequestReclaimBackups that has yet to succeed.
 	ReclaimFrom string `json:"reclaimFrom,omitempty"`
-	// TakeOver is set from a standby cluster's promotion until it owns the repository.
+	// TakeOver is set from a standby cluster's promotion until it owns the repository. For the
+	// second repository it is set after a disaster recovery instead, and the owner must be down.
 	TakeOver bool `json:"takeOver,omitempty"`
 	// Leftovers are the nodes that may still have the copy of an abandoned restore or verification.
+	// Those of both repositories are in the first of State.BackupSets.
 	Leftovers []NodeID `json:"leftovers,omitempty"`
 }
 
@@ -218,6 +222,8 @@ type Restore struct {
 	Target RestoreTarget `json:"target,omitzero"`
 	By     string        `json:"by"`
 	Began  time.Time     `json:"began"`
+	// Second reports that it reads the second repository. It requires FormatOperations.
+	Second bool `json:"second,omitempty"`
 	// Bootstrap reports that it creates the cluster's first database.
 	Bootstrap bool         `json:"bootstrap,omitempty"`
 	Phase     RestorePhase `json:"phase"`
@@ -285,25 +291,14 @@ func (s State) FencedForRestore() bool {
 	return s.Restore.In(RestoreFencing) && fencedSince(s.Restore.FirstStep)
 }
 
-// BackupToKeep returns the BackupArgs.Keep of an expiry. It returns false if nothing may be
-// removed, because no backup has been verified yet.
-func (s State) BackupToKeep() (id string, ok bool) {
-	switch policy := s.BackupPolicy(); {
-	case policy == nil || s.Backups == nil:
-		return "", false
-	case policy.VerifyEvery == Never:
-		return "", true
-	case s.Backups.Verified == nil:
-		return "", false
-	}
-	return s.Backups.Verified.Backup, true
-}
+// BackupToKeep is BackupSet.ToKeep for the first repository.
+func (s State) BackupToKeep() (id string, ok bool) { return s.BackupSet(false).ToKeep() }
 
 // BackupNode returns the node that took a backup, or "" if the step history no longer shows that.
-func (s State) BackupNode(id string) NodeID {
+func (s State) BackupNode(second bool, id string) NodeID {
 	for _, st := range s.Ledger {
-		if st.Op == OpBackupCreate && st.Outcome.Done() && st.Outcome.Result.Backup != nil &&
-			st.Outcome.Result.Backup.Backup == id {
+		if st.Op == OpBackupCreate && st.OnSecond() == second && st.Outcome.Done() &&
+			st.Outcome.Result.Backup != nil && st.Outcome.Result.Backup.Backup == id {
 			return st.Node
 		}
 	}

@@ -1,7 +1,9 @@
 package ferryman
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 )
@@ -10,6 +12,8 @@ import (
 type BackupStatus struct {
 	// Repository is the repository's location and name.
 	Repository string `json:"repository"`
+	// Second reports that it is the second repository.
+	Second bool `json:"second,omitempty"`
 	// Last is the newest backup, or nil.
 	Last *Backup `json:"last,omitempty"`
 	// Next is when the next backup is due. Overdue reports that it should have finished by now.
@@ -28,7 +32,7 @@ type BackupStatus struct {
 	Gap string `json:"gap,omitempty"`
 	// Verified is the last successful test restore, or nil.
 	Verified *Verification `json:"verified,omitempty"`
-	// Archive is the primary's archiving status, or nil.
+	// Archive is the archiving status of the primary or of a standby cluster, or nil.
 	Archive *ArchiveStatus `json:"archive,omitempty"`
 	// Problems are messages for the operator.
 	Problems []string `json:"problems,omitempty"`
@@ -37,16 +41,21 @@ type BackupStatus struct {
 // minBackupGrace is the least time by which a backup must be late to be overdue.
 const minBackupGrace = 10 * time.Minute
 
-// BackupStatus returns the summary of the cluster's backups, or nil if none are configured.
-func (r Report) BackupStatus() *BackupStatus {
-	policy, b := r.State.BackupPolicy(), r.State.Backups
-	if policy == nil || b == nil || r.State.Standby != nil {
+// BackupStatus is BackupStatusOf the first repository.
+func (r Report) BackupStatus() *BackupStatus { return r.BackupStatusOf(false) }
+
+// BackupStatusOf returns the summary of the first or the second repository, or nil if the cluster
+// does not write to it.
+func (r Report) BackupStatusOf(second bool) *BackupStatus {
+	set := r.State.BackupSet(second)
+	if set == nil || !set.Writable {
 		return nil
 	}
+	policy, b := set.Policy, set.BackupState
 	out := &BackupStatus{
 		Repository: b.Repository, Last: b.Catalog.Newest(), Next: b.Since, Failing: b.Create.Error != "",
 		PointInTime: len(b.Catalog.Ranges) > 0, Ranges: slices.Clone(b.Catalog.Ranges), Verified: b.Verified,
-		Archive: r.View.Archive(r.State),
+		Archive: r.View.ArchiveOf(r.State, second), Second: second,
 	}
 	if !b.Create.Began.IsZero() {
 		out.Next = policy.NextAfter(b.Create.Began, policy.Every)
@@ -55,16 +64,16 @@ func (r Report) BackupStatus() *BackupStatus {
 	if out.Last != nil {
 		grace = max(grace, 2*out.Last.Ended.Sub(out.Last.Began))
 	}
-	out.Overdue = r.State.WritesBackups() && r.Time.Sub(out.Next) > grace
+	out.Overdue = r.Time.Sub(out.Next) > grace
 	switch a := out.Archive; {
 	case !out.PointInTime && out.Last != nil:
 		out.Ranges = []RestoreRange{{From: b.Catalog.Backups[0].Ended, To: out.Last.Ended}}
-	case out.PointInTime && a != nil && r.State.ArchiveContinues(a):
+	case out.PointInTime && a != nil && b.ContinuedBy(a, r.State.BackupEpoch()):
 		if newest := &out.Ranges[len(out.Ranges)-1]; a.Through.After(newest.To) {
 			newest.Extend(a.Through, a.End)
 		}
 	case out.PointInTime && b.Catalog.Gap == "":
-		out.EndUnknown = a == nil || b.PreparedEpoch != r.State.Primary.Epoch
+		out.EndUnknown = a == nil || b.PreparedEpoch != r.State.BackupEpoch()
 	}
 	if out.PointInTime && len(b.Damaged) > 0 {
 		out.Ranges = b.withoutSuspectTimes(out.Ranges)
@@ -107,24 +116,58 @@ func (b *BackupState) withoutSuspectTimes(ranges []RestoreRange) (kept []Restore
 	return kept
 }
 
-// Archive returns the archiving status of the primary, or nil if it is unknown.
-func (v View) Archive(s State) *ArchiveStatus {
+// Archive is ArchiveOf the first repository.
+func (v View) Archive(s State) *ArchiveStatus { return v.ArchiveOf(s, false) }
+
+// ArchiveOf returns the primary's archiving status for the first or the second repository, or nil
+// if it is unknown. In a standby cluster every node archives the same log, so the best one counts.
+func (v View) ArchiveOf(s State, second bool) (best *ArchiveStatus) {
+	if second && s.Standby != nil {
+		for _, id := range slices.Sorted(maps.Keys(v.Nodes)) {
+			for _, svc := range v.Nodes[id].Status.Services {
+				if a := svc.Instance.SecondArchive; a != nil && v.Nodes[id].Reachable && a.isBetterThan(best) {
+					best = a
+				}
+			}
+		}
+		return best
+	}
 	n := v.Nodes[s.Primary.Node]
-	if svc, ok := n.Status.Service(s.Primary.Slot); ok && n.Reachable {
+	switch svc, ok := n.Status.Service(s.Primary.Slot); {
+	case !ok || !n.Reachable:
+		return nil
+	case second:
+		return svc.Instance.SecondArchive
+	default:
 		return svc.Instance.Archive
 	}
-	return nil
 }
 
-// ArchiveContinues reports whether the log that the primary archives extends the catalog's newest
-// range. After a change of the primary, that is unknown until the catalog has been read again.
+// isBetterThan prefers the node that has archived more. Among equals an error counts, because a
+// node that receives no log has nothing to fail at.
+func (a *ArchiveStatus) isBetterThan(other *ArchiveStatus) bool {
+	return other == nil || cmp.Or(cmp.Compare(a.End.Position, other.End.Position),
+		cmp.Compare(a.Error, other.Error), a.Through.Compare(other.Through)) > 0
+}
+
+// ArchiveContinues is BackupState.ContinuedBy for the first repository and the current primary.
 func (s State) ArchiveContinues(a *ArchiveStatus) bool {
-	b := s.Backups
-	return b != nil && b.Catalog.Gap == "" && b.PreparedEpoch == s.Primary.Epoch && !a.Dropped.After(b.Create.Began)
+	return s.Backups != nil && s.Backups.ContinuedBy(a, s.Primary.Epoch)
+}
+
+// ContinuedBy reports whether the log that is archived in an epoch extends the catalog's newest
+// range. After a change of the primary, that is unknown until the catalog has been read again.
+func (b *BackupState) ContinuedBy(a *ArchiveStatus, epoch uint64) bool {
+	return b.Catalog.Gap == "" && b.PreparedEpoch == epoch && !a.Dropped.After(b.Create.Began)
 }
 
 func (s *BackupStatus) describeProblems(b *BackupState) (problems []string) {
-	add := func(format string, args ...any) { problems = append(problems, fmt.Sprintf(format, args...)) }
+	add := func(format string, args ...any) {
+		if s.Second {
+			format = "second repository: " + format
+		}
+		problems = append(problems, fmt.Sprintf(format, args...))
+	}
 	if s.Overdue {
 		add("a backup has been due since %s", timestamp(s.Next.Truncate(time.Second)))
 	}
@@ -145,7 +188,7 @@ func (s *BackupStatus) describeProblems(b *BackupState) (problems []string) {
 	case a == nil || a.Error == "":
 	case a.Pending == 0:
 		add("archiving is failing: %s", Brief(a.Error))
-	case a.FullIn > 0:
+	case a.FullIn > 0 && !s.Second: // whose WAL is dropped before the disk is full
 		add("WAL archiving is failing (%s of WAL waiting, disk space for about %s more): %s",
 			a.Pending.Human(), Period(max(time.Minute, a.FullIn.Std().Round(time.Minute))), Brief(a.Error))
 	default:

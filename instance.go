@@ -145,6 +145,9 @@ type Instance struct {
 	Unreplicated []string `json:"unreplicated,omitempty"`
 	// Archive is reported by a primary that archives its log to the backup repository.
 	Archive *ArchiveStatus `json:"archive,omitempty"`
+	// SecondArchive is the same for the second repository. The nodes of a standby cluster report it
+	// too.
+	SecondArchive *ArchiveStatus `json:"secondArchive,omitempty"`
 	// SetAside lists the preserved data directories.
 	SetAside []Aside `json:"setAside,omitempty"`
 	// Adoption describes an existing database that the cluster has not adopted; nil for all others.

@@ -21,6 +21,8 @@ type Report struct {
 	Decision Decision `json:"decision"`
 	// Backups is the result of BackupStatus, for readers of the JSON form.
 	Backups *BackupStatus `json:"backups,omitempty"`
+	// SecondBackups is the same for the second repository.
+	SecondBackups *BackupStatus `json:"secondBackups,omitempty"`
 }
 
 // Brief reduces a reason to one line: its first line and the last line of any log that it quotes.

@@ -57,6 +57,9 @@ type Request struct {
 	Restore RestoreTarget `json:"restore,omitzero"`
 	// Owner accompanies RequestReclaimBackups. It is the ID of the repository's present owner.
 	Owner string `json:"owner,omitempty"`
+	// Second makes a request about backups, or a restore, use the second repository. It requires
+	// FormatOperations.
+	Second bool `json:"second,omitempty"`
 	// Slot limits a reinit to one of the node's services, for an engine with roles.
 	Slot string `json:"slot,omitempty"`
 }

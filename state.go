@@ -101,6 +101,8 @@ type State struct {
 	// Backups is nil without a backups block. Restore is the current or latest restore.
 	Backups *BackupState `json:"backups,omitempty"`
 	Restore *Restore     `json:"restore,omitempty"`
+	// SecondBackups is nil without backups.second. It requires FormatOperations.
+	SecondBackups *BackupState `json:"secondBackups,omitempty"`
 	// Outage is the beginning of the current period in which writes are unavailable or unknown.
 	Outage *Writes `json:"outage,omitempty"`
 	// Tokens are the unused join tokens, by ID.

@@ -34,45 +34,76 @@ var backupTasks = map[ferryman.Op]struct {
 	ferryman.OpBackupVerify:  {"the verification of the newest backup", 6 * time.Hour},
 }
 
-// backupSchedule has the facts that all recurring operations need.
+// backupSchedule has the facts that the recurring operations of one repository need.
 type backupSchedule struct {
-	*ferryman.BackupState
+	*ferryman.BackupSet
 	c      *facts.Cluster
-	policy *ferryman.BackupPolicy
 	traits *ferryman.BackupTraits
 }
 
 // runBackups proposes the recurring operation that is most urgently due. The next pass considers
 // the others.
 func runBackups(c *facts.Cluster, p *proposal) {
-	if c.State.Backups == nil {
+	sets := c.State.BackupSets()
+	if len(sets) == 0 {
 		return
 	}
 	if !c.State.WantsDemotion() { // which needs the primary's backup lane
-		discardLeftovers(c, p)
+		discardLeftovers(c, p, sets[0])
 	}
-	s := backupSchedule{c.State.Backups, c, c.State.BackupPolicy(), c.BackupTraits()}
+	sets = slices.DeleteFunc(sets, func(b *ferryman.BackupSet) bool { return !b.Writable })
+	traits := c.BackupTraits()
 	switch {
-	case !c.State.WritesBackups() || c.State.AwaitsBootstrap() || !s.hasDatabase():
+	case len(sets) == 0 || c.State.AwaitsBootstrap() || !hasDatabaseToBackUp(c):
 		return
-	case s.traits == nil:
+	case traits == nil:
 		p.wait("backup-unsupported", "", "no backups are taken, because engine %s does not support them in this "+
 			"configuration; remove the backups block from the desired state, or see "+
 			"the manual's page on backups", c.Engine)
 		return
-	case s.Archiving && c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] == "":
+	case !sets[0].Archiving:
+	case c.State.Standby != nil && !slices.ContainsFunc(c.BackupWorkers(), archivesAsStandby):
+		p.wait("backup", "", "backups will begin once the rollout that turns on WAL archiving has reached a node")
+		return
+	case c.State.Standby == nil && c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] == "":
 		p.wait("backup", "", "backups will begin once the rollout that turns on WAL archiving has reached the primary")
 		return
-	case s.prepareIsDue():
-		s.prepare(p)
 	}
+	// A failing check backs off, so it leaves the lane to the other repository in between.
+	for _, b := range sets {
+		if s := (backupSchedule{b, c, traits}); s.prepareIsDue() && (len(p.steps) == 0 || b == sets[0]) {
+			s.prepare(p)
+		}
+	}
+	// The repositories take turns, in case one alone would keep a lane busy.
+	slices.SortStableFunc(sets, func(a, b *ferryman.BackupSet) int {
+		return cmp.Compare(lastBackupWork(c, a), lastBackupWork(c, b))
+	})
+	for _, b := range sets {
+		backupSchedule{b, c, traits}.work(p)
+	}
+}
+
+// lastBackupWork returns the ID of the repository's newest step other than a check, or 0.
+func lastBackupWork(c *facts.Cluster, b *ferryman.BackupSet) uint64 {
+	for i := len(c.State.Ledger) - 1; i >= 0; i-- {
+		st := &c.State.Ledger[i]
+		if st.Op.InBackupLane() && st.Op != ferryman.OpBackupPrepare && st.OnSecond() == b.Second {
+			return st.ID
+		}
+	}
+	return 0
+}
+
+// work proposes an expiry, verification or backup.
+func (s backupSchedule) work(p *proposal) {
 	// Backups of incomplete data would pass their verification, and the good ones would expire.
-	if c.State.PartlyRestored || s.Prepare.Step == 0 || s.Prepare.Error != "" || s.PreparedEpoch != c.State.Primary.Epoch ||
-		len(p.steps) > 0 || c.Steps.IsRunning(ferryman.OpBackupExpire) {
+	if s.c.State.PartlyRestored || s.Prepare.Step == 0 || s.Prepare.Error != "" ||
+		s.PreparedEpoch != s.c.State.BackupEpoch() || len(p.steps) > 0 || s.isRunning(ferryman.OpBackupExpire) {
 		return
 	}
 	// An expiry runs alone, because it could remove files that a backup or verification is reading.
-	busy := c.Steps.IsRunning(ferryman.OpBackupCreate) || c.Steps.IsRunning(ferryman.OpBackupVerify)
+	busy := s.isRunning(ferryman.OpBackupCreate) || s.isRunning(ferryman.OpBackupVerify)
 	if args, due := s.expiry(); due && !busy {
 		s.attempt(p, ferryman.OpBackupExpire, args, s.healthyWorkers())
 	}
@@ -84,37 +115,53 @@ func runBackups(c *facts.Cluster, p *proposal) {
 	}
 }
 
-// hasDatabase reports whether there is a database to back up that no role change is affecting.
-func (s backupSchedule) hasDatabase() bool {
-	if s.c.SinglePrimary {
-		return s.c.PrimaryHealthy() && !s.c.Steps.IsBecomingWritable(s.c.State.Primary.Node)
+// isRunning reports whether op is running for this repository.
+func (s backupSchedule) isRunning(op ferryman.Op) bool {
+	return s.c.Steps.AnyOpen(func(st *ferryman.Step) bool { return st.Op == op && st.OnSecond() == s.Second })
+}
+
+// hasDatabaseToBackUp reports whether there is a database that no role change is affecting.
+func hasDatabaseToBackUp(c *facts.Cluster) bool {
+	switch {
+	case c.State.Standby != nil:
+		return c.State.Initialised && len(standbyNodes(c)) > 0
+	case c.SinglePrimary:
+		return c.PrimaryHealthy() && !c.Steps.IsBecomingWritable(c.State.Primary.Node)
 	}
-	_, installed := s.c.State.Complete[ferryman.PartDatabase]
-	return installed && s.c.State.Primary.Epoch == 0 && slices.ContainsFunc(s.c.Serving, facts.AllRunning)
+	_, installed := c.State.Complete[ferryman.PartDatabase]
+	return installed && c.State.Primary.Epoch == 0 && slices.ContainsFunc(c.Serving, facts.AllRunning)
+}
+
+func archivesAsStandby(w facts.BackupWorker) bool {
+	return w.Service.Launched.Parameters[ferryman.ParameterArchive] == ferryman.ArchiveAlways
 }
 
 func isRequested(a ferryman.BackupAttempts) bool { return a.Requested > a.Step }
 
 // isScheduled reports whether a scheduled time has passed since last, or there is no last time.
 func (s backupSchedule) isScheduled(last time.Time, every ferryman.Period) bool {
-	return last.IsZero() || !s.c.Now.Before(s.policy.NextAfter(last, every))
+	return last.IsZero() || !s.c.Now.Before(s.Policy.NextAfter(last, every))
 }
 
 func (s backupSchedule) prepareIsDue() bool {
-	return isRequested(s.Prepare) || s.Prepare.Error != "" || s.PreparedEpoch != s.c.State.Primary.Epoch ||
-		s.c.Now.Sub(s.Prepare.Began) >= prepareEvery || demotionAwaitsRepository(s.c)
+	return isRequested(s.Prepare) || s.Prepare.Error != "" || s.PreparedEpoch != s.c.State.BackupEpoch() ||
+		s.c.Now.Sub(s.Prepare.Began) >= prepareEvery || !s.Second && demotionAwaitsRepository(s.c)
 }
 
 // prepare runs on the primary, if there is one.
 func (s backupSchedule) prepare(p *proposal) {
 	c := s.c
-	workers := slices.DeleteFunc(s.healthyWorkers(), func(w facts.BackupWorker) bool { return c.SinglePrimary && !w.Primary })
+	workers := slices.DeleteFunc(s.healthyWorkers(), func(w facts.BackupWorker) bool {
+		return c.SinglePrimary && c.State.Standby == nil && !w.Primary
+	})
 	// A new primary must archive what its predecessor left, and has better things to do than to
 	// finish the work that it was given as a replica.
 	switch st := c.BackupStepOn(c.State.Primary.Node); {
+	case len(p.cancels) > 0: // the other repository has freed the lane for itself
 	case st != nil && st.Args.Epoch != c.State.Primary.Epoch:
 		p.close(c, st, ferryman.StatusCancelled, "the node has become the primary")
-	case st != nil && st.Op != ferryman.OpBackupPrepare && c.State.WantsDemotion():
+	case st != nil && (st.Op != ferryman.OpBackupPrepare || st.OnSecond()) && c.State.WantsDemotion() && !s.Second &&
+		s.retryDelay(ferryman.OpBackupPrepare) <= 0:
 		p.close(c, st, ferryman.StatusCancelled, "the cluster is being demoted to a standby")
 	default:
 		s.attempt(p, ferryman.OpBackupPrepare, ferryman.BackupArgs{}, workers)
@@ -124,21 +171,24 @@ func (s backupSchedule) prepare(p *proposal) {
 func (s backupSchedule) backupIsDue() bool {
 	// If a backup does not close the gap, the next one waits for the next check of the repository.
 	gap := s.Catalog.Gap != "" && s.Prepare.Step > s.Create.Step || s.Catalog.Newest() == nil
-	archive := s.c.View.Archive(s.c.State)
+	archive := s.c.View.ArchiveOf(s.c.State, s.Second)
 	dropped := archive != nil && archive.Error == "" && archive.Dropped.After(s.Create.Began) &&
 		archive.Dropped.Before(s.c.Now)
 	return gap || dropped || isRequested(s.Create) || s.fullIsDue() ||
-		s.isScheduled(s.Create.Began, s.policy.Every) || upgradeNeedsBackup(s.c)
+		s.isScheduled(s.Create.Began, s.Policy.Every) || upgradeNeedsBackup(s.c) && s.Second == !s.c.State.WritesBackups()
 }
 
 func (s backupSchedule) fullIsDue() bool {
-	return s.FullFrom > 0 || s.isScheduled(s.Full, s.policy.FullEvery)
+	return s.FullFrom > 0 || s.isScheduled(s.Full, s.Policy.FullEvery)
 }
 
 func (s backupSchedule) create(p *proposal) {
 	if s.traits.NotDuringUpgrade && s.c.RunsMixedVersions() {
 		p.wait("backup", "", "a backup is due, and will be taken once all database nodes run the same version again")
 		return
+	}
+	if !s.c.SinglePrimary && s.c.Steps.IsRunning(ferryman.OpBackupCreate) {
+		return // all nodes take part in a backup, and in one at a time
 	}
 	workers := slices.DeleteFunc(s.healthyWorkers(), func(w facts.BackupWorker) bool {
 		return s.c.SinglePrimary && !w.Primary && (s.traits.PrimaryOnly || w.Settings.ApplyDelay > 0)
@@ -162,52 +212,90 @@ func (s backupSchedule) verifyIsDue() bool {
 		return false
 	case isRequested(s.Verify):
 		return true
-	case s.policy.VerifyEvery == ferryman.Never:
+	case s.Policy.VerifyEvery == ferryman.Never:
 		return false
 	case s.Verified != nil && s.Verify.Error == "":
-		due = s.policy.NextAfter(s.Verify.Began, s.policy.VerifyEvery)
+		due = s.Policy.NextAfter(s.Verify.Began, s.Policy.VerifyEvery)
 	}
 	return !s.c.Now.Before(due) && (!s.Create.Began.Before(due) || s.Create.Error != "" || !s.backupIsDue())
 }
 
 // expiry returns the arguments of an expiry, and whether it would remove anything.
 func (s backupSchedule) expiry() (args ferryman.BackupArgs, due bool) {
-	keep, ok := s.c.State.BackupToKeep()
+	keep, ok := s.ToKeep()
 	if !ok || s.Catalog.Newest() == nil || s.c.State.Frozen != nil ||
 		s.Expire.Step > max(s.Create.Step, s.Verify.Step, s.Prepare.Step) {
 		return args, false
 	}
-	args = ferryman.BackupArgs{Cutoff: s.c.Now.Add(-s.policy.Retention.Std()), Keep: keep}
+	args = ferryman.BackupArgs{Cutoff: s.c.Now.Add(-s.Policy.Retention.Std()), Keep: keep}
 	unlisted := s.Catalog.Omitted > 0 && s.Expire.Step < s.Create.Step
 	return args, unlisted || s.Expire.Error != "" || s.Catalog.Expired(args.Cutoff, cmp.Or(keep, s.Catalog.Newest().ID)) > 0
 }
 
 // healthyWorkers returns the workers whose databases are healthy and are about to stay so.
 func (s backupSchedule) healthyWorkers() []facts.BackupWorker {
-	return slices.DeleteFunc(s.c.BackupWorkers(), func(w facts.BackupWorker) bool {
-		_, requested := s.c.State.NodeRequests[w.ID()]
-		return w.Down != "" || requested
+	c := s.c
+	workers := slices.DeleteFunc(c.BackupWorkers(), func(w facts.BackupWorker) bool {
+		_, requested := c.State.NodeRequests[w.ID()]
+		return requested
 	})
+	isDown := func(w facts.BackupWorker) bool { return w.Down != "" }
+	if c.State.Standby == nil {
+		return slices.DeleteFunc(workers, isDown)
+	}
+	following := standbyNodes(c)
+	workers = slices.DeleteFunc(workers, func(w facts.BackupWorker) bool {
+		return s.Archiving && !archivesAsStandby(w) ||
+			!slices.ContainsFunc(following, func(n standbyNode) bool { return n.ID() == w.ID() })
+	})
+	if healthy := slices.DeleteFunc(slices.Clone(workers), isDown); len(healthy) > 0 {
+		return healthy
+	}
+	return workers // all are unhealthy while the source is down, which is when backups matter most
+}
+
+// retryDelay returns how long op is still backing off.
+func (s backupSchedule) retryDelay(op ferryman.Op) time.Duration {
+	earlier := s.Attempts(op)
+	if earlier.Failures == 0 {
+		return 0
+	}
+	return min(backupTasks[op].maxRetry, firstBackupRetry<<min(2*(earlier.Failures-1), 20)) - s.c.Now.Sub(earlier.Failed)
 }
 
 // attempt proposes op on one of workers, unless it is running or backing off.
 func (s backupSchedule) attempt(p *proposal, op ferryman.Op, args ferryman.BackupArgs, workers []facts.BackupWorker) {
-	c, earlier, task := s.c, s.Attempts(op), backupTasks[op]
-	backoff := min(task.maxRetry, firstBackupRetry<<min(2*max(0, earlier.Failures-1), 20))
-	idle := slices.DeleteFunc(slices.Clone(workers), func(w facts.BackupWorker) bool { return c.BackupStepOn(w.ID()) != nil })
-	switch delay := backoff - c.Now.Sub(earlier.Failed); {
-	case c.Steps.IsRunning(op):
-	case earlier.Failures > 0 && delay > 0:
+	c, earlier, task := s.c, s.Attempts(op), backupTasks[op].name+ferryman.InRepository(s.Second)
+	if s.Second && op == ferryman.OpBackupPrepare {
+		task = "the check of the second repository"
+	}
+	idle := s.idleWorkers(workers, earlier.Failures)
+	switch delay := s.retryDelay(op); {
+	case s.isRunning(op):
+	case delay > 0:
 		p.wait("backup", earlier.Node, "%s has failed %s and will be retried in %s",
-			task.name, facts.Count(earlier.Failures, "time"), delay.Round(time.Second))
+			task, facts.Count(earlier.Failures, "time"), delay.Round(time.Second))
 	case len(workers) == 0:
 		p.wait("backup", "", "%s is due and is waiting for a healthy node; repair one that `ferryman nodes` "+
-			"shows as unhealthy", task.name)
+			"shows as unhealthy", task)
 	case len(idle) > 0:
+		args.Second = s.Second
 		st := backupStep(c, op, chooseWorker(idle, earlier.Failures, earlier.Node), args)
 		st.Attempt = earlier.Failures + 1
 		p.step(st)
 	}
+}
+
+// idleWorkers returns the workers whose lanes are free. Both repositories are usually due at the
+// same time, which is no reason to load the primary.
+func (s backupSchedule) idleWorkers(workers []facts.BackupWorker, failures int) []facts.BackupWorker {
+	sparePrimary := failures < 2 && slices.ContainsFunc(workers, func(w facts.BackupWorker) bool {
+		st := s.c.BackupStepOn(w.ID())
+		return !w.Primary && st != nil && st.OnSecond() != s.Second
+	})
+	return slices.DeleteFunc(slices.Clone(workers), func(w facts.BackupWorker) bool {
+		return s.c.BackupStepOn(w.ID()) != nil || w.Primary && sparePrimary
+	})
 }
 
 // chooseWorker returns the best worker that did not fail last. Every third attempt goes to the
@@ -222,12 +310,12 @@ func chooseWorker(workers []facts.BackupWorker, failures int, failed ferryman.No
 
 // backupStep returns the first attempt of op on a worker.
 func backupStep(c *facts.Cluster, op ferryman.Op, w facts.BackupWorker, args ferryman.BackupArgs) ferryman.Step {
-	args.Service, args.Repository = w.Service.Slot, c.State.Backups.Repository
+	args.Service, args.Repository = w.Service.Slot, c.State.BackupSet(args.Second).Repository
 	st := ferryman.Step{
 		Op: op, Node: w.ID(), Attempt: 1, Deadline: c.Policy.StepDeadline,
-		Args: ferryman.Args{Epoch: c.State.Primary.Epoch, Backup: &args},
+		Args: ferryman.Args{Epoch: c.State.BackupEpoch(), Backup: &args},
 	}
-	if c.SinglePrimary && !w.Primary {
+	if c.SinglePrimary && c.State.Standby == nil && !w.Primary {
 		st.Args.From = c.PrimaryService().Address
 	}
 	return st
@@ -257,16 +345,21 @@ func superviseBackupStep(c *facts.Cluster, p *proposal, st *ferryman.Step) {
 }
 
 // upgradeNeedsBackup reports whether a rollout of another database version is ready to begin but
-// for the backup that backups.maxAgeBeforeUpgrade requires.
+// for the backup that backups.maxAgeBeforeUpgrade requires. The second repository counts only if
+// the cluster writes to no other, so that its outage holds no upgrade up.
 func upgradeNeedsBackup(c *facts.Cluster) bool {
-	b := c.State.Backups
-	if !c.State.WritesBackups() || !c.State.Rollout.Open() {
+	if !c.State.Rollout.Open() {
 		return false
 	}
-	r, maxAge := c.Rollout(ferryman.PartDatabase), c.State.BackupPolicy().MaxAgeBeforeUpgrade.Std()
+	b := c.State.BackupSet(!c.State.WritesBackups())
+	if b == nil {
+		return false
+	}
+	r, maxAge := c.Rollout(ferryman.PartDatabase), b.Policy.MaxAgeBeforeUpgrade.Std()
 	begun := len(r.Carried) > 0 || c.AnyUpdating(r.Part)
 	// If this rollout is also the one that turns archiving on, no backup is possible before it.
-	impossible := b.Archiving && r.From.Target.Parameters[ferryman.ParameterArchive] == ""
+	archiving := r.From.Target.Parameters[ferryman.ParameterArchive]
+	impossible := b.Archiving && (archiving == "" || c.State.Standby != nil && archiving != ferryman.ArchiveAlways)
 	if maxAge == 0 || r.Status != ferryman.PartOpen || r.First || r.To.Target.Version == r.From.Target.Version ||
 		begun || impossible || !c.Rollout(ferryman.PartAgents).Status.Done() ||
 		!upgrade.Gates(c.State, r.Part, r.PartProgress, r.Nodes(), c.Now).Open() {
@@ -281,10 +374,10 @@ func whyBackupsHoldRollout(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
 	switch traits := c.BackupTraits(); {
 	case c.State.Restore.Open() && !c.RestoredDatabaseIsStuck():
 		return wait("restore", "", "the rollout is waiting: %s", operation.ExplainRestore(&c.State))
-	case c.State.Backups == nil || r.Part != ferryman.PartDatabase:
+	case cmp.Or(c.State.Backups, c.State.SecondBackups) == nil || r.Part != ferryman.PartDatabase:
 	case upgradeNeedsBackup(c):
 		return wait("backup", "", "the upgrade is waiting for a backup that is at most %s old; to upgrade "+
-			"without one, remove backups.maxAgeBeforeUpgrade", c.State.BackupPolicy().MaxAgeBeforeUpgrade)
+			"without one, remove backups.maxAgeBeforeUpgrade", c.State.Accepted.Document.Backups.MaxAgeBeforeUpgrade)
 	case traits != nil && traits.NotDuringUpgrade && c.Steps.IsRunning(ferryman.OpBackupCreate):
 		return wait("backup", "", "the rollout is waiting for the running backup to finish")
 	}

@@ -2,6 +2,7 @@ package plan
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"ferryman"
@@ -53,7 +54,8 @@ func demotionAwaitsRepository(c *facts.Cluster) bool {
 		c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] == "" {
 		return false
 	}
-	check := c.Steps.LastClosed(c.State.Primary.Node, "", ferryman.OpBackupPrepare, 0)
+	checks := c.Steps.Attempts(c.State.Primary.Node, "", ferryman.OpBackupPrepare, 0)
+	check := slices.DeleteFunc(checks, func(st ferryman.Step) bool { return st.Open() || st.OnSecond() }).Last()
 	if check == nil {
 		return true
 	}

@@ -151,7 +151,8 @@ func (r restore) orCancel() string {
 // attempt is made to archive: the copy fails if the archive does not reach the target.
 func (r restore) prepare(p *proposal) {
 	c, primary, traits := r.c, r.c.State.Primary, r.c.BackupTraits()
-	archives := traits != nil && traits.PointInTime && primary.Epoch > 0 && r.Target.Backup == "" && c.State.WritesBackups()
+	archives := traits != nil && traits.PointInTime && primary.Epoch > 0 && r.Target.Backup == "" &&
+		(r.Second || c.State.WritesBackups())
 	last := c.Steps.Attempts(primary.Node, "", ferryman.OpBackupPrepare, r.FirstStep).Last()
 	all, workers := c.BackupWorkers(), r.workers()
 	i := slices.IndexFunc(all, func(w facts.BackupWorker) bool { return w.Primary })
@@ -162,7 +163,7 @@ func (r restore) prepare(p *proposal) {
 		p.wait("restore", r.Failed, "the restore has failed %s and will be retried in %s: %s",
 			facts.Count(r.Failures, "time"), delay.Round(time.Second), ferryman.Brief(r.Reason))
 	case archives && last == nil && i >= 0 && c.PrimaryHealthy() && !c.State.IsSuperseded(primary.Node):
-		st := backupStep(c, ferryman.OpBackupPrepare, all[i], ferryman.BackupArgs{Restore: r.ID})
+		st := backupStep(c, ferryman.OpBackupPrepare, all[i], ferryman.BackupArgs{Restore: r.ID, Second: r.Second})
 		st.Deadline = minuteDeadline
 		p.step(st)
 	case archives && (last == nil && patient || last != nil && last.Open()):
@@ -197,7 +198,9 @@ func (r restore) workers() []facts.BackupWorker {
 func (r restore) step(op ferryman.Op) ferryman.Step {
 	w := facts.BackupWorker{Node: r.node}
 	w.Service.Slot = r.Slot
-	st := backupStep(r.c, op, w, ferryman.BackupArgs{Restore: r.ID, Target: r.Target, Bootstrap: r.Bootstrap})
+	st := backupStep(r.c, op, w, ferryman.BackupArgs{
+		Restore: r.ID, Target: r.Target, Bootstrap: r.Bootstrap, Second: r.Second,
+	})
 	st.Args.From = ""
 	return st
 }
@@ -236,7 +239,7 @@ func (r restore) whyNotFenced(size ferryman.Bytes) *ferryman.Wait {
 
 // size returns the size of the restored backup, or 0 if it is unknown.
 func (r restore) size() ferryman.Bytes {
-	if b := r.c.State.Backups; b != nil && r.Restored != nil {
+	if b := r.c.State.BackupSet(r.Second); b != nil && r.Restored != nil {
 		if i := b.Catalog.Index(r.Restored.Backup); i >= 0 {
 			return b.Catalog.Backups[i].Size
 		}
@@ -381,13 +384,13 @@ func restoreHoldsServices(c *facts.Cluster) bool {
 }
 
 // discardLeftovers removes the copies of abandoned restores and verifications.
-func discardLeftovers(c *facts.Cluster, p *proposal) {
-	if len(c.State.Backups.Leftovers) == 0 {
+func discardLeftovers(c *facts.Cluster, p *proposal, b *ferryman.BackupSet) {
+	if len(b.Leftovers) == 0 {
 		return
 	}
 	for _, w := range c.BackupWorkers() {
-		if slices.Contains(c.State.Backups.Leftovers, w.ID()) && c.BackupStepOn(w.ID()) == nil {
-			p.attempt(c, backupStep(c, ferryman.OpRestoreDiscard, w, ferryman.BackupArgs{}), 0)
+		if slices.Contains(b.Leftovers, w.ID()) && c.BackupStepOn(w.ID()) == nil {
+			p.attempt(c, backupStep(c, ferryman.OpRestoreDiscard, w, ferryman.BackupArgs{Second: b.Second}), 0)
 		}
 	}
 }

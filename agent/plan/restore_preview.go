@@ -29,17 +29,17 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	c := facts.New(r.State, r.View, r.Time)
 	restore, traits := newRestore(c), c.BackupTraits()
 	preview := RestorePreview{Target: restore.Target}
-	workers := restore.workers()
+	workers, b := restore.workers(), r.State.BackupSet(restore.Second)
 	switch {
 	case len(workers) == 0:
 		return preview, refusal("no suitable node can restore backups now; see `ferryman status`")
-	case r.State.Backups.Listed.IsZero():
+	case b.Listed.IsZero():
 		return preview, refusal("the cluster has not been able to read its backup repository yet; see `ferryman status`")
 	}
 	preview.Node, preview.NeedsEmpty = workers[0].ID(), traits.NeedsEmpty
-	catalog := r.State.Backups.Catalog
+	catalog := b.Catalog
 	if traits.PointInTime {
-		catalog.Ranges = reachableRanges(c, r)
+		catalog.Ranges = reachableRanges(c, r, b)
 		preview.Ranges = catalog.Ranges
 	}
 	var err error
@@ -53,27 +53,27 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	switch {
 	case err != nil && catalog.Omitted > 0 && (t.Time.IsZero() || t.Time.Before(catalog.Backups[0].Ended)):
 		return preview, nil // the node decides, by the whole catalog
-	case err != nil && r.BackupStatus().EndUnknown && catalog.EndsBefore(t):
+	case err != nil && r.BackupStatusOf(b.Second).EndUnknown && catalog.EndsBefore(t):
 		preview.Backup = *catalog.Newest()
 		return preview, nil // the node finds out where the archive ends
 	case err == nil && !traits.PointInTime:
 		preview.Target = ferryman.RestoreTarget{Backup: preview.Backup.ID}
 	}
-	return preview, err
+	return preview, ferryman.AdviseFor(b.Second, err)
 }
 
 // reachableRanges returns the catalog's ranges as they will be when a healthy primary has archived
 // everything.
-func reachableRanges(c *facts.Cluster, r ferryman.Report) []ferryman.RestoreRange {
+func reachableRanges(c *facts.Cluster, r ferryman.Report, b *ferryman.BackupSet) []ferryman.RestoreRange {
 	// The damage may lie after the target, so an operator is allowed to try.
-	undamaged := *r.State.Backups
-	undamaged.Damaged, r.State.Backups = nil, &undamaged
-	status := r.BackupStatus()
+	undamaged := *b.BackupState
+	undamaged.Damaged, r.State.Backups, r.State.SecondBackups = nil, &undamaged, &undamaged
+	status := r.BackupStatusOf(b.Second)
 	if !status.PointInTime {
 		return nil
 	}
 	ranges, a := slices.Clone(status.Ranges), status.Archive
-	if a != nil && a.Error == "" && c.PrimaryHealthy() && c.State.ArchiveContinues(a) {
+	if a != nil && a.Error == "" && c.PrimaryHealthy() && b.ContinuedBy(a, c.State.Primary.Epoch) {
 		ranges[len(ranges)-1].Extend(r.Time, c.PrimaryService().Instance.Place())
 	}
 	return ranges

@@ -95,7 +95,7 @@ func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
 	if err != nil && ctx.Err() != nil {
 		return effect{}, context.Cause(ctx)
 	}
-	return effect{result: result}, err
+	return effect{result: result}, ferryman.AdviseFor(job.Second, err)
 }
 
 // backupJob returns the service of a backup step and the arguments that all engine calls share.
@@ -113,11 +113,14 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 	if job.Repository, job.TakeOver, err = r.deps.Repository(*args); err != nil {
 		return nil, job, err
 	}
-	if state := r.replicatedState(); state.Backups != nil {
-		b := state.Backups
-		job.Damaged, job.Existed = b.Damaged, b.Prepare.Step > 0 || wasBootstrappedFromOwnRepository(state)
+	// Only a preparation checks that the owner of the second repository is down.
+	job.Second, job.TakeOver = args.Second, job.TakeOver && (!args.Second || s.Op == ferryman.OpBackupPrepare)
+	state := r.replicatedState()
+	if b := state.BackupSet(args.Second); b != nil {
+		job.Damaged = b.Damaged
+		job.Existed = b.Prepare.Step > 0 || !b.Second && wasBootstrappedFromOwnRepository(state)
 		if s.Op == ferryman.OpBackupPrepare {
-			job.Reclaim = b.ReclaimFrom
+			job.Reclaim, job.TakeOver = b.ReclaimFrom, job.TakeOver && (!b.Second || b.ReclaimFrom == "")
 		}
 	}
 	selected := r.journal.selection(w.svc.Slot)
@@ -154,7 +157,18 @@ func (r *Runner) replicatedState() (s ferryman.State) {
 // checkRepositoryIsUnused keeps a cluster that replaces a lost one from serving an empty database.
 // Only a complete listing shows that there are no backups.
 func (r *Runner) checkRepositoryIsUnused(ctx context.Context, s ferryman.Step) error {
-	s.Args.Backup = &ferryman.BackupArgs{Service: s.Service}
+	if err := r.checkHasNoBackups(ctx, s, false); err != nil || r.replicatedState().SecondBackups == nil {
+		return err
+	}
+	return ferryman.AdviseFor(true, r.checkHasNoBackups(ctx, s, true))
+}
+
+func (r *Runner) checkHasNoBackups(ctx context.Context, s ferryman.Step, second bool) error {
+	s.Args.Backup = &ferryman.BackupArgs{Service: s.Service, Second: second}
+	block, remedy := "the backups block", "set backups.bootstrap"
+	if second {
+		block, remedy = "backups.second", "make it backups.repository and set backups.bootstrap"
+	}
 	w, job, err := r.backupJob(s)
 	if errors.Is(err, ferryman.ErrUnsupported) || errors.Is(err, ferryman.ErrConflict) {
 		return nil // the engine or the desired state has no backups
@@ -170,12 +184,12 @@ func (r *Runner) checkRepositoryIsUnused(ctx context.Context, s ferryman.Step) e
 	switch {
 	case catalog.Newest() != nil:
 		return fmt.Errorf("backup repository %s has backups of an earlier cluster, so Ferryman did not "+
-			"create an empty database; set backups.bootstrap to restore them, or choose another "+
-			"backups.repository.name", job.Repository.Repository)
+			"create an empty database; %s to restore them, or choose another "+
+			"backups.repository.name", job.Repository.Repository, remedy)
 	case err != nil && !errors.Is(err, backupstore.ErrNotFound):
 		return fmt.Errorf("cannot tell whether backup repository %s has backups of an earlier cluster, so "+
-			"Ferryman did not create an empty database; make the repository readable, or remove the "+
-			"backups block until the database exists: %w", job.Repository.Repository, err)
+			"Ferryman did not create an empty database; make the repository readable, or remove "+
+			"%s until the database exists: %w", job.Repository.Repository, block, err)
 	}
 	return nil
 }
@@ -217,7 +231,9 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 	var err error
 	switch s.Op {
 	case ferryman.OpBackupPrepare:
-		err = e.PrepareBackups(ctx, job)
+		if err = w.r.checkTakeOver(ctx, s, job); err == nil {
+			err = e.PrepareBackups(ctx, job)
+		}
 	case ferryman.OpBackupCreate:
 		out.Backup, err = e.CreateBackup(ctx, job)
 	case ferryman.OpBackupExpire:
@@ -257,9 +273,10 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 	return ferryman.Result{Backup: out, SetAside: setAside, Notes: notes}, err
 }
 
-// checkTakeOver fails if s is a bootstrap that would take the repository from a running cluster.
+// checkTakeOver fails if s would take the repository from a running cluster after a bootstrap. A
+// promotion does that on purpose.
 func (r *Runner) checkTakeOver(ctx context.Context, s ferryman.Step, job dbhooks.BackupJob) error {
-	if !s.Args.Backup.Bootstrap || !job.TakeOver || r.deps.CheckTakeOver == nil {
+	if !s.Args.Backup.Bootstrap && !job.Second || !job.TakeOver || r.deps.CheckTakeOver == nil {
 		return nil
 	}
 	return r.deps.CheckTakeOver(ctx, job.Repository)

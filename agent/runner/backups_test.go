@@ -114,6 +114,7 @@ func TestBackupJobsCarryWhatTheClusterKnowsOfItsRepository(t *testing.T) {
 				return "b1", nil
 			}}
 			d.Repository = func(ferryman.BackupArgs) (dbhooks.Repository, bool, error) { return dbhooks.Repository{}, false, nil }
+			s.Accepted = restored.Accepted
 			d.State = func() ferryman.State { return s }
 			run(t, d).must(t, backupStep(1, ferryman.OpBackupCreate))
 		})

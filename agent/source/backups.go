@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"net/url"
 	"path"
 	"regexp"
@@ -40,17 +41,18 @@ func (c *checker) backups(d ferryman.Document) {
 	engine := builtin.Resolve(d.Database.Engine)
 	c.refuse(engine.NoBackups, "backups", "backups are not supported for %s; use the database's own "+
 		"backup tools", engine.Title)
-	c.repository("backups.repository", b.Repository)
-	c.period("backups.every", b.Every)
-	c.period("backups.fullEvery", b.FullEvery)
-	c.period("backups.retention", b.Retention)
-	c.period("backups.maxAgeBeforeUpgrade", b.MaxAgeBeforeUpgrade)
-	if b.VerifyEvery != ferryman.Never {
-		c.period("backups.verifyEvery", b.VerifyEvery)
+	if b.HasFirst() || d.Standby == nil {
+		c.repository("backups.repository", b.Repository)
 	}
-	c.refuse(b.FullEvery > 0 && b.FullEvery < b.Every, "backups.fullEvery",
-		"the interval between full backups is %s, which is shorter than backups.every (%s)", b.FullEvery, b.Every)
-	c.refuse(b.At < 0 || time.Duration(b.At) >= 24*time.Hour, "backups.at", "the value must be a time of day")
+	c.schedule("backups", *b)
+	c.period("backups.maxAgeBeforeUpgrade", b.MaxAgeBeforeUpgrade)
+	if s := b.Second; s != nil {
+		c.repository("backups.second.repository", s.Repository)
+		c.schedule("backups.second", ferryman.BackupPolicy{
+			Every: s.Every, FullEvery: s.FullEvery, At: *cmp.Or(s.At, new(ferryman.TimeOfDay)),
+			Retention: s.Retention, VerifyEvery: s.VerifyEvery,
+		})
+	}
 
 	from := b.Bootstrap
 	if from == nil {
@@ -73,6 +75,19 @@ func (c *checker) backups(d ferryman.Document) {
 		"%q is not the ID of a cluster", short(from.TakeOverFrom))
 	c.refuse(from.TakeOverFrom != "" && from.Repository != nil, "backups.bootstrap", "this block has both "+
 		"takeOverFrom and repository, which is only read; keep only one")
+}
+
+// schedule checks the keys that each repository has.
+func (c *checker) schedule(at string, b ferryman.BackupPolicy) {
+	c.period(at+".every", b.Every)
+	c.period(at+".fullEvery", b.FullEvery)
+	c.period(at+".retention", b.Retention)
+	if b.VerifyEvery != ferryman.Never {
+		c.period(at+".verifyEvery", b.VerifyEvery)
+	}
+	c.refuse(b.FullEvery > 0 && b.FullEvery < b.Every, at+".fullEvery",
+		"the interval between full backups is %s, which is shorter than %s.every (%s)", b.FullEvery, at, b.Every)
+	c.refuse(b.At < 0 || time.Duration(b.At) >= 24*time.Hour, at+".at", "the value must be a time of day")
 }
 
 func (c *checker) period(at string, p ferryman.Period) {

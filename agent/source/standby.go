@@ -22,7 +22,7 @@ func (c *checker) standby(d ferryman.Document) {
 	}
 	c.refuse(!builtin.Resolve(d.Database.Engine).StandbyCluster, "standby",
 		"this key requires a database.engine that supports standby clusters")
-	c.refuse(len(s.Sources) == 0 && d.Backups == nil && s.Promote == nil, "standby",
+	c.refuse(len(s.Sources) == 0 && !d.Backups.HasFirst() && s.Promote == nil, "standby",
 		"this block needs sources (servers to stream from), or a backups block that names the source "+
 			"cluster's repository")
 	c.refuse(d.Backups != nil && d.Backups.Bootstrap != nil, "backups.bootstrap",

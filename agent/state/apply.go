@@ -171,7 +171,7 @@ func clone(s ferryman.State) ferryman.State {
 	s.Ledger = slices.Clone(s.Ledger)
 	s.Events = slices.Clone(s.Events)
 	s.Past = slices.Clone(s.Past)
-	s.Backups, s.Restore = cloned(s.Backups), cloned(s.Restore)
+	s.Backups, s.SecondBackups, s.Restore = cloned(s.Backups), cloned(s.SecondBackups), cloned(s.Restore)
 	s.Standby, s.Switchover, s.Failover = cloned(s.Standby), cloned(s.Switchover), cloned(s.Failover)
 	s.Rollout, s.HostRequest, s.Renewal = cloned(s.Rollout), cloned(s.HostRequest), cloned(s.Renewal)
 	if r := s.Rollout; r != nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"ferryman"
@@ -12,52 +13,130 @@ import (
 	"ferryman/internal/operation"
 )
 
-// keepBackupSteps limits the closed steps of the backup lane. A frequent schedule would otherwise
-// push the promotions out of the step history.
+// keepBackupSteps limits each repository's closed steps. A frequent schedule would otherwise push
+// the promotions out of the step history.
 const keepBackupSteps = 32
 
 // acceptBackups adapts the state to the backups block of the desired state that has replaced old.
 func (a *applier) acceptBackups(old *ferryman.Accepted) error {
-	policy, b := a.s.BackupPolicy(), a.s.Backups
-	moved := b != nil && (policy == nil || policy.Repository.String() != b.Repository)
+	first, second, before := a.s.BackupPolicy(), a.s.SecondBackupPolicy(), a.s
+	before.Accepted = old
+	if err := checkRepositoriesDiffer(first, second); err != nil {
+		return err
+	}
+	moved := map[bool]bool{false: hasMoved(a.s.Backups, first), true: hasMoved(a.s.SecondBackups, second)}
 	switch r := a.s.Restore; {
 	case !r.Open() || r.In(ferryman.RestoreStarting):
 	case r.Bootstrap && !r.In(ferryman.RestoreActivating):
 		if !sameBootstrap(old.Document.Backups, a.s.Accepted.Document.Backups) {
 			a.finishRestore("the backups block of the desired state has changed")
 		}
-	case moved:
-		return refuse("backups.repository cannot change: %s", operation.ExplainRestore(&a.s))
+	case moved[r.Second]:
+		return refuse("%s.repository cannot change: %s", backupsKey(r.Second), operation.ExplainRestore(&a.s))
 	}
-	if moved {
-		a.cancelBackupSteps("the backup repository has changed")
+	a.cancelSteps("the backup repository has changed", func(st ferryman.Step) bool {
+		return st.Op.InBackupLane() && moved[st.OnSecond()]
+	})
+	leftovers := cmp.Or(a.s.Backups, a.s.SecondBackups, &ferryman.BackupState{}).Leftovers
+	a.s.Backups, a.s.SecondBackups = a.adaptBackups(before, first, false), a.adaptBackups(before, second, true)
+	if b := cmp.Or(a.s.Backups, a.s.SecondBackups); b != nil {
+		b.Leftovers = leftovers
 	}
-	if policy == nil {
-		a.s.Backups, a.s.Blank = nil, false
+	a.s.Blank = a.s.Blank && first != nil
+	return nil
+}
+
+// backupsKey returns the key of a repository's block in the desired state.
+func backupsKey(second bool) string {
+	if second {
+		return "backups.second"
+	}
+	return "backups"
+}
+
+func hasMoved(b *ferryman.BackupState, policy *ferryman.BackupPolicy) bool {
+	return b != nil && (policy == nil || policy.Repository.String() != b.Repository)
+}
+
+// checkRepositoriesDiffer is not left to the parser, because the names default to the cluster's.
+func checkRepositoriesDiffer(first, second *ferryman.BackupPolicy) error {
+	if first == nil || second == nil {
 		return nil
 	}
-	if b == nil || moved {
-		leftovers := cmp.Or(b, &ferryman.BackupState{}).Leftovers
-		b = &ferryman.BackupState{Repository: policy.Repository.String(), Since: a.at, Leftovers: leftovers}
-		a.s.Backups = b
+	isSecond := func(r ferryman.Repository) bool { return strings.EqualFold(r.String(), second.Repository.String()) }
+	switch from := first.Bootstrap; {
+	case isSecond(first.Repository):
+		return refuse("backups.repository and backups.second.repository are both %s; give the second "+
+			"another location or name", second.Repository)
+	case from != nil && from.Repository != nil && isSecond(*from.Repository):
+		return refuse("backups.bootstrap.repository, which is only read, and backups.second.repository are both "+
+			"%s; for a test copy, remove backups.second; to recover from that repository, make it "+
+			"backups.repository", second.Repository)
 	}
-	b.Archiving = builtin.Resolve(a.s.Accepted.Document.Database.Engine).ArchivesLog
-	if old != nil && old.Document.Backups != nil &&
-		!reflect.DeepEqual(old.Document.Backups.Repository, a.s.Accepted.Document.Backups.Repository) {
+	return nil
+}
+
+// adaptBackups returns the record of the first or second repository under a new policy, without
+// leftovers. A repository that changes places keeps its record, and so its damaged backups.
+func (a *applier) adaptBackups(before ferryman.State, policy *ferryman.BackupPolicy, second bool) *ferryman.BackupState {
+	if policy == nil {
+		return nil
+	}
+	b := ferryman.BackupState{Repository: policy.Repository.String(), Since: a.at}
+	for _, known := range before.BackupSets() {
+		switch {
+		case known.Repository != b.Repository:
+		case known.Second != second:
+			b = *known.BackupState
+			b.TakeOver, b.PreparedEpoch, b.Prepare.Requested = false, 0, a.s.LastStep+1
+		default:
+			b = *known.BackupState
+		}
+	}
+	old, wanted := writtenRepository(before.Accepted, second), writtenRepository(a.s.Accepted, second)
+	if old != nil && !reflect.DeepEqual(old, wanted) {
 		b.Prepare.Requested = a.s.LastStep + 1 // other secrets, for example, are checked at once
 	}
+	b.Archiving, b.Leftovers = builtin.Resolve(a.s.Accepted.Document.Database.Engine).ArchivesLog, nil
 	// The new settings may have removed the cause of a failure.
 	b.Prepare.Failures, b.Create.Failures, b.Verify.Failures, b.Expire.Failures = 0, 0, 0, 0
+	return &b
+}
+
+// writtenRepository returns the first or second repository as a desired state has it, or nil.
+func writtenRepository(d *ferryman.Accepted, second bool) *ferryman.Repository {
+	switch {
+	case d == nil || d.Document.Backups == nil:
+	case !second:
+		return &d.Document.Backups.Repository
+	case d.Document.Backups.Second != nil:
+		return &d.Document.Backups.Second.Repository
+	}
 	return nil
+}
+
+// requestedBackups returns the repository that a request is about.
+func (a *applier) requestedBackups(r ferryman.Request) (*ferryman.BackupSet, error) {
+	switch b := a.s.BackupSet(r.Second); {
+	case b != nil:
+		return b, nil
+	case r.Second:
+		return nil, refuse("there is no second repository; add backups.second to the desired state")
+	case a.s.SecondBackups != nil:
+		return nil, refuse("this cluster has only a second repository; add --second")
+	}
+	return nil, refuse("backups are not configured; add a backups block to the desired state")
 }
 
 // backupRequest makes an operation due.
 func (a *applier) backupRequest(r ferryman.Request) error {
-	b := a.s.Backups
+	b, err := a.requestedBackups(r)
 	switch {
-	case b == nil:
-		return refuse("backups are not configured; add a backups block to the desired state")
-	case !a.s.WritesBackups():
+	case err != nil:
+		return err
+	case !b.Writable && a.s.SecondBackups != nil:
+		return refuse("a standby cluster only reads backups.repository; add --second for its own backups")
+	case !b.Writable:
 		return refuse("this cluster has read-only access to its backup repository")
 	case a.s.PartlyRestored && r.Kind != ferryman.RequestListBackups:
 		return refuse("%s", ferryman.PartlyRestoredText)
@@ -74,7 +153,7 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 		attempts, b.ReclaimFrom, b.FullFrom = &b.Prepare, r.Owner, a.s.LastStep+1
 	case ferryman.RequestVerifyBackup:
 		if b.Catalog.Newest() == nil {
-			return refuse("there is no backup yet; run `ferryman backups create` first")
+			return ferryman.AdviseFor(r.Second, refuse("there is no backup yet; run `ferryman backups create` first"))
 		}
 		attempts = &b.Verify
 	}
@@ -85,7 +164,7 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 // checkBackupStep enforces the rules for backup and restore steps, and those that a restore imposes
 // on other steps.
 func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
-	args, b, policy := st.Args.Backup, a.s.Backups, a.s.BackupPolicy()
+	args, b, policy := st.Args.Backup, a.s.BackupSet(st.OnSecond()), a.s.BackupPolicy()
 	switch ordinary := !st.Op.InBackupLane() && st.Op != ferryman.OpRestoreActivate; {
 	case ordinary && args != nil:
 		return refuse("internal error: backup arguments were passed to an operation that is " +
@@ -104,14 +183,14 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 		return refuse("internal error: the backup operation does not name a database service of node %s", m.Name)
 	case b.Attempts(st.Op) == nil:
 		return a.checkRestoreStep(st)
-	case !a.s.WritesBackups():
+	case !b.Writable:
 		return refuse("this cluster has read-only access to its backup repository")
 	case a.s.IsSuperseded(st.Node):
 		return refuse("the node's data are obsolete and will be re-cloned")
 	case st.Op != ferryman.OpBackupExpire:
 		return nil
 	}
-	if keep, ok := a.s.BackupToKeep(); !ok || args.Keep != keep {
+	if keep, ok := b.ToKeep(); !ok || args.Keep != keep {
 		return refuse("old backups were not removed, because that might remove the last verified backup")
 	}
 	return nil
@@ -119,7 +198,14 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 
 // backupOutcome records the outcome of st, if it is a backup or restore step.
 func (a *applier) backupOutcome(st ferryman.Step) {
-	if st.Args.Backup == nil || a.s.Backups == nil {
+	if st.Args.Backup == nil {
+		return
+	}
+	if st.Op == ferryman.OpBackupVerify && !st.Outcome.Done() {
+		a.addLeftover(st.Node) // a killed agent leaves its copy, and the retry runs elsewhere
+	}
+	b := a.s.BackupSet(st.OnSecond())
+	if b == nil {
 		return
 	}
 	var result ferryman.BackupResult
@@ -127,24 +213,21 @@ func (a *applier) backupOutcome(st ferryman.Step) {
 		result, kept.Catalog = *kept, nil
 		st.Outcome.Result.Backup = kept // the outcome is this command's own copy
 	}
-	if st.Op == ferryman.OpBackupVerify && !st.Outcome.Done() {
-		a.addLeftover(st.Node) // a killed agent leaves its copy, and the retry runs elsewhere
-	}
-	switch attempts := a.s.Backups.Attempts(st.Op); {
+	switch attempts := b.Attempts(st.Op); {
 	case attempts == nil:
 		a.restoreOutcome(st, result)
 	case st.Outcome.Done():
-		a.backupSucceeded(st, result)
+		a.backupSucceeded(b, st, result)
 		*attempts = ferryman.BackupAttempts{Step: st.ID, Began: st.Since, Requested: attempts.Requested}
 	case st.Outcome.Status != ferryman.StatusCancelled:
 		attempts.Failures++
 		attempts.Failed, attempts.Node, attempts.Error = a.at, st.Node, st.Outcome.Reason
-		a.backupFailed(st, result)
+		a.backupFailed(b, st, result)
 	}
 }
 
-func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult) {
-	b, node := a.s.Backups, a.name(st.Node)
+func (a *applier) backupSucceeded(b *ferryman.BackupSet, st ferryman.Step, result ferryman.BackupResult) {
+	node, where := a.name(st.Node), ferryman.InRepository(b.Second)
 	took := a.at.Sub(st.Since).Round(100 * time.Millisecond)
 	before := len(b.Catalog.Backups) + b.Catalog.Omitted
 	if st.Op == ferryman.OpBackupPrepare && b.Listed.After(st.Since) {
@@ -152,14 +235,14 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 	} else if c := result.Catalog; c != nil {
 		if c.Gap != "" && b.Catalog.Gap == "" && b.Create.Step > 0 && b.FullFrom == 0 {
 			a.event("archive", ferryman.EventArchiveGap, st.Node, st.ID, true,
-				"a new backup is due, because point-in-time recovery cannot restore "+
-					"recent changes without one: %s", c.Gap)
+				"a new backup is due%s, because point-in-time recovery cannot restore "+
+					"recent changes without one: %s", where, c.Gap)
 		}
 		b.Catalog, b.Listed = c.Trimmed(), a.at
 	}
 	switch st.Op {
 	case ferryman.OpBackupPrepare:
-		a.s.Blank, b.ReclaimFrom = false, ""
+		a.s.Blank, b.ReclaimFrom = a.s.Blank && b.Second, ""
 		if b.TakeOver = false; result.Catalog != nil { // a restore's step does not read the catalog
 			b.PreparedEpoch = st.Args.Epoch
 		}
@@ -181,29 +264,28 @@ func (a *applier) backupSucceeded(st ferryman.Step, result ferryman.BackupResult
 			}
 		}
 		a.event("backup", ferryman.EventBackupCompleted, st.Node, st.ID, false,
-			"%s backup %s was taken on %s in %s%s", kind, result.Backup, node, took, size)
+			"%s backup %s%s was taken on %s in %s%s", kind, result.Backup, where, node, took, size)
 	case ferryman.OpBackupVerify:
-		a.forgetDamage(result.Backup)
+		forgetDamage(b, result.Backup)
 		if result.Restored != nil {
 			b.Verified = &ferryman.Verification{
 				RestorePoint: *result.Restored, Node: node, At: a.at, Took: ferryman.Duration(took),
 			}
 		}
 		a.event("backup", ferryman.EventBackupVerified, st.Node, st.ID, false,
-			"backup %s was verified by a test restore on %s in %s", result.Backup, node, took)
+			"backup %s%s was verified by a test restore on %s in %s", result.Backup, where, node, took)
 	case ferryman.OpBackupExpire:
 		if removed := before - len(b.Catalog.Backups) - b.Catalog.Omitted; removed > 0 {
 			a.event("backup", ferryman.EventBackupsExpired, st.Node, st.ID, false,
-				"the retention policy removed %d of %d backups", removed, before)
+				"the retention policy removed %d of %d backups%s", removed, before, where)
 		}
 	}
 }
 
-func (a *applier) backupFailed(st ferryman.Step, result ferryman.BackupResult) {
-	b := a.s.Backups
+func (a *applier) backupFailed(b *ferryman.BackupSet, st ferryman.Step, result ferryman.BackupResult) {
 	if st.Op == ferryman.OpBackupPrepare {
 		// An operator's decision, or a promotion since the record was written, takes precedence.
-		if result.ReplacedBy != "" && b.HasOwned() && b.ReclaimFrom == "" && !a.s.WantsDemotion() {
+		if result.ReplacedBy != "" && !b.Second && b.HasOwned() && b.ReclaimFrom == "" && !a.s.WantsDemotion() {
 			a.s.ReplacedBy = result.ReplacedBy
 		}
 		return
@@ -212,11 +294,11 @@ func (a *applier) backupFailed(st ferryman.Step, result ferryman.BackupResult) {
 	b.Prepare.Requested = a.s.LastStep + 1
 	if st.Op == ferryman.OpBackupVerify && result.Damaged {
 		b.FullFrom = a.s.LastStep + 1
-		if a.forgetDamage(result.Backup); result.Backup != "" {
+		if forgetDamage(b, result.Backup); result.Backup != "" {
 			b.Damaged = append(b.Damaged, result.Backup)
 		}
 		if a.s.Format >= ferryman.FormatOperations {
-			b.DamagedOn = a.s.BackupNode(result.Backup)
+			b.DamagedOn = a.s.BackupNode(b.Second, result.Backup)
 		}
 		if b.Verified != nil && b.Verified.Backup == result.Backup {
 			b.Verified = nil
@@ -225,8 +307,7 @@ func (a *applier) backupFailed(st ferryman.Step, result ferryman.BackupResult) {
 }
 
 // forgetDamage removes a backup, and those that have expired, from BackupState.Damaged.
-func (a *applier) forgetDamage(backup string) {
-	b := a.s.Backups
+func forgetDamage(b *ferryman.BackupSet, backup string) {
 	b.Damaged = slices.DeleteFunc(slices.Clone(b.Damaged), func(id string) bool {
 		return id == backup || b.Catalog.Index(id) < 0
 	})
@@ -238,10 +319,10 @@ func (a *applier) cancelBackupSteps(reason string) {
 }
 
 func (a *applier) trimBackupSteps() {
-	kept := 0
-	for i := len(a.s.Ledger) - 1; i >= 0 && a.s.Backups != nil; i-- {
+	kept := map[bool]int{}
+	for i := len(a.s.Ledger) - 1; i >= 0 && cmp.Or(a.s.Backups, a.s.SecondBackups) != nil; i-- {
 		if st := &a.s.Ledger[i]; st.Op.InBackupLane() && !st.Open() {
-			if kept++; kept > keepBackupSteps {
+			if kept[st.OnSecond()]++; kept[st.OnSecond()] > keepBackupSteps {
 				a.s.Ledger = slices.Delete(a.s.Ledger, i, i+1)
 			}
 		}

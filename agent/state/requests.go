@@ -52,6 +52,9 @@ var commandNames = map[ferryman.RequestKind]string{
 // describeRequest returns a request as an operator would have typed it.
 func describeRequest(r ferryman.Request) string {
 	words := cmp.Or(commandNames[r.Kind], string(r.Kind))
+	if r.Second {
+		words += " --second"
+	}
 	if object := cmp.Or(r.Node, r.Release, r.Owner); object != "" && r.At.IsZero() && r.Kind != ferryman.RequestManage {
 		words += " " + object
 	}

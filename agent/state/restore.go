@@ -19,10 +19,11 @@ const maxRestoreFailures = 5
 // requestRestore handles `ferryman restore`.
 func (a *applier) requestRestore(req ferryman.Request) error {
 	old := a.s.Restore // if it is open, it has stalled after its commit
+	if _, err := a.requestedBackups(req); err != nil {
+		return err
+	}
 	pinned, err := a.restoreNode(req.Node)
 	switch {
-	case a.s.Backups == nil:
-		return refuse("backups are not configured; add a backups block to the desired state")
 	case old.Open() && a.s.Primary.Epoch == 0 && old.Bootstrap:
 		return refuse("a restore is in progress; see `ferryman status`")
 	case a.s.Primary.Epoch == 0 && a.s.Complete[ferryman.PartDatabase].Generation == 0:
@@ -34,7 +35,7 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 		a.s.PartlyRestored = a.s.Topology != nil
 		a.finishRestore("the restore had stalled, and " + req.By + " requested a new one")
 	}
-	a.beginRestore(ferryman.Restore{Target: req.Restore, By: req.By, Pinned: pinned.ID})
+	a.beginRestore(ferryman.Restore{Target: req.Restore, Second: req.Second, By: req.By, Pinned: pinned.ID})
 	return nil
 }
 
@@ -54,7 +55,8 @@ func sameBootstrap(a, b *ferryman.BackupPolicy) bool {
 
 func (a *applier) beginRestore(r ferryman.Restore) {
 	a.cancelBackupSteps("a restore started") // above all, an expiry must not remove its backup
-	a.event("restore", ferryman.EventRestoreStarted, "", 0, false, "restore to %s started (%s)", r.Target, r.By)
+	a.event("restore", ferryman.EventRestoreStarted, "", 0, false, "restore to %s%s started (%s)",
+		r.Target, ferryman.InRepository(r.Second), r.By)
 	r.ID, r.Began = a.s.LastEvent, a.at
 	a.s.Restore = &r
 	a.enterPhase(ferryman.RestorePreparing)
@@ -213,8 +215,13 @@ func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult)
 
 func (a *applier) activated(st ferryman.Step) {
 	a.s.Superseded = slices.DeleteFunc(slices.Clone(a.s.Superseded), func(id ferryman.NodeID) bool { return id == st.Node })
-	a.s.Backups.FullFrom = a.s.LastStep + 1
-	a.s.Backups.Create.Failures = 0
+	for _, b := range a.s.BackupSets() {
+		b.FullFrom, b.Create.Failures = a.s.LastStep+1, 0
+	}
+	// A recovery replaces the owner of both repositories; a test copy that of neither.
+	if b := a.s.SecondBackups; b != nil && a.s.Restore.Bootstrap && a.s.BackupPolicy().TakesOver() {
+		b.TakeOver = true
+	}
 	a.s.Blank, a.s.PartlyRestored = false, false
 	a.enterPhase(ferryman.RestoreStarting)
 	if a.s.Restore.Bootstrap && !a.s.Initialised {
@@ -246,18 +253,22 @@ func (a *applier) abandonCopy(reason string) {
 	a.cancelSteps(reason, func(st ferryman.Step) bool {
 		return st.Args.Backup != nil && st.Args.Backup.Restore == r.ID
 	})
-	if r.Node != "" && a.s.Backups != nil {
+	if r.Node != "" {
 		a.addLeftover(r.Node)
 	}
 }
 
 func (a *applier) addLeftover(node ferryman.NodeID) {
 	a.forgetLeftover(node)
-	a.s.Backups.Leftovers = append(a.s.Backups.Leftovers, node)
+	if b := cmp.Or(a.s.Backups, a.s.SecondBackups); b != nil {
+		b.Leftovers = append(b.Leftovers, node)
+	}
 }
 
 func (a *applier) forgetLeftover(node ferryman.NodeID) {
-	a.s.Backups.Leftovers = a.otherMembers(a.s.Backups.Leftovers, node)
+	if b := cmp.Or(a.s.Backups, a.s.SecondBackups); b != nil {
+		b.Leftovers = a.otherMembers(b.Leftovers, node)
+	}
 }
 
 // cancelRestore handles `ferryman restore --cancel`.

@@ -29,6 +29,7 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 		{"backups.bootstrap.takeOverFrom", d.Backups.TakeOverFrom() != "", ferryman.FormatOperations},
 		{"restorePoint, beforeXid, afterXid or fromBackup in backups.bootstrap",
 			d.Backups.BootstrapTarget().IsExtended(), ferryman.FormatOperations},
+		{"backups.second", d.Backups != nil && d.Backups.Second != nil, ferryman.FormatOperations},
 		{"s3.instanceRole", d.Backups.UsesInstanceRole(), ferryman.FormatOperations},
 		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", ferryman.FormatOperations},
 	}

@@ -136,7 +136,9 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 	first := ferryman.Transition{
 		Node: t.Node, Slot: t.Slot, Epoch: a.s.Standby.Epoch + 1, Goal: a.s.Complete[ferryman.PartDatabase],
 	}
-	a.cancelSteps("the standby cluster was promoted", func(st ferryman.Step) bool { return st.Args.Standby })
+	a.cancelSteps("the standby cluster was promoted", func(st ferryman.Step) bool {
+		return st.Args.Standby || st.OnSecond()
+	})
 	a.s.Standby = nil
 	if a.s.Format >= ferryman.FormatOperations { // a replica that is still on it is merely behind
 		a.nextHistory(reached.History)

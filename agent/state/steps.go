@@ -171,7 +171,8 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 	switch {
 	case !o.Done():
 		a.event("step", ferryman.EventStepFailed, st.Node, st.ID, o.Status != ferryman.StatusCancelled,
-			"%s on %s (attempt %d) %s: %s", st.Op, a.name(st.Node), st.Attempt, o.Status, o.Reason)
+			"%s%s on %s (attempt %d) %s: %s", st.Op, ferryman.InRepository(st.OnSecond()), a.name(st.Node),
+			st.Attempt, o.Status, o.Reason)
 	case st.Op == ferryman.OpPreflight && st.Args.Epoch > 0 && a.s.Format >= ferryman.FormatControls:
 		// The switchover or failover that asked reports the blockers.
 		a.cancelPromotionIfSourceLives(st)

@@ -85,7 +85,8 @@ func (r *keyReference) describe(key string, v reflect.Value) schemaNode {
 	v = reflect.Indirect(v)
 	name := typeName(v.Type())
 	s := schemaNode{"type": name}
-	repeated := strings.HasPrefix(key, "backups.bootstrap.repository.")
+	repeated := strings.HasPrefix(key, "backups.bootstrap.repository.") ||
+		strings.HasPrefix(key, "backups.second.repository.")
 	if key != "" && !strings.HasSuffix(key, "*") && !strings.Contains(key, "[]") && !repeated {
 		shown, description := "", r.comment(key)
 		if name == "boolean" || name != "object" && !v.IsZero() {

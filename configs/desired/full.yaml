@@ -224,6 +224,21 @@ backups:
     # The ID of the cluster that owns the repository. Confirms that it is down, although its
     # heartbeat is less than five minutes old.
     #takeOverFrom: orders-3f9a1c2e
+  # A second repository, with its own backups, WAL, schedule and retention. A standby cluster
+  # writes its own backups here, and may then omit backups.repository.
+  #second:
+    # Its location, with the same keys and defaults as backups.repository.
+    #repository: {path: /mnt/offsite, secrets: offsite}
+    # Interval between its backups. Defaults to backups.every.
+    #every: 1d
+    # Interval between its full backups. Defaults to backups.fullEvery.
+    #fullEvery: 7d
+    # Time of day from which its intervals are counted. Defaults to backups.at.
+    #at: "04:00"
+    # How far back a restore from it must be possible. Defaults to backups.retention.
+    #retention: 90d
+    # Interval between its test restores, or never. Defaults to backups.verifyEvery.
+    #verifyEvery: 30d
 
 # Makes the cluster a read-only copy of another one, the source, until it is promoted. With a
 # backups block, the nodes also read the source's backups and WAL from backups.repository.

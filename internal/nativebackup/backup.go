@@ -56,7 +56,11 @@ type backups struct {
 func (b *backups) BackupTraits() ferryman.BackupTraits { return b.traits }
 
 func (b *backups) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) error {
-	return b.withRepository(ctx, job, backupstore.Write, func(*backupstore.Repository) error { return nil })
+	access := backupstore.Write
+	if job.TakeOver {
+		access = backupstore.TakeOver
+	}
+	return b.withRepository(ctx, job, access, func(*backupstore.Repository) error { return nil })
 }
 
 // ListBackups includes a backup with missing objects. A restore then fails with the cause, instead

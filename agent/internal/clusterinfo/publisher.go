@@ -88,12 +88,15 @@ func (p *Publisher) Publish(ctx context.Context) {
 			repository := dbhooks.NewRepository(policy.Repository, s.Cluster, p.SecretsDir)
 			info.Backups = &repository
 		}
+		if policy := s.SecondBackupPolicy(); policy != nil {
+			info.SecondBackups = new(dbhooks.NewRepository(policy.Repository, s.Cluster, p.SecretsDir))
+		}
 		info.Standby = standbySource(s, p.SecretsDir)
 		if !trusted {
 			previous, _ := dbhooks.ReadClusterInfo(db.DataDir)
 			info.Settings, info.ApplyDelays = previous.Settings, previous.ApplyDelays
 			info.Topology, info.ID = previous.Topology, previous.ID
-			info.Backups, info.Standby = previous.Backups, previous.Standby
+			info.Backups, info.SecondBackups, info.Standby = previous.Backups, previous.SecondBackups, previous.Standby
 		}
 		err = errors.Join(err, p.write(ctx, db, info))
 	}

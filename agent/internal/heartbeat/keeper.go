@@ -23,6 +23,7 @@ const (
 	renewAfter = time.Minute
 	// silentAfter is the age at which a heartbeat no longer counts. It allows for clock skew.
 	silentAfter = 5 * time.Minute
+	maxSkew     = 3 * time.Minute
 )
 
 // Keeper is one node's part in the heartbeat.
@@ -41,26 +42,36 @@ type Keeper struct {
 	Log     *slog.Logger
 
 	mu        sync.Mutex
-	firstSeen map[string]time.Time // the first heartbeat that CheckTakeOver read, by owner
+	firstSeen map[string]time.Time // the first heartbeat that CheckTakeOver read, by repository and owner
 }
 
-// Run renews the heartbeat until ctx is done.
+// Run renews the heartbeats until ctx is done. One repository's hung storage does not delay the
+// other's.
 func (k *Keeper) Run(ctx context.Context) {
+	var second sync.WaitGroup
+	second.Go(func() { k.keep(ctx, true) })
+	k.keep(ctx, false)
+	second.Wait()
+}
+
+func (k *Keeper) keep(ctx context.Context, second bool) {
 	var due time.Time
 	var prepared uint64
 	var failing bool
 	for k.Engine != nil && ctx.Err() == nil {
 		changed := k.Changed()
 		// A preparation may have made the cluster the owner.
-		if s := k.State(); s.Backups != nil && (s.Backups.Prepare.Step != prepared || time.Until(due) <= 0) {
-			due, prepared = time.Now().Add(checkEvery), s.Backups.Prepare.Step
+		s := k.State()
+		if b := s.BackupSet(second); b != nil && (b.Prepare.Step != prepared || time.Until(due) <= 0) {
+			due, prepared = time.Now().Add(checkEvery), b.Prepare.Step
 			// A hung network file system ignores ctx, and must not keep the agent from exiting.
 			done := make(chan error, 1)
-			go func() { done <- k.renew(ctx, s) }()
+			go func() { done <- k.renew(ctx, s, b) }()
 			select {
 			case err := <-done:
 				if err != nil && !failing && ctx.Err() == nil {
-					k.Log.Warn("cannot renew the heartbeat in the backup repository; retrying", "error", err)
+					k.Log.Warn("cannot renew the heartbeat in the backup repository; retrying",
+						"repository", b.Repository, "error", err)
 				}
 				failing = err != nil
 			case <-ctx.Done():
@@ -76,14 +87,13 @@ func (k *Keeper) Run(ctx context.Context) {
 
 // renew writes a heartbeat if the cluster owns the repository. If it has lost the repository, it
 // has the leader find that out now instead of at the hourly check.
-func (k *Keeper) renew(ctx context.Context, s ferryman.State) error {
-	policy := s.BackupPolicy()
-	if policy == nil || !k.Trusts(s) {
+func (k *Keeper) renew(ctx context.Context, s ferryman.State, b *ferryman.BackupSet) error {
+	if !k.Trusts(s) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkEvery)
 	defer cancel()
-	r := dbhooks.NewRepository(policy.Repository, s.Cluster, k.SecretsDir)
+	r := dbhooks.NewRepository(b.Policy.Repository, s.Cluster, k.SecretsDir)
 	store, closeStore, err := nativebackup.OpenStore(r)
 	if err != nil {
 		return err
@@ -91,11 +101,11 @@ func (k *Keeper) renew(ctx context.Context, s ferryman.State) error {
 	defer closeStore()
 	folder := nativebackup.OwnerFolder(k.Engine, r)
 	t, err := backupstore.ReadTenure(ctx, store, folder)
-	switch b := s.Backups; {
+	switch {
 	case t.Cluster == s.Cluster && time.Since(t.Heartbeat).Abs() >= renewAfter:
 		return backupstore.WriteHeartbeat(ctx, store, folder, backupstore.Tenure{Cluster: s.Cluster, Heartbeat: time.Now().UTC()})
-	case t.Cluster != s.Cluster && t.Cluster != "" && s.WritesBackups() && b.HasOwned() && b.Prepare.Error == "":
-		return k.Request(ctx, ferryman.Request{Kind: ferryman.RequestListBackups, By: k.Node,
+	case t.Cluster != s.Cluster && t.Cluster != "" && b.Writable && b.HasOwned() && b.Prepare.Error == "":
+		return k.Request(ctx, ferryman.Request{Kind: ferryman.RequestListBackups, Second: b.Second, By: k.Node,
 			Reason: "the backup repository now belongs to cluster " + t.Cluster})
 	}
 	return err
@@ -110,37 +120,46 @@ func (k *Keeper) CheckTakeOver(ctx context.Context, r dbhooks.Repository) error 
 	}
 	defer closeStore()
 	t, err := backupstore.ReadTenure(ctx, store, nativebackup.OwnerFolder(k.Engine, r))
-	if t.Cluster == r.Cluster || t.Cluster != "" && t.Cluster == k.State().BackupPolicy().TakeOverFrom() {
+	s := k.State()
+	if t.Cluster == r.Cluster || t.Cluster != "" && t.Cluster == s.BackupPolicy().TakeOverFrom() {
 		return nil
 	}
+	// A cluster runs without its second repository, so this check can go on for weeks and outlive
+	// what the agent remembers.
+	second := s.SecondBackups != nil && s.SecondBackups.Repository == r.Repository.String()
+	outlived := second && t.Heartbeat.After(s.SecondBackups.Since.Add(maxSkew))
 	var condition string
 	switch last := " (last heartbeat at " + t.Heartbeat.UTC().Format(time.RFC3339) + ")"; {
 	case err != nil && t.Cluster == "":
 		return fmt.Errorf("cannot read the owner of repository %s: %w", r.Repository, err)
 	case err != nil:
 		condition = fmt.Sprintf("may still be running (%v)", err)
-	case k.wasRenewed(t):
+	case k.wasRenewed(r, t) || outlived:
 		condition = "has been running since this restore began" + last
 	case time.Since(t.Heartbeat) < silentAfter:
 		condition = "may still be running" + last
 	default:
 		return nil
 	}
+	drill := "name its repository under backups.bootstrap and use another for this cluster"
+	if second {
+		drill = "remove backups.second"
+	}
 	return fmt.Errorf("%w: cluster %s owns the backup repository and %s; if it is down, set "+
-		"backups.bootstrap.takeOverFrom to %[2]s; for a drill, name its repository under backups.bootstrap and "+
-		"use another for this cluster", ferryman.ErrInvalid, t.Cluster, condition)
+		"backups.bootstrap.takeOverFrom to %[2]s; for a drill, %[4]s", ferryman.ErrInvalid, t.Cluster, condition, drill)
 }
 
 // wasRenewed reports whether the owner's heartbeat has changed since this node first read it. A
 // forgotten drill would otherwise take the repository during the owner's next long outage.
-func (k *Keeper) wasRenewed(t backupstore.Tenure) bool {
+func (k *Keeper) wasRenewed(r dbhooks.Repository, t backupstore.Tenure) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.firstSeen == nil {
 		k.firstSeen = map[string]time.Time{}
 	}
-	if _, seen := k.firstSeen[t.Cluster]; !seen {
-		k.firstSeen[t.Cluster] = t.Heartbeat
+	key := r.Repository.String() + " " + t.Cluster
+	if _, seen := k.firstSeen[key]; !seen {
+		k.firstSeen[key] = t.Heartbeat
 	}
-	return t.Heartbeat.After(k.firstSeen[t.Cluster])
+	return t.Heartbeat.After(k.firstSeen[key])
 }

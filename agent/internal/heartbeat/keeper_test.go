@@ -47,8 +47,10 @@ func (s *site) own() { s.write("owner.json", `{"cluster": "`+s.state.Cluster+`"}
 
 func (s *site) beat() {
 	s.t.Helper()
-	if err := s.renew(s.t.Context(), s.state); err != nil {
-		s.t.Fatal(err)
+	for _, b := range s.state.BackupSets() {
+		if err := s.renew(s.t.Context(), s.state, b); err != nil {
+			s.t.Fatal(err)
+		}
 	}
 }
 

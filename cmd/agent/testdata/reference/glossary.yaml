@@ -182,6 +182,7 @@ traits:
 
 status:
   archive: On a primary that archives its log to the backup repository, how far it has come.
+  secondArchive: The same for the second repository, also on the nodes of a standby cluster.
   adoption: For a database not yet adopted, lists of problems to fix first (`wrong`) and of what adoption will change (`changes`).
   before: Last `history` and `position` before the current history. Set by the agent.
   blockers: Reasons why the instance must not be stopped now.
