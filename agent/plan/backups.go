@@ -77,22 +77,11 @@ func runBackups(c *facts.Cluster, p *proposal) {
 	}
 	// The repositories take turns, in case one alone would keep a lane busy.
 	slices.SortStableFunc(sets, func(a, b *ferryman.BackupSet) int {
-		return cmp.Compare(lastBackupWork(c, a), lastBackupWork(c, b))
+		return cmp.Compare(c.Steps.LastBackupWork(a.Second), c.Steps.LastBackupWork(b.Second))
 	})
 	for _, b := range sets {
 		backupSchedule{b, c, traits}.work(p)
 	}
-}
-
-// lastBackupWork returns the ID of the repository's newest step other than a check, or 0.
-func lastBackupWork(c *facts.Cluster, b *ferryman.BackupSet) uint64 {
-	for i := len(c.State.Ledger) - 1; i >= 0; i-- {
-		st := &c.State.Ledger[i]
-		if st.Op.InBackupLane() && st.Op != ferryman.OpBackupPrepare && st.OnSecond() == b.Second {
-			return st.ID
-		}
-	}
-	return 0
 }
 
 // work proposes an expiry, verification or backup.
