@@ -87,7 +87,8 @@ type BackupResult struct {
 	// Restored is what a verification or restore reached.
 	Restored *RestorePoint `json:"restored,omitempty"`
 	// Damaged reports that the step failed because the backup is unusable, and Invalid that it
-	// failed because of its arguments. A retry helps in neither case.
+	// failed because of its arguments or, for a preparation, because the repository is another
+	// cluster's. A retry helps in neither case.
 	Damaged bool `json:"damaged,omitempty"`
 	Invalid bool `json:"invalid,omitempty"`
 	// Partial reports that the failed step has left incomplete data in the running database.
@@ -137,6 +138,9 @@ type BackupState struct {
 	// TakeOver is set from a standby cluster's promotion until it owns the repository. For the
 	// second repository it is set after a disaster recovery instead, and the owner must be down.
 	TakeOver bool `json:"takeOver,omitempty"`
+	// CheckOwnerFrom is when a TakeOver after a forced promotion begins to require that the owner
+	// is silent. It requires FormatOperations.
+	CheckOwnerFrom time.Time `json:"checkOwnerFrom,omitzero"`
 	// Leftovers are the nodes that may still have the copy of an abandoned restore or verification.
 	// Those of both repositories are in the first of State.BackupSets.
 	Leftovers []NodeID `json:"leftovers,omitempty"`
@@ -155,6 +159,16 @@ func (b *BackupState) Suspect(i int) bool {
 		}
 	}
 	return false
+}
+
+// SoundBackups returns the backups of the catalog that are not Suspect.
+func (b *BackupState) SoundBackups() (sound []Backup) {
+	for i, backup := range b.Catalog.Backups {
+		if !b.Suspect(i) {
+			sound = append(sound, backup)
+		}
+	}
+	return sound
 }
 
 // HasOwned reports whether the cluster has owned the repository since it began to use it, or was

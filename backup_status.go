@@ -22,7 +22,7 @@ type BackupStatus struct {
 	// Failing reports that the last attempt to take a backup failed.
 	Failing bool `json:"failing,omitempty"`
 	// PointInTime reports that every moment in Ranges can be restored. Otherwise only the backups
-	// can, and Ranges has one element, from the oldest listed backup to the newest.
+	// can, and Ranges has one element, from the oldest sound backup to the newest.
 	PointInTime bool           `json:"pointInTime,omitempty"`
 	Ranges      []RestoreRange `json:"ranges,omitempty"`
 	// EndUnknown reports that the newest range may end later than it says, because the primary is
@@ -67,7 +67,9 @@ func (r Report) BackupStatusOf(second bool) *BackupStatus {
 	out.Overdue = r.Time.Sub(out.Next) > grace
 	switch a := out.Archive; {
 	case !out.PointInTime && out.Last != nil:
-		out.Ranges = []RestoreRange{{From: b.Catalog.Backups[0].Ended, To: out.Last.Ended}}
+		if sound := b.SoundBackups(); len(sound) > 0 {
+			out.Ranges = []RestoreRange{{From: sound[0].Ended, To: sound[len(sound)-1].Ended}}
+		}
 	case out.PointInTime && a != nil && b.ContinuedBy(a, r.State.BackupEpoch()):
 		if newest := &out.Ranges[len(out.Ranges)-1]; a.Through.After(newest.To) {
 			newest.Extend(a.Through, a.End)

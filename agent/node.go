@@ -189,6 +189,9 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		Before: func(ctx context.Context, s ferryman.Step) { n.hooks.BeforeStep(ctx, s) },
 		Paused: n.paused, Repository: n.repository, State: func() ferryman.State { return n.group.State() },
 		CheckTakeOver: func(ctx context.Context, r dbhooks.Repository) error { return n.heartbeat.CheckTakeOver(ctx, r) },
+		CheckRestore: func(ctx context.Context, job *dbhooks.BackupJob) error {
+			return heartbeat.CheckRestore(ctx, n.heartbeat.Engine, n.group.State(), job)
+		},
 		ManagerIsBusy: installer.ManagerIsBusy,
 		HasLeader:     func() bool { return n.group.Raft.Status().LeaderID != "" },
 		DialBackup: func(ctx context.Context, s ferryman.Step, address string) (io.ReadWriteCloser, error) {

@@ -241,7 +241,11 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 	case ferryman.OpBackupVerify:
 		err = verifyBackup(ctx, e, job, out)
 	case ferryman.OpRestoreCopy:
-		if err = w.r.checkTakeOver(ctx, s, job); err == nil {
+		job.Target = s.Args.Backup.Target
+		if err = w.r.checkTakeOver(ctx, s, job); err == nil && w.r.deps.CheckRestore != nil {
+			err = w.r.deps.CheckRestore(ctx, &job)
+		}
+		if err == nil {
 			err = restoreCopy(ctx, e, job, s.Args.Backup.Target, out)
 		}
 	case ferryman.OpRestoreActivate:
@@ -263,6 +267,9 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 			"backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent: %w", dir, err)
 	}
 	out.Damaged, out.Invalid = errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, ferryman.ErrInvalid)
+	if s.Op == ferryman.OpBackupPrepare { // nothing else lets a demotion begin without the archive
+		out.Invalid = errors.Is(err, backupstore.ErrNotOwner)
+	}
 	if replaced, ok := errors.AsType[backupstore.ReplacedError](err); ok &&
 		w.r.replicatedState().Format >= ferryman.FormatOperations { // older agents reject the field
 		out.ReplacedBy = replaced.By
@@ -273,10 +280,12 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 	return ferryman.Result{Backup: out, SetAside: setAside, Notes: notes}, err
 }
 
-// checkTakeOver fails if s would take the repository from a running cluster after a bootstrap. A
-// promotion does that on purpose.
+// checkTakeOver fails if s would take the repository from a running cluster. A promotion does that
+// on purpose if its source is known to be demoted or down.
 func (r *Runner) checkTakeOver(ctx context.Context, s ferryman.Step, job dbhooks.BackupJob) error {
-	if !s.Args.Backup.Bootstrap && !job.Second || !job.TakeOver || r.deps.CheckTakeOver == nil {
+	b := r.replicatedState().Backups
+	unproven := b != nil && !b.CheckOwnerFrom.IsZero() && !s.Since.Before(b.CheckOwnerFrom)
+	if !s.Args.Backup.Bootstrap && !job.Second && !unproven || !job.TakeOver || r.deps.CheckTakeOver == nil {
 		return nil
 	}
 	return r.deps.CheckTakeOver(ctx, job.Repository)
@@ -304,6 +313,11 @@ func expireBackups(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.Back
 		return err
 	}
 	n := catalog.Expired(args.Cutoff, cmp.Or(args.Keep, catalog.Newest().ID))
+	// The period of a damaged backup is restored from the one before it.
+	known := ferryman.BackupState{Catalog: catalog, Damaged: job.Damaged}
+	for n > 0 && (known.Suspect(n) || catalog.Backups[n].Incremental) {
+		n--
+	}
 	if n == 0 {
 		return nil
 	}
@@ -312,6 +326,7 @@ func expireBackups(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.Back
 }
 
 func verifyBackup(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, out *ferryman.BackupResult) error {
+	job.Damaged = nil // a verification may clear a backup
 	job, err := PlanRestore(ctx, e, job, ferryman.RestoreTarget{})
 	if err != nil {
 		return err
@@ -358,11 +373,26 @@ func PlanRestore(
 	if job.Backup, err = catalog.Base(target, e.BackupTraits().PointInTime); err != nil {
 		return job, err
 	}
+	if !e.BackupTraits().PointInTime && target.Backup == "" && slices.Contains(job.Damaged, job.Backup.ID) {
+		return job, refuseDamaged(catalog, job)
+	}
 	job.Target = target
 	if n := len(catalog.Ranges); n > 0 && target == (ferryman.RestoreTarget{}) {
 		job.Reach = catalog.Ranges[n-1].End
 	}
 	return job, nil
+}
+
+// refuseDamaged names the alternatives to job's backup. Without a log, an earlier backup has other
+// data, so the operator has to choose it.
+func refuseDamaged(catalog ferryman.Catalog, job dbhooks.BackupJob) error {
+	remedy := "there is no earlier sound one; name it as the target to try it anyway"
+	for _, b := range catalog.Backups[:catalog.Index(job.Backup.ID)] {
+		if !slices.Contains(job.Damaged, b.ID) {
+			remedy = "name the earlier backup " + b.ID + " as the target, or this one to try it anyway"
+		}
+	}
+	return fmt.Errorf("%w: backup %s was found damaged; %s", ferryman.ErrInvalid, job.Backup.ID, remedy)
 }
 
 // activateRestore stops the server of an engine with one primary and swaps its data. There is no

@@ -98,6 +98,9 @@ type Deps struct {
 	State func() ferryman.State
 	// CheckTakeOver, if set, returns why a bootstrap must not take the repository from its owner.
 	CheckTakeOver func(context.Context, dbhooks.Repository) error
+	// CheckRestore, if set, completes a restore's job from the record of the repository's owner, or
+	// returns why the restore could give another cluster's data.
+	CheckRestore func(context.Context, *dbhooks.BackupJob) error
 	// DialBackup, if set, opens a stream for a backup step to the member whose service has the
 	// address. That member calls ServeBackup.
 	DialBackup func(ctx context.Context, s ferryman.Step, address string) (io.ReadWriteCloser, error)

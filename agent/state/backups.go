@@ -215,6 +215,7 @@ func (a *applier) backupOutcome(st ferryman.Step) {
 	}
 	switch attempts := b.Attempts(st.Op); {
 	case attempts == nil:
+		a.recordRestoreDamage(b, st, result)
 		a.restoreOutcome(st, result)
 	case st.Outcome.Done():
 		a.backupSucceeded(b, st, result)
@@ -242,7 +243,7 @@ func (a *applier) backupSucceeded(b *ferryman.BackupSet, st ferryman.Step, resul
 	}
 	switch st.Op {
 	case ferryman.OpBackupPrepare:
-		a.s.Blank, b.ReclaimFrom = a.s.Blank && b.Second, ""
+		a.s.Blank, b.ReclaimFrom, b.CheckOwnerFrom = a.s.Blank && b.Second, "", time.Time{}
 		if b.TakeOver = false; result.Catalog != nil { // a restore's step does not read the catalog
 			b.PreparedEpoch = st.Args.Epoch
 		}
@@ -303,6 +304,28 @@ func (a *applier) backupFailed(b *ferryman.BackupSet, st ferryman.Step, result f
 		if b.Verified != nil && b.Verified.Backup == result.Backup {
 			b.Verified = nil
 		}
+	}
+}
+
+// recordRestoreDamage stops listing a target that a restore has failed to reach because of damage.
+// Only the newest backup is verified, so this is how damage to an older one becomes known.
+func (a *applier) recordRestoreDamage(b *ferryman.BackupSet, st ferryman.Step, result ferryman.BackupResult) {
+	target := st.Args.Backup.Target
+	if st.Op != ferryman.OpRestoreCopy || !result.Damaged || st.Args.Backup.Bootstrap || target.IsExtended() ||
+		a.s.Format < ferryman.FormatOperations {
+		return
+	}
+	base, err := b.Catalog.Base(target, len(b.Catalog.Ranges) > 0)
+	if err != nil {
+		return
+	}
+	forgetDamage(b, base.ID)
+	b.Damaged = append(b.Damaged, base.ID)
+	if b.Suspect(len(b.Catalog.Backups) - 1) {
+		b.FullFrom = a.s.LastStep + 1
+	}
+	if b.Verified != nil && b.Suspect(b.Catalog.Index(b.Verified.Backup)) {
+		b.Verified = nil
 	}
 }
 

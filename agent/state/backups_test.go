@@ -75,3 +75,17 @@ func TestPromotionOfTheStandbyDemotesTheCluster(t *testing.T) {
 		t.Error("a new standby block does not promote the cluster")
 	}
 }
+
+func TestRestoreThatFindsDamageRecordsIt(t *testing.T) {
+	t.Parallel()
+	for format, want := range map[uint32]int{ferryman.FormatControls: 0, ferryman.FormatOperations: 1} {
+		s := promoted(t)
+		s.Format = format
+		s = succeeded(t, apply(t, s, withBackups(s, "/a")), ferryman.OpBackupVerify)
+		s = apply(t, s, ask(ferryman.RequestRestore, nil), moves(change{Kind: ferryman.MovePlaceRestore, Node: "id-n1", Slot: "db"}))
+		b := failedWith(t, s, ferryman.OpRestoreCopy, ferryman.BackupResult{Damaged: true}).Backups
+		if len(b.Damaged) != want || (b.Verified == nil) != (want > 0) || len(b.SoundBackups()) != 1-want {
+			t.Errorf("format %d: got %+v, want %d damaged backups", format, b, want)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package state
 import (
 	"reflect"
 	"slices"
+	"time"
 
 	"ferryman"
 	"ferryman/upgrade"
@@ -139,12 +140,26 @@ func (a *applier) promoteCluster(t ferryman.Transition) error {
 	a.cancelSteps("the standby cluster was promoted", func(st ferryman.Step) bool {
 		return st.Args.Standby || st.OnSecond()
 	})
+	checkOwnerFrom := a.checkOwnerFrom()
 	a.s.Standby = nil
 	if a.s.Format >= ferryman.FormatOperations { // a replica that is still on it is merely behind
 		a.nextHistory(reached.History)
 	}
 	if b := a.s.Backups; b != nil {
-		b.TakeOver, b.Since, b.Create = true, a.at, ferryman.BackupAttempts{}
+		b.TakeOver, b.CheckOwnerFrom, b.Since, b.Create = true, checkOwnerFrom, a.at, ferryman.BackupAttempts{}
 	}
 	return a.primary(first)
+}
+
+// checkOwnerFrom returns BackupState.CheckOwnerFrom for the pending promotion. Taking the
+// repository fences the source, so a drill must not do it. The silence of standby.sources is
+// evidence that the source is down, but only for a while.
+func (a *applier) checkOwnerFrom() time.Time {
+	switch policy := a.s.StandbyPolicy(); {
+	case a.s.Format < ferryman.FormatOperations, !policy.Promote.AcceptDataLoss:
+		return time.Time{}
+	case len(policy.Sources) > 0:
+		return a.at.Add(ferryman.ForcedPromotionTimeout)
+	}
+	return a.at
 }

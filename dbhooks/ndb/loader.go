@@ -91,6 +91,9 @@ func (l loader) run(ctx context.Context, out output, name string, args ...string
 // unreadable matches the errors of ndb_restore that blame the backup's files.
 var unreadable = regexp.MustCompile(`(?i)failed to (open|read|load content|validate)|error (occurred while )?(reading|validating)`)
 
+// hostFault matches the causes of those errors that say nothing about the backup.
+var hostFault = regexp.MustCompile(`Too many open files|Cannot allocate memory|Input/output error`)
+
 // load creates the tables of a backup and inserts the rows. Indexes and foreign keys come last,
 // because the parts are consistent only together. check runs after each of these tasks, and extra
 // are further options for the first.
@@ -109,7 +112,7 @@ func (l loader) load(ctx context.Context, b backupFiles, check func(context.Cont
 		do(fmt.Sprintf("loading part %d of %d", i+1, len(b.parts)), p, "--restore-data", "--no-binlog")
 	}
 	do("building the indexes", b.parts[0], "--rebuild-indexes")
-	if err != nil && unreadable.MatchString(err.Error()) {
+	if err != nil && unreadable.MatchString(err.Error()) && !hostFault.MatchString(err.Error()) {
 		return fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err)
 	}
 	return err

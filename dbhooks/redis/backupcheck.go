@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -35,7 +36,9 @@ func (e *Engine) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) error
 	}
 	path := filepath.Join(job.Dir, snapshotName)
 	saved, err := memoryWhenSaved(path)
-	if err != nil {
+	if _, local := errors.AsType[*fs.PathError](err); local && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	} else if err != nil {
 		return fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err)
 	}
 	lines, _, err := e.configuration(job.Parameters)

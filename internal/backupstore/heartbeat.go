@@ -20,6 +20,8 @@ type Tenure struct {
 	Cluster string `json:"cluster"`
 	// Heartbeat is zero if the owner has written none, as agents of older releases do not.
 	Heartbeat time.Time `json:"time"`
+	// Damaged are the IDs of the backups that the owner has found damaged.
+	Damaged []string `json:"damaged,omitempty"`
 }
 
 // ReadTenure reads the owner record in a folder of store, and the heartbeat beside it. If only the

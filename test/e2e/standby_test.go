@@ -268,6 +268,15 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			west.ask(t, ferryman.Request{Kind: ferryman.RequestUnmanage, By: "a test"})
 			east.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}})
 			east.onPrimary(t, insertRow(6))
+			// The old site's heartbeat is recent, as in a drill.
+			east.until(t, "the request for a confirmation", func(r ferryman.Report) error {
+				if got := r.State.Backups.Prepare.Error; !strings.Contains(got, "backups reclaim demo-west") {
+					return fmt.Errorf("the repository's error is %q", got)
+				}
+				return nil
+			})
+			wantOwner(t, "demo-west")
+			east.ask(t, ferryman.Request{Kind: ferryman.RequestReclaimBackups, Owner: "demo-west", By: "a test"})
 			r := east.backsUp(t)
 			wantOwner(t, "demo-east")
 			if _, err := query(t.Context(), databaseOf(primary, primary.State.Primary.Node), insertRow(99)); err != nil {

@@ -1,11 +1,12 @@
-// Package heartbeat shows in a backup repository that its owner is running, and keeps a new cluster
-// from taking the repository from such an owner.
+// Package heartbeat shows in a backup repository that its owner is running, and which backups it
+// has found damaged. It keeps a new cluster from taking the repository from such an owner.
 package heartbeat
 
 import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -102,32 +103,45 @@ func (k *Keeper) renew(ctx context.Context, s ferryman.State, b *ferryman.Backup
 	folder := nativebackup.OwnerFolder(k.Engine, r)
 	t, err := backupstore.ReadTenure(ctx, store, folder)
 	switch {
-	case t.Cluster == s.Cluster && time.Since(t.Heartbeat).Abs() >= renewAfter:
-		return backupstore.WriteHeartbeat(ctx, store, folder, backupstore.Tenure{Cluster: s.Cluster, Heartbeat: time.Now().UTC()})
-	case t.Cluster != s.Cluster && t.Cluster != "" && b.Writable && b.HasOwned() && b.Prepare.Error == "":
-		return k.Request(ctx, ferryman.Request{Kind: ferryman.RequestListBackups, Second: b.Second, By: k.Node,
-			Reason: "the backup repository now belongs to cluster " + t.Cluster})
+	case t.Cluster == s.Cluster && (time.Since(t.Heartbeat).Abs() >= renewAfter || !slices.Equal(t.Damaged, b.Damaged)):
+		return backupstore.WriteHeartbeat(ctx, store, folder,
+			backupstore.Tenure{Cluster: s.Cluster, Heartbeat: time.Now().UTC(), Damaged: b.Damaged})
+	case t.Cluster == s.Cluster, t.Cluster == "" && err != nil, !b.Writable, !b.HasOwned(), b.Prepare.Error != "":
+		return err
 	}
-	return err
+	reason := "the backup repository now belongs to cluster " + t.Cluster
+	if t.Cluster == "" {
+		reason = "the backup repository has lost its owner record"
+	}
+	return k.Request(ctx, ferryman.Request{Kind: ferryman.RequestListBackups, Second: b.Second, By: k.Node, Reason: reason})
+}
+
+func readTenure(ctx context.Context, e dbhooks.BackupEngine, r dbhooks.Repository) (backupstore.Tenure, error) {
+	store, closeStore, err := nativebackup.OpenStore(r)
+	if err != nil {
+		return backupstore.Tenure{}, err
+	}
+	defer closeStore()
+	return backupstore.ReadTenure(ctx, store, nativebackup.OwnerFolder(e, r))
 }
 
 // CheckTakeOver fails if another cluster owns r and may be running, unless the desired state names
 // that cluster.
 func (k *Keeper) CheckTakeOver(ctx context.Context, r dbhooks.Repository) error {
-	store, closeStore, err := nativebackup.OpenStore(r)
-	if err != nil {
-		return err
-	}
-	defer closeStore()
-	t, err := backupstore.ReadTenure(ctx, store, nativebackup.OwnerFolder(k.Engine, r))
+	t, err := readTenure(ctx, k.Engine, r)
 	s := k.State()
-	if t.Cluster == r.Cluster || t.Cluster != "" && t.Cluster == s.BackupPolicy().TakeOverFrom() {
+	second := s.SecondBackups != nil && s.SecondBackups.Repository == r.Repository.String()
+	promoted := !second && s.Backups != nil && s.Backups.TakeOver
+	confirmed := s.BackupPolicy().TakeOverFrom()
+	if promoted {
+		confirmed = s.Backups.ReclaimFrom
+	}
+	if t.Cluster == r.Cluster || t.Cluster != "" && t.Cluster == confirmed {
 		return nil
 	}
-	// A cluster runs without its second repository, so this check can go on for weeks and outlive
-	// what the agent remembers.
-	second := s.SecondBackups != nil && s.SecondBackups.Repository == r.Repository.String()
-	outlived := second && t.Heartbeat.After(s.SecondBackups.Since.Add(maxSkew))
+	// In these cases the cluster runs meanwhile, so this check can go on for weeks and outlive what
+	// the agent remembers.
+	outlived := (second || promoted) && t.Heartbeat.After(s.BackupSet(second).Since.Add(maxSkew))
 	var condition string
 	switch last := " (last heartbeat at " + t.Heartbeat.UTC().Format(time.RFC3339) + ")"; {
 	case err != nil && t.Cluster == "":
@@ -135,11 +149,16 @@ func (k *Keeper) CheckTakeOver(ctx context.Context, r dbhooks.Repository) error 
 	case err != nil:
 		condition = fmt.Sprintf("may still be running (%v)", err)
 	case k.wasRenewed(r, t) || outlived:
-		condition = "has been running since this restore began" + last
+		condition = "has been running since this cluster first tried to take it over" + last
 	case time.Since(t.Heartbeat) < silentAfter:
 		condition = "may still be running" + last
 	default:
 		return nil
+	}
+	if promoted {
+		return fmt.Errorf("%w, %s, which %s; to take the repository and stop that cluster's writes, run "+
+			"`ferryman backups reclaim %[2]s`; for a drill, remove the backups block",
+			backupstore.ErrNotOwner, t.Cluster, condition)
 	}
 	drill := "name its repository under backups.bootstrap and use another for this cluster"
 	if second {

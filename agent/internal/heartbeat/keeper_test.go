@@ -79,7 +79,7 @@ func TestTakeOverWaitsForSilenceOrConfirmation(t *testing.T) {
 		// The owner has proved to be alive, so its next outage is no reason to take over.
 		old.beat()
 		time.Sleep(time.Hour)
-		heir.wantRefusal("has been running since this restore began")
+		heir.wantRefusal("has been running since")
 		for confirmed, want := range map[string]string{"orders-0": "orders-1", "orders-1": ""} {
 			heir.state.Accepted.Document.Backups.Bootstrap = &ferryman.BackupBootstrap{TakeOverFrom: confirmed}
 			heir.wantRefusal(want)
@@ -109,5 +109,40 @@ func TestFormerOwnerAsksForACheckInsteadOfWriting(t *testing.T) {
 	old.beat()
 	if _, err := os.Stat(path + "/orders/heartbeat.json"); err == nil || old.requests != 1 {
 		t.Errorf("got %d requests and %v; want one request and no heartbeat", old.requests, err)
+	}
+}
+
+func TestPromotedClusterWaitsForSilenceOrAReclaim(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		path := t.TempDir()
+		source := newSite(t, "east", path)
+		promoted := func() *site { // after a restart of its agent
+			s := newSite(t, "west", path)
+			s.state.Backups.TakeOver, s.state.Backups.Since = true, time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
+			return s
+		}
+		source.own()
+		source.beat()
+		promoted().wantRefusal("`ferryman backups reclaim east`")
+		time.Sleep(silentAfter)
+		promoted().wantRefusal("")
+
+		source.beat()
+		time.Sleep(time.Hour)
+		drill := promoted()
+		drill.wantRefusal("has been running since")
+		drill.state.Backups.ReclaimFrom = "east"
+		drill.wantRefusal("")
+	})
+}
+
+func TestLostOwnerRecordCausesACheck(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, "orders-1", t.TempDir())
+	s.beat()
+	s.state.Backups.Prepare.Step = 1
+	if s.beat(); s.requests != 1 {
+		t.Errorf("got %d requests, want one after the cluster has owned the repository", s.requests)
 	}
 }

@@ -106,7 +106,7 @@ func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Data
 	case current.System() == in.System:
 	case o.check(j.Repository) != nil: // only the archive of this very database is taken over
 		err = o.check(j.Repository)
-	case current == none && j.Existed:
+	case current == none && (j.Existed || j.TakeOver && j.manager.wasSource(j.Repository)):
 		err = fmt.Errorf("%s: %w", j.Repository.Repository, backupstore.ErrEmptied)
 	case current == none:
 		err = j.Tool.CreateStanza(ctx)

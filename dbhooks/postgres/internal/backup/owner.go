@@ -103,14 +103,19 @@ func (o Owner) check(r dbhooks.Repository) error {
 		return nil
 	}
 	if o.Replaced == r.Cluster {
-		return fmt.Errorf("%w: %w, and owns repository %s; stop this cluster's clients and set standby.demote",
-			ferryman.ErrInvalid, backupstore.ReplacedError{By: o.Cluster}, r.Repository)
+		return notOwner{fmt.Errorf("%w: %w, and owns repository %s; stop this cluster's clients and set "+
+			"standby.demote", ferryman.ErrInvalid, backupstore.ReplacedError{By: o.Cluster}, r.Repository)}
 	}
-	return fmt.Errorf("%w: repository %s belongs to cluster %s; if that cluster was promoted or "+
+	return notOwner{fmt.Errorf("%w: repository %s belongs to cluster %s; if that cluster was promoted or "+
 		"restored to replace this one, both may be accepting writes, so stop this cluster's clients and set "+
 		"standby.demote; %s; otherwise give this cluster another repository name",
-		ferryman.ErrInvalid, r.Repository, o.Cluster, backupstore.ReclaimAdvice(o.Cluster))
+		ferryman.ErrInvalid, r.Repository, o.Cluster, backupstore.ReclaimAdvice(o.Cluster))}
 }
+
+// notOwner makes an error match backupstore.ErrNotOwner without changing its text.
+type notOwner struct{ error }
+
+func (e notOwner) Unwrap() []error { return []error{e.error, backupstore.ErrNotOwner} }
 
 // withoutSuccessors returns o without the timelines that were recorded after the last one that
 // leads to the server in data, which is on the given timeline. Those are later owners'.

@@ -243,7 +243,7 @@ func (c *RestoredCopy) detachSubscriptions(ctx context.Context, client *session.
 func (c *RestoredCopy) keptSettings(ctx context.Context) ([]conf.Setting, error) {
 	values, tracks, err := binaries.RecordedSettings(ctx, c.program, c.dirs.Data())
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err)
+		return nil, err
 	}
 	// Invalid parameters are reported when the node is configured.
 	if next, _ := c.manager.settings.NextLimits(ctx, c.Home, c.Parameters); next != nil {

@@ -80,7 +80,7 @@ func (c *RestoredCopy) pauseAtTarget(ctx context.Context) (*scratchServer, *sess
 	for {
 		needed, _, err := binaries.RecordedSettings(ctx, c.program, c.dirs.Data())
 		if err != nil {
-			return nil, nil, cmp.Or(failure, fmt.Errorf("%w: %w", dbhooks.ErrDamagedBackup, err))
+			return nil, nil, cmp.Or(failure, err)
 		}
 		// pg_dumpall locks all tables of a database at once, and each table has a file.
 		locks := slices.Index(conf.Limits, "max_locks_per_transaction")

@@ -220,7 +220,15 @@ func (t *Tool) Restore(ctx context.Context, label string, tablespaces map[string
 	for oid, dir := range tablespaces {
 		args = append(args, "--tablespace-map="+oid+"="+dir)
 	}
-	return asDamage(t.run(ctx, nil, "restore", args...))
+	err := asDamage(t.run(ctx, nil, "restore", args...))
+	if errors.Is(err, dbhooks.ErrDamagedBackup) { // files are also missing if the storage has gone
+		stanza, unreadable := t.Info(ctx)
+		if !slices.ContainsFunc(stanza.Backups, func(b Backup) bool { return b.Label == label }) {
+			return errors.Join(fmt.Errorf("backup %s became unavailable while it was read; check the "+
+				"repository's storage", label), unreadable)
+		}
+	}
+	return err
 }
 
 // Expire removes a full backup with its dependents, and the WAL from before the newest keep full

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -139,14 +140,25 @@ func (m *Manager) restoreRemote(
 	if err := checkSameSystem(system, line.System); err != nil {
 		return err
 	}
-	restored, err := j.NewCopy(ctx, s.PlanEnd(s.Backups[len(s.Backups)-1]))
+	for _, base := range slices.Backward(s.Backups) {
+		if err = downloadRemote(ctx, c, j, s.PlanEnd(base), line); !errors.Is(err, dbhooks.ErrDamagedBackup) {
+			break
+		}
+		report.Note(ctx, "backup %s could not be restored: %v", base.Label, err)
+	}
+	return err
+}
+
+// downloadRemote fills the spare directories with the plan's backup, and leads it onto line.
+func downloadRemote(ctx context.Context, c *repair.Clone, j *backup.Job, plan backup.RecoveryPlan, line remoteLine) error {
+	restored, err := j.NewCopy(ctx, plan)
 	if err != nil {
 		return err
 	}
 	if c.Volumes, err = restored.FinalVolumes(); err != nil {
 		return err
 	}
-	c.Primary, c.Needs.Major = &session.Source{Lineage: line.Lineage}, s.Database.Version
+	c.Primary, c.Needs.Major = &session.Source{Lineage: line.Lineage}, plan.Database.Version
 	return c.Attempt("backup "+restored.Base.Label, func(to datadir.Volumes) error {
 		if err := restored.Download(ctx, to); err != nil {
 			return err

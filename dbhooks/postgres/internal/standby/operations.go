@@ -142,9 +142,9 @@ func (m *Manager) preflight(
 	}
 	var archived *backup.Span
 	if remote.Repository != nil {
-		// Without an answer from the repository, the end of the WAL is unknown.
+		// Without a final position or an answer from the repository, the end of the WAL is unknown.
 		switch archived, err = m.readRemoteCatalog(ctx, *remote.Repository, own); {
-		case err != nil:
+		case err != nil && args.History == "":
 			block("%v; to promote without the WAL that may still be in the archive, remove the backups "+
 				"block from the desired state", err)
 		case archived != nil && archived.LastRecord >= own.LSN:

@@ -208,6 +208,7 @@ func (m *Manager) surveyArchive(ctx context.Context, r dbhooks.Repository, own w
 			return fmt.Errorf("repository %s has no WAL archive for this database (system identifier %s)",
 				r.Repository, own.System)
 		}
+		_ = m.backups.RememberSource(r) // a full disk must not keep the standby from following
 		archive := j.Tool.Archive(database)
 		if recorded == 0 {
 			all, err := archive.Histories(ctx)
@@ -239,8 +240,11 @@ func (m *Manager) readRemoteCatalog(
 ) (last *backup.Span, err error) {
 	err = m.backups.RunJob(ctx, dbhooks.BackupJob{Repository: r}, func(ctx context.Context, j *backup.Job) error {
 		catalog, err := j.ReadCatalogAfter(ctx, own)
-		if err != nil || len(catalog.Spans) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(catalog.Spans) == 0 {
+			return j.CheckNotEmptied(ctx)
 		}
 		s := catalog.Spans[len(catalog.Spans)-1]
 		line, known := lineOf(s), m.remote.archivedLine(r)
