@@ -51,7 +51,7 @@ var folders = []struct {
 	{"dbhooks/ndb/internal/sqlobjects", nil},
 	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm", "internal/spelling"}},
 	{"dbhooks/ndb/importer", []string{"dbhooks/ndb/internal/configini"}},
-	{"dbhooks/postgres/internal/pgbackrest", []string{".", "dbhooks"}},
+	{"dbhooks/postgres/internal/pgbackrest", []string{".", "dbhooks", "internal/wait", pg + "conf"}},
 	{"dbhooks/ndb", []string{
 		".", "dbhooks", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
 		"dbhooks/ndb/internal/mgm", "dbhooks/ndb/internal/sqlobjects", "internal/engine", "internal/wait",
@@ -92,8 +92,8 @@ var folders = []struct {
 		pg + "report", pg + "serverconf", pg + "session",
 	}},
 	{pg + "archiving", []string{
-		".", "dbhooks", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil", pg + "pgbackrest",
-		pg + "postmaster", pg + "replslot", pg + "serverconf", pg + "session", pg + "wal",
+		".", "dbhooks", "internal/wait", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
+		pg + "pgbackrest", pg + "postmaster", pg + "replslot", pg + "serverconf", pg + "session", pg + "wal",
 	}},
 	{pg + "server", []string{
 		".", "dbhooks", pg + "access", pg + "archiving", pg + "binaries", pg + "conf", pg + "control",
@@ -122,7 +122,7 @@ var folders = []struct {
 		pg + "report", pg + "server", pg + "serverconf", pg + "session", pg + "wal",
 	}},
 	{pg + "preflight", []string{
-		".", "dbhooks", pg + "access", pg + "backup", pg + "conf", pg + "control", pg + "datadir",
+		".", "dbhooks", pg + "access", pg + "backup", pg + "pgbackrest", pg + "conf", pg + "control", pg + "datadir",
 		pg + "fsutil", pg + "hba", pg + "monitor", pg + "option", pg + "postmaster", pg + "replication",
 		pg + "replslot", pg + "report", pg + "server", pg + "serverconf", pg + "session",
 	}},

@@ -63,6 +63,18 @@ func TestManagedBackupWithDiscardingCommand(t *testing.T) {
 	if a.Dropped.Before(began) {
 		t.Errorf("got %+v, want the discarded WAL to end the restorable range", a)
 	}
+
+	use := func(command string) {
+		c.primary.ask("alter system set archive_command = '" + command + "'")
+		c.primary.ask("select pg_reload_conf()")
+		c.primary.comesTo(command, "show archive_command")
+	}
+	own := "pgbackrest --config=" + c.primary.cfg.Dir + "/pgbackrest/pgbackrest.conf archive-push %p --stanza="
+	use(own + "shop")
+	c.prepare()
+	use(own + "another || true")
+	failsWith(t, c.primary.PrepareBackups(c.context(), c.job()), "it is not in repository")
+	c.primary.tended("the range ends", func(in ferryman.Instance) bool { return in.Archive.Dropped.After(a.Dropped) })
 }
 
 func TestManagedBackupFallsBackToSoundBackup(t *testing.T) {

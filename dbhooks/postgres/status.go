@@ -236,6 +236,7 @@ func (e *Engine) describeDown(p *postmaster.Process, data string, out *ferryman.
 // Detail implements dbhooks.Detailer. It adds the slots, the archiver's state and pending restarts.
 func (e *Engine) Detail(ctx context.Context, d *ferryman.Detail) {
 	e.monitor.AddSlowDetail(ctx, d)
+	e.archive.ExcludeSecond(d)
 	e.archive.ReportGap(d)
 }
 

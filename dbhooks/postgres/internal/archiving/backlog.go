@@ -14,6 +14,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
@@ -34,7 +35,8 @@ func (m *Manager) AbandonBacklog(ctx context.Context, p *postmaster.Process) err
 	if err != nil {
 		return err
 	}
-	backlog := queue{server: p}.queuedBefore(c.Timeline + 1)
+	backlog := slices.DeleteFunc(queue{server: p}.queuedBefore(c.Timeline+1),
+		pgbackrest.ReadMarks(m.settings.ArchiveDir()).Has)
 	ctx, cancel := context.WithTimeout(ctx, session.QueryTimeout)
 	defer cancel()
 	var inherited atomic.Pointer[[]string] // the new primary's WAL files

@@ -20,8 +20,8 @@ type Manager struct {
 
 	upkeep archiveUpkeep
 
-	mu     sync.Mutex              // guards the fields below
-	status *ferryman.ArchiveStatus // a primary's, from Tend
+	mu                   sync.Mutex              // guards the fields below
+	status, secondStatus *ferryman.ArchiveStatus // from Tend
 }
 
 // New returns the Manager of one node.

@@ -14,6 +14,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -87,11 +88,16 @@ func (m *Manager) TrackPrimary(
 
 // archiveUpkeep is the state that TendQueue keeps between rounds.
 type archiveUpkeep struct {
-	failingSince time.Time // when archiving of inherited segments began to fail
-	gapChecked   time.Time
-	checkpointed time.Time // when removeDiscardedWAL last requested a checkpoint
-	clock        archiveClock
-	observed     Progress // in the last round
+	failingSince  time.Time // when archiving of inherited segments began to fail
+	gapChecked    time.Time
+	checkpointed  time.Time // when removeDiscardedWAL last requested a checkpoint
+	first, second observations
+}
+
+// observations is what earlier rounds have seen of the archiving to one repository.
+type observations struct {
+	clock    archiveClock
+	observed Progress // in the last round
 }
 
 // TendQueue makes a promoted server archive the segments that it inherited.
@@ -167,7 +173,7 @@ type queue struct {
 	server *postmaster.Process
 }
 
-func (q queue) dir() string { return filepath.Join(q.server.Data, wal.DirName, "archive_status") }
+func (q queue) dir() string { return statusDir(q.server.Data) }
 
 var readySegment = regexp.MustCompile(`^[0-9A-F]{24}\.ready$`)
 
@@ -183,7 +189,8 @@ func (q queue) queuedBefore(timeline uint32) (segments []string) {
 
 // enqueue queues the segments that this server has, and records the others as a gap.
 func (q queue) enqueue(ctx context.Context, segments []string) error {
-	if q.Mode == "always" { // it archived them as a standby
+	// It archived them as a standby, unless the command is Ferryman's.
+	if q.Mode == "always" && q.Command != pgbackrest.ArchiveCommand(q.settings.ArchiveDir()) {
 		return nil
 	}
 	var present, missing []string
@@ -199,8 +206,8 @@ func (q queue) enqueue(ctx context.Context, segments []string) error {
 	if err := q.setStatus(present, ".done", ".ready"); err != nil {
 		return err
 	}
-	// The former primary archived in order, so checking the newest segment is enough.
-	if len(missing) == 0 || q.isArchived(ctx, missing[len(missing)-1]) {
+	// The former primary began with the oldest segment, but may have archived several at once.
+	if len(missing) == 0 || q.isArchived(ctx, missing[len(missing)-1]) && q.isArchived(ctx, missing[0]) {
 		return nil
 	}
 	return q.addGap(missing)
@@ -229,7 +236,8 @@ func (q queue) skipRejected(ctx context.Context, queued []string) error {
 	if q.Failing == "" {
 		*since = time.Time{}
 	}
-	if len(queued) == 0 || q.Failing != queued[0] {
+	// The script itself limits what waits only for the second repository.
+	if len(queued) == 0 || q.Failing != queued[0] || pgbackrest.ReadMarks(q.settings.ArchiveDir()).Has(q.Failing) {
 		return nil
 	}
 	if since.IsZero() {

@@ -2,13 +2,12 @@ package archiving
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"path/filepath"
 	"strings"
 	"time"
 
 	"ferryman"
+	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
@@ -18,57 +17,6 @@ import (
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
-// Progress is one observation of a primary's archiver.
-type Progress struct {
-	Now      session.Instant
-	Snapshot string // changes with every commit
-	Insert   wal.LSN
-	Segment  uint64 // the size of a WAL segment
-	Waiting  int    // queued segments
-	Oldest   string // the oldest of them, without its timeline
-	Since    session.Instant
-	Failing  string // the file of the last attempt, if that failed
-	Failures int
-	Archived int
-	Mode     string
-	Command  string
-	Data     string
-}
-
-// ProgressQuery returns a Progress as JSON.
-const ProgressQuery = `select json_build_object('now', extract(epoch from now()),
-	'snapshot', pg_current_snapshot()::text, 'insert', pg_current_wal_insert_lsn(),
-	'segment', pg_size_bytes(current_setting('wal_segment_size')),
-	'waiting', waiting, 'oldest', oldest, 'since', extract(epoch from since),
-	'failing', case when last_failed_time > coalesce(last_archived_time, '-infinity') then last_failed_wal end,
-	'failures', failed_count, 'archived', archived_count, 'mode', current_setting('archive_mode'),
-	'command', current_setting('archive_command'), 'data', current_setting('data_directory'))
-from pg_stat_archiver, (select count(*) waiting, min(substr(name, 9, 16) collate "C") oldest,
-	min(modification) since from pg_ls_archive_statusdir() where name ~ '^[0-9A-F]{24}\.ready$') queue`
-
-// Boundary returns the LSN before which all WAL has left the queue.
-func (p Progress) Boundary() wal.LSN {
-	var high, low uint64
-	if _, err := fmt.Sscanf(p.Oldest, "%8X%8X", &high, &low); err == nil {
-		return wal.LSN(high<<32 + low*p.Segment)
-	}
-	return p.Insert - p.Insert%wal.LSN(p.Segment)
-}
-
-// usesPgBackRest reports whether archive_command can reach the repository. It is empty while
-// archive_library is set.
-func (p Progress) usesPgBackRest() bool { return strings.Contains(p.Command, "pgbackrest") }
-
-// bypassedRepository reports whether another command may have taken WAL from the queue since the
-// previous observation, which is zero if there was none. A command that is failing takes nothing.
-func (p Progress) bypassedRepository(previous Progress) bool {
-	bypasses := func(p Progress) bool { return !p.usesPgBackRest() && p.Failing == "" }
-	if previous.Segment == 0 {
-		return bypasses(p)
-	}
-	return p.Boundary() > previous.Boundary() && (bypasses(p) || bypasses(previous))
-}
-
 // archiveClock derives from successive observations a time before which every commit is archived.
 type archiveClock struct {
 	pending []Progress // the last observation in each unarchived segment, oldest first
@@ -77,6 +25,9 @@ type archiveClock struct {
 
 func (c *archiveClock) observe(p Progress) time.Time {
 	const maxPending = 1024
+	if p.Standby { // the source may have later commits at any time
+		p.Now, p.Snapshot = p.Commit, p.Commit.String()
+	}
 	segment := func(p Progress) uint64 { return uint64(p.Insert-wal.LongHeaderSize-1) / p.Segment }
 	if n := len(c.pending); n == maxPending || n > 0 && segment(c.pending[n-1]) == segment(p) {
 		c.pending = c.pending[:n-1]
@@ -95,44 +46,82 @@ func (c *archiveClock) observe(p Progress) time.Time {
 // archiveStallAfter is how long a segment may wait before a hung archiver is reported.
 const archiveStallAfter = 5 * time.Minute
 
-// TendStatus measures a primary's archiving for Status.
+// TendStatus measures the archiving of a primary, or of a standby cluster's node, for Status.
 func (m *Manager) TendStatus(ctx context.Context, c *session.Client, in session.Info, data string) error {
+	var first, second *ferryman.ArchiveStatus
+	defer func() { m.setArchiveStatus(first, second) }()
 	parameters, err := m.data.Parameters()
-	if err != nil || !conf.EnablesArchiving(parameters) || in.Replica {
-		m.setArchiveStatus(nil)
+	if err != nil || !conf.EnablesArchiving(parameters) {
 		return err
 	}
-	var p Progress
-	if err := c.Query(ctx, ProgressQuery, &p); err != nil || p.Mode == "off" {
-		m.setArchiveStatus(nil)
-		return err
+	cluster, err := dbhooks.ReadClusterInfo(m.cfg.Dir)
+	if err == nil && !in.Replica && (cluster.Backups != nil || cluster.SecondBackups == nil) {
+		first, err = m.observe(ctx, c, in, parameters, false)
+	}
+	if err == nil && cluster.SecondBackups != nil && (!in.Replica || cluster.Standby != nil) {
+		second, err = m.observe(ctx, c, in, parameters, true)
+	}
+	for _, status := range []*ferryman.ArchiveStatus{first, second} {
+		if status != nil {
+			m.removeDiscardedWAL(ctx, status.Dropped, data)
+		}
+	}
+	return err
+}
+
+// observe returns the status of one repository, or nil if the server does not archive.
+func (m *Manager) observe(
+	ctx context.Context, c *session.Client, in session.Info, parameters map[string]string, second bool,
+) (*ferryman.ArchiveStatus, error) {
+	p, err := m.Measure(ctx, c, second)
+	if err != nil || p.Mode == "off" {
+		return nil, err
+	}
+	if p.Standby && p.Mode != "always" {
+		return &ferryman.ArchiveStatus{Error: p.Check().Error()}, nil
+	}
+	history := &m.upkeep.first
+	if second {
+		history = &m.upkeep.second
 	}
 	status := &ferryman.ArchiveStatus{
-		Through: m.upkeep.clock.observe(p).Truncate(time.Second),
+		Through: history.clock.observe(p).Truncate(time.Second),
 		End:     ferryman.Place{History: in.Position().History(), Position: uint64(p.Boundary())},
-		Pending: ferryman.Bytes(uint64(p.Waiting) * p.Segment), Dropped: m.lastDrop(p),
-		Error: m.DescribeFailure(p, data),
+		Pending: ferryman.Bytes(uint64(p.Waiting) * p.Segment), Dropped: m.lastDrop(p, &history.observed),
+		Error: m.DescribeFailure(p),
 	}
 	if status.Error != "" {
 		backlog, _ := serverconf.ParseBacklog(parameters)
-		if !m.runsArchiveScript(p) {
+		disk := datadir.DiskUsage(filepath.Join(p.Data, wal.DirName))
+		if !p.Scripted {
 			backlog = pgbackrest.UnlimitedBacklog
+		} else if second {
+			backlog = secondBacklog(status.Pending, disk, backlog)
 		}
-		status.FullIn = timeLeft(status.Pending, p.Now.Sub(p.Since.Time),
-			datadir.DiskUsage(filepath.Join(data, wal.DirName)), backlog)
+		status.FullIn = timeLeft(status.Pending, p.Now.Sub(p.Since.Time), disk, backlog)
 	}
-	m.setArchiveStatus(status)
-	m.removeDiscardedWAL(ctx, status.Dropped, data)
-	return nil
+	return status, nil
+}
+
+// secondBacklog returns the limit for the second repository, which gets half of the spare space.
+func secondBacklog(pending ferryman.Bytes, d *ferryman.Disk, limit pgbackrest.Backlog) pgbackrest.Backlog {
+	if d == nil {
+		return limit
+	}
+	half := pgbackrest.Backlog(max(pending+d.Free-pgbackrest.Reserve(d.Size), 2) / 2)
+	if limit > 0 {
+		return min(limit, half)
+	}
+	return half
 }
 
 // lastDrop returns when WAL last left the queue without reaching the repository.
-func (m *Manager) lastDrop(p Progress) time.Time {
-	dir := m.settings.ArchiveDir()
-	if p.bypassedRepository(m.upkeep.observed) && pgbackrest.RecordDrop(dir) != nil {
+func (m *Manager) lastDrop(p Progress, previous *Progress) time.Time {
+	dir := m.settings.RepositoryDir(p.second)
+	if p.bypassedRepository(*previous) && pgbackrest.RecordDrop(dir) != nil {
 		return p.Now.UTC() // the next round tries again
 	}
-	m.upkeep.observed = p
+	*previous = p
 	return pgbackrest.LastDrop(dir)
 }
 
@@ -157,22 +146,18 @@ func (m *Manager) removeDiscardedWAL(ctx context.Context, dropped time.Time, dat
 	}
 }
 
-func (m *Manager) runsArchiveScript(p Progress) bool {
-	return p.Command == pgbackrest.ArchiveCommand(m.settings.ArchiveDir())
-}
-
 const ownCommand = "no WAL reaches the backup repository, because the server has its own archive_command " +
 	"or archive_library; remove that setting, or remove the backups block from the desired state"
 
 // DescribeFailure returns why archiving is failing, or "".
-func (m *Manager) DescribeFailure(p Progress, data string) string {
-	unwritten := m.settings.ArchiveFilesError()
-	switch script := pgbackrest.LastFailure(m.settings.ArchiveDir()); {
+func (m *Manager) DescribeFailure(p Progress) string {
+	unwritten := m.settings.ArchiveFilesError(p.second)
+	switch script := pgbackrest.LastFailure(m.settings.RepositoryDir(p.second)); {
 	case unwritten != nil && (script != "" || p.Failing != ""):
 		return unwritten.Error()
-	case script != "" && m.runsArchiveScript(p): // also while it discards WAL
+	case script != "" && p.Scripted: // also while it discards WAL
 		return script
-	case p.Failing != "" && fsutil.HasAny(filepath.Join(data, wal.DirName, "archive_status"), p.Failing+".ready"):
+	case p.Failing != "" && fsutil.HasAny(statusDir(p.Data), p.Failing+".ready"):
 		return "archive_command fails for " + p.Failing + "; see the server log"
 	case p.Waiting > 0 && p.Now.Sub(p.Since.Time) > archiveStallAfter:
 		return "the oldest WAL segment has been waiting for more than 5 minutes; the repository is slow or hung"
@@ -199,10 +184,10 @@ func timeLeft(pending ferryman.Bytes, age time.Duration, d *ferryman.Disk, limit
 	return ferryman.Duration(min(max(seconds, 1), year)) * ferryman.Duration(time.Second)
 }
 
-func (m *Manager) setArchiveStatus(s *ferryman.ArchiveStatus) {
+func (m *Manager) setArchiveStatus(first, second *ferryman.ArchiveStatus) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.status = s
+	m.status, m.secondStatus = first, second
 }
 
 // Describe adds the state of archiving to the status of a running server.
@@ -212,20 +197,33 @@ func (m *Manager) Describe(in session.Info, out *ferryman.Instance) {
 	if s := m.status; s != nil && !in.Replica && s.End.History == in.Position().History() {
 		out.Archive = s
 	}
-	if err := m.settings.ArchiveFilesError(); err != nil {
-		out.Warnings = append(out.Warnings, "cannot update pgBackRest's configuration: "+
-			strings.ReplaceAll(err.Error(), "\n", "; "))
+	if s := m.secondStatus; s != nil && (s.End.History == "" || s.End.History == in.Position().History()) {
+		out.SecondArchive = s
 	}
+	warn := func(what string, err error) {
+		if err != nil {
+			out.Warnings = append(out.Warnings, "cannot update "+what+": "+strings.ReplaceAll(err.Error(), "\n", "; "))
+		}
+	}
+	warn("pgBackRest's configuration", m.settings.ArchiveFilesError(false))
+	warn("pgBackRest's configuration for the second repository", m.settings.ArchiveFilesError(true))
 }
 
-// Check fails if the user's own settings keep WAL out of pgBackRest's repositories.
-func (p Progress) Check() error {
-	switch {
-	case p.Mode == "off":
-		return errors.New("archive_mode is off; remove that setting from the parameters, postgresql.conf " +
-			"and postgresql.auto.conf, then run `ferryman restart`")
-	case !p.usesPgBackRest():
-		return fmt.Errorf("%w: %s", ferryman.ErrInvalid, ownCommand)
+// ExcludeSecond removes from d the files that wait only for the second repository. They do not
+// delay a shutdown, so they must not prevent a switchover.
+func (m *Manager) ExcludeSecond(d *ferryman.Detail) {
+	data, err := m.data.Path()
+	if err != nil || d.Archive == nil || d.Archive.Waiting == 0 || !fsutil.Exists(m.settings.RepositoryDir(true)) {
+		return
 	}
-	return nil
+	marks, waiting := pgbackrest.ReadMarks(m.settings.ArchiveDir()), 0
+	for _, entry := range fsutil.Entries(statusDir(data)) {
+		if name, ready := strings.CutSuffix(entry, ".ready"); ready && !marks.Has(name) {
+			waiting++
+		}
+	}
+	if marks.Has(d.Archive.File) && pgbackrest.FailedAt(m.settings.ArchiveDir()).IsZero() {
+		d.Archive = &ferryman.Archiving{Last: marks.Changed()}
+	}
+	d.Archive.Waiting = waiting
 }

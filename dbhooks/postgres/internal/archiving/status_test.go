@@ -36,6 +36,18 @@ func TestArchiveClock(t *testing.T) {
 	}
 }
 
+func TestArchiveClockOfStandbyStopsAtItsLastCommit(t *testing.T) {
+	var clock archiveClock
+	commit := time.Unix(100, 0)
+	for _, now := range []int64{200, 300} {
+		got := clock.observe(Progress{Standby: true, Now: session.Instant{Time: time.Unix(now, 0)},
+			Commit: session.Instant{Time: commit}, Insert: 0x3000000, Segment: 16 << 20})
+		if !got.Equal(commit) {
+			t.Errorf("got %s, want the time of the last commit", got)
+		}
+	}
+}
+
 func TestTimeLeftForWAL(t *testing.T) {
 	d := &ferryman.Disk{Size: 100 << 30, Free: 14 << 30}
 	for limit, want := range map[pgbackrest.Backlog]time.Duration{

@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"strconv"
 	"strings"
 	"syscall"
@@ -20,28 +21,43 @@ import (
 )
 
 // CheckParameters returns why this host could not archive with the given parameters, if they turn
-// archiving on. A later problem with backups must not block other rollouts.
+// archiving on or tune it. A later problem with backups must not block other rollouts.
 func (m *Manager) CheckParameters(ctx context.Context, parameters map[string]string) (wrong []string) {
 	if _, err := serverconf.ParseBacklog(parameters); err != nil {
 		return []string{err.Error()}
 	}
 	before, _ := m.data.Parameters() // configure reports an error
 	cluster, _ := dbhooks.ReadClusterInfo(m.cfg.Dir)
-	if !conf.EnablesArchiving(parameters) || conf.EnablesArchiving(before) || cluster.Backups == nil {
-		return nil
-	}
-	major, _ := strconv.Atoi(m.data.Major())
-	_, unreadable := cluster.Backups.ReadSecrets()
-	problems := []error{pgbackrest.CheckVersion(ctx, cluster.Backups.Repository, major), unreadable}
-	if errors.Join(problems...) == nil && cluster.Epoch > 0 { // a new cluster may take a repository over
-		problems = append(problems, m.checkRepository(ctx, *cluster.Backups))
-	}
-	for _, err := range problems {
-		if err != nil {
-			wrong = append(wrong, "backups: "+strings.ReplaceAll(err.Error(), "\n", "; "))
+	add := func(prefix string, problems ...error) {
+		for _, err := range problems {
+			if err != nil {
+				wrong = append(wrong, prefix+strings.ReplaceAll(err.Error(), "\n", "; "))
+			}
 		}
 	}
+	if tuning := pgbackrest.TuningOf(parameters); len(tuning) > 0 && tuning.CheckRules() == nil &&
+		!maps.Equal(tuning, pgbackrest.TuningOf(before)) {
+		add("", tuning.CheckInstalled(ctx))
+	}
+	if cluster.Backups != nil && conf.EnablesArchiving(parameters) && !conf.EnablesArchiving(before) {
+		add("backups: ", m.checkNewRepository(ctx, *cluster.Backups, cluster.Epoch)...)
+	}
+	if mode := ferryman.ParameterArchive; cluster.SecondBackups != nil &&
+		parameters[mode] == ferryman.ArchiveAlways && before[mode] != ferryman.ArchiveAlways {
+		add("backups.second: ", m.checkNewRepository(ctx, *cluster.SecondBackups, cluster.Epoch)...)
+	}
 	return wrong
+}
+
+// checkNewRepository returns the result of each check of a repository that is being added.
+func (m *Manager) checkNewRepository(ctx context.Context, r dbhooks.Repository, epoch uint64) []error {
+	major, _ := strconv.Atoi(m.data.Major())
+	_, unreadable := r.ReadSecrets()
+	problems := []error{pgbackrest.CheckVersion(ctx, r.Repository, major), unreadable}
+	if errors.Join(problems...) == nil && epoch > 0 { // a new cluster may take a repository over
+		problems = append(problems, m.checkRepository(ctx, r))
+	}
+	return problems
 }
 
 // checkRepository fails if this cluster could not use the repository. It writes nothing there.
@@ -70,36 +86,42 @@ func (m *Manager) checkKey(ctx context.Context, r dbhooks.Repository) error {
 	})
 }
 
-// keyCheck is the state that TendKey keeps between rounds.
+// keyCheck is the state that TendKey keeps between rounds for one repository.
 type keyCheck struct {
 	at       time.Time
 	accepted [sha256.Size]byte // the digest of the repository and the key that last worked together
+	wrong    error
 }
 
-// TendKey tests a replica's encryption key whenever it has changed. A wrong one would
+// TendKey tests a replica's encryption keys whenever they have changed. A wrong one would
 // otherwise show only when the node is promoted and cannot archive.
 func (m *Manager) TendKey(ctx context.Context) {
-	last := &m.keyCheck
-	if time.Since(last.at) < 30*time.Second {
-		return
-	}
-	last.at = time.Now()
-	var wrong error
-	if cluster, _ := dbhooks.ReadClusterInfo(m.cfg.Dir); cluster.Backups != nil { // Status reports an error
-		secrets, err := cluster.Backups.ReadSecrets()
-		digest := sha256.Sum256([]byte(cluster.Backups.Repository.String() + secrets.EncryptionKey))
-		if wrong = err; err == nil && digest != last.accepted {
-			ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
-			defer cancel()
-			if wrong = m.checkKey(ctx, *cluster.Backups); wrong == nil {
-				last.accepted = digest
-			} else if !errors.Is(wrong, ferryman.ErrInvalid) {
-				last.at = last.at.Add(5 * time.Minute) // the primary reports an unreachable repository
-				return
-			}
+	cluster, _ := dbhooks.ReadClusterInfo(m.cfg.Dir) // Status reports an error
+	for i, r := range []*dbhooks.Repository{cluster.Backups, cluster.SecondBackups} {
+		if last := &m.keyChecks[i]; r == nil {
+			*last = keyCheck{}
+		} else if time.Since(last.at) >= 30*time.Second {
+			m.recheckKey(ctx, *r, last)
 		}
 	}
-	m.setBackupKeyError(wrong)
+	m.setBackupKeyError(errors.Join(m.keyChecks[0].wrong, m.keyChecks[1].wrong))
+}
+
+func (m *Manager) recheckKey(ctx context.Context, r dbhooks.Repository, last *keyCheck) {
+	last.at = time.Now()
+	secrets, wrong := r.ReadSecrets()
+	digest := sha256.Sum256([]byte(r.Repository.String() + secrets.EncryptionKey))
+	if wrong == nil && digest != last.accepted {
+		ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
+		defer cancel()
+		if wrong = m.checkKey(ctx, r); wrong == nil {
+			last.accepted = digest
+		} else if !errors.Is(wrong, ferryman.ErrInvalid) {
+			last.at = last.at.Add(5 * time.Minute) // the primary reports an unreachable repository
+			return
+		}
+	}
+	last.wrong = wrong
 }
 
 func (m *Manager) setBackupKeyError(err error) {

@@ -9,7 +9,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"syscall"
 	"time"
 
 	"ferryman"
@@ -17,7 +16,6 @@ import (
 	"ferryman/dbhooks/postgres/internal/archiving"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
-	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
@@ -49,8 +47,8 @@ func (j *Job) prepare(ctx context.Context) error {
 	if st, err := m.data.LoadState(); err != nil || in.Replica || !st.Primary || st.Fenced {
 		return cmp.Or(err, errors.New("this node is no longer the primary"))
 	}
-	var archiver archiving.Progress
-	if err := c.Query(ctx, archiving.ProgressQuery, &archiver); err != nil {
+	archiver, err := m.archive.Measure(ctx, c, j.Second)
+	if err != nil {
 		return err
 	}
 	if err := errors.Join(archiver.Check(), pgbackrest.CheckVersion(ctx, j.Repository.Repository, in.Major())); err != nil {
@@ -64,11 +62,7 @@ func (j *Job) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	parameters, err := m.data.Parameters()
-	if err == nil {
-		err = m.settings.WriteArchiveScripts(j.Repository, j.data, parameters)
-	}
-	if err == nil {
+	if err = j.writeArchiveScripts(); err == nil {
 		err = j.pushHistories(ctx, database, in.Timeline)
 	}
 	if err != nil {
@@ -160,46 +154,51 @@ func (j *Job) pushHistories(ctx context.Context, d pgbackrest.Database, current 
 	return err
 }
 
-// markPresent commits an empty transaction and ends the WAL segment. Recovery to a time needs a
-// later commit to stop at, which an idle database would lack.
-const markPresent = `set synchronous_commit = local; select pg_current_xact_id()`
-
-// flushArchive waits until everything that was committed so far is in the repository.
+// flushArchive waits until everything that was committed so far is in the job's repository. On a
+// standby, that excludes the segment that it is still receiving.
 func (j *Job) flushArchive(ctx context.Context, c *session.Client, in session.Info) error {
-	j.awaitInheritedSegments(ctx, in)
-	var first archiving.Progress
-	var end wal.LSN
-	err := cmp.Or(pgbackrest.ForgetFailure(j.manager.settings.ArchiveDir()), c.Query(ctx, markPresent, nil),
-		c.Query(ctx, archiving.ProgressQuery, &first), c.Query(ctx, "select to_json(pg_switch_wal())", &end))
+	if !in.Replica {
+		j.awaitInheritedSegments(ctx, in)
+	}
+	flushed, err := j.manager.archive.Flush(ctx, c, j.Second, func(done ferryman.Bytes) {
+		j.Report(ferryman.Work{What: "is archiving WAL", Done: done})
+	})
+	if err != nil || flushed.Scripted {
+		return err
+	}
+	return j.requireSegment(ctx, wal.SegmentName(in.Timeline, flushed.Insert-1, flushed.Segment))
+}
+
+// requireSegment ends the restorable range if the user's own archive_command has reported success
+// for a segment that is not in the repository.
+func (j *Job) requireSegment(ctx context.Context, segment string) error {
+	stanza, err := j.Tool.Info(ctx)
 	if err != nil {
 		return err
 	}
-	dropped, last := pgbackrest.LastDrop(j.manager.settings.ArchiveDir()), first
-	for pause := 10 * time.Millisecond; ; pause = min(pause+pause/4, time.Second) {
-		if p, _ := postmaster.Find(j.data); p != nil { // after a failure, the archiver sleeps for a minute
-			p.SignalChildren("archiver", syscall.SIGUSR1)
-		}
-		var now archiving.Progress
-		if err := c.Query(ctx, archiving.ProgressQuery, &now); err != nil {
-			return err
-		}
-		if now.Archived != last.Archived {
-			last = now
-		}
-		// The first failure may be that of an attempt from before the repository was prepared.
-		switch lost := pgbackrest.LastDrop(j.manager.settings.ArchiveDir()).After(dropped); {
-		case now.Boundary() >= end && (!lost || pgbackrest.LastFailure(j.manager.settings.ArchiveDir()) == ""):
-			return nil
-		case now.Failures > last.Failures+1, now.Boundary() >= end:
-			return errors.New("WAL cannot be archived: " + cmp.Or(j.manager.archive.DescribeFailure(now, j.data),
-				"see the server log"))
-		}
-		j.Report(ferryman.Work{What: "is archiving WAL",
-			Done: ferryman.Bytes(uint64(now.Archived-first.Archived) * now.Segment)})
-		if wait.Sleep(ctx, pause); ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
+	found := false
+	err = j.Tool.Archive(CurrentDatabase(stanza)).ListFolder(ctx, segment[:pgbackrest.FolderLength], func(name string) {
+		found = found || name == segment
+	})
+	if err != nil || found {
+		return err
 	}
+	return errors.Join(fmt.Errorf("%w: the server's own archive_command has accepted WAL segment %s, but it is not "+
+		"in repository %s; correct or remove that setting", ferryman.ErrInvalid, segment, j.Repository.Repository),
+		pgbackrest.RecordDrop(j.manager.settings.RepositoryDir(j.Second)))
+}
+
+// writeArchiveScripts makes the server archive to the job's repository.
+func (j *Job) writeArchiveScripts() error {
+	parameters, err := j.manager.data.Parameters()
+	if err != nil {
+		return err
+	}
+	st, err := j.manager.data.LoadState()
+	if err != nil {
+		return err
+	}
+	return j.manager.settings.WriteArchiveScripts(j.Repository, j.Second, st, j.data, parameters)
 }
 
 // awaitInheritedSegments gives Tend time to queue the former primary's WAL. Segments that it queues

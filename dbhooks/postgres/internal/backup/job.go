@@ -46,6 +46,7 @@ func (m *Manager) RunJob(ctx context.Context, args dbhooks.BackupJob, f func(con
 		return err
 	}
 	defer os.RemoveAll(dir)
+	defer pgbackrest.DiscardPrefetched(ctx, dir)
 	j := &Job{BackupJob: args, manager: m, data: data, Tool: m.settings.NewTool(args.Repository, dir, data)}
 	major, _ := strconv.Atoi(m.data.Major()) // without data, pgBackRest opens no session
 	j.Tool.Started, j.Tool.Env = j.watch, append(j.Tool.Env, sessionOptions(major))

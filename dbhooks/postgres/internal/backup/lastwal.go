@@ -9,6 +9,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
@@ -30,14 +31,21 @@ func (m *Manager) ArchiveLastWAL(ctx context.Context, r dbhooks.Repository, data
 		}
 		defer l.Close()
 		queue := filepath.Join(l.Dir, "archive_status")
+		marks := pgbackrest.ReadMarks(m.settings.ArchiveDir())
+		hasSecond := fsutil.Exists(m.settings.RepositoryDir(true))
 		for _, name := range fsutil.Entries(queue) {
-			if file, ready := strings.CutSuffix(name, ".ready"); ready && fsutil.HasAny(l.Dir, file) {
-				if err := j.Tool.Push(ctx, filepath.Join(l.Dir, file)); err != nil {
-					return err
-				}
-				if err := os.Rename(filepath.Join(queue, name), filepath.Join(queue, file+".done")); err != nil {
-					return err
-				}
+			file, ready := strings.CutSuffix(name, ".ready")
+			if !ready || !fsutil.HasAny(l.Dir, file) {
+				continue
+			}
+			if !marks.Has(file) {
+				err = j.Tool.Push(ctx, filepath.Join(l.Dir, file))
+			}
+			if err == nil && !hasSecond { // otherwise the server goes on archiving as a standby
+				err = os.Rename(filepath.Join(queue, name), filepath.Join(queue, file+".done"))
+			}
+			if err != nil {
+				return err
 			}
 		}
 		return j.Tool.Push(ctx, filepath.Join(l.Dir, wal.SegmentName(last.Timeline, last.LSN-1, l.SegmentSize)))

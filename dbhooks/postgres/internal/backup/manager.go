@@ -30,7 +30,7 @@ type Manager struct {
 	archivedStarts sync.Map // each timelineStart that was found in the repository
 	folders        folderMemory
 	openStore      storeOpener
-	keyCheck       keyCheck
+	keyChecks      [2]keyCheck // for the first and the second repository
 
 	mu     sync.Mutex // guards the fields below
 	keyErr error      // why a replica's secrets do not work, from Tend
@@ -60,4 +60,4 @@ func (m *Manager) KeyWarnings() []string {
 }
 
 // ResetUpkeep makes the next round test the encryption key.
-func (m *Manager) ResetUpkeep() { m.keyCheck = keyCheck{} }
+func (m *Manager) ResetUpkeep() { m.keyChecks = [2]keyCheck{} }

@@ -1,6 +1,8 @@
 package conf
 
 import (
+	"strings"
+
 	"ferryman"
 )
 
@@ -48,9 +50,13 @@ var RecoveryTargets = []string{
 	"recovery_target_xid", "recovery_target_timeline",
 }
 
+// TuningPrefix begins the names of the parameters that are options of pgBackRest.
+const TuningPrefix = "pgbackrest."
+
 // IsPseudoParameter reports whether a parameter is addressed to the engine instead of the server.
 func IsPseudoParameter(name string) bool {
-	return name == ferryman.ParameterAccess || name == ferryman.ParameterArchive
+	return name == ferryman.ParameterAccess || name == ferryman.ParameterArchive ||
+		strings.HasPrefix(name, TuningPrefix)
 }
 
 // EnablesArchiving reports whether the parameters turn on managed WAL archiving.

@@ -1,25 +1,122 @@
 package pgbackrest
 
 import (
+	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
 	"ferryman"
+	"ferryman/dbhooks"
 )
 
+const segmentSize, gibibyte = 100 << 20, 1 << 30
+
+// The behaviors of a fake repository, as the script that replaces pgBackRest.
+const (
+	works = `case "$*" in *repo-get*) echo '"cluster": ""';; *:async*) exit 1;; *) echo "$*" >>"$0.pushed";; esac`
+	fails = "echo unreachable >&2; exit 49"
+	// rejects has other contents under every name.
+	rejects = `case "$*" in *repo-get*) echo '"cluster": ""';; *) echo with a different checksum >&2; exit 45;; esac`
+)
+
+// fakeServer is a data directory with queued segments, on a disk of 100 GiB.
+type fakeServer struct {
+	t             *testing.T
+	data          string
+	first, second Tool
+}
+
+func segmentName(n int) string { return fmt.Sprintf("00000001%016X", n) }
+
+func newFakeServer(t *testing.T, waiting, free int) *fakeServer {
+	s := &fakeServer{t: t, data: t.TempDir()}
+	stat, err := exec.LookPath("stat")
+	s.must(err)
+	s.write("bin/stat", fmt.Sprintf("#!/bin/sh\n[ $1 = -f ] || exec %s \"$@\"\necho %d %d 1", stat, free, 100*gibibyte))
+	s.write("bin/pgbackrest", "#!/bin/sh\nconfig=${1#*=}\nexec /bin/sh \"${config%/*}/fake\" \"$@\"")
+	s.write("postmaster.pid", fmt.Sprintln(os.Getpid(), "\n\n1"))
+	for i := range waiting {
+		s.write("pg_wal/archive_status/"+segmentName(i)+".ready", "")
+		s.write("pg_wal/"+segmentName(i), "")
+		s.must(os.Truncate(s.data+"/pg_wal/"+segmentName(i), segmentSize))
+	}
+	t.Setenv("PATH", s.data+"/bin:"+os.Getenv("PATH"))
+	s.first = Tool{Dir: s.data + "/tool", Repository: dbhooks.Repository{Repository: ferryman.Repository{Name: "shop"}}}
+	s.second = s.first
+	s.second.Dir, s.second.Second = SecondDir(s.first.Dir), true
+	s.second.Repository.S3 = &ferryman.S3Repository{}
+	t.Cleanup(s.awaitWorkers)
+	return s
+}
+
+func (s *fakeServer) must(errs ...error) {
+	s.t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *fakeServer) write(name, text string) {
+	path := filepath.Join(s.data, name)
+	s.must(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o700))
+}
+
+func (s *fakeServer) configure(tool Tool, behavior string, backlog Backlog) {
+	s.must(tool.WriteScripts(backlog), os.WriteFile(tool.Dir+"/fake", []byte(behavior), 0o600))
+}
+
+func (s *fakeServer) awaitWorkers() {
+	for _, dir := range []string{s.first.Dir, s.second.Dir} {
+		if _, err := os.Stat(dir + "/push.lock"); err == nil {
+			s.must(exec.Command("flock", "-w", "20", dir+"/push.lock", "true").Run())
+		}
+	}
+}
+
+// push calls the script for the oldest segment, and reports whether the server may remove it.
+func (s *fakeServer) push() bool {
+	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "/bin/sh", s.first.Dir+"/"+pushName, "pg_wal/"+segmentName(0), segmentName(0))
+	cmd.Dir = s.data
+	output, err := cmd.CombinedOutput()
+	s.t.Logf("the script said %q", output)
+	s.must(ctx.Err())
+	s.awaitWorkers()
+	return err == nil
+}
+
+// pushes returns how many files a repository that works has received.
+func pushes(tool Tool) int {
+	text, _ := os.ReadFile(tool.Dir + "/fake.pushed")
+	return strings.Count(string(text), "\n")
+}
+
+const archived, retried, discarded = "archived", "retried", "discarded"
+
+func outcome(succeeded bool, tool Tool) string {
+	switch {
+	case !succeeded:
+		return retried
+	case !LastDrop(tool.Dir).IsZero():
+		return discarded
+	}
+	return archived
+}
+
 func TestPushScriptDiscardsWALOnlyAtItsLimits(t *testing.T) {
-	const segmentSize, gibibyte = 100 << 20, 1 << 30
-	const archived, retried, discarded = "archived", "retried", "discarded"
-	const works, fails = `echo '"cluster": ""'`, "echo unreachable >&2; exit 49"
 	for name, tt := range map[string]struct {
 		tool    string
 		backlog Backlog
 		waiting int
-		free    int // of 100 GiB
+		free    int
 		want    string
 	}{
 		"outage with free space":   {fails, DiskBacklog, 3, 5 * gibibyte, retried},
@@ -32,38 +129,119 @@ func TestPushScriptDiscardsWALOnlyAtItsLimits(t *testing.T) {
 		"keeps up on a low disk":   {works, DiskBacklog, 1, 3 * gibibyte, archived},
 	} {
 		t.Run(name, func(t *testing.T) {
-			stat, err := exec.LookPath("stat")
-			dir := t.TempDir()
-			write := func(name, text string) {
-				err = errors.Join(err, os.MkdirAll(filepath.Dir(dir+"/"+name), 0o700),
-					os.WriteFile(dir+"/"+name, []byte(text), 0o700))
+			s := newFakeServer(t, tt.waiting, tt.free)
+			s.configure(s.first, tt.tool, tt.backlog)
+			got := outcome(s.push(), s.first)
+			if failure := LastFailure(s.first.Dir); got != tt.want || (failure == "unreachable") != (tt.tool == fails) {
+				t.Errorf("the segment was %s, want %s; failure %q", got, tt.want, failure)
 			}
-			write("bin/pgbackrest", "#!/bin/sh\n"+tt.tool)
-			write("bin/stat", fmt.Sprintf("#!/bin/sh\n[ $1 = -f ] || exec %s \"$@\"\necho %d %d 1", stat, tt.free,
-				100*gibibyte))
-			const segment = "000000010000000000000001"
-			write("pg_wal/"+segment, "")
-			for i := range tt.waiting {
-				write(fmt.Sprintf("pg_wal/archive_status/%024X.ready", i), "")
+		})
+	}
+}
+
+func TestPushScriptKeepsRepositoriesIndependent(t *testing.T) {
+	const waiting, reserve = 3, 4 * gibibyte
+	for name, tt := range map[string]struct {
+		first, second string
+		backlog       Backlog
+		free          int
+		want          string // for the second repository
+	}{
+		"both work":                     {works, works, DiskBacklog, 9 * gibibyte, archived},
+		"first is down":                 {fails, works, DiskBacklog, 9 * gibibyte, retried},
+		"second is down":                {works, fails, DiskBacklog, reserve + 4*segmentSize, retried},
+		"second is above the limit":     {works, fails, 2 * segmentSize, 9 * gibibyte, discarded},
+		"second takes half of the disk": {works, fails, UnlimitedBacklog, reserve + 2*segmentSize, discarded},
+		"second has another segment":    {works, rejects, DiskBacklog, 9 * gibibyte, retried},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newFakeServer(t, waiting, tt.free)
+			s.configure(s.first, tt.first, tt.backlog)
+			s.configure(s.second, tt.second, tt.backlog)
+			if got := outcome(s.push(), s.second); got != tt.want || !LastDrop(s.first.Dir).IsZero() {
+				t.Errorf("the segment was %s, want %s and nothing discarded for the first repository", got, tt.want)
 			}
-			t.Setenv("PATH", dir+"/bin:"+os.Getenv("PATH"))
-			tool := Tool{Dir: dir + "/tool"}
-			tool.Repository.Repository = ferryman.Repository{Name: "shop"}
-			err = errors.Join(err, os.Truncate(dir+"/pg_wal/"+segment, segmentSize), tool.WriteScripts(tt.backlog))
-			if err != nil {
-				t.Fatal(err)
+			if tt.first == works && pushes(s.first) != waiting || tt.second == works && pushes(s.second) != waiting {
+				t.Errorf("got %d and %d segments, want all in a working repository", pushes(s.first), pushes(s.second))
 			}
-			push := exec.Command("/bin/sh", filepath.Join(tool.Dir, pushName), "pg_wal/"+segment, segment)
-			push.Dir = dir
-			output, err := push.CombinedOutput()
-			got := archived
-			if err != nil {
-				got = retried
-			} else if !LastDrop(tool.Dir).IsZero() {
-				got = discarded
+		})
+	}
+}
+
+func TestPushScriptAcceptsAnotherNodesEndOfTimeline(t *testing.T) {
+	s := newFakeServer(t, 1, 9*gibibyte)
+	s.must(UseOnlySecond(s.first.Dir))
+	s.configure(s.second, rejects, DiskBacklog)
+	s.write("pg_wal/00000003"+segmentName(0)[8:], "")
+	if got := outcome(s.push(), s.second); got != archived {
+		t.Errorf("the segment was %s, want it to count as archived", got)
+	}
+}
+
+func TestPushScriptForgetsMarks(t *testing.T) {
+	for name, change := range map[string]func(*fakeServer){
+		"another server":     func(s *fakeServer) { s.write("postmaster.pid", fmt.Sprintln(os.Getpid(), "\n\n2")) },
+		"another repository": func(s *fakeServer) { s.first.Repository.Path = "/elsewhere" },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newFakeServer(t, 1, 9*gibibyte)
+			s.configure(s.first, works, DiskBacklog)
+			if !s.push() || !ReadMarks(s.first.Dir).Has(segmentName(0)) {
+				t.Fatal("the segment was not archived")
 			}
-			if got != tt.want || (LastFailure(tool.Dir) == "unreachable") != (tt.tool == fails) {
-				t.Errorf("the segment was %s, want %s; failure %q, output %q", got, tt.want, LastFailure(tool.Dir), output)
+			change(s)
+			s.configure(s.first, fails, DiskBacklog)
+			if s.push() || ReadMarks(s.first.Dir).Has(segmentName(0)) {
+				t.Error("the segment still counts as archived")
+			}
+		})
+	}
+}
+
+// A file in place of the spool stands for a full disk.
+func TestPushScriptWorksWithoutSpool(t *testing.T) {
+	s := newFakeServer(t, 2, 9*gibibyte)
+	s.configure(s.first, works, DiskBacklog)
+	s.write("tool/"+pushSpool, "")
+	s.write("tool/"+failedName, "an earlier failure")
+	if !s.push() || pushes(s.first) != 1 {
+		t.Error("the segment was not archived")
+	}
+}
+
+func TestPushWorkerStopsWhenTheRepositoryIsLost(t *testing.T) {
+	s := newFakeServer(t, 2, 9*gibibyte)
+	s.configure(s.first, `case "$*" in
+		*repo-get*) [ -e "$0.lost" ] || echo '"cluster": ""';;
+		*:async*) true >"$0.lost"; sleep 600;;
+	esac`, DiskBacklog)
+	if s.push() || !strings.Contains(LastFailure(s.first.Dir), "belongs to another cluster") {
+		t.Errorf("got failure %q, want the loss of the repository", LastFailure(s.first.Dir))
+	}
+}
+
+func TestPushScriptSkipsOnlyOnReplicas(t *testing.T) {
+	const shutDown, inArchiveRecovery = 1, 5
+	for name, tt := range map[string]struct {
+		follower, signal bool
+		state            uint32
+		want             int
+	}{
+		"replica":            {true, true, inArchiveRecovery, 0},
+		"being promoted":     {true, false, inArchiveRecovery, 1},
+		"fenced primary":     {true, true, shutDown, 1},
+		"restarting primary": {false, true, inArchiveRecovery, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newFakeServer(t, 1, 9*gibibyte)
+			s.first.Follower = tt.follower
+			s.configure(s.first, works, DiskBacklog)
+			s.write("global/pg_control", string(binary.NativeEndian.AppendUint32(make([]byte, 16), tt.state)))
+			if tt.signal {
+				s.write("standby.signal", "")
+			}
+			if !s.push() || pushes(s.first) != tt.want {
+				t.Errorf("got %d pushes, want success and %d", pushes(s.first), tt.want)
 			}
 		})
 	}

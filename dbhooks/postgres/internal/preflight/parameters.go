@@ -11,6 +11,7 @@ import (
 	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 )
@@ -47,6 +48,7 @@ func CheckParameter(_, name, value string) error {
 	setting, trimmed := strings.ToLower(name), strings.TrimSpace(value)
 	switch {
 	case conf.IsPseudoParameter(name):
+		return pgbackrest.TuningOf(map[string]string{name: value}).CheckRules()
 	case reservedSettings[setting] != "":
 		return fmt.Errorf("parameter %s cannot be set in the desired state: %s", name, reservedSettings[setting])
 	case strings.ContainsAny(name, "\n\r\x00'\" =#") || name == "":

@@ -57,7 +57,7 @@ func (c *Controller) prepareManualStart(
 	if err != nil {
 		return nil, err
 	}
-	c.settings.WriteArchiveFiles(data, parameters)
+	c.settings.WriteArchiveFiles(ctx, st, data, parameters)
 	options, err := c.settings.CommandLineSettings(ctx)
 	if err != nil {
 		return nil, err

@@ -23,7 +23,7 @@ import (
 // managedNames returns the names of the settings that the cluster controls, regardless of ALTER
 // SYSTEM.
 func (m *Manager) managedNames(st datadir.State, parameters map[string]string) []string {
-	names := slices.Collect(maps.Keys(parameters))
+	names := slices.DeleteFunc(slices.Collect(maps.Keys(parameters)), conf.IsPseudoParameter)
 	for _, s := range m.replicationSettings(st) {
 		names = append(names, s.Name)
 	}

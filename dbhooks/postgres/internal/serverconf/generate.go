@@ -132,7 +132,7 @@ func (m *Manager) WriteConfig(ctx context.Context, st datadir.State, data string
 	if _, err := dbhooks.ReadClusterInfo(m.cfg.Dir); err != nil {
 		return err
 	}
-	m.WriteArchiveFiles(data, parameters)
+	m.WriteArchiveFiles(ctx, st, data, parameters)
 	// On a full disk the previous script remains, which must not prevent a start.
 	if err := fsutil.Ignore(m.WriteFetchScript(st, data), syscall.ENOSPC); err != nil {
 		return err

@@ -24,6 +24,7 @@ type Manager struct {
 	listens           listenCache
 	archivedTimelines ArchivedTimelines
 	archiveFilesErr   error // why pgBackRest's files are out of date
+	secondFilesErr    error // the same for the second repository
 }
 
 // New returns the Manager of one node.
