@@ -18,6 +18,8 @@ var (
 	redisEngine    = suite{packages: "./dbhooks/redis", setup: "root redis", wrappers: asRoot, typicalLoad: 0.6}
 	postgresEngine = suite{packages: "./dbhooks/postgres", setup: "root postgresql", wrappers: asNobody,
 		typicalLoad: 1.5}
+	postgresBench = suite{packages: "./dbhooks/postgres", tag: "bench", setup: "root postgresql", wrappers: asNobody,
+		typicalLoad: 2}
 	ndbEngine = suite{packages: "./dbhooks/ndb", setup: "root", wrappers: asRoot, typicalLoad: 0.25}
 
 	e2e         = suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: asRoot, typicalLoad: 0.75}
@@ -344,6 +346,8 @@ var table = []stage{
 		tests: "ANewerPackageOnHosts", needs: "deb=next"},
 	{name: "PostgreSQL figures of backups on hosts", tier: manual, seconds: 90, suite: postgresHosts,
 		tests: "FiguresOfBackups", needs: "s3"},
+	{name: "PostgreSQL archiving benchmark", tier: manual, seconds: 80, suite: postgresBench,
+		tests: "ArchiveThroughput", needs: "s3"},
 	{name: "NDB random with replacements on hosts", tier: manual, seconds: 3900, suite: ndbHosts(6),
 		tests: "NDBRandom", needs: "ndb-restore s3"},
 	{name: "NDB benchmark on hosts", tier: manual, seconds: 500, suite: ndbHosts(6),
