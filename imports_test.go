@@ -51,7 +51,6 @@ var folders = []struct {
 	{"dbhooks/ndb/internal/sqlobjects", nil},
 	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm", "internal/spelling"}},
 	{"dbhooks/ndb/importer", []string{"dbhooks/ndb/internal/configini"}},
-	{"dbhooks/postgres/internal/pgbackrest", []string{".", "dbhooks", "internal/wait", pg + "conf"}},
 	{"dbhooks/ndb", []string{
 		".", "dbhooks", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
 		"dbhooks/ndb/internal/mgm", "dbhooks/ndb/internal/sqlobjects", "internal/engine", "internal/wait",
@@ -65,6 +64,7 @@ var folders = []struct {
 	{pg + "wal", []string{pg + "fsutil"}},
 	{pg + "control", []string{pg + "fsutil", pg + "subprocess", pg + "wal"}},
 	{pg + "conf", []string{".", pg + "fsutil"}},
+	{pg + "pgbackrest", []string{".", "dbhooks", "internal/wait", pg + "conf"}},
 	{pg + "replslot", []string{".", pg + "conf", pg + "report", pg + "wal"}},
 	{pg + "postmaster", []string{".", "dbhooks", pg + "control", pg + "fsutil", pg + "wal"}},
 	{pg + "datadir", []string{

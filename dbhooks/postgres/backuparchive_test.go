@@ -80,6 +80,7 @@ func TestManagedBackupTransfersWALInParallel(t *testing.T) {
 		defer os.Remove(n.inData("pg_wal/RECOVERYXLOG"))
 		return cmd.Run() == nil
 	}
+	succeed(t, os.RemoveAll(dir+"/archive-unreachable")) // from before the repository was prepared
 	if !fetch(segments[0]) || !fetch(segments[1]) {
 		t.Fatal("the first segments were not fetched")
 	}

@@ -32,8 +32,8 @@
 // This package dispatches operations and assembles Status and Tend. The work is in internal/, where
 // a package imports only those listed before it:
 //
-//   - Helpers: fsutil, report, option, subprocess and pgbackrest.
-//   - Formats and rules: wal, control, conf, hba and replslot.
+//   - Helpers: fsutil, report, option and subprocess.
+//   - Formats and rules: wal, control, conf, hba, replslot and pgbackrest.
 //   - The local server: postmaster, datadir, binaries, session, monitor and serverconf.
 //   - Operations: access, archiving, server, repair, replication, backup, standby and preflight.
 //
