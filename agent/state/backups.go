@@ -201,7 +201,8 @@ func (a *applier) backupOutcome(st ferryman.Step) {
 	if st.Args.Backup == nil {
 		return
 	}
-	if st.Op == ferryman.OpBackupVerify && !st.Outcome.Done() {
+	copies := st.Op == ferryman.OpBackupVerify || st.Op == ferryman.OpBackupCreate && st.OnSecond() && a.s.Standby != nil
+	if copies && !st.Outcome.Done() {
 		a.addLeftover(st.Node) // a killed agent leaves its copy, and the retry runs elsewhere
 	}
 	b := a.s.BackupSet(st.OnSecond())

@@ -123,6 +123,24 @@ func TestInterruptedVerificationIsCleanedUp(t *testing.T) {
 	}
 }
 
+func TestInterruptedBackupOfStandbyClusterIsCleanedUp(t *testing.T) {
+	t.Parallel()
+	for _, standby := range []*ferryman.StandbyState{nil, {Epoch: 1}} {
+		s := promoted(t)
+		s.Format = ferryman.FormatOperations
+		d := withBackups(s, "/a").Accept.Document
+		d.Backups.Second = &ferryman.SecondBackupPolicy{Repository: ferryman.Repository{Path: "/b"}}
+		s = apply(t, s, accept(d))
+		args := &ferryman.BackupArgs{Service: "db", Repository: s.SecondBackups.Repository, Second: true}
+		s = apply(t, s, steps(with(step(ferryman.OpBackupCreate, "n2"), ferryman.Args{Backup: args})))
+		s.Standby = standby
+		s = apply(t, s, command{Outcomes: []ferryman.Outcome{{Step: s.LastStep, Status: ferryman.StatusFailed}}})
+		if got := s.Backups.Leftovers; len(got) > 0 != (standby != nil) {
+			t.Errorf("standby %v: got leftovers on %v", standby, got)
+		}
+	}
+}
+
 func TestBackupStepsDoNotCrowdOutOtherSteps(t *testing.T) {
 	t.Parallel()
 	s := promoted(t)

@@ -31,6 +31,7 @@ type backupCluster struct {
 	primary    *instance
 	epoch      uint64
 	existed    bool
+	second     bool // repository is the cluster's second one
 }
 
 func newBackupCluster(t *testing.T, parameters map[string]string) *backupCluster {
@@ -85,7 +86,8 @@ func (c *backupCluster) addReplica() *instance {
 }
 
 func (c *backupCluster) job() dbhooks.BackupJob {
-	return dbhooks.BackupJob{Repository: c.repository, Parameters: c.parameters, Epoch: c.epoch, Existed: c.existed}
+	return dbhooks.BackupJob{Repository: c.repository, Parameters: c.parameters, Epoch: c.epoch, Existed: c.existed,
+		Second: c.second}
 }
 
 func (c *backupCluster) context() context.Context {

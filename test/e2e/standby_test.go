@@ -310,6 +310,50 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 	}
 }
 
+// The source is lost with its repository, and so are the standby cluster's hosts.
+func TestStandbyClusterWithItsOwnBackups(t *testing.T) {
+	t.Parallel()
+	if _, err := exec.LookPath("pgbackrest"); err != nil {
+		t.Skipf("%v; scripts/lab/test installs it and runs this", err)
+	}
+	offsite := ferryman.Repository{Path: t.TempDir(), Name: "demo"}
+	var target time.Time
+	// The end of the subtest destroys both clusters and the source's repository.
+	if !t.Run("the standby takes a backup", func(t *testing.T) {
+		sources := ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir()}, VerifyEvery: ferryman.Never}
+		both := sources
+		both.Second = &ferryman.SecondBackupPolicy{Repository: offsite, VerifyEvery: ferryman.DefaultVerifyEvery}
+		east, west := newSite(t, "demo-east", 1, &sources), newSite(t, "demo-west", 1, &both)
+		east.change(t)
+		east.onPrimary(t, createRows, insertRow(1))
+		west.setStandby(t, ferryman.StandbyPolicy{Sources: databasesOf(east.backsUp(t))})
+		west.until(t, "a verified backup", func(r ferryman.Report) error {
+			if b := r.BackupStatusOf(true); b == nil || b.Verified == nil || time.Since(b.Last.Ended) < time.Second {
+				return fmt.Errorf("%+v", b)
+			}
+			return nil
+		})
+		east.onPrimary(t, insertRow(2))
+		target = time.Now()
+		// Status rounds the end of a range down to a second.
+		east.onPrimary(t, "select pg_sleep(1)", insertRow(3), switchWAL)
+		west.until(t, "the target in the restorable range", func(r ferryman.Report) error {
+			ranges := r.BackupStatusOf(true).Ranges
+			if !slices.ContainsFunc(ranges, func(r ferryman.RestoreRange) bool { return r.From.Before(target) && r.To.After(target) }) {
+				return fmt.Errorf("%+v", ranges)
+			}
+			return nil
+		})
+	}) {
+		return
+	}
+	recovered := newSite(t, "demo-new", 1, &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir()},
+		VerifyEvery: ferryman.Never, Bootstrap: &ferryman.BackupBootstrap{Repository: &offsite, Time: target}})
+	recovered.change(t)
+	recovered.onPrimary(t, insertRow(4))
+	recovered.hasRows(t, "1 2 4")
+}
+
 func TestStandbyClusterWithStreamingOnly(t *testing.T) {
 	t.Parallel()
 	east, west := newSite(t, "demo-east", 3, nil), newSite(t, "demo-west", 1, nil)

@@ -41,7 +41,9 @@ func (m *Manager) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out f
 		if err != nil {
 			return err
 		}
-		m.forgetCoveredGap(c)
+		if !job.Second {
+			m.forgetCoveredGap(c)
+		}
 		out = ferryman.Catalog{Backups: c.backups, Ranges: c.ranges(), Gap: c.gap()}
 		if newest := out.Newest(); newest != nil && out.Gap == "" {
 			out.Gap, err = j.describeNewTablespace(ctx, newest.ID, c.Spans[len(c.Spans)-1].Database.System())
@@ -67,9 +69,15 @@ func (m *Manager) forgetCoveredGap(c Catalog) {
 
 func (c Catalog) ranges() (all []ferryman.RestoreRange) {
 	for _, s := range c.Spans {
-		if from, to, ok := s.period(); ok {
-			all = append(all, ferryman.RestoreRange{From: from, To: to, Start: s.place(s.start()), End: s.place(s.LastRecord)})
+		from, to, ok := s.period()
+		if !ok {
+			continue
 		}
+		// The backups of an idle source's standby all hold the same moment.
+		if n := len(all); n > 0 && s.Alone && all[n-1].From.Equal(from) {
+			all = all[:n-1]
+		}
+		all = append(all, ferryman.RestoreRange{From: from, To: to, Start: s.place(s.start()), End: s.place(s.LastRecord)})
 	}
 	return all
 }
@@ -198,7 +206,8 @@ func (j *Job) listArchive(ctx context.Context, a *walArchive, from string) error
 	// Retention removes the WAL of old timelines, but not their entries in the owner record.
 	oldest := slices.MinFunc(a.backups, func(x, y BaseBackup) int { return cmp.Compare(x.Timeline, y.Timeline) })
 	maps.DeleteFunc(a.chosen, func(timeline uint32, _ time.Time) bool {
-		return timeline < oldest.Timeline || len(a.segments[timeline]) == 0 && !slices.Contains(archived, timeline)
+		return timeline < oldest.Timeline || len(a.segments[timeline]) == 0 && !slices.Contains(archived, timeline) &&
+			!slices.ContainsFunc(a.backups, func(b BaseBackup) bool { return b.Standby != nil && b.Timeline == timeline })
 	})
 	slices.Sort(archived)
 	newest := slices.Max(append(slices.Collect(maps.Keys(a.chosen)), 0))
@@ -291,6 +300,9 @@ const maxSegmentsRead = 64
 
 // findEnd reads a span's last segments for its last record and commit, and removes damaged ones.
 func (j *Job) findEnd(ctx context.Context, s *Span) error {
+	if s.Alone {
+		return nil
+	}
 	first := s.number(s.Backups[0].Start)
 	for n, read := s.last, 0; n >= first && s.LastCommit.IsZero() && read < maxSegmentsRead; n, read = n-1, read+1 {
 		summary, err := j.summarize(ctx, *s, n)
@@ -303,6 +315,9 @@ func (j *Job) findEnd(ctx context.Context, s *Span) error {
 			s.LastRecord, s.LastCommit = cmp.Or(s.LastRecord, summary.LastRecord), summary.LastCommit
 			s.idle = n == first && s.LastCommit.IsZero()
 		}
+	}
+	if b := s.Backups[0].Standby; b != nil && s.idle {
+		s.LastCommit = b.LastCommit
 	}
 	s.Backups = slices.DeleteFunc(s.Backups, func(b BaseBackup) bool {
 		return s.LastRecord == 0 || s.number(b.stop-1) > s.last

@@ -15,9 +15,10 @@ import (
 
 // timelineStart is the LSN at which a timeline of a database system branched off.
 type timelineStart struct {
-	system   string
-	timeline uint32
-	at       wal.LSN
+	repository string
+	system     string
+	timeline   uint32
+	at         wal.LSN
 }
 
 // dropForeignTimelines removes from a the segments of each of the cluster's timelines that does
@@ -26,7 +27,7 @@ func (j *Job) dropForeignTimelines(ctx context.Context, a *walArchive) error {
 	for tip := range a.chosen {
 		line := a.lineage(tip)
 		for i, b := range line[1:] {
-			start := timelineStart{a.Database.System(), b.Timeline, line[i].End}
+			start := timelineStart{j.Repository.Repository.String(), a.Database.System(), b.Timeline, line[i].End}
 			_, archived := slices.BinarySearch(a.segments[b.Timeline], a.number(start.at))
 			if _, known := j.manager.archivedStarts.Load(start); known || !archived {
 				continue

@@ -54,6 +54,9 @@ func (j *Job) NewCopy(ctx context.Context, p RecoveryPlan) (c *RestoredCopy, err
 	if c.Base, err = j.Tool.Describe(ctx, p.Base.Label); err != nil {
 		return nil, err
 	}
+	for i, t := range c.Base.Tablespaces { // a standby's backup was taken from scratch directories
+		c.Base.Tablespaces[i].Destination = datadir.SpareOrigin(t.Destination, verifySuffix)
+	}
 	return c, j.checkTablespaces(ctx, p, c.Base)
 }
 
@@ -93,24 +96,24 @@ func (m *Manager) removeCopies(ctx context.Context, data, suffix string) (err er
 	return err
 }
 
-// checkSpace fails early if the backup cannot fit. pgBackRest reports no size for each tablespace,
-// so it counts the free space of all their file systems together.
-func (c *RestoredCopy) checkSpace() error {
+// checkSpace fails early if a copy cannot fit. pgBackRest reports no size for each tablespace, so
+// it counts the free space of all their file systems together.
+func (j *Job) checkSpace(dirs datadir.Volumes, purpose string, size ferryman.Bytes) error {
 	var free ferryman.Bytes
 	seen := map[uint64]bool{}
-	for _, v := range c.dirs {
+	for _, v := range dirs {
 		device, _, known := datadir.FreeSpace(v.Dir)
 		if !known {
 			return nil
 		}
 		if d := datadir.DiskUsage(v.Dir); d != nil && v.Link != wal.DirName && !seen[device] {
-			free, seen[device] = free+max(0, d.Free-c.manager.data.Reserve(d.Size)), true
+			free, seen[device] = free+max(0, d.Free-j.manager.data.Reserve(d.Size)), true
 		}
 	}
-	if need := c.Base.Info.Size + datadir.MinCloneWAL; need > free {
-		return fmt.Errorf("restoring backup %s needs %s in %s, but only %s can be used without risking "+
+	if need := size + datadir.MinCloneWAL; need > free {
+		return fmt.Errorf("%s needs %s in %s, but only %s can be used without risking "+
 			"a full disk; free some space (`ferryman set-aside` lists preserved data) or use another node",
-			c.Base.Label, need.Human(), c.dirs.Data(), free.Human())
+			purpose, need.Human(), dirs.Data(), free.Human())
 	}
 	return nil
 }
@@ -129,7 +132,8 @@ func (c *RestoredCopy) Download(ctx context.Context, dirs datadir.Volumes) error
 	}
 	data := dirs.Data()
 	c.Tool.Server.Data, c.Tool.LockDir = data, c.Tool.Dir
-	if err := cmp.Or(c.checkSpace(), c.Tool.WriteConfig(), c.Tool.WriteScripts(pgbackrest.UnlimitedBacklog)); err != nil {
+	if err := cmp.Or(c.checkSpace(dirs, "restoring backup "+c.Base.Label, c.Base.Info.Size),
+		c.Tool.WriteConfig(), c.Tool.WriteScripts(pgbackrest.UnlimitedBacklog)); err != nil {
 		return err
 	}
 	c.fills(dirs)
@@ -155,6 +159,10 @@ func (c *RestoredCopy) timeline() uint32 { return c.Plan.timelineOf(c.Plan.Line,
 
 // recoverySettings hide the archive's history files, so that the copy can follow no other timeline.
 func (c *RestoredCopy) recoverySettings() []conf.Setting {
+	if c.Plan.endsWithOwnWAL() {
+		return slices.Concat(noArchive, originSettings(c.Plan.Database.Major()),
+			[]conf.Setting{conf.Set("recovery_target_timeline", strconv.FormatUint(uint64(c.Plan.Base.Timeline), 10))})
+	}
 	timeline := "current"
 	if c.timeline() != c.Plan.Base.Timeline {
 		timeline = strconv.FormatUint(uint64(c.timeline()), 10)
@@ -164,10 +172,15 @@ func (c *RestoredCopy) recoverySettings() []conf.Setting {
 	if c.Plan.repeats != nil { // the target is the first record to leave out
 		all = append(all, conf.Set("recovery_target_inclusive", "off"))
 	}
-	if c.Plan.Database.Major() >= 18 {
-		all = append(all, conf.Set("max_active_replication_origins", "100"))
+	return append(all, originSettings(c.Plan.Database.Major())...)
+}
+
+// originSettings let replay track as many replication origins as it does before PostgreSQL 18.
+func originSettings(major int) []conf.Setting {
+	if major < 18 {
+		return nil
 	}
-	return all
+	return []conf.Setting{conf.Set("max_active_replication_origins", "100")}
 }
 
 // replay starts a scratch server that recovers the copy.

@@ -44,8 +44,8 @@ func (j *Job) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if st, err := m.data.LoadState(); err != nil || in.Replica || !st.Primary || st.Fenced {
-		return cmp.Or(err, errors.New("this node is no longer the primary"))
+	if err := j.checkRole(in); err != nil {
+		return err
 	}
 	archiver, err := m.archive.Measure(ctx, c, j.Second)
 	if err != nil {
@@ -71,22 +71,42 @@ func (j *Job) prepare(ctx context.Context) error {
 	return j.flushArchive(ctx, c, in)
 }
 
+// checkRole fails unless the server is the primary or, for the second repository, follows the
+// source of a standby cluster. No other server's timeline may enter the owner record.
+func (j *Job) checkRole(in session.Info) error {
+	st, err := j.manager.data.LoadState()
+	switch diverged := j.manager.condition.Divergence(); {
+	case err != nil:
+		return err
+	case !j.Second || !st.FollowsRemote():
+		if in.Replica || !st.Primary || st.Fenced {
+			return errors.New("this node is no longer the primary")
+		}
+	case !in.Replica || st.Fenced:
+		return errors.New("this node of the standby cluster has been promoted by hand")
+	case diverged != "":
+		return errors.New("this node cannot follow the source cluster: " + diverged)
+	}
+	return nil
+}
+
 // useDataDirectory makes pgBackRest use the server's spelling of the path, which it insists on.
 func (j *Job) useDataDirectory(path string) error {
 	j.Tool.Server.Data = path
 	return j.Tool.WriteConfig()
 }
 
-// claimStanza creates, takes over or upgrades the stanza, and records the primary's timeline.
+// claimStanza creates, takes over or upgrades the stanza, and records the server's timeline.
 func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Database, error) {
 	var none pgbackrest.Database
 	o, err := j.manager.ReadOwner(ctx, j.Repository)
+	next, foreign := o, j.checkOwner(o)
 	switch {
-	case err != nil, j.TakeOver, o.check(j.Repository) == nil:
+	case err != nil, j.TakeOver, foreign == nil:
 	case o.Cluster == j.Reclaim:
-		o = o.withoutSuccessors(in.System, in.Timeline, j.data)
+		next = o.withoutSuccessors(in.System, in.Timeline, j.data)
 	default:
-		err = o.check(j.Repository)
+		err = foreign
 	}
 	if err != nil {
 		return none, err
@@ -98,14 +118,14 @@ func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Data
 	current := CurrentDatabase(stanza)
 	switch {
 	case current.System() == in.System:
-	case o.check(j.Repository) != nil: // only the archive of this very database is taken over
-		err = o.check(j.Repository)
+	case foreign != nil: // only the archive of this very database is taken over
+		err = foreign
 	case current == none && (j.Existed || j.TakeOver && j.manager.wasSource(j.Repository)):
 		err = fmt.Errorf("%s: %w", j.Repository.Repository, backupstore.ErrEmptied)
 	case current == none:
-		err = j.Tool.CreateStanza(ctx)
+		err = j.Tool.CreateStanza(ctx, in.Replica)
 	case o.Cluster != "" && current.Major() < in.Major():
-		err = j.Tool.UpgradeStanza(ctx)
+		err = j.Tool.UpgradeStanza(ctx, in.Replica)
 	default:
 		return none, fmt.Errorf("%w: repository %s holds another database (PostgreSQL %s, system identifier %s); "+
 			"give this cluster another location or name", ferryman.ErrInvalid, j.Repository.Repository,
@@ -118,8 +138,14 @@ func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Data
 		return none, err
 	}
 	promoted, _ := fsutil.ModTime(wal.HistoryPath(j.data, in.Timeline)) // zero on the first timeline
-	timeline := OwnedTimeline{in.System, in.Timeline, promoted.UTC(), originOf(wal.ReadBranches(j.data, in.Timeline))}
-	return CurrentDatabase(stanza), j.manager.claim(ctx, j.Repository, o, j.TakeOver, timeline)
+	if in.Replica {
+		next = next.withoutAbandoned(in.System, in.Timeline, j.data)
+	}
+	if !in.Replica || next.newestFollowed(in.System) <= in.Timeline { // otherwise this node is behind
+		next = next.with(OwnedTimeline{System: in.System, Timeline: in.Timeline, Since: promoted.UTC(),
+			Origin: originOf(wal.ReadBranches(j.data, in.Timeline)), Followed: in.Replica})
+	}
+	return CurrentDatabase(stanza), j.manager.claim(ctx, j.Repository, o, j.TakeOver && !j.Second, next.Timelines)
 }
 
 // CurrentDatabase returns the database that archives to the stanza, or the zero value.
@@ -224,8 +250,13 @@ func (m *Manager) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (id s
 }
 
 func (j *Job) create(ctx context.Context) (string, error) {
-	if err := j.manager.requireOwnership(ctx, j.Repository); err != nil {
+	if err := j.requireOwnership(ctx); err != nil {
 		return "", err
+	}
+	if st, err := j.manager.data.LoadState(); err != nil {
+		return "", err
+	} else if j.Second && st.FollowsRemote() {
+		return j.backUpStandby(ctx)
 	}
 	local, err := j.manager.describeSource(ctx, "")
 	if err == nil {
@@ -305,7 +336,7 @@ func (m *Manager) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) erro
 }
 
 func (j *Job) expire(ctx context.Context) error {
-	if err := j.manager.requireOwnership(ctx, j.Repository); err != nil {
+	if err := j.requireOwnership(ctx); err != nil {
 		return err
 	}
 	stanza, err := j.Tool.Info(ctx)
@@ -326,7 +357,7 @@ func (j *Job) expire(ctx context.Context) error {
 			return err
 		}
 	}
-	return nil
+	return j.expireStandbyWAL(ctx)
 }
 
 // programFor returns the postgres binary for a backup of the given major version.

@@ -30,8 +30,8 @@ type Job struct {
 
 	mu      sync.Mutex
 	task    ferryman.Work
-	pid     int             // the process that is doing the task, or 0
-	scratch datadir.Volumes // the directories that the job is filling
+	counter func() ferryman.Bytes // measures the task, if set
+	scratch datadir.Volumes       // the directories that the job is filling
 }
 
 // RunJob calls f and meanwhile reports its progress. It cancels f if its scratch directories are
@@ -50,6 +50,9 @@ func (m *Manager) RunJob(ctx context.Context, args dbhooks.BackupJob, f func(con
 	j := &Job{BackupJob: args, manager: m, data: data, Tool: m.settings.NewTool(args.Repository, dir, data)}
 	major, _ := strconv.Atoi(m.data.Major()) // without data, pgBackRest opens no session
 	j.Tool.Started, j.Tool.Env = j.watch, append(j.Tool.Env, sessionOptions(major))
+	if args.Second { // both repositories can have the same stanza, whose name pgBackRest locks
+		j.Tool.LockDir += "-second"
+	}
 	if err := j.Tool.WriteConfig(); err != nil {
 		return err
 	}
@@ -107,7 +110,7 @@ func (m *Manager) newJobDir() (string, error) {
 func (j *Job) begin(what string, total ferryman.Bytes) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.task, j.pid = ferryman.Work{What: what, Total: total}, 0
+	j.task, j.counter = ferryman.Work{What: what, Total: total}, nil
 	j.Report(j.task)
 }
 
@@ -121,9 +124,20 @@ func (j *Job) advance(done ferryman.Bytes) {
 
 // watch makes the I/O of a process and its descendants the measure of the current task.
 func (j *Job) watch(pid int) {
+	j.count(func() (done ferryman.Bytes) {
+		for _, pid := range append(postmaster.DescendantsOf(pid), pid) {
+			counters, _ := proc.IO(pid) // it may have exited
+			done += ferryman.Bytes(max(counters.RChar, counters.WChar))
+		}
+		return done
+	})
+}
+
+// count makes a function the measure of the current task.
+func (j *Job) count(done func() ferryman.Bytes) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.pid = pid
+	j.counter = done
 }
 
 func (j *Job) fills(scratch datadir.Volumes) {
@@ -136,13 +150,8 @@ func (j *Job) fills(scratch datadir.Volumes) {
 func (j *Job) measure() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if j.pid != 0 {
-		var done ferryman.Bytes
-		for _, pid := range append(postmaster.DescendantsOf(j.pid), j.pid) {
-			counters, _ := proc.IO(pid) // it may have exited
-			done += ferryman.Bytes(max(counters.RChar, counters.WChar))
-		}
-		j.task.Done = max(j.task.Done, done)
+	if j.counter != nil {
+		j.task.Done = max(j.task.Done, j.counter())
 		if j.task.Total > 0 {
 			j.task.Total = max(j.task.Total, j.task.Done)
 		}
@@ -150,7 +159,7 @@ func (j *Job) measure() error {
 	}
 	for _, v := range j.scratch {
 		if d := datadir.DiskUsage(v.Dir); d != nil && d.Free < j.manager.data.Reserve(d.Size) {
-			return fmt.Errorf("only %s is free on the file system of %s, so the restore was stopped before "+
+			return fmt.Errorf("only %s is free on the file system of %s, so the copying was stopped before "+
 				"it filled the disk; free some space or use another node", d.Free.Human(), v.Dir)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/monitor"
+	"ferryman/dbhooks/postgres/internal/repair"
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/server"
 	"ferryman/dbhooks/postgres/internal/serverconf"
@@ -26,8 +27,9 @@ type Manager struct {
 	settings  *serverconf.Manager
 	archive   *archiving.Manager
 	server    *server.Controller
+	repair    *repair.Manager
 
-	archivedStarts sync.Map // each timelineStart that was found in the repository
+	archivedStarts sync.Map // each timelineStart that was found in its repository
 	folders        folderMemory
 	openStore      storeOpener
 	keyChecks      [2]keyCheck // for the first and the second repository
@@ -40,11 +42,11 @@ type Manager struct {
 func New(
 	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, programs *binaries.Set,
 	dialer *session.Dialer, monitor *monitor.Monitor, settings *serverconf.Manager,
-	archive *archiving.Manager, server *server.Controller,
+	archive *archiving.Manager, server *server.Controller, repair *repair.Manager,
 ) *Manager {
 	return &Manager{
 		cfg: cfg, condition: condition, data: data, programs: programs, dialer: dialer,
-		monitor: monitor, settings: settings, archive: archive, server: server,
+		monitor: monitor, settings: settings, archive: archive, server: server, repair: repair,
 	}
 }
 

@@ -38,6 +38,9 @@ type OwnedTimeline struct {
 	// Origin is the parent timeline and the LSN of the promotion. Any copy that is promoted to the
 	// same number overwrites the history file in the archive.
 	Origin string `json:"origin,omitempty"`
+	// Followed reports that the owner was a standby cluster, and the primary was its source's.
+	// Since is then when the owner learned of the promotion.
+	Followed bool `json:"followed,omitempty"`
 }
 
 // originOf returns the last entry of a history file, or "".
@@ -135,34 +138,70 @@ func (o Owner) withoutSuccessors(system string, timeline uint32, data string) Ow
 	return o
 }
 
-// requireOwnership fails unless this cluster owns the stanza.
-func (m *Manager) requireOwnership(ctx context.Context, r dbhooks.Repository) error {
-	o, err := m.ReadOwner(ctx, r)
-	if err == nil && o.Cluster == "" {
-		err = fmt.Errorf("backup repository %s has no record of the cluster that owns it; check "+
-			"that every node sees the same storage", r.Repository)
+// newestFollowed returns the last timeline on which the owner has followed a source, or 0.
+func (o Owner) newestFollowed(system string) (newest uint32) {
+	for _, t := range o.Timelines {
+		if t.Followed && t.System == system {
+			newest = max(newest, t.Timeline)
+		}
 	}
-	return errors.Join(err, o.check(r))
+	return newest
 }
 
-// claim makes this cluster the owner in place of o, and adds the given timelines. promoted reports
-// that this cluster was a standby.
-func (m *Manager) claim(ctx context.Context, r dbhooks.Repository, o Owner, promoted bool, add ...OwnedTimeline) error {
-	next := Owner{Cluster: r.Cluster, Timelines: slices.Clone(o.Timelines)}
+// withoutAbandoned returns o without the later timelines that the cluster began itself before it
+// went back to its source's, as after a promotion by mistake. They would count as the newest.
+func (o Owner) withoutAbandoned(system string, timeline uint32, data string) Owner {
+	o.Timelines = slices.DeleteFunc(slices.Clone(o.Timelines), func(t OwnedTimeline) bool {
+		return t.System == system && t.Timeline > timeline && !t.Followed &&
+			originOf(wal.ReadBranches(data, t.Timeline)) != t.Origin
+	})
+	return o
+}
+
+// checkOwner fails if another cluster owns the job's repository. That of a second one says nothing
+// about which cluster may accept writes.
+func (j *Job) checkOwner(o Owner) error {
+	err := o.check(j.Repository)
+	if err != nil && j.Second {
+		return notOwner{fmt.Errorf("%w: repository %s belongs to cluster %s; %s; otherwise give this cluster "+
+			"another location or name for its second repository",
+			ferryman.ErrInvalid, j.Repository.Repository, o.Cluster, backupstore.ReclaimAdvice(o.Cluster))}
+	}
+	return err
+}
+
+// requireOwnership fails unless this cluster owns the stanza.
+func (j *Job) requireOwnership(ctx context.Context) error {
+	o, err := j.manager.ReadOwner(ctx, j.Repository)
+	if err == nil && o.Cluster == "" {
+		err = fmt.Errorf("backup repository %s has no record of the cluster that owns it; check "+
+			"that every node sees the same storage", j.Repository.Repository)
+	}
+	return errors.Join(err, j.checkOwner(o))
+}
+
+// with returns o with the given timeline.
+func (o Owner) with(t OwnedTimeline) Owner {
+	o.Timelines = slices.Clone(o.Timelines)
+	i := slices.IndexFunc(o.Timelines, func(known OwnedTimeline) bool {
+		return known.System == t.System && known.Timeline == t.Timeline
+	})
+	if i < 0 {
+		o.Timelines = append(o.Timelines, t)
+	} else if t.Origin != "" && t.Origin != o.Timelines[i].Origin { // as after a manual restore
+		o.Timelines[i] = t
+	}
+	return o
+}
+
+// claim replaces the record o with one that has this cluster as the owner, and the given timelines.
+// promoted reports that this cluster was a standby.
+func (m *Manager) claim(ctx context.Context, r dbhooks.Repository, o Owner, promoted bool, timelines []OwnedTimeline) error {
+	next := Owner{Cluster: r.Cluster, Timelines: timelines}
 	if o.Cluster == r.Cluster {
 		next.Replaced = o.Replaced
 	} else if promoted {
 		next.Replaced = o.Cluster
-	}
-	for _, t := range add {
-		i := slices.IndexFunc(o.Timelines, func(known OwnedTimeline) bool {
-			return known.System == t.System && known.Timeline == t.Timeline
-		})
-		if i < 0 {
-			next.Timelines = append(next.Timelines, t)
-		} else if t.Origin != "" && t.Origin != o.Timelines[i].Origin { // as after a manual restore
-			next.Timelines[i] = t
-		}
 	}
 	if next.Cluster == o.Cluster && slices.Equal(next.Timelines, o.Timelines) {
 		return nil

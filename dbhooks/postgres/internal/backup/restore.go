@@ -148,9 +148,12 @@ func (c *RestoredCopy) copyPrimarySettings(ctx context.Context) (bool, error) {
 // takenTimeline returns the highest timeline number that the copy must not use.
 func (c *RestoredCopy) takenTimeline(ctx context.Context) (uint32, error) {
 	archived, err := c.Tool.Archive(c.Plan.Database).Histories(ctx)
-	taken := slices.Max(append(archived, c.timeline()))
+	elsewhere, known := c.takenElsewhere(ctx, c.Plan.Database.System())
+	taken := slices.Max(append(archived, c.timeline(), elsewhere))
 	if c.Epoch > 0 {
 		taken = slices.Max(append(wal.HistoryFiles(c.data), taken, c.manager.data.ClusterTimeline(c.data))) + spareTimelines
+	} else if !known {
+		taken += spareTimelines
 	}
 	return taken, err
 }
@@ -316,7 +319,7 @@ func (m *Manager) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 		if err != nil {
 			return "", err
 		}
-		if err := m.claim(ctx, job.Repository, o, false); err != nil {
+		if err := m.claim(ctx, job.Repository, o, false, o.Timelines); err != nil {
 			return "", err
 		}
 	}
@@ -389,7 +392,13 @@ func (m *Manager) activate(ctx context.Context, r *restoreRecord, data string) e
 	next := st
 	next.Initialised, next.Blank, next.Stock, next.System = st.Epoch == 0, "", false, r.System
 	next.Torn, next.Spare, next.Spared, next.Rewound = false, "", 0, ""
-	err = cmp.Or(control.ForbidWrites(data), fsutil.RemoveFiles(m.cfg.Dir, archiving.MarkName, archiving.GapName))
+	// Until its promotion the server is a standby, whose archiver can pass over the copy's WAL.
+	mark := archiving.Mark{System: r.System, Timeline: r.Timeline}
+	if ancestors := wal.ReadBranches(data, r.Timeline); len(ancestors) > 0 {
+		mark.Unarchived = uint64(ancestors[len(ancestors)-1].End)
+	}
+	err = cmp.Or(control.ForbidWrites(data), fsutil.RemoveFiles(m.cfg.Dir, archiving.GapName),
+		fsutil.SaveRecord(m.cfg.Dir, archiving.MarkName, mark))
 	if err == nil {
 		err = m.data.ReplaceState(&st, next)
 	}

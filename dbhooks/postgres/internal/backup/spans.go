@@ -51,6 +51,9 @@ func decodeBackup(b pgbackrest.Backup) BaseBackup {
 		decoded.Start, _ = wal.ParseLSN(b.LSN.Start)
 		decoded.stop, _ = wal.ParseLSN(b.LSN.Stop)
 	}
+	if b.Standby != nil {
+		decoded.Start = decoded.stop - 1 // which lies in the segment Archive.Start
+	}
 	return decoded
 }
 
@@ -127,6 +130,8 @@ type Span struct {
 	fork wal.LSN
 	// idle reports that its WAL is known to contain no commit.
 	idle bool
+	// Alone reports that it is one backup of a standby, whose WAL is in no archived segment.
+	Alone bool
 	wal.SegmentSummary
 }
 
@@ -174,7 +179,13 @@ func (a *walArchive) spansAlong(line Lineage) (all []Span) {
 	backups := slices.Clone(a.backups)
 	slices.SortStableFunc(backups, func(x, y BaseBackup) int { return cmp.Compare(x.Start, y.Start) })
 	for _, b := range backups {
-		if b.Start == 0 || line.timelineAt(b.stop-1) != b.Timeline || !has(a.number(b.Start)) {
+		if b.Start == 0 || line.timelineAt(b.stop-1) != b.Timeline {
+			continue
+		}
+		if !has(a.number(b.Start)) {
+			if b.Standby != nil {
+				all = append(all, a.spanAlone(line, b))
+			}
 			continue
 		}
 		if len(all) == 0 || all[len(all)-1].last < a.number(b.Start) {

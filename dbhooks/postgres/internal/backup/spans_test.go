@@ -42,6 +42,12 @@ func TestSpans(t *testing.T) {
 		a.lastRecords = map[uint32]wal.LSN{1: lastRecord}
 		return a
 	}
+	ofStandby := func(a *walArchive) *walArchive {
+		for i := range a.backups {
+			a.backups[i].Standby = new(pgbackrest.StandbyCopy)
+		}
+		return a
+	}
 	for _, c := range []struct {
 		name    string
 		archive *walArchive
@@ -52,6 +58,9 @@ func TestSpans(t *testing.T) {
 		{"a missing segment", testArchive(runs{1: {{2, 4}, {6, 9}}}, nil, [2]uint64{1, 2}, [2]uint64{1, 7}),
 			"2>1:4! 7>1:9"},
 		{"a backup without its WAL", testArchive(runs{1: {{3, 9}}}, nil, [2]uint64{1, 2}), ""},
+		{"a standby's backup ahead of the archive", ofStandby(testArchive(runs{1: {{2, 4}}}, nil, [2]uint64{1, 2}, [2]uint64{1, 5})),
+			"2>1:4 5>1:5"},
+		{"a standby's backup without its last segment", ofStandby(testArchive(runs{1: {{3, 9}}}, nil, [2]uint64{1, 2})), "2>1:2!"},
 		{"a failover", testArchive(runs{1: {{2, 4}}, 2: {{5, 7}}}, fork, [2]uint64{1, 2}), "2>2:7"},
 		{"a failover that lost a segment", testArchive(runs{1: {{2, 3}}, 2: {{5, 7}}}, fork, [2]uint64{1, 2}), "2>1:3!"},
 		{"a promotion that has archived nothing", testArchive(runs{1: {{2, 4}}, 2: nil}, fork, [2]uint64{1, 2}), "2>1:4"},

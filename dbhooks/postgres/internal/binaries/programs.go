@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/subprocess"
@@ -205,4 +206,19 @@ func RecordedSettings(ctx context.Context, program, data string) (values []int, 
 		return nil, false, errors.New("the output of pg_controldata has an unknown format")
 	}
 	return values, regexp.MustCompile(`(?m)^track_commit_timestamp setting: +on`).MatchString(output), nil
+}
+
+var checkpointTime = regexp.MustCompile(`(?m)^Time of latest checkpoint: +(.*)$`)
+
+// CheckpointTime returns when the primary began the checkpoint from which data would recover.
+func CheckpointTime(ctx context.Context, program, data string) (time.Time, error) {
+	output, err := subprocess.Run(ctx, subprocess.SiblingOf(program, "pg_controldata"), []string{"TZ=UTC0"}, "-D", data)
+	if err != nil {
+		return time.Time{}, err
+	}
+	m := checkpointTime.FindStringSubmatch(output)
+	if m == nil {
+		return time.Time{}, errors.New("the output of pg_controldata has an unknown format")
+	}
+	return time.Parse(time.ANSIC, m[1])
 }

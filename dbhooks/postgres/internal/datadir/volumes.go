@@ -106,6 +106,10 @@ func (vs Volumes) Spare(suffix string) Volumes {
 	return all
 }
 
+// SpareOrigin returns the tablespace directory for which Spare returns dir with the given suffix,
+// or dir if it is no such directory.
+func SpareOrigin(dir, suffix string) string { return strings.TrimSuffix(dir, "/"+inScratch+suffix) }
+
 // MoveTo renames a database into other volumes, leaving the host's own files. PG_VERSION moves
 // first and global last, so that neither half can be started. An interrupted move can be finished
 // or undone by another one.

@@ -61,7 +61,10 @@ type Backup struct {
 		} `json:"repository"`
 	} `json:"info"`
 	// Tablespaces are listed only by Tool.Describe.
-	Tablespaces []Tablespace `json:"tablespace"`
+	Tablespaces []Tablespace      `json:"tablespace"`
+	Annotations map[string]string `json:"annotation"`
+	// Standby is set for the backup of a StandbyCopy.
+	Standby *StandbyCopy `json:"-"`
 }
 
 // Tablespace is a tablespace as it was at the time of a backup.
@@ -114,6 +117,11 @@ func parseInfo(output []byte, r ferryman.Repository) (Stanza, error) {
 	const ok, noStanza, noBackup, noStanzaData, badPages = 0, 1, 2, 3, 6
 	switch status.Code {
 	case ok, noStanza, noBackup, noStanzaData, badPages:
+		for i := range all[0].Backups {
+			if err := all[0].Backups[i].readAnnotation(); err != nil {
+				return Stanza{}, err
+			}
+		}
 		return all[0].Stanza, nil
 	}
 	if text := status.Message; strings.Contains(text, "CryptoError") || strings.Contains(text, "FormatError") {

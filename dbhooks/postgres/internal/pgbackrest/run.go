@@ -173,10 +173,22 @@ func checkMinor(minor int, r ferryman.Repository, postgres int) error {
 }
 
 // CreateStanza creates the stanza for the local database.
-func (t *Tool) CreateStanza(ctx context.Context) error { return t.run(ctx, nil, "stanza-create") }
+func (t *Tool) CreateStanza(ctx context.Context, standby bool) error {
+	return t.run(ctx, nil, "stanza-create", online(!standby)...)
+}
 
 // UpgradeStanza adds the local database, which pg_upgrade has made, to the stanza.
-func (t *Tool) UpgradeStanza(ctx context.Context) error { return t.run(ctx, nil, "stanza-upgrade") }
+func (t *Tool) UpgradeStanza(ctx context.Context, standby bool) error {
+	return t.run(ctx, nil, "stanza-upgrade", online(!standby)...)
+}
+
+// online returns the options that make pgBackRest ask a primary, or read pg_control instead.
+func online(primary bool) []string {
+	if primary {
+		return nil
+	}
+	return []string{"--no-online"}
+}
 
 // Push archives a WAL file.
 func (t *Tool) Push(ctx context.Context, path string) error {
@@ -186,10 +198,7 @@ func (t *Tool) Push(ctx context.Context, path string) error {
 // Backup takes a backup and waits until its WAL is archived. primary is nil on the primary itself.
 func (t *Tool) Backup(ctx context.Context, full bool, primary *Primary) (label string, err error) {
 	// The archiver may have a backlog, and a standby has to replay a checkpoint.
-	args := []string{"--type=incr", "--archive-timeout=600", "--log-level-console=info"}
-	if full {
-		args[0] = "--type=full"
-	}
+	args := []string{"--archive-timeout=600"}
 	if primary != nil {
 		var cancel context.CancelCauseFunc
 		ctx, cancel = context.WithCancelCause(ctx)
@@ -202,8 +211,16 @@ func (t *Tool) Backup(ctx context.Context, full bool, primary *Primary) (label s
 		args = append(args, "--backup-standby", "--pg2-host=primary", "--pg2-path="+primary.Data,
 			"--cmd-ssh="+filepath.Join(t.Dir, tunnelName))
 	}
+	return t.backup(ctx, full, args...)
+}
+
+func (t *Tool) backup(ctx context.Context, full bool, args ...string) (label string, err error) {
+	kind := "--type=incr"
+	if full {
+		kind = "--type=full"
+	}
 	var log tail
-	if err := t.run(ctx, &log, "backup", args...); err != nil {
+	if err := t.run(ctx, &log, "backup", append(args, kind, "--log-level-console=info")...); err != nil {
 		return "", err
 	}
 	m := regexp.MustCompile(`new backup label = (\S+)`).FindSubmatch(log.text)

@@ -1,0 +1,46 @@
+package backup
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+func TestStandbyForgetsTimelinesThatItAbandoned(t *testing.T) {
+	data := t.TempDir()
+	if err := os.Mkdir(filepath.Join(data, wal.DirName), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(wal.HistoryPath(data, 3), []byte("2\t0/5000100\tpromoted\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		name     string
+		timeline OwnedTimeline
+		kept     bool
+	}{
+		{"its own promotion", OwnedTimeline{System: "7", Timeline: 4, Origin: "2 0/4000000"}, false},
+		{"its own, under a number that the source has used", OwnedTimeline{System: "7", Timeline: 3, Origin: "2 0/4000000"}, false},
+		{"its own, which this node has yet to reach", OwnedTimeline{System: "7", Timeline: 3, Origin: "2 0/5000100"}, true},
+		{"its own from before a demotion", OwnedTimeline{System: "7", Timeline: 2, Origin: "1 0/3000000"}, true},
+		{"the source's", OwnedTimeline{System: "7", Timeline: 4, Origin: "2 0/4000000", Followed: true}, true},
+		{"another database's", OwnedTimeline{System: "6", Timeline: 4, Origin: "2 0/4000000"}, true},
+	} {
+		left := Owner{Timelines: []OwnedTimeline{c.timeline}}.withoutAbandoned("7", 2, data).Timelines
+		if kept := slices.Contains(left, c.timeline); kept != c.kept {
+			t.Errorf("%s: got kept = %t, want %t", c.name, kept, c.kept)
+		}
+	}
+}
+
+func TestLosingTheSecondRepositoryIsNoReasonToDemote(t *testing.T) {
+	j := &Job{BackupJob: dbhooks.BackupJob{Repository: dbhooks.Repository{Cluster: "west"}, Second: true}}
+	if err := j.checkOwner(Owner{Cluster: "east", Replaced: "west"}); err == nil || strings.Contains(err.Error(), "demote") {
+		t.Errorf("got %v, want a refusal without advice to demote", err)
+	}
+}
