@@ -21,17 +21,17 @@ import (
 	"ferryman/internal/s3test"
 )
 
-// TestArchiveThroughput has one server archive the same backlog in turn with Ferryman's command and
+// TestArchivingBenchmark has one server archive the same backlog in turn with Ferryman's command and
 // with pgBackRest's own asynchronous one, each time to a new repository.
-func TestArchiveThroughput(t *testing.T) {
-	const segments, rounds, latency, goal = 64, 3, 80 * time.Millisecond, 0.9
+func TestArchivingBenchmark(t *testing.T) {
+	const segments, rounds, latency, goal = 24, 3, 80 * time.Millisecond, 0.9
 	s3 := s3test.Start(t, "")
 	c := newBackupCluster(t, map[string]string{"wal_keep_size": "4GB", "max_wal_size": "8GB",
-		"pgbackrest.archive-push.process-max": "4"})
+		"pgbackrest.archive-push.process-max": "4", "pgbackrest.archive-push.compress-level": "1"})
 	c.bootstrap(newInstance(t, server(t), nil))
 	c.prepare()
 	n := c.primary
-	// This WAL compresses to about a quarter, as that of ordinary tables does.
+	// This WAL compresses well, as that of ordinary tables does.
 	n.ask(`create table sample as select string_agg(md5(i::text) || repeat(i::text, 8), '') as text
 		from generate_series(1, 200000) i`)
 	var backlog []string

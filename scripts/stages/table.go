@@ -347,7 +347,7 @@ var table = []stage{
 	{name: "PostgreSQL figures of backups on hosts", tier: manual, seconds: 90, suite: postgresHosts,
 		tests: "FiguresOfBackups", needs: "s3"},
 	{name: "PostgreSQL archiving benchmark", tier: manual, seconds: 80, suite: postgresBench,
-		tests: "ArchiveThroughput", needs: "s3"},
+		tests: "ArchivingBenchmark", needs: "s3"},
 	{name: "NDB random with replacements on hosts", tier: manual, seconds: 3900, suite: ndbHosts(6),
 		tests: "NDBRandom", needs: "ndb-restore s3"},
 	{name: "NDB benchmark on hosts", tier: manual, seconds: 500, suite: ndbHosts(6),
