@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"path"
 	"regexp"
 	"slices"
@@ -145,23 +144,24 @@ func (r *Repository) List(ctx context.Context) ([]Entry, error) {
 		return nil, err
 	}
 	var entries []Entry
-	for _, id := range slices.Sorted(maps.Keys(folders)) {
-		if !hasManifest(id, folders[id]) {
-			continue
-		}
-		m, err := r.Manifest(ctx, id)
-		disowned := slices.Contains(r.self.Disowned, id)
-		switch {
-		case err == nil:
-			entries = append(entries, Entry{m, r.checkObjects(m, folders[id]), disowned})
-		case errors.Is(err, ErrDamaged):
-			entries = append(entries, Entry{Manifest{ID: id}, err, disowned})
-		case !errors.Is(err, ErrNotFound): // otherwise it has just expired
+	for _, listed := range r.readManifests(ctx, folders) {
+		m, disowned := listed.Manifest, slices.Contains(r.self.Disowned, listed.Manifest.ID)
+		switch err := listed.err; {
+		case isUnanswered(err):
 			return nil, err
+		case err == nil:
+			entries = append(entries, Entry{m, r.checkObjects(m, folders[m.ID]), disowned})
+		case errors.Is(err, ErrDamaged): // otherwise it has just expired
+			entries = append(entries, Entry{m, err, disowned})
 		}
 	}
 	slices.SortStableFunc(entries, func(a, b Entry) int { return a.Ended.Compare(b.Ended) })
 	return entries, nil
+}
+
+// isUnanswered reports whether an error of Manifest says nothing about the backup.
+func isUnanswered(err error) bool {
+	return err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrNotFound)
 }
 
 // folders returns the objects of each complete or unfinished backup, by ID. It ignores everything

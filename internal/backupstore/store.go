@@ -5,6 +5,7 @@
 //
 //	owner.json                  the only cluster that may write here
 //	heartbeat.json              when that cluster was last known to run
+//	index.json                  copies of the manifests, if there are many; it may be deleted
 //	key.age                     the age identity, encrypted with the user's passphrase
 //	backups/ID/NAME.zst.age     a file of a backup; NAME.zst in a repository without a key
 //	backups/ID/manifest.json    sizes and digests; written last, and removed first
