@@ -11,7 +11,8 @@ import (
 type RestorePreview struct {
 	// Target is the requested one or, for an engine without point-in-time recovery, its backup.
 	Target ferryman.RestoreTarget
-	// Backup is where the restore would start. It is zero if the catalog omits that backup.
+	// Backup is where the restore would start. It is zero if the catalog omits that backup, or
+	// if the target has yet to be found.
 	Backup ferryman.Backup
 	// Node would restore the copy.
 	Node ferryman.NodeID
@@ -21,6 +22,9 @@ type RestorePreview struct {
 	NeedsEmpty bool
 	// Obstacle is why the copy could not replace the cluster's data now, or "".
 	Obstacle string
+	// Found says where a target that NeedsSearch lies. It is left to a caller that can read the
+	// repository.
+	Found string
 }
 
 // PreviewRestore describes the restore that r.State has just begun. It returns an error if the
@@ -50,12 +54,13 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 		preview.Obstacle = w.Reason
 	}
 	t := preview.Target
-	switch {
-	case err != nil && catalog.Omitted > 0 && (t.Time.IsZero() || t.Time.Before(catalog.Backups[0].Ended)):
+	switch unlisted := t.FromBackup != "" && catalog.Index(t.FromBackup) < 0; {
+	case t.Check(traits.PointInTime) != nil:
+	case err != nil && catalog.Omitted > 0 && (unlisted || t.Time.IsZero() || t.Time.Before(catalog.Backups[0].Ended)):
 		return preview, nil // the node decides, by the whole catalog
 	case err != nil && r.BackupStatusOf(b.Second).EndUnknown && catalog.EndsBefore(t):
-		preview.Backup = *catalog.Newest()
-		return preview, nil // the node finds out where the archive ends
+		// The node finds out where the archive ends.
+		preview.Backup, err = catalog.Base(ferryman.RestoreTarget{FromBackup: t.FromBackup}, true)
 	case err == nil && !traits.PointInTime:
 		preview.Target = ferryman.RestoreTarget{Backup: preview.Backup.ID}
 	}

@@ -327,7 +327,7 @@ func expireBackups(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.Back
 
 func verifyBackup(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, out *ferryman.BackupResult) error {
 	job.Damaged = nil // a verification may clear a backup
-	job, err := PlanRestore(ctx, e, job, ferryman.RestoreTarget{})
+	job, err := planFromCatalog(ctx, e, job, ferryman.RestoreTarget{})
 	if err != nil {
 		return err
 	}
@@ -346,8 +346,10 @@ func restoreCopy(
 	out *ferryman.BackupResult,
 ) error {
 	var err error
-	if job.Target = target; !e.BackupTraits().PointInTime { // otherwise the engine reads the catalog
-		if job, err = PlanRestore(ctx, e, job, target); err != nil {
+	_, plans := e.(restorePlanner)
+	// An engine with PointInTime reads the catalog itself.
+	if job.Target = target; !e.BackupTraits().PointInTime || target.IsExtended() && !plans {
+		if job, err = planFromCatalog(ctx, e, job, target); err != nil {
 			return err
 		}
 	}
@@ -361,11 +363,30 @@ func restoreCopy(
 	return nil
 }
 
-// PlanRestore reads the repository's catalog and completes job for a restore to target. It fails if
-// the repository cannot reach the target.
+// restorePlanner is implemented by an engine that knows more about a target than the catalog shows.
+// Only such an engine is given a target that IsExtended: another might restore everything.
+type restorePlanner interface {
+	PlanRestore(context.Context, dbhooks.BackupJob) (dbhooks.BackupJob, error)
+}
+
+// PlanRestore reads the repository and completes job for a restore to target. It fails if the
+// repository cannot reach the target.
 func PlanRestore(
 	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target ferryman.RestoreTarget,
 ) (dbhooks.BackupJob, error) {
+	if planner, ok := e.(restorePlanner); ok {
+		job.Target = target
+		return planner.PlanRestore(ctx, job)
+	}
+	return planFromCatalog(ctx, e, job, target)
+}
+
+func planFromCatalog(
+	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target ferryman.RestoreTarget,
+) (dbhooks.BackupJob, error) {
+	if err := target.Check(false); err != nil {
+		return job, err
+	}
 	catalog, err := e.ListBackups(ctx, job)
 	if err != nil {
 		return job, err

@@ -59,6 +59,12 @@ func (e *Engine) UseStores(open func(dbhooks.Repository) (backupstore.Store, fun
 // OwnerFolder returns the folder at the repository's location that has its owner record.
 func (e *Engine) OwnerFolder(r dbhooks.Repository) string { return e.backups.OwnerFolder(r) }
 
+// PlanRestore returns job with the backup from which RestoreBackup would start, or why it would
+// fail. It only reads. RestoreBackup then stops where this call has found job.Target.
+func (e *Engine) PlanRestore(ctx context.Context, job dbhooks.BackupJob) (dbhooks.BackupJob, error) {
+	return e.backups.PlanRestore(ctx, job)
+}
+
 // RestoreBackup implements dbhooks.BackupEngine.
 func (e *Engine) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
 	return e.backups.RestoreBackup(ctx, job)

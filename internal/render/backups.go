@@ -189,6 +189,7 @@ type RestorePreview struct {
 
 	NeedsEmpty bool
 	Obstacle   string
+	Found      string
 }
 
 // RestorePlan prints what a restore would do, and what it would remove from the database.
@@ -200,16 +201,31 @@ func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Option
 	target, until := plan.Target.String(), plan.Target.Time
 	if n := len(plan.Ranges); plan.Target.Backup != "" {
 		until = plan.Backup.Ended
-	} else if n > 0 && plan.Target == (ferryman.RestoreTarget{}) {
+	} else if n > 0 && plan.Target.IsLatest() {
 		until = plan.Ranges[n-1].To
 	}
 	if !until.IsZero() {
 		target += " (" + r.ago(until) + " ago)"
 	}
 	row("Target", "%s", target)
+	second := r.State.Restore != nil && r.State.Restore.Second
+	switch n := len(plan.Ranges); {
+	case plan.Found != "":
+		row("", "%s", plan.Found)
+	case plan.Target.NeedsSearch():
+		row("Search", "%s looks for the target in the WAL archive; if it is missing or ambiguous, the restore "+
+			"fails and changes nothing", r.name(plan.Node))
+		if plan.Target.RestorePoint != "" && n > 0 && plan.Ranges[n-1].To.Before(r.Time) {
+			row("Warning", "the archive is only known to reach %s; if the restore point is newer, an older one "+
+				"with the same name may be restored", Timestamp(plan.Ranges[n-1].To))
+		}
+	}
+	if second {
+		row("Source", "the second repository")
+	}
 	if b := plan.Backup; b.ID != "" {
 		row("Backup", "%s of %s, %s", b.ID, Timestamp(b.Ended), b.Size.Human())
-		if all := r.State.Backups; all.Suspect(all.Catalog.Index(b.ID)) {
+		if all := r.State.BackupSet(second); all.Suspect(all.Catalog.Index(b.ID)) {
 			row("Warning", "a verification found damage in this backup or its WAL, so the restore may fail")
 		}
 	}

@@ -14,6 +14,44 @@ import (
 // restorer recovers a copy and puts it in its place.
 type restorer func(*RestoredCopy, context.Context) (ferryman.RestorePoint, error)
 
+// PlanRestore returns job with the backup from which RestoreBackup would start, and with the
+// position at which it is to stop.
+func (m *Manager) PlanRestore(ctx context.Context, job dbhooks.BackupJob) (dbhooks.BackupJob, error) {
+	err := m.RunJob(ctx, job, func(ctx context.Context, j *Job) error {
+		listed, err := j.ReadCatalog(ctx)
+		if err != nil {
+			return err
+		}
+		plan, err := j.planTarget(ctx, listed)
+		if err != nil {
+			return err
+		}
+		bases, _ := j.orderBases(listed, plan)
+		job.Backup, job.Reach = listed.backups[ferryman.Catalog{Backups: listed.backups}.Index(bases[0].Label)], plan.found
+		if job.Target.IsLatest() {
+			job.Reach = plan.place(plan.LastRecord)
+		}
+		return nil
+	})
+	return job, err
+}
+
+// orderBases returns the backups to try, best first, and the doubt about each.
+func (j *Job) orderBases(listed Catalog, plan RecoveryPlan) (bases []BaseBackup, doubts map[string]int) {
+	if bases = []BaseBackup{plan.Base}; j.Target.Backup == "" && j.Target.FromBackup == "" {
+		bases = plan.usableBases()
+	}
+	doubts = map[string]int{}
+	if len(j.Damaged) == 0 {
+		return bases, doubts
+	}
+	for _, b := range bases {
+		doubts[b.Label] = listed.doubt(b.Label, j.Damaged)
+	}
+	slices.SortStableFunc(bases, func(x, y BaseBackup) int { return cmp.Compare(doubts[x.Label], doubts[y.Label]) })
+	return bases, doubts
+}
+
 // restoreTarget plans a restore to the job's target and carries it out with restore. If a backup is
 // damaged, an earlier backup and more WAL lead to the same data.
 func (j *Job) restoreTarget(ctx context.Context, restore restorer) (ferryman.RestorePoint, error) {
@@ -21,19 +59,12 @@ func (j *Job) restoreTarget(ctx context.Context, restore restorer) (ferryman.Res
 	if err != nil {
 		return ferryman.RestorePoint{}, err
 	}
-	plan, err := listed.plan(j.Target, j.Reach)
+	plan, err := j.planTarget(ctx, listed)
 	if err != nil {
 		return ferryman.RestorePoint{}, err
 	}
-	newest, bases := plan.Base.Label, []BaseBackup{plan.Base}
-	if j.Target.Backup == "" {
-		bases = plan.usableBases()
-	}
-	doubts := map[string]int{}
-	for _, b := range bases {
-		doubts[b.Label] = listed.doubt(b.Label, j.Damaged)
-	}
-	slices.SortStableFunc(bases, func(x, y BaseBackup) int { return cmp.Compare(doubts[x.Label], doubts[y.Label]) })
+	newest := plan.Base.Label
+	bases, doubts := j.orderBases(listed, plan)
 	if bases[0].Label != newest {
 		j.Notef("a verification found damage in the files of backup %s, so the restore starts from backup %s",
 			newest, bases[0].Label)
@@ -80,7 +111,7 @@ func (j *Job) restoreBase(
 		if !overshot {
 			return point, errors.Is(err, dbhooks.ErrDamagedBackup) && c != nil && !c.downloaded, err
 		}
-		plan.target, plan.repeats = past.target, &past.reached
+		plan.target, plan.exclusive, plan.repeats = past.target, true, &past.reached
 	}
 }
 

@@ -189,13 +189,17 @@ func newArchive(d pgbackrest.Database, backups []pgbackrest.Backup, o Owner) *wa
 
 // listArchive fills in the segments and the history files that a's spans depend on.
 func (j *Job) listArchive(ctx context.Context, a *walArchive, from string) error {
-	archive, key := j.Tool.Archive(a.Database), fmt.Sprint(j.Repository.Repository, a.Database)
-	archived, complete, err := a.listSegments(ctx, archive, from, j.manager.folders.get(key), func() { j.advance(folderSize) })
+	known, err := j.manager.knownFolders(ctx, j.Repository, a.Database)
+	if err != nil {
+		return err
+	}
+	archive := j.Tool.Archive(a.Database)
+	archived, complete, err := a.listSegments(ctx, archive, from, known, func() { j.advance(folderSize) })
 	if err != nil {
 		return err
 	}
 	if from == "" {
-		j.manager.folders.set(key, complete)
+		j.manager.folders.set(j.Repository, a.Database, complete)
 	}
 	for _, all := range a.segments {
 		slices.Sort(all)

@@ -169,7 +169,7 @@ func (c *RestoredCopy) recoverySettings() []conf.Setting {
 	}
 	all := []conf.Setting{c.Plan.target, conf.Set("recovery_target_timeline", timeline),
 		conf.Set(conf.RestoreSetting, "case %f in *.history) exit 1;; esac; exec "+pgbackrest.RestoreCommand(c.Tool.Dir))}
-	if c.Plan.repeats != nil { // the target is the first record to leave out
+	if c.Plan.exclusive {
 		all = append(all, conf.Set("recovery_target_inclusive", "off"))
 	}
 	return append(all, originSettings(c.Plan.Database.Major())...)

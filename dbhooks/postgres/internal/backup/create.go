@@ -30,7 +30,11 @@ func (m *Manager) BackupTraits() ferryman.BackupTraits {
 
 // PrepareBackups implements dbhooks.BackupEngine.
 func (m *Manager) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) error {
-	return m.RunJob(ctx, job, func(ctx context.Context, j *Job) error { return j.prepare(ctx) })
+	err := m.RunJob(ctx, job, func(ctx context.Context, j *Job) error { return j.prepare(ctx) })
+	if err == nil {
+		m.saveFolderIndex(ctx, job)
+	}
+	return err
 }
 
 func (j *Job) prepare(ctx context.Context) error {

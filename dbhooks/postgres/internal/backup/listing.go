@@ -3,10 +3,9 @@ package backup
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
-	"sync"
+	"sync/atomic"
 
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/wal"
@@ -19,6 +18,8 @@ const (
 	folderSize = 1 << 32
 	// recheckedFolders is how many complete folders each listing reads again, in rotation.
 	recheckedFolders = 16
+	// maxListings is how many folders are listed at once.
+	maxListings = 8
 )
 
 // archiveLister is the part of pgbackrest.Archive that lists files.
@@ -32,72 +33,81 @@ type archiveLister interface {
 // last read it.
 type completeFolders map[string]int
 
-// folderMemory keeps the completeFolders of each archive for the life of the process.
-type folderMemory struct {
-	mu       sync.Mutex
-	archives map[string]completeFolders // the values are never modified
+func (known completeFolders) lastListing() int {
+	return slices.Max(append(slices.Collect(maps.Values(known)), 0))
 }
 
-func (m *folderMemory) get(archive string) completeFolders {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.archives[archive]
-}
-
-func (m *folderMemory) set(archive string, folders completeFolders) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.archives == nil {
-		m.archives = map[string]completeFolders{}
-	}
-	m.archives[archive] = folders
-}
-
-// listSegments adds the segments of the folder from and all later ones to a. It returns the
-// timelines that have a history file, and what to pass as known next time. progress is called for
-// each folder that is read.
+// listSegments adds the segments of the folder from and all later ones to a, in no particular
+// order. It returns the timelines that have a history file, and what to pass as known next time.
+// progress is called for each folder that is read, possibly concurrently.
 func (a *walArchive) listSegments(
 	ctx context.Context, archive archiveLister, from string, known completeFolders, progress func(),
 ) (histories []uint32, next completeFolders, err error) {
 	perFolder, counts := folderSize/a.segmentSize, map[string]uint64{}
 	var previous string
 	add := func(name string) {
-		if name == previous { // stored twice, with different compression
-			return
-		}
-		previous = name
-		a.addSegment(name)
-		folder := name[:pgbackrest.FolderLength]
-		if counts[folder]++; counts[folder] == 1 {
-			progress()
+		if name != previous { // which was stored twice, with different compression
+			previous = name
+			a.addSegment(name)
+			counts[name[:pgbackrest.FolderLength]]++
 		}
 	}
 	next = completeFolders{}
 	if from == "" && len(known) <= recheckedFolders { // one process instead of one for each folder
-		histories, err = archive.List(ctx, add)
+		histories, err = archive.List(ctx, func(name string) {
+			if counts[name[:pgbackrest.FolderLength]] == 0 {
+				progress()
+			}
+			add(name)
+		})
 	} else {
 		var folders []string
-		folders, histories, err = archive.Folders(ctx)
+		if folders, histories, err = archive.Folders(ctx); err != nil {
+			return nil, nil, err
+		}
 		folders = slices.DeleteFunc(folders, func(folder string) bool { return folder < from })
-		trusted := known.trusted(folders)
+		next = known.trusted(folders)
+		var listed map[string][]string
+		listed, err = listFolders(ctx, archive,
+			slices.DeleteFunc(slices.Clone(folders), func(folder string) bool { return next[folder] != 0 }), progress)
 		for _, folder := range folders {
-			if listing, ok := trusted[folder]; ok {
-				next[folder] = listing
-				for n := range perFolder {
-					a.addSegment(fmt.Sprintf("%s%08X", folder, n))
-				}
-			} else if err == nil {
-				err = archive.ListFolder(ctx, folder, add)
+			if next[folder] != 0 {
+				a.addFolder(folder)
+			}
+			for _, name := range listed[folder] {
+				add(name)
 			}
 		}
 	}
-	listing := slices.Max(append(slices.Collect(maps.Values(known)), 0)) + 1
+	listing := known.lastListing() + 1
 	for folder, count := range counts {
 		if count == perFolder {
 			next[folder] = listing
 		}
 	}
 	return histories, next, err
+}
+
+// listFolders returns the names of the segments in each folder.
+func listFolders(ctx context.Context, archive archiveLister, folders []string, progress func()) (map[string][]string, error) {
+	names := make([][]string, len(folders))
+	var failed atomic.Bool
+	err := cmp.Or(inParallel(len(folders), maxListings, func(i int) error {
+		if failed.Load() {
+			return nil
+		}
+		err := archive.ListFolder(ctx, folders[i], func(name string) { names[i] = append(names[i], name) })
+		if err != nil {
+			failed.Store(true)
+		}
+		progress()
+		return err
+	})...)
+	listed := map[string][]string{}
+	for i, folder := range folders {
+		listed[folder] = names[i]
+	}
+	return listed, err
 }
 
 // trusted returns those of the existing folders that need not be read now. Retention may have

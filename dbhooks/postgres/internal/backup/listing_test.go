@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"testing"
 
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
@@ -16,6 +17,7 @@ const hugeSegment = 1 << 30 // four in a folder
 // countingArchive counts the requests that an object store would get.
 type countingArchive struct {
 	folders  map[string][]int
+	mu       sync.Mutex
 	requests int
 }
 
@@ -35,6 +37,8 @@ func (c *countingArchive) Folders(context.Context) ([]string, []uint32, error) {
 }
 
 func (c *countingArchive) ListFolder(_ context.Context, folder string, segment func(string)) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.requests++
 	for _, n := range c.folders[folder] {
 		segment(fmt.Sprintf("%s%08X", folder, n))

@@ -13,8 +13,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
-// PostgreSQL ends a recovery to a time just before the first later commit. DROP DATABASE and DROP
-// TABLESPACE take effect before their commit, so they are replayed although they follow the target.
+// A recovery to a time, or to just before a transaction, ends just before a commit. DROP DATABASE
+// and DROP TABLESPACE take effect before their commit, so they are replayed although it is not.
 
 // overshoot is the error of a recovery that must be repeated with an earlier target.
 type overshoot struct {

@@ -23,6 +23,12 @@ type RecoveryPlan struct {
 	Span
 	Base   BaseBackup
 	target conf.Setting
+	// exclusive reports that the target is the first record to leave out.
+	exclusive bool
+	// found is where a search has found the target.
+	found ferryman.Place
+	// limit is an LSN after which no record is replayed, or 0 if only the recovery can tell.
+	limit wal.LSN
 	// next is the first backup of the span that began after the target, or "".
 	next string
 	// repeats is what an earlier recovery reached, if this one is to stop at the same commit.
@@ -31,16 +37,36 @@ type RecoveryPlan struct {
 
 const targetTimeFormat = "2006-01-02 15:04:05.999999-07"
 
+// planTarget plans the recovery to the job's target.
+func (j *Job) planTarget(ctx context.Context, c Catalog) (p RecoveryPlan, err error) {
+	t := j.Target
+	if _, err := (ferryman.Catalog{Backups: c.backups, Ranges: c.ranges()}).Base(t, true); err != nil {
+		return p, err
+	}
+	if t.NeedsSearch() {
+		p, err = j.planSearch(ctx, c)
+	} else {
+		p, err = c.plan(t, j.Reach)
+	}
+	if err != nil || t.FromBackup == "" {
+		return p, err
+	}
+	usable := p.usableBases()
+	i := slices.IndexFunc(usable, func(b BaseBackup) bool { return b.Label == t.FromBackup })
+	if i < 0 {
+		return p, fmt.Errorf("%w: cannot restore to %s: that backup ended after the target, is on another "+
+			"timeline, or is followed by a gap in the WAL archive; backup %s leads there", ferryman.ErrInvalid, t, p.Base.Label)
+	}
+	p.Base = usable[i]
+	return p, nil
+}
+
 // plan chooses the backup for a target. The newest backup before the target can be on a timeline
 // that a restore has abandoned, so the caller's choice is not used.
 func (c Catalog) plan(t ferryman.RestoreTarget, reach ferryman.Place) (RecoveryPlan, error) {
-	listed := ferryman.Catalog{Backups: c.backups, Ranges: c.ranges()}
-	if _, err := listed.Base(t, true); err != nil {
-		return RecoveryPlan{}, err
-	}
 	if t.Backup != "" {
 		p, err := c.planFrom(t.Backup)
-		p.target = conf.Set("recovery_target", "immediate")
+		p.target, p.limit = conf.Set("recovery_target", "immediate"), p.Base.stop
 		p.next = p.firstAfter(func(b BaseBackup) bool { return b.Start >= p.Base.stop })
 		return p, err
 	}
@@ -192,10 +218,45 @@ func (j *Job) checkTablespaces(ctx context.Context, p RecoveryPlan, base pgbackr
 		later := missingFrom(next, live)
 		added = slices.DeleteFunc(added, func(dir string) bool { return slices.Contains(later, dir) })
 	}
+	// The tablespaces of another database can have the locations of this node's.
+	here, _ := datadir.VolumesOf(j.data) // a node without data has none
+	foreign := len(live) == 0 && slices.ContainsFunc(here, func(v datadir.Volume) bool { return v.OID() != "" })
+	if len(added) == 0 && !foreign {
+		return nil
+	}
+	created, err := j.createdTablespaces(ctx, p)
+	if err != nil {
+		return err
+	}
+	if foreign && len(created) > 0 {
+		return fmt.Errorf("%w: a tablespace was created after backup %s, and replaying its creation on this "+
+			"host could overwrite the files of this node's tablespaces; choose a target after the next backup, "+
+			"or use a host without tablespaces", ferryman.ErrInvalid, base.Label)
+	}
+	added = slices.DeleteFunc(added, func(dir string) bool {
+		return !slices.ContainsFunc(created, func(oid string) bool { return live[oid] == dir })
+	})
 	if len(added) == 0 {
 		return nil
 	}
 	return fmt.Errorf("%w: the tablespace in %s was created after backup %s, and replaying the "+
 		"tablespace's creation on this host would overwrite its live files; choose a target after the "+
 		"next backup, or restore into a new cluster on other hosts", ferryman.ErrInvalid, added[0], base.Label)
+}
+
+// createdTablespaces returns the OIDs of the tablespaces whose creation the recovery might replay.
+func (j *Job) createdTablespaces(ctx context.Context, p RecoveryPlan) (oids []string, err error) {
+	last := p.LastRecord
+	if i := slices.IndexFunc(p.Backups, func(b BaseBackup) bool { return b.Label == p.next }); i >= 0 {
+		last = p.Backups[i].stop
+	}
+	if p.limit != 0 {
+		last = min(last, p.limit)
+	}
+	r := j.newMarkReader("new tablespaces", func(m wal.Mark) bool { return m.Kind == wal.NewTablespace })
+	err = r.backward(ctx, p.Span, p.Base.Start, last, func(m wal.Mark) wal.LSN {
+		oids = append(oids, fmt.Sprint(m.Tablespace))
+		return 0
+	})
+	return oids, err
 }

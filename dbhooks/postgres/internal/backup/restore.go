@@ -34,6 +34,8 @@ const restoreRecordName = "ferryman-restore.json"
 type restoreRecord struct {
 	ID     uint64                 `json:"id"`
 	Target ferryman.RestoreTarget `json:"target,omitzero"`
+	// Found is where a search has found Target.
+	Found ferryman.Place `json:"found,omitzero"`
 	// Epoch is the cluster's epoch when the copy was made, and Timeline the one that the copy
 	// began.
 	Epoch    uint64 `json:"epoch"`
@@ -105,7 +107,7 @@ func (c *RestoredCopy) restoreBeside(ctx context.Context) (point ferryman.Restor
 			return point, err
 		}
 	}
-	record := restoreRecord{ID: j.Restore, Target: j.Target, Epoch: j.Epoch, Timeline: taken + 1,
+	record := restoreRecord{ID: j.Restore, Target: j.Target, Found: c.Plan.found, Epoch: j.Epoch, Timeline: taken + 1,
 		System: c.Plan.Database.System()}
 	if record.HasSettings, err = c.copyPrimarySettings(ctx); err != nil {
 		return point, err
@@ -181,7 +183,7 @@ func (c *RestoredCopy) finishRecovery(
 	}
 	defer session.Close()
 	point, err := c.reached(ctx, session)
-	if err == nil && !c.Target.Time.IsZero() {
+	if err == nil && (!c.Target.Time.IsZero() || c.Target.NeedsSearch()) {
 		err = c.checkUnfinishedDrops(ctx, session, point)
 	}
 	if err == nil && c.Dir == "" {
@@ -351,10 +353,10 @@ func (m *Manager) refreshCopy(
 	}
 	job.Notef("restored the backup a second time, because the data directory from the first restore was " +
 		"no longer usable")
-	job.Target, job.Reach = r.Target, ferryman.Place{}
+	job.Target, job.Reach = r.Target, r.Found
 	if _, err := m.RestoreBackup(ctx, job); err != nil {
 		return r, errors.Join(err, fsutil.SaveRecord(m.cfg.Dir, restoreRecordName, restoreRecord{
-			ID: r.ID, Target: r.Target, Volumes: r.Volumes, Preserved: r.Preserved})) // for the next attempt
+			ID: r.ID, Target: r.Target, Found: r.Found, Volumes: r.Volumes, Preserved: r.Preserved})) // for a retry
 	}
 	next := fsutil.LoadRecord[restoreRecord](m.cfg.Dir, restoreRecordName)
 	next.Preserved = r.Preserved

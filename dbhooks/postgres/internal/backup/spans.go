@@ -80,6 +80,17 @@ func (a *walArchive) addSegment(name string) {
 	a.segments[uint32(timeline)] = append(a.segments[uint32(timeline)], high<<32/a.segmentSize+low)
 }
 
+// addFolder adds all the segments that a folder can hold.
+func (a *walArchive) addFolder(name string) {
+	timeline, _ := strconv.ParseUint(name[:8], 16, 32) // the caller has checked the form
+	high, _ := strconv.ParseUint(name[8:], 16, 32)
+	all := a.segments[uint32(timeline)]
+	for n := range folderSize / a.segmentSize {
+		all = append(all, high<<32/a.segmentSize+n)
+	}
+	a.segments[uint32(timeline)] = all
+}
+
 func (a *walArchive) number(at wal.LSN) uint64 { return uint64(at) / a.segmentSize }
 
 // newest returns the number of a timeline's last segment, or 0 if it has none.

@@ -27,6 +27,7 @@ type Reader struct {
 	pageLSN  LSN    // LSN of that page; zero before the first read
 	timeline uint32
 	record   []byte
+	torn     bool // Next has skipped a record that a crash left incomplete, so record is invalid
 }
 
 const (
@@ -150,6 +151,7 @@ func (l *Reader) Next(timeline uint32, at LSN) (LSN, error) {
 		flags, rest := binary.LittleEndian.Uint16(page[2:]), binary.LittleEndian.Uint32(page[16:])
 		switch {
 		case flags&flagOverwritten != 0:
+			l.torn = true
 			return LSN(end), nil // the next record begins on this page
 		case flags&flagContinuation == 0 || uint64(rest) != total-uint64(len(record)):
 			return 0, errEnd
@@ -159,7 +161,7 @@ func (l *Reader) Next(timeline uint32, at LSN) (LSN, error) {
 		record = append(record, page[head:head+n]...)
 		end += head + n
 	}
-	l.record = record
+	l.record, l.torn = record, false
 	sum := crc32.Checksum(record[recordHeaderSize:], castagnoli)
 	sum = crc32.Update(sum, castagnoli, record[:20])
 	if sum != binary.LittleEndian.Uint32(record[20:]) || l.isStale(timeline, at, record) {

@@ -74,25 +74,8 @@ func (l *Reader) firstRecord(timeline uint32, at LSN) (LSN, error) {
 
 // commitTime returns the time in a commit or abort record, or the zero time for any other record.
 func commitTime(record []byte) time.Time {
-	const (
-		transactions                                 = 1 // the resource manager
-		commit, abort, commitPrepared, abortPrepared = 0x00, 0x20, 0x30, 0x40
-		topLevelXID, origin, longData, shortData     = 252, 253, 254, 255
-		unixToPostgres                               = 946684800e6 // microseconds
-	)
-	if len(record) < recordHeaderSize || record[17] != transactions {
+	if len(record) < recordHeaderSize || markKind(record) != Commit && markKind(record) != Abort {
 		return time.Time{}
 	}
-	if kind := record[16] & 0x70; kind != commit && kind != abort && kind != commitPrepared && kind != abortPrepared {
-		return time.Time{}
-	}
-	// These records refer to no blocks. Their data begin with the time, after the last header.
-	headerSize := map[byte]int{topLevelXID: 5, origin: 3, longData: 5, shortData: 2}
-	for rest := record[recordHeaderSize:]; len(rest) > 0 && headerSize[rest[0]] > 0 && len(rest) >= headerSize[rest[0]]+8; {
-		id := rest[0]
-		if rest = rest[headerSize[id]:]; id >= longData {
-			return time.UnixMicro(int64(binary.LittleEndian.Uint64(rest)) + unixToPostgres).UTC()
-		}
-	}
-	return time.Time{}
+	return (&fields{rest: mainData(record)}).time()
 }
