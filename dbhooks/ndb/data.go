@@ -24,8 +24,6 @@ const memoryRefresh = time.Minute
 // dataNode is the engine of ndbd and ndbmtd.
 type dataNode struct {
 	*service
-	// readTables is selectAll, except in tests.
-	readTables func(ctx context.Context, v snapshot, names ...string) ([][]row, error)
 	// hostMemory is the function of that name, except in tests.
 	hostMemory func() (total, available ferryman.Bytes)
 

@@ -103,11 +103,12 @@ func (p product) tiers() (names []string) {
 
 func (p product) newEngine(cfg dbhooks.Config) (dbhooks.Engine, error) {
 	s := &service{product: p, cfg: cfg, role: cfg.Extra[keyTier], disk: diskOf}
+	s.readTables = s.selectAll
 	switch {
 	case s.role == RoleManagement:
 		return &managementNode{service: s}, nil
 	case s.role == RoleData:
-		return &dataNode{service: s, readTables: s.selectAll, hostMemory: hostMemory}, nil
+		return &dataNode{service: s, hostMemory: hostMemory}, nil
 	case s.role == RoleSQL:
 		return &sqlNode{service: s}, nil
 	case s.role == RoleREST && p.rondb:

@@ -67,21 +67,21 @@ func newFakeCluster(t *testing.T, p product, id int) *fakeCluster {
 	switch e := c.engine.(type) {
 	case *dataNode:
 		c.service = e.service
-		e.readTables = func(_ context.Context, _ snapshot, names ...string) ([][]row, error) {
-			text := ""
-			for _, name := range names {
-				if text += c.tables[name]; c.tables[name] == "" {
-					return nil, fmt.Errorf("cannot read %s", name)
-				}
-			}
-			return parseTables(text), nil
-		}
 	case *managementNode:
 		c.service = e.service
 	case *sqlNode:
 		c.service = e.service
 	case *restServer:
 		c.service = e.service
+	}
+	c.readTables = func(_ context.Context, _ snapshot, names ...string) ([][]row, error) {
+		text := ""
+		for _, name := range names {
+			if text += c.tables[name]; c.tables[name] == "" {
+				return nil, fmt.Errorf("cannot read %s", name)
+			}
+		}
+		return parseTables(text), nil
 	}
 	c.findProcess = func() (process, error) {
 		if !c.running || c.sent("stop v2") > 0 {

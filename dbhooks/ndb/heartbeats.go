@@ -44,6 +44,7 @@ func (m *managementNode) Tend(ctx context.Context) error {
 		return err
 	}
 	m.judgeHang(ctx, v)
+	m.judgeLinks(ctx, v)
 	err = m.heartbeats.read(m.path(fmt.Sprintf("ndb_%d_cluster.log", v.launch.ID)), time.Now())
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

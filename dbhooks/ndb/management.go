@@ -40,6 +40,7 @@ type managementNode struct {
 
 	heartbeats heartbeatWatch
 	hang       hangWatch
+	links      linkWatch
 }
 
 type servedConfig struct {
@@ -117,6 +118,7 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 	if in.Membership.Needs != ferryman.NeedsRestart && served.confirmed && !m.isReplaced(v) {
 		in.Blockers = append(managementBlockers(status.WithoutInactive(served.Config), id), m.diskBlockers()...)
 	}
+	m.describeLinks(&in, v, status)
 	return in, nil
 }
 
@@ -403,6 +405,9 @@ func (m *managementNode) Do(ctx context.Context, op ferryman.Op, args ferryman.A
 	case ferryman.OpAddGroup:
 		return m.addGroup(ctx, args.Group)
 	case ferryman.OpUpkeep:
+		if args.Upkeep != nil && args.Upkeep.ID == reconnectTask.ID {
+			return m.stopToReconnect(ctx)
+		}
 		return m.killIfHung(ctx, args.Upkeep)
 	case ferryman.OpClone:
 		return ferryman.Result{}, m.rebuild(ctx)

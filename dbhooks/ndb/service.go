@@ -2,6 +2,7 @@ package ndb
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -31,6 +32,8 @@ type service struct {
 	clients   map[string]*mgm.Client // by their addresses, because a client remembers which one answers
 	// findProcess replaces the search of /proc in tests.
 	findProcess func() (process, error)
+	// readTables is selectAll, except in tests.
+	readTables func(ctx context.Context, v snapshot, names ...string) ([][]row, error)
 	// disk is diskOf, except in tests.
 	disk func(dir string) *ferryman.Disk
 }

@@ -290,6 +290,10 @@ func ndbSettled(r ferryman.Report) error {
 			return fmt.Errorf("node %d is not healthy: %s", p.ID, in.Reason)
 		case !in.Membership.Current(topology.Generation):
 			return fmt.Errorf("node %d does not run the current configuration: %+v", p.ID, in.Membership)
+		case p.Role == "management" && slices.ContainsFunc(topology.OfRole("data"), func(d ferryman.Placement) bool {
+			return !slices.Contains(in.Membership.Connected, d.ID)
+		}):
+			return fmt.Errorf("management node %d has contact only with %v", p.ID, in.Membership.Connected)
 		}
 	}
 	if i := slices.IndexFunc(r.State.Ledger, ferryman.Step.Open); i >= 0 {
