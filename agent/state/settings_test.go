@@ -6,6 +6,16 @@ import (
 	"ferryman"
 )
 
+func TestPgBackRestOptionsNeedFormatOperations(t *testing.T) {
+	t.Parallel()
+	tuned, older := document(2, "1"), running(t)
+	tuned.Database.Parameters, older.Format = map[string]string{"pgbackrest.process-max": "4"}, ferryman.FormatControls
+	try(t, []row{
+		{"current agents", running(t), accept(tuned), ""},
+		{"older agents", older, accept(tuned), "parameter pgbackrest.process-max is not supported"},
+	})
+}
+
 func TestPromotionPoliciesNeedFormatOperations(t *testing.T) {
 	t.Parallel()
 	zones, failback, older := document(2, "1"), document(2, "1"), running(t)

@@ -125,6 +125,8 @@ func (t *Tool) config(secrets dbhooks.BackupSecrets) ([]byte, error) {
 	transfers := []option{{"io-timeout", "20"}}
 	// The stanza's sections, which have the user's options, take precedence over the global ones.
 	sections := []section{{"global", global}, {"global:archive-push", transfers}, {"global:archive-get", transfers},
+		// The archiver may have a backlog, and a standby has to replay a checkpoint.
+		{"global:backup", []option{{"archive-timeout", "600"}}},
 		{t.Repository.Name, append(stanza, t.Tuning.options("")...)}}
 	for _, command := range tunedCommands {
 		if options := t.Tuning.options(command); len(options) > 0 {

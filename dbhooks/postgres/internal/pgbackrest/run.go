@@ -197,8 +197,7 @@ func (t *Tool) Push(ctx context.Context, path string) error {
 
 // Backup takes a backup and waits until its WAL is archived. primary is nil on the primary itself.
 func (t *Tool) Backup(ctx context.Context, full bool, primary *Primary) (label string, err error) {
-	// The archiver may have a backlog, and a standby has to replay a checkpoint.
-	args := []string{"--archive-timeout=600"}
+	var args []string
 	if primary != nil {
 		var cancel context.CancelCauseFunc
 		ctx, cancel = context.WithCancelCause(ctx)

@@ -32,7 +32,7 @@ var tunable = map[string][]string{
 	"compress-type": {"archive-push", "backup"}, "compress-level": {"archive-push", "backup"},
 	"repo1-storage-upload-chunk-size": {"archive-push", "backup"},
 	"repo1-block":                     {"backup"}, "repo1-bundle-size": {"backup"}, "repo1-bundle-limit": {"backup"},
-	prefetchOption: {"archive-get"},
+	prefetchOption: {"archive-get"}, "archive-timeout": {"backup"},
 }
 
 // TuningOf returns the options among the parameters of a desired state.
@@ -98,7 +98,7 @@ func checkOption(key, value string) error {
 		return fmt.Errorf("must be one word or number, not %q", value)
 	case name == "process-max" && (notNumber != nil || number < 1 || number > mostProcesses):
 		return fmt.Errorf("must be a number from 1 to %d", mostProcesses)
-	case name == "io-timeout" && (notNumber != nil || number < shortestTimeout):
+	case strings.HasSuffix(name, "-timeout") && (notNumber != nil || number < shortestTimeout):
 		return fmt.Errorf("must be a number of seconds, at least %d", shortestTimeout)
 	case name == prefetchOption && (size.UnmarshalText([]byte(value)) != nil || size > longestQueue):
 		return fmt.Errorf("must be a size such as 1GiB, at most %s", ferryman.Bytes(longestQueue))

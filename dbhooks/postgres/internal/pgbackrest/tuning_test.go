@@ -17,6 +17,7 @@ func TestTuningRules(t *testing.T) {
 		{"compress-type", "gz\ncmd=/bin/sh", "one word"},
 		{"process-max", "999", "from 1 to 64"},
 		{"io-timeout", "1", "at least 5"},
+		{"backup.archive-timeout", "3600", ""},
 		{"archive-get-queue-max", "many", "a size"},
 		{"repo1-storage-upload-chunk-size", "1MiB", "which S3 requires"},
 	} {
