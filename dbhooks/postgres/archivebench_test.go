@@ -61,16 +61,18 @@ func TestArchivingBenchmark(t *testing.T) {
 		use(command)
 		return float64(segments*16) / n.archiveAgain(c.context(), backlog).Seconds()
 	}
-	plain := fmt.Sprintf("pgbackrest --config=%s/%s --stanza=shop --archive-async --spool-path=%s archive-push %%p",
-		dir, pgbackrest.ConfigName, t.TempDir())
+	plain := func() string { // a used spool would report the segments as archived
+		return fmt.Sprintf("pgbackrest --config=%s/%s --stanza=shop --archive-async --spool-path=%s archive-push %%p",
+			dir, pgbackrest.ConfigName, t.TempDir())
+	}
 	var ours, theirs []float64
 	for round := range rounds {
 		if round%2 == 1 {
-			theirs = append(theirs, measure(plain))
+			theirs = append(theirs, measure(plain()))
 		}
 		ours = append(ours, measure(pgbackrest.ArchiveCommand(dir)))
 		if round%2 == 0 {
-			theirs = append(theirs, measure(plain))
+			theirs = append(theirs, measure(plain()))
 		}
 	}
 	median := func(all []float64) float64 { return slices.Sorted(slices.Values(all))[len(all)/2] }
