@@ -316,6 +316,43 @@ tests:
               summary: The primary of orders cannot archive its WAL, which is filling its disk.
               runbook: docs/backups.md#messages
 
+  # The second repository is unreachable.
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_second_backup_overdue{cluster="orders"}', values: '1x40'}
+      - {series: 'ferryman_second_backup_failures{cluster="orders", operation="backup-prepare"}', values: '1+1x40'}
+      - {series: 'ferryman_second_backup_archive_gap{cluster="orders"}', values: '1x40'}
+      - {series: 'ferryman_second_backup_archive_failing{cluster="orders"}', values: '1x40'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: FerrymanSecondBackupOverdue
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: warning}
+            exp_annotations:
+              summary: A backup of orders in its second repository is overdue; see `ferryman status`.
+              runbook: docs/second-repository.md#when-a-repository-fails
+      - eval_time: 31m
+        alertname: FerrymanSecondBackupFailing
+        exp_alerts:
+          - exp_labels: {cluster: orders, operation: backup-prepare, severity: warning}
+            exp_annotations:
+              summary: Step backup-prepare keeps failing for the second repository of orders; see `ferryman status`.
+              runbook: docs/second-repository.md#when-a-repository-fails
+      - eval_time: 6m
+        alertname: FerrymanSecondArchiveGap
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: warning}
+            exp_annotations:
+              summary: Recent changes in orders cannot be restored from its second repository until the next backup there.
+              runbook: docs/second-repository.md#when-a-repository-fails
+      - eval_time: 11m
+        alertname: FerrymanSecondArchiveFailing
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: warning}
+            exp_annotations:
+              summary: WAL of orders is not reaching its second repository.
+              runbook: docs/second-repository.md#when-a-repository-fails
+
   # All is well, for two hours.
   - interval: 1m
     input_series:

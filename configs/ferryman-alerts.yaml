@@ -174,6 +174,38 @@ groups:
           summary: The primary of {{ $labels.cluster }} cannot archive its WAL, which is filling its disk.
           runbook: docs/backups.md#messages
 
+      - alert: FerrymanSecondBackupOverdue
+        expr: max by (cluster) (ferryman_second_backup_overdue) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A backup of {{ $labels.cluster }} in its second repository is overdue; see `ferryman status`.
+          runbook: docs/second-repository.md#when-a-repository-fails
+
+      - alert: FerrymanSecondBackupFailing
+        expr: max by (cluster, operation) (ferryman_second_backup_failures) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Step {{ $labels.operation }} keeps failing for the second repository of {{ $labels.cluster }}; see `ferryman status`.
+          runbook: docs/second-repository.md#when-a-repository-fails
+
+      - alert: FerrymanSecondArchiveGap
+        expr: max by (cluster) (ferryman_second_backup_archive_gap) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Recent changes in {{ $labels.cluster }} cannot be restored from its second repository until the next backup there.
+          runbook: docs/second-repository.md#when-a-repository-fails
+
+      - alert: FerrymanSecondArchiveFailing
+        expr: max by (cluster) (ferryman_second_backup_archive_failing) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: WAL of {{ $labels.cluster }} is not reaching its second repository.
+          runbook: docs/second-repository.md#when-a-repository-fails
+
       - alert: FerrymanNodeGroupDegraded
         expr: max by (cluster, group) (ferryman_group_members_up) == 1 and max by (cluster, group) (ferryman_group_members) > 1
         for: 15m

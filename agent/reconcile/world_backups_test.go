@@ -17,14 +17,29 @@ import (
 // backups and the operator restores them. Try them with -world.from 750000000000.
 const firstWithBackups = kinds / 4 * 3
 
-// backupModel is a world's backup repository, and the copies that nodes have restored from it.
+// backupModel is a world's backup repositories, and the copies that nodes have restored from them.
 type backupModel struct {
-	archivist    *rand.Rand // nil if the world has no backups
-	backupTraits ferryman.BackupTraits
-	stored       []storedBackup
-	storeDown    time.Time // when the repository's outage ends
-	copies       map[*simNode]restoredCopy
+	archivist     *rand.Rand // nil if the world has no backups
+	backupTraits  ferryman.BackupTraits
+	first, second simRepository
+	// chooser picks the repository of an incident. It is nil if the world has no second one.
+	chooser *rand.Rand
+	copies  map[*simNode]restoredCopy
 }
+
+type simRepository struct {
+	stored []storedBackup
+	down   time.Time // when its outage ends
+}
+
+func (m *backupModel) repository(second bool) *simRepository {
+	if second {
+		return &m.second
+	}
+	return &m.first
+}
+
+func (w *world) picksSecond() bool { return w.state.SecondBackups != nil && w.chooser.IntN(2) == 0 }
 
 type storedBackup struct {
 	ferryman.Backup
@@ -45,6 +60,9 @@ func (w *world) chooseBackups(seed uint64) {
 	}
 	dice := rand.New(rand.NewPCG(seed, 20))
 	w.archivist, w.copies = dice, map[*simNode]restoredCopy{}
+	if seed%2 == 0 { // the stored regressions have odd seeds
+		w.chooser = rand.New(rand.NewPCG(seed, 35))
+	}
 	w.backupTraits = ferryman.BackupTraits{
 		Incremental: dice.IntN(2) == 0, PointInTime: dice.IntN(2) == 0, NotDuringUpgrade: dice.IntN(3) == 0,
 	}
@@ -52,7 +70,7 @@ func (w *world) chooseBackups(seed uint64) {
 		return
 	}
 	w.writes = 3
-	w.stored = []storedBackup{{
+	w.first.stored = []storedBackup{{
 		Backup: ferryman.Backup{ID: "inherited", Ended: begin.Add(-time.Hour)},
 		data:   savedData{initialised: true, log: []int{1, 2, 3}, history: "inherited"},
 	}}
@@ -77,26 +95,35 @@ func (w *world) enableBackups() {
 		w.configureBackups()
 		w.publish()
 	}
+	if w.chooser != nil && w.state.Format >= ferryman.FormatOperations && w.doc.Backups.Second == nil {
+		policy := *w.doc.Backups
+		policy.Second = &ferryman.SecondBackupPolicy{Repository: ferryman.Repository{Path: "/second"}}
+		w.doc.Backups = &policy
+		w.publish()
+	}
 }
 
 func (w *world) breakRepository() {
 	w.counts["repository outages"]++
-	w.storeDown = w.now.Add(w.upTo(30 * time.Second))
+	w.repository(w.picksSecond()).down = w.now.Add(w.upTo(30 * time.Second))
 }
 
 func (w *world) damageBackup() {
-	if n := len(w.stored); n > 1 && w.state.Backups != nil && w.state.Backups.Verified != nil {
-		w.stored[n-1].damaged = true
+	second := w.picksSecond()
+	stored, b := w.repository(second).stored, w.state.BackupSet(second)
+	if n := len(stored); n > 1 && b != nil && b.Verified != nil {
+		stored[n-1].damaged = true
 	}
 }
 
 func (w *world) requestRestore(n *simNode) {
-	if len(w.stored) == 0 {
+	r := ferryman.Request{Kind: ferryman.RequestRestore, Second: w.picksSecond()}
+	stored := w.repository(r.Second).stored
+	if len(stored) == 0 {
 		return
 	}
-	r := ferryman.Request{Kind: ferryman.RequestRestore}
 	if w.rng.IntN(2) == 0 {
-		r.Restore.Backup = w.stored[w.rng.IntN(len(w.stored))].ID
+		r.Restore.Backup = stored[w.rng.IntN(len(stored))].ID
 	}
 	if w.rng.IntN(4) == 0 {
 		r.Node = n.name
@@ -152,8 +179,8 @@ func (w *world) showBackups(n *simNode, st *ferryman.NodeStatus) {
 	slices.Sort(st.Running)
 }
 
-func (w *world) catalog() (c ferryman.Catalog) {
-	for _, b := range w.stored {
+func (r *simRepository) catalog() (c ferryman.Catalog) {
+	for _, b := range r.stored {
 		c.Backups = append(c.Backups, b.Backup)
 	}
 	return c
@@ -163,40 +190,41 @@ func (w *world) catalog() (c ferryman.Catalog) {
 func (w *world) backupEffect(n *simNode, st ferryman.Step) (res ferryman.Result, fail string) {
 	args, out := st.Args.Backup, &ferryman.BackupResult{}
 	res.Backup = out
+	repo := w.repository(args.Second)
 	switch {
 	case st.Op == ferryman.OpRestoreActivate:
 		return res, w.activate(n, st)
 	case st.Op == ferryman.OpRestoreDiscard:
 		delete(w.copies, n)
 		return res, ""
-	case w.now.Before(w.storeDown):
+	case w.now.Before(repo.down):
 		return res, "the repository is unreachable"
 	}
-	switch catalog := w.catalog(); st.Op {
+	switch catalog := repo.catalog(); st.Op {
 	case ferryman.OpBackupCreate:
 		d := &n.db
 		if !d.running || d.hung || !d.initialised || !d.streaming && !d.writable {
 			return res, "the database is not available"
 		}
 		out.Backup = fmt.Sprint("b", st.ID)
-		w.stored = append(w.stored, storedBackup{
-			Backup: ferryman.Backup{ID: out.Backup, Incremental: !args.Full && len(w.stored) > 0, Began: st.Since, Ended: w.now},
+		repo.stored = append(repo.stored, storedBackup{
+			Backup: ferryman.Backup{ID: out.Backup, Incremental: !args.Full && len(repo.stored) > 0, Began: st.Since, Ended: w.now},
 			data:   savedData{true, slices.Clone(d.log), d.history, d.past},
 		})
-		w.counts["backups"]++
+		w.counts["backups"+ferryman.InRepository(args.Second)]++
 	case ferryman.OpBackupExpire:
 		expired := catalog.Expired(args.Cutoff, args.Keep)
-		if v := w.state.Backups.Verified; v != nil && catalog.Index(v.Backup) >= 0 && catalog.Index(v.Backup) < expired {
+		if v := w.state.BackupSet(args.Second).Verified; v != nil && catalog.Index(v.Backup) >= 0 && catalog.Index(v.Backup) < expired {
 			w.violated("backups", "the last verified backup %s has expired", v.Backup)
 		}
-		w.stored = w.stored[expired:]
+		repo.stored = repo.stored[expired:]
 		w.counts["expired backups"] += expired
 	case ferryman.OpBackupVerify, ferryman.OpRestoreCopy:
 		base, err := catalog.Base(args.Target, false)
 		if out.Backup, out.Invalid = base.ID, err != nil; err != nil {
 			return res, err.Error()
 		}
-		b := w.stored[catalog.Index(base.ID)]
+		b := repo.stored[catalog.Index(base.ID)]
 		if out.Damaged = b.damaged; b.damaged {
 			w.counts["damaged backups found"]++
 			return res, "the backup is damaged"
@@ -208,7 +236,7 @@ func (w *world) backupEffect(n *simNode, st ferryman.Step) (res ferryman.Result,
 		}
 		return res, ""
 	}
-	catalog := w.catalog()
+	catalog := repo.catalog()
 	out.Catalog = &catalog
 	return res, ""
 }
@@ -253,7 +281,7 @@ func (w *world) noteBackups(before ferryman.State) {
 		}
 	}
 	if before.Restore.Open() && !r.Open() {
-		w.counts[fmt.Sprintf("restores %s", r.Phase)]++
+		w.counts[fmt.Sprintf("restores %s%s", r.Phase, ferryman.InRepository(r.Second))]++
 		if r.Bootstrap {
 			w.counts["bootstraps"]++
 		}
@@ -290,7 +318,8 @@ func (w *world) checkBackups() {
 		return
 	}
 	without := w.state
-	without.Backups, without.Ledger = nil, slices.DeleteFunc(slices.Clone(without.Ledger), running)
+	without.Backups, without.SecondBackups = nil, nil
+	without.Ledger = slices.DeleteFunc(slices.Clone(without.Ledger), running)
 	got, want := urgent(plan.Next(w.state, w.view, w.now)), urgent(plan.Next(without, w.view, w.now))
 	if !reflect.DeepEqual(got, want) {
 		w.violated("backups", "a backup changes the plan from %+v to %+v", want, got)
@@ -318,7 +347,7 @@ func urgent(d ferryman.Decision) (actions []any) {
 // healBackups ends the repository's faults. The gate before upgrades goes too, because the version
 // that is running may be too broken to be backed up.
 func (w *world) healBackups() {
-	w.storeDown = time.Time{}
+	w.first.down, w.second.down = time.Time{}, time.Time{}
 	if w.doc.Backups != nil {
 		policy := *w.doc.Backups
 		policy.MaxAgeBeforeUpgrade = 0
@@ -343,12 +372,12 @@ func (w *world) rescueRestore() {
 	case r.In(ferryman.RestorePreparing) && pinned != nil && w.now.Sub(r.Since) > time.Minute:
 		w.ask(ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "an operator"})
 	case w.state.IsSuperseded(primary.id) && !r.Open(), primary.gone && !w.hasOtherCopy(primary) && (r.Committed() || !r.Open()):
-		sound := slices.IndexFunc(w.stored, func(b storedBackup) bool { return !b.damaged })
+		sound := slices.IndexFunc(w.first.stored, func(b storedBackup) bool { return !b.damaged })
 		if sound < 0 {
-			sound, w.stored[0].damaged = 0, false
+			sound, w.first.stored[0].damaged = 0, false
 		}
 		w.ask(ferryman.Request{
-			Kind: ferryman.RequestRestore, By: "an operator", Restore: ferryman.RestoreTarget{Backup: w.stored[sound].ID},
+			Kind: ferryman.RequestRestore, By: "an operator", Restore: ferryman.RestoreTarget{Backup: w.first.stored[sound].ID},
 		})
 	}
 }
@@ -371,10 +400,16 @@ func (w *world) backupsUnsettled() string {
 		return ""
 	case w.state.Restore.Open():
 		return "a restore is open"
-	case b == nil || b.Verified == nil || w.catalog().Index(b.Verified.Backup) < 0:
-		return "there is no verified backup"
-	case w.now.Sub(b.Create.Began) > time.Minute || b.FullFrom > 0:
-		return "a backup is overdue"
+	case b == nil:
+		return "the backups block is not in effect"
+	}
+	for _, b := range w.state.BackupSets() {
+		switch {
+		case b.Verified == nil || w.repository(b.Second).catalog().Index(b.Verified.Backup) < 0:
+			return "there is no verified backup" + ferryman.InRepository(b.Second)
+		case w.now.Sub(b.Create.Began) > time.Minute || b.FullFrom > 0:
+			return "a backup is overdue" + ferryman.InRepository(b.Second)
+		}
 	}
 	for n, c := range w.copies {
 		if _, member := w.state.Members[n.id]; member && !c.activated && slices.Contains(b.Leftovers, n.id) {
@@ -399,6 +434,7 @@ func TestWorldWithBackups(t *testing.T) {
 	}
 	for _, what := range []string{
 		"backups", "expired backups", "repository outages", "restores complete", "restores failed", "bootstraps",
+		"backups in the second repository", "restores complete in the second repository",
 	} {
 		if counts[what] == 0 {
 			t.Errorf("no seed had any %s", what)

@@ -142,6 +142,9 @@ func requests(rate int, scale func(*world) int, hasNode bool, kinds ...ferryman.
 			if hasNode {
 				r.Node = n.name
 			}
+			if kind == ferryman.RequestFullBackup || kind == ferryman.RequestVerifyBackup {
+				r.Second = w.picksSecond()
+			}
 			if kind == ferryman.RequestLift {
 				r.Release = "demodb/3"
 			}

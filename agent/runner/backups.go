@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -27,6 +28,41 @@ type backupLane struct {
 
 	mu       sync.Mutex
 	progress *ferryman.BackupProgress
+	opening  map[string]chan struct{} // by directory; closed when awaitStorage has opened it
+}
+
+// storageTimeout is how long a repository's directory may take to open.
+const storageTimeout = 30 * time.Second
+
+// awaitStorage fails if opening dir hangs, as on a network file system whose server is down. An
+// engine would keep the turn for as long, and so keep the node from using the other repository.
+func (l *backupLane) awaitStorage(ctx context.Context, dir string) error {
+	l.mu.Lock()
+	opened, pending := l.opening[dir]
+	if !pending {
+		if opened = make(chan struct{}); l.opening == nil {
+			l.opening = map[string]chan struct{}{}
+		}
+		l.opening[dir] = opened
+		go func() { // nothing can interrupt it, so there is at most one for each directory
+			if f, err := os.Open(dir); err == nil { // the engine reports an error
+				f.Close()
+			}
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			delete(l.opening, dir)
+			close(opened)
+		}()
+	}
+	l.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, storageTimeout)
+	defer cancel()
+	select {
+	case <-opened:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("the backup directory %s is not responding; check its mount: %w", dir, context.Cause(ctx))
+	}
 }
 
 // setProgress publishes the progress of a step with the next status, and reports whether it has
@@ -70,6 +106,11 @@ func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
 		}
 		if ctx.Err() == nil && r.lane.setProgress(ferryman.BackupProgress{Step: s.ID, Work: work}) {
 			stall.Reset(limit)
+		}
+	}
+	if dir := job.Repository.Path; dir != "" && s.Op != ferryman.OpRestoreDiscard && s.Op != ferryman.OpRestoreActivate {
+		if err := r.lane.awaitStorage(ctx, dir); err != nil {
+			return effect{}, err
 		}
 	}
 	select {

@@ -41,8 +41,11 @@ func (c *checker) backups(d ferryman.Document) {
 	engine := builtin.Resolve(d.Database.Engine)
 	c.refuse(engine.NoBackups, "backups", "backups are not supported for %s; use the database's own "+
 		"backup tools", engine.Title)
-	if b.HasFirst() || d.Standby == nil {
+	if b.Repository != (ferryman.Repository{}) {
 		c.repository("backups.repository", b.Repository)
+	} else {
+		c.refuse(b.Second == nil || d.Standby == nil, "backups.repository", "is missing; it needs either path "+
+			"(a shared directory) or s3, unless the desired state has both standby and backups.second")
 	}
 	c.schedule("backups", *b)
 	c.period("backups.maxAgeBeforeUpgrade", b.MaxAgeBeforeUpgrade)

@@ -29,6 +29,13 @@ func TestBackupsBlock(t *testing.T) {
 		`repository: {path: "/a\nrepo2=/b"}`:    "absolute path",
 		"repository: {path: /a, secrets: ../b}": "not a valid name",
 
+		dir + ", second: {repository: {path: /b}, at: 00:00, retention: 90d, verifyEvery: never}": "",
+
+		"second: {repository: {path: /b}}":                                   "backups.repository: is missing",
+		dir + ", second: {every: 1d}":                                        "backups.second.repository: is missing",
+		dir + ", second: {repository: {path: b}}":                            "backups.second.repository.path",
+		dir + ", second: {repository: {path: /b}, every: 2d, fullEvery: 1d}": "shorter than backups.second.every",
+
 		dir + ", every: 0s":                                              "not a period",
 		dir + ", every: 7":                                               "not a period",
 		dir + ", retention: never":                                       "is never; expected 1s",
@@ -53,5 +60,15 @@ func TestBackupsBlock(t *testing.T) {
 	}
 	if _, err := source.Parse([]byte("nodes: 3\nbackups: {"+dir+"}"), ""); err == nil {
 		t.Error("a backups block is accepted without database.engine")
+	}
+}
+
+func TestStandbyMayHaveOnlyASecondRepository(t *testing.T) {
+	t.Parallel()
+	const rest = "nodes: 3\ndatabase: {engine: postgresql}\nbackups: {second: {repository: {path: /b}}}\nstandby: "
+	for block, want := range map[string]string{`{sources: ["east:5432"]}`: "<nil>", "{}": "needs sources"} {
+		if _, err := source.Parse([]byte(rest+block), ""); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("standby: %s: got %v, want %s", block, err, want)
+		}
 	}
 }

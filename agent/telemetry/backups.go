@@ -4,10 +4,29 @@ import "ferryman"
 
 // backups adds the metrics of backups, which are absent without a backups block.
 func (p *page) backups(r ferryman.Report) {
-	s, b := r.BackupStatus(), r.State.Backups
-	if s == nil {
-		return
+	for _, b := range r.State.BackupSets() {
+		if b.Writable {
+			repositoryPage{p, b.Second}.repository(r.BackupStatusOf(b.Second), b)
+			p.all("restore_in_progress", "Whether a restore of the cluster is in progress.", truth(r.State.Restore.Open()))
+		}
 	}
+}
+
+// repositoryPage gives the second repository's metrics names of their own. With a label instead,
+// existing queries would mix the two.
+type repositoryPage struct {
+	page   *page
+	second bool
+}
+
+func (p repositoryPage) all(name, help string, value float64, labels ...string) {
+	if p.second {
+		name, help = "second_"+name, "For the second repository: "+help
+	}
+	p.page.all(name, help, value, labels...)
+}
+
+func (p repositoryPage) repository(s *ferryman.BackupStatus, b *ferryman.BackupSet) {
 	var last ferryman.Backup
 	if s.Last != nil {
 		last = *s.Last
@@ -49,5 +68,4 @@ func (p *page) backups(r ferryman.Report) {
 				a.FullIn.Std().Seconds())
 		}
 	}
-	p.all("restore_in_progress", "Whether a restore of the cluster is in progress.", truth(r.State.Restore.Open()))
 }

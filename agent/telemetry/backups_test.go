@@ -28,6 +28,10 @@ func backupFacts() telemetry.Facts {
 	primary.Status.Services = []ferryman.ServiceStatus{service(ferryman.RolePrimary)}
 	primary.Status.Services[0].Instance.Archive = &ferryman.ArchiveStatus{Error: "no route to host", Pending: 4096}
 	f.Report.View.Nodes["a1"] = primary
+	// Its second repository works.
+	s.Accepted.Document.Backups.Repository.Path, s.Accepted.Document.Backups.Second = "/a", &ferryman.SecondBackupPolicy{}
+	s.SecondBackups = &ferryman.BackupState{Since: before(0)}
+	primary.Status.Services[0].Instance.SecondArchive = &ferryman.ArchiveStatus{}
 	return f
 }
 
@@ -45,6 +49,9 @@ func TestBackupMetrics(t *testing.T) {
 		`ferryman_backup_failures{cluster="orders-0123abcd",operation="backup-create"} 0`,
 		`ferryman_backup_archive_failing{cluster="orders-0123abcd"} 1`,
 		`ferryman_backup_archive_pending_bytes{cluster="orders-0123abcd"} 4096`,
+		`ferryman_second_backup_overdue{cluster="orders-0123abcd"} 0`,
+		`ferryman_second_backup_failures{cluster="orders-0123abcd",operation="backup-prepare"} 0`,
+		`ferryman_second_backup_archive_failing{cluster="orders-0123abcd"} 0`,
 	} {
 		if !strings.Contains(page, want+"\n") {
 			t.Errorf("the metrics lack %s", want)

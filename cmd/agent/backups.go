@@ -30,21 +30,41 @@ type backupList struct {
 	Listed  time.Time `json:"listed,omitzero"`
 }
 
-// checkHasCatalog returns an error unless the cluster keeps a list of its backups.
-func checkHasCatalog(r ferryman.Report) error {
-	switch {
-	case r.BackupStatus() != nil:
-		return nil
-	case r.State.Backups != nil && r.State.Standby != nil:
-		return fmt.Errorf("%w: a standby cluster keeps no list of backups; run this command on the source cluster, "+
-			"or check a target here with `ferryman restore --to TARGET --into DIR --dry-run`", ferryman.ErrRefused)
+// secondFlag adds the flag that chooses the repository.
+func secondFlag(c *cobra.Command, second *bool) {
+	c.Flags().BoolVar(second, "second", false, "use the second repository (backups.second)")
+}
+
+// findBackups returns the first or the second repository.
+func findBackups(s ferryman.State, second bool) (*ferryman.BackupSet, error) {
+	switch b := s.BackupSet(second); {
+	case b != nil:
+		return b, nil
+	case second:
+		return nil, fmt.Errorf("%w: there is no second repository; add backups.second to the desired state",
+			ferryman.ErrRefused)
+	case s.SecondBackups != nil:
+		return nil, fmt.Errorf("%w: this cluster has only a second repository; add --second", ferryman.ErrRefused)
 	}
-	return errNoBackups
+	return nil, errNoBackups
+}
+
+// findCatalog is like findBackups, but fails unless the cluster keeps a list of those backups.
+func findCatalog(s ferryman.State, second bool) (*ferryman.BackupSet, error) {
+	switch b, err := findBackups(s, second); {
+	case err != nil || b.Writable:
+		return b, err
+	case s.SecondBackups != nil:
+		return nil, fmt.Errorf("%w: a standby cluster keeps no list of the source's backups; add --second for "+
+			"its own", ferryman.ErrRefused)
+	}
+	return nil, fmt.Errorf("%w: a standby cluster keeps no list of backups; run this command on the source cluster, "+
+		"or check a target here with `ferryman restore --to TARGET --into DIR --dry-run`", ferryman.ErrRefused)
 }
 
 func backupsListCommand() *cobra.Command {
 	var v viewer
-	var refresh bool
+	var refresh, second bool
 	c := &cobra.Command{Use: "list", Short: "Show the backups and the times that can be restored", Args: cobra.NoArgs,
 		Long: fmt.Sprintf(`Show the newest %d backups, the times that can be restored, and the last test restore.
 The cluster reads the repository after each backup and once an hour.`, ferryman.MaxCatalogBackups),
@@ -54,7 +74,8 @@ The cluster reads the repository after each backup and once an hour.`, ferryman.
 			}
 			return v.with(c, func(client *rpc.ControlClient) error {
 				if refresh {
-					if _, err := v.runBackupRequest(c, client, ferryman.Request{Kind: ferryman.RequestListBackups}, 0); err != nil {
+					request := ferryman.Request{Kind: ferryman.RequestListBackups, Second: second}
+					if _, err := v.runBackupRequest(c, client, request, 0); err != nil {
 						return err
 					}
 				}
@@ -62,16 +83,21 @@ The cluster reads the repository after each backup and once an hour.`, ferryman.
 				if err != nil {
 					return err
 				}
-				if err := checkHasCatalog(r); err != nil {
+				b, err := findCatalog(r.State, second)
+				if err != nil {
 					return err
 				}
-				b := r.State.Backups
-				return v.draw(c.OutOrStdout(), r, page{table: render.Backups, data: func(r ferryman.Report) any {
-					return backupList{r.BackupStatus(), append([]ferryman.Backup{}, b.Catalog.Backups...), b.Catalog.Omitted, b.Listed}
+				table := render.Backups
+				if second {
+					table = render.SecondBackups
+				}
+				return v.draw(c.OutOrStdout(), r, page{table: table, data: func(r ferryman.Report) any {
+					return backupList{r.BackupStatusOf(second), append([]ferryman.Backup{}, b.Catalog.Backups...), b.Catalog.Omitted, b.Listed}
 				}})
 			})
 		}}
 	v.flags(c, false)
+	secondFlag(c, &second)
 	c.Flags().BoolVar(&refresh, "refresh", false, "archive the latest WAL and reread the backup "+
 		"repository before listing")
 	return c
@@ -101,6 +127,7 @@ the backup's ID. The running databases are not touched.`,
 
 func backupsReclaimCommand() *cobra.Command {
 	var k console
+	var second bool
 	c := &cobra.Command{Use: "reclaim OWNER", Short: "Take the backup repository back from another cluster",
 		Args: cobra.ExactArgs(1),
 		Long: `Make this cluster the owner of its backup repository again, after a drill has taken it over.
@@ -114,7 +141,7 @@ A full backup follows.`,
 				return usage("OWNER is empty; name the cluster that owns the repository")
 			}
 			return k.with(c, func(client *rpc.ControlClient) error {
-				request := ferryman.Request{Kind: ferryman.RequestReclaimBackups, Owner: args[0]}
+				request := ferryman.Request{Kind: ferryman.RequestReclaimBackups, Owner: args[0], Second: second}
 				_, err := k.runBackupRequest(c, client, request, 0)
 				if err == nil {
 					say(c, "this cluster owns the repository, and will take a full backup; see `ferryman status`")
@@ -123,23 +150,25 @@ A full backup follows.`,
 			})
 		}}
 	k.flags(c)
+	secondFlag(c, &second)
 	return c
 }
 
 func backupRequestCommand(use, short, long string, kind func() ferryman.RequestKind) *cobra.Command {
 	var k console
-	var noWait bool
+	var noWait, second bool
 	c := &cobra.Command{Use: use, Short: short, Long: long, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return k.with(c, func(client *rpc.ControlClient) error {
+				request := ferryman.Request{Kind: kind(), Second: second}
 				if noWait {
-					err := k.submit(c, client, ferryman.Request{Kind: kind()})
+					err := k.submit(c, client, request)
 					if err == nil {
 						say(c, "requested; see `ferryman status`")
 					}
 					return err
 				}
-				st, err := k.runBackupRequest(c, client, ferryman.Request{Kind: kind()}, 0)
+				st, err := k.runBackupRequest(c, client, request, 0)
 				if err == nil && st.Outcome.Result.Backup != nil {
 					_, err = fmt.Fprintln(c.OutOrStdout(), st.Outcome.Result.Backup.Backup)
 				}
@@ -147,6 +176,7 @@ func backupRequestCommand(use, short, long string, kind func() ferryman.RequestK
 			})
 		}}
 	k.flags(c)
+	secondFlag(c, &second)
 	c.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting for the result")
 	return c
 }
@@ -170,16 +200,17 @@ func (k *console) runBackupRequest(
 	op, first := backupOps[request.Kind], uint64(0)
 	progress := newProgressPrinter(c)
 	last, err := k.await(c, client, limit, func(r ferryman.Report) (bool, error) {
-		if r.State.Backups == nil {
-			return true, errNoBackups
+		b, err := findBackups(r.State, request.Second)
+		if err != nil {
+			return true, err
 		}
 		if first == 0 {
-			first = r.State.Backups.Attempts(op).Requested
+			first = b.Attempts(op).Requested
 		}
 		var failed *ferryman.Step
 		for _, st := range r.State.Ledger {
 			switch {
-			case st.ID < first || st.Open() || st.Outcome.Status == ferryman.StatusCancelled:
+			case st.ID < first || st.Open() || st.Outcome.Status == ferryman.StatusCancelled || st.OnSecond() != b.Second:
 			case st.Op == op && st.Outcome.Done():
 				done = st
 				return true, nil

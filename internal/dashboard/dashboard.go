@@ -54,6 +54,9 @@ type ClusterPage struct {
 	Backups  *ferryman.BackupStatus `json:"backups,omitempty"`
 	// BackupTimes are the times at which the listed backups ended.
 	BackupTimes []time.Time `json:"backupTimes,omitempty"`
+	// SecondBackups and SecondBackupTimes are the same for the second repository.
+	SecondBackups     *ferryman.BackupStatus `json:"secondBackups,omitempty"`
+	SecondBackupTimes []time.Time            `json:"secondBackupTimes,omitempty"`
 	// Timelines and Events are newest first.
 	Timelines []Timeline        `json:"timelines,omitempty"`
 	Events    []render.EventRow `json:"events,omitempty"`
@@ -95,14 +98,20 @@ func clusterPage(source fleet.Source, name string) (ClusterPage, bool) {
 	}
 	overview := render.NewOverview(report)
 	page.Overview = &overview
-	if page.Backups = report.Backups; report.State.Backups != nil {
-		for _, b := range report.State.Backups.Catalog.Backups {
-			page.BackupTimes = append(page.BackupTimes, b.Ended)
-		}
-	}
+	page.Backups, page.BackupTimes = report.Backups, backupTimes(report.State.Backups)
+	page.SecondBackups, page.SecondBackupTimes = report.SecondBackups, backupTimes(report.State.SecondBackups)
 	page.Timelines = timelines(report.State, stored.Events)
 	for i := range page.Timelines {
 		page.Timelines[i].addOutage(cluster.Outages)
 	}
 	return page, true
+}
+
+func backupTimes(b *ferryman.BackupState) (times []time.Time) {
+	if b != nil {
+		for _, backup := range b.Catalog.Backups {
+			times = append(times, backup.Ended)
+		}
+	}
+	return times
 }

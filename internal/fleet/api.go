@@ -106,7 +106,8 @@ type Summary struct {
 	Desired    Desired `json:"desired,omitzero"`
 	// Rollout is the current or latest rollout.
 	Rollout *Rollout `json:"rollout,omitempty"`
-	// Backup is nil if the cluster has no backups configured.
+	// Backup is nil if the cluster has no backups configured. It describes the second repository
+	// only if the cluster writes to no other.
 	Backup *Backup `json:"backup,omitempty"`
 	// LastEvent is the newest event.
 	LastEvent *ferryman.Event `json:"lastEvent,omitempty"`

@@ -56,8 +56,8 @@ func problems(r ferryman.Report, s Summary) []Problem {
 			f.add(HealthWarning, w.Code, r.State.NodeName(w.Node), w.Reason, command)
 		}
 	}
-	if r.Backups != nil {
-		for _, text := range r.Backups.Problems {
+	for _, b := range []*ferryman.BackupStatus{r.Backups, r.SecondBackups} {
+		for _, text := range cmp.Or(b, &ferryman.BackupStatus{}).Problems {
 			f.add(HealthWarning, "backup", "", text, "")
 		}
 	}

@@ -59,7 +59,7 @@ func Summarize(r ferryman.Report) Summary {
 	if lags := Lags(r); len(lags) > 0 {
 		s.LagBytes = new(slices.Max(slices.Collect(maps.Values(lags))))
 	}
-	if b := r.Backups; b != nil {
+	if b := cmp.Or(r.Backups, r.SecondBackups); b != nil {
 		s.Backup = &Backup{}
 		if b.Last != nil {
 			s.Backup.Last = b.Last.Ended

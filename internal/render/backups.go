@@ -1,6 +1,7 @@
 package render
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"time"
@@ -8,11 +9,20 @@ import (
 	"ferryman"
 )
 
-// backups prints the newest backup, the restorable times and the last test restore.
+// backups prints the state of each repository to which the cluster writes.
 func (r report) backups(p *page) {
-	s := r.BackupStatus()
-	if s == nil {
-		return
+	for _, b := range r.State.BackupSets() {
+		if b.Writable {
+			r.repository(p, b)
+		}
+	}
+}
+
+// repository prints the newest backup, the restorable times and the last test restore.
+func (r report) repository(p *page, b *ferryman.BackupSet) {
+	s, where, list := r.BackupStatusOf(b.Second), text{}, "ferryman backups list"
+	if b.Second {
+		where.s, list = "second repository: ", list+" --second"
 	}
 	last := text{"none yet", amber}
 	if s.Last != nil {
@@ -30,20 +40,20 @@ func (r report) backups(p *page) {
 		proof = text{s: fmt.Sprintf("; verified %s ago by a restore that took %s", r.ago(v.At), took(v.Took.Std()))}
 	} else if s.Last == nil {
 		proof = text{}
-	} else if r.State.BackupPolicy().VerifyEvery == ferryman.Never {
+	} else if b.Policy.VerifyEvery == ferryman.Never {
 		proof = text{s: "; not verified (verifyEvery: never)"}
 	}
-	p.line(text{"Backups ", dim}, last, next, proof)
+	p.line(text{"Backups ", dim}, where, last, next, proof)
 	if n := len(s.Ranges); n > 0 && s.PointInTime {
 		gaps := ""
 		if s.EndUnknown {
 			gaps = ", and perhaps later"
 		}
 		if n > 1 {
-			gaps += " (and earlier ranges; see `ferryman backups list`)"
+			gaps += " (and earlier ranges; see `" + list + "`)"
 		}
 		p.printf("        restorable to any time from %s%s", describeRange(s.Ranges[n-1]), gaps)
-	} else if catalog := r.State.Backups.Catalog; len(catalog.Backups) == 1 && n > 0 {
+	} else if catalog := b.Catalog; len(catalog.Backups) == 1 && n > 0 {
 		p.printf("        restorable to 1 backup, taken at %s", Timestamp(s.Last.Ended))
 	} else if n > 0 {
 		p.printf("        restorable to %d backups, from %s to %s",
@@ -66,8 +76,8 @@ const restoreShownFor = time.Hour
 
 // backupProblems returns the rows that backups add to the section on attention.
 func (r report) backupProblems() (rows [][]text) {
-	if s := r.BackupStatus(); s != nil {
-		for _, problem := range s.Problems {
+	for _, second := range []bool{false, true} {
+		for _, problem := range cmp.Or(r.BackupStatusOf(second), &ferryman.BackupStatus{}).Problems {
 			rows = append(rows, []text{{"backups", red}, {s: problem}})
 		}
 	}
@@ -91,14 +101,21 @@ func (r report) restoreRows() [][]text {
 	if s.Committed() {
 		stage = string(s.Phase) + ", committed"
 	}
-	return [][]text{{{"restore to " + s.Target.String(), amber}, {s: r.ago(s.Began)},
+	return [][]text{{{"restore to " + s.Target.String() + ferryman.InRepository(s.Second), amber}, {s: r.ago(s.Began)},
 		{"requested by " + s.By + "; " + stage, dim}}}
 }
 
 // stepProgress returns the progress that a backup or restore step has reported, or "".
 func (r report) stepProgress(s ferryman.Step) string {
 	if p := r.View.Nodes[s.Node].Status.Backup; p != nil && p.Step == s.ID {
-		return r.name(s.Node) + " " + p.Work.String()
+		return r.name(s.Node) + " " + p.Work.String() + secondNote(s)
+	}
+	return ""
+}
+
+func secondNote(s ferryman.Step) string {
+	if s.OnSecond() {
+		return " (second repository)"
 	}
 	return ""
 }
@@ -113,7 +130,7 @@ func BackupActivity(rep ferryman.Report) string {
 		if progress := r.stepProgress(s); progress != "" {
 			return progress
 		}
-		running = fmt.Sprintf("operation %s is running on %s", s.Op, r.name(s.Node))
+		running = fmt.Sprintf("operation %s is running on %s%s", s.Op, r.name(s.Node), secondNote(s))
 	}
 	for _, w := range r.Decision.Waits {
 		if w.Rule == ferryman.RuleRestore || w.Rule == ferryman.RuleBackup {
@@ -128,8 +145,20 @@ func BackupActivity(rep ferryman.Report) string {
 
 // Backups prints the catalog of a cluster that has a backups block.
 func Backups(w io.Writer, rep ferryman.Report, o Options) error {
-	p, r := newPage(w, o), report{rep}
-	s, b := r.BackupStatus(), r.State.Backups
+	return report{rep}.catalog(newPage(w, o), false)
+}
+
+// SecondBackups prints the catalog of a cluster's second repository.
+func SecondBackups(w io.Writer, rep ferryman.Report, o Options) error {
+	return report{rep}.catalog(newPage(w, o), true)
+}
+
+func (r report) catalog(p *page, second bool) error {
+	s, b := r.BackupStatusOf(second), r.State.BackupSet(second)
+	restore := "ferryman restore"
+	if second {
+		restore += " --second"
+	}
 	read := "not read yet"
 	if !b.Listed.IsZero() {
 		read = "read " + r.ago(b.Listed) + " ago"
@@ -170,7 +199,7 @@ func Backups(w io.Writer, rep ferryman.Report, o Options) error {
 		p.table("", []string{"BACKUP", "TYPE", "ENDED", "TOOK", "SIZE", "STORED", "VERSION"}, rows)
 	}
 	if b.Catalog.Omitted > 0 {
-		p.printf("%d older backups are not shown; `ferryman restore --to backup:ID` can restore them.", b.Catalog.Omitted)
+		p.printf("%d older backups are not shown; `%s --to backup:ID` can restore them.", b.Catalog.Omitted, restore)
 	}
 	if problems := r.backupProblems(); len(problems) > 0 {
 		p.line()

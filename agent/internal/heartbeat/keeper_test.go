@@ -146,3 +146,39 @@ func TestLostOwnerRecordCausesACheck(t *testing.T) {
 		t.Errorf("got %d requests, want one after the cluster has owned the repository", s.requests)
 	}
 }
+
+func (s *site) addSecond(path string) dbhooks.Repository {
+	r := ferryman.Repository{Path: path, Name: "orders"}
+	s.state.Accepted.Document.Backups.Second = &ferryman.SecondBackupPolicy{Repository: r}
+	s.state.SecondBackups = &ferryman.BackupState{Repository: r.String(), Since: time.Now()}
+	return dbhooks.NewRepository(r, s.state.Cluster, "")
+}
+
+func TestDrillNeverTakesTheSecondRepositoryOfARunningCluster(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		path := t.TempDir()
+		newSite(t, "orders-1", path).own()
+		production := newSite(t, "orders-1", t.TempDir())
+		production.addSecond(path)
+		drill := newSite(t, "orders-2", t.TempDir())
+		second := drill.addSecond(path)
+		for _, tt := range []struct {
+			name          string
+			runs, silence time.Duration
+			taken         bool
+		}{
+			{"the owner is running", 0, 0, false},
+			{"the owner has been down since the recovery", 0, silentAfter, true},
+			{"the owner went down a day after the drill", 24 * time.Hour, time.Hour, false},
+		} {
+			time.Sleep(tt.runs)
+			production.beat()
+			time.Sleep(tt.silence)
+			drill.firstSeen = nil // the agent has restarted
+			if err := drill.CheckTakeOver(t.Context(), second); (err == nil) != tt.taken {
+				t.Errorf("%s: got %v, want taken = %t", tt.name, err, tt.taken)
+			}
+		}
+	})
+}

@@ -16,7 +16,8 @@ export function backupsCard(b, times, now) {
   /** @param {string} label @param {string} text @param {boolean} [late] */
   const fact = (label, text, late) =>
     h("div", null, h("dt", null, label), h("dd", { class: late ? "text warn" : "" }, text));
-  return card("backups", "Backups", h("span", { class: "version", title: b.repository }, b.repository),
+  const title = b.second ? "Second repository" : "Backups";
+  return card("backups", title, h("span", { class: "version", title: b.repository }, b.repository),
     h("div", { class: "body" },
       ranges.length === 0 ? h("p", { class: "text warn" }, "Nothing can be restored yet.") : [
         h("ul", { class: "ranges" }, ranges.toReversed().map((r) => h("li", null,

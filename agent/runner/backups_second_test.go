@@ -1,0 +1,77 @@
+package runner_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks"
+)
+
+func onSecond(s ferryman.Step) ferryman.Step { s.Args.Backup.Second = true; return s }
+
+func TestHungDirectoryLeavesTheLaneToTheOtherRepository(t *testing.T) {
+	t.Parallel()
+	// Opening a pipe blocks like a hung mount, until the test opens its other end.
+	paths := map[bool]string{false: t.TempDir(), true: filepath.Join(t.TempDir(), "hung")}
+	if err := syscall.Mkfifo(paths[true], 0o600); err != nil {
+		t.Fatal(err)
+	}
+	d := newHost(t).deps()
+	d.Services[0].Backups = scriptedBackups{create: func(_ context.Context, job dbhooks.BackupJob) (string, error) {
+		_, _ = os.ReadFile(job.Repository.Path)
+		return "b1", nil
+	}}
+	d.Repository = func(args ferryman.BackupArgs) (r dbhooks.Repository, _ bool, _ error) {
+		r.Path = paths[args.Second]
+		return r, false, nil
+	}
+	a := run(t, d)
+	defer os.WriteFile(paths[true], nil, 0o600)
+	hung, other := onSecond(backupStep(1, ferryman.OpBackupCreate)), backupStep(2, ferryman.OpBackupCreate)
+	hung.Deadline, other.Deadline = ferryman.Duration(50*time.Millisecond), ferryman.Duration(20*time.Second)
+	if out := a.carry(t, hung); !strings.Contains(out.Reason, "is not responding") {
+		t.Errorf("got %s (%s)", out.Status, out.Reason)
+	}
+	a.must(t, other)
+}
+
+// secondOnly has backups only in the second repository.
+type secondOnly struct{ scriptedBackups }
+
+func (e secondOnly) ListBackups(ctx context.Context, job dbhooks.BackupJob) (ferryman.Catalog, error) {
+	if !job.Second {
+		return ferryman.Catalog{}, nil
+	}
+	return e.scriptedBackups.ListBackups(ctx, job)
+}
+
+func (secondOnly) PrepareBackups(context.Context, dbhooks.BackupJob) error { return nil }
+
+func TestSecondRepositoryOfAnotherClusterIsRespected(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		d := newHost(t).deps()
+		d.Services[0].Backups = secondOnly{}
+		d.State = func() ferryman.State { return ferryman.State{SecondBackups: &ferryman.BackupState{}} }
+		d.Repository = func(args ferryman.BackupArgs) (dbhooks.Repository, bool, error) {
+			return dbhooks.Repository{}, args.Second, nil
+		}
+		d.CheckTakeOver = func(context.Context, dbhooks.Repository) error { return errors.New("its owner is running") }
+		a := run(t, d)
+		a.must(t, step(1, ferryman.OpStart, ferryman.Args{}))
+		if out := a.carry(t, step(2, ferryman.OpInitialise, ferryman.Args{})); !strings.Contains(out.Reason, "backups.second.repository.name") {
+			t.Errorf("creating an empty database: got %s (%s)", out.Status, out.Reason)
+		}
+		if out := a.carry(t, onSecond(backupStep(3, ferryman.OpBackupPrepare))); !strings.Contains(out.Reason, "its owner is running") {
+			t.Errorf("taking it over: got %s (%s)", out.Status, out.Reason)
+		}
+	})
+}

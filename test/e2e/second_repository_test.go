@@ -1,0 +1,160 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// addRows writes 50 more rows, and waits until every node has all of them.
+func (c backedUp) addRows(t *testing.T, rows map[string]string) {
+	t.Helper()
+	for range 50 {
+		rows[fmt.Sprint("row", len(rows))] = fmt.Sprint("value", len(rows))
+	}
+	c.until(t, "writes on the primary", func(r ferryman.Report) error {
+		w := c.Cluster.Engine.Writer(func() []string { return []string{serviceAddress(r, r.State.Primary.Node)} })
+		defer w.Close()
+		for key, value := range rows {
+			if _, err := w.Put(t.Context(), key, value); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	c.awaitRows(t, rows)
+}
+
+func (c backedUp) awaitRows(t *testing.T, want map[string]string) {
+	t.Helper()
+	c.until(t, "every row on every node", func(r ferryman.Report) error {
+		if len(r.State.Members) < c.Doc.Nodes || len(r.State.Superseded) > 0 {
+			return errors.New("a node is missing")
+		}
+		for id, m := range r.State.Members {
+			got, err := c.Cluster.Engine.Read(t.Context(), serviceAddress(r, id), slices.Collect(maps.Keys(want)))
+			if err != nil || !maps.Equal(got, want) {
+				return fmt.Errorf("%s has %d of %d rows: %v", m.Name, len(got), len(want), err)
+			}
+		}
+		return nil
+	})
+}
+
+// saveInSecond gets all writes so far into the second repository: by its WAL archive if it has one.
+func (c backedUp) saveInSecond(t *testing.T) {
+	t.Helper()
+	before := c.await(t, "a current full backup in the second repository", func(r ferryman.Report) bool {
+		return r.SecondBackups != nil && r.SecondBackups.Verified != nil && r.State.SecondBackups.FullFrom == 0
+	})
+	kind, op := ferryman.RequestBackup, ferryman.OpBackupCreate
+	if before.SecondBackups.PointInTime {
+		kind, op = ferryman.RequestListBackups, ferryman.OpBackupPrepare
+	}
+	c.ask(t, ferryman.Request{Kind: kind, Second: true, By: "a test"})
+	c.await(t, string(op)+" in the second repository", func(r ferryman.Report) bool {
+		a := r.State.SecondBackups.Attempts(op)
+		return a.Requested > before.State.LastStep && a.Step >= a.Requested
+	})
+}
+
+// beginOther publishes the first desired state of a cluster with another ID and one node.
+func beginOther(t *testing.T, engine sandbox.Engine, id string, policy ferryman.BackupPolicy, secrets string) backedUp {
+	t.Helper()
+	c := backedUp{newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secrets))}
+	c.setID(t, id)
+	err := c.Cluster.Serve(t.Context())
+	if err == nil {
+		c.Doc, err = c.Cluster.FirstDocument()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Doc.Nodes, c.Doc.Database.Failover, c.Doc.Backups, c.Doc.Rollout.StepDeadline = 1, ferryman.FailoverPolicy{}, &policy, 0
+	c.change(t)
+	return c
+}
+
+func TestRedisSecondRepository(t *testing.T)      { testSecondRepository(t, realRedis(t)) }
+func TestPostgreSQLSecondRepository(t *testing.T) { testSecondRepository(t, withPgBackRest(t)) }
+
+// testSecondRepository loses the first repository, and then the cluster.
+func testSecondRepository(t *testing.T, engine sandbox.Engine) {
+	t.Parallel()
+	secrets, policy := t.TempDir(), unencrypted(t)
+	second := ferryman.Repository{Path: t.TempDir(), Name: "orders", Secrets: "offsite"}
+	policy.Second = &ferryman.SecondBackupPolicy{Repository: second}
+	key := filepath.Join(secrets, second.Secrets, dbhooks.EncryptionKeyFile)
+	if err := errors.Join(os.Mkdir(filepath.Dir(key), 0o700), os.WriteFile(key, []byte(passphrase), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	rows, lost := map[string]string{}, ""
+	// The end of the subtest destroys the cluster with all its disks.
+	ok := t.Run("the first repository is lost", func(t *testing.T) {
+		c := newBackedUp(t, engine, policy, secrets)
+		c.addRows(t, rows)
+		c.saveInSecond(t)
+		if err := os.Rename(policy.Repository.Path, filepath.Join(t.TempDir(), "lost")); err != nil {
+			t.Fatal(err)
+		}
+		c.ask(t, ferryman.Request{Kind: ferryman.RequestListBackups, By: "a test"})
+		c.addRows(t, rows)
+		c.saveInSecond(t)
+		r := c.await(t, "the report of the loss", func(r ferryman.Report) bool { return len(r.Backups.Problems) > 0 })
+		if lost = r.State.Cluster; len(r.SecondBackups.Problems) > 0 {
+			t.Errorf("the second repository has the problems %q\n%s", r.SecondBackups.Problems, harness.EventLog(r))
+		}
+
+		c.ask(t, ferryman.Request{Kind: ferryman.RequestRestore, Second: true, By: "a test"})
+		if restore := c.awaitRestore(t, r.State.LastEvent); !restore.In(ferryman.RestoreComplete) {
+			t.Fatalf("the restore has failed: %s", restore.Reason)
+		}
+		c.awaitRows(t, rows)
+		c.addRows(t, rows)
+		c.saveInSecond(t)
+	})
+	if ok {
+		recovery := ferryman.BackupPolicy{Repository: second, Bootstrap: &ferryman.BackupBootstrap{TakeOverFrom: lost}}
+		beginOther(t, engine, "demo-new", recovery, secrets).awaitRows(t, rows)
+	}
+}
+
+func TestSecondRepositoryOwner(t *testing.T) {
+	t.Parallel()
+	policy := unencrypted(t)
+	policy.Second = &ferryman.SecondBackupPolicy{Repository: unencrypted(t).Repository}
+	var owner string
+	ok := t.Run("a test copy leaves it alone", func(t *testing.T) {
+		production := newBackedUp(t, light{}, policy, t.TempDir())
+		production.saveInSecond(t)
+		owner = production.guard(t).State.Cluster
+		staging := unencrypted(t)
+		staging.Second, staging.Bootstrap = policy.Second, &ferryman.BackupBootstrap{Repository: &policy.Repository}
+		beginOther(t, light{}, "demo-copy", staging, t.TempDir()).await(t, "the refusal", func(r ferryman.Report) bool {
+			return r.SecondBackups != nil && strings.Contains(r.State.SecondBackups.Prepare.Error, owner) && r.Backups.Last != nil
+		})
+		production.saveInSecond(t)
+	})
+	if !ok {
+		return
+	}
+	policy.Bootstrap = &ferryman.BackupBootstrap{TakeOverFrom: owner}
+	r := beginOther(t, light{}, "demo-new", policy, t.TempDir()).await(t, "a backup after the recovery", func(r ferryman.Report) bool {
+		return r.SecondBackups != nil && r.State.SecondBackups.Create.Step > 0
+	})
+	if backups := r.State.SecondBackups.Catalog.Backups; len(backups) != 4 {
+		t.Errorf("got %+v, want the three backups of the lost cluster and a new one", backups)
+	}
+}
