@@ -38,7 +38,7 @@ func TestStandbyClusterListsNoBackups(t *testing.T) {
 		Accepted: &ferryman.Accepted{Document: ferryman.Document{Backups: &ferryman.BackupPolicy{}}},
 		Backups:  &ferryman.BackupState{}, Standby: &ferryman.StandbyState{},
 	}}
-	if err := checkHasCatalog(r); err == nil || !strings.Contains(err.Error(), "on the source cluster") {
+	if _, err := findCatalog(r.State, false); err == nil || !strings.Contains(err.Error(), "on the source cluster") {
 		t.Errorf("got %v, want a refusal that points to the source cluster", err)
 	}
 }

@@ -17,7 +17,7 @@ export function backupsCard(b, times, now) {
   const fact = (label, text, late) =>
     h("div", null, h("dt", null, label), h("dd", { class: late ? "text warn" : "" }, text));
   const title = b.second ? "Second repository" : "Backups";
-  return card("backups", title, h("span", { class: "version", title: b.repository }, b.repository),
+  return card(b.second ? "second-backups" : "backups", title, h("span", { class: "version", title: b.repository }, b.repository),
     h("div", { class: "body" },
       ranges.length === 0 ? h("p", { class: "text warn" }, "Nothing can be restored yet.") : [
         h("ul", { class: "ranges" }, ranges.toReversed().map((r) => h("li", null,
