@@ -57,7 +57,7 @@ func (b *backups) BackupTraits() ferryman.BackupTraits { return b.traits }
 
 func (b *backups) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) error {
 	access := backupstore.Write
-	if job.TakeOver {
+	if job.TakeOver && job.Second { // the first is taken by ActivateRestore
 		access = backupstore.TakeOver
 	}
 	return b.withRepository(ctx, job, access, func(*backupstore.Repository) error { return nil })

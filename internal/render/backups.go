@@ -53,11 +53,11 @@ func (r report) repository(p *page, b *ferryman.BackupSet) {
 			gaps += " (and earlier ranges; see `" + list + "`)"
 		}
 		p.printf("        restorable to any time from %s%s", describeRange(s.Ranges[n-1]), gaps)
-	} else if catalog := b.Catalog; len(catalog.Backups) == 1 && n > 0 {
-		p.printf("        restorable to 1 backup, taken at %s", Timestamp(s.Last.Ended))
+	} else if sound := b.SoundBackups(); len(sound) == 1 && n > 0 {
+		p.printf("        restorable to 1 backup, taken at %s", Timestamp(sound[0].Ended))
 	} else if n > 0 {
 		p.printf("        restorable to %d backups, from %s to %s",
-			len(catalog.Backups), Timestamp(s.Ranges[0].From), Timestamp(s.Ranges[0].To))
+			len(sound), Timestamp(s.Ranges[0].From), Timestamp(s.Ranges[0].To))
 	}
 }
 
