@@ -17,6 +17,7 @@ export interface Backup {
 
 export interface BackupStatus {
   repository: string;
+  second?: boolean;
   last?: Backup_;
   next: string;
   overdue?: boolean;
@@ -66,6 +67,8 @@ export interface ClusterPage {
   overview?: Overview;
   backups?: BackupStatus;
   backupTimes?: string[];
+  secondBackups?: BackupStatus;
+  secondBackupTimes?: string[];
   timelines?: Timeline[];
   events?: EventRow[];
 }
