@@ -12,7 +12,7 @@ import (
 // BackupPolicy is the backups block of the desired state. It requires FormatControls.
 type BackupPolicy struct {
 	// Repository may be zero in a standby cluster that has Second.
-	Repository Repository `json:"repository,omitzero"`
+	Repository Repository `json:"repository"`
 	// Every is the interval between backups. They are incremental if the engine supports that.
 	Every Period `json:"every,omitempty"`
 	// FullEvery is the interval between full backups.

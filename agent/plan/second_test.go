@@ -101,8 +101,8 @@ func TestScheduleOfTwoRepositories(t *testing.T) {
 		"a standby leaves the first alone":     {standby(nil), ""},
 		"a standby prepares in its own epoch":  {standby(unprepared).instance("n1", cutOff).instance("n2", cutOff), "backup-prepare n3 second"},
 		"a standby without its source goes on": {standby(due).instance("n1", cutOff).instance("n2", cutOff).instance("n3", cutOff).silent("n2", time.Second).silent("n3", time.Second), "backup-create n1 second"},
-		"a standby waits for its restart":      {standby(archiving).service("n3", launched("on")), ""},
-		"a standby uses a restarted node":      {standby(archiving).service("n3", launched(ferryman.ArchiveAlways)), "backup-create n3 second"},
+		"a standby waits for its restart":      {standby(archiving).withArchiveTarget().service("n3", launched("on")), ""},
+		"a standby uses a restarted node":      {standby(archiving).withArchiveTarget().service("n3", launched(ferryman.ArchiveAlways)), "backup-create n3 second"},
 
 		"a restore archives to its repository": {restoring(ferryman.RestorePreparing, ""), "backup-prepare n1 second"},
 		"a restore copies from its repository": {restoring(ferryman.RestoreCopying, "n2"), "restore-copy n2 second"},

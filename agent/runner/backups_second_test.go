@@ -6,12 +6,14 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"ferryman"
+	"ferryman/agent/runner"
 	"ferryman/dbhooks"
 )
 
@@ -33,7 +35,16 @@ func TestHungDirectoryLeavesTheLaneToTheOtherRepository(t *testing.T) {
 		r.Path = paths[args.Second]
 		return r, false, nil
 	}
-	a := run(t, d)
+	// Virtual time would stand still during the system call.
+	r, err := runner.New(d)
+	if err != nil {
+		t.Fatal(err)
+	}
+	a, seq := agent{Runner: r}, r.Status().Seq
+	var loop sync.WaitGroup
+	loop.Go(func() { _ = r.Loop(t.Context()) })
+	t.Cleanup(loop.Wait)
+	<-r.Changed(seq)
 	defer os.WriteFile(paths[true], nil, 0o600)
 	hung, other := onSecond(backupStep(1, ferryman.OpBackupCreate)), backupStep(2, ferryman.OpBackupCreate)
 	hung.Deadline, other.Deadline = ferryman.Duration(50*time.Millisecond), ferryman.Duration(20*time.Second)

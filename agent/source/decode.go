@@ -184,7 +184,8 @@ func (d *decoder) fields(n *yaml.Node, v reflect.Value, path string) {
 		}
 		known = append(known, key)
 		index[key] = i
-		required[key] = options == ""
+		// The checker knows when this key may be left out. The state format fixes its tag.
+		required[key] = options == "" && dotted(path, key) != "backups.repository"
 	}
 	d.pairs(n, path, func(key, value *yaml.Node) {
 		at := dotted(path, key.Value)

@@ -81,6 +81,7 @@ func TestRepositoriesKeepTheirOwnRecords(t *testing.T) {
 	}
 
 	s = apply(t, s, backupStep(s, ferryman.OpBackupCreate, "n2", ""), secondStep(s, ferryman.OpBackupVerify, "n3", ""))
+	s.Backups.Leftovers = []ferryman.NodeID{"id-n1"}
 	removed := apply(t, s, withRepositories(s, "/a", ""))
 	create, _ := removed.Step(s.LastStep - 1)
 	verify, _ := removed.Step(s.LastStep)
@@ -90,7 +91,7 @@ func TestRepositoriesKeepTheirOwnRecords(t *testing.T) {
 
 	swapped := apply(t, s, withRepositories(s, "/b", "/a"))
 	if a, b := swapped.SecondBackups, swapped.Backups; a.Verified == nil || b.Verified != nil ||
-		a.Prepare.Requested <= s.LastStep || b.Prepare.Requested <= s.LastStep {
+		a.Prepare.Requested <= s.LastStep || b.Prepare.Requested <= s.LastStep || len(b.Leftovers) != 1 {
 		t.Errorf("after a swap, /a has %+v and /b has %+v", a, b)
 	}
 }
