@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -16,7 +17,10 @@ import (
 
 	"ferryman"
 	"ferryman/agent"
+	"ferryman/agent/config"
+	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
+	"ferryman/agent/source"
 	"ferryman/internal/render"
 )
 
@@ -38,39 +42,32 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 	if err != nil {
 		return err
 	}
-	var local rpc.LocalReport
-	if err := r.within(c, func(ctx context.Context) (err error) { local, err = client.Local(ctx); return err }); err != nil {
-		return err
-	}
-	if local.State.Backups == nil {
-		return errNoBackups
-	}
-	if policy := local.State.BackupPolicy(); policy != nil && policy.Repository.Path != "" {
-		if inside, err := filepath.Rel(policy.Repository.Path, dir); err == nil && filepath.IsLocal(inside) {
-			return usage("--into %s: must be outside the backup repository %s", dir, policy.Repository.Path)
-		}
-	}
-	target, err := parseTarget(r.to, local.State.Backups.Catalog, time.Now())
+	copier, catalog, err := r.openCopier(c, client, cfg, db, dir)
 	if err != nil {
 		return err
-	}
-	svc, _ := local.Status.Service(db.Slot)
-	if svc.Backups != nil && svc.Backups.PointInTime && target.Backup == "" && local.State.WritesBackups() &&
-		!isArchived(local.State.Backups.Catalog, target) {
-		if _, err := r.runBackupRequest(c, client, ferryman.Request{Kind: ferryman.RequestListBackups}, archiveTime); err != nil {
-			say(c, "warning: the latest changes may not be in the WAL archive: %s", ferryman.Brief(err.Error()))
-		}
-	}
-
-	copier, err := agent.OpenCopier(c.Context(), cfg, db, local, target)
-	if err != nil {
-		return exitStatus{exitCode(err), err} // not an error of the connection to the agent
 	}
 	defer copier.Close()
+	progress, note := copyReporters(c)
+	if r.repository != "" {
+		if catalog, err = copier.Catalog(c.Context(), progress, note); err != nil {
+			return r.copyError(err)
+		}
+		if r.dry { // `ferryman backups list` cannot show this repository
+			printCatalog(c, catalog)
+		}
+	}
+	target, err := r.target(catalog)
+	if err != nil {
+		return err
+	}
+	r.awaitArchive(c, client, db, target)
+	if err := copier.Plan(c.Context(), target, progress, note); err != nil {
+		return r.copyError(err)
+	}
 	base := copier.Backup()
 	if r.dry {
 		_, err := fmt.Fprintf(c.OutOrStdout(), "dry run: backup %s (finished %s, size %s) would be "+
-			"restored into %s, up to target %s",
+			"restored into %s, up to target %s\n",
 			base.ID, render.Timestamp(base.Ended), base.Size.Human(), dir, target)
 		return err
 	}
@@ -78,22 +75,146 @@ func (r *restorer) restoreInto(c *cobra.Command, client *rpc.ControlClient) erro
 		return usage("--into: %w", err)
 	}
 	say(c, "restoring backup %s (finished %s) into %s", base.ID, render.Timestamp(base.Ended), dir)
-	var mu sync.Mutex
-	progress := newProgressPrinter(c)
-	point, err := copier.Restore(c.Context(), dir, func(w ferryman.Work) {
-		mu.Lock()
-		defer mu.Unlock()
-		progress.print("this command " + w.String())
-	}, func(note string) {
-		mu.Lock()
-		defer mu.Unlock()
-		say(c, "%s", note)
-	})
+	point, err := copier.Restore(c.Context(), dir, progress, note)
 	if err != nil {
-		return exitStatus{exitFailed, fmt.Errorf("the restore failed, and anything in %s is incomplete: %w", dir, err)}
+		return exitStatus{exitFailed, fmt.Errorf("the restore failed, and anything in %s is incomplete: %w",
+			dir, r.copyError(err))}
 	}
 	say(c, "%s has been restored from %s", dir, point)
 	return nil
+}
+
+// searchHere completes the preview of a target that NeedsSearch, if this process can read the
+// repository. It fails if the restore would.
+func (r *restorer) searchHere(c *cobra.Command, client *rpc.ControlClient, preview *plan.RestorePreview) error {
+	cfg, err := loadConfig(r.config)
+	var db config.Database
+	if err == nil {
+		db, err = cfg.Service("")
+	}
+	if err == nil {
+		_, err = os.Stat(db.DataDir)
+	}
+	if err != nil || otherOwner(db.DataDir) != "" {
+		say(c, "to see where the target lies, run this command on a database host as the database's user")
+		return nil
+	}
+	copier, _, err := r.openCopier(c, client, cfg, db, "")
+	if err != nil {
+		return err
+	}
+	defer copier.Close()
+	r.awaitArchive(c, client, db, preview.Target)
+	progress, _ := copyReporters(c)
+	if err := copier.Plan(c.Context(), preview.Target, progress, func(note string) { preview.Found = note }); err != nil {
+		return r.copyError(err)
+	}
+	preview.Backup = copier.Backup()
+	return nil
+}
+
+// openCopier opens the repository that the flags choose, and returns what the cluster knows of its
+// content. dir is where the copy will be, or "".
+func (r *restorer) openCopier(
+	c *cobra.Command, client *rpc.ControlClient, cfg config.Config, db config.Database, dir string,
+) (_ *agent.Copier, catalog ferryman.Catalog, err error) {
+	if err := r.within(c, func(ctx context.Context) (err error) { r.local, err = client.Local(ctx); return err }); err != nil {
+		return nil, catalog, err
+	}
+	from := agent.CopySource{Second: r.second}
+	var paths []string
+	if r.repository != "" {
+		other, err := readRepository(r.repository)
+		if err != nil {
+			return nil, catalog, err
+		}
+		from.Other, paths = &other, []string{other.Path}
+	} else if own, err := findBackups(r.local.State, r.second); err != nil {
+		return nil, catalog, err
+	} else {
+		catalog = own.Catalog
+	}
+	for _, own := range r.local.State.BackupSets() {
+		paths = append(paths, own.Policy.Repository.Path)
+	}
+	for _, path := range paths {
+		if inside, err := filepath.Rel(path, dir); path != "" && err == nil && filepath.IsLocal(inside) {
+			return nil, catalog, usage("--into %s: must be outside the backup repository %s", dir, path)
+		}
+	}
+	copier, err := agent.NewCopier(c.Context(), cfg, db, r.local, from)
+	if err != nil {
+		return nil, catalog, r.copyError(err)
+	}
+	return copier, catalog, nil
+}
+
+// readRepository reads the value of --repository.
+func readRepository(value string) (ferryman.Repository, error) {
+	text, name := []byte(value), "--repository"
+	if !strings.HasPrefix(strings.TrimSpace(value), "{") {
+		var err error
+		if text, err = os.ReadFile(value); err != nil {
+			return ferryman.Repository{}, usage("--repository: %w; name a YAML file, or write the keys in braces, "+
+				"as in '{path: /mnt/backups, name: orders}'", err)
+		}
+		name = value
+	}
+	repository, err := source.ParseRepository(text, name)
+	if err != nil {
+		return repository, usage("%w", err)
+	}
+	return repository, nil
+}
+
+// awaitArchive has the primary archive its latest changes, unless the target is known not to need
+// them.
+func (r *restorer) awaitArchive(c *cobra.Command, client *rpc.ControlClient, db config.Database, target ferryman.RestoreTarget) {
+	svc, _ := r.local.Status.Service(db.Slot)
+	own := r.local.State.BackupSet(r.second)
+	if r.repository != "" || svc.Backups == nil || !svc.Backups.PointInTime || target.Backup != "" ||
+		!own.Writable || isArchived(own.Catalog, target) {
+		return
+	}
+	request := ferryman.Request{Kind: ferryman.RequestListBackups, Second: r.second}
+	if _, err := r.runBackupRequest(c, client, request, archiveTime); err != nil {
+		say(c, "warning: the latest changes may not be in the WAL archive: %s", ferryman.Brief(err.Error()))
+	}
+}
+
+// copyError adapts a Copier's advice to the repository, and keeps its error from being taken for
+// one of the connection to the agent.
+func (r *restorer) copyError(err error) error {
+	code := exitCode(err)
+	if r.repository != "" {
+		err = errors.New(strings.ReplaceAll(err.Error(), "`ferryman backups list`", "the list that --dry-run prints"))
+	}
+	return exitStatus{code, ferryman.AdviseFor(r.second, err)}
+}
+
+// copyReporters returns functions that print a Copier's progress and notes.
+func copyReporters(c *cobra.Command) (progress func(ferryman.Work), note func(string)) {
+	var mu sync.Mutex
+	printer := newProgressPrinter(c)
+	progress = func(w ferryman.Work) {
+		mu.Lock()
+		defer mu.Unlock()
+		printer.print("this command " + w.String())
+	}
+	return progress, func(note string) {
+		mu.Lock()
+		defer mu.Unlock()
+		say(c, "%s", note)
+	}
+}
+
+func printCatalog(c *cobra.Command, catalog ferryman.Catalog) {
+	for _, b := range catalog.Backups {
+		fmt.Fprintf(c.OutOrStdout(), "backup %s finished %s, size %s\n", b.ID, render.Timestamp(b.Ended), b.Size.Human())
+	}
+	for _, span := range catalog.Ranges {
+		fmt.Fprintf(c.OutOrStdout(), "restorable from %s to %s\n", render.Timestamp(span.From), render.Timestamp(span.To))
+	}
 }
 
 // isArchived reports whether the catalog is known to reach a time.
@@ -108,14 +229,8 @@ func checkCopyDir(dir, dataDir string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if info, err := os.Stat(dataDir); err == nil {
-		if owner, ok := info.Sys().(*syscall.Stat_t); ok && int(owner.Uid) != os.Geteuid() {
-			name := fmt.Sprintf("'#%d'", owner.Uid)
-			if u, err := user.LookupId(fmt.Sprint(owner.Uid)); err == nil {
-				name = u.Username
-			}
-			return "", usage("--into must run as the database's user; use `sudo -u %s ferryman restore ...`", name)
-		}
+	if name := otherOwner(dataDir); name != "" {
+		return "", usage("--into must run as the database's user; use `sudo -u %s ferryman restore ...`", name)
 	}
 	if inside, err := filepath.Rel(dataDir, dir); err == nil && filepath.IsLocal(inside) {
 		return "", usage("--into %s: must be outside the database's directory %s", dir, dataDir)
@@ -127,4 +242,21 @@ func checkCopyDir(dir, dataDir string) (string, error) {
 		return "", usage("--into %s: the directory is not empty", dir)
 	}
 	return dir, nil
+}
+
+// otherOwner returns the owner of a directory as sudo takes it, or "" if that is this user or
+// unknown.
+func otherOwner(dir string) string {
+	info, err := os.Stat(dir)
+	if err != nil {
+		return ""
+	}
+	owner, ok := info.Sys().(*syscall.Stat_t)
+	if !ok || int(owner.Uid) == os.Geteuid() {
+		return ""
+	}
+	if u, err := user.LookupId(fmt.Sprint(owner.Uid)); err == nil {
+		return u.Username
+	}
+	return fmt.Sprintf("'#%d'", owner.Uid)
 }
