@@ -21,8 +21,8 @@ import (
 	"ferryman/internal/s3test"
 )
 
-// TestArchivingBenchmark has one server archive the same backlog in turn with Ferryman's command and
-// with pgBackRest's own asynchronous one, each time to a new repository.
+// TestArchivingBenchmark has one server archive the same backlog in turn with Ferryman's command
+// and with pgBackRest's own asynchronous one, each time to a new repository.
 func TestArchivingBenchmark(t *testing.T) {
 	const segments, rounds, latency, goal = 24, 3, 80 * time.Millisecond, 0.9
 	s3 := s3test.Start(t, "")
