@@ -245,14 +245,14 @@ var table = []stage{
 		skip: ".*MajorUpgrade", needs: "postgresql=17 pgbackrest=17"},
 	{name: "PostgreSQL standby clusters", share: 5, seconds: 300, suite: e2eAsNobody, needs: "postgresql",
 		tests: "StandbyClusterWith.*"},
-	{name: "Redis second repository", share: 5, seconds: 15, suite: e2e, tests: "RedisSecondRepository", needs: "redis"},
+	{name: "Redis second repository", share: 5, seconds: 40, cpu: 25, suite: e2e, tests: "RedisSecondRepository", needs: "redis"},
 	{name: "Redis backups", share: 5, seconds: 60, suite: e2e, tests: "RedisBackupsIn.*",
 		needs: "redis s3 apt=age apt=zstd"},
 	{name: "the lab itself", share: 5, seconds: 60, suite: suite{packages: "./scripts/lab"}, needs: "image",
 		env: "FERRYMAN_LAB_ITSELF=1 LAB_CGROUP="},
 
 	// Share 6, Saturday.
-	{name: "PostgreSQL recovery from the second repository", share: 6, seconds: 50, suite: e2ePostgres,
+	{name: "PostgreSQL recovery from the second repository", share: 6, seconds: 95, cpu: 69, suite: e2ePostgres,
 		tests: "PostgreSQLSecondRepository"},
 	{name: "PostgreSQL backups survive kills", share: 6, seconds: 220, cpu: 184, suite: e2ePostgres,
 		tests: "PostgreSQLBackupsSurviveKills"},
