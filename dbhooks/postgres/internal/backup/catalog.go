@@ -204,6 +204,9 @@ func (j *Job) listArchive(ctx context.Context, a *walArchive, from string) error
 	for _, all := range a.segments {
 		slices.Sort(all)
 	}
+	if err := j.dropDamagedSegments(ctx, a); err != nil {
+		return err
+	}
 	if err := a.dropStrayTimelines(ctx, archive, archived); err != nil {
 		return err
 	}

@@ -73,11 +73,17 @@ func segmentSizeOf(backups []BaseBackup) uint64 {
 	return usual
 }
 
-func (a *walArchive) addSegment(name string) {
-	timeline, _ := strconv.ParseUint(name[:8], 16, 32) // the caller has checked the form
+// parseSegment decodes a segment's name, whose form the caller has checked.
+func (a *walArchive) parseSegment(name string) (uint32, uint64) {
+	timeline, _ := strconv.ParseUint(name[:8], 16, 32)
 	high, _ := strconv.ParseUint(name[8:16], 16, 32)
 	low, _ := strconv.ParseUint(name[16:], 16, 32)
-	a.segments[uint32(timeline)] = append(a.segments[uint32(timeline)], high<<32/a.segmentSize+low)
+	return uint32(timeline), high<<32/a.segmentSize + low
+}
+
+func (a *walArchive) addSegment(name string) {
+	timeline, number := a.parseSegment(name)
+	a.segments[timeline] = append(a.segments[timeline], number)
 }
 
 // addFolder adds all the segments that a folder can hold.

@@ -101,7 +101,9 @@ func (c *RestoredCopy) pauseAtTarget(ctx context.Context) (*scratchServer, *sess
 		if client, failure = c.awaitPause(ctx, s); failure == nil {
 			return s, client, nil
 		}
-		s.stop()
+		if s.stop(); errors.Is(failure, dbhooks.ErrDamagedBackup) {
+			c.recordDamagedWAL(ctx, s.log.String())
+		}
 	}
 }
 
