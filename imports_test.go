@@ -283,6 +283,7 @@ var folders = []struct {
 
 	{"test/internal/harness", []string{".", "agent/state", "dbhooks/redis", "internal/sandbox"}},
 	{"test/internal/random", nil},
+	{"test/internal/sqlmodel", nil},
 
 	{"scripts/lab/delay", nil},
 	{"scripts/stages", nil},

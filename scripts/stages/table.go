@@ -152,6 +152,9 @@ var table = []stage{
 		tests: "NDBUpgradeWithNodesKilled"},
 	{name: "PostgreSQL 18", share: 2, seconds: 380, cpu: 580, suite: postgresEngine, skip: "ManagedBackup.*",
 		needs: "postgresql=18 pgbackrest=18"},
+	{name: "PostgreSQL mixed restores", share: 2, seconds: 80, suite: e2ePostgres, needs: "agent",
+		tests: "PostgreSQLSeededRestores",
+		env:   "FERRYMAN_ACTIONS=change,drop-database:1,restore:1,drill:1,expire:2,outage:9"},
 	{name: "Redis backups and restores survive kills", share: 2, seconds: 150, suite: e2eAsNobody,
 		needs: "redis", tests: "RedisBackupsSurviveKills RedisRestoreSurvivesKills"},
 	{name: "Redis backups on hosts", share: 2, seconds: 85, cpu: 45, suite: hosts(3), tests: "RedisBackupsOnHosts",
@@ -333,6 +336,8 @@ var table = []stage{
 		flags: fmt.Sprint("-world.seeds=20000 -world.from=", time.Now().Unix())},
 	{name: "PostgreSQL all random actions on hosts", tier: manual, seconds: 600, suite: postgresHosts,
 		tests: "PostgreSQLRandom", env: "FERRYMAN_ACTIONS=all"},
+	{name: "PostgreSQL seeded restores", tier: manual, seconds: 3600, suite: e2ePostgres, needs: "agent",
+		tests: "PostgreSQLSeededRestores"},
 	// The failover tests are left out: their leases are too short for the race detector.
 	{name: "clusters with race detector", tier: manual, seconds: 600, suite: e2e, tests: rolloutTests,
 		flags: "-race", env: "CGO_ENABLED=1"},

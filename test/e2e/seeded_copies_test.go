@@ -1,0 +1,90 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+// This file has the actions in which another cluster starts from production's repository.
+
+// withCopy bootstraps a cluster, checks its content, gives it other data and lets it back them up.
+// The cluster is destroyed once during has returned.
+func (s seededStep) withCopy(policy ferryman.BackupPolicy, target seededTarget, during func(seededStep, ferryman.Report)) {
+	id := fmt.Sprint("demo-copy", len(s.history))
+	passed := s.t.Run(id, func(t *testing.T) {
+		s.t = t
+		t.Logf("bootstrapping from %s", target)
+		c := newSeededCluster(t, s.tools, id, policy)
+		c.change(t)
+		r := c.serving(t)
+		s.checkRestored(primaryQuerier(t, r), target)
+		_, err := primaryQuerier(t, r)("postgres", "create table of_the_copy as select 1 k, 1 v")
+		c.settled(t)
+		succeed(t, err, c.try(t, databaseNodes(r)[0].Name, "backups", "list", "--refresh"))
+		during(s, c.settled(t))
+	})
+	if !passed {
+		s.t.FailNow()
+	}
+}
+
+func (s seededStep) clone() {
+	s.commitSome(5)
+	source, target := s.Doc.Backups.Repository, latestTarget()
+	bootstrap := ferryman.BackupBootstrap{Repository: &source}
+	if s.choice%3 > 0 {
+		target = s.pickTime(s.settled(s.t).BackupStatus())
+		bootstrap.Time = target.from.UTC()
+	}
+	s.refresh() // only production itself can end an idle period with a commit
+	own := ferryman.Repository{Path: filepath.Join(filepath.Dir(source.Path), "clone"), Name: source.Name}
+	succeed(s.t, os.Mkdir(own.Path, 0o700))
+	s.withCopy(ferryman.BackupPolicy{Repository: own, Bootstrap: &bootstrap}, target,
+		func(s seededStep, _ ferryman.Report) { s.commitSome(5) })
+	succeed(s.t, os.RemoveAll(own.Path))
+	s.mustRestoreInto(latestTarget())
+}
+
+// drill lets another cluster take the repository over, and takes it back.
+func (s seededStep) drill() {
+	s.commitSome(5)
+	before, repository := s.refresh(), s.Doc.Backups.Repository
+	policy := ferryman.BackupPolicy{Repository: repository, Bootstrap: &ferryman.BackupBootstrap{TakeOverFrom: before.State.Cluster}}
+	var owner string
+	began := time.Now()
+	s.withCopy(policy, latestTarget(), func(s seededStep, drill ferryman.Report) {
+		owner = drill.State.Cluster
+		for _, b := range drill.State.Backups.Catalog.Backups {
+			if before.State.Backups.Catalog.Index(b.ID) < 0 {
+				s.drillBackups = append(s.drillBackups, b.ID)
+			}
+		}
+		s.commitSome(5)
+		s.sql(switchWAL)
+		s.commitSome(5)
+		if s.choice%3 == 0 {
+			s.run("backups", "reclaim", owner)
+		}
+	})
+	switch s.choice % 3 {
+	case 1:
+		s.run("backups", "reclaim", owner)
+	case 2: // which also deletes the record of production's timelines
+		succeed(s.t, os.Remove(filepath.Join(repository.Path, "ferryman", repository.Name, "owner.json")))
+		s.awaitRepository()
+		s.promiseAfter(time.Now())
+	}
+	status := s.refresh().BackupStatus()
+	s.checkPromise(status)
+	s.mustRestoreInto(latestTarget())
+	if during := atTime(began.Add(time.Duration(s.rng.Int64N(int64(time.Since(began)))))); lists(status, during.from) {
+		s.mustRestoreInto(during)
+	}
+}

@@ -1,0 +1,167 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"ferryman/test/internal/harness"
+)
+
+// This file has the actions that damage the repository or take it away.
+
+// files returns the repository's files of one kind, "archive" or "backup", that match a pattern.
+func (s seededStep) files(kind, pattern string) []string {
+	s.t.Helper()
+	r := s.Doc.Backups.Repository
+	found, _ := filepath.Glob(filepath.Join(r.Path, kind, r.Name, pattern))
+	if len(found) == 0 {
+		s.t.Fatalf("the repository has no %s file %s", kind, pattern)
+	}
+	return found
+}
+
+// spoil truncates a file, changes a byte of it, or removes it.
+func (s seededStep) spoil(path string) {
+	s.t.Helper()
+	content, err := os.ReadFile(path)
+	succeed(s.t, err)
+	at := s.rng.IntN(len(content))
+	switch s.choice % 3 {
+	case 0:
+		s.t.Logf("truncating %s to %d bytes", path, at)
+		err = os.Truncate(path, int64(at))
+	case 1:
+		s.t.Logf("changing byte %d of %s", at, path)
+		content[at] ^= 0x55
+		err = os.WriteFile(path, content, 0o600)
+	case 2:
+		s.t.Logf("removing %s", path)
+		err = os.Remove(path)
+	}
+	succeed(s.t, err)
+}
+
+// endureDamage restores before and after the cluster has had the chance to notice damage: by
+// reading the repository, and by a verification. around is the time that the damage affects first.
+func (s seededStep) endureDamage(around time.Time) {
+	s.mayRestoreInto(latestTarget())
+	s.refresh()
+	if err := s.attempt("backups", "verify"); err != nil {
+		s.t.Log(err)
+	}
+	s.settled(s.t)
+	s.promiseAfter(time.Now())
+	s.commitSome(5)
+	status := s.refresh().BackupStatus()
+	s.mustRestoreInto(latestTarget())
+	// The last listed time before the damage is the most likely to need the damaged file.
+	last := time.Time{}
+	for _, r := range listedRanges(status) {
+		if r.From.Before(around) {
+			last = r.To
+		}
+	}
+	if last.After(around) {
+		last = around
+	}
+	if !last.IsZero() {
+		s.mustRestoreInto(atTime(last))
+	}
+}
+
+// damageBackup damages the newest backup, because only that one is verified.
+func (s seededStep) damageBackup() {
+	s.commitSome(5)
+	if s.choice%2 == 0 {
+		s.run("backups", "create", "--full")
+	} else {
+		s.run("backups", "create")
+	}
+	s.commitSome(5)
+	bundles := s.files("backup", s.refresh().BackupStatus().Last.ID+"/bundle/*")
+	s.spoil(bundles[s.rng.IntN(len(bundles))])
+	s.endureDamage(time.Now())
+}
+
+// damageWAL damages a segment that follows the newest backup. It may remove an older one instead,
+// which a listing shows.
+func (s seededStep) damageWAL() {
+	s.settled(s.t)
+	s.commitSome(5)
+	segment, written := s.sql("select pg_walfile_name(pg_current_wal_insert_lsn())"), time.Now()
+	s.commitSome(5)
+	s.sql(switchWAL)
+	s.commitSome(5)
+	s.refresh()
+	if s.choice%6 == 5 {
+		segment = "*"
+	}
+	found := s.files("archive", "*/*/"+segment+"-*")
+	s.spoil(found[s.rng.IntN(len(found))])
+	s.endureDamage(written)
+}
+
+// awaitRepository waits until the cluster can use its repository again.
+func (s seededStep) awaitRepository() {
+	harness.Soon(s.t, "the repository is back", func() error { return s.attempt("backups", "list", "--refresh") })
+	s.settled(s.t)
+}
+
+// workWithoutRepository keeps the cluster busy while it cannot archive.
+func (s seededStep) workWithoutRepository() {
+	s.commitSome(5)
+	s.sql(switchWAL)
+	switch s.choice / 3 {
+	case 0:
+		s.switchOver()
+	case 1:
+		s.killPrimary()
+	case 2:
+		s.run("backups", "create", "--no-wait")
+	}
+	s.commitSome(5)
+	s.mayRestoreInto(latestTarget())
+}
+
+// outage must leave no gap.
+func (s seededStep) outage() {
+	path := s.Doc.Backups.Repository.Path
+	if s.choice%2 == 0 {
+		succeed(s.t, os.Rename(path, path+".away"))
+		s.workWithoutRepository()
+		succeed(s.t, os.Rename(path+".away", path))
+	} else {
+		succeed(s.t, os.Chmod(path, 0))
+		defer os.Chmod(path, 0o700) // after a failure, for the cleanup
+		s.workWithoutRepository()
+		succeed(s.t, os.Chmod(path, 0o700))
+	}
+	s.awaitRepository()
+	s.checkPromise(s.refresh().BackupStatus())
+}
+
+// emptyRepository leaves an empty directory, as a lost mount does. The storage then returns, or the
+// operator begins a new repository.
+func (s seededStep) emptyRepository() {
+	path := s.Doc.Backups.Repository.Path
+	succeed(s.t, os.Rename(path, path+".away"), os.Mkdir(path, 0o700))
+	s.workWithoutRepository()
+	if s.attempt("backups", "list", "--refresh") == nil {
+		s.t.Fatal("the cluster has accepted an empty directory as its repository")
+	}
+	if s.choice%3 > 0 {
+		succeed(s.t, os.Remove(path), os.Rename(path+".away", path)) // it must still be empty
+		s.awaitRepository()
+	} else {
+		succeed(s.t, os.RemoveAll(path+".away"))
+		s.Doc.Backups.Repository.Name = fmt.Sprint("orders-", len(s.history))
+		s.change(s.t)
+		s.settled(s.t)
+		s.promiseAfter(time.Now())
+	}
+	s.checkPromise(s.refresh().BackupStatus())
+}

@@ -1,0 +1,96 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+)
+
+// This file chooses what the seeded test restores.
+
+// seededTarget is a value of --to. Its content is that of some moment between from and to.
+type seededTarget struct {
+	text     string
+	from, to time.Time
+}
+
+const targetFormat = "2006-01-02 15:04:05.000000 UTC"
+
+func atTime(at time.Time) seededTarget {
+	at = at.Truncate(time.Microsecond)
+	return seededTarget{text: at.UTC().Format(targetFormat), from: at, to: at}
+}
+
+func latestTarget() seededTarget {
+	now := time.Now()
+	return seededTarget{text: "latest", from: now, to: now}
+}
+
+func (t seededTarget) isTime() bool { return strings.HasSuffix(t.text, " UTC") }
+
+func (t seededTarget) arguments() []string { return []string{"restore", "--to", t.text} }
+
+func (t seededTarget) String() string { return strings.Join(t.arguments()[2:], " ") }
+
+// listedRanges rounds the ranges inward to the precision of a target.
+func listedRanges(status *ferryman.BackupStatus) (all []ferryman.RestoreRange) {
+	for _, r := range status.Ranges {
+		r.From, r.To = r.From.Add(time.Microsecond-1).Truncate(time.Microsecond), r.To.Truncate(time.Microsecond)
+		if !r.From.After(r.To) {
+			all = append(all, r)
+		}
+	}
+	return all
+}
+
+func lists(status *ferryman.BackupStatus, at time.Time) bool {
+	return slices.ContainsFunc(status.Ranges, func(r ferryman.RestoreRange) bool {
+		return !at.Before(r.From) && !at.After(r.To)
+	})
+}
+
+// pickTarget returns something that a settled cluster says that it can restore.
+func (s seededStep) pickTarget(r ferryman.Report) seededTarget {
+	s.t.Helper()
+	switch b := r.State.Backups; s.rng.IntN(8) {
+	case 0:
+		return latestTarget()
+	case 1:
+		i := s.rng.IntN(len(b.Catalog.Backups))
+		if backup := b.Catalog.Backups[i]; backup.Began.After(s.promised) && !b.Suspect(i) &&
+			!slices.Contains(s.drillBackups, backup.ID) {
+			return seededTarget{text: backup.ID, from: backup.Began, to: backup.Ended.Add(time.Second)}
+		}
+	}
+	return s.pickTime(r.BackupStatus())
+}
+
+// pickTime returns a listed time. It prefers the ends of ranges, the moments around a change, and
+// the recent past.
+func (s seededStep) pickTime(status *ferryman.BackupStatus) seededTarget {
+	s.t.Helper()
+	ranges := listedRanges(status)
+	if len(ranges) == 0 {
+		s.t.Fatalf("nothing can be restored: %s", asJSON(status))
+	}
+	var times []time.Time
+	if s.rng.IntN(2) == 0 {
+		for _, v := range s.history {
+			times = append(times, v.Sent.Add(-time.Microsecond), v.Sent.Add(v.Done.Sub(v.Sent)/2), v.Done)
+		}
+		times = slices.DeleteFunc(times, func(at time.Time) bool { return !lists(status, at.Truncate(time.Microsecond)) })
+	}
+	if len(times) == 0 {
+		for _, r := range ranges {
+			times = append(times, r.From, r.From.Add(time.Duration(s.rng.Float64()*float64(r.To.Sub(r.From)))), r.To)
+		}
+	}
+	if s.rng.IntN(2) == 0 {
+		times = times[len(times)*3/4:]
+	}
+	return atTime(times[s.rng.IntN(len(times))])
+}

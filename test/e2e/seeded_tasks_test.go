@@ -1,0 +1,215 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/wait"
+	"ferryman/test/internal/harness"
+	"ferryman/test/internal/sqlmodel"
+)
+
+// This file has the everyday actions of the seeded test.
+
+// production is the cluster under test: two synchronous nodes and a witness.
+type production struct {
+	seededCluster
+	history   sqlmodel.History
+	generator sqlmodel.Generator
+	// promised is the time since which every commit must be restorable.
+	promised time.Time
+	// drillBackups are the IDs of other clusters' backups in the repository.
+	drillBackups []string
+}
+
+func newProduction(t *testing.T, tools seededTools) *production {
+	repository := ferryman.Repository{Path: filepath.Join(shortTempDir(t), "production"), Name: "orders"}
+	succeed(t, os.Mkdir(repository.Path, 0o700))
+	p := &production{seededCluster: newSeededCluster(t, tools, "demo-production", ferryman.BackupPolicy{Repository: repository})}
+	p.history.Add(sqlmodel.Change{}, time.Now())
+	p.Doc.Nodes, p.Doc.Database.Durability = 2, ferryman.DurabilityRequired
+	p.change(t)
+	p.addWitness(t)
+	p.settled(t)
+	p.promiseAfter(time.Now())
+	return p
+}
+
+// promiseAfter gives up the times before a backup that has ended by the given time. A repository
+// knows that end only to the second.
+func (p *production) promiseAfter(at time.Time) {
+	if at = at.Truncate(time.Second).Add(time.Second); at.After(p.promised) {
+		p.promised = at
+	}
+}
+
+// attempt runs the ferryman command on a random host.
+func (s seededStep) attempt(args ...string) error {
+	s.t.Helper()
+	return s.try(s.t, databaseNodes(s.serving(s.t))[s.rng.IntN(s.Doc.Nodes)].Name, args...)
+}
+
+func (s seededStep) run(args ...string) {
+	s.t.Helper()
+	succeed(s.t, s.attempt(args...))
+}
+
+// refresh has all WAL archived and the repository read again.
+func (s seededStep) refresh() ferryman.Report {
+	s.t.Helper()
+	s.run("backups", "list", "--refresh")
+	return s.settled(s.t)
+}
+
+// sql runs a query that changes no content on the primary, and returns the first value.
+func (s seededStep) sql(text string) string {
+	s.t.Helper()
+	rows, err := primaryQuerier(s.t, s.serving(s.t))("postgres", text)
+	succeed(s.t, err)
+	return rows[0][0]
+}
+
+// commit makes a change, which must succeed whatever has happened to the repository.
+func (s seededStep) commit(change sqlmodel.Change) {
+	s.t.Helper()
+	query := primaryQuerier(s.t, s.serving(s.t))
+	sent := time.Now()
+	if _, err := query(change.Database, change.SQL); err != nil {
+		s.t.Fatalf("%s: %s: %v", change.Database, change.SQL, err)
+	}
+	s.history.Add(change, sent)
+}
+
+func (s seededStep) commitSome(count int) {
+	s.t.Helper()
+	for range count {
+		s.commit(s.generator.Any(s.history.Current(), s.rng))
+	}
+}
+
+// pause lets up to the given time pass without a commit.
+func (s seededStep) pause(most time.Duration) {
+	wait.Sleep(s.t.Context(), time.Duration(s.rng.Int64N(int64(most))))
+}
+
+func (s seededStep) changeMuch() {
+	s.commitSome(15)
+	if s.choice%2 == 0 {
+		s.sql(switchWAL)
+	}
+	s.commitSome(5)
+}
+
+// dropDatabase restores the moment before a DROP DATABASE, whose effect precedes its commit.
+func (s seededStep) dropDatabase() {
+	if create, ok := s.generator.CreateDatabase(s.history.Current(), s.rng); ok {
+		s.commit(create)
+	}
+	s.commitSome(5)
+	if s.choice%3 == 0 {
+		s.run("backups", "create")
+	}
+	s.pause(2 * time.Second)
+	before := atTime(time.Now())
+	if drop, ok := s.generator.DropDatabase(s.history.Current(), s.rng); ok {
+		s.commit(drop)
+	}
+	if lists(s.refresh().BackupStatus(), before.from) {
+		s.mustRestoreInto(before)
+	}
+}
+
+// idle restores the end of a range in a period without commits.
+func (s seededStep) idle() {
+	if s.choice%2 == 0 {
+		s.run("backups", "create")
+	} else {
+		s.sql(switchWAL)
+	}
+	s.pause(4 * time.Second)
+	ranges := listedRanges(s.settled(s.t).BackupStatus())
+	s.mustRestoreInto(atTime(ranges[len(ranges)-1].To))
+}
+
+func (s seededStep) backUpDuringChanges() {
+	if s.choice%3 == 0 {
+		s.run("backups", "create", "--no-wait", "--full")
+	} else {
+		s.run("backups", "create", "--no-wait")
+	}
+	for range 10 {
+		s.commitSome(1)
+		s.pause(400 * time.Millisecond)
+	}
+}
+
+func (s seededStep) verify() {
+	s.commitSome(5)
+	s.run("backups", "verify")
+}
+
+// expire shortens the retention for a moment, so that no other step races with an expiry.
+func (s seededStep) expire() {
+	if s.choice%2 == 0 {
+		s.run("backups", "create", "--full")
+	}
+	s.commitSome(5)
+	s.run("backups", "verify")
+	retention := time.Duration(1+s.choice*s.choice) * time.Second
+	before := s.settled(s.t).State
+	due := before.Backups.Catalog.Expired(time.Now().Add(-retention), before.Backups.Verified.Backup) > 0
+	s.Doc.Backups.Retention = ferryman.Period(retention)
+	s.change(s.t)
+	s.until(s.t, "the expiry", func(r ferryman.Report) error {
+		if due && r.State.Backups.Expire.Step <= before.LastStep {
+			return errors.New("it has not run")
+		}
+		return nil
+	})
+	s.Doc.Backups.Retention = 0
+	s.change(s.t)
+	s.settled(s.t)
+	s.promiseAfter(time.Now().Add(-retention))
+	s.mustRestoreInto(atTime(listedRanges(s.refresh().BackupStatus())[0].From))
+}
+
+func (s seededStep) switchOver() {
+	s.commitSome(5)
+	s.run("switchover", "--yes")
+	s.commitSome(5)
+}
+
+// killPrimary loses the primary's host, with WAL that it has not archived.
+func (s seededStep) killPrimary() {
+	s.commitSome(5)
+	nodes := databaseNodes(s.serving(s.t))
+	s.destroy(s.t, nodes[0].Name)
+	if s.choice%4 > 0 {
+		s.until(s.t, "the loss of the primary is noticed", func(r ferryman.Report) error {
+			if r.View.Nodes[nodes[0].ID].Reachable {
+				return errors.New("it is still reachable")
+			}
+			return nil
+		})
+		// The command would wait for commits, which need the killed host.
+		s.ask(s.t, ferryman.Request{Kind: ferryman.RequestFailover, Dead: true, By: "a test"})
+		s.until(s.t, "the failover", func(r ferryman.Report) error {
+			if r.State.Primary.Node != nodes[1].ID || r.State.Failover != nil {
+				return errors.New("it has not finished")
+			}
+			return nil
+		})
+	}
+	s.revive(s.t, nodes[0].Name)
+	harness.Soon(s.t, "the killed server runs again", func() error {
+		_, err := querier(s.t, nodes[0].Services[0].Address)("postgres", "select")
+		return err
+	})
+	s.commitSome(5)
+}

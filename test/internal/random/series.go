@@ -1,0 +1,63 @@
+package random
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strings"
+	"testing"
+	"time"
+)
+
+// Series is a random test that makes its own checks. Each seed gets a new subject for a few rounds,
+// which limits what accumulates and keeps the list of steps to replay short. The next seed is the
+// following number.
+type Series struct {
+	// Names are those of the actions in a round. One that is repeated runs more often.
+	Names  []string
+	Rounds int
+	// Defaults apply where the environment selects nothing.
+	Defaults Options
+	// Command is the shell command that runs the test.
+	Command string
+	// Begin creates a subject, and returns the function that performs and checks a step on it.
+	Begin func(t *testing.T) func(t *testing.T, name string, choice int, rng *rand.Rand)
+}
+
+// Run runs seeds as subtests until the duration is over or one fails. A list of steps runs once.
+func (s Series) Run(t *testing.T) {
+	options, err := s.Defaults.override(os.Getenv)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for end := time.Now().Add(options.Duration); ; options.Seed++ {
+		passed := t.Run(fmt.Sprint("seed ", options.Seed), func(t *testing.T) { s.runSeed(t, options) })
+		if options.Duration = time.Until(end); !passed || options.Actions != "" || options.Duration <= 0 {
+			return
+		}
+	}
+}
+
+func (s Series) runSeed(t *testing.T, options Options) {
+	var actions []Action
+	for _, name := range s.Names {
+		actions = append(actions, Action{Name: name})
+	}
+	steps, err := options.steps(actions)
+	if err != nil {
+		t.Fatal(err)
+	}
+	do := s.Begin(t)
+	var done []string
+	for step := range steps {
+		done = append(done, step.String())
+		rng := rand.New(rand.NewPCG(options.Seed, uint64(len(done))))
+		if !t.Run(step.String(), func(t *testing.T) { do(t, step.Name, step.choice, rng) }) {
+			t.Fatalf("step %d failed; to replay:\nFERRYMAN_SEED=%d FERRYMAN_ACTIONS=%s %s",
+				len(done), options.Seed, strings.Join(done, ","), s.Command)
+		}
+		if options.Actions == "" && len(done) == s.Rounds*len(actions) {
+			return
+		}
+	}
+}
