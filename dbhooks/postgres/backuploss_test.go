@@ -182,7 +182,7 @@ func testFormerDrill(t *testing.T, regain func(*backupCluster)) {
 	drill.primary, drill.epoch = n, 1
 	drill.insert(99)
 	drill.prepare()
-	drill.backUp(n, true)
+	ofDrill := drill.backUp(n, true)
 	n.stopImmediately()
 
 	c.insert(2)
@@ -191,6 +191,19 @@ func testFormerDrill(t *testing.T, regain func(*backupCluster)) {
 	_, err = c.restoreInto(ferryman.RestoreTarget{})
 	failsAs(t, err, ferryman.ErrInvalid, "never had a primary")
 	c.backUp(c.primary, false)
+
+	// The names of the drill's segments follow all of the cluster's.
+	expireBefore := func(id string) {
+		listed, job := c.catalog(), c.job()
+		job.Expired, job.Backup.ID = listed.Backups[:listed.Index(id)], id
+		succeed(t, c.primary.ExpireBackups(c.context(), job))
+		c.restores(ferryman.RestoreTarget{}, "1 2")
+	}
+	expireBefore(ofDrill)
+	expireBefore(c.backUp(c.primary, true))
+	if left := c.catalog().Backups; len(left) != 1 {
+		t.Errorf("got backups %+v after the expiry, want only the newest", left)
+	}
 	awaitNextSecond()
 	target := ferryman.RestoreTarget{Time: c.insert(3)}
 	c.insert(4)

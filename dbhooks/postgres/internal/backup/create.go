@@ -352,12 +352,23 @@ func (j *Job) expire(ctx context.Context) error {
 	if kept < 0 {
 		return fmt.Errorf("full backup %s should be retained, but is missing from the repository", j.Backup.ID)
 	}
+	// pgBackRest removes all WAL whose name precedes that of the oldest retained backup. If that
+	// were a drill's, which has a higher timeline, all of the cluster's WAL would go.
+	listed, err := j.ReadCatalog(ctx)
+	if err != nil {
+		return err
+	}
+	isOwn := func(b pgbackrest.Backup) bool { return !slices.Contains(listed.strays, b.Label) }
+	for kept > 0 && !isOwn(fulls[kept]) {
+		kept--
+	}
 	for i, b := range fulls[:kept] {
 		if !slices.ContainsFunc(j.Expired, func(expired ferryman.Backup) bool { return expired.ID == b.Label }) {
 			break // WAL expires by the number of backups, so only the oldest one can go
 		}
 		j.begin("is removing backup "+b.Label, 0)
-		if err := j.Tool.Expire(ctx, b.Label, len(fulls)-i-1); err != nil {
+		later := fulls[i+1:]
+		if err := j.Tool.Expire(ctx, b.Label, len(later)-slices.IndexFunc(later, isOwn)); err != nil {
 			return err
 		}
 	}
