@@ -160,9 +160,15 @@ func (c seededCluster) checkServing(r ferryman.Report) error {
 }
 
 // checkBackupsIdle fails if any work on a repository is running or due.
-func checkBackupsIdle(r ferryman.Report) error {
-	b, status := r.State.Backups, r.BackupStatus()
-	switch {
+func checkBackupsIdle(r ferryman.Report) (err error) {
+	for _, b := range r.State.BackupSets() {
+		err = errors.Join(err, checkRepositoryIdle(r, b))
+	}
+	return err
+}
+
+func checkRepositoryIdle(r ferryman.Report, b *ferryman.BackupSet) error {
+	switch status := r.BackupStatusOf(b.Second); {
 	case status == nil || status.Last == nil || b.PreparedEpoch != r.State.Primary.Epoch:
 		return errors.New("the repository has not been read")
 	case len(status.Problems) > 0:

@@ -37,10 +37,10 @@ func (s seededStep) withCopy(policy ferryman.BackupPolicy, target seededTarget, 
 
 func (s seededStep) clone() {
 	s.commitSome(5)
-	source, target := s.Doc.Backups.Repository, latestTarget()
+	source, target := *s.repository(), latestTarget()
 	bootstrap := ferryman.BackupBootstrap{Repository: &source}
 	if s.choice%3 > 0 {
-		target = s.pickTime(s.settled(s.t).BackupStatus())
+		target = s.pickTime(s.status(s.settled(s.t)))
 		bootstrap.Time = target.from.UTC()
 	}
 	s.refresh() // only production itself can end an idle period with a commit
@@ -54,8 +54,9 @@ func (s seededStep) clone() {
 
 // drill lets another cluster take the repository over, and takes it back.
 func (s seededStep) drill() {
+	s.second = false
 	s.commitSome(5)
-	before, repository := s.refresh(), s.Doc.Backups.Repository
+	before, repository := s.refresh(), *s.repository()
 	policy := ferryman.BackupPolicy{Repository: repository, Bootstrap: &ferryman.BackupBootstrap{TakeOverFrom: before.State.Cluster}}
 	var owner string
 	began := time.Now()
@@ -81,7 +82,7 @@ func (s seededStep) drill() {
 		s.awaitRepository()
 		s.promiseAfter(time.Now())
 	}
-	status := s.refresh().BackupStatus()
+	status := s.status(s.refresh())
 	s.checkPromise(status)
 	s.mustRestoreInto(latestTarget())
 	if during := atTime(began.Add(time.Duration(s.rng.Int64N(int64(time.Since(began)))))); lists(status, during.from) {

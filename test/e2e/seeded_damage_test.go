@@ -16,7 +16,7 @@ import (
 // files returns the repository's files of one kind, "archive" or "backup", that match a pattern.
 func (s seededStep) files(kind, pattern string) []string {
 	s.t.Helper()
-	r := s.Doc.Backups.Repository
+	r := s.repository()
 	found, _ := filepath.Glob(filepath.Join(r.Path, kind, r.Name, pattern))
 	if len(found) == 0 {
 		s.t.Fatalf("the repository has no %s file %s", kind, pattern)
@@ -56,7 +56,7 @@ func (s seededStep) endureDamage(around time.Time) {
 	s.settled(s.t)
 	s.promiseAfter(time.Now())
 	s.commitSome(5)
-	status := s.refresh().BackupStatus()
+	status := s.status(s.refresh())
 	s.mustRestoreInto(latestTarget())
 	// The last listed time before the damage is the most likely to need the damaged file.
 	last := time.Time{}
@@ -82,7 +82,7 @@ func (s seededStep) damageBackup() {
 		s.run("backups", "create")
 	}
 	s.commitSome(5)
-	bundles := s.files("backup", s.refresh().BackupStatus().Last.ID+"/bundle/*")
+	bundles := s.files("backup", s.status(s.refresh()).Last.ID+"/bundle/*")
 	s.spoil(bundles[s.rng.IntN(len(bundles))])
 	s.endureDamage(time.Now())
 }
@@ -125,11 +125,14 @@ func (s seededStep) workWithoutRepository() {
 	}
 	s.commitSome(5)
 	s.mayRestoreInto(latestTarget())
+	if s.Doc.Backups.Second != nil {
+		s.on(!s.second).mustRestoreInto(latestTarget())
+	}
 }
 
 // outage must leave no gap.
 func (s seededStep) outage() {
-	path := s.Doc.Backups.Repository.Path
+	path := s.repository().Path
 	if s.choice%2 == 0 {
 		succeed(s.t, os.Rename(path, path+".away"))
 		s.workWithoutRepository()
@@ -141,13 +144,13 @@ func (s seededStep) outage() {
 		succeed(s.t, os.Chmod(path, 0o700))
 	}
 	s.awaitRepository()
-	s.checkPromise(s.refresh().BackupStatus())
+	s.checkPromise(s.status(s.refresh()))
 }
 
 // emptyRepository leaves an empty directory, as a lost mount does. The storage then returns, or the
 // operator begins a new repository.
 func (s seededStep) emptyRepository() {
-	path := s.Doc.Backups.Repository.Path
+	path := s.repository().Path
 	succeed(s.t, os.Rename(path, path+".away"), os.Mkdir(path, 0o700))
 	s.workWithoutRepository()
 	if s.attempt("backups", "list", "--refresh") == nil {
@@ -158,10 +161,10 @@ func (s seededStep) emptyRepository() {
 		s.awaitRepository()
 	} else {
 		succeed(s.t, os.RemoveAll(path+".away"))
-		s.Doc.Backups.Repository.Name = fmt.Sprint("orders-", len(s.history))
+		s.repository().Name = fmt.Sprint("orders-", len(s.history))
 		s.change(s.t)
 		s.settled(s.t)
 		s.promiseAfter(time.Now())
 	}
-	s.checkPromise(s.refresh().BackupStatus())
+	s.checkPromise(s.status(s.refresh()))
 }

@@ -34,7 +34,7 @@ func (s seededStep) check() {
 	}
 	if s.rng.IntN(2) == 0 { // otherwise the list may be old
 		r = s.refresh()
-		s.checkPromise(r.BackupStatus())
+		s.checkPromise(s.status(r))
 	}
 	s.mustRestoreInto(s.pickTarget(r))
 }
@@ -43,7 +43,7 @@ func (s seededStep) check() {
 func (s seededStep) checkPromise(status *ferryman.BackupStatus) {
 	s.t.Helper()
 	for _, v := range s.history {
-		if v.Database != "" && v.Sent.After(s.promised) && !lists(status, v.Done) {
+		if v.Database != "" && v.Sent.After(s.promised[s.second]) && !lists(status, v.Done) {
 			s.t.Fatalf("the commit of %s is in none of the ranges %s", v, asJSON(status.Ranges))
 		}
 	}
@@ -107,8 +107,12 @@ func (s seededStep) restoreCluster() {
 	for s.interruptsIndexBuild(target) {
 		target = s.pickTarget(r)
 	}
-	if !target.isTime() { // the manual allows the last changes of the abandoned timeline to be lost
+	// The manual allows the last changes of the abandoned timeline to be lost.
+	if !target.isTime() {
 		s.refresh()
+	}
+	if s.Doc.Backups.Second != nil {
+		s.on(!s.second).refresh()
 	}
 	args := append(target.arguments(), "--yes")
 	if s.choice%3 == 0 {

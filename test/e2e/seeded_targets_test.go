@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -14,8 +15,9 @@ import (
 
 // seededTarget is a value of --to. Its content is that of some moment between from and to.
 type seededTarget struct {
-	text     string
-	from, to time.Time
+	text       string
+	from, to   time.Time
+	fromBackup string
 }
 
 const targetFormat = "2006-01-02 15:04:05.000000 UTC"
@@ -32,7 +34,12 @@ func latestTarget() seededTarget {
 
 func (t seededTarget) isTime() bool { return strings.HasSuffix(t.text, " UTC") }
 
-func (t seededTarget) arguments() []string { return []string{"restore", "--to", t.text} }
+func (t seededTarget) arguments() []string {
+	if t.fromBackup != "" {
+		return []string{"restore", "--to", t.text, "--from-backup", t.fromBackup}
+	}
+	return []string{"restore", "--to", t.text}
+}
 
 func (t seededTarget) String() string { return strings.Join(t.arguments()[2:], " ") }
 
@@ -56,17 +63,17 @@ func lists(status *ferryman.BackupStatus, at time.Time) bool {
 // pickTarget returns something that a settled cluster says that it can restore.
 func (s seededStep) pickTarget(r ferryman.Report) seededTarget {
 	s.t.Helper()
-	switch b := r.State.Backups; s.rng.IntN(8) {
+	switch b := r.State.BackupSet(s.second); s.rng.IntN(8) {
 	case 0:
 		return latestTarget()
 	case 1:
 		i := s.rng.IntN(len(b.Catalog.Backups))
-		if backup := b.Catalog.Backups[i]; backup.Began.After(s.promised) && !b.Suspect(i) &&
+		if backup := b.Catalog.Backups[i]; backup.Began.After(s.promised[s.second]) && !b.Suspect(i) &&
 			!slices.Contains(s.drillBackups, backup.ID) {
 			return seededTarget{text: backup.ID, from: backup.Began, to: backup.Ended.Add(time.Second)}
 		}
 	}
-	return s.pickTime(r.BackupStatus())
+	return s.pickTime(s.status(r))
 }
 
 // pickTime returns a listed time. It prefers the ends of ranges, the moments around a change, and
@@ -93,4 +100,60 @@ func (s seededStep) pickTime(status *ferryman.BackupStatus) seededTarget {
 		times = times[len(times)*3/4:]
 	}
 	return atTime(times[s.rng.IntN(len(times))])
+}
+
+// restoreNamedTarget restores a restore point or a transaction, often from a chosen backup.
+func (s seededStep) restoreNamedTarget() {
+	// IDs repeat on the timeline that a restore has abandoned, but not after a later backup.
+	var restored time.Time
+	for _, v := range s.history[1:] {
+		if v.Database == "" {
+			restored = v.Sent
+		}
+	}
+	var bases []string
+	b := s.settled(s.t).State.BackupSet(s.second)
+	for i, backup := range b.Catalog.Backups {
+		known := backup.Began.After(s.promised[s.second]) && backup.Began.After(restored)
+		if known && !b.Suspect(i) && !slices.Contains(s.drillBackups, backup.ID) || i == len(b.Catalog.Backups)-1 {
+			bases = append(bases, backup.ID)
+		}
+	}
+	s.commitSome(5)
+	target := s.nameTarget()
+	if s.choice%2 == 0 || !restored.IsZero() {
+		target.fromBackup = bases[s.rng.IntN(len(bases))]
+	}
+	if drop, ok := s.generator.DropDatabase(s.history.Current(), s.rng); ok && s.rng.IntN(2) == 0 {
+		s.commit(drop)
+	}
+	if s.commitSome(5); s.rng.IntN(3) == 0 {
+		s.run("backups", "create")
+	}
+	s.mustRestoreInto(target)
+}
+
+// nameTarget creates a restore point, or commits a transaction, and returns it as a target.
+func (s seededStep) nameTarget() (target seededTarget) {
+	if s.choice%3 == 0 {
+		name := fmt.Sprint("mark ", len(s.history))
+		target = atTime(time.Now())
+		s.sql("select pg_create_restore_point('" + name + "')")
+		target.text = "point:" + name
+		return target
+	}
+	change := s.generator.Any(s.history.Current(), s.rng)
+	for !strings.Contains(change.SQL, "insert into") { // not every statement can be in a transaction
+		s.commit(change)
+		change = s.generator.Any(s.history.Current(), s.rng)
+	}
+	change.SQL += "; select pg_current_xact_id()"
+	before := atTime(time.Now())
+	rows := s.commit(change)
+	kind, target := "after-xid:", atTime(time.Now())
+	if s.choice%3 == 1 {
+		kind, target = "before-xid:", before
+	}
+	target.text = kind + rows[len(rows)-1][0]
+	return target
 }

@@ -22,8 +22,8 @@ type production struct {
 	seededCluster
 	history   sqlmodel.History
 	generator sqlmodel.Generator
-	// promised is the time since which every commit must be restorable.
-	promised time.Time
+	// promised is the time since which every commit must be restorable, by seededStep.second.
+	promised map[bool]time.Time
 	// drillBackups are the IDs of other clusters' backups in the repository.
 	drillBackups []string
 }
@@ -37,21 +37,17 @@ func newProduction(t *testing.T, tools seededTools) *production {
 	p.change(t)
 	p.addWitness(t)
 	p.settled(t)
-	p.promiseAfter(time.Now())
+	p.promised = map[bool]time.Time{}
+	seededStep{production: p}.promiseAfter(time.Now())
 	return p
-}
-
-// promiseAfter gives up the times before a backup that has ended by the given time. A repository
-// knows that end only to the second.
-func (p *production) promiseAfter(at time.Time) {
-	if at = at.Truncate(time.Second).Add(time.Second); at.After(p.promised) {
-		p.promised = at
-	}
 }
 
 // attempt runs the ferryman command on a random host.
 func (s seededStep) attempt(args ...string) error {
 	s.t.Helper()
+	if s.second && args[0] != "switchover" {
+		args = append(args, "--second")
+	}
 	return s.try(s.t, databaseNodes(s.serving(s.t))[s.rng.IntN(s.Doc.Nodes)].Name, args...)
 }
 
@@ -76,14 +72,16 @@ func (s seededStep) sql(text string) string {
 }
 
 // commit makes a change, which must succeed whatever has happened to the repository.
-func (s seededStep) commit(change sqlmodel.Change) {
+func (s seededStep) commit(change sqlmodel.Change) (rows [][]string) {
 	s.t.Helper()
 	query := primaryQuerier(s.t, s.serving(s.t))
 	sent := time.Now()
-	if _, err := query(change.Database, change.SQL); err != nil {
+	rows, err := query(change.Database, change.SQL)
+	if err != nil {
 		s.t.Fatalf("%s: %s: %v", change.Database, change.SQL, err)
 	}
 	s.history.Add(change, sent)
+	return rows
 }
 
 func (s seededStep) commitSome(count int) {
@@ -120,7 +118,7 @@ func (s seededStep) dropDatabase() {
 	if drop, ok := s.generator.DropDatabase(s.history.Current(), s.rng); ok {
 		s.commit(drop)
 	}
-	if lists(s.refresh().BackupStatus(), before.from) {
+	if lists(s.status(s.refresh()), before.from) {
 		s.mustRestoreInto(before)
 	}
 }
@@ -133,7 +131,7 @@ func (s seededStep) idle() {
 		s.sql(switchWAL)
 	}
 	s.pause(4 * time.Second)
-	ranges := listedRanges(s.settled(s.t).BackupStatus())
+	ranges := listedRanges(s.status(s.settled(s.t)))
 	s.mustRestoreInto(atTime(ranges[len(ranges)-1].To))
 }
 
@@ -163,20 +161,19 @@ func (s seededStep) expire() {
 	s.run("backups", "verify")
 	retention := time.Duration(1+s.choice*s.choice) * time.Second
 	before := s.settled(s.t).State
-	due := before.Backups.Catalog.Expired(time.Now().Add(-retention), before.Backups.Verified.Backup) > 0
-	s.Doc.Backups.Retention = ferryman.Period(retention)
-	s.change(s.t)
+	b := before.BackupSet(s.second)
+	due := b.Catalog.Expired(time.Now().Add(-retention), b.Verified.Backup) > 0
+	s.setRetention(ferryman.Period(retention))
 	s.until(s.t, "the expiry", func(r ferryman.Report) error {
-		if due && r.State.Backups.Expire.Step <= before.LastStep {
+		if due && r.State.BackupSet(s.second).Expire.Step <= before.LastStep {
 			return errors.New("it has not run")
 		}
 		return nil
 	})
-	s.Doc.Backups.Retention = 0
-	s.change(s.t)
+	s.setRetention(ferryman.DefaultRetention)
 	s.settled(s.t)
 	s.promiseAfter(time.Now().Add(-retention))
-	s.mustRestoreInto(atTime(listedRanges(s.refresh().BackupStatus())[0].From))
+	s.mustRestoreInto(atTime(listedRanges(s.status(s.refresh()))[0].From))
 }
 
 func (s seededStep) switchOver() {

@@ -31,6 +31,8 @@ var seededActions = []struct {
 	{"damage-wal", 1, seededStep.damageWAL},
 	{"outage", 1, seededStep.outage},
 	{"emptied", 1, seededStep.emptyRepository},
+	{"named-target", 2, seededStep.restoreNamedTarget},
+	{"second", 1, seededStep.addSecondRepository},
 }
 
 // TestPostgreSQLSeededRestores does random things to a cluster and its repository. After each step,
@@ -53,6 +55,9 @@ func TestPostgreSQLSeededRestores(t *testing.T) {
 			p := newProduction(t, tools)
 			return func(t *testing.T, name string, choice int, rng *rand.Rand) {
 				s := seededStep{production: p, t: t, choice: choice, rng: rng}
+				if s.second = rng.IntN(3) == 0 && p.Doc.Backups.Second != nil; s.second {
+					t.Log("this step uses the second repository")
+				}
 				actions[name](s)
 				s.check()
 			}
@@ -73,4 +78,5 @@ type seededStep struct {
 	t      *testing.T
 	choice int
 	rng    *rand.Rand
+	second bool // the step concerns the second repository
 }

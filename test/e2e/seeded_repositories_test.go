@@ -1,0 +1,61 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"os"
+	"path/filepath"
+	"time"
+
+	"ferryman"
+)
+
+// This file lets every action of the seeded test work on either repository.
+
+func (s seededStep) on(second bool) seededStep {
+	s.second = second
+	return s
+}
+
+func (s seededStep) repository() *ferryman.Repository {
+	if s.second {
+		return &s.Doc.Backups.Second.Repository
+	}
+	return &s.Doc.Backups.Repository
+}
+
+func (s seededStep) setRetention(retention ferryman.Period) {
+	if s.second {
+		s.Doc.Backups.Second.Retention = retention
+	} else {
+		s.Doc.Backups.Retention = retention
+	}
+	s.change(s.t)
+}
+
+func (s seededStep) status(r ferryman.Report) *ferryman.BackupStatus {
+	return r.BackupStatusOf(s.second)
+}
+
+// promiseAfter gives up the times before a backup that has ended by the given time. A repository
+// knows that end only to the second.
+func (s seededStep) promiseAfter(at time.Time) {
+	if at = at.Truncate(time.Second).Add(time.Second); at.After(s.promised[s.second]) {
+		s.promised[s.second] = at
+	}
+}
+
+// addSecondRepository leaves some clusters with one repository.
+func (s seededStep) addSecondRepository() {
+	if s.commitSome(5); s.Doc.Backups.Second != nil || s.choice%3 == 2 {
+		return
+	}
+	second := ferryman.Repository{Path: filepath.Join(filepath.Dir(s.repository().Path), "second"), Name: "orders"}
+	succeed(s.t, os.Mkdir(second.Path, 0o700))
+	s.Doc.Backups.Second = &ferryman.SecondBackupPolicy{Repository: second, Retention: ferryman.DefaultRetention}
+	s.change(s.t)
+	s.settled(s.t)
+	s.on(true).promiseAfter(time.Now())
+	s.commitSome(5)
+	s.on(true).mustRestoreInto(latestTarget())
+}
