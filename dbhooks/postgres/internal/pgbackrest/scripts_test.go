@@ -168,6 +168,26 @@ func TestPushScriptKeepsRepositoriesIndependent(t *testing.T) {
 	}
 }
 
+func TestPushScriptProtectsTheDiskWhenBothRepositoriesFail(t *testing.T) {
+	s := newFakeServer(t, 3, gibibyte)
+	s.configure(s.first, fails, DiskBacklog)
+	s.configure(s.second, fails, DiskBacklog)
+	if !s.push() && !s.push() || LastDrop(s.first.Dir).IsZero() || LastDrop(s.second.Dir).IsZero() {
+		t.Error("the segment was not discarded for both repositories")
+	}
+}
+
+func TestSlowSecondRepositoryDoesNotHoldUpAShutdown(t *testing.T) {
+	s := newFakeServer(t, 3, 9*gibibyte)
+	s.configure(s.first, works, DiskBacklog)
+	s.configure(s.second, "sleep 3\n"+works, DiskBacklog)
+	s.write("postmaster.pid", fmt.Sprintln(os.Getpid(), "\n\n1\nstopping"))
+	s.must(os.Chtimes(s.data+"/postmaster.pid", time.Time{}, time.Now().Add(-time.Minute)))
+	if got := outcome(s.push(), s.second); got != retried || pushes(s.first) != 3 {
+		t.Errorf("the segment was %s and the first has %d, want it to stay queued for the second", got, pushes(s.first))
+	}
+}
+
 func TestPushScriptAcceptsAnotherNodesEndOfTimeline(t *testing.T) {
 	s := newFakeServer(t, 1, 9*gibibyte)
 	s.must(UseOnlySecond(s.first.Dir))

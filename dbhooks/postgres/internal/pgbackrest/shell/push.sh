@@ -167,6 +167,9 @@ is_held() { [ -z "$first" ] || [ -e "$first_files/$1.ok" ]; }
 
 # holds_too_much limits the WAL that stays on the disk only for the second repository.
 holds_too_much() {
+	if [ -n "$first" ] && [ "$(cat "$first/archive-dropped" 2>/dev/null)" = "$file" ]; then
+		{ [ -e "$failed" ] || is_too_slow; } && return # the first has given the file up already
+	fi
 	count_queue is_held
 	[ $count -gt 1 ] && measure_disk pg_wal/ || return
 	[ -e "$failed" ] || [ $bytes -gt "$min_reserve" ] || return
@@ -175,9 +178,12 @@ holds_too_much() {
 
 mark_if_held() { is_held "$1" && mark "$1"; }
 
-# await_second fails if the second repository is failing or stalled, but only after the first has
-# caught up, because a server that is shutting down then exits. Without marks the first cannot go on
-# by itself, so the second is then given up.
+# delays_shutdown reports whether the server has been waiting for its archiver for some seconds.
+delays_shutdown() { grep -qx stopping postmaster.pid 2>/dev/null && ! recent postmaster.pid 5; }
+
+# await_second fails if the second repository is failing, stalled or delays a shutdown, but only
+# after the first has caught up, because a server that is shutting down then exits. Without marks
+# the first cannot go on by itself, so the second is then given up.
 await_second() {
 	ticks=0
 	while use "$second" && ! has "$file"; do
@@ -185,7 +191,11 @@ await_second() {
 			working=
 			keep_pushing "$first" && working=yes
 			first_files=$files
-			keep_pushing "$second" && recent "$files" 10 && working=yes
+			if delays_shutdown; then
+				use "$second" && stop_worker
+			else
+				keep_pushing "$second" && recent "$files" 10 && working=yes
+			fi
 			has "$file" && return
 			if [ -n "$unmarked" ] || holds_too_much; then
 				discard ' to the second repository'
