@@ -441,7 +441,8 @@ func TestManagedBackupRejectsBadInput(t *testing.T) {
 	_, err = c.verify(c.primary, id)
 	failsAs(t, err, dbhooks.ErrDamagedBackup, middle)
 	succeed(t, os.Truncate(c.files("backup/shop/" + id + "/bundle/1")[0], 1000))
-	failsAs(t, restore(unchanged), dbhooks.ErrDamagedBackup, "pgbackrest restore")
+	failsAs(t, restore(unchanged), ferryman.ErrInvalid, middle+" in the archive is damaged")
+	failsAs(t, restore(func(j *dbhooks.BackupJob) { j.Target.Backup = id }), dbhooks.ErrDamagedBackup, "pgbackrest restore")
 
 	other := *c
 	other.repository.Cluster = "shop-2"

@@ -35,7 +35,7 @@ import (
 // names. It checks no signatures.
 type slowBucket struct {
 	root string
-	// invented returns names that a folder lists besides its files. Those of folders end in a slash.
+	// invented returns what a folder lists besides its files. Names of folders end in a slash.
 	invented func(folder string) []string
 
 	delay    atomic.Int64 // the least duration of a request

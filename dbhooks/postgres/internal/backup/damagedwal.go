@@ -62,6 +62,7 @@ func (j *Job) dropDamagedSegments(ctx context.Context, a *walArchive) error {
 			return err
 		}
 		if timeline, number := a.parseSegment(name); damaged {
+			a.damaged = append(a.damaged, name)
 			a.segments[timeline] = slices.DeleteFunc(a.segments[timeline], func(n uint64) bool { return n == number })
 		}
 	}

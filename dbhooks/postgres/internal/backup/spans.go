@@ -26,6 +26,8 @@ type walArchive struct {
 	origins map[uint32]string
 	// overwritten is the newest of the cluster's timelines whose history file is another server's.
 	overwritten uint32
+	// damaged holds the segments that are left out of segments for that reason.
+	damaged []string
 	// foreign holds the cluster's timelines under whose numbers another server has archived WAL.
 	foreign []uint32
 	// strays holds the timelines that have backups but do not lead to one of the cluster's.
@@ -212,6 +214,8 @@ func (a *walArchive) spansAlong(line Lineage) (all []Span) {
 			}
 			if next := a.timelineOf(line, s.last+1); slices.Contains(a.foreign, next) {
 				s.Gap = fmt.Sprintf("the archive's WAL for timeline %d was written by another server", next)
+			} else if slices.Contains(a.damaged, s.name(s.last+1)) {
+				s.Gap = "WAL segment " + s.name(s.last+1) + " in the archive is damaged"
 			} else if a.hasLater(line, s.last) {
 				s.Gap = "WAL segment " + s.name(s.last+1) + " is missing from the archive"
 			}
