@@ -38,11 +38,6 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 		settings = append(settings, setting{"a key of database.roles[" + role + "] other than count",
 			spec != ferryman.RoleSpec{Count: spec.Count}, ferryman.FormatControls})
 	}
-	for _, name := range slices.Sorted(maps.Keys(d.Database.Parameters)) {
-		// An older agent would put it into postgresql.conf, where it prevents a start.
-		settings = append(settings, setting{"parameter " + name, strings.HasPrefix(name, "pgbackrest."),
-			ferryman.FormatOperations})
-	}
 	for _, key := range settings {
 		if key.set && a.s.Format < key.since {
 			return refuse("%s is not supported by an older agent in this cluster; omit it, or upgrade all "+

@@ -6,13 +6,14 @@ import (
 	"ferryman"
 )
 
-func TestPgBackRestOptionsNeedFormatOperations(t *testing.T) {
+// The release accepts any parameter, so a refusal would make the agents' states diverge.
+func TestPgBackRestOptionsAreAcceptedInEveryFormat(t *testing.T) {
 	t.Parallel()
 	tuned, older := document(2, "1"), running(t)
 	tuned.Database.Parameters, older.Format = map[string]string{"pgbackrest.process-max": "4"}, ferryman.FormatControls
 	try(t, []row{
 		{"current agents", running(t), accept(tuned), ""},
-		{"older agents", older, accept(tuned), "parameter pgbackrest.process-max is not supported"},
+		{"older agents", older, accept(tuned), ""},
 	})
 }
 
