@@ -256,3 +256,15 @@ func TestUpdateGivesWayToTheRestartOfAHungManagementNode(t *testing.T) {
 		t.Errorf("the management node is not restarted: %+v", d)
 	}
 }
+
+func TestOnlyManagementNodeIsRestartedForADataNodeThatItCannotSee(t *testing.T) {
+	t.Parallel()
+	x := running(t).instance("n1", func(in *ferryman.Instance) { in.Healthy, in.Unobservable = false, "no contact" })
+	x.service("n5", func(s *ferryman.ServiceStatus) {
+		s.Traits.Ops = append(s.Traits.Ops, ferryman.OpUpkeep)
+		s.Instance.Upkeep = []ferryman.Upkeep{{ID: "reconnect", Stops: true}}
+	})
+	if d := plan.Next(x.s, x.v, t0); len(d.Steps) != 1 || d.Steps[0].Op != ferryman.OpUpkeepStop {
+		t.Errorf("the management node is not restarted: %+v", d)
+	}
+}

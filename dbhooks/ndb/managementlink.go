@@ -30,6 +30,15 @@ type linkWatch struct {
 	checked   time.Time
 	pid, node int
 	confirmed bool // by two checks in a row
+	// met has the ID of the process that last had contact with a node. The data nodes do not accept
+	// a new management node until they have restarted, which is not this fault.
+	met map[int]int
+}
+
+func (w *linkWatch) hasMet(node, pid int) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.met[node] == pid
 }
 
 // judgeLinks repeats findIgnoredNode when that is due.
@@ -55,7 +64,8 @@ func (m *managementNode) findIgnoredNode(ctx context.Context, v snapshot) int {
 	status, err := client.Status(ctx)
 	// Reading ndbinfo occupies an API slot, so it is not tried for a node that is simply down.
 	reachable := slices.DeleteFunc(v.topology.OfRole(RoleData), func(p ferryman.Placement) bool {
-		return err != nil || !p.Runs() || hasContact(status, p.ID) || !acceptsConnections(ctx, p.Address)
+		return err != nil || !p.Runs() || hasContact(status, p.ID) || !m.links.hasMet(p.ID, v.process.PID) ||
+			!acceptsConnections(ctx, p.Address)
 	})
 	if len(reachable) == 0 {
 		return 0
@@ -74,6 +84,12 @@ func (m *managementNode) describeLinks(in *ferryman.Instance, v snapshot, status
 	w := &m.links
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.met == nil {
+		w.met = map[int]int{}
+	}
+	for _, id := range in.Membership.Connected {
+		w.met[id] = v.process.PID
+	}
 	if !w.confirmed || w.pid != v.process.PID || hasContact(status, w.node) {
 		return
 	}

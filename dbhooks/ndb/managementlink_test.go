@@ -15,12 +15,14 @@ func TestManagementNodeThatIgnoresADataNode(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		unreachable, notServing, partnerStarts, reconnects bool
+		neverMet                                           bool
 		checks                                             int
 		warns, asks, stops                                 bool
 	}{
 		"confirmed":                  {checks: 2, warns: true, asks: true, stops: true},
 		"seen once":                  {checks: 1},
 		"partitioned or down":        {checks: 2, unreachable: true},
+		"a new management node":      {checks: 2, neverMet: true},
 		"still starting":             {checks: 2, notServing: true},
 		"another data node starts":   {checks: 2, partnerStarts: true, warns: true},
 		"reconnects before the step": {checks: 2, reconnects: true, warns: true, asks: true},
@@ -40,6 +42,9 @@ func TestManagementNodeThatIgnoresADataNode(t *testing.T) {
 					return process{}, nil
 				}
 				return process{proc.ID{PID: server.Process.Pid}, []string{m.defaultsFlag()}}, nil
+			}
+			if !tt.neverMet {
+				c.status()
 			}
 			c.setState(1, mgm.NoContact)
 			switch {

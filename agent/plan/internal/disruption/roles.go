@@ -95,7 +95,10 @@ func (b *Budget) mayBeCause(p, o facts.Placed) bool {
 	c := b.c
 	rollsBack := c.Rollout(ferryman.PartDatabase).Status == ferryman.PartReverting
 	dependent := !o.Traits.Grouped && !o.MayServe() || rollsBack && p.Tier == 0 && o.Status.Instance.Unobservable != ""
-	return c.RestartAdmits(p, o) || !p.Healthy() && o.Observed && o.Tier > p.Tier && dependent
+	// An engine asks for the restart of an arbitrator that has lost sight of a running member.
+	unseen := p.Traits.Arbitrates && len(p.Status.Instance.Upkeep) > 0 && p.Healthy() &&
+		o.Observed && o.Traits.Grouped && o.Status.Instance.Unobservable != ""
+	return c.RestartAdmits(p, o) || unseen || !p.Healthy() && o.Observed && o.Tier > p.Tier && dependent
 }
 
 // isRecovering reports whether p is a member of a group that is starting and makes progress,
