@@ -242,6 +242,21 @@ func (c Catalog) chosenBase(t RestoreTarget) (Backup, error) {
 	return chosen, nil
 }
 
+// CheckSound fails if the backup with that ID is damaged, and names the alternatives.
+// Without a log, an earlier backup has other data, so the operator has to choose it.
+func (c Catalog) CheckSound(id string, damaged []string) error {
+	if !slices.Contains(damaged, id) {
+		return nil
+	}
+	remedy := "there is no earlier sound one; name it as the target to try it anyway"
+	for _, b := range c.Backups[:max(c.Index(id), 0)] {
+		if !slices.Contains(damaged, b.ID) {
+			remedy = "name the earlier backup " + b.ID + " as the target, or this one to try it anyway"
+		}
+	}
+	return fmt.Errorf("%w: backup %s was found damaged; %s", ErrInvalid, id, remedy)
+}
+
 // EndsBefore reports whether the time or position of t lies after the end of the newest range.
 func (c Catalog) EndsBefore(t RestoreTarget) bool {
 	n := len(c.Ranges)

@@ -61,8 +61,8 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	case err != nil && r.BackupStatusOf(b.Second).EndUnknown && catalog.EndsBefore(t):
 		// The node finds out where the archive ends.
 		preview.Backup, err = catalog.Base(ferryman.RestoreTarget{FromBackup: t.FromBackup}, true)
-	case err == nil && !traits.PointInTime:
-		preview.Target = ferryman.RestoreTarget{Backup: preview.Backup.ID}
+	case err == nil && !traits.PointInTime && t.Backup == "":
+		preview.Target, err = ferryman.RestoreTarget{Backup: preview.Backup.ID}, catalog.CheckSound(preview.Backup.ID, b.Damaged)
 	}
 	return preview, ferryman.AdviseFor(b.Second, err)
 }

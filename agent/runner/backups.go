@@ -435,26 +435,16 @@ func planFromCatalog(
 	if job.Backup, err = catalog.Base(target, e.BackupTraits().PointInTime); err != nil {
 		return job, err
 	}
-	if !e.BackupTraits().PointInTime && target.Backup == "" && slices.Contains(job.Damaged, job.Backup.ID) {
-		return job, refuseDamaged(catalog, job)
+	if !e.BackupTraits().PointInTime && target.Backup == "" {
+		if err := catalog.CheckSound(job.Backup.ID, job.Damaged); err != nil {
+			return job, err
+		}
 	}
 	job.Target = target
 	if n := len(catalog.Ranges); n > 0 && target == (ferryman.RestoreTarget{}) {
 		job.Reach = catalog.Ranges[n-1].End
 	}
 	return job, nil
-}
-
-// refuseDamaged names the alternatives to job's backup. Without a log, an earlier backup has other
-// data, so the operator has to choose it.
-func refuseDamaged(catalog ferryman.Catalog, job dbhooks.BackupJob) error {
-	remedy := "there is no earlier sound one; name it as the target to try it anyway"
-	for _, b := range catalog.Backups[:catalog.Index(job.Backup.ID)] {
-		if !slices.Contains(job.Damaged, b.ID) {
-			remedy = "name the earlier backup " + b.ID + " as the target, or this one to try it anyway"
-		}
-	}
-	return fmt.Errorf("%w: backup %s was found damaged; %s", ferryman.ErrInvalid, job.Backup.ID, remedy)
 }
 
 // activateRestore stops the server of an engine with one primary and swaps its data. There is no

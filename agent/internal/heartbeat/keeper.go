@@ -42,6 +42,10 @@ type Keeper struct {
 	Request func(context.Context, ferryman.Request) error
 	Log     *slog.Logger
 
+	// reportedMissing has the repositories whose missing owner record has caused a check. The
+	// primary may well see the record, so that happens only once.
+	reportedMissing sync.Map
+
 	mu        sync.Mutex
 	firstSeen map[string]time.Time // the first heartbeat that CheckTakeOver read, by repository and owner
 }
@@ -102,6 +106,9 @@ func (k *Keeper) renew(ctx context.Context, s ferryman.State, b *ferryman.Backup
 	defer closeStore()
 	folder := nativebackup.OwnerFolder(k.Engine, r)
 	t, err := backupstore.ReadTenure(ctx, store, folder)
+	if t.Cluster != "" {
+		k.reportedMissing.Delete(b.Repository)
+	}
 	switch {
 	case t.Cluster == s.Cluster && (time.Since(t.Heartbeat).Abs() >= renewAfter || !slices.Equal(t.Damaged, b.Damaged)):
 		return backupstore.WriteHeartbeat(ctx, store, folder,
@@ -111,7 +118,10 @@ func (k *Keeper) renew(ctx context.Context, s ferryman.State, b *ferryman.Backup
 	}
 	reason := "the backup repository now belongs to cluster " + t.Cluster
 	if t.Cluster == "" {
-		reason = "the backup repository has lost its owner record"
+		if _, reported := k.reportedMissing.LoadOrStore(b.Repository, true); reported {
+			return fmt.Errorf("this host finds no owner record in %s; check that its storage is mounted", b.Repository)
+		}
+		reason = "node " + k.Node + " finds no owner record in the backup repository"
 	}
 	return k.Request(ctx, ferryman.Request{Kind: ferryman.RequestListBackups, Second: b.Second, By: k.Node, Reason: reason})
 }

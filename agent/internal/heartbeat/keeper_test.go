@@ -142,8 +142,9 @@ func TestLostOwnerRecordCausesACheck(t *testing.T) {
 	s := newSite(t, "orders-1", t.TempDir())
 	s.beat()
 	s.state.Backups.Prepare.Step = 1
-	if s.beat(); s.requests != 1 {
-		t.Errorf("got %d requests, want one after the cluster has owned the repository", s.requests)
+	s.beat()
+	if err := s.renew(t.Context(), s.state, s.state.BackupSet(false)); err == nil || s.requests != 1 {
+		t.Errorf("got %d requests and %v, want one request and then an error", s.requests, err)
 	}
 }
 
