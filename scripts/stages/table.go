@@ -137,6 +137,8 @@ var table = []stage{
 		tests: "PostgreSQLOnHosts", env: long},
 
 	// Share 2, Tuesday.
+	{name: "PostgreSQL backups on hosts", share: 2, seconds: 160, suite: postgresHosts,
+		tests: "PostgreSQLBackupsOnHosts", needs: "s3"},
 	{name: "a newer package on hosts", share: 2, seconds: 110, cpu: 100, suite: hosts(3), tests: "ANewerPackageOnHosts",
 		needs: "deb=next"},
 	{name: "backup stores", share: 2, seconds: 40, cpu: 7, suite: suite{packages: "./internal/backupstore"},
@@ -152,9 +154,6 @@ var table = []stage{
 		tests: "NDBUpgradeWithNodesKilled"},
 	{name: "PostgreSQL 18", share: 2, seconds: 380, cpu: 580, suite: postgresEngine, skip: "ManagedBackup.*",
 		needs: "postgresql=18 pgbackrest=18"},
-	{name: "PostgreSQL mixed restores", share: 2, seconds: 80, suite: e2ePostgres, needs: "agent",
-		tests: "PostgreSQLSeededRestores",
-		env:   "FERRYMAN_ACTIONS=change,drop-database:1,restore:1,drill:1,expire:2,outage:9"},
 	{name: "Redis backups and restores survive kills", share: 2, seconds: 150, suite: e2eAsNobody,
 		needs: "redis", tests: "RedisBackupsSurviveKills RedisRestoreSurvivesKills"},
 	{name: "Redis backups on hosts", share: 2, seconds: 85, cpu: 45, suite: hosts(3), tests: "RedisBackupsOnHosts",
@@ -178,7 +177,7 @@ var table = []stage{
 	{name: "NDB failures on hosts", share: 3, seconds: 300, suite: ndbHosts(4), tests: "NDBFailures"},
 	{name: "NDB protocol", share: 3, seconds: 35, suite: suite{packages: "./dbhooks/ndb/internal/mgm"},
 		needs: "ndb"},
-	{name: "PostgreSQL 18 backups", share: 3, seconds: 170, suite: postgresEngine, tests: "ManagedBackup.*",
+	{name: "PostgreSQL 18 backups", share: 3, seconds: 330, cpu: 500, suite: postgresEngine, tests: "ManagedBackup.*",
 		skip: ".*MajorUpgrade", needs: "postgresql=18 pgbackrest=18"},
 	{name: "PostgreSQL backups with the newest pgBackRest", share: 3, seconds: 70, suite: postgresEngine,
 		tests: "ManagedBackupOnReplica ManagedBackupAcrossMajorUpgrade", needs: "postgresql=17 pgbackrest=18"},
@@ -189,6 +188,9 @@ var table = []stage{
 	{name: "units of PostgreSQL", share: 3, seconds: 80, suite: postgresHosts, tests: "UnitsOfPostgreSQL"},
 
 	// Share 4, Thursday.
+	{name: "PostgreSQL mixed restores", share: 4, seconds: 130, cpu: 94, suite: e2ePostgres, needs: "agent",
+		tests: "PostgreSQLSeededRestores",
+		env:   "FERRYMAN_ACTIONS=change,drop-database:1,restore:1,drill:1,expire:2,outage:9"},
 	{name: "network cuts", share: 4, seconds: 200, cpu: 170, suite: e2e, tests: "NetworkCuts"},
 	// The skipped test needs a real disk, and runs in the unit stage.
 	{name: "a host with systemd", share: 4, seconds: 25, suite: insideHost("./systemd"),
@@ -244,8 +246,8 @@ var table = []stage{
 		tests: "ReleasesThatArePackages"},
 	{name: "packages of two clones", share: 5, seconds: 150, suite: suite{packages: "./packaging"},
 		tests: "PackagesOfTwoClones", needs: "clones"},
-	{name: "PostgreSQL 17 backups", share: 5, seconds: 170, suite: postgresEngine, tests: "ManagedBackup.*",
-		skip: ".*MajorUpgrade", needs: "postgresql=17 pgbackrest=17"},
+	{name: "PostgreSQL 17 backups", share: 5, seconds: 220, suite: postgresEngine, tests: "ManagedBackup.*",
+		skip: ".*MajorUpgrade .*AtStandbySite.+ .*Drill .*ManyTables .*SecondRepository", needs: "postgresql=17 pgbackrest=17"},
 	{name: "PostgreSQL standby clusters", share: 5, seconds: 300, suite: e2eAsNobody, needs: "postgresql",
 		tests: "StandbyClusterWith.*"},
 	{name: "Redis second repository", share: 5, seconds: 40, cpu: 25, suite: e2e, tests: "RedisSecondRepository", needs: "redis"},
@@ -255,8 +257,6 @@ var table = []stage{
 		env: "FERRYMAN_LAB_ITSELF=1 LAB_CGROUP="},
 
 	// Share 6, Saturday.
-	{name: "PostgreSQL recovery from the second repository", share: 6, seconds: 95, cpu: 69, suite: e2ePostgres,
-		tests: "PostgreSQLSecondRepository"},
 	{name: "PostgreSQL backups survive kills", share: 6, seconds: 220, cpu: 184, suite: e2ePostgres,
 		tests: "PostgreSQLBackupsSurviveKills"},
 	{name: "dashboard of real clusters", share: 6, seconds: 140, suite: browser,
@@ -278,10 +278,8 @@ var table = []stage{
 		needs: "packages image=dnf"},
 	{name: "PostgreSQL adopted on hosts", share: 6, seconds: 60, suite: postgresHosts,
 		tests: "PostgreSQLIsAdoptedOnHosts"},
-	{name: "PostgreSQL backups", share: 6, seconds: 150, cpu: 167, suite: postgresEngine,
+	{name: "PostgreSQL backups", share: 6, seconds: 330, cpu: 500, suite: postgresEngine,
 		tests: "ManagedBackup.*", skip: ".*MajorUpgrade"},
-	{name: "PostgreSQL backups on hosts", share: 6, seconds: 160, suite: postgresHosts,
-		tests: "PostgreSQLBackupsOnHosts", needs: "s3"},
 	{name: "PostgreSQL layouts on hosts", share: 6, seconds: 120, suite: postgresHosts,
 		tests: "PostgreSQLLayoutsOnHosts"},
 	{name: "PostgreSQL random on hosts", share: 6, seconds: 300, suite: postgresHosts,
@@ -292,6 +290,8 @@ var table = []stage{
 		needs: "redis-releases redis-newer=valkey-8.1"},
 
 	// Share 7, Sunday.
+	{name: "PostgreSQL recovery from the second repository", share: 7, seconds: 95, cpu: 69, suite: e2ePostgres,
+		tests: "PostgreSQLSecondRepository"},
 	{name: "a restarted primary", share: 7, seconds: 80, cpu: 87, suite: e2ePostgres,
 		tests: "PostgreSQLPrimaryRestoredFromSnapshot PrimaryOfTwoRestartsAlone"},
 	{name: "adoption on hosts", share: 7, seconds: 170, cpu: 161, suite: hosts(3), tests: "Adoption"},

@@ -172,7 +172,8 @@ func TestPushScriptProtectsTheDiskWhenBothRepositoriesFail(t *testing.T) {
 	s := newFakeServer(t, 3, gibibyte)
 	s.configure(s.first, fails, DiskBacklog)
 	s.configure(s.second, fails, DiskBacklog)
-	if !s.push() && !s.push() || LastDrop(s.first.Dir).IsZero() || LastDrop(s.second.Dir).IsZero() {
+	s.push() // it may only find that the repositories fail
+	if !s.push() || LastDrop(s.first.Dir).IsZero() || LastDrop(s.second.Dir).IsZero() {
 		t.Error("the segment was not discarded for both repositories")
 	}
 }
