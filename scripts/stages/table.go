@@ -137,6 +137,8 @@ var table = []stage{
 		tests: "PostgreSQLOnHosts", env: long},
 
 	// Share 2, Tuesday.
+	{name: "PostgreSQL layouts on hosts", share: 2, seconds: 120, suite: postgresHosts,
+		tests: "PostgreSQLLayoutsOnHosts"},
 	{name: "PostgreSQL backups on hosts", share: 2, seconds: 160, suite: postgresHosts,
 		tests: "PostgreSQLBackupsOnHosts", needs: "s3"},
 	{name: "a newer package on hosts", share: 2, seconds: 110, cpu: 100, suite: hosts(3), tests: "ANewerPackageOnHosts",
@@ -280,8 +282,6 @@ var table = []stage{
 		tests: "PostgreSQLIsAdoptedOnHosts"},
 	{name: "PostgreSQL backups", share: 6, seconds: 330, cpu: 500, suite: postgresEngine,
 		tests: "ManagedBackup.*", skip: ".*MajorUpgrade"},
-	{name: "PostgreSQL layouts on hosts", share: 6, seconds: 120, suite: postgresHosts,
-		tests: "PostgreSQLLayoutsOnHosts"},
 	{name: "PostgreSQL random on hosts", share: 6, seconds: 300, suite: postgresHosts,
 		tests: "PostgreSQLRandom"},
 	{name: "Redis with race detector", share: 6, seconds: 90, suite: redisEngine,
