@@ -624,3 +624,29 @@ func TestManagedBackupLateLastSegmentSplitsNoRange(t *testing.T) {
 		t.Errorf("got ranges %+v, want one", ranges)
 	}
 }
+
+// The new timeline's history names the failover's timeline as its parent, but at a lower LSN.
+func TestManagedBackupAfterRestoreToBeforeAFailover(t *testing.T) {
+	t.Parallel()
+	c := startBackupCluster(t, nil)
+	replica := c.addReplica()
+	c.backUp(c.primary, true)
+	awaitNextSecond()
+	target := ferryman.RestoreTarget{Time: c.insert(0)}
+	for k := range 6 {
+		c.insert(1 + k)
+		c.switchSegment()
+	}
+	c.failOver(replica)
+	c.insert(7)
+	c.prepare()
+
+	c.restoreCluster(c.primary, target)
+	c.insert(8)
+	c.prepare()
+	c.restores(ferryman.RestoreTarget{}, "0 8")
+	c.backUp(c.primary, true)
+	if gap := c.catalog().Gap; gap != "" {
+		t.Errorf("got the gap %q after a new backup", gap)
+	}
+}

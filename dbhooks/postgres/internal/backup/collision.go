@@ -29,7 +29,7 @@ func (j *Job) dropForeignTimelines(ctx context.Context, a *walArchive) error {
 		for i, b := range line[1:] {
 			start := timelineStart{j.Repository.Repository.String(), a.Database.System(), b.Timeline, line[i].End}
 			_, archived := slices.BinarySearch(a.segments[b.Timeline], a.number(start.at))
-			if _, known := j.manager.archivedStarts.Load(start); known || !archived {
+			if _, known := j.manager.archivedStarts.Load(start); known || !archived || b.End == start.at {
 				continue
 			}
 			switch found, err := j.findStart(ctx, a, start); {

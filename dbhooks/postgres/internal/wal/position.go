@@ -69,6 +69,9 @@ type Branch struct {
 }
 
 // ParseBranches parses a timeline history file, which has one line per ancestor timeline.
+//
+// A recovery that stops before its target timeline began still names that timeline as the parent,
+// with an LSN below those of earlier lines. Such an ancestor is returned with an empty extent.
 func ParseBranches(text string) []Branch {
 	var all []Branch
 	for line := range strings.Lines(text) {
@@ -83,6 +86,9 @@ func ParseBranches(text string) []Branch {
 		if end, err := ParseLSN(words[1]); err == nil {
 			all = append(all, Branch{uint32(timeline), end})
 		}
+	}
+	for i := len(all) - 2; i >= 0; i-- {
+		all[i].End = min(all[i].End, all[i+1].End)
 	}
 	return all
 }
