@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"ferryman"
@@ -170,15 +171,24 @@ func (e *server) saveSnapshot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := e.client.Do(ctx, "bgsave", "schedule").Err(); err != nil {
-		return err
-	}
+	// LASTSAVE reads a coarser clock than TIME, so a quick save may still bear the previous second.
+	// It is then repeated, like one that Redis has canceled.
+	requested := false
 	return dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
-		in, err := queryInfo(ctx, e.client)
-		done := in["rdb_bgsave_in_progress"] == "0"
-		if err == nil && done && in["rdb_last_bgsave_status"] != "ok" {
-			err = errors.New("BGSAVE failed; see the Redis log")
+		const what = "saving a snapshot"
+		now, err := queryInfo(ctx, e.client)
+		switch {
+		case err != nil || now["rdb_bgsave_in_progress"] != "0":
+			return false, what, err
+		case requested && now["rdb_last_bgsave_status"] != "ok":
+			return false, what, errors.New("BGSAVE failed; see the Redis log")
+		case requested && int64(now.number("rdb_last_save_time")) > before:
+			return true, "", nil
 		}
-		return err == nil && done && int64(in.number("rdb_last_save_time")) > before, "saving a snapshot", err
+		err = e.client.Do(ctx, "bgsave", "schedule").Err()
+		if requested = requested || err == nil; err != nil && strings.Contains(err.Error(), "already in progress") {
+			err = nil
+		}
+		return false, what, err
 	})
 }

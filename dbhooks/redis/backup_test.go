@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"ferryman"
@@ -100,6 +101,32 @@ func TestSnapshotIsReadWhileItIsSaved(t *testing.T) {
 	_, err := primary.snapshot(func() { primary.command("FLUSHALL") }) // kills the save
 	if err == nil || !strings.Contains(err.Error(), "BGSAVE failed") {
 		t.Errorf("got %v, want a failed BGSAVE", err)
+	}
+}
+
+// A canceled save leaves LASTSAVE unchanged, as does one that ends just after the turn of a second.
+func TestSaveThatLeavesLastSaveUnchangedIsRepeated(t *testing.T) {
+	t.Parallel()
+	primary, _ := newPair(t)
+	primary.await(func(in ferryman.Instance) bool { return in.Healthy && in.Unsaved == "" })
+	primary.command("CONFIG SET rdb-key-save-delay 60000000")
+	primary.command("SET key later")
+	saved := make(chan error, 1)
+	go func() { saved <- redis.SaveSnapshot(timeout(t), primary.Engine) }()
+	var child int
+	primary.await(func(ferryman.Instance) bool {
+		files, _ := filepath.Glob(filepath.Join(primary.cfg.Dir, "temp-[0-9]*.rdb"))
+		for _, file := range files {
+			_, _ = fmt.Sscanf(filepath.Base(file), "temp-%d.rdb", &child) // the pattern has a digit
+		}
+		return child != 0
+	})
+	primary.command("CONFIG SET rdb-key-save-delay 0")
+	if err := errors.Join(syscall.Kill(child, syscall.SIGUSR1), <-saved); err != nil {
+		t.Fatal(err)
+	}
+	if got := primary.command("INFO persistence"); !strings.Contains(got, "rdb_changes_since_last_save:0") {
+		t.Errorf("the latest write was not saved:\n%s", got)
 	}
 }
 

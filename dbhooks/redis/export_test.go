@@ -71,3 +71,13 @@ func BeginSave(ctx context.Context, e *Engine) error {
 	}
 	return file.Close()
 }
+
+// SaveSnapshot saves a snapshot as a checkpoint does.
+func SaveSnapshot(ctx context.Context, e *Engine) error {
+	db, err := e.dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.client.Close()
+	return db.saveSnapshot(ctx)
+}
