@@ -276,6 +276,8 @@ func (c Catalog) rangeOf(t RestoreTarget) (RestoreRange, error) {
 	switch {
 	case len(found) == 1 || len(found) > 1 && t.Position == 0:
 		return found[len(found)-1], nil
+	case t.Position == 0 && next >= 0 && c.mayHaveEnded(t.Time, c.Ranges[next]):
+		return c.Ranges[next], nil
 	case len(found) > 1:
 		why = "the database has reached this LSN more than once, on different timelines; specify a time instead"
 	case t.Position != 0 || len(c.Ranges) == 0:
@@ -290,6 +292,14 @@ func (c Catalog) rangeOf(t RestoreTarget) (RestoreRange, error) {
 			timestamp(c.Ranges[next-1].To), timestamp(c.Ranges[next].From))
 	}
 	return RestoreRange{}, fmt.Errorf("%w: cannot restore to %s: %s", ErrInvalid, t, why)
+}
+
+// mayHaveEnded reports whether the backup with which r begins may have ended by t, which is before
+// r. A backup's end is known to a second, and such a time was listed until the next commit.
+func (c Catalog) mayHaveEnded(t time.Time, r RestoreRange) bool {
+	return slices.ContainsFunc(c.Backups, func(b Backup) bool {
+		return !b.Ended.After(t) && r.From.Sub(b.Ended) <= time.Second
+	})
 }
 
 // ArchiveStatus is how far a primary has archived its log.

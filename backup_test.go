@@ -31,6 +31,21 @@ func catalogWithGap() ferryman.Catalog {
 	}
 }
 
+func TestTheSecondInWhichABackupEndedStaysRestorable(t *testing.T) {
+	t.Parallel()
+	c := ferryman.Catalog{
+		Backups: []ferryman.Backup{{ID: "f1", Ended: hour(1)}},
+		Ranges:  []ferryman.RestoreRange{{From: hour(1), To: hour(1)}},
+	}
+	c.Ranges[0].Extend(hour(2), lsn(200))
+	if b, err := c.Base(ferryman.RestoreTarget{Time: hour(1)}, true); b.ID != "f1" {
+		t.Errorf("the time that was listed before the range grew: got %q, %v; want f1", b.ID, err)
+	}
+	if _, err := c.Base(ferryman.RestoreTarget{Time: hour(1).Add(-time.Microsecond)}, true); err == nil {
+		t.Error("a time before the backup's end was accepted")
+	}
+}
+
 func TestCatalogBase(t *testing.T) {
 	t.Parallel()
 	type target = ferryman.RestoreTarget

@@ -83,6 +83,13 @@ func (c Catalog) plan(t ferryman.RestoreTarget, reach ferryman.Place) (RecoveryP
 			return s.planTime(t.Time), nil
 		}
 	}
+	// Only the recovery can tell whether a commit in the first backup's last second is in the way.
+	for _, s := range slices.Backward(c.Spans) {
+		from, _, ok := s.period()
+		if ok && !s.Alone && t.Time.Before(from) && !t.Time.Before(s.Backups[0].ended) && !t.Time.Before(s.since) {
+			return s.planTime(t.Time), nil
+		}
+	}
 	return RecoveryPlan{}, fmt.Errorf("%w: %s is outside the ranges that can be restored; see `ferryman backups list`",
 		ferryman.ErrInvalid, t)
 }

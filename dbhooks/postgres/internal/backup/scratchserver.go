@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
@@ -194,6 +195,9 @@ func (l *scratchLog) failure() error {
 		if damageSigns.MatchString(fetch) {
 			return fmt.Errorf("%w: %s", dbhooks.ErrDamagedBackup, cause)
 		}
+	} else if strings.Contains(cause, "stop point is before consistent recovery point") {
+		return fmt.Errorf("%w: the backup contains a commit that is later than the target; choose a target "+
+			"after the backup's end, or an earlier backup", ferryman.ErrInvalid)
 	} else if damageSigns.MatchString(cause) {
 		return fmt.Errorf("%w: %s", dbhooks.ErrDamagedBackup, cause)
 	}

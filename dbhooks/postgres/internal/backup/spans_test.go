@@ -97,6 +97,20 @@ func TestLatestRestoreIsRefusedAtGap(t *testing.T) {
 	}
 }
 
+func TestTimeInTheSecondOfTheFirstBackupsEnd(t *testing.T) {
+	ended := time.Date(2027, 1, 4, 1, 0, 0, 0, time.UTC)
+	a := testArchive(map[uint32][][2]uint64{1: {{2, 4}}}, nil, [2]uint64{1, 2})
+	a.backups[0].ended = ended
+	spans, _ := a.spans()
+	spans[0].LastCommit = ended.Add(time.Minute)
+	for after, usable := range map[time.Duration]bool{-time.Microsecond: false, 0: true, time.Second / 2: true} {
+		p, err := Catalog{Spans: spans}.plan(ferryman.RestoreTarget{Time: ended.Add(after)}, ferryman.Place{})
+		if got := err == nil && p.Base.Label == "2"; got != usable {
+			t.Errorf("%s after the backup's end: got backup %q, %v; want usable=%t", after, p.Base.Label, err, usable)
+		}
+	}
+}
+
 func TestSegmentSizeIsDerivedFromBackups(t *testing.T) {
 	for _, size := range []uint64{1 << 20, 16 << 20, 1 << 30} {
 		b := BaseBackup{Timeline: 1, Start: wal.LSN(3*size + 40)}
