@@ -287,8 +287,8 @@ func (c Catalog) rangeOf(t RestoreTarget) (RestoreRange, error) {
 	case next < 0:
 		why = "the latest restorable time is " + timestamp(c.Ranges[len(c.Ranges)-1].To)
 	default:
-		why = fmt.Sprintf("the WAL archive has a gap from %s to %s, when WAL was lost or the cluster "+
-			"was being restored",
+		why = fmt.Sprintf("the WAL archive has a gap from %s to %s, when WAL was lost, the cluster "+
+			"was being restored, or a new tablespace had no backup",
 			timestamp(c.Ranges[next-1].To), timestamp(c.Ranges[next].From))
 	}
 	return RestoreRange{}, fmt.Errorf("%w: cannot restore to %s: %s", ErrInvalid, t, why)
@@ -317,6 +317,9 @@ type ArchiveStatus struct {
 	FullIn Duration `json:"fullIn,omitempty"`
 	// Dropped is when log was last discarded without being archived. A backup follows.
 	Dropped time.Time `json:"dropped,omitzero"`
+	// Altered is when the database last changed in a way that may need a new backup, as by
+	// CREATE TABLESPACE. A check of the repository follows.
+	Altered time.Time `json:"altered,omitzero"`
 }
 
 // RestorePoint is what a restored copy contains.

@@ -133,7 +133,9 @@ func (s backupSchedule) isScheduled(last time.Time, every ferryman.Period) bool 
 }
 
 func (s backupSchedule) prepareIsDue() bool {
-	return isRequested(s.Prepare) || s.Prepare.Error != "" || s.PreparedEpoch != s.c.State.BackupEpoch() ||
+	archive := s.c.View.ArchiveOf(s.c.State, s.Second)
+	altered := archive != nil && archive.Altered.After(s.Prepare.Began) && archive.Altered.Before(s.c.Now)
+	return altered || isRequested(s.Prepare) || s.Prepare.Error != "" || s.PreparedEpoch != s.c.State.BackupEpoch() ||
 		s.c.Now.Sub(s.Prepare.Began) >= prepareEvery || !s.Second && demotionAwaitsRepository(s.c)
 }
 

@@ -69,6 +69,7 @@ func TestBackupSchedule(t *testing.T) {
 		x.open(op, name, backupArgs)
 		return x.view(name, func(v *ferryman.NodeView) { v.Status.Running = []uint64{x.s.LastStep} })
 	}
+	altered := func(in *instance) { in.Archive = &ferryman.ArchiveStatus{Altered: t0.Add(-time.Millisecond)} }
 	dropped := func(in *instance) { in.Archive = &ferryman.ArchiveStatus{Dropped: t0.Add(-time.Minute)} }
 	long := running(backedUp(due), ferryman.OpBackupCreate, "n2")
 	long.s.Ledger[0].Since = t0.Add(-9 * time.Hour)
@@ -88,6 +89,8 @@ func TestBackupSchedule(t *testing.T) {
 		{"a running backup is kept while its node is briefly unreachable", running(backedUp(due), ferryman.OpBackupCreate, "n2").silent("n2", time.Second), "", "unreachable"},
 		{"a new epoch prepares first", backedUp(func(b *backupState) { due(b); b.PreparedEpoch = 2 }), "backup-prepare n1", ""},
 		{"a gap in the WAL archive triggers a backup", backedUp(func(b *backupState) { b.Catalog.Gap = "WAL is missing" }), "backup-create n2", ""},
+		{"a new tablespace triggers a check", backedUp(func(b *backupState) { b.Prepare.Began = t0.Add(-time.Minute) }).
+			instance("n1", altered), "backup-prepare n1", ""},
 		{"dropped WAL triggers a backup", backedUp(nil).instance("n1", dropped), "backup-create n2", ""},
 		{"a backup waits until archiving is enabled", backedUp(func(b *backupState) { due(b); b.Archiving = true }).withArchiveTarget(), "", "backup"},
 		{"an unverified backup is verified", backedUp(func(b *backupState) { old(b); b.Verified = nil }), "backup-verify n2", ""},

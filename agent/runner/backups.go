@@ -493,7 +493,7 @@ func lastingArchive(a *ferryman.ArchiveStatus) *ferryman.ArchiveStatus {
 	if a == nil {
 		return nil
 	}
-	return &ferryman.ArchiveStatus{Error: a.Error, Dropped: a.Dropped}
+	return &ferryman.ArchiveStatus{Error: a.Error, Dropped: a.Dropped, Altered: a.Altered}
 }
 
 // dropCatalogs removes the catalogs from recorded outcomes. They are large, and the leader has read

@@ -239,6 +239,9 @@ func (a *applier) backupSucceeded(b *ferryman.BackupSet, st ferryman.Step, resul
 			a.event("archive", ferryman.EventArchiveGap, st.Node, st.ID, true,
 				"a new backup is due%s, because point-in-time recovery cannot restore "+
 					"recent changes without one: %s", where, c.Gap)
+			if st.Op == ferryman.OpBackupExpire && a.s.Format >= ferryman.FormatOperations {
+				b.Prepare.Requested = a.s.LastStep + 1 // only a gap that a check has seen causes a backup
+			}
 		}
 		b.Catalog, b.Listed = c.Trimmed(), a.at
 	}

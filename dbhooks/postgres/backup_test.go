@@ -517,7 +517,14 @@ func TestManagedBackupWithTablespaces(t *testing.T) {
 	c.bootstrap(onDisks(t, map[string]string{}))
 	c.prepare()
 	first := c.backUp(c.primary, true)
+	awaitNextSecond()
+	c.primary.ask("create table plain as select 1 k")
+	early := time.Now()
+	c.primary.ask("insert into plain values (2)")
+	justBefore := time.Now()
 	c.primary.addTablespace()
+	created := time.Now()
+	c.primary.ask("insert into plain values (3)")
 	c.prepare()
 	_, err := c.verify(c.primary, first)
 	failsWith(t, err, "would overwrite its live files")
@@ -531,6 +538,23 @@ func TestManagedBackupWithTablespaces(t *testing.T) {
 	c.prepare()
 	_, err = c.verify(c.primary, second)
 	succeed(t, err)
+	besideLiveFiles := func(at time.Time) (string, error) {
+		job := c.job()
+		job.Target.Time, job.Dir = at, filepath.Join(shortTempDir(t), "copy")
+		_, err := c.primary.RestoreBackup(c.context(), job)
+		return job.Dir, err
+	}
+	for at, want := range map[time.Time]string{early: "1", justBefore: "2"} {
+		dir, err := besideLiveFiles(at)
+		succeed(t, err)
+		if got := c.askCopy(dir, "select count(*) from plain"); got != want {
+			t.Errorf("a restore to before CREATE TABLESPACE: got %s rows, want %s", got, want)
+		}
+	}
+	_, err = besideLiveFiles(created)
+	failsWith(t, err, "would overwrite its live files")
+	_, err = c.catalog().Base(ferryman.RestoreTarget{Time: created}, true)
+	failsWith(t, err, "a new tablespace had no backup") // it is not listed
 	dir, err := c.restoreInto(ferryman.RestoreTarget{Time: before})
 	succeed(t, err)
 	const count = "select count(*) from spaced"

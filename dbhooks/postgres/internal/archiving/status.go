@@ -90,6 +90,9 @@ func (m *Manager) observe(
 		Pending: ferryman.Bytes(uint64(p.Waiting) * p.Segment), Dropped: m.lastDrop(p, &history.observed),
 		Error: m.DescribeFailure(p),
 	}
+	if links, err := fsutil.ModTime(filepath.Join(p.Data, datadir.TablespaceLinks)); err == nil {
+		status.Altered = links.UTC()
+	}
 	if status.Error != "" {
 		backlog, _ := serverconf.ParseBacklog(parameters)
 		disk := datadir.DiskUsage(filepath.Join(p.Data, wal.DirName))

@@ -45,10 +45,10 @@ func (m *Manager) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out f
 			m.forgetCoveredGap(c)
 		}
 		out = ferryman.Catalog{Backups: c.backups, Ranges: c.ranges(), Gap: c.gap()}
-		if newest := out.Newest(); newest != nil && out.Gap == "" {
-			out.Gap, err = j.describeNewTablespace(ctx, newest.ID, c.Spans[len(c.Spans)-1].Database.System())
+		if len(c.Spans) == 0 {
+			return nil
 		}
-		return err
+		return j.excludeNewTablespaces(ctx, &out, c.Spans[len(c.Spans)-1].Database.System())
 	})
 	return out, err
 }

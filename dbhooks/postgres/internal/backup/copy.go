@@ -57,7 +57,7 @@ func (j *Job) NewCopy(ctx context.Context, p RecoveryPlan) (c *RestoredCopy, err
 	for i, t := range c.Base.Tablespaces { // a standby's backup was taken from scratch directories
 		c.Base.Tablespaces[i].Destination = datadir.SpareOrigin(t.Destination, verifySuffix)
 	}
-	return c, j.checkTablespaces(ctx, p, c.Base)
+	return c, c.checkTablespaces(ctx)
 }
 
 // FinalVolumes returns where the copy belongs if it replaces the node's data.

@@ -3,17 +3,12 @@ package backup
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
-	"ferryman/dbhooks/postgres/internal/control"
-	"ferryman/dbhooks/postgres/internal/datadir"
-	"ferryman/dbhooks/postgres/internal/pgbackrest"
-	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
@@ -162,108 +157,4 @@ func (s Span) firstAfter(matches func(BaseBackup) bool) string {
 		return s.Backups[i].Label
 	}
 	return ""
-}
-
-// liveTablespaces returns the locations of the cluster's tablespaces by OID, if its database is the
-// given system. The primary may have one that this node has not replayed yet.
-func (j *Job) liveTablespaces(ctx context.Context, system string) map[string]string {
-	all := map[string]string{}
-	if c, err := control.Read(j.data); err != nil || c.System != system {
-		return all
-	}
-	here, _ := datadir.VolumesOf(j.data) // PlaceCopy reports an error
-	for _, v := range here {
-		if v.OID() != "" {
-			all[v.OID()] = v.Dir
-		}
-	}
-	if j.Primary == "" {
-		return all
-	}
-	ctx, cancel := context.WithTimeout(ctx, session.UpkeepTimeout)
-	defer cancel()
-	if c, err := j.manager.dialer.Dial(ctx, j.Primary); err == nil { // a restore must work without it
-		defer c.Close()
-		_ = c.Query(ctx, `select coalesce(json_object_agg(oid, pg_tablespace_location(oid)), '{}')
-			from pg_tablespace where pg_tablespace_location(oid) like '/%'`, &all)
-	}
-	return all
-}
-
-// missingFrom returns the locations of the tablespaces that a backup does not contain.
-func missingFrom(b pgbackrest.Backup, tablespaces map[string]string) []string {
-	rest := maps.Clone(tablespaces)
-	for _, t := range b.Tablespaces {
-		delete(rest, t.OID.String())
-	}
-	return slices.Sorted(maps.Values(rest))
-}
-
-// describeNewTablespace returns a gap if a tablespace is newer than the backup, or "".
-func (j *Job) describeNewTablespace(ctx context.Context, label, system string) (string, error) {
-	live := j.liveTablespaces(ctx, system)
-	if len(live) == 0 {
-		return "", nil
-	}
-	b, err := j.Tool.Describe(ctx, label)
-	if added := missingFrom(b, live); err == nil && len(added) > 0 {
-		return fmt.Sprintf("the tablespace in %s was created after backup %s", added[0], label), nil
-	}
-	return "", err
-}
-
-// checkTablespaces fails if the recovery might replay the creation of a tablespace that is in use.
-// PostgreSQL would link the copy to the original location, and overwrite the live files there.
-func (j *Job) checkTablespaces(ctx context.Context, p RecoveryPlan, base pgbackrest.Backup) error {
-	live := j.liveTablespaces(ctx, p.Database.System())
-	added := missingFrom(base, live)
-	if len(added) > 0 && p.next != "" {
-		next, err := j.Tool.Describe(ctx, p.next)
-		if err != nil {
-			return err
-		}
-		later := missingFrom(next, live)
-		added = slices.DeleteFunc(added, func(dir string) bool { return slices.Contains(later, dir) })
-	}
-	// The tablespaces of another database can have the locations of this node's.
-	here, _ := datadir.VolumesOf(j.data) // a node without data has none
-	foreign := len(live) == 0 && slices.ContainsFunc(here, func(v datadir.Volume) bool { return v.OID() != "" })
-	if len(added) == 0 && !foreign {
-		return nil
-	}
-	created, err := j.createdTablespaces(ctx, p)
-	if err != nil {
-		return err
-	}
-	if foreign && len(created) > 0 {
-		return fmt.Errorf("%w: a tablespace was created after backup %s, and replaying its creation on this "+
-			"host could overwrite the files of this node's tablespaces; choose a target after the next backup, "+
-			"or use a host without tablespaces", ferryman.ErrInvalid, base.Label)
-	}
-	added = slices.DeleteFunc(added, func(dir string) bool {
-		return !slices.ContainsFunc(created, func(oid string) bool { return live[oid] == dir })
-	})
-	if len(added) == 0 {
-		return nil
-	}
-	return fmt.Errorf("%w: the tablespace in %s was created after backup %s, and replaying the "+
-		"tablespace's creation on this host would overwrite its live files; choose a target after the "+
-		"next backup, or restore into a new cluster on other hosts", ferryman.ErrInvalid, added[0], base.Label)
-}
-
-// createdTablespaces returns the OIDs of the tablespaces whose creation the recovery might replay.
-func (j *Job) createdTablespaces(ctx context.Context, p RecoveryPlan) (oids []string, err error) {
-	last := p.LastRecord
-	if i := slices.IndexFunc(p.Backups, func(b BaseBackup) bool { return b.Label == p.next }); i >= 0 {
-		last = p.Backups[i].stop
-	}
-	if p.limit != 0 {
-		last = min(last, p.limit)
-	}
-	r := j.newMarkReader("new tablespaces", func(m wal.Mark) bool { return m.Kind == wal.NewTablespace })
-	err = r.backward(ctx, p.Span, p.Base.Start, last, func(m wal.Mark) wal.LSN {
-		oids = append(oids, fmt.Sprint(m.Tablespace))
-		return 0
-	})
-	return oids, err
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -224,13 +225,18 @@ func (m *Manager) describeDivergence(
 	progress.listed = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, catalogTimeout)
 	defer cancel()
-	switch last, _ := m.readRemoteCatalog(ctx, *remote.Repository, own); { // the survey reports errors
+	switch last, err := m.readRemoteCatalog(ctx, *remote.Repository, own); {
+	case err != nil:
+		progress.gap = "cannot tell whether the archive has the WAL that the standby needs: " +
+			strings.Join(strings.Fields(err.Error()), " ")
 	case last == nil:
 	case last.Backups[0].Start > own.LSN && !last.HasSegmentsFrom(own.LSN):
 		return fmt.Sprintf("the archive lacks the WAL needed from LSN %s onwards; a new base backup is "+
 			"required", own.LSN)
 	case own.LSN > last.LastRecord:
 		progress.gap = last.Gap
+	default:
+		progress.gap = ""
 	}
 	return ""
 }
