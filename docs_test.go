@@ -73,12 +73,14 @@ func TestPagesAreListed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	pages, err := filepath.Glob("docs/*.md")
+	pages, err := filepath.Glob("docs/*/*.md")
 	if err != nil || len(pages) < 10 {
 		t.Fatalf("got %v, %v", pages, err)
 	}
 	for _, page := range pages {
-		if name := filepath.Base(page); name != "README.md" && !strings.Contains(string(raw), "]("+name+")") {
+		name := strings.TrimPrefix(page, "docs/")
+		indexed := strings.HasPrefix(name, "decisions/") || strings.HasPrefix(name, "reference/")
+		if !indexed && !strings.Contains(string(raw), "]("+name+")") {
 			t.Errorf("docs/README.md does not list %s", name)
 		}
 	}

@@ -165,7 +165,7 @@ database:
 # `database`; see the example services.yaml.
 #services: [{engine: redis, address: "n1.example.com:6379"}]
 
-# Programs to run on database events; see docs/hooks.md. In each entry, `on` lists the
+# Programs to run on database events; see docs/availability/hooks.md. In each entry, `on` lists the
 # events, `run` is a path with optional arguments, and `timeout` defaults to 5s.
 #hooks: [{on: [on_role_change], run: /etc/ferryman/hooks/address 192.0.2.10/24 eth0, timeout: 5s}]
 

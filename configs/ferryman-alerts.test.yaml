@@ -18,7 +18,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: "Prometheus cannot scrape any Ferryman agent, so no other Ferryman alert can fire."
-              runbook: docs/monitoring.md#health
+              runbook: docs/operations/monitoring.md#health
 
   # Three agents, and none leads for a minute; another cluster has a leader.
   - interval: 1m
@@ -35,7 +35,7 @@ tests:
           - exp_labels: {cluster: orders, severity: critical}
             exp_annotations:
               summary: "orders has no Raft leader, so failover and repairs are not possible."
-              runbook: docs/trouble.md#messages
+              runbook: docs/operations/troubleshooting.md#messages
 
   # A standby cluster accepts no writes on purpose.
   - interval: 1m
@@ -59,7 +59,7 @@ tests:
           - exp_labels: {cluster: orders, severity: critical}
             exp_annotations:
               summary: "The primary of orders is running but cannot commit."
-              runbook: docs/status.md#write-availability
+              runbook: docs/operations/status.md#write-availability
 
   # The primary is gone; it was n1.
   - interval: 1m
@@ -75,7 +75,7 @@ tests:
           - exp_labels: {cluster: orders, severity: critical}
             exp_annotations:
               summary: "No database in orders accepts writes."
-              runbook: docs/trouble.md#a-host-is-lost
+              runbook: docs/operations/troubleshooting.md#a-host-is-lost
 
   # The failover needs an operator.
   - interval: 1m
@@ -90,7 +90,7 @@ tests:
           - exp_labels: {cluster: orders, code: primary-lost, severity: critical}
             exp_annotations:
               summary: "The primary of orders is down and has not been replaced (primary-lost); see `ferryman status`."
-              runbook: docs/trouble.md#a-host-is-lost
+              runbook: docs/operations/troubleshooting.md#a-host-is-lost
 
   # Configured but not active. The other clusters are manual, or active.
   - interval: 1m
@@ -110,7 +110,7 @@ tests:
           - exp_labels: {cluster: orders, severity: critical}
             exp_annotations:
               summary: "Automatic failover in orders is configured but not active, so a failed primary will not be replaced."
-              runbook: docs/failover.md#messages
+              runbook: docs/availability/failover.md#messages
 
   # One guard of two.
   - interval: 1m
@@ -126,7 +126,7 @@ tests:
           - exp_labels: {cluster: orders, node: n1, severity: critical}
             exp_annotations:
               summary: "The guard (fencing watchdog) of n1 in orders is not responding, so the node cannot hold the primary's lease."
-              runbook: docs/failover.md#messages
+              runbook: docs/availability/failover.md#messages
 
   # The first rollout failed.
   - interval: 1m
@@ -142,7 +142,7 @@ tests:
           - exp_labels: {cluster: orders, part: database, severity: critical}
             exp_annotations:
               summary: "The rollout of orders (database) is halted and needs an operator."
-              runbook: docs/upgrades.md#messages
+              runbook: docs/upgrades/rollouts.md#messages
 
   # Rolling back, then rolled back.
   - interval: 1m
@@ -156,7 +156,7 @@ tests:
           - exp_labels: {cluster: orders, part: database, severity: warning}
             exp_annotations:
               summary: "The rollout of orders (database) has been or is being rolled back to the previous version."
-              runbook: docs/upgrades.md#messages
+              runbook: docs/upgrades/rollouts.md#messages
 
   # No node for an hour; elsewhere it is paused, and elsewhere it has ended.
   - interval: 1m
@@ -178,7 +178,7 @@ tests:
           - exp_labels: {cluster: orders, part: database, severity: warning}
             exp_annotations:
               summary: "The rollout of orders (database) has updated no node for an hour, although it is not paused."
-              runbook: docs/upgrades.md#messages
+              runbook: docs/upgrades/rollouts.md#messages
 
   # An invalid desired state.
   - interval: 1m
@@ -193,7 +193,7 @@ tests:
           - exp_labels: {cluster: orders, severity: warning}
             exp_annotations:
               summary: "The newest desired state of orders was rejected; the previous one remains in effect."
-              runbook: docs/desired-state.md#what-is-refused
+              runbook: docs/start/desired-state.md#what-is-refused
 
   # The source answered at the beginning only; the leader changes meanwhile.
   - interval: 1m
@@ -209,7 +209,7 @@ tests:
           - exp_labels: {cluster: orders, severity: warning}
             exp_annotations:
               summary: "The desired state of orders has not been fetched for 22m 0s; the last accepted one remains in effect."
-              runbook: docs/api-server.md#messages
+              runbook: docs/fleet/api-server.md#messages
 
   # The certificate of n1 was not renewed, with an hour left. Less is left on n2, which lasts
   # for two hours only.
@@ -228,7 +228,7 @@ tests:
           - exp_labels: {cluster: orders, node: n1, severity: warning}
             exp_annotations:
               summary: "The certificate of n1 in orders expires in 40m 0s and its renewal is overdue; see `ferryman status`."
-              runbook: docs/trouble.md#certificates
+              runbook: docs/operations/troubleshooting.md#certificates
       - eval_time: 64m
         alertname: FerrymanCertificateExpired
       - eval_time: 66m
@@ -239,7 +239,7 @@ tests:
           - exp_labels: {cluster: orders, node: n1, severity: critical}
             exp_annotations:
               summary: "The certificate of n1 in orders expired 6m 0s ago; `ferryman status` shows the effect and the fix."
-              runbook: docs/trouble.md#certificates
+              runbook: docs/operations/troubleshooting.md#certificates
 
   # The database on n2 is unhealthy.
   - interval: 1m
@@ -255,7 +255,7 @@ tests:
           - exp_labels: {cluster: orders, node: n2, check: database, severity: warning}
             exp_annotations:
               summary: "n2 in orders is not ready: database."
-              runbook: docs/monitoring.md#health
+              runbook: docs/operations/monitoring.md#health
 
   # n2 is gone, n3 in maintenance.
   - interval: 1m
@@ -275,7 +275,7 @@ tests:
           - exp_labels: {cluster: orders, node: n2, severity: warning}
             exp_annotations:
               summary: "n2 is unreachable from the Raft leader of orders and is not in maintenance."
-              runbook: docs/trouble.md#a-host-is-lost
+              runbook: docs/operations/troubleshooting.md#a-host-is-lost
 
   # The backup repository of one cluster is unreachable; another cluster fails once.
   - interval: 1m
@@ -293,28 +293,28 @@ tests:
           - exp_labels: {cluster: orders, severity: warning}
             exp_annotations:
               summary: A backup of orders is overdue; see `ferryman status`.
-              runbook: docs/backups.md#messages
+              runbook: docs/backups/schedules.md#messages
       - eval_time: 31m
         alertname: FerrymanBackupFailing
         exp_alerts:
           - exp_labels: {cluster: orders, operation: backup-prepare, severity: warning}
             exp_annotations:
               summary: Step backup-prepare keeps failing in orders; see `ferryman status`.
-              runbook: docs/backups.md#messages
+              runbook: docs/backups/schedules.md#messages
       - eval_time: 6m
         alertname: FerrymanArchiveGap
         exp_alerts:
           - exp_labels: {cluster: orders, severity: warning}
             exp_annotations:
               summary: Recent changes in orders cannot be restored until its next backup is complete.
-              runbook: docs/backups.md#messages
+              runbook: docs/backups/schedules.md#messages
       - eval_time: 11m
         alertname: FerrymanArchiveFailing
         exp_alerts:
           - exp_labels: {cluster: orders, severity: critical}
             exp_annotations:
               summary: The primary of orders cannot archive its WAL, which is filling its disk.
-              runbook: docs/backups.md#messages
+              runbook: docs/backups/schedules.md#messages
 
   # The second repository is unreachable.
   - interval: 1m
@@ -330,28 +330,28 @@ tests:
           - exp_labels: {cluster: orders, severity: warning}
             exp_annotations:
               summary: A backup of orders in its second repository is overdue; see `ferryman status`.
-              runbook: docs/second-repository.md#when-a-repository-fails
+              runbook: docs/backups/second-repository.md#when-a-repository-fails
       - eval_time: 31m
         alertname: FerrymanSecondBackupFailing
         exp_alerts:
           - exp_labels: {cluster: orders, operation: backup-prepare, severity: warning}
             exp_annotations:
               summary: Step backup-prepare keeps failing for the second repository of orders; see `ferryman status`.
-              runbook: docs/second-repository.md#when-a-repository-fails
+              runbook: docs/backups/second-repository.md#when-a-repository-fails
       - eval_time: 6m
         alertname: FerrymanSecondArchiveGap
         exp_alerts:
           - exp_labels: {cluster: orders, severity: warning}
             exp_annotations:
               summary: Recent changes in orders cannot be restored from its second repository until the next backup there.
-              runbook: docs/second-repository.md#when-a-repository-fails
+              runbook: docs/backups/second-repository.md#when-a-repository-fails
       - eval_time: 11m
         alertname: FerrymanSecondArchiveFailing
         exp_alerts:
           - exp_labels: {cluster: orders, severity: warning}
             exp_annotations:
               summary: WAL of orders is not reaching its second repository.
-              runbook: docs/second-repository.md#when-a-repository-fails
+              runbook: docs/backups/second-repository.md#when-a-repository-fails
 
   # All is well, for two hours.
   - interval: 1m
@@ -408,7 +408,7 @@ tests:
           - exp_labels: {cluster: orders, group: "0", severity: critical}
             exp_annotations:
               summary: "Node group 0 of orders has one member left, whose failure would stop the database."
-              runbook: docs/roles.md#failures
+              runbook: docs/availability/roles.md#failures
 
   - interval: 1m
     input_series:
@@ -422,7 +422,7 @@ tests:
           - exp_labels: {cluster: orders, severity: critical}
             exp_annotations:
               summary: "orders has no arbitrator, so the failure of a data node can stop the database."
-              runbook: docs/roles.md#failures
+              runbook: docs/availability/roles.md#failures
 
   - interval: 1m
     input_series:
@@ -437,7 +437,7 @@ tests:
           - exp_labels: {cluster: orders, role: sql, severity: warning}
             exp_annotations:
               summary: "orders has fewer sql services up than desired; see `ferryman status`."
-              runbook: docs/roles.md#failures
+              runbook: docs/availability/roles.md#failures
 
   - interval: 1m
     input_series:
@@ -452,4 +452,4 @@ tests:
           - exp_labels: {cluster: orders, node: n1, severity: warning}
             exp_annotations:
               summary: "A data node on n1 in orders has used over 85% of its data memory; writes fail when it is full."
-              runbook: docs/roles.md#scaling
+              runbook: docs/availability/roles.md#scaling

@@ -13,7 +13,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Prometheus cannot scrape any Ferryman agent, so no other Ferryman alert can fire.
-          runbook: docs/monitoring.md#health
+          runbook: docs/operations/monitoring.md#health
 
       - alert: FerrymanNoLeader
         expr: max by (cluster) (ferryman_raft_leader) == 0
@@ -21,7 +21,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.cluster }} has no Raft leader, so failover and repairs are not possible."
-          runbook: docs/trouble.md#messages
+          runbook: docs/operations/troubleshooting.md#messages
 
       - alert: FerrymanNoWritablePrimary
         expr: >-
@@ -32,7 +32,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No database in {{ $labels.cluster }} accepts writes.
-          runbook: docs/trouble.md#a-host-is-lost
+          runbook: docs/operations/troubleshooting.md#a-host-is-lost
 
       - alert: FerrymanCommitsBlocked
         expr: max by (cluster) (ferryman_writes_unavailable_timestamp_seconds{code=~"rejected|sync-replicas"}) > 0
@@ -40,7 +40,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The primary of {{ $labels.cluster }} is running but cannot commit.
-          runbook: docs/status.md#write-availability
+          runbook: docs/operations/status.md#write-availability
 
       - alert: FerrymanPrimaryLost
         expr: max by (cluster, code) (ferryman_waits{code=~"primary-lost|primary-empty|primary-down|no-primary|failover-candidate|flapping", rule="primary"}) > 0
@@ -48,7 +48,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The primary of {{ $labels.cluster }} is down and has not been replaced ({{ $labels.code }}); see `ferryman status`."
-          runbook: docs/trouble.md#a-host-is-lost
+          runbook: docs/operations/troubleshooting.md#a-host-is-lost
 
       - alert: FerrymanFailoverNotInForce
         expr: >-
@@ -58,7 +58,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Automatic failover in {{ $labels.cluster }} is configured but not active, so a failed primary will not be replaced.
-          runbook: docs/failover.md#messages
+          runbook: docs/availability/failover.md#messages
 
       - alert: FerrymanGuardMissing
         expr: min by (cluster, node) (ferryman_guard_up) == 0
@@ -66,21 +66,21 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The guard (fencing watchdog) of {{ $labels.node }} in {{ $labels.cluster }} is not responding, so the node cannot hold the primary's lease.
-          runbook: docs/failover.md#messages
+          runbook: docs/availability/failover.md#messages
 
       - alert: FerrymanRolloutHalted
         expr: max by (cluster, part) (ferryman_rollout_status{status="halted"}) == 1
         labels: {severity: critical}
         annotations:
           summary: "The rollout of {{ $labels.cluster }} ({{ $labels.part }}) is halted and needs an operator."
-          runbook: docs/upgrades.md#messages
+          runbook: docs/upgrades/rollouts.md#messages
 
       - alert: FerrymanRolloutFailed
         expr: max by (cluster, part) (ferryman_rollout_status{status=~"reverting|reverted"}) == 1
         labels: {severity: warning}
         annotations:
           summary: "The rollout of {{ $labels.cluster }} ({{ $labels.part }}) has been or is being rolled back to the previous version."
-          runbook: docs/upgrades.md#messages
+          runbook: docs/upgrades/rollouts.md#messages
 
       - alert: FerrymanRolloutStuck
         expr: |
@@ -91,7 +91,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The rollout of {{ $labels.cluster }} ({{ $labels.part }}) has updated no node for an hour, although it is not paused.
-          runbook: docs/upgrades.md#messages
+          runbook: docs/upgrades/rollouts.md#messages
 
       - alert: FerrymanDocumentRefused
         expr: max by (cluster) (ferryman_desired_refused) == 1
@@ -99,7 +99,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The newest desired state of {{ $labels.cluster }} was rejected; the previous one remains in effect.
-          runbook: docs/desired-state.md#what-is-refused
+          runbook: docs/start/desired-state.md#what-is-refused
 
       - alert: FerrymanDocumentNotFetched
         expr: time() - max by (cluster) (ferryman_desired_fetch_timestamp_seconds) > 900
@@ -107,7 +107,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The desired state of {{ $labels.cluster }} has not been fetched for {{ $value | humanizeDuration }}; the last accepted one remains in effect.
-          runbook: docs/api-server.md#messages
+          runbook: docs/fleet/api-server.md#messages
 
       # The agent decides when renewal is overdue, from the certificate's lifetime.
       - alert: FerrymanCertificateExpires
@@ -116,7 +116,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The certificate of {{ $labels.node }} in {{ $labels.cluster }} expires in {{ $value | humanizeDuration }} and its renewal is overdue; see `ferryman status`.
-          runbook: docs/trouble.md#certificates
+          runbook: docs/operations/troubleshooting.md#certificates
 
       - alert: FerrymanCertificateExpired
         expr: time() - min by (cluster, node) (ferryman_certificate_expiry_timestamp_seconds) >= 0
@@ -124,7 +124,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The certificate of {{ $labels.node }} in {{ $labels.cluster }} expired {{ $value | humanizeDuration }} ago; `ferryman status` shows the effect and the fix.
-          runbook: docs/trouble.md#certificates
+          runbook: docs/operations/troubleshooting.md#certificates
 
       - alert: FerrymanNodeNotReady
         expr: min by (cluster, node, check) (ferryman_ready) == 0
@@ -132,7 +132,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} in {{ $labels.cluster }} is not ready: {{ $labels.check }}."
-          runbook: docs/monitoring.md#health
+          runbook: docs/operations/monitoring.md#health
 
       - alert: FerrymanNodeDown
         expr: max by (cluster, node) (ferryman_node_up) == 0 unless on (cluster, node) max by (cluster, node) (ferryman_node_maintenance) == 1
@@ -140,7 +140,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} is unreachable from the Raft leader of {{ $labels.cluster }} and is not in maintenance."
-          runbook: docs/trouble.md#a-host-is-lost
+          runbook: docs/operations/troubleshooting.md#a-host-is-lost
 
       - alert: FerrymanBackupOverdue
         expr: max by (cluster) (ferryman_backup_overdue) == 1
@@ -148,7 +148,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A backup of {{ $labels.cluster }} is overdue; see `ferryman status`.
-          runbook: docs/backups.md#messages
+          runbook: docs/backups/schedules.md#messages
 
       - alert: FerrymanBackupFailing
         expr: max by (cluster, operation) (ferryman_backup_failures) > 0
@@ -156,7 +156,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Step {{ $labels.operation }} keeps failing in {{ $labels.cluster }}; see `ferryman status`.
-          runbook: docs/backups.md#messages
+          runbook: docs/backups/schedules.md#messages
 
       - alert: FerrymanArchiveGap
         expr: max by (cluster) (ferryman_backup_archive_gap) == 1
@@ -164,7 +164,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Recent changes in {{ $labels.cluster }} cannot be restored until its next backup is complete.
-          runbook: docs/backups.md#messages
+          runbook: docs/backups/schedules.md#messages
 
       - alert: FerrymanArchiveFailing
         expr: max by (cluster) (ferryman_backup_archive_failing) == 1
@@ -172,7 +172,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The primary of {{ $labels.cluster }} cannot archive its WAL, which is filling its disk.
-          runbook: docs/backups.md#messages
+          runbook: docs/backups/schedules.md#messages
 
       - alert: FerrymanSecondBackupOverdue
         expr: max by (cluster) (ferryman_second_backup_overdue) == 1
@@ -180,7 +180,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A backup of {{ $labels.cluster }} in its second repository is overdue; see `ferryman status`.
-          runbook: docs/second-repository.md#when-a-repository-fails
+          runbook: docs/backups/second-repository.md#when-a-repository-fails
 
       - alert: FerrymanSecondBackupFailing
         expr: max by (cluster, operation) (ferryman_second_backup_failures) > 0
@@ -188,7 +188,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Step {{ $labels.operation }} keeps failing for the second repository of {{ $labels.cluster }}; see `ferryman status`.
-          runbook: docs/second-repository.md#when-a-repository-fails
+          runbook: docs/backups/second-repository.md#when-a-repository-fails
 
       - alert: FerrymanSecondArchiveGap
         expr: max by (cluster) (ferryman_second_backup_archive_gap) == 1
@@ -196,7 +196,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Recent changes in {{ $labels.cluster }} cannot be restored from its second repository until the next backup there.
-          runbook: docs/second-repository.md#when-a-repository-fails
+          runbook: docs/backups/second-repository.md#when-a-repository-fails
 
       - alert: FerrymanSecondArchiveFailing
         expr: max by (cluster) (ferryman_second_backup_archive_failing) == 1
@@ -204,7 +204,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: WAL of {{ $labels.cluster }} is not reaching its second repository.
-          runbook: docs/second-repository.md#when-a-repository-fails
+          runbook: docs/backups/second-repository.md#when-a-repository-fails
 
       - alert: FerrymanNodeGroupDegraded
         expr: max by (cluster, group) (ferryman_group_members_up) == 1 and max by (cluster, group) (ferryman_group_members) > 1
@@ -212,7 +212,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Node group {{ $labels.group }} of {{ $labels.cluster }} has one member left, whose failure would stop the database."
-          runbook: docs/roles.md#failures
+          runbook: docs/availability/roles.md#failures
 
       - alert: FerrymanNoArbitrator
         expr: min by (cluster) (ferryman_database_arbitrator) == 0
@@ -220,7 +220,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.cluster }} has no arbitrator, so the failure of a data node can stop the database."
-          runbook: docs/roles.md#failures
+          runbook: docs/availability/roles.md#failures
 
       - alert: FerrymanRoleShort
         expr: max by (cluster, role) (ferryman_role_services_up) < max by (cluster, role) (ferryman_role_services_wanted)
@@ -228,7 +228,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.cluster }} has fewer {{ $labels.role }} services up than desired; see `ferryman status`."
-          runbook: docs/roles.md#failures
+          runbook: docs/availability/roles.md#failures
 
       - alert: FerrymanDataMemoryLow
         expr: max by (cluster, node) (ferryman_database_memory_used_bytes / ferryman_database_memory_size_bytes) > 0.85
@@ -236,4 +236,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A data node on {{ $labels.node }} in {{ $labels.cluster }} has used over 85% of its data memory; writes fail when it is full."
-          runbook: docs/roles.md#scaling
+          runbook: docs/availability/roles.md#scaling

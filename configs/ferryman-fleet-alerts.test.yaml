@@ -21,14 +21,14 @@ tests:
           - exp_labels: {severity: critical, cluster: orders}
             exp_annotations:
               summary: orders has stopped reporting. It is down, has no Raft leader, or cannot reach the api-server.
-              runbook: docs/fleet.md#health
+              runbook: docs/fleet/many-clusters.md#health
       - eval_time: 40m
         alertname: FerrymanClusterNeverSeen
         exp_alerts:
           - exp_labels: {severity: warning, cluster: search}
             exp_annotations:
               summary: search is configured on the api-server but has never reported.
-              runbook: docs/fleet.md#add-a-cluster
+              runbook: docs/fleet/many-clusters.md#add-a-cluster
       - eval_time: 40m
         alertname: FerrymanAPIServerNotSeen
 
@@ -47,25 +47,25 @@ tests:
           - exp_labels: {severity: critical, cluster: orders, health: critical}
             exp_annotations:
               summary: Clients of orders cannot write, or may be unable to.
-              runbook: docs/fleet.md#health
+              runbook: docs/fleet/many-clusters.md#health
       - eval_time: 11m
         alertname: FerrymanDesiredStateFileInvalid
         exp_alerts:
           - exp_labels: {severity: warning, cluster: carts}
             exp_annotations:
               summary: "The desired state file of carts is missing or invalid; see `ferryman clusters`."
-              runbook: docs/fleet.md#desired-state-files
+              runbook: docs/fleet/many-clusters.md#desired-state-files
       - eval_time: 11m
         alertname: FerrymanAPIServerProblem
         exp_alerts:
           - exp_labels: {severity: warning, code: store}
             exp_annotations:
               summary: "The api-server has a problem with its store; see `ferryman clusters`."
-              runbook: docs/fleet.md#monitoring
+              runbook: docs/fleet/many-clusters.md#monitoring
       - eval_time: 6m
         alertname: FerrymanAPIServerNotSeen
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: Prometheus cannot scrape the Ferryman api-server, so no other fleet alert can fire.
-              runbook: docs/fleet.md#monitoring
+              runbook: docs/fleet/many-clusters.md#monitoring

@@ -11,7 +11,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Prometheus cannot scrape the Ferryman api-server, so no other fleet alert can fire.
-          runbook: docs/fleet.md#monitoring
+          runbook: docs/fleet/many-clusters.md#monitoring
 
       # A cluster that has never reported has no report age, and does not page.
       - alert: FerrymanClusterGone
@@ -20,7 +20,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.cluster }} has stopped reporting. It is down, has no Raft leader, or cannot reach the api-server."
-          runbook: docs/fleet.md#health
+          runbook: docs/fleet/many-clusters.md#health
 
       - alert: FerrymanClusterNeverSeen
         expr: ferryman_fleet_cluster_stale == 1 unless ferryman_fleet_report_age_seconds
@@ -28,7 +28,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.cluster }} is configured on the api-server but has never reported."
-          runbook: docs/fleet.md#add-a-cluster
+          runbook: docs/fleet/many-clusters.md#add-a-cluster
 
       - alert: FerrymanClusterCritical
         expr: ferryman_fleet_cluster_health{health="critical"} == 1
@@ -36,7 +36,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Clients of {{ $labels.cluster }} cannot write, or may be unable to."
-          runbook: docs/fleet.md#health
+          runbook: docs/fleet/many-clusters.md#health
 
       - alert: FerrymanDesiredStateFileInvalid
         expr: ferryman_fleet_desired_state_valid == 0
@@ -44,7 +44,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The desired state file of {{ $labels.cluster }} is missing or invalid; see `ferryman clusters`."
-          runbook: docs/fleet.md#desired-state-files
+          runbook: docs/fleet/many-clusters.md#desired-state-files
 
       - alert: FerrymanAPIServerProblem
         expr: ferryman_fleet_server_problem == 1
@@ -52,4 +52,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The api-server has a problem with its {{ $labels.code }}; see `ferryman clusters`."
-          runbook: docs/fleet.md#monitoring
+          runbook: docs/fleet/many-clusters.md#monitoring

@@ -1,5 +1,5 @@
 # Agent configuration for a node that runs three services of one database, here with a
-# custom engine. For the built-in NDB engine, see docs/ndb.md. agent.yaml describes every
+# custom engine. For the built-in NDB engine, see docs/ndb/getting-started.md. agent.yaml describes every
 # key. Remove the services that this host does not run.
 node:
   name: n1

@@ -50,8 +50,8 @@ contents:
   - {src: CHANGELOG.md, dst: /usr/share/doc/ferryman/CHANGELOG.md, file_info: {mode: 0644}}
   - {src: README.md, dst: /usr/share/doc/ferryman/README.md, file_info: {mode: 0644}}
   - {src: docs/*.md, dst: /usr/share/doc/ferryman/docs/, file_info: {mode: 0644}}
-  - {src: docs/decisions/*.md, dst: /usr/share/doc/ferryman/docs/decisions/, file_info: {mode: 0644}}
-  - {src: docs/reference/*.md, dst: /usr/share/doc/ferryman/docs/reference/, file_info: {mode: 0644}}
+  # Without a final slash, the folders are kept.
+  - {src: docs/*/*.md, dst: /usr/share/doc/ferryman/docs, file_info: {mode: 0644}}
   - {src: configs/schemas/*.json, dst: /usr/share/doc/ferryman/schemas/, file_info: {mode: 0644}}
   - {src: configs/desired/minimal.yaml, dst: /usr/share/doc/ferryman/examples/desired/minimal.yaml, file_info: {mode: 0644}}
   - {src: configs/desired/redis.yaml, dst: /usr/share/doc/ferryman/examples/desired/redis.yaml, file_info: {mode: 0644}}

@@ -206,7 +206,7 @@ func TestPackagesHaveTheirManual(t *testing.T) {
 			for _, want := range []string{
 				"/usr/share/man/man1/ferryman.1.gz", "/usr/share/man/man5/ferryman-agent.yaml.5.gz", "/usr/share/man/man8/ferryman-service.8.gz",
 				"/usr/share/bash-completion/completions/ferryman", list.zsh, "/usr/share/fish/vendor_completions.d/ferryman.fish",
-				"/usr/share/doc/ferryman/CHANGELOG.md", "/usr/share/doc/ferryman/docs/trouble.md", "/usr/share/doc/ferryman/docs/decisions/README.md",
+				"/usr/share/doc/ferryman/CHANGELOG.md", "/usr/share/doc/ferryman/docs/operations/troubleshooting.md", "/usr/share/doc/ferryman/docs/decisions/README.md",
 			} {
 				if !strings.Contains(files, want+"\n") {
 					t.Errorf("%s is not in %s", want, path)

@@ -89,7 +89,7 @@ var rules = []rule{
 	{"restapi.listen", Differs, "This Patroni setting was converted to database.health_listen, which " +
 		"gives the same responses to load balancers and monitoring, but is read-only."},
 	{"postgresql.proxy_address", Differs, "This Patroni setting has no equivalent: the agents do not " +
-		"publish a proxy address. See docs/clients.md for how applications find the primary."},
+		"publish a proxy address. See docs/availability/clients.md for how applications find the primary."},
 	{"postgresql.remove_data_directory_on_diverged_timelines", Differs,
 		"This Patroni setting has no equivalent: Ferryman keeps a diverged data directory and never " +
 			"deletes it automatically. Leave disk space for it; `ferryman set-aside` lists such directories."},

@@ -60,14 +60,14 @@ func TestRulesOfAdmission(t *testing.T) {
 // The page for people who come from Patroni has each key.
 func TestPageHasEveryKey(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/from-patroni.md")
+	page, err := os.ReadFile("../../docs/postgresql/from-patroni.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, r := range rules {
 		last := r.key[strings.LastIndexByte(r.key, '.')+1:]
 		if r.key != "nodes" && r.key != "join" && !strings.Contains(string(page), last) {
-			t.Errorf("docs/from-patroni.md says nothing of %s", r.key)
+			t.Errorf("docs/postgresql/from-patroni.md says nothing of %s", r.key)
 		}
 	}
 }

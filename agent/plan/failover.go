@@ -13,7 +13,7 @@ import (
 
 // A failover makes sure that the old primary accepts no writes, asks the nodes for their positions
 // and commits a new epoch for the best one. That ends the failover; restorePrimary then promotes
-// the new primary like any other. docs/planner.md has the diagram.
+// the new primary like any other. docs/development/planner.md has the diagram.
 
 // failover is the failover in progress, with the facts that all its phases need.
 type failover struct {

@@ -7,7 +7,7 @@
 //     earlier one, or exceed the disruption budget, into waits.
 //
 // Only a function that takes a *proposal can propose anything, and no such function returns a
-// result. docs/planner.md lists the rules and has diagrams of switchover and failover.
+// result. docs/development/planner.md lists the rules and has diagrams of switchover and failover.
 package plan
 
 import (

@@ -11,7 +11,7 @@ import (
 
 // A switchover fences the old primary, proves that the candidate has every acknowledged write,
 // commits the new epoch and promotes the candidate. It can be aborted until the commit; after that
-// it only goes forward. docs/planner.md has the diagram.
+// it only goes forward. docs/development/planner.md has the diagram.
 
 // switchover is the switchover in progress, with the facts that all its phases need.
 type switchover struct {

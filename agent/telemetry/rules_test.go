@@ -16,7 +16,7 @@ import (
 const (
 	rulesFile     = "../../configs/ferryman-alerts.yaml"
 	ruleTestsFile = "../../configs/ferryman-alerts.test.yaml"
-	monitoring    = "../../docs/monitoring.md"
+	monitoring    = "../../docs/operations/monitoring.md"
 )
 
 type rule struct {

@@ -1,4 +1,4 @@
-# Installs a Redis cluster on three Debian hosts; see docs/automation.md.
+# Installs a Redis cluster on three Debian hosts; see docs/fleet/automation.md.
 #
 #   ansible-playbook -i inventory.yml site.yml -e @secrets.yml
 #

@@ -1,4 +1,4 @@
-# PostgreSQL with encrypted backups in S3. See docs/backups.md for the secrets on the hosts.
+# PostgreSQL with encrypted backups in S3. See docs/backups/schedules.md for the secrets on the hosts.
 generation: 1
 nodes: 3
 database:

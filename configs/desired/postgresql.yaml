@@ -1,6 +1,6 @@
 # Three nodes with Debian's PostgreSQL. Changing database.version from 15.18 to 15.20
 # upgrades the replicas, switches over, and upgrades the old primary. See
-# docs/postgresql-upgrades.md.
+# docs/postgresql/minor-upgrades.md.
 cluster: orders
 generation: 3
 nodes: 3

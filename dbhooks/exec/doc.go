@@ -36,7 +36,7 @@
 //
 // A program whose traits include "snapshots": true supports backups. It is also called with
 // create-snapshot, check-snapshot and install-snapshot, which are the methods of
-// dbhooks.Snapshotter for the directory FERRYMAN_SNAPSHOT_DIR. See docs/exec.md.
+// dbhooks.Snapshotter for the directory FERRYMAN_SNAPSHOT_DIR. See docs/development/exec-engine.md.
 //
 // See configs/exec for an example. `ferryman engine check` runs the conformance tests against a
 // program.

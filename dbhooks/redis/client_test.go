@@ -56,7 +56,7 @@ func certify(t *testing.T, dir string) (ca, cert, key string) {
 	return ca, cert, write("node.key", "EC PRIVATE KEY", raw)
 }
 
-// rights are the least that the agent's user needs, as docs/redis.md has them.
+// rights are the least that the agent's user needs, as docs/redis/getting-started.md has them.
 const rights = "+@admin +@connection +info +time"
 
 // A server is reached as its own configuration lets people in.

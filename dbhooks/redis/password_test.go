@@ -21,9 +21,9 @@ import (
 	"ferryman/dbhooks/redis"
 )
 
-// TestThePasswordIsChanged follows docs/redis.md, "Rotate the password", exactly, while a client
-// writes: no write fails, and afterwards only the new password is let in, by replicas and after a
-// restart too.
+// TestThePasswordIsChanged follows docs/redis/getting-started.md, "Rotate the password", exactly,
+// while a client writes: no write fails, and afterwards only the new password is let in, by
+// replicas and after a restart too.
 func TestThePasswordIsChanged(t *testing.T) {
 	t.Parallel()
 	program := server(t)
@@ -115,7 +115,7 @@ func TestThePasswordIsChanged(t *testing.T) {
 func TestAPasswordInTheHostsOwnFiles(t *testing.T) {
 	t.Parallel()
 	program := server(t)
-	page, err := os.ReadFile("../../docs/redis.md")
+	page, err := os.ReadFile("../../docs/redis/getting-started.md")
 	if err != nil {
 		t.Fatal(err)
 	}

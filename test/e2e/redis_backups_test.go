@@ -138,7 +138,7 @@ func checkPreservedText(t *testing.T, asides []ferryman.Aside, text string) {
 // restoreByHand runs the manual's commands on a copy of the repository, and returns the RDB file.
 func restoreByHand(t *testing.T, repository, backup string) []byte {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/redis-backups.md")
+	page, err := os.ReadFile("../../docs/redis/backups.md")
 	if err != nil {
 		t.Fatal(err)
 	}

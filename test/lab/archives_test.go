@@ -207,7 +207,7 @@ func store(host string) string { return home(host) + "/releases/redis" }
 // disk finds a file of a host also while the host does not run.
 func disk(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
 
-// setUp does on each host what docs/archives.md has a person do, without any
+// setUp does on each host what docs/upgrades/tarballs.md has a person do, without any
 // package of Redis. One host keeps releases in a place of its own; the unit of
 // another is shut in as Debian's is.
 func (p *archived) setUp(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// The examples of docs/hooks.md on hosts, in a cluster that runs already.
+// The examples of docs/availability/hooks.md on hosts, in a cluster that runs already.
 
 const virtualAddress = "10.77.0.100"
 
@@ -104,8 +104,8 @@ func (s hooked) setUp(t *testing.T) {
 			"postgres", ownerPassword, "pgbouncer", "its password"),
 	})
 	s.run(t, "n1", "systemctl restart pgbouncer")
-	address := commandsOf(t, "hooks.md", "Virtual IP")
-	pooler := commandsOf(t, "hooks.md", "PgBouncer")
+	address := commandsOf(t, "availability/hooks.md", "Virtual IP")
+	pooler := commandsOf(t, "availability/hooks.md", "PgBouncer")
 	for _, h := range labHosts {
 		s.types(t, h, address[0]+pooler[0])
 		s.put(t, h, map[string]string{"/etc/ferryman/agent.d/hooks.yaml": `hooks:

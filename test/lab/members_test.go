@@ -252,7 +252,7 @@ func (m *membership) thrownOut(t *testing.T, e *harness.Recorder) {
 	})
 }
 
-// empty moves away all that an agent had, as docs/members.md has it.
+// empty moves away all that an agent had, as docs/security/membership.md has it.
 func (m *membership) empty(t *testing.T, host string) {
 	t.Helper()
 	m.run(t, host, "rm -rf /srv/old; mkdir -p /srv/old/var/lib/ferryman; cd /var/lib/ferryman; find . -mindepth 1 -maxdepth 1 -exec mv -t /srv/old/var/lib/ferryman {} +")
@@ -459,8 +459,9 @@ func (m *membership) valid(t *testing.T, hosts []string) {
 	})
 }
 
-// recovered loses two of three hosts for good, and goes on with the third, as docs/recover.md
-// has it. A replica is lost first, so that all that was acknowledged since is on the other.
+// recovered loses two of three hosts for good, and goes on with the third, as
+// docs/availability/quorum-loss.md has it. A replica is lost first, so that all that was
+// acknowledged since is on the other.
 func (m *membership) recovered(t *testing.T, e *harness.Recorder) {
 	before := m.whole(t)
 	if slices.Contains(harness.Names(before), stolen) { // this scene was asked for alone

@@ -72,8 +72,8 @@ func (s *ndbSite) startByHand(t *testing.T) {
 	s.load = startSQLLoad(t, "n1")
 }
 
-// TestNDBAdoption adopts a running cluster as docs/ndb.md says. The cluster then loses power, has
-// its first release rolled back, and gets a new parameter.
+// TestNDBAdoption adopts a running cluster as docs/ndb/getting-started.md says. The cluster then
+// loses power, has its first release rolled back, and gets a new parameter.
 func TestNDBAdoption(t *testing.T) {
 	s := newNDBSite(t)
 	s.startByHand(t)

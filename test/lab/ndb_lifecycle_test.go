@@ -12,7 +12,7 @@ import (
 )
 
 // TestNDBLifecycle runs the essential operations and failures on one cluster, which it sets up with
-// the commands of docs/ndb.md.
+// the commands of docs/ndb/getting-started.md.
 func TestNDBLifecycle(t *testing.T) {
 	s := newNDBSite(t)
 	s.bootstrapWithBackups(t)

@@ -51,7 +51,7 @@ func (s *ndbSite) expectRows(t *testing.T) {
 	}
 }
 
-// TestNDBRestore follows docs/ndb-backups.md, with the packaged units.
+// TestNDBRestore follows docs/ndb/backups.md, with the packaged units.
 func TestNDBRestore(t *testing.T) {
 	s := newNDBSite(t)
 	s.bootstrapWithBackups(t)
@@ -66,7 +66,7 @@ func TestNDBRestore(t *testing.T) {
 		}},
 		scenario{"one table", func(t *testing.T) {
 			s.asRoot(t, "n1", "DROP TABLE shop.orders")
-			blocks := commandsOf(t, "ndb-backups.md", "Restoring one table")
+			blocks := commandsOf(t, "ndb/backups.md", "Restoring one table")
 			s.run(t, "n2", "PATH=$PATH:$(dirname "+s.tool("ndb_restore")+")\nrunuser -u mysql -- "+strings.Join(blocks, "\n"))
 			s.expectRows(t)
 		}},

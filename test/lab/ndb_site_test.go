@@ -20,7 +20,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// The versions that docs/ndb.md names. The tests substitute those that they were given.
+// The versions that docs/ndb/getting-started.md names. The tests substitute those that they were
+// given.
 const (
 	guideVersion     = "9.7.2"
 	guideNextVersion = "9.7.3"
@@ -41,7 +42,7 @@ const ndbPatience = 12 * time.Minute
 
 const ndbDesired = "/etc/ferryman/desired.yaml"
 
-// ndbSite is a lab whose hosts run NDB Cluster as docs/ndb.md sets it up.
+// ndbSite is a lab whose hosts run NDB Cluster as docs/ndb/getting-started.md sets it up.
 type ndbSite struct {
 	site
 	releases      string // as built by scripts/ndb-releases
@@ -109,12 +110,13 @@ func (s *ndbSite) diagnose(t *testing.T) {
 	}
 }
 
-// guide returns the code blocks of a section of docs/ndb.md, with smaller sizes and waiting times.
+// guide returns the code blocks of a section of docs/ndb/getting-started.md, with smaller sizes and
+// waiting times.
 func (s *ndbSite) guide(t *testing.T, section string, count int) []string {
 	t.Helper()
-	blocks := commandsOf(t, "ndb.md", section)
+	blocks := commandsOf(t, "ndb/getting-started.md", section)
 	if len(blocks) != count {
-		t.Fatalf("section %q of docs/ndb.md has %d code blocks; the test expects %d", section, len(blocks), count)
+		t.Fatalf("section %q of docs/ndb/getting-started.md has %d code blocks; the test expects %d", section, len(blocks), count)
 	}
 	// The tests' tarballs have other names than Oracle's, and no top-level directory.
 	const platform = "-linux-glibc2.28-x86_64.tar.xz"

@@ -26,7 +26,7 @@ func (s *ndbSite) checkAccess(t *testing.T) {
 	}
 }
 
-// upgradeByGuide runs the upgrade of docs/ndb.md, during which it kills agents.
+// upgradeByGuide runs the upgrade of docs/ndb/getting-started.md, during which it kills agents.
 func (s *ndbSite) upgradeByGuide(t *testing.T) {
 	began, upgrade := time.Now(), s.guide(t, "Upgrading", 1)[0]
 	generation := s.now(t).State.Accepted.Document.Generation

@@ -41,7 +41,7 @@ type packaged struct {
 	mend    func(*testing.T)
 }
 
-// setUp does on each host what docs/packages.md has a person do.
+// setUp does on each host what docs/upgrades/packages.md has a person do.
 func (p *packaged) setUp(t *testing.T) {
 	t.Helper()
 	files := p.trusted(t, func() { p.publish(t, olderRedis) })

@@ -20,7 +20,7 @@ import (
 )
 
 // A cluster of Patroni's, with etcd, moves over to Ferryman and back by the commands of
-// docs/from-patroni.md, while a client writes to every node.
+// docs/postgresql/from-patroni.md, while a client writes to every node.
 
 // patroniFiles are those of a host under Patroni, with its data where Debian has them. HOME is
 // where its programs are.
@@ -189,7 +189,7 @@ func TestMovingFromPatroni(t *testing.T) {
 func (s postgresSite) moves(t *testing.T, sections ...string) {
 	t.Helper()
 	for _, section := range sections {
-		for _, block := range commandsOf(t, "from-patroni.md", section) {
+		for _, block := range commandsOf(t, "postgresql/from-patroni.md", section) {
 			hosts := labHosts
 			where, _, _ := strings.Cut(block, "\n")
 			if strings.Contains(where, "stream") {

@@ -128,7 +128,7 @@ func (s backupSite) undoDropTable(t *testing.T) {
 	target := s.clock(t, primary)
 	s.executes(t, primary, "drop table kept")
 
-	side := commandsOf(t, "postgresql-backups.md", "Fetching one table")[0]
+	side := commandsOf(t, "postgresql/backups.md", "Fetching one table")[0]
 	t.Log(s.run(t, replica, strings.ReplaceAll(side, "10m ago", target)))
 	if got := s.run(t, replica, "cat /var/tmp/kept.sql"); !strings.Contains(got, "\n1\n2\n") {
 		t.Errorf("the side copy's table is:\n%s", got)
@@ -155,7 +155,7 @@ func (s backupSite) restoreByHand(t *testing.T) {
 	script := strings.NewReplacer("s3.eu-west-1.amazonaws.com", strings.TrimPrefix(s.s3.Endpoint, "https://")+
 		"\nrepo1-s3-uri-style=path\nrepo1-storage-ca-file=/etc/ferryman/backup/s3-ca.pem",
 		"eu-west-1", s3test.Region, "example-backups", s3test.Bucket, "/postgresql\n", "/pg\n",
-	).Replace(commandsOf(t, "postgresql-backups.md", "Restoring without Ferryman")[0])
+	).Replace(commandsOf(t, "postgresql/backups.md", "Restoring without Ferryman")[0])
 	s.put(t, host, map[string]string{"/srv/restore.sh": script})
 	s.run(t, host, "cd /; "+asPostgres+"sh -eu /srv/restore.sh")
 	defer s.run(t, host, "cd /; "+asPostgres+pgBin+"pg_ctl -D /var/tmp/restored stop -m immediate")

@@ -44,7 +44,7 @@ func TestPostgreSQLFromReleaseOnHosts(t *testing.T) {
 	writes.Verify(t, s.whole(t), onNames{})
 }
 
-// upgradeAgents follows docs/install.md. No server may restart, and the primary may not move.
+// upgradeAgents follows docs/start/install.md. No server may restart, and the primary may not move.
 func (s postgresSite) upgradeAgents(t *testing.T, writes *harness.Recorder) {
 	before, began := s.whole(t), time.Now()
 	s.onEach(t, aptKeep+"./new.deb")

@@ -19,13 +19,13 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Debian's PostgreSQL on hosts with systemd, made a cluster by the commands of docs/postgresql.md
-// as they are written there.
+// Debian's PostgreSQL on hosts with systemd, made a cluster by the commands of
+// docs/postgresql/getting-started.md as they are written there.
 
-// commands are what a section of docs/postgresql.md has one type, block by block.
+// commands are what a section of docs/postgresql/getting-started.md has one type, block by block.
 func commands(t *testing.T, section string) []string {
 	t.Helper()
-	return commandsOf(t, "postgresql.md", section)
+	return commandsOf(t, "postgresql/getting-started.md", section)
 }
 
 // commandsOf are those of a page.

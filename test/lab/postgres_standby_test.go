@@ -21,8 +21,8 @@ import (
 
 const sharedRepository = "/shared/backups"
 
-// twoSites follows docs/standby-cluster.md with an eastern cluster of three hosts and a western one
-// of a single host.
+// twoSites follows docs/postgresql/standby-clusters.md with an eastern cluster of three hosts and a
+// western one of a single host.
 type twoSites struct {
 	postgresSite
 	east, west []string
@@ -32,7 +32,7 @@ type twoSites struct {
 // yamlBlocks returns the desired states in a section of the page, adapted to the lab.
 func (s *twoSites) yamlBlocks(t *testing.T, section string) (blocks []string) {
 	t.Helper()
-	page := harness.ReadFile(t, filepath.Join("..", "..", "docs", "standby-cluster.md"))
+	page := harness.ReadFile(t, filepath.Join("..", "..", "docs", "postgresql/standby-clusters.md"))
 	_, text, _ := strings.Cut(page, "\n## "+section+"\n")
 	text, _, _ = strings.Cut(text, "\n## ")
 	adapt := strings.NewReplacer(`"west1:5432", "west2:5432", "west3:5432"`, `"n4:5432"`,

@@ -17,7 +17,7 @@ import (
 )
 
 // Debian's PostgreSQL goes from one minor version to the next by the commands of
-// docs/postgresql-upgrades.md.
+// docs/postgresql/minor-upgrades.md.
 
 // debVersion is that of a package, such as 15.18-0+deb12u1.
 type debVersion string
@@ -50,8 +50,8 @@ func (s postgresSite) onEach(t *testing.T, block string) {
 
 const clientTables = "create table ferryman_demo (k text primary key, v text); create table kept (n int)"
 
-// founded makes the cluster of docs/postgresql.md as on the day before the newer version came out,
-// with more typed on each host before its agent starts.
+// founded makes the cluster of docs/postgresql/getting-started.md as on the day before the newer
+// version came out, with more typed on each host before its agent starts.
 func (s postgresSite) founded(t *testing.T, more string) {
 	t.Helper()
 	page := commands(t, "New cluster")
@@ -84,7 +84,7 @@ func (m minors) page(t *testing.T, section string) []string {
 		"15.18-0+deb12u1", string(m.older), "15.18", m.older.number(),
 		"15.20-0+deb12u1", string(m.newer), "15.20", m.newer.number(),
 		"bake: 60s, minHealthy: 10s", "bake: 1s, minHealthy: 1s")
-	blocks := commandsOf(t, "postgresql-upgrades.md", section)
+	blocks := commandsOf(t, "postgresql/minor-upgrades.md", section)
 	for i := range blocks {
 		blocks[i] = today.Replace(blocks[i])
 	}

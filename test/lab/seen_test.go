@@ -180,7 +180,7 @@ func (s site) missed(t *testing.T, host string) {
 	})
 }
 
-// watched opens each host to monitoring, as docs/monitoring.md has it,
+// watched opens each host to monitoring, as docs/operations/monitoring.md has it,
 // one after the other. Then it says the truth of each.
 func (s site) watched(t *testing.T) {
 	t.Helper()

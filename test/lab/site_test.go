@@ -27,7 +27,7 @@ import (
 )
 
 // hostFiles are what a person writes on each host of a database, beside the
-// packages: as docs/install.md has it. NAME and ADDRESS are the host's.
+// packages: as docs/start/install.md has it. NAME and ADDRESS are the host's.
 var hostFiles = map[string]string{
 	"/etc/ferryman/agent.yaml": `node: {name: NAME, address: "NAME:7440"}
 join: ["n1:7440", "n2:7440", "n3:7440"]

@@ -12,8 +12,8 @@
 //     while its rollout is open.
 //
 // A fact of the form "the newest step of some kind" is therefore either correct or absent, and
-// counts are lower bounds. A trimmed step looks like a step that never ran. docs/planner.md lists
-// the consequences.
+// counts are lower bounds. A trimmed step looks like a step that never ran.
+// docs/development/planner.md lists the consequences.
 package steplog
 
 import (

@@ -50,7 +50,7 @@ func (d *Dir) LoadState() (State, error) {
 	err := dbhooks.LoadMarker(d.cfg.Dir, &s)
 	if corrupt := new(json.SyntaxError); errors.As(err, &corrupt) {
 		err = fmt.Errorf("%w; delete the file, and the Raft leader will assign this node's role again; "+
-			"on a replica, also run `ferryman reinit NODE` afterwards (see docs/trouble.md)", err)
+			"on a replica, also run `ferryman reinit NODE` afterwards (see docs/operations/troubleshooting.md)", err)
 	}
 	return s, err
 }
