@@ -101,7 +101,11 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 		if len(writes) == 0 {
 			return nil
 		}
-		return []file{{dropInOf(config.AgentUnit), header + "[Service]\n" + writable(writes)}}
+		head := header
+		if configPath != DefaultConfig {
+			head += configComment + escape(configPath) + "\n"
+		}
+		return []file{{dropInOf(config.AgentUnit), head + "[Service]\n" + writable(writes)}}
 	}
 	var all []file
 	keep := header
@@ -146,6 +150,12 @@ func writable(paths []string) string {
 func escape(path string) string {
 	return strings.NewReplacer("%", "%%", `\`, `\\`, " ", `\x20`, `"`, `\x22`, "'", `\x27`,
 		"\n", `\x0a`, "\r", `\x0d`).Replace(path)
+}
+
+// unescape undoes escape.
+func unescape(path string) string {
+	return strings.NewReplacer("%%", "%", `\\`, `\`, `\x20`, " ", `\x22`, `"`, `\x27`, "'",
+		`\x0a`, "\n", `\x0d`, "\r").Replace(path)
 }
 
 // databaseDropIn replaces the unit's command with `ferryman database`, which starts the server

@@ -88,10 +88,15 @@ func (h Host) apply(cfg config.Config, configPath string) error {
 				"units of a host must run as one user; set User= in a drop-in",
 				db.unit, db.user, dbs[0].unit, dbs[0].user)
 		}
+		dbs = append(dbs, db)
+	}
+	if err := h.checkSameCluster(cfg, configPath, dbs); err != nil {
+		return err
+	}
+	for _, db := range dbs {
 		if err := h.recordDiscoveredDir(cfg, configPath, db); err != nil {
 			return err
 		}
-		dbs = append(dbs, db)
 	}
 	want := files(cfg, configPath, dbs)
 	stale, err := written(h.Root)
@@ -184,7 +189,7 @@ func (h Host) Remove() error {
 		if err != nil {
 			return err
 		}
-		unit := strings.TrimSuffix(filepath.Base(filepath.Dir(path)), ".d")
+		unit := unitOf(path)
 		if strings.Contains(string(raw), enabledBefore+"=yes\n") {
 			enable = append(enable, unit)
 		}

@@ -38,6 +38,11 @@ stops nothing. With --check, it only lists what it would change.`,
 				return usage("--check cannot be used with --remove")
 			}
 			if remove {
+				if c.Flags().Changed("config") {
+					if err := h.CheckRemove(path); err != nil {
+						return fmt.Errorf("setup --remove: %w", err)
+					}
+				}
 				if err := h.Remove(); err != nil {
 					return fmt.Errorf("setup --remove: %w", err)
 				}

@@ -1,0 +1,90 @@
+package setup
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"ferryman/agent/config"
+)
+
+// configComment precedes the path of a configuration other than the default in the agent's drop-in.
+// It is needed only if no database unit names that path.
+const configComment = "# Configuration: "
+
+var configInDropIn = regexp.MustCompile(
+	`(?m)^(?:ExecStart=/usr/bin/ferryman database --config |` + configComment + `)(\S+)`)
+
+// previous describes the files of an earlier setup.
+type previous struct {
+	config string   // the configuration for which they were written, as escape returns it
+	units  []string // the database units
+}
+
+// readPrevious returns nil if the host has not been set up.
+func (h Host) readPrevious() (*previous, error) {
+	paths, err := written(h.Root)
+	if err != nil || len(paths) == 0 {
+		return nil, err
+	}
+	p := &previous{config: DefaultConfig}
+	for _, path := range paths {
+		if filepath.Base(filepath.Dir(filepath.Dir(path))) != filepath.Base(unitsDir) {
+			continue
+		}
+		raw, err := os.ReadFile(path)
+		if err != nil {
+			return nil, err
+		}
+		if m := configInDropIn.FindSubmatch(raw); m != nil {
+			p.config = string(m[1])
+		}
+		if strings.Contains(string(raw), "\nExecStart=/usr/bin/ferryman database") {
+			p.units = append(p.units, unitOf(path))
+		}
+	}
+	return p, nil
+}
+
+// unitOf returns the unit to which a drop-in belongs.
+func unitOf(dropIn string) string {
+	return strings.TrimSuffix(filepath.Base(filepath.Dir(dropIn)), ".d")
+}
+
+func (p *previous) isFor(configPath string) bool {
+	return filepath.Clean(p.config) == filepath.Clean(escape(configPath))
+}
+
+// checkSameCluster refuses to replace the files that another configuration's cluster depends on. A
+// configuration that was only moved or copied may take them over.
+func (h Host) checkSameCluster(cfg config.Config, configPath string, dbs []*database) error {
+	p, err := h.readPrevious()
+	if err != nil || p == nil || p.isFor(configPath) {
+		return err
+	}
+	dropsUnit := slices.ContainsFunc(p.units, func(unit string) bool {
+		return !slices.ContainsFunc(dbs, func(db *database) bool { return db.unit == unit })
+	})
+	old, unreadable := config.Load(filepath.Join(h.Root, unescape(p.config)), nil)
+	sameDatabase := func(a, b config.Database) bool { return a.DataDir == b.DataDir && a.Address == b.Address }
+	sameNode := old.DataDir == cfg.DataDir && slices.EqualFunc(old.All(), cfg.All(), sameDatabase)
+	if !dropsUnit && (unreadable != nil || sameNode) {
+		return nil
+	}
+	return fmt.Errorf("nothing was written: this host is set up for the cluster in %s, which depends on the "+
+		"files that would be replaced; to replace that cluster, first run `ferryman setup --remove`",
+		unescape(p.config))
+}
+
+// CheckRemove returns an error if Remove would delete the files of another configuration.
+func (h Host) CheckRemove(configPath string) error {
+	p, err := h.readPrevious()
+	if err != nil || p == nil || p.isFor(configPath) {
+		return err
+	}
+	return fmt.Errorf("nothing was removed: this host is set up for %s, not for %s; to undo that setup, "+
+		"leave out --config", unescape(p.config), configPath)
+}
