@@ -210,6 +210,20 @@ func TestPreviewRestore(t *testing.T) {
 	}
 }
 
+func TestPreviewRestoreSoonAfterARestore(t *testing.T) {
+	t.Parallel()
+	x := backedUp(func(b *backupState) {
+		b.Listed, b.Catalog.Ranges = t0, []ferryman.RestoreRange{{From: b.Full, To: t0.Add(-time.Minute)}}
+		b.FullFrom, b.Catalog.Gap = 99, "the newest backup is on the abandoned timeline"
+	}).backupTraits(ferryman.BackupTraits{PointInTime: true})
+	for age, allowed := range map[time.Duration]bool{time.Second: true, -time.Second: false} {
+		x.s.Restore = &ferryman.Restore{Phase: ferryman.RestorePreparing, Target: ferryman.RestoreTarget{Time: t0.Add(-age)}}
+		if _, err := plan.PreviewRestore(ferryman.Report{Time: t0, State: x.s, View: x.v}); (err == nil) != allowed {
+			t.Errorf("a target %s ago: got %v, want allowed = %t", age, err, allowed)
+		}
+	}
+}
+
 func TestPreviewRestoreWithoutThePrimary(t *testing.T) {
 	t.Parallel()
 	x := backedUp(func(b *backupState) {
