@@ -162,7 +162,10 @@ func (a *walArchive) spans() (all []Span, current bool) {
 	var previous Lineage
 	for i, tip := range timelines {
 		later := timelines[i+1:]
-		if slices.ContainsFunc(later, func(next uint32) bool { return a.continues(next, tip) }) {
+		// A restore abandons commits even if the archive never got them.
+		if slices.ContainsFunc(later, func(next uint32) bool {
+			return a.continues(next, tip) && !wal.StoppedAtTarget(a.Histories[next], tip)
+		}) {
 			continue
 		}
 		var until time.Time

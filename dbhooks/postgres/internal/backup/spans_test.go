@@ -62,6 +62,8 @@ func TestSpans(t *testing.T) {
 			"2>1:4 5>1:5"},
 		{"a standby's backup without its last segment", ofStandby(testArchive(runs{1: {{3, 9}}}, nil, [2]uint64{1, 2})), "2>1:2!"},
 		{"a failover", testArchive(runs{1: {{2, 4}}, 2: {{5, 7}}}, fork, [2]uint64{1, 2}), "2>2:7"},
+		{"a restore whose abandoned WAL was never archived", testArchive(runs{1: {{2, 4}}, 2: {{5, 7}}},
+			map[uint32]string{2: "1\t0/5000100\tbefore 2027-01-04 01:00:00+00\n"}, [2]uint64{1, 2}), "2>1:4 2>2:7"},
 		{"a failover that lost a segment", testArchive(runs{1: {{2, 3}}, 2: {{5, 7}}}, fork, [2]uint64{1, 2}), "2>1:3!"},
 		{"a promotion that has archived nothing", testArchive(runs{1: {{2, 4}}, 2: nil}, fork, [2]uint64{1, 2}), "2>1:4"},
 		{"a last segment that was archived late", endingAt(0x5000088), "2>2:7"},

@@ -2,6 +2,7 @@ package wal
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -91,6 +92,19 @@ func ParseBranches(text string) []Branch {
 		all[i].End = min(all[i].End, all[i+1].End)
 	}
 	return all
+}
+
+// StoppedAtTarget reports whether, by a timeline history file, a recovery has stopped at a target
+// since the given ancestor began. PostgreSQL writes the reason for each fork in the third column.
+func StoppedAtTarget(history string, ancestor uint32) bool {
+	for line := range strings.Lines(history) {
+		words := append(strings.Fields(line), "", "", "")
+		timeline, err := strconv.ParseUint(words[0], 10, 32)
+		if err == nil && uint32(timeline) >= ancestor && slices.Contains([]string{"before", "after", "at", "reached"}, words[2]) {
+			return true
+		}
+	}
+	return false
 }
 
 // Lineage is a Position together with its ancestor timelines.
