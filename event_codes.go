@@ -17,6 +17,10 @@ const (
 	EventMemberActive EventCode = "member-active"
 	// A node entered maintenance.
 	EventMemberMaintenance EventCode = "member-maintenance"
+	// A node has not responded to the Raft leader for 10 seconds, outside planned maintenance.
+	EventNodeUnreachable EventCode = "node-unreachable"
+	// A node that was reported unreachable responds again.
+	EventNodeReachable EventCode = "node-reachable"
 	// A node is being removed.
 	EventMemberLeaving EventCode = "member-leaving"
 	// A node was removed.

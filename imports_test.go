@@ -37,6 +37,8 @@ var folders = []struct {
 	{"internal/wait", nil},
 	{"internal/operation", []string{"."}},
 	{"internal/redact", []string{"."}},
+	{"internal/dirwatch", nil},
+	{"internal/settle", []string{".", "internal/dirwatch"}},
 	{"internal/backupstore", []string{"."}},
 
 	{"dbhooks", []string{"."}},
@@ -170,7 +172,10 @@ var folders = []struct {
 	{"agent/cluster", []string{".", "agent/state", "agent/telemetry", "internal/wait"}},
 	{"agent/identity", []string{".", "agent/text"}},
 	{"agent/rpc", []string{".", "agent/identity"}},
-	{"agent/source", []string{".", "agent/text", "internal/engine/builtin", "internal/wait", "internal/spelling"}},
+	{"agent/source", []string{
+		".", "agent/text", "internal/engine/builtin", "internal/wait", "internal/spelling", "internal/redact",
+		"internal/dirwatch", "internal/settle",
+	}},
 	{"agent/patroni", []string{".", "agent/text"}},
 	{"agent/installer", []string{".", "agent/config", "agent/source", "agent/text", "upgrade/install"}},
 	{"agent/sentinel", nil},
@@ -250,7 +255,7 @@ var folders = []struct {
 	{"internal/dashboard", []string{".", "internal/fleet", "internal/render"}},
 	{"apiserver", []string{
 		".", "agent/source", "agent/text", "internal/dashboard", "internal/fleet", "internal/fleetstore", "internal/wait",
-		"internal/redact",
+		"internal/redact", "internal/dirwatch", "internal/settle",
 	}},
 	{"apiserver/minimal", nil},
 
@@ -263,7 +268,7 @@ var folders = []struct {
 	{"cmd/agent/internal/when", nil},
 	{"cmd/agent/internal/bundle", []string{
 		".", "agent", "agent/config", "agent/installer", "agent/rpc", "internal/render",
-		"upgrade/install",
+		"upgrade/install", "dbhooks", "internal/redact",
 	}},
 	{"cmd/agent/internal/importer", []string{
 		"agent/patroni", "dbhooks", "dbhooks/ndb/importer",
@@ -274,7 +279,7 @@ var folders = []struct {
 	}},
 	{"cmd/agent", []string{
 		"internal/engine", "dbhooks/ndb/importer", "internal/database",
-		"internal/fleet",
+		"internal/fleet", "internal/redact",
 		"agent/plan", "agent/state", "cmd/agent/internal/edit", "cmd/agent/internal/when", "internal/engine/builtin",
 		".", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/render",
 		"dbhooks", "dbhooks/conformance", "dbhooks/demodb", "dbhooks/exec", "demo", "systemd", "upgrade", "upgrade/install",
@@ -317,7 +322,7 @@ var modules = map[string][]string{
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster", "internal/fleetstore"},
 	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", "cmd/agent", "cmd/agent/internal/edit"},
-	"golang.org/x/sys":                          {"agent/guard", "agent/rpc", pg + "datadir", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
+	"golang.org/x/sys":                          {"internal/dirwatch", "agent/guard", "agent/rpc", pg + "datadir", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {"cmd/agent"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
 	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "agent/internal/peers"},

@@ -44,6 +44,10 @@ func Shorten(text string) string { return longID.ReplaceAllString(text, "$1$2") 
 // minRepeatedReason is the length in bytes from which TellOnce abbreviates a reason.
 const minRepeatedReason = 60
 
+// maxReasons is the number of an event's nested reasons that TellOnce compares. It keeps the cost
+// linear in the length of the text.
+const maxReasons = 16
+
 // TellOnce prepares events for display. It replaces a long reason that an earlier event already
 // gave with "see above", and applies Shorten. Quoted logs are compared by their last line, ignoring
 // digits.
@@ -55,13 +59,19 @@ func TellOnce(events []Event) []Event {
 		events[i].Text = e.Text
 		var reasons []string
 		first, _, log := strings.Cut(e.Text, "\n")
-		for at := range first {
-			if !strings.HasPrefix(first[at:], ": ") ||
-				strings.Count(first[:at], "(") > strings.Count(first[:at], ")") {
+		depth := 0
+		for at, c := range first {
+			switch c {
+			case '(':
+				depth++
+			case ')':
+				depth--
+			}
+			if depth > 0 || !strings.HasPrefix(first[at:], ": ") {
 				continue
 			}
 			reason := e.Text[at+2:]
-			if len(reason) < minRepeatedReason {
+			if len(reason) < minRepeatedReason || len(reasons) == maxReasons {
 				break
 			}
 			if log {

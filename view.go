@@ -58,6 +58,28 @@ type NodeView struct {
 	Error string `json:"error,omitempty"`
 }
 
+// agentRestartTime is ample for an agent to restart during its update.
+const agentRestartTime = 30 * time.Second
+
+// UnplannedAbsence reports whether a member is unreachable although nothing planned explains that,
+// and since when. The update of a database does not: its agent keeps responding.
+func (v View) UnplannedAbsence(s *State, id NodeID, now time.Time) (since time.Time, absent bool) {
+	m, node := s.Members[id], v.Nodes[id]
+	if node.Reachable || !node.Known && node.Error == "" || m.Want == WantLeaving {
+		return time.Time{}, false
+	}
+	if since = node.Contact; !node.Known {
+		if since = v.Since; m.Joined.After(since) {
+			since = m.Joined
+		}
+	}
+	restarting := s.Rollout.Open() && s.Rollout.Passages[id].Part == PartAgents
+	if restarting {
+		return since, now.Sub(since) >= agentRestartTime
+	}
+	return since, m.Want != WantMaintenance
+}
+
 // Written is a position that the primary of an epoch reached while it accepted writes.
 type Written struct {
 	Epoch    uint64    `json:"epoch"`

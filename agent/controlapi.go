@@ -43,7 +43,7 @@ func (c controlAPI) Report(ctx context.Context) (r ferryman.Report, err error) {
 		r, err = l.Report(ctx)
 		return err
 	})
-	r.State = redact.State(r.State) // an older leader does not
+	r.State = redact.Tokens(r.State) // an older leader does not
 	return r, err
 }
 
@@ -61,7 +61,7 @@ func (c controlAPI) Local(context.Context) (rpc.LocalReport, error) {
 	status, _ := c.n.board.Refresh()
 	g := &c.n.group
 	return rpc.LocalReport{
-		Status: status, State: redact.State(g.State()), Leader: g.Leader(),
+		Status: status, State: redact.Tokens(g.State()), Leader: g.Leader(),
 		LeaderContact: g.Raft.Status().LastContact,
 	}, nil
 }

@@ -52,7 +52,16 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	}
 	n.observer = &observe.Observer{Group: g, Runner: n.runner, Services: n.services}
 
-	n.localFile = &desired.FileWatcher{Parse: n.trust.Parse, Changed: func() { n.board.Refresh() }}
+	accepted := func() *ferryman.Document {
+		if a := g.State().Accepted; a != nil {
+			return &a.Document
+		}
+		return nil
+	}
+	if file, ok := src.(*source.File); ok {
+		file.Replaces(accepted)
+	}
+	n.localFile = &desired.FileWatcher{Parse: n.trust.Parse, Changed: func() { n.board.Refresh() }, Accepted: accepted}
 	if n.deps.Source == nil {
 		n.localFile.Path = cfg.Source.File
 	}

@@ -67,14 +67,17 @@ func (g *registry) newCluster(name, key, tokenFile string, log *slog.Logger) *cl
 	packed, at, err := g.store.Report(key)
 	g.readFailed(err)
 	if raw := unpack(packed); raw != nil {
-		if clean := redact.Report(raw); !bytes.Equal(clean, raw) { // stored by an older server
+		if clean := redact.JSON(raw); !bytes.Equal(clean, raw) { // stored by an older server
 			raw, packed = clean, pack(clean)
 			g.store.PutReport(key, packed, at)
 		}
-		last, _ = derive(raw, packed, at)
+		last, _, _ = derive(raw, packed, at) // one that is too large counts as unreadable
 	}
 	last.outages, err = g.store.Outages(key)
 	g.readFailed(err)
+	for i := range last.outages {
+		last.outages[i].Reason = redact.Text(last.outages[i].Reason)
+	}
 	last.served = last.served ||
 		slices.ContainsFunc(last.outages, func(o fleet.Outage) bool { return o.Code != fleet.CodeStale })
 	c.last.Store(last)
@@ -90,10 +93,14 @@ func (c *cluster) mayReport(now time.Time) bool {
 	return c.bucket.take(now)
 }
 
-func derive(raw, packed []byte, at time.Time) (*received, ferryman.Report) {
-	var r ferryman.Report
-	next := &received{packed: packed}
+// derive decodes and summarizes a report. If it exceeds a limit, next is an unreadable one.
+func derive(raw, packed []byte, at time.Time) (next *received, r ferryman.Report, tooLarge error) {
+	next = &received{packed: packed}
 	err := json.Unmarshal(raw, &r)
+	if err == nil {
+		tooLarge = fleet.CheckLimits(r)
+		err = tooLarge
+	}
 	if err == nil {
 		// Some times can be decoded but not encoded, which would fail the list of all clusters.
 		next.summary = fleet.Summarize(r)
@@ -104,7 +111,7 @@ func derive(raw, packed []byte, at time.Time) (*received, ferryman.Report) {
 		next.summary = fleet.Summary{Reported: at,
 			Writes:   ferryman.Writes{Status: ferryman.WritesUnknown, Code: "unreadable-report", Reason: text},
 			Problems: []fleet.Problem{{Health: fleet.HealthStale, Code: "unreadable-report", Text: text}}}
-		return next, ferryman.Report{}
+		return next, ferryman.Report{}, tooLarge
 	}
 	next.readable, next.summary.Reported, next.lags = true, at, fleet.Lags(r)
 	next.served = next.summary.Writes.Status == ferryman.WritesAvailable || r.State.Primary.Epoch > 1 ||
@@ -113,23 +120,26 @@ func derive(raw, packed []byte, at time.Time) (*received, ferryman.Report) {
 	if len(r.State.Events) > 0 {
 		next.firstEvent = r.State.Events[0].Seq
 	}
-	return next, r
+	return next, r, nil
 }
 
 // overtakeWindow is how long after a leader's report one from an earlier term is ignored. It is
 // limited because the term starts again after disaster recovery.
 const overtakeWindow = 10 * time.Second
 
-// record makes raw the last report. It returns false for a delayed report of a former leader.
-func (c *cluster) record(raw []byte, now time.Time) bool {
-	raw = redact.Report(raw) // older agents do not
-	next, r := derive(raw, pack(raw), now)
+// record makes raw the last report, unless it is too large or is a former leader's delayed report.
+func (c *cluster) record(raw []byte, now time.Time) (recorded bool, tooLarge error) {
+	raw = redact.JSON(raw) // older agents do not
+	next, r, tooLarge := derive(raw, pack(raw), now)
+	if tooLarge != nil {
+		return false, tooLarge
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old, store := c.last.Load(), c.registry.store
 	previous := old.summary.Reported
 	if next.readable && next.id == old.id && next.term < old.term && now.Sub(previous) < overtakeWindow {
-		return false
+		return false, nil
 	}
 	next.outages = old.outages
 	if next.readable {
@@ -156,7 +166,7 @@ func (c *cluster) record(raw []byte, now time.Time) bool {
 	c.last.Store(next)
 	c.hear(now, 0)
 	c.touch()
-	return true
+	return true, nil
 }
 
 // checkIdentity adds a problem to next while two clusters report under one name, because one's
@@ -179,16 +189,54 @@ func (c *cluster) checkIdentity(old, next *received, now time.Time) {
 // archive stores the events that the cluster no longer reports. A cluster keeps only its newest
 // events, and starts again if it is re-created.
 func (c *cluster) archive(old, current []ferryman.Event) {
+	reported, series := eventSet(current), map[eventSeries]bool{}
+	for _, e := range current {
+		series[eventSeries{e.Code, e.First.UTC()}] = true
+	}
 	for _, e := range old {
 		// An event with a count has been replaced if the series continues.
-		continued := func(n ferryman.Event) bool { return e.Count > 0 && n.Code == e.Code && n.First.Equal(e.First) }
-		if !slices.ContainsFunc(current, func(n ferryman.Event) bool { return sameEvent(n, e) || continued(n) }) {
+		if !reported[idOf(e)] && (e.Count == 0 || !series[eventSeries{e.Code, e.First.UTC()}]) {
 			c.registry.store.PutEvent(c.key, e)
 		}
 	}
 }
 
-func sameEvent(a, b ferryman.Event) bool { return a.Seq == b.Seq && a.Time.Equal(b.Time) }
+// eventID identifies an event, and eventSeries a series of repeats. Their times are in UTC, so that
+// they can be compared.
+type (
+	eventID struct {
+		seq uint64
+		at  time.Time
+	}
+	eventSeries struct {
+		code  ferryman.EventCode
+		first time.Time
+	}
+)
+
+func idOf(e ferryman.Event) eventID { return eventID{e.Seq, e.Time.UTC()} }
+
+func eventSet(events []ferryman.Event) map[eventID]bool {
+	set := make(map[eventID]bool, len(events))
+	for _, e := range events {
+		set[idOf(e)] = true
+	}
+	return set
+}
+
+// replaced returns the desired state that a new file would replace, or nil. After a restart of the
+// server, that is the one in the last report.
+func (c *cluster) replaced() *ferryman.Document {
+	raw, _, _, _ := c.document.now()
+	if served, err := parseFile(raw); err == nil {
+		return &served
+	}
+	var r ferryman.Report
+	if json.Unmarshal(c.last.Load().report(), &r) != nil || r.State.Accepted == nil {
+		return nil
+	}
+	return &r.State.Accepted.Document
+}
 
 // summary returns the cluster's row of the fleet.
 func (c *cluster) summary(last *received, now time.Time) fleet.Summary {

@@ -19,7 +19,9 @@ import (
 	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/agent/text"
+	"ferryman/internal/dirwatch"
 	"ferryman/internal/fleet"
+	"ferryman/internal/settle"
 	"ferryman/internal/wait"
 )
 
@@ -72,37 +74,43 @@ type directory struct {
 	// seen and applied are the digests of each cluster's files: as last scanned, and as in effect.
 	seen, applied map[string][sha256.Size]byte
 	stale         map[string]string // why a cluster's signed file may be out of date
+	history       map[string]*settle.File
+	writes        dirwatch.Watch
 }
 
 // file is a desired state file as one scan found it.
 type file struct {
 	name string
 	raw  []byte
+	info fs.FileInfo
 	err  error
 }
 
 func newDirectory(config Config, g *registry) *directory {
 	return &directory{Fleet: config.Fleet, registry: g, log: config.Log, viewerTokenFile: config.Viewer.TokenFile,
-		seen: map[string][sha256.Size]byte{}, applied: map[string][sha256.Size]byte{}, stale: map[string]string{}}
+		seen: map[string][sha256.Size]byte{}, applied: map[string][sha256.Size]byte{}, stale: map[string]string{},
+		history: map[string]*settle.File{}}
 }
 
 func (d *directory) watch(ctx context.Context) {
+	defer d.writes.Close()
 	for wait.Sleep(ctx, scanEvery) {
-		d.settle(ctx)
+		d.refresh(ctx)
 	}
 }
 
-// settle scans the directories and, if a file has changed, scans again to confirm its content.
-func (d *directory) settle(ctx context.Context) {
+// refresh scans the directories and, if a file has changed, scans again to confirm its content.
+func (d *directory) refresh(ctx context.Context) {
 	if unconfirmed := d.scan(); unconfirmed && wait.Sleep(ctx, 3*look) {
 		d.scan()
 	}
 }
 
-// scan applies the files that the previous scan also saw, which usually skips a partly written one.
-// It reports whether there are others.
+// scan applies the files that the previous scan also saw, unless they may be incomplete. It reports
+// whether there are others.
 func (d *directory) scan() (unconfirmed bool) {
 	documents, ignored, documentsErr := d.readDocuments()
+	d.writes.Follow(d.Dir)
 	tokens, tokensErr := d.readTokens()
 	programs, programsErr := d.listProvisioners()
 	problem := ""
@@ -127,11 +135,21 @@ func (d *directory) scan() (unconfirmed bool) {
 			continue
 		}
 		sum := digest(documents[c.name], documentsErr)
-		if sum == d.seen[c.name] && sum != d.applied[c.name] {
-			d.apply(c, documents[c.name], documentsErr)
-			d.applied[c.name] = sum
+		history := d.observe(c.name, documents[c.name])
+		switch {
+		case sum == d.applied[c.name]:
+			c.hold("")
+		case sum != d.seen[c.name]:
+			unconfirmed = true
+		default:
+			doubt := history.Doubt(parseFile, c.replaced, time.Now())
+			if doubt == "" {
+				d.apply(c, documents[c.name], documentsErr)
+				d.applied[c.name] = sum
+			}
+			c.hold(doubt)
 		}
-		d.seen[c.name], unconfirmed = sum, unconfirmed || sum != d.applied[c.name]
+		d.seen[c.name] = sum
 
 		var notes []fleet.Problem
 		note := func(code, what string) {
@@ -162,6 +180,20 @@ func (d *directory) scan() (unconfirmed bool) {
 	return unconfirmed
 }
 
+// observe adds a scan to the history of a cluster's file. Of two files only a signed one is served,
+// whose end cannot be missing.
+func (d *directory) observe(cluster string, files []file) *settle.File {
+	if d.history[cluster] == nil {
+		d.history[cluster] = &settle.File{}
+	}
+	var f file
+	if len(files) == 1 {
+		f = files[0]
+	}
+	d.history[cluster].Observe(f.raw, f.info, d.writes.State(f.name), time.Now())
+	return d.history[cluster]
+}
+
 func (c *cluster) setNotes(notes []fleet.Problem) {
 	old := *c.notes.Swap(&notes)
 	for _, note := range notes {
@@ -189,6 +221,7 @@ func (d *directory) forget(c *cluster) {
 	c.closeHosts()
 	delete(d.seen, c.name)
 	delete(d.applied, c.name)
+	delete(d.history, c.name)
 	delete(d.stale, c.name)
 }
 
@@ -212,10 +245,8 @@ func (d *directory) apply(c *cluster, files []file, err error) {
 	if err == nil {
 		parsed, err = source.Read(chosen.raw, chosen.name) // the agents check who signed it
 	}
-	if err == nil && parsed.Cluster != "" && parsed.Cluster != c.name {
-		err = fmt.Errorf("file %s is for cluster %q, which does not match the file name; correct its "+
-			"cluster key or rename the file",
-			chosen.name, parsed.Cluster)
+	if err == nil {
+		err = CheckFileName(chosen.name, parsed)
 	}
 	delete(d.stale, c.name)
 	if err != nil {
@@ -233,7 +264,23 @@ func (d *directory) apply(c *cluster, files []file, err error) {
 		}
 	}
 	c.log.Info("serving the desired state", "file", chosen.name, "generation", parsed.Generation)
-	c.document.publish(chosen.name, chosen.raw, parsed.Generation)
+	c.document.publish(chosen.name, chosen.raw, parsed)
+}
+
+// CheckFileName returns why a server for many clusters would not serve d from a file with that base
+// name, or nil.
+func CheckFileName(file string, d ferryman.Document) error {
+	switch name, ok := clusterOf(file, documentSuffixes...); {
+	case len(d.Cluster) > maxClusterName:
+		return fmt.Errorf("the cluster's name has %d characters; the limit is %d", len(d.Cluster), maxClusterName)
+	case !ok:
+		return fmt.Errorf("file %s is not called NAME.yaml, NAME.yml or NAME.json, where NAME has up to %d "+
+			"letters, digits and ._-; rename the file", file, maxClusterName)
+	case d.Cluster != "" && d.Cluster != name:
+		return fmt.Errorf("file %s is for cluster %q, which does not match the file name; correct its "+
+			"cluster key or rename the file", file, d.Cluster)
+	}
+	return nil
 }
 
 // choose returns the cluster's only file, or the signed one of a signed and an unsigned file.
@@ -291,7 +338,7 @@ func (d *directory) readDocuments() (files map[string][]file, ignored, err error
 		switch {
 		case entry.IsDir():
 		case ok:
-			f.raw, f.err = readDocument(root.OpenFile, f.name)
+			f.raw, f.info, f.err = readDocument(root.OpenFile, f.name)
 			files[name] = append(files[name], f)
 		case slices.Contains(documentSuffixes, filepath.Ext(f.name)) && !strings.ContainsAny(f.name[:1], "._#~"):
 			ignored = fmt.Errorf("file %q is ignored: a cluster name may have up to %d letters, digits and ._-",
@@ -301,24 +348,25 @@ func (d *directory) readDocuments() (files map[string][]file, ignored, err error
 	return files, ignored, nil
 }
 
-func readDocument(open func(string, int, fs.FileMode) (*os.File, error), name string) ([]byte, error) {
+func readDocument(open func(string, int, fs.FileMode) (*os.File, error), name string) ([]byte, fs.FileInfo, error) {
 	// Without O_NONBLOCK, the open of a named pipe would never return.
 	f, err := open(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the desired state: %w", err)
+		return nil, nil, fmt.Errorf("cannot read the desired state: %w", err)
 	}
 	defer f.Close()
-	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
-		return nil, fmt.Errorf("cannot read the desired state: %s is not a regular file", name)
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		return nil, nil, fmt.Errorf("cannot read the desired state: %s is not a regular file", name)
 	}
 	raw, err := io.ReadAll(io.LimitReader(f, source.MaxEnvelope+1))
 	if err == nil && len(raw) > source.MaxEnvelope {
 		err = fmt.Errorf("%w: more than %d bytes", source.ErrTooLarge, source.MaxEnvelope)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the desired state: %s: %w", name, err)
+		return nil, nil, fmt.Errorf("cannot read the desired state: %s: %w", name, err)
 	}
-	return raw, nil
+	return raw, info, nil
 }
 
 type token struct {

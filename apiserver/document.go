@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"log/slog"
 	"net/http"
 	"path/filepath"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
+	"ferryman/internal/redact"
 )
 
 const (
@@ -36,9 +36,15 @@ type document struct {
 	notify  func()        // called after any change
 }
 
-// watch follows the file until ctx is done.
-func (d *document) watch(ctx context.Context, path string, log *slog.Logger) {
+// parseFile decodes a desired state. The agents check who signed it.
+func parseFile(raw []byte) (ferryman.Document, error) { return source.Read(raw, "") }
+
+// watch follows a single cluster's file until ctx is done.
+func (c *cluster) watch(ctx context.Context, path string) {
+	d, log := &c.document, c.log
 	file, name, etag := source.NewFile(path, look), filepath.Base(path), ""
+	file.Replaces(c.replaced)
+	file.OnHold(c.hold)
 	for {
 		raw, next, err := file.Fetch(ctx, etag)
 		if ctx.Err() != nil {
@@ -49,7 +55,7 @@ func (d *document) watch(ctx context.Context, path string, log *slog.Logger) {
 		if err != nil {
 			etag = "" // the file may come back unchanged
 		} else {
-			parsed, err = source.Read(raw, "") // the agents check who signed it
+			parsed, err = parseFile(raw)
 		}
 		if err != nil {
 			log.Error("cannot load the desired state file; still serving the last valid version, if any", "error", err)
@@ -57,7 +63,22 @@ func (d *document) watch(ctx context.Context, path string, log *slog.Logger) {
 			continue
 		}
 		log.Info("serving the desired state", "bytes", len(raw))
-		d.publish(name, raw, parsed.Generation)
+		d.publish(name, raw, parsed)
+	}
+}
+
+// hold records why a change of the file is not being served yet, or with "" that there is none.
+func (c *cluster) hold(why string) {
+	d := &c.document
+	d.mu.Lock()
+	changed := d.about.Pending != cut(why, maxProblem)
+	d.about.Pending = cut(why, maxProblem)
+	d.mu.Unlock()
+	if changed && why != "" {
+		c.log.Info("the changed desired state file is not being served yet: " + why)
+	}
+	if changed {
+		c.touch()
 	}
 }
 
@@ -65,16 +86,17 @@ func (d *document) refuse(file string, err error) {
 	defer d.notify()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.about.File, d.about.Error = file, cut(err.Error(), maxProblem)
+	d.about.File, d.about.Error = file, cut(redact.Text(err.Error()), maxProblem)
 }
 
-func (d *document) publish(file string, raw []byte, generation uint64) {
+func (d *document) publish(file string, raw []byte, parsed ferryman.Document) {
 	defer d.notify()
 	digest := sha256.Sum256(raw)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.raw, d.etag = raw, `"`+hex.EncodeToString(digest[:16])+`"`
-	d.about = fleet.Desired{File: file, Generation: generation, Signed: source.Signed(raw)}
+	d.about = fleet.Desired{File: file, Generation: parsed.Generation, Digest: source.Digest(parsed),
+		Signed: source.Signed(raw)}
 	close(d.changed)
 	d.changed = make(chan struct{})
 }

@@ -55,10 +55,14 @@ func (s *site) start(config Config) {
 	if s.stop != nil {
 		s.stop()
 	}
-	var err error
-	s.Server, err = New(config)
+	server, err := New(config)
 	s.check(err)
-	s.mux, s.stop = s.handler(), sync.OnceFunc(s.registry.close)
+	s.Server = server
+	s.mux, s.stop = s.handler(), sync.OnceFunc(func() {
+		if server.registry.close(); server.directory != nil {
+			server.directory.writes.Close()
+		}
+	})
 	s.t.Cleanup(s.stop)
 	if s.directory != nil {
 		s.rescan()

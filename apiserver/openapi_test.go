@@ -86,7 +86,8 @@ func operations() map[string]operation {
 			statuses: map[int]string{204: "Received.", 400: "The body is not JSON.",
 				statusTooLarge: "The report exceeds a size limit.", 429: "More than 10 reports a second."}},
 		"GET " + source.PathStatus: {summary: "Get the last report", response: report,
-			statuses: map[int]string{200: "The report, with its age in the header Age.", 204: "There is none yet."}},
+			statuses: map[int]string{200: "The report, without secrets. The header Age has its age, and " +
+				source.HeaderDesiredFile + " the fields of Desired as a URL query.", 204: "There is none yet."}},
 	} {
 		op.security = agent
 		method, path, _ := strings.Cut(pattern, " ")

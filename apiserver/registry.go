@@ -14,6 +14,7 @@ import (
 	"ferryman"
 	"ferryman/internal/fleet"
 	"ferryman/internal/fleetstore"
+	"ferryman/internal/redact"
 	"ferryman/internal/wait"
 )
 
@@ -220,9 +221,12 @@ func (g *registry) Events(name string, limit int) (fleet.Events, bool) {
 	if len(events) < limit {
 		older, err := g.store.Events(c.key)
 		g.readFailed(err)
-		older = slices.DeleteFunc(older, func(old ferryman.Event) bool {
-			return slices.ContainsFunc(events, func(e ferryman.Event) bool { return sameEvent(e, old) })
-		})
+		reported := eventSet(events)
+		older = slices.DeleteFunc(older, func(e ferryman.Event) bool { return reported[idOf(e)] })
+		older = older[max(0, len(older)+len(events)-limit):]
+		for i := range older {
+			older[i].Text = redact.Text(older[i].Text) // an older server may have stored it
+		}
 		events = append(older, events...)
 	}
 	return fleet.Events{Events: events[max(0, len(events)-limit):]}, true

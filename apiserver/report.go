@@ -13,7 +13,8 @@ import (
 	"ferryman/agent/source"
 )
 
-// The limits on reports, besides source.MaxReport. An agent sends at most four a second.
+// The limits on reports, besides source.MaxReport and fleet.CheckLimits. An agent sends at most
+// four a second.
 const (
 	reportsPerSecond = 10
 	reportBurst      = 50
@@ -73,7 +74,11 @@ func (s *Server) receive(w http.ResponseWriter, r *http.Request, c *cluster) str
 	}
 	s.decoding <- struct{}{}
 	defer func() { <-s.decoding }()
-	accepted := c.record(raw, time.Now())
+	accepted, tooLarge := c.record(raw, time.Now())
+	if tooLarge != nil {
+		http.Error(w, "the cluster's status report is too large: "+tooLarge.Error(), http.StatusRequestEntityTooLarge)
+		return "invalid"
+	}
 	w.WriteHeader(http.StatusNoContent)
 	if !accepted {
 		return "outdated"
@@ -84,6 +89,7 @@ func (s *Server) receive(w http.ResponseWriter, r *http.Request, c *cluster) str
 // getStatus returns the latest report's JSON. The Age header gives its age in seconds by this
 // server's clock.
 func getStatus(w http.ResponseWriter, _ *http.Request, c *cluster) {
+	w.Header().Set(source.HeaderDesiredFile, c.document.describe().Header())
 	last := c.last.Load()
 	raw, at := last.report(), last.summary.Reported
 	if raw == nil {

@@ -119,7 +119,7 @@ func (c Config) singleName() string {
 	if c.Name != "" {
 		return c.Name
 	}
-	raw, _ := readDocument(os.OpenFile, c.Document) // Run reports any error
+	raw, _, _ := readDocument(os.OpenFile, c.Document) // Run reports any error
 	document, _ := source.Read(raw, "")
 	return cmp.Or(document.Cluster, "default")
 }
@@ -140,9 +140,9 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 	watching, stop := context.WithCancel(ctx)
 	var workers sync.WaitGroup
 	if s.single != nil {
-		workers.Go(func() { s.single.document.watch(watching, s.config.Document, s.config.Log) })
+		workers.Go(func() { s.single.watch(watching, s.config.Document) })
 	} else {
-		s.directory.settle(watching) // otherwise the first requests would find no cluster
+		s.directory.refresh(watching) // otherwise the first requests would find no cluster
 		workers.Go(func() { s.directory.watch(watching) })
 	}
 	workers.Go(func() { s.registry.watchStaleness(watching) })

@@ -8,6 +8,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/internal/redact"
 )
 
 // document is a desired state fetched from the source, parsed as far as possible.
@@ -136,7 +137,7 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 		_, _, err = state.Apply(s, cmd)
 	}
 	if err != nil {
-		r := ferryman.Refusal{Digest: d.accepted.Digest, Reason: reason(err)}
+		r := ferryman.Refusal{Digest: d.accepted.Digest, Reason: redact.Text(reason(err))}
 		if old := s.Refused; old != nil && old.Digest == r.Digest && old.Reason == r.Reason {
 			t.pending = nil
 			return false

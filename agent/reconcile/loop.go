@@ -349,6 +349,7 @@ func (t *term) turn() {
 	t.lease(s)
 	cmd, d := Batch(s, t.view, t.outcomes(s), now)
 	cmd.Writes = t.outage.change(s, t.view, now)
+	cmd.Reachability = reachabilityChanges(s, t.view, now)
 	d.Waits = append(d.Waits, t.externalWaits(s)...)
 	switch {
 	case cmd.Empty():

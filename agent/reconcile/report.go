@@ -20,7 +20,7 @@ func (t *term) publish(s ferryman.State, now time.Time) {
 		s.Refused = nil
 	}
 	writes := t.outage.observe(s, v, now)
-	report := ferryman.Report{Time: now, Writes: writes, State: redact.State(s), View: v, Decision: t.decision}
+	report := ferryman.Report{Time: now, Writes: writes, State: redact.Tokens(s), View: v, Decision: t.decision}
 	report.Backups, report.SecondBackups = report.BackupStatus(), report.BackupStatusOf(true)
 	if source, ok := t.Source.(interface{ Problem() string }); ok && t.sourceErr == "" && source.Problem() != "" {
 		report.Decision.Waits = append(slices.Clip(t.decision.Waits), ferryman.Wait{Rule: ruleLeader, Code: "source",

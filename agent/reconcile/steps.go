@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/internal/redact"
 )
 
 // attempt is the leader's state for dispatching one step to its node.
@@ -44,7 +45,12 @@ func (t *term) forget(s ferryman.State) {
 
 // outcomes returns the outcomes that can be committed now.
 func (t *term) outcomes(s ferryman.State) []ferryman.Outcome {
-	return deferDependentOutcomes(s, t.pendingOutcomes(s), func(id ferryman.NodeID) bool { return t.view.Nodes[id].Reachable })
+	pending := t.pendingOutcomes(s)
+	for i := range pending {
+		// A reason becomes an event, which reaches the logs and hooks of every node.
+		pending[i].Reason = redact.Text(pending[i].Reason)
+	}
+	return deferDependentOutcomes(s, pending, func(id ferryman.NodeID) bool { return t.view.Nodes[id].Reachable })
 }
 
 // pendingOutcomes returns the uncommitted outcomes of open steps. They come from the leader's own

@@ -14,6 +14,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/text"
+	"ferryman/internal/redact"
 )
 
 // The paths of the control API, below the api-server's base URL.
@@ -142,9 +143,13 @@ func ParseHosts(raw []byte) ([]Host, error) {
 // they cannot contain a slash or start with a dot or dash.
 func ValidName(name string) bool { return namePattern.MatchString(name) }
 
-// Report sends the leader's status report. It succeeds without effect on a minimal server.
+// Report sends the leader's status report, without secrets. It succeeds without effect on a minimal
+// server.
 func (c *Client) Report(ctx context.Context, r ferryman.Report) error {
-	err := c.post(ctx, PathStatus, r)
+	raw, err := json.Marshal(r)
+	if err == nil {
+		err = c.post(ctx, PathStatus, json.RawMessage(redact.JSON(raw)))
+	}
 	var status *StatusError
 	if errors.As(err, &status) && (status.Code == http.StatusNotFound || status.Code == http.StatusMethodNotAllowed) {
 		c.full.Store(false)
@@ -185,6 +190,12 @@ func (c *Client) LastReport(ctx context.Context) (r ferryman.Report, age time.Du
 		age = time.Duration(seconds) * time.Second
 	}
 	return r, age, nil
+}
+
+// DesiredFile returns the HeaderDesiredFile of the server's latest response, or "".
+func (c *Client) DesiredFile() string {
+	header, _ := c.connection.desiredFile.Load().(string)
+	return header
 }
 
 // Minimal reports whether the server has only the three conventional endpoints, and so chooses

@@ -2,15 +2,21 @@ package source
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"ferryman"
+	"ferryman/internal/dirwatch"
+	"ferryman/internal/settle"
 	"ferryman/internal/wait"
 )
 
@@ -21,7 +27,20 @@ type File struct {
 	told   string // the last error that was returned
 	edited atomic.Int64
 	answered
+
+	previous func() *ferryman.Document
+	held     func(why string)
+	last     *ferryman.Document // the last valid content that Fetch returned
+	history  settle.File
 }
+
+// Replaces names the desired state that the file's content would replace, which may have come from
+// elsewhere. If it is not set or returns nil, that is the last valid content. Call it before Fetch.
+func (f *File) Replaces(previous func() *ferryman.Document) { f.previous = previous }
+
+// OnHold sets a function that Fetch calls when it holds back content that may be incomplete, and
+// with "" when it stops doing so. Call it before Fetch.
+func (f *File) OnHold(report func(why string)) { f.held = report }
 
 // Edited returns the file's modification time as of the last read.
 func (f *File) Edited() time.Time { return time.Unix(0, f.edited.Load()) }
@@ -40,14 +59,26 @@ func NewFile(path string, every time.Duration) *File {
 }
 
 // Fetch implements [Source]. It reads the whole file on each poll, because time, size and inode do
-// not reveal every change. New content counts once two polls agree, which usually skips a partly
-// written file; to be safe, replace the file by renaming. Each distinct error is returned only
-// once.
+// not reveal every change. New content counts once two polls agree. If it was written in place and
+// drops settings, it must also have been closed, and stay unchanged for ten seconds. Each distinct
+// error is returned only once.
 func (f *File) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 	var last []byte
-	seen := false
+	var watch dirwatch.Watch
+	seen, doubt := false, ""
+	hold := func(why string) {
+		if why != doubt && f.held != nil {
+			f.held(why)
+		}
+		doubt = why
+	}
+	if etag == "" {
+		f.history = settle.File{} // the file may not have been polled for a long time
+	}
+	defer hold("")
+	defer watch.Close()
 	for {
-		raw, err := f.read()
+		raw, err := f.observe(&watch)
 		if err == nil {
 			f.answered.now()
 		}
@@ -59,8 +90,15 @@ func (f *File) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 			seen = false
 		case sum(raw) == etag:
 			f.told, seen = "", false
+			hold("")
 		case seen && bytes.Equal(raw, last):
 			f.told = ""
+			if hold(f.history.Doubt(parseFile, f.replaced, time.Now())); doubt != "" {
+				break
+			}
+			if doc, err := parseFile(raw); err == nil {
+				f.last = &doc
+			}
 			return raw, sum(raw), nil
 		default:
 			last, seen = raw, true
@@ -75,26 +113,49 @@ func (f *File) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 	}
 }
 
-func (f *File) read() ([]byte, error) {
+func parseFile(raw []byte) (ferryman.Document, error) { return Read(raw, "") }
+
+// replaced returns the desired state that new content would replace, or nil.
+func (f *File) replaced() *ferryman.Document {
+	if f.previous == nil {
+		return f.last
+	}
+	return cmp.Or(f.previous(), f.last)
+}
+
+// observe reads the file, and records how its content came about.
+func (f *File) observe(watch *dirwatch.Watch) ([]byte, error) {
+	raw, info, err := f.read()
+	target := f.path
+	if link, err := os.Lstat(f.path); err == nil && !link.Mode().IsRegular() {
+		resolved, _ := filepath.EvalSymlinks(f.path) // read reports a broken link
+		target = cmp.Or(resolved, f.path)
+	}
+	watch.Follow(filepath.Dir(target))
+	f.history.Observe(raw, info, watch.State(filepath.Base(target)), time.Now())
+	return raw, err
+}
+
+func (f *File) read() ([]byte, fs.FileInfo, error) {
 	// Without O_NONBLOCK, the open of a named pipe would never return.
 	file, err := os.OpenFile(f.path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the desired state: %w", err)
+		return nil, nil, fmt.Errorf("cannot read the desired state: %w", err)
 	}
 	defer file.Close()
 	info, err := file.Stat()
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the desired state: %w", err)
+		return nil, nil, fmt.Errorf("cannot read the desired state: %w", err)
 	}
 	if !info.Mode().IsRegular() {
-		return nil, fmt.Errorf("cannot read the desired state: %s is not a regular file", f.path)
+		return nil, nil, fmt.Errorf("cannot read the desired state: %s is not a regular file", f.path)
 	}
 	f.edited.Store(info.ModTime().UnixNano())
 	raw, err := readCapped(file, MaxEnvelope)
 	if err != nil {
-		return nil, fmt.Errorf("cannot read the desired state: %s: %w", f.path, err)
+		return nil, nil, fmt.Errorf("cannot read the desired state: %s: %w", f.path, err)
 	}
-	return raw, nil
+	return raw, info, nil
 }
 
 // ErrTooLarge means that the input exceeded its size limit. The rest was not read.

@@ -106,11 +106,17 @@ type connection struct {
 	timeout   time.Duration
 	http      *http.Client
 	problem   atomic.Value // string: HeaderProblem of the latest response
+	// desiredFile is the same for HeaderDesiredFile.
+	desiredFile atomic.Value
 }
 
 // HeaderProblem is the response header in which an api-server explains why it is not serving the
 // current desired state file.
 const HeaderProblem = "Ferryman-Problem"
+
+// HeaderDesiredFile is the header in which the reference api-server describes the desired state
+// that it serves, in its response to GET /status.
+const HeaderDesiredFile = "Ferryman-Desired-File"
 
 func (r Remote) connect() (*connection, error) {
 	base, err := url.Parse(r.URL)
@@ -238,6 +244,7 @@ func (c *connection) do(
 	}
 	defer response.Body.Close()
 	timer.Reset(c.timeout)
+	c.desiredFile.Store(response.Header.Get(HeaderDesiredFile))
 	problem := response.Header.Get(HeaderProblem)
 	c.problem.Store(strings.ToValidUTF8(problem[:min(len(problem), 1000)], "?"))
 	if response.StatusCode != http.StatusNotModified && response.StatusCode/100 != 2 {

@@ -4,15 +4,48 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"ferryman"
 	"ferryman/internal/engine/builtin"
+	"ferryman/internal/spelling"
 )
 
-// Warnings describes the keys of a valid desired state that defeat each other. [Validate] must
-// accept them, because an upgraded agent must not reject its cluster's desired state.
+// Warnings describes the keys of a valid desired state that cannot work or that defeat each other.
+// [Validate] must accept them, because an upgraded agent must not reject its cluster's desired
+// state.
 func Warnings(d ferryman.Document) []string {
-	return append(durabilityWarnings(d.Database), deadlineWarnings(d.WithDefaults().Rollout)...)
+	return slices.Concat(engineWarnings(d), durabilityWarnings(d.Database),
+		deadlineWarnings(d.WithDefaults().Rollout))
+}
+
+// engineWarnings reports engine names that no agent can be configured with.
+func engineWarnings(d ferryman.Document) (warnings []string) {
+	if name := d.Database.Engine; name != "" && builtin.Get(name).Name == "" {
+		warnings = append(warnings, fmt.Sprintf("database.engine is %s, which is not an engine; %s "+
+			"(the key must match agent.yaml, and cannot change once it is accepted)", name, suggestEngine(name)))
+	}
+	for _, key := range slices.Sorted(maps.Keys(d.Releases)) {
+		name, _, _ := strings.Cut(key, "/")
+		if name != ferryman.AgentEngine && name != d.Database.Engine && builtin.Get(name).Name == "" {
+			warnings = append(warnings, fmt.Sprintf("releases[%s] will never be used, because %s is not "+
+				"an engine; %s", key, name, suggestEngine(name)))
+		}
+	}
+	return warnings
+}
+
+func suggestEngine(name string) string {
+	var names []string
+	for _, d := range builtin.All() {
+		for _, known := range append([]string{d.Name}, d.Aliases...) {
+			if spelling.Distance(strings.ToLower(name), known) <= 1 {
+				return "write " + d.Name
+			}
+		}
+		names = append(names, d.Name)
+	}
+	return "write one of " + strings.Join(names, ", ")
 }
 
 func durabilityWarnings(db ferryman.Database) (warnings []string) {

@@ -52,6 +52,11 @@ func (a *applier) command(c Command) error {
 	if a.s.Cluster == "" {
 		return refuse("the cluster has not been created yet")
 	}
+	for _, r := range c.Reachability {
+		if err := a.recordReachability(r); err != nil {
+			return err
+		}
+	}
 	if c.Writes != nil {
 		if err := a.recordWrites(*c.Writes); err != nil {
 			return err

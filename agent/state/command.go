@@ -34,6 +34,8 @@ type Command struct {
 	Request   *ferryman.Request     `json:"request,omitempty"`
 	Writes    *ferryman.Writes      `json:"writes,omitempty"`
 	Written   *ferryman.Written     `json:"written,omitempty"`
+	// Reachability requires FormatOperations.
+	Reachability []Reachability `json:"reachability,omitempty"`
 }
 
 // Bootstrap creates the cluster with its first member, in that member's Format.
@@ -46,7 +48,8 @@ type Bootstrap struct {
 // Empty reports whether the command would change nothing.
 func (c Command) Empty() bool {
 	return c.Bootstrap == nil && len(c.Outcomes) == 0 && len(c.Moves) == 0 && len(c.Steps) == 0 &&
-		c.Accept == nil && c.Refuse == nil && c.Join == nil && c.Request == nil && c.Writes == nil && c.Written == nil
+		c.Accept == nil && c.Refuse == nil && c.Join == nil && c.Request == nil && c.Writes == nil && c.Written == nil &&
+		len(c.Reachability) == 0
 }
 
 // Encode returns a command as a Raft log entry: one format byte, then JSON. The format is that of

@@ -47,7 +47,7 @@ func (a *applier) replaced(e ferryman.Event) int {
 	switch {
 	case a.s.Format < ferryman.FormatControls || e.ReportsDataLoss():
 		return -1
-	case e.Kind == "step", e.Kind == "database", e.Kind == "hook", e.Kind == "document" && e.Bad:
+	case e.Kind == "step", e.Kind == "database", e.Kind == "hook", e.Kind == "node", e.Kind == "document" && e.Bad:
 	case e.Kind == "backup": // an hourly schedule must not push everything else out of the history
 		window = 2 * time.Hour
 	case e.Kind == "writes", roleChange && len(events) >= keepEvents/2:

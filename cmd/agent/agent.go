@@ -14,6 +14,7 @@ import (
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/agent/telemetry"
+	"ferryman/internal/redact"
 	"ferryman/systemd"
 )
 
@@ -106,20 +107,24 @@ func watchCommand() *cobra.Command {
 }
 
 // newLogger returns a logger that writes to w or, if w is the journal's stream, sends structured
-// entries to journald.
+// entries to journald. It redacts secrets.
 func newLogger(w io.Writer, l config.Log) *slog.Logger {
+	return slog.New(redact.Handler(logHandler(w, l)))
+}
+
+func logHandler(w io.Writer, l config.Log) slog.Handler {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(l.Level)); err != nil {
 		level = slog.LevelInfo
 	}
 	options := &slog.HandlerOptions{Level: level}
 	if l.Format == "json" {
-		return slog.New(slog.NewJSONHandler(w, options))
+		return slog.NewJSONHandler(w, options)
 	}
 	if telemetry.OnJournal(w) {
 		if h, err := telemetry.NewJournal(telemetry.JournalSocket, w, level); err == nil {
-			return slog.New(h)
+			return h
 		} // otherwise, fall back to text lines on the journal's stream
 	}
-	return slog.New(slog.NewTextHandler(w, options))
+	return slog.NewTextHandler(w, options)
 }

@@ -3,10 +3,12 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -28,7 +30,7 @@ func apiServerCommand() *cobra.Command {
 			if os.Getenv("GOGC") == "" {
 				debug.SetGCPercent(50) // decoding reports leaves much garbage
 			}
-			server := serverConfig(cfg)
+			server := serverConfig(cfg, os.Getenv("STATE_DIRECTORY"))
 			server.Log = log
 			if cfg.TLS.Cert != "" {
 				if server.TLS, err = apiserver.LoadTLS(cfg.TLS.Cert, cfg.TLS.Key, log); err != nil {
@@ -56,8 +58,9 @@ func apiServerCommand() *cobra.Command {
 	return c
 }
 
-// serverConfig returns the settings that need no loading or checking.
-func serverConfig(cfg config.APIServer) apiserver.Config {
+// serverConfig returns the settings that need no loading or checking. unitDir is the state
+// directory that systemd provides, if any.
+func serverConfig(cfg config.APIServer, unitDir string) apiserver.Config {
 	server := apiserver.Config{Artefacts: cfg.Artefacts, Viewer: apiserver.Viewer(cfg.Viewer),
 		StaleAfter: cfg.StaleAfter.Std()}
 	if c := cfg.Clusters; c.Dir != "" {
@@ -67,8 +70,16 @@ func serverConfig(cfg config.APIServer) apiserver.Config {
 		return server
 	}
 	server.Document, server.TokenFile = cfg.File, cfg.TokenFile
-	server.State = filepath.Join(filepath.Dir(cfg.File), "api-server.state.json")
+	const writable = 2
+	beside := filepath.Dir(cfg.File)
+	if cfg.DataDir == beside && unitDir != "" && syscall.Access(beside, writable) != nil {
+		cfg.DataDir = unitDir // the packaged unit makes /etc read-only
+	}
 	// The files of several servers may share a directory.
-	server.Store = filepath.Join(cfg.DataDir, "api-server."+filepath.Base(cfg.File)+".db")
+	prefix := filepath.Join(cfg.DataDir, "api-server."+filepath.Base(cfg.File))
+	server.Store, server.State = prefix+".db", filepath.Join(beside, "api-server.state.json")
+	if _, err := os.Stat(server.State); cfg.DataDir != beside && errors.Is(err, fs.ErrNotExist) {
+		server.State = prefix + ".state.json"
+	}
 	return server
 }

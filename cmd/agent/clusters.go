@@ -10,12 +10,12 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
-	"unicode"
 
 	"github.com/spf13/cobra"
 
 	"ferryman"
 	"ferryman/internal/fleet"
+	"ferryman/internal/render"
 )
 
 func clustersCommand() *cobra.Command {
@@ -47,7 +47,7 @@ func clustersCommand() *cobra.Command {
 				return err
 			}
 			for _, p := range f.Problems {
-				say(c, "api-server: %s", printable(p.Text))
+				say(c, "api-server: %s", render.PrintableLine(p.Text))
 			}
 			if out.form == formTable {
 				err = printFleet(c.OutOrStdout(), f, len(names) > 0)
@@ -126,22 +126,12 @@ func printFleet(w io.Writer, f fleet.Fleet, allProblems bool) error {
 			strings.TrimSpace(s.Engine + " " + strings.Join(s.Versions, ",")), nodes, rollout, backup,
 			ago(s.Reported), attention}
 		for i, cell := range row {
-			row[i] = cmp.Or(printable(cell), "-")
+			row[i] = cmp.Or(render.PrintableLine(cell), "-")
 		}
 		fmt.Fprintln(t, strings.Join(row, "\t"))
 		for i := 1; allProblems && i < len(s.Problems); i++ {
-			fmt.Fprintln(t, strings.Repeat("\t", len(row)-1)+printable(s.Problems[i].Text))
+			fmt.Fprintln(t, strings.Repeat("\t", len(row)-1)+render.PrintableLine(s.Problems[i].Text))
 		}
 	}
 	return t.Flush()
-}
-
-// printable replaces control characters, so that one cluster's text cannot alter the other rows.
-func printable(text string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
-			return ' '
-		}
-		return r
-	}, text)
 }

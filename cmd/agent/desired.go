@@ -5,12 +5,15 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/apiserver"
 )
 
 func desiredCommand() *cobra.Command {
@@ -20,11 +23,17 @@ func desiredCommand() *cobra.Command {
 }
 
 func desiredValidateCommand() *cobra.Command {
-	return &cobra.Command{Use: "validate FILE...",
+	var strict bool
+	c := &cobra.Command{Use: "validate FILE...",
 		Short: "Check signed or unsigned desired states (- for standard input)", Args: cobra.MinimumNArgs(1),
+		Long: `Check signed or unsigned desired states (- for standard input), without a cluster.
+
+A valid file causes a warning if it names an unknown engine, if its keys defeat each
+other, or if an api-server for many clusters would refuse its name. The name is not
+checked for the standard input, or for a single cluster's file desired.yaml.`,
 		RunE: func(c *cobra.Command, args []string) (last error) {
 			for _, name := range args {
-				err := validateDocument(c, name)
+				err := validateDocument(c, name, strict)
 				if err != nil && last != nil {
 					printError(c.ErrOrStderr(), last)
 				}
@@ -32,9 +41,11 @@ func desiredValidateCommand() *cobra.Command {
 			}
 			return last
 		}}
+	c.Flags().BoolVar(&strict, "strict", false, "exit with status 2 after a warning")
+	return c
 }
 
-func validateDocument(c *cobra.Command, name string) error {
+func validateDocument(c *cobra.Command, name string, strict bool) error {
 	raw, err := readDocument(c, name)
 	if err != nil {
 		return err
@@ -46,10 +57,18 @@ func validateDocument(c *cobra.Command, name string) error {
 	if why := expiryWarning(doc); why != "" {
 		return invalidInput(fmt.Errorf("%s: %s", name, why))
 	}
-	for _, warning := range source.Warnings(doc) {
+	warnings := source.Warnings(doc)
+	if base := filepath.Base(name); name != "-" && !strings.HasPrefix(base, "desired.") {
+		if err := apiserver.CheckFileName(base, doc); err != nil {
+			warnings = append(warnings, "an api-server for many clusters would not serve it: "+err.Error())
+		}
+	}
+	for _, warning := range warnings {
 		say(c, "warning: %s: %s", name, warning)
 	}
 	switch {
+	case strict && len(warnings) > 0:
+		return usage("%s has warnings, which --strict does not allow", name)
 	case source.Signed(raw):
 		say(c, "%s is valid: generation %d, nodes: %d; `ferryman desired verify` checks its signatures",
 			name, doc.Generation, doc.Nodes)

@@ -12,6 +12,7 @@ import (
 	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/rpc"
+	"ferryman/internal/render"
 )
 
 // The exit statuses, for scripts; exitStatuses says what each means.
@@ -96,7 +97,7 @@ func exitCode(err error) int {
 
 // printError prints an error, with the program's name before each line.
 func printError(w io.Writer, err error) {
-	for line := range strings.SplitSeq(err.Error(), "\n") {
+	for line := range strings.SplitSeq(render.Printable(err.Error()), "\n") {
 		fmt.Fprintln(w, "ferryman:", line)
 	}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"io"
 	"os"
 
@@ -57,10 +58,22 @@ func isTerminal(stream any) bool {
 }
 
 func writeJSON(w io.Writer, data any, indent string) error {
-	e := json.NewEncoder(w)
+	var encoded, escaped bytes.Buffer
+	e := json.NewEncoder(&encoded)
 	e.SetEscapeHTML(false)
 	e.SetIndent("", indent)
-	return e.Encode(data)
+	if err := e.Encode(data); err != nil {
+		return err
+	}
+	for _, r := range encoded.String() {
+		if r > '~' && render.IsControl(r) { // the encoder has escaped the others
+			fmt.Fprintf(&escaped, `\u%04x`, r)
+		} else {
+			escaped.WriteRune(r)
+		}
+	}
+	_, err := w.Write(escaped.Bytes())
+	return err
 }
 
 // writeYAML converts the JSON encoding of data to YAML, so that both have the same keys in the same

@@ -15,6 +15,7 @@ import (
 	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
+	"ferryman/internal/render"
 )
 
 // apiReader reads the last report that a leader sent to the api-server.
@@ -94,10 +95,11 @@ func (o *apiReader) show(c *cobra.Command, v *viewer, p page) error {
 			url.Values{"limit": {strconv.Itoa(fleet.MaxEvents)}}, &all)
 		r.State.Events = all.Events
 	}
-	if err != nil {
+	if r.Report, err = withoutSecrets(r.Report, err); err != nil {
 		return o.explain(err)
 	}
-	told := fmt.Sprintf("Reported by %s %s ago to %s", r.State.NodeName(r.View.Self), r.age, o.redactedURL())
+	leader := render.PrintableLine(r.State.NodeName(r.View.Self))
+	told := fmt.Sprintf("Reported by %s %s ago to %s", leader, r.age, o.redactedURL())
 	if v.form == formTable && p.overview {
 		if _, err := fmt.Fprintf(c.OutOrStdout(), "%s\n\n", told); err != nil {
 			return err
@@ -142,7 +144,9 @@ func (o *apiReader) fetch(ctx context.Context) (r storedReport, err error) {
 			return r, usage("this api-server serves several clusters; add --cluster NAME " +
 				"(`ferryman clusters` lists them)")
 		}
-		o.note(fleet.Desired{Error: o.client.Desired().Problem()})
+		file := fleet.ParseDesired(o.client.DesiredFile())
+		file.Error = o.client.Desired().Problem()
+		o.note(file)
 		r.age = r.age.Round(time.Second)
 		r.stale = r.age > defaultStaleAfter
 		return r, err
@@ -190,11 +194,21 @@ const invalidFor = 3 * time.Second
 
 // invalidFile returns an error if the generation cannot be served because the file is invalid.
 func (o *apiReader) invalidFile(generation uint64) error {
-	if o.desired.Error == "" || o.desired.Generation >= generation || time.Since(o.invalidSince) < invalidFor {
+	if o.desired.Error == "" || o.desired.Pending != "" || o.desired.Generation >= generation ||
+		time.Since(o.invalidSince) < invalidFor {
 		return nil
 	}
 	return exitStatus{exitRefused, fmt.Errorf("desired state generation %d was not found, and the "+
 		"api-server cannot use the desired state file: %s", generation, o.desired.Error)}
+}
+
+// publishedFile describes the server's file. An invalid one is pending until invalidFor has passed.
+func (o *apiReader) publishedFile() fleet.Desired {
+	file := o.desired
+	if file.Error != "" && time.Since(o.invalidSince) < invalidFor {
+		file.Pending = file.Error
+	}
+	return file
 }
 
 func (o *apiReader) check(c *cobra.Command, v *viewer) error {

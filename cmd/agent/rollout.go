@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman"
+	"ferryman/internal/fleet"
 	"ferryman/internal/render"
 )
 
@@ -41,6 +42,7 @@ func rolloutCommand() *cobra.Command {
 func rolloutStatusCommand() *cobra.Command {
 	var v viewer
 	var w watchedRollout
+	var file string
 	c := &cobra.Command{Use: "status", Short: "Show the progress of the rollout", Args: cobra.NoArgs,
 		Long: `Show the progress of the rollout, its current step, and what it is waiting for.
 
@@ -49,19 +51,28 @@ is rolled back, superseded or halted. For a database with roles, it also waits
 until services have been added or removed, and for backups.bootstrap.
 
 Just after you publish a desired state, the latest rollout is still the previous
-one. Use --generation to wait for the new rollout and its result. With
---api-server, this needs no access to the nodes; the command then exits with 4 if
-the desired state is rejected, and with 3 if the cluster stops reporting.`,
+one. Use --generation or --file to wait for the new rollout and its result. The
+command exits with 4 if the desired state is rejected, or if the published file
+is invalid or has other content than the cluster accepted under that generation.
+With --api-server, this needs no access to the nodes; the command then exits with
+3 if the cluster stops reporting.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if c.Flags().Changed("generation") && w.generation == 0 {
 				return usage("--generation: must be at least 1")
+			}
+			if c.Flags().Changed("file") {
+				if err := w.expectFile(c, file); err != nil {
+					return err
+				}
 			}
 			v.watch = v.watch || w.generation > 0
 			p := page{table: render.Rollout, data: rolloutData, done: w.done, unfinished: w.unfinished}
 			if !c.Flags().Changed("timeout") || v.timeout > 2*settleTime {
 				w.settled = time.Now().Add(settleTime)
 			}
+			w.published = func() fleet.Desired { return w.localFile(v.config) }
 			if v.outside.requested(c) {
+				w.published = v.outside.publishedFile
 				w.began, w.invalid = time.Now(), v.outside.invalidFile // the first report may be older
 				p.hopeless = func() error { return w.invalid(w.generation) }
 			}
@@ -71,6 +82,8 @@ the desired state is rejected, and with 3 if the cluster stops reporting.`,
 	v.outside.flags(c)
 	c.Flags().Uint64Var(&w.generation, "generation", 0, "watch the rollout of this desired state "+
 		"generation, waiting for it to begin")
+	c.Flags().StringVarP(&file, "file", "f", "", "like --generation, for the generation and the content of "+
+		"this desired state (- is the standard input)")
 	return c
 }
 
@@ -109,10 +122,14 @@ type watchedRollout struct {
 	began      time.Time // the time of the first report
 	// invalid, if set, returns why the api-server cannot serve the generation, or nil.
 	invalid func(generation uint64) error
+	// expected is the file that --file names. published, if set, describes the source's file.
+	expected  fleet.Desired
+	published func() fleet.Desired
 	// settled is when a file that was published just before the watch has reached the report. Until
 	// then, a rejection is not taken as the result, nor is an earlier rollout with the same
-	// generation if the report comes from the api-server.
+	// generation.
 	settled time.Time
+	awaited bool // the cluster has been seen with an older generation
 	started bool // the generation's rollout has been seen
 	// restoring is set from when backups.bootstrap is seen to be pending until clients can write.
 	restoring bool
@@ -133,17 +150,21 @@ func (w *watchedRollout) notStarted(r ferryman.Report) (bool, error) {
 	if w.began.IsZero() {
 		w.began = r.Time
 	}
+	// A generation that is accepted during the watch cannot be an earlier one with the same number.
+	w.awaited = w.awaited || accepted < w.generation
 	switch refused := render.Refused(s); {
-	case w.generation == 0:
+	case w.generation == 0 || w.started:
 		return false, nil
-	case time.Now().Before(w.settled) && (refused != nil || accepted >= w.generation && w.invalid != nil):
+	case time.Now().Before(w.settled) && (refused != nil || accepted >= w.generation && !w.awaited):
 		return true, nil
-	case refused != nil && r.View.Source.Generation == w.generation:
-		// This precedes the search for the rollout, because a file may reuse an earlier generation.
-		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was rejected: %s", w.generation, refused.Reason)}
 	case s.Rollout != nil && begun(*s.Rollout) || slices.ContainsFunc(s.Past, begun):
+		if undecided, err := w.checkContent(r); undecided || err != nil {
+			return true, err
+		}
 		w.started = true
 		return false, nil
+	case refused != nil && r.View.Source.Generation == w.generation:
+		return true, exitStatus{exitRefused, fmt.Errorf("generation %d was rejected: %s", w.generation, refused.Reason)}
 	case accepted > w.generation:
 		return true, exitStatus{exitFailed,
 			fmt.Errorf("desired state generation %d will not be rolled out: the newer generation %d is "+

@@ -53,7 +53,7 @@ type localStatus struct {
 func (v *viewer) showLocal(c *cobra.Command, why error) error {
 	var local rpc.LocalReport
 	err := v.call(c, func(ctx context.Context, client *rpc.ControlClient) (err error) {
-		local, err = client.Local(ctx)
+		local, err = withoutSecrets(client.Local(ctx))
 		return err
 	})
 	switch {

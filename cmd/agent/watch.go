@@ -12,6 +12,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/internal/redact"
 	"ferryman/internal/render"
 )
 
@@ -69,7 +70,7 @@ func (v *viewer) show(c *cobra.Command, p page) error {
 		return v.with(c, func(client *rpc.ControlClient) error { return v.follow(c, p, client.Report) })
 	}
 	return v.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-		r, err := client.Report(ctx)
+		r, err := withoutSecrets(client.Report(ctx))
 		if err != nil {
 			return err
 		}
@@ -141,7 +142,16 @@ func (v *viewer) follow(c *cobra.Command, p page, report reporter) error {
 func (v *viewer) ask(ctx context.Context, report reporter) (ferryman.Report, error) {
 	call, cancel := context.WithTimeout(ctx, defaultTimeout)
 	defer cancel()
-	return report(call)
+	return withoutSecrets(report(call))
+}
+
+// withoutSecrets redacts a report for display. The agent's is complete, for `desired show`, and so
+// is that of an older or custom api-server.
+func withoutSecrets[T any](report T, err error) (T, error) {
+	if err != nil {
+		return report, err
+	}
+	return redact.Copy(report)
 }
 
 // interruptedResult returns the result of a watch that timed out or was interrupted.

@@ -12,6 +12,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/internal/render"
 )
 
 // requestCommand describes a command that submits a request and returns without waiting for its
@@ -114,5 +115,5 @@ func agreed(c *cobra.Command, question string) bool {
 
 // say prints a message to stderr; data go to stdout.
 func say(c *cobra.Command, format string, args ...any) {
-	fmt.Fprintf(c.ErrOrStderr(), format+"\n", args...)
+	fmt.Fprintln(c.ErrOrStderr(), render.Printable(fmt.Sprintf(format, args...)))
 }

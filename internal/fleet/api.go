@@ -4,6 +4,8 @@ package fleet
 
 import (
 	"encoding/json"
+	"net/url"
+	"strconv"
 	"time"
 
 	"ferryman"
@@ -132,9 +134,27 @@ type Desired struct {
 	File string `json:"file,omitempty"`
 	// Generation is that of the version being served; zero if it has none.
 	Generation uint64 `json:"generation,omitempty"`
-	Signed     bool   `json:"signed,omitempty"`
+	// Digest identifies its content, as ferryman.Accepted.Digest does.
+	Digest string `json:"digest,omitempty"`
+	Signed bool   `json:"signed,omitempty"`
+	// Pending says why a change of the file is not being served yet: it may be incomplete.
+	Pending string `json:"pending,omitempty"`
 	// Error says why the current file is not being served.
 	Error string `json:"error,omitempty"`
+}
+
+// Header returns the fields that identify the served version as the value of an HTTP header.
+func (d Desired) Header() string {
+	return url.Values{"file": {d.File}, "generation": {strconv.FormatUint(d.Generation, 10)},
+		"digest": {d.Digest}, "pending": {d.Pending}}.Encode()
+}
+
+// ParseDesired reverses Desired.Header. An older server sends none, which gives the zero value.
+func ParseDesired(header string) Desired {
+	values, _ := url.ParseQuery(header)
+	generation, _ := strconv.ParseUint(values.Get("generation"), 10, 64)
+	return Desired{File: values.Get("file"), Generation: generation, Digest: values.Get("digest"),
+		Pending: values.Get("pending")}
 }
 
 // RolloutStatus is the combined status of a rollout's parts.
@@ -183,7 +203,8 @@ type Cluster struct {
 	Summary Summary   `json:"summary"`
 	// LagBytes is each replica's replication lag, by node name, where it is known.
 	LagBytes map[string]int64 `json:"lagBytes,omitempty"`
-	// Report is the ferryman.Report as the leader sent it; absent if there is no readable one.
+	// Report is the ferryman.Report as the leader sent it, but without secrets; absent if there is
+	// no readable one.
 	Report json.RawMessage `json:"report,omitempty"`
 	// Outages are the recorded ones, for callers of Source. They must not be modified.
 	Outages []Outage `json:"-"`

@@ -56,6 +56,15 @@ func TestHealth(t *testing.T) {
 			r.State.Rollout.Passages = map[ferryman.NodeID]ferryman.Passage{"b": {}}
 			instance(r, "b").Running = false
 		},
+		"warning node-unhealthy rollout-running": func(r *ferryman.Report) {
+			rollout(r, ferryman.PartOpen)
+			r.State.Rollout.Passages = map[ferryman.NodeID]ferryman.Passage{"b": {Part: ferryman.PartDatabase}}
+			r.View.Nodes["b"] = ferryman.NodeView{Known: true}
+		},
+		"warning node-unhealthy node-warning data-loss": func(r *ferryman.Report) {
+			r.State.Events = []ferryman.Event{{Code: ferryman.EventDataLoss, Time: start}}
+			instance(r, "b").Running, instance(r, "a").Warnings = false, []string{"disk"}
+		},
 		"warning rollout-halted":      func(r *ferryman.Report) { rollout(r, ferryman.PartHalted) },
 		"warning rollout-rolled-back": func(r *ferryman.Report) { rollout(r, ferryman.PartReverted) },
 		"warning node-warning":        func(r *ferryman.Report) { instance(r, "b").Warnings = []string{"disk"} },

@@ -15,6 +15,9 @@ import (
 // codeSource is the wait code of a leader that cannot get the desired state.
 const codeSource = "source"
 
+// codeDataLoss is the code of a problem that repeats a recent event about lost writes.
+const codeDataLoss = "data-loss"
+
 // lossMatters is how long an event that reports data loss keeps a cluster out of HealthOK.
 const lossMatters = 24 * time.Hour
 
@@ -121,9 +124,9 @@ func (f *findings) state(r ferryman.Report) {
 		f.add(HealthCritical, "failover", s.NodeName(s.Failover.From),
 			because("a failover is in progress", s.Failover.Why), "ferryman status")
 	}
-	for _, e := range s.Events {
+	for _, e := range slices.Backward(s.Events) {
 		if e.ReportsDataLoss() && r.Time.Sub(e.Time) < lossMatters {
-			f.add(HealthWarning, "data-loss", s.NodeName(e.Node), e.Text, "ferryman events")
+			f.add(HealthWarning, codeDataLoss, s.NodeName(e.Node), e.Text, "ferryman events")
 		}
 	}
 	nodes := 0
@@ -151,10 +154,14 @@ var ferrymanCommand = regexp.MustCompile("`(ferryman [^`]{1,200})`")
 
 // attention adds the warnings that `ferryman status` prints under that heading.
 func (f *findings) attention(r ferryman.Report) {
+	nodes := map[string]bool{}
+	for id, m := range r.State.Members {
+		nodes[string(id)], nodes[m.Name] = true, true
+	}
 	for _, row := range render.Attention(r) {
 		subject, text, node, command := row[0].Text, row[1].Text, "", ""
 		code := strings.ToLower(strings.ReplaceAll(subject, " ", "-"))
-		if _, ok := r.State.Member(subject); ok {
+		if nodes[subject] {
 			code, node = "node-warning", subject
 		}
 		switch {
@@ -190,7 +197,9 @@ func nodeFault(r ferryman.Report, m ferryman.Member) (fault string, planned bool
 	if r.State.Rollout != nil {
 		_, planned = r.State.Rollout.Passages[m.ID]
 	}
-	switch {
+	switch _, absent := r.View.UnplannedAbsence(&r.State, m.ID, r.Time); {
+	case absent:
+		return because("is unreachable", v.Error), false
 	case m.Want == ferryman.WantLeaving:
 		return because("is leaving", m.Why), !m.Lost
 	case m.Want == ferryman.WantMaintenance:

@@ -19,6 +19,8 @@ const (
 	CodeNoReport = "no-report"
 	// CodeInvalidFile means that the desired state file is missing or invalid.
 	CodeInvalidFile = "invalid-file"
+	// CodePendingFile means that a change of the desired state file may be incomplete.
+	CodePendingFile = "pending-file"
 )
 
 // Limits that keep a summary small, whatever a report contains.
@@ -107,6 +109,10 @@ func (s Summary) Judge(now time.Time, staleAfter time.Duration, extra ...Problem
 			Text:    clip("the desired state file is not being served: "+s.Desired.Error, maxText),
 			Command: strings.TrimSpace("ferryman desired validate " + s.Desired.File)})
 	}
+	if s.Desired.Pending != "" {
+		all = append(all, Problem{Health: HealthWarning, Code: CodePendingFile,
+			Text: clip("the changed desired state file is not being served yet: "+s.Desired.Pending, maxText)})
+	}
 	all = append(all, extra...)
 	if stale.Code == CodeNoReport { // a fault on the server is the likely cause, and comes first
 		all = append(all[1:], stale)
@@ -148,7 +154,14 @@ func Lags(r ferryman.Report) map[string]int64 {
 func (h Health) rank() int { return slices.Index(Healths[:], h) }
 
 func mostUrgent(all []Problem) []Problem {
-	slices.SortStableFunc(all, func(a, b Problem) int { return a.Health.rank() - b.Health.rank() })
+	// A past loss is reported for a day, and must not hide what can still be repaired.
+	urgency := func(p Problem) int {
+		if p.Code == codeDataLoss {
+			return 2*p.Health.rank() + 1
+		}
+		return 2 * p.Health.rank()
+	}
+	slices.SortStableFunc(all, func(a, b Problem) int { return urgency(a) - urgency(b) })
 	return slices.Clone(all[:min(len(all), maxProblems)])
 }
 

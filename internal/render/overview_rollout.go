@@ -53,6 +53,7 @@ const (
 	UpdateRollingBack UpdateState = "rolling back"
 	UpdateRolledBack  UpdateState = "rolled back"
 	UpdateNotNeeded   UpdateState = "not restarted"
+	UpdateUnreachable UpdateState = "unreachable"
 )
 
 // maxShownSteps bounds NodeUpdate.Steps, which grows with every retry.
@@ -79,7 +80,8 @@ func (r report) rolloutProgress() *RolloutProgress {
 		part, ok := one.Parts[name]
 		updates := r.nodeUpdates(name, part)
 		touched := slices.ContainsFunc(updates, func(u NodeUpdate) bool {
-			return u.State != UpdatePending && u.State != UpdateNotNeeded
+			return u.State != UpdatePending && u.State != UpdateNotNeeded &&
+				(u.State != UpdateUnreachable || len(u.Steps) > 0)
 		})
 		if !ok || !touched && part.Reason == "" && part.From.Target.Equal(part.To.Target) {
 			continue
@@ -146,6 +148,9 @@ func (r report) nodeUpdates(name ferryman.Part, part ferryman.PartProgress) (all
 		if p, ok := r.State.Rollout.Passages[t.node]; ok && p.Part == name && t.is(t.node, p.Service) {
 			u.State, u.Took, u.Steps = updateState(part), "", r.updateSteps(t.node, p)
 			began[u.Key] = cmp.Or(began[u.Key], p.Began)
+		}
+		if !part.Status.Done() && u.State != UpdateNotNeeded && r.absent(t.node) {
+			u.State, u.Took = UpdateUnreachable, ""
 		}
 		all = append(all, u)
 	}

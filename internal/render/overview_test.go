@@ -52,16 +52,26 @@ func grouped() ferryman.Report {
 	return r
 }
 
+// poweredOff returns midRollout after the failure of the host that is being updated.
+func poweredOff() ferryman.Report {
+	r := midRollout()
+	v := r.View.Nodes["c3"]
+	v.Reachable = false
+	r.View.Nodes["c3"] = v
+	return r
+}
+
 func TestOverviewTopology(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		report ferryman.Report
 		want   string
 	}{
-		"healthy":  {healthy(), "Primary: n1 good; Replicas: n2 good async leader, n10 good async"},
-		"replaced": {replaced(), "Primary: n2 good leader; Replicas: n1 bad unknown, n10 good async"},
-		"rollout":  {midRollout(), "Primary: n1 good; Replicas: n2 good async leader, n10 bad broken updating"},
-		"forming":  {forming(), "Nodes: n1 bad leader, n2 warn, n3 bad"},
+		"healthy":     {healthy(), "Primary: n1 good; Replicas: n2 good async leader, n10 good async"},
+		"replaced":    {replaced(), "Primary: n2 good leader; Replicas: n1 bad unknown, n10 good async"},
+		"rollout":     {midRollout(), "Primary: n1 good; Replicas: n2 good async leader, n10 bad broken updating"},
+		"powered off": {poweredOff(), "Primary: n1 good; Replicas: n2 good async leader, n10 bad unknown"},
+		"forming":     {forming(), "Nodes: n1 bad leader, n2 warn, n3 bad"},
 		"groups": {grouped(), "Management: n2 good leader arbitrator; " +
 			"Node group 0 1 of 2 healthy: n1 good, n10 warn; Node group 1 0 of 1 healthy: n7 bad"},
 	} {
@@ -101,6 +111,7 @@ func TestOverviewRollout(t *testing.T) {
 		want   string
 	}{
 		"running":      {midRollout(), "n2 updated; n10 updating; n1 pending"},
+		"powered off":  {poweredOff(), "n2 updated; n10 unreachable; n1 pending"},
 		"halted":       {with(ferryman.PartHalted), "n2 updated; n10 halted; n1 pending"},
 		"rolling back": {with(ferryman.PartReverting), "n2 updated; n10 rolling back; n1 not restarted"},
 		"one is back": {with(ferryman.PartReverting, ferryman.Carried{Node: "b2", Began: now, Version: old}),

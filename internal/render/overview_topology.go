@@ -223,11 +223,24 @@ func (r report) box(m ferryman.Member, slot string) Box {
 	case slot != "" && state.style == green:
 		state = text{"not reported by its agent", amber}
 	}
+	if r.absent(m.ID) {
+		state.style = red // even if its maintenance has not expired
+	}
 	b.State, b.Activity = state.cell(), r.activity(m.ID, slot)
 	return b
 }
 
+// absent reports whether a node is unreachable although nothing planned explains that.
+func (r report) absent(id ferryman.NodeID) bool {
+	_, absent := r.View.UnplannedAbsence(&r.State, id, r.Time)
+	return absent
+}
+
+// activity names the planned change of a service. A failed node has none, so it is shown as failed.
 func (r report) activity(id ferryman.NodeID, slot string) string {
+	if r.absent(id) {
+		return ""
+	}
 	if s := r.State.Switchover; s != nil && s.To == id && s.Back == "" {
 		return "becoming primary"
 	}

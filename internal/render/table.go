@@ -38,7 +38,7 @@ type page struct {
 }
 
 func (p *page) paint(t text) string {
-	t.s = ferryman.Shorten(t.s)
+	t.s = Printable(ferryman.Shorten(t.s))
 	if !p.color || t.style == plain || t.s == "" {
 		return t.s
 	}
@@ -92,6 +92,7 @@ func (p *page) table(indent string, heading []string, rows [][]text) {
 		below := len(indent)
 		for i, cell := range row {
 			if i < len(row)-1 {
+				cell.s = PrintableLine(cell.s)
 				parts = append(parts, cell, text{s: strings.Repeat(" ", width[i]-utf8.RuneCountInString(cell.s)+2)})
 				below += width[i] + 2
 				continue

@@ -18,8 +18,11 @@ type FileWatcher struct {
 	Parse func([]byte) (ferryman.Accepted, error)
 	// Changed is called after the file has been read.
 	Changed func()
+	// Accepted, if set, returns the accepted desired state, or nil.
+	Accepted func() *ferryman.Document
 
 	latest atomic.Pointer[localFile]
+	held   atomic.Value // string: why the file's new content may be incomplete
 }
 
 type localFile struct {
@@ -36,6 +39,11 @@ func (w *FileWatcher) Run(ctx context.Context) {
 		return
 	}
 	file, etag := source.NewFile(w.Path, filePoll), ""
+	file.Replaces(w.Accepted)
+	file.OnHold(func(why string) {
+		w.held.Store(why)
+		w.Changed()
+	})
 	for ctx.Err() == nil {
 		raw, next, err := file.Fetch(ctx, etag)
 		if err != nil {
@@ -54,6 +62,9 @@ func (w *FileWatcher) Run(ctx context.Context) {
 
 // Problem returns why the file cannot be used, or "".
 func (w *FileWatcher) Problem() string {
+	if why, _ := w.held.Load().(string); why != "" {
+		return fmt.Sprintf("%s on this node is not being used yet: %s", w.Path, why)
+	}
 	if f := w.latest.Load(); f != nil {
 		return f.problem
 	}

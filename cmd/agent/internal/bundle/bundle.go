@@ -3,12 +3,16 @@ package bundle
 
 import (
 	"archive/tar"
+	"bytes"
 	"compress/gzip"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"time"
+
+	"ferryman/internal/redact"
 )
 
 // Bundle collects the files of a debug bundle. Secrets are redacted as files are added.
@@ -19,7 +23,7 @@ type Bundle struct {
 	Missing []error
 
 	at      time.Time
-	secrets secrets
+	secrets redact.Secrets
 	files   []file
 }
 
@@ -35,16 +39,23 @@ func (b *Bundle) text(name string, raw []byte, err error) {
 		b.Missing = append(b.Missing, fmt.Errorf("%s: %w", name, err))
 		return
 	}
-	b.files = append(b.files, file{name, []byte(b.secrets.hide(string(raw)))})
+	b.files = append(b.files, file{name, []byte(b.secrets.Text(string(raw)))})
 }
 
 // data adds the redacted JSON encoding of data.
 func (b *Bundle) data(name string, data any, err error) {
-	var raw []byte
+	var out bytes.Buffer
 	if err == nil {
-		raw, err = redacted(data)
+		encoder := json.NewEncoder(&out)
+		encoder.SetEscapeHTML(false)
+		encoder.SetIndent("", "  ")
+		err = encoder.Encode(data)
 	}
-	b.text(name, raw, err)
+	if err != nil {
+		b.text(name, nil, err)
+		return
+	}
+	b.files = append(b.files, file{name, b.secrets.JSON(out.Bytes())})
 }
 
 // maxTail is the number of bytes collected from the end of a log file.
@@ -71,7 +82,7 @@ func (b *Bundle) tail(name, path string) {
 // Write writes the bundle as a compressed tarball.
 func (b *Bundle) Write(w io.Writer) error {
 	if len(b.Missing) > 0 {
-		b.files = append(b.files, file{"missing.txt", []byte(b.secrets.hide(errors.Join(b.Missing...).Error() + "\n"))})
+		b.files = append(b.files, file{"missing.txt", []byte(b.secrets.Text(errors.Join(b.Missing...).Error() + "\n"))})
 	}
 	zip := gzip.NewWriter(w)
 	archive := tar.NewWriter(zip)

@@ -27,27 +27,12 @@ func TestRedactedHidesWhatIsSigned(t *testing.T) {
 	}
 }
 
-func TestHide(t *testing.T) {
-	t.Parallel()
-	tests := []struct{ text, want string }{
-		{"nothing to hide, not even a token: it was used", "nothing to hide, not even a token: it was used"},
-		{"dial redis://:x@h:1/0?auth=y failed", "dial redis://(redacted)@h:1/0?(redacted) failed"},
-		{"password=x, more", "password=(redacted), more"},
-		{`"password": "x", "more": 1`, `"password": "(redacted)", "more": 1`},
-		{"CONFIG SET masterauth x", "CONFIG SET masterauth (redacted)"},
-		{"Authorization: Bearer abc", "Authorization: Bearer (redacted)"},
-		{"join with fm1.0123456789abcdef.Zm9v now", "join with (redacted) now"},
-		{"-----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY-----\nrest", "(redacted)\nrest"},
-		{"[Service]\nEnvironment=REDISCLI_AUTH=x A=b\nUser=redis", "[Service]\nEnvironment=(redacted)\nUser=redis"},
-		{"Environment = A=x \\\n  B=x \\\n# why\n;\n  \"C=x y\"\nUser=redis", "Environment =(redacted)\nUser=redis"},
-		{"Environment=\nEnvironment=A=x \\\n\nUser=redis", "Environment=\nEnvironment=(redacted)\n\nUser=redis"},
-		{"q=open%20sesame and open sesame", "q=(redacted) and (redacted)"},
+func redacted(data any) ([]byte, error) {
+	var b Bundle
+	if b.data("data.json", data, nil); len(b.Missing) > 0 {
+		return nil, b.Missing[0]
 	}
-	for _, test := range tests {
-		if got := (secrets{"open sesame"}).hide(test.text); got != test.want {
-			t.Errorf("got %q, want %q", got, test.want)
-		}
-	}
+	return b.files[0].raw, nil
 }
 
 func TestTailTakesTheEnd(t *testing.T) {

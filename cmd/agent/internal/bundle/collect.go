@@ -23,6 +23,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/installer"
 	"ferryman/agent/rpc"
+	"ferryman/internal/redact"
 	"ferryman/internal/render"
 	"ferryman/upgrade/install"
 )
@@ -82,6 +83,9 @@ func (b *Bundle) collectAgent(from Source) string {
 	}
 	err = from.Call(func(ctx context.Context, client *rpc.ControlClient) error {
 		r, err := client.Report(ctx)
+		if err == nil {
+			r, err = redact.Copy(r) // the tables do not say which of their values are secret
+		}
 		if err != nil {
 			return err
 		}

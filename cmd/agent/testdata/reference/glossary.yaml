@@ -136,6 +136,7 @@ events:
   hook: A hook failed.
   lease: The primary's lease was granted, enforced, changed or removed.
   member: A node joined, left, changed maintenance state or was revoked, or keys were rotated.
+  node: A node became unreachable, or responds again.
   passage: A node update began, finished or was abandoned.
   preflight: A node failed the checks that precede a rollout.
   primary: A primary was chosen, began accepting writes or changed its replication state.

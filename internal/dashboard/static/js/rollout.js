@@ -13,6 +13,7 @@ const LOOKS = {
   "updating": ["busy", "busy"],
   "updated": ["good", "good"],
   "halted": ["bad", "bad"],
+  "unreachable": ["bad", "bad"],
   "rolling back": ["warn", "busy"],
   "rolled back": ["warn", "undo"],
 };

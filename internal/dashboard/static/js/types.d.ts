@@ -7,6 +7,7 @@ export interface ArchiveStatus {
   error?: string;
   fullIn?: string;
   dropped?: string;
+  altered?: string;
 }
 
 export interface Backup {
@@ -76,7 +77,9 @@ export interface ClusterPage {
 export interface Desired {
   file?: string;
   generation?: number;
+  digest?: string;
   signed?: boolean;
+  pending?: string;
   error?: string;
 }
 

@@ -1,0 +1,9 @@
+//go:build !linux
+
+package dirwatch
+
+// Follow learns nothing on this system.
+func (w *Watch) Follow(string) {}
+
+// Close ends the watch.
+func (w *Watch) Close() {}

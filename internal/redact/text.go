@@ -1,0 +1,96 @@
+// Package redact removes secrets from what leaves an agent or the API server: reports, logs and
+// support bundles. It recognizes a secret by its form or by the name that precedes it. Every
+// function leaves its own result unchanged, so data may pass through several of them.
+package redact
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// Mark replaces a secret.
+const Mark = "(redacted)"
+
+const (
+	// secretName matches the end of a secret's name, as in PGPASSWORD, requirepass, masterauth and
+	// AWS_SECRET_ACCESS_KEY, but not password_encryption or ssl_key_file.
+	secretName = `(?:pass(?:word|wd|phrase)?|pwd|secrets?|token|credentials?|auth|\w[_.-]?key)`
+	// opaqueName matches the end of the name of a parameter whose value a message must not quote.
+	opaqueName = `(?:` + secretName + `|_command|conninfo)`
+	// word matches a value up to its closing quote or, without quotes, up to the next space.
+	word = `(?:\\?"(?:[^"\\\n]|\\.)*"?|'(?:[^'\\\n]|\\.)*'?|(?:[,;]*(?:[^\s"\\,;]|\\.))+)`
+	// scheme matches the start of a URL.
+	scheme = `[a-z][a-z0-9+.-]*://`
+)
+
+// A rule replaces the matches of a pattern. Patterns are slow, so it applies only to a text that
+// contains one of its hints, in either case.
+type rule struct {
+	hints       []string
+	pattern     *regexp.Regexp
+	replacement string
+}
+
+func newRule(hints, pattern, replacement string) rule {
+	return rule{strings.Fields(hints), regexp.MustCompile(pattern), replacement}
+}
+
+const nameHints = "pass pwd secret token credential auth key"
+
+// rules must not damage Ferryman's own messages, so they match no ordinary sentence.
+var rules = []rule{
+	newRule("-----begin", `(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\z)`, Mark),
+	newRule("fm1.", `fm1\.[0-9a-f]{16}\.[A-Za-z0-9_.-]+`, Mark),
+	newRule("://", `(?i)(`+scheme+`)[^/?#\s"']*@`, "${1}"+Mark+"@"),
+	newRule("://", `(?i)(`+scheme+`[^\s"'?]*)\?[^\s"']*[^\s"':,;\\]`, "${1}?"+Mark),
+	// The engines and PostgreSQL quote parameters in these ways. Quotes within the value are not
+	// always escaped, so the rest of the line goes too.
+	newRule(nameHints+" _command conninfo", `(?i)(`+opaqueName+`(?: = |" changed to ))\S.*`, "${1}"+Mark),
+	newRule(nameHints+" _command conninfo", `(?i)(`+opaqueName+` is |parameter "?[\w.-]*`+opaqueName+`"?: )".*`, "${1}"+Mark),
+	newRule("command", `(?i)(archive command was: |_command=)\S.*|(_command )".*`, "${1}${2}"+Mark),
+	newRule(nameHints, `(?i)(`+secretName+`=|--[\w-]*(?:password|passphrase|secret|token|-key) +)`+word, "${1}"+Mark),
+	newRule(nameHints, `(?i)("[\w.-]*`+secretName+`": ?")(?:[^"\\\n]|\\.)+`, "${1}"+Mark),
+	newRule("authorization:", `(?i)(authorization: *(?:bearer|basic) +)[^\s"']+`, "${1}"+Mark),
+}
+
+func apply(rules []rule, text string) string {
+	lower := strings.ToLower(text)
+	for _, r := range rules {
+		if slices.ContainsFunc(r.hints, func(hint string) bool { return strings.Contains(lower, hint) }) {
+			text = r.pattern.ReplaceAllString(text, r.replacement)
+		}
+	}
+	return text
+}
+
+// Text returns a message without private keys, join tokens, the credentials and queries of URLs,
+// and the values that follow a secret's name.
+func Text(text string) string { return apply(rules, text) }
+
+var (
+	// Redis's parameter "user" is an ACL rule, which contains passwords.
+	secretParameter = regexp.MustCompile(`(?i)` + secretName + `$|secret|\buser$`)
+	programName     = regexp.MustCompile(`^[\w./-]+$`)
+)
+
+// parameter returns what may be shown of a database parameter's value. Of a shell command that is
+// only the program, because no pattern finds every secret among the arguments.
+func parameter(name, value string) string {
+	switch {
+	case value == "":
+		return ""
+	case secretParameter.MatchString(name):
+		return Mark
+	case !strings.HasSuffix(strings.ToLower(name), "_command"):
+		return Text(value)
+	}
+	program, _, hasArguments := strings.Cut(value, " ")
+	switch {
+	case !programName.MatchString(program):
+		return Mark
+	case hasArguments:
+		return program + " " + Mark
+	}
+	return program
+}
