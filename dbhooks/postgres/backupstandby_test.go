@@ -150,6 +150,8 @@ func TestManagedBackupAtStandbySite(t *testing.T) {
 	s.epoch++
 	n.setCluster(dbhooks.ClusterInfo{SecondBackups: &s.repository})
 	n.promoteAt(s.epoch)
+	// In a drill, the source's next timelines must not collide with this one in the repository.
+	n.answers("select substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) > '0000000A'", "t")
 	awaitNextSecond()
 	afterNine := s.insert(9)
 	s.insert(10)

@@ -194,7 +194,7 @@ func (j *Job) listArchive(ctx context.Context, a *walArchive, from string) error
 		return err
 	}
 	archive := j.Tool.Archive(a.Database)
-	archived, complete, err := a.listSegments(ctx, archive, from, known, func() { j.advance(folderSize) })
+	archived, complete, err := a.listSegments(ctx, archive, from, known, func() { j.advance(listingSize) })
 	if err != nil {
 		return err
 	}

@@ -16,6 +16,8 @@ import (
 
 const (
 	folderSize = 1 << 32
+	// listingSize is roughly how many bytes it takes to list a folder, as a measure of progress.
+	listingSize = 16 << 10
 	// recheckedFolders is how many complete folders each listing reads again, in rotation.
 	recheckedFolders = 16
 	// maxListings is how many folders are listed at once.

@@ -52,10 +52,6 @@ type restoreRecord struct {
 	Active    bool   `json:"active,omitempty"`
 }
 
-// spareTimelines is how many timeline numbers a copy leaves for the failovers that the cluster may
-// have while the copy is being made. The archive cannot hold two timelines with one number.
-const spareTimelines = 8
-
 // RestoreBackup implements dbhooks.BackupEngine.
 func (m *Manager) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
 	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) (err error) {
@@ -153,9 +149,9 @@ func (c *RestoredCopy) takenTimeline(ctx context.Context) (uint32, error) {
 	elsewhere, known := c.takenElsewhere(ctx, c.Plan.Database.System())
 	taken := slices.Max(append(archived, c.timeline(), elsewhere))
 	if c.Epoch > 0 {
-		taken = slices.Max(append(wal.HistoryFiles(c.data), taken, c.manager.data.ClusterTimeline(c.data))) + spareTimelines
+		taken = slices.Max(append(wal.HistoryFiles(c.data), taken, c.manager.data.ClusterTimeline(c.data))) + wal.SpareTimelines
 	} else if !known {
-		taken += spareTimelines
+		taken += wal.SpareTimelines
 	}
 	return taken, err
 }
@@ -347,7 +343,7 @@ func (m *Manager) refreshCopy(
 	copied := r.volumes().Spare(restoreSuffix).Data()
 	moving := st.Torn && st.Spare == restoreSuffix || r.Vacated && !st.Torn && m.data.SystemID(st) == r.System
 	collides := r.Aside == "" && r.Epoch > 0 &&
-		(job.Epoch > r.Epoch+spareTimelines || slices.Max(append(wal.HistoryFiles(data), 0)) >= r.Timeline)
+		(job.Epoch > r.Epoch+wal.SpareTimelines || slices.Max(append(wal.HistoryFiles(data), 0)) >= r.Timeline)
 	if !collides && (moving || datadir.HasVersionFile(copied)) {
 		return r, nil
 	}

@@ -7,6 +7,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/wal"
 )
 
 // otherRepositoryTimeout limits how long a restore waits for a repository that it does not need.
@@ -25,7 +26,7 @@ func (j *Job) takenElsewhere(ctx context.Context, system string) (taken uint32, 
 		if taken = slices.Max(append(timelines, taken)); err != nil {
 			known = false
 			j.Notef("the restored database skips %d timeline numbers, because it is unknown which ones "+
-				"repository %s has: %v", spareTimelines, r.Repository, err)
+				"repository %s has: %v", wal.SpareTimelines, r.Repository, err)
 		}
 	}
 	return taken, known

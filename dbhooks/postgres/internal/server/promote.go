@@ -253,6 +253,11 @@ func (c *Controller) preparePromotion(ctx context.Context, before, st datadir.St
 		mode = serverconf.FetchNothing
 	}
 	taken := c.settings.TakenTimeline(p.Data, archive.Newest, before.Epoch, st.Epoch)
+	// In a drill the source goes on. It cannot see which numbers this site's own repository has, and
+	// its next timelines will be archived there too.
+	if cluster, _ := dbhooks.ReadClusterInfo(c.cfg.Dir); before.FollowsRemote() && cluster.SecondBackups != nil {
+		taken = max(taken, c.data.ClusterTimeline(p.Data)) + wal.SpareTimelines
+	}
 	if err := errors.Join(c.settings.WriteConfig(ctx, st, p.Data), wal.ReserveTimelines(p.Data, taken)); err != nil {
 		return err
 	}

@@ -47,6 +47,10 @@ func NamedTimeline(data string) (newest uint32) {
 	return newest
 }
 
+// SpareTimelines is how many timeline numbers a copy leaves for the failovers that its source may
+// have meanwhile. An archive cannot hold two timelines with one number.
+const SpareTimelines = 8
+
 // ReserveTimelines makes the next promotion choose a number above newest.
 func ReserveTimelines(data string, newest uint32) (err error) {
 	for n := slices.Max(append(HistoryFiles(data), 1)) + 1; n <= newest && err == nil; n++ {
