@@ -82,6 +82,17 @@ func (c Catalog) ranges() (all []ferryman.RestoreRange) {
 	return all
 }
 
+// basesAfter returns the oldest backup that each span needs for its times after the given one.
+// After a restore, that can be older than the last backup before that time, which was abandoned.
+func (c Catalog) basesAfter(at time.Time) (labels []string) {
+	for _, s := range c.Spans {
+		if from, to, _ := s.period(); to.After(at) {
+			labels = append(labels, s.lastBefore(func(b BaseBackup) bool { return !b.ended.After(at) || b.ended.Before(from) }).Label)
+		}
+	}
+	return labels
+}
+
 // start returns the first LSN that the span, and no span of an earlier lineage, can restore.
 func (s Span) start() wal.LSN { return min(max(s.Backups[0].stop, s.fork), s.LastRecord) }
 

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"strconv"
 	"time"
 
@@ -357,6 +358,12 @@ func (j *Job) expire(ctx context.Context) error {
 	listed, err := j.ReadCatalog(ctx)
 	if err != nil {
 		return err
+	}
+	for _, label := range listed.basesAfter(time.Unix(fulls[kept].Timestamp.Stop, 0)) {
+		full, _, _ := strings.Cut(label, "_") // an increment's label begins with that of its full backup
+		if i := slices.IndexFunc(fulls, func(b pgbackrest.Backup) bool { return b.Label == full }); i >= 0 {
+			kept = min(kept, i)
+		}
 	}
 	isOwn := func(b pgbackrest.Backup) bool { return !slices.Contains(listed.strays, b.Label) }
 	for kept > 0 && !isOwn(fulls[kept]) {

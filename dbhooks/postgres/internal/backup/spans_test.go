@@ -113,6 +113,26 @@ func TestTimeInTheSecondOfTheFirstBackupsEnd(t *testing.T) {
 	}
 }
 
+func TestRetentionKeepsTheBaseOfARestore(t *testing.T) {
+	hour := func(n uint64) time.Time { return time.Unix(int64(n)*3600, 0) }
+	// A restore at hour 10 went back to segment 5, before backup 8. Backup 12 is the next one.
+	a := testArchive(map[uint32][][2]uint64{1: {{2, 9}}, 2: {{5, 14}}}, map[uint32]string{2: "1\t0/5000100\tbefore then\n"},
+		[2]uint64{1, 2}, [2]uint64{1, 8}, [2]uint64{2, 12})
+	for i, b := range a.backups {
+		a.backups[i].ended = hour(a.number(b.Start))
+	}
+	a.chosen[2] = hour(10)
+	spans, _ := a.spans()
+	for i, s := range spans {
+		spans[i].LastCommit = hour(s.last)
+	}
+	for kept, want := range map[uint64]string{8: "8 2", 12: "12"} {
+		if got := strings.Join(Catalog{Spans: spans}.basesAfter(hour(kept)), " "); got != want {
+			t.Errorf("the times after backup %d need backups %q, want %q", kept, got, want)
+		}
+	}
+}
+
 func TestSegmentSizeIsDerivedFromBackups(t *testing.T) {
 	for _, size := range []uint64{1 << 20, 16 << 20, 1 << 30} {
 		b := BaseBackup{Timeline: 1, Start: wal.LSN(3*size + 40)}
