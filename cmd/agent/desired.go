@@ -18,7 +18,7 @@ import (
 
 func desiredCommand() *cobra.Command {
 	return commandGroup("desired", "Show, edit, validate and sign the desired state",
-		desiredShowCommand(), desiredEditCommand(), desiredArchiveCommand(),
+		desiredShowCommand(), desiredEditCommand(), desiredSetCommand(), desiredArchiveCommand(),
 		desiredValidateCommand(), desiredKeygenCommand(), desiredSignCommand(), desiredVerifyCommand())
 }
 

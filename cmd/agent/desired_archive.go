@@ -6,15 +6,12 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
-	"io"
-	"net/url"
-	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"ferryman"
+	"ferryman/cmd/agent/internal/release"
 )
 
 func desiredArchiveCommand() *cobra.Command {
@@ -32,7 +29,7 @@ The nodes accept only a file with the printed SHA-256 digest.`,
 			if c.Flags().Changed("checksum") && (err != nil || len(want) != md5.Size && len(want) != sha256.Size) {
 				return usage("--checksum: expected 32 hexadecimal digits (MD5) or 64 (SHA-256)")
 			}
-			archive, md5Sum, err := describeTarball(args[0])
+			archive, md5Sum, err := release.DescribeFile(args[0])
 			if err != nil {
 				return err
 			}
@@ -51,21 +48,4 @@ The nodes accept only a file with the printed SHA-256 digest.`,
 	c.Flags().StringVar(&checksum, "checksum", "", "the MD5 or SHA-256 checksum that the vendor publishes")
 	c.Flags().StringVar(&location, "url", "", "where the nodes download the tarball (default: the file's path)")
 	return c
-}
-
-// describeTarball reads a file once, so that both digests are of the same bytes.
-func describeTarball(name string) (archive ferryman.Archive, md5Sum string, err error) {
-	path, err := filepath.Abs(name)
-	if err != nil {
-		return archive, "", err
-	}
-	file, err := os.Open(path)
-	if err != nil {
-		return archive, "", err
-	}
-	defer file.Close()
-	strong, weak := sha256.New(), md5.New()
-	archive.Size, err = io.Copy(io.MultiWriter(strong, weak), file)
-	archive.URL, archive.SHA256 = (&url.URL{Scheme: "file", Path: path}).String(), hex.EncodeToString(strong.Sum(nil))
-	return archive, hex.EncodeToString(weak.Sum(nil)), err
 }

@@ -21,10 +21,11 @@ import (
 	"ferryman/internal/render"
 )
 
-// desiredEditor is one run of `ferryman desired edit`.
+// desiredEditor is one run of a command that changes the desired state.
 type desiredEditor struct {
 	console
 	yes bool
+	dry bool
 	out string // --out; if set, the result is saved there and not published
 
 	cmd    *cobra.Command
@@ -32,6 +33,9 @@ type desiredEditor struct {
 	path   string          // source.file
 	onDisk []byte          // its content when editing began
 	before ferryman.Report // the cluster when editing began
+
+	blocked   bool   // a preflight check has failed for the text that was last reviewed
+	published uint64 // the generation that the cluster has accepted from this command
 }
 
 func desiredEditCommand() *cobra.Command {
@@ -45,32 +49,40 @@ source.file on this host, from which the cluster reads it. Comments are kept.
 
 If the desired state is signed or comes from a server, pass --out and publish that file.`,
 		Args: cobra.NoArgs,
-		RunE: func(c *cobra.Command, _ []string) error {
-			cfg, err := loadConfig(e.config)
-			if err != nil {
-				return err
-			}
-			if how := howToPublish(cfg.Source); how != "" && e.out == "" {
-				return usage("the desired state cannot be published from here; "+
-					"run `ferryman desired edit --out FILE`, then %s", how)
-			}
-			return e.with(c, func(client *rpc.ControlClient) (err error) {
-				e.cmd, e.client, e.path = c, client, cfg.Source.File
-				if e.before, err = e.report(c, client); err != nil {
-					return err
-				}
-				if err := e.run(); err != nil {
-					// A file error here must not be explained as an error of the agent's socket.
-					return exitStatus{exitCode(err), err}
-				}
-				return nil
-			})
-		},
+		RunE: func(c *cobra.Command, _ []string) error { return e.open(c, e.run) },
 	}
+	e.addFlags(c)
+	return c
+}
+
+// addFlags adds the flags of every command that changes the desired state.
+func (e *desiredEditor) addFlags(c *cobra.Command) {
 	e.flags(c)
 	c.Flags().BoolVarP(&e.yes, "yes", "y", false, "do not ask for confirmation")
 	c.Flags().StringVar(&e.out, "out", "", "save the result to this file instead of publishing it")
-	return c
+}
+
+// open calls change once it has read the cluster's state.
+func (e *desiredEditor) open(c *cobra.Command, change func() error) error {
+	cfg, err := loadConfig(e.config)
+	if err != nil {
+		return err
+	}
+	if how := howToPublish(cfg.Source); how != "" && e.out == "" && !e.dry {
+		return usage("the desired state cannot be published from here; "+
+			"run `%s --out FILE`, then %s", c.CommandPath(), how)
+	}
+	return e.with(c, func(client *rpc.ControlClient) (err error) {
+		e.cmd, e.client, e.path = c, client, cfg.Source.File
+		if e.before, err = e.report(c, client); err != nil {
+			return err
+		}
+		if err := change(); err != nil {
+			// A file error here must not be explained as an error of the agent's socket.
+			return exitStatus{exitCode(err), err}
+		}
+		return nil
+	})
 }
 
 // howToPublish returns what an operator must do with an edited file, or "" if saving it suffices.
@@ -178,8 +190,12 @@ func (e *desiredEditor) review(edited []byte, name string) ([]byte, ferryman.Doc
 	ctx, cancel := context.WithTimeout(e.cmd.Context(), e.timeout)
 	defer cancel()
 	p.Check(ctx, e.client)
+	e.blocked = len(p.Blockers) > 0
 	return edited, doc, p.Print(e.cmd.OutOrStdout())
 }
+
+var errOvertaken = fmt.Errorf("%w: the desired state changed while you were editing; run the command again",
+	ferryman.ErrConflict)
 
 // publish saves the edited text and waits until the cluster has accepted it.
 func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
@@ -199,8 +215,7 @@ func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
 	}
 	current, _ := os.ReadFile(e.path) // an unreadable file counts as changed
 	if acceptedDigest(now) != acceptedDigest(e.before) || !bytes.Equal(current, e.onDisk) {
-		return fmt.Errorf("%w: the desired state changed while you were editing; run the command again",
-			ferryman.ErrConflict)
+		return errOvertaken
 	}
 	if err := edit.Save(e.path, edited); err != nil {
 		return err
@@ -210,14 +225,23 @@ func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
 		if f := render.Refused(r.State); f != nil && f.Digest == digest && f.At.After(now.Time) {
 			return true, fmt.Errorf("%w: %s", ferryman.ErrRefused, f.Reason)
 		}
+		if active := acceptedDigest(r); active != digest && active != acceptedDigest(now) {
+			return true, errOvertaken
+		}
 		return acceptedDigest(r) == digest, nil
 	})
+	if errors.Is(err, errOvertaken) { // the file must not be offered in place of the other change
+		if e.onDisk == nil {
+			return errors.Join(err, os.Remove(e.path))
+		}
+		return errors.Join(err, edit.Save(e.path, e.onDisk))
+	}
 	if err != nil {
 		return fmt.Errorf("file %s was saved, but the cluster has not accepted it and keeps the previous desired state: %w; see `ferryman status`", e.path, err)
 	}
+	e.published = after.State.Accepted.Document.Generation
 	say(e.cmd, "desired state generation %d is active; `ferryman rollout status --watch` shows the "+
-		"progress of its rollout",
-		after.State.Accepted.Document.Generation)
+		"progress of its rollout", e.published)
 	return nil
 }
 

@@ -80,8 +80,8 @@ func newRoot() *cobra.Command {
 		}
 	}
 	add(groupWatch, "Monitoring:", statusCommand(), nodesCommand(), planCommand(), rolloutCommand(),
-		eventsCommand(), clustersCommand(), debugCommand())
-	add(groupChange, "Operations:", switchoverCommand(), failoverCommand(), restartCommand(),
+		eventsCommand(), reviewCommand(), clustersCommand(), debugCommand())
+	add(groupChange, "Operations:", upgradeCommand(), switchoverCommand(), failoverCommand(), restartCommand(),
 		reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(),
 		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupsCommand(), restoreCommand(),
 		backupCommand(), recoverCommand(), partialStartCommand())

@@ -1,0 +1,122 @@
+package edit
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"ferryman"
+)
+
+// Assignment sets or removes one key of a desired state.
+type Assignment struct {
+	// Key is a path with dots. The names of parameters, releases and nodes may contain dots too.
+	Key string
+	// Value is YAML, or plain text for a key that holds text.
+	Value  string
+	Remove bool
+}
+
+// Assign returns the text of a desired state with the given changes. It keeps the comments, and
+// JSON stays JSON. It does not validate the result.
+func Assign(text []byte, changes []Assignment) ([]byte, error) {
+	var root yaml.Node
+	if err := yaml.Unmarshal(text, &root); err != nil || len(root.Content) == 0 {
+		return nil, fmt.Errorf("%w: there is no readable desired state to change; write one with "+
+			"`ferryman desired edit`", ferryman.ErrInvalid)
+	}
+	for _, a := range changes {
+		if err := a.applyTo(root.Content[0]); err != nil {
+			return nil, fmt.Errorf("%w: %s: %w", ferryman.ErrInvalid, a.Key, err)
+		}
+	}
+	if json.Valid(text) {
+		var value any
+		if err := root.Decode(&value); err != nil {
+			return nil, err
+		}
+		out, err := json.MarshalIndent(value, "", "  ")
+		return append(out, '\n'), err
+	}
+	var out bytes.Buffer
+	encoder := yaml.NewEncoder(&out)
+	encoder.SetIndent(2)
+	err := encoder.Encode(&root)
+	return out.Bytes(), err
+}
+
+func (a Assignment) applyTo(node *yaml.Node) error {
+	path, leaf := splitKey(reflect.TypeFor[ferryman.Document](), strings.Split(a.Key, "."))
+	if leaf == nil {
+		return errors.New("there is no such key; see docs/reference/desired-state.md")
+	}
+	value := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: a.Value}
+	if !a.Remove && leaf.Kind() != reflect.String {
+		var parsed yaml.Node
+		if err := yaml.Unmarshal([]byte(a.Value), &parsed); err != nil || len(parsed.Content) == 0 {
+			return fmt.Errorf("the value %q is not YAML", a.Value)
+		}
+		value = parsed.Content[0]
+	}
+	for depth, name := range path {
+		if node.Tag == "!!null" {
+			node.Kind, node.Tag, node.Value = yaml.MappingNode, "", ""
+		}
+		if node.Kind != yaml.MappingNode {
+			return errors.New("its parent is an alias or not a mapping; use `ferryman desired edit`")
+		}
+		i := 0
+		for i < len(node.Content) && node.Content[i].Value != name {
+			i += 2
+		}
+		switch missing, last := i == len(node.Content), depth == len(path)-1; {
+		case a.Remove && missing:
+			return nil
+		case a.Remove && last:
+			node.Content = slices.Delete(node.Content, i, i+2)
+			return nil
+		case missing:
+			node.Content = append(node.Content, &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: name},
+				&yaml.Node{Kind: yaml.MappingNode})
+		}
+		node = node.Content[i+1]
+	}
+	value.HeadComment, value.FootComment = node.HeadComment, node.FootComment
+	if value.Kind == yaml.ScalarNode || value.Style&yaml.FlowStyle != 0 { // a block cannot carry one
+		value.LineComment = node.LineComment
+	}
+	*node = *value
+	return nil
+}
+
+// splitKey groups the words of a key into the names of a path through t. It also returns the type
+// at the end of the path, which is nil if there is no such path.
+func splitKey(t reflect.Type, words []string) ([]string, reflect.Type) {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	switch {
+	case len(words) == 0:
+		return nil, t
+	case t.Kind() == reflect.Map:
+		for n := 1; n <= len(words); n++ {
+			if rest, leaf := splitKey(t.Elem(), words[n:]); leaf != nil {
+				return append([]string{strings.Join(words[:n], ".")}, rest...), leaf
+			}
+		}
+	case t.Kind() == reflect.Struct:
+		for _, field := range reflect.VisibleFields(t) {
+			if name, _, _ := strings.Cut(field.Tag.Get("json"), ","); name == words[0] && name != "" {
+				rest, leaf := splitKey(field.Type, words[1:])
+				return append([]string{name}, rest...), leaf
+			}
+		}
+	}
+	return nil, nil
+}

@@ -1,0 +1,165 @@
+// Package review compares a cluster with what production needs, and names the remedies.
+package review
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"ferryman"
+	"ferryman/internal/engine/builtin"
+)
+
+// Finding is a risk and what to do about it.
+type Finding struct {
+	// Topic is health, failover, durability, votes, zones, backups or names.
+	Topic  string `json:"topic"`
+	Risk   string `json:"risk"`
+	Remedy string `json:"remedy"`
+}
+
+type reviewer struct {
+	ferryman.Report
+	doc      ferryman.Document
+	findings []Finding
+}
+
+func (r *reviewer) add(topic, remedy, format string, args ...any) {
+	r.findings = append(r.findings, Finding{topic, fmt.Sprintf(format, args...), remedy})
+}
+
+func set(assignment string) string { return "ferryman desired set " + assignment }
+
+// Cluster returns the findings that the leader's report shows.
+func Cluster(report ferryman.Report) []Finding {
+	r := &reviewer{Report: report}
+	if r.State.Accepted == nil {
+		r.add("health", "publish one with `ferryman desired edit`", "the cluster has no desired state")
+		return r.findings
+	}
+	r.doc = r.State.Accepted.Document
+	if w := r.AssessWrites(); w.Status != ferryman.WritesAvailable && r.State.Standby == nil {
+		r.add("health", "see `ferryman status`", "writes are %s: %s", w.Status, w.Reason)
+	}
+	for _, m := range r.members() {
+		if v := r.View.Nodes[m.ID]; !v.Reachable || !m.Witness && v.HealthySince.IsZero() {
+			r.add("health", "see `ferryman status`", "%s is not healthy", m.Name)
+		}
+	}
+	if r.State.Unmanaged != nil {
+		r.add("failover", "ferryman resume", "Ferryman is paused, so it repairs nothing")
+	}
+	if len(r.doc.Database.Roles) > 0 {
+		r.reviewRoles()
+	} else if r.State.Standby == nil {
+		r.reviewPrimary()
+	}
+	r.reviewVotes()
+	r.reviewBackups()
+	return r.findings
+}
+
+func (r *reviewer) members() []ferryman.Member {
+	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b ferryman.Member) int { return strings.Compare(a.Name, b.Name) })
+}
+
+func (r *reviewer) reviewPrimary() {
+	db := r.doc.Database
+	if r.doc.Nodes < 2 {
+		r.add("failover", set("nodes=3")+", and add the hosts", "there is no replica")
+		return
+	}
+	if db.Failover.Mode != ferryman.FailoverAutomatic {
+		r.add("failover", set("database.failover.mode=automatic"),
+			"failover is manual, so writes stop with the primary's host until an operator acts")
+	}
+	synchronous := builtin.Resolve(db.Engine).CheckSynchronous != nil
+	switch {
+	case db.Parameters["appendonly"] == "no":
+		r.add("durability", set("--unset database.parameters.appendonly"),
+			"the AOF is off, so a power failure loses the writes since the last snapshot")
+	case !synchronous:
+	case db.Confirms() == 0 && r.doc.Nodes > 2:
+		r.add("durability", set("database.durability=required"), "replication is asynchronous, so a failover can lose committed writes")
+	case db.Confirms() == 0:
+		r.add("durability", set("database.durability=preferred"), "replication is asynchronous, so a failover can lose committed writes")
+	case db.Guarantees() >= r.doc.Nodes-1:
+		r.add("durability", "add a node, or "+set("database.durability=preferred"),
+			"commits wait for every replica, so the loss of any host blocks them")
+	case !db.SyncAcrossZones && len(r.zones(isDatabaseNode)) > 1 && slices.Max(slices.Collect(maps.Values(r.zones(isDatabaseNode)))) > 1:
+		r.add("durability", set("database.syncAcrossZones=true"),
+			"a replica in the primary's zone can confirm commits, so the loss of that zone can lose them")
+	}
+}
+
+func (r *reviewer) reviewRoles() {
+	for _, role := range builtin.Resolve(r.doc.Database.Engine).Roles {
+		switch spec := r.doc.Database.Roles[role.Name]; {
+		case role.Grouped && spec.Replicas == 1:
+			r.add("durability", "restore a backup into a cluster with replicas: 2", "the %s nodes keep only one copy of each row", role.Name)
+		case spec.Count == 1:
+			r.add("failover", set("database.roles."+role.Name+".count=2"), "there is only one %s node", role.Name)
+		}
+	}
+}
+
+func isDatabaseNode(m ferryman.Member) bool { return !m.Witness }
+
+// zones counts the matching members in each zone.
+func (r *reviewer) zones(matches func(ferryman.Member) bool) map[string]int {
+	count := map[string]int{}
+	for _, m := range r.State.Members {
+		if matches(m) {
+			count[m.Zone]++
+		}
+	}
+	return count
+}
+
+func (r *reviewer) reviewVotes() {
+	const addWitness = "add a witness with `ferryman quickstart --join HOST --witness`"
+	voters, total := r.zones(func(m ferryman.Member) bool { return r.View.Raft[m.ID] == ferryman.Voter }), 0
+	for _, n := range voters {
+		total += n
+	}
+	if total < 3 {
+		r.add("votes", addWitness, "the agents have fewer than three votes, so the loss of one host can stop all failover and repair")
+	}
+	switch databases := r.zones(isDatabaseNode); {
+	case r.zones(func(ferryman.Member) bool { return true })[""] > 0:
+		r.add("zones", "set node.zone in each agent's configuration, then raise agent.restartGeneration",
+			"some nodes have no zone, so votes and rollouts cannot allow for the loss of a rack or site")
+	case len(databases) == 1:
+		r.add("zones", "place a database node in another zone", "all database nodes are in one zone")
+	case total >= 3:
+		for _, zone := range slices.Sorted(maps.Keys(voters)) {
+			if 2*voters[zone] >= total {
+				r.add("zones", addWitness+" in a third zone", "zone %s has %d of %d votes, so there is no failover if it is lost",
+					zone, voters[zone], total)
+			}
+		}
+	}
+}
+
+func (r *reviewer) reviewBackups() {
+	sets := slices.DeleteFunc(r.State.BackupSets(), func(b *ferryman.BackupSet) bool { return !b.Writable })
+	if len(sets) == 0 && r.State.Standby == nil && !builtin.Resolve(r.doc.Database.Engine).NoBackups {
+		r.add("backups", "add a backups block, as docs/backups/schedules.md describes",
+			"Ferryman takes no backups, and replicas repeat every mistake")
+	}
+	for _, b := range sets {
+		status, flag := r.BackupStatusOf(b.Second), ""
+		if b.Second {
+			flag = " --second"
+		}
+		for _, problem := range status.Problems {
+			r.add("backups", "see `ferryman backups list"+flag+"`", "%s", problem)
+		}
+		if status.Last == nil {
+			r.add("backups", "ferryman backups create"+flag, "there is no backup in %s yet", b.Repository)
+		} else if status.Verified == nil {
+			r.add("backups", "ferryman backups verify"+flag, "no backup in %s has been restored as a test", b.Repository)
+		}
+	}
+}

@@ -1,0 +1,82 @@
+package review
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+// cluster returns a PostgreSQL cluster with a node in each given zone, which lacks only backups.
+func cluster(zones ...string) ferryman.Report {
+	r := ferryman.Report{Writes: ferryman.Writes{Status: ferryman.WritesAvailable}}
+	r.State.Accepted = &ferryman.Accepted{Document: ferryman.Document{Nodes: len(zones), Database: ferryman.Database{
+		Engine: "postgresql", Durability: ferryman.DurabilityRequired, SyncReplicas: 1,
+		Failover: ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic},
+	}}}
+	r.State.Members = map[ferryman.NodeID]ferryman.Member{}
+	r.View.Nodes, r.View.Raft = map[ferryman.NodeID]ferryman.NodeView{}, map[ferryman.NodeID]ferryman.Suffrage{}
+	for i, zone := range zones {
+		id := ferryman.NodeID(fmt.Sprint("n", i+1))
+		r.State.Members[id] = ferryman.Member{ID: id, Name: string(id), Zone: zone, Address: string(id) + ":7440"}
+		r.View.Nodes[id], r.View.Raft[id] = ferryman.NodeView{Reachable: true, HealthySince: time.Unix(1, 0)}, ferryman.Voter
+	}
+	return r
+}
+
+func topics(findings []Finding) string {
+	var all []string
+	for _, f := range findings {
+		all = append(all, f.Topic)
+	}
+	return strings.Join(all, " ")
+}
+
+func TestCluster(t *testing.T) {
+	type database = ferryman.Database
+	for _, tt := range []struct {
+		zones  []string
+		change func(*database)
+		want   string
+	}{
+		{[]string{"a", "b", "c"}, func(*database) {}, "backups"},
+		{[]string{"a", "b", "c"}, func(d *database) { d.Failover.Mode = ferryman.FailoverManual }, "failover backups"},
+		{[]string{"a", "b", "c"}, func(d *database) { d.Durability, d.SyncReplicas = "", 0 }, "durability backups"},
+		{[]string{"a", "b", "c"}, func(d *database) { *d = database{Engine: "redis", Failover: d.Failover} }, "backups"},
+		{[]string{"a", "b"}, func(*database) {}, "durability votes backups"},
+		{[]string{"a", "a", "b"}, func(*database) {}, "durability zones backups"},
+		{[]string{"a", "a", "a"}, func(*database) {}, "zones backups"},
+		{[]string{"", "", ""}, func(*database) {}, "zones backups"},
+		{[]string{"a", "b", "c"}, func(d *database) {
+			*d = database{Engine: "ndb", Roles: map[string]ferryman.RoleSpec{"management": {Count: 1}, "data": {Count: 2, Replicas: 1}}}
+		}, "failover durability backups"},
+	} {
+		r := cluster(tt.zones...)
+		tt.change(&r.State.Accepted.Document.Database)
+		found := Cluster(r)
+		if topics(found) != tt.want || slices.ContainsFunc(found, func(f Finding) bool { return f.Remedy == "" }) {
+			t.Errorf("zones %q, %+v: got %+v, want %s", tt.zones, r.State.Accepted.Document.Database, found, tt.want)
+		}
+	}
+}
+
+func TestNames(t *testing.T) {
+	found := Names(t.Context(), cluster("a", "b", "c", "d"), "n1", func(_ context.Context, name string) ([]netip.Addr, error) {
+		switch name {
+		case "n1", "n2":
+			return []netip.Addr{netip.MustParseAddr("127.0.1.1")}, nil
+		case "n3":
+			return nil, errors.New("no such host")
+		}
+		return []netip.Addr{netip.MustParseAddr("192.0.2.4")}, nil
+	})
+	if len(found) != 2 || !strings.Contains(found[0].Risk, "n2 resolves to a loopback") || !strings.Contains(found[1].Risk, "n3 does not resolve") {
+		t.Errorf("got %+v, want findings for n2 and n3", found)
+	}
+}

@@ -1,0 +1,186 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+	"ferryman/agent/installer"
+	"ferryman/cmd/agent/internal/edit"
+	"ferryman/cmd/agent/internal/release"
+)
+
+// versionBump is one run of `ferryman upgrade`.
+type versionBump struct {
+	desiredEditor
+	agent, noWait     bool
+	tarball, pkg      string
+	archive           ferryman.Archive // as far as the operator has given it
+	engine, key, from string           // the engine of the releases, and the version's key and value
+}
+
+func upgradeCommand() *cobra.Command {
+	var u versionBump
+	c := &cobra.Command{Use: "upgrade VERSION", Short: "Upgrade the database or the agents to another version", Args: cobra.ExactArgs(1),
+		Long: `Set database.version, or agent.version, and fill in its entry under "releases". The command
+shows the plan, publishes the desired state, follows the rollout and exits with its result.
+
+A version that is not listed yet comes from the package in use, as this host's repositories
+offer it, or from --tarball. A tarball's digest comes from --sha256, a local file or HTTPS. The
+digest of a listed release is never replaced.
+
+If no version has been set so far, the installed package is rolled out first, which restarts
+the databases once more. A failed upgrade can then be rolled back to it.
+
+If the desired state is signed or comes from a server, pass --out and publish that file.`,
+		Example: `sudo ferryman upgrade 15.20
+sudo ferryman upgrade 9.7.3 --tarball /srv/mysql-cluster-9.7.3.tar.xz
+sudo ferryman upgrade --agent 0.2.0 --tarball https://artefacts.example.com/ferryman-0.2.0.tar.gz`,
+		RunE: func(c *cobra.Command, args []string) error {
+			switch {
+			case u.tarball != "" && u.pkg != "":
+				return usage("--tarball cannot be combined with --package")
+			case u.tarball == "" && u.archive != ferryman.Archive{}:
+				return usage("--url, --sha256 and --size need --tarball")
+			}
+			return u.open(c, func() error { return u.run(args[0]) })
+		}}
+	u.addFlags(c)
+	f := c.Flags()
+	f.BoolVar(&u.agent, "agent", false, "upgrade the agents instead of the database")
+	f.StringVar(&u.pkg, "package", "", "install this `package`, given as NAME or NAME=VERSION (default: the one in use)")
+	f.StringVar(&u.tarball, "tarball", "", "install this tarball, given as a `file or URL`")
+	f.StringVar(&u.archive.URL, "url", "", "where the nodes download a local --tarball (default: the same path)")
+	f.StringVar(&u.archive.SHA256, "sha256", "", "the digest that the tarball must have")
+	f.Int64Var(&u.archive.Size, "size", 0, "the tarball's size in bytes; with --sha256, a URL is not downloaded here")
+	f.BoolVar(&u.dry, "dry-run", false, "show the plan without changing anything")
+	f.BoolVar(&u.noWait, "no-wait", false, "return without waiting for the last rollout")
+	return c
+}
+
+func (u *versionBump) run(version string) error {
+	if u.before.State.Accepted == nil {
+		return fmt.Errorf("%w: the cluster has no desired state yet; see `ferryman status`", ferryman.ErrRefused)
+	}
+	doc := u.before.State.Accepted.Document
+	u.engine, u.key, u.from = doc.Database.Engine, "database.version", doc.Database.Version
+	for _, m := range u.before.State.Members { // a minimal desired state names no engine
+		for _, s := range m.Services {
+			u.engine = cmp.Or(u.engine, s.Engine)
+		}
+	}
+	if u.agent {
+		u.engine, u.key, u.from = ferryman.AgentEngine, "agent.version", doc.Agent.Version
+	}
+	wanted, err := u.findRelease(version, doc)
+	if err != nil {
+		return err
+	}
+	if u.from == "" && wanted.Package != nil && !u.agent {
+		if declared, err := u.declareInstalled(version, *wanted.Package); err != nil || declared && u.dry {
+			return err
+		}
+	}
+	return u.rollOut(version, wanted, !u.noWait)
+}
+
+func (u *versionBump) findRelease(version string, doc ferryman.Document) (r ferryman.Release, err error) {
+	listed, known := doc.Releases[ferryman.ReleaseKey(u.engine, version)]
+	switch {
+	case u.tarball != "":
+		r.Archive, err = u.describeTarball()
+	case known && u.pkg == "":
+		r = listed
+	default:
+		r.Package, err = u.findPackage(version, doc.Releases[ferryman.ReleaseKey(u.engine, u.from)])
+	}
+	if err == nil && known && r.Digest() != listed.Digest() {
+		err = fmt.Errorf("%w: the desired state lists another digest or package for %s, which is never replaced; "+
+			"check the file, or give the new build another version name", ferryman.ErrRefused, version)
+	}
+	return r, err
+}
+
+func (u *versionBump) describeTarball() (_ *ferryman.Archive, err error) {
+	found, given := u.archive, u.archive
+	switch remote := strings.HasPrefix(u.tarball, "https://") || strings.HasPrefix(u.tarball, "http://"); {
+	case !remote:
+		found, _, err = release.DescribeFile(u.tarball)
+	case given.SHA256 == "" || given.Size == 0:
+		found, err = release.DescribeURL(u.cmd.Context(), http.Client{}, u.tarball, given.SHA256 != "")
+	default:
+		found.URL, found.SHA256 = u.tarball, strings.ToLower(given.SHA256)
+	}
+	if err == nil && (given.SHA256 != "" && !strings.EqualFold(given.SHA256, found.SHA256) || given.Size != 0 && given.Size != found.Size) {
+		err = fmt.Errorf("%w: the tarball has %d bytes and the digest %s, not the given ones; download it again",
+			ferryman.ErrRefused, found.Size, found.SHA256)
+	}
+	found.URL = cmp.Or(given.URL, found.URL)
+	return &found, err
+}
+
+func (u *versionBump) findPackage(version string, running ferryman.Release) (*ferryman.Package, error) {
+	name, exact, _ := strings.Cut(u.pkg, "=")
+	if name == "" && running.Package != nil {
+		name = running.Package.Name
+	}
+	list, _ := os.ReadFile(installer.List) // the error below says what to do without it
+	if allowed := strings.Fields(string(list)); name == "" && u.from == "" && !u.agent && len(allowed) == 1 {
+		name = allowed[0]
+	}
+	switch {
+	case name == "":
+		return nil, fmt.Errorf("%w: version %s is not listed under releases; say where it comes from with "+
+			"--package or --tarball", ferryman.ErrInvalid, version)
+	case exact != "":
+		return &ferryman.Package{Name: name, Version: exact}, nil
+	}
+	found, err := release.HostPackages().Find(u.cmd.Context(), name, version)
+	return &found, err
+}
+
+// declareInstalled rolls the installed package out, so that a rollback has a target. It reports
+// whether that package differs from the wanted one.
+func (u *versionBump) declareInstalled(label string, wanted ferryman.Package) (bool, error) {
+	installed, err := release.HostPackages().Installed(u.cmd.Context(), wanted.Name)
+	if err != nil || installed == wanted {
+		return false, err
+	}
+	first := release.Upstream(installed.Version)
+	if first == label { // another build of the same version
+		first = release.WithoutEpoch(installed.Version)
+	}
+	if u.out != "" {
+		return true, fmt.Errorf("%w: no version is set, so a failed upgrade could not be rolled back; first publish "+
+			"the result of `ferryman upgrade %s --package %s=%s --out FILE`", ferryman.ErrRefused, first, installed.Name, installed.Version)
+	}
+	say(u.cmd, "no version is set yet; the installed version %s is rolled out first, and %s afterwards", first, label)
+	if err := u.rollOut(first, ferryman.Release{Package: &installed}, true); err != nil {
+		return true, err
+	}
+	u.before, err = u.report(u.cmd, u.client)
+	return true, err
+}
+
+func (u *versionBump) rollOut(label string, r ferryman.Release, follow bool) error {
+	entry, err := json.Marshal(r)
+	changes := []edit.Assignment{
+		{Key: "releases." + ferryman.ReleaseKey(u.engine, label), Value: string(entry)}, {Key: u.key, Value: label},
+	}
+	if !u.agent {
+		changes = append(changes, edit.Assignment{Key: "database.engine", Value: u.engine})
+	}
+	if err == nil {
+		err = u.assign(changes)
+	}
+	if err != nil || !follow || u.dry || u.out != "" {
+		return err
+	}
+	return u.followRollout()
+}
