@@ -231,6 +231,7 @@ var folders = []struct {
 	}},
 	{"agent/internal/desired", []string{".", "agent/config", "agent/reconcile", "agent/source"}},
 	{"agent/internal/shutdown", []string{".", "agent/internal/liveness", "agent/internal/peers", "internal/wait"}},
+	{"agent/internal/invitation", []string{".", "agent/config", "agent/identity", "agent/rpc", "dbhooks"}},
 	{"agent/internal/dispatch", []string{".", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/peers"}},
 	{"agent/internal/statusboard", []string{"."}},
 	{"agent/internal/dupcheck", []string{".", "agent/rpc", "agent/internal/membership", "agent/internal/peers"}},
@@ -244,6 +245,7 @@ var folders = []struct {
 		"agent/internal/dispatch", "agent/internal/dupcheck", "agent/internal/endpoints", "agent/internal/guardctl",
 		"agent/internal/hooknotify", "agent/internal/launcher", "agent/internal/leasing", "agent/internal/liveness",
 		"agent/internal/membership", "agent/internal/observe", "agent/internal/peers", "agent/internal/recovery", "agent/internal/resume",
+		"agent/internal/invitation",
 		"agent/internal/shutdown", "agent/internal/statusboard", "agent/internal/trust", "internal/wait", "systemd",
 		"agent/internal/heartbeat", "internal/nativebackup", "upgrade/install",
 		"internal/redact",
@@ -266,6 +268,12 @@ var folders = []struct {
 	{"demo", []string{"internal/sandbox"}},
 	{"cmd/agent/internal/edit", []string{".", "agent/source"}},
 	{"cmd/agent/internal/when", nil},
+	{"cmd/agent/internal/release", []string{"."}},
+	{"cmd/agent/internal/review", []string{".", "internal/engine/builtin"}},
+	{"cmd/agent/internal/quickstart", []string{
+		".", "agent/config", "agent/installer", "agent/rpc", "agent/source", "agent/text", "dbhooks",
+		"internal/engine", "internal/engine/builtin",
+	}},
 	{"cmd/agent/internal/bundle", []string{
 		".", "agent", "agent/config", "agent/installer", "agent/rpc", "internal/render",
 		"upgrade/install", "dbhooks", "internal/redact",
@@ -284,6 +292,7 @@ var folders = []struct {
 		".", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/render",
 		"dbhooks", "dbhooks/conformance", "dbhooks/demodb", "dbhooks/exec", "demo", "systemd", "upgrade", "upgrade/install",
 		"cmd/agent/internal/bundle", "cmd/agent/internal/importer", "cmd/agent/internal/preview",
+		"cmd/agent/internal/quickstart", "cmd/agent/internal/release", "cmd/agent/internal/review",
 	}},
 
 	{"test/internal/harness", []string{".", "agent/state", "dbhooks/redis", "internal/sandbox"}},

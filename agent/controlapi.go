@@ -8,6 +8,7 @@ import (
 	"runtime"
 
 	"ferryman"
+	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/internal/redact"
 )
@@ -93,7 +94,14 @@ func (c controlAPI) Token(ctx context.Context, req rpc.TokenRequest) (string, er
 	if err != nil {
 		return "", fmt.Errorf("create a join token: %w", err)
 	}
-	return token, nil
+	if !req.Secrets {
+		return token, nil
+	}
+	parsed, err := identity.ParseToken(token)
+	if err == nil {
+		c.n.invitations.Offer(parsed, req.TTL.Std())
+	}
+	return token, err
 }
 
 // Stop stops the agent like SIGTERM, but with an exit code that prevents an automatic restart.

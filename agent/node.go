@@ -29,6 +29,7 @@ import (
 	"ferryman/agent/internal/guardctl"
 	"ferryman/agent/internal/heartbeat"
 	"ferryman/agent/internal/hooknotify"
+	"ferryman/agent/internal/invitation"
 	"ferryman/agent/internal/launcher"
 	"ferryman/agent/internal/leasing"
 	"ferryman/agent/internal/liveness"
@@ -74,6 +75,7 @@ type node struct {
 	endpoints   *endpoints.Updater
 	clusterInfo *clusterinfo.Publisher
 	heartbeat   *heartbeat.Keeper
+	invitations *invitation.Desk
 	hooks       *hooknotify.Notifier
 	localFile   *desired.FileWatcher
 	pending     *launcher.PendingUpgrade

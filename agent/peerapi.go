@@ -25,6 +25,7 @@ var (
 	_ rpc.Peer          = peerAPI{}
 	_ rpc.Direct        = peerAPI{}
 	_ rpc.BackupStreams = peerAPI{}
+	_ rpc.Inviter       = peerAPI{}
 )
 
 func (n *node) peerAPI() peerAPI { return peerAPI{n, n.membership} }
@@ -71,6 +72,10 @@ func (p peerAPI) Request(ctx context.Context, r ferryman.Request) error {
 		return err
 	}
 	return p.n.loop.Propose(ctx, l, state.Command{At: time.Now(), Request: &r})
+}
+
+func (p peerAPI) Invite(ctx context.Context, req rpc.InviteRequest) (rpc.Invitation, error) {
+	return p.n.invitations.Invite(ctx, req)
 }
 
 func (p peerAPI) Status() (ferryman.NodeStatus, <-chan struct{}) { return p.n.board.Refresh() }

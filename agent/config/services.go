@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -83,6 +84,9 @@ func (c Config) Home() string {
 func (c *Config) applyServiceDefaults(origin map[string]place) {
 	base := Default().Database
 	if len(c.Services) > 0 {
+		if c.Database == base { // as in the packaged agent.yaml, which spells the defaults out
+			maps.DeleteFunc(origin, func(key string, _ place) bool { return strings.HasPrefix(key, "database.") })
+		}
 		c.Database = Database{}
 	}
 	for i := range c.Services {

@@ -133,6 +133,19 @@ const (
 	Member   = "member"
 )
 
+// The sides of an invitation, which precedes the enrollment.
+const (
+	Guest = "guest"
+	Host  = "host"
+)
+
+// SecretsKey returns a key for Proof that cannot be derived from the hash that the cluster stores.
+func (t Token) SecretsKey() string {
+	mac := hmac.New(sha256.New, t.secret[:])
+	mac.Write([]byte("secrets"))
+	return hex.EncodeToString(mac.Sum(nil))
+}
+
 // MeetConfig returns a TLS configuration for enrollment that accepts any server. The server must
 // then prove that it knows the token or, if it is an older agent, pass [Token.Pinned].
 func (t Token) MeetConfig() *tls.Config {

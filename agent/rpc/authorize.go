@@ -35,8 +35,8 @@ type gate struct{ authorizer Authorizer }
 func (g gate) unary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	caller, err := authenticate(ctx)
 	switch {
-	case info.FullMethod == fullMethod(peerService, callEnroll):
-		// Enrollment needs no certificate, because the join token authenticates it.
+	case info.FullMethod == fullMethod(peerService, callEnroll), info.FullMethod == fullMethod(peerService, callInvite):
+		// A new node needs no certificate, because the join token authenticates it.
 	case err != nil:
 		return nil, toStatus(err)
 	default:

@@ -116,6 +116,8 @@ type TokenRequest struct {
 	TTL ferryman.Duration `json:"ttl"`
 	// Node restricts the token to one node name, unless it is empty.
 	Node string `json:"node,omitempty"`
+	// Secrets lets the token's holder fetch the database's secrets from this agent; see Inviter.
+	Secrets bool `json:"secrets,omitempty"`
 }
 
 // StopRequest asks the agent to shut down as on SIGTERM. The node remains a member, in maintenance

@@ -60,7 +60,7 @@ func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 		ServiceName: s,
 		HandlerType: (*Peer)(nil),
 		Streams:     backupStreams(b),
-		Methods: append(slices.Concat(directMethods(b), preflightMethods(s, b)),
+		Methods: append(slices.Concat(directMethods(b), inviteMethods(b), preflightMethods(s, b)),
 			handle(s, callStatus, func(ctx context.Context, req StatusRequest) (ferryman.NodeStatus, error) {
 				return awaitStatus(ctx, b, req, stopping)
 			}),

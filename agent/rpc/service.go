@@ -33,6 +33,7 @@ const (
 	callStop         = "Stop"
 	callDiscard      = "Discard"
 	callPreflight    = "Preflight"
+	callInvite       = "Invite"
 )
 
 func fullMethod(service, call string) string { return "/" + service + "/" + call }

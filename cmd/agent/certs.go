@@ -158,9 +158,13 @@ func certsTokenCommand() *cobra.Command {
 	var k console
 	var life time.Duration
 	var node string
+	var secrets bool
 	c := &cobra.Command{Use: "token", Short: "Create a single-use join token", Args: cobra.NoArgs,
 		Long: `Create a token that admits one node. The command waits, for up to --timeout, until the
-local agent has started and the cluster has a leader.`,
+local agent has started and the cluster has a leader.
+
+With --with-secrets, "ferryman quickstart --join" can also use the token to fetch this
+host's database password and backup secrets, once, until this agent restarts.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if life <= 0 {
 				return usage("--ttl %s: must be positive", life)
@@ -172,14 +176,18 @@ local agent has started and the cluster has a leader.`,
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				var token string
 				err := whenLeaderReady(ctx, c, client, func() (err error) {
-					token, err = client.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(life), Node: node})
+					token, err = client.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(life), Node: node, Secrets: secrets})
 					return err
 				})
 				if err != nil {
 					return err
 				}
-				say(c, "this token admits one node within %s; keep it secret, and run `ferryman join` on the new node",
-					strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(life.String()))
+				command := "join"
+				if secrets {
+					command = "quickstart --join THIS-HOST"
+				}
+				say(c, "this token admits one node within %s; keep it secret, and run `ferryman %s` on the new node",
+					strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(life.String()), command)
 				_, err = fmt.Fprintln(c.OutOrStdout(), token)
 				return err
 			})
@@ -187,6 +195,7 @@ local agent has started and the cluster has a leader.`,
 	k.flags(c)
 	k.timeout, c.Flags().Lookup("timeout").DefValue = leaderTimeout, leaderTimeout.String()
 	c.Flags().DurationVar(&life, "ttl", time.Hour, "validity period of the token")
+	c.Flags().BoolVar(&secrets, "with-secrets", false, "let the new node fetch the database's secrets from this host")
 	c.Flags().StringVar(&node, "node", "", "restrict the token to this node name (default: any unused name)")
 	return c
 }

@@ -85,7 +85,7 @@ func newRoot() *cobra.Command {
 		reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(),
 		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupsCommand(), restoreCommand(),
 		backupCommand(), recoverCommand(), partialStartCommand())
-	add(groupSetUp, "Setup:", setupCommand(), initCommand(), joinCommand(), certsCommand(),
+	add(groupSetUp, "Setup:", quickstartCommand(), setupCommand(), initCommand(), joinCommand(), certsCommand(),
 		configCommand(), desiredCommand(), importCommand(), engineCommand())
 	add(groupRun, "Servers and demo:", agentCommand(), apiServerCommand(), demoCommand())
 	root.AddCommand(demoAPIServerCommand(), demodbCommand(), databaseCommand(), guardCommand(),

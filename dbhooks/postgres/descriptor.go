@@ -40,6 +40,7 @@ func Descriptor() engine.Descriptor {
 		CheckSynchronous:  preflight.CheckSynchronous,
 		ParameterWarnings: serverconf.ParameterWarnings,
 
+		Installed:         findInstalled,
 		SignalMainProcess: true,
 		Directories:       configuredDirs,
 		Layout:            unitLayout,

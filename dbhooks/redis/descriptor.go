@@ -28,6 +28,7 @@ func Descriptor() engine.Descriptor {
 			ConfigFile, "password_file", Connect, TLSCA, TLSCert, TLSKey, TLSServerName, "sentinel_listen",
 		},
 		Warnings:           warnWithoutPassword,
+		Installed:          findInstalled,
 		OverriddenSettings: overriddenSettings,
 		RecordRole: func(ctx context.Context, e dbhooks.Engine) error {
 			return e.(*Engine).recordRoleAtStop(ctx)

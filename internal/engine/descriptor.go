@@ -70,6 +70,10 @@ type Descriptor struct {
 	// the key that it concerns.
 	Warnings func(Service) []string
 
+	// Installed finds the services that the host's packages provide. root is the host's root
+	// directory, or "" for this host.
+	Installed func(root string) []Installation
+
 	// SignalMainProcess is set if only the main process may receive the stop signal, and SIGHUP
 	// reloads its configuration.
 	SignalMainProcess bool

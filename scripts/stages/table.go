@@ -158,6 +158,12 @@ var table = []stage{
 		needs: "postgresql=18 pgbackrest=18"},
 	{name: "Redis backups and restores survive kills", share: 2, seconds: 150, suite: e2eAsNobody,
 		needs: "redis", tests: "RedisBackupsSurviveKills RedisRestoreSurvivesKills"},
+	{name: "quick start with PostgreSQL", share: 2, seconds: 110, cpu: 100, suite: postgresHosts,
+		tests: "QuickStartCreatesPostgreSQL"},
+	{name: "quick start adopts PostgreSQL", share: 2, seconds: 30, suite: postgresHosts, tests: "QuickStartAdoptsPostgreSQL"},
+	{name: "quick start with Redis", share: 2, seconds: 60, suite: hosts(3), tests: "QuickStartCreatesRedis"},
+	{name: "quick start adopts Redis", share: 2, seconds: 25, suite: hosts(3), tests: "QuickStartAdoptsRedis"},
+	{name: "quick start with NDB", share: 2, seconds: 120, suite: ndbHosts(4), tests: "QuickStartCreatesNDB"},
 	{name: "Redis backups on hosts", share: 2, seconds: 85, cpu: 45, suite: hosts(3), tests: "RedisBackupsOnHosts",
 		needs: "s3"},
 

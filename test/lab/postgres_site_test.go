@@ -20,12 +20,12 @@ import (
 )
 
 // Debian's PostgreSQL on hosts with systemd, made a cluster by the commands of
-// docs/postgresql/getting-started.md as they are written there.
+// docs/postgresql/manual-setup.md as they are written there.
 
-// commands are what a section of docs/postgresql/getting-started.md has one type, block by block.
+// commands are what a section of docs/postgresql/manual-setup.md has one type, block by block.
 func commands(t *testing.T, section string) []string {
 	t.Helper()
-	return commandsOf(t, "postgresql/getting-started.md", section)
+	return commandsOf(t, "postgresql/manual-setup.md", section)
 }
 
 // commandsOf are those of a page.

@@ -50,7 +50,7 @@ func (s postgresSite) onEach(t *testing.T, block string) {
 
 const clientTables = "create table ferryman_demo (k text primary key, v text); create table kept (n int)"
 
-// founded makes the cluster of docs/postgresql/getting-started.md as on the day before the newer
+// founded makes the cluster of docs/postgresql/manual-setup.md as on the day before the newer
 // version came out, with more typed on each host before its agent starts.
 func (s postgresSite) founded(t *testing.T, more string) {
 	t.Helper()

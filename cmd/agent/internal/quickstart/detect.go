@@ -1,0 +1,102 @@
+// Package quickstart works out what a host needs in order to become a node, and makes the changes.
+package quickstart
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"ferryman"
+	"ferryman/internal/engine"
+	"ferryman/internal/engine/builtin"
+)
+
+// Choice narrows down which of the host's databases is meant. All fields are optional.
+type Choice struct {
+	Engine, Unit string
+	// Roles are required for an engine that has roles.
+	Roles []string
+}
+
+// Detect returns the engine and the services that the node will run.
+func Detect(root string, c Choice) (engine.Descriptor, []engine.Installation, error) {
+	var found []engine.Installation
+	var names []string
+	var chosen engine.Descriptor
+	for _, d := range builtin.All() {
+		switch named := d.Name == c.Engine || slices.Contains(d.Aliases, c.Engine); {
+		case d.Installed == nil, !named && (c.Engine != "" || len(d.Roles) > 0):
+			continue
+		case len(d.Roles) > 0:
+			found, err := withRoles(d, d.Installed(root), c.Roles)
+			return d, found, err
+		}
+		for _, in := range d.Installed(root) {
+			if c.Unit == "" || strings.TrimSuffix(c.Unit, ".service")+".service" == in.Unit {
+				chosen, found, names = d, append(found, in), append(names, in.Unit)
+			}
+		}
+	}
+	switch {
+	case len(c.Roles) > 0:
+		return chosen, nil, fmt.Errorf("%w: --roles needs an engine with roles, as in --engine ndb", ferryman.ErrInvalid)
+	case len(found) == 0:
+		what := strings.TrimSpace(c.Engine + " " + c.Unit)
+		if what == "" {
+			what = "PostgreSQL, Redis or Valkey"
+		}
+		return chosen, nil, fmt.Errorf("%w: no packaged server was found (%s); install the database's package "+
+			"first, pass --engine ndb for NDB Cluster, or configure the agent by hand", ferryman.ErrInvalid, what)
+	case len(found) > 1:
+		return chosen, nil, fmt.Errorf("%w: this host has several databases; choose one with --unit: %s",
+			ferryman.ErrInvalid, strings.Join(names, ", "))
+	}
+	return chosen, found, nil
+}
+
+func withRoles(d engine.Descriptor, all []engine.Installation, roles []string) ([]engine.Installation, error) {
+	var names []string
+	for _, in := range all {
+		names = append(names, in.Tier)
+	}
+	if len(roles) == 0 || slices.ContainsFunc(roles, func(role string) bool { return !slices.Contains(names, role) }) {
+		return nil, fmt.Errorf("%w: for %s, pass --roles with one or more of %s", ferryman.ErrInvalid,
+			d.Title, strings.Join(names, ", "))
+	}
+	return slices.DeleteFunc(all, func(in engine.Installation) bool { return !slices.Contains(roles, in.Tier) }), nil
+}
+
+// OwnAddress returns the name or address by which other hosts are likely to reach this one. Many
+// hosts resolve their own name to a loopback address, on which a database must not listen alone.
+func OwnAddress(ctx context.Context, name string) (string, error) {
+	interfaces, err := net.InterfaceAddrs()
+	if err != nil {
+		return "", fmt.Errorf("cannot list this host's addresses; pass --address: %w", err)
+	}
+	var own []netip.Addr
+	for _, a := range interfaces {
+		if prefix, err := netip.ParsePrefix(a.String()); err == nil && prefix.Addr().IsGlobalUnicast() {
+			own = append(own, prefix.Addr())
+		}
+	}
+	resolved, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", name) // an address will do instead
+	return chooseAddress(name, resolved, own)
+}
+
+func chooseAddress(name string, resolved, own []netip.Addr) (string, error) {
+	isForeign := func(a netip.Addr) bool { return !slices.Contains(own, a.Unmap()) }
+	if len(resolved) > 0 && !slices.ContainsFunc(resolved, isForeign) {
+		return name, nil
+	}
+	if v4 := slices.DeleteFunc(slices.Clone(own), netip.Addr.Is6); len(v4) > 0 {
+		own = v4
+	}
+	if len(own) != 1 {
+		return "", fmt.Errorf("%w: the name %s does not resolve to a network address of this host, which has %v; "+
+			"pass the one that the other hosts can reach with --address", ferryman.ErrInvalid, name, own)
+	}
+	return own[0].String(), nil
+}

@@ -1,0 +1,142 @@
+package quickstart
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"ferryman"
+	"ferryman/agent/config"
+)
+
+// header marks the file that a repeated quick start may replace.
+const header = "# Written by `ferryman quickstart`. You may edit it; see `man ferryman-agent.yaml`.\n"
+
+// NodeFile returns the path of the drop-in that describes the host.
+func NodeFile(configPath string) string {
+	return filepath.Join(config.DropIns(configPath), "node.yaml")
+}
+
+// Base returns the host's configuration without the file of an earlier quick start. It need not be
+// complete. Base fails if the operator has configured the node by hand.
+func Base(configPath string) (config.Config, error) {
+	old, err := os.ReadFile(NodeFile(configPath))
+	if err == nil && !bytes.HasPrefix(old, []byte(header)) {
+		return config.Config{}, configuredByHand(NodeFile(configPath))
+	}
+	cfg, err := loadWith(configPath, nil)
+	switch {
+	case cfg.Node.Name == "": // the files could not be read, or the name would be the host's
+		return cfg, err
+	case cfg.Database.Engine != "" || len(cfg.Services) > 0 || cfg.Node.Witness:
+		return cfg, configuredByHand(configPath)
+	}
+	return cfg, nil
+}
+
+func configuredByHand(path string) error {
+	return fmt.Errorf("%w: this host is already configured (see %s); continue with `ferryman setup` and "+
+		"`ferryman init` or `ferryman join`, or remove those settings", ferryman.ErrConflict, path)
+}
+
+// loadWith loads a copy of the configuration in which node is the content of NodeFile.
+func loadWith(configPath string, node []byte) (config.Config, error) {
+	files, err := config.Files(configPath)
+	if err != nil {
+		return config.Config{}, err
+	}
+	dir, err := os.MkdirTemp("", "ferryman-quickstart-")
+	if err != nil {
+		return config.Config{}, err
+	}
+	defer os.RemoveAll(dir)
+	err = os.MkdirAll(dir+config.DropIns(configPath), 0o700)
+	for _, file := range files {
+		content, reading := os.ReadFile(file)
+		err = cmp.Or(err, reading, os.WriteFile(dir+file, content, 0o600))
+	}
+	if err = cmp.Or(err, os.WriteFile(dir+NodeFile(configPath), node, 0o600)); err != nil {
+		return config.Config{}, fmt.Errorf("cannot read the agent's configuration: %w", err)
+	}
+	cfg, err := config.Load(dir+configPath, nil)
+	if errors.Is(err, ferryman.ErrInvalid) {
+		err = fmt.Errorf("%w: %s", ferryman.ErrInvalid, strings.ReplaceAll(err.Error(), dir, ""))
+	}
+	return cfg, err
+}
+
+// nodeFile returns the content of NodeFile.
+func (p *planner) nodeFile() ([]byte, error) {
+	_, port, _ := net.SplitHostPort(p.Base.Node.Listen) // loading the result checks it
+	node := map[string]any{"name": p.Name, "address": net.JoinHostPort(p.Address, port)}
+	if p.Zone != "" {
+		node["zone"] = p.Zone
+	}
+	if len(p.Services) == 0 {
+		node["witness"] = true
+	}
+	all := map[string]any{"node": node}
+	if p.Invitation != nil {
+		all["join"] = p.Invitation.Members
+	}
+	if p.Base.Source.File == "" && p.Base.Source.URL == "" {
+		all["source"] = map[string]string{"file": p.desiredFile()}
+	}
+	var services []map[string]string
+	for _, in := range p.Services {
+		s := maps.Clone(in.Settings)
+		s["engine"], s["supervisor"], s["unit"] = p.Engine.Name, config.SupervisorSystemd, in.Unit
+		if s["address"] = net.JoinHostPort(p.Address, strconv.Itoa(in.Port)); strings.Contains(p.Address, ":") {
+			delete(s, "listen") // a wildcard of IPv4
+		}
+		if in.Tier != "" {
+			s["tier"] = in.Tier
+		}
+		if in.NeedsPassword && len(p.password) > 0 {
+			s["password_file"] = p.PasswordFile()
+		}
+		if p.Invitation != nil && in.NeedsPassword {
+			if s["username"] = p.Invitation.Username; s["username"] == "" {
+				delete(s, "username")
+			}
+		}
+		if p.keepsData() {
+			maps.Copy(s, p.Content.KeptSettings)
+		}
+		services = append(services, s)
+	}
+	if len(p.Engine.Roles) > 0 {
+		all["services"] = services
+	} else if len(services) > 0 {
+		all["database"] = services[0]
+	}
+	text, err := config.Marshal(all)
+	return append([]byte(header), text...), err
+}
+
+// PasswordFile returns where the database's password is kept.
+func (r Request) PasswordFile() string {
+	return filepath.Join(filepath.Dir(r.ConfigPath), "database-password")
+}
+
+func (r Request) desiredFile() string {
+	return cmp.Or(r.Base.Source.File, filepath.Join(filepath.Dir(r.ConfigPath), "desired.yaml"))
+}
+
+// firstDesiredState describes a new cluster. An adopted database keeps failing over only by hand,
+// until its operator has chosen a durability.
+func (p *planner) firstDesiredState() []byte {
+	mode := ferryman.FailoverAutomatic
+	if p.Nodes < 3 || p.Adopt {
+		mode = ferryman.FailoverManual
+	}
+	return fmt.Appendf(nil, "cluster: %q\ngeneration: 1\nnodes: %d\ndatabase:\n  engine: %s\n  failover:\n    mode: %s\n",
+		p.Cluster, p.Nodes, p.Engine.Name, mode)
+}

@@ -1,0 +1,352 @@
+package quickstart
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"fmt"
+	"io"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/config"
+	"ferryman/agent/installer"
+	"ferryman/agent/rpc"
+	"ferryman/agent/source"
+	"ferryman/agent/text"
+	"ferryman/dbhooks"
+	"ferryman/internal/engine"
+)
+
+// Request is what the operator has asked for, and what has been found on the host.
+type Request struct {
+	Host Host
+	Out  io.Writer
+	// Program is the ferryman command, and Base the configuration at ConfigPath so far.
+	Program, ConfigPath string
+	Base                config.Config
+	Name, Address, Zone string
+	Networks            []string
+
+	Engine engine.Descriptor
+	// Services is empty for a witness. Content is what the only service holds.
+	Services []engine.Installation
+	Content  engine.Content
+	// Adopt and ReplaceData say what is to become of a database that has data.
+	Adopt, ReplaceData bool
+
+	// Cluster, Nodes and the optional Desired describe a new cluster.
+	Cluster string
+	Nodes   int
+	Desired []byte
+
+	// Invitation and Token are set for joining a cluster.
+	Invitation *rpc.Invitation
+	Token      string
+}
+
+// User returns the database's user, as which the agent will run.
+func (r Request) User() string {
+	if len(r.Services) == 0 {
+		return "ferryman"
+	}
+	return r.Services[0].User
+}
+
+type planner struct {
+	Request
+	password []byte
+	changes  []engine.Change
+}
+
+// Plan returns the changes that make the host a node, in order. Only a plan whose invitation has
+// its secrets may be applied; without them, it shows what will be done.
+func Plan(r Request) ([]engine.Change, error) {
+	p := &planner{Request: r}
+	for _, step := range []func() error{
+		p.checkInvitation, p.checkContent, p.addUser, p.addPassword, p.addBackupSecrets, p.addConfiguration,
+		p.addDesiredState, p.allowPackage, p.prepareDatabase, p.startAgent,
+	} {
+		if err := step(); err != nil {
+			return nil, err
+		}
+	}
+	return p.changes, nil
+}
+
+func (p *planner) add(apply func(context.Context) error, format string, args ...any) {
+	p.changes = append(p.changes, engine.Change{Description: fmt.Sprintf(format, args...), Apply: apply})
+}
+
+func (p *planner) run(user, stdin string, argv ...string) func(context.Context) error {
+	return func(ctx context.Context) error {
+		_, err := p.Host.Run(ctx, user, stdin, argv...)
+		return err
+	}
+}
+
+func (p *planner) write(path string, content []byte, owner string) func(context.Context) error {
+	return func(context.Context) error { return p.Host.Write(path, content, owner) }
+}
+
+func indented(content []byte) string {
+	return "\n    " + strings.ReplaceAll(strings.TrimSpace(strings.TrimPrefix(string(content), header)), "\n", "\n    ")
+}
+
+// plainName matches the names from a peer that become part of a path or of a database's rules.
+var plainName = regexp.MustCompile(`^([A-Za-z0-9_][A-Za-z0-9._-]{0,99})?$`)
+
+func (p *planner) checkInvitation() error {
+	switch in := p.Invitation; {
+	case in == nil:
+	case in.Served && p.Base.Source.URL == "", in.Signed && len(p.Base.Source.TrustedKeys) == 0:
+		return fmt.Errorf("%w: the cluster's desired state is signed or comes from a server, and those settings are "+
+			"never taken from another host; copy the source section and its files from a member to %s, and run "+
+			"the command again", ferryman.ErrRefused, config.DropIns(p.ConfigPath))
+	case len(p.Services) == 0:
+	case in.Engine == "":
+		return fmt.Errorf("%w: the contacted member is a witness, which does not know the database's settings; "+
+			"name a database node with --join", ferryman.ErrRefused)
+	case in.Engine != p.Engine.Name:
+		return fmt.Errorf("%w: the cluster runs %q, not %s", ferryman.ErrRefused, in.Engine, p.Engine.Name)
+	case !plainName.MatchString(in.Username):
+		return fmt.Errorf("%w: the agents log in as %q, which needs quoting; configure this host by hand",
+			ferryman.ErrRefused, in.Username)
+	}
+	return nil
+}
+
+// keepsData reports whether the host's database stays in place, and keeps running.
+func (p *planner) keepsData() bool { return p.Content.Kind >= engine.ReplicaData && !p.ReplaceData }
+
+func (p *planner) checkContent() error {
+	c, joins := p.Content, p.Invitation != nil
+	refuse := func(format string, args ...any) error {
+		return fmt.Errorf("%w: the database of %s "+format, append([]any{ferryman.ErrRefused, p.Services[0].Unit}, args...)...)
+	}
+	const replace = "pass --replace-data to stop it and move its files aside"
+	switch {
+	case p.Adopt && (c.Kind != engine.PrimaryData || joins || p.ReplaceData):
+		return fmt.Errorf("%w: --adopt needs a primary that has data, on the first host", ferryman.ErrRefused)
+	case !p.keepsData() && c.Kind != engine.NoDatabase && c.Unmovable != "":
+		return refuse("cannot be moved aside, because %s; stop it, move its files away yourself, and run the "+
+			"command again", c.Unmovable)
+	case !p.keepsData(), joins && c.Kind == engine.ReplicaData:
+	case c.Kind == engine.ReplicaData:
+		return refuse("is a replica; create the cluster on its primary's host and join this one, or %s", replace)
+	case joins:
+		return refuse("may have data and is not a replica; %s", replace)
+	case c.Unadoptable != "":
+		return refuse("may have data, and cannot be adopted because %s; or %s", c.Unadoptable, replace)
+	case !p.Adopt:
+		return refuse("has data; pass --adopt to make it the cluster's primary, or %s", replace)
+	}
+	return nil
+}
+
+func (p *planner) addUser() error {
+	if user := p.User(); !p.Host.HasUser(user) {
+		home := filepath.Dir(p.Services[0].Settings["data_dir"])
+		p.add(p.run("", "", "useradd", "--system", "--user-group", "--home-dir", home, "--shell", "/usr/sbin/nologin", user),
+			"create the system user %s", user)
+	}
+	return nil
+}
+
+func (p *planner) addPassword() error {
+	if !slices.ContainsFunc(p.Services, func(in engine.Installation) bool { return in.NeedsPassword }) {
+		return nil
+	}
+	path := p.PasswordFile()
+	existing, err := p.Host.Read(path)
+	if err != nil {
+		return err
+	}
+	// With roles, each host's password is for its own server only.
+	in, from, shared := p.Invitation, "", len(p.Engine.Roles) == 0
+	switch {
+	case in != nil && in.HasSecrets && in.Secrets == nil: // they are fetched after the confirmation
+		p.password, from = []byte("pending"), "the cluster's password"
+	case in != nil && in.Secrets != nil && (shared || len(in.Secrets.Password) > 0):
+		p.password, from = in.Secrets.Password, "the cluster's password"
+	case in == nil && p.Content.Password != nil:
+		p.password, from = []byte(*p.Content.Password), "the server's present password"
+	case len(existing) > 0:
+		p.password, from = existing, "the password that it has"
+	case in != nil && shared:
+		return fmt.Errorf("%w: the join token cannot fetch the database's password from the contacted member; create "+
+			"one there with `ferryman certs token --with-secrets`, or put the password in %s", ferryman.ErrRefused, path)
+	default:
+		p.password, from = []byte(rand.Text()+"\n"), "a new random password"
+	}
+	if len(p.password) > 0 {
+		p.add(p.write(path, p.password, p.User()), "write %s with %s, for user %s only", path, from, p.User())
+	}
+	return nil
+}
+
+func (p *planner) addBackupSecrets() error {
+	in, dir := p.Invitation, p.Base.Backups.SecretsDir
+	if in == nil || !in.HasSecrets || len(p.Services) == 0 {
+		return nil
+	}
+	files := map[string][]byte{}
+	if in.Secrets != nil {
+		known := []string{dbhooks.EncryptionKeyFile, dbhooks.AccessKeyIDFile, dbhooks.SecretKeyFile, dbhooks.CAFile}
+		for _, s := range in.Secrets.Backups {
+			if !plainName.MatchString(s.Set) || !slices.Contains(known, s.Name) {
+				return fmt.Errorf("%w: the contacted member has sent a secret with the unknown name %q; upgrade "+
+					"Ferryman on this host", ferryman.ErrRefused, s.Set+"/"+s.Name)
+			}
+			files[filepath.Join(dir, s.Set, s.Name)] = s.Content
+		}
+	}
+	p.add(func(context.Context) error {
+		for path, content := range files {
+			// A key that is already here may be the only one for some backups.
+			if old, err := p.Host.Read(path); err != nil {
+				return err
+			} else if old != nil && !bytes.Equal(bytes.TrimSpace(old), bytes.TrimSpace(content)) {
+				return fmt.Errorf("%s differs from the cluster's; move it away, and use a new token", path)
+			}
+			if err := p.Host.Write(path, content, p.User()); err != nil {
+				return err
+			}
+		}
+		return nil
+	}, "write the secrets of the cluster's backups to %s, if it has any", dir)
+	return nil
+}
+
+func (p *planner) addConfiguration() error {
+	node, err := p.nodeFile()
+	if err == nil {
+		_, err = loadWith(p.ConfigPath, node)
+	}
+	p.add(p.write(NodeFile(p.ConfigPath), node, ""), "write %s:%s", NodeFile(p.ConfigPath), indented(node))
+	return err
+}
+
+func (p *planner) addDesiredState() error {
+	if p.Invitation != nil || p.Base.Source.URL != "" && p.Desired == nil {
+		return nil
+	}
+	path := p.desiredFile()
+	existing, err := p.Host.Read(path)
+	content := p.Desired
+	switch {
+	case err != nil:
+		return err
+	case p.Base.Source.URL != "":
+		return fmt.Errorf("%w: --desired has no effect, because source.url is set", ferryman.ErrInvalid)
+	case existing != nil && content != nil && !bytes.Equal(existing, content):
+		return fmt.Errorf("%w: %s exists and differs from --desired; remove one of them", ferryman.ErrConflict, path)
+	case existing != nil:
+		content = existing
+	case content != nil:
+	case len(p.Engine.Roles) > 0 || len(p.Base.Source.TrustedKeys) > 0:
+		return fmt.Errorf("%w: this cluster needs its roles or signatures in the desired state; pass one with --desired",
+			ferryman.ErrInvalid)
+	default:
+		content = p.firstDesiredState()
+	}
+	doc, err := source.Read(content, path)
+	switch {
+	case err != nil:
+		return err
+	case doc.Cluster != "" && doc.Cluster != p.Cluster || doc.Database.Engine != "" && doc.Database.Engine != p.Engine.Name:
+		return fmt.Errorf("%w: the desired state is for cluster %q and engine %q, not for %s and %s", ferryman.ErrInvalid,
+			doc.Cluster, doc.Database.Engine, p.Cluster, p.Engine.Name)
+	case existing != nil:
+		p.add(func(context.Context) error { return nil }, "keep the desired state in %s, with %d nodes", path, doc.Nodes)
+	case p.Desired != nil:
+		p.add(p.write(path, content, ""), "copy the desired state to %s", path)
+	default:
+		p.add(p.write(path, content, ""), "write %s:%s", path, indented(content))
+	}
+	return nil
+}
+
+// allowPackage lets a later `ferryman upgrade` install other versions of the installed package.
+func (p *planner) allowPackage() error {
+	if len(p.Services) == 0 || p.Services[0].Package == "" || len(p.Base.Source.TrustedKeys) > 0 {
+		return nil
+	}
+	name := p.Services[0].Package
+	list, err := p.Host.Read(installer.List)
+	if err == nil && !slices.Contains(strings.Fields(string(list)), name) {
+		list = bytes.TrimLeft(fmt.Appendf(bytes.TrimSpace(list), "\n%s\n", name), "\n")
+		p.add(p.write(installer.List, list, ""), "allow upgrades of the package %s in %s", name, installer.List)
+	}
+	return err
+}
+
+// moveAside renames those of its arguments that exist. The suffix is $0.
+const moveAside = `for path; do [ ! -e "$path" ] || mv -T -- "$path" "$path$0" || exit; done`
+
+func (p *planner) prepareDatabase() error {
+	if len(p.Services) == 0 || p.Services[0].Examine == nil {
+		return nil
+	}
+	in := p.Services[0]
+	if !p.keepsData() {
+		p.add(p.run("", "", "systemctl", "stop", in.Unit), "stop %s", in.Unit)
+	}
+	if kind, suffix := p.Content.Kind, time.Now().UTC().Format(".before-ferryman-20060102T150405Z"); !p.keepsData() && kind != engine.NoDatabase {
+		what := "unused database"
+		if kind != engine.UnusedDatabase {
+			what = "DATA"
+		}
+		p.add(p.run(in.User, "", append([]string{"sh", "-c", moveAside, suffix}, p.Content.Paths...)...),
+			"move its %s aside, to %s%s", what, p.Content.Paths[0], suffix)
+	}
+	if p.Content.Admit == nil {
+		return nil
+	}
+	a := engine.Admission{Username: in.Settings["username"], Networks: p.Networks, Running: p.keepsData()}
+	if p.Invitation != nil {
+		a.Username = p.Invitation.Username
+	}
+	if a.Username == "" {
+		a.Username = in.User
+	}
+	if p.Adopt {
+		password, err := text.Decode(p.password)
+		if err != nil {
+			return fmt.Errorf("%s: %w", p.PasswordFile(), err)
+		}
+		a.Password = strings.TrimRight(string(password), "\r\n")
+	}
+	p.changes = append(p.changes, p.Content.Admit(a)...)
+	return nil
+}
+
+func (p *planner) startAgent() error {
+	own := func(args ...string) []string {
+		return slices.Concat([]string{p.Program}, args, []string{"--config", p.ConfigPath})
+	}
+	p.add(func(ctx context.Context) error {
+		out, err := p.Host.Run(ctx, "", "", own("setup")...)
+		fmt.Fprint(p.Out, out) // it lists the database's settings that Ferryman overrides
+		return err
+	}, "run `ferryman setup`, which configures the units")
+	if p.Invitation == nil {
+		p.add(p.run(p.User(), "", own("init", p.Cluster)...), "run `ferryman init %s` as user %s", p.Cluster, p.User())
+	} else {
+		p.add(p.run(p.User(), p.Token, own("join")...), "run `ferryman join` as user %s", p.User())
+	}
+	p.changes = append(p.changes, Start(p.Host))
+	return nil
+}
+
+// Start is the last change. A host that has its certificate needs no other.
+func Start(h Host) engine.Change {
+	return engine.Change{Description: "enable and start " + config.AgentUnit, Apply: func(ctx context.Context) error {
+		_, err := h.Run(ctx, "", "", "systemctl", "enable", "--now", config.AgentUnit)
+		return err
+	}}
+}

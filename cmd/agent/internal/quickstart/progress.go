@@ -1,0 +1,79 @@
+package quickstart
+
+import (
+	"fmt"
+	"slices"
+
+	"ferryman"
+)
+
+// Progress says what the named node is waiting for, or how it has ended up if done is true.
+func Progress(r ferryman.Report, name string) (text string, done bool) {
+	s := r.State
+	m, joined := s.Member(name)
+	view := r.View.Nodes[m.ID]
+	switch {
+	case !joined || !view.CaughtUp:
+		return name + " is joining the cluster", false
+	case s.Accepted == nil && s.Refused != nil:
+		return "the desired state was rejected: " + s.Refused.Reason, false
+	case s.Accepted == nil:
+		return "the agent is reading the desired state" + withCause(r.View.Source.Error), false
+	case m.Witness:
+		return name + " is a witness", true
+	case len(s.Accepted.Document.Database.Roles) > 0 && MissingNodes(s) > 0 && !s.Initialised:
+		return fmt.Sprintf("%s has joined; the database will start when all hosts have (%d more)", name, MissingNodes(s)), true
+	}
+	role := "healthy"
+	for _, svc := range view.Status.Services {
+		switch in := svc.Instance; {
+		case in.Work != nil:
+			return name + " " + in.Work.String(), false
+		case svc.Traits.Primaries != 1:
+		case in.Initialised && in.Writable && s.Primary.Node == m.ID:
+			role = "the primary"
+		case in.Initialised && (in.Streaming && s.Primary.Epoch > 0 || s.Standby != nil && s.Initialised):
+			role = "a healthy replica"
+		default:
+			role = ""
+		}
+	}
+	step := slices.IndexFunc(s.Ledger, func(st ferryman.Step) bool { return st.Open() && st.Node == m.ID && !st.Op.InBackupLane() })
+	_, installed := s.Complete[ferryman.PartDatabase]
+	switch {
+	case step >= 0:
+		return fmt.Sprintf("%s is running operation %s", name, s.Ledger[step].Op), false
+	case role == "" || view.HealthySince.IsZero() || role == "healthy" && !installed:
+		return name + " is not healthy yet" + withCause(firstWait(r.Decision.Waits, m.ID)), false
+	}
+	return name + " is " + role, true
+}
+
+// firstWait returns the planner's reason about a node, or else its first one.
+func firstWait(waits []ferryman.Wait, node ferryman.NodeID) string {
+	if len(waits) == 0 {
+		return ""
+	}
+	return waits[max(0, slices.IndexFunc(waits, func(w ferryman.Wait) bool { return w.Node == node }))].Reason
+}
+
+func withCause(cause string) string {
+	if cause == "" {
+		return ""
+	}
+	return ": " + ferryman.Brief(cause)
+}
+
+// MissingNodes returns how many database nodes have yet to join.
+func MissingNodes(s ferryman.State) int {
+	if s.Accepted == nil {
+		return 0
+	}
+	missing := s.Accepted.Document.Nodes
+	for _, m := range s.Members {
+		if !m.Witness && m.Want != ferryman.WantLeaving {
+			missing--
+		}
+	}
+	return max(missing, 0)
+}

@@ -1,0 +1,184 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"crypto/hmac"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/engine"
+)
+
+// packagedServer is a database cluster that a distribution's package has prepared.
+type packagedServer struct {
+	root, unit string
+	data, hba  string
+	port       int
+}
+
+// findInstalled returns Debian's clusters and the servers of the RHEL family.
+func findInstalled(root string) (all []engine.Installation) {
+	add := func(s packagedServer, config, pkg string, settings map[string]string) {
+		read := map[string]string{}
+		_ = conf.ReadSettings(filepath.Join(root, config), read, 0) // RHEL has none before initdb
+		s.root, s.data = root, cmp.Or(read["data_directory"], s.data)
+		s.hba = cmp.Or(read["hba_file"], filepath.Join(filepath.Dir(config), "pg_hba.conf"))
+		port, _ := strconv.Atoi(read["port"])
+		s.port = cmp.Or(port, 5432)
+		settings["username"], settings["listen"] = "ferryman", fmt.Sprint("0.0.0.0:", s.port)
+		all = append(all, engine.Installation{Unit: s.unit, User: "postgres", Port: s.port, Package: pkg,
+			Settings: settings, NeedsPassword: true, Examine: s.examine})
+	}
+	configs, _ := filepath.Glob(filepath.Join(root, "/etc/postgresql/*/*/postgresql.conf"))
+	for _, config := range configs {
+		name, major := filepath.Base(filepath.Dir(config)), filepath.Base(filepath.Dir(filepath.Dir(config)))
+		own := filepath.Join("/var/lib/postgresql", major)
+		s := packagedServer{unit: fmt.Sprintf("postgresql@%s-%s.service", major, name), data: filepath.Join(own, name)}
+		if name != "main" {
+			own = s.data + "-ferryman"
+		}
+		config = filepath.Join("/etc/postgresql", major, name, "postgresql.conf")
+		add(s, config, "postgresql-"+major, map[string]string{"data_dir": own, ConfigFile: config})
+	}
+	if len(all) > 0 || !fsutil.Exists(filepath.Join(root, "/var/lib/pgsql")) {
+		return all
+	}
+	units, _ := filepath.Glob(filepath.Join(root, "/usr/lib/systemd/system/postgresql*.service"))
+	for _, unit := range units {
+		unit = filepath.Base(unit)
+		major := strings.Trim(strings.TrimSuffix(strings.TrimPrefix(unit, "postgresql"), ".service"), "-")
+		if _, err := strconv.Atoi(cmp.Or(major, "0")); err == nil {
+			own := filepath.Join("/var/lib/pgsql", major)
+			add(packagedServer{unit: unit, data: own + "/data"}, own+"/data/postgresql.conf",
+				"postgresql"+major+"-server", map[string]string{"data_dir": own})
+		}
+	}
+	return all
+}
+
+// firstUserOID is PostgreSQL's FirstNormalObjectId.
+const firstUserOID = "16384"
+
+const examineQuery = `select json_build_object('listen', current_setting('listen_addresses'),
+	'synchronous', current_setting('synchronous_standby_names') <> '', 'used',
+	exists (select from pg_database where oid >= ` + firstUserOID + `)
+	or exists (select from pg_authid where oid >= ` + firstUserOID + ` or rolpassword is not null)
+	or exists (select from pg_class where oid >= ` + firstUserOID + `)
+	or exists (select from pg_proc where oid >= ` + firstUserOID + `)
+	or exists (select from pg_largeobject_metadata) or exists (select from pg_replication_slots))`
+
+func (s packagedServer) psql(ctx context.Context, run engine.Runner, sql string) (string, error) {
+	return run(ctx, sql, "psql", "-XAtq", "-vON_ERROR_STOP=1", "-p", strconv.Itoa(s.port), "-d", session.MainDatabase)
+}
+
+func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.Content, error) {
+	data := filepath.Join(s.root, s.data)
+	c := engine.Content{Admit: func(a engine.Admission) []engine.Change { return s.admit(run, a) }}
+	if has, err := control.HasData(data); err != nil || !has {
+		return c, err
+	}
+	c.Kind, c.Paths = engine.PrimaryData, []string{s.data}
+	for _, dir := range []string{data, filepath.Join(data, "pg_wal")} {
+		if fsutil.IsLink(dir) || fsutil.IsMount(dir) {
+			c.Unmovable = dir + " is a link or a mount point"
+		}
+	}
+	if fsutil.HasAny(data, control.StandbySignal) {
+		c.Kind = engine.ReplicaData
+		return c, nil
+	}
+	var found struct {
+		Listen            string
+		Used, Synchronous bool
+	}
+	out, err := s.psql(ctx, run, examineQuery)
+	if err == nil {
+		err = json.Unmarshal([]byte(out), &found)
+	}
+	isRemote := func(host string) bool {
+		return !slices.Contains([]string{"", "localhost", "127.0.0.1", "::1"}, strings.TrimSpace(host))
+	}
+	switch {
+	case err != nil:
+		c.Unadoptable = fmt.Sprintf("it cannot be queried (%v); run `systemctl start %s`, and let user postgres "+
+			"log in through the local socket", err, s.unit)
+	case !found.Used:
+		c.Kind = engine.UnusedDatabase
+	case found.Synchronous: // its standbys would change their names as they join, and block its commits
+		c.Unadoptable = "it has synchronous standbys, whose agents must all run first; set it up by hand, as " +
+			"docs/postgresql/manual-setup.md describes"
+	case !slices.ContainsFunc(strings.Split(found.Listen, ","), isRemote):
+		c.Unadoptable = "other hosts cannot reach it; set listen_addresses and restart it"
+	}
+	return c, nil
+}
+
+// appendMissing appends the lines of its standard input that the file $1 lacks.
+const appendMissing = `while IFS= read -r line; do grep -qxF -e "$line" "$1" || printf '\n%s\n' "$line" >>"$1" || exit; done`
+
+func (s packagedServer) admit(run engine.Runner, a engine.Admission) (changes []engine.Change) {
+	if a.Password != "" {
+		changes = append(changes, engine.Change{
+			Description: "create the superuser " + a.Username + " for the agents, unless it exists",
+			Apply:       func(ctx context.Context) error { return s.createRole(ctx, run, a) },
+		})
+	}
+	// Ferryman writes the rules of a new data directory itself.
+	inData := strings.HasPrefix(s.hba, s.data+"/")
+	if _, err := os.Stat(filepath.Join(s.root, s.hba)); err != nil || inData && !a.Running {
+		return changes
+	}
+	var rules []string
+	for _, network := range append([]string{"samenet"}, a.Networks...) {
+		rules = append(rules, fmt.Sprintf("host all,replication %s %s scram-sha-256", a.Username, network))
+	}
+	return append(changes, engine.Change{
+		Description: fmt.Sprintf("add to %s: %s", s.hba, strings.Join(rules, "; ")),
+		Apply: func(ctx context.Context) error {
+			_, err := run(ctx, strings.Join(rules, "\n")+"\n", "sh", "-c", appendMissing, "sh", s.hba)
+			if err == nil && a.Running && fsutil.HasAny(filepath.Join(s.root, s.data), "postmaster.pid") {
+				_, err = run(ctx, "", "sh", "-c", `kill -HUP "$(head -n 1 "$1")"`, "sh", s.data+"/postmaster.pid")
+			}
+			return err
+		},
+	})
+}
+
+// createRole sends only the password's verifier, because the server may log the statement.
+func (s packagedServer) createRole(ctx context.Context, run engine.Runner, a engine.Admission) error {
+	verifier, err := scramVerifier(a.Password, []byte(rand.Text()))
+	if err != nil {
+		return err
+	}
+	name := session.Literal(a.Username)
+	_, err = s.psql(ctx, run, fmt.Sprintf(`select format('create role %%I superuser login password %%L', %s, %s)
+		where not exists (select from pg_roles where rolname = %[1]s) \gexec`+"\n", name, session.Literal(verifier)))
+	return err
+}
+
+// scramVerifier returns what PostgreSQL stores for an ASCII password (RFC 5803).
+func scramVerifier(password string, salt []byte) (string, error) {
+	const iterations = 4096
+	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
+	key := func(name string) []byte {
+		mac := hmac.New(sha256.New, salted)
+		mac.Write([]byte(name))
+		return mac.Sum(nil)
+	}
+	stored, encode := sha256.Sum256(key("Client Key")), base64.StdEncoding.EncodeToString
+	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, encode(salt), encode(stored[:]), encode(key("Server Key"))), err
+}

@@ -1,0 +1,71 @@
+package engine
+
+import "context"
+
+// Installation is a service that a host's packages provide, as `ferryman quickstart` finds it.
+type Installation struct {
+	// Tier is empty for an engine without roles.
+	Tier string
+	// Unit is the service's systemd unit, and User the user that runs it.
+	Unit, User string
+	Port       int
+	// Package is the name of the package that has the server, or "".
+	Package string
+	// Settings are further keys of the service's section in agent.yaml.
+	Settings map[string]string
+	// NeedsPassword is set if the agent logs in to the service.
+	NeedsPassword bool
+	// Examine reports what the server holds now, and changes nothing. It is nil if the package
+	// creates no database.
+	Examine func(context.Context, Runner) (Content, error)
+}
+
+// Runner runs a program as the database's user and returns its output. Root leaves everything in
+// that user's directories to it, because it could have planted links there.
+type Runner func(ctx context.Context, stdin string, argv ...string) (string, error)
+
+// ContentKind says what a server holds.
+type ContentKind int
+
+// An unused database has only what its package created.
+const (
+	NoDatabase ContentKind = iota
+	UnusedDatabase
+	ReplicaData
+	PrimaryData
+)
+
+// Content is the state of a server that Ferryman does not manage yet.
+type Content struct {
+	Kind ContentKind
+	// Paths must be moved away, if they exist, for the node to begin without data.
+	Paths []string
+	// Unmovable is why they cannot simply be renamed, or "".
+	Unmovable string
+	// Unadoptable is why the server cannot become the first primary as it runs, or "".
+	Unadoptable string
+	// Password is set if clients and agents share one. It points to "" if the server needs none.
+	Password *string
+	// KeptSettings are added to the service's section if the server keeps running.
+	KeptSettings map[string]string
+	// Admit returns the changes that let the agents log in, if the server needs any.
+	Admit func(Admission) []Change
+}
+
+// Admission describes how the agents log in.
+type Admission struct {
+	Username string
+	// Password is set only if the server is being adopted, and so lacks the agents' account.
+	Password string
+	// Networks are those of the other hosts, in CIDR notation. None means the host's own subnets.
+	Networks []string
+	// Running reports that the server keeps running.
+	Running bool
+}
+
+// Change is one step of preparing a host. It can be repeated.
+type Change struct {
+	// Description begins with a verb, such as "write".
+	Description string
+	Apply       func(context.Context) error
+}
