@@ -62,10 +62,12 @@ take_prefetched() {
 # PostgreSQL takes any status from 1 to 125 for the end of the archive. That is right for a standby,
 # which then streams, but would end a restore early.
 fetch_for_restore() {
+	began=$(date +%s)
 	for delay in $retry_delays 0; do
 		backrest archive-get "$file" "$target"
 		status=$?
 		[ $status -gt 1 ] || return $status
+		[ $(($(date +%s) - began)) -lt 60 ] || break # pgBackRest retries S3 for minutes by itself
 		sleep "$delay"
 	done
 	return 126
