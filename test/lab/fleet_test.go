@@ -23,11 +23,10 @@ viewer: {token_file: /etc/ferryman/viewer-token}
 `,
 	"/srv/clusters/orders.yaml": "cluster: orders\ngeneration: 1\nnodes: 3\n" +
 		"database: {engine: redis, failover: {mode: automatic}}\n",
-	"/srv/clusters/carts.yaml":               "generation: 1\nnodes: 1\n",
-	"/etc/ferryman/tokens/orders.token":      "orders-secret",
-	"/etc/ferryman/tokens/carts.token":       "carts-secret",
-	"/etc/ferryman/viewer-token":             "viewer-secret",
-	"/etc/systemd/system/api-server.service": serverFiles["/etc/systemd/system/api-server.service"],
+	"/srv/clusters/carts.yaml":          "generation: 1\nnodes: 1\n",
+	"/etc/ferryman/tokens/orders.token": "orders-secret",
+	"/etc/ferryman/tokens/carts.token":  "carts-secret",
+	"/etc/ferryman/viewer-token":        "viewer-secret",
 }
 
 const asViewer = " --api-server http://10.78.0.2:7480 --token-file /etc/ferryman/viewer-token"
@@ -122,7 +121,10 @@ func TestAnsibleCreatesNoClusterByMistake(t *testing.T) {
 func TestFleetWithAnsible(t *testing.T) {
 	s := newSite(t)
 	s.serve(t, fleetServer)
-	s.run(t, "api", startServer)
+	s.run(t, "api", `cd /etc/ferryman && install -d -g ferryman -m 750 tokens && chmod -R a+rX /srv/clusters &&
+		for f in api-server.yaml viewer-token tokens/*; do
+			secret=$(cat $f) && echo "$secret" | install -g ferryman -m 640 /dev/stdin $f
+		done && systemctl enable --now ferryman-api-server`)
 	play := s.playbook(t)
 
 	t.Run("released agent", func(t *testing.T) {
@@ -155,7 +157,7 @@ database: {engine: demodb, address: "ADDRESS:7000", sync_replicas: 0}
 	t.Run("history of a switchover", func(t *testing.T) {
 		s.says(t, "n1", "switchover")
 		s.onServer(t, "ferryman events --cluster orders", "switchover completed")
-		s.run(t, "api", "systemctl restart api-server")
+		s.run(t, "api", "systemctl restart ferryman-api-server")
 		s.onServer(t, `python3 -c 'import urllib.request as u; print(u.urlopen(u.Request(`+
 			`"http://10.78.0.2:7480/api/v1/clusters/orders/history", `+
 			`headers={"Authorization": "Bearer viewer-secret"})).read())'`, `"code":"switchover"`)
