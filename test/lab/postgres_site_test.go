@@ -105,8 +105,9 @@ func (s postgresSite) wants(t *testing.T, database string) ferryman.Report {
 	t.Helper()
 	next := s.now(t).State.Accepted.Document.Generation + 1
 	for _, h := range labHosts {
-		s.put(t, h, map[string]string{"/etc/ferryman/desired.yaml": fmt.Sprintf("cluster: orders\ngeneration: %d\nnodes: %d\n"+
+		s.put(t, h, map[string]string{"/etc/ferryman/next.yaml": fmt.Sprintf("cluster: orders\ngeneration: %d\nnodes: %d\n"+
 			"rollout: {canary: 0, minHealthy: 1s}\ndatabase: {engine: postgresql, failover: {mode: automatic}%s}\n", next, len(labHosts), database)})
+		s.run(t, h, "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml") // in place, it might wait
 	}
 	harness.Soon(t, fmt.Sprintf("generation %d is accepted", next), func() error {
 		if got := s.now(t).State.Accepted.Document.Generation; got != next {

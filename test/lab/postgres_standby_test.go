@@ -4,6 +4,7 @@ package lab
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -51,7 +52,7 @@ func (s *twoSites) setStandby(t *testing.T, hosts []string, block string) {
 		path := filepath.Join(s.lab(t, "root", host), "etc", "ferryman", "desired.yaml")
 		text, _, _ := strings.Cut(harness.ReadFile(t, path), "standby:")
 		text = regexp.MustCompile(`generation: \d+`).ReplaceAllString(text, fmt.Sprint("generation: ", s.generation))
-		if err := os.WriteFile(path, []byte(text+block), 0o644); err != nil {
+		if err := errors.Join(os.WriteFile(path+".new", []byte(text+block), 0o644), os.Rename(path+".new", path)); err != nil {
 			t.Fatal(err)
 		}
 	}
