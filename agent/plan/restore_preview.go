@@ -59,8 +59,8 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	case err != nil && catalog.Omitted > 0 && (unlisted || t.Time.IsZero() || t.Time.Before(catalog.Backups[0].Ended)):
 		return preview, nil // the node decides, by the whole catalog
 	case err != nil && catalog.EndsBefore(t) && (r.BackupStatusOf(b.Second).EndUnknown || b.FullFrom > 0 && !t.Time.After(r.Time)):
-		// The node finds out where the archive ends. After a restore, the listed range grows only once
-		// a new backup exists, although an older one leads to the present.
+		// The node finds out where the archive ends. After a restore, the listed range grows only
+		// once a new backup exists, although an older one leads to the present.
 		preview.Backup, err = catalog.Base(ferryman.RestoreTarget{FromBackup: t.FromBackup}, true)
 	case err == nil && !traits.PointInTime && t.Backup == "":
 		preview.Target, err = ferryman.RestoreTarget{Backup: preview.Backup.ID}, catalog.CheckSound(preview.Backup.ID, b.Damaged)

@@ -8,8 +8,8 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strings"
 	"strconv"
+	"strings"
 	"time"
 
 	"ferryman"

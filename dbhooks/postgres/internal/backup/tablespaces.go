@@ -114,15 +114,17 @@ func withoutPeriod(ranges []ferryman.RestoreRange, from time.Time, later []ferry
 			kept = append(kept, r)
 			continue
 		}
-		before := r
-		if before.To = slices.MaxFunc([]time.Time{from, r.From}, time.Time.Compare); len(later) > 0 &&
-			!r.To.Before(later[0].Ended) {
+		before, continues := r, len(later) > 0 && !r.To.Before(later[0].Ended)
+		if before.To = slices.MaxFunc([]time.Time{from, r.From}, time.Time.Compare); continues {
 			before.End.Position = later[0].End.Position - 1
+		}
+		if len(kept) == 0 || !r.From.After(from) { // the first range begins with a backup's end
+			kept = append(kept, before)
+		}
+		if continues {
 			r.From = slices.MinFunc([]time.Time{later[0].Ended.Add(time.Second), r.To}, time.Time.Compare)
 			r.Start = later[0].End
-			kept = append(kept, before, r)
-		} else {
-			kept = append(kept, before)
+			kept = append(kept, r)
 		}
 	}
 	return kept

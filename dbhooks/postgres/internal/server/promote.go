@@ -245,6 +245,10 @@ func (c *Controller) awaitRecovery(ctx context.Context, p *postmaster.Process) e
 	})
 }
 
+// drillTimelines is how many timeline numbers a promoted standby site leaves to its source, which
+// skips several itself with each restore.
+const drillTimelines = 4*wal.SpareTimelines - 1
+
 // preparePromotion gives a standby the settings of a primary and takes it off the archive.
 func (c *Controller) preparePromotion(ctx context.Context, before, st datadir.State, p *postmaster.Process) error {
 	archive := c.settings.KnownTimelines()
@@ -253,10 +257,10 @@ func (c *Controller) preparePromotion(ctx context.Context, before, st datadir.St
 		mode = serverconf.FetchNothing
 	}
 	taken := c.settings.TakenTimeline(p.Data, archive.Newest, before.Epoch, st.Epoch)
-	// In a drill the source goes on. It cannot see which numbers this site's own repository has, and
-	// its next timelines will be archived there too.
+	// In a drill the source goes on. It cannot see which numbers this site's own repository has,
+	// and its next timelines will be archived there too.
 	if cluster, _ := dbhooks.ReadClusterInfo(c.cfg.Dir); before.FollowsRemote() && cluster.SecondBackups != nil {
-		taken = max(taken, c.data.ClusterTimeline(p.Data)) + wal.SpareTimelines
+		taken = max(taken, c.data.ClusterTimeline(p.Data)) + drillTimelines
 	}
 	if err := errors.Join(c.settings.WriteConfig(ctx, st, p.Data), wal.ReserveTimelines(p.Data, taken)); err != nil {
 		return err
