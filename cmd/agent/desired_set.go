@@ -69,12 +69,17 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 	if err != nil {
 		return err
 	}
+	active := e.before.State.Accepted
+	if draft, err := source.Parse(original, e.path); err == nil && active != nil && !active.Implicit &&
+		draft.Generation > active.Document.Generation {
+		return fmt.Errorf("%w: %s has generation %d, which the cluster has not accepted; correct it with "+
+			"`ferryman desired edit`, or remove the file", ferryman.ErrConflict, e.path, draft.Generation)
+	}
 	edited, err := edit.Assign(original, changes)
 	if err != nil {
 		return err
 	}
 	edited, doc, err := e.review(edited, "the changed desired state")
-	active := e.before.State.Accepted
 	switch {
 	case err != nil:
 		return err

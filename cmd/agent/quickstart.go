@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman"
+	"ferryman/agent/config"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/quickstart"
@@ -105,6 +106,8 @@ func (q *quickStart) checkUsage() error {
 		return usage("--nodes cannot be combined with --desired, which has the number of nodes")
 	case q.witness && (q.choice.Engine != "" || q.choice.Unit != "" || q.choice.Roles != nil || q.Networks != nil || q.ReplaceData):
 		return usage("a witness runs no database, so the flags that describe one do not apply")
+	case q.choice.Roles != nil && (q.choice.Unit != "" || q.ReplaceData):
+		return usage("--unit and --replace-data cannot be combined with --roles")
 	case os.Geteuid() != 0:
 		return errors.New("quickstart: root is required to configure the host; run it with sudo")
 	case !joins:
@@ -143,7 +146,7 @@ func (q *quickStart) prepareHost(ctx context.Context) (err error) {
 	if q.dry {
 		return nil
 	}
-	if !q.yes && !enrolled && !agreed(q.cmd, "Continue?") {
+	if !q.yes && (!enrolled || !q.isActive(config.AgentUnit)) && !agreed(q.cmd, "Continue?") {
 		return errDeclined
 	}
 	if in := q.Invitation; in != nil && in.HasSecrets && !q.witness {
@@ -160,6 +163,11 @@ func (q *quickStart) prepareHost(ctx context.Context) (err error) {
 		return fmt.Errorf("quickstart: %w; fix the cause, and run the command again", err)
 	}
 	return nil
+}
+
+func (q *quickStart) isActive(unit string) bool {
+	_, err := q.Host.Run(q.cmd.Context(), "", "", "systemctl", "is-active", unit)
+	return err == nil
 }
 
 // isEnrolled reports whether an earlier run has got a certificate. The database is then the
@@ -179,6 +187,11 @@ func (q *quickStart) isEnrolled() (bool, error) {
 		return false, fmt.Errorf("%w: this host belongs to cluster %s", ferryman.ErrConflict, cert.Cluster)
 	}
 	say(q.cmd, "%s already belongs to cluster %s, so its configuration stays as it is", cert.Node, cert.Cluster)
+	for _, flag := range []string{"nodes", "desired", "name", "address", "zone", "network", "unit", "roles", "witness", "replace-data"} {
+		if q.cmd.Flags().Changed(flag) {
+			say(q.cmd, "warning: --%s has no effect now; to change the setting, edit the files that the first run wrote", flag)
+		}
+	}
 	q.Name = cfg.Node.Name
 	q.Address, _, _ = net.SplitHostPort(cfg.Node.Address) // valid, because the configuration is
 	return true, nil
@@ -210,6 +223,7 @@ func (q *quickStart) inspect(ctx context.Context) (err error) {
 	if q.Engine, q.Services, err = quickstart.Detect("", q.choice); err != nil || q.Services[0].Examine == nil {
 		return err
 	}
+	q.Running = q.isActive(q.Services[0].Unit)
 	ctx, cancel := context.WithTimeout(ctx, q.timeout)
 	defer cancel()
 	q.Content, err = q.Services[0].Examine(ctx, func(_ context.Context, stdin string, argv ...string) (string, error) {
@@ -270,9 +284,7 @@ func (q *quickStart) finish(client *rpc.ControlClient) error {
 		text, done := quickstart.Progress(r, q.Name)
 		if q.Adopt && !r.State.Initialised && r.State.Accepted != nil {
 			text = "the database is being adopted"
-			if refusal = q.adopt(client, r); errors.Is(refusal, errDeclined) {
-				return true, refusal
-			} else if refusal != nil {
+			if refusal = q.adopt(client, r); refusal != nil {
 				text = "the database cannot be adopted yet: " + ferryman.TrimRefusal(refusal).Error()
 			}
 		}
@@ -289,6 +301,10 @@ func (q *quickStart) finish(client *rpc.ControlClient) error {
 		}
 		return done, nil
 	})
+	if q.Adopt && !r.State.Initialised {
+		say(c, "warning: the database has not been adopted, and will not start again after a stop or a reboot; run "+
+			"`ferryman adopt %s`, or undo the setup with `systemctl disable --now ferryman; ferryman setup --remove`", q.Name)
+	}
 	if q.Cluster == "" || err != nil && refusal == nil { // an adoption may need the replicas' agents
 		return err
 	}
@@ -298,9 +314,7 @@ func (q *quickStart) finish(client *rpc.ControlClient) error {
 func (q *quickStart) adopt(client *rpc.ControlClient, r ferryman.Report) error {
 	err := database.CheckAdoptable(r, q.Name)
 	if err == nil && !q.previewed {
-		if err = previewAdoption(q.Out, r, q.Name); err == nil && !q.yes && !agreed(q.cmd, "Adopt it?") {
-			return errDeclined
-		}
+		err = previewAdoption(q.Out, r, q.Name)
 		q.previewed = err == nil
 	}
 	if err != nil {

@@ -138,10 +138,10 @@ func (u *versionBump) findPackage(version string, running ferryman.Release) (*fe
 	case name == "":
 		return nil, fmt.Errorf("%w: version %s is not listed under releases; say where it comes from with "+
 			"--package or --tarball", ferryman.ErrInvalid, version)
-	case exact != "":
+	case exact != "" && (u.from != "" || u.out != ""): // staging checks it before any restart
 		return &ferryman.Package{Name: name, Version: exact}, nil
 	}
-	found, err := release.HostPackages().Find(u.cmd.Context(), name, version)
+	found, err := release.HostPackages().Find(u.cmd.Context(), name, cmp.Or(exact, version))
 	return &found, err
 }
 
@@ -160,7 +160,14 @@ func (u *versionBump) declareInstalled(label string, wanted ferryman.Package) (b
 		return true, fmt.Errorf("%w: no version is set, so a failed upgrade could not be rolled back; first publish "+
 			"the result of `ferryman upgrade %s --package %s=%s --out FILE`", ferryman.ErrRefused, first, installed.Name, installed.Version)
 	}
-	say(u.cmd, "no version is set yet; the installed version %s is rolled out first, and %s afterwards", first, label)
+	// Nothing is restarted for an upgrade that would then be refused.
+	dry := u.dry
+	u.dry = true
+	err = u.rollOut(label, ferryman.Release{Package: &wanted}, false)
+	if u.dry = dry; err != nil {
+		return true, err
+	}
+	say(u.cmd, "no version is set yet, so the installed version %s is rolled out first:", first)
 	if err := u.rollOut(first, ferryman.Release{Package: &installed}, true); err != nil {
 		return true, err
 	}

@@ -46,6 +46,9 @@ func findInstalled(root string) (all []engine.Installation) {
 	configs, _ := filepath.Glob(filepath.Join(root, "/etc/postgresql/*/*/postgresql.conf"))
 	for _, config := range configs {
 		name, major := filepath.Base(filepath.Dir(config)), filepath.Base(filepath.Dir(filepath.Dir(config)))
+		if _, err := strconv.Atoi(major); err != nil { // it becomes part of a package's name
+			continue
+		}
 		own := filepath.Join("/var/lib/postgresql", major)
 		s := packagedServer{unit: fmt.Sprintf("postgresql@%s-%s.service", major, name), data: filepath.Join(own, name)}
 		if name != "main" {
@@ -74,6 +77,7 @@ func findInstalled(root string) (all []engine.Installation) {
 const firstUserOID = "16384"
 
 const examineQuery = `select json_build_object('listen', current_setting('listen_addresses'),
+	'data', current_setting('data_directory'),
 	'synchronous', current_setting('synchronous_standby_names') <> '', 'used',
 	exists (select from pg_database where oid >= ` + firstUserOID + `)
 	or exists (select from pg_authid where oid >= ` + firstUserOID + ` or rolpassword is not null)
@@ -102,12 +106,15 @@ func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.
 		return c, nil
 	}
 	var found struct {
-		Listen            string
+		Listen, Data      string
 		Used, Synchronous bool
 	}
 	out, err := s.psql(ctx, run, examineQuery)
 	if err == nil {
 		err = json.Unmarshal([]byte(out), &found)
+	}
+	if err == nil && !fsutil.SameFile(found.Data, data) {
+		err = fmt.Errorf("port %d belongs to the server in %s", s.port, found.Data)
 	}
 	isRemote := func(host string) bool {
 		return !slices.Contains([]string{"", "localhost", "127.0.0.1", "::1"}, strings.TrimSpace(host))

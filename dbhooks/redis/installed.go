@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 
 	"ferryman/dbhooks"
 	"ferryman/internal/engine"
@@ -37,22 +39,42 @@ func findInstalled(root string) (all []engine.Installation) {
 		}
 		port, _ := strconv.Atoi(value("port", "6379"))
 		dir := value("dir", "/var/lib/"+name)
-		if unreadable == nil && (port == 0 || !filepath.IsAbs(dir) || value("aclfile", "") != "") {
-			unreadable = fmt.Errorf("%s uses TLS only, an ACL file or a relative dir; configure the agent by hand", config)
+		renamed := value("dbfilename", snapshotName) != snapshotName || value("appenddirname", logName) != logName
+		if unreadable == nil && (port == 0 || !filepath.IsAbs(dir) || value("aclfile", "") != "" || renamed) {
+			unreadable = fmt.Errorf("%s uses TLS only, an ACL file, a relative dir or its own file names; configure "+
+				"the agent by hand", config)
 		}
-		local := New(dbhooks.Config{Address: fmt.Sprint("127.0.0.1:", port), Dir: dir, Password: value("requirepass", "")})
+		local := New(dbhooks.Config{Address: net.JoinHostPort(boundHost(lines), strconv.Itoa(port)), Dir: dir,
+			Password: value("requirepass", "")})
 		all = append(all, engine.Installation{
 			Unit: packages[i] + ".service", User: name, Port: port, Package: packages[i], NeedsPassword: true,
 			Settings: map[string]string{"data_dir": dir, ConfigFile: config},
-			Examine: func(ctx context.Context, _ engine.Runner) (engine.Content, error) {
+			Examine: func(ctx context.Context, run engine.Runner) (engine.Content, error) {
 				if unreadable != nil {
 					return engine.Content{}, unreadable
+				}
+				// The database's user can edit the file, and setup would give it this directory.
+				if _, err := run(ctx, "", "test", "-O", dir); err != nil {
+					return engine.Content{}, fmt.Errorf("%s, the dir in %s, does not belong to user %s; correct "+
+						"either of them", dir, config, name)
 				}
 				return local.examine(ctx, exists), nil
 			},
 		})
 	}
 	return all
+}
+
+// boundHost returns an address at which a server with this configuration accepts connections.
+func boundHost(lines []directive) string {
+	const loopback = "127.0.0.1"
+	bind, _ := lastDirective(lines, "bind")
+	if len(bind.args) == 0 || slices.ContainsFunc(bind.args, func(host string) bool {
+		return slices.Contains([]string{loopback, "0.0.0.0", "*"}, strings.TrimPrefix(host, "-"))
+	}) {
+		return loopback
+	}
+	return strings.TrimPrefix(bind.args[0], "-")
 }
 
 // examine reports what a server holds that runs with its package's configuration.
@@ -66,26 +88,29 @@ func (e *Engine) examine(ctx context.Context, exists func(path string) bool) eng
 	}
 	client, err := e.connectWith(ctx, e.cfg.Address, e.cfg.Password)
 	if isNotListening(err) && !slices.ContainsFunc(c.Paths, exists) {
-		c.Kind = engine.NoDatabase // it may still be running on another address, so it is stopped
+		c.Kind = engine.NoDatabase
 		return c
 	}
 	var in info
-	var protected map[string]string
+	var settings map[string]string
 	if err == nil {
 		defer client.Close()
 		var configErr error
 		in, err = queryInfo(ctx, client)
-		protected, configErr = client.ConfigGet(ctx, "protected-mode").Result()
+		settings, configErr = client.ConfigGet(ctx, "*").Result()
 		err = cmp.Or(err, configErr)
+	}
+	if err == nil && in.hasData() && settings["save"] == "" && settings["appendonly"] != "yes" {
+		c.Unmovable = "it keeps its data only in memory, so run SAVE first"
 	}
 	switch replicas, _ := in.replicas(); {
 	case err != nil:
 		c.Unadoptable = fmt.Sprintf("it cannot be queried at %s (%v); start it, and let it listen there", e.cfg.Address, err)
 	case !in.master():
 		c.Kind = engine.ReplicaData
-	case !in.hasData() && !in.loading() && len(replicas) == 0:
+	case !in.hasData() && !in.loading() && len(replicas) == 0 && in.number("connected_clients") <= 1:
 		c.Kind = engine.UnusedDatabase
-	case e.cfg.Password == "" && protected["protected-mode"] == "yes":
+	case e.cfg.Password == "" && settings["protected-mode"] == "yes":
 		c.Unadoptable = "it has no password, so it refuses other hosts; set requirepass, which its clients then need"
 	case e.cfg.Password == "":
 		c.Password = new("") // a new password would lock its clients out

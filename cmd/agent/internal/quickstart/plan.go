@@ -36,6 +36,8 @@ type Request struct {
 	// Services is empty for a witness. Content is what the only service holds.
 	Services []engine.Installation
 	Content  engine.Content
+	// Running reports that the service's unit is active.
+	Running bool
 	// Adopt and ReplaceData say what is to become of a database that has data.
 	Adopt, ReplaceData bool
 
@@ -93,6 +95,9 @@ func (p *planner) write(path string, content []byte, owner string) func(context.
 	return func(context.Context) error { return p.Host.Write(path, content, owner) }
 }
 
+// nothing is the change of a plan's line that only informs.
+func nothing(context.Context) error { return nil }
+
 func indented(content []byte) string {
 	return "\n    " + strings.ReplaceAll(strings.TrimSpace(strings.TrimPrefix(string(content), header)), "\n", "\n    ")
 }
@@ -132,6 +137,11 @@ func (p *planner) checkContent() error {
 	switch {
 	case p.Adopt && (c.Kind != engine.PrimaryData || joins || p.ReplaceData):
 		return fmt.Errorf("%w: --adopt needs a primary that has data, on the first host", ferryman.ErrRefused)
+	case c.Kind == engine.NoDatabase && p.Running:
+		return refuse("is running, but not with its package's directory and port, so it cannot be examined; " +
+			"configure the agent by hand")
+	case len(p.Networks) > 0 && c.Admit == nil:
+		return fmt.Errorf("%w: --network does not apply to this engine", ferryman.ErrInvalid)
 	case !p.keepsData() && c.Kind != engine.NoDatabase && c.Unmovable != "":
 		return refuse("cannot be moved aside, because %s; stop it, move its files away yourself, and run the "+
 			"command again", c.Unmovable)
@@ -262,7 +272,7 @@ func (p *planner) addDesiredState() error {
 		return fmt.Errorf("%w: the desired state is for cluster %q and engine %q, not for %s and %s", ferryman.ErrInvalid,
 			doc.Cluster, doc.Database.Engine, p.Cluster, p.Engine.Name)
 	case existing != nil:
-		p.add(func(context.Context) error { return nil }, "keep the desired state in %s, with %d nodes", path, doc.Nodes)
+		p.add(nothing, "keep the desired state in %s, with %d nodes", path, doc.Nodes)
 	case p.Desired != nil:
 		p.add(p.write(path, content, ""), "copy the desired state to %s", path)
 	default:
@@ -295,6 +305,8 @@ func (p *planner) prepareDatabase() error {
 	in := p.Services[0]
 	if !p.keepsData() {
 		p.add(p.run("", "", "systemctl", "stop", in.Unit), "stop %s", in.Unit)
+	} else if p.Content.Kind == engine.ReplicaData {
+		p.add(nothing, "make the replica in %s follow THIS cluster, whichever server it follows now", in.Unit)
 	}
 	if kind, suffix := p.Content.Kind, time.Now().UTC().Format(".before-ferryman-20060102T150405Z"); !p.keepsData() && kind != engine.NoDatabase {
 		what := "unused database"

@@ -127,6 +127,7 @@ func TestPlan(t *testing.T) {
 			want: "of \"postgres\": theirs\n- n0:7440\nagent.yaml < T", not: "systemctl stop\nmv \ndesired.yaml of"},
 		"a primary joins": {request: Request{Content: holding(engine.PrimaryData), Invitation: invited(password)},
 			want: "--replace-data", not: "systemctl"},
+		"a server that runs elsewhere": {request: Request{Running: true, ReplaceData: true}, want: "cannot be examined", not: "systemctl"},
 		"a mount point": {request: Request{Content: engine.Content{Kind: engine.UnusedDatabase, Unmovable: "mounted"}},
 			want: "cannot be moved aside", not: "systemctl"},
 		"no secrets": {request: Request{Invitation: &rpc.Invitation{Engine: "postgresql"}}, want: "--with-secrets"},

@@ -57,8 +57,11 @@ func (p Packages) Find(ctx context.Context, name, version string) (ferryman.Pack
 		return v == version || WithoutEpoch(v) == version || Upstream(v) == version
 	})
 	if i < 0 {
+		if installed, err := p.Installed(ctx, name); err == nil && installed.Version == version {
+			return installed, nil
+		}
 		return ferryman.Package{}, fmt.Errorf("%w: this host's repositories offer %s in versions %v, but not in %s; "+
-			"refresh the package lists, or pass --package %[2]s=VERSION", ferryman.ErrInvalid, name, offered, version)
+			"refresh the package lists", ferryman.ErrInvalid, name, offered, version)
 	}
 	return ferryman.Package{Name: name, Version: offered[i]}, nil
 }

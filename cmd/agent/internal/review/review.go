@@ -70,7 +70,7 @@ func (r *reviewer) reviewPrimary() {
 		r.add("failover", set("nodes=3")+", and add the hosts", "there is no replica")
 		return
 	}
-	if db.Failover.Mode != ferryman.FailoverAutomatic {
+	if r.State.FailoverMode() != ferryman.FailoverAutomatic {
 		r.add("failover", set("database.failover.mode=automatic"),
 			"failover is manual, so writes stop with the primary's host until an operator acts")
 	}
