@@ -61,7 +61,9 @@ func TestInvitation(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	listener, served := must(net.Listen("tcp", "127.0.0.1:0")), make(chan error)
 	backend := member{Desk: desk}
-	go func() { served <- rpc.NewPeerServer(must(identity.Open(dir, log)), backend, backend, log).Run(ctx, listener) }()
+	go func() {
+		served <- rpc.NewPeerServer(must(identity.Open(dir, log)), backend, backend, log).Run(ctx, listener)
+	}()
 	defer func() { cancel(); <-served }()
 
 	for _, tt := range []struct {
