@@ -35,6 +35,7 @@ var folders = []struct {
 	{"internal/diskspace", nil},
 	{"internal/spelling", nil},
 	{"internal/wait", nil},
+	{"internal/hostname", []string{"internal/wait"}},
 	{"internal/operation", []string{"."}},
 	{"internal/redact", []string{"."}},
 	{"internal/dirwatch", nil},
@@ -340,7 +341,7 @@ var modules = map[string][]string{
 
 // Every folder may import osHelpers, except for pureFolders, which do no I/O.
 var (
-	osHelpers   = []string{"internal/atomicfile", "internal/diskspace", "internal/proc"}
+	osHelpers   = []string{"internal/atomicfile", "internal/diskspace", "internal/hostname", "internal/proc"}
 	pureFolders = []string{
 		".", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
 		"agent/plan/internal/disruption", "agent/plan/internal/layout", "agent/state", "agent/reconcile",

@@ -10,6 +10,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/dbhooks"
 	"ferryman/internal/database"
+	"ferryman/internal/hostname"
 )
 
 // NewEngine creates the engine that database.engine names. The password is read from passwordFile
@@ -41,6 +42,7 @@ func DatabaseCommand(ctx context.Context, cfg config.Config, log *slog.Logger) (
 	if err != nil {
 		return dbhooks.Command{}, err
 	}
+	_ = hostname.Load(cfg.DataDir) // the agent reports a damaged file
 	return database.Command(ctx, db, log)
 }
 
@@ -55,6 +57,7 @@ func PrepareDatabaseStop(ctx context.Context, cfg config.Config, log *slog.Logge
 	if err != nil {
 		return err
 	}
+	_ = hostname.Load(cfg.DataDir) // the agent reports a damaged file
 	return database.PrepareStop(ctx, db, log)
 }
 

@@ -44,6 +44,7 @@ import (
 	"ferryman/agent/state"
 	"ferryman/dbhooks"
 	"ferryman/internal/database"
+	"ferryman/internal/hostname"
 )
 
 // node is an opened agent. It holds the data directory, the listeners and all components.
@@ -80,6 +81,7 @@ type node struct {
 	localFile   *desired.FileWatcher
 	pending     *launcher.PendingUpgrade
 	configCheck *configCheck
+	names       *hostname.Watcher
 	board       *statusboard.Board
 	loops       liveness.Loops
 
@@ -123,6 +125,7 @@ func open(ctx context.Context, cfg config.Config, deps Deps) (_ *node, err error
 	if err := n.openDataDir(); err != nil {
 		return nil, err
 	}
+	n.loadNames()
 	if err := n.openTelemetry(); err != nil {
 		return nil, err
 	}
@@ -143,7 +146,7 @@ func open(ctx context.Context, cfg config.Config, deps Deps) (_ *node, err error
 	if err != nil {
 		return nil, err
 	}
-	if err := n.openRaft(known); err != nil {
+	if err := n.openRaft(ctx, known); err != nil {
 		return nil, err
 	}
 	src, hosts := deps.Source, deps.Hosts
@@ -284,7 +287,7 @@ func (n *node) seeds(hosts reconcile.Hosts) membership.Seeds {
 func (n *node) clusterID() string { return n.identity.Self().Cluster }
 
 // openRaft opens the peer port, Raft's stores and Raft itself.
-func (n *node) openRaft(known contacts.List) (err error) {
+func (n *node) openRaft(ctx context.Context, known contacts.List) (err error) {
 	g := &n.group
 	n.members = rpc.NewMembers(peers.Directory{Store: g.Store})
 	n.identity.Listen(n.members.Judge)
@@ -294,7 +297,7 @@ func (n *node) openRaft(known contacts.List) (err error) {
 		custom, err = n.deps.Network(n.cfg, n.identity, n.members, n.log)
 		g.Network = customNetwork{custom}
 	} else {
-		g.Network, err = peers.Listen(n.cfg.Node.Listen, n.identity, n.members, n.log)
+		g.Network, err = peers.Listen(ctx, n.cfg.Node.Listen, n.identity, n.members, n.log)
 	}
 	if err != nil {
 		return err

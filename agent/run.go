@@ -69,7 +69,7 @@ func (n *node) run(ctx context.Context) error {
 		notifier.Run, n.pending.Run, n.configCheck.Run)
 	stopWorkers := startAll(n.runRunner, n.lease.Holder.Run, n.lease.ConfirmWithoutLeader,
 		n.executor.CancelClosedSteps, n.localFile.Run, n.endpoints.Run, n.clusterInfo.Run, n.confirmRelease,
-		n.joiner.Run, n.certificate.Run, n.duplicates.Run, n.hooks.Run, n.heartbeat.Run)
+		n.joiner.Run, n.certificate.Run, n.duplicates.Run, n.hooks.Run, n.heartbeat.Run, n.watchNames)
 	stopLeading := startAll(n.lead)
 	if n.deps.Ready != nil {
 		n.deps.Ready()

@@ -29,6 +29,7 @@ func (n *node) collectStatus() ferryman.NodeStatus {
 		}
 	}
 	addProblem(n.lease.Holder.Problem())
+	addProblem(n.names.Problem())
 	s := n.group.State()
 	st.Paused = n.pauseInEffect(s)
 	st.Services = markSpares(st.Services, s.Topology, n.self.ID)

@@ -22,6 +22,7 @@ import (
 	"ferryman/agent/internal/statusboard"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/source"
+	"ferryman/internal/hostname"
 )
 
 // wire creates the components that depend on the runner, the identity and Raft. It starts nothing.
@@ -120,5 +121,9 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 
 	n.pending = &launcher.PendingUpgrade{Running: n.deps.Version, Changed: n.statusChanged}
 	n.configCheck = &configCheck{check: n.deps.CheckConfig, changed: n.statusChanged}
+	n.names = &hostname.Watcher{
+		DataDir: cfg.DataDir, Addresses: func() []string { return n.addressesInUse(known) },
+		Changed: n.statusChanged, Log: log,
+	}
 	n.board = statusboard.New(n.collectStatus)
 }

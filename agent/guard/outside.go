@@ -17,6 +17,7 @@ import (
 	"ferryman"
 	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
+	"ferryman/internal/hostname"
 )
 
 // clientEndpoints serves external clients: load balancers over HTTP, and Sentinel clients. It runs
@@ -164,7 +165,7 @@ func (g *guard) bind(ctx context.Context, address string, failed func(error)) ne
 	again := time.NewTicker(killAgain)
 	defer again.Stop()
 	for said := false; ; {
-		ln, err := net.Listen("tcp", address)
+		ln, err := hostname.Listen(ctx, address)
 		if err == nil {
 			return ln
 		}

@@ -15,6 +15,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/internal/hostname"
 )
 
 // DialOptions returns the options for calling a peer port, which the Raft transport also uses.
@@ -37,8 +38,7 @@ func commonOptions(creds credentials.TransportCredentials, network string, last 
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-			var d net.Dialer
-			conn, err := d.DialContext(ctx, network, address)
+			conn, err := hostname.Dial(ctx, network, address)
 			last.set(err)
 			return conn, err
 		}),

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptrace"
 	"net/url"
@@ -19,6 +18,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/text"
+	"ferryman/internal/hostname"
 )
 
 // Remote describes how to reach an HTTP server.
@@ -130,7 +130,7 @@ func (r Remote) connect() (*connection, error) {
 	if transport == nil {
 		t := &http.Transport{
 			Proxy:                  http.ProxyFromEnvironment,
-			DialContext:            (&net.Dialer{Timeout: 5 * time.Second}).DialContext,
+			DialContext:            hostname.DialWithin(5 * time.Second),
 			TLSHandshakeTimeout:    5 * time.Second,
 			TLSClientConfig:        &tls.Config{MinVersion: tls.VersionTLS12},
 			ForceAttemptHTTP2:      true,

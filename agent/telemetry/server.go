@@ -15,6 +15,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"ferryman/internal/hostname"
 )
 
 // The limits on a request. No request waits for the agent; all are served from its latest Facts.
@@ -58,7 +60,7 @@ func (s *Server) newest() (Facts, bool) {
 
 // Listen binds the address that the configuration names.
 func Listen(address string) (net.Listener, error) {
-	ln, err := net.Listen("tcp", address)
+	ln, err := hostname.Listen(context.Background(), address)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
 		return nil, fmt.Errorf("telemetry.listen %s: %w; choose another port (`ss -ltnp` shows which process "+

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/hostname"
 )
 
 // Client is a connection to one demodb server, opened on first use. It is safe for concurrent use;
@@ -43,7 +44,7 @@ func (c *Client) connect(ctx context.Context) error {
 	if c.bound {
 		return dbhooks.ErrGone
 	}
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", c.addr)
+	conn, err := hostname.Dial(ctx, "tcp", c.addr)
 	if err != nil {
 		return err
 	}

@@ -3,11 +3,11 @@ package ndb
 import (
 	"context"
 	"fmt"
-	"net"
 	"sync"
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/hostname"
 )
 
 const (
@@ -56,13 +56,13 @@ func (c *pathCheck) probe(ctx context.Context, v snapshot, now time.Time) {
 		return
 	}
 	var closed []string
-	dialer := net.Dialer{Timeout: dialTimeout}
+	dial := hostname.DialWithin(dialTimeout)
 	for _, id := range peers {
 		peer, placed := v.topology.ByID(id)
 		if !placed {
 			continue
 		}
-		conn, err := dialer.DialContext(ctx, "tcp", peer.Address)
+		conn, err := dial(ctx, "tcp", peer.Address)
 		if err != nil {
 			closed = append(closed, fmt.Sprintf("a data node cannot start because %s cannot connect to data node "+
 				"%d at %s; check the firewall", hostOf(v.self.Address), id, peer.Address))

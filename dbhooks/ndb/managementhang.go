@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"sync"
 	"syscall"
@@ -13,6 +12,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/internal/hostname"
 	"ferryman/internal/proc"
 )
 
@@ -145,7 +145,7 @@ func (m *managementNode) killIfHung(ctx context.Context, task *ferryman.Upkeep) 
 }
 
 func acceptsConnections(ctx context.Context, address string) bool {
-	conn, err := (&net.Dialer{Timeout: statusTimeout}).DialContext(ctx, "tcp", address)
+	conn, err := hostname.DialWithin(statusTimeout)(ctx, "tcp", address)
 	return err == nil && conn.Close() == nil
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/internal/hostname"
 )
 
 const restConfigFile = "ferryman-rest.json"
@@ -28,7 +29,8 @@ type restServer struct{ *service }
 
 func (r *restServer) Traits() ferryman.Traits { return r.traits(ferryman.OpClone) }
 
-var restClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}} // without a proxy
+// restClient uses no proxy.
+var restClient = &http.Client{Transport: &http.Transport{DialContext: hostname.Dial, DisableKeepAlives: true}}
 
 func checkRESTParameter(name string) error {
 	for _, reserved := range []string{
@@ -64,7 +66,7 @@ func numericHost(ctx context.Context, host string) (string, error) {
 	if _, err := netip.ParseAddr(host); host == "" || err == nil {
 		return cmp.Or(host, net.IPv4zero.String()), nil
 	}
-	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	addrs, err := hostname.Lookup(ctx, host)
 	if err != nil {
 		return "", fmt.Errorf("the REST server needs an IP address to listen on: %w; correct the name, or "+
 			"set listen to an IP address and port", err)

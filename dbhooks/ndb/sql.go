@@ -19,6 +19,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/internal/hostname"
 )
 
 const (
@@ -87,6 +88,7 @@ func driverConfig(address, user, password string) *mysql.Config {
 	if address != "" && address[0] == '/' {
 		config.Net = "unix"
 	}
+	config.DialFunc = hostname.Dial
 	config.Logger = &mysql.NopLogger{} // the errors are returned as well
 	config.Params = map[string]string{"autocommit": "1"}
 	return config

@@ -21,6 +21,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/replication"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/hostname"
 )
 
 // Status queries the server. If it cannot, it describes the server from its files and processes.
@@ -110,6 +111,9 @@ func (e *Engine) observe(
 			"writes on another address", p.Pid)
 	case session.IsNotListening(err), session.IsStartingOrStopping(err) && p.IsLingering():
 		e.describeDown(p, data, out)
+	case hostname.IsUnresolved(err) && p == nil: // no process has the data directory
+		e.describeDown(p, data, out)
+		out.Reason = "PostgreSQL is not running, and " + session.DescribeFailure(err)
 	case session.IsStartingOrStopping(err) && p != nil && p.IsStopping():
 		// Leave Version empty, because the server may still acknowledge a write.
 		out.Running, out.Reason = true, "PostgreSQL is shutting down"

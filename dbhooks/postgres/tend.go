@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -57,6 +58,9 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 	if in.System != "" {
 		if in.Replica {
 			e.backups.TendKey(ctx)
+		}
+		if in.Replica && !in.IsStreaming() { // tendRole updates the configuration
+			e.dialer.PinSource(ctx, cmp.Or(st.Upstream(), st.RemoteAddress))
 		}
 		err = errors.Join(err, e.archive.TendQueue(ctx, in, p))
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/redis/go-redis/v9/maintnotifications"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/hostname"
 )
 
 // Keys in dbhooks.Config.Extra that control how the engine connects to servers.
@@ -47,6 +48,7 @@ type client struct {
 	made   time.Time
 	shares atomic.Int32 // users besides the first; the last Close closes the connection
 	said   atomic.Value // the error reply to HELLO; go-redis ignores it and sees only the close
+	amend  func(info)   // corrects the result of INFO; may be nil
 	kept   bool         // owned by a bound engine, which closes it
 }
 
@@ -71,7 +73,7 @@ func (e *Engine) connectWith(ctx context.Context, addr, password string) (*clien
 	if filepath.IsAbs(addr) {
 		network = "unix"
 	}
-	conn, err := (&net.Dialer{}).DialContext(ctx, network, addr)
+	conn, err := hostname.Dial(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -83,7 +85,11 @@ func (e *Engine) connectWith(ctx context.Context, addr, password string) (*clien
 		}
 		conn = secured
 	}
-	return newClient(conn, e.cfg.Username, password), nil
+	c := newClient(conn, e.cfg.Username, password)
+	if e.cfg.Dir != "" && addr == e.localAddress() {
+		c.amend = e.nameSource
+	}
+	return c, nil
 }
 
 // handshakeError is a failure to set up TLS on a connection that was established.
@@ -287,6 +293,9 @@ func queryInfo(ctx context.Context, c *client) (info, error) {
 	in := parseInfo(text)
 	if in["role"] == "" {
 		return nil, errors.New("INFO output has no role field; check this user's ACL permissions")
+	}
+	if c.amend != nil {
+		c.amend(in)
 	}
 	return in, in.checkFormat()
 }

@@ -52,9 +52,9 @@ func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, err
 	if err := e.writeConfig(parameters); err != nil {
 		return dbhooks.Command{}, fmt.Errorf("redis: cannot generate the configuration: %w", err)
 	}
-	log := e.logArguments(e.defaultLog())
+	log, bind := e.logArguments(e.defaultLog()), e.bindArguments(ctx, parameters)
 	return dbhooks.Command{
-		Exec: slices.Concat([]string{program, filepath.Join(e.cfg.Dir, configName)}, log, role),
+		Exec: slices.Concat([]string{program, filepath.Join(e.cfg.Dir, configName)}, log, bind, role),
 		Env:  dbhooks.InheritEnvironment(os.Environ(), environment),
 		Dir:  e.cfg.Dir,
 	}, nil

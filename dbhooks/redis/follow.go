@@ -66,7 +66,7 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 		return ferryman.Result{}, err
 	}
 	e.preset(ctx) // otherwise a replica with a full disk exits on the first write
-	if err := e.client.Do(ctx, "replicaof", host, port).Err(); err != nil {
+	if err := e.client.Do(ctx, "replicaof", sourceHost(ctx, host), port).Err(); err != nil {
 		return ferryman.Result{}, err
 	}
 	if err := e.allowWrites(ctx); err != nil { // paused clients now get READONLY

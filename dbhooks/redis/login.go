@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/hostname"
 )
 
 // reach connects to an instance of the cluster. During a password rotation the file and the servers
@@ -84,7 +85,7 @@ func (e *Engine) checkBehindProxy(ctx context.Context) error {
 	if e.cfg.Extra[Connect] != "" || e.cfg.Bind() == e.cfg.Address {
 		return nil
 	}
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", e.cfg.Bind())
+	conn, err := hostname.Dial(ctx, "tcp", e.cfg.Bind())
 	if err == nil {
 		conn.Close()
 	}

@@ -2,10 +2,13 @@ package redis
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"net"
 	"slices"
 	"strings"
+
+	"ferryman/internal/hostname"
 )
 
 // hostDirectives returns the directives of the host's redis.conf, if one is configured.
@@ -99,8 +102,8 @@ func addresses(host string, earlier []directive) []string {
 		return []string{host}
 	}
 	ip := host
-	if net.ParseIP(host) == nil {
-		if found, err := net.LookupIP(host); err == nil {
+	if host != "" {
+		if found, err := hostname.Lookup(context.Background(), host); err == nil {
 			ip = found[0].String()
 		}
 	}

@@ -1,11 +1,13 @@
 package contacts
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"strings"
 
 	"ferryman"
+	"ferryman/internal/hostname"
 )
 
 // CheckOwnAddress fails if the address of one of self's services names the host of another member,
@@ -36,7 +38,7 @@ func hostOf(address string) string {
 
 // canBind reports whether this host has the address, which it may have taken over from a member.
 func canBind(host string) bool {
-	l, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+	l, err := hostname.Listen(context.Background(), net.JoinHostPort(host, "0"))
 	if err == nil {
 		l.Close()
 	}

@@ -2,12 +2,12 @@ package endpoints
 
 import (
 	"context"
-	"net"
 	"slices"
 	"sync"
 	"time"
 
 	"ferryman/agent/sentinel"
+	"ferryman/internal/hostname"
 )
 
 const (
@@ -25,8 +25,7 @@ type prober struct {
 }
 
 func canDial(ctx context.Context, address string) bool {
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, "tcp", address)
+	conn, err := hostname.Dial(ctx, "tcp", address)
 	if err == nil {
 		conn.Close()
 	}

@@ -17,6 +17,7 @@ import (
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/sentinel"
 	"ferryman/internal/database"
+	"ferryman/internal/hostname"
 	"ferryman/internal/wait"
 )
 
@@ -168,7 +169,7 @@ func (w *witnessServer) Tell(ctx context.Context, t sentinel.Topology) (unbound 
 	if w.bound {
 		return "", nil
 	}
-	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", w.listen)
+	ln, err := hostname.Listen(ctx, w.listen)
 	if err != nil {
 		return err.Error(), nil
 	}

@@ -11,6 +11,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/dbhooks"
 	"ferryman/internal/database"
+	"ferryman/internal/hostname"
 	"ferryman/systemd"
 )
 
@@ -27,6 +28,12 @@ func RunProcess(
 	program, err := os.Executable()
 	if err != nil {
 		return err
+	}
+	if spec.AgentDir != "" {
+		// Not awaited, at the start or the end: a hung disk must not hold the guard up.
+		following, stop := context.WithCancel(ctx)
+		defer stop()
+		go hostname.Follow(following, spec.AgentDir)
 	}
 	return guard.Run(ctx, guard.Config{
 		Spec: spec, Version: version, Program: program, Args: []string{"guard", "--spec", specPath},

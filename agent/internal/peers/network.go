@@ -13,6 +13,7 @@ import (
 	"ferryman/agent/cluster"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
+	"ferryman/internal/hostname"
 )
 
 // Network carries the traffic between agents. agent.Network documents its methods.
@@ -45,8 +46,10 @@ type grpcNetwork struct {
 }
 
 // Listen opens the production Network on address, the value of node.listen.
-func Listen(address string, id *identity.Identity, members *rpc.Members, log *slog.Logger) (Network, error) {
-	listener, err := net.Listen("tcp", address)
+func Listen(
+	ctx context.Context, address string, id *identity.Identity, members *rpc.Members, log *slog.Logger,
+) (Network, error) {
+	listener, err := hostname.Listen(ctx, address)
 	if err != nil {
 		return nil, fmt.Errorf("node.listen: %w", err)
 	}

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"ferryman/internal/hostname"
 )
 
 const (
@@ -37,7 +39,7 @@ type Client struct {
 	// TLS, if set, upgrades every connection to TLS. There is no fallback to plain text.
 	TLS *tls.Config
 
-	// Dial, if set, replaces net.Dialer.
+	// Dial, if set, replaces hostname.Dial.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 
 	first atomic.Int32 // index into Addrs
@@ -119,7 +121,7 @@ func (c *Client) try(ctx context.Context, addr string, f func(*session) (bool, e
 	defer cancel()
 	dial := c.Dial
 	if dial == nil {
-		dial = new(net.Dialer).DialContext
+		dial = hostname.Dial
 	}
 	conn, err := dial(dialCtx, "tcp", addr)
 	if err != nil {

@@ -24,6 +24,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/hostname"
 )
 
 const (
@@ -225,10 +226,7 @@ func Resolve(ctx context.Context, member string) []netip.Addr {
 	ctx, cancel := context.WithTimeout(ctx, resolveTime)
 	defer cancel()
 	host, _, _ := net.SplitHostPort(member)
-	ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-	for i, ip := range ips {
-		ips[i] = ip.Unmap()
-	}
+	ips, _ := hostname.Lookup(ctx, host)
 	slices.SortFunc(ips, netip.Addr.Compare)
 	return ips
 }

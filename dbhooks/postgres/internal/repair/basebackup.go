@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"ferryman"
+	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/replslot"
@@ -61,7 +62,8 @@ func (m *Manager) BaseBackup(ctx context.Context, from, slot string, to datadir.
 	if err != nil {
 		return err
 	}
-	args := []string{"--pgdata=" + to.Data(), "--host=" + host, "--port=" + port,
+	args := []string{"--pgdata=" + to.Data(), "--port=" + port,
+		"--dbname=" + conf.ConnString(session.HostOptions(ctx, host)...),
 		"--username=" + m.dialer.User(), "--no-password", "--wal-method=stream", "--checkpoint=fast",
 		"--no-manifest"}
 	if slot != "" {

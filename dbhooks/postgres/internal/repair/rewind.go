@@ -205,8 +205,8 @@ func (m *Manager) pgRewind(
 		return false, err
 	}
 	args := []string{"--progress", "--target-pgdata=" + target.Data(), "--source-server=" + conf.ConnString(
-		conf.Set("host", host), conf.Set("port", port), conf.Set("user", m.dialer.User()),
-		conf.Set("dbname", from.Database))}
+		append(session.HostOptions(ctx, host), conf.Set("port", port), conf.Set("user", m.dialer.User()),
+			conf.Set("dbname", from.Database))...)}
 	fetch, env := serverconf.FetchingFor(fetch, target.Data())
 	if fetch != "" {
 		// pg_rewind reads the command from the target's configuration, where postgresql.auto.conf

@@ -144,6 +144,9 @@ func (m *Manager) recordSource(
 	if err != nil {
 		return st, err
 	}
+	if !in.StreamsFrom(s.Addr) {
+		m.dialer.PinSource(ctx, s.Addr)
+	}
 	return st, m.settings.WriteConfig(ctx, st, p.Data)
 }
 

@@ -1,11 +1,13 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"ferryman/dbhooks"
@@ -47,6 +49,7 @@ func (c *Controller) prepareCommand(ctx context.Context, home string) (dbhooks.C
 	if err == nil {
 		err = c.removeLeftovers(data)
 	}
+	c.pinNames(ctx, st)
 	var options []conf.Setting
 	waits := false
 	switch {
@@ -70,6 +73,14 @@ func (c *Controller) prepareCommand(ctx context.Context, home string) (dbhooks.C
 		args = gated(args)
 	}
 	return dbhooks.Command{Exec: args, Env: c.programs.ServerEnvironment(), Dir: c.cfg.Dir}, nil
+}
+
+// pinNames lets the server listen and replicate even if DNS is failing.
+func (c *Controller) pinNames(ctx context.Context, st datadir.State) {
+	var source sync.WaitGroup // each may wait for DNS
+	defer source.Wait()
+	source.Go(func() { c.dialer.PinSource(ctx, cmp.Or(st.Upstream(), st.RemoteAddress)) })
+	c.dialer.PinListen(ctx)
 }
 
 // removeLeftovers removes what a crash or an interrupted operation left for the previous process.

@@ -46,7 +46,7 @@ func (m *Manager) CommandLineSettings(ctx context.Context) ([]conf.Setting, erro
 		m.listens = known
 		m.mu.Unlock()
 	}
-	return []conf.Setting{conf.Set("port", port), conf.Set("listen_addresses", known.on),
+	return []conf.Setting{conf.Set("port", port), conf.Set("listen_addresses", m.dialer.WithListenPin(known.on)),
 		conf.Set("hot_standby", "on"), m.FetchSetting()}, nil
 }
 

@@ -28,9 +28,10 @@ func (d *Dialer) Conninfo(from string) string {
 	if err != nil {
 		return ""
 	}
-	all := []conf.Setting{conf.Set("host", host), conf.Set("port", port), conf.Set("user", d.User()),
+	all := append(hostOptions(host, d.pinned(sourcePinName, host)),
+		conf.Set("port", port), conf.Set("user", d.User()),
 		conf.Set("application_name", d.cfg.Address),
-		conf.Set("dbname", "postgres")} // required for logical slot synchronization
+		conf.Set("dbname", "postgres")) // required for logical slot synchronization
 	// A WAL sender whose slot is invalidated sends an error to its standby, and that send can block
 	// beyond wal_sender_timeout. If the standby's host is dead, no checkpoint on the primary
 	// finishes in the meantime.

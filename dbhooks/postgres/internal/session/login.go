@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/internal/hostname"
 )
 
 // The agent's sessions use mainDatabase unless it is missing, closed or locked.
@@ -224,6 +225,10 @@ func (d *Dialer) connectionConfig(addr string) (*pgconn.Config, error) {
 	}
 	cfg.Host, cfg.Port, cfg.Fallbacks = host, uint16(number), nil
 	cfg.RuntimeParams, cfg.ConnectTimeout = maps.Clone(sessionSettings), ConnectTimeout
+	cfg.LookupFunc = func(ctx context.Context, host string) ([]string, error) {
+		ips, err := hostname.Lookup(ctx, host)
+		return hostname.Strings(ips), err
+	}
 	if filepath.IsAbs(host) {
 		return cfg, nil
 	}
@@ -261,7 +266,11 @@ func HasCode(err error, codes ...string) bool {
 	return pgErr != nil && slices.Contains(codes, pgErr.Code)
 }
 
+// timedOut reports whether the server was too slow. A lookup that times out is not its fault.
 func timedOut(err error) bool {
+	if hostname.IsUnresolved(err) {
+		return false
+	}
 	return errors.Is(err, errLoginBlocked) || errors.Is(err, context.DeadlineExceeded) ||
 		pgconn.Timeout(err)
 }

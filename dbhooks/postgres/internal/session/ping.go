@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"ferryman/internal/hostname"
 )
 
 // withSocket calls f with a connection on which nothing has been sent.
@@ -26,7 +28,7 @@ func (d *Dialer) withSocket(ctx context.Context, addr string, f func(net.Conn) e
 	}
 	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
 	defer cancel()
-	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	conn, err := hostname.Dial(ctx, network, addr)
 	if err != nil {
 		return err
 	}

@@ -2,6 +2,8 @@ package session
 
 import (
 	"context"
+	"errors"
+	"net"
 	"strings"
 	"time"
 )
@@ -29,6 +31,9 @@ func QueryContext(ctx context.Context) (context.Context, context.CancelFunc) {
 
 // DescribeFailure returns a single line that says why a session failed.
 func DescribeFailure(err error) string {
+	if lookup, ok := errors.AsType[*net.DNSError](err); ok {
+		return "DNS cannot resolve " + lookup.Name + "; check the name, and the name servers in /etc/resolv.conf"
+	}
 	if timedOut(err) || HasCode(err, LockTimeout) {
 		return "the agent's session is blocked or too slow; " +
 			"check the host's load, and pg_locks for a lock on a system catalog"

@@ -1,0 +1,46 @@
+package agent
+
+import (
+	"context"
+
+	"ferryman/agent/internal/contacts"
+	"ferryman/internal/hostname"
+)
+
+// loadNames makes the saved addresses of host names available before anything listens or dials.
+func (n *node) loadNames() {
+	if err := hostname.Load(n.cfg.DataDir); err != nil {
+		n.log.Warn("cannot read the saved addresses of host names; this start needs DNS", "error", err)
+	}
+}
+
+// addressesInUse returns the addresses of all members and their services. Until there is a state,
+// the saved contacts stand in for the members.
+func (n *node) addressesInUse(known contacts.List) []string {
+	all := []string{n.self.Address}
+	for _, s := range n.self.Services {
+		all = append(all, s.Address)
+	}
+	members := n.group.State().Members
+	for id, m := range members {
+		if m.Lost || id == n.self.ID {
+			continue
+		}
+		all = append(all, m.Address)
+		for _, s := range m.Services {
+			all = append(all, s.Address)
+		}
+	}
+	for _, c := range known.Members {
+		if len(members) == 0 && c.ID != n.self.ID {
+			all = append(all, c.Address)
+		}
+	}
+	return all
+}
+
+func (n *node) watchNames(ctx context.Context) {
+	if n.deps.Network == nil { // the addresses of another network need not be host names
+		n.names.Run(ctx)
+	}
+}
