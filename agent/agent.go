@@ -10,6 +10,7 @@ import (
 	"log/slog"
 
 	"ferryman/agent/config"
+	"ferryman/agent/internal/contacts"
 	"ferryman/agent/internal/datadir"
 )
 
@@ -23,6 +24,8 @@ var (
 	// ErrDeparted means that this node permanently left its cluster. It must not be started again
 	// with this data directory.
 	ErrDeparted = datadir.ErrDeparted
+	// ErrCopy means that the data directory is a copy of a member's. It must not be used again.
+	ErrCopy = contacts.ErrCopy
 )
 
 // Agent is an agent that has not been started.
@@ -52,8 +55,8 @@ func New(cfg config.Config, deps Deps) (*Agent, error) {
 }
 
 // Run runs the agent until ctx is done, which is treated like SIGTERM, or until it exits by itself.
-// It returns nil in the first case, and otherwise ErrStopped, ErrRestart, ErrDeparted or the cause
-// of a failure. The database keeps running unless the node has left the cluster.
+// It returns nil in the first case, and otherwise one of the errors above or the cause of a
+// failure. The database keeps running unless the node has left the cluster.
 func (a *Agent) Run(ctx context.Context) error {
 	n, err := open(ctx, a.cfg, a.deps)
 	if err != nil {

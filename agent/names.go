@@ -2,6 +2,9 @@ package agent
 
 import (
 	"context"
+	"net"
+	"net/netip"
+	"slices"
 
 	"ferryman/agent/internal/contacts"
 	"ferryman/internal/hostname"
@@ -12,6 +15,28 @@ func (n *node) loadNames() {
 	if err := hostname.Load(n.cfg.DataDir); err != nil {
 		n.log.Warn("cannot read the saved addresses of host names; this start needs DNS", "error", err)
 	}
+	host, _, _ := net.SplitHostPort(n.self.Address)
+	n.formerIPs = hostname.Remembered(host)
+}
+
+// otherHosts returns the addresses to which node.address leads, or led before this start, and that
+// this host does not have. They belong to a NAT gateway, or to the original of a copied host.
+func (n *node) otherHosts(ctx context.Context) (addresses []string) {
+	if n.deps.Network != nil {
+		return nil
+	}
+	host, port, _ := net.SplitHostPort(n.self.Address)
+	ips := n.formerIPs
+	if _, err := netip.ParseAddr(host); err == nil || len(ips) > 0 { // so it does not wait for DNS
+		now, _ := hostname.Lookup(ctx, host)
+		ips = append(now, ips...)
+	}
+	for _, ip := range ips {
+		if address := net.JoinHostPort(ip.String(), port); !slices.Contains(addresses, address) && !hostname.IsLocal(ip) {
+			addresses = append(addresses, address)
+		}
+	}
+	return addresses
 }
 
 // addressesInUse returns the addresses of all members and their services. Until there is a state,

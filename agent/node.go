@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -49,15 +50,16 @@ import (
 
 // node is an opened agent. It holds the data directory, the listeners and all components.
 type node struct {
-	cfg      config.Config
-	deps     Deps
-	log      *slog.Logger
-	self     ferryman.Member
-	bootID   string
-	identity *identity.Identity
-	trust    *trust.Verifier
-	members  *rpc.Members
-	group    peers.Group
+	cfg       config.Config
+	deps      Deps
+	log       *slog.Logger
+	self      ferryman.Member
+	bootID    string
+	formerIPs []netip.Addr // of node.address, before this start
+	identity  *identity.Identity
+	trust     *trust.Verifier
+	members   *rpc.Members
+	group     peers.Group
 
 	runner       *runner.Runner
 	services     []runner.Service

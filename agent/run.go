@@ -67,6 +67,11 @@ func (n *node) run(ctx context.Context) error {
 	}
 	stopServers := startAll(n.servePeers, n.serveControl, n.serveTelemetry, n.refreshOnChange, n.refreshOnApply,
 		notifier.Run, n.pending.Run, n.configCheck.Run)
+	n.joiner.Elsewhere = n.otherHosts(ctx)
+	if err := n.joiner.CheckOriginal(ctx); err != nil {
+		stopServers()
+		return err
+	}
 	stopWorkers := startAll(n.runRunner, n.lease.Holder.Run, n.lease.ConfirmWithoutLeader,
 		n.executor.CancelClosedSteps, n.localFile.Run, n.endpoints.Run, n.clusterInfo.Run, n.confirmRelease,
 		n.joiner.Run, n.certificate.Run, n.duplicates.Run, n.hooks.Run, n.heartbeat.Run, n.watchNames)
@@ -173,6 +178,7 @@ func (n *node) lead(ctx context.Context) {
 		if err := n.membership.CommitBootstrap(ctx, l, n.self); err != nil {
 			return err
 		}
+		defer startAll(func(ctx context.Context) { n.membership.FollowAddresses(ctx, l) })()
 		n.loop.Lead(ctx, leader{l})
 		return nil
 	})

@@ -39,6 +39,8 @@ func (n *node) collectStatus() ferryman.NodeStatus {
 	}
 	addProblem(n.endpoints.Problem())
 	addProblem(n.duplicates.Problem())
+	addProblem(n.membership.Problem())
+	addProblem(n.joiner.Problem())
 	if st.Leader != n.self.ID { // the leader reads its own file
 		st.Offer = n.localFile.Offer(s.Accepted)
 		addProblem(n.localFile.Problem())

@@ -32,7 +32,8 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 
 	n.lease = leasing.New(leasing.Config{
 		Group: g, Runner: n.runner, Guard: n.guard, CanBePrimary: n.canBePrimary, CaughtUp: &n.caughtUp,
-		PreviousTTL: known.LeaseTTL, Name: cfg.Node.Name, DataDir: cfg.DataDir, BootID: n.bootID,
+		PreviousTTL: known.LeaseTTL, Name: cfg.Node.Name, Address: cfg.Node.Address,
+		DataDir: cfg.DataDir, BootID: n.bootID,
 		Clock: n.deps.Clock, Paused: n.paused, Changed: n.statusChanged, Loops: &n.loops, Log: log,
 	})
 	n.clusterInfo = &clusterinfo.Publisher{
@@ -92,12 +93,14 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		Changed: n.statusChanged, Log: log,
 	}
 	n.membership = &membership.Server{
-		Group: g, Identity: n.identity, Loop: n.loop, MaxVoters: cfg.Cluster.MaxVoters, Log: log,
+		Group: g, Identity: n.identity, Loop: n.loop, MaxVoters: cfg.Cluster.MaxVoters,
+		Members: n.members, Started: time.Now(), Log: log,
 	}
 	n.joiner = &membership.Joiner{
 		Group: g, Server: n.membership, Identity: n.identity, Members: n.members, Keys: n.certificate,
 		Seeds: n.seeds(hosts), Self: n.self, Contacts: known, DataDir: cfg.DataDir, TLSDir: cfg.TLS.Dir,
-		BootID: n.bootID, Version: n.deps.Version, Depart: n.runner.Depart, Loops: &n.loops, Log: log,
+		BootID: n.bootID, Version: n.deps.Version, Depart: n.runner.Depart, Fail: n.fail,
+		CaughtUp: n.caughtUp.Load, Loops: &n.loops, Log: log,
 	}
 	n.duplicates = &dupcheck.Checker{
 		Group: g, Self: n.self, Report: n.loop.Report, Suspects: rejections, Depart: n.runner.Depart, Log: log,

@@ -22,7 +22,6 @@ func (l *leadership) announceProposal(index uint64) {
 		l.announceCommit()
 		return
 	}
-	transport := n.deps.Transport
 	request := raft.AppendEntriesRequest{
 		RPCHeader: n.header(),
 		Term:      l.term,
@@ -36,7 +35,7 @@ func (l *leadership) announceProposal(index uint64) {
 		}
 		n.announcing.start(func() {
 			var response raft.AppendEntriesResponse
-			err := transport.AppendEntries(raft.ServerID(peer.ID), raft.ServerAddress(peer.Address), &request, &response)
+			err := n.transport.AppendEntries(raft.ServerID(peer.ID), raft.ServerAddress(peer.Address), &request, &response)
 			// An unreachable follower is informed when it returns; see watch.
 			if err == nil && !response.Success && l.ctx.Err() == nil { // it lacks earlier entries
 				l.announceCommit()

@@ -43,7 +43,7 @@ func (n *Node) ConfirmTerm(ctx context.Context) error {
 			answers <- n.raft.CurrentTerm() == l.term
 		} else if !n.announcing.start(func() {
 			var response raft.AppendEntriesResponse
-			err := n.deps.Transport.AppendEntries(raft.ServerID(s.ID), raft.ServerAddress(s.Address), request, &response)
+			err := n.transport.AppendEntries(raft.ServerID(s.ID), raft.ServerAddress(s.Address), request, &response)
 			answers <- err == nil && response.Success && response.Term == l.term
 		}) {
 			return ErrClosed

@@ -46,12 +46,13 @@ type Deps struct {
 
 // Node is this agent's member of the Raft group.
 type Node struct {
-	cfg     Config
-	log     *slog.Logger
-	deps    Deps
-	replica *replica
-	raft    *raft.Raft
-	opened  uint64 // the last log index at Open
+	cfg       Config
+	log       *slog.Logger
+	deps      Deps
+	transport *redirected // deps.Transport, for sending
+	replica   *replica
+	raft      *raft.Raft
+	opened    uint64 // the last log index at Open
 
 	// ctx is cancelled when the node is closed or halted; the cause shows which.
 	ctx    context.Context
@@ -97,6 +98,7 @@ func Open(cfg Config, machine Machine, deps Deps) (_ *Node, err error) {
 		stop:     make(chan struct{}),
 	}
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
+	n.transport = &redirected{Transport: deps.Transport, redirects: map[string]redirect{}}
 	n.replica = &replica{machine: machine, halt: n.halt}
 
 	rc := cfg.raft()
@@ -104,7 +106,7 @@ func Open(cfg Config, machine Machine, deps Deps) (_ *Node, err error) {
 	rc.NotifyCh = n.notify
 	// Start the reader of NotifyCh first, because raft blocks on that channel.
 	n.watching.Go(n.watch)
-	n.raft, err = start(rc, n.replica, deps)
+	n.raft, err = start(rc, n.replica, Deps{Transport: n.transport, Stores: deps.Stores})
 	if err != nil {
 		if halted := n.Err(); halted != nil {
 			err = halted // raft only says that no snapshot could be loaded

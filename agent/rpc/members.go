@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"ferryman"
 	"ferryman/agent/identity"
@@ -44,8 +45,14 @@ const (
 type Members struct {
 	membership Membership
 
-	mu   sync.Mutex
-	told map[string]Node // by name
+	mu    sync.Mutex
+	told  map[string]Node      // by name
+	moved map[string]movedNode // by name
+}
+
+type movedNode struct {
+	Node
+	until time.Time
 }
 
 // NewMembers returns an authorizer backed by membership.
@@ -62,6 +69,22 @@ func (m *Members) Admit(nodes ...Node) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.told = told
+}
+
+// AcceptAt accepts a member at an address that the cluster has not recorded, until the given time.
+func (m *Members) AcceptAt(n Node, until time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.moved == nil {
+		m.moved = map[string]movedNode{}
+	}
+	m.moved[n.Name] = movedNode{n, until}
+}
+
+// Recognizes reports whether the caller of Join, with this name and key, is the member with the ID.
+func (m *Members) Recognizes(id ferryman.NodeID, name, key string) bool {
+	return m.membership.Outcast(name, key) == "" && (len(m.keys(name)) == 0 || m.ownsKey(name, key)) &&
+		slices.ContainsFunc(m.known(name), func(n Node) bool { return n.ID == id })
 }
 
 // ExpectAt is an expect function for [DialOptions]. It accepts a node only at its registered
@@ -178,6 +201,10 @@ func (m *Members) known(name string) []Node {
 	defer m.mu.Unlock()
 	if n, ok := m.told[name]; ok {
 		known = append(known, n)
+	}
+	n, ok := m.moved[name]
+	if ok && time.Now().Before(n.until) && slices.ContainsFunc(known, func(k Node) bool { return k.ID == n.ID }) {
+		known = append(known, n.Node)
 	}
 	return known
 }

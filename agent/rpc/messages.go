@@ -65,6 +65,10 @@ type JoinRequest struct {
 	Foreign bool `json:"foreign,omitempty"`
 	// Ask is set if the node only wants to know the leader and whether it is a member.
 	Ask bool `json:"ask,omitempty"`
+	// Copy is set with Ask if the node has found that it is a copy of the called node.
+	Copy bool `json:"copy,omitempty"`
+	// LastIndex is the end of the node's Raft log. Older agents send zero.
+	LastIndex uint64 `json:"lastIndex,omitempty"`
 }
 
 // JoinReply names the cluster, and the members to trust until the node has the replicated state.
@@ -78,6 +82,8 @@ type JoinReply struct {
 	Joined bool `json:"joined"`
 	// Left is set if the node has permanently left the cluster and must exit.
 	Left string `json:"left,omitempty"`
+	// Copy is the leader's evidence that another host is the member. The node must exit.
+	Copy string `json:"copy,omitempty"`
 	// Leads is the leader known to the responding node, and Recovered the time of its cluster's
 	// last recovery. They answer a request with Ask.
 	Leads     string    `json:"leads,omitempty"`

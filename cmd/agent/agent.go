@@ -59,11 +59,11 @@ func agentCommand() *cobra.Command {
 				return exitStatus{code: exitRestart}
 			case errors.Is(err, agent.ErrStopped):
 				return exitStatus{code: exitStay}
-			case errors.Is(err, agent.ErrDeparted):
+			case errors.Is(err, agent.ErrDeparted), errors.Is(err, agent.ErrCopy):
 				// systemd treats an exit before readiness as a failure, whatever the status.
 				_ = systemd.Ready()
 				_ = systemd.Say(err.Error())
-				if agent.IsRelease(cfg) {
+				if agent.IsRelease(cfg) && !errors.Is(err, agent.ErrCopy) { // an older one might join
 					// An upgraded binary alone must not decide that this node stays down.
 					// The installed agent starts next and checks again.
 					fmt.Fprintln(c.ErrOrStderr(), "ferryman:", err)

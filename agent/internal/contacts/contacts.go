@@ -28,19 +28,22 @@ type List struct {
 	LeaseTTL ferryman.Duration `json:"leaseTTL,omitempty"`
 }
 
-// Read returns the contacts in dataDir, or none if they cannot be read.
+// Read returns the contacts in dataDir, or none if they cannot be read or are those of a copy.
 func Read(dataDir string) List {
 	var list List
 	raw, err := os.ReadFile(filepath.Join(dataDir, fileName))
-	if err != nil || json.Unmarshal(raw, &list) != nil {
+	if err != nil || json.Unmarshal(raw, &list) != nil || checkNotCopy(dataDir) != nil {
 		return List{}
 	}
 	return list
 }
 
 // Load returns the contacts of a starting agent. A new node gets those that came with its
-// certificate.
+// certificate. It fails after MarkCopy.
 func Load(dataDir, tlsDir string, log *slog.Logger) (list List, err error) {
+	if err := checkNotCopy(dataDir); err != nil {
+		return List{}, err
+	}
 	path := filepath.Join(dataDir, fileName)
 	raw, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -31,6 +31,7 @@ const (
 // neither the guard nor an agent that started without quorum has the replicated state.
 type confirmer struct {
 	name, dataDir string
+	address       string // node.address; empty in the guard
 	dial          func(name, address string) (rpc.Direct, error)
 	// active reports whether the node may confirm now.
 	active func() bool
@@ -52,6 +53,9 @@ func (c confirmer) run(ctx context.Context) {
 		req.Members = append(req.Members, m.ID)
 		if m.Name == c.name {
 			req.Node = m.ID
+		}
+		if m.Name == c.name && c.address != "" && m.Address != c.address {
+			return // until a leader accepts the move, this may be a copy that cannot bind the member
 		}
 	}
 	valid := func() bool { return c.active() && reflect.DeepEqual(contacts.Read(c.dataDir), known) }

@@ -56,7 +56,7 @@ func (m *Manager) failsafeDeadline(epoch uint64) time.Duration {
 // ConfirmWithoutLeader sends confirmations whenever this node knows no leader, until ctx is done.
 func (m *Manager) ConfirmWithoutLeader(ctx context.Context) {
 	c := confirmer{
-		name: m.cfg.Name, dataDir: m.cfg.DataDir, dial: m.cfg.Group.Direct,
+		name: m.cfg.Name, address: m.cfg.Address, dataDir: m.cfg.DataDir, dial: m.cfg.Group.Direct,
 		active:  func() bool { return m.cfg.Group.Raft.Status().LeaderID == "" },
 		promise: func(length time.Duration) { m.promise.Make(m.cfg.Clock(), length) },
 	}

@@ -33,7 +33,7 @@ type Config struct {
 	// PreviousTTL is what the previous agent or the guard may have promised in failsafe.
 	PreviousTTL ferryman.Duration
 
-	Name, DataDir, BootID string
+	Name, Address, DataDir, BootID string
 
 	Clock  func() time.Duration
 	Paused func() bool

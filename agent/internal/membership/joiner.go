@@ -45,10 +45,23 @@ type Joiner struct {
 	BootID, Version string
 	// Depart begins to stop the database permanently, and can be repeated.
 	Depart func(reason string) error
-	Loops  *liveness.Loops
-	Log    *slog.Logger
+	// Fail ends the agent and leaves the database alone.
+	Fail func(error)
+	// CaughtUp reports whether this agent has had a leader since it started.
+	CaughtUp func() bool
+	// Elsewhere are the addresses of other hosts to which this node's own address leads or has led.
+	Elsewhere []string
+	Loops     *liveness.Loops
+	Log       *slog.Logger
 
 	keyring atomic.Value // string
+	problem atomic.Value // string
+}
+
+// Problem returns why the leader has not accepted this member's new address or record, or "".
+func (j *Joiner) Problem() string {
+	problem, _ := j.problem.Load().(string)
+	return problem
 }
 
 // Keyring returns the digest of the members' keys that are saved on disk.
@@ -75,6 +88,8 @@ func (j *Joiner) Run(ctx context.Context) {
 		dialedSeeds  bool
 		lastError    string
 		removedSince time.Time
+		moved        = j.formerAddress() != ""
+		lookedAround = time.Now() // for the original of this node
 	)
 	for ctx.Err() == nil {
 		changed := j.Group.Store.Changed()
@@ -93,6 +108,10 @@ func (j *Joiner) Run(ctx context.Context) {
 					dialedSeeds = false
 				}
 			}
+			if moved {
+				j.announce(ctx)
+			}
+			j.problem.Store("")
 			retry, lastError = wait.MinRetry, ""
 			j.Loops.Beat(loopName, delay)
 			wait.ForChange(ctx, changed, delay)
@@ -100,7 +119,18 @@ func (j *Joiner) Run(ctx context.Context) {
 		}
 		j.Loops.Beat(loopName, 0)
 		dialedSeeds = true
+		if !j.CaughtUp() && time.Since(lookedAround) > LeaderlessTimeout { // it may have been down
+			if err := j.CheckOriginal(ctx); err != nil {
+				j.Fail(err)
+				return
+			}
+			lookedAround = time.Now()
+		}
 		reply, err := j.requestJoin(ctx)
+		if reply.Copy != "" {
+			j.giveWay(ctx, reply.Copy)
+			return
+		}
 		if reply.Left == "" {
 			removedSince = time.Time{}
 		} else if removedSince.IsZero() {
@@ -118,6 +148,10 @@ func (j *Joiner) Run(ctx context.Context) {
 		} else if err.Error() != lastError && ctx.Err() == nil && len(j.Group.Raft.Configuration()) == 0 {
 			j.Log.Warn("cannot join a cluster yet; retrying", "error", err)
 			lastError = err.Error()
+		} else if err.Error() != lastError && errors.Is(err, ferryman.ErrConflict) {
+			j.Log.Warn("the Raft leader has not accepted this node's configuration; retrying", "error", err)
+			lastError = err.Error()
+			j.problem.Store(lastError)
 		}
 		j.Loops.Beat(loopName, retry)
 		wait.ForChange(ctx, changed, retry)
@@ -199,12 +233,17 @@ func joinRequest(self ferryman.Member) rpc.JoinRequest {
 	}
 }
 
+func (j *Joiner) request() rpc.JoinRequest {
+	req := joinRequest(j.Self)
+	req.BootID, req.Version, req.LastIndex = j.BootID, j.Version, j.Group.Raft.Status().LastIndex
+	req.Signs, req.Next, req.Foreign = j.Identity.Signs(), j.Keys.NextKey(), j.Identity.Foreign()
+	return req
+}
+
 // requestJoin tries every known address and follows redirects to the leader. A reply that this node
 // was removed comes with an error if another address could not be asked.
 func (j *Joiner) requestJoin(ctx context.Context) (rpc.JoinReply, error) {
-	req := joinRequest(j.Self)
-	req.BootID, req.Version = j.BootID, j.Version
-	req.Signs, req.Next, req.Foreign = j.Identity.Signs(), j.Keys.NextKey(), j.Identity.Foreign()
+	req := j.request()
 	if l, ok := j.Group.Raft.Leader(); ok && l != nil {
 		return j.Server.Join(rpc.WithKey(ctx, j.Identity.Key()), req)
 	}
@@ -228,9 +267,11 @@ func (j *Joiner) requestJoin(ctx context.Context) (rpc.JoinReply, error) {
 			reply, err = j.send(ctx, p, req)
 		}
 		switch {
+		case errors.Is(err, ferryman.ErrConflict) && j.formerAddress() != "":
+			return reply, err // every other member would refer to the same leader
 		case err != nil:
 			errs = append(errs, err)
-		case reply.Joined:
+		case reply.Joined, reply.Copy != "":
 			return reply, nil
 		case reply.Left != "":
 			removed = reply

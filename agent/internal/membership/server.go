@@ -8,6 +8,8 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"ferryman"
@@ -30,7 +32,12 @@ type Server struct {
 	Identity  *identity.Identity
 	Loop      Loop
 	MaxVoters int
+	Members   *rpc.Members
+	Started   time.Time // when this agent started
 	Log       *slog.Logger
+
+	refused  sync.Map // the evidence against each copy, by its boot ID
+	lastCopy atomic.Pointer[copyReport]
 }
 
 // removedWhileAway is the reason given to a node that is no longer a member.
@@ -56,10 +63,14 @@ func (srv *Server) alive(id ferryman.NodeID) bool {
 // name or address.
 func (srv *Server) Join(ctx context.Context, req rpc.JoinRequest) (rpc.JoinReply, error) {
 	if req.Ask {
+		if req.Copy && srv.Members.Recognizes(req.ID, req.Name, rpc.KeyFrom(ctx)) {
+			srv.reportCopy(req)
+		}
 		return srv.describeLeader(req.ID), nil
 	}
 	l, err := srv.Group.Leadership()
 	if err != nil {
+		srv.redirect(ctx, req)
 		return rpc.JoinReply{}, err
 	}
 	reply, err := srv.join(ctx, l, req)
@@ -93,6 +104,12 @@ func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinReque
 			"ID %s), which has a different TLS key; on the joining node, move "+
 			"everything except tls out of data_dir and restart the agent",
 			ferryman.ErrConflict, old.Name, old.ID)
+	}
+	if exists && req.ID != srv.Group.Self && hasMoved(old, req) {
+		if err := srv.checkMove(ctx, old, req, key); err != nil {
+			return srv.refuseMove(req, err)
+		}
+		s = srv.Group.State() // the check can take seconds
 	}
 	m := memberRecord(s, req, key)
 	if !exists {
@@ -142,6 +159,10 @@ func (srv *Server) replaceDead(s ferryman.State, m ferryman.Member) (moves []fer
 	for id, other := range s.Members {
 		if id == m.ID || other.Lost || other.Name != m.Name && other.Address != m.Address {
 			continue
+		}
+		if _, moves := s.Members[m.ID]; moves && other.Address == m.Address { // the other may be moving too
+			return nil, fmt.Errorf("%w: address %s belongs to %s; move that node first, or run `ferryman leave %[3]s`",
+				ferryman.ErrConflict, m.Address, other.Name)
 		}
 		if srv.alive(id) {
 			return nil, fmt.Errorf("%w: node %s (%s at %s) has the same name or address and is alive; "+

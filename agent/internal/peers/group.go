@@ -34,9 +34,8 @@ func (g *Group) Leader() rpc.Node {
 		return rpc.Node{}
 	}
 	leader := rpc.Node{ID: ferryman.NodeID(raft.LeaderID), Address: raft.LeaderAddress}
-	if m, ok := g.State().Members[leader.ID]; ok {
-		leader.Name, leader.Address = m.Name, m.Address
-	}
+	// The address is the one that the leader sends, which is newer than its record after a move.
+	leader.Name = g.State().Members[leader.ID].Name
 	return leader
 }
 

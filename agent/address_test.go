@@ -1,0 +1,168 @@
+package agent_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"ferryman"
+	"ferryman/agent"
+	"ferryman/agent/cluster"
+)
+
+func newAddress(name string) string { return name + ".new:7440" }
+
+func TestMembersMove(t *testing.T) {
+	for _, c := range []struct {
+		name         string
+		hosts, moved []string
+		crash        bool
+	}{
+		{"the primary", three, []string{"n1"}, false},
+		{"a replica after a crash", three, []string{"n2"}, true},
+		{"a majority", three, []string{"n2", "n3"}, true},
+		{"all", three, three, false},
+		{"all after a crash", three, three, true},
+		{"the only voter", []string{"n1", "n2"}, []string{"n1"}, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			inLab(t, 40, c.hosts, func(t *testing.T, l *lab) {
+				before, _ := l.form()
+				for _, name := range c.moved {
+					if c.crash {
+						l.hosts[name].crash()
+					} else if err := l.hosts[name].stop(); err != nil {
+						t.Fatal(err)
+					}
+				}
+				for _, name := range c.moved {
+					h := l.hosts[name]
+					h.cfg.Node.Address, h.cfg.Join = newAddress(name), []string{newAddress("n1"), newAddress("n2")}
+					h.start()
+				}
+				whole := func(r ferryman.Report) bool {
+					return settled(len(c.hosts))(r) && !slices.ContainsFunc(c.moved, func(name string) bool {
+						return r.State.Members[l.id(before, name)].Address != newAddress(name)
+					})
+				}
+				l.until("moved", time.Minute, whole)
+				// The addresses are committed if they outlast the redirects and a restart.
+				time.Sleep(2 * time.Minute)
+				for _, h := range l.hosts {
+					h.crash()
+					h.start()
+				}
+				l.until("whole after a restart", time.Minute, whole)
+			})
+		})
+	}
+}
+
+// clone copies the agent's disk to a new host with its own addresses and an empty database.
+func (h *host) clone() *host {
+	t := h.lab.t
+	c := &host{lab: h.lab, name: "copy"}
+	c.wipe()
+	c.cfg.Node.Name = h.name
+	err := errors.Join(os.RemoveAll(c.dir), os.CopyFS(c.dir, os.DirFS(h.dir)),
+		os.Chmod(filepath.Join(c.cfg.TLS.Dir, "node.key"), 0o600))
+	last, _ := h.stores.Logs.LastIndex()
+	c.stores = cluster.InMemory()
+	for i := uint64(1); i <= last; i++ {
+		entry := new(raft.Log)
+		err = errors.Join(err, h.stores.Logs.GetLog(i, entry), c.stores.Logs.StoreLog(entry))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// isRefused starts a copy and waits until its agent has given up.
+func (h *host) isRefused(evidence string) {
+	h.lab.t.Helper()
+	h.start()
+	select {
+	case <-h.running.done:
+	case <-time.After(time.Minute):
+	}
+	if err := h.stop(); !errors.Is(err, agent.ErrCopy) || !strings.Contains(err.Error(), evidence) {
+		h.lab.t.Fatalf("the copy ended with %v, want a refusal because %s", err, evidence)
+	}
+}
+
+func reportsCopy(r ferryman.Report) bool {
+	for _, v := range r.View.Nodes {
+		if strings.Contains(strings.Join(v.Status.Problems, "\n"), "with node.address copy:7440 was refused") {
+			return true
+		}
+	}
+	return false
+}
+
+func TestCopyOfThePrimaryIsRefused(t *testing.T) {
+	for _, c := range []struct {
+		name, evidence string
+		hosts          []string
+		meanwhile      func(l *lab, primary *host)
+	}{
+		{"beside the original", "is running at", three, func(*lab, *host) {}},
+		{"of the only voter", "is running at", []string{"n1"}, func(*lab, *host) {}},
+		{"that cannot reach the original", "is running at", three, func(l *lab, primary *host) {
+			l.links.Cut("copy:7440", primary.cfg.Node.Address)
+		}},
+		{"while the original's agent is down", "has run since", three, func(l *lab, primary *host) {
+			time.Sleep(5 * time.Second)
+			primary.crash()
+		}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			inLab(t, 41, c.hosts, func(t *testing.T, l *lab) {
+				before, _ := l.form()
+				if len(c.hosts) > 1 {
+					l.doc.set(automatic(3, 2, "30s"))
+					before, _ = l.until("failover is automatic", 5*time.Minute, guarded(3))
+				}
+				primary := l.primary(before)
+				clone := primary.clone()
+				l.doc.set(automatic(len(c.hosts), 3, "30s")) // an entry that the copy lacks
+				c.meanwhile(l, primary)
+				clone.isRefused(c.evidence)
+				l.until("the copy is reported", 10*time.Second, reportsCopy)
+
+				primary.crash()
+				clone.isRefused(c.evidence) // also in the original's absence
+				primary.start()
+				after, _ := l.until("whole", time.Minute, settled(len(c.hosts)))
+				m := after.State.Members[after.State.Primary.Node]
+				if after.State.Primary.Epoch != before.State.Primary.Epoch || m.Address != primary.cfg.Node.Address ||
+					primary.units.Starts("db") != 1 || clone.units.Starts("db") != 0 {
+					t.Errorf("the copy disturbed the primary\n%s", describe(after, true))
+				}
+			})
+		})
+	}
+}
+
+// A copy of a stopped host is a move. The original is the second host when it returns.
+func TestOriginalReturnsAfterAMove(t *testing.T) {
+	inLab(t, 42, three, func(t *testing.T, l *lab) {
+		before, _ := l.form()
+		original := l.others(l.primary(before))[0]
+		original.die()
+		moved := original.clone()
+		l.hosts[original.name] = moved
+		moved.start()
+		l.until("moved", 5*time.Minute, func(r ferryman.Report) bool {
+			v := r.View.Nodes[l.id(before, original.name)]
+			return v.Reachable && v.CaughtUp
+		})
+		original.isRefused("is running at copy:7440")
+	})
+}

@@ -1,0 +1,215 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/cluster"
+	"ferryman/agent/internal/contacts"
+	"ferryman/agent/internal/peers"
+	"ferryman/agent/rpc"
+	"ferryman/internal/wait"
+)
+
+// A member that has moved and a copy of its disk have the same ID and key. Only the original can
+// tell them apart, by still running or by having run since; see docs/decisions/0024-addresses.md.
+
+const (
+	// probeTimeout is how long an agent has to show that it is at an address.
+	probeTimeout = 2 * time.Second
+	// redirectFor is how long a node without a leader relies on an address that is not committed.
+	redirectFor = time.Minute
+	// reportCopyFor is how long a refused copy is shown as a problem.
+	reportCopyFor = time.Hour
+)
+
+// copied is the evidence that a node is a copy.
+type copied string
+
+func (c copied) Error() string { return string(c) }
+
+func stillRunning(name, address string) copied {
+	return copied(fmt.Sprintf("the original %s is running at %s", name, address))
+}
+
+// probe returns the status of the agent at address if it is the given node, or else a zero status.
+func probe(
+	ctx context.Context, g *peers.Group, id ferryman.NodeID, name, address string, timeout time.Duration,
+) ferryman.NodeStatus {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if peer, err := g.Network.Peer(name, address); err == nil {
+		if status, err := peer.Status(ctx, 0, 0); err == nil && status.ID == id {
+			return status
+		}
+	}
+	return ferryman.NodeStatus{}
+}
+
+// isOther reports whether a probe found an agent other than the one with bootID.
+func isOther(found ferryman.NodeStatus, bootID string) bool {
+	return found.ID != "" && found.BootID != bootID
+}
+
+// hasMoved reports whether req gives a member's agent or one of its services another address.
+func hasMoved(old ferryman.Member, req rpc.JoinRequest) bool {
+	return old.Address != req.Address || slices.ContainsFunc(old.Services, func(was ferryman.Service) bool {
+		return slices.ContainsFunc(req.Services, func(is ferryman.Service) bool {
+			return is.Slot == was.Slot && is.Address != was.Address
+		})
+	})
+}
+
+// checkMove returns nil if the leader may record the addresses in req, an error of type copied if
+// it never may, and otherwise why the node has to try again.
+func (srv *Server) checkMove(ctx context.Context, old ferryman.Member, req rpc.JoinRequest, key string) error {
+	if evidence, ok := srv.refused.Load(req.BootID); ok { // an older agent keeps trying
+		return evidence.(copied)
+	}
+	switch found := probe(ctx, srv.Group, old.ID, old.Name, old.Address, probeTimeout); {
+	case isOther(found, req.BootID):
+		return stillRunning(old.Name, old.Address)
+	case found.ID != "": // both addresses lead to the caller
+		return nil
+	}
+	var mover ferryman.NodeStatus
+	if srv.Members.Recognizes(req.ID, req.Name, key) { // a node with a new key cannot be called yet
+		if mover = probe(ctx, srv.Group, req.ID, req.Name, req.Address, probeTimeout); mover.BootID != req.BootID {
+			return fmt.Errorf("%w: the Raft leader cannot reach this node at %s; check node.address and the firewall",
+				ferryman.ErrConflict, req.Address)
+		}
+	}
+	r, ok := srv.Loop.Report()
+	if !ok {
+		return rpc.NotLeader{}
+	}
+	return judgeMove(srv.Group.State(), r.View, req, mover, time.Now())
+}
+
+// judgeMove is checkMove for a member that does not answer at its recorded address. mover is the
+// status of the caller.
+func judgeMove(s ferryman.State, view ferryman.View, req rpc.JoinRequest, mover ferryman.NodeStatus, now time.Time) error {
+	old, seen := s.Members[req.ID], view.Nodes[req.ID]
+	if seen.Status.BootID == req.BootID {
+		return nil
+	}
+	if req.LastIndex > 0 && req.LastIndex < seen.Status.Applied {
+		return copied(fmt.Sprintf("the original %s at %s has run since the copy was made (its Raft log "+
+			"reached entry %d, the copy's ends at %d)", old.Name, old.Address, seen.Status.Applied, req.LastIndex))
+	}
+	db, _ := mover.Service(s.Primary.Slot)
+	isPrimary := s.Primary.Node == req.ID
+	// A database starts read-only, so a copy's is never writable.
+	if isPrimary && db.Instance.Writable && !seen.Reachable {
+		return nil
+	}
+	silence := aliveWindow
+	if old.Want == ferryman.WantMaintenance {
+		silence = 0
+	} else if isPrimary { // by then, an original that is only partitioned has been fenced
+		silence = max(silence, ferryman.Lease{Longest: contacts.LeaseTTL(s)}.Over())
+	}
+	if seen.Reachable || now.Sub(seen.Contact) < silence || now.Sub(view.Since) < silence {
+		return fmt.Errorf("%w: the new address is accepted once %s has stayed unreachable at %s",
+			ferryman.ErrConflict, old.Name, old.Address)
+	}
+	// The original's database may be serving without its agent.
+	for id, v := range view.Nodes {
+		replica, _ := v.Status.Service(s.Primary.Slot)
+		isSource := func(own ferryman.Service) bool { return own.Address == replica.Instance.Following }
+		if isPrimary && len(db.Instance.Replicas) == 0 && v.Reachable && replica.Instance.Streaming &&
+			slices.ContainsFunc(old.Services, isSource) {
+			return fmt.Errorf("%w: %s still replicates from a primary at %s, which is not this host's database; "+
+				"stop that server if this host replaces it", ferryman.ErrConflict, s.Members[id].Name, replica.Instance.Following)
+		}
+	}
+	return nil
+}
+
+// refuseMove returns the answer to a request for which checkMove returned err.
+func (srv *Server) refuseMove(req rpc.JoinRequest, err error) (rpc.JoinReply, error) {
+	evidence, isCopy := errors.AsType[copied](err)
+	if !isCopy {
+		return rpc.JoinReply{}, err
+	}
+	if _, again := srv.refused.LoadOrStore(req.BootID, evidence); !again {
+		srv.reportCopy(req)
+	}
+	if req.LastIndex == 0 { // an older agent shows only errors
+		return rpc.JoinReply{}, fmt.Errorf("%w: %w: %w", ferryman.ErrConflict, contacts.ErrCopy, evidence)
+	}
+	return rpc.JoinReply{Cluster: srv.Group.State().Cluster, Copy: string(evidence)}, nil
+}
+
+type copyReport struct {
+	text string
+	at   time.Time
+}
+
+func (srv *Server) reportCopy(req rpc.JoinRequest) {
+	now := time.Now()
+	text := fmt.Sprintf("a copy of %s with node.address %s was refused at %s; it has the keys of %[1]s, so "+
+		"delete its data_dir and tls.dir", req.Name, req.Address, now.UTC().Format(time.TimeOnly+" MST"))
+	srv.Log.Error(text)
+	srv.lastCopy.Store(&copyReport{text, now})
+}
+
+// Problem describes a copy that was refused recently, or returns "".
+func (srv *Server) Problem() string {
+	if r := srv.lastCopy.Load(); r != nil && time.Since(r.at) < reportCopyFor {
+		return r.text
+	}
+	return ""
+}
+
+// redirect lets a member take part in Raft from the address in req while there is no leader to
+// record it. That gives it no step to run: the next leader still checks the move.
+func (srv *Server) redirect(ctx context.Context, req rpc.JoinRequest) {
+	raft, current := srv.Group.Raft.Status(), srv.Group.Raft.AddressOf(string(req.ID))
+	electing := time.Since(raft.LastContact) < aliveWindow || time.Since(srv.Started) < aliveWindow
+	if raft.LeaderID != "" || electing || current == "" || req.ID == srv.Group.Self ||
+		!srv.Members.Recognizes(req.ID, req.Name, rpc.KeyFrom(ctx)) {
+		return
+	}
+	if current != req.Address &&
+		(isOther(probe(ctx, srv.Group, req.ID, req.Name, current, probeTimeout), req.BootID) ||
+			probe(ctx, srv.Group, req.ID, req.Name, req.Address, probeTimeout).BootID != req.BootID) {
+		return
+	}
+	until := time.Now().Add(redirectFor)
+	if err := srv.Group.Raft.Redirect(string(req.ID), req.Address, until); err != nil {
+		srv.Log.Warn("cannot use the new address of a member", "member", req.Name, "error", err)
+		return
+	}
+	srv.Members.AcceptAt(rpc.Node{ID: req.ID, Name: req.Name, Address: req.Address}, until)
+	if current != req.Address {
+		srv.Log.Info("using the new address of a member until a Raft leader records it",
+			"member", req.Name, "address", req.Address)
+	}
+}
+
+// FollowAddresses keeps the addresses in the Raft configuration equal to those in the members'
+// records, until ctx or the leadership ends.
+func (srv *Server) FollowAddresses(ctx context.Context, l cluster.Leader) {
+	for lastError := ""; ctx.Err() == nil; {
+		changed, members := srv.Group.Store.Changed(), srv.Group.State().Members
+		servers, err := l.Configuration()
+		for _, s := range servers {
+			if m, ok := members[ferryman.NodeID(s.ID)]; ok && !m.Lost && m.Address != s.Address {
+				err = errors.Join(err, srv.Group.Raft.SetAddress(ctx, s.ID, m.Address))
+			}
+		}
+		delay := time.Minute
+		if err != nil && ctx.Err() == nil {
+			if delay = wait.MaxRetry; err.Error() != lastError {
+				srv.Log.Warn("cannot change a member's address in Raft; retrying", "error", err)
+			}
+			lastError = err.Error()
+		}
+		wait.ForChange(ctx, changed, delay)
+	}
+}
