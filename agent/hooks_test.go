@@ -28,7 +28,8 @@ func TestProgramsFollowThePrimary(t *testing.T) {
 	}
 	inLab(t, 61, three, func(t *testing.T, l *lab) {
 		for name, h := range l.hosts {
-			h.cfg.Hooks = []hooks.Hook{{On: hooks.Events, Run: program + " " + name, Timeout: ferryman.Duration(time.Hour)}}
+			changes := slices.DeleteFunc(slices.Clone(hooks.Events), func(e string) bool { return e == string(hooks.OnCheck) })
+			h.cfg.Hooks = []hooks.Hook{{On: changes, Run: program + " " + name, Timeout: ferryman.Duration(time.Hour)}}
 		}
 		said := func() []string {
 			raw, _ := os.ReadFile(heard)

@@ -117,6 +117,8 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	n.hooks = hooknotify.New(hooknotify.Config{
 		Hooks: cfg.Hooks, Self: n.self, Cluster: clusterName, DataDir: cfg.DataDir, Store: g.Store,
 		Runner: n.runner, CaughtUp: n.caughtUp.Load, Request: controlAPI{n}.Request, Log: log,
+		HoldsLease:    func() bool { return n.lease.Holder.Status() != nil },
+		LeaderContact: func() time.Time { return g.Raft.Status().LastContact },
 	})
 	if n.hooks != nil && n.controller != nil {
 		n.controller.SetCluster(clusterName)

@@ -100,6 +100,40 @@ func TestAddress(t *testing.T) {
 	}
 }
 
+func TestRemovedAddressReturns(t *testing.T) {
+	t.Parallel()
+	handsOver := facts(ferryman.RolePrimary, 0)
+	handsOver.HandsOver = true
+	for _, c := range []struct {
+		name               string
+		now                Facts
+		confirmed, returns bool
+	}{
+		{"primary", facts(ferryman.RolePrimary, 1), true, true},
+		{"primary without its lease", facts(ferryman.RolePrimary, 1), false, false},
+		{"primary in a switchover", handsOver, true, false},
+		{"replica", facts(ferryman.RoleReplica, 1), true, false},
+	} {
+		_, hosts := network(t, "n1")
+		h := hosts[0]
+		h.is(c.now)
+		h.stop()
+		path := filepath.Join(h.dir, "addresses")
+		_ = os.Remove(path) // a replica has none
+		h.cfg.Confirmed = func() bool { return c.confirmed }
+		for range 2 {
+			_ = os.Remove(filepath.Join(h.dir, "asked"))
+			h.check(t.Context(), "db", h.slots["db"], h.slots["db"].lines[0])
+		}
+		if _, err := os.Stat(path); (err == nil) != c.returns || len(h.failed) > 0 {
+			t.Errorf("%s: got %v and failures %q, want the address back: %t", c.name, err, h.failed, c.returns)
+		}
+		if _, err := os.Stat(filepath.Join(h.dir, "asked")); err == nil {
+			t.Errorf("%s: an address that was in place was announced again", c.name)
+		}
+	}
+}
+
 // TestAddressOfTheKernel has the example work with the real ip, on a network of its own.
 func TestAddressOfTheKernel(t *testing.T) {
 	t.Parallel()

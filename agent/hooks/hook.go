@@ -29,11 +29,13 @@ const (
 	AfterFailover    Event = "after_failover"    // like AfterSwitchover
 	BeforeUpgrade    Event = "before_upgrade"    // before a stop for an upgrade or restart
 	AfterUpgrade     Event = "after_upgrade"
+	OnCheck          Event = "on_check" // repeatedly, on the writable primary
 )
 
 // Events lists all events.
 var Events = []string{string(OnRoleChange), string(OnStart), string(OnStop), string(OnRestart), string(OnReload),
-	string(BeforeSwitchover), string(AfterSwitchover), string(AfterFailover), string(BeforeUpgrade), string(AfterUpgrade)}
+	string(BeforeSwitchover), string(AfterSwitchover), string(AfterFailover), string(BeforeUpgrade), string(AfterUpgrade),
+	string(OnCheck)}
 
 // DefaultTimeout applies to a hook without its own timeout.
 const DefaultTimeout = 5 * time.Second

@@ -37,6 +37,10 @@ type Config struct {
 	Log    *slog.Logger
 	// Env is added to the environment of the programs.
 	Env []string
+	// Confirmed reports whether the node knows at this moment that it has not been replaced as the
+	// primary. Facts cannot: they may be from before a partition or a suspension. If it is nil,
+	// there is no OnCheck.
+	Confirmed func() bool
 }
 
 // Teller runs hooks. Calls for one hook and one service run in order, and hooks do not wait for
@@ -61,6 +65,8 @@ type slot struct {
 type line struct {
 	hook    Hook
 	wake    chan struct{}
+	checks  <-chan time.Time // nil unless the hook hears OnCheck
+	failing bool             // its last OnCheck failed
 	told    *reportedState
 	lost    bool                    // the role has changed since it was last reported
 	cancel  context.CancelCauseFunc // stops the running hook; nil if none is running
@@ -98,6 +104,9 @@ func (t *Teller) Run(ctx context.Context) {
 	var lines, saving sync.WaitGroup
 	for name, s := range t.slots {
 		for _, l := range s.lines {
+			if l.hook.Hears(OnCheck) && t.cfg.Confirmed != nil {
+				l.checks = time.Tick(checkEvery)
+			}
 			lines.Go(func() { t.follow(ctx, name, s, l) })
 		}
 	}
@@ -245,6 +254,9 @@ func (t *Teller) follow(ctx context.Context, name string, s *slot, l *line) {
 			select {
 			case <-l.wake:
 				continue
+			case <-l.checks:
+				t.check(ctx, name, s, l)
+				continue
 			case <-ctx.Done():
 				return
 			}
@@ -327,6 +339,44 @@ func (t *Teller) runHook(ctx context.Context, name string, s *slot, l *line, e E
 		log.Info("hook finished", "said", said)
 	}
 	return ctx.Err() == nil
+}
+
+// checkEvery is the interval of OnCheck.
+const checkEvery = 5 * time.Second
+
+// check runs the hook for OnCheck if the service is the primary, and the hook has been told so.
+func (t *Teller) check(ctx context.Context, name string, s *slot, l *line) {
+	run, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	confirmed := t.cfg.Confirmed()
+	t.mu.Lock()
+	if !confirmed || l.told == nil || l.told.Role != ferryman.RolePrimary || l.lost || s.facts == nil ||
+		s.now().Role != ferryman.RolePrimary || s.now().HandsOver {
+		t.mu.Unlock()
+		return
+	}
+	now := s.now()
+	l.cancel, l.gained = cancel, true
+	t.mu.Unlock()
+
+	said, err := l.hook.Tell(run, Message{Event: OnCheck, Cluster: t.cfg.Cluster, Node: t.cfg.Node, Service: name,
+		Role: now.Role, RoleBefore: now.Role, Epoch: now.Epoch, Primary: now.Primary, Version: now.Version,
+		VersionBefore: now.Version, Why: now.Why}, t.cfg.Env...)
+
+	t.mu.Lock()
+	l.cancel, l.gained = nil, false
+	t.mu.Unlock()
+	log := t.cfg.Log.With("event", OnCheck, "service", name, "run", l.hook.Program())
+	switch {
+	case run.Err() != nil:
+		return
+	case err != nil && !l.failing: // once, or it would displace all other events
+		log.Warn("hook failed", "error", err)
+		t.cfg.Failed(name, fmt.Sprintf("hook %s %s for %s failed: %v", OnCheck, now.Role, name, err))
+	case err == nil && said != "":
+		log.Info("hook finished", "said", said)
+	}
+	l.failing = err != nil
 }
 
 // save writes the state last reported to each hook. It does not sync: after a host crash, lost

@@ -109,7 +109,7 @@ func (s hooked) setUp(t *testing.T) {
 	for _, h := range labHosts {
 		s.types(t, h, address[0]+pooler[0])
 		s.put(t, h, map[string]string{"/etc/ferryman/agent.d/hooks.yaml": `hooks:
-  - on: [on_role_change, on_start, on_stop]
+  - on: [on_role_change, on_start, on_stop, on_check]
     run: /etc/ferryman/hooks/address ` + virtualAddress + `/24 eth0
   - on: [before_switchover, after_switchover, after_failover]
     run: /etc/ferryman/hooks/pgbouncer postgresql://pgbouncer@n1:6432/pgbouncer
@@ -150,6 +150,7 @@ func TestHooksOnHosts(t *testing.T) {
 	e := unhurried.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
 	for i, scene := range []onHosts{
 		{"switchovers through PgBouncer", s.paused},
+		{"the address is removed", s.addressRemoved},
 		{"the agent is killed", s.withoutAgent},
 		{"the primary is cut off", s.partitioned},
 	} {
@@ -162,6 +163,12 @@ func TestHooksOnHosts(t *testing.T) {
 		}
 	}
 	e.Verify(t, s.whole(t), onNames{})
+}
+
+func (s hooked) addressRemoved(t *testing.T, _ *harness.Recorder) {
+	primary := harness.PrimaryHost(s.whole(t))
+	s.run(t, primary, "ip address del "+virtualAddress+"/24 dev eth0")
+	s.leadsTo(t, primary)
 }
 
 func (s hooked) paused(t *testing.T, _ *harness.Recorder) {

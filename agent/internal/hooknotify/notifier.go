@@ -24,6 +24,8 @@ const (
 	// reportTimeout bounds the attempts to report one failed hook, for example without a leader.
 	reportTimeout = time.Minute
 	reportRetry   = time.Second
+	// recentContact is how old a message from the leader may be to show that the state is current.
+	recentContact = 2 * time.Second
 )
 
 // Config holds the dependencies of a Notifier.
@@ -35,6 +37,10 @@ type Config struct {
 	Store    *state.Store
 	Runner   *runner.Runner
 	CaughtUp func() bool
+	// HoldsLease reports whether this node's lease is running, and LeaderContact when the node last
+	// heard from a Raft leader.
+	HoldsLease    func() bool
+	LeaderContact func() time.Time
 	// Request sends a request to the leader.
 	Request func(context.Context, ferryman.Request) error
 	Log     *slog.Logger
@@ -66,7 +72,7 @@ func New(cfg Config) *Notifier {
 	n := &Notifier{cfg: cfg, failures: make(chan string, 16)}
 	n.teller = hooks.New(hooks.Config{
 		Hooks: cfg.Hooks, Slots: slots, Node: cfg.Self.Name, Cluster: cfg.Cluster,
-		File: filepath.Join(cfg.DataDir, "hooks.json"), Log: cfg.Log,
+		File: filepath.Join(cfg.DataDir, "hooks.json"), Log: cfg.Log, Confirmed: n.confirmed,
 		Failed: func(_, message string) {
 			select {
 			case n.failures <- message:
@@ -75,6 +81,18 @@ func New(cfg Config) *Notifier {
 		},
 	})
 	return n
+}
+
+// confirmed implements hooks.Config.Confirmed. During a pause, the operator is in charge.
+func (n *Notifier) confirmed() bool {
+	s, _ := n.cfg.Store.State()
+	switch l := s.Primary.Lease; {
+	case !n.publish() || s.Unmanaged != nil || s.Failover != nil:
+		return false
+	case l != nil && l.Enforced:
+		return n.cfg.HoldsLease()
+	}
+	return time.Since(n.cfg.LeaderContact()) < recentContact
 }
 
 // Run publishes changes to the hooks until ctx is done.
