@@ -81,7 +81,7 @@ func (c postgresCluster) restore(t *testing.T, target time.Time) {
 }
 
 func (c postgresCluster) actions() []random.Action {
-	actions := slices.Concat(c.tasks(), c.settings(), c.faults(), c.repairs(), c.controls())
+	actions := slices.Concat(c.tasks(), c.settings(), c.faults(), c.repairs(), c.controls(), c.hostFaults())
 	for i, action := range actions {
 		actions[i].Do = func(t *testing.T, on random.Target) {
 			c.removePreservedData(t)

@@ -53,6 +53,8 @@ type Action struct {
 	Conflicts []string
 	// StopsArchive marks a setting during which faults can destroy every copy of unarchived log.
 	StopsArchive bool
+	// Long leaves an action out of the run with the default seed and duration, which is CI's.
+	Long bool
 }
 
 // Target names the nodes that a step acts on.
@@ -85,6 +87,9 @@ func (test Test) Run(t *testing.T) {
 	options, err := test.Defaults.override(os.Getenv)
 	if err != nil {
 		t.Fatal(err)
+	}
+	if options == test.Defaults && options.Actions == "" {
+		test.Actions = slices.DeleteFunc(slices.Clone(test.Actions), func(a Action) bool { return a.Long })
 	}
 	steps, err := options.steps(test.Actions)
 	if err != nil {
