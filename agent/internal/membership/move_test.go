@@ -41,7 +41,8 @@ func TestJudgeMoveOfThePrimary(t *testing.T) {
 		}
 		s := ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{"a": old},
 			Primary: ferryman.Primary{Node: "a", Slot: "db"}, Accepted: new(ferryman.Accepted)}
-		s.Accepted.Document.Database.Failover.Mode = ferryman.FailoverAutomatic
+		s.Accepted.Document.Database.Failover = ferryman.FailoverPolicy{
+			Mode: ferryman.FailoverAutomatic, LeaseTTL: ferryman.Duration(10 * time.Second)}
 		view := ferryman.View{Nodes: map[ferryman.NodeID]ferryman.NodeView{
 			"a": {Contact: now.Add(-c.silent), Status: ferryman.NodeStatus{BootID: "old", Applied: 10}},
 			"b": {Reachable: true, Status: database(ferryman.Instance{Following: "old:5432", Streaming: c.streaming})},
