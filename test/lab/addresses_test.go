@@ -66,7 +66,17 @@ func (s site) awaitAddresses(t *testing.T, hosts []string, addressOf func(host s
 		}
 		return true
 	})
-	s.whole(t)
+	harness.Soon(t, "the cluster is whole", func() error {
+		r, err := s.report(t.Context())
+		if err != nil {
+			return err
+		}
+		// A primary whose agent stops last extends its lease, which only a switchover clears.
+		if err = wholeness(r); err != nil && strings.Contains(err.Error(), "may still run") {
+			_, _ = s.try(hosts[0], "ferryman", "switchover", "--yes") // repeated if it fails
+		}
+		return err
+	})
 }
 
 // survivesWithoutDNS cuts the power of all hosts during a DNS outage, and then moves the primary.

@@ -22,7 +22,7 @@ func TestPostgreSQLHostFaults(t *testing.T) {
 	c := newPostgresCluster(t)
 	random.Test{
 		Cluster: c,
-		Actions: c.hostFaults(),
+		Actions: c.actions(),
 		Defaults: random.Options{
 			Actions: "copy-primary,slow-dns,dns-outage,move-agent,move-host,move-all,full-disk,read-only-disk"},
 		Command:  `scripts/lab/test "PostgreSQL host faults on hosts"`,
