@@ -14,6 +14,8 @@ import (
 	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/cluster"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
 )
 
 func newAddress(name string) string { return name + ".new:7440" }
@@ -148,6 +150,21 @@ func TestCopyOfThePrimaryIsRefused(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestCopyWithTheSameConfigurationIsRefused(t *testing.T) {
+	inLab(t, 43, three, func(t *testing.T, l *lab) {
+		r, leader := l.form()
+		m, _ := member(r, l.others(leader)[0].name)
+		backend, _ := leader.backend()
+		for _, starting := range []bool{false, true} { // an agent that has had a leader is no copy
+			reply, err := backend.Join(t.Context(), rpc.JoinRequest{ID: m.ID, Name: m.Name, Address: m.Address,
+				Services: m.Services, Format: state.Format, BootID: "other", LastIndex: 1, Starting: starting})
+			if err != nil || reply.Joined == starting || (reply.Copy != "") != starting {
+				t.Errorf("starting = %t: got %+v, %v", starting, reply, err)
+			}
+		}
+	})
 }
 
 // A copy of a stopped host is a move. The original is the second host when it returns.

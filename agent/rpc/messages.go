@@ -67,6 +67,8 @@ type JoinRequest struct {
 	Ask bool `json:"ask,omitempty"`
 	// Copy is set with Ask if the node has found that it is a copy of the called node.
 	Copy bool `json:"copy,omitempty"`
+	// Starting is set until the agent has caught up with a leader.
+	Starting bool `json:"starting,omitempty"`
 	// LastIndex is the end of the node's Raft log. Older agents send zero.
 	LastIndex uint64 `json:"lastIndex,omitempty"`
 }

@@ -344,7 +344,8 @@ var table = []stage{
 		tests: "PostgreSQLRandom", env: "FERRYMAN_ACTIONS=all"},
 	{name: "PostgreSQL host faults on hosts", tier: manual, seconds: 420, suite: postgresHosts,
 		tests: "PostgreSQLHostFaults"},
-	{name: "Redis host faults on hosts", tier: manual, seconds: 120, suite: hosts(3), tests: "RedisHostFaults"},
+	{name: "Redis host faults on hosts", tier: manual, seconds: 110, cpu: 55, suite: hosts(3),
+		tests: "RedisHostFaults"},
 	{name: "PostgreSQL seeded restores", tier: manual, seconds: 3600, suite: e2ePostgres, needs: "agent",
 		tests: "PostgreSQLSeededRestores"},
 	// The failover tests are left out: their leases are too short for the race detector.

@@ -237,6 +237,7 @@ func (j *Joiner) request() rpc.JoinRequest {
 	req := joinRequest(j.Self)
 	req.BootID, req.Version, req.LastIndex = j.BootID, j.Version, j.Group.Raft.Status().LastIndex
 	req.Signs, req.Next, req.Foreign = j.Identity.Signs(), j.Keys.NextKey(), j.Identity.Foreign()
+	req.Starting = !j.CaughtUp()
 	return req
 }
 

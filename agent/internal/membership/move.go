@@ -130,7 +130,16 @@ func judgeMove(s ferryman.State, view ferryman.View, req rpc.JoinRequest, mover 
 	return nil
 }
 
-// refuseMove returns the answer to a request for which checkMove returned err.
+// isSecondAgent reports whether a starting agent has the unchanged configuration of a member that
+// is running. It cannot find that out itself if /etc/hosts gives its name a loopback address.
+func (srv *Server) isSecondAgent(ctx context.Context, m ferryman.Member, req rpc.JoinRequest) bool {
+	r, _ := srv.Loop.Report()
+	seen := r.View.Nodes[m.ID]
+	return req.Starting && seen.Reachable && isOther(seen.Status, req.BootID) &&
+		isOther(probe(ctx, srv.Group, m.ID, m.Name, m.Address, probeTimeout), req.BootID)
+}
+
+// refuseMove returns the answer to a request that is not accepted because of err.
 func (srv *Server) refuseMove(req rpc.JoinRequest, err error) (rpc.JoinReply, error) {
 	evidence, isCopy := errors.AsType[copied](err)
 	if !isCopy {

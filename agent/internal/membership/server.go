@@ -110,6 +110,8 @@ func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinReque
 			return srv.refuseMove(req, err)
 		}
 		s = srv.Group.State() // the check can take seconds
+	} else if exists && srv.isSecondAgent(ctx, old, req) {
+		return srv.refuseMove(req, stillRunning(old.Name, old.Address))
 	}
 	m := memberRecord(s, req, key)
 	if !exists {
