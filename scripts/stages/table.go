@@ -164,6 +164,7 @@ var table = []stage{
 	{name: "quick start with Redis", share: 2, seconds: 60, suite: hosts(3), tests: "QuickStartCreatesRedis"},
 	{name: "quick start adopts Redis", share: 2, seconds: 25, suite: hosts(3), tests: "QuickStartAdoptsRedis"},
 	{name: "quick start with NDB", share: 2, seconds: 120, suite: ndbHosts(4), tests: "QuickStartCreatesNDB"},
+	{name: "Redis without DNS on hosts", share: 2, seconds: 55, suite: hosts(3), tests: "RedisHostFaults"},
 	{name: "Redis backups on hosts", share: 2, seconds: 85, cpu: 45, suite: hosts(3), tests: "RedisBackupsOnHosts",
 		needs: "s3"},
 
@@ -342,10 +343,11 @@ var table = []stage{
 		flags: fmt.Sprint("-world.seeds=20000 -world.from=", time.Now().Unix())},
 	{name: "PostgreSQL all random actions on hosts", tier: manual, seconds: 600, suite: postgresHosts,
 		tests: "PostgreSQLRandom", env: "FERRYMAN_ACTIONS=all"},
-	{name: "PostgreSQL host faults on hosts", tier: manual, seconds: 420, suite: postgresHosts,
-		tests: "PostgreSQLHostFaults"},
-	{name: "Redis host faults on hosts", tier: manual, seconds: 110, cpu: 55, suite: hosts(3),
-		tests: "RedisHostFaults"},
+	{name: "PostgreSQL host faults on hosts", tier: manual, seconds: 480, suite: postgresHosts,
+		tests: "PostgreSQLRandom",
+		env:   "FERRYMAN_ACTIONS=copy-primary,slow-dns,dns-outage,move-agent,move-host,move-all,full-disk,read-only-disk"},
+	{name: "Redis moves on hosts", tier: manual, seconds: 110, cpu: 55, suite: hosts(3),
+		tests: "RedisHostFaults", env: long},
 	{name: "PostgreSQL seeded restores", tier: manual, seconds: 3600, suite: e2ePostgres, needs: "agent",
 		tests: "PostgreSQLSeededRestores"},
 	// The failover tests are left out: their leases are too short for the race detector.

@@ -102,7 +102,8 @@ func (s site) survivesWithoutDNS(t *testing.T) {
 	})
 }
 
-// TestRedisHostFaults runs a cluster that has host names throughout without DNS, and moves it.
+// TestRedisHostFaults runs a cluster that has host names throughout without DNS. The long
+// variant then moves all hosts.
 func TestRedisHostFaults(t *testing.T) {
 	s, files := newSite(t), maps.Clone(hostFiles)
 	const config = "/etc/ferryman/agent.yaml"
@@ -118,9 +119,13 @@ func TestRedisHostFaults(t *testing.T) {
 	if !t.Run("without DNS", s.survivesWithoutDNS) {
 		return
 	}
-	s.move(t, "redis-server", "6379", labHosts...)
+	address := addressOf
+	if harness.Long() {
+		s.move(t, "redis-server", "6379", labHosts...)
+		address = movedAddressOf
+	}
 	for _, host := range labHosts {
-		if got := redis(t, movedAddressOf(host), `get kept\n`); got != "yes" {
+		if got := redis(t, address(host), `get kept\n`); got != "yes" {
 			t.Errorf("%s has %q, want the value that was written first", host, got)
 		}
 	}

@@ -17,19 +17,6 @@ const (
 	startUnits = "systemctl reset-failed; systemctl restart ferryman\n"
 )
 
-// TestPostgreSQLHostFaults runs each of the random test's host faults once.
-func TestPostgreSQLHostFaults(t *testing.T) {
-	c := newPostgresCluster(t)
-	random.Test{
-		Cluster: c,
-		Actions: c.actions(),
-		Defaults: random.Options{
-			Actions: "copy-primary,slow-dns,dns-outage,move-agent,move-host,move-all,full-disk,read-only-disk"},
-		Command:  `scripts/lab/test "PostgreSQL host faults on hosts"`,
-		Diagnose: c.diagnoseOnFailure,
-	}.Run(t)
-}
-
 // hostFaults returns the faults of names, addresses and disks. Those of one host strike the primary
 // if the choice is even.
 func (c postgresCluster) hostFaults() []random.Action {
