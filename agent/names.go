@@ -5,6 +5,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"time"
 
 	"ferryman/agent/internal/contacts"
 	"ferryman/internal/hostname"
@@ -17,6 +18,18 @@ func (n *node) loadNames() {
 	}
 	host, _, _ := net.SplitHostPort(n.self.Address)
 	n.formerIPs = hostname.Remembered(host)
+}
+
+// accepts reports whether anything listens at a database's address.
+func (n *node) accepts(ctx context.Context, address string) bool {
+	if n.deps.Network != nil {
+		return false
+	}
+	conn, err := hostname.DialWithin(time.Second)(ctx, "tcp", address)
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil
 }
 
 // otherHosts returns the addresses to which node.address leads, or led before this start, and that

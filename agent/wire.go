@@ -94,7 +94,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	}
 	n.membership = &membership.Server{
 		Group: g, Identity: n.identity, Loop: n.loop, MaxVoters: cfg.Cluster.MaxVoters,
-		Members: n.members, Started: time.Now(), Log: log,
+		Members: n.members, Started: time.Now(), Accepts: n.accepts, Log: log,
 	}
 	n.joiner = &membership.Joiner{
 		Group: g, Server: n.membership, Identity: n.identity, Members: n.members, Keys: n.certificate,

@@ -36,6 +36,8 @@ func agentCommand() *cobra.Command {
 			}
 			if invalid != nil {
 				log.Error("the configuration is invalid; using the last valid one", "error", invalid)
+			} else if agent.IsRelease(cfg) { // the installed agent, which starts first, may not understand the files
+				log.Debug("leaving the copy of the configuration to the installed agent")
 			} else if err := updateLastConfig(lastConfigDir, path, cfg); err != nil {
 				log.Warn("cannot keep a copy of the configuration; a mistake in it would keep the "+
 					"agent and the database from starting", "error", err)

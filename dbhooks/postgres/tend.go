@@ -61,6 +61,8 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 		}
 		if in.Replica && !in.IsStreaming() { // tendRole updates the configuration
 			e.dialer.PinSource(ctx, cmp.Or(st.Upstream(), st.RemoteAddress))
+		} else if in.Replica {
+			e.dialer.UnpinMovedSource(cmp.Or(st.Upstream(), st.RemoteAddress))
 		}
 		err = errors.Join(err, e.archive.TendQueue(ctx, in, p))
 	}

@@ -87,7 +87,26 @@ func (srv *Server) checkMove(ctx context.Context, old ferryman.Member, req rpc.J
 	if !ok {
 		return rpc.NotLeader{}
 	}
-	return judgeMove(srv.Group.State(), r.View, req, mover, time.Now())
+	s := srv.Group.State()
+	if err := judgeMove(s, r.View, req, mover, time.Now()); err != nil || s.Primary.Node != req.ID {
+		return err
+	}
+	// Without a replica, only a connection shows that the original's database is still serving.
+	db, _ := mover.Service(s.Primary.Slot)
+	for _, was := range old.Services {
+		moved := was.Slot == s.Primary.Slot && !slices.Contains(req.Services, was)
+		if moved && !servesWrites(db) && r.View.Nodes[req.ID].Status.BootID != req.BootID && srv.Accepts(ctx, was.Address) {
+			return fmt.Errorf("%w: a server still accepts connections at %s, the primary's previous address; "+
+				"stop it if this host replaces it", ferryman.ErrConflict, was.Address)
+		}
+	}
+	return nil
+}
+
+// servesWrites reports whether a node's own database is writable. A copy's starts read-only, but
+// its agent may be looking at the original's.
+func servesWrites(db ferryman.ServiceStatus) bool {
+	return db.Instance.Writable && db.Unit.Active && db.Unit.Other == ""
 }
 
 // judgeMove is checkMove for a member that does not answer at its recorded address. mover is the
@@ -103,9 +122,11 @@ func judgeMove(s ferryman.State, view ferryman.View, req rpc.JoinRequest, mover 
 	}
 	db, _ := mover.Service(s.Primary.Slot)
 	isPrimary := s.Primary.Node == req.ID
-	// A database starts read-only, so a copy's is never writable.
-	if isPrimary && db.Instance.Writable && !seen.Reachable {
+	if isPrimary && servesWrites(db) && !seen.Reachable {
 		return nil
+	}
+	if isPrimary && db.Instance.Writable && !servesWrites(db) {
+		return fmt.Errorf("%w: database.address leads to a server that this agent does not run", ferryman.ErrConflict)
 	}
 	silence := aliveWindow
 	if old.Want == ferryman.WantMaintenance {
@@ -113,7 +134,7 @@ func judgeMove(s ferryman.State, view ferryman.View, req rpc.JoinRequest, mover 
 	} else if isPrimary { // by then, an original that is only partitioned has been fenced
 		silence = max(silence, ferryman.Lease{Longest: contacts.LeaseTTL(s)}.Over())
 	}
-	if seen.Reachable || now.Sub(seen.Contact) < silence || now.Sub(view.Since) < silence {
+	if seen.Reachable || now.Sub(seen.Contact) < silence || now.Sub(view.Since) < max(silence, aliveWindow) {
 		return fmt.Errorf("%w: the new address is accepted once %s has stayed unreachable at %s",
 			ferryman.ErrConflict, old.Name, old.Address)
 	}
@@ -147,6 +168,8 @@ func (srv *Server) refuseMove(req rpc.JoinRequest, err error) (rpc.JoinReply, er
 	}
 	if _, again := srv.refused.LoadOrStore(req.BootID, evidence); !again {
 		srv.reportCopy(req)
+		// Before the election, the member's messages may have been redirected to the copy.
+		_ = srv.Group.Raft.Redirect(string(req.ID), srv.Group.State().Members[req.ID].Address, time.Time{})
 	}
 	if req.LastIndex == 0 { // an older agent shows only errors
 		return rpc.JoinReply{}, fmt.Errorf("%w: %w: %w", ferryman.ErrConflict, contacts.ErrCopy, evidence)

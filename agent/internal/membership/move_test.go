@@ -12,7 +12,7 @@ import (
 func TestJudgeMoveOfThePrimary(t *testing.T) {
 	now := time.Now()
 	database := func(in ferryman.Instance) ferryman.NodeStatus {
-		svc := ferryman.ServiceStatus{Instance: in}
+		svc := ferryman.ServiceStatus{Instance: in, Unit: ferryman.UnitState{Active: in.Version != "the original's"}}
 		svc.Slot = "db"
 		return ferryman.NodeStatus{Services: []ferryman.ServiceStatus{svc}}
 	}
@@ -31,6 +31,8 @@ func TestJudgeMoveOfThePrimary(t *testing.T) {
 		{name: "the old host's lease may be running", silent: 8 * time.Second, want: "stayed unreachable"},
 		{name: "after an announced stop", stopped: true},
 		{name: "only the agent has moved", streaming: true, own: ferryman.Instance{Writable: true}},
+		{name: "a copy that looks at the original's database", silent: time.Minute,
+			own: ferryman.Instance{Writable: true, Version: "the original's"}, want: "does not run"},
 		{name: "the old database is serving", stopped: true, streaming: true, want: "still replicates"},
 		{name: "the old address leads to the restarted database", stopped: true, streaming: true,
 			own: ferryman.Instance{Replicas: []string{"n2:5432"}}},

@@ -34,7 +34,9 @@ type Server struct {
 	MaxVoters int
 	Members   *rpc.Members
 	Started   time.Time // when this agent started
-	Log       *slog.Logger
+	// Accepts reports whether a database accepts connections at an address.
+	Accepts func(ctx context.Context, address string) bool
+	Log     *slog.Logger
 
 	refused  sync.Map // the evidence against each copy, by its boot ID
 	lastCopy atomic.Pointer[copyReport]

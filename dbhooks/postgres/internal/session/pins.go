@@ -35,6 +35,16 @@ func (d *Dialer) PinSource(ctx context.Context, from string) {
 	d.pin(sourcePinName, host, hostname.Fallback(ctx, host))
 }
 
+// UnpinMovedSource removes the pin of a source whose name DNS has since moved elsewhere. The WAL
+// receiver would otherwise keep streaming from the previous host.
+func (d *Dialer) UnpinMovedSource(from string) {
+	host, _, _ := net.SplitHostPort(from)
+	pinned, now := d.pinned(sourcePinName, host), hostname.Strings(hostname.Remembered(host))
+	if len(pinned) > 0 && len(now) > 0 && !slices.ContainsFunc(pinned, func(a string) bool { return slices.Contains(now, a) }) {
+		d.pin(sourcePinName, host, nil)
+	}
+}
+
 // pin ignores errors, as on a full disk: PostgreSQL is then left with DNS or the previous pin.
 func (d *Dialer) pin(file, host string, addresses []netip.Addr) {
 	if len(addresses) == 0 {
