@@ -36,6 +36,7 @@ var folders = []struct {
 	{"internal/spelling", nil},
 	{"internal/wait", nil},
 	{"internal/hostname", []string{"internal/wait"}},
+	{"internal/handback", nil},
 	{"internal/operation", []string{"."}},
 	{"internal/redact", []string{"."}},
 	{"internal/dirwatch", nil},
@@ -56,7 +57,7 @@ var folders = []struct {
 	{"dbhooks/ndb/importer", []string{"dbhooks/ndb/internal/configini"}},
 	{"dbhooks/ndb", []string{
 		".", "dbhooks", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
-		"dbhooks/ndb/internal/mgm", "dbhooks/ndb/internal/sqlobjects", "internal/engine", "internal/wait",
+		"dbhooks/ndb/internal/mgm", "dbhooks/ndb/internal/sqlobjects", "internal/engine", "internal/handback", "internal/wait",
 	}},
 	{pg + "testfiles", nil},
 	{pg + "fsutil", []string{"."}},
@@ -88,7 +89,7 @@ var folders = []struct {
 	{pg + "serverconf", []string{
 		".", "dbhooks", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "option", pg + "pgbackrest", pg + "postmaster", pg + "replslot", pg + "report", pg + "session",
-		pg + "subprocess", pg + "wal",
+		pg + "subprocess", pg + "wal", "internal/wait", "internal/handback",
 	}},
 	{pg + "access", []string{
 		".", "dbhooks", pg + "conf", pg + "datadir", pg + "fsutil", pg + "option", pg + "postmaster",
@@ -130,13 +131,13 @@ var folders = []struct {
 		pg + "replslot", pg + "report", pg + "server", pg + "serverconf", pg + "session",
 	}},
 	{"dbhooks/postgres", []string{
-		".", "dbhooks", "internal/backupstore", "internal/engine", pg + "access", pg + "archiving",
+		".", "dbhooks", "internal/backupstore", "internal/engine", "internal/handback", pg + "access", pg + "archiving",
 		pg + "backup", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "monitor", pg + "option", pg + "postmaster", pg + "preflight", pg + "repair",
 		pg + "replication", pg + "report", pg + "server", pg + "serverconf", pg + "session", pg + "standby",
 	}},
 	{"dbhooks/redis/internal/acl", nil},
-	{"dbhooks/redis", []string{".", "dbhooks", "dbhooks/redis/internal/acl", "internal/engine"}},
+	{"dbhooks/redis", []string{".", "dbhooks", "dbhooks/redis/internal/acl", "internal/engine", "internal/handback"}},
 	{"internal/engine/builtin", []string{
 		"dbhooks/demodb", "dbhooks/exec", "dbhooks/ndb", "dbhooks/postgres", "dbhooks/redis", "internal/engine",
 	}},
@@ -156,7 +157,7 @@ var folders = []struct {
 	{"agent/hooks", []string{".", "dbhooks/exec"}},
 	{"agent/text", nil},
 	{"agent/config", []string{".", "agent/hooks", "agent/text", "internal/engine", "internal/engine/builtin", "internal/spelling"}},
-	{"agent/setup", []string{"agent/config", "internal/engine", "internal/engine/builtin"}},
+	{"agent/setup", []string{".", "agent/config", "internal/handback", "internal/engine", "internal/engine/builtin"}},
 	{"agent/telemetry", []string{"."}},
 	{"agent/state", []string{".", "upgrade", "internal/engine/builtin", "internal/operation"}},
 	{"agent/plan/internal/steplog", []string{"."}},
@@ -178,7 +179,8 @@ var folders = []struct {
 		"internal/dirwatch", "internal/settle",
 	}},
 	{"agent/patroni", []string{".", "agent/text"}},
-	{"agent/installer", []string{".", "agent/config", "agent/source", "agent/text", "upgrade/install"}},
+	{"agent/installer", []string{".", "agent/config", "agent/source", "agent/text", "upgrade/install",
+		"internal/engine", "internal/engine/builtin"}},
 	{"agent/sentinel", nil},
 	{"agent/guard", []string{".", "agent/hooks", "agent/sentinel", "dbhooks", "systemd", "internal/wait"}},
 	{"agent/lease", []string{"."}},
@@ -189,7 +191,7 @@ var folders = []struct {
 	{"agent/internal/search", []string{".", "agent/plan", "agent/reconcile", "agent/state"}},
 	{"internal/database", []string{
 		".", "agent/config", "agent/runner", "agent/text", "dbhooks", "internal/engine",
-		"internal/engine/builtin", "systemd", "upgrade/install",
+		"internal/engine/builtin", "internal/handback", "systemd", "upgrade/install",
 	}},
 	{"agent/internal/datadir", []string{".", "agent/runner"}},
 	{"agent/internal/launcher", []string{
@@ -236,7 +238,7 @@ var folders = []struct {
 	{"agent/internal/dispatch", []string{".", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/peers"}},
 	{"agent/internal/statusboard", []string{"."}},
 	{"agent/internal/dupcheck", []string{".", "agent/rpc", "agent/internal/membership", "agent/internal/peers"}},
-	{"agent/internal/resume", []string{".", "internal/election", "agent/rpc", "agent/internal/observe", "internal/wait"}},
+	{"agent/internal/resume", []string{".", "internal/election", "internal/handback", "agent/rpc", "agent/internal/observe", "internal/wait"}},
 	{"agent", []string{
 		".", "agent/cluster", "agent/config", "agent/guard", "agent/identity", "agent/installer",
 		"agent/plan",
@@ -287,7 +289,7 @@ var folders = []struct {
 		"internal/engine", "internal/engine/builtin", "internal/render", "upgrade",
 	}},
 	{"cmd/agent", []string{
-		"internal/engine", "dbhooks/ndb/importer", "internal/database",
+		"internal/engine", "dbhooks/ndb/importer", "internal/database", "internal/handback",
 		"internal/fleet", "internal/redact",
 		"agent/plan", "agent/state", "cmd/agent/internal/edit", "cmd/agent/internal/when", "internal/engine/builtin",
 		".", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/render",
@@ -332,7 +334,7 @@ var modules = map[string][]string{
 	"github.com/spf13/viper":                    {"agent/config"},
 	"go.etcd.io/bbolt":                          {"agent/cluster", "internal/fleetstore"},
 	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", "cmd/agent", "cmd/agent/internal/edit"},
-	"golang.org/x/sys":                          {"internal/dirwatch", "agent/guard", "agent/rpc", pg + "datadir", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
+	"golang.org/x/sys":                          {"internal/dirwatch", "agent/guard", "agent/rpc", "internal/handback", pg + "datadir", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {"cmd/agent"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
 	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "agent/internal/peers"},

@@ -52,8 +52,11 @@ func openHost(
 		}
 		h.units = bus
 		options.Packages = installer.Client{
-			Run: installer.RunDir, State: installer.StateDir,
-			Envelope: envelope, Once: bus.Once, Look: installedVersion,
+			Run: cfg.Instance.RunDir(), State: installer.StateDirOf(cfg.Instance), Instance: cfg.Instance,
+			Envelope: envelope, Once: bus.Once,
+			Look: func(ctx context.Context, name string) (string, error) {
+				return installedVersion(ctx, cfg.Instance, name)
+			},
 		}
 	} else if h.units, err = systemd.NewSupervisor(filepath.Join(cfg.DataDir, "units"), log); err != nil {
 		return h, err
@@ -97,8 +100,8 @@ func openHost(
 }
 
 // installedVersion asks the host's package manager for the version of a package.
-func installedVersion(ctx context.Context, name string) (string, error) {
-	tool, err := install.ToolOf(install.OnHost{}, install.Keep(installer.KeepDir(installer.StateDir)))
+func installedVersion(ctx context.Context, i config.Instance, name string) (string, error) {
+	tool, err := install.ToolOf(install.OnHost{}, install.Keep(installer.KeepDir(installer.StateDirOf(i))))
 	if err != nil {
 		return "", err
 	}

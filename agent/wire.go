@@ -124,7 +124,8 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		n.controller.SetCluster(clusterName)
 	}
 
-	n.pending = &launcher.PendingUpgrade{Running: n.deps.Version, Changed: n.statusChanged}
+	n.pending = &launcher.PendingUpgrade{Running: n.deps.Version, Changed: n.statusChanged,
+		File: n.cfg.Instance.Qualify(launcher.RestartRequiredFile)}
 	n.configCheck = &configCheck{check: n.deps.CheckConfig, changed: n.statusChanged}
 	n.names = &hostname.Watcher{
 		DataDir: cfg.DataDir, Addresses: func() []string { return n.addressesInUse(known) },

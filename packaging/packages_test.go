@@ -128,6 +128,24 @@ func TestTheAgentIsAlwaysStartedAgain(t *testing.T) {
 	}
 }
 
+// A named instance must get every fix and every restriction of the default one.
+func TestTemplatesMatchTheDefaultUnits(t *testing.T) {
+	t.Parallel()
+	plain := strings.NewReplacer(", instance %i", "", " --instance %i", "", "instances/%i/", "", "@%i", "")
+	for _, name := range []string{"ferryman", "ferryman-guard"} {
+		_, want, _ := strings.Cut(must(t, "cat", "systemd/"+name+".service"), "[Unit]")
+		_, template, _ := strings.Cut(must(t, "cat", "systemd/"+name+"@.service"), "[Unit]")
+		if plain.Replace(template) != want {
+			t.Errorf("%s@.service differs from %[1]s.service in more than the instance's name", name)
+		}
+		for _, shared := range []string{"/run/ferryman/", "Directory=ferryman\n", "restart-required\n", "guard.service"} {
+			if strings.Contains(template, shared) {
+				t.Errorf("%s@.service uses %q of the default instance", name, shared)
+			}
+		}
+	}
+}
+
 func TestPackagesAreReproducible(t *testing.T) {
 	t.Parallel()
 	for _, format := range []string{"deb", "rpm", "apk", "pkg.tar.zst"} {

@@ -26,6 +26,9 @@ const (
 
 // Config is the configuration of one agent. Cluster-wide settings belong to the desired state.
 type Config struct {
+	// Instance is not a setting: it follows from the path of the configuration file.
+	Instance Instance `yaml:"-"`
+
 	Node Node `yaml:"node"`
 	// DataDir holds the agent's durable state: its ID, the Raft log and its journals.
 	DataDir string `yaml:"data_dir"`

@@ -23,8 +23,11 @@ const envPrefix = "FERRYMAN_"
 // Load reads an agent's configuration from the file at path, then from its drop-ins (agent.d/*.yaml
 // for agent.yaml) in name order, then from environ, which has the form of os.Environ. An invalid
 // configuration is reported as Problems.
-func Load(path string, environ []string) (Config, error) {
-	c := Default()
+func Load(path string, environ []string) (Config, error) { return InstanceOf(path).Load(path, environ) }
+
+// Load is like the function Load, for a file that may be outside the instance's directory.
+func (i Instance) Load(path string, environ []string) (Config, error) {
+	c := i.Default()
 	origin, err := load(&c, path, environ)
 	if err != nil {
 		return c, err

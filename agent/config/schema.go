@@ -31,6 +31,9 @@ func schemaOf(t reflect.Type) schema {
 func (s schema) add(prefix string, t reflect.Type) {
 	for f := range t.Fields() {
 		name, _, _ := strings.Cut(f.Tag.Get("yaml"), ",")
+		if name == "-" {
+			continue
+		}
 		key := prefix + name
 		s[key] = f.Type
 		if f.Type.Kind() == reflect.Struct {

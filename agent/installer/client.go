@@ -9,12 +9,14 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/config"
 	"ferryman/upgrade/install"
 )
 
 // Client is the agent's side of the installer. It implements [install.Packages].
 type Client struct {
 	Run, State string // RunDir and StateDir
+	Instance   config.Instance
 	// Envelope returns the active signed desired state, or nil if signing is not used.
 	Envelope func() []byte
 	// Once runs a oneshot unit to completion.
@@ -68,8 +70,8 @@ func (c Client) runRequest(ctx context.Context, verb Verb, key string, p ferryma
 		return fmt.Errorf("cannot write the request for the package installer: %w", err)
 	}
 	defer os.Remove(path)
-	began := time.Now()
-	failed := c.Once(ctx, r.Unit())
+	began, unit := time.Now(), c.Instance.InstallerPrefix()+r.String()+".service"
+	failed := c.Once(ctx, unit)
 	if failed == nil {
 		return nil
 	}
@@ -87,7 +89,7 @@ func (c Client) runRequest(ctx context.Context, verb Verb, key string, p ferryma
 	default: // the request succeeded, but systemd could not report that
 		return nil
 	}
-	failed = fmt.Errorf("%w; see journalctl -u %s", failed, r.Unit())
+	failed = fmt.Errorf("%w; see journalctl -u %s", failed, unit)
 	if ctx.Err() != nil {
 		return failed
 	}

@@ -74,7 +74,7 @@ func ParseRequest(text string) (Request, error) {
 // String returns the instance name of the unit.
 func (r Request) String() string { return string(r.Verb) + "-" + r.id }
 
-// Unit returns the name of the unit that performs the request.
+// Unit returns the name of the unit that performs the request for the default instance.
 func (r Request) Unit() string { return "ferryman-install@" + r.String() + ".service" }
 
 func (r Request) document(run string) string {

@@ -30,6 +30,10 @@ type Root struct {
 	Environ []string
 	// Manager returns the host's package manager, or an error if there is none.
 	Manager func() (Manager, error)
+	// Neighbours, if set, returns the host's other instances. Installed is then needed too, and
+	// returns the installed version of a package.
+	Neighbours func() ([]config.Config, error)
+	Installed  func(ctx context.Context, name string) (string, error)
 }
 
 // Manager installs packages as root.
@@ -53,6 +57,9 @@ const (
 func (r Root) Do(ctx context.Context, text string) error {
 	req, err := ParseRequest(text)
 	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(r.State, 0o755); err != nil {
 		return err
 	}
 	unlock, err := r.lock()
@@ -108,6 +115,9 @@ func (r Root) makeRoom(req Request) error {
 
 func (r Root) do(ctx context.Context, req Request) error {
 	p, keep, err := r.authorizeRequest(req)
+	if err == nil {
+		err = r.checkUnshared(ctx, p)
+	}
 	var manager Manager
 	if err == nil {
 		manager, err = r.Manager()

@@ -19,6 +19,7 @@ import (
 const (
 	unitsDir   = "/etc/systemd/system"
 	dropIn     = "60-ferryman.conf"
+	anyDropIn  = "60-ferryman*.conf" // of any instance
 	polkitRule = "/etc/polkit-1/rules.d/60-ferryman.rules"
 	restarts   = "/etc/needrestart/conf.d/60-ferryman.conf"
 
@@ -29,7 +30,10 @@ const (
 // file is a file that setup writes.
 type file struct{ path, content string }
 
-func dropInOf(unit string) string { return filepath.Join(unitsDir, unit+".d", dropIn) }
+// dropInFor returns the path of an instance's drop-in for a unit.
+func dropInFor(i config.Instance, unit string) string {
+	return filepath.Join(unitsDir, unit+".d", i.Qualify(dropIn))
+}
 
 const header = "# Written by `ferryman setup`, which overwrites manual changes. " +
 	"Remove it with `ferryman setup --remove`.\n"
@@ -75,8 +79,10 @@ func roleOrder(db *database, all []*database) string {
 // files returns the files that the host needs for cfg. dbs is empty unless systemd supervises the
 // databases.
 func files(cfg config.Config, configPath string, dbs []*database) []file {
+	i := cfg.Instance
+	header := strings.Replace(header, " --remove", i.Flag()+" --remove", 1)
 	// The packaged units already make these writable.
-	own := []string{"/var/lib/ferryman", "/run/ferryman"}
+	own := []string{i.StateDir(), i.RunDir()}
 	var writes []string
 	add := func(paths ...string) {
 		for _, p := range paths {
@@ -102,23 +108,23 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 			return nil
 		}
 		head := header
-		if configPath != DefaultConfig {
+		if i == "" && configPath != DefaultConfig {
 			head += configComment + escape(configPath) + "\n"
 		}
-		return []file{{dropInOf(config.AgentUnit), head + "[Service]\n" + writable(writes)}}
+		return []file{{dropInFor(i, i.AgentUnit()), head + "[Service]\n" + writable(writes)}}
 	}
 	var all []file
 	keep := header
 	for _, db := range dbs {
 		add(db.layout.Volumes...)
 		add(db.layout.ConfigDirs...)
-		all = append(all, file{dropInOf(db.unit), databaseDropIn(configPath, db, len(dbs) > 1) +
+		all = append(all, file{dropInFor(i, db.unit), header + databaseDropIn(i, configPath, db, len(dbs) > 1) +
 			writable(cfg.Backups.Directories) + roleOrder(db, dbs)})
 		units = append(units, db.unit)
 		keep += fmt.Sprintf("$nrconf{override_rc}{qr(^%s$)} = 0;\n", regexp.QuoteMeta(db.unit))
 	}
 	if dbs[0].hasRoles() {
-		all = append(all, file{dropInOf("multi-user.target"), header + "[Unit]\n" +
+		all = append(all, file{dropInFor(i, "multi-user.target"), header + "[Unit]\n" +
 			"# The database decides by itself whether it can serve, so it starts even without a Raft quorum.\n" +
 			"Wants=" + strings.Join(units, " ") + "\n"})
 	}
@@ -129,10 +135,10 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 	who := fmt.Sprintf("[Service]\n# Run as the database user, to manage its files and signal its processes.\n"+
 		"User=%s\n", dbs[0].user)
 	return append(all,
-		file{dropInOf(config.AgentUnit), header + first + who + writable(writes) + backupToolAccess(dbs)},
-		file{dropInOf(config.GuardUnit), header + who + writable(data)},
-		file{polkitRule, rule(dbs[0].user, units)},
-		file{restarts, keep},
+		file{dropInFor(i, i.AgentUnit()), header + first + who + writable(writes) + backupToolAccess(dbs)},
+		file{dropInFor(i, i.GuardUnit()), header + who + writable(data)},
+		file{i.Qualify(polkitRule), strings.ReplaceAll(header, "#", "//") + rule(i, dbs[0].user, units)},
+		file{i.Qualify(restarts), keep},
 	)
 }
 
@@ -158,12 +164,16 @@ func unescape(path string) string {
 		`\x0a`, "\n", `\x0d`, "\r").Replace(path)
 }
 
+// commandKeys are the settings that make up a unit's commands.
+var commandKeys = []string{
+	"ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost",
+}
+
 // databaseDropIn replaces the unit's command with `ferryman database`, which starts the server
 // read-only. If the node has several services, the command names its service.
-func databaseDropIn(configPath string, db *database, several bool) string {
+func databaseDropIn(i config.Instance, configPath string, db *database, several bool) string {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	b.WriteString(header)
 	line("[Unit]")
 	line("# Ferryman limits the restart rate itself.")
 	line("StartLimitIntervalSec=0")
@@ -184,13 +194,11 @@ func databaseDropIn(configPath string, db *database, several bool) string {
 	line("Restart=no")
 	line("RestartForceExitStatus=")
 	line("PIDFile=")
-	for _, key := range []string{
-		"ExecCondition", "ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost",
-	} {
+	for _, key := range commandKeys {
 		line("%s=", key)
 	}
-	command := "/usr/bin/ferryman database"
-	if configPath != DefaultConfig {
+	command := "/usr/bin/ferryman database" + i.Flag()
+	if i == "" && configPath != DefaultConfig {
 		command += " --config " + escape(configPath)
 	}
 	if several {
@@ -234,7 +242,7 @@ const enabledBefore = "X-Ferryman-EnabledBefore"
 
 // rule returns the polkit rule that lets the agent's user control the database and guard units, and
 // start the installer, which does its own authorization.
-func rule(user string, units []string) string {
+func rule(i config.Instance, user string, units []string) string {
 	quote := func(s string) string { raw, _ := json.Marshal(s); return string(raw) }
 	var named []string
 	for _, unit := range units {
@@ -244,27 +252,28 @@ func rule(user string, units []string) string {
 	if len(named) > 1 {
 		one = "(" + one + ")"
 	}
-	return strings.ReplaceAll(header, "#", "//") + fmt.Sprintf(`polkit.addRule(function (action, subject) {
+	return fmt.Sprintf(`polkit.addRule(function (action, subject) {
 	if (action.id != "org.freedesktop.systemd1.manage-units" || subject.user != %s) {
 		return;
 	}
 	var unit = action.lookup("unit"), verb = action.lookup("verb");
 	if (%s && ["start", "stop", "restart", "kill"].indexOf(verb) >= 0 ||
 		unit == %s && ["start", "stop", "restart"].indexOf(verb) >= 0 ||
-		/^ferryman-install@(stage|switch)-[0-9a-f]{64}\.service$/.test(unit) && verb == "start") {
+		/^%s(stage|switch)-[0-9a-f]{64}\.service$/.test(unit) && verb == "start") {
 		return polkit.Result.YES;
 	}
 });
-`, quote(user), one, quote(config.GuardUnit))
+`, quote(user), one, quote(i.GuardUnit()), i.InstallerPrefix())
 }
 
-// written returns the existing files of any previous setup.
-func written(root string) ([]string, error) {
-	found, err := filepath.Glob(filepath.Join(root, unitsDir, "*.d", dropIn))
+// written returns the existing files of any previous setup of the instance.
+func (h Host) written() ([]string, error) {
+	root, i := h.Root, h.Instance
+	found, err := filepath.Glob(filepath.Join(root, dropInFor(i, "*")))
 	if err != nil {
 		return nil, err
 	}
-	for _, path := range []string{polkitRule, restarts} {
+	for _, path := range []string{i.Qualify(polkitRule), i.Qualify(restarts)} {
 		if _, err := os.Lstat(filepath.Join(root, path)); err == nil {
 			found = append(found, filepath.Join(root, path))
 		} else if !errors.Is(err, os.ErrNotExist) {

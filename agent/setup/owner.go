@@ -26,11 +26,11 @@ type previous struct {
 
 // readPrevious returns nil if the host has not been set up.
 func (h Host) readPrevious() (*previous, error) {
-	paths, err := written(h.Root)
+	paths, err := h.written()
 	if err != nil || len(paths) == 0 {
 		return nil, err
 	}
-	p := &previous{config: DefaultConfig}
+	p := &previous{config: h.Instance.ConfigFile()}
 	for _, path := range paths {
 		if filepath.Base(filepath.Dir(filepath.Dir(path))) != filepath.Base(unitsDir) {
 			continue
@@ -55,7 +55,7 @@ func unitOf(dropIn string) string {
 }
 
 func (p *previous) isFor(configPath string) bool {
-	return filepath.Clean(p.config) == filepath.Clean(escape(configPath))
+	return config.InstanceOf(configPath) != "" || filepath.Clean(p.config) == filepath.Clean(escape(configPath))
 }
 
 // checkSameCluster refuses to replace the files that another configuration's cluster depends on. A
@@ -75,16 +75,16 @@ func (h Host) checkSameCluster(cfg config.Config, configPath string, dbs []*data
 		return nil
 	}
 	return fmt.Errorf("nothing was written: this host is set up for the cluster in %s, which depends on the "+
-		"files that would be replaced; to replace that cluster, first run `ferryman setup --remove`",
+		"files that would be replaced; for a second cluster, use a named instance (--instance); "+
+		"to replace the first, run `ferryman setup --remove`",
 		unescape(p.config))
 }
 
-// CheckRemove returns an error if Remove would delete the files of another configuration.
-func (h Host) CheckRemove(configPath string) error {
+// CheckConfig returns an error if the instance was set up for another configuration.
+func (h Host) CheckConfig(configPath string) error {
 	p, err := h.readPrevious()
 	if err != nil || p == nil || p.isFor(configPath) {
 		return err
 	}
-	return fmt.Errorf("nothing was removed: this host is set up for %s, not for %s; to undo that setup, "+
-		"leave out --config", unescape(p.config), configPath)
+	return fmt.Errorf("this host is set up for %s, not for %s; check --config", unescape(p.config), configPath)
 }

@@ -11,6 +11,8 @@ import (
 	"ferryman/agent/config"
 )
 
+func dropInOf(unit string) string { return dropInFor("", unit) }
+
 // image is the directory of a host with these files.
 func image(t *testing.T, files map[string]string) string {
 	t.Helper()

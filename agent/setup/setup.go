@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -26,6 +27,8 @@ const DefaultConfig = "/etc/ferryman/agent.yaml"
 type Host struct {
 	Root string // the root directory of an image, or "" for this host
 	Out  io.Writer
+	// Instance selects the instance for the methods that take no configuration.
+	Instance config.Instance
 	// Engines describes the engine of each service, by service name.
 	Engines map[string]Engine
 
@@ -74,23 +77,16 @@ func (h Host) skip(format string, args ...any) bool {
 }
 
 func (h Host) apply(cfg config.Config, configPath string) error {
-	var dbs []*database
-	for _, d := range cfg.All() {
-		if d.Supervisor != config.SupervisorSystemd {
-			continue
-		}
-		db, err := h.inspectUnit(d)
-		if err != nil {
-			return err
-		}
-		if len(dbs) > 0 && db.user != dbs[0].user {
-			return fmt.Errorf("unit %s runs as user %s, but %s runs as %s; the agent and all database "+
-				"units of a host must run as one user; set User= in a drop-in",
-				db.unit, db.user, dbs[0].unit, dbs[0].user)
-		}
-		dbs = append(dbs, db)
+	h.Instance = cfg.Instance
+	if h.exists(handBackFile(h.Instance)) {
+		return fmt.Errorf("nothing was written: the database was handed back to its operator; to manage "+
+			"it again, first remove %s", handBackFile(h.Instance))
 	}
-	if err := h.checkSameCluster(cfg, configPath, dbs); err != nil {
+	dbs, err := h.inspectUnits(cfg)
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(h.checkSameCluster(cfg, configPath, dbs), h.checkNeighbours(cfg, dbs)); err != nil {
 		return err
 	}
 	for _, db := range dbs {
@@ -99,7 +95,7 @@ func (h Host) apply(cfg config.Config, configPath string) error {
 		}
 	}
 	want := files(cfg, configPath, dbs)
-	stale, err := written(h.Root)
+	stale, err := h.written()
 	if err != nil {
 		return err
 	}
@@ -117,6 +113,11 @@ func (h Host) apply(cfg config.Config, configPath string) error {
 	}
 	if len(dbs) > 0 {
 		if err := h.grantAccess(cfg, dbs); err != nil {
+			return err
+		}
+	} else if h.Instance != "" && !h.active(h.Instance.AgentUnit()) {
+		// The package creates this directory only for the default instance.
+		if err := h.ensureOwner(ownUser, h.Instance.StateDir(), true); err != nil {
 			return err
 		}
 	}
@@ -143,6 +144,26 @@ func (h Host) apply(cfg config.Config, configPath string) error {
 	return err
 }
 
+// inspectUnits returns the services of cfg that systemd runs.
+func (h Host) inspectUnits(cfg config.Config) (dbs []*database, err error) {
+	for _, d := range cfg.All() {
+		if d.Supervisor != config.SupervisorSystemd {
+			continue
+		}
+		db, err := h.inspectUnit(d)
+		if err != nil {
+			return nil, err
+		}
+		if len(dbs) > 0 && db.user != dbs[0].user {
+			return nil, fmt.Errorf("unit %s runs as user %s, but %s runs as %s; the agent and all database "+
+				"units of a host must run as one user; set User= in a drop-in",
+				db.unit, db.user, dbs[0].unit, dbs[0].user)
+		}
+		dbs = append(dbs, db)
+	}
+	return dbs, nil
+}
+
 // grantAccess gives the database user the group and the directories that it needs.
 func (h Host) grantAccess(cfg config.Config, dbs []*database) error {
 	user := dbs[0].user
@@ -162,9 +183,10 @@ func (h Host) grantAccess(cfg config.Config, dbs []*database) error {
 			return err
 		}
 	}
-	if h.active(config.AgentUnit) {
+	if h.active(h.Instance.AgentUnit()) {
 		if *h.changed && !h.checking {
-			h.printf("%s is running; restart it to apply these changes (it will run as user %s)", config.AgentUnit, user)
+			h.printf("%s is running; restart it to apply these changes (it will run as user %s)",
+				h.Instance.AgentUnit(), user)
 		}
 		return nil
 	}
@@ -174,7 +196,7 @@ func (h Host) grantAccess(cfg config.Config, dbs []*database) error {
 // Remove undoes Apply and re-enables the database units that were enabled before. It can be
 // repeated after a failure, because the files that record the old state are removed last.
 func (h Host) Remove() error {
-	paths, err := written(h.Root)
+	paths, err := h.written()
 	if err != nil {
 		return err
 	}
@@ -183,18 +205,14 @@ func (h Host) Remove() error {
 		return h.reload()
 	}
 	var enable []string
-	left := ""
+	left := agentUser(filepath.Join(h.Root, dropInFor(h.Instance, h.Instance.AgentUnit())))
 	for _, path := range paths {
 		raw, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
-		unit := unitOf(path)
 		if strings.Contains(string(raw), enabledBefore+"=yes\n") {
-			enable = append(enable, unit)
-		}
-		if _, rest, ok := strings.Cut(string(raw), "\nUser="); ok && unit == config.AgentUnit {
-			left, _, _ = strings.Cut(rest, "\n")
+			enable = append(enable, unitOf(path))
 		}
 	}
 	for _, unit := range enable {
@@ -202,7 +220,7 @@ func (h Host) Remove() error {
 			return err
 		}
 	}
-	if left != "" {
+	if left != "" && !h.usedByNeighbour(left) {
 		if _, err := h.run("gpasswd", append(h.chroot("-Q"), "-d", left, group)...); err == nil {
 			h.printf("removed user %s from group %s", left, group)
 		}
@@ -254,6 +272,9 @@ func (h Host) inspectUnit(d config.Database) (*database, error) {
 			return nil, err
 		}
 		db.stops = db.stops[1+lastEmpty(db.stops):]
+		if h.Instance != "" { // a packaged unit's command would address the default instance
+			db.stops = slices.DeleteFunc(db.stops, runsFerryman)
+		}
 	}
 	if kind, err := setting(h.Root, unit, path, "Type"); err != nil {
 		return nil, err
@@ -289,7 +310,7 @@ func (h Host) inspectUnit(d config.Database) (*database, error) {
 	}
 	// An existing drop-in records whether the unit was enabled before the first setup. Ask systemd
 	// only if there is none.
-	before, err := os.ReadFile(filepath.Join(h.Root, dropInOf(unit)))
+	before, err := os.ReadFile(filepath.Join(h.Root, dropInFor(h.Instance, unit)))
 	switch {
 	case err == nil:
 		db.enabled = strings.Contains(string(before), enabledBefore+"=yes\n")
@@ -299,6 +320,11 @@ func (h Host) inspectUnit(d config.Database) (*database, error) {
 		return nil, err
 	}
 	return db, nil
+}
+
+// runsFerryman reports whether a unit's command is `ferryman database`.
+func runsFerryman(command string) bool {
+	return strings.Contains(command, "/usr/bin/ferryman database")
 }
 
 // lastEmpty returns the index of the last empty value, which resets a list in systemd, or -1.
@@ -352,7 +378,7 @@ func (h Host) drop(path string) error {
 	if err := os.Remove(path); err != nil {
 		return err
 	}
-	if filepath.Base(path) == dropIn {
+	if filepath.Base(path) == h.Instance.Qualify(dropIn) {
 		_ = os.Remove(filepath.Dir(path))
 	}
 	h.printf("removed %s", path)

@@ -51,7 +51,7 @@ func findUnit(root, unit string) (name, path string, err error) {
 }
 
 // setting returns the last value of a key in the [Service] section of the unit's file and its
-// drop-ins, ignoring setup's own drop-in.
+// drop-ins, ignoring Ferryman's own drop-ins.
 func setting(root, unit, path, key string) (string, error) {
 	all, err := settings(root, unit, path, key)
 	if err != nil || len(all) == 0 {
@@ -78,7 +78,7 @@ func settings(root, unit, path, key string) (all []string, err error) {
 		}
 	}
 	for _, f := range files {
-		if filepath.Base(f) == dropIn {
+		if ours, _ := filepath.Match(anyDropIn, filepath.Base(f)); ours || filepath.Base(f) == standaloneDropIn {
 			continue
 		}
 		raw, err := os.ReadFile(f)

@@ -22,7 +22,7 @@ func agentCommand() *cobra.Command {
 	var path string
 	c := &cobra.Command{Use: "agent", Short: "Run the agent on this node", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			cfg, invalid, err := loadConfigOrLast(lastConfigDir, path)
+			cfg, invalid, err := loadConfigOrLast(lastConfigDir(path), path)
 			if err != nil {
 				return err
 			}
@@ -38,7 +38,7 @@ func agentCommand() *cobra.Command {
 				log.Error("the configuration is invalid; using the last valid one", "error", invalid)
 			} else if agent.IsRelease(cfg) { // the installed agent, which starts first, may not understand the files
 				log.Debug("leaving the copy of the configuration to the installed agent")
-			} else if err := updateLastConfig(lastConfigDir, path, cfg); err != nil {
+			} else if err := updateLastConfig(lastConfigDir(path), path, cfg); err != nil {
 				log.Warn("cannot keep a copy of the configuration; a mistake in it would keep the "+
 					"agent and the database from starting", "error", err)
 			}

@@ -41,7 +41,7 @@ func (k *console) path(c *cobra.Command) (string, error) {
 		return "", usage("--timeout %s: must be positive", k.timeout)
 	case k.socket != "":
 		return k.socket, nil
-	case os.Getenv(socketEnv) != "":
+	case os.Getenv(socketEnv) != "" && !c.Flags().Changed("instance"):
 		return os.Getenv(socketEnv), nil
 	}
 	cfg, err := loadConfig(k.config)
@@ -52,7 +52,7 @@ func (k *console) path(c *cobra.Command) (string, error) {
 		return "", err
 	}
 	// The agent may be running even if its configuration is invalid or unreadable.
-	return config.Default().ControlSocket, nil
+	return config.InstanceOf(k.config).Default().ControlSocket, nil
 }
 
 // with calls f with a connection to the agent, and adds advice to its error.
@@ -85,8 +85,8 @@ func (k *console) explain(c *cobra.Command, path string, err error) error {
 	case err == nil || errors.As(err, &status):
 		return err
 	case isNotListening(err):
-		return exitStatus{exitUnreachable, fmt.Errorf("%w on %s; check `systemctl status ferryman`, "+
-			"or pass its control_socket with --socket", errAbsent, path)}
+		return exitStatus{exitUnreachable, fmt.Errorf("%w on %s; check `systemctl status %s`, "+
+			"or pass its control_socket with --socket", errAbsent, path, agentUnit(k.config))}
 	case errors.Is(err, fs.ErrPermission):
 		return exitStatus{exitUnreachable,
 			fmt.Errorf("user %d %w on %s: run as root, as the agent's user, or as a member of the socket's group",

@@ -19,7 +19,7 @@ func databaseCommand() *cobra.Command {
 	var stop bool
 	c := &cobra.Command{Use: "database", Short: "Start this node's database without accepting writes", Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			cfg, invalid, err := loadConfigInUse(lastConfigDir, path)
+			cfg, invalid, err := loadConfigInUse(lastConfigDir(path), path)
 			if err != nil {
 				return invalidInput(err)
 			}

@@ -57,12 +57,15 @@ digits.`,
 			_, err = fmt.Fprintf(c.OutOrStdout(), `cluster %s, first node %s
 
 Next:
-  systemctl enable --now ferryman   start the agent here (or: ferryman agent --config %s)
+  systemctl enable --now %s   start the agent here (or: ferryman agent --config %s)
   ferryman status                   see the cluster
 For every other node:
   ferryman certs token              here: prints a token, which admits one node
   ferryman join                     there: asks for the token; then start its agent
-`, id, cfg.Node.Name, path)
+`, id, cfg.Node.Name, agentUnit(path), path)
+			if err == nil && cfg.Instance != "" {
+				_, err = fmt.Fprintf(c.OutOrStdout(), "Add%s to each ferryman command.\n", cfg.Instance.Flag())
+			}
 			return err
 		}}
 	configFlag(c, &path)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"ferryman/agent/config"
 	"ferryman/agent/installer"
 	"ferryman/agent/setup"
 	"ferryman/upgrade/install"
@@ -15,30 +17,51 @@ import (
 
 // installCommand is what ferryman-install@.service runs, as root.
 func installCommand() *cobra.Command {
-	var instance string
+	var unitInstance string
 	c := &cobra.Command{Use: "install", Short: "Download or install a package as root for the agent",
 		Hidden: true, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			if os.Geteuid() != 0 {
 				return errors.New("install is an internal command that only ferryman-install@.service may run")
 			}
-			r := installer.Root{Run: installer.RunDir, State: installer.StateDir,
-				List: installer.List, Config: setup.DefaultConfig, Environ: environment(),
-				Manager: packageManager}
-			if err := r.Do(c.Context(), instance); err != nil {
+			i, request, err := installer.SplitRequest(unitInstance)
+			if err == nil {
+				err = rootInstaller(i).Do(c.Context(), request)
+			}
+			if err != nil {
 				return fmt.Errorf("install: %w", err)
 			}
 			return nil
 		}}
-	c.Flags().StringVar(&instance, "instance", "", "name of the systemd unit instance, which identifies "+
+	c.Flags().StringVar(&unitInstance, "instance", "", "name of the systemd unit instance, which identifies "+
 		"the installation request")
 	_ = c.MarkFlagRequired("instance") // fails only for an undefined flag
 	return c
 }
 
+func rootInstaller(i config.Instance) installer.Root {
+	return installer.Root{
+		Run: i.RunDir(), State: installer.StateDirOf(i), List: installer.ListOf(i),
+		Config: i.ConfigFile(), Environ: environment(),
+		Manager:    func() (installer.Manager, error) { return packageManager(i) },
+		Neighbours: setup.Host{Instance: i}.Neighbours,
+		Installed: func(ctx context.Context, name string) (string, error) {
+			m, err := packageManager(i)
+			if err != nil {
+				return "", err
+			}
+			return m.Tool.Installed(ctx, name)
+		},
+	}
+}
+
+func packageCache(i config.Instance) install.Keep {
+	return install.Keep(installer.KeepDir(installer.StateDirOf(i)))
+}
+
 // packageManager returns this host's package manager.
-func packageManager() (installer.Manager, error) {
-	host, keep := install.OnHost{}, install.Keep(installer.KeepDir(installer.StateDir))
+func packageManager(i config.Instance) (install.Manager, error) {
+	host, keep := install.OnHost{}, packageCache(i)
 	tool, err := install.ToolOf(host, keep)
 	return install.Manager{Keep: keep, Host: host, Patience: 30 * time.Second, Tool: tool}, err
 }

@@ -91,7 +91,8 @@ known to the api-server.`,
 			if err := rpc.Enroll(ctx, cfg.TLS.Dir, cfg.Node.Name, token, addresses); err != nil {
 				return err
 			}
-			say(c, "%s received its certificate; start the agent with `systemctl enable --now ferryman`", cfg.Node.Name)
+			say(c, "%s received its certificate; start the agent with `systemctl enable --now %s`",
+				cfg.Node.Name, agentUnit(path))
 			return nil
 		}}
 	configFlag(c, &path)

@@ -16,10 +16,13 @@ import (
 	"ferryman/internal/atomicfile"
 )
 
-// The database's unit reads the agent's configuration at every start, and a primary needs its
-// agent. A mistake that lies dormant until a reboot must not keep either down, so the agent keeps a
-// copy of what it loaded. The copy's place cannot depend on the configuration.
-const lastConfigDir = "/var/lib/ferryman/last-config"
+// lastConfigDir returns where the agent keeps a copy of the configuration that it loaded from path.
+// The database's unit reads that configuration at every start, and a primary needs its agent, so a
+// mistake that lies dormant until a reboot must not keep either down. The copy's place cannot
+// depend on the configuration's content.
+func lastConfigDir(path string) string {
+	return filepath.Join(config.InstanceOf(path).StateDir(), "last-config")
+}
 
 // loadConfigOrLast loads the configuration at path or, if that fails, the agent's copy under dir.
 // invalid is the reason for using the copy.
@@ -65,7 +68,7 @@ func loadLastConfig(dir, path string) (config.Config, bool) {
 	if info, err := os.Stat(last); err != nil || int(info.Sys().(*syscall.Stat_t).Uid) != os.Geteuid() {
 		return config.Config{}, false
 	}
-	cfg, err := loadConfig(last)
+	cfg, err := config.InstanceOf(path).Load(last, environment())
 	return cfg, err == nil
 }
 

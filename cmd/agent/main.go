@@ -83,13 +83,13 @@ func newRoot() *cobra.Command {
 		eventsCommand(), reviewCommand(), clustersCommand(), debugCommand())
 	add(groupChange, "Operations:", upgradeCommand(), switchoverCommand(), failoverCommand(), restartCommand(),
 		reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(),
-		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), backupsCommand(), restoreCommand(),
+		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), handBackCommand(), backupsCommand(), restoreCommand(),
 		backupCommand(), recoverCommand(), partialStartCommand())
 	add(groupSetUp, "Setup:", quickstartCommand(), setupCommand(), initCommand(), joinCommand(), certsCommand(),
 		configCommand(), desiredCommand(), importCommand(), engineCommand())
 	add(groupRun, "Servers and demo:", agentCommand(), apiServerCommand(), demoCommand())
 	root.AddCommand(demoAPIServerCommand(), demodbCommand(), databaseCommand(), guardCommand(),
-		installCommand(), watchCommand(), manCommand(), versionCommand(), exitCodesTopic())
+		installCommand(), handBackServiceCommand(), watchCommand(), manCommand(), versionCommand(), exitCodesTopic())
 	root.AddCommand(patronictlCommands()...)
 	return root
 }

@@ -96,6 +96,9 @@ func (q *quickStart) checkUsage() error {
 		}
 	}
 	switch joins := q.join != ""; {
+	case config.InstanceOf(q.config) != "":
+		return usage("quickstart sets up only the default instance; configure a named one by hand, and run " +
+			"`ferryman setup --instance`")
 	case joins == (q.Cluster != ""):
 		return usage("name a new cluster, or pass --join HOST")
 	case joins && (changed("nodes") || changed("desired") || q.Adopt):

@@ -33,14 +33,14 @@ stops nothing. With --check, it only lists what it would change.`,
 				return errors.New("setup: root is required to write to /etc; run `sudo ferryman setup`")
 			}
 			syscall.Umask(0o022) // polkit must read the new files, and the agent must traverse the new directories
-			h := setup.Host{Root: root, Out: c.OutOrStdout()}
+			h := setup.Host{Root: root, Out: c.OutOrStdout(), Instance: config.InstanceOf(path)}
 			if remove && check {
 				return usage("--check cannot be used with --remove")
 			}
 			if remove {
 				if c.Flags().Changed("config") {
-					if err := h.CheckRemove(path); err != nil {
-						return fmt.Errorf("setup --remove: %w", err)
+					if err := h.CheckConfig(path); err != nil {
+						return fmt.Errorf("setup --remove: nothing was removed: %w", err)
 					}
 				}
 				if err := h.Remove(); err != nil {

@@ -40,9 +40,11 @@ func (s *service) writeOptions(mysqld map[string]string) error {
 	return s.writeFile(optionFile, s.formatOptions(mysqld))
 }
 
+const optionsHeader = "# Written by Ferryman before each start.\n"
+
 // formatOptions returns an option file in which the given options of mysqld override config_file.
 func (s *service) formatOptions(mysqld map[string]string) []byte {
-	text := []byte("# Written by Ferryman before each start.\n")
+	text := []byte(optionsHeader)
 	if own := s.cfg.Extra[keyConfigFile]; own != "" && s.role != RoleManagement {
 		text = fmt.Appendf(text, "!include %s\n", own)
 	}

@@ -44,6 +44,7 @@ func Descriptor() engine.Descriptor {
 		SignalMainProcess: true,
 		Directories:       configuredDirs,
 		Layout:            unitLayout,
+		AvoidsPackage:     isOfAnotherMajor,
 		PrepareProcess:    prepareServerProcess,
 		IgnoredConfig:     ignoredDebianConfig,
 		Uninstall: func(ctx context.Context, s engine.Service) error {

@@ -96,6 +96,18 @@ func ignoredDebianConfig(s engine.Service, _, command string) string {
 		s.Settings["unit"], path, path)
 }
 
+var (
+	packageMajor = regexp.MustCompile(`^postgresql-?([0-9]+)(-|$)`)
+	pathMajor    = regexp.MustCompile(`/(?:postgresql/|pgsql/|pgsql-)([0-9]+)/`)
+)
+
+// isOfAnotherMajor reports whether a package has another major version than the service's paths.
+func isOfAnotherMajor(s engine.Service, name string) bool {
+	offered := packageMajor.FindStringSubmatch(name)
+	used := pathMajor.FindStringSubmatch(cmp.Or(s.Program, s.Settings[ConfigFile], s.Settings[PGData]))
+	return offered != nil && used != nil && offered[1] != used[1]
+}
+
 // prepareServerProcess saves the unit's environment and redirects output to Debian's server log.
 func prepareServerProcess(s engine.Service, log *slog.Logger) {
 	if err := binaries.SaveEnvironment(s.Dir, os.Environ()); err != nil {

@@ -81,6 +81,8 @@ type Descriptor struct {
 	Directories func(Service) []string
 	// Layout locates the files of a service that runs in a systemd unit.
 	Layout func(Service, Unit) (Layout, error)
+	// AvoidsPackage reports whether the service certainly does not run from the named OS package.
+	AvoidsPackage func(s Service, name string) bool
 	// PrepareProcess runs in the database's unit just before the server is executed. It can only
 	// log failures, because they must not keep the database down.
 	PrepareProcess func(Service, *slog.Logger)

@@ -137,6 +137,11 @@ var table = []stage{
 		tests: "PostgreSQLOnHosts", env: long},
 
 	// Share 2, Tuesday.
+	{name: "two clusters handed back on hosts", share: 2, seconds: 85, suite: postgresHosts,
+		tests: "TwoClustersAreHandedBack"},
+	{name: "interrupted hand-back on hosts", share: 2, seconds: 90, suite: postgresHosts,
+		tests: "HandBackIsInterrupted"},
+	{name: "NDB handed back on hosts", share: 2, seconds: 240, suite: ndbHosts(4), tests: "NDBIsHandedBack"},
 	{name: "PostgreSQL layouts on hosts", share: 2, seconds: 120, suite: postgresHosts,
 		tests: "PostgreSQLLayoutsOnHosts"},
 	{name: "PostgreSQL backups on hosts", share: 2, seconds: 160, suite: postgresHosts,

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"ferryman"
+	"ferryman/agent/config"
 	"ferryman/agent/rpc"
 	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
@@ -66,7 +67,10 @@ func hostsOfLab() (out []string) {
 }
 
 // site is a lab whose hosts are about to be a cluster.
-type site struct{ script string }
+type site struct {
+	script   string
+	instance string // of the cluster; empty for the default one
+}
 
 func newSite(t *testing.T) site {
 	t.Helper()
@@ -283,7 +287,7 @@ func (s site) report(ctx context.Context) (ferryman.Report, error) {
 		if err != nil {
 			continue
 		}
-		r, err := askSocket(ctx, filepath.Join("/proc", strings.TrimSpace(string(leader)), "root/run/ferryman/agent.sock"))
+		r, err := askSocket(ctx, filepath.Join("/proc", strings.TrimSpace(string(leader)), "root", config.Instance(s.instance).Default().ControlSocket))
 		if err == nil {
 			return r, nil
 		}

@@ -23,7 +23,7 @@ import (
 )
 
 // unitDir is the guard's directory when it runs in its own unit (see packaging/systemd).
-const unitDir = "/run/ferryman/guard"
+func unitDir(i config.Instance) string { return filepath.Join(i.RunDir(), "guard") }
 
 // Units is the part of the supervisor that a Controller uses.
 type Units interface {
@@ -43,6 +43,7 @@ type Controller struct {
 	OnRearm func()
 
 	version      string
+	instance     config.Instance
 	spec         guard.Spec
 	units        Units
 	databaseUnit string
@@ -69,7 +70,7 @@ func New(cfg config.Config, db config.Database, version, databaseUnit string, un
 	if spec.Sentinel != "" {
 		spec.Cert, spec.Key = db.TLSCertFile, db.TLSKeyFile
 	}
-	return &Controller{version: version, spec: spec, units: units, databaseUnit: databaseUnit}
+	return &Controller{version: version, instance: cfg.Instance, spec: spec, units: units, databaseUnit: databaseUnit}
 }
 
 // childDir is the guard's directory when it runs as the agent's child.
@@ -77,8 +78,8 @@ func childDir(cfg config.Config) string { return filepath.Join(cfg.DataDir, "gua
 
 // Dir returns the directory in which this host's guard keeps its state and its log.
 func Dir(cfg config.Config) string {
-	if _, err := os.Stat(unitDir); err == nil && cfg.Supervisor() == config.SupervisorSystemd {
-		return unitDir
+	if _, err := os.Stat(unitDir(cfg.Instance)); err == nil && cfg.Supervisor() == config.SupervisorSystemd {
+		return unitDir(cfg.Instance)
 	}
 	return childDir(cfg)
 }
@@ -88,16 +89,16 @@ func (c *Controller) SetCluster(name string) { c.spec.Tells.Cluster = name }
 
 // UseUnit makes the guard run in its own unit, if that is installed.
 func (c *Controller) UseUnit(ctx context.Context, log *slog.Logger) error {
-	st, err := c.units.Status(ctx, config.GuardUnit)
+	st, err := c.units.Status(ctx, c.instance.GuardUnit())
 	switch {
 	case err != nil:
 		return err
 	case st.Missing != "" && !st.Active:
 		log.Warn("the systemd unit ferryman-guard.service is not installed; running the fencing "+
 			"watchdog as a child process of the agent",
-			"unit", config.GuardUnit, "why", st.Missing)
+			"unit", c.instance.GuardUnit(), "why", st.Missing)
 	default:
-		c.inUnit, c.spec.Dir = true, unitDir
+		c.inUnit, c.spec.Dir = true, unitDir(c.instance)
 	}
 	return nil
 }
@@ -160,7 +161,7 @@ func (c *Controller) startUnit(ctx context.Context, spec guard.Spec) (*guard.Cli
 			return client, nil
 		}
 	}
-	if err := c.units.Restart(ctx, systemd.Unit{Name: config.GuardUnit}); err != nil {
+	if err := c.units.Restart(ctx, systemd.Unit{Name: c.instance.GuardUnit()}); err != nil {
 		return nil, err
 	}
 	client, err = guard.Start(ctx, spec, "")
@@ -185,7 +186,7 @@ func (c *Controller) stop(ctx context.Context, client *guard.Client) error {
 		return client.Quit(ctx)
 	}
 	c.disconnect()
-	return c.units.Stop(ctx, config.GuardUnit)
+	return c.units.Stop(ctx, c.instance.GuardUnit())
 }
 
 // Check implements lease.Guard. If the guard's unit was stopped, the next call starts it again.

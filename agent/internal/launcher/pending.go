@@ -10,15 +10,16 @@ import (
 	"ferryman/internal/wait"
 )
 
-// restartRequiredFile names a version that the package manager installed while this agent was
+// RestartRequiredFile names a version that the package manager installed while this agent was
 // running. packaging/scripts/postinst writes it, and the next start of the unit removes it.
-const restartRequiredFile = "/run/ferryman-restart-required"
+const RestartRequiredFile = "/run/ferryman-restart-required"
 
 const pendingPoll = 5 * time.Second
 
 // PendingUpgrade tracks a package upgrade that takes effect when the agent restarts.
 type PendingUpgrade struct {
 	Running string // the version of this agent
+	File    string // RestartRequiredFile, or its variant for a named instance
 	Changed func()
 
 	version atomic.Pointer[string]
@@ -35,7 +36,7 @@ func (p *PendingUpgrade) Version() string {
 // Run keeps Version current until ctx is done.
 func (p *PendingUpgrade) Run(ctx context.Context) {
 	for ; ctx.Err() == nil; wait.Sleep(ctx, pendingPoll) {
-		if v := pendingVersion(restartRequiredFile, p.Running); v != p.Version() {
+		if v := pendingVersion(p.File, p.Running); v != p.Version() {
 			p.version.Store(&v)
 			p.Changed()
 		}

@@ -14,6 +14,7 @@ import (
 	"ferryman/agent/internal/observe"
 	"ferryman/agent/rpc"
 	"ferryman/internal/election"
+	"ferryman/internal/handback"
 	"ferryman/internal/wait"
 )
 
@@ -24,6 +25,11 @@ func Prepare(
 ) (ferryman.Request, error) {
 	if s.Unmanaged == nil {
 		return r, nil // Apply refuses it
+	}
+	if s.Frozen != nil && s.Frozen.Reason == handback.FreezeReason {
+		return r, refusal("`ferryman hand-back` has begun, and nothing could fence the database of a host " +
+			"that has been handed back; finish it on every host or, if no host has been changed, cancel it " +
+			"with `ferryman unfreeze`")
 	}
 	req := rpc.ObserveRequest{Service: s.Primary.Slot, Fresh: true}
 	found := awaitAgents(ctx, func() []observe.Result { return observer.All(ctx, s, req) })

@@ -8,6 +8,7 @@ import (
 
 	"ferryman"
 	"ferryman/agent/internal/observe"
+	"ferryman/internal/handback"
 )
 
 func TestResumeDetectsThePromotionOfALaggingReplica(t *testing.T) {
@@ -42,6 +43,14 @@ func TestAuthoritativeReplicaMustShowWhatItWillKeep(t *testing.T) {
 		if _, err := resolve(s, []observe.Result{delayed}, r); !errors.Is(err, want) {
 			t.Errorf("force %t: got %v, want %v", force, err, want)
 		}
+	}
+}
+
+func TestAHandBackCannotBeResumed(t *testing.T) {
+	s := ferryman.State{Unmanaged: &ferryman.Hold{}, Frozen: &ferryman.Hold{Reason: handback.FreezeReason}}
+	r := ferryman.Request{Resume: ferryman.Resumption{Force: true}}
+	if _, err := Prepare(t.Context(), nil, s, r); !errors.Is(err, ferryman.ErrRefused) {
+		t.Errorf("got %v, want a refusal", err)
 	}
 }
 

@@ -159,8 +159,8 @@ func (b *Bundle) collectHost(ctx context.Context, cfg config.Config) {
 	})
 	b.collectPart(ctx, "the state files of the fencing watchdog (ferryman-guard) and the package installer",
 		func(_ context.Context, b *Bundle) {
-			b.addStateFile("installer/trust.json", filepath.Join(installer.StateDir, "trust.json"))
-			results, _ := filepath.Glob(filepath.Join(installer.StateDir, "results", "*.json"))
+			b.addStateFile("installer/trust.json", filepath.Join(installer.StateDirOf(cfg.Instance), "trust.json"))
+			results, _ := filepath.Glob(filepath.Join(installer.StateDirOf(cfg.Instance), "results", "*.json"))
 			for _, path := range results {
 				b.addStateFile("installer/"+filepath.Base(path), path)
 			}
@@ -170,8 +170,8 @@ func (b *Bundle) collectHost(ctx context.Context, cfg config.Config) {
 			}
 			b.tail("guard/guard.log", filepath.Join(guard, "guard.log"))
 		})
-	const installs = "ferryman-install@*.service"
-	units := []string{config.AgentUnit, config.GuardUnit}
+	installs := cfg.Instance.InstallerPrefix() + "*.service"
+	units := []string{cfg.Instance.AgentUnit(), cfg.Instance.GuardUnit()}
 	b.addJournal(ctx, "ferryman.log", append(units, installs)...)
 	var data []string
 	for _, db := range cfg.All() {

@@ -29,6 +29,9 @@ const rulesHead = rulesMark + ` of the desired state: changes here are lost. Wha
 # the file beside this with ` + datadir.OwnerSuffix + ` in its name.
 `
 
+// WithoutNotice returns pg_hba.conf without the comment that says that Ferryman manages it.
+func WithoutNotice(rules []byte) []byte { return bytes.TrimPrefix(rules, []byte(rulesHead)) }
+
 // render returns pg_hba.conf with the lines of the desired state. The members come first, so that
 // no line can lock them out.
 func (m *Manager) render(lines string) []byte {

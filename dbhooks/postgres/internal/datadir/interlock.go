@@ -126,14 +126,25 @@ func (d *Dir) SetInterlock(data string) bool {
 	return d.Interlocked(data)
 }
 
+const includeComment = " # Ferryman: refuses a manual start of a primary\n"
+
+// WithoutInterlock returns a configuration without the line that includeInterlock has added.
+func WithoutInterlock(config []byte) (rest []byte) {
+	for line := range bytes.Lines(config) {
+		if !bytes.HasSuffix(line, []byte(includeComment)) {
+			rest = append(rest, line...)
+		}
+	}
+	return rest
+}
+
 // includeInterlock tries to make config include the interlock, preferably through its conf.d.
 func includeInterlock(config, data string) {
 	path := filepath.Join(data, conf.InterlockName)
 	if filepath.Dir(config) == data {
 		path = conf.InterlockName // relative, because backups contain this postgresql.conf
 	}
-	include := fmt.Appendf(nil, "\n%s # Ferryman: refuses a manual start of a primary\n",
-		conf.Set("include_if_exists", path))
+	include := fmt.Appendf(nil, "\n%s%s", conf.Set("include_if_exists", path), includeComment)
 	if dropIns := filepath.Join(filepath.Dir(config), "conf.d"); filepath.IsAbs(path) && fsutil.Exists(dropIns) {
 		_ = fsutil.AppendOnce(filepath.Join(dropIns, "ferryman.conf"), include)
 	}

@@ -19,6 +19,17 @@ func (c *Client) Slots(ctx context.Context) (all []replslot.Slot, err error) {
 	return all, err
 }
 
+// IdleMemberSlots returns the names of the engine's own slots that no standby is using.
+func (c *Client) IdleMemberSlots(ctx context.Context) (names []string, err error) {
+	all, err := c.Slots(ctx)
+	for _, slot := range all {
+		if !slot.Active && replslot.OwnName.MatchString(slot.Name) {
+			names = append(names, slot.Name)
+		}
+	}
+	return names, err
+}
+
 // DropSlot drops a slot, unless it is gone or has become active.
 func (c *Client) DropSlot(ctx context.Context, name string) (dropped bool, err error) {
 	err = c.Query(ctx, "select pg_drop_replication_slot("+Literal(name)+")", nil)

@@ -1,0 +1,82 @@
+package installer
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"strings"
+
+	"ferryman"
+	"ferryman/agent/config"
+	"ferryman/internal/engine"
+	"ferryman/internal/engine/builtin"
+)
+
+// StateDirOf returns the StateDir of an instance. Each has its own trust record and package cache.
+func StateDirOf(i config.Instance) string {
+	if i == "" {
+		return StateDir
+	}
+	return filepath.Join(StateDir, "instances", string(i))
+}
+
+// ListOf returns the List of an instance.
+func ListOf(i config.Instance) string { return filepath.Join(i.ConfigDir(), filepath.Base(List)) }
+
+// SplitRequest splits the part of a unit's name that follows the @.
+func SplitRequest(text string) (i config.Instance, request string, err error) {
+	name, request, named := strings.Cut(text, ":")
+	if !named {
+		return "", text, nil
+	}
+	if i, err = config.ParseInstance(name); err != nil {
+		err = fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+	}
+	return i, request, err
+}
+
+// checkUnshared refuses to replace a package that the database of another instance may run. That
+// cluster would get a version that it has not tested, and could not roll back on its own.
+func (r Root) checkUnshared(ctx context.Context, p ferryman.Package) error {
+	if r.Neighbours == nil {
+		return nil
+	}
+	others, unknown := r.Neighbours()
+	if len(others) == 0 && unknown == nil {
+		return nil
+	}
+	now, err := r.Installed(ctx, p.Name)
+	if err != nil || now == "" || now == p.Version {
+		return err
+	}
+	own, err := config.Load(r.Config, r.Environ)
+	if err != nil {
+		return err
+	}
+	for _, other := range others {
+		if mayShare(own, other, p.Name) {
+			return fmt.Errorf("%w: package %s is shared with %s on this host, whose database would change "+
+				"too; install version %s manually and then publish it in both clusters, or use a tarball (archive)",
+				ferryman.ErrRefused, p.Name, other.Instance.Describe(), p.Version)
+		}
+	}
+	if unknown != nil {
+		return fmt.Errorf("cannot tell whether another instance uses package %s: %w", p.Name, unknown)
+	}
+	return nil
+}
+
+// mayShare reports whether a database of other may run from a package that own asks for. A release
+// tarball in use there proves nothing, because only that instance's agent knows of it.
+func mayShare(own, other config.Config, name string) bool {
+	for _, a := range own.All() {
+		for _, b := range other.All() {
+			mine, theirs := builtin.Get(a.Engine), builtin.Get(b.Engine)
+			related := a.Engine == b.Engine || mine.External || theirs.External
+			if related && (theirs.AvoidsPackage == nil || !theirs.AvoidsPackage(engine.ServiceOf(b), name)) {
+				return true
+			}
+		}
+	}
+	return false
+}

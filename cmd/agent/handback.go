@@ -1,0 +1,272 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/user"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+	"ferryman/agent/config"
+	"ferryman/agent/rpc"
+	"ferryman/agent/setup"
+	"ferryman/internal/database"
+	"ferryman/internal/handback"
+	"ferryman/upgrade/install"
+)
+
+func handBackCommand() *cobra.Command {
+	var k console
+	var dryRun, yes, force bool
+	c := &cobra.Command{Use: "hand-back", Short: "Let this host's database run without Ferryman (as root)", Args: cobra.NoArgs,
+		Long: `Hand the cluster back to its operator. Run the command on every host, in any order.
+
+On the first host, it pauses Ferryman on all nodes. On each host, it stops the agent
+for good, writes the database's role and effective settings into the database's own
+files, enables its unit and releases held packages. The database keeps running, and
+Ferryman's package can then be purged. There is no failover afterwards.
+
+The command shows its plan and asks for confirmation. It is safe to interrupt and to
+repeat. To remove only one node from a managed cluster, use ` + "`ferryman leave`.",
+		RunE: func(c *cobra.Command, _ []string) error {
+			if os.Geteuid() != 0 {
+				return errors.New("hand-back: root is required to change systemd units; run it with sudo")
+			}
+			syscall.Umask(0o022)
+			b, err := planHandBack(c, k.config)
+			if err != nil {
+				return err
+			}
+			if b.Done() {
+				say(c, "this host has already been handed back; no changes made")
+				return nil
+			}
+			if !b.Begun() {
+				fmt.Fprintln(c.OutOrStdout(), "On all nodes:\n  - pause Ferryman: no failover, fencing, repair or backup")
+			}
+			b.Print()
+			switch {
+			case dryRun:
+				return nil
+			case !yes && !isTerminal(c.InOrStdin()):
+				return usage("hand-back ends the management of the whole cluster; confirm with --yes")
+			case !yes && !agreed(c, "Hand the cluster back?"):
+				return fmt.Errorf("%w: nothing was changed", ferryman.ErrRefused)
+			}
+			if !b.Begun() {
+				if err := b.StartAtBoot(); err != nil {
+					return fmt.Errorf("cannot hand this host back: %w", err)
+				}
+				if err := pauseForGood(c, k, b, force); err != nil {
+					return err
+				}
+			}
+			if err := b.Run(); err != nil {
+				return fmt.Errorf("hand-back is incomplete: %w; the database keeps running; correct this and "+
+					"repeat the command", err)
+			}
+			say(c, "this host has been handed back; repeat the command on any other host of the cluster")
+			return nil
+		}}
+	k.flags(c)
+	c.Flags().BoolVar(&dryRun, "dry-run", false, "only show what would be done")
+	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
+	c.Flags().BoolVar(&force, "force", false,
+		"go on without the other nodes' confirmation; their agents must be paused or permanently stopped")
+	return c
+}
+
+func planHandBack(c *cobra.Command, path string) (*setup.HandBack, error) {
+	cfg, err := loadConfig(path)
+	if err != nil {
+		return nil, invalidInput(err)
+	}
+	ctx, out := c.Context(), c.OutOrStdout()
+	b := &setup.HandBack{
+		Host:   setup.Host{Out: out, Instance: cfg.Instance, Engines: engines(ctx, cfg, "", out)},
+		Config: cfg,
+		Service: func(user string, db config.Database, r handback.Request) (handback.Summary, error) {
+			return runServiceAs(ctx, user, serviceRequest{db, r})
+		},
+	}
+	if err = b.Host.CheckConfig(path); err == nil {
+		err = b.Plan()
+	}
+	if err == nil && !b.Done() {
+		err = findHolds(ctx, b)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cannot hand this host back: %w", err)
+	}
+	return b, nil
+}
+
+// findHolds finds the packages that the installer has held for this instance alone. Only root can
+// write to the package caches.
+func findHolds(ctx context.Context, b *setup.HandBack) error {
+	names, err := packageCache(b.Config.Instance).Names()
+	if err != nil || len(names) == 0 {
+		return err
+	}
+	others, err := b.Host.Neighbours()
+	if err != nil {
+		return err
+	}
+	for _, other := range others {
+		needed, err := packageCache(other.Instance).Names()
+		if err != nil {
+			return err
+		}
+		names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(needed, name) })
+	}
+	m, err := packageManager(b.Config.Instance)
+	if holder, ok := m.Tool.(install.Holder); ok {
+		b.Held, err = holder.Held(ctx, names)
+		b.Unhold = func() error { return holder.Unhold(ctx, b.Held) }
+	}
+	return err
+}
+
+// pauseForGood returns once no agent will fail over, fence or repair. The first host waits until
+// every node has confirmed a pause, and records that as a freeze, which also forbids a resume. The
+// others find the freeze in their own copy of the state, and so need no quorum.
+func pauseForGood(c *cobra.Command, k console, b *setup.HandBack, force bool) error {
+	err := k.with(c, func(client *rpc.ControlClient) error {
+		ctx, cancel := context.WithTimeout(c.Context(), k.timeout)
+		defer cancel()
+		if local, err := client.Local(ctx); err != nil || isHandingBack(local.State) {
+			return err
+		}
+		pause := ferryman.Request{Kind: ferryman.RequestUnmanage, Reason: handback.FreezeReason}
+		if err := submitRequest(ctx, client, pause); err != nil {
+			return err
+		}
+		if _, pending := awaitSettled(ctx, client, pausePending); pending != "" && !force {
+			return fmt.Errorf("the pause is recorded but not yet in effect on every node: %s", pending)
+		}
+		ctx, cancel = context.WithTimeout(c.Context(), k.timeout)
+		defer cancel()
+		return submitRequest(ctx, client, ferryman.Request{Kind: ferryman.RequestFreeze, Reason: handback.FreezeReason})
+	})
+	if err != nil && (!force || c.Context().Err() != nil) {
+		say(c, "this host has not been handed back; repeat the command, or pass --force if every other agent is "+
+			"paused or permanently stopped")
+		return err
+	}
+	if err := b.Plan(); err != nil { // the roles may have changed before the pause
+		return fmt.Errorf("cannot hand this host back: %w; Ferryman stays paused", err)
+	}
+	if !b.Paused() {
+		return fmt.Errorf("%w: the pause is not in effect on this node; start its agent, restore the Raft "+
+			"quorum and repeat the command", ferryman.ErrRefused)
+	}
+	return nil
+}
+
+func isHandingBack(s ferryman.State) bool {
+	return s.Unmanaged != nil && s.Frozen != nil && s.Frozen.Reason == handback.FreezeReason &&
+		!s.Frozen.At.Before(s.Unmanaged.At)
+}
+
+// serviceRequest and serviceAnswer pass between root and handBackServiceCommand.
+type serviceRequest struct {
+	Database config.Database
+	Request  handback.Request
+}
+
+type serviceAnswer struct {
+	Summary handback.Summary
+	Error   string
+	Refused bool
+}
+
+// runServiceAs runs handBackServiceCommand with the groups of the user, and without root's
+// environment and terminal.
+func runServiceAs(ctx context.Context, name string, r serviceRequest) (handback.Summary, error) {
+	credential, err := credentialOf(name)
+	if err != nil {
+		return handback.Summary{}, err
+	}
+	input, err := json.Marshal(r)
+	if err != nil {
+		return handback.Summary{}, err
+	}
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", "hand-back-service")
+	cmd.Dir, cmd.Env = "/", []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
+	cmd.Stdin, cmd.WaitDelay = bytes.NewReader(input), time.Second
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: credential, Setsid: true, Pdeathsig: syscall.SIGKILL}
+	var answer serviceAnswer
+	output, err := cmd.Output()
+	if err == nil {
+		err = json.Unmarshal(output, &answer)
+	}
+	if err != nil {
+		return answer.Summary, fmt.Errorf("cannot inspect or change the database as user %s: %w", name, err)
+	}
+	if answer.Error == "" {
+		return answer.Summary, nil
+	}
+	quoted := strconv.Quote(strings.ReplaceAll(answer.Error, "\n", "; ")) // it may hold terminal escapes
+	if err = errors.New(strings.ReplaceAll(quoted[1:len(quoted)-1], `\"`, `"`)); answer.Refused {
+		err = fmt.Errorf("%w: %w", ferryman.ErrRefused, err)
+	}
+	return answer.Summary, err
+}
+
+func credentialOf(name string) (*syscall.Credential, error) {
+	u, err := user.Lookup(name)
+	if err != nil {
+		return nil, err
+	}
+	groups, err := u.GroupIds()
+	if err != nil {
+		return nil, err
+	}
+	var ids []uint32
+	for _, text := range append([]string{u.Uid, u.Gid}, groups...) {
+		id, err := strconv.ParseUint(text, 10, 32)
+		if err != nil {
+			return nil, err
+		}
+		ids = append(ids, uint32(id))
+	}
+	if ids[0] == 0 {
+		return nil, fmt.Errorf("user %s is root; run the database as a dedicated user", name)
+	}
+	return &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}, nil
+}
+
+// handBackServiceCommand is the part of hand-back that runs as the database's user.
+func handBackServiceCommand() *cobra.Command {
+	return &cobra.Command{Use: "hand-back-service", Short: "Write one database's own files for hand-back",
+		Hidden: true, Args: cobra.NoArgs,
+		RunE: func(c *cobra.Command, _ []string) error {
+			var r serviceRequest
+			if err := json.NewDecoder(c.InOrStdin()).Decode(&r); err != nil {
+				return err
+			}
+			ctx := c.Context()
+			if !r.Request.Apply { // only a hung server makes an inspection slow
+				var cancel context.CancelFunc
+				ctx, cancel = context.WithTimeout(ctx, time.Minute)
+				defer cancel()
+			}
+			summary, err := database.HandBack(ctx, r.Database, r.Request)
+			answer := serviceAnswer{Summary: summary, Refused: err != nil && !r.Request.Apply}
+			if err != nil {
+				answer.Error = err.Error()
+			}
+			return writeJSON(c.OutOrStdout(), answer, "")
+		}}
+}

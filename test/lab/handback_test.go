@@ -1,0 +1,434 @@
+//go:build lab
+
+package lab
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	goredis "github.com/redis/go-redis/v9"
+
+	"ferryman/agent/config"
+	"ferryman/test/internal/harness"
+)
+
+// rowStore writes and reads numbered rows on one host.
+type rowStore interface {
+	put(ctx context.Context, n int) error
+	rows(ctx context.Context) ([]int, error)
+}
+
+type postgresRows struct {
+	address string
+	conn    *pgx.Conn
+}
+
+func (p *postgresRows) connect(ctx context.Context) (err error) {
+	if p.conn == nil || p.conn.IsClosed() {
+		p.conn, err = pgx.Connect(ctx, "postgres://ferryman:"+strings.ReplaceAll(ownerPassword, " ", "%20")+
+			"@"+p.address+"/postgres?sslmode=disable")
+	}
+	return err
+}
+
+func (p *postgresRows) put(ctx context.Context, n int) error {
+	err := p.connect(ctx)
+	if err == nil {
+		_, err = p.conn.Exec(ctx, fmt.Sprintf("create table if not exists kept (n int); insert into kept values (%d)", n))
+	}
+	return err
+}
+
+func (p *postgresRows) rows(ctx context.Context) (all []int, err error) {
+	if err = p.connect(ctx); err == nil {
+		err = p.conn.QueryRow(ctx, "select array_agg(n) from kept").Scan(&all)
+	}
+	return all, err
+}
+
+type redisRows struct{ *goredis.Client }
+
+func (r redisRows) put(ctx context.Context, n int) error { return r.RPush(ctx, "kept", n).Err() }
+
+func (r redisRows) rows(ctx context.Context) (all []int, err error) {
+	err = r.LRange(ctx, "kept", 0, -1).ScanSlice(&all)
+	return all, err
+}
+
+func openPostgresRows(port int) func(string) rowStore {
+	return func(host string) rowStore { return &postgresRows{address: addressOf(host) + ":" + strconv.Itoa(port)} }
+}
+
+func openRedisRows(port int) func(string) rowStore {
+	return func(host string) rowStore {
+		return redisRows{goredis.NewClient(&goredis.Options{
+			Addr: addressOf(host) + ":" + strconv.Itoa(port), Password: ownerPassword, MaxRetries: -1,
+		})}
+	}
+}
+
+// guestCluster is one of the clusters of a lab, with a client that tries to write to every host.
+type guestCluster struct {
+	site
+	unit, primary string
+	open          func(host string) rowStore
+
+	mu       sync.Mutex
+	accepted map[string][]int // by host
+	refused  []error          // by the primary
+}
+
+func (s site) flag() string { return config.Instance(s.instance).Flag() }
+
+// startWrites begins once the cluster is whole.
+func (c *guestCluster) startWrites(t *testing.T) {
+	t.Helper()
+	c.primary, c.accepted = harness.PrimaryHost(c.whole(t)), map[string][]int{}
+	var writers sync.WaitGroup
+	t.Cleanup(writers.Wait)
+	for i, host := range labHosts {
+		writers.Go(func() {
+			store := c.open(host)
+			for n := i; t.Context().Err() == nil; n += len(labHosts) {
+				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+				err := store.put(ctx, n)
+				cancel()
+				c.mu.Lock()
+				if err == nil {
+					c.accepted[host] = append(c.accepted[host], n)
+				} else if host == c.primary {
+					c.refused = append(c.refused, err)
+				}
+				c.mu.Unlock()
+				time.Sleep(200 * time.Millisecond) // the rate of the load
+			}
+		})
+	}
+}
+
+// verify waits for a new write, and then for every acknowledged row on every host.
+func (c *guestCluster) verify(t *testing.T, when string) {
+	t.Helper()
+	written := func() []int {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		return slices.Clone(c.accepted[c.primary])
+	}
+	before := len(written())
+	harness.Soon(t, c.unit+" accepts a write "+when, func() error {
+		if len(written()) == before {
+			return errors.New("not yet")
+		}
+		return nil
+	})
+	want := written()
+	for _, host := range labHosts {
+		store := c.open(host)
+		harness.Soon(t, fmt.Sprintf("%s on %s has all %d rows %s", c.unit, host, len(want), when), func() error {
+			got, err := store.rows(t.Context())
+			if i := slices.IndexFunc(want, func(n int) bool { return !slices.Contains(got, n) }); i >= 0 {
+				return errors.Join(err, fmt.Errorf("row %d is missing", want[i]))
+			}
+			return err
+		})
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if writable := slices.Sorted(maps.Keys(c.accepted)); !slices.Equal(writable, []string{c.primary}) {
+		t.Fatalf("%s %s: writes were accepted by %v; want only %s", c.unit, when, writable, c.primary)
+	}
+	t.Logf("%s %s: %d rows on every host; %d writes failed", c.unit, when, len(want), len(c.refused))
+}
+
+func (c *guestCluster) expectNoFailedWrite(t *testing.T) {
+	t.Helper()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.refused) > 0 {
+		t.Errorf("%s: %d writes failed, the first with: %v", c.unit, len(c.refused), c.refused[0])
+	}
+}
+
+func (c *guestCluster) invocations(t *testing.T) (all []string) {
+	t.Helper()
+	for _, host := range labHosts {
+		all = append(all, c.run(t, host, "systemctl show --value -p InvocationID "+c.unit))
+	}
+	return all
+}
+
+func handBackCommands(t *testing.T) (dryRun, handBack, purge string) {
+	t.Helper()
+	blocks := commandsOf(t, "operations/hand-back.md", "Procedure")
+	return blocks[0], blocks[1], inSrv + blocks[2]
+}
+
+// handBack follows the manual up to the purge. The second host loses the quorum for the third.
+func (c *guestCluster) handBack(t *testing.T, first string) {
+	t.Helper()
+	dryRun, handBack, _ := handBackCommands(t)
+	selected := strings.NewReplacer("ferryman hand-back", "ferryman hand-back"+c.flag()).Replace
+	others := slices.DeleteFunc(slices.Clone(labHosts), func(h string) bool { return h == first })
+	for _, host := range labHosts {
+		t.Logf("%s:\n%s", host, c.run(t, host, selected(dryRun)))
+	}
+	if c.now(t).State.Unmanaged != nil {
+		t.Error("a dry run has paused the cluster")
+	}
+	c.run(t, first, selected(handBack))
+	harness.Soon(t, "a resume is refused", func() error {
+		said, err := c.try(others[0], "sh", "-c", "ferryman resume --force"+c.flag())
+		if err == nil {
+			t.Fatalf("the cluster was resumed without %s: %s", first, said)
+		} else if !strings.Contains(said, "hand-back` has begun") {
+			return errors.New(said)
+		}
+		return nil
+	})
+	for _, host := range others {
+		c.run(t, host, selected(handBack))
+	}
+	if said := c.run(t, first, selected(handBack)); !strings.Contains(said, "no changes made") {
+		t.Errorf("a repetition: %s", said)
+	}
+}
+
+// rebootAll reboots hosts at the same time. No command may enter a host that is shutting down,
+// because its last process would wait for that command forever.
+func (s site) rebootAll(t *testing.T, hosts ...string) {
+	t.Helper()
+	initOf := func(host string) string {
+		pid, _ := os.ReadFile(filepath.Join("/run/lab", host, "leader")) // absent while it is down
+		return string(pid)
+	}
+	before := map[string]string{}
+	for _, host := range hosts {
+		before[host] = initOf(host)
+		s.run(t, host, "systemd-run -q --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot")
+	}
+	for _, host := range hosts {
+		harness.Poll(t, 500*time.Millisecond, host+" has booted", func() error {
+			if now := initOf(host); now == "" || now == before[host] {
+				return errors.New("it has not started again")
+			}
+			_, err := s.try(host, "systemctl", "is-active", "multi-user.target")
+			return err
+		})
+	}
+}
+
+// onAll runs a script on all hosts at once.
+func (s site) onAll(t *testing.T, script string) {
+	t.Helper()
+	(&ndbSite{site: s}).onEach(t, script, labHosts...)
+}
+
+func (s site) logUnitsOnFailure(t *testing.T) {
+	t.Cleanup(func() {
+		for _, host := range labHosts {
+			if t.Failed() {
+				said, _ := s.try(host, "sh", "-c", `journalctl -q -n 25 -o cat -u 'ferryman@*' -u 'ferryman-install*' \
+					-u 'redis*' -u 'postgres*' -u 'ferryman-ndb*'; tail -n 12 /var/log/postgresql/* /var/log/redis/*`)
+				t.Logf("%s:\n%s", host, said)
+			}
+		}
+	})
+}
+
+// foundInstance runs the second and third blocks of a guide for a named instance.
+func (s site) foundInstance(t *testing.T, first, others string) {
+	t.Helper()
+	s.run(t, labHosts[0], first)
+	for _, host := range labHosts[1:] {
+		s.run(t, host, strings.ReplaceAll(others, "TOKEN", s.says(t, labHosts[0], "certs token 2>/dev/null"+s.flag())))
+	}
+}
+
+const noRolloutWaits = "rollout: {canary: 0, minHealthy: 1s}"
+
+// Two clusters share the hosts, as the manual sets them up. Each is handed back under writes, and
+// outlives the package and a reboot.
+func TestTwoClustersAreHandedBack(t *testing.T) {
+	s := postgresSite{newSite(t)}
+	s.logUnitsOnFailure(t)
+	guide := commands(t, "New cluster")
+	every := strings.NewReplacer("apt-get install", "apt-get install --no-upgrade",
+		"{mode: automatic}}", "{mode: automatic}, durability: required, parameters: {work_mem: 7MB, max_connections: '55'},\n"+
+			"  access: ['local all postgres peer', 'host all all samenet scram-sha-256']}\nbackups: {repository: {path: /shared/backups}}",
+		"\nferryman setup", "\ninstall -d -o postgres /shared/backups /etc/ferryman/backup\n"+
+			"echo 'the key of these backups' | install -o postgres -m 600 /dev/stdin /etc/ferryman/backup/encryption-key\n"+
+			"echo 'backups: {directories: [/shared/backups]}' >/etc/ferryman/agent.d/backups.yaml\nferryman setup",
+	).Replace(guide[0])
+	s.found(t, every, guide[1], guide[2])
+	orders := &guestCluster{site: s.site, unit: instance, open: openPostgresRows(5432)}
+	orders.startWrites(t)
+
+	cache := &guestCluster{site: s.site, unit: "redis-server@cache", open: openRedisRows(6380)}
+	cache.instance = "cache"
+	guide = commandsOf(t, "start/instances.md", "Add a cluster")
+	// The release makes the instance's installer run, and hold the packages.
+	s.onAll(t, inSrv+strings.Replace(guide[0], "{mode: automatic}}", "{mode: automatic}, version: 7.0.15-u10, parameters: {maxmemory: 77mb}}\n"+
+		"releases: {redis/7.0.15-u10: {package: {name: redis-server, version: '"+newerRedis+"'}}}\n"+noRolloutWaits, 1)+
+		"echo redis-server >packages; chmod 644 packages agent.yaml; chmod 755 . ..")
+	cache.foundInstance(t, guide[1], guide[2])
+	cache.says(t, harness.PrimaryHost(cache.whole(t)), "switchover --instance cache")
+	cache.startWrites(t)
+	s.backups(t, "the first backup", hasBackup)
+	s.onAll(t, "systemctl is-active ferryman ferryman@cache; apt-mark showhold | grep -x redis-tools")
+	s.run(t, cache.primary, `grep '"armed":true' /run/ferryman@cache/guard/state.json`)
+	s.run(t, "n2", `/var/lib/dpkg/info/ferryman.postinst configure 0.1.0
+		ls /run/ferryman-restart-required /run/ferryman-restart-required@cache`)
+	started := slices.Concat(orders.invocations(t), cache.invocations(t))
+
+	orders.handBack(t, orders.primary)
+	cache.whole(t)
+	cache.handBack(t, harness.Others(cache.now(t))[0])
+	_, _, purge := handBackCommands(t)
+	s.onAll(t, purge+`test -z "$(apt-mark showhold; ls -d /etc/ferryman /var/lib/ferryman* /run/ferryman* 2>/dev/null)"
+		test -z "$(find /etc/systemd /etc/polkit-1 -name '*ferryman*')"`)
+	archives := func(when string) {
+		t.Helper()
+		segment := s.executes(t, orders.primary, "insert into kept values (-1)", "select pg_walfile_name(pg_switch_wal())")
+		s.comesTrue(t, orders.primary, "select last_archived_wal >= '"+segment+"' from pg_stat_archiver")
+		s.run(t, orders.primary, "ls /shared/backups/archive/orders/*/*/"+segment+"*")
+		s.comesTrue(t, orders.primary, `select current_setting('archive_command') ~ '^/usr/bin/pgbackrest '
+			and current_setting('synchronous_standby_names') <> ''
+			and (select count(*) = 2 from pg_stat_replication where sync_state <> 'async')`)
+		for _, host := range labHosts {
+			s.comesTrue(t, host, `select current_setting('work_mem') = '7MB' and current_setting('max_connections') = '55'
+				and not exists (select from pg_replication_slots where not active)
+				and not exists (select from pg_file_settings where error is not null)`)
+			s.run(t, host, "REDISCLI_AUTH='"+ownerPassword+"' redis-cli -p 6380 config get maxmemory | grep -x 80740352")
+		}
+		orders.verify(t, when)
+		cache.verify(t, when)
+	}
+	archives("after the purge")
+	orders.expectNoFailedWrite(t)
+	cache.expectNoFailedWrite(t)
+	if now := slices.Concat(orders.invocations(t), cache.invocations(t)); !slices.Equal(now, started) {
+		t.Errorf("a database was restarted: %v, before %v", now, started)
+	}
+
+	s.rebootAll(t, labHosts...)
+	orders.verify(t, "after the reboot")
+	archives("after the reboot")
+	s.run(t, orders.primary, commandsOf(t, "operations/hand-back.md", "What changes")[0])
+}
+
+// Redis has Debian's own unit and file. PostgreSQL has its data in the agent's directory, and a
+// unit that cannot start them. The hand-back of the primaries is interrupted by a reboot.
+func TestHandBackIsInterrupted(t *testing.T) {
+	s := postgresSite{newSite(t)}
+	s.logUnitsOnFailure(t)
+	for _, host := range labHosts {
+		s.packaged(t, host)
+		s.put(t, host, map[string]string{
+			"/srv/agent.yaml": `join: ["n1:7440"]
+source: {file: /etc/ferryman/desired.yaml}
+database: {engine: redis, address: "ADDRESS:6379", data_dir: /var/lib/redis, config_file: /etc/redis/redis.conf,
+  password_file: /etc/ferryman/password, supervisor: systemd, unit: redis-server}`,
+			"/etc/ferryman/desired.yaml": "{cluster: cache, nodes: 3, database: {engine: redis, failover: {mode: automatic}}}",
+			"/etc/ferryman/password":     ownerPassword,
+			"/etc/ferryman/instances/orders/agent.yaml": `node: {listen: ":7441"}
+join: ["n1:7441"]
+source: {file: /etc/ferryman/instances/orders/desired.yaml}
+database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, password_file: /etc/ferryman/password,
+  supervisor: systemd, unit: postgres-orders}`,
+			"/etc/ferryman/instances/orders/desired.yaml": "{cluster: orders, nodes: 3, database: {engine: postgresql, failover: {mode: automatic}}}",
+			"/etc/systemd/system/postgres-orders.service": "[Service]\nUser=postgres\nExecStart=/bin/false\n",
+		})
+	}
+	s.onAll(t, inSrv+"systemctl disable --now postgresql; "+fromDebian("redis-server ./ferryman_*.deb")+
+		"\ncat agent.yaml >/etc/ferryman/agent.yaml; ferryman setup; ferryman setup --instance orders")
+	cache := &guestCluster{site: s.site, unit: "redis-server", open: openRedisRows(6379)}
+	cache.foundInstance(t, "runuser -u redis -- ferryman init cache; systemctl enable --now ferryman",
+		"echo 'TOKEN' | runuser -u redis -- ferryman join; systemctl enable --now ferryman")
+	orders := &guestCluster{site: s.site, unit: "postgres-orders", open: openPostgresRows(5433)}
+	orders.instance = "orders"
+	orders.foundInstance(t, "runuser -u postgres -- ferryman init orders --instance orders; systemctl enable --now ferryman@orders",
+		"echo 'TOKEN' | runuser -u postgres -- ferryman join --instance orders; systemctl enable --now ferryman@orders")
+	cache.startWrites(t)
+	orders.startWrites(t)
+	if cache.primary != "n1" || orders.primary != "n1" {
+		t.Fatalf("the primaries are on %s and %s; want n1", cache.primary, orders.primary)
+	}
+
+	// A removal leaves both databases to their clusters.
+	said := s.run(t, "n3", "dpkg --remove ferryman 2>&1; ls /etc/systemd/system/*.d/60-ferryman@orders.conf; ! pgrep -x ferryman")
+	if !strings.Contains(said, "ferryman@orders: this node is, or may be, still a member") {
+		t.Errorf("the removal of a member's package: %s", said)
+	}
+	s.run(t, "n3", "dpkg --install /srv/ferryman_*.deb; systemctl start ferryman ferryman@orders")
+	cache.whole(t)
+	orders.whole(t)
+
+	for _, c := range []*guestCluster{cache, orders} {
+		// The database's own files are written before the unit's.
+		said := s.run(t, "n1", "d=/etc/systemd/system/"+c.unit+".service.d; mount --bind -o ro $d $d\n"+
+			"ferryman hand-back --yes"+c.flag()+" 2>&1 || :; umount $d")
+		if !strings.Contains(said, "hand-back is incomplete") || !strings.Contains(said, "50-standalone.conf") {
+			t.Fatalf("%s: the command was not interrupted: %s", c.unit, said)
+		}
+		t.Log(said)
+		c.verify(t, "after the interruption")
+		c.expectNoFailedWrite(t)
+	}
+	s.rebootAll(t, "n1")
+	for _, c := range []*guestCluster{cache, orders} {
+		c.verify(t, "after a reboot in between")
+		for _, host := range labHosts {
+			t.Log(s.run(t, host, "ferryman hand-back --yes"+c.flag()))
+		}
+	}
+	_, _, purge := handBackCommands(t)
+	s.onAll(t, purge+"test ! -e /var/lib/ferryman; test -L /var/lib/ferryman@orders/db")
+	cache.verify(t, "after the purge")
+	orders.verify(t, "after the purge")
+	s.rebootAll(t, labHosts...)
+	s.onAll(t, "rm -r /var/lib/ferryman@orders; systemctl restart postgres-orders")
+	cache.verify(t, "after the reboot")
+	orders.verify(t, "after the reboot")
+}
+
+// NDB's units and programs both come from Ferryman.
+func TestNDBIsHandedBack(t *testing.T) {
+	s := newNDBSite(t)
+	s.bootstrap(t)
+	dryRun, handBack, purge := handBackCommands(t)
+	for _, host := range labHosts {
+		t.Logf("%s:\n%s", host, s.run(t, host, dryRun))
+	}
+	for _, host := range labHosts {
+		s.run(t, host, handBack)
+	}
+	s.onAll(t, purge)
+	s.load.verify(t)
+	s.load.expectNoFailures(t)
+	for _, host := range labHosts {
+		s.rebootAll(t, host)
+		s.run(t, host, "rm -r /var/lib/ferryman")
+		harness.PollFor(t, ndbPatience, 2*time.Second, "all nodes have started after the reboot of "+host, func() error {
+			said, err := s.try("n1", "sh", "-c", "/var/lib/ndb-standalone/releases/*/bin/ndb_mgm -c n1:1186 -e show")
+			if err == nil && (strings.Count(said, "\t@") != 6 || strings.Contains(said, "starting") || strings.Contains(said, "not started")) {
+				err = errors.New("a node is missing")
+			}
+			if err != nil {
+				return fmt.Errorf("%w: %s", err, said)
+			}
+			return nil
+		})
+		s.load.verify(t)
+	}
+}
