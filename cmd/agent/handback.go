@@ -148,6 +148,13 @@ func pauseForGood(c *cobra.Command, k console, b *setup.HandBack, force bool) er
 		if local, err := client.Local(ctx); err != nil || isHandingBack(local.State) {
 			return err
 		}
+		// After the freeze, nothing could repair the primary.
+		if r, err := client.Report(ctx); err == nil && r.State.Unmanaged == nil && r.State.Standby == nil && !force {
+			if w := r.AssessWrites(); w.Status == ferryman.WritesUnavailable && w.Code != ferryman.CodeReadOnlyDefault {
+				return fmt.Errorf("%w: writes are unavailable: %s; let Ferryman repair the cluster first",
+					ferryman.ErrRefused, w.Reason)
+			}
+		}
 		pause := ferryman.Request{Kind: ferryman.RequestUnmanage, Reason: handback.FreezeReason}
 		if err := submitRequest(ctx, client, pause); err != nil {
 			return err

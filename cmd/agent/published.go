@@ -87,6 +87,8 @@ func (w *watchedRollout) checkContent(r ferryman.Report) (undecided bool, err er
 	case w.expected.Digest != "" && accepted.Document.Generation > w.generation:
 		return false, exitStatus{exitFailed, fmt.Errorf("%s is not in effect: the cluster has accepted the "+
 			"newer generation %d", file.File, accepted.Document.Generation)}
+	case file.Digest != "" && file.Generation == w.generation && accepted.Document.Generation > w.generation:
+		return false, nil // a later generation was published elsewhere, so the content cannot be compared
 	case file.Digest != "" && !accepted.Implicit:
 		return rejected("generation %d was rejected: the content of %s differs from the accepted generation %d; "+
 			"increase its generation", w.generation, file.File, accepted.Document.Generation)

@@ -186,12 +186,14 @@ func (s standalone) defaults(separate bool) (all []conf.Setting, err error) {
 			all = append(all, conf.Set(name, filepath.Join(dir, filepath.Base(s.running[name]))))
 		}
 	}
-	if s.standby {
-		return all, nil
-	}
 	slots := map[string]string{}
 	err = fsutil.Ignore(conf.ReadSettings(filepath.Join(s.cfg.Dir, conf.SlotSettingsName), slots, 0), fs.ErrNotExist)
-	delete(slots, "max_slot_wal_keep_size") // it is raised only for a clone
+	if limit := "max_slot_wal_keep_size"; slots[limit] != "-1" { // which protects the users' slots
+		delete(slots, limit) // it is raised only for a clone
+	}
+	if names := slots["synchronized_standby_slots"]; names != "" {
+		s.plan.Note("synchronized_standby_slots stays %s, so logical consumers wait while one of these standbys is down", names)
+	}
 	for _, name := range slices.Sorted(maps.Keys(slots)) {
 		all = append(all, conf.Set(name, slots[name]))
 	}
