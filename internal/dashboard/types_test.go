@@ -44,7 +44,8 @@ func TestTypeDeclarations(t *testing.T) {
 var enumerations = map[reflect.Type]string{
 	reflect.TypeFor[fleet.Health](): union(fleet.Healths[:]...),
 	reflect.TypeFor[render.UpdateState](): union(render.UpdatePending, render.UpdateRunning, render.UpdateDone,
-		render.UpdateHalted, render.UpdateRollingBack, render.UpdateRolledBack, render.UpdateNotNeeded),
+		render.UpdateHalted, render.UpdateRollingBack, render.UpdateRolledBack, render.UpdateNotNeeded,
+		render.UpdateUnreachable),
 }
 
 func union[T ~string](values ...T) string {

@@ -138,7 +138,7 @@ export interface Loss {
 export interface NodeUpdate {
   key: string;
   name: string;
-  state: "pending" | "updating" | "updated" | "halted" | "rolling back" | "rolled back" | "not restarted";
+  state: "pending" | "updating" | "updated" | "halted" | "rolling back" | "rolled back" | "not restarted" | "unreachable";
   took?: string;
   steps?: Cell[];
 }
