@@ -38,6 +38,10 @@ func dropInFor(i config.Instance, unit string) string {
 const header = "# Written by `ferryman setup`, which overwrites manual changes. " +
 	"Remove it with `ferryman setup --remove`.\n"
 
+func headerFor(i config.Instance) string {
+	return strings.Replace(header, " --remove", i.Flag()+" --remove", 1)
+}
+
 var unitName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9@_.:-]{0,199}\.service$`)
 
 // database is a service's unit as it was before setup.
@@ -80,7 +84,7 @@ func roleOrder(db *database, all []*database) string {
 // databases.
 func files(cfg config.Config, configPath string, dbs []*database) []file {
 	i := cfg.Instance
-	header := strings.Replace(header, " --remove", i.Flag()+" --remove", 1)
+	header := headerFor(i)
 	// The packaged units already make these writable.
 	own := []string{i.StateDir(), i.RunDir()}
 	var writes []string

@@ -68,10 +68,11 @@ func TestInstancesHaveTheirOwnFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	for path, want := range map[string]string{
-		unitsDir + "/redis@b.service.d/60-ferryman@b.conf":          "\nExecStart=/usr/bin/ferryman database --instance b\n",
-		unitsDir + "/ferryman@b.service.d/60-ferryman@b.conf":       "\nAfter=redis@b.service\n",
-		unitsDir + "/ferryman-guard@b.service.d/60-ferryman@b.conf": "\nReadWritePaths=-/var/lib/ferryman@b/db\n",
-		"/etc/polkit-1/rules.d/60-ferryman@b.rules":                 `"ferryman-guard@b.service" && ["start", "stop", "restart"].indexOf(verb) >= 0 ||` + "\n\t\t/^ferryman-install@b:(stage|",
+		unitsDir + "/redis@b.service.d/60-ferryman@b.conf":             "\nExecStart=/usr/bin/ferryman database --instance b\n",
+		unitsDir + "/ferryman@b.service.d/60-ferryman@b.conf":          "\nAfter=redis@b.service\n",
+		unitsDir + "/ferryman-guard@b.service.d/60-ferryman@b.conf":    "\nReadWritePaths=-/var/lib/ferryman@b/db\n",
+		unitsDir + "/ferryman-api-server.service.d/60-ferryman@b.conf": "\nInaccessiblePaths=-/var/lib/ferryman@b -/run/ferryman@b\n",
+		"/etc/polkit-1/rules.d/60-ferryman@b.rules":                    `"ferryman-guard@b.service" && ["start", "stop", "restart"].indexOf(verb) >= 0 ||` + "\n\t\t/^ferryman-install@b:(stage|",
 	} {
 		if got := h.read(path); !strings.Contains(got, want) {
 			t.Errorf("%s: got\n%s\nwant %q in it", path, got, want)

@@ -60,6 +60,16 @@ func (h Host) checkNeighbours(cfg config.Config, dbs []*database) error {
 	return nil
 }
 
+// hideFromAPIServer returns a drop-in that keeps an API server, which is in Ferryman's group, away
+// from a named instance. The server's own unit does that for the default instance.
+func hideFromAPIServer(i config.Instance) []file {
+	if i == "" {
+		return nil
+	}
+	return []file{{dropInFor(i, "ferryman-api-server.service"),
+		fmt.Sprintf("%s[Service]\nInaccessiblePaths=-%s -%s\n", headerFor(i), i.StateDir(), i.RunDir())}}
+}
+
 // agentUser returns the user that setup chose for an agent's drop-in, or "".
 func agentUser(dropIn string) string {
 	raw, _ := os.ReadFile(dropIn) // an instance without a database has none

@@ -94,7 +94,7 @@ func (h Host) apply(cfg config.Config, configPath string) error {
 			return err
 		}
 	}
-	want := files(cfg, configPath, dbs)
+	want := append(files(cfg, configPath, dbs), hideFromAPIServer(cfg.Instance)...)
 	stale, err := h.written()
 	if err != nil {
 		return err
