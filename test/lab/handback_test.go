@@ -361,22 +361,21 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 		"echo 'TOKEN' | runuser -u postgres -- ferryman join --instance orders; systemctl enable --now ferryman@orders")
 	cache.startWrites(t)
 	orders.startWrites(t)
-	if cache.primary != "n1" || orders.primary != "n1" {
-		t.Fatalf("the primaries are on %s and %s; want n1", cache.primary, orders.primary)
-	}
+	primaries := slices.Compact([]string{cache.primary, orders.primary})
+	replica := labHosts[slices.IndexFunc(labHosts, func(h string) bool { return !slices.Contains(primaries, h) })]
 
 	// A removal leaves both databases to their clusters.
-	said := s.run(t, "n3", "dpkg --remove ferryman 2>&1; ls /etc/systemd/system/*.d/60-ferryman@orders.conf; ! pgrep -x ferryman")
+	said := s.run(t, replica, "dpkg --remove ferryman 2>&1; ls /etc/systemd/system/*.d/60-ferryman@orders.conf; ! pgrep -x ferryman")
 	if !strings.Contains(said, "ferryman@orders: this node is, or may be, still a member") {
 		t.Errorf("the removal of a member's package: %s", said)
 	}
-	s.run(t, "n3", "dpkg --install /srv/ferryman_*.deb; systemctl start ferryman ferryman@orders")
+	s.run(t, replica, "dpkg --install /srv/ferryman_*.deb; systemctl start ferryman ferryman@orders")
 	cache.whole(t)
 	orders.whole(t)
 
 	for _, c := range []*guestCluster{cache, orders} {
 		// The database's own files are written before the unit's.
-		said := s.run(t, "n1", "d=/etc/systemd/system/"+c.unit+".service.d; mount --bind -o ro $d $d\n"+
+		said := s.run(t, c.primary, "d=/etc/systemd/system/"+c.unit+".service.d; mount --bind -o ro $d $d\n"+
 			"ferryman hand-back --yes"+c.flag()+" 2>&1 || :; umount $d")
 		if !strings.Contains(said, "hand-back is incomplete") || !strings.Contains(said, "50-standalone.conf") {
 			t.Fatalf("%s: the command was not interrupted: %s", c.unit, said)
@@ -384,12 +383,15 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 		t.Log(said)
 		c.verify(t, "after the interruption")
 		c.expectNoFailedWrite(t)
+		s.onAll(t, "systemctl enable "+c.unit) // a paused replica's host may be rebooted too
 	}
-	s.rebootAll(t, "n1")
+	s.rebootAll(t, primaries...)
 	for _, c := range []*guestCluster{cache, orders} {
 		c.verify(t, "after a reboot in between")
 		for _, host := range labHosts {
-			t.Log(s.run(t, host, "ferryman hand-back --yes"+c.flag()))
+			// An agent that has restarted may not learn of the hand-back before the quorum is lost.
+			force := map[bool]string{true: " --force"}[host != c.primary && slices.Contains(primaries, host)]
+			t.Log(s.run(t, host, "ferryman hand-back --yes"+force+c.flag()))
 		}
 	}
 	_, _, purge := handBackCommands(t)
