@@ -111,8 +111,9 @@ func (s seededStep) restoreCluster() {
 	if !target.isTime() {
 		s.refresh()
 	}
+	other, lacksBase := s.on(!s.second), false
 	if s.Doc.Backups.Second != nil {
-		s.on(!s.second).refresh()
+		lacksBase = !lists(other.status(other.refresh()), target.from) && target.text != "latest"
 	}
 	args := append(target.arguments(), "--yes")
 	if s.choice%3 == 0 {
@@ -124,6 +125,10 @@ func (s seededStep) restoreCluster() {
 	content := s.checkRestored(primaryQuerier(s.t, s.serving(s.t)), target)
 	s.history.Add(sqlmodel.Change{SQL: "restore to " + target.String(), Content: content}, sent)
 	s.commitSome(5)
+	if lacksBase { // the other repository can restore the new timeline only from its next backup
+		other.run("backups", "create", "--full")
+		other.promiseAfter(time.Now())
+	}
 }
 
 // interruptsIndexBuild reports whether a restore could leave an invalid index. A later VACUUM FULL
