@@ -27,7 +27,11 @@ type File struct {
 	told   string // the last error that was returned
 	edited atomic.Int64
 	answered
+	*rewrites // a pointer, so that File stays comparable
+}
 
+// rewrites is what a File needs in order to recognize content that may be incomplete.
+type rewrites struct {
 	previous func() *ferryman.Document
 	held     func(why string)
 	last     *ferryman.Document // the last valid content that Fetch returned
@@ -55,7 +59,7 @@ func NewFile(path string, every time.Duration) *File {
 	if every <= 0 {
 		every = DefaultLook
 	}
-	return &File{path: path, every: every}
+	return &File{path: path, every: every, rewrites: new(rewrites)}
 }
 
 // Fetch implements [Source]. It reads the whole file on each poll, because time, size and inode do

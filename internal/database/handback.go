@@ -66,7 +66,7 @@ func planHandBack(ctx context.Context, db config.Database, r handback.Request) (
 	defer CloseEngine(e)
 	planner, ok := e.(handback.Engine)
 	if !ok {
-		return nil, fmt.Errorf("Ferryman does not know the configuration files of engine %s; run "+
+		return nil, fmt.Errorf("the configuration files of engine %s are unknown; run "+
 			"`ferryman pause`, stop every agent, write each database's role into its own configuration, and "+
 			"then run `ferryman setup --remove`", db.Engine)
 	}
