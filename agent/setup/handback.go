@@ -21,7 +21,7 @@ import (
 // handBackFile records the progress of a hand-back. While it exists, the agent's unit does not
 // start. The package scripts read its lines:
 //
-//	state=begun    the cluster is paused for good; the database's files may be incomplete
+//	state=begun    the pause is permanent; the database's files may be incomplete
 //	state=written  the database's files and unit are complete
 //	state=done     the files of setup are gone
 //	keep=always    a purge keeps the state directory; with a boot ID, only during that boot

@@ -49,7 +49,7 @@ func TestFileThatMayBeIncomplete(t *testing.T) {
 		"drops settings":  {inPlace(part), part, "(database.failover, rollout)", 10},
 		"shortens a list": {inPlace(part + tail + window), part + tail + window, "part of rollout.windows", 10},
 		"stalled writer":  {paused(time.Hour), whole, "has not closed it", 3600},
-		"created anew": {func(path string) {
+		"created again": {func(path string) {
 			check(os.Rename(path, path+"~"))
 			inPlace(part)(path)
 			time.Sleep(5 * time.Second)

@@ -33,7 +33,7 @@ func handBackCommand() *cobra.Command {
 		Long: `Hand the cluster back to its operator. Run the command on every host, in any order.
 
 On the first host, it pauses Ferryman on all nodes. On each host, it stops the agent
-for good, writes the database's role and effective settings into the database's own
+permanently, writes the database's role and effective settings into the database's own
 files, enables its unit and releases held packages. The database keeps running, and
 Ferryman's package can then be purged. There is no failover afterwards.
 

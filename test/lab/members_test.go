@@ -459,7 +459,7 @@ func (m *membership) valid(t *testing.T, hosts []string) {
 	})
 }
 
-// recovered loses two of three hosts for good, and goes on with the third, as
+// recovered permanently loses two of three hosts, and uses the third, as
 // docs/availability/quorum-loss.md has it. A replica is lost first, so that all that was
 // acknowledged since is on the other.
 func (m *membership) recovered(t *testing.T, e *harness.Recorder) {
