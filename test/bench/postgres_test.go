@@ -263,54 +263,6 @@ func (w *rivals) play(ready func() *rival, events ...event) {
 	}
 }
 
-// pgbench has PostgreSQL's own benchmark write to one server, with 8 clients for ten seconds, and
-// returns its transactions a second.
-func pgbench(b *testing.B, addr string, args ...string) (perSecond float64) {
-	b.Helper()
-	host, port, _ := net.SplitHostPort(addr)
-	cmd := exec.CommandContext(b.Context(), "pgbench", append([]string{"-h", host, "-p", port, "-U", "postgres"}, append(args, "postgres")...)...)
-	cmd.Env = append(os.Environ(), "PGPASSWORD="+sandbox.PostgresPassword)
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		b.Fatalf("pgbench: %v: %s", err, out)
-	}
-	if _, text, ok := strings.Cut(string(out), "tps = "); ok {
-		if _, err := fmt.Sscanf(text, "%f", &perSecond); err != nil {
-			b.Fatalf("what pgbench printed: %v\n%s", err, out)
-		}
-	}
-	return perSecond
-}
-
-// BenchmarkThroughputPostgres is what a managed primary does under pgbench with automatic failover,
-// beside the same server with the same replicas while every process of Ferryman is stopped: each
-// round measures both, in turn, and the ratio is that of a round. Run it with -benchtime=9x or
-// more.
-func BenchmarkThroughputPostgres(b *testing.B) {
-	if _, err := exec.LookPath("pgbench"); err != nil {
-		b.Skip(err)
-	}
-	eng, err := sandbox.NewPostgresEngine()
-	if err != nil {
-		b.Skip(err)
-	}
-	t := &trial{troupe: form(b, eng, harness.Automatic(ferryman.DefaultLeaseTTL.Std()), revivable)}
-	pgbench(b, primaryOf(t.ready()).Services[0].Address, "-i", "-q", "-s", "10")
-	var ratios []float64
-	measure := func(addr string) float64 { return pgbench(b, addr, "-n", "-c", "8", "-j", "2", "-T", "10") }
-	rest := func() {
-		// The guard ends a primary whose lease ran out in a halt. Reports of before do not say so.
-		time.Sleep(ferryman.DefaultLeaseTTL.Std())
-		t.ready()
-	}
-	managedAndAlone(t, measure, rest, func(m, s float64) {
-		b.Logf("managed %.0f/s, alone %.0f/s", m, s)
-		ratios = append(ratios, m/s)
-	})
-	b.ReportMetric(harness.Median(ratios), "ratio-median")
-	b.ReportMetric(0, "ns/op")
-}
-
 // BenchmarkIdlePostgres is BenchmarkIdle beside PostgreSQL.
 func BenchmarkIdlePostgres(b *testing.B) {
 	eng, err := sandbox.NewPostgresEngine()

@@ -3,147 +3,251 @@
 package bench
 
 import (
-	"encoding/csv"
+	"bytes"
+	"context"
 	"fmt"
+	"math"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"ferryman"
+	"ferryman/internal/proc"
 	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
 )
 
-// load is what redis-benchmark measured of one command.
-type load struct{ perSecond, p99 float64 } // the latter in milliseconds
+const (
+	// suspension is well below Raft's timeout, so that the other agents do not react to it.
+	suspension = 100 * time.Millisecond
+	warmUp     = 5 * time.Second
+	// batches is the number of groups of consecutive rounds that count as independent samples, and
+	// studentT is the factor for a 95% confidence interval with that many.
+	batches  = 20
+	studentT = 2.093
+)
 
-// benchmarkRedis has redis-benchmark, of the servers' own package, write and
-// read at one server, with 50 clients.
-func benchmarkRedis(b *testing.B, addr string) map[string]load {
-	b.Helper()
-	host, port, err := net.SplitHostPort(addr)
+// BenchmarkThroughput measures what the primary's agent and guard cost a saturated database. A load
+// runs without interruption, and each round suspends those processes once. The other two nodes'
+// agents run throughout: they hold the quorum, and slow both arms alike. Postponed work is done in
+// the managed arm, so the cost is overstated by up to a third.
+func BenchmarkThroughput(b *testing.B) {
+	b.Run("postgresql", func(b *testing.B) {
+		t, host, port := newThroughputTrial(b, sandbox.NewPostgresEngine)
+		dsn := fmt.Sprintf("host=%s port=%s user=postgres password=%s dbname=postgres sslmode=disable",
+			host, port, sandbox.PostgresPassword)
+		if out, err := exec.CommandContext(b.Context(), "pgbench", "-i", "-q", "-s", "10", dsn).CombinedOutput(); err != nil {
+			b.Fatalf("pgbench: %v: %s", err, out)
+		}
+		conn, err := pgconn.Connect(b.Context(), dsn)
+		if err != nil {
+			b.Fatal(err)
+		}
+		defer conn.Close(context.Background())
+		t.compareThroughput(func() (p progress, err error) {
+			// Each of pgbench's transactions takes one transaction ID.
+			const query = `select format('%s %s', pg_snapshot_xmax(pg_current_snapshot()),
+				extract(epoch from clock_timestamp()))`
+			result := conn.ExecParams(b.Context(), query, nil, nil, nil, nil).Read()
+			if result.Err != nil {
+				return p, result.Err
+			}
+			_, err = fmt.Sscan(string(result.Rows[0][0]), &p.operations, &p.seconds)
+			return p, err
+		}, "pgbench", "-n", "-c", "8", "-j", "2", "-T", "86400", dsn)
+	})
+	b.Run("redis", func(b *testing.B) {
+		t, host, port := newThroughputTrial(b, sandbox.NewRedisEngine)
+		client := harness.RedisClient(net.JoinHostPort(host, port))
+		defer client.Close()
+		read := func() (p progress, err error) {
+			info, err := redisSection(b.Context(), client, "default")
+			if err != nil {
+				return p, err
+			}
+			_, err = fmt.Sscan(info["total_commands_processed"]+" "+info["server_time_usec"], &p.operations, &p.seconds)
+			p.seconds /= 1e6
+			return p, err
+		}
+		for _, command := range []string{"set", "get"} {
+			t.within(command, func(*testing.B) {
+				t.compareThroughput(read, "redis-benchmark", "-h", host, "-p", port, "-t", command,
+					"-n", "2000000000", "-c", "50", "-r", "100000", "-d", "100", "--csv")
+			})
+		}
+	})
+}
+
+// newThroughputTrial forms a cluster with the default lease, and returns its primary's address.
+func newThroughputTrial(b *testing.B, open func() (sandbox.Engine, error)) (t *trial, host, port string) {
+	eng, err := open()
+	if err != nil {
+		b.Skip(err)
+	}
+	t = &trial{troupe: form(b, eng, harness.Automatic(ferryman.DefaultLeaseTTL.Std()))}
+	host, port, err = net.SplitHostPort(primaryOf(t.ready()).Services[0].Address)
 	if err != nil {
 		b.Fatal(err)
 	}
-	out, err := exec.CommandContext(b.Context(), "redis-benchmark", "-h", host, "-p", port, "-t", "set,get", "-n", "200000", "-c", "50", "-r", "100000", "-d", "100", "--csv").Output()
-	if err != nil {
-		b.Fatalf("redis-benchmark: %v", err)
-	}
-	rows, err := csv.NewReader(strings.NewReader(string(out))).ReadAll()
-	if err != nil || len(rows) < 2 {
-		b.Fatalf("what redis-benchmark printed: %v\n%s", err, out)
-	}
-	column := map[string]int{}
-	for i, name := range rows[0] {
-		column[name] = i
-	}
-	found := map[string]load{}
-	for _, row := range rows[1:] {
-		var l load
-		for name, value := range map[string]*float64{"rps": &l.perSecond, "p99_latency_ms": &l.p99} {
-			if *value, err = strconv.ParseFloat(row[column[name]], 64); err != nil {
-				b.Fatalf("%s of redis-benchmark: %v\n%s", name, err, out)
-			}
-		}
-		found[strings.ToLower(row[0])] = l
-	}
-	return found
+	return t, host, port
 }
 
-// BenchmarkThroughputRedis is what a managed primary does under redis-benchmark
-// with automatic failover, beside the same server with the same replicas while
-// every process of Ferryman is stopped: each round measures both, in turn, so that
-// both had the same machine. The ratio is that of a round. Run it with
-// -benchtime=9x or more.
-func BenchmarkThroughputRedis(b *testing.B) {
-	if _, err := exec.LookPath("redis-benchmark"); err != nil {
-		b.Skip(err)
+// progress is a server's count of operations and its clock, or the difference of two readings.
+type progress struct{ operations, seconds float64 }
+
+func (p *progress) add(q progress) { p.operations += q.operations; p.seconds += q.seconds }
+
+func (p progress) rate() float64 { return p.operations / p.seconds }
+
+// arms is the progress with and without the primary's agent and guard.
+type arms struct{ managed, unmanaged progress }
+
+func (a arms) ratio() float64 { return a.managed.rate() / a.unmanaged.rate() }
+
+func sumArms(rounds []arms) (sum arms) {
+	for _, r := range rounds {
+		sum.managed.add(r.managed)
+		sum.unmanaged.add(r.unmanaged)
 	}
-	eng, err := sandbox.NewRedisEngine()
-	if err != nil {
-		b.Skip(err)
+	return sum
+}
+
+// ratioMargin returns half the width of the 95% confidence interval of the rounds' ratio.
+func ratioMargin(rounds []arms) float64 {
+	var squares float64
+	overall := sumArms(rounds).ratio()
+	for i := range batches {
+		deviation := sumArms(rounds[i*len(rounds)/batches:(i+1)*len(rounds)/batches]).ratio() - overall
+		squares += deviation * deviation
 	}
-	t := &trial{troupe: form(b, eng, harness.Automatic(ferryman.DefaultLeaseTTL.Std()), revivable)}
-	ratios := map[string][]float64{}
-	measure := func(addr string) map[string]load { return benchmarkRedis(b, addr) }
-	managedAndAlone(t, measure, t.calm, func(m, s map[string]load) {
-		for _, command := range []string{"set", "get"} {
-			m, s := m[command], s[command]
-			b.Logf("%s: managed %.0f/s, p99 %.2f ms; alone %.0f/s, p99 %.2f ms", command, m.perSecond, m.p99, s.perSecond, s.p99)
-			ratios[command+"-rate"] = append(ratios[command+"-rate"], m.perSecond/s.perSecond)
-			ratios[command+"-p99"] = append(ratios[command+"-p99"], m.p99/s.p99)
+	return studentT * math.Sqrt(squares/(batches-1)/batches)
+}
+
+// compareThroughput runs the rounds under a load, and reports the rates and their ratio.
+func (t *trial) compareThroughput(read func() (progress, error), program string, args ...string) {
+	b, before := t.b, t.ready()
+	pids := t.ferrymanProcesses(primaryOf(before).Name)
+	defer t.signal(pids, syscall.SIGCONT)
+	stopLoad := startLoad(b, program, args...)
+	defer stopLoad()
+	time.Sleep(warmUp)
+
+	var last progress
+	lap := func() progress {
+		now, err := read()
+		if err != nil {
+			b.Fatal(err)
 		}
-	})
-	for what, all := range ratios {
-		b.ReportMetric(harness.Median(all), fmt.Sprintf("ratio-%s-median", what))
+		defer func() { last = now }()
+		return progress{now.operations - last.operations, now.seconds - last.seconds}
 	}
+	// Random lengths keep the rounds out of step with periodic work.
+	run := func() { time.Sleep(suspension + rand.N(suspension)) }
+	var rounds []arms
+	cpu := t.cpuTime(pids)
+	lap()
+	for b.Loop() {
+		var round arms
+		run()
+		t.signal(pids, syscall.SIGSTOP)
+		round.managed.add(lap())
+		time.Sleep(suspension)
+		round.unmanaged.add(lap())
+		t.signal(pids, syscall.SIGCONT)
+		run()
+		round.managed.add(lap())
+		rounds = append(rounds, round)
+	}
+	cpu = t.cpuTime(pids) - cpu
+	stopLoad()
+	if after := t.ready(); after.State.Primary.Epoch != before.State.Primary.Epoch || after.View.Term != before.View.Term {
+		b.Error("the primary or the Raft leader changed during the rounds")
+	}
+
+	sum := sumArms(rounds)
+	b.ReportMetric(sum.managed.rate(), "managed/s")
+	b.ReportMetric(sum.unmanaged.rate(), "unmanaged/s")
+	b.ReportMetric(sum.ratio(), "ratio")
+	if len(rounds) >= batches {
+		b.ReportMetric(ratioMargin(rounds), "ratio-margin")
+	}
+	b.ReportMetric(100*cpu.Seconds()/(sum.managed.seconds+sum.unmanaged.seconds), "%core")
 	b.ReportMetric(0, "ns/op")
 }
 
-// managedAndAlone measures the primary twice in each round, with Ferryman and without, and each is
-// first in turn. Rest lets the cluster recover from the load that warms it up, and from each halt.
-func managedAndAlone[T any](t *trial, measure func(addr string) T, rest func(), round func(managed, alone T)) {
-	primary := func() string { return primaryOf(t.ready()).Services[0].Address }
-	managed := func() T { return measure(primary()) }
-	alone := func() T {
-		addr := primary()
-		t.ask(ferryman.Request{Kind: ferryman.RequestFailover}) // the lease runs out, each time anew
-		goOn := t.halt()
-		found := measure(addr)
-		goOn()
-		rest()
-		return found
+// startLoad starts a program that must keep running until stop is called.
+func startLoad(b *testing.B, program string, args ...string) (stop func()) {
+	var out bytes.Buffer
+	cmd := exec.Command(program, args...)
+	cmd.Stdout, cmd.Stderr = &out, &out
+	if err := cmd.Start(); err != nil {
+		b.Fatal(err)
 	}
-	managed()
-	rest()
-	for i := 0; t.b.Loop(); i++ {
-		var m, s T
-		if i%2 == 0 {
-			m, s = managed(), alone()
-		} else {
-			s, m = alone(), managed()
+	return func() {
+		if cmd.ProcessState != nil {
+			return
 		}
-		round(m, s)
+		_ = cmd.Process.Kill() // Wait reports how it ended
+		if err := cmd.Wait(); cmd.ProcessState.Exited() {
+			b.Errorf("%s exited early: %v\n%s", program, err, &out)
+		}
 	}
 }
 
-// halt stops every process of Ferryman, guards among them: the databases go on
-// alone until the returned function is called.
-func (t *trial) halt() (goOn func()) {
-	t.b.Helper()
-	links, err := filepath.Glob("/proc/[0-9]*/exe")
+// ferrymanProcesses returns the process IDs of a host's agent and guards.
+func (t *trial) ferrymanProcesses(host string) (pids []int) {
+	all, err := proc.All()
 	if err != nil {
 		t.b.Fatal(err)
 	}
-	var stopped []*os.Process
-	goOn = sync.OnceFunc(func() {
-		for _, p := range stopped {
-			_ = p.Signal(syscall.SIGCONT)
-		}
-	})
-	t.b.Cleanup(goOn)
-	for _, link := range links {
-		if program, err := os.Readlink(link); err != nil || program != t.Cluster.Program {
+	program, err := os.Stat(t.Cluster.Program)
+	if err != nil {
+		t.b.Fatal(err)
+	}
+	dir := filepath.Join(t.Cluster.Dir, "hosts", host) + "/"
+	var commands []string
+	for _, pid := range all {
+		exe, err := os.Stat(fmt.Sprintf("/proc/%d/exe", pid))
+		if err != nil || !os.SameFile(exe, program) {
 			continue
 		}
-		pid, err := strconv.Atoi(filepath.Base(filepath.Dir(link)))
-		if err != nil {
-			t.b.Fatal(err)
+		cwd, _ := proc.Cwd(pid) // empty if it has exited
+		args, _ := proc.Cmdline(pid)
+		if len(args) > 1 && strings.Contains(cwd+"/ "+strings.Join(args, " "), dir) {
+			pids, commands = append(pids, pid), append(commands, args[1])
 		}
-		p, err := os.FindProcess(pid)
-		if err == nil {
-			err = p.Signal(syscall.SIGSTOP)
-		}
-		if err != nil {
-			t.b.Fatal(err)
-		}
-		stopped = append(stopped, p)
 	}
-	return goOn
+	if !slices.Contains(pids, t.agents()[host]) || !slices.Contains(commands, "guard") {
+		t.b.Fatalf("found %v on %s, want its agent and its guard", commands, host)
+	}
+	t.b.Logf("suspending %v on %s", commands, host)
+	return pids
+}
+
+func (t *trial) signal(pids []int, signal syscall.Signal) {
+	for _, pid := range pids {
+		if err := syscall.Kill(pid, signal); err != nil {
+			t.b.Errorf("signal process %d: %v", pid, err)
+		}
+	}
+}
+
+func (t *trial) cpuTime(pids []int) (sum time.Duration) {
+	for _, pid := range pids {
+		u, err := usageOf(pid)
+		if err != nil {
+			t.b.Fatal(err)
+		}
+		sum += u.cpu
+	}
+	return sum
 }

@@ -157,7 +157,8 @@ func (m minors) figures(t *testing.T, by clusterManager) {
 	t.Run("idle", func(t *testing.T) { m.measureIdle(t, by) })
 }
 
-// measureIdle prints the CPU use of all of the manager's processes on each host, lowest first.
+// measureIdle prints the CPU use of all of the manager's processes on each host, lowest first,
+// and then their memory.
 func (m minors) measureIdle(t *testing.T, by clusterManager) {
 	programs := by.idle(t)
 	by.primary(t)
@@ -183,6 +184,17 @@ func (m minors) measureIdle(t *testing.T, by clusterManager) {
 	}
 	slices.Sort(shares)
 	t.Logf("figure: %s: %s use %.2f %% of a core", t.Name(), programs, shares)
+
+	// Pss counts the pages that processes share, such as the program's, only once.
+	memory := fmt.Sprintf(`for pid in $(pgrep -x '%s'); do
+		awk -v unit="$(sed -n 's|.*/\(.*\)\.service.*|\1|p' /proc/$pid/cgroup | head -n 1)" '
+			{ mb[$1] = $2 * 1024 / 1e6 }
+			END { printf "%%s: %%.1f MB resident, %%.1f proportional, %%.1f anonymous; ",
+				unit, mb["Rss:"], mb["Pss:"], mb["Anonymous:"] }' /proc/$pid/smaps_rollup
+	done`, programs)
+	for _, h := range labHosts {
+		t.Logf("figure: %s: %s: %s", t.Name(), h, m.run(t, h, memory))
+	}
 }
 
 type byFerryman struct{ minors }
