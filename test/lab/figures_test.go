@@ -43,8 +43,8 @@ type clusterManager interface {
 	synchronous(t *testing.T)
 	// upgrade returns when all hosts run that version.
 	upgrade(t *testing.T, to debVersion)
-	// idle restores the default timings, and returns the names of the manager's programs.
-	idle(t *testing.T) (programs string)
+	// idle restores the default timings, and returns the manager's systemd units.
+	idle(t *testing.T) (units string)
 }
 
 // allHosts is a report that names the servers, whoever manages them.
@@ -157,19 +157,19 @@ func (m minors) figures(t *testing.T, by clusterManager) {
 	t.Run("idle", func(t *testing.T) { m.measureIdle(t, by) })
 }
 
-// measureIdle prints the CPU use of all of the manager's processes on each host, lowest first,
+// measureIdle prints the CPU use of the manager's main processes on each host, lowest first,
 // and then their memory.
 func (m minors) measureIdle(t *testing.T, by clusterManager) {
-	programs := by.idle(t)
+	units := by.idle(t)
 	by.primary(t)
 	// The first field of schedstat is a thread's CPU time in nanoseconds.
-	command := fmt.Sprintf(`for pid in $(pgrep -x '%s'); do cat /proc/$pid/task/*/schedstat; done |
-		awk '{ sum += $1 } END { printf "%%.0f", sum }'`, programs)
+	command := fmt.Sprintf(`for unit in %s; do cat /proc/$(systemctl show -P MainPID $unit)/task/*/schedstat; done |
+		awk '{ sum += $1 } END { printf "%%.0f", sum }'`, units)
 	read := func() (spent []float64) {
 		for _, h := range labHosts {
 			ns, err := strconv.ParseFloat(m.run(t, h, command), 64)
 			if err != nil || ns == 0 {
-				t.Fatalf("no process named %s runs on %s: %v", programs, h, err)
+				t.Fatalf("none of %s runs on %s: %v", units, h, err)
 			}
 			spent = append(spent, ns)
 		}
@@ -183,15 +183,14 @@ func (m minors) measureIdle(t *testing.T, by clusterManager) {
 		shares[i] = 100 * (shares[i] - before[i]) / float64(took)
 	}
 	slices.Sort(shares)
-	t.Logf("figure: %s: %s use %.2f %% of a core", t.Name(), programs, shares)
+	t.Logf("figure: %s: %s use %.2f %% of a core", t.Name(), units, shares)
 
 	// Pss counts the pages that processes share, such as the program's, only once.
-	memory := fmt.Sprintf(`for pid in $(pgrep -x '%s'); do
-		awk -v unit="$(sed -n 's|.*/\(.*\)\.service.*|\1|p' /proc/$pid/cgroup | head -n 1)" '
-			{ mb[$1] = $2 * 1024 / 1e6 }
-			END { printf "%%s: %%.1f MB resident, %%.1f proportional, %%.1f anonymous; ",
-				unit, mb["Rss:"], mb["Pss:"], mb["Anonymous:"] }' /proc/$pid/smaps_rollup
-	done`, programs)
+	memory := fmt.Sprintf(`for unit in %s; do
+		awk -v unit=$unit '{ mb[$1] = $2 * 1024 / 1e6 }
+			END { printf "%%s: %%.1f MB resident, %%.1f proportional; ", unit, mb["Rss:"], mb["Pss:"] }
+			' /proc/$(systemctl show -P MainPID $unit)/smaps_rollup || exit
+	done`, units)
 	for _, h := range labHosts {
 		t.Logf("figure: %s: %s: %s", t.Name(), h, m.run(t, h, memory))
 	}
@@ -199,7 +198,7 @@ func (m minors) measureIdle(t *testing.T, by clusterManager) {
 
 type byFerryman struct{ minors }
 
-func (byFerryman) idle(*testing.T) string { return "ferryman" } // the agent and the guard
+func (byFerryman) idle(*testing.T) string { return "ferryman ferryman-guard" }
 
 func (m byFerryman) primary(t *testing.T) string {
 	m.whole(t)
@@ -280,7 +279,7 @@ func (m *byPatroni) synchronous(t *testing.T) {
 
 func (m *byPatroni) idle(t *testing.T) string {
 	m.run(t, labHosts[0], patronictl+"edit-config --force -s ttl=30 -s loop_wait=10 -s retry_timeout=10")
-	return "patroni|etcd"
+	return "patroni etcd"
 }
 
 // upgrade takes the shortest way: the switchover is the old primary's restart.
