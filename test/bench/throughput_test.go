@@ -39,7 +39,7 @@ const (
 // BenchmarkThroughput measures what the primary's agent and guard cost a saturated database. A load
 // runs without interruption, and each round suspends those processes once. The other two nodes'
 // agents run throughout: they hold the quorum, and slow both arms alike. Postponed work is done in
-// the managed arm, so the cost is overstated by up to a third.
+// the managed arm, which overstates the cost by up to a third; resuming adds to that.
 func BenchmarkThroughput(b *testing.B) {
 	b.Run("postgresql", func(b *testing.B) {
 		t, host, port := newThroughputTrial(b, sandbox.NewPostgresEngine)
