@@ -205,7 +205,7 @@ var folders = []struct {
 	}},
 	{"agent/internal/liveness", []string{".", "agent/telemetry", "systemd"}},
 	{"agent/internal/peers", []string{".", "agent/cluster", "agent/identity", "agent/rpc", "agent/state"}},
-	{"agent/internal/contacts", []string{".", "agent/rpc", "agent/runner"}},
+	{"agent/internal/contacts", []string{".", "agent/rpc", "agent/runner", "internal/proc"}},
 	{"agent/internal/certrenew", []string{".", "agent/identity", "agent/rpc", "agent/internal/peers", "internal/wait"}},
 	{"agent/internal/membership", []string{
 		".", "agent/cluster", "agent/identity", "agent/reconcile", "agent/rpc", "agent/state",

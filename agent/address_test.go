@@ -157,6 +157,59 @@ func TestCopyOfThePrimaryIsRefused(t *testing.T) {
 	}
 }
 
+// Nothing refutes a copy that first starts while its original is partitioned, so it has to wait.
+func TestCopyOfAnUnreachableHostNeedsConfirmation(t *testing.T) {
+	for _, c := range []struct {
+		name     string
+		hosts    []string
+		isolated []string // the first is copied
+	}{
+		{"a primary with manual failover", three, []string{"n1"}},
+		{"the only voter", []string{"n1"}, []string{"n1"}},
+		{"a voter that would complete a majority", three, []string{"n2", "n1"}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			inLab(t, 44, c.hosts, func(t *testing.T, l *lab) {
+				before, _ := l.form()
+				original := l.hosts[c.isolated[0]]
+				if err := confirmMove(original); !errors.Is(err, ferryman.ErrRefused) {
+					t.Errorf("a confirmation without a move: got %v, want a refusal", err)
+				}
+				clone := original.clone()
+				l.doc.set(document(len(c.hosts), 2, "")) // so that only the real voters can be elected
+				time.Sleep(5 * time.Second)
+				for _, name := range c.isolated {
+					l.links.Isolate(l.hosts[name].cfg.Node.Address)
+				}
+				time.Sleep(time.Minute)
+				l.hosts[clone.name] = clone
+				clone.start()
+				time.Sleep(2 * time.Minute)
+				backend, _ := clone.backend()
+				status, err := backend.Status(t.Context(), 0, 0)
+				if err != nil || !strings.Contains(strings.Join(status.Problems, "\n"), "ferryman confirm-move") ||
+					clone.units.Starts("db") != 0 || len(c.hosts) > 1 && status.Leader != "" {
+					t.Fatalf("the copy does not wait for a confirmation: %+v, %v", status, err)
+				}
+
+				original.die()
+				if err := confirmMove(clone); err != nil {
+					t.Fatal(err)
+				}
+				l.until("the move is recorded", time.Minute, func(r ferryman.Report) bool {
+					id := l.id(before, original.name)
+					return r.State.Members[id].Address == clone.cfg.Node.Address && r.View.Nodes[id].CaughtUp
+				})
+			})
+		})
+	}
+}
+
+func confirmMove(h *host) error {
+	backend, _ := h.backend()
+	return agent.ConfirmMove(h.lab.t.Context(), backend)
+}
+
 func TestCopyWithTheSameConfigurationIsRefused(t *testing.T) {
 	inLab(t, 43, three, func(t *testing.T, l *lab) {
 		r, leader := l.form()

@@ -119,3 +119,5 @@ func (c controlAPI) Stop(_ context.Context, req rpc.StopRequest) error {
 func (c controlAPI) Discard(_ context.Context, req rpc.DiscardRequest) error {
 	return c.n.runner.Discard(req.Paths)
 }
+
+func (c controlAPI) ConfirmMove(context.Context) error { return c.n.joiner.ConfirmMove() }

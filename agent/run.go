@@ -178,6 +178,9 @@ func (n *node) lead(ctx context.Context) {
 		if err := n.membership.CommitBootstrap(ctx, l, n.self); err != nil {
 			return err
 		}
+		if !n.joiner.AwaitProofOfMove(ctx) {
+			return nil
+		}
 		defer startAll(func(ctx context.Context) { n.membership.FollowAddresses(ctx, l) })()
 		n.loop.Lead(ctx, leader{l})
 		return nil

@@ -100,7 +100,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 		Group: g, Server: n.membership, Identity: n.identity, Members: n.members, Keys: n.certificate,
 		Seeds: n.seeds(hosts), Self: n.self, Contacts: known, DataDir: cfg.DataDir, TLSDir: cfg.TLS.Dir,
 		BootID: n.bootID, Version: n.deps.Version, Depart: n.runner.Depart, Fail: n.fail,
-		CaughtUp: n.caughtUp.Load, Loops: &n.loops, Log: log,
+		CaughtUp: n.caughtUp.Load, Held: contacts.HeldAddress(cfg.DataDir), Loops: &n.loops, Log: log,
 	}
 	n.duplicates = &dupcheck.Checker{
 		Group: g, Self: n.self, Report: n.loop.Report, Suspects: rejections, Depart: n.runner.Depart, Log: log,

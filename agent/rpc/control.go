@@ -32,14 +32,26 @@ type Control interface {
 	Discard(context.Context, DiscardRequest) error
 }
 
+// MoveConfirmer takes the operator's confirmation that this host replaces the one at the node's
+// previous address. A Control may implement it.
+type MoveConfirmer interface {
+	ConfirmMove(context.Context) error
+}
+
 // NewControlServer returns the server for the control socket; see [ListenControl].
 func NewControlServer(backend Control, log *slog.Logger) *Server {
 	const s = controlService
 	server := newServer(controlErrors, grpc.Creds(socketCreds{log: log}))
+	optional := preflightMethods(s, backend)
+	if m, ok := backend.(MoveConfirmer); ok {
+		optional = append(optional, command(s, callConfirmMove, func(ctx context.Context, _ none) error {
+			return m.ConfirmMove(ctx)
+		}))
+	}
 	server.grpc.RegisterService(&grpc.ServiceDesc{
 		ServiceName: s,
 		HandlerType: (*Control)(nil),
-		Methods: append(preflightMethods(s, backend),
+		Methods: append(optional,
 			handleQuery(s, callReport, backend.Report),
 			command(s, callRequest, func(ctx context.Context, r ferryman.Request) error {
 				r.By = userOf(ctx) // from the socket's peer credentials
@@ -127,6 +139,12 @@ func (c *ControlClient) Stop(ctx context.Context, req StopRequest) error {
 // Discard implements Control.
 func (c *ControlClient) Discard(ctx context.Context, req DiscardRequest) error {
 	_, err := ask[none](ctx, c, callDiscard, req)
+	return err
+}
+
+// ConfirmMove implements MoveConfirmer.
+func (c *ControlClient) ConfirmMove(ctx context.Context) error {
+	_, err := ask[none](ctx, c, callConfirmMove, none{})
 	return err
 }
 

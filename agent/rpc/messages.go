@@ -71,6 +71,10 @@ type JoinRequest struct {
 	Starting bool `json:"starting,omitempty"`
 	// LastIndex is the end of the node's Raft log. Older agents send zero.
 	LastIndex uint64 `json:"lastIndex,omitempty"`
+	// Held is the address at which this very host ran as the member, if it can prove that.
+	Held string `json:"held,omitempty"`
+	// Confirmed is set if the host at the member's previous address is known to be gone.
+	Confirmed bool `json:"confirmed,omitempty"`
 }
 
 // JoinReply names the cluster, and the members to trust until the node has the replicated state.

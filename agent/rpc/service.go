@@ -34,6 +34,7 @@ const (
 	callDiscard      = "Discard"
 	callPreflight    = "Preflight"
 	callInvite       = "Invite"
+	callConfirmMove  = "ConfirmMove"
 )
 
 func fullMethod(service, call string) string { return "/" + service + "/" + call }

@@ -84,7 +84,7 @@ func newRoot() *cobra.Command {
 	add(groupChange, "Operations:", upgradeCommand(), switchoverCommand(), failoverCommand(), restartCommand(),
 		reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(),
 		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), handBackCommand(), backupsCommand(), restoreCommand(),
-		backupCommand(), recoverCommand(), partialStartCommand())
+		backupCommand(), recoverCommand(), confirmMoveCommand(), partialStartCommand())
 	add(groupSetUp, "Setup:", quickstartCommand(), setupCommand(), initCommand(), joinCommand(), certsCommand(),
 		configCommand(), desiredCommand(), importCommand(), engineCommand())
 	add(groupRun, "Servers and demo:", agentCommand(), apiServerCommand(), demoCommand())

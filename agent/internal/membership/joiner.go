@@ -51,11 +51,14 @@ type Joiner struct {
 	CaughtUp func() bool
 	// Elsewhere are the addresses of other hosts to which this node's own address leads or has led.
 	Elsewhere []string
-	Loops     *liveness.Loops
-	Log       *slog.Logger
+	// Held is what contacts.HeldAddress returned when the agent started.
+	Held  string
+	Loops *liveness.Loops
+	Log   *slog.Logger
 
-	keyring atomic.Value // string
-	problem atomic.Value // string
+	keyring   atomic.Value // string
+	problem   atomic.Value // string
+	confirmed atomic.Bool  // see ConfirmMove
 }
 
 // Problem returns why the leader has not accepted this member's new address or record, or "".
@@ -88,7 +91,8 @@ func (j *Joiner) Run(ctx context.Context) {
 		dialedSeeds  bool
 		lastError    string
 		removedSince time.Time
-		moved        = j.formerAddress() != ""
+		hostRecorded bool
+		former       = j.formerAddress()
 		lookedAround = time.Now() // for the original of this node
 	)
 	for ctx.Err() == nil {
@@ -108,9 +112,13 @@ func (j *Joiner) Run(ctx context.Context) {
 					dialedSeeds = false
 				}
 			}
-			if moved {
+			if former != "" {
 				j.announce(ctx)
 			}
+			if j.CaughtUp() {
+				j.confirmed.Store(false)
+			}
+			hostRecorded = hostRecorded || j.recordHost()
 			j.problem.Store("")
 			retry, lastError = wait.MinRetry, ""
 			j.Loops.Beat(loopName, delay)
@@ -141,6 +149,9 @@ func (j *Joiner) Run(ctx context.Context) {
 			j.Log.Warn("this node is no longer a member; stopping the database and exiting", "reason", reply.Left)
 			j.depart(ctx, reply.Left)
 			return
+		}
+		if err != nil && !errors.Is(err, ferryman.ErrConflict) && former != "" && mayBeCopy(j.request(), former) {
+			err = fmt.Errorf("no Raft leader is reachable: %w", unconfirmed(former))
 		}
 		if err == nil {
 			j.Members.Admit(slices.Concat(j.Contacts.Members, reply.Members)...)
@@ -237,7 +248,7 @@ func (j *Joiner) request() rpc.JoinRequest {
 	req := joinRequest(j.Self)
 	req.BootID, req.Version, req.LastIndex = j.BootID, j.Version, j.Group.Raft.Status().LastIndex
 	req.Signs, req.Next, req.Foreign = j.Identity.Signs(), j.Keys.NextKey(), j.Identity.Foreign()
-	req.Starting = !j.CaughtUp()
+	req.Starting, req.Held, req.Confirmed = !j.CaughtUp(), j.Held, j.confirmed.Load()
 	return req
 }
 

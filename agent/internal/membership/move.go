@@ -64,6 +64,27 @@ func hasMoved(old ferryman.Member, req rpc.JoinRequest) bool {
 	})
 }
 
+// mayBeCopy reports whether the sender of req has left the recorded address, and another host could
+// still be running there as the same member.
+func mayBeCopy(req rpc.JoinRequest, recorded string) bool {
+	return req.Address != recorded && req.Held != recorded && !req.Confirmed
+}
+
+func unconfirmed(recorded string) error {
+	return fmt.Errorf("%w: this host may be a copy of the one at %s, which may still be running; make sure that the "+
+		"agent and the database there stay down, then run `ferryman confirm-move` here", ferryman.ErrConflict, recorded)
+}
+
+// isFenced reports whether the primary accepts no writes even if it is only unreachable.
+func isFenced(s ferryman.State, view ferryman.View) bool {
+	if s.Failover != nil && s.Failover.Proof != "" {
+		return true
+	}
+	lease := s.Primary.Lease
+	return lease != nil && lease.Enforced && s.Unmanaged == nil &&
+		view.Lease.Epoch == s.Primary.Epoch && view.Lease.Quiet.Std() >= lease.Over()
+}
+
 // checkMove returns nil if the leader may record the addresses in req, an error of type copied if
 // it never may, and otherwise why the node has to try again.
 func (srv *Server) checkMove(ctx context.Context, old ferryman.Member, req rpc.JoinRequest, key string) error {
@@ -127,6 +148,10 @@ func judgeMove(s ferryman.State, view ferryman.View, req rpc.JoinRequest, mover 
 	}
 	if isPrimary && db.Instance.Writable && !servesWrites(db) {
 		return fmt.Errorf("%w: database.address leads to a server that this agent does not run", ferryman.ErrConflict)
+	}
+	// A copy would be promoted beside its original, or would confirm a fence in its name.
+	if isPrimary && mayBeCopy(req, old.Address) && !isFenced(s, view) {
+		return unconfirmed(old.Address)
 	}
 	silence := aliveWindow
 	if old.Want == ferryman.WantMaintenance {
@@ -199,11 +224,12 @@ func (srv *Server) Problem() string {
 }
 
 // redirect lets a member take part in Raft from the address in req while there is no leader to
-// record it. That gives it no step to run: the next leader still checks the move.
+// record it. That gives it no step to run: the next leader still checks the move. A copy must not
+// vote, because its original could be part of another majority.
 func (srv *Server) redirect(ctx context.Context, req rpc.JoinRequest) {
 	raft, current := srv.Group.Raft.Status(), srv.Group.Raft.AddressOf(string(req.ID))
 	electing := time.Since(raft.LastContact) < aliveWindow || time.Since(srv.Started) < aliveWindow
-	if raft.LeaderID != "" || electing || current == "" || req.ID == srv.Group.Self ||
+	if raft.LeaderID != "" || electing || current == "" || req.ID == srv.Group.Self || mayBeCopy(req, current) ||
 		!srv.Members.Recognizes(req.ID, req.Name, rpc.KeyFrom(ctx)) {
 		return
 	}

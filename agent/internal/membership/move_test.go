@@ -23,9 +23,20 @@ func TestJudgeMoveOfThePrimary(t *testing.T) {
 		streaming bool // a replica streams from the old address
 		lastIndex uint64
 		own       ferryman.Instance
+		rebooted  bool // so it cannot prove that it is the host of the old address
+		confirmed bool
+		lease     time.Duration
+		paused    bool
 		want      string
 	}{
 		{name: "the old host is gone", silent: time.Minute, lastIndex: 10},
+		{name: "a possible copy with manual failover", silent: time.Hour, rebooted: true, want: "confirm-move"},
+		{name: "a confirmed move", silent: time.Minute, rebooted: true, confirmed: true},
+		{name: "a possible copy after the lease", silent: time.Minute, rebooted: true, lease: 10 * time.Second},
+		{name: "a possible copy during an extended lease", silent: time.Minute, stopped: true, rebooted: true,
+			lease: 15 * time.Minute, want: "confirm-move"},
+		{name: "a possible copy during a pause", silent: time.Minute, rebooted: true, lease: 10 * time.Second,
+			paused: true, want: "confirm-move"},
 		{name: "an older agent", silent: time.Minute},
 		{name: "a stale copy", silent: time.Minute, lastIndex: 9, want: "has run since"},
 		{name: "the old host's lease may be running", silent: 8 * time.Second, want: "stayed unreachable"},
@@ -37,7 +48,8 @@ func TestJudgeMoveOfThePrimary(t *testing.T) {
 		{name: "the old address leads to the restarted database", stopped: true, streaming: true,
 			own: ferryman.Instance{Replicas: []string{"n2:5432"}}},
 	} {
-		old := ferryman.Member{ID: "a", Name: "n1", Services: []ferryman.Service{{Slot: "db", Address: "old:5432"}}}
+		old := ferryman.Member{ID: "a", Name: "n1", Address: "old:7440",
+			Services: []ferryman.Service{{Slot: "db", Address: "old:5432"}}}
 		if c.stopped {
 			old.Want = ferryman.WantMaintenance
 		}
@@ -49,7 +61,17 @@ func TestJudgeMoveOfThePrimary(t *testing.T) {
 			"a": {Contact: now.Add(-c.silent), Status: ferryman.NodeStatus{BootID: "old", Applied: 10}},
 			"b": {Reachable: true, Status: database(ferryman.Instance{Following: "old:5432", Streaming: c.streaming})},
 		}}
-		err := judgeMove(s, view, rpc.JoinRequest{ID: "a", BootID: "new", LastIndex: c.lastIndex}, database(c.own), now)
+		if view.Lease.Quiet = ferryman.Duration(c.silent); c.lease > 0 {
+			s.Primary.Lease = &ferryman.Lease{Longest: ferryman.Duration(c.lease), Enforced: true}
+		}
+		if c.paused {
+			s.Unmanaged = new(ferryman.Hold)
+		}
+		req := rpc.JoinRequest{ID: "a", Address: "new:7440", BootID: "new", LastIndex: c.lastIndex, Confirmed: c.confirmed}
+		if !c.rebooted {
+			req.Held = old.Address
+		}
+		err := judgeMove(s, view, req, database(c.own), now)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", c.name, err, c.want)
 		}

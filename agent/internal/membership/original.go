@@ -2,10 +2,13 @@ package membership
 
 import (
 	"context"
+	"fmt"
 	"time"
 
+	"ferryman"
 	"ferryman/agent/internal/contacts"
 	"ferryman/agent/rpc"
+	"ferryman/internal/wait"
 )
 
 // ownProbeTimeout replaces probeTimeout for a node that has not moved. Behind NAT, every start may
@@ -44,6 +47,44 @@ func (j *Joiner) CheckOriginal(ctx context.Context) error {
 	return nil
 }
 
+// ConfirmMove declares that the host at this node's previous address is gone. That holds until the
+// move is recorded or the agent exits.
+func (j *Joiner) ConfirmMove() error {
+	if j.CaughtUp() && !j.mustJoin() {
+		return fmt.Errorf("%w: there is nothing to confirm, because the cluster has recorded this node at %s",
+			ferryman.ErrRefused, j.Self.Address)
+	}
+	j.Log.Info("an operator has confirmed that this host replaces the one at its previous address")
+	j.confirmed.Store(true)
+	return nil
+}
+
+// AwaitProofOfMove keeps a Raft leader that may be a copy from acting, as a copy of the only voter
+// would. It returns false if ctx ends first.
+func (j *Joiner) AwaitProofOfMove(ctx context.Context) bool {
+	for {
+		if m, ok := j.Group.State().Members[j.Self.ID]; !ok || !mayBeCopy(j.request(), m.Address) {
+			return true
+		}
+		if !wait.Sleep(ctx, wait.MinRetry) {
+			return false
+		}
+	}
+}
+
+// recordHost keeps the proof for a later move, and reports whether it is done. It is called while
+// the member's record is current, but a copy with an unchanged configuration may be its own leader.
+func (j *Joiner) recordHost() bool {
+	leader := ferryman.NodeID(j.Group.Raft.Status().LeaderID)
+	if !j.CaughtUp() || leader == "" || leader == j.Self.ID && len(j.Elsewhere) > 0 {
+		return false
+	}
+	if err := contacts.RecordHost(j.DataDir, j.Self.Address); err != nil {
+		j.Log.Debug("cannot identify this host; a change of node.address will need `ferryman confirm-move`", "error", err)
+	}
+	return true
+}
+
 // giveWay ends an agent that the leader has found to be the second of its member.
 func (j *Joiner) giveWay(ctx context.Context, evidence string) {
 	err := contacts.MarkCopy(j.DataDir, evidence)
@@ -62,9 +103,11 @@ func (j *Joiner) announce(ctx context.Context) {
 		return
 	}
 	r, _ := j.Server.Loop.Report()
+	req := j.request()
+	req.Confirmed = true // the move is recorded
 	for id, m := range r.State.Members {
 		if v := r.View.Nodes[id]; id != j.Self.ID && v.Reachable && v.Status.Leader == "" {
-			_, _ = j.send(ctx, rpc.Place{Name: m.Name, Address: m.Address}, j.request()) // it is not the leader
+			_, _ = j.send(ctx, rpc.Place{Name: m.Name, Address: m.Address}, req) // it is not the leader
 		}
 	}
 }

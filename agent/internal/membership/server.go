@@ -107,6 +107,9 @@ func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinReque
 			"everything except tls out of data_dir and restart the agent",
 			ferryman.ErrConflict, old.Name, old.ID)
 	}
+	if exists && req.ID == srv.Group.Self && mayBeCopy(req, old.Address) {
+		return none, unconfirmed(old.Address)
+	}
 	if exists && req.ID != srv.Group.Self && hasMoved(old, req) {
 		if err := srv.checkMove(ctx, old, req, key); err != nil {
 			return srv.refuseMove(req, err)
