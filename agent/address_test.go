@@ -186,10 +186,10 @@ func TestCopyOfAnUnreachableHostNeedsConfirmation(t *testing.T) {
 				clone.start()
 				time.Sleep(2 * time.Minute)
 				backend, _ := clone.backend()
-				status, err := backend.Status(t.Context(), 0, 0)
-				if err != nil || !strings.Contains(strings.Join(status.Problems, "\n"), "ferryman confirm-move") ||
+				status, _ := backend.Status()
+				if !strings.Contains(strings.Join(status.Problems, "\n"), "ferryman confirm-move") ||
 					clone.units.Starts("db") != 0 || len(c.hosts) > 1 && status.Leader != "" {
-					t.Fatalf("the copy does not wait for a confirmation: %+v, %v", status, err)
+					t.Fatalf("the copy does not wait for a confirmation: %+v", status)
 				}
 
 				original.die()

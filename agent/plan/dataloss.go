@@ -66,7 +66,8 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 			if held.History == primary.History {
 				continue
 			}
-			if st := c.Steps.PromotionThatDiscarded(held, in.History); st != nil {
+			st := c.Steps.PromotionThatDiscarded(held, in.History)
+			if st != nil && !c.KeptAcknowledgedWrites(st.Args.Epoch, held.History) {
 				loss := ferryman.Loss{Node: n.ID(), Held: held, Kept: st.Args.Place()}
 				reportReplicaAhead(c, p, loss, st.Node, st.Since)
 			}

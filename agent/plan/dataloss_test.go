@@ -151,3 +151,46 @@ func TestPromotionRecordsItsStartingPosition(t *testing.T) {
 		})
 	}
 }
+
+// With required durability, what the old primary wrote last was not acknowledged.
+func TestUnacknowledgedWritesAreNoDataLoss(t *testing.T) {
+	t.Parallel()
+	failed := func(d ferryman.Durability) *sit {
+		x := safe(3).document(func(doc *ferryman.Document) { doc.Database.Durability = d })
+		x.s.Primary.SyncReplicas = 1
+		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: 75, Previous: 70, At: t0.Add(-time.Minute)}
+		return x.service("n2", func(s *ferryman.ServiceStatus) { s.Traits.Ops = []ferryman.Op{ferryman.OpSync} })
+	}
+	both := func(x *sit) *sit { return x.says("n2", "h", 70).says("n3", "h", 70) }
+	forced, regressed := failed(ferryman.DurabilityRequired), failed(ferryman.DurabilityRequired)
+	forced.s.Failover.By = "anna"
+	regressed.s.Written = ferryman.Written{Epoch: 3, History: "h", Position: 72}
+	for name, tt := range map[string]struct {
+		x    *sit
+		lost bool
+	}{
+		"both replicas answer":             {both(failed(ferryman.DurabilityRequired)), false},
+		"durability is preferred":          {both(failed(ferryman.DurabilityPreferred)), true},
+		"an operator does not wait for n3": {forced.silent("n3", time.Minute).says("n2", "h", 70), true},
+		"a replica has lost its disk":      {empty(failed(ferryman.DurabilityRequired), "n3").says("n2", "h", 70).says("n3", "", 0, "it has no data"), true},
+		"a replica has restarted":          {both(failed(ferryman.DurabilityRequired).did(ferryman.OpStart, "n3", nil)), true},
+		"a recorded position is lost":      {both(regressed), true},
+	} {
+		d := plan.Next(tt.x.s, tt.x.v, t0)
+		if len(d.Moves) == 0 || d.Moves[0].Kind != ferryman.MovePrimary || d.Moves[0].Lost != tt.lost {
+			t.Errorf("%s: got moves %+v, want Lost = %t; waits %s", name, d.Moves, tt.lost, waits(d))
+			continue
+		}
+
+		// Later, the old primary returns with its last writes. Here it is n3.
+		x := calm(3).did(ferryman.OpPromote, "n1", func(st *step) {
+			st.Args = ferryman.Args{Epoch: 3, History: "h", Position: 70}
+			st.Outcome.Result = ferryman.Result{History: "i", Position: 70}
+		}).instance("n1", func(in *instance) { in.History = "i" }).instance("n3", func(in *instance) { in.Position = 75 })
+		x.s.Primary.Before, x.s.Primary.History = "h", "i"
+		x.s.Events = []ferryman.Event{{Code: ferryman.EventPrimaryChosen, Epoch: 3, Text: d.Moves[0].Reason}}
+		if got := acts(plan.Next(x.s, x.v, t0)); strings.Contains(got, "active lost") != tt.lost {
+			t.Errorf("%s: after the old primary's return, got %q, want a loss = %t", name, got, tt.lost)
+		}
+	}
+}

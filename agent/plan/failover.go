@@ -131,8 +131,10 @@ func (f failover) askOperator(p *proposal) {
 func (f failover) commit(p *proposal) {
 	winner := f.verdict.Node
 	evidence := append([]string{f.Why, f.Proof}, f.election.Positions()...)
-	loss := f.election.DataLoss(winner)
-	if loss != "" {
+	var loss string
+	if kept := f.election.KeepsAcknowledgedWrites(winner); kept != "" {
+		evidence = append(evidence, kept)
+	} else if loss = f.election.DataLoss(winner); loss != "" {
 		evidence = append(evidence, loss)
 	}
 	p.move(ferryman.Transition{

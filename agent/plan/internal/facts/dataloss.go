@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"ferryman"
+	"ferryman/internal/election"
 )
 
 // This file describes the writes that a new primary lacks. Every description contains the word
@@ -26,6 +28,38 @@ func (e Election) DataLoss(winner ferryman.NodeID) string {
 		e.writesOnPassedOverReplica(h),
 		e.unobservedWrites(h),
 	)
+}
+
+// KeepsAcknowledgedWrites returns a statement that winner has every acknowledged write, if required
+// durability proves that, or else "". What the old primary wrote beyond winner is then no loss.
+func (e Election) KeepsAcknowledgedWrites(winner ferryman.NodeID) string {
+	c := e.c
+	h := e.Answers[slices.IndexFunc(e.Answers, func(h ferryman.Held) bool { return h.Node == winner })]
+	at, lastSeen := c.position(answered(h)), Later(c.State.Written.At, c.View.Written.At)
+	// A replica that has restarted may have come back with less than it confirmed.
+	witnesses := Tally(e.Answers, func(o ferryman.Held) bool {
+		start := c.Steps.Starts(o.Node, e.f.Slot).Last()
+		return slices.Contains(c.State.Holders(), o.Node) && len(o.Blockers) == 0 && o.History == h.History &&
+			o.Position <= h.Position && (start == nil || start.Since.Before(lastSeen))
+	})
+	required := c.State.Required()
+	if !c.requiresDurability() || required == 0 || witnesses < required || h.History != c.State.Primary.History ||
+		slices.ContainsFunc(c.reached(), func(p election.Position) bool { return p.Ahead(at) }) {
+		return ""
+	}
+	return acknowledgedWritesKept(h.History)
+}
+
+func acknowledgedWritesKept(history string) string {
+	return "every synchronous commit on " + ferryman.HistoryText(history) + " is on the new primary"
+}
+
+// KeptAcknowledgedWrites reports whether the failover to an epoch recorded the statement of
+// KeepsAcknowledgedWrites for a history. Without that event, a loss is assumed to be possible.
+func (c *Cluster) KeptAcknowledgedWrites(epoch uint64, history string) bool {
+	return slices.ContainsFunc(c.State.Events, func(e ferryman.Event) bool {
+		return e.Code == ferryman.EventPrimaryChosen && e.Epoch == epoch && strings.HasSuffix(e.Text, acknowledgedWritesKept(history))
+	})
 }
 
 // ObservedLoss describes the writes that the leader saw on the primary and that a successor at the
