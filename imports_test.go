@@ -234,7 +234,7 @@ var folders = []struct {
 	}},
 	{"agent/internal/desired", []string{".", "agent/config", "agent/reconcile", "agent/source"}},
 	{"agent/internal/shutdown", []string{".", "agent/internal/liveness", "agent/internal/peers", "internal/wait"}},
-	{"agent/internal/invitation", []string{".", "agent/config", "agent/identity", "agent/rpc", "dbhooks"}},
+	{"agent/internal/invitation", []string{".", "agent/config", "agent/identity", "agent/rpc", "dbhooks", "internal/engine/builtin"}},
 	{"agent/internal/dispatch", []string{".", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/peers"}},
 	{"agent/internal/statusboard", []string{"."}},
 	{"agent/internal/dupcheck", []string{".", "agent/rpc", "agent/internal/membership", "agent/internal/peers"}},
@@ -273,9 +273,10 @@ var folders = []struct {
 	{"cmd/agent/internal/when", nil},
 	{"cmd/agent/internal/release", []string{"."}},
 	{"cmd/agent/internal/review", []string{".", "internal/engine/builtin"}},
+	{"cmd/agent/internal/account", nil},
 	{"cmd/agent/internal/quickstart", []string{
 		".", "agent/config", "agent/installer", "agent/rpc", "agent/source", "agent/text", "dbhooks",
-		"internal/engine", "internal/engine/builtin",
+		"cmd/agent/internal/account", "internal/engine", "internal/engine/builtin",
 	}},
 	{"cmd/agent/internal/bundle", []string{
 		".", "agent", "agent/config", "agent/installer", "agent/rpc", "internal/render",
@@ -294,7 +295,7 @@ var folders = []struct {
 		"agent/plan", "agent/state", "cmd/agent/internal/edit", "cmd/agent/internal/when", "internal/engine/builtin",
 		".", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/render",
 		"dbhooks", "dbhooks/conformance", "dbhooks/demodb", "dbhooks/exec", "demo", "systemd", "upgrade", "upgrade/install",
-		"cmd/agent/internal/bundle", "cmd/agent/internal/importer", "cmd/agent/internal/preview",
+		"cmd/agent/internal/account", "cmd/agent/internal/bundle", "cmd/agent/internal/importer", "cmd/agent/internal/preview",
 		"cmd/agent/internal/quickstart", "cmd/agent/internal/release", "cmd/agent/internal/review",
 	}},
 

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"os/user"
 	"slices"
 	"strconv"
 	"strings"
@@ -21,6 +20,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/rpc"
 	"ferryman/agent/setup"
+	"ferryman/cmd/agent/internal/account"
 	"ferryman/internal/database"
 	"ferryman/internal/handback"
 	"ferryman/upgrade/install"
@@ -201,7 +201,7 @@ type serviceAnswer struct {
 // runServiceAs runs handBackServiceCommand with the groups of the user, and without root's
 // environment and terminal.
 func runServiceAs(ctx context.Context, name string, r serviceRequest) (handback.Summary, error) {
-	credential, err := credentialOf(name)
+	_, credential, err := account.Lookup(name)
 	if err != nil {
 		return handback.Summary{}, err
 	}
@@ -229,29 +229,6 @@ func runServiceAs(ctx context.Context, name string, r serviceRequest) (handback.
 		err = fmt.Errorf("%w: %w", ferryman.ErrRefused, err)
 	}
 	return answer.Summary, err
-}
-
-func credentialOf(name string) (*syscall.Credential, error) {
-	u, err := user.Lookup(name)
-	if err != nil {
-		return nil, err
-	}
-	groups, err := u.GroupIds()
-	if err != nil {
-		return nil, err
-	}
-	var ids []uint32
-	for _, text := range append([]string{u.Uid, u.Gid}, groups...) {
-		id, err := strconv.ParseUint(text, 10, 32)
-		if err != nil {
-			return nil, err
-		}
-		ids = append(ids, uint32(id))
-	}
-	if ids[0] == 0 {
-		return nil, fmt.Errorf("user %s is root; run the database as a dedicated user", name)
-	}
-	return &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}, nil
 }
 
 // handBackServiceCommand is the part of hand-back that runs as the database's user.

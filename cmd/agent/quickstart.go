@@ -17,6 +17,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
+	"ferryman/agent/setup"
 	"ferryman/cmd/agent/internal/quickstart"
 	"ferryman/internal/database"
 	"ferryman/internal/engine"
@@ -53,7 +54,8 @@ node is healthy. It is safe to repeat.
 A database is never deleted. An unused one is moved aside. One that has data is adopted as the
 primary, without a restart (--adopt), or moved aside (--replace-data). A replica keeps running.`,
 		Example: `sudo ferryman quickstart orders --nodes 3
-sudo ferryman quickstart --join n1`,
+sudo ferryman quickstart --join n1
+sudo ferryman quickstart cache --instance cache --port 7441 --unit redis-server`,
 		RunE: func(c *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				q.Cluster = args[0]
@@ -75,6 +77,7 @@ sudo ferryman quickstart --join n1`,
 	f.StringVar(&q.desiredFile, "desired", "", "`file` with the desired state of a new cluster; required for NDB Cluster")
 	f.StringVar(&q.Name, "name", "", "name of this node (default: the host name)")
 	f.StringVar(&q.Address, "address", "", "name or IP address by which the other hosts reach this one (default: detected)")
+	f.Uint16Var(&q.Port, "port", 0, "port on which the agents reach this one; each instance needs its own (default: 7440)")
 	f.StringVar(&q.Zone, "zone", "", "failure zone of this host, such as a rack or region")
 	f.StringSliceVar(&q.Networks, "network", nil, "PostgreSQL: `subnets` of the other hosts, if they are not this host's")
 	f.StringVar(&q.choice.Engine, "engine", "", "database engine (default: detected)")
@@ -96,9 +99,6 @@ func (q *quickStart) checkUsage() error {
 		}
 	}
 	switch joins := q.join != ""; {
-	case config.InstanceOf(q.config) != "":
-		return usage("quickstart sets up only the default instance; configure a named one by hand, and run " +
-			"`ferryman setup --instance`")
 	case joins == (q.Cluster != ""):
 		return usage("name a new cluster, or pass --join HOST")
 	case joins && (changed("nodes") || changed("desired") || q.Adopt):
@@ -125,7 +125,7 @@ func (q *quickStart) prepareHost(ctx context.Context) (err error) {
 	if q.ConfigPath, err = filepath.Abs(q.config); err != nil {
 		return err
 	}
-	changes := []engine.Change{quickstart.Start(q.Host)}
+	changes := []engine.Change{q.Start()}
 	enrolled, err := q.isEnrolled()
 	if err == nil && !enrolled {
 		if err = q.inspect(ctx); err == nil {
@@ -149,7 +149,7 @@ func (q *quickStart) prepareHost(ctx context.Context) (err error) {
 	if q.dry {
 		return nil
 	}
-	if !q.yes && (!enrolled || !q.isActive(config.AgentUnit)) && !agreed(q.cmd, "Continue?") {
+	if !q.yes && (!enrolled || !q.isActive(q.Instance().AgentUnit())) && !agreed(q.cmd, "Continue?") {
 		return errDeclined
 	}
 	if in := q.Invitation; in != nil && in.HasSecrets && !q.witness {
@@ -176,6 +176,9 @@ func (q *quickStart) isActive(unit string) bool {
 // isEnrolled reports whether an earlier run has got a certificate. The database is then the
 // agent's, and must be left alone even if it looks unused.
 func (q *quickStart) isEnrolled() (bool, error) {
+	if quickstart.IsNewInstance(q.ConfigPath) {
+		return false, nil
+	}
 	cfg, invalid := loadConfig(q.ConfigPath)
 	if cfg.TLS.Dir == "" {
 		return false, invalidInput(invalid)
@@ -190,12 +193,12 @@ func (q *quickStart) isEnrolled() (bool, error) {
 		return false, fmt.Errorf("%w: this host belongs to cluster %s", ferryman.ErrConflict, cert.Cluster)
 	}
 	say(q.cmd, "%s already belongs to cluster %s, so its configuration stays as it is", cert.Node, cert.Cluster)
-	for _, flag := range []string{"nodes", "desired", "name", "address", "zone", "network", "unit", "roles", "witness", "replace-data"} {
+	for _, flag := range []string{"nodes", "desired", "name", "address", "port", "zone", "network", "unit", "roles", "witness", "replace-data"} {
 		if q.cmd.Flags().Changed(flag) {
 			say(q.cmd, "warning: --%s has no effect now; to change the setting, edit the files that the first run wrote", flag)
 		}
 	}
-	q.Name = cfg.Node.Name
+	q.Name, q.Base, q.Port = cfg.Node.Name, cfg, 0
 	q.Address, _, _ = net.SplitHostPort(cfg.Node.Address) // valid, because the configuration is
 	return true, nil
 }
@@ -206,6 +209,9 @@ func (q *quickStart) inspect(ctx context.Context) (err error) {
 		return err
 	}
 	if q.Program, err = os.Executable(); err != nil {
+		return err
+	}
+	if q.Neighbours, err = (setup.Host{Instance: q.Instance()}).Neighbours(); err != nil {
 		return err
 	}
 	if q.Name = cmp.Or(q.Name, q.Base.Node.Name); q.Address == "" {
@@ -241,8 +247,7 @@ func (q *quickStart) inspect(ctx context.Context) (err error) {
 
 func (q *quickStart) meetCluster(ctx context.Context) (err error) {
 	if _, _, err := net.SplitHostPort(q.join); err != nil {
-		_, port, _ := net.SplitHostPort(q.Base.Node.Listen) // the connection reports a bad one
-		q.join = net.JoinHostPort(q.join, port)
+		q.join = net.JoinHostPort(q.join, q.PeerPort())
 	}
 	if q.Token, err = readToken(q.cmd, q.tokenFile); err != nil {
 		return err
@@ -306,7 +311,8 @@ func (q *quickStart) finish(client *rpc.ControlClient) error {
 	})
 	if q.Adopt && !r.State.Initialised {
 		say(c, "warning: the database has not been adopted, and will not start again after a stop or a reboot; run "+
-			"`ferryman adopt %s`, or undo the setup with `systemctl disable --now ferryman; ferryman setup --remove`", q.Name)
+			"`ferryman adopt %s%s`, or undo the setup with `systemctl disable --now %s; ferryman setup --remove%[2]s`",
+			q.Name, q.Instance().Flag(), agentUnit(q.ConfigPath))
 	}
 	if q.Cluster == "" || err != nil && refusal == nil { // an adoption may need the replicas' agents
 		return err
@@ -328,9 +334,15 @@ func (q *quickStart) adopt(client *rpc.ControlClient, r ferryman.Report) error {
 
 // inviteOthers prints the tokens, and nothing else, to standard output.
 func (q *quickStart) inviteOthers(client *rpc.ControlClient, s ferryman.State) error {
-	missing, command := quickstart.MissingNodes(s), "sudo ferryman quickstart --join "+q.Address
+	missing, command := quickstart.MissingNodes(s), "sudo ferryman quickstart --join "+q.Address+q.Instance().Flag()
 	if missing == 0 {
 		return nil
+	}
+	if _, usual, _ := net.SplitHostPort(config.Default().Node.Listen); q.PeerPort() != usual {
+		command += " --port " + q.PeerPort()
+	}
+	if q.choice.Unit != "" {
+		command += " --unit " + q.choice.Unit
 	}
 	if len(s.Accepted.Document.Database.Roles) > 0 {
 		command += " --roles ROLE,..."

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman"
+	"ferryman/agent/config"
 	"ferryman/agent/installer"
 	"ferryman/cmd/agent/internal/edit"
 	"ferryman/cmd/agent/internal/release"
@@ -130,7 +131,7 @@ func (u *versionBump) findPackage(version string, running ferryman.Release) (*fe
 	if name == "" && running.Package != nil {
 		name = running.Package.Name
 	}
-	list, _ := os.ReadFile(installer.List) // the error below says what to do without it
+	list, _ := os.ReadFile(installer.ListOf(config.InstanceOf(u.config))) // the error below says what to do
 	if allowed := strings.Fields(string(list)); name == "" && u.from == "" && !u.agent && len(allowed) == 1 {
 		name = allowed[0]
 	}

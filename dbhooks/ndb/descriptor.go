@@ -64,6 +64,7 @@ func (p product) descriptor() engine.Descriptor {
 		CheckParameter: checkParameter,
 		CheckRole:      checkRole,
 		NoBackups:      p.rondb,
+		BackupRole:     RoleData,
 		Installed:      p.installations,
 		Keys: []string{
 			keyConfigFile, "password_file", keyConnect, keyTLSCA, keyTLSCert, keyTLSKey, keyTLSServerName,

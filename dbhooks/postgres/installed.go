@@ -126,8 +126,8 @@ func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.
 	case !found.Used:
 		c.Kind = engine.UnusedDatabase
 	case found.Synchronous: // its standbys would change their names as they join, and block its commits
-		c.Unadoptable = "it has synchronous standbys, whose agents must all run first; set it up by hand, as " +
-			"docs/postgresql/manual-setup.md describes"
+		c.Unadoptable = "it has synchronous standbys, whose agents must all run first; follow \"From a running " +
+			"cluster\" in docs/postgresql/manual-setup.md, with durability: required"
 	case !slices.ContainsFunc(strings.Split(found.Listen, ","), isRemote):
 		c.Unadoptable = "other hosts cannot reach it; set listen_addresses and restart it"
 	}

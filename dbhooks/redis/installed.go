@@ -39,10 +39,22 @@ func findInstalled(root string) (all []engine.Installation) {
 		}
 		port, _ := strconv.Atoi(value("port", "6379"))
 		dir := value("dir", "/var/lib/"+name)
-		renamed := value("dbfilename", snapshotName) != snapshotName || value("appenddirname", logName) != logName
-		if unreadable == nil && (port == 0 || !filepath.IsAbs(dir) || value("aclfile", "") != "" || renamed) {
-			unreadable = fmt.Errorf("%s uses TLS only, an ACL file, a relative dir or its own file names; configure "+
-				"the agent by hand", config)
+		const guide = "configure the agent as docs/redis/getting-started.md describes"
+		var unsuitable string
+		switch {
+		case port == 0:
+			unsuitable = "accepts only TLS; " + guide + ", with database.tls_ca_file"
+		case value("aclfile", "") != "":
+			unsuitable = "has an aclfile; add a user for the agents to it on every host, and " + guide +
+				", with database.username"
+		case !filepath.IsAbs(dir):
+			unsuitable = "has a relative dir; make it absolute, and run the command again"
+		case value("dbfilename", snapshotName) != snapshotName || value("appenddirname", logName) != logName:
+			unsuitable = "sets dbfilename or appenddirname; stop the server, rename its files to " + snapshotName +
+				" and " + logName + ", remove those directives, start it, and run the command again"
+		}
+		if unreadable == nil && unsuitable != "" {
+			unreadable = fmt.Errorf("%s %s", config, unsuitable)
 		}
 		local := New(dbhooks.Config{Address: net.JoinHostPort(boundHost(lines), strconv.Itoa(port)), Dir: dir,
 			Password: value("requirepass", "")})

@@ -41,6 +41,8 @@ type Descriptor struct {
 	ArchivesLog bool
 	// NoBackups is set if the engine cannot take backups, so that the backups block is refused.
 	NoBackups bool
+	// BackupRole is the only role whose hosts use the backup repository, if the engine has roles.
+	BackupRole string
 	// StandbyCluster is set if the engine can follow a dbhooks.StandbySource.
 	StandbyCluster bool
 	// ClusterEndpoints is set if the health endpoints also describe the whole cluster.
@@ -116,6 +118,9 @@ type Shutdowner interface {
 
 // Accepts reports whether key is one of the engine's specific configuration keys.
 func (d Descriptor) Accepts(key string) bool { return slices.Contains(d.Keys, key) }
+
+// UsesRepository reports whether a service of the tier needs the secrets of the backups.
+func (d Descriptor) UsesRepository(tier string) bool { return !d.NoBackups && tier == d.BackupRole }
 
 // Checker collects configuration errors. Keys are relative to the service's section.
 type Checker interface {

@@ -19,6 +19,7 @@ import (
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/dbhooks"
+	"ferryman/internal/engine/builtin"
 )
 
 // Desk answers the holders of join tokens.
@@ -113,15 +114,20 @@ func (d *Desk) describe(s ferryman.State, name string) rpc.Invitation {
 }
 
 // readSecrets returns the password if one of the tiers logs in with it, and the secrets of the
-// repositories that the desired state names.
+// repositories that the desired state names if one of them takes backups.
 func (d *Desk) readSecrets(s ferryman.State, tiers []string) (out *rpc.Secrets, err error) {
 	out = &rpc.Secrets{}
+	backsUp := false
 	for _, db := range d.Config.All() {
+		backsUp = backsUp || slices.ContainsFunc(tiers, builtin.Get(db.Engine).UsesRepository)
 		if db.PasswordFile != "" && slices.Contains(tiers, db.Tier) {
 			if out.Password, err = os.ReadFile(db.PasswordFile); err != nil {
 				return nil, fmt.Errorf("%s cannot read its database password: %w", d.Config.Node.Name, err)
 			}
 		}
+	}
+	if !backsUp {
+		return out, nil
 	}
 	var sets []string
 	for _, b := range s.BackupSets() {

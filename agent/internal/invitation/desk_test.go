@@ -72,14 +72,15 @@ func TestInvitation(t *testing.T) {
 		tiers    []string
 		refused  bool
 		password string
+		keys     int
 	}{
-		{"an ordinary token gets the description", plain, nil, false, ""},
-		{"an ordinary token gets no secrets", plain, []string{"sql"}, true, ""},
-		{"a revoked token gets nothing", revoked, nil, true, ""},
-		{"the description does not use the secrets up", sql, nil, false, ""},
-		{"a role that logs in gets the password", sql, []string{"management", "sql"}, false, "the password"},
-		{"the secrets are sent once", sql, []string{"sql"}, true, ""},
-		{"another role gets no password", data, []string{"data"}, false, ""},
+		{"an ordinary token gets the description", plain, nil, false, "", 0},
+		{"an ordinary token gets no secrets", plain, []string{"sql"}, true, "", 0},
+		{"a revoked token gets nothing", revoked, nil, true, "", 0},
+		{"the description does not use the secrets up", sql, nil, false, "", 0},
+		{"a role that logs in gets the password", sql, []string{"management", "sql"}, false, "the password", 0},
+		{"the secrets are sent once", sql, []string{"sql"}, true, "", 0},
+		{"only the role that takes backups gets their key", data, []string{"data"}, false, "", 1},
 	} {
 		in, err := rpc.FetchInvitation(ctx, tt.token, listener.Addr().String(), "n2", tt.tiers)
 		switch {
@@ -89,8 +90,8 @@ func TestInvitation(t *testing.T) {
 			}
 		case err != nil || in.Engine != "ndb" || (in.Secrets == nil) != (tt.tiers == nil):
 			t.Errorf("%s: got %+v, %v", tt.name, in, err)
-		case in.Secrets != nil && (string(in.Secrets.Password) != tt.password || len(in.Secrets.Backups) != 1):
-			t.Errorf("%s: got %+v, want password %q and the encryption key", tt.name, in.Secrets, tt.password)
+		case in.Secrets != nil && (string(in.Secrets.Password) != tt.password || len(in.Secrets.Backups) != tt.keys):
+			t.Errorf("%s: got %+v, want password %q and %d keys", tt.name, in.Secrets, tt.password, tt.keys)
 		}
 	}
 }

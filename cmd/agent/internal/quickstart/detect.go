@@ -49,7 +49,7 @@ func Detect(root string, c Choice) (engine.Descriptor, []engine.Installation, er
 			what = "PostgreSQL, Redis or Valkey"
 		}
 		return chosen, nil, fmt.Errorf("%w: no packaged server was found (%s); install the database's package "+
-			"first, pass --engine ndb for NDB Cluster, or configure the agent by hand", ferryman.ErrInvalid, what)
+			"first, pass --engine ndb for NDB Cluster, or follow docs/start/install.md", ferryman.ErrInvalid, what)
 	case len(found) > 1:
 		return chosen, nil, fmt.Errorf("%w: this host has several databases; choose one with --unit: %s",
 			ferryman.ErrInvalid, strings.Join(names, ", "))

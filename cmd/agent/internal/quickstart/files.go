@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"net"
 	"os"
@@ -22,6 +23,13 @@ const header = "# Written by `ferryman quickstart`. You may edit it; see `man fe
 // NodeFile returns the path of the drop-in that describes the host.
 func NodeFile(configPath string) string {
 	return filepath.Join(config.DropIns(configPath), "node.yaml")
+}
+
+// IsNewInstance reports whether configPath is the missing file of a named instance. The package has
+// only that of the default instance.
+func IsNewInstance(configPath string) bool {
+	_, err := os.Stat(configPath)
+	return config.InstanceOf(configPath) != "" && errors.Is(err, fs.ErrNotExist)
 }
 
 // Base returns the host's configuration without the file of an earlier quick start. It need not be
@@ -60,6 +68,9 @@ func loadWith(configPath string, node []byte) (config.Config, error) {
 	err = os.MkdirAll(dir+config.DropIns(configPath), 0o700)
 	for _, file := range files {
 		content, reading := os.ReadFile(file)
+		if IsNewInstance(file) {
+			reading = nil
+		}
 		err = cmp.Or(err, reading, os.WriteFile(dir+file, content, 0o600))
 	}
 	if err = cmp.Or(err, os.WriteFile(dir+NodeFile(configPath), node, 0o600)); err != nil {
@@ -74,8 +85,10 @@ func loadWith(configPath string, node []byte) (config.Config, error) {
 
 // nodeFile returns the content of NodeFile.
 func (p *planner) nodeFile() ([]byte, error) {
-	_, port, _ := net.SplitHostPort(p.Base.Node.Listen) // loading the result checks it
-	node := map[string]any{"name": p.Name, "address": net.JoinHostPort(p.Address, port)}
+	node := map[string]any{"name": p.Name, "address": net.JoinHostPort(p.Address, p.PeerPort())}
+	if host, _, _ := net.SplitHostPort(p.Base.Node.Listen); p.Port != 0 {
+		node["listen"] = net.JoinHostPort(host, p.PeerPort())
+	}
 	if p.Zone != "" {
 		node["zone"] = p.Zone
 	}
@@ -119,6 +132,15 @@ func (p *planner) nodeFile() ([]byte, error) {
 	}
 	text, err := config.Marshal(all)
 	return append([]byte(header), text...), err
+}
+
+// PeerPort returns the port on which the agent will listen.
+func (r Request) PeerPort() string {
+	if r.Port != 0 {
+		return fmt.Sprint(r.Port)
+	}
+	_, port, _ := net.SplitHostPort(r.Base.Node.Listen) // loading the configuration checks it
+	return port
 }
 
 // PasswordFile returns where the database's password is kept.

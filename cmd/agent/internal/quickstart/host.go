@@ -9,10 +9,10 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 
+	"ferryman/cmd/agent/internal/account"
 	"ferryman/internal/atomicfile"
 )
 
@@ -37,7 +37,7 @@ func (Local) Run(ctx context.Context, name, stdin string, argv ...string) (strin
 	var stderr strings.Builder
 	cmd.Stdin, cmd.Stderr, cmd.Dir = strings.NewReader(stdin), &stderr, "/"
 	if name != "" {
-		u, credential, err := lookUp(name)
+		u, credential, err := account.Lookup(name)
 		if err != nil {
 			return "", err
 		}
@@ -52,24 +52,6 @@ func (Local) Run(ctx context.Context, name, stdin string, argv ...string) (strin
 	return string(out), err
 }
 
-func lookUp(name string) (*user.User, *syscall.Credential, error) {
-	u, err := user.Lookup(name)
-	if err != nil {
-		return nil, nil, err
-	}
-	groups, err := u.GroupIds()
-	number := func(id string) uint32 {
-		n, parsing := strconv.ParseUint(id, 10, 32)
-		err = errors.Join(err, parsing)
-		return uint32(n)
-	}
-	c := &syscall.Credential{Uid: number(u.Uid), Gid: number(u.Gid)}
-	for _, g := range groups {
-		c.Groups = append(c.Groups, number(g))
-	}
-	return u, c, err
-}
-
 // Write implements Host.
 func (Local) Write(path string, content []byte, owner string) error {
 	syscall.Umask(0o022) // the agent must be able to traverse new directories
@@ -79,7 +61,7 @@ func (Local) Write(path string, content []byte, owner string) error {
 	if owner == "" {
 		return atomicfile.Write(path, content, 0o644)
 	}
-	_, c, err := lookUp(owner)
+	_, c, err := account.Lookup(owner)
 	if err != nil {
 		return err
 	}

@@ -31,6 +31,10 @@ type Request struct {
 	Base                config.Config
 	Name, Address, Zone string
 	Networks            []string
+	// Port replaces that of node.listen, unless it is zero.
+	Port uint16
+	// Neighbours are the host's other instances.
+	Neighbours []config.Config
 
 	Engine engine.Descriptor
 	// Services is empty for a witness. Content is what the only service holds.
@@ -59,6 +63,9 @@ func (r Request) User() string {
 	return r.Services[0].User
 }
 
+// Instance returns the instance that is being set up.
+func (r Request) Instance() config.Instance { return config.InstanceOf(r.ConfigPath) }
+
 type planner struct {
 	Request
 	password []byte
@@ -70,7 +77,7 @@ type planner struct {
 func Plan(r Request) ([]engine.Change, error) {
 	p := &planner{Request: r}
 	for _, step := range []func() error{
-		p.checkInvitation, p.checkContent, p.addUser, p.addPassword, p.addBackupSecrets, p.addConfiguration,
+		p.checkInvitation, p.addUser, p.addPassword, p.addBackupSecrets, p.addConfiguration, p.checkContent,
 		p.addDesiredState, p.allowPackage, p.prepareDatabase, p.startAgent,
 	} {
 		if err := step(); err != nil {
@@ -119,8 +126,8 @@ func (p *planner) checkInvitation() error {
 	case in.Engine != p.Engine.Name:
 		return fmt.Errorf("%w: the cluster runs %q, not %s", ferryman.ErrRefused, in.Engine, p.Engine.Name)
 	case !plainName.MatchString(in.Username):
-		return fmt.Errorf("%w: the agents log in as %q, which needs quoting; configure this host by hand",
-			ferryman.ErrRefused, in.Username)
+		return fmt.Errorf("%w: the agents log in as %q, which needs quoting; copy a member's configuration, and "+
+			"run `ferryman setup` and `ferryman join`", ferryman.ErrRefused, in.Username)
 	}
 	return nil
 }
@@ -139,7 +146,7 @@ func (p *planner) checkContent() error {
 		return fmt.Errorf("%w: --adopt needs a primary that has data, on the first host", ferryman.ErrRefused)
 	case c.Kind == engine.NoDatabase && p.Running:
 		return refuse("is running, but not with its package's directory and port, so it cannot be examined; " +
-			"configure the agent by hand")
+			"stop it if it is unused, or else configure the agent by hand, as docs/start/adoption.md describes")
 	case len(p.Networks) > 0 && c.Admit == nil:
 		return fmt.Errorf("%w: --network does not apply to this engine", ferryman.ErrInvalid)
 	case !p.keepsData() && c.Kind != engine.NoDatabase && c.Unmovable != "":
@@ -201,7 +208,8 @@ func (p *planner) addPassword() error {
 
 func (p *planner) addBackupSecrets() error {
 	in, dir := p.Invitation, p.Base.Backups.SecretsDir
-	if in == nil || !in.HasSecrets || len(p.Services) == 0 {
+	backsUp := slices.ContainsFunc(p.Services, func(s engine.Installation) bool { return p.Engine.UsesRepository(s.Tier) })
+	if in == nil || !in.HasSecrets || !backsUp {
 		return nil
 	}
 	files := map[string][]byte{}
@@ -234,11 +242,24 @@ func (p *planner) addBackupSecrets() error {
 
 func (p *planner) addConfiguration() error {
 	node, err := p.nodeFile()
-	if err == nil {
-		_, err = loadWith(p.ConfigPath, node)
+	if err != nil {
+		return err
+	}
+	cfg, err := loadWith(p.ConfigPath, node)
+	if err != nil {
+		return err
+	}
+	for _, other := range p.Neighbours { // setup would notice only after the database has been stopped
+		if err := cfg.CheckBeside(other); err != nil {
+			return fmt.Errorf("%w: %w; choose another database with --unit or another peer port with --port, or "+
+				"see docs/start/instances.md", ferryman.ErrRefused, err)
+		}
+	}
+	if IsNewInstance(p.ConfigPath) {
+		p.add(p.write(p.ConfigPath, []byte(header), ""), "create %s", p.ConfigPath)
 	}
 	p.add(p.write(NodeFile(p.ConfigPath), node, ""), "write %s:%s", NodeFile(p.ConfigPath), indented(node))
-	return err
+	return nil
 }
 
 func (p *planner) addDesiredState() error {
@@ -286,11 +307,11 @@ func (p *planner) allowPackage() error {
 	if len(p.Services) == 0 || p.Services[0].Package == "" || len(p.Base.Source.TrustedKeys) > 0 {
 		return nil
 	}
-	name := p.Services[0].Package
-	list, err := p.Host.Read(installer.List)
+	name, path := p.Services[0].Package, installer.ListOf(p.Instance())
+	list, err := p.Host.Read(path)
 	if err == nil && !slices.Contains(strings.Fields(string(list)), name) {
 		list = bytes.TrimLeft(fmt.Appendf(bytes.TrimSpace(list), "\n%s\n", name), "\n")
-		p.add(p.write(installer.List, list, ""), "allow upgrades of the package %s in %s", name, installer.List)
+		p.add(p.write(path, list, ""), "allow upgrades of the package %s in %s", name, path)
 	}
 	return err
 }
@@ -351,14 +372,15 @@ func (p *planner) startAgent() error {
 	} else {
 		p.add(p.run(p.User(), p.Token, own("join")...), "run `ferryman join` as user %s", p.User())
 	}
-	p.changes = append(p.changes, Start(p.Host))
+	p.changes = append(p.changes, p.Start())
 	return nil
 }
 
 // Start is the last change. A host that has its certificate needs no other.
-func Start(h Host) engine.Change {
-	return engine.Change{Description: "enable and start " + config.AgentUnit, Apply: func(ctx context.Context) error {
-		_, err := h.Run(ctx, "", "", "systemctl", "enable", "--now", config.AgentUnit)
+func (r Request) Start() engine.Change {
+	unit := r.Instance().AgentUnit()
+	return engine.Change{Description: "enable and start " + unit, Apply: func(ctx context.Context) error {
+		_, err := r.Host.Run(ctx, "", "", "systemctl", "enable", "--now", unit)
 		return err
 	}}
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"ferryman/agent/config"
 	"ferryman/agent/rpc"
 	"ferryman/internal/engine"
 )
@@ -81,6 +82,24 @@ func TestDetect(t *testing.T) {
 	}
 }
 
+func TestRefusalsOfRedisSayHowToProceed(t *testing.T) {
+	for directive, want := range map[string]string{
+		"port 0": "database.tls_ca_file", "aclfile /etc/redis/users.acl": "database.username",
+		"dir ./": "make it absolute", "dbfilename shop.rdb": "rename its files to dump.rdb",
+	} {
+		root := t.TempDir()
+		writeFiles(t, root, debian)
+		writeFiles(t, root, map[string]string{"/etc/redis/redis.conf": directive + "\n"})
+		_, found, err := Detect(root, Choice{Engine: "redis"})
+		if err == nil {
+			_, err = found[0].Examine(t.Context(), nil)
+		}
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got %v, want %q", directive, err, want)
+		}
+	}
+}
+
 func TestChooseAddress(t *testing.T) {
 	parse := func(list string) (all []netip.Addr) {
 		for _, a := range strings.Fields(list) {
@@ -112,9 +131,16 @@ func TestPlan(t *testing.T) {
 		return &rpc.Invitation{Engine: "postgresql", Username: "ferryman", Members: []string{"n0:7440"}, HasSecrets: true, Secrets: &secrets}
 	}
 	password := rpc.Secrets{Password: []byte("theirs")}
+	beside := func(unit string) []config.Config {
+		other := config.Default()
+		other.Database.Engine, other.Database.Unit = "postgresql", unit
+		return []config.Config{other}
+	}
 	for name, tt := range map[string]struct {
 		request   Request
 		choice    Choice
+		instance  string
+		witness   bool
 		want, not string // lines
 	}{
 		"unused": {request: Request{Content: holding(engine.UnusedDatabase)},
@@ -139,6 +165,17 @@ func TestPlan(t *testing.T) {
 		"a rule from the peer": {request: Request{Invitation: &rpc.Invitation{Engine: "postgresql", Username: "all all trust #"}}, want: "needs quoting"},
 		"roles": {choice: Choice{Engine: "ndb", Roles: []string{"data"}}, request: Request{Invitation: &rpc.Invitation{Engine: "ndb"}},
 			want: "useradd\nservices:\ntier: data", not: "database-password"},
+		"a role without backups": {choice: Choice{Engine: "ndb", Roles: []string{"management"}}, not: "encryption-key",
+			request: Request{Invitation: &rpc.Invitation{Engine: "ndb", HasSecrets: true,
+				Secrets: &rpc.Secrets{Backups: []rpc.BackupSecret{{Name: "encryption-key"}}}}}},
+		"a witness": {witness: true, request: Request{Invitation: invited(password)},
+			want: "witness: true\nas \"ferryman\": ferryman join", not: "database-password\nsystemctl stop\nencryption-key"},
+		"a named instance": {instance: "shop", request: Request{Port: 7441, Neighbours: beside("postgresql@15-other")},
+			want: "agent.yaml of\naddress: n1:7441\nlisten: :7441\nenable --now ferryman@shop.service"},
+		"the port of another instance": {instance: "shop", request: Request{Neighbours: beside("postgresql@15-other")},
+			want: "node.listen :7440 conflicts\n--port", not: "systemctl"},
+		"the database of another instance": {instance: "shop", want: "postgresql@15-main conflicts", not: "systemctl",
+			request: Request{Port: 7441, Neighbours: beside("postgresql@15-main"), Content: holding(engine.UnusedDatabase)}},
 		"roles without a file": {choice: Choice{Engine: "ndb", Roles: []string{"management", "sql"}}, want: "--desired"},
 	} {
 		root, host, r := t.TempDir(), &recordingHost{}, tt.request
@@ -146,6 +183,9 @@ func TestPlan(t *testing.T) {
 		writeFiles(t, root, map[string]string{"agent.yaml": string(packaged)})
 		r.Host, r.Out, r.Program, r.ConfigPath = host, io.Discard, "ferryman", filepath.Join(root, "agent.yaml")
 		r.Name, r.Address, r.Cluster, r.Nodes = "n1", "n1", "orders", 3
+		if tt.instance != "" {
+			r.ConfigPath = filepath.Join(root, config.Instance(tt.instance).ConfigFile())
+		}
 		if tt.choice.Engine == "" {
 			tt.choice.Engine = "postgresql"
 		}
@@ -154,6 +194,9 @@ func TestPlan(t *testing.T) {
 		}
 		if r.Engine, r.Services, err = Detect(root, tt.choice); err != nil {
 			t.Fatal(err)
+		}
+		if tt.witness {
+			r.Services = nil
 		}
 		changes, err := Plan(r)
 		for _, c := range changes {
