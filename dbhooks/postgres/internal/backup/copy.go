@@ -190,10 +190,14 @@ func originSettings(major int) []conf.Setting {
 func (c *RestoredCopy) replay(settings ...conf.Setting) (*scratchServer, error) {
 	c.begin("is replaying WAL onto backup "+c.Base.Label, 0)
 	s, err := c.manager.startScratch(c.program, c.dirs.Data(), append(c.recoverySettings(), settings...))
-	if err == nil {
-		c.watch(s.Pid)
+	if err != nil {
+		return nil, err
 	}
-	return s, err
+	c.watch(s.Pid)
+	if s.log.repository = c.Repository.Repository.String(); c.Repository.S3 != nil {
+		go c.stopAtOutage(s)
+	}
+	return s, nil
 }
 
 // reached returns how far a server has recovered.

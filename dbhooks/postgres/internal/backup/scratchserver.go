@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -168,7 +169,11 @@ func (s *scratchServer) connect(ctx context.Context, database string) (c *sessio
 func (s *scratchServer) tool(name string) string { return subprocess.SiblingOf(s.program, name) }
 
 // scratchLog keeps the end of a scratch server's output.
-type scratchLog struct{ subprocess.Transcript }
+type scratchLog struct {
+	subprocess.Transcript
+	repository string                // from which the server fetches WAL
+	abandoned  atomic.Pointer[error] // why the agent has ended the server
+}
 
 var (
 	fatalLine   = regexp.MustCompile(`(?m)^(FATAL|PANIC): +(.*)$`)
@@ -179,6 +184,9 @@ var (
 
 // failure returns why the server has exited.
 func (l *scratchLog) failure() error {
+	if err := l.abandoned.Load(); err != nil {
+		return *err
+	}
 	text := l.String()
 	at := fatalLine.FindStringSubmatchIndex(text)
 	if at == nil && (strings.Contains(text, "terminated by signal 9") || text == "") {
@@ -195,6 +203,7 @@ func (l *scratchLog) failure() error {
 		if damageSigns.MatchString(fetch) {
 			return fmt.Errorf("%w: %s", dbhooks.ErrDamagedBackup, cause)
 		}
+		cause += "; check repository " + l.repository + ", and try again"
 	} else if strings.Contains(cause, "stop point is before consistent recovery point") {
 		return fmt.Errorf("%w: the backup contains a commit that is later than the target; choose a target "+
 			"after the backup's end, or an earlier backup", ferryman.ErrInvalid)

@@ -144,6 +144,9 @@ func RestoreCommand(dir string) string {
 	return scriptCommand(dir, getName, "%f %p")
 }
 
+// IsRestoreScript reports whether path is the script behind a RestoreCommand.
+func IsRestoreScript(path string) bool { return filepath.Base(path) == getName }
+
 var (
 	missingOwner = regexp.MustCompile(`missing file '[^']*/owner\.json'`)
 	wrongKey     = regexp.MustCompile(`CryptoError|FormatError`)
