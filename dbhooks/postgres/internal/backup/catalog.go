@@ -134,7 +134,7 @@ func (j *Job) ReadCatalogAfter(ctx context.Context, own wal.Lineage) (c Catalog,
 		return c, err
 	}
 	stanza, err := j.Tool.Info(ctx)
-	if err != nil {
+	if err = cmp.Or(err, checkPositions(stanza.Backups)); err != nil {
 		return c, err
 	}
 	slices.SortFunc(stanza.Databases, func(x, y pgbackrest.Database) int { return cmp.Compare(x.ID, y.ID) })

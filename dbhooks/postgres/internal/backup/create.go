@@ -73,6 +73,9 @@ func (j *Job) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := j.recordCreationTimes(ctx, database.System()); err != nil {
+		j.Notef("cannot update %s: %v", j.creationTimesPath(), err)
+	}
 	return j.flushArchive(ctx, c, in)
 }
 

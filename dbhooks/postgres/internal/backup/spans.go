@@ -45,6 +45,20 @@ type BaseBackup struct {
 	ended       time.Time // truncated to a second
 }
 
+// checkPositions fails if decodeBackup would take a position in an unknown format for none. The
+// backups of old versions of pgBackRest have no LSNs.
+func checkPositions(backups []pgbackrest.Backup) error {
+	for _, b := range backups {
+		for _, lsn := range []string{b.LSN.Start, b.LSN.Stop} {
+			if _, err := wal.ParseLSN(lsn); lsn != "" && err != nil {
+				return fmt.Errorf("pgBackRest reports the LSN %q for backup %s, which is in an unknown format; "+
+					"use a supported version of pgBackRest", lsn, b.Label)
+			}
+		}
+	}
+	return nil
+}
+
 func decodeBackup(b pgbackrest.Backup) BaseBackup {
 	decoded := BaseBackup{Backup: b, ended: time.Unix(b.Timestamp.Stop, 0).UTC()}
 	if len(b.Archive.Start) == 24 { // an offline backup has no positions, and belongs to no span

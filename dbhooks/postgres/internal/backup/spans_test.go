@@ -145,3 +145,13 @@ func TestSegmentSizeIsDerivedFromBackups(t *testing.T) {
 		}
 	}
 }
+
+func TestLSNInAnUnknownFormatIsAnError(t *testing.T) {
+	for lsn, known := range map[string]bool{"0/3000028": true, "": true, "50331688": false} {
+		var b pgbackrest.Backup
+		b.LSN.Stop = lsn
+		if err := checkPositions([]pgbackrest.Backup{b}); (err == nil) != known {
+			t.Errorf("%q: got %v", lsn, err)
+		}
+	}
+}

@@ -1,11 +1,16 @@
 package backup
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
+	"io"
+	"io/fs"
 	"maps"
 	"math"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"time"
@@ -14,9 +19,11 @@ import (
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/internal/backupstore"
 )
 
 // A recovery that replays CREATE TABLESPACE links the copy to the original location. On a host that
@@ -59,6 +66,55 @@ func (j *Job) liveTablespaces(ctx context.Context, system string) map[string]liv
 	return all
 }
 
+// creationTimes returns the earliest time at which each live tablespace is known to have existed.
+func creationTimes(live map[string]liveTablespace, recorded map[string]time.Time) map[string]time.Time {
+	times := map[string]time.Time{}
+	for oid, t := range live {
+		if times[oid] = t.Linked.UTC(); !recorded[oid].IsZero() && recorded[oid].Before(t.Linked.Time) {
+			times[oid] = recorded[oid]
+		}
+	}
+	return times
+}
+
+// creationTimesPath is where the repository keeps those times, which a clone or a restore would
+// otherwise reset.
+func (j *Job) creationTimesPath() string {
+	return path.Join(j.manager.OwnerFolder(j.Repository), "tablespaces.json")
+}
+
+func (j *Job) readCreationTimes(ctx context.Context) (times map[string]time.Time, err error) {
+	err = j.manager.withStore(j.Repository, func(store backupstore.Store) error {
+		body, err := store.Get(ctx, j.creationTimesPath())
+		if err != nil {
+			return fsutil.Ignore(err, fs.ErrNotExist)
+		}
+		defer body.Close()
+		text, err := io.ReadAll(io.LimitReader(body, 1<<20))
+		if err == nil && json.Unmarshal(text, &times) != nil {
+			times = nil // the next preparation replaces it
+			j.Notef("%s is damaged, so some times after CREATE TABLESPACE may be listed although they "+
+				"cannot be restored", j.creationTimesPath())
+		}
+		return err
+	})
+	return times, err
+}
+
+// recordCreationTimes also forgets the tablespaces that are gone: after a restore, a new one can
+// have the same OID.
+func (j *Job) recordCreationTimes(ctx context.Context, system string) error {
+	recorded, err := j.readCreationTimes(ctx)
+	times := creationTimes(j.liveTablespaces(ctx, system), recorded)
+	if err != nil || maps.EqualFunc(times, recorded, time.Time.Equal) {
+		return err
+	}
+	text, _ := json.Marshal(times) // file times always encode
+	return j.manager.withStore(j.Repository, func(store backupstore.Store) error {
+		return store.Put(ctx, j.creationTimesPath(), bytes.NewReader(text), int64(len(text)))
+	})
+}
+
 // missingFrom returns the OIDs of the tablespaces that a backup does not contain.
 func missingFrom(b pgbackrest.Backup, tablespaces map[string]liveTablespace) []string {
 	rest := maps.Clone(tablespaces)
@@ -72,6 +128,14 @@ func missingFrom(b pgbackrest.Backup, tablespaces map[string]liveTablespace) []s
 // and the end of the next backup. If there is no such backup yet, it reports a gap.
 func (j *Job) excludeNewTablespaces(ctx context.Context, c *ferryman.Catalog, system string) error {
 	live := j.liveTablespaces(ctx, system)
+	if len(live) == 0 {
+		return nil
+	}
+	recorded, err := j.readCreationTimes(ctx)
+	if err != nil {
+		return err
+	}
+	times := creationTimes(live, recorded)
 	described := map[int]pgbackrest.Backup{}
 	lacks := func(i int, oid string) (_ bool, err error) {
 		if _, known := described[i]; !known {
@@ -82,7 +146,7 @@ func (j *Job) excludeNewTablespaces(ctx context.Context, c *ferryman.Catalog, sy
 	for _, oid := range slices.Sorted(maps.Keys(live)) {
 		// File times and commit times come from different clocks.
 		t, newest := live[oid], len(c.Backups)-1
-		created := t.Linked.Add(-time.Second).Truncate(time.Second).UTC()
+		created := times[oid].Add(-time.Second).Truncate(time.Second).UTC()
 		last := max(0, len(slices.DeleteFunc(slices.Clone(c.Backups), func(b ferryman.Backup) bool {
 			return b.Began.After(created)
 		}))-1)
