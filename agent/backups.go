@@ -1,7 +1,10 @@
 package agent
 
 import (
+	"context"
 	"fmt"
+	"path/filepath"
+	"strings"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -22,4 +25,31 @@ func (n *node) repository(args ferryman.BackupArgs) (r dbhooks.Repository, takeO
 	}
 	takeOver = args.Bootstrap && b.Writable && source.String() == args.Repository || b.TakeOver
 	return dbhooks.NewRepository(source, s.Cluster, n.cfg.Backups.SecretsDir), takeOver, nil
+}
+
+// repositoryChecker is implemented by a dbhooks.BackupEngine that can test a repository without
+// changing it, even while one of its other methods runs.
+type repositoryChecker interface {
+	CheckRepository(context.Context, dbhooks.Repository) error
+}
+
+// checkRepository reports as a blocker why this node could not write backups to r.
+func (n *node) checkRepository(ctx context.Context, r ferryman.Repository, envelope []byte) (result ferryman.Result, _ error) {
+	s := n.group.State()
+	if !filepath.IsLocal("./" + r.Secrets) {
+		return result, fmt.Errorf("%w: %q is not a directory of secrets", ferryman.ErrInvalid, r.Secrets)
+	}
+	if err := n.trust.CheckRepository(s, r, envelope); err != nil {
+		return result, err
+	}
+	for _, svc := range n.services {
+		if checker, ok := svc.Backups.(repositoryChecker); ok {
+			err := checker.CheckRepository(ctx, dbhooks.NewRepository(r, s.Cluster, n.cfg.Backups.SecretsDir))
+			if err != nil {
+				result.Blockers = []string{strings.ReplaceAll(err.Error(), "\n", "; ")}
+			}
+			return result, ctx.Err()
+		}
+	}
+	return result, fmt.Errorf("%w: this node's engine cannot test a backup repository", ferryman.ErrRefused)
 }

@@ -34,6 +34,9 @@ func (c controlAPI) Preflight(ctx context.Context, req rpc.PreflightRequest) (fe
 }
 
 func (p peerAPI) Preflight(ctx context.Context, req rpc.PreflightRequest) (ferryman.Result, error) {
+	if req.Repository != nil {
+		return p.n.checkRepository(ctx, *req.Repository, req.Envelope)
+	}
 	if err := p.n.trust.CheckDryRun(p.n.group.State(), req.Args, req.Envelope); err != nil {
 		return ferryman.Result{}, err
 	}

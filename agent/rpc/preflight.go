@@ -22,6 +22,8 @@ type PreflightRequest struct {
 	Node    ferryman.NodeID `json:"node"`
 	Service string          `json:"service"`
 	Args    ferryman.Args   `json:"args"`
+	// Repository, if set, is tested instead: the cluster is about to write its backups there.
+	Repository *ferryman.Repository `json:"repository,omitempty"`
 	// Envelope is the signed desired state from which Args come, if it is not active yet.
 	Envelope json.RawMessage `json:"envelope,omitempty"`
 }

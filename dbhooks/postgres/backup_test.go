@@ -565,6 +565,8 @@ func TestManagedBackupWithTablespaces(t *testing.T) {
 	c.restoreCluster(c.primary, ferryman.RestoreTarget{Time: before})
 	c.primary.answers(count, "1000")
 	c.backUp(c.primary, true) // beside the preserved data
+	_, err = c.catalog().Base(ferryman.RestoreTarget{Time: created}, true)
+	failsWith(t, err, "a new tablespace had no backup") // although the restore has made a new link
 }
 
 func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
@@ -586,6 +588,9 @@ func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
 		got := strings.Join(n.must(ferryman.OpPreflight, ferryman.Args{Parameters: c.parameters}).Blockers, "; ")
 		if !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("got blockers %q, want %q", got, want)
+		}
+		if err := n.CheckRepository(c.context(), repository); (err == nil) != (want == "") {
+			t.Errorf("a change of the repository: got %v, want %q", err, want)
 		}
 	}
 	n.setCluster(dbhooks.ClusterInfo{Backups: &c.repository})

@@ -29,6 +29,11 @@ func (e *Engine) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) erro
 	return e.backups.PrepareBackups(ctx, job)
 }
 
+// CheckRepository fails if this cluster could not move its backups to r. It writes nothing there.
+func (e *Engine) CheckRepository(ctx context.Context, r dbhooks.Repository) error {
+	return e.backups.CheckRepository(ctx, r)
+}
+
 // CreateBackup implements dbhooks.BackupEngine.
 func (e *Engine) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (id string, err error) {
 	return e.backups.CreateBackup(ctx, job)

@@ -41,6 +41,16 @@ func (d Dir) checkRoot() error {
 	return err
 }
 
+// CheckWritable fails unless this process may create files in Root.
+func (d Dir) CheckWritable() error {
+	const writable = 2
+	if err := syscall.Access(d.Root, writable); err != nil {
+		return fmt.Errorf("cannot write to %s: %w; make the database's user its owner, list it "+
+			"under backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent", d.Root, err)
+	}
+	return nil
+}
+
 // Put implements Store.
 func (d Dir) Put(ctx context.Context, name string, content io.Reader, _ int64) error {
 	return d.write(name, contextReader{ctx, content}, os.Rename)

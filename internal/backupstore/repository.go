@@ -187,6 +187,11 @@ func (r *Repository) checkOwner(ctx context.Context) error {
 	if r.readOnly {
 		return errors.New("the repository was opened only for reading")
 	}
+	return r.CheckOwned(ctx)
+}
+
+// CheckOwned fails unless the owner record names this cluster.
+func (r *Repository) CheckOwned(ctx context.Context) error {
 	current, err := r.readOwner(ctx)
 	if err == nil && current.Cluster != r.self.Cluster {
 		err = notOwner(current)

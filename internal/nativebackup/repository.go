@@ -49,6 +49,19 @@ func (b *backups) withRepository(
 	return err
 }
 
+// CheckRepository fails if this cluster could not use the repository. It writes nothing there.
+func (b *backups) CheckRepository(ctx context.Context, r dbhooks.Repository) error {
+	err := b.withRepository(ctx, dbhooks.BackupJob{Repository: r}, backupstore.Read,
+		func(repo *backupstore.Repository) error { return repo.CheckOwned(ctx) })
+	switch {
+	case err != nil && !errors.Is(err, backupstore.ErrNotFound):
+		return err
+	case r.S3 == nil:
+		return backupstore.Dir{Root: r.Path}.CheckWritable()
+	}
+	return nil
+}
+
 // OpenStore returns the storage at a repository's location, which clusters may share, and a
 // function that closes it.
 func OpenStore(r dbhooks.Repository) (backupstore.Store, func(), error) { return openFolder(r, "") }

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -171,6 +172,24 @@ func (v *Verifier) CheckDryRun(s ferryman.State, args ferryman.Args, envelope []
 			"`ferryman desired sign`", source.ErrUntrusted)
 	}
 	return nil
+}
+
+// CheckRepository returns an error unless this node may test r. The test uses the node's secrets,
+// so r must be a repository of the signed desired state in envelope.
+func (v *Verifier) CheckRepository(s ferryman.State, r ferryman.Repository, envelope []byte) error {
+	if v.keys.None() {
+		return nil
+	}
+	if signed, err := v.Parse(envelope); err == nil {
+		s.Accepted = &signed
+		for _, p := range []*ferryman.BackupPolicy{s.BackupPolicy(), s.SecondBackupPolicy()} {
+			if p != nil && reflect.DeepEqual(p.Repository, r) {
+				return nil
+			}
+		}
+	}
+	return fmt.Errorf("%w: this node tests only a signed backup repository; sign the desired state with "+
+		"`ferryman desired sign`", source.ErrUntrusted)
 }
 
 // check verifies the accepted document and persists the result before relying on it. The caller

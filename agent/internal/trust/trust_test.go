@@ -295,3 +295,24 @@ func TestDryRunTestsOnlySignedParameters(t *testing.T) {
 		}
 	}
 }
+
+func TestDryRunTestsOnlyASignedRepository(t *testing.T) {
+	t.Parallel()
+	const next = gen8 + "database: {engine: redis}\nbackups: {repository: {path: /mnt/new, name: orders}}\n"
+	for name, tt := range map[string]struct {
+		keys, envelope []byte
+		path           string
+		allowed        bool
+	}{
+		"no trusted keys":       {nil, nil, "/mnt/new", true},
+		"unsigned":              {[]byte{1}, nil, "/mnt/new", false},
+		"signed":                {[]byte{1}, envelope(next, 1), "/mnt/new", true},
+		"signed by another key": {[]byte{1}, envelope(next, 2), "/mnt/new", false},
+		"not the one signed":    {[]byte{1}, envelope(next, 1), "/mnt/other", false},
+	} {
+		r := ferryman.Repository{Path: tt.path, Name: "orders"}
+		if err := trusting(t, t.TempDir(), tt.keys...).CheckRepository(ferryman.State{}, r, tt.envelope); (err == nil) != tt.allowed {
+			t.Errorf("%s: got %v, want allowed: %t", name, err, tt.allowed)
+		}
+	}
+}

@@ -28,9 +28,11 @@ type Verdict struct {
 
 // Ask runs a preflight step on its node without committing it.
 func Ask(ctx context.Context, agent rpc.Preflighter, st ferryman.Step, envelope []byte) Verdict {
-	result, err := agent.Preflight(ctx, rpc.PreflightRequest{
-		Node: st.Node, Service: st.Service, Args: st.Args, Envelope: envelope,
-	})
+	return request(ctx, agent, rpc.PreflightRequest{Node: st.Node, Service: st.Service, Args: st.Args, Envelope: envelope})
+}
+
+func request(ctx context.Context, agent rpc.Preflighter, req rpc.PreflightRequest) Verdict {
+	result, err := agent.Preflight(ctx, req)
 	switch {
 	case err == nil:
 		return Verdict{Result: result}
@@ -44,6 +46,7 @@ func Ask(ctx context.Context, agent rpc.Preflighter, st ferryman.Step, envelope 
 
 // Check runs the preflight checks with which the rollout would begin, and adds their results to p.
 func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
+	defer p.checkRepositories(ctx, agent) // last, because a slow one can use up the time
 	r := p.after
 	from, deployed := r.State.Complete[ferryman.PartDatabase]
 	if !deployed { // a first installation has no server to ask

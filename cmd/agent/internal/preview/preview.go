@@ -31,7 +31,8 @@ type Preview struct {
 	// Decision holds the first steps. Later ones depend on their outcomes.
 	Decision ferryman.Decision `json:"decision"`
 
-	after ferryman.Report // with the desired state accepted
+	after        ferryman.Report       // with the desired state accepted
+	repositories []ferryman.Repository // to which backups would move
 }
 
 // New applies doc to a copy of the cluster's state and runs the planner on the result. It
@@ -65,6 +66,7 @@ func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, er
 	if len(old.Envelope) > 0 && len(envelope) == 0 {
 		p.Warnings = append(p.Warnings, "this cluster requires a signed desired state; see `ferryman desired sign`")
 	}
+	p.repositories = changedRepositories(before, r.State)
 	p.Decision = firstDecision(r)
 	if doc.Database.Confirms() > old.Document.Database.Confirms() { // it would describe the old setting
 		p.Decision.Waits = slices.DeleteFunc(p.Decision.Waits, func(w ferryman.Wait) bool {

@@ -5,11 +5,9 @@ import (
 	"context"
 	"crypto/sha256"
 	"errors"
-	"fmt"
 	"maps"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"ferryman"
@@ -18,6 +16,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/internal/backupstore"
 )
 
 // CheckParameters returns why this host could not archive with the given parameters, if they turn
@@ -40,21 +39,26 @@ func (m *Manager) CheckParameters(ctx context.Context, parameters map[string]str
 		add("", tuning.CheckInstalled(ctx))
 	}
 	if cluster.Backups != nil && conf.EnablesArchiving(parameters) && !conf.EnablesArchiving(before) {
-		add("backups: ", m.checkNewRepository(ctx, *cluster.Backups, cluster.Epoch)...)
+		add("backups: ", m.checkNewRepository(ctx, *cluster.Backups, cluster.Epoch > 0)...)
 	}
 	if mode := ferryman.ParameterArchive; cluster.SecondBackups != nil &&
 		parameters[mode] == ferryman.ArchiveAlways && before[mode] != ferryman.ArchiveAlways {
-		add("backups.second: ", m.checkNewRepository(ctx, *cluster.SecondBackups, cluster.Epoch)...)
+		add("backups.second: ", m.checkNewRepository(ctx, *cluster.SecondBackups, cluster.Epoch > 0)...)
 	}
 	return wrong
 }
 
+// CheckRepository fails if this cluster could not move its backups to r.
+func (m *Manager) CheckRepository(ctx context.Context, r dbhooks.Repository) error {
+	return errors.Join(m.checkNewRepository(ctx, r, true)...)
+}
+
 // checkNewRepository returns the result of each check of a repository that is being added.
-func (m *Manager) checkNewRepository(ctx context.Context, r dbhooks.Repository, epoch uint64) []error {
+func (m *Manager) checkNewRepository(ctx context.Context, r dbhooks.Repository, hasData bool) []error {
 	major, _ := strconv.Atoi(m.data.Major())
 	_, unreadable := r.ReadSecrets()
 	problems := []error{pgbackrest.CheckVersion(ctx, r.Repository, major), unreadable}
-	if errors.Join(problems...) == nil && epoch > 0 { // a new cluster may take a repository over
+	if errors.Join(problems...) == nil && hasData { // a new cluster may take a repository over
 		problems = append(problems, m.checkRepository(ctx, r))
 	}
 	return problems
@@ -69,10 +73,8 @@ func (m *Manager) checkRepository(ctx context.Context, r dbhooks.Repository) err
 		return err
 	}
 	if r.Path != "" {
-		const writable = 2
-		if err := syscall.Access(r.Path, writable); err != nil {
-			return fmt.Errorf("cannot write to %s: %w; make the database's user its owner, list it "+
-				"under backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent", r.Path, err)
+		if err := (backupstore.Dir{Root: r.Path}).CheckWritable(); err != nil {
+			return err
 		}
 	}
 	return m.checkKey(ctx, r)
