@@ -180,12 +180,22 @@ func TestCopyOfAnUnreachableHostNeedsConfirmation(t *testing.T) {
 				time.Sleep(5 * time.Second)
 				for _, name := range c.isolated {
 					l.links.Isolate(l.hosts[name].cfg.Node.Address)
+					l.links.Cut(clone.cfg.Node.Address, l.hosts[name].cfg.Node.Address)
+				}
+				for name, h := range l.hosts { // a leader that has seen the original would know the copy
+					if !slices.Contains(c.isolated, name) {
+						h.crash()
+						h.start()
+					}
 				}
 				time.Sleep(time.Minute)
 				l.hosts[clone.name] = clone
 				clone.start()
 				time.Sleep(2 * time.Minute)
-				backend, _ := clone.backend()
+				backend, running := clone.backend()
+				if !running {
+					t.Fatalf("the copy has exited: %v", clone.stop())
+				}
 				status, _ := backend.Status()
 				if !strings.Contains(strings.Join(status.Problems, "\n"), "ferryman confirm-move") ||
 					clone.units.Starts("db") != 0 || len(c.hosts) > 1 && status.Leader != "" {
