@@ -17,6 +17,7 @@ import (
 // The files with which a node runs after a hand-back.
 const (
 	standaloneOptions = "standalone.cnf"
+	standaloneClient  = "standalone-client.cnf"
 	standaloneConfig  = "standalone-config.ini"
 	standaloneREST    = "standalone-rest.json"
 )
@@ -103,10 +104,15 @@ func (d *dataNode) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 // PlanHandBack implements handback.Engine.
 func (s *sqlNode) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 	v, err := s.planStart(ctx, p, s)
-	if err == nil {
-		s.planOptions(p, s.options(v.stored.Parameters))
+	if err != nil || p.Unused {
+		return err
 	}
-	return err
+	s.planOptions(p, s.options(v.stored.Parameters))
+	// The purge deletes password_file, which may be the only copy of a generated password.
+	p.Write(s.path(standaloneClient), fmt.Appendf(nil, "[client]\nuser=%s\npassword=%s\nsocket=%s\n",
+		quoteOption(s.username()), quoteOption(s.cfg.CurrentPassword()), quoteOption(s.socket())),
+		0o600, "the password of the account "+s.username())
+	return nil
 }
 
 // PlanHandBack implements handback.Engine.

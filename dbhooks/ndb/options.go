@@ -51,9 +51,13 @@ func (s *service) formatOptions(mysqld map[string]string) []byte {
 	if len(mysqld) > 0 {
 		text = append(text, "[mysqld]\n"...)
 	}
-	quote := strings.NewReplacer(`\`, `\\`, `"`, `\"`)
 	for _, name := range slices.Sorted(maps.Keys(mysqld)) {
-		text = fmt.Appendf(text, "%s=\"%s\"\n", name, quote.Replace(mysqld[name]))
+		text = fmt.Appendf(text, "%s=%s\n", name, quoteOption(mysqld[name]))
 	}
 	return text
+}
+
+// quoteOption quotes a value for an option file.
+func quoteOption(value string) string {
+	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(value) + `"`
 }
