@@ -62,12 +62,15 @@ func insideHost(pkg string) suite {
 const (
 	long = "FERRYMAN_LONG=1"
 
+	// Each fault of a host once, on the primary or on one of NDB's data hosts.
+	hostFaults = "FERRYMAN_ACTIONS=copy-host,slow-dns,dns-outage,move-agent,move-host,move-all,full-disk,read-only-disk"
+
 	// The scenarios that every run of CI covers on real servers of each engine.
 	lifecycle = "upgrade rollback failover partition backup restore"
 
 	// The end-to-end tests that need nothing but Go.
 	rolloutTests = "AgentsComeAndGo HostsComeAndGo ALeaderThatDiesAtAnyStepIsSucceeded " +
-		"AMinimalAPIServerIsEnough QuorumIsLostForGood DataOfTheRelease " +
+		"AMinimalAPIServerIsEnough QuorumIsPermanentlyLost DataOfTheRelease " +
 		"KeysOutliveTheirAgents AgentsComeAndGoBesideThePrimary "
 	failoverTests = "PrimariesInARow FaultsInPairs WithoutA.* " +
 		"ReadsAndWritesAreThoseOfOneRegister TheRegisterModelFindsStaleReads "
@@ -126,6 +129,8 @@ var table = []stage{
 	{name: "Grafana queries", share: 1, seconds: 20, cpu: 1, suite: suite{packages: "./test/dashboard", tag: "e2e"},
 		tests: "GrafanaQueries", needs: "apt=prometheus"},
 	{name: "NDB adoption on hosts", share: 1, seconds: 310, cpu: 157, suite: ndbHosts(3), tests: "NDBAdoption"},
+	{name: "NDB host faults on hosts", share: 1, seconds: 420, suite: ndbHosts(4), tests: "NDBRandom",
+		needs: "ndb-restore s3", env: "FERRYMAN_ACTIONS=dns-outage,move-host,full-disk:2,read-only-disk"},
 	{name: "NDB backups", share: 1, seconds: 30, cpu: 10, suite: e2eAsNobody, tests: "NDBBackups", needs: "ndb"},
 	{name: "NDB engine adoption", share: 1, seconds: 80, cpu: 6, suite: ndbEngine, tests: "RealAdoption",
 		needs: "ndb"},
@@ -141,7 +146,7 @@ var table = []stage{
 		tests: "TwoClustersAreHandedBack"},
 	{name: "interrupted hand-back on hosts", share: 2, seconds: 90, suite: postgresHosts,
 		tests: "HandBackIsInterrupted"},
-	{name: "NDB handed back on hosts", share: 2, seconds: 240, suite: ndbHosts(4), tests: "NDBIsHandedBack"},
+	{name: "NDB guide on hosts", share: 2, seconds: 420, suite: ndbHosts(4), tests: "NDBGuide"},
 	{name: "PostgreSQL layouts on hosts", share: 2, seconds: 120, suite: postgresHosts,
 		tests: "PostgreSQLLayoutsOnHosts"},
 	{name: "PostgreSQL backups on hosts", share: 2, seconds: 160, suite: postgresHosts,
@@ -163,13 +168,9 @@ var table = []stage{
 		needs: "postgresql=18 pgbackrest=18"},
 	{name: "Redis backups and restores survive kills", share: 2, seconds: 150, suite: e2eAsNobody,
 		needs: "redis", tests: "RedisBackupsSurviveKills RedisRestoreSurvivesKills"},
-	{name: "quick start with PostgreSQL", share: 2, seconds: 110, cpu: 100, suite: postgresHosts,
-		tests: "QuickStartCreatesPostgreSQL"},
+	{name: "PostgreSQL guide on hosts", share: 2, seconds: 140, cpu: 130, suite: postgresHosts, tests: "PostgreSQLGuide"},
 	{name: "quick start adopts PostgreSQL", share: 2, seconds: 30, suite: postgresHosts, tests: "QuickStartAdoptsPostgreSQL"},
-	{name: "quick start with Redis", share: 2, seconds: 60, suite: hosts(3), tests: "QuickStartCreatesRedis"},
 	{name: "quick start adopts Redis", share: 2, seconds: 25, suite: hosts(3), tests: "QuickStartAdoptsRedis"},
-	{name: "quick start with NDB", share: 2, seconds: 120, suite: ndbHosts(4), tests: "QuickStartCreatesNDB"},
-	{name: "Redis without DNS on hosts", share: 2, seconds: 55, suite: hosts(3), tests: "RedisHostFaults"},
 	{name: "Redis backups on hosts", share: 2, seconds: 85, cpu: 45, suite: hosts(3), tests: "RedisBackupsOnHosts",
 		needs: "s3"},
 
@@ -240,6 +241,8 @@ var table = []stage{
 	{name: "units on hosts", share: 4, seconds: 120, suite: hosts(3), tests: "UnitsOnHosts"},
 
 	// Share 5, Friday.
+	{name: "Redis host faults on hosts", share: 5, seconds: 275, cpu: 142, suite: hosts(3), tests: "RedisRandom",
+		env: hostFaults},
 	{name: "agents of an older format", share: 5, seconds: 90, suite: hosts(3),
 		tests: "AgentsOfAnOlderFormat"},
 	{name: "alert rules", share: 5, seconds: 10, suite: suite{packages: "./agent/telemetry ./apiserver"},
@@ -332,6 +335,7 @@ var table = []stage{
 	{name: "Redis comes back", share: 7, seconds: 30, cpu: 26, suite: e2e, needs: "redis",
 		tests: "RedisComesBackFromNothing RedisPrimaryRestartsBehindItsReplicas RedisDataOfTheRelease " +
 			"AFullDiskMovesThePrimary"},
+	{name: "Redis guide on hosts", share: 7, seconds: 90, suite: hosts(3), tests: "RedisGuide"},
 	{name: "Redis loses its primary", share: 7, seconds: 30, cpu: 28, suite: e2e, needs: "redis-releases",
 		tests: "RedisKeepsItsPromises TheClientFindsASecondPrimary ParametersOfRedis"},
 	{name: "Redis operator actions", share: 7, seconds: 25, cpu: 18, suite: e2e, needs: "redis redis-newer",
@@ -348,11 +352,11 @@ var table = []stage{
 		flags: fmt.Sprint("-world.seeds=20000 -world.from=", time.Now().Unix())},
 	{name: "PostgreSQL all random actions on hosts", tier: manual, seconds: 600, suite: postgresHosts,
 		tests: "PostgreSQLRandom", env: "FERRYMAN_ACTIONS=all"},
-	{name: "PostgreSQL host faults on hosts", tier: manual, seconds: 480, suite: postgresHosts,
-		tests: "PostgreSQLRandom",
-		env:   "FERRYMAN_ACTIONS=copy-primary,slow-dns,dns-outage,move-agent,move-host,move-all,full-disk,read-only-disk"},
-	{name: "Redis moves on hosts", tier: manual, seconds: 110, cpu: 55, suite: hosts(3),
-		tests: "RedisHostFaults", env: long},
+	{name: "PostgreSQL host faults on hosts", tier: manual, seconds: 460, cpu: 307, suite: postgresHosts,
+		tests: "PostgreSQLRandom", env: hostFaults},
+	{name: "NDB all host faults on hosts", tier: manual, seconds: 740, cpu: 452, suite: ndbHosts(4), tests: "NDBRandom",
+		needs: "ndb-restore s3", env: hostFaults + ",full-disk:2,read-only-disk:2"},
+	{name: "Redis random on hosts", tier: manual, seconds: 660, suite: hosts(3), tests: "RedisRandom"},
 	{name: "PostgreSQL seeded restores", tier: manual, seconds: 3600, suite: e2ePostgres, needs: "agent",
 		tests: "PostgreSQLSeededRestores"},
 	// The failover tests are left out: their leases are too short for the race detector.

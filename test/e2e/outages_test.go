@@ -79,7 +79,7 @@ func (c *company) undisturbed(t *testing.T, e *harness.Recorder, do func(t *test
 	e.CheckEpochs(t)
 }
 
-// The api-server is gone for good: the cluster stays as it is, replaces its
+// The api-server is permanently lost: the cluster stays as it is, replaces its
 // primary without it, and says that it waits with the host.
 func TestWithoutAnAPIServerThePrimaryIsReplaced(t *testing.T) {
 	t.Parallel()

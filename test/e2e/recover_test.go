@@ -16,19 +16,19 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// Two of three hosts are gone for good, the primary's among them. The third goes on
+// Two of three hosts are permanently lost, the primary's among them. The third goes on
 // alone, gets others from the api-server, and has every write that was acknowledged.
-func TestQuorumIsLostForGood(t *testing.T) {
+func TestQuorumIsPermanentlyLost(t *testing.T) {
 	t.Parallel()
 	for _, mode := range []ferryman.FailoverMode{ferryman.FailoverManual, ferryman.FailoverAutomatic} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
-			lostForGood(t, mode)
+			loseQuorum(t, mode)
 		})
 	}
 }
 
-func lostForGood(t *testing.T, mode ferryman.FailoverMode) {
+func loseQuorum(t *testing.T, mode ferryman.FailoverMode) {
 	c := newCompany(t, "cluster: {dead_after: 30s}\n")
 	c.failover.Mode = mode
 	c.open(t)
@@ -87,7 +87,7 @@ func lostForGood(t *testing.T, mode ferryman.FailoverMode) {
 		t.Errorf("the members are %v\n%s", n, harness.EventLog(after))
 	}
 
-	// The two were not gone for good, and no api-server is there to end their hosts. They are
+	// The two were not lost after all, and no api-server is there to end their hosts. They are
 	// a majority of before, and give way.
 	if err := c.Cluster.Server.Process.Kill(); err != nil {
 		t.Fatal(err)

@@ -30,13 +30,13 @@ type rowStore interface {
 }
 
 type postgresRows struct {
-	address string
-	conn    *pgx.Conn
+	address, password string
+	conn              *pgx.Conn
 }
 
 func (p *postgresRows) connect(ctx context.Context) (err error) {
 	if p.conn == nil || p.conn.IsClosed() {
-		p.conn, err = pgx.Connect(ctx, "postgres://ferryman:"+strings.ReplaceAll(ownerPassword, " ", "%20")+
+		p.conn, err = pgx.Connect(ctx, "postgres://ferryman:"+strings.ReplaceAll(p.password, " ", "%20")+
 			"@"+p.address+"/postgres?sslmode=disable")
 	}
 	return err
@@ -66,14 +66,16 @@ func (r redisRows) rows(ctx context.Context) (all []int, err error) {
 	return all, err
 }
 
-func openPostgresRows(port int) func(string) rowStore {
-	return func(host string) rowStore { return &postgresRows{address: addressOf(host) + ":" + strconv.Itoa(port)} }
+func openPostgresRows(port int, password string) func(string) rowStore {
+	return func(host string) rowStore {
+		return &postgresRows{address: addressOf(host) + ":" + strconv.Itoa(port), password: password}
+	}
 }
 
-func openRedisRows(port int) func(string) rowStore {
+func openRedisRows(port int, password string) func(string) rowStore {
 	return func(host string) rowStore {
 		return redisRows{goredis.NewClient(&goredis.Options{
-			Addr: addressOf(host) + ":" + strconv.Itoa(port), Password: ownerPassword, MaxRetries: -1,
+			Addr: addressOf(host) + ":" + strconv.Itoa(port), Password: password, MaxRetries: -1,
 		})}
 	}
 }
@@ -115,6 +117,17 @@ func (c *guestCluster) startWrites(t *testing.T) {
 			}
 		})
 	}
+}
+
+// acceptSwitchover makes verify expect all rows so far on the present primary, and excuses the
+// writes that have failed.
+func (c *guestCluster) acceptSwitchover(t *testing.T) {
+	t.Helper()
+	primary := harness.PrimaryHost(c.whole(t))
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.accepted = map[string][]int{primary: slices.Concat(slices.Collect(maps.Values(c.accepted))...)}
+	c.primary, c.refused = primary, nil
 }
 
 // verify waits for a new write, and then for every acknowledged row on every host.
@@ -167,6 +180,10 @@ func (c *guestCluster) invocations(t *testing.T) (all []string) {
 	}
 	return all
 }
+
+// nothingIsLeft fails if a host has a held package or one of Ferryman's files.
+const nothingIsLeft = `test -z "$(apt-mark showhold; ls -d /etc/ferryman /var/lib/ferryman* /run/ferryman* 2>/dev/null)"
+	test -z "$(find /etc/systemd /etc/polkit-1 -name '*ferryman*')"`
 
 func handBackCommands(t *testing.T) (dryRun, handBack, purge string) {
 	t.Helper()
@@ -228,12 +245,6 @@ func (s site) rebootAll(t *testing.T, hosts ...string) {
 	}
 }
 
-// onAll runs a script on all hosts at once.
-func (s site) onAll(t *testing.T, script string) {
-	t.Helper()
-	(&ndbSite{site: s}).onEach(t, script, labHosts...)
-}
-
 func (s site) logUnitsOnFailure(t *testing.T) {
 	t.Cleanup(func() {
 		for _, host := range labHosts {
@@ -271,10 +282,10 @@ func TestTwoClustersAreHandedBack(t *testing.T) {
 			"echo 'backups: {directories: [/shared/backups]}' >/etc/ferryman/agent.d/backups.yaml\nferryman setup",
 	).Replace(guide[0])
 	s.found(t, every, guide[1], guide[2])
-	orders := &guestCluster{site: s.site, unit: instance, open: openPostgresRows(5432)}
+	orders := &guestCluster{site: s.site, unit: instance, open: openPostgresRows(5432, ownerPassword)}
 	orders.startWrites(t)
 
-	cache := &guestCluster{site: s.site, unit: "redis-server@cache", open: openRedisRows(6380)}
+	cache := &guestCluster{site: s.site, unit: "redis-server@cache", open: openRedisRows(6380, ownerPassword)}
 	cache.instance = "cache"
 	guide = commandsOf(t, "start/instances.md", "Add a cluster")
 	// The release makes the instance's installer run, and hold the packages.
@@ -295,8 +306,7 @@ func TestTwoClustersAreHandedBack(t *testing.T) {
 	cache.whole(t)
 	cache.handBack(t, harness.Others(cache.now(t))[0])
 	_, _, purge := handBackCommands(t)
-	s.onAll(t, purge+`test -z "$(apt-mark showhold; ls -d /etc/ferryman /var/lib/ferryman* /run/ferryman* 2>/dev/null)"
-		test -z "$(find /etc/systemd /etc/polkit-1 -name '*ferryman*')"`)
+	s.onAll(t, purge+nothingIsLeft)
 	archives := func(when string) {
 		t.Helper()
 		segment := s.executes(t, orders.primary, "insert into kept values (-1)", "select pg_walfile_name(pg_switch_wal())")
@@ -352,10 +362,10 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 	}
 	s.onAll(t, inSrv+"systemctl disable --now postgresql; "+fromDebian("redis-server ./ferryman_*.deb")+
 		"\ncat agent.yaml >/etc/ferryman/agent.yaml; ferryman setup; ferryman setup --instance orders")
-	cache := &guestCluster{site: s.site, unit: "redis-server", open: openRedisRows(6379)}
+	cache := &guestCluster{site: s.site, unit: "redis-server", open: openRedisRows(6379, ownerPassword)}
 	cache.foundInstance(t, "runuser -u redis -- ferryman init cache; systemctl enable --now ferryman",
 		"echo 'TOKEN' | runuser -u redis -- ferryman join; systemctl enable --now ferryman")
-	orders := &guestCluster{site: s.site, unit: "postgres-orders", open: openPostgresRows(5433)}
+	orders := &guestCluster{site: s.site, unit: "postgres-orders", open: openPostgresRows(5433, ownerPassword)}
 	orders.instance = "orders"
 	orders.foundInstance(t, "runuser -u postgres -- ferryman init orders --instance orders; systemctl enable --now ferryman@orders",
 		"echo 'TOKEN' | runuser -u postgres -- ferryman join --instance orders; systemctl enable --now ferryman@orders")
@@ -402,35 +412,4 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 	s.onAll(t, "rm -r /var/lib/ferryman@orders; systemctl restart postgres-orders")
 	cache.verify(t, "after the reboot")
 	orders.verify(t, "after the reboot")
-}
-
-// NDB's units and programs both come from Ferryman.
-func TestNDBIsHandedBack(t *testing.T) {
-	s := newNDBSite(t)
-	s.bootstrap(t)
-	dryRun, handBack, purge := handBackCommands(t)
-	for _, host := range labHosts {
-		t.Logf("%s:\n%s", host, s.run(t, host, dryRun))
-	}
-	for _, host := range labHosts {
-		s.run(t, host, handBack)
-	}
-	s.onAll(t, purge)
-	s.load.verify(t)
-	s.load.expectNoFailures(t)
-	for _, host := range labHosts {
-		s.rebootAll(t, host)
-		s.run(t, host, "rm -r /var/lib/ferryman")
-		harness.PollFor(t, ndbPatience, 2*time.Second, "all nodes have started after the reboot of "+host, func() error {
-			said, err := s.try("n1", "sh", "-c", "/var/lib/ndb-standalone/releases/*/bin/ndb_mgm -c n1:1186 -e show")
-			if err == nil && (strings.Count(said, "\t@") != 6 || strings.Contains(said, "starting") || strings.Contains(said, "not started")) {
-				err = errors.New("a node is missing")
-			}
-			if err != nil {
-				return fmt.Errorf("%w: %s", err, said)
-			}
-			return nil
-		})
-		s.load.verify(t)
-	}
 }

@@ -121,7 +121,7 @@ func (m *membership) invites(t *testing.T, host string) string {
 }
 
 // Hosts join a cluster, are thrown out, are away for longer than their certificates last, and
-// are lost for good, while every database is written to.
+// are permanently lost, while every database is written to.
 func TestMembersOnHosts(t *testing.T) {
 	m := &membership{site: newSite(t), released: os.Getenv("FERRYMAN_RELEASED")}
 	if len(labHosts) != 5 {
@@ -136,7 +136,7 @@ func TestMembersOnHosts(t *testing.T) {
 		{"from the release to this one", m.carried},
 		{"thrown out", m.thrownOut},
 		{"certificates run out", m.expired},
-		{"lost for good", m.recovered},
+		{"permanent loss", m.recovered},
 	})
 }
 
@@ -299,7 +299,7 @@ func idOf(r ferryman.Report, name string) ferryman.NodeID {
 	return m.ID
 }
 
-// ends waits until the agent of a host has ended for good, and its database with it.
+// ends waits until the agent of a host has exited without a restart, and its database with it.
 func (m *membership) ends(t *testing.T, host string) {
 	t.Helper()
 	harness.Eventually(t, host+" ends", func() error {

@@ -67,7 +67,7 @@ func (s *ndbSite) startByHand(t *testing.T) {
 		}
 		return nil
 	})
-	_, statements, _ := strings.Cut(s.guide(t, "Connecting", 1)[0], "<<END")
+	_, statements, _ := strings.Cut(s.guide(t, "Connecting", 2)[0], "<<END")
 	s.run(t, "n1", "mysql <<END"+statements)
 	s.load = startSQLLoad(t, "n1")
 }

@@ -25,7 +25,7 @@ func TestNDBBadInput(t *testing.T) {
 	s.awaitClosedPath(t, "n2", "n3")
 	s.firewall(t, "del")
 	s.settle(t, s.version)
-	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
+	s.run(t, "n1", s.guide(t, "Connecting", 2)[0])
 	s.load = startSQLLoad(t, "n1", "n4")
 	before := pids(s.settle(t, s.version))
 

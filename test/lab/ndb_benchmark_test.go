@@ -20,7 +20,7 @@ func TestNDBRollingRestartBenchmark(t *testing.T) {
 	s.desire(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
 	s.found(t, labHosts[1:6]...)
 	s.settle(t, s.version)
-	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
+	s.run(t, "n1", s.guide(t, "Connecting", 2)[0])
 	s.load = startSQLLoad(t, "n1", "n4")
 
 	began := time.Now()

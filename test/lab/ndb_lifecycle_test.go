@@ -39,8 +39,7 @@ func TestNDBLifecycle(t *testing.T) {
 			s.withdrawBrokenRelease(t)
 		}},
 		scenario{"upgrade", func(t *testing.T) {
-			// This tarball has a top-level directory, as Oracle's do.
-			s.local(t, `tar -C "$0" -c ndb-`+s.next+` | gzip -1 >/run/lab/.shared/ndb-`+s.next+`.tar.gz`)
+			s.repackNextRelease(t)
 			s.upgradeByGuide(t)
 		}},
 	)

@@ -5,6 +5,7 @@ package lab
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -36,6 +37,25 @@ func (s *ndbRandomSite) sqlHost(node string) string {
 }
 
 func (s *ndbRandomSite) hosts() []string { return slices.Concat(s.dataHosts[:], s.sqlHosts[:]) }
+
+// hostFaults also checks that those which are tasks restart no node.
+func (s *ndbRandomSite) hostFaults() []random.Action {
+	actions := hostFaults{
+		site: s.site, user: "mysql", units: "'ferryman-ndb@*'", dataDir: "/var/lib/ndb", roleHosts: s.hosts,
+		copyConfig: `services: [{tier: data, engine: ndb, address: "ADDRESS:11861", data_dir: /shared/copy/db}]`,
+	}.actions()
+	for i, action := range actions {
+		actions[i].Do = func(t *testing.T, target random.Target) {
+			s.awaitArbitrator(t)
+			before := pids(s.settle(t, s.version))
+			action.Do(t, target)
+			if after := pids(s.settle(t, s.version)); action.Kind == random.Task && !maps.Equal(after, before) {
+				t.Errorf("the processes changed from %v to %v", before, after)
+			}
+		}
+	}
+	return actions
+}
 
 // partition cuts the link between any two hosts: for less time than NDB needs to notice, or until
 // after its arbitration and Ferryman's restart of the loser.

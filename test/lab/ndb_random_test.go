@@ -41,6 +41,7 @@ func TestNDBRandom(t *testing.T) {
 		{Name: "replaced-host-returns", Kind: random.Fault, Do: s.replacedHostReturns},
 		{Name: "timeouts", Kind: random.Task, Do: s.changeTimeouts},
 	}
+	actions = append(actions, s.hostFaults()...)
 	for i, action := range actions {
 		actions[i].Do = func(t *testing.T, target random.Target) {
 			target.Replica, target.Others = s.sqlHost(target.Replica), []string{s.sqlHost(target.Others[0])}

@@ -26,7 +26,7 @@ func (s *ndbSite) bootstrapWithBackups(t *testing.T) {
 		"pathStyle: true}}}\nreleases:", server.Endpoint, s3test.Region, s3test.Bucket))
 	s.found(t, "n2", "n3", "n4")
 	s.settle(t, s.version)
-	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
+	s.run(t, "n1", s.guide(t, "Connecting", 2)[0])
 	s.asRoot(t, "n1", "INSERT INTO shop.orders WITH RECURSIVE s (n) AS "+
 		"(SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < 1000) SELECT n FROM s")
 }

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -130,24 +129,6 @@ func (s *ndbSite) guide(t *testing.T, section string, count int) []string {
 	return blocks
 }
 
-// onEach runs a script on several hosts at once.
-func (s *ndbSite) onEach(t *testing.T, script string, hosts ...string) {
-	t.Helper()
-	failures := make([]error, len(hosts))
-	var running sync.WaitGroup
-	for i, h := range hosts {
-		running.Go(func() {
-			if out, err := s.try(h, "sh", "-euc", script); err != nil {
-				failures[i] = fmt.Errorf("%s: %w: %s", h, err, out)
-			}
-		})
-	}
-	running.Wait()
-	if err := errors.Join(failures...); err != nil {
-		t.Fatalf("%s\n%v", script, err)
-	}
-}
-
 // labSettings makes the agents notice a new desired state at once.
 const labSettings = "echo 'source: {poll_interval: 1s}' >/etc/ferryman/agent.d/lab.yaml"
 
@@ -189,7 +170,7 @@ func (s *ndbSite) bootstrap(t *testing.T) {
 	s.found(t, "n2", "n3", "n4")
 	s.settle(t, s.version)
 	t.Logf("bootstrapped in %s", time.Since(began).Round(time.Second))
-	s.run(t, "n1", s.guide(t, "Connecting", 1)[0])
+	s.run(t, "n1", s.guide(t, "Connecting", 2)[0])
 	s.load = startSQLLoad(t, "n1", "n4")
 	s.awaitArbitrator(t)
 }

@@ -26,9 +26,14 @@ func (s *ndbSite) checkAccess(t *testing.T) {
 	}
 }
 
+// repackNextRelease gives the next release's tarball a top-level directory, as Oracle's have.
+func (s *ndbSite) repackNextRelease(t *testing.T) {
+	s.local(t, `tar -C "$0" -c ndb-`+s.next+` | gzip -1 >/run/lab/.shared/ndb-`+s.next+`.tar.gz`)
+}
+
 // upgradeByGuide runs the upgrade of docs/ndb/getting-started.md, during which it kills agents.
 func (s *ndbSite) upgradeByGuide(t *testing.T) {
-	began, upgrade := time.Now(), s.guide(t, "Upgrading", 1)[0]
+	began, upgrade := time.Now(), s.guide(t, "Upgrading", 2)[1]
 	generation := s.now(t).State.Accepted.Document.Generation
 	upgrade = strings.NewReplacer("generation: 1", fmt.Sprint("generation: ", generation),
 		"generation: 2", fmt.Sprint("generation: ", generation+1)).Replace(upgrade)

@@ -68,13 +68,3 @@ func (s postgresSite) allowPostgresLogin(t *testing.T, primary string) {
 		"-c", "create role postgres superuser login", // psql's status is that of the last command
 		"-c", "alter role postgres password '"+ownerPassword+"'")
 }
-
-// powerCycle cuts the power of all hosts and boots them again.
-func (s postgresSite) powerCycle(t *testing.T) {
-	t.Helper()
-	for _, command := range []string{"kill", "start"} {
-		for _, host := range labHosts {
-			s.lab(t, command, host)
-		}
-	}
-}

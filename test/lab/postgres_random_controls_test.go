@@ -39,12 +39,6 @@ func (c postgresCluster) controls() []random.Action {
 	}))
 }
 
-// outlastLease waits for a commit after the current lease would have expired.
-func (c postgresCluster) outlastLease(t *testing.T, on random.Target) {
-	t.Helper()
-	c.awaitCommit(t, on, 2*ferryman.DefaultLeaseTTL.Std())
-}
-
 func (c postgresCluster) killOnPrimary(unit string) actionFunc {
 	return func(t *testing.T, on random.Target) {
 		c.run(t, on.Primary, "systemctl kill --kill-whom=main --signal=KILL "+unit)

@@ -3,12 +3,10 @@
 package lab
 
 import (
-	"slices"
 	"testing"
 	"time"
 
 	"ferryman"
-	"ferryman/test/internal/harness"
 	"ferryman/test/internal/random"
 )
 
@@ -43,14 +41,6 @@ func (c postgresCluster) faults() []random.Action {
 	})
 }
 
-// candidate returns a replica that may be promoted.
-func (c postgresCluster) candidate(t *testing.T, on random.Target) string {
-	if c.now(t).State.Accepted.Document.NodeSettings[on.Replica].NeverPromote {
-		return on.Others[0]
-	}
-	return on.Replica
-}
-
 func (c postgresCluster) switchover(t *testing.T, on random.Target) {
 	to := c.candidate(t, on)
 	c.run(t, to, "ferryman switchover --yes "+to)
@@ -72,15 +62,6 @@ func (c postgresCluster) killSubtransactions(t *testing.T, on random.Target) {
 	c.run(t, on.Primary, "kill -9 "+c.executes(t, on.Primary, "checkpoint", "select pid"+locks))
 }
 
-func (c postgresCluster) losePrimary(t *testing.T, on random.Target) {
-	c.lab(t, "kill", on.Primary)
-	c.awaitCommit(t, on, 0)
-	if r := c.now(t); r.State.Settings(r.State.Primary.Node).NeverPromote {
-		t.Errorf("%s was promoted despite neverPromote", harness.PrimaryHost(r))
-	}
-	c.lab(t, "start", on.Primary)
-}
-
 // losePrimaryInBulkLoad uses large records, so that the replicas' WAL probably ends inside one.
 func (c postgresCluster) losePrimaryInBulkLoad(t *testing.T, on random.Target) {
 	start := c.executes(t, on.Primary, "select pg_current_wal_lsn()")
@@ -88,22 +69,6 @@ func (c postgresCluster) losePrimaryInBulkLoad(t *testing.T, on random.Target) {
 		pg_logical_emit_message(true, '', repeat('x', 500000)) from generate_series(1, 300)"`)()
 	c.comesTrue(t, on.Primary, "select pg_current_wal_lsn() - '"+start+"' > 1e7")
 	c.losePrimary(t, on)
-}
-
-// isolatePrimary partitions the primary from the other nodes, but not from the clients.
-func (c postgresCluster) isolatePrimary(flags ...string) actionFunc {
-	return func(t *testing.T, on random.Target) {
-		c.lab(t, slices.Concat([]string{"cut"}, flags, []string{on.Primary, on.Replica}, on.Others)...)
-		c.awaitCommit(t, on, 0)
-		c.awaitCommit(t, on, time.Second) // gives a second writer time to show
-		c.lab(t, "heal")
-	}
-}
-
-func (c postgresCluster) cutOneLink(t *testing.T, on random.Target) {
-	c.lab(t, "cut", on.Primary, on.Replica)
-	c.outlastLease(t, on)
-	c.lab(t, "heal")
 }
 
 // stallReplicas blocks commits for so long that the status has to report it.

@@ -49,9 +49,3 @@ func (c postgresCluster) disturbReplica(t *testing.T, on random.Target, script s
 }
 
 const startTime = "extract(epoch from pg_postmaster_start_time())"
-
-func (c postgresCluster) loseReplica(t *testing.T, on random.Target) {
-	c.lab(t, "kill", on.Replica)
-	c.outlastLease(t, on)
-	c.lab(t, "start", on.Replica)
-}

@@ -17,8 +17,6 @@ import (
 // detectionTime is longer than Ferryman takes to replace a primary that it considers hung.
 var detectionTime = 5 * ferryman.DefaultLeaseTTL.Std()
 
-type actionFunc = func(*testing.T, random.Target)
-
 // tasks returns routine DBA work, none of which may interrupt the application.
 func (c postgresCluster) tasks() []random.Action {
 	const app = `\connect app`
@@ -70,10 +68,6 @@ func (c postgresCluster) sqlOnAll(statements ...string) actionFunc {
 			c.executes(t, host, statements...)
 		}
 	}
-}
-
-func (c postgresCluster) shellOnPrimary(script string) actionFunc {
-	return func(t *testing.T, on random.Target) { c.run(t, on.Primary, script) }
 }
 
 func (c postgresCluster) shellOnAll(script string) actionFunc {

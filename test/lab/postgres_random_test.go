@@ -91,7 +91,25 @@ func (c postgresCluster) actions() []random.Action {
 	return actions
 }
 
-func (postgresCluster) Nodes() []string { return labHosts }
+// hostFaults are too slow for the run with the default seed, and have a stage of their own.
+func (c postgresCluster) hostFaults() []random.Action {
+	actions := hostFaults{
+		site: c.site, user: "postgres", units: instance, dataDir: pgHome, port: "5432",
+		copyConfig: `database: {engine: postgresql, address: "ADDRESS:5433", data_dir: /shared/copy/db, program: ` +
+			pgBin + `postgres}`,
+		// The clients' rows would fit in the current WAL segment.
+		grow: func(primary string) {
+			c.sql(primary, "create table ballast as select generate_series(1, 100000); drop table ballast; checkpoint")
+		},
+	}.actions()
+	for i, action := range actions {
+		actions[i].Long = true
+		if action.Name == "move-host" || action.Name == "move-all" {
+			actions[i].Conflicts = []string{"access-rules"} // a moved host still connects from its first address
+		}
+	}
+	return actions
+}
 
 func (postgresCluster) Client(node string, durable bool) random.Client {
 	return &appClient{host: node, durable: durable}
@@ -113,58 +131,6 @@ func (postgresCluster) Rows(ctx context.Context, node string) (map[int64]bool, e
 		rows[id] = true
 	}
 	return rows, nil
-}
-
-func (c postgresCluster) Converged(ctx context.Context) (random.Roles, error) {
-	r, err := c.report(ctx)
-	if err != nil {
-		return random.Roles{}, err
-	}
-	c.allowFailover(r)
-	roles := random.Roles{Epoch: r.State.Primary.Epoch, Primary: harness.PrimaryHost(r)}
-	for id, member := range r.State.Members {
-		if r.State.Settings(id).ApplyDelay > 0 {
-			roles.Delayed = append(roles.Delayed, member.Name)
-		}
-		if r.View.Nodes[id].Stalled() { // after a partition, until TCP retransmits
-			return roles, fmt.Errorf("replication to %s is stalled", member.Name)
-		}
-	}
-	return roles, wholeness(r)
-}
-
-// allowFailover gives the confirmation that is required after three failovers in ten minutes.
-// Callers poll, so a failed attempt is repeated.
-func (c postgresCluster) allowFailover(r ferryman.Report) {
-	if waitsWith("flapping")(r) {
-		_, _ = c.try(harness.NameOf(r, r.View.Self), "ferryman", "failover")
-	}
-}
-
-func (c postgresCluster) Writable(ctx context.Context) (bool, error) {
-	r, err := c.report(ctx)
-	if err != nil {
-		return false, err
-	}
-	switch r.Writes.Status {
-	case ferryman.WritesAvailable:
-		return true, nil
-	case ferryman.WritesUnavailable:
-		return false, nil
-	}
-	return false, fmt.Errorf("write status is %q: %s", r.Writes.Status, r.Writes.Reason)
-}
-
-// awaitCommit waits until a write that is sent after the delay has been committed.
-func (c postgresCluster) awaitCommit(t *testing.T, on random.Target, delay time.Duration) {
-	t.Helper()
-	since := time.Now().Add(delay)
-	harness.Soon(t, "a client commits", func() error {
-		if r, err := c.report(t.Context()); err == nil {
-			c.allowFailover(r)
-		}
-		return on.Clients.CommittedSince(since)
-	})
 }
 
 // editDesired publishes the next generation of the desired state and waits for its rollout.

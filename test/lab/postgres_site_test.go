@@ -192,7 +192,7 @@ func (s postgresSite) comesTrue(t *testing.T, host, query string) {
 }
 
 // prints waits until what a command of ferryman prints matches a pattern.
-func (s postgresSite) prints(t *testing.T, host, command, pattern string) {
+func (s site) prints(t *testing.T, host, command, pattern string) {
 	t.Helper()
 	want := regexp.MustCompile(strings.ReplaceAll(pattern, " ", `\s+`)) // lines are wrapped
 	harness.Soon(t, fmt.Sprintf("ferryman %s says %q", command, pattern), func() error {
@@ -204,7 +204,7 @@ func (s postgresSite) prints(t *testing.T, host, command, pattern string) {
 }
 
 // reports waits for a report of which something is true.
-func (s postgresSite) reports(t *testing.T, what string, is func(ferryman.Report) bool) (r ferryman.Report) {
+func (s site) reports(t *testing.T, what string, is func(ferryman.Report) bool) (r ferryman.Report) {
 	t.Helper()
 	harness.Soon(t, what, func() (err error) {
 		if r, err = s.report(t.Context()); err == nil && !is(r) {
@@ -240,7 +240,7 @@ func eventsBetween(before, after ferryman.Report) string {
 
 // meanwhile runs a command on a host, and another that undoes it when the function that it returns
 // is called, or else at the end of the scene.
-func (s postgresSite) meanwhile(t *testing.T, host, do, undo string) func() {
+func (s site) meanwhile(t *testing.T, host, do, undo string) func() {
 	t.Helper()
 	s.run(t, host, do)
 	back := sync.OnceFunc(func() {

@@ -36,7 +36,7 @@ func (p *released) refused(t *testing.T, e *harness.Recorder, begin func() (said
 	t.Logf("after %s: %s; the longest time without a write was %s", took.Round(100*time.Millisecond), said, p.gapSince(e, at))
 }
 
-// reverted waits until a part is refused for good, by a reason that has all of
+// reverted waits until a part is permanently refused, for a reason that has all of
 // the words, and returns it.
 func (p *released) reverted(t *testing.T, part ferryman.Part, words ...string) string {
 	t.Helper()

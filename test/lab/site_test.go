@@ -118,6 +118,30 @@ func (s site) run(t *testing.T, host, lines string) string {
 	return s.lab(t, "exec", host, "sh", "-euc", lines)
 }
 
+// onEach runs a script on several hosts at once.
+func (s site) onEach(t *testing.T, script string, hosts ...string) {
+	t.Helper()
+	failures := make([]error, len(hosts))
+	var running sync.WaitGroup
+	for i, h := range hosts {
+		running.Go(func() {
+			if out, err := s.try(h, "sh", "-euc", script); err != nil {
+				failures[i] = fmt.Errorf("%s: %w: %s", h, err, out)
+			}
+		})
+	}
+	running.Wait()
+	if err := errors.Join(failures...); err != nil {
+		t.Fatalf("%s\n%v", script, err)
+	}
+}
+
+// onAll runs a script on all hosts at once.
+func (s site) onAll(t *testing.T, script string) {
+	t.Helper()
+	s.onEach(t, script, labHosts...)
+}
+
 // says is what ferryman says to a command on a host, once a leader answers it.
 func (s site) says(t *testing.T, host, command string) (said string) {
 	t.Helper()

@@ -17,7 +17,7 @@ import (
 // Whoever ends or starts the database's unit, and whether an agent runs or not,
 // it takes no writes before the cluster gave it some.
 
-// Debian's Redis on three hosts loses its agent for good, in each way in which a
+// Debian's Redis on three hosts loses its agent permanently, in each way in which a
 // host can. The other scenes of units are short, and among those of
 // TestHostsWithSystemd.
 func TestUnitsOnHosts(t *testing.T) {
@@ -28,7 +28,7 @@ func TestUnitsOnHosts(t *testing.T) {
 	s.plays(t, e, []onHosts{
 		{"a paused primary", s.pausedPrimary},
 		{"a corrupt replica", s.corruptReplica},
-		{"an agent that crashes for good", s.agentCrashes},
+		{"an agent that keeps crashing", s.agentCrashes},
 		{"a reboot without an agent", s.rebootsAlone},
 		{"power without an agent", s.powerAlone},
 	})

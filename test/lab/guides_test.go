@@ -1,0 +1,166 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman/test/internal/harness"
+)
+
+// Each test runs one engine's guide from the package through an upgrade to the removal of Ferryman
+// and a reboot of every host. Clients write throughout, and no acknowledged row may be lost.
+
+const quickRollouts = "ferryman desired set rollout.bake=1s rollout.minHealthy=1s"
+
+func TestPostgreSQLGuide(t *testing.T) {
+	s := newMinors(t)
+	s.logUnitsOnFailure(t)
+	create := quickStartPage(t, "Create a cluster")
+	s.createByGuide(t, create)
+	s.everywhereIs(t, "ls -d /var/lib/postgresql/15/main.before-ferryman-* | wc -l", "1")
+	c := &guestCluster{site: s.site, unit: instance, open: openPostgresRows(5432, s.generatedPassword(t))}
+	c.startWrites(t)
+	s.run(t, "n1", create[1]) // a second run changes nothing
+	s.run(t, "n2", create[2])
+
+	// These hosts have never had a file with the desired state.
+	s.run(t, "n2", quickRollouts)
+	if review := s.run(t, "n3", quickStartPage(t, "Prepare for production")[0]); !strings.Contains(review, "asynchronous") {
+		t.Errorf("the review does not mention asynchronous replication:\n%s", review)
+	}
+	const version = localPsql + "'show server_version' | cut -d' ' -f1"
+	s.everywhereIs(t, version, s.older.number())
+	c.upgradeAndRemove(t, strings.Replace(quickStartPage(t, "Upgrade")[0], "15.20", s.newer.number(), 1))
+	s.everywhereIs(t, version, s.newer.number())
+	s.comesTrue(t, c.primary, "select count(*) = 2 from pg_stat_replication where sync_state <> 'async'")
+}
+
+// redisGuide returns the blocks of a section, as on the day before the newer package came out.
+func redisGuide(t *testing.T, section string) []string {
+	t.Helper()
+	blocks := commandsOf(t, "redis/getting-started.md", section)
+	versions := strings.NewReplacer(" redis-server ", " redis-server="+olderRedis+" redis-tools="+olderRedis+" ",
+		"7.0.15-1~deb12u10", strings.TrimPrefix(newerRedis, "5:"))
+	for i, block := range blocks {
+		blocks[i] = versions.Replace(block)
+	}
+	return blocks
+}
+
+func TestRedisGuide(t *testing.T) {
+	s := newSite(t)
+	s.logUnitsOnFailure(t)
+	create := redisGuide(t, "New cluster")
+	s.createByGuide(t, create)
+	s.run(t, "n3", create[3])
+	password := s.generatedPassword(t)
+	c := &guestCluster{site: s, unit: "redis-server", open: openRedisRows(6379, password)}
+	c.startWrites(t)
+	s.run(t, "n2", create[2]) // a second run changes nothing
+
+	s.run(t, "n2", quickRollouts)
+	const version = "dpkg-query -W -f '${Version}' redis-server"
+	s.everywhereIs(t, version, olderRedis)
+	c.upgradeAndRemove(t, redisGuide(t, "Upgrading")[0])
+	s.everywhereIs(t, version, newerRedis)
+	s.onAll(t, "grep -qF '"+password+"' /etc/redis/redis.conf")
+}
+
+// createByGuide runs the blocks for every host, for the first host, and for the others.
+func (s site) createByGuide(t *testing.T, blocks []string) {
+	t.Helper()
+	s.installPackages(t, blocks[0])
+	s.quickStart(t, blocks[1], func(string) string { return blocks[2] })
+}
+
+func (s site) generatedPassword(t *testing.T) string {
+	t.Helper()
+	return s.run(t, "n1", "cat /etc/ferryman/database-password")
+}
+
+// upgradeAndRemove runs a guide's upgrade, and then the procedure of the hand-back.
+func (c *guestCluster) upgradeAndRemove(t *testing.T, upgrade string) {
+	t.Helper()
+	c.verify(t, "before the upgrade")
+	c.expectNoFailedWrite(t)
+	c.runBlock(t, "n2", upgrade)
+	c.acceptSwitchover(t)
+	c.verify(t, "after the upgrade")
+
+	started := c.invocations(t)
+	c.handBack(t, labHosts[0])
+	_, _, purge := handBackCommands(t)
+	c.onAll(t, purge+nothingIsLeft)
+	c.verify(t, "after the purge")
+	c.expectNoFailedWrite(t)
+	if now := c.invocations(t); !slices.Equal(now, started) {
+		t.Errorf("a database was restarted: %v, before %v", now, started)
+	}
+
+	for _, host := range labHosts {
+		c.rebootAll(t, host)
+		c.verify(t, "after the reboot of "+host)
+	}
+}
+
+// NDB's units and programs both come from Ferryman.
+func TestNDBGuide(t *testing.T) {
+	s := newNDBSite(t)
+	create := s.guide(t, "Quick start", 4)
+	s.installPackages(t, create[0])
+	s.quickStart(t, create[1], func(host string) string {
+		if host == "n4" {
+			return create[3]
+		}
+		return create[2]
+	})
+	s.run(t, "n2", "test ! -e /etc/ferryman/database-password")
+	s.await(t, "all nodes are healthy", ndbSettled)
+	connect := s.guide(t, "Connecting", 2)
+	s.run(t, "n1", connect[0])
+	s.load = startSQLLoad(t, "n1", "n4")
+	s.onEach(t, connect[1], "n1", "n4")
+	s.checkAccess(t)
+	s.load.balanced.Store(true)
+
+	s.repackNextRelease(t)
+	s.runBlock(t, "n2", s.guide(t, "Upgrading", 2)[0])
+	s.await(t, "all nodes are healthy", ndbSettled)
+	s.checkUpgraded(t)
+	s.load.balanced.Store(false) // the health checks stop with the agents
+
+	dryRun, handBack, purge := handBackCommands(t)
+	for _, block := range []string{dryRun, handBack} {
+		for _, host := range labHosts {
+			s.runBlock(t, host, block)
+		}
+	}
+	s.onAll(t, purge)
+	s.load.verify(t)
+	s.load.expectNoFailures(t)
+
+	inspect := s.guide(t, "Removing Ferryman", 1)[0]
+	s.runBlock(t, "n4", inspect)
+	for _, host := range labHosts {
+		s.rebootAll(t, host)
+		s.run(t, host, "rm -r /var/lib/ferryman")
+		harness.PollFor(t, ndbPatience, 2*time.Second, "all nodes have started after the reboot of "+host, func() error {
+			said, err := s.try("n1", "sh", "-euc", inspect)
+			if err == nil && (strings.Count(said, "\t@") != 6 || strings.Count(said, "ndb-"+s.next) < 4 ||
+				strings.Contains(said, "starting") || strings.Contains(said, "not started")) {
+				err = errors.New("a node is missing, or has another version")
+			}
+			if err != nil {
+				return fmt.Errorf("%w: %s", err, said)
+			}
+			return nil
+		})
+		s.load.verify(t)
+	}
+}
