@@ -21,9 +21,10 @@ import (
 // handBackFile records the progress of a hand-back. While it exists, the agent's unit does not
 // start. The package scripts read its lines:
 //
+//	user=NAME      the databases' user
 //	state=begun    the pause is permanent; the database's files may be incomplete
 //	state=written  the database's files and unit are complete
-//	state=done     the files of setup are gone
+//	state=done     the files of setup and the engines' records are gone
 //	keep=always    a purge keeps the state directory; with a boot ID, only during that boot
 func handBackFile(i config.Instance) string { return filepath.Join(i.ConfigDir(), "handed-back") }
 
@@ -45,8 +46,8 @@ type HandBack struct {
 	Held   []string
 	Unhold func() error
 
-	state, keep string
-	services    []standalone
+	state, keep, user string
+	services          []standalone
 }
 
 // Begun reports whether an earlier call of Run has started. Plan must precede it.
@@ -74,6 +75,8 @@ func (b *HandBack) Plan() error {
 			b.state = value
 		case "keep":
 			b.keep = value
+		case "user":
+			b.user = value
 		}
 	}
 	if b.state == stateWritten || b.Done() {
@@ -88,20 +91,24 @@ func (b *HandBack) Plan() error {
 		return err
 	}
 	// The owner of a data directory is under the agent's control, but this file is not.
-	user := agentUser(filepath.Join(h.Root, dropInFor(h.Instance, h.Instance.AgentUnit())))
+	b.user = agentUser(filepath.Join(h.Root, dropInFor(h.Instance, h.Instance.AgentUnit())))
 	for _, db := range dbs {
-		if user == "" || !h.exists(dropInFor(h.Instance, db.unit)) {
+		if b.user == "" || !h.exists(dropInFor(h.Instance, db.unit)) {
 			return fmt.Errorf("%w: Ferryman does not run unit %s; if it did before `ferryman setup --remove`, "+
 				"run `ferryman setup` again first", ferryman.ErrRefused, db.unit)
 		}
-		db.user = user
-		s := standalone{database: db, destination: h.Instance.Qualify("/var/lib/" + db.Engine + "-standalone")}
+		db.user = b.user
+		s := standalone{database: db, destination: b.destination(db.Database)}
 		if err := b.ask(&s, false); err != nil {
 			return err
 		}
 		b.services = append(b.services, s)
 	}
 	return nil
+}
+
+func (b *HandBack) destination(db config.Database) string {
+	return b.Host.Instance.Qualify("/var/lib/" + db.Engine + "-standalone")
 }
 
 // ask runs Service and checks its answer.
@@ -227,6 +234,13 @@ func (b *HandBack) Run() error {
 	if err := h.reload(); err != nil {
 		return err
 	}
+	// Until the reload, a start of the unit went through Ferryman, and so needed the records.
+	for _, db := range b.Config.All() {
+		r := handback.Request{Destination: b.destination(db), Apply: true, Forget: true}
+		if _, err := b.Service(b.user, db, r); err != nil {
+			return fmt.Errorf("service %s: %w", db.Slot, err)
+		}
+	}
 	if len(b.Held) > 0 {
 		if err := b.Unhold(); err != nil {
 			return err
@@ -288,7 +302,7 @@ func (b *HandBack) writeDatabases() error {
 func (b *HandBack) record(state, keep string) error {
 	b.state, b.keep = state, keep
 	text := "# Written by `ferryman hand-back`. The agent does not start while this file exists.\n" +
-		"state=" + state + "\nkeep=" + keep + "\n"
+		"user=" + b.user + "\nstate=" + state + "\nkeep=" + keep + "\n"
 	path := filepath.Join(b.Host.Root, handBackFile(b.Host.Instance))
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
 		return err

@@ -120,11 +120,15 @@ func fakeSystemctl(t *testing.T) {
 func TestHandBackCanBeInterruptedAndRepeated(t *testing.T) {
 	fakeSystemctl(t)
 	h, cfg, _ := twoInstances(t, instanceYAML("441", "b"))
-	var applied, unheld int
+	var applied, forgotten, unheld int
 	failure := errors.New("interrupted")
 	run := func(service, unhold error) (*HandBack, error) {
 		b := &HandBack{Host: h, Config: cfg, Held: []string{"redis"}, Unhold: func() error { unheld++; return unhold },
 			Service: func(user string, _ config.Database, r handback.Request) (handback.Summary, error) {
+				if r.Forget && user == "redis" && h.contents(t) == "" {
+					forgotten++
+					return handback.Summary{}, nil
+				}
 				if user != "redis" || r.UnitCommand != "/usr/bin/redis-server /etc/redis/a.conf" {
 					t.Errorf("got user %s and %+v", user, r)
 				}
@@ -150,6 +154,9 @@ func TestHandBackCanBeInterruptedAndRepeated(t *testing.T) {
 		if b, err := run(nil, nil); err != nil || !b.Done() || applied != 2 || unheld != 2 || h.contents(t) != "" {
 			t.Fatalf("got %v after %d and %d calls; left:\n%s", err, applied, unheld, h.contents(t))
 		}
+	}
+	if forgotten != 2 {
+		t.Errorf("the records were removed %d times; want once in each run that removed the drop-ins", forgotten)
 	}
 	got := h.read(unitsDir + "/redis@a.service.d/" + standaloneDropIn)
 	for _, want := range []string{`ExecStart=/opt/redis a\x20$$b\x20%%c`, "User=redis", "ReadWritePaths=-/var/lib/redis-standalone/db"} {

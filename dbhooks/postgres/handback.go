@@ -13,6 +13,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/access"
 	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/handback"
@@ -59,6 +60,11 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 		return err
 	}
 	return e.planSlots(ctx, p, c, standby)
+}
+
+// Records implements handback.Recorder.
+func (e *Engine) Records() []string {
+	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, datadir.ParametersName}
 }
 
 // checkRoleToKeep refuses a role that must not become permanent.

@@ -82,6 +82,11 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 	return nil
 }
 
+// Records implements handback.Recorder.
+func (e *Engine) Records() []string {
+	return []string{handback.MarkerName, dbhooks.ClusterInfoFile, parametersName, pausedRoleName, marksName}
+}
+
 // checkRoleToKeep refuses a role that must not become permanent.
 func (e *server) checkRoleToKeep(ctx context.Context, in info, p *handback.Plan) error {
 	const remedy = "; let Ferryman repair the cluster first (see `ferryman status`)"

@@ -21,6 +21,9 @@ func HandBack(ctx context.Context, db config.Database, r handback.Request) (hand
 	if moved {
 		db.DataDir = to
 	}
+	if r.Forget {
+		return handback.Summary{}, forget(ctx, db)
+	}
 	p, err := planHandBack(ctx, db, r)
 	if err != nil {
 		return handback.Summary{}, err
@@ -55,6 +58,25 @@ func HandBack(ctx context.Context, db config.Database, r handback.Request) (hand
 		return p.Summary, p.Run(ctx)
 	}
 	return p.Summary, p.Err()
+}
+
+// forget makes the database look like one that Ferryman has never managed. An agent would otherwise
+// restore the recorded role, synchronous replicas and parameters, whatever has happened since.
+func forget(ctx context.Context, db config.Database) error {
+	e, err := OpenEngine(ctx, db)
+	if err != nil {
+		return err
+	}
+	defer CloseEngine(e)
+	recorder, ok := e.(handback.Recorder)
+	if !ok {
+		return nil
+	}
+	var p handback.Plan
+	for _, name := range recorder.Records() {
+		p.Remove(filepath.Join(db.DataDir, name), "a record of the agent")
+	}
+	return p.Run(ctx)
 }
 
 // planHandBack leaves the engine usable for the plan's steps, which connect again.

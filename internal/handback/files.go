@@ -21,6 +21,9 @@ import (
 // CopySuffix ends the name of the copy that is kept of each changed file.
 const CopySuffix = ".before-hand-back"
 
+// MarkerName is the file of dbhooks.Marker.
+const MarkerName = "ferryman-marker.json"
+
 // ReleasesDir is the directory in Request.Destination for copies of release tarballs.
 const ReleasesDir = "releases"
 

@@ -23,6 +23,14 @@ type Engine interface {
 	PlanHandBack(context.Context, *Plan) error
 }
 
+// Recorder is implemented by the engines whose records would mislead a later cluster that adopts
+// the database.
+type Recorder interface {
+	// Records returns the names of the files in the service's directory that describe its role and
+	// settings. The database itself does not need them.
+	Records() []string
+}
+
 // Request is what root tells the process that handles one service.
 type Request struct {
 	// UnitCommand is the ExecStart of the service's unit without Ferryman's drop-in.
@@ -31,6 +39,9 @@ type Request struct {
 	Destination string
 	// Apply runs the steps. Otherwise they are only listed.
 	Apply bool
+	// Forget asks only for the removal of the engine's records. It must wait until the unit starts
+	// the database without Ferryman.
+	Forget bool
 }
 
 // Summary is that process's answer. Root must not trust it.
