@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -27,8 +28,11 @@ import (
 type packagedServer struct {
 	root, unit string
 	data, hba  string
+	own        string // database.data_dir
 	port       int
 }
+
+const agentsRole = "ferryman"
 
 // findInstalled returns Debian's clusters and the servers of the RHEL family.
 func findInstalled(root string) (all []engine.Installation) {
@@ -39,7 +43,8 @@ func findInstalled(root string) (all []engine.Installation) {
 		s.hba = cmp.Or(read["hba_file"], filepath.Join(filepath.Dir(config), "pg_hba.conf"))
 		port, _ := strconv.Atoi(read["port"])
 		s.port = cmp.Or(port, 5432)
-		settings["username"], settings["listen"] = "ferryman", fmt.Sprint("0.0.0.0:", s.port)
+		s.own = settings["data_dir"]
+		settings["username"], settings["listen"] = agentsRole, fmt.Sprint("0.0.0.0:", s.port)
 		all = append(all, engine.Installation{Unit: s.unit, User: "postgres", Port: s.port, Package: pkg,
 			Settings: settings, NeedsPassword: true, Examine: s.examine})
 	}
@@ -130,8 +135,35 @@ func (s packagedServer) examine(ctx context.Context, run engine.Runner) (engine.
 			"cluster\" in docs/postgresql/manual-setup.md, with durability: required"
 	case !slices.ContainsFunc(strings.Split(found.Listen, ","), isRemote):
 		c.Unadoptable = "other hosts cannot reach it; set listen_addresses and restart it"
+	default:
+		c.Password, err = s.earlierPassword(ctx, run)
+		return c, err
 	}
 	return c, nil
+}
+
+// earlierPassword returns the password that a hand-back has left for the standbys, if the agents'
+// role still has it. A new one would lock those standbys out.
+func (s packagedServer) earlierPassword(ctx context.Context, run engine.Runner) (*string, error) {
+	path := filepath.Join(s.own, conf.PassfileName)
+	if !fsutil.Exists(filepath.Join(s.root, path)) {
+		return nil, nil
+	}
+	text, err := run(ctx, "", "cat", path) // root must not follow the database user's links
+	if err != nil {
+		return nil, err
+	}
+	password := session.ParsePassfile(text)
+	if stored, err := s.storedPassword(ctx, run, agentsRole); err != nil || !verifies(stored, password) {
+		return nil, err
+	}
+	return &password, nil
+}
+
+// storedPassword returns a role's verifier, "none" if it has no password, or "" without the role.
+func (s packagedServer) storedPassword(ctx context.Context, run engine.Runner, role string) (string, error) {
+	out, err := s.psql(ctx, run, "select coalesce(rolpassword, 'none') from pg_authid where rolname = "+session.Literal(role))
+	return strings.TrimSpace(out), err
 }
 
 // appendMissing appends the lines of its standard input that the file $1 lacks.
@@ -165,21 +197,42 @@ func (s packagedServer) admit(run engine.Runner, a engine.Admission) (changes []
 	})
 }
 
-// createRole sends only the password's verifier, because the server may log the statement.
+// createRole sends only the password's verifier, because the server may log the statement. It
+// leaves an existing role alone, because standbys or people may be using it.
 func (s packagedServer) createRole(ctx context.Context, run engine.Runner, a engine.Admission) error {
-	verifier, err := scramVerifier(a.Password, []byte(rand.Text()))
+	switch stored, err := s.storedPassword(ctx, run, a.Username); {
+	case err != nil || verifies(stored, a.Password):
+		return err
+	case stored != "":
+		return fmt.Errorf("the role %s exists, but has another password than the agents, or not one for SCRAM, so no "+
+			"replica could log in; put its password in database.password_file, or set that file's with \\password", a.Username)
+	}
+	const iterations = 4096
+	verifier, err := scramVerifier(a.Password, []byte(rand.Text()), iterations)
 	if err != nil {
 		return err
 	}
-	name := session.Literal(a.Username)
-	_, err = s.psql(ctx, run, fmt.Sprintf(`select format('create role %%I superuser login password %%L', %s, %s)
-		where not exists (select from pg_roles where rolname = %[1]s) \gexec`+"\n", name, session.Literal(verifier)))
+	_, err = s.psql(ctx, run, fmt.Sprintf(`select format('create role %%I superuser login password %%L', %s, %s) \gexec`+"\n",
+		session.Literal(a.Username), session.Literal(verifier)))
 	return err
 }
 
+var scramParameters = regexp.MustCompile(`^SCRAM-SHA-256\$(\d{1,7}):([^$]+)\$`)
+
+// verifies reports whether stored is a SCRAM verifier of password.
+func verifies(stored, password string) bool {
+	m := scramParameters.FindStringSubmatch(stored)
+	if m == nil {
+		return false
+	}
+	iterations, _ := strconv.Atoi(m[1])
+	salt, _ := base64.StdEncoding.DecodeString(m[2]) // another salt gives another verifier
+	verifier, err := scramVerifier(password, salt, iterations)
+	return err == nil && verifier == stored
+}
+
 // scramVerifier returns what PostgreSQL stores for an ASCII password (RFC 5803).
-func scramVerifier(password string, salt []byte) (string, error) {
-	const iterations = 4096
+func scramVerifier(password string, salt []byte, iterations int) (string, error) {
 	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
 	key := func(name string) []byte {
 		mac := hmac.New(sha256.New, salted)

@@ -50,7 +50,12 @@ func (d *Dialer) savedPassword() string {
 		return ""
 	}
 	raw, _ := os.ReadFile(filepath.Join(d.cfg.Dir, conf.PassfileName)) // absent before the first start
-	line, ok := strings.CutPrefix(string(raw), "*:*:*:*:")
+	return ParsePassfile(string(raw))
+}
+
+// ParsePassfile returns the password in a file that SavePassword has written, or "".
+func ParsePassfile(text string) string {
+	line, ok := strings.CutPrefix(text, "*:*:*:*:")
 	if !ok {
 		return ""
 	}

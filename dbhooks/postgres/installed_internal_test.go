@@ -1,0 +1,56 @@
+package postgres
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/internal/engine"
+)
+
+func TestAdoptionRespectsAnExistingRole(t *testing.T) {
+	t.Parallel()
+	verifier := func(password string) string {
+		v, err := scramVerifier(password, []byte("salt"), 100)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
+	const passfile = `*:*:*:*:old\:one` + "\n"
+	for _, tt := range []struct {
+		stored                   string
+		reused, created, refused bool
+	}{
+		{stored: "", created: true},
+		{stored: verifier("old:one"), reused: true},
+		{stored: verifier("changed since"), refused: true},
+		{stored: "none", refused: true},
+	} {
+		s, created := packagedServer{own: t.TempDir()}, false
+		if err := os.WriteFile(filepath.Join(s.own, conf.PassfileName), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		run := func(_ context.Context, stdin string, argv ...string) (string, error) {
+			if argv[0] == "cat" {
+				return passfile, nil
+			}
+			created = created || strings.Contains(stdin, "create role")
+			return tt.stored + "\n", nil
+		}
+		a := engine.Admission{Username: agentsRole, Password: "random"}
+		earlier, err := s.earlierPassword(t.Context(), run)
+		if err != nil {
+			t.Fatal(err)
+		} else if earlier != nil {
+			a.Password = *earlier
+		}
+		err = s.createRole(t.Context(), run, a)
+		if (a.Password == "old:one") != tt.reused || created != tt.created || (err != nil) != tt.refused {
+			t.Errorf("%+v: got the password %q, created %t, %v", tt, a.Password, created, err)
+		}
+	}
+}
