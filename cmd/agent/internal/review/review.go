@@ -9,6 +9,7 @@ import (
 
 	"ferryman"
 	"ferryman/internal/engine/builtin"
+	"ferryman/internal/render"
 )
 
 // Finding is a risk and what to do about it.
@@ -46,6 +47,7 @@ func Cluster(report ferryman.Report) []Finding {
 		if v := r.View.Nodes[m.ID]; !v.Reachable || !m.Witness && v.HealthySince.IsZero() {
 			r.add("health", "see `ferryman status`", "%s is not healthy", m.Name)
 		}
+		r.reviewNode(m.Name, r.View.Nodes[m.ID])
 	}
 	if r.State.Unmanaged != nil {
 		r.add("failover", "ferryman resume", "Ferryman is paused, so it repairs nothing")
@@ -62,6 +64,26 @@ func Cluster(report ferryman.Report) []Finding {
 
 func (r *reviewer) members() []ferryman.Member {
 	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b ferryman.Member) int { return strings.Compare(a.Name, b.Name) })
+}
+
+// reviewNode repeats what the node reports. A difference can abort a switchover but never stops a
+// failover, after which the new primary may refuse the applications.
+func (r *reviewer) reviewNode(name string, v ferryman.NodeView) {
+	add := func(topic, format, text string) {
+		risk, remedy := render.PrintableLine(text), "see `ferryman status`"
+		if i := strings.LastIndex(risk, "; "); i >= 0 {
+			risk, remedy = risk[:i], risk[i+len("; "):]
+		}
+		r.add(topic, remedy, format, name, risk)
+	}
+	for _, problem := range v.Status.Problems {
+		add("health", "on %s: %s", problem)
+	}
+	for _, svc := range v.Status.Services {
+		for _, difference := range svc.Instance.Differs {
+			add("failover", "if %s's role changes: %s", difference)
+		}
+	}
 }
 
 func (r *reviewer) reviewPrimary() {

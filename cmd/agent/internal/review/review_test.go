@@ -66,6 +66,20 @@ func TestCluster(t *testing.T) {
 	}
 }
 
+func TestClusterRepeatsWhatNodesReport(t *testing.T) {
+	r := cluster("a", "b", "c")
+	v := r.View.Nodes["n2"]
+	v.Status.Problems = []string{"the disk is read-only"}
+	v.Status.Services = slices.Grow(v.Status.Services, 1)[:1]
+	v.Status.Services[0].Instance.Differs = []string{"pg_hba.conf refuses clients (a; b); add those lines"}
+	r.View.Nodes["n2"] = v
+	found := Cluster(r)
+	want := Finding{"failover", "if n2's role changes: pg_hba.conf refuses clients (a; b)", "add those lines"}
+	if topics(found) != "health failover backups" || found[1] != want {
+		t.Errorf("got %+v, want the problem and %+v", found, want)
+	}
+}
+
 func TestNames(t *testing.T) {
 	found := Names(t.Context(), cluster("a", "b", "c", "d"), "n1", func(_ context.Context, name string) ([]netip.Addr, error) {
 		switch name {
