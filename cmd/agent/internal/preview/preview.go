@@ -59,6 +59,7 @@ func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, er
 	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
 	p.Warnings = append(p.Warnings, render.UnreplicatedWarnings(r)...)
 	p.Warnings = append(p.Warnings, redundancyWarnings(before, r.State)...)
+	p.Warnings = append(p.Warnings, quarantineWarnings(r.State, doc.Database)...)
 	p.Warnings = append(p.Warnings, source.Warnings(doc)...)
 	if descriptor.ParameterWarnings != nil && before.Accepted != nil {
 		p.Warnings = append(p.Warnings, descriptor.ParameterWarnings(from, to)...)
@@ -94,6 +95,17 @@ func checkParameters(descriptor engine.Descriptor, from, to ferryman.Database) e
 	}
 	if err := errors.Join(errs...); err != nil {
 		return fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+	}
+	return nil
+}
+
+// quarantineWarnings covers a desired state that still names the version of an undone upgrade.
+func quarantineWarnings(s ferryman.State, db ferryman.Database) []string {
+	for _, q := range s.Quarantined {
+		if q.Key == db.Engine+"/"+db.Version {
+			return []string{fmt.Sprintf("database.version names the quarantined release %s, so the rollout will halt; "+
+				"set it to the running version too, or run `ferryman rollout lift %[1]s`", q.Key)}
+		}
 	}
 	return nil
 }

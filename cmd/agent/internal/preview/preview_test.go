@@ -127,3 +127,18 @@ func TestPreviewShowsWhatOnlyThePrimaryHas(t *testing.T) {
 		}
 	}
 }
+
+func TestPreviewWarnsOfAQuarantinedVersion(t *testing.T) {
+	t.Parallel()
+	for version, want := range map[string]bool{"15.20": true, "15.18": false} {
+		doc := ferryman.Document{Generation: 1, Nodes: 3, Database: ferryman.Database{Engine: "postgresql", Version: version}}.WithDefaults()
+		p, err := New(ferryman.Report{State: ferryman.State{
+			Cluster: "orders-1", Format: ferryman.FormatControls,
+			Accepted:    &ferryman.Accepted{Document: doc, Digest: source.Digest(doc)},
+			Quarantined: map[string]ferryman.Quarantine{"digest": {Key: "postgresql/15.20"}},
+		}}, doc, nil)
+		if err != nil || strings.Contains(strings.Join(p.Warnings, "\n"), "quarantined") != want {
+			t.Errorf("%s: got %q, %v", version, p.Warnings, err)
+		}
+	}
+}
