@@ -140,6 +140,12 @@ func (o *apiReader) current(ctx context.Context) (ferryman.Report, error) {
 func (o *apiReader) fetch(ctx context.Context) (r storedReport, err error) {
 	if o.cluster == "" {
 		r.Report, r.age, err = o.client.LastReport(ctx)
+		// That route refuses the viewer token.
+		if f := new(fleet.Fleet); errors.Is(err, source.ErrUnauthorized) &&
+			o.client.Get(ctx, fleet.PathClusters, nil, f) == nil && len(f.Clusters) == 1 {
+			o.cluster = f.Clusters[0].Name
+			return o.fetch(ctx)
+		}
 		if errors.Is(err, ferryman.ErrUnsupported) && o.client.Get(ctx, fleet.PathSession, nil, new(fleet.Session)) == nil {
 			return r, usage("this api-server serves several clusters; add --cluster NAME " +
 				"(`ferryman clusters` lists them)")
