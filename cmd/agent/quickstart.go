@@ -285,6 +285,14 @@ const stalledAfter = 10 * time.Minute
 // finish adopts the database if asked to, waits for the node, and invites the missing ones.
 func (q *quickStart) finish(client *rpc.ControlClient) error {
 	c := q.cmd
+	if err := q.within(c, func(ctx context.Context) error {
+		return quickstart.AwaitAgent(ctx, q.Host, config.InstanceOf(q.config).AgentUnit(), func() bool {
+			_, err := client.Local(ctx)
+			return err == nil
+		})
+	}); err != nil {
+		return err
+	}
 	var last, shown string
 	var changed, printed time.Time
 	var refusal error
