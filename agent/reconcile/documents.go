@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
+	"io/fs"
 	"time"
 
 	"ferryman"
@@ -43,6 +44,10 @@ func (t *term) fetch() {
 		}
 		if err != nil {
 			text := err.Error()
+			// One node's file is enough, and any node can be the leader.
+			if s, _ := t.Store.State(); t.Files && s.Accepted != nil && errors.Is(err, fs.ErrNotExist) {
+				text = ""
+			}
 			if !t.enqueue(func(t *term) { t.sourceFailed(text) }) {
 				return
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"slices"
@@ -579,6 +580,41 @@ func TestRecoveredSourceIsNoLongerReported(t *testing.T) {
 			t.Error("a source that has recovered is still reported as failing")
 		}
 	})
+}
+
+type failingSource struct{ error }
+
+func (f failingSource) Fetch(context.Context, string) ([]byte, string, error) {
+	return nil, "", f.error
+}
+
+func TestLeaderNeedsNoFileOfItsOwn(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		err                       error
+		files, accepted, reported bool
+	}{
+		{fs.ErrNotExist, true, true, false},
+		{fs.ErrNotExist, true, false, true},
+		{fs.ErrNotExist, false, true, true}, // such as a token file
+		{fs.ErrPermission, true, true, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			commands := bootstrapped()
+			if tt.accepted {
+				commands = append(commands, state.Command{Accept: &ferryman.Accepted{Digest: "2", Document: ferryman.Document{Generation: 2, Nodes: 2}}})
+			}
+			g := newGroup(t, append(commands, frozen())...)
+			loop, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) {
+				c.Files, c.Source = tt.files, failingSource{tt.err}
+			})
+			defer stop()
+			time.Sleep(10 * time.Second)
+			if r, _ := loop.Report(); (r.View.Source.Error != "") != tt.reported {
+				t.Errorf("%+v: got the error %q", tt, r.View.Source.Error)
+			}
+		})
+	}
 }
 
 // If each node reads the desired state from a local file, the newest generation wins, whichever
