@@ -18,10 +18,11 @@ const defaultConfig = setup.DefaultConfig
 const socketEnv = "FERRYMAN_SOCKET"
 
 // environment returns the variables that override the configuration, without those meant for the
-// commands, which the configuration would reject.
+// commands and package scripts, which the configuration would reject.
 func environment() []string {
 	return slices.DeleteFunc(os.Environ(), func(kv string) bool {
-		return strings.HasPrefix(kv, socketEnv+"=") || strings.HasPrefix(kv, "FERRYMAN_REDIS_RELEASES=")
+		name, _, _ := strings.Cut(kv, "=")
+		return slices.Contains([]string{socketEnv, "FERRYMAN_REDIS_RELEASES", "FERRYMAN_PURGE"}, name)
 	})
 }
 
