@@ -369,6 +369,9 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 	orders.instance = "orders"
 	orders.foundInstance(t, "runuser -u postgres -- ferryman init orders --instance orders; systemctl enable --now ferryman@orders",
 		"echo 'TOKEN' | runuser -u postgres -- ferryman join --instance orders; systemctl enable --now ferryman@orders")
+	if host := harness.PrimaryHost(cache.whole(t)); host == harness.PrimaryHost(orders.whole(t)) {
+		cache.says(t, host, "switchover") // so that each primary's host also has a replica
+	}
 	cache.startWrites(t)
 	orders.startWrites(t)
 	primaries := slices.Compact([]string{cache.primary, orders.primary})
@@ -393,7 +396,8 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 		t.Log(said)
 		c.verify(t, "after the interruption")
 		c.expectNoFailedWrite(t)
-		s.onAll(t, "systemctl enable "+c.unit) // a paused replica's host may be rebooted too
+		// A paused replica's host is rebooted too. PostgreSQL's unit has no [Install] section.
+		s.onAll(t, "systemctl add-wants multi-user.target "+c.unit+".service")
 	}
 	s.rebootAll(t, primaries...)
 	for _, c := range []*guestCluster{cache, orders} {
