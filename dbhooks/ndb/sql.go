@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
@@ -203,11 +202,12 @@ func globalStatus(ctx context.Context, db *sql.DB) (map[string]int, error) {
 	defer rows.Close()
 	status := map[string]int{}
 	for rows.Next() {
-		var name, value string
+		var name string
+		var value int
 		if err := rows.Scan(&name, &value); err != nil {
-			return nil, err
+			return nil, fmt.Errorf("cannot read the status variable %s: %w", name, err)
 		}
-		status[name], _ = strconv.Atoi(value)
+		status[name] = value
 	}
 	return status, rows.Err()
 }
