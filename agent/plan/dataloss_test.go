@@ -194,3 +194,32 @@ func TestUnacknowledgedWritesAreNoDataLoss(t *testing.T) {
 		}
 	}
 }
+
+// The hosts were stopped one by one, and n2, which was the first, is also the first to return.
+func TestFailoverAfterRestartOfAllHosts(t *testing.T) {
+	t.Parallel()
+	restarted := func(began time.Duration) *sit {
+		x := safe(3).neverReported("n1").stopped("n3").did(ferryman.OpStart, "n2", func(st *step) { st.Since = t0 })
+		x.v.Written, x.s.Failover.Began = ferryman.Written{}, t0.Add(-began)
+		return x.says("n2", "h", 70)
+	}
+	forced, watched, running := restarted(0), restarted(0), safe(3).neverReported("n1").stopped("n3").says("n2", "h", 70)
+	forced.s.Failover.By = "anna"
+	watched.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: 70, At: t0}
+	for name, tt := range map[string]struct {
+		x     *sit
+		waits bool
+	}{
+		"the others may still return":         {restarted(29 * time.Second), true},
+		"only the old primary is outstanding": {restarted(0).says("n3", "h", 70), true},
+		"they have had their time":            {restarted(30 * time.Second), false},
+		"an operator has asked":               {forced, false},
+		"the leader has seen the last writes": {watched, false},
+		"a replica has kept running":          {running, false},
+	} {
+		d := plan.Next(tt.x.s, tt.x.v, t0)
+		if promotes := len(d.Moves) > 0 && d.Moves[0].Kind == ferryman.MovePrimary; promotes == tt.waits {
+			t.Errorf("%s: got moves %+v and waits %s, want waiting = %t", name, d.Moves, waits(d), tt.waits)
+		}
+	}
+}

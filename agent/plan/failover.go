@@ -44,6 +44,10 @@ func runFailover(c *facts.Cluster, p *proposal) {
 	case f.awaitsAnswers():
 		p.wait("survey", "", "the failover is collecting the nodes' replication positions to find the "+
 			"most advanced replica")
+	case v.Outcome == election.Promote && f.lateAfterRestart() != nil:
+		late := f.lateAfterRestart()
+		p.wait("survey", late.ID(), "all databases have been down, so the failover is waiting up to %s for %s, "+
+			"which may have later writes", restartPatience, late.Name())
 	case v.Outcome == election.Promote:
 		f.commit(p)
 	case v.Outcome == election.CatchUp:

@@ -90,6 +90,28 @@ func (f failover) awaitsAnswers() bool {
 		f.election.AwaitsPreferredNode(f.verdict.Node)
 }
 
+// restartPatience is how long a failover waits for the other nodes after all databases were down.
+const restartPatience = 30 * time.Second
+
+// lateAfterRestart returns a node whose answer is worth waiting for after a restart of the whole
+// cluster, or nil. The nodes may have been stopped one by one, so that the first to return lacks
+// more than the replication lag. Without Ferryman, nothing would be lost.
+func (f failover) lateAfterRestart() *upgrade.Node {
+	c := f.c
+	keptRunning := func(n upgrade.Node) bool {
+		start := c.Steps.Starts(n.ID(), f.Slot).Last()
+		return n.ID() != f.From && c.ServiceOn(n).Instance.Running && (start == nil || start.Since.Before(c.View.Since))
+	}
+	if c.State.Required() > 0 || f.By != "" || f.verdict.Node == f.From || c.View.Written.Epoch == c.State.Primary.Epoch ||
+		c.Now.Sub(f.Began) >= restartPatience || slices.ContainsFunc(c.Nodes, keptRunning) {
+		return nil
+	}
+	return firstNode(c.Nodes, func(n upgrade.Node) bool {
+		return isSurveyed(n) && len(n.Member.Services) > 0 && !c.State.IsSuperseded(n.ID()) &&
+			!c.Steps.AttemptsOf(f.question(n.ID()), f.Survey).AnyDone()
+	})
+}
+
 // isAwaited reports whether n's answer is outstanding and still worth waiting for.
 func (f failover) isAwaited(n upgrade.Node) bool {
 	c := f.c

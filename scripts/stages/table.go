@@ -241,10 +241,8 @@ var table = []stage{
 	{name: "units on hosts", share: 4, seconds: 120, suite: hosts(3), tests: "UnitsOnHosts"},
 
 	// Share 5, Friday.
-	// Without move-all, after which a failover can choose a replica that was stopped earlier and
-	// lose rows. "Redis random on hosts" has that action.
 	{name: "Redis host faults on hosts", share: 5, seconds: 275, cpu: 142, suite: hosts(3), tests: "RedisRandom",
-		env: "FERRYMAN_ACTIONS=copy-host,slow-dns,dns-outage,move-agent,move-host,full-disk,read-only-disk"},
+		env: hostFaults},
 	{name: "agents of an older format", share: 5, seconds: 90, suite: hosts(3),
 		tests: "AgentsOfAnOlderFormat"},
 	{name: "alert rules", share: 5, seconds: 10, suite: suite{packages: "./agent/telemetry ./apiserver"},
