@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"ferryman/test/internal/harness"
@@ -116,8 +117,10 @@ func (s seededStep) workWithoutRepository() {
 	s.commitSome(5)
 	s.sql(switchWAL)
 	switch s.choice / 3 {
-	case 0:
-		s.switchOver()
+	case 0: // it must be refused once archiving has failed, because the only replica would be missing
+		if err := s.attempt("switchover", "--yes"); err != nil && !strings.Contains(err.Error(), "commits would block") {
+			s.t.Fatal(err)
+		}
 	case 1:
 		s.killPrimary()
 	case 2:
