@@ -272,11 +272,11 @@ var folders = []struct {
 	{"cmd/agent/internal/edit", []string{".", "agent/source"}},
 	{"cmd/agent/internal/when", nil},
 	{"cmd/agent/internal/release", []string{"."}},
-	{"cmd/agent/internal/review", []string{".", "internal/engine/builtin"}},
+	{"cmd/agent/internal/review", []string{".", "internal/engine/builtin", "internal/render"}},
 	{"cmd/agent/internal/account", nil},
 	{"cmd/agent/internal/quickstart", []string{
 		".", "agent/config", "agent/installer", "agent/rpc", "agent/source", "agent/text", "dbhooks",
-		"cmd/agent/internal/account", "internal/engine", "internal/engine/builtin",
+		"cmd/agent/internal/account", "internal/engine", "internal/engine/builtin", "internal/wait",
 	}},
 	{"cmd/agent/internal/bundle", []string{
 		".", "agent", "agent/config", "agent/installer", "agent/rpc", "internal/render",

@@ -178,15 +178,24 @@ func TestCopyOfAnUnreachableHostNeedsConfirmation(t *testing.T) {
 				clone := original.clone()
 				l.doc.set(document(len(c.hosts), 2, "")) // so that only the real voters can be elected
 				time.Sleep(5 * time.Second)
-				for _, name := range c.isolated {
-					l.links.Isolate(l.hosts[name].cfg.Node.Address)
-					l.links.Cut(clone.cfg.Node.Address, l.hosts[name].cfg.Node.Address)
+				// A leader that has seen the original would know the copy. A crash heals the host's
+				// links, so it comes before the cuts.
+				others := slices.DeleteFunc(slices.Clone(c.hosts), func(name string) bool { return slices.Contains(c.isolated, name) })
+				for _, name := range others {
+					l.hosts[name].crash()
 				}
-				for name, h := range l.hosts { // a leader that has seen the original would know the copy
-					if !slices.Contains(c.isolated, name) {
-						h.crash()
-						h.start()
+				for _, name := range c.isolated {
+					address := l.hosts[name].cfg.Node.Address
+					l.links.Cut(clone.cfg.Node.Address, address)
+					for _, h := range l.hosts {
+						if other := h.cfg.Node.Address; other != address {
+							l.links.Cut(address, other)
+							l.links.Cut(other, address)
+						}
 					}
+				}
+				for _, name := range others {
+					l.hosts[name].start()
 				}
 				time.Sleep(time.Minute)
 				l.hosts[clone.name] = clone
