@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strconv"
 	"sync"
 	"syscall"
 	"time"
@@ -202,12 +203,11 @@ func globalStatus(ctx context.Context, db *sql.DB) (map[string]int, error) {
 	defer rows.Close()
 	status := map[string]int{}
 	for rows.Next() {
-		var name string
-		var value int
+		var name, value string
 		if err := rows.Scan(&name, &value); err != nil {
-			return nil, fmt.Errorf("cannot read the status variable %s: %w", name, err)
+			return nil, err
 		}
-		status[name] = value
+		status[name], _ = strconv.Atoi(value)
 	}
 	return status, rows.Err()
 }
