@@ -290,19 +290,9 @@ func (s State) AwaitsReclone(id NodeID) bool {
 }
 
 // FencedForRestore reports whether the primary is proven to accept no writes, by the restore's own
-// fence or by a failover. An expired lease is proof only once a node has answered the failover's
-// survey, because the primary may have extended the lease without a quorum until then.
+// fence or by a failover.
 func (s State) FencedForRestore() bool {
-	fencedSince := func(first uint64) bool {
-		return slices.ContainsFunc(s.Ledger, func(st Step) bool {
-			return st.ID >= first && st.Op == OpFence && st.Node == s.Primary.Node &&
-				st.Args.Epoch == s.Primary.Epoch && st.Outcome.Done()
-		})
-	}
-	if f := s.Failover; f != nil && f.Proof != "" && (f.Dead || fencedSince(f.FirstStep) || len(s.Survey()) > 0) {
-		return true
-	}
-	return s.Restore.In(RestoreFencing) && fencedSince(s.Restore.FirstStep)
+	return s.FencedByFailover() || s.Restore.In(RestoreFencing) && s.fencedSince(s.Restore.FirstStep)
 }
 
 // BackupToKeep is BackupSet.ToKeep for the first repository.

@@ -182,6 +182,8 @@ type Policy struct {
 	DemoteOnRestart DemoteOnRestart `json:"demoteOnRestart,omitempty"`
 	// PrimaryUpdate requires FormatOperations; empty means PrimaryUpdateAuto.
 	PrimaryUpdate PrimaryUpdate `json:"primaryUpdate,omitempty"`
+	// MajorUpgrade requires FormatOperations.
+	MajorUpgrade MajorPolicy `json:"majorUpgrade,omitzero"`
 	// Windows are the periods in which node updates may start; none means at any time.
 	Windows []Window `json:"windows,omitempty"`
 }

@@ -119,6 +119,22 @@ const (
 	EventNodeUpdateCompleted EventCode = "node-update-completed"
 	// The update or rollback of a node was abandoned.
 	EventNodeUpdateAbandoned EventCode = "node-update-abandoned"
+	// The rehearsal of a major upgrade started.
+	EventMajorStarted EventCode = "major-started"
+	// The rehearsal passed. The text has the expected downtime and the way back.
+	EventMajorRehearsed EventCode = "major-rehearsed"
+	// The primary is being stopped for a major upgrade, or for undoing it.
+	EventMajorFenced EventCode = "major-fenced"
+	// The converted data became the cluster's.
+	EventMajorCommitted EventCode = "major-committed"
+	// A major upgrade finished or, if marked bad, failed and left the old version in place.
+	EventMajorFinished EventCode = "major-finished"
+	// A major upgrade was undone or, if marked bad, the undo was given up or lost changes.
+	EventMajorUndone EventCode = "major-undone"
+	// The reserve of a major upgrade lacks changes (marked bad), or has all of them again.
+	EventWayBackChanged EventCode = "way-back-changed"
+	// The reserve of a major upgrade was released or, if marked bad, was lost.
+	EventReserveReleased EventCode = "reserve-released"
 	// `ferryman restart NODE` completed or, if marked bad, failed.
 	EventRestartFinished EventCode = "restart-finished"
 	// `ferryman reinit` completed or, if marked bad, failed.

@@ -130,10 +130,16 @@ var folders = []struct {
 		pg + "fsutil", pg + "hba", pg + "monitor", pg + "option", pg + "postmaster", pg + "replication",
 		pg + "replslot", pg + "report", pg + "server", pg + "serverconf", pg + "session",
 	}},
+	{pg + "private", []string{".", "dbhooks", pg + "conf", pg + "postmaster", pg + "session", pg + "subprocess"}},
+	{pg + "major", []string{
+		".", "dbhooks", pg + "archiving", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
+		pg + "pgbackrest", pg + "postmaster", pg + "private", pg + "replslot", pg + "report", pg + "server",
+		pg + "serverconf", pg + "session", pg + "subprocess", pg + "wal",
+	}},
 	{"dbhooks/postgres", []string{
 		".", "dbhooks", "internal/backupstore", "internal/engine", "internal/handback", pg + "access", pg + "archiving",
 		pg + "backup", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
-		pg + "monitor", pg + "option", pg + "postmaster", pg + "preflight", pg + "repair",
+		pg + "major", pg + "monitor", pg + "option", pg + "postmaster", pg + "preflight", pg + "repair",
 		pg + "replication", pg + "report", pg + "server", pg + "serverconf", pg + "session", pg + "standby",
 	}},
 	{"dbhooks/redis/internal/acl", nil},

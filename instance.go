@@ -26,6 +26,8 @@ type Traits struct {
 	TellsDown bool `json:"tellsDown,omitempty"`
 	// StopSignal requests a fast, clean shutdown, such as SIGINT; empty means SIGTERM.
 	StopSignal string `json:"stopSignal,omitempty"`
+	// MajorUpgrades reports that a higher major version needs, and can get, a MajorUpgrade.
+	MajorUpgrades bool `json:"majorUpgrades,omitempty"`
 	// Ops are the operations that the engine supports.
 	Ops []Op `json:"ops"`
 }
@@ -148,6 +150,8 @@ type Instance struct {
 	// SecondArchive is the same for the second repository. The nodes of a standby cluster report it
 	// too.
 	SecondArchive *ArchiveStatus `json:"secondArchive,omitempty"`
+	// Reserve is set for the reserve of a major upgrade, which admits no clients.
+	Reserve *ReserveStatus `json:"reserve,omitempty"`
 	// SetAside lists the preserved data directories.
 	SetAside []Aside `json:"setAside,omitempty"`
 	// Adoption describes an existing database that the cluster has not adopted; nil for all others.

@@ -39,7 +39,8 @@ const FormatKeys = 2
 // the Raft log entry, or apply it differently.
 func (s State) Takes(r Request) error {
 	reclaims := r.Kind == RequestReclaimBackups || r.Owner != ""
-	if r.isControl() && s.Format < FormatControls || (reclaims || r.Second || r.Slot != "") && s.Format < FormatOperations {
+	major := r.Kind == RequestUndoMajor || r.Kind == RequestReleaseReserve || r.AcceptLoss
+	if r.isControl() && s.Format < FormatControls || (reclaims || major || r.Second || r.Slot != "") && s.Format < FormatOperations {
 		return fmt.Errorf("%w: an older agent in this cluster does not support this request; "+
 			"upgrade all agents first (`ferryman nodes` lists their versions)", ErrRefused)
 	}

@@ -62,4 +62,6 @@ type Request struct {
 	Second bool `json:"second,omitempty"`
 	// Slot limits a reinit to one of the node's services, for an engine with roles.
 	Slot string `json:"slot,omitempty"`
+	// AcceptLoss lets RequestUndoMajor proceed although the reserve lacks changes.
+	AcceptLoss bool `json:"acceptLoss,omitempty"`
 }

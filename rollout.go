@@ -67,7 +67,7 @@ func (s State) Of(pp PartProgress, st Step) bool {
 // NoReturn reports whether the previous version cannot read the new version's data, according to a
 // preflight for the part or to the traits of a role.
 func (s State) NoReturn(pp PartProgress) bool {
-	return len(s.irreversible(pp)) > 0 || slices.ContainsFunc(s.Ledger, func(st Step) bool {
+	return s.Converted(pp) || len(s.irreversible(pp)) > 0 || slices.ContainsFunc(s.Ledger, func(st Step) bool {
 		return s.Of(pp, st) && st.Op == OpPreflight && st.Outcome.Done() && st.Outcome.Result.NoReturn
 	})
 }
@@ -75,6 +75,9 @@ func (s State) NoReturn(pp PartProgress) bool {
 // Beyond reports whether a part can no longer be rolled back: the primary, or a service that cannot
 // be downgraded, runs the new version, whose data the previous one cannot read.
 func (s State) Beyond(pp PartProgress) bool {
+	if s.Converted(pp) {
+		return true
+	}
 	if s.Topology != nil {
 		return s.startedIrreversibly(pp)
 	}
@@ -237,6 +240,8 @@ type Transition struct {
 	History string `json:"history,omitempty"`
 	// Topology accompanies MoveTopology.
 	Topology *Topology `json:"topology,omitempty"`
+	// Phase accompanies MoveMajor.
+	Phase MajorPhase `json:"phase,omitempty"`
 	// Maintenance accompanies MoveWant to maintenance.
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 }

@@ -103,6 +103,8 @@ type State struct {
 	Restore *Restore     `json:"restore,omitempty"`
 	// SecondBackups is nil without backups.second. It requires FormatOperations.
 	SecondBackups *BackupState `json:"secondBackups,omitempty"`
+	// Major is the current or latest major upgrade. It requires FormatOperations.
+	Major *MajorUpgrade `json:"major,omitempty"`
 	// Outage is the beginning of the current period in which writes are unavailable or unknown.
 	Outage *Writes `json:"outage,omitempty"`
 	// Tokens are the unused join tokens, by ID.

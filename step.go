@@ -112,6 +112,8 @@ type Args struct {
 	Upkeep *Upkeep `json:"upkeep,omitempty"`
 	// Backup holds the arguments of a backup or restore step.
 	Backup *BackupArgs `json:"backup,omitempty"`
+	// Major holds the arguments of a step of a major upgrade.
+	Major *MajorArgs `json:"major,omitempty"`
 	// Home is the release's directory on the node that runs the operation. That node's agent fills
 	// it in.
 	Home string `json:"-"`
@@ -168,6 +170,8 @@ type Result struct {
 	Notes []string `json:"notes,omitempty"`
 	// Backup is the result of a backup or restore step, even a failed one.
 	Backup *BackupResult `json:"backup,omitempty"`
+	// Major is what a step of a major upgrade has found.
+	Major *MajorFindings `json:"major,omitempty"`
 }
 
 // Rule names the planner rule that produced a step.

@@ -97,6 +97,9 @@ func (r Report) observeWrites() Writes {
 	case s.Restore.In(RestoreActivating), observed && s.Restore.BlocksWrites() && !svc.Instance.Writable:
 		w = writesUnavailable("restore", "a restore is replacing the data on %s (phase %s)",
 			s.NodeName(s.Restore.Node), s.Restore.Phase)
+	case s.Major.Holds(s.Primary.Node) && (s.Major.Checkpoint != Place{} || observed && !svc.Instance.Writable):
+		w = writesUnavailable("major-upgrade", "primary %s is stopped for the major upgrade (phase %s)",
+			name, s.Major.Phase)
 	case observed && s.Switchover != nil && !svc.Instance.Writable:
 		w = writesUnavailable("switchover", "switchover from %s to %s is in progress",
 			s.Members[s.Switchover.From].Name, s.Members[s.Switchover.To].Name)

@@ -105,6 +105,9 @@ func (a *admission) admitMove(move ferryman.Transition) *ferryman.Wait {
 // admitStep adds a step to the decision unless it is running, or returns why it must wait.
 func (a *admission) admitStep(st ferryman.Step) *ferryman.Wait {
 	node := a.c.Name(st.Node)
+	if a.c.State.Major.Excludes(st) {
+		return wait("major-upgrade", st.Node, "operation %s on %s is waiting for the major upgrade", st.Op, node)
+	}
 	if op := cmp.Or(a.busy[laneOf(st)], a.busy[affectedLane(st)]); op == st.Op {
 		return nil
 	} else if op != "" && (op != ferryman.OpUpkeepStop || st.Op != ferryman.OpFence) {

@@ -17,7 +17,7 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (failure string, blocked 
 		sw := c.State.Switchover
 		switching := sw != nil && !sw.Committed && (newSwitchover(c).fence != nil || c.PrimaryService().Instance.Running)
 		_, stray := c.StrayPrimary()
-		if !n.View.Reachable || switching || stray || c.State.Restore.In(ferryman.RestoreFencing) {
+		if !n.View.Reachable || switching || stray || c.State.Restore.In(ferryman.RestoreFencing) || majorMayRestorePrimary(c) {
 			return "", nil
 		}
 		if failure = c.PrimaryFailure(n); failure == "" {

@@ -31,6 +31,8 @@ func resize(c *facts.Cluster, p *proposal) {
 	hosts, nodes := c.Serving, census{}
 	if c.HasRoles() {
 		hosts, nodes.roles = c.Hosts(), nextTopology(c).missing
+	} else if reserve := firstNode(c.Staying, func(n upgrade.Node) bool { return c.State.Major.IsReserve(n.ID()) }); reserve != nil {
+		hosts = append(slices.Clone(hosts), *reserve)
 	}
 	for _, n := range hosts {
 		switch {

@@ -37,6 +37,9 @@ func Next(s ferryman.State, v ferryman.View, now time.Time) ferryman.Decision {
 		var p proposal
 		r.propose(c, &p)
 		a.admit(r.name, p)
+		if a.hasMove(ferryman.MoveMajor) { // it changes which rules may run, so the next pass asks them
+			break
+		}
 	}
 	d := a.decision
 	if len(d.Steps)+len(d.Moves)+len(d.Cancel)+len(d.Waits) == 0 {
@@ -75,6 +78,7 @@ var rules = []rule{
 	{ferryman.RuleResume, expireHolds, bookkeeping, always},
 	{ferryman.RuleStandby, demoteCluster, bookkeeping, operation.Demotion},
 	{ferryman.RuleRestore, runRestore, evenFrozen, always},
+	{ferryman.RuleMajor, runMajor, operation.MajorWork, always},
 	{ferryman.RuleStandby, runStandby, ordinary, always},
 	{ferryman.RulePrimary, claimPrimary, evenFrozen, always},
 	{ferryman.RulePrimary, keepFrozenPrimary, evenFrozen, operation.Freeze},

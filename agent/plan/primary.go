@@ -34,7 +34,7 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 		p.move(ferryman.Transition{Kind: ferryman.MoveBeginFailover, Node: c.State.Primary.Node, Reason: failure})
 	case c.State.Switchover != nil:
 		runSwitchover(c, p)
-	case restoreHoldsServices(c):
+	case restoreHoldsServices(c), c.State.Major.Holds(n.ID()) && n.View.Reachable:
 	default:
 		restorePrimary(c, p, n)
 		recordHistory(c, p, n)

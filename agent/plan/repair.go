@@ -55,6 +55,9 @@ func shouldRun(c *facts.Cluster, n upgrade.Node) bool {
 
 // repairService proposes the next operation that a service needs.
 func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
+	if c.State.Major.Holds(n.ID()) {
+		return
+	}
 	var goal ferryman.Goal
 	if c.State.Accepted != nil {
 		goal = targetOf(c, n, svc)

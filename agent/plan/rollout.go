@@ -3,6 +3,7 @@ package plan
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
@@ -117,11 +118,15 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		return
 	}
 	if change := c.RoleChangeBeforeUpdates(); r.Part == ferryman.PartAgents && change != "" {
-		p.wait(change, "", "agent updates are waiting for the %s to finish", change)
+		p.wait(strings.ReplaceAll(change, " ", "-"), "", "agent updates are waiting for the %s to finish", change)
 		return
 	}
 	if r.Part == ferryman.PartDatabase && c.HasRoles() && c.State.Topology == nil {
 		return // manageTopology says what it is waiting for
+	}
+	if needsMajor(c, r) {
+		beginMajor(c, p)
+		return
 	}
 	if why := whyOutOfReach(c, r); why != "" {
 		movePart(p, r, ferryman.PartHalted, why)
@@ -228,6 +233,11 @@ func finishPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 }
 
 func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
+	if c.State.Converted(r.PartProgress) && r.Part == ferryman.PartDatabase {
+		if w := whyMajorUnfinished(c); w != nil {
+			return w
+		}
+	}
 	if r.Part == ferryman.PartDatabase && c.HasRoles() && (r.First || len(r.Carried) > 0) {
 		if why := c.WhyNotSettled(); why != "" {
 			return wait("topology", "", "the rollout of %s will be complete when all services are ready: %s",

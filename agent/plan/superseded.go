@@ -31,7 +31,9 @@ func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
 				in.History, in.Position, in.Before, in.Earlier = "", 0, nil, nil
 				in.Reason = "the node will be re-cloned, because `ferryman resume --authoritative` " +
 					"chose another node's data"
-				if s.Restore != nil {
+				if s.Major.Holds(id) {
+					in.Reason = "the node's data are not of the cluster's major version"
+				} else if s.Restore != nil {
 					in.Reason = "a restore has superseded the node's data, which will be moved to a " +
 						"preserved directory and replaced"
 				}
@@ -57,7 +59,7 @@ func recloneSuperseded(c *facts.Cluster, d ferryman.Decision) ferryman.Decision 
 	d.Steps = nil
 	for _, st := range steps {
 		switch {
-		case !c.State.IsSuperseded(st.Node) || st.Service != c.State.Primary.Slot:
+		case !c.State.IsSuperseded(st.Node) || st.Service != c.State.Primary.Slot || st.Rule == ferryman.RuleMajor:
 		case st.Op == ferryman.OpClone:
 			st.Args.Force = true
 		case st.Op == ferryman.OpStart && !primary.Instance.Writable:

@@ -238,6 +238,9 @@ func (r *Runner) checkHasNoBackups(ctx context.Context, s ferryman.Step, second 
 // ServeBackup has the engine serve a stream for another node's step. The caller must have checked
 // that the step is committed and open, and that the stream comes from its node.
 func (r *Runner) ServeBackup(ctx context.Context, s ferryman.Step, stream io.ReadWriter) error {
+	if s.Args.Major != nil {
+		return r.serveMajor(ctx, s, stream)
+	}
 	// The step has the name of the caller's service, and each host chooses its own names.
 	backedUp := slices.IndexFunc(r.watchers, func(w *watcher) bool { return w.svc.Backups != nil })
 	if args := s.Args.Backup; args != nil && backedUp >= 0 && r.watcher(args.Service) == nil {

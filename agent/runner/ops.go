@@ -50,7 +50,7 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 				return effect{result: ferryman.Result{Position: i.Position, History: i.History}}, nil
 			}
 			return effect{}, doubt
-		case ferryman.OpClone, ferryman.OpRewind:
+		case ferryman.OpClone, ferryman.OpRewind, ferryman.OpMajorConvert:
 			return effect{}, doubt
 		}
 		if s.Op.InBackupLane() { // the step may be what killed the agent, so the retry must back off
@@ -61,6 +61,9 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 		return r.backup(ctx, s)
 	}
 	r.deps.Before(ctx, s)
+	if s.Args.Major != nil {
+		return r.major(ctx, s)
+	}
 	switch s.Op {
 	case ferryman.OpInitialise:
 		if err := r.checkRepositoryIsUnused(ctx, s); err != nil {

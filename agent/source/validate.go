@@ -187,6 +187,7 @@ func (c *checker) policy(p ferryman.Policy) {
 	c.oneOf("rollout.finalize", string(p.Finalize), string(ferryman.FinalizeAutomatic), string(ferryman.FinalizeManual))
 	c.oneOf("rollout.primaryUpdate", string(p.PrimaryUpdate),
 		string(ferryman.PrimaryUpdateAuto), string(ferryman.PrimaryUpdateSwitchover))
+	c.refuse(p.MajorUpgrade.Approve < 0, "rollout.majorUpgrade.approve", "must be a major version, such as 17")
 	c.oneOf("rollout.demoteOnRestart", string(p.DemoteOnRestart), string(ferryman.DemoteSafe), string(ferryman.DemoteAlways))
 	for i, w := range p.Windows {
 		day := 24 * time.Hour
@@ -214,6 +215,7 @@ func durations(p ferryman.Policy) []namedDuration {
 		{"rollout.progressDeadline", p.ProgressDeadline},
 		{"rollout.switchoverTimeout", p.SwitchoverTimeout},
 		{"rollout.writeBudget", p.WriteBudget},
+		{"rollout.majorUpgrade.maxDowntime", p.MajorUpgrade.MaxDowntime},
 	}
 }
 

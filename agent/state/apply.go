@@ -182,6 +182,10 @@ func clone(s ferryman.State) ferryman.State {
 	if r := s.Rollout; r != nil {
 		r.Parts, r.Passages = maps.Clone(r.Parts), maps.Clone(r.Passages)
 	}
+	if s.Major = cloned(s.Major); s.Major != nil {
+		m := s.Major
+		m.Findings, m.Nodes, m.Undo = maps.Clone(m.Findings), maps.Clone(m.Nodes), cloned(m.Undo)
+	}
 	return s
 }
 

@@ -108,6 +108,7 @@ func (a *applier) forget(id ferryman.NodeID) error {
 		return refuse("%s is the primary", m.Name)
 	}
 	a.abandon(id, "the node left")
+	a.forgetMajorNode(id)
 	delete(a.s.Members, id)
 	a.recordDeparture(m)
 	a.emit(ferryman.Event{Kind: "member", Code: ferryman.EventMemberLeft, Node: id, NodeName: m.Name,

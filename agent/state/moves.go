@@ -66,6 +66,12 @@ func (a *applier) move(t ferryman.Transition) error {
 	case ferryman.MoveBeginBootstrap, ferryman.MovePlaceRestore, ferryman.MoveFenceRestore,
 		ferryman.MoveCommitRestore, ferryman.MoveBackRestore, ferryman.MoveEndRestore:
 		return a.restoreMove(t)
+	case ferryman.MoveBeginMajor:
+		return a.beginMajor()
+	case ferryman.MoveMajor:
+		return a.majorMove(t)
+	case ferryman.MoveWayBack:
+		return a.recordWayBack(t.Reason)
 	case ferryman.MoveTopology:
 		return a.topology(t)
 	case ferryman.MoveDemoteCluster:

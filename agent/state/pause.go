@@ -49,6 +49,9 @@ func (a *applier) resume(r ferryman.Request) error {
 	if m.Witness || m.Lost || a.s.Primary.Epoch == 0 {
 		return refuse("%s cannot become the primary", m.Name)
 	}
+	if err := a.checkNotHeld(m.ID); err != nil {
+		return err
+	}
 	if r.Resume.Authoritative {
 		a.supersedeAllBut(m.ID)
 		a.event("data", ferryman.EventDataAuthoritative, m.ID, 0, true,
@@ -107,6 +110,9 @@ func (a *applier) checkCandidates(c Command) error {
 func (a *applier) checkNotSuperseded(id ferryman.NodeID) error {
 	if !a.s.IsSuperseded(id) {
 		return nil
+	}
+	if err := a.checkNotHeld(id); err != nil {
+		return err
 	}
 	if err := a.check(operation.Requests[ferryman.RequestUnmanage]); err != nil {
 		return refuse("the data on %s were superseded by the data of another node; choose another node, "+

@@ -47,6 +47,8 @@ var commandNames = map[ferryman.RequestKind]string{
 	ferryman.RequestListBackups:        "backups list --refresh",
 	ferryman.RequestReclaimBackups:     "backups reclaim",
 	ferryman.RequestCancelRestore:      "restore --cancel",
+	ferryman.RequestUndoMajor:          "rollout undo --major",
+	ferryman.RequestReleaseReserve:     "rollout release-reserve",
 }
 
 // describeRequest returns a request as an operator would have typed it.
@@ -148,6 +150,10 @@ func (a *applier) requested(r ferryman.Request) error {
 		return a.abort(r)
 	case ferryman.RequestUndo:
 		return a.undo(r)
+	case ferryman.RequestUndoMajor:
+		return a.requestMajorUndo(r)
+	case ferryman.RequestReleaseReserve:
+		return a.releaseReserve()
 	case ferryman.RequestLift:
 		return a.lift(r)
 	case ferryman.RequestScheduleSwitchover:
@@ -253,6 +259,9 @@ func (a *applier) continueRollout() error {
 	if !a.s.Rollout.Open() {
 		return refuse("no rollout is in progress")
 	}
+	if a.s.Major.Undecided() {
+		return a.continueMajor()
+	}
 	for part, pp := range a.parts(ferryman.PartOpen, ferryman.PartHalted) {
 		if q, bad := a.s.Quarantined[pp.To.Release.Digest()]; bad {
 			return refuse("release %s is quarantined; run `ferryman rollout lift %s` first", q.Key, q.Key)
@@ -292,7 +301,10 @@ func (a *applier) abort(r ferryman.Request) error {
 	}
 	moved, why := false, error(nil)
 	for part, pp := range a.parts(ferryman.PartOpen, ferryman.PartHalted) {
-		if part == ferryman.PartDatabase && a.s.Beyond(*pp) {
+		if part == ferryman.PartDatabase && a.s.Converted(*pp) {
+			why = refuse("cannot roll back: the data have been converted to version %s%s", describe(pp.To.Target),
+				a.advise(ferryman.RequestUndoMajor, "returns to the old version"))
+		} else if part == ferryman.PartDatabase && a.s.Beyond(*pp) {
 			updated := "the primary"
 			if a.s.Topology != nil {
 				updated = "a service whose role cannot be downgraded"
@@ -360,8 +372,9 @@ func (a *applier) undo(r ferryman.Request) error {
 		delete(a.s.Previous, p)
 	}
 	if a.s.Rollout == last {
-		return refuse("there is no previous version to roll back to, or the previous version cannot " +
-			"read the current data; publish a desired state with the version to run")
+		return refuse("there is no previous version to roll back to, or the previous version cannot "+
+			"read the current data; publish a desired state with the version to run%s",
+			a.advise(ferryman.RequestUndoMajor, "undoes the major upgrade"))
 	}
 	return nil
 }

@@ -141,7 +141,7 @@ func (a *applier) commitRestore() error {
 	}
 	a.cancelBackupSteps("a restore was committed")
 	if p.Epoch > 0 {
-		a.replacePrimary(m)
+		a.replacePrimary(m, "restore", "a restore was committed")
 	}
 	if a.s.Topology != nil {
 		a.event("restore", ferryman.EventRestoreCommitted, m.ID, 0, false,
@@ -157,7 +157,7 @@ func (a *applier) commitRestore() error {
 
 // replacePrimary begins an epoch for m that shares no history with the previous ones. The lease is
 // dropped, as in a pause, because there is no replica to fail over to.
-func (a *applier) replacePrimary(m ferryman.Member) {
+func (a *applier) replacePrimary(m ferryman.Member, command, reason string) {
 	a.supersedeAllBut("")
 	if a.s.Rollout.Open() { // only the updates of a halted rollout can be left; repair takes over
 		maps.DeleteFunc(a.s.Rollout.Passages, func(_ ferryman.NodeID, p ferryman.Passage) bool {
@@ -168,7 +168,7 @@ func (a *applier) replacePrimary(m ferryman.Member) {
 		p.Granted = p.Lease.Longest
 	}
 	a.s.Failover, a.s.NodeRequests = nil, nil
-	a.imposePrimary(m, "restore", "a restore was committed")
+	a.imposePrimary(m, command, reason)
 }
 
 // checkRestoreStep allows a step to make, activate or remove a copy only in the right phase.

@@ -14,6 +14,7 @@ import (
 // open starts a rollout to the desired state and moves the previous one, finished or not, to the
 // history.
 func (a *applier) open() {
+	a.cancelMajor("a newer rollout has replaced it", false)
 	if old := a.s.Rollout; old != nil {
 		if old.Open() {
 			for part, pp := range a.parts(ferryman.PartOpen, ferryman.PartReverting, ferryman.PartHalted) {
@@ -52,7 +53,8 @@ func (a *applier) open() {
 // opensAtOnce reports whether a new rollout may start without the planner. From FormatKeys on, an
 // overtaken first rollout is left to the planner, which can see whether its services are running.
 func (a *applier) opensAtOnce() bool {
-	return a.s.Rollout.Supersedable() && (a.s.Format < ferryman.FormatKeys || !a.s.Overtaken())
+	return a.s.Rollout.Supersedable() && !a.s.Major.BlocksWrites() &&
+		(a.s.Format < ferryman.FormatKeys || !a.s.Overtaken())
 }
 
 // keepIrreversible makes the target of a superseded part the last complete version if the primary
@@ -98,7 +100,7 @@ func (a *applier) supersede() error {
 	if !a.s.Stale() {
 		return refuse("no new rollout is needed: the latest one already matches the desired state")
 	}
-	if !a.s.Rollout.Supersedable() {
+	if !a.s.Rollout.Supersedable() || a.s.Major.BlocksWrites() {
 		return refuse("the new rollout cannot start yet: a node update or a rollback must finish first")
 	}
 	a.open()
@@ -252,6 +254,9 @@ func (a *applier) rollBack(part ferryman.Part, pp *ferryman.PartProgress, reason
 	}
 	if pp.Status == ferryman.PartReverting {
 		return refuse("the %s is already being rolled back", partName(part))
+	}
+	if part == ferryman.PartDatabase {
+		a.cancelMajor(reason, false)
 	}
 	// If the parameters changed too, either may be the cause.
 	if failed && (a.s.Format < ferryman.FormatOperations || maps.Equal(pp.From.Target.Parameters, pp.To.Target.Parameters)) {

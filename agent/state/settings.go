@@ -32,6 +32,7 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 		{"backups.second", d.Backups != nil && d.Backups.Second != nil, ferryman.FormatOperations},
 		{"s3.instanceRole", d.Backups.UsesInstanceRole(), ferryman.FormatOperations},
 		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", ferryman.FormatOperations},
+		{"rollout.majorUpgrade", d.Rollout.MajorUpgrade != ferryman.MajorPolicy{}, ferryman.FormatOperations},
 	}
 	for _, role := range slices.Sorted(maps.Keys(d.Database.Roles)) {
 		spec := d.Database.Roles[role]

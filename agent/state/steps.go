@@ -31,7 +31,7 @@ func (a *applier) step(st ferryman.Step) error {
 	action := operation.Step(st.Op, st.Rule)
 	action.Despite |= operation.Freeze.If(a.restoresPrimary(st))
 	if err := cmp.Or(a.allowed(m, st), a.check(action), a.checkBackupStep(m, st),
-		a.checkTopologyStep(st), a.checkDependency(st)); err != nil {
+		a.checkTopologyStep(st), a.checkMajorStep(st), a.checkDependency(st)); err != nil {
 		return err
 	}
 	if a.changesSyncSet(st) {
@@ -205,6 +205,7 @@ func (a *applier) outcome(o ferryman.Outcome) error {
 		a.recordAdoptedParameters(st)
 	}
 	a.backupOutcome(st)
+	a.majorOutcome(st)
 	if r := a.s.HostRequest; r != nil && r.Step == st.ID {
 		r.Answered = o.Done()
 	}

@@ -6,6 +6,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/internal/backupstore"
 )
 
@@ -16,6 +17,7 @@ var (
 	_ dbhooks.Detailer     = (*Engine)(nil)
 	_ dbhooks.Diagnoser    = (*Engine)(nil)
 	_ dbhooks.ForkFinder   = (*Engine)(nil)
+	_ dbhooks.MajorEngine  = (*Engine)(nil)
 	_ dbhooks.Tender       = (*Engine)(nil)
 )
 
@@ -88,6 +90,19 @@ func (e *Engine) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (se
 // VerifyBackup implements dbhooks.BackupEngine.
 func (e *Engine) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
 	return e.backups.VerifyBackup(ctx, job)
+}
+
+// DoMajor implements dbhooks.MajorEngine.
+func (e *Engine) DoMajor(ctx context.Context, op ferryman.Op, job dbhooks.MajorJob) (ferryman.Result, error) {
+	var notes []string
+	result, err := e.major.Do(report.WithNotes(ctx, &notes), op, job)
+	result.Notes = notes
+	return result, err
+}
+
+// ServeMajor implements dbhooks.MajorEngine.
+func (e *Engine) ServeMajor(_ context.Context, op ferryman.Op, args ferryman.MajorArgs, to io.Writer) error {
+	return e.major.Serve(op, args, to)
 }
 
 // Diagnose implements dbhooks.Diagnoser.

@@ -13,6 +13,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/backup"
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/major"
 	"ferryman/dbhooks/postgres/internal/monitor"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/preflight"
@@ -44,6 +45,7 @@ type Engine struct {
 	backups     *backup.Manager
 	standby     *standby.Manager
 	checker     *preflight.Checker
+	major       *major.Manager
 
 	probe   datadir.Probe
 	crashes monitor.CrashLoop
@@ -72,6 +74,7 @@ func New(cfg dbhooks.Config) *Engine {
 	e.backups = backup.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.monitor, e.settings, e.archive, e.server, e.repair)
 	e.standby = standby.New(e.cfg, e.condition, e.data, e.dialer, e.monitor, e.settings, e.server, e.repair, e.backups)
 	e.checker = preflight.New(e.cfg, e.data, e.dialer, e.monitor, e.settings, e.access, e.slots, e.backups)
+	e.major = major.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.settings, e.archive, e.server)
 	return e
 }
 
@@ -90,7 +93,8 @@ var ops = []ferryman.Op{
 
 // Traits describes a database with one primary, which is fenced by shutting it down.
 func (e *Engine) Traits() ferryman.Traits {
-	return ferryman.Traits{Primaries: 1, FenceStops: true, TellsDown: true, StopSignal: "SIGINT", Ops: slices.Clone(ops)}
+	return ferryman.Traits{Primaries: 1, FenceStops: true, TellsDown: true, StopSignal: "SIGINT", MajorUpgrades: true,
+		Ops: slices.Clone(ops)}
 }
 
 // Do runs one operation.
@@ -108,6 +112,9 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 }
 
 func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+	if err := e.data.CheckNotHeld(); err != nil {
+		return ferryman.Result{}, err
+	}
 	if op == ferryman.OpFence { // a fence must not wait for the lock
 		return e.server.Fence(ctx, args)
 	}

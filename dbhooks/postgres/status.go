@@ -36,6 +36,10 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	}
 	out := ferryman.Instance{Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.data.ListPreserved(data),
 		Work: e.condition.CurrentWork()}
+	if u, err := e.data.LoadUpgrade(); err != nil || u.Holds() { // a server that runs now admits no clients
+		out.Initialised, out.Reason = true, "PostgreSQL is stopped for a major upgrade"
+		return out, err
+	}
 	// A corrupt control file is not an error: the planner needs a status to repair the node.
 	held, err := control.Read(data)
 	if errors.Is(err, fs.ErrPermission) {

@@ -35,6 +35,9 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	if u, err := e.data.LoadUpgrade(); err != nil || u.Holds() || u.Stage == datadir.UpgradeStopping {
+		return err
+	}
 	p, err := postmaster.Find(data)
 	if err != nil || p == nil {
 		return err

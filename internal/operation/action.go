@@ -25,16 +25,21 @@ const Managed = Databases | Changes
 // The actions that do not correspond to one kind of request, transition or step.
 var (
 	BeginSwitchover = Action{Needs: Managed | PrimaryRole}
-	ForcedFailover  = Action{Needs: Databases | PrimaryRole, Despite: Switchover | RestoreFencing | RestoreStarting}
+	ForcedFailover  = Action{Needs: Databases | PrimaryRole, Despite: Switchover | RestoreFencing | RestoreStarting | MajorResuming}
 	AutoFailover    = Action{Needs: Managed | PrimaryRole, Despite: ForcedFailover.Despite}
 	RelyOnPrimary   = Action{Needs: PrimaryRole, Despite: Restore}
 	Backup          = Action{Needs: Databases | Repository}
+	// MajorWork is the upgrade's own work, which a freeze must not stop halfway.
+	MajorWork = Action{Needs: Databases, Despite: MajorStopped}
+	// MajorFence stops the primary for a major upgrade, and MajorUndo for undoing one.
+	MajorFence = Action{Needs: Managed | PrimaryRole | Data | Updates, Despite: MajorRehearsing}
+	MajorUndo  = Action{Needs: Managed | PrimaryRole | Data, Despite: MajorReserve}
 )
 
 // Requests has the action of each request that an operation can exclude.
 var Requests = map[ferryman.RequestKind]Action{
 	// A stalled role change is a reason to pause, but a recent one is about to restore writes.
-	ferryman.RequestUnmanage:     {Needs: PrimaryRole, Despite: RestoreLoading, Stalled: Switchover | Failover | Restore},
+	ferryman.RequestUnmanage:     {Needs: PrimaryRole, Despite: RestoreLoading, Stalled: Switchover | Failover | Restore | MajorResuming},
 	ferryman.RequestRestore:      {Needs: Managed | Data, Stalled: restoreCommitted},
 	ferryman.RequestAdopt:        {Needs: Data},
 	ferryman.RequestUndo:         {Needs: Version},
@@ -47,6 +52,8 @@ var Requests = map[ferryman.RequestKind]Action{
 	ferryman.RequestListBackups:  Backup,
 
 	ferryman.RequestReclaimBackups: Backup,
+	ferryman.RequestUndoMajor:      {Needs: Managed | Data, Despite: MajorReserve | MajorResuming},
+	ferryman.RequestReleaseReserve: {Needs: Managed | PrimaryRole},
 }
 
 // Moves has the action of each transition that an operation can exclude.
@@ -62,10 +69,15 @@ var Moves = map[ferryman.TransitionKind]Action{
 	ferryman.MoveStandbySeeded:   {Needs: Managed},
 	ferryman.MovePromoteCluster:  {Needs: Managed},
 	ferryman.MoveExpirePromotion: {Needs: Managed},
+	ferryman.MoveBeginMajor:      {Needs: Managed | Updates},
+	ferryman.MoveMajor:           MajorWork,
 }
 
 // Step returns the action of a step that a rule proposes.
 func Step(op ferryman.Op, rule ferryman.Rule) Action {
+	if rule == ferryman.RuleMajor {
+		return MajorWork
+	}
 	a := Action{Needs: Managed, For: rule}
 	switch op {
 	case ferryman.OpPromote, ferryman.OpUnfence:
@@ -108,7 +120,8 @@ func Admit(s *ferryman.State, now time.Time, a Action) error {
 	timeout := s.Policy().SwitchoverTimeout
 	old := func(began time.Time) bool { return now.Sub(began) >= timeout.Std() }
 	stalled := Switchover.If(s.Switchover != nil && old(s.Switchover.Began)) |
-		Failover.If(s.Failover != nil && old(s.Failover.Began)) | Restore.If(s.Restore != nil && old(s.Restore.Since))
+		Failover.If(s.Failover != nil && old(s.Failover.Began)) | Restore.If(s.Restore != nil && old(s.Restore.Since)) |
+		MajorResuming.If(s.Major != nil && old(s.Major.Since))
 	switch op := Conflict(active&^(stalled&a.Stalled), a); {
 	case op == nil:
 		return nil

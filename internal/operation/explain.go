@@ -55,3 +55,17 @@ func ExplainRollout(s *ferryman.State) string {
 	}
 	return "a rollout is in progress; wait for it, or publish a new desired state"
 }
+
+// ExplainMajor describes the major upgrade in progress and how to end it.
+func ExplainMajor(s *ferryman.State) string {
+	switch m := s.Major; {
+	case m.Undecided():
+		return "a major upgrade is in progress; wait for it, or run `ferryman rollout abort` to cancel it"
+	case m.In(ferryman.MajorUndoing):
+		return "a major upgrade is being undone" + seeStatus
+	case m.Holds(s.Primary.Node):
+		return "the primary has yet to start after a major upgrade" + seeStatus
+	}
+	return s.NodeName(s.Major.Reserve) + " is the reserve of a major upgrade; give up the way back with " +
+		"`ferryman rollout release-reserve` first"
+}

@@ -48,6 +48,10 @@ const (
 	Demotion       // the planner observes this phase too
 	Standby
 	Rollout
+	MajorRehearsing // until the primary is fenced
+	MajorStopped    // the data are being converted, or the reserve is catching up for an undo
+	MajorResuming   // the primary's data have yet to be made startable
+	MajorReserve
 
 	Switchover       = SwitchoverUndecided | SwitchoverEnding
 	restoreCommitted = RestoreActivating | RestoreStarting | RestoreLoading
@@ -89,12 +93,18 @@ var table = []Operation{
 	}, []ferryman.Rule{ferryman.RulePrimary, ferryman.RuleRepair, ferryman.RuleRestore}},
 	{"demotion", explainStandby, []phase{{Demotion, Databases}}, nil},
 	{"standby", explainStandby, []phase{{Standby, Data | Writes}}, nil},
+	{"major upgrade", ExplainMajor, []phase{
+		{MajorRehearsing, Updates},
+		{MajorStopped, Databases | Updates | Version},
+		{MajorStopped | MajorResuming, PrimaryRole | Writes | Data | Repository},
+		{MajorReserve, Data},
+	}, []ferryman.Rule{ferryman.RulePrimary, ferryman.RuleRepair}},
 	{"rollout", ExplainRollout, []phase{{Rollout, Version}}, nil},
 }
 
 // Active returns the phases that are in progress in s.
 func Active(s *ferryman.State) Set {
-	sw, r := s.Switchover, s.Restore
+	sw, r, m := s.Switchover, s.Restore, s.Major
 	_, held := s.RolloutHold()
 	return Pause.If(s.Unmanaged != nil) | Freeze.If(s.Frozen != nil) | RolloutPause.If(held) |
 		Failover.If(s.Failover != nil) | Standby.If(s.Standby != nil) | Rollout.If(s.Rollout.Open()) |
@@ -105,7 +115,9 @@ func Active(s *ferryman.State) Set {
 			RestoreFencing.If(r.In(ferryman.RestoreFencing)),
 			RestoreActivating.If(r.In(ferryman.RestoreActivating)),
 			RestoreStarting.If(r.In(ferryman.RestoreStarting)),
-			RestoreCopying.If(r.Open()))
+			RestoreCopying.If(r.Open())) |
+		cmp.Or(MajorStopped.If(m.BlocksWrites()), MajorResuming.If(m.Holds(s.Primary.Node)), MajorRehearsing.If(m.Undecided())) |
+		MajorReserve.If(m != nil && m.IsReserve(m.Reserve))
 }
 
 // If returns set if the condition holds, and otherwise the empty set.

@@ -75,7 +75,7 @@ func backupStepOf(s ferryman.State, id uint64, caller string) (ferryman.Step, er
 	case !known:
 		return step, errors.New("this node has no record of the requested backup operation in its copy " +
 			"of the cluster state")
-	case !step.Op.InBackupLane():
+	case !step.Op.InBackupLane() && step.Op != ferryman.OpMajorRelink && step.Op != ferryman.OpReserveImport:
 		return step, fmt.Errorf("operation %s is not a backup, so it may not open a backup connection "+
 			"to another node", step.Op)
 	case caller == "" || s.Members[step.Node].Name != caller:

@@ -17,8 +17,20 @@ func isSwitchingOver(s ferryman.State, id ferryman.NodeID, slot string) bool {
 	return sw != nil && sw.From == id && sw.Slot == slot && !sw.Committed && sw.Back == ""
 }
 
+// isStoppedForMajor reports whether a major upgrade, or its undo, has the primary stopped or is about
+// to. Hooks see that as a switchover that lasts until some node accepts writes, so that those which
+// hold clients back work for both.
+func isStoppedForMajor(s ferryman.State, id ferryman.NodeID, in ferryman.Instance) bool {
+	m := s.Major
+	return m != nil && m.Source == id && m.Epoch == s.Primary.Epoch && !m.Fenced.IsZero() &&
+		(m.BlocksWrites() || !in.Writable)
+}
+
 // isUpdating reports whether a rollout is upgrading or restarting the service.
 func isUpdating(s ferryman.State, id ferryman.NodeID, slot string) bool {
+	if m := s.Major; m.Holds(id) && !m.Fenced.IsZero() && !m.IsReserve(id) {
+		return slot == s.Primary.Slot
+	}
 	if !s.Rollout.Open() {
 		return false
 	}
@@ -36,7 +48,8 @@ func serviceFacts(s ferryman.State, id ferryman.NodeID, svc ferryman.ServiceStat
 	f := hooks.Facts{
 		Up: svc.Up() || in.Running, StartID: svc.Unit.StartID, Role: ferryman.RoleReplica,
 		Version: in.Version, Parameters: fingerprint(svc.Launched.Parameters),
-		HandsOver: isSwitchingOver(s, id, svc.Slot), Carried: isUpdating(s, id, svc.Slot),
+		HandsOver: isSwitchingOver(s, id, svc.Slot) || isStoppedForMajor(s, id, in),
+		Carried:   isUpdating(s, id, svc.Slot),
 	}
 	mayBePrimary := !singlePrimary || s.Unmanaged != nil || p.Node == id && p.Slot == svc.Slot
 	switch {
@@ -57,10 +70,10 @@ func serviceFacts(s ferryman.State, id ferryman.NodeID, svc ferryman.ServiceStat
 		}
 	}
 	for _, e := range slices.Backward(s.Events) {
-		switch e.Kind {
-		case "switchover":
+		switch {
+		case e.Kind == "switchover", e.Code == ferryman.EventMajorCommitted, e.Code == ferryman.EventMajorUndone:
 			f.Moved = hooks.AfterSwitchover
-		case "failover":
+		case e.Kind == "failover":
 			f.Moved = hooks.AfterFailover
 		default:
 			continue

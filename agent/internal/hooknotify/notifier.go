@@ -8,6 +8,7 @@ import (
 	"errors"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -139,7 +140,13 @@ func (n *Notifier) publish() bool {
 // BeforeStep runs the before_ hooks for st and waits for at most half of the step's deadline. A
 // fence that is not part of a switchover never waits.
 func (n *Notifier) BeforeStep(ctx context.Context, st ferryman.Step) {
-	if n == nil || st.Op != ferryman.OpFence && st.Op != ferryman.OpStop || !n.publish() {
+	stops := []ferryman.Op{ferryman.OpFence, ferryman.OpStop, ferryman.OpMajorFence}
+	if n == nil || !slices.Contains(stops, st.Op) || !n.publish() {
+		return
+	}
+	if st.Op == ferryman.OpMajorFence {
+		n.teller.Warn(st.Service, hooks.BeforeUpgrade)(ctx, st.Deadline.Std()/4)
+		n.teller.Warn(st.Service, hooks.BeforeSwitchover)(ctx, st.Deadline.Std()/4)
 		return
 	}
 	n.mu.Lock()

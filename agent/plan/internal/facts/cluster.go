@@ -72,7 +72,9 @@ func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
 			c.SinglePrimary = c.SinglePrimary || svc.Traits.Primaries == 1
 			c.FenceStops = c.FenceStops || svc.Traits.FenceStops
 		}
-		n = c.withoutSpares(n)
+		if n = c.withoutSpares(n); s.Major.IsReserve(id) { // only the major upgrade's rule sees its database
+			n.Member.Services, n.View.Status.Services = nil, nil
+		}
 		n.Down = c.whyUnavailable(n)
 		c.Nodes = append(c.Nodes, n)
 	}

@@ -37,8 +37,8 @@ func (c *Cluster) PrimaryUnhealthyFor() time.Duration {
 	return min(c.Now.Sub(downSince), c.Elapsed(c.State.Primary.Since))
 }
 
-// RoleChange returns "switchover", "failover" or "restore" if one is replacing the primary, and
-// otherwise "". The result is also a wait code.
+// RoleChange returns the name of the operation that is replacing the primary, such as "switchover",
+// and otherwise "".
 func (c *Cluster) RoleChange() string {
 	if op := operation.Conflict(c.Operations(), operation.Action{Needs: operation.PrimaryRole}); op != nil {
 		return op.Name

@@ -26,7 +26,9 @@ func (r Rollout) Nodes() []upgrade.Node {
 	if r.Part == ferryman.PartAgents {
 		nodes = r.c.Staying
 	}
-	return filter(nodes, func(n *upgrade.Node) bool { return n.Suffrage != "" })
+	return filter(nodes, func(n *upgrade.Node) bool {
+		return n.Suffrage != "" && (r.Part == ferryman.PartAgents || !r.c.State.Major.Holds(n.ID()))
+	})
 }
 
 // Units splits nodes into the units that are updated one at a time: agents, or single services.

@@ -37,7 +37,7 @@ func ReadRelease(home string) (Manifest, error) {
 // in the agent's configuration, or else the newest installed one that can open the data.
 func (s *Set) FindServer(home string) (string, error) {
 	if home != "" {
-		return inRelease(home, s.data.Major())
+		return InRelease(home, s.data.Major())
 	}
 	if s.cfg.Program != "" {
 		return exec.LookPath(s.cfg.Program)
@@ -52,9 +52,9 @@ func (s *Set) FindServer(home string) (string, error) {
 		"or PATH; install PostgreSQL, or set database.program in agent.yaml")
 }
 
-// inRelease returns the postgres binary of a release. In a package release, bin links to the host's
+// InRelease returns the postgres binary of a release. In a package release, bin links to the host's
 // bin directory, and Debian and others install PostgreSQL in versioned directories next to it.
-func inRelease(home, major string) (string, error) {
+func InRelease(home, major string) (string, error) {
 	path := filepath.Join(home, "bin", "postgres")
 	if _, err := os.Stat(path); err == nil {
 		return path, nil

@@ -60,6 +60,9 @@ func (d *Dir) CheckWritable() string {
 func (d *Dir) Major() string {
 	major := majorVersion.FindString(d.ReadFile("PG_VERSION"))
 	if of := debianMajor.FindStringSubmatch(d.cfg.Extra[option.ConfigFile]); of != nil {
+		if u, _ := d.LoadUpgrade(); u.Runs != "" { // a major upgrade does not change the path
+			of[1] = u.Runs
+		}
 		return cmp.Or(major, of[1])
 	}
 	return major

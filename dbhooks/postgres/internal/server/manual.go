@@ -99,7 +99,7 @@ func (c *Controller) ClusterInfoChanged(ctx context.Context) error {
 	c.data.Operations.RLock() // waits for a RefreshFiles that began before the pause
 	defer c.data.Operations.RUnlock()
 	st, err := c.data.LoadState()
-	if err != nil || st.Epoch == 0 || c.data.SystemID(st) == "" {
+	if err != nil || st.Epoch == 0 || c.data.SystemID(st) == "" || c.data.CheckNotHeld() != nil {
 		return err
 	}
 	data, err := c.data.Path()
@@ -117,7 +117,7 @@ func (c *Controller) RefreshFiles(ctx context.Context) error {
 	}
 	defer c.data.Operations.Unlock()
 	cluster, err := dbhooks.ReadClusterInfo(c.cfg.Dir)
-	if err != nil || cluster.Paused {
+	if err != nil || cluster.Paused || c.data.CheckNotHeld() != nil {
 		return err
 	}
 	st, err := c.data.LoadState()

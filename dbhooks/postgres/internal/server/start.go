@@ -32,6 +32,9 @@ func (c *Controller) Command(ctx context.Context, home string) (dbhooks.Command,
 }
 
 func (c *Controller) prepareCommand(ctx context.Context, home string) (dbhooks.Command, error) {
+	if err := c.data.CheckNotHeld(); err != nil {
+		return dbhooks.Command{}, err
+	}
 	program, err := c.programs.FindServer(home)
 	if err != nil {
 		return dbhooks.Command{}, err

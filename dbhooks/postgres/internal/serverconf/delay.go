@@ -11,6 +11,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/report"
@@ -18,8 +19,12 @@ import (
 
 const delaySetting = "recovery_min_apply_delay"
 
-// ApplyDelay returns the setting for the node's ApplyDelay, or nil if it has none.
+// ApplyDelay returns the setting for the node's ApplyDelay, or nil if it has none. A replica that is
+// prepared for a major upgrade has none, because it must stop where the primary does.
 func (m *Manager) ApplyDelay() []conf.Setting {
+	if u, _ := m.data.LoadUpgrade(); u.Stage == datadir.UpgradePrepared {
+		return nil
+	}
 	cluster, _ := dbhooks.ReadClusterInfo(m.cfg.Dir) // WriteConfig reports an error
 	if ms := cluster.Settings.ApplyDelay.Std().Milliseconds(); ms > 0 {
 		return []conf.Setting{conf.Set(delaySetting, strconv.FormatInt(ms, 10))}

@@ -36,6 +36,11 @@ func (m *Manager) NewTrial(home string, parameters map[string]string) (*Trial, e
 	if err != nil {
 		return nil, nil
 	}
+	return m.NewTrialOf(program, parameters)
+}
+
+// NewTrialOf is NewTrial with a given server program, which may be of another major version.
+func (m *Manager) NewTrialOf(program string, parameters map[string]string) (*Trial, error) {
 	data, err := m.data.Path()
 	if err != nil {
 		return nil, err

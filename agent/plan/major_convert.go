@@ -1,0 +1,153 @@
+package plan
+
+import (
+	"fmt"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/upgrade"
+)
+
+const (
+	// lateReplicaGrace is how long the commit waits for replicas that it does not need. They are
+	// converted afterwards.
+	lateReplicaGrace = time.Second
+	// majorAbsenceGrace is how long a node that the downtime depends on may be unreachable.
+	majorAbsenceGrace = 5 * time.Second
+)
+
+// convert runs the downtime: it stops the primary, converts its data while the replicas stop at its
+// final position, converts those, and commits. Any failure leads back to the old version.
+func (m major) convert(p *proposal) {
+	c := m.c
+	source, _ := c.Node(m.Source)
+	st := m.step(ferryman.OpMajorFence, m.Source, m.To)
+	if st.Deadline = c.State.MaxMajorDowntime(); m.Nodes[m.Source] != ferryman.StagePrepared {
+		st.Op = ferryman.OpMajorConvert
+	}
+	ready, hopeless := m.judgeReplicas()
+	switch why := m.whyDowntimeEnds(st, source); {
+	case m.Nodes[m.Source] == ferryman.StageConverted && ready && source.View.Reachable:
+		m.enter(p, ferryman.MajorFinishing, "")
+		return
+	case why != "":
+		m.enter(p, ferryman.MajorFailed, why)
+		return
+	case hopeless != "":
+		m.enter(p, ferryman.MajorFailed, hopeless)
+		return
+	case m.Nodes[m.Source] != ferryman.StageConverted:
+		p.attempt(c, st, m.FirstStep)
+	}
+	p.wait("major-upgrade", m.Source, "writes are blocked while the data are converted to %s", m.To.Target.Version)
+	for _, n := range m.enlisted() {
+		stage := m.Nodes[n.ID()]
+		halts := stage == ferryman.StagePrepared && m.Checkpoint != ferryman.Place{}
+		relinks := stage == ferryman.StageHalted && m.History != "" && n.ID() != m.Reserve
+		if !n.Primary && (halts || relinks) && m.whyNotConverted(n) == "" {
+			p.attempt(c, m.replicaStep(n), m.FirstStep)
+		}
+	}
+}
+
+// whyDowntimeEnds returns why the primary must not stay stopped for st any longer, or "".
+func (m major) whyDowntimeEnds(st ferryman.Step, n upgrade.Node) string {
+	switch limit := m.c.State.MaxMajorDowntime(); {
+	case m.failure(st, 1) != "":
+		return m.failure(st, 1)
+	case m.c.UnreachableFor(n) >= majorAbsenceGrace:
+		return n.Name() + " became unreachable"
+	case m.c.Now.Sub(m.Since) >= limit.Std():
+		return fmt.Sprintf("writes were blocked for longer than %s (rollout.majorUpgrade.maxDowntime)", limit)
+	}
+	return ""
+}
+
+// replicaStep returns the next step toward converting the replica n.
+func (m major) replicaStep(n upgrade.Node) ferryman.Step {
+	st := m.step(ferryman.OpMajorHalt, n.ID(), m.To)
+	if m.Nodes[n.ID()] == ferryman.StageHalted {
+		st.Op = ferryman.OpMajorRelink
+	}
+	source, _ := m.c.Node(m.Source)
+	st.Args.History, st.Args.Position = m.Checkpoint.History, m.Checkpoint.Position
+	st.Args.From = m.c.ServiceOn(source).Address
+	return st
+}
+
+// whyNotConverted returns why the commit cannot count on the replica n any more, or "".
+func (m major) whyNotConverted(n upgrade.Node) string {
+	switch stage := m.Nodes[n.ID()]; {
+	case stage == ferryman.StageConverted, stage == ferryman.StageHalted && n.ID() == m.Reserve:
+		return ""
+	case m.c.UnreachableFor(n) >= majorAbsenceGrace:
+		return n.Name() + " became unreachable"
+	}
+	return m.failure(m.replicaStep(n), 2)
+}
+
+// judgeReplicas reports whether the replicas allow the commit, or why they never will. It needs the
+// reserve, one converted replica if there is any, and as many running ones as confirm a write.
+func (m major) judgeReplicas() (ready bool, hopeless string) {
+	var replicas, converted, confirming, possible, mayConfirm int
+	var lost string
+	ready = true
+	for _, n := range m.enlisted() {
+		why, done := m.whyNotConverted(n), m.Nodes[n.ID()] == ferryman.StageConverted
+		switch {
+		case n.Primary:
+			continue
+		case n.ID() == m.Reserve && why != "":
+			return false, "the reserve could not be stopped at the primary's final position: " + why
+		case n.ID() == m.Reserve:
+			ready = ready && m.Nodes[n.ID()] == ferryman.StageHalted
+			continue
+		}
+		if replicas++; why != "" {
+			lost = why
+			continue
+		}
+		possible++
+		if done {
+			converted++
+		}
+		if m.confirms(n) {
+			if mayConfirm++; done && n.View.Reachable {
+				confirming++
+			}
+		}
+	}
+	needed := min(m.c.State.Primary.SyncReplicas, facts.Tally(m.enlisted(), func(n upgrade.Node) bool {
+		return m.confirms(n) && n.ID() != m.Reserve
+	}))
+	if possible < min(replicas, 1) || mayConfirm < needed {
+		return false, "too few replicas could be converted: " + lost
+	}
+	conversion := m.c.Steps.LastSuccess(m.Source, m.c.State.Primary.Slot, ferryman.OpMajorConvert)
+	patient := converted < possible && conversion != nil && m.c.Now.Sub(conversion.Outcome.Ended) < lateReplicaGrace
+	return ready && converted >= min(replicas, 1) && confirming >= needed && !patient, ""
+}
+
+// finish does on the primary what is left after the commit.
+func (m major) finish(p *proposal) {
+	c := m.c
+	st := m.step(ferryman.OpMajorAnalyze, c.State.Primary.Node, m.To)
+	switch st.Deadline = analyzeDeadline; {
+	case !m.Analyzed:
+	case m.Reserve != "":
+		m.enter(p, ferryman.MajorReversible, "")
+		return
+	case !m.Published:
+		m.enter(p, ferryman.MajorComplete, "")
+		return
+	default:
+		st.Op, st.Deadline = ferryman.OpReserveDrop, 0
+	}
+	p.cancel(c, "the primary has changed", func(open *ferryman.Step) bool {
+		return open.Op == st.Op && open.Node != st.Node
+	})
+	if c.PrimaryHealthy() && !c.Steps.IsBecomingWritable(st.Node) {
+		p.attempt(c, st, m.FirstStep)
+	}
+}

@@ -1,0 +1,215 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/operation"
+	"ferryman/upgrade"
+)
+
+// rehearse has every node try the upgrade while the cluster serves.
+func (m major) rehearse(p *proposal) {
+	c := m.c
+	if m.Epoch != c.State.Primary.Epoch { // the primary's rehearsal is the thorough one
+		m.enter(p, ferryman.MajorRehearsing, "")
+		return
+	}
+	if c.State.Frozen != nil {
+		return
+	}
+	var failure string
+	pending := false
+	for _, n := range c.Serving {
+		if _, done := m.Findings[n.ID()]; done {
+			continue
+		}
+		pending = true
+		st := m.step(ferryman.OpMajorRehearse, n.ID(), m.To)
+		st.Args.Major.Reserve, st.Deadline = m.chooseReserve() != "", rehearsalDeadline
+		if stage := m.staging(n, m.To); needsStaging(c, c.Rollout(ferryman.PartDatabase), n, stage) {
+			st = stage
+		}
+		switch why := m.failure(st, facts.MaxAttempts); {
+		case n.Down != "" || n.Suffrage == "":
+			p.wait("major-upgrade", n.ID(), "the rehearsal of the major upgrade is waiting for %s: %s%s",
+				n.Name(), cmp.Or(n.Down, "it is joining"), n.Remedy())
+		case why != "":
+			failure = why
+		default:
+			p.attempt(c, st, m.FirstStep)
+		}
+	}
+	switch {
+	case failure != "":
+		m.enter(p, ferryman.MajorFailed, failure)
+	case pending:
+	case m.describeBlockers() != "":
+		m.enter(p, ferryman.MajorFailed, m.describeBlockers())
+	default:
+		p.move(ferryman.Transition{Kind: ferryman.MoveMajor, Phase: ferryman.MajorRehearsed, Node: m.chooseReserve()})
+	}
+}
+
+// describeBlockers returns the first finding that prevents the upgrade, or "".
+func (m major) describeBlockers() string {
+	var all []string
+	for _, n := range m.c.Nodes {
+		for _, blocker := range m.Findings[n.ID()].Blockers {
+			all = append(all, "on "+n.Name()+", "+blocker)
+		}
+	}
+	switch limit := m.c.Policy.MajorUpgrade.MaxDowntime; {
+	case len(all) > 1:
+		return fmt.Sprintf("%s (and %d more; `ferryman rollout status` lists them)", all[0], len(all)-1)
+	case len(all) == 1:
+		return all[0]
+	case limit > 0 && m.Downtime() > limit:
+		return fmt.Sprintf("writes would be blocked for about %s, but rollout.majorUpgrade.maxDowntime is %s; raise it",
+			m.Downtime(), limit)
+	}
+	return ""
+}
+
+// neededReplicas returns how many replicas must run the new version for a commit to be confirmed.
+func (m major) neededReplicas() int {
+	return max(m.c.State.Accepted.Document.Database.Confirms(), m.c.PrimaryService().Instance.SyncReplicas)
+}
+
+// confirms reports whether the replica n counts toward neededReplicas.
+func (m major) confirms(n upgrade.Node) bool {
+	named := m.c.PrimaryService().Instance.SyncOf
+	managed := m.c.State.Accepted.Document.Database.Durability != ""
+	return !n.Primary && n.Settings.Synchronous() &&
+		(managed || len(named) == 0 || slices.Contains(named, m.c.ServiceOn(n).Address))
+}
+
+// chooseReserve returns the replica that the cluster misses least, or "" if it can spare none. An
+// undo makes the reserve the primary, so it must be promotable.
+func (m major) chooseReserve() ferryman.NodeID {
+	c := m.c
+	if c.Policy.MajorUpgrade.NoReserve || m.Findings[m.Source].NoReserve != "" {
+		return ""
+	}
+	spare := facts.Tally(c.Serving, m.confirms) > m.neededReplicas()
+	candidates := slices.DeleteFunc(slices.Clone(c.Serving), func(n upgrade.Node) bool {
+		return n.Primary || !n.Settings.Promotable() || m.confirms(n) && !spare
+	})
+	slices.Reverse(candidates) // among equals, a failover prefers the first name
+	if len(candidates) == 0 {
+		return ""
+	}
+	return slices.MinFunc(candidates, func(a, b upgrade.Node) int {
+		return cmp.Compare(a.Settings.FailoverPriority, b.Settings.FailoverPriority)
+	}).ID()
+}
+
+// awaitApproval begins the preparation once it is approved and the cluster is ready.
+func (m major) awaitApproval(p *proposal) {
+	c := m.c
+	reserve := m.chooseReserve()
+	gate := upgrade.Gates(c.State, ferryman.PartDatabase, ferryman.PartProgress{Continue: true}, nil, c.Now)
+	switch backups := c.State.BackupSet(!c.State.WritesBackups()); {
+	case m.Approved.IsZero():
+		var risks string
+		if all := m.Risks(); len(all) > 0 {
+			risks = "; note that " + strings.Join(all, "; ")
+		}
+		p.wait("major-approval", "", "the rehearsal of the major upgrade to %s passed, and writes will be blocked for "+
+			"about %s%s; run `ferryman rollout continue` to upgrade, or `ferryman rollout abort` to cancel",
+			m.To.Target.Version, m.Downtime(), risks)
+	case backups != nil && backups.Writable && isRequested(backups.Create) && !backups.Create.Began.After(m.Approved) &&
+		c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] != "":
+		p.wait("backup", "", "the major upgrade is waiting for a fresh backup%s", upgrade.Detail(ferryman.Brief(
+			cmp.Or(backups.Prepare.Error, backups.Create.Error))))
+	case !gate.Open():
+		p.wait(gate.Code, "", "%s", gate.Reason)
+	case m.whyNotReady() != "":
+		p.wait("major-upgrade", "", "the major upgrade is waiting: %s", m.whyNotReady())
+	case m.Reserve != "" && reserve == "":
+		m.enter(p, ferryman.MajorFailed, "the upgrade was approved with a reserve, but no replica can be spared any more")
+	case len(m.Nodes) == 0:
+		p.move(ferryman.Transition{Kind: ferryman.MoveMajor, Phase: ferryman.MajorPreparing, Node: reserve})
+	}
+}
+
+// whyNotReady returns why the databases may not be stopped for the upgrade now, or "".
+func (m major) whyNotReady() string {
+	c := m.c
+	if op := operation.Conflict(c.Operations(), operation.MajorFence); op != nil {
+		return op.Explain(&c.State)
+	}
+	for _, n := range c.Nodes {
+		_, requested := c.State.NodeRequests[n.ID()]
+		switch svc := c.ServiceOn(n); {
+		case n.Member.Want == ferryman.WantLeaving:
+			return n.Name() + " is leaving the cluster"
+		case n.Member.Witness:
+		case n.Down != "":
+			return n.Name() + " is unavailable: " + n.Down
+		case n.Suffrage == "" || !n.View.CaughtUp:
+			return "the agent on " + n.Name() + " has not caught up with the Raft log"
+		case requested:
+			return n.Name() + " has a pending restart or reinit"
+		case whyCannotRestart(c, svc, ferryman.Release{}) != "":
+			return n.Name() + ": " + whyCannotRestart(c, svc, ferryman.Release{})
+		case len(svc.Instance.Blockers) > 0:
+			return n.Name() + " cannot be stopped safely now: " + svc.Instance.Blockers[0]
+		}
+	}
+	if !c.PrimaryHealthy() || c.State.Stale() {
+		return "the primary " + c.PrimaryName() + " is not healthy, or another desired state is pending"
+	}
+	return ""
+}
+
+// prepare has every node do what needs no downtime, and then begins the downtime. Whatever disturbs
+// the cluster meanwhile takes the preparation back, to be repeated later.
+func (m major) prepare(p *proposal) {
+	c := m.c
+	why := m.whyNotReady()
+	joined := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool { return m.Nodes[n.ID()] == "" })
+	switch {
+	case m.describeBlockers() != "":
+		m.enter(p, ferryman.MajorFailed, m.describeBlockers())
+		return
+	case m.Reserve != "" && m.Findings[m.Source].NoReserve != "":
+		m.enter(p, ferryman.MajorFailed, "no reserve could follow the new version: "+m.Findings[m.Source].NoReserve)
+		return
+	case m.Approved.IsZero():
+		m.enter(p, ferryman.MajorRehearsed, "it found a risk that the rehearsal had not")
+		return
+	case m.Epoch != c.State.Primary.Epoch || joined || m.Reserve != "" && m.Nodes[m.Reserve] == "":
+		m.enter(p, ferryman.MajorRehearsed, "the primary or the members have changed")
+		return
+	case why != "" && slices.ContainsFunc(c.Nodes, c.AwaitsFirstReport):
+		p.wait("major-upgrade", "", "the major upgrade is waiting: %s", why)
+		return
+	case why != "":
+		m.enter(p, ferryman.MajorRehearsed, why)
+		return
+	}
+	pending := false
+	for _, n := range m.enlisted() {
+		if m.Nodes[n.ID()] == ferryman.StagePrepared {
+			continue
+		}
+		pending = true
+		st := m.step(ferryman.OpMajorPrepare, n.ID(), m.To)
+		if st.Deadline = rehearsalDeadline; isUnstaged(n, m.To.Release) { // it joined after the rehearsal
+			st = m.staging(n, m.To)
+		}
+		if failure := m.failure(st, facts.MaxAttempts); failure != "" {
+			m.enter(p, ferryman.MajorFailed, failure)
+			return
+		}
+		p.attempt(c, st, m.FirstStep)
+	}
+	if !pending {
+		m.enter(p, ferryman.MajorConverting, "")
+	}
+}

@@ -1,0 +1,145 @@
+package plan
+
+import (
+	"strings"
+	"time"
+
+	"ferryman"
+	"ferryman/agent/plan/internal/facts"
+	"ferryman/internal/operation"
+	"ferryman/upgrade"
+)
+
+// reserveService returns the reserve's status, which facts.Cluster hides from the other rules.
+func (m major) reserveService() ferryman.ServiceStatus {
+	svc, _ := m.c.View.Nodes[m.Reserve].Status.Service(m.c.State.Primary.Slot)
+	return svc
+}
+
+// keepReserve makes the reserve n subscribe to the new version, and keeps it running.
+func (m major) keepReserve(p *proposal, n upgrade.Node) {
+	c, svc := m.c, m.reserveService()
+	switch {
+	case !n.View.Reachable || n.Member.Want != ferryman.WantActive:
+	case m.Nodes[n.ID()] == ferryman.StageHalted:
+		// It needs the slots that the primary creates, unless an undo is to do without the primary.
+		if c.PrimaryHealthy() || m.In(ferryman.MajorChecking) || c.Now.Sub(m.Committed) >= facts.StallAfter {
+			p.attempt(c, m.step(ferryman.OpReserveFollow, n.ID(), m.From), m.FirstStep)
+		}
+	case svc.Up() || svc.Instance.Reason == ferryman.NotObserved || c.State.Frozen != nil:
+	case crashBackoff(c, n, svc) != nil:
+		p.add(crashBackoff(c, n, svc))
+	default:
+		p.attempt(c, onService(c, ferryman.OpStart, n.ID(), svc.Slot, svc.Selected), m.FirstStep)
+	}
+}
+
+// watchReserve records what the reserve lacks, and reminds the operator of it.
+func (m major) watchReserve(p *proposal) {
+	c := m.c
+	if r := m.reserveService().Instance.Reserve; r != nil && c.View.Nodes[m.Reserve].Reachable {
+		lacks := strings.Join(r.Losses, "; ")
+		if lacks != m.Incomplete && (lacks != "" || !r.Checked.IsZero() && r.Problem == "") {
+			p.move(ferryman.Transition{Kind: ferryman.MoveWayBack, Reason: lacks})
+		}
+	}
+	switch {
+	case !m.In(ferryman.MajorFinishing, ferryman.MajorReversible):
+	case m.primaryIsStranded():
+		p.wait("reserve", m.Reserve, "if no node can run version %s, `ferryman rollout undo --major` makes the "+
+			"reserve %s the primary", m.To.Target.Version, c.Name(m.Reserve))
+	case m.In(ferryman.MajorReversible):
+		p.wait("reserve", m.Reserve, "%s stays on %s as the reserve; once the upgrade has proven itself, make it a "+
+			"replica again with `ferryman rollout release-reserve`", c.Name(m.Reserve), m.From.Target.Version)
+	}
+}
+
+// primaryIsStranded reports whether the new version has been without a primary for longer than a
+// start or a failover takes.
+func (m major) primaryIsStranded() bool {
+	c := m.c
+	primary, _ := c.Node(c.State.Primary.Node)
+	return !c.PrimaryHealthy() && max(c.PrimaryUnhealthyFor(), c.UnreachableFor(primary)) >= facts.StallAfter
+}
+
+// undoPatience is how long an undo waits for a reserve or a primary that is unavailable, so that it
+// does not stop the cluster at a time when nobody expects it any more.
+const undoPatience = 5 * time.Minute
+
+// checkUndo finds out what an undo would lose while the cluster still serves.
+func (m major) checkUndo(p *proposal) {
+	c := m.c
+	reserve, _ := c.Node(m.Reserve)
+	st := m.step(ferryman.OpReserveCheck, m.Reserve, m.From)
+	st.Args.From = c.PrimaryService().Address
+	// A failover that has a candidate soon ends, and the undo then loses nothing.
+	failed := c.State.FencedByFailover() && c.Now.Sub(c.State.Failover.Began) >= facts.ReportGrace
+	alone, action := failed || c.State.NeverServed(), operation.MajorUndo
+	if alone {
+		action.Despite |= operation.Failover | operation.MajorResuming
+	}
+	var obstacle string
+	switch op := operation.Conflict(c.Operations(), action); {
+	case op != nil:
+		obstacle = op.Explain(&c.State)
+	case !reserve.View.Reachable || m.Nodes[m.Reserve] != ferryman.StageReserve || !m.reserveService().Instance.Running:
+		obstacle = "the reserve " + reserve.Name() + " is not running"
+	case !alone && !c.PrimaryHealthy():
+		obstacle = "the primary " + c.PrimaryName() + " is not healthy; if it is lost, run `ferryman failover " +
+			"--primary-is-dead`"
+	case len(c.Updates()) > 0 && !alone && c.Rollout(ferryman.PartDatabase).Status != ferryman.PartHalted:
+		obstacle = "a rollout is updating a node"
+	}
+	switch checked := m.Undo.Done == ferryman.OpReserveCheck; {
+	case m.failure(st, 1) != "":
+		m.enter(p, ferryman.MajorFinishing, m.failure(st, 1))
+	case obstacle != "" && c.Now.Sub(m.Since) >= undoPatience:
+		m.enter(p, ferryman.MajorFinishing, obstacle)
+	case obstacle != "":
+		p.wait("major-undo", "", "the undo of the major upgrade is waiting: %s", obstacle)
+	case alone && !c.State.NeverServed() && !m.Undo.AcceptLoss:
+		m.enter(p, ferryman.MajorFinishing, describeUndoLoss([]string{"the last changes of the failed primary may be missing"}))
+	case checked && len(m.Undo.Losses) > 0 && !m.Undo.AcceptLoss:
+		m.enter(p, ferryman.MajorFinishing, describeUndoLoss(m.Undo.Losses))
+	case alone || checked:
+		m.enter(p, ferryman.MajorUndoing, "")
+	default:
+		p.attempt(c, st, m.FirstStep)
+	}
+}
+
+func describeUndoLoss(losses []string) string {
+	return "the undo would lose data: " + strings.Join(losses, "; ") +
+		"; to accept that, run `ferryman rollout undo --major --accept-data-loss`"
+}
+
+// undo runs the downtime of an undo: it stops the primary, which sends its last changes to the
+// reserve, has the reserve fetch what replication does not carry, and commits.
+func (m major) undo(p *proposal) {
+	c := m.c
+	st := m.step(ferryman.OpReserveImport, m.Reserve, m.From)
+	switch {
+	case m.Undo.Alone:
+	case m.Undo.Done == "":
+		st = m.step(ferryman.OpMajorFence, m.Source, m.To)
+	case m.Undo.Done == ferryman.OpMajorFence:
+		st = m.step(ferryman.OpReserveExport, m.Source, m.To)
+	default:
+		st.Args.From = c.PrimaryService().Address
+	}
+	st.Deadline = c.State.MaxMajorDowntime()
+	n, _ := c.Node(st.Node)
+	switch imported := m.Undo.Done == ferryman.OpReserveImport; {
+	case imported && len(m.Undo.Losses) > 0 && !m.Undo.AcceptLoss:
+		m.enter(p, ferryman.MajorFinishing, describeUndoLoss(m.Undo.Losses))
+	case imported && n.View.Reachable:
+		m.enter(p, ferryman.MajorUndone, "")
+	case m.whyDowntimeEnds(st, n) != "":
+		m.enter(p, ferryman.MajorFinishing, m.whyDowntimeEnds(st, n))
+	default:
+		p.wait("major-undo", n.ID(), "writes are blocked while the reserve %s receives the last changes", c.Name(m.Reserve))
+		if !imported {
+			p.attempt(c, st, m.FirstStep)
+		}
+	}
+}

@@ -1,0 +1,201 @@
+package state
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/operation"
+	"ferryman/upgrade"
+)
+
+// This file has the way back from a major upgrade: its reserve, and the undo.
+
+func (a *applier) requireReserve() error {
+	switch m := a.s.Major; {
+	case m.Undecided():
+		return refuse("%s", operation.ExplainMajor(&a.s))
+	case m == nil || !m.IsReserve(m.Reserve):
+		return refuse("no major upgrade has a reserve; an older major version can only be restored from a backup")
+	}
+	return nil
+}
+
+func (a *applier) recordWayBack(lacks string) error {
+	if err := a.requireReserve(); err != nil {
+		return err
+	}
+	switch m := a.s.Major; {
+	case lacks == m.Incomplete:
+		return refuse("the state of the reserve has not changed")
+	case lacks == "":
+		m.IncompleteSince = time.Time{}
+		a.event("major", ferryman.EventWayBackChanged, m.Reserve, 0, false,
+			"the way back to %s is complete again", m.From.Target.Version)
+	case m.Incomplete == "":
+		m.IncompleteSince = a.at
+		a.event("major", ferryman.EventWayBackChanged, m.Reserve, 0, true,
+			"the way back to %s is incomplete: %s", m.From.Target.Version, lacks)
+	}
+	a.s.Major.Incomplete = lacks
+	return nil
+}
+
+// releaseReserve handles `ferryman rollout release-reserve`.
+func (a *applier) releaseReserve() error {
+	if err := a.requireReserve(); err != nil {
+		return err
+	}
+	a.dropReserve("was released", false)
+	return nil
+}
+
+// dropReserve gives the way back up. The reserve's node is then reset and cloned.
+func (a *applier) dropReserve(what string, bad bool) {
+	m := a.s.Major
+	if m.In(ferryman.MajorChecking, ferryman.MajorUndoing) {
+		a.giveUpUndo("the reserve " + what)
+	}
+	a.cancelSteps("the reserve "+what, func(st ferryman.Step) bool {
+		return st.Node == m.Reserve && st.Rule == ferryman.RuleMajor
+	})
+	a.event("major", ferryman.EventReserveReleased, m.Reserve, 0, bad,
+		"the reserve %s %s; only a backup now leads back to %s", a.name(m.Reserve), what, m.From.Target.Version)
+	m.Nodes[m.Reserve] = ferryman.StageObsolete
+	m.Reserve, m.Incomplete, m.IncompleteSince = "", "", time.Time{}
+	a.enterMajorPhase(ferryman.MajorFinishing)
+}
+
+// requestMajorUndo handles `ferryman rollout undo` after a major upgrade. Repeating it changes the
+// consent to data loss.
+func (a *applier) requestMajorUndo(r ferryman.Request) error {
+	if err := a.requireReserve(); err != nil {
+		return err
+	}
+	m := a.s.Major
+	if reserve := a.s.Members[m.Reserve]; reserve.Want == ferryman.WantLeaving {
+		return refuse("the reserve %s is leaving the cluster", reserve.Name)
+	}
+	a.cancelUndoSteps("the undo was requested again")
+	m.Undo, m.Reason = &ferryman.MajorUndo{By: r.By, At: a.at, AcceptLoss: r.AcceptLoss}, ""
+	a.enterMajorPhase(ferryman.MajorChecking)
+	return nil
+}
+
+func (a *applier) cancelUndoSteps(reason string) {
+	ops := []ferryman.Op{ferryman.OpReserveCheck, ferryman.OpMajorFence, ferryman.OpReserveExport, ferryman.OpReserveImport}
+	a.cancelSteps(reason, func(st ferryman.Step) bool { return slices.Contains(ops, st.Op) })
+}
+
+// fenceForUndo begins the downtime of an undo.
+func (a *applier) fenceForUndo() error {
+	m, action := a.s.Major, operation.MajorUndo
+	alone := a.s.NeverServed() || a.s.FencedByFailover()
+	if alone {
+		action.Despite |= operation.Failover | operation.MajorResuming
+	}
+	switch err := a.check(action); {
+	case err != nil:
+		return err
+	case m.Nodes[m.Reserve] != ferryman.StageReserve:
+		return refuse("the reserve is not ready")
+	case alone && !a.s.NeverServed() && !m.Undo.AcceptLoss:
+		return refuse("the primary's last changes may not have reached the reserve")
+	case !alone && (m.Undo.Done != ferryman.OpReserveCheck || len(m.Undo.Losses) > 0 && !m.Undo.AcceptLoss):
+		return refuse("the reserve has not shown that it has all changes")
+	}
+	a.cancelSteps("the major upgrade is being undone", func(st ferryman.Step) bool {
+		return st.Rule == ferryman.RuleMajor || a.targetsPrimary(st) || st.Op.InBackupLane()
+	})
+	a.enterMajorPhaseAtPrimary(ferryman.MajorUndoing)
+	m.Undo.Alone, m.Undo.Done, m.Undo.Losses = alone, "", nil
+	if !alone {
+		m.Fenced, m.Checkpoint, m.Nodes[m.Source] = a.at, ferryman.Place{}, ferryman.StageHalted
+		// The final position of the old version is forgotten, so no late replica can be converted.
+		a.abandonConversions()
+		a.event("major", ferryman.EventMajorFenced, m.Source, 0, false,
+			"stopping the primary %s in order to return to %s", a.name(m.Source), m.From.Target.Version)
+	}
+	return nil
+}
+
+// abandonConversions has the replicas cloned that are still waiting for their conversion.
+func (a *applier) abandonConversions() {
+	m := a.s.Major
+	for id, stage := range m.Nodes {
+		if id != m.Source && (stage == ferryman.StagePrepared || stage == ferryman.StageHalted) {
+			m.Nodes[id] = ferryman.StageObsolete
+		}
+	}
+}
+
+// giveUpUndo stays on the new version, and has its primary started again.
+func (a *applier) giveUpUndo(reason string) {
+	m := a.s.Major
+	a.cancelUndoSteps("the undo was given up")
+	if m.In(ferryman.MajorUndoing) && !m.Undo.Alone {
+		m.Nodes[m.Source] = ferryman.StageReverting
+	}
+	m.Reason = reason
+	a.enterMajorPhase(ferryman.MajorFinishing)
+	a.event("major", ferryman.EventMajorUndone, "", 0, true,
+		"the major upgrade was not undone, and the cluster stays on %s: %s", m.To.Target.Version, reason)
+}
+
+// commitUndo makes the reserve's data the cluster's. All other nodes are reset and cloned.
+func (a *applier) commitUndo() error {
+	m, undo := a.s.Major, a.s.Major.Undo
+	if undo.Done != ferryman.OpReserveImport || len(undo.Losses) > 0 && !undo.AcceptLoss {
+		return refuse("the reserve has not shown that it has all changes")
+	}
+	losses := undo.Losses
+	if undo.Alone && !a.s.NeverServed() {
+		losses = append(slices.Clip(losses), "changes that the failed primary had not sent to the reserve")
+	}
+	reserve, undone, reason := a.s.Members[m.Reserve], a.s.Complete[ferryman.PartDatabase], "undone by "+undo.By
+	a.cancelMajorSteps("the major upgrade was undone")
+	a.cancelBackupSteps("the major upgrade was undone")
+	a.replacePrimary(reserve, "rollout undo", "the major upgrade was undone")
+	m.Nodes = map[ferryman.NodeID]ferryman.MajorStage{}
+	for _, id := range a.s.Superseded {
+		m.Nodes[id] = ferryman.StageObsolete
+	}
+	m.Nodes[reserve.ID], m.Incomplete, m.IncompleteSince = ferryman.StageReturning, "", time.Time{}
+	a.enterMajorPhase(ferryman.MajorUndone)
+
+	// As in any undo, the restart generation is kept, and the desired state stays unmet.
+	m.From.Target.RestartGeneration = undone.Target.RestartGeneration
+	m.From.Target.Parameters = withArchivingOf(m.From.Target.Parameters, undone.Target.Parameters)
+	a.adoptMajorVersion(m.From)
+	a.open()
+	for part, pp := range a.parts(ferryman.PartOpen, ferryman.PartHalted) {
+		if part == ferryman.PartDatabase && pp.RaisesMajor() {
+			pp.Status, pp.Reason, pp.Requested = ferryman.PartReverting, reason, a.at
+		}
+	}
+	a.quarantine(ferryman.PartDatabase, undone, m.From, reason)
+	a.event("major", ferryman.EventMajorUndone, reserve.ID, 0, len(losses) > 0,
+		"the major upgrade was undone, and the cluster returns to %s on %s%s", m.From.Target.Version, reserve.Name,
+		upgrade.Detail(describeLosses(losses)))
+	return nil
+}
+
+// withArchivingOf returns parameters with the archiving that is in effect, which is not the
+// operator's parameter but follows from the backups block.
+func withArchivingOf(parameters, current map[string]string) map[string]string {
+	parameters = maps.Clone(parameters)
+	delete(parameters, ferryman.ParameterArchive)
+	if mode := current[ferryman.ParameterArchive]; mode != "" {
+		return put(parameters, ferryman.ParameterArchive, mode)
+	}
+	return parameters
+}
+
+func describeLosses(losses []string) string {
+	if len(losses) == 0 {
+		return ""
+	}
+	return "data loss, of which the preserved data directories have a copy: " + strings.Join(losses, "; ")
+}

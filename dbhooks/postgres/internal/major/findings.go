@@ -1,0 +1,94 @@
+package major
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/report"
+)
+
+// carriesStatisticsTo is the first version whose pg_upgrade keeps the statistics of columns.
+const carriesStatisticsTo = 18
+
+// judge returns what the primary's catalogs alone say about an upgrade to the given version. members
+// are the addresses of the cluster's own servers.
+func (s survey) judge(to int, members []string) (f ferryman.MajorFindings) {
+	var closed, invalid, idle, logical, outside []string
+	for _, d := range s.Databases {
+		switch {
+		case d.Limit == invalidDatabase:
+			invalid = append(invalid, d.Name)
+		case d.Name == "template0" && d.Open:
+			f.Blockers = append(f.Blockers, "template0 allows connections; run ALTER DATABASE template0 ALLOW_CONNECTIONS false")
+		case d.Name != "template0" && !d.Open:
+			closed = append(closed, d.Name)
+		}
+	}
+	for _, slot := range s.Slots {
+		switch {
+		case !slot.isUsers():
+		case slot.Type != "logical":
+			outside = append(outside, "slot "+slot.Name)
+		case slot.Sender == 0:
+			idle = append(idle, slot.Name+" in database "+slot.Database)
+		default:
+			logical = append(logical, slot.Name)
+		}
+	}
+	for _, name := range s.Senders {
+		if !slices.Contains(members, name) {
+			outside = append(outside, "standby "+name)
+		}
+	}
+	if !s.CanLogIn {
+		f.Blockers = append(f.Blockers, fmt.Sprintf("pg_upgrade must log in as role %s, which initdb created; run "+
+			"ALTER ROLE %[1]s LOGIN (it needs no password)", s.Role))
+	}
+	f.Blockers = slices.Concat(f.Blockers,
+		report.List("pg_upgrade cannot open databases that allow no connections (%s); run ALTER DATABASE with "+
+			"ALLOW_CONNECTIONS true, or drop them", closed),
+		report.List("databases are invalid after an interrupted DROP DATABASE (%s); drop them again", invalid),
+		report.List("transactions are prepared (%s); run COMMIT PREPARED or ROLLBACK PREPARED", s.Prepared),
+		report.List("tablespaces lie in the data directory (%s); move their contents to other tablespaces", s.InPlace),
+		report.List("subscriptions could miss or repeat changes (%s); stop the publisher's writes, drop them, and create "+
+			"them again with copy_data = false after the upgrade", s.Subscriptions),
+		report.List("logical replication slots have no consumer, so their remaining changes would be lost (%s); start "+
+			"the consumers, or drop the slots", idle))
+	f.Risks = report.List("physical replication to servers outside the cluster will end (%s); each needs the new "+
+		"version and a new base backup", outside)
+	f.Notices = report.List("logical replication slots will be drained, and will exist again before the first write (%s)", logical)
+	f.Notices = append(f.Notices, "cumulative statistics, such as those of pg_stat_user_tables and pg_stat_statements, start at zero")
+	if to < carriesStatisticsTo {
+		f.Notices = append(f.Notices, "the planner has only coarse statistics until the rollout is complete")
+	}
+	if s.running["track_commit_timestamp"] == "on" {
+		f.Notices = append(f.Notices, "the commit timestamps of earlier transactions are lost")
+	}
+	return f
+}
+
+// downtime estimates how long writes will be blocked, given how long pg_upgrade took for the schema.
+func (s survey) downtime(rehearsal time.Duration) ferryman.Duration {
+	const (
+		restarts       = 1500 * time.Millisecond
+		perLargeObject = 300 * time.Microsecond // each is restored by statements of its own
+		perTable       = 2 * time.Millisecond   // links, and coarse statistics
+	)
+	total := restarts + rehearsal*5/4
+	for _, d := range s.Databases {
+		total += time.Duration(d.Content.LargeObjects)*perLargeObject + time.Duration(d.Content.Tables)*perTable
+	}
+	return ferryman.Duration(total.Round(100 * time.Millisecond))
+}
+
+// space estimates the free space that a node needs: for two sets of catalogs, for the transaction
+// status files and for WAL. Tables and indexes are not copied.
+func (s survey) space(transactionStatus ferryman.Bytes) ferryman.Bytes {
+	total := 2*transactionStatus + ferryman.Bytes(64+8*s.Segment)<<20
+	for _, d := range s.Databases {
+		total += 3 * d.Content.Catalogs
+	}
+	return total
+}

@@ -1,0 +1,194 @@
+package major
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/pgbackrest"
+	"ferryman/dbhooks/postgres/internal/private"
+	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/serverconf"
+	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+// This file checks that the new version would run on this host. Every node does that.
+
+// checkSettings has the new version read the configuration from all its sources.
+func (t *trial) checkSettings(ctx context.Context) error {
+	to := &t.plan.To
+	config, err := t.settings.NewTrialOf(to.Program, t.Args.Parameters)
+	if config == nil {
+		return errors.Join(errors.New("cannot write a trial configuration to the temporary directory"), err)
+	}
+	defer config.Close()
+	to.Settings = map[string]string{}
+	for _, name := range append(slices.Clone(private.Needed), "session_preload_libraries") {
+		if to.Settings[name], err = config.Show(ctx, name); err != nil {
+			t.block("PostgreSQL %d rejects the configuration: %s; correct that in the named file, or else in "+
+				"database.parameters or with ALTER SYSTEM RESET on each node", to.Major, serverconf.ConfigErrors(err.Error()))
+			return ctx.Err()
+		}
+	}
+	to.Settings["archive_mode"] = "off" // the new version's archive begins with its first backup
+	if t.plan.Logical = t.Args.Major.Reserve; t.plan.Logical && !conf.Sets(t.Args.Parameters, "wal_level") {
+		to.Settings["wal_level"] = "logical"
+	}
+	isLogical := func(s slot) bool { return s.Type == "logical" }
+	if to.Settings["wal_level"] != "logical" && slices.ContainsFunc(t.Slots, isLogical) {
+		t.block("logical replication slots need wal_level logical; keep that parameter, or drop the slots")
+	}
+	cluster, err := dbhooks.ReadClusterInfo(t.cfg.Dir)
+	for _, r := range []*dbhooks.Repository{cluster.Backups, cluster.SecondBackups} {
+		if r == nil {
+			continue
+		}
+		if err := pgbackrest.CheckVersion(ctx, r.Repository, to.Major); err != nil {
+			t.block("%v", err)
+			break
+		}
+	}
+	return err
+}
+
+// initdb creates an empty cluster of one version that matches the real one.
+func (t *trial) initdb(ctx context.Context, side datadir.UpgradeSide, to datadir.Volumes) error {
+	args := append(t.initdbArguments(side.Major), "--pgdata="+to.Data())
+	if dir := to.DirOf(wal.DirName); dir != "" {
+		args = append(args, "--waldir="+dir)
+	}
+	_, err := subprocess.Run(ctx, tool(side, "initdb"), nil, args...)
+	return err
+}
+
+// withEmptyServer calls use with a private server of one version on a new, empty cluster.
+func (t *trial) withEmptyServer(
+	ctx context.Context, side datadir.UpgradeSide, in datadir.Volumes, use func(*private.Server) error,
+) error {
+	if err := t.initdb(ctx, side, in); err != nil {
+		return err
+	}
+	return withServer(ctx, side, in.Data(), t.Role, use, conf.Set("fsync", "off"), conf.Set("archive_mode", "off"))
+}
+
+// withServer calls use with a private server on data.
+func withServer(
+	ctx context.Context, side datadir.UpgradeSide, data, role string, use func(*private.Server) error,
+	options ...conf.Setting,
+) error {
+	config, err := private.NewConfig(side.Major, side.Settings)
+	if err != nil {
+		return err
+	}
+	defer config.Close()
+	server, err := config.Start(ctx, side.Program, data, role, options...)
+	if err != nil {
+		return err
+	}
+	return errors.Join(use(server), server.Stop())
+}
+
+// checkServer starts the new version with the libraries that it is to preload, and has it load those
+// that the databases use.
+func (t *trial) checkServer(ctx context.Context) error {
+	to := t.plan.To
+	perSession := to.Settings["session_preload_libraries"]
+	delete(to.Settings, "session_preload_libraries") // a missing one would fail every login
+	started := false
+	err := t.withEmptyServer(ctx, to, t.spare("empty"), func(server *private.Server) error {
+		started = true
+		c, err := server.Connect(ctx, session.MainDatabase)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		return errors.Join(t.checkLibraries(ctx, c, perSession), t.checkExtensions(ctx, c), t.checkRules(ctx, c, server))
+	})
+	if err != nil && !started && ctx.Err() == nil {
+		t.block("PostgreSQL %d does not start: %s; install the libraries of shared_preload_libraries for that version, "+
+			"and the locales of the databases", to.Major, serverconf.ConfigErrors(err.Error()))
+		return nil
+	}
+	return err
+}
+
+func (t *trial) checkLibraries(ctx context.Context, c *session.Client, perSession string) error {
+	users := map[string][]string{}
+	for _, d := range t.Databases {
+		for _, library := range d.Content.Libraries {
+			users[library] = append(users[library], "database "+d.Name)
+		}
+	}
+	for _, s := range t.Slots {
+		if s.Plugin != "" {
+			users[s.Plugin] = append(users[s.Plugin], "slot "+s.Name)
+		}
+	}
+	for library := range strings.SplitSeq(perSession, ",") {
+		if library = strings.Trim(library, ` "`); library != "" {
+			users[library] = append(users[library], "session_preload_libraries")
+		}
+	}
+	// As in pg_upgrade, shorter names come first: a transform needs its language's library.
+	names := slices.Sorted(maps.Keys(users))
+	slices.SortStableFunc(names, func(a, b string) int { return len(a) - len(b) })
+	for _, library := range names {
+		err := c.Query(ctx, "load "+session.Literal(library), nil)
+		if refusal := session.ServerError(err); refusal != nil {
+			t.block("PostgreSQL %d cannot load library %s, which %s uses: %s; install it for that version",
+				t.plan.To.Major, library, strings.Join(users[library], " and "), refusal.Message)
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (t *trial) checkExtensions(ctx context.Context, c *session.Client) error {
+	var available map[string]string
+	if err := c.Query(ctx, "select json_object_agg(name, default_version) from pg_available_extensions", &available); err != nil {
+		return err
+	}
+	var outdated []string
+	for _, d := range t.Databases {
+		for _, name := range slices.Sorted(maps.Keys(d.Content.Extensions)) {
+			switch now, next := d.Content.Extensions[name], available[name]; {
+			case next == "":
+				t.block("extension %s of database %s is not installed for PostgreSQL %d; install it, or drop the extension",
+					name, d.Name, t.plan.To.Major)
+			case next != now && !t.Standby:
+				outdated = append(outdated, fmt.Sprintf("%s %s to %s in database %s", name, now, next, d.Name))
+			}
+		}
+	}
+	t.found.Notices = append(t.found.Notices, report.List("extensions keep their versions until ALTER EXTENSION "+
+		"UPDATE, which should wait until the reserve is released (%s)", outdated)...)
+	return nil
+}
+
+// checkRules has the new version parse pg_hba.conf, without loading it. Files that it includes are
+// not checked.
+func (t *trial) checkRules(ctx context.Context, c *session.Client, server *private.Server) error {
+	rules, err := os.ReadFile(t.RulesFile)
+	if err != nil {
+		return nil // only the server's unit may be able to read it
+	}
+	var wrong []string
+	if err = os.WriteFile(server.RulesFile(), rules, 0o600); err == nil {
+		err = c.Query(ctx, `select coalesce(json_agg(format('line %s: %s', line_number, error)), '[]') from pg_hba_file_rules
+			where error !~ 'could not open|SSL is disabled' and type is null`, &wrong)
+	}
+	if len(wrong) > 0 {
+		t.block("PostgreSQL %d rejects %s (%s); correct those lines", t.plan.To.Major, t.RulesFile, strings.Join(wrong, "; "))
+	}
+	return err
+}

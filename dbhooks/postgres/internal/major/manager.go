@@ -1,0 +1,149 @@
+package major
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"ferryman"
+	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/archiving"
+	"ferryman/dbhooks/postgres/internal/binaries"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/server"
+	"ferryman/dbhooks/postgres/internal/serverconf"
+	"ferryman/dbhooks/postgres/internal/session"
+)
+
+// Manager runs the operations of major upgrades on one node.
+type Manager struct {
+	cfg       dbhooks.Config
+	condition *report.Condition
+	data      *datadir.Dir
+	programs  *binaries.Set
+	dialer    *session.Dialer
+	settings  *serverconf.Manager
+	archive   *archiving.Manager
+	server    *server.Controller
+
+	// turn is held by the operation that may change files. A cancelled one can outlast its step.
+	turn      chan struct{}
+	rehearsed rehearsal // guarded by turn
+}
+
+// New returns the Manager of one node.
+func New(
+	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, programs *binaries.Set,
+	dialer *session.Dialer, settings *serverconf.Manager, archive *archiving.Manager, server *server.Controller,
+) *Manager {
+	return &Manager{cfg: cfg, condition: condition, data: data, programs: programs, dialer: dialer,
+		settings: settings, archive: archive, server: server, turn: make(chan struct{}, 1)}
+}
+
+// job is one operation.
+type job struct {
+	*Manager
+	dbhooks.MajorJob
+	path   string // the data directory
+	record datadir.Upgrade
+	result ferryman.Result
+}
+
+var operations = map[ferryman.Op]func(*job, context.Context) error{
+	ferryman.OpMajorRehearse: (*job).rehearse,
+	ferryman.OpMajorPrepare:  (*job).prepare,
+	ferryman.OpMajorFence:    (*job).fence,
+	ferryman.OpMajorHalt:     (*job).halt,
+	ferryman.OpMajorConvert:  (*job).convert,
+	ferryman.OpMajorRelink:   (*job).relink,
+	ferryman.OpMajorRevert:   (*job).revert,
+	ferryman.OpMajorActivate: (*job).activate,
+	ferryman.OpMajorReset:    (*job).reset,
+	ferryman.OpMajorClean:    (*job).clean,
+}
+
+// Do runs one operation.
+func (m *Manager) Do(ctx context.Context, op ferryman.Op, in dbhooks.MajorJob) (_ ferryman.Result, err error) {
+	if op == ferryman.OpMajorAnalyze { // it changes no files, and can take hours
+		return ferryman.Result{}, m.analyze(ctx)
+	}
+	run := operations[op]
+	if run == nil {
+		return ferryman.Result{}, fmt.Errorf("%s: %w", op, ferryman.ErrUnsupported)
+	}
+	select {
+	case m.turn <- struct{}{}:
+		defer func() { <-m.turn }()
+	case <-ctx.Done():
+		return ferryman.Result{}, context.Cause(ctx)
+	}
+	if !op.RunsBesideService() {
+		m.data.Operations.RLock()
+		defer m.data.Operations.RUnlock()
+	}
+	j := &job{Manager: m, MajorJob: in}
+	if j.path, err = m.data.Path(); err == nil {
+		j.record, err = m.data.LoadUpgrade()
+	}
+	if err == nil {
+		err = run(j, ctx)
+	}
+	return j.result, err
+}
+
+// Serve sends the converted files to a replica.
+func (m *Manager) Serve(op ferryman.Op, args ferryman.MajorArgs, to io.Writer) error {
+	u, err := m.data.LoadUpgrade()
+	if err != nil {
+		return err
+	}
+	if op != ferryman.OpMajorRelink || u.ID != args.Upgrade || len(u.New) == 0 {
+		return fmt.Errorf("%w: this node has not converted its data in this upgrade", ferryman.ErrConflict)
+	}
+	f, err := os.Open(bundlePath(u))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	_, err = io.Copy(to, f)
+	return err
+}
+
+func (j *job) enter(stage datadir.UpgradeStage) error { return j.data.SaveUpgrade(&j.record, stage) }
+
+// require fails unless this upgrade's record is in one of the stages.
+func (j *job) require(stages ...datadir.UpgradeStage) error {
+	for _, stage := range stages {
+		if j.record.Stage == stage && j.record.ID == j.Args.Major.Upgrade {
+			return nil
+		}
+	}
+	return fmt.Errorf("%w: this node's files are in stage %q of upgrade %d, which does not allow this operation "+
+		"of upgrade %d", ferryman.ErrConflict, j.record.Stage, j.record.ID, j.Args.Major.Upgrade)
+}
+
+// removeSpares removes the upgrade's spare directories, after stopping any server in them. They must
+// hold no part of the database.
+func (j *job) removeSpares(ctx context.Context) (err error) {
+	for _, dir := range j.data.Spares(j.path, datadir.UpgradePrefix) {
+		if fsutil.HasAny(dir, "postmaster.pid") {
+			err = errors.Join(err, postmaster.StopOrKill(ctx, dir))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	for _, dir := range j.data.Spares(j.path, datadir.UpgradePrefix) {
+		err = errors.Join(err, os.RemoveAll(dir))
+	}
+	for _, dir := range append(j.data.UsedVolumes(), j.path) {
+		_ = os.Remove(filepath.Join(dir, datadir.ScratchName)) // fails if it has other contents
+	}
+	return err
+}

@@ -1,0 +1,157 @@
+package major
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/private"
+	"ferryman/dbhooks/postgres/internal/replslot"
+	"ferryman/dbhooks/postgres/internal/session"
+)
+
+// survey is what the running server says about the things that an upgrade depends on.
+type survey struct {
+	Major     int    `json:"major"`
+	Standby   bool   `json:"standby"`
+	Role      string `json:"role"` // the superuser that initdb created
+	CanLogIn  bool   `json:"canLogIn"`
+	Checksums bool   `json:"checksums"`
+	Segment   int    `json:"segment"` // the size of a WAL segment, in MiB
+	RulesFile string `json:"rulesFile"`
+	Template  struct {
+		Encoding  string `json:"encodingName"`
+		Collate   string `json:"datcollate"`
+		Ctype     string `json:"datctype"`
+		Provider  string `json:"datlocprovider"`
+		ICULocale string `json:"daticulocale"` // until PostgreSQL 16
+		Locale    string `json:"datlocale"`
+	} `json:"template"`
+	Databases     []database `json:"databases"`
+	Prepared      []string   `json:"prepared"`
+	Subscriptions []string   `json:"subscriptions"`
+	InPlace       []string   `json:"inPlace"` // tablespaces in the data directory
+	Slots         []slot     `json:"slots"`
+	Senders       []string   `json:"senders"` // the names of the physical standbys
+
+	running map[string]string // the values of private.Needed
+}
+
+type database struct {
+	Name    string `json:"datname"`
+	Open    bool   `json:"datallowconn"`
+	Limit   int    `json:"datconnlimit"`
+	Content content
+}
+
+// invalidDatabase is the connection limit of a database whose DROP DATABASE was interrupted.
+const invalidDatabase = -2
+
+type content struct {
+	Libraries    []string          `json:"libraries"`
+	Extensions   map[string]string `json:"extensions"` // versions, by name
+	Tables       int               `json:"tables"`
+	LargeObjects int               `json:"largeObjects"`
+	Catalogs     ferryman.Bytes    `json:"catalogs"`
+}
+
+type slot struct {
+	datadir.UpgradeSlot
+	Type   string `json:"slot_type"`
+	Sender int    `json:"active_pid"`
+	Status string `json:"wal_status"`
+}
+
+// isUsers reports whether somebody other than the engine consumes s.
+func (s slot) isUsers() bool { return !replslot.OwnName.MatchString(s.Name) }
+
+const slotsQuery = `select coalesce(json_agg(s order by slot_name), '[]') from pg_replication_slots s where not temporary`
+
+const surveyQuery = `select json_build_object(
+	'major', current_setting('server_version_num')::int / 10000,
+	'standby', pg_is_in_recovery(),
+	'role', (select rolname from pg_authid where oid = 10),
+	'canLogIn', (select rolcanlogin and rolsuper from pg_authid where oid = 10),
+	'checksums', current_setting('data_checksums')::bool,
+	'segment', pg_size_bytes(current_setting('wal_segment_size')) >> 20,
+	'rulesFile', current_setting('hba_file'),
+	'template', (select to_jsonb(d) || jsonb_build_object('encodingName', pg_encoding_to_char(encoding))
+		from pg_database d where datname = 'template0'),
+	'databases', (select json_agg(d order by datname) from (select datname, datallowconn, datconnlimit from pg_database) d),
+	'prepared', (select json_agg(format('%L in database %s', gid, database)) from pg_prepared_xacts
+		where prepared < now() - interval '10 s'),
+	'subscriptions', (select json_agg(format('%s in database %s', subname, datname))
+		from pg_subscription join pg_database d on d.oid = subdbid),
+	'inPlace', (select json_agg(spcname) from pg_tablespace where pg_tablespace_location(oid) ~ '^[^/]'),
+	'slots', (` + slotsQuery + `),
+	'senders', (select json_agg(distinct application_name) from pg_stat_replication r where state <> 'startup' and
+		not exists (select from pg_replication_slots where active_pid = r.pid and slot_type = 'logical')))`
+
+const contentQuery = `select json_build_object(
+	'libraries', (select json_agg(distinct probin) from pg_proc where prolang = 13 and probin is not null and oid >= 16384),
+	'extensions', (select json_object_agg(extname, extversion) from pg_extension),
+	'tables', (select count(*) from pg_class where relkind in ('r', 'm') and oid >= 16384),
+	'largeObjects', (select count(*) from pg_largeobject_metadata),
+	'catalogs', (select sum(relpages)::int8 * current_setting('block_size')::int from pg_class
+		where oid < 16384 and relname !~ '^pg_largeobject'))`
+
+func (m *Manager) takeSurvey(ctx context.Context) (s survey, err error) {
+	c, err := m.dialer.DialLocal(ctx)
+	if err != nil {
+		return s, err
+	}
+	defer c.Close()
+	if err := c.Query(ctx, surveyQuery, &s); err != nil {
+		return s, err
+	}
+	if s.running, err = c.Settings(ctx, private.Needed); err != nil {
+		return s, err
+	}
+	for i, d := range s.Databases {
+		if !d.Open || d.Limit == invalidDatabase {
+			continue
+		}
+		if err := m.query(ctx, d.Name, contentQuery, &s.Databases[i].Content); err != nil {
+			return s, fmt.Errorf("database %s: %w", d.Name, err)
+		}
+	}
+	return s, nil
+}
+
+// query runs statements in one database of the local server.
+func (m *Manager) query(ctx context.Context, database, sql string, v any) error {
+	c, err := m.dialer.DialDatabase(ctx, m.dialer.LocalAddress(), database)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return c.Query(ctx, sql, v)
+}
+
+// logicalSlots returns the logical slots of the server behind c.
+func logicalSlots(ctx context.Context, c *session.Client) (all []slot, err error) {
+	err = c.Query(ctx, slotsQuery, &all)
+	return slices.DeleteFunc(all, func(s slot) bool { return s.Type != "logical" }), err
+}
+
+// initdbArguments returns the options that give a new cluster what pg_upgrade requires to be equal.
+func (s survey) initdbArguments(major int) []string {
+	t := s.Template
+	args := []string{"--no-sync", "--auth=trust", "--username=" + s.Role, "--encoding=" + t.Encoding,
+		"--locale=C", "--lc-collate=" + t.Collate, "--lc-ctype=" + t.Ctype, fmt.Sprint("--wal-segsize=", s.Segment)}
+	switch t.Provider {
+	case "i":
+		args = append(args, "--locale-provider=icu", "--icu-locale="+t.ICULocale+t.Locale)
+	case "b":
+		args = append(args, "--locale-provider=builtin", "--builtin-locale="+t.Locale)
+	}
+	const checksumsByDefault = 18
+	if s.Checksums {
+		args = append(args, "--data-checksums")
+	} else if major >= checksumsByDefault {
+		args = append(args, "--no-data-checksums")
+	}
+	return args
+}

@@ -1,0 +1,88 @@
+package private
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"ferryman/dbhooks/postgres/internal/conf"
+)
+
+// Port only names the socket. It is pg_upgrade's default.
+const Port = "50432"
+
+// Needed are the settings that a private server takes from the real one, because the data or their
+// standbys depend on them.
+var Needed = append([]string{
+	"shared_preload_libraries", "dynamic_library_path", "wal_level", "wal_log_hints", "wal_keep_size",
+	"track_commit_timestamp", "max_replication_slots", "archive_mode",
+}, conf.Limits...)
+
+// Config is a temporary directory with the configuration, socket and log of a private server.
+type Config struct {
+	Dir     string
+	sockets string
+	major   int
+}
+
+// NewConfig writes the configuration for a server of the given major version.
+func NewConfig(major int, settings map[string]string) (*Config, error) {
+	dir, err := os.MkdirTemp("", "ferryman-private-")
+	if err != nil {
+		return nil, err
+	}
+	var text []byte
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		text = fmt.Appendln(text, conf.Set(name, settings[name]))
+	}
+	c := &Config{dir, dir, major}
+	err = errors.Join(os.WriteFile(filepath.Join(dir, "postgresql.conf"), text, 0o600),
+		os.WriteFile(c.RulesFile(), []byte("local all all trust\n"), 0o600),
+		os.WriteFile(filepath.Join(dir, "pg_ident.conf"), nil, 0o600))
+	if err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// Close removes the directory.
+func (c *Config) Close() { _ = os.RemoveAll(c.Dir) }
+
+// ShareSocket puts the socket in other's directory, for pg_upgrade, which runs one server at a time.
+func (c *Config) ShareSocket(other *Config) { c.sockets = other.Dir }
+
+// RulesFile returns the path of the server's pg_hba.conf.
+func (c *Config) RulesFile() string { return filepath.Join(c.Dir, "pg_hba.conf") }
+
+// Arguments returns the server's options. They override postgresql.auto.conf, which every server
+// reads. No value has a space, so that they pass through pg_upgrade and pg_ctl.
+func (c *Config) Arguments() []string {
+	all := []conf.Setting{
+		conf.Set("config_file", filepath.Join(c.Dir, "postgresql.conf")), conf.Set("hba_file", c.RulesFile()),
+		conf.Set("ident_file", filepath.Join(c.Dir, "pg_ident.conf")), conf.Set("unix_socket_directories", c.sockets),
+		conf.Set("port", Port), conf.Set("listen_addresses", ""), conf.Set("ssl", "off"),
+		conf.Set("logging_collector", "off"), conf.Set("log_destination", "stderr"), conf.Set("lc_messages", "C"),
+		conf.Set("log_statement", "none"), conf.Set("shared_buffers", "128MB"), conf.Set("huge_pages", "off"),
+		conf.Set("max_worker_processes", "0"), conf.Set("autovacuum", "off"), conf.Set(conf.StandbyNames, ""),
+		conf.Set("max_slot_wal_keep_size", "-1"), conf.Set("default_transaction_read_only", "off"),
+		// With archive_mode on and no command, WAL is kept for the real server to archive.
+		conf.Set("archive_command", ""), conf.Set(conf.RestoreSetting, ""), conf.Set("primary_conninfo", ""),
+	}
+	if c.major >= 15 {
+		all = append(all, conf.Set("archive_library", ""))
+	}
+	return conf.AsArguments(all)
+}
+
+// sessionOptions override what ALTER ROLE and ALTER DATABASE have set.
+const sessionOptions = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 " +
+	"-c default_transaction_read_only=off -c role=none"
+
+// Environment returns the variables with which PostgreSQL's programs connect to the server.
+func (c *Config) Environment(role string) []string {
+	return []string{"PGHOST=" + c.Dir, "PGPORT=" + Port, "PGUSER=" + role, "PGOPTIONS=" + sessionOptions}
+}
