@@ -128,6 +128,10 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		beginMajor(c, p)
 		return
 	}
+	if r.Part == ferryman.PartDatabase && c.State.Converted(r.PartProgress) && whyMajorUnfinished(c) != nil {
+		p.add(whyMajorUnfinished(c)) // a node that is merely starting needs no update
+		return
+	}
 	if why := whyOutOfReach(c, r); why != "" {
 		movePart(p, r, ferryman.PartHalted, why)
 		return
@@ -233,11 +237,6 @@ func finishPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 }
 
 func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
-	if c.State.Converted(r.PartProgress) && r.Part == ferryman.PartDatabase {
-		if w := whyMajorUnfinished(c); w != nil {
-			return w
-		}
-	}
 	if r.Part == ferryman.PartDatabase && c.HasRoles() && (r.First || len(r.Carried) > 0) {
 		if why := c.WhyNotSettled(); why != "" {
 			return wait("topology", "", "the rollout of %s will be complete when all services are ready: %s",

@@ -79,6 +79,12 @@ func (e PostgresEngine) Prepare(ctx context.Context, dir, _ string) error {
 	return nil
 }
 
+// AddRelease offers this server in the artefacts of a cluster that runs another one, and returns its
+// version.
+func (e PostgresEngine) AddRelease(ctx context.Context, c *Cluster) (version string, err error) {
+	return e.version, e.archive(ctx, filepath.Join(c.Dir, "artefacts"), e.version, false)
+}
+
 // archive packs the server with its libraries and shared files, which it finds relative to its
 // executable.
 func (e PostgresEngine) archive(ctx context.Context, dir, version string, broken bool) error {

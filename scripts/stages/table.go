@@ -345,6 +345,10 @@ var table = []stage{
 	{name: "Valkey 9.1", share: 7, seconds: 110, cpu: 82, suite: redisEngine,
 		skip: ".*BetweenBuilds .*AcrossReleases", needs: "redis-releases redis-newer redis-conda=valkey-9.1.0"},
 
+	// Major upgrades.
+	{name: "PostgreSQL major upgrade", share: 1, seconds: 120, suite: e2eAsNobody, tests: "MajorUpgrade",
+		needs: "postgresql=17 pgbackrest=17"},
+
 	// Benchmarks, soak tests and longer variants.
 	{name: "fuzz", tier: manual, seconds: 420, script: "scripts/fuzz"},
 	{name: "large search", tier: manual, seconds: 550, cpu: 993, suite: search, flags: "-search.bound=3"},

@@ -1,0 +1,210 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+// upgrading is a cluster on the host's PostgreSQL that is offered the newer one in POSTGRES_SERVER.
+type upgrading struct {
+	backedUp
+	old, next string // the versions
+	bin       string // the newer version's programs
+}
+
+// newUpgrading forms a cluster with automatic failover, and begins to write to it. configure may
+// change the first desired state. configuration is added to that of each agent.
+func newUpgrading(t *testing.T, configuration string, configure func(*ferryman.Document)) upgrading {
+	t.Helper()
+	program, err := filepath.EvalSymlinks(os.Getenv("POSTGRES_SERVER"))
+	old, missing := sandbox.NewPostgresEngine()
+	if err = errors.Join(err, missing); err != nil || filepath.Base(program) != "postgres" {
+		t.Skipf("needs a newer server in POSTGRES_SERVER (%v); scripts/lab/test runs this", err)
+	}
+	newer, err := sandbox.NewPostgresEngineAt(program)
+	if err != nil {
+		t.Fatal(err)
+	}
+	configuration += backOnDisk + fmt.Sprintf("backups: {secrets_dir: %q}\n", t.TempDir())
+	c := upgrading{backedUp: backedUp{newCompanyOf(t, old, configuration)}, bin: filepath.Dir(program)}
+	if c.next, err = newer.(sandbox.PostgresEngine).AddRelease(t.Context(), c.Cluster); err == nil {
+		err = c.Cluster.Serve(t.Context())
+	}
+	if err == nil {
+		c.Doc, err = c.Cluster.FirstDocument()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.old, c.Doc.Database.Failover = c.Doc.Database.Version, harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.Doc.Rollout = ferryman.Policy{Canary: new(0), MinHealthy: ferryman.Duration(100 * time.Millisecond)}
+	if configure != nil {
+		configure(&c.Doc)
+	}
+	c.change(t)
+	c.until(t, "the cluster forms", c.runs(c.old))
+	c.sql(t, "postgres", "create extension amcheck")
+	c.Writer.Start(t.Context(), "test")
+	c.write(t)
+	return c
+}
+
+// runs returns a condition that holds when no work is left, and all nodes but the reserve run version.
+func (c upgrading) runs(version string) func(ferryman.Report) error {
+	return func(r ferryman.Report) error {
+		s := r.State
+		switch {
+		case s.Accepted == nil || s.Accepted.Document.Generation != c.Doc.Generation || s.Stale() || s.Rollout.Open():
+			return errors.New("a rollout is pending")
+		case s.Major.Open() && !s.Major.In(ferryman.MajorReversible):
+			return fmt.Errorf("the major upgrade is in phase %s", s.Major.Phase)
+		case len(s.Members) != c.Doc.Nodes:
+			return fmt.Errorf("the cluster has %d nodes", len(s.Members))
+		}
+		return serves(r, version)
+	}
+}
+
+// serves returns an error unless the primary is writable and all nodes but the reserve follow it.
+func serves(r ferryman.Report, version string) error {
+	s := r.State
+	for id, m := range s.Members {
+		svc, _ := r.View.Nodes[id].Status.Service(s.Primary.Slot)
+		switch in := svc.Instance; {
+		case !r.View.Nodes[id].Reachable:
+			return fmt.Errorf("%s is unreachable", m.Name)
+		case s.Major.IsReserve(id):
+		case s.Major != nil && s.Major.Nodes[id] != "":
+			return fmt.Errorf("%s is in stage %s", m.Name, s.Major.Nodes[id])
+		case in.Version != version || !in.Writable && !in.Streaming || in.Writable != (id == s.Primary.Node):
+			return fmt.Errorf("%s runs %q: %s", m.Name, in.Version, in.Reason)
+		}
+	}
+	if s.Switchover != nil || s.Failover != nil || s.Primary.History == "" {
+		return errors.New("the primary is changing")
+	}
+	return nil
+}
+
+// raise publishes the newer version.
+func (c upgrading) raise(t *testing.T) {
+	t.Helper()
+	c.release(t, c.next)
+	c.change(t)
+}
+
+// awaitPhase waits until the major upgrade that follows the given event is in one of the phases. A
+// failure that is not among them fails the test.
+func (c upgrading) awaitPhase(t *testing.T, after uint64, phases ...ferryman.MajorPhase) ferryman.Report {
+	t.Helper()
+	return c.until(t, fmt.Sprint("the major upgrade reaches ", phases), func(r ferryman.Report) error {
+		switch m := r.State.Major; {
+		case m == nil || m.ID <= after:
+			return errors.New("it has not begun")
+		case m.In(phases...):
+			return nil
+		case m.In(ferryman.MajorFailed):
+			t.Fatalf("the major upgrade failed: %s\n%s", m.Reason, harness.EventLog(r))
+		}
+		return fmt.Errorf("it is in phase %s", r.State.Major.Phase)
+	})
+}
+
+// upgrade publishes the newer version, approves it and waits until the rollout is complete.
+func (c upgrading) upgrade(t *testing.T) ferryman.Report {
+	t.Helper()
+	before := c.report(t).State.LastEvent
+	c.raise(t)
+	c.awaitPhase(t, before, ferryman.MajorRehearsed)
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestContinue, By: "a test"})
+	c.awaitPhase(t, before, ferryman.MajorReversible, ferryman.MajorComplete)
+	return c.until(t, "all nodes run the new version", c.runs(c.next))
+}
+
+func (c upgrading) report(t *testing.T) ferryman.Report {
+	t.Helper()
+	return c.until(t, "a report", func(ferryman.Report) error { return nil })
+}
+
+// sql runs statements in a database of the primary; see querySQL.
+func (c upgrading) sql(t *testing.T, database, sql string) string {
+	t.Helper()
+	r := c.report(t)
+	value, err := querySQL(t, databaseOf(r, r.State.Primary.Node), database, sql)
+	if err != nil {
+		t.Fatalf("%s: %v", sql, err)
+	}
+	return value
+}
+
+// querySQL returns the first value of the last statement's result, if there is one.
+func querySQL(t *testing.T, address, database, sql string) (string, error) {
+	cfg, err := pgconn.ParseConfig("postgres://postgres@" + address)
+	if err != nil {
+		return "", err
+	}
+	cfg.Password, cfg.Database = sandbox.PostgresPassword, database
+	conn, err := pgconn.ConnectConfig(t.Context(), cfg)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close(t.Context())
+	results, err := conn.Exec(t.Context(), sql).ReadAll()
+	if err != nil || len(results) == 0 || len(results[len(results)-1].Rows) == 0 {
+		return "", err
+	}
+	return string(results[len(results)-1].Rows[0][0]), nil
+}
+
+// program returns a command of the newer version that connects to the server at address.
+func (c upgrading) program(t *testing.T, address, name string, args ...string) *exec.Cmd {
+	host, port, _ := net.SplitHostPort(address)
+	cmd := exec.CommandContext(t.Context(), filepath.Join(c.bin, name), args...)
+	cmd.Env = []string{"PGHOST=" + host, "PGPORT=" + port, "PGUSER=postgres", "PGPASSWORD=" + sandbox.PostgresPassword}
+	return cmd
+}
+
+// checkRows verifies, on every node but the reserve, that each write that has been acknowledged so far
+// is there, and that the tables and indexes are sound.
+func (c upgrading) checkRows(t *testing.T) {
+	t.Helper()
+	c.write(t)
+	acknowledged, _, _ := c.Writer.Seen("")
+	keys := make([]string, acknowledged)
+	for i := range keys {
+		keys[i] = sandbox.Key(i)
+	}
+	r := c.report(t)
+	for id, m := range r.State.Members {
+		if r.State.Major.IsReserve(id) || r.State.Settings(id).ApplyDelay > 0 {
+			continue
+		}
+		harness.Eventually(t, m.Name+" has all acknowledged writes", func() error {
+			found, err := c.Cluster.Engine.Read(t.Context(), databaseOf(r, id), keys)
+			for i, key := range keys {
+				if err == nil && found[key] != sandbox.Value(i) {
+					err = fmt.Errorf("%s is %q\n%s", key, found[key], harness.EventLog(r))
+				}
+			}
+			return err
+		})
+		check := c.program(t, databaseOf(r, id), "pg_amcheck", "--heapallindexed", "postgres")
+		if out, err := check.CombinedOutput(); err != nil {
+			t.Errorf("pg_amcheck on %s: %v: %s", m.Name, err, out)
+		}
+	}
+}
