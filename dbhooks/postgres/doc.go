@@ -34,8 +34,10 @@
 //
 //   - Helpers: fsutil, report, option and subprocess.
 //   - Formats and rules: wal, control, conf, hba, replslot and pgbackrest.
-//   - The local server: postmaster, datadir, binaries, session, monitor and serverconf.
-//   - Operations: access, archiving, server, repair, replication, backup, standby and preflight.
+//   - The local server: postmaster, datadir, binaries, session, monitor, serverconf and
+//     private.
+//   - Operations: access, archiving, server, repair, replication, backup, standby, preflight,
+//     reserve and major.
 //
 // Each component guards its own state. They share one lock, datadir.Dir.Operations.
 package postgres
