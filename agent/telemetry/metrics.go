@@ -32,7 +32,7 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 		return
 	}
 	p.own(f, g.self)
-	p.services(f.Status, g.self.Node)
+	p.services(f.Status, g.self.Node, f.State.Major.IsReserve(g.self.ID))
 	if f.Report != nil {
 		p.led(*f.Report)
 	}
@@ -116,7 +116,7 @@ func (p *page) own(f Facts, self Self) {
 }
 
 // services adds the metrics of the local databases.
-func (p *page) services(s ferryman.NodeStatus, node string) {
+func (p *page) services(s ferryman.NodeStatus, node string, reserve bool) {
 	for _, svc := range s.Services {
 		if svc.Spare && !svc.Up() {
 			continue
@@ -126,9 +126,13 @@ func (p *page) services(s ferryman.NodeStatus, node string) {
 		ok, _ := ferryman.NodeStatus{Services: []ferryman.ServiceStatus{svc}}.Healthy()
 		p.of(node, "database_healthy", "Whether the database is running and passes its local health check.",
 			truth(ok), "slot", slot)
+		if reserve { // neither a primary nor a replica, whatever its server says
+			in.Role, in.Writable = "", false
+		} else {
+			p.of(node, "database_streaming", "Whether the replica is streaming from the primary.", truth(in.Streaming), "slot", slot)
+			p.of(node, "database_lag_bytes", "Replication lag as reported by the replica.", float64(in.Lag), "slot", slot)
+		}
 		p.of(node, "database_writable", "Whether the database accepts writes.", truth(in.Running && in.Writable), "slot", slot)
-		p.of(node, "database_streaming", "Whether the replica is streaming from the primary.", truth(in.Streaming), "slot", slot)
-		p.of(node, "database_lag_bytes", "Replication lag as reported by the replica.", float64(in.Lag), "slot", slot)
 		p.of(node, "database_unobservable", "Whether the database is running but cannot be queried.",
 			truth(in.Unobservable != ""), "slot", slot)
 		p.of(node, "database_warnings", "Number of warnings that `ferryman status` shows for the database.",
@@ -149,6 +153,7 @@ func (p *page) led(r ferryman.Report) {
 	p.document(r)
 	p.failover(r.State)
 	p.rollout(r.State)
+	p.major(r)
 	p.backups(r)
 	p.nodes(r)
 	p.topology(r)
@@ -218,6 +223,9 @@ func (p *page) rollout(s ferryman.State) {
 	p.all("rollout_open", "Whether the latest rollout is unfinished.", truth(r.Open()))
 	for _, part := range ferryman.Parts {
 		pp := r.Parts[part]
+		if m := s.Major; part == ferryman.PartDatabase && r.Open() && m.Open() { // it updates no node in turn
+			pp.Progress = slices.MaxFunc([]time.Time{pp.Progress, m.Since, m.Approved}, time.Time.Compare)
+		}
 		for _, status := range []ferryman.PartStatus{ferryman.PartOpen, ferryman.PartReverting,
 			ferryman.PartHalted, ferryman.PartComplete, ferryman.PartReverted, ferryman.PartSuperseded} {
 			p.all("rollout_status", "Status of the latest rollout's agent and database updates: 1 for "+
@@ -225,8 +233,8 @@ func (p *page) rollout(s ferryman.State) {
 		}
 		p.all("rollout_carried_nodes", "Number of nodes that the rollout has updated.",
 			float64(len(pp.Carried)), "part", string(part))
-		p.all("rollout_progress_timestamp_seconds", "When the rollout last made progress (began, or "+
-			"updated a node), in Unix time; one series each for agents and database.", unix(pp.Progress), "part", string(part))
+		p.all("rollout_progress_timestamp_seconds", "When the rollout last made progress (began, updated a "+
+			"node, or entered a phase of a major upgrade), in Unix time; one series each for agents and database.", unix(pp.Progress), "part", string(part))
 	}
 	for id, passage := range r.Passages {
 		p.of(name(id), "rollout_passage", "1 while the rollout is updating the node; otherwise absent.", 1,
@@ -249,7 +257,7 @@ func (p *page) nodes(r ferryman.Report) {
 		p.of(m.Name, "node_up", "Whether the Raft leader can reach the node's agent.", truth(v.Reachable))
 		p.of(m.Name, "node_caught_up", "Whether the node has caught up with the Raft log.", truth(v.CaughtUp))
 		svc, _ := v.Status.Service(s.Primary.Slot)
-		if lag, ok := r.Lag(svc); ok && v.Reachable && id != s.Primary.Node {
+		if lag, ok := r.Lag(svc); ok && v.Reachable && id != s.Primary.Node && !s.Major.Holds(id) {
 			p.of(m.Name, "replication_lag_bytes", "Number of bytes by which the replica is behind the primary.", float64(lag))
 		}
 		p.of(m.Name, "node_voter", "Whether the node is a Raft voter.", truth(r.View.Raft[id] == ferryman.Voter))

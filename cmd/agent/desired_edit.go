@@ -77,11 +77,11 @@ func (e *desiredEditor) open(c *cobra.Command, change func() error) error {
 		if e.before, err = e.report(c, client); err != nil {
 			return err
 		}
-		if err := change(); err != nil {
-			// A file error here must not be explained as an error of the agent's socket.
-			return exitStatus{exitCode(err), err}
+		if err = change(); err == nil || errors.Is(err, errAwaitsApproval) {
+			return err
 		}
-		return nil
+		// A file error here must not be explained as an error of the agent's socket.
+		return exitStatus{exitCode(err), err}
 	})
 }
 
@@ -166,8 +166,8 @@ func (e *desiredEditor) editDraft(draft edit.Draft, original []byte) error {
 	}
 }
 
-// review validates the edited text, raises its generation if needed, and prints the changes.
-func (e *desiredEditor) review(edited []byte, name string) ([]byte, ferryman.Document, error) {
+// renumber validates the edited text, and raises its generation if needed.
+func (e *desiredEditor) renumber(edited []byte, name string) ([]byte, ferryman.Document, error) {
 	doc, err := source.Parse(edited, name)
 	if err != nil {
 		return nil, doc, err
@@ -183,6 +183,15 @@ func (e *desiredEditor) review(edited []byte, name string) ([]byte, ferryman.Doc
 			}
 		}
 	}
+	return edited, doc, nil
+}
+
+// review is renumber, and also prints the changes.
+func (e *desiredEditor) review(edited []byte, name string) ([]byte, ferryman.Document, error) {
+	edited, doc, err := e.renumber(edited, name)
+	if err != nil {
+		return nil, doc, err
+	}
 	p, err := preview.New(e.before, doc, nil)
 	if err != nil {
 		return nil, doc, err
@@ -197,7 +206,7 @@ func (e *desiredEditor) review(edited []byte, name string) ([]byte, ferryman.Doc
 var errOvertaken = fmt.Errorf("%w: the desired state changed while you were editing; run the command again",
 	ferryman.ErrConflict)
 
-// publish saves the edited text and waits until the cluster has accepted it.
+// publish writes the edited text to --out, or has it confirmed and saves it.
 func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
 	if e.out != "" {
 		err := edit.Save(e.out, edited)
@@ -209,6 +218,16 @@ func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
 	if !e.yes && !agreed(e.cmd, "Apply these changes?") {
 		return errDeclined
 	}
+	if err := e.save(edited, doc); err != nil {
+		return err
+	}
+	say(e.cmd, "desired state generation %d is active; `ferryman rollout status --watch` shows the "+
+		"progress of its rollout", e.published)
+	return nil
+}
+
+// save replaces source.file with the edited text, and waits until the cluster has accepted it.
+func (e *desiredEditor) save(edited []byte, doc ferryman.Document) error {
 	now, err := e.report(e.cmd, e.client)
 	if err != nil {
 		return err
@@ -240,8 +259,6 @@ func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
 		return fmt.Errorf("file %s was saved, but the cluster has not accepted it and keeps the previous desired state: %w; see `ferryman status`", e.path, err)
 	}
 	e.published = after.State.Accepted.Document.Generation
-	say(e.cmd, "desired state generation %d is active; `ferryman rollout status --watch` shows the "+
-		"progress of its rollout", e.published)
 	return nil
 }
 

@@ -43,7 +43,8 @@ func exitStatuses() []exitDescription {
 		{exitUsage, "the command line, configuration or desired state is invalid; nothing was done"},
 		{exitUnreachable, "the agent or the Raft leader is unreachable"},
 		{exitRefused, "the cluster refused the request; nothing was changed"},
-		{exitPending, "--check only: the command would change something; nothing was changed"},
+		{exitPending, "with --check, the command would change something, but nothing was changed. `upgrade` and " +
+			"`rollout status --watch`: a major upgrade is rehearsed and needs approval"},
 		{exitRestart, "`ferryman agent` only: the supervisor should restart the agent"},
 		{exitStay, "`ferryman agent` only: do not restart the agent; " +
 			"its node left the cluster or an operator ran `ferryman stop`"},

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -53,6 +54,9 @@ repeat. To remove only one node from a managed cluster, use ` + "`ferryman leave
 				return nil
 			}
 			if !b.Begun() {
+				if err := refuseDuringMajor(c, k); err != nil {
+					return err
+				}
 				fmt.Fprintln(c.OutOrStdout(), "On all nodes:\n  - pause Ferryman: no failover, fencing, repair or backup")
 			}
 			b.Print()
@@ -138,6 +142,35 @@ func findHolds(ctx context.Context, b *setup.HandBack) error {
 	return err
 }
 
+// refuseDuringMajor applies checkNoMajorUpgrade to the local agent's state. pauseForGood deals with
+// an agent that does not respond.
+func refuseDuringMajor(c *cobra.Command, k console) error {
+	var local rpc.LocalReport
+	_ = k.call(c, func(ctx context.Context, client *rpc.ControlClient) (err error) {
+		local, err = client.Local(ctx)
+		return err
+	})
+	return checkNoMajorUpgrade(local.State)
+}
+
+// checkNoMajorUpgrade refuses a hand-back that would leave a database stopped, or on another major
+// version than the primary.
+func checkNoMajorUpgrade(s ferryman.State) error {
+	m, why := s.Major, ""
+	switch {
+	case m.Undecided():
+		why = "a major upgrade is in progress; wait for it, or run `ferryman rollout abort` to cancel it"
+	case m != nil && m.IsReserve(m.Reserve):
+		why = s.NodeName(m.Reserve) + " is the reserve of a major upgrade; run `ferryman rollout release-reserve`, " +
+			"and wait until it is a replica again"
+	case m.Open() || slices.ContainsFunc(slices.Collect(maps.Keys(s.Members)), m.Holds):
+		why = "a major upgrade has not ended on all nodes; `ferryman status` shows what it is waiting for"
+	default:
+		return nil
+	}
+	return fmt.Errorf("%w: %s", ferryman.ErrRefused, why)
+}
+
 // pauseForGood returns once no agent will fail over, fence or repair. The first host waits until
 // every node has confirmed a pause, and records that as a freeze, which also forbids a resume. The
 // others find the freeze in their own copy of the state, and so need no quorum.
@@ -145,7 +178,11 @@ func pauseForGood(c *cobra.Command, k console, b *setup.HandBack, force bool) er
 	err := k.with(c, func(client *rpc.ControlClient) error {
 		ctx, cancel := context.WithTimeout(c.Context(), k.timeout)
 		defer cancel()
-		if local, err := client.Local(ctx); err != nil || isHandingBack(local.State) {
+		local, err := client.Local(ctx)
+		if err != nil || isHandingBack(local.State) {
+			return err
+		}
+		if err := checkNoMajorUpgrade(local.State); err != nil { // one may have begun during the question
 			return err
 		}
 		// After the freeze, nothing could repair the primary.

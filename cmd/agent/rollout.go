@@ -24,13 +24,13 @@ func rolloutCommand() *cobra.Command {
 			said: "the rollout is resumed"}.command(),
 		requestCommand{kind: ferryman.RequestContinue, deferrable: true, use: "continue",
 			short: "Continue a waiting rollout: skip the canary's observation time, give confirmation, " +
-				"or retry after a halt",
+				"approve a major upgrade, or retry after a halt",
 			said: "the rollout continues; see `ferryman rollout status --watch`"}.command(),
 		requestCommand{kind: ferryman.RequestAbort, deferrable: true, use: "abort",
 			short: "Abort the rollout and roll back to the last fully deployed version",
 			said:  "the rollout is being rolled back; see `ferryman rollout status --watch`"}.command(),
-		requestCommand{kind: ferryman.RequestUndo, deferrable: true, use: "undo", short: "Roll back the last completed rollout and quarantine its release",
-			said: "the last rollout is being undone; see `ferryman rollout status --watch`"}.command(),
+		undoCommand(),
+		releaseReserveCommand(),
 		historyCommand(),
 		requestCommand{kind: ferryman.RequestLift, use: "lift RELEASE",
 			short: "Take a release, such as redis/7.0.15, out of quarantine", args: cobra.ExactArgs(1),
@@ -48,7 +48,8 @@ func rolloutStatusCommand() *cobra.Command {
 
 With --watch, the command exits with 0 when the rollout completes, and with 1 if it
 is rolled back, superseded or halted. For a database with roles, it also waits
-until services have been added or removed, and for backups.bootstrap.
+until services have been added or removed, and for backups.bootstrap. It exits with
+5 once a major upgrade is rehearsed and needs approval.
 
 Just after you publish a desired state, the latest rollout is still the previous
 one. Use --generation or --file to wait for the new rollout and its result. The
@@ -109,9 +110,11 @@ func rolloutData(r ferryman.Report) any {
 		Quarantined map[string]ferryman.Quarantine `json:"quarantined,omitempty"`
 		Steps       []ferryman.Step                `json:"steps"`
 		Waits       []ferryman.Wait                `json:"waits"`
+		Major       *ferryman.MajorUpgrade         `json:"major,omitempty"`
+		WayBack     *ferryman.WayBack              `json:"wayBack,omitempty"`
 	}{r.State.Rollout, r.State.Stale(), r.State.Paused, r.State.Frozen, r.State.Quarantined,
 		slices.DeleteFunc(append([]ferryman.Step{}, r.State.Ledger...), func(s ferryman.Step) bool { return !s.Open() }),
-		append([]ferryman.Wait{}, r.Decision.Waits...)}
+		append([]ferryman.Wait{}, r.Decision.Waits...), r.State.Major, r.WayBack()}
 }
 
 // watchedRollout is the rollout that --watch follows: that of a given generation, or the first one
@@ -133,6 +136,9 @@ type watchedRollout struct {
 	started bool // the generation's rollout has been seen
 	// restoring is set from when backups.bootstrap is seen to be pending until clients can write.
 	restoring bool
+	// unapproved is set if the last report had a major upgrade that needs approval, and undoing once
+	// one has been seen being undone.
+	unapproved, undoing bool
 }
 
 // settleTime allows for the api-server's scan of its files, the leader's fetch and its report.
@@ -198,6 +204,9 @@ func (w *watchedRollout) done(r ferryman.Report) (bool, error) {
 	}
 	if why := r.State.CancelledPromotion(); why != "" {
 		return true, exitStatus{exitFailed, errors.New(why)}
+	}
+	if decides, err := w.watchMajor(r); decides {
+		return err != nil, err
 	}
 	now := r.State.Rollout
 	if w.generation > 0 && w.opened.IsZero() && now.Generation != w.generation {

@@ -348,6 +348,9 @@ func switchoverCandidate(r ferryman.Report, named []string) (string, error) {
 		return "", fmt.Errorf("%w: there is no node %q; `ferryman nodes` lists them", ferryman.ErrRefused, named[0])
 	case m.ID == primary.ID:
 		return "", fmt.Errorf("%w: %s is already the primary", ferryman.ErrRefused, m.Name)
+	case s.Major.IsReserve(m.ID):
+		return "", fmt.Errorf("%w: %s is the reserve and runs the old major version; only `ferryman rollout undo "+
+			"--major` makes it the primary", ferryman.ErrRefused, m.Name)
 	}
 	if why := upgrade.CannotSucceed(nodeOf(r, m), s.Primary, running); why != "" {
 		return "", fmt.Errorf("%w: %s cannot become the primary now: %s", ferryman.ErrRefused, m.Name, why)
@@ -367,6 +370,11 @@ func nodeOf(r ferryman.Report, m ferryman.Member) upgrade.Node {
 	}
 	if pending, ok := r.State.NodeRequests[m.ID]; ok {
 		n.Down = "its " + pending.Command() + " is pending"
+	}
+	if r.State.Major.IsReserve(m.ID) {
+		n.Down = "it is the reserve of a major upgrade"
+	} else if held := render.MajorNodeState(r.State, m.ID); held != "" {
+		n.Down = "it is " + held
 	}
 	if !n.View.Reachable {
 		n.Down = "its agent is unreachable"

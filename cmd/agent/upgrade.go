@@ -21,6 +21,8 @@ import (
 type versionBump struct {
 	desiredEditor
 	agent, noWait     bool
+	rehearse          bool
+	approve           int // the major version that --approve names
 	tarball, pkg      string
 	archive           ferryman.Archive // as far as the operator has given it
 	engine, key, from string           // the engine of the releases, and the version's key and value
@@ -39,8 +41,16 @@ digest of a listed release is never replaced.
 If no version has been set so far, the installed package is rolled out first, which restarts
 the databases once more. A failed upgrade can then be rolled back to it.
 
+A higher major version of PostgreSQL is first rehearsed while the cluster serves. The command
+prints the findings and asks before it stops anything. --yes does not answer that question: a
+script passes --approve with the major version, or gets exit status 5 and runs "ferryman
+rollout continue" later. If the rehearsal fails or you decline, the version is withdrawn from
+the desired state. --rehearse always withdraws it; only the new programs stay on the hosts.
+
 If the desired state is signed or comes from a server, pass --out and publish that file.`,
 		Example: `sudo ferryman upgrade 15.20
+sudo ferryman upgrade 17.12 --rehearse
+sudo ferryman upgrade 17.12 --yes --approve 17
 sudo ferryman upgrade 9.7.3 --tarball /srv/mysql-cluster-9.7.3.tar.xz
 sudo ferryman upgrade --agent 0.2.0 --tarball https://artefacts.example.com/ferryman-0.2.0.tar.gz`,
 		RunE: func(c *cobra.Command, args []string) error {
@@ -49,6 +59,10 @@ sudo ferryman upgrade --agent 0.2.0 --tarball https://artefacts.example.com/ferr
 				return usage("--tarball cannot be combined with --package")
 			case u.tarball == "" && u.archive != ferryman.Archive{}:
 				return usage("--url, --sha256 and --size need --tarball")
+			case u.rehearse && (u.approve != 0 || u.noWait || u.out != ""):
+				return usage("--rehearse cannot be combined with --approve, --no-wait or --out")
+			case u.approve != 0 && u.out != "":
+				return usage("--approve cannot be combined with --out; set rollout.majorUpgrade.approve in that file")
 			}
 			return u.open(c, func() error { return u.run(args[0]) })
 		}}
@@ -60,6 +74,8 @@ sudo ferryman upgrade --agent 0.2.0 --tarball https://artefacts.example.com/ferr
 	f.StringVar(&u.archive.URL, "url", "", "where the nodes download a local --tarball (default: the same path)")
 	f.StringVar(&u.archive.SHA256, "sha256", "", "the digest that the tarball must have")
 	f.Int64Var(&u.archive.Size, "size", 0, "the tarball's size in bytes; with --sha256, a URL is not downloaded here")
+	f.BoolVar(&u.rehearse, "rehearse", false, "only rehearse a major upgrade, and print the findings")
+	f.IntVar(&u.approve, "approve", 0, "upgrade to this `major` version without asking, if the rehearsal finds no risk")
 	f.BoolVar(&u.dry, "dry-run", false, "show the plan without changing anything")
 	f.BoolVar(&u.noWait, "no-wait", false, "return without waiting for the last rollout")
 	return c
@@ -82,6 +98,11 @@ func (u *versionBump) run(version string) error {
 	wanted, err := u.findRelease(version, doc)
 	if err != nil {
 		return err
+	}
+	if major, err := u.checkMajor(ferryman.Goal{Target: ferryman.Target{Version: version}, Release: wanted}); err != nil {
+		return err
+	} else if major {
+		return u.upgradeMajor(version, wanted)
 	}
 	if u.from == "" && wanted.Package != nil && !u.agent {
 		if declared, err := u.declareInstalled(version, *wanted.Package); err != nil || declared && u.dry {
@@ -129,11 +150,11 @@ func (u *versionBump) describeTarball() (_ *ferryman.Archive, err error) {
 func (u *versionBump) findPackage(version string, running ferryman.Release) (*ferryman.Package, error) {
 	name, exact, _ := strings.Cut(u.pkg, "=")
 	if name == "" && running.Package != nil {
-		name = running.Package.Name
+		name = packageFor(running.Package.Name, version)
 	}
 	list, _ := os.ReadFile(installer.ListOf(config.InstanceOf(u.config))) // the error below says what to do
 	if allowed := strings.Fields(string(list)); name == "" && u.from == "" && !u.agent && len(allowed) == 1 {
-		name = allowed[0]
+		name = packageFor(allowed[0], version)
 	}
 	switch {
 	case name == "":
@@ -176,7 +197,7 @@ func (u *versionBump) declareInstalled(label string, wanted ferryman.Package) (b
 	return true, err
 }
 
-func (u *versionBump) rollOut(label string, r ferryman.Release, follow bool) error {
+func (u *versionBump) rollOut(label string, r ferryman.Release, follow bool, more ...edit.Assignment) error {
 	entry, err := json.Marshal(r)
 	changes := []edit.Assignment{
 		{Key: "releases." + ferryman.ReleaseKey(u.engine, label), Value: string(entry)}, {Key: u.key, Value: label},
@@ -185,7 +206,7 @@ func (u *versionBump) rollOut(label string, r ferryman.Release, follow bool) err
 		changes = append(changes, edit.Assignment{Key: "database.engine", Value: u.engine})
 	}
 	if err == nil {
-		err = u.assign(changes)
+		err = u.assign(append(changes, more...))
 	}
 	if err != nil || !follow || u.dry || u.out != "" {
 		return err

@@ -214,5 +214,9 @@ func digest(r ferryman.Report) string {
 	for id, n := range r.View.Nodes {
 		nodes[id] = [2]bool{n.Reachable, n.CaughtUp}
 	}
-	return fmt.Sprint(r.AssessWrites().Code, r.State.LastEvent, r.View.Self, r.View.Raft, open, waits, nodes)
+	var phase ferryman.MajorPhase
+	if m := r.State.Major; m != nil {
+		phase = m.Phase
+	}
+	return fmt.Sprint(r.AssessWrites().Code, r.State.LastEvent, phase, r.View.Self, r.View.Raft, open, waits, nodes)
 }

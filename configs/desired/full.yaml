@@ -137,6 +137,17 @@ rollout:
   # How the primary is restarted: auto (in place if a switchover would lose a logical slot or the rows
   # of an unlogged table), or switchover (even then).
   primaryUpdate: auto
+  # Upgrades to a higher major version of PostgreSQL.
+  majorUpgrade:
+    # The major version, such as 17, to which the cluster may be upgraded without
+    # `ferryman rollout continue`, if the rehearsal finds no risk.
+    approve: 0
+    # Converts all replicas, instead of keeping one on the old version as the reserve. Only a
+    # backup then leads back to the old version.
+    noReserve: false
+    # How long writes may be blocked before the upgrade, or its undo, is given up. If unset,
+    # three times the rehearsal's estimate, and at least a minute.
+    #maxDowntime: 2m
   # Maintenance windows, in UTC, in which node updates may begin. If unset, any time.
   windows: ["Sun 02:00-05:00 UTC", "Mon,Tue 23:00-01:00 UTC"]
 

@@ -56,6 +56,8 @@ func Local(w io.Writer, v LocalView, o Options) error {
 		switch {
 		case m.Witness:
 			role = "witness"
+		case v.State.Major.IsReserve(m.ID):
+			role = "reserve, on " + goal(v.State.Major.From)
 		case v.State.Primary.Epoch > 0 && v.State.Primary.Node == m.ID:
 			role = "primary"
 		}

@@ -61,10 +61,11 @@ func (r report) node(m ferryman.Member) [][]text {
 	for _, s := range v.Status.Services {
 		state := nodeState
 		if state.style == green {
-			state = r.serviceState(v, s)
+			state = r.databaseState(m.ID, v, s)
 		}
 		in, role, stream := s.Instance, r.role(m, v, s), r.stream(m, s)
-		if stream.Sync != "" && stream.Sync != "async" {
+		reserve := r.State.Major.IsReserve(m.ID)
+		if stream.Sync != "" && stream.Sync != "async" && !reserve {
 			role.s += " (" + stream.Sync + ")"
 		}
 		if len(v.Status.Services) > 1 {
@@ -72,8 +73,13 @@ func (r report) node(m ferryman.Member) [][]text {
 		}
 		in.Lag, _ = r.Lag(s)
 		behind := none
-		if v.Reachable {
+		if v.Reachable && reserve {
+			behind.s = reserveLag(in)
+		} else if v.Reachable {
 			behind.s = lag(in, stream.Behind)
+		}
+		if reserve { // its WAL is not the primary's
+			in.Running, in.Position, in.Detail = false, 0, nil
 		}
 		rows = append(rows, []text{name, role, {s: timeline(in)}, {s: position(in)}, behind,
 			{s: orDash(in.Version)}, agent, raft, state})
@@ -195,6 +201,9 @@ func (r report) serviceState(v ferryman.NodeView, s ferryman.ServiceStatus) text
 
 // role returns a service's role. An unreachable node's last reported role may be out of date.
 func (r report) role(m ferryman.Member, v ferryman.NodeView, s ferryman.ServiceStatus) text {
+	if r.State.Major.IsReserve(m.ID) {
+		return text{s: "reserve"}
+	}
 	if p := r.State.Primary; !v.Reachable && s.Instance.Role == ferryman.RolePrimary && p.Epoch > 0 && p.Node != m.ID {
 		return text{"former primary", dim}
 	}
@@ -203,6 +212,9 @@ func (r report) role(m ferryman.Member, v ferryman.NodeView, s ferryman.ServiceS
 
 func role(s ferryman.ServiceStatus) text {
 	in := s.Instance
+	if in.Reserve != nil {
+		return text{s: "reserve"}
+	}
 	t := text{s: orDash(string(in.Role))}
 	if s.Tier != "" && len(s.Traits.Tiers) > 1 {
 		t.s = s.Tier
@@ -230,6 +242,8 @@ func position(in ferryman.Instance) string {
 // lag returns how far a replica is behind in bytes and, from 100 ms on, in time.
 func lag(in ferryman.Instance, behind ferryman.Duration) string {
 	switch {
+	case in.Reserve != nil:
+		return reserveLag(in)
 	case in.Role != ferryman.RoleReplica || !in.Running:
 		return "-"
 	case !in.Streaming && in.Lag > 0:

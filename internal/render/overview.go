@@ -19,6 +19,8 @@ type Overview struct {
 	Topology   Topology `json:"topology"`
 	// Rollout is the current or latest rollout.
 	Rollout *RolloutProgress `json:"rollout,omitempty"`
+	// Major is an unfinished major upgrade, or a recent rehearsal.
+	Major *MajorProgress `json:"major,omitempty"`
 	// Nodes are the table of nodes and those that add to it.
 	Nodes []Table `json:"nodes,omitempty"`
 	// Running, Waits and Attention are the rows of the sections of Status.
@@ -91,6 +93,7 @@ func NewOverview(rep ferryman.Report) Overview {
 	o := Overview{
 		Topology:  r.drawTopology(),
 		Rollout:   r.rolloutProgress(),
+		Major:     r.majorProgress(),
 		Nodes:     collectTables(r.nodes, r.details, r.nodeSettings),
 		Running:   collectRows(r.now),
 		Waits:     collectRows(r.waits),

@@ -93,7 +93,10 @@ func (r report) rolloutProgress() *RolloutProgress {
 		if part.Status == ferryman.PartOpen {
 			p.Status.Tone = ToneBusy
 		}
-		if touched || !part.First {
+		// A major upgrade does not update the nodes in turn.
+		major := name == ferryman.PartDatabase && r.State.Major != nil && part.To.Target.Version != part.From.Target.Version &&
+			part.To.Target.Version == r.State.Major.To.Target.Version && part.RaisesMajor()
+		if touched || !part.First && !major {
 			p.Updates = updates
 		}
 		out.Parts = append(out.Parts, p)

@@ -94,6 +94,10 @@ func (r report) replicationLayers() []Layer {
 				}
 				top.Boxes = append(top.Boxes, b)
 				continue
+			case r.State.Major.IsReserve(m.ID):
+				if b.Link = LinkUnknown; v.Reachable && reserveLag(s.Instance) != "-" {
+					b.Link, b.Detail = LinkAsync, "lag "+reserveLag(s.Instance)
+				}
 			default:
 				b.Link, b.Detail = r.replicaLink(m, s)
 			}
@@ -214,7 +218,7 @@ func (r report) box(m ferryman.Member, slot string) Box {
 		b.Role = "witness"
 	case reported:
 		if state.style == green {
-			state = r.serviceState(v, s)
+			state = r.databaseState(m.ID, v, s)
 		}
 		b.Version = s.Instance.Version
 		if role := r.role(m, v, s).s; role != "-" {
@@ -243,6 +247,9 @@ func (r report) activity(id ferryman.NodeID, slot string) string {
 	}
 	if s := r.State.Switchover; s != nil && s.To == id && s.Back == "" {
 		return "becoming primary"
+	}
+	if MajorNodeState(r.State, id) != "" {
+		return "major upgrade"
 	}
 	if !r.State.Rollout.Open() {
 		return ""

@@ -16,6 +16,8 @@ func Rollout(w io.Writer, rep ferryman.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	r.refused(p)
 	r.rollout(p)
+	r.major(p)
+	r.findings(p)
 	r.now(p)
 	r.waits(p)
 	r.attention(p)
@@ -111,6 +113,8 @@ func Plan(w io.Writer, rep ferryman.Report, o Options) error {
 	for _, warning := range append(DowngradeWarnings(r.State), UnreplicatedWarnings(rep)...) {
 		p.line(text{"warning: ", amber}, text{s: warning})
 	}
+	r.major(p)
+	r.findings(p)
 	r.now(p)
 	r.waits(p)
 	return p.err

@@ -21,6 +21,7 @@ func Status(w io.Writer, rep ferryman.Report, o Options) error {
 	r.schedule(p)
 	r.backups(p)
 	r.rolloutSummary(p)
+	r.major(p)
 	p.line()
 	r.nodes(p)
 	r.details(p)
@@ -258,7 +259,7 @@ func (r report) attention(p *page) {
 	if a := r.State.Accepted; a != nil && a.Document.Paused {
 		add(amber, "rollout paused", "by the desired state (paused: true)")
 	}
-	rows = append(rows, r.backupProblems()...)
+	rows = slices.Concat(rows, r.majorProblems(), r.backupProblems())
 	for _, warning := range SettingsWarnings(r.Report) {
 		add(amber, "settings", warning)
 	}

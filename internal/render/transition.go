@@ -44,6 +44,9 @@ var transitions = map[ferryman.TransitionKind]string{
 	ferryman.MoveStandbySeeded:   "record that NODE has copied the source cluster's database",
 	ferryman.MovePromoteCluster:  "promote the standby cluster, with NODE as its primary",
 	ferryman.MoveExpirePromotion: "cancel the expired promotion",
+	ferryman.MoveBeginMajor:      "start the rehearsal of the major upgrade",
+	ferryman.MoveMajor:           "move the major upgrade to phase STATUS",
+	ferryman.MoveWayBack:         "record whether the way back is complete",
 }
 
 func (r report) transition(t ferryman.Transition) string {
@@ -51,6 +54,6 @@ func (r report) transition(t ferryman.Transition) string {
 		return "report data loss"
 	}
 	fill := strings.NewReplacer("NODE", r.name(t.Node), "PART", string(t.Part),
-		"STATUS", cmp.Or(string(t.Want), PartStatus(t.Status)))
+		"STATUS", cmp.Or(string(t.Want), string(t.Phase), PartStatus(t.Status)))
 	return fill.Replace(cmp.Or(transitions[t.Kind], string(t.Kind)))
 }

@@ -21,7 +21,7 @@ func UnreplicatedWarnings(r ferryman.Report, found ...string) []string {
 		s.Stale() && !complete.Target.Equal(s.Desired(ferryman.PartDatabase).Target)
 	lost := strings.Join(primary.Instance.Unreplicated, ", ")
 	switch prefix := "if the rollout has to restart the primary " + s.NodeName(s.Primary.Node); {
-	case !known || !pending || lost == "":
+	case !known || !pending || lost == "", s.Major.Undecided(), s.Converted(part):
 		return nil
 	case upgrade.RestartsInPlace(s.Policy(), primary):
 		return []string{prefix + ", it will do so in place, and writes will be unavailable meanwhile, because " +

@@ -52,6 +52,11 @@ func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
 	if !deployed { // a first installation has no server to ask
 		return
 	}
+	if NeedsMajorUpgrade(r, r.State.Desired(ferryman.PartDatabase)) {
+		p.Blockers = append(p.Blockers, majorBlockers(r.State)...)
+		p.Unchecked = append(p.Unchecked, "the schema, extensions, parameters and disk space; the rehearsal checks them")
+		return
+	}
 	steps, waits := rolloutPreflights(r)
 	verdicts := make([]Verdict, len(steps))
 	var calls sync.WaitGroup

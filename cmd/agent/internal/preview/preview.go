@@ -55,9 +55,13 @@ func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, er
 			return Preview{}, err
 		}
 	}
-	p := Preview{Effects: effects(before, r.State), Warnings: render.SettingsWarnings(r), after: r}
+	major := NeedsMajorUpgrade(r, r.State.Desired(ferryman.PartDatabase))
+	p := Preview{Effects: effects(before, r.State, major), Warnings: render.SettingsWarnings(r), after: r}
+	p.Warnings = append(p.Warnings, majorWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
-	p.Warnings = append(p.Warnings, render.UnreplicatedWarnings(r)...)
+	if !major { // which neither restarts the primary in place nor switches over
+		p.Warnings = append(p.Warnings, render.UnreplicatedWarnings(r)...)
+	}
 	p.Warnings = append(p.Warnings, redundancyWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, quarantineWarnings(r.State, doc.Database)...)
 	p.Warnings = append(p.Warnings, source.Warnings(doc)...)
@@ -177,7 +181,7 @@ func firstDecision(r ferryman.Report) (d ferryman.Decision) {
 }
 
 // effects describes the disruption that going from before to after involves.
-func effects(before, after ferryman.State) (lines []string) {
+func effects(before, after ferryman.State, major bool) (lines []string) {
 	add := func(happens bool, format string, args ...any) {
 		if happens {
 			lines = append(lines, fmt.Sprintf(format, args...))
@@ -189,6 +193,8 @@ func effects(before, after ferryman.State) (lines []string) {
 	restart := from.Version != to.Version || from.RestartGeneration != to.RestartGeneration
 	if after.Topology != nil {
 		lines = append(lines, roleEffects(before, after)...)
+	} else if major {
+		lines = append(lines, majorEffects(after)...)
 	} else {
 		add(from.Version != to.Version, "version %s will be installed on every node", to.Version)
 		add(restart, "every database will be restarted in turn, the primary last")

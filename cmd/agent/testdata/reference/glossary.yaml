@@ -37,6 +37,9 @@ waits:
   lease: A failover is waiting for the old lease to expire, or the primary's lease is not enforced yet.
   leave: A node cannot leave safely yet, or a rollout is waiting for it to leave.
   maintenance: A node is in maintenance.
+  major-approval: A major upgrade is rehearsed. Read `ferryman rollout status`, then run `ferryman rollout continue` or `ferryman rollout abort`.
+  major-undo: The undo of a major upgrade is waiting for the reserve or the primary, or is blocking writes.
+  major-upgrade: A major upgrade is converting the data, or is waiting for a node, for statistics or for the previous upgrade.
   min-healthy: A node has not yet been healthy for `rollout.minHealthy`.
   missing-service: No host offers a service that a role needs. Add a host that lists the role.
   no-answer: A database was started but is not responding.
@@ -68,6 +71,7 @@ waits:
   reinit: A `ferryman reinit` is pending or in progress.
   repair-exhausted: A replica will not be re-cloned again. Fix the cause and run `ferryman reinit`.
   replace: The service of a lost or leaving host cannot be given to another host yet.
+  reserve: A node stays on the old major version until `ferryman rollout release-reserve` or `ferryman rollout undo`.
   restart: A `ferryman restart NODE` is pending or in progress.
   schedule: A scheduled switchover is due but cannot begin yet.
   shrink: The cluster has too many nodes, but none can be removed now.
@@ -80,7 +84,7 @@ waits:
   step-refused: An agent refused a step.
   stray-primary: A node other than the primary accepts writes and is being fenced.
   supersede: A newer generation was accepted and will begin after the current node update.
-  superseded: After `ferryman resume --authoritative`, a node will be re-cloned once the primary accepts writes.
+  superseded: After `ferryman resume --authoritative` or a restore, a node will be re-cloned once the primary accepts writes.
   survey: A failover is collecting the positions of the replicas.
   swap: A dead node cannot be removed yet, for example because its replacement is catching up.
   switchover: A switchover must finish first.
@@ -110,6 +114,7 @@ writes:
   read-only-default: "The primary is healthy, but a setting rejects writes: `default_transaction_read_only`, or `maxmemory` or `min-replicas-to-write` in Redis."
   failover: A failover is in progress.
   lease-expired: The primary is unreachable and its lease has expired.
+  major-upgrade: The primary is stopped for a major upgrade, or for undoing one.
   may-reject: The primary's disk is nearly full, so writes fail as soon as they need more space.
   no-primary: The cluster has no primary yet.
   not-responding: The primary is running but not responding.
@@ -135,6 +140,7 @@ events:
   hold: A rollout pause or freeze expired, or a pause interrupted a switchover or failover.
   hook: A hook failed.
   lease: The primary's lease was granted, enforced, changed or removed.
+  major: A major upgrade was rehearsed, committed, finished or undone, or its reserve changed.
   member: A node joined, left, changed maintenance state or was revoked, or keys were rotated.
   node: A node became unreachable, or responds again.
   passage: A node update began, finished or was abandoned.
@@ -173,6 +179,7 @@ operations:
 
 traits:
   fenceStops: Fencing stops the server, which next starts read-only. Otherwise a fenced server keeps running and serving its replicas.
+  majorUpgrades: Built-in engines only. A higher major version is reached by converting the data.
   maxDownPerGroup: Maximum number of services of one `group` that may be down; 0 leaves only the rollout's limit.
   ops: Supported operations.
   primaries: 1 for a single primary; 0 if all instances accept writes or the database elects its own.
@@ -216,6 +223,7 @@ status:
   mayAccept: Writes can still succeed although `refuses` is set, until they need more space.
   commitsStalled: Commits have made no progress for several seconds. It is only reported, and causes no repair.
   replicas: Addresses of the replicas that stream from this instance.
+  reserve: Built-in engines only. On the reserve of a major upgrade, its lag and what an undo would lose.
   role: Either `primary` or `replica`.
   running: The server is running.
   setAside: Preserved data directories, each with `path`, `bytes` and the timestamp `since`.
@@ -247,6 +255,7 @@ arguments:
   keep: Used only by the agent.
   kill: For `fence`, the process is to be killed because it may not respond.
   lost: Used only by the agent.
+  major: Built-in engines only, for the steps of a major upgrade.
   parameters: Database settings.
   position: Replication position to reach.
   release: Entry of `releases` in the desired state.
@@ -265,6 +274,7 @@ result:
   backup: Used only by the agent, for backup and restore steps.
   blockers: For `preflight`, reasons why the change is not possible.
   history: History to which `position` refers.
+  major: Built-in engines only. What a step of a major upgrade has found.
   noReturn: The old version cannot replicate from the new one or read its data, so there is no rollback after the switchover.
   position: Replication position after the operation.
   notes: Side effects that an operator should know of, in the past tense. Each becomes an event.

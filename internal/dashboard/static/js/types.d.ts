@@ -135,6 +135,13 @@ export interface Loss {
   kept?: Place;
 }
 
+export interface MajorProgress {
+  change: string;
+  phase: Cell;
+  reserve?: Cell;
+  findings?: Cell[][];
+}
+
 export interface NodeUpdate {
   key: string;
   name: string;
@@ -156,6 +163,7 @@ export interface Overview {
   protection?: Cell;
   topology: Topology;
   rollout?: RolloutProgress;
+  major?: MajorProgress;
   nodes?: Table[];
   running?: Cell[][];
   waits?: Cell[][];

@@ -1,0 +1,71 @@
+package preview
+
+import (
+	"fmt"
+
+	"ferryman"
+)
+
+// NeedsMajorUpgrade reports whether the databases can reach goal only by a major upgrade.
+func NeedsMajorUpgrade(r ferryman.Report, goal ferryman.Goal) bool {
+	from, known := r.State.Complete[ferryman.PartDatabase]
+	part := ferryman.PartProgress{From: from, To: goal, First: !known}
+	if !part.RaisesMajor() || r.State.Standby != nil {
+		return false
+	}
+	for _, node := range r.View.Nodes {
+		if svc, _ := node.Status.Service(r.State.Primary.Slot); svc.Traits.MajorUpgrades {
+			return true
+		}
+	}
+	return false
+}
+
+// majorEffects describes the major upgrade to the desired version.
+func majorEffects(s ferryman.State) []string {
+	from, to := s.Complete[ferryman.PartDatabase].Target.Version, s.Desired(ferryman.PartDatabase)
+	policy := s.Policy().MajorUpgrade
+	approval := "the upgrade will then wait for your approval; nothing is stopped before that"
+	if policy.Approve == to.Major() {
+		approval = "rollout.majorUpgrade.approve is set, so the upgrade will then go ahead unless the rehearsal finds a risk"
+	}
+	reserve := "if a replica can be spared, it will stay on " + from + " as the reserve, so that " +
+		"`ferryman rollout undo` keeps new writes"
+	if policy.NoReserve || s.Accepted.Document.Nodes < 2 {
+		reserve = "there will be no reserve, so only a backup leads back to " + from + ", without new writes"
+	}
+	return []string{
+		fmt.Sprintf("%s → %s is a major upgrade; it will first be rehearsed while the cluster serves", from, to.Target.Version),
+		approval,
+		"the upgrade stops all databases together; the rehearsal says for how long",
+		reserve,
+	}
+}
+
+// majorBlockers returns what is known, before a rehearsal, to prevent a major upgrade.
+func majorBlockers(s ferryman.State) []string {
+	switch m := s.Major; {
+	case s.Format < ferryman.FormatOperations:
+		return []string{"an older agent in this cluster does not support major upgrades; upgrade all agents first"}
+	case m != nil && m.IsReserve(m.Reserve):
+		return []string{s.NodeName(m.Reserve) + " is still the reserve of the previous major upgrade; run " +
+			"`ferryman rollout release-reserve` first"}
+	}
+	return nil
+}
+
+// majorWarnings describes how a new desired state affects the major upgrade of before.
+func majorWarnings(before, after ferryman.State) []string {
+	m, to := before.Major, after.Desired(ferryman.PartDatabase)
+	switch {
+	case m.Undecided() && !after.Major.Open() && to.Major() == m.To.Major():
+		return []string{"the major upgrade to " + m.To.Target.Version + " will start over with a new rehearsal, " +
+			"and an earlier approval no longer counts"}
+	case m.Undecided() && !after.Major.Open():
+		return []string{"the major upgrade to " + m.To.Target.Version + " will be cancelled"}
+	case m != nil && m.IsReserve(m.Reserve) && to.Major() == m.From.Major():
+		return []string{"a desired state cannot lower the major version; to return to " + m.From.Target.Version +
+			", run `ferryman rollout undo --major`"}
+	}
+	return nil
+}

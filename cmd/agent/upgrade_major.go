@@ -1,0 +1,191 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+
+	"ferryman"
+	"ferryman/cmd/agent/internal/edit"
+	"ferryman/cmd/agent/internal/preview"
+	"ferryman/internal/render"
+)
+
+// majorOf returns the major version of a version number, or 0 if it is not one.
+func majorOf(version string) int {
+	return ferryman.Goal{Target: ferryman.Target{Version: version}}.Major()
+}
+
+// versionedPackage matches the names of PostgreSQL's server packages in Debian and in PGDG's RPM
+// repositories.
+var versionedPackage = regexp.MustCompile(`^(postgresql-?)\d+(-server)?$`)
+
+// packageFor returns the package that has the given version, if name has another major version.
+func packageFor(name, version string) string {
+	m := versionedPackage.FindStringSubmatch(name)
+	if m == nil || majorOf(version) == 0 {
+		return name
+	}
+	return m[1] + strconv.Itoa(majorOf(version)) + m[2]
+}
+
+// checkMajor reports whether reaching goal takes a major upgrade, with an error if the flags or the
+// cluster do not allow it.
+func (u *versionBump) checkMajor(goal ferryman.Goal) (bool, error) {
+	s := u.before.State
+	primary, _ := u.before.View.Nodes[s.Primary.Node].Status.Service(s.Primary.Slot)
+	running := primary.Instance.Version
+	major := !u.agent && preview.NeedsMajorUpgrade(u.before, goal)
+	switch unset := s.Complete[ferryman.PartDatabase].Target.Version == ""; {
+	case !u.agent && unset && primary.Traits.MajorUpgrades && majorOf(running) > 0 && goal.Major() > majorOf(running):
+		return true, fmt.Errorf("%w: no version is set, so a failed major upgrade could not return to one; first "+
+			"run `ferryman upgrade %s`, which restarts the databases in turn", ferryman.ErrRefused, running)
+	case !major && u.rehearse:
+		return false, fmt.Errorf("%w: --rehearse is for major upgrades of PostgreSQL, and the change to %s is "+
+			"not one; use --dry-run", ferryman.ErrInvalid, goal.Target.Version)
+	case u.approve != 0 && u.approve != goal.Major():
+		return major, fmt.Errorf("%w: --approve %d does not match version %s", ferryman.ErrInvalid, u.approve, goal.Target.Version)
+	case u.rehearse && !isSettled(s):
+		return true, fmt.Errorf("%w: the cluster has not reached its desired state, so it could not be left as it "+
+			"is; finish the rollout, or set the versions that are running (see `ferryman rollout status`)", ferryman.ErrRefused)
+	}
+	return major, nil
+}
+
+// isSettled reports whether publishing the active desired state again would change nothing.
+func isSettled(s ferryman.State) bool {
+	return !s.Rollout.Open() && !s.Stale() && !slices.ContainsFunc(ferryman.Parts[:], func(p ferryman.Part) bool {
+		return !s.Desired(p).Target.Equal(s.Complete[p].Target)
+	})
+}
+
+// upgradeMajor publishes the version, follows the rehearsal and has the upgrade approved. If the
+// upgrade is not to take place, the version is withdrawn, so that it blocks no later rollout.
+func (u *versionBump) upgradeMajor(label string, r ferryman.Release) error {
+	settled := isSettled(u.before.State)
+	original, err := u.startingText()
+	if err != nil {
+		return err
+	}
+	var consent []edit.Assignment
+	if u.rehearse {
+		consent = append(consent, edit.Assignment{Key: "rollout.majorUpgrade.approve", Remove: true})
+	}
+	err = u.rollOut(label, r, false, consent...)
+	if err != nil || u.dry || u.out != "" || u.noWait && u.approve == 0 {
+		return err
+	}
+	rehearsed, err := u.awaitRehearsal()
+	m := rehearsed.State.Major
+	switch {
+	case err != nil:
+	case u.rehearse:
+		say(u.cmd, "the rehearsal passed; `ferryman upgrade %s` repeats it, and then asks whether to upgrade", label)
+	case render.AwaitsApproval(rehearsed.State):
+		err = u.approveUpgrade(m)
+	}
+	failed := err != nil && m.In(ferryman.MajorFailed) && rehearsed.State.Rollout.Part(ferryman.PartDatabase).Status == ferryman.PartHalted
+	if settled && (u.rehearse || failed || errors.Is(err, errDeclined)) {
+		if err := u.withdraw(original); err != nil {
+			return fmt.Errorf("cannot withdraw version %s: %w; run `ferryman desired set database.version=%s`",
+				label, err, u.from)
+		}
+		if failed {
+			return fmt.Errorf("%w: the rehearsal failed: %s\nfix that, and repeat the command", ferryman.ErrRefused, m.Reason)
+		}
+		return err
+	}
+	if errors.Is(err, errDeclined) {
+		return errAwaitsApproval
+	} else if err != nil || u.noWait {
+		return err
+	}
+	return u.followRollout()
+}
+
+// awaitRehearsal waits until the rehearsal for the published desired state has ended, and prints its
+// findings.
+func (u *versionBump) awaitRehearsal() (ferryman.Report, error) {
+	progress, watch := progressLog{cmd: u.cmd}, watchedRollout{generation: u.published}
+	progress.print("rehearsing the upgrade; clients are not affected")
+	ours := func(s ferryman.State) bool {
+		return s.Major != nil && s.Major.To.Generation == u.published && !s.Major.In(ferryman.MajorRehearsing)
+	}
+	r, err := u.await(u.cmd, u.client, 0, func(r ferryman.Report) (bool, error) {
+		if ours(r.State) && r.State.Major.Open() {
+			return true, nil
+		}
+		progress.printWaits(r, "major-upgrade", "paused", "frozen", "unmanaged", "supersede", "backoff")
+		return watch.done(r)
+	})
+	switch {
+	case ours(r.State):
+		return r, errors.Join(err, render.Findings(u.cmd.OutOrStdout(), r, renderStyle(u.cmd.OutOrStdout())))
+	case u.cmd.Context().Err() != nil:
+		err = errors.New("interrupted")
+	case errors.Is(err, errStillWaiting):
+		err = fmt.Errorf("the rehearsal has not finished: %w", err)
+	}
+	r.State.Major = nil // it is an earlier one, or has no result yet
+	return r, err
+}
+
+// approveUpgrade sends the approval if --approve or the operator gives it. --yes does not, because
+// it is typed before the findings are known, and would let a mistyped version stop the cluster.
+func (u *versionBump) approveUpgrade(m *ferryman.MajorUpgrade) error {
+	question := fmt.Sprintf("Upgrade to %s, and block writes for about %s?", m.To.Target.Version, m.Downtime())
+	switch {
+	case u.approve != 0 && len(m.Risks()) == 0:
+	case u.yes || !isTerminal(u.cmd.InOrStdin()):
+		if u.approve != 0 {
+			say(u.cmd, "--approve does not cover the risks that the rehearsal has found")
+		}
+		return errAwaitsApproval
+	case !agreed(u.cmd, question):
+		return errDeclined
+	}
+	switch now, err := u.report(u.cmd, u.client); {
+	case err != nil:
+		return err
+	case now.State.Major.ID != m.ID || !now.State.Major.Open() || !slices.Equal(now.State.Major.Risks(), m.Risks()):
+		return fmt.Errorf("%w: the upgrade has changed since these findings; see `ferryman rollout status`", ferryman.ErrConflict)
+	case !now.State.Major.Approved.IsZero():
+		return nil
+	}
+	if err := u.submit(u.cmd, u.client, ferryman.Request{Kind: ferryman.RequestContinue}); err != nil {
+		return err
+	}
+	say(u.cmd, "the upgrade is approved; it continues if this command is interrupted")
+	return nil
+}
+
+// withdraw publishes the original text of the desired state again, which cancels the upgrade. It
+// also runs after an interrupt.
+func (u *versionBump) withdraw(original []byte) (err error) {
+	ctx := u.cmd.Context()
+	u.cmd.SetContext(context.WithoutCancel(ctx))
+	defer u.cmd.SetContext(ctx)
+	if u.before, err = u.report(u.cmd, u.client); err != nil {
+		return err
+	}
+	switch s := u.before.State; {
+	case s.Accepted.Document.Generation != u.published:
+		return errors.New("someone else has changed the desired state")
+	case s.Major.Open() && s.Major.To.Generation == u.published && !s.Major.Approved.IsZero():
+		return errors.New("someone else has approved the upgrade")
+	}
+	if _, err := u.startingText(); err != nil {
+		return err
+	}
+	text, doc, err := u.renumber(original, u.path)
+	if err == nil {
+		err = u.save(text, doc)
+	}
+	if err == nil {
+		say(u.cmd, "the desired state names %s again (generation %d); no database was stopped", u.from, u.published)
+	}
+	return err
+}
