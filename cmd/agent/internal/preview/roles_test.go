@@ -28,10 +28,10 @@ func TestRoleEffects(t *testing.T) {
 		"clients cannot connect while the only sql service restarts",
 		"services will be restarted one at a time: sql",
 	}
-	if got := effects(desiring(2, "", false), desiring(4, "2")); !slices.Equal(got, want) {
+	if got := effects(desiring(2, ""), desiring(4, "2"), false); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if got := effects(desiring(2, "", false), desiring(4, "")); !slices.Contains(got, want[2]) {
+	if got := effects(desiring(2, ""), desiring(4, ""), false); !slices.Contains(got, want[2]) {
 		t.Errorf("a new node group: got %q, want %q among them", got, want[2])
 	}
 
