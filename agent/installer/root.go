@@ -322,7 +322,7 @@ func (r Root) onList(name string) error {
 	}
 	for line := range strings.Lines(string(content)) {
 		line, _, _ = strings.Cut(line, "#")
-		if strings.TrimSpace(line) == name {
+		if listed, _ := filepath.Match(strings.TrimSpace(line), name); listed { // a bad pattern matches nothing
 			return nil
 		}
 	}

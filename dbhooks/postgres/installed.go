@@ -46,7 +46,7 @@ func findInstalled(root string) (all []engine.Installation) {
 		s.own = settings["data_dir"]
 		settings["username"], settings["listen"] = agentsRole, fmt.Sprint("0.0.0.0:", s.port)
 		all = append(all, engine.Installation{Unit: s.unit, User: "postgres", Port: s.port, Package: pkg,
-			Settings: settings, NeedsPassword: true, Examine: s.examine})
+			OtherMajors: otherMajors(pkg), Settings: settings, NeedsPassword: true, Examine: s.examine})
 	}
 	configs, _ := filepath.Glob(filepath.Join(root, "/etc/postgresql/*/*/postgresql.conf"))
 	for _, config := range configs {
@@ -76,6 +76,15 @@ func findInstalled(root string) (all []engine.Installation) {
 		}
 	}
 	return all
+}
+
+// otherMajors returns a pattern for a package's name with any major version, or "" if it has none.
+func otherMajors(pkg string) string {
+	m := packageMajor.FindStringSubmatch(pkg)
+	if m == nil {
+		return ""
+	}
+	return strings.Replace(pkg, m[1], "[1-9][0-9]", 1)
 }
 
 // firstUserOID is PostgreSQL's FirstNormalObjectId.

@@ -77,7 +77,10 @@ func (a Apt) repair(ctx context.Context, p ferryman.Package, keep Keep) error {
 	if err := a.checkIntact(ctx); !errors.Is(err, errBroken) {
 		return err
 	}
-	failed := runUninterrupted(ctx, a.Host, "dpkg", "--configure", "-a", "--force-confdef", "--force-confold")
+	dpkg := func(args ...string) error {
+		return a.withoutMainCluster(ctx, p, func() error { return runUninterrupted(ctx, a.Host, "dpkg", args...) })
+	}
+	failed := dpkg("--configure", "-a", "--force-confdef", "--force-confold")
 	halves, err := a.partiallyInstalled(ctx)
 	if err != nil {
 		return err
@@ -90,8 +93,7 @@ func (a Apt) repair(ctx context.Context, p ferryman.Package, keep Keep) error {
 		if err != nil {
 			return err
 		}
-		failed = runUninterrupted(ctx, a.Host, "dpkg",
-			slices.Concat([]string{"--install", "--force-confdef", "--force-confold"}, paths)...)
+		failed = dpkg(slices.Concat([]string{"--install", "--force-confdef", "--force-confold"}, paths)...)
 	}
 	if err = a.checkIntact(ctx); err != nil && failed != nil {
 		err = fmt.Errorf("%w; automatic repair failed: %w", err, failed)
@@ -181,10 +183,14 @@ var (
 	wouldRemove  = regexp.MustCompile(`^(?:Remv|Purg) (\S+)`)
 )
 
-// simulate does a dry run of apt and rejects changes to unrelated packages. It returns the
-// dependencies that would be newly installed.
-func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Package) (added []ferryman.Package, err error) {
-	out, err := run(ctx, a.Host, "", "apt-get", slices.Concat([]string{"install", "-s"}, aptAnswers, what)...)
+// simulate does a dry run of apt and rejects changes to unrelated packages, except upgrades of the
+// shared ones. It returns the dependencies that would be installed.
+func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Package, shared ...string) (added []KeptFile, err error) {
+	args := slices.Concat([]string{"install", "-s"}, aptAnswers)
+	if len(shared) > 0 { // they may be held along with the running version
+		args = append(args, "--ignore-hold")
+	}
+	out, err := run(ctx, a.Host, "", "apt-get", append(args, what...)...)
 	if mentions(err, "--fix-broken install") {
 		return nil, fmt.Errorf("%w: an installed package has unmet dependencies; run apt-get -f install first: %w",
 			errBroken, err)
@@ -208,10 +214,10 @@ func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Packa
 		idle = false
 		switch {
 		case slices.Contains(parts, next):
-		case m[2] != "":
+		case m[2] != "" && !(slices.Contains(shared, next.Name) && a.isNewer(ctx, m[3], m[2])):
 			touches = append(touches, fmt.Sprintf("%s %s → %s", m[1], m[2], m[3]))
 		default:
-			added = append(added, next)
+			added = append(added, KeptFile{Package: next, Extra: true, Replaces: m[2]})
 		}
 	}
 	if idle && len(removes) == 0 {
@@ -220,20 +226,34 @@ func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Packa
 	return added, checkSideEffects(removes, touches)
 }
 
+// isNewer reports whether version is higher than other.
+func (a Apt) isNewer(ctx context.Context, version, other string) bool {
+	_, err := a.Host.Run(ctx, "", "dpkg", "--compare-versions", version, "gt", other)
+	return err == nil
+}
+
 func (a Apt) gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
 	var wanted []string
 	for _, p := range parts {
 		wanted = append(wanted, p.Name+"="+p.Version)
 	}
-	added, err := a.simulate(ctx, wanted, parts)
+	var shared []string
+	if second, err := a.isSecondServer(ctx, parts[0]); err != nil {
+		return nil, err
+	} else if second {
+		shared = sharedByMajors
+	}
+	added, err := a.simulate(ctx, wanted, parts, shared...)
 	if err != nil {
 		return nil, err
 	}
-	files, err := a.gatherInstalled(ctx, dir, slices.Concat(parts, added))
-	for i := range files {
-		files[i].Extra = i >= len(parts)
+	for i, f := range added {
+		if added[i].File, err = a.fetch(ctx, dir, f.Package); err != nil {
+			return nil, err
+		}
 	}
-	return files, err
+	files, err := a.gatherInstalled(ctx, dir, parts)
+	return append(files, added...), err
 }
 
 func (a Apt) gatherInstalled(ctx context.Context, dir string, parts []ferryman.Package) (files []KeptFile, err error) {
@@ -282,11 +302,13 @@ func (a Apt) fetch(ctx context.Context, dir string, p ferryman.Package) (string,
 	return filepath.Base(found[0]), nil
 }
 
-func (a Apt) install(ctx context.Context, _ ferryman.Package, paths []string, own []ferryman.Package, only bool) error {
+func (a Apt) install(ctx context.Context, p ferryman.Package, paths []string, own []ferryman.Package, only bool) error {
 	if _, err := a.simulate(ctx, paths, own); err != nil || only {
 		return err
 	}
-	return runUninterrupted(ctx, a.Host, "apt-get", slices.Concat([]string{"install", "--no-remove"}, aptAnswers, paths)...)
+	return a.withoutMainCluster(ctx, p, func() error {
+		return runUninterrupted(ctx, a.Host, "apt-get", slices.Concat([]string{"install", "--no-remove"}, aptAnswers, paths)...)
+	})
 }
 
 func (a Apt) hold(ctx context.Context, own []ferryman.Package) error {

@@ -32,10 +32,12 @@ type Kept struct {
 type KeptFile struct {
 	ferryman.Package
 	// Extra marks a dependency that is installed only if the host has no version of it.
-	Extra  bool   `json:"extra,omitempty"`
-	File   string `json:"file"`
-	SHA256 string `json:"sha256"`
-	Size   int64  `json:"size"`
+	Extra bool `json:"extra,omitempty"`
+	// Replaces is a version of an extra package that is too old, and so counts as none.
+	Replaces string `json:"replaces,omitempty"`
+	File     string `json:"file"`
+	SHA256   string `json:"sha256"`
+	Size     int64  `json:"size"`
 }
 
 func packagesOf(files []KeptFile) (all []ferryman.Package) {

@@ -15,7 +15,8 @@ import (
 )
 
 // Manager installs packages as root. It changes only the package itself, packages tied to its exact
-// version, and dependencies that are not yet installed. It does not affect running services; see
+// version, dependencies that are not yet installed, and for a second major version of PostgreSQL the
+// packages that it shares with the first. It does not affect running services; see
 // packaging/systemd/ferryman-install@.service.
 type Manager struct {
 	Keep Keep
@@ -228,7 +229,11 @@ func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (ow
 	if err := errors.Join(missing, err); err != nil {
 		return nil, err
 	}
+	if kept.Files, err = m.withoutAdopted(ctx, p, kept.Files); err != nil {
+		return nil, err
+	}
 	var files []KeptFile // to be installed
+	var replacing []ferryman.Package
 	there := true
 	for _, f := range kept.Files {
 		now, err := m.Tool.Installed(ctx, f.Name)
@@ -236,7 +241,9 @@ func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (ow
 			return nil, err
 		}
 		// After an interrupted switch, its new dependencies may be incomplete too.
-		if f.Extra && now != "" && (whole != "" || now != f.Version) {
+		if whole == "" && now != "" && now == f.Replaces {
+			replacing = append(replacing, f.Package)
+		} else if f.Extra && now != "" && (whole != "" || now != f.Version) {
 			continue
 		}
 		files, there = append(files, f), there && now == f.Version
@@ -251,7 +258,7 @@ func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (ow
 	if err != nil {
 		return nil, err
 	}
-	return own, m.Tool.install(ctx, p, paths, own, only)
+	return own, m.Tool.install(ctx, p, paths, slices.Concat(own, replacing), only)
 }
 
 func (m Manager) awaitUnlocked(ctx context.Context, locks []string) error {

@@ -120,7 +120,7 @@ func (s *Store) switchLinks(ctx context.Context, engine, version, digest, curren
 				return err
 			}
 		}
-		if p != nil && (now != name || s.checkInstalledVersion(*p) != nil) {
+		if p != nil && (now != name || s.checkInstalledVersion(*p) != nil) && !s.isInstalledBeside(in) {
 			if err := s.install(ctx, ferryman.ReleaseKey(engine, version), *p); err != nil {
 				return fmt.Errorf("package %s %s: %w", p.Name, p.Version, err)
 			}
@@ -136,8 +136,8 @@ func (s *Store) switchLinks(ctx context.Context, engine, version, digest, curren
 			}
 			s.log.Info("release switched", "engine", engine, "version", version, "from", now, "to", name)
 		}
-		if p == nil {
-			return nil
+		if err := s.forgetBeside(engine); err != nil || p == nil {
+			return err
 		}
 		return wrap(s.switchOtherServices(in), "cannot switch this node's other services to package %s %s", p.Name, p.Version)
 	})

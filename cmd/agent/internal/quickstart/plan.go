@@ -311,6 +311,9 @@ func (p *planner) allowPackage() error {
 	list, err := p.Host.Read(path)
 	if err == nil && !slices.Contains(strings.Fields(string(list)), name) {
 		list = bytes.TrimLeft(fmt.Appendf(bytes.TrimSpace(list), "\n%s\n", name), "\n")
+		if pattern := p.Services[0].OtherMajors; pattern != "" {
+			list, name = fmt.Appendln(list, pattern), name+" and its other major versions"
+		}
 		p.add(p.write(path, list, ""), "allow upgrades of the package %s in %s", name, path)
 	}
 	return err
