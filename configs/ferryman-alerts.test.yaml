@@ -168,6 +168,9 @@ tests:
       - {series: 'ferryman_rollout_status{cluster="carts", part="database", status="open"}', values: '1x80'}
       - {series: 'ferryman_rollout_status{cluster="users", part="database", status="open"}', values: '0x80'}
       - {series: 'ferryman_waits{cluster="carts", code="paused", rule="upgrade"}', values: '1x80'}
+      - {series: 'ferryman_rollout_progress_timestamp_seconds{cluster="items", part="database"}', values: '0x80'}
+      - {series: 'ferryman_rollout_status{cluster="items", part="database", status="open"}', values: '1x80'}
+      - {series: 'ferryman_waits{cluster="items", code="major-approval", rule="major"}', values: '1x80'}
       - {series: 'ferryman_waits{cluster="orders", code="unreachable", rule="upgrade"}', values: '1x80'}
     alert_rule_test:
       - eval_time: 60m
@@ -179,6 +182,37 @@ tests:
             exp_annotations:
               summary: "The rollout of orders (database) has updated no node for an hour, although it is not paused."
               runbook: docs/upgrades/rollouts.md#messages
+
+  # The reserve of orders stops following; that of carts only takes a moment to start.
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_way_back_status{cluster="orders", status="complete"}', values: '1x5 0x20'}
+      - {series: 'ferryman_way_back_status{cluster="carts", status="complete"}', values: '0x2 1x23'}
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: FerrymanWayBackIncomplete
+      - eval_time: 18m
+        alertname: FerrymanWayBackIncomplete
+        exp_alerts:
+          - exp_labels: {cluster: orders, severity: warning}
+            exp_annotations:
+              summary: "Undoing the major upgrade of orders could lose writes; see `ferryman status`."
+              runbook: docs/postgresql/major-upgrades.md#undo
+
+  # A reserve whose week ends ten minutes into the test.
+  - interval: 1m
+    input_series:
+      - {series: 'ferryman_reserve_timestamp_seconds{cluster="orders", node="n3"}', values: '-604200+0x20'}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: FerrymanReserveKept
+      - eval_time: 12m
+        alertname: FerrymanReserveKept
+        exp_alerts:
+          - exp_labels: {cluster: orders, node: n3, severity: warning}
+            exp_annotations:
+              summary: "orders has lacked a replica for over a week, because n3 is the reserve of a major upgrade; run `ferryman rollout release-reserve`."
+              runbook: docs/postgresql/major-upgrades.md#upgrade
 
   # An invalid desired state.
   - interval: 1m

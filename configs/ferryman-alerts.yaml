@@ -86,12 +86,27 @@ groups:
         expr: |
           time() - max by (cluster, part) (ferryman_rollout_progress_timestamp_seconds) > 3600
             and max by (cluster, part) (ferryman_rollout_status{status=~"open|reverting"}) == 1
-            unless on (cluster) max by (cluster) (ferryman_waits{code=~"paused|frozen|window|bake|finalize"}) > 0
+            unless on (cluster) max by (cluster) (ferryman_waits{code=~"paused|frozen|window|bake|finalize|major-approval"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: The rollout of {{ $labels.cluster }} ({{ $labels.part }}) has updated no node for an hour, although it is not paused.
           runbook: docs/upgrades/rollouts.md#messages
+
+      - alert: FerrymanWayBackIncomplete
+        expr: max by (cluster) (ferryman_way_back_status{status="complete"}) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Undoing the major upgrade of {{ $labels.cluster }} could lose writes; see `ferryman status`.
+          runbook: docs/postgresql/major-upgrades.md#undo
+
+      - alert: FerrymanReserveKept
+        expr: time() - min by (cluster, node) (ferryman_reserve_timestamp_seconds) > 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.cluster }} has lacked a replica for over a week, because {{ $labels.node }} is the reserve of a major upgrade; run `ferryman rollout release-reserve`."
+          runbook: docs/postgresql/major-upgrades.md#upgrade
 
       - alert: FerrymanDocumentRefused
         expr: max by (cluster) (ferryman_desired_refused) == 1

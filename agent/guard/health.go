@@ -160,7 +160,7 @@ func isReplica(in ferryman.Instance, _ lease, args url.Values) (string, error) {
 	case !in.Running:
 		return "the database is not running", nil
 	case in.Role != ferryman.RoleReplica:
-		return "the database is not a replica", nil
+		return "the database is not a replica" + reasonSuffix(in), nil
 	case !in.Healthy && in.Refuses == "" || !in.Streaming: // a full disk does not prevent reads
 		return "the replica is not streaming from the primary" + reasonSuffix(in), nil
 	case most >= 0 && in.Lag > most:
@@ -218,6 +218,10 @@ func (h *health) cachedStatus(ctx context.Context) (ferryman.Instance, error) {
 	})
 	if errors.Is(err, errBusy) {
 		err = fmt.Errorf("the database did not respond: %w", ctx.Err())
+	}
+	if in.Reserve != nil { // it admits no clients, so it must fail every check
+		return ferryman.Instance{Running: in.Running, Initialised: true, Epoch: in.Epoch, Reserve: in.Reserve,
+			Reason: "it is the reserve of a major upgrade"}, err
 	}
 	return withPrimaryLag(in, h.topology().Position), err
 }

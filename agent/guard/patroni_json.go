@@ -26,8 +26,13 @@ const (
 	unknown  = "unknown"
 )
 
+// reserve is the role and the state of the reserve of a major upgrade, which Patroni does not have.
+const reserve = "reserve"
+
 func stateOf(in ferryman.Instance) string {
 	switch {
+	case in.Reserve != nil && in.Running:
+		return reserve
 	case !in.Running && in.Work != nil:
 		return copying
 	case !in.Running:
@@ -126,7 +131,9 @@ func (p *patroni) describeNode(in ferryman.Instance, l lease, reason string) nod
 		Patroni: self{likeness, t.Name, p.node}, Ferryman: self{p.version, t.Name, p.node}, Tags: t.Self.Tags,
 		Writable: in.Writable, Epoch: in.Epoch, Lease: "none", Lag: in.Lag, Reason: reason, Heard: p.heard(),
 	}
-	if in.Initialised && in.Role == "" {
+	if in.Reserve != nil {
+		a.Role = reserve
+	} else if in.Initialised && in.Role == "" {
 		a.Role = string(ferryman.RoleReplica) // a database always starts as a replica
 	}
 	if l.held {
@@ -214,11 +221,11 @@ func (p *patroni) members(w http.ResponseWriter, r *http.Request) {
 	t := sentinel.Topology{Sync: rep.State.Primary.SyncReplicas}
 	for _, m := range with {
 		if m.ID != rep.State.Primary.Node {
-			t.Replicas = append(t.Replicas, sentinel.Instance{Tags: Tags(rep.State.Settings(m.ID))})
+			t.Replicas = append(t.Replicas, sentinel.Instance{Tags: TagsOf(rep.State, m.ID)})
 		}
 	}
 	for _, m := range with {
-		all.Members = append(all.Members, p.member(rep, m, standingOf(t, Tags(rep.State.Settings(m.ID)))))
+		all.Members = append(all.Members, p.member(rep, m, standingOf(t, TagsOf(rep.State, m.ID))))
 	}
 	writeJSON(w, r, http.StatusOK, all)
 }
@@ -244,7 +251,10 @@ func (p *patroni) member(rep ferryman.Report, m ferryman.Member, counts string) 
 		one.Timeline = d.Timeline
 		one.Restart, one.Pending = pending(d.Restart)
 	}
-	one.Tags = Tags(s.Settings(m.ID))
+	if one.Tags = TagsOf(s, m.ID); s.Major.IsReserve(m.ID) {
+		one.Role, one.Timeline = reserve, 0
+		return one
+	}
 	leader := m.ID == s.Primary.Node && s.Failover == nil
 	if s.Unmanaged != nil && v.Reachable {
 		leader = in.Writable

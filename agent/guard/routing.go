@@ -26,7 +26,7 @@ func withPrimaryLag(in ferryman.Instance, primary uint64) ferryman.Instance {
 func whyNoReads(self sentinel.Instance) string {
 	switch {
 	case self.Superseded:
-		return "the replica has obsolete data and will be re-cloned"
+		return "the replica has obsolete data, until it is re-cloned or upgraded"
 	case self.Tags.NoLoadBalance:
 		return "the replica is excluded from load balancing (noLoadBalance)"
 	}
@@ -50,6 +50,14 @@ func Tags(s ferryman.NodeSettings) sentinel.Tags {
 		NoFailover: !s.Promotable(), NoSync: !s.Synchronous(),
 		NoLoadBalance: s.NoLoadBalance, FailoverPriority: s.FailoverPriority,
 	}
+}
+
+// TagsOf returns the tags of a member. The reserve of a major upgrade is excluded from everything.
+func TagsOf(s ferryman.State, id ferryman.NodeID) sentinel.Tags {
+	if s.Major.IsReserve(id) {
+		return sentinel.Tags{NoFailover: true, NoSync: true, NoLoadBalance: true}
+	}
+	return Tags(s.Settings(id))
 }
 
 // tagMismatch returns the reason if a tag_NAME=VALUE argument does not match tags.

@@ -43,6 +43,25 @@ func TestRouting(t *testing.T) {
 	}
 }
 
+func TestReserveFailsEveryCheck(t *testing.T) {
+	t.Parallel()
+	for _, in := range []ferryman.Instance{primary, replica} { // whatever its server says
+		in.Reserve = &ferryman.ReserveStatus{}
+		p := answering(t.Context(), &in, lease{}, sentinel.Topology{})
+		for h, paths := range map[http.Handler]string{
+			p.handler():        "/ /primary /replica /read-only /health /readiness /sync /async /quorum /read-only-sync",
+			p.health.handler(): "/primary /replica /read-only /health",
+		} {
+			for path := range strings.FieldsSeq(paths) {
+				w := httptest.NewRecorder()
+				if h.ServeHTTP(w, httptest.NewRequest("GET", path, nil)); w.Code != 503 || !strings.Contains(w.Body.String(), "reserve") {
+					t.Errorf("%s = %d, want 503 because of the reserve: %s", path, w.Code, w.Body)
+				}
+			}
+		}
+	}
+}
+
 func TestTags(t *testing.T) {
 	t.Parallel()
 	node := sentinel.Instance{Tags: Tags(ferryman.NodeSettings{NeverPromote: true, NeverSynchronous: true})}

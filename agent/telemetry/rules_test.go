@@ -54,7 +54,7 @@ func TestAlertsAreAboutMetricsThatThereAre(t *testing.T) {
 	guarded := facts()
 	guarded.Report.Writes = ferryman.Writes{Status: ferryman.WritesUnavailable, Since: now}
 	exported := scrape(t, guarded) + scrape(t, backupFacts())
-	exported += scrape(t, withTopology())
+	exported += scrape(t, withTopology()) + scrape(t, reserveFacts())
 	name := regexp.MustCompile(`ferryman_[a-z_]+`)
 	for _, r := range rules(t) {
 		found := name.FindAllString(r.Expr, -1)

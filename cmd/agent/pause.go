@@ -71,7 +71,7 @@ other nodes are ahead. Their data are preserved on their hosts and then re-clone
 					say(c, "%s is the primary of epoch %d", report.State.Members[p.Node].Name, p.Epoch)
 				}
 				for _, m := range render.Members(report) {
-					if !m.Witness && !m.Lost && !report.View.Nodes[m.ID].Reachable {
+					if !m.Witness && !m.Lost && !report.State.Major.IsReserve(m.ID) && !report.View.Nodes[m.ID].Reachable {
 						say(c, "warning: %s does not know that the pause has ended; if it was a primary, it "+
 							"starts read-write unless it can reach another node when it boots", m.Name)
 					}

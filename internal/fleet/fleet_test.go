@@ -39,6 +39,21 @@ func rollout(r *ferryman.Report, status ferryman.PartStatus) {
 		ferryman.PartAgents: {Status: ferryman.PartComplete}, ferryman.PartDatabase: {Status: status}}}
 }
 
+// keepReserve makes b the reserve of a major upgrade, which is no healthy replica.
+func keepReserve(r *ferryman.Report) *ferryman.ReserveStatus {
+	r.State.Major = &ferryman.MajorUpgrade{Phase: ferryman.MajorReversible, Committed: at(-60), Analyzed: true,
+		Reserve: "b", Nodes: map[ferryman.NodeID]ferryman.MajorStage{"b": ferryman.StageReserve}}
+	*instance(r, "b") = ferryman.Instance{Running: true, Reserve: &ferryman.ReserveStatus{Checked: start}}
+	return instance(r, "b").Reserve
+}
+
+// convert has a major upgrade stop both databases at the given time.
+func convert(r *ferryman.Report, fenced time.Time) {
+	r.State.Major = &ferryman.MajorUpgrade{Phase: ferryman.MajorConverting, Fenced: fenced,
+		Nodes: map[ferryman.NodeID]ferryman.MajorStage{"a": ferryman.StageHalted, "b": ferryman.StageHalted}}
+	*instance(r, "a"), *instance(r, "b") = ferryman.Instance{}, ferryman.Instance{}
+}
+
 func TestHealth(t *testing.T) {
 	t.Parallel()
 	for want, change := range map[string]func(*ferryman.Report){
@@ -65,6 +80,17 @@ func TestHealth(t *testing.T) {
 			r.State.Events = []ferryman.Event{{Code: ferryman.EventDataLoss, Time: start}}
 			instance(r, "b").Running, instance(r, "a").Warnings = false, []string{"disk"}
 		},
+		"busy reserve": func(r *ferryman.Report) { keepReserve(r) },
+		"warning way-back reserve": func(r *ferryman.Report) {
+			keepReserve(r).Losses = []string{"large objects"}
+		},
+		"warning major-approval rollout-running major-upgrade": func(r *ferryman.Report) {
+			rollout(r, ferryman.PartOpen)
+			r.State.Major = &ferryman.MajorUpgrade{Phase: ferryman.MajorRehearsed}
+			r.Decision.Waits = []ferryman.Wait{{Rule: ferryman.RuleMajor, Code: "major-approval"}}
+		},
+		"busy writes-unavailable major-upgrade node-busy node-busy":     func(r *ferryman.Report) { convert(r, at(-5)) },
+		"critical writes-unavailable major-upgrade node-busy node-busy": func(r *ferryman.Report) { convert(r, at(-90)) },
 		"warning rollout-halted":      func(r *ferryman.Report) { rollout(r, ferryman.PartHalted) },
 		"warning rollout-rolled-back": func(r *ferryman.Report) { rollout(r, ferryman.PartReverted) },
 		"warning node-warning":        func(r *ferryman.Report) { instance(r, "b").Warnings = []string{"disk"} },

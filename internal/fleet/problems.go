@@ -28,7 +28,7 @@ var operatorWaits = map[string]string{
 	"failover-candidate": "ferryman failover", "finalize": "ferryman rollout continue", "flapping": "",
 	"foreign-data": "", "foreign-history": "", "no-candidate": "", "not-streaming": "",
 	"other-process": "", "preflight": "ferryman rollout status", "promotion-cancelled": "",
-	"put-back":         "",
+	"major-approval": "ferryman rollout status", "put-back": "",
 	"repair-exhausted": "ferryman reinit", codeSource: "", "step-refused": "", "stray-primary": "",
 	"two-voters": "", "unprotected-writes": "", "unsaved": "",
 }
@@ -47,9 +47,10 @@ func problems(r ferryman.Report, s Summary) []Problem {
 	if observing(r) {
 		f.add(HealthBusy, "writes-unknown", "", "a new Raft leader is collecting the status of all nodes", "")
 	} else {
-		f.writes(s.Writes)
+		f.writes(s.Writes, r)
 	}
 	f.rollout(s.Rollout)
+	f.major(r)
 	f.state(r)
 	for _, m := range members(r) {
 		f.node(r, m)
@@ -78,17 +79,24 @@ func observing(r ferryman.Report) bool {
 		slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "observing" })
 }
 
-func (f *findings) writes(w ferryman.Writes) {
+func (f *findings) writes(w ferryman.Writes, r ferryman.Report) {
 	health := HealthCritical
 	switch {
 	case w.Status == ferryman.WritesAvailable, w.Code == ferryman.CodeStandby:
 		return
-	case w.Code == "switchover":
+	case w.Code == "switchover", w.Code == "major-upgrade" && isPlannedDowntime(r):
 		health = HealthBusy
 	case w.Code == ferryman.CodeReadOnlyDefault:
 		health = HealthWarning
 	}
 	f.add(health, "writes-"+string(w.Status), "", w.Reason, "ferryman status")
+}
+
+// isPlannedDowntime reports whether a major upgrade, or its undo, has blocked writes for no longer
+// than it may.
+func isPlannedDowntime(r ferryman.Report) bool {
+	m := r.State.Major
+	return m != nil && r.Time.Sub(m.Fenced) < r.State.MaxMajorDowntime().Std()
 }
 
 func (f *findings) rollout(r *Rollout) {
@@ -112,6 +120,19 @@ func (f *findings) rollout(r *Rollout) {
 	}
 	text := because(fmt.Sprintf("the rollout of generation %d %s", r.Generation, what), r.Reason)
 	f.add(health, "rollout-"+string(r.Status), "", text, "ferryman rollout status")
+}
+
+// major adds the phase of a major upgrade. attention adds a way back that is not complete.
+func (f *findings) major(r ferryman.Report) {
+	m, phase := r.State.Major, render.MajorPhase(r)
+	switch {
+	case m.In(ferryman.MajorReversible):
+		back := r.WayBack()
+		f.add(HealthBusy, "reserve", back.Reserve, back.Reserve+" stays on "+back.Version+" as the reserve of a "+
+			"major upgrade", "ferryman rollout release-reserve")
+	case phase != "":
+		f.add(HealthBusy, "major-upgrade", "", "major upgrade to "+m.To.Target.Version+": "+phase, "ferryman rollout status")
+	}
 }
 
 func (f *findings) state(r ferryman.Report) {
@@ -197,6 +218,7 @@ func nodeFault(r ferryman.Report, m ferryman.Member) (fault string, planned bool
 	if r.State.Rollout != nil {
 		_, planned = r.State.Rollout.Passages[m.ID]
 	}
+	held := render.MajorNodeState(r.State, m.ID)
 	switch _, absent := r.View.UnplannedAbsence(&r.State, m.ID, r.Time); {
 	case absent:
 		return because("is unreachable", v.Error), false
@@ -208,6 +230,10 @@ func nodeFault(r ferryman.Report, m ferryman.Member) (fault string, planned bool
 		return "has not reported to the Raft leader yet", true
 	case !v.Reachable:
 		return because("is unreachable", v.Error), planned
+	case r.State.Major.IsReserve(m.ID): // the way back says what is wrong with its database
+		return "", false
+	case held != "":
+		return "is " + held, true
 	case len(v.Status.Services) < len(m.Services):
 		return "is not reporting all of its services", planned
 	}

@@ -140,7 +140,7 @@ func Lags(r ferryman.Report) map[string]int64 {
 		node, name := r.View.Nodes[id], clip(m.Name, maxWord)
 		for _, svc := range node.Status.Services {
 			in := svc.Instance
-			if !node.Reachable || !in.Running || in.Role != ferryman.RoleReplica {
+			if !node.Reachable || !in.Running || in.Role != ferryman.RoleReplica || r.State.Major.Holds(id) {
 				continue
 			}
 			if lag, known := r.Lag(svc); known {
@@ -210,7 +210,7 @@ func rolloutOf(r ferryman.Report) *Rollout {
 		}
 	}
 	if out.Status == RolloutRunning {
-		waitsForRollout := func(w ferryman.Wait) bool { return w.Rule == ferryman.RuleUpgrade }
+		waitsForRollout := func(w ferryman.Wait) bool { return w.Rule == ferryman.RuleUpgrade || w.Rule == ferryman.RuleMajor }
 		if why, paused := r.State.RolloutHold(); paused {
 			out.Status, out.Reason = RolloutPaused, why
 		} else if i := slices.IndexFunc(r.Decision.Waits, waitsForRollout); i >= 0 {

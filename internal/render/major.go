@@ -96,6 +96,10 @@ func (r report) major(p *page) {
 	if reserve := r.reserve(); reserve.s != "" {
 		p.line(text{"Reserve ", dim}, reserve)
 	}
+	if m := r.State.Major; m.In(ferryman.MajorReversible) {
+		p.line(text{"        `ferryman rollout undo --major` returns to " + goal(m.From) +
+			"; `ferryman rollout release-reserve` makes the upgrade final", dim})
+	}
 }
 
 // reserve describes the reserve, if there is one. The Attention section has the reason why the way
@@ -112,7 +116,7 @@ func (r report) reserve() text {
 	case ferryman.WayBackUnknown:
 		return text{kept + "the way back is unconfirmed: " + ferryman.Brief(w.Reason), amber}
 	}
-	return text{kept + "the way back is complete (`ferryman rollout undo --major`)", green}
+	return text{kept + "the way back is complete", green}
 }
 
 // majorProblems returns the rows of the Attention section that concern the way back. Until the

@@ -38,6 +38,10 @@ func TestTopology(t *testing.T) {
 	if got, ok := topology(s, "1", cfg); !ok || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %t\nwant %+v", got, ok, want)
 	}
+	s.Major = &ferryman.MajorUpgrade{Phase: ferryman.MajorReversible, Committed: time.Now(), Reserve: "1"}
+	if got, _ := topology(s, "1", cfg); got.Self.Tags != (sentinel.Tags{NoFailover: true, NoSync: true, NoLoadBalance: true}) {
+		t.Errorf("the reserve of a major upgrade has the tags %+v", got.Self.Tags)
+	}
 	cfg.SentinelMaster, s.Failover = "mymaster", &ferryman.Failover{}
 	if got, _ := topology(s, "1", cfg); got.Name != "mymaster" || !got.Lost {
 		t.Errorf("under a failover, with a name of its own: got %+v", got)

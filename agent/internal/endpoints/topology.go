@@ -36,7 +36,7 @@ func topology(s ferryman.State, self ferryman.NodeID, cfg config.Database) (sent
 		if i >= 0 {
 			address = m.Services[i].Address
 			db := sentinel.Instance{ID: string(id), Address: address,
-				Tags: guard.Tags(s.Settings(id)), Superseded: s.IsSuperseded(id)}
+				Tags: guard.TagsOf(s, id), Superseded: s.IsSuperseded(id)}
 			if id == p.Node {
 				t.Primary = db
 			} else {

@@ -64,6 +64,15 @@ func resolve(s ferryman.State, found []observe.Result, r ferryman.Request) (ferr
 	if s.Primary.Epoch == 0 && !r.Resume.Authoritative {
 		return r, nil
 	}
+	if m, _ := s.Member(r.Node); r.Resume.Authoritative && s.Major.IsReserve(m.ID) {
+		return r, refusal("%s is the reserve and runs the old major version; resume without it, and then run "+
+			"`ferryman rollout undo --major`", m.Name)
+	}
+	// The reserve admits no clients, and its WAL cannot be compared with the primary's. It counts
+	// only if someone has opened it by hand.
+	found = slices.DeleteFunc(slices.Clone(found), func(o observe.Result) bool {
+		return s.Major.IsReserve(o.Member.ID) && (o.Reserve != nil || !o.Writable)
+	})
 	primary, err := choosePrimary(s, found, r)
 	if err != nil {
 		return r, err

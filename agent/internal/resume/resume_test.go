@@ -46,6 +46,33 @@ func TestAuthoritativeReplicaMustShowWhatItWillKeep(t *testing.T) {
 	}
 }
 
+func TestResumeWithAReserve(t *testing.T) {
+	n1, n3 := ferryman.Member{ID: "n1", Name: "n1"}, ferryman.Member{ID: "n3", Name: "n3"}
+	s := ferryman.State{
+		Members: map[ferryman.NodeID]ferryman.Member{"n1": n1, "n3": n3},
+		Primary: ferryman.Primary{Node: "n1", Epoch: 2, History: "new"},
+		Major:   &ferryman.MajorUpgrade{Phase: ferryman.MajorReversible, Committed: time.Now(), Reserve: "n3"},
+	}
+	primary := observe.Result{Member: n1, Instance: ferryman.Instance{Writable: true, History: "new", Epoch: 2, Position: 100}}
+	following := ferryman.Instance{Running: true, Initialised: true, History: "old", Position: 900, Reserve: &ferryman.ReserveStatus{}}
+	for name, tt := range map[string]struct {
+		reserve observe.Result
+		request ferryman.Request
+		want    error
+	}{
+		"with more WAL":  {reserve: observe.Result{Instance: following}},
+		"unreachable":    {reserve: observe.Result{Err: ferryman.ErrUnavailable}},
+		"opened by hand": {reserve: observe.Result{Instance: ferryman.Instance{Writable: true}}, want: ferryman.ErrRefused},
+		"authoritative": {observe.Result{Instance: following},
+			ferryman.Request{Node: "n3", Resume: ferryman.Resumption{Authoritative: true}}, ferryman.ErrRefused},
+	} {
+		tt.reserve.Member = n3
+		if got, err := resolve(s, []observe.Result{primary, tt.reserve}, tt.request); !errors.Is(err, tt.want) || err == nil && got.Node != "" {
+			t.Errorf("%s: got a new primary %q and error %v, want none and %v", name, got.Node, err, tt.want)
+		}
+	}
+}
+
 func TestAHandBackCannotBeResumed(t *testing.T) {
 	s := ferryman.State{Unmanaged: &ferryman.Hold{}, Frozen: &ferryman.Hold{Reason: handback.FreezeReason}}
 	r := ferryman.Request{Resume: ferryman.Resumption{Force: true}}

@@ -4,7 +4,7 @@ import { Component, h } from "../lib/preact.js";
 import { backupsCard } from "./backups.js";
 import { age, ago, bytes, capitalize, dateTime, timestamp } from "./format.js";
 import { plotsCard } from "./plots.js";
-import { rolloutCard } from "./rollout.js";
+import { majorCard, rolloutCard } from "./rollout.js";
 import { Timelines } from "./timeline.js";
 import { TopologyCard } from "./topology.js";
 import { HEALTH, card, cell, engineName, healthPill, icon, prose, segments, writesCell } from "./ui.js";
@@ -36,6 +36,7 @@ export function clusterView(props) {
         h("div", { class: "columns" },
           h("div", null,
             h(TopologyCard, { topology: overview.topology, asOf }),
+            overview.major && majorCard(overview.major),
             rolloutCard(overview, now),
             plotsCard({ ...props, stale }),
             page.backups && backupsCard(page.backups, page.backupTimes ?? [], now),

@@ -2,9 +2,9 @@
 
 import { h } from "../lib/preact.js";
 import { ago, capitalize, duration } from "./format.js";
-import { banner, card, icon, pill, prose } from "./ui.js";
+import { banner, card, cell, icon, pill, prose } from "./ui.js";
 
-/** @import { Cell, NodeUpdate, Overview, PartProgress } from "./types.js" */
+/** @import { Cell, MajorProgress, NodeUpdate, Overview, PartProgress } from "./types.js" */
 
 /** The tone and icon of each state. @type {Record<NodeUpdate["state"], [string, string]>} */
 const LOOKS = {
@@ -33,6 +33,18 @@ export function rolloutCard({ rollout, running, waits }, now) {
         activity("busy", "Running", what?.text ?? "", [since, note])),
       waits?.map(([rule, , reason]) => activity("clock", "Waiting", reason?.text ?? "", [rule]))));
 }
+
+/** @param {MajorProgress} major */
+export const majorCard = ({ change, phase, reserve, findings = [] }) =>
+  card("major", "Major upgrade", change,
+    h("dl", { class: "part findings" },
+      finding([{ text: "phase" }, phase]),
+      reserve && finding([{ text: "reserve" }, reserve]),
+      findings.map(finding)));
+
+/** @param {Cell[]} row */
+const finding = ([label, detail]) =>
+  label && detail && h("div", null, h("dt", null, cell({ ...label, text: capitalize(label.text) })), h("dd", null, cell(detail)));
 
 /** @param {string} symbol @param {string} label @param {string} text @param {(Cell | undefined)[]} notes */
 const activity = (symbol, label, text, notes) =>
