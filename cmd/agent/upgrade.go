@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -153,7 +154,8 @@ func (u *versionBump) findPackage(version string, running ferryman.Release) (*fe
 		name = packageFor(running.Package.Name, version)
 	}
 	list, _ := os.ReadFile(installer.ListOf(config.InstanceOf(u.config))) // the error below says what to do
-	if allowed := strings.Fields(string(list)); name == "" && u.from == "" && !u.agent && len(allowed) == 1 {
+	isPattern := func(entry string) bool { return strings.ContainsAny(entry, "*?[") }
+	if allowed := slices.DeleteFunc(strings.Fields(string(list)), isPattern); name == "" && u.from == "" && !u.agent && len(allowed) == 1 {
 		name = packageFor(allowed[0], version)
 	}
 	switch {
