@@ -27,6 +27,7 @@ cluster then rejects all of its keys. Change the database passwords afterwards,
 because the host knows them.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			var costs string
+			var reserve bool
 			err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				if len(args) == 0 { // removal is too risky to default to this node
 					local, err := client.Local(ctx)
@@ -41,7 +42,8 @@ because the host knows them.`,
 				if err != nil {
 					return err
 				}
-				costs = leaveCosts(report, r.Node)
+				leaver, _ := report.State.Member(r.Node)
+				costs, reserve = leaveCosts(report, r.Node), report.State.Major.IsReserve(leaver.ID)
 				return report.State.Takes(r)
 			})
 			if err != nil {
@@ -49,9 +51,16 @@ because the host knows them.`,
 			}
 			if costs != "" {
 				say(c, "warning: %s", costs)
-				if !sure && !agreed(c, "Remove "+r.Node+" anyway?") {
-					return exitStatus{exitFailed, errors.New("nothing was changed")}
-				}
+			}
+			if reserve {
+				say(c, "warning: %s is the reserve of a major upgrade, which cannot be undone without it", r.Node)
+			}
+			switch {
+			case sure || costs == "" && !reserve:
+			case reserve && !r.Revoke && !isTerminal(c.InOrStdin()): // a revocation must not wait
+				return usage("removing the reserve makes the major upgrade final; confirm with --yes")
+			case !agreed(c, "Remove "+r.Node+" anyway?"):
+				return exitStatus{exitFailed, errors.New("nothing was changed")}
 			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				if err := submitRequest(ctx, client, r); err != nil {

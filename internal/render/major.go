@@ -24,6 +24,8 @@ type MajorProgress struct {
 	Phase  Cell   `json:"phase"`
 	// Reserve describes the reserve and the way back, once the upgrade is committed.
 	Reserve Cell `json:"reserve,omitzero"`
+	// Next names the commands that end the upgrade, while it waits with its reserve.
+	Next string `json:"next,omitempty"`
 	// Findings are the rows of the rehearsal's results, until the upgrade is committed.
 	Findings [][]Cell `json:"findings,omitempty"`
 }
@@ -35,7 +37,8 @@ func (r report) majorProgress() *MajorProgress {
 	}
 	phase = cmp.Or(phase, text{"rehearsed " + r.ago(r.State.Major.Began) + " ago, not in progress", dim})
 	return &MajorProgress{
-		Change: majorChange(r.State.Major), Phase: phase.cell(), Reserve: r.reserve().cell(), Findings: findings,
+		Change: majorChange(r.State.Major), Phase: phase.cell(), Reserve: r.reserve().cell(),
+		Next: r.reserveCommands(), Findings: findings,
 	}
 }
 
@@ -96,10 +99,19 @@ func (r report) major(p *page) {
 	if reserve := r.reserve(); reserve.s != "" {
 		p.line(text{"Reserve ", dim}, reserve)
 	}
-	if m := r.State.Major; m.In(ferryman.MajorReversible) {
-		p.line(text{"        `ferryman rollout undo --major` returns to " + goal(m.From) +
-			"; `ferryman rollout release-reserve` makes the upgrade final", dim})
+	if next := r.reserveCommands(); next != "" {
+		p.line(text{"        " + next, dim})
 	}
+}
+
+// reserveCommands names the two ways to end an upgrade that waits with its reserve, or returns "".
+func (r report) reserveCommands() string {
+	m := r.State.Major
+	if !m.In(ferryman.MajorReversible) {
+		return ""
+	}
+	return "`ferryman rollout undo --major` returns to " + goal(m.From) +
+		"; `ferryman rollout release-reserve` makes the upgrade final"
 }
 
 // reserve describes the reserve, if there is one. The Attention section has the reason why the way

@@ -64,6 +64,7 @@ func reversible() ferryman.Report {
 	m.Phase, m.Committed, m.Analyzed, m.Nodes = ferryman.MajorReversible, before(time.Hour), true, stages{"c3": ferryman.StageReserve}
 	part.Status, r.State.Rollout.Ended, r.State.Superseded = ferryman.PartComplete, before(time.Hour), []ferryman.NodeID{"c3"}
 	r.State.Rollout.Parts[ferryman.PartDatabase] = part
+	r.Decision.Waits = []ferryman.Wait{{Rule: ferryman.RuleMajor, Code: "reserve", Reason: "n10 stays as the reserve"}}
 	r.View.Nodes["a1"], r.View.Nodes["b2"] = primary("a1", "n1", "17.12"), replica("b2", "n2", "17.12")
 	r.View.Nodes["c3"].Status.Services[0].Instance = ferryman.Instance{
 		Running: true, Version: "15.18", Position: 77, Reserve: &ferryman.ReserveStatus{Checked: now, Lag: 8 << 10},

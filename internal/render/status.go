@@ -222,6 +222,9 @@ func (r report) waitRows() [][]text {
 		if w.Code == "complete" || w.Code == "idle" {
 			continue // the planner's way of saying that nothing is pending
 		}
+		if w.Code == "reserve" && r.reserveCommands() != "" && r.AssessWrites().Status == ferryman.WritesAvailable {
+			continue // the lines about the reserve have said it
+		}
 		who := ""
 		if w.Node != "" {
 			who = r.name(w.Node)

@@ -35,11 +35,12 @@ export function rolloutCard({ rollout, running, waits }, now) {
 }
 
 /** @param {MajorProgress} major */
-export const majorCard = ({ change, phase, reserve, findings = [] }) =>
+export const majorCard = ({ change, phase, reserve, next, findings = [] }) =>
   card("major", "Major upgrade", change,
     h("dl", { class: "part findings" },
       finding([{ text: "phase" }, phase]),
       reserve && finding([{ text: "reserve" }, reserve]),
+      next && finding([{ text: "next" }, { text: next }]),
       findings.map(finding)));
 
 /** @param {Cell[]} row */

@@ -139,6 +139,7 @@ export interface MajorProgress {
   change: string;
   phase: Cell;
   reserve?: Cell;
+  next?: string;
   findings?: Cell[][];
 }
 

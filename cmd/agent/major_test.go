@@ -1,0 +1,222 @@
+package main
+
+import (
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"ferryman"
+)
+
+var majorTime = time.Date(2026, 5, 4, 3, 2, 1, 0, time.UTC)
+
+func goalOf(generation uint64, version string) ferryman.Goal {
+	return ferryman.Goal{Generation: generation, Target: ferryman.Target{Version: version}}
+}
+
+// inPhase returns a cluster whose upgrade from 15.18 to 17.12, in generation 7, is in a phase.
+func inPhase(phase ferryman.MajorPhase, status ferryman.PartStatus) (r ferryman.Report) {
+	m := &ferryman.MajorUpgrade{ID: 9, Phase: phase, From: goalOf(6, "15.18"), To: goalOf(7, "17.12"), Reserve: "c"}
+	r.State = ferryman.State{
+		Major: m, Members: map[ferryman.NodeID]ferryman.Member{"a": {ID: "a", Name: "n1"}, "c": {ID: "c", Name: "n3"}},
+		Primary: ferryman.Primary{Node: "a", Slot: "db", Epoch: 1},
+		Rollout: &ferryman.Rollout{Generation: 7, Opened: majorTime, Parts: map[ferryman.Part]ferryman.PartProgress{
+			ferryman.PartDatabase: {Status: status, From: m.From, To: m.To, Reason: "undone by ann"},
+		}},
+	}
+	if status.Done() {
+		r.State.Rollout.Ended = majorTime
+	}
+	if !m.In(ferryman.MajorRehearsing, ferryman.MajorRehearsed, ferryman.MajorFailed) {
+		m.Committed = majorTime
+	}
+	if m.In(ferryman.MajorUndone) {
+		r.State.Rollout.Opened = majorTime.Add(time.Hour)
+	}
+	return r
+}
+
+// checkExit fails the test unless err has the exit status and contains text.
+func checkExit(t *testing.T, name string, err error, code int, text string) {
+	t.Helper()
+	status := exitStatus{code: exitOK}
+	if err != nil && !errors.As(err, &status) {
+		status.code = exitCode(err)
+	}
+	if status.code != code || err != nil && !strings.Contains(err.Error(), text) {
+		t.Errorf("%s: got exit status %d and %v, want %d and %q", name, status.code, err, code, text)
+	}
+}
+
+func TestWatchOfMajorUpgrade(t *testing.T) {
+	t.Parallel()
+	const open, complete = ferryman.PartOpen, ferryman.PartComplete
+	rehearsed, approved := inPhase(ferryman.MajorRehearsed, open), inPhase(ferryman.MajorRehearsed, open)
+	approved.State.Major.Approved = majorTime
+	done, givenUp := inPhase(ferryman.MajorReversible, complete), inPhase(ferryman.MajorReversible, complete)
+	givenUp.State.Major.Reason = "it would lose data"
+	undoing := inPhase(ferryman.MajorUndoing, complete)
+	reverting, reverted := inPhase(ferryman.MajorUndone, ferryman.PartReverting), inPhase(ferryman.MajorUndone, ferryman.PartReverted)
+	type reports = []ferryman.Report
+	for name, tt := range map[string]struct {
+		seen reports // the last one ends the watch
+		code int
+		text string
+	}{
+		"needs approval":          {reports{inPhase(ferryman.MajorRehearsing, open), rehearsed, rehearsed}, exitPending, "rollout continue"},
+		"approved just before":    {reports{rehearsed, approved, approved, done}, exitOK, ""},
+		"keeps a reserve":         {reports{done}, exitOK, ""},
+		"undone":                  {reports{inPhase(ferryman.MajorChecking, complete), undoing, reverting, reverted}, exitFailed, "rolled back: undone by ann"},
+		"undone before it ended":  {reports{inPhase(ferryman.MajorFinishing, open), undoing, reverting, reverted}, exitFailed, "rolled back: undone by ann"},
+		"the undo was given up":   {reports{undoing, givenUp}, exitFailed, "stays on 17.12: it would lose data"},
+		"an earlier undo did not": {reports{givenUp}, exitOK, ""},
+	} {
+		var w watchedRollout
+		for i, r := range tt.seen {
+			over, err := w.done(r)
+			if over != (i == len(tt.seen)-1) {
+				t.Errorf("%s: after report %d, over is %t (%v)", name, i, over, err)
+			} else if over {
+				checkExit(t, name, err, tt.code, tt.text)
+			}
+		}
+	}
+}
+
+func TestWhatUndoMeans(t *testing.T) {
+	t.Parallel()
+	type previous = map[ferryman.Part]ferryman.Goal
+	for name, tt := range map[string]struct {
+		phase    ferryman.MajorPhase
+		previous previous
+		major    bool
+	}{
+		"reserve":                  {ferryman.MajorReversible, nil, true},
+		"agents upgraded before":   {ferryman.MajorReversible, previous{ferryman.PartAgents: goalOf(3, "0.1.0")}, true},
+		"agents upgraded since":    {ferryman.MajorReversible, previous{ferryman.PartAgents: goalOf(7, "0.1.0")}, false},
+		"parameters changed since": {ferryman.MajorReversible, previous{ferryman.PartDatabase: goalOf(7, "17.12")}, false},
+		"not committed":            {ferryman.MajorRehearsed, nil, false},
+		"released":                 {ferryman.MajorComplete, nil, false},
+	} {
+		s := inPhase(tt.phase, ferryman.PartComplete).State
+		if s.Previous = tt.previous; isMajorLast(s) != tt.major {
+			t.Errorf("%s: undoing the major upgrade is %t", name, !tt.major)
+		}
+	}
+}
+
+func TestEndOfUndo(t *testing.T) {
+	t.Parallel()
+	undo := func(phase ferryman.MajorPhase, at time.Time) *ferryman.MajorUpgrade {
+		return &ferryman.MajorUpgrade{Phase: phase, Undo: &ferryman.MajorUndo{At: at}, Reason: "the reserve is not running"}
+	}
+	before, later := undo(ferryman.MajorReversible, majorTime), majorTime.Add(time.Hour)
+	for _, now := range []*ferryman.MajorUpgrade{before, undo(ferryman.MajorChecking, later), undo(ferryman.MajorUndoing, later)} {
+		if over, err := endOfUndo(before, now); over {
+			t.Errorf("the undo ended in phase %s: %v", now.Phase, err)
+		}
+	}
+	for phase, code := range map[ferryman.MajorPhase]int{ferryman.MajorUndone: exitOK, ferryman.MajorFinishing: exitFailed} {
+		over, err := endOfUndo(before, undo(phase, later))
+		if checkExit(t, string(phase), err, code, "the reserve is not running"); !over {
+			t.Errorf("the undo has not ended in phase %s", phase)
+		}
+	}
+}
+
+func TestPackageOfAnotherMajorVersion(t *testing.T) {
+	t.Parallel()
+	for _, tt := range [][3]string{
+		{"postgresql-15", "17.12", "postgresql-17"},
+		{"postgresql15-server", "18.1", "postgresql18-server"},
+		{"postgresql-15", "15.20", "postgresql-15"},
+		{"postgresql-15", "patched", "postgresql-15"},
+		{"postgresql-server", "17.12", "postgresql-server"},
+		{"redis-server", "8.0.1", "redis-server"},
+	} {
+		if got := packageFor(tt[0], tt[1]); got != tt[2] {
+			t.Errorf("%s in version %s is %s, want %s", tt[0], tt[1], got, tt[2])
+		}
+	}
+}
+
+func TestMajorUpgradeIsCheckedBeforePublishing(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		flags             versionBump
+		declared, desired string
+		version           string
+		code              int
+		text              string
+	}{
+		"rehearsal":           {versionBump{rehearse: true}, "15.18", "15.18", "17.12", exitOK, ""},
+		"mistyped version":    {versionBump{approve: 17}, "15.18", "15.18", "18.12", exitUsage, "does not match"},
+		"already upgraded":    {versionBump{approve: 15}, "15.18", "15.18", "15.18", exitOK, ""},
+		"minor rehearsal":     {versionBump{rehearse: true}, "15.18", "15.18", "15.20", exitUsage, "--dry-run"},
+		"no version is set":   {versionBump{}, "", "", "17.12", exitRefused, "`ferryman upgrade 15.18`"},
+		"after a rolled-back": {versionBump{rehearse: true}, "15.18", "15.20", "17.12", exitRefused, "has not reached"},
+	} {
+		r := inPhase(ferryman.MajorFailed, ferryman.PartComplete)
+		r.State.Complete = map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: goalOf(6, tt.declared)}
+		r.State.Accepted = &ferryman.Accepted{Document: ferryman.Document{Generation: 7, Database: ferryman.Database{Version: tt.desired}}}
+		r.State.Rollout.Parts[ferryman.PartDatabase] = ferryman.PartProgress{To: goalOf(7, tt.desired)}
+		r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{"a": {Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{{
+			Service: ferryman.Service{Slot: "db"}, Traits: ferryman.Traits{MajorUpgrades: true}, Instance: ferryman.Instance{Version: "15.18"},
+		}}}}}
+		tt.flags.before = r
+		_, err := tt.flags.checkMajor(goalOf(0, tt.version))
+		checkExit(t, name, err, tt.code, tt.text)
+	}
+}
+
+// No client is set, so an attempt to approve would crash the test.
+func TestScriptsApproveOnlyWhatTheyName(t *testing.T) {
+	t.Parallel()
+	m, risky := &ferryman.MajorUpgrade{}, &ferryman.MajorUpgrade{
+		Findings: map[ferryman.NodeID]ferryman.MajorFindings{"a": {Risks: []string{"a standby outside the cluster"}}},
+	}
+	c := &cobra.Command{}
+	c.SetIn(strings.NewReader("y\n"))
+	c.SetErr(io.Discard)
+	for name, err := range map[string]error{
+		"no terminal": (&versionBump{desiredEditor: desiredEditor{cmd: c}}).approveUpgrade(m),
+		"--yes":       (&versionBump{desiredEditor: desiredEditor{cmd: c, yes: true}}).approveUpgrade(m),
+		"a risk":      (&versionBump{desiredEditor: desiredEditor{cmd: c, yes: true}, approve: 17}).approveUpgrade(risky),
+	} {
+		checkExit(t, name, err, exitPending, "nothing has been stopped")
+	}
+}
+
+func TestHandBackWaitsForMajorUpgrade(t *testing.T) {
+	t.Parallel()
+	late := inPhase(ferryman.MajorUndone, ferryman.PartReverted).State
+	late.Major.Nodes = map[ferryman.NodeID]ferryman.MajorStage{"c": ferryman.StageObsolete}
+	for text, s := range map[string]ferryman.State{
+		"rollout abort":   inPhase(ferryman.MajorRehearsed, ferryman.PartOpen).State,
+		"release-reserve": inPhase(ferryman.MajorReversible, ferryman.PartComplete).State,
+		"on all nodes":    late,
+	} {
+		checkExit(t, text, checkNoMajorUpgrade(s), exitRefused, text)
+	}
+	for _, s := range []ferryman.State{{}, inPhase(ferryman.MajorComplete, ferryman.PartComplete).State} {
+		checkExit(t, "no upgrade is open", checkNoMajorUpgrade(s), exitOK, "")
+	}
+}
+
+func TestReserveIsNoSwitchoverCandidate(t *testing.T) {
+	t.Parallel()
+	r := inPhase(ferryman.MajorReversible, ferryman.PartComplete)
+	r.State.Members["c"] = ferryman.Member{ID: "c", Name: "n3", Want: ferryman.WantActive, Services: []ferryman.Service{{Slot: "db"}}}
+	r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{"c": {Known: true, Reachable: true, Status: ferryman.NodeStatus{
+		Services: []ferryman.ServiceStatus{{Service: ferryman.Service{Slot: "db"}, Unit: ferryman.UnitState{Active: true},
+			Instance: ferryman.Instance{Running: true, Healthy: true, Role: ferryman.RoleReplica, Streaming: true, Epoch: 1}}},
+	}}}
+	for _, named := range [][]string{nil, {"n3"}} {
+		_, err := switchoverCandidate(r, named)
+		checkExit(t, strings.Join(named, ""), err, exitRefused, "is the reserve")
+	}
+}
