@@ -228,13 +228,14 @@ func (m *MajorUpgrade) IsReserve(id NodeID) bool {
 	return m.Open() && !m.Undecided() && id != "" && m.Reserve == id
 }
 
-// Holds reports whether a node's database must be left to the upgrade's own operations.
+// Holds reports whether a node's database must be left to the upgrade's own operations. None is
+// before the primary is fenced.
 func (m *MajorUpgrade) Holds(id NodeID) bool {
 	if m == nil {
 		return false
 	}
 	stage, listed := m.Nodes[id]
-	return listed && stage != StageUpgraded && !m.In(MajorPreparing, MajorRehearsed)
+	return listed && stage != StageUpgraded && !m.Fenced.IsZero()
 }
 
 // Excludes reports whether st is another rule's step for a database that the upgrade holds. A fence

@@ -28,14 +28,16 @@ func (f failover) question(node ferryman.NodeID) ferryman.Step {
 // askForPositions asks each node that can answer and has no current answer.
 func (f failover) askForPositions(p *proposal) {
 	for _, n := range f.c.Nodes {
-		if isSurveyed(n) && n.View.Reachable && knowsPosition(f.c.ServiceOn(n)) && f.needsAsking(n) {
+		if f.isSurveyed(n) && n.View.Reachable && knowsPosition(f.c.ServiceOn(n)) && f.needsAsking(n) {
 			f.cancelObsoleteSteps(p, n.ID(), f.Survey)
 			p.attempt(f.c, f.question(n.ID()), f.Survey)
 		}
 	}
 }
 
-func isSurveyed(n upgrade.Node) bool { return !n.Member.Witness && !n.Member.Lost && n.Suffrage != "" }
+func (f failover) isSurveyed(n upgrade.Node) bool {
+	return !n.Member.Witness && !n.Member.Lost && n.Suffrage != "" && !f.c.State.Major.Holds(n.ID())
+}
 
 // knowsPosition reports whether a service can get its position from a session or from disk.
 func knowsPosition(svc ferryman.ServiceStatus) bool {
@@ -107,7 +109,7 @@ func (f failover) lateAfterRestart() *upgrade.Node {
 		return nil
 	}
 	return firstNode(c.Nodes, func(n upgrade.Node) bool {
-		return isSurveyed(n) && len(n.Member.Services) > 0 && !c.State.IsSuperseded(n.ID()) &&
+		return f.isSurveyed(n) && len(n.Member.Services) > 0 && !c.State.IsSuperseded(n.ID()) &&
 			!c.Steps.AttemptsOf(f.question(n.ID()), f.Survey).AnyDone()
 	})
 }
@@ -118,7 +120,11 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 	svc, reported := n.View.Status.Service(f.Slot)
 	mayBeLate := n.ID() != f.From && c.UnreachableFor(n) < facts.SurveyPatience
 	switch {
-	case !isSurveyed(n):
+	case c.State.Major.Holds(n.ID()): // it can answer once its data are released
+		release := c.Steps.MajorReleases(n.ID(), c.State.Major.ID).Last()
+		return n.View.Reachable && release != nil && release.Open() && release.Attempt == 1 &&
+			c.Elapsed(release.Since) < c.Policy.WriteBudget.Std()
+	case !f.isSurveyed(n):
 		return false
 	case !reported: // this leader may be new
 		return mayBeLate && !n.View.Known && len(n.Member.Services) > 0

@@ -32,9 +32,50 @@ type major struct {
 // needsMajor reports whether a part's goal can be reached only by a major upgrade. In all other
 // cases of another major version, the engine's preflight says what to do.
 func needsMajor(c *facts.Cluster, r facts.Rollout) bool {
+	able := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool { return c.ServiceOn(n).Traits.MajorUpgrades })
 	return r.Part == ferryman.PartDatabase && r.Status == ferryman.PartOpen && r.RaisesMajor() &&
-		!c.State.Converted(r.PartProgress) && c.State.Standby == nil &&
-		slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool { return c.ServiceOn(n).Traits.MajorUpgrades })
+		!c.State.Converted(r.PartProgress) && (c.State.Major.Undecided() || able && c.State.Standby == nil)
+}
+
+// followsMajor reports whether a part is the one of a committed upgrade or of its undo, or asks for
+// the version that the upgrade has left. Such a part must not update any node.
+func followsMajor(c *facts.Cluster, r facts.Rollout) bool {
+	switch m := c.State.Major; {
+	case m == nil || m.Committed.IsZero() || r.Part != ferryman.PartDatabase:
+		return false
+	case m.In(ferryman.MajorUndone):
+		return r.Status == ferryman.PartReverting && r.Requested.Equal(m.Since)
+	}
+	lowers := r.From.Major() == c.State.Major.To.Major() && r.To.Major() == c.State.Major.From.Major()
+	return r.Status == ferryman.PartOpen && (c.State.Converted(r.PartProgress) || lowers)
+}
+
+// finishMajorPart ends a part for which followsMajor is true, once the upgrade has done its work.
+func finishMajorPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
+	m := major{c.State.Major, c}
+	// Repair gives a node its parameters only once no rollout is open.
+	late := firstNode(c.Serving, func(n upgrade.Node) bool {
+		return m.Holds(n.ID()) || n.Down != "" && upgrade.Selects(c.ServiceOn(n), r.To.Target)
+	})
+	switch {
+	case r.Status == ferryman.PartReverting && m.Holds(c.State.Primary.Node):
+		p.wait("major-undo", c.State.Primary.Node, "the rollback will be complete when the reserve has become the primary")
+	case r.Status == ferryman.PartReverting:
+		movePart(p, r, ferryman.PartReverted, r.Reason)
+	case !r.RaisesMajor() && m.Reserve != "":
+		p.wait("major-undo", "", "version %s cannot read the converted data; return to it with `ferryman rollout undo "+
+			"--major`, or publish a desired state with version %s", r.To.Target.Version, r.From.Target.Version)
+	case !r.RaisesMajor():
+		p.wait("major-undo", "", "version %s cannot read the converted data, and only a backup leads back to it; "+
+			"publish a desired state with version %s", r.To.Target.Version, r.From.Target.Version)
+	case !m.Analyzed:
+		p.wait("major-upgrade", "", "the rollout will be complete when all tables have statistics again")
+	case late != nil:
+		p.wait("major-upgrade", late.ID(), "the rollout will be complete when %s is healthy on version %s%s",
+			late.Name(), m.To.Target.Version, late.Remedy())
+	default:
+		movePart(p, r, ferryman.PartComplete, "")
+	}
 }
 
 // beginMajor begins the rehearsal, unless it has begun.
@@ -53,6 +94,9 @@ func beginMajor(c *facts.Cluster, p *proposal) {
 			r.To.Target.Version)
 	case !gate.Open():
 		p.wait(gate.Code, "", "%s", gate.Reason)
+	case m != nil && !m.Fenced.IsZero() && !c.PrimaryHealthy(): // hooks need m to see the downtime end
+		p.wait("major-upgrade", c.State.Primary.Node, "the major upgrade to %s will begin once the primary accepts "+
+			"writes", r.To.Target.Version)
 	case len(c.Updates()) == 0:
 		p.move(ferryman.Transition{Kind: ferryman.MoveBeginMajor})
 	}
@@ -80,6 +124,8 @@ func runMajor(c *facts.Cluster, p *proposal) {
 		m.checkUndo(p)
 	case ferryman.MajorUndoing:
 		m.undo(p)
+	case ferryman.MajorUndone:
+		m.awaitReturn(p)
 	}
 	if len(p.moves) > 0 {
 		p.steps = nil // the next pass plans them for the new phase
@@ -89,6 +135,8 @@ func runMajor(c *facts.Cluster, p *proposal) {
 		for _, n := range m.enlisted() {
 			m.advanceNode(p, n)
 		}
+		m.resumeInFreeze(p)
+		m.adviseOnStuckPrimary(p)
 	}
 	if m.IsReserve(m.Reserve) {
 		m.watchReserve(p)
@@ -154,6 +202,7 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 			p.wait("major-upgrade", n.ID(), "the major upgrade has yet to deal with the data on %s, which is "+
 				"unreachable%s", n.Name(), n.Remedy())
 		}
+	case stage == ferryman.StageReverting && !m.Holds(n.ID()) && c.RoleChange() != "": // it would occupy the lane
 	case stage == ferryman.StageReverting:
 		attempt(ferryman.OpMajorRevert, m.To)
 	case stage == ferryman.StageConverted:
@@ -162,7 +211,8 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 		attempt(ferryman.OpReservePromote, m.From)
 	case stage == ferryman.StagePrepared || stage == ferryman.StageHalted:
 		p.attempt(c, m.replicaStep(n), m.FirstStep)
-	case !c.PrimaryHealthy() || c.State.Frozen != nil: // the rest can wait, and old data may be needed yet
+	// The rest can wait, and old data may be needed yet, unless a restore is to replace all data.
+	case !c.PrimaryHealthy() && (stage != ferryman.StageObsolete || !c.State.Restore.Open()) || c.State.Frozen != nil:
 		if stage == ferryman.StageObsolete {
 			p.wait("major-upgrade", n.ID(), "%s will be cloned once the primary accepts writes and the cluster "+
 				"is not frozen", n.Name())
@@ -173,6 +223,41 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 		attempt(ferryman.OpMajorReset, complete)
 	case stage == ferryman.StageUpgraded && (n.ID() != m.Source || !m.isAnyReplicaLate()):
 		attempt(ferryman.OpMajorClean, m.To)
+	}
+}
+
+// resumeInFreeze starts and connects, once, the databases that the upgrade has stopped. A freeze that
+// began in the downtime would otherwise leave them down, and synchronous commits blocked.
+func (m major) resumeInFreeze(p *proposal) {
+	c := m.c
+	if c.State.Frozen == nil || m.Fenced.IsZero() || c.RoleChange() != "" {
+		return
+	}
+	for _, n := range c.Serving {
+		svc := c.ServiceOn(n)
+		released := c.Steps.MajorReleases(n.ID(), m.ID).Last()
+		if released == nil || !released.Outcome.Done() || !n.View.Reachable || c.State.IsSuperseded(n.ID()) {
+			continue
+		}
+		var repair proposal
+		repairService(c, &repair, n, svc)
+		for _, st := range repair.steps {
+			if (st.Op == ferryman.OpStart || st.Op == ferryman.OpFollow) &&
+				!c.Steps.Attempts(st.Node, st.Service, st.Op, released.ID).AnyDone() {
+				p.step(st)
+			}
+		}
+	}
+}
+
+// adviseOnStuckPrimary names the way out if the primary's data cannot be made startable, and no
+// automatic failover will replace it.
+func (m major) adviseOnStuckPrimary(p *proposal) {
+	c, primary := m.c, m.c.State.Primary.Node
+	if m.Holds(primary) && !majorMayRestorePrimary(c) && !c.LeaseEnforced() && len(c.State.Holders()) > 0 &&
+		!c.PrimaryService().Instance.Writable && c.State.Failover == nil {
+		p.wait("primary-down", primary, "the primary %s cannot be started after the major upgrade, and failover is "+
+			"manual; fix it, or run `ferryman failover --primary-is-dead`", c.PrimaryName())
 	}
 }
 
@@ -187,35 +272,15 @@ func (m major) isAnyReplicaLate() bool {
 // about to hand it to repair.
 func majorMayRestorePrimary(c *facts.Cluster) bool {
 	m, primary := c.State.Major, c.State.Primary
-	if m == nil {
+	if m == nil || m.Fenced.IsZero() {
 		return false
 	}
-	for _, op := range []ferryman.Op{ferryman.OpMajorActivate, ferryman.OpMajorRevert, ferryman.OpReservePromote} {
-		attempts := c.Steps.Attempts(primary.Node, primary.Slot, op, 0)
-		attempts = slices.DeleteFunc(attempts, func(st ferryman.Step) bool { return st.Args.Major.Upgrade != m.ID })
-		switch last := attempts.LastClosed(); {
-		case last == nil:
-		case last.Outcome.Done() && c.Elapsed(last.Outcome.Ended) < facts.ReportGrace:
-			return true
-		case !last.Outcome.Done() && last.Attempt >= facts.MaxAttempts:
-			return false
-		}
+	switch last := c.Steps.MajorReleases(primary.Node, m.ID).LastClosed(); {
+	case last == nil:
+	case last.Outcome.Done() && c.Elapsed(last.Outcome.Ended) < facts.ReportGrace:
+		return true
+	case !last.Outcome.Done() && last.Attempt >= facts.MaxAttempts:
+		return false
 	}
 	return m.Holds(primary.Node)
-}
-
-// whyMajorUnfinished returns why the rollout of a committed upgrade is not complete, or nil.
-func whyMajorUnfinished(c *facts.Cluster) *ferryman.Wait {
-	m := major{c.State.Major, c}
-	if !m.Analyzed {
-		return wait("major-upgrade", "", "the rollout will be complete when all tables have statistics again")
-	}
-	n := firstNode(m.enlisted(), func(n upgrade.Node) bool {
-		return m.Holds(n.ID()) && n.Member.Want != ferryman.WantLeaving && !m.IsReserve(n.ID())
-	})
-	if n != nil {
-		return wait("major-upgrade", n.ID(), "the rollout will be complete when %s has the data of version %s",
-			n.Name(), m.To.Target.Version)
-	}
-	return nil
 }

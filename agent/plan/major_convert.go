@@ -79,10 +79,10 @@ func (m major) replicaStep(n upgrade.Node) ferryman.Step {
 // whyNotConverted returns why the commit cannot count on the replica n any more, or "".
 func (m major) whyNotConverted(n upgrade.Node) string {
 	switch stage := m.Nodes[n.ID()]; {
-	case stage == ferryman.StageConverted, stage == ferryman.StageHalted && n.ID() == m.Reserve:
-		return ""
 	case m.c.UnreachableFor(n) >= majorAbsenceGrace:
 		return n.Name() + " became unreachable"
+	case stage == ferryman.StageConverted, stage == ferryman.StageHalted && n.ID() == m.Reserve:
+		return ""
 	}
 	return m.failure(m.replicaStep(n), 2)
 }
@@ -92,6 +92,9 @@ func (m major) whyNotConverted(n upgrade.Node) string {
 func (m major) judgeReplicas() (ready bool, hopeless string) {
 	var replicas, converted, confirming, possible, mayConfirm int
 	var lost string
+	if reserve, member := m.c.Node(m.Reserve); m.Reserve != "" && (!member || reserve.Member.Want == ferryman.WantLeaving) {
+		return false, "the reserve is leaving the cluster"
+	}
 	ready = true
 	for _, n := range m.enlisted() {
 		why, done := m.whyNotConverted(n), m.Nodes[n.ID()] == ferryman.StageConverted
@@ -118,7 +121,8 @@ func (m major) judgeReplicas() (ready bool, hopeless string) {
 			}
 		}
 	}
-	needed := min(m.c.State.Primary.SyncReplicas, facts.Tally(m.enlisted(), func(n upgrade.Node) bool {
+	synchronous := max(m.c.State.Primary.SyncReplicas, m.c.State.Accepted.Document.Database.Guarantees())
+	needed := min(synchronous, facts.Tally(m.enlisted(), func(n upgrade.Node) bool {
 		return m.confirms(n) && n.ID() != m.Reserve
 	}))
 	if possible < min(replicas, 1) || mayConfirm < needed {

@@ -5,12 +5,19 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/operation"
 	"ferryman/upgrade"
 )
+
+// maxPreparations is how often the preparation may be taken back before the upgrade is given up. The
+// preparation itself may be what disturbs the cluster.
+const maxPreparations = 5
+
+const orAbort = "; `ferryman rollout abort` cancels the upgrade"
 
 // rehearse has every node try the upgrade while the cluster serves.
 func (m major) rehearse(p *proposal) {
@@ -37,7 +44,7 @@ func (m major) rehearse(p *proposal) {
 		switch why := m.failure(st, facts.MaxAttempts); {
 		case n.Down != "" || n.Suffrage == "":
 			p.wait("major-upgrade", n.ID(), "the rehearsal of the major upgrade is waiting for %s: %s%s",
-				n.Name(), cmp.Or(n.Down, "it is joining"), n.Remedy())
+				n.Name(), cmp.Or(n.Down, "it is joining"), n.Remedy()+orAbort)
 		case why != "":
 			failure = why
 		default:
@@ -113,6 +120,8 @@ func (m major) awaitApproval(p *proposal) {
 	c := m.c
 	reserve := m.chooseReserve()
 	gate := upgrade.Gates(c.State, ferryman.PartDatabase, ferryman.PartProgress{Continue: true}, nil, c.Now)
+	obstacle, _ := m.whyNotReady()
+	delay := facts.Backoff(m.takenBack()) - c.Now.Sub(m.Since)
 	switch backups := c.State.BackupSet(!c.State.WritesBackups()); {
 	case m.Approved.IsZero():
 		var risks string
@@ -122,57 +131,84 @@ func (m major) awaitApproval(p *proposal) {
 		p.wait("major-approval", "", "the rehearsal of the major upgrade to %s passed, and writes will be blocked for "+
 			"about %s%s; run `ferryman rollout continue` to upgrade, or `ferryman rollout abort` to cancel",
 			m.To.Target.Version, m.Downtime(), risks)
-	case backups != nil && backups.Writable && isRequested(backups.Create) && !backups.Create.Began.After(m.Approved) &&
-		c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] != "":
-		p.wait("backup", "", "the major upgrade is waiting for a fresh backup%s", upgrade.Detail(ferryman.Brief(
-			cmp.Or(backups.Prepare.Error, backups.Create.Error))))
+	case m.awaitsBackup(backups):
+		var failure string
+		if reason := cmp.Or(backups.Prepare.Error, backups.Create.Error); reason != "" {
+			failure = ": " + ferryman.Brief(reason) + "; fix that" + orAbort
+		}
+		p.wait("backup", "", "the major upgrade is waiting for a fresh backup%s", failure)
 	case !gate.Open():
 		p.wait(gate.Code, "", "%s", gate.Reason)
-	case m.whyNotReady() != "":
-		p.wait("major-upgrade", "", "the major upgrade is waiting: %s", m.whyNotReady())
+	case obstacle != "":
+		p.wait("major-upgrade", "", "the major upgrade is waiting: %s", obstacle)
 	case m.Reserve != "" && reserve == "":
 		m.enter(p, ferryman.MajorFailed, "the upgrade was approved with a reserve, but no replica can be spared any more")
-	case len(m.Nodes) == 0:
+	case len(m.Nodes) > 0: // advanceNode is taking the last preparation back
+	case delay > 0:
+		p.wait("backoff", "", "the preparation of the major upgrade will be repeated in %s", delay.Round(time.Second))
+	default:
 		p.move(ferryman.Transition{Kind: ferryman.MoveMajor, Phase: ferryman.MajorPreparing, Node: reserve})
 	}
 }
 
-// whyNotReady returns why the databases may not be stopped for the upgrade now, or "".
-func (m major) whyNotReady() string {
+// awaitsBackup reports whether the backup that the approval has requested is possible and outstanding.
+func (m major) awaitsBackup(b *ferryman.BackupSet) bool {
+	if b == nil || !b.Writable || !isRequested(b.Create) || b.Create.Began.After(m.Approved) || m.c.BackupTraits() == nil {
+		return false
+	}
+	// If this rollout is also the one that turns archiving on, no backup is possible before it.
+	return !b.Archiving || m.c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] != ""
+}
+
+// takenBack returns how often the preparation has been taken back.
+func (m major) takenBack() int {
+	return facts.Tally(m.c.Steps.MajorReleases(m.c.State.Primary.Node, m.ID), func(st ferryman.Step) bool {
+		return st.Outcome.Done()
+	})
+}
+
+// whyNotReady returns why the databases may not be stopped for the upgrade now, or "". brief reports
+// that the reason is likely to pass without any database being touched.
+func (m major) whyNotReady() (why string, brief bool) {
 	c := m.c
 	if op := operation.Conflict(c.Operations(), operation.MajorFence); op != nil {
-		return op.Explain(&c.State)
+		return op.Explain(&c.State), false
 	}
 	for _, n := range c.Nodes {
 		_, requested := c.State.NodeRequests[n.ID()]
 		switch svc := c.ServiceOn(n); {
 		case n.Member.Want == ferryman.WantLeaving:
-			return n.Name() + " is leaving the cluster"
+			return n.Name() + " is leaving the cluster", false
 		case n.Member.Witness:
-		case n.Down != "":
-			return n.Name() + " is unavailable: " + n.Down
-		case n.Suffrage == "" || !n.View.CaughtUp:
-			return "the agent on " + n.Name() + " has not caught up with the Raft log"
 		case requested:
-			return n.Name() + " has a pending restart or reinit"
+			return n.Name() + " has a pending restart or reinit", false
+		case !n.View.Reachable && c.UnreachableFor(n) < majorAbsenceGrace:
+			why = n.Name() + " is not responding"
+		case n.Down != "":
+			return n.Name() + " is unavailable: " + n.Down + n.Remedy(), false
 		case whyCannotRestart(c, svc, ferryman.Release{}) != "":
-			return n.Name() + ": " + whyCannotRestart(c, svc, ferryman.Release{})
+			return n.Name() + ": " + whyCannotRestart(c, svc, ferryman.Release{}), false
 		case len(svc.Instance.Blockers) > 0:
-			return n.Name() + " cannot be stopped safely now: " + svc.Instance.Blockers[0]
+			return n.Name() + " cannot be stopped safely now: " + svc.Instance.Blockers[0], false
+		case n.Suffrage == "" || !n.View.CaughtUp:
+			why = "the agent on " + n.Name() + " has not caught up with the Raft log"
 		}
 	}
-	if !c.PrimaryHealthy() || c.State.Stale() {
-		return "the primary " + c.PrimaryName() + " is not healthy, or another desired state is pending"
+	if why == "" && (!c.PrimaryHealthy() || c.State.Stale()) {
+		return "the primary " + c.PrimaryName() + " is not healthy, or another desired state is pending", false
 	}
-	return ""
+	return why, true
 }
 
 // prepare has every node do what needs no downtime, and then begins the downtime. Whatever disturbs
 // the cluster meanwhile takes the preparation back, to be repeated later.
 func (m major) prepare(p *proposal) {
 	c := m.c
-	why := m.whyNotReady()
+	why, brief := m.whyNotReady()
 	joined := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool { return m.Nodes[n.ID()] == "" })
+	if m.Epoch != c.State.Primary.Epoch || joined || m.Reserve != "" && m.Nodes[m.Reserve] == "" {
+		why, brief = "the primary or the members have changed", false
+	}
 	switch {
 	case m.describeBlockers() != "":
 		m.enter(p, ferryman.MajorFailed, m.describeBlockers())
@@ -183,14 +219,15 @@ func (m major) prepare(p *proposal) {
 	case m.Approved.IsZero():
 		m.enter(p, ferryman.MajorRehearsed, "it found a risk that the rehearsal had not")
 		return
-	case m.Epoch != c.State.Primary.Epoch || joined || m.Reserve != "" && m.Nodes[m.Reserve] == "":
-		m.enter(p, ferryman.MajorRehearsed, "the primary or the members have changed")
+	case !brief && m.takenBack()+1 >= maxPreparations:
+		m.enter(p, ferryman.MajorFailed, fmt.Sprintf("the preparation was interrupted %d times, most recently "+
+			"because %s", maxPreparations, why))
 		return
-	case why != "" && slices.ContainsFunc(c.Nodes, c.AwaitsFirstReport):
-		p.wait("major-upgrade", "", "the major upgrade is waiting: %s", why)
+	case !brief:
+		m.enter(p, ferryman.MajorRehearsed, why)
 		return
 	case why != "":
-		m.enter(p, ferryman.MajorRehearsed, why)
+		p.wait("major-upgrade", "", "the major upgrade is waiting: %s", why)
 		return
 	}
 	pending := false

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"fmt"
 	"strings"
 	"time"
 
@@ -44,11 +45,15 @@ func (m major) watchReserve(p *proposal) {
 		}
 	}
 	switch {
-	case !m.In(ferryman.MajorFinishing, ferryman.MajorReversible):
+	case !m.In(ferryman.MajorFinishing, ferryman.MajorReversible) || c.State.Frozen != nil:
 	case m.primaryIsStranded():
-		p.wait("reserve", m.Reserve, "if no node can run version %s, `ferryman rollout undo --major` makes the "+
-			"reserve %s the primary", m.To.Target.Version, c.Name(m.Reserve))
-	case m.In(ferryman.MajorReversible):
+		var consent string
+		if !c.State.NeverServed() {
+			consent = " --accept-data-loss"
+		}
+		p.wait("reserve", m.Reserve, "if no node can run version %s, `ferryman rollout undo --major%s` makes the "+
+			"reserve %s the primary", m.To.Target.Version, consent, c.Name(m.Reserve))
+	case m.In(ferryman.MajorReversible) && c.RoleChange() == "":
 		p.wait("reserve", m.Reserve, "%s stays on %s as the reserve; once the upgrade has proven itself, make it a "+
 			"replica again with `ferryman rollout release-reserve`", c.Name(m.Reserve), m.From.Target.Version)
 	}
@@ -72,40 +77,54 @@ func (m major) checkUndo(p *proposal) {
 	reserve, _ := c.Node(m.Reserve)
 	st := m.step(ferryman.OpReserveCheck, m.Reserve, m.From)
 	st.Args.From = c.PrimaryService().Address
-	// A failover that has a candidate soon ends, and the undo then loses nothing.
-	failed := c.State.FencedByFailover() && c.Now.Sub(c.State.Failover.Began) >= facts.ReportGrace
-	alone, action := failed || c.State.NeverServed(), operation.MajorUndo
+	hopeless := m.isPrimaryHopeless(st)
+	alone, action := c.State.NeverServed() || hopeless && m.Undo.AcceptLoss, operation.MajorUndo
 	if alone {
-		action.Despite |= operation.Failover | operation.MajorResuming
+		action = operation.MajorUndoAlone
 	}
 	var obstacle string
 	switch op := operation.Conflict(c.Operations(), action); {
-	case op != nil:
-		obstacle = op.Explain(&c.State)
 	case !reserve.View.Reachable || m.Nodes[m.Reserve] != ferryman.StageReserve || !m.reserveService().Instance.Running:
 		obstacle = "the reserve " + reserve.Name() + " is not running"
-	case !alone && !c.PrimaryHealthy():
-		obstacle = "the primary " + c.PrimaryName() + " is not healthy; if it is lost, run `ferryman failover " +
+	case !reserve.Settings.Promotable():
+		obstacle = "the nodeSettings of the reserve " + reserve.Name() + " forbid its promotion; change them"
+	case hopeless && !alone:
+		obstacle = describeUndoLoss([]string{"the last changes of the failed primary may be missing"})
+	case op != nil:
+		obstacle = op.Explain(&c.State)
+	case !alone && !c.PrimaryReachable():
+		obstacle = "the primary " + c.PrimaryName() + " is unreachable; if it is lost, run `ferryman failover " +
 			"--primary-is-dead`"
+	case !alone && !c.PrimaryHealthy():
+		obstacle = "the primary " + c.PrimaryName() + " is not healthy"
 	case len(c.Updates()) > 0 && !alone && c.Rollout(ferryman.PartDatabase).Status != ferryman.PartHalted:
 		obstacle = "a rollout is updating a node"
 	}
 	switch checked := m.Undo.Done == ferryman.OpReserveCheck; {
-	case m.failure(st, 1) != "":
-		m.enter(p, ferryman.MajorFinishing, m.failure(st, 1))
+	case m.failure(st, 2) != "": // a switchover can interrupt one check
+		m.enter(p, ferryman.MajorFinishing, m.failure(st, 2))
 	case obstacle != "" && c.Now.Sub(m.Since) >= undoPatience:
 		m.enter(p, ferryman.MajorFinishing, obstacle)
 	case obstacle != "":
 		p.wait("major-undo", "", "the undo of the major upgrade is waiting: %s", obstacle)
-	case alone && !c.State.NeverServed() && !m.Undo.AcceptLoss:
-		m.enter(p, ferryman.MajorFinishing, describeUndoLoss([]string{"the last changes of the failed primary may be missing"}))
 	case checked && len(m.Undo.Losses) > 0 && !m.Undo.AcceptLoss:
 		m.enter(p, ferryman.MajorFinishing, describeUndoLoss(m.Undo.Losses))
 	case alone || checked:
-		m.enter(p, ferryman.MajorUndoing, "")
+		p.move(ferryman.Transition{Kind: ferryman.MoveMajor, Phase: ferryman.MajorUndoing, Lost: alone})
 	default:
 		p.attempt(c, st, m.FirstStep)
 	}
+}
+
+// isPrimaryHopeless reports whether an undo can expect no working primary, and can make sure that
+// the recorded one accepts no writes. Repair and failover get their chance first, because with their
+// help it loses nothing. check is the step that it runs as soon as there is a working primary.
+func (m major) isPrimaryHopeless(check ferryman.Step) bool {
+	c, f := m.c, m.c.State.Failover
+	// A version that starts nowhere has a new primary after each failover.
+	waited := !c.PrimaryHealthy() && c.Elapsed(m.Since) >= facts.StallAfter && len(m.attempts(check)) == 0
+	return (m.primaryIsStranded() || waited) && (c.PrimaryReachable() || c.State.FencedByFailover()) &&
+		(f == nil || c.Elapsed(f.Began) >= facts.ReportGrace)
 }
 
 func describeUndoLoss(losses []string) string {
@@ -119,6 +138,9 @@ func (m major) undo(p *proposal) {
 	c := m.c
 	st := m.step(ferryman.OpReserveImport, m.Reserve, m.From)
 	switch {
+	case m.Undo.Alone && m.Undo.Done == "":
+		st = onPrimary(c, ferryman.OpFence)
+		st.Args.Kill = true
 	case m.Undo.Alone:
 	case m.Undo.Done == "":
 		st = m.step(ferryman.OpMajorFence, m.Source, m.To)
@@ -141,5 +163,18 @@ func (m major) undo(p *proposal) {
 		if !imported {
 			p.attempt(c, st, m.FirstStep)
 		}
+	}
+}
+
+// awaitReturn takes a committed undo back if the reserve cannot even be started. No other node has
+// the old version's data, so no failover could end that outage.
+func (m major) awaitReturn(p *proposal) {
+	c, limit := m.c, m.c.State.MaxMajorDowntime()
+	source, _ := c.Node(m.Source)
+	possible := m.Undo.Done == ferryman.OpReserveImport && !m.Undo.Alone && m.Nodes[m.Source] == ferryman.StageObsolete &&
+		c.State.Primary.Epoch == m.Epoch+1 && !c.State.Restore.Open()
+	if possible && source.View.Reachable && source.Member.Want != ferryman.WantLeaving && c.Elapsed(m.Since) >= limit.Std() {
+		m.enter(p, ferryman.MajorFinishing, fmt.Sprintf("the reserve %s did not start within %s "+
+			"(rollout.majorUpgrade.maxDowntime)", c.Name(m.Reserve), limit))
 	}
 }

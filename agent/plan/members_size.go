@@ -9,6 +9,7 @@ import (
 	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/layout"
+	"ferryman/internal/operation"
 	"ferryman/upgrade"
 )
 
@@ -155,6 +156,8 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 	down := firstNode(live, func(n upgrade.Node) bool { return n.Down != "" })
 	staying := firstNode(live, func(n upgrade.Node) bool { return !n.Member.LeaveOnTerminate })
 	switch serverChooses := c.View.Hosts.Minimal && whyNoProvisioning(c) == ""; {
+	case c.State.Major.Open() && c.State.Major.IsReserve(c.State.Major.Reserve):
+		postpone(c.State.Major.Reserve, "%s", operation.ExplainReserve(&c.State))
 	case leaving != nil:
 		postpone(leaving.ID(), "%s is still leaving", leaving.Name())
 	case newcomer != nil && c.State.HostRequest == nil:

@@ -181,7 +181,7 @@ func (r restore) prepare(p *proposal) {
 func (r restore) workers() []facts.BackupWorker {
 	workers := slices.DeleteFunc(r.c.BackupWorkers(), func(w facts.BackupWorker) bool {
 		goal := targetOf(r.c, w.Node, w.Service)
-		installed := upgrade.Selects(w.Service, goal.Target) && (!r.Bootstrap || w.Service.Up())
+		installed := upgrade.Selects(w.Service, goal.Target) && !r.c.State.Major.Holds(w.ID()) && (!r.Bootstrap || w.Service.Up())
 		return !installed || !w.Settings.Promotable() || r.Pinned != "" && w.ID() != r.Pinned
 	})
 	// The node becomes the primary, so the operator's preferences count among the replicas.

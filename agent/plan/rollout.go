@@ -128,8 +128,8 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		beginMajor(c, p)
 		return
 	}
-	if r.Part == ferryman.PartDatabase && c.State.Converted(r.PartProgress) && whyMajorUnfinished(c) != nil {
-		p.add(whyMajorUnfinished(c)) // a node that is merely starting needs no update
+	if followsMajor(c, r) {
+		finishMajorPart(c, p, r)
 		return
 	}
 	if why := whyOutOfReach(c, r); why != "" {

@@ -93,7 +93,8 @@ func sourceGoal(c *facts.Cluster, complete ferryman.Goal, tier string) ferryman.
 		goals = append(goals, c.State.Past[i].Part(ferryman.PartDatabase).To)
 	}
 	return goals[max(0, slices.IndexFunc(goals, func(g ferryman.Goal) bool {
-		return version != "" && g.Target.Version == version
+		// The primary of a major upgrade may not have selected the cluster's version yet.
+		return version != "" && g.Target.Version == version && (c.State.Major == nil || g.Major() == complete.Major())
 	}))]
 }
 

@@ -35,7 +35,9 @@ func batch(next func(ferryman.State, ferryman.View, time.Time) ferryman.Decision
 	for range maxRounds {
 		b.left = nil
 		d = next(b.after, v, now)
-		if !b.add(d) {
+		// Apply takes an entry's transitions before its steps, which a new phase may not allow.
+		entersPhase := slices.ContainsFunc(d.Moves, func(m ferryman.Transition) bool { return m.Kind == ferryman.MoveMajor })
+		if entersPhase && len(b.cmd.Steps) > 0 || !b.add(d) {
 			break
 		}
 	}

@@ -48,6 +48,8 @@ func (a *applier) majorMove(t ferryman.Transition) error {
 	m := a.s.Major
 	leads := func(to ferryman.MajorPhase, from ...ferryman.MajorPhase) bool { return t.Phase == to && m.In(from...) }
 	switch {
+	case leads(ferryman.MajorFinishing, ferryman.MajorUndone):
+		return a.takeUndoBack(t.Reason)
 	case !m.Open():
 		return refuse("no major upgrade is in progress")
 	case t.Phase == ferryman.MajorFailed && m.Undecided():
@@ -69,7 +71,7 @@ func (a *applier) majorMove(t ferryman.Transition) error {
 		leads(ferryman.MajorComplete, ferryman.MajorFinishing) && m.Analyzed && m.Reserve == "" && !m.Published:
 		a.enterMajorPhase(t.Phase)
 	case leads(ferryman.MajorUndoing, ferryman.MajorChecking):
-		return a.fenceForUndo()
+		return a.fenceForUndo(t.Lost)
 	case leads(ferryman.MajorUndone, ferryman.MajorUndoing):
 		return a.commitUndo()
 	case leads(ferryman.MajorFinishing, ferryman.MajorChecking, ferryman.MajorUndoing):
@@ -183,7 +185,7 @@ func (a *applier) commitMajor() error {
 	}
 	a.supersedeAllBut("")
 	for _, id := range a.s.Superseded {
-		if m.Nodes[id] == "" { // it joined during the preparation, or is leaving
+		if m.Nodes[id] == "" && hasService(a.s.Members[id], p.Slot) { // it joined during the preparation, or is leaving
 			m.Nodes[id] = ferryman.StageObsolete
 		}
 	}
@@ -249,14 +251,53 @@ func (a *applier) checkNotHeld(id ferryman.NodeID) error {
 	return nil
 }
 
-// forgetMajorNode takes a member that has left out of the upgrade.
-func (a *applier) forgetMajorNode(id ferryman.NodeID) {
+// checkNotInMajor refuses a request for a database that only the upgrade's operations may touch.
+func (a *applier) checkNotInMajor(id ferryman.NodeID) error {
+	switch m := a.s.Major; {
+	case m.IsReserve(id):
+		return refuse("%s", operation.ExplainReserve(&a.s))
+	case m.Holds(id):
+		return refuse("a major upgrade has yet to deal with the data on %s; `ferryman status` shows what it is "+
+			"waiting for", a.name(id))
+	}
+	return nil
+}
+
+// interruptMajorForPause takes back a preparation or an undo that has not stopped anything yet. After
+// the pause, its checks would be out of date and nobody would expect the downtime.
+func (a *applier) interruptMajorForPause() {
+	switch m := a.s.Major; {
+	case m.In(ferryman.MajorPreparing):
+		a.rehearsed(ferryman.Transition{Node: m.Reserve, Reason: "Ferryman was paused"})
+	case m.In(ferryman.MajorChecking):
+		a.giveUpUndo("Ferryman was paused")
+	}
+	a.sealUndo()
+}
+
+// abandonConversions has the replicas cloned that a committed upgrade has yet to make startable.
+func (a *applier) abandonConversions() {
 	m := a.s.Major
-	if m == nil {
+	if m == nil || m.Committed.IsZero() {
 		return
 	}
-	if m.IsReserve(id) {
-		a.dropReserve("has left the cluster", true)
+	late := []ferryman.MajorStage{ferryman.StagePrepared, ferryman.StageHalted, ferryman.StageConverted}
+	for id, stage := range m.Nodes {
+		if id != m.Reserve && slices.Contains(late, stage) {
+			m.Nodes[id] = ferryman.StageObsolete
+			a.cancelSteps("the node will be cloned instead", func(st ferryman.Step) bool {
+				return st.Node == id && st.Rule == ferryman.RuleMajor
+			})
+		}
 	}
-	delete(m.Nodes, id)
+}
+
+// forgetMajorNode takes a member that has left out of the upgrade.
+func (a *applier) forgetMajorNode(id ferryman.NodeID) {
+	if m := a.s.Major; m != nil {
+		if m.IsReserve(id) {
+			a.dropReserve("has left the cluster", true)
+		}
+		delete(m.Nodes, id)
+	}
 }

@@ -21,12 +21,29 @@ func (a *applier) checkMajorStep(st ferryman.Step) error {
 		return nil
 	case m == nil || st.Rule != ferryman.RuleMajor:
 		return refuse("internal error: the operation does not belong to a major upgrade")
-	case args == nil && (st.Op == ferryman.OpStage || st.Op == ferryman.OpStart && m.Nodes[st.Node] == ferryman.StageReserve):
+	case args == nil && a.isOrdinaryStepDue(st):
 		return nil
 	case args == nil || args.Upgrade != m.ID || st.Op.RunsBesideService() != (st.Service == "") || !a.isMajorStepDue(st):
 		return refuse("the major upgrade is in phase %s, and does not need this operation on the node", m.Phase)
 	}
 	return nil
+}
+
+// isOrdinaryStepDue reports whether the upgrade may use st, whose operation is not one of its own.
+func (a *applier) isOrdinaryStepDue(st ferryman.Step) bool {
+	m := a.s.Major
+	resumes := a.s.Frozen != nil && !m.BlocksWrites() && !m.Holds(st.Node)
+	switch st.Op {
+	case ferryman.OpStage:
+		return true
+	case ferryman.OpStart:
+		return resumes || m.Nodes[st.Node] == ferryman.StageReserve
+	case ferryman.OpFollow:
+		return resumes
+	case ferryman.OpFence:
+		return m.In(ferryman.MajorUndoing) && m.Undo.Alone && m.Undo.Done == "" && st.Node == m.Source && st.Args.Kill
+	}
+	return false
 }
 
 func (a *applier) isMajorStepDue(st ferryman.Step) bool {
@@ -40,7 +57,7 @@ func (a *applier) isMajorStepDue(st ferryman.Step) bool {
 	case ferryman.OpMajorPrepare:
 		return m.In(ferryman.MajorPreparing) && stage == ferryman.StageEnlisted
 	case ferryman.OpMajorFence:
-		return m.BlocksWrites() && source && m.Checkpoint == ferryman.Place{}
+		return m.BlocksWrites() && source && m.Checkpoint == ferryman.Place{} && (m.Undo == nil || !m.Undo.Alone)
 	case ferryman.OpMajorHalt:
 		return (converting || committed) && stage == ferryman.StagePrepared && !primary
 	case ferryman.OpMajorConvert:
@@ -67,7 +84,7 @@ func (a *applier) isMajorStepDue(st ferryman.Step) bool {
 		return m.In(ferryman.MajorUndoing) && source && m.Undo.Done == ferryman.OpMajorFence
 	case ferryman.OpReserveImport:
 		return m.In(ferryman.MajorUndoing) && stage == ferryman.StageReserve &&
-			(m.Undo.Alone || m.Undo.Done == ferryman.OpReserveExport)
+			(m.Undo.Done == ferryman.OpFence || m.Undo.Done == ferryman.OpReserveExport)
 	case ferryman.OpReservePromote:
 		return stage == ferryman.StageReturning
 	}
@@ -92,6 +109,9 @@ var stageAfter = map[ferryman.Op]ferryman.MajorStage{
 func (a *applier) majorOutcome(st ferryman.Step) {
 	m, result := a.s.Major, st.Outcome.Result
 	if st.Args.Major == nil {
+		if st.Rule == ferryman.RuleMajor && st.Op == ferryman.OpFence && st.Outcome.Done() && m.In(ferryman.MajorUndoing) {
+			m.Undo.Done = st.Op
+		}
 		return
 	}
 	if !st.Outcome.Done() {

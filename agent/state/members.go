@@ -59,6 +59,9 @@ func (a *applier) want(t ferryman.Transition) error {
 		if t.Lost {
 			a.abandon(t.Node, "the node was declared permanently lost")
 		}
+		if a.s.Major.IsReserve(t.Node) {
+			a.dropReserve("is leaving the cluster", true)
+		}
 	case m.Want == ferryman.WantLeaving:
 		return refuse("%s is leaving (%s)", m.Name, m.Why)
 	case t.Want == ferryman.WantActive && m.Want == t.Want && t.Lost: // a report of data loss

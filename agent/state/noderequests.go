@@ -16,6 +16,8 @@ func (a *applier) beginNodeRequest(m ferryman.Member, r ferryman.Request) error 
 	switch reinit := r.Kind == ferryman.RequestReinit; {
 	case m.Witness || len(m.Services) == 0:
 		return refuse("%s runs no database", m.Name)
+	case a.s.Major.Holds(m.ID):
+		return a.checkNotInMajor(m.ID)
 	case m.Want != ferryman.WantActive:
 		return refuse("%s is not active (%s)", m.Name, m.Want)
 	case busy:

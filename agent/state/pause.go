@@ -14,6 +14,7 @@ func (a *applier) pause(r ferryman.Request) error {
 		return nil
 	}
 	a.abandonRestoreForPause()
+	a.interruptMajorForPause()
 	if a.s.Switchover != nil || a.s.Failover != nil {
 		a.s.Switchover, a.s.Failover = nil, nil
 		a.event("hold", ferryman.EventRoleChangeAbandoned, "", 0, true,
@@ -75,6 +76,7 @@ func (a *applier) supersedeAllBut(keep ferryman.NodeID) {
 		return id == keep || a.s.Members[id].Witness
 	})
 	a.s.Histories, a.s.Primary.Before, a.s.Primary.History = nil, "", ""
+	a.abandonConversions()
 }
 
 // imposePrimary begins an epoch, without a lease, for the primary that an operator's command chose.

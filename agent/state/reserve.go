@@ -75,8 +75,9 @@ func (a *applier) requestMajorUndo(r ferryman.Request) error {
 		return err
 	}
 	m := a.s.Major
-	if reserve := a.s.Members[m.Reserve]; reserve.Want == ferryman.WantLeaving {
-		return refuse("the reserve %s is leaving the cluster", reserve.Name)
+	if settings := a.s.Settings(m.Reserve); !settings.Promotable() {
+		return refuse("the reserve %s cannot become the primary: it has %s set; change its nodeSettings first",
+			a.name(m.Reserve), promotionBar(settings))
 	}
 	a.cancelUndoSteps("the undo was requested again")
 	m.Undo, m.Reason = &ferryman.MajorUndo{By: r.By, At: a.at, AcceptLoss: r.AcceptLoss}, ""
@@ -89,12 +90,12 @@ func (a *applier) cancelUndoSteps(reason string) {
 	a.cancelSteps(reason, func(st ferryman.Step) bool { return slices.Contains(ops, st.Op) })
 }
 
-// fenceForUndo begins the downtime of an undo.
-func (a *applier) fenceForUndo() error {
+// fenceForUndo begins the downtime of an undo. If alone is set, the undo does without the primary's
+// last changes.
+func (a *applier) fenceForUndo(alone bool) error {
 	m, action := a.s.Major, operation.MajorUndo
-	alone := a.s.NeverServed() || a.s.FencedByFailover()
 	if alone {
-		action.Despite |= operation.Failover | operation.MajorResuming
+		action = operation.MajorUndoAlone
 	}
 	switch err := a.check(action); {
 	case err != nil:
@@ -111,24 +112,18 @@ func (a *applier) fenceForUndo() error {
 	})
 	a.enterMajorPhaseAtPrimary(ferryman.MajorUndoing)
 	m.Undo.Alone, m.Undo.Done, m.Undo.Losses = alone, "", nil
-	if !alone {
-		m.Fenced, m.Checkpoint, m.Nodes[m.Source] = a.at, ferryman.Place{}, ferryman.StageHalted
-		// The final position of the old version is forgotten, so no late replica can be converted.
-		a.abandonConversions()
-		a.event("major", ferryman.EventMajorFenced, m.Source, 0, false,
-			"stopping the primary %s in order to return to %s", a.name(m.Source), m.From.Target.Version)
+	switch {
+	case !alone:
+		a.abandonConversions() // they need the final position of the old version
+		m.Checkpoint, m.Nodes[m.Source] = ferryman.Place{}, ferryman.StageHalted
+	case a.s.NeverServed() || a.s.FencedByFailover():
+		m.Undo.Done = ferryman.OpFence
+		return nil
 	}
+	m.Fenced = a.at
+	a.event("major", ferryman.EventMajorFenced, m.Source, 0, false,
+		"stopping the primary %s in order to return to %s", a.name(m.Source), m.From.Target.Version)
 	return nil
-}
-
-// abandonConversions has the replicas cloned that are still waiting for their conversion.
-func (a *applier) abandonConversions() {
-	m := a.s.Major
-	for id, stage := range m.Nodes {
-		if id != m.Source && (stage == ferryman.StagePrepared || stage == ferryman.StageHalted) {
-			m.Nodes[id] = ferryman.StageObsolete
-		}
-	}
 }
 
 // giveUpUndo stays on the new version, and has its primary started again.
@@ -158,21 +153,22 @@ func (a *applier) commitUndo() error {
 	a.cancelMajorSteps("the major upgrade was undone")
 	a.cancelBackupSteps("the major upgrade was undone")
 	a.replacePrimary(reserve, "rollout undo", "the major upgrade was undone")
-	m.Nodes = map[ferryman.NodeID]ferryman.MajorStage{}
-	for _, id := range a.s.Superseded {
-		m.Nodes[id] = ferryman.StageObsolete
-	}
+	a.markObsolete()
 	m.Nodes[reserve.ID], m.Incomplete, m.IncompleteSince = ferryman.StageReturning, "", time.Time{}
 	a.enterMajorPhase(ferryman.MajorUndone)
 
 	// As in any undo, the restart generation is kept, and the desired state stays unmet.
 	m.From.Target.RestartGeneration = undone.Target.RestartGeneration
 	m.From.Target.Parameters = withArchivingOf(m.From.Target.Parameters, undone.Target.Parameters)
+	m.To = undone
 	a.adoptMajorVersion(m.From)
 	a.open()
 	for part, pp := range a.parts(ferryman.PartOpen, ferryman.PartHalted) {
 		if part == ferryman.PartDatabase && pp.RaisesMajor() {
 			pp.Status, pp.Reason, pp.Requested = ferryman.PartReverting, reason, a.at
+			if pp.To.Major() == undone.Major() && pp.To.Target.Version != undone.Target.Version {
+				a.quarantine(part, pp.To, m.From, reason) // or the next desired state would upgrade again
+			}
 		}
 	}
 	a.quarantine(ferryman.PartDatabase, undone, m.From, reason)
@@ -180,6 +176,48 @@ func (a *applier) commitUndo() error {
 		"the major upgrade was undone, and the cluster returns to %s on %s%s", m.From.Target.Version, reserve.Name,
 		upgrade.Detail(describeLosses(losses)))
 	return nil
+}
+
+// sealUndo records that the former reserve may accept writes from now on.
+func (a *applier) sealUndo() {
+	if m := a.s.Major; m.In(ferryman.MajorUndone) {
+		m.Undo.Done = ferryman.OpPromote
+	}
+}
+
+// takeUndoBack returns to the new version, whose primary still has all data, because the reserve
+// cannot be made writable. All other nodes are reset and cloned.
+func (a *applier) takeUndoBack(reason string) error {
+	m := a.s.Major
+	source := a.s.Members[m.Source]
+	if m.Undo.Done != ferryman.OpReserveImport || m.Undo.Alone || m.Nodes[m.Source] != ferryman.StageObsolete ||
+		a.s.Primary.Epoch != m.Epoch+1 || a.s.Restore.Open() || source.Want == ferryman.WantLeaving {
+		return refuse("the undo cannot be taken back: the old version may have accepted writes, or the primary of the " +
+			"new one is gone")
+	}
+	a.cancelMajorSteps("the undo was taken back")
+	a.replacePrimary(source, "rollout undo", "the undo was taken back")
+	a.s.Superseded = a.otherMembers(a.s.Superseded, source.ID)
+	a.markObsolete()
+	m.Nodes[source.ID], m.Reserve, m.Reason = ferryman.StageReverting, "", reason
+	a.enterMajorPhase(ferryman.MajorFinishing)
+	a.adoptMajorVersion(m.To)
+	delete(a.s.Quarantined, m.To.Release.Digest())
+	a.open()
+	a.event("major", ferryman.EventMajorUndone, source.ID, 0, true,
+		"the major upgrade was not undone after all, and the cluster stays on %s without a reserve: %s",
+		m.To.Target.Version, reason)
+	return nil
+}
+
+// markObsolete replaces all stages, so that the superseded nodes are reset.
+func (a *applier) markObsolete() {
+	a.s.Major.Nodes = map[ferryman.NodeID]ferryman.MajorStage{}
+	for _, id := range a.s.Superseded {
+		if hasService(a.s.Members[id], a.s.Primary.Slot) {
+			a.s.Major.Nodes[id] = ferryman.StageObsolete
+		}
+	}
 }
 
 // withArchivingOf returns parameters with the archiving that is in effect, which is not the

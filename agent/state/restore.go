@@ -79,7 +79,7 @@ func (a *applier) restoreNode(name string) (ferryman.Member, error) {
 		return m, refuse("%s cannot run the restore: the node that restores becomes the primary, and this "+
 			"node has %s set", m.Name, promotionBar(a.s.Settings(m.ID)))
 	}
-	return m, nil
+	return m, a.checkNotInMajor(m.ID)
 }
 
 // restoreMove applies a transition of the restore.

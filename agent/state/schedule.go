@@ -21,6 +21,8 @@ func (a *applier) scheduleSwitchover(r ferryman.Request) error {
 		return refuse("%s is already the primary", to.Name)
 	case to.Witness || to.Want == ferryman.WantLeaving:
 		return refuse("%s cannot become the primary: it is a witness or is leaving", to.Name)
+	case a.s.Major.IsReserve(to.ID):
+		return a.checkNotHeld(to.ID)
 	case !a.s.Settings(to.ID).Promotable():
 		return refuse("%s cannot become the primary: it has %s set in nodeSettings",
 			to.Name, promotionBar(a.s.Settings(to.ID)))

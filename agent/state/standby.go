@@ -29,6 +29,9 @@ func (a *applier) acceptStandby(old *ferryman.Accepted) error {
 	case policy.Promote == nil && !policy.Demote:
 		return refuse("adding a standby block would make this cluster a read-only standby and stop all " +
 			"writes; add standby.demote: true to confirm")
+	case a.s.WantsDemotion() && a.s.Major != nil && !a.s.Major.Fenced.IsZero() && len(a.s.Major.Nodes) > 0:
+		return refuse("the cluster cannot become a standby before the major upgrade has ended on all nodes; " +
+			"wait for it, and release its reserve with `ferryman rollout release-reserve`")
 	}
 	a.acceptForcedPromotion()
 	return nil

@@ -37,6 +37,9 @@ func (a *applier) step(st ferryman.Step) error {
 	if a.changesSyncSet(st) {
 		a.anticipateSyncChange(st)
 	}
+	if st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence {
+		a.sealUndo()
+	}
 	a.s.LastStep++
 	st.ID, st.Since, st.Outcome = a.s.LastStep, a.at, nil
 	if a.s.Accepted != nil {
@@ -88,7 +91,7 @@ func (a *applier) allowed(m ferryman.Member, st ferryman.Step) error {
 		return refuse("the node is the primary")
 	case is(ferryman.OpFence) && a.s.Failover != nil && st.Node == a.s.Failover.From && st.Args.Kill:
 		return nil
-	case is(ferryman.OpFence) && onPrimary &&
+	case is(ferryman.OpFence) && onPrimary && (st.Rule != ferryman.RuleMajor || a.s.Major == nil) &&
 		operation.Active(&a.s)&(operation.SwitchoverUndecided|operation.RestoreFencing) == 0:
 		return refuse("the primary may be fenced only during a switchover or a failover")
 	case is(ferryman.OpUnfence) && !onPrimary:

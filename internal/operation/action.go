@@ -34,6 +34,8 @@ var (
 	// MajorFence stops the primary for a major upgrade, and MajorUndo for undoing one.
 	MajorFence = Action{Needs: Managed | PrimaryRole | Data | Updates, Despite: MajorRehearsing}
 	MajorUndo  = Action{Needs: Managed | PrimaryRole | Data, Despite: MajorReserve}
+	// MajorUndoAlone undoes one without a working primary.
+	MajorUndoAlone = Action{Needs: MajorUndo.Needs, Despite: MajorReserve | MajorResuming | Failover}
 )
 
 // Requests has the action of each request that an operation can exclude.

@@ -66,6 +66,11 @@ func ExplainMajor(s *ferryman.State) string {
 	case m.Holds(s.Primary.Node):
 		return "the primary has yet to start after a major upgrade" + seeStatus
 	}
+	return ExplainReserve(s)
+}
+
+// ExplainReserve says how to end the reserve of a major upgrade.
+func ExplainReserve(s *ferryman.State) string {
 	return s.NodeName(s.Major.Reserve) + " is the reserve of a major upgrade; give up the way back with " +
 		"`ferryman rollout release-reserve` first"
 }
