@@ -38,6 +38,9 @@ func desired(version, value string) event {
 		if c.crashes(version) || value == badValue || version == c.rejected {
 			c.excuses |= mayRollBack | mayNeedOperator
 		}
+		if c.major {
+			c.excuseMajorChange(version)
+		}
 		if value == badValue && c.format < ferryman.FormatOperations {
 			c.excuses |= mayQuarantine // older agents apply the rollback that way
 		}
@@ -86,6 +89,9 @@ func onEachNode(name string, excuses excuse, apply func(c *cluster, n int) bool)
 		events = append(events, event{fmt.Sprintf(name, names[n]), excuses, func(c *cluster) bool {
 			if !c.required && excuses != 0 {
 				c.excuses |= mayLoseWrites
+			}
+			if c.major {
+				c.excuses |= mayGiveUp
 			}
 			return !c.hosts[n].agentDown && apply(c, n)
 		}})
@@ -150,6 +156,9 @@ var (
 	blackout = []event{{"all hosts lose power", transient, func(c *cluster) bool {
 		for _, n := range nodes {
 			c.powerOff(n, time.Second)
+		}
+		if c.major {
+			c.excuses |= mayGiveUp
 		}
 		return true
 	}}}
@@ -217,8 +226,15 @@ var (
 		c.state.Ledger = nil
 		return idle
 	}}}
+	closedStepsTrimmed = []event{{"the closed steps are trimmed", 0, func(c *cluster) bool {
+		c.state.Ledger = slices.DeleteFunc(slices.Clone(c.state.Ledger), func(st ferryman.Step) bool { return !st.Open() })
+		return true
+	}}}
 	agentRestart = []event{{"publish a restart of the agents", 0, func(c *cluster) bool {
 		c.publish(func(d *ferryman.Document) { d.Agent.RestartGeneration++ })
+		if m := c.state.Major; m != nil && m.Undo != nil { // it still names the version that is undone
+			c.excuses |= mayNeedOperator
+		}
 		return c.view.Self != ""
 	}}}
 

@@ -103,7 +103,7 @@ func (x *explorer) visit(c *cluster, k key) bool {
 
 // isPreparation reports whether st changes no database. The order of two such steps is irrelevant.
 func isPreparation(st *ferryman.Step) bool {
-	return st.Op == ferryman.OpStage || st.Op == ferryman.OpPreflight && st.Args.Epoch == 0
+	return st.Op == ferryman.OpStage || st.Op.RunsBesideService() || st.Op == ferryman.OpPreflight && st.Args.Epoch == 0
 }
 
 type ending int

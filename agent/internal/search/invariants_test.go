@@ -19,6 +19,7 @@ func (c *cluster) checkCommit(before *ferryman.State) {
 			}
 		}
 	}
+	c.checkReserve(before)
 	for _, q := range c.state.Quarantined {
 		if c.excuses&mayQuarantine == 0 && !c.crashes(strings.TrimPrefix(q.Key, "db/")) {
 			c.fail("a good release is quarantined", "%s: %s", q.Key, q.Reason)
@@ -53,7 +54,7 @@ func (c *cluster) checkStop(st *ferryman.Step) {
 	}
 	for other := range c.all {
 		h := &c.hosts[other.node]
-		if other != s && other.slot == s.slot && !other.running && !h.late {
+		if other != s && other.slot == s.slot && !other.running && !h.late && !c.state.Major.IsReserve(names[other.node]) {
 			c.fail("a stop exceeds maxUnavailable", "rule %s stops %s while %s is down", st.Rule, s.name(), other.name())
 		}
 	}
@@ -69,6 +70,7 @@ func (c *cluster) checkReadable(action string, s, from *server) {
 
 // checkPromotion checks a server that is about to accept writes.
 func (c *cluster) checkPromotion(s *server) {
+	c.checkMajor("promoted", s)
 	for other := range c.all {
 		if other != s && other.writable {
 			c.fail("split brain", "%s is made writable beside %s", s.name(), other.name())
@@ -101,11 +103,14 @@ func (c *cluster) whyNotConverged() string {
 		return "the primary is not writable"
 	case !c.roles && !c.manual && (s.Primary.Lease == nil || !s.Primary.Lease.Enforced):
 		return "automatic failover is not active"
+	case c.major && c.whyMajorUnfinished() != "":
+		return c.whyMajorUnfinished()
 	}
 	for sv := range c.all {
 		switch goal := part.Goal().Target; {
 		case c.hosts[sv.node].agentDown:
 			return "a host is unreachable"
+		case sv.stage == reserve:
 		case !sv.serves() || sv.drained || !c.roles && sv != c.primary() && names[sv.source] != s.Primary.Node:
 			return "a server is out of service"
 		case sv.launched.Version != goal.Version || sv.setting(sv.launched) != sv.setting(goal):
@@ -126,12 +131,15 @@ func (c *cluster) checkConverged() {
 	if part.Status == ferryman.PartReverted && c.excuses&mayRollBack == 0 {
 		c.fail("a good rollout is rolled back", "%s", part.Reason)
 	}
+	if m := c.state.Major; m != nil && m.Undo != nil && !m.In(ferryman.MajorUndone) && c.excuses&mayGiveUp == 0 {
+		c.fail("an undo is given up without cause", "%s", m.Reason)
+	}
 }
 
 // checkStalled checks that a cluster which makes no more progress is right to need an operator,
 // and that one broken host has not cost it its primary.
 func (c *cluster) checkStalled() {
-	if c.excuses&mayNeedOperator == 0 {
+	if c.excuses&mayNeedOperator == 0 && (c.excuses&mayGiveUp == 0 || !c.state.Major.In(ferryman.MajorFailed)) {
 		c.failStalled("an operator is needed without cause")
 	}
 	c.checkAdvice()
@@ -145,8 +153,15 @@ func (c *cluster) checkStalled() {
 		writable, candidate = writable || s.writable, candidate || c.couldTakeOver(s)
 	}
 	held := c.state.Frozen != nil || c.state.Unmanaged != nil
+	// After an undo, no clone is known to have every write until it has become synchronous.
+	candidate = candidate && !(c.state.Major.In(ferryman.MajorUndone) && c.state.Primary.SyncReplicas == 0)
 	if !writable && candidate && broken <= 1 && !c.manual && !held && c.excuses&mayBeDown == 0 {
 		c.failStalled("an outage does not escalate")
+	}
+	// A freeze may keep the replicas from being cloned after an undo, but not from being started.
+	if m := c.state.Major; m != nil && !m.In(ferryman.MajorUndone) && broken == 0 && c.state.Unmanaged == nil &&
+		c.excuses&mayBeDown == 0 && !c.manual && (!writable || c.required && len(c.replicasOf(c.primary())) == 0) {
+		c.failStalled("a major upgrade leaves commits blocked")
 	}
 }
 
@@ -156,7 +171,7 @@ func (c *cluster) checkStalled() {
 func (c *cluster) couldTakeOver(s *server) bool {
 	h, history := &c.hosts[s.node], c.state.Primary.History
 	hasCopy := func(o *server) bool { return o.initialised && !c.hosts[o.node].agentDown }
-	return !h.agentDown && h.failing == "" && !c.crashes(s.selected.Version) &&
+	return !h.agentDown && h.failing == "" && !c.crashes(s.selected.Version) && s.stage < halted && s.major == c.currentMajor() &&
 		(!c.roles || s.slot == "mgm" && c.hasDataServer(hasCopy)) &&
 		strings.HasPrefix(s.writes, c.acked) && (history == "" || s.history == history)
 }

@@ -51,6 +51,9 @@ func (c *cluster) key() key {
 	c.hashHosts(&h)
 	c.hashState(&h)
 	c.hashSteps(&h)
+	if c.major {
+		c.hashMajor(&h)
+	}
 	for _, w := range c.waits { // they show which deadlines have passed
 		h.text(w.Code, string(w.Node))
 	}
@@ -104,6 +107,27 @@ func (c *cluster) hashState(h *hasher) {
 			h.text(string(update.Part), update.Service)
 			h.targets(update.Goal.Target)
 		}
+	}
+}
+
+func (c *cluster) hashMajor(h *hasher) {
+	for s := range c.all {
+		h.small(int(s.stage), s.major, s.next.major)
+	}
+	m := c.state.Major
+	if m == nil {
+		return
+	}
+	h.text(string(m.Phase), string(m.Source), string(m.Reserve), m.Incomplete)
+	h.flags(c.unpublished, m.Approved.IsZero(), m.Fenced.IsZero(), m.Committed.IsZero(), m.Analyzed, m.Published)
+	for _, id := range names[1:] {
+		_, rehearsed := m.Findings[id]
+		h.text(string(m.Nodes[id]))
+		h.flags(rehearsed)
+	}
+	if u := m.Undo; u != nil {
+		h.text(string(u.Done))
+		h.flags(u.AcceptLoss, u.Alone, len(u.Losses) > 0)
 	}
 }
 

@@ -31,6 +31,8 @@ type setup struct {
 	required     bool // a commit needs one synchronous replica
 	unreplicated bool // a switchover from the first primary would lose something
 	roles        bool // the engine has a topology instead of a primary
+	major        bool // a higher major version needs a major upgrade
+	majorPolicy  ferryman.MajorPolicy
 
 	bug func(*cluster, *state.Command) // alters each decision, to test the checks
 }
@@ -54,6 +56,8 @@ type cluster struct {
 	crashing string // a version that has begun to crash
 	rejected string // a version that can no longer start, as its preflight reports
 	excuses  excuse
+	// unpublished reports that the new major version has a change which its reserve cannot receive.
+	unpublished bool
 
 	began   time.Time // of the trace
 	trace   *entry
@@ -69,6 +73,7 @@ const (
 	mayLoseWrites
 	mayQuarantine
 	mayBeDown
+	mayGiveUp // a major upgrade or its undo
 )
 
 // A host is a machine with its agent.
@@ -94,7 +99,11 @@ func newCluster(s setup) cluster {
 			SwitchoverTimeout: seconds(20),
 		},
 	}
-	for _, v := range versions {
+	known := versions
+	if s.major {
+		known, doc.Database.Version, doc.Rollout.MajorUpgrade = majorVersions, oldMajor, s.majorPolicy
+	}
+	for _, v := range known {
 		doc.Releases["db/"+v] = release(v)
 	}
 	doc.Database.Failover.Mode = ferryman.FailoverAutomatic
@@ -320,6 +329,8 @@ func (c *cluster) finish(st *ferryman.Step) {
 	switch h := &c.hosts[number(st.Node)]; {
 	case h.failing == st.Op && !st.Args.Kill:
 		err = errBrokenHost
+	case st.Args.Major != nil:
+		err = c.runMajor(st, &o.Result)
 	case st.Service != "":
 		err = c.runOnServer(st, &o)
 	default:

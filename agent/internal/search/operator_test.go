@@ -5,6 +5,7 @@ import (
 	"errors"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"ferryman"
@@ -23,7 +24,8 @@ var requestKinds = map[string]ferryman.RequestKind{
 	"restart": ferryman.RequestRestart, "restart --cancel": ferryman.RequestCancelRestart,
 	"reinit": ferryman.RequestReinit, "reinit --cancel": ferryman.RequestCancelReinit,
 	"switchover": ferryman.RequestSwitchover, "failover": ferryman.RequestFailover,
-	"leave": ferryman.RequestLeave,
+	"leave": ferryman.RequestLeave, "rollout undo --major": ferryman.RequestUndoMajor,
+	"rollout release-reserve": ferryman.RequestReleaseReserve,
 }
 
 var errNotModeled = errors.New("the command is not modeled")
@@ -42,6 +44,8 @@ func (c *cluster) parseCommand(line string) ferryman.Request {
 			r.Release = word
 		case word == "--primary-is-dead":
 			r.Dead = true
+		case word == "--accept-data-loss":
+			r.AcceptLoss = true
 		case word == "--authoritative":
 			r.Resume.Authoritative = true
 		case word != "--yes":
@@ -57,7 +61,7 @@ func (c *cluster) parseCommand(line string) ferryman.Request {
 func (c *cluster) bestReplica() int {
 	best := &server{}
 	for s := range c.all {
-		if s != c.primary() && !c.hosts[s.node].agentDown && s.position() >= best.position() {
+		if s != c.primary() && !c.hosts[s.node].agentDown && s.stage < halted && s.position() >= best.position() {
 			best = s
 		}
 	}
@@ -81,10 +85,18 @@ func (c *cluster) runCommand(line string) error {
 		if r.Kind == ferryman.RequestUndo {
 			c.excuses |= mayQuarantine | mayNeedOperator
 		}
+	case ferryman.RequestUndoMajor:
+		c.excuses |= mayRollBack | mayQuarantine
+	case ferryman.RequestReleaseReserve:
+		c.excuses |= mayGiveUp
 	case ferryman.RequestPause, ferryman.RequestFreeze, ferryman.RequestUnmanage:
-		c.excuses |= mayNeedOperator
+		if c.excuses |= mayNeedOperator; c.major {
+			c.excuses |= mayGiveUp
+		}
 	case ferryman.RequestContinue: // it skips the bake, which is what protects the primary
-		c.excuses |= mayBeDown
+		if !c.major {
+			c.excuses |= mayBeDown
+		}
 	case ferryman.RequestReinit, ferryman.RequestRestartNode:
 		if err := c.commit(state.Command{Request: &r}); err != nil {
 			return err
@@ -100,8 +112,11 @@ func (c *cluster) runCommand(line string) error {
 	}
 	if r.Dead {
 		c.primary().stop() // the operator makes sure of it
+		if c.major {
+			c.excuses |= mayGiveUp
+		}
 	}
-	if r.Dead || r.Resume.Authoritative || r.Kind == ferryman.RequestFailover && r.Node != "" {
+	if r.Dead || r.AcceptLoss || r.Resume.Authoritative || r.Kind == ferryman.RequestFailover && r.Node != "" {
 		c.excuses |= mayLoseWrites
 	}
 	return c.commit(state.Command{Request: &r})
@@ -187,6 +202,9 @@ func (c *cluster) namesRepair(n int) bool {
 
 // fixedVersion returns a working version that can read the data of every server.
 func (c *cluster) fixedVersion() string {
+	if c.major {
+		return strconv.Itoa(c.currentMajor()) + ".2"
+	}
 	for s := range c.all {
 		if s.converted || isOneWay(s.selected.Version) {
 			return "oneway-fix"

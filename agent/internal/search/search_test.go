@@ -40,6 +40,12 @@ var engines = map[string]setup{
 	"manual":   {fenceStops: true, manual: true},
 	"unlogged": {fenceStops: true, unreplicated: true},
 	"roles":    {roles: true},
+
+	"reserve":    {fenceStops: true, required: true, major: true, majorPolicy: ferryman.MajorPolicy{Approve: 17}},
+	"no-reserve": {fenceStops: true, required: true, major: true, majorPolicy: ferryman.MajorPolicy{Approve: 17, NoReserve: true}},
+	"unapproved": {fenceStops: true, required: true, major: true},
+	"async":      {fenceStops: true, major: true, majorPolicy: ferryman.MajorPolicy{Approve: 17}},
+	"by-hand":    {fenceStops: true, manual: true, major: true, majorPolicy: ferryman.MajorPolicy{Approve: 17}},
 }
 
 func scenarios() []scenario {
@@ -57,6 +63,14 @@ func scenarios() []scenario {
 		rollBack     = commands("rollout abort", "rollout undo")
 		operations   = slices.Concat(requests, upgrade, agentRestart)
 		outages      = slices.Concat(crashes, hostFailures)
+
+		withReserve = []string{"reserve"}
+		approved    = []string{"reserve", "no-reserve"}
+		otherMajors = []string{"no-reserve", "async", "by-hand"}
+		reserves    = []string{"reserve", "async", "by-hand"}
+		undo        = onceReversible(undos[:1])
+		release     = onceReversible(commands("rollout release-reserve"))
+		majorAsks   = slices.Concat(requests, majorEnds, commands("failover --primary-is-dead"))
 	)
 	then := func(sets ...[]event) [][]event { return sets }
 	return []scenario{
@@ -66,6 +80,11 @@ func scenarios() []scenario {
 		{"rejected-undo", quick, postgres, then(upgrade, newFeatureUsed, append(publish("1"), rollBack...))},
 		{"oneway-rollback", quick, redis, then(oneWay, append(publish("1"), rollBack...))},
 		{"upgrade-broken", quick, postgres, then(upgrade, brokenSteps)},
+		{"major", quick, slices.Concat(approved, reserves[1:]), then(majorUpgrade)},
+		{"major-approval", quick, []string{"unapproved"}, then(majorUpgrade, approval)},
+		{"major-end", quick, withReserve, then(majorUpgrade, onceReversible(majorEnds))},
+		{"major-incomplete", quick, withReserve, then(majorUpgrade, onceReversible(largeObject), undos)},
+		{"major-abort", quick, withReserve, then(majorUpgrade, commands("rollout abort"))},
 
 		{"upgrade-fault", core, all, then(upgrade, faults)},
 		{"bad-fault", core, all, then(bad, faults)},
@@ -78,6 +97,12 @@ func scenarios() []scenario {
 		{"promotion", core, automatic, then(slices.Concat(upgrade, oneWay, commands("pause")), manualPromotions)},
 		{"override", core, append(automatic, "manual"), then(slices.Concat(faults, upgrade), commands("failover", "failover n2"))},
 		{"crash-loop", core, all, then(upgrade, lateCrashLoop)},
+		{"major-fault", core, withReserve, then(majorUpgrade, faults)},
+		{"major-request", core, withReserve, then(majorUpgrade, majorAsks)},
+		{"major-change", core, withReserve, then(majorUpgrade, majorChanges)},
+		{"undo-fault", core, withReserve, then(majorUpgrade, undo, faults)},
+		{"undo-request", core, withReserve, then(majorUpgrade, undo, slices.Concat(majorAsks, majorChanges))},
+		{"release-fault", core, withReserve, then(majorUpgrade, release, slices.Concat(faults, majorAsks))},
 
 		{"two-faults", large, all, then(faults, faults)},
 		{"operation-fault", large, all, then(operations, faults)},
@@ -92,6 +117,16 @@ func scenarios() []scenario {
 		{"bad-request-fault", large, postgres, then(publish("crash"), requests, outages)},
 		{"oneway-rollback-fault", large, automatic, then(oneWay, rollBack, outages)},
 		{"oneway-fault-rollback", large, automatic, then(oneWay, outages, rollBack)},
+		{"major-fault", large, otherMajors, then(majorUpgrade, faults)},
+		{"major-request", large, otherMajors, then(majorUpgrade, slices.Concat(majorAsks, majorChanges))},
+		{"major-unapproved", large, []string{"unapproved"}, then(majorUpgrade, slices.Concat(faults, requests))},
+		{"major-crashes", large, []string{"no-reserve"}, then(publish(crashingMajor))},
+		{"major-crashes-undo", large, reserves, then(publish(crashingMajor), undos)},
+		{"major-trimmed", large, approved, then(majorUpgrade, closedStepsTrimmed)},
+		{"major-two-faults", large, approved, then(majorUpgrade, hostFailures, slices.Concat(crashes, hostsReturn))},
+		{"fault-undo", large, reserves, then(majorUpgrade, onceReversible(faults), majorEnds)},
+		{"undo-fault", large, reserves[1:], then(majorUpgrade, undo, slices.Concat(faults, majorAsks))},
+		{"incomplete-undo-fault", large, withReserve, then(majorUpgrade, undo, largeObject, outages)},
 	}
 }
 
@@ -127,7 +162,11 @@ func TestSearch(t *testing.T) {
 	for _, sc := range scenarios() {
 		for _, engine := range sc.engines {
 			s, bound := engines[engine], sc.bound
-			for s.format = state.Format; s.format >= ferryman.FormatControls && bound <= *searchBound; s.format-- {
+			oldest := uint32(ferryman.FormatControls)
+			if s.major {
+				oldest = ferryman.FormatOperations
+			}
+			for s.format = state.Format; s.format >= oldest && bound <= *searchBound; s.format-- {
 				s := s
 				t.Run(fmt.Sprintf("%s/%s/format%d", sc.name, engine, s.format), func(t *testing.T) { search(t, s, sc) })
 				bound = min(bound+1, large)

@@ -53,6 +53,7 @@ type server struct {
 	drained            bool
 
 	data
+	conversion
 	promoted, writable bool
 	written            bool // since it became writable
 	fenced, diverged   bool
@@ -65,6 +66,7 @@ type data struct {
 	initialised, converted bool
 	writes, history        string
 	author                 int // the node that began the history
+	major                  int // the major version, in a setup that has any
 }
 
 func (d *data) position() uint64 { return uint64(utf8.RuneCountInString(d.writes)) }
@@ -163,6 +165,9 @@ func (c *cluster) serviceStatus(s *server) ferryman.ServiceStatus {
 			in.Unreplicated = []string{"an unlogged table"}
 		}
 	}
+	if c.major {
+		c.describeMajor(s, &status)
+	}
 	return status
 }
 
@@ -184,7 +189,7 @@ func (c *cluster) replicate() {
 		}
 		from := &c.servers[s.source-1]
 		s.connected = from.running && from.initialised && from.readableBy(s.launched.Version) &&
-			strings.HasPrefix(from.writes, s.writes)
+			from.major == s.major && from.stage != reserve && strings.HasPrefix(from.writes, s.writes)
 		if s.connected {
 			s.writes, s.history, s.author = from.writes, from.history, from.author
 		}
@@ -242,7 +247,7 @@ func (c *cluster) runOnServer(st *ferryman.Step, o *ferryman.Outcome) (err error
 	case ferryman.OpDrain, ferryman.OpUndrain:
 		s.drained = st.Op == ferryman.OpDrain
 	case ferryman.OpInitialise:
-		s.initialised, s.history = true, "h0"
+		s.initialised, s.history, s.major = true, "h0", majorOf(s.selected.Version)
 	case ferryman.OpClone:
 		return c.clone(s, args, &o.Result)
 	case ferryman.OpFollow:
@@ -298,6 +303,7 @@ func (c *cluster) start(s *server, o *ferryman.Outcome) error {
 	}
 	version, crashed := s.selected.Version, s.crashed
 	c.checkReadable("started on", s, s)
+	c.checkMajor("started", s)
 	s.starts, s.launched, s.crashed = s.starts+1, s.selected, true
 	switch {
 	case s.setting(s.selected) == badValue:
@@ -339,6 +345,9 @@ func (c *cluster) clone(s *server, args *ferryman.Args, r *ferryman.Result) erro
 			return errUnreachable
 		}
 		c.checkReadable("cloned from", s, from)
+		c.checkMajor("cloned", s)
+		c.checkMajor("copied", from)
+		s.conversion = conversion{}
 		if s.running || c.fenceStops { // a stopped Redis only moves its files away
 			copied = from.data
 			copied.converted = from.converted || s.running && s.converted
@@ -361,6 +370,8 @@ func (c *cluster) follow(s *server, args *ferryman.Args) error {
 	case !s.initialised || !from.readableBy(s.launched.Version):
 		return errData
 	}
+	c.checkMajor("connected", s)
+	c.checkMajor("followed", from)
 	if s.diverged = !strings.HasPrefix(from.writes, s.writes); s.diverged {
 		return errData
 	}

@@ -46,7 +46,9 @@ func (c *cluster) logEvents(events []ferryman.Event) {
 		switch e.Code {
 		case ferryman.EventRolloutHalted, ferryman.EventRolloutRollingBack, ferryman.EventRolloutSuperseded,
 			ferryman.EventRolloutFinished, ferryman.EventNodeUpdateAbandoned, ferryman.EventSwitchoverStarted,
-			ferryman.EventSwitchoverAborted, ferryman.EventFailoverStarted, ferryman.EventFailoverDecided:
+			ferryman.EventSwitchoverAborted, ferryman.EventFailoverStarted, ferryman.EventFailoverDecided,
+			ferryman.EventMajorRehearsed, ferryman.EventMajorCommitted, ferryman.EventMajorFinished,
+			ferryman.EventMajorUndone, ferryman.EventReserveReleased:
 			c.log(major, e.Text)
 		}
 	}
