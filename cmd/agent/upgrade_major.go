@@ -72,6 +72,7 @@ func (u *versionBump) upgradeMajor(label string, r ferryman.Release) error {
 	}
 	var consent []edit.Assignment
 	if u.rehearse {
+		say(u.cmd, "these changes last only for the rehearsal; the upgrade will not be approved:")
 		consent = append(consent, edit.Assignment{Key: "rollout.majorUpgrade.approve", Remove: true})
 	}
 	err = u.rollOut(label, r, false, consent...)
@@ -103,20 +104,54 @@ func (u *versionBump) upgradeMajor(label string, r ferryman.Release) error {
 	} else if err != nil || u.noWait {
 		return err
 	}
-	return u.followRollout()
+	return u.followUpgrade(rehearsed.State)
+}
+
+// followUpgrade prints the progress of an approved upgrade, and returns the result of its rollout.
+func (u *versionBump) followUpgrade(rehearsed ferryman.State) error {
+	progress, watch, seen := progressLog{cmd: u.cmd}, watchedRollout{generation: u.published}, rehearsed.LastEvent
+	last, err := u.await(u.cmd, u.client, 0, func(r ferryman.Report) (bool, error) {
+		if render.AwaitsApproval(r.State) && r.State.LastEvent <= rehearsed.LastEvent { // older than the approval
+			return false, nil
+		}
+		if r.State.Major.In(ferryman.MajorPreparing) {
+			progress.print("preparing; clients are not affected yet")
+		}
+		for _, e := range r.State.Events {
+			if e.Seq > seen && (e.Kind == "major" || e.Kind == "writes") {
+				say(u.cmd, "%s", ferryman.Brief(e.Text))
+			}
+		}
+		seen = max(seen, r.State.LastEvent)
+		progress.printWaits(r, "major-upgrade", "backup", "window", "paused", "frozen", "unmanaged", "backoff", "finalize")
+		return watch.done(r)
+	})
+	switch back := last.WayBack(); {
+	case errors.Is(err, errStillWaiting), err != nil && u.cmd.Context().Err() != nil:
+		return fmt.Errorf("%w; the upgrade continues, see `ferryman rollout status --watch`", err)
+	case err != nil:
+		return err
+	case back != nil:
+		say(u.cmd, "%s stays on %s as the reserve: `ferryman rollout undo` returns to that version, and "+
+			"`ferryman rollout release-reserve` makes the upgrade final", back.Reserve, back.Version)
+	}
+	say(u.cmd, "the cluster runs %s", last.State.Complete[ferryman.PartDatabase].Target.Version)
+	return nil
 }
 
 // awaitRehearsal waits until the rehearsal for the published desired state has ended, and prints its
 // findings.
 func (u *versionBump) awaitRehearsal() (ferryman.Report, error) {
 	progress, watch := progressLog{cmd: u.cmd}, watchedRollout{generation: u.published}
-	progress.print("rehearsing the upgrade; clients are not affected")
 	ours := func(s ferryman.State) bool {
 		return s.Major != nil && s.Major.To.Generation == u.published && !s.Major.In(ferryman.MajorRehearsing)
 	}
 	r, err := u.await(u.cmd, u.client, 0, func(r ferryman.Report) (bool, error) {
 		if ours(r.State) && r.State.Major.Open() {
 			return true, nil
+		}
+		if r.State.Major.In(ferryman.MajorRehearsing) {
+			progress.print("rehearsing the upgrade; clients are not affected")
 		}
 		progress.printWaits(r, "major-upgrade", "paused", "frozen", "unmanaged", "supersede", "backoff")
 		return watch.done(r)

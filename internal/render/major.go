@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"strings"
+	"time"
 
 	"ferryman"
 )
@@ -26,7 +27,7 @@ type MajorProgress struct {
 	Reserve Cell `json:"reserve,omitzero"`
 	// Next names the commands that end the upgrade, while it waits with its reserve.
 	Next string `json:"next,omitempty"`
-	// Findings are the rows of the rehearsal's results, until the upgrade is committed.
+	// Findings are the rows of the rehearsal's results, until the upgrade begins.
 	Findings [][]Cell `json:"findings,omitempty"`
 }
 
@@ -59,7 +60,9 @@ func (r report) majorPhase() text {
 		return text{"preparing; writes will soon be blocked for about " + m.Downtime().String(), amber}
 	case m.In(ferryman.MajorConverting):
 		return text{fmt.Sprintf("converting for %s (expected %s, limit %s); writes are blocked",
-			r.ago(m.Since), m.Downtime(), r.State.MaxMajorDowntime()), red}
+			r.ago(m.Since), m.Downtime(), r.maxDowntime()), red}
+	case m.In(ferryman.MajorFinishing) && !m.Analyzed && r.AssessWrites().Status != ferryman.WritesAvailable:
+		return text{"converted; starting the new version", amber}
 	case m.In(ferryman.MajorFinishing) && !m.Analyzed:
 		return text{"converted; gathering statistics", amber}
 	case m.In(ferryman.MajorFinishing):
@@ -79,6 +82,8 @@ func (r report) majorPhase() text {
 	}
 	return text{"done; waiting for " + r.heldNodes(), amber}
 }
+
+func (r report) maxDowntime() time.Duration { return r.State.MaxMajorDowntime().Std().Round(time.Second) }
 
 // heldNodes names the nodes whose databases the major upgrade holds.
 func (r report) heldNodes() string {

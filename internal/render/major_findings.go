@@ -21,7 +21,7 @@ func Findings(w io.Writer, rep ferryman.Report, o Options) error {
 // withdraws the version.
 func (r report) showsFindings() bool {
 	s, m := r.State, r.State.Major
-	if m == nil || len(m.Findings) == 0 || !m.Committed.IsZero() {
+	if m == nil || len(m.Findings) == 0 || !m.In(ferryman.MajorRehearsing, ferryman.MajorRehearsed, ferryman.MajorFailed) {
 		return false
 	}
 	return m.Open() || len(s.Past) == 0 || !m.Began.Before(s.Past[len(s.Past)-1].Opened)
@@ -41,8 +41,8 @@ func (r report) findings(p *page) {
 	blockers := r.collectFindings(func(f ferryman.MajorFindings) []string { return f.Blockers }, true)
 	add(red, "blocker", blockers...)
 	if m.Downtime() > 0 {
-		add(plain, "downtime", fmt.Sprintf("writes will be blocked for about %s; after %s the upgrade is given up",
-			m.Downtime(), r.State.MaxMajorDowntime()))
+		add(plain, "downtime", fmt.Sprintf("writes will be blocked for about %s; after %s, %s would be started again",
+			m.Downtime(), r.maxDowntime(), goal(m.From)))
 	}
 	if space := r.neededSpace(); space != "" {
 		add(plain, "disk space", space)

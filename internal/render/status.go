@@ -300,6 +300,9 @@ func (r report) attention(p *page) {
 			add(red, m.Name, problem)
 		}
 		for _, svc := range r.View.Nodes[m.ID].Status.Services {
+			if MajorNodeState(r.State, m.ID) != "" { // a replica logs that the primary was stopped
+				svc.Instance.LastError = ""
+			}
 			for _, condition := range conditions(svc.Instance) {
 				add(condition.style, m.Name, condition.s)
 			}

@@ -54,7 +54,9 @@ func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
 	}
 	if NeedsMajorUpgrade(r, r.State.Desired(ferryman.PartDatabase)) {
 		p.Blockers = append(p.Blockers, majorBlockers(r.State)...)
-		p.Unchecked = append(p.Unchecked, "the schema, extensions, parameters and disk space; the rehearsal checks them")
+		if !r.State.Major.Undecided() {
+			p.Unchecked = append(p.Unchecked, "the schema, extensions, parameters and disk space; the rehearsal checks them")
+		}
 		return
 	}
 	steps, waits := rolloutPreflights(r)

@@ -57,6 +57,9 @@ func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, er
 	}
 	major := NeedsMajorUpgrade(r, r.State.Desired(ferryman.PartDatabase))
 	p := Preview{Effects: effects(before, r.State, major), Warnings: render.SettingsWarnings(r), after: r}
+	if major && old.Digest == next.Digest { // `ferryman plan` describes the upgrade in progress
+		p.Effects = nil
+	}
 	p.Warnings = append(p.Warnings, majorWarnings(before, r.State)...)
 	p.Warnings = append(p.Warnings, render.DowngradeWarnings(r.State)...)
 	if !major { // which neither restarts the primary in place nor switches over
