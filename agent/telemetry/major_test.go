@@ -13,8 +13,8 @@ import (
 // reserveFacts describes a leader whose own node has been the reserve of a major upgrade for a day.
 func reserveFacts() telemetry.Facts {
 	f := facts()
-	m := &ferryman.MajorUpgrade{Phase: ferryman.MajorReversible, Committed: before(24 * time.Hour), Reserve: "a1",
-		Nodes: map[ferryman.NodeID]ferryman.MajorStage{"a1": ferryman.StageReserve}}
+	m := &ferryman.MajorUpgrade{Phase: ferryman.MajorReversible, Fenced: before(24 * time.Hour), Committed: before(24 * time.Hour),
+		Reserve: "a1", Nodes: map[ferryman.NodeID]ferryman.MajorStage{"a1": ferryman.StageReserve}}
 	f.State.Major, f.Report.State.Major, f.Report.State.Primary.Node = m, m, "b2"
 	f.Status.Services[0].Instance.Reserve = &ferryman.ReserveStatus{Checked: now, Lag: 4096}
 	f.Report.View.Nodes["a1"] = ferryman.NodeView{Reachable: true, Status: f.Status}

@@ -32,7 +32,7 @@ func inPhase(phase ferryman.MajorPhase, status ferryman.PartStatus) (r ferryman.
 		r.State.Rollout.Ended = majorTime
 	}
 	if !m.In(ferryman.MajorRehearsing, ferryman.MajorRehearsed, ferryman.MajorFailed) {
-		m.Committed = majorTime
+		m.Fenced, m.Committed = majorTime, majorTime
 	}
 	if m.In(ferryman.MajorUndone) {
 		r.State.Rollout.Opened = majorTime.Add(time.Hour)

@@ -136,8 +136,8 @@ type watchedRollout struct {
 	started bool // the generation's rollout has been seen
 	// restoring is set from when backups.bootstrap is seen to be pending until clients can write.
 	restoring bool
-	// unapproved is set if the last report had a major upgrade that needs approval, and undoing once
-	// one has been seen being undone.
+	// unapproved is set if the last report had a major upgrade that needs approval, and undoing
+	// once one has been seen being undone.
 	unapproved, undoing bool
 }
 

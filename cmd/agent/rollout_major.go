@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -150,8 +151,8 @@ func (u *rolloutUndo) awaitUndo(c *cobra.Command, client *rpc.ControlClient, bef
 	return nil
 }
 
-// endOfUndo reports whether the undo that was requested after before has ended, with an error if the
-// cluster has stayed on the new version.
+// endOfUndo reports whether the undo that was requested after before has ended, with an error if
+// the cluster has stayed on the new version.
 func endOfUndo(before, now *ferryman.MajorUpgrade) (bool, error) {
 	switch {
 	case now.ID != before.ID:
@@ -179,20 +180,20 @@ type progressLog struct {
 	printed []string
 }
 
+// numbers matches the times and attempts that change while a wait stays the same.
+var numbers = regexp.MustCompile(`\b\d[\w.]*`)
+
 func (p *progressLog) print(line string) {
-	if !slices.Contains(p.printed, line) {
-		p.printed = append(p.printed, line)
+	if key := numbers.ReplaceAllString(line, ""); !slices.Contains(p.printed, key) {
+		p.printed = append(p.printed, key)
 		say(p.cmd, "%s", line)
 	}
 }
 
-// printWaits prints the first reason for each of the codes and each node. Later ones may differ only
-// in a time.
+// printWaits prints the waits that have one of the codes.
 func (p *progressLog) printWaits(r ferryman.Report, codes ...string) {
 	for _, w := range r.Decision.Waits {
-		key := w.Code + " " + string(w.Node)
-		if slices.Contains(codes, w.Code) && !slices.Contains(p.printed, key) {
-			p.printed = append(p.printed, key)
+		if slices.Contains(codes, w.Code) {
 			p.print(ferryman.Brief(w.Reason))
 		}
 	}
@@ -245,7 +246,7 @@ version, without the writes made since the upgrade.`,
 var errAwaitsApproval = exitStatus{exitPending, errors.New("the major upgrade is rehearsed and needs your approval; " +
 	"nothing has been stopped\n`ferryman rollout continue` upgrades; `ferryman rollout abort` cancels")}
 
-// watchMajor reports whether a major upgrade, instead of the rollout's parts, decides the watch now.
+// watchMajor reports whether a major upgrade, instead of the rollout's parts, decides the watch.
 // The watch then ends if err is set, and otherwise goes on.
 func (w *watchedRollout) watchMajor(r ferryman.Report) (decides bool, err error) {
 	s, m := r.State, r.State.Major

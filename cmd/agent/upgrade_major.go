@@ -139,8 +139,8 @@ func (u *versionBump) followUpgrade(rehearsed ferryman.State) error {
 	return nil
 }
 
-// awaitRehearsal waits until the rehearsal for the published desired state has ended, and prints its
-// findings.
+// awaitRehearsal waits until the rehearsal for the published desired state has ended, and prints
+// its findings.
 func (u *versionBump) awaitRehearsal() (ferryman.Report, error) {
 	progress, watch := progressLog{cmd: u.cmd}, watchedRollout{generation: u.published}
 	ours := func(s ferryman.State) bool {

@@ -41,7 +41,7 @@ func rollout(r *ferryman.Report, status ferryman.PartStatus) {
 
 // keepReserve makes b the reserve of a major upgrade, which is no healthy replica.
 func keepReserve(r *ferryman.Report) *ferryman.ReserveStatus {
-	r.State.Major = &ferryman.MajorUpgrade{Phase: ferryman.MajorReversible, Committed: at(-60), Analyzed: true,
+	r.State.Major = &ferryman.MajorUpgrade{Phase: ferryman.MajorReversible, Fenced: at(-65), Committed: at(-60), Analyzed: true,
 		Reserve: "b", Nodes: map[ferryman.NodeID]ferryman.MajorStage{"b": ferryman.StageReserve}}
 	*instance(r, "b") = ferryman.Instance{Running: true, Reserve: &ferryman.ReserveStatus{Checked: start}}
 	return instance(r, "b").Reserve

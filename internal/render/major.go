@@ -83,7 +83,9 @@ func (r report) majorPhase() text {
 	return text{"done; waiting for " + r.heldNodes(), amber}
 }
 
-func (r report) maxDowntime() time.Duration { return r.State.MaxMajorDowntime().Std().Round(time.Second) }
+func (r report) maxDowntime() time.Duration {
+	return r.State.MaxMajorDowntime().Std().Round(time.Second)
+}
 
 // heldNodes names the nodes whose databases the major upgrade holds.
 func (r report) heldNodes() string {

@@ -16,9 +16,9 @@ func Findings(w io.Writer, rep ferryman.Report, o Options) error {
 	return p.err
 }
 
-// showsFindings reports whether the latest rehearsal still matters: its upgrade is ahead, or belongs
-// to the latest rollout or the one before. `ferryman upgrade --rehearse` ends with a rollout that
-// withdraws the version.
+// showsFindings reports whether the latest rehearsal still matters: its upgrade is ahead, or
+// belongs to the latest rollout or the one before. `ferryman upgrade --rehearse` ends with a
+// rollout that withdraws the version.
 func (r report) showsFindings() bool {
 	s, m := r.State, r.State.Major
 	if m == nil || len(m.Findings) == 0 || !m.In(ferryman.MajorRehearsing, ferryman.MajorRehearsed, ferryman.MajorFailed) {

@@ -62,6 +62,7 @@ func reversible() ferryman.Report {
 	r := rehearsed()
 	m, part := r.State.Major, r.State.Rollout.Parts[ferryman.PartDatabase]
 	m.Phase, m.Committed, m.Analyzed, m.Nodes = ferryman.MajorReversible, before(time.Hour), true, stages{"c3": ferryman.StageReserve}
+	m.Fenced = m.Committed
 	part.Status, r.State.Rollout.Ended, r.State.Superseded = ferryman.PartComplete, before(time.Hour), []ferryman.NodeID{"c3"}
 	r.State.Rollout.Parts[ferryman.PartDatabase] = part
 	r.Decision.Waits = []ferryman.Wait{{Rule: ferryman.RuleMajor, Code: "reserve", Reason: "n10 stays as the reserve"}}
@@ -122,7 +123,7 @@ func TestMajorWording(t *testing.T) {
 		}, "", "Rehearsal"},
 		"converting": {rehearsed, func(r *report, m *ferryman.MajorUpgrade) {
 			m.Phase, m.Nodes = ferryman.MajorConverting, stages{"a1": ferryman.StageHalted, "b2": ferryman.StageHalted, "c3": ferryman.StageHalted}
-			r.View.Nodes["b2"].Status.Services[0].Instance = ferryman.Instance{}
+			m.Fenced, r.View.Nodes["b2"].Status.Services[0].Instance = m.Since, ferryman.Instance{}
 		}, "converting for 3s (expected 5.2s, limit 1m0s)\nbeing converted to 17.12\nto become the reserve", "not running"},
 		"reserve starting": {reversible, func(_ *report, m *ferryman.MajorUpgrade) {
 			m.Phase, m.Analyzed, m.Nodes["c3"] = ferryman.MajorFinishing, false, ferryman.StageHalted

@@ -63,9 +63,19 @@ func majorWarnings(before, after ferryman.State) []string {
 			"and an earlier approval no longer counts"}
 	case m.Undecided() && !after.Major.Open():
 		return []string{"the major upgrade to " + m.To.Target.Version + " will be cancelled"}
-	case m != nil && m.IsReserve(m.Reserve) && to.Major() == m.From.Major():
-		return []string{"a desired state cannot lower the major version; to return to " + m.From.Target.Version +
-			", run `ferryman rollout undo --major`"}
 	}
 	return nil
+}
+
+// whyNotLowered returns why the cluster cannot go back to the desired major version, or "".
+func whyNotLowered(s ferryman.State) string {
+	m, to := s.Major, s.Desired(ferryman.PartDatabase)
+	if m == nil || s.Complete[ferryman.PartDatabase].Major() != m.To.Major() || to.Major() != m.From.Major() {
+		return ""
+	}
+	way := "only a backup leads back to it"
+	if m.IsReserve(m.Reserve) {
+		way = "return to it with `ferryman rollout undo --major`"
+	}
+	return "version " + to.Target.Version + " cannot read the converted data; " + way
 }

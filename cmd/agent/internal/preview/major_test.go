@@ -60,3 +60,26 @@ func TestPreviewOfMajorUpgrade(t *testing.T) {
 		}
 	}
 }
+
+func TestTheOldMajorVersionNeedsAnUndo(t *testing.T) {
+	t.Parallel()
+	old, next := ferryman.Goal{Target: ferryman.Target{Version: "15.18"}}, ferryman.Goal{Target: ferryman.Target{Version: "17.12"}}
+	for _, tt := range []struct {
+		phase   ferryman.MajorPhase
+		running ferryman.Goal
+		want    string
+	}{
+		{ferryman.MajorReversible, next, "rollout undo --major"},
+		{ferryman.MajorComplete, next, "only a backup"},
+		{ferryman.MajorUndone, old, ""},
+	} {
+		got := whyNotLowered(ferryman.State{
+			Accepted: &ferryman.Accepted{Document: ferryman.Document{Database: ferryman.Database{Version: "15.18"}}},
+			Complete: map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: tt.running},
+			Major:    &ferryman.MajorUpgrade{Phase: tt.phase, From: old, To: next, Committed: time.Now(), Reserve: "n3"},
+		})
+		if !strings.Contains(got, tt.want) || (got == "") != (tt.want == "") {
+			t.Errorf("in phase %s: got %q, want %q", tt.phase, got, tt.want)
+		}
+	}
+}

@@ -59,6 +59,10 @@ func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
 		}
 		return
 	}
+	if why := whyNotLowered(r.State); why != "" {
+		p.Blockers = append(p.Blockers, why)
+		return
+	}
 	steps, waits := rolloutPreflights(r)
 	verdicts := make([]Verdict, len(steps))
 	var calls sync.WaitGroup
