@@ -134,7 +134,7 @@ var folders = []struct {
 	{pg + "major", []string{
 		".", "dbhooks", pg + "archiving", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "pgbackrest", pg + "postmaster", pg + "private", pg + "replslot", pg + "report", pg + "server",
-		pg + "serverconf", pg + "session", pg + "subprocess", pg + "wal",
+		pg + "serverconf", pg + "session", pg + "standby", pg + "subprocess", pg + "wal",
 	}},
 	{"dbhooks/postgres", []string{
 		".", "dbhooks", "internal/backupstore", "internal/engine", "internal/handback", pg + "access", pg + "archiving",

@@ -121,7 +121,7 @@ type MajorUpgrade struct {
 	Since     time.Time `json:"since"`
 	FirstStep uint64    `json:"firstStep"`
 	// Source is the primary that is rehearsed, converted or fenced for the undo, and Epoch its
-	// epoch.
+	// epoch. A standby cluster has none.
 	Source NodeID `json:"source"`
 	Epoch  uint64 `json:"epoch"`
 	// Findings are the results of the rehearsal, by node.
@@ -259,6 +259,9 @@ func (m *MajorUpgrade) Risks() (all []string) {
 // DescribeWayBack says how an upgrade that has not been committed could be undone afterwards.
 func (s State) DescribeWayBack() string {
 	m := s.Major
+	if m.Source == "" {
+		return "the nodes preserve their old data, and can follow the source back by the same steps"
+	}
 	if m.Reserve != "" {
 		return fmt.Sprintf("%s stays on %s as the reserve, so that `ferryman rollout undo` keeps new writes",
 			s.NodeName(m.Reserve), m.From.Target.Version)
@@ -285,14 +288,22 @@ func (g Goal) Major() (major int) {
 
 // RaisesMajor reports whether a part leads to a higher major version. That needs a major upgrade
 // only for an engine with Traits.MajorUpgrades.
-func (p PartProgress) RaisesMajor() bool {
-	return !p.First && p.From.Major() > 0 && p.To.Major() > p.From.Major()
+func (p PartProgress) RaisesMajor() bool { return p.changesMajor() && p.To.Major() > p.From.Major() }
+
+func (p PartProgress) changesMajor() bool {
+	return !p.First && p.From.Major() > 0 && p.To.Major() > 0 && p.To.Major() != p.From.Major()
+}
+
+// AwaitsMajorUpgrade reports whether only a major upgrade leads to a part's goal. A standby cluster
+// can also go down, because its source may undo an upgrade.
+func (s State) AwaitsMajorUpgrade(pp PartProgress) bool {
+	return !s.Converted(pp) && (pp.RaisesMajor() || s.Standby != nil && pp.changesMajor())
 }
 
 // Converted reports whether a committed major upgrade has taken the data beyond a part's From.
 func (s State) Converted(pp PartProgress) bool {
 	m := s.Major
-	return m != nil && !m.Committed.IsZero() && !m.In(MajorUndone) && pp.RaisesMajor() &&
+	return m != nil && !m.Committed.IsZero() && !m.In(MajorUndone) && pp.changesMajor() &&
 		pp.To.Major() == m.To.Major()
 }
 

@@ -32,9 +32,11 @@ type major struct {
 // needsMajor reports whether a part's goal can be reached only by a major upgrade. In all other
 // cases of another major version, the engine's preflight says what to do.
 func needsMajor(c *facts.Cluster, r facts.Rollout) bool {
-	able := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool { return c.ServiceOn(n).Traits.MajorUpgrades })
-	return r.Part == ferryman.PartDatabase && r.Status == ferryman.PartOpen && r.RaisesMajor() &&
-		!c.State.Converted(r.PartProgress) && (c.State.Major.Undecided() || able && c.State.Standby == nil)
+	able := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
+		return slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool { return s.Traits.MajorUpgrades })
+	})
+	return r.Part == ferryman.PartDatabase && r.Status == ferryman.PartOpen &&
+		c.State.AwaitsMajorUpgrade(r.PartProgress) && (c.State.Major.Undecided() || able)
 }
 
 // followsMajor reports whether a part is the one of a committed upgrade or of its undo, or asks for
@@ -46,7 +48,8 @@ func followsMajor(c *facts.Cluster, r facts.Rollout) bool {
 	case m.In(ferryman.MajorUndone):
 		return r.Status == ferryman.PartReverting && r.Requested.Equal(m.Since)
 	}
-	lowers := r.From.Major() == c.State.Major.To.Major() && r.To.Major() == c.State.Major.From.Major()
+	lowers := r.From.Major() == c.State.Major.To.Major() && r.To.Major() == c.State.Major.From.Major() &&
+		!c.State.AwaitsMajorUpgrade(r.PartProgress)
 	return r.Status == ferryman.PartOpen && (c.State.Converted(r.PartProgress) || lowers)
 }
 
@@ -55,17 +58,18 @@ func finishMajorPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 	m := major{c.State.Major, c}
 	// Repair gives a node its parameters only once no rollout is open.
 	late := firstNode(c.Serving, func(n upgrade.Node) bool {
-		return m.Holds(n.ID()) || n.Down != "" && upgrade.Selects(c.ServiceOn(n), r.To.Target)
+		svc, _ := n.View.Status.Service(m.slotOf(n.ID()))
+		return m.Holds(n.ID()) || n.Down != "" && upgrade.Selects(svc, r.To.Target)
 	})
 	switch {
 	case r.Status == ferryman.PartReverting && m.Holds(c.State.Primary.Node):
 		p.wait("major-undo", c.State.Primary.Node, "the rollback will be complete when the reserve has become the primary")
 	case r.Status == ferryman.PartReverting:
 		movePart(p, r, ferryman.PartReverted, r.Reason)
-	case !r.RaisesMajor() && m.Reserve != "":
+	case !c.State.Converted(r.PartProgress) && m.Reserve != "":
 		p.wait("major-undo", "", "version %s cannot read the converted data; return to it with `ferryman rollout undo "+
 			"--major`, or publish a desired state with version %s", r.To.Target.Version, r.From.Target.Version)
-	case !r.RaisesMajor():
+	case !c.State.Converted(r.PartProgress):
 		p.wait("major-undo", "", "version %s cannot read the converted data, and only a backup leads back to it; "+
 			"publish a desired state with version %s", r.To.Target.Version, r.From.Target.Version)
 	case !m.Analyzed:
@@ -151,13 +155,13 @@ func (m major) enlisted() []upgrade.Node {
 // step returns a step of the upgrade, with the arguments of goal.
 func (m major) step(op ferryman.Op, node ferryman.NodeID, goal ferryman.Goal) ferryman.Step {
 	primary := m.c.State.Primary
-	st := onService(m.c, op, node, primary.Slot, goal.Target)
+	st := onService(m.c, op, node, m.slotOf(node), goal.Target)
 	if st.Args.Epoch = primary.Epoch; goal.Release.Digest() != "" {
 		st.Args.Release = &goal.Release
 	}
-	st.Args.Major = &ferryman.MajorArgs{Upgrade: m.ID, Version: m.To.Major(), Service: primary.Slot,
+	st.Args.Major = &ferryman.MajorArgs{Upgrade: m.ID, Version: m.To.Major(), Service: st.Service,
 		Primary: node == primary.Node, Reserve: m.Reserve != ""}
-	if op.RunsBesideService() {
+	if st.Args.Standby = m.c.State.Standby != nil; op.RunsBesideService() {
 		st.Service = ""
 	}
 	return st
@@ -212,10 +216,9 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 	case stage == ferryman.StagePrepared || stage == ferryman.StageHalted:
 		p.attempt(c, m.replicaStep(n), m.FirstStep)
 	// The rest can wait, and old data may be needed yet, unless a restore is to replace all data.
-	case !c.PrimaryHealthy() && (stage != ferryman.StageObsolete || !c.State.Restore.Open()) || c.State.Frozen != nil:
+	case m.whyNotReplaced(n) != "" && (stage != ferryman.StageObsolete || !c.State.Restore.Open() || c.State.Frozen != nil):
 		if stage == ferryman.StageObsolete {
-			p.wait("major-upgrade", n.ID(), "%s will be cloned once the primary accepts writes and the cluster "+
-				"is not frozen", n.Name())
+			p.wait("major-upgrade", n.ID(), "%s will be cloned once %s", n.Name(), m.whyNotReplaced(n))
 		}
 	case stage == ferryman.StageObsolete && isUnstaged(n, complete.Release):
 		p.attempt(c, m.staging(n, complete), m.FirstStep)

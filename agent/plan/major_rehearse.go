@@ -99,7 +99,7 @@ func (m major) confirms(n upgrade.Node) bool {
 // undo makes the reserve the primary, so it must be promotable.
 func (m major) chooseReserve() ferryman.NodeID {
 	c := m.c
-	if c.Policy.MajorUpgrade.NoReserve || m.Findings[m.Source].NoReserve != "" {
+	if c.Policy.MajorUpgrade.NoReserve || m.Source == "" || m.Findings[m.Source].NoReserve != "" {
 		return ""
 	}
 	spare := facts.Tally(c.Serving, m.confirms) > m.neededReplicas()
@@ -123,6 +123,8 @@ func (m major) awaitApproval(p *proposal) {
 	obstacle, _ := m.whyNotReady()
 	delay := facts.Backoff(m.takenBack()) - c.Now.Sub(m.Since)
 	switch backups := c.State.BackupSet(!c.State.WritesBackups()); {
+	case c.State.Standby != nil || m.Source == "":
+		m.awaitStandbyApproval(p, gate)
 	case m.Approved.IsZero():
 		var risks string
 		if all := m.Risks(); len(all) > 0 {

@@ -35,7 +35,7 @@ func standbyNodes(c *facts.Cluster) (nodes []standbyNode) {
 	for n, svc := range facts.Services(c.Serving) {
 		in := svc.Instance
 		follows := in.Running && in.Initialised && in.Epoch == c.State.Standby.Epoch
-		if n.View.Reachable && follows && !in.Writable && !needsNewCopy(c, *n, in) {
+		if n.View.Reachable && follows && !in.Writable && !needsNewCopy(c, *n, in) && !c.State.Major.Holds(n.ID()) {
 			nodes = append(nodes, standbyNode{*n, *svc})
 		}
 	}

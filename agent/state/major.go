@@ -17,13 +17,13 @@ func (a *applier) beginMajor() error {
 	switch {
 	case a.s.Format < ferryman.FormatOperations:
 		return refuse("an older agent in this cluster does not support major upgrades")
-	case !a.s.Rollout.Open() || pp.Status != ferryman.PartOpen || !pp.RaisesMajor() || a.s.Converted(pp):
+	case !a.s.Rollout.Open() || pp.Status != ferryman.PartOpen || !a.s.AwaitsMajorUpgrade(pp):
 		return refuse("no rollout of a higher major version is in progress")
 	case last.Open() || last != nil && len(last.Nodes) > 0:
 		return refuse("the previous major upgrade has not ended on all nodes")
 	case len(a.s.Rollout.Passages) > 0:
 		return refuse("a node is being updated")
-	case a.s.Primary.Epoch == 0 || a.s.Standby != nil:
+	case a.s.Primary.Epoch == 0 && a.s.Standby == nil:
 		return refuse("the cluster has no primary")
 	}
 	a.event("major", ferryman.EventMajorStarted, "", 0, false,
@@ -63,6 +63,8 @@ func (a *applier) majorMove(t ferryman.Transition) error {
 		a.rehearsed(t)
 	case leads(ferryman.MajorPreparing, ferryman.MajorRehearsed):
 		return a.prepareMajor(t.Node)
+	case leads(ferryman.MajorComplete, ferryman.MajorRehearsed):
+		return a.followMajor()
 	case leads(ferryman.MajorConverting, ferryman.MajorPreparing):
 		return a.fenceForMajor()
 	case leads(ferryman.MajorFinishing, ferryman.MajorConverting):
@@ -95,9 +97,12 @@ func (a *applier) rehearsed(t ferryman.Transition) {
 			"the preparation of the major upgrade was taken back: %s", t.Reason)
 		return
 	}
+	effect := "writes will be blocked for about " + m.Downtime().String()
+	if m.Source == "" {
+		effect = "each node will be cloned again"
+	}
 	a.event("major", ferryman.EventMajorRehearsed, "", 0, false,
-		"the rehearsal of the major upgrade to %s passed; writes will be blocked for about %s; %s",
-		m.To.Target.Version, m.Downtime(), a.s.DescribeWayBack())
+		"the rehearsal of the major upgrade to %s passed; %s; %s", m.To.Target.Version, effect, a.s.DescribeWayBack())
 	if a.s.Policy().MajorUpgrade.Approve == m.To.Major() && len(m.Risks()) == 0 {
 		a.approveMajor()
 	}
@@ -119,7 +124,7 @@ func (a *applier) continueMajor() error {
 // approveMajor also requests a backup, for which the upgrade waits.
 func (a *applier) approveMajor() {
 	a.s.Major.Approved = a.at
-	if b := a.s.BackupSet(!a.s.WritesBackups()); b != nil && b.Writable {
+	if b := a.s.BackupSet(!a.s.WritesBackups()); b != nil && b.Writable && a.s.Standby == nil {
 		b.Create.Requested, b.Create.Failures = a.s.LastStep+1, 0
 	}
 }

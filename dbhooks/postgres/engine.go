@@ -74,7 +74,7 @@ func New(cfg dbhooks.Config) *Engine {
 	e.backups = backup.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.monitor, e.settings, e.archive, e.server, e.repair)
 	e.standby = standby.New(e.cfg, e.condition, e.data, e.dialer, e.monitor, e.settings, e.server, e.repair, e.backups)
 	e.checker = preflight.New(e.cfg, e.data, e.dialer, e.monitor, e.settings, e.access, e.slots, e.backups)
-	e.major = major.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.settings, e.archive, e.server)
+	e.major = major.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.settings, e.archive, e.server, e.standby)
 	return e
 }
 

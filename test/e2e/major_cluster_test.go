@@ -30,6 +30,17 @@ type upgrading struct {
 // change the first desired state. configuration is added to that of each agent.
 func newUpgrading(t *testing.T, configuration string, configure func(*ferryman.Document)) upgrading {
 	t.Helper()
+	c := planUpgrading(t, configuration)
+	if configure != nil {
+		configure(&c.Doc)
+	}
+	c.form(t)
+	return c
+}
+
+// planUpgrading prepares the first desired state, and does not publish it.
+func planUpgrading(t *testing.T, configuration string) upgrading {
+	t.Helper()
 	program, err := filepath.EvalSymlinks(os.Getenv("POSTGRES_SERVER"))
 	old, missing := sandbox.NewPostgresEngine()
 	if err = errors.Join(err, missing); err != nil || filepath.Base(program) != "postgres" {
@@ -52,15 +63,17 @@ func newUpgrading(t *testing.T, configuration string, configure func(*ferryman.D
 	}
 	c.old, c.Doc.Database.Failover = c.Doc.Database.Version, harness.Automatic(ferryman.DefaultLeaseTTL.Std())
 	c.Doc.Rollout = ferryman.Policy{Canary: new(0), MinHealthy: ferryman.Duration(100 * time.Millisecond)}
-	if configure != nil {
-		configure(&c.Doc)
-	}
+	return c
+}
+
+// form publishes the first desired state, and begins to write.
+func (c upgrading) form(t *testing.T) {
+	t.Helper()
 	c.change(t)
 	c.until(t, "the cluster forms", c.runs(c.old))
 	c.sql(t, "postgres", "create extension amcheck")
 	c.Writer.Start(t.Context(), "test")
 	c.write(t)
-	return c
 }
 
 // runs returns a condition that holds when no work is left, and all nodes but the reserve run version.

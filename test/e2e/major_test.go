@@ -3,22 +3,289 @@
 package e2e
 
 import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
 	"testing"
+	"time"
 
 	"ferryman"
+	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
 )
 
+const (
+	// Later versions lack this column, which pg_upgrade --check does not notice.
+	createBadView = "create view old_counters as select buffers_backend from pg_stat_bgwriter"
+	shopSchema    = `create extension hstore; create extension pg_stat_statements;
+		create table sales (day int, tags hstore) partition by range (day);
+		create table sales_early partition of sales for values from (0) to (500);
+		create table sales_late partition of sales default;
+		insert into sales select n % 1000, hstore('n', n::text) from generate_series(1, 20000) n;
+		create unlogged table carts (id serial primary key); insert into carts select from generate_series(1, 50);
+		select lo_from_bytea(4711, 'receipt')`
+	shopContents = "select (select count(distinct tags->'n') from sales) || ' ' || convert_from(lo_get(4711), 'UTF8')"
+)
+
+// TestMajorUpgrade takes one cluster past what goes wrong in the field, and then upgrades it.
 func TestMajorUpgrade(t *testing.T) {
+	t.Parallel()
+	withPgBackRest(t)
+	policy := unencrypted(t)
+	policy.VerifyEvery = ferryman.Never
 	c := newUpgrading(t, "", func(d *ferryman.Document) {
-		d.Database.Durability, d.Rollout.MajorUpgrade.NoReserve = ferryman.DurabilityRequired, true
+		d.Database.Durability, d.Backups = ferryman.DurabilityRequired, &policy
+		d.Database.Parameters = map[string]string{"wal_level": "logical", "shared_preload_libraries": "pg_stat_statements"}
 	})
-	r := c.upgrade(t)
-	c.checkRows(t)
-	t.Log(harness.EventLog(r))
-	for _, st := range r.State.Ledger {
-		if st.Outcome != nil && !st.Since.Before(r.State.Major.Began) {
-			t.Log(st.Since.Format("05.000"), st.Op, harness.NameOf(r, st.Node), st.Outcome.Status, st.Outcome.Ended.Sub(st.Since))
+	c.sql(t, "postgres", "create database shop")
+	c.sql(t, "shop", shopSchema)
+	first := c.report(t)
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.Others(first)[0], By: "a test"})
+	c.until(t, "the archive has a second timeline", func(r ferryman.Report) error {
+		if r.State.Primary.Epoch == first.State.Primary.Epoch || r.State.Backups.Catalog.Newest() == nil {
+			return errors.New("not yet")
+		}
+		return serves(r, c.old)
+	})
+	var capture *changeCapture
+	var oldBackup string
+	test := t
+	for _, step := range []struct {
+		name string
+		run  func(*testing.T)
+	}{
+		{"a schema that cannot be restored", func(t *testing.T) {
+			c.sql(t, "shop", createBadView)
+			c.refuses(t, c.raise, "database shop", "VIEW old_counters", "buffers_backend")
+			c.sql(t, "shop", "drop view old_counters") // fails if the rehearsal has dropped it
+		}},
+		{"a library that one replica lacks", func(t *testing.T) {
+			replica := harness.Others(c.report(t))[0]
+			library := c.releaseFile(t, replica, "hstore.so")
+			rename(t, library, library+".away")
+			defer rename(t, library+".away", library)
+			c.refuses(t, c.proceed, "on "+replica, "hstore", "database shop")
+		}},
+		{"a logical slot without a consumer", func(t *testing.T) {
+			c.sql(t, "postgres", "select pg_create_logical_replication_slot('capture', 'test_decoding')")
+			c.refuses(t, c.proceed, "capture in database postgres", "no consumer")
+			capture = c.captureChanges(test, "capture")
+		}},
+		{"a failure of pg_upgrade starts the old version again", func(t *testing.T) {
+			before := c.report(t).State.LastEvent
+			c.proceed(t)
+			c.awaitPhase(t, before, ferryman.MajorRehearsed)
+			_, _, release := c.holdAt(t, ferryman.OpMajorFence, func() { c.proceed(t) })
+			c.sql(t, "shop", createBadView)
+			release()
+			m := c.awaitPhase(t, before, ferryman.MajorFailed).State.Major
+			if !strings.Contains(m.Reason, "old_counters") {
+				t.Errorf("the reason does not name the view: %s", m.Reason)
+			}
+			c.until(t, "the old version serves", func(r ferryman.Report) error { return serves(r, c.old) })
+			c.write(t)
+			c.wantSQL(t, "shop", "drop view old_counters; select count(*) from carts", "50")
+		}},
+		{"the upgrade", func(t *testing.T) {
+			before := c.report(t).State.LastEvent
+			c.proceed(t)
+			c.awaitPhase(t, before, ferryman.MajorRehearsed)
+			c.proceed(t)
+			oldBackup = c.awaitPhase(t, before, ferryman.MajorConverting, ferryman.MajorFinishing).State.Backups.Catalog.Newest().ID
+			r := c.until(t, "all nodes run the new version", c.runs(c.next))
+			c.checkRows(t)
+			c.wantSQL(t, "shop", shopContents, "20000 receipt")
+			c.wantSQL(t, "shop", "select count(*) from carts", "50")
+			c.wantSQL(t, "shop", "select count(*) > 0 from pg_stat_statements", "t")
+			c.wantSQL(t, "shop", "show data_checksums", "on")
+			c.wantSQL(t, "shop", "select count(*) > 50 from pg_stats, unnest(histogram_bounds::text::int[] || "+
+				"most_common_vals::text::int[]) where tablename = 'sales' and attname = 'day'", "t")
+			wantNoClone(t, r)
+			capture.wantAllWrites(t, c)
+		}},
+		{"backups of both versions", func(t *testing.T) {
+			c.await(t, "a backup of the new version", func(r ferryman.Report) bool {
+				return r.State.Backups.Create.Began.After(r.State.Major.Committed) && r.State.Backups.Catalog.Newest().ID != oldBackup
+			})
+			old, _ := sandbox.NewPostgresEngine()
+			c.wantRestorable(t, "backup:"+oldBackup, filepath.Dir(old.(sandbox.PostgresEngine).Program))
+			c.wantRestorable(t, "latest", c.bin)
+		}},
+		{"a switchover afterwards", func(t *testing.T) {
+			capture.stop()
+			c.sql(t, "postgres", "select pg_terminate_backend(active_pid, 10000) from pg_replication_slots where slot_name = 'capture'; "+
+				"select pg_drop_replication_slot('capture')")
+			before := c.report(t)
+			c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, By: "a test"})
+			c.until(t, "the switchover", func(r ferryman.Report) error {
+				if r.State.Primary.Node == before.State.Primary.Node {
+					return errors.New("it has not happened")
+				}
+				return serves(r, c.next)
+			})
+			c.checkRows(t)
+		}},
+	} {
+		if !t.Run(step.name, step.run) {
+			return
 		}
 	}
+}
+
+func TestMajorUpgradeOfOtherSizes(t *testing.T) {
+	t.Parallel()
+	for _, test := range []struct {
+		name, checksums string
+		nodes           int
+		durability      ferryman.Durability
+		delayed         bool
+		reserve         bool
+	}{
+		{name: "one node without checksums", checksums: "off", nodes: 1},
+		{name: "two nodes that need each other", checksums: "on", nodes: 2, durability: ferryman.DurabilityRequired},
+		{name: "five nodes with a delayed replica", checksums: "off", nodes: 5, delayed: true, reserve: true},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			c := newUpgrading(t, fmt.Sprintf("database: {data_checksums: %q}\n", test.checksums), func(d *ferryman.Document) {
+				d.Nodes, d.Database.Durability = test.nodes, test.durability
+			})
+			before := c.report(t)
+			delayed := before.State.Primary.Node
+			if test.delayed {
+				replica, _ := before.State.Member(harness.Others(before)[0])
+				delayed = replica.ID
+				c.Doc.NodeSettings = map[string]ferryman.NodeSettings{replica.Name: {ApplyDelay: ferryman.Duration(time.Hour)}}
+				c.change(t)
+				c.until(t, "the delay", c.runs(c.old))
+				c.write(t)
+			}
+			delay, err := querySQL(t, databaseOf(before, delayed), "postgres", "show recovery_min_apply_delay")
+			if err != nil {
+				t.Fatal(err)
+			}
+			c.Doc.Rollout.MajorUpgrade.Approve = ferryman.Goal{Target: ferryman.Target{Version: c.next}}.Major()
+			c.raise(t)
+			c.awaitPhase(t, before.State.LastEvent, ferryman.MajorReversible, ferryman.MajorComplete)
+			r := c.until(t, "all nodes run the new version", c.runs(c.next))
+			c.checkRows(t)
+			c.wantSQL(t, "postgres", "show data_checksums", test.checksums)
+			wantNoClone(t, r)
+			if got, err := querySQL(t, databaseOf(r, delayed), "postgres", "show recovery_min_apply_delay"); got != delay {
+				t.Errorf("the delay is %q (%v), want %q", got, err, delay)
+			}
+			if kept := r.State.Major.Reserve != ""; kept != test.reserve || r.State.Major.Reserve == delayed {
+				t.Errorf("the reserve is %q", r.State.NodeName(r.State.Major.Reserve))
+			}
+		})
+	}
+}
+
+// proceed runs `ferryman rollout continue`.
+func (c upgrading) proceed(t *testing.T) {
+	t.Helper()
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestContinue, By: "a test"})
+}
+
+// refuses checks that the rehearsal after begin fails with all the texts, and stops nothing.
+func (c upgrading) refuses(t *testing.T, begin func(*testing.T), texts ...string) {
+	t.Helper()
+	before, started := c.report(t).State.LastEvent, c.sql(t, "postgres", "select pg_postmaster_start_time()")
+	begin(t)
+	m := c.awaitPhase(t, before, ferryman.MajorFailed, ferryman.MajorRehearsed).State.Major
+	t.Log(m.Reason)
+	for _, text := range texts {
+		if !strings.Contains(m.Reason, text) {
+			t.Fatalf("the upgrade is in phase %s, and its reason lacks %q", m.Phase, text)
+		}
+	}
+	c.wantSQL(t, "postgres", "select pg_postmaster_start_time()", started)
+}
+
+func (c upgrading) wantSQL(t *testing.T, database, sql, want string) {
+	t.Helper()
+	if got := c.sql(t, database, sql); got != want {
+		t.Errorf("%s: got %q, want %q", sql, got, want)
+	}
+}
+
+func wantNoClone(t *testing.T, r ferryman.Report) {
+	t.Helper()
+	for _, st := range r.State.Ledger {
+		if st.Op == ferryman.OpClone && st.Since.After(r.State.Major.Began) {
+			t.Errorf("%s was cloned\n%s", harness.NameOf(r, st.Node), harness.EventLog(r))
+		}
+	}
+}
+
+// releaseFile returns the path of a library of the newer version on a host.
+func (c upgrading) releaseFile(t *testing.T, host, name string) string {
+	t.Helper()
+	found, err := exec.CommandContext(t.Context(), "find", filepath.Join(c.host(host), "data"), "-path", "*"+c.next+"*/"+name).Output()
+	if err != nil || len(strings.Fields(string(found))) != 1 {
+		t.Fatalf("%s has these files %s: %q: %v", host, name, found, err)
+	}
+	return strings.TrimSpace(string(found))
+}
+
+func rename(t *testing.T, from, to string) {
+	t.Helper()
+	if err := os.Rename(from, to); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// wantRestorable restores a copy, and reads it with the programs in bin.
+func (c upgrading) wantRestorable(t *testing.T, target, bin string) {
+	t.Helper()
+	r, dir := c.report(t), shortTempDir(t)
+	c.awaitOutput(t, harness.BuildAgent(t, "0.1.0-dev"), harness.NameOf(r, r.State.Primary.Node), 0, "",
+		"restore", "--to", target, "--into", dir)
+	read := exec.CommandContext(t.Context(), filepath.Join(bin, "postgres"), "--single", "-D", dir, "shop")
+	read.Stdin = strings.NewReader(shopContents + "\n")
+	if out, err := read.CombinedOutput(); err != nil || !strings.Contains(string(out), "20000 receipt") {
+		t.Errorf("the copy of %s: %v: %s", target, err, out)
+	}
+}
+
+// changeCapture is a consumer of a logical slot that reconnects until it is stopped.
+type changeCapture struct {
+	file  string
+	first int // the first write that it must see
+	stop  func()
+}
+
+func (c upgrading) captureChanges(t *testing.T, slot string) *changeCapture {
+	t.Helper()
+	r := c.report(t)
+	capture := &changeCapture{file: filepath.Join(t.TempDir(), "changes")}
+	capture.first, _, _ = c.Writer.Seen("")
+	capture.first++
+	cmd := c.program(t, databaseOf(r, r.State.Primary.Node), "pg_recvlogical", "--dbname=postgres", "--slot="+slot, "--start",
+		"--fsync-interval=1", "--status-interval=1", "--file="+capture.file)
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	capture.stop = func() { _, _ = cmd.Process.Kill(), cmd.Wait() }
+	t.Cleanup(capture.stop)
+	return capture
+}
+
+func (capture *changeCapture) wantAllWrites(t *testing.T, c upgrading) {
+	t.Helper()
+	acknowledged, _, _ := c.Writer.Seen("")
+	harness.Eventually(t, "the consumer has all writes", func() error {
+		seen := map[string]bool{}
+		for field := range strings.SplitSeq(harness.ReadFile(t, capture.file), "'") {
+			seen[field] = true
+		}
+		for i := capture.first; i < acknowledged; i++ {
+			if !seen[sandbox.Key(i)] {
+				return fmt.Errorf("it lacks %s of %d", sandbox.Key(i), acknowledged)
+			}
+		}
+		return nil
+	})
 }

@@ -19,6 +19,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/server"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/dbhooks/postgres/internal/standby"
 )
 
 // Manager runs the operations of major upgrades on one node.
@@ -31,6 +32,7 @@ type Manager struct {
 	settings  *serverconf.Manager
 	archive   *archiving.Manager
 	server    *server.Controller
+	standby   *standby.Manager
 
 	// turn is held by the operation that may change files. A cancelled one can outlast its step.
 	turn      chan struct{}
@@ -41,9 +43,10 @@ type Manager struct {
 func New(
 	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, programs *binaries.Set,
 	dialer *session.Dialer, settings *serverconf.Manager, archive *archiving.Manager, server *server.Controller,
+	standby *standby.Manager,
 ) *Manager {
 	return &Manager{cfg: cfg, condition: condition, data: data, programs: programs, dialer: dialer,
-		settings: settings, archive: archive, server: server, turn: make(chan struct{}, 1)}
+		settings: settings, archive: archive, server: server, standby: standby, turn: make(chan struct{}, 1)}
 }
 
 // job is one operation.

@@ -57,15 +57,19 @@ func (j *job) check(ctx context.Context) (t *trial, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if !t.Standby {
+	checkData := t.checkVolumes
+	switch {
+	case !t.Standby:
 		t.found = t.judge(j.Args.Major.Version, cluster.Members)
-	} else if cluster.Settings.ApplyDelay > 0 {
+	case j.Args.Standby && cluster.Standby != nil:
+		checkData = func(ctx context.Context) error { return t.checkSource(ctx, *cluster.Standby) }
+	case cluster.Settings.ApplyDelay > 0:
 		t.found.Notices = []string{"the delayed replica catches up for the upgrade, and is delayed again afterwards"}
 	}
 	j.result.Major = &t.found
 	known := len(t.found.Blockers)
 	// Each of these needs the ones before it.
-	for _, step := range []func(context.Context) error{t.findPrograms, t.checkVolumes, t.checkSettings, t.checkServer} {
+	for _, step := range []func(context.Context) error{t.findPrograms, checkData, t.checkSettings, t.checkServer} {
 		if err := step(ctx); err != nil || len(t.found.Blockers) > known {
 			return t, err
 		}
@@ -100,7 +104,7 @@ func (t *trial) findPrograms(ctx context.Context) (err error) {
 			}
 		}
 	}
-	if to.Major <= from.Major {
+	if to.Major <= from.Major && !t.Args.Standby {
 		t.block("the server already runs PostgreSQL %d; correct the desired state", from.Major)
 	}
 	slices.Sort(t.found.Blockers)

@@ -146,8 +146,11 @@ func otherMajor(now, next string) string {
 	if n, _ := fmt.Sscanf(next, "%d.", &b); n < 1 || a == b {
 		return ""
 	}
-	return fmt.Sprintf("PostgreSQL %d cannot open a data directory of version %d; "+
-		"create a new cluster with version %[1]d and migrate with pg_dump or logical replication", b, a)
+	remedy := fmt.Sprintf(`a major upgrade needs the running version to be rolled out first, under a name that begins with "%d."`, a)
+	if b < a {
+		remedy = "only `ferryman rollout undo`, while a major upgrade has its reserve, leads to a lower version"
+	}
+	return fmt.Sprintf("PostgreSQL %d cannot open a data directory of version %d; %s", b, a, remedy)
 }
 
 // CheckFailover answers the preflight of a failover, from the disk if the server gives no session.

@@ -19,6 +19,7 @@ type Source struct {
 	Lineage wal.Lineage
 	sync    string // its synchronous_standby_names
 	Standby bool
+	Major   int
 }
 
 // OpenSource connects to another server and reads its position. The caller must close it.
@@ -35,7 +36,7 @@ func (d *Dialer) openSource(ctx context.Context, from, query string) (*Source, e
 		return nil, fmt.Errorf("cannot connect to the replication source: %w", err)
 	}
 	in, err := c.queryInfo(ctx, query)
-	s := &Source{Client: c, sync: in.Sync, Standby: in.Replica}
+	s := &Source{Client: c, sync: in.Sync, Standby: in.Replica, Major: in.Major()}
 	if err == nil {
 		s.Lineage, err = c.queryLineage(ctx, in)
 	}

@@ -3,6 +3,7 @@ package standby
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -49,6 +50,7 @@ type remoteSurvey struct {
 	// address is the best server to stream from, and end its position.
 	address string
 	end     wal.Position
+	major   int // the version of that server
 	// primary is a server that accepts writes, and running one that has answered in any way.
 	primary, running string
 	// refusal is the error of a running server whose role is unknown, because it gave no session.
@@ -68,7 +70,7 @@ type remoteSurvey struct {
 }
 
 func (s remoteSurvey) describeProblems() string {
-	return cmp.Or(strings.Join(s.problems, "; "), "the standby block of the desired state lists no source servers")
+	return cmp.Or(strings.Join(slices.Compact(slices.Clone(s.problems)), "; "), "the standby block of the desired state lists no source servers")
 }
 
 // remoteServer is the answer of one server.
@@ -76,6 +78,9 @@ type remoteServer struct {
 	remoteLine
 	address        string
 	standby, sends bool
+	major          int
+	// upgraded reports that the server answered, but has data of another major version.
+	upgraded bool
 	err            error
 }
 
@@ -110,7 +115,7 @@ func (s *remoteSurvey) chooseServer(all []remoteServer, own wal.Lineage) {
 				s.primary, primaries = server.address, append(primaries, server)
 			}
 			continue
-		case session.IsStartingOrStopping(server.err):
+		case server.upgraded, session.IsStartingOrStopping(server.err):
 			s.running = server.address
 		case session.ServerError(server.err) != nil:
 			s.running, s.refusal = server.address, server.err
@@ -143,7 +148,7 @@ func (s *remoteSurvey) chooseServer(all []remoteServer, own wal.Lineage) {
 			s.problems = append(s.problems, fmt.Sprintf("source server %s has removed the WAL needed "+
 				"from LSN %s onwards", server.address, own.LSN))
 		default:
-			s.address, s.end = server.address, server.Position
+			s.address, s.end, s.major = server.address, server.Position, server.major
 		}
 	}
 }
@@ -157,11 +162,15 @@ func (m *Manager) askRemote(ctx context.Context, address string, own wal.Lineage
 	}
 	defer s.Close()
 	if own.System != "" && s.Lineage.System != own.System {
+		if why := m.describeOtherVersion(s.Major); why != "" {
+			return remoteServer{address: address, upgraded: true, err: errors.New(why)}
+		}
 		return remoteServer{err: fmt.Errorf("source server %s has a different database (system "+
 			"identifier %s instead of %s)",
 			address, s.Lineage.System, own.System)}
 	}
-	answer := remoteServer{remoteLine: remoteLine{Lineage: s.Lineage}, address: address, standby: s.Standby, sends: true}
+	answer := remoteServer{remoteLine: remoteLine{Lineage: s.Lineage}, address: address, standby: s.Standby,
+		sends: true, major: s.Major}
 	if own.LSN > 0 {
 		answer.sends, err = s.HasWALFrom(ctx, own.LSN)
 	}
@@ -189,7 +198,7 @@ func (m *Manager) surveyArchive(ctx context.Context, r dbhooks.Repository, own w
 	found.ownsArchive = o.Cluster == r.Cluster
 	var recorded uint32
 	for _, t := range o.Timelines {
-		if t.System == own.System {
+		if recorded = 0; t.System == own.System { // a major upgrade of the source ends its timelines
 			recorded = t.Timeline
 		}
 	}
@@ -204,6 +213,9 @@ func (m *Manager) surveyArchive(ctx context.Context, r dbhooks.Repository, own w
 			return err
 		}
 		database := backup.CurrentDatabase(stanza)
+		if why := m.describeOtherVersion(database.Major()); why != "" && database.Major() > 0 {
+			return errors.New(why)
+		}
 		if database.System() != own.System {
 			return fmt.Errorf("repository %s has no WAL archive for this database (system identifier %s)",
 				r.Repository, own.System)

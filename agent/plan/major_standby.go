@@ -1,0 +1,61 @@
+package plan
+
+import (
+	"ferryman"
+	"ferryman/upgrade"
+)
+
+// A standby cluster follows its source to another major version by cloning it again. It has the
+// rehearsal and the approval of any major upgrade, and then goes straight to the end.
+
+// awaitStandbyApproval is awaitApproval for a cluster that is a standby, or was one when it rehearsed.
+func (m major) awaitStandbyApproval(p *proposal, gate upgrade.Gate) {
+	switch c := m.c; {
+	case c.State.Standby == nil || m.Source != "":
+		m.enter(p, ferryman.MajorFailed, "the cluster was promoted or demoted after the rehearsal")
+	case m.Approved.IsZero():
+		p.wait("major-approval", "", "the nodes of this standby cluster can run %s; run `ferryman rollout continue` to "+
+			"clone them again one at a time, or `ferryman rollout abort` to cancel", m.To.Target.Version)
+	case !gate.Open():
+		p.wait(gate.Code, "", "%s", gate.Reason)
+	case c.State.PendingPromotion() == nil && !c.State.Stale():
+		m.enter(p, ferryman.MajorComplete, "")
+	}
+}
+
+// whyNotReplaced returns why the obsolete data of n must stay for now, or "". In a standby cluster
+// they serve reads until the node before has its clone.
+func (m major) whyNotReplaced(n upgrade.Node) string {
+	c := m.c
+	switch {
+	case c.State.Frozen != nil:
+		return "the cluster is not frozen"
+	case c.State.Standby == nil && !c.PrimaryHealthy():
+		return "the primary accepts writes"
+	case c.State.Standby == nil:
+		return ""
+	}
+	busy, version := busyWith(c, ferryman.OpMajorReset, nil), c.State.Complete[ferryman.PartDatabase].Target.Version
+	next := firstNode(m.enlisted(), func(o upgrade.Node) bool { return o.View.Reachable && (busy == "" || busy == o.ID()) })
+	cloning := firstNode(c.Serving, func(o upgrade.Node) bool {
+		svc, _ := o.View.Status.Service(m.slotOf(o.ID()))
+		major := ferryman.Goal{Target: svc.Selected}.Major()
+		cloned := svc.Instance.Initialised && (svc.Selected.Version == version || major == m.To.Major())
+		return o.View.Reachable && !m.Holds(o.ID()) && !cloned
+	})
+	switch {
+	case cloning != nil:
+		return cloning.Name() + " has been cloned"
+	case next != nil && next.ID() != n.ID():
+		return next.Name() + " has been cloned"
+	}
+	return ""
+}
+
+// slotOf returns the name of a node's database service. A standby cluster has no primary to name it.
+func (m major) slotOf(id ferryman.NodeID) string {
+	if services := m.c.State.Members[id].Services; m.c.State.Standby != nil && len(services) > 0 {
+		return services[0].Slot
+	}
+	return m.c.State.Primary.Slot
+}
