@@ -385,6 +385,8 @@ var table = []stage{
 		tests: "NDBRandom", needs: "ndb-restore s3"},
 	{name: "NDB benchmark on hosts", tier: manual, seconds: 500, suite: ndbHosts(6),
 		tests: "NDBRollingRestartBenchmark"},
+	{name: "major upgrade benchmark", tier: manual, seconds: 900, tests: "MajorBenchmark", needs: "postgresql=17",
+		suite: suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"own-network", "as-nobody"}}},
 	{name: "large archive benchmark", tier: manual, seconds: 170, tests: "LargeArchiveBenchmark",
 		suite: suite{packages: "./dbhooks/postgres", tag: "bench", setup: "root postgresql", wrappers: asNobody}},
 	{name: "write gaps of cuts", tier: manual, seconds: 120, suite: e2e, tests: "WriteGapsOfCuts",

@@ -1,0 +1,164 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
+)
+
+const majorRounds = 3
+
+// figures are the measurements of one size, by name.
+type figures map[string][]float64
+
+func (f figures) add(name string, d time.Duration) { f[name] = append(f[name], d.Seconds()) }
+
+// TestMajorBenchmark measures major upgrades beside a script. It judges only the rows.
+func TestMajorBenchmark(t *testing.T) {
+	for _, scale := range []int{7, 70} { // 100 MB and 1 GB
+		f := figures{}
+		for round := range majorRounds {
+			t.Run(fmt.Sprintf("scale %d round %d", scale, round), func(t *testing.T) {
+				c := planUpgrading(t, "")
+				t.Run("script", func(t *testing.T) { measureScript(t, c.bin, scale, f) })
+				c.measure(t, scale, f)
+			})
+		}
+		for _, name := range slices.Sorted(maps.Keys(f)) {
+			t.Logf("scale %d, %s: %.2f (%.2f–%.2f)", scale, name, harness.Median(f[name]), slices.Min(f[name]), slices.Max(f[name]))
+		}
+	}
+}
+
+func measureScript(t *testing.T, bin string, scale int, f figures) {
+	old, _ := sandbox.NewPostgresEngine() // planUpgrading has found it
+	s := newScripted(t, filepath.Dir(old.(sandbox.PostgresEngine).Program), bin, scale)
+	s.checkpoint()
+	began := time.Now()
+	s.restart()
+	f.add("script: restart, s", time.Since(began))
+	s.checkpoint()
+	began = time.Now()
+	unlinked := s.upgrade()
+	f.add("script: upgrade, s", time.Since(began))
+	f["script: unlinked files, MB"] = append(f["script: unlinked files, MB"], float64(unlinked)/1e6)
+	s.start(s.new, 1)
+}
+
+func (c upgrading) measure(t *testing.T, scale int, f figures) {
+	c.form(t)
+	r := c.report(t)
+	load := c.program(t, databaseOf(r, r.State.Primary.Node), "pgbench", "--initialize", fmt.Sprint("--scale=", scale), "postgres")
+	if out, err := load.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	c.checkRows(t)
+	c.sql(t, "postgres", "checkpoint")
+	switchOver := func() {
+		before := c.report(t).State.Primary.Epoch
+		c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, By: "a test"})
+		c.until(t, "the switchover", func(r ferryman.Report) error {
+			if r.State.Primary.Epoch == before {
+				return errors.New("it has not happened")
+			}
+			return serves(r, c.old)
+		})
+	}
+	switchOver() // the replicas have yet to write the load
+	gap, _ := c.longestGap(t, switchOver)
+	f.add("switchover, s", gap)
+
+	before := c.report(t).State.LastEvent
+	c.raise(t)
+	c.awaitPhase(t, before, ferryman.MajorRehearsed)
+	_, _, release := c.holdAt(t, ferryman.OpMajorFence, func() { c.proceed(t) })
+	c.sql(t, "postgres", createBadView)
+	_, resumed := c.longestGap(t, func() {
+		release()
+		r = c.awaitPhase(t, before, ferryman.MajorFailed)
+	})
+	f.add("from a failure to the first write, s", resumed.Sub(r.State.Major.Since))
+	c.sql(t, "postgres", "drop view old_counters")
+
+	before = c.until(t, "the old version serves", func(r ferryman.Report) error { return serves(r, c.old) }).State.LastEvent
+	c.proceed(t)
+	f.add("estimate, s", c.awaitPhase(t, before, ferryman.MajorRehearsed).State.Major.Downtime().Std())
+	gap, _ = c.longestGap(t, func() { _, _, release = c.holdAt(t, ferryman.OpMajorClean, func() { c.proceed(t) }) })
+	f.add("upgrade, s", gap)
+	f["sent to a replica, MB"] = append(f["sent to a replica, MB"], float64(c.bundleSize(t))/1e6)
+	release()
+	c.until(t, "the way back is complete", func(r ferryman.Report) error {
+		if w := r.WayBack(); w == nil || w.Status != ferryman.WayBackComplete {
+			return fmt.Errorf("%+v", w)
+		}
+		return c.runs(c.next)(r)
+	})
+	if os.Getenv("FERRYMAN_BENCH_TRACE") != "" {
+		defer c.trace(t)
+	}
+
+	gap, _ = c.longestGap(t, func() {
+		c.ask(t, ferryman.Request{Kind: ferryman.RequestUndoMajor, By: "a test"})
+		c.awaitPhase(t, before, ferryman.MajorUndone)
+	})
+	f.add("undo, s", gap)
+	c.until(t, "all nodes run the old version", func(r ferryman.Report) error { return serves(r, c.old) })
+	c.checkRows(t)
+}
+
+// longestGap returns the longest time without an acknowledged write during do, and its end.
+func (c upgrading) longestGap(t *testing.T, do func()) (gap time.Duration, end time.Time) {
+	done := make(chan struct{})
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		for tick := time.Tick(5 * time.Millisecond); ; {
+			select {
+			case <-done:
+				return
+			case now := <-tick:
+				if _, since, _ := c.Writer.Seen(""); since > gap {
+					gap, end = since, now
+				}
+			}
+		}
+	})
+	defer watcher.Wait()
+	defer close(done)
+	do()
+	c.write(t)
+	return
+}
+
+func (c upgrading) bundleSize(t *testing.T) (size int64) {
+	err := filepath.Walk(filepath.Join(c.host(harness.PrimaryHost(c.report(t))), "db"), func(path string, info os.FileInfo, err error) error {
+		if err == nil && filepath.Ext(path) == ".zst" {
+			size += info.Size()
+		}
+		return nil // the server removes files meanwhile
+	})
+	if err != nil || size == 0 {
+		t.Errorf("the primary has no bundle: %v", err)
+	}
+	return size
+}
+
+func (c upgrading) trace(t *testing.T) {
+	r := c.report(t)
+	for _, st := range r.State.Ledger {
+		if st.Outcome != nil && !st.Since.Before(r.State.Major.Began) {
+			t.Log(st.Since.Format("04:05.000"), st.Op, harness.NameOf(r, st.Node), st.Outcome.Status, st.Outcome.Ended.Sub(st.Since))
+		}
+	}
+}
