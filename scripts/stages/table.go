@@ -346,8 +346,8 @@ var table = []stage{
 		skip: ".*BetweenBuilds .*AcrossReleases", needs: "redis-releases redis-newer redis-conda=valkey-9.1.0"},
 
 	// Major upgrades.
-	{name: "PostgreSQL major upgrade", share: 1, seconds: 120, suite: e2eAsNobody, tests: "MajorUpgrade",
-		needs: "postgresql=17 pgbackrest=17"},
+	{name: "PostgreSQL major upgrade", share: 1, seconds: 120, suite: e2eAsNobody, needs: "postgresql=17 pgbackrest=17",
+		tests: "MajorUpgrade MajorUpgradeOf.*"},
 
 	// Benchmarks, soak tests and longer variants.
 	{name: "fuzz", tier: manual, seconds: 420, script: "scripts/fuzz"},
