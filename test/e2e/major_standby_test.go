@@ -13,7 +13,6 @@ import (
 )
 
 func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
-	t.Parallel()
 	withPgBackRest(t)
 	policy := unencrypted(t)
 	policy.VerifyEvery = ferryman.Never

@@ -32,7 +32,6 @@ const (
 
 // TestMajorUpgrade takes one cluster past what goes wrong in the field, and then upgrades it.
 func TestMajorUpgrade(t *testing.T) {
-	t.Parallel()
 	withPgBackRest(t)
 	policy := unencrypted(t)
 	policy.VerifyEvery = ferryman.Never
@@ -136,7 +135,6 @@ func TestMajorUpgrade(t *testing.T) {
 }
 
 func TestMajorUpgradeOfOtherSizes(t *testing.T) {
-	t.Parallel()
 	for _, test := range []struct {
 		name, checksums string
 		nodes           int
