@@ -235,7 +235,7 @@ func (m *MajorUpgrade) Holds(id NodeID) bool {
 		return false
 	}
 	stage, listed := m.Nodes[id]
-	return listed && stage != StageUpgraded && !m.Fenced.IsZero()
+	return listed && stage != StageUpgraded && !cmp.Or(m.Fenced, m.Committed).IsZero()
 }
 
 // Excludes reports whether st is another rule's step for a database that the upgrade holds. A fence

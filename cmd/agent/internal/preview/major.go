@@ -2,6 +2,7 @@ package preview
 
 import (
 	"fmt"
+	"slices"
 
 	"ferryman"
 )
@@ -10,11 +11,11 @@ import (
 func NeedsMajorUpgrade(r ferryman.Report, goal ferryman.Goal) bool {
 	from, known := r.State.Complete[ferryman.PartDatabase]
 	part := ferryman.PartProgress{From: from, To: goal, First: !known}
-	if !part.RaisesMajor() || r.State.Standby != nil {
+	if !r.State.AwaitsMajorUpgrade(part) {
 		return false
 	}
 	for _, node := range r.View.Nodes {
-		if svc, _ := node.Status.Service(r.State.Primary.Slot); svc.Traits.MajorUpgrades {
+		if slices.ContainsFunc(node.Status.Services, func(s ferryman.ServiceStatus) bool { return s.Traits.MajorUpgrades }) {
 			return true
 		}
 	}
@@ -28,6 +29,10 @@ func majorEffects(s ferryman.State) []string {
 	approval := "the upgrade will then wait for your approval; nothing is stopped before that"
 	if policy.Approve == to.Major() {
 		approval = "rollout.majorUpgrade.approve is set, so the upgrade will then go ahead unless the rehearsal finds a risk"
+	}
+	if s.Standby != nil {
+		return []string{fmt.Sprintf("%s → %s is another major version, which the source cluster must already run", from,
+			to.Target.Version), "after a rehearsal and your approval, the nodes preserve their data and clone the source, one at a time"}
 	}
 	reserve := "if a replica can be spared, it will stay on " + from + " as the reserve, so that " +
 		"`ferryman rollout undo` keeps new writes"
@@ -70,7 +75,7 @@ func majorWarnings(before, after ferryman.State) []string {
 // whyNotLowered returns why the cluster cannot go back to the desired major version, or "".
 func whyNotLowered(s ferryman.State) string {
 	m, to := s.Major, s.Desired(ferryman.PartDatabase)
-	if m == nil || s.Complete[ferryman.PartDatabase].Major() != m.To.Major() || to.Major() != m.From.Major() {
+	if m == nil || s.Standby != nil || s.Complete[ferryman.PartDatabase].Major() != m.To.Major() || to.Major() != m.From.Major() {
 		return ""
 	}
 	way := "only a backup leads back to it"

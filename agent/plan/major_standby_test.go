@@ -1,0 +1,30 @@
+package plan_test
+
+import (
+	"testing"
+
+	"ferryman"
+)
+
+func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
+	t.Parallel()
+	goal := ferryman.Goal{Target: ferryman.Target{Version: "17.1"}}
+	committed := func(obsolete ...ferryman.NodeID) *sit {
+		x := standbyCluster(nil)
+		x.s.Format, x.s.Complete[ferryman.PartDatabase] = ferryman.FormatOperations, goal
+		x.s.Major = &ferryman.MajorUpgrade{Phase: ferryman.MajorComplete, To: goal, Committed: t0,
+			Nodes: map[ferryman.NodeID]ferryman.MajorStage{}}
+		for _, id := range obsolete {
+			x.s.Major.Nodes[id] = ferryman.StageObsolete
+		}
+		return x
+	}
+	empty := func(in *ferryman.Instance) { *in = ferryman.Instance{Running: true} }
+	try(t, []row{
+		{"one node at a time", committed("n1", "n2", "n3"), "major-reset n1", "major-upgrade"},
+		{"not on an outdated report", committed("n2", "n3").stopped("n1"), "switch n1 17.1", "major-upgrade"},
+		{"nor during a clone", committed("n2", "n3").runs("n1", "17.1").instance("n1", empty),
+			"clone n1 epoch 3", "major-upgrade"},
+		{"but after it", committed("n2", "n3").runs("n1", "17.1"), "major-reset n2", "major-upgrade"},
+	})
+}
