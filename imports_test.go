@@ -131,16 +131,21 @@ var folders = []struct {
 		pg + "replslot", pg + "report", pg + "server", pg + "serverconf", pg + "session",
 	}},
 	{pg + "private", []string{".", "dbhooks", pg + "conf", pg + "postmaster", pg + "session", pg + "subprocess"}},
+	{pg + "reserve", []string{
+		".", "dbhooks", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil", pg + "postmaster",
+		pg + "private", pg + "replslot", pg + "report", pg + "session", pg + "wal",
+	}},
 	{pg + "major", []string{
 		".", "dbhooks", pg + "archiving", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "pgbackrest", pg + "postmaster", pg + "private", pg + "replslot", pg + "report", pg + "server",
-		pg + "serverconf", pg + "session", pg + "standby", pg + "subprocess", pg + "wal",
+		pg + "reserve", pg + "serverconf", pg + "session", pg + "standby", pg + "subprocess", pg + "wal",
 	}},
 	{"dbhooks/postgres", []string{
 		".", "dbhooks", "internal/backupstore", "internal/engine", "internal/handback", pg + "access", pg + "archiving",
 		pg + "backup", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
 		pg + "major", pg + "monitor", pg + "option", pg + "postmaster", pg + "preflight", pg + "repair",
-		pg + "replication", pg + "report", pg + "server", pg + "serverconf", pg + "session", pg + "standby",
+		pg + "replication", pg + "report", pg + "reserve", pg + "server", pg + "serverconf", pg + "session",
+		pg + "standby",
 	}},
 	{"dbhooks/redis/internal/acl", nil},
 	{"dbhooks/redis", []string{".", "dbhooks", "dbhooks/redis/internal/acl", "internal/engine", "internal/handback"}},

@@ -6,6 +6,7 @@ import (
 
 	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/internal/backupstore"
 )
@@ -131,6 +132,9 @@ func (e *Engine) ClusterInfoChanged(ctx context.Context) error {
 // start as a standby, and an empty directory gets a placeholder database first. During a pause the
 // data start as the operator has left them.
 func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, error) {
+	if u, _ := e.data.LoadUpgrade(); u.Stage == datadir.UpgradeReserve {
+		return e.reserve.Command(ctx, u, home)
+	}
 	return e.server.Command(ctx, home)
 }
 

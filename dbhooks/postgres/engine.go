@@ -20,6 +20,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/repair"
 	"ferryman/dbhooks/postgres/internal/replication"
 	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/reserve"
 	"ferryman/dbhooks/postgres/internal/server"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -46,10 +47,12 @@ type Engine struct {
 	standby     *standby.Manager
 	checker     *preflight.Checker
 	major       *major.Manager
+	reserve     *reserve.Manager
 
-	probe   datadir.Probe
-	crashes monitor.CrashLoop
-	upkeep  upkeep
+	probe    datadir.Probe
+	crashes  monitor.CrashLoop
+	upkeep   upkeep
+	sentinel reserve.Sentinel
 
 	mu           sync.Mutex // guards the fields below
 	differs      []string   // what would differ after a switchover
@@ -74,12 +77,14 @@ func New(cfg dbhooks.Config) *Engine {
 	e.backups = backup.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.monitor, e.settings, e.archive, e.server, e.repair)
 	e.standby = standby.New(e.cfg, e.condition, e.data, e.dialer, e.monitor, e.settings, e.server, e.repair, e.backups)
 	e.checker = preflight.New(e.cfg, e.data, e.dialer, e.monitor, e.settings, e.access, e.slots, e.backups)
-	e.major = major.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.settings, e.archive, e.server, e.standby)
+	e.reserve = reserve.New(e.cfg, e.data, e.programs, e.dialer)
+	e.major = major.New(e.cfg, e.condition, e.data, e.programs, e.dialer, e.settings, e.archive, e.server, e.standby, e.reserve)
 	return e
 }
 
 // Close closes the engine's idle connections. The engine remains usable.
 func (e *Engine) Close() error {
+	e.sentinel.Close()
 	e.dialer.Close()
 	e.monitor.Close()
 	return nil
@@ -112,6 +117,9 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 }
 
 func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+	if u, _ := e.data.LoadUpgrade(); u.Stage == datadir.UpgradeReserve && op == ferryman.OpConfigure {
+		return ferryman.Result{}, nil // it precedes each start, but the reserve has its own settings
+	}
 	if err := e.data.CheckNotHeld(); err != nil {
 		return ferryman.Result{}, err
 	}

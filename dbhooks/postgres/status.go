@@ -36,7 +36,10 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	}
 	out := ferryman.Instance{Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.data.ListPreserved(data),
 		Work: e.condition.CurrentWork()}
-	if u, err := e.data.LoadUpgrade(); err != nil || u.Holds() { // a server that runs now admits no clients
+	if u, err := e.data.LoadUpgrade(); u.Stage == datadir.UpgradeReserve {
+		err = e.reserve.Describe(ctx, &out)
+		return out, err
+	} else if err != nil || u.Holds() { // a server that runs now admits no clients
 		out.Initialised, out.Reason = true, "PostgreSQL is stopped for a major upgrade"
 		return out, err
 	}

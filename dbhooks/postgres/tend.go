@@ -35,7 +35,9 @@ func (e *Engine) Tend(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if u, err := e.data.LoadUpgrade(); err != nil || u.Holds() || u.Stage == datadir.UpgradeStopping {
+	if u, err := e.data.LoadUpgrade(); u.Stage == datadir.UpgradeReserve {
+		return e.reserve.Tend(ctx)
+	} else if err != nil || u.Holds() || u.Stage == datadir.UpgradeStopping {
 		return err
 	}
 	p, err := postmaster.Find(data)
@@ -105,6 +107,9 @@ func (e *Engine) tendServer(ctx context.Context, st datadir.State, p *postmaster
 		err = errors.Join(err, failed)
 	}
 	in, failed := e.slots.Tend(ctx, st, c, in, p)
+	if e.slots.FeedsReserve() {
+		e.sentinel.Keep(e.dialer)
+	}
 	e.setDiffers(e.slots.Differences(), e.upkeep.differences) // the rest of the round can be slow
 	return in, errors.Join(err, failed)
 }

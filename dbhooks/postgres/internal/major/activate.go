@@ -19,6 +19,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/private"
+	"ferryman/dbhooks/postgres/internal/reserve"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/atomicfile"
@@ -150,6 +151,9 @@ func (j *job) precedeClients(ctx context.Context, s *private.Server) error {
 			return fmt.Errorf("cannot create logical replication slot %s: %w", slot.Name, err)
 		}
 	}
+	if j.Args.Major.Reserve {
+		return reserve.Publish(ctx, s, j.record.To.Major)
+	}
 	return nil
 }
 
@@ -198,7 +202,7 @@ func (j *job) settleFiles(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := j.discardConversion(ctx); err != nil {
+	if err := errors.Join(j.discardConversion(ctx), j.reserve.Forget()); err != nil {
 		return err
 	}
 	return j.enter(datadir.UpgradeHalted)

@@ -16,6 +16,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/dbhooks/postgres/internal/reserve"
 	"ferryman/dbhooks/postgres/internal/server"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
@@ -33,6 +34,7 @@ type Manager struct {
 	archive   *archiving.Manager
 	server    *server.Controller
 	standby   *standby.Manager
+	reserve   *reserve.Manager
 
 	// turn is held by the operation that may change files. A cancelled one can outlast its step.
 	turn      chan struct{}
@@ -43,10 +45,11 @@ type Manager struct {
 func New(
 	cfg dbhooks.Config, condition *report.Condition, data *datadir.Dir, programs *binaries.Set,
 	dialer *session.Dialer, settings *serverconf.Manager, archive *archiving.Manager, server *server.Controller,
-	standby *standby.Manager,
+	standby *standby.Manager, reserve *reserve.Manager,
 ) *Manager {
 	return &Manager{cfg: cfg, condition: condition, data: data, programs: programs, dialer: dialer,
-		settings: settings, archive: archive, server: server, standby: standby, turn: make(chan struct{}, 1)}
+		settings: settings, archive: archive, server: server, standby: standby, reserve: reserve,
+		turn: make(chan struct{}, 1)}
 }
 
 // job is one operation.
@@ -69,6 +72,13 @@ var operations = map[ferryman.Op]func(*job, context.Context) error{
 	ferryman.OpMajorActivate: (*job).activate,
 	ferryman.OpMajorReset:    (*job).reset,
 	ferryman.OpMajorClean:    (*job).clean,
+
+	ferryman.OpReserveFollow:  (*job).followAsReserve,
+	ferryman.OpReserveCheck:   (*job).checkReserve,
+	ferryman.OpReserveExport:  (*job).exportToReserve,
+	ferryman.OpReserveImport:  (*job).importToReserve,
+	ferryman.OpReservePromote: (*job).promoteReserve,
+	ferryman.OpReserveDrop:    (*job).dropReserve,
 }
 
 // Do runs one operation.
@@ -100,11 +110,14 @@ func (m *Manager) Do(ctx context.Context, op ferryman.Op, in dbhooks.MajorJob) (
 	return j.result, err
 }
 
-// Serve sends the converted files to a replica.
+// Serve sends the converted files to a replica, or the export to the reserve.
 func (m *Manager) Serve(op ferryman.Op, args ferryman.MajorArgs, to io.Writer) error {
 	u, err := m.data.LoadUpgrade()
 	if err != nil {
 		return err
+	}
+	if op == ferryman.OpReserveImport && u.ID == args.Upgrade && u.Stage == datadir.UpgradeHalted {
+		return m.reserve.ServeExport(to)
 	}
 	if op != ferryman.OpMajorRelink || u.ID != args.Upgrade || len(u.New) == 0 {
 		return fmt.Errorf("%w: this node has not converted its data in this upgrade", ferryman.ErrConflict)

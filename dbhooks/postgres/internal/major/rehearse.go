@@ -77,6 +77,9 @@ func (j *job) check(ctx context.Context) (t *trial, err error) {
 	if t.Standby {
 		return t, nil
 	}
+	if err := j.reserve.Forecast(ctx, j.Args, t.plan.To.Settings, &t.found); err != nil {
+		return t, err
+	}
 	return t, t.upgradeSchema(ctx)
 }
 

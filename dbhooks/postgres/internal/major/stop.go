@@ -69,6 +69,9 @@ func (j *job) drainLogicalSlots(ctx context.Context, p *postmaster.Process) erro
 		return err
 	}
 	slots, err := logicalSlots(ctx, c)
+	if err == nil && j.record.Stage != datadir.UpgradePrepared {
+		err = j.recordRunningServer(ctx, c)
+	}
 	if c.Close(); err != nil {
 		return err
 	}

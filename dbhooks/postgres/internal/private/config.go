@@ -34,19 +34,23 @@ func NewConfig(major int, settings map[string]string) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
+	c, err := WriteConfig(dir, major, settings)
+	if err != nil {
+		_ = os.RemoveAll(dir)
+	}
+	return c, err
+}
+
+// WriteConfig is like NewConfig, but uses an existing directory.
+func WriteConfig(dir string, major int, settings map[string]string) (*Config, error) {
 	var text []byte
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		text = fmt.Appendln(text, conf.Set(name, settings[name]))
 	}
 	c := &Config{dir, dir, major}
-	err = errors.Join(os.WriteFile(filepath.Join(dir, "postgresql.conf"), text, 0o600),
+	return c, errors.Join(os.WriteFile(filepath.Join(dir, "postgresql.conf"), text, 0o600),
 		os.WriteFile(c.RulesFile(), []byte("local all all trust\n"), 0o600),
 		os.WriteFile(filepath.Join(dir, "pg_ident.conf"), nil, 0o600))
-	if err != nil {
-		c.Close()
-		return nil, err
-	}
-	return c, nil
 }
 
 // Close removes the directory.

@@ -86,11 +86,16 @@ func (c *Config) Log() string {
 
 // Connect logs in to a database.
 func (s *Server) Connect(ctx context.Context, database string) (*session.Client, error) {
+	return Connect(ctx, s.Dir, s.role, database)
+}
+
+// Connect logs in to a database of the private server whose socket is in dir.
+func Connect(ctx context.Context, dir, role, database string) (*session.Client, error) {
 	cfg, err := pgconn.ParseConfig("host=/ port=" + Port + " user=nobody sslmode=disable passfile=/dev/null")
 	if err != nil {
 		return nil, err
 	}
-	cfg.Host, cfg.User, cfg.Database, cfg.Fallbacks = s.Dir, s.role, database, nil
+	cfg.Host, cfg.User, cfg.Database, cfg.Fallbacks = dir, role, database, nil
 	cfg.RuntimeParams = map[string]string{
 		"application_name": session.ApplicationName, "client_encoding": "UTF8", "options": sessionOptions,
 		"search_path": "pg_catalog", "standard_conforming_strings": "on",
@@ -100,7 +105,7 @@ func (s *Server) Connect(ctx context.Context, database string) (*session.Client,
 	if err != nil {
 		return nil, err
 	}
-	return &session.Client{Conn: conn, Addr: s.Dir, Database: database}, nil
+	return &session.Client{Conn: conn, Addr: dir, Database: database}, nil
 }
 
 // Query runs statements in a session of their own; see session.Client.Query.

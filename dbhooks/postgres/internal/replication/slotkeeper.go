@@ -82,6 +82,8 @@ type slotUpkeep struct {
 	timeline    uint32               // last timeline for which a checkpoint was requested
 	differences []string             // what would differ after a switchover
 	warnings    []string
+
+	feedsReserve bool // the primary has slots for the reserve of a major upgrade
 }
 
 func differingSettings(here, there map[string]string) []string {
@@ -109,6 +111,9 @@ func (k *SlotKeeper) Differences() []string { return k.upkeep.differences }
 
 // Warnings returns the warnings about stranded slots. It is for Tend's goroutine.
 func (k *SlotKeeper) Warnings() []string { return k.upkeep.warnings }
+
+// FeedsReserve reports whether this primary has slots for a reserve. It is for Tend's goroutine.
+func (k *SlotKeeper) FeedsReserve() bool { return k.upkeep.feedsReserve }
 
 // mirrorSlots creates and advances the wanted slots of a standby. Dropping the others is a task.
 func mirrorSlots(ctx context.Context, c *session.Client, here []replslot.Slot, wanted map[string]wal.LSN) (err error) {
@@ -217,6 +222,7 @@ func (k *SlotKeeper) tendPrimary(ctx context.Context, c *session.Client, in sess
 	if err != nil {
 		return nil, err
 	}
+	k.upkeep.feedsReserve = slices.ContainsFunc(all, replslot.Slot.IsReserve)
 	k.upkeep.differences = replslot.LocalOnlyWarnings(all, in.Major())
 	k.upkeep.idle = replslot.IdleSince(all, k.upkeep.idle, time.Now())
 	tasks := k.primaryTasks(all, k.upkeep.idle, in.LSN, datadir.DiskUsage(data))
@@ -254,5 +260,5 @@ func (k *SlotKeeper) tendStandby(
 	wanted[replslot.Name(from)] = min(in.Replayed, unarchived)
 	return s.tasks(), errors.Join(err, k.repair.FinishClone(ctx, primary, s.primarySlots, in.LSN),
 		mirrorSlots(ctx, c, s.slots, wanted),
-		k.setSlotSettings(ctx, c, replslot.SyncSettings(s.primarySlots), replslot.LiftLimitForUserSlots(s.slots)))
+		k.setSlotSettings(ctx, c, replslot.SyncSettings(s.slots, s.primarySlots), replslot.LiftLimitForUserSlots(s.slots)))
 }

@@ -63,6 +63,9 @@ func (k *SlotKeeper) primaryTasks(
 	cluster, _ := dbhooks.ReadClusterInfo(k.cfg.Dir) // WriteConfig reports an error
 	idle = replslot.ExcludeApplyDelays(idle, cluster.ApplyDelays)
 	for _, s := range all {
+		if reason := s.ReserveDropReason(end, space); reason != "" {
+			tasks = append(tasks, dropTask(s, reason, end, space))
+		}
 		since, known := idle[s.Name]
 		if !known || s.Active {
 			continue
@@ -131,6 +134,8 @@ func (s standbyState) tasks() (tasks []task) {
 		case slices.Contains(moved, own.Name):
 			reason = "this standby has a stale copy of a failover slot that the new primary now owns, " +
 				"which blocks slot synchronization"
+		case own.IsReserve() && !own.Synced:
+			reason = "the reserve of the major upgrade no longer follows this node"
 		case own.IsOwn() && !keep:
 			reason = cmp.Or(replslot.Find(s.primarySlots, own.Name).DropReason(s.Replayed, 0, s.space),
 				"the primary no longer retains WAL for the member that this replication slot was created for")
@@ -207,7 +212,11 @@ func (t task) run(ctx context.Context, c *session.Client, p *postmaster.Process,
 		}
 		return err
 	}
-	dropped, err := c.DropSlot(ctx, t.slot.Name)
+	drop := c.DropSlot
+	if t.slot.IsReserve() {
+		drop = c.DropBusySlot
+	}
+	dropped, err := drop(ctx, t.slot.Name)
 	if dropped {
 		report.Note(ctx, "dropped replication slot %s, which retained %s of WAL, because %s",
 			t.slot.Name, t.slot.Retained(end).Human(), t.Reason)

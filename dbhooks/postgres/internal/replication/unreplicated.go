@@ -81,10 +81,18 @@ func (k *SlotKeeper) FindUnreplicated(ctx context.Context, c *session.Client, li
 	}
 	all, err := c.Slots(ctx)
 	unsynced := k.unsyncedFailoverSlots(ctx, all, cmp.Or(limit, session.UpkeepTimeout))
+	wayBack := false
 	for _, s := range all {
-		if s.IsLogical() && !s.Lost && (!s.Failover || slices.Contains(unsynced, s.Name)) {
+		switch {
+		case !s.IsLogical() || s.Lost || s.Failover && !slices.Contains(unsynced, s.Name):
+		case s.IsReserve():
+			wayBack = true
+		default:
 			found = append(found, "logical replication slot "+s.Name)
 		}
+	}
+	if wayBack {
+		found = append(found, "the replication slots that keep the reserve of the major upgrade current")
 	}
 	found = append(found, report.List("the rows of unlogged tables in database %s", databases)...)
 	return err

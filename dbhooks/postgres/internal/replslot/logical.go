@@ -16,9 +16,9 @@ const slotSyncSince = 17
 func (s Slot) FailsOver() bool { return s.Failover && !s.Temporary && !s.Lost }
 
 // SyncSettings returns the settings that a standby needs to synchronize its primary's failover
-// slots, or nil if there are no such slots.
-func SyncSettings(primary []Slot) []conf.Setting {
-	if !slices.ContainsFunc(primary, Slot.FailsOver) {
+// slots, or nil if there are no such slots. Only synchronization can drop the standby's copies.
+func SyncSettings(here, primary []Slot) []conf.Setting {
+	if !slices.ContainsFunc(primary, Slot.FailsOver) && !slices.ContainsFunc(here, func(s Slot) bool { return s.Synced }) {
 		return nil
 	}
 	return []conf.Setting{conf.Set("sync_replication_slots", "on"), conf.Set("hot_standby_feedback", "on")}
@@ -72,7 +72,7 @@ func Find(all []Slot, name string) Slot {
 func LocalOnlyWarnings(all []Slot, major int) []string {
 	var names []string
 	for _, s := range all {
-		if s.IsLogical() && !s.Failover {
+		if s.IsLogical() && !s.Failover && !s.IsReserve() {
 			names = append(names, s.Name)
 		}
 	}
@@ -109,7 +109,7 @@ func (s Slot) IsLogical() bool { return s.Type == "logical" && !s.Temporary }
 func StrandedWarnings(here, primary []Slot) []string {
 	var stranded []string
 	for _, s := range here {
-		if s.IsLogical() && !s.Active && !s.Synced && !slices.Contains(Superseded(here, primary), s.Name) {
+		if s.IsLogical() && !s.IsReserve() && !s.Active && !s.Synced && !slices.Contains(Superseded(here, primary), s.Name) {
 			stranded = append(stranded, s.Name)
 		}
 	}

@@ -65,7 +65,7 @@ func (s Slot) IsOwn() bool { return s.Type == "physical" && OwnName.MatchString(
 // LiftLimitForUserSlots lifts our default max_slot_wal_keep_size while users have slots, which it
 // would invalidate too. The engine then enforces the limit for its own slots.
 func LiftLimitForUserSlots(all []Slot) []conf.Setting {
-	if !slices.ContainsFunc(all, func(s Slot) bool { return !s.IsOwn() && !s.Temporary }) {
+	if !slices.ContainsFunc(all, func(s Slot) bool { return !s.IsOwn() && !s.IsReserve() && !s.Temporary }) {
 		return nil
 	}
 	return []conf.Setting{conf.Set("max_slot_wal_keep_size", "-1")}

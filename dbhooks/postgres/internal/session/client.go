@@ -24,6 +24,9 @@ import (
 // ApplicationName is the application_name of the agent's connections.
 const ApplicationName = "ferryman"
 
+// ReserveName is the application_name of the subscriptions of a major upgrade's reserve.
+const ReserveName = ApplicationName + "-reserve"
+
 // SQLSTATE error codes.
 const (
 	DuplicateObject = "42710"

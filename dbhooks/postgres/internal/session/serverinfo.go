@@ -112,7 +112,8 @@ const infoQuery = `select json_build_object(
 	'replicas', (select json_agg(json_build_object('pid', pid, 'name', application_name, 'state', state, 'sync', sync_state,
 			'user', usename, 'host', host(client_addr), 'priority', sync_priority, ` +
 	`'behind', extract(epoch from replay_lag)) order by application_name)
-		from pg_stat_replication where state in ('streaming', 'catchup') and application_name <> 'pg_basebackup'))`
+		from pg_stat_replication where state in ('streaming', 'catchup')
+			and application_name not in ('pg_basebackup', '` + ReserveName + `')))`
 
 // PrepareInfo makes c a monitoring session. Planning the query costs more than running it, and a
 // lock timeout on the server preserves the session, which a deadline in the client would not.

@@ -39,6 +39,17 @@ func (c *Client) DropSlot(ctx context.Context, name string) (dropped bool, err e
 	return err == nil, nil
 }
 
+// DropBusySlot is like DropSlot, but first disconnects the slot's consumer.
+func (c *Client) DropBusySlot(ctx context.Context, name string) (dropped bool, err error) {
+	// The WAL sender releases the slot as it exits.
+	err = c.Query(ctx, "select pg_terminate_backend(active_pid), pg_sleep(0.1) from pg_replication_slots "+
+		"where active and slot_name = "+Literal(name), nil)
+	if err != nil {
+		return false, err
+	}
+	return c.DropSlot(ctx, name)
+}
+
 // CreateSlot creates a physical slot that reserves WAL at once, unless it exists.
 func (c *Client) CreateSlot(ctx context.Context, name string) error {
 	err := c.Query(ctx, "select pg_create_physical_replication_slot("+Literal(name)+", true)", nil)

@@ -1,0 +1,94 @@
+package major
+
+import (
+	"context"
+	"strconv"
+
+	"ferryman"
+	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/dbhooks/postgres/internal/private"
+	"ferryman/dbhooks/postgres/internal/reserve"
+	"ferryman/dbhooks/postgres/internal/session"
+)
+
+// This file checks and records the stages of the reserve's operations; package reserve does the work.
+
+func (j *job) followAsReserve(ctx context.Context) error {
+	if j.require(datadir.UpgradeReserve) == nil {
+		return nil
+	}
+	if err := j.require(datadir.UpgradeHalted); err != nil {
+		return err
+	}
+	parameters, err := j.data.Parameters()
+	if err != nil {
+		return err
+	}
+	tuned := map[string]string{}
+	for _, name := range reserve.TunedSettings {
+		if value, err := j.settings.EffectiveValue(ctx, "", parameters, name); err == nil && value != "" { // else a default will do
+			tuned[name] = value
+		}
+	}
+	if err := j.reserve.Follow(ctx, j.record, j.path, tuned); err != nil {
+		return err
+	}
+	return j.enter(datadir.UpgradeReserve)
+}
+
+func (j *job) checkReserve(ctx context.Context) (err error) {
+	if err := j.require(datadir.UpgradeReserve); err != nil {
+		return err
+	}
+	j.result.Major = new(ferryman.MajorFindings)
+	j.result.Major.Losses, err = j.reserve.Check(ctx)
+	return err
+}
+
+// recordRunningServer saves what exportToReserve needs in order to open the data. The node may not have
+// taken part in the upgrade, and its settings may have changed since.
+func (j *job) recordRunningServer(ctx context.Context, c *session.Client) (err error) {
+	to := datadir.UpgradeSide{Major: j.Args.Major.Version}
+	if to.Program, err = j.programs.Tool("postgres"); err == nil {
+		to.Settings, err = c.Settings(ctx, private.Needed)
+	}
+	j.record.To, j.record.Role = to, j.dialer.User()
+	return err
+}
+
+func (j *job) exportToReserve(ctx context.Context) error {
+	if err := j.require(datadir.UpgradeHalted); err != nil {
+		return err
+	}
+	return j.reserve.Export(ctx, j.record, j.path)
+}
+
+func (j *job) importToReserve(ctx context.Context) (err error) {
+	if err := j.require(datadir.UpgradeReserve); err != nil {
+		return err
+	}
+	j.result.Major = new(ferryman.MajorFindings)
+	j.result.Major.Losses, err = j.reserve.Import(ctx, j.MajorJob)
+	return err
+}
+
+func (j *job) promoteReserve(ctx context.Context) error {
+	runs := strconv.Itoa(j.record.From.Major)
+	if j.require(datadir.UpgradeNone) == nil && j.data.Major() == runs {
+		return j.reserve.Forget()
+	}
+	err := j.require(datadir.UpgradeReserve)
+	if err == nil {
+		err = j.reserve.Promote(ctx, j.record, j.path, j.Stop)
+	}
+	if err != nil {
+		return err
+	}
+	j.record.Runs = runs
+	if err := j.enter(datadir.UpgradeNone); err != nil {
+		return err
+	}
+	return j.reserve.Forget()
+}
+
+func (j *job) dropReserve(ctx context.Context) error { return j.reserve.Drop(ctx) }
