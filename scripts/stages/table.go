@@ -348,6 +348,10 @@ var table = []stage{
 	// Major upgrades.
 	{name: "PostgreSQL major upgrade", share: 1, seconds: 120, suite: e2eAsNobody, needs: "postgresql=17 pgbackrest=17",
 		tests: "MajorUpgrade MajorUpgradeOf.*"},
+	{name: "PostgreSQL major undo", share: 1, seconds: 330, suite: e2eAsNobody,
+		tests: "MajorUndoKeepsWrites MajorUndoReportsLosses MajorReserveRelease", needs: "postgresql=17 pgbackrest=17"},
+	{name: "PostgreSQL major undo from 18", share: 1, seconds: 100, suite: e2eAsNobody, tests: "MajorUndoReportsLosses",
+		needs: "postgresql=18 pgbackrest=18"},
 
 	// Benchmarks, soak tests and longer variants.
 	{name: "fuzz", tier: manual, seconds: 420, script: "scripts/fuzz"},

@@ -132,7 +132,7 @@ func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Data
 		err = fmt.Errorf("%s: %w", j.Repository.Repository, backupstore.ErrEmptied)
 	case current == none:
 		err = j.Tool.CreateStanza(ctx, in.Replica)
-	case o.Cluster != "" && current.Major() < in.Major():
+	case o.Cluster != "" && current.Major() != in.Major(): // a major upgrade, or its undo
 		err = j.Tool.UpgradeStanza(ctx, in.Replica)
 	default:
 		return none, fmt.Errorf("%w: repository %s holds another database (PostgreSQL %s, system identifier %s); "+

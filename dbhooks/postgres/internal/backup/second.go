@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
-	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
@@ -38,9 +37,12 @@ func (m *Manager) archivedTimelines(ctx context.Context, r dbhooks.Repository, s
 	defer cancel()
 	err = m.RunJob(ctx, dbhooks.BackupJob{Repository: r}, func(ctx context.Context, j *Job) error {
 		stanza, err := j.Tool.Info(ctx)
-		i := slices.IndexFunc(stanza.Databases, func(d pgbackrest.Database) bool { return d.System() == system })
-		if i >= 0 {
-			all, err = j.Tool.Archive(stanza.Databases[i]).Histories(ctx)
+		for _, d := range stanza.Databases { // after the undo of a major upgrade, two have the system
+			if err == nil && d.System() == system {
+				var some []uint32
+				some, err = j.Tool.Archive(d).Histories(ctx)
+				all = append(all, some...)
+			}
 		}
 		return err
 	})

@@ -1,0 +1,405 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// shopSchema has a table of each kind that logical replication treats differently.
+const shopSchema = `create table orders (id bigint generated always as identity primary key, paid bool not null default false,
+		twice bigint generated always as (id * 2) stored);
+	create table audit (id bigint);
+	create function audit() returns trigger language plpgsql as
+		'begin insert into public.audit values (new.id); return new; end';
+	create trigger audit after insert on orders for each row execute function audit();
+	alter table orders enable always trigger audit;
+	create table parts (id int primary key, n int) partition by range (id);
+	create table parts_low partition of parts for values from (0) to (100);
+	create table keyless (n int);
+	create table documents (body json); alter table documents replica identity full;
+	create table whole (n int, label varchar); alter table whole replica identity full;
+	create table loses_key (id int primary key, n int);
+	create table loses_identity (id int primary key, n int);
+	create domain code as int; create table loses_type (id code primary key, n int);
+	create table "Turns Unlogged" (id int primary key);
+	create unlogged table cache (n int);
+	create materialized view totals as select count(*) from orders;
+	create publication users for all tables with (publish = 'insert');
+	create role clerk; grant all on schema public to clerk; alter table loses_key owner to clerk;
+	insert into parts values (1, 0); insert into keyless values (0); insert into documents values ('{}');
+	insert into whole values (0, 'a'); insert into loses_key values (1, 0); insert into loses_identity values (1, 0);
+	insert into loses_type values (1, 0)`
+
+// shop is a cluster with a second database, and a client that takes ids from a sequence there.
+type shop struct {
+	upgrading
+	stop func()
+
+	mu     sync.Mutex
+	orders []int // the ids of the acknowledged ones
+}
+
+func newShop(t *testing.T, configure func(*ferryman.Document)) *shop {
+	t.Helper()
+	c := &shop{upgrading: newUpgrading(t, "", func(d *ferryman.Document) {
+		d.Database.Parameters = map[string]string{"max_wal_senders": "16"}
+		configure(d)
+	})}
+	c.sql(t, "postgres", "create database shop")
+	c.sql(t, "shop", shopSchema)
+	r := c.report(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	var client sync.WaitGroup
+	client.Go(func() {
+		ticker := time.NewTicker(50 * time.Millisecond)
+		defer ticker.Stop()
+		for ctx.Err() == nil {
+			for id := range r.State.Members {
+				c.order(t, databaseOf(r, id))
+			}
+			<-ticker.C
+		}
+	})
+	c.stop = func() { cancel(); client.Wait() }
+	t.Cleanup(c.stop)
+	return c
+}
+
+// order tries to place an order. Only the primary accepts it.
+func (c *shop) order(t *testing.T, address string) {
+	value, err := querySQL(t, address, "shop", "insert into orders default values returning id")
+	if err != nil && strings.Contains(err.Error(), "duplicate key") {
+		t.Errorf("an id was repeated: %v", err)
+	}
+	if id, invalid := strconv.Atoi(value); err == nil && invalid == nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.orders = append(c.orders, id)
+	}
+}
+
+// acknowledged waits for another order, and returns the ids of all so far.
+func (c *shop) acknowledged(t *testing.T) (ids []int) {
+	t.Helper()
+	before := -1
+	harness.Eventually(t, "another order", func() error {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if ids = slices.Clone(c.orders); before < 0 || len(ids) == before {
+			before = len(ids)
+			return errors.New("none was acknowledged")
+		}
+		return nil
+	})
+	return ids
+}
+
+// checkOrders verifies that the primary has the given orders, each with one row from its trigger.
+func (c *shop) checkOrders(t *testing.T, ids []int) {
+	t.Helper()
+	list := strings.ReplaceAll(strings.Trim(fmt.Sprint(ids), "[]"), " ", ",")
+	c.expect(t, "select count(*) from orders where twice = id * 2 and id in ("+list+")", strconv.Itoa(len(ids)))
+	c.expect(t, "select (select count(*) from audit) - count(*) from orders", "0")
+}
+
+func (c *shop) expect(t *testing.T, sql, want string) {
+	t.Helper()
+	if got := c.sql(t, "shop", sql); got != want {
+		t.Errorf("%.200s returned %q, want %q", sql, got, want)
+	}
+}
+
+// awaitComplete waits until the reserve has found, from now on, that it lacks nothing.
+func (c *shop) awaitComplete(t *testing.T) ferryman.Report {
+	t.Helper()
+	began := time.Now()
+	return c.until(t, "the way back is complete", func(r ferryman.Report) error {
+		svc, _ := r.View.Nodes[r.State.Major.Reserve].Status.Service(r.State.Primary.Slot)
+		if w := r.WayBack(); w == nil || w.Status != ferryman.WayBackComplete || svc.Instance.Reserve.Checked.Before(began) {
+			return fmt.Errorf("it is %+v", w)
+		}
+		return nil
+	})
+}
+
+// awaitLosses waits until the way back is incomplete for reasons that have all of the phrases.
+func (c *shop) awaitLosses(t *testing.T, phrases ...string) {
+	t.Helper()
+	c.until(t, "the reserve reports its losses", func(r ferryman.Report) error { return mentions(r.WayBack().Reason, phrases...) })
+}
+
+func mentions(text string, phrases ...string) error {
+	for _, phrase := range phrases {
+		if !strings.Contains(text, phrase) {
+			return fmt.Errorf("%q is missing in: %s", phrase, text)
+		}
+	}
+	return nil
+}
+
+// awaitSlotsSynchronized waits until a promotion of the replica would keep the reserve's slots.
+func (c *shop) awaitSlotsSynchronized(t *testing.T) (replica string) {
+	t.Helper()
+	c.until(t, "the replica has the reserve's slots", func(r ferryman.Report) error {
+		for id, m := range r.State.Members {
+			if id == r.State.Primary.Node || r.State.Major.IsReserve(id) {
+				continue
+			}
+			replica = m.Name
+			missing, err := querySQL(t, databaseOf(r, id), "postgres", `select count(*) from unnest('{postgres,shop}'::name[]) d
+				where not exists (select from pg_replication_slots where database = d and synced and not temporary)`)
+			if svc, _ := r.View.Nodes[r.State.Primary.Node].Status.Service(r.State.Primary.Slot); missing != "0" ||
+				len(svc.Instance.Unreplicated) > 0 {
+				return fmt.Errorf("it lacks %s (%v); unreplicated: %v", missing, err, svc.Instance.Unreplicated)
+			}
+		}
+		return nil
+	})
+	return replica
+}
+
+// undo requests an undo, and waits until it has been committed or given up.
+func (c *shop) undo(t *testing.T, acceptLoss bool) *ferryman.MajorUpgrade {
+	t.Helper()
+	began := time.Now()
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestUndoMajor, AcceptLoss: acceptLoss, By: "a test"})
+	return c.until(t, "the undo ends", func(r ferryman.Report) error {
+		if m := r.State.Major; m.Undo == nil || m.Undo.At.Before(began) || m.In(ferryman.MajorChecking, ferryman.MajorUndoing) {
+			return fmt.Errorf("the upgrade is in phase %s", m.Phase)
+		}
+		return nil
+	}).State.Major
+}
+
+// awaitOldVersion waits until all nodes run the old version after an undo.
+func (c *shop) awaitOldVersion(t *testing.T, m *ferryman.MajorUpgrade) {
+	t.Helper()
+	if !m.In(ferryman.MajorUndone) {
+		t.Fatalf("the undo was given up: %s", m.Reason)
+	}
+	r := c.until(t, "all nodes run the old version", func(r ferryman.Report) error { return serves(r, c.old) })
+	for _, st := range r.State.Ledger {
+		if st.Outcome != nil && st.Node != "" && !st.Since.Before(m.Undo.At) {
+			t.Log(st.Since.Format("05.000"), st.Op, harness.NameOf(r, st.Node), st.Outcome.Status, st.Outcome.Ended.Sub(st.Since))
+		}
+	}
+	c.checkNothingLeft(t)
+}
+
+// checkNothingLeft waits until no node has any object that served the reserve.
+func (c *shop) checkNothingLeft(t *testing.T) {
+	t.Helper()
+	c.until(t, "nothing of the reserve is left", func(r ferryman.Report) error {
+		for id, m := range r.State.Members {
+			for _, database := range []string{"postgres", "shop", "template1"} {
+				left, err := querySQL(t, databaseOf(r, id), database, `select string_agg(name, ' ') from (
+					select slot_name::text from pg_replication_slots union all select pubname from pg_publication
+					union all select subname from pg_subscription union all select evtname from pg_event_trigger
+					union all select nspname from pg_namespace
+					union all select 'ferryman_reserve baseline' from pg_largeobject_metadata where oid < 16384
+					) o (name) where name ~ '^ferryman_reserve'`)
+				if left != "" || err != nil {
+					return errors.Join(fmt.Errorf("database %s on %s has %s", database, m.Name, left), err)
+				}
+			}
+		}
+		return nil
+	})
+}
+
+// scenarios runs the steps in order, until one fails.
+func scenarios(t *testing.T, steps ...scenario) {
+	for _, s := range steps {
+		if !t.Run(s.name, s.run) {
+			t.FailNow()
+		}
+	}
+}
+
+type scenario struct {
+	name string
+	run  func(*testing.T)
+}
+
+// The reserve outlasts the loss of its host and two changes of the primary, and an undo then keeps
+// every write and every backup.
+func TestMajorUndoKeepsWrites(t *testing.T) {
+	c := newShop(t, func(d *ferryman.Document) {
+		d.Database.Durability, d.Backups = ferryman.DurabilityPreferred, new(unencrypted(t))
+	})
+	c.awaitVerified(t)
+	var before, between ferryman.RestoreTarget
+	scenarios(t, scenario{"upgrade", func(t *testing.T) {
+		before = c.backUp(t, "before")
+		m := c.upgrade(t).State.Major
+		if err := mentions(strings.Join(m.Findings[m.Source].Losses, "; "), "(public.audit, public.keyless, public.documents)",
+			"unlogged tables in database shop (public.cache)", "(public.totals)"); err != nil {
+			t.Error(err)
+		}
+		c.sql(t, "shop", `update parts set n = 1; update whole set n = 1; insert into keyless values (1);
+			create temp table scratch (id serial primary key); alter role clerk password 'rotated'; truncate loses_type`)
+		c.sql(t, "shop", "vacuum full orders")
+		c.sql(t, "shop", "reindex table concurrently parts_low")
+		r := c.awaitComplete(t)
+		if _, err := querySQL(t, databaseOf(r, m.Reserve), "shop", "select"); err == nil {
+			t.Error("the reserve admits clients")
+		}
+		between = ferryman.RestoreTarget{Backup: c.request(t, ferryman.RequestFullBackup, ferryman.OpBackupCreate).State.Backups.Catalog.Newest().ID}
+	}}, scenario{"the reserve's host is killed", func(t *testing.T) {
+		r := c.report(t)
+		name := harness.NameOf(r, r.State.Major.Reserve)
+		c.destroy(t, name)
+		c.write(t)
+		c.revive(t, name)
+		c.awaitComplete(t)
+	}}, scenario{"switchover", func(t *testing.T) {
+		to := c.awaitSlotsSynchronized(t)
+		c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to, By: "a test"})
+		c.await(t, "a new primary", func(r ferryman.Report) bool { return harness.PrimaryHost(r) == to && serves(r, c.next) == nil })
+		c.awaitComplete(t)
+	}}, scenario{"failover", func(t *testing.T) {
+		to := c.awaitSlotsSynchronized(t)
+		lost := harness.PrimaryHost(c.report(t))
+		c.destroy(t, lost)
+		c.await(t, "a new primary", func(r ferryman.Report) bool { return harness.PrimaryHost(r) == to })
+		c.write(t)
+		c.revive(t, lost)
+		c.until(t, "the former primary follows", c.runs(c.next))
+		c.awaitComplete(t)
+	}}, scenario{"undo", func(t *testing.T) {
+		password := c.sql(t, "shop", "select rolpassword from pg_authid where rolname = 'clerk'")
+		c.awaitOldVersion(t, c.undo(t, false))
+		c.checkRows(t)
+		c.checkOrders(t, c.acknowledged(t))
+		c.expect(t, `select concat((select n from parts), (select n from whole), (select count(*) from keyless),
+			(select count(*) from loses_type), (select tgenabled from pg_trigger where tgname = 'audit'))`, "1120A")
+		c.expect(t, "select rolpassword from pg_authid where rolname = 'clerk'", password)
+	}}, scenario{"backups", func(t *testing.T) {
+		c.stop()
+		c.Writer.Stop()
+		c.release(t, c.old)
+		c.change(t)
+		c.until(t, "the desired state is met", c.runs(c.old))
+		after := c.backUp(t, "after")
+		catalog := c.request(t, ferryman.RequestVerifyBackup, ferryman.OpBackupVerify).State.Backups.Catalog
+		if catalog.Gap != "" || len(catalog.Ranges) < 3 ||
+			!slices.ContainsFunc(catalog.Backups, func(b ferryman.Backup) bool { return b.ID == between.Backup }) {
+			t.Errorf("the catalog does not have all three periods: %+v", catalog)
+		}
+		for _, step := range []struct {
+			target ferryman.RestoreTarget
+			row    string
+		}{{before, "before"}, {after, "after"}} {
+			last := c.report(t).State.LastEvent
+			c.restoreTo(t, step.target)()
+			t.Logf("%+v", c.awaitRestore(t, last))
+			c.awaitRow(t, step.row)
+			c.until(t, "the cluster has settled", c.runs(c.old))
+		}
+	}})
+}
+
+// The application can do whatever it could without a reserve, and the reserve reports what it lacks.
+func TestMajorUndoReportsLosses(t *testing.T) {
+	c := newShop(t, func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityPreferred })
+	c.sql(t, "postgres", "create database doomed")
+	c.sql(t, "doomed", "create table t (id int primary key)")
+	scenarios(t, scenario{"a late loss stops the undo", func(t *testing.T) {
+		c.upgrade(t)
+		c.awaitComplete(t)
+		_, _, release := c.holdAt(t, ferryman.OpMajorFence, func() {
+			c.ask(t, ferryman.Request{Kind: ferryman.RequestUndoMajor, By: "a test"})
+		})
+		c.sql(t, "shop", "update keyless set n = n + 1; insert into cache values (1)")
+		release()
+		r := c.awaitPhase(t, 0, ferryman.MajorReversible, ferryman.MajorUndone)
+		if err := mentions(r.State.Major.Reason, "public.keyless", "public.cache"); err != nil {
+			t.Fatal(err)
+		}
+		c.until(t, "the new version serves again", c.runs(c.next))
+		c.expect(t, "select count(*) from cache", "1")
+		c.awaitLosses(t, "without a usable key in database shop (public.keyless)")
+	}}, scenario{"the application is never refused", func(t *testing.T) {
+		for _, sql := range []string{
+			"update documents set body = '[]'",
+			"set role clerk; update loses_key set n = 1; alter table loses_key drop constraint loses_key_pkey; update loses_key set n = 2",
+			"set session_replication_role = replica; alter table loses_identity replica identity nothing; delete from loses_identity",
+			"update loses_type set n = 1; drop domain code cascade; update loses_type set n = 2",
+			`do 'begin execute ''alter table "Turns Unlogged" set un'' || ''logged''; end'`,
+			"create table parts_high partition of parts for values from (100) to (200); insert into parts values (100, 0)",
+			"create table fresh (n int); insert into fresh values (1); update fresh set n = 2",
+			"alter table orders add column note text default 'x'",
+			"refresh materialized view totals; select lo_from_bytea(0, 'x'); create role auditor",
+			"select pg_create_logical_replication_slot('capture', 'pgoutput')",
+			"create database plain", "create database copied template doomed", "drop database doomed",
+		} {
+			c.sql(t, "shop", sql)
+		}
+		c.awaitLosses(t, "public.documents, public.loses_key, public.loses_identity", "new table public.fresh",
+			"altered table public.orders", "refreshed or altered materialized view public.totals", "(large objects)",
+			"new role auditor", "new database plain", "dropped database doomed", "(capture)", "public.cache")
+	}}, scenario{"the undo needs consent", func(t *testing.T) {
+		if m := c.undo(t, false); m.In(ferryman.MajorUndone) || mentions(m.Reason, "new table public.fresh", "--accept-data-loss") != nil {
+			t.Fatalf("the upgrade is in phase %s: %s", m.Phase, m.Reason)
+		}
+	}}, scenario{"undo without the primary", func(t *testing.T) {
+		ids := c.acknowledged(t)
+		c.undo(t, false) // its check waits until the reserve has those orders
+		c.acknowledged(t)
+		r := c.until(t, "the cluster is idle", c.runs(c.next))
+		for id, m := range r.State.Members { // so that no failover can replace the primary
+			if id != r.State.Primary.Node && !r.State.Major.IsReserve(id) {
+				c.Doc.NodeSettings = map[string]ferryman.NodeSettings{m.Name: {NeverPromote: true}}
+			}
+		}
+		c.change(t)
+		lost := harness.PrimaryHost(c.until(t, "the replica cannot be promoted", c.runs(c.next)))
+		c.destroy(t, lost)
+		m := c.undo(t, true)
+		if !m.Undo.Alone {
+			t.Errorf("the undo did not do without the primary: %+v", m)
+		}
+		c.acknowledged(t)
+		c.revive(t, lost)
+		c.awaitOldVersion(t, m)
+		c.checkOrders(t, ids)
+		c.expect(t, "select count(*) from pg_attribute where attrelid = 'orders'::regclass and attname = 'note'", "0")
+	}})
+}
+
+// A reserve that can no longer follow says so, and releasing it leaves an ordinary cluster.
+func TestMajorReserveRelease(t *testing.T) {
+	c := newShop(t, func(*ferryman.Document) {})
+	c.upgrade(t)
+	c.awaitSlotsSynchronized(t)
+	c.awaitComplete(t)
+	c.expect(t, "show max_slot_wal_keep_size", "4GB")
+	c.sql(t, "shop", "alter table whole rename to renamed; update renamed set n = 1")
+	c.awaitLosses(t, `that the reserve cannot apply (logical replication target relation "public.renamed" does not exist)`)
+	harness.Eventually(t, "an operator drops a slot", func() error {
+		r := c.report(t)
+		_, err := querySQL(t, databaseOf(r, r.State.Primary.Node), "postgres", `select pg_terminate_backend(active_pid, 1000),
+			pg_drop_replication_slot(slot_name) from pg_replication_slots where database = 'postgres'`)
+		return err
+	})
+	c.awaitLosses(t, "all further changes in database postgres")
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestReleaseReserve, By: "a test"})
+	c.awaitPhase(t, 0, ferryman.MajorComplete)
+	c.until(t, "three nodes run the new version", c.runs(c.next))
+	c.checkNothingLeft(t)
+	c.checkRows(t)
+	c.checkOrders(t, c.acknowledged(t))
+	c.expect(t, "select string_agg(pubname, ' ') from pg_publication", "users")
+}
