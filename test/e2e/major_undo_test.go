@@ -67,7 +67,9 @@ func newShop(t *testing.T, configure func(*ferryman.Document)) *shop {
 		defer ticker.Stop()
 		for ctx.Err() == nil {
 			for id := range r.State.Members {
-				c.order(t, databaseOf(r, id))
+				for ctx.Err() == nil && c.order(t, databaseOf(r, id)) {
+					<-ticker.C
+				}
 			}
 			<-ticker.C
 		}
@@ -77,8 +79,8 @@ func newShop(t *testing.T, configure func(*ferryman.Document)) *shop {
 	return c
 }
 
-// order tries to place an order. Only the primary accepts it.
-func (c *shop) order(t *testing.T, address string) {
+// order tries to place an order, and reports whether the server has accepted it.
+func (c *shop) order(t *testing.T, address string) bool {
 	value, err := querySQL(t, address, "shop", "insert into orders default values returning id")
 	if err != nil && strings.Contains(err.Error(), "duplicate key") {
 		t.Errorf("an id was repeated: %v", err)
@@ -88,6 +90,7 @@ func (c *shop) order(t *testing.T, address string) {
 		defer c.mu.Unlock()
 		c.orders = append(c.orders, id)
 	}
+	return err == nil
 }
 
 // acknowledged waits for another order, and returns the ids of all so far.
@@ -219,6 +222,18 @@ func (c *shop) checkNothingLeft(t *testing.T) {
 	})
 }
 
+// fullBackup stores value in a new backup, which it returns as a target.
+func (c *shop) fullBackup(t *testing.T, value string) ferryman.RestoreTarget {
+	t.Helper()
+	c.put(t, value)
+	began := time.Now().Truncate(time.Second)
+	c.ask(t, ferryman.Request{Kind: ferryman.RequestFullBackup, By: "a test"})
+	r := c.await(t, "a new backup", func(r ferryman.Report) bool {
+		return slices.ContainsFunc(r.State.Backups.Catalog.Backups, func(b ferryman.Backup) bool { return !b.Began.Before(began) })
+	})
+	return ferryman.RestoreTarget{Backup: r.State.Backups.Catalog.Newest().ID}
+}
+
 // scenarios runs the steps in order, until one fails.
 func scenarios(t *testing.T, steps ...scenario) {
 	for _, s := range steps {
@@ -239,10 +254,10 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 	c := newShop(t, func(d *ferryman.Document) {
 		d.Database.Durability, d.Backups = ferryman.DurabilityPreferred, new(unencrypted(t))
 	})
-	c.awaitVerified(t)
+	c.awaitSuccess(t, ferryman.OpBackupVerify, 0)
 	var before, between ferryman.RestoreTarget
 	scenarios(t, scenario{"upgrade", func(t *testing.T) {
-		before = c.backUp(t, "before")
+		before = c.fullBackup(t, "before")
 		m := c.upgrade(t).State.Major
 		if err := mentions(strings.Join(m.Findings[m.Source].Losses, "; "), "(public.audit, public.keyless, public.documents)",
 			"unlogged tables in database shop (public.cache)", "(public.totals)"); err != nil {
@@ -256,7 +271,7 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 		if _, err := querySQL(t, databaseOf(r, m.Reserve), "shop", "select"); err == nil {
 			t.Error("the reserve admits clients")
 		}
-		between = ferryman.RestoreTarget{Backup: c.request(t, ferryman.RequestFullBackup, ferryman.OpBackupCreate).State.Backups.Catalog.Newest().ID}
+		between = c.fullBackup(t, "between")
 	}}, scenario{"the reserve's host is killed", func(t *testing.T) {
 		r := c.report(t)
 		name := harness.NameOf(r, r.State.Major.Reserve)
@@ -292,8 +307,8 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 		c.release(t, c.old)
 		c.change(t)
 		c.until(t, "the desired state is met", c.runs(c.old))
-		after := c.backUp(t, "after")
-		catalog := c.request(t, ferryman.RequestVerifyBackup, ferryman.OpBackupVerify).State.Backups.Catalog
+		after := c.fullBackup(t, "after")
+		catalog := c.report(t).State.Backups.Catalog
 		if catalog.Gap != "" || len(catalog.Ranges) < 3 ||
 			!slices.ContainsFunc(catalog.Backups, func(b ferryman.Backup) bool { return b.ID == between.Backup }) {
 			t.Errorf("the catalog does not have all three periods: %+v", catalog)

@@ -1,0 +1,45 @@
+package replslot
+
+import (
+	"testing"
+
+	"ferryman/dbhooks/postgres/internal/wal"
+)
+
+func TestReserveSlotsAreNotTheUsers(t *testing.T) {
+	all := []Slot{{Name: ReserveName("shop"), Type: "logical"}}
+	if !all[0].IsReserve() || OwnName.MatchString(all[0].Name) || ReserveName("Shop") == all[0].Name {
+		t.Fatalf("%s is not a distinct name", all[0].Name)
+	}
+	if LiftLimitForUserSlots(all) != nil || LocalOnlyWarnings(all, 16) != nil || StrandedWarnings(all, nil) != nil {
+		t.Error("the reserve's slot lifts the limit, or causes a warning")
+	}
+}
+
+func TestReserveDropReason(t *testing.T) {
+	const far = wal.LSN(2 * MaxRetainedWAL)
+	for _, c := range []struct {
+		name      string
+		unbounded bool
+		end       wal.LSN
+		want      bool
+	}{
+		{"a current slot", true, 2, false},
+		{"PostgreSQL enforces the limit", false, far, false},
+		{"the limit is lifted", true, far, true},
+	} {
+		s := Slot{Name: ReserveName("shop"), Type: "logical", Active: true, Feedback: true, Restart: 1, Unbounded: c.unbounded}
+		if got := s.ReserveDropReason(c.end, nil); (got != "") != c.want {
+			t.Errorf("%s: got %q", c.name, got)
+		}
+		if s.Name = "capture"; s.ReserveDropReason(c.end, nil) != "" {
+			t.Errorf("%s: a user's slot would be dropped", c.name)
+		}
+	}
+}
+
+func TestSynchronizationOutlastsTheLastFailoverSlot(t *testing.T) {
+	if SyncSettings([]Slot{{Synced: true}}, nil) == nil || SyncSettings([]Slot{{}}, nil) != nil {
+		t.Error("a standby must synchronize for exactly as long as it has a copy to drop")
+	}
+}
