@@ -179,6 +179,9 @@ func (j *job) reset(ctx context.Context) error {
 	if err == nil {
 		j.result.SetAside, err = j.setAside(ctx)
 	}
+	if err == nil { // an older version would reject the settings for slot synchronization
+		err = fsutil.Generate(filepath.Join(j.cfg.Dir, conf.SlotSettingsName), nil)
+	}
 	if err != nil {
 		return err
 	}

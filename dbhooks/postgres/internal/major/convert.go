@@ -122,7 +122,7 @@ func (j *job) revert(ctx context.Context) error {
 		}
 	}
 	// Leftovers take space, but must not keep the server down.
-	if err := j.discardConversion(ctx); err != nil {
+	if err := errors.Join(j.discardConversion(ctx), j.reserve.Forget()); err != nil {
 		report.Note(ctx, "could not remove the files of the major upgrade: %v", err)
 	}
 	return j.enter(datadir.UpgradeNone)

@@ -17,8 +17,8 @@ import (
 const (
 	// compareEvery is the shortest interval between comparisons. A large schema makes it longer, so
 	// that they take at most 1/idleRatio of the time.
-	compareEvery, longestInterval = 5 * time.Second, 5 * time.Minute
-	idleRatio                     = 30
+	compareEvery, longestInterval = 5 * time.Second, time.Minute
+	idleRatio                     = 10
 	// compareLimit bounds one comparison.
 	compareLimit = 5 * time.Minute
 	// How long the reserve may take to catch up in a routine comparison, and how long it may make no
