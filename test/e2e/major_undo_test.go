@@ -17,8 +17,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// shopSchema has a table of each kind that logical replication treats differently.
-const shopSchema = `create table orders (id bigint generated always as identity primary key, paid bool not null default false,
+// undoSchema has a table of each kind that logical replication treats differently.
+const undoSchema = `create table orders (id bigint generated always as identity primary key, paid bool not null default false,
 		twice bigint generated always as (id * 2) stored);
 	create table audit (id bigint);
 	create function audit() returns trigger language plpgsql as
@@ -58,7 +58,7 @@ func newShop(t *testing.T, configure func(*ferryman.Document)) *shop {
 		configure(d)
 	})}
 	c.sql(t, "postgres", "create database shop")
-	c.sql(t, "shop", shopSchema)
+	c.sql(t, "shop", undoSchema)
 	r := c.report(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	var client sync.WaitGroup

@@ -180,7 +180,7 @@ func (j *job) reset(ctx context.Context) error {
 		j.result.SetAside, err = j.setAside(ctx)
 	}
 	if err == nil { // an older version would reject the settings for slot synchronization
-		err = fsutil.Generate(filepath.Join(j.cfg.Dir, conf.SlotSettingsName), nil)
+		err = fsutil.EnsureFile(filepath.Join(j.cfg.Dir, conf.SlotSettingsName), nil)
 	}
 	if err != nil {
 		return err
