@@ -40,7 +40,7 @@ func needsMajor(c *facts.Cluster, r facts.Rollout) bool {
 }
 
 // followsMajor reports whether a part is the one of a committed upgrade or of its undo, or asks for
-// the version that the upgrade has left. Such a part must not update any node.
+// a lower major version since. Such a part must not update any node.
 func followsMajor(c *facts.Cluster, r facts.Rollout) bool {
 	switch m := c.State.Major; {
 	case m == nil || m.Committed.IsZero() || r.Part != ferryman.PartDatabase:
@@ -48,8 +48,7 @@ func followsMajor(c *facts.Cluster, r facts.Rollout) bool {
 	case m.In(ferryman.MajorUndone):
 		return r.Status == ferryman.PartReverting && r.Requested.Equal(m.Since)
 	}
-	lowers := r.From.Major() == c.State.Major.To.Major() && r.To.Major() == c.State.Major.From.Major() &&
-		!c.State.AwaitsMajorUpgrade(r.PartProgress)
+	lowers := r.To.Major() > 0 && r.To.Major() < r.From.Major() && !c.State.AwaitsMajorUpgrade(r.PartProgress)
 	return r.Status == ferryman.PartOpen && (c.State.Converted(r.PartProgress) || lowers)
 }
 
@@ -66,7 +65,7 @@ func finishMajorPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		p.wait("major-undo", c.State.Primary.Node, "the rollback will be complete when the reserve has become the primary")
 	case r.Status == ferryman.PartReverting:
 		movePart(p, r, ferryman.PartReverted, r.Reason)
-	case !c.State.Converted(r.PartProgress) && m.Reserve != "":
+	case m.Reserve != "" && r.To.Major() == m.From.Major():
 		p.wait("major-undo", "", "version %s cannot read the converted data; return to it with `ferryman rollout undo "+
 			"--major`, or publish a desired state with version %s", r.To.Target.Version, r.From.Target.Version)
 	case !c.State.Converted(r.PartProgress):

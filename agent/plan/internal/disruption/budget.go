@@ -136,6 +136,11 @@ func (b *Budget) Admit(node ferryman.NodeID, slot string, purpose Purpose) upgra
 func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, taken map[ferryman.NodeID]bool) {
 	c := b.c
 	nodes, taken = slices.Clone(c.Rollout(ferryman.PartDatabase).Nodes()), map[ferryman.NodeID]bool{}
+	for _, o := range c.Serving { // a rollout leaves them alone, but they are unavailable
+		if c.State.Major.Holds(o.ID()) {
+			nodes = append(nodes, o)
+		}
+	}
 	if purpose == Repair { // it may rely on a node that is leaving
 		nodes = slices.Clone(c.Nodes)
 	}
