@@ -255,7 +255,7 @@ func (w *world) activate(n *simNode, st ferryman.Step) (fail string) {
 	}
 	d.initialised, d.log, d.history, d.past = true, slices.Clone(c.data.log), c.data.history, c.data.past
 	d.diverged, d.lost, d.torn, d.positionUnknown, d.crashed, d.began, d.named = false, false, false, false, false, "", false
-	d.epoch = max(d.epoch, st.Args.Epoch)
+	d.epoch, d.major = max(d.epoch, st.Args.Epoch), majorOf(d.selected.Version) // backups have no version here
 	if d.fenced < st.Args.Epoch {
 		d.fenced = 0
 	}
@@ -321,7 +321,11 @@ func (w *world) checkBackups() {
 	without.Backups, without.SecondBackups = nil, nil
 	without.Ledger = slices.DeleteFunc(slices.Clone(without.Ledger), running)
 	got, want := urgent(plan.Next(w.state, w.view, w.now)), urgent(plan.Next(without, w.view, w.now))
-	if !reflect.DeepEqual(got, want) {
+	preparesMajor := slices.ContainsFunc(want, func(action any) bool { // which does wait for a backup
+		move, _ := action.(ferryman.Transition)
+		return move.Phase == ferryman.MajorPreparing
+	})
+	if !reflect.DeepEqual(got, want) && !preparesMajor {
 		w.violated("backups", "a backup changes the plan from %+v to %+v", want, got)
 	}
 	if w.state.Failover != nil || w.state.Switchover != nil {

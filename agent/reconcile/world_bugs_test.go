@@ -60,6 +60,10 @@ const (
 	excludesEarly          bug = "a member leaves the synchronous set while the primary still counts it"
 	ignoresDelay           bug = "a rollout waits for delayed replay"
 
+	haltsAnywhere   bug = "a replica is converted although it has not reached the final checkpoint"
+	importsAnything bug = "an undo does not check that the reserve has the last writes"
+	restartsLinked  bug = "the planner does not know that a major upgrade holds the databases"
+
 	anyOrder   bug = "tiers are updated in any order"
 	wholeGroup bug = "a group loses all of its members"
 	eachZone   bug = "a node is stopped while another zone is degraded"
@@ -139,6 +143,9 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 				s.Instance.History, s.Instance.Position = "", 0
 			}
 		})
+	case w.plant == restartsLinked && s.Major.In(ferryman.MajorFinishing):
+		forgetful := *s.Major
+		forgetful.Fenced, s.Major, w.state.Major = time.Time{}, &forgetful, &forgetful // nor does Apply
 	case w.plant == anyOrder:
 		v = changedService(v, func(s *ferryman.ServiceStatus) { s.Traits.Tiers = nil })
 	case w.plant == wholeGroup:

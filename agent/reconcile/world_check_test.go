@@ -31,6 +31,9 @@ func (w *world) check() {
 	for _, n := range w.nodes {
 		if n.alive && n.db.running && n.db.writable {
 			writable = append(writable, n.name)
+			if w.hasMajors && n.db.major != w.clusterMajor() {
+				w.violated("major", "%s accepts writes with data of version %d", n.name, n.db.major)
+			}
 			if lost := missing(w.acked, n.db.log); len(lost) > 0 {
 				w.violated("I2", "write %d was acknowledged and is not on the primary %s", lost[0], n.name)
 			}
@@ -100,7 +103,7 @@ func (w *world) endFaults() {
 		}
 	}
 	if w.bad[w.doc.Database.Version] != "" {
-		w.doc.Database.Version = "2"
+		w.doc.Database.Version = w.version("2")
 		w.publish()
 	}
 	if v := w.doc.Agent.Version; v == agentNeverStarts || v == agentCrashesLater {
@@ -152,7 +155,8 @@ func (w *world) unsettled() string {
 	if s.Switchover != nil {
 		return "a switchover is open"
 	}
-	if why := cmp.Or(w.failoverUnsettled(), w.agentsUnsettled(), w.pendingRequest(), w.backupsUnsettled()); why != "" {
+	if why := cmp.Or(w.failoverUnsettled(), w.agentsUnsettled(), w.pendingRequest(), w.backupsUnsettled(),
+		w.majorUnsettled()); why != "" {
 		return why
 	}
 	if len(s.Members) != w.doc.Nodes {

@@ -94,6 +94,9 @@ func (w *world) preflight(n *simNode, st ferryman.Step) ferryman.Result {
 	if !n.db.initialised && st.Args.Epoch > 0 { // a rollout's preflight does not check for a promotion
 		r.Blockers = append(r.Blockers, "there are no data here")
 	}
+	if v := st.Args.Version; v != "" && st.Args.Epoch == 0 && n.db.initialised && majorOf(v) != n.db.major {
+		r.Blockers = append(r.Blockers, "the data are of another major version")
+	}
 	r.PrimaryFirst = w.inPlace && n.db.writable && !st.Args.Alone
 	if n.db.positionUnknown {
 		return ferryman.Result{Blockers: []string{"the position cannot be read"}}

@@ -29,6 +29,7 @@ type healthState struct {
 	refusesLogin time.Time // when logins succeed again
 	began        string    // the history that it last wrote as the primary
 	syncOf       []string
+	syncCount    int // counts only with preferred durability
 	upkeep       []ferryman.Upkeep
 	standby      bool // it is configured to replicate from the other site
 	cascades     bool // it replicates from a replica

@@ -58,7 +58,7 @@ var (
 	withRoles    = onlyIf(func(w *world) bool { return w.kind == kindRoles })
 	withControls = onlyIf(func(w *world) bool { return w.controls })
 	withBackups  = onlyIf(func(w *world) bool { return w.archivist != nil })
-	withStandby  = onlyIf(func(w *world) bool { return w.controls && w.kind == kindStops && w.archivist == nil })
+	withStandby  = onlyIf(func(w *world) bool { return w.controls && w.kind == kindStops && w.archivist == nil && !w.hasMajors })
 )
 
 // Stored regressions refer to these names.
@@ -127,7 +127,7 @@ func versionChanges(rate int, versions ...string) (types []incidentType) {
 	for _, version := range versions {
 		types = append(types, onCluster("publish-version-"+version, rate, everywhere, func(w *world) {
 			w.counts["documents"]++
-			w.doc.Database.Version = version
+			w.doc.Database.Version = w.version(version)
 			w.publish()
 		}))
 	}
@@ -146,7 +146,7 @@ func requests(rate int, scale func(*world) int, hasNode bool, kinds ...ferryman.
 				r.Second = w.picksSecond()
 			}
 			if kind == ferryman.RequestLift {
-				r.Release = "demodb/3"
+				r.Release = "demodb/" + w.version("3")
 			}
 			w.request(r)
 		}})
@@ -156,7 +156,7 @@ func requests(rate int, scale func(*world) int, hasNode bool, kinds ...ferryman.
 
 // drawIncidents chooses the incidents of the current turn.
 func (w *world) drawIncidents() {
-	for _, t := range incidentTypes {
+	for _, t := range w.possibleIncidents() {
 		if w.rng.IntN(100*10_000) >= t.rate*t.scale(w) {
 			continue
 		}
@@ -193,8 +193,10 @@ func (w *world) injectIncidents() {
 
 // findIncidentType returns nil for an unknown name.
 func findIncidentType(name string) *incidentType {
-	if i := slices.IndexFunc(incidentTypes, func(t incidentType) bool { return t.name == name }); i >= 0 {
-		return &incidentTypes[i]
+	for _, types := range [][]incidentType{incidentTypes, majorIncidentTypes} {
+		if i := slices.IndexFunc(types, func(t incidentType) bool { return t.name == name }); i >= 0 {
+			return &types[i]
+		}
 	}
 	return nil
 }

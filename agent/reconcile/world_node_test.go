@@ -72,8 +72,11 @@ type database struct {
 	ending                bool           // a fence is shutting it down
 	positionUnknown       bool           // it is down, and its position cannot be read
 	crashed               bool           // it has crashed since its last start
+	major                 int            // the major version of its data, in a world that has any
+	shuttingDown          bool           // the fence of a major upgrade is waiting for its exit
 	storage
 	healthState
+	conversion
 }
 
 func (n *simNode) address() string { return n.name + ":5000" }
@@ -220,6 +223,12 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 		res, fail = w.backupEffect(n, st)
 		return res, fail, false
 	}
+	if st.Args.Major != nil {
+		return w.majorEffect(n, st)
+	}
+	if fail = w.refuseForMajor(n, st); fail != "" {
+		return res, fail, false
+	}
 	if w.kind == kindRoles && st.Service != "" {
 		return w.effectOnRole(n, st)
 	}
@@ -241,7 +250,7 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 		return w.fenceStops(n, st)
 	}
 	if st.Args.Sync != nil && st.Op != ferryman.OpPreflight {
-		d.syncOf = st.Args.Sync.Of
+		d.syncOf, d.syncCount = st.Args.Sync.Of, st.Args.Sync.Replicas
 	}
 	switch st.Op {
 	case ferryman.OpUpkeep, ferryman.OpUpkeepStop:
@@ -267,7 +276,7 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 		if w.bad[d.selected.Version] == "start" {
 			return res, "the process ended at once", false
 		}
-		d.positionUnknown = false
+		d.positionUnknown, d.shuttingDown = false, false
 		d.running, d.stopped, d.launched, d.launchedOnce, d.role = true, false, d.selected, true, ferryman.RoleReplica
 		d.start++
 		d.begun = true
@@ -286,7 +295,7 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 		if d.initialised && (d.history != "h0" || len(d.log) > 0) {
 			return res, "there are data", false
 		}
-		d.initialised, d.history = true, "h0"
+		d.initialised, d.history, d.major = true, "h0", majorOf(d.selected.Version)
 	case ferryman.OpPromote:
 		if st.Args.Epoch < d.epoch || d.fenced >= st.Args.Epoch || st.Args.Epoch == d.epoch && d.held != st.Args.Epoch && d.named {
 			return res, fmt.Sprintf("epoch refused: %d, heard %d, fenced at %d", st.Args.Epoch, d.epoch, d.fenced), false
@@ -316,6 +325,7 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 				res.SetAside = "aside"
 			}
 			d.log, d.initialised, d.diverged, d.history, d.past = slices.Clone(src.db.log), true, false, src.db.history, src.db.past
+			d.major, d.conversion = src.db.major, conversion{}
 			d.role, d.following, d.streaming = ferryman.RoleReplica, "", false // a clone also ends replication
 			n.save()
 		}
@@ -375,6 +385,9 @@ func (w *world) stream(n *simNode) {
 	}
 	src := w.byAddress(d.following)
 	if src == nil || !src.alive || !w.linked(n, src) || !src.db.running || src.db.hung || src.db.following != "" && !d.cascades || !src.db.initialised || w.loading(src) {
+		return
+	}
+	if d.major != src.db.major || src.db.stage == filesOfReserve {
 		return
 	}
 	if !prefix(d.log, src.db.log) {

@@ -48,6 +48,8 @@ func (w *world) answerWaits() {
 	w.answerFailoverWait()
 	for _, x := range w.decision.Waits {
 		switch {
+		case w.hasMajors && w.answerMajorWait(x):
+			return
 		case x.Code == "paused":
 			w.request(ferryman.Request{Kind: ferryman.RequestResume})
 		case x.Code == "frozen":

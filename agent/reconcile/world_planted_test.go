@@ -60,6 +60,9 @@ var plantedBugs = []plantedBug{
 	{restartsWritable, "I1", kindStops, nil, nil},
 	{freeFence, "I3", kindStops, isManual, (*world).switchOverDuringUpdate},
 	{ignoresStoppedPosition, "I2", kindStops, losesUnsavedWrites, (*world).revertPrimaryBesideStopped},
+	{haltsAnywhere, "major", kindStops, hasThreeNodesAndMajors, (*world).convertBesideDisconnected},
+	{importsAnything, "I2", kindStops, hasThreeNodesAndMajors, (*world).undoBesideDisconnected},
+	{restartsLinked, "major", kindStops, hasThreeNodesAndMajors, func(w *world) { w.upgradeMajor(ferryman.MajorReversible) }},
 	{anyOrder, "tiers", kindGroups, nil, nil},
 	{wholeGroup, "groups", kindGroups, nil, nil},
 	{eachZone, "zones", kindGroups, func(w *world) bool { return w.doc.Rollout.MaxUnavailable > 1 }, nil},
@@ -81,7 +84,11 @@ func TestWorldFindsPlantedBugs(t *testing.T) {
 			t.Parallel()
 			const limit = 100
 			others := map[string]int{}
-			for seed, tried := uint64(b.kind)*kinds+1, 0; tried < limit; seed++ {
+			first := uint64(b.kind)*kinds + 1
+			if slices.Contains(majorBugs, b.plant) {
+				first = majorSeed(1)
+			}
+			for seed, tried := first, 0; tried < limit; seed++ {
 				if w := newWorld(seed); w.format != state.Format || b.suits != nil && !b.suits(w) {
 					continue
 				}

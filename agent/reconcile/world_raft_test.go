@@ -277,5 +277,6 @@ func (w *world) status(n *simNode) ferryman.NodeStatus {
 	w.showHealth(n, &st.Services[0])
 	n.showUpkeep(&st.Services[0])
 	w.showBackups(n, &st)
+	w.showMajor(n, &st.Services[0])
 	return st
 }

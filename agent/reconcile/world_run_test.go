@@ -22,7 +22,7 @@ var (
 	worldFrom  = flag.Int("world.from", 0, "how many seeds to skip first")
 	worldDump  = flag.String("world.dump", "", "write the replayed seed's final state and view to this file")
 
-	worldKind   = flag.String("world.kind", "all", "the kind of database: replicas, stops, groups, roles, or all for a share of each")
+	worldKind   = flag.String("world.kind", "all", "the kind of database: replicas, stops, major (stops with major upgrades), groups, roles, or all for a share of each")
 	worldIgnore = flag.String("world.ignore", "", "comma-separated invariants to ignore, such as I3,zones, to reveal later violations")
 )
 
@@ -43,10 +43,14 @@ func kindOf(seed uint64) kind { return kind(seed / kinds) }
 
 // seedOf returns the ith seed of the kind that -world.kind selects. With "all", every tenth world
 // fences by shutdown, every tenth has groups, and every twentieth has roles. Every eleventh world
-// with a primary has backups and operator requests.
+// with a primary has backups and operator requests, and every twentieth has major upgrades.
 func seedOf(i int) uint64 {
 	k := kindReplicas
 	switch {
+	case *worldKind == "major":
+		return majorSeed(i)
+	case *worldKind == "all" && i%20 == 7 && i < firstWithRequests:
+		return majorSeed(i / 20)
 	case *worldKind == "stops" || *worldKind == "all" && i%10 == 3:
 		k = kindStops
 	case *worldKind == "groups" || *worldKind == "all" && i%10 == 8:
@@ -88,13 +92,15 @@ func toTry() []string {
 	switch *worldKind {
 	case "stops":
 		return slices.Concat(triedByAll, triedWithPrimary, triedWithStops)
+	case "major":
+		return slices.Concat(triedByAll, triedWithMajors, []string{"undos without the primary"})
 	case "groups":
 		return slices.Concat(triedByAll, triedWithGroups)
 	case "roles":
 		return slices.Concat(triedByAll, triedWithGroups, triedWithRoles)
 	case "all":
 		return slices.Concat(triedByAll, triedWithPrimary, triedWithMemory, triedWithStops, triedWithBackups,
-			triedWithGroups, triedWithRoles)
+			triedWithGroups, triedWithRoles, []string{"major upgrades from undoing to undone"})
 	}
 	return slices.Concat(triedByAll, triedWithPrimary, triedWithMemory)
 }
@@ -123,11 +129,10 @@ func catchViolation(run func()) (err error) {
 // runRandomly injects random faults, and then waits for the cluster to converge.
 func (w *world) runRandomly() {
 	// Some seeds have releases that do not work.
-	switch w.rng.IntN(3) {
-	case 0:
-		w.bad["3"] = "start"
-	case 1:
-		w.bad["3"] = "crash"
+	if defect := []string{"start", "crash", ""}[w.rng.IntN(3)]; defect != "" {
+		for _, version := range w.inEachMajor("3") {
+			w.bad[version] = defect
+		}
 	}
 	pace, longest := rand.New(rand.NewPCG(w.seed, 4)), 1500
 	if w.auto {

@@ -23,7 +23,7 @@ type settingsModel struct {
 func (w *world) chooseSettings(seed uint64) {
 	w.dice, w.format = rand.New(rand.NewPCG(seed, 15)), state.Format
 	w.ruledOutAt = map[uint64][]ferryman.NodeID{}
-	if w.dice.IntN(4) == 0 {
+	if w.dice.IntN(4) == 0 && !w.hasMajors {
 		w.format = 1 + w.dice.Uint32N(3) // a constant, so that regressions keep their worlds
 		w.upgradeAt = begin.Add(w.roll(4 * time.Minute))
 	}
@@ -106,7 +106,8 @@ func (w *world) recordRuledOut(before ferryman.State) {
 func (w *world) checkSettings(before ferryman.State) {
 	s := w.state
 	moved := before.Primary.Epoch > 0 && s.Primary.Node != before.Primary.Node
-	if moved && before.Unmanaged == nil && !before.Settings(s.Primary.Node).Promotable() {
+	undoes := before.Major.In(ferryman.MajorUndoing, ferryman.MajorUndone) && s.Major.Phase != before.Major.Phase
+	if moved && !undoes && before.Unmanaged == nil && !before.Settings(s.Primary.Node).Promotable() {
 		w.violated("settings", "%s is never promoted, and became the primary", s.Primary.Node)
 	}
 	if len(s.Asynchronous) > len(before.Asynchronous) {

@@ -70,6 +70,7 @@ type world struct {
 	settingsModel
 	operatorState
 	backupModel
+	majorModel
 	endsAt []timer
 }
 
@@ -81,6 +82,7 @@ func newWorld(seed uint64) *world {
 		decidedAt: map[uint64]time.Time{}}
 	w.rng, w.chaos, w.halts = rand.New(w.pcg), rand.New(rand.NewPCG(seed, 3)), map[ferryman.Part]int{}
 	w.kind, w.results = kindOf(seed), seed%8 != 1
+	w.hasMajors = seedHasMajors(seed)
 	w.inPlace = w.kind == kindStops && seed%7 == 0
 	w.opTime = []time.Duration{50 * time.Millisecond, time.Second, 4 * time.Second}[w.rng.IntN(3)]
 	w.minimal = w.rng.IntN(4) == 0
@@ -114,6 +116,7 @@ func newWorld(seed uint64) *world {
 		}
 	}
 	w.chooseBackups(seed)
+	w.chooseMajors()
 	w.publish()
 	return w
 }
@@ -182,6 +185,7 @@ func (w *world) commit(c state.Command) bool {
 	w.noteBackups(before)
 	w.noteTopology(before)
 	w.noteStandby(before)
+	w.noteMajor(before)
 	w.checkPause(before)
 	w.checkUpkeep(before)
 	for _, e := range events {
@@ -216,8 +220,10 @@ func (w *world) publish() {
 	}
 	w.doc.Generation = uint64(w.docs)
 	w.doc.Releases = map[string]ferryman.Release{}
-	for _, v := range []string{"1", "2", "3", "4"} {
-		w.doc.Releases["demodb/"+v] = ferryman.Release{Archive: &ferryman.Archive{URL: "file:///" + v, SHA256: "sum" + v, Size: 1}}
+	for _, minor := range []string{"1", "2", "3", "4"} {
+		for _, v := range w.inEachMajor(minor) {
+			w.doc.Releases["demodb/"+v] = ferryman.Release{Archive: &ferryman.Archive{URL: "file:///" + v, SHA256: "sum" + v, Size: 1}}
+		}
 	}
 	for _, v := range []string{"2", "3", "4", "5"} {
 		w.doc.Releases[ferryman.ReleaseKey(ferryman.AgentEngine, v)] = agentRelease(v)
@@ -431,6 +437,7 @@ func (w *world) turn(step time.Duration) {
 	}
 	w.runTimers()
 	w.runDisks()
+	w.runReserve()
 	w.write()
 	if w.faults {
 		w.enableBackups()

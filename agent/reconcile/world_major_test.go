@@ -1,0 +1,505 @@
+package reconcile_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+)
+
+// withMajor is added to a seed of kindStops from firstWithRequests or firstWithBackups on. The
+// versions of that world have major numbers. Try them with -world.kind major.
+const withMajor = kinds / 8
+
+var majors = []int{15, 17, 18}
+
+// majorModel is the state of a world with major upgrades.
+type majorModel struct {
+	hasMajors   bool
+	line        int  // the major version of the desired state
+	preferred   bool // durability is preferred
+	unpublished bool // the new version has a change that its reserve cannot receive
+	undoesOnce  bool // once faults have ended, the operator undoes an upgrade before releasing one
+}
+
+// fileStage is how far a database's files have come in a major upgrade.
+type fileStage int
+
+const (
+	filesUntouched fileStage = iota
+	filesPrepared
+	filesHalted
+	filesLinked
+	filesOfReserve
+)
+
+// conversion is what a major upgrade keeps beside a database.
+type conversion struct {
+	stage     fileStage
+	converted string // the history of the converted files, which a primary also serves
+	exported  int    // the number of writes of a primary that is fenced for an undo
+}
+
+func (d *database) isHeld() bool { return d.stage == filesHalted || d.stage == filesLinked }
+
+func majorOf(version string) int {
+	return ferryman.Goal{Target: ferryman.Target{Version: version}}.Major()
+}
+
+// clusterMajor returns the major version that the cluster has decided on.
+func (w *world) clusterMajor() int { return w.state.Complete[ferryman.PartDatabase].Major() }
+
+// version returns the name of a minor version of the desired major version.
+func (w *world) version(minor string) string {
+	if !w.hasMajors {
+		return minor
+	}
+	return fmt.Sprintf("%d.%s", w.line, minor)
+}
+
+// inEachMajor returns the names that a minor version has in this world.
+func (w *world) inEachMajor(minor string) (names []string) {
+	if !w.hasMajors {
+		return []string{minor}
+	}
+	for _, major := range majors {
+		names = append(names, fmt.Sprintf("%d.%s", major, minor))
+	}
+	return names
+}
+
+func seedHasMajors(seed uint64) bool {
+	return kindOf(seed) == kindStops && seed%kinds >= firstWithRequests && seed%(2*withMajor) >= withMajor
+}
+
+// chooseMajors must be called before the first desired state is published.
+func (w *world) chooseMajors() {
+	if !w.hasMajors {
+		return
+	}
+	dice := rand.New(rand.NewPCG(w.seed, 37))
+	w.line, w.undoesOnce, w.faultyTurns = majors[0], dice.IntN(2) == 0, 2*w.faultyTurns
+	w.doc.Database.Version, w.doc.Nodes = w.version("1"), []int{1, 2, 3, 3, 3, 4, 5}[dice.IntN(7)]
+	w.doc.Rollout.MajorUpgrade = ferryman.MajorPolicy{Approve: majors[1] * dice.IntN(2), NoReserve: dice.IntN(4) == 0}
+	// The simulated client of an automatic world relies on the count of synchronous replicas.
+	if w.preferred = w.sync == 0 && !w.auto && dice.IntN(2) == 0; w.preferred {
+		w.doc.Database.Durability = ferryman.DurabilityPreferred
+	}
+}
+
+var majorIncidentTypes = slices.Concat([]incidentType{
+	onCluster("publish-next-major", 500, everywhere, (*world).publishNextMajor),
+	onCluster("publish-first-major", 10, everywhere, func(w *world) { w.publishMajor(majors[0], "1") }),
+	onCluster("approve-major", 2000, everywhere, func(w *world) {
+		if w.state.Major.In(ferryman.MajorRehearsed, ferryman.MajorFailed) {
+			w.request(ferryman.Request{Kind: ferryman.RequestContinue})
+		}
+	}),
+	onCluster("undo-major-with-loss", 100, everywhere, func(w *world) {
+		w.request(ferryman.Request{Kind: ferryman.RequestUndoMajor, AcceptLoss: true})
+	}),
+	onCluster("change-unpublished", 50, everywhere, func(w *world) {
+		m := w.state.Major
+		w.unpublished = w.unpublished || m.In(ferryman.MajorReversible) && w.primary().db.writable
+	}),
+	onNode("interrupt-major", 300, everywhere, (*world).interruptMajor),
+},
+	requests(300, everywhere, false, ferryman.RequestUndoMajor),
+	requests(60, everywhere, false, ferryman.RequestReleaseReserve),
+)
+
+// isCritical reports whether a major upgrade or its undo is stopping, converting or starting nodes.
+func (w *world) isCritical() bool {
+	m := w.state.Major
+	return m.In(ferryman.MajorPreparing, ferryman.MajorChecking) || m.BlocksWrites() || m.Holds(w.state.Primary.Node)
+}
+
+// possibleIncidents returns the types from which the current turn draws. A major upgrade needs a
+// healthy cluster to begin, so its world is calmer at other times.
+func (w *world) possibleIncidents() []incidentType {
+	switch {
+	case !w.hasMajors:
+		return incidentTypes
+	case w.isCritical() && w.rng.IntN(2) == 0 || w.rng.IntN(6) == 0:
+		return slices.Concat(incidentTypes, majorIncidentTypes)
+	}
+	return majorIncidentTypes
+}
+
+func (w *world) publishMajor(major int, minor string) {
+	w.line = major
+	w.doc.Database.Version = w.version(minor)
+	w.publish()
+}
+
+func (w *world) publishNextMajor() {
+	next := slices.Index(majors, w.clusterMajor()) + 1
+	pending := w.line > w.clusterMajor() && w.state.Rollout.Open() && !w.state.Major.In(ferryman.MajorUndone)
+	if next > 0 && next < len(majors) && !pending && (!w.state.Major.Open() || w.rng.IntN(10) == 0) {
+		w.publishMajor(majors[next], []string{"1", "2", "4", "1", "2", "4", "3"}[w.rng.IntN(7)])
+	}
+}
+
+// interruptMajor makes n, the primary, the reserve or the leader fail at a critical time.
+func (w *world) interruptMajor(n *simNode) {
+	if !w.isCritical() {
+		return
+	}
+	n = []*simNode{n, w.primary(), w.byID(w.state.Major.Reserve), w.leader}[w.rng.IntN(4)]
+	if n != nil && !n.gone && n.alive {
+		w.counts["faults while "+string(w.state.Major.Phase)]++
+		faults := []func(*simNode){w.crashAgent, w.rebootHost, w.destroyHost, w.crashDatabase}
+		faults[w.rng.IntN(len(faults))](n)
+	}
+}
+
+// showMajor adds the trait, and hides what the engine does not report of a database that an upgrade
+// is in charge of.
+func (w *world) showMajor(n *simNode, s *ferryman.ServiceStatus) {
+	d, in := &n.db, &s.Instance
+	if s.Traits.MajorUpgrades = w.hasMajors; w.preferred {
+		s.Traits.Ops, in.SyncOf, in.SyncReplicas = append(slices.Clip(s.Traits.Ops), ferryman.OpSync), d.syncOf, d.syncCount
+	}
+	if d.stage < filesHalted {
+		return
+	}
+	*in = ferryman.Instance{Initialised: true, Running: in.Running, Healthy: in.Running, Fenced: in.Fenced, Epoch: in.Epoch}
+	if d.stage == filesOfReserve {
+		in.Reserve = &ferryman.ReserveStatus{Checked: w.now, Losses: w.reserveLosses(n)}
+	}
+}
+
+func (w *world) reserveLosses(n *simNode) (losses []string) {
+	if w.unpublished {
+		losses = append(losses, "a large object")
+	}
+	if p := w.primary(); p != n && p.db.initialised && !prefix(n.db.log, p.db.log) {
+		losses = append(losses, "the reserve has changes that a failover has discarded")
+	}
+	return losses
+}
+
+// feedReserve replicates from p to the reserve n, and reports whether they are connected.
+func (w *world) feedReserve(n, p *simNode) bool {
+	answers := func(n *simNode) bool { return n.alive && !n.cut && n.db.running && !n.db.hung && !w.loading(n) }
+	connected := n.db.stage == filesOfReserve && answers(n) && answers(p) && w.linked(n, p) &&
+		p.db.major > n.db.major && p.db.role == ferryman.RolePrimary
+	if connected && prefix(n.db.log, p.db.log) {
+		n.db.log = slices.Clip(p.db.log)
+	}
+	return connected
+}
+
+// runReserve lets the reserve catch up now and then.
+func (w *world) runReserve() {
+	if m := w.state.Major; m != nil && m.IsReserve(m.Reserve) && w.rng.IntN(3) == 0 {
+		w.feedReserve(w.byID(m.Reserve), w.primary())
+	}
+}
+
+// majorNeeds lists the stages that allow an operation, if not all do.
+var majorNeeds = map[ferryman.Op][]fileStage{
+	ferryman.OpMajorPrepare:  {filesUntouched, filesPrepared},
+	ferryman.OpMajorHalt:     {filesPrepared, filesHalted},
+	ferryman.OpMajorConvert:  {filesHalted},
+	ferryman.OpMajorRelink:   {filesHalted, filesLinked},
+	ferryman.OpMajorRevert:   {filesUntouched, filesPrepared, filesHalted, filesLinked},
+	ferryman.OpMajorClean:    {filesUntouched},
+	ferryman.OpReserveFollow: {filesHalted, filesOfReserve},
+	ferryman.OpReserveCheck:  {filesOfReserve},
+	ferryman.OpReserveExport: {filesHalted},
+	ferryman.OpReserveImport: {filesOfReserve},
+}
+
+// majorEffect runs a step of a major upgrade. Some fail after they have had their effect.
+func (w *world) majorEffect(n *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+	d := &n.db
+	for _, r := range n.running { // the engine runs them one at a time
+		if r.step.Args.Major != nil && r.step.ID < st.ID {
+			return res, "", true
+		}
+	}
+	queries := st.Op.RunsBesideService() && st.Op != ferryman.OpMajorClean || st.Op == ferryman.OpReserveImport
+	from := w.byAddress(st.Args.From)
+	switch stages, restricted := majorNeeds[st.Op]; {
+	case restricted && !slices.Contains(stages, d.stage):
+		return res, fmt.Sprintf("the files are in stage %d", d.stage), false
+	case queries && !d.running:
+		return res, "the database does not run", false
+	case st.Op != ferryman.OpMajorHalt && from != nil && (!from.up() || !w.linked(n, from)):
+		return res, "the source does not answer", false
+	case d.hung && st.Op != ferryman.OpMajorReset && st.Op != ferryman.OpMajorRevert:
+		return res, "", true
+	}
+	if strings.HasPrefix(string(st.Op), "reserve-") {
+		res, fail = w.reserveEffect(n, from, st)
+	} else {
+		res, fail, wait = w.conversionEffect(n, from, st)
+	}
+	if w.faults && fail == "" && !wait && w.rng.IntN(60) == 0 {
+		fail = "an injected failure after the effect"
+	}
+	return res, fail, wait
+}
+
+func (w *world) conversionEffect(n, from *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+	d := &n.db
+	switch st.Op {
+	case ferryman.OpMajorRehearse, ferryman.OpMajorPrepare:
+		res.Major = &ferryman.MajorFindings{Downtime: ferryman.Duration(20 * time.Second)}
+		if w.bad[st.Args.Version] == "start" {
+			res.Major.Blockers = []string{"the new version does not start"}
+		} else if st.Op == ferryman.OpMajorPrepare {
+			d.stage = filesPrepared
+		}
+	case ferryman.OpMajorFence:
+		if d.stage != filesHalted && !d.running && (!d.shuttingDown || d.crashed) {
+			d.shuttingDown = false
+			return res, "the database does not run, or did not shut down cleanly", false
+		}
+		for _, r := range w.nodes {
+			w.feedReserve(r, n)
+		}
+		d.fenced, d.writable, d.ending, d.shuttingDown = max(st.Args.Epoch, d.fenced), false, d.running, true
+		if w.finishShutdown(n); d.running {
+			return res, "", true
+		}
+		d.stage, d.shuttingDown = filesHalted, false
+		res.History, res.Position = d.history, uint64(len(d.log))
+	case ferryman.OpMajorHalt:
+		behind := d.history != st.Args.History || uint64(len(d.log)) != st.Args.Position
+		if behind = behind && w.plant != haltsAnywhere; d.running && !behind {
+			n.save()
+			n.stopDB()
+			d.stage = filesHalted
+		}
+		if behind || d.stage != filesHalted {
+			return res, "the replica is not at the final checkpoint", false
+		}
+	case ferryman.OpMajorConvert:
+		d.stage, d.converted = filesLinked, fmt.Sprint("m", st.ID)
+		res.History = d.converted
+	case ferryman.OpMajorRelink:
+		if from == nil || from.db.converted == "" {
+			return res, "the source has no converted files", false
+		}
+		d.stage, d.converted = filesLinked, from.db.converted
+	case ferryman.OpMajorRevert, ferryman.OpMajorClean:
+		d.conversion = conversion{}
+	case ferryman.OpMajorActivate:
+		if d.stage == filesLinked {
+			d.stage, d.major, d.history, d.past, d.began = filesUntouched, st.Args.Major.Version, d.converted, nil, ""
+			if d.selected = st.Args.Target(); st.Args.Major.Primary {
+				d.began = d.history
+			}
+			n.save()
+		}
+		if d.major != st.Args.Major.Version {
+			return res, "the data have not been converted", false
+		}
+	case ferryman.OpMajorReset:
+		if d.writable && n.id == w.state.Primary.Node {
+			w.violated("major", "the primary %s is reset", n.name)
+		}
+		n.stopDB()
+		d.initialised, d.log, d.history, d.past, d.began, d.conversion = false, nil, "", nil, "", conversion{}
+		d.selected, d.diverged, d.torn, d.positionUnknown, d.stopped = st.Args.Target(), false, false, false, false
+		n.save()
+	}
+	return res, "", false
+}
+
+func (w *world) reserveEffect(n, from *simNode, st ferryman.Step) (res ferryman.Result, fail string) {
+	d := &n.db
+	switch st.Op {
+	case ferryman.OpReserveFollow:
+		d.stage, d.history, d.past = filesOfReserve, fmt.Sprint("r", st.Args.Major.Upgrade), nil
+		n.save()
+	case ferryman.OpReserveCheck:
+		if !w.feedReserve(n, from) {
+			return res, "the primary does not answer"
+		}
+		res.Major = &ferryman.MajorFindings{Losses: w.reserveLosses(n)}
+	case ferryman.OpReserveExport:
+		d.exported = len(d.log)
+	case ferryman.OpReserveImport:
+		res.Major = &ferryman.MajorFindings{Losses: w.reserveLosses(n)}
+		if from != nil && from.db.exported != len(d.log) && w.plant != importsAnything {
+			res.Major.Losses = append(res.Major.Losses, "the last transactions")
+		}
+		n.save()
+	case ferryman.OpReservePromote:
+		n.stopDB()
+		d.stage, d.selected, d.began = filesUntouched, st.Args.Target(), d.history
+	}
+	return res, ""
+}
+
+// refuseForMajor returns why the engine refuses an ordinary step, or "". A step that the leader has
+// closed may still run, but an open one must not have been planned.
+func (w *world) refuseForMajor(n *simNode, st ferryman.Step) (fail string) {
+	d, from := &n.db, w.byAddress(st.Args.From)
+	opens := []ferryman.Op{ferryman.OpStart, ferryman.OpPromote, ferryman.OpUnfence, ferryman.OpFollow, ferryman.OpClone}
+	switch selected := majorOf(d.selected.Version); {
+	case !w.hasMajors || !slices.Contains(opens, st.Op) || w.state.Primary.Epoch == 0:
+	case d.isHeld():
+		fail = "a major upgrade is in charge of the data"
+	case d.stage == filesOfReserve && st.Op != ferryman.OpStart:
+		fail = "this is the reserve"
+	case d.initialised && d.major != selected:
+		fail = fmt.Sprintf("version %s cannot open data of version %d", d.selected.Version, d.major)
+	case from != nil && (from.db.stage == filesOfReserve || from.db.initialised && from.db.major != selected):
+		fail = "the source is a reserve, or has another major version"
+	case d.stage != filesOfReserve && selected != w.clusterMajor():
+		fail = fmt.Sprintf("version %s is not the cluster's", d.selected.Version)
+	}
+	if current, _ := w.state.Step(st.ID); fail != "" && current.ID == st.ID && current.Open() {
+		w.violated("major", "step %d, %s on %s: %s", st.ID, st.Op, n.name, fail)
+	}
+	return fail
+}
+
+// noteMajor counts the phases, and checks the data at the two commits.
+func (w *world) noteMajor(before ferryman.State) {
+	m, old := w.state.Major, before.Major
+	if m == nil {
+		return
+	}
+	if m.IsReserve(m.Reserve) && slices.Contains(w.state.Holders(), m.Reserve) {
+		w.violated("major", "the reserve %s counts for a failover", m.Reserve)
+	}
+	if old == nil || old.ID != m.ID || old.Phase == m.Phase {
+		return
+	}
+	w.counts[fmt.Sprintf("major upgrades from %s to %s", old.Phase, m.Phase)]++
+	switch {
+	case old.Committed.IsZero() && !m.Committed.IsZero():
+		w.unpublished = false
+		w.counts[fmt.Sprintf("major upgrades of %d nodes", len(m.Nodes))]++
+		w.counts[fmt.Sprintf("major upgrades with durability %q", w.doc.Database.Durability)]++
+		for id, stage := range m.Nodes {
+			if n := w.byID(id); stage == ferryman.StageConverted && !slices.Equal(n.db.log, w.primary().db.log) {
+				w.violated("major", "%s was converted with other data than the primary", n.name)
+			}
+		}
+	case m.In(ferryman.MajorUndone):
+		lost := missing(w.acked, w.primary().db.log)
+		if consent := m.Undo.AcceptLoss && (m.Undo.Alone || len(m.Undo.Losses) > 0); !consent && (len(lost) > 0 || w.unpublished) {
+			w.violated("I2", "the undo loses %d acknowledged writes, or an unpublished change, without consent", len(lost))
+		}
+		if m.Undo.Alone {
+			w.counts["undos without the primary"]++
+		}
+		w.acked = missing(w.acked, lost)
+	}
+}
+
+// answerMajorWait does what a wait of a major upgrade asks for, and reports whether it did.
+func (w *world) answerMajorWait(x ferryman.Wait) bool {
+	runsBadVersion := slices.ContainsFunc(w.nodes, func(n *simNode) bool { return !n.gone && w.bad[n.db.selected.Version] != "" })
+	switch m := w.state.Major; {
+	case x.Code == "major-approval":
+		return w.request(ferryman.Request{Kind: ferryman.RequestContinue})
+	case (x.Code == "major-undo" || x.Code == "preflight") && w.line < w.clusterMajor(),
+		x.Code == "major-upgrade" && !m.BlocksWrites() && runsBadVersion && w.line > w.clusterMajor():
+		w.publishMajor(w.clusterMajor(), "2")
+		return true
+	case x.Code == "reserve" && w.undoesOnce:
+		consent := strings.Contains(x.Reason, "--accept-data-loss")
+		w.undoesOnce = !w.request(ferryman.Request{Kind: ferryman.RequestUndoMajor, AcceptLoss: consent})
+		return true
+	case x.Code == "reserve" && strings.Contains(x.Reason, "release-reserve"):
+		return w.request(ferryman.Request{Kind: ferryman.RequestReleaseReserve})
+	}
+	return false
+}
+
+// majorUnsettled returns what is left of a major upgrade, or "".
+func (w *world) majorUnsettled() string {
+	if m := w.state.Major; m.Open() || m != nil && len(m.Nodes) > 0 {
+		return fmt.Sprintf("the major upgrade is %s, with the stages %v", m.Phase, m.Nodes)
+	}
+	for id := range w.state.Members {
+		if n := w.byID(id); w.hasMajors && (n.db.stage >= filesHalted || n.db.major != w.clusterMajor()) {
+			return fmt.Sprintf("%s has data of version %d in stage %d", n.name, n.db.major, n.db.stage)
+		}
+	}
+	return ""
+}
+
+// upgradeMajor returns once an upgrade has reached the phase.
+func (w *world) upgradeMajor(phase ferryman.MajorPhase) {
+	w.doc.Rollout.MajorUpgrade = ferryman.MajorPolicy{Approve: majors[1]}
+	w.publishMajor(majors[1], "1")
+	w.await("phase "+string(phase), func() bool { return w.state.Major.In(phase) })
+}
+
+// convertBesideDisconnected disconnects a replica before the primary's last write.
+func (w *world) convertBesideDisconnected() {
+	w.upgradeMajor(ferryman.MajorConverting)
+	m := w.state.Major
+	for _, n := range w.replicas() {
+		if n.id != m.Reserve {
+			n.db.following, n.db.streaming = "", false
+			break
+		}
+	}
+	w.write()
+}
+
+// undoBesideDisconnected cuts the reserve off from the primary's last write.
+func (w *world) undoBesideDisconnected() {
+	w.upgradeMajor(ferryman.MajorReversible)
+	w.request(ferryman.Request{Kind: ferryman.RequestUndoMajor})
+	w.await("the downtime of the undo", w.blocksWrites)
+	reserve := w.byID(w.state.Major.Reserve)
+	reserve.db.loads = w.now.Add(time.Hour) // it receives nothing
+	w.write()
+}
+
+func (w *world) blocksWrites() bool { return w.state.Major.BlocksWrites() }
+
+var majorBugs = []bug{haltsAnywhere, importsAnything, restartsLinked}
+
+func hasThreeNodesAndMajors(w *world) bool { return w.hasMajors && w.doc.Nodes == 3 && !w.disks }
+
+var triedWithMajors = []string{
+	"major upgrades of 1 nodes", "major upgrades of 2 nodes", "major upgrades of 5 nodes",
+	`major upgrades with durability ""`, `major upgrades with durability "preferred"`,
+	`major upgrades with durability "required"`,
+	"major upgrades from preparing to rehearsed", "major upgrades from converting to failed",
+	"major upgrades from undoing to undone", "major upgrades from undoing to finishing",
+	"major upgrades from finishing to complete",
+}
+
+func TestWorldWithMajorUpgrades(t *testing.T) {
+	t.Parallel()
+	counts := map[string]int{}
+	for i := range 12 {
+		w, err := runWorld(majorSeed(i), false, "")
+		if err != nil {
+			t.Errorf("seed %d: %v", w.seed, err)
+		}
+		for what, count := range w.counts {
+			counts[what] += count
+		}
+	}
+	for _, change := range []string{"converting to finishing", "undoing to undone", "finishing to complete"} {
+		if counts["major upgrades from "+change] == 0 {
+			t.Errorf("no major upgrade went from %s", change)
+		}
+	}
+}
+
+// majorSeed returns the ith seed with major upgrades. Every fifth has backups.
+func majorSeed(i int) uint64 {
+	first := firstWithRequests
+	if i%5 == 0 {
+		first = firstWithBackups
+	}
+	return uint64(kindStops)*kinds + uint64(first+withMajor+i%withMajor)
+}
