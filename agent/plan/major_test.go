@@ -114,8 +114,8 @@ func TestMajorUpgradeBeforeTheDowntime(t *testing.T) {
 		x := approved().document(func(d *ferryman.Document) {
 			d.Backups = &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: "/a"}}
 		})
-		x.database(func(pp *ferryman.PartProgress) { pp.To = x.s.Desired(ferryman.PartDatabase) })
 		x.s.Backups = &ferryman.BackupState{Archiving: true, Create: create}
+		x.database(func(pp *ferryman.PartProgress) { pp.To = x.s.Desired(ferryman.PartDatabase) })
 		return x.service("n1", func(s *ferryman.ServiceStatus) {
 			s.Backups, s.Launched.Parameters = &ferryman.BackupTraits{}, map[string]string{ferryman.ParameterArchive: archive}
 		})
