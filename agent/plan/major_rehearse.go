@@ -42,7 +42,7 @@ func (m major) rehearse(p *proposal) {
 			st = stage
 		}
 		switch why := m.failure(st, facts.MaxAttempts); {
-		case n.Down != "" || n.Suffrage == "":
+		case n.Down != "" && !m.isStrandedStandby(n) || n.Suffrage == "":
 			p.wait("major-upgrade", n.ID(), "the rehearsal of the major upgrade is waiting for %s: %s%s",
 				n.Name(), cmp.Or(n.Down, "it is joining"), n.Remedy()+orAbort)
 		case why != "":

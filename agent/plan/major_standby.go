@@ -23,6 +23,13 @@ func (m major) awaitStandbyApproval(p *proposal, gate upgrade.Gate) {
 	}
 }
 
+// isStrandedStandby reports whether n is a running node of a standby cluster. It cannot be healthy
+// while its source has another version.
+func (m major) isStrandedStandby(n upgrade.Node) bool {
+	svc, _ := n.View.Status.Service(m.slotOf(n.ID()))
+	return m.c.State.Standby != nil && n.View.Reachable && svc.Instance.Running
+}
+
 // whyNotReplaced returns why the obsolete data of n must stay for now, or "". In a standby cluster
 // they serve reads until the node before has its clone.
 func (m major) whyNotReplaced(n upgrade.Node) string {
