@@ -2,6 +2,7 @@ package plan
 
 import (
 	"ferryman"
+	"ferryman/agent/plan/internal/facts"
 	"ferryman/upgrade"
 )
 
@@ -43,12 +44,14 @@ func (m major) whyNotReplaced(n upgrade.Node) string {
 		return ""
 	}
 	busy, version := busyWith(c, ferryman.OpMajorReset, nil), c.State.Complete[ferryman.PartDatabase].Target.Version
-	next := firstNode(m.enlisted(), func(o upgrade.Node) bool { return o.View.Reachable && (busy == "" || busy == o.ID()) })
+	// One missed report must not let a second node give up its data.
+	present := func(o upgrade.Node) bool { return c.UnreachableFor(o) < facts.StallAfter }
+	next := firstNode(m.enlisted(), func(o upgrade.Node) bool { return present(o) && (busy == "" || busy == o.ID()) })
 	cloning := firstNode(c.Serving, func(o upgrade.Node) bool {
 		svc, _ := o.View.Status.Service(m.slotOf(o.ID()))
 		major := ferryman.Goal{Target: svc.Selected}.Major()
 		cloned := svc.Instance.Initialised && (svc.Selected.Version == version || major == m.To.Major())
-		return o.View.Reachable && !m.Holds(o.ID()) && !cloned
+		return present(o) && !m.Holds(o.ID()) && !cloned
 	})
 	switch {
 	case cloning != nil:

@@ -217,3 +217,20 @@ func TestUndoOfAMajorUpgrade(t *testing.T) {
 		{"or may have accepted writes", undone(ferryman.OpPromote, time.Minute), "", "bring n3 back"},
 	})
 }
+
+func TestStandbyClusterResetsOneNodeAtATime(t *testing.T) {
+	t.Parallel()
+	afterFirstReset := func() *sit {
+		x := majorIn(ferryman.MajorComplete, 3).runs("n1", "17.1").stopped("n1").
+			document(func(d *ferryman.Document) { d.Standby = &ferryman.StandbyPolicy{Sources: []string{"source:5000"}} })
+		m := x.s.Major
+		m.Source, m.Committed, m.Nodes["n2"], m.Nodes["n3"] = "", m.Since, ferryman.StageObsolete, ferryman.StageObsolete
+		x.s.Primary, x.s.Standby, x.s.Complete[ferryman.PartDatabase] = ferryman.Primary{}, &ferryman.StandbyState{Epoch: 3}, m.To
+		return x
+	}
+	tryMajor(t, []row{
+		{"it is being cloned", afterFirstReset(), "", "once n1 has been cloned"},
+		{"it misses a report", afterFirstReset().silent("n1", time.Second), "", "once n1 has been cloned"},
+		{"it is lost", afterFirstReset().silent("n1", time.Minute), "major-reset n2", ""},
+	})
+}

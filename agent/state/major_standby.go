@@ -9,6 +9,9 @@ func (a *applier) followMajor() error {
 	if a.s.Standby == nil || m.Source != "" || m.Approved.IsZero() {
 		return refuse("only the approved upgrade of a standby cluster needs no conversion")
 	}
+	a.cancelSteps("the standby cluster is changing its major version", func(st ferryman.Step) bool {
+		return st.Service != "" || st.Op.InBackupLane()
+	})
 	for id, member := range a.s.Members {
 		if !member.Witness {
 			m.Nodes = put(m.Nodes, id, ferryman.StageObsolete)
