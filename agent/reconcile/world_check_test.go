@@ -93,6 +93,7 @@ func (w *world) endFaults() {
 	w.healDisks()
 	w.healBackups()
 	w.healRoles()
+	w.healMajors()
 	if w.doc.NodeSettings != nil {
 		w.setSettings(nil) // the only node with the data may be one that is never promoted
 	}
@@ -112,6 +113,7 @@ func (w *world) endFaults() {
 	}
 	w.liftDesiredReleases()
 	w.settle()
+	w.undoesOnce = false // it would quarantine the desired release again
 	if len(w.state.Quarantined) > 0 { // the last fault may have been blamed on a release only since
 		w.liftDesiredReleases()
 		w.settle()

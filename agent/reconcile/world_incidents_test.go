@@ -58,7 +58,7 @@ var (
 	withRoles    = onlyIf(func(w *world) bool { return w.kind == kindRoles })
 	withControls = onlyIf(func(w *world) bool { return w.controls })
 	withBackups  = onlyIf(func(w *world) bool { return w.archivist != nil })
-	withStandby  = onlyIf(func(w *world) bool { return w.controls && w.kind == kindStops && w.archivist == nil && !w.hasMajors })
+	withStandby  = onlyIf(func(w *world) bool { return w.controls && w.kind == kindStops && w.archivist == nil })
 )
 
 // Stored regressions refer to these names.

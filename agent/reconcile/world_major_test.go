@@ -106,6 +106,7 @@ var majorIncidentTypes = slices.Concat([]incidentType{
 		m := w.state.Major
 		w.unpublished = w.unpublished || m.In(ferryman.MajorReversible) && w.primary().db.writable
 	}),
+	onCluster("demote-before-major", 15, withStandby, (*world).demoteCluster),
 	onNode("interrupt-major", 300, everywhere, (*world).interruptMajor),
 },
 	requests(300, everywhere, false, ferryman.RequestUndoMajor),
@@ -177,7 +178,7 @@ func (w *world) reserveLosses(n *simNode) (losses []string) {
 	if w.unpublished {
 		losses = append(losses, "a large object")
 	}
-	if p := w.primary(); p != n && p.db.initialised && !prefix(n.db.log, p.db.log) {
+	if p := w.primary(); p != nil && p != n && p.db.initialised && !prefix(n.db.log, p.db.log) {
 		losses = append(losses, "the reserve has changes that a failover has discarded")
 	}
 	return losses
@@ -345,7 +346,7 @@ func (w *world) refuseForMajor(n *simNode, st ferryman.Step) (fail string) {
 	d, from := &n.db, w.byAddress(st.Args.From)
 	opens := []ferryman.Op{ferryman.OpStart, ferryman.OpPromote, ferryman.OpUnfence, ferryman.OpFollow, ferryman.OpClone}
 	switch selected := majorOf(d.selected.Version); {
-	case !w.hasMajors || !slices.Contains(opens, st.Op) || w.state.Primary.Epoch == 0:
+	case !w.hasMajors || !slices.Contains(opens, st.Op) || w.clusterMajor() == 0:
 	case d.isHeld():
 		fail = "a major upgrade is in charge of the data"
 	case d.stage == filesOfReserve && st.Op != ferryman.OpStart:
@@ -377,6 +378,9 @@ func (w *world) noteMajor(before ferryman.State) {
 	}
 	w.counts[fmt.Sprintf("major upgrades from %s to %s", old.Phase, m.Phase)]++
 	switch {
+	case old.Committed.IsZero() && !m.Committed.IsZero() && w.state.Standby != nil:
+		w.counts["major upgrades of standby clusters"]++
+		w.source.db.major, w.source.db.history, w.source.db.past = m.To.Major(), fmt.Sprint("source of ", m.ID), nil
 	case old.Committed.IsZero() && !m.Committed.IsZero():
 		w.unpublished = false
 		w.counts[fmt.Sprintf("major upgrades of %d nodes", len(m.Nodes))]++
@@ -398,14 +402,36 @@ func (w *world) noteMajor(before ferryman.State) {
 	}
 }
 
+// runsBadVersion reports whether a node of a world with major upgrades has a version that does not
+// work. Unlike a rollout, such an upgrade can give it to all nodes.
+func (w *world) runsBadVersion() bool {
+	return w.hasMajors && slices.ContainsFunc(w.nodes, func(n *simNode) bool {
+		_, member := w.state.Members[n.id]
+		return member && !n.gone && w.bad[n.db.selected.Version] != ""
+	})
+}
+
+// healMajors withdraws a demotion that is being refused, and a promotion that would hold up the
+// rollout of a working version.
+func (w *world) healMajors() {
+	switch standby := w.doc.Standby; {
+	case !w.hasMajors || standby == nil || w.state.Accepted == nil:
+	case w.state.Accepted.Document.Standby == nil:
+		w.doc.Standby = nil
+		w.publish()
+	case w.state.Standby != nil && standby.Promote != nil && w.runsBadVersion():
+		w.doc.Standby = &ferryman.StandbyPolicy{Sources: standby.Sources}
+		w.publish()
+	}
+}
+
 // answerMajorWait does what a wait of a major upgrade asks for, and reports whether it did.
 func (w *world) answerMajorWait(x ferryman.Wait) bool {
-	runsBadVersion := slices.ContainsFunc(w.nodes, func(n *simNode) bool { return !n.gone && w.bad[n.db.selected.Version] != "" })
 	switch m := w.state.Major; {
 	case x.Code == "major-approval":
 		return w.request(ferryman.Request{Kind: ferryman.RequestContinue})
 	case (x.Code == "major-undo" || x.Code == "preflight") && w.line < w.clusterMajor(),
-		x.Code == "major-upgrade" && !m.BlocksWrites() && runsBadVersion && w.line > w.clusterMajor():
+		x.Code == "major-upgrade" && !m.BlocksWrites() && w.runsBadVersion() && w.line > w.clusterMajor():
 		w.publishMajor(w.clusterMajor(), "2")
 		return true
 	case x.Code == "reserve" && w.undoesOnce:
@@ -473,7 +499,7 @@ var triedWithMajors = []string{
 	`major upgrades with durability "required"`,
 	"major upgrades from preparing to rehearsed", "major upgrades from converting to failed",
 	"major upgrades from undoing to undone", "major upgrades from undoing to finishing",
-	"major upgrades from finishing to complete",
+	"major upgrades from finishing to complete", "major upgrades of standby clusters",
 }
 
 func TestWorldWithMajorUpgrades(t *testing.T) {

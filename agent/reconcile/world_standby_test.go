@@ -17,7 +17,7 @@ func (w *world) demoteCluster() {
 }
 
 func (w *world) promoteCluster() {
-	if w.state.Standby != nil && w.doc.Standby.Promote == nil {
+	if w.state.Standby != nil && w.doc.Standby.Promote == nil && (w.faults || !w.runsBadVersion()) {
 		final := ferryman.Place{History: w.source.db.history, Position: uint64(len(w.source.db.log))}
 		w.doc.Standby = &ferryman.StandbyPolicy{
 			Sources: w.doc.Standby.Sources, Promote: &ferryman.StandbyPromotion{At: final.Token()},
@@ -36,7 +36,7 @@ func (w *world) noteStandby(before ferryman.State) {
 		w.writes++
 		w.acked = append(w.acked, w.writes)
 		w.source = &simNode{name: "source", alive: true, db: database{
-			running: true, initialised: true, role: ferryman.RolePrimary, history: old.db.history, past: old.db.past,
+			major: old.db.major, running: true, initialised: true, role: ferryman.RolePrimary, history: old.db.history, past: old.db.past,
 			log: slices.Clip(old.db.log),
 		}}
 		w.source.db.next("source at " + w.now.Format("04:05.000"))
