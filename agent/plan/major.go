@@ -43,11 +43,12 @@ func needsMajor(c *facts.Cluster, r facts.Rollout) bool {
 // a lower major version since. Such a part must not update any node.
 func followsMajor(c *facts.Cluster, r facts.Rollout) bool {
 	switch m := c.State.Major; {
-	case m == nil || m.Committed.IsZero() || r.Part != ferryman.PartDatabase:
+	case m == nil || r.Part != ferryman.PartDatabase:
 		return false
-	case m.In(ferryman.MajorUndone):
-		return r.Status == ferryman.PartReverting && r.Requested.Equal(m.Since)
+	case r.Status == ferryman.PartReverting:
+		return m.In(ferryman.MajorUndone) && r.Requested.Equal(m.Since)
 	}
+	// The preflight would refuse that too, but not on a node that has been reset and is still empty.
 	lowers := r.To.Major() > 0 && r.To.Major() < r.From.Major() && !c.State.AwaitsMajorUpgrade(r.PartProgress)
 	return r.Status == ferryman.PartOpen && (c.State.Converted(r.PartProgress) || lowers)
 }
@@ -65,11 +66,11 @@ func finishMajorPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		p.wait("major-undo", c.State.Primary.Node, "the rollback will be complete when the reserve has become the primary")
 	case r.Status == ferryman.PartReverting:
 		movePart(p, r, ferryman.PartReverted, r.Reason)
-	case m.Reserve != "" && r.To.Major() == m.From.Major():
+	case m.IsReserve(m.Reserve) && r.To.Major() == m.From.Major():
 		p.wait("major-undo", "", "version %s cannot read the converted data; return to it with `ferryman rollout undo "+
 			"--major`, or publish a desired state with version %s", r.To.Target.Version, r.From.Target.Version)
 	case !c.State.Converted(r.PartProgress):
-		p.wait("major-undo", "", "version %s cannot read the converted data, and only a backup leads back to it; "+
+		p.wait("major-undo", "", "version %s cannot read the cluster's data, and only a backup leads back to it; "+
 			"publish a desired state with version %s", r.To.Target.Version, r.From.Target.Version)
 	case !m.Analyzed:
 		p.wait("major-upgrade", "", "the rollout will be complete when all tables have statistics again")

@@ -234,3 +234,23 @@ func TestStandbyClusterResetsOneNodeAtATime(t *testing.T) {
 		{"it is lost", afterFirstReset().silent("n1", time.Minute), "major-reset n2", ""},
 	})
 }
+
+func TestLowerMajorVersionIsNotRolledOut(t *testing.T) {
+	t.Parallel()
+	lowered := func(phase ferryman.MajorPhase, version string) *sit {
+		x := committedMajor(phase).rollout(func(d *ferryman.Document) { d.Database.Version = version })
+		if phase != ferryman.MajorReversible {
+			x.s.Major.Nodes, x.s.Superseded = nil, nil
+		}
+		return x
+	}
+	for want, x := range map[string]*sit{
+		"rollout undo --major":     lowered(ferryman.MajorReversible, "15.2"),
+		"only a backup leads back": lowered(ferryman.MajorComplete, "15.1"),
+		"14.1 cannot read":         lowered(ferryman.MajorUndone, "14.1"),
+	} {
+		if d := plan.Next(x.s, x.v, t0); acts(d) != "" || !strings.Contains(waits(d), want) {
+			t.Errorf("got %s and the waits %s, want only a wait with %q", acts(d), waits(d), want)
+		}
+	}
+}

@@ -85,6 +85,7 @@ func (w *world) chooseMajors() {
 	w.line, w.undoesOnce, w.faultyTurns = majors[0], dice.IntN(2) == 0, 2*w.faultyTurns
 	w.doc.Database.Version, w.doc.Nodes = w.version("1"), []int{1, 2, 3, 3, 3, 4, 5}[dice.IntN(7)]
 	w.doc.Rollout.MajorUpgrade = ferryman.MajorPolicy{Approve: majors[1] * dice.IntN(2), NoReserve: dice.IntN(4) == 0}
+	w.backupTraits.NotDuringUpgrade = false // as in PostgreSQL
 	// The simulated client of an automatic world relies on the count of synchronous replicas.
 	if w.preferred = w.sync == 0 && !w.auto && dice.IntN(2) == 0; w.preferred {
 		w.doc.Database.Durability = ferryman.DurabilityPreferred
