@@ -14,8 +14,8 @@ import (
 
 // A major upgrade has a stored phase, and a stage for each node that needs something. This file has
 // what all phases share, major_rehearse.go the phases before the downtime, major_convert.go the
-// downtime and what follows it, and major_undo.go the way back. Starting and promoting the databases
-// is left to the ordinary rules.
+// downtime and what follows it, and major_undo.go the way back. Starting and promoting the
+// databases is left to the ordinary rules.
 
 const (
 	// Checks read the whole schema, and statistics a sample of every table.
@@ -48,7 +48,8 @@ func followsMajor(c *facts.Cluster, r facts.Rollout) bool {
 	case r.Status == ferryman.PartReverting:
 		return m.In(ferryman.MajorUndone) && r.Requested.Equal(m.Since)
 	}
-	// The preflight would refuse that too, but not on a node that has been reset and is still empty.
+	// The preflight would refuse that too, but not on a node that has been reset and is still
+	// empty.
 	lowers := r.To.Major() > 0 && r.To.Major() < r.From.Major() && !c.State.AwaitsMajorUpgrade(r.PartProgress)
 	return r.Status == ferryman.PartOpen && (c.State.Converted(r.PartProgress) || lowers)
 }
@@ -172,7 +173,8 @@ func (m major) attempts(st ferryman.Step) steplog.Attempts {
 	return m.c.Steps.AttemptsOf(st, m.FirstStep)
 }
 
-// failure describes the last failure of st if it has failed limit times in this phase, or returns "".
+// failure describes the last failure of st if it has failed limit times in this phase, or returns
+// "".
 func (m major) failure(st ferryman.Step, limit int) string {
 	failed := slices.DeleteFunc(m.attempts(st), func(st ferryman.Step) bool { return !steplog.Failed(&st) })
 	if len(failed) < limit {
@@ -229,8 +231,8 @@ func (m major) advanceNode(p *proposal, n upgrade.Node) {
 	}
 }
 
-// resumeInFreeze starts and connects, once, the databases that the upgrade has stopped. A freeze that
-// began in the downtime would otherwise leave them down, and synchronous commits blocked.
+// resumeInFreeze starts and connects, once, the databases that the upgrade has stopped. A freeze
+// that began in the downtime would otherwise leave them down, and synchronous commits blocked.
 func (m major) resumeInFreeze(p *proposal) {
 	c := m.c
 	if c.State.Frozen == nil || m.Fenced.IsZero() || c.RoleChange() != "" {

@@ -13,8 +13,8 @@ import (
 	"ferryman/upgrade"
 )
 
-// maxPreparations is how often the preparation may be taken back before the upgrade is given up. The
-// preparation itself may be what disturbs the cluster.
+// maxPreparations is how often the preparation may be taken back before the upgrade is given up.
+// The preparation itself may be what disturbs the cluster.
 const maxPreparations = 5
 
 const orAbort = "; `ferryman rollout abort` cancels the upgrade"
@@ -153,7 +153,8 @@ func (m major) awaitApproval(p *proposal) {
 	}
 }
 
-// awaitsBackup reports whether the backup that the approval has requested is possible and outstanding.
+// awaitsBackup reports whether the backup that the approval has requested is possible and
+// outstanding.
 func (m major) awaitsBackup(b *ferryman.BackupSet) bool {
 	if b == nil || !b.Writable || !isRequested(b.Create) || b.Create.Began.After(m.Approved) || m.c.BackupTraits() == nil {
 		return false
@@ -169,8 +170,8 @@ func (m major) takenBack() int {
 	})
 }
 
-// whyNotReady returns why the databases may not be stopped for the upgrade now, or "". brief reports
-// that the reason is likely to pass without any database being touched.
+// whyNotReady returns why the databases may not be stopped for the upgrade now, or "". brief
+// reports that the reason is likely to pass without any database being touched.
 func (m major) whyNotReady() (why string, brief bool) {
 	c := m.c
 	if op := operation.Conflict(c.Operations(), operation.MajorFence); op != nil {

@@ -9,7 +9,8 @@ import (
 // A standby cluster follows its source to another major version by cloning it again. It has the
 // rehearsal and the approval of any major upgrade, and then goes straight to the end.
 
-// awaitStandbyApproval is awaitApproval for a cluster that is a standby, or was one when it rehearsed.
+// awaitStandbyApproval is awaitApproval for a cluster that is a standby, or was one when it
+// rehearsed.
 func (m major) awaitStandbyApproval(p *proposal, gate upgrade.Gate) {
 	switch c := m.c; {
 	case c.State.Standby == nil || m.Source != "":
@@ -62,7 +63,8 @@ func (m major) whyNotReplaced(n upgrade.Node) string {
 	return ""
 }
 
-// slotOf returns the name of a node's database service. A standby cluster has no primary to name it.
+// slotOf returns the name of a node's database service. A standby cluster has no primary to name
+// it.
 func (m major) slotOf(id ferryman.NodeID) string {
 	if services := m.c.State.Members[id].Services; m.c.State.Standby != nil && len(services) > 0 {
 		return services[0].Slot

@@ -10,8 +10,8 @@ import (
 	"ferryman/agent/plan"
 )
 
-// majorIn returns a cluster whose upgrade from 15.1 to 17.1 entered a phase a second ago. The stages
-// are those of n1, n2 and so on; the databases that the upgrade has stopped are down.
+// majorIn returns a cluster whose upgrade from 15.1 to 17.1 entered a phase a second ago. The
+// stages are those of n1, n2 and so on; the databases that the upgrade has stopped are down.
 func majorIn(phase ferryman.MajorPhase, nodes int, stages ...ferryman.MajorStage) *sit {
 	x := calm(nodes).document(func(d *ferryman.Document) { d.Database.Version = "15.1" })
 	x.s.Format, x.s.Complete[ferryman.PartDatabase] = ferryman.FormatOperations, x.s.Desired(ferryman.PartDatabase)

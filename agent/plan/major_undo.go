@@ -117,8 +117,9 @@ func (m major) checkUndo(p *proposal) {
 }
 
 // isPrimaryHopeless reports whether an undo can expect no working primary, and can make sure that
-// the recorded one accepts no writes. Repair and failover get their chance first, because with their
-// help it loses nothing. check is the step that it runs as soon as there is a working primary.
+// the recorded one accepts no writes. Repair and failover get their chance first, because with
+// their help it loses nothing. check is the step that it runs as soon as there is a working
+// primary.
 func (m major) isPrimaryHopeless(check ferryman.Step) bool {
 	c, f := m.c, m.c.State.Failover
 	// A version that starts nowhere has a new primary after each failover.

@@ -113,7 +113,7 @@ func (w *world) endFaults() {
 	}
 	w.liftDesiredReleases()
 	w.settle()
-	w.undoesOnce = false // it would quarantine the desired release again
+	w.undoesOnce = false              // it would quarantine the desired release again
 	if len(w.state.Quarantined) > 0 { // the last fault may have been blamed on a release only since
 		w.liftDesiredReleases()
 		w.settle()

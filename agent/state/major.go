@@ -168,8 +168,8 @@ func (a *applier) fenceForMajor() error {
 	return nil
 }
 
-// commitMajor makes the converted data the cluster's, in a new epoch that shares no history with the
-// previous ones. Each node counts as superseded until its data are of the new version.
+// commitMajor makes the converted data the cluster's, in a new epoch that shares no history with
+// the previous ones. Each node counts as superseded until its data are of the new version.
 func (a *applier) commitMajor() error {
 	m, p := a.s.Major, a.s.Primary
 	replicas, converted := 0, 0
@@ -268,8 +268,8 @@ func (a *applier) checkNotInMajor(id ferryman.NodeID) error {
 	return nil
 }
 
-// interruptMajorForPause takes back a preparation or an undo that has not stopped anything yet. After
-// the pause, its checks would be out of date and nobody would expect the downtime.
+// interruptMajorForPause takes back a preparation or an undo that has not stopped anything yet.
+// After the pause, its checks would be out of date and nobody would expect the downtime.
 func (a *applier) interruptMajorForPause() {
 	switch m := a.s.Major; {
 	case m.In(ferryman.MajorPreparing):

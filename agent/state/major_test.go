@@ -42,7 +42,8 @@ func republished(s ferryman.State, edit func(*ferryman.Document)) command {
 	return accept(d)
 }
 
-// majorSituations returns a cluster at each point of an upgrade from 15.1 to 17.1 whose reserve is n3.
+// majorSituations returns a cluster at each point of an upgrade from 15.1 to 17.1 whose reserve is
+// n3.
 func majorSituations(t *testing.T) map[string]ferryman.State {
 	const db = ferryman.PartDatabase
 	agentsDone := moves(part(ferryman.PartAgents, ferryman.PartComplete))

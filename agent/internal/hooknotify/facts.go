@@ -17,9 +17,9 @@ func isSwitchingOver(s ferryman.State, id ferryman.NodeID, slot string) bool {
 	return sw != nil && sw.From == id && sw.Slot == slot && !sw.Committed && sw.Back == ""
 }
 
-// isStoppedForMajor reports whether a major upgrade, or its undo, has the primary stopped or is about
-// to. Hooks see that as a switchover that lasts until some node accepts writes, so that those which
-// hold clients back work for both.
+// isStoppedForMajor reports whether a major upgrade, or its undo, has the primary stopped or is
+// about to. Hooks see that as a switchover that lasts until some node accepts writes, so that those
+// which hold clients back work for both.
 func isStoppedForMajor(s ferryman.State, id ferryman.NodeID, in ferryman.Instance) bool {
 	m := s.Major
 	return m != nil && m.Source == id && m.Epoch == s.Primary.Epoch && !m.Fenced.IsZero() &&

@@ -8,8 +8,8 @@ import (
 	"ferryman/agent/hooks"
 )
 
-// A hook gets its after_ event once the facts have an epoch and no switchover. configs/hooks/pgbouncer
-// resumes the clients only if its node is the primary at that moment.
+// A hook gets its after_ event once the facts have an epoch and no switchover.
+// configs/hooks/pgbouncer resumes the clients only if its node is the primary at that moment.
 func TestMajorUpgradeLooksLikeASwitchover(t *testing.T) {
 	t.Parallel()
 	var (
