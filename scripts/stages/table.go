@@ -352,6 +352,8 @@ var table = []stage{
 		tests: "MajorUndoKeepsWrites MajorUndoReportsLosses MajorReserveRelease", needs: "postgresql=17 pgbackrest=17"},
 	{name: "PostgreSQL major undo from 18", share: 1, seconds: 100, suite: e2eAsNobody, tests: "MajorUndoReportsLosses",
 		needs: "postgresql=18 pgbackrest=18"},
+	{name: "PostgreSQL major upgrade commands", share: 1, seconds: 180, suite: e2eAsNobody, tests: "MajorCommands",
+		needs: "postgresql=17 pgbackrest=17 agent"},
 
 	// Benchmarks, soak tests and longer variants.
 	{name: "fuzz", tier: manual, seconds: 420, script: "scripts/fuzz"},
