@@ -172,6 +172,9 @@ func (u *versionBump) awaitRehearsal() (ferryman.Report, error) {
 // it is typed before the findings are known, and would let a mistyped version stop the cluster.
 func (u *versionBump) approveUpgrade(m *ferryman.MajorUpgrade) error {
 	question := fmt.Sprintf("Upgrade to %s, and block writes for about %s?", m.To.Target.Version, m.Downtime())
+	if m.Source == "" { // a standby cluster
+		question = fmt.Sprintf("Change to %s, and clone each node again?", m.To.Target.Version)
+	}
 	switch {
 	case u.approve != 0 && len(m.Risks()) == 0:
 	case u.yes || !isTerminal(u.cmd.InOrStdin()):

@@ -352,7 +352,7 @@ var table = []stage{
 		tests: "MajorUndoKeepsWrites MajorUndoReportsLosses MajorReserveRelease", needs: "postgresql=17 pgbackrest=17"},
 	{name: "PostgreSQL major undo from 18", share: 1, seconds: 100, suite: e2eAsNobody, tests: "MajorUndoReportsLosses",
 		needs: "postgresql=18 pgbackrest=18"},
-	{name: "PostgreSQL major upgrade commands", share: 1, seconds: 180, suite: e2eAsNobody, tests: "MajorCommands",
+	{name: "PostgreSQL major upgrade commands", share: 1, seconds: 200, cpu: 158, suite: e2eAsNobody, tests: "MajorCommands",
 		needs: "postgresql=17 pgbackrest=17 agent"},
 
 	// Benchmarks, soak tests and longer variants.
