@@ -128,6 +128,14 @@ func TestMajorUpgrade(t *testing.T) {
 			c.checkRows(t)
 		}},
 	} {
+		if capture != nil { // it reconnects some seconds after a restart
+			harness.Eventually(t, "the consumer is connected", func() error {
+				if c.sql(t, "postgres", "select active from pg_replication_slots where slot_name = 'capture'") != "t" {
+					return errors.New("it is not")
+				}
+				return nil
+			})
+		}
 		if !t.Run(step.name, step.run) {
 			return
 		}
