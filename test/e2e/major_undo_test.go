@@ -211,7 +211,7 @@ func (c *shop) checkNothingLeft(t *testing.T) {
 					select slot_name::text from pg_replication_slots union all select pubname from pg_publication
 					union all select subname from pg_subscription union all select evtname from pg_event_trigger
 					union all select nspname from pg_namespace
-					union all select 'ferryman_reserve baseline' from pg_largeobject_metadata where oid < 16384
+					union all select 'ferryman_reserve baseline' from pg_largeobject where loid < 16384
 					) o (name) where name ~ '^ferryman_reserve'`)
 				if left != "" || err != nil {
 					return errors.Join(fmt.Errorf("database %s on %s has %s", database, m.Name, left), err)
@@ -397,10 +397,14 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 // A reserve that can no longer follow says so, and releasing it leaves an ordinary cluster.
 func TestMajorReserveRelease(t *testing.T) {
 	c := newShop(t, func(*ferryman.Document) {})
+	// This table is too large to be compared, so the statistics alone must show that it is intact.
+	c.sql(t, "shop", "create table bulk with (fillfactor = 10) as select repeat('x', 900) from generate_series(1, 9000)")
 	c.upgrade(t)
 	c.awaitSlotsSynchronized(t)
 	c.awaitComplete(t)
 	c.expect(t, "show max_slot_wal_keep_size", "4GB")
+	c.sql(t, "shop", "delete from bulk where ctid = '(0,1)'")
+	c.awaitLosses(t, "could not be ruled out in database shop (public.bulk)")
 	c.sql(t, "shop", "alter table whole rename to renamed; update renamed set n = 1")
 	c.awaitLosses(t, `that the reserve cannot apply (logical replication target relation "public.renamed" does not exist)`)
 	harness.Eventually(t, "an operator drops a slot", func() error {

@@ -150,8 +150,8 @@ func (m *Manager) fetchBaseline(ctx context.Context, source opener) error {
 		return nil
 	}
 	var baseline *evidence
-	err := source.query(ctx, session.MainDatabase, `select coalesce((select convert_from(lo_get(oid), 'UTF8')
-		from pg_largeobject_metadata where oid = `+baselineObject+`), 'null')`, &baseline)
+	err := source.query(ctx, session.MainDatabase, `select coalesce((select convert_from(string_agg(data, '' order by pageno), 'UTF8')
+		from pg_largeobject where loid = `+baselineObject+`), 'null')`, &baseline)
 	if isGone(err) || err == nil && baseline == nil {
 		return nil // findLosses reports it
 	} else if err != nil {

@@ -14,12 +14,13 @@ import (
 
 // evidence is what the new version's primary shows of the things that replication does not carry.
 type evidence struct {
-	Shared    definitions          `json:"shared"`
-	Databases map[string]*contents `json:"databases"`
-	Slots     []slot               `json:"slots"`
-	Passwords map[string]string    `json:"passwords,omitempty"` // verifiers, by role; empty for none
-	Flushed   lsn                  `json:"flushed"`             // the end of the WAL, after all else was read
-	Wildcard  bool                 `json:"wildcard"`            // any standby may be a synchronous one
+	Shared    definitions           `json:"shared"`
+	Databases map[string]*contents  `json:"databases"`
+	Slots     []slot                `json:"slots"`
+	Passwords map[string]string     `json:"passwords,omitempty"` // verifiers, by role; empty for none
+	Prepared  []preparedTransaction `json:"prepared,omitempty"`
+	Flushed   lsn                   `json:"flushed"`  // the end of the WAL, after all else was read
+	Wildcard  bool                  `json:"wildcard"` // any standby may be a synchronous one
 }
 
 // contents is the evidence of one database.
@@ -34,6 +35,12 @@ type contents struct {
 type lsn struct{ wal.LSN }
 
 func (l lsn) MarshalText() ([]byte, error) { return []byte(l.String()), nil }
+
+// preparedTransaction would be replicated only at its commit.
+type preparedTransaction struct {
+	Name string `json:"name"`
+	Old  bool   `json:"old"` // its coordinator should have ended it by now
+}
 
 type slot struct {
 	Name      string `json:"name"`
@@ -127,6 +134,8 @@ func gather(ctx context.Context, open opener, databases []database, values bool)
 	return e, open.with(ctx, anyDatabase, func(c *session.Client) error {
 		return c.Query(ctx, fmt.Sprintf(`select json_build_object('shared', %s, 'slots', %s, 'wildcard', %s,
 			'passwords', (select json_object_agg(rolname, coalesce(rolpassword, '')) from pg_authid where %t),
+			'prepared', (select json_agg(json_build_object('name', format('%%L in database %%s', gid, database),
+				'old', prepared < now() - interval '1 minute') order by gid) from pg_prepared_xacts),
 			'flushed', pg_current_wal_flush_lsn())`, definitionsQuery(sharedCatalogs(majorOf(c))), slotsQuery, hasWildcard, values), e)
 	})
 }

@@ -29,7 +29,7 @@ const outlookQuery = `select json_build_object(
 	'keyless', json_agg(` + qualifiedName + ` order by c.oid) filter (where ` + isPublishable + ` and not ` + hasKey + `),
 	'unlogged', json_agg(` + qualifiedName + ` order by c.oid) filter (where c.relkind = 'r' and c.relpersistence = 'u'),
 	'views', json_agg(` + qualifiedName + ` order by c.oid) filter (where c.relkind = 'm'),
-	'largeObjects', exists (select from pg_largeobject_metadata where oid <> ` + baselineObject + `),
+	'largeObjects', exists (select from pg_largeobject_metadata),
 	'plpgsql', exists (select from pg_language where lanname = 'plpgsql'),
 	'nameTaken', to_regnamespace('` + ownName + `') is not null and to_regproc('` + ownName + `.withdraw_tables') is null)
 	from pg_class c where c.oid >= 16384`

@@ -77,7 +77,13 @@ func (r *record) findLosses(baseline, now *evidence) (losses []string) {
 		}
 		losses = append(losses, r.tableLosses(d.Name, found)...)
 	}
-	var slots []string
+	var slots, prepared []string
+	for _, t := range now.Prepared {
+		if t.Old {
+			prepared = append(prepared, t.Name)
+		}
+	}
+	losses = append(losses, report.List("prepared transactions (%s)", prepared)...)
 	for _, s := range now.Slots {
 		if !replslot.IsReserveName(s.Name) && !s.Lost {
 			slots = append(slots, s.Name)

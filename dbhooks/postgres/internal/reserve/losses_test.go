@@ -46,6 +46,7 @@ func TestFindLosses(t *testing.T) {
 		"could not be ruled out":       func(_ *record, e *evidence) { e.Databases["shop"].Watched[0].Mark = "b" },
 		"without a usable key":         func(r *record, _ *evidence) { r.Verdicts["shop"][keylessOID] = verdict{"a", differs} },
 		"ruled out in database shop (": func(r *record, _ *evidence) { r.Verdicts["shop"][keylessOID] = verdict{"a", unverifiable} },
+		"prepared transactions (a)":    func(_ *record, e *evidence) { e.Prepared = []preparedTransaction{{"a", true}, {"b", false}} },
 		"forked":                       func(r *record, _ *evidence) { r.Diverged = "forked" },
 	} {
 		_, baseline := current()

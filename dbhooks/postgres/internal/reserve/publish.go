@@ -74,7 +74,8 @@ alter event trigger ` + ownName + `_drop enable always`
 
 // baselineObject is the large object in session.MainDatabase that holds the evidence from before the
 // first write. Unlike a file it reaches the standbys, and unlike a table it does not join the users'
-// publications FOR ALL TABLES. PostgreSQL assigns no OID that low.
+// publications FOR ALL TABLES. It has pages but no metadata, because pg_dump would fail on an object
+// that its role may not read. PostgreSQL assigns no OID that low.
 const baselineObject = "16001"
 
 // failoverSlotsSince is the first version whose standbys can synchronize logical slots.
@@ -108,7 +109,8 @@ func publish(ctx context.Context, open opener, major int) error {
 	}
 	text, failed := json.Marshal(baseline)
 	return errors.Join(err, failed, open.query(ctx, session.MainDatabase, fmt.Sprintf(
-		"%s; select lo_from_bytea(%s, convert_to(%s, 'UTF8'))", dropBaseline, baselineObject, session.Literal(string(text))), nil))
+		"%s; select lo_from_bytea(%s, convert_to(%s, 'UTF8')); delete from pg_largeobject_metadata where oid = %[2]s",
+		dropBaseline, baselineObject, session.Literal(string(text))), nil))
 }
 
 func publishTables(ctx context.Context, c *session.Client, d database, major int) error {
@@ -154,7 +156,7 @@ func createPublication(name, actions string, tables []string) string {
 	return fmt.Sprintf("create publication %s with (publish = '%s');", name, actions)
 }
 
-const dropBaseline = `select lo_unlink(oid) from pg_largeobject_metadata where oid = ` + baselineObject
+const dropBaseline = `delete from pg_largeobject where loid = ` + baselineObject
 
 // Drop removes from the primary all that Publish has created, also where CREATE DATABASE has copied
 // it. It locks no table.

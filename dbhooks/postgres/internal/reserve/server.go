@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"time"
 
 	"ferryman"
 	"ferryman/dbhooks"
@@ -102,6 +103,9 @@ func (m *Manager) currentStatus() *ferryman.ReserveStatus {
 		m.status = &ferryman.ReserveStatus{Losses: fsutil.LoadRecord[record](m.dir, recordName).Losses}
 	}
 	status := *m.status
+	if status.Problem == "" && !status.Checked.IsZero() && time.Since(status.Checked) > longestInterval+compareLimit {
+		status.Problem = "the reserve has not compared itself with the primary for a while, as during `ferryman pause`"
+	}
 	return &status
 }
 

@@ -52,6 +52,9 @@ func (m *Manager) Export(ctx context.Context, u datadir.Upgrade, data string) er
 				s.Needed = findLastChange(ctx, open, d.Name)
 			}
 		}
+		for i := range final.Prepared { // none can end any more
+			final.Prepared[i].Old = true
+		}
 		text, err := json.Marshal(final)
 		return errors.Join(err, os.WriteFile(filepath.Join(m.dir, exportName), text, 0o600))
 	}, options...)

@@ -57,8 +57,7 @@ func verifyTable(ctx context.Context, here, there *session.Client, t watched) (r
 func hashRows(ctx context.Context, c *session.Client, oid uint32) (hashes []int64, err error) {
 	var from string
 	err = c.Query(ctx, fmt.Sprintf(`select to_json(%[1]d::regclass || case %[1]d::regclass
-		when 'pg_largeobject'::regclass then ' t where loid <> %[2]s'
-		when 'pg_largeobject_metadata'::regclass then ' t where oid <> %[2]s' else ' t' end)`, oid, baselineObject), &from)
+		when 'pg_largeobject'::regclass then ' t where loid <> %[2]s' else ' t' end)`, oid, baselineObject), &from)
 	if err == nil {
 		err = c.Query(ctx, `select coalesce(json_agg(hashtextextended(row(t.*)::text collate "C", 0)), '[]') from only `+from, &hashes)
 	}
