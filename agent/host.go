@@ -3,7 +3,9 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
+	"os/exec"
 	"path/filepath"
 	"slices"
 
@@ -51,6 +53,7 @@ func openHost(
 			return h, err
 		}
 		h.units = bus
+		options.CheckBeside = func(ctx context.Context) error { return checkUnitProgram(ctx, h.releases) }
 		options.Packages = installer.Client{
 			Run: cfg.Instance.RunDir(), State: installer.StateDirOf(cfg.Instance), Instance: cfg.Instance,
 			Envelope: envelope, Once: bus.Once,
@@ -97,6 +100,20 @@ func openHost(
 		err = h.guard.UseUnit(ctx, log)
 	}
 	return h, err
+}
+
+// checkUnitProgram fails if the database's unit runs a Ferryman that predates major upgrades, as it
+// can if a rollout has upgraded the agent. That program would start half-converted data at boot.
+func checkUnitProgram(ctx context.Context, releases *install.Store) error {
+	const program = "/usr/bin/ferryman"
+	if launcher.RunningRelease(releases) == "" {
+		return nil
+	}
+	if err := exec.CommandContext(ctx, program, "relocate", "--force", "--help").Run(); err != nil {
+		return fmt.Errorf("%w: %s, which starts the database, is too old for a major upgrade (%w); upgrade "+
+			"Ferryman's own package on this host", ferryman.ErrRefused, program, err)
+	}
+	return nil
 }
 
 // installedVersion asks the host's package manager for the version of a package.

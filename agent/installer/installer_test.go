@@ -226,6 +226,8 @@ func TestTheListSaysWhatIsInstalledWithoutKeys(t *testing.T) {
 	}{
 		"on the list":        {func(h *host) { h.write(h.root.List, "# ours\nvalkey\n redis-server # the database\n", 0o644) }, text, ""},
 		"a list of Windows":  {func(h *host) { h.write(h.root.List, "\ufeffredis-server\r\n", 0o644) }, text, ""},
+		"a pattern":          {func(h *host) { h.write(h.root.List, "redis-[a-z]erver\n", 0o644) }, text, ""},
+		"other patterns":     {func(h *host) { h.write(h.root.List, "redis-[0-9]*\n[\n", 0o644) }, text, "is not on the allowlist"},
 		"no list":            {func(*host) {}, text, "the file does not exist"},
 		"an empty list":      {func(h *host) { h.write(h.root.List, "", 0o644) }, text, "is not on the allowlist"},
 		"another name":       {func(h *host) { h.write(h.root.List, "redis\nredis-server-ha\n#redis-server\n", 0o644) }, text, "is not on the allowlist"},

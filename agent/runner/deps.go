@@ -54,6 +54,9 @@ type Service struct {
 	// Unfit returns why the service manager could start the unit writable and how to fix that, or
 	// "". It is nil if the agent supplies the command.
 	Unfit func(systemd.UnitStatus) string
+	// Misplaced returns a warning if the unit belongs to another version than the data, or "". It
+	// may be nil.
+	Misplaced func() string
 	// Mark durably records a fence, so that no promotion at this or an older epoch succeeds. It is
 	// nil if the engine has no marker.
 	Mark func(epoch uint64) error

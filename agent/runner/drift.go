@@ -18,16 +18,22 @@ func (w *watcher) watchDrift(ctx context.Context) {
 	}
 }
 
-// currentRelease returns the service's release, and updates the warning about a manual upgrade.
+// currentRelease returns the service's release, and updates the warnings about its packages.
 func (w *watcher) currentRelease() (install.Installed, error) {
 	in, err := w.r.deps.Store.CurrentOf(w.svc.Service.Engine, w.svc.Slot)
+	var warnings []string
+	if w.svc.Misplaced != nil {
+		if text := w.svc.Misplaced(); text != "" {
+			warnings = append(warnings, text)
+		}
+	}
+	if in.Drift != "" {
+		warnings = append(warnings, fmt.Sprintf("package %s %s was installed manually and is started in place of %s; "+
+			"publish that version in the desired state, or install %[3]s again", in.Package.Name, in.Drift, in.Package.Version))
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.drift = nil
-	if in.Drift != "" {
-		w.drift = []string{fmt.Sprintf("package %s %s was installed manually and is started in place of %s; "+
-			"publish that version in the desired state, or install %[3]s again", in.Package.Name, in.Drift, in.Package.Version)}
-	}
+	w.drift = warnings
 	return in, err
 }
 

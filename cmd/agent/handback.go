@@ -108,7 +108,9 @@ func planHandBack(c *cobra.Command, path string) (*setup.HandBack, error) {
 		err = b.Plan()
 	}
 	if err == nil && !b.Done() {
-		err = findHolds(ctx, b)
+		var unhold func([]string) error
+		b.Held, unhold, err = findHolds(ctx, b.Host)
+		b.Unhold = func() error { return unhold(b.Held) }
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot hand this host back: %w", err)
@@ -118,28 +120,29 @@ func planHandBack(c *cobra.Command, path string) (*setup.HandBack, error) {
 
 // findHolds finds the packages that the installer has held for this instance alone. Only root can
 // write to the package caches.
-func findHolds(ctx context.Context, b *setup.HandBack) error {
-	names, err := packageCache(b.Config.Instance).Names()
+func findHolds(ctx context.Context, h setup.Host) (held []string, unhold func([]string) error, err error) {
+	names, err := packageCache(h.Instance).Names()
 	if err != nil || len(names) == 0 {
-		return err
+		return nil, nil, err
 	}
-	others, err := b.Host.Neighbours()
+	others, err := h.Neighbours()
 	if err != nil {
-		return err
+		return nil, nil, err
 	}
 	for _, other := range others {
 		needed, err := packageCache(other.Instance).Names()
 		if err != nil {
-			return err
+			return nil, nil, err
 		}
 		names = slices.DeleteFunc(names, func(name string) bool { return slices.Contains(needed, name) })
 	}
-	m, err := packageManager(b.Config.Instance)
-	if holder, ok := m.Tool.(install.Holder); ok {
-		b.Held, err = holder.Held(ctx, names)
-		b.Unhold = func() error { return holder.Unhold(ctx, b.Held) }
+	m, err := packageManager(h.Instance)
+	holder, ok := m.Tool.(install.Holder)
+	if !ok {
+		return nil, nil, err
 	}
-	return err
+	held, err = holder.Held(ctx, names)
+	return held, func(names []string) error { return holder.Unhold(ctx, names) }, err
 }
 
 // refuseDuringMajor applies checkNoMajorUpgrade to the local agent's state. pauseForGood deals with

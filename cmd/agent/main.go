@@ -81,7 +81,7 @@ func newRoot() *cobra.Command {
 	}
 	add(groupWatch, "Monitoring:", statusCommand(), nodesCommand(), planCommand(), rolloutCommand(),
 		eventsCommand(), reviewCommand(), clustersCommand(), debugCommand())
-	add(groupChange, "Operations:", upgradeCommand(), switchoverCommand(), failoverCommand(), restartCommand(),
+	add(groupChange, "Operations:", upgradeCommand(), relocateCommand(), switchoverCommand(), failoverCommand(), restartCommand(),
 		reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(),
 		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), handBackCommand(), backupsCommand(), restoreCommand(),
 		backupCommand(), recoverCommand(), confirmMoveCommand(), partialStartCommand())
@@ -90,7 +90,7 @@ func newRoot() *cobra.Command {
 	add(groupRun, "Servers and demo:", agentCommand(), apiServerCommand(), demoCommand())
 	root.AddCommand(demoAPIServerCommand(), demodbCommand(), databaseCommand(), guardCommand(),
 		installCommand(), handBackServiceCommand(), watchCommand(), manCommand(), versionCommand(), exitCodesTopic())
-	root.AddCommand(patronictlCommands()...)
+	root.AddCommand(append(patronictlCommands(), relocateFilesCommand())...)
 	return root
 }
 

@@ -45,6 +45,8 @@ func Descriptor() engine.Descriptor {
 		Directories:       configuredDirs,
 		Layout:            unitLayout,
 		AvoidsPackage:     isOfAnotherMajor,
+		Misplaced:         misplacement,
+		Relocation:        planRelocation,
 		PrepareProcess:    prepareServerProcess,
 		IgnoredConfig:     ignoredDebianConfig,
 		Uninstall: func(ctx context.Context, s engine.Service) error {

@@ -49,6 +49,10 @@ func (e *Engine) PlanHandBack(ctx context.Context, p *handback.Plan) error {
 	if config := e.data.HostConfig(data); !unitStarts(p.UnitCommand, program, data, config) {
 		p.Start = []string{program, "-D", data, "-c", "config_file=" + config}
 	}
+	if m := debianStartCommand.FindStringSubmatch(p.UnitCommand); m != nil && m[1] != e.data.Major() {
+		p.Note("PostgreSQL %s runs in a cluster of version %s, so purging postgresql-%[2]s would delete its data; "+
+			"run `ferryman relocate` on each host first", e.data.Major(), m[1])
+	}
 	p.Movable, p.UsesOldPaths = true, true
 	if !standby {
 		p.Remove(filepath.Join(data, control.StandbySignal), "the primary must start as the primary")

@@ -101,11 +101,12 @@ var (
 	pathMajor    = regexp.MustCompile(`/(?:postgresql/|pgsql/|pgsql-)([0-9]+)/`)
 )
 
-// isOfAnotherMajor reports whether a package has another major version than the service's paths.
+// isOfAnotherMajor reports whether a package has another major version than the service's paths
+// and its data. The two differ after a major upgrade.
 func isOfAnotherMajor(s engine.Service, name string) bool {
 	offered := packageMajor.FindStringSubmatch(name)
 	used := pathMajor.FindStringSubmatch(cmp.Or(s.Program, s.Settings[ConfigFile], s.Settings[PGData]))
-	return offered != nil && used != nil && offered[1] != used[1]
+	return offered != nil && used != nil && offered[1] != used[1] && offered[1] != majorOfData(s, "")
 }
 
 // prepareServerProcess saves the unit's environment and redirects output to Debian's server log.

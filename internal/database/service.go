@@ -14,6 +14,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
+	"ferryman/internal/engine"
 	"ferryman/internal/engine/builtin"
 	"ferryman/systemd"
 )
@@ -39,6 +40,9 @@ func NewService(ctx context.Context, cfg config.Config, db config.Database) (run
 			slot = db.Slot
 		}
 		s.Unfit = func(st systemd.UnitStatus) string { return unitProblem(s.Unit, slot, HasPrimary(e), st) }
+		if misplaced := builtin.Get(db.Engine).Misplaced; misplaced != nil {
+			s.Misplaced = func() string { return misplaced(engine.ServiceOf(db)) }
+		}
 	}
 	return s, nil
 }

@@ -17,6 +17,9 @@ const besideLink = "beside"
 // A later Switch to it needs no package manager. A tarball needs nothing.
 func (s *Store) InstallBeside(ctx context.Context, engine, version, digest string) error {
 	in, err := s.find(engine, version, digest)
+	if err == nil && s.checkBeside != nil {
+		err = s.checkBeside(ctx)
+	}
 	if err != nil || in.Package == nil || s.isInstalledBeside(in) {
 		return err
 	}

@@ -61,6 +61,8 @@ type Options struct {
 	// Check, if set, inspects an unpacked release before it counts as staged. Its errors are
 	// permanent.
 	Check func(ctx context.Context, engine, version, dir string) error
+	// CheckBeside, if set, may refuse InstallBeside on this host.
+	CheckBeside func(context.Context) error
 	// Packages installs releases that are OS packages. It is nil if they are unsupported.
 	Packages Packages
 }
@@ -73,6 +75,8 @@ type Store struct {
 	log    *slog.Logger
 	limits Limits
 	check  func(ctx context.Context, engine, version, dir string) error
+
+	checkBeside func(context.Context) error // may be nil
 
 	packages Packages
 	write    func(path string, v any, mode os.FileMode, opts ...atomicfile.Option) error // writeJSON, except in tests
@@ -100,7 +104,7 @@ func Open(base string, o Options) (*Store, error) {
 	return &Store{
 		base: base, client: newClient(o.Client, o.Tokens), tokens: o.Tokens,
 		log:    cmp.Or(o.Log, slog.New(slog.DiscardHandler)),
-		limits: o.Limits.orDefault(), check: o.Check, packages: o.Packages, write: writeJSON,
+		limits: o.Limits.orDefault(), check: o.Check, checkBeside: o.CheckBeside, packages: o.Packages, write: writeJSON,
 		busy: make(chan struct{}, 1), backOff: 200 * time.Millisecond, stallAfter: 30 * time.Second,
 	}, nil
 }
