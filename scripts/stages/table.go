@@ -37,6 +37,8 @@ var (
 	// The hosts' disks are in memory, and PostgreSQL's data does not fit in the default limit.
 	postgresHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
 		wrappers: []string{"lab run 3"}, memory: "2G", typicalLoad: 0.7}
+	majorHosts = suite{packages: "./test/lab", tag: "lab", setup: "image=major deb",
+		wrappers: []string{"lab run 3"}, memory: "2G", typicalLoad: 1.2}
 	postgresSites = suite{packages: "./test/lab", tag: "lab", setup: "image=postgresql deb",
 		wrappers: []string{"lab run 4"}, memory: "2G", typicalLoad: 0.7}
 )
@@ -346,6 +348,9 @@ var table = []stage{
 		skip: ".*BetweenBuilds .*AcrossReleases", needs: "redis-releases redis-newer redis-conda=valkey-9.1.0"},
 
 	// Major upgrades.
+	{name: "PostgreSQL major upgrade on hosts", share: 1, seconds: 300, suite: majorHosts, tests: "MajorUpgradeGuide"},
+	{name: "PostgreSQL major upgrade loses hosts", share: 1, seconds: 450, suite: majorHosts,
+		tests: "MajorUpgradeSurvivesKillsOnHosts"},
 	{name: "PostgreSQL major upgrade", share: 1, seconds: 120, suite: e2eAsNobody, needs: "postgresql=17 pgbackrest=17",
 		tests: "MajorUpgrade MajorUpgradeOf.*"},
 	{name: "PostgreSQL major undo", share: 1, seconds: 330, suite: e2eAsNobody,

@@ -92,6 +92,12 @@ func (s hooked) setUp(t *testing.T) {
 	t.Helper()
 	s.founded(t, aptInstall+"iputils-arping\n")
 	s.wants(t, onTwo)
+	s.addHooks(t)
+}
+
+// addHooks installs PgBouncer and the hooks on a running cluster.
+func (s hooked) addHooks(t *testing.T) {
+	t.Helper()
 	example, err := os.ReadFile(filepath.Join("..", "..", "configs", "postgresql", "pgbouncer.ini"))
 	if err != nil {
 		t.Fatal(err)

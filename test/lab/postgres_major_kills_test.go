@@ -1,0 +1,189 @@
+//go:build lab
+
+package lab
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// likePGDG has Debian's programs run in the units and directories of PGDG's packages for RHEL. The
+// data directory of n1 and the WAL of n2 are mount points.
+var likePGDG = `
+apt-get install -y --no-upgrade postgresql-15 ./ferryman_*.deb
+pg_dropcluster --stop 15 main
+echo postgresql-17 >/etc/ferryman/packages
+for major in 15 17; do
+	ln -s lib/postgresql/$major /usr/pgsql-$major
+	install -d -o postgres -g postgres -m 700 /var/lib/pgsql /var/lib/pgsql/$major /var/lib/pgsql/$major/backups \
+		/var/lib/pgsql/$major/data
+	cat >/usr/lib/systemd/system/postgresql-$major.service <<END
+[Service]
+Type=notify
+User=postgres
+Group=postgres
+Environment=PGDATA=/var/lib/pgsql/$major/data/
+ExecStart=/usr/pgsql-$major/bin/postgres -D \${PGDATA}
+KillMode=mixed
+KillSignal=SIGINT
+[Install]
+WantedBy=multi-user.target
+END
+done
+case $(hostname) in n1) disk=/var/lib/pgsql/15/data ;; n2) disk=/var/lib/pgsql/15/data/pg_wal ;; *) disk= ;; esac
+` + mountDisks("/srv/ts", "$disk") + `
+echo '` + ownerPassword + `' | install -m 600 -o postgres /dev/stdin /etc/ferryman/database-password
+cat >/etc/ferryman/agent.d/node.yaml <<END
+node: {name: $(hostname)}
+join: ["n1:7440", "n2:7440", "n3:7440"]
+source: {file: /etc/ferryman/desired.yaml}
+database:
+  engine: postgresql
+  address: $(hostname):5432
+  listen: 0.0.0.0:5432
+  data_dir: /var/lib/pgsql/15
+  tablespace_dirs: /srv/ts
+  password_file: /etc/ferryman/database-password
+  supervisor: systemd
+  unit: postgresql-15.service
+END
+ferryman setup
+`
+
+// majorKill is a fault in one phase of an upgrade.
+type majorKill struct {
+	phase  ferryman.MajorPhase
+	victim string
+}
+
+const (
+	primarysAgent = "the primary's agent"
+	leadersHost   = "the leader's host" // which runs a replica or the reserve
+	primarysHost  = "the primary's host"
+)
+
+// TestMajorUpgradeSurvivesKillsOnHosts upgrades and undoes under pgbench until each victim has been
+// killed in each phase. Whenever the cluster comes to rest, its data are verified.
+func TestMajorUpgradeSurvivesKillsOnHosts(t *testing.T) {
+	m := newMajors(t)
+	page := commands(t, "New cluster")
+	m.found(t, strings.Replace(likePGDG, "ferryman setup", m.desires("")+"ferryman setup", 1), page[1], page[2])
+	m.whole(t)
+	m.fill(t)
+	m.run(t, "api", "systemd-run -q --unit=pgbench -p Restart=always -p RestartSec=300ms -p StartLimitIntervalSec=0 "+
+		toPrimary+"/usr/lib/postgresql/15/bin/pgbench -n -c2 -R20 -T3600")
+	m.scenes(t, majorScene{"kills", m.killsInEachPhase}, majorScene{"relocate and hand back", m.relocatesLikePGDG})
+}
+
+func (m *majors) killsInEachPhase(t *testing.T) {
+	var pending []majorKill
+	for _, victim := range []string{primarysAgent, leadersHost, primarysHost} {
+		for _, phase := range []ferryman.MajorPhase{ferryman.MajorRehearsing, ferryman.MajorPreparing,
+			ferryman.MajorConverting, ferryman.MajorFinishing, ferryman.MajorUndoing} {
+			pending = append(pending, majorKill{phase, victim})
+		}
+	}
+	m.run(t, "n1", "ferryman upgrade --no-wait "+m.next.number())
+	var lastHit time.Time // when the phase of the last kill began
+	for rests, acted := 0, m.now(t).State.Major; ; {
+		var r ferryman.Report
+		var version string
+		due := -1
+		harness.PollFor(t, majorPatience, 50*time.Millisecond, "a phase to disturb, or a rest", func() (err error) {
+			if r, err = m.report(t.Context()); err != nil || r.State.Major == nil {
+				return errors.Join(err, errors.New("no upgrade is known"))
+			}
+			major := r.State.Major
+			due = slices.IndexFunc(pending, func(k majorKill) bool { return major.In(k.phase) })
+			if due >= 0 && !major.Since.Equal(lastHit) && isMidway(r) {
+				return nil
+			}
+			due = -1
+			if version, err = restingVersion(r); err == nil && acted != nil && major.Since.Equal(acted.Since) {
+				err = errors.New("the last command has had no effect")
+			}
+			if err != nil {
+				return fmt.Errorf("%w; the cluster waits for %v", err, r.Decision.Waits)
+			}
+			return nil
+		})
+		if acted = r.State.Major; due >= 0 {
+			lastHit = acted.Since
+			m.kill(t, r, pending[due])
+			pending = slices.Delete(pending, due, due+1)
+			continue
+		}
+		t.Logf("at rest on %s in phase %s, with %s as the primary %s", version, acted.Phase, harness.PrimaryHost(r), acted.Reason)
+		m.verify(t, r)
+		if rests++; rests > 40 {
+			t.Fatalf("these kills never had their turn: %v", pending)
+		} else if len(pending) == 0 && acted.In(ferryman.MajorReversible) {
+			return
+		}
+		m.proceed(t, r)
+	}
+}
+
+// isMidway reports whether a phase is doing its main work. The conversion has then begun to link files.
+func isMidway(r ferryman.Report) bool {
+	return !r.State.Major.In(ferryman.MajorConverting) || slices.ContainsFunc(r.State.Ledger, func(st ferryman.Step) bool {
+		return st.Open() && (st.Op == ferryman.OpMajorRelink || st.Op == ferryman.OpMajorConvert && r.Time.Sub(st.Since) > time.Second)
+	})
+}
+
+func (m *majors) kill(t *testing.T, r ferryman.Report, k majorKill) {
+	t.Helper()
+	host := harness.PrimaryHost(r)
+	if k.victim == leadersHost {
+		host = harness.NameOf(r, r.View.Self)
+	}
+	t.Logf("killing %s (%s) in phase %s; the reserve is %q", k.victim, host, k.phase, r.State.Members[r.State.Major.Reserve].Name)
+	if k.victim == primarysAgent {
+		m.run(t, host, "systemctl kill --kill-whom=main -s KILL ferryman")
+		return
+	}
+	m.lab(t, "kill", host)
+	time.Sleep(2 * ferryman.DefaultLeaseTTL.Std()) // the outage, which is long enough for a failover
+	m.lab(t, "start", host)
+}
+
+// proceed gives a resting cluster the command that leads to its next upgrade or undo.
+func (m *majors) proceed(t *testing.T, r ferryman.Report) {
+	t.Helper()
+	switch major := r.State.Major; major.Phase {
+	case ferryman.MajorRehearsed, ferryman.MajorFailed:
+		m.says(t, "n1", "rollout continue")
+	case ferryman.MajorReversible:
+		m.says(t, "n1", "rollout undo --major --yes --no-wait")
+	case ferryman.MajorUndone:
+		m.says(t, "n1", "rollout lift postgresql/"+m.next.number())
+	default:
+		t.Fatalf("the way back is lost: the upgrade is in phase %s %s", major.Phase, major.Reason)
+	}
+}
+
+// relocatesLikePGDG expects the data to stay where they have a mount point, and the new version's own
+// unit to start them after a hand-back.
+func (m *majors) relocatesLikePGDG(t *testing.T) {
+	m.says(t, "n1", "rollout release-reserve --yes")
+	m.reports(t, "the upgrade is complete", func(r ferryman.Report) bool { return r.State.Major.In(ferryman.MajorComplete) })
+	m.rests(t, m.next)
+	m.onAll(t, inSrv+"timeout 300 ferryman relocate --yes; rm /usr/lib/systemd/system/postgresql-15.service /usr/pgsql-15\n"+
+		"apt-get purge -y postgresql-15")
+	m.rests(t, m.next)
+	_, handBack, _ := handBackCommands(t)
+	m.onEach(t, handBack)
+	m.rebootAll(t, labHosts...)
+	for host, want := range map[string]string{"n1": "15", "n2": "15", "n3": "17"} {
+		m.run(t, host, "systemctl is-active postgresql-17; test -e /var/lib/pgsql/"+want+"/data/postmaster.pid")
+	}
+	m.verify(t, ferryman.Report{State: ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{
+		"1": {Name: "n1"}, "2": {Name: "n2"}, "3": {Name: "n3"}}}})
+}

@@ -1,0 +1,228 @@
+//go:build lab
+
+package lab
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// majorPatience covers the installation of a package, or a clone, on a busy machine.
+const majorPatience = 4 * time.Minute
+
+// majors is a cluster on PostgreSQL 15 whose hosts are offered 17, with a client that remembers its
+// acknowledged rows.
+type majors struct {
+	postgresSite
+	old, next debVersion
+
+	mu           sync.Mutex
+	acknowledged []int
+}
+
+func newMajors(t *testing.T) *majors {
+	t.Helper()
+	m := &majors{postgresSite: postgresSite{newSite(t)}}
+	m.logUnitsOnFailure(t)
+	m.old, _ = m.offered(t)
+	m.next = debVersion(m.run(t, "n1", "apt-cache madison postgresql-17 | cut -d'|' -f2"))
+	return m
+}
+
+// mountDisks returns a script that makes the directories mount points, also after a reboot. Hard
+// links and renames do not cross them.
+func mountDisks(dirs ...string) string {
+	return `for dir in ` + strings.Join(dirs, " ") + `; do
+		install -d -o postgres -g postgres -m 700 /disks$dir $dir
+		echo "/disks$dir $dir none bind" >>/etc/fstab; mount --bind /disks$dir $dir
+	done
+	`
+}
+
+// desires returns a script that writes the first desired state, with more keys of the database.
+func (m *majors) desires(database string) string {
+	return fmt.Sprintf(`echo postgresql-15 >>/etc/ferryman/packages
+cat >/etc/ferryman/desired.yaml <<END
+cluster: orders
+generation: 1
+nodes: 3
+database: {engine: postgresql, version: %q, durability: required, failover: {mode: automatic}%s}
+rollout: {canary: 0, minHealthy: 1s}
+releases:
+  postgresql/%s: {package: {name: postgresql-15, version: %s}}
+END
+`, m.old.number(), database, m.old.number(), m.old)
+}
+
+// toPrimary precedes a client program that connects to the primary from any host.
+const toPrimary = "env PGPASSWORD='" + ownerPassword + "' PGUSER=postgres PGHOST=n1,n2,n3 PGCONNECT_TIMEOUT=2 " +
+	"PGTARGETSESSIONATTRS=read-write "
+
+// fill creates the tables, some of them in the tablespace /srv/ts, and starts the client.
+func (m *majors) fill(t *testing.T) {
+	t.Helper()
+	m.run(t, "n1", toPrimary+`psql -Xq -vON_ERROR_STOP=1 -c "create tablespace ts location '/srv/ts'" \
+		-c 'create extension amcheck' -c 'create table acknowledged (n int primary key) tablespace ts'
+		`+toPrimary+"pgbench -iq --index-tablespace=ts")
+	var writer sync.WaitGroup
+	t.Cleanup(writer.Wait)
+	writer.Go(func() {
+		var conn *pgx.Conn
+		pace := time.NewTicker(50 * time.Millisecond)
+		defer pace.Stop()
+		for n := 0; t.Context().Err() == nil; n++ {
+			<-pace.C
+			var err error
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			if conn == nil {
+				conn, err = connectTo(ctx, "read-write", labHosts...)
+			}
+			if err == nil {
+				if _, err = conn.Exec(ctx, fmt.Sprintf("insert into acknowledged values (%d)", n)); err != nil {
+					_ = conn.Close(ctx)
+					conn = nil
+				}
+			}
+			if cancel(); err == nil {
+				m.mu.Lock()
+				m.acknowledged = append(m.acknowledged, n)
+				m.mu.Unlock()
+			}
+		}
+	})
+}
+
+func connectTo(ctx context.Context, attributes string, hosts ...string) (*pgx.Conn, error) {
+	var addresses []string
+	for _, host := range hosts {
+		addresses = append(addresses, addressOf(host))
+	}
+	return pgx.Connect(ctx, fmt.Sprintf("host=%s user=postgres password='%s' sslmode=disable connect_timeout=1 "+
+		"target_session_attrs=%s", strings.Join(addresses, ","), ownerPassword, attributes))
+}
+
+func (m *majors) written() []int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Clone(m.acknowledged)
+}
+
+// restingVersion returns the version of all nodes but the reserve, or an error unless they all serve
+// and the cluster has nothing to do without an operator.
+func restingVersion(r ferryman.Report) (version string, err error) {
+	s, major := r.State, r.State.Major
+	awaitsOperator := major.In(ferryman.MajorFailed) || major.In(ferryman.MajorRehearsed) && major.Approved.IsZero()
+	switch {
+	case major.Open() && !awaitsOperator && !major.In(ferryman.MajorReversible):
+		return "", fmt.Errorf("the upgrade is in phase %s", major.Phase)
+	case s.Stale() || s.Rollout.Open() && !awaitsOperator || s.Switchover != nil || s.Failover != nil:
+		return "", errors.New("the cluster is changing")
+	}
+	version = instanceOn(r, harness.PrimaryHost(r)).Version
+	for id, member := range s.Members {
+		switch in := instanceOn(r, member.Name); {
+		case !r.View.Nodes[id].Reachable || !r.View.Nodes[id].CaughtUp || member.Want != ferryman.WantActive:
+			return "", fmt.Errorf("%s is away", member.Name)
+		case major.IsReserve(id):
+			if in.Reserve == nil || in.Reserve.Checked.IsZero() || in.Reserve.Problem != "" {
+				return "", fmt.Errorf("the reserve %s reports %+v", member.Name, in.Reserve)
+			}
+		case major != nil && major.Nodes[id] != "":
+			return "", fmt.Errorf("%s is in stage %s", member.Name, major.Nodes[id])
+		case in.Version != version || !in.Writable && !in.Streaming || in.Writable != (id == s.Primary.Node):
+			return "", fmt.Errorf("%s runs %q: %s", member.Name, in.Version, in.Reason)
+		}
+	}
+	return version, nil
+}
+
+// rests waits until the cluster rests on a version, and verifies its data.
+func (m *majors) rests(t *testing.T, want debVersion) (r ferryman.Report) {
+	t.Helper()
+	harness.PollFor(t, majorPatience, 250*time.Millisecond, "the cluster rests on "+want.number(), func() (err error) {
+		if r, err = m.report(t.Context()); err != nil {
+			return err
+		}
+		if got, err := restingVersion(r); got != want.number() {
+			return fmt.Errorf("it runs %q (%w), and waits for %v", got, err, r.Decision.Waits)
+		}
+		return nil
+	})
+	m.verify(t, r)
+	return r
+}
+
+// verify waits for a new write. On each node but the reserve it then looks for every acknowledged
+// row, checks pgbench's sums, and runs pg_amcheck.
+func (m *majors) verify(t *testing.T, r ferryman.Report) {
+	t.Helper()
+	before := len(m.written())
+	harness.Soon(t, "a write is acknowledged", func() error {
+		if len(m.written()) == before {
+			return errors.New("none yet")
+		}
+		return nil
+	})
+	want := m.written()
+	for id, member := range r.State.Members {
+		if r.State.Major.IsReserve(id) {
+			continue
+		}
+		harness.Soon(t, fmt.Sprintf("%s has all %d rows", member.Name, len(want)), func() error {
+			conn, err := connectTo(t.Context(), "any", member.Name)
+			if err != nil {
+				return err
+			}
+			defer conn.Close(t.Context())
+			var missing []int
+			var balanced bool
+			err = conn.QueryRow(t.Context(), `select array(select unnest($1::int[]) except table acknowledged),
+				(select sum(abalance) from pgbench_accounts) = (select coalesce(sum(delta), 0) from pgbench_history)`,
+				want).Scan(&missing, &balanced)
+			if err == nil && (len(missing) > 0 || !balanced) {
+				err = fmt.Errorf("rows %v are missing; pgbench's sums agree: %t", missing, balanced)
+			}
+			return err
+		})
+		m.run(t, member.Name, toPrimary+"PGTARGETSESSIONATTRS=any PGHOST="+member.Name+
+			" $(ls /usr/lib/postgresql/*/bin/pg_amcheck | tail -n 1) --heapallindexed postgres")
+	}
+}
+
+// scenes runs subtests until one fails.
+func (m *majors) scenes(t *testing.T, scenes ...majorScene) {
+	t.Helper()
+	for _, scene := range scenes {
+		if !t.Run(scene.name, scene.run) {
+			t.Fatal(harness.EventLog(m.now(t)))
+		}
+	}
+}
+
+type majorScene struct {
+	name string
+	run  func(*testing.T)
+}
+
+// fails runs a script that must fail, and print each of the texts.
+func (s site) fails(t *testing.T, host, script string, texts ...string) {
+	t.Helper()
+	said, err := s.try(host, "timeout", "600", "sh", "-euc", inSrv+script)
+	t.Logf("%s: %s", host, said)
+	for _, text := range texts {
+		if err == nil || !strings.Contains(strings.Join(strings.Fields(said), " "), text) {
+			t.Fatalf("%s: got %v; want a failure that mentions %q", script, err, text)
+		}
+	}
+}

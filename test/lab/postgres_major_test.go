@@ -1,0 +1,187 @@
+//go:build lab
+
+package lab
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"ferryman"
+	"ferryman/test/internal/harness"
+)
+
+// majorGuide runs the commands of docs/postgresql/major-upgrades.md.
+type majorGuide struct {
+	*majors
+	allow, rehearse, extend, upgrade, release, undo, relocate string
+}
+
+func newMajorGuide(t *testing.T) majorGuide {
+	t.Helper()
+	g := majorGuide{majors: newMajors(t)}
+	var blocks []string
+	for _, section := range []string{"Upgrade", "Undo", "Packages, units and paths"} {
+		blocks = append(blocks, commandsOf(t, "postgresql/major-upgrades.md", section)...)
+	}
+	commands := []*string{&g.allow, &g.rehearse, &g.extend, &g.upgrade, &g.release, &g.undo, &g.relocate}
+	if len(blocks) != len(commands) {
+		t.Fatalf("the guide has %d blocks of commands, but this test knows %d", len(blocks), len(commands))
+	}
+	for i, block := range blocks {
+		*commands[i] = strings.NewReplacer("17.12", g.next.number(), "15.18", g.old.number()).Replace(block)
+	}
+	return g
+}
+
+// withDisksAndBackups precedes the first start of a host's agent.
+var withDisksAndBackups = aptInstall + "iputils-arping postgresql-15-pgvector\n" + mountDisks("/srv/wal", "/srv/ts") + `
+	install -d -o postgres -g postgres -m 700 /var/lib/postgresql/15/main /shared/backups
+	ln -s /srv/wal /var/lib/postgresql/15/main/pg_wal
+	echo '{database: {tablespace_dirs: /srv/ts}, backups: {directories: [/shared/backups]}}' >/etc/ferryman/agent.d/disks.yaml
+	echo 'backups: {repository: {path: /shared/backups, unencrypted: true}}' >>/etc/ferryman/desired.yaml
+	printf '[Service]\nLimitNOFILE=12345\n' >/etc/systemd/system/postgresql@15-main.service.d/limits.conf
+	ferryman setup
+`
+
+// TestMajorUpgradeGuide takes Debian's packages through an upgrade, its undo, another upgrade and the
+// removal of the old version. pgbench runs behind PgBouncer, and must see no error.
+func TestMajorUpgradeGuide(t *testing.T) {
+	g := newMajorGuide(t)
+	g.founded(t, g.desires(", parameters: {shared_preload_libraries: pg_stat_statements}")+withDisksAndBackups)
+	g.fill(t)
+	g.executes(t, harness.PrimaryHost(g.whole(t)), "create extension pg_stat_statements", "create extension vector",
+		"create table items (id int primary key, v vector(2))",
+		"insert into items select n, array[n, n] from generate_series(1, 200) n",
+		"create index on items using hnsw (v vector_l2_ops) tablespace ts")
+	hooked{g.postgresSite}.addHooks(t)
+	g.backups(t, "the first backup", hasBackup)
+	g.run(t, "n1", "systemd-run -q --unit=pgbench "+toPrimary+"PGHOST=n1 PGPORT=6432 PGCONNECT_TIMEOUT=60 "+
+		"/usr/lib/postgresql/15/bin/pgbench -n -c2 -R20 -T3600")
+	g.scenes(t,
+		majorScene{"rehearse", g.rehearses},
+		majorScene{"upgrade", g.upgrades},
+		majorScene{"undo", g.undoes},
+		majorScene{"upgrade again", g.upgrades},
+		majorScene{"remove the old version", g.removesOldVersion},
+		majorScene{"reboot", g.reboots},
+		majorScene{"minor upgrade", g.upgradesMinor},
+	)
+}
+
+// expectNoClientError relies on pgbench, which ends a client at its first error.
+func (g majorGuide) expectNoClientError(t *testing.T) {
+	t.Helper()
+	said := g.run(t, "n1", "journalctl -q -o cat -u pgbench; systemctl is-active pgbench || true")
+	if strings.Contains(said, "error") || !strings.HasSuffix(said, "\nactive") {
+		t.Errorf("pgbench: %s", said)
+	}
+}
+
+func (g majorGuide) invocations(t *testing.T) (all []string) {
+	t.Helper()
+	for _, host := range labHosts {
+		all = append(all, g.property(t, host, instance, "InvocationID"))
+	}
+	return all
+}
+
+func (g majorGuide) rehearses(t *testing.T) {
+	before := g.invocations(t)
+	g.onEach(t, g.allow)
+	g.fails(t, "n2", g.rehearse, "vector", "pgBackRest")
+	g.everywhereIs(t, "pg_lsclusters -h | cut -d' ' -f1,2; ls /usr/lib/postgresql", "15 main\n15\n17")
+	g.onAll(t, inSrv+g.extend)
+	g.rests(t, g.old)
+	g.runBlock(t, "n2", g.rehearse)
+	g.rests(t, g.old)
+	if now := g.invocations(t); !slices.Equal(now, before) {
+		t.Errorf("a database was restarted: %v, before %v", now, before)
+	}
+	g.expectNoClientError(t)
+}
+
+// checkExtensionsAndDisks checks what the primary has kept through a change of version.
+func (g majorGuide) checkExtensionsAndDisks(t *testing.T, r ferryman.Report, major string) {
+	t.Helper()
+	host := harness.PrimaryHost(r)
+	got := g.executes(t, host, "set enable_seqscan = off", `select (select id from items order by v <-> '[7.1,7.1]' limit 1),
+		(select count(*) > 0 from pg_stat_statements)`)
+	if got != "7|t" {
+		t.Errorf("the extensions answer %q", got)
+	}
+	g.run(t, host, `test "$(readlink -f /var/lib/postgresql/*/main/pg_wal)" = /srv/wal; ls -d /srv/ts/PG_`+major+"_*")
+	g.backups(t, "a backup of version "+major, func(b *ferryman.BackupState) bool {
+		return hasBackup(b) && b.Create.Began.After(r.State.Major.Fenced) && b.Create.Error == ""
+	})
+}
+
+func (g majorGuide) upgrades(t *testing.T) {
+	const installations = "journalctl -q -o short-unix -u 'ferryman-install@switch-*' | tail -n 1 | cut -d. -f1"
+	g.runBlock(t, "n3", g.upgrade)
+	r := g.rests(t, g.next)
+	if !r.State.Major.In(ferryman.MajorReversible) {
+		t.Fatalf("the upgrade is in phase %s, without a reserve", r.State.Major.Phase)
+	}
+	g.onAll(t, fmt.Sprintf("test $(%s) -le %d", installations, r.State.Major.Fenced.Unix()))
+	g.checkExtensionsAndDisks(t, r, "17")
+	g.expectNoClientError(t)
+
+	primary := harness.PrimaryHost(r)
+	g.prints(t, primary, "status", "sudo ferryman relocate")
+	g.fails(t, primary, "apt-get purge -y --allow-change-held-packages postgresql-15", "`ferryman relocate` first")
+	g.fails(t, primary, g.relocate, "release-reserve")
+}
+
+func (g majorGuide) undoes(t *testing.T) {
+	g.runBlock(t, "n1", g.undo)
+	g.checkExtensionsAndDisks(t, g.rests(t, g.old), "15")
+	g.expectNoClientError(t)
+	g.runBlock(t, "n1", "ferryman desired set database.version="+g.old.number()+" --wait\n"+
+		"ferryman rollout lift postgresql/"+g.next.number())
+}
+
+func (g majorGuide) removesOldVersion(t *testing.T) {
+	g.runBlock(t, "n2", g.release)
+	g.reports(t, "the upgrade is complete", func(r ferryman.Report) bool { return r.State.Major.In(ferryman.MajorComplete) })
+	host := harness.Others(g.rests(t, g.next))[0]
+
+	// The command is killed once it has renamed the directories. Nothing may start then.
+	g.run(t, host, `printf '#!/bin/sh\n[ -e /etc/postgresql/15/main ] || exec kill -KILL $PPID\nexec /bin/systemctl "$@"\n' \
+		>/usr/local/bin/systemctl; chmod +x /usr/local/bin/systemctl
+		! ferryman relocate --yes; rm /usr/local/bin/systemctl; test -e /etc/ferryman/relocating`)
+	g.run(t, host, "systemctl daemon-reload; systemctl start ferryman postgresql@17-main postgresql@15-main || true; "+
+		"! systemctl is-active ferryman postgresql@17-main postgresql@15-main")
+
+	g.onAll(t, inSrv+"timeout 300 sh -euc '"+g.relocate+"'")
+	g.rests(t, g.next)
+	g.everywhereIs(t, "pg_lsclusters -h | sed 's/,recovery//' | cut -d' ' -f1-4,6", "17 main 5432 online /var/lib/postgresql/17/main")
+	g.everywhereIs(t, "systemctl show --value -p LimitNOFILE postgresql@17-main", "12345")
+	g.onAll(t, `cd /; test -z "$(ls -d /var/lib/postgresql/15 /etc/postgresql/15 /etc/systemd/system/*@15-* 2>/dev/null)"
+		ferryman setup --check; runuser -u postgres -- pg_dump -s postgres >/dev/null`)
+	if said := g.says(t, "n1", "status"); strings.Contains(said, "relocate") {
+		t.Errorf("the warning remains:\n%s", said)
+	}
+	g.runBlock(t, "n1", "ferryman backups create")
+	g.expectNoClientError(t)
+}
+
+func (g majorGuide) reboots(t *testing.T) {
+	g.rebootAll(t, labHosts...)
+	g.rests(t, g.next)
+	g.onAll(t, "systemctl is-active postgresql@17-main")
+}
+
+// upgradesMinor offers a later build of the new version's package, and rolls it out.
+func (g majorGuide) upgradesMinor(t *testing.T) {
+	later := string(g.next) + "+1"
+	g.run(t, "n1", `mkdir /shared/later; cd /shared/later; dpkg-deb -R /srv/packages/postgresql-17_*.deb /tmp/later
+		sed -i 's/^Version: .*/&+1/' /tmp/later/DEBIAN/control; dpkg-deb -Znone -b /tmp/later .
+		deb=$(ls *.deb); { dpkg-deb -f $deb; echo "Filename: ./$deb"; echo "Size: $(stat -c %s $deb)"
+		echo "SHA256: $(sha256sum <$deb | cut -d' ' -f1)"; } >Packages`)
+	g.onAll(t, "echo 'deb [trusted=yes] file:/shared/later ./' >>/etc/apt/sources.list")
+	g.runBlock(t, "n2", "ferryman upgrade "+g.next.number()+"-later --package postgresql-17="+later)
+	g.everywhereIs(t, "dpkg-query -W -f '${Version}' postgresql-17", later)
+	g.verify(t, g.whole(t))
+}
