@@ -47,17 +47,20 @@ func (t *trial) checkSettings(ctx context.Context) error {
 	if to.Settings["wal_level"] != "logical" && slices.ContainsFunc(t.Slots, isLogical) {
 		t.block("logical replication slots need wal_level logical; keep that parameter, or drop the slots")
 	}
-	cluster, err := dbhooks.ReadClusterInfo(t.cfg.Dir)
+	return nil
+}
+
+// checkBackupTool checks that pgBackRest, if it is in use, knows the new version.
+func (t *trial) checkBackupTool(ctx context.Context, cluster dbhooks.ClusterInfo) {
 	for _, r := range []*dbhooks.Repository{cluster.Backups, cluster.SecondBackups} {
 		if r == nil {
 			continue
 		}
-		if err := pgbackrest.CheckVersion(ctx, r.Repository, to.Major); err != nil {
-			t.block("%v", err)
-			break
+		if err := pgbackrest.CheckVersion(ctx, r.Repository, t.Args.Major.Version); err != nil {
+			t.block("%s", strings.TrimPrefix(err.Error(), "invalid: "))
+			return
 		}
 	}
-	return err
 }
 
 // initdb creates an empty cluster of one version that matches the real one.

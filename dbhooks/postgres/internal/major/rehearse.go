@@ -67,6 +67,7 @@ func (j *job) check(ctx context.Context) (t *trial, err error) {
 		t.found.Notices = []string{"the delayed replica catches up for the upgrade, and is delayed again afterwards"}
 	}
 	j.result.Major = &t.found
+	t.checkBackupTool(ctx, cluster)
 	known := len(t.found.Blockers)
 	// Each of these needs the ones before it.
 	for _, step := range []func(context.Context) error{t.findPrograms, checkData, t.checkSettings, t.checkServer} {
