@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -63,7 +65,7 @@ func newShop(t *testing.T, configure func(*ferryman.Document)) *shop {
 	ctx, cancel := context.WithCancel(t.Context())
 	var client sync.WaitGroup
 	client.Go(func() {
-		ticker := time.NewTicker(50 * time.Millisecond)
+		ticker := time.NewTicker(250 * time.Millisecond)
 		defer ticker.Stop()
 		for ctx.Err() == nil {
 			for id := range r.State.Members {
@@ -313,20 +315,31 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 			!slices.ContainsFunc(catalog.Backups, func(b ferryman.Backup) bool { return b.ID == between.Backup }) {
 			t.Errorf("the catalog does not have all three periods: %+v", catalog)
 		}
+		dir := shortTempDir(t)
+		c.awaitOutput(t, harness.BuildAgent(t, "0.1.0-dev"), harness.PrimaryHost(c.report(t)), 0, "",
+			"restore", "--to", "backup:"+between.Backup, "--into", dir)
+		read := exec.CommandContext(t.Context(), filepath.Join(c.bin, "postgres"), "--single", "-D", dir, "shop")
+		read.Stdin = strings.NewReader("select 'keyless ' || count(*) from keyless\n")
+		if out, err := read.CombinedOutput(); err != nil || !strings.Contains(string(out), "keyless 2") {
+			t.Errorf("the copy of the newer version's backup: %v: %s", err, out)
+		}
 		for _, step := range []struct {
 			target ferryman.RestoreTarget
 			row    string
 		}{{before, "before"}, {after, "after"}} {
 			last := c.report(t).State.LastEvent
 			c.restoreTo(t, step.target)()
-			t.Logf("%+v", c.awaitRestore(t, last))
+			if restore := c.awaitRestore(t, last); restore.Phase != ferryman.RestoreComplete {
+				t.Fatalf("the restore of the backup %s the upgrade failed: %+v", step.row, restore)
+			}
 			c.awaitRow(t, step.row)
 			c.until(t, "the cluster has settled", c.runs(c.old))
 		}
 	}})
 }
 
-// The application can do whatever it could without a reserve, and the reserve reports what it lacks.
+// The application can do whatever it could without a reserve, and the reserve reports what it
+// lacks.
 func TestMajorUndoReportsLosses(t *testing.T) {
 	c := newShop(t, func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityPreferred })
 	c.sql(t, "postgres", "create database doomed")
@@ -414,6 +427,17 @@ func TestMajorReserveRelease(t *testing.T) {
 		return err
 	})
 	c.awaitLosses(t, "all further changes in database postgres")
+	c.sql(t, "shop", "alter system set wal_keep_size = 0")
+	c.sql(t, "shop", "alter system set max_slot_wal_keep_size = '96MB'")
+	c.until(t, "the stalled slot exceeds the limit", func(ferryman.Report) error {
+		lost := c.sql(t, "shop", `select pg_reload_conf(), pg_switch_wal(); checkpoint;
+			select wal_status from pg_replication_slots where database = 'shop'`)
+		return mentions(lost, "lost")
+	})
+	c.awaitLosses(t, "database shop, because the reserve fell too far behind")
+	c.sql(t, "shop", "alter system reset wal_keep_size")
+	c.sql(t, "shop", "alter system reset max_slot_wal_keep_size")
+	c.sql(t, "shop", "select pg_reload_conf()")
 	c.ask(t, ferryman.Request{Kind: ferryman.RequestReleaseReserve, By: "a test"})
 	c.awaitPhase(t, 0, ferryman.MajorComplete)
 	c.until(t, "three nodes run the new version", c.runs(c.next))

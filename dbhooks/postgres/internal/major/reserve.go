@@ -11,7 +11,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-// This file checks and records the stages of the reserve's operations; package reserve does the work.
+// This file checks and records the stages of the reserve's operations; package reserve does the
+// work.
 
 func (j *job) followAsReserve(ctx context.Context) error {
 	if j.require(datadir.UpgradeReserve) == nil {
@@ -45,8 +46,8 @@ func (j *job) checkReserve(ctx context.Context) (err error) {
 	return err
 }
 
-// recordRunningServer saves what exportToReserve needs in order to open the data. The node may not have
-// taken part in the upgrade, and its settings may have changed since.
+// recordRunningServer saves what exportToReserve needs in order to open the data. The node may not
+// have taken part in the upgrade, and its settings may have changed since.
 func (j *job) recordRunningServer(ctx context.Context, c *session.Client) (err error) {
 	to := datadir.UpgradeSide{Major: j.Args.Major.Version}
 	if to.Program, err = j.programs.Tool("postgres"); err == nil {

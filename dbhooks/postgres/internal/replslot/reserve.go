@@ -9,8 +9,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
-// ReservePattern matches the names of the logical slots that feed the reserve of a major upgrade, in Go
-// and in SQL. They never match OwnPattern.
+// ReservePattern matches the names of the logical slots that feed the reserve of a major upgrade,
+// in Go and in SQL. They never match OwnPattern.
 const ReservePattern = `^` + Prefix + `reserve_[0-9a-f]{16}$`
 
 var reserveName = regexp.MustCompile(ReservePattern)
@@ -26,8 +26,8 @@ func IsReserveName(name string) bool { return reserveName.MatchString(name) }
 // IsReserve reports whether s feeds the reserve.
 func (s Slot) IsReserve() bool { return s.Type == "logical" && IsReserveName(s.Name) }
 
-// ReserveDropReason returns why a slot of the reserve must go even if it is in use, or "". Dropping it
-// ends the way back, so being idle is no reason.
+// ReserveDropReason returns why a slot of the reserve must go even if it is in use, or "". Dropping
+// it ends the way back, so being idle is no reason.
 func (s Slot) ReserveDropReason(end wal.LSN, space *ferryman.Disk) string {
 	if !s.IsReserve() || s.Lost { // a lost one retains nothing, and tells the reserve what happened
 		return ""

@@ -37,7 +37,8 @@ func parseApplyErrors(log string, since time.Time) (found applyErrors) {
 		if len(text) > longest {
 			text = strings.ToValidUTF8(text[:longest], "") + "..."
 		}
-		// An error of the WAL sender arrives with this text, and those of a shutdown are among them.
+		// An error of the WAL sender arrives with this text, and those of a shutdown are among
+		// them.
 		remote := strings.HasPrefix(m[2], "08") || strings.HasPrefix(text, "could not connect") ||
 			strings.Contains(text, "WAL stream")
 		switch {

@@ -22,7 +22,8 @@ func (m *Manager) copyValues(ctx context.Context, now *evidence) error {
 			continue
 		}
 		delete(m.copied, d.Name)
-		if err := m.local().with(ctx, d.Name, func(c *session.Client) error { return setSequences(ctx, c, found.Sequences) }); err != nil {
+		err := m.local().with(ctx, d.Name, func(c *session.Client) error { return setSequences(ctx, c, found.Sequences) })
+		if err != nil {
 			return err
 		}
 		m.copied[d.Name] = found.Sequences
@@ -49,9 +50,9 @@ func (m *Manager) copyValues(ctx context.Context, now *evidence) error {
 // addedColumn is the comment on a column that addColumns has added.
 const addedColumn = `'Added by Ferryman so that the reserve can apply changes'`
 
-// addColumns gives the reserve's tables the columns that were added on the primary, so that their rows
-// keep arriving. Text can hold any value. The columns are a schema change, which an undo loses, so
-// Promote drops them again.
+// addColumns gives the reserve's tables the columns that were added on the primary, so that their
+// rows keep arriving. Text can hold any value. The columns are a schema change, which an undo
+// loses, so Promote drops them again.
 func (m *Manager) addColumns(ctx context.Context, source opener, databases []string) (added bool, err error) {
 	for _, name := range databases {
 		var columns json.RawMessage

@@ -21,8 +21,8 @@ const (
 	idleRatio                     = 10
 	// compareLimit bounds one comparison.
 	compareLimit = 5 * time.Minute
-	// How long the reserve may take to catch up in a routine comparison, and how long it may make no
-	// progress before an undo.
+	// How long the reserve may take to catch up in a routine comparison, and how long it may make
+	// no progress before an undo.
 	routinePatience, undoPatience = 2 * time.Second, 20 * time.Second
 )
 
@@ -171,8 +171,8 @@ func (m *Manager) fetchBaseline(ctx context.Context, source opener) error {
 	return nil
 }
 
-// awaitSlots waits for the reserve to confirm the WAL up to now.Flushed, and returns the databases in
-// which it has not. It updates now.Slots.
+// awaitSlots waits for the reserve to confirm the WAL up to now.Flushed, and returns the databases
+// in which it has not. It updates now.Slots.
 func (m *Manager) awaitSlots(ctx context.Context, source opener, now *evidence, thorough bool) (behind []string, err error) {
 	const pollEvery = 100 * time.Millisecond
 	patience := routinePatience
@@ -221,8 +221,8 @@ func (r *record) behind(now *evidence) (names []string) {
 	return names
 }
 
-// verifyAll renews the verdicts that need it, and reports whether any had to be put off. Tables that
-// were put off are taken out of the evidence, unless the comparison is thorough.
+// verifyAll renews the verdicts that need it, and reports whether any had to be put off. Tables
+// that were put off are taken out of the evidence, unless the comparison is thorough.
 func (m *Manager) verifyAll(ctx context.Context, source opener, now *evidence, behind []string, thorough bool) (putOff bool, err error) {
 	for name, found := range now.Databases {
 		isDue := func(t watched) bool {

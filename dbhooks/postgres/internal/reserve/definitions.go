@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// definitions maps the description of each object, such as "table public.orders", to a digest of its
-// catalog rows. Digests are comparable only within one major version.
+// definitions maps the description of each object, such as "table public.orders", to a digest of
+// its catalog rows. Digests are comparable only within one major version.
 type definitions map[string]string
 
 // differences returns the objects that were created, changed or dropped between two states.
@@ -51,9 +51,9 @@ func partsOf(class, catalog, column string) catalogRows {
 // parameterACLSince is the first version with pg_parameter_acl and pg_publication_namespace.
 const parameterACLSince = 15
 
-// databaseCatalogs leave out what VACUUM, ANALYZE, REINDEX, CLUSTER and TRUNCATE change. The ID of the
-// transaction that wrote a row reveals what changes data but no definition: REFRESH MATERIALIZED
-// VIEW, and ALTER COLUMN TYPE with USING.
+// databaseCatalogs leave out what VACUUM, ANALYZE, REINDEX, CLUSTER and TRUNCATE change. The ID of
+// the transaction that wrote a row reveals what changes data but no definition: REFRESH
+// MATERIALIZED VIEW, and ALTER COLUMN TYPE with USING.
 func databaseCatalogs(major int) []catalogRows {
 	const relation = "'pg_class'::regclass"
 	all := []catalogRows{

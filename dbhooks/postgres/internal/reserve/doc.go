@@ -5,7 +5,7 @@
 // from the primary at intervals, and once more after the primary has stopped for an undo. It copies
 // sequences and passwords from that evidence, and reports every other difference as a loss.
 //
-// The application comes first. Only tables with a key have their updates published, an event trigger
-// withdraws a table that loses its key, and a Sentinel disconnects the reserve from a database that
-// is being dropped.
+// The application comes first. Only tables with a key have their updates published, an event
+// trigger withdraws a table that loses its key, and a Sentinel disconnects the reserve from a
+// database that is being dropped.
 package reserve

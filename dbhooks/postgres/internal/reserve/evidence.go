@@ -47,7 +47,8 @@ type slot struct {
 	Active    bool   `json:"active"`
 	Lost      bool   `json:"lost"`
 	Confirmed lsn    `json:"confirmed"`
-	// Needed is set by an export: the reserve has all changes if it has applied the WAL up to there.
+	// Needed is set by an export: the reserve has all changes if it has applied the WAL up to
+	// there.
 	Needed *lsn `json:"needed,omitempty"`
 }
 
@@ -67,8 +68,8 @@ type watched struct {
 	Name    string `json:"name"`
 	Inserts bool   `json:"inserts"` // inserts and truncations are published
 	Size    int64  `json:"size"`
-	// Mark stays the same for as long as the table provably has no unpublished change. It consists of
-	// the statistics' counters and of whatever shows that they have counted without a break.
+	// Mark stays the same for as long as the table provably has no unpublished change. It consists
+	// of the statistics' counters and of whatever shows that they have counted without a break.
 	Mark string `json:"mark"`
 }
 
@@ -80,8 +81,8 @@ const slotsQuery = `(select json_agg(json_build_object('name', slot_name, 'activ
 // hasWildcard is an SQL condition: synchronous_standby_names matches every WAL receiver.
 const hasWildcard = `current_setting('synchronous_standby_names') ~ '\*'`
 
-// fileSize is the size of the first file of the row c of pg_class. Unlike pg_relation_size, it takes
-// no lock.
+// fileSize is the size of the first file of the row c of pg_class. Unlike pg_relation_size, it
+// takes no lock.
 const fileSize = `coalesce((pg_stat_file(pg_relation_filepath(c.oid), true)).size, 0)`
 
 // A crash resets the archiver's statistics, and each node has its own.
@@ -111,8 +112,8 @@ func majorOf(c *session.Client) int {
 	return major
 }
 
-// gather reads the evidence of those databases that still allow connections. With values, it includes
-// the sequences and passwords.
+// gather reads the evidence of those databases that still allow connections. With values, it
+// includes the sequences and passwords.
 func gather(ctx context.Context, open opener, databases []database, values bool) (*evidence, error) {
 	e := &evidence{Databases: map[string]*contents{}}
 	for _, d := range databases {
@@ -136,7 +137,8 @@ func gather(ctx context.Context, open opener, databases []database, values bool)
 			'passwords', (select json_object_agg(rolname, coalesce(rolpassword, '')) from pg_authid where %t),
 			'prepared', (select json_agg(json_build_object('name', format('%%L in database %%s', gid, database),
 				'old', prepared < now() - interval '1 minute') order by gid) from pg_prepared_xacts),
-			'flushed', pg_current_wal_flush_lsn())`, definitionsQuery(sharedCatalogs(majorOf(c))), slotsQuery, hasWildcard, values), e)
+			'flushed', pg_current_wal_flush_lsn())`,
+			definitionsQuery(sharedCatalogs(majorOf(c))), slotsQuery, hasWildcard, values), e)
 	})
 }
 

@@ -101,7 +101,8 @@ func (m *Manager) subscribe(ctx context.Context, c *session.Client, d database) 
 		ownName, strings.Join(d.publications(), ", "), replslot.ReserveName(d.Name), options, isOwnSubscription, isPublishable), nil)
 }
 
-// disableTriggers disables the triggers that would repeat on the reserve what they did on the primary.
+// disableTriggers disables the triggers that would repeat on the reserve what they did on the
+// primary.
 func (m *Manager) disableTriggers(ctx context.Context, c *session.Client, database string) error {
 	var found struct{ Disable, Enable []string }
 	err := c.Query(ctx, `select json_build_object(
@@ -120,12 +121,14 @@ func (m *Manager) disableTriggers(ctx context.Context, c *session.Client, databa
 }
 
 // isOwnSubscription describes the row s of pg_subscription.
-const isOwnSubscription = `(s.subname = '` + ownName + `' and s.subdbid = (select oid from pg_database where datname = current_database()))`
+const isOwnSubscription = `(s.subname = '` + ownName + `'
+	and s.subdbid = (select oid from pg_database where datname = current_database()))`
 
 // unsubscribe drops the database's subscription, if it has one, without asking the primary.
 func unsubscribe(ctx context.Context, c *session.Client) error {
 	var exists bool
-	if err := c.Query(ctx, "select to_json(exists (select from pg_subscription s where "+isOwnSubscription+"))", &exists); err != nil || !exists {
+	err := c.Query(ctx, "select to_json(exists (select from pg_subscription s where "+isOwnSubscription+"))", &exists)
+	if err != nil || !exists {
 		return err
 	}
 	return execute(ctx, c, []string{"set lock_timeout = 0", "alter subscription " + ownName + " disable",
@@ -206,7 +209,8 @@ func (m *Manager) connect(ctx context.Context, addr string, wanted func(database
 			if s.Enabled && s.Conninfo == conninfo {
 				continue
 			}
-			sql = fmt.Sprintf("alter subscription %s connection %s; alter subscription %[1]s enable", ownName, session.Literal(conninfo))
+			sql = fmt.Sprintf("alter subscription %s connection %s; alter subscription %[1]s enable",
+				ownName, session.Literal(conninfo))
 		}
 		err = errors.Join(err, failed, m.local().query(ctx, name, sql, nil))
 	}
@@ -234,8 +238,8 @@ func (m *Manager) disconnect(ctx context.Context) (all map[string]subscription, 
 	return all, err
 }
 
-// checkFork makes p the source. If the reserve has applied WAL that p never received, it has rows that
-// the cluster has lost, and it would skip the changes that p has written in their place.
+// checkFork makes p the source. If the reserve has applied WAL that p never received, it has rows
+// that the cluster has lost, and it would skip the changes that p has written in their place.
 func (m *Manager) checkFork(ctx context.Context, p primary) error {
 	r := &m.record
 	if r.Source == p.addr && wal.SameHistory(r.History, p.lineage.History()) {
@@ -255,8 +259,9 @@ func (m *Manager) checkFork(ctx context.Context, p primary) error {
 	return m.saveRecord()
 }
 
-// hasForked reports whether WAL that was applied from a source may be missing on p. A source that has
-// restarted on the next timeline has all that it sent, and the reserve may have reconnected to it.
+// hasForked reports whether WAL that was applied from a source may be missing on p. A source that
+// has restarted on the next timeline has all that it sent, and the reserve may have reconnected to
+// it.
 func hasForked(source, history string, applied wal.LSN, p primary) bool {
 	if n := len(p.lineage.Ancestors); source == p.addr && n > 0 &&
 		wal.SameHistory(history, p.lineage.Names.History(p.lineage.System, p.lineage.Ancestors[n-1].Timeline)) {

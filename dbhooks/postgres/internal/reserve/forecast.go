@@ -45,14 +45,15 @@ type forecast struct {
 	pinned    bool              // database.parameters sets wal_level
 }
 
-// Forecast adds to the primary's findings what a reserve would not receive, or why there can be none.
-// settings are the new version's.
+// Forecast adds to the primary's findings what a reserve would not receive, or why there can be
+// none. settings are the new version's.
 func (m *Manager) Forecast(ctx context.Context, args ferryman.Args, settings map[string]string, found *ferryman.MajorFindings) error {
 	cluster, err := dbhooks.ReadClusterInfo(m.cfg.Dir)
 	if err != nil {
 		return err
 	}
-	f := forecast{members: len(cluster.Members), to: args.Major.Version, settings: settings, pinned: conf.Sets(args.Parameters, "wal_level")}
+	f := forecast{members: len(cluster.Members), to: args.Major.Version, settings: settings,
+		pinned: conf.Sets(args.Parameters, "wal_level")}
 	open := m.remote(m.dialer.LocalAddress())
 	databases, err := listDatabases(ctx, open)
 	if err != nil {
@@ -101,7 +102,9 @@ func (f forecast) obstacle() string {
 		}
 		followed++
 	}
-	users := len(slices.DeleteFunc(slices.Clone(f.slots), func(s replslot.Slot) bool { return s.IsOwn() || s.IsReserve() || s.Temporary }))
+	users := len(slices.DeleteFunc(slices.Clone(f.slots), func(s replslot.Slot) bool {
+		return s.IsOwn() || s.IsReserve() || s.Temporary
+	}))
 	slots := f.members + users + followed
 	var short []string
 	if conf.IsBelow(f.settings["max_replication_slots"], slots) {

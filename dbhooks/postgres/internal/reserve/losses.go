@@ -64,7 +64,8 @@ func (r *record) findLosses(baseline, now *evidence) (losses []string) {
 	if baseline == nil {
 		losses = append(losses, "any changes to schemas and roles, because the primary has no record of their state at the upgrade")
 	} else {
-		losses = append(losses, report.List("changes to roles, databases or tablespaces (%s)", baseline.Shared.differences(now.Shared))...)
+		losses = append(losses, report.List("changes to roles, databases or tablespaces (%s)",
+			baseline.Shared.differences(now.Shared))...)
 	}
 	for _, d := range r.Databases {
 		found := now.Databases[d.Name]

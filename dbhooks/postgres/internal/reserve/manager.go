@@ -19,7 +19,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-// The directory in dbhooks.Config.Dir with the reserve's configuration and log, and its other files.
+// The directory in dbhooks.Config.Dir with the reserve's configuration and log, and its other
+// files.
 const (
 	dirName      = "ferryman-reserve"
 	recordName   = "record.json"
@@ -44,7 +45,8 @@ type record struct {
 	History string `json:"history,omitempty"`
 	// Verdicts has an entry for each of the reserve's tables, by database and OID.
 	Verdicts map[string]map[uint32]verdict `json:"verdicts"`
-	// Diverged is the loss of having followed a primary beyond the point where the next one took over.
+	// Diverged is the loss of having followed a primary beyond the point where the next one took
+	// over.
 	Diverged string `json:"diverged,omitempty"`
 	// Losses are those of the last comparison.
 	Losses []string `json:"losses,omitempty"`

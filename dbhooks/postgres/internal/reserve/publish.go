@@ -22,8 +22,8 @@ import (
 // The function deletes catalog rows itself, because ALTER PUBLICATION would lock the publication
 // until the commit, and two migrations could deadlock on it. The command that fired the trigger
 // invalidates the table's cached description. It considers only tables that its own transaction has
-// locked, so it never waits. PostgreSQL does not say which table a command is about to alter, so for
-// SET UNLOGGED it takes every table that the statement's text names.
+// locked, so it never waits. PostgreSQL does not say which table a command is about to alter, so
+// for SET UNLOGGED it takes every table that the statement's text names.
 const eventTriggers = `create schema ` + ownName + `;
 comment on schema ` + ownName + ` is 'Serves the reserve of a major upgrade. Removed by: ferryman rollout release-reserve';
 create function ` + ownName + `.withdraw_tables() returns event_trigger language plpgsql security definer
@@ -72,10 +72,10 @@ alter event trigger ` + ownName + `_start enable always;
 alter event trigger ` + ownName + `_end enable always;
 alter event trigger ` + ownName + `_drop enable always`
 
-// baselineObject is the large object in session.MainDatabase that holds the evidence from before the
-// first write. Unlike a file it reaches the standbys, and unlike a table it does not join the users'
-// publications FOR ALL TABLES. It has pages but no metadata, because pg_dump would fail on an object
-// that its role may not read. PostgreSQL assigns no OID that low.
+// baselineObject is the large object in session.MainDatabase that holds the evidence from before
+// the first write. Unlike a file it reaches the standbys, and unlike a table it does not join the
+// users' publications FOR ALL TABLES. It has pages but no metadata, because pg_dump would fail on
+// an object that its role may not read. PostgreSQL assigns no OID that low.
 const baselineObject = "16001"
 
 // failoverSlotsSince is the first version whose standbys can synchronize logical slots.

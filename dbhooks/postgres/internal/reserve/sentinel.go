@@ -11,11 +11,11 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-// Sentinel keeps the reserve's connections from making DROP DATABASE fail on the primary, and likewise
-// renaming, moving or copying a database. No event trigger fires for these commands, but each first
-// locks its database. The Sentinel holds the weakest lock on every followed database, so it sees such
-// a command wait, disconnects the reserve, and lets the command proceed. The reserve cannot reconnect
-// until the command has ended.
+// Sentinel keeps the reserve's connections from making DROP DATABASE fail on the primary, and
+// likewise renaming, moving or copying a database. No event trigger fires for these commands, but
+// each first locks its database. The Sentinel holds the weakest lock on every followed database, so
+// it sees such a command wait, disconnects the reserve, and lets the command proceed. The reserve
+// cannot reconnect until the command has ended.
 //
 // The zero value is ready for use.
 type Sentinel struct {
@@ -26,8 +26,8 @@ type Sentinel struct {
 
 const (
 	sentinelPoll = 250 * time.Millisecond
-	// sentinelRounds is the number of polls per transaction. It has no snapshot and no ID, so it holds
-	// nothing back, but monitoring would report a long one.
+	// sentinelRounds is the number of polls per transaction. It has no snapshot and no ID, so it
+	// holds nothing back, but monitoring would report a long one.
 	sentinelRounds = 80
 )
 

@@ -51,12 +51,13 @@ func setSequences(ctx context.Context, c *session.Client, all []sequence) error 
 	return nil
 }
 
-// sequenceMargin is how many values advanceSequences skips. They cover ids that the lost primary has
-// handed out for rows that never arrived, or that are stored where no column default reveals it.
+// sequenceMargin is how many values advanceSequences skips. They cover ids that the lost primary
+// has handed out for rows that never arrived, or that are stored where no column default reveals
+// it.
 const sequenceMargin = 1000
 
-// sequenceUsers lists the sequences that do not cycle, each with the queries for the furthest value in
-// the numeric columns that own it or use it in their defaults.
+// sequenceUsers lists the sequences that do not cycle, each with the queries for the furthest value
+// in the numeric columns that own it or use it in their defaults.
 const sequenceUsers = `select coalesce(json_agg(json_build_object('oid', seqrelid::int8, 'name', seqrelid::regclass,
 	'ascends', seqincrement > 0, 'columns', array(
 		select format('(select %s(%I) from %s)', case when seqincrement > 0 then 'max' else 'min' end, attname, attrelid::regclass)

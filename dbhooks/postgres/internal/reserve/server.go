@@ -52,7 +52,8 @@ func (m *Manager) Command(ctx context.Context, u datadir.Upgrade, home string) (
 		"unix_socket_directories": socketDir, "unix_socket_permissions": "0700", "archive_mode": "off",
 		"shared_preload_libraries": "", "session_preload_libraries": "", "autovacuum": "on", "wal_keep_size": "0",
 		"max_worker_processes": workers, "max_logical_replication_workers": workers, "max_replication_slots": workers,
-		// A primary that shuts down waits until the reserve has flushed and confirmed its last changes.
+		// A primary that shuts down waits until the reserve has flushed and confirmed its last
+		// changes.
 		"wal_writer_delay": "20ms", "wal_receiver_status_interval": "1s", "wal_retrieve_retry_interval": "500ms",
 		"logging_collector": "on", "log_directory": m.dir, "log_filename": logName, "log_line_prefix": logPrefix,
 		"log_rotation_age": "0", "log_rotation_size": "0", "log_min_messages": "warning", "log_error_verbosity": "default",
@@ -69,8 +70,8 @@ func (m *Manager) Command(ctx context.Context, u datadir.Upgrade, home string) (
 	return dbhooks.Command{Exec: args, Env: m.programs.ServerEnvironment(), Dir: m.cfg.Dir}, nil
 }
 
-// Describe completes the status of the reserve. It reports no position, because the reserve's WAL is
-// not the cluster's.
+// Describe completes the status of the reserve. It reports no position, because the reserve's WAL
+// is not the cluster's.
 func (m *Manager) Describe(ctx context.Context, out *ferryman.Instance) error {
 	out.Initialised, out.Reserve = true, m.currentStatus()
 	p, err := m.data.Postmaster()

@@ -47,9 +47,10 @@ const (
 
 	// hasKey is true if updates and deletes can be published without an error on either side.
 	//
-	// An index counts only if it belongs to a constraint: DROP INDEX CONCURRENTLY invalidates any other
-	// long before an event trigger fires. PostgreSQL 18 refuses updates if the replica identity has a
-	// generated column. With a full identity and no primary key, the subscriber compares all columns.
+	// An index counts only if it belongs to a constraint: DROP INDEX CONCURRENTLY invalidates any
+	// other long before an event trigger fires. PostgreSQL 18 refuses updates if the replica
+	// identity has a generated column. With a full identity and no primary key, the subscriber
+	// compares all columns.
 	hasKey = `(case when c.relreplident = 'f' then
 			not exists (select from pg_attribute a where a.attrelid = c.oid and not a.attisdropped and a.attgenerated <> '')
 			and (exists (select from pg_index i where i.indrelid = c.oid and i.indisprimary and i.indimmediate)
@@ -78,8 +79,8 @@ type database struct {
 	Tables   int    `json:"tables,omitempty"` // the number of publishable ones
 }
 
-// isFollowed reports whether the database has a slot and a subscription. A template has none, because
-// CREATE DATABASE would copy the publications and would have to wait for the WAL sender.
+// isFollowed reports whether the database has a slot and a subscription. A template has none,
+// because CREATE DATABASE would copy the publications and would have to wait for the WAL sender.
 func (d database) isFollowed() bool { return !d.Template && d.Tables > 0 }
 
 // tablesPerPublication bounds the locks that creating or dropping a publication takes.

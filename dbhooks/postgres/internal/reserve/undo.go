@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"time"
 
@@ -25,8 +24,8 @@ import (
 // Export saves the final evidence of a primary that has shut down for an undo.
 func (m *Manager) Export(ctx context.Context, u datadir.Upgrade, data string) error {
 	ctl, err := control.Read(data)
-	// As a standby, the server would empty the unlogged tables. Each start restores the signal file if
-	// it is needed.
+	// As a standby, the server would empty the unlogged tables. Each start restores the signal file
+	// if it is needed.
 	err = errors.Join(err, os.MkdirAll(m.dir, 0o700), fsutil.RemoveFiles(m.dir, exportName),
 		fsutil.RemoveFiles(data, control.StandbySignal))
 	if err != nil {
@@ -68,8 +67,8 @@ func (m *Manager) Export(ctx context.Context, u datadir.Upgrade, data string) er
 const decodePatience = 10 * time.Second
 
 // findLastChange returns the end of the last transaction that a slot has not had confirmed, zero if
-// there is none, or nil if that cannot be determined. Before PostgreSQL 17, a shutdown does not save a
-// slot's latest position.
+// there is none, or nil if that cannot be determined. Before PostgreSQL 17, a shutdown does not
+// save a slot's latest position.
 func findLastChange(ctx context.Context, open opener, database string) (end *lsn) {
 	err := open.query(ctx, database, fmt.Sprintf(`set statement_timeout = %d;
 		select to_json(coalesce((select last from (select (array_agg(lsn order by lsn desc))[1] as last
@@ -92,8 +91,9 @@ func (m *Manager) ServeExport(to io.Writer) error {
 	return err
 }
 
-// Import applies the primary's final evidence, and returns what the reserve lacks. The reserve can go
-// on following afterwards. Without a primary to fetch from, it returns the losses that are known.
+// Import applies the primary's final evidence, and returns what the reserve lacks. The reserve can
+// go on following afterwards. Without a primary to fetch from, it returns the losses that are
+// known.
 func (m *Manager) Import(ctx context.Context, job dbhooks.MajorJob) ([]string, error) {
 	defer m.takeTurn()()
 	if err := m.loadRecord(); err != nil {
@@ -120,7 +120,8 @@ func (m *Manager) Import(ctx context.Context, job dbhooks.MajorJob) ([]string, e
 	if err := m.copyValues(ctx, final); err != nil {
 		return nil, err
 	}
-	// The commit record of a transaction with an ID flushes all that the workers and setval have written.
+	// The commit record of a transaction with an ID flushes all that the workers and setval have
+	// written.
 	if err := m.local().query(ctx, anyDatabase, "select pg_logical_emit_message(true, '"+ownName+"', '')", nil); err != nil {
 		return nil, err
 	}
@@ -142,8 +143,8 @@ func (r *record) undrained(final *evidence, subscriptions map[string]subscriptio
 	return losses
 }
 
-// knownLosses returns the losses of the last comparison. If there was none, the new version may never
-// have served, but a replica never had the rows of unlogged tables.
+// knownLosses returns the losses of the last comparison. If there was none, the new version may
+// never have served, but a replica never had the rows of unlogged tables.
 func (m *Manager) knownLosses(ctx context.Context) (losses []string, err error) {
 	if m.baseline != nil {
 		return m.record.Losses, nil
@@ -197,7 +198,10 @@ func (m *Manager) Promote(ctx context.Context, u datadir.Upgrade, data string, s
 
 func (m *Manager) restoreDatabases(ctx context.Context, open opener) error {
 	exact := m.record.Final && m.record.Diverged == ""
-	for _, d := range slices.DeleteFunc(slices.Clone(m.record.Databases), func(d database) bool { return exact && !d.isFollowed() }) {
+	for _, d := range m.record.Databases {
+		if exact && !d.isFollowed() {
+			continue
+		}
 		err := open.with(ctx, d.Name, func(c *session.Client) error {
 			if err := errors.Join(c.Query(ctx, "set lock_timeout = 0", nil), unsubscribe(ctx, c)); err != nil {
 				return err

@@ -7,11 +7,12 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 )
 
-// maxVerifiedSize is the largest table whose rows are compared. Beyond it, a changed mark is a loss.
+// maxVerifiedSize is the largest table whose rows are compared. Beyond it, a changed mark is a
+// loss.
 const maxVerifiedSize = 64 << 20
 
-// needsVerifying reports whether comparing t's rows could change its verdict. A table that has differed
-// is likely to keep changing, so only a thorough comparison reads it again.
+// needsVerifying reports whether comparing t's rows could change its verdict. A table that has
+// differed is likely to keep changing, so only a thorough comparison reads it again.
 func (v verdict) needsVerifying(t watched, thorough bool) bool {
 	if v.Result == intact {
 		return v.Mark != t.Mark
@@ -36,8 +37,8 @@ func (m *Manager) verifyTables(ctx context.Context, primary opener, database str
 	})
 }
 
-// verifyTable compares a table's rows. While inserts are arriving the two sides are never equal, but an
-// update or a delete leaves the reserve with a row that the primary no longer has.
+// verifyTable compares a table's rows. While inserts are arriving the two sides are never equal,
+// but an update or a delete leaves the reserve with a row that the primary no longer has.
 func verifyTable(ctx context.Context, here, there *session.Client, t watched) (result, error) {
 	if t.Size > maxVerifiedSize {
 		return unverifiable, nil
