@@ -155,14 +155,22 @@ type MajorUpgrade struct {
 type MajorUndo struct {
 	By string    `json:"by"`
 	At time.Time `json:"at"`
-	// AcceptLoss lets the undo proceed whatever Losses has.
-	AcceptLoss bool `json:"acceptLoss,omitempty"`
+	// AcceptLoss lets the undo proceed despite Losses. If the reserve is Behind, it also takes
+	// AcceptBehind, which only a request after one that has found this gets.
+	AcceptLoss   bool `json:"acceptLoss,omitempty"`
+	AcceptBehind bool `json:"acceptBehind,omitempty"`
 	// Alone reports that the primary is known to accept no writes but cannot be asked for its last
 	// changes.
 	Alone bool `json:"alone,omitempty"`
 	// Done is the last of its operations that has succeeded, and Losses is what that one found.
 	Done   Op       `json:"done,omitempty"`
 	Losses []string `json:"losses,omitempty"`
+	Behind bool     `json:"behind,omitempty"`
+}
+
+// LacksConsent reports whether the undo would lose something that the operator has not accepted.
+func (u MajorUndo) LacksConsent() bool {
+	return len(u.Losses) > 0 && !u.AcceptLoss || u.Behind && !u.AcceptBehind
 }
 
 // MajorFindings are what an operation of a major upgrade has found on one node. Each entry is a
@@ -172,8 +180,9 @@ type MajorFindings struct {
 	Blockers []string `json:"blockers,omitempty"`
 	// Downtime is the primary's estimate of how long writes will be blocked.
 	Downtime Duration `json:"downtime,omitempty"`
-	// Space is the free disk space that the node needs.
+	// Space is the free disk space that the node needs, and Size that of the primary's data.
 	Space Bytes `json:"space,omitempty"`
+	Size  Bytes `json:"size,omitempty"`
 	// Notices say what will not be carried over, or will need attention afterwards.
 	Notices []string `json:"notices,omitempty"`
 	// Risks are notices that MajorPolicy.Approve does not cover.
@@ -182,6 +191,8 @@ type MajorFindings struct {
 	NoReserve string `json:"noReserve,omitempty"`
 	// Losses are the changes that a reserve will not receive or, in an undo, has not received.
 	Losses []string `json:"losses,omitempty"`
+	// Behind reports that they include the latest transactions, whatever those have changed.
+	Behind bool `json:"behind,omitempty"`
 }
 
 // MajorArgs are the arguments of an operation of a major upgrade. Args.Version and Args.Release are
@@ -263,14 +274,28 @@ func (s State) DescribeWayBack() string {
 		return "the nodes preserve their old data, and can follow the source back by the same steps"
 	}
 	if m.Reserve != "" {
-		return fmt.Sprintf("%s stays on %s as the reserve, so that `ferryman rollout undo` keeps new writes",
-			s.NodeName(m.Reserve), m.From.Target.Version)
+		return fmt.Sprintf("%s stays on %s as the reserve, so that `ferryman rollout undo` keeps new writes%s",
+			s.NodeName(m.Reserve), m.From.Target.Version, s.describeCostOfReserve())
 	}
 	why := cmp.Or(m.Findings[m.Source].NoReserve, "no replica can be spared")
 	if s.Policy().MajorUpgrade.NoReserve {
 		why = "rollout.majorUpgrade.noReserve is set"
 	}
 	return fmt.Sprintf("only a backup leads back to %s, without new writes (%s)", m.From.Target.Version, why)
+}
+
+// describeCostOfReserve returns a clause if required durability needs all other replicas.
+func (s State) describeCostOfReserve() string {
+	var confirming int
+	for id, member := range s.Members {
+		if !member.Witness && id != s.Major.Reserve && id != s.Primary.Node && s.Settings(id).Synchronous() {
+			confirming++
+		}
+	}
+	if s.Accepted == nil || confirming == 0 || confirming > s.Accepted.Document.Database.Guarantees() {
+		return ""
+	}
+	return "; until it is released, commits wait whenever another node is down"
 }
 
 // Major returns the major version of a goal, or 0 if its name is not a version number. For a

@@ -97,6 +97,8 @@ func (m major) checkUndo(p *proposal) {
 			"--primary-is-dead`"
 	case !alone && !c.PrimaryHealthy():
 		obstacle = "the primary " + c.PrimaryName() + " is not healthy"
+	case !alone && m.whyUndoWouldBlockCommits() != "":
+		obstacle = m.whyUndoWouldBlockCommits()
 	case len(c.Updates()) > 0 && !alone && c.Rollout(ferryman.PartDatabase).Status != ferryman.PartHalted:
 		obstacle = "a rollout is updating a node"
 	}
@@ -107,8 +109,8 @@ func (m major) checkUndo(p *proposal) {
 		m.enter(p, ferryman.MajorFinishing, obstacle)
 	case obstacle != "":
 		p.wait("major-undo", "", "the undo of the major upgrade is waiting: %s", obstacle)
-	case checked && len(m.Undo.Losses) > 0 && !m.Undo.AcceptLoss:
-		m.enter(p, ferryman.MajorFinishing, describeUndoLoss(m.Undo.Losses))
+	case checked && m.Undo.LacksConsent():
+		m.enter(p, ferryman.MajorFinishing, m.describeUndoLoss())
 	case alone || checked:
 		p.move(ferryman.Transition{Kind: ferryman.MoveMajor, Phase: ferryman.MajorUndoing, Lost: alone})
 	default:
@@ -126,6 +128,25 @@ func (m major) isPrimaryHopeless(check ferryman.Step) bool {
 	waited := !c.PrimaryHealthy() && c.Elapsed(m.Since) >= facts.StallAfter && len(m.attempts(check)) == 0
 	return (m.primaryIsStranded() || waited) && (c.PrimaryReachable() || c.State.FencedByFailover()) &&
 		(f == nil || c.Elapsed(f.Began) >= facts.ReportGrace)
+}
+
+func (m major) describeUndoLoss() string {
+	if m.Undo.AcceptLoss { // but not of this
+		return describeUndoLoss(m.Undo.Losses) + " again"
+	}
+	return describeUndoLoss(m.Undo.Losses)
+}
+
+// whyUndoWouldBlockCommits returns why too few synchronous replicas could clone the reserve, or "".
+func (m major) whyUndoWouldBlockCommits() string {
+	var size ferryman.Bytes
+	for _, f := range m.Findings {
+		size = max(size, f.Size)
+	}
+	if lack := describeLackOfClones(m.c, m.Reserve, size); lack != "" {
+		return "commits would then lack " + lack + "; repair or add a node, or publish a lower database.durability"
+	}
+	return ""
 }
 
 func describeUndoLoss(losses []string) string {
@@ -153,8 +174,8 @@ func (m major) undo(p *proposal) {
 	st.Deadline = c.State.MaxMajorDowntime()
 	n, _ := c.Node(st.Node)
 	switch imported := m.Undo.Done == ferryman.OpReserveImport; {
-	case imported && len(m.Undo.Losses) > 0 && !m.Undo.AcceptLoss:
-		m.enter(p, ferryman.MajorFinishing, describeUndoLoss(m.Undo.Losses))
+	case imported && m.Undo.LacksConsent():
+		m.enter(p, ferryman.MajorFinishing, m.describeUndoLoss())
 	case imported && n.View.Reachable:
 		m.enter(p, ferryman.MajorUndone, "")
 	case m.whyDowntimeEnds(st, n) != "":

@@ -251,10 +251,21 @@ func (r restore) size() ferryman.Bytes {
 // nil. A cluster that accepts no writes anyway is not kept waiting.
 func (r restore) whyCommitsWouldBlock(size ferryman.Bytes) *ferryman.Wait {
 	c := r.c
+	lack := describeLackOfClones(c, r.Node, size)
+	if lack == "" || !c.PrimaryService().Instance.Writable {
+		return nil
+	}
+	return wait("restore", "", "the restored backup will not replace the cluster's data yet, because commits would "+
+		"then lack %s; repair or add a node, publish a lower database.durability, or run `ferryman restore --cancel`", lack)
+}
+
+// describeLackOfClones returns how many synchronous replicas would be missing, and why, if all nodes
+// had to clone data of the given size from source. It returns "" if there would be enough.
+func describeLackOfClones(c *facts.Cluster, source ferryman.NodeID, size ferryman.Bytes) string {
 	missing, causes := c.State.Accepted.Document.Database.Guarantees(), ""
 	for _, n := range c.Serving {
 		switch d := c.ServiceOn(n).Instance.Detail; {
-		case n.ID() == r.Node || !n.Settings.Synchronous():
+		case n.ID() == source || !n.Settings.Synchronous():
 		case !n.View.Reachable:
 			causes += "; " + n.Name() + " is unreachable"
 		case d != nil && d.Disk != nil && lacksSpace(*d.Disk, size):
@@ -264,12 +275,10 @@ func (r restore) whyCommitsWouldBlock(size ferryman.Bytes) *ferryman.Wait {
 			missing--
 		}
 	}
-	if missing <= 0 || !c.PrimaryService().Instance.Writable {
-		return nil
+	if missing <= 0 {
+		return ""
 	}
-	return wait("restore", "", "the restored backup will not replace the cluster's data yet, because commits would "+
-		"then lack %s%s; repair or add a node, publish a lower database.durability, or run `ferryman restore --cancel`",
-		facts.Count(missing, "synchronous replica"), causes)
+	return facts.Count(missing, "synchronous replica") + causes
 }
 
 // lacksSpace reports whether a clone is known not to fit. A volume for the WAL, or one that is

@@ -151,7 +151,7 @@ func (a *applier) majorOutcome(st ferryman.Step) {
 	}
 	undoSteps := []ferryman.Op{ferryman.OpReserveCheck, ferryman.OpMajorFence, ferryman.OpReserveExport, ferryman.OpReserveImport}
 	if m.In(ferryman.MajorChecking, ferryman.MajorUndoing) && slices.Contains(undoSteps, st.Op) {
-		m.Undo.Done, m.Undo.Losses = st.Op, found.Losses
+		m.Undo.Done, m.Undo.Losses, m.Undo.Behind = st.Op, found.Losses, found.Behind
 	}
 }
 

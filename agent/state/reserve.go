@@ -80,7 +80,9 @@ func (a *applier) requestMajorUndo(r ferryman.Request) error {
 			a.name(m.Reserve), promotionBar(settings))
 	}
 	a.cancelUndoSteps("the undo was requested again")
-	m.Undo, m.Reason = &ferryman.MajorUndo{By: r.By, At: a.at, AcceptLoss: r.AcceptLoss}, ""
+	warned := m.Undo != nil && m.Undo.Behind && a.at.Sub(m.Undo.At) < time.Hour
+	m.Undo = &ferryman.MajorUndo{By: r.By, At: a.at, AcceptLoss: r.AcceptLoss, AcceptBehind: r.AcceptLoss && warned}
+	m.Reason = ""
 	a.enterMajorPhase(ferryman.MajorChecking)
 	return nil
 }
@@ -104,14 +106,14 @@ func (a *applier) fenceForUndo(alone bool) error {
 		return refuse("the reserve is not ready")
 	case alone && !a.s.NeverServed() && !m.Undo.AcceptLoss:
 		return refuse("the primary's last changes may not have reached the reserve")
-	case !alone && (m.Undo.Done != ferryman.OpReserveCheck || len(m.Undo.Losses) > 0 && !m.Undo.AcceptLoss):
+	case !alone && (m.Undo.Done != ferryman.OpReserveCheck || m.Undo.LacksConsent()):
 		return refuse("the reserve has not shown that it has all changes")
 	}
 	a.cancelSteps("the major upgrade is being undone", func(st ferryman.Step) bool {
 		return st.Rule == ferryman.RuleMajor || a.targetsPrimary(st) || st.Op.InBackupLane()
 	})
 	a.enterMajorPhaseAtPrimary(ferryman.MajorUndoing)
-	m.Undo.Alone, m.Undo.Done, m.Undo.Losses = alone, "", nil
+	m.Undo.Alone, m.Undo.Done, m.Undo.Losses, m.Undo.Behind = alone, "", nil, false
 	switch {
 	case !alone:
 		a.abandonConversions() // they need the final position of the old version
@@ -142,7 +144,7 @@ func (a *applier) giveUpUndo(reason string) {
 // commitUndo makes the reserve's data the cluster's. All other nodes are reset and cloned.
 func (a *applier) commitUndo() error {
 	m, undo := a.s.Major, a.s.Major.Undo
-	if undo.Done != ferryman.OpReserveImport || len(undo.Losses) > 0 && !undo.AcceptLoss {
+	if undo.Done != ferryman.OpReserveImport || undo.LacksConsent() {
 		return refuse("the reserve has not shown that it has all changes")
 	}
 	losses := undo.Losses

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -25,7 +26,6 @@ const (
 		create table sales_early partition of sales for values from (0) to (500);
 		create table sales_late partition of sales default;
 		insert into sales select n % 1000, hstore('n', n::text) from generate_series(1, 20000) n;
-		create unlogged table carts (id serial primary key); insert into carts select from generate_series(1, 50);
 		select lo_from_bytea(4711, 'receipt')`
 	shopContents = "select (select count(distinct tags->'n') from sales) || ' ' || convert_from(lo_get(4711), 'UTF8')"
 )
@@ -49,6 +49,7 @@ func TestMajorUpgrade(t *testing.T) {
 		}
 		return serves(r, c.old)
 	})
+	c.sql(t, "shop", "create unlogged table carts (id serial primary key); insert into carts select from generate_series(1, 50)")
 	var capture *changeCapture
 	var oldBackup string
 	test := t
@@ -72,6 +73,23 @@ func TestMajorUpgrade(t *testing.T) {
 			c.sql(t, "postgres", "select pg_create_logical_replication_slot('capture', 'test_decoding')")
 			c.refuses(t, c.proceed, "capture in database postgres", "no consumer")
 			capture = c.captureChanges(test, "capture")
+		}},
+		{"a consumer that fails during the shutdown", func(t *testing.T) {
+			before := c.report(t).State.LastEvent
+			c.proceed(t)
+			c.awaitPhase(t, before, ferryman.MajorRehearsed)
+			_, _, release := c.holdAt(t, ferryman.OpMajorFence, func() { c.proceed(t) })
+			capture.signal(t, syscall.SIGSTOP)
+			c.sql(t, "postgres", "alter system set wal_sender_timeout = '5s'")
+			c.sql(t, "postgres", "select pg_reload_conf()")
+			release()
+			if m := c.awaitPhase(t, before, ferryman.MajorFailed).State.Major; !strings.Contains(m.Reason, "slot capture") {
+				t.Errorf("the reason does not name the slot: %s", m.Reason)
+			}
+			capture.signal(t, syscall.SIGCONT)
+			c.until(t, "the old version serves", func(r ferryman.Report) error { return serves(r, c.old) })
+			c.sql(t, "postgres", "alter system reset wal_sender_timeout")
+			c.sql(t, "postgres", "select pg_reload_conf()")
 		}},
 		{"a failure of pg_upgrade starts the old version again", func(t *testing.T) {
 			before := c.report(t).State.LastEvent
@@ -260,7 +278,16 @@ func (c upgrading) wantRestorable(t *testing.T, target, bin string) {
 type changeCapture struct {
 	file  string
 	first int // the first write that it must see
-	stop  func()
+	cmd   *exec.Cmd
+}
+
+func (capture *changeCapture) stop() { _, _ = capture.cmd.Process.Kill(), capture.cmd.Wait() }
+
+func (capture *changeCapture) signal(t *testing.T, signal syscall.Signal) {
+	t.Helper()
+	if err := capture.cmd.Process.Signal(signal); err != nil {
+		t.Fatal(err)
+	}
 }
 
 func (c upgrading) captureChanges(t *testing.T, slot string) *changeCapture {
@@ -274,7 +301,7 @@ func (c upgrading) captureChanges(t *testing.T, slot string) *changeCapture {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	capture.stop = func() { _, _ = cmd.Process.Kill(), cmd.Wait() }
+	capture.cmd = cmd
 	t.Cleanup(capture.stop)
 	return capture
 }

@@ -19,6 +19,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/private"
+	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/reserve"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
@@ -55,7 +56,10 @@ func (j *job) activate(ctx context.Context) error {
 func (j *job) swap() (err error) {
 	u := &j.record
 	if u.Stage == datadir.UpgradeLinked {
-		if err := errors.Join(j.carryAutoConfig(), j.enter(datadir.UpgradeVacating)); err != nil {
+		if err := j.carryAutoConfig(); err != nil {
+			return err
+		}
+		if err := j.enter(datadir.UpgradeVacating); err != nil {
 			return err
 		}
 	}
@@ -76,6 +80,7 @@ func (j *job) swap() (err error) {
 		return nil
 	}
 	u.New.InheritGroup(j.path)
+	inheritGroupAccess(u.New, j.path)
 	if err := u.New.MoveTo(u.Here); err != nil {
 		return err
 	}
@@ -83,6 +88,16 @@ func (j *job) swap() (err error) {
 		return err
 	}
 	return j.enter(datadir.UpgradeInstalled)
+}
+
+// inheritGroupAccess lets the group read the new files if it may read data, as a backup user may need.
+func inheritGroupAccess(vs datadir.Volumes, data string) {
+	if info, err := os.Stat(data); err != nil || info.Mode()&0o040 == 0 {
+		return
+	}
+	_ = walk(vs.Data(), "", func(name string, info fs.FileInfo) error { // the server does not depend on it
+		return os.Chmod(filepath.Join(vs.Data(), name), info.Mode()|(info.Mode()&0o500)>>3)
+	})
 }
 
 // carryAutoConfig gives the new data this node's settings from ALTER SYSTEM. They include wal_level
@@ -147,7 +162,9 @@ func (j *job) precedeClients(ctx context.Context, s *private.Server) error {
 		err := s.Query(ctx, slot.Database, fmt.Sprintf(`select pg_create_logical_replication_slot(%s, %s, false, %t)
 			where not exists (select from pg_replication_slots where slot_name = %[1]s)`,
 			name, session.Literal(slot.Plugin), slot.TwoPhase), nil)
-		if err != nil {
+		if session.ServerError(err) != nil { // it would fail again, and there is no way back
+			report.Note(ctx, "could not create logical replication slot %s, so its consumer needs a new snapshot: %v", slot.Name, err)
+		} else if err != nil {
 			return fmt.Errorf("cannot create logical replication slot %s: %w", slot.Name, err)
 		}
 	}

@@ -62,6 +62,9 @@ func (j *job) relink(ctx context.Context) error {
 	if err := j.require(datadir.UpgradeHalted, datadir.UpgradeLinking); err != nil {
 		return err
 	}
+	if err := j.restoreControlFile(ctx); err != nil { // after an interrupted attempt
+		return err
+	}
 	own, err := control.Read(j.path)
 	if err != nil {
 		return err
@@ -80,7 +83,9 @@ func (j *job) relink(ctx context.Context) error {
 	if err := unpackBundle(bundle, j.record, originOf(own)); err != nil {
 		return fmt.Errorf("cannot build the new data directory from the primary's files: %w", err)
 	}
-	if err := errors.Join(control.ForbidWrites(j.record.New.Data()), syncVolumes(j.record.New)); err != nil {
+	// As pg_upgrade does, keep anybody from starting the old version on the shared files.
+	old := filepath.Join(j.path, controlName)
+	if err := errors.Join(os.Rename(old, old+".old"), control.ForbidWrites(j.record.New.Data()), syncVolumes(j.record.New)); err != nil {
 		return err
 	}
 	return j.enter(datadir.UpgradeLinked)

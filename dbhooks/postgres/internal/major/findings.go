@@ -2,6 +2,7 @@ package major
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
@@ -15,9 +16,9 @@ const carriesStatisticsTo = 18
 // judge returns what the primary's catalogs alone say about an upgrade to the given version. members
 // are the addresses of the cluster's own servers.
 func (s survey) judge(to int, members []string) (f ferryman.MajorFindings) {
-	var closed, invalid, idle, logical, outside []string
+	var closed, invalid, idle, logical, outside, damaged []string
 	for _, d := range s.Databases {
-		switch {
+		switch damaged = append(damaged, d.Content.Damaged...); {
 		case d.Limit == invalidDatabase:
 			invalid = append(invalid, d.Name)
 		case d.Name == "template0" && d.Open:
@@ -50,6 +51,7 @@ func (s survey) judge(to int, members []string) (f ferryman.MajorFindings) {
 		report.List("pg_upgrade cannot open databases that allow no connections (%s); run ALTER DATABASE with "+
 			"ALLOW_CONNECTIONS true, or drop them", closed),
 		report.List("databases are invalid after an interrupted DROP DATABASE (%s); drop them again", invalid),
+		report.List("unlogged sequences are damaged (%s); drop them and create them again", damaged),
 		report.List("transactions are prepared (%s); run COMMIT PREPARED or ROLLBACK PREPARED", s.Prepared),
 		report.List("tablespaces lie in the data directory (%s); move their contents to other tablespaces", s.InPlace),
 		report.List("subscriptions could miss or repeat changes (%s); stop the publisher's writes, drop them, and create "+
@@ -62,6 +64,9 @@ func (s survey) judge(to int, members []string) (f ferryman.MajorFindings) {
 	f.Notices = append(f.Notices, "cumulative statistics, such as those of pg_stat_user_tables and pg_stat_statements, start at zero")
 	if to < carriesStatisticsTo {
 		f.Notices = append(f.Notices, "the planner has only coarse statistics until the rollout is complete")
+	}
+	if slices.ContainsFunc(s.Databases, func(d database) bool { return d.Content.Foreign > 0 }) {
+		f.Notices = append(f.Notices, "foreign tables need a manual ANALYZE afterwards")
 	}
 	if s.running["track_commit_timestamp"] == "on" {
 		f.Notices = append(f.Notices, "the commit timestamps of earlier transactions are lost")
@@ -91,4 +96,23 @@ func (s survey) space(transactionStatus ferryman.Bytes) ferryman.Bytes {
 		total += 3 * d.Content.Catalogs
 	}
 	return total
+}
+
+// size returns the size of all databases.
+func (s survey) size() (total ferryman.Bytes) {
+	for _, d := range s.Databases {
+		total += d.Content.Size
+	}
+	return total
+}
+
+var idleArchiver = regexp.MustCompile(`^\s*((/usr)?/bin/true|true|:|cd \.|exit 0|)\s*$`)
+
+// ownArchiveRisks returns what becomes of WAL archiving that Ferryman does not manage.
+func (s survey) ownArchiveRisks() []string {
+	if idleArchiver.MatchString(s.Archiver) {
+		return nil
+	}
+	return []string{"your own WAL archiving will see a new system identifier and timeline 1 again; give it a new " +
+		"location or run pgbackrest stanza-upgrade, or else pg_wal will fill, and then take a base backup"}
 }

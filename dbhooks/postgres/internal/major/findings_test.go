@@ -17,6 +17,7 @@ func TestJudge(t *testing.T) {
 		{"an open template0", `{"databases": [{"datname": "template0", "datallowconn": true}]}`, "template0 allows", ""},
 		{"a closed database", `{"databases": [{"datname": "old"}]}`, "no connections (old)", ""},
 		{"an invalid database", `{"databases": [{"datname": "gone", "datconnlimit": -2}]}`, "DROP DATABASE (gone)", ""},
+		{"a damaged sequence", `{"databases": [{"datallowconn": true, "content": {"damaged": ["s"]}}]}`, "damaged (s)", ""},
 		{"a subscription", `{"subscriptions": ["in in database shop"]}`, "(in in database shop)", ""},
 		{"no login", `{"role": "admin", "canLogIn": false}`, "ALTER ROLE admin LOGIN", ""},
 	} {
@@ -34,5 +35,13 @@ func TestJudge(t *testing.T) {
 			check(found.Blockers, test.blocker)
 			check(found.Risks, test.risk)
 		})
+	}
+}
+
+func TestOwnArchiveRisks(t *testing.T) {
+	for command, want := range map[string]int{"": 0, "/bin/true": 0, "cd .": 0, "wal-g wal-push %p": 1, "basic_archive": 1} {
+		if got := (survey{Archiver: command}).ownArchiveRisks(); len(got) != want {
+			t.Errorf("%q has the risks %q", command, got)
+		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"ferryman/dbhooks"
@@ -23,12 +24,14 @@ import (
 
 // This file checks that the new version would run on this host. Every node does that.
 
+var errNoTrial = errors.New("cannot write a trial configuration to the temporary directory")
+
 // checkSettings has the new version read the configuration from all its sources.
 func (t *trial) checkSettings(ctx context.Context) error {
 	to := &t.plan.To
 	config, err := t.settings.NewTrialOf(to.Program, t.Args.Parameters)
 	if config == nil {
-		return errors.Join(errors.New("cannot write a trial configuration to the temporary directory"), err)
+		return errors.Join(errNoTrial, err)
 	}
 	defer config.Close()
 	to.Settings = map[string]string{}
@@ -121,7 +124,46 @@ func (t *trial) checkServer(ctx context.Context) error {
 			"and the locales of the databases", to.Major, serverconf.ConfigErrors(err.Error()))
 		return nil
 	}
+	if err == nil && len(t.found.Blockers) == 0 {
+		return t.checkRealConfiguration(ctx)
+	}
 	return err
+}
+
+// checkRealConfiguration has the new version do all that precedes a start with the real settings: load
+// their libraries and certificates, and size its shared memory.
+func (t *trial) checkRealConfiguration(ctx context.Context) error {
+	config, err := t.settings.NewTrialOf(t.plan.To.Program, t.Args.Parameters)
+	if config == nil {
+		return errors.Join(errNoTrial, err)
+	}
+	defer config.Close()
+	config.UseControlFileOf(t.spare("empty").Data())
+	if why := config.DescribeConflict(ctx, t.Args.Parameters); why != "" {
+		t.block("PostgreSQL %d would not start: %s", t.plan.To.Major, why)
+		return ctx.Err()
+	}
+	show := func(name string) string {
+		value, _ := config.Show(ctx, name, conf.Set("ssl", "off")) // PostgreSQL 14 cannot tell its pages
+		return value
+	}
+	if show("huge_pages") != "on" || show("huge_page_size") != "0" {
+		return ctx.Err()
+	}
+	if need, _ := strconv.Atoi(show("shared_memory_size_in_huge_pages")); need > hugePages() {
+		t.block("PostgreSQL %d needs %d huge pages, but this host has %d; raise vm.nr_hugepages", t.plan.To.Major, need, hugePages())
+	}
+	return ctx.Err()
+}
+
+// hugePages returns how many huge pages of the default size the kernel can provide.
+func hugePages() (total int) {
+	for _, name := range []string{"nr_hugepages", "nr_overcommit_hugepages"} {
+		text, _ := os.ReadFile("/proc/sys/vm/" + name) // a kernel without the file has none
+		n, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+		total += n
+	}
+	return total
 }
 
 func (t *trial) checkLibraries(ctx context.Context, c *session.Client, perSession string) error {
@@ -183,7 +225,9 @@ func (t *trial) checkExtensions(ctx context.Context, c *session.Client) error {
 func (t *trial) checkRules(ctx context.Context, c *session.Client, server *private.Server) error {
 	rules, err := os.ReadFile(t.RulesFile)
 	if err != nil {
-		return nil // only the server's unit may be able to read it
+		// Only the server's unit may be able to read it.
+		t.found.Notices = append(t.found.Notices, fmt.Sprintf("pg_hba.conf was not checked: %v", err))
+		return nil
 	}
 	var wrong []string
 	if err = os.WriteFile(server.RulesFile(), rules, 0o600); err == nil {

@@ -61,6 +61,9 @@ func (j *job) check(ctx context.Context) (t *trial, err error) {
 	switch {
 	case !t.Standby:
 		t.found = t.judge(j.Args.Major.Version, cluster.Members)
+		if t.found.Size = t.size(); cluster.Backups == nil {
+			t.found.Risks = append(t.found.Risks, t.ownArchiveRisks()...)
+		}
 	case j.Args.Standby && cluster.Standby != nil:
 		checkData = func(ctx context.Context) error { return t.checkSource(ctx, *cluster.Standby) }
 	case cluster.Settings.ApplyDelay > 0:
@@ -161,6 +164,10 @@ func (t *trial) checkVolumes(context.Context) (err error) {
 			t.block("the upgrade needs %s on the file system of %s, but only %s is free; free disk space",
 				need.Human(), v.Dir, free.Human())
 		}
+	}
+	if _, free, known := datadir.FreeSpace(t.path); known && t.Args.Major.Reserve && free < t.size() {
+		t.found.Notices = append(t.found.Notices, fmt.Sprintf("a clone after an undo, or after the release of the reserve, "+
+			"needs up to %s beside the preserved data, but only %s is free", t.size().Human(), free.Human()))
 	}
 	dir := t.spare("link").Data()
 	if err = os.MkdirAll(dir, 0o700); err == nil {

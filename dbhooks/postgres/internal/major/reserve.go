@@ -2,6 +2,7 @@ package major
 
 import (
 	"context"
+	"slices"
 	"strconv"
 
 	"ferryman"
@@ -37,12 +38,15 @@ func (j *job) followAsReserve(ctx context.Context) error {
 	return j.enter(datadir.UpgradeReserve)
 }
 
-func (j *job) checkReserve(ctx context.Context) (err error) {
+func (j *job) checkReserve(ctx context.Context) error {
 	if err := j.require(datadir.UpgradeReserve); err != nil {
 		return err
 	}
-	j.result.Major = new(ferryman.MajorFindings)
-	j.result.Major.Losses, err = j.reserve.Check(ctx)
+	return j.reportLosses(j.reserve.Check(ctx))
+}
+
+func (j *job) reportLosses(losses []string, err error) error {
+	j.result.Major = &ferryman.MajorFindings{Losses: losses, Behind: slices.ContainsFunc(losses, reserve.IsBacklog)}
 	return err
 }
 
@@ -64,13 +68,11 @@ func (j *job) exportToReserve(ctx context.Context) error {
 	return j.reserve.Export(ctx, j.record, j.path)
 }
 
-func (j *job) importToReserve(ctx context.Context) (err error) {
+func (j *job) importToReserve(ctx context.Context) error {
 	if err := j.require(datadir.UpgradeReserve); err != nil {
 		return err
 	}
-	j.result.Major = new(ferryman.MajorFindings)
-	j.result.Major.Losses, err = j.reserve.Import(ctx, j.MajorJob)
-	return err
+	return j.reportLosses(j.reserve.Import(ctx, j.MajorJob))
 }
 
 func (j *job) promoteReserve(ctx context.Context) error {

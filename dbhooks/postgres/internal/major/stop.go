@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"syscall"
 	"time"
 
 	"ferryman/dbhooks"
@@ -19,8 +17,6 @@ import (
 )
 
 const (
-	// drainPatience is how long the consumers of logical slots may take to confirm the last changes.
-	drainPatience = 20 * time.Second
 	// exitPatience is how long a server that has shut down may go on archiving and sending WAL.
 	exitPatience = 10 * time.Second
 	// How long replay may make no progress, before and during the downtime.
@@ -59,48 +55,6 @@ func (j *job) fence(ctx context.Context) error {
 	at, err := j.data.EndOfWAL()
 	j.result.History, j.result.Position = at.History(), uint64(at.LSN)
 	return err
-}
-
-// drainLogicalSlots begins the shutdown, during which each logical WAL sender exits once its consumer
-// has confirmed every change.
-func (j *job) drainLogicalSlots(ctx context.Context, p *postmaster.Process) error {
-	c, err := j.dialer.DialLocal(ctx)
-	if err != nil {
-		return err
-	}
-	slots, err := logicalSlots(ctx, c)
-	if err == nil && j.record.Stage != datadir.UpgradePrepared {
-		err = j.recordRunningServer(ctx, c)
-	}
-	if c.Close(); err != nil {
-		return err
-	}
-	j.record.Slots = nil
-	for _, s := range slots {
-		if s.Sender == 0 && j.record.Stage == datadir.UpgradePrepared {
-			return fmt.Errorf("logical replication slot %s has no consumer, so its remaining changes would be lost; "+
-				"start the consumer, or drop the slot", s.Name)
-		}
-		j.record.Slots = append(j.record.Slots, s.UpgradeSlot)
-	}
-	if len(slots) == 0 {
-		return nil
-	}
-	if err := j.enter(datadir.UpgradeStopping); err != nil {
-		return err
-	}
-	if err := p.Signal(syscall.SIGINT); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, drainPatience)
-	defer cancel()
-	return dbhooks.Poll(ctx, func(context.Context) (bool, string, error) {
-		i := slices.IndexFunc(slots, func(s slot) bool { return s.Sender != 0 && !postmaster.Exited(s.Sender) })
-		if i < 0 {
-			return true, "", nil
-		}
-		return false, "the consumer of logical replication slot " + slots[i].Name + " has not confirmed the last changes", nil
-	})
 }
 
 // awaitExit waits for a postmaster that has written its shutdown checkpoint.

@@ -21,6 +21,7 @@ type survey struct {
 	Checksums bool   `json:"checksums"`
 	Segment   int    `json:"segment"` // the size of a WAL segment, in MiB
 	RulesFile string `json:"rulesFile"`
+	Archiver  string `json:"archiver"` // the command or library, if WAL is archived
 	Template  struct {
 		Encoding  string `json:"encodingName"`
 		Collate   string `json:"datcollate"`
@@ -53,6 +54,10 @@ type content struct {
 	Libraries    []string          `json:"libraries"`
 	Extensions   map[string]string `json:"extensions"` // versions, by name
 	Tables       int               `json:"tables"`
+	Unlogged     []string          `json:"unlogged"` // sequences
+	Damaged      []string          `json:"damaged"`  // those of them that have no row
+	Foreign      int               `json:"foreign"`  // tables
+	Size         ferryman.Bytes    `json:"size"`
 	LargeObjects int               `json:"largeObjects"`
 	Catalogs     ferryman.Bytes    `json:"catalogs"`
 }
@@ -76,6 +81,8 @@ const surveyQuery = `select json_build_object(
 	'canLogIn', (select rolcanlogin and rolsuper from pg_authid where oid = 10),
 	'checksums', current_setting('data_checksums')::bool,
 	'segment', pg_size_bytes(current_setting('wal_segment_size')) >> 20,
+	'archiver', (select max(setting) from pg_settings where name in ('archive_command', 'archive_library')
+		and current_setting('archive_mode') <> 'off'),
 	'rulesFile', current_setting('hba_file'),
 	'template', (select to_jsonb(d) || jsonb_build_object('encodingName', pg_encoding_to_char(encoding))
 		from pg_database d where datname = 'template0'),
@@ -93,6 +100,9 @@ const contentQuery = `select json_build_object(
 	'libraries', (select json_agg(distinct probin) from pg_proc where prolang = 13 and probin is not null and oid >= 16384),
 	'extensions', (select json_object_agg(extname, extversion) from pg_extension),
 	'tables', (select count(*) from pg_class where relkind in ('r', 'm') and oid >= 16384),
+	'unlogged', (select json_agg(oid::regclass) from pg_class where relkind = 'S' and relpersistence = 'u'),
+	'foreign', (select count(*) from pg_foreign_table),
+	'size', pg_database_size(current_database()),
 	'largeObjects', (select count(*) from pg_largeobject_metadata),
 	'catalogs', (select sum(relpages)::int8 * current_setting('block_size')::int from pg_class
 		where oid < 16384 and relname !~ '^pg_largeobject'))`
@@ -113,11 +123,34 @@ func (m *Manager) takeSurvey(ctx context.Context) (s survey, err error) {
 		if !d.Open || d.Limit == invalidDatabase {
 			continue
 		}
-		if err := m.query(ctx, d.Name, contentQuery, &s.Databases[i].Content); err != nil {
+		if s.Databases[i].Content, err = m.readContent(ctx, d.Name, s.Standby); err != nil {
 			return s, fmt.Errorf("database %s: %w", d.Name, err)
 		}
 	}
 	return s, nil
+}
+
+func (m *Manager) readContent(ctx context.Context, database string, standby bool) (found content, err error) {
+	c, err := m.dialer.DialDatabase(ctx, m.dialer.LocalAddress(), database)
+	if err != nil {
+		return found, err
+	}
+	defer c.Close()
+	if err := c.Query(ctx, contentQuery, &found); err != nil || standby {
+		return found, err
+	}
+	// PostgreSQL can lose a new unlogged sequence in a promotion. pg_upgrade then fails on its value,
+	// which a rehearsal of the schema does not read.
+	for _, name := range found.Unlogged {
+		var rows int
+		if err := c.Query(ctx, "select to_json(count(*)) from "+name, &rows); err != nil {
+			return found, err
+		}
+		if rows == 0 {
+			found.Damaged = append(found.Damaged, name+" in database "+database)
+		}
+	}
+	return found, nil
 }
 
 // query runs statements in one database of the local server.

@@ -18,7 +18,7 @@ const Port = "50432"
 // standbys depend on them.
 var Needed = append([]string{
 	"shared_preload_libraries", "dynamic_library_path", "wal_level", "wal_log_hints", "wal_keep_size",
-	"track_commit_timestamp", "max_replication_slots", "archive_mode",
+	"track_commit_timestamp", "max_replication_slots", "archive_mode", "lc_monetary",
 }, conf.Limits...)
 
 // Config is a temporary directory with the configuration, socket and log of a private server.
@@ -78,6 +78,9 @@ func (c *Config) Arguments() []string {
 	}
 	if c.major >= 15 {
 		all = append(all, conf.Set("archive_library", ""))
+	}
+	if c.major >= 17 { // a login trigger could write rows that the halted replicas lack
+		all = append(all, conf.Set("event_triggers", "off"))
 	}
 	return conf.AsArguments(all)
 }

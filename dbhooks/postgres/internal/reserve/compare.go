@@ -123,10 +123,10 @@ func (m *Manager) compare(ctx context.Context, thorough bool) ([]string, error) 
 		m.due = time.Now().Add(interval)
 	}
 	m.setStatus(status)
-	if err := m.saveRecord(); err != nil || !thorough || status.Problem == "" {
+	if err := m.saveRecord(); err != nil || !thorough || status.Problem == "" && len(behind) == 0 {
 		return status.Losses, err
 	}
-	return append(status.Losses, "the latest changes, because "+status.Problem), nil
+	return append(status.Losses, backlog+", because "+cmp.Or(status.Problem, "replication has stopped")), nil
 }
 
 // connectUsable enables the subscriptions that have a slot. Any other would only fill the logs.

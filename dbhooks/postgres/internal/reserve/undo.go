@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"ferryman/dbhooks"
@@ -129,6 +130,12 @@ func (m *Manager) Import(ctx context.Context, job dbhooks.MajorJob) ([]string, e
 	return bounded(append(m.record.undrained(final, subscriptions), m.record.findLosses(m.baseline, final)...)), m.saveRecord()
 }
 
+// backlog begins each loss that consists of transactions which the reserve has yet to apply.
+const backlog = "the latest changes"
+
+// IsBacklog reports whether a loss is of that kind.
+func IsBacklog(loss string) bool { return strings.HasPrefix(loss, backlog) }
+
 // undrained returns a loss for each database whose last changes have not arrived.
 func (r *record) undrained(final *evidence, subscriptions map[string]subscription) (losses []string) {
 	for _, d := range r.Databases {
@@ -136,7 +143,7 @@ func (r *record) undrained(final *evidence, subscriptions map[string]subscriptio
 			continue
 		}
 		if needed := final.slotOf(d.Name).Needed; needed == nil || needed.LSN > subscriptions[d.Name].Applied.LSN {
-			losses = append(losses, fmt.Sprintf("the last changes in database %s, which the reserve had not applied "+
+			losses = append(losses, fmt.Sprintf(backlog+" in database %s, which the reserve had not applied "+
 				"when the primary stopped", d.Name))
 		}
 	}

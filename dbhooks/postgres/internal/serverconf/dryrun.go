@@ -24,7 +24,7 @@ const TrialPrefix = "ferryman-trial-"
 
 // Trial is a temporary directory with the configuration of the next start and no database, in which
 // the server program can check that configuration.
-type Trial struct{ program, dir, data string }
+type Trial struct{ program, dir, data, control string }
 
 // NewTrial prepares a trial. It returns nil and no error if no trial is possible because the
 // program is not installed yet or the disk is full; that does not make the parameters invalid.
@@ -53,7 +53,7 @@ func (m *Manager) NewTrialOf(program string, parameters map[string]string) (*Tri
 	if err != nil {
 		return nil, nil
 	}
-	t := &Trial{program, dir, data}
+	t := &Trial{program, dir, data, data}
 	altered, _ := os.ReadFile(filepath.Join(data, conf.AutoName))
 	if errors.Join(t.write(conf.GeneratedName, m.Render(st, data, parameters, nil)),
 		t.write(conf.AutoName, conf.Without(altered, m.managedNames(st, parameters)))) != nil {
@@ -62,6 +62,10 @@ func (m *Manager) NewTrialOf(program string, parameters map[string]string) (*Tri
 	}
 	return t, nil
 }
+
+// UseControlFileOf has the trial check its configuration against another data directory, whose
+// version must be that of its program.
+func (t *Trial) UseControlFileOf(data string) { t.control = data }
 
 // Close removes the trial's directory.
 func (t *Trial) Close() { _ = os.RemoveAll(t.dir) }
@@ -86,7 +90,7 @@ func (t *Trial) addRequiredFiles() (err error) {
 		err = errors.Join(err, os.Mkdir(filepath.Join(t.dir, name), 0o700))
 	}
 	for _, name := range []string{"PG_VERSION", "global/pg_control"} {
-		raw, failed := os.ReadFile(filepath.Join(t.data, name))
+		raw, failed := os.ReadFile(filepath.Join(t.control, name))
 		err = errors.Join(err, failed, t.write(name, raw))
 	}
 	return err

@@ -16,7 +16,11 @@ import (
 var errLoginBlocked = errors.New("the agent's login to PostgreSQL is hanging")
 
 // Endpoint is one database of one server.
-type Endpoint struct{ Addr, Database string }
+type Endpoint struct {
+	Addr, Database string
+	// Ordinary asks for a client backend instead of a WAL sender. A smart shutdown waits for it.
+	Ordinary bool
+}
 
 // loginConn keeps pgconn from closing the socket of a failed login.
 type loginConn struct {

@@ -131,12 +131,12 @@ func (d *Dialer) LoginAnyDatabase(ctx context.Context, addr, role string) (*Clie
 	if d.isLocal(addr) && d.LockedRecently() {
 		first, second = second, first
 	}
-	c, err := d.loginAs(ctx, Endpoint{addr, first}, role)
+	c, err := d.loginAs(ctx, Endpoint{Addr: addr, Database: first}, role)
 	if ctx.Err() != nil || !errors.Is(err, errLoginBlocked) &&
 		!HasCode(err, NoSuchDatabase, DatabaseClosed, NotAuthorized) {
 		return c, err
 	}
-	c, failed := d.loginAs(ctx, Endpoint{addr, second}, role)
+	c, failed := d.loginAs(ctx, Endpoint{Addr: addr, Database: second}, role)
 	if failed == nil || IsNotListening(failed) || IsStartingOrStopping(failed) {
 		return c, failed
 	}
@@ -145,7 +145,12 @@ func (d *Dialer) LoginAnyDatabase(ctx context.Context, addr, role string) (*Clie
 
 // DialDatabase connects to one database as the configured role.
 func (d *Dialer) DialDatabase(ctx context.Context, addr, database string) (*Client, error) {
-	return d.loginAs(ctx, Endpoint{addr, database}, d.User())
+	return d.loginAs(ctx, Endpoint{Addr: addr, Database: database}, d.User())
+}
+
+// DialOrdinary connects to a database of the local server as an application does.
+func (d *Dialer) DialOrdinary(ctx context.Context, database string) (*Client, error) {
+	return d.loginAs(ctx, Endpoint{Addr: d.LocalAddress(), Database: database, Ordinary: true}, d.User())
 }
 
 // loginAs tries the current password, and then those that were valid before a rotation.
@@ -183,6 +188,9 @@ func (d *Dialer) Connect(ctx context.Context, to Endpoint, role, password string
 		return nil, err
 	}
 	cfg.User, cfg.Password, cfg.Database = role, password, to.Database
+	if to.Ordinary {
+		delete(cfg.RuntimeParams, "replication")
+	}
 	var last *loginConn
 	cfg.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
