@@ -205,7 +205,7 @@ func TestUndoOfAMajorUpgrade(t *testing.T) {
 		{"it finds a loss", checking(ferryman.MajorUndo{Done: ferryman.OpReserveCheck, Losses: lacks}), "finishing n3", ""},
 		{"which is accepted", checking(ferryman.MajorUndo{Done: ferryman.OpReserveCheck, Losses: lacks, AcceptLoss: true}), "undoing", ""},
 		{"a backlog needs its own consent", checking(ferryman.MajorUndo{Done: ferryman.OpReserveCheck, Losses: lacks,
-			AcceptLoss: true, Behind: true}), "finishing", ""},
+			AcceptLoss: true, Behind: true}), "finishing n3", ""},
 		{"the reserve is away", checking(consent).silent("n3", time.Second), "", "the reserve n3 is not running"},
 		{"repair gets its chance", downFor(checking(consent), time.Second), "", "is not healthy"},
 		{"the primary stays down", downFor(checking(consent), time.Minute), "undoing lost", ""},
