@@ -81,7 +81,7 @@ type remoteServer struct {
 	major          int
 	// upgraded reports that the server answered, but has data of another major version.
 	upgraded bool
-	err            error
+	err      error
 }
 
 // survey asks the remote cluster where own can continue. own is zero on a node without data.
