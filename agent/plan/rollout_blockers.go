@@ -29,6 +29,9 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *ferry
 		return wait("superseded", n.ID(), "%s will be updated once the primary accepts writes", n.Name())
 	case next.Code == "no-primary" && !n.Primary:
 		return wait(next.Code, n.ID(), "%s", next.Wait)
+	case next.Code == "no-primary" && c.RoleChange() == "" && c.PrimaryService().Instance.Running && !c.PrimaryMayReopen():
+		// The replica whose position it needs may be down until its own update.
+		return wait(next.Code, n.ID(), "%s", next.Wait)
 	case c.State.Failover != nil && (next.Switchover || needsPrimary(next.Op)),
 		c.RoleChangeBeforeUpdates() == "failover" && leadsToStop(next): // any replica may be needed
 		return wait("failover", n.ID(), "the update of %s is waiting for the failover to finish", n.Name())
