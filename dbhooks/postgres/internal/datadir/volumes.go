@@ -192,6 +192,9 @@ func (v Volume) linkFrom(data string) error {
 }
 
 func moveEntries(from, to string, moves func(name string) bool) error {
+	if from == to { // a major upgrade creates the new version's directory in the tablespace itself
+		return nil
+	}
 	all, err := os.ReadDir(from)
 	if err == nil {
 		err = os.MkdirAll(to, 0o700)
