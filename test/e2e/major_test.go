@@ -175,6 +175,8 @@ func TestMajorUpgradeOfOtherSizes(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			c := newUpgrading(t, fmt.Sprintf("database: {data_checksums: %q}\n", test.checksums), func(d *ferryman.Document) {
 				d.Nodes, d.Database.Durability = test.nodes, test.durability
+				d.Database.Parameters = map[string]string{"max_wal_senders": "20"}
+				d.Database.Failover = harness.Automatic(20 * time.Second) // five rehearsals share the cores with the agents
 			})
 			before := c.report(t)
 			delayed := before.State.Primary.Node
