@@ -27,7 +27,7 @@ and install the packages that they lack.
 var (
 	listFlag     = flag.Bool("list", false, "print the stages instead of running them")
 	ciFlag       = flag.Bool("ci", false, "select the stages that CI runs for HEAD")
-	shareFlag    = flag.Int("share", 0, "with --ci, the share of the rotation (default: the weekday of HEAD)")
+	shareFlag    = flag.Int("share", 0, "with --ci, the share of the rotation (default: by the date of HEAD)")
 	parallelFlag = flag.Int("parallel", 0, "how many stages may run side by side (default 4; 1 for named stages)")
 	allFlag      = flag.Bool("all", false, "select every stage (takes hours)")
 	longFlag     = flag.Bool("long", false, "add slow scenarios and more repetitions")

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	shares = 7 // of the rotation
+	shares = 8 // of the rotation
 
 	// The schedule is the same on every machine, and is made for two cores and 24 GB of memory.
 	cores       = 2
@@ -41,15 +41,16 @@ func jobsOf(stages []stage, selected func(stage) bool) (jobs []job) {
 	return jobs
 }
 
-// shareOfHead returns the share for the date of HEAD in UTC, from 1 for Monday to 7 for Sunday.
+// shareOfHead returns the share for the date of HEAD in UTC. Each day has the next one.
 func shareOfHead() (int, error) {
-	cmd := exec.Command("git", "log", "-1", "--format=%cd", "--date=format-local:%u")
-	cmd.Env, cmd.Stderr = append(os.Environ(), "TZ=UTC"), os.Stderr
+	cmd := exec.Command("git", "log", "-1", "--format=%ct")
+	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w; --ci needs a clone with its history", cmd, err)
 	}
-	return strconv.Atoi(strings.TrimSpace(string(out)))
+	seconds, err := strconv.Atoi(strings.TrimSpace(string(out)))
+	return (seconds/(24*60*60)+1)%shares + 1, err
 }
 
 // A queue decides which jobs run side by side.

@@ -79,10 +79,10 @@ func TestEveryRunCoversEveryEngineAndTheLastRelease(t *testing.T) {
 	}
 }
 
-func TestSevenRunsReachEveryStageWithinTheBudget(t *testing.T) {
+func TestOneRotationReachesEveryStageWithinTheBudget(t *testing.T) {
 	const budgetSeconds = 55 * 60 // of 70 minutes; a new machine needs the rest for setup and compilation
 	ran := map[string]bool{}
-	for share := 1; share <= 7; share++ {
+	for share := 1; share <= shares; share++ {
 		jobs := schedule(table, share)
 		for _, j := range jobs {
 			ran[j.name] = true
@@ -93,7 +93,7 @@ func TestSevenRunsReachEveryStageWithinTheBudget(t *testing.T) {
 	}
 	for _, s := range table {
 		if ran[s.name] != (s.tier != manual) || s.tier != rotating && s.share != 0 {
-			t.Errorf("stage %q needs either a tier or a share from 1 to 7", s.name)
+			t.Errorf("stage %q needs either a tier or a share from 1 to %d", s.name, shares)
 		}
 	}
 }
