@@ -30,6 +30,9 @@ const (
 	shopContents = "select (select count(distinct tags->'n') from sales) || ' ' || convert_from(lo_get(4711), 'UTF8')"
 )
 
+// patientFailover allows for the rehearsals of all nodes, which share the cores with the agents.
+var patientFailover = harness.Automatic(20 * time.Second)
+
 // TestMajorUpgrade takes one cluster past what goes wrong in the field, and then upgrades it.
 func TestMajorUpgrade(t *testing.T) {
 	withPgBackRest(t)
@@ -37,6 +40,7 @@ func TestMajorUpgrade(t *testing.T) {
 	policy.VerifyEvery = ferryman.Never
 	c := newUpgrading(t, "", func(d *ferryman.Document) {
 		d.Database.Durability, d.Backups = ferryman.DurabilityRequired, &policy
+		d.Database.Failover = patientFailover
 		d.Database.Parameters = map[string]string{"wal_level": "logical", "shared_preload_libraries": "pg_stat_statements"}
 	})
 	c.sql(t, "postgres", "create database shop")
@@ -176,7 +180,7 @@ func TestMajorUpgradeOfOtherSizes(t *testing.T) {
 			c := newUpgrading(t, fmt.Sprintf("database: {data_checksums: %q}\n", test.checksums), func(d *ferryman.Document) {
 				d.Nodes, d.Database.Durability = test.nodes, test.durability
 				d.Database.Parameters = map[string]string{"max_wal_senders": "20"}
-				d.Database.Failover = harness.Automatic(20 * time.Second) // five rehearsals share the cores with the agents
+				d.Database.Failover = patientFailover
 			})
 			before := c.report(t)
 			delayed := before.State.Primary.Node
