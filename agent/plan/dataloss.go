@@ -67,7 +67,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 				continue
 			}
 			st := c.Steps.PromotionThatDiscarded(held, in.History)
-			if st != nil && !c.KeptAcknowledgedWrites(st.Args.Epoch, held.History) {
+			if st != nil && !c.KeptAcknowledgedWrites(st.Args.Epoch, held.History) && !c.Steps.EndedForMajor(n.ID(), held, st) {
 				loss := ferryman.Loss{Node: n.ID(), Held: held, Kept: st.Args.Place()}
 				reportReplicaAhead(c, p, loss, st.Node, st.Since)
 			}

@@ -122,6 +122,9 @@ func (m *majors) killsInEachPhase(t *testing.T) {
 		}
 		t.Logf("at rest on %s in phase %s, with %s as the primary %s", version, acted.Phase, harness.PrimaryHost(r), acted.Reason)
 		m.verify(t, r)
+		if log := harness.EventLog(r); strings.Contains(log, "MISSING") {
+			t.Fatalf("a loss was reported:\n%s", log)
+		}
 		if rests++; rests > 40 {
 			t.Fatalf("these kills never had their turn: %v", pending)
 		} else if len(pending) == 0 && acted.In(ferryman.MajorReversible) {

@@ -138,8 +138,7 @@ func (g majorGuide) undoes(t *testing.T) {
 	g.runBlock(t, "n1", g.undo)
 	g.checkExtensionsAndDisks(t, g.rests(t, g.old), "15")
 	g.expectNoClientError(t)
-	g.runBlock(t, "n1", "ferryman desired set database.version="+g.old.number()+" --wait\n"+
-		"ferryman rollout lift postgresql/"+g.next.number())
+	g.runBlock(t, "n1", "ferryman rollout lift postgresql/"+g.next.number())
 }
 
 func (g majorGuide) removesOldVersion(t *testing.T) {

@@ -93,6 +93,20 @@ func (l Log) PromotionThatDiscarded(held ferryman.Place, current string) *ferrym
 	return nil
 }
 
+// EndedForMajor reports whether node's clients last wrote before a major upgrade stopped it, and a
+// promotion has kept all of that. What the node has beyond, up to held, was written by the conversion.
+func (l Log) EndedForMajor(node ferryman.NodeID, held ferryman.Place, promotion *ferryman.Step) bool {
+	last := l.newest(func(st *ferryman.Step) bool {
+		return st.Node == node && st.ID < promotion.ID &&
+			(st.Op == ferryman.OpMajorFence || st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence)
+	})
+	if last == nil || last.Op != ferryman.OpMajorFence || !last.Outcome.Done() {
+		return false
+	}
+	end := last.Outcome.Result.Place()
+	return end.History == held.History && end.History == promotion.Args.History && end.Position <= promotion.Args.Position
+}
+
 // followsLostOutcome reports whether the promotion before the one at index i was cut short.
 // An unrecorded history may then be the newest, where it is otherwise the oldest.
 func (l Log) followsLostOutcome(i int) bool {
