@@ -153,7 +153,7 @@ func (r *relocator) plan(m *setup.Relocation) (needed bool, err error) {
 // announces itself and then looks for the others, so two cannot both go ahead.
 func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 	c := r.cmd
-	for {
+	for aborted := 0; ; {
 		report, err := r.await(c, client, 0, func(report ferryman.Report) (bool, error) {
 			err, why := checkRelocation(report, r.node, r.force), whyRelocationWaits(report, r.node, r.force)
 			if err == nil && why != "" {
@@ -166,8 +166,12 @@ func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 		}
 		self, _ := report.State.Member(r.node)
 		if _, none := switchoverCandidate(report, nil); report.State.Primary.Node == self.ID && (none == nil || !r.force) {
+			// The candidate may begin its own relocation at the same moment.
 			if err := r.switchOver(c, nil, r.yes, false); err != nil {
-				return err
+				if aborted++; aborted >= len(report.State.Members) || errors.Is(err, errDeclined) || c.Context().Err() != nil {
+					return err
+				}
+				say(c, "%v; trying again", err)
 			}
 			continue
 		}
