@@ -354,7 +354,7 @@ var table = []stage{
 	{name: "PostgreSQL major upgrade", share: 1, seconds: 120, suite: e2eAsNobody, needs: "postgresql=17 pgbackrest=17",
 		tests: "MajorUpgrade MajorUpgradeOf.*"},
 	{name: "PostgreSQL major undo", share: 1, seconds: 330, suite: e2eAsNobody,
-		tests: "MajorUndoKeepsWrites MajorUndoReportsLosses MajorReserveRelease", needs: "postgresql=17 pgbackrest=17"},
+		tests: "MajorUndoKeepsWrites MajorUndoReportsLosses MajorReserveRelease", needs: "postgresql=17 pgbackrest=17 agent"},
 	{name: "PostgreSQL major undo from 18", share: 1, seconds: 100, suite: e2eAsNobody, tests: "MajorUndoReportsLosses",
 		needs: "postgresql=18 pgbackrest=18"},
 	{name: "PostgreSQL major upgrade commands", share: 1, seconds: 200, cpu: 158, suite: e2eAsNobody, tests: "MajorCommands",

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -315,8 +316,11 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 			!slices.ContainsFunc(catalog.Backups, func(b ferryman.Backup) bool { return b.ID == between.Backup }) {
 			t.Errorf("the catalog does not have all three periods: %+v", catalog)
 		}
-		dir := shortTempDir(t)
-		c.awaitOutput(t, harness.BuildAgent(t, "0.1.0-dev"), harness.PrimaryHost(c.report(t)), 0, "",
+		cli, dir := os.Getenv("LAB_AGENT"), shortTempDir(t)
+		if cli == "" {
+			cli = harness.BuildAgent(t, "0.1.0-dev")
+		}
+		c.awaitOutput(t, cli, harness.PrimaryHost(c.report(t)), 0, "",
 			"restore", "--to", "backup:"+between.Backup, "--into", dir)
 		read := exec.CommandContext(t.Context(), filepath.Join(c.bin, "postgres"), "--single", "-D", dir, "shop")
 		read.Stdin = strings.NewReader("select 'keyless ' || count(*) from keyless\n")
