@@ -26,8 +26,12 @@ import (
 	"ferryman/internal/engine"
 )
 
-// relocationTime is how long the cluster expects a relocating node to be away.
-const relocationTime = 10 * time.Minute
+const (
+	// relocationTime is how long the cluster expects a relocating node to be away.
+	relocationTime = 10 * time.Minute
+	// announcementTime lets a switchover show that another host was just about to request.
+	announcementTime = time.Second
+)
 
 // relocator is one run of `ferryman relocate`.
 type relocator struct {
@@ -181,7 +185,8 @@ func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 			return err
 		}
 		now, err := r.await(c, client, time.Minute, func(now ferryman.Report) (bool, error) {
-			return now.State.Members[self.ID].Want == ferryman.WantMaintenance, nil
+			m := now.State.Members[self.ID].Maintenance
+			return m != nil && m.Until.After(now.Time) && m.Until.Sub(now.Time) < relocationTime-announcementTime, nil
 		})
 		if err == nil && now.State.Primary.Epoch == report.State.Primary.Epoch && (r.force || isOnlyChange(now.State, self.ID)) {
 			return nil
@@ -191,7 +196,7 @@ func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 			return err
 		}
 		select { // so that two hosts do not collide again
-		case <-time.After(rand.N(2 * time.Second)):
+		case <-time.After(rand.N(4 * announcementTime)):
 		case <-c.Context().Done():
 			return c.Context().Err()
 		}
