@@ -27,7 +27,8 @@ const (
 	RunDir = "/run/ferryman"
 	// StateDir holds root's trust record, package cache and request results.
 	StateDir = "/var/lib/ferryman-install"
-	// List is the allowlist that applies when no keys are trusted: a name or shell pattern per line.
+	// List is the allowlist that applies when no keys are trusted: a name or shell pattern per
+	// line.
 	List = "/etc/ferryman/packages"
 )
 

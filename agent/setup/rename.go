@@ -47,8 +47,8 @@ func CheckRenames(root string, r engine.Relocation) error {
 	return nil
 }
 
-// RenameFiles moves the directories and corrects the paths in their files. It never copies data, and
-// can be repeated after an interruption.
+// RenameFiles moves the directories and corrects the paths in their files. It never copies data,
+// and can be repeated after an interruption.
 func RenameFiles(root string, r engine.Relocation) error {
 	for _, m := range r.Moves {
 		from, to := filepath.Join(root, m.From), filepath.Join(root, m.To)

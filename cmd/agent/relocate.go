@@ -203,7 +203,8 @@ func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 	}
 }
 
-// isOnlyChange reports whether the primary is staying, and no other node is in maintenance or leaving.
+// isOnlyChange reports whether the primary is staying, and no other node is in maintenance or
+// leaving.
 func isOnlyChange(s ferryman.State, self ferryman.NodeID) bool {
 	for id, m := range s.Members {
 		if id != self && m.Want != ferryman.WantActive {

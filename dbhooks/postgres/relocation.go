@@ -130,7 +130,8 @@ func planRelocation(s engine.Service, root, fixed string) (*engine.Relocation, e
 	return r, nil
 }
 
-// relocateDebianConfig moves the directory by which Debian's tools and package scripts find a cluster.
+// relocateDebianConfig moves the directory by which Debian's tools and package scripts find a
+// cluster.
 func relocateDebianConfig(r *engine.Relocation, old, next packageLayout, root, fixed string) error {
 	config := engine.Rename{From: old.configDir(), To: next.configDir()}
 	switch {
@@ -153,7 +154,8 @@ func relocateDebianConfig(r *engine.Relocation, old, next packageLayout, root, f
 	return nil
 }
 
-// ownBackupConfigs are the files of a pgBackRest that the operator runs. They name the data directory.
+// ownBackupConfigs are the files of a pgBackRest that the operator runs. They name the data
+// directory.
 var ownBackupConfigs = []string{"/etc/pgbackrest.conf", "/etc/pgbackrest/*.conf", "/etc/pgbackrest/conf.d/*.conf"}
 
 var commentLine = regexp.MustCompile(`(?m)^\s*#.*$`)

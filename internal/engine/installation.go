@@ -11,7 +11,8 @@ type Installation struct {
 	Port       int
 	// Package is the name of the package that has the server, or "".
 	Package string
-	// OtherMajors is a shell pattern for the packages of other major versions, if their names differ.
+	// OtherMajors is a shell pattern for the packages of other major versions, if their names
+	// differ.
 	OtherMajors string
 	// Settings are further keys of the service's section in agent.yaml.
 	Settings map[string]string

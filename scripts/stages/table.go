@@ -348,8 +348,8 @@ var table = []stage{
 		skip: ".*BetweenBuilds .*AcrossReleases", needs: "redis-releases redis-newer redis-conda=valkey-9.1.0"},
 
 	// Major upgrades.
-	{name: "PostgreSQL major upgrade on hosts", share: 1, seconds: 300, suite: majorHosts, tests: "MajorUpgradeGuide"},
-	{name: "PostgreSQL major upgrade loses hosts", share: 1, seconds: 450, suite: majorHosts,
+	{name: "PostgreSQL major upgrade on hosts", share: 1, seconds: 330, suite: majorHosts, tests: "MajorUpgradeGuide"},
+	{name: "PostgreSQL major upgrade loses hosts", share: 1, seconds: 420, suite: majorHosts,
 		tests: "MajorUpgradeSurvivesKillsOnHosts"},
 	{name: "PostgreSQL major upgrade", share: 1, seconds: 120, suite: e2eAsNobody, needs: "postgresql=17 pgbackrest=17",
 		tests: "MajorUpgrade MajorUpgradeOf.*"},

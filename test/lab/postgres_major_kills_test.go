@@ -134,7 +134,8 @@ func (m *majors) killsInEachPhase(t *testing.T) {
 	}
 }
 
-// isMidway reports whether a phase is doing its main work. The conversion has then begun to link files.
+// isMidway reports whether a phase is doing its main work. The conversion has then begun to link
+// files.
 func isMidway(r ferryman.Report) bool {
 	return !r.State.Major.In(ferryman.MajorConverting) || slices.ContainsFunc(r.State.Ledger, func(st ferryman.Step) bool {
 		return st.Open() && (st.Op == ferryman.OpMajorRelink || st.Op == ferryman.OpMajorConvert && r.Time.Sub(st.Since) > time.Second)
@@ -172,8 +173,8 @@ func (m *majors) proceed(t *testing.T, r ferryman.Report) {
 	}
 }
 
-// relocatesLikePGDG expects the data to stay where they have a mount point, and the new version's own
-// unit to start them after a hand-back.
+// relocatesLikePGDG expects the data to stay where they have a mount point, and the new version's
+// own unit to start them after a hand-back.
 func (m *majors) relocatesLikePGDG(t *testing.T) {
 	m.says(t, "n1", "rollout release-reserve --yes")
 	m.reports(t, "the upgrade is complete", func(r ferryman.Report) bool { return r.State.Major.In(ferryman.MajorComplete) })

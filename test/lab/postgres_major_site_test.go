@@ -118,8 +118,8 @@ func (m *majors) written() []int {
 	return slices.Clone(m.acknowledged)
 }
 
-// restingVersion returns the version of all nodes but the reserve, or an error unless they all serve
-// and the cluster has nothing to do without an operator.
+// restingVersion returns the version of all nodes but the reserve, or an error unless they all
+// serve and the cluster has nothing to do without an operator.
 func restingVersion(r ferryman.Report) (version string, err error) {
 	s, major := r.State, r.State.Major
 	awaitsOperator := major.In(ferryman.MajorFailed) || major.In(ferryman.MajorRehearsed) && major.Approved.IsZero()

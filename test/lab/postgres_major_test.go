@@ -45,8 +45,8 @@ var withDisksAndBackups = aptInstall + "iputils-arping postgresql-15-pgvector\n"
 	ferryman setup
 `
 
-// TestMajorUpgradeGuide takes Debian's packages through an upgrade, its undo, another upgrade and the
-// removal of the old version. pgbench runs behind PgBouncer, and must see no error.
+// TestMajorUpgradeGuide takes Debian's packages through an upgrade, its undo, another upgrade and
+// the removal of the old version. pgbench runs behind PgBouncer, and must see no error.
 func TestMajorUpgradeGuide(t *testing.T) {
 	g := newMajorGuide(t)
 	g.founded(t, g.desires(", parameters: {shared_preload_libraries: pg_stat_statements}")+withDisksAndBackups)

@@ -15,8 +15,8 @@ import (
 )
 
 // Manager installs packages as root. It changes only the package itself, packages tied to its exact
-// version, dependencies that are not yet installed, and for a second major version of PostgreSQL the
-// packages that it shares with the first. It does not affect running services; see
+// version, dependencies that are not yet installed, and for a second major version of PostgreSQL
+// the packages that it shares with the first. It does not affect running services; see
 // packaging/systemd/ferryman-install@.service.
 type Manager struct {
 	Keep Keep

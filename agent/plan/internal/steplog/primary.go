@@ -94,7 +94,8 @@ func (l Log) PromotionThatDiscarded(held ferryman.Place, current string) *ferrym
 }
 
 // EndedForMajor reports whether node's clients last wrote before a major upgrade stopped it, and a
-// promotion has kept all of that. What the node has beyond, up to held, was written by the conversion.
+// promotion has kept all of that. What the node has beyond, up to held, was written by the
+// conversion.
 func (l Log) EndedForMajor(node ferryman.NodeID, held ferryman.Place, promotion *ferryman.Step) bool {
 	last := l.newest(func(st *ferryman.Step) bool {
 		return st.Node == node && st.ID < promotion.ID &&
