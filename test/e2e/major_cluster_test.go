@@ -221,3 +221,13 @@ func (c upgrading) checkRows(t *testing.T) {
 		}
 	}
 }
+
+// builtCommand returns the ferryman command. A stage builds it beforehand, because the user who runs
+// PostgreSQL cannot.
+func builtCommand(t *testing.T) string {
+	t.Helper()
+	if built := os.Getenv("LAB_AGENT"); built != "" {
+		return built
+	}
+	return harness.BuildAgent(t, "0.1.0-dev")
+}

@@ -20,10 +20,7 @@ import (
 func TestMajorCommands(t *testing.T) {
 	const failed, invalid, refused, pending = 1, 2, 4, 5
 	c := newUpgrading(t, "", nil)
-	cli, config := os.Getenv("LAB_AGENT"), filepath.Join(t.TempDir(), "agent.yaml")
-	if cli == "" {
-		cli = harness.BuildAgent(t, "0.1.0-dev")
-	}
+	cli, config := builtCommand(t), filepath.Join(t.TempDir(), "agent.yaml")
 	// The commands edit the file that the api-server serves.
 	before := c.report(t)
 	own, err := os.ReadFile(filepath.Join(c.host(harness.PrimaryHost(before)), "agent.yaml"))

@@ -271,7 +271,7 @@ func rename(t *testing.T, from, to string) {
 func (c upgrading) wantRestorable(t *testing.T, target, bin string) {
 	t.Helper()
 	r, dir := c.report(t), shortTempDir(t)
-	c.awaitOutput(t, harness.BuildAgent(t, "0.1.0-dev"), harness.NameOf(r, r.State.Primary.Node), 0, "",
+	c.awaitOutput(t, builtCommand(t), harness.NameOf(r, r.State.Primary.Node), 0, "",
 		"restore", "--to", target, "--into", dir)
 	read := exec.CommandContext(t.Context(), filepath.Join(bin, "postgres"), "--single", "-D", dir, "shop")
 	read.Stdin = strings.NewReader(shopContents + "\n")

@@ -316,10 +316,7 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 			!slices.ContainsFunc(catalog.Backups, func(b ferryman.Backup) bool { return b.ID == between.Backup }) {
 			t.Errorf("the catalog does not have all three periods: %+v", catalog)
 		}
-		cli, dir := os.Getenv("LAB_AGENT"), shortTempDir(t)
-		if cli == "" {
-			cli = harness.BuildAgent(t, "0.1.0-dev")
-		}
+		cli, dir := builtCommand(t), shortTempDir(t)
 		c.awaitOutput(t, cli, harness.PrimaryHost(c.report(t)), 0, "",
 			"restore", "--to", "backup:"+between.Backup, "--into", dir)
 		read := exec.CommandContext(t.Context(), filepath.Join(c.bin, "postgres"), "--single", "-D", dir, "shop")

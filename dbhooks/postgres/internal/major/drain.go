@@ -10,6 +10,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
@@ -17,6 +18,8 @@ const (
 	// drainPatience is how long the consumers of logical slots may take to confirm the last changes,
 	// unless the step has more than twice that.
 	drainPatience = 20 * time.Second
+	// backlogPatience is how long the checkpoint and they may take beforehand, while the cluster serves.
+	backlogPatience = 30 * time.Minute
 	// carriesSlotsFrom is the first version whose slots pg_upgrade keeps, and refuses if they are behind.
 	carriesSlotsFrom = 17
 )
@@ -90,11 +93,19 @@ func (j *job) awaitConfirmation(ctx context.Context, p *postmaster.Process, data
 	}); err != nil {
 		return err
 	}
+	return checkpointAndAwaitSlots(ctx, c)
+}
+
+// checkpointAndAwaitSlots waits until each logical slot has confirmed all that has been committed.
+func checkpointAndAwaitSlots(ctx context.Context, c *session.Client) error {
 	var end wal.LSN // the checkpoint flushes asynchronous commits
 	if err := c.Query(ctx, "checkpoint; select to_json(pg_current_wal_flush_lsn())", &end); err != nil {
 		return err
 	}
 	return awaitSlots(ctx, func(ctx context.Context) (behind []slot, err error) {
+		// An interrupted query would hide the slot's name.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), session.ConnectTimeout)
+		defer cancel()
 		err = c.Query(ctx, fmt.Sprintf("%s and confirmed_flush_lsn < '%s'", slotsQuery, end), &behind)
 		return behind, err
 	})

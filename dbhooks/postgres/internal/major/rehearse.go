@@ -206,7 +206,9 @@ func (j *job) prepare(ctx context.Context) error {
 			return err
 		}
 	}
-	return errors.Join(syncVolumes(t.plan.New), c.Query(ctx, "checkpoint", nil))
+	ctx, cancel := context.WithTimeout(ctx, backlogPatience)
+	defer cancel()
+	return errors.Join(syncVolumes(t.plan.New), checkpointAndAwaitSlots(ctx, c))
 }
 
 // prepareStandby lets the replica catch up, without any delay, and writes its buffers.
