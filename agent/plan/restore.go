@@ -259,8 +259,8 @@ func (r restore) whyCommitsWouldBlock(size ferryman.Bytes) *ferryman.Wait {
 		"then lack %s; repair or add a node, publish a lower database.durability, or run `ferryman restore --cancel`", lack)
 }
 
-// describeLackOfClones returns how many synchronous replicas would be missing, and why, if all nodes
-// had to clone data of the given size from source. It returns "" if there would be enough.
+// describeLackOfClones returns how many synchronous replicas would be missing, and why, if all
+// nodes had to clone data of the given size from source. It returns "" if there would be enough.
 func describeLackOfClones(c *facts.Cluster, source ferryman.NodeID, size ferryman.Bytes) string {
 	missing, causes := c.State.Accepted.Document.Database.Guarantees(), ""
 	for _, n := range c.Serving {

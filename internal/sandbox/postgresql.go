@@ -79,8 +79,8 @@ func (e PostgresEngine) Prepare(ctx context.Context, dir, _ string) error {
 	return nil
 }
 
-// AddRelease offers this server in the artefacts of a cluster that runs another one, and returns its
-// version.
+// AddRelease offers this server in the artefacts of a cluster that runs another one, and returns
+// its version.
 func (e PostgresEngine) AddRelease(ctx context.Context, c *Cluster) (version string, err error) {
 	return e.version, e.archive(ctx, filepath.Join(c.Dir, "artefacts"), e.version, false)
 }

@@ -76,7 +76,8 @@ func (c upgrading) form(t *testing.T) {
 	c.write(t)
 }
 
-// runs returns a condition that holds when no work is left, and all nodes but the reserve run version.
+// runs returns a condition that holds when no work is left, and all nodes but the reserve run
+// version.
 func (c upgrading) runs(version string) func(ferryman.Report) error {
 	return func(r ferryman.Report) error {
 		s := r.State
@@ -191,8 +192,8 @@ func (c upgrading) program(t *testing.T, address, name string, args ...string) *
 	return cmd
 }
 
-// checkRows verifies, on every node but the reserve, that each write that has been acknowledged so far
-// is there, and that the tables and indexes are sound.
+// checkRows verifies, on every node but the reserve, that each write that has been acknowledged so
+// far is there, and that the tables and indexes are sound.
 func (c upgrading) checkRows(t *testing.T) {
 	t.Helper()
 	c.write(t)
@@ -222,8 +223,8 @@ func (c upgrading) checkRows(t *testing.T) {
 	}
 }
 
-// builtCommand returns the ferryman command. A stage builds it beforehand, because the user who runs
-// PostgreSQL cannot.
+// builtCommand returns the ferryman command. A stage builds it beforehand, because the user who
+// runs PostgreSQL cannot.
 func builtCommand(t *testing.T) string {
 	t.Helper()
 	if built := os.Getenv("LAB_AGENT"); built != "" {

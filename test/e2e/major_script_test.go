@@ -95,8 +95,8 @@ func (s *scripted) restart() {
 	s.start(s.old, 0)
 }
 
-// upgrade converts the primary and one standby, as Ferryman does when it keeps a reserve, and returns
-// once clients may write. It returns the size of the files that the standby could not link.
+// upgrade converts the primary and one standby, as Ferryman does when it keeps a reserve, and
+// returns once clients may write. It returns the size of the files that the standby could not link.
 func (s *scripted) upgrade() (unlinked int64) {
 	s.stop(s.old, 0)
 	var standbys sync.WaitGroup

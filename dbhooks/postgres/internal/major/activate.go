@@ -90,7 +90,8 @@ func (j *job) swap() (err error) {
 	return j.enter(datadir.UpgradeInstalled)
 }
 
-// inheritGroupAccess lets the group read the new files if it may read data, as a backup user may need.
+// inheritGroupAccess lets the group read the new files if it may read data, as a backup user may
+// need.
 func inheritGroupAccess(vs datadir.Volumes, data string) {
 	if info, err := os.Stat(data); err != nil || info.Mode()&0o040 == 0 {
 		return
@@ -121,8 +122,8 @@ var oldVersionsFiles = []string{
 	control.BackupLabelName, control.BackupLabelName + ".old", "tablespace_map", "tablespace_map.old", "backup_manifest",
 }
 
-// returnForeignFiles moves back what an operator or an extension has put in the data directory, since
-// the old directory will be removed.
+// returnForeignFiles moves back what an operator or an extension has put in the data directory,
+// since the old directory will be removed.
 func (j *job) returnForeignFiles() error {
 	old := j.record.Old.Data()
 	for _, name := range fsutil.Entries(old) {
@@ -151,8 +152,8 @@ func (j *job) recordSystem() error {
 	return j.data.ReplaceState(&st, next)
 }
 
-// precedeClients creates the logical slots, and the statistics without which the first queries could
-// be very slow.
+// precedeClients creates the logical slots, and the statistics without which the first queries
+// could be very slow.
 func (j *job) precedeClients(ctx context.Context, s *private.Server) error {
 	if err := analyzeCoarsely(ctx, s, j.record.To.Major); err != nil {
 		return err

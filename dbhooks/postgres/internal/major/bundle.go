@@ -195,8 +195,8 @@ func unpackEntry(content io.Reader, entry *tar.Header, u datadir.Upgrade) error 
 
 var relationFile = regexp.MustCompile(`^(\d+)(_fsm|_vm)?(\.\d+)?$`)
 
-// mayBeAbsentOnStandby reports whether a relation's file is one that the WAL does not always create:
-// a free space or visibility map, or the rows of an unlogged table.
+// mayBeAbsentOnStandby reports whether a relation's file is one that the WAL does not always
+// create: a free space or visibility map, or the rows of an unlogged table.
 func mayBeAbsentOnStandby(path string) bool {
 	m := relationFile.FindStringSubmatch(filepath.Base(path))
 	return m != nil && (m[2] != "" || fsutil.HasAny(filepath.Dir(path), m[1]+"_init"))

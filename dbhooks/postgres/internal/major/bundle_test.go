@@ -12,7 +12,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 )
 
-// newNode returns an upgrade whose old data directory has the given files, each containing the node's name.
+// newNode returns an upgrade whose old data directory has the given files, each containing the
+// node's name.
 func newNode(t *testing.T, name string, files ...string) datadir.Upgrade {
 	t.Helper()
 	u := datadir.Upgrade{Here: datadir.Volumes{{Dir: t.TempDir()}}, New: datadir.Volumes{{Dir: filepath.Join(t.TempDir(), "new")}}}

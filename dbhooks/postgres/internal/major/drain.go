@@ -15,17 +15,19 @@ import (
 )
 
 const (
-	// drainPatience is how long the consumers of logical slots may take to confirm the last changes,
-	// unless the step has more than twice that.
+	// drainPatience is how long the consumers of logical slots may take to confirm the last
+	// changes, unless the step has more than twice that.
 	drainPatience = 20 * time.Second
-	// backlogPatience is how long the checkpoint and they may take beforehand, while the cluster serves.
+	// backlogPatience is how long the checkpoint and they may take beforehand, while the cluster
+	// serves.
 	backlogPatience = 30 * time.Minute
-	// carriesSlotsFrom is the first version whose slots pg_upgrade keeps, and refuses if they are behind.
+	// carriesSlotsFrom is the first version whose slots pg_upgrade keeps, and refuses if they are
+	// behind.
 	carriesSlotsFrom = 17
 )
 
-// drainLogicalSlots begins the shutdown, during which each logical WAL sender exits once its consumer
-// has confirmed every change.
+// drainLogicalSlots begins the shutdown, during which each logical WAL sender exits once its
+// consumer has confirmed every change.
 func (j *job) drainLogicalSlots(ctx context.Context, p *postmaster.Process) error {
 	c, err := j.dialer.DialLocal(ctx)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 // carriesStatisticsTo is the first version whose pg_upgrade keeps the statistics of columns.
 const carriesStatisticsTo = 18
 
-// judge returns what the primary's catalogs alone say about an upgrade to the given version. members
-// are the addresses of the cluster's own servers.
+// judge returns what the primary's catalogs alone say about an upgrade to the given version.
+// members are the addresses of the cluster's own servers.
 func (s survey) judge(to int, members []string) (f ferryman.MajorFindings) {
 	var closed, invalid, idle, logical, outside, damaged []string
 	for _, d := range s.Databases {
@@ -74,7 +74,8 @@ func (s survey) judge(to int, members []string) (f ferryman.MajorFindings) {
 	return f
 }
 
-// downtime estimates how long writes will be blocked, given how long pg_upgrade took for the schema.
+// downtime estimates how long writes will be blocked, given how long pg_upgrade took for the
+// schema.
 func (s survey) downtime(rehearsal time.Duration) ferryman.Duration {
 	const (
 		restarts       = 1500 * time.Millisecond

@@ -103,8 +103,8 @@ func withServer(
 	return errors.Join(use(server), server.Stop())
 }
 
-// checkServer starts the new version with the libraries that it is to preload, and has it load those
-// that the databases use.
+// checkServer starts the new version with the libraries that it is to preload, and has it load
+// those that the databases use.
 func (t *trial) checkServer(ctx context.Context) error {
 	to := t.plan.To
 	perSession := to.Settings["session_preload_libraries"]
@@ -130,8 +130,8 @@ func (t *trial) checkServer(ctx context.Context) error {
 	return err
 }
 
-// checkRealConfiguration has the new version do all that precedes a start with the real settings: load
-// their libraries and certificates, and size its shared memory.
+// checkRealConfiguration has the new version do all that precedes a start with the real settings:
+// load their libraries and certificates, and size its shared memory.
 func (t *trial) checkRealConfiguration(ctx context.Context) error {
 	config, err := t.settings.NewTrialOf(t.plan.To.Program, t.Args.Parameters)
 	if config == nil {

@@ -144,8 +144,8 @@ func (j *job) require(stages ...datadir.UpgradeStage) error {
 		"of upgrade %d", ferryman.ErrConflict, j.record.Stage, j.record.ID, j.Args.Major.Upgrade)
 }
 
-// removeSpares removes the upgrade's spare directories, after stopping any server in them. They must
-// hold no part of the database.
+// removeSpares removes the upgrade's spare directories, after stopping any server in them. They
+// must hold no part of the database.
 func (j *job) removeSpares(ctx context.Context) (err error) {
 	for _, dir := range j.data.Spares(j.path, datadir.UpgradePrefix) {
 		if fsutil.HasAny(dir, "postmaster.pid") {

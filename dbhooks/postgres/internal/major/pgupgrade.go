@@ -76,8 +76,8 @@ var (
 // maxExplanation limits the text about a failure, which is stored in the Raft log.
 const maxExplanation = 900
 
-// explainFailure returns what pg_upgrade's output, and the log or report that it names, say about the
-// failure. dir is its working directory.
+// explainFailure returns what pg_upgrade's output, and the log or report that it names, say about
+// the failure. dir is its working directory.
 func explainFailure(output, dir string) string {
 	lines := strings.Split(strings.ReplaceAll(output, "\r", "\n"), "\n")
 	var said []string

@@ -21,8 +21,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/subprocess"
 )
 
-// pg_upgrade --check passes schemas that the real run then fails on, so the primary loads its schema
-// into an empty cluster of the old version, and really upgrades that.
+// pg_upgrade --check passes schemas that the real run then fails on, so the primary loads its
+// schema into an empty cluster of the old version, and really upgrades that.
 
 // rehearsal is the result of upgrading a schema.
 type rehearsal struct {

@@ -139,8 +139,8 @@ func (m *Manager) readContent(ctx context.Context, database string, standby bool
 	if err := c.Query(ctx, contentQuery, &found); err != nil || standby {
 		return found, err
 	}
-	// PostgreSQL can lose a new unlogged sequence in a promotion. pg_upgrade then fails on its value,
-	// which a rehearsal of the schema does not read.
+	// PostgreSQL can lose a new unlogged sequence in a promotion. pg_upgrade then fails on its
+	// value, which a rehearsal of the schema does not read.
 	for _, name := range found.Unlogged {
 		var rows int
 		if err := c.Query(ctx, "select to_json(count(*)) from "+name, &rows); err != nil {

@@ -56,7 +56,8 @@ func WriteConfig(dir string, major int, settings map[string]string) (*Config, er
 // Close removes the directory.
 func (c *Config) Close() { _ = os.RemoveAll(c.Dir) }
 
-// ShareSocket puts the socket in other's directory, for pg_upgrade, which runs one server at a time.
+// ShareSocket puts the socket in other's directory, for pg_upgrade, which runs one server at a
+// time.
 func (c *Config) ShareSocket(other *Config) { c.sockets = other.Dir }
 
 // RulesFile returns the path of the server's pg_hba.conf.

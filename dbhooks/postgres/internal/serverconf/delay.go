@@ -19,8 +19,8 @@ import (
 
 const delaySetting = "recovery_min_apply_delay"
 
-// ApplyDelay returns the setting for the node's ApplyDelay, or nil if it has none. A replica that is
-// prepared for a major upgrade has none, because it must stop where the primary does.
+// ApplyDelay returns the setting for the node's ApplyDelay, or nil if it has none. A replica that
+// is prepared for a major upgrade has none, because it must stop where the primary does.
 func (m *Manager) ApplyDelay() []conf.Setting {
 	if u, _ := m.data.LoadUpgrade(); u.Stage == datadir.UpgradePrepared {
 		return nil

@@ -12,8 +12,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/wal"
 )
 
-// describeOtherVersion says what a standby cluster needs once its source has the given major version,
-// or returns "" if the local data have that version too.
+// describeOtherVersion says what a standby cluster needs once its source has the given major
+// version, or returns "" if the local data have that version too.
 func (m *Manager) describeOtherVersion(major int) string {
 	if own := m.data.Major(); own == "" || own == strconv.Itoa(major) {
 		return ""
