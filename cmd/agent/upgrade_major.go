@@ -26,10 +26,11 @@ var versionedPackage = regexp.MustCompile(`^(postgresql-?)\d+(-server)?$`)
 // packageFor returns the package that has the given version, if name has another major version.
 func packageFor(name, version string) string {
 	m := versionedPackage.FindStringSubmatch(name)
-	if m == nil || majorOf(version) == 0 {
+	major := majorOf(version + ".") // for a bare "17", the error then lists the right versions
+	if m == nil || major == 0 {
 		return name
 	}
-	return m[1] + strconv.Itoa(majorOf(version)) + m[2]
+	return m[1] + strconv.Itoa(major) + m[2]
 }
 
 // checkMajor reports whether reaching goal takes a major upgrade, with an error if the flags or the

@@ -60,8 +60,12 @@ func (p Packages) Find(ctx context.Context, name, version string) (ferryman.Pack
 		if installed, err := p.Installed(ctx, name); err == nil && installed.Version == version {
 			return installed, nil
 		}
+		if len(offered) == 0 {
+			return ferryman.Package{}, fmt.Errorf("%w: this host's repositories do not offer %s; check the version, add a "+
+				"repository that has it, or refresh the package lists", ferryman.ErrInvalid, name)
+		}
 		return ferryman.Package{}, fmt.Errorf("%w: this host's repositories offer %s in versions %v, but not in %s; "+
-			"refresh the package lists", ferryman.ErrInvalid, name, offered, version)
+			"name one of those, or refresh the package lists", ferryman.ErrInvalid, name, offered, version)
 	}
 	return ferryman.Package{Name: name, Version: offered[i]}, nil
 }

@@ -117,7 +117,8 @@ func (t *trial) checkServer(ctx context.Context) error {
 			return err
 		}
 		defer c.Close()
-		return errors.Join(t.checkLibraries(ctx, c, perSession), t.checkExtensions(ctx, c), t.checkRules(ctx, c, server))
+		return errors.Join(t.checkLibraries(ctx, c, perSession), t.checkExtensions(ctx, c), t.checkICU(ctx, c),
+			t.checkRules(ctx, c, server))
 	})
 	if err != nil && !started && ctx.Err() == nil {
 		t.block("PostgreSQL %d does not start: %s; install the libraries of shared_preload_libraries for that version, "+
@@ -217,6 +218,23 @@ func (t *trial) checkExtensions(ctx context.Context, c *session.Client) error {
 	}
 	t.found.Notices = append(t.found.Notices, report.List("extensions keep their versions until ALTER EXTENSION "+
 		"UPDATE, which should wait until the reserve is released (%s)", outdated)...)
+	return nil
+}
+
+// checkICU finds the databases whose indexes may be out of order for the new version's ICU library.
+func (t *trial) checkICU(ctx context.Context, c *session.Client) error {
+	var next string
+	if err := c.Query(ctx, "select to_json("+icuVersion+")", &next); err != nil || next == t.ICU || t.Standby {
+		return err
+	}
+	var users []string
+	for _, d := range t.Databases {
+		if d.Content.UsesICU {
+			users = append(users, d.Name)
+		}
+	}
+	t.found.Risks = append(t.found.Risks, report.List("the new version has another ICU library, so indexes on text with an "+
+		"ICU collation can miss rows or admit duplicates until you run REINDEX and then REFRESH VERSION (databases: %s)", users)...)
 	return nil
 }
 

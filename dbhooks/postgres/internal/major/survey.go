@@ -21,6 +21,7 @@ type survey struct {
 	Checksums bool   `json:"checksums"`
 	Segment   int    `json:"segment"` // the size of a WAL segment, in MiB
 	RulesFile string `json:"rulesFile"`
+	ICU       string `json:"icu"`      // see icuVersion
 	Archiver  string `json:"archiver"` // the command or library, if WAL is archived
 	Template  struct {
 		Encoding  string `json:"encodingName"`
@@ -54,6 +55,7 @@ type content struct {
 	Libraries    []string          `json:"libraries"`
 	Extensions   map[string]string `json:"extensions"` // versions, by name
 	Tables       int               `json:"tables"`
+	UsesICU      bool              `json:"usesICU"`
 	Unlogged     []string          `json:"unlogged"` // sequences
 	Damaged      []string          `json:"damaged"`  // those of them that have no row
 	Foreign      int               `json:"foreign"`  // tables
@@ -74,6 +76,10 @@ func (s slot) isUsers() bool { return !replslot.OwnName.MatchString(s.Name) }
 
 const slotsQuery = `select coalesce(json_agg(s order by slot_name), '[]') from pg_replication_slots s where not temporary`
 
+// icuVersion is the version of the ICU library's root collation, or empty without ICU.
+const icuVersion = `coalesce((select pg_collation_actual_version(oid) from pg_collation where collname = 'und-x-icu'
+	and collnamespace = 'pg_catalog'::regnamespace), '')`
+
 const surveyQuery = `select json_build_object(
 	'major', current_setting('server_version_num')::int / 10000,
 	'standby', pg_is_in_recovery(),
@@ -83,6 +89,7 @@ const surveyQuery = `select json_build_object(
 	'segment', pg_size_bytes(current_setting('wal_segment_size')) >> 20,
 	'archiver', (select max(setting) from pg_settings where name in ('archive_command', 'archive_library')
 		and current_setting('archive_mode') <> 'off'),
+	'icu', ` + icuVersion + `,
 	'rulesFile', current_setting('hba_file'),
 	'template', (select to_jsonb(d) || jsonb_build_object('encodingName', pg_encoding_to_char(encoding))
 		from pg_database d where datname = 'template0'),
@@ -100,6 +107,9 @@ const contentQuery = `select json_build_object(
 	'libraries', (select json_agg(distinct probin) from pg_proc where prolang = 13 and probin is not null and oid >= 16384),
 	'extensions', (select json_object_agg(extname, extversion) from pg_extension),
 	'tables', (select count(*) from pg_class where relkind in ('r', 'm') and oid >= 16384),
+	'usesICU', exists (select from pg_database d where datname = current_database() and to_jsonb(d)->>'datlocprovider' = 'i')
+		or exists (select from pg_collation c where collprovider = 'i' and (
+			c.oid in (select unnest(indcollation) from pg_index) or c.oid in (select unnest(partcollation) from pg_partitioned_table))),
 	'unlogged', (select json_agg(oid::regclass) from pg_class where relkind = 'S' and relpersistence = 'u'),
 	'foreign', (select count(*) from pg_foreign_table),
 	'size', pg_database_size(current_database()),
