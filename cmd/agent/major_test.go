@@ -158,6 +158,7 @@ func TestMajorUpgradeIsCheckedBeforePublishing(t *testing.T) {
 		"already upgraded":    {versionBump{approve: 15}, "15.18", "15.18", "15.18", exitOK, ""},
 		"minor rehearsal":     {versionBump{rehearse: true}, "15.18", "15.18", "15.20", exitUsage, "--dry-run"},
 		"no version is set":   {versionBump{}, "", "", "17.12", exitRefused, "`ferryman upgrade 15.18`"},
+		"after an undo":       {versionBump{}, "15.18", "15.18", "17.11", exitRefused, "rollout lift postgresql/17.11"},
 		"after a rolled-back": {versionBump{rehearse: true}, "15.18", "15.20", "17.12", exitRefused, "has not reached"},
 	} {
 		r := inPhase(ferryman.MajorFailed, ferryman.PartComplete)
@@ -165,8 +166,10 @@ func TestMajorUpgradeIsCheckedBeforePublishing(t *testing.T) {
 		r.State.Accepted = &ferryman.Accepted{Document: ferryman.Document{Generation: 7, Database: ferryman.Database{Version: tt.desired}}}
 		r.State.Rollout.Parts[ferryman.PartDatabase] = ferryman.PartProgress{To: goalOf(7, tt.desired)}
 		r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{"a": {Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{{
-			Service: ferryman.Service{Slot: "db"}, Traits: ferryman.Traits{MajorUpgrades: true}, Instance: ferryman.Instance{Version: "15.18"},
+			Service: ferryman.Service{Slot: "db", Engine: "postgresql"}, Traits: ferryman.Traits{MajorUpgrades: true},
+			Instance: ferryman.Instance{Version: "15.18"},
 		}}}}}
+		r.State.Quarantined = map[string]ferryman.Quarantine{"digest": {Key: "postgresql/17.11"}}
 		tt.flags.before = r
 		_, err := tt.flags.checkMajor(goalOf(0, tt.version))
 		checkExit(t, name, err, tt.code, tt.text)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -40,10 +41,14 @@ func (u *versionBump) checkMajor(goal ferryman.Goal) (bool, error) {
 	primary, _ := u.before.View.Nodes[s.Primary.Node].Status.Service(s.Primary.Slot)
 	running := primary.Instance.Version
 	major := !u.agent && preview.NeedsMajorUpgrade(u.before, goal)
+	key := ferryman.ReleaseKey(primary.Engine, goal.Target.Version)
+	quarantined := slices.ContainsFunc(slices.Collect(maps.Values(s.Quarantined)), func(q ferryman.Quarantine) bool { return q.Key == key })
 	switch unset := s.Complete[ferryman.PartDatabase].Target.Version == ""; {
 	case !u.agent && unset && primary.Traits.MajorUpgrades && majorOf(running) > 0 && goal.Major() > majorOf(running):
 		return true, fmt.Errorf("%w: no version is set, so a failed major upgrade could not return to one; first "+
 			"run `ferryman upgrade %s`, which restarts the databases in turn", ferryman.ErrRefused, running)
+	case major && quarantined:
+		return true, fmt.Errorf("%w: %s is quarantined; first run `ferryman rollout lift %[2]s`", ferryman.ErrRefused, key)
 	case !major && u.rehearse:
 		return false, fmt.Errorf("%w: --rehearse is for major upgrades of PostgreSQL, and the change to %s is "+
 			"not one; use --dry-run", ferryman.ErrInvalid, goal.Target.Version)

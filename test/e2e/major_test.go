@@ -132,8 +132,8 @@ func TestMajorUpgrade(t *testing.T) {
 				return r.State.Backups.Create.Began.After(r.State.Major.Committed) && r.State.Backups.Catalog.Newest().ID != oldBackup
 			})
 			old, _ := sandbox.NewPostgresEngine()
-			c.wantRestorable(t, "backup:"+oldBackup, filepath.Dir(old.(sandbox.PostgresEngine).Program))
-			c.wantRestorable(t, "latest", c.bin)
+			c.wantRestorable(t, "backup:"+oldBackup, filepath.Dir(old.(sandbox.PostgresEngine).Program), shopContents, "20000 receipt")
+			c.wantRestorable(t, "latest", c.bin, shopContents, "20000 receipt")
 		}},
 		{"a switchover afterwards", func(t *testing.T) {
 			capture.stop()
@@ -267,15 +267,15 @@ func rename(t *testing.T, from, to string) {
 	}
 }
 
-// wantRestorable restores a copy, and reads it with the programs in bin.
-func (c upgrading) wantRestorable(t *testing.T, target, bin string) {
+// wantRestorable restores a copy, and queries database shop with the programs in bin.
+func (c upgrading) wantRestorable(t *testing.T, target, bin, query, want string) {
 	t.Helper()
-	r, dir := c.report(t), shortTempDir(t)
-	c.awaitOutput(t, builtCommand(t), harness.NameOf(r, r.State.Primary.Node), 0, "",
-		"restore", "--to", target, "--into", dir)
+	host, dir := harness.PrimaryHost(c.report(t)), shortTempDir(t)
+	c.awaitOutput(t, builtCommand(t), host, 0, "",
+		"restore", "--to", target, "--into", dir, "--config", filepath.Join(c.host(host), "agent.yaml"))
 	read := exec.CommandContext(t.Context(), filepath.Join(bin, "postgres"), "--single", "-D", dir, "shop")
-	read.Stdin = strings.NewReader(shopContents + "\n")
-	if out, err := read.CombinedOutput(); err != nil || !strings.Contains(string(out), "20000 receipt") {
+	read.Stdin = strings.NewReader(query + "\n")
+	if out, err := read.CombinedOutput(); err != nil || !strings.Contains(string(out), want) {
 		t.Errorf("the copy of %s: %v: %s", target, err, out)
 	}
 }

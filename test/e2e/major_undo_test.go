@@ -6,8 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -315,14 +313,7 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 			!slices.ContainsFunc(catalog.Backups, func(b ferryman.Backup) bool { return b.ID == between.Backup }) {
 			t.Errorf("the catalog does not have all three periods: %+v", catalog)
 		}
-		cli, dir := builtCommand(t), shortTempDir(t)
-		c.awaitOutput(t, cli, harness.PrimaryHost(c.report(t)), 0, "",
-			"restore", "--to", "backup:"+between.Backup, "--into", dir)
-		read := exec.CommandContext(t.Context(), filepath.Join(c.bin, "postgres"), "--single", "-D", dir, "shop")
-		read.Stdin = strings.NewReader("select 'keyless ' || count(*) from keyless\n")
-		if out, err := read.CombinedOutput(); err != nil || !strings.Contains(string(out), "keyless 2") {
-			t.Errorf("the copy of the newer version's backup: %v: %s", err, out)
-		}
+		c.wantRestorable(t, "backup:"+between.Backup, c.bin, "select 'keyless ' || count(*) from keyless", "keyless 2")
 		for _, step := range []struct {
 			target ferryman.RestoreTarget
 			row    string
