@@ -151,7 +151,7 @@ func within(path, dir string) bool { return path == dir || strings.HasPrefix(pat
 func writable(paths []string) string {
 	var b strings.Builder
 	for _, p := range paths {
-		fmt.Fprintf(&b, "ReadWritePaths=-%s\n", escape(p))
+		fmt.Fprintf(&b, "ReadWritePaths=-%s\n", escapeListed(p))
 	}
 	return b.String()
 }
@@ -160,6 +160,12 @@ func writable(paths []string) string {
 func escape(path string) string {
 	return strings.NewReplacer("%", "%%", `\`, `\\`, " ", `\x20`, `"`, `\x22`, "'", `\x27`,
 		"\n", `\x0a`, "\r", `\x0d`).Replace(path)
+}
+
+// escapeListed is escape for settings that list paths. There, a backslash only protects the next
+// character, so a line break cannot be written, but must still not end the line.
+func escapeListed(path string) string {
+	return strings.NewReplacer(`\\`, `\\`, `\x20`, `\ `, `\x22`, `\"`, `\x27`, `\'`).Replace(escape(path))
 }
 
 // unescape undoes escape.
@@ -182,7 +188,7 @@ func databaseDropIn(i config.Instance, configPath string, db *database, several 
 	line("# Ferryman limits the restart rate itself.")
 	line("StartLimitIntervalSec=0")
 	for _, dir := range db.layout.Volumes { // a missing disk must not look like an empty one
-		line("RequiresMountsFor=%s", escape(dir))
+		line("RequiresMountsFor=%s", escapeListed(dir))
 	}
 	if db.enabled {
 		line("%s=yes", enabledBefore)
@@ -226,18 +232,18 @@ func databaseDropIn(i config.Instance, configPath string, db *database, several 
 	if !db.hasUser {
 		line("User=%s", db.user)
 	}
-	line("ReadWritePaths=-%s", escape(db.DataDir))
+	line("ReadWritePaths=-%s", escapeListed(db.DataDir))
 	for _, dir := range db.layout.Volumes {
 		if !within(dir, db.DataDir) {
-			line("ReadWritePaths=-%s", escape(dir))
+			line("ReadWritePaths=-%s", escapeListed(dir))
 		}
 	}
 	for _, variable := range db.layout.Environment {
 		line("Environment=%s", escape(variable))
 	}
 	line("# ExecPaths is for units with NoExecPaths. It lifts ProtectSystem, so mount the paths read-only.")
-	line("ExecPaths=-/usr/bin/ferryman -%s", escape(db.Home))
-	line("BindReadOnlyPaths=-/usr/bin/ferryman -%s", escape(db.Home))
+	line("ExecPaths=-/usr/bin/ferryman -%s", escapeListed(db.Home))
+	line("BindReadOnlyPaths=-/usr/bin/ferryman -%s", escapeListed(db.Home))
 	return b.String()
 }
 

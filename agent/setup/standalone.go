@@ -63,7 +63,7 @@ func (s standalone) dropIn(backupDirs []string) string {
 	b.WriteString(standaloneHeader)
 	line("[Unit]\nWants=network-online.target\nAfter=network-online.target")
 	for _, dir := range dirs {
-		line("RequiresMountsFor=%s", escape(dir))
+		line("RequiresMountsFor=%s", escapeListed(dir))
 	}
 	line("[Service]")
 	b.WriteString(writable(slices.Concat(dirs, backupDirs)))
@@ -95,7 +95,7 @@ func (s standalone) dropIn(backupDirs []string) string {
 	}
 	line("TimeoutStopSec=1h")
 	if s.CopiesRelease {
-		line("ExecPaths=-%[1]s\nBindReadOnlyPaths=-%[1]s", escape(filepath.Join(s.destination, handback.ReleasesDir)))
+		line("ExecPaths=-%[1]s\nBindReadOnlyPaths=-%[1]s", escapeListed(filepath.Join(s.destination, handback.ReleasesDir)))
 	}
 	return b.String()
 }

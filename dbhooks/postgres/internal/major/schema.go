@@ -61,7 +61,8 @@ func (t *trial) dumpSchema(ctx context.Context, path string) (digest string, err
 	if ip := net.ParseIP(host); ip != nil && ip.IsUnspecified() {
 		host = "localhost"
 	}
-	_, err = subprocess.Run(ctx, tool(t.plan.From, "pg_dumpall"), t.dialer.LoginEnvironment(), "--host="+host, "--port="+port,
+	env := append(t.dialer.LoginEnvironment(), "PGOPTIONS="+private.SessionOptions)
+	_, err = subprocess.Run(ctx, tool(t.plan.From, "pg_dumpall"), env, "--host="+host, "--port="+port,
 		"--username="+t.dialer.User(), "--no-password", "--schema-only", "--no-tablespaces", "--no-subscriptions",
 		"--no-role-passwords", "--no-sync", "--lock-wait-timeout=30000", "--file="+path)
 	if err != nil {

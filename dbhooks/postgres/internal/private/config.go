@@ -86,11 +86,11 @@ func (c *Config) Arguments() []string {
 	return conf.AsArguments(all)
 }
 
-// sessionOptions override what ALTER ROLE and ALTER DATABASE have set.
-const sessionOptions = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 " +
+// SessionOptions override what ALTER ROLE and ALTER DATABASE have set.
+const SessionOptions = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 " +
 	"-c default_transaction_read_only=off -c role=none"
 
 // Environment returns the variables with which PostgreSQL's programs connect to the server.
 func (c *Config) Environment(role string) []string {
-	return []string{"PGHOST=" + c.Dir, "PGPORT=" + Port, "PGUSER=" + role, "PGOPTIONS=" + sessionOptions}
+	return []string{"PGHOST=" + c.Dir, "PGPORT=" + Port, "PGUSER=" + role, "PGOPTIONS=" + SessionOptions}
 }

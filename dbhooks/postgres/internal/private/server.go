@@ -97,7 +97,7 @@ func Connect(ctx context.Context, dir, role, database string) (*session.Client, 
 	}
 	cfg.Host, cfg.User, cfg.Database, cfg.Fallbacks = dir, role, database, nil
 	cfg.RuntimeParams = map[string]string{
-		"application_name": session.ApplicationName, "client_encoding": "UTF8", "options": sessionOptions,
+		"application_name": session.ApplicationName, "client_encoding": "UTF8", "options": SessionOptions,
 		"search_path": "pg_catalog", "standard_conforming_strings": "on",
 		"default_transaction_isolation": "read committed",
 	}
