@@ -167,6 +167,9 @@ func (u *versionBump) awaitRehearsal() (ferryman.Report, error) {
 		return r, errors.Join(err, render.Findings(u.cmd.OutOrStdout(), r, renderStyle(u.cmd.OutOrStdout())))
 	case u.cmd.Context().Err() != nil:
 		err = errors.New("interrupted")
+		if !u.rehearse {
+			err = fmt.Errorf("%w; the rehearsal goes on, and `ferryman rollout continue` or `ferryman rollout abort` then decides", err)
+		}
 	case errors.Is(err, errStillWaiting):
 		err = fmt.Errorf("the rehearsal has not finished: %w", err)
 	}

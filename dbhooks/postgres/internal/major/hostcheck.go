@@ -121,8 +121,9 @@ func (t *trial) checkServer(ctx context.Context) error {
 			t.checkRules(ctx, c, server))
 	})
 	if err != nil && !started && ctx.Err() == nil {
-		t.block("PostgreSQL %d does not start: %s; install the libraries of shared_preload_libraries for that version, "+
-			"and the locales of the databases", to.Major, serverconf.ConfigErrors(err.Error()))
+		t.block("PostgreSQL %d does not start: %s; check that it has the libraries of shared_preload_libraries, "+
+			"the locales of the databases and enough memory", to.Major,
+			strings.Join(strings.Fields(serverconf.ConfigErrors(err.Error())), " "))
 		return nil
 	}
 	if err == nil && len(t.found.Blockers) == 0 {

@@ -64,12 +64,16 @@ const (
 				where a.attrelid = c.oid and a.attnum = any (i.indkey) and a.attgenerated <> '')) end)`
 
 	// hasEquality describes the row a of pg_attribute. It looks through one domain and one array.
+	// Equal values must be identical, which support function 4 of a B-tree promises: otherwise
+	// the deletion of 1.00 could remove a row with 1.0.
 	hasEquality = `exists (select from pg_type declared
 		join pg_type base on base.oid = coalesce(nullif(declared.typbasetype, 0), declared.oid)
 		join pg_type t on t.oid = case when base.typcategory = 'A' then base.typelem else base.oid end
-		where declared.oid = a.atttypid and (t.typtype in ('e', 'r', 'm') or t.oid = 'varchar'::regtype
-			or exists (select from pg_opclass o join pg_am m on m.oid = o.opcmethod
-				where o.opcintype = t.oid and o.opcdefault and m.amname in ('btree', 'hash'))))`
+		where declared.oid = a.atttypid and (t.oid <> 'bpchar'::regtype or a.atttypmod >= 0)
+			and not exists (select from pg_collation l where l.oid = a.attcollation and not l.collisdeterministic)
+			and (t.typtype = 'e' or t.oid = 'varchar'::regtype or exists (select from pg_opclass o
+				join pg_am m on m.oid = o.opcmethod join pg_amproc f on f.amprocfamily = o.opcfamily and f.amproclefttype = t.oid
+				where o.opcintype = t.oid and o.opcdefault and m.amname = 'btree' and f.amprocnum = 4)))`
 )
 
 // database is a database that allows connections.
