@@ -218,14 +218,19 @@ func isOnlyChange(s ferryman.State, self ferryman.NodeID) bool {
 func checkRelocation(r ferryman.Report, node string, force bool) error {
 	s := r.State
 	self, _ := s.Member(node)
+	svc, _ := r.View.Nodes[self.ID].Status.Service(s.Primary.Slot)
+	_, noCandidate := switchoverCandidate(r, nil)
 	var why string
-	switch {
+	switch lost := svc.Instance.Unreplicated; {
 	case s.Accepted == nil:
 		why = "the cluster has no desired state"
 	case s.Major.Open():
 		why = "the major upgrade is not complete; finish it first, with `ferryman rollout release-reserve` if it has a reserve"
 	case s.Unmanaged != nil:
 		why = "Ferryman is paused, and would not start the database again; run `ferryman resume`"
+	case self.ID == s.Primary.Node && len(lost) > 0 && (noCandidate == nil || !force):
+		why = "this is the primary, and a switchover would lose " + strings.Join(lost, ", ") + "; run `ferryman switchover` " +
+			"first to accept that"
 	case force:
 	case len(s.Members) < 3 || countConfirming(s, self.ID) < 1+neededConfirmations(r):
 		why = "the cluster cannot do without this node, so writes may be blocked while it restarts; pass --force to accept that"
