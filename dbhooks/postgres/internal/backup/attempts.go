@@ -64,6 +64,10 @@ func (j *Job) restoreTarget(ctx context.Context, restore restorer) (ferryman.Res
 		return ferryman.RestorePoint{}, err
 	}
 	newest := plan.Base.Label
+	if major := j.manager.data.Major(); j.Dir == "" && major != "" && major != plan.Database.Version {
+		return ferryman.RestorePoint{}, fmt.Errorf("%w: backup %s is of PostgreSQL %s, but this node runs version %s; "+
+			"restore it with --into, or into a new cluster of that version", ferryman.ErrInvalid, newest, plan.Database.Version, major)
+	}
 	bases, doubts := j.orderBases(listed, plan)
 	if bases[0].Label != newest {
 		j.Notef("a verification found damage in the files of backup %s, so the restore starts from backup %s",

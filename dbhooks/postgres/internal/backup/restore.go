@@ -72,11 +72,6 @@ func (m *Manager) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (poi
 // restoreBeside restores the copy beside the node's data. It removes the copy if it fails.
 func (c *RestoredCopy) restoreBeside(ctx context.Context) (point ferryman.RestorePoint, err error) {
 	j, m := c.Job, c.manager
-	if major := m.data.Major(); major != "" && major != c.Plan.Database.Version {
-		return point, fmt.Errorf("%w: backup %s is of PostgreSQL %s, but this node runs version %s; restore it "+
-			"with --into, or into a new cluster of that version", ferryman.ErrInvalid, c.Base.Label,
-			c.Plan.Database.Version, major)
-	}
 	here, err := c.FinalVolumes()
 	if err != nil {
 		return point, err
