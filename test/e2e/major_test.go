@@ -271,8 +271,12 @@ func rename(t *testing.T, from, to string) {
 func (c upgrading) wantRestorable(t *testing.T, target, bin, query, want string) {
 	t.Helper()
 	host, dir := harness.PrimaryHost(c.report(t)), shortTempDir(t)
-	c.awaitOutput(t, builtCommand(t), host, 0, "",
+	restore := exec.CommandContext(t.Context(), builtCommand(t),
 		"restore", "--to", target, "--into", dir, "--config", filepath.Join(c.host(host), "agent.yaml"))
+	restore.Env = sandbox.Environment()
+	if out, err := restore.CombinedOutput(); err != nil {
+		t.Fatalf("restore to %s: %v: %s", target, err, out)
+	}
 	read := exec.CommandContext(t.Context(), filepath.Join(bin, "postgres"), "--single", "-D", dir, "shop")
 	read.Stdin = strings.NewReader(query + "\n")
 	if out, err := read.CombinedOutput(); err != nil || !strings.Contains(string(out), want) {
