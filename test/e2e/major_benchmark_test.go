@@ -68,7 +68,7 @@ func (c upgrading) measure(t *testing.T, scale int, f figures) {
 	c.sql(t, "postgres", "checkpoint")
 	switchOver := func() {
 		before := c.report(t).State.Primary.Epoch
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, By: "a test"})
+		c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: c.candidate(t), By: "a test"})
 		c.until(t, "the switchover", func(r ferryman.Report) error {
 			if r.State.Primary.Epoch == before {
 				return errors.New("it has not happened")

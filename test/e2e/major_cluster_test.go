@@ -232,3 +232,16 @@ func builtCommand(t *testing.T) string {
 	}
 	return harness.BuildAgent(t, "0.1.0-dev")
 }
+
+// candidate returns the name of a replica that is not the reserve.
+func (c upgrading) candidate(t *testing.T) string {
+	t.Helper()
+	r := c.report(t)
+	for _, name := range harness.Others(r) {
+		if m, _ := r.State.Member(name); !r.State.Major.IsReserve(m.ID) {
+			return name
+		}
+	}
+	t.Fatal("there is no replica")
+	return ""
+}

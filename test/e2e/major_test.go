@@ -140,7 +140,7 @@ func TestMajorUpgrade(t *testing.T) {
 			c.sql(t, "postgres", "select pg_terminate_backend(active_pid, 10000) from pg_replication_slots where slot_name = 'capture'; "+
 				"select pg_drop_replication_slot('capture')")
 			before := c.report(t)
-			c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, By: "a test"})
+			c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: c.candidate(t), By: "a test"})
 			c.until(t, "the switchover", func(r ferryman.Report) error {
 				if r.State.Primary.Node == before.State.Primary.Node {
 					return errors.New("it has not happened")
