@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -391,7 +392,13 @@ func (j *Job) programFor(ctx context.Context, major int) (string, error) {
 	if j.Home != "" {
 		own, _ = j.manager.programs.FindServer(j.Home)
 	}
-	for _, program := range []string{own, subprocess.FindInstalled("/usr", strconv.Itoa(major))} {
+	programs := []string{own, subprocess.FindInstalled("/usr", strconv.Itoa(major))}
+	const store = "/releases/postgresql/" // after a major upgrade, it may still have the other version's tarball
+	if root, _, stored := strings.Cut(own, store); stored {
+		others, _ := filepath.Glob(fmt.Sprint(root, store, major, ".*/bin/postgres"))
+		programs = append(programs, others...)
+	}
+	for _, program := range programs {
 		banner, _ := subprocess.Run(ctx, program, nil, "--version")
 		if m := subprocess.ProgramMajor.FindStringSubmatch(banner); m != nil && m[1] == strconv.Itoa(major) {
 			return program, nil
