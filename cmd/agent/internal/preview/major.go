@@ -59,7 +59,7 @@ func majorBlockers(s ferryman.State) []string {
 	return nil
 }
 
-// majorWarnings describes how a new desired state affects the major upgrade of before.
+// majorWarnings describes how a new desired state affects a pending major upgrade.
 func majorWarnings(before, after ferryman.State) []string {
 	m, to := before.Major, after.Desired(ferryman.PartDatabase)
 	switch {
