@@ -106,6 +106,8 @@ var table = []stage{
 		tests: "PostgreSQLFromReleaseOnHosts", needs: "release"},
 	{name: "Redis", tier: core, seconds: 130, cpu: 68, suite: redisEngine,
 		needs: "redis-releases redis-newer"},
+	{name: "beside release 8d1e1a8", tier: core, seconds: 35, cpu: 32, suite: e2e,
+		tests: "AgentsOfTheReleaseBesideOurs", needs: "release=8d1e1a8"},
 	{name: "beside release 26a5bfc", tier: core, seconds: 35, cpu: 32, suite: e2e,
 		tests: "AgentsOfTheReleaseBesideOurs", needs: "release=26a5bfc"},
 	{name: "beside release cb26b98", tier: core, seconds: 35, cpu: 35, suite: e2e,
