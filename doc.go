@@ -1,4 +1,5 @@
-// Package ferryman defines the types that all parts of the agent share: the desired state, the
-// replicated cluster state, the leader's observations, and the steps that the planner derives from
-// them. It does no I/O, holds no locks and imports only the standard library.
+// Package ferryman keeps the import path of names that were released here and are now defined in
+// package [ferryman/model]. New code should import that package.
 package ferryman
+
+//go:generate scripts/apidiff --write-aliases

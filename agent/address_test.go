@@ -11,11 +11,11 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/cluster"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 func newAddress(name string) string { return name + ".new:7440" }
@@ -53,7 +53,7 @@ func TestMembersMove(t *testing.T) {
 					h.cfg.Node.Address, h.cfg.Join = newAddress(name), []string{newAddress("n1"), newAddress("n2")}
 					h.start()
 				}
-				whole := func(r ferryman.Report) bool {
+				whole := func(r model.Report) bool {
 					return settled(len(c.hosts))(r) && !slices.ContainsFunc(c.moved, func(name string) bool {
 						return r.State.Members[l.id(before, name)].Address != newAddress(name)
 					})
@@ -104,7 +104,7 @@ func (h *host) isRefused(evidence string) {
 	}
 }
 
-func reportsCopy(r ferryman.Report) bool {
+func reportsCopy(r model.Report) bool {
 	for _, v := range r.View.Nodes {
 		if strings.Contains(strings.Join(v.Status.Problems, "\n"), "with node.address copy:7440 was refused") {
 			return true
@@ -172,7 +172,7 @@ func TestCopyOfAnUnreachableHostNeedsConfirmation(t *testing.T) {
 			inLab(t, 44, c.hosts, func(t *testing.T, l *lab) {
 				before, _ := l.form()
 				original := l.hosts[c.isolated[0]]
-				if err := confirmMove(original); !errors.Is(err, ferryman.ErrRefused) {
+				if err := confirmMove(original); !errors.Is(err, model.ErrRefused) {
 					t.Errorf("a confirmation without a move: got %v, want a refusal", err)
 				}
 				clone := original.clone()
@@ -215,7 +215,7 @@ func TestCopyOfAnUnreachableHostNeedsConfirmation(t *testing.T) {
 				if err := confirmMove(clone); err != nil {
 					t.Fatal(err)
 				}
-				l.until("the move is recorded", time.Minute, func(r ferryman.Report) bool {
+				l.until("the move is recorded", time.Minute, func(r model.Report) bool {
 					id := l.id(before, original.name)
 					return r.State.Members[id].Address == clone.cfg.Node.Address && r.View.Nodes[id].CaughtUp
 				})
@@ -253,7 +253,7 @@ func TestOriginalReturnsAfterAMove(t *testing.T) {
 		moved := original.clone()
 		l.hosts[original.name] = moved
 		moved.start()
-		l.until("moved", 5*time.Minute, func(r ferryman.Report) bool {
+		l.until("moved", 5*time.Minute, func(r model.Report) bool {
 			v := r.View.Nodes[l.id(before, original.name)]
 			return v.Reachable && v.CaughtUp
 		})

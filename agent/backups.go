@@ -6,18 +6,18 @@ import (
 	"path/filepath"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // repository returns the repository of a backup step, and whether the cluster is to take it over.
 // The settings come from the desired state, which this node has verified, and not from the step.
-func (n *node) repository(args ferryman.BackupArgs) (r dbhooks.Repository, takeOver bool, err error) {
+func (n *node) repository(args model.BackupArgs) (r dbhooks.Repository, takeOver bool, err error) {
 	s := n.group.State()
 	b := s.BackupSet(args.Second)
 	if b == nil || args.Repository != "" && b.Policy.Repository.String() != args.Repository {
 		return r, false, fmt.Errorf("%w: the backup repository has changed since this backup or restore "+
-			"was scheduled", ferryman.ErrConflict)
+			"was scheduled", model.ErrConflict)
 	}
 	source := b.Policy.Repository
 	if from := b.Policy.Bootstrap; args.Bootstrap && from != nil && from.Repository != nil {
@@ -34,10 +34,10 @@ type repositoryChecker interface {
 }
 
 // checkRepository reports as a blocker why this node could not write backups to r.
-func (n *node) checkRepository(ctx context.Context, r ferryman.Repository, envelope []byte) (result ferryman.Result, _ error) {
+func (n *node) checkRepository(ctx context.Context, r model.Repository, envelope []byte) (result model.Result, _ error) {
 	s := n.group.State()
 	if !filepath.IsLocal("./" + r.Secrets) {
-		return result, fmt.Errorf("%w: %q is not a directory of secrets", ferryman.ErrInvalid, r.Secrets)
+		return result, fmt.Errorf("%w: %q is not a directory of secrets", model.ErrInvalid, r.Secrets)
 	}
 	if err := n.trust.CheckRepository(s, r, envelope); err != nil {
 		return result, err
@@ -51,5 +51,5 @@ func (n *node) checkRepository(ctx context.Context, r ferryman.Repository, envel
 			return result, ctx.Err()
 		}
 	}
-	return result, fmt.Errorf("%w: this node's engine cannot test a backup repository", ferryman.ErrRefused)
+	return result, fmt.Errorf("%w: this node's engine cannot test a backup repository", model.ErrRefused)
 }

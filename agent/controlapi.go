@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"runtime"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/internal/redact"
+	"ferryman/model"
 )
 
 // controlAPI answers the CLI on the control socket.
@@ -39,7 +39,7 @@ func (n *node) serveControl(ctx context.Context) {
 	}
 }
 
-func (c controlAPI) Report(ctx context.Context) (r ferryman.Report, err error) {
+func (c controlAPI) Report(ctx context.Context) (r model.Report, err error) {
 	err = c.n.group.AtLeader(c.n.peerAPI(), func(l rpc.Cluster) error {
 		r, err = l.Report(ctx)
 		return err
@@ -48,7 +48,7 @@ func (c controlAPI) Report(ctx context.Context) (r ferryman.Report, err error) {
 	return r, err
 }
 
-func (c controlAPI) Request(ctx context.Context, r ferryman.Request) error {
+func (c controlAPI) Request(ctx context.Context, r model.Request) error {
 	// An older leader would silently drop the fields that it does not know.
 	if s := c.n.group.State(); s.Cluster != "" {
 		if err := s.Takes(r); err != nil {
@@ -75,10 +75,10 @@ func (c controlAPI) Debug(context.Context) (rpc.DebugReport, error) {
 	d := rpc.DebugReport{Raft: g.Raft.Stats()}
 	s := g.State()
 	for _, server := range g.Raft.Configuration() {
-		id := ferryman.NodeID(server.ID)
+		id := model.NodeID(server.ID)
 		d.Servers = append(d.Servers, rpc.RaftServer{
 			Node:     rpc.Node{ID: id, Name: s.Members[id].Name, Address: server.Address},
-			Suffrage: ferryman.Suffrage(server.Suffrage),
+			Suffrage: model.Suffrage(server.Suffrage),
 		})
 	}
 	stacks := make([]byte, maxStackDump)
@@ -107,7 +107,7 @@ func (c controlAPI) Token(ctx context.Context, req rpc.TokenRequest) (string, er
 // Stop stops the agent like SIGTERM, but with an exit code that prevents an automatic restart.
 func (c controlAPI) Stop(_ context.Context, req rpc.StopRequest) error {
 	if req.For < 0 {
-		return errors.Join(ferryman.ErrInvalid, errors.New("the maintenance duration cannot be negative"))
+		return errors.Join(model.ErrInvalid, errors.New("the maintenance duration cannot be negative"))
 	}
 	c.n.exit(exitReason{
 		stop: true, manual: true, message: cmp.Or(req.Reason, stopMessage), absence: req.For.Std(),

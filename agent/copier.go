@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/internal/heartbeat"
 	"ferryman/agent/rpc"
@@ -13,6 +12,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/internal/database"
 	"ferryman/internal/nativebackup"
+	"ferryman/model"
 )
 
 // Copier restores a copy of a database into a directory, outside the agent.
@@ -20,7 +20,7 @@ type Copier struct {
 	engine  dbhooks.Engine
 	backups dbhooks.BackupEngine
 	job     dbhooks.BackupJob
-	state   *ferryman.State // what the cluster expects of the repository
+	state   *model.State // what the cluster expects of the repository
 }
 
 // CopySource is the repository that a Copier reads. The zero value is the cluster's first one.
@@ -28,7 +28,7 @@ type CopySource struct {
 	Second bool
 	// Other is a repository that the desired state need not name. Its Name defaults to the
 	// cluster's, and its secrets are in this host's directory.
-	Other *ferryman.Repository
+	Other *model.Repository
 }
 
 // NewCopier returns a Copier for service db of the cluster that local describes. The caller must
@@ -38,14 +38,14 @@ func NewCopier(
 ) (_ *Copier, err error) {
 	status, _ := local.Status.Service(db.Slot)
 	job := dbhooks.BackupJob{Parameters: status.Selected.Parameters}
-	var repository ferryman.Repository
+	var repository model.Repository
 	state := local.State
 	switch own := local.State.BackupSet(from.Second); {
 	case from.Other != nil:
-		repository, state = *from.Other, ferryman.State{}
-		repository.Name = cmp.Or(repository.Name, ferryman.ClusterName(local.State.Cluster))
+		repository, state = *from.Other, model.State{}
+		repository.Name = cmp.Or(repository.Name, model.ClusterName(local.State.Cluster))
 	case own == nil:
-		return nil, fmt.Errorf("%w: backups are not configured", ferryman.ErrRefused)
+		return nil, fmt.Errorf("%w: backups are not configured", model.ErrRefused)
 	default:
 		repository, job.Second, job.Damaged = own.Policy.Repository, own.Second, own.Damaged
 	}
@@ -56,7 +56,7 @@ func NewCopier(
 	}
 	c := &Copier{service.Engine, nativebackup.For(service.Engine, db.Engine, database.BackupWorkDir(cfg, db)), job, &state}
 	if c.backups == nil {
-		err = fmt.Errorf("backups are %w by the engine of service %s", ferryman.ErrUnsupported, db.Slot)
+		err = fmt.Errorf("backups are %w by the engine of service %s", model.ErrUnsupported, db.Slot)
 	} else {
 		c.job.Home, err = database.Home(db)
 	}
@@ -69,7 +69,7 @@ func NewCopier(
 
 // OpenCopier is NewCopier for the cluster's first repository, followed by Plan.
 func OpenCopier(
-	ctx context.Context, cfg config.Config, db config.Database, local rpc.LocalReport, target ferryman.RestoreTarget,
+	ctx context.Context, cfg config.Config, db config.Database, local rpc.LocalReport, target model.RestoreTarget,
 ) (_ *Copier, err error) {
 	c, err := NewCopier(ctx, cfg, db, local, CopySource{})
 	if err != nil {
@@ -84,7 +84,7 @@ func OpenCopier(
 
 // Catalog reads the repository. progress and note may be nil, and may be called concurrently, here
 // as in the other methods.
-func (c *Copier) Catalog(ctx context.Context, progress func(ferryman.Work), note func(string)) (ferryman.Catalog, error) {
+func (c *Copier) Catalog(ctx context.Context, progress func(model.Work), note func(string)) (model.Catalog, error) {
 	job := c.job
 	job.Progress, job.Note = progress, note
 	return c.backups.ListBackups(ctx, job)
@@ -92,10 +92,10 @@ func (c *Copier) Catalog(ctx context.Context, progress func(ferryman.Work), note
 
 // Plan reads the repository and chooses the backup for a restore to target.
 func (c *Copier) Plan(
-	ctx context.Context, target ferryman.RestoreTarget, progress func(ferryman.Work), note func(string),
+	ctx context.Context, target model.RestoreTarget, progress func(model.Work), note func(string),
 ) error {
 	job := c.job
-	job.Progress, job.Note, job.Target, job.Reach = progress, note, target, ferryman.Place{}
+	job.Progress, job.Note, job.Target, job.Reach = progress, note, target, model.Place{}
 	if err := heartbeat.CheckRestore(ctx, c.backups, *c.state, &job); err != nil {
 		return err
 	}
@@ -107,12 +107,12 @@ func (c *Copier) Plan(
 }
 
 // Backup returns the backup from which the restore starts.
-func (c *Copier) Backup() ferryman.Backup { return c.job.Backup }
+func (c *Copier) Backup() model.Backup { return c.job.Backup }
 
 // Restore restores into the empty directory dir.
 func (c *Copier) Restore(
-	ctx context.Context, dir string, progress func(ferryman.Work), note func(string),
-) (ferryman.RestorePoint, error) {
+	ctx context.Context, dir string, progress func(model.Work), note func(string),
+) (model.RestorePoint, error) {
 	job := c.job
 	job.Dir, job.Progress, job.Note = dir, progress, note
 	point, err := c.backups.RestoreBackup(ctx, job)

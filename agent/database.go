@@ -6,11 +6,11 @@ import (
 	"log/slog"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/dbhooks"
 	"ferryman/internal/database"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 // NewEngine creates the engine that database.engine names. The password is read from passwordFile
@@ -22,7 +22,7 @@ func NewEngine(
 }
 
 // Traits returns the traits of a service's engine without contacting the database.
-func Traits(ctx context.Context, db config.Database) (ferryman.Traits, error) {
+func Traits(ctx context.Context, db config.Database) (model.Traits, error) {
 	return database.Traits(ctx, db)
 }
 

@@ -8,14 +8,14 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/cluster"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // recovered has a host whose agent is stopped go on alone.
-func (h *host) recovered(id ferryman.NodeID) {
+func (h *host) recovered(id model.NodeID) {
 	h.lab.t.Helper()
 	machine := state.NewStore(slog.New(slog.DiscardHandler), func(err error) { h.lab.t.Error(err) })
 	past, err := cluster.Replay(h.stores, machine)

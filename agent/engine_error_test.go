@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	fakedb "ferryman/dbhooks/fake"
+	"ferryman/model"
 )
 
 func TestPrimaryWhoseEngineFailsKeepsServingUntilItsLeaseExpires(t *testing.T) {
@@ -16,8 +16,8 @@ func TestPrimaryWhoseEngineFailsKeepsServingUntilItsLeaseExpires(t *testing.T) {
 		primary.db.Faults(fakedb.Faults{StatusError: "the marker is corrupt"})
 		time.Sleep(time.Minute)
 		l.write(primary, "while unobservable")
-		r, _ := l.until("status gives the cause", time.Second, func(r ferryman.Report) bool {
-			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool {
+		r, _ := l.until("status gives the cause", time.Second, func(r model.Report) bool {
+			return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool {
 				return w.Code == "unobservable" && strings.Contains(w.Reason, "the marker is corrupt")
 			})
 		})

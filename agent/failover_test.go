@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	fakedb "ferryman/dbhooks/fake"
 	"ferryman/internal/testflag"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -23,9 +23,9 @@ func automatic(nodes int, generation uint64, ttl string) string {
 
 // guarded tells that failover is automatic in force, on a settled cluster whose
 // leader is not beside the primary.
-func guarded(n int) func(ferryman.Report) bool {
+func guarded(n int) func(model.Report) bool {
 	whole := settled(n)
-	return func(r ferryman.Report) bool {
+	return func(r model.Report) bool {
 		l := r.State.Primary.Lease
 		return whole(r) && l != nil && l.Enforced && l.Longest == l.Length && r.State.Failover == nil && r.View.Self != r.State.Primary.Node
 	}
@@ -33,24 +33,24 @@ func guarded(n int) func(ferryman.Report) bool {
 
 // watched forms a cluster under automatic failover, of which it is committed that
 // another holds each write that is acknowledged.
-func (l *lab) watched(ttl string) (r ferryman.Report, primary *host) {
+func (l *lab) watched(ttl string) (r model.Report, primary *host) {
 	l.t.Helper()
 	l.form()
 	l.db.Sync(1)
 	l.doc.set(automatic(len(l.hosts), 2, ttl))
 	whole := guarded(len(l.hosts))
-	r, _ = l.until("automatic failover is in force", 5*time.Minute, func(r ferryman.Report) bool { return whole(r) && r.State.Primary.SyncReplicas == 1 })
+	r, _ = l.until("automatic failover is in force", 5*time.Minute, func(r model.Report) bool { return whole(r) && r.State.Primary.SyncReplicas == 1 })
 	return r, l.primary(r)
 }
 
-func (l *lab) primary(r ferryman.Report) *host {
+func (l *lab) primary(r model.Report) *host {
 	return l.hosts[r.State.Members[r.State.Primary.Node].Name]
 }
 
 // replaced waits for a primary of a later epoch that accepts writes.
-func (l *lab) replaced(before ferryman.Report, limit time.Duration) ferryman.Report {
+func (l *lab) replaced(before model.Report, limit time.Duration) model.Report {
 	l.t.Helper()
-	r, _ := l.until("another primary", limit, func(r ferryman.Report) bool {
+	r, _ := l.until("another primary", limit, func(r model.Report) bool {
 		if r.State.Primary.Epoch <= before.State.Primary.Epoch {
 			return false
 		}
@@ -61,7 +61,7 @@ func (l *lab) replaced(before ferryman.Report, limit time.Duration) ferryman.Rep
 }
 
 // lostNone fails the test if the primary misses a write that was acknowledged.
-func (l *lab) lostNone(r ferryman.Report) {
+func (l *lab) lostNone(r model.Report) {
 	l.t.Helper()
 	if missing := l.db.Missing(l.primary(r).cfg.Database.Address); len(missing) > 0 {
 		l.t.Errorf("the primary misses %q", missing)
@@ -155,10 +155,10 @@ func TestAUnitThatMayComeUpWithWritesHoldsNoLease(t *testing.T) {
 		l.lostNone(after)
 		starts := old.units.Starts("db")
 		second := l.primary(after)
-		r, _ := l.until("the node says what is wrong, and that it is not started", time.Minute, func(r ferryman.Report) bool {
+		r, _ := l.until("the node says what is wrong, and that it is not started", time.Minute, func(r model.Report) bool {
 			return slices.Contains(r.View.Nodes[before.State.Primary.Node].Status.Problems, why) &&
-				slices.ContainsFunc(r.State.Ledger, func(st ferryman.Step) bool {
-					return st.Op == ferryman.OpStart && st.Node == before.State.Primary.Node && strings.Contains(st.Outcome.Reason, why)
+				slices.ContainsFunc(r.State.Ledger, func(st model.Step) bool {
+					return st.Op == model.OpStart && st.Node == before.State.Primary.Node && strings.Contains(st.Outcome.Reason, why)
 				})
 		})
 		if got := old.units.Starts("db"); got != starts {
@@ -220,7 +220,7 @@ func TestACrashedDatabaseIsRevivedInPlace(t *testing.T) {
 		l.write(old, "before")
 		old.units.Exit("db", 139)
 		began := time.Now()
-		after, _ := l.until("writable again", time.Minute, func(r ferryman.Report) bool {
+		after, _ := l.until("writable again", time.Minute, func(r model.Report) bool {
 			svc, _ := r.View.Nodes[r.State.Primary.Node].Status.Service("db")
 			return svc.Instance.Writable && svc.Unit.StartID != service(before, before.State.Primary.Node).Unit.StartID
 		})
@@ -231,7 +231,7 @@ func TestACrashedDatabaseIsRevivedInPlace(t *testing.T) {
 	})
 }
 
-func service(r ferryman.Report, id ferryman.NodeID) ferryman.ServiceStatus {
+func service(r model.Report, id model.NodeID) model.ServiceStatus {
 	s, _ := r.View.Nodes[id].Status.Service("db")
 	return s
 }
@@ -241,7 +241,7 @@ func TestAgentsRestartUnderALongerLease(t *testing.T) {
 	inLab(t, 35, three, func(t *testing.T, l *lab) {
 		before, old := l.watched("2s")
 		l.doc.set(document(3, 3, "  failover: {mode: automatic, leaseTTL: 2s}\nagent: {restartGeneration: 1}"))
-		after, _ := l.until("restarted", 10*time.Minute, func(r ferryman.Report) bool {
+		after, _ := l.until("restarted", 10*time.Minute, func(r model.Report) bool {
 			return guarded(3)(r) && r.State.Rollout.Generation == 3
 		})
 		if after.State.Primary.Epoch != before.State.Primary.Epoch || old.units.Starts("db") != 1 || old.guard.Kills() != 0 {
@@ -281,7 +281,7 @@ func TestTwoVotersAreTooFewForAutomaticFailover(t *testing.T) {
 	inLab(t, 37, []string{"n1", "n2"}, func(t *testing.T, l *lab) {
 		l.form()
 		l.doc.set(automatic(2, 2, "5s"))
-		r, _ := l.until("it says so", time.Minute, func(r ferryman.Report) bool {
+		r, _ := l.until("it says so", time.Minute, func(r model.Report) bool {
 			for _, w := range r.Decision.Waits {
 				if w.Code == "two-voters" && strings.Contains(w.Reason, "witness") {
 					return true
@@ -331,18 +331,18 @@ func TestADatabaseThatIsNotAdoptedYetIsLeftAlone(t *testing.T) {
 		for _, h := range l.hosts {
 			h.start()
 		}
-		l.until("all have joined", time.Minute, func(r ferryman.Report) bool { return len(r.State.Members) == 3 && len(r.View.Raft) == 3 })
+		l.until("all have joined", time.Minute, func(r model.Report) bool { return len(r.State.Members) == 3 && len(r.View.Raft) == 3 })
 		l.doc.set(automatic(3, 1, "5s"))
-		waits := func(code string) func(ferryman.Report) bool {
-			return func(r ferryman.Report) bool {
-				return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == code })
+		waits := func(code string) func(model.Report) bool {
+			return func(r model.Report) bool {
+				return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == code })
 			}
 		}
 		l.until("it asks whose that is", time.Minute, waits("foreign-data"))
 		if got := l.db.Primaries(); !slices.Equal(got, []string{h.cfg.Database.Address}) || h.units.Starts("db") != 1 {
 			t.Errorf("%q accept writes, and its database was started %d times", got, h.units.Starts("db"))
 		}
-		if err := l.ask(ferryman.Request{Kind: ferryman.RequestAdopt, Node: "n2", By: "a person"}); err != nil {
+		if err := l.ask(model.Request{Kind: model.RequestAdopt, Node: "n2", By: "a person"}); err != nil {
 			t.Fatal(err)
 		}
 		r, _ := l.until("it is the primary", 5*time.Minute, guarded(3))
@@ -362,19 +362,19 @@ func TestADatabaseThatIsNotAdoptedYetIsNotStarted(t *testing.T) {
 		for _, h := range l.hosts {
 			h.start()
 		}
-		l.until("all have joined", time.Minute, func(r ferryman.Report) bool { return len(r.State.Members) == 3 && len(r.View.Raft) == 3 })
+		l.until("all have joined", time.Minute, func(r model.Report) bool { return len(r.State.Members) == 3 && len(r.View.Raft) == 3 })
 		l.doc.set(automatic(3, 1, "5s"))
 		if err := h.units.Kill(t.Context(), "db"); err != nil {
 			t.Fatal(err)
 		}
-		l.until("it says what to do", time.Minute, func(r ferryman.Report) bool {
-			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "found-down" })
+		l.until("it says what to do", time.Minute, func(r model.Report) bool {
+			return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "found-down" })
 		})
 		time.Sleep(10 * time.Minute)
 		if n := h.units.Starts("db"); n != 1 {
 			t.Errorf("it was started %d times, want only its owner's", n)
 		}
-		if err := l.ask(ferryman.Request{Kind: ferryman.RequestAdopt, Node: "n2", By: "a person"}); err != nil {
+		if err := l.ask(model.Request{Kind: model.RequestAdopt, Node: "n2", By: "a person"}); err != nil {
 			t.Fatal(err)
 		}
 		if r, _ := l.until("it is the primary", 5*time.Minute, guarded(3)); l.primary(r) != h {
@@ -389,8 +389,8 @@ func (l *lab) stands(h *host) {
 	if err := h.units.Start(l.t.Context(), systemd.Unit{Name: "db", Exec: []string{"fakedb", "1.0"}}); err != nil {
 		l.t.Fatal(err)
 	}
-	for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpPromote} {
-		if _, err := h.db.Do(l.t.Context(), op, ferryman.Args{Epoch: 1}); err != nil {
+	for _, op := range []model.Op{model.OpInitialise, model.OpPromote} {
+		if _, err := h.db.Do(l.t.Context(), op, model.Args{Epoch: 1}); err != nil {
 			l.t.Fatal(err)
 		}
 	}
@@ -495,8 +495,8 @@ func TestAFailoverWaitsForWhoMayHoldMore(t *testing.T) {
 		for _, h := range l.others(old)[1:] {
 			l.db.Cut(old.cfg.Database.Address, h.cfg.Database.Address, false)
 		}
-		r, _ := l.until("it waits", time.Minute, func(r ferryman.Report) bool {
-			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool {
+		r, _ := l.until("it waits", time.Minute, func(r model.Report) bool {
+			return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool {
 				return w.Code == "failover-candidate" && strings.Contains(w.Reason, holder.name+" has not reported")
 			})
 		})
@@ -550,8 +550,8 @@ func TestTwentyFailovers(t *testing.T) {
 			old.die()
 			if i%3 == 2 {
 				// The leader may be new in this moment.
-				l.until("a person's word", time.Minute, func(ferryman.Report) bool {
-					return l.ask(ferryman.Request{Kind: ferryman.RequestFailover, By: "a person"}) == nil
+				l.until("a person's word", time.Minute, func(model.Report) bool {
+					return l.ask(model.Request{Kind: model.RequestFailover, By: "a person"}) == nil
 				})
 			}
 			after := l.replaced(r, time.Minute)
@@ -563,14 +563,14 @@ func TestTwentyFailovers(t *testing.T) {
 }
 
 // ask has the leader take a request.
-func (l *lab) ask(r ferryman.Request) error {
+func (l *lab) ask(r model.Request) error {
 	_, leader, ok := l.report()
 	if !ok {
-		return ferryman.ErrUnavailable
+		return model.ErrUnavailable
 	}
 	b, ok := leader.backend()
 	if !ok {
-		return ferryman.ErrUnavailable
+		return model.ErrUnavailable
 	}
 	return b.Request(l.t.Context(), r)
 }

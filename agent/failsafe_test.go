@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/internal/leasing"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // startStandIns lets the guards of the hosts confirm for their stopped agents.
@@ -50,7 +50,7 @@ func (l *lab) requireWriters(d time.Duration, hosts ...*host) {
 	}
 }
 
-func (l *lab) mustAsk(r ferryman.Request) {
+func (l *lab) mustAsk(r model.Request) {
 	l.t.Helper()
 	r.By = "test"
 	if err := l.ask(r); err != nil {
@@ -66,10 +66,10 @@ func TestFailsafeKeepsPrimaryWhileReplicaAgentsAreStopped(t *testing.T) {
 				replicas := l.others(primary)
 				defer l.startStandIns(replicas...)()
 				if frozen {
-					l.mustAsk(ferryman.Request{Kind: ferryman.RequestFreeze})
+					l.mustAsk(model.Request{Kind: model.RequestFreeze})
 				}
 				for i, h := range replicas {
-					r, _ := l.until("a leader sees the running agents", time.Minute, func(r ferryman.Report) bool {
+					r, _ := l.until("a leader sees the running agents", time.Minute, func(r model.Report) bool {
 						return r.View.Nodes[r.State.Primary.Node].Reachable
 					})
 					if got := agent.QuorumWarning(r.State, r.View, l.id(r, h.name)); (got != "") != (i == 1) {
@@ -129,8 +129,8 @@ func TestFailsafePromiseSurvivesAgentStart(t *testing.T) {
 		for _, h := range replicas {
 			h.start()
 		}
-		l.until("a leader", time.Minute, func(ferryman.Report) bool { return true })
-		l.mustAsk(ferryman.Request{Kind: ferryman.RequestFailover, Dead: true})
+		l.until("a leader", time.Minute, func(model.Report) bool { return true })
+		l.mustAsk(model.Request{Kind: model.RequestFailover, Dead: true})
 		l.replaced(before, 5*time.Minute)
 		l.holds()
 	})

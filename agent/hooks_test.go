@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/hooks"
+	"ferryman/model"
 )
 
 // TestProgramsFollowThePrimary has a program on each host note what it hears, in one file: the old
@@ -29,7 +29,7 @@ func TestProgramsFollowThePrimary(t *testing.T) {
 	inLab(t, 61, three, func(t *testing.T, l *lab) {
 		for name, h := range l.hosts {
 			changes := slices.DeleteFunc(slices.Clone(hooks.Events), func(e string) bool { return e == string(hooks.OnCheck) })
-			h.cfg.Hooks = []hooks.Hook{{On: changes, Run: program + " " + name, Timeout: ferryman.Duration(time.Hour)}}
+			h.cfg.Hooks = []hooks.Hook{{On: changes, Run: program + " " + name, Timeout: model.Duration(time.Hour)}}
 		}
 		said := func() []string {
 			raw, _ := os.ReadFile(heard)
@@ -48,10 +48,10 @@ func TestProgramsFollowThePrimary(t *testing.T) {
 			to = "n2"
 		}
 		backend, _ := leader.backend()
-		if err := backend.Request(context.Background(), ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to, By: "a test"}); err != nil {
+		if err := backend.Request(context.Background(), model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"}); err != nil {
 			t.Fatal(err)
 		}
-		r, _ = l.until("a primary on "+to, time.Minute, func(r ferryman.Report) bool {
+		r, _ = l.until("a primary on "+to, time.Minute, func(r model.Report) bool {
 			return r.State.Members[r.State.Primary.Node].Name == to && r.State.Switchover == nil
 		})
 		time.Sleep(10 * time.Second)
@@ -68,8 +68,8 @@ func TestProgramsFollowThePrimary(t *testing.T) {
 		if len(got) != 6 { // after_switchover on the others, too
 			t.Errorf("heard %q, want six", got)
 		}
-		r, _ = l.until("an event of what failed", time.Minute, func(r ferryman.Report) bool {
-			return slices.ContainsFunc(r.State.Events, func(e ferryman.Event) bool {
+		r, _ = l.until("an event of what failed", time.Minute, func(r model.Report) bool {
+			return slices.ContainsFunc(r.State.Events, func(e model.Event) bool {
 				return e.Kind == "hook" && e.Bad && strings.Contains(e.Text, "the pager is gone")
 			})
 		})
@@ -89,7 +89,7 @@ func TestProgramsFollowThePrimary(t *testing.T) {
 
 		// A parameter's way round the cluster.
 		l.doc.set(document(3, 9, "  restartGeneration: 1"))
-		l.until("restarted", 10*time.Minute, func(r ferryman.Report) bool {
+		l.until("restarted", 10*time.Minute, func(r model.Report) bool {
 			return r.State.Rollout != nil && r.State.Rollout.Generation == 9 && !r.State.Rollout.Open()
 		})
 		time.Sleep(10 * time.Second)

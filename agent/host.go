@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/installer"
 	"ferryman/agent/internal/guardctl"
@@ -17,6 +16,7 @@ import (
 	"ferryman/agent/runner"
 	"ferryman/internal/database"
 	"ferryman/internal/nativebackup"
+	"ferryman/model"
 	"ferryman/systemd"
 	"ferryman/upgrade/install"
 )
@@ -71,7 +71,7 @@ func openHost(
 		log.Warn("could not remove the files left over from earlier release downloads", "error", err)
 	}
 	all := cfg.All()
-	var traits []ferryman.Traits
+	var traits []model.Traits
 	for _, db := range all {
 		s, err := database.NewService(ctx, cfg, db)
 		if err != nil {
@@ -111,7 +111,7 @@ func checkUnitProgram(ctx context.Context, releases *install.Store) error {
 	}
 	if err := exec.CommandContext(ctx, program, "relocate", "--force", "--help").Run(); err != nil {
 		return fmt.Errorf("%w: %s, which starts the database, is too old for a major upgrade (%w); upgrade "+
-			"Ferryman's own package on this host", ferryman.ErrRefused, program, err)
+			"Ferryman's own package on this host", model.ErrRefused, program, err)
 	}
 	return nil
 }

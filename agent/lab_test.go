@@ -18,7 +18,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/cluster"
 	"ferryman/agent/config"
@@ -28,6 +27,7 @@ import (
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
 	fakedb "ferryman/dbhooks/fake"
+	"ferryman/model"
 	"ferryman/systemd"
 	fakeunits "ferryman/systemd/fake"
 	fakestore "ferryman/upgrade/install/fake"
@@ -152,7 +152,7 @@ func (h *host) wipe() {
 	}, Fence: func(epoch uint64) bool {
 		ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
 		defer cancel()
-		_, err := h.db.Do(ctx, ferryman.OpFence, ferryman.Args{Epoch: epoch})
+		_, err := h.db.Do(ctx, model.OpFence, model.Args{Epoch: epoch})
 		return err == nil && dbhooks.ClosedToWrites(h.db.Status(ctx)) == nil
 	}}
 	h.cfg = config.Default()
@@ -226,7 +226,7 @@ func (h *host) dependencies() agent.Deps {
 		Stores:  &h.stores,
 		Source:  h.lab.doc,
 		Services: []runner.Service{{
-			Service: ferryman.Service{Slot: "db", Engine: "fake", Address: h.cfg.Database.Address},
+			Service: model.Service{Slot: "db", Engine: "fake", Address: h.cfg.Database.Address},
 			Engine:  h.db,
 			Unit:    "db",
 			Unfit: func(systemd.UnitStatus) string {
@@ -287,8 +287,8 @@ func (h *host) backend() (rpc.Peer, bool) {
 }
 
 // report is what the leader knows, with its host.
-func (l *lab) report() (ferryman.Report, *host, bool) {
-	var newest ferryman.Report
+func (l *lab) report() (model.Report, *host, bool) {
+	var newest model.Report
 	var leader *host
 	for _, h := range l.hosts {
 		b, ok := h.backend()
@@ -304,7 +304,7 @@ func (l *lab) report() (ferryman.Report, *host, bool) {
 }
 
 // until waits in virtual time until the leader's report satisfies ok.
-func (l *lab) until(what string, limit time.Duration, ok func(ferryman.Report) bool) (ferryman.Report, *host) {
+func (l *lab) until(what string, limit time.Duration, ok func(model.Report) bool) (model.Report, *host) {
 	l.t.Helper()
 	deadline := time.Now().Add(limit)
 	for {
@@ -320,7 +320,7 @@ func (l *lab) until(what string, limit time.Duration, ok func(ferryman.Report) b
 	}
 }
 
-func describe(r ferryman.Report, leads bool) string {
+func describe(r model.Report, leads bool) string {
 	if !leads {
 		return "there is no leader"
 	}
@@ -345,8 +345,8 @@ func describe(r ferryman.Report, leads bool) string {
 // settled tells that n nodes are members with a healthy database, of which one
 // is the primary, an odd number of them with a vote, no more than max_voters, and
 // that nothing is open.
-func settled(n int) func(ferryman.Report) bool {
-	return func(r ferryman.Report) bool {
+func settled(n int) func(model.Report) bool {
+	return func(r model.Report) bool {
 		if len(r.State.Members) != n || r.State.Primary.Epoch == 0 || len(r.View.Raft) != n {
 			return false
 		}
@@ -356,7 +356,7 @@ func settled(n int) func(ferryman.Report) bool {
 			if !v.Reachable || !v.CaughtUp || v.HealthySince.IsZero() {
 				return false
 			}
-			if r.View.Raft[id] == ferryman.Voter {
+			if r.View.Raft[id] == model.Voter {
 				votes++
 			}
 			for _, s := range v.Status.Services {
@@ -370,22 +370,22 @@ func settled(n int) func(ferryman.Report) bool {
 				return false
 			}
 		}
-		return !r.State.Rollout.Open() && votes == min(n-(n+1)%2, ferryman.DefaultMaxVoters)
+		return !r.State.Rollout.Open() && votes == min(n-(n+1)%2, model.DefaultMaxVoters)
 	}
 }
 
 // member is the recorded member of that name.
-func member(r ferryman.Report, name string) (ferryman.Member, bool) {
+func member(r model.Report, name string) (model.Member, bool) {
 	for _, m := range r.State.Members {
 		if m.Name == name && !m.Lost {
 			return m, true
 		}
 	}
-	return ferryman.Member{}, false
+	return model.Member{}, false
 }
 
 // id is a node's, by its name.
-func (l *lab) id(r ferryman.Report, name string) ferryman.NodeID {
+func (l *lab) id(r model.Report, name string) model.NodeID {
 	l.t.Helper()
 	m, ok := member(r, name)
 	if !ok {
@@ -413,7 +413,7 @@ func (l *lab) holds() {
 }
 
 // form starts the hosts and waits until they are one cluster.
-func (l *lab) form() (ferryman.Report, *host) {
+func (l *lab) form() (model.Report, *host) {
 	l.t.Helper()
 	l.hosts["n1"].found()
 	for _, h := range l.hosts {

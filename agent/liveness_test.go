@@ -13,10 +13,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/runner"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -83,7 +83,7 @@ func (h stuckHosts) Current(context.Context) ([]string, bool, error) {
 	return nil, true, nil
 }
 
-func (h stuckHosts) Report(context.Context, ferryman.Report) error { return ferryman.ErrUnsupported }
+func (h stuckHosts) Report(context.Context, model.Report) error { return model.ErrUnsupported }
 
 // serviceManager plays systemd's end of the notify socket, outside of the bubble that asks it what
 // came.

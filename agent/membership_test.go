@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/identity"
+	"ferryman/model"
 )
 
 // A node that was thrown out hears so, stops its database, and does not come back: not
@@ -36,7 +36,7 @@ func TestWhoIsThrownOutStaysOut(t *testing.T) {
 			t.Fatal("the leader does not serve")
 		}
 		l.doc.set(document(3, 2, ""))
-		if err := backend.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestLeave, Node: out.name, Revoke: true, By: "a person"}); err != nil {
+		if err := backend.Request(t.Context(), model.Request{Kind: model.RequestLeave, Node: out.name, Revoke: true, By: "a person"}); err != nil {
 			t.Fatal(err)
 		}
 		<-out.running.done
@@ -77,14 +77,14 @@ func TestKeysAreRenewed(t *testing.T) {
 		if !ok {
 			t.Fatal("the leader does not serve")
 		}
-		if err := backend.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestKeys, By: "a person"}); err != nil {
+		if err := backend.Request(t.Context(), model.Request{Kind: model.RequestKeys, By: "a person"}); err != nil {
 			t.Fatal(err)
 		}
-		l.until("it waits for the one that is away", time.Minute, func(r ferryman.Report) bool {
-			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return strings.Contains(w.Reason, "waiting for "+away.name) })
+		l.until("it waits for the one that is away", time.Minute, func(r model.Report) bool {
+			return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return strings.Contains(w.Reason, "waiting for "+away.name) })
 		})
 		away.start()
-		after, _ := l.until("renewed", 5*time.Minute, func(r ferryman.Report) bool { return settled(3)(r) && r.State.Renewal == nil })
+		after, _ := l.until("renewed", 5*time.Minute, func(r model.Report) bool { return settled(3)(r) && r.State.Renewal == nil })
 		for id, m := range after.State.Members {
 			if old := before.State.Members[id].Keys; len(m.Keys) != 1 || slices.Contains(old, m.Keys[0]) {
 				t.Errorf("%s has the keys %v, before %v", m.Name, m.Keys, old)
@@ -111,7 +111,7 @@ func TestAnExpiredCertificateStopsNobody(t *testing.T) {
 			t.Fatalf("the certificate is good until %s (%v), and it is %s", id.NotAfter(), err, time.Now())
 		}
 		away.start()
-		l.until("whole again, with a certificate that is good", 5*time.Minute, func(r ferryman.Report) bool {
+		l.until("whole again, with a certificate that is good", 5*time.Minute, func(r model.Report) bool {
 			return settled(3)(r) && time.Now().Before(id.NotAfter())
 		})
 	})
@@ -126,8 +126,8 @@ func TestACertificateThatIsNotRenewedIsTold(t *testing.T) {
 		}
 		_, leader := l.form()
 		stuck := l.others(leader)[0]
-		says := func(words string) func(ferryman.Report) bool {
-			return func(r ferryman.Report) bool {
+		says := func(words string) func(model.Report) bool {
+			return func(r model.Report) bool {
 				for id, v := range r.View.Nodes {
 					told := strings.Join(v.Status.Problems, "; ")
 					if name := r.State.Members[id].Name; name != stuck.name && told != "" {
@@ -208,12 +208,12 @@ func TestACertificateIsIssuedToAMember(t *testing.T) {
 		if !ok {
 			t.Fatal("the leader does not serve")
 		}
-		admit := ferryman.Request{Kind: ferryman.RequestAdmit, Node: member.name, Key: key, For: ferryman.Duration(time.Hour), By: "a person"}
+		admit := model.Request{Kind: model.RequestAdmit, Node: member.name, Key: key, For: model.Duration(time.Hour), By: "a person"}
 		if err := errors.Join(backend.Request(t.Context(), admit), identity.WriteNode(member.cfg.TLS.Dir, l.ca.CertPEM(), cert, private)); err != nil {
 			t.Fatal(err)
 		}
 		id := l.id(r, member.name)
-		l.until("known by its new key", 5*time.Minute, func(r ferryman.Report) bool {
+		l.until("known by its new key", 5*time.Minute, func(r model.Report) bool {
 			return slices.Contains(r.State.Members[id].Keys, key) && settled(3)(r)
 		})
 	})

@@ -9,12 +9,12 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/cluster"
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // memory joins agents in one process. Raft's messages and ours pass the same
@@ -101,7 +101,7 @@ func call[T any](ctx context.Context, l *line, method string, message any, f fun
 	m := l.from.m
 	silent := func() (T, error) {
 		<-ctx.Done()
-		return none, fmt.Errorf("%s from %s: %w: no answer", method, l.address, ferryman.ErrUnavailable)
+		return none, fmt.Errorf("%s from %s: %w: no answer", method, l.address, model.ErrUnavailable)
 	}
 	if !m.pass(l.from.address, l.address) {
 		return silent()
@@ -113,7 +113,7 @@ func call[T any](ctx context.Context, l *line, method string, message any, f fun
 	}
 	m.mu.Unlock()
 	if !ok {
-		return none, fmt.Errorf("%s from %s: %w: connection refused", method, l.address, ferryman.ErrUnavailable)
+		return none, fmt.Errorf("%s from %s: %w: connection refused", method, l.address, model.ErrUnavailable)
 	}
 	defer to.calls.Done()
 	if l.name != "" && l.name != to.name {
@@ -151,8 +151,8 @@ func travel[T any](v T) (out T) {
 	return out
 }
 
-func (l *line) Status(ctx context.Context, since uint64, wait time.Duration) (ferryman.NodeStatus, error) {
-	return call(ctx, l, "Status", nil, func(ctx context.Context, b rpc.Peer) (ferryman.NodeStatus, error) {
+func (l *line) Status(ctx context.Context, since uint64, wait time.Duration) (model.NodeStatus, error) {
+	return call(ctx, l, "Status", nil, func(ctx context.Context, b rpc.Peer) (model.NodeStatus, error) {
 		over := time.NewTimer(wait)
 		defer over.Stop()
 		for {
@@ -171,8 +171,8 @@ func (l *line) Status(ctx context.Context, since uint64, wait time.Duration) (fe
 	})
 }
 
-func (l *line) RunStep(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, error) {
-	return call(ctx, l, "RunStep", ref, func(ctx context.Context, b rpc.Peer) (ferryman.Outcome, error) { return b.RunStep(ctx, ref) })
+func (l *line) RunStep(ctx context.Context, ref rpc.StepRef) (model.Outcome, error) {
+	return call(ctx, l, "RunStep", ref, func(ctx context.Context, b rpc.Peer) (model.Outcome, error) { return b.RunStep(ctx, ref) })
 }
 
 func (l *line) Renew(ctx context.Context, req rpc.RenewRequest) (rpc.RenewReply, error) {
@@ -188,11 +188,11 @@ func (l *line) Enroll(context.Context, rpc.EnrollRequest) (rpc.EnrollReply, erro
 	return rpc.EnrollReply{}, errors.New("nobody enrols here")
 }
 
-func (l *line) Report(ctx context.Context) (ferryman.Report, error) {
-	return call(ctx, l, "Report", nil, func(ctx context.Context, b rpc.Peer) (ferryman.Report, error) { return b.Report(ctx) })
+func (l *line) Report(ctx context.Context) (model.Report, error) {
+	return call(ctx, l, "Report", nil, func(ctx context.Context, b rpc.Peer) (model.Report, error) { return b.Report(ctx) })
 }
 
-func (l *line) Request(ctx context.Context, r ferryman.Request) error {
+func (l *line) Request(ctx context.Context, r model.Request) error {
 	_, err := call(ctx, l, "Request", r, func(ctx context.Context, b rpc.Peer) (struct{}, error) { return struct{}{}, b.Request(ctx, r) })
 	return err
 }
@@ -211,8 +211,8 @@ func (l *line) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
 	return err
 }
 
-func (l *line) Observe(ctx context.Context, req rpc.ObserveRequest) (ferryman.Instance, error) {
-	return call(ctx, l, "Observe", req, func(ctx context.Context, b rpc.Peer) (ferryman.Instance, error) {
+func (l *line) Observe(ctx context.Context, req rpc.ObserveRequest) (model.Instance, error) {
+	return call(ctx, l, "Observe", req, func(ctx context.Context, b rpc.Peer) (model.Instance, error) {
 		return b.(rpc.Direct).Observe(ctx, req)
 	})
 }

@@ -13,7 +13,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/config"
 	"ferryman/agent/guard"
@@ -46,6 +45,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/internal/database"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 // node is an opened agent. It holds the data directory, the listeners and all components.
@@ -53,7 +53,7 @@ type node struct {
 	cfg       config.Config
 	deps      Deps
 	log       *slog.Logger
-	self      ferryman.Member
+	self      model.Member
 	bootID    string
 	formerIPs []netip.Addr // of node.address, before this start
 	identity  *identity.Identity
@@ -109,9 +109,9 @@ func open(ctx context.Context, cfg config.Config, deps Deps) (_ *node, err error
 		cfg:  cfg,
 		deps: deps,
 		log:  deps.Log.With("node", cfg.Node.Name),
-		self: ferryman.Member{
+		self: model.Member{
 			Name: cfg.Node.Name, Address: cfg.Node.Address, Zone: cfg.Node.Zone, Witness: cfg.Node.Witness,
-			Want: ferryman.WantActive, LeaveOnTerminate: cfg.LeaveOnTerminate,
+			Want: model.WantActive, LeaveOnTerminate: cfg.LeaveOnTerminate,
 		},
 		wakeLoop:    make(chan struct{}, 1),
 		statusStale: make(chan struct{}, 1),
@@ -193,20 +193,20 @@ func (n *node) openRunner(ctx context.Context) (err error) {
 		Hold: func(ctx context.Context, epoch uint64) (context.Context, context.CancelFunc, error) {
 			return n.lease.Hold(ctx, epoch)
 		},
-		Before: func(ctx context.Context, s ferryman.Step) { n.hooks.BeforeStep(ctx, s) },
-		Paused: n.paused, Repository: n.repository, State: func() ferryman.State { return n.group.State() },
+		Before: func(ctx context.Context, s model.Step) { n.hooks.BeforeStep(ctx, s) },
+		Paused: n.paused, Repository: n.repository, State: func() model.State { return n.group.State() },
 		CheckTakeOver: func(ctx context.Context, r dbhooks.Repository) error { return n.heartbeat.CheckTakeOver(ctx, r) },
 		CheckRestore: func(ctx context.Context, job *dbhooks.BackupJob) error {
 			return heartbeat.CheckRestore(ctx, n.heartbeat.Engine, n.group.State(), job)
 		},
 		ManagerIsBusy: installer.ManagerIsBusy,
 		HasLeader:     func() bool { return n.group.Raft.Status().LeaderID != "" },
-		DialBackup: func(ctx context.Context, s ferryman.Step, address string) (io.ReadWriteCloser, error) {
+		DialBackup: func(ctx context.Context, s model.Step, address string) (io.ReadWriteCloser, error) {
 			return n.executor.DialBackup(ctx, s, address)
 		},
 		PlansUpkeep: func() bool {
 			format := n.group.State().Format // 0 until the state is loaded
-			return format == 0 || format >= ferryman.FormatControls
+			return format == 0 || format >= model.FormatControls
 		},
 		Leased: func() bool { return n.group.State().Primary.Lease != nil },
 		Turns:  func(slot string, next time.Duration) { n.loops.Beat(slot+" monitoring", next) },
@@ -262,7 +262,7 @@ func (n *node) openIdentity(ctx context.Context) (err error) {
 	}
 	if name := n.identity.Self().Name; name != n.cfg.Node.Name {
 		return fmt.Errorf("the certificate in %s belongs to node %s, but node.name is %s: %w",
-			dir, name, n.cfg.Node.Name, ferryman.ErrConflict)
+			dir, name, n.cfg.Node.Name, model.ErrConflict)
 	}
 	n.trust, err = trust.Open(n.cfg.Source, n.cfg.DataDir, n.clusterID())
 	return err
@@ -329,7 +329,7 @@ func (n *node) openRaft(ctx context.Context, known contacts.List) (err error) {
 	n.closers = append(n.closers, g.Raft.Close)
 	if stored := g.State().Cluster; stored != "" && stored != n.clusterID() {
 		return fmt.Errorf("%w: the data in %s belongs to cluster %s, but the certificate is for cluster %s",
-			ferryman.ErrWrongCluster, n.cfg.DataDir, stored, n.clusterID())
+			model.ErrWrongCluster, n.cfg.DataDir, stored, n.clusterID())
 	}
 	return membership.Bootstrap(g, n.cfg.DataDir, n.cfg.Node.Address, n.clusterID(), n.log)
 }

@@ -11,18 +11,18 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
-var resumeRequest = ferryman.Request{Kind: ferryman.RequestManage}
+var resumeRequest = model.Request{Kind: model.RequestManage}
 
-func (l *lab) pause() ferryman.Report {
+func (l *lab) pause() model.Report {
 	l.t.Helper()
-	l.mustAsk(ferryman.Request{Kind: ferryman.RequestUnmanage})
-	r, _ := l.until("paused on every node", time.Minute, func(r ferryman.Report) bool {
+	l.mustAsk(model.Request{Kind: model.RequestUnmanage})
+	r, _ := l.until("paused on every node", time.Minute, func(r model.Report) bool {
 		for id := range r.State.Members {
 			if !r.View.Nodes[id].Status.Paused {
 				return false
@@ -33,17 +33,17 @@ func (l *lab) pause() ferryman.Report {
 	return r
 }
 
-func (l *lab) requireRefusal(r ferryman.Request, want string) {
+func (l *lab) requireRefusal(r model.Request, want string) {
 	l.t.Helper()
-	if err := l.ask(r); !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), want) {
+	if err := l.ask(r); !errors.Is(err, model.ErrRefused) || !strings.Contains(err.Error(), want) {
 		l.t.Fatalf("%s: got %v, want a refusal with %q", r.Kind, err, want)
 	}
 }
 
 // promoteByHand makes the database writable behind its agent's back.
-func (h *host) promoteByHand(r ferryman.Report) {
-	args := ferryman.Args{Epoch: r.State.Primary.Epoch + 1}
-	if _, err := h.db.Do(context.Background(), ferryman.OpPromote, args); err != nil {
+func (h *host) promoteByHand(r model.Report) {
+	args := model.Args{Epoch: r.State.Primary.Epoch + 1}
+	if _, err := h.db.Do(context.Background(), model.OpPromote, args); err != nil {
 		h.lab.t.Fatal(err)
 	}
 }
@@ -72,8 +72,8 @@ func TestPauseLeavesDatabasesAlone(t *testing.T) {
 		if !info.Paused || len(info.Members) != 3 || !slices.Contains(info.Histories, before.State.Primary.History) {
 			t.Errorf("ClusterInfo = %+v, %v", info, err)
 		}
-		l.requireRefusal(ferryman.Request{Kind: ferryman.RequestSwitchover, Node: replica.name}, "paused")
-		l.requireRefusal(ferryman.Request{Kind: ferryman.RequestFailover, Dead: true}, "paused")
+		l.requireRefusal(model.Request{Kind: model.RequestSwitchover, Node: replica.name}, "paused")
+		l.requireRefusal(model.Request{Kind: model.RequestFailover, Dead: true}, "paused")
 		replica.units.Exit("db", 0)
 		for _, h := range l.hosts {
 			_ = h.stop()
@@ -109,7 +109,7 @@ func TestResumeAcceptsManualSwitchover(t *testing.T) {
 		third.crash()
 		l.requireWriters(10*time.Second, next)
 		l.requireRefusal(resumeRequest, "cannot inspect "+third.name)
-		l.mustAsk(ferryman.Request{Kind: ferryman.RequestManage, Resume: ferryman.Resumption{Force: true}})
+		l.mustAsk(model.Request{Kind: model.RequestManage, Resume: model.Resumption{Force: true}})
 		third.start()
 		l.requireWriters(20*time.Second, next)
 		after, _ := l.until("settled", time.Minute, guarded(3))
@@ -126,33 +126,33 @@ func TestAuthoritativeDataWinOverNodesThatAreAhead(t *testing.T) {
 		for i := range 5 {
 			l.write(old, fmt.Sprint("mistake ", i))
 		}
-		declare := ferryman.Request{Kind: ferryman.RequestManage, Node: restored.name,
-			Resume: ferryman.Resumption{Authoritative: true}}
+		declare := model.Request{Kind: model.RequestManage, Node: restored.name,
+			Resume: model.Resumption{Authoritative: true}}
 		l.requireRefusal(declare, old.name+" accepts writes")
 		old.units.Exit("db", 0)
 		l.db.Cut(old.cfg.Database.Address, restored.cfg.Database.Address, false)
 		var cloning atomic.Bool
 		for _, h := range l.others(restored) {
-			h.db.Fail(func(op ferryman.Op) error {
-				if op == ferryman.OpClone && !cloning.Load() {
+			h.db.Fail(func(op model.Op) error {
+				if op == model.OpClone && !cloning.Load() {
 					return errors.New("no space left")
 				}
 				return nil
 			})
 		}
 		l.mustAsk(declare)
-		l.until("the lease is enforced", time.Minute, func(r ferryman.Report) bool {
+		l.until("the lease is enforced", time.Minute, func(r model.Report) bool {
 			return r.State.Primary.Lease != nil && r.State.Primary.Lease.Enforced
 		})
 		// Not even the loss of the authoritative node promotes superseded data.
 		restored.die()
 		l.requireWriters(30 * time.Second)
-		l.requireRefusal(ferryman.Request{Kind: ferryman.RequestFailover, Node: third.name}, "superseded")
+		l.requireRefusal(model.Request{Kind: model.RequestFailover, Node: third.name}, "superseded")
 		cloning.Store(true)
 		restored.boots()
 		r, _ := l.until("settled", 5*time.Minute, guarded(3))
 		for _, h := range l.others(restored) {
-			preserved := slices.ContainsFunc(r.State.Ledger, func(st ferryman.Step) bool {
+			preserved := slices.ContainsFunc(r.State.Ledger, func(st model.Step) bool {
 				return st.Node == l.id(r, h.name) && st.Args.Force && st.Outcome.Result.SetAside != ""
 			})
 			if undone := l.db.Missing(h.cfg.Database.Address); !preserved || len(undone) != 5 {
@@ -179,7 +179,7 @@ func TestResumeAsksWhenAReplicaIsAhead(t *testing.T) {
 func TestFreezeRestoresOnlyAPrimaryThatFerrymanFenced(t *testing.T) {
 	inLab(t, 174, three, func(t *testing.T, l *lab) {
 		_, primary := l.watched("5s")
-		l.mustAsk(ferryman.Request{Kind: ferryman.RequestFreeze})
+		l.mustAsk(model.Request{Kind: model.RequestFreeze})
 		for _, stops := range []bool{false, true} {
 			l.links.Isolate(primary.cfg.Node.Address)
 			time.Sleep(10 * time.Second)
@@ -219,13 +219,13 @@ func TestGuardLearnsPrimaryPositionAndManualSwitchover(t *testing.T) {
 		l.db.Cut(old.cfg.Database.Address, stalled.cfg.Database.Address, true)
 		l.write(old, "unseen")
 		in, _ := old.db.Status(t.Context())
-		l.until("the position is known", 5*time.Second, func(ferryman.Report) bool {
+		l.until("the position is known", 5*time.Second, func(model.Report) bool {
 			return told[stalled].Load().Position == in.Position
 		})
 		r := l.pause()
 		old.units.Exit("db", 0)
 		next.promoteByHand(r)
-		l.until("the new primary is announced", 5*time.Second, func(ferryman.Report) bool {
+		l.until("the new primary is announced", 5*time.Second, func(model.Report) bool {
 			return told[stalled].Load().Primary.Address == next.cfg.Database.Address
 		})
 	})

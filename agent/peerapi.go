@@ -6,13 +6,13 @@ import (
 	"io"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/membership"
 	"ferryman/agent/internal/resume"
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/internal/database"
+	"ferryman/model"
 )
 
 // peerAPI routes the calls of other agents to the node's components.
@@ -37,32 +37,32 @@ func (n *node) servePeers(ctx context.Context) {
 }
 
 // requestAtLeader sends r to the leader, which may be this node.
-func (n *node) requestAtLeader(ctx context.Context, r ferryman.Request) error {
+func (n *node) requestAtLeader(ctx context.Context, r model.Request) error {
 	return n.group.AtLeader(n.peerAPI(), func(l rpc.Cluster) error { return l.Request(ctx, r) })
 }
 
-func (p peerAPI) Report(context.Context) (ferryman.Report, error) {
+func (p peerAPI) Report(context.Context) (model.Report, error) {
 	if _, err := p.n.group.Leadership(); err != nil {
-		return ferryman.Report{}, err
+		return model.Report{}, err
 	}
 	r, ok := p.n.loop.Report()
 	if !ok {
-		return ferryman.Report{}, rpc.NotLeader{}
+		return model.Report{}, rpc.NotLeader{}
 	}
 	// A caller must see its own request, even if the loop has not run since.
 	r.State = p.n.group.State()
 	return r, nil
 }
 
-func (p peerAPI) Request(ctx context.Context, r ferryman.Request) error {
+func (p peerAPI) Request(ctx context.Context, r model.Request) error {
 	l, err := p.n.group.Leadership()
 	if err != nil {
 		return err
 	}
 	switch r.Kind {
-	case ferryman.RequestManage:
+	case model.RequestManage:
 		r, err = resume.Prepare(ctx, p.n.observer, p.n.group.State(), r)
-	case ferryman.RequestAdopt:
+	case model.RequestAdopt:
 		report, _ := p.n.loop.Report()
 		if err = database.CheckAdoptable(report, r.Node); err == nil {
 			_, err = plan.PreviewAdoption(report)
@@ -78,11 +78,11 @@ func (p peerAPI) Invite(ctx context.Context, req rpc.InviteRequest) (rpc.Invitat
 	return p.n.invitations.Invite(ctx, req)
 }
 
-func (p peerAPI) Status() (ferryman.NodeStatus, <-chan struct{}) { return p.n.board.Refresh() }
+func (p peerAPI) Status() (model.NodeStatus, <-chan struct{}) { return p.n.board.Refresh() }
 
 func (p peerAPI) LeaderWithID(context.Context) (rpc.Node, error) { return p.n.group.Leader(), nil }
 
-func (p peerAPI) RunStep(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, error) {
+func (p peerAPI) RunStep(ctx context.Context, ref rpc.StepRef) (model.Outcome, error) {
 	return p.n.executor.RunForPeer(ctx, ref)
 }
 
@@ -102,6 +102,6 @@ func (p peerAPI) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
 	return p.n.lease.Confirm(ctx, req)
 }
 
-func (p peerAPI) Observe(ctx context.Context, req rpc.ObserveRequest) (ferryman.Instance, error) {
+func (p peerAPI) Observe(ctx context.Context, req rpc.ObserveRequest) (model.Instance, error) {
 	return p.n.observer.Local(ctx, req)
 }

@@ -8,12 +8,12 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/guard"
 	"ferryman/agent/internal/liveness"
 	"ferryman/agent/internal/shutdown"
 	"ferryman/agent/telemetry"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -97,7 +97,7 @@ func (n *node) run(ctx context.Context) error {
 
 	phases := shutdown.Sequence{
 		Group: &n.group, Name: n.self.Name, BootID: n.bootID, Request: n.requestAtLeader, Log: n.log,
-		Services: func() []ferryman.ServiceStatus { return n.runner.Status().Services },
+		Services: func() []model.ServiceStatus { return n.runner.Status().Services },
 		Lease:    n.lease.Holder.Status,
 		Lead:     func() func() { return startAll(n.lead) },
 	}
@@ -193,14 +193,14 @@ func (n *node) lead(ctx context.Context) {
 // leader adapts cluster.Leader to reconcile.Leader.
 type leader struct{ cluster.Leader }
 
-func (l leader) Group() (map[ferryman.NodeID]ferryman.Suffrage, error) {
+func (l leader) Group() (map[model.NodeID]model.Suffrage, error) {
 	servers, err := l.Configuration()
 	if err != nil {
 		return nil, err
 	}
-	group := make(map[ferryman.NodeID]ferryman.Suffrage, len(servers))
+	group := make(map[model.NodeID]model.Suffrage, len(servers))
 	for _, s := range servers {
-		group[ferryman.NodeID(s.ID)] = ferryman.Suffrage(s.Suffrage)
+		group[model.NodeID(s.ID)] = model.Suffrage(s.Suffrage)
 	}
 	return group, nil
 }

@@ -6,11 +6,11 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
 	fakedb "ferryman/dbhooks/fake"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -20,15 +20,15 @@ type neighbour struct{ runs atomic.Bool }
 func (n *neighbour) Start([]string, func(int)) error { n.runs.Store(true); return nil }
 func (n *neighbour) Stop()                           { n.runs.Store(false) }
 
-func (n *neighbour) Traits() ferryman.Traits { return ferryman.Traits{Tiers: []string{"sql"}} }
+func (n *neighbour) Traits() model.Traits { return model.Traits{Tiers: []string{"sql"}} }
 
-func (n *neighbour) Status(context.Context) (ferryman.Instance, error) {
+func (n *neighbour) Status(context.Context) (model.Instance, error) {
 	up := n.runs.Load()
-	return ferryman.Instance{Running: up, Healthy: up, Initialised: true, Version: fakedb.DefaultVersion}, nil
+	return model.Instance{Running: up, Healthy: up, Initialised: true, Version: fakedb.DefaultVersion}, nil
 }
 
-func (n *neighbour) Do(context.Context, ferryman.Op, ferryman.Args) (ferryman.Result, error) {
-	return ferryman.Result{}, ferryman.ErrUnsupported
+func (n *neighbour) Do(context.Context, model.Op, model.Args) (model.Result, error) {
+	return model.Result{}, model.ErrUnsupported
 }
 
 func (n *neighbour) Command(context.Context, string) (dbhooks.Command, error) {
@@ -46,12 +46,12 @@ func TestALeaseIsNoConcernOfItsNeighbours(t *testing.T) {
 			t.Fatal(err)
 		}
 		old.change = func(d *agent.Deps) {
-			d.Services = append(d.Services, runner.Service{Service: ferryman.Service{Slot: "sql", Engine: "fake", Tier: "sql", Address: old.name + ":5001"},
+			d.Services = append(d.Services, runner.Service{Service: model.Service{Slot: "sql", Engine: "fake", Tier: "sql", Address: old.name + ":5001"},
 				Engine: sql, Unit: "sql", Unfit: func(systemd.UnitStatus) string { return "the unit is as its package made it" }})
 		}
 		old.crash()
 		old.start()
-		both := func(r ferryman.Report) bool {
+		both := func(r model.Report) bool {
 			_, ok := r.View.Nodes[before.State.Primary.Node].Status.Service("sql")
 			return ok && len(r.State.Members[before.State.Primary.Node].Services) == 2
 		}

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/testflag"
+	"ferryman/model"
 )
 
 func signingKey(n byte) source.PrivateKey { return source.KeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
@@ -48,9 +48,9 @@ func (l *lab) restart(hosts ...*host) {
 			l.t.Fatalf("stop %s: %v", h.name, err)
 		}
 		h.start()
-		l.until(h.name+" is back", 5*time.Minute, func(r ferryman.Report) bool {
+		l.until(h.name+" is back", 5*time.Minute, func(r model.Report) bool {
 			m, ok := member(r, h.name)
-			return ok && m.Want == ferryman.WantActive && r.View.Nodes[m.ID].Reachable && r.View.Nodes[m.ID].CaughtUp
+			return ok && m.Want == model.WantActive && r.View.Nodes[m.ID].Reachable && r.View.Nodes[m.ID].CaughtUp
 		})
 	}
 }
@@ -79,7 +79,7 @@ rollout: {canary: 0, minHealthy: 1s}
 
 // formSigned forms a cluster whose hosts trust keys, by a document of
 // generation 1.
-func (l *lab) formSigned(keys ...byte) (ferryman.Report, *host) {
+func (l *lab) formSigned(keys ...byte) (model.Report, *host) {
 	l.t.Helper()
 	l.hosts["n1"].found()
 	for _, h := range l.hosts {
@@ -89,7 +89,7 @@ func (l *lab) formSigned(keys ...byte) (ferryman.Report, *host) {
 	return l.until("formed", 5*time.Minute, settled(len(l.hosts)))
 }
 
-func upgraded(r ferryman.Report) bool {
+func upgraded(r model.Report) bool {
 	if !settled(3)(r) {
 		return false
 	}
@@ -109,7 +109,7 @@ func TestACompromisedApiServerOnlyHoldsUpdatesBack(t *testing.T) {
 		l.formSigned(1)
 		first := signed(document(3, 1, ""), 1)
 		l.doc.set(signed(document(3, 2, "  restartGeneration: 1"), 1))
-		before, _ := l.until("restarted", 10*time.Minute, func(r ferryman.Report) bool {
+		before, _ := l.until("restarted", 10*time.Minute, func(r model.Report) bool {
 			return settled(3)(r) && r.State.Rollout.Generation == 2
 		})
 		current := signed(document(3, 2, "  restartGeneration: 1"), 1)
@@ -141,7 +141,7 @@ func TestACompromisedApiServerOnlyHoldsUpdatesBack(t *testing.T) {
 		began := time.Now()
 		for _, a := range attacks {
 			l.doc.set(a.serves)
-			r, _ := l.until("refused: "+a.told, 2*time.Minute, func(r ferryman.Report) bool {
+			r, _ := l.until("refused: "+a.told, 2*time.Minute, func(r model.Report) bool {
 				return r.State.Refused != nil && strings.Contains(r.State.Refused.Reason, a.told)
 			})
 			if e := r.State.Events[len(r.State.Events)-1]; e.Kind != "document" || !e.Bad || !strings.Contains(e.Text, a.told) {
@@ -211,7 +211,7 @@ func TestALeaderWithoutKeysMovesNoNodeThatHasThem(t *testing.T) {
 		}
 
 		l.doc.set(upgradeTo2(2))
-		said := func(r ferryman.Report) bool {
+		said := func(r model.Report) bool {
 			told := 0
 			for _, v := range r.View.Nodes {
 				for _, p := range v.Status.Problems {
@@ -263,7 +263,7 @@ func (l *lab) lead(h *host) {
 		}
 		if ok {
 			l.links.Isolate(now.cfg.Node.Address)
-			l.until("another leader", time.Minute, func(r ferryman.Report) bool { return true })
+			l.until("another leader", time.Minute, func(r model.Report) bool { return true })
 			time.Sleep(10 * time.Second)
 			l.links.Rejoin(now.cfg.Node.Address)
 		}
@@ -284,8 +284,8 @@ func TestKeysAreIntroducedAndRotated(t *testing.T) {
 		l.doc.set("cluster: orders\n" + text)
 		before, _ := l.until("formed", 5*time.Minute, settled(3))
 		all := []*host{l.hosts["n1"], l.hosts["n2"], l.hosts["n3"]}
-		by := func(keys ...byte) func(ferryman.Report) bool {
-			return func(r ferryman.Report) bool {
+		by := func(keys ...byte) func(model.Report) bool {
+			return func(r model.Report) bool {
 				if string(r.State.Accepted.Envelope) != signed(text, keys...) || !settled(3)(r) {
 					return false
 				}
@@ -299,7 +299,7 @@ func TestKeysAreIntroducedAndRotated(t *testing.T) {
 		}
 
 		l.doc.set(signed(text, 1))
-		l.until("refused where there are no keys", time.Minute, func(r ferryman.Report) bool {
+		l.until("refused where there are no keys", time.Minute, func(r model.Report) bool {
 			return r.State.Refused != nil && strings.Contains(r.State.Refused.Reason, "set source.trusted_keys")
 		})
 		l.trust(1)
@@ -315,7 +315,7 @@ func TestKeysAreIntroducedAndRotated(t *testing.T) {
 		l.until("still good", 5*time.Minute, by(1, 2))
 
 		l.doc.set(signed(upgradeTo2(2), 1))
-		l.until("the old key is refused", 5*time.Minute, func(r ferryman.Report) bool {
+		l.until("the old key is refused", 5*time.Minute, func(r model.Report) bool {
 			return r.State.Refused != nil && strings.Contains(r.State.Refused.Reason, "is not trusted")
 		})
 		after, _, _ := l.report()

@@ -4,23 +4,23 @@ import (
 	"context"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/internal/shutdown"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // collectStatus combines the status of all components.
-func (n *node) collectStatus() ferryman.NodeStatus {
+func (n *node) collectStatus() model.NodeStatus {
 	st := n.runner.Status()
 	raft := n.group.Raft.Status()
 	st.ID, st.Name, st.Cluster, st.BootID = n.self.ID, n.self.Name, n.clusterID(), n.bootID
-	st.Agent = ferryman.Target{Version: n.deps.Version, RestartGeneration: n.runner.RestartGeneration()}
+	st.Agent = model.Target{Version: n.deps.Version, RestartGeneration: n.runner.RestartGeneration()}
 	st.Format = state.Format
 	st.Keyring = n.joiner.Keyring()
 	if st.Release == "" { // an agent that runs from a release restarts into that release
 		st.Installed = n.pending.Version()
 	}
-	st.Applied, st.Term, st.Leader = raft.Applied, raft.Term, ferryman.NodeID(raft.LeaderID)
+	st.Applied, st.Term, st.Leader = raft.Applied, raft.Term, model.NodeID(raft.LeaderID)
 	st.Lease = n.lease.Holder.GuardedStatus()
 
 	addProblem := func(problem string) {
@@ -55,7 +55,7 @@ func (n *node) collectStatus() ferryman.NodeStatus {
 }
 
 // markSpares returns the services of a node with Spare set on those that should not be running.
-func markSpares(all []ferryman.ServiceStatus, t *ferryman.Topology, node ferryman.NodeID) []ferryman.ServiceStatus {
+func markSpares(all []model.ServiceStatus, t *model.Topology, node model.NodeID) []model.ServiceStatus {
 	all = slices.Clone(all)
 	for i, svc := range all {
 		p, placed := t.Find(node, svc.Slot)
@@ -114,12 +114,12 @@ func (n *node) paused() bool {
 
 // pauseInEffect reports whether nothing on this node touches the databases any more: the engines
 // know of the pause, the guard is disarmed, and neither a step nor upkeep is running.
-func (n *node) pauseInEffect(s ferryman.State) bool {
+func (n *node) pauseInEffect(s model.State) bool {
 	return s.Unmanaged != nil && n.clusterInfo.Paused() && n.lease.Holder.Dismissed() && n.runner.Idle()
 }
 
 // QuorumWarning describes the consequences of stopping the agent of node id. It returns "" if the
 // cluster keeps its quorum, or is paused and does not need it.
-func QuorumWarning(s ferryman.State, v ferryman.View, id ferryman.NodeID) string {
+func QuorumWarning(s model.State, v model.View, id model.NodeID) string {
 	return shutdown.QuorumWarning(s, v, id)
 }

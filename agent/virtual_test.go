@@ -14,12 +14,12 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/cluster"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/internal/testflag"
+	"ferryman/model"
 )
 
 var (
@@ -37,7 +37,7 @@ func TestHostsBecomeOneCluster(t *testing.T) {
 					t.Errorf("cluster = %q, want %q", r.State.Cluster, clusterID)
 				}
 				for name, h := range l.hosts {
-					if got := h.db.Calls(ferryman.OpInitialise); (got == 1) != (r.State.Members[r.State.Primary.Node].Name == name) {
+					if got := h.db.Calls(model.OpInitialise); (got == 1) != (r.State.Members[r.State.Primary.Node].Name == name) {
 						t.Errorf("the database was initialised %d times on %s", got, name)
 					}
 				}
@@ -63,7 +63,7 @@ func TestALostLeaderIsSucceededAndComesBack(t *testing.T) {
 	inLab(t, 3, three, func(t *testing.T, l *lab) {
 		before, leader := l.form()
 		leader.crash()
-		r, next := l.until("another leader", time.Minute, func(r ferryman.Report) bool { return r.View.Term > before.View.Term })
+		r, next := l.until("another leader", time.Minute, func(r model.Report) bool { return r.View.Term > before.View.Term })
 		if next == leader {
 			t.Fatalf("%s leads again, and it does not run", leader.name)
 		}
@@ -102,8 +102,8 @@ func TestTheWholeClusterStopsAndStarts(t *testing.T) {
 	})
 }
 
-func ids(r ferryman.Report) map[string]ferryman.NodeID {
-	m := map[string]ferryman.NodeID{}
+func ids(r model.Report) map[string]model.NodeID {
+	m := map[string]model.NodeID{}
 	for id, member := range r.State.Members {
 		m[member.Name] = id
 	}
@@ -120,20 +120,20 @@ func TestACutOffLeaderIsNotObeyed(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		defer cancel()
-		if err := oldBackend.Request(ctx, ferryman.Request{Kind: ferryman.RequestPause, By: "test"}); err == nil {
+		if err := oldBackend.Request(ctx, model.Request{Kind: model.RequestPause, By: "test"}); err == nil {
 			t.Error("the leader that was cut off took a request")
 		}
-		r, _ := l.until("another leader", time.Minute, func(r ferryman.Report) bool { return r.View.Term > before.View.Term })
+		r, _ := l.until("another leader", time.Minute, func(r model.Report) bool { return r.View.Term > before.View.Term })
 		if r.State.Paused != nil {
 			t.Error("the request of the leader that was cut off holds")
 		}
 
 		// An open step of the new leader, asked for under the old term.
 		other := l.others(old)[0]
-		other.db.Takes(func(ferryman.Op) time.Duration { return time.Hour })
+		other.db.Takes(func(model.Op) time.Duration { return time.Hour })
 		b, _ := other.backend()
 		_, err := b.RunStep(context.Background(), rpc.StepRef{Step: 1, Index: 1, Term: before.View.Term})
-		if !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), "term") {
+		if !errors.Is(err, model.ErrRefused) || !strings.Contains(err.Error(), "term") {
 			t.Errorf("a step under the old term: %v, want a refusal that names the term", err)
 		}
 		other.db.Takes(nil)
@@ -168,7 +168,7 @@ func TestAWipedNodeIsANewNode(t *testing.T) {
 				m, ok := member(r, wiped.name)
 				v := r.View.Nodes[m.ID]
 				answered = answered || ok && m.ID != l.id(before, wiped.name) && v.Reachable
-				if answered && (v.CaughtUp || r.View.Raft[m.ID] == ferryman.Voter) {
+				if answered && (v.CaughtUp || r.View.Raft[m.ID] == model.Voter) {
 					t.Fatalf("the wiped node counts as caught up, and it heard nothing\n%s", describe(r, true))
 				}
 			}
@@ -206,7 +206,7 @@ func TestAWipedFirstHostMakesNoSecondCluster(t *testing.T) {
 		if !ok {
 			t.Fatal("the first host does not serve")
 		}
-		if _, err := b.Report(context.Background()); !errors.Is(err, ferryman.ErrNotLeader) {
+		if _, err := b.Report(context.Background()); !errors.Is(err, model.ErrNotLeader) {
 			t.Errorf("report of the wiped first host: %v, want that it does not lead", err)
 		}
 		if s, _ := b.Status(); s.Applied != 0 {
@@ -218,8 +218,8 @@ func TestAWipedFirstHostMakesNoSecondCluster(t *testing.T) {
 // The leader dies while a step runs. The next one waits for the same attempt.
 func TestAStepRunsOnceAlthoughTheLeaderChanges(t *testing.T) {
 	inLab(t, 8, four, func(t *testing.T, l *lab) {
-		l.hosts["n4"].db.Takes(func(op ferryman.Op) time.Duration {
-			if op == ferryman.OpClone {
+		l.hosts["n4"].db.Takes(func(op model.Op) time.Duration {
+			if op == model.OpClone {
 				return 30 * time.Second
 			}
 			return 0
@@ -232,29 +232,29 @@ func TestAStepRunsOnceAlthoughTheLeaderChanges(t *testing.T) {
 		before, leader := l.until("formed", 5*time.Minute, settled(3))
 		l.doc.set(document(4, 2, ""))
 		l.hosts["n4"].start()
-		clone := func(r ferryman.Report) (ferryman.Step, bool) {
-			i := slices.IndexFunc(r.State.Ledger, func(st ferryman.Step) bool {
-				return st.Op == ferryman.OpClone && r.State.Members[st.Node].Name == "n4"
+		clone := func(r model.Report) (model.Step, bool) {
+			i := slices.IndexFunc(r.State.Ledger, func(st model.Step) bool {
+				return st.Op == model.OpClone && r.State.Members[st.Node].Name == "n4"
 			})
 			if i < 0 {
-				return ferryman.Step{}, false
+				return model.Step{}, false
 			}
 			return r.State.Ledger[i], true
 		}
-		r, _ := l.until("the clone runs", time.Minute, func(r ferryman.Report) bool {
+		r, _ := l.until("the clone runs", time.Minute, func(r model.Report) bool {
 			st, ok := clone(r)
 			return ok && slices.Contains(r.View.Nodes[st.Node].Status.Running, st.ID)
 		})
 		begun, _ := clone(r)
 		leader.crash()
-		l.until("another leader", time.Minute, func(r ferryman.Report) bool { return r.View.Term > before.View.Term })
+		l.until("another leader", time.Minute, func(r model.Report) bool { return r.View.Term > before.View.Term })
 		leader.start()
 		after, _ := l.until("whole again", 5*time.Minute, settled(4))
 		ended, _ := clone(after)
 		if ended.ID != begun.ID || !ended.Outcome.Done() {
 			t.Errorf("the clone that began as step %d ended as %+v", begun.ID, ended)
 		}
-		if got := l.hosts["n4"].db.Calls(ferryman.OpClone); got != 1 {
+		if got := l.hosts["n4"].db.Calls(model.OpClone); got != 1 {
 			t.Errorf("the clone ran %d times, want once", got)
 		}
 	})
@@ -269,18 +269,18 @@ func TestAStopIsAnnounced(t *testing.T) {
 		if err := leader.stop(); err != nil {
 			t.Errorf("stop: %v, want nil", err)
 		}
-		r, next := l.until("another leader", time.Minute, func(r ferryman.Report) bool { return r.View.Term > before.View.Term })
+		r, next := l.until("another leader", time.Minute, func(r model.Report) bool { return r.View.Term > before.View.Term })
 		m, _ := member(r, leader.name)
-		if m.Want != ferryman.WantMaintenance || m.Maintenance.Until.Sub(began) < 14*time.Minute {
+		if m.Want != model.WantMaintenance || m.Maintenance.Until.Sub(began) < 14*time.Minute {
 			t.Errorf("the node is wanted %s (%+v), want maintenance for 15 minutes", m.Want, m.Maintenance)
 		}
 		if n := l.others(next); len(n) != 2 || next == leader {
 			t.Errorf("%s leads", next.name)
 		}
 		leader.start()
-		l.until("whole again, and maintenance over", 5*time.Minute, func(r ferryman.Report) bool {
+		l.until("whole again, and maintenance over", 5*time.Minute, func(r model.Report) bool {
 			m, _ := member(r, leader.name)
-			return settled(3)(r) && m.Want == ferryman.WantActive
+			return settled(3)(r) && m.Want == model.WantActive
 		})
 	})
 }
@@ -328,7 +328,7 @@ func TestANodeThatLeftWhileItWasAwayEnds(t *testing.T) {
 			t.Fatal("the leader does not serve")
 		}
 		l.doc.set(document(3, 2, ""))
-		if err := backend.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestLeave, Node: lost.name, By: "a person"}); err != nil {
+		if err := backend.Request(t.Context(), model.Request{Kind: model.RequestLeave, Node: lost.name, By: "a person"}); err != nil {
 			t.Fatal(err)
 		}
 		l.until("three nodes", 5*time.Minute, settled(3))
@@ -387,7 +387,7 @@ func TestAgentsRestartOneAfterTheOther(t *testing.T) {
 	inLab(t, 11, three, func(t *testing.T, l *lab) {
 		before, _ := l.form()
 		l.doc.set(document(3, 2, "agent: {restartGeneration: 1}"))
-		after, _ := l.until("restarted", 10*time.Minute, func(r ferryman.Report) bool {
+		after, _ := l.until("restarted", 10*time.Minute, func(r model.Report) bool {
 			return settled(3)(r) && r.State.Rollout.Generation == 2
 		})
 		for name, h := range l.hosts {
@@ -421,7 +421,7 @@ releases:
   fake/2.0: {archive: {url: "https://example.com/fake-2.0.tar.gz", sha256: "%s", size: 1}}
 rollout: {canary: 0, minHealthy: 1s}
 `, strings.Repeat("2", 64)))
-		after, _ := l.until("upgraded", 10*time.Minute, func(r ferryman.Report) bool {
+		after, _ := l.until("upgraded", 10*time.Minute, func(r model.Report) bool {
 			return settled(3)(r) && r.State.Rollout.Generation == 2
 		})
 		for id, v := range after.View.Nodes {
@@ -455,7 +455,7 @@ func TestANameBelongsToOneLiveNode(t *testing.T) {
 		b, _ := leader.backend()
 		time.Sleep(10 * time.Second)
 		_, err := b.Join(context.Background(), rpc.JoinRequest{ID: "other", Name: "n2", Address: "elsewhere:7440", Format: state.Format})
-		if !errors.Is(err, ferryman.ErrConflict) || !strings.Contains(err.Error(), "alive") {
+		if !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), "alive") {
 			t.Errorf("join under a name that is taken: %v", err)
 		}
 	})
@@ -469,12 +469,12 @@ func TestARefusedDocumentIsSaidOnce(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		l.doc.set(document(1, 1, "agent: {restartGeneration: 7}")) // the same generation, other content
-		r, _ := l.until("the second refusal", time.Minute, func(r ferryman.Report) bool {
+		r, _ := l.until("the second refusal", time.Minute, func(r model.Report) bool {
 			return r.State.Refused != nil && strings.Contains(r.State.Refused.Reason, "increase the generation")
 		})
 		refusals := 0
 		for _, e := range r.State.Events {
-			if e.Code == ferryman.EventDesiredRejected {
+			if e.Code == model.EventDesiredRejected {
 				refusals++
 			}
 		}
@@ -491,10 +491,10 @@ func TestWhatIsNotThereIsNotAdopted(t *testing.T) {
 	inLab(t, 16, []string{"n1"}, func(t *testing.T, l *lab) {
 		l.hosts["n1"].found()
 		l.hosts["n1"].start()
-		_, h := l.until("its database is looked at", time.Minute, func(r ferryman.Report) bool { return r.View.Nodes[r.View.Self].Known })
+		_, h := l.until("its database is looked at", time.Minute, func(r model.Report) bool { return r.View.Nodes[r.View.Self].Known })
 		b, _ := h.backend()
-		err := b.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestAdopt, Node: "n1", By: "a test"})
-		if !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), "the node's agent finds no database") {
+		err := b.Request(t.Context(), model.Request{Kind: model.RequestAdopt, Node: "n1", By: "a test"})
+		if !errors.Is(err, model.ErrRefused) || !strings.Contains(err.Error(), "the node's agent finds no database") {
 			t.Errorf("adopt without a database: %v, want it refused", err)
 		}
 	})
@@ -562,7 +562,7 @@ func TestAfterFaultsTheClusterConverges(t *testing.T) {
 				mu.Unlock()
 				made := 0 // how many steps come before depends on who joined before the document came
 				for _, st := range r.State.Ledger {
-					if st.Op == ferryman.OpInitialise && st.Outcome.Done() {
+					if st.Op == model.OpInitialise && st.Outcome.Done() {
 						made++
 					}
 				}
@@ -670,7 +670,7 @@ func (c *chaos) heal() {
 	}
 }
 
-func (c *chaos) whole() func(ferryman.Report) bool {
+func (c *chaos) whole() func(model.Report) bool {
 	if c.automatic {
 		return guarded(5)
 	}

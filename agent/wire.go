@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/certrenew"
 	"ferryman/agent/internal/clusterinfo"
 	"ferryman/agent/internal/contacts"
@@ -23,12 +22,13 @@ import (
 	"ferryman/agent/reconcile"
 	"ferryman/agent/source"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 // wire creates the components that depend on the runner, the identity and Raft. It starts nothing.
 func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Hosts) {
 	cfg, g, log := n.cfg, &n.group, n.log
-	rejections := make(chan ferryman.Former, 1)
+	rejections := make(chan model.Former, 1)
 
 	n.lease = leasing.New(leasing.Config{
 		Group: g, Runner: n.runner, Guard: n.guard, CanBePrimary: n.canBePrimary, CaughtUp: &n.caughtUp,
@@ -56,7 +56,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	}
 	n.observer = &observe.Observer{Group: g, Runner: n.runner, Services: n.services}
 
-	accepted := func() *ferryman.Document {
+	accepted := func() *model.Document {
 		if a := g.State().Accepted; a != nil {
 			return &a.Document
 		}
@@ -69,7 +69,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	if n.deps.Source == nil {
 		n.localFile.Path = cfg.Source.File
 	}
-	localStatus := func(ctx context.Context, since uint64, timeout time.Duration) (ferryman.NodeStatus, error) {
+	localStatus := func(ctx context.Context, since uint64, timeout time.Duration) (model.NodeStatus, error) {
 		return n.board.Await(ctx, since, timeout)
 	}
 	n.loop = reconcile.New(reconcile.Config{
@@ -113,7 +113,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	if n.deps.Clients == nil && n.controller != nil {
 		n.endpoints.Server = n.controller
 	}
-	clusterName := ferryman.ClusterName(n.clusterID())
+	clusterName := model.ClusterName(n.clusterID())
 	n.hooks = hooknotify.New(hooknotify.Config{
 		Hooks: cfg.Hooks, Self: n.self, Cluster: clusterName, DataDir: cfg.DataDir, Store: g.Store,
 		Runner: n.runner, CaughtUp: n.caughtUp.Load, Request: controlAPI{n}.Request, Log: log,

@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/cluster"
 	"ferryman/agent/config"
@@ -22,6 +21,7 @@ import (
 	fakedb "ferryman/dbhooks/fake"
 	"ferryman/demo/port"
 	"ferryman/internal/testflag"
+	"ferryman/model"
 	fakeunits "ferryman/systemd/fake"
 	fakestore "ferryman/upgrade/install/fake"
 )
@@ -57,7 +57,7 @@ func startWired(t testing.TB, db *fakedb.Cluster, doc string, name, join string,
 	units.Install("db", engine)
 	a, err := agent.New(cfg, agent.Deps{
 		Version:  "0.1.0",
-		Services: []runner.Service{{Service: ferryman.Service{Slot: "db", Engine: "fake", Address: name + ":5000"}, Engine: engine, Unit: "db"}},
+		Services: []runner.Service{{Service: model.Service{Slot: "db", Engine: "fake", Address: name + ":5000"}, Engine: engine, Unit: "db"}},
 		Units:    units,
 		Releases: &fakestore.Store{},
 	})
@@ -101,7 +101,7 @@ func wait(t testing.TB, what string, f func(context.Context) error) {
 
 // startThree starts three agents on loopback: one founds the cluster, the others
 // come with a join token each; certificates, disks, sockets and gRPC are real.
-func startThree(t testing.TB) (agents []*wired, socket *rpc.ControlClient, formed ferryman.Report) {
+func startThree(t testing.TB) (agents []*wired, socket *rpc.ControlClient, formed model.Report) {
 	t.Helper()
 	db := fakedb.NewCluster()
 	doc := filepath.Join(t.TempDir(), "desired.yaml")
@@ -135,7 +135,7 @@ func startThree(t testing.TB) (agents []*wired, socket *rpc.ControlClient, forme
 	for _, name := range []string{"w2", "w3"} {
 		var token string
 		wait(t, "a join token", func(ctx context.Context) (err error) {
-			token, err = socket.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(time.Hour)})
+			token, err = socket.Token(ctx, rpc.TokenRequest{TTL: model.Duration(time.Hour)})
 			return err
 		})
 		agents = append(agents, startWired(t, db, doc, name, first.cfg.Node.Address, func(cfg config.Config) {
@@ -165,7 +165,7 @@ func TestAgentsOnTheWire(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer last.Close()
-	if err := last.Request(context.Background(), ferryman.Request{Kind: ferryman.RequestPause, Reason: "tried"}); err != nil {
+	if err := last.Request(context.Background(), model.Request{Kind: model.RequestPause, Reason: "tried"}); err != nil {
 		t.Errorf("pause by way of a follower: %v", err)
 	}
 	wait(t, "the pause", func(ctx context.Context) error {
@@ -177,8 +177,8 @@ func TestAgentsOnTheWire(t *testing.T) {
 	})
 
 	const marker = "planted-hash"
-	if err := last.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestToken, TokenID: "planted",
-		Token: &ferryman.Token{Hash: marker, Expires: time.Now().Add(time.Hour)}}); err != nil {
+	if err := last.Request(t.Context(), model.Request{Kind: model.RequestToken, TokenID: "planted",
+		Token: &model.Token{Hash: marker, Expires: time.Now().Add(time.Hour)}}); err != nil {
 		t.Fatal(err)
 	}
 	wait(t, "the join token", func(ctx context.Context) error {
@@ -213,7 +213,7 @@ func TestNewKeysAreToldOnTheWire(t *testing.T) {
 	testflag.Slow(t)
 	t.Parallel()
 	_, socket, before := startThree(t)
-	if err := socket.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestKeys, By: "a person"}); err != nil {
+	if err := socket.Request(t.Context(), model.Request{Kind: model.RequestKeys, By: "a person"}); err != nil {
 		t.Fatal(err)
 	}
 	wait(t, "new keys", func(ctx context.Context) error {

@@ -13,9 +13,9 @@ import (
 
 	"github.com/klauspost/compress/gzip"
 
-	"ferryman"
 	"ferryman/internal/fleet"
 	"ferryman/internal/redact"
+	"ferryman/model"
 )
 
 // cluster is what the server knows of one cluster.
@@ -46,7 +46,7 @@ type cluster struct {
 // received is a report and what was derived from it. It is immutable.
 type received struct {
 	packed   []byte // compressed, because reports are most of the server's memory; nil if none
-	readable bool   // the JSON is a ferryman.Report
+	readable bool   // the JSON is a model.Report
 	served   bool   // the cluster is known to have accepted writes, so its bootstrap is over
 	summary  fleet.Summary
 	lags     map[string]int64
@@ -94,7 +94,7 @@ func (c *cluster) mayReport(now time.Time) bool {
 }
 
 // derive decodes and summarizes a report. If it exceeds a limit, next is an unreadable one.
-func derive(raw, packed []byte, at time.Time) (next *received, r ferryman.Report, tooLarge error) {
+func derive(raw, packed []byte, at time.Time) (next *received, r model.Report, tooLarge error) {
 	next = &received{packed: packed}
 	err := json.Unmarshal(raw, &r)
 	if err == nil {
@@ -109,12 +109,12 @@ func derive(raw, packed []byte, at time.Time) (next *received, r ferryman.Report
 	if err != nil || r.Time.IsZero() {
 		const text = "the api-server cannot read the status that the cluster sends; upgrade the api-server"
 		next.summary = fleet.Summary{Reported: at,
-			Writes:   ferryman.Writes{Status: ferryman.WritesUnknown, Code: "unreadable-report", Reason: text},
+			Writes:   model.Writes{Status: model.WritesUnknown, Code: "unreadable-report", Reason: text},
 			Problems: []fleet.Problem{{Health: fleet.HealthStale, Code: "unreadable-report", Text: text}}}
-		return next, ferryman.Report{}, tooLarge
+		return next, model.Report{}, tooLarge
 	}
 	next.readable, next.summary.Reported, next.lags = true, at, fleet.Lags(r)
-	next.served = next.summary.Writes.Status == ferryman.WritesAvailable || r.State.Primary.Epoch > 1 ||
+	next.served = next.summary.Writes.Status == model.WritesAvailable || r.State.Primary.Epoch > 1 ||
 		r.State.Failover != nil
 	next.id, next.term, next.lastEvent = r.State.Cluster, r.View.Term, r.State.LastEvent
 	if len(r.State.Events) > 0 {
@@ -188,7 +188,7 @@ func (c *cluster) checkIdentity(old, next *received, now time.Time) {
 
 // archive stores the events that the cluster no longer reports. A cluster keeps only its newest
 // events, and starts again if it is re-created.
-func (c *cluster) archive(old, current []ferryman.Event) {
+func (c *cluster) archive(old, current []model.Event) {
 	reported, series := eventSet(current), map[eventSeries]bool{}
 	for _, e := range current {
 		series[eventSeries{e.Code, e.First.UTC()}] = true
@@ -209,14 +209,14 @@ type (
 		at  time.Time
 	}
 	eventSeries struct {
-		code  ferryman.EventCode
+		code  model.EventCode
 		first time.Time
 	}
 )
 
-func idOf(e ferryman.Event) eventID { return eventID{e.Seq, e.Time.UTC()} }
+func idOf(e model.Event) eventID { return eventID{e.Seq, e.Time.UTC()} }
 
-func eventSet(events []ferryman.Event) map[eventID]bool {
+func eventSet(events []model.Event) map[eventID]bool {
 	set := make(map[eventID]bool, len(events))
 	for _, e := range events {
 		set[idOf(e)] = true
@@ -226,12 +226,12 @@ func eventSet(events []ferryman.Event) map[eventID]bool {
 
 // replaced returns the desired state that a new file would replace, or nil. After a restart of the
 // server, that is the one in the last report.
-func (c *cluster) replaced() *ferryman.Document {
+func (c *cluster) replaced() *model.Document {
 	raw, _, _, _ := c.document.now()
 	if served, err := parseFile(raw); err == nil {
 		return &served
 	}
-	var r ferryman.Report
+	var r model.Report
 	if json.Unmarshal(c.last.Load().report(), &r) != nil || r.State.Accepted == nil {
 		return nil
 	}
@@ -259,10 +259,10 @@ func (c *cluster) summary(last *received, now time.Time) fleet.Summary {
 // report returns the encoded report, or nil.
 func (r *received) report() []byte { return unpack(r.packed) }
 
-func (r *received) events() []ferryman.Event {
+func (r *received) events() []model.Event {
 	var report struct {
 		State struct {
-			Events []ferryman.Event `json:"events"`
+			Events []model.Event `json:"events"`
 		} `json:"state"`
 	}
 	if !r.readable || json.Unmarshal(r.report(), &report) != nil {

@@ -16,13 +16,13 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/agent/text"
 	"ferryman/internal/dirwatch"
 	"ferryman/internal/fleet"
 	"ferryman/internal/settle"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // Fleet configures a server for many clusters. Each cluster's routes are below /clusters/NAME. A
@@ -46,10 +46,10 @@ func (c Config) checkFleet() error {
 	case c.Fleet == (Fleet{}):
 	case c.Fleet.Dir == "" || c.Fleet.TokensDir == "":
 		return fmt.Errorf("%w: the api-server's Fleet option (for several clusters) requires the "+
-			"options Dir and TokensDir", ferryman.ErrInvalid)
+			"options Dir and TokensDir", model.ErrInvalid)
 	case c.Document != "" || c.TokenFile != "" || c.Provisioner != nil || c.State != "" || c.Name != "":
 		return fmt.Errorf("%w: the api-server's Fleet option (for several clusters) cannot be combined "+
-			"with the single-cluster options Document, TokenFile, Provisioner, State or Name", ferryman.ErrInvalid)
+			"with the single-cluster options Document, TokenFile, Provisioner, State or Name", model.ErrInvalid)
 	}
 	return nil
 }
@@ -238,7 +238,7 @@ func digest(files []file, err error) [sha256.Size]byte {
 // apply serves the cluster's file if it is valid. Otherwise the last valid one stays.
 func (d *directory) apply(c *cluster, files []file, err error) {
 	var chosen file
-	var parsed ferryman.Document
+	var parsed model.Document
 	if err == nil {
 		chosen, err = choose(c.name, files)
 	}
@@ -269,7 +269,7 @@ func (d *directory) apply(c *cluster, files []file, err error) {
 
 // CheckFileName returns why a server for many clusters would not serve d from a file with that base
 // name, or nil.
-func CheckFileName(file string, d ferryman.Document) error {
+func CheckFileName(file string, d model.Document) error {
 	switch name, ok := clusterOf(file, documentSuffixes...); {
 	case len(d.Cluster) > maxClusterName:
 		return fmt.Errorf("the cluster's name has %d characters; the limit is %d", len(d.Cluster), maxClusterName)

@@ -6,10 +6,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
 	"ferryman/internal/settle"
+	"ferryman/model"
 )
 
 func TestPartlyWrittenFileIsNotServed(t *testing.T) {
@@ -25,8 +25,8 @@ func TestPartlyWrittenFileIsNotServed(t *testing.T) {
 			s.rescan()
 			r := healthy()
 			doc, _ := parseFile([]byte(served))
-			r.State.Accepted = &ferryman.Accepted{Document: ferryman.Document{Database: doc.Database}}
-			r.State.Rollout = &ferryman.Rollout{} // an open one excuses the missing lease
+			r.State.Accepted = &model.Accepted{Document: model.Document{Database: doc.Database}}
+			r.State.Rollout = &model.Rollout{} // an open one excuses the missing lease
 			s.report("orders", r)
 			header := s.do("GET /clusters/orders/status", "orders-secret", "").Header().Get(source.HeaderDesiredFile)
 			d0 := fleet.ParseDesired(header)

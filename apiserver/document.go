@@ -10,10 +10,10 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
 	"ferryman/internal/redact"
+	"ferryman/model"
 )
 
 const (
@@ -37,7 +37,7 @@ type document struct {
 }
 
 // parseFile decodes a desired state. The agents check who signed it.
-func parseFile(raw []byte) (ferryman.Document, error) { return source.Read(raw, "") }
+func parseFile(raw []byte) (model.Document, error) { return source.Read(raw, "") }
 
 // watch follows a single cluster's file until ctx is done.
 func (c *cluster) watch(ctx context.Context, path string) {
@@ -51,7 +51,7 @@ func (c *cluster) watch(ctx context.Context, path string) {
 			return
 		}
 		etag = next
-		var parsed ferryman.Document
+		var parsed model.Document
 		if err != nil {
 			etag = "" // the file may come back unchanged
 		} else {
@@ -89,7 +89,7 @@ func (d *document) refuse(file string, err error) {
 	d.about.File, d.about.Error = file, cut(redact.Text(err.Error()), maxProblem)
 }
 
-func (d *document) publish(file string, raw []byte, parsed ferryman.Document) {
+func (d *document) publish(file string, raw []byte, parsed model.Document) {
 	defer d.notify()
 	digest := sha256.Sum256(raw)
 	d.mu.Lock()

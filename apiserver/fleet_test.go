@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
+	"ferryman/model"
 )
 
 const viewerToken = "viewer-secret"
@@ -133,38 +133,38 @@ func (s *site) codes(name string) string {
 	return strings.Join(codes, " ")
 }
 
-func (s *site) encode(r ferryman.Report) string {
+func (s *site) encode(r model.Report) string {
 	raw, err := json.Marshal(r)
 	s.check(err)
 	return string(raw)
 }
 
-func (s *site) report(name string, r ferryman.Report) {
+func (s *site) report(name string, r model.Report) {
 	s.t.Helper()
 	s.expect(204, "POST /clusters/"+name+"/status", name+"-secret", s.encode(r))
 }
 
 // healthy returns the report of a primary n1 and a replica n2 that is 100 bytes behind, with the
 // given events.
-func healthy(events ...uint64) ferryman.Report {
-	r := ferryman.Report{Time: time.Now(), View: ferryman.View{Self: "b", Term: 2,
-		Nodes: map[ferryman.NodeID]ferryman.NodeView{}}}
-	r.State = ferryman.State{Cluster: "c-1", Members: map[ferryman.NodeID]ferryman.Member{},
-		Primary:  ferryman.Primary{Node: "a", Slot: "db", Epoch: 1},
-		Complete: map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: {Generation: 1}}}
-	for i, id := range []ferryman.NodeID{"a", "b"} {
-		in := ferryman.Instance{Running: true, Healthy: true, Version: "7.0", History: "h",
-			Role: ferryman.RolePrimary, Writable: true, Position: 1000}
+func healthy(events ...uint64) model.Report {
+	r := model.Report{Time: time.Now(), View: model.View{Self: "b", Term: 2,
+		Nodes: map[model.NodeID]model.NodeView{}}}
+	r.State = model.State{Cluster: "c-1", Members: map[model.NodeID]model.Member{},
+		Primary:  model.Primary{Node: "a", Slot: "db", Epoch: 1},
+		Complete: map[model.Part]model.Goal{model.PartDatabase: {Generation: 1}}}
+	for i, id := range []model.NodeID{"a", "b"} {
+		in := model.Instance{Running: true, Healthy: true, Version: "7.0", History: "h",
+			Role: model.RolePrimary, Writable: true, Position: 1000}
 		if i > 0 {
-			in.Role, in.Writable, in.Position = ferryman.RoleReplica, false, 900
+			in.Role, in.Writable, in.Position = model.RoleReplica, false, 900
 		}
-		r.State.Members[id] = ferryman.Member{ID: id, Name: fmt.Sprint("n", i+1)}
-		r.View.Nodes[id] = ferryman.NodeView{Known: true, Reachable: true, Status: ferryman.NodeStatus{
-			Services: []ferryman.ServiceStatus{{Service: ferryman.Service{Slot: "db", Engine: "redis"}, Instance: in}}}}
+		r.State.Members[id] = model.Member{ID: id, Name: fmt.Sprint("n", i+1)}
+		r.View.Nodes[id] = model.NodeView{Known: true, Reachable: true, Status: model.NodeStatus{
+			Services: []model.ServiceStatus{{Service: model.Service{Slot: "db", Engine: "redis"}, Instance: in}}}}
 	}
 	for _, seq := range events {
 		r.State.LastEvent = seq
-		r.State.Events = append(r.State.Events, ferryman.Event{Seq: seq, Time: time.Unix(int64(seq), 0), Text: "event"})
+		r.State.Events = append(r.State.Events, model.Event{Seq: seq, Time: time.Unix(int64(seq), 0), Text: "event"})
 	}
 	return r
 }

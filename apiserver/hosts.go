@@ -14,9 +14,9 @@ import (
 	"strings"
 	"sync"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // hosts handles requests for a total number of hosts by creating or removing the difference.
@@ -77,17 +77,17 @@ func (h *hosts) close() {
 func (s *Server) RequestHosts(ctx context.Context, r source.HostRequest) error {
 	if s.single == nil {
 		return fmt.Errorf("%w: this api-server serves several clusters; use POST /clusters/NAME%s",
-			ferryman.ErrUnsupported, source.PathDesiredHosts)
+			model.ErrUnsupported, source.PathDesiredHosts)
 	}
 	return s.single.hosts.Load().request(ctx, r)
 }
 
 func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 	if r.NumDesiredHosts < 1 || r.NumDesiredHosts > source.MaxNodes {
-		return fmt.Errorf("%w: numDesiredHosts is %d; expected 1 to %d", ferryman.ErrInvalid, r.NumDesiredHosts, source.MaxNodes)
+		return fmt.Errorf("%w: numDesiredHosts is %d; expected 1 to %d", model.ErrInvalid, r.NumDesiredHosts, source.MaxNodes)
 	}
 	if len(r.LostHosts)+len(r.RemoveHosts) > source.MaxNodes {
-		return fmt.Errorf("%w: the request names more than %d hosts", ferryman.ErrInvalid, source.MaxNodes)
+		return fmt.Errorf("%w: the request names more than %d hosts", model.ErrInvalid, source.MaxNodes)
 	}
 	if err := checkRoles(r.Roles); err != nil {
 		return err
@@ -95,7 +95,7 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.closed {
-		return fmt.Errorf("%w: the api-server is shutting down", ferryman.ErrUnavailable)
+		return fmt.Errorf("%w: the api-server is shutting down", model.ErrUnavailable)
 	}
 	if r.Term != 0 && r.Term < h.memory.Term {
 		forget := "restart the api-server"
@@ -104,11 +104,11 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 		}
 		return fmt.Errorf("%w: the request for hosts is from the Raft leader of term %d, but a newer "+
 			"leader (term %d) has already requested hosts; if this is a new cluster, %s",
-			ferryman.ErrConflict, r.Term, h.memory.Term, forget)
+			model.ErrConflict, r.Term, h.memory.Term, forget)
 	}
 	running, err := h.provisioner.List(ctx)
 	if err != nil {
-		return fmt.Errorf("%w: list the hosts: %w", ferryman.ErrUnavailable, err)
+		return fmt.Errorf("%w: list the hosts: %w", model.ErrUnavailable, err)
 	}
 	var present []string
 	for _, host := range running {
@@ -152,12 +152,12 @@ func (h *hosts) request(ctx context.Context, r source.HostRequest) error {
 	}
 	if _, static := h.provisioner.(Static); static && len(create)+len(remove) > 0 {
 		return fmt.Errorf("%w: this api-server has no provisioner; manually create %d hosts and remove the hosts %v",
-			ferryman.ErrUnsupported, len(create), remove)
+			model.ErrUnsupported, len(create), remove)
 	} else if static {
 		return h.save()
 	}
 	if err := h.save(); err != nil {
-		return fmt.Errorf("%w: %w", ferryman.ErrUnavailable, err)
+		return fmt.Errorf("%w: %w", model.ErrUnavailable, err)
 	}
 	h.dealRoles(r.Roles, create)
 	for _, name := range create {
@@ -239,11 +239,11 @@ func postDesiredHosts(w http.ResponseWriter, r *http.Request, h *hosts) {
 
 func code(err error) int {
 	switch {
-	case errors.Is(err, ferryman.ErrInvalid):
+	case errors.Is(err, model.ErrInvalid):
 		return http.StatusBadRequest
-	case errors.Is(err, ferryman.ErrConflict):
+	case errors.Is(err, model.ErrConflict):
 		return http.StatusConflict
-	case errors.Is(err, ferryman.ErrUnsupported):
+	case errors.Is(err, model.ErrUnsupported):
 		return http.StatusNotImplemented
 	}
 	return http.StatusServiceUnavailable

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A process whose first thread ends is played before anything else: until then
@@ -70,9 +70,9 @@ func agent(stubborn bool) int {
 	for {
 		switch <-signals {
 		case syscall.SIGUSR1:
-			return ferryman.ExitRestart
+			return model.ExitRestart
 		case syscall.SIGUSR2:
-			return ferryman.ExitStay
+			return model.ExitStay
 		default:
 			if !stubborn {
 				return 0

@@ -8,8 +8,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"ferryman"
 	"ferryman/internal/fleet"
+	"ferryman/model"
 )
 
 // metrics are the server's counters and the handler that exports them with the fleet's state.
@@ -70,9 +70,9 @@ func (g gauges) Collect(out chan<- prometheus.Metric) {
 
 // reported adds the metrics that need a current report.
 func (p *scrape) reported(s fleet.Summary) {
-	if s.Writes.Status != ferryman.WritesUnknown {
+	if s.Writes.Status != model.WritesUnknown {
 		p.all("fleet_writes_available", "Whether clients can write to the database; absent while that is unknown.",
-			truth(s.Writes.Status == ferryman.WritesAvailable), "cluster", s.Name)
+			truth(s.Writes.Status == model.WritesAvailable), "cluster", s.Name)
 	}
 	p.all("fleet_nodes", "Number of members, including witnesses.", float64(s.Nodes), "cluster", s.Name)
 	p.all("fleet_healthy_nodes", "Number of healthy members.", float64(s.HealthyNodes), "cluster", s.Name)

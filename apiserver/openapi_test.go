@@ -18,9 +18,9 @@ import (
 
 	"github.com/santhosh-tekuri/jsonschema/v6"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
+	"ferryman/model"
 )
 
 var update = flag.Bool("update", false, "regenerate the OpenAPI description")
@@ -216,7 +216,7 @@ func TestResponsesMatchOpenAPI(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "orders", "silent")
 	r := unavailable(1, 2)
-	r.State.Rollout, r.Backups = &ferryman.Rollout{}, &ferryman.BackupStatus{}
+	r.State.Rollout, r.Backups = &model.Rollout{}, &model.BackupStatus{}
 	s.report("orders", r)
 	generated, err := json.Marshal(openAPI())
 	s.check(err)

@@ -16,10 +16,10 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/atomicfile"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // Command describes how to start the agent of a host.
@@ -32,7 +32,7 @@ type Command struct {
 
 // Process is a Provisioner for demos and tests that starts agents as local processes. A host is the
 // directory <Base>/<name>. A small shell loop restarts the agent when it exits with status 0 or
-// ferryman.ExitRestart; after any other exit the host stays dead. Hosts outlive the api-server.
+// model.ExitRestart; after any other exit the host stays dead. Hosts outlive the api-server.
 type Process struct {
 	// Base is the parent of the hosts' directories.
 	Base string
@@ -157,7 +157,7 @@ func (p *Process) Create(ctx context.Context, name string) error {
 
 func (p *Process) create(ctx context.Context, name string) error {
 	if !source.ValidName(name) {
-		return fmt.Errorf("%w: invalid host name", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: invalid host name", model.ErrInvalid)
 	}
 	if err := os.MkdirAll(p.Base, 0o755); err != nil {
 		return err
@@ -170,7 +170,7 @@ func (p *Process) create(ctx context.Context, name string) error {
 		return fmt.Errorf("prepare: %w", err)
 	}
 	if len(command.Exec) == 0 {
-		return fmt.Errorf("%w: cannot start the host: no command is configured for it", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: cannot start the host: no command is configured for it", model.ErrInvalid)
 	}
 	if command.Dir == "" {
 		command.Dir = p.dir(name)
@@ -197,7 +197,7 @@ func (p *Process) Start(name string, command Command) error {
 	}
 	defer gate.Close()
 	defer open.Close()
-	args := append([]string{"sh", "-c", loop, "host", p.dir(name), strconv.Itoa(ferryman.ExitRestart)}, command.Exec...)
+	args := append([]string{"sh", "-c", loop, "host", p.dir(name), strconv.Itoa(model.ExitRestart)}, command.Exec...)
 	pid, err := syscall.ForkExec("/bin/sh", args, &syscall.ProcAttr{
 		Dir: command.Dir, Env: command.Env,
 		Files: []uintptr{null.Fd(), log.Fd(), log.Fd(), gate.Fd()},
@@ -233,7 +233,7 @@ func (p *Process) write(name string, r record) error {
 // directory is kept, because data is never deleted automatically.
 func (p *Process) Remove(ctx context.Context, name string, lost bool) error {
 	if !source.ValidName(name) {
-		return fmt.Errorf("cannot remove host: %w: %q is not a valid host name", ferryman.ErrInvalid, name)
+		return fmt.Errorf("cannot remove host: %w: %q is not a valid host name", model.ErrInvalid, name)
 	}
 	r, err := p.read(name)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 // Provisioner creates and removes hosts on the server's instructions. The server runs at most one
@@ -30,14 +30,14 @@ var _ Provisioner = Static{}
 // List returns the given hosts.
 func (s Static) List(context.Context) ([]source.Host, error) { return s, nil }
 
-// Create returns ferryman.ErrUnsupported.
+// Create returns model.ErrUnsupported.
 func (Static) Create(_ context.Context, name string) error {
 	return fmt.Errorf("cannot create host %s: %w: this api-server has no provisioner; start an agent manually",
-		name, ferryman.ErrUnsupported)
+		name, model.ErrUnsupported)
 }
 
-// Remove returns ferryman.ErrUnsupported.
+// Remove returns model.ErrUnsupported.
 func (Static) Remove(_ context.Context, name string, _ bool) error {
 	return fmt.Errorf("cannot remove host %s: %w: this api-server has no provisioner; stop the host manually",
-		name, ferryman.ErrUnsupported)
+		name, model.ErrUnsupported)
 }

@@ -14,11 +14,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/fleet"
+	"ferryman/model"
 )
 
-func unavailable(events ...uint64) ferryman.Report {
+func unavailable(events ...uint64) model.Report {
 	r := healthy(events...)
 	r.View.Nodes["a"].Status.Services[0].Instance.Running = false
 	return r
@@ -31,7 +31,7 @@ func TestFleetOrderAndStaleness(t *testing.T) {
 		s.report("c-silent", healthy())
 		time.Sleep(DefaultStaleAfter + time.Second)
 		frozen := healthy()
-		frozen.State.Frozen = &ferryman.Hold{By: "ann"}
+		frozen.State.Frozen = &model.Hold{By: "ann"}
 		s.report("a-fine", healthy())
 		s.report("b-frozen", frozen)
 		s.report("e-down", unavailable())
@@ -148,7 +148,7 @@ func TestStoredEventsAreBounded(t *testing.T) {
 	store := s.registry.store
 	for _, last := range []uint64{10, fleet.MaxEvents + 5} { // the first ten are stored twice
 		for seq := range last {
-			store.PutEvent("orders", ferryman.Event{Seq: seq + 1, Time: time.Unix(1, 0)})
+			store.PutEvent("orders", model.Event{Seq: seq + 1, Time: time.Unix(1, 0)})
 		}
 		s.check(store.Flush())
 	}
@@ -195,9 +195,9 @@ func TestBootstrapIsNotDowntime(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, "orders")
 	noPrimary := unavailable()
-	noPrimary.State.Primary = ferryman.Primary{}
+	noPrimary.State.Primary = model.Primary{}
 	for i, step := range []struct {
-		report  ferryman.Report
+		report  model.Report
 		outages int
 	}{{noPrimary, 0}, {unavailable(), 0}, {healthy(), 0}, {unavailable(), 1}} {
 		s.report("orders", step.report)
@@ -212,7 +212,7 @@ func TestTwoClustersUnderOneName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, other := newSite(t, "orders"), healthy()
 		other.State.Cluster = "c-2"
-		expect := func(r ferryman.Report, want string) {
+		expect := func(r model.Report, want string) {
 			t.Helper()
 			if s.report("orders", r); s.codes("orders") != want {
 				t.Errorf("the problems are %q, want %q", s.codes("orders"), want)

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/fleet"
+	"ferryman/model"
 )
 
 func TestSecretsAreNeitherServedNorStored(t *testing.T) {
@@ -18,19 +18,19 @@ func TestSecretsAreNeitherServedNorStored(t *testing.T) {
 	config.Store = s.path("fleet.db")
 	s.start(config)
 	r := healthy(1)
-	r.State.Tokens = map[string]ferryman.Token{"token-id": {Hash: marker}}
+	r.State.Tokens = map[string]model.Token{"token-id": {Hash: marker}}
 	const link = "https://h/r.tar.gz?sig=" + marker
 	parameters := map[string]string{"archive_command": "push -p " + marker, "masterauth": marker}
-	release := ferryman.Release{Archive: &ferryman.Archive{URL: link}}
-	r.State.Accepted = &ferryman.Accepted{Envelope: json.RawMessage(`{"payload":"` + marker + `"}`),
-		Document: ferryman.Document{Releases: map[string]ferryman.Release{"redis/7": release},
-			Database: ferryman.Database{Parameters: parameters, Access: []string{"ldap ldapbindpasswd=" + marker},
-				Roles: map[string]ferryman.RoleSpec{"sql": {Parameters: &parameters}}}}}
-	r.State.Ledger = []ferryman.Step{{ID: 1, Args: ferryman.Args{Parameters: parameters, Release: &release}}}
-	r.State.Events[0].Text, r.Decision.Waits = link, []ferryman.Wait{{Code: "preflight", Reason: link}}
-	r.View.Nodes["a"].Status.Services[0].Instance.Detail = &ferryman.Detail{
-		Restart: []ferryman.Pending{{Name: "app.secret", Old: marker, New: marker}}}
-	s.registry.store.PutEvent("stored", ferryman.Event{Seq: 9, Text: link})
+	release := model.Release{Archive: &model.Archive{URL: link}}
+	r.State.Accepted = &model.Accepted{Envelope: json.RawMessage(`{"payload":"` + marker + `"}`),
+		Document: model.Document{Releases: map[string]model.Release{"redis/7": release},
+			Database: model.Database{Parameters: parameters, Access: []string{"ldap ldapbindpasswd=" + marker},
+				Roles: map[string]model.RoleSpec{"sql": {Parameters: &parameters}}}}}
+	r.State.Ledger = []model.Step{{ID: 1, Args: model.Args{Parameters: parameters, Release: &release}}}
+	r.State.Events[0].Text, r.Decision.Waits = link, []model.Wait{{Code: "preflight", Reason: link}}
+	r.View.Nodes["a"].Status.Services[0].Instance.Detail = &model.Detail{
+		Restart: []model.Pending{{Name: "app.secret", Old: marker, New: marker}}}
+	s.registry.store.PutEvent("stored", model.Event{Seq: 9, Text: link})
 	s.registry.store.PutOutages("stored", []fleet.Outage{{From: time.Now(), Reason: link}})
 	s.write("clusters/sent.yaml", "nodes: 1\ncluster: "+link+"\n")
 	raw := `{"unknown":18446744073709551615,` + s.encode(r)[1:]

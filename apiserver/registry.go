@@ -11,11 +11,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/fleet"
 	"ferryman/internal/fleetstore"
 	"ferryman/internal/redact"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 const (
@@ -222,7 +222,7 @@ func (g *registry) Events(name string, limit int) (fleet.Events, bool) {
 		older, err := g.store.Events(c.key)
 		g.readFailed(err)
 		reported := eventSet(events)
-		older = slices.DeleteFunc(older, func(e ferryman.Event) bool { return reported[idOf(e)] })
+		older = slices.DeleteFunc(older, func(e model.Event) bool { return reported[idOf(e)] })
 		older = older[max(0, len(older)+len(events)-limit):]
 		for i := range older {
 			older[i].Text = redact.Text(older[i].Text) // an older server may have stored it

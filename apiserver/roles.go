@@ -6,8 +6,8 @@ import (
 	"maps"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 // RoleProvisioner is a Provisioner that can create hosts for particular roles. Other provisioners
@@ -23,11 +23,11 @@ const maxRoles = 16
 
 func checkRoles(roles map[string]int) error {
 	if len(roles) > maxRoles {
-		return fmt.Errorf("%w: the request names more than %d roles", ferryman.ErrInvalid, maxRoles)
+		return fmt.Errorf("%w: the request names more than %d roles", model.ErrInvalid, maxRoles)
 	}
 	for role, count := range roles {
 		if !source.ValidName(role) || count < 0 {
-			return fmt.Errorf("%w: role %.63q with count %d is not valid in a request for hosts", ferryman.ErrInvalid, role, count)
+			return fmt.Errorf("%w: role %.63q with count %d is not valid in a request for hosts", model.ErrInvalid, role, count)
 		}
 	}
 	return nil

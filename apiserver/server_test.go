@@ -20,9 +20,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/apiserver"
+	"ferryman/model"
 )
 
 // replace writes a file as an editor or a deployment tool does.
@@ -92,7 +92,7 @@ func first(t testing.TB, s source.Source) (text, etag string) {
 		if err == nil {
 			return string(raw), next
 		}
-		if !errors.Is(err, ferryman.ErrUnavailable) {
+		if !errors.Is(err, model.ErrUnavailable) {
 			t.Fatal(err)
 		}
 	}
@@ -278,7 +278,7 @@ func TestTLS(t *testing.T) {
 	if _, err := r.client(t, source.Remote{CAFile: ca}).CurrentHosts(t.Context()); err != nil {
 		t.Error(err)
 	}
-	if _, err := r.client(t, source.Remote{}).CurrentHosts(t.Context()); !errors.Is(err, ferryman.ErrUnavailable) {
+	if _, err := r.client(t, source.Remote{}).CurrentHosts(t.Context()); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("without its CA: got %v, want an error", err)
 	}
 }
@@ -290,7 +290,7 @@ func TestStatusKeepsTheNewestReport(t *testing.T) {
 		t.Errorf("before a report: got %d, want 204", status)
 	}
 	c := r.client(t, source.Remote{})
-	if err := c.Report(t.Context(), ferryman.Report{State: ferryman.State{Cluster: "orders"}}); err != nil {
+	if err := c.Report(t.Context(), model.Report{State: model.State{Cluster: "orders"}}); err != nil {
 		t.Fatal(err)
 	}
 	if c.Minimal() {
@@ -433,7 +433,7 @@ func TestHostRequests(t *testing.T) {
 		{"the first", source.HostRequest{NumDesiredHosts: 1}, "", "n1", nil},
 		{"grow", source.HostRequest{NumDesiredHosts: 3, Term: 2}, "", "n1 n2 n3", nil},
 		{"repeated", source.HostRequest{NumDesiredHosts: 3, Term: 2}, "", "n1 n2 n3", nil},
-		{"an older leader", source.HostRequest{NumDesiredHosts: 5, Term: 1}, "", "n1 n2 n3", ferryman.ErrConflict},
+		{"an older leader", source.HostRequest{NumDesiredHosts: 5, Term: 1}, "", "n1 n2 n3", model.ErrConflict},
 		{"replace a dead one", source.HostRequest{NumDesiredHosts: 3, LostHosts: []string{"n2"}, Term: 3}, "n2", "n1 n3 n4", nil},
 		{"replace one that is cut off", source.HostRequest{NumDesiredHosts: 3, LostHosts: []string{"n3"}, Term: 3}, "", "n1 n4 n5", nil},
 		{"shrink by name", source.HostRequest{NumDesiredHosts: 2, RemoveHosts: []string{"n1"}, Term: 3}, "", "n4 n5", nil},
@@ -529,7 +529,7 @@ func TestTermAndNamesSurviveARestart(t *testing.T) {
 	}
 	f.die("n2")
 	r = start(t, apiserver.Config{Provisioner: f, State: state})
-	if err := r.RequestHosts(t.Context(), source.HostRequest{NumDesiredHosts: 3, Term: 6}); !errors.Is(err, ferryman.ErrConflict) || !strings.Contains(err.Error(), state) {
+	if err := r.RequestHosts(t.Context(), source.HostRequest{NumDesiredHosts: 3, Term: 6}); !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), state) {
 		t.Errorf("an older term: got %v, want ErrConflict that names %s", err, state)
 	}
 	if err := r.RequestHosts(t.Context(), source.HostRequest{NumDesiredHosts: 2, Term: 7}); err != nil {
@@ -547,7 +547,7 @@ func TestWithoutAProvisionerHostsAreMadeByHand(t *testing.T) {
 	t.Parallel()
 	r := start(t, apiserver.Config{Provisioner: apiserver.Static{{Name: "n1", Address: "n1:7440"}}})
 	c := r.client(t, source.Remote{})
-	if err := c.RequestHosts(t.Context(), source.HostRequest{NumDesiredHosts: 2, Term: 1}); !errors.Is(err, ferryman.ErrUnsupported) {
+	if err := c.RequestHosts(t.Context(), source.HostRequest{NumDesiredHosts: 2, Term: 1}); !errors.Is(err, model.ErrUnsupported) {
 		t.Errorf("one too few: got %v, want ErrUnsupported", err)
 	}
 	if err := c.RequestHosts(t.Context(), source.HostRequest{NumDesiredHosts: 1, Term: 1}); err != nil {

@@ -14,9 +14,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
+	"ferryman/model"
 )
 
 // Viewer says who may read all clusters. A cluster's own token also reads that cluster. A server
@@ -50,7 +50,7 @@ func newViewers(config Config) (viewers, error) {
 	v.tokenFiles = slices.DeleteFunc([]string{config.Viewer.TokenFile, config.TokenFile},
 		func(path string) bool { return path == "" })
 	if (v.header == "") != (config.Viewer.ProxyAddresses == "") {
-		return v, fmt.Errorf("%w: viewer.proxy_header and viewer.proxy_addresses must be set together", ferryman.ErrInvalid)
+		return v, fmt.Errorf("%w: viewer.proxy_header and viewer.proxy_addresses must be set together", model.ErrInvalid)
 	}
 	for _, entry := range strings.Fields(strings.ReplaceAll(config.Viewer.ProxyAddresses, ",", " ")) {
 		network, err := netip.ParsePrefix(entry)
@@ -58,7 +58,7 @@ func newViewers(config Config) (viewers, error) {
 			network, err = address.Prefix(address.BitLen())
 		}
 		if err != nil {
-			return v, fmt.Errorf("%w: proxy address %q is neither an IP address nor a network", ferryman.ErrInvalid, entry)
+			return v, fmt.Errorf("%w: proxy address %q is neither an IP address nor a network", model.ErrInvalid, entry)
 		}
 		v.proxies = append(v.proxies, network)
 	}

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // BackupEngine is implemented by engines that can back up and restore their database.
@@ -22,12 +22,12 @@ import (
 // and leave no child process behind. A call is cancelled if it reports no progress for the rollout
 // policy's stepDeadline.
 //
-// An error that wraps ferryman.ErrInvalid means that a retry cannot help: the key is wrong, the
+// An error that wraps model.ErrInvalid means that a retry cannot help: the key is wrong, the
 // repository belongs to another cluster, or the target cannot be reached. Errors contain no
 // secrets.
 type BackupEngine interface {
 	// BackupTraits does not change while the agent runs.
-	BackupTraits() ferryman.BackupTraits
+	BackupTraits() model.BackupTraits
 
 	// PrepareBackups creates the repository if necessary, and checks that it belongs to this
 	// cluster. An engine with PointInTime then archives everything committed so far, including log
@@ -37,7 +37,7 @@ type BackupEngine interface {
 
 	// ListBackups returns all complete backups, of whichever cluster. It only reads, and needs
 	// neither a server nor data on this node. An unreadable repository is an error, never empty.
-	ListBackups(ctx context.Context, job BackupJob) (ferryman.Catalog, error)
+	ListBackups(ctx context.Context, job BackupJob) (model.Catalog, error)
 
 	// CreateBackup takes a backup and returns its ID. The backup is full if job.Full is set or an
 	// incremental one is impossible. When it returns, the repository alone suffices for a restore.
@@ -45,7 +45,7 @@ type BackupEngine interface {
 
 	// VerifyBackup restores job.Backup into a scratch directory, replays the archive up to
 	// job.Target, checks the data and removes the directory. It never writes to the repository.
-	VerifyBackup(ctx context.Context, job BackupJob) (ferryman.RestorePoint, error)
+	VerifyBackup(ctx context.Context, job BackupJob) (model.RestorePoint, error)
 
 	// ExpireBackups removes the backups in job.Expired and the log that only they need.
 	ExpireBackups(ctx context.Context, job BackupJob) error
@@ -58,7 +58,7 @@ type BackupEngine interface {
 	// If job.Dir is empty, the copy is placed beside the node's data, where it replaces any earlier
 	// copy. Otherwise it goes to that empty directory and must never archive, however it is
 	// started; the caller is then `ferryman restore --into` and not the agent.
-	RestoreBackup(ctx context.Context, job BackupJob) (ferryman.RestorePoint, error)
+	RestoreBackup(ctx context.Context, job BackupJob) (model.RestorePoint, error)
 
 	// ActivateRestore preserves the node's data, if it has any, and replaces them with the copy of
 	// restore job.Restore. It returns the path of the preserved data. A repeated call completes an
@@ -88,7 +88,7 @@ type BackupServer interface {
 var ErrDamagedBackup = errors.New("the backup is damaged")
 
 // ErrPartlyRestored means that ActivateRestore has given up and left incomplete data in the running
-// servers. The error must also wrap ferryman.ErrInvalid.
+// servers. The error must also wrap model.ErrInvalid.
 var ErrPartlyRestored = errors.New("the cluster's tables are incomplete")
 
 // BackupJob holds the arguments of a BackupEngine's methods.
@@ -107,13 +107,13 @@ type BackupJob struct {
 
 	Full bool `json:"full,omitempty"`
 	// Backup is the backup to verify or restore, or the oldest one that an expiry keeps.
-	Backup ferryman.Backup `json:"backup,omitzero"`
+	Backup model.Backup `json:"backup,omitzero"`
 	// Target is where replay ends. The zero value means the end of the archive, which must not be
 	// before Reach. Engines without PointInTime ignore both.
-	Target ferryman.RestoreTarget `json:"target,omitzero"`
-	Reach  ferryman.Place         `json:"reach,omitzero"`
+	Target model.RestoreTarget `json:"target,omitzero"`
+	Reach  model.Place         `json:"reach,omitzero"`
 	// Expired are the oldest backups, oldest first. The next one, Backup, is a full backup.
-	Expired []ferryman.Backup `json:"expired,omitempty"`
+	Expired []model.Backup `json:"expired,omitempty"`
 	// Restore identifies a restore of the cluster.
 	Restore  uint64 `json:"restore,omitempty"`
 	Dir      string `json:"dir,omitempty"`
@@ -128,16 +128,16 @@ type BackupJob struct {
 	Damaged []string `json:"damaged,omitempty"`
 
 	// Progress receives the current task and its progress, and Note a fact that the operator should
-	// know, as in ferryman.Result.Notes. They do not block. Use them through Report and Notef.
-	Progress func(ferryman.Work) `json:"-"`
-	Note     func(string)        `json:"-"`
+	// know, as in model.Result.Notes. They do not block. Use them through Report and Notef.
+	Progress func(model.Work) `json:"-"`
+	Note     func(string)     `json:"-"`
 	// Dial opens a stream to the BackupServer of the member whose service has the given address. It
 	// is nil outside the agent.
 	Dial func(ctx context.Context, address string) (io.ReadWriteCloser, error) `json:"-"`
 }
 
 // Report passes progress to the caller, if it wants any.
-func (j BackupJob) Report(w ferryman.Work) {
+func (j BackupJob) Report(w model.Work) {
 	if j.Progress != nil {
 		j.Progress(w)
 	}
@@ -152,7 +152,7 @@ func (j BackupJob) Notef(format string, args ...any) {
 
 // Repository is a repository as one node uses it. Its Name is always set.
 type Repository struct {
-	ferryman.Repository
+	model.Repository
 	// Cluster is this cluster's ID, for the repository's owner record.
 	Cluster string `json:"cluster"`
 	// SecretsDir is the directory on this host that holds the repository's secrets.
@@ -160,7 +160,7 @@ type Repository struct {
 }
 
 // NewRepository returns r as seen from a host whose directory of secrets is secretsDir.
-func NewRepository(r ferryman.Repository, cluster, secretsDir string) Repository {
+func NewRepository(r model.Repository, cluster, secretsDir string) Repository {
 	return Repository{Repository: r, Cluster: cluster, SecretsDir: filepath.Join(secretsDir, r.Secrets)}
 }
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"io"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Binder is implemented by engines that can open a connection in advance. The guard uses it,
@@ -31,7 +31,7 @@ type Sender interface {
 
 // ClosedToWrites takes the results of Engine.Status and returns nil only if they prove that the
 // server accepts no writes. A server that does not respond may still accept them.
-func ClosedToWrites(in ferryman.Instance, err error) error {
+func ClosedToWrites(in model.Instance, err error) error {
 	switch {
 	case err != nil:
 		return err

@@ -10,7 +10,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // ClusterInfoFile is the file in Config.Dir that holds the ClusterInfo.
@@ -27,13 +27,13 @@ type ClusterInfo struct {
 	// Epoch is the epoch of the cluster's current primary.
 	Epoch uint64 `json:"epoch,omitempty"`
 	// Settings are those of this node in the desired state.
-	Settings ferryman.NodeSettings `json:"settings,omitzero"`
+	Settings model.NodeSettings `json:"settings,omitzero"`
 	// ApplyDelays holds the applyDelay of each delayed member, by its address in Members.
-	ApplyDelays map[string]ferryman.Duration `json:"applyDelays,omitempty"`
+	ApplyDelays map[string]model.Duration `json:"applyDelays,omitempty"`
 	// Topology is nil until the services of an engine with roles have been placed. ID is this
 	// service's node ID in it, or zero for a spare.
-	Topology *ferryman.Topology `json:"topology,omitempty"`
-	ID       int                `json:"id,omitempty"`
+	Topology *model.Topology `json:"topology,omitempty"`
+	ID       int             `json:"id,omitempty"`
 	// Wave holds the node IDs that a rollout is restarting together, if there are several.
 	Wave []int `json:"wave,omitempty"`
 	// Backups is the repository to which the cluster writes, or nil.

@@ -66,7 +66,7 @@
 //   - configure{parameters} stores the parameters, applies those that can change at run time, and
 //     reports whether the others need a restart. It is also called before every start, including
 //     the first, and the next process must use the parameters no matter who starts it. Parameters
-//     that would prevent a start fail with ferryman.ErrInvalid and leave the stored ones unchanged.
+//     that would prevent a start fail with model.ErrInvalid and leave the stored ones unchanged.
 //   - checkpoint is optional. It precedes a planned stop and makes the next start fast, and may
 //     block writes for some seconds or until unfence. It fails with ErrOnlyCopy if a stop would
 //     lose acknowledged writes; the instance is then left running.

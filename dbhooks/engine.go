@@ -7,14 +7,14 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Engine manages one database server on this node. Its methods may be called concurrently, but the
 // caller must not run two operations at once; an engine may reject the second.
 type Engine interface {
 	// Traits describes the engine's capabilities. The result does not change while the agent runs.
-	Traits() ferryman.Traits
+	Traits() model.Traits
 
 	// Status observes the instance and changes nothing. It returns when ctx is done, even if the
 	// server hangs. It distinguishes three kinds of failure, none of which is an error:
@@ -28,16 +28,16 @@ type Engine interface {
 	// An error means that the engine itself cannot work, for example because its marker is corrupt.
 	// While the server's process runs, the agent then treats the server as unobservable and leaves
 	// it serving. Only a timeout (see IsTimeout) counts as a hang.
-	Status(ctx context.Context) (ferryman.Instance, error)
+	Status(ctx context.Context) (model.Instance, error)
 
 	// Do runs one operation and returns when its effect is visible. It is idempotent. An operation
-	// that Traits does not list fails with ferryman.ErrUnsupported.
+	// that Traits does not list fails with model.ErrUnsupported.
 	//
 	// An operation must stay with one server process: it uses a single connection, reads the epoch
 	// and fence only after connecting, and fails if the connection breaks. The caller can be
 	// suspended at any point and resume after the server was killed, fenced and restarted. The new
 	// process must not become writable because of that old decision.
-	Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error)
+	Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error)
 
 	// Command returns the command that runs the server, and prepares what it needs, such as
 	// directories and generated configuration files. home is the directory of the installed
@@ -54,7 +54,7 @@ func IsTimeout(err error) bool {
 }
 
 // StopSignal returns the signal that shuts down a server with the given traits.
-func StopSignal(t ferryman.Traits) (syscall.Signal, error) {
+func StopSignal(t model.Traits) (syscall.Signal, error) {
 	signals := map[string]syscall.Signal{
 		"": syscall.SIGTERM, "SIGTERM": syscall.SIGTERM, "SIGINT": syscall.SIGINT, "SIGQUIT": syscall.SIGQUIT,
 		"SIGHUP":  syscall.SIGHUP,
@@ -64,7 +64,7 @@ func StopSignal(t ferryman.Traits) (syscall.Signal, error) {
 		return s, nil
 	}
 	return 0, fmt.Errorf("stop signal %q: %w: use SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1 or SIGUSR2",
-		t.StopSignal, ferryman.ErrInvalid)
+		t.StopSignal, model.ErrInvalid)
 }
 
 // Command describes how to run a server. The process must stay in the foreground and shut down

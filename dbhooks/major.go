@@ -4,25 +4,25 @@ import (
 	"context"
 	"io"
 
-	"ferryman"
+	"ferryman/model"
 )
 
-// MajorEngine is implemented by engines that have ferryman.Traits.MajorUpgrades.
+// MajorEngine is implemented by engines that have model.Traits.MajorUpgrades.
 //
 // From OpMajorFence or OpMajorHalt until OpMajorRevert, OpMajorActivate or OpMajorReset, the engine
 // must refuse to start the server, even after a reboot: only the cluster knows which version may
 // open the data. Every operation but OpMajorConvert must be repeatable after an interruption.
 type MajorEngine interface {
 	// DoMajor runs one operation of a major upgrade or of its reserve.
-	DoMajor(ctx context.Context, op ferryman.Op, job MajorJob) (ferryman.Result, error)
+	DoMajor(ctx context.Context, op model.Op, job MajorJob) (model.Result, error)
 	// ServeMajor writes what another node's operation fetches with MajorJob.Fetch.
-	ServeMajor(ctx context.Context, op ferryman.Op, args ferryman.MajorArgs, to io.Writer) error
+	ServeMajor(ctx context.Context, op model.Op, args model.MajorArgs, to io.Writer) error
 }
 
 // MajorJob is the input of an operation of a major upgrade.
 type MajorJob struct {
 	// Args.Major is set, and Args.Home is the directory of the installed release of Args.Version.
-	Args ferryman.Args
+	Args model.Args
 	// Stop stops the service's unit and waits for its processes.
 	Stop func(context.Context) error
 	// Fetch returns what ServeMajor writes on the node whose service has the address Args.From.

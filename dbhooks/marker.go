@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"ferryman"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // ErrEpoch means that the instance must not act on an operation's epoch, because it has seen a
@@ -205,7 +205,7 @@ func FenceMarker(dir string, epoch uint64) error {
 }
 
 // ReplaceMarker durably replaces the marker in dir with next, provided that it still equals old,
-// the value from LoadMarker. Otherwise it fails with ferryman.ErrConflict. This keeps a delayed
+// the value from LoadMarker. Otherwise it fails with model.ErrConflict. This keeps a delayed
 // operation from undoing a fence that the guard wrote in the meantime.
 func ReplaceMarker[M comparable](dir string, old, next M) error {
 	raw, err := json.Marshal(next)
@@ -219,7 +219,7 @@ func ReplaceMarker[M comparable](dir string, old, next M) error {
 	return nil
 }
 
-// CheckMarker fails with ferryman.ErrConflict if the marker in dir differs from want.
+// CheckMarker fails with model.ErrConflict if the marker in dir differs from want.
 func CheckMarker[M comparable](dir string, want M) error {
 	var now M
 	if err := LoadMarker(dir, &now); err != nil {
@@ -227,7 +227,7 @@ func CheckMarker[M comparable](dir string, want M) error {
 	}
 	if now != want {
 		return fmt.Errorf("%w: the server's role and fencing state in %s changed from %+v to %+v "+
-			"during the operation", ferryman.ErrConflict, markerPath(dir), want, now)
+			"during the operation", model.ErrConflict, markerPath(dir), want, now)
 	}
 	return nil
 }

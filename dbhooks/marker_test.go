@@ -5,8 +5,8 @@ import (
 	"os"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // record is what an engine may keep beside the marker.
@@ -28,8 +28,8 @@ func TestReplaceMarkerKeepsWhatOthersSaved(t *testing.T) {
 	}{
 		{"nothing is there", record{}, record{}, nil, next},
 		{"what was read is there", primary, primary, nil, next},
-		{"it was fenced meanwhile", fenced, primary, ferryman.ErrConflict, fenced},
-		{"it appeared meanwhile", primary, record{}, ferryman.ErrConflict, primary},
+		{"it was fenced meanwhile", fenced, primary, model.ErrConflict, fenced},
+		{"it appeared meanwhile", primary, record{}, model.ErrConflict, primary},
 	}
 	for _, test := range tests {
 		dir := t.TempDir()

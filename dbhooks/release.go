@@ -12,24 +12,24 @@ import (
 	"os"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // WriteRelease creates a release tarball (tar.gz) at path, for the demo and tests. It contains
 // bin/<name>, a copy of program, and release.json, the JSON encoding of about. The output is
 // reproducible. The caller sets the URL of the returned archive.
-func WriteRelease(path, name, program string, about any) (ferryman.Archive, error) {
+func WriteRelease(path, name, program string, about any) (model.Archive, error) {
 	f, err := os.Create(path)
 	if err != nil {
-		return ferryman.Archive{}, fmt.Errorf("release %s: %w", path, err)
+		return model.Archive{}, fmt.Errorf("release %s: %w", path, err)
 	}
 	sum := sha256.New()
 	err = writeRelease(io.MultiWriter(f, sum), name, program, about)
 	size, seekErr := f.Seek(0, io.SeekEnd)
 	if err = errors.Join(err, seekErr, f.Close()); err != nil {
-		return ferryman.Archive{}, fmt.Errorf("release %s: %w", path, err)
+		return model.Archive{}, fmt.Errorf("release %s: %w", path, err)
 	}
-	return ferryman.Archive{SHA256: hex.EncodeToString(sum.Sum(nil)), Size: size}, nil
+	return model.Archive{SHA256: hex.EncodeToString(sum.Sum(nil)), Size: size}, nil
 }
 
 func writeRelease(w io.Writer, name, program string, about any) error {

@@ -4,7 +4,7 @@ import (
 	"context"
 	"io"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Snapshotter is implemented by engines whose backup is a set of files. The agent builds a
@@ -13,7 +13,7 @@ import (
 // agent creates and removes.
 type Snapshotter interface {
 	// SnapshotTraits returns false if this instance of the engine has no backups after all.
-	SnapshotTraits() (ferryman.BackupTraits, bool)
+	SnapshotTraits() (model.BackupTraits, bool)
 
 	// CreateSnapshot passes each file of a consistent snapshot to add, one at a time. job.Dir is
 	// empty, and can hold temporary files.
@@ -35,7 +35,7 @@ type AddFile func(name string, size int64, content io.Reader) error
 type Snapshot struct {
 	Version string
 	// End is the position of the data, if it is known.
-	End ferryman.Place
+	End model.Place
 }
 
 // Restored returns the marker of an instance whose data were replaced from a backup at epoch. The

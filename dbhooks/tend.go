@@ -8,7 +8,7 @@ import "context"
 type Tender interface {
 	// Tend is called every few seconds while the server runs. It can run concurrently with
 	// operations, but not with itself. It must not change the role or the data, or stop the server:
-	// destructive tasks belong in ferryman.Instance.Upkeep. It may block on a hung disk, so Status
+	// destructive tasks belong in model.Instance.Upkeep. It may block on a hung disk, so Status
 	// must report its findings without waiting for it.
 	Tend(ctx context.Context) error
 }

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/installer"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -20,8 +20,8 @@ import (
 var makeRpms string
 
 // redis is a build of the lab's.
-func redis(release string) ferryman.Package {
-	return ferryman.Package{Name: "redis-server", Version: "5:7.0.15-" + release}
+func redis(release string) model.Package {
+	return model.Package{Name: "redis-server", Version: "5:7.0.15-" + release}
 }
 
 // fedora is a host whose packages are rpms, as far as Debian can be one.
@@ -59,12 +59,12 @@ func newFedora(t *testing.T) *fedora {
 }
 
 // stage and change ask root, by its unit.
-func (f *fedora) stage(t *testing.T, p ferryman.Package) error {
+func (f *fedora) stage(t *testing.T, p model.Package) error {
 	t.Helper()
 	return f.Client.Stage(t.Context(), "redis/lab", p)
 }
 
-func (f *fedora) change(t *testing.T, p ferryman.Package) error {
+func (f *fedora) change(t *testing.T, p model.Package) error {
 	t.Helper()
 	return f.Client.Switch(t.Context(), "redis/lab", p)
 }
@@ -128,7 +128,7 @@ func TestDnfOnAHost(t *testing.T) {
 
 func (f *fedora) refuses(t *testing.T) {
 	for _, scene := range []struct {
-		p        ferryman.Package
+		p        model.Package
 		do, undo string
 		want     string
 	}{

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // run returns what a command prints, and whether it ended well.
@@ -119,8 +119,8 @@ func TestTheAgentIsAlwaysStartedAgain(t *testing.T) {
 	}
 	for _, want := range []string{
 		"StartLimitIntervalSec=0", "Restart=always",
-		fmt.Sprintf("RestartPreventExitStatus=%d", ferryman.ExitStay),
-		fmt.Sprintf("SuccessExitStatus=%d %d", ferryman.ExitRestart, ferryman.ExitStay),
+		fmt.Sprintf("RestartPreventExitStatus=%d", model.ExitStay),
+		fmt.Sprintf("SuccessExitStatus=%d %d", model.ExitRestart, model.ExitStay),
 	} {
 		if !strings.Contains(string(unit), "\n"+want+"\n") {
 			t.Errorf("%s is not in the unit", want)

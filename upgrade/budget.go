@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file has the limits on how much may be down at once. The planner's stop check applies them
@@ -14,8 +14,8 @@ import (
 
 // Taken returns the nodes that Ferryman has taken down or is about to: those with an open update or
 // an open disruptive step.
-func Taken(s ferryman.State) map[ferryman.NodeID]bool {
-	taken := map[ferryman.NodeID]bool{}
+func Taken(s model.State) map[model.NodeID]bool {
+	taken := map[model.NodeID]bool{}
 	if s.Rollout.Open() {
 		for id := range s.Rollout.Passages {
 			taken[id] = true
@@ -31,14 +31,14 @@ func Taken(s ferryman.State) map[ferryman.NodeID]bool {
 
 // Room returns whether Ferryman may take down node id in addition to the taken nodes. Nodes that
 // failed by themselves do not count, so that they cannot block the repair of another.
-func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) Gate {
+func Room(s model.State, taken map[model.NodeID]bool, id model.NodeID) Gate {
 	others := 0
 	for _, o := range slices.Sorted(maps.Keys(taken)) {
 		if o == id {
 			continue
 		}
 		others++
-		if a, b := s.Members[id], s.Members[o]; s.Format >= ferryman.FormatKeys && twoZones(a, b) {
+		if a, b := s.Members[id], s.Members[o]; s.Format >= model.FormatKeys && twoZones(a, b) {
 			return Closed("zone", "Ferryman has already taken node %s down in zone %s, and takes nodes "+
 				"down in only one zone at a time", b.Name, b.Zone)
 		}
@@ -50,17 +50,17 @@ func Room(s ferryman.State, taken map[ferryman.NodeID]bool, id ferryman.NodeID) 
 	return Gate{}
 }
 
-func twoZones(a, b ferryman.Member) bool { return a.Zone != "" && b.Zone != "" && a.Zone != b.Zone }
+func twoZones(a, b model.Member) bool { return a.Zone != "" && b.Zone != "" && a.Zone != b.Zone }
 
 // Budget returns whether node id may be taken out of service, given all nodes that are down for any
 // reason. A node that is already down and serves nothing costs nothing more, but the number of open
 // updates stays within the limit. For agent updates only agents count: restarting an agent leaves
 // its database running, and a broken database must not block the update of its agent.
-func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.NodeID]ferryman.Passage, id ferryman.NodeID) Gate {
+func Budget(max int, part model.Part, nodes []Node, passages map[model.NodeID]model.Passage, id model.NodeID) Gate {
 	down, self, first := 0, false, ""
 	for _, n := range nodes {
 		why := n.Down
-		if part == ferryman.PartAgents && n.View.Reachable && n.Member.Want == ferryman.WantActive {
+		if part == model.PartAgents && n.View.Reachable && n.Member.Want == model.WantActive {
 			why = ""
 		}
 		if _, carried := passages[n.ID()]; carried {
@@ -68,7 +68,7 @@ func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.Nod
 		}
 		switch {
 		case n.ID() == id:
-			self = why != "" && (part == ferryman.PartAgents || !n.HasLiveCopy(true))
+			self = why != "" && (part == model.PartAgents || !n.HasLiveCopy(true))
 		case why != "":
 			down++
 			first = cmp.Or(first, "("+n.Name()+": "+why+")"+n.Remedy())
@@ -82,10 +82,10 @@ func Budget(max int, part ferryman.Part, nodes []Node, passages map[ferryman.Nod
 
 // Settled returns whether enough nodes other than n have been healthy for minHealthy, and if not,
 // the node to wait for.
-func Settled(policy ferryman.Policy, nodes []Node, n Node, now time.Time) (ferryman.NodeID, Gate) {
+func Settled(policy model.Policy, nodes []Node, n Node, now time.Time) (model.NodeID, Gate) {
 	unready := 0
 	for _, o := range nodes {
-		if n.Down != "" || o.ID() == n.ID() || o.HealthyFor(ferryman.PartDatabase, policy.MinHealthy, now) {
+		if n.Down != "" || o.ID() == n.ID() || o.HealthyFor(model.PartDatabase, policy.MinHealthy, now) {
 			continue
 		}
 		if unready++; unready >= policy.MaxUnavailable {
@@ -124,7 +124,7 @@ func InGroup(nodes []Node, n Node) Gate {
 }
 
 // inGroup checks the group of s. A service that is down and reports no group may belong to it.
-func inGroup(nodes []Node, n Node, s ferryman.ServiceStatus) Gate {
+func inGroup(nodes []Node, n Node, s model.ServiceStatus) Gate {
 	down, first, others := 0, "", false
 	for _, o := range nodes {
 		for _, svc := range o.Member.Services {

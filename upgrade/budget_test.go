@@ -4,19 +4,19 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 func TestBudget(t *testing.T) {
 	t.Parallel()
-	absent := func(n *upgrade.Node) { n.Member.Want, n.Down = ferryman.WantMaintenance, "in maintenance" }
+	absent := func(n *upgrade.Node) { n.Member.Want, n.Down = model.WantMaintenance, "in maintenance" }
 	for _, tt := range []struct {
 		name  string
 		max   int
-		part  ferryman.Part
+		part  model.Part
 		nodes []upgrade.Node
-		open  []ferryman.NodeID
+		open  []model.NodeID
 		want  bool
 	}{
 		{"all are up", 1, database, []upgrade.Node{replica("n1"), replica("n2")}, nil, true},
@@ -26,8 +26,8 @@ func TestBudget(t *testing.T) {
 		{"both are down", 1, database, []upgrade.Node{replica("n1", stopped), replica("n2", stopped)}, nil, true},
 		{"one is down, and the node itself replicates with a full disk", 1, database, []upgrade.Node{replica("n1", stopped), replica("n2", diskFull)}, nil, false},
 		{"an agent update while another agent is unreachable and the disk is full", 1, agents, []upgrade.Node{replica("n1", unreachable), replica("n2", diskFull)}, nil, false},
-		{"both are down and the other is being updated", 1, database, []upgrade.Node{replica("n1", stopped), replica("n2", stopped)}, []ferryman.NodeID{"n1"}, false},
-		{"another node is being updated", 1, database, []upgrade.Node{replica("n1"), replica("n2")}, []ferryman.NodeID{"n1"}, false},
+		{"both are down and the other is being updated", 1, database, []upgrade.Node{replica("n1", stopped), replica("n2", stopped)}, []model.NodeID{"n1"}, false},
+		{"another node is being updated", 1, database, []upgrade.Node{replica("n1"), replica("n2")}, []model.NodeID{"n1"}, false},
 		{"one is in maintenance", 1, database, []upgrade.Node{replica("n1", absent), replica("n2")}, nil, false},
 		{"agents beside a broken database", 1, agents, []upgrade.Node{replica("n1", stopped), replica("n2")}, nil, true},
 		{"agents beside an unreachable node", 1, agents, []upgrade.Node{replica("n1", unreachable), replica("n2")}, nil, false},
@@ -35,9 +35,9 @@ func TestBudget(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			open := map[ferryman.NodeID]ferryman.Passage{}
+			open := map[model.NodeID]model.Passage{}
 			for _, id := range tt.open {
-				open[id] = ferryman.Passage{}
+				open[id] = model.Passage{}
 			}
 			if g := upgrade.Budget(tt.max, tt.part, tt.nodes, open, "n2"); g.Open() != tt.want {
 				t.Errorf("got %q (%s), want open %v", g.Code, g.Reason, tt.want)
@@ -51,9 +51,9 @@ func TestApart(t *testing.T) {
 	t.Parallel()
 	zone := func(z string) func(*upgrade.Node) { return func(n *upgrade.Node) { n.Member.Zone = z } }
 	group := func(g string) func(*upgrade.Node) {
-		return on(func(s *ferryman.ServiceStatus) { s.Traits.MaxDownPerGroup, s.Instance.Group = 1, g })
+		return on(func(s *model.ServiceStatus) { s.Traits.MaxDownPerGroup, s.Instance.Group = 1, g })
 	}
-	gone := on(func(s *ferryman.ServiceStatus) { s.Instance, s.Unit.Active = ferryman.Instance{}, false })
+	gone := on(func(s *model.ServiceStatus) { s.Instance, s.Unit.Active = model.Instance{}, false })
 	for _, tt := range []struct {
 		name  string
 		nodes []upgrade.Node // the question is about the first
@@ -83,26 +83,26 @@ func TestApart(t *testing.T) {
 // TestRoom checks the limit on committed disruptions.
 func TestRoom(t *testing.T) {
 	t.Parallel()
-	state := func(format uint32, max int) ferryman.State {
-		s := ferryman.State{Format: format, Accepted: &ferryman.Accepted{Document: ferryman.Document{Rollout: ferryman.Policy{MaxUnavailable: max}}}, Members: map[ferryman.NodeID]ferryman.Member{}}
-		for id, zone := range map[ferryman.NodeID]string{"a1": "a", "a2": "a", "b1": "b"} {
-			s.Members[id] = ferryman.Member{ID: id, Name: string(id), Zone: zone}
+	state := func(format uint32, max int) model.State {
+		s := model.State{Format: format, Accepted: &model.Accepted{Document: model.Document{Rollout: model.Policy{MaxUnavailable: max}}}, Members: map[model.NodeID]model.Member{}}
+		for id, zone := range map[model.NodeID]string{"a1": "a", "a2": "a", "b1": "b"} {
+			s.Members[id] = model.Member{ID: id, Name: string(id), Zone: zone}
 		}
 		return s
 	}
-	carried := func(s ferryman.State, ids ...ferryman.NodeID) ferryman.State {
-		s.Rollout = &ferryman.Rollout{Passages: map[ferryman.NodeID]ferryman.Passage{}}
+	carried := func(s model.State, ids ...model.NodeID) model.State {
+		s.Rollout = &model.Rollout{Passages: map[model.NodeID]model.Passage{}}
 		for _, id := range ids {
-			s.Rollout.Passages[id] = ferryman.Passage{}
+			s.Rollout.Passages[id] = model.Passage{}
 		}
 		return s
 	}
 	stops := state(2, 1)
-	stops.Ledger = []ferryman.Step{{ID: 1, Op: ferryman.OpStop, Node: "a1"}}
+	stops.Ledger = []model.Step{{ID: 1, Op: model.OpStop, Node: "a1"}}
 	for _, tt := range []struct {
 		name string
-		s    ferryman.State
-		id   ferryman.NodeID
+		s    model.State
+		id   model.NodeID
 		want string
 	}{
 		{"nothing is down", state(2, 1), "a1", ""},

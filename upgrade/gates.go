@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Gate is the result of a check before a disruptive action. The zero value allows the action. Codes
@@ -24,8 +24,8 @@ func Closed(code, format string, args ...any) Gate {
 
 // Paused returns whether no pause holds a part. An operator's request for a rollback overrides the
 // pauses that preceded it, which then still hold the next rollout.
-func Paused(s ferryman.State, pp ferryman.PartProgress) Gate {
-	holds := func(since time.Time) bool { return pp.Status != ferryman.PartReverting || !pp.Requested.After(since) }
+func Paused(s model.State, pp model.PartProgress) Gate {
+	holds := func(since time.Time) bool { return pp.Status != model.PartReverting || !pp.Requested.After(since) }
 	switch {
 	case s.Paused != nil && holds(s.Paused.At):
 		return Closed("paused", "the rollout is paused by %s; run `ferryman rollout resume` to continue", s.Paused.By)
@@ -36,8 +36,8 @@ func Paused(s ferryman.State, pp ferryman.PartProgress) Gate {
 }
 
 // Gates returns whether a node update may begin now. Only a pause delays a rollback.
-func Gates(s ferryman.State, part ferryman.Part, pp ferryman.PartProgress, nodes []Node, now time.Time) Gate {
-	if g := Paused(s, pp); !g.Open() || pp.Status == ferryman.PartReverting {
+func Gates(s model.State, part model.Part, pp model.PartProgress, nodes []Node, now time.Time) Gate {
+	if g := Paused(s, pp); !g.Open() || pp.Status == model.PartReverting {
 		return g
 	}
 	policy := s.Policy()
@@ -52,7 +52,7 @@ func Detail(s string) string {
 	return ": " + s
 }
 
-func windowGate(windows []ferryman.Window, now time.Time) Gate {
+func windowGate(windows []model.Window, now time.Time) Gate {
 	if len(windows) == 0 {
 		return Gate{}
 	}
@@ -68,7 +68,7 @@ func windowGate(windows []ferryman.Window, now time.Time) Gate {
 
 // bakeGate holds the rollout until its canaries have been healthy for the bake time, or an operator
 // continues it.
-func bakeGate(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgress, nodes []Node, now time.Time) Gate {
+func bakeGate(policy model.Policy, part model.Part, pp model.PartProgress, nodes []Node, now time.Time) Gate {
 	if policy.Canary == nil || policy.Bake == 0 || pp.Continue || len(pp.Carried) < *policy.Canary {
 		return Gate{}
 	}
@@ -90,16 +90,16 @@ func bakeGate(policy ferryman.Policy, part ferryman.Part, pp ferryman.PartProgre
 
 // Quorum returns whether the reachable voters would still be a majority without the node's agent. A
 // single voter may always restart.
-func Quorum(nodes []Node, id ferryman.NodeID) Gate { return quorumWithout(nodes, id, true) }
+func Quorum(nodes []Node, id model.NodeID) Gate { return quorumWithout(nodes, id, true) }
 
 // WithoutVote returns whether voter id may be demoted: a majority of the remaining voters must be
 // reachable.
-func WithoutVote(nodes []Node, id ferryman.NodeID) Gate { return quorumWithout(nodes, id, false) }
+func WithoutVote(nodes []Node, id model.NodeID) Gate { return quorumWithout(nodes, id, false) }
 
-func quorumWithout(nodes []Node, id ferryman.NodeID, keepsVote bool) Gate {
+func quorumWithout(nodes []Node, id model.NodeID, keepsVote bool) Gate {
 	total, alive := 0, 0
 	for _, n := range nodes {
-		if n.Suffrage != ferryman.Voter || n.ID() == id && !keepsVote {
+		if n.Suffrage != model.Voter || n.ID() == id && !keepsVote {
 			continue
 		}
 		total++
@@ -118,7 +118,7 @@ func quorumWithout(nodes []Node, id ferryman.NodeID, keepsVote bool) Gate {
 // during a rollback to from. That version counts even if no node runs it. A goal without a version
 // adds none.
 // The planner itself relies on preflight checks instead of counting versions.
-func Versions(nodes []Node, part ferryman.Part, from, goal ferryman.Target, id ferryman.NodeID) bool {
+func Versions(nodes []Node, part model.Part, from, goal model.Target, id model.NodeID) bool {
 	if goal.Version == "" {
 		return true
 	}
@@ -127,7 +127,7 @@ func Versions(nodes []Node, part ferryman.Part, from, goal ferryman.Target, id f
 	for _, n := range nodes {
 		switch s := n.View.Status; {
 		case n.ID() == id:
-		case part != ferryman.PartAgents:
+		case part != model.PartAgents:
 			seen[cmp.Or(n.Switched, goal.Version)] = true
 			for _, svc := range s.Services {
 				seen[cmp.Or(svc.Selected.Version, goal.Version)] = true

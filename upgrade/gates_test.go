@@ -4,34 +4,34 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 func TestGates(t *testing.T) {
 	t.Parallel()
 	one := 1
-	state := func(change func(*ferryman.Policy)) ferryman.State {
-		p := ferryman.Policy{Canary: &one, Bake: ferryman.Duration(time.Minute)}
+	state := func(change func(*model.Policy)) model.State {
+		p := model.Policy{Canary: &one, Bake: model.Duration(time.Minute)}
 		change(&p)
-		return ferryman.State{Accepted: &ferryman.Accepted{Document: ferryman.Document{Rollout: p}}}
+		return model.State{Accepted: &model.Accepted{Document: model.Document{Rollout: p}}}
 	}
-	plain := func(*ferryman.Policy) {}
-	windows := func(w ...ferryman.Window) func(*ferryman.Policy) {
-		return func(p *ferryman.Policy) { p.Windows = w }
+	plain := func(*model.Policy) {}
+	windows := func(w ...model.Window) func(*model.Policy) {
+		return func(p *model.Policy) { p.Windows = w }
 	}
-	night := ferryman.Window{Start: 2 * time.Hour, End: 5 * time.Hour}
-	noon := ferryman.Window{Start: 11 * time.Hour, End: 13 * time.Hour}
-	sunday := ferryman.Window{Days: []time.Weekday{time.Sunday}, Start: 11 * time.Hour, End: 13 * time.Hour}
+	night := model.Window{Start: 2 * time.Hour, End: 5 * time.Hour}
+	noon := model.Window{Start: 11 * time.Hour, End: 13 * time.Hour}
+	sunday := model.Window{Days: []time.Weekday{time.Sunday}, Start: 11 * time.Hour, End: 13 * time.Hour}
 	paused := state(plain)
-	paused.Paused = &ferryman.Hold{By: "anna"}
+	paused.Paused = &model.Hold{By: "anna"}
 	document := state(plain)
 	document.Accepted.Document.Paused = true
-	canary := func(ago time.Duration) ferryman.PartProgress {
-		return ferryman.PartProgress{Status: ferryman.PartOpen, Carried: []ferryman.Carried{{Node: "n2", Ended: t0.Add(-ago)}}}
+	canary := func(ago time.Duration) model.PartProgress {
+		return model.PartProgress{Status: model.PartOpen, Carried: []model.Carried{{Node: "n2", Ended: t0.Add(-ago)}}}
 	}
 	back := canary(0)
-	back.Status = ferryman.PartReverting
+	back.Status = model.PartReverting
 	told := canary(0)
 	told.Continue = true
 	healthy := func(d time.Duration) func(*upgrade.Node) {
@@ -39,18 +39,18 @@ func TestGates(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		name string
-		s    ferryman.State
-		pp   ferryman.PartProgress
+		s    model.State
+		pp   model.PartProgress
 		node upgrade.Node
 		want string
 	}{
-		{"no node has been updated", state(plain), ferryman.PartProgress{}, replica("n2"), ""},
-		{"paused by an operator", paused, ferryman.PartProgress{}, replica("n2"), "paused"},
-		{"paused by the desired state", document, ferryman.PartProgress{}, replica("n2"), "paused"},
+		{"no node has been updated", state(plain), model.PartProgress{}, replica("n2"), ""},
+		{"paused by an operator", paused, model.PartProgress{}, replica("n2"), "paused"},
+		{"paused by the desired state", document, model.PartProgress{}, replica("n2"), "paused"},
 		{"a rollback, paused by an operator", paused, back, replica("n2"), "paused"},
-		{"outside of the window", state(windows(night)), ferryman.PartProgress{}, replica("n2"), "window"},
-		{"on another day", state(windows(sunday)), ferryman.PartProgress{}, replica("n2"), "window"},
-		{"inside of one of two", state(windows(night, noon)), ferryman.PartProgress{}, replica("n2"), ""},
+		{"outside of the window", state(windows(night)), model.PartProgress{}, replica("n2"), "window"},
+		{"on another day", state(windows(sunday)), model.PartProgress{}, replica("n2"), "window"},
+		{"inside of one of two", state(windows(night, noon)), model.PartProgress{}, replica("n2"), ""},
 		{"a rollback outside the window", state(windows(night)), back, replica("n2"), ""},
 		{"the canary bakes", state(plain), canary(59 * time.Second), replica("n2"), "bake"},
 		{"the bake time has passed", state(plain), canary(time.Minute), replica("n2"), ""},
@@ -58,9 +58,9 @@ func TestGates(t *testing.T) {
 		{"the canary was not healthy for the whole bake time", state(plain), canary(time.Minute), replica("n2", healthy(time.Second)), "bake"},
 		{"the canary has left the cluster", state(plain), canary(time.Minute), replica("n3"), ""},
 		{"rollout continue skips the bake time", state(plain), told, replica("n2", stopped), ""},
-		{"without a canary", state(func(p *ferryman.Policy) { zero := 0; p.Canary = &zero }), canary(0), replica("n2"), ""},
-		{"without a bake", state(func(p *ferryman.Policy) { p.Bake, p.ZeroBake = 0, true }), canary(0), replica("n2"), ""},
-		{"only one of two canaries has been updated", state(func(p *ferryman.Policy) { two := 2; p.Canary = &two }), canary(0), replica("n2"), ""},
+		{"without a canary", state(func(p *model.Policy) { zero := 0; p.Canary = &zero }), canary(0), replica("n2"), ""},
+		{"without a bake", state(func(p *model.Policy) { p.Bake, p.ZeroBake = 0, true }), canary(0), replica("n2"), ""},
+		{"only one of two canaries has been updated", state(func(p *model.Policy) { two := 2; p.Canary = &two }), canary(0), replica("n2"), ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
@@ -113,16 +113,16 @@ func TestQuorum(t *testing.T) {
 
 func TestVersions(t *testing.T) {
 	t.Parallel()
-	goal := ferryman.Target{Version: "2"}
+	goal := model.Target{Version: "2"}
 	newcomer := runs("")
-	back := map[ferryman.Part]ferryman.Target{database: {Version: "1"}, agents: {Version: "0.1"}}
+	back := map[model.Part]model.Target{database: {Version: "1"}, agents: {Version: "0.1"}}
 	agent := func(version string) func(*upgrade.Node) {
 		return func(n *upgrade.Node) { n.View.Status.Agent.Version = version }
 	}
 	for _, tt := range []struct {
 		name  string
-		part  ferryman.Part
-		goal  ferryman.Target
+		part  model.Part
+		goal  model.Target
 		nodes []upgrade.Node // the question is about n1
 		want  bool
 	}{
@@ -135,9 +135,9 @@ func TestVersions(t *testing.T) {
 		{"a rollback that leaves two versions is allowed", database, back[database], []upgrade.Node{replica("n1", runs("3")), replica("n2", runs("3"))}, true},
 		{"a rollback that makes three versions is refused", database, back[database], []upgrade.Node{replica("n1", runs("3")), replica("n2", runs("3")), replica("n3", runs("2"))}, false},
 		{"the version that a new node will install counts", database, goal, []upgrade.Node{replica("n1"), replica("n2", newcomer), replica("n3", runs("3"))}, false},
-		{"a restart adds no version", database, ferryman.Target{RestartGeneration: 1}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", runs("3"))}, true},
-		{"agents run the old and the new version", agents, ferryman.Target{Version: "0.2"}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", agent("0.2"))}, true},
-		{"another agent runs a third version", agents, ferryman.Target{Version: "0.2"}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", agent("0.3"))}, false},
+		{"a restart adds no version", database, model.Target{RestartGeneration: 1}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", runs("3"))}, true},
+		{"agents run the old and the new version", agents, model.Target{Version: "0.2"}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", agent("0.2"))}, true},
+		{"another agent runs a third version", agents, model.Target{Version: "0.2"}, []upgrade.Node{replica("n1"), replica("n2"), replica("n3", agent("0.3"))}, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()

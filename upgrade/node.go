@@ -4,16 +4,16 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Node is what the rules need to know of one node.
 type Node struct {
-	Member ferryman.Member
+	Member model.Member
 	// Slot is the service selected by Only. It is empty for all services, and for the agent.
 	Slot     string
-	View     ferryman.NodeView
-	Suffrage ferryman.Suffrage // empty while it is not in the Raft group
+	View     model.NodeView
+	Suffrage model.Suffrage // empty while it is not in the Raft group
 	// Leader reports that the node is the Raft leader, and Primary that it is the recorded primary.
 	Leader  bool
 	Primary bool
@@ -25,7 +25,7 @@ type Node struct {
 	// Down is why the node counts as unavailable, or empty if it is available.
 	Down string
 	// Settings are the node's settings in the desired state.
-	Settings ferryman.NodeSettings
+	Settings model.NodeSettings
 	// Rejected is why the node recently failed a switchover's preflight. Successor skips it.
 	Rejected string
 }
@@ -36,17 +36,17 @@ func (n Node) Only(slot string) Node {
 		return n
 	}
 	n.Slot = slot
-	n.Member.Services = slices.DeleteFunc(slices.Clone(n.Member.Services), func(s ferryman.Service) bool {
+	n.Member.Services = slices.DeleteFunc(slices.Clone(n.Member.Services), func(s model.Service) bool {
 		return s.Slot != slot
 	})
-	n.View.Status.Services = slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(s ferryman.ServiceStatus) bool {
+	n.View.Status.Services = slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(s model.ServiceStatus) bool {
 		return s.Slot != slot
 	})
 	return n
 }
 
 // ID returns the member's ID.
-func (n Node) ID() ferryman.NodeID { return n.Member.ID }
+func (n Node) ID() model.NodeID { return n.Member.ID }
 
 // Name returns the member's name.
 func (n Node) Name() string { return n.Member.Name }
@@ -58,12 +58,12 @@ func (n Node) Remedy() string {
 	switch {
 	case n.Down == "" || n.Carried && n.View.Reachable:
 		return ""
-	case n.Member.Want == ferryman.WantMaintenance:
+	case n.Member.Want == model.WantMaintenance:
 		return "; start the agent on " + n.Name() + " when its maintenance is finished"
 	case !n.View.Reachable:
 		remedy = "; bring " + n.Name() + " back"
 	}
-	if n.Primary || n.Member.Want == ferryman.WantLeaving {
+	if n.Primary || n.Member.Want == model.WantLeaving {
 		return remedy
 	}
 	return remedy + ", or remove it with `ferryman leave " + n.Name() + "`"
@@ -72,18 +72,18 @@ func (n Node) Remedy() string {
 // HasLiveCopy reports whether a database of n is replicating, writable or unobservable, or is
 // fenced and that counts. Stopping it then costs a copy of the data, even if it is unhealthy.
 func (n Node) HasLiveCopy(countFenced bool) bool {
-	return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
+	return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(s model.ServiceStatus) bool {
 		in := s.Instance
 		return in.Running && (in.Streaming || in.Writable || in.Unobservable != "" || in.Fenced && countFenced)
 	})
 }
 
 // At reports whether n was observed to have reached goal for a part.
-func (n Node) At(part ferryman.Part, goal ferryman.Target) bool {
+func (n Node) At(part model.Part, goal model.Target) bool {
 	if !n.View.Known {
 		return false
 	}
-	if part == ferryman.PartAgents { // an unplanned restart must start the same version
+	if part == model.PartAgents { // an unplanned restart must start the same version
 		return runsAgent(n.View.Status, goal) && nextStartRuns(n.View.Status, goal.Version)
 	}
 	for _, s := range n.Member.Services {
@@ -96,35 +96,35 @@ func (n Node) At(part ferryman.Part, goal ferryman.Target) bool {
 }
 
 // Runs reports whether the service has goal selected and launched, and reports that version.
-func Runs(s ferryman.ServiceStatus, goal ferryman.Target) bool {
+func Runs(s model.ServiceStatus, goal model.Target) bool {
 	goal = goal.For(s.Tier)
 	return Selects(s, goal) && matchesGoal(s, s.Launched, goal) && s.Up() && s.Instance.Running &&
 		(goal.Version == "" || s.Instance.Version == goal.Version)
 }
 
 // Selects reports whether the next start of the service runs goal.
-func Selects(s ferryman.ServiceStatus, goal ferryman.Target) bool {
+func Selects(s model.ServiceStatus, goal model.Target) bool {
 	return matchesGoal(s, s.Selected, goal.For(s.Tier))
 }
 
 // Installs reports whether a switch to goal changes the version on n, as opposed to only restarting
 // it or changing parameters.
-func Installs(n Node, goal ferryman.Target) bool {
-	return slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool {
+func Installs(n Node, goal model.Target) bool {
+	return slices.ContainsFunc(n.View.Status.Services, func(s model.ServiceStatus) bool {
 		return s.Selected.Version != goal.For(s.Tier).Version
 	})
 }
 
 // matchesGoal reports whether the target t of s equals goal. A goal without a version matches any
 // version, except that for an engine with roles it means the host's program.
-func matchesGoal(s ferryman.ServiceStatus, t, goal ferryman.Target) bool {
+func matchesGoal(s model.ServiceStatus, t, goal model.Target) bool {
 	if goal.Version == "" && len(s.Traits.Roles) == 0 {
 		t.Version = ""
 	}
 	return t.Equal(goal)
 }
 
-func runsAgent(s ferryman.NodeStatus, goal ferryman.Target) bool {
+func runsAgent(s model.NodeStatus, goal model.Target) bool {
 	at := s.Agent.Version == goal.Version
 	if goal.Version == "" {
 		at = s.Release == ""
@@ -134,8 +134,8 @@ func runsAgent(s ferryman.NodeStatus, goal ferryman.Target) bool {
 
 // HealthyFor reports whether n's services have been healthy for d. For PartAgents it reports
 // whether the agent is reachable and caught up.
-func (n Node) HealthyFor(part ferryman.Part, d ferryman.Duration, now time.Time) bool {
-	if part == ferryman.PartAgents {
+func (n Node) HealthyFor(part model.Part, d model.Duration, now time.Time) bool {
+	if part == model.PartAgents {
 		return n.View.Reachable && n.View.CaughtUp
 	}
 	return n.Down == "" && !n.View.HealthySince.IsZero() && now.Sub(n.View.HealthySince) >= d.Std()

@@ -4,15 +4,15 @@ import (
 	"cmp"
 	"slices"
 
-	"ferryman"
 	"ferryman/internal/election"
+	"ferryman/model"
 )
 
 // Order sorts the nodes that remain to be updated: by tier, then those that are already down, then
 // replicas before the primary. For agents, the Raft leader is last. Ties are broken by name, so
 // that a new leader chooses the same order.
-func Order(part ferryman.Part, tiers []string, nodes []Node) {
-	agents := part == ferryman.PartAgents
+func Order(part model.Part, tiers []string, nodes []Node) {
+	agents := part == model.PartAgents
 	if agents {
 		tiers = nil
 	}
@@ -28,7 +28,7 @@ func Order(part ferryman.Part, tiers []string, nodes []Node) {
 			return -2
 		case n.Down != "":
 			return -1
-		case n.Primary, agents && n.Suffrage == ferryman.Voter:
+		case n.Primary, agents && n.Suffrage == model.Voter:
 			return 1
 		}
 		return 0
@@ -50,7 +50,7 @@ func TierOf(tiers []string, n Node) (place int) {
 // Successor chooses the candidate for a planned switchover among the healthy streaming replicas. It
 // prefers one whose replay is not delayed, then one that runs goal, then the highest priority, then
 // the most advanced. If there is none, it returns the reason and false.
-func Successor(nodes []Node, p ferryman.Primary, primary ferryman.ServiceStatus, goal ferryman.Target) (Node, string, bool) {
+func Successor(nodes []Node, p model.Primary, primary model.ServiceStatus, goal model.Target) (Node, string, bool) {
 	var e election.Evidence
 	for _, n := range nodes {
 		svc, _ := n.View.Status.Service(p.Slot)
@@ -68,16 +68,16 @@ func Successor(nodes []Node, p ferryman.Primary, primary ferryman.ServiceStatus,
 }
 
 // CannotSucceed returns why n cannot be the candidate of a planned switchover now, or "".
-func CannotSucceed(n Node, p ferryman.Primary, primary ferryman.ServiceStatus) string {
+func CannotSucceed(n Node, p model.Primary, primary model.ServiceStatus) string {
 	s, ok := n.View.Status.Service(p.Slot)
 	switch {
 	case n.Settings.NeverPromote:
 		return n.Name() + " has neverPromote set in nodeSettings"
 	case !n.Settings.Promotable():
 		return n.Name() + " has applyDelay set in nodeSettings"
-	case n.Member.Want == ferryman.WantMaintenance:
+	case n.Member.Want == model.WantMaintenance:
 		return n.Name() + " is in maintenance"
-	case n.Member.Want != ferryman.WantActive:
+	case n.Member.Want != model.WantActive:
 		return n.Name() + " is leaving the cluster"
 	case n.Carried:
 		return n.Name() + " is being updated by a rollout"

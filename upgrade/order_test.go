@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -25,7 +25,7 @@ func TestOrder(t *testing.T) {
 	tiers := []string{"management", "data", "sql"}
 	for _, tt := range []struct {
 		name  string
-		part  ferryman.Part
+		part  model.Part
 		tiers []string
 		nodes []upgrade.Node
 		want  string
@@ -58,13 +58,13 @@ func TestOrder(t *testing.T) {
 func TestSuccessor(t *testing.T) {
 	t.Parallel()
 	position := func(p uint64) func(*upgrade.Node) {
-		return on(func(s *ferryman.ServiceStatus) { s.Instance.Position = p })
+		return on(func(s *model.ServiceStatus) { s.Instance.Position = p })
 	}
-	still := on(func(s *ferryman.ServiceStatus) { s.Instance.Streaming = false })
-	cascades := on(func(s *ferryman.ServiceStatus) { s.Instance.Following = "n3:5000" })
-	earlier := on(func(s *ferryman.ServiceStatus) { s.Instance.Epoch = 2 })
-	diverged := on(func(s *ferryman.ServiceStatus) { s.Instance.Diverged = true })
-	unfit := on(func(s *ferryman.ServiceStatus) { s.Unit.Unfit = "its unit does as it likes" })
+	still := on(func(s *model.ServiceStatus) { s.Instance.Streaming = false })
+	cascades := on(func(s *model.ServiceStatus) { s.Instance.Following = "n3:5000" })
+	earlier := on(func(s *model.ServiceStatus) { s.Instance.Epoch = 2 })
+	diverged := on(func(s *model.ServiceStatus) { s.Instance.Diverged = true })
+	unfit := on(func(s *model.ServiceStatus) { s.Unit.Unfit = "its unit does as it likes" })
 	old := replica("n1", primary)
 	for _, tt := range []struct {
 		name  string
@@ -90,13 +90,13 @@ func TestSuccessor(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			got, why, ok := upgrade.Successor(tt.nodes, ferryman.Primary{Node: "n1", Slot: "db", Epoch: 3, Lease: &ferryman.Lease{}}, old.View.Status.Services[0], ferryman.Target{Version: "2"})
+			got, why, ok := upgrade.Successor(tt.nodes, model.Primary{Node: "n1", Slot: "db", Epoch: 3, Lease: &model.Lease{}}, old.View.Status.Services[0], model.Target{Version: "2"})
 			if ok && got.Name() != tt.want || !ok && !strings.Contains(why, tt.want) {
 				t.Errorf("got %q (%s), want %q", got.Name(), why, tt.want)
 			}
 		})
 	}
-	if why := upgrade.CannotSucceed(replica("n2", unfit), ferryman.Primary{Node: "n1", Slot: "db", Epoch: 3}, old.View.Status.Services[0]); why != "" {
+	if why := upgrade.CannotSucceed(replica("n2", unfit), model.Primary{Node: "n1", Slot: "db", Epoch: 3}, old.View.Status.Services[0]); why != "" {
 		t.Errorf("without a lease: got %q, want the unit to be accepted", why)
 	}
 }

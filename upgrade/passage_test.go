@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -39,98 +39,98 @@ func describeNext(n upgrade.Next) string {
 // effect has not been observed.
 func TestDatabaseUpdate(t *testing.T) {
 	t.Parallel()
-	goal := ferryman.Target{Version: "2"}
-	can := func(ops ...ferryman.Op) func(*upgrade.Node) {
-		return on(func(s *ferryman.ServiceStatus) { s.Traits.Ops = append(s.Traits.Ops, ops...) })
+	goal := model.Target{Version: "2"}
+	can := func(ops ...model.Op) func(*upgrade.Node) {
+		return on(func(s *model.ServiceStatus) { s.Traits.Ops = append(s.Traits.Ops, ops...) })
 	}
-	in := func(change func(*ferryman.Instance)) func(*upgrade.Node) {
-		return on(func(s *ferryman.ServiceStatus) { change(&s.Instance) })
+	in := func(change func(*model.Instance)) func(*upgrade.Node) {
+		return on(func(s *model.ServiceStatus) { change(&s.Instance) })
 	}
-	selected := on(func(s *ferryman.ServiceStatus) { s.Selected = goal })
-	drained := in(func(i *ferryman.Instance) { i.Drained = true })
-	params := ferryman.Target{Version: "1", Parameters: map[string]string{"a": "b"}}
-	launched := func(tg ferryman.Target) func(*upgrade.Node) {
-		return on(func(s *ferryman.ServiceStatus) { s.Launched = tg })
+	selected := on(func(s *model.ServiceStatus) { s.Selected = goal })
+	drained := in(func(i *model.Instance) { i.Drained = true })
+	params := model.Target{Version: "1", Parameters: map[string]string{"a": "b"}}
+	launched := func(tg model.Target) func(*upgrade.Node) {
+		return on(func(s *model.ServiceStatus) { s.Launched = tg })
 	}
-	release := ferryman.Release{Package: &ferryman.Package{Name: "demodb", Version: "2"}}
+	release := model.Release{Package: &model.Package{Name: "demodb", Version: "2"}}
 	packaged := func(f *upgrade.Facts) { f.Goal.Release = release }
 	kept := func(n *upgrade.Node) { n.View.Status.Staged = []string{release.Digest()} }
-	type steps []ferryman.Step // the steps already attempted in the node update, in order
-	did := func(op ferryman.Op, r ferryman.Result) ferryman.Step {
-		return ferryman.Step{Op: op, Outcome: &ferryman.Outcome{Status: ferryman.StatusDone, Result: r}}
+	type steps []model.Step // the steps already attempted in the node update, in order
+	did := func(op model.Op, r model.Result) model.Step {
+		return model.Step{Op: op, Outcome: &model.Outcome{Status: model.StatusDone, Result: r}}
 	}
-	failed := func(op ferryman.Op) ferryman.Step {
-		return ferryman.Step{Op: op, Outcome: &ferryman.Outcome{Status: ferryman.StatusFailed}}
+	failed := func(op model.Op) model.Step {
+		return model.Step{Op: op, Outcome: &model.Outcome{Status: model.StatusFailed}}
 	}
-	verified := steps{did(ferryman.OpVerify, ferryman.Result{})}
+	verified := steps{did(model.OpVerify, model.Result{})}
 	for _, tt := range []struct {
 		name  string
 		node  upgrade.Node
-		goal  ferryman.Target
+		goal  model.Target
 		tried steps
 		facts func(*upgrade.Facts)
 		want  string
 	}{
 		{"a replica is stopped", replica("n2"), goal, nil, nil, "stop"},
-		{"the node is drained first if the engine supports it", replica("n2", can(ferryman.OpDrain)), goal, nil, nil, "drain"},
-		{"a drained node is stopped", replica("n2", can(ferryman.OpDrain), drained), goal, nil, nil, "stop"},
-		{"a checkpoint runs first if the engine supports it", replica("n2", can(ferryman.OpCheckpoint)), goal, nil, nil, "checkpoint"},
-		{"the node is stopped after the checkpoint", replica("n2", can(ferryman.OpCheckpoint)), goal, steps{did(ferryman.OpCheckpoint, ferryman.Result{})}, nil, "stop"},
-		{"a failed checkpoint does not block the stop", replica("n2", can(ferryman.OpCheckpoint)), goal, steps{failed(ferryman.OpCheckpoint)}, nil, "stop"},
-		{"the stop waits while the engine reports a blocker", replica("n2", in(func(i *ferryman.Instance) { i.Blockers = []string{"a backup runs"} })), goal, nil, nil, "wait: n2 cannot be stopped safely now: a backup runs"},
-		{"an unresponsive server is stopped without a drain or checkpoint", replica("n2", can(ferryman.OpDrain, ferryman.OpCheckpoint), in(func(i *ferryman.Instance) { *i = ferryman.Instance{} })), goal, nil, nil, "stop"},
+		{"the node is drained first if the engine supports it", replica("n2", can(model.OpDrain)), goal, nil, nil, "drain"},
+		{"a drained node is stopped", replica("n2", can(model.OpDrain), drained), goal, nil, nil, "stop"},
+		{"a checkpoint runs first if the engine supports it", replica("n2", can(model.OpCheckpoint)), goal, nil, nil, "checkpoint"},
+		{"the node is stopped after the checkpoint", replica("n2", can(model.OpCheckpoint)), goal, steps{did(model.OpCheckpoint, model.Result{})}, nil, "stop"},
+		{"a failed checkpoint does not block the stop", replica("n2", can(model.OpCheckpoint)), goal, steps{failed(model.OpCheckpoint)}, nil, "stop"},
+		{"the stop waits while the engine reports a blocker", replica("n2", in(func(i *model.Instance) { i.Blockers = []string{"a backup runs"} })), goal, nil, nil, "wait: n2 cannot be stopped safely now: a backup runs"},
+		{"an unresponsive server is stopped without a drain or checkpoint", replica("n2", can(model.OpDrain, model.OpCheckpoint), in(func(i *model.Instance) { *i = model.Instance{} })), goal, nil, nil, "stop"},
 		{"the primary switches over first", replica("n1", primary), goal, nil, func(f *upgrade.Facts) { f.CanSwitchOver = true }, "switchover"},
 		{"the primary is stopped if it cannot switch over", replica("n1", primary), goal, nil, nil, "stop"},
 		{"a package is staged before the stop", replica("n2"), goal, nil, packaged, "stage"},
-		{"a package is staged before the switchover", replica("n1", primary), goal, steps{failed(ferryman.OpStage)}, func(f *upgrade.Facts) { packaged(f); f.CanSwitchOver = true }, "stage"},
-		{"a package is staged only once", replica("n2"), goal, steps{did(ferryman.OpStage, ferryman.Result{})}, packaged, "stop"},
+		{"a package is staged before the switchover", replica("n1", primary), goal, steps{failed(model.OpStage)}, func(f *upgrade.Facts) { packaged(f); f.CanSwitchOver = true }, "stage"},
+		{"a package is staged only once", replica("n2"), goal, steps{did(model.OpStage, model.Result{})}, packaged, "stop"},
 		{"a missing package is staged on a stopped node", replica("n2", stopped), goal, nil, packaged, "stage"},
 		{"a cached package is not staged again on a stopped node", replica("n2", stopped, kept), goal, nil, packaged, "switch"},
 		{"a stopped node is switched to the new version", replica("n2", stopped), goal, nil, nil, "switch"},
 		{"a switched node is started", replica("n2", selected, stopped), goal, nil, nil, "start"},
-		{"the start is repeated until the server responds", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Running = false })), goal, nil, nil, "start"},
+		{"the start is repeated until the server responds", replica("n2", runs("2"), in(func(i *model.Instance) { i.Running = false })), goal, nil, nil, "start"},
 		{"a switched node that still runs the old version is stopped", replica("n2", selected), goal, nil, nil, "stop"},
-		{"an updated replica is told to follow", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following = "" })), goal, nil, nil, "follow n1:5000 epoch 3"},
-		{"an updated replica in an older epoch is told to follow", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Epoch = 2 })), goal, nil, nil, "follow n1:5000 epoch 3"},
-		{"an empty replica is cloned", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Initialised = false })), goal, nil, nil, "clone n1:5000 epoch 3"},
-		{"a diverged replica is cloned", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Diverged = true })), goal, nil, nil, "clone n1:5000 epoch 3"},
-		{"a diverged replica is rewound if the engine supports it", replica("n2", runs("2"), can(ferryman.OpRewind), in(func(i *ferryman.Instance) { i.Diverged = true })), goal, nil, nil, "rewind n1:5000 epoch 3"},
-		{"a diverged replica is cloned if the rewind fails", replica("n2", runs("2"), can(ferryman.OpRewind), in(func(i *ferryman.Instance) { i.Diverged = true })), goal, steps{failed(ferryman.OpRewind)}, nil, "clone n1:5000 epoch 3"},
-		{"the replica waits for an updated primary to accept writes", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Epoch = 2 })), goal, nil,
+		{"an updated replica is told to follow", replica("n2", runs("2"), in(func(i *model.Instance) { i.Following = "" })), goal, nil, nil, "follow n1:5000 epoch 3"},
+		{"an updated replica in an older epoch is told to follow", replica("n2", runs("2"), in(func(i *model.Instance) { i.Epoch = 2 })), goal, nil, nil, "follow n1:5000 epoch 3"},
+		{"an empty replica is cloned", replica("n2", runs("2"), in(func(i *model.Instance) { i.Initialised = false })), goal, nil, nil, "clone n1:5000 epoch 3"},
+		{"a diverged replica is cloned", replica("n2", runs("2"), in(func(i *model.Instance) { i.Diverged = true })), goal, nil, nil, "clone n1:5000 epoch 3"},
+		{"a diverged replica is rewound if the engine supports it", replica("n2", runs("2"), can(model.OpRewind), in(func(i *model.Instance) { i.Diverged = true })), goal, nil, nil, "rewind n1:5000 epoch 3"},
+		{"a diverged replica is cloned if the rewind fails", replica("n2", runs("2"), can(model.OpRewind), in(func(i *model.Instance) { i.Diverged = true })), goal, steps{failed(model.OpRewind)}, nil, "clone n1:5000 epoch 3"},
+		{"the replica waits for an updated primary to accept writes", replica("n2", runs("2"), in(func(i *model.Instance) { i.Epoch = 2 })), goal, nil,
 			func(f *upgrade.Facts) {
-				p := replica("n1", primary, runs("2"), in(func(i *ferryman.Instance) { i.Writable = false }))
+				p := replica("n1", primary, runs("2"), in(func(i *model.Instance) { i.Writable = false }))
 				f.PrimaryService = p.View.Status.Services[0]
 			}, "wait: n2 cannot start replicating: the primary is not accepting writes yet"},
-		{"the replica does not wait for a primary that is down and not updated yet", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Epoch, i.Streaming = 2, false })), goal, nil,
-			func(f *upgrade.Facts) { f.PrimaryService.Instance = ferryman.Instance{} }, "verify"},
-		{"the replica waits for a primary that has not reported to a new leader", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following, i.Streaming = "", false })), goal, nil,
-			func(f *upgrade.Facts) { f.PrimaryService, f.PrimaryAnswers = ferryman.ServiceStatus{}, false }, "wait: n2 cannot start replicating: the primary's agent is unreachable"},
-		{"the update waits until the replica streams", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Streaming = false })), goal, nil, nil, "wait: n2 is catching up with the primary"},
+		{"the replica does not wait for a primary that is down and not updated yet", replica("n2", runs("2"), in(func(i *model.Instance) { i.Epoch, i.Streaming = 2, false })), goal, nil,
+			func(f *upgrade.Facts) { f.PrimaryService.Instance = model.Instance{} }, "verify"},
+		{"the replica waits for a primary that has not reported to a new leader", replica("n2", runs("2"), in(func(i *model.Instance) { i.Following, i.Streaming = "", false })), goal, nil,
+			func(f *upgrade.Facts) { f.PrimaryService, f.PrimaryAnswers = model.ServiceStatus{}, false }, "wait: n2 cannot start replicating: the primary's agent is unreachable"},
+		{"the update waits until the replica streams", replica("n2", runs("2"), in(func(i *model.Instance) { i.Streaming = false })), goal, nil, nil, "wait: n2 is catching up with the primary"},
 		{"the version and position are verified", replica("n2", runs("2")), goal, nil, nil, "verify h:70"},
-		{"a failed verification is repeated", replica("n2", runs("2")), goal, steps{failed(ferryman.OpVerify)}, nil, "verify h:70"},
-		{"the verification is repeated after another start", replica("n2", runs("2")), goal, steps{did(ferryman.OpVerify, ferryman.Result{}), did(ferryman.OpStart, ferryman.Result{})}, nil, "verify h:70"},
-		{"a verified node is undrained", replica("n2", runs("2"), can(ferryman.OpUndrain), drained), goal, verified, nil, "undrain"},
+		{"a failed verification is repeated", replica("n2", runs("2")), goal, steps{failed(model.OpVerify)}, nil, "verify h:70"},
+		{"the verification is repeated after another start", replica("n2", runs("2")), goal, steps{did(model.OpVerify, model.Result{}), did(model.OpStart, model.Result{})}, nil, "verify h:70"},
+		{"a verified node is undrained", replica("n2", runs("2"), can(model.OpUndrain), drained), goal, verified, nil, "undrain"},
 		{"the update is done after the verification", replica("n2", runs("2")), goal, verified, nil, "done"},
-		{"a primary that is updated in place waits until it accepts writes", replica("n1", primary, runs("2"), in(func(i *ferryman.Instance) { i.Writable = false })), goal, nil, nil, "wait: n1 is the primary and is not accepting writes yet"},
+		{"a primary that is updated in place waits until it accepts writes", replica("n1", primary, runs("2"), in(func(i *model.Instance) { i.Writable = false })), goal, nil, nil, "wait: n1 is the primary and is not accepting writes yet"},
 		{"a primary that is updated in place is verified", replica("n1", primary, runs("2")), goal, nil, nil, "verify"},
-		{"an engine without a primary needs no follow step", replica("n2", runs("2"), in(func(i *ferryman.Instance) { i.Following, i.Streaming = "", false })), goal, verified,
-			func(f *upgrade.Facts) { f.Primary = ferryman.Primary{} }, "done"},
+		{"an engine without a primary needs no follow step", replica("n2", runs("2"), in(func(i *model.Instance) { i.Following, i.Streaming = "", false })), goal, verified,
+			func(f *upgrade.Facts) { f.Primary = model.Primary{} }, "done"},
 		{"a service that is not reported", replica("n2", func(n *upgrade.Node) { n.View.Status.Services = nil }), goal, nil, nil, "wait: the agent on n2 reports no status for service db"},
 		{"a witness has nothing to update", replica("w", witness), goal, nil, nil, "done"},
 
 		{"parameters are applied without a restart", replica("n2"), params, nil, nil, "configure"},
-		{"parameters are applied again if they did not take effect", replica("n2"), params, steps{did(ferryman.OpConfigure, ferryman.Result{})}, nil, "configure"},
-		{"a replica is restarted if the parameters require it", replica("n2"), params, steps{did(ferryman.OpConfigure, ferryman.Result{RestartNeeded: true})}, nil, "stop"},
-		{"the primary switches over if the parameters require a restart", replica("n1", primary), params, steps{did(ferryman.OpConfigure, ferryman.Result{RestartNeeded: true})}, func(f *upgrade.Facts) { f.CanSwitchOver = true }, "switchover"},
+		{"parameters are applied again if they did not take effect", replica("n2"), params, steps{did(model.OpConfigure, model.Result{})}, nil, "configure"},
+		{"a replica is restarted if the parameters require it", replica("n2"), params, steps{did(model.OpConfigure, model.Result{RestartNeeded: true})}, nil, "stop"},
+		{"the primary switches over if the parameters require a restart", replica("n1", primary), params, steps{did(model.OpConfigure, model.Result{RestartNeeded: true})}, func(f *upgrade.Facts) { f.CanSwitchOver = true }, "switchover"},
 		{"a stopped node gets its parameters with the switch", replica("n2", stopped), params, nil, nil, "switch"},
-		{"a new restart generation stops the node", replica("n2"), ferryman.Target{Version: "1", RestartGeneration: 1}, nil, nil, "stop"},
-		{"a node that was launched with another version is stopped", replica("n2", launched(ferryman.Target{Version: "0"})), ferryman.Target{Version: "1"}, nil, nil, "stop"},
+		{"a new restart generation stops the node", replica("n2"), model.Target{Version: "1", RestartGeneration: 1}, nil, nil, "stop"},
+		{"a node that was launched with another version is stopped", replica("n2", launched(model.Target{Version: "0"})), model.Target{Version: "1"}, nil, nil, "stop"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			p := replica("n1", primary)
-			f := upgrade.Facts{Goal: ferryman.Goal{Target: tt.goal}, Engine: "demodb", Primary: ferryman.Primary{Node: "n1", Slot: "db", Epoch: 3}, PrimaryService: p.View.Status.Services[0], PrimaryAnswers: true,
-				Ended: func(_ string, op ferryman.Op) *ferryman.Step {
+			f := upgrade.Facts{Goal: model.Goal{Target: tt.goal}, Engine: "demodb", Primary: model.Primary{Node: "n1", Slot: "db", Epoch: 3}, PrimaryService: p.View.Status.Services[0], PrimaryAnswers: true,
+				Ended: func(_ string, op model.Op) *model.Step {
 					for i := len(tt.tried) - 1; i >= 0; i-- {
 						if tt.tried[i].Op == op {
 							st := tt.tried[i]
@@ -143,7 +143,7 @@ func TestDatabaseUpdate(t *testing.T) {
 			if tt.facts != nil {
 				tt.facts(&f)
 			}
-			if got := describeNext(upgrade.Database(tt.node, ferryman.Passage{}, f)); got != tt.want {
+			if got := describeNext(upgrade.Database(tt.node, model.Passage{}, f)); got != tt.want {
 				t.Errorf("got %s, want %s", got, tt.want)
 			}
 		})
@@ -157,15 +157,15 @@ func TestAgentUpdate(t *testing.T) {
 	two := func() []upgrade.Node { return []upgrade.Node{replica("n2"), replica("n3")} }
 	four := func() []upgrade.Node { return append(two(), replica("n4"), replica("n5")) }
 	spare := replica("n4", nonvoter)
-	restart := ferryman.Target{RestartGeneration: 1}
-	version := ferryman.Target{Version: "0.2"}
+	restart := model.Target{RestartGeneration: 1}
+	version := model.Target{Version: "0.2"}
 	selected := func(n *upgrade.Node) { n.View.Status.Selected = []string{"ferryman/0.2"} }
 	upgraded := func(n *upgrade.Node) { n.View.Status.Agent.Version = "0.2" }
 	for _, tt := range []struct {
 		name   string
 		node   upgrade.Node
 		others []upgrade.Node
-		goal   ferryman.Target
+		goal   model.Target
 		always bool
 		want   string
 	}{
@@ -204,9 +204,9 @@ func TestAgentUpdate(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			f := upgrade.Facts{Goal: ferryman.Goal{Target: tt.goal}}
+			f := upgrade.Facts{Goal: model.Goal{Target: tt.goal}}
 			all := append([]upgrade.Node{tt.node}, tt.others...)
-			if got := describeNext(upgrade.Agent(tt.node, ferryman.Passage{Voter: true}, f, all, tt.always)); got != tt.want {
+			if got := describeNext(upgrade.Agent(tt.node, model.Passage{Voter: true}, f, all, tt.always)); got != tt.want {
 				t.Errorf("got %s, want %s", got, tt.want)
 			}
 		})
@@ -217,10 +217,10 @@ func TestAgentUpdate(t *testing.T) {
 // process has reported.
 func TestAgentExitIsNotRepeated(t *testing.T) {
 	t.Parallel()
-	done := &ferryman.Step{ID: 1, Op: ferryman.OpExit, Outcome: &ferryman.Outcome{Status: ferryman.StatusDone}}
+	done := &model.Step{ID: 1, Op: model.OpExit, Outcome: &model.Outcome{Status: model.StatusDone}}
 	for _, tt := range []struct {
 		name string
-		exit *ferryman.Step
+		exit *model.Step
 		boot string
 		want string
 	}{
@@ -232,8 +232,8 @@ func TestAgentExitIsNotRepeated(t *testing.T) {
 			t.Parallel()
 			n := replica("n1")
 			n.View.Status.BootID = tt.boot
-			f := upgrade.Facts{Goal: ferryman.Goal{Target: ferryman.Target{RestartGeneration: 1}}, Ended: func(string, ferryman.Op) *ferryman.Step { return tt.exit }}
-			if got := describeNext(upgrade.Agent(n, ferryman.Passage{BootID: "b1", Voter: true}, f, []upgrade.Node{n, replica("n2"), replica("n3")}, false)); got != tt.want {
+			f := upgrade.Facts{Goal: model.Goal{Target: model.Target{RestartGeneration: 1}}, Ended: func(string, model.Op) *model.Step { return tt.exit }}
+			if got := describeNext(upgrade.Agent(n, model.Passage{BootID: "b1", Voter: true}, f, []upgrade.Node{n, replica("n2"), replica("n3")}, false)); got != tt.want {
 				t.Errorf("got %s, want %s", got, tt.want)
 			}
 		})
@@ -244,20 +244,20 @@ func TestAgentExitIsNotRepeated(t *testing.T) {
 // restart.
 func TestPrimaryExtendsItsLeaseBeforeItsAgentRestarts(t *testing.T) {
 	t.Parallel()
-	const second = ferryman.Duration(time.Second)
-	holds := func(epoch uint64, length ferryman.Duration) func(*upgrade.Node) {
-		return func(n *upgrade.Node) { n.View.Status.Lease = &ferryman.LeaseStatus{Epoch: epoch, Length: length} }
+	const second = model.Duration(time.Second)
+	holds := func(epoch uint64, length model.Duration) func(*upgrade.Node) {
+		return func(n *upgrade.Node) { n.View.Status.Lease = &model.LeaseStatus{Epoch: epoch, Length: length} }
 	}
-	force := &ferryman.Lease{Length: 30 * second, Longest: 30 * second, Enforced: true}
-	offer := &ferryman.Lease{Length: 30 * second, Longest: 30 * second}
-	restart := ferryman.Target{RestartGeneration: 1}
+	force := &model.Lease{Length: 30 * second, Longest: 30 * second, Enforced: true}
+	offer := &model.Lease{Length: 30 * second, Longest: 30 * second}
+	restart := model.Target{RestartGeneration: 1}
 	back := func(n *upgrade.Node) { n.View.Status.Agent.RestartGeneration = 1 }
 	wait := "wait: n1 is extending its primary lease to 30s before its agent restarts"
 	for _, tt := range []struct {
 		name   string
 		node   upgrade.Node
-		lease  *ferryman.Lease
-		goal   ferryman.Target
+		lease  *model.Lease
+		goal   model.Target
 		always bool
 		want   string
 	}{
@@ -266,8 +266,8 @@ func TestPrimaryExtendsItsLeaseBeforeItsAgentRestarts(t *testing.T) {
 		{"the agent waits if its lease is from another epoch", replica("n1", primary, holds(2, 30*second)), force, restart, false, wait},
 		{"the agent exits once it holds the extended lease", replica("n1", primary, holds(3, 30*second)), force, restart, false, "exit"},
 		{"the agent exits if its lease is longer than required", replica("n1", primary, holds(3, 60*second)), force, restart, false, "exit"},
-		{"a version switch also waits for the extended lease", replica("n1", primary, holds(3, 5*second)), force, ferryman.Target{Version: "0.2"}, false, wait},
-		{"the version is switched once the lease is extended", replica("n1", primary, holds(3, 30*second)), force, ferryman.Target{Version: "0.2"}, false, "switch"},
+		{"a version switch also waits for the extended lease", replica("n1", primary, holds(3, 5*second)), force, model.Target{Version: "0.2"}, false, wait},
+		{"the version is switched once the lease is extended", replica("n1", primary, holds(3, 30*second)), force, model.Target{Version: "0.2"}, false, "switch"},
 		{"the demotion precedes the extension", replica("n1", primary), force, restart, true, "demote"},
 		{"the leadership transfer precedes the extension", replica("n1", primary, leader), force, restart, false, "transfer n2"},
 		{"a lease that is not enforced needs no extension", replica("n1", primary), offer, restart, false, "exit"},
@@ -281,9 +281,9 @@ func TestPrimaryExtendsItsLeaseBeforeItsAgentRestarts(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			f := upgrade.Facts{Goal: ferryman.Goal{Target: tt.goal}, Primary: ferryman.Primary{Node: "n1", Slot: "db", Epoch: 3, Lease: tt.lease}}
+			f := upgrade.Facts{Goal: model.Goal{Target: tt.goal}, Primary: model.Primary{Node: "n1", Slot: "db", Epoch: 3, Lease: tt.lease}}
 			all := []upgrade.Node{tt.node, replica("n2"), replica("n3")}
-			if got := describeNext(upgrade.Agent(tt.node, ferryman.Passage{Voter: true}, f, all, tt.always)); got != tt.want {
+			if got := describeNext(upgrade.Agent(tt.node, model.Passage{Voter: true}, f, all, tt.always)); got != tt.want {
 				t.Errorf("got %s, want %s", got, tt.want)
 			}
 		})
@@ -291,8 +291,8 @@ func TestPrimaryExtendsItsLeaseBeforeItsAgentRestarts(t *testing.T) {
 	t.Run("the lease need not be reacquired during a failover", func(t *testing.T) {
 		t.Parallel()
 		n := replica("n1", primary, back)
-		f := upgrade.Facts{Goal: ferryman.Goal{Target: restart}, Primary: ferryman.Primary{Node: "n1", Slot: "db", Epoch: 3, Lease: force}, FailingOver: true}
-		if got := describeNext(upgrade.Agent(n, ferryman.Passage{Voter: true}, f, []upgrade.Node{n, replica("n2"), replica("n3")}, false)); got != "done" {
+		f := upgrade.Facts{Goal: model.Goal{Target: restart}, Primary: model.Primary{Node: "n1", Slot: "db", Epoch: 3, Lease: force}, FailingOver: true}
+		if got := describeNext(upgrade.Agent(n, model.Passage{Voter: true}, f, []upgrade.Node{n, replica("n2"), replica("n3")}, false)); got != "done" {
 			t.Errorf("got %s, want done", got)
 		}
 	})

@@ -3,16 +3,16 @@ package upgrade
 import (
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Next is an operation, a reason for waiting, a request for a switchover, or the end of an update.
 type Next struct {
-	Op         ferryman.Op
+	Op         model.Op
 	Service    string
-	Args       ferryman.Args
-	Node       ferryman.NodeID // the operation's node; empty means the node being updated
-	Code, Wait string          // why to wait: a short, stable code and a message
+	Args       model.Args
+	Node       model.NodeID // the operation's node; empty means the node being updated
+	Code, Wait string       // why to wait: a short, stable code and a message
 	Switchover bool
 	Done       bool
 	Failed     string // why the update failed
@@ -20,20 +20,20 @@ type Next struct {
 
 // Facts holds the inputs, other than the node, on which the next operation depends.
 type Facts struct {
-	Goal   ferryman.Goal
+	Goal   model.Goal
 	Engine string
 	// Carried reports that a rollout is updating the service. The running process must then have
 	// been started with the goal, and the result is verified.
 	Carried bool
-	Primary ferryman.Primary
+	Primary model.Primary
 	// PrimaryService is the primary's service as last reported.
-	PrimaryService ferryman.ServiceStatus
+	PrimaryService model.ServiceStatus
 	// PrimaryAnswers reports that the primary's agent is reachable, so that PrimaryService is
 	// current rather than stale or empty.
 	PrimaryAnswers bool
 	// Ended returns the latest closed step of op on the node's service, within this node update or
 	// since the service's process started. It returns nil if there is none.
-	Ended func(service string, op ferryman.Op) *ferryman.Step
+	Ended func(service string, op model.Op) *model.Step
 	// CanSwitchOver reports that another node could become the primary.
 	CanSwitchOver bool
 	// GivesWay reports that the service is the old primary of a switchover and that its fence
@@ -48,7 +48,7 @@ type Facts struct {
 
 // Database returns the next operation that brings n's services to the goal's version, restart
 // generation and parameters.
-func Database(n Node, _ ferryman.Passage, f Facts) Next {
+func Database(n Node, _ model.Passage, f Facts) Next {
 	f.Carried = true
 	for _, svc := range n.Member.Services {
 		s, ok := n.View.Status.Service(svc.Slot)
@@ -67,14 +67,14 @@ func wait(code, why string) Next { return Next{Code: code, Wait: why} }
 // Service returns the next operation that a service needs to reach the goal. Both rollouts and
 // repair use it. It goes by the observed status, and consults the step history only for operations
 // that leave no trace there.
-func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
+func Service(n Node, s model.ServiceStatus, f Facts) Next {
 	f.Goal = f.Goal.For(s.Tier)
 	target := f.Goal.Target
-	args := ferryman.Args{
+	args := model.Args{
 		Engine: f.Engine, Version: target.Version, RestartGeneration: target.RestartGeneration,
 		Parameters: target.Parameters,
 	}
-	do := func(op ferryman.Op) Next { return Next{Op: op, Service: s.Slot, Args: args} }
+	do := func(op model.Op) Next { return Next{Op: op, Service: s.Slot, Args: args} }
 	switch {
 	case f.GivesWay && !s.Up():
 		return wait("switchover", n.Name()+" will stay stopped until the switchover has promoted the new primary")
@@ -84,10 +84,10 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 		return stop(n, s, f, do)
 	case s.Unit.Other != "" && !s.Instance.Running:
 		return wait("other-process", n.Name()+": "+s.Unit.Unfit)
-	case !s.Up() && s.Instance.Diverged && !f.LastCopy && len(s.Traits.Roles) > 0 && s.Traits.Can(ferryman.OpClone):
-		return do(ferryman.OpClone) // the next start copies the data from its group
+	case !s.Up() && s.Instance.Diverged && !f.LastCopy && len(s.Traits.Roles) > 0 && s.Traits.Can(model.OpClone):
+		return do(model.OpClone) // the next start copies the data from its group
 	case !s.Up(), f.Carried && !s.Instance.Running: // a start waits until the server responds
-		return do(ferryman.OpStart)
+		return do(model.OpStart)
 	case !s.Instance.Running:
 		return wait("no-answer", n.Name()+": service "+s.Slot+" is running but not responding"+Detail(s.Instance.Reason))
 	}
@@ -95,47 +95,47 @@ func Service(n Node, s ferryman.ServiceStatus, f Facts) Next {
 	if next.Done && f.Carried {
 		next = nextVerification(n, s, f, do)
 	}
-	if next.Done && s.Instance.Drained && s.Traits.Can(ferryman.OpUndrain) && n.Member.Want == ferryman.WantActive {
-		return do(ferryman.OpUndrain)
+	if next.Done && s.Instance.Drained && s.Traits.Can(model.OpUndrain) && n.Member.Want == model.WantActive {
+		return do(model.OpUndrain)
 	}
 	return next
 }
 
 // nextChange returns the next operation toward another version or other parameters. The release is
 // staged before anything is stopped.
-func nextChange(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
+func nextChange(n Node, s model.ServiceStatus, f Facts, do func(model.Op) Next) Next {
 	if onlyParameters(s, f.Goal.Target) && s.Up() && s.Instance.Running {
-		if configured := f.Ended(s.Slot, ferryman.OpConfigure); !hasEnded(configured) || !configured.Outcome.Result.RestartNeeded {
-			return do(ferryman.OpConfigure)
+		if configured := f.Ended(s.Slot, model.OpConfigure); !hasEnded(configured) || !configured.Outcome.Result.RestartNeeded {
+			return do(model.OpConfigure)
 		}
 	}
 	staged := f.Goal.Release.Digest() == "" || slices.Contains(n.View.Status.Staged, f.Goal.Release.Digest())
 	if f.Carried && f.Goal.Release.Package != nil && s.Up() && s.Selected.Version != f.Goal.Target.Version {
 		// Stage even a release that is already staged: the package manager may have come to
 		// conflict with it since.
-		staged = hasEnded(f.Ended("", ferryman.OpStage))
+		staged = hasEnded(f.Ended("", model.OpStage))
 	}
 	switch {
 	case !staged:
-		stage := do(ferryman.OpStage)
+		stage := do(model.OpStage)
 		stage.Service = ""
 		return stage
 	case s.Up():
 		return stop(n, s, f, do)
 	}
-	return do(ferryman.OpSwitch)
+	return do(model.OpSwitch)
 }
 
 // RestartsInPlace reports whether a rollout restarts the primary without a switchover, because a
 // switchover would lose something that only the primary has. One that rejects writes, as on a full
 // disk, might not start again.
-func RestartsInPlace(policy ferryman.Policy, primary ferryman.ServiceStatus) bool {
+func RestartsInPlace(policy model.Policy, primary model.ServiceStatus) bool {
 	in := primary.Instance
-	return len(in.Unreplicated) > 0 && in.Refuses == "" && policy.PrimaryUpdate != ferryman.PrimaryUpdateSwitchover
+	return len(in.Unreplicated) > 0 && in.Refuses == "" && policy.PrimaryUpdate != model.PrimaryUpdateSwitchover
 }
 
 // stop returns the next operation toward stopping a service: switch over, drain, checkpoint, stop.
-func stop(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
+func stop(n Node, s model.ServiceStatus, f Facts, do func(model.Op) Next) Next {
 	switch {
 	case n.Primary && f.CanSwitchOver:
 		return Next{Switchover: true}
@@ -143,16 +143,16 @@ func stop(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) 
 		return wait("other-process", "the update of "+n.Name()+" is blocked by another process: "+s.Unit.Unfit)
 	case len(s.Instance.Blockers) > 0:
 		return wait("blocked", n.Name()+" cannot be stopped safely now: "+s.Instance.Blockers[0])
-	case s.Traits.Can(ferryman.OpDrain) && !s.Instance.Drained && s.Instance.Running:
-		return do(ferryman.OpDrain)
-	case s.Traits.Can(ferryman.OpCheckpoint) && s.Instance.Running && f.Ended(s.Slot, ferryman.OpCheckpoint) == nil:
-		return do(ferryman.OpCheckpoint) // once: it only makes the stop faster
+	case s.Traits.Can(model.OpDrain) && !s.Instance.Drained && s.Instance.Running:
+		return do(model.OpDrain)
+	case s.Traits.Can(model.OpCheckpoint) && s.Instance.Running && f.Ended(s.Slot, model.OpCheckpoint) == nil:
+		return do(model.OpCheckpoint) // once: it only makes the stop faster
 	}
-	return do(ferryman.OpStop)
+	return do(model.OpStop)
 }
 
 // nextReplication returns the next operation that makes a service a replica of the primary.
-func nextReplication(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
+func nextReplication(n Node, s model.ServiceStatus, f Facts, do func(model.Op) Next) Next {
 	switch {
 	case f.Primary.Epoch == 0 || s.Slot != f.Primary.Slot: // services of other kinds do not replicate
 		return Next{Done: true}
@@ -161,7 +161,7 @@ func nextReplication(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman
 	case n.Primary:
 		return Next{Done: true}
 	}
-	rewind := f.Ended(s.Slot, ferryman.OpRewind)
+	rewind := f.Ended(s.Slot, model.OpRewind)
 	op, missing := Replicate(s, f.PrimaryService, f.Primary, rewind != nil && !hasEnded(rewind))
 	switch {
 	case missing && f.PrimaryService.Instance.Writable:
@@ -181,12 +181,12 @@ func nextReplication(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman
 
 // nextVerification verifies that an updated service runs the goal and has caught up with the
 // primary.
-func nextVerification(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryman.Op) Next) Next {
-	verified, start := f.Ended(s.Slot, ferryman.OpVerify), f.Ended(s.Slot, ferryman.OpStart)
+func nextVerification(n Node, s model.ServiceStatus, f Facts, do func(model.Op) Next) Next {
+	verified, start := f.Ended(s.Slot, model.OpVerify), f.Ended(s.Slot, model.OpStart)
 	if hasEnded(verified) && (start == nil || start.ID <= verified.ID) {
 		return Next{Done: true}
 	}
-	next := do(ferryman.OpVerify)
+	next := do(model.OpVerify)
 	delayed := n.Settings.ApplyDelay > 0 // would replay the primary's position only after its delay
 	if f.Primary.Epoch > 0 && !n.Primary && s.Slot == f.Primary.Slot && s.Instance.Streaming && !delayed {
 		primary := f.PrimaryService.Instance
@@ -199,26 +199,26 @@ func nextVerification(n Node, s ferryman.ServiceStatus, f Facts, do func(ferryma
 }
 
 // Follows reports whether a service is a replica of the current primary.
-func Follows(s, primary ferryman.ServiceStatus, p ferryman.Primary) bool {
-	return s.Instance.Role == ferryman.RoleReplica && s.Instance.Following == primary.Address && s.Instance.Epoch == p.Epoch
+func Follows(s, primary model.ServiceStatus, p model.Primary) bool {
+	return s.Instance.Role == model.RoleReplica && s.Instance.Following == primary.Address && s.Instance.Epoch == p.Epoch
 }
 
 // Replicate returns the operation that makes a service a replica of the primary: clone if it has no
 // data, rewind or clone if it has diverged, and otherwise follow. Missing is false if it already
 // follows the primary.
-func Replicate(s, primary ferryman.ServiceStatus, p ferryman.Primary, rewindFailed bool) (op ferryman.Op, missing bool) {
+func Replicate(s, primary model.ServiceStatus, p model.Primary, rewindFailed bool) (op model.Op, missing bool) {
 	switch {
-	case s.Instance.Initialised && s.Instance.Diverged && s.Traits.Can(ferryman.OpRewind) && !rewindFailed:
-		return ferryman.OpRewind, true
+	case s.Instance.Initialised && s.Instance.Diverged && s.Traits.Can(model.OpRewind) && !rewindFailed:
+		return model.OpRewind, true
 	case !s.Instance.Initialised || s.Instance.Diverged:
-		return ferryman.OpClone, true
+		return model.OpClone, true
 	}
-	return ferryman.OpFollow, !Follows(s, primary, p)
+	return model.OpFollow, !Follows(s, primary, p)
 }
 
-func hasEnded(st *ferryman.Step) bool { return st != nil && st.Outcome.Done() }
+func hasEnded(st *model.Step) bool { return st != nil && st.Outcome.Done() }
 
-func onlyParameters(s ferryman.ServiceStatus, goal ferryman.Target) bool {
+func onlyParameters(s model.ServiceStatus, goal model.Target) bool {
 	t := s.Selected
 	t.Parameters = goal.Parameters
 	return matchesGoal(s, t, goal)

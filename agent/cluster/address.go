@@ -9,15 +9,15 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // SetAddress changes a server's address in the configuration, and keeps its vote. It fails with
-// ferryman.ErrNotLeader unless Leader would succeed.
+// model.ErrNotLeader unless Leader would succeed.
 func (n *Node) SetAddress(ctx context.Context, id, address string) error {
 	l := n.established()
 	if l == nil {
-		return ferryman.ErrNotLeader
+		return model.ErrNotLeader
 	}
 	_, err := l.change(ctx, "move "+id+" to "+address, func(now configuration) (func(uint64) raft.IndexFuture, error) {
 		s, ok := byID(now.Servers, id)
@@ -25,7 +25,7 @@ func (n *Node) SetAddress(ctx context.Context, id, address string) error {
 			return nil, nil
 		}
 		if other, ok := byAddress(now.Servers, address); ok {
-			return nil, fmt.Errorf("%w: the address is in use by node %s", ferryman.ErrConflict, other.ID)
+			return nil, fmt.Errorf("%w: the address is in use by node %s", model.ErrConflict, other.ID)
 		}
 		add := n.raft.AddNonvoter
 		if s.Suffrage == Voter {
@@ -48,14 +48,14 @@ func (n *Node) Redirect(id, address string, until time.Time) error {
 	servers := n.Configuration()
 	s, ok := byID(servers, id)
 	if !ok {
-		return fmt.Errorf("%w: node %s is not a Raft member", ferryman.ErrConflict, id)
+		return fmt.Errorf("%w: node %s is not a Raft member", model.ErrConflict, id)
 	}
 	n.transport.mu.Lock()
 	defer n.transport.mu.Unlock()
 	for _, other := range servers {
 		r := n.transport.redirects[other.ID]
 		if other.ID != id && (other.Address == address || r.to == address && time.Now().Before(r.until)) {
-			return fmt.Errorf("%w: address %s is in use by node %s", ferryman.ErrConflict, address, other.ID)
+			return fmt.Errorf("%w: address %s is in use by node %s", model.ErrConflict, address, other.ID)
 		}
 	}
 	n.transport.redirects[id] = redirect{from: s.Address, to: address, until: until}

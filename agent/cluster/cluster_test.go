@@ -11,8 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
+	"ferryman/model"
 )
 
 func TestReplicates(t *testing.T) {
@@ -97,11 +97,11 @@ func TestCutOffLeaderIsReplaced(t *testing.T) {
 		// What the cut-off leader is asked for is not carried out, and it
 		// says that it cannot know.
 		_, _, err := l.Propose(t.Context(), []byte("alone"))
-		if !errors.Is(err, cluster.ErrUnknownOutcome) || errors.Is(err, ferryman.ErrNotLeader) {
+		if !errors.Is(err, cluster.ErrUnknownOutcome) || errors.Is(err, model.ErrNotLeader) {
 			t.Errorf("propose while cut off: %v, want %v", err, cluster.ErrUnknownOutcome)
 		}
 		<-ctx.Done()
-		if cause := context.Cause(ctx); !errors.Is(cause, ferryman.ErrNotLeader) {
+		if cause := context.Cause(ctx); !errors.Is(cause, model.ErrNotLeader) {
 			t.Errorf("the context ended because of %v", cause)
 		}
 		next, nl := g.leader(old)
@@ -124,8 +124,8 @@ func TestCutOffLeaderIsReplaced(t *testing.T) {
 				return err
 			}(),
 		} {
-			if !errors.Is(err, ferryman.ErrNotLeader) {
-				t.Errorf("%s after leadership was lost: %v, want %v", what, err, ferryman.ErrNotLeader)
+			if !errors.Is(err, model.ErrNotLeader) {
+				t.Errorf("%s after leadership was lost: %v, want %v", what, err, model.ErrNotLeader)
 			}
 		}
 
@@ -156,7 +156,7 @@ func TestOldLeadershipIsOverAlsoWhenTheNodeLeadsAgain(t *testing.T) {
 			}
 			g.until("leads", func() bool { c, _ := g.leader(); return c == to })
 		}
-		if _, _, err := first.Propose(t.Context(), []byte("stale")); !errors.Is(err, ferryman.ErrNotLeader) {
+		if _, _, err := first.Propose(t.Context(), []byte("stale")); !errors.Is(err, model.ErrNotLeader) {
 			t.Errorf("propose in an earlier leadership of the same node: %v", err)
 		}
 	})
@@ -225,8 +225,8 @@ func TestTransfer(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, refused := range []string{"n4", "n9", ""} {
-			if err := l.Transfer(t.Context(), refused); !errors.Is(err, ferryman.ErrConflict) {
-				t.Errorf("transfer to %q: %v, want %v", refused, err, ferryman.ErrConflict)
+			if err := l.Transfer(t.Context(), refused); !errors.Is(err, model.ErrConflict) {
+				t.Errorf("transfer to %q: %v, want %v", refused, err, model.ErrConflict)
 			}
 		}
 		if err := l.Transfer(t.Context(), m.id); err != nil {
@@ -287,8 +287,8 @@ func TestMembership(t *testing.T) {
 		voter := g.others(m)[0]
 		refused := func(what string, err error) {
 			t.Helper()
-			if !errors.Is(err, ferryman.ErrConflict) {
-				t.Errorf("%s: %v, want %v", what, err, ferryman.ErrConflict)
+			if !errors.Is(err, model.ErrConflict) {
+				t.Errorf("%s: %v, want %v", what, err, model.ErrConflict)
 			}
 		}
 		_, err := l.AddVoter(ctx, "n4")

@@ -6,15 +6,15 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // ConfirmLeadership is Barrier for a caller that needs no follower to apply the entry, and so saves
-// every node a write. It fails with ferryman.ErrNotLeader unless Leader would succeed.
+// every node a write. It fails with model.ErrNotLeader unless Leader would succeed.
 func (n *Node) ConfirmLeadership(ctx context.Context) error {
 	l := n.established()
 	if l == nil {
-		return ferryman.ErrNotLeader
+		return model.ErrNotLeader
 	}
 	_, _, err := l.commit(ctx, encodeEntry(l.term, nil))
 	return err
@@ -27,7 +27,7 @@ func (n *Node) ConfirmLeadership(ctx context.Context) error {
 func (n *Node) ConfirmTerm(ctx context.Context) error {
 	l := n.established()
 	if l == nil {
-		return ferryman.ErrNotLeader
+		return model.ErrNotLeader
 	}
 	// PrevLogTerm means nothing without PrevLogEntry, but keeps the transport from delaying the
 	// request as it does raft's heartbeats.

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestConfirmTermNeedsAMajorityOfVotersAndNoEntry(t *testing.T) {
@@ -21,8 +21,8 @@ func TestConfirmTermNeedsAMajorityOfVotersAndNoEntry(t *testing.T) {
 		}
 		synctest.Wait()
 		voters := g.others(m)[:2]
-		if err := voters[0].node.ConfirmTerm(t.Context()); !errors.Is(err, ferryman.ErrNotLeader) {
-			t.Errorf("on a follower: got %v, want %v", err, ferryman.ErrNotLeader)
+		if err := voters[0].node.ConfirmTerm(t.Context()); !errors.Is(err, model.ErrNotLeader) {
+			t.Errorf("on a follower: got %v, want %v", err, model.ErrNotLeader)
 		}
 
 		g.network.Cut(m.address, voters[0].address)

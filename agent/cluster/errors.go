@@ -6,11 +6,11 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Errors for use with errors.Is. In addition, leader-only operations fail without effect with
-// ferryman.ErrNotLeader on other nodes.
+// model.ErrNotLeader on other nodes.
 var (
 	// ErrUnknownOutcome means that leadership was lost, or the node was closed, while an entry was
 	// in flight. The entry may or may not be applied; the next leader's state shows which.
@@ -44,7 +44,7 @@ func outcome(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, raft.ErrNotLeader):
-		return ferryman.ErrNotLeader
+		return model.ErrNotLeader
 	case errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return ErrTransferring
 	case errors.Is(err, raft.ErrEnqueueTimeout):

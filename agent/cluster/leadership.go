@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Leader holds the operations that only the leader can perform. It is passed to the function that
 // [Node.Lead] runs and is valid for that leadership only. Afterwards all methods fail with
-// ferryman.ErrNotLeader, even if this node becomes the leader again.
+// model.ErrNotLeader, even if this node becomes the leader again.
 //
 // Every returned index can be used with WaitApplied and Status.Applied on any node.
 type Leader interface {
@@ -45,7 +45,7 @@ type Leader interface {
 // leadership is one continuous period as the leader.
 type leadership struct {
 	node *Node
-	// ctx is cancelled when the leadership ends, with ferryman.ErrNotLeader or the node's error as
+	// ctx is cancelled when the leadership ends, with model.ErrNotLeader or the node's error as
 	// the cause.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
@@ -57,7 +57,7 @@ type leadership struct {
 // turn is called by watch when this node gains or loses leadership.
 func (n *Node) turn(leads bool) {
 	if old := n.current.Swap(nil); old != nil {
-		old.cancel(fmt.Errorf("lost Raft leadership: %w", ferryman.ErrNotLeader))
+		old.cancel(fmt.Errorf("lost Raft leadership: %w", model.ErrNotLeader))
 	}
 	if !leads {
 		return
@@ -91,7 +91,7 @@ func (n *Node) established() *leadership {
 }
 
 // Lead runs f whenever this node becomes the leader, after all earlier commits have been applied.
-// When leadership is lost, the context of f is cancelled with the cause ferryman.ErrNotLeader, and
+// When leadership is lost, the context of f is cancelled with the cause model.ErrNotLeader, and
 // f must return; calls of f never overlap. If f returns nil earlier, it is not run again during
 // that leadership.
 //
@@ -242,7 +242,7 @@ func await[T any](ctx context.Context, l *leadership, call func() (T, error)) (T
 		return r.value, r.err
 	case <-over.Done():
 	case <-ctx.Done():
-		if !errors.Is(context.Cause(ctx), ferryman.ErrNotLeader) {
+		if !errors.Is(context.Cause(ctx), model.ErrNotLeader) {
 			over = ctx
 			break
 		}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Machine is the replicated state machine. Its methods are called from one goroutine and must be
@@ -74,11 +74,11 @@ func (r *replica) Apply(l *raft.Log) any {
 		return answer{err: err}
 	case len(data) == 0: // a barrier
 		if term != 0 && term != l.Term {
-			out.err = ferryman.ErrNotLeader
+			out.err = model.ErrNotLeader
 		}
 	case term != l.Term:
 		out.err = fmt.Errorf("%w: the Raft leader changed while the Raft log entry was being written "+
-			"(proposed in Raft term %d, appended in term %d)", ferryman.ErrNotLeader, term, l.Term)
+			"(proposed in Raft term %d, appended in term %d)", model.ErrNotLeader, term, l.Term)
 	default:
 		out.result = r.machine.Apply(l.Index, data)
 		if fatal := fatalOf(out.result); fatal != nil {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 type echo struct{ got []string }
@@ -33,11 +33,11 @@ func TestEntryOfAnotherTermIsRefused(t *testing.T) {
 		want  error
 	}{
 		{encodeEntry(4, []byte("same")), nil},
-		{encodeEntry(3, []byte("older")), ferryman.ErrNotLeader},
-		{encodeEntry(3, nil), ferryman.ErrNotLeader},
+		{encodeEntry(3, []byte("older")), model.ErrNotLeader},
+		{encodeEntry(3, nil), model.ErrNotLeader},
 		{encodeEntry(4, nil), nil},
 		{encodeEntry(0, nil), nil},
-		{encodeEntry(0, []byte("any")), ferryman.ErrNotLeader},
+		{encodeEntry(0, []byte("any")), model.ErrNotLeader},
 	}
 	for i, test := range tests {
 		index := uint64(i + 1)

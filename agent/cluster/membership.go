@@ -6,7 +6,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A change inspects the committed configuration and returns the raft call that modifies it, or nil
@@ -23,15 +23,15 @@ func (l *leadership) Configuration() ([]Server, error) {
 func (l *leadership) AddNonvoter(ctx context.Context, id, address string) (uint64, error) {
 	return l.change(ctx, "add "+id+" at "+address, func(now configuration) (func(uint64) raft.IndexFuture, error) {
 		if id == "" || address == "" {
-			return nil, fmt.Errorf("%w: a node needs an ID and an address", ferryman.ErrInvalid)
+			return nil, fmt.Errorf("%w: a node needs an ID and an address", model.ErrInvalid)
 		}
 		if other, ok := byAddress(now.Servers, address); ok && other.ID != id {
-			return nil, fmt.Errorf("%w: the address is in use by node %s; remove that node first", ferryman.ErrConflict, other.ID)
+			return nil, fmt.Errorf("%w: the address is in use by node %s; remove that node first", model.ErrConflict, other.ID)
 		}
 		if s, ok := byID(now.Servers, id); ok {
 			if s.Suffrage == Voter {
 				return nil, fmt.Errorf("%w: the node is already a Raft voter at address %s; demote it "+
-					"to a nonvoter first", ferryman.ErrConflict, s.Address)
+					"to a nonvoter first", model.ErrConflict, s.Address)
 			}
 			if s.Address == address {
 				return nil, nil
@@ -48,7 +48,7 @@ func (l *leadership) AddVoter(ctx context.Context, id string) (uint64, error) {
 		s, ok := byID(now.Servers, id)
 		if !ok {
 			return nil, fmt.Errorf("%w: the node is not a Raft member; add it as a nonvoter first and let it catch up",
-				ferryman.ErrConflict)
+				model.ErrConflict)
 		}
 		if s.Suffrage == Voter {
 			return nil, nil
@@ -62,11 +62,11 @@ func (l *leadership) AddVoter(ctx context.Context, id string) (uint64, error) {
 func (l *leadership) DemoteVoter(ctx context.Context, id string) (uint64, error) {
 	return l.change(ctx, "demote "+id, func(now configuration) (func(uint64) raft.IndexFuture, error) {
 		if id == l.node.cfg.ID {
-			return nil, fmt.Errorf("%w: the node is the Raft leader; transfer leadership first", ferryman.ErrConflict)
+			return nil, fmt.Errorf("%w: the node is the Raft leader; transfer leadership first", model.ErrConflict)
 		}
 		s, ok := byID(now.Servers, id)
 		if !ok {
-			return nil, fmt.Errorf("%w: the node is not a Raft member", ferryman.ErrConflict)
+			return nil, fmt.Errorf("%w: the node is not a Raft member", model.ErrConflict)
 		}
 		if s.Suffrage != Voter {
 			return nil, nil
@@ -80,7 +80,7 @@ func (l *leadership) DemoteVoter(ctx context.Context, id string) (uint64, error)
 func (l *leadership) Remove(ctx context.Context, id string) (uint64, error) {
 	return l.change(ctx, "remove "+id, func(now configuration) (func(uint64) raft.IndexFuture, error) {
 		if id == l.node.cfg.ID {
-			return nil, fmt.Errorf("%w: the node is the Raft leader; transfer leadership first", ferryman.ErrConflict)
+			return nil, fmt.Errorf("%w: the node is the Raft leader; transfer leadership first", model.ErrConflict)
 		}
 		if _, ok := byID(now.Servers, id); !ok {
 			return nil, nil
@@ -108,7 +108,7 @@ func (l *leadership) change(ctx context.Context, what string, decide change) (ui
 	now := n.replica.committed()
 	if now.Index == 0 {
 		// Index zero would silently disable raft's comparison.
-		return 0, fmt.Errorf("%s: %w: a Raft membership change has not been applied on this node yet", what, ferryman.ErrConflict)
+		return 0, fmt.Errorf("%s: %w: a Raft membership change has not been applied on this node yet", what, model.ErrConflict)
 	}
 	call, err := decide(now)
 	if err != nil {

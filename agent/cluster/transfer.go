@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func (l *leadership) Transfer(ctx context.Context, id string) error {
@@ -28,11 +28,11 @@ func (l *leadership) transfer(ctx context.Context, id string) error {
 	}
 	s, ok := byID(n.replica.committed().Servers, id)
 	if !ok {
-		return fmt.Errorf("%w: the node is not a Raft member", ferryman.ErrConflict)
+		return fmt.Errorf("%w: the node is not a Raft member", model.ErrConflict)
 	}
 	if s.Suffrage != Voter {
 		// Raft would step down anyway and report success.
-		return fmt.Errorf("%w: the node is not a Raft voter", ferryman.ErrConflict)
+		return fmt.Errorf("%w: the node is not a Raft voter", model.ErrConflict)
 	}
 
 	// Losing leadership is the goal, so it must not abort this wait, even if ctx is the
@@ -43,7 +43,7 @@ func (l *leadership) transfer(ctx context.Context, id string) error {
 	wait, give := context.WithCancelCause(wait)
 	defer give(nil)
 	defer context.AfterFunc(ctx, func() {
-		if cause := context.Cause(ctx); !errors.Is(cause, ferryman.ErrNotLeader) {
+		if cause := context.Cause(ctx); !errors.Is(cause, model.ErrNotLeader) {
 			give(cause)
 		}
 	})()

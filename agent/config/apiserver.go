@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The provisioners with which the reference api-server can create hosts.
@@ -30,8 +30,8 @@ type APIServer struct {
 	// DataDir holds the stored reports and history.
 	DataDir string `yaml:"data_dir"`
 	// StaleAfter is the age at which a cluster's report is stale.
-	StaleAfter ferryman.Duration `yaml:"stale_after"`
-	Viewer     Viewer            `yaml:"viewer"`
+	StaleAfter model.Duration `yaml:"stale_after"`
+	Viewer     Viewer         `yaml:"viewer"`
 	// Artefacts is a directory that is served below /artefacts/.
 	Artefacts   string      `yaml:"artefacts"`
 	TLS         ServerTLS   `yaml:"tls"`
@@ -73,7 +73,7 @@ type Provisioner struct {
 func DefaultAPIServer() APIServer {
 	return APIServer{
 		Listen:      "127.0.0.1:7480",
-		StaleAfter:  ferryman.Duration(100 * time.Second),
+		StaleAfter:  model.Duration(100 * time.Second),
 		Provisioner: Provisioner{Kind: ProvisionNone},
 		Log:         Log{Level: "info", Format: "text"},
 	}
@@ -88,7 +88,7 @@ func (c *APIServer) derive() {
 }
 
 // minStaleAfter exceeds the 32 seconds between two reports of an idle cluster.
-const minStaleAfter = ferryman.Duration(35 * time.Second)
+const minStaleAfter = model.Duration(35 * time.Second)
 
 var headerName = regexp.MustCompile(`^[A-Za-z0-9-]*$`)
 

@@ -14,8 +14,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/hooks"
+	"ferryman/model"
 )
 
 // The systemd units that the package installs (packaging/systemd).
@@ -44,7 +44,7 @@ type Config struct {
 	// LeaveOnTerminate makes SIGTERM remove the node from the cluster permanently.
 	LeaveOnTerminate bool `yaml:"leave_on_terminate"`
 	// Maintenance is how long a stopped node may be away before it counts as dead.
-	Maintenance ferryman.Duration `yaml:"maintenance"`
+	Maintenance model.Duration `yaml:"maintenance"`
 	// Database configures a node's only service, and Services configures several. Only one of them
 	// is set. All returns the services in either case.
 	Database Database   `yaml:"database,omitempty"`
@@ -89,7 +89,7 @@ type Source struct {
 	// Signatures is the number of trusted keys that must have signed.
 	Signatures int `yaml:"signatures"`
 	// PollInterval applies to an api-server that does not support long polling.
-	PollInterval ferryman.Duration `yaml:"poll_interval"`
+	PollInterval model.Duration `yaml:"poll_interval"`
 }
 
 // Backups holds what the backups block of the desired state needs from this host.
@@ -102,15 +102,15 @@ type Backups struct {
 
 // Cluster holds the limits that this node applies while it is the leader.
 type Cluster struct {
-	MaxVoters        int               `yaml:"max_voters"`
-	DeadAfter        ferryman.Duration `yaml:"dead_after"`
-	ProvisionTimeout ferryman.Duration `yaml:"provision_timeout"`
-	ReassignAfter    ferryman.Duration `yaml:"reassign_after"`
+	MaxVoters        int            `yaml:"max_voters"`
+	DeadAfter        model.Duration `yaml:"dead_after"`
+	ProvisionTimeout model.Duration `yaml:"provision_timeout"`
+	ReassignAfter    model.Duration `yaml:"reassign_after"`
 }
 
 // Limits returns the settings that the planner uses.
-func (c Cluster) Limits() ferryman.Limits {
-	return ferryman.Limits{
+func (c Cluster) Limits() model.Limits {
+	return model.Limits{
 		MaxVoters: c.MaxVoters, DeadAfter: c.DeadAfter, ProvisionTimeout: c.ProvisionTimeout, ReassignAfter: c.ReassignAfter,
 	}
 }
@@ -218,14 +218,14 @@ func Default() Config {
 		Node:          Node{Listen: ":7440"},
 		DataDir:       "/var/lib/ferryman",
 		ControlSocket: "/run/ferryman/agent.sock",
-		Source:        Source{Signatures: 1, PollInterval: ferryman.Duration(30 * time.Second)},
+		Source:        Source{Signatures: 1, PollInterval: model.Duration(30 * time.Second)},
 		Cluster: Cluster{
-			MaxVoters:        ferryman.DefaultMaxVoters,
-			DeadAfter:        ferryman.DefaultDeadAfter,
-			ProvisionTimeout: ferryman.DefaultProvisionTimeout,
-			ReassignAfter:    ferryman.DefaultReassignAfter,
+			MaxVoters:        model.DefaultMaxVoters,
+			DeadAfter:        model.DefaultDeadAfter,
+			ProvisionTimeout: model.DefaultProvisionTimeout,
+			ReassignAfter:    model.DefaultReassignAfter,
 		},
-		Maintenance: ferryman.Duration(15 * time.Minute),
+		Maintenance: model.Duration(15 * time.Minute),
 		Database:    Database{Slot: "db", Supervisor: SupervisorProcess, SyncReplicas: 1},
 		Backups:     Backups{SecretsDir: "/etc/ferryman/backup"},
 		Log:         Log{Level: "info", Format: "text"},
@@ -248,7 +248,7 @@ func (c *Config) derive() {
 		c.Services[i].derive(c.DataDir)
 	}
 	for i := range c.Hooks {
-		c.Hooks[i].Timeout = cmp.Or(c.Hooks[i].Timeout, ferryman.Duration(hooks.DefaultTimeout))
+		c.Hooks[i].Timeout = cmp.Or(c.Hooks[i].Timeout, model.Duration(hooks.DefaultTimeout))
 	}
 }
 

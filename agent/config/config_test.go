@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
+	"ferryman/model"
 )
 
 // valid is the least that an agent needs to be told.
@@ -137,7 +137,7 @@ func TestLoadRefuses(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			_, err := config.Load(write(t, t.TempDir(), "agent.yaml", test.text), test.env)
-			if !errors.Is(err, ferryman.ErrInvalid) {
+			if !errors.Is(err, model.ErrInvalid) {
 				t.Fatalf("got error %v, want ErrInvalid", err)
 			}
 			for _, want := range test.want {

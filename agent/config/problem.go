@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"strings"
 
-	"ferryman"
 	"ferryman/internal/spelling"
+	"ferryman/model"
 )
 
 // place is where something was set: a line of a file, or a variable.
@@ -46,8 +46,8 @@ func (p Problems) Error() string {
 	return strings.Join(lines, "\n")
 }
 
-// Is reports whether target is ferryman.ErrInvalid.
-func (p Problems) Is(target error) bool { return target == ferryman.ErrInvalid }
+// Is reports whether target is model.ErrInvalid.
+func (p Problems) Is(target error) bool { return target == model.ErrInvalid }
 
 // err returns p as an error, or nil if p is empty.
 func (p Problems) err() error {

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 // All returns this node's services, from either database or services. A witness has none.
@@ -36,13 +36,13 @@ func (c Config) Service(slot string) (Database, error) {
 	switch {
 	case len(all) == 0:
 		return Database{}, fmt.Errorf("%w: this node runs no database, because database.engine is not set",
-			ferryman.ErrInvalid)
+			model.ErrInvalid)
 	case slot == "":
 		return Database{}, fmt.Errorf("%w: this node runs several services; select one of %s with --slot",
-			ferryman.ErrInvalid, strings.Join(slots, ", "))
+			model.ErrInvalid, strings.Join(slots, ", "))
 	}
 	return Database{}, fmt.Errorf("%w: this node has no service %q; its services are %s",
-		ferryman.ErrInvalid, slot, strings.Join(slots, ", "))
+		model.ErrInvalid, slot, strings.Join(slots, ", "))
 }
 
 // Narrow returns the configuration with d as the only service.

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/config"
+	"ferryman/model"
 )
 
 // shared is a node with three kinds of process of one database.
@@ -47,7 +47,7 @@ func TestANodeRunsSeveralServices(t *testing.T) {
 		t.Errorf("sql: got %+v, %v", d, err)
 	}
 	for _, slot := range []string{"", "db"} {
-		if _, err := c.Service(slot); !errors.Is(err, ferryman.ErrInvalid) || !strings.Contains(err.Error(), "management, data, sql") {
+		if _, err := c.Service(slot); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "management, data, sql") {
 			t.Errorf("slot %q: got %v, want the slots named", slot, err)
 		}
 	}
@@ -118,7 +118,7 @@ func TestServicesGetInEachOthersWay(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			_, err := config.Load(write(t, t.TempDir(), "agent.yaml", test.text), test.env)
-			if !errors.Is(err, ferryman.ErrInvalid) {
+			if !errors.Is(err, model.ErrInvalid) {
 				t.Fatalf("got error %v, want ErrInvalid", err)
 			}
 			for _, want := range test.want {

@@ -12,8 +12,8 @@ import (
 	"time"
 	"unicode"
 
-	"ferryman"
 	"ferryman/internal/engine"
+	"ferryman/model"
 )
 
 // checker collects problems, each with the file and line of its key.
@@ -62,7 +62,7 @@ func (c *checker) oneOf(key, v string, known ...string) {
 	}
 }
 
-func (c *checker) positive(key string, d ferryman.Duration) {
+func (c *checker) positive(key string, d model.Duration) {
 	if d <= 0 {
 		c.errorf(key, "%s: must be greater than 0", d)
 	}
@@ -193,7 +193,7 @@ func (c *checker) source(s Source) {
 	case s.Signatures > 1 && len(s.TrustedKeys) == 0:
 		c.errorf("source.signatures", "this key is set without source.trusted_keys, so no signature would be verified")
 	}
-	if s.PollInterval < ferryman.Duration(100*time.Millisecond) {
+	if s.PollInterval < model.Duration(100*time.Millisecond) {
 		c.errorf("source.poll_interval", "%s: must be 100ms or more", s.PollInterval)
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"io"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 const (
@@ -78,7 +78,7 @@ func (c *gracefulFencer) keepConnected(ctx context.Context, s state) {
 	c.heard.CompareAndSwap(0, int64(Boottime()))
 	err := c.ensureConnected(ctx)
 	if err == nil && c.bound != nil {
-		var in ferryman.Instance
+		var in model.Instance
 		if in, err = c.bound.Status(ctx); err == nil && in.Version == "" {
 			err = errors.New(in.Reason)
 		}
@@ -183,7 +183,7 @@ func (c *gracefulFencer) closeToWrites(ctx context.Context, epoch uint64) (unmar
 	if c.bound != nil {
 		db = c.bound
 	}
-	_, unmarked = db.Do(ctx, ferryman.OpFence, ferryman.Args{Epoch: epoch})
+	_, unmarked = db.Do(ctx, model.OpFence, model.Args{Epoch: epoch})
 	if ctx.Err() == nil {
 		err = dbhooks.ClosedToWrites(db.Status(ctx))
 	}
@@ -200,16 +200,16 @@ func (c *gracefulFencer) closeToWrites(ctx context.Context, epoch uint64) (unmar
 // killed: a shutdown that is under way has until the deadline.
 func (c *gracefulFencer) stop(ctx context.Context, epoch uint64) error {
 	in, err := c.engine.Status(ctx)
-	if in.Fenced && in.Epoch >= epoch && in.Role == ferryman.RoleReplica && dbhooks.ClosedToWrites(in, err) == nil {
+	if in.Fenced && in.Epoch >= epoch && in.Role == model.RoleReplica && dbhooks.ClosedToWrites(in, err) == nil {
 		return nil // restarted as a fenced replica; a stopping primary could still commit
 	}
-	args := ferryman.Args{Epoch: epoch}
+	args := model.Args{Epoch: epoch}
 	err = dbhooks.ErrGone
 	if c.bound != nil {
-		_, err = c.bound.Do(ctx, ferryman.OpFence, args)
+		_, err = c.bound.Do(ctx, model.OpFence, args)
 	}
 	if err != nil && ctx.Err() == nil {
-		_, err = c.engine.Do(ctx, ferryman.OpFence, args)
+		_, err = c.engine.Do(ctx, model.OpFence, args)
 	}
 	switch {
 	case ctx.Err() != nil:
@@ -249,8 +249,8 @@ func (c *gracefulFencer) ensureConnected(ctx context.Context) error {
 		}
 		c.engine = e
 	}
-	if !c.engine.Traits().Can(ferryman.OpFence) {
-		return fmt.Errorf("the database engine has no fence operation: %w", ferryman.ErrUnsupported)
+	if !c.engine.Traits().Can(model.OpFence) {
+		return fmt.Errorf("the database engine has no fence operation: %w", model.ErrUnsupported)
 	}
 	b, ok := c.engine.(dbhooks.Binder)
 	if c.bound != nil || !ok {

@@ -13,11 +13,11 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/guard"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/demodb"
 	"ferryman/demo/port"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -40,8 +40,8 @@ func newPrimaryThat(t *testing.T, fence string) *primary {
 	p := &primary{r, demodb.New(r.spec.Database), demodb.Dial(r.spec.Database.Address)}
 	t.Cleanup(func() { p.engine.Close(); p.client.Close() })
 	p.comesUp()
-	p.do(ferryman.OpInitialise, 0)
-	p.do(ferryman.OpPromote, 1)
+	p.do(model.OpInitialise, 0)
+	p.do(model.OpPromote, 1)
 	must(t, p.client.Put(r.ctx, "before", "1"))
 	return p
 }
@@ -57,9 +57,9 @@ func (p *primary) comesUp() {
 	p.until("the database answers", func() bool { in, err := p.engine.Status(p.ctx); return err == nil && in.Running })
 }
 
-func (p *primary) do(op ferryman.Op, epoch uint64) {
+func (p *primary) do(op model.Op, epoch uint64) {
 	p.Helper()
-	_, err := p.engine.Do(p.ctx, op, ferryman.Args{Epoch: epoch})
+	_, err := p.engine.Do(p.ctx, op, model.Args{Epoch: epoch})
 	must(p.T, err)
 }
 
@@ -127,7 +127,7 @@ func TestFencesInPlace(t *testing.T) {
 	must(t, err)
 	p.arm(1, far())
 	must(t, p.Give(p.ctx, 1))
-	p.do(ferryman.OpUnfence, 1)
+	p.do(model.OpUnfence, 1)
 	must(t, p.Given(p.ctx))
 	must(t, p.client.Put(p.ctx, "after", "1"))
 }
@@ -224,5 +224,5 @@ func TestStartedSince(t *testing.T) {
 	_, err := p.Disarm(context.Background(), 1)
 	must(t, err)
 	p.arm(1, far())
-	p.do(ferryman.OpPromote, 1)
+	p.do(model.OpPromote, 1)
 }

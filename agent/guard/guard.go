@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -27,7 +27,7 @@ type Config struct {
 	Engine func(context.Context) (dbhooks.Engine, error)
 	// Cluster asks the agent for the cluster report, if the Spec names an agent. The result is
 	// informational only, because the agent may be down.
-	Cluster func(context.Context) (ferryman.Report, error)
+	Cluster func(context.Context) (model.Report, error)
 	// Failsafe, if set, runs in the active guard until ctx is done. While the agent is stopped, it
 	// confirms to the primary that this node will not be promoted.
 	Failsafe func(ctx context.Context)

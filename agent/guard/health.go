@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 const (
@@ -36,7 +36,7 @@ type health struct {
 	// processRuns reports whether the database's unit has a process.
 	processRuns func() bool
 
-	seen   *cachedQuery[ferryman.Instance]
+	seen   *cachedQuery[model.Instance]
 	looker dbhooks.Engine // guarded by seen.turn
 }
 
@@ -49,7 +49,7 @@ type lease struct {
 func (s state) lease(now time.Duration) lease { return lease{s.Armed && !s.due(now), s.Enforced} }
 
 func newHealth(ctx context.Context, engine func(context.Context) (dbhooks.Engine, error), l func() lease) *health {
-	return &health{ctx: ctx, engine: engine, lease: l, seen: newGlance[ferryman.Instance](),
+	return &health{ctx: ctx, engine: engine, lease: l, seen: newGlance[model.Instance](),
 		topology:    func() sentinel.Topology { return sentinel.Topology{} },
 		processRuns: func() bool { return false }}
 }
@@ -66,16 +66,16 @@ func serveHTTP(ctx context.Context, ln net.Listener, handler http.Handler, log *
 
 // answer is the body of every reply.
 type answer struct {
-	Role     ferryman.Role  `json:"role,omitempty"`
-	Writable bool           `json:"writable"`
-	Epoch    uint64         `json:"epoch"`
-	Lease    string         `json:"lease"` // held or none
-	Lag      ferryman.Bytes `json:"lag"`
-	Reason   string         `json:"reason,omitempty"` // why the check failed
+	Role     model.Role  `json:"role,omitempty"`
+	Writable bool        `json:"writable"`
+	Epoch    uint64      `json:"epoch"`
+	Lease    string      `json:"lease"` // held or none
+	Lag      model.Bytes `json:"lag"`
+	Reason   string      `json:"reason,omitempty"` // why the check failed
 }
 
 // question is a health check. It returns why the instance fails the check, or "".
-type question func(in ferryman.Instance, l lease, args url.Values) (reason string, err error)
+type question func(in model.Instance, l lease, args url.Values) (reason string, err error)
 
 func (h *health) handler() http.Handler {
 	mux := http.NewServeMux()
@@ -133,7 +133,7 @@ func writeJSON(w http.ResponseWriter, r *http.Request, code int, body any) {
 
 // isPrimary checks the database and, if required, the lease, because the database may still be
 // writable after the lease has expired.
-func isPrimary(in ferryman.Instance, l lease, _ url.Values) (string, error) {
+func isPrimary(in model.Instance, l lease, _ url.Values) (string, error) {
 	switch {
 	case !in.Running:
 		return "the database is not running", nil
@@ -149,8 +149,8 @@ func isPrimary(in ferryman.Instance, l lease, _ url.Values) (string, error) {
 // are powers of 1024.
 var powers = strings.NewReplacer("kB", "KiB", "MB", "MiB", "GB", "GiB")
 
-func isReplica(in ferryman.Instance, _ lease, args url.Values) (string, error) {
-	most := ferryman.Bytes(-1)
+func isReplica(in model.Instance, _ lease, args url.Values) (string, error) {
+	most := model.Bytes(-1)
 	if args.Has("lag") {
 		if err := most.UnmarshalText([]byte(powers.Replace(args.Get("lag")))); err != nil {
 			return "", fmt.Errorf("lag: %w", err)
@@ -159,7 +159,7 @@ func isReplica(in ferryman.Instance, _ lease, args url.Values) (string, error) {
 	switch {
 	case !in.Running:
 		return "the database is not running", nil
-	case in.Role != ferryman.RoleReplica:
+	case in.Role != model.RoleReplica:
 		return "the database is not a replica" + reasonSuffix(in), nil
 	case !in.Healthy && in.Refuses == "" || !in.Streaming: // a full disk does not prevent reads
 		return "the replica is not streaming from the primary" + reasonSuffix(in), nil
@@ -171,11 +171,11 @@ func isReplica(in ferryman.Instance, _ lease, args url.Values) (string, error) {
 
 // isReadable also accepts a gracefully fenced primary, which has every write that it acknowledged
 // and may be the only readable node left.
-func isReadable(in ferryman.Instance, l lease, args url.Values) (string, error) {
+func isReadable(in model.Instance, l lease, args url.Values) (string, error) {
 	switch {
-	case in.Role == ferryman.RoleReplica:
+	case in.Role == model.RoleReplica:
 		return isReplica(in, l, args)
-	case in.Role != ferryman.RolePrimary || in.Writable || !in.Running:
+	case in.Role != model.RolePrimary || in.Writable || !in.Running:
 		return isPrimary(in, l, args)
 	case args.Has("lag"):
 		return "replication lag is unknown, because this database is a former primary that has been fenced", nil
@@ -183,7 +183,7 @@ func isReadable(in ferryman.Instance, l lease, args url.Values) (string, error) 
 	return "", nil
 }
 
-func isHealthy(in ferryman.Instance, _ lease, _ url.Values) (string, error) {
+func isHealthy(in model.Instance, _ lease, _ url.Values) (string, error) {
 	switch {
 	case !in.Running:
 		return "the database is not running", nil
@@ -193,7 +193,7 @@ func isHealthy(in ferryman.Instance, _ lease, _ url.Values) (string, error) {
 	return "", nil
 }
 
-func reasonSuffix(in ferryman.Instance) string {
+func reasonSuffix(in model.Instance) string {
 	if in.Reason == "" {
 		return ""
 	}
@@ -201,17 +201,17 @@ func reasonSuffix(in ferryman.Instance) string {
 }
 
 // cachedStatus returns the database status, cached for up to fresh.
-func (h *health) cachedStatus(ctx context.Context) (ferryman.Instance, error) {
+func (h *health) cachedStatus(ctx context.Context) (model.Instance, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
-	in, err := h.seen.get(ctx, fresh, func() (ferryman.Instance, error) {
+	in, err := h.seen.get(ctx, fresh, func() (model.Instance, error) {
 		// Do not use the request's context: other requests share the result.
 		ctx, cancel := context.WithTimeout(h.ctx, lookTime)
 		defer cancel()
 		in, err := h.queryStatus(ctx)
 		if err != nil && ctx.Err() == nil && !dbhooks.IsTimeout(err) && h.isRecordedPrimary() && h.processRuns() {
 			// The engine failed, not the server. Failing the check would take it out of service.
-			return ferryman.Instance{Running: true, Initialised: true, Role: ferryman.RolePrimary,
+			return model.Instance{Running: true, Initialised: true, Role: model.RolePrimary,
 				Writable: true, Healthy: true, Epoch: h.topology().Epoch, Unobservable: err.Error()}, nil
 		}
 		return in, err
@@ -220,7 +220,7 @@ func (h *health) cachedStatus(ctx context.Context) (ferryman.Instance, error) {
 		err = fmt.Errorf("the database did not respond: %w", ctx.Err())
 	}
 	if in.Reserve != nil { // it admits no clients, so it must fail every check
-		return ferryman.Instance{Running: in.Running, Initialised: true, Epoch: in.Epoch, Reserve: in.Reserve,
+		return model.Instance{Running: in.Running, Initialised: true, Epoch: in.Epoch, Reserve: in.Reserve,
 			Reason: "it is the reserve of a major upgrade"}, err
 	}
 	return withPrimaryLag(in, h.topology().Position), err
@@ -249,13 +249,13 @@ func (h *health) open(ctx context.Context) error {
 	return nil
 }
 
-func (h *health) queryStatus(ctx context.Context) (ferryman.Instance, error) {
+func (h *health) queryStatus(ctx context.Context) (model.Instance, error) {
 	if err := h.open(ctx); err != nil {
-		return ferryman.Instance{}, err
+		return model.Instance{}, err
 	}
 	in, err := h.looker.Status(ctx)
 	if err != nil {
-		return ferryman.Instance{}, fmt.Errorf("cannot get the database status: %w", err)
+		return model.Instance{}, fmt.Errorf("cannot get the database status: %w", err)
 	}
 	switch {
 	case in.Detail != nil: // details are available only with the correct password

@@ -13,35 +13,35 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // looked is an engine that only looks.
 type looked struct {
 	dbhooks.Engine
-	status func(context.Context) (ferryman.Instance, error)
+	status func(context.Context) (model.Instance, error)
 }
 
-func (l looked) Status(ctx context.Context) (ferryman.Instance, error) { return l.status(ctx) }
+func (l looked) Status(ctx context.Context) (model.Instance, error) { return l.status(ctx) }
 
-func healthOf(ctx context.Context, l lease, status func(context.Context) (ferryman.Instance, error)) *health {
+func healthOf(ctx context.Context, l lease, status func(context.Context) (model.Instance, error)) *health {
 	return newHealth(ctx, func(context.Context) (dbhooks.Engine, error) { return looked{status: status}, nil }, func() lease { return l })
 }
 
 func TestHealth(t *testing.T) {
 	t.Parallel()
-	primary := ferryman.Instance{Running: true, Role: ferryman.RolePrimary, Writable: true, Healthy: true, Epoch: 3}
-	closed := ferryman.Instance{Running: true, Role: ferryman.RolePrimary, Reason: "fenced: accepts no writes"}
-	replica := ferryman.Instance{Running: true, Role: ferryman.RoleReplica, Streaming: true, Healthy: true, Lag: 1 << 20, Epoch: 3}
-	broken := ferryman.Instance{Running: true, Role: ferryman.RoleReplica, Reason: "no route"}
-	full := ferryman.Instance{Running: true, Role: ferryman.RoleReplica, Streaming: true, Refuses: "its disk is full"}
-	hung := ferryman.Instance{Running: true, Reason: "does not answer"}
+	primary := model.Instance{Running: true, Role: model.RolePrimary, Writable: true, Healthy: true, Epoch: 3}
+	closed := model.Instance{Running: true, Role: model.RolePrimary, Reason: "fenced: accepts no writes"}
+	replica := model.Instance{Running: true, Role: model.RoleReplica, Streaming: true, Healthy: true, Lag: 1 << 20, Epoch: 3}
+	broken := model.Instance{Running: true, Role: model.RoleReplica, Reason: "no route"}
+	full := model.Instance{Running: true, Role: model.RoleReplica, Streaming: true, Refuses: "its disk is full"}
+	hung := model.Instance{Running: true, Reason: "does not answer"}
 	manual, held, lost := lease{}, lease{held: true, enforced: true}, lease{enforced: true}
 	tests := []struct {
 		name, method, path string
-		in                 ferryman.Instance
+		in                 model.Instance
 		lease              lease
 		want               int
 		reason             string // part of it
@@ -52,7 +52,7 @@ func TestHealth(t *testing.T) {
 		{"primary where failover is manual", "GET", "/primary", primary, manual, 200, ""},
 		{"fenced primary", "GET", "/primary", closed, held, 503, "fenced: accepts no writes"},
 		{"replica as primary", "GET", "/primary", replica, held, 503, "does not accept writes"},
-		{"nothing as primary", "GET", "/primary", ferryman.Instance{}, held, 503, "not running"},
+		{"nothing as primary", "GET", "/primary", model.Instance{}, held, 503, "not running"},
 		{"hung as primary", "GET", "/primary", hung, held, 503, "does not answer"},
 
 		{"replica", "GET", "/replica", replica, manual, 200, ""},
@@ -84,7 +84,7 @@ func TestHealth(t *testing.T) {
 		{"unknown too", "GET", "/primary/x", primary, held, 404, ""},
 	}
 	for _, tt := range tests {
-		h := healthOf(t.Context(), tt.lease, func(context.Context) (ferryman.Instance, error) { return tt.in, nil })
+		h := healthOf(t.Context(), tt.lease, func(context.Context) (model.Instance, error) { return tt.in, nil })
 		w := httptest.NewRecorder()
 		h.handler().ServeHTTP(w, httptest.NewRequest(tt.method, tt.path, nil))
 		if w.Code != tt.want {
@@ -116,10 +116,10 @@ func TestHealthLooksOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var looks atomic.Int32
-		h := healthOf(t.Context(), lease{}, func(context.Context) (ferryman.Instance, error) {
+		h := healthOf(t.Context(), lease{}, func(context.Context) (model.Instance, error) {
 			looks.Add(1)
 			time.Sleep(100 * time.Millisecond)
-			return ferryman.Instance{Running: true, Healthy: true}, nil
+			return model.Instance{Running: true, Healthy: true}, nil
 		})
 		all := func() {
 			var asks sync.WaitGroup
@@ -150,9 +150,9 @@ func TestHealthLooksOnce(t *testing.T) {
 func TestHealthOfAHungDatabase(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		h := healthOf(t.Context(), lease{}, func(ctx context.Context) (ferryman.Instance, error) {
+		h := healthOf(t.Context(), lease{}, func(ctx context.Context) (model.Instance, error) {
 			<-ctx.Done()
-			return ferryman.Instance{Running: true, Reason: "does not answer"}, nil
+			return model.Instance{Running: true, Reason: "does not answer"}, nil
 		})
 		var asks sync.WaitGroup
 		for i := range 20 {
@@ -179,7 +179,7 @@ func TestHealthWithoutAnEngine(t *testing.T) {
 		t.Errorf("look: got %v, want %v", err, failed)
 	}
 	h.engine = func(context.Context) (dbhooks.Engine, error) {
-		return looked{status: func(context.Context) (ferryman.Instance, error) { return ferryman.Instance{Running: true}, nil }}, nil
+		return looked{status: func(context.Context) (model.Instance, error) { return model.Instance{Running: true}, nil }}, nil
 	}
 	h.seen.at = time.Time{}
 	if in, err := h.cachedStatus(t.Context()); !in.Running || err != nil {
@@ -210,8 +210,8 @@ func TestHealthWhenTheEngineFails(t *testing.T) {
 		{name: "manual failover, replica", err: corrupt, told: sentinel.Topology{Self: self, Until: until}, want: 503},
 		{name: "manual failover, stale", err: corrupt, told: sentinel.Topology{Self: self, Primary: self}, want: 503},
 	} {
-		h := healthOf(t.Context(), tt.lease, func(context.Context) (ferryman.Instance, error) {
-			return ferryman.Instance{}, tt.err
+		h := healthOf(t.Context(), tt.lease, func(context.Context) (model.Instance, error) {
+			return model.Instance{}, tt.err
 		})
 		h.topology = func() sentinel.Topology { return tt.told }
 		h.processRuns = func() bool { return !tt.stopped }

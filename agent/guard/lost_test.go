@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/hooks"
+	"ferryman/model"
 )
 
 // tells has the guard tell a program, which notes what it hears and then does what body says.
@@ -20,7 +20,7 @@ func (r *rig) tells(body string) (heard func() string) {
 	err := os.WriteFile(program, []byte("#!/bin/sh\necho \"$*\" >>"+file+"\n"+body+"\n"), 0o700)
 	syscall.ForkLock.RUnlock()
 	must(r.T, err)
-	r.spec.Hooks = append(r.spec.Hooks, hooks.Hook{On: []string{"on_role_change"}, Run: program + " eth0", Timeout: ferryman.Duration(time.Hour)},
+	r.spec.Hooks = append(r.spec.Hooks, hooks.Hook{On: []string{"on_role_change"}, Run: program + " eth0", Timeout: model.Duration(time.Hour)},
 		hooks.Hook{On: []string{"on_stop"}, Run: program + " never"})
 	r.spec.Tells = hooks.Message{Cluster: "orders", Node: "n1", Service: "db"}
 	return func() string {

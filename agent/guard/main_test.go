@@ -13,11 +13,11 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/guard"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/demodb"
 	"ferryman/internal/testflag"
+	"ferryman/model"
 )
 
 // TestMain plays the ferryman binary where it is called as a guard or as a database, and an agent
@@ -89,9 +89,9 @@ type fileEngine struct {
 	dir string
 }
 
-func (e fileEngine) Traits() ferryman.Traits { return ferryman.Traits{Primaries: 1} }
+func (e fileEngine) Traits() model.Traits { return model.Traits{Primaries: 1} }
 
-func (e fileEngine) Status(context.Context) (in ferryman.Instance, err error) {
+func (e fileEngine) Status(context.Context) (in model.Instance, err error) {
 	raw, err := os.ReadFile(filepath.Join(e.dir, "instance.json"))
 	if err == nil {
 		err = json.Unmarshal(raw, &in)

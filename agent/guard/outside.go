@@ -14,10 +14,10 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 // clientEndpoints serves external clients: load balancers over HTTP, and Sentinel clients. It runs
@@ -108,7 +108,7 @@ func (o *clientEndpoints) handler() http.Handler {
 	}
 	_, port, _ := net.SplitHostPort(o.Spec.Listen)
 	p := &patroni{health: o.health, node: o.Spec.Node, version: o.Version, port: port,
-		cluster: o.Cluster, asked: newGlance[ferryman.Report](), heard: o.heard.Load}
+		cluster: o.Cluster, asked: newGlance[model.Report](), heard: o.heard.Load}
 	p.told = func() (sentinel.Topology, bool) {
 		t := o.topology()
 		return t, Boottime() < t.Until

@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/sentinel"
+	"ferryman/model"
 )
 
 const (
@@ -37,8 +37,8 @@ type patroni struct {
 	told  func() (sentinel.Topology, bool)
 	heard func() int64
 	// cluster requests the current report from the agent, which may be down.
-	cluster func(context.Context) (ferryman.Report, error)
-	asked   *cachedQuery[ferryman.Report]
+	cluster func(context.Context) (model.Report, error)
+	asked   *cachedQuery[model.Report]
 	near    atomic.Pointer[lastLag]
 }
 
@@ -71,7 +71,7 @@ func (p *patroni) handler() http.Handler {
 		"/asynchronous /async":                      p.syncRoleCheck(""),
 		"/health":                                   isUp,
 		"/readiness":                                p.or(p.isReady),
-		"/patroni": func(ferryman.Instance, lease, url.Values) (string, error) {
+		"/patroni": func(model.Instance, lease, url.Values) (string, error) {
 			return "", nil
 		},
 	} {
@@ -111,7 +111,7 @@ func (p *patroni) reply(w http.ResponseWriter, r *http.Request, q question) {
 }
 
 // statusWithLag is like health.cachedStatus but also records the lag of a streaming replica.
-func (p *patroni) statusWithLag(ctx context.Context) (ferryman.Instance, error) {
+func (p *patroni) statusWithLag(ctx context.Context) (model.Instance, error) {
 	in, err := p.health.cachedStatus(ctx)
 	if in.Streaming {
 		p.near.Store(&lastLag{in.Lag, time.Now()})
@@ -121,12 +121,12 @@ func (p *patroni) statusWithLag(ctx context.Context) (ferryman.Instance, error) 
 
 // lastLag is a replica's lag when it was last seen streaming.
 type lastLag struct {
-	lag ferryman.Bytes
+	lag model.Bytes
 	at  time.Time
 }
 
 // lag returns a replica's lag and whether it is known.
-func (p *patroni) lag(in ferryman.Instance) (ferryman.Bytes, bool) {
+func (p *patroni) lag(in model.Instance) (model.Bytes, bool) {
 	if in.Streaming {
 		return in.Lag, true
 	}
@@ -137,21 +137,21 @@ func (p *patroni) lag(in ferryman.Instance) (ferryman.Bytes, bool) {
 	return max(n.lag, in.Lag), true
 }
 
-func isUp(in ferryman.Instance, _ lease, _ url.Values) (string, error) {
+func isUp(in model.Instance, _ lease, _ url.Values) (string, error) {
 	if stateOf(in) != running {
 		return "the database is down or not responding" + reasonSuffix(in), nil
 	}
 	return "", nil
 }
 
-func isStandbyLeader(ferryman.Instance, lease, url.Values) (string, error) {
+func isStandbyLeader(model.Instance, lease, url.Values) (string, error) {
 	return "Ferryman's standby clusters have no standby leader: every node replicates from the source cluster", nil
 }
 
 // or returns a check that accepts the primary as well as any replica that passes q.
 func (p *patroni) or(q question) question {
-	return func(in ferryman.Instance, l lease, args url.Values) (string, error) {
-		if in.Role != ferryman.RolePrimary {
+	return func(in model.Instance, l lease, args url.Values) (string, error) {
+		if in.Role != model.RolePrimary {
 			return q(in, l, args)
 		}
 		reason, err := isPrimary(in, l, args)
@@ -161,7 +161,7 @@ func (p *patroni) or(q question) question {
 
 // isReplica relies on the role that PostgreSQL reports. A replica that lost its primary still
 // passes, unless the request limits the lag or the replication state.
-func (p *patroni) isReplica(in ferryman.Instance, l lease, args url.Values) (string, error) {
+func (p *patroni) isReplica(in model.Instance, l lease, args url.Values) (string, error) {
 	most, err := size(args, "lag", -1)
 	if err != nil {
 		return "", err
@@ -171,7 +171,7 @@ func (p *patroni) isReplica(in ferryman.Instance, l lease, args url.Values) (str
 	}
 	lag, known := p.lag(in)
 	switch state := args.Get("replication_state"); {
-	case in.Role != ferryman.RoleReplica:
+	case in.Role != model.RoleReplica:
 		return "the database is not a replica", nil
 	case state != "" && state != replicationOf(in):
 		return fmt.Sprintf("the replica is not in the requested replication state %q%s", state, reasonSuffix(in)), nil
@@ -187,7 +187,7 @@ func (p *patroni) isReplica(in ferryman.Instance, l lease, args url.Values) (str
 // syncRoleCheck returns a check for replicas with the given synchronous role; "" means
 // asynchronous.
 func (p *patroni) syncRoleCheck(as string) question {
-	return func(in ferryman.Instance, l lease, args url.Values) (string, error) {
+	return func(in model.Instance, l lease, args url.Values) (string, error) {
 		if reason, err := p.isReplica(in, l, args); reason != "" || err != nil {
 			return reason, err
 		}
@@ -220,7 +220,7 @@ func syncStateName(sync, replicas int) string {
 }
 
 // isReady checks that a replica is streaming and within the lag limit.
-func (p *patroni) isReady(in ferryman.Instance, l lease, args url.Values) (string, error) {
+func (p *patroni) isReady(in model.Instance, l lease, args url.Values) (string, error) {
 	most, err := size(args, "lag", maxLag)
 	if err != nil {
 		return "", err
@@ -230,7 +230,7 @@ func (p *patroni) isReady(in ferryman.Instance, l lease, args url.Values) (strin
 	}
 	lag := in.Lag
 	if d := in.Detail; d != nil && args.Get("mode") == "write" {
-		lag = max(0, lag-ferryman.Bytes(d.Received-d.Replayed))
+		lag = max(0, lag-model.Bytes(d.Received-d.Replayed))
 	}
 	switch {
 	case !in.Streaming:
@@ -242,11 +242,11 @@ func (p *patroni) isReady(in ferryman.Instance, l lease, args url.Values) (strin
 }
 
 // size parses a query parameter as a byte count. It returns unasked if the parameter is absent.
-func size(args url.Values, key string, unasked ferryman.Bytes) (ferryman.Bytes, error) {
+func size(args url.Values, key string, unasked model.Bytes) (model.Bytes, error) {
 	if !args.Has(key) {
 		return unasked, nil
 	}
-	var n ferryman.Bytes
+	var n model.Bytes
 	if err := n.UnmarshalText([]byte(powers.Replace(args.Get(key)))); err != nil {
 		return 0, fmt.Errorf("%s: %w", key, err)
 	}
@@ -255,10 +255,10 @@ func size(args url.Values, key string, unasked ferryman.Bytes) (ferryman.Bytes, 
 
 // fetchReport requests the cluster report from the agent, which may be down or restarting. Other
 // endpoints do not depend on the agent.
-func (p *patroni) fetchReport(ctx context.Context) (ferryman.Report, error) {
+func (p *patroni) fetchReport(ctx context.Context) (model.Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, agentTime)
 	defer cancel()
-	return p.asked.get(ctx, time.Second, func() (ferryman.Report, error) {
+	return p.asked.get(ctx, time.Second, func() (model.Report, error) {
 		ctx, cancel := context.WithTimeout(p.ctx, agentTime)
 		defer cancel()
 		return p.cluster(ctx)
@@ -283,7 +283,7 @@ type failure struct {
 }
 
 // timelines returns the timeline history of the local database.
-func (p *patroni) timelines(ctx context.Context) ([]ferryman.Branch, error) {
+func (p *patroni) timelines(ctx context.Context) ([]model.Branch, error) {
 	select {
 	case p.seen.turn <- struct{}{}:
 		defer func() { <-p.seen.turn }()
@@ -294,7 +294,7 @@ func (p *patroni) timelines(ctx context.Context) ([]ferryman.Branch, error) {
 		return nil, err
 	}
 	e, ok := p.looker.(interface {
-		Timelines(context.Context) ([]ferryman.Branch, error)
+		Timelines(context.Context) ([]model.Branch, error)
 	})
 	if !ok {
 		return nil, nil

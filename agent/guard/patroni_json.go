@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/sentinel"
+	"ferryman/model"
 )
 
 // likeness is the emulated Patroni version, which monitoring tools check.
@@ -29,7 +29,7 @@ const (
 // reserve is the role and the state of the reserve of a major upgrade, which Patroni does not have.
 const reserve = "reserve"
 
-func stateOf(in ferryman.Instance) string {
+func stateOf(in model.Instance) string {
 	switch {
 	case in.Reserve != nil && in.Running:
 		return reserve
@@ -45,8 +45,8 @@ func stateOf(in ferryman.Instance) string {
 	return unknown
 }
 
-func replicationOf(in ferryman.Instance) string {
-	if in.Role == ferryman.RoleReplica && in.Streaming {
+func replicationOf(in model.Instance) string {
+	if in.Role == model.RoleReplica && in.Streaming {
 		return "streaming"
 	}
 	return ""
@@ -76,7 +76,7 @@ type nodeResponse struct {
 	Writable    bool              `json:"writable"`
 	Epoch       uint64            `json:"epoch"`
 	Lease       string            `json:"lease"` // held or none
-	Lag         ferryman.Bytes    `json:"lag"`
+	Lag         model.Bytes       `json:"lag"`
 	Reason      string            `json:"reason,omitempty"` // why the check failed
 }
 
@@ -123,7 +123,7 @@ func stampOf(t time.Time) *stamp {
 	return &s
 }
 
-func (p *patroni) describeNode(in ferryman.Instance, l lease, reason string) nodeResponse {
+func (p *patroni) describeNode(in model.Instance, l lease, reason string) nodeResponse {
 	t, current := p.told()
 	a := nodeResponse{
 		State: stateOf(in), Role: cmp.Or(string(in.Role), "uninitialized"),
@@ -134,7 +134,7 @@ func (p *patroni) describeNode(in ferryman.Instance, l lease, reason string) nod
 	if in.Reserve != nil {
 		a.Role = reserve
 	} else if in.Initialised && in.Role == "" {
-		a.Role = string(ferryman.RoleReplica) // a database always starts as a replica
+		a.Role = string(model.RoleReplica) // a database always starts as a replica
 	}
 	if l.held {
 		a.Lease = "held"
@@ -150,9 +150,9 @@ func (p *patroni) describeNode(in ferryman.Instance, l lease, reason string) nod
 	a.Started, a.Release, a.Timeline, a.System = stampOf(d.Started), d.Release, d.Timeline, d.System
 	a.Restart, a.Pending = pending(d.Restart)
 	switch in.Role {
-	case ferryman.RolePrimary:
+	case model.RolePrimary:
 		a.Log = &xlog{Location: &in.Position}
-	case ferryman.RoleReplica:
+	case model.RoleReplica:
 		a.Log = &xlog{Received: &d.Received, Replayed: &d.Replayed, Committed: stampOf(d.Committed), Paused: &d.Paused}
 	}
 	for _, s := range d.Streams {
@@ -161,7 +161,7 @@ func (p *patroni) describeNode(in ferryman.Instance, l lease, reason string) nod
 	return a
 }
 
-func pending(all []ferryman.Pending) (bool, map[string]values) {
+func pending(all []model.Pending) (bool, map[string]values) {
 	if len(all) == 0 {
 		return false, nil
 	}
@@ -204,19 +204,19 @@ func (p *patroni) members(w http.ResponseWriter, r *http.Request) {
 			"agent is not responding: " + err.Error()})
 		return
 	}
-	var with []ferryman.Member
+	var with []model.Member
 	for _, m := range rep.State.Members {
 		if len(m.Services) > 0 && !m.Lost {
 			with = append(with, m)
 		}
 	}
-	slices.SortFunc(with, func(a, b ferryman.Member) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(with, func(a, b model.Member) int { return cmp.Compare(a.Name, b.Name) })
 	all := struct {
 		Members []member `json:"members"`
 		Scope   string   `json:"scope"`
 		Paused  bool     `json:"pause,omitempty"`
-	}{[]member{}, ferryman.ClusterName(rep.State.Cluster),
-		rep.State.Frozen != nil || rep.State.FailoverMode() != ferryman.FailoverAutomatic}
+	}{[]member{}, model.ClusterName(rep.State.Cluster),
+		rep.State.Frozen != nil || rep.State.FailoverMode() != model.FailoverAutomatic}
 	all.Paused = all.Paused || rep.State.Unmanaged != nil
 	t := sentinel.Topology{Sync: rep.State.Primary.SyncReplicas}
 	for _, m := range with {
@@ -231,10 +231,10 @@ func (p *patroni) members(w http.ResponseWriter, r *http.Request) {
 }
 
 // member describes m. counts is its synchronous role, which is used only if it is streaming.
-func (p *patroni) member(rep ferryman.Report, m ferryman.Member, counts string) member {
+func (p *patroni) member(rep model.Report, m model.Member, counts string) member {
 	s, v := rep.State, rep.View.Nodes[m.ID]
 	svc := m.Services[0]
-	if i := slices.IndexFunc(m.Services, func(svc ferryman.Service) bool { return svc.Slot == s.Primary.Slot }); i >= 0 {
+	if i := slices.IndexFunc(m.Services, func(svc model.Service) bool { return svc.Slot == s.Primary.Slot }); i >= 0 {
 		svc = m.Services[i]
 	}
 	status, _ := v.Status.Service(svc.Slot)
@@ -269,7 +269,7 @@ func (p *patroni) member(rep ferryman.Report, m ferryman.Member, counts string) 
 	one.ReceiveLag, one.ReceiveLSN, one.ReplayLag, one.ReplayLSN, one.Lag, one.LSN =
 		unknown, unknown, unknown, unknown, unknown, unknown
 	if in.Streaming && v.Reachable && d != nil {
-		received := max(0, in.Lag-ferryman.Bytes(d.Received-d.Replayed))
+		received := max(0, in.Lag-model.Bytes(d.Received-d.Replayed))
 		one.ReceiveLag, one.ReceiveLSN = int64(received), lsn(d.Received)
 		one.ReplayLag, one.ReplayLSN = int64(in.Lag), lsn(d.Replayed)
 		one.Lag, one.LSN = one.ReceiveLag, one.ReceiveLSN

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // metrics serves the Patroni metrics that dashboards and alerts use, under the same names. The
@@ -20,7 +20,7 @@ func (p *patroni) metrics(w http.ResponseWriter, r *http.Request) {
 	a := p.describeNode(in, p.lease(), "")
 	d := in.Detail
 	if d == nil {
-		d = &ferryman.Detail{}
+		d = &model.Detail{}
 	}
 	var log xlog
 	if a.Log != nil {
@@ -36,11 +36,11 @@ func (p *patroni) metrics(w http.ResponseWriter, r *http.Request) {
 			"(4.1.2 would be 40102).", like()},
 		{"patroni_postgres_running", "gauge", "1 if PostgreSQL is running and responding.", one(a.State == running)},
 		{"patroni_postmaster_start_time", "gauge", "Start time of PostgreSQL, in Unix time (seconds).", seconds(d.Started)},
-		{"patroni_primary", "gauge", "1 on the primary.", one(in.Role == ferryman.RolePrimary)},
+		{"patroni_primary", "gauge", "1 on the primary.", one(in.Role == model.RolePrimary)},
 		{"patroni_xlog_location", "counter", "Current WAL position (LSN) of the primary, in bytes.", value(log.Location)},
 		{"patroni_standby_leader", "gauge", "Always 0, because Ferryman's standby clusters have no " +
 			"standby leader in Patroni's sense.", 0},
-		{"patroni_replica", "gauge", "1 on a replica.", one(in.Role == ferryman.RoleReplica)},
+		{"patroni_replica", "gauge", "1 on a replica.", one(in.Role == model.RoleReplica)},
 		{"patroni_sync_standby", "gauge", "1 on a synchronous replica.", one(a.Sync)},
 		{"patroni_quorum_standby", "gauge", "1 if this node is a replica that takes part in quorum " +
 			"commit.", one(a.Quorum)},

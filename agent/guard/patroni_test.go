@@ -12,9 +12,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // codes are what the handlers of Patroni 4.1.4 answer in the same situations. Two answers differ on
@@ -59,24 +59,24 @@ const codes = `
 const position = 10 << 20
 
 var (
-	primary = ferryman.Instance{Running: true, Initialised: true, Role: ferryman.RolePrimary, Writable: true, Healthy: true, Version: "15.18", Position: position, Epoch: 3,
-		Detail: &ferryman.Detail{System: "7268616322854375442", Release: 150018, Timeline: 5, Started: time.Date(2026, 8, 28, 19, 39, 26, 352526000, time.UTC),
-			Restart: []ferryman.Pending{{Name: "max_connections", Old: "100", New: "101"}},
-			Streams: []ferryman.Stream{{Name: "n2:5432", User: "ferryman", Host: "10.0.0.2", State: "streaming", Sync: "quorum", Priority: 1}}}}
-	replica = ferryman.Instance{Running: true, Initialised: true, Role: ferryman.RoleReplica, Streaming: true, Healthy: true, Version: "15.18", Position: position, Epoch: 3,
-		Detail: &ferryman.Detail{System: "7268616322854375442", Release: 150018, Timeline: 5, Received: position, Replayed: position}}
+	primary = model.Instance{Running: true, Initialised: true, Role: model.RolePrimary, Writable: true, Healthy: true, Version: "15.18", Position: position, Epoch: 3,
+		Detail: &model.Detail{System: "7268616322854375442", Release: 150018, Timeline: 5, Started: time.Date(2026, 8, 28, 19, 39, 26, 352526000, time.UTC),
+			Restart: []model.Pending{{Name: "max_connections", Old: "100", New: "101"}},
+			Streams: []model.Stream{{Name: "n2:5432", User: "ferryman", Host: "10.0.0.2", State: "streaming", Sync: "quorum", Priority: 1}}}}
+	replica = model.Instance{Running: true, Initialised: true, Role: model.RoleReplica, Streaming: true, Healthy: true, Version: "15.18", Position: position, Epoch: 3,
+		Detail: &model.Detail{System: "7268616322854375442", Release: 150018, Timeline: 5, Received: position, Replayed: position}}
 )
 
 // answering is the guard of a PostgreSQL that is as in says, whose agent told t.
-func answering(ctx context.Context, in *ferryman.Instance, l lease, t sentinel.Topology) *patroni {
-	h := healthOf(ctx, l, func(context.Context) (ferryman.Instance, error) { return *in, nil })
+func answering(ctx context.Context, in *model.Instance, l lease, t sentinel.Topology) *patroni {
+	h := healthOf(ctx, l, func(context.Context) (model.Instance, error) { return *in, nil })
 	h.topology = func() sentinel.Topology { return t }
 	return &patroni{
 		health: h,
-		node:   "n1", version: "0.2.0", port: "8008", asked: newGlance[ferryman.Report](), heard: func() int64 { return 1724873966 },
+		node:   "n1", version: "0.2.0", port: "8008", asked: newGlance[model.Report](), heard: func() int64 { return 1724873966 },
 		told: func() (sentinel.Topology, bool) { return t, t.Name != "" },
-		cluster: func(context.Context) (ferryman.Report, error) {
-			return ferryman.Report{}, errors.New("no agent runs here")
+		cluster: func(context.Context) (model.Report, error) {
+			return model.Report{}, errors.New("no agent runs here")
 		},
 	}
 }
@@ -99,7 +99,7 @@ func TestPatroniCodes(t *testing.T) {
 		"primary": answering(t.Context(), &primary, held, told(0)), "lost": answering(t.Context(), &primary, none, told(0)),
 		"replica": answering(t.Context(), &replica, none, told(0)), "sync": answering(t.Context(), &replica, none, told(2)), "quorum": answering(t.Context(), &replica, none, told(1)),
 		"behind": answering(t.Context(), &behind, none, told(0)), "alone": answering(t.Context(), &alone, none, told(0)),
-		"starting": answering(t.Context(), &ferryman.Instance{Running: true, Version: "15.18"}, none, told(0)), "stopped": answering(t.Context(), &ferryman.Instance{}, none, told(0)),
+		"starting": answering(t.Context(), &model.Instance{Running: true, Version: "15.18"}, none, told(0)), "stopped": answering(t.Context(), &model.Instance{}, none, told(0)),
 	}
 	situations["alone"].near.Store(&lastLag{0, time.Now().Add(time.Hour)}) // it streamed a moment ago
 	lines := strings.Split(strings.TrimSpace(codes), "\n")
@@ -221,31 +221,31 @@ func TestPatroniFields(t *testing.T) {
 		"role": "replica", "replication_state": "streaming", "quorum_standby": true, "sync_standby": nil, "xlog.received_location": float64(position),
 		"xlog.replayed_location": float64(position), "xlog.paused": false, "pending_restart": nil, "xlog.location": nil,
 	})
-	p = answering(t.Context(), &ferryman.Instance{}, lease{}, told)
+	p = answering(t.Context(), &model.Instance{}, lease{}, told)
 	expect(t, fields(t, p.get("GET", "/patroni")), map[string]any{"state": "stopped", "role": "uninitialized", "xlog": nil})
 }
 
 // TestPatroniCluster: the leader's view, in Patroni's words.
 func TestPatroniCluster(t *testing.T) {
 	t.Parallel()
-	member := func(name string) ferryman.Member {
-		return ferryman.Member{ID: ferryman.NodeID(name), Name: name, Services: []ferryman.Service{{Slot: "db", Address: name + ":5432"}}}
+	member := func(name string) model.Member {
+		return model.Member{ID: model.NodeID(name), Name: name, Services: []model.Service{{Slot: "db", Address: name + ":5432"}}}
 	}
-	view := func(in ferryman.Instance, reachable bool) ferryman.NodeView {
-		return ferryman.NodeView{Reachable: reachable, Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{{Service: ferryman.Service{Slot: "db"}, Instance: in}}}}
+	view := func(in model.Instance, reachable bool) model.NodeView {
+		return model.NodeView{Reachable: reachable, Status: model.NodeStatus{Services: []model.ServiceStatus{{Service: model.Service{Slot: "db"}, Instance: in}}}}
 	}
 	behind, detail := replica, *replica.Detail
 	detail.Replayed -= 16
 	behind.Detail, behind.Lag = &detail, 48
 	lost := member("n0")
 	lost.Lost = true
-	rep := ferryman.Report{
-		State: ferryman.State{Cluster: "orders-1a2b", Primary: ferryman.Primary{Node: "n1", Slot: "db", Epoch: 3, SyncReplicas: 1},
-			Members: map[ferryman.NodeID]ferryman.Member{"n0": lost, "n1": member("n1"), "n2": member("n2"), "n3": member("n3"), "w": {ID: "w", Name: "w", Witness: true}}},
-		View: ferryman.View{Nodes: map[ferryman.NodeID]ferryman.NodeView{"n1": view(primary, true), "n2": view(behind, true), "n3": view(replica, false)}},
+	rep := model.Report{
+		State: model.State{Cluster: "orders-1a2b", Primary: model.Primary{Node: "n1", Slot: "db", Epoch: 3, SyncReplicas: 1},
+			Members: map[model.NodeID]model.Member{"n0": lost, "n1": member("n1"), "n2": member("n2"), "n3": member("n3"), "w": {ID: "w", Name: "w", Witness: true}}},
+		View: model.View{Nodes: map[model.NodeID]model.NodeView{"n1": view(primary, true), "n2": view(behind, true), "n3": view(replica, false)}},
 	}
 	p := answering(t.Context(), &primary, lease{}, sentinel.Topology{})
-	p.cluster = func(context.Context) (ferryman.Report, error) { return rep, nil }
+	p.cluster = func(context.Context) (model.Report, error) { return rep, nil }
 	got := fields(t, p.get("GET", "/cluster"))
 	if n := len(got["members"].([]any)); n != 3 {
 		t.Fatalf("got %d members, want n1, n2 and n3: %v", n, got)
@@ -266,8 +266,8 @@ func TestPatroniCluster(t *testing.T) {
 // remembers is an engine that knows where its data come from.
 type remembers struct{ dbhooks.Engine }
 
-func (remembers) Timelines(context.Context) ([]ferryman.Branch, error) {
-	return []ferryman.Branch{{Timeline: 1, End: 25623960, Reason: "no recovery target specified"},
+func (remembers) Timelines(context.Context) ([]model.Branch, error) {
+	return []model.Branch{{Timeline: 1, End: 25623960, Reason: "no recovery target specified"},
 		{Timeline: 2, End: 25624344, Reason: "no recovery target specified", At: time.Date(2026, 9, 24, 9, 22, 33, 0, time.UTC)}}, nil
 }
 

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // fenceable is an engine that calls during in the middle of each fence.
@@ -16,17 +16,17 @@ type fenceable struct {
 	during func()
 }
 
-func (fenceable) Traits() ferryman.Traits {
-	return ferryman.Traits{Primaries: 1, Ops: []ferryman.Op{ferryman.OpFence}}
+func (fenceable) Traits() model.Traits {
+	return model.Traits{Primaries: 1, Ops: []model.Op{model.OpFence}}
 }
 
-func (e fenceable) Do(context.Context, ferryman.Op, ferryman.Args) (ferryman.Result, error) {
+func (e fenceable) Do(context.Context, model.Op, model.Args) (model.Result, error) {
 	e.during()
-	return ferryman.Result{}, nil
+	return model.Result{}, nil
 }
 
-func (fenceable) Status(context.Context) (ferryman.Instance, error) {
-	return ferryman.Instance{Running: true, Version: "1", Fenced: true}, nil
+func (fenceable) Status(context.Context) (model.Instance, error) {
+	return model.Instance{Running: true, Version: "1", Fenced: true}, nil
 }
 
 // A renewal that arrives before the deadline counts, even if the in-place fence has begun: the

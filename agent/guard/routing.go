@@ -5,19 +5,19 @@ import (
 	"net/url"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/sentinel"
+	"ferryman/model"
 )
 
 // withPrimaryLag returns in with its lag measured against the primary's position. A replica on a
 // stalled stream does not know that it is behind.
-func withPrimaryLag(in ferryman.Instance, primary uint64) ferryman.Instance {
+func withPrimaryLag(in model.Instance, primary uint64) model.Instance {
 	applied := in.Position
 	if in.Detail != nil && in.Detail.Replayed > 0 {
 		applied = in.Detail.Replayed
 	}
-	if in.Role == ferryman.RoleReplica && primary > applied {
-		in.Lag = max(in.Lag, ferryman.Bytes(primary-applied))
+	if in.Role == model.RoleReplica && primary > applied {
+		in.Lag = max(in.Lag, model.Bytes(primary-applied))
 	}
 	return in
 }
@@ -35,7 +35,7 @@ func whyNoReads(self sentinel.Instance) string {
 
 // excludeUnbalanced extends q to fail on a replica that must not get reads.
 func (h *health) excludeUnbalanced(q question) question {
-	return func(in ferryman.Instance, l lease, args url.Values) (string, error) {
+	return func(in model.Instance, l lease, args url.Values) (string, error) {
 		reason, err := q(in, l, args)
 		if reason == "" && !in.Writable {
 			reason = whyNoReads(h.topology().Self)
@@ -45,7 +45,7 @@ func (h *health) excludeUnbalanced(q question) question {
 }
 
 // Tags returns a node's settings as clients see them.
-func Tags(s ferryman.NodeSettings) sentinel.Tags {
+func Tags(s model.NodeSettings) sentinel.Tags {
 	return sentinel.Tags{
 		NoFailover: !s.Promotable(), NoSync: !s.Synchronous(),
 		NoLoadBalance: s.NoLoadBalance, FailoverPriority: s.FailoverPriority,
@@ -53,7 +53,7 @@ func Tags(s ferryman.NodeSettings) sentinel.Tags {
 }
 
 // TagsOf returns the tags of a member. The reserve of a major upgrade is excluded from everything.
-func TagsOf(s ferryman.State, id ferryman.NodeID) sentinel.Tags {
+func TagsOf(s model.State, id model.NodeID) sentinel.Tags {
 	if s.Major.IsReserve(id) {
 		return sentinel.Tags{NoFailover: true, NoSync: true, NoLoadBalance: true}
 	}

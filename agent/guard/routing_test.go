@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/sentinel"
+	"ferryman/model"
 )
 
 func TestRouting(t *testing.T) {
@@ -18,7 +18,7 @@ func TestRouting(t *testing.T) {
 	excluded := sentinel.Topology{Self: sentinel.Instance{Tags: sentinel.Tags{NoLoadBalance: true}}}
 	superseded := sentinel.Topology{Self: sentinel.Instance{Superseded: true}}
 	for _, tt := range []struct {
-		in   ferryman.Instance
+		in   model.Instance
 		told sentinel.Topology
 		path string
 		want int
@@ -45,8 +45,8 @@ func TestRouting(t *testing.T) {
 
 func TestReserveFailsEveryCheck(t *testing.T) {
 	t.Parallel()
-	for _, in := range []ferryman.Instance{primary, replica} { // whatever its server says
-		in.Reserve = &ferryman.ReserveStatus{}
+	for _, in := range []model.Instance{primary, replica} { // whatever its server says
+		in.Reserve = &model.ReserveStatus{}
 		p := answering(t.Context(), &in, lease{}, sentinel.Topology{})
 		for h, paths := range map[http.Handler]string{
 			p.handler():        "/ /primary /replica /read-only /health /readiness /sync /async /quorum /read-only-sync",
@@ -64,7 +64,7 @@ func TestReserveFailsEveryCheck(t *testing.T) {
 
 func TestTags(t *testing.T) {
 	t.Parallel()
-	node := sentinel.Instance{Tags: Tags(ferryman.NodeSettings{NeverPromote: true, NeverSynchronous: true})}
+	node := sentinel.Instance{Tags: Tags(model.NodeSettings{NeverPromote: true, NeverSynchronous: true})}
 	told := sentinel.Topology{Name: "orders", Sync: 1, Self: node, Replicas: []sentinel.Instance{node, {}}}
 	p := answering(t.Context(), &replica, lease{}, told)
 	for path, want := range map[string]int{

@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/guard"
 	"ferryman/dbhooks/demodb"
 	"ferryman/internal/testflag"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -29,10 +29,10 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 		before func(p *primary)
 	}{
 		{"by the guard", func(*primary) {}},
-		{"by a step before", func(p *primary) { p.do(ferryman.OpFence, 1) }},
+		{"by a step before", func(p *primary) { p.do(model.OpFence, 1) }},
 		{"after a crash", func(p *primary) { must(p.T, p.sup.Kill(p.ctx, "db")) }},
 		{"started again since", func(p *primary) {
-			p.do(ferryman.OpFence, 1)
+			p.do(model.OpFence, 1)
 			p.until("the end of the unit", func() bool { st, err := p.sup.Status(p.ctx, "db"); return err == nil && !st.Active })
 			p.comesUp()
 		}},
@@ -70,9 +70,9 @@ func TestFenceThatStopsTheServer(t *testing.T) {
 			must(t, err)
 			p.arm(1, far())
 			must(t, p.Give(p.ctx, 1))
-			p.do(ferryman.OpUnfence, 1)
+			p.do(model.OpUnfence, 1)
 			p.comesUp()
-			p.do(ferryman.OpPromote, 1)
+			p.do(model.OpPromote, 1)
 			must(t, p.Given(p.ctx))
 			client := demodb.Dial(p.spec.Database.Address) // the other's connection ended with the server
 			defer client.Close()
@@ -135,7 +135,7 @@ func TestFenceOfACrashedServerThatTellsNothing(t *testing.T) {
 	must(t, err)
 	_, err = log.WriteAt([]byte{0xff}, 9) // before other entries, so that it cannot be an unfinished end
 	must(t, errors.Join(err, log.Close()))
-	if _, err := p.engine.Do(p.ctx, ferryman.OpFence, ferryman.Args{Epoch: 1}); err == nil {
+	if _, err := p.engine.Do(p.ctx, model.OpFence, model.Args{Epoch: 1}); err == nil {
 		t.Fatal("fence: got nil; the test shows nothing")
 	}
 	p.start()

@@ -1,15 +1,15 @@
 package hooks
 
 import (
-	"ferryman"
+	"ferryman/model"
 )
 
 // Facts are the current state of a service.
 type Facts struct {
 	Up      bool
-	StartID string // as in ferryman.UnitState
+	StartID string // as in model.UnitState
 	// Role is primary while the service legitimately accepts writes.
-	Role    ferryman.Role
+	Role    model.Role
 	Version string
 	// Parameters is a fingerprint of the parameters that the process runs with.
 	Parameters string
@@ -28,14 +28,14 @@ type Facts struct {
 
 // reportedState is the state last reported to a hook.
 type reportedState struct {
-	Up         bool          `json:"up,omitempty"`
-	StartID    string        `json:"startID,omitempty"`
-	Role       ferryman.Role `json:"role"`
-	Version    string        `json:"version,omitempty"`
-	Parameters string        `json:"parameters,omitempty"`
-	Epoch      uint64        `json:"epoch,omitempty"`
-	HandsOver  bool          `json:"handsOver,omitempty"`
-	Carried    bool          `json:"carried,omitempty"`
+	Up         bool       `json:"up,omitempty"`
+	StartID    string     `json:"startID,omitempty"`
+	Role       model.Role `json:"role"`
+	Version    string     `json:"version,omitempty"`
+	Parameters string     `json:"parameters,omitempty"`
+	Epoch      uint64     `json:"epoch,omitempty"`
+	HandsOver  bool       `json:"handsOver,omitempty"`
+	Carried    bool       `json:"carried,omitempty"`
 }
 
 // notice lists the imminent operations that hooks must be warned of.
@@ -61,7 +61,7 @@ func due(told *reportedState, now Facts, ahead notice, lost bool) (Event, report
 		return OnStop, next
 	case now.Up && now.StartID != told.StartID:
 		// A database always starts read-only, even if it has been promoted since.
-		next.Up, next.StartID, next.Role, next.Parameters = true, now.StartID, ferryman.RoleReplica, now.Parameters
+		next.Up, next.StartID, next.Role, next.Parameters = true, now.StartID, model.RoleReplica, now.Parameters
 		if told.Up {
 			return OnRestart, next
 		}

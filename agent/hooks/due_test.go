@@ -4,14 +4,14 @@ import (
 	"slices"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // TestDue takes a program from what it was told to what is true, and looks at what it hears.
 func TestDue(t *testing.T) {
 	t.Parallel()
-	const primary, replica = ferryman.RolePrimary, ferryman.RoleReplica
-	at := func(role ferryman.Role, change ...func(*Facts)) Facts {
+	const primary, replica = model.RolePrimary, model.RoleReplica
+	at := func(role model.Role, change ...func(*Facts)) Facts {
 		f := Facts{Up: true, StartID: "1", Role: role, Epoch: 3, Moved: AfterSwitchover, Version: "7"}
 		for _, c := range change {
 			c(&f)

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func example(t *testing.T, name string) string {
@@ -39,7 +39,7 @@ esac`)
 		script(t, filepath.Join(own, "arping"), `[ "$1 $2 $4 $5 $6" = "-c 1 -I eth0 192.0.2.10" ] || { echo "arping $*: not known here" >&2; exit 1; }
 echo "$3" >>`+own+`/asked; echo "Sent 1 probes"`)
 		hosts = append(hosts, open(t, own, []string{"PATH=" + own + ":" + os.Getenv("PATH")},
-			Hook{On: []string{"on_role_change", "on_start", "on_stop"}, Run: example(t, "address") + " 192.0.2.10/24 eth0", Timeout: ferryman.Duration(long)}))
+			Hook{On: []string{"on_role_change", "on_start", "on_stop"}, Run: example(t, "address") + " 192.0.2.10/24 eth0", Timeout: model.Duration(long)}))
 	}
 	return dir, hosts
 }
@@ -61,27 +61,27 @@ func TestAddress(t *testing.T) {
 		return strings.Join(found, " ")
 	}
 	from, to := hosts[0], hosts[1]
-	from.is(facts(ferryman.RolePrimary, 1))
-	to.is(facts(ferryman.RoleReplica, 1))
+	from.is(facts(model.RolePrimary, 1))
+	to.is(facts(model.RoleReplica, 1))
 	if got := where(); got != "n1" {
 		t.Fatalf("the address is on %q, want n1", got)
 	}
 	for epoch := uint64(2); epoch < 6; epoch++ {
-		handsOver := facts(ferryman.RolePrimary, 0)
+		handsOver := facts(model.RolePrimary, 0)
 		handsOver.HandsOver = true
 		from.See("db", handsOver)
 		from.Warn("db", BeforeSwitchover)(t.Context(), long)
 		if got := where(); got != "" {
 			t.Fatalf("before the fence the address is on %q", got)
 		}
-		to.is(facts(ferryman.RolePrimary, epoch))
-		from.is(facts(ferryman.RoleReplica, epoch))
+		to.is(facts(model.RolePrimary, epoch))
+		from.is(facts(model.RoleReplica, epoch))
 		if got, want := where(), filepath.Base(to.dir); got != want {
 			t.Fatalf("the address is on %q, want %s", got, want)
 		}
 		from, to = to, from
 	}
-	down := facts(ferryman.RoleReplica, 5)
+	down := facts(model.RoleReplica, 5)
 	down.Up = false
 	from.is(down)
 	if got := where(); got != "" {
@@ -102,17 +102,17 @@ func TestAddress(t *testing.T) {
 
 func TestRemovedAddressReturns(t *testing.T) {
 	t.Parallel()
-	handsOver := facts(ferryman.RolePrimary, 0)
+	handsOver := facts(model.RolePrimary, 0)
 	handsOver.HandsOver = true
 	for _, c := range []struct {
 		name               string
 		now                Facts
 		confirmed, returns bool
 	}{
-		{"primary", facts(ferryman.RolePrimary, 1), true, true},
-		{"primary without its lease", facts(ferryman.RolePrimary, 1), false, false},
+		{"primary", facts(model.RolePrimary, 1), true, true},
+		{"primary without its lease", facts(model.RolePrimary, 1), false, false},
 		{"primary in a switchover", handsOver, true, false},
-		{"replica", facts(ferryman.RoleReplica, 1), true, false},
+		{"replica", facts(model.RoleReplica, 1), true, false},
 	} {
 		_, hosts := network(t, "n1")
 		h := hosts[0]
@@ -178,19 +178,19 @@ case $4 in *gone*) echo "could not connect" >&2; exit 2 ;; esac`)
 		raw, _ := os.ReadFile(filepath.Join(dir, name))
 		return strings.Join(strings.Fields(string(raw)), " ")
 	}
-	h.is(facts(ferryman.RolePrimary, 3))
-	handsOver := facts(ferryman.RolePrimary, 0)
+	h.is(facts(model.RolePrimary, 3))
+	handsOver := facts(model.RolePrimary, 0)
 	handsOver.HandsOver = true
 	h.See("db", handsOver)
 	h.Warn("db", BeforeSwitchover)(t.Context(), long)
 	if got := asked("gone"); got != "PAUSE" || !strings.HasPrefix(asked("app2"), "PAUSE") {
 		t.Errorf("before a switchover: asked %q and %q, want PAUSE", got, asked("app2"))
 	}
-	h.is(facts(ferryman.RoleReplica, 4)) // the new primary's node resumes
+	h.is(facts(model.RoleReplica, 4)) // the new primary's node resumes
 	if got := asked("gone"); got != "PAUSE" {
 		t.Errorf("by a replica: asked %q, want nothing more", got)
 	}
-	h.is(facts(ferryman.RolePrimary, 5))
+	h.is(facts(model.RolePrimary, 5))
 	if got := asked("gone"); got != "PAUSE RESUME" {
 		t.Errorf("by the new primary: asked %q, want RESUME", got)
 	}

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/exec"
+	"ferryman/model"
 )
 
 // Event is the kind of change that a hook is called for. It is passed as an argument.
@@ -44,8 +44,8 @@ const DefaultTimeout = 5 * time.Second
 type Hook struct {
 	On []string `yaml:"on" json:"on"`
 	// Run is the program's path and leading arguments, separated by spaces.
-	Run     string            `yaml:"run" json:"run"`
-	Timeout ferryman.Duration `yaml:"timeout" json:"timeout,omitempty"`
+	Run     string         `yaml:"run" json:"run"`
+	Timeout model.Duration `yaml:"timeout" json:"timeout,omitempty"`
 }
 
 // Hears reports whether the hook is called for an event.
@@ -65,14 +65,14 @@ func (h Hook) Check() error {
 	case err != nil:
 		return err
 	case !info.Mode().IsRegular() || info.Mode()&0o111 == 0:
-		return fmt.Errorf("%w: %s is not an executable file; run chmod 755 %s", ferryman.ErrInvalid, path, path)
+		return fmt.Errorf("%w: %s is not an executable file; run chmod 755 %s", model.ErrInvalid, path, path)
 	case info.Mode()&0o002 != 0:
-		return fmt.Errorf("%w: hook %s is world-writable; run chmod o-w %s", ferryman.ErrInvalid, path, path)
+		return fmt.Errorf("%w: hook %s is world-writable; run chmod o-w %s", model.ErrInvalid, path, path)
 	}
 	dir, err := os.Stat(filepath.Dir(path))
 	if err == nil && dir.Mode()&0o002 != 0 && dir.Mode()&os.ModeSticky == 0 {
 		return fmt.Errorf("%w: hook %s is in a world-writable directory; run chmod o-w %s",
-			ferryman.ErrInvalid, path, filepath.Dir(path))
+			model.ErrInvalid, path, filepath.Dir(path))
 	}
 	return err
 }
@@ -84,8 +84,8 @@ type Message struct {
 	Node    string `json:"node"`
 	Service string `json:"service"`
 	// Role is the service's current role, and RoleBefore the role last reported to this hook.
-	Role       ferryman.Role `json:"role"`
-	RoleBefore ferryman.Role `json:"roleBefore,omitempty"`
+	Role       model.Role `json:"role"`
+	RoleBefore model.Role `json:"roleBefore,omitempty"`
 	// Epoch and Primary are the epoch and address of the current primary.
 	Epoch         uint64 `json:"epoch,omitempty"`
 	Primary       string `json:"primary,omitempty"`

@@ -13,8 +13,8 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 var (
@@ -153,7 +153,7 @@ func (s *slot) now() Facts {
 	now.HandsOver = now.HandsOver || s.ahead.switchover || s.leaves
 	now.Carried = now.Carried || s.ahead.upgrade
 	if s.leaves {
-		now.Role = ferryman.RoleReplica
+		now.Role = model.RoleReplica
 	}
 	for _, l := range s.lines {
 		if l.hook.Hears(OnRoleChange) && (l.told == nil || l.told.Role != now.Role || l.lost) {
@@ -174,7 +174,7 @@ func (s *slot) wakeHooks() {
 		if l.told != nil && l.told.Role != role {
 			l.lost = true
 		}
-		if l.gained && role != ferryman.RolePrimary {
+		if l.gained && role != model.RolePrimary {
 			l.cancel(errLost)
 		}
 		select {
@@ -312,7 +312,7 @@ func (t *Teller) runHook(ctx context.Context, name string, s *slot, l *line, e E
 	now := s.now()
 	m := Message{Event: e, Cluster: t.cfg.Cluster, Node: t.cfg.Node, Service: name, Role: next.Role, RoleBefore: before.Role,
 		Epoch: now.Epoch, Primary: now.Primary, Version: now.Version, VersionBefore: before.Version, Why: now.Why}
-	l.cancel, l.gained = cancel, e == OnRoleChange && next.Role == ferryman.RolePrimary
+	l.cancel, l.gained = cancel, e == OnRoleChange && next.Role == model.RolePrimary
 	t.mu.Unlock()
 
 	began := time.Now()
@@ -350,8 +350,8 @@ func (t *Teller) check(ctx context.Context, name string, s *slot, l *line) {
 	defer cancel(nil)
 	confirmed := t.cfg.Confirmed()
 	t.mu.Lock()
-	if !confirmed || l.told == nil || l.told.Role != ferryman.RolePrimary || l.lost || s.facts == nil ||
-		s.now().Role != ferryman.RolePrimary || s.now().HandsOver {
+	if !confirmed || l.told == nil || l.told.Role != model.RolePrimary || l.lost || s.facts == nil ||
+		s.now().Role != model.RolePrimary || s.now().HandsOver {
 		t.mu.Unlock()
 		return
 	}

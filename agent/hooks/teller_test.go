@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 const long = time.Minute // nothing here takes that
@@ -90,7 +90,7 @@ func every(t *testing.T, dir, before string) Hook {
 	return Hook{On: Events, Run: script(t, filepath.Join(dir, "every"), before+"\necho \"$*\" >>"+dir+"/heard")}
 }
 
-func facts(role ferryman.Role, epoch uint64) Facts {
+func facts(role model.Role, epoch uint64) Facts {
 	return Facts{Up: true, StartID: "1", Role: role, Epoch: epoch, Moved: AfterSwitchover, Primary: "192.0.2.1:6379", Version: "7.2", Why: "a person asked"}
 }
 
@@ -99,8 +99,8 @@ func TestArgumentsAndInput(t *testing.T) {
 	dir := t.TempDir()
 	run := script(t, filepath.Join(dir, "program"), `echo "$*" >>`+dir+`/heard; cat >`+dir+`/input`)
 	h := open(t, dir, nil, Hook{On: []string{"on_role_change"}, Run: run + " eth0  x"})
-	h.is(facts(ferryman.RoleReplica, 3))
-	h.is(facts(ferryman.RolePrimary, 4))
+	h.is(facts(model.RoleReplica, 3))
+	h.is(facts(model.RolePrimary, 4))
 	h.want("eth0 x on_role_change replica orders", "eth0 x on_role_change primary orders")
 	raw, err := os.ReadFile(filepath.Join(dir, "input"))
 	if err != nil {
@@ -110,7 +110,7 @@ func TestArgumentsAndInput(t *testing.T) {
 	if err := json.Unmarshal(raw, &got); err != nil {
 		t.Fatal(err)
 	}
-	want := Message{Event: OnRoleChange, Cluster: "orders", Node: "n1", Service: "db", Role: ferryman.RolePrimary, RoleBefore: ferryman.RoleReplica,
+	want := Message{Event: OnRoleChange, Cluster: "orders", Node: "n1", Service: "db", Role: model.RolePrimary, RoleBefore: model.RoleReplica,
 		Epoch: 4, Primary: "192.0.2.1:6379", Version: "7.2", VersionBefore: "7.2", Why: "a person asked"}
 	if got != want {
 		t.Errorf("got %+v, want %+v", got, want)
@@ -123,15 +123,15 @@ func TestAfterARestart(t *testing.T) {
 	dir := t.TempDir()
 	hook := every(t, dir, "")
 	h := open(t, dir, nil, hook)
-	h.is(facts(ferryman.RoleReplica, 3))
+	h.is(facts(model.RoleReplica, 3))
 	h.want("on_role_change replica orders")
 	h.stop()
 	h = open(t, dir, nil, hook)
-	h.is(facts(ferryman.RolePrimary, 4))
+	h.is(facts(model.RolePrimary, 4))
 	h.want("on_role_change primary orders", "after_switchover primary orders")
 	h.stop()
 	h = open(t, dir, nil, hook)
-	h.is(facts(ferryman.RolePrimary, 4))
+	h.is(facts(model.RolePrimary, 4))
 	h.want()
 }
 
@@ -145,7 +145,7 @@ func TestCutOff(t *testing.T) {
 	}
 	hook := every(t, dir, "[ -e "+dir+"/free ] || { echo x >"+fifo+"; sleep 1000; }")
 	h := open(t, dir, nil, hook)
-	h.See("db", facts(ferryman.RolePrimary, 3))
+	h.See("db", facts(model.RolePrimary, 3))
 	if _, err := os.ReadFile(fifo); err != nil { // it runs
 		t.Fatal(err)
 	}
@@ -154,7 +154,7 @@ func TestCutOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	h = open(t, dir, nil, hook)
-	h.is(facts(ferryman.RolePrimary, 3))
+	h.is(facts(model.RolePrimary, 3))
 	h.want("on_role_change primary orders")
 }
 
@@ -170,14 +170,14 @@ func TestProgramsThatFail(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
-			bad := Hook{On: Events, Run: script(t, filepath.Join(dir, "bad"), test.body), Timeout: ferryman.Duration(long)}
+			bad := Hook{On: Events, Run: script(t, filepath.Join(dir, "bad"), test.body), Timeout: model.Duration(long)}
 			if strings.HasPrefix(test.name, "hangs") {
-				bad.Timeout = ferryman.Duration(300 * time.Millisecond)
+				bad.Timeout = model.Duration(300 * time.Millisecond)
 			}
 			h := open(t, dir, nil, bad, every(t, dir, ""))
-			h.is(facts(ferryman.RolePrimary, 3))
+			h.is(facts(model.RolePrimary, 3))
 			h.want("on_role_change primary orders")
-			h.is(facts(ferryman.RolePrimary, 3)) // it is not tried again
+			h.is(facts(model.RolePrimary, 3)) // it is not tried again
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			if len(h.failed) != 1 || !strings.Contains(h.failed[0], test.say) || len(h.failed[0]) > 5000 {
@@ -196,13 +196,13 @@ func TestLostWhileTold(t *testing.T) {
 		t.Fatal(err)
 	}
 	hook := every(t, dir, `[ "$2" = replica ] || { echo x >`+fifo+"; sleep 1000; }")
-	hook.Timeout = ferryman.Duration(long)
+	hook.Timeout = model.Duration(long)
 	h := open(t, dir, nil, hook)
-	h.See("db", facts(ferryman.RolePrimary, 3))
+	h.See("db", facts(model.RolePrimary, 3))
 	if _, err := os.ReadFile(fifo); err != nil { // it runs
 		t.Fatal(err)
 	}
-	h.is(facts(ferryman.RoleReplica, 0))
+	h.is(facts(model.RoleReplica, 0))
 	h.want("on_role_change replica orders")
 }
 
@@ -212,11 +212,11 @@ func TestBeforeASwitchover(t *testing.T) {
 		t.Helper()
 		dir := t.TempDir()
 		h := open(t, dir, nil, every(t, dir, before))
-		h.is(facts(ferryman.RolePrimary, 3))
+		h.is(facts(model.RolePrimary, 3))
 		h.want("on_role_change primary orders")
 		return h
 	}
-	handsOver := facts(ferryman.RolePrimary, 0)
+	handsOver := facts(model.RolePrimary, 0)
 	handsOver.HandsOver = true
 
 	t.Run("is told, and the role given up, before the fence", func(t *testing.T) {
@@ -227,7 +227,7 @@ func TestBeforeASwitchover(t *testing.T) {
 		h.want("before_switchover primary orders", "on_role_change replica orders")
 		h.is(handsOver) // it accepts writes still
 		h.want()
-		h.is(facts(ferryman.RoleReplica, 4))
+		h.is(facts(model.RoleReplica, 4))
 		h.want("after_switchover replica orders")
 	})
 	t.Run("goes back", func(t *testing.T) {
@@ -235,7 +235,7 @@ func TestBeforeASwitchover(t *testing.T) {
 		h := open(t, "")
 		h.See("db", handsOver)
 		h.Warn("db", BeforeSwitchover)(t.Context(), long)
-		h.is(facts(ferryman.RolePrimary, 3))
+		h.is(facts(model.RolePrimary, 3))
 		h.want("before_switchover primary orders", "on_role_change replica orders", "on_role_change primary orders", "after_switchover primary orders")
 	})
 	t.Run("a program that hangs is ended", func(t *testing.T) {
@@ -249,7 +249,7 @@ func TestBeforeASwitchover(t *testing.T) {
 	t.Run("an upgrade", func(t *testing.T) {
 		t.Parallel()
 		h := open(t, "")
-		now := facts(ferryman.RoleReplica, 3)
+		now := facts(model.RoleReplica, 3)
 		now.Carried = true
 		h.is(now)
 		h.Warn("db", BeforeUpgrade)(t.Context(), long)

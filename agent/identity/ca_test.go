@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/model"
 )
 
 func newCA(t *testing.T, cluster string) *identity.CA {
@@ -82,7 +82,7 @@ func TestIssueRefuses(t *testing.T) {
 	if _, err := ca.Sign("n1", []byte("nonsense"), time.Hour); err == nil {
 		t.Error("signed a request that is none")
 	}
-	if _, err := identity.CreateCA("a b"); !errors.Is(err, ferryman.ErrInvalid) {
+	if _, err := identity.CreateCA("a b"); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("cluster id with a space: %v, want ErrInvalid", err)
 	}
 }

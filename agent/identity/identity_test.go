@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/model"
 )
 
 // writeNode gives a node of this CA its files in dir, valid for ttl.
@@ -102,8 +102,8 @@ func TestMutualTLS(t *testing.T) {
 		"two nodes":           {server: n1.ServerConfig(), client: n2.ClientConfig(identity.AnyNode)},
 		"the one meant":       {server: n1.ServerConfig(), client: n2.ClientConfig(identity.OnlyNode("n1"))},
 		"another than meant":  {server: n1.ServerConfig(), client: n2.ClientConfig(identity.OnlyNode("n3")), clientErr: identity.ErrWrongPeer},
-		"client elsewhere":    {server: n1.ServerConfig(), client: unverified(newNode(t, other, "n2", time.Hour)), serverErr: ferryman.ErrWrongCluster},
-		"server elsewhere":    {server: newNode(t, other, "n1", time.Hour).ServerConfig(), client: n2.ClientConfig(identity.AnyNode), clientErr: ferryman.ErrWrongCluster},
+		"client elsewhere":    {server: n1.ServerConfig(), client: unverified(newNode(t, other, "n2", time.Hour)), serverErr: model.ErrWrongCluster},
+		"server elsewhere":    {server: newNode(t, other, "n1", time.Hour).ServerConfig(), client: n2.ClientConfig(identity.AnyNode), clientErr: model.ErrWrongCluster},
 		"another CA, our id":  {server: n1.ServerConfig(), client: unverified(newNode(t, namesake, "n2", time.Hour)), serverErr: identity.ErrUntrusted},
 		"server of that CA":   {server: newNode(t, namesake, "n1", time.Hour).ServerConfig(), client: n2.ClientConfig(identity.AnyNode), clientErr: identity.ErrUntrusted},
 		"expired client":      {server: n1.ServerConfig(), client: late.ClientConfig(identity.AnyNode), serverErr: identity.ErrExpired},

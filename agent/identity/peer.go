@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
-// Reasons for rejecting a certificate, in addition to ferryman.ErrWrongCluster. The errors that
+// Reasons for rejecting a certificate, in addition to model.ErrWrongCluster. The errors that
 // wrap them name the certificate.
 var (
 	// ErrNoCertificate means that the peer presented no certificate.
@@ -97,7 +97,7 @@ func (p Peer) valid() error {
 
 func invalidName(what, s string) error {
 	return fmt.Errorf("%w %s %q: use letters and digits, with - _ . only between them, up to %d characters",
-		ferryman.ErrInvalid, what, s, maxName)
+		model.ErrInvalid, what, s, maxName)
 }
 
 // ParsePeer returns the identity in a certificate without verifying it. It returns [ErrNotANode]

@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Shown is what a node presented in a handshake. The node has proved only that it holds the
@@ -48,7 +48,7 @@ func inspectChain(authorities []*x509.Certificate, cluster string, chain []*x509
 	// unverified claim is used only to reject.
 	if peer.Cluster != cluster {
 		return Shown{}, fmt.Errorf("%w: the certificate of node %s is for cluster %s, "+
-			"but this node belongs to cluster %s", ferryman.ErrWrongCluster, peer.Name, peer.Cluster, cluster)
+			"but this node belongs to cluster %s", model.ErrWrongCluster, peer.Name, peer.Cluster, cluster)
 	}
 	shown := Shown{Peer: peer, Key: Fingerprint(leaf), Called: usage == x509.ExtKeyUsageServerAuth}
 	paths, err := leaf.Verify(options(authorities, chain, time.Now(), usage))

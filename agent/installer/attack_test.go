@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/installer"
+	"ferryman/model"
 )
 
 // door is a package manager that is at work until it is opened.
@@ -28,7 +28,7 @@ type door struct {
 	most    int // how many were at work at once
 }
 
-func (d *door) Stage(_ context.Context, p ferryman.Package, _ int) error {
+func (d *door) Stage(_ context.Context, p model.Package, _ int) error {
 	d.mu.Lock()
 	d.inside++
 	d.most = max(d.most, d.inside)
@@ -41,7 +41,7 @@ func (d *door) Stage(_ context.Context, p ferryman.Package, _ int) error {
 	return nil
 }
 
-func (d *door) Switch(context.Context, ferryman.Package) error {
+func (d *door) Switch(context.Context, model.Package) error {
 	return errors.New("was not asked for")
 }
 
@@ -87,7 +87,7 @@ func TestFewRequestsWait(t *testing.T) {
 		ask(fmt.Sprint(i))
 	}
 	for range all - waiting {
-		if err := next(); !errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), "4 requests are already queued") {
+		if err := next(); !errors.Is(err, model.ErrRefused) || !strings.Contains(err.Error(), "4 requests are already queued") {
 			t.Fatalf("a request beside others: got %v, want it refused", err)
 		}
 	}

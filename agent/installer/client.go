@@ -8,8 +8,8 @@ import (
 	"os"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -31,17 +31,17 @@ var _ install.Packages = Client{}
 const patience = 10 * time.Second
 
 // Stage implements [install.Packages].
-func (c Client) Stage(ctx context.Context, key string, p ferryman.Package) error {
+func (c Client) Stage(ctx context.Context, key string, p model.Package) error {
 	return c.runRequest(ctx, Stage, key, p)
 }
 
 // Switch implements [install.Packages].
-func (c Client) Switch(ctx context.Context, key string, p ferryman.Package) error {
+func (c Client) Switch(ctx context.Context, key string, p model.Package) error {
 	return c.runRequest(ctx, Switch, key, p)
 }
 
 // Kept implements [install.Packages].
-func (c Client) Kept(p ferryman.Package) bool {
+func (c Client) Kept(p model.Package) bool {
 	_, err := install.Keep(KeepDir(c.State)).Read(p)
 	return err == nil
 }
@@ -54,12 +54,12 @@ func (c Client) Installed(name string) (string, error) {
 }
 
 // runRequest runs a request through the installer's unit and returns its result.
-func (c Client) runRequest(ctx context.Context, verb Verb, key string, p ferryman.Package) error {
+func (c Client) runRequest(ctx context.Context, verb Verb, key string, p model.Package) error {
 	r := NewRequest(verb, key, p)
 	document := c.Envelope()
 	if len(document) == 0 {
 		// Without signatures, a desired state with just this release is enough.
-		raw, err := json.Marshal(ferryman.Document{Nodes: 1, Releases: map[string]ferryman.Release{key: {Package: &p}}})
+		raw, err := json.Marshal(model.Document{Nodes: 1, Releases: map[string]model.Release{key: {Package: &p}}})
 		if err != nil {
 			return err
 		}

@@ -17,7 +17,7 @@ import (
 	"regexp"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Paths shared by the agent and the installer.
@@ -51,8 +51,8 @@ type Request struct {
 }
 
 // NewRequest returns the request for a release that is a package.
-func NewRequest(verb Verb, key string, p ferryman.Package) Request {
-	return Request{verb, idOf(ferryman.Binding(key, ferryman.Release{Package: &p}))}
+func NewRequest(verb Verb, key string, p model.Package) Request {
+	return Request{verb, idOf(model.Binding(key, model.Release{Package: &p}))}
 }
 
 // idOf hashes a binding, which makes it short enough for a unit name and avoids escaping.
@@ -67,7 +67,7 @@ var instance = regexp.MustCompile(`^(stage|switch)-([0-9a-f]{64})$`)
 func ParseRequest(text string) (Request, error) {
 	m := instance.FindStringSubmatch(text)
 	if m == nil {
-		return Request{}, fmt.Errorf("%w: %.100q is not a valid installer request", ferryman.ErrInvalid, text)
+		return Request{}, fmt.Errorf("%w: %.100q is not a valid installer request", model.ErrInvalid, text)
 	}
 	return Request{Verb(m[1]), m[2]}, nil
 }

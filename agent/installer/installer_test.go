@@ -11,9 +11,9 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/installer"
 	"ferryman/agent/source"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -23,12 +23,12 @@ type manager struct {
 	err   error
 }
 
-func (m *manager) Stage(_ context.Context, p ferryman.Package, keep int) error {
+func (m *manager) Stage(_ context.Context, p model.Package, keep int) error {
 	m.asked = append(m.asked, fmt.Sprintf("stage %s=%s keep %d", p.Name, p.Version, keep))
 	return m.err
 }
 
-func (m *manager) Switch(_ context.Context, p ferryman.Package) error {
+func (m *manager) Switch(_ context.Context, p model.Package) error {
 	m.asked = append(m.asked, fmt.Sprintf("switch %s=%s", p.Name, p.Version))
 	return m.err
 }
@@ -82,8 +82,8 @@ func (h *host) trust(n byte) {
 
 const redisKey = "redis/7-u10"
 
-func redis(version string) ferryman.Package {
-	return ferryman.Package{Name: "redis-server", Version: version}
+func redis(version string) model.Package {
+	return model.Package{Name: "redis-server", Version: version}
 }
 
 // document is one of orders, with releases by their keys.
@@ -104,7 +104,7 @@ func signed(text string, keys ...byte) string {
 }
 
 // ask is what an agent can do: it writes what it likes, and starts the unit.
-func (h *host) ask(verb installer.Verb, key string, p ferryman.Package, content string) error {
+func (h *host) ask(verb installer.Verb, key string, p model.Package, content string) error {
 	h.t.Helper()
 	r := installer.NewRequest(verb, key, p)
 	h.write(h.requestPath(r), content, 0o600)
@@ -134,7 +134,7 @@ func TestSignedDocumentsSayWhatIsInstalled(t *testing.T) {
 	u7, u10 := release("redis/7-u7", "redis-server", "5:7-u7"), release(redisKey, "redis-server", "5:7-u10")
 	type attempt struct {
 		key     string
-		p       ferryman.Package
+		p       model.Package
 		content string
 		want    string // empty when it is carried out
 	}
@@ -153,9 +153,9 @@ func TestSignedDocumentsSayWhatIsInstalled(t *testing.T) {
 		"the key of another":     {{redisKey, redis("5:7-u7"), signed(document(2, u7, u10), 1), "no signed desired state"}},
 		"the way back":           {good, {"redis/7-u7", redis("5:7-u7"), signed(document(3, u10), 1), ""}},
 		"an archive":             {{redisKey, redis("5:7-u10"), signed(document(2, redisKey+`: {archive: {url: "https://a/b", sha256: "`+strings.Repeat("0", 64)+`", size: 1}}`), 1), "no signed desired state"}},
-		"an option":              {{redisKey, ferryman.Package{Name: "-oA", Version: "1"}, signed(document(2, release(redisKey, "-oA", "1")), 1), "not a valid package name"}},
+		"an option":              {{redisKey, model.Package{Name: "-oA", Version: "1"}, signed(document(2, release(redisKey, "-oA", "1")), 1), "not a valid package name"}},
 		"an option as a version": {{redisKey, redis("1 -oA=b"), signed(document(2, release(redisKey, "redis-server", "1 -oA=b")), 1), "not a valid package version"}},
-		"the agent":              {{"redis/1", ferryman.Package{Name: "ferryman", Version: "1"}, signed(document(2, release("redis/1", "ferryman", "1")), 1), "is the agent itself"}},
+		"the agent":              {{"redis/1", model.Package{Name: "ferryman", Version: "1"}, signed(document(2, release("redis/1", "ferryman", "1")), 1), "is the agent itself"}},
 		"nothing":                {{redisKey, redis("5:7-u10"), "", "not signed"}},
 		"too much":               {{redisKey, redis("5:7-u10"), strings.Repeat(" ", source.MaxEnvelope+1), "is larger than"}},
 	} {
@@ -180,7 +180,7 @@ func TestInstancesAreHeldToTheirForm(t *testing.T) {
 	h := newHost(t)
 	id := strings.Repeat("0", 64)
 	for _, text := range []string{"", "stage", "stage-", "remove-" + id, "stage-" + id + "0", "stage-" + strings.Repeat("A", 64), "stage-../../" + id, "stage-" + id + "\n", "--help"} {
-		if err := h.root.Do(t.Context(), text); !errors.Is(err, ferryman.ErrInvalid) {
+		if err := h.root.Do(t.Context(), text); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%q: got %v, want it refused", text, err)
 		}
 	}

@@ -6,10 +6,10 @@ import (
 	"path/filepath"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/internal/engine"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 // StateDirOf returns the StateDir of an instance. Each has its own trust record and package cache.
@@ -30,14 +30,14 @@ func SplitRequest(text string) (i config.Instance, request string, err error) {
 		return "", text, nil
 	}
 	if i, err = config.ParseInstance(name); err != nil {
-		err = fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+		err = fmt.Errorf("%w: %w", model.ErrInvalid, err)
 	}
 	return i, request, err
 }
 
 // checkUnshared refuses to replace a package that the database of another instance may run. That
 // cluster would get a version that it has not tested, and could not roll back on its own.
-func (r Root) checkUnshared(ctx context.Context, p ferryman.Package) error {
+func (r Root) checkUnshared(ctx context.Context, p model.Package) error {
 	if r.Neighbours == nil {
 		return nil
 	}
@@ -57,7 +57,7 @@ func (r Root) checkUnshared(ctx context.Context, p ferryman.Package) error {
 		if mayShare(own, other, p.Name) {
 			return fmt.Errorf("%w: package %s is shared with %s on this host, whose database would change "+
 				"too; install version %s manually and then publish it in both clusters, or use a tarball (archive)",
-				ferryman.ErrRefused, p.Name, other.Instance.Describe(), p.Version)
+				model.ErrRefused, p.Name, other.Instance.Describe(), p.Version)
 		}
 	}
 	if unknown != nil {

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/installer"
+	"ferryman/model"
 )
 
 func TestAPackageOfAnotherInstanceIsNotReplaced(t *testing.T) {
@@ -21,7 +21,7 @@ func TestAPackageOfAnotherInstanceIsNotReplaced(t *testing.T) {
 		"same engine":       {other: config.Database{Engine: "postgresql"}, refuses: true},
 		"same major":        {other: config.Database{Engine: "postgresql", Program: "/usr/pgsql-15/bin/postgres"}, refuses: true},
 		"custom engine":     {other: config.Database{Engine: "exec"}, refuses: true},
-		"unknown":           {unreadable: ferryman.ErrRefused, refuses: true},
+		"unknown":           {unreadable: model.ErrRefused, refuses: true},
 		"installed version": {other: config.Database{Engine: "postgresql"}, installed: true},
 		"other major":       {other: config.Database{Engine: "postgresql", ConfigFile: debian16}},
 		"other engine":      {other: config.Database{Engine: "redis"}},
@@ -37,9 +37,9 @@ func TestAPackageOfAnotherInstanceIsNotReplaced(t *testing.T) {
 			return map[bool]string{false: "15.8", true: "15.9"}[test.installed], nil
 		}
 		for _, verb := range []installer.Verb{installer.Stage, installer.Switch} {
-			err := h.ask(verb, "postgresql/15.9", ferryman.Package{Name: "postgresql-15", Version: "15.9"},
+			err := h.ask(verb, "postgresql/15.9", model.Package{Name: "postgresql-15", Version: "15.9"},
 				`{"nodes": 1, "releases": {"postgresql/15.9": {"package": {"name": "postgresql-15", "version": "15.9"}}}}`)
-			if test.refuses != errors.Is(err, ferryman.ErrRefused) || !test.refuses && err != nil {
+			if test.refuses != errors.Is(err, model.ErrRefused) || !test.refuses && err != nil {
 				t.Errorf("%s, %s: got %v", name, verb, err)
 			}
 		}

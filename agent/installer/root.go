@@ -14,10 +14,10 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/source"
 	"ferryman/agent/text"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -40,8 +40,8 @@ type Root struct {
 type Manager interface {
 	// Stage caches a package as described at [install.Packages]. keep is the number of versions to
 	// retain.
-	Stage(ctx context.Context, p ferryman.Package, keep int) error
-	Switch(ctx context.Context, p ferryman.Package) error
+	Stage(ctx context.Context, p model.Package, keep int) error
+	Switch(ctx context.Context, p model.Package) error
 }
 
 // Limits on the resources that the agent's user can consume through requests.
@@ -149,7 +149,7 @@ func (r Root) lock() (unlock func(), err error) {
 		}
 		return func() { turn.Close(); place.Close() }, nil
 	}
-	return nil, fmt.Errorf("%w: %d requests are already queued for the package installer", ferryman.ErrRefused, places-1)
+	return nil, fmt.Errorf("%w: %d requests are already queued for the package installer", model.ErrRefused, places-1)
 }
 
 func (r Root) flock(name string, how int) (*os.File, error) {
@@ -164,7 +164,7 @@ func (r Root) flock(name string, how int) (*os.File, error) {
 }
 
 // authorizeRequest authorizes a request and returns its package.
-func (r Root) authorizeRequest(req Request) (p ferryman.Package, keep int, err error) {
+func (r Root) authorizeRequest(req Request) (p model.Package, keep int, err error) {
 	raw, err := read(req.document(r.Run))
 	if err != nil {
 		return p, 0, fmt.Errorf("cannot read the agent's request: %w", err)
@@ -210,7 +210,7 @@ type trustRecord struct {
 
 // signed finds the package in this signed desired state, which must not be older than the last one,
 // or in an earlier one.
-func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Package, keep int, err error) {
+func (r Root) signed(req Request, raw []byte, keys source.Keys) (p model.Package, keep int, err error) {
 	path := filepath.Join(r.State, "trust.json")
 	var known trustRecord
 	before, err := os.ReadFile(path)
@@ -260,28 +260,28 @@ func (r Root) signed(req Request, raw []byte, keys source.Keys) (p ferryman.Pack
 }
 
 // packageOf parses a binding such as "redis/7.0.15 package:redis-server=5:7.0.15-1".
-func packageOf(binding string) (p ferryman.Package, err error) {
+func packageOf(binding string) (p model.Package, err error) {
 	key, digest, _ := strings.Cut(binding, " ")
 	digest, ok := strings.CutPrefix(digest, "package:")
 	if !ok {
-		return p, fmt.Errorf("%w: release %s is not an OS package", ferryman.ErrInvalid, key)
+		return p, fmt.Errorf("%w: release %s is not an OS package", model.ErrInvalid, key)
 	}
 	p.Name, p.Version, _ = strings.Cut(digest, "=")
 	return p, allowed(key, p)
 }
 
 // allowed rejects packages that may never be installed, regardless of signatures.
-func allowed(key string, p ferryman.Package) error {
-	if engine, _, _ := strings.Cut(key, "/"); engine == ferryman.AgentEngine || p.Name == ferryman.AgentEngine {
+func allowed(key string, p model.Package) error {
+	if engine, _, _ := strings.Cut(key, "/"); engine == model.AgentEngine || p.Name == model.AgentEngine {
 		return fmt.Errorf("%w: %s is the agent itself, which Ferryman cannot upgrade from an OS "+
-			"package; provide the release as a tarball (archive)", ferryman.ErrInvalid, p.Name)
+			"package; provide the release as a tarball (archive)", model.ErrInvalid, p.Name)
 	}
 	return p.Check()
 }
 
 // listed finds the package in an unsigned desired state. Its name must be on the allowlist; the
 // repository's signature covers its content.
-func (r Root) listed(req Request, raw []byte) (p ferryman.Package, keep int, err error) {
+func (r Root) listed(req Request, raw []byte) (p model.Package, keep int, err error) {
 	if source.Signed(raw) {
 		return p, 0, fmt.Errorf("%w: the desired state is signed, but %s has no source.trusted_keys to "+
 			"verify it with; add the public key there", source.ErrUntrusted, r.Config)
@@ -292,16 +292,16 @@ func (r Root) listed(req Request, raw []byte) (p ferryman.Package, keep int, err
 	}
 	for key, release := range d.Releases {
 		key = d.EngineKey(key)
-		if release.Package == nil || idOf(ferryman.Binding(key, release)) != req.id {
+		if release.Package == nil || idOf(model.Binding(key, release)) != req.id {
 			continue
 		}
 		p = *release.Package
 		if err := allowed(key, p); err != nil {
 			return p, 0, err
 		}
-		return p, ferryman.DefaultKeepVersions, r.onList(p.Name)
+		return p, model.DefaultKeepVersions, r.onList(p.Name)
 	}
-	return p, 0, fmt.Errorf("%w: the agent's request to the package installer does not contain the release to install", ferryman.ErrInvalid)
+	return p, 0, fmt.Errorf("%w: the agent's request to the package installer does not contain the release to install", model.ErrInvalid)
 }
 
 func (r Root) onList(name string) error {
@@ -309,7 +309,7 @@ func (r Root) onList(name string) error {
 		"add it to %s on every node (as root, one name per line), or set source.trusted_keys",
 		name, r.List)
 	if err := checkRootOwned(r.List); errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%w: %s (the file does not exist)", ferryman.ErrRefused, advice)
+		return fmt.Errorf("%w: %s (the file does not exist)", model.ErrRefused, advice)
 	} else if err != nil {
 		return err
 	}
@@ -326,5 +326,5 @@ func (r Root) onList(name string) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%w: %s", ferryman.ErrRefused, advice)
+	return fmt.Errorf("%w: %s", model.ErrRefused, advice)
 }

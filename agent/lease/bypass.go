@@ -1,6 +1,6 @@
 package lease
 
-import "ferryman"
+import "ferryman/model"
 
 // bypasses tracks the operations that may make the database writable without Hold.
 type bypasses struct {
@@ -29,7 +29,7 @@ func (h *Holder) Bypass() (done func()) {
 
 // GuardedStatus is like Status, but returns nil from the start of a Bypass until the guard has been
 // armed after its end. The leader enforces the lease on the strength of this status.
-func (h *Holder) GuardedStatus() *ferryman.LeaseStatus {
+func (h *Holder) GuardedStatus() *model.LeaseStatus {
 	h.mu.Lock()
 	b := h.bypasses
 	h.mu.Unlock()

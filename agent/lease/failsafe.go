@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Confirmation is a node's promise to take no part in a failover for a while. The safety argument
@@ -17,25 +17,25 @@ type Confirmation struct {
 	At     time.Duration
 	Length time.Duration
 	// Members are the nodes that the confirming node knows.
-	Members []ferryman.NodeID
+	Members []model.NodeID
 }
 
 func (c Confirmation) deadline() time.Duration {
-	return c.At + c.Length - ferryman.Allowance(c.Length)
+	return c.At + c.Length - model.Allowance(c.Length)
 }
 
 // Confirmations holds the newest Confirmation of each node. The zero value is ready to use.
 type Confirmations struct {
 	mu     sync.Mutex
-	newest map[ferryman.NodeID]Confirmation
+	newest map[model.NodeID]Confirmation
 }
 
 // Add records a confirmation.
-func (cs *Confirmations) Add(node ferryman.NodeID, c Confirmation) {
+func (cs *Confirmations) Add(node model.NodeID, c Confirmation) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	if cs.newest == nil {
-		cs.newest = map[ferryman.NodeID]Confirmation{}
+		cs.newest = map[model.NodeID]Confirmation{}
 	}
 	if c.At >= cs.newest[node].At {
 		cs.newest[node] = c
@@ -44,14 +44,14 @@ func (cs *Confirmations) Add(node ferryman.NodeID, c Confirmation) {
 
 // Deadline returns the time to which the primary of s may extend a lease that is still running.
 // It is zero or in the past if confirmations are missing.
-func (cs *Confirmations) Deadline(s ferryman.State, voters []ferryman.NodeID) time.Duration {
+func (cs *Confirmations) Deadline(s model.State, voters []model.NodeID) time.Duration {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	unknown := func(id ferryman.NodeID) bool {
+	unknown := func(id model.NodeID) bool {
 		_, member := s.Members[id]
 		return !member && !slices.Contains(s.Departed, id)
 	}
-	deadline := func(id ferryman.NodeID) time.Duration {
+	deadline := func(id model.NodeID) time.Duration {
 		if c := cs.newest[id]; !slices.ContainsFunc(c.Members, unknown) {
 			return c.deadline()
 		}
@@ -87,7 +87,7 @@ type Promise struct {
 func (p *Promise) Make(now, length time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.until = max(p.until, now+ferryman.Lease{Longest: ferryman.Duration(length)}.Over())
+	p.until = max(p.until, now+model.Lease{Longest: model.Duration(length)}.Over())
 }
 
 // Remaining returns how long the promise still binds this node.

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 const (
@@ -23,7 +23,7 @@ type simGuard struct{ Guard }
 func (simGuard) Arm(context.Context, uint64, time.Duration) error { return nil }
 
 type simReplica struct {
-	id      ferryman.NodeID
+	id      model.NodeID
 	rate    float64
 	promise *Promise
 	stopped bool // the guard confirms
@@ -36,9 +36,9 @@ type failsafeWorld struct {
 	bug      string
 	rng      *rand.Rand
 	now      time.Duration
-	rate     float64        // of the primary's clock
-	state    ferryman.State // as the primary knows it
-	members  []ferryman.NodeID
+	rate     float64     // of the primary's clock
+	state    model.State // as the primary knows it
+	members  []model.NodeID
 	replicas []*simReplica
 	received Confirmations
 	inFlight map[time.Duration][]func()
@@ -56,7 +56,7 @@ func (w *failsafeWorld) send(deliver func()) {
 }
 
 func (w *failsafeWorld) join() {
-	r := &simReplica{id: ferryman.NodeID(fmt.Sprint("r", len(w.replicas))), rate: w.drift()}
+	r := &simReplica{id: model.NodeID(fmt.Sprint("r", len(w.replicas))), rate: w.drift()}
 	w.replicas, w.members = append(w.replicas, r), append(w.members, r.id)
 	w.startAgent(r)
 }
@@ -105,13 +105,13 @@ func (w *failsafeWorld) act(r *simReplica) bool {
 // simulateFailsafe returns how long the primary kept its lease.
 func simulateFailsafe(seed uint64, bug string) (held time.Duration, err error) {
 	w := &failsafeWorld{bug: bug, rng: rand.New(rand.NewPCG(seed, 0)), inFlight: map[time.Duration][]func(){}}
-	w.rate, w.members = w.drift(), []ferryman.NodeID{"p"}
+	w.rate, w.members = w.drift(), []model.NodeID{"p"}
 	for range 2 + w.rng.IntN(3) {
 		w.join()
 	}
 	w.state = stateOf(w.members...)
 	if bug == "a majority is enough" {
-		w.state.Members["r0"] = ferryman.Member{Witness: true}
+		w.state.Members["r0"] = model.Member{Witness: true}
 	}
 	voters := slices.Clone(w.members)
 	h := NewHolder(Config{
@@ -119,7 +119,7 @@ func simulateFailsafe(seed uint64, bug string) (held time.Duration, err error) {
 		Failsafe: func(uint64) time.Duration { return w.received.Deadline(w.state, voters) },
 	})
 	want, surveyed := Wanted{Epoch: 1}, false
-	h.change(want, simTTL-ferryman.Allowance(simTTL), ferryman.Duration(simTTL))
+	h.change(want, simTTL-model.Allowance(simTTL), model.Duration(simTTL))
 	for ; w.now < 8*simTTL; w.now += simTick {
 		for _, deliver := range w.inFlight[w.now] {
 			deliver()
@@ -145,10 +145,10 @@ func simulateFailsafe(seed uint64, bug string) (held time.Duration, err error) {
 }
 
 // stateOf returns a cluster whose primary is "p". Names that begin with "w" are witnesses.
-func stateOf(ids ...ferryman.NodeID) ferryman.State {
-	s := ferryman.State{Primary: ferryman.Primary{Node: "p"}, Members: map[ferryman.NodeID]ferryman.Member{}}
+func stateOf(ids ...model.NodeID) model.State {
+	s := model.State{Primary: model.Primary{Node: "p"}, Members: map[model.NodeID]model.Member{}}
 	for _, id := range ids {
-		s.Members[id] = ferryman.Member{ID: id, Witness: id[0] == 'w'}
+		s.Members[id] = model.Member{ID: id, Witness: id[0] == 'w'}
 	}
 	return s
 }
@@ -187,7 +187,7 @@ func TestFailsafeSimulationCatchesPlantedBugs(t *testing.T) {
 }
 
 func TestFailsafeNeedsWitnessesOnlyForTheVoteCount(t *testing.T) {
-	type ids = []ferryman.NodeID
+	type ids = []model.NodeID
 	for _, tt := range []struct {
 		members, confirm ids
 		want             bool

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Granter grants leases on the Raft leader. It keeps no durable state: a new leader waits as if it
@@ -16,7 +16,7 @@ type Granter struct {
 	epoch  uint64
 	last   time.Duration // last grant for epoch, or the earliest time one was possible
 	began  bool          // View has not been called since Lead
-	length ferryman.Duration
+	length model.Duration
 	steady time.Duration // when the committed length last changed
 }
 
@@ -36,7 +36,7 @@ func (g *Granter) Lead() {
 // the request arrived. read returns the committed epoch and lease length, or an error to refuse. It
 // runs under the same lock as View, so a View taken after a failover was committed includes every
 // grant.
-func (g *Granter) Grant(read func() (epoch uint64, length ferryman.Duration, err error)) (ferryman.Duration, error) {
+func (g *Granter) Grant(read func() (epoch uint64, length model.Duration, err error)) (model.Duration, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	epoch, length, err := read()
@@ -48,7 +48,7 @@ func (g *Granter) Grant(read func() (epoch uint64, length ferryman.Duration, err
 }
 
 // View returns the planner's view of the lease in s, which must have been read before the call.
-func (g *Granter) View(s ferryman.State) ferryman.LeaseView {
+func (g *Granter) View(s model.State) model.LeaseView {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := g.clock()
@@ -59,15 +59,15 @@ func (g *Granter) View(s ferryman.State) ferryman.LeaseView {
 		}
 	}
 	g.began = false
-	var length ferryman.Duration
+	var length model.Duration
 	if s.Primary.Lease != nil {
 		length = s.Primary.Lease.Length
 	}
 	if g.length != length {
 		g.length, g.steady = length, now
 	}
-	v := ferryman.LeaseView{Epoch: g.epoch, Quiet: ferryman.Duration(now - g.last),
-		Steady: ferryman.Duration(now - g.steady), Length: length}
+	v := model.LeaseView{Epoch: g.epoch, Quiet: model.Duration(now - g.last),
+		Steady: model.Duration(now - g.steady), Length: length}
 	if s.Failover != nil {
 		v.Closed = s.Failover.FirstStep
 	}

@@ -8,21 +8,21 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/lease"
+	"ferryman/model"
 )
 
 // granting is what a leader has committed, as a granter reads it.
-func granting(epoch uint64, length time.Duration) func() (uint64, ferryman.Duration, error) {
-	return func() (uint64, ferryman.Duration, error) { return epoch, ferryman.Duration(length), nil }
+func granting(epoch uint64, length time.Duration) func() (uint64, model.Duration, error) {
+	return func() (uint64, model.Duration, error) { return epoch, model.Duration(length), nil }
 }
 
-func refusing() (uint64, ferryman.Duration, error) { return 0, 0, ferryman.ErrRefused }
+func refusing() (uint64, model.Duration, error) { return 0, 0, model.ErrRefused }
 
 // primaryOf is a state whose primary of epoch has a lease of that length.
-func primaryOf(epoch uint64, length time.Duration) ferryman.State {
-	l := ferryman.Duration(length)
-	return ferryman.State{Primary: ferryman.Primary{Node: "n1", Epoch: epoch, Lease: &ferryman.Lease{Length: l, Longest: l}}}
+func primaryOf(epoch uint64, length time.Duration) model.State {
+	l := model.Duration(length)
+	return model.State{Primary: model.Primary{Node: "n1", Epoch: epoch, Lease: &model.Lease{Length: l, Longest: l}}}
 }
 
 // TestGranterView is about what a leader may say of grants: never that they are
@@ -32,20 +32,20 @@ func TestGranterView(t *testing.T) {
 	manual := primaryOf(1, 0)
 	manual.Primary.Lease = nil
 	closed := primaryOf(1, 5*time.Second)
-	closed.Failover = &ferryman.Failover{From: "n1", FirstStep: 7}
+	closed.Failover = &model.Failover{From: "n1", FirstStep: 7}
 	type act func(g *lease.Granter)
 	lead := func(g *lease.Granter) { g.Lead() }
 	grant := func(epoch uint64, length time.Duration) act {
 		return func(g *lease.Granter) { _, _ = g.Grant(granting(epoch, length)) }
 	}
-	look := func(s ferryman.State) act { return func(g *lease.Granter) { g.View(s) } }
+	look := func(s model.State) act { return func(g *lease.Granter) { g.View(s) } }
 	pass := func(*lease.Granter) {}
 	refuse := func(g *lease.Granter) { _, _ = g.Grant(refusing) }
 	of1 := primaryOf(1, 5*time.Second)
 	for _, tt := range []struct {
 		name          string
 		acts          []act // a second passes after each
-		s             ferryman.State
+		s             model.State
 		quiet, steady time.Duration
 		closed        uint64
 	}{
@@ -74,7 +74,7 @@ func TestGranterView(t *testing.T) {
 					a(g)
 					time.Sleep(time.Second)
 				}
-				want := ferryman.LeaseView{Epoch: tt.s.Primary.Epoch, Quiet: ferryman.Duration(tt.quiet), Steady: ferryman.Duration(tt.steady), Closed: tt.closed}
+				want := model.LeaseView{Epoch: tt.s.Primary.Epoch, Quiet: model.Duration(tt.quiet), Steady: model.Duration(tt.steady), Closed: tt.closed}
 				if l := tt.s.Primary.Lease; l != nil {
 					want.Length = l.Length
 				}
@@ -89,10 +89,10 @@ func TestGranterView(t *testing.T) {
 func TestGrantAnswersWhatIsCommitted(t *testing.T) {
 	t.Parallel()
 	g := lease.NewGranter(func() time.Duration { return 0 })
-	if got, err := g.Grant(granting(1, time.Minute)); got != ferryman.Duration(time.Minute) || err != nil {
+	if got, err := g.Grant(granting(1, time.Minute)); got != model.Duration(time.Minute) || err != nil {
 		t.Errorf("got %v, %v; want a minute", got, err)
 	}
-	if got, err := g.Grant(refusing); got != 0 || !errors.Is(err, ferryman.ErrRefused) {
+	if got, err := g.Grant(refusing); got != 0 || !errors.Is(err, model.ErrRefused) {
 		t.Errorf("got %v, %v; want it refused", got, err)
 	}
 }
@@ -109,15 +109,15 @@ func TestNoGrantSlipsPastAView(t *testing.T) {
 	reading, answer := make(chan struct{}), make(chan struct{})
 	var both sync.WaitGroup
 	both.Go(func() {
-		_, _ = g.Grant(func() (uint64, ferryman.Duration, error) {
+		_, _ = g.Grant(func() (uint64, model.Duration, error) {
 			close(reading) // there is no failover yet
 			<-answer
-			return 1, ferryman.Duration(time.Second), nil
+			return 1, model.Duration(time.Second), nil
 		})
 	})
 	<-reading
-	s.Failover = &ferryman.Failover{From: "n1", FirstStep: 1}
-	var v ferryman.LeaseView
+	s.Failover = &model.Failover{From: "n1", FirstStep: 1}
+	var v model.LeaseView
 	both.Go(func() { v = g.View(s) })
 	clock.Store(int64(time.Minute))
 	close(answer)

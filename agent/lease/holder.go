@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // ErrLost means that the lease has expired or belongs to another node.
@@ -29,7 +29,7 @@ type Wanted struct {
 	Serial uint64
 	// Length is the committed lease length. It sets the renewal interval; the granted length sets
 	// the deadline.
-	Length ferryman.Duration
+	Length model.Duration
 }
 
 // Guard is the separate process that enforces the lease's deadline.
@@ -61,7 +61,7 @@ type Config struct {
 	// Wanted returns the lease to hold, and a channel that is closed when that may have changed.
 	Wanted func() (Wanted, <-chan struct{})
 	// Renew asks Raft's leader for a grant under the epoch.
-	Renew func(ctx context.Context, epoch uint64) (ferryman.Duration, error)
+	Renew func(ctx context.Context, epoch uint64) (model.Duration, error)
 	// Failsafe, if set, returns the time to which a running lease may be extended when Renew fails.
 	Failsafe func(epoch uint64) time.Duration
 	Guard    Guard
@@ -87,7 +87,7 @@ type Holder struct {
 	epoch   uint64
 	serial  uint64
 	until   time.Duration // when the lease expires on this node; zero if none
-	length  ferryman.Duration
+	length  model.Duration
 	failing string        // why the last renewal failed
 	ended   string        // why the lease expired; cleared when it is regained
 	moved   chan struct{} // closed and replaced when the above change
@@ -188,7 +188,7 @@ func (h *Holder) step(ctx context.Context, want Wanted) time.Duration {
 	if err := h.renew(attempt, want, min(limit, patience)); err != nil {
 		switch {
 		case ctx.Err() != nil:
-		case !errors.Is(err, ferryman.ErrRefused) && h.extend(ctx, want, limit):
+		case !errors.Is(err, model.ErrRefused) && h.extend(ctx, want, limit):
 			h.setProblem(failsafeProblem(want.Epoch))
 		default:
 			h.setProblem(fmt.Sprintf("could not renew the primary lease of epoch %d: %v", want.Epoch, err))
@@ -221,7 +221,7 @@ func (h *Holder) whileWanted(ctx context.Context, want Wanted) (context.Context,
 
 // running returns the length of the current lease. A longer wanted length sets the renewal interval
 // only once it has been granted.
-func (h *Holder) running(want Wanted) ferryman.Duration {
+func (h *Holder) running(want Wanted) model.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.epoch != want.Epoch {
@@ -241,7 +241,7 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 	if err != nil {
 		return err
 	}
-	until := sent + length.Std() - ferryman.Allowance(length.Std())
+	until := sent + length.Std() - model.Allowance(length.Std())
 	h.armed = true
 	bypassed := h.endedBypasses()
 	if err := h.cfg.Guard.Arm(ctx, want.Epoch, until); err != nil {
@@ -259,7 +259,7 @@ func (h *Holder) renew(ctx context.Context, want Wanted, limit time.Duration) er
 	return nil
 }
 
-func (h *Holder) requestGrant(ctx context.Context, epoch uint64, limit time.Duration) (ferryman.Duration, error) {
+func (h *Holder) requestGrant(ctx context.Context, epoch uint64, limit time.Duration) (model.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	return h.cfg.Renew(ctx, epoch)
@@ -341,7 +341,7 @@ func (h *Holder) expire(epoch uint64, until time.Duration) bool {
 }
 
 // change replaces the current lease and wakes waiters. h.mu is held.
-func (h *Holder) change(of Wanted, until time.Duration, length ferryman.Duration) {
+func (h *Holder) change(of Wanted, until time.Duration, length model.Duration) {
 	told := h.epoch != of.Epoch || h.serial != of.Serial || h.length != length
 	h.epoch, h.serial, h.until, h.length = of.Epoch, of.Serial, until, length
 	close(h.moved)
@@ -370,13 +370,13 @@ func (h *Holder) setProblem(failing string) {
 }
 
 // Status returns the lease that is currently held, or nil.
-func (h *Holder) Status() *ferryman.LeaseStatus {
+func (h *Holder) Status() *model.LeaseStatus {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.epoch == 0 || h.cfg.Clock() >= h.until {
 		return nil
 	}
-	return &ferryman.LeaseStatus{Epoch: h.epoch, Serial: h.serial, Length: h.length}
+	return &model.LeaseStatus{Epoch: h.epoch, Serial: h.serial, Length: h.length}
 }
 
 // Dismissed reports whether the guard is disarmed and knows that no lease is required.

@@ -11,9 +11,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/lease"
 	"ferryman/agent/lease/fake"
+	"ferryman/model"
 )
 
 // counted is a guard that counts how often it was let go.
@@ -96,7 +96,7 @@ func (b *beside) agent() (h *lease.Holder, end func()) {
 			defer b.mu.Unlock()
 			return b.want, b.moved
 		},
-		Renew: func(ctx context.Context, epoch uint64) (ferryman.Duration, error) {
+		Renew: func(ctx context.Context, epoch uint64) (model.Duration, error) {
 			b.mu.Lock()
 			b.asked = append(b.asked, b.now())
 			takes, grants := b.takes, b.grants
@@ -109,7 +109,7 @@ func (b *beside) agent() (h *lease.Holder, end func()) {
 			if grants == 0 {
 				return 0, errors.New("no leader is known")
 			}
-			return ferryman.Duration(grants), nil
+			return model.Duration(grants), nil
 		},
 		Guard: b.guard,
 		Safe: func(ctx context.Context) error {
@@ -177,7 +177,7 @@ func (b *beside) looks() int {
 
 // wanted is a lease of epoch 3.
 func wanted(length time.Duration) lease.Wanted {
-	return lease.Wanted{Known: true, Epoch: 3, Length: ferryman.Duration(length)}
+	return lease.Wanted{Known: true, Epoch: 3, Length: model.Duration(length)}
 }
 
 func bubble(t *testing.T, f func(t *testing.T)) {
@@ -196,10 +196,10 @@ func TestAHolderCountsFromSending(t *testing.T) {
 		}
 		after(time.Second)
 		b.set(func() { b.grants = 0 })
-		if got := h.Status(); got == nil || *got != (ferryman.LeaseStatus{Epoch: 3, Length: ferryman.Duration(10 * time.Second)}) {
+		if got := h.Status(); got == nil || *got != (model.LeaseStatus{Epoch: 3, Length: model.Duration(10 * time.Second)}) {
 			t.Errorf("got %+v, want the lease of epoch 3 for 10s", got)
 		}
-		end := 10*time.Second - ferryman.Allowance(10*time.Second) // from the beginning, when it was asked for
+		end := 10*time.Second - model.Allowance(10*time.Second) // from the beginning, when it was asked for
 		after(end - time.Second - time.Millisecond)
 		if h.Status() == nil || b.guard.Kills() != 0 {
 			t.Errorf("it ended before %v, and the guard killed %d times", end, b.guard.Kills())
@@ -332,9 +332,9 @@ func TestAHolderEndsAnAttemptAtWhatIsNotWantedAnyMore(t *testing.T) {
 		b.takes = time.Hour
 		h, _ := b.agent()
 		after(time.Second)
-		b.set(func() { b.want.Length, b.takes, b.grants = ferryman.Duration(2*time.Second), 0, 2*time.Second })
+		b.set(func() { b.want.Length, b.takes, b.grants = model.Duration(2*time.Second), 0, 2*time.Second })
 		synctest.Wait()
-		if got := h.Status(); got == nil || got.Length != ferryman.Duration(2*time.Second) {
+		if got := h.Status(); got == nil || got.Length != model.Duration(2*time.Second) {
 			t.Errorf("it holds %v, want the lease of 2s as soon as that is wanted", got)
 		}
 		if p := h.Problem(); p != "" {
@@ -464,7 +464,7 @@ func TestALongerLeaseIsAskedForAtOnce(t *testing.T) {
 		asked := b.requests()
 		b.set(func() { b.want, b.grants = wanted(time.Minute), time.Minute })
 		synctest.Wait()
-		if got := h.Status(); b.requests() != asked+1 || got == nil || got.Length != ferryman.Duration(time.Minute) {
+		if got := h.Status(); b.requests() != asked+1 || got == nil || got.Length != model.Duration(time.Minute) {
 			t.Errorf("%d more requests, held %+v; want one, and a minute", b.requests()-asked, got)
 		}
 		b.set(func() {}) // what does not concern the lease
@@ -485,11 +485,11 @@ func TestAShorterLeaseIsKeptUntilTheLongerOneIsGranted(t *testing.T) {
 				b := newBeside(t, wanted(2*time.Second))
 				h, _ := b.agent()
 				after(time.Second)
-				b.set(func() { b.want.Length, b.grants, b.takes = ferryman.Duration(30*time.Second), 0, takes })
+				b.set(func() { b.want.Length, b.grants, b.takes = model.Duration(30*time.Second), 0, takes })
 				after(time.Second)
 				b.set(func() { b.grants, b.takes = 30*time.Second, 0 })
 				after(time.Second)
-				if got := h.Status(); got == nil || got.Length != ferryman.Duration(30*time.Second) || b.guard.Kills() != 0 {
+				if got := h.Status(); got == nil || got.Length != model.Duration(30*time.Second) || b.guard.Kills() != 0 {
 					t.Errorf("got %+v, and the guard killed %d times; want the lease of 30s and no kill", got, b.guard.Kills())
 				}
 			})

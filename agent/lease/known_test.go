@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/lease"
+	"ferryman/model"
 )
 
 type willing struct{}
@@ -29,10 +29,10 @@ func TestALeaseIsRenewedSoonAfterTheStateIsKnown(t *testing.T) {
 		h := lease.NewHolder(lease.Config{
 			Clock: func() time.Duration { return time.Since(began) },
 			Wanted: func() (lease.Wanted, <-chan struct{}) {
-				return lease.Wanted{Known: time.Since(began) > time.Second, Epoch: 3, Serial: 7, Length: ferryman.Duration(5 * time.Second)}, nil
+				return lease.Wanted{Known: time.Since(began) > time.Second, Epoch: 3, Serial: 7, Length: model.Duration(5 * time.Second)}, nil
 			},
-			Renew: func(context.Context, uint64) (ferryman.Duration, error) {
-				return ferryman.Duration(5 * time.Second), nil
+			Renew: func(context.Context, uint64) (model.Duration, error) {
+				return model.Duration(5 * time.Second), nil
 			},
 			Guard:   willing{},
 			Changed: func() {},

@@ -9,25 +9,25 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // synchronous returns the durability level that matches Patroni's synchronous replication settings.
-func (v *conversion) synchronous() ferryman.Durability {
+func (v *conversion) synchronous() model.Durability {
 	if !v.patroniSyncs() {
 		if v.sync == 0 {
 			return ""
 		}
-		return ferryman.DurabilityRequired // the user's own synchronous_standby_names
+		return model.DurabilityRequired // the user's own synchronous_standby_names
 	}
 	v.sync = 1
 	if n, ok := v.live.number("synchronous_node_count"); ok && n > 0 {
 		v.sync = n
 	}
 	if v.live.on("synchronous_mode_strict") {
-		return ferryman.DurabilityRequired
+		return model.DurabilityRequired
 	}
-	return ferryman.DurabilityPreferred
+	return model.DurabilityPreferred
 }
 
 // patroniSyncs reports whether Patroni chooses the synchronous replicas.
@@ -37,7 +37,7 @@ func (v *conversion) patroniSyncs() bool {
 
 // durability converts the synchronous mode. Like Patroni, it asks for no more synchronous replicas
 // than are eligible.
-func (v *conversion) durability(db *doc, nodes int, settings map[string]ferryman.NodeSettings) {
+func (v *conversion) durability(db *doc, nodes int, settings map[string]model.NodeSettings) {
 	durability, eligible := v.synchronous(), nodes-1
 	for _, s := range settings {
 		if s.NeverSynchronous {
@@ -45,18 +45,18 @@ func (v *conversion) durability(db *doc, nodes int, settings map[string]ferryman
 		}
 	}
 	excluded := eligible < nodes-1
-	if v.sync > eligible && (durability == ferryman.DurabilityRequired || excluded) {
+	if v.sync > eligible && (durability == model.DurabilityRequired || excluded) {
 		v.say(Remark{First, "synchronous_node_count", v.live.where("synchronous_node_count"),
 			fmt.Sprintf("The number of synchronous replicas is %d in Patroni, but was lowered to %d, "+
 				"the number of eligible replicas. Check database.durability in %s.", v.sync, eligible, DesiredFile)})
 		switch v.sync = eligible; {
 		case eligible == 0 && excluded:
-			durability = ferryman.DurabilityLocal
+			durability = model.DurabilityLocal
 		case eligible == 0:
-			durability = ferryman.DurabilityPreferred
+			durability = model.DurabilityPreferred
 		}
 	}
-	if durability != "" && durability != ferryman.DurabilityLocal {
+	if durability != "" && durability != model.DurabilityLocal {
 		v.reportLocalCommits()
 	}
 	db.str("durability", string(durability))
@@ -134,9 +134,9 @@ func (v *conversion) desired() ([]byte, error) {
 		}
 		db.put("access", lines, "Lines of pg_hba.conf.")
 	}
-	failover.str("mode", string(ferryman.FailoverAutomatic))
+	failover.str("mode", string(model.FailoverAutomatic))
 	if lag, ok := v.live.number("maximum_lag_on_failover"); ok && lag >= 0 {
-		failover.str("maxLagBytes", ferryman.Bytes(lag).String())
+		failover.str("maxLagBytes", model.Bytes(lag).String())
 	} else if at := v.live.where("maximum_lag_on_failover"); at != "" {
 		v.say(Remark{First, "maximum_lag_on_failover", at,
 			"This value is not a number of bytes and was not converted. Set database.failover.maxLagBytes."})

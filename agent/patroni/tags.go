@@ -8,8 +8,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"ferryman"
 	"ferryman/agent/text"
+	"ferryman/model"
 )
 
 // readMembers returns the tags of each member in the output of `patronictl list -f json`.
@@ -44,15 +44,15 @@ func readMembers(f File) (map[string]*value, error) {
 
 // convertAllTags returns the settings of each node that has any. Patroni keeps tags in each node's
 // own file, so without the member list only this node's are known.
-func (v *conversion) convertAllTags(nodes int) map[string]ferryman.NodeSettings {
+func (v *conversion) convertAllTags(nodes int) map[string]model.NodeSettings {
 	members := v.members
 	if members == nil {
 		members = map[string]*value{v.name(): v.local.get("tags")}
 	}
-	all, promotable := map[string]ferryman.NodeSettings{}, nodes
+	all, promotable := map[string]model.NodeSettings{}, nodes
 	for name, tags := range members {
 		s := convertTags(tags)
-		if s != (ferryman.NodeSettings{}) {
+		if s != (model.NodeSettings{}) {
 			all[name] = s
 		}
 		if s.NeverPromote {
@@ -74,7 +74,7 @@ func (v *conversion) convertAllTags(nodes int) map[string]ferryman.NodeSettings 
 
 // convertTags follows Patroni's precedence: nofailover and nosync override the priorities, and a
 // priority of zero or less excludes the node.
-func convertTags(tags *value) ferryman.NodeSettings {
+func convertTags(tags *value) model.NodeSettings {
 	excluded := func(flag, priority string) bool {
 		if tags.get(flag) != nil {
 			return tags.on(flag)
@@ -82,7 +82,7 @@ func convertTags(tags *value) ferryman.NodeSettings {
 		n, ok := tags.number(priority)
 		return ok && n <= 0
 	}
-	s := ferryman.NodeSettings{
+	s := model.NodeSettings{
 		NeverPromote:     excluded("nofailover", "failover_priority"),
 		NeverSynchronous: excluded("nosync", "sync_priority"),
 		NoLoadBalance:    tags.on("noloadbalance"),
@@ -93,7 +93,7 @@ func convertTags(tags *value) ferryman.NodeSettings {
 	return s
 }
 
-func nodeSettingsDoc(settings map[string]ferryman.NodeSettings) *doc {
+func nodeSettingsDoc(settings map[string]model.NodeSettings) *doc {
 	all := newDoc()
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		s, node := settings[name], newDoc()

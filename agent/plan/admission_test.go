@@ -4,20 +4,20 @@ import (
 	"slices"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
 // A node that is down costs nothing more, but Apply counts its update like any other.
 func TestNoUpdateBeginsThatApplyWouldRefuse(t *testing.T) {
 	t.Parallel()
 	for _, otherStop := range []bool{false, true} {
-		x := watched(3).upgrade().preflighted(ferryman.Result{}).stopped("n3")
+		x := watched(3).upgrade().preflighted(model.Result{}).stopped("n3")
 		if otherStop {
-			x.open(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair })
+			x.open(model.OpStop, "n2", func(st *step) { st.Rule = model.RuleRepair })
 		}
 		d := plan.Next(x.s, x.v, t0)
-		begins := slices.ContainsFunc(d.Moves, func(m ferryman.Transition) bool { return m.Kind == ferryman.MoveBeginPassage })
+		begins := slices.ContainsFunc(d.Moves, func(m model.Transition) bool { return m.Kind == model.MoveBeginPassage })
 		if begins == otherStop {
 			t.Errorf("another node is being stopped: %v; got %q", otherStop, acts(d))
 		}

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/operation"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -24,21 +24,21 @@ const (
 
 // backupTasks names the operations for operators, and limits the delay between their attempts
 // according to their cost.
-var backupTasks = map[ferryman.Op]struct {
+var backupTasks = map[model.Op]struct {
 	name     string
 	maxRetry time.Duration
 }{
-	ferryman.OpBackupPrepare: {"the check of the backup repository", time.Minute},
-	ferryman.OpBackupCreate:  {"the backup", 30 * time.Minute},
-	ferryman.OpBackupExpire:  {"the removal of old backups", time.Hour},
-	ferryman.OpBackupVerify:  {"the verification of the newest backup", 6 * time.Hour},
+	model.OpBackupPrepare: {"the check of the backup repository", time.Minute},
+	model.OpBackupCreate:  {"the backup", 30 * time.Minute},
+	model.OpBackupExpire:  {"the removal of old backups", time.Hour},
+	model.OpBackupVerify:  {"the verification of the newest backup", 6 * time.Hour},
 }
 
 // backupSchedule has the facts that the recurring operations of one repository need.
 type backupSchedule struct {
-	*ferryman.BackupSet
+	*model.BackupSet
 	c      *facts.Cluster
-	traits *ferryman.BackupTraits
+	traits *model.BackupTraits
 }
 
 // runBackups proposes the recurring operation that is most urgently due. The next pass considers
@@ -51,7 +51,7 @@ func runBackups(c *facts.Cluster, p *proposal) {
 	if !c.State.WantsDemotion() { // which needs the primary's backup lane
 		discardLeftovers(c, p, sets[0])
 	}
-	sets = slices.DeleteFunc(sets, func(b *ferryman.BackupSet) bool { return !b.Writable })
+	sets = slices.DeleteFunc(sets, func(b *model.BackupSet) bool { return !b.Writable })
 	traits := c.BackupTraits()
 	switch {
 	case len(sets) == 0 || c.State.AwaitsBootstrap() || !hasDatabaseToBackUp(c):
@@ -65,7 +65,7 @@ func runBackups(c *facts.Cluster, p *proposal) {
 	case c.State.Standby != nil && !slices.ContainsFunc(c.BackupWorkers(), archivesAsStandby):
 		p.wait("backup", "", "backups will begin once the rollout that turns on WAL archiving has reached a node")
 		return
-	case c.State.Standby == nil && c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] == "":
+	case c.State.Standby == nil && c.PrimaryService().Launched.Parameters[model.ParameterArchive] == "":
 		p.wait("backup", "", "backups will begin once the rollout that turns on WAL archiving has reached the primary")
 		return
 	}
@@ -76,7 +76,7 @@ func runBackups(c *facts.Cluster, p *proposal) {
 		}
 	}
 	// The repositories take turns, in case one alone would keep a lane busy.
-	slices.SortStableFunc(sets, func(a, b *ferryman.BackupSet) int {
+	slices.SortStableFunc(sets, func(a, b *model.BackupSet) int {
 		return cmp.Compare(c.Steps.LastBackupWork(a.Second), c.Steps.LastBackupWork(b.Second))
 	})
 	for _, b := range sets {
@@ -88,16 +88,16 @@ func runBackups(c *facts.Cluster, p *proposal) {
 func (s backupSchedule) work(p *proposal) {
 	// Backups of incomplete data would pass their verification, and the good ones would expire.
 	if s.c.State.PartlyRestored || s.Prepare.Step == 0 || s.Prepare.Error != "" ||
-		s.PreparedEpoch != s.c.State.BackupEpoch() || len(p.steps) > 0 || s.isRunning(ferryman.OpBackupExpire) {
+		s.PreparedEpoch != s.c.State.BackupEpoch() || len(p.steps) > 0 || s.isRunning(model.OpBackupExpire) {
 		return
 	}
 	// An expiry runs alone, because it could remove files that a backup or verification is reading.
-	busy := s.isRunning(ferryman.OpBackupCreate) || s.isRunning(ferryman.OpBackupVerify)
+	busy := s.isRunning(model.OpBackupCreate) || s.isRunning(model.OpBackupVerify)
 	if args, due := s.expiry(); due && !busy {
-		s.attempt(p, ferryman.OpBackupExpire, args, s.healthyWorkers())
+		s.attempt(p, model.OpBackupExpire, args, s.healthyWorkers())
 	}
 	if len(p.steps) == 0 && s.verifyIsDue() {
-		s.attempt(p, ferryman.OpBackupVerify, ferryman.BackupArgs{}, s.healthyWorkers())
+		s.attempt(p, model.OpBackupVerify, model.BackupArgs{}, s.healthyWorkers())
 	}
 	if len(p.steps) == 0 && s.backupIsDue() {
 		s.create(p)
@@ -105,8 +105,8 @@ func (s backupSchedule) work(p *proposal) {
 }
 
 // isRunning reports whether op is running for this repository.
-func (s backupSchedule) isRunning(op ferryman.Op) bool {
-	return s.c.Steps.AnyOpen(func(st *ferryman.Step) bool { return st.Op == op && st.OnSecond() == s.Second })
+func (s backupSchedule) isRunning(op model.Op) bool {
+	return s.c.Steps.AnyOpen(func(st *model.Step) bool { return st.Op == op && st.OnSecond() == s.Second })
 }
 
 // hasDatabaseToBackUp reports whether there is a database that no role change is affecting.
@@ -117,18 +117,18 @@ func hasDatabaseToBackUp(c *facts.Cluster) bool {
 	case c.SinglePrimary:
 		return c.PrimaryHealthy() && !c.Steps.IsBecomingWritable(c.State.Primary.Node)
 	}
-	_, installed := c.State.Complete[ferryman.PartDatabase]
+	_, installed := c.State.Complete[model.PartDatabase]
 	return installed && c.State.Primary.Epoch == 0 && slices.ContainsFunc(c.Serving, facts.AllRunning)
 }
 
 func archivesAsStandby(w facts.BackupWorker) bool {
-	return w.Service.Launched.Parameters[ferryman.ParameterArchive] == ferryman.ArchiveAlways
+	return w.Service.Launched.Parameters[model.ParameterArchive] == model.ArchiveAlways
 }
 
-func isRequested(a ferryman.BackupAttempts) bool { return a.Requested > a.Step }
+func isRequested(a model.BackupAttempts) bool { return a.Requested > a.Step }
 
 // isScheduled reports whether a scheduled time has passed since last, or there is no last time.
-func (s backupSchedule) isScheduled(last time.Time, every ferryman.Period) bool {
+func (s backupSchedule) isScheduled(last time.Time, every model.Period) bool {
 	return last.IsZero() || !s.c.Now.Before(s.Policy.NextAfter(last, every))
 }
 
@@ -150,12 +150,12 @@ func (s backupSchedule) prepare(p *proposal) {
 	switch st := c.BackupStepOn(c.State.Primary.Node); {
 	case len(p.cancels) > 0: // the other repository has freed the lane for itself
 	case st != nil && st.Args.Epoch != c.State.Primary.Epoch:
-		p.close(c, st, ferryman.StatusCancelled, "the node has become the primary")
-	case st != nil && (st.Op != ferryman.OpBackupPrepare || st.OnSecond()) && c.State.WantsDemotion() && !s.Second &&
-		s.retryDelay(ferryman.OpBackupPrepare) <= 0:
-		p.close(c, st, ferryman.StatusCancelled, "the cluster is being demoted to a standby")
+		p.close(c, st, model.StatusCancelled, "the node has become the primary")
+	case st != nil && (st.Op != model.OpBackupPrepare || st.OnSecond()) && c.State.WantsDemotion() && !s.Second &&
+		s.retryDelay(model.OpBackupPrepare) <= 0:
+		p.close(c, st, model.StatusCancelled, "the cluster is being demoted to a standby")
 	default:
-		s.attempt(p, ferryman.OpBackupPrepare, ferryman.BackupArgs{}, workers)
+		s.attempt(p, model.OpBackupPrepare, model.BackupArgs{}, workers)
 	}
 }
 
@@ -178,7 +178,7 @@ func (s backupSchedule) create(p *proposal) {
 		p.wait("backup", "", "a backup is due, and will be taken once all database nodes run the same version again")
 		return
 	}
-	if !s.c.SinglePrimary && s.c.Steps.IsRunning(ferryman.OpBackupCreate) {
+	if !s.c.SinglePrimary && s.c.Steps.IsRunning(model.OpBackupCreate) {
 		return // all nodes take part in a backup, and in one at a time
 	}
 	workers := slices.DeleteFunc(s.healthyWorkers(), func(w facts.BackupWorker) bool {
@@ -188,7 +188,7 @@ func (s backupSchedule) create(p *proposal) {
 	if len(workers) > 1 && s.Create.Failures < 3 && slices.ContainsFunc(s.Damaged, func(id string) bool { return s.Catalog.Index(id) >= 0 }) {
 		workers = slices.DeleteFunc(workers, func(w facts.BackupWorker) bool { return w.ID() == s.DamagedOn })
 	}
-	s.attempt(p, ferryman.OpBackupCreate, ferryman.BackupArgs{Full: s.fullIsDue() || !s.traits.Incremental}, workers)
+	s.attempt(p, model.OpBackupCreate, model.BackupArgs{Full: s.fullIsDue() || !s.traits.Incremental}, workers)
 }
 
 // verifyIsDue lets a backup that is due at the same time go first, so that it is the one verified.
@@ -203,7 +203,7 @@ func (s backupSchedule) verifyIsDue() bool {
 		return false
 	case isRequested(s.Verify):
 		return true
-	case s.Policy.VerifyEvery == ferryman.Never:
+	case s.Policy.VerifyEvery == model.Never:
 		return false
 	case s.Verified != nil && s.Verify.Error == "":
 		due = s.Policy.NextAfter(s.Verify.Began, s.Policy.VerifyEvery)
@@ -212,13 +212,13 @@ func (s backupSchedule) verifyIsDue() bool {
 }
 
 // expiry returns the arguments of an expiry, and whether it would remove anything.
-func (s backupSchedule) expiry() (args ferryman.BackupArgs, due bool) {
+func (s backupSchedule) expiry() (args model.BackupArgs, due bool) {
 	keep, ok := s.ToKeep()
 	if !ok || s.Catalog.Newest() == nil || s.c.State.Frozen != nil ||
 		s.Expire.Step > max(s.Create.Step, s.Verify.Step, s.Prepare.Step) {
 		return args, false
 	}
-	args = ferryman.BackupArgs{Cutoff: s.c.Now.Add(-s.Policy.Retention.Std()), Keep: keep}
+	args = model.BackupArgs{Cutoff: s.c.Now.Add(-s.Policy.Retention.Std()), Keep: keep}
 	unlisted := s.Catalog.Omitted > 0 && s.Expire.Step < s.Create.Step
 	return args, unlisted || s.Expire.Error != "" || s.Catalog.Expired(args.Cutoff, cmp.Or(keep, s.Catalog.Newest().ID)) > 0
 }
@@ -246,7 +246,7 @@ func (s backupSchedule) healthyWorkers() []facts.BackupWorker {
 }
 
 // retryDelay returns how long op is still backing off.
-func (s backupSchedule) retryDelay(op ferryman.Op) time.Duration {
+func (s backupSchedule) retryDelay(op model.Op) time.Duration {
 	earlier := s.Attempts(op)
 	if earlier.Failures == 0 {
 		return 0
@@ -255,9 +255,9 @@ func (s backupSchedule) retryDelay(op ferryman.Op) time.Duration {
 }
 
 // attempt proposes op on one of workers, unless it is running or backing off.
-func (s backupSchedule) attempt(p *proposal, op ferryman.Op, args ferryman.BackupArgs, workers []facts.BackupWorker) {
-	c, earlier, task := s.c, s.Attempts(op), backupTasks[op].name+ferryman.InRepository(s.Second)
-	if s.Second && op == ferryman.OpBackupPrepare {
+func (s backupSchedule) attempt(p *proposal, op model.Op, args model.BackupArgs, workers []facts.BackupWorker) {
+	c, earlier, task := s.c, s.Attempts(op), backupTasks[op].name+model.InRepository(s.Second)
+	if s.Second && op == model.OpBackupPrepare {
 		task = "the check of the second repository"
 	}
 	idle := s.idleWorkers(workers, earlier.Failures)
@@ -291,7 +291,7 @@ func (s backupSchedule) idleWorkers(workers []facts.BackupWorker, failures int) 
 
 // chooseWorker returns the best worker that did not fail last. Every third attempt goes to the
 // worst, usually the primary, in case the fault lies with all replicas.
-func chooseWorker(workers []facts.BackupWorker, failures int, failed ferryman.NodeID) facts.BackupWorker {
+func chooseWorker(workers []facts.BackupWorker, failures int, failed model.NodeID) facts.BackupWorker {
 	if last := workers[len(workers)-1]; failures%3 == 2 && last.ID() != failed {
 		return last
 	}
@@ -300,11 +300,11 @@ func chooseWorker(workers []facts.BackupWorker, failures int, failed ferryman.No
 }
 
 // backupStep returns the first attempt of op on a worker.
-func backupStep(c *facts.Cluster, op ferryman.Op, w facts.BackupWorker, args ferryman.BackupArgs) ferryman.Step {
+func backupStep(c *facts.Cluster, op model.Op, w facts.BackupWorker, args model.BackupArgs) model.Step {
 	args.Service, args.Repository = w.Service.Slot, c.State.BackupSet(args.Second).Repository
-	st := ferryman.Step{
+	st := model.Step{
 		Op: op, Node: w.ID(), Attempt: 1, Deadline: c.Policy.StepDeadline,
-		Args: ferryman.Args{Epoch: c.State.BackupEpoch(), Backup: &args},
+		Args: model.Args{Epoch: c.State.BackupEpoch(), Backup: &args},
 	}
 	if c.SinglePrimary && c.State.Standby == nil && !w.Primary {
 		st.Args.From = c.PrimaryService().Address
@@ -314,23 +314,23 @@ func backupStep(c *facts.Cluster, op ferryman.Op, w facts.BackupWorker, args fer
 
 // superviseBackupStep closes a backup or restore step that its node cannot finish. The node itself
 // ends a step that makes no progress, so a running step has no deadline here.
-func superviseBackupStep(c *facts.Cluster, p *proposal, st *ferryman.Step) {
+func superviseBackupStep(c *facts.Cluster, p *proposal, st *model.Step) {
 	n, member := c.Node(st.Node)
 	status := n.View.Status
-	finished := slices.ContainsFunc(status.Outcomes, func(o ferryman.Outcome) bool { return o.Step == st.ID })
+	finished := slices.ContainsFunc(status.Outcomes, func(o model.Outcome) bool { return o.Step == st.ID })
 	switch {
 	case !member:
-		p.close(c, st, ferryman.StatusCancelled, "the node has left the cluster")
-	case st.Op.InBackupLane() && (c.IsUpdating(st.Node) || n.Member.Want != ferryman.WantActive):
-		p.close(c, st, ferryman.StatusCancelled, "the node is being updated or stopped")
+		p.close(c, st, model.StatusCancelled, "the node has left the cluster")
+	case st.Op.InBackupLane() && (c.IsUpdating(st.Node) || n.Member.Want != model.WantActive):
+		p.close(c, st, model.StatusCancelled, "the node is being updated or stopped")
 	case c.IsOverdue(n):
-		p.close(c, st, ferryman.StatusFailed, "the node has been unreachable for "+c.UnreachableFor(n).Round(time.Second).String())
+		p.close(c, st, model.StatusFailed, "the node has been unreachable for "+c.UnreachableFor(n).Round(time.Second).String())
 	case !n.View.Reachable:
 		p.wait("unreachable", st.Node, "operation %s is waiting for %s, which has been unreachable for %s; "+
 			"it fails unless the node returns within cluster.dead_after",
 			st.Op, n.Name(), c.UnreachableFor(n).Round(time.Second))
 	case !finished && !slices.Contains(status.Running, st.ID) && c.Elapsed(st.Since) >= st.Deadline.Std():
-		p.close(c, st, ferryman.StatusTimedOut, "the backup operation has passed its deadline and is no "+
+		p.close(c, st, model.StatusTimedOut, "the backup operation has passed its deadline and is no "+
 			"longer running on the node")
 	}
 }
@@ -346,13 +346,13 @@ func upgradeNeedsBackup(c *facts.Cluster) bool {
 	if b == nil {
 		return false
 	}
-	r, maxAge := c.Rollout(ferryman.PartDatabase), b.Policy.MaxAgeBeforeUpgrade.Std()
+	r, maxAge := c.Rollout(model.PartDatabase), b.Policy.MaxAgeBeforeUpgrade.Std()
 	begun := len(r.Carried) > 0 || c.AnyUpdating(r.Part)
 	// If this rollout is also the one that turns archiving on, no backup is possible before it.
-	archiving := r.From.Target.Parameters[ferryman.ParameterArchive]
-	impossible := b.Archiving && (archiving == "" || c.State.Standby != nil && archiving != ferryman.ArchiveAlways)
-	if maxAge == 0 || r.Status != ferryman.PartOpen || r.First || r.To.Target.Version == r.From.Target.Version ||
-		begun || impossible || !c.Rollout(ferryman.PartAgents).Status.Done() ||
+	archiving := r.From.Target.Parameters[model.ParameterArchive]
+	impossible := b.Archiving && (archiving == "" || c.State.Standby != nil && archiving != model.ArchiveAlways)
+	if maxAge == 0 || r.Status != model.PartOpen || r.First || r.To.Target.Version == r.From.Target.Version ||
+		begun || impossible || !c.Rollout(model.PartAgents).Status.Done() ||
 		!upgrade.Gates(c.State, r.Part, r.PartProgress, r.Nodes(), c.Now).Open() {
 		return false
 	}
@@ -361,15 +361,15 @@ func upgradeNeedsBackup(c *facts.Cluster) bool {
 }
 
 // whyBackupsHoldRollout returns why backups or a restore keep a node update from beginning, or nil.
-func whyBackupsHoldRollout(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
+func whyBackupsHoldRollout(c *facts.Cluster, r facts.Rollout) *model.Wait {
 	switch traits := c.BackupTraits(); {
 	case c.State.Restore.Open() && !c.RestoredDatabaseIsStuck():
 		return wait("restore", "", "the rollout is waiting: %s", operation.ExplainRestore(&c.State))
-	case cmp.Or(c.State.Backups, c.State.SecondBackups) == nil || r.Part != ferryman.PartDatabase:
+	case cmp.Or(c.State.Backups, c.State.SecondBackups) == nil || r.Part != model.PartDatabase:
 	case upgradeNeedsBackup(c):
 		return wait("backup", "", "the upgrade is waiting for a backup that is at most %s old; to upgrade "+
 			"without one, remove backups.maxAgeBeforeUpgrade", c.State.Accepted.Document.Backups.MaxAgeBeforeUpgrade)
-	case traits != nil && traits.NotDuringUpgrade && c.Steps.IsRunning(ferryman.OpBackupCreate):
+	case traits != nil && traits.NotDuringUpgrade && c.Steps.IsRunning(model.OpBackupCreate):
 		return wait("backup", "", "the rollout is waiting for the running backup to finish")
 	}
 	return nil

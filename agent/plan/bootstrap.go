@@ -3,8 +3,8 @@ package plan
 import (
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -12,11 +12,11 @@ import (
 
 // createDatabase initializes the cluster's database on n, unless a node has one already or another
 // node is preferred.
-func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
+func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus) {
 	if c.State.Initialised || c.State.Restore.Open() {
 		return
 	}
-	create := onService(c, ferryman.OpInitialise, n.ID(), svc.Slot, svc.Selected)
+	create := onService(c, model.OpInitialise, n.ID(), svc.Slot, svc.Selected)
 	for _, other := range c.Serving {
 		if c.AwaitsFirstReport(other) {
 			p.wait("unheard", other.ID(), "the database will not be created until node %s has reported "+
@@ -27,8 +27,8 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 		if existing, _ := other.View.Status.Service(svc.Slot); !existing.Instance.Initialised {
 			continue
 		}
-		switch last := c.Steps.LastClosed(other.ID(), svc.Slot, ferryman.OpInitialise, 0); {
-		case last == nil || last.Outcome.Done() || last.Outcome.Status == ferryman.StatusFailed:
+		switch last := c.Steps.LastClosed(other.ID(), svc.Slot, model.OpInitialise, 0); {
+		case last == nil || last.Outcome.Done() || last.Outcome.Status == model.StatusFailed:
 			p.wait("foreign-data", other.ID(), "%s has a database that this cluster did not create; "+
 				"run `ferryman adopt %[1]s` to use it, or move its data directory away", other.Name())
 		case other.ID() == n.ID():
@@ -39,12 +39,12 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 		}
 		return
 	}
-	proposed := slices.ContainsFunc(p.steps, func(st ferryman.Step) bool { return st.Op == ferryman.OpInitialise })
+	proposed := slices.ContainsFunc(p.steps, func(st model.Step) bool { return st.Op == model.OpInitialise })
 	switch policy := c.State.BackupPolicy(); {
-	case proposed || c.Steps.IsRunning(ferryman.OpInitialise):
+	case proposed || c.Steps.IsRunning(model.OpInitialise):
 	case policy != nil && policy.Bootstrap != nil:
-		if !slices.ContainsFunc(p.moves, func(m ferryman.Transition) bool { return m.Kind == ferryman.MoveBeginBootstrap }) {
-			p.move(ferryman.Transition{Kind: ferryman.MoveBeginBootstrap})
+		if !slices.ContainsFunc(p.moves, func(m model.Transition) bool { return m.Kind == model.MoveBeginBootstrap }) {
+			p.move(model.Transition{Kind: model.MoveBeginBootstrap})
 		}
 	case !n.Settings.Promotable():
 		p.wait("no-primary", n.ID(), "%s will not create the database, because nodeSettings say that it "+
@@ -59,7 +59,7 @@ func createDatabase(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.
 // database.
 func isOutranked(c *facts.Cluster, n upgrade.Node) bool {
 	return slices.ContainsFunc(c.Serving, func(other upgrade.Node) bool {
-		ready := other.View.Reachable && other.Suffrage != "" && other.Member.Want == ferryman.WantActive &&
+		ready := other.View.Reachable && other.Suffrage != "" && other.Member.Want == model.WantActive &&
 			facts.AllRunning(other)
 		return ready && other.Settings.Promotable() && other.Settings.FailoverPriority > n.Settings.FailoverPriority
 	})
@@ -77,10 +77,10 @@ func chooseFirstPrimary(c *facts.Cluster, p *proposal) {
 		if !n.View.Reachable || svc.Traits.Primaries != 1 || !svc.Instance.Initialised || !svc.Instance.Running {
 			continue
 		}
-		release := doc.Releases[ferryman.ReleaseKey(c.Engine, svc.Selected.Version)]
-		p.move(ferryman.Transition{
-			Kind: ferryman.MovePrimary, Node: n.ID(), Slot: svc.Slot, Epoch: svc.Instance.Epoch + 1,
-			Goal: ferryman.Goal{Generation: doc.Generation, Target: svc.Selected, Release: release},
+		release := doc.Releases[model.ReleaseKey(c.Engine, svc.Selected.Version)]
+		p.move(model.Transition{
+			Kind: model.MovePrimary, Node: n.ID(), Slot: svc.Slot, Epoch: svc.Instance.Epoch + 1,
+			Goal: model.Goal{Generation: doc.Generation, Target: svc.Selected, Release: release},
 		})
 		return
 	}

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -19,7 +19,7 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	primary := c.PrimaryInstance()
 	kept, written := primary.Place(), c.View.Written
 	if written.Epoch == c.State.Primary.Epoch && written.Epoch > 0 && isBefore(c, kept, written.Place()) {
-		reportLoss(c, p, ferryman.Loss{Node: n.ID(), Held: written.Place(), Kept: kept}, fmt.Sprintf(
+		reportLoss(c, p, model.Loss{Node: n.ID(), Held: written.Place(), Kept: kept}, fmt.Sprintf(
 			"possible data loss: the primary %s is resuming writes from %s, but had reached %s "+
 				"(seen at %s); the writes in between may be MISSING",
 			n.Name(), kept, written.Place(), facts.Clock(written.At)))
@@ -29,15 +29,15 @@ func reportWritesLostByResuming(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	}
 	for _, other := range c.Nodes {
 		in := c.ServiceOn(other).Instance
-		if !other.Primary && in.Role != ferryman.RolePrimary && c.IsAhead(in, primary) {
-			reportReplicaAhead(c, p, ferryman.Loss{Node: other.ID(), Held: in.Place(), Kept: kept}, n.ID(), c.Now)
+		if !other.Primary && in.Role != model.RolePrimary && c.IsAhead(in, primary) {
+			reportReplicaAhead(c, p, model.Loss{Node: other.ID(), Held: in.Place(), Kept: kept}, n.ID(), c.Now)
 		}
 	}
 }
 
 // isBefore reports whether kept lies before written, a place that the primary was seen to reach.
 // If written's history is not recorded yet, the primary has just started it, so it is the newest.
-func isBefore(c *facts.Cluster, kept, written ferryman.Place) bool {
+func isBefore(c *facts.Cluster, kept, written model.Place) bool {
 	if written.History == kept.History {
 		return written.Position > kept.Position
 	}
@@ -58,7 +58,7 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 		if n.Primary || !n.View.Reachable || !in.Initialised {
 			continue
 		}
-		places := []ferryman.Place{in.Place()}
+		places := []model.Place{in.Place()}
 		if in.Before != nil {
 			places = append(append(places, *in.Before), in.Earlier...)
 		}
@@ -68,13 +68,13 @@ func reportDiscardedWrites(c *facts.Cluster, p *proposal) {
 			}
 			st := c.Steps.PromotionThatDiscarded(held, in.History)
 			if st != nil && !c.KeptAcknowledgedWrites(st.Args.Epoch, held.History) && !c.Steps.EndedForMajor(n.ID(), held, st) {
-				loss := ferryman.Loss{Node: n.ID(), Held: held, Kept: st.Args.Place()}
+				loss := model.Loss{Node: n.ID(), Held: held, Kept: st.Args.Place()}
 				reportReplicaAhead(c, p, loss, st.Node, st.Since)
 			}
 		}
 		// A Redis server that restarts can have a new history on which nothing was written.
 		if primaryServes && in.Diverged && in.History != "" && in.Position > 0 && c.State.Order(in.History) == 0 {
-			reportLoss(c, p, ferryman.Loss{Node: n.ID(), Held: ferryman.Place{History: in.History}}, fmt.Sprintf(
+			reportLoss(c, p, model.Loss{Node: n.ID(), Held: model.Place{History: in.History}}, fmt.Sprintf(
 				"possible data loss: %s has data up to %s, written by a primary unknown "+
 					"to this cluster; those writes may be MISSING on the current primary, "+
 					"and will be preserved on the node if it is re-cloned",
@@ -92,7 +92,7 @@ func reportLossDuringHold(c *facts.Cluster, p *proposal) {
 }
 
 // reportReplicaAhead reports that a primary continued from before a replica's position.
-func reportReplicaAhead(c *facts.Cluster, p *proposal, loss ferryman.Loss, primary ferryman.NodeID, at time.Time) {
+func reportReplicaAhead(c *facts.Cluster, p *proposal, loss model.Loss, primary model.NodeID, at time.Time) {
 	reportLoss(c, p, loss, fmt.Sprintf(
 		"possible data loss: %s had reached %s, but the primary %s continued "+
 			"from %s (time: %s); the writes in between may be MISSING; if Ferryman "+
@@ -102,14 +102,14 @@ func reportReplicaAhead(c *facts.Cluster, p *proposal, loss ferryman.Loss, prima
 
 // reportLoss records a loss as an event, once. The transition that carries it also marks its node
 // active, so it is addressed to a node that is active already and cannot end a maintenance.
-func reportLoss(c *facts.Cluster, p *proposal, loss ferryman.Loss, text string) {
+func reportLoss(c *facts.Cluster, p *proposal, loss model.Loss, text string) {
 	if c.State.LossReported(loss) {
 		return
 	}
-	for _, id := range []ferryman.NodeID{loss.Node, c.State.Primary.Node, c.View.Self} {
-		if c.State.Members[id].Want == ferryman.WantActive {
-			p.move(ferryman.Transition{
-				Kind: ferryman.MoveWant, Node: id, Want: ferryman.WantActive, Lost: true, Loss: loss, Reason: text,
+	for _, id := range []model.NodeID{loss.Node, c.State.Primary.Node, c.View.Self} {
+		if c.State.Members[id].Want == model.WantActive {
+			p.move(model.Transition{
+				Kind: model.MoveWant, Node: id, Want: model.WantActive, Lost: true, Loss: loss, Reason: text,
 			})
 			return
 		}

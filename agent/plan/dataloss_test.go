@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
 // TestDataLossIsReportedOnce checks that each loss of acknowledged writes causes one event, which
@@ -15,9 +15,9 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 	t.Parallel()
 	// n1 restarted at position 70 of history h, and was promoted onto history i.
 	revived := func() *sit {
-		x := calm(3).did(ferryman.OpPromote, "n1", func(st *step) {
-			st.Args, st.Since = ferryman.Args{Epoch: 3, History: "h", Position: 70}, t0
-			st.Outcome.Result = ferryman.Result{History: "i", Position: 70}
+		x := calm(3).did(model.OpPromote, "n1", func(st *step) {
+			st.Args, st.Since = model.Args{Epoch: 3, History: "h", Position: 70}, t0
+			st.Outcome.Result = model.Result{History: "i", Position: 70}
 		})
 		x.s.Primary.Before, x.s.Primary.History = "h", "i"
 		for _, n := range []string{"n1", "n2", "n3"} {
@@ -30,11 +30,11 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 	}
 	comesUp := func(history string, position, wrote uint64) *sit {
 		x := calm(3).instance("n1", func(in *instance) { in.Writable, in.History, in.Position = false, history, position })
-		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: wrote, At: t0}
+		x.v.Written = model.Written{Epoch: 3, History: "h", Position: wrote, At: t0}
 		return x
 	}
 	told := func(x *sit, text string) *sit {
-		x.s.Events = append(x.s.Events, ferryman.Event{Kind: "data", Node: "n3", Bad: true, Text: text})
+		x.s.Events = append(x.s.Events, model.Event{Kind: "data", Node: "n3", Bad: true, Text: text})
 		return x
 	}
 	empties := func(in *instance) { *in = instance{Running: true} }
@@ -44,10 +44,10 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 		node, want string
 	}{
 		"who returns held more":                          {has("h", 75), "n3", more + " (time: 12:00:00 UTC); the writes in between may be MISSING"},
-		"its database fetched a copy before it was seen": {has("i", 71).instance("n3", func(in *instance) { in.Before = &ferryman.Place{History: "h", Position: 75} }), "n3", more},
-		"before it becomes the primary itself, which ends what its agent knows": {has("i", 71).instance("n3", func(in *instance) { in.Before = &ferryman.Place{History: "h", Position: 75} }).
+		"its database fetched a copy before it was seen": {has("i", 71).instance("n3", func(in *instance) { in.Before = &model.Place{History: "h", Position: 75} }), "n3", more},
+		"before it becomes the primary itself, which ends what its agent knows": {has("i", 71).instance("n3", func(in *instance) { in.Before = &model.Place{History: "h", Position: 75} }).
 			instance("n1", func(in *instance) { in.Writable = false }).switching(func(sw *switchover) { sw.To = "n3" }), "n3", more},
-		"before that it held as much":                            {has("i", 71).instance("n3", func(in *instance) { in.Before = &ferryman.Place{History: "h", Position: 70} }), "", ""},
+		"before that it held as much":                            {has("i", 71).instance("n3", func(in *instance) { in.Before = &model.Place{History: "h", Position: 70} }), "", ""},
 		"who does not answer held more when the primary goes on": {comesUp("h", 70, 70).instance("n3", func(in *instance) { in.Position = 75 }).silent("n3", time.Minute/2), "n3", more},
 		"who is in maintenance stays so":                         {has("h", 75).member("n3", maintenance(time.Hour)), "n1", more},
 		"an older agent has reported it": {told(has("h", 75), "n3 held 75 of history h, and n1 went on from 70 of history h at 11:00:00 UTC: "+
@@ -63,18 +63,18 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 			return x
 		}(), "n3", "n3 had reached position 5 of history h, but the primary n1 continued from position 70 of history g"},
 		"a failed promotion was followed by one that kept the history": {func() *sit {
-			x := has("h", 75).did(ferryman.OpPromote, "n1", func(st *step) { st.Outcome.Result.History = "h" })
-			x.s.Ledger[0].Outcome = &ferryman.Outcome{Status: ferryman.StatusFailed}
+			x := has("h", 75).did(model.OpPromote, "n1", func(st *step) { st.Outcome.Result.History = "h" })
+			x.s.Ledger[0].Outcome = &model.Outcome{Status: model.StatusFailed}
 			return x
 		}(), "", ""},
 		"a failed promotion may have started the history": {func() *sit {
 			x := has("h", 75)
-			x.s.Ledger[0].Outcome = &ferryman.Outcome{Status: ferryman.StatusFailed}
+			x.s.Ledger[0].Outcome = &model.Outcome{Status: model.StatusFailed}
 			return x
 		}(), "n3", more},
 		"during a pause": {func() *sit {
 			x := has("h", 75)
-			x.s.Unmanaged = &ferryman.Hold{}
+			x.s.Unmanaged = &model.Hold{}
 			return x
 		}(), "n3", more},
 		"it held as much":                        {has("h", 70), "", ""},
@@ -96,26 +96,26 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 		}(), "n1",
 			"n1 is resuming writes from position 99 of history g, but had reached position 75 of history h"},
 		"with all of it":                 {comesUp("h", 75, 75), "", ""},
-		"with all, as it told in a step": {comesUp("h", 71, 75).did(ferryman.OpPreflight, "n1", func(st *step) { st.Outcome.Result = ferryman.Result{History: "h", Position: 75} }), "", ""},
-		"which it told before it was started": {comesUp("h", 71, 75).did(ferryman.OpPreflight, "n1", func(st *step) { st.Outcome.Result = ferryman.Result{History: "h", Position: 75} }).
-			did(ferryman.OpStart, "n1", nil), "n1", "n1 is resuming writes from position 71"},
+		"with all, as it told in a step": {comesUp("h", 71, 75).did(model.OpPreflight, "n1", func(st *step) { st.Outcome.Result = model.Result{History: "h", Position: 75} }), "", ""},
+		"which it told before it was started": {comesUp("h", 71, 75).did(model.OpPreflight, "n1", func(st *step) { st.Outcome.Result = model.Result{History: "h", Position: 75} }).
+			did(model.OpStart, "n1", nil), "n1", "n1 is resuming writes from position 71"},
 	} {
 		d := plan.Next(tt.x.s, tt.x.v, t0)
-		var lost []ferryman.Transition
+		var lost []model.Transition
 		for _, m := range d.Moves {
-			if m.Kind == ferryman.MoveWant {
+			if m.Kind == model.MoveWant {
 				lost = append(lost, m)
 			}
 		}
 		switch {
 		case tt.want == "" && len(lost) == 0:
-		case len(lost) != 1 || tt.want == "" || lost[0].Node != ferryman.NodeID(tt.node) || !lost[0].Lost || lost[0].Want != ferryman.WantActive || !strings.Contains(lost[0].Reason, tt.want):
+		case len(lost) != 1 || tt.want == "" || lost[0].Node != model.NodeID(tt.node) || !lost[0].Lost || lost[0].Want != model.WantActive || !strings.Contains(lost[0].Reason, tt.want):
 			t.Errorf("%s: got %+v, want one of %s that says %q", name, lost, tt.node, tt.want)
 		default:
 			// The event suppresses the next report, whether or not the state stores its Loss.
-			for _, loss := range []ferryman.Loss{lost[0].Loss, {}} {
+			for _, loss := range []model.Loss{lost[0].Loss, {}} {
 				s := tt.x.s
-				s.Events = []ferryman.Event{{Kind: "data", Code: ferryman.EventDataLoss, Loss: loss, Text: lost[0].Reason}}
+				s.Events = []model.Event{{Kind: "data", Code: model.EventDataLoss, Loss: loss, Text: lost[0].Reason}}
 				if again := acts(plan.Next(s, tt.x.v, t0)); strings.Contains(again, "active lost") {
 					t.Errorf("%s: reported again after %+v: %s", name, s.Events[0], again)
 				}
@@ -134,18 +134,18 @@ func TestDataLossIsReportedOnce(t *testing.T) {
 func TestPromotionRecordsItsStartingPosition(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
-		since ferryman.Op // what n1 did last
-		want  ferryman.Place
+		since model.Op // what n1 did last
+		want  model.Place
 	}{
-		"of a primary that came up with less":             {ferryman.OpStart, ferryman.Place{History: "h", Position: 70}},
-		"not of one that had its writes: nobody has more": {ferryman.OpPromote, ferryman.Place{}},
+		"of a primary that came up with less":             {model.OpStart, model.Place{History: "h", Position: 70}},
+		"not of one that had its writes: nobody has more": {model.OpPromote, model.Place{}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			x := calm(3).did(ferryman.OpStart, "n1", nil).did(tt.since, "n1", nil).switching(func(sw *switchover) { sw.Committed = true })
+			x := calm(3).did(model.OpStart, "n1", nil).did(tt.since, "n1", nil).switching(func(sw *switchover) { sw.Committed = true })
 			x.s.Primary.Node, x.s.Primary.Epoch = "n2", 4
 			d := plan.Next(x.s, x.v, t0)
-			if len(d.Steps) != 1 || d.Steps[0].Op != ferryman.OpPromote || d.Steps[0].Args.History != tt.want.History || d.Steps[0].Args.Position != tt.want.Position {
+			if len(d.Steps) != 1 || d.Steps[0].Op != model.OpPromote || d.Steps[0].Args.History != tt.want.History || d.Steps[0].Args.Position != tt.want.Position {
 				t.Errorf("got %+v, want a promotion from %+v", d.Steps, tt.want)
 			}
 		})
@@ -155,40 +155,40 @@ func TestPromotionRecordsItsStartingPosition(t *testing.T) {
 // With required durability, what the old primary wrote last was not acknowledged.
 func TestUnacknowledgedWritesAreNoDataLoss(t *testing.T) {
 	t.Parallel()
-	failed := func(d ferryman.Durability) *sit {
-		x := safe(3).document(func(doc *ferryman.Document) { doc.Database.Durability = d })
+	failed := func(d model.Durability) *sit {
+		x := safe(3).document(func(doc *model.Document) { doc.Database.Durability = d })
 		x.s.Primary.SyncReplicas = 1
-		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: 75, Previous: 70, At: t0.Add(-time.Minute)}
-		return x.service("n2", func(s *ferryman.ServiceStatus) { s.Traits.Ops = []ferryman.Op{ferryman.OpSync} })
+		x.v.Written = model.Written{Epoch: 3, History: "h", Position: 75, Previous: 70, At: t0.Add(-time.Minute)}
+		return x.service("n2", func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpSync} })
 	}
 	both := func(x *sit) *sit { return x.says("n2", "h", 70).says("n3", "h", 70) }
-	forced, regressed := failed(ferryman.DurabilityRequired), failed(ferryman.DurabilityRequired)
+	forced, regressed := failed(model.DurabilityRequired), failed(model.DurabilityRequired)
 	forced.s.Failover.By = "anna"
-	regressed.s.Written = ferryman.Written{Epoch: 3, History: "h", Position: 72}
+	regressed.s.Written = model.Written{Epoch: 3, History: "h", Position: 72}
 	for name, tt := range map[string]struct {
 		x    *sit
 		lost bool
 	}{
-		"both replicas answer":             {both(failed(ferryman.DurabilityRequired)), false},
-		"durability is preferred":          {both(failed(ferryman.DurabilityPreferred)), true},
+		"both replicas answer":             {both(failed(model.DurabilityRequired)), false},
+		"durability is preferred":          {both(failed(model.DurabilityPreferred)), true},
 		"an operator does not wait for n3": {forced.silent("n3", time.Minute).says("n2", "h", 70), true},
-		"a replica has lost its disk":      {empty(failed(ferryman.DurabilityRequired), "n3").says("n2", "h", 70).says("n3", "", 0, "it has no data"), true},
-		"a replica has restarted":          {both(failed(ferryman.DurabilityRequired).did(ferryman.OpStart, "n3", nil)), true},
+		"a replica has lost its disk":      {empty(failed(model.DurabilityRequired), "n3").says("n2", "h", 70).says("n3", "", 0, "it has no data"), true},
+		"a replica has restarted":          {both(failed(model.DurabilityRequired).did(model.OpStart, "n3", nil)), true},
 		"a recorded position is lost":      {both(regressed), true},
 	} {
 		d := plan.Next(tt.x.s, tt.x.v, t0)
-		if len(d.Moves) == 0 || d.Moves[0].Kind != ferryman.MovePrimary || d.Moves[0].Lost != tt.lost {
+		if len(d.Moves) == 0 || d.Moves[0].Kind != model.MovePrimary || d.Moves[0].Lost != tt.lost {
 			t.Errorf("%s: got moves %+v, want Lost = %t; waits %s", name, d.Moves, tt.lost, waits(d))
 			continue
 		}
 
 		// Later, the old primary returns with its last writes. Here it is n3.
-		x := calm(3).did(ferryman.OpPromote, "n1", func(st *step) {
-			st.Args = ferryman.Args{Epoch: 3, History: "h", Position: 70}
-			st.Outcome.Result = ferryman.Result{History: "i", Position: 70}
+		x := calm(3).did(model.OpPromote, "n1", func(st *step) {
+			st.Args = model.Args{Epoch: 3, History: "h", Position: 70}
+			st.Outcome.Result = model.Result{History: "i", Position: 70}
 		}).instance("n1", func(in *instance) { in.History = "i" }).instance("n3", func(in *instance) { in.Position = 75 })
 		x.s.Primary.Before, x.s.Primary.History = "h", "i"
-		x.s.Events = []ferryman.Event{{Code: ferryman.EventPrimaryChosen, Epoch: 3, Text: d.Moves[0].Reason}}
+		x.s.Events = []model.Event{{Code: model.EventPrimaryChosen, Epoch: 3, Text: d.Moves[0].Reason}}
 		if got := acts(plan.Next(x.s, x.v, t0)); strings.Contains(got, "active lost") != tt.lost {
 			t.Errorf("%s: after the old primary's return, got %q, want a loss = %t", name, got, tt.lost)
 		}
@@ -199,13 +199,13 @@ func TestUnacknowledgedWritesAreNoDataLoss(t *testing.T) {
 func TestFailoverAfterRestartOfAllHosts(t *testing.T) {
 	t.Parallel()
 	restarted := func(began time.Duration) *sit {
-		x := safe(3).neverReported("n1").stopped("n3").did(ferryman.OpStart, "n2", func(st *step) { st.Since = t0 })
-		x.v.Written, x.s.Failover.Began = ferryman.Written{}, t0.Add(-began)
+		x := safe(3).neverReported("n1").stopped("n3").did(model.OpStart, "n2", func(st *step) { st.Since = t0 })
+		x.v.Written, x.s.Failover.Began = model.Written{}, t0.Add(-began)
 		return x.says("n2", "h", 70)
 	}
 	forced, watched, running := restarted(0), restarted(0), safe(3).neverReported("n1").stopped("n3").says("n2", "h", 70)
 	forced.s.Failover.By = "anna"
-	watched.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: 70, At: t0}
+	watched.v.Written = model.Written{Epoch: 3, History: "h", Position: 70, At: t0}
 	for name, tt := range map[string]struct {
 		x     *sit
 		waits bool
@@ -218,7 +218,7 @@ func TestFailoverAfterRestartOfAllHosts(t *testing.T) {
 		"a replica has kept running":          {running, false},
 	} {
 		d := plan.Next(tt.x.s, tt.x.v, t0)
-		if promotes := len(d.Moves) > 0 && d.Moves[0].Kind == ferryman.MovePrimary; promotes == tt.waits {
+		if promotes := len(d.Moves) > 0 && d.Moves[0].Kind == model.MovePrimary; promotes == tt.waits {
 			t.Errorf("%s: got moves %+v and waits %s, want waiting = %t", name, d.Moves, waits(d), tt.waits)
 		}
 	}

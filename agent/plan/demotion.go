@@ -5,16 +5,16 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/operation"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // isDemoting reports whether the demotion of the cluster can proceed. It then excludes the
 // other rules, which would make the primary writable again.
 func isDemoting(c *facts.Cluster) bool {
-	if !c.State.WantsDemotion() || operation.Conflict(c.Operations(), operation.Moves[ferryman.MoveDemoteCluster]) != nil {
+	if !c.State.WantsDemotion() || operation.Conflict(c.Operations(), operation.Moves[model.MoveDemoteCluster]) != nil {
 		return false
 	}
 	if final, fenced := c.State.DemotionProof(c.Now); fenced {
@@ -24,24 +24,24 @@ func isDemoting(c *facts.Cluster) bool {
 	// So is one that crashed during the fence, because only a clean shutdown gives a final
 	// position.
 	primary, svc := c.State.Primary, c.PrimaryService()
-	fences := c.Steps.Attempts(primary.Node, primary.Slot, ferryman.OpFence, c.Steps.StartID(primary.Node, primary.Slot))
+	fences := c.Steps.Attempts(primary.Node, primary.Slot, model.OpFence, c.Steps.StartID(primary.Node, primary.Slot))
 	in, last := svc.Instance, fences.Last()
-	begun := last != nil && last.Rule == ferryman.RuleStandby &&
+	begun := last != nil && last.Rule == model.RuleStandby &&
 		(last.Open() || in.Fenced && (last.Outcome.Done() || svc.Up() || len(fences) < facts.MaxAttempts))
 	return c.PrimaryReachable() && !c.IsUpdating(c.State.Primary.Node) &&
-		(begun || in.Running && in.Writable && !c.AnyUpdating(ferryman.PartDatabase) &&
+		(begun || in.Running && in.Writable && !c.AnyUpdating(model.PartDatabase) &&
 			!demotionAwaitsRepository(c) && checkFenceBudget(c).Open())
 }
 
 func demoteCluster(c *facts.Cluster, p *proposal) {
 	primary := c.State.Primary
 	if _, fenced := c.State.DemotionProof(c.Now); fenced {
-		p.move(ferryman.Transition{Kind: ferryman.MoveDemoteCluster, Node: primary.Node})
+		p.move(model.Transition{Kind: model.MoveDemoteCluster, Node: primary.Node})
 		return
 	}
 	p.wait("standby-demotion", primary.Node, "the cluster is being demoted to a standby; stopping the primary %s",
 		c.PrimaryName())
-	p.attempt(c, onPrimary(c, ferryman.OpFence), 0)
+	p.attempt(c, onPrimary(c, model.OpFence), 0)
 }
 
 // repositoryCheckValid is how long a successful check of the repository allows a demotion to begin.
@@ -51,11 +51,11 @@ const repositoryCheckValid = time.Minute
 // its last WAL in the repository, neither site could be made writable.
 func demotionAwaitsRepository(c *facts.Cluster) bool {
 	if !c.State.WantsDemotion() || c.State.Backups == nil || c.BackupTraits() == nil ||
-		c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] == "" {
+		c.PrimaryService().Launched.Parameters[model.ParameterArchive] == "" {
 		return false
 	}
-	checks := c.Steps.Attempts(c.State.Primary.Node, "", ferryman.OpBackupPrepare, 0)
-	check := slices.DeleteFunc(checks, func(st ferryman.Step) bool { return st.Open() || st.OnSecond() }).Last()
+	checks := c.Steps.Attempts(c.State.Primary.Node, "", model.OpBackupPrepare, 0)
+	check := slices.DeleteFunc(checks, func(st model.Step) bool { return st.Open() || st.OnSecond() }).Last()
 	if check == nil {
 		return true
 	}
@@ -68,7 +68,7 @@ func demotionAwaitsRepository(c *facts.Cluster) bool {
 }
 
 // whyNotDemoting returns what a requested demotion is waiting for.
-func whyNotDemoting(c *facts.Cluster) *ferryman.Wait {
+func whyNotDemoting(c *facts.Cluster) *model.Wait {
 	if gate := checkFenceBudget(c); !gate.Open() {
 		return wait("standby-demotion", c.State.Primary.Node, "the demotion must stop the database on %s and is "+
 			"waiting: %s", c.PrimaryName(), gate.Reason)
@@ -83,5 +83,5 @@ func whyNotDemoting(c *facts.Cluster) *ferryman.Wait {
 	}
 	return wait("standby-demotion", c.State.Primary.Node, "the cluster keeps accepting writes until the primary "+
 		"has archived its WAL%s; if that fails, repair the repository, or publish a desired state without "+
-		"the backups block or the standby block", upgrade.Detail(ferryman.Brief(failure)))
+		"the backups block or the standby block", upgrade.Detail(model.Brief(failure)))
 }

@@ -3,8 +3,8 @@ package plan
 import (
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -16,21 +16,21 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if !n.View.Reachable || !in.Writable || c.Steps.IsBecomingWritable(n.ID()) {
 		return
 	}
-	setting := c.SyncSetting(ferryman.Database.Confirms)
+	setting := c.SyncSetting(model.Database.Confirms)
 	if setting == nil {
 		return
 	}
 	db := c.State.Accepted.Document.Database
 	current, wanted, available := in.SyncReplicas, db.Confirms(), c.ConfirmingReplicas()
 	switch {
-	case !svc.Traits.Can(ferryman.OpSync):
+	case !svc.Traits.Can(model.OpSync):
 		p.wait("durability", n.ID(), "database.durability is %s, but the %s engine does not support synchronous "+
 			"replication; remove the setting or set it to local", db.Durability, c.Engine)
 		return
 	case in.Unobservable != "":
 		lowerUnobservedDurability(c, p, setting)
 		return
-	case db.Durability == ferryman.DurabilityPreferred:
+	case db.Durability == model.DurabilityPreferred:
 		setting.Replicas = min(wanted, available, max(current, c.CaughtUpReplicas()))
 	}
 	if current != setting.Replicas || current > 0 && in.SyncOf != nil && !slices.Equal(in.SyncOf, setting.Of) {
@@ -51,13 +51,13 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	switch {
 	case current < wanted:
 		var since string
-		if last := c.Steps.LastSuccess(n.ID(), svc.Slot, ferryman.OpSync); last != nil {
+		if last := c.Steps.LastSuccess(n.ID(), svc.Slot, model.OpSync); last != nil {
 			since = " since " + facts.Clock(last.Outcome.Ended)
 		}
 		p.wait("unprotected-writes", n.ID(), "the primary %s has been committing with only %s (%d configured)%s; if "+
 			"the primary fails now, recent writes may be lost",
 			n.Name(), facts.Count(current, "synchronous replica"), wanted, since)
-	case available < wanted && db.Durability == ferryman.DurabilityRequired:
+	case available < wanted && db.Durability == model.DurabilityRequired:
 		p.wait("writes-wait", n.ID(), "commits on %s are blocked: database.durability is required, and too few "+
 			"synchronous replicas are connected (%d of %d); bring a replica back, or publish a desired state "+
 			"with durability: preferred", n.Name(), available, wanted)
@@ -67,23 +67,23 @@ func applyDurability(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // lowerUnobservedDurability keeps an unobservable primary from waiting for more replicas than it
 // must. Its own report is incomplete, so its setting is taken from the step history, and is never
 // raised.
-func lowerUnobservedDurability(c *facts.Cluster, p *proposal, setting *ferryman.Sync) {
+func lowerUnobservedDurability(c *facts.Cluster, p *proposal, setting *model.Sync) {
 	primary := c.State.Primary
-	if c.State.Accepted.Document.Database.Durability == ferryman.DurabilityPreferred {
+	if c.State.Accepted.Document.Database.Durability == model.DurabilityPreferred {
 		setting.Replicas = min(setting.Replicas, c.ConfirmingReplicas())
 	}
 	current := max(primary.SyncReplicas, c.Steps.LastSyncCount())
 	// A step lowers the committed count even if it then fails.
-	retry := setting.Replicas == current && c.Steps.LastAttemptFailed(primary.Node, primary.Slot, ferryman.OpSync)
+	retry := setting.Replicas == current && c.Steps.LastAttemptFailed(primary.Node, primary.Slot, model.OpSync)
 	if setting.Replicas < current || retry {
 		attemptSync(c, p, setting)
 	}
 }
 
-func attemptSync(c *facts.Cluster, p *proposal, setting *ferryman.Sync) {
-	p.attempt(c, ferryman.Step{
-		Op: ferryman.OpSync, Node: c.State.Primary.Node, Service: c.State.Primary.Slot,
-		Deadline: minuteDeadline, Args: ferryman.Args{Sync: setting},
+func attemptSync(c *facts.Cluster, p *proposal, setting *model.Sync) {
+	p.attempt(c, model.Step{
+		Op: model.OpSync, Node: c.State.Primary.Node, Service: c.State.Primary.Slot,
+		Deadline: minuteDeadline, Args: model.Args{Sync: setting},
 	}, 0)
 }
 
@@ -95,8 +95,8 @@ func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if !observed || in.SyncReplicas == committed {
 		return
 	}
-	changing := c.Steps.AnyOpen(func(st *ferryman.Step) bool {
-		return st.Node == n.ID() && (st.Op == ferryman.OpSync || st.Op == ferryman.OpConfigure)
+	changing := c.Steps.AnyOpen(func(st *model.Step) bool {
+		return st.Node == n.ID() && (st.Op == model.OpSync || st.Op == model.OpConfigure)
 	})
 	if in.SyncReplicas < committed || !changing && c.CaughtUpReplicas() >= in.SyncReplicas {
 		commitSync(c, p, in.SyncReplicas, nil)
@@ -107,16 +107,16 @@ func commitSyncCount(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // member is left out only once enough others have every write that it may have confirmed.
 func commitSyncSet(c *facts.Cluster, p *proposal) {
 	s, in := &c.State, c.PrimaryService().Instance
-	if !c.PrimaryHealthy() || in.SyncReplicas == 0 || s.Format < ferryman.FormatControls {
+	if !c.PrimaryHealthy() || in.SyncReplicas == 0 || s.Format < model.FormatControls {
 		return
 	}
 	managed := s.Accepted != nil && s.Accepted.Document.Database.Durability != "" && in.SyncOf != nil
-	var excluded []ferryman.NodeID
+	var excluded []model.NodeID
 	for _, n := range c.Nodes {
 		if n.Primary || n.Settings.Synchronous() || n.Member.Witness {
 			continue
 		}
-		counted := slices.ContainsFunc(n.Member.Services, func(svc ferryman.Service) bool {
+		counted := slices.ContainsFunc(n.Member.Services, func(svc model.Service) bool {
 			return slices.Contains(in.SyncOf, svc.Address) || slices.Contains(in.SyncOf, "*")
 		})
 		switch {
@@ -133,7 +133,7 @@ func commitSyncSet(c *facts.Cluster, p *proposal) {
 	}
 }
 
-func commitSync(c *facts.Cluster, p *proposal, replicas int, asynchronous []ferryman.NodeID) {
-	p.move(ferryman.Transition{Kind: ferryman.MoveSyncReplicas, Node: c.State.Primary.Node, Epoch: c.State.Primary.Epoch,
+func commitSync(c *facts.Cluster, p *proposal, replicas int, asynchronous []model.NodeID) {
+	p.move(model.Transition{Kind: model.MoveSyncReplicas, Node: c.State.Primary.Node, Epoch: c.State.Primary.Epoch,
 		SyncReplicas: replicas, Asynchronous: asynchronous})
 }

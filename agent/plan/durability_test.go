@@ -6,20 +6,20 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
 // withDurability returns a healthy cluster of three with the given durability and number of
 // synchronous replicas.
-func withDurability(d ferryman.Durability, wanted, now int, replicas ...string) *sit {
+func withDurability(d model.Durability, wanted, now int, replicas ...string) *sit {
 	x := watched(3)
-	x.document(func(doc *ferryman.Document) {
+	x.document(func(doc *model.Document) {
 		doc.Database.Durability, doc.Database.SyncReplicas = d, wanted
 	})
 	x.s.Primary.SyncReplicas = now
 	for _, name := range []string{"n1", "n2", "n3"} {
-		x.service(name, func(s *ferryman.ServiceStatus) { s.Traits.Ops = append(slices.Clone(s.Traits.Ops), ferryman.OpSync) })
+		x.service(name, func(s *model.ServiceStatus) { s.Traits.Ops = append(slices.Clone(s.Traits.Ops), model.OpSync) })
 	}
 	return x.instance("n1", func(in *instance) {
 		in.SyncReplicas, in.Replicas = now, nil
@@ -34,12 +34,12 @@ func withDurability(d ferryman.Durability, wanted, now int, replicas ...string) 
 
 func TestDurability(t *testing.T) {
 	t.Parallel()
-	const required, preferred, local = ferryman.DurabilityRequired, ferryman.DurabilityPreferred, ferryman.DurabilityLocal
+	const required, preferred, local = model.DurabilityRequired, model.DurabilityPreferred, model.DurabilityLocal
 	behind := func(in *instance) { in.Position = 69 }
 	busy := func(replicas uint64) *sit {
 		at := func(in *instance) { in.Position = replicas }
 		x := withDurability(preferred, 1, 0, "n2").instance("n2", at).instance("n3", at)
-		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: 70, Previous: 69, At: t0}
+		x.v.Written = model.Written{Epoch: 3, History: "h", Position: 70, Previous: 69, At: t0}
 		return x
 	}
 	try(t, []row{
@@ -48,7 +48,7 @@ func TestDurability(t *testing.T) {
 		{"required: writes block if no replica is connected", withDurability(required, 1, 1), "", "writes-wait"},
 		{"required: writes block if one of two required replicas is connected", withDurability(required, 2, 2, "n2"), "", "writes-wait"},
 		{"a new member is added to the synchronous set", withDurability(required, 1, 1, "n2", "n3").instance("n1", func(in *instance) { in.SyncOf = in.SyncOf[:2] }), "sync n1 1", ""},
-		{"a leaving member is removed from the synchronous set", withDurability(required, 1, 1, "n2").member("n3", func(m *ferryman.Member) { m.Want = ferryman.WantLeaving }), "sync n1 1; stop n3; request-hosts 4 remove [] lost []", ""},
+		{"a leaving member is removed from the synchronous set", withDurability(required, 1, 1, "n2").member("n3", func(m *model.Member) { m.Want = model.WantLeaving }), "sync n1 1; stop n3; request-hosts 4 remove [] lost []", ""},
 		{"preferred: nothing changes while a replica is connected", withDurability(preferred, 1, 1, "n2"), "", "complete"},
 		{"preferred: commits become asynchronous if no replica is connected", withDurability(preferred, 1, 1), "sync n1 0", ""},
 		{"preferred: the count is lowered to the number of connected replicas", withDurability(preferred, 2, 2, "n3"), "sync n1 1", ""},
@@ -62,11 +62,11 @@ func TestDurability(t *testing.T) {
 		{"a read-only primary without the setting is promoted with no separate sync step", withDurability(required, 1, 1).instance("n1", func(in *instance) { in.Writable, in.SyncReplicas = false, 0 }), "promote n1 epoch 3", ""},
 		{"local: synchronous replication is disabled", withDurability(local, 0, 1, "n2", "n3"), "sync n1 0", ""},
 		{"without a durability setting nothing changes", withDurability("", 0, 1, "n2", "n3"), "", "complete"},
-		{"an engine without synchronous replication is reported", withDurability(required, 1, 0, "n2").service("n1", func(s *ferryman.ServiceStatus) { s.Traits.Ops = nil }), "", "durability"},
+		{"an engine without synchronous replication is reported", withDurability(required, 1, 0, "n2").service("n1", func(s *model.ServiceStatus) { s.Traits.Ops = nil }), "", "durability"},
 	})
-	x := withDurability(required, 2, 2, "n2", "n3").instance("n1", func(in *instance) { in.Writable, in.Role = false, ferryman.RoleReplica })
+	x := withDurability(required, 2, 2, "n2", "n3").instance("n1", func(in *instance) { in.Writable, in.Role = false, model.RoleReplica })
 	for _, st := range plan.Next(x.s, x.v, t0).Steps {
-		if s := st.Args.Sync; st.Op != ferryman.OpPromote || s == nil || s.Replicas != 2 || strings.Join(s.Of, " ") != "n1:5000 n2:5000 n3:5000" {
+		if s := st.Args.Sync; st.Op != model.OpPromote || s == nil || s.Replicas != 2 || strings.Join(s.Of, " ") != "n1:5000 n2:5000 n3:5000" {
 			t.Errorf("got %s with %+v, want a promotion with 2 synchronous replicas among all nodes", st.Op, s)
 		}
 	}
@@ -84,12 +84,12 @@ func TestDurabilityIsNotRaisedWhileFerrymanRestartsTheReplicaThatItNeeds(t *test
 		{"another replica can confirm", []string{"n2"}, true, true},
 		{"the replicas are down for other reasons", nil, false, true},
 	} {
-		x := withDurability(ferryman.DurabilityRequired, 1, 0, tt.connected...)
+		x := withDurability(model.DurabilityRequired, 1, 0, tt.connected...)
 		if tt.updating {
-			x.upgrade().carrying(ferryman.PartDatabase, "n3")
+			x.upgrade().carrying(model.PartDatabase, "n3")
 		}
 		steps := plan.Next(x.s, x.v, t0).Steps
-		if got := slices.ContainsFunc(steps, func(st step) bool { return st.Op == ferryman.OpSync }); got != tt.want {
+		if got := slices.ContainsFunc(steps, func(st step) bool { return st.Op == model.OpSync }); got != tt.want {
 			t.Errorf("%s: got a sync step: %v, want %v", tt.name, got, tt.want)
 		}
 	}
@@ -98,10 +98,10 @@ func TestDurabilityIsNotRaisedWhileFerrymanRestartsTheReplicaThatItNeeds(t *test
 func TestPauseRecordsWhetherCommitsAreSynchronous(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct{ committed, observed int }{{1, 0}, {0, 1}} {
-		x := withDurability(ferryman.DurabilityRequired, 1, tt.observed, "n2", "n3")
-		x.s.Primary.SyncReplicas, x.s.Unmanaged = tt.committed, &ferryman.Hold{}
+		x := withDurability(model.DurabilityRequired, 1, tt.observed, "n2", "n3")
+		x.s.Primary.SyncReplicas, x.s.Unmanaged = tt.committed, &model.Hold{}
 		d := plan.Next(x.s, x.v, t0)
-		if len(d.Steps) > 0 || len(d.Moves) != 1 || d.Moves[0].Kind != ferryman.MoveSyncReplicas ||
+		if len(d.Steps) > 0 || len(d.Moves) != 1 || d.Moves[0].Kind != model.MoveSyncReplicas ||
 			d.Moves[0].SyncReplicas != tt.observed {
 			t.Errorf("%+v: got %q, want only the observed count to be committed", tt, acts(d))
 		}
@@ -111,20 +111,20 @@ func TestPauseRecordsWhetherCommitsAreSynchronous(t *testing.T) {
 func TestDurabilityOfAnUnobservablePrimary(t *testing.T) {
 	t.Parallel()
 	set := func(replicas int) func(*step) {
-		return func(st *step) { st.Args.Sync = &ferryman.Sync{Replicas: replicas} }
+		return func(st *step) { st.Args.Sync = &model.Sync{Replicas: replicas} }
 	}
-	with := func(d ferryman.Durability) *sit {
-		x := calm(2).document(func(doc *ferryman.Document) { doc.Database.Durability = d })
-		return x.did(ferryman.OpSync, "n1", set(1)).service("n1", func(s *ferryman.ServiceStatus) {
-			s.Traits.Ops, s.Instance.Unobservable = []ferryman.Op{ferryman.OpSync}, "login refused"
+	with := func(d model.Durability) *sit {
+		x := calm(2).document(func(doc *model.Document) { doc.Database.Durability = d })
+		return x.did(model.OpSync, "n1", set(1)).service("n1", func(s *model.ServiceStatus) {
+			s.Traits.Ops, s.Instance.Unobservable = []model.Op{model.OpSync}, "login refused"
 		})
 	}
-	const preferred = ferryman.DurabilityPreferred
+	const preferred = model.DurabilityPreferred
 	try(t, []row{
 		{"preferred: the count is kept while a replica streams", with(preferred), "", ""},
 		{"preferred: the count is lowered when the last replica stops", with(preferred).stopped("n2"), "sync n1 0; start n2", ""},
-		{"preferred: the count is lowered only once", with(preferred).stopped("n2").did(ferryman.OpSync, "n1", set(0)), "start n2", ""},
-		{"preferred: the count is not raised", with(preferred).did(ferryman.OpSync, "n1", set(0)), "", ""},
-		{"required: the count is kept when the last replica stops", with(ferryman.DurabilityRequired).stopped("n2"), "start n2", ""},
+		{"preferred: the count is lowered only once", with(preferred).stopped("n2").did(model.OpSync, "n1", set(0)), "start n2", ""},
+		{"preferred: the count is not raised", with(preferred).did(model.OpSync, "n1", set(0)), "", ""},
+		{"required: the count is kept when the last replica stops", with(model.DurabilityRequired).stopped("n2"), "start n2", ""},
 	})
 }

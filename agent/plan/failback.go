@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -35,7 +35,7 @@ func failBack(c *facts.Cluster, p *proposal) {
 	case ok && !isPreferred(to):
 		why = "that node is not ready to take over; see `ferryman nodes`"
 	case ok:
-		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: "failback to the preferred node"})
+		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(), By: "failback to the preferred node"})
 		return
 	}
 	p.wait("failback", s.Primary.Node, "the failback from %s to a node with a higher failoverPriority is waiting: %s",
@@ -48,16 +48,16 @@ func whyFailbackPostponed(c *facts.Cluster) string {
 	s, windows := &c.State, c.Policy.Windows
 	_, held := s.RolloutHold()
 	unstable := func(n upgrade.Node) bool { return n.Down != "" || c.Elapsed(n.View.HealthySince) < failbackAfter }
-	justAborted := func(e ferryman.Event) bool {
-		return e.Code == ferryman.EventSwitchoverAborted && c.Now.Sub(e.Time) < failbackRetry && e.Time.After(s.Primary.Since)
+	justAborted := func(e model.Event) bool {
+		return e.Code == model.EventSwitchoverAborted && c.Now.Sub(e.Time) < failbackRetry && e.Time.After(s.Primary.Since)
 	}
 	switch {
-	case len(windows) > 0 && !slices.ContainsFunc(windows, func(w ferryman.Window) bool { return w.Contains(c.Now) }):
+	case len(windows) > 0 && !slices.ContainsFunc(windows, func(w model.Window) bool { return w.Contains(c.Now) }):
 		return "the current time is outside rollout.windows"
 	case held:
 		return "rollouts are paused"
 	case s.Rollout.Open() || s.Stale() || s.Restore.Open() || s.Scheduled != nil || len(s.NodeRequests) > 0 ||
-		c.Steps.AnyOpen(func(*ferryman.Step) bool { return true }):
+		c.Steps.AnyOpen(func(*model.Step) bool { return true }):
 		return "another operation is in progress or scheduled"
 	case c.Elapsed(s.Primary.Since) < failbackAfter || slices.ContainsFunc(c.Serving, unstable):
 		return "all nodes must first be healthy under the same primary for 5 minutes"

@@ -5,10 +5,10 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/election"
+	"ferryman/model"
 )
 
 // A failover makes sure that the old primary accepts no writes, asks the nodes for their positions
@@ -17,7 +17,7 @@ import (
 
 // failover is the failover in progress, with the facts that all its phases need.
 type failover struct {
-	*ferryman.Failover
+	*model.Failover
 	c        *facts.Cluster
 	fences   steplog.Attempts
 	election facts.Election // has no answers until the fence is committed
@@ -29,16 +29,16 @@ type failover struct {
 func runFailover(c *facts.Cluster, p *proposal) {
 	f := failover{Failover: c.State.Failover, c: c, election: c.Election()}
 	f.verdict = f.election.Verdict()
-	f.fences = c.Steps.Attempts(f.From, f.Slot, ferryman.OpFence, f.FirstStep)
+	f.fences = c.Steps.Attempts(f.From, f.Slot, model.OpFence, f.FirstStep)
 	fenced := f.Proof != ""
 	if fenced { // answers are kept current in every phase after the fence
 		f.askForPositions(p)
 	}
 	switch v := f.verdict; {
 	case !fenced && !c.AutomaticFailover() && f.By == "" && len(f.fences) == 0:
-		p.move(ferryman.Transition{Kind: ferryman.MoveBackFailover, Reason: "failover.mode was changed to manual"})
+		p.move(model.Transition{Kind: model.MoveBackFailover, Reason: "failover.mode was changed to manual"})
 	case !fenced && (f.fenceConfirmed() || f.leaseExpired()):
-		p.move(ferryman.Transition{Kind: ferryman.MoveFenced, Node: f.From, Expired: !f.fenceConfirmed()})
+		p.move(model.Transition{Kind: model.MoveFenced, Node: f.From, Expired: !f.fenceConfirmed()})
 	case !fenced: // the old primary may still accept writes
 		f.fence(p)
 	case f.awaitsAnswers():
@@ -62,7 +62,7 @@ func runFailover(c *facts.Cluster, p *proposal) {
 func (f failover) fenceConfirmed() bool {
 	svc := f.c.PrimaryService()
 	alive := f.c.PrimaryReachable() && svc.Up() && (svc.Instance.Writable || facts.MayBeServing(svc.Instance))
-	return f.Dead && !alive || slices.ContainsFunc(f.fences, func(st ferryman.Step) bool {
+	return f.Dead && !alive || slices.ContainsFunc(f.fences, func(st model.Step) bool {
 		return st.Args.Kill && st.Outcome.Done()
 	})
 }
@@ -83,7 +83,7 @@ func (f failover) fence(p *proposal) {
 	c := f.c
 	if c.State.Primary.Lease != nil {
 		remedy := ""
-		if f.leaseRemaining() > ferryman.MaxLeaseTTL.Std() {
+		if f.leaseRemaining() > model.MaxLeaseTTL.Std() {
 			remedy = "; the lease was extended for maintenance; if that host is certainly down, run " +
 				"`ferryman failover --primary-is-dead`"
 		}
@@ -95,9 +95,9 @@ func (f failover) fence(p *proposal) {
 	}
 	if n, _ := c.Node(f.From); n.View.Reachable {
 		f.cancelObsoleteSteps(p, f.From, 0)
-		p.attempt(c, ferryman.Step{
-			Op: ferryman.OpFence, Node: f.From, Service: f.Slot, Deadline: c.Policy.WriteBudget,
-			Args: ferryman.Args{Epoch: c.State.Primary.Epoch, Kill: true},
+		p.attempt(c, model.Step{
+			Op: model.OpFence, Node: f.From, Service: f.Slot, Deadline: c.Policy.WriteBudget,
+			Args: model.Args{Epoch: c.State.Primary.Epoch, Kill: true},
 		}, f.FirstStep)
 	}
 }
@@ -111,11 +111,11 @@ func (f failover) catchUp(p *proposal) {
 	p.wait("catching-up", target, "the failover candidate %s is fetching the last writes from %s, which is "+
 		"ahead but cannot be promoted (nodeSettings)",
 		c.Name(target), source.Name())
-	attempts := c.Steps.Attempts(target, f.Slot, ferryman.OpFollow, f.Survey)
+	attempts := c.Steps.Attempts(target, f.Slot, model.OpFollow, f.Survey)
 	if last := attempts.LastClosed(); last == nil || c.Now.Sub(last.Outcome.Ended) >= facts.Backoff(len(attempts)) {
-		p.attempt(c, ferryman.Step{
-			Op: ferryman.OpFollow, Node: target, Service: f.Slot, Deadline: minuteDeadline,
-			Args: ferryman.Args{Engine: c.Engine, From: c.ServiceOn(source).Address, Epoch: c.State.Primary.Epoch},
+		p.attempt(c, model.Step{
+			Op: model.OpFollow, Node: target, Service: f.Slot, Deadline: minuteDeadline,
+			Args: model.Args{Engine: c.Engine, From: c.ServiceOn(source).Address, Epoch: c.State.Primary.Epoch},
 		}, f.Survey)
 	}
 	if len(attempts) > facts.MaxAttempts {
@@ -141,8 +141,8 @@ func (f failover) commit(p *proposal) {
 	} else if loss = f.election.DataLoss(winner); loss != "" {
 		evidence = append(evidence, loss)
 	}
-	p.move(ferryman.Transition{
-		Kind: ferryman.MovePrimary, Node: winner, Slot: f.Slot, Epoch: f.c.State.Primary.Epoch + 1,
+	p.move(model.Transition{
+		Kind: model.MovePrimary, Node: winner, Slot: f.Slot, Epoch: f.c.State.Primary.Epoch + 1,
 		Lost: loss != "", Reason: strings.Join(evidence, "; "),
 	})
 }

@@ -4,10 +4,10 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/election"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -18,10 +18,10 @@ import (
 const answerLifetime = 10 * time.Second
 
 // question returns the step that asks a node for its position.
-func (f failover) question(node ferryman.NodeID) ferryman.Step {
-	return ferryman.Step{
-		Op: ferryman.OpPreflight, Node: node, Service: f.Slot, Deadline: f.c.Policy.WriteBudget,
-		Args: ferryman.Args{Engine: f.c.Engine, Epoch: f.c.State.Primary.Epoch + 1, Alone: true},
+func (f failover) question(node model.NodeID) model.Step {
+	return model.Step{
+		Op: model.OpPreflight, Node: node, Service: f.Slot, Deadline: f.c.Policy.WriteBudget,
+		Args: model.Args{Engine: f.c.Engine, Epoch: f.c.State.Primary.Epoch + 1, Alone: true},
 	}
 }
 
@@ -40,7 +40,7 @@ func (f failover) isSurveyed(n upgrade.Node) bool {
 }
 
 // knowsPosition reports whether a service can get its position from a session or from disk.
-func knowsPosition(svc ferryman.ServiceStatus) bool {
+func knowsPosition(svc model.ServiceStatus) bool {
 	return svc.Instance.Running || svc.Traits.TellsDown && svc.Instance.History != ""
 }
 
@@ -53,7 +53,7 @@ func (f failover) needsAsking(n upgrade.Node) bool {
 		return true
 	case !last.Outcome.Done():
 		return !last.Open()
-	case c.Steps.LastClosed(n.ID(), f.Slot, ferryman.OpFollow, last.ID) != nil: // see catchUp
+	case c.Steps.LastClosed(n.ID(), f.Slot, model.OpFollow, last.ID) != nil: // see catchUp
 		return true
 	case f.outgrewAnswer(n):
 		return true
@@ -73,7 +73,7 @@ func (f failover) outgrewAnswer(n upgrade.Node) bool {
 		!n.View.Contact.After(asked.LastClosed().Outcome.Ended) {
 		return false
 	}
-	return !slices.ContainsFunc(f.c.State.Survey(), func(answer ferryman.Held) bool {
+	return !slices.ContainsFunc(f.c.State.Survey(), func(answer model.Held) bool {
 		return answer.History != in.History || answer.Position >= in.Position
 	})
 }
@@ -149,7 +149,7 @@ func (f failover) isAwaited(n upgrade.Node) bool {
 
 // wasAhead reports whether the survey is new, and a replica that hangs or is being restarted was
 // last seen ahead of every answer so far.
-func (f failover) wasAhead(svc ferryman.ServiceStatus) bool {
+func (f failover) wasAhead(svc model.ServiceStatus) bool {
 	first := f.c.Steps.ByID(f.Survey)
 	return first != nil && f.c.Elapsed(first.Since) < facts.SurveyPatience &&
 		svc.Instance.History != "" && f.election.MayBeAheadOfAnswers(svc.Instance)
@@ -159,31 +159,31 @@ func (f failover) wasAhead(svc ferryman.ServiceStatus) bool {
 // although its last start failed.
 func (f failover) favorsBrokenPrimary() bool {
 	return f.verdict.Outcome == election.Promote && f.verdict.Node == f.From &&
-		steplog.Failed(f.c.Steps.LastClosed(f.From, f.Slot, ferryman.OpStart, 0))
+		steplog.Failed(f.c.Steps.LastClosed(f.From, f.Slot, model.OpStart, 0))
 }
 
 // isOccupied reports whether a node has been running a step that the failover does not cancel for
 // longer than patience. A clone can take hours.
-func (f failover) isOccupied(node ferryman.NodeID, patience time.Duration) bool {
-	return f.c.Steps.AnyOpen(func(st *ferryman.Step) bool {
+func (f failover) isOccupied(node model.NodeID, patience time.Duration) bool {
+	return f.c.Steps.AnyOpen(func(st *model.Step) bool {
 		return st.Node == node && st.Service == f.Slot && !isObsolete(st, f.Survey) &&
 			f.c.Elapsed(st.Since) >= patience
 	})
 }
 
 // cancelObsoleteSteps cancels the steps on node that were planned for the old primary.
-func (f failover) cancelObsoleteSteps(p *proposal, node ferryman.NodeID, survey uint64) {
-	p.cancel(f.c, "the primary has failed", func(st *ferryman.Step) bool {
+func (f failover) cancelObsoleteSteps(p *proposal, node model.NodeID, survey uint64) {
+	p.cancel(f.c, "the primary has failed", func(st *model.Step) bool {
 		return st.Node == node && st.Service == f.Slot && isObsolete(st, survey)
 	})
 }
 
 // isObsolete reports whether a failover cancels st. It spares clones, starts and stops, and the
 // questions of its own survey, whose first step ID is given; that is 0 before the survey.
-func isObsolete(st *ferryman.Step, survey uint64) bool {
+func isObsolete(st *model.Step, survey uint64) bool {
 	switch st.Op {
-	case ferryman.OpFollow, ferryman.OpVerify, ferryman.OpPreflight, ferryman.OpCheckpoint,
-		ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpRewind:
+	case model.OpFollow, model.OpVerify, model.OpPreflight, model.OpCheckpoint,
+		model.OpDrain, model.OpUndrain, model.OpRewind:
 		return survey == 0 || st.ID < survey || !st.Args.Alone
 	}
 	return false

@@ -5,21 +5,21 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
-func (x *sit) unrenewedFor(d time.Duration) *sit { x.v.Lease.Quiet = ferryman.Duration(d); return x }
+func (x *sit) unrenewedFor(d time.Duration) *sit { x.v.Lease.Quiet = model.Duration(d); return x }
 
 // down marks a node's database as unhealthy for d.
 func (x *sit) down(name string, d time.Duration) *sit {
-	return x.view(name, func(v *ferryman.NodeView) { v.HealthySince, v.DownSince = time.Time{}, t0.Add(-d) })
+	return x.view(name, func(v *model.NodeView) { v.HealthySince, v.DownSince = time.Time{}, t0.Add(-d) })
 }
 
 // failing adds a failover from n1 that began a second ago. This leader has seen n1 write.
-func (x *sit) failing(change func(*ferryman.Failover)) *sit {
-	x.v.Written = ferryman.Written{Epoch: 3, History: "h", At: t0}
-	x.s.Failover = &ferryman.Failover{From: "n1", Slot: "db", Why: "it is gone", Began: t0.Add(-time.Second), FirstStep: x.s.LastStep + 1}
+func (x *sit) failing(change func(*model.Failover)) *sit {
+	x.v.Written = model.Written{Epoch: 3, History: "h", At: t0}
+	x.s.Failover = &model.Failover{From: "n1", Slot: "db", Why: "it is gone", Began: t0.Add(-time.Second), FirstStep: x.s.LastStep + 1}
 	if change != nil {
 		change(x.s.Failover)
 	}
@@ -45,8 +45,8 @@ func fencedNow(x *sit) *sit {
 
 // says adds a node's answer to the failover's survey.
 func (x *sit) says(name, history string, position uint64, blockers ...string) *sit {
-	return x.did(ferryman.OpPreflight, name, func(st *step) {
-		st.Args.Alone, st.Outcome.Result = true, ferryman.Result{History: history, Position: position, Blockers: blockers}
+	return x.did(model.OpPreflight, name, func(st *step) {
+		st.Args.Alone, st.Outcome.Result = true, model.Result{History: history, Position: position, Blockers: blockers}
 	})
 }
 
@@ -60,10 +60,10 @@ func TestFailoverTrigger(t *testing.T) {
 	unwritable := func(in *instance) { in.Writable, in.Healthy = false, false }
 	empty := func(in *instance) { in.Writable, in.Initialised, in.Healthy = false, false, false }
 	crashed := func() *sit {
-		return watched(3).stopped("n1").service("n1", func(s *ferryman.ServiceStatus) { s.Unit.Result = "exit-code" })
+		return watched(3).stopped("n1").service("n1", func(s *model.ServiceStatus) { s.Unit.Result = "exit-code" })
 	}
 	repaired := func(x *sit, ago time.Duration) *sit {
-		return x.did(ferryman.OpStart, "n1", func(st *step) { st.Rule, st.Outcome.Ended = ferryman.RuleRepair, t0.Add(-ago) })
+		return x.did(model.OpStart, "n1", func(st *step) { st.Rule, st.Outcome.Ended = model.RuleRepair, t0.Add(-ago) })
 	}
 	flapped := func(x *sit, times ...time.Duration) *sit {
 		for _, d := range times {
@@ -72,7 +72,7 @@ func TestFailoverTrigger(t *testing.T) {
 		return x
 	}
 	upgrading := func() *sit {
-		return watched(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n1")
+		return watched(3).upgrade().preflighted(model.Result{}).carrying(model.PartDatabase, "n1")
 	}
 	empties := func(x *sit, names ...string) *sit {
 		for _, n := range names {
@@ -90,21 +90,21 @@ func TestFailoverTrigger(t *testing.T) {
 			{"an expired lease of another epoch is ignored", func() *sit { x := watched(3).unrenewedFor(time.Hour); x.v.Lease.Epoch = 2; return x }(), "", "complete"},
 			{"an expired lease that is not enforced yet begins no failover", watched(3).lease(5*second, 5*second, false).unrenewedFor(time.Hour), "lease n1 5s of 5s enforced", ""},
 			{"no failover begins in manual mode", calm(3).silent("n1", time.Hour).lead("n2"), "", "primary-lost"},
-			{"no failover begins after a change to manual mode", watched(3).document(mode(ferryman.FailoverManual)).silent("n1", time.Hour).unrenewedFor(time.Hour), "lease", "primary-lost"},
+			{"no failover begins after a change to manual mode", watched(3).document(mode(model.FailoverManual)).silent("n1", time.Hour).unrenewedFor(time.Hour), "lease", "primary-lost"},
 			{"a failover begins during a node update", upgrading().silent("n1", 6*time.Second).unrenewedFor(5 * time.Second), begins, ""},
-			{"a failover begins during an uncommitted switchover", watched(3).unrenewedFor(5*time.Second).switching(nil).open(ferryman.OpFence, "n1", nil), begins, ""},
+			{"a failover begins during an uncommitted switchover", watched(3).unrenewedFor(5*time.Second).switching(nil).open(model.OpFence, "n1", nil), begins, ""},
 			{"a failover from the new primary begins after a committed switchover", watched(3).unrenewedFor(5*time.Second).silent("n2", 6*time.Second).lead("n3").switching(func(sw *switchover) { sw.Committed, sw.From, sw.To = true, "n3", "n1" }), begins, ""},
 			{"a single node does not fail over", watched(1).lead("n1").unrenewedFor(time.Hour), "", ""},
 			{"no failover begins if the other nodes are witnesses", func() *sit {
 				x := watched(3).document(nodes(1)).unrenewedFor(time.Hour)
 				for _, n := range []string{"n2", "n3"} {
-					x.member(n, func(m *ferryman.Member) { m.Witness, m.Services = true, nil })
+					x.member(n, func(m *model.Member) { m.Witness, m.Services = true, nil })
 				}
 				return x
 			}(), "", "complete"},
 			{"no failover begins during a freeze", func() *sit {
 				x := watched(3).unrenewedFor(time.Hour)
-				x.s.Frozen = &ferryman.Hold{By: "a person"}
+				x.s.Frozen = &model.Hold{By: "a person"}
 				return x
 			}(), "", "frozen"},
 		})
@@ -114,7 +114,7 @@ func TestFailoverTrigger(t *testing.T) {
 		try(t, []row{
 			{"a primary that is read-only for two lease periods is replaced", watched(3).instance("n1", unwritable).down("n1", 10*time.Second), begins, ""},
 			{"a primary that has just finished a long recovery is promoted in place", watched(3).instance("n1", unwritable).down("n1", time.Minute).
-				view("n1", func(v *ferryman.NodeView) { v.Moved = t0 }), "promote n1 epoch 3", ""},
+				view("n1", func(v *model.NodeView) { v.Moved = t0 }), "promote n1 epoch 3", ""},
 			{"a primary that is read-only for under two lease periods is promoted in place", watched(3).instance("n1", unwritable).down("n1", 10*time.Second-1), "promote n1 epoch 3", ""},
 			{"downtime before the node became the primary does not count", func() *sit {
 				x := watched(3).instance("n1", unwritable).down("n1", time.Hour)
@@ -130,11 +130,11 @@ func TestFailoverTrigger(t *testing.T) {
 			{"a hung primary that was last seen writable is replaced", watched(3).instance("n1", func(in *instance) { in.Running, in.Healthy = false, false }).down("n1", 10*time.Second), begins, "no-answer"},
 			{"a primary that restarted without data is replaced", watched(3).instance("n1", empty), begins, ""},
 			{"a crashed primary is restarted", crashed(), "start n1", ""},
-			{"a crashed primary that fails to start is replaced", crashed().failed(ferryman.OpStart, "n1", nil), begins, ""},
+			{"a crashed primary that fails to start is replaced", crashed().failed(model.OpStart, "n1", nil), begins, ""},
 			{"a primary whose restarts are suspended for flapping is replaced", repaired(repaired(repaired(crashed(), 5*time.Minute), 4*time.Minute), time.Second), begins, "flapping"},
 			{"a primary that keeps crashing is replaced", repaired(repaired(crashed(), 50*time.Second), 10*time.Second), begins + "; start n1", ""},
-			{"crashes before a reboot do not count", repaired(repaired(crashed(), 50*time.Second), time.Second).service("n1", func(s *ferryman.ServiceStatus) { s.Unit.StartID = "" }), "start n1", ""},
-			{"a failed start before a reboot does not count", crashed().failed(ferryman.OpStart, "n1", ago(time.Minute)).service("n1", func(s *ferryman.ServiceStatus) { s.Unit.StartID = "" }), "start n1", ""},
+			{"crashes before a reboot do not count", repaired(repaired(crashed(), 50*time.Second), time.Second).service("n1", func(s *model.ServiceStatus) { s.Unit.StartID = "" }), "start n1", ""},
+			{"a failed start before a reboot does not count", crashed().failed(model.OpStart, "n1", ago(time.Minute)).service("n1", func(s *model.ServiceStatus) { s.Unit.StartID = "" }), "start n1", ""},
 			{"a primary that keeps crashing is kept if no replica has data", empties(repaired(repaired(crashed(), 50*time.Second), 10*time.Second), "n2", "n3"), "start n1", ""},
 			{"a primary that keeps crashing is replaced if one replica has data", empties(repaired(repaired(crashed(), 50*time.Second), 10*time.Second), "n2"), begins + "; start n1", ""},
 			{"crashes more than a minute ago do not count", repaired(repaired(crashed(), 70*time.Second), 61*time.Second), "start n1", ""},
@@ -142,8 +142,8 @@ func TestFailoverTrigger(t *testing.T) {
 			{"a primary that restarts without data during its update is replaced", upgrading().instance("n1", empty), begins, ""},
 			{"a primary that restarts behind a replica during its update is replaced", upgrading().instance("n1", func(in *instance) { unwritable(in); in.Position-- }), begins, ""},
 			{"a primary that loses its data during its update is replaced although no replica streams", upgrading().instance("n1", empty).instance("n2", stopReplicating).instance("n3", stopReplicating), begins, "passage"},
-			{"a primary that is fenced for a switchover is kept", watched(3).instance("n1", unwritable).down("n1", time.Hour).switching(nil).open(ferryman.OpFence, "n1", nil), "", "step"},
-			{"a read-only primary is replaced during its agent's update", watched(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).carrying(ferryman.PartAgents, "n1").lease(30*second, 30*second, true).holdsLease(3, 30*second).
+			{"a primary that is fenced for a switchover is kept", watched(3).instance("n1", unwritable).down("n1", time.Hour).switching(nil).open(model.OpFence, "n1", nil), "", "step"},
+			{"a read-only primary is replaced during its agent's update", watched(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 }).carrying(model.PartAgents, "n1").lease(30*second, 30*second, true).holdsLease(3, 30*second).
 				instance("n1", unwritable).down("n1", time.Minute), begins + "; exit n1", ""},
 			{"a read-only primary that becomes unreachable is kept until its lease expires", watched(3).instance("n1", unwritable).down("n1", time.Hour).silent("n1", time.Second), "", "primary-lost"},
 		})
@@ -152,11 +152,11 @@ func TestFailoverTrigger(t *testing.T) {
 		t.Parallel()
 		loads := func(moved time.Duration) *sit {
 			return watched(3).down("n1", time.Hour).instance("n1", func(in *instance) {
-				*in = instance{Running: true, Initialised: true, Reason: "loads its data", Work: &ferryman.Work{What: "loads its data", Done: 5}}
-			}).view("n1", func(v *ferryman.NodeView) { v.Moved = t0.Add(-moved) })
+				*in = instance{Running: true, Initialised: true, Reason: "loads its data", Work: &model.Work{What: "loads its data", Done: 5}}
+			}).view("n1", func(v *model.NodeView) { v.Moved = t0.Add(-moved) })
 		}
 		wrote := func(x *sit, epoch, position uint64) *sit {
-			x.v.Written = ferryman.Written{Epoch: epoch, History: "h", Position: position}
+			x.v.Written = model.Written{Epoch: epoch, History: "h", Position: position}
 			return x
 		}
 		saves := loads(time.Second).instance("n1", func(in *instance) { in.Running, in.Work.What = false, "saves its data" })
@@ -183,8 +183,8 @@ func TestFailoverTrigger(t *testing.T) {
 	t.Run("the reason is reported", func(t *testing.T) {
 		t.Parallel()
 		for want, x := range map[string]*sit{
-			"lease (duration 5s) was not renewed for 5s: it broke": watched(3).unrenewedFor(5*time.Second).view("n1", func(v *ferryman.NodeView) { v.Reachable, v.Error = false, "it broke" }),
-			"could not be restarted":                               crashed().failed(ferryman.OpStart, "n1", nil),
+			"lease (duration 5s) was not renewed for 5s: it broke": watched(3).unrenewedFor(5*time.Second).view("n1", func(v *model.NodeView) { v.Reachable, v.Error = false, "it broke" }),
+			"could not be restarted":                               crashed().failed(model.OpStart, "n1", nil),
 			"keeps crashing: exit-code":                            repaired(repaired(crashed(), 50*time.Second), 10*time.Second),
 			"restarted without its data":                           watched(3).instance("n1", func(in *instance) { in.Writable, in.Initialised = false, false }),
 			"has not accepted writes for 10s: it is too slow":      watched(3).instance("n1", func(in *instance) { unwritable(in); in.Reason = "it is too slow" }).down("n1", 10*time.Second),
@@ -201,19 +201,19 @@ func TestFailoverFencing(t *testing.T) {
 	t.Parallel()
 	here := func() *sit { return watched(3).failing(nil) }
 	kill := func(st *step) { st.Args.Kill = true }
-	dead := func(f *ferryman.Failover) { f.By, f.Dead = "anna", true }
-	manual := mode(ferryman.FailoverManual)
+	dead := func(f *model.Failover) { f.By, f.Dead = "anna", true }
+	manual := mode(model.FailoverManual)
 	stopped := func() *sit { return watched(3).stopped("n1").failing(nil) }
-	noLease := func(x *sit) *sit { x.s.Primary.Lease, x.v.Lease = nil, ferryman.LeaseView{Epoch: 3}; return x }
+	noLease := func(x *sit) *sit { x.s.Primary.Lease, x.v.Lease = nil, model.LeaseView{Epoch: 3}; return x }
 	try(t, []row{
 		{"the primary's agent is asked to kill the database", here(), "fence n1 epoch 3 kill", "lease"},
-		{"a running kill is awaited", here().open(ferryman.OpFence, "n1", kill), "", "step lease"},
-		{"a successful kill completes the fencing", here().did(ferryman.OpFence, "n1", kill), "fenced n1", ""},
-		{"a fence without a kill is not sufficient", here().did(ferryman.OpFence, "n1", nil), "fence n1 epoch 3 kill", "lease"},
-		{"a failed kill is retried", here().failed(ferryman.OpFence, "n1", func(st *step) { kill(st); ago(2 * time.Second)(st) }), "fence n1 epoch 3 kill", "lease"},
-		{"a failed kill is retried only after a backoff", here().failed(ferryman.OpFence, "n1", kill), "", "backoff lease"},
-		{"another rule's step on the primary is cancelled", here().open(ferryman.OpDrain, "n1", nil), "close 101 cancelled", "busy lease"},
-		{"a running start of the primary is awaited", stopped().open(ferryman.OpStart, "n1", nil), "", "busy lease"},
+		{"a running kill is awaited", here().open(model.OpFence, "n1", kill), "", "step lease"},
+		{"a successful kill completes the fencing", here().did(model.OpFence, "n1", kill), "fenced n1", ""},
+		{"a fence without a kill is not sufficient", here().did(model.OpFence, "n1", nil), "fence n1 epoch 3 kill", "lease"},
+		{"a failed kill is retried", here().failed(model.OpFence, "n1", func(st *step) { kill(st); ago(2 * time.Second)(st) }), "fence n1 epoch 3 kill", "lease"},
+		{"a failed kill is retried only after a backoff", here().failed(model.OpFence, "n1", kill), "", "backoff lease"},
+		{"another rule's step on the primary is cancelled", here().open(model.OpDrain, "n1", nil), "close 101 cancelled", "busy lease"},
+		{"a running start of the primary is awaited", stopped().open(model.OpStart, "n1", nil), "", "busy lease"},
 		{"the lease of an unreachable primary is awaited", failingOver(3).leaseClosed(5 * time.Second), "", "lease"},
 		{"the primary counts as fenced once its lease and the margin have expired", failingOver(3).leaseClosed(5500 * time.Millisecond), "fenced n1 expired", ""},
 		{"the primary does not count as fenced 1ns earlier", failingOver(3).leaseClosed(5500*time.Millisecond - 1), "", "lease"},
@@ -224,10 +224,10 @@ func TestFailoverFencing(t *testing.T) {
 		{"a primary that an operator declares dead counts as fenced", noLease(calm(3).lead("n2").silent("n1", time.Hour).failing(dead)), "fenced n1", ""},
 		{"a writable primary is killed even if it is declared dead", here().failing(dead), "fence n1 epoch 3 kill", ""},
 		{"a change to manual mode aborts an automatic failover", here().document(manual), "back-failover", ""},
-		{"in manual mode a failover continues once a kill has been attempted", failingOver(3).document(manual).failed(ferryman.OpFence, "n1", kill).leaseClosed(time.Second), "", "lease"},
-		{"in manual mode a failover that an operator requested continues", failingOver(3).failing(func(f *ferryman.Failover) { f.By = "anna" }).document(manual).leaseClosed(time.Second), "", "lease"},
+		{"in manual mode a failover continues once a kill has been attempted", failingOver(3).document(manual).failed(model.OpFence, "n1", kill).leaseClosed(time.Second), "", "lease"},
+		{"in manual mode a failover that an operator requested continues", failingOver(3).failing(func(f *model.Failover) { f.By = "anna" }).document(manual).leaseClosed(time.Second), "", "lease"},
 		{"in manual mode a failover continues once the primary is fenced", safe(3).document(manual), "preflight n2 alone; preflight n3 alone", "survey"},
-		{"a freeze does not stop the fencing", func() *sit { x := here(); x.s.Frozen = &ferryman.Hold{By: "a person"}; return x }(), "fence n1 epoch 3 kill", "frozen"},
+		{"a freeze does not stop the fencing", func() *sit { x := here(); x.s.Frozen = &model.Hold{By: "a person"}; return x }(), "fence n1 epoch 3 kill", "frozen"},
 		{"a stopped primary is fenced instead of restarted", stopped(), "fence n1 epoch 3 kill", "busy lease"},
 	})
 }
@@ -251,17 +251,17 @@ func TestFailoverSurvey(t *testing.T) {
 	try(t, []row{
 		{"all replicas are surveyed", safe(3), asks, "survey"},
 		{"the old primary is surveyed if it is reachable", fencedNow(watched(3).failing(nil)), "preflight n1 alone; " + asks, "survey"},
-		{"a witness is not surveyed", safe(3).member("n3", func(m *ferryman.Member) { m.Witness, m.Services = true, nil }).document(nodes(2)), "preflight n2 alone", "survey"},
+		{"a witness is not surveyed", safe(3).member("n3", func(m *model.Member) { m.Witness, m.Services = true, nil }).document(nodes(2)), "preflight n2 alone", "survey"},
 		{"an unreachable node is not surveyed", safe(3).silent("n3", 3*time.Second), "preflight n2 alone", "survey"},
 		{"a stopped replica is started before it is surveyed", safe(3).stopped("n3"), "preflight n2 alone; start n3", "survey"},
 		{"a node outside the Raft group is not surveyed", func() *sit { x := joined(safe(3)); delete(x.v.Raft, "n4"); return x }(), asks + "; admit n4", "survey"},
 		{"a leaving node is surveyed", safe(3).member("n3", leaving).document(nodes(2)), asks, "survey leave"},
 		{"a node in maintenance is surveyed", safe(3).member("n3", maintenance(time.Hour)), asks, "survey"},
-		{"a follow step from before the failover is cancelled", safe(3).open(ferryman.OpFollow, "n2", func(st *step) { st.ID = 1 }), "close 1 cancelled; preflight n3 alone", "survey busy"},
-		{"a pending answer is awaited", safe(3).says("n2", "h", 70).open(ferryman.OpPreflight, "n3", alone), "", "survey"},
-		{"a pending answer is not awaited once a quorum has answered", sync(safe(3), 2).says("n2", "h", 70).open(ferryman.OpPreflight, "n3", alone), "primary n2 epoch 4", ""},
-		{"a manual failover awaits all answers", by(sync(safe(3), 2).says("n2", "h", 60).open(ferryman.OpPreflight, "n3", alone)), "", "survey"},
-		{"a pending answer is awaited for only 2s", safe(3).says("n2", "h", 70).open(ferryman.OpPreflight, "n3", func(st *step) { alone(st); old(st) }), "primary n2 epoch 4", ""},
+		{"a follow step from before the failover is cancelled", safe(3).open(model.OpFollow, "n2", func(st *step) { st.ID = 1 }), "close 1 cancelled; preflight n3 alone", "survey busy"},
+		{"a pending answer is awaited", safe(3).says("n2", "h", 70).open(model.OpPreflight, "n3", alone), "", "survey"},
+		{"a pending answer is not awaited once a quorum has answered", sync(safe(3), 2).says("n2", "h", 70).open(model.OpPreflight, "n3", alone), "primary n2 epoch 4", ""},
+		{"a manual failover awaits all answers", by(sync(safe(3), 2).says("n2", "h", 60).open(model.OpPreflight, "n3", alone)), "", "survey"},
+		{"a pending answer is awaited for only 2s", safe(3).says("n2", "h", 70).open(model.OpPreflight, "n3", func(st *step) { alone(st); old(st) }), "primary n2 epoch 4", ""},
 		{"a hung replica that was last seen ahead is awaited", hangs(safe(3).says("n2", "h", 60)), "", "survey"},
 		{"a hung replica is awaited for only 2s", before(hangs(safe(3).says("n2", "h", 70)), 2*time.Second).instance("n3", func(in *instance) { in.Position = 71 }), "primary n2 epoch 4", ""},
 		{"a replica that has just become unreachable is awaited", safe(3).silent("n3", time.Second).says("n2", "h", 70), "", "survey"},
@@ -275,28 +275,28 @@ func TestFailoverSurvey(t *testing.T) {
 			x.v.Since = t0.Add(-2 * time.Second)
 			return x
 		}(), "primary n2 epoch 4", ""},
-		{"a node without a service is not awaited", safe(3).says("n2", "h", 70).view("n3", func(v *ferryman.NodeView) { v.Status.Services = nil }), "primary n2 epoch 4", "no-service"},
+		{"a node without a service is not awaited", safe(3).says("n2", "h", 70).view("n3", func(v *model.NodeView) { v.Status.Services = nil }), "primary n2 epoch 4", "no-service"},
 		{"the old primary's answer is not sufficient, because it may have lost data", sync(fencedNow(watched(3).failing(nil)), 2).says("n1", "h", 70).
-			open(ferryman.OpPreflight, "n2", alone).open(ferryman.OpPreflight, "n3", alone), "", "survey"},
-		{"a failed query is retried", safe(3).says("n2", "h", 70).failed(ferryman.OpPreflight, "n3", func(st *step) { alone(st); ago(2 * time.Second)(st) }), "preflight n3 alone", "survey"},
-		{"a node whose query failed twice is not awaited", safe(3).says("n2", "h", 70).failed(ferryman.OpPreflight, "n3", alone).failed(ferryman.OpPreflight, "n3", func(st *step) { alone(st); ago(3 * time.Second)(st) }),
+			open(model.OpPreflight, "n2", alone).open(model.OpPreflight, "n3", alone), "", "survey"},
+		{"a failed query is retried", safe(3).says("n2", "h", 70).failed(model.OpPreflight, "n3", func(st *step) { alone(st); ago(2 * time.Second)(st) }), "preflight n3 alone", "survey"},
+		{"a node whose query failed twice is not awaited", safe(3).says("n2", "h", 70).failed(model.OpPreflight, "n3", alone).failed(model.OpPreflight, "n3", func(st *step) { alone(st); ago(3 * time.Second)(st) }),
 			"primary n2 epoch 4; preflight n3 alone", ""},
-		{"a node whose query failed twice is awaited if it is ahead", safe(3).says("n2", "h", 69).failed(ferryman.OpPreflight, "n3", alone).failed(ferryman.OpPreflight, "n3", func(st *step) { alone(st); ago(3 * time.Second)(st) }),
+		{"a node whose query failed twice is awaited if it is ahead", safe(3).says("n2", "h", 69).failed(model.OpPreflight, "n3", alone).failed(model.OpPreflight, "n3", func(st *step) { alone(st); ago(3 * time.Second)(st) }),
 			"preflight n3 alone", "survey"},
-		{"a slow node is awaited longer if it is ahead", safe(3).says("n2", "h", 69).open(ferryman.OpPreflight, "n3", func(st *step) { alone(st); old(st) }), "", "survey"},
+		{"a slow node is awaited longer if it is ahead", safe(3).says("n2", "h", 69).open(model.OpPreflight, "n3", func(st *step) { alone(st); old(st) }), "", "survey"},
 		{"a slow node is awaited longer if its history may be newer", safe(3).says("n2", "h", 70).instance("n3", func(in *instance) { in.History = "x" }).
-			open(ferryman.OpPreflight, "n3", func(st *step) { alone(st); old(st) }), "", "survey"},
-		{"a node that has been cloning for 2s is not awaited", safe(3).says("n2", "h", 70).open(ferryman.OpClone, "n3", old), "primary n2 epoch 4", ""},
-		{"a node that has just begun to start is awaited", safe(3).says("n2", "h", 70).open(ferryman.OpStart, "n3", nil), "", "survey"},
-		{"a busy node that is ahead is awaited longer", safe(3).says("n2", "h", 69).open(ferryman.OpStart, "n3", old), "", "survey"},
+			open(model.OpPreflight, "n3", func(st *step) { alone(st); old(st) }), "", "survey"},
+		{"a node that has been cloning for 2s is not awaited", safe(3).says("n2", "h", 70).open(model.OpClone, "n3", old), "primary n2 epoch 4", ""},
+		{"a node that has just begun to start is awaited", safe(3).says("n2", "h", 70).open(model.OpStart, "n3", nil), "", "survey"},
+		{"a busy node that is ahead is awaited longer", safe(3).says("n2", "h", 69).open(model.OpStart, "n3", old), "", "survey"},
 		{"a busy node that is ahead is awaited only for writeBudget",
-			safe(3).says("n2", "h", 69).open(ferryman.OpClone, "n3", ago(50*time.Second)), "primary n2 epoch 4", ""},
+			safe(3).says("n2", "h", 69).open(model.OpClone, "n3", ago(50*time.Second)), "primary n2 epoch 4", ""},
 		{"a stopped node that knows its position may miss a poll",
-			safe(3).says("n2", "h", 69).silent("n3", time.Second).service("n3", func(s *ferryman.ServiceStatus) {
+			safe(3).says("n2", "h", 69).silent("n3", time.Second).service("n3", func(s *model.ServiceStatus) {
 				s.Traits.TellsDown, s.Unit.Active, s.Instance.Running = true, false, false
 			}), "", "survey"},
 		{"answers from before the fence are ignored", fencedNow(failingOver(3).says("n2", "h", 70).says("n3", "h", 70)), asks, "survey"},
-		{"the preflights of a rollout are not answers", safe(3).did(ferryman.OpPreflight, "n2", nil).did(ferryman.OpPreflight, "n3", nil), asks, "survey"},
+		{"the preflights of a rollout are not answers", safe(3).did(model.OpPreflight, "n2", nil).did(model.OpPreflight, "n3", nil), asks, "survey"},
 		{"nodes that reported blockers are surveyed again after 10s", before(safe(3).says("n2", "h", 70, "it is broken").says("n3", "h", 70, "it is broken"), 10*time.Second), asks, "failover-candidate"},
 		{"nodes that reported blockers are not surveyed again before 10s", before(safe(3).says("n2", "h", 70, "it is broken").says("n3", "h", 70, "it is broken"), 9*time.Second), "", "failover-candidate"},
 		{"nodes whose data has changed since their answers are surveyed again", before(safe(3).says("n2", "x", 70).says("n3", "x", 69), 10*time.Second), asks, "failover-candidate"},
@@ -307,36 +307,36 @@ func TestFailoverSurvey(t *testing.T) {
 func TestFailoverElection(t *testing.T) {
 	t.Parallel()
 	all := func(x *sit) *sit { return x.says("n2", "h", 70).says("n3", "h", 70) }
-	lag := func(limit ferryman.Bytes) func(*ferryman.Document) {
-		return func(d *ferryman.Document) { d.Database.Failover.MaxLagBytes = limit }
+	lag := func(limit model.Bytes) func(*model.Document) {
+		return func(d *model.Document) { d.Database.Failover.MaxLagBytes = limit }
 	}
 	had := func(x *sit, position uint64) *sit {
 		return x.instance("n1", func(in *instance) { in.Position = position })
 	}
 	anna := func(to string) func(x *sit) *sit {
-		return func(x *sit) *sit { x.s.Failover.By, x.s.Failover.To = "anna", ferryman.NodeID(to); return x }
+		return func(x *sit) *sit { x.s.Failover.By, x.s.Failover.To = "anna", model.NodeID(to); return x }
 	}
 	back := func() *sit { return fencedNow(watched(3).failing(nil)) }
 	unasked := func() *sit { // n3 is observed at position 70, but its queries fail
 		x := back().says("n1", "h", 69).says("n2", "h", 68)
 		for range 3 {
-			x.failed(ferryman.OpPreflight, "n3", func(st *step) { st.Args.Alone = true })
+			x.failed(model.OpPreflight, "n3", func(st *step) { st.Args.Alone = true })
 		}
 		return x
 	}
 	unfit := func(x *sit, names ...string) *sit {
 		for _, n := range names {
-			x.service(n, func(s *ferryman.ServiceStatus) { s.Unit.Unfit = "its unit does as it likes" })
+			x.service(n, func(s *model.ServiceStatus) { s.Unit.Unfit = "its unit does as it likes" })
 		}
 		return x
 	}
 	// n1 was promoted onto h at position 58 of g. n3 reports h and has not reached 58 yet.
 	behind := func(by string, position uint64) *sit {
-		x := watched(3).did(ferryman.OpPromote, "n1", func(st *step) {
-			st.Args, st.Outcome.Result = ferryman.Args{Epoch: 3, History: "g", Position: 58}, ferryman.Result{History: "h", Position: 58}
+		x := watched(3).did(model.OpPromote, "n1", func(st *step) {
+			st.Args, st.Outcome.Result = model.Args{Epoch: 3, History: "g", Position: 58}, model.Result{History: "h", Position: 58}
 		})
 		x.s.Primary.Before = "g"
-		x = fencedNow(x.silent("n1", 6*time.Second).failing(func(f *ferryman.Failover) { f.By = by }))
+		x = fencedNow(x.silent("n1", 6*time.Second).failing(func(f *model.Failover) { f.By = by }))
 		return x.says("n2", "g", position).says("n3", "h", 50)
 	}
 	commit2, commit3 := "primary n2 epoch 4", "primary n3 epoch 4"
@@ -344,7 +344,7 @@ func TestFailoverElection(t *testing.T) {
 		{"the most advanced replica wins: n2", safe(3).says("n2", "h", 71).says("n3", "h", 70), commit2, ""},
 		{"the most advanced replica wins: n3", safe(3).says("n2", "h", 70).says("n3", "h", 71), commit3, ""},
 		{"a tie goes to the node that is not the Raft leader", all(safe(3)), commit3, ""},
-		{"a tie goes to the node that is not being updated", all(fencedNow(watched(3).silent("n1", 6*time.Second).lead("n3").upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2").failing(nil))),
+		{"a tie goes to the node that is not being updated", all(fencedNow(watched(3).silent("n1", 6*time.Second).lead("n3").upgrade().preflighted(model.Result{}).carrying(model.PartDatabase, "n2").failing(nil))),
 			commit3, ""},
 		{"a tie does not go to the old primary", back().says("n1", "h", 70).says("n2", "h", 70).says("n3", "h", 70), commit3, ""},
 		{"the old primary wins if it is the most advanced", back().says("n1", "h", 71).says("n2", "h", 70).says("n3", "h", 70), "primary n1 epoch 4", ""},
@@ -375,13 +375,13 @@ func TestFailoverElection(t *testing.T) {
 		{"an asynchronous replica within maxLagBytes wins", all(had(safe(3), 80).document(lag(10))), commit3, ""},
 		{"an asynchronous replica beyond maxLagBytes is refused", all(had(safe(3), 81).document(lag(10))), "", "failover-candidate"},
 		{"an asynchronous replica is refused if durability is required", all(had(safe(3), 80).document(lag(10)).
-			document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityRequired }).
-			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.Ops = []ferryman.Op{ferryman.OpSync} })),
+			document(func(d *model.Document) { d.Database.Durability = model.DurabilityRequired }).
+			service("n1", func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpSync} })),
 			"", "failover-candidate"},
 		{"required durability applies even if the leader never saw the primary", all(safe(3).
-			document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityRequired }).
-			service("n2", func(s *ferryman.ServiceStatus) { s.Traits.Ops = []ferryman.Op{ferryman.OpSync} }).
-			view("n1", func(v *ferryman.NodeView) { v.Status = ferryman.NodeStatus{} })),
+			document(func(d *model.Document) { d.Database.Durability = model.DurabilityRequired }).
+			service("n2", func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpSync} }).
+			view("n1", func(v *model.NodeView) { v.Status = model.NodeStatus{} })),
 			"", "failover-candidate"},
 		{"a manual failover ignores maxLagBytes", anna("")(all(had(safe(3), 81).document(lag(10)))), commit3, ""},
 		{"maxLagBytes does not apply to synchronous replicas", all(sync(had(safe(3), 81).document(lag(10)), 2)), commit3, ""},
@@ -422,15 +422,15 @@ func TestOtherRulesDuringFailover(t *testing.T) {
 	t.Parallel()
 	waiting := func(x *sit) *sit { return sync(x, 1).says("n2", "h", 70) } // for n3, which does not answer
 	carried := func(x *sit, name string) *sit {
-		return x.upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, name)
+		return x.upgrade().preflighted(model.Result{}).carrying(model.PartDatabase, name)
 	}
 	agents := func(x *sit) *sit {
-		return x.rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 })
+		return x.rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 })
 	}
 	next := func(x *sit) *sit { // n2 was made the primary of epoch 4
-		x.s.Primary = ferryman.Primary{Node: "n2", Slot: "db", Epoch: 4, Since: t0, Before: "h", Lease: x.s.Primary.Lease}
+		x.s.Primary = model.Primary{Node: "n2", Slot: "db", Epoch: 4, Since: t0, Before: "h", Lease: x.s.Primary.Lease}
 		x.s.Failover = nil
-		x.v.Lease = ferryman.LeaseView{Epoch: 4, Steady: 3600 * second, Length: 5 * second}
+		x.v.Lease = model.LeaseView{Epoch: 4, Steady: 3600 * second, Length: 5 * second}
 		return x.lead("n3")
 	}
 	silent3 := func() *sit { return safe(3).silent("n3", 30*time.Second) }
@@ -451,7 +451,7 @@ func TestOtherRulesDuringFailover(t *testing.T) {
 
 		{"the elected node is promoted", next(safe(3)), "promote n2 epoch 4", "no-primary"},
 		{"the elected node is promoted during its own update", next(carried(watched(3).silent("n1", 6*time.Second), "n2").runs("n2", "2")), "promote n2 epoch 4", ""},
-		{"a running promotion of the elected node is awaited", next(safe(3)).open(ferryman.OpPromote, "n2", nil), "", "step"},
+		{"a running promotion of the elected node is awaited", next(safe(3)).open(model.OpPromote, "n2", nil), "", "step"},
 		{"an elected node whose lease expires is replaced", next(safe(3)).unrenewedFor(5 * time.Second), "begin-failover n2", ""},
 	})
 }
@@ -460,7 +460,7 @@ func TestCandidateCrashesAfterAnswering(t *testing.T) {
 	t.Parallel()
 	asked := func(n2 uint64) *sit { return safe(3).says("n2", "h", n2).says("n3", "h", 70) }
 	shrunk := func(x *sit) *sit {
-		return x.did(ferryman.OpStart, "n3", nil).instance("n3", func(in *instance) { in.Position = 6 })
+		return x.did(model.OpStart, "n3", nil).instance("n3", func(in *instance) { in.Position = 6 })
 	}
 	try(t, []row{
 		{"without a crash n3 wins the tie", asked(70), "primary n3 epoch 4", ""},

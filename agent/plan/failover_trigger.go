@@ -1,14 +1,14 @@
 package plan
 
 import (
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // failoverTrigger returns why an automatic failover must begin now. If the primary n has failed and
 // a failover must not begin, it returns a wait instead.
-func failoverTrigger(c *facts.Cluster, n upgrade.Node) (failure string, blocked *ferryman.Wait) {
+func failoverTrigger(c *facts.Cluster, n upgrade.Node) (failure string, blocked *model.Wait) {
 	if !c.LeaseEnforced() || !c.AutomaticFailover() || len(c.State.Holders()) == 0 {
 		return "", nil
 	}
@@ -17,7 +17,7 @@ func failoverTrigger(c *facts.Cluster, n upgrade.Node) (failure string, blocked 
 		sw := c.State.Switchover
 		switching := sw != nil && !sw.Committed && (newSwitchover(c).fence != nil || c.PrimaryService().Instance.Running)
 		_, stray := c.StrayPrimary()
-		if !n.View.Reachable || switching || stray || c.State.Restore.In(ferryman.RestoreFencing) || majorMayRestorePrimary(c) {
+		if !n.View.Reachable || switching || stray || c.State.Restore.In(model.RestoreFencing) || majorMayRestorePrimary(c) {
 			return "", nil
 		}
 		if failure = c.PrimaryFailure(n); failure == "" {

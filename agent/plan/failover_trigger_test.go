@@ -6,37 +6,37 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
-func (x *sit) format3() *sit { x.s.Format = ferryman.FormatControls; return x }
+func (x *sit) format3() *sit { x.s.Format = model.FormatControls; return x }
 
 func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
 	t.Parallel()
 	primary := func(change func(*instance)) *sit { return watched(3).down("n1", time.Hour).instance("n1", change) }
 	hung := func() *sit { return primary(func(in *instance) { in.Running, in.Writable = false, false }) }
 	standby := func() *sit {
-		return primary(func(in *instance) { in.Writable, in.Role = false, ferryman.RoleReplica })
+		return primary(func(in *instance) { in.Writable, in.Role = false, model.RoleReplica })
 	}
 	unobservable := func() *sit {
 		return primary(func(in *instance) { *in = instance{Running: true, Unobservable: "login refused"} })
 	}
 	promoting := func(d time.Duration) *sit {
-		return standby().open(ferryman.OpPromote, "n1", func(st *step) { st.Since, st.Deadline = t0.Add(-d), seconds(600) })
+		return standby().open(model.OpPromote, "n1", func(st *step) { st.Since, st.Deadline = t0.Add(-d), seconds(600) })
 	}
 	lockedOut := func(tellsDown bool) *sit {
-		return hung().silent("n3", time.Second).service("n2", func(s *ferryman.ServiceStatus) {
+		return hung().silent("n3", time.Second).service("n2", func(s *model.ServiceStatus) {
 			s.Instance.Unobservable, s.Traits.TellsDown = "login refused", tellsDown
 		})
 	}
 	updated := func(failures int, rollsBack bool) *sit {
-		x := standby().upgrade().preflighted(ferryman.Result{}).runs("n1", "2").carrying(ferryman.PartDatabase, "n1")
+		x := standby().upgrade().preflighted(model.Result{}).runs("n1", "2").carrying(model.PartDatabase, "n1")
 		for range failures {
-			x.failed(ferryman.OpPromote, "n1", func(st *step) { st.Args.Epoch = 3 })
+			x.failed(model.OpPromote, "n1", func(st *step) { st.Args.Epoch = 3 })
 		}
 		if rollsBack {
-			x.database(func(pp *progress) { pp.Status = ferryman.PartReverting }).carrying(ferryman.PartDatabase, "n1")
+			x.database(func(pp *progress) { pp.Status = model.PartReverting }).carrying(model.PartDatabase, "n1")
 		}
 		return x
 	}
@@ -48,8 +48,8 @@ func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
 		"six of them":                          {updated(6, false), true},
 		"they preceded the rollback":           {updated(6, true), false},
 	} {
-		begins := slices.ContainsFunc(plan.Next(tt.x.s, tt.x.v, t0).Moves, func(m ferryman.Transition) bool {
-			return m.Kind == ferryman.MoveBeginFailover
+		begins := slices.ContainsFunc(plan.Next(tt.x.s, tt.x.v, t0).Moves, func(m model.Transition) bool {
+			return m.Kind == model.MoveBeginFailover
 		})
 		if begins != tt.fails {
 			t.Errorf("%s: a failover begins: %t", name, begins)
@@ -67,14 +67,14 @@ func TestPrimaryIsNotFencedNeedlessly(t *testing.T) {
 		{"a primary that would be elected again is promoted in place", standby().instance("n1", func(in *instance) { in.Position++ }), "promote n1 epoch 3", "no-candidate"},
 		{"a slow promotion is awaited", promoting(time.Minute), "", "step"},
 		{"a stuck promotion begins a failover", promoting(2 * time.Minute), "begin-failover n1", ""},
-		{"a primary that has just started is promoted in place", standby().did(ferryman.OpStart, "n1", nil), "promote n1 epoch 3", ""},
+		{"a primary that has just started is promoted in place", standby().did(model.OpStart, "n1", nil), "promote n1 epoch 3", ""},
 	})
 }
 
 func TestChosenPrimaryThatNeverStarts(t *testing.T) {
 	t.Parallel()
 	chosen := func() *sit {
-		x := watched(3).stopped("n1").failed(ferryman.OpStart, "n1", nil).service("n1", func(s *ferryman.ServiceStatus) {
+		x := watched(3).stopped("n1").failed(model.OpStart, "n1", nil).service("n1", func(s *model.ServiceStatus) {
 			s.Traits.TellsDown, s.Instance = true, instance{Initialised: true, History: "h", Position: 75}
 		})
 		x.s.Primary.History, x.s.Primary.Before = "", "h"
@@ -92,10 +92,10 @@ func TestChosenPrimaryThatNeverStarts(t *testing.T) {
 
 func TestForeignHistory(t *testing.T) {
 	t.Parallel()
-	restored := calm(3).service("n1", func(s *ferryman.ServiceStatus) {
+	restored := calm(3).service("n1", func(s *model.ServiceStatus) {
 		s.Traits.TellsDown, s.Instance.Writable, s.Instance.History = true, false, "x"
 	})
-	forced := safe(3).silent("n3", 30*time.Second).did(ferryman.OpFence, "n2", func(st *step) { st.Outcome.Result.History = "x" })
+	forced := safe(3).silent("n3", 30*time.Second).did(model.OpFence, "n2", func(st *step) { st.Outcome.Result.History = "x" })
 	forced.s.Failover.By = "operator"
 	try(t, []row{
 		{"a primary on a foreign history is not promoted", restored, "", "foreign-history"},
@@ -108,8 +108,8 @@ func TestForeignHistory(t *testing.T) {
 func TestRestartedPrimaryWaitsForAStoppedNodeThatIsAhead(t *testing.T) {
 	t.Parallel()
 	ahead := func(down time.Duration) *sit {
-		x := calm(3).did(ferryman.OpStart, "n1", nil).instance("n1", func(in *instance) { in.Writable = false })
-		return x.stopped("n2").down("n2", down).service("n2", func(s *ferryman.ServiceStatus) {
+		x := calm(3).did(model.OpStart, "n1", nil).instance("n1", func(in *instance) { in.Writable = false })
+		return x.stopped("n2").down("n2", down).service("n2", func(s *model.ServiceStatus) {
 			s.Traits.TellsDown, s.Instance = true, instance{Initialised: true, History: "h", Position: 75}
 		})
 	}
@@ -123,20 +123,20 @@ func TestRestartedPrimaryWaitsForAStoppedNodeThatIsAhead(t *testing.T) {
 
 func TestPrimaryFailsToStartDuringItsUpdate(t *testing.T) {
 	t.Parallel()
-	down := func(status ferryman.PartStatus, selected string) *sit {
-		return watched(3).upgrade().preflighted(ferryman.Result{}).
-			database(func(pp *ferryman.PartProgress) { pp.Status = status }).
-			carrying(ferryman.PartDatabase, "n1").runs("n1", selected).stopped("n1").down("n1", time.Minute)
+	down := func(status model.PartStatus, selected string) *sit {
+		return watched(3).upgrade().preflighted(model.Result{}).
+			database(func(pp *model.PartProgress) { pp.Status = status }).
+			carrying(model.PartDatabase, "n1").runs("n1", selected).stopped("n1").down("n1", time.Minute)
 	}
-	fails := func(x *sit, op ferryman.Op, version string, times int) *sit {
+	fails := func(x *sit, op model.Op, version string, times int) *sit {
 		for i := range times {
 			x.failed(op, "n1", func(st *step) { st.Args.Version, st.Attempt = version, i+1 })
 		}
 		return x
 	}
-	const start, open, reverting = ferryman.OpStart, ferryman.PartOpen, ferryman.PartReverting
+	const start, open, reverting = model.OpStart, model.PartOpen, model.PartReverting
 	rolledBack := func(selected string) *sit { // after three failed starts of the new version
-		return fails(down(reverting, selected), start, "2", 3).carrying(ferryman.PartDatabase, "n1")
+		return fails(down(reverting, selected), start, "2", 3).carrying(model.PartDatabase, "n1")
 	}
 	try(t, []row{
 		{"the update is retried", fails(down(open, "2"), start, "2", 2), "", "backoff"},
@@ -144,8 +144,8 @@ func TestPrimaryFailsToStartDuringItsUpdate(t *testing.T) {
 		{"the rollback is tried before a failover", rolledBack("2"), "switch n1 1", ""},
 		{"the rollback is retried", fails(rolledBack("1"), start, "1", 2), "", "backoff"},
 		{"a failover begins if the old version does not start", fails(down(reverting, "1"), start, "1", 3), "begin-failover n1", ""},
-		{"a failover begins if the old version cannot be installed", fails(down(reverting, "2"), ferryman.OpSwitch, "1", 3), "begin-failover n1", ""},
-		{"a failover begins if the rollout is halted", fails(down(ferryman.PartHalted, "2"), start, "2", 3), "begin-failover n1; end-passage n1 lost", ""},
+		{"a failover begins if the old version cannot be installed", fails(down(reverting, "2"), model.OpSwitch, "1", 3), "begin-failover n1", ""},
+		{"a failover begins if the rollout is halted", fails(down(model.PartHalted, "2"), start, "2", 3), "begin-failover n1; end-passage n1 lost", ""},
 		{"no failover begins if no replica qualifies", empty(empty(fails(down(reverting, "1"), start, "1", 3), "n2"), "n3"), "", "no-candidate"},
 	})
 }
@@ -153,13 +153,13 @@ func TestPrimaryFailsToStartDuringItsUpdate(t *testing.T) {
 func TestRollbackNamesTheServersError(t *testing.T) {
 	t.Parallel()
 	const fatal = `FATAL: could not access file "pg_cron"`
-	x := calm(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n2").runs("n2", "2").
-		stopped("n2").instance("n2", func(in *ferryman.Instance) { in.LastError = fatal })
+	x := calm(3).upgrade().preflighted(model.Result{}).carrying(model.PartDatabase, "n2").runs("n2", "2").
+		stopped("n2").instance("n2", func(in *model.Instance) { in.LastError = fatal })
 	for i := range 3 {
-		x.did(ferryman.OpStart, "n2", func(st *step) { st.Args.Version, st.Attempt = "2", i+1 })
+		x.did(model.OpStart, "n2", func(st *step) { st.Args.Version, st.Attempt = "2", i+1 })
 	}
 	moves := plan.Next(x.s, x.v, t0).Moves
-	if len(moves) == 0 || moves[0].Status != ferryman.PartReverting || !strings.Contains(moves[0].Reason, fatal) {
+	if len(moves) == 0 || moves[0].Status != model.PartReverting || !strings.Contains(moves[0].Reason, fatal) {
 		t.Errorf("got %+v, want a rollback whose reason has %s", moves, fatal)
 	}
 }
@@ -167,11 +167,11 @@ func TestRollbackNamesTheServersError(t *testing.T) {
 func TestCleanShutdownAfterCrashes(t *testing.T) {
 	t.Parallel()
 	exited := func(result string) *sit {
-		x := watched(3).stopped("n1").service("n1", func(s *ferryman.ServiceStatus) {
+		x := watched(3).stopped("n1").service("n1", func(s *model.ServiceStatus) {
 			s.Traits.FenceStops, s.Unit.Result = true, result
 		})
 		for range 2 {
-			x.did(ferryman.OpStart, "n1", func(st *step) { st.Rule, st.Outcome.PriorExit = ferryman.RuleRepair, ferryman.ExitAbnormal })
+			x.did(model.OpStart, "n1", func(st *step) { st.Rule, st.Outcome.PriorExit = model.RuleRepair, model.ExitAbnormal })
 		}
 		return x
 	}
@@ -185,9 +185,9 @@ func TestLastReportOfALostPrimaryDoesNotDelayThePromotion(t *testing.T) {
 	t.Parallel()
 	reported := func(d time.Duration) *sit {
 		x := calm(3).instance("n1", func(in *instance) { in.Writable = false }).
-			instance("n2", func(in *instance) { in.Writable, in.Role, in.Epoch = true, ferryman.RolePrimary, 2 }).
-			view("n2", func(v *ferryman.NodeView) { v.Contact = t0.Add(-d) }).
-			open(ferryman.OpFence, "n2", func(st *step) { st.Args.Kill = true })
+			instance("n2", func(in *instance) { in.Writable, in.Role, in.Epoch = true, model.RolePrimary, 2 }).
+			view("n2", func(v *model.NodeView) { v.Contact = t0.Add(-d) }).
+			open(model.OpFence, "n2", func(st *step) { st.Args.Kill = true })
 		x.s.Primary.History, x.s.Primary.Before, x.s.Primary.Since = "", "h", t0
 		return x
 	}

@@ -3,19 +3,19 @@ package plan
 import (
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 )
 
 // This file has the rules for `ferryman freeze` and `ferryman pause`.
 
 // expireHolds ends a rollout pause or a freeze whose time is up.
 func expireHolds(c *facts.Cluster, p *proposal) {
-	expired := func(h *ferryman.Hold) bool {
+	expired := func(h *model.Hold) bool {
 		return h != nil && !h.Until.IsZero() && !c.Now.Before(h.Until)
 	}
 	if expired(c.State.Paused) || expired(c.State.Frozen) {
-		p.move(ferryman.Transition{Kind: ferryman.MoveEndHold})
+		p.move(model.Transition{Kind: model.MoveEndHold})
 	}
 }
 
@@ -25,7 +25,7 @@ func reportFreeze(c *facts.Cluster, p *proposal) {
 }
 
 // holdOwner returns who placed a hold, followed by the reason if there is one.
-func holdOwner(h *ferryman.Hold) string {
+func holdOwner(h *model.Hold) string {
 	if h.Reason == "" {
 		return h.By
 	}
@@ -37,7 +37,7 @@ func holdOwner(h *ferryman.Hold) string {
 // running one accept writes. A database that an operator stopped stays down.
 func keepFrozenPrimary(c *facts.Cluster, p *proposal) {
 	n, ok := c.Node(c.State.Primary.Node)
-	if !ok || !n.View.Reachable || c.RoleChange() != "" || c.State.Format < ferryman.FormatControls {
+	if !ok || !n.View.Reachable || c.RoleChange() != "" || c.State.Format < model.FormatControls {
 		return
 	}
 	if c.LeaseEnforced() {
@@ -50,11 +50,11 @@ func keepFrozenPrimary(c *facts.Cluster, p *proposal) {
 	case svc.Instance.Fenced:
 		repairService(c, p, c.Unit(n, svc.Slot), svc)
 	}
-	p.steps = slices.DeleteFunc(p.steps, func(st ferryman.Step) bool {
-		return st.Op != ferryman.OpStart && st.Op != ferryman.OpUnfence && st.Op != ferryman.OpPromote
+	p.steps = slices.DeleteFunc(p.steps, func(st model.Step) bool {
+		return st.Op != model.OpStart && st.Op != model.OpUnfence && st.Op != model.OpPromote
 	})
-	p.moves = slices.DeleteFunc(p.moves, func(m ferryman.Transition) bool {
-		return m.Kind == ferryman.MoveBeginSwitchover || m.Kind == ferryman.MoveBeginFailover
+	p.moves = slices.DeleteFunc(p.moves, func(m model.Transition) bool {
+		return m.Kind == model.MoveBeginSwitchover || m.Kind == model.MoveBeginFailover
 	})
 }
 
@@ -65,7 +65,7 @@ func observeDuringPause(c *facts.Cluster, p *proposal) {
 		if n.Primary {
 			commitSyncCount(c, p, n)
 		}
-		if n.Member.Want == ferryman.WantMaintenance {
+		if n.Member.Want == model.WantMaintenance {
 			endMaintenance(c, p, n)
 		}
 	}
@@ -74,8 +74,8 @@ func observeDuringPause(c *facts.Cluster, p *proposal) {
 // windDownForPause cancels steps that were open when a pause began. Those that change data,
 // packages or processes are allowed to finish.
 func windDownForPause(c *facts.Cluster, p *proposal) {
-	p.cancel(c, "Ferryman was paused", func(st *ferryman.Step) bool {
-		onlyWaits := st.Op == ferryman.OpFollow || st.Op == ferryman.OpVerify || st.Op == ferryman.OpPreflight
+	p.cancel(c, "Ferryman was paused", func(st *model.Step) bool {
+		onlyWaits := st.Op == model.OpFollow || st.Op == model.OpVerify || st.Op == model.OpPreflight
 		// An unreachable node would run its step on its return, in the middle of manual work.
 		n, _ := c.Node(st.Node)
 		return !st.Op.ByLeader() && (onlyWaits || st.Op.InBackupLane() || c.UnreachableFor(n) >= facts.ReportGrace)
@@ -88,10 +88,10 @@ func windDownForPause(c *facts.Cluster, p *proposal) {
 // an aborted switchover, so that its engine learns the new epoch and the durability settings.
 func claimPrimary(c *facts.Cluster, p *proposal) {
 	primary, in := c.State.Primary, c.PrimaryService().Instance
-	unfence := c.Steps.LastSuccess(primary.Node, primary.Slot, ferryman.OpUnfence)
+	unfence := c.Steps.LastSuccess(primary.Node, primary.Slot, model.OpUnfence)
 	unclaimed := in.Running && in.Writable && in.Epoch < primary.Epoch &&
 		(primary.History != "" || unfence != nil && unfence.Args.Epoch == primary.Epoch)
 	if unclaimed && c.PrimaryReachable() && c.RoleChange() == "" && !c.Steps.PromotedInEpoch() {
-		p.attempt(c, onPrimary(c, ferryman.OpPromote), 0)
+		p.attempt(c, onPrimary(c, model.OpPromote), 0)
 	}
 }

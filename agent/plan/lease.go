@@ -3,8 +3,8 @@ package plan
 import (
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -23,14 +23,14 @@ func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	switch {
 	case !c.AutomaticFailover():
 		if lease != nil {
-			p.move(ferryman.Transition{Kind: ferryman.MoveLease})
+			p.move(model.Transition{Kind: model.MoveLease})
 		}
 	case lease == nil && voters < 3:
 		p.wait("two-voters", "", "automatic failover is configured but not active: with %s, Raft loses its "+
 			"quorum when one node fails; add a node or a witness", facts.Count(voters, "voter"))
 	case lease == nil:
-		offer := ferryman.Lease{Length: c.LeaseTTL(), Longest: max(c.LeaseTTL(), c.State.Primary.Granted)}
-		p.move(ferryman.Transition{Kind: ferryman.MoveLease, Node: n.ID(), Lease: &offer})
+		offer := model.Lease{Length: c.LeaseTTL(), Longest: max(c.LeaseTTL(), c.State.Primary.Granted)}
+		p.move(model.Transition{Kind: model.MoveLease, Node: n.ID(), Lease: &offer})
 	default:
 		if voters < 3 {
 			p.wait("two-voters", n.ID(), "Raft has only %s left: if one more node fails, the primary %s will be "+
@@ -45,7 +45,7 @@ func manageLease(c *facts.Cluster, p *proposal, n upgrade.Node) {
 
 // updateLease enforces the lease of the primary n as soon as that is safe, and extends it while n's
 // agent is away on purpose.
-func updateLease(c *facts.Cluster, p *proposal, n upgrade.Node, current ferryman.Lease) {
+func updateLease(c *facts.Cluster, p *proposal, n upgrade.Node, current model.Lease) {
 	next := current
 	if !current.Enforced {
 		pending := whyLeaseNotEnforced(c, n, current)
@@ -53,10 +53,10 @@ func updateLease(c *facts.Cluster, p *proposal, n upgrade.Node, current ferryman
 		next.Enforced = pending == nil
 	}
 	switch {
-	case n.Member.Want == ferryman.WantMaintenance && n.Member.Maintenance != nil:
+	case n.Member.Want == model.WantMaintenance && n.Member.Maintenance != nil:
 		coverMaintenance(c, p, n, &next)
-	case c.Updates()[n.ID()].Part == ferryman.PartAgents:
-		next.Length = max(c.LeaseTTL(), ferryman.RestartLease)
+	case c.Updates()[n.ID()].Part == model.PartAgents:
+		next.Length = max(c.LeaseTTL(), model.RestartLease)
 	default:
 		next.Length = c.LeaseTTL()
 	}
@@ -66,12 +66,12 @@ func updateLease(c *facts.Cluster, p *proposal, n upgrade.Node, current ferryman
 		next.Longest = current.Length // every longer grant has expired
 	}
 	if next != current {
-		p.move(ferryman.Transition{Kind: ferryman.MoveLease, Node: n.ID(), Lease: &next})
+		p.move(model.Transition{Kind: model.MoveLease, Node: n.ID(), Lease: &next})
 	}
 }
 
 // whyLeaseNotEnforced returns why the offered lease cannot be enforced on the primary n yet.
-func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered ferryman.Lease) *ferryman.Wait {
+func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered model.Lease) *model.Wait {
 	held := n.View.Status.Lease
 	if !n.View.Reachable || held == nil || held.Epoch != c.State.Primary.Epoch || held.Serial != offered.Serial {
 		var problem string
@@ -91,12 +91,12 @@ func whyLeaseNotEnforced(c *facts.Cluster, n upgrade.Node, offered ferryman.Leas
 
 // coverMaintenance handles a primary n whose agent has announced that it will stop. It switches
 // over if it can, and otherwise extends lease to the end of the maintenance.
-func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *ferryman.Lease) {
+func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *model.Lease) {
 	maintenance := n.Member.Maintenance
 	if !n.View.Reachable || n.View.Status.BootID != maintenance.BootID {
 		return // the agent has stopped already
 	}
-	remaining := ferryman.Duration(maintenance.Until.Sub(c.Now)).Round(time.Second)
+	remaining := model.Duration(maintenance.Until.Sub(c.Now)).Round(time.Second)
 	if c.State.Frozen != nil { // a freeze allows no switchover
 		lease.Length = max(lease.Length, remaining)
 		return
@@ -111,7 +111,7 @@ func coverMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node, lease *ferr
 	}
 	switch {
 	case ok && c.LeaseEnforced():
-		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(),
+		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(),
 			By: "the agent on " + n.Name() + " is stopping"})
 	case name != "" && !upgrade.RestartsInPlace(c.Policy, c.PrimaryService()) && c.Now.Sub(maintenance.Began) < candidateGrace:
 		p.wait("switchover-candidate", n.ID(), "the agent on the primary %s is stopping and is waiting to "+
@@ -128,7 +128,7 @@ func almostReadyCandidate(c *facts.Cluster) (name, activity string) {
 	for _, n := range c.Serving {
 		svc, ok := n.View.Status.Service(c.State.Primary.Slot)
 		in := svc.Instance
-		available := ok && !n.Primary && !n.Carried && n.Member.Want == ferryman.WantActive && n.View.Reachable
+		available := ok && !n.Primary && !n.Carried && n.Member.Want == model.WantActive && n.View.Reachable
 		usable := svc.Up() && in.Initialised && !in.Diverged && svc.Unit.Unfit == "" && n.Settings.Promotable()
 		switch {
 		case !available || !usable:
@@ -144,13 +144,13 @@ func almostReadyCandidate(c *facts.Cluster) (name, activity string) {
 // moveLeaderOffPrimary transfers Raft leadership away from the primary's node. Losing that host
 // would otherwise cost an election, followed by the new leader's wait for the longest lease.
 func moveLeaderOffPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	busy := c.State.Switchover != nil || len(c.Updates()) > 0 || n.Member.Want != ferryman.WantActive
+	busy := c.State.Switchover != nil || len(c.Updates()) > 0 || n.Member.Want != model.WantActive
 	if !c.LeaseEnforced() || !n.Leader || busy || c.View.Voters() < 3 {
 		return
 	}
 	if to, ok := upgrade.Heir(c.Nodes, n.ID()); ok {
-		p.attempt(c, ferryman.Step{
-			Op: ferryman.OpTransfer, Node: n.ID(), Args: ferryman.Args{To: to}, Deadline: shortDeadline,
+		p.attempt(c, model.Step{
+			Op: model.OpTransfer, Node: n.ID(), Args: model.Args{To: to}, Deadline: shortDeadline,
 		}, 0)
 	}
 }

@@ -4,20 +4,20 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // leased returns a healthy cluster with automatic failover. n2 is the Raft leader, and n1 has just
 // renewed its 5s lease.
-func leased(change func(*ferryman.Lease, *ferryman.LeaseView)) *sit {
+func leased(change func(*model.Lease, *model.LeaseView)) *sit {
 	x := calm(3)
 	x.v.Self = "n2"
-	x.document(func(d *ferryman.Document) {
-		d.Database.Failover = ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic, LeaseTTL: seconds(5)}
+	x.document(func(d *model.Document) {
+		d.Database.Failover = model.FailoverPolicy{Mode: model.FailoverAutomatic, LeaseTTL: seconds(5)}
 	})
-	x.s.Primary.Lease = &ferryman.Lease{Length: seconds(5), Longest: seconds(5), Enforced: true}
-	x.v.Lease = ferryman.LeaseView{Epoch: 3, Steady: seconds(3600), Length: seconds(5)}
-	x.view("n1", func(v *ferryman.NodeView) { v.Status.Lease = &ferryman.LeaseStatus{Epoch: 3, Length: seconds(5)} })
+	x.s.Primary.Lease = &model.Lease{Length: seconds(5), Longest: seconds(5), Enforced: true}
+	x.v.Lease = model.LeaseView{Epoch: 3, Steady: seconds(3600), Length: seconds(5)}
+	x.view("n1", func(v *model.NodeView) { v.Status.Lease = &model.LeaseStatus{Epoch: 3, Length: seconds(5)} })
 	if change != nil {
 		change(x.s.Primary.Lease, &x.v.Lease)
 	}
@@ -28,8 +28,8 @@ func leased(change func(*ferryman.Lease, *ferryman.LeaseView)) *sit {
 func TestLeaseIsEnforcedOnlyWithCurrentSerial(t *testing.T) {
 	t.Parallel()
 	offered := func(serial uint64) *sit {
-		return leased(func(l *ferryman.Lease, _ *ferryman.LeaseView) { l.Serial, l.Enforced = 8, false }).
-			view("n1", func(v *ferryman.NodeView) { v.Status.Lease.Serial = serial })
+		return leased(func(l *model.Lease, _ *model.LeaseView) { l.Serial, l.Enforced = 8, false }).
+			view("n1", func(v *model.NodeView) { v.Status.Lease.Serial = serial })
 	}
 	try(t, []row{
 		{"the current serial is enforced", offered(8), "lease n1 5s of 5s enforced", ""},
@@ -37,13 +37,13 @@ func TestLeaseIsEnforcedOnlyWithCurrentSerial(t *testing.T) {
 	})
 }
 
-func seconds(n int) ferryman.Duration { return ferryman.Duration(n) * ferryman.Duration(time.Second) }
+func seconds(n int) model.Duration { return model.Duration(n) * model.Duration(time.Second) }
 
 // Lease.Longest is lowered only after every longer grant has expired.
 func TestLeaseIsShortenedAfterLongerGrantsExpire(t *testing.T) {
 	t.Parallel()
 	shortened := func(steady, length int) *sit {
-		return leased(func(l *ferryman.Lease, v *ferryman.LeaseView) {
+		return leased(func(l *model.Lease, v *model.LeaseView) {
 			l.Longest, v.Steady, v.Length = seconds(20), seconds(steady), seconds(length)
 		})
 	}
@@ -58,9 +58,9 @@ func TestLeaseIsShortenedAfterLongerGrantsExpire(t *testing.T) {
 func TestExpiredLeaseTriggersFailover(t *testing.T) {
 	t.Parallel()
 	quiet := func(quiet, steady int) *sit {
-		return leased(func(_ *ferryman.Lease, v *ferryman.LeaseView) { v.Quiet, v.Steady = seconds(quiet), seconds(steady) })
+		return leased(func(_ *model.Lease, v *model.LeaseView) { v.Quiet, v.Steady = seconds(quiet), seconds(steady) })
 	}
-	manual := quiet(6, 3600).document(func(d *ferryman.Document) { d.Database.Failover.Mode = ferryman.FailoverManual })
+	manual := quiet(6, 3600).document(func(d *model.Document) { d.Database.Failover.Mode = model.FailoverManual })
 	try(t, []row{
 		{"no failover begins before the lease expires", quiet(4, 3600), "", "complete"},
 		{"a failover begins when the lease expires", quiet(5, 3600), "begin-failover n1", ""},
@@ -76,12 +76,12 @@ func surveying() *sit { return fencedNow(leased(nil).silent("n1", time.Second).f
 // A rollout's preflight checks a version, and a failover's asks for a position.
 func TestPreflightsOfDifferentRulesAreSeparate(t *testing.T) {
 	t.Parallel()
-	alone := func(st *ferryman.Step) { st.Args.Alone = true }
-	told := func(x *sit) *sit { return x.did(ferryman.OpPreflight, "n3", alone) }
+	alone := func(st *model.Step) { st.Args.Alone = true }
+	told := func(x *sit) *sit { return x.did(model.OpPreflight, "n3", alone) }
 	try(t, []row{
 		{"a failover surveys the replicas", surveying(), "preflight n2 alone; preflight n3 alone", "survey"},
-		{"a rollout's finished preflight is not an answer to the survey", told(surveying()).did(ferryman.OpPreflight, "n2", nil), "preflight n2 alone", "survey"},
-		{"a rollout's running preflight is cancelled for the survey", told(surveying()).open(ferryman.OpPreflight, "n2", nil), "close 102 cancelled", "survey"},
+		{"a rollout's finished preflight is not an answer to the survey", told(surveying()).did(model.OpPreflight, "n2", nil), "preflight n2 alone", "survey"},
+		{"a rollout's running preflight is cancelled for the survey", told(surveying()).open(model.OpPreflight, "n2", nil), "close 102 cancelled", "survey"},
 		{"an answer to a survey is not a rollout's preflight", told(calm(3).upgrade()), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
 	})
 }
@@ -94,37 +94,37 @@ func TestNoReplicaIsRemovedWithoutAPrimary(t *testing.T) {
 		x.add("n4")
 		return x.silent("n3", time.Hour)
 	}
-	repaired := func(st *step) { st.Rule, st.Outcome.Ended = ferryman.RuleRepair, t0.Add(-10*time.Second) }
+	repaired := func(st *step) { st.Rule, st.Outcome.Ended = model.RuleRepair, t0.Add(-10*time.Second) }
 	empty := func(x *sit) *sit {
-		return x.instance("n1", func(in *ferryman.Instance) { in.Initialised, in.Writable = false, false })
+		return x.instance("n1", func(in *model.Instance) { in.Initialised, in.Writable = false, false })
 	}
 	try(t, []row{
 		{"a dead node is replaced while the primary is healthy", dead(calm(3)), "want n3 leaving lost; vote n4", ""},
 		{"a dead node is kept while the primary has no data", empty(dead(calm(3))), "begin-switchover n4; vote n4", "swap"},
 		{"a dead node is kept while the primary is unreachable", dead(calm(3)).silent("n1", time.Second), "vote n4", "swap"},
 		{"a dead node is kept while a primary with synchronous replicas hangs", func() *sit {
-			x := dead(calm(3)).instance("n1", func(in *ferryman.Instance) { in.Running, in.Healthy = false, false })
+			x := dead(calm(3)).instance("n1", func(in *model.Instance) { in.Running, in.Healthy = false, false })
 			x.s.Primary.SyncReplicas = 1
 			return x
 		}(), "vote n4", "swap"},
-		{"a dead node is kept while the primary is down and may have lost writes", dead(calm(3)).stopped("n1").instance("n1", func(in *ferryman.Instance) { in.Initialised = true }), "start n1; vote n4", "swap"},
-		{"a dead node is replaced if the primary keeps crashing, because the fix may depend on that", dead(calm(3)).stopped("n1").instance("n1", func(in *ferryman.Instance) { in.Initialised = true }).
-			did(ferryman.OpStart, "n1", repaired).did(ferryman.OpStart, "n1", repaired).did(ferryman.OpStart, "n1", repaired), "want n3 leaving lost; start n1; vote n4", ""},
+		{"a dead node is kept while the primary is down and may have lost writes", dead(calm(3)).stopped("n1").instance("n1", func(in *model.Instance) { in.Initialised = true }), "start n1; vote n4", "swap"},
+		{"a dead node is replaced if the primary keeps crashing, because the fix may depend on that", dead(calm(3)).stopped("n1").instance("n1", func(in *model.Instance) { in.Initialised = true }).
+			did(model.OpStart, "n1", repaired).did(model.OpStart, "n1", repaired).did(model.OpStart, "n1", repaired), "want n3 leaving lost; start n1; vote n4", ""},
 	})
 }
 
 func TestRunningPrimaryThatDoesNotServeIsReplaced(t *testing.T) {
 	t.Parallel()
 	hangs := func(d int) *sit {
-		x := leased(nil).instance("n1", func(in *ferryman.Instance) { in.Running, in.Healthy = false, false })
-		return x.view("n1", func(v *ferryman.NodeView) { v.HealthySince, v.DownSince = time.Time{}, t0.Add(-seconds(d).Std()) })
+		x := leased(nil).instance("n1", func(in *model.Instance) { in.Running, in.Healthy = false, false })
+		return x.view("n1", func(v *model.NodeView) { v.HealthySince, v.DownSince = time.Time{}, t0.Add(-seconds(d).Std()) })
 	}
 	empty := func(committed bool) *sit {
 		x := leased(nil).switching(func(sw *switchover) { sw.From, sw.To, sw.Committed = "n2", "n1", committed })
 		if !committed {
 			x.s.Switchover.From, x.s.Switchover.To = "n1", "n2"
 		}
-		return x.instance("n1", func(in *ferryman.Instance) { in.Initialised, in.Writable = false, false })
+		return x.instance("n1", func(in *model.Instance) { in.Initialised, in.Writable = false, false })
 	}
 	try(t, []row{
 		{"a primary that hangs briefly is kept", hangs(9), "", "no-answer"},
@@ -139,14 +139,14 @@ func TestSurveyIncludesLeavingMembers(t *testing.T) {
 	t.Parallel()
 	leaves := func(x *sit) *sit {
 		m := x.s.Members["n3"]
-		m.Want = ferryman.WantLeaving
+		m.Want = model.WantLeaving
 		x.s.Members["n3"] = m
 		x.v.Hosts.None = true
 		return x
 	}
 	holds := func(x *sit, name string, position uint64) *sit {
-		return x.did(ferryman.OpPreflight, name, func(st *ferryman.Step) {
-			st.Args.Alone, st.Outcome.Result = true, ferryman.Result{Position: position, History: "h"}
+		return x.did(model.OpPreflight, name, func(st *model.Step) {
+			st.Args.Alone, st.Outcome.Result = true, model.Result{Position: position, History: "h"}
 		})
 	}
 	told := func(n2, n3 uint64) *sit {

@@ -5,44 +5,44 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
-const second = ferryman.Duration(time.Second)
+const second = model.Duration(time.Second)
 
 // automatic returns a healthy cluster, led by n2, in which automatic failover with a 5s lease is
 // configured but not active yet.
 func automatic(nodes int) *sit {
-	x := calm(nodes).document(mode(ferryman.FailoverAutomatic))
+	x := calm(nodes).document(mode(model.FailoverAutomatic))
 	x.v.Self = "n2"
 	return x
 }
 
-func mode(m ferryman.FailoverMode) func(*ferryman.Document) {
-	return func(d *ferryman.Document) {
+func mode(m model.FailoverMode) func(*model.Document) {
+	return func(d *model.Document) {
 		d.Database.Failover.Mode, d.Database.Failover.LeaseTTL = m, 5*second
 	}
 }
 
 // lease commits a lease whose length has been stable for an hour. It was renewed a second ago.
-func (x *sit) lease(length, longest ferryman.Duration, enforced bool) *sit {
-	x.s.Primary.Lease = &ferryman.Lease{Length: length, Longest: longest, Enforced: enforced}
-	x.v.Lease = ferryman.LeaseView{Epoch: x.s.Primary.Epoch, Quiet: second, Steady: 3600 * second, Length: length}
+func (x *sit) lease(length, longest model.Duration, enforced bool) *sit {
+	x.s.Primary.Lease = &model.Lease{Length: length, Longest: longest, Enforced: enforced}
+	x.v.Lease = model.LeaseView{Epoch: x.s.Primary.Epoch, Quiet: second, Steady: 3600 * second, Length: length}
 	return x
 }
 
 // holdsLease makes the primary's agent report that it holds a lease.
-func (x *sit) holdsLease(epoch uint64, length ferryman.Duration) *sit {
-	return x.view("n1", func(v *ferryman.NodeView) { v.Status.Lease = &ferryman.LeaseStatus{Epoch: epoch, Length: length} })
+func (x *sit) holdsLease(epoch uint64, length model.Duration) *sit {
+	return x.view("n1", func(v *model.NodeView) { v.Status.Lease = &model.LeaseStatus{Epoch: epoch, Length: length} })
 }
 
 // minimalDesiredState returns a healthy cluster whose desired state is only {"NumberReplicas": n}.
 func minimalDesiredState(n int) *sit {
 	x := calm(n)
-	x.s.Accepted = &ferryman.Accepted{Document: ferryman.Document{Generation: 1, Nodes: n}, Implicit: true}
-	for _, p := range ferryman.Parts {
-		x.s.Rollout.Parts[p] = ferryman.PartProgress{Status: ferryman.PartComplete, To: x.s.Desired(p)}
+	x.s.Accepted = &model.Accepted{Document: model.Document{Generation: 1, Nodes: n}, Implicit: true}
+	for _, p := range model.Parts {
+		x.s.Rollout.Parts[p] = model.PartProgress{Status: model.PartComplete, To: x.s.Desired(p)}
 		x.s.Complete[p] = x.s.Desired(p)
 	}
 	return x
@@ -55,26 +55,26 @@ func watched(nodes int) *sit {
 	return x
 }
 
-func (x *sit) lead(name string) *sit { x.v.Self = ferryman.NodeID(name); return x }
+func (x *sit) lead(name string) *sit { x.v.Self = model.NodeID(name); return x }
 
-func (x *sit) leaseStableFor(d time.Duration) *sit { x.v.Lease.Steady = ferryman.Duration(d); return x }
+func (x *sit) leaseStableFor(d time.Duration) *sit { x.v.Lease.Steady = model.Duration(d); return x }
 
 func TestLease(t *testing.T) {
 	t.Parallel()
 	offered := func() *sit { return automatic(3).lease(5*second, 5*second, false) }
 	held := func() *sit { return offered().holdsLease(3, 5*second) }
-	ttl := func(x *sit, d ferryman.Duration) *sit {
-		return x.document(func(doc *ferryman.Document) { doc.Database.Failover.LeaseTTL = d })
+	ttl := func(x *sit, d model.Duration) *sit {
+		return x.document(func(doc *model.Document) { doc.Database.Failover.LeaseTTL = d })
 	}
 	agents := func(x *sit) *sit {
-		return x.rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 })
+		return x.rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 })
 	}
 	voters := func(x *sit, names ...string) *sit {
 		for name := range x.v.Raft {
-			x.v.Raft[name] = ferryman.Nonvoter
+			x.v.Raft[name] = model.Nonvoter
 		}
 		for _, name := range names {
-			x.v.Raft[ferryman.NodeID(name)] = ferryman.Voter
+			x.v.Raft[model.NodeID(name)] = model.Voter
 		}
 		x.v.Limits.MaxVoters = 0 // prevents new votes during the test
 		return x
@@ -91,21 +91,21 @@ func TestLease(t *testing.T) {
 			{"the lease has the configured length", ttl(automatic(3), 20*second), "lease n1 20s of 20s", ""},
 			{"Longest covers a grant from before a period in manual mode", func() *sit { x := automatic(3); x.s.Primary.Granted = 30 * second; return x }(), "lease n1 5s of 30s", ""},
 			{"a minimal desired state enables automatic failover", minimalDesiredState(3), "lease n1 5s of 5s", ""},
-			{"a desired state with database settings does not enable automatic failover", minimalDesiredState(3).document(func(d *ferryman.Document) { d.Database.Failover.LeaseTTL = 5 * second }), "", ""},
+			{"a desired state with database settings does not enable automatic failover", minimalDesiredState(3).document(func(d *model.Document) { d.Database.Failover.LeaseTTL = 5 * second }), "", ""},
 			{"a desired state with an explicit generation does not enable automatic failover", func() *sit { x := minimalDesiredState(3); x.s.Accepted.Implicit = false; return x }(), "", ""},
 			{"a minimal desired state with two nodes reports too few voters", minimalDesiredState(2), "", "two-voters"},
 			{"a minimal desired state with one node gets no lease", minimalDesiredState(1), "", ""},
 			{"no lease is offered with two voters", voters(automatic(3), "n1", "n2"), "", "two-voters"},
-			{"a witness counts as a voter", voters(automatic(3).member("n3", func(m *ferryman.Member) { m.Witness, m.Services = true, nil }).document(nodes(2)), "n1", "n2", "n3"), "lease n1 5s of 5s", ""},
-			{"no lease is offered before there is a primary", func() *sit { x := withoutPrimary().document(mode(ferryman.FailoverAutomatic)); return x }(), "primary n2 1 epoch 1", ""},
+			{"a witness counts as a voter", voters(automatic(3).member("n3", func(m *model.Member) { m.Witness, m.Services = true, nil }).document(nodes(2)), "n1", "n2", "n3"), "lease n1 5s of 5s", ""},
+			{"no lease is offered before there is a primary", func() *sit { x := withoutPrimary().document(mode(model.FailoverAutomatic)); return x }(), "primary n2 1 epoch 1", ""},
 			{"the lease is enforced once the primary holds it", held(), "lease n1 5s of 5s enforced", ""},
 			{"the lease is not enforced before the primary holds it", offered(), "", "lease"},
 			{"the lease is not enforced if the primary holds one from another epoch", offered().holdsLease(2, 5*second), "", "lease"},
 			{"the lease is not enforced while the primary is unreachable", held().silent("n1", time.Second), "", "lease"},
 			{"the lease is not enforced while the primary is read-only", held().instance("n1", func(in *instance) { in.Writable = false }), "promote n1 epoch 3", "lease"},
-			{"the lease is not enforced while the primary is being promoted", held().open(ferryman.OpPromote, "n1", nil), "", "lease"},
-			{"the lease is not enforced while the primary is being unfenced", held().open(ferryman.OpUnfence, "n1", nil), "", "lease"},
-			{"a promotion step on another node does not delay enforcement", held().open(ferryman.OpPromote, "n3", nil), "lease n1 5s of 5s enforced", ""},
+			{"the lease is not enforced while the primary is being promoted", held().open(model.OpPromote, "n1", nil), "", "lease"},
+			{"the lease is not enforced while the primary is being unfenced", held().open(model.OpUnfence, "n1", nil), "", "lease"},
+			{"a promotion step on another node does not delay enforcement", held().open(model.OpPromote, "n3", nil), "lease n1 5s of 5s enforced", ""},
 		})
 	})
 	t.Run("length", func(t *testing.T) {
@@ -120,20 +120,20 @@ func TestLease(t *testing.T) {
 			{"a lease that is not enforced yet follows leaseTTL", ttl(offered(), 20*second), "lease n1 20s of 20s", "lease"},
 			{"Longest is lowered once the longer grants have expired", watched(3).lease(5*second, 30*second, true).leaseStableFor(33 * time.Second), "lease n1 5s of 5s enforced", ""},
 			{"Longest is kept while a longer grant may be valid", watched(3).lease(5*second, 30*second, true).leaseStableFor(33*time.Second - 1), "", ""},
-			{"the lease is extended for an update of the primary's agent", agents(watched(3)).carrying(ferryman.PartAgents, "n1"), "lease n1 30s of 30s enforced", "passage"},
-			{"a lease that is long enough is not extended for an agent update", agents(ttl(watched(3).lease(40*second, 40*second, true).holdsLease(3, 40*second), 40*second)).carrying(ferryman.PartAgents, "n1"), "exit n1", ""},
-			{"the agent exits once it holds the extended lease", agents(watched(3).lease(30*second, 30*second, true).holdsLease(3, 30*second)).carrying(ferryman.PartAgents, "n1"), "exit n1", ""},
+			{"the lease is extended for an update of the primary's agent", agents(watched(3)).carrying(model.PartAgents, "n1"), "lease n1 30s of 30s enforced", "passage"},
+			{"a lease that is long enough is not extended for an agent update", agents(ttl(watched(3).lease(40*second, 40*second, true).holdsLease(3, 40*second), 40*second)).carrying(model.PartAgents, "n1"), "exit n1", ""},
+			{"the agent exits once it holds the extended lease", agents(watched(3).lease(30*second, 30*second, true).holdsLease(3, 30*second)).carrying(model.PartAgents, "n1"), "exit n1", ""},
 			{"the lease returns to leaseTTL after the agent update", watched(3).lease(30*second, 30*second, true), "lease n1 5s of 30s enforced", ""},
-			{"an update of a replica's agent does not extend the lease", agents(watched(3)).carrying(ferryman.PartAgents, "n3"), "exit n3", ""},
+			{"an update of a replica's agent does not extend the lease", agents(watched(3)).carrying(model.PartAgents, "n3"), "exit n3", ""},
 
 			{"a primary whose agent is stopping switches over", stops(15 * time.Minute), "begin-switchover n3", "maintenance"},
 			{"without a candidate the lease is extended for the whole maintenance period", alone(stops(15 * time.Minute)), "lease n1 15m0s of 15m0s enforced; " + follows, "maintenance switchover-candidate"},
-			{"the extension waits briefly for replicas that are about to reconnect", alone(stops(15*time.Minute)).member("n1", func(m *ferryman.Member) { m.Maintenance.Began = t0.Add(-time.Second) }), follows, "maintenance switchover-candidate"},
-			{"the extension waits for reconnecting replicas for only 5s", alone(stops(15*time.Minute)).member("n1", func(m *ferryman.Member) { m.Maintenance.Began = t0.Add(-5 * time.Second) }), "lease n1 15m0s of 15m0s enforced; " + follows, "maintenance switchover-candidate"},
+			{"the extension waits briefly for replicas that are about to reconnect", alone(stops(15*time.Minute)).member("n1", func(m *model.Member) { m.Maintenance.Began = t0.Add(-time.Second) }), follows, "maintenance switchover-candidate"},
+			{"the extension waits for reconnecting replicas for only 5s", alone(stops(15*time.Minute)).member("n1", func(m *model.Member) { m.Maintenance.Began = t0.Add(-5 * time.Second) }), "lease n1 15m0s of 15m0s enforced; " + follows, "maintenance switchover-candidate"},
 			{"the extended lease is not shortened during maintenance", alone(stops(time.Minute).lease(900*second, 900*second, true)), follows, "maintenance"},
 			{"the lease is not extended once the agent is unreachable", stops(15*time.Minute).silent("n1", time.Second), "", "maintenance"},
-			{"the lease is unchanged while the agent's return is recorded", stops(15*time.Minute).lease(900*second, 900*second, true).view("n1", func(v *ferryman.NodeView) { v.Status.BootID = "b2" }), "want n1 active", ""},
-			{"the lease is not extended during a switchover", stops(15*time.Minute).switching(nil).open(ferryman.OpFence, "n1", nil), "", "maintenance"},
+			{"the lease is unchanged while the agent's return is recorded", stops(15*time.Minute).lease(900*second, 900*second, true).view("n1", func(v *model.NodeView) { v.Status.BootID = "b2" }), "want n1 active", ""},
+			{"the lease is not extended during a switchover", stops(15*time.Minute).switching(nil).open(model.OpFence, "n1", nil), "", "maintenance"},
 			{"a lease that is not enforced yet is also extended for maintenance", stops(15*time.Minute).lease(5*second, 5*second, false), "lease n1 15m0s of 15m0s enforced", "maintenance"},
 		})
 	})
@@ -143,17 +143,17 @@ func TestLease(t *testing.T) {
 			{"leadership is transferred away from the primary's node", watched(3).lead("n1"), "transfer n1 to n2", ""},
 			{"leadership stays in manual mode", calm(3), "", "complete"},
 			{"leadership stays until the lease is enforced", offered().lead("n1"), "", "lease"},
-			{"leadership stays during a node update", agents(watched(3)).lead("n1").carrying(ferryman.PartAgents, "n3"), "exit n3", ""},
-			{"leadership stays during a switchover", watched(3).lead("n1").switching(nil).open(ferryman.OpFence, "n1", nil), "", "step"},
-			{"the transfer skips a voter that has not caught up", watched(3).lead("n1").view("n2", func(v *ferryman.NodeView) { v.CaughtUp = false }), "transfer n1 to n3", ""},
-			{"leadership stays if no voter has caught up", watched(3).lead("n1").view("n2", func(v *ferryman.NodeView) { v.CaughtUp = false }).view("n3", func(v *ferryman.NodeView) { v.CaughtUp = false }), "", "complete"},
-			{"a failed transfer is retried only after a backoff", watched(3).lead("n1").failed(ferryman.OpTransfer, "n1", nil), "", "backoff"},
+			{"leadership stays during a node update", agents(watched(3)).lead("n1").carrying(model.PartAgents, "n3"), "exit n3", ""},
+			{"leadership stays during a switchover", watched(3).lead("n1").switching(nil).open(model.OpFence, "n1", nil), "", "step"},
+			{"the transfer skips a voter that has not caught up", watched(3).lead("n1").view("n2", func(v *model.NodeView) { v.CaughtUp = false }), "transfer n1 to n3", ""},
+			{"leadership stays if no voter has caught up", watched(3).lead("n1").view("n2", func(v *model.NodeView) { v.CaughtUp = false }).view("n3", func(v *model.NodeView) { v.CaughtUp = false }), "", "complete"},
+			{"a failed transfer is retried only after a backoff", watched(3).lead("n1").failed(model.OpTransfer, "n1", nil), "", "backoff"},
 		})
 	})
 
 	t.Run("the wait names the problem on the primary's node", func(t *testing.T) {
 		t.Parallel()
-		x := offered().view("n1", func(v *ferryman.NodeView) { v.Status.Problems = []string{"the guard does not answer"} })
+		x := offered().view("n1", func(v *model.NodeView) { v.Status.Problems = []string{"the guard does not answer"} })
 		if d := plan.Next(x.s, x.v, t0); !strings.Contains(waits(d), "the guard does not answer") {
 			t.Errorf("waits %s", waits(d))
 		}
@@ -183,7 +183,7 @@ func TestSyncReplicas(t *testing.T) {
 		{"a lower count is committed regardless of the replicas' positions", syncs(committed(1), 0).instance("n2", behind).instance("n3", other), "sync-replicas n1 epoch 3 0", ""},
 		{"the count is unchanged while the primary is unreachable", syncs(committed(1), 0).silent("n1", time.Second), "", "primary-lost"},
 		{"a primary that restarted with a lower count is not promoted before that is committed", syncs(committed(1), 0).instance("n1", func(in *instance) { in.Writable = false }), "sync-replicas n1 epoch 3 0", ""},
-		{"the count is unchanged during a switchover", syncs(committed(1), 0).switching(nil).open(ferryman.OpFence, "n1", nil), "", "step"},
+		{"the count is unchanged during a switchover", syncs(committed(1), 0).switching(nil).open(model.OpFence, "n1", nil), "", "step"},
 	})
 }
 
@@ -192,8 +192,8 @@ func TestStoppingPrimaryStaysIfCommitsNeedIt(t *testing.T) {
 	t.Parallel()
 	stopping := func(fenceStops bool) *sit {
 		x := sync(watched(3), 1).member("n1", maintenance(15*time.Minute))
-		x.document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityRequired })
-		return x.service("n1", func(s *ferryman.ServiceStatus) {
+		x.document(func(d *model.Document) { d.Database.Durability = model.DurabilityRequired })
+		return x.service("n1", func(s *model.ServiceStatus) {
 			s.Traits.FenceStops = fenceStops
 			s.Instance.SyncReplicas, s.Instance.Replicas = 1, []string{"n2:5000", "n3:5000"}
 		})

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -19,13 +19,13 @@ import (
 
 const (
 	// Checks read the whole schema, and statistics a sample of every table.
-	rehearsalDeadline = ferryman.Duration(2 * time.Hour)
-	analyzeDeadline   = ferryman.Duration(48 * time.Hour)
+	rehearsalDeadline = model.Duration(2 * time.Hour)
+	analyzeDeadline   = model.Duration(48 * time.Hour)
 )
 
 // major is the current or latest major upgrade.
 type major struct {
-	*ferryman.MajorUpgrade
+	*model.MajorUpgrade
 	c *facts.Cluster
 }
 
@@ -33,9 +33,9 @@ type major struct {
 // cases of another major version, the engine's preflight says what to do.
 func needsMajor(c *facts.Cluster, r facts.Rollout) bool {
 	able := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
-		return slices.ContainsFunc(n.View.Status.Services, func(s ferryman.ServiceStatus) bool { return s.Traits.MajorUpgrades })
+		return slices.ContainsFunc(n.View.Status.Services, func(s model.ServiceStatus) bool { return s.Traits.MajorUpgrades })
 	})
-	return r.Part == ferryman.PartDatabase && r.Status == ferryman.PartOpen &&
+	return r.Part == model.PartDatabase && r.Status == model.PartOpen &&
 		c.State.AwaitsMajorUpgrade(r.PartProgress) && (c.State.Major.Undecided() || able)
 }
 
@@ -43,15 +43,15 @@ func needsMajor(c *facts.Cluster, r facts.Rollout) bool {
 // a lower major version since. Such a part must not update any node.
 func followsMajor(c *facts.Cluster, r facts.Rollout) bool {
 	switch m := c.State.Major; {
-	case m == nil || r.Part != ferryman.PartDatabase:
+	case m == nil || r.Part != model.PartDatabase:
 		return false
-	case r.Status == ferryman.PartReverting:
-		return m.In(ferryman.MajorUndone) && r.Requested.Equal(m.Since)
+	case r.Status == model.PartReverting:
+		return m.In(model.MajorUndone) && r.Requested.Equal(m.Since)
 	}
 	// The preflight would refuse that too, but not on a node that has been reset and is still
 	// empty.
 	lowers := r.To.Major() > 0 && r.To.Major() < r.From.Major() && !c.State.AwaitsMajorUpgrade(r.PartProgress)
-	return r.Status == ferryman.PartOpen && (c.State.Converted(r.PartProgress) || lowers)
+	return r.Status == model.PartOpen && (c.State.Converted(r.PartProgress) || lowers)
 }
 
 // finishMajorPart ends a part for which followsMajor is true, once the upgrade has done its work.
@@ -63,10 +63,10 @@ func finishMajorPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		return m.Holds(n.ID()) || n.Down != "" && upgrade.Selects(svc, r.To.Target)
 	})
 	switch {
-	case r.Status == ferryman.PartReverting && m.Holds(c.State.Primary.Node):
+	case r.Status == model.PartReverting && m.Holds(c.State.Primary.Node):
 		p.wait("major-undo", c.State.Primary.Node, "the rollback will be complete when the reserve has become the primary")
-	case r.Status == ferryman.PartReverting:
-		movePart(p, r, ferryman.PartReverted, r.Reason)
+	case r.Status == model.PartReverting:
+		movePart(p, r, model.PartReverted, r.Reason)
 	case m.IsReserve(m.Reserve) && r.To.Major() == m.From.Major():
 		p.wait("major-undo", "", "version %s cannot read the converted data; return to it with `ferryman rollout undo "+
 			"--major`, or publish a desired state with version %s", r.To.Target.Version, r.From.Target.Version)
@@ -79,17 +79,17 @@ func finishMajorPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		p.wait("major-upgrade", late.ID(), "the rollout will be complete when %s is healthy on version %s%s",
 			late.Name(), m.To.Target.Version, late.Remedy())
 	default:
-		movePart(p, r, ferryman.PartComplete, "")
+		movePart(p, r, model.PartComplete, "")
 	}
 }
 
 // beginMajor begins the rehearsal, unless it has begun.
 func beginMajor(c *facts.Cluster, p *proposal) {
-	m, r := c.State.Major, c.Rollout(ferryman.PartDatabase)
+	m, r := c.State.Major, c.Rollout(model.PartDatabase)
 	switch gate := upgrade.Paused(c.State, r.PartProgress); {
 	case m.Undecided(), c.State.Stale():
-	case c.State.Format < ferryman.FormatOperations:
-		movePart(p, r, ferryman.PartHalted, "a major upgrade is not supported by an older agent in this cluster; "+
+	case c.State.Format < model.FormatOperations:
+		movePart(p, r, model.PartHalted, "a major upgrade is not supported by an older agent in this cluster; "+
 			"upgrade all agents in a rollout of their own first")
 	case m != nil && m.IsReserve(m.Reserve):
 		p.wait("major-upgrade", m.Reserve, "the major upgrade to %s cannot begin while %s is the reserve of the "+
@@ -103,7 +103,7 @@ func beginMajor(c *facts.Cluster, p *proposal) {
 		p.wait("major-upgrade", c.State.Primary.Node, "the major upgrade to %s will begin once the primary accepts "+
 			"writes", r.To.Target.Version)
 	case len(c.Updates()) == 0:
-		p.move(ferryman.Transition{Kind: ferryman.MoveBeginMajor})
+		p.move(model.Transition{Kind: model.MoveBeginMajor})
 	}
 }
 
@@ -115,28 +115,28 @@ func runMajor(c *facts.Cluster, p *proposal) {
 		return
 	}
 	switch m.Phase {
-	case ferryman.MajorRehearsing:
+	case model.MajorRehearsing:
 		m.rehearse(p)
-	case ferryman.MajorRehearsed:
+	case model.MajorRehearsed:
 		m.awaitApproval(p)
-	case ferryman.MajorPreparing:
+	case model.MajorPreparing:
 		m.prepare(p)
-	case ferryman.MajorConverting:
+	case model.MajorConverting:
 		m.convert(p)
-	case ferryman.MajorFinishing:
+	case model.MajorFinishing:
 		m.finish(p)
-	case ferryman.MajorChecking:
+	case model.MajorChecking:
 		m.checkUndo(p)
-	case ferryman.MajorUndoing:
+	case model.MajorUndoing:
 		m.undo(p)
-	case ferryman.MajorUndone:
+	case model.MajorUndone:
 		m.awaitReturn(p)
 	}
 	if len(p.moves) > 0 {
 		p.steps = nil // the next pass plans them for the new phase
 		return
 	}
-	if !m.BlocksWrites() && !m.In(ferryman.MajorPreparing) {
+	if !m.BlocksWrites() && !m.In(model.MajorPreparing) {
 		for _, n := range m.enlisted() {
 			m.advanceNode(p, n)
 		}
@@ -154,13 +154,13 @@ func (m major) enlisted() []upgrade.Node {
 }
 
 // step returns a step of the upgrade, with the arguments of goal.
-func (m major) step(op ferryman.Op, node ferryman.NodeID, goal ferryman.Goal) ferryman.Step {
+func (m major) step(op model.Op, node model.NodeID, goal model.Goal) model.Step {
 	primary := m.c.State.Primary
 	st := onService(m.c, op, node, m.slotOf(node), goal.Target)
 	if st.Args.Epoch = primary.Epoch; goal.Release.Digest() != "" {
 		st.Args.Release = &goal.Release
 	}
-	st.Args.Major = &ferryman.MajorArgs{Upgrade: m.ID, Version: m.To.Major(), Service: st.Service,
+	st.Args.Major = &model.MajorArgs{Upgrade: m.ID, Version: m.To.Major(), Service: st.Service,
 		Primary: node == primary.Node, Reserve: m.Reserve != ""}
 	if st.Args.Standby = m.c.State.Standby != nil; op.RunsBesideService() {
 		st.Service = ""
@@ -169,27 +169,27 @@ func (m major) step(op ferryman.Op, node ferryman.NodeID, goal ferryman.Goal) fe
 }
 
 // attempts returns the attempts of st in the current phase.
-func (m major) attempts(st ferryman.Step) steplog.Attempts {
+func (m major) attempts(st model.Step) steplog.Attempts {
 	return m.c.Steps.AttemptsOf(st, m.FirstStep)
 }
 
 // failure describes the last failure of st if it has failed limit times in this phase, or returns
 // "".
-func (m major) failure(st ferryman.Step, limit int) string {
-	failed := slices.DeleteFunc(m.attempts(st), func(st ferryman.Step) bool { return !steplog.Failed(&st) })
+func (m major) failure(st model.Step, limit int) string {
+	failed := slices.DeleteFunc(m.attempts(st), func(st model.Step) bool { return !steplog.Failed(&st) })
 	if len(failed) < limit {
 		return ""
 	}
 	return fmt.Sprintf("operation %s on %s failed: %s", st.Op, m.c.Name(st.Node), failed.LastReason())
 }
 
-func (m major) enter(p *proposal, phase ferryman.MajorPhase, reason string) {
-	p.move(ferryman.Transition{Kind: ferryman.MoveMajor, Phase: phase, Node: m.Reserve, Reason: reason})
+func (m major) enter(p *proposal, phase model.MajorPhase, reason string) {
+	p.move(model.Transition{Kind: model.MoveMajor, Phase: phase, Node: m.Reserve, Reason: reason})
 }
 
 // staging returns the step that downloads goal's release to n.
-func (m major) staging(n upgrade.Node, goal ferryman.Goal) ferryman.Step {
-	st := withRelease(m.c, ferryman.Step{Op: ferryman.OpStage, Node: n.ID(), Args: targetArgs(m.c, goal.Target)}, goal, "")
+func (m major) staging(n upgrade.Node, goal model.Goal) model.Step {
+	st := withRelease(m.c, model.Step{Op: model.OpStage, Node: n.ID(), Args: targetArgs(m.c, goal.Target)}, goal, "")
 	st.Args.Keep = 0 // the old version is needed for as long as there is a way back
 	return st
 }
@@ -197,37 +197,37 @@ func (m major) staging(n upgrade.Node, goal ferryman.Goal) ferryman.Step {
 // advanceNode proposes what a node needs outside the downtime.
 func (m major) advanceNode(p *proposal, n upgrade.Node) {
 	c, stage := m.c, m.Nodes[n.ID()]
-	complete := c.State.Complete[ferryman.PartDatabase]
-	attempt := func(op ferryman.Op, goal ferryman.Goal) { p.attempt(c, m.step(op, n.ID(), goal), m.FirstStep) }
+	complete := c.State.Complete[model.PartDatabase]
+	attempt := func(op model.Op, goal model.Goal) { p.attempt(c, m.step(op, n.ID(), goal), m.FirstStep) }
 	switch {
 	case m.IsReserve(n.ID()):
 		m.keepReserve(p, n)
 	case n.Suffrage == "" || n.Member.Lost:
 	case !n.View.Reachable:
-		if stage != ferryman.StageUpgraded {
+		if stage != model.StageUpgraded {
 			p.wait("major-upgrade", n.ID(), "the major upgrade has yet to deal with the data on %s, which is "+
 				"unreachable%s", n.Name(), n.Remedy())
 		}
-	case stage == ferryman.StageReverting && !m.Holds(n.ID()) && c.RoleChange() != "": // it would occupy the lane
-	case stage == ferryman.StageReverting:
-		attempt(ferryman.OpMajorRevert, m.To)
-	case stage == ferryman.StageConverted:
-		attempt(ferryman.OpMajorActivate, m.To)
-	case stage == ferryman.StageReturning:
-		attempt(ferryman.OpReservePromote, m.From)
-	case stage == ferryman.StagePrepared || stage == ferryman.StageHalted:
+	case stage == model.StageReverting && !m.Holds(n.ID()) && c.RoleChange() != "": // it would occupy the lane
+	case stage == model.StageReverting:
+		attempt(model.OpMajorRevert, m.To)
+	case stage == model.StageConverted:
+		attempt(model.OpMajorActivate, m.To)
+	case stage == model.StageReturning:
+		attempt(model.OpReservePromote, m.From)
+	case stage == model.StagePrepared || stage == model.StageHalted:
 		p.attempt(c, m.replicaStep(n), m.FirstStep)
 	// The rest can wait, and old data may be needed yet, unless a restore is to replace all data.
-	case m.whyNotReplaced(n) != "" && (stage != ferryman.StageObsolete || !c.State.Restore.Open() || c.State.Frozen != nil):
-		if stage == ferryman.StageObsolete {
+	case m.whyNotReplaced(n) != "" && (stage != model.StageObsolete || !c.State.Restore.Open() || c.State.Frozen != nil):
+		if stage == model.StageObsolete {
 			p.wait("major-upgrade", n.ID(), "%s will be cloned once %s", n.Name(), m.whyNotReplaced(n))
 		}
-	case stage == ferryman.StageObsolete && isUnstaged(n, complete.Release):
+	case stage == model.StageObsolete && isUnstaged(n, complete.Release):
 		p.attempt(c, m.staging(n, complete), m.FirstStep)
-	case stage == ferryman.StageObsolete:
-		attempt(ferryman.OpMajorReset, complete)
-	case stage == ferryman.StageUpgraded && (n.ID() != m.Source || !m.isAnyReplicaLate()):
-		attempt(ferryman.OpMajorClean, m.To)
+	case stage == model.StageObsolete:
+		attempt(model.OpMajorReset, complete)
+	case stage == model.StageUpgraded && (n.ID() != m.Source || !m.isAnyReplicaLate()):
+		attempt(model.OpMajorClean, m.To)
 	}
 }
 
@@ -247,7 +247,7 @@ func (m major) resumeInFreeze(p *proposal) {
 		var repair proposal
 		repairService(c, &repair, n, svc)
 		for _, st := range repair.steps {
-			if (st.Op == ferryman.OpStart || st.Op == ferryman.OpFollow) &&
+			if (st.Op == model.OpStart || st.Op == model.OpFollow) &&
 				!c.Steps.Attempts(st.Node, st.Service, st.Op, released.ID).AnyDone() {
 				p.step(st)
 			}
@@ -268,8 +268,8 @@ func (m major) adviseOnStuckPrimary(p *proposal) {
 
 // isAnyReplicaLate reports whether a replica may still ask for the primary's converted files.
 func (m major) isAnyReplicaLate() bool {
-	return slices.ContainsFunc(slices.Collect(maps.Keys(m.Nodes)), func(id ferryman.NodeID) bool {
-		return id != m.Reserve && (m.Nodes[id] == ferryman.StagePrepared || m.Nodes[id] == ferryman.StageHalted)
+	return slices.ContainsFunc(slices.Collect(maps.Keys(m.Nodes)), func(id model.NodeID) bool {
+		return id != m.Reserve && (m.Nodes[id] == model.StagePrepared || m.Nodes[id] == model.StageHalted)
 	})
 }
 

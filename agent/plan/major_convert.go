@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -22,29 +22,29 @@ const (
 func (m major) convert(p *proposal) {
 	c := m.c
 	source, _ := c.Node(m.Source)
-	st := m.step(ferryman.OpMajorFence, m.Source, m.To)
-	if st.Deadline = c.State.MaxMajorDowntime(); m.Nodes[m.Source] != ferryman.StagePrepared {
-		st.Op = ferryman.OpMajorConvert
+	st := m.step(model.OpMajorFence, m.Source, m.To)
+	if st.Deadline = c.State.MaxMajorDowntime(); m.Nodes[m.Source] != model.StagePrepared {
+		st.Op = model.OpMajorConvert
 	}
 	ready, hopeless := m.judgeReplicas()
 	switch why := m.whyDowntimeEnds(st, source); {
-	case m.Nodes[m.Source] == ferryman.StageConverted && ready && source.View.Reachable:
-		m.enter(p, ferryman.MajorFinishing, "")
+	case m.Nodes[m.Source] == model.StageConverted && ready && source.View.Reachable:
+		m.enter(p, model.MajorFinishing, "")
 		return
 	case why != "":
-		m.enter(p, ferryman.MajorFailed, why)
+		m.enter(p, model.MajorFailed, why)
 		return
 	case hopeless != "":
-		m.enter(p, ferryman.MajorFailed, hopeless)
+		m.enter(p, model.MajorFailed, hopeless)
 		return
-	case m.Nodes[m.Source] != ferryman.StageConverted:
+	case m.Nodes[m.Source] != model.StageConverted:
 		p.attempt(c, st, m.FirstStep)
 	}
 	p.wait("major-upgrade", m.Source, "writes are blocked while the data are converted to %s", m.To.Target.Version)
 	for _, n := range m.enlisted() {
 		stage := m.Nodes[n.ID()]
-		halts := stage == ferryman.StagePrepared && m.Checkpoint != ferryman.Place{}
-		relinks := stage == ferryman.StageHalted && m.History != "" && n.ID() != m.Reserve
+		halts := stage == model.StagePrepared && m.Checkpoint != model.Place{}
+		relinks := stage == model.StageHalted && m.History != "" && n.ID() != m.Reserve
 		if !n.Primary && (halts || relinks) && m.whyNotConverted(n) == "" {
 			p.attempt(c, m.replicaStep(n), m.FirstStep)
 		}
@@ -52,7 +52,7 @@ func (m major) convert(p *proposal) {
 }
 
 // whyDowntimeEnds returns why the primary must not stay stopped for st any longer, or "".
-func (m major) whyDowntimeEnds(st ferryman.Step, n upgrade.Node) string {
+func (m major) whyDowntimeEnds(st model.Step, n upgrade.Node) string {
 	switch limit := m.c.State.MaxMajorDowntime(); {
 	case m.failure(st, 1) != "":
 		return m.failure(st, 1)
@@ -65,10 +65,10 @@ func (m major) whyDowntimeEnds(st ferryman.Step, n upgrade.Node) string {
 }
 
 // replicaStep returns the next step toward converting the replica n.
-func (m major) replicaStep(n upgrade.Node) ferryman.Step {
-	st := m.step(ferryman.OpMajorHalt, n.ID(), m.To)
-	if m.Nodes[n.ID()] == ferryman.StageHalted {
-		st.Op = ferryman.OpMajorRelink
+func (m major) replicaStep(n upgrade.Node) model.Step {
+	st := m.step(model.OpMajorHalt, n.ID(), m.To)
+	if m.Nodes[n.ID()] == model.StageHalted {
+		st.Op = model.OpMajorRelink
 	}
 	source, _ := m.c.Node(m.Source)
 	st.Args.History, st.Args.Position = m.Checkpoint.History, m.Checkpoint.Position
@@ -81,7 +81,7 @@ func (m major) whyNotConverted(n upgrade.Node) string {
 	switch stage := m.Nodes[n.ID()]; {
 	case m.c.UnreachableFor(n) >= majorAbsenceGrace:
 		return n.Name() + " became unreachable"
-	case stage == ferryman.StageConverted, stage == ferryman.StageHalted && n.ID() == m.Reserve:
+	case stage == model.StageConverted, stage == model.StageHalted && n.ID() == m.Reserve:
 		return ""
 	}
 	return m.failure(m.replicaStep(n), 2)
@@ -92,19 +92,19 @@ func (m major) whyNotConverted(n upgrade.Node) string {
 func (m major) judgeReplicas() (ready bool, hopeless string) {
 	var replicas, converted, confirming, possible, mayConfirm int
 	var lost string
-	if reserve, member := m.c.Node(m.Reserve); m.Reserve != "" && (!member || reserve.Member.Want == ferryman.WantLeaving) {
+	if reserve, member := m.c.Node(m.Reserve); m.Reserve != "" && (!member || reserve.Member.Want == model.WantLeaving) {
 		return false, "the reserve is leaving the cluster"
 	}
 	ready = true
 	for _, n := range m.enlisted() {
-		why, done := m.whyNotConverted(n), m.Nodes[n.ID()] == ferryman.StageConverted
+		why, done := m.whyNotConverted(n), m.Nodes[n.ID()] == model.StageConverted
 		switch {
 		case n.Primary:
 			continue
 		case n.ID() == m.Reserve && why != "":
 			return false, "the reserve could not be stopped at the primary's final position: " + why
 		case n.ID() == m.Reserve:
-			ready = ready && m.Nodes[n.ID()] == ferryman.StageHalted
+			ready = ready && m.Nodes[n.ID()] == model.StageHalted
 			continue
 		}
 		if replicas++; why != "" {
@@ -128,7 +128,7 @@ func (m major) judgeReplicas() (ready bool, hopeless string) {
 	if possible < min(replicas, 1) || mayConfirm < needed {
 		return false, "too few replicas could be converted: " + lost
 	}
-	conversion := m.c.Steps.LastSuccess(m.Source, m.c.State.Primary.Slot, ferryman.OpMajorConvert)
+	conversion := m.c.Steps.LastSuccess(m.Source, m.c.State.Primary.Slot, model.OpMajorConvert)
 	patient := converted < possible && conversion != nil && m.c.Now.Sub(conversion.Outcome.Ended) < lateReplicaGrace
 	return ready && converted >= min(replicas, 1) && confirming >= needed && !patient, ""
 }
@@ -136,19 +136,19 @@ func (m major) judgeReplicas() (ready bool, hopeless string) {
 // finish does on the primary what is left after the commit.
 func (m major) finish(p *proposal) {
 	c := m.c
-	st := m.step(ferryman.OpMajorAnalyze, c.State.Primary.Node, m.To)
+	st := m.step(model.OpMajorAnalyze, c.State.Primary.Node, m.To)
 	switch st.Deadline = analyzeDeadline; {
 	case !m.Analyzed:
 	case m.Reserve != "":
-		m.enter(p, ferryman.MajorReversible, "")
+		m.enter(p, model.MajorReversible, "")
 		return
 	case !m.Published:
-		m.enter(p, ferryman.MajorComplete, "")
+		m.enter(p, model.MajorComplete, "")
 		return
 	default:
-		st.Op, st.Deadline = ferryman.OpReserveDrop, 0
+		st.Op, st.Deadline = model.OpReserveDrop, 0
 	}
-	p.cancel(c, "the primary has changed", func(open *ferryman.Step) bool {
+	p.cancel(c, "the primary has changed", func(open *model.Step) bool {
 		return open.Op == st.Op && open.Node != st.Node
 	})
 	if c.PrimaryHealthy() && !c.Steps.IsBecomingWritable(st.Node) {

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/operation"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -23,7 +23,7 @@ const orAbort = "; `ferryman rollout abort` cancels the upgrade"
 func (m major) rehearse(p *proposal) {
 	c := m.c
 	if m.Epoch != c.State.Primary.Epoch { // the primary's rehearsal is the thorough one
-		m.enter(p, ferryman.MajorRehearsing, "")
+		m.enter(p, model.MajorRehearsing, "")
 		return
 	}
 	if c.State.Frozen != nil {
@@ -36,9 +36,9 @@ func (m major) rehearse(p *proposal) {
 			continue
 		}
 		pending = true
-		st := m.step(ferryman.OpMajorRehearse, n.ID(), m.To)
+		st := m.step(model.OpMajorRehearse, n.ID(), m.To)
 		st.Args.Major.Reserve, st.Deadline = m.chooseReserve() != "", rehearsalDeadline
-		if stage := m.staging(n, m.To); needsStaging(c, c.Rollout(ferryman.PartDatabase), n, stage) {
+		if stage := m.staging(n, m.To); needsStaging(c, c.Rollout(model.PartDatabase), n, stage) {
 			st = stage
 		}
 		switch why := m.failure(st, facts.MaxAttempts); {
@@ -53,12 +53,12 @@ func (m major) rehearse(p *proposal) {
 	}
 	switch {
 	case failure != "":
-		m.enter(p, ferryman.MajorFailed, failure)
+		m.enter(p, model.MajorFailed, failure)
 	case pending:
 	case m.describeBlockers() != "":
-		m.enter(p, ferryman.MajorFailed, m.describeBlockers())
+		m.enter(p, model.MajorFailed, m.describeBlockers())
 	default:
-		p.move(ferryman.Transition{Kind: ferryman.MoveMajor, Phase: ferryman.MajorRehearsed, Node: m.chooseReserve()})
+		p.move(model.Transition{Kind: model.MoveMajor, Phase: model.MajorRehearsed, Node: m.chooseReserve()})
 	}
 }
 
@@ -97,7 +97,7 @@ func (m major) confirms(n upgrade.Node) bool {
 
 // chooseReserve returns the replica that the cluster misses least, or "" if it can spare none. An
 // undo makes the reserve the primary, so it must be promotable.
-func (m major) chooseReserve() ferryman.NodeID {
+func (m major) chooseReserve() model.NodeID {
 	c := m.c
 	if c.Policy.MajorUpgrade.NoReserve || m.Source == "" || m.Findings[m.Source].NoReserve != "" {
 		return ""
@@ -119,7 +119,7 @@ func (m major) chooseReserve() ferryman.NodeID {
 func (m major) awaitApproval(p *proposal) {
 	c := m.c
 	reserve := m.chooseReserve()
-	gate := upgrade.Gates(c.State, ferryman.PartDatabase, ferryman.PartProgress{Continue: true}, nil, c.Now)
+	gate := upgrade.Gates(c.State, model.PartDatabase, model.PartProgress{Continue: true}, nil, c.Now)
 	obstacle, _ := m.whyNotReady()
 	delay := facts.Backoff(m.takenBack()) - c.Now.Sub(m.Since)
 	switch backups := c.State.BackupSet(!c.State.WritesBackups()); {
@@ -136,7 +136,7 @@ func (m major) awaitApproval(p *proposal) {
 	case m.awaitsBackup(backups):
 		var failure string
 		if reason := cmp.Or(backups.Prepare.Error, backups.Create.Error); reason != "" {
-			failure = ": " + ferryman.Brief(reason) + "; fix that" + orAbort
+			failure = ": " + model.Brief(reason) + "; fix that" + orAbort
 		}
 		p.wait("backup", "", "the major upgrade is waiting for a fresh backup%s", failure)
 	case !gate.Open():
@@ -144,28 +144,28 @@ func (m major) awaitApproval(p *proposal) {
 	case obstacle != "":
 		p.wait("major-upgrade", "", "the major upgrade is waiting: %s", obstacle)
 	case m.Reserve != "" && reserve == "":
-		m.enter(p, ferryman.MajorFailed, "the upgrade was approved with a reserve, but no replica can be spared any more")
+		m.enter(p, model.MajorFailed, "the upgrade was approved with a reserve, but no replica can be spared any more")
 	case len(m.Nodes) > 0: // advanceNode is taking the last preparation back
 	case delay > 0:
 		p.wait("backoff", "", "the preparation of the major upgrade will be repeated in %s", delay.Round(time.Second))
 	default:
-		p.move(ferryman.Transition{Kind: ferryman.MoveMajor, Phase: ferryman.MajorPreparing, Node: reserve})
+		p.move(model.Transition{Kind: model.MoveMajor, Phase: model.MajorPreparing, Node: reserve})
 	}
 }
 
 // awaitsBackup reports whether the backup that the approval has requested is possible and
 // outstanding.
-func (m major) awaitsBackup(b *ferryman.BackupSet) bool {
+func (m major) awaitsBackup(b *model.BackupSet) bool {
 	if b == nil || !b.Writable || !isRequested(b.Create) || b.Create.Began.After(m.Approved) || m.c.BackupTraits() == nil {
 		return false
 	}
 	// If this rollout is also the one that turns archiving on, no backup is possible before it.
-	return !b.Archiving || m.c.PrimaryService().Launched.Parameters[ferryman.ParameterArchive] != ""
+	return !b.Archiving || m.c.PrimaryService().Launched.Parameters[model.ParameterArchive] != ""
 }
 
 // takenBack returns how often the preparation has been taken back.
 func (m major) takenBack() int {
-	return facts.Tally(m.c.Steps.MajorReleases(m.c.State.Primary.Node, m.ID), func(st ferryman.Step) bool {
+	return facts.Tally(m.c.Steps.MajorReleases(m.c.State.Primary.Node, m.ID), func(st model.Step) bool {
 		return st.Outcome.Done()
 	})
 }
@@ -180,7 +180,7 @@ func (m major) whyNotReady() (why string, brief bool) {
 	for _, n := range c.Nodes {
 		_, requested := c.State.NodeRequests[n.ID()]
 		switch svc := c.ServiceOn(n); {
-		case n.Member.Want == ferryman.WantLeaving:
+		case n.Member.Want == model.WantLeaving:
 			return n.Name() + " is leaving the cluster", false
 		case n.Member.Witness:
 		case requested:
@@ -189,8 +189,8 @@ func (m major) whyNotReady() (why string, brief bool) {
 			why = n.Name() + " is not responding"
 		case n.Down != "":
 			return n.Name() + " is unavailable: " + n.Down + n.Remedy(), false
-		case whyCannotRestart(c, svc, ferryman.Release{}) != "":
-			return n.Name() + ": " + whyCannotRestart(c, svc, ferryman.Release{}), false
+		case whyCannotRestart(c, svc, model.Release{}) != "":
+			return n.Name() + ": " + whyCannotRestart(c, svc, model.Release{}), false
 		case len(svc.Instance.Blockers) > 0:
 			return n.Name() + " cannot be stopped safely now: " + svc.Instance.Blockers[0], false
 		case n.Suffrage == "" || !n.View.CaughtUp:
@@ -214,20 +214,20 @@ func (m major) prepare(p *proposal) {
 	}
 	switch {
 	case m.describeBlockers() != "":
-		m.enter(p, ferryman.MajorFailed, m.describeBlockers())
+		m.enter(p, model.MajorFailed, m.describeBlockers())
 		return
 	case m.Reserve != "" && m.Findings[m.Source].NoReserve != "":
-		m.enter(p, ferryman.MajorFailed, "no reserve could follow the new version: "+m.Findings[m.Source].NoReserve)
+		m.enter(p, model.MajorFailed, "no reserve could follow the new version: "+m.Findings[m.Source].NoReserve)
 		return
 	case m.Approved.IsZero():
-		m.enter(p, ferryman.MajorRehearsed, "it found a risk that the rehearsal had not")
+		m.enter(p, model.MajorRehearsed, "it found a risk that the rehearsal had not")
 		return
 	case !brief && m.takenBack()+1 >= maxPreparations:
-		m.enter(p, ferryman.MajorFailed, fmt.Sprintf("the preparation was interrupted %d times, most recently "+
+		m.enter(p, model.MajorFailed, fmt.Sprintf("the preparation was interrupted %d times, most recently "+
 			"because %s", maxPreparations, why))
 		return
 	case !brief:
-		m.enter(p, ferryman.MajorRehearsed, why)
+		m.enter(p, model.MajorRehearsed, why)
 		return
 	case why != "":
 		p.wait("major-upgrade", "", "the major upgrade is waiting: %s", why)
@@ -235,21 +235,21 @@ func (m major) prepare(p *proposal) {
 	}
 	pending := false
 	for _, n := range m.enlisted() {
-		if m.Nodes[n.ID()] == ferryman.StagePrepared {
+		if m.Nodes[n.ID()] == model.StagePrepared {
 			continue
 		}
 		pending = true
-		st := m.step(ferryman.OpMajorPrepare, n.ID(), m.To)
+		st := m.step(model.OpMajorPrepare, n.ID(), m.To)
 		if st.Deadline = rehearsalDeadline; isUnstaged(n, m.To.Release) { // it joined after the rehearsal
 			st = m.staging(n, m.To)
 		}
 		if failure := m.failure(st, facts.MaxAttempts); failure != "" {
-			m.enter(p, ferryman.MajorFailed, failure)
+			m.enter(p, model.MajorFailed, failure)
 			return
 		}
 		p.attempt(c, st, m.FirstStep)
 	}
 	if !pending {
-		m.enter(p, ferryman.MajorConverting, "")
+		m.enter(p, model.MajorConverting, "")
 	}
 }

@@ -1,8 +1,8 @@
 package plan
 
 import (
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -14,14 +14,14 @@ import (
 func (m major) awaitStandbyApproval(p *proposal, gate upgrade.Gate) {
 	switch c := m.c; {
 	case c.State.Standby == nil || m.Source != "":
-		m.enter(p, ferryman.MajorFailed, "the cluster was promoted or demoted after the rehearsal")
+		m.enter(p, model.MajorFailed, "the cluster was promoted or demoted after the rehearsal")
 	case m.Approved.IsZero():
 		p.wait("major-approval", "", "the nodes of this standby cluster can run %s; run `ferryman rollout continue` to "+
 			"clone them again one at a time, or `ferryman rollout abort` to cancel", m.To.Target.Version)
 	case !gate.Open():
 		p.wait(gate.Code, "", "%s", gate.Reason)
 	case c.State.PendingPromotion() == nil && !c.State.Stale():
-		m.enter(p, ferryman.MajorComplete, "")
+		m.enter(p, model.MajorComplete, "")
 	}
 }
 
@@ -44,13 +44,13 @@ func (m major) whyNotReplaced(n upgrade.Node) string {
 	case c.State.Standby == nil:
 		return ""
 	}
-	busy, version := busyWith(c, ferryman.OpMajorReset, nil), c.State.Complete[ferryman.PartDatabase].Target.Version
+	busy, version := busyWith(c, model.OpMajorReset, nil), c.State.Complete[model.PartDatabase].Target.Version
 	// One missed report must not let a second node give up its data.
 	present := func(o upgrade.Node) bool { return c.UnreachableFor(o) < facts.StallAfter }
 	next := firstNode(m.enlisted(), func(o upgrade.Node) bool { return present(o) && (busy == "" || busy == o.ID()) })
 	cloning := firstNode(c.Serving, func(o upgrade.Node) bool {
 		svc, _ := o.View.Status.Service(m.slotOf(o.ID()))
-		major := ferryman.Goal{Target: svc.Selected}.Major()
+		major := model.Goal{Target: svc.Selected}.Major()
 		cloned := svc.Instance.Initialised && (svc.Selected.Version == version || major == m.To.Major())
 		return present(o) && !m.Holds(o.ID()) && !cloned
 	})
@@ -65,7 +65,7 @@ func (m major) whyNotReplaced(n upgrade.Node) string {
 
 // slotOf returns the name of a node's database service. A standby cluster has no primary to name
 // it.
-func (m major) slotOf(id ferryman.NodeID) string {
+func (m major) slotOf(id model.NodeID) string {
 	if services := m.c.State.Members[id].Services; m.c.State.Standby != nil && len(services) > 0 {
 		return services[0].Slot
 	}

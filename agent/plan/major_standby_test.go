@@ -3,23 +3,23 @@ package plan_test
 import (
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 	t.Parallel()
-	goal := ferryman.Goal{Target: ferryman.Target{Version: "17.1"}}
-	committed := func(obsolete ...ferryman.NodeID) *sit {
+	goal := model.Goal{Target: model.Target{Version: "17.1"}}
+	committed := func(obsolete ...model.NodeID) *sit {
 		x := standbyCluster(nil)
-		x.s.Format, x.s.Complete[ferryman.PartDatabase] = ferryman.FormatOperations, goal
-		x.s.Major = &ferryman.MajorUpgrade{Phase: ferryman.MajorComplete, To: goal, Committed: t0,
-			Nodes: map[ferryman.NodeID]ferryman.MajorStage{}}
+		x.s.Format, x.s.Complete[model.PartDatabase] = model.FormatOperations, goal
+		x.s.Major = &model.MajorUpgrade{Phase: model.MajorComplete, To: goal, Committed: t0,
+			Nodes: map[model.NodeID]model.MajorStage{}}
 		for _, id := range obsolete {
-			x.s.Major.Nodes[id] = ferryman.StageObsolete
+			x.s.Major.Nodes[id] = model.StageObsolete
 		}
 		return x
 	}
-	empty := func(in *ferryman.Instance) { *in = ferryman.Instance{Running: true} }
+	empty := func(in *model.Instance) { *in = model.Instance{Running: true} }
 	try(t, []row{
 		{"one node at a time", committed("n1", "n2", "n3"), "major-reset n1", "major-upgrade"},
 		{"not on an outdated report", committed("n2", "n3").stopped("n1"), "switch n1 17.1", "major-upgrade"},

@@ -6,58 +6,58 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
 // majorIn returns a cluster whose upgrade from 15.1 to 17.1 entered a phase a second ago. The
 // stages are those of n1, n2 and so on; the databases that the upgrade has stopped are down.
-func majorIn(phase ferryman.MajorPhase, nodes int, stages ...ferryman.MajorStage) *sit {
-	x := calm(nodes).document(func(d *ferryman.Document) { d.Database.Version = "15.1" })
-	x.s.Format, x.s.Complete[ferryman.PartDatabase] = ferryman.FormatOperations, x.s.Desired(ferryman.PartDatabase)
-	x.rollout(func(d *ferryman.Document) { d.Database.Version = "17.1" })
-	pp := x.s.Rollout.Part(ferryman.PartDatabase)
-	m := &ferryman.MajorUpgrade{
+func majorIn(phase model.MajorPhase, nodes int, stages ...model.MajorStage) *sit {
+	x := calm(nodes).document(func(d *model.Document) { d.Database.Version = "15.1" })
+	x.s.Format, x.s.Complete[model.PartDatabase] = model.FormatOperations, x.s.Desired(model.PartDatabase)
+	x.rollout(func(d *model.Document) { d.Database.Version = "17.1" })
+	pp := x.s.Rollout.Part(model.PartDatabase)
+	m := &model.MajorUpgrade{
 		ID: 9, Phase: phase, From: pp.From, To: pp.To, Since: t0.Add(-time.Second), FirstStep: x.s.LastStep + 1,
 		Source: "n1", Epoch: 3, Approved: t0.Add(-time.Minute),
-		Findings: map[ferryman.NodeID]ferryman.MajorFindings{}, Nodes: map[ferryman.NodeID]ferryman.MajorStage{},
+		Findings: map[model.NodeID]model.MajorFindings{}, Nodes: map[model.NodeID]model.MajorStage{},
 	}
 	x.s.Major = m
 	for i := 1; i <= nodes; i++ {
-		m.Findings[id(i)] = ferryman.MajorFindings{}
-		x.runs(string(id(i)), "15.1").service(string(id(i)), func(s *ferryman.ServiceStatus) { s.Traits.MajorUpgrades = true })
+		m.Findings[id(i)] = model.MajorFindings{}
+		x.runs(string(id(i)), "15.1").service(string(id(i)), func(s *model.ServiceStatus) { s.Traits.MajorUpgrades = true })
 	}
 	for i, stage := range stages {
-		if m.Nodes[id(i+1)] = stage; stage == ferryman.StageHalted || stage == ferryman.StageConverted {
+		if m.Nodes[id(i+1)] = stage; stage == model.StageHalted || stage == model.StageConverted {
 			x.stopped(string(id(i + 1)))
 		}
 	}
-	if !m.In(ferryman.MajorRehearsing, ferryman.MajorRehearsed, ferryman.MajorPreparing) {
-		m.Fenced, m.Checkpoint, m.History = m.Since, ferryman.Place{History: "h", Position: 70}, "new"
+	if !m.In(model.MajorRehearsing, model.MajorRehearsed, model.MajorPreparing) {
+		m.Fenced, m.Checkpoint, m.History = m.Since, model.Place{History: "h", Position: 70}, "new"
 	}
 	return x
 }
 
-func (x *sit) major(change func(*ferryman.MajorUpgrade)) *sit { change(x.s.Major); return x }
+func (x *sit) major(change func(*model.MajorUpgrade)) *sit { change(x.s.Major); return x }
 
-func (x *sit) reserving(name ferryman.NodeID) *sit { x.s.Major.Reserve = name; return x }
+func (x *sit) reserving(name model.NodeID) *sit { x.s.Major.Reserve = name; return x }
 
-func (x *sit) withDurability(durability ferryman.Durability) *sit {
-	return x.document(func(d *ferryman.Document) { d.Database.Durability = durability })
+func (x *sit) withDurability(durability model.Durability) *sit {
+	return x.document(func(d *model.Document) { d.Database.Durability = durability })
 }
 
 // committedMajor returns three nodes in a phase after the commit. The reserve n3 is following.
-func committedMajor(phase ferryman.MajorPhase) *sit {
+func committedMajor(phase model.MajorPhase) *sit {
 	x := majorIn(phase, 3).reserving("n3").runs("n1", "17.1").runs("n2", "17.1")
 	m := x.s.Major
-	m.Committed, m.Analyzed, m.Published, m.Undo = t0.Add(-time.Hour), true, true, &ferryman.MajorUndo{}
-	m.Nodes["n3"], x.s.Superseded, x.s.Complete[ferryman.PartDatabase] = ferryman.StageReserve, []ferryman.NodeID{"n3"}, m.To
+	m.Committed, m.Analyzed, m.Published, m.Undo = t0.Add(-time.Hour), true, true, &model.MajorUndo{}
+	m.Nodes["n3"], x.s.Superseded, x.s.Complete[model.PartDatabase] = model.StageReserve, []model.NodeID{"n3"}, m.To
 	return x
 }
 
 // ofMajor makes a step one of the upgrade.
-func ofMajor(st *ferryman.Step) {
-	if st.Rule, st.Args.Major = ferryman.RuleMajor, (&ferryman.MajorArgs{Upgrade: 9}); !st.Op.RunsBesideService() {
+func ofMajor(st *model.Step) {
+	if st.Rule, st.Args.Major = model.RuleMajor, (&model.MajorArgs{Upgrade: 9}); !st.Op.RunsBesideService() {
 		st.Service = "db"
 	}
 }
@@ -67,10 +67,10 @@ func tryMajor(t *testing.T, rows []row) {
 	t.Helper()
 	for _, tt := range rows {
 		d := plan.Next(tt.in.s, tt.in.v, t0)
-		own := ferryman.Decision{Steps: slices.DeleteFunc(d.Steps, func(st ferryman.Step) bool { return st.Rule != ferryman.RuleMajor })}
+		own := model.Decision{Steps: slices.DeleteFunc(d.Steps, func(st model.Step) bool { return st.Rule != model.RuleMajor })}
 		for _, m := range d.Moves {
-			if m.Kind == ferryman.MoveMajor {
-				m.Kind = ferryman.TransitionKind(m.Phase)
+			if m.Kind == model.MoveMajor {
+				m.Kind = model.TransitionKind(m.Phase)
 				own.Moves = append(own.Moves, m)
 			}
 		}
@@ -82,63 +82,63 @@ func tryMajor(t *testing.T, rows []row) {
 
 func TestChoiceOfTheReserve(t *testing.T) {
 	t.Parallel()
-	rehearsed := func(nodes int) *sit { return majorIn(ferryman.MajorRehearsing, nodes) }
-	set := func(x *sit, name string, s ferryman.NodeSettings) *sit {
-		return x.document(func(d *ferryman.Document) { d.NodeSettings = map[string]ferryman.NodeSettings{name: s} })
+	rehearsed := func(nodes int) *sit { return majorIn(model.MajorRehearsing, nodes) }
+	set := func(x *sit, name string, s model.NodeSettings) *sit {
+		return x.document(func(d *model.Document) { d.NodeSettings = map[string]model.NodeSettings{name: s} })
 	}
 	tryMajor(t, []row{
 		{"one node", rehearsed(1), "rehearsed", ""},
 		{"the only replica", rehearsed(2), "rehearsed n2", ""},
-		{"unless commits need it", rehearsed(2).withDurability(ferryman.DurabilityRequired), "rehearsed", ""},
-		{"or prefer it", rehearsed(2).withDurability(ferryman.DurabilityPreferred), "rehearsed", ""},
+		{"unless commits need it", rehearsed(2).withDurability(model.DurabilityRequired), "rehearsed", ""},
+		{"or prefer it", rehearsed(2).withDurability(model.DurabilityPreferred), "rehearsed", ""},
 		{"or the database's own setting does", rehearsed(2).instance("n1", func(in *instance) { in.SyncReplicas = 1 }), "rehearsed", ""},
-		{"one of two synchronous replicas", rehearsed(3).withDurability(ferryman.DurabilityRequired), "rehearsed n3", ""},
-		{"the one that is never synchronous", set(rehearsed(3).withDurability(ferryman.DurabilityRequired), "n2",
-			ferryman.NodeSettings{NeverSynchronous: true}), "rehearsed n2", ""},
+		{"one of two synchronous replicas", rehearsed(3).withDurability(model.DurabilityRequired), "rehearsed n3", ""},
+		{"the one that is never synchronous", set(rehearsed(3).withDurability(model.DurabilityRequired), "n2",
+			model.NodeSettings{NeverSynchronous: true}), "rehearsed n2", ""},
 		{"the last name", rehearsed(5), "rehearsed n5", ""},
-		{"the lowest priority", set(rehearsed(3), "n3", ferryman.NodeSettings{FailoverPriority: 1}), "rehearsed n2", ""},
-		{"not one that is never promoted", set(rehearsed(3), "n3", ferryman.NodeSettings{NeverPromote: true}), "rehearsed n2", ""},
-		{"none by policy", rehearsed(3).document(func(d *ferryman.Document) { d.Rollout.MajorUpgrade.NoReserve = true }), "rehearsed", ""},
-		{"none if it could not follow", rehearsed(3).major(func(m *ferryman.MajorUpgrade) {
-			m.Findings["n1"] = ferryman.MajorFindings{NoReserve: "too many databases"}
+		{"the lowest priority", set(rehearsed(3), "n3", model.NodeSettings{FailoverPriority: 1}), "rehearsed n2", ""},
+		{"not one that is never promoted", set(rehearsed(3), "n3", model.NodeSettings{NeverPromote: true}), "rehearsed n2", ""},
+		{"none by policy", rehearsed(3).document(func(d *model.Document) { d.Rollout.MajorUpgrade.NoReserve = true }), "rehearsed", ""},
+		{"none if it could not follow", rehearsed(3).major(func(m *model.MajorUpgrade) {
+			m.Findings["n1"] = model.MajorFindings{NoReserve: "too many databases"}
 		}), "rehearsed", ""},
 	})
 }
 
 func TestMajorUpgradeBeforeTheDowntime(t *testing.T) {
 	t.Parallel()
-	const prepared = ferryman.StagePrepared
-	approved := func() *sit { return majorIn(ferryman.MajorRehearsed, 3).reserving("n3") }
-	ready := func() *sit { return majorIn(ferryman.MajorPreparing, 3, prepared, prepared, prepared) }
-	backedUp := func(archive string, create ferryman.BackupAttempts) *sit {
-		x := approved().document(func(d *ferryman.Document) {
-			d.Backups = &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: "/a"}}
+	const prepared = model.StagePrepared
+	approved := func() *sit { return majorIn(model.MajorRehearsed, 3).reserving("n3") }
+	ready := func() *sit { return majorIn(model.MajorPreparing, 3, prepared, prepared, prepared) }
+	backedUp := func(archive string, create model.BackupAttempts) *sit {
+		x := approved().document(func(d *model.Document) {
+			d.Backups = &model.BackupPolicy{Repository: model.Repository{Path: "/a"}}
 		})
-		x.s.Backups = &ferryman.BackupState{Archiving: true, Create: create}
-		x.database(func(pp *ferryman.PartProgress) { pp.To = x.s.Desired(ferryman.PartDatabase) })
-		return x.service("n1", func(s *ferryman.ServiceStatus) {
-			s.Backups, s.Launched.Parameters = &ferryman.BackupTraits{}, map[string]string{ferryman.ParameterArchive: archive}
+		x.s.Backups = &model.BackupState{Archiving: true, Create: create}
+		x.database(func(pp *model.PartProgress) { pp.To = x.s.Desired(model.PartDatabase) })
+		return x.service("n1", func(s *model.ServiceStatus) {
+			s.Backups, s.Launched.Parameters = &model.BackupTraits{}, map[string]string{model.ParameterArchive: archive}
 		})
 	}
 	takenBack := func(x *sit, times int) *sit {
 		for range times {
-			x.did(ferryman.OpMajorRevert, "n1", ofMajor)
+			x.did(model.OpMajorRevert, "n1", ofMajor)
 		}
 		return x
 	}
 	tryMajor(t, []row{
-		{"a blocker", majorIn(ferryman.MajorRehearsing, 3).major(func(m *ferryman.MajorUpgrade) {
-			m.Findings["n2"] = ferryman.MajorFindings{Blockers: []string{"a library is missing"}}
+		{"a blocker", majorIn(model.MajorRehearsing, 3).major(func(m *model.MajorUpgrade) {
+			m.Findings["n2"] = model.MajorFindings{Blockers: []string{"a library is missing"}}
 		}), "failed", ""},
-		{"no approval", approved().major(func(m *ferryman.MajorUpgrade) { m.Approved = time.Time{} }), "", "rollout continue"},
+		{"no approval", approved().major(func(m *model.MajorUpgrade) { m.Approved = time.Time{} }), "", "rollout continue"},
 		{"approval", approved(), "preparing n3", ""},
-		{"the promised reserve is needed", approved().withDurability(ferryman.DurabilityRequired).
-			document(func(d *ferryman.Document) { d.Database.SyncReplicas = 2 }), "failed n3", ""},
+		{"the promised reserve is needed", approved().withDurability(model.DurabilityRequired).
+			document(func(d *model.Document) { d.Database.SyncReplicas = 2 }), "failed n3", ""},
 		{"a node is down", approved().stopped("n2"), "", "n2 is unavailable"},
-		{"no fresh backup", backedUp("on", ferryman.BackupAttempts{Step: 5, Requested: 6}), "", "waiting for a fresh backup"},
-		{"it fails", backedUp("on", ferryman.BackupAttempts{Requested: 6, Error: "no space"}), "", "no space; fix that"},
-		{"it is taken", backedUp("on", ferryman.BackupAttempts{Step: 7, Requested: 6}), "preparing n3", ""},
-		{"it is impossible before this rollout", backedUp("", ferryman.BackupAttempts{Requested: 6}), "preparing n3", ""},
+		{"no fresh backup", backedUp("on", model.BackupAttempts{Step: 5, Requested: 6}), "", "waiting for a fresh backup"},
+		{"it fails", backedUp("on", model.BackupAttempts{Requested: 6, Error: "no space"}), "", "no space; fix that"},
+		{"it is taken", backedUp("on", model.BackupAttempts{Step: 7, Requested: 6}), "preparing n3", ""},
+		{"it is impossible before this rollout", backedUp("", model.BackupAttempts{Requested: 6}), "preparing n3", ""},
 		{"all are prepared", ready(), "converting", ""},
 		{"one missed report delays the downtime", ready().silent("n2", time.Second), "", "n2 is not responding"},
 		{"an absent node takes the preparation back", ready().silent("n2", 10*time.Second), "rehearsed", ""},
@@ -150,84 +150,84 @@ func TestMajorUpgradeBeforeTheDowntime(t *testing.T) {
 
 func TestCommitOfAMajorUpgrade(t *testing.T) {
 	t.Parallel()
-	const prepared, halted, converted = ferryman.StagePrepared, ferryman.StageHalted, ferryman.StageConverted
-	at := func(stages ...ferryman.MajorStage) *sit {
-		return majorIn(ferryman.MajorConverting, len(stages), stages...)
+	const prepared, halted, converted = model.StagePrepared, model.StageHalted, model.StageConverted
+	at := func(stages ...model.MajorStage) *sit {
+		return majorIn(model.MajorConverting, len(stages), stages...)
 	}
-	twice := func(x *sit, op ferryman.Op, name string) *sit {
+	twice := func(x *sit, op model.Op, name string) *sit {
 		return x.failed(op, name, ofMajor).failed(op, name, ofMajor)
 	}
 	twoConfirm := func(x *sit) *sit {
-		return x.withDurability(ferryman.DurabilityRequired).document(func(d *ferryman.Document) { d.Database.SyncReplicas = 2 })
+		return x.withDurability(model.DurabilityRequired).document(func(d *model.Document) { d.Database.SyncReplicas = 2 })
 	}
 	tryMajor(t, []row{
-		{"replicas stop during the conversion", at(halted, prepared).major(func(m *ferryman.MajorUpgrade) { m.History = "" }),
+		{"replicas stop during the conversion", at(halted, prepared).major(func(m *model.MajorUpgrade) { m.History = "" }),
 			"major-convert n1; major-halt n2", ""},
 		{"one node", at(converted), "finishing", ""},
 		{"a replica is needed", at(converted, halted), "major-relink n2", ""},
 		{"unless it is the reserve", at(converted, halted).reserving("n2"), "finishing n2", ""},
 		{"the reserve is needed", at(converted, converted, prepared).reserving("n3"), "major-halt n3", ""},
-		{"a second replica gets a moment", at(converted, converted, halted).did(ferryman.OpMajorConvert, "n1", ofMajor), "major-relink n3", ""},
+		{"a second replica gets a moment", at(converted, converted, halted).did(model.OpMajorConvert, "n1", ofMajor), "major-relink n3", ""},
 		{"and is then left for later", at(converted, converted, halted), "finishing", ""},
 		{"unless commits need it", twoConfirm(at(converted, converted, halted)), "major-relink n3", ""},
-		{"and then its failure ends the upgrade", twice(twoConfirm(at(converted, converted, halted)), ferryman.OpMajorRelink, "n3"), "failed", ""},
-		{"the conversion is not repeated", at(halted, halted).failed(ferryman.OpMajorConvert, "n1", ofMajor), "failed", ""},
-		{"the reserve cannot stop", twice(at(converted, converted, prepared).reserving("n3"), ferryman.OpMajorHalt, "n3"), "failed n3", ""},
+		{"and then its failure ends the upgrade", twice(twoConfirm(at(converted, converted, halted)), model.OpMajorRelink, "n3"), "failed", ""},
+		{"the conversion is not repeated", at(halted, halted).failed(model.OpMajorConvert, "n1", ofMajor), "failed", ""},
+		{"the reserve cannot stop", twice(at(converted, converted, prepared).reserving("n3"), model.OpMajorHalt, "n3"), "failed n3", ""},
 		{"the reserve leaves", at(converted, converted, halted).reserving("n3").
-			member("n3", func(m *ferryman.Member) { m.Want = ferryman.WantLeaving }), "failed n3", ""},
+			member("n3", func(m *model.Member) { m.Want = model.WantLeaving }), "failed n3", ""},
 		{"the only converted replica is lost", at(converted, converted).silent("n2", 10*time.Second), "failed", ""},
 		{"the primary does not respond", at(converted, converted).silent("n1", time.Second), "", "writes are blocked"},
 		{"the primary is lost", at(converted, converted).silent("n1", 10*time.Second), "failed", ""},
 		{"a new leader has heard nothing yet", at(converted, converted).neverReported("n1").neverReported("n2"), "", "writes are blocked"},
-		{"the downtime is exceeded", at(converted, halted).major(func(m *ferryman.MajorUpgrade) { m.Since = t0.Add(-time.Minute) }), "failed", ""},
+		{"the downtime is exceeded", at(converted, halted).major(func(m *model.MajorUpgrade) { m.Since = t0.Add(-time.Minute) }), "failed", ""},
 	})
 }
 
 func TestUndoOfAMajorUpgrade(t *testing.T) {
 	t.Parallel()
-	in := func(phase ferryman.MajorPhase, undo ferryman.MajorUndo) *sit {
-		return committedMajor(phase).major(func(m *ferryman.MajorUpgrade) { m.Undo = &undo })
+	in := func(phase model.MajorPhase, undo model.MajorUndo) *sit {
+		return committedMajor(phase).major(func(m *model.MajorUpgrade) { m.Undo = &undo })
 	}
-	checking := func(undo ferryman.MajorUndo) *sit { return in(ferryman.MajorChecking, undo) }
+	checking := func(undo model.MajorUndo) *sit { return in(model.MajorChecking, undo) }
 	downFor := func(x *sit, d time.Duration) *sit {
-		return x.stopped("n1").view("n1", func(v *ferryman.NodeView) { v.DownSince = t0.Add(-d) })
+		return x.stopped("n1").view("n1", func(v *model.NodeView) { v.DownSince = t0.Add(-d) })
 	}
-	undone := func(done ferryman.Op, since time.Duration) *sit {
-		x := in(ferryman.MajorUndone, ferryman.MajorUndo{Done: done}).stopped("n1").silent("n3", time.Second)
+	undone := func(done model.Op, since time.Duration) *sit {
+		x := in(model.MajorUndone, model.MajorUndo{Done: done}).stopped("n1").silent("n3", time.Second)
 		x.s.Primary.Node, x.s.Primary.Epoch, x.s.Major.Since = "n3", 4, t0.Add(-since)
-		x.s.Major.Nodes = map[ferryman.NodeID]ferryman.MajorStage{"n1": ferryman.StageObsolete, "n3": ferryman.StageReturning}
+		x.s.Major.Nodes = map[model.NodeID]model.MajorStage{"n1": model.StageObsolete, "n3": model.StageReturning}
 		return x
 	}
-	lacks, consent := []string{"a table"}, ferryman.MajorUndo{AcceptLoss: true}
+	lacks, consent := []string{"a table"}, model.MajorUndo{AcceptLoss: true}
 	tryMajor(t, []row{
-		{"the check comes first", checking(ferryman.MajorUndo{}), "reserve-check n3", ""},
-		{"it passes", checking(ferryman.MajorUndo{Done: ferryman.OpReserveCheck}), "undoing", ""},
-		{"it finds a loss", checking(ferryman.MajorUndo{Done: ferryman.OpReserveCheck, Losses: lacks}), "finishing n3", ""},
-		{"which is accepted", checking(ferryman.MajorUndo{Done: ferryman.OpReserveCheck, Losses: lacks, AcceptLoss: true}), "undoing", ""},
-		{"a backlog needs its own consent", checking(ferryman.MajorUndo{Done: ferryman.OpReserveCheck, Losses: lacks,
+		{"the check comes first", checking(model.MajorUndo{}), "reserve-check n3", ""},
+		{"it passes", checking(model.MajorUndo{Done: model.OpReserveCheck}), "undoing", ""},
+		{"it finds a loss", checking(model.MajorUndo{Done: model.OpReserveCheck, Losses: lacks}), "finishing n3", ""},
+		{"which is accepted", checking(model.MajorUndo{Done: model.OpReserveCheck, Losses: lacks, AcceptLoss: true}), "undoing", ""},
+		{"a backlog needs its own consent", checking(model.MajorUndo{Done: model.OpReserveCheck, Losses: lacks,
 			AcceptLoss: true, Behind: true}), "finishing n3", ""},
 		{"the reserve is away", checking(consent).silent("n3", time.Second), "", "the reserve n3 is not running"},
 		{"repair gets its chance", downFor(checking(consent), time.Second), "", "is not healthy"},
 		{"the primary stays down", downFor(checking(consent), time.Minute), "undoing lost", ""},
-		{"which needs consent", downFor(checking(ferryman.MajorUndo{}), time.Minute), "", "--accept-data-loss"},
+		{"which needs consent", downFor(checking(model.MajorUndo{}), time.Minute), "", "--accept-data-loss"},
 		{"an unreachable primary may be writing", checking(consent).silent("n1", time.Minute), "", "--primary-is-dead"},
-		{"a primary that is down is fenced first", in(ferryman.MajorUndoing, ferryman.MajorUndo{Alone: true}), "fence n1 epoch 3 kill", ""},
-		{"a late loss ends the downtime", in(ferryman.MajorUndoing, ferryman.MajorUndo{Done: ferryman.OpReserveImport, Losses: lacks}), "finishing n3", ""},
-		{"the commit", in(ferryman.MajorUndoing, ferryman.MajorUndo{Done: ferryman.OpReserveImport}), "undone n3", ""},
-		{"old data are kept until the reserve is writable", undone(ferryman.OpReserveImport, time.Second), "", "will be cloned once"},
-		{"the reserve never starts", undone(ferryman.OpReserveImport, time.Minute), "finishing n3", ""},
-		{"or may have accepted writes", undone(ferryman.OpPromote, time.Minute), "", "bring n3 back"},
+		{"a primary that is down is fenced first", in(model.MajorUndoing, model.MajorUndo{Alone: true}), "fence n1 epoch 3 kill", ""},
+		{"a late loss ends the downtime", in(model.MajorUndoing, model.MajorUndo{Done: model.OpReserveImport, Losses: lacks}), "finishing n3", ""},
+		{"the commit", in(model.MajorUndoing, model.MajorUndo{Done: model.OpReserveImport}), "undone n3", ""},
+		{"old data are kept until the reserve is writable", undone(model.OpReserveImport, time.Second), "", "will be cloned once"},
+		{"the reserve never starts", undone(model.OpReserveImport, time.Minute), "finishing n3", ""},
+		{"or may have accepted writes", undone(model.OpPromote, time.Minute), "", "bring n3 back"},
 	})
 }
 
 func TestStandbyClusterResetsOneNodeAtATime(t *testing.T) {
 	t.Parallel()
 	afterFirstReset := func() *sit {
-		x := majorIn(ferryman.MajorComplete, 3).runs("n1", "17.1").stopped("n1").
-			document(func(d *ferryman.Document) { d.Standby = &ferryman.StandbyPolicy{Sources: []string{"source:5000"}} })
+		x := majorIn(model.MajorComplete, 3).runs("n1", "17.1").stopped("n1").
+			document(func(d *model.Document) { d.Standby = &model.StandbyPolicy{Sources: []string{"source:5000"}} })
 		m := x.s.Major
-		m.Source, m.Committed, m.Nodes["n2"], m.Nodes["n3"] = "", m.Since, ferryman.StageObsolete, ferryman.StageObsolete
-		x.s.Primary, x.s.Standby, x.s.Complete[ferryman.PartDatabase] = ferryman.Primary{}, &ferryman.StandbyState{Epoch: 3}, m.To
+		m.Source, m.Committed, m.Nodes["n2"], m.Nodes["n3"] = "", m.Since, model.StageObsolete, model.StageObsolete
+		x.s.Primary, x.s.Standby, x.s.Complete[model.PartDatabase] = model.Primary{}, &model.StandbyState{Epoch: 3}, m.To
 		return x
 	}
 	tryMajor(t, []row{
@@ -239,17 +239,17 @@ func TestStandbyClusterResetsOneNodeAtATime(t *testing.T) {
 
 func TestLowerMajorVersionIsNotRolledOut(t *testing.T) {
 	t.Parallel()
-	lowered := func(phase ferryman.MajorPhase, version string) *sit {
-		x := committedMajor(phase).rollout(func(d *ferryman.Document) { d.Database.Version = version })
-		if phase != ferryman.MajorReversible {
+	lowered := func(phase model.MajorPhase, version string) *sit {
+		x := committedMajor(phase).rollout(func(d *model.Document) { d.Database.Version = version })
+		if phase != model.MajorReversible {
 			x.s.Major.Nodes, x.s.Superseded = nil, nil
 		}
 		return x
 	}
 	for want, x := range map[string]*sit{
-		"rollout undo --major":     lowered(ferryman.MajorReversible, "15.2"),
-		"only a backup leads back": lowered(ferryman.MajorComplete, "15.1"),
-		"14.1 cannot read":         lowered(ferryman.MajorUndone, "14.1"),
+		"rollout undo --major":     lowered(model.MajorReversible, "15.2"),
+		"only a backup leads back": lowered(model.MajorComplete, "15.1"),
+		"14.1 cannot read":         lowered(model.MajorUndone, "14.1"),
 	} {
 		if d := plan.Next(x.s, x.v, t0); acts(d) != "" || !strings.Contains(waits(d), want) {
 			t.Errorf("got %s and the waits %s, want only a wait with %q", acts(d), waits(d), want)

@@ -5,14 +5,14 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/operation"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // reserveService returns the reserve's status, which facts.Cluster hides from the other rules.
-func (m major) reserveService() ferryman.ServiceStatus {
+func (m major) reserveService() model.ServiceStatus {
 	svc, _ := m.c.View.Nodes[m.Reserve].Status.Service(m.c.State.Primary.Slot)
 	return svc
 }
@@ -21,17 +21,17 @@ func (m major) reserveService() ferryman.ServiceStatus {
 func (m major) keepReserve(p *proposal, n upgrade.Node) {
 	c, svc := m.c, m.reserveService()
 	switch {
-	case !n.View.Reachable || n.Member.Want != ferryman.WantActive:
-	case m.Nodes[n.ID()] == ferryman.StageHalted:
+	case !n.View.Reachable || n.Member.Want != model.WantActive:
+	case m.Nodes[n.ID()] == model.StageHalted:
 		// It needs the slots that the primary creates, unless an undo is to do without the primary.
-		if c.PrimaryHealthy() || m.In(ferryman.MajorChecking) || c.Now.Sub(m.Committed) >= facts.StallAfter {
-			p.attempt(c, m.step(ferryman.OpReserveFollow, n.ID(), m.From), m.FirstStep)
+		if c.PrimaryHealthy() || m.In(model.MajorChecking) || c.Now.Sub(m.Committed) >= facts.StallAfter {
+			p.attempt(c, m.step(model.OpReserveFollow, n.ID(), m.From), m.FirstStep)
 		}
-	case svc.Up() || svc.Instance.Reason == ferryman.NotObserved || c.State.Frozen != nil:
+	case svc.Up() || svc.Instance.Reason == model.NotObserved || c.State.Frozen != nil:
 	case crashBackoff(c, n, svc) != nil:
 		p.add(crashBackoff(c, n, svc))
 	default:
-		p.attempt(c, onService(c, ferryman.OpStart, n.ID(), svc.Slot, svc.Selected), m.FirstStep)
+		p.attempt(c, onService(c, model.OpStart, n.ID(), svc.Slot, svc.Selected), m.FirstStep)
 	}
 }
 
@@ -41,11 +41,11 @@ func (m major) watchReserve(p *proposal) {
 	if r := m.reserveService().Instance.Reserve; r != nil && c.View.Nodes[m.Reserve].Reachable {
 		lacks := strings.Join(r.Losses, "; ")
 		if lacks != m.Incomplete && (lacks != "" || !r.Checked.IsZero() && r.Problem == "") {
-			p.move(ferryman.Transition{Kind: ferryman.MoveWayBack, Reason: lacks})
+			p.move(model.Transition{Kind: model.MoveWayBack, Reason: lacks})
 		}
 	}
 	switch {
-	case !m.In(ferryman.MajorFinishing, ferryman.MajorReversible) || c.State.Frozen != nil:
+	case !m.In(model.MajorFinishing, model.MajorReversible) || c.State.Frozen != nil:
 	case m.primaryIsStranded():
 		var consent string
 		if !c.State.NeverServed() {
@@ -53,7 +53,7 @@ func (m major) watchReserve(p *proposal) {
 		}
 		p.wait("reserve", m.Reserve, "if no node can run version %s, `ferryman rollout undo --major%s` makes the "+
 			"reserve %s the primary", m.To.Target.Version, consent, c.Name(m.Reserve))
-	case m.In(ferryman.MajorReversible) && c.RoleChange() == "":
+	case m.In(model.MajorReversible) && c.RoleChange() == "":
 		p.wait("reserve", m.Reserve, "%s stays on %s as the reserve; once the upgrade has proven itself, make it a "+
 			"replica again with `ferryman rollout release-reserve`", c.Name(m.Reserve), m.From.Target.Version)
 	}
@@ -75,7 +75,7 @@ const undoPatience = 5 * time.Minute
 func (m major) checkUndo(p *proposal) {
 	c := m.c
 	reserve, _ := c.Node(m.Reserve)
-	st := m.step(ferryman.OpReserveCheck, m.Reserve, m.From)
+	st := m.step(model.OpReserveCheck, m.Reserve, m.From)
 	st.Args.From = c.PrimaryService().Address
 	hopeless := m.isPrimaryHopeless(st)
 	alone, action := c.State.NeverServed() || hopeless && m.Undo.AcceptLoss, operation.MajorUndo
@@ -84,7 +84,7 @@ func (m major) checkUndo(p *proposal) {
 	}
 	var obstacle string
 	switch op := operation.Conflict(c.Operations(), action); {
-	case !reserve.View.Reachable || m.Nodes[m.Reserve] != ferryman.StageReserve || !m.reserveService().Instance.Running:
+	case !reserve.View.Reachable || m.Nodes[m.Reserve] != model.StageReserve || !m.reserveService().Instance.Running:
 		obstacle = "the reserve " + reserve.Name() + " is not running"
 	case !reserve.Settings.Promotable():
 		obstacle = "the nodeSettings of the reserve " + reserve.Name() + " forbid its promotion; change them"
@@ -99,20 +99,20 @@ func (m major) checkUndo(p *proposal) {
 		obstacle = "the primary " + c.PrimaryName() + " is not healthy"
 	case !alone && m.whyUndoWouldBlockCommits() != "":
 		obstacle = m.whyUndoWouldBlockCommits()
-	case len(c.Updates()) > 0 && !alone && c.Rollout(ferryman.PartDatabase).Status != ferryman.PartHalted:
+	case len(c.Updates()) > 0 && !alone && c.Rollout(model.PartDatabase).Status != model.PartHalted:
 		obstacle = "a rollout is updating a node"
 	}
-	switch checked := m.Undo.Done == ferryman.OpReserveCheck; {
+	switch checked := m.Undo.Done == model.OpReserveCheck; {
 	case m.failure(st, 2) != "": // a switchover can interrupt one check
-		m.enter(p, ferryman.MajorFinishing, m.failure(st, 2))
+		m.enter(p, model.MajorFinishing, m.failure(st, 2))
 	case obstacle != "" && c.Now.Sub(m.Since) >= undoPatience:
-		m.enter(p, ferryman.MajorFinishing, obstacle)
+		m.enter(p, model.MajorFinishing, obstacle)
 	case obstacle != "":
 		p.wait("major-undo", "", "the undo of the major upgrade is waiting: %s", obstacle)
 	case checked && m.Undo.LacksConsent():
-		m.enter(p, ferryman.MajorFinishing, m.describeUndoLoss())
+		m.enter(p, model.MajorFinishing, m.describeUndoLoss())
 	case alone || checked:
-		p.move(ferryman.Transition{Kind: ferryman.MoveMajor, Phase: ferryman.MajorUndoing, Lost: alone})
+		p.move(model.Transition{Kind: model.MoveMajor, Phase: model.MajorUndoing, Lost: alone})
 	default:
 		p.attempt(c, st, m.FirstStep)
 	}
@@ -122,7 +122,7 @@ func (m major) checkUndo(p *proposal) {
 // the recorded one accepts no writes. Repair and failover get their chance first, because with
 // their help it loses nothing. check is the step that it runs as soon as there is a working
 // primary.
-func (m major) isPrimaryHopeless(check ferryman.Step) bool {
+func (m major) isPrimaryHopeless(check model.Step) bool {
 	c, f := m.c, m.c.State.Failover
 	// A version that starts nowhere has a new primary after each failover.
 	waited := !c.PrimaryHealthy() && c.Elapsed(m.Since) >= facts.StallAfter && len(m.attempts(check)) == 0
@@ -139,7 +139,7 @@ func (m major) describeUndoLoss() string {
 
 // whyUndoWouldBlockCommits returns why too few synchronous replicas could clone the reserve, or "".
 func (m major) whyUndoWouldBlockCommits() string {
-	var size ferryman.Bytes
+	var size model.Bytes
 	for _, f := range m.Findings {
 		size = max(size, f.Size)
 	}
@@ -158,28 +158,28 @@ func describeUndoLoss(losses []string) string {
 // reserve, has the reserve fetch what replication does not carry, and commits.
 func (m major) undo(p *proposal) {
 	c := m.c
-	st := m.step(ferryman.OpReserveImport, m.Reserve, m.From)
+	st := m.step(model.OpReserveImport, m.Reserve, m.From)
 	switch {
 	case m.Undo.Alone && m.Undo.Done == "":
-		st = onPrimary(c, ferryman.OpFence)
+		st = onPrimary(c, model.OpFence)
 		st.Args.Kill = true
 	case m.Undo.Alone:
 	case m.Undo.Done == "":
-		st = m.step(ferryman.OpMajorFence, m.Source, m.To)
-	case m.Undo.Done == ferryman.OpMajorFence:
-		st = m.step(ferryman.OpReserveExport, m.Source, m.To)
+		st = m.step(model.OpMajorFence, m.Source, m.To)
+	case m.Undo.Done == model.OpMajorFence:
+		st = m.step(model.OpReserveExport, m.Source, m.To)
 	default:
 		st.Args.From = c.PrimaryService().Address
 	}
 	st.Deadline = c.State.MaxMajorDowntime()
 	n, _ := c.Node(st.Node)
-	switch imported := m.Undo.Done == ferryman.OpReserveImport; {
+	switch imported := m.Undo.Done == model.OpReserveImport; {
 	case imported && m.Undo.LacksConsent():
-		m.enter(p, ferryman.MajorFinishing, m.describeUndoLoss())
+		m.enter(p, model.MajorFinishing, m.describeUndoLoss())
 	case imported && n.View.Reachable:
-		m.enter(p, ferryman.MajorUndone, "")
+		m.enter(p, model.MajorUndone, "")
 	case m.whyDowntimeEnds(st, n) != "":
-		m.enter(p, ferryman.MajorFinishing, m.whyDowntimeEnds(st, n))
+		m.enter(p, model.MajorFinishing, m.whyDowntimeEnds(st, n))
 	default:
 		p.wait("major-undo", n.ID(), "writes are blocked while the reserve %s receives the last changes", c.Name(m.Reserve))
 		if !imported {
@@ -193,10 +193,10 @@ func (m major) undo(p *proposal) {
 func (m major) awaitReturn(p *proposal) {
 	c, limit := m.c, m.c.State.MaxMajorDowntime()
 	source, _ := c.Node(m.Source)
-	possible := m.Undo.Done == ferryman.OpReserveImport && !m.Undo.Alone && m.Nodes[m.Source] == ferryman.StageObsolete &&
+	possible := m.Undo.Done == model.OpReserveImport && !m.Undo.Alone && m.Nodes[m.Source] == model.StageObsolete &&
 		c.State.Primary.Epoch == m.Epoch+1 && !c.State.Restore.Open()
-	if possible && source.View.Reachable && source.Member.Want != ferryman.WantLeaving && c.Elapsed(m.Since) >= limit.Std() {
-		m.enter(p, ferryman.MajorFinishing, fmt.Sprintf("the reserve %s did not start within %s "+
+	if possible && source.View.Reachable && source.Member.Want != model.WantLeaving && c.Elapsed(m.Since) >= limit.Std() {
+		m.enter(p, model.MajorFinishing, fmt.Sprintf("the reserve %s did not start within %s "+
 			"(rollout.majorUpgrade.maxDowntime)", c.Name(m.Reserve), limit))
 	}
 }

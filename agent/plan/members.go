@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -21,9 +21,9 @@ func manageMembers(c *facts.Cluster, p *proposal) {
 	}
 	for _, n := range c.Nodes {
 		switch n.Member.Want {
-		case ferryman.WantMaintenance:
+		case model.WantMaintenance:
 			endMaintenance(c, p, n)
-		case ferryman.WantLeaving:
+		case model.WantLeaving:
 			removeMember(c, p, n)
 			continue
 		}
@@ -39,8 +39,8 @@ func manageMembers(c *facts.Cluster, p *proposal) {
 }
 
 // changeRaft attempts a change of the Raft configuration for a node.
-func changeRaft(c *facts.Cluster, p *proposal, op ferryman.Op, node ferryman.NodeID) {
-	p.attempt(c, ferryman.Step{Op: op, Node: node, Deadline: minuteDeadline}, 0)
+func changeRaft(c *facts.Cluster, p *proposal, op model.Op, node model.NodeID) {
+	p.attempt(c, model.Step{Op: op, Node: node, Deadline: minuteDeadline}, 0)
 }
 
 // firstNode returns the first of nodes that matches, or nil.
@@ -60,13 +60,13 @@ func admitMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			"name or address, has been removed; run `ferryman leave %[2]s`", n.Name(), old.ID())
 		return
 	}
-	changeRaft(c, p, ferryman.OpAdmit, n.ID())
+	changeRaft(c, p, model.OpAdmit, n.ID())
 }
 
 // endMaintenance ends a node's maintenance when its agent has restarted or the time is up.
 func endMaintenance(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	end := func(reason string) {
-		p.move(ferryman.Transition{Kind: ferryman.MoveWant, Node: n.ID(), Want: ferryman.WantActive, Reason: reason})
+		p.move(model.Transition{Kind: model.MoveWant, Node: n.ID(), Want: model.WantActive, Reason: reason})
 	}
 	switch m := n.Member.Maintenance; {
 	case n.View.Reachable && m.BootID != "" && n.View.Status.BootID != m.BootID:
@@ -95,6 +95,6 @@ func rotateKeys(c *facts.Cluster, p *proposal) {
 		p.wait("keys", unsaved.ID(), "the key rotation is waiting for %s to save the new keys to disk; "+
 			"check its agent and disk, or run `ferryman leave %[1]s`", unsaved.Name())
 	default:
-		p.move(ferryman.Transition{Kind: ferryman.MoveKeys})
+		p.move(model.Transition{Kind: model.MoveKeys})
 	}
 }

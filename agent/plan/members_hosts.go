@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -19,12 +19,12 @@ const noProvisionerFor = time.Hour
 // grow requests hosts until want nodes are there. Leaving nodes are added to the total, because the
 // API server counts them and they may have to stay until their replacement has joined.
 func grow(c *facts.Cluster, p *proposal, want int, nodes census) {
-	args := ferryman.Args{Total: want, Roles: nodes.roles}
+	args := model.Args{Total: want, Roles: nodes.roles}
 	for _, n := range nodes.replaceable {
 		args.Lost = append(args.Lost, n.Name())
 	}
 	args.Total += facts.Tally(c.Nodes, func(n upgrade.Node) bool {
-		return n.Member.Want == ferryman.WantLeaving && !n.Member.Lost && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std()
+		return n.Member.Want == model.WantLeaving && !n.Member.Lost && c.UnreachableFor(n) < c.View.Limits.DeadAfter.Std()
 	})
 	missing := facts.Count(want-nodes.kept, "more node")
 	switch why := whyNoProvisioning(c); {
@@ -68,14 +68,14 @@ func releaseSurplusHosts(c *facts.Cluster, p *proposal, want int) {
 		return member && !m.Lost
 	})
 	if hosts.Known && !hosts.Minimal && len(hosts.Names) > want && len(surplus) > 0 && whyNoProvisioning(c) == "" {
-		requestHosts(c, p, ferryman.Args{Total: want, Remove: surplus})
-	} else if c.State.HostRequest != nil && !c.Steps.IsRunning(ferryman.OpRequestHosts) {
-		p.move(ferryman.Transition{Kind: ferryman.MoveForgetRequest})
+		requestHosts(c, p, model.Args{Total: want, Remove: surplus})
+	} else if c.State.HostRequest != nil && !c.Steps.IsRunning(model.OpRequestHosts) {
+		p.move(model.Transition{Kind: model.MoveForgetRequest})
 	}
 }
 
 // pendingHostRequest returns the newest request, or nil if it is known to have created no host.
-func pendingHostRequest(c *facts.Cluster) *ferryman.HostRequest {
+func pendingHostRequest(c *facts.Cluster) *model.HostRequest {
 	if r := c.State.HostRequest; r != nil {
 		if st := c.Steps.ByID(r.Step); !steplog.Failed(st) || len(st.Outcome.Result.Blockers) == 0 {
 			return r
@@ -91,19 +91,19 @@ func isReportedLost(c *facts.Cluster, n upgrade.Node) bool {
 	return !c.View.Hosts.Minimal && c.Steps.ReportedLostAfter(n.Name(), since)
 }
 
-func describeRequest(c *facts.Cluster, r *ferryman.HostRequest) string {
+func describeRequest(c *facts.Cluster, r *model.HostRequest) string {
 	return "a total of " + facts.Count(r.Total, "host") + " was requested from the API server " +
 		c.Now.Sub(r.At).Round(time.Second).String() + " ago"
 }
 
 // requestHosts asks the API server for a total number of hosts.
-func requestHosts(c *facts.Cluster, p *proposal, args ferryman.Args) {
+func requestHosts(c *facts.Cluster, p *proposal, args model.Args) {
 	switch w := whyNotRequested(c, args); {
-	case c.Steps.IsRunning(ferryman.OpRequestHosts):
+	case c.Steps.IsRunning(model.OpRequestHosts):
 	case w != nil:
 		p.add(w)
 	default:
-		p.attempt(c, ferryman.Step{Op: ferryman.OpRequestHosts, Node: c.View.Self, Deadline: shortDeadline, Args: args}, 0)
+		p.attempt(c, model.Step{Op: model.OpRequestHosts, Node: c.View.Self, Deadline: shortDeadline, Args: args}, 0)
 	}
 }
 
@@ -111,11 +111,11 @@ func requestHosts(c *facts.Cluster, p *proposal, args ferryman.Args) {
 // Such a server counts running agents, so nothing is requested while one is down on purpose. A
 // request is repeated only after the server's hosts have been unchanged for provisionTimeout, even
 // if its response was lost.
-func whyNotRequested(c *facts.Cluster, args ferryman.Args) *ferryman.Wait {
+func whyNotRequested(c *facts.Cluster, args model.Args) *model.Wait {
 	r, hosts, timeout := pendingHostRequest(c), c.View.Hosts, c.View.Limits.ProvisionTimeout
-	away := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Want == ferryman.WantMaintenance })
+	away := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Want == model.WantMaintenance })
 	switch {
-	case c.AnyUpdating(ferryman.PartAgents):
+	case c.AnyUpdating(model.PartAgents):
 		return wait("hosts", "", "new hosts will not be requested from the API server while an agent is restarting")
 	case away != nil:
 		return wait("hosts", away.ID(), "new hosts will not be requested from the API server while %s is in maintenance", away.Name())

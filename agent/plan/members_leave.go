@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -14,8 +14,8 @@ import (
 func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	// A node outside the Raft group cannot read a step, just like one that is unreachable.
 	gone := n.Member.Lost || n.Suffrage == "" || c.UnreachableFor(n) >= c.View.Limits.DeadAfter.Std()
-	depart := c.Steps.Attempts(n.ID(), "", ferryman.OpDepart, 0).Last()
-	active := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(svc ferryman.ServiceStatus) bool {
+	depart := c.Steps.Attempts(n.ID(), "", model.OpDepart, 0).Last()
+	active := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(svc model.ServiceStatus) bool {
 		return !svc.Unit.Active
 	})
 	switch why, needed := whyNotStopped(c, n, gone, depart != nil, p.steps), c.WhyCopyNeeded(n); {
@@ -32,20 +32,20 @@ func removeMember(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		stopForLeave(c, p, n, firstToStop(c, active))
 	case needed != "" && !n.Member.Lost && depart == nil:
 		p.wait("leave", n.ID(), "%s cannot leave yet: %s; repair a replica or add a node", n.Name(), needed)
-	case n.Suffrage == ferryman.Voter:
+	case n.Suffrage == model.Voter:
 		demoteForLeave(c, p, n)
 	case !gone && (depart == nil || depart.Open()):
-		p.attempt(c, ferryman.Step{Op: ferryman.OpDepart, Node: n.ID(), Deadline: c.View.Limits.DeadAfter}, 0)
+		p.attempt(c, model.Step{Op: model.OpDepart, Node: n.ID(), Deadline: c.View.Limits.DeadAfter}, 0)
 	case n.Suffrage != "":
-		changeRaft(c, p, ferryman.OpRemove, n.ID())
-	case !c.Steps.AnyOpen(func(st *ferryman.Step) bool { return st.Node == n.ID() && st.Op.ByLeader() }):
-		p.move(ferryman.Transition{Kind: ferryman.MoveForget, Node: n.ID()})
+		changeRaft(c, p, model.OpRemove, n.ID())
+	case !c.Steps.AnyOpen(func(st *model.Step) bool { return st.Node == n.ID() && st.Op.ByLeader() }):
+		p.move(model.Transition{Kind: model.MoveForget, Node: n.ID()})
 	}
 }
 
 // whyNotStopped returns why the removal of n may not begin or continue, or "". proposed are the
 // steps that the rule has proposed for other leaving nodes.
-func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, proposed []ferryman.Step) string {
+func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, proposed []model.Step) string {
 	allNeeded := c.WhyAllCopiesNeeded()
 	switch needed := cmp.Or(c.WhyLastReplica(n), whyPlacedNodeStays(c, n)); {
 	case allNeeded != "" && !n.Member.Lost:
@@ -66,11 +66,11 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 	for _, other := range c.Nodes {
 		switch {
 		case other.ID() == n.ID() || other.Member.Witness:
-		case c.Updates()[other.ID()].Part == ferryman.PartDatabase:
+		case c.Updates()[other.ID()].Part == model.PartDatabase:
 			return "a rollout is updating " + other.Name()
 		case isBeingTornDown(c, other, proposed):
 			return other.Name() + " is leaving first"
-		case other.Member.Want != ferryman.WantLeaving && other.Down != "" && n.Down == "":
+		case other.Member.Want != model.WantLeaving && other.Down != "" && n.Down == "":
 			return other.Name() + " is unavailable: " + other.Down + "; repair it, or run `ferryman leave " +
 				other.Name() + "`"
 		}
@@ -80,35 +80,35 @@ func whyNotStopped(c *facts.Cluster, n upgrade.Node, gone, departing bool, propo
 
 // isBeingTornDown reports whether n is a reachable leaving node whose database has been drained or
 // stopped, or is about to be by an open or proposed step.
-func isBeingTornDown(c *facts.Cluster, n upgrade.Node, proposed []ferryman.Step) bool {
-	if n.Member.Want != ferryman.WantLeaving || n.Member.Lost || n.Suffrage == "" || !n.View.Reachable {
+func isBeingTornDown(c *facts.Cluster, n upgrade.Node, proposed []model.Step) bool {
+	if n.Member.Want != model.WantLeaving || n.Member.Lost || n.Suffrage == "" || !n.View.Reachable {
 		return false
 	}
-	down := func(svc ferryman.ServiceStatus) bool { return !svc.Up() || svc.Instance.Drained }
-	stops := func(st *ferryman.Step) bool {
-		return st.Node == n.ID() && (st.Op == ferryman.OpDrain || st.Op == ferryman.OpStop)
+	down := func(svc model.ServiceStatus) bool { return !svc.Up() || svc.Instance.Drained }
+	stops := func(st *model.Step) bool {
+		return st.Node == n.ID() && (st.Op == model.OpDrain || st.Op == model.OpStop)
 	}
 	return slices.ContainsFunc(n.View.Status.Services, down) || c.Steps.AnyOpen(stops) ||
-		slices.ContainsFunc(proposed, func(st ferryman.Step) bool { return stops(&st) })
+		slices.ContainsFunc(proposed, func(st model.Step) bool { return stops(&st) })
 }
 
-func stopForLeave(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
+func stopForLeave(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus) {
 	switch {
 	case len(svc.Instance.Blockers) > 0:
 		p.wait("blocked", n.ID(), "%s cannot leave yet, because its database must not be stopped now: %s; "+
 			"resolve that on its host",
 			n.Name(), svc.Instance.Blockers[0])
-	case svc.Traits.Can(ferryman.OpDrain) && !svc.Instance.Drained:
-		p.attempt(c, ferryman.Step{Op: ferryman.OpDrain, Node: n.ID(), Service: svc.Slot}, 0)
+	case svc.Traits.Can(model.OpDrain) && !svc.Instance.Drained:
+		p.attempt(c, model.Step{Op: model.OpDrain, Node: n.ID(), Service: svc.Slot}, 0)
 	default:
-		p.attempt(c, ferryman.Step{Op: ferryman.OpStop, Node: n.ID(), Service: svc.Slot}, 0)
+		p.attempt(c, model.Step{Op: model.OpStop, Node: n.ID(), Service: svc.Slot}, 0)
 	}
 }
 
 func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	seats := countSeats(c)
 	switch gate := upgrade.WithoutVote(c.Nodes, n.ID()); {
-	case c.AnyUpdating(ferryman.PartAgents):
+	case c.AnyUpdating(model.PartAgents):
 		p.wait("quorum", n.ID(), "%s is leaving the cluster, but keeps its Raft vote while another "+
 			"agent is restarting", n.Name())
 	case !gate.Open():
@@ -118,15 +118,15 @@ func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.wait("vote", n.ID(), "%s is leaving the cluster, but keeps its Raft vote until another node "+
 			"has become a voter in its place", n.Name())
 	default:
-		changeRaft(c, p, ferryman.OpDemote, n.ID())
+		changeRaft(c, p, model.OpDemote, n.ID())
 	}
 }
 
 func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
-	switch to, why, ok := c.LosslessSuccessor(c.State.Desired(ferryman.PartDatabase).Target); {
+	switch to, why, ok := c.LosslessSuccessor(c.State.Desired(model.PartDatabase).Target); {
 	case c.RoleChange() != "":
 	case ok:
-		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(),
+		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(),
 			By: n.Name() + " is leaving the cluster"})
 	default:
 		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave until a replica can take over: %s; "+
@@ -137,8 +137,8 @@ func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 // transferLeadership moves Raft leadership off the leaving node n.
 func transferLeadership(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	if to, ok := upgrade.Heir(c.Nodes, n.ID()); ok {
-		args := ferryman.Args{To: to}
-		p.attempt(c, ferryman.Step{Op: ferryman.OpTransfer, Node: n.ID(), Args: args, Deadline: shortDeadline}, 0)
+		args := model.Args{To: to}
+		p.attempt(c, model.Step{Op: model.OpTransfer, Node: n.ID(), Args: args, Deadline: shortDeadline}, 0)
 	} else {
 		p.wait("transfer", n.ID(), "%s cannot leave while it is the Raft leader: no other voter is up to date enough "+
 			"to take over Raft leadership from %[1]s; start the agent of another voter, or add a node", n.Name())

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/internal/operation"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -80,7 +80,7 @@ func resize(c *facts.Cluster, p *proposal) {
 }
 
 // whyNotReplaceable returns why the dead node n must not be replaced, or nil.
-func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *ferryman.Wait {
+func whyNotReplaceable(c *facts.Cluster, n upgrade.Node) *model.Wait {
 	switch away := c.UnreachableFor(n).Round(time.Second); {
 	case n.Primary:
 		return wait("primary-lost", n.ID(), "the primary %s has been unreachable for %s; its host will not be "+
@@ -104,8 +104,8 @@ func removeDeadNode(c *facts.Cluster, p *proposal, dead upgrade.Node, live []upg
 			"bring the node back", dead.Name(), why)
 		return
 	}
-	p.move(ferryman.Transition{
-		Kind: ferryman.MoveWant, Node: dead.ID(), Want: ferryman.WantLeaving, Lost: true,
+	p.move(model.Transition{
+		Kind: model.MoveWant, Node: dead.ID(), Want: model.WantLeaving, Lost: true,
 		Reason: fmt.Sprintf("the node was unreachable for %s and has been replaced",
 			c.UnreachableFor(dead).Round(time.Second)),
 	})
@@ -143,12 +143,12 @@ func whyDeadNodeStays(c *facts.Cluster, dead upgrade.Node, live []upgrade.Node) 
 // shrink removes one surplus node. An API server that chooses by itself which host to stop is asked
 // only if any node may go; the chosen node then leaves when it is stopped.
 func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
-	postpone := func(node ferryman.NodeID, format string, args ...any) {
+	postpone := func(node model.NodeID, format string, args ...any) {
 		p.wait("shrink", node, "the cluster has more nodes than desired, but none can be removed now: %s",
 			fmt.Sprintf(format, args...))
 	}
 	grace := c.View.Limits.ProvisionTimeout.Std()
-	leaving := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Want == ferryman.WantLeaving })
+	leaving := firstNode(c.Nodes, func(n upgrade.Node) bool { return n.Member.Want == model.WantLeaving })
 	// An operator who adds a host raises the number of nodes at about the same time.
 	newcomer := firstNode(live, func(n upgrade.Node) bool {
 		return n.Member.Joined.After(c.State.Accepted.At) && c.Now.Sub(n.Member.Joined) < grace
@@ -172,14 +172,14 @@ func shrink(c *facts.Cluster, p *proposal, live []upgrade.Node) {
 			"which would then remain a member; set leave_on_terminate in that node's agent.yaml, "+
 			"or remove a node yourself with `ferryman leave`", staying.Name())
 	case serverChooses:
-		requestHosts(c, p, ferryman.Args{Total: len(live) - 1})
+		requestHosts(c, p, model.Args{Total: len(live) - 1})
 	default:
 		surplus := slices.MinFunc(live, func(a, b upgrade.Node) int { return compareForRemoval(c, a, b) })
 		if _, why := c.Importance(surplus); why != "" {
 			postpone(surplus.ID(), "%s; add a node that can replace it, or publish a higher number of nodes", why)
 			return
 		}
-		p.move(ferryman.Transition{Kind: ferryman.MoveWant, Node: surplus.ID(), Want: ferryman.WantLeaving,
+		p.move(model.Transition{Kind: model.MoveWant, Node: surplus.ID(), Want: model.WantLeaving,
 			Reason: "the desired state asks for fewer nodes"})
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -20,13 +20,13 @@ type seats struct {
 func countSeats(c *facts.Cluster) (s seats) {
 	for _, n := range c.Staying {
 		update := c.Updates()[n.ID()]
-		demotedForRestart := update.Part == ferryman.PartAgents && update.Voter
+		demotedForRestart := update.Part == model.PartAgents && update.Voter
 		switch {
-		case n.Suffrage == ferryman.Voter && c.IsDead(n):
+		case n.Suffrage == model.Voter && c.IsDead(n):
 			s.deadVoters = append(s.deadVoters, n)
-		case n.Suffrage == ferryman.Voter || demotedForRestart:
+		case n.Suffrage == model.Voter || demotedForRestart:
 			s.voters = append(s.voters, n)
-		case n.Suffrage == ferryman.Nonvoter && n.Member.Want == ferryman.WantActive &&
+		case n.Suffrage == model.Nonvoter && n.Member.Want == model.WantActive &&
 			n.View.CaughtUp && n.View.Reachable && !n.Carried && !isReportedLost(c, n):
 			s.candidates = append(s.candidates, n)
 		}
@@ -56,18 +56,18 @@ func balanceVotes(c *facts.Cluster, p *proposal) {
 	settled := len(s.deadVoters) == 0 && leavingVoter(c) == nil && len(c.Updates()) == 0
 	switch live, dead := len(s.voters), len(s.deadVoters); {
 	case live < s.target:
-		changeRaft(c, p, ferryman.OpVote, slices.MinFunc(s.candidates, s.compareZones).ID())
+		changeRaft(c, p, model.OpVote, slices.MinFunc(s.candidates, s.compareZones).ID())
 	case settled && live == 1 && isOnlyVoteFor(c, s, s.candidates):
-		changeRaft(c, p, ferryman.OpVote, c.State.Primary.Node)
+		changeRaft(c, p, model.OpVote, c.State.Primary.Node)
 	case settled && live == 2 && isOnlyVoteFor(c, s, s.voters) && c.View.Self != c.State.Primary.Node:
-		p.attempt(c, ferryman.Step{
-			Op: ferryman.OpTransfer, Node: c.View.Self, Args: ferryman.Args{To: c.State.Primary.Node}, Deadline: shortDeadline,
+		p.attempt(c, model.Step{
+			Op: model.OpTransfer, Node: c.View.Self, Args: model.Args{To: c.State.Primary.Node}, Deadline: shortDeadline,
 		}, 0)
 	case settled && live > s.target:
 		demoteSurplusVoter(c, p, s)
 	case dead > 0 && live >= 3 && live+dead > s.target:
 		if id := s.deadVoters[0].ID(); upgrade.WithoutVote(c.Nodes, id).Open() {
-			changeRaft(c, p, ferryman.OpDemote, id)
+			changeRaft(c, p, model.OpDemote, id)
 		}
 	}
 }
@@ -78,8 +78,8 @@ func balanceVotes(c *facts.Cluster, p *proposal) {
 func isOnlyVoteFor(c *facts.Cluster, s seats, nodes []upgrade.Node) bool {
 	self, _ := c.Node(c.View.Self)
 	return s.target == 1 && min(len(c.Staying), c.View.Limits.MaxVoters) < 3 && c.PrimaryHealthy() &&
-		self.Member.Want == ferryman.WantActive && // a second voter that stops would cost the quorum
-		slices.ContainsFunc(nodes, func(n upgrade.Node) bool { return n.Primary && n.Member.Want == ferryman.WantActive })
+		self.Member.Want == model.WantActive && // a second voter that stops would cost the quorum
+		slices.ContainsFunc(nodes, func(n upgrade.Node) bool { return n.Primary && n.Member.Want == model.WantActive })
 }
 
 // demoteSurplusVoter demotes the newest reachable follower of the zone with the most voters.
@@ -97,12 +97,12 @@ func demoteSurplusVoter(c *facts.Cluster, p *proposal, s seats) {
 		p.wait(gate.Code, surplus.ID(), "%s cannot give up its Raft vote yet: %s; start the other voters' agents", surplus.Name(), gate.Reason)
 		return
 	}
-	changeRaft(c, p, ferryman.OpDemote, surplus.ID())
+	changeRaft(c, p, model.OpDemote, surplus.ID())
 }
 
 // leavingVoter returns a leaving member that still has its vote, or nil.
 func leavingVoter(c *facts.Cluster) *upgrade.Node {
 	return firstNode(c.Nodes, func(n upgrade.Node) bool {
-		return n.Member.Want == ferryman.WantLeaving && n.Suffrage == ferryman.Voter
+		return n.Member.Want == model.WantLeaving && n.Suffrage == model.Voter
 	})
 }

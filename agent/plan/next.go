@@ -13,18 +13,18 @@ package plan
 import (
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/operation"
+	"ferryman/model"
 )
 
 // Next returns what to do now. A decision to do nothing always has a Wait that says why.
-func Next(s ferryman.State, v ferryman.View, now time.Time) ferryman.Decision {
+func Next(s model.State, v model.View, now time.Time) model.Decision {
 	switch {
 	case s.Cluster == "":
-		return only(ferryman.RuleMembers, wait("no-cluster", "", "the cluster has not been created yet"))
+		return only(model.RuleMembers, wait("no-cluster", "", "the cluster has not been created yet"))
 	case v.Raft[v.Self] == "":
-		return only(ferryman.RuleMembers,
+		return only(model.RuleMembers,
 			wait("no-configuration", "", "the Raft leader has not loaded the list of Raft members yet"))
 	}
 	c := facts.New(s, hideSuperseded(s, v), now)
@@ -37,27 +37,27 @@ func Next(s ferryman.State, v ferryman.View, now time.Time) ferryman.Decision {
 		var p proposal
 		r.propose(c, &p)
 		a.admit(r.name, p)
-		if a.hasMove(ferryman.MoveMajor) { // it changes which rules may run, so the next pass asks them
+		if a.hasMove(model.MoveMajor) { // it changes which rules may run, so the next pass asks them
 			break
 		}
 	}
 	d := a.decision
 	if len(d.Steps)+len(d.Moves)+len(d.Cancel)+len(d.Waits) == 0 {
-		return only(ferryman.RuleUpgrade, wait("idle", "", "nothing to do"))
+		return only(model.RuleUpgrade, wait("idle", "", "nothing to do"))
 	}
 	return recloneSuperseded(c, d)
 }
 
 // only returns a decision that consists of one wait.
-func only(name ferryman.Rule, w *ferryman.Wait) ferryman.Decision {
+func only(name model.Rule, w *model.Wait) model.Decision {
 	w.Rule = name
-	return ferryman.Decision{Waits: []ferryman.Wait{*w}}
+	return model.Decision{Waits: []model.Wait{*w}}
 }
 
 // A rule proposes what one concern needs. Its name is recorded in its steps and waits; several
 // rules can share a name.
 type rule struct {
-	name    ferryman.Rule
+	name    model.Rule
 	propose func(*facts.Cluster, *proposal)
 	action  operation.Action // the rule is skipped while an operation excludes this
 	during  operation.Set    // the rule runs only during one of these phases
@@ -70,33 +70,33 @@ var (
 	evenFrozen  = operation.Action{Needs: operation.Databases}
 	ordinary    = operation.Action{Needs: operation.Managed}
 	// A role change runs to its end during a freeze, and may need databases started.
-	finishing = operation.Action{Needs: operation.Managed, For: ferryman.RulePrimary}
+	finishing = operation.Action{Needs: operation.Managed, For: model.RulePrimary}
 )
 
 // rules lists the rules, highest priority first.
 var rules = []rule{
-	{ferryman.RuleResume, expireHolds, bookkeeping, always},
-	{ferryman.RuleStandby, demoteCluster, bookkeeping, operation.Demotion},
-	{ferryman.RuleRestore, runRestore, evenFrozen, always},
-	{ferryman.RuleMajor, runMajor, operation.MajorWork, always},
-	{ferryman.RuleStandby, runStandby, ordinary, always},
-	{ferryman.RulePrimary, claimPrimary, evenFrozen, always},
-	{ferryman.RulePrimary, keepFrozenPrimary, evenFrozen, operation.Freeze},
-	{ferryman.RulePrimary, reportLossDuringHold, bookkeeping, operation.Freeze | operation.Pause},
-	{ferryman.RulePrimary, managePrimary, finishing, always},
-	{ferryman.RuleResume, superviseSteps, bookkeeping, always},
-	{ferryman.RulePrimary, runScheduledSwitchover, ordinary, always},
-	{ferryman.RuleRepair, runNodeRequests, ordinary, always},
-	{ferryman.RuleMembers, manageTopology, ordinary, always},
-	{ferryman.RuleRepair, applyTopology, ordinary, always},
-	{ferryman.RuleRepair, repairServices, finishing, always},
-	{ferryman.RuleMembers, recordCreation, bookkeeping, operation.Freeze | operation.Pause},
-	{ferryman.RuleMembers, manageMembers, ordinary, always},
-	{ferryman.RuleUpgrade, runRollout, ordinary, always},
-	{ferryman.RuleUpgrade, advanceUpdates, evenFrozen, operation.Freeze},
-	{ferryman.RuleUpkeep, runUpkeep, ordinary, always},
-	{ferryman.RuleBackup, runBackups, operation.Backup, always},
-	{ferryman.RuleResume, reportFreeze, evenFrozen, operation.Freeze},
-	{ferryman.RuleResume, observeDuringPause, bookkeeping, operation.Pause},
-	{ferryman.RuleResume, windDownForPause, bookkeeping, operation.Pause},
+	{model.RuleResume, expireHolds, bookkeeping, always},
+	{model.RuleStandby, demoteCluster, bookkeeping, operation.Demotion},
+	{model.RuleRestore, runRestore, evenFrozen, always},
+	{model.RuleMajor, runMajor, operation.MajorWork, always},
+	{model.RuleStandby, runStandby, ordinary, always},
+	{model.RulePrimary, claimPrimary, evenFrozen, always},
+	{model.RulePrimary, keepFrozenPrimary, evenFrozen, operation.Freeze},
+	{model.RulePrimary, reportLossDuringHold, bookkeeping, operation.Freeze | operation.Pause},
+	{model.RulePrimary, managePrimary, finishing, always},
+	{model.RuleResume, superviseSteps, bookkeeping, always},
+	{model.RulePrimary, runScheduledSwitchover, ordinary, always},
+	{model.RuleRepair, runNodeRequests, ordinary, always},
+	{model.RuleMembers, manageTopology, ordinary, always},
+	{model.RuleRepair, applyTopology, ordinary, always},
+	{model.RuleRepair, repairServices, finishing, always},
+	{model.RuleMembers, recordCreation, bookkeeping, operation.Freeze | operation.Pause},
+	{model.RuleMembers, manageMembers, ordinary, always},
+	{model.RuleUpgrade, runRollout, ordinary, always},
+	{model.RuleUpgrade, advanceUpdates, evenFrozen, operation.Freeze},
+	{model.RuleUpkeep, runUpkeep, ordinary, always},
+	{model.RuleBackup, runBackups, operation.Backup, always},
+	{model.RuleResume, reportFreeze, evenFrozen, operation.Freeze},
+	{model.RuleResume, observeDuringPause, bookkeeping, operation.Pause},
+	{model.RuleResume, windDownForPause, bookkeeping, operation.Pause},
 }

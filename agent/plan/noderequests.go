@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -16,7 +16,7 @@ import (
 // before repair, whose steps compete for the same service.
 func runNodeRequests(c *facts.Cluster, p *proposal) {
 	for _, id := range slices.Sorted(maps.Keys(c.State.NodeRequests)) {
-		if m, ok := c.State.Members[id]; !ok || m.Want == ferryman.WantLeaving {
+		if m, ok := c.State.Members[id]; !ok || m.Want == model.WantLeaving {
 			endRequest(p, id, "the node is leaving the cluster")
 		}
 	}
@@ -29,14 +29,14 @@ func runNodeRequests(c *facts.Cluster, p *proposal) {
 }
 
 // endRequest ends a node's request. An empty failure means success.
-func endRequest(p *proposal, id ferryman.NodeID, failure string) {
-	p.move(ferryman.Transition{Kind: ferryman.MoveEndNodeRequest, Node: id, Reason: failure})
+func endRequest(p *proposal, id model.NodeID, failure string) {
+	p.move(model.Transition{Kind: model.MoveEndNodeRequest, Node: id, Reason: failure})
 }
 
 // advanceRequest works on the first service of n for which r is unfinished.
-func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
+func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r model.NodeRequest) {
 	progress, attempts := r.At, facts.MaxAttempts
-	if r.Kind == ferryman.RequestReinit && c.HasRoles() {
+	if r.Kind == model.RequestReinit && c.HasRoles() {
 		attempts = 1 // each would need another stop
 	}
 	for _, unit := range requestUnits(c, n, r.Kind) {
@@ -55,7 +55,7 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 		}
 		svc, _ := n.View.Status.Service(unit.Slot)
 		switch deadline := c.Policy.ProgressDeadline; {
-		case slices.ContainsFunc(steps, ferryman.Step.Open):
+		case slices.ContainsFunc(steps, model.Step.Open):
 			p.wait(r.Command(), n.ID(), "%s of %s is in progress", r.Command(), n.Name())
 		case done == nil && len(steps) >= attempts:
 			endRequest(p, n.ID(), steps.LastReason())
@@ -63,7 +63,7 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 			endRequest(p, n.ID(), fmt.Sprintf("no progress within %s%s", deadline, upgrade.Detail(obstacle)))
 		case obstacle != "":
 			p.wait(r.Command(), n.ID(), "%s of %s is waiting: %s", r.Command(), n.Name(), obstacle)
-		case r.Kind == ferryman.RequestRestartNode && c.UnreadableBy(svc.Selected.Version, n.ID(), unit.Slot) != "":
+		case r.Kind == model.RequestRestartNode && c.UnreadableBy(svc.Selected.Version, n.ID(), unit.Slot) != "":
 			p.wait(r.Command(), n.ID(), "%s will be started once its data have been re-cloned", n.Name())
 		case unit.Primary:
 			switchOverForRestart(c, p, unit, r)
@@ -77,9 +77,9 @@ func advanceRequest(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.No
 }
 
 // requestUnits returns the services of n that a request concerns.
-func requestUnits(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind) (units []upgrade.Node) {
+func requestUnits(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) (units []upgrade.Node) {
 	only := c.State.NodeRequests[n.ID()].Slot
-	if kind == ferryman.RequestReinit && !c.HasRoles() {
+	if kind == model.RequestReinit && !c.HasRoles() {
 		only = c.State.Primary.Slot
 	}
 	for _, service := range n.Member.Services {
@@ -91,8 +91,8 @@ func requestUnits(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind) (
 }
 
 // isBackInService reports whether a service has recovered from the last step of a request.
-func isBackInService(c *facts.Cluster, n upgrade.Node, last *ferryman.Step) bool {
-	stale := last.Op == ferryman.OpStop && n.View.HealthySince.Before(last.Since)
+func isBackInService(c *facts.Cluster, n upgrade.Node, last *model.Step) bool {
+	stale := last.Op == model.OpStop && n.View.HealthySince.Before(last.Since)
 	// The next request would be refused if the primary did not count this replica yet.
 	uncounted := c.State.Primary.SyncReplicas > 0 && !n.Primary && !c.IsConnected(n) &&
 		c.Now.Sub(n.View.HealthySince) < facts.ReportGrace
@@ -101,59 +101,59 @@ func isBackInService(c *facts.Cluster, n upgrade.Node, last *ferryman.Step) bool
 
 // requestSteps returns the steps that fulfil r for one service if they succeed. Any start counts
 // as a restart, such as the one after a switchover that shut the server down.
-func requestSteps(c *facts.Cluster, n upgrade.Node, r ferryman.NodeRequest) steplog.Attempts {
-	attempts := func(op ferryman.Op) steplog.Attempts { return c.Steps.Attempts(n.ID(), n.Slot, op, r.FirstStep) }
-	if r.Kind == ferryman.RequestReinit {
-		return slices.DeleteFunc(attempts(ferryman.OpClone), func(st ferryman.Step) bool { return !st.Args.Force })
+func requestSteps(c *facts.Cluster, n upgrade.Node, r model.NodeRequest) steplog.Attempts {
+	attempts := func(op model.Op) steplog.Attempts { return c.Steps.Attempts(n.ID(), n.Slot, op, r.FirstStep) }
+	if r.Kind == model.RequestReinit {
+		return slices.DeleteFunc(attempts(model.OpClone), func(st model.Step) bool { return !st.Args.Force })
 	}
-	return append(attempts(ferryman.OpStop), attempts(ferryman.OpStart)...)
+	return append(attempts(model.OpStop), attempts(model.OpStart)...)
 }
 
 // switchOverForRestart moves the primary away. It tries once, since each try interrupts writes.
-func switchOverForRestart(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
-	abortedBeforeFence := slices.ContainsFunc(c.State.Events, func(e ferryman.Event) bool {
+func switchOverForRestart(c *facts.Cluster, p *proposal, n upgrade.Node, r model.NodeRequest) {
+	abortedBeforeFence := slices.ContainsFunc(c.State.Events, func(e model.Event) bool {
 		return e.Kind == "switchover" && e.Bad && e.Time.After(r.At)
 	})
-	if abortedBeforeFence || c.Steps.Ran(n.ID(), r.FirstStep, ferryman.OpFence) {
+	if abortedBeforeFence || c.Steps.Ran(n.ID(), r.FirstStep, model.OpFence) {
 		endRequest(p, n.ID(), "the switchover was aborted; see `ferryman events`")
 		return
 	}
 	to, _ := c.SwitchoverCandidate("")
-	p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to, By: r.By + ", to restart " + n.Name()})
+	p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to, By: r.By + ", to restart " + n.Name()})
 }
 
 // nextRequestStep returns the stop or clone that r asks for, or the step that prepares it.
-func nextRequestStep(c *facts.Cluster, n upgrade.Node, r ferryman.NodeRequest) ferryman.Step {
+func nextRequestStep(c *facts.Cluster, n upgrade.Node, r model.NodeRequest) model.Step {
 	svc, _ := n.View.Status.Service(n.Slot)
-	untried := func(op ferryman.Op) bool { return c.Steps.LastClosed(n.ID(), n.Slot, op, r.FirstStep) == nil }
-	prepares := func(op ferryman.Op) bool { return svc.Instance.Healthy && svc.Traits.Can(op) && untried(op) }
-	st := ferryman.Step{Node: n.ID(), Service: n.Slot, Args: targetArgs(c, svc.Selected)}
+	untried := func(op model.Op) bool { return c.Steps.LastClosed(n.ID(), n.Slot, op, r.FirstStep) == nil }
+	prepares := func(op model.Op) bool { return svc.Instance.Healthy && svc.Traits.Can(op) && untried(op) }
+	st := model.Step{Node: n.ID(), Service: n.Slot, Args: targetArgs(c, svc.Selected)}
 	switch {
-	case svc.Up() && !svc.Instance.Running && untried(ferryman.OpStop):
-		st.Op = ferryman.OpStop
-	case !svc.Instance.Drained && prepares(ferryman.OpDrain):
-		st.Op = ferryman.OpDrain
-	case r.Kind == ferryman.RequestReinit && c.HasRoles() && svc.Up():
-		st.Op = ferryman.OpStop // the clone only moves the files aside
-	case r.Kind == ferryman.RequestReinit:
-		st.Op, st.Args.Force = ferryman.OpClone, true
+	case svc.Up() && !svc.Instance.Running && untried(model.OpStop):
+		st.Op = model.OpStop
+	case !svc.Instance.Drained && prepares(model.OpDrain):
+		st.Op = model.OpDrain
+	case r.Kind == model.RequestReinit && c.HasRoles() && svc.Up():
+		st.Op = model.OpStop // the clone only moves the files aside
+	case r.Kind == model.RequestReinit:
+		st.Op, st.Args.Force = model.OpClone, true
 		st.Args.From, st.Args.Epoch = c.PrimaryService().Address, c.State.Primary.Epoch
 	case !svc.Up():
-		st.Op = ferryman.OpStart
-	case prepares(ferryman.OpCheckpoint):
-		st.Op = ferryman.OpCheckpoint
+		st.Op = model.OpStart
+	case prepares(model.OpCheckpoint):
+		st.Op = model.OpCheckpoint
 	default:
-		st.Op = ferryman.OpStop
+		st.Op = model.OpStop
 	}
 	return st
 }
 
 // cancelEarlierRepair cancels a repair step that would occupy the service until its deadline. A
 // stuck step is a common reason for the request.
-func cancelEarlierRepair(c *facts.Cluster, p *proposal, n upgrade.Node, r ferryman.NodeRequest) {
-	p.cancel(c, r.By+" requested a "+r.Command(), func(st *ferryman.Step) bool {
-		earlier := st.ID < r.FirstStep && st.Rule == ferryman.RuleRepair
-		obsolete := r.Kind == ferryman.RequestReinit || st.Op == ferryman.OpFollow
+func cancelEarlierRepair(c *facts.Cluster, p *proposal, n upgrade.Node, r model.NodeRequest) {
+	p.cancel(c, r.By+" requested a "+r.Command(), func(st *model.Step) bool {
+		earlier := st.ID < r.FirstStep && st.Rule == model.RuleRepair
+		obsolete := r.Kind == model.RequestReinit || st.Op == model.OpFollow
 		return earlier && obsolete && st.Node == n.ID() && st.Service == n.Slot
 	})
 }

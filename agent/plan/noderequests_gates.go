@@ -4,15 +4,15 @@ import (
 	"cmp"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
-// CheckNodeRequest returns an error that wraps ferryman.ErrRefused if a restart or reinit of the
+// CheckNodeRequest returns an error that wraps model.ErrRefused if a restart or reinit of the
 // node could not begin now. The planner repeats the check before each disruptive step.
-func CheckNodeRequest(r ferryman.Report, kind ferryman.RequestKind, id ferryman.NodeID) error {
+func CheckNodeRequest(r model.Report, kind model.RequestKind, id model.NodeID) error {
 	c := facts.New(r.State, r.View, r.Time)
 	n, _ := c.Node(id)
 	if c.HasRoles() && len(requestUnits(c, n, kind)) == 0 {
@@ -27,13 +27,13 @@ func CheckNodeRequest(r ferryman.Report, kind ferryman.RequestKind, id ferryman.
 }
 
 // requestObstacle returns why one service of n cannot be restarted or reinitialized now, or "".
-func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind) string {
+func requestObstacle(c *facts.Cluster, n upgrade.Node, kind model.RequestKind) string {
 	svc, reported := n.View.Status.Service(n.Slot)
-	in, reinit := svc.Instance, kind == ferryman.RequestReinit
+	in, reinit := svc.Instance, kind == model.RequestReinit
 	switch {
 	case !n.View.Reachable || !reported:
 		return "the agent on " + n.Name() + " is unreachable"
-	case n.Member.Want != ferryman.WantActive:
+	case n.Member.Want != model.WantActive:
 		return n.Name() + " is not active"
 	case n.Carried:
 		return "a rollout is updating " + n.Name()
@@ -45,7 +45,7 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 		return "there is no primary yet"
 	case reinit && n.Primary:
 		return n.Name() + " is the primary"
-	case reinit && !svc.Traits.Can(ferryman.OpClone):
+	case reinit && !svc.Traits.Can(model.OpClone):
 		return "the engine of " + n.Name() + " does not support cloning service " + n.Slot
 	case reinit && !c.HasRoles() && (!c.PrimaryReachable() || !c.PrimaryService().Instance.Writable):
 		return "the primary is not accepting writes, so the data on " + n.Name() +
@@ -58,10 +58,10 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 		return n.Name() + " is the primary, and a switchover would lose " + in.Unreplicated[0] + "; run " +
 			"`ferryman restart` without a node to restart it in place, or `ferryman switchover` to accept the loss"
 	}
-	if why := cmp.Or(checkClone(c, ferryman.Step{Node: n.ID(), Service: n.Slot}).Reason, in.CannotClone); reinit && why != "" {
+	if why := cmp.Or(checkClone(c, model.Step{Node: n.ID(), Service: n.Slot}).Reason, in.CannotClone); reinit && why != "" {
 		return why // before the stop, which would otherwise be repeated in vain
 	}
-	if why := whyCannotRestart(c, svc, ferryman.Release{}); why != "" {
+	if why := whyCannotRestart(c, svc, model.Release{}); why != "" {
 		return "the database on " + n.Name() + " could not be started again: " + why
 	}
 	if _, why := c.SwitchoverCandidate(""); n.Primary && why != "" {
@@ -75,7 +75,7 @@ func requestObstacle(c *facts.Cluster, n upgrade.Node, kind ferryman.RequestKind
 
 // awaitNodeRequests returns a wait if a rollout must yield to a node request that has begun or is
 // about to. A blocked request does not hold up the rollout, which may be what unblocks it.
-func awaitNodeRequests(c *facts.Cluster) *ferryman.Wait {
+func awaitNodeRequests(c *facts.Cluster) *model.Wait {
 	for _, n := range c.Nodes {
 		r, ok := c.State.NodeRequests[n.ID()]
 		ready := func(unit upgrade.Node) bool { return requestObstacle(c, unit, r.Kind) == "" }

@@ -5,14 +5,14 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
-func (x *sit) requested(kind ferryman.RequestKind, age time.Duration, ids ...ferryman.NodeID) *sit {
-	x.s.Format, x.s.NodeRequests = ferryman.FormatControls, map[ferryman.NodeID]ferryman.NodeRequest{}
+func (x *sit) requested(kind model.RequestKind, age time.Duration, ids ...model.NodeID) *sit {
+	x.s.Format, x.s.NodeRequests = model.FormatControls, map[model.NodeID]model.NodeRequest{}
 	for _, id := range ids {
-		x.s.NodeRequests[id] = ferryman.NodeRequest{Kind: kind, At: t0.Add(-age), FirstStep: x.s.LastStep + 1}
+		x.s.NodeRequests[id] = model.NodeRequest{Kind: kind, At: t0.Add(-age), FirstStep: x.s.LastStep + 1}
 	}
 	return x
 }
@@ -20,53 +20,53 @@ func (x *sit) requested(kind ferryman.RequestKind, age time.Duration, ids ...fer
 func TestNodeRequests(t *testing.T) {
 	t.Parallel()
 	const clone = "clone n2 epoch 3 from n1:5000 force"
-	restart := func(x *sit, ids ...ferryman.NodeID) *sit {
-		return x.requested(ferryman.RequestRestartNode, 0, ids...)
+	restart := func(x *sit, ids ...model.NodeID) *sit {
+		return x.requested(model.RequestRestartNode, 0, ids...)
 	}
-	reinit := func(x *sit, ids ...ferryman.NodeID) *sit {
-		return x.requested(ferryman.RequestReinit, 0, ids...)
+	reinit := func(x *sit, ids ...model.NodeID) *sit {
+		return x.requested(model.RequestReinit, 0, ids...)
 	}
-	forced := func(st *ferryman.Step) { st.Args.Force, st.Rule = true, ferryman.RuleRepair }
-	byRepair := func(st *ferryman.Step) { st.Rule = ferryman.RuleRepair }
+	forced := func(st *model.Step) { st.Args.Force, st.Rule = true, model.RuleRepair }
+	byRepair := func(st *model.Step) { st.Rule = model.RuleRepair }
 	synchronous := func(nodes int) *sit {
-		x := calm(nodes).instance("n1", func(in *ferryman.Instance) { in.SyncReplicas = 1 })
+		x := calm(nodes).instance("n1", func(in *model.Instance) { in.SyncReplicas = 1 })
 		x.s.Primary.SyncReplicas = 1
 		return x
 	}
 	degraded := func() *sit { return calm(3).silent("n3", time.Second) }
 	failing := reinit(calm(3), "n2")
 	for range 3 {
-		failing.failed(ferryman.OpClone, "n2", forced)
+		failing.failed(model.OpClone, "n2", forced)
 	}
 	try(t, []row{
 		{"restart stops", restart(calm(3), "n2"), "stop n2", ""},
-		{"repair starts", restart(calm(3), "n2").did(ferryman.OpStop, "n2", byRepair).stopped("n2"), "start n2", "restart"},
-		{"status older than the stop", restart(calm(3), "n2").did(ferryman.OpStop, "n2", byRepair), "", "restart"},
-		{"restart completes", restart(calm(3), "n2").did(ferryman.OpStart, "n2", nil), "end-node-request n2", ""},
+		{"repair starts", restart(calm(3), "n2").did(model.OpStop, "n2", byRepair).stopped("n2"), "start n2", "restart"},
+		{"status older than the stop", restart(calm(3), "n2").did(model.OpStop, "n2", byRepair), "", "restart"},
+		{"restart completes", restart(calm(3), "n2").did(model.OpStart, "n2", nil), "end-node-request n2", ""},
 		{"primary switches over", restart(calm(3), "n1"), "begin-switchover n2", ""},
-		{"but only once", restart(calm(3), "n1").failed(ferryman.OpFence, "n1", nil), "end-node-request n1", ""},
+		{"but only once", restart(calm(3), "n1").failed(model.OpFence, "n1", nil), "end-node-request n1", ""},
 		{"budget is spent", restart(degraded(), "n2"), "", "restart"},
-		{"request expires", degraded().requested(ferryman.RequestRestartNode, time.Hour, "n2"), "end-node-request n2", ""},
+		{"request expires", degraded().requested(model.RequestRestartNode, time.Hour, "n2"), "end-node-request n2", ""},
 		{"reinit clones", reinit(synchronous(3), "n2"), clone, ""},
 		{"one at a time", reinit(calm(3), "n2", "n3"), clone, ""},
-		{"also before the status shows it", reinit(calm(3), "n2", "n3").open(ferryman.OpClone, "n2", forced), "", "reinit"},
+		{"also before the status shows it", reinit(calm(3), "n2", "n3").open(model.OpClone, "n2", forced), "", "reinit"},
 		{"a broken replica needs no budget", reinit(degraded(), "n2").stopped("n2"), clone, ""},
 		{"last synchronous replica", reinit(synchronous(2), "n2"), "", "reinit"},
 		{"primary is down", reinit(calm(3), "n2").stopped("n1"), "start n1", "reinit"},
 		{"promoted meanwhile", reinit(calm(3), "n1"), "", "reinit"},
-		{"stuck step", reinit(calm(3).open(ferryman.OpFollow, "n2", byRepair), "n2"), "close 101 cancelled", ""},
-		{"reinit completes", reinit(calm(3), "n2").did(ferryman.OpClone, "n2", forced), "end-node-request n2", ""},
+		{"stuck step", reinit(calm(3).open(model.OpFollow, "n2", byRepair), "n2"), "close 101 cancelled", ""},
+		{"reinit completes", reinit(calm(3), "n2").did(model.OpClone, "n2", forced), "end-node-request n2", ""},
 		{"reinit fails", failing, "end-node-request n2", ""},
-		{"rollout yields", reinit(calm(3).upgrade().preflighted(ferryman.Result{}), "n2"), clone, "node-request"},
+		{"rollout yields", reinit(calm(3).upgrade().preflighted(model.Result{}), "n2"), clone, "node-request"},
 		{"node left", reinit(calm(3), "n9"), "end-node-request n9", ""},
 	})
 }
 
 func TestScheduledSwitchover(t *testing.T) {
 	t.Parallel()
-	due := func(from, to ferryman.NodeID, in time.Duration) *sit {
+	due := func(from, to model.NodeID, in time.Duration) *sit {
 		x := calm(3)
-		x.s.Scheduled = &ferryman.ScheduledSwitchover{From: from, To: to, At: t0.Add(in)}
+		x.s.Scheduled = &model.ScheduledSwitchover{From: from, To: to, At: t0.Add(in)}
 		return x
 	}
 	try(t, []row{
@@ -81,16 +81,16 @@ func TestScheduledSwitchover(t *testing.T) {
 
 func TestReinitWithRoles(t *testing.T) {
 	t.Parallel()
-	reinit := func(name ferryman.NodeID, slot string) *sit {
+	reinit := func(name model.NodeID, slot string) *sit {
 		x := running(t)
-		x.s.NodeRequests = map[ferryman.NodeID]ferryman.NodeRequest{
-			name: {Kind: ferryman.RequestReinit, At: t0, FirstStep: x.s.LastStep + 1, Slot: slot},
+		x.s.NodeRequests = map[model.NodeID]model.NodeRequest{
+			name: {Kind: model.RequestReinit, At: t0, FirstStep: x.s.LastStep + 1, Slot: slot},
 		}
 		return x
 	}
-	forced := func(st *ferryman.Step) { st.Service, st.Args.Force, st.Rule = "data", true, ferryman.RuleRepair }
-	blocked := func(in *ferryman.Instance) { in.Blockers = []string{"a data node is starting"} }
-	full := func(in *ferryman.Instance) { in.CannotClone = "the disk is too small" }
+	forced := func(st *model.Step) { st.Service, st.Args.Force, st.Rule = "data", true, model.RuleRepair }
+	blocked := func(in *model.Instance) { in.Blockers = []string{"a data node is starting"} }
+	full := func(in *model.Instance) { in.CannotClone = "the disk is too small" }
 	for name, tt := range map[string]struct {
 		x    *sit
 		want string
@@ -100,8 +100,8 @@ func TestReinitWithRoles(t *testing.T) {
 		"and an SQL node":              {reinit("n6", ""), "stop n6"},
 		"another slot":                 {reinit("n6", "data"), ""},
 		"then its files are moved":     {reinit("n1", "").stopped("n1"), "clone n1"},
-		"and repair starts it":         {reinit("n1", "").stopped("n1").did(ferryman.OpClone, "n1", forced), "start n1"},
-		"a failure is not repeated":    {reinit("n1", "").failed(ferryman.OpClone, "n1", forced), ""},
+		"and repair starts it":         {reinit("n1", "").stopped("n1").did(model.OpClone, "n1", forced), "start n1"},
+		"a failure is not repeated":    {reinit("n1", "").failed(model.OpClone, "n1", forced), ""},
 		"the engine objects":           {reinit("n5", "").instance("n5", blocked), ""},
 		"the engine could not clone":   {reinit("n1", "").instance("n1", full), ""},
 		"the last running copy":        {reinit("n1", "").silent("n2", time.Second), ""},
@@ -113,8 +113,8 @@ func TestReinitWithRoles(t *testing.T) {
 	}
 
 	x := reinit("n7", "")
-	report := ferryman.Report{State: x.s, View: x.v, Time: t0}
-	if err := plan.CheckNodeRequest(report, ferryman.RequestReinit, "n7"); !errors.Is(err, ferryman.ErrRefused) {
+	report := model.Report{State: x.s, View: x.v, Time: t0}
+	if err := plan.CheckNodeRequest(report, model.RequestReinit, "n7"); !errors.Is(err, model.ErrRefused) {
 		t.Errorf("for a spare host: got %v", err)
 	}
 }

@@ -1,8 +1,8 @@
 package plan
 
 import (
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -18,7 +18,7 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 		return
 	}
 	fenceStrayPrimaries(c, p)
-	if c.State.Restore.In(ferryman.RestoreActivating) || restoreCommits(c) {
+	if c.State.Restore.In(model.RestoreActivating) || restoreCommits(c) {
 		return
 	}
 	reportDiscardedWrites(c, p)
@@ -31,7 +31,7 @@ func managePrimary(c *facts.Cluster, p *proposal) {
 	p.add(blocked)
 	switch {
 	case failure != "":
-		p.move(ferryman.Transition{Kind: ferryman.MoveBeginFailover, Node: c.State.Primary.Node, Reason: failure})
+		p.move(model.Transition{Kind: model.MoveBeginFailover, Node: c.State.Primary.Node, Reason: failure})
 	case c.State.Switchover != nil:
 		runSwitchover(c, p)
 	case restoreHoldsServices(c), c.State.Major.Holds(n.ID()) && n.View.Reachable:
@@ -63,7 +63,7 @@ func adviseManualFailover(c *facts.Cluster, p *proposal, n upgrade.Node) {
 }
 
 // awaitStrayFence returns a wait if a replica that was promoted by hand has yet to be fenced.
-func awaitStrayFence(c *facts.Cluster) *ferryman.Wait {
+func awaitStrayFence(c *facts.Cluster) *model.Wait {
 	stray, found := c.StrayPrimary()
 	if !found {
 		return nil
@@ -83,11 +83,11 @@ func fenceStrayPrimaries(c *facts.Cluster, p *proposal) {
 		p.wait("stray-primary", n.ID(), "%s is accepting writes although %s is the primary (epoch %d); "+
 			"fencing %[1]s, and killing its database if that keeps failing",
 			n.Name(), c.PrimaryName(), c.State.Primary.Epoch)
-		fences := c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpFence, c.Steps.StartID(n.ID(), svc.Slot))
+		fences := c.Steps.Attempts(n.ID(), svc.Slot, model.OpFence, c.Steps.StartID(n.ID(), svc.Slot))
 		recent := fences[max(0, len(fences)-facts.MaxAttempts):]
-		p.attempt(c, ferryman.Step{
-			Op: ferryman.OpFence, Node: n.ID(), Service: svc.Slot,
-			Args: ferryman.Args{Epoch: svc.Instance.Epoch, Kill: len(recent) == facts.MaxAttempts && !recent.AnyDone()},
+		p.attempt(c, model.Step{
+			Op: model.OpFence, Node: n.ID(), Service: svc.Slot,
+			Args: model.Args{Epoch: svc.Instance.Epoch, Kill: len(recent) == facts.MaxAttempts && !recent.AnyDone()},
 		}, 0)
 	}
 }
@@ -99,7 +99,7 @@ func recordHistory(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	primary, in := c.State.Primary, c.PrimaryService().Instance
 	serving := n.View.Reachable && in.Running && in.Writable && in.Epoch == primary.Epoch
 	if serving && in.History != "" && in.History != primary.History && !c.Steps.IsBecomingWritable(n.ID()) {
-		p.move(ferryman.Transition{Kind: ferryman.MoveHistory, Node: n.ID(), Epoch: primary.Epoch, History: in.History})
+		p.move(model.Transition{Kind: model.MoveHistory, Node: n.ID(), Epoch: primary.Epoch, History: in.History})
 	}
 }
 
@@ -123,7 +123,7 @@ func relieveRejectingPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	case c.PrimaryUnhealthyFor() < 2*c.State.Primary.Lease.Length.Std(), c.SwitchoverJustFailed(n.ID(), to.ID()):
 		report("if this continues, Ferryman will switch over to " + to.Name())
 	default:
-		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(),
+		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(),
 			By: n.Name() + " is rejecting writes: " + cause})
 	}
 }

@@ -5,18 +5,18 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
 func TestFailoverIsAnnouncedOnlyIfItCanBegin(t *testing.T) {
 	t.Parallel()
-	for name, change := range map[string]func(*ferryman.State){
-		"automatic": func(*ferryman.State) {},
-		"suspended": func(s *ferryman.State) { s.Failovers = []time.Time{t0, t0, t0} },
-		"manual":    func(s *ferryman.State) { s.Accepted.Document.Database.Failover.Mode = ferryman.FailoverManual },
-		"paused":    func(s *ferryman.State) { s.Unmanaged = &ferryman.Hold{} },
-		"frozen":    func(s *ferryman.State) { s.Frozen = &ferryman.Hold{} },
+	for name, change := range map[string]func(*model.State){
+		"automatic": func(*model.State) {},
+		"suspended": func(s *model.State) { s.Failovers = []time.Time{t0, t0, t0} },
+		"manual":    func(s *model.State) { s.Accepted.Document.Database.Failover.Mode = model.FailoverManual },
+		"paused":    func(s *model.State) { s.Unmanaged = &model.Hold{} },
+		"frozen":    func(s *model.State) { s.Frozen = &model.Hold{} },
 	} {
 		x := watched(3).silent("n1", time.Second)
 		change(&x.s)

@@ -5,20 +5,20 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // restartedAt returns a cluster with one synchronous replica required, whose primary n1 has
 // restarted at position. n2 is at 50, and this leader has never heard from n3.
 func restartedAt(x *sit, position uint64) *sit {
-	x.s.Format, x.s.Written = ferryman.FormatOperations, ferryman.Written{Epoch: 3, History: "h", Position: 70}
+	x.s.Format, x.s.Written = model.FormatOperations, model.Written{Epoch: 3, History: "h", Position: 70}
 	x.v.Since = t0.Add(-30 * time.Second)
-	return sync(x, 1).did(ferryman.OpStart, "n1", nil).
+	return sync(x, 1).did(model.OpStart, "n1", nil).
 		instance("n1", func(in *instance) {
-			in.Role, in.Writable, in.Position, in.SyncReplicas = ferryman.RoleReplica, false, position, 1
+			in.Role, in.Writable, in.Position, in.SyncReplicas = model.RoleReplica, false, position, 1
 		}).
 		instance("n2", func(in *instance) { in.Position = 50 }).
-		view("n3", func(v *ferryman.NodeView) { *v = ferryman.NodeView{Error: "connection refused"} })
+		view("n3", func(v *model.NodeView) { *v = model.NodeView{Error: "connection refused"} })
 }
 
 func TestRegressedPrimaryWaitsForSynchronousReplicas(t *testing.T) {
@@ -28,12 +28,12 @@ func TestRegressedPrimaryWaitsForSynchronousReplicas(t *testing.T) {
 		x.v.Nodes["n3"] = calm(3).v.Nodes["n3"]
 		return x.instance("n3", func(in *instance) { in.Position = position })
 	}
-	unrecorded := func(x *sit) *sit { x.s.Written = ferryman.Written{}; return x }
+	unrecorded := func(x *sit) *sit { x.s.Written = model.Written{}; return x }
 	failover := func(position uint64, by string) *sit {
-		x := restartedAt(watched(3), position).failing(func(f *ferryman.Failover) { f.By = by })
+		x := restartedAt(watched(3), position).failing(func(f *model.Failover) { f.By = by })
 		return fencedNow(x).says("n1", "h", position).says("n2", "h", 50)
 	}
-	chosen := sync(calm(3), 1).primaryReadOnly().silent("n3", 20*time.Second).did(ferryman.OpPromote, "n3", nil).
+	chosen := sync(calm(3), 1).primaryReadOnly().silent("n3", 20*time.Second).did(model.OpPromote, "n3", nil).
 		instance("n2", func(in *instance) { in.Position = 71 })
 	chosen.s.Primary.History, chosen.s.Primary.Before = "", "h"
 	const reopens = "promote n1 epoch 3"
@@ -43,7 +43,7 @@ func TestRegressedPrimaryWaitsForSynchronousReplicas(t *testing.T) {
 		{"the absent replica was seen ahead", unrecorded(withN3(70)).silent("n3", 20*time.Second), "", "primary-behind"},
 		{"ordinary crash recovery", restartedAt(calm(3), 70), reopens, ""},
 		{"preferred durability", restartedAt(calm(3), 60).
-			document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityPreferred }), reopens, ""},
+			document(func(d *model.Document) { d.Database.Durability = model.DurabilityPreferred }), reopens, ""},
 		{"asynchronous replication", sync(restartedAt(calm(3), 60), 0), reopens, ""},
 		{"the replica returns with the writes", withN3(70).instance("n2", func(in *instance) { in.Streaming = false }), "begin-switchover n3", ""},
 		{"the lost writes were never acknowledged", withN3(60), reopens, ""},
@@ -60,8 +60,8 @@ func TestRequiredDurabilityBeforeItsCountIsCommitted(t *testing.T) {
 	t.Parallel()
 	required := func(x *sit) *sit {
 		x.s.Primary.SyncReplicas = 0
-		return x.document(func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityRequired }).
-			service("n2", func(s *ferryman.ServiceStatus) { s.Traits.Ops = append(slices.Clip(s.Traits.Ops), ferryman.OpSync) })
+		return x.document(func(d *model.Document) { d.Database.Durability = model.DurabilityRequired }).
+			service("n2", func(s *model.ServiceStatus) { s.Traits.Ops = append(slices.Clip(s.Traits.Ops), model.OpSync) })
 	}
 	try(t, []row{
 		{"one replica answers", required(safe(3)).silent("n3", 20*time.Second).says("n2", "h", 70), "", "failover-candidate"},
@@ -77,13 +77,13 @@ func TestRequiredDurabilityBeforeItsCountIsCommitted(t *testing.T) {
 func TestOffsetsFromBeforeARenumberingAreNotAhead(t *testing.T) {
 	t.Parallel()
 	restarted := func(promotedAt uint64) *sit {
-		x := calm(3).did(ferryman.OpPromote, "n1", func(st *step) {
-			st.Args = ferryman.Args{Epoch: 3, History: "h", Position: 70}
-			st.Outcome.Result = ferryman.Result{History: "second", Position: promotedAt}
+		x := calm(3).did(model.OpPromote, "n1", func(st *step) {
+			st.Args = model.Args{Epoch: 3, History: "h", Position: 70}
+			st.Outcome.Result = model.Result{History: "second", Position: promotedAt}
 		})
 		x.s.Primary.Before, x.s.Primary.History = "h", "second"
-		return x.did(ferryman.OpStart, "n1", nil).instance("n1", func(in *instance) {
-			in.Role, in.Writable, in.History, in.Position = ferryman.RoleReplica, false, "unrecorded", 9
+		return x.did(model.OpStart, "n1", nil).instance("n1", func(in *instance) {
+			in.Role, in.Writable, in.History, in.Position = model.RoleReplica, false, "unrecorded", 9
 		}).instance("n3", func(in *instance) { in.Streaming = false }).instance("n2", func(in *instance) { in.Streaming = false })
 	}
 	try(t, []row{
@@ -100,13 +100,13 @@ func TestOldPrimaryOnAnUnrecordedHistory(t *testing.T) {
 		return fencedNow(x.failing(nil))
 	}
 	allAt := func(x *sit) *sit { return x.says("n1", "first", 9).says("n2", "first", 9).says("n3", "first", 9) }
-	chosenAgain := failing(ferryman.FormatOperations).ended(ferryman.OpPromote, "n1",
-		ferryman.Outcome{Status: ferryman.StatusCancelled}, func(st *step) { st.Args.Epoch = 2 })
+	chosenAgain := failing(model.FormatOperations).ended(model.OpPromote, "n1",
+		model.Outcome{Status: model.StatusCancelled}, func(st *step) { st.Args.Epoch = 2 })
 	chosenAgain.s.Primary.History, chosenAgain.s.Primary.Before = "", "h"
 	try(t, []row{
-		{"no copy has more", allAt(failing(ferryman.FormatOperations)), "primary n1 lost epoch 4", ""},
-		{"older agents refuse that", allAt(failing(ferryman.FormatControls)), "", "failover-candidate"},
-		{"a replica is missing", failing(ferryman.FormatOperations).silent("n3", 20*time.Second).
+		{"no copy has more", allAt(failing(model.FormatOperations)), "primary n1 lost epoch 4", ""},
+		{"older agents refuse that", allAt(failing(model.FormatControls)), "", "failover-candidate"},
+		{"a replica is missing", failing(model.FormatOperations).silent("n3", 20*time.Second).
 			says("n1", "first", 9).says("n2", "first", 9), "", "failover-candidate"},
 		{"it began the history in an earlier epoch", chosenAgain.says("n1", "next", 71).says("n2", "h", 70).says("n3", "h", 70),
 			"primary n1 lost epoch 4", ""},
@@ -124,14 +124,14 @@ func TestPrimaryThatIsNotPromotedYet(t *testing.T) {
 		return func(in *instance) { in.History, in.Position, in.Streaming = history, position, false }
 	}
 	unreported := func(node string) *sit {
-		return chosen().ended(ferryman.OpPromote, node, ferryman.Outcome{Status: ferryman.StatusCancelled},
+		return chosen().ended(model.OpPromote, node, model.Outcome{Status: model.StatusCancelled},
 			func(st *step) {
 				ago(time.Minute)(st)
-				st.Args = ferryman.Args{Epoch: 2, History: "h", Position: 70}
+				st.Args = model.Args{Epoch: 2, History: "h", Position: 70}
 			})
 	}
-	unfenced := chosen().did(ferryman.OpUnfence, "n1", func(st *step) { st.Args.Epoch = 3 }).
-		instance("n1", func(in *instance) { in.Role, in.Writable, in.Epoch = ferryman.RolePrimary, true, 2 })
+	unfenced := chosen().did(model.OpUnfence, "n1", func(st *step) { st.Args.Epoch = 3 }).
+		instance("n1", func(in *instance) { in.Role, in.Writable, in.Epoch = model.RolePrimary, true, 2 })
 	const promotes = "promote n1 epoch 3"
 	try(t, []row{
 		{"it wrote after an unreported promotion", unreported("n1").instance("n1", at("next", 72)).instance("n2", at("h", 75)),
@@ -141,7 +141,7 @@ func TestPrimaryThatIsNotPromotedYet(t *testing.T) {
 		{"the former primary wrote after an unreported promotion", unreported("n2").instance("n2", at("next", 72)), "begin-switchover n2", ""},
 		{"another node is on an unknown history", unreported("n3").instance("n2", at("next", 72)), promotes, ""},
 		{"a node that is ahead is being fenced", chosen().instance("n2", at("h", 75)).
-			open(ferryman.OpFence, "n2", ago(20*time.Second)), "", "comparing"},
+			open(model.OpFence, "n2", ago(20*time.Second)), "", "comparing"},
 		{"an aborted switchover has made it writable", unfenced, promotes, ""},
 	})
 }

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/election"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -31,7 +31,7 @@ func restorePrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 			"or make sure that it accepts no writes and run `ferryman failover --primary-is-dead`", n.Name())
 	case facts.MayBeServing(in) && c.State.Primary.History != "":
 		remedy := "stop it"
-		if c.State.Format >= ferryman.FormatOperations {
+		if c.State.Format >= model.FormatOperations {
 			remedy = "replace it with `ferryman failover --primary-is-dead`"
 		}
 		p.wait("unobservable", n.ID(), "the agent cannot query the primary %s, which is alive and is left running: %s; "+
@@ -61,7 +61,7 @@ func reopenUnlessBehind(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		!c.Steps.PrimaryRestartedInEpoch()
 	// Nor can a replica be ahead of a primary that was fenced and has kept running.
 	in := c.PrimaryService().Instance
-	keptRunning := in.Fenced && in.Role == ferryman.RolePrimary
+	keptRunning := in.Fenced && in.Role == model.RolePrimary
 
 	if name := c.ExpectedReplica(); name != "" && !justChosen && !keptRunning {
 		p.wait("comparing", n.ID(), "the primary %s has started and is waiting up to %s for replica %s to "+
@@ -87,7 +87,7 @@ func describeAbsence(c *facts.Cluster, n upgrade.Node) string {
 		return "which has just stopped responding"
 	case !c.IsUpdateRunning(n):
 		return "which is starting"
-	case c.State.Format < ferryman.FormatControls: // see keepFrozenPrimary
+	case c.State.Format < model.FormatControls: // see keepFrozenPrimary
 		return "which is being updated"
 	}
 	return "which is being updated; wait for the update, or run `ferryman freeze` to stop waiting " +
@@ -106,7 +106,7 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 			behind, fmt.Sprintf(format, args...), to.Name())
 	}
 	// A leaving node is the primary only until the others have its data.
-	leaving := to.Member.Want == ferryman.WantLeaving
+	leaving := to.Member.Want == model.WantLeaving
 	switch {
 	case c.Steps.IsBecomingWritable(primary.ID()): // a fence would run too late to save anything
 		p.wait("step", primary.ID(), "%s; it is too late for a switchover, because the primary %s is "+
@@ -115,14 +115,14 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 		p.wait("primary-behind", primary.ID(), "%s; writes will resume on %s after `ferryman unfreeze`", behind, to.Name())
 	case !to.Settings.Promotable():
 		blocked("that replica's nodeSettings forbid its promotion: change them")
-	case to.Member.Want == ferryman.WantMaintenance:
+	case to.Member.Want == model.WantMaintenance:
 		blocked("that node is in maintenance: end the maintenance")
-	case leaving && c.State.Format < ferryman.FormatKeys:
+	case leaving && c.State.Format < model.FormatKeys:
 		blocked("that node is leaving the cluster, and agents of older versions cannot promote a " +
 			"leaving node: upgrade all agents")
 	case v.Outcome != election.Promote:
 		blocked("%s: bring %s back", v.Reason, missingReplicas(c))
-	case c.Steps.AnyOpen(func(st *ferryman.Step) bool { return st.Node == to.ID() && st.Op == ferryman.OpFence }):
+	case c.Steps.AnyOpen(func(st *model.Step) bool { return st.Node == to.ID() && st.Op == model.OpFence }):
 		p.wait("comparing", primary.ID(), "%s; waiting for the fence operation on that node to finish", behind)
 	case hasOutdatedRival(c, to):
 		p.wait("comparing", primary.ID(), "%s; waiting up to %s for the other replicas to report their final "+
@@ -130,7 +130,7 @@ func yieldToReplica(c *facts.Cluster, p *proposal, primary upgrade.Node, v elect
 	case c.SwitchoverJustFailed(primary.ID(), to.ID()):
 		blocked("the switchover to that node failed: wait for the next attempt")
 	default:
-		p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: behind, Lost: leaving})
+		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(), By: behind, Lost: leaving})
 	}
 }
 
@@ -165,8 +165,8 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	in := svc.Instance
 	fenced := in.Fenced && in.Epoch >= primary.Epoch // a promotion lifts the fence of an older epoch
 	syncReplicas := in.SyncReplicas
-	setting := c.SyncSetting(ferryman.Database.Guarantees)
-	if setting != nil && !fenced && !in.Writable && svc.Traits.Can(ferryman.OpSync) {
+	setting := c.SyncSetting(model.Database.Guarantees)
+	if setting != nil && !fenced && !in.Writable && svc.Traits.Can(model.OpSync) {
 		syncReplicas = max(syncReplicas, setting.Replicas) // the promotion applies the setting
 	}
 	switch {
@@ -177,28 +177,28 @@ func reopenPrimary(c *facts.Cluster, p *proposal, n upgrade.Node) {
 		p.wait("foreign-history", n.ID(), "the primary %s has data from %s, which this cluster did not "+
 			"create, so it will not be made writable; to keep its data, run `ferryman pause` and "+
 			"`ferryman resume --authoritative %[1]s --yes`; to use another node's data, run `ferryman "+
-			"failover NODE --primary-is-dead`", n.Name(), ferryman.HistoryText(in.History))
+			"failover NODE --primary-is-dead`", n.Name(), model.HistoryText(in.History))
 	case syncReplicas < primary.SyncReplicas:
 		// It started with weaker durability. Commit that before it acknowledges a write.
 		commitSync(c, p, syncReplicas, nil)
 	case fenced:
-		resumeWrites(c, p, n, ferryman.OpUnfence)
+		resumeWrites(c, p, n, model.OpUnfence)
 	default:
-		resumeWrites(c, p, n, ferryman.OpPromote)
+		resumeWrites(c, p, n, model.OpPromote)
 	}
 }
 
 // resumeWrites makes the recorded primary n writable with op, and reports the writes that this is
 // known to discard. A promotion records where the primary continues, so that further losses can be
 // reported when unreachable replicas return.
-func resumeWrites(c *facts.Cluster, p *proposal, n upgrade.Node, op ferryman.Op) {
+func resumeWrites(c *facts.Cluster, p *proposal, n upgrade.Node, op model.Op) {
 	complete := c.PrimaryFollowsStray()
 	if !complete {
 		reportWritesLostByResuming(c, p, n)
 	}
 	st := onPrimary(c, op)
 	// What a restore leaves behind was given up on purpose, and is not reported as lost.
-	if op == ferryman.OpPromote && !complete && !c.State.Restore.In(ferryman.RestoreStarting) {
+	if op == model.OpPromote && !complete && !c.State.Restore.In(model.RestoreStarting) {
 		in := c.PrimaryInstance()
 		st.Args.History, st.Args.Position = in.History, in.Position
 	}

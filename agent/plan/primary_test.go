@@ -6,20 +6,20 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
 type (
-	switchover = ferryman.Switchover
-	instance   = ferryman.Instance
-	step       = ferryman.Step
+	switchover = model.Switchover
+	instance   = model.Instance
+	step       = model.Step
 )
 
 // withoutPrimary returns a cluster whose database has no primary yet.
 func withoutPrimary() *sit {
 	x := calm(3)
-	x.s.Primary, x.s.Founder = ferryman.Primary{}, "n2"
+	x.s.Primary, x.s.Founder = model.Primary{}, "n2"
 	for _, n := range []string{"n1", "n2", "n3"} {
 		x.instance(n, func(in *instance) {
 			*in = instance{Running: true, Initialised: x.s.Initialised && n == "n2", Version: "1", Healthy: true}
@@ -43,18 +43,18 @@ func TestPrimary(t *testing.T) {
 		{"an unreachable stray primary is not fenced",
 			calm(3).instance("n3", func(in *instance) { in.Writable = true }).silent("n3", time.Second), "", ""},
 		{"a read-only primary is promoted again in place", calm(3).instance("n1", notWritable), "promote n1 epoch 3", ""},
-		{"a failed promotion is retried only after a backoff", calm(3).instance("n1", notWritable).failed(ferryman.OpPromote, "n1", inEpoch3), "", "backoff"},
+		{"a failed promotion is retried only after a backoff", calm(3).instance("n1", notWritable).failed(model.OpPromote, "n1", inEpoch3), "", "backoff"},
 		{"a failed promotion is retried immediately after a parameter change", calm(3).instance("n1", notWritable).
-			failed(ferryman.OpPromote, "n1", inEpoch3).did(ferryman.OpConfigure, "n1", nil), "promote n1 epoch 3", ""},
-		{"an adopted writable primary is promoted to give it the epoch", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption = 0, &ferryman.Adoption{} }), "promote n1 epoch 3", ""},
-		{"an adopted primary is promoted even if a replica's report is ahead of it", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption, in.Position = 0, &ferryman.Adoption{}, in.Position-1 }), "promote n1 epoch 3", ""},
+			failed(model.OpPromote, "n1", inEpoch3).did(model.OpConfigure, "n1", nil), "promote n1 epoch 3", ""},
+		{"an adopted writable primary is promoted to give it the epoch", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption = 0, &model.Adoption{} }), "promote n1 epoch 3", ""},
+		{"an adopted primary is promoted even if a replica's report is ahead of it", calm(3).instance("n1", func(in *instance) { in.Epoch, in.Adoption, in.Position = 0, &model.Adoption{}, in.Position-1 }), "promote n1 epoch 3", ""},
 		{"a fenced primary is unfenced", calm(3).instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true }), "unfence n1 epoch 3", ""},
 		{"a new history of the primary is recorded", calm(3).instance("n1", another), "history n1 epoch 3", ""},
 		{"an unrecorded history of the primary is recorded", unrecorded(calm(3)), "history n1 epoch 3", ""},
 		{"the history of an unreachable primary is not recorded", calm(3).instance("n1", another).silent("n1", time.Second), "", "primary-lost"},
 		{"the history of a read-only primary is not recorded", calm(3).instance("n1", another).instance("n1", notWritable), "promote n1 epoch 3", ""},
 		{"a history from another epoch is not recorded", calm(3).instance("n1", another).instance("n1", func(in *instance) { in.Epoch = 2 }), "promote n1 epoch 3", ""},
-		{"the history is not recorded while a promotion is running", unrecorded(calm(3)).open(ferryman.OpPromote, "n1", nil), "", "complete"},
+		{"the history is not recorded while a promotion is running", unrecorded(calm(3)).open(model.OpPromote, "n1", nil), "", "complete"},
 		{"a cluster in which every node is empty is reported", empty(empty(empty(calm(3), "n1"), "n2"), "n3"), "", "primary-empty"},
 		{"a stopped primary is started", calm(3).stopped("n1"), "start n1", ""},
 		{"an unreachable primary is not replaced in manual mode",
@@ -74,11 +74,11 @@ func TestPrimaryRestartsWithLessData(t *testing.T) {
 		return x.instance(name, func(in *instance) { in.History, in.Position = history, position })
 	}
 	loads := func(in *instance) {
-		in.Healthy, in.Streaming, in.History, in.Position, in.Work = false, false, "", 0, &ferryman.Work{What: "loads its data", Done: 5}
+		in.Healthy, in.Streaming, in.History, in.Position, in.Work = false, false, "", 0, &model.Work{What: "loads its data", Done: 5}
 	}
-	fencedOnly := func(in *instance) { in.Fenced, in.Role = true, ferryman.RolePrimary }
-	unproven := func(n ferryman.Bytes) func(*instance) { return func(in *instance) { in.Unproven = n } }
-	keyed := func(x *sit) *sit { x.s.Format = ferryman.FormatKeys; return x }
+	fencedOnly := func(in *instance) { in.Fenced, in.Role = true, model.RolePrimary }
+	unproven := func(n model.Bytes) func(*instance) { return func(in *instance) { in.Unproven = n } }
+	keyed := func(x *sit) *sit { x.s.Format = model.FormatKeys; return x }
 	promoted := "promote n1 epoch 3"
 	try(t, []row{
 		{"a primary that is level with the replicas is promoted", up(70, "h"), promoted, ""},
@@ -87,10 +87,10 @@ func TestPrimaryRestartsWithLessData(t *testing.T) {
 		{"the primary is promoted if the replicas lack some of its unproven data", up(60, "h").instance("n1", unproven(11)), promoted, ""},
 		{"a replica takes over if it has all of the primary's unproven data", up(60, "h").instance("n1", unproven(9)), "begin-switchover n2", ""},
 		{"a primary on a foreign history at a lower position waits", up(50, "x").
-			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.TellsDown = true }), "", "foreign-history"},
+			service("n1", func(s *model.ServiceStatus) { s.Traits.TellsDown = true }), "", "foreign-history"},
 		{"during a freeze a primary that is behind waits", func() *sit {
 			x := up(60, "h")
-			x.s.Format, x.s.Frozen = ferryman.FormatControls, &ferryman.Hold{By: "root", At: t0}
+			x.s.Format, x.s.Frozen = model.FormatControls, &model.Hold{By: "root", At: t0}
 			return x
 		}(), "", "frozen primary-behind"},
 		{"the more advanced of two replicas takes over", has(has(up(70, "h"), "n2", "h", 71), "n3", "h", 72), "begin-switchover n3", ""},
@@ -106,10 +106,10 @@ func TestPrimaryRestartsWithLessData(t *testing.T) {
 		{"a leaving replica that is ahead takes over", keyed(has(up(70, "h"), "n2", "h", 71)).member("n2", leaving).document(nodes(2)), "begin-switchover n2 lost", ""},
 		{"in an older state format a leaving replica does not take over", has(up(70, "h"), "n2", "h", 71).member("n2", leaving).document(nodes(2)), "", "primary-behind leave"},
 		{"the primary waits if the replica that is ahead is in maintenance", keyed(has(up(70, "h"), "n2", "h", 71)).member("n2", maintenance(time.Hour)), "", "primary-behind"},
-		{"the primary waits if the replica that is ahead has just failed to verify", has(up(70, "h"), "n2", "h", 71).failed(ferryman.OpVerify, "n2", nil), "", "primary-behind"},
-		{"the switchover is retried 5s after a failed verification", has(up(70, "h"), "n2", "h", 71).failed(ferryman.OpVerify, "n2", ago(5*time.Second)), "begin-switchover n2", ""},
+		{"the primary waits if the replica that is ahead has just failed to verify", has(up(70, "h"), "n2", "h", 71).failed(model.OpVerify, "n2", nil), "", "primary-behind"},
+		{"the switchover is retried 5s after a failed verification", has(up(70, "h"), "n2", "h", 71).failed(model.OpVerify, "n2", ago(5*time.Second)), "begin-switchover n2", ""},
 		{"the primary is promoted if it has verified the replica's position",
-			has(up(70, "h"), "n2", "h", 71).did(ferryman.OpVerify, "n1", func(st *step) { st.Args = ferryman.Args{History: "h", Position: 71} }), promoted, ""},
+			has(up(70, "h"), "n2", "h", 71).did(model.OpVerify, "n1", func(st *step) { st.Args = model.Args{History: "h", Position: 71} }), promoted, ""},
 		{"the switchover is aborted if the candidate is no longer ahead", up(70, "h").instance("n2", func(in *instance) { in.Streaming = false }).switching(nil), "back-switchover", ""},
 		{"the primary waits for a replica that has not reported yet", up(70, "h").neverReported("n3"), "", "comparing"},
 		{"a newly elected primary does not wait for an unreachable replica", func() *sit {
@@ -128,7 +128,7 @@ func TestPrimaryRestartsWithLessData(t *testing.T) {
 		{"the primary waits for a replica that is about to start", up(70, "h").stopped("n3").down("n3", time.Second), "start n3", "comparing"},
 		{"the primary waits for a stopped replica for only 5s", up(70, "h").stopped("n3").down("n3", 5*time.Second), promoted + "; start n3", ""},
 		{"the primary waits for a long-disconnected replica that has just stopped", up(70, "h").stopped("n3").down("n3", time.Minute).
-			view("n3", func(v *ferryman.NodeView) { v.StoppedAt = t0.Add(-time.Second) }), "start n3", "comparing"},
+			view("n3", func(v *model.NodeView) { v.StoppedAt = t0.Add(-time.Second) }), "start n3", "comparing"},
 		{"the primary waits for a replica that is loading its data", up(70, "h").instance("n3", loads).down("n3", time.Second), "", "comparing"},
 		{"a primary that is loading its data is not promoted", up(70, "h").instance("n1", loads), "", "working"},
 		{"the switchover waits if an unreachable replica may have acknowledged writes", sync(has(up(70, "h"), "n2", "h", 71).silent("n3", time.Minute/2), 1), "", "primary-behind"},
@@ -146,9 +146,9 @@ func TestPrimaryRejectsWrites(t *testing.T) {
 		{"no switchover begins before two lease periods", full(watched(3)).down("n1", 10*time.Second-1), "", "refuses-writes"},
 		{"no switchover begins in manual mode", full(calm(3)).down("n1", time.Hour), "", "refuses-writes"},
 		{"a replica that would also reject writes is skipped", full(watched(3)).down("n1", time.Hour).instance("n3", func(in *instance) { in.Refuses = "its disk is full" }).
-			view("n3", func(v *ferryman.NodeView) { v.HealthySince = time.Time{} }), "begin-switchover n2", ""},
+			view("n3", func(v *model.NodeView) { v.HealthySince = time.Time{} }), "begin-switchover n2", ""},
 		{"no switchover begins if all replicas are in maintenance", full(watched(3)).down("n1", time.Hour).member("n2", maintenance(time.Hour)).member("n3", maintenance(time.Hour)), "", "refuses-writes"},
-		{"no switchover begins just after a failed fence", full(watched(3)).down("n1", time.Hour).failed(ferryman.OpFence, "n1", nil), "", "refuses-writes"},
+		{"no switchover begins just after a failed fence", full(watched(3)).down("n1", time.Hour).failed(model.OpFence, "n1", nil), "", "refuses-writes"},
 	})
 }
 
@@ -156,19 +156,19 @@ func TestPrimaryRejectsWrites(t *testing.T) {
 func TestFailoverReportsDataLoss(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
-		wrote ferryman.Written
+		wrote model.Written
 		want  string
 	}{
-		{ferryman.Written{Epoch: 3, History: "h", Position: 75, At: t0}, "5 positions that n1 wrote after position 70 of history h (last seen at 12:00:00 UTC) are MISSING"},
-		{ferryman.Written{Epoch: 3, History: "i", Position: 75, At: t0}, "the writes that n1 made up to position 75 of history i (last seen at 12:00:00 UTC) are MISSING"},
-		{ferryman.Written{Epoch: 3, History: "h", Position: 70, At: t0}, ""},
-		{ferryman.Written{Epoch: 2, History: "h", Position: 75, At: t0}, "the last writes of n1 may be MISSING"},
-		{ferryman.Written{}, "the amount is unknown because the current Raft leader, elected at 11:00:00 UTC"},
+		{model.Written{Epoch: 3, History: "h", Position: 75, At: t0}, "5 positions that n1 wrote after position 70 of history h (last seen at 12:00:00 UTC) are MISSING"},
+		{model.Written{Epoch: 3, History: "i", Position: 75, At: t0}, "the writes that n1 made up to position 75 of history i (last seen at 12:00:00 UTC) are MISSING"},
+		{model.Written{Epoch: 3, History: "h", Position: 70, At: t0}, ""},
+		{model.Written{Epoch: 2, History: "h", Position: 75, At: t0}, "the last writes of n1 may be MISSING"},
+		{model.Written{}, "the amount is unknown because the current Raft leader, elected at 11:00:00 UTC"},
 	} {
 		x := safe(3).says("n2", "h", 70).says("n3", "h", 70)
 		x.v.Written = tt.wrote
 		d := plan.Next(x.s, x.v, t0)
-		if len(d.Moves) != 1 || d.Moves[0].Kind != ferryman.MovePrimary || d.Moves[0].Lost != (tt.want != "") || !strings.Contains(d.Moves[0].Reason, tt.want) {
+		if len(d.Moves) != 1 || d.Moves[0].Kind != model.MovePrimary || d.Moves[0].Lost != (tt.want != "") || !strings.Contains(d.Moves[0].Reason, tt.want) {
 			t.Errorf("wrote %+v: moves %+v, want %q", tt.wrote, d.Moves, tt.want)
 		}
 	}
@@ -179,13 +179,13 @@ func TestUnobservedWritesAreReportedAsPossibleLoss(t *testing.T) {
 	t.Parallel()
 	asked := func(sync int, by, to string) *sit {
 		x := safe(3)
-		x.s.Primary.SyncReplicas, x.s.Failover.By, x.s.Failover.To = sync, by, ferryman.NodeID(to)
+		x.s.Primary.SyncReplicas, x.s.Failover.By, x.s.Failover.To = sync, by, model.NodeID(to)
 		return x
 	}
 	back := func() *sit { return fencedNow(watched(3).failing(nil)) }
-	proof := func(st *step) { st.Args = ferryman.Args{Position: 70, History: "h"} }
+	proof := func(st *step) { st.Args = model.Args{Position: 70, History: "h"} }
 	fenced := func(x *sit) *sit {
-		return x.switching(nil).did(ferryman.OpFence, "n1", func(st *step) { st.Outcome.Result = ferryman.Result{Position: 70, History: "h"} }).did(ferryman.OpVerify, "n2", proof)
+		return x.switching(nil).did(model.OpFence, "n1", func(st *step) { st.Outcome.Result = model.Result{Position: 70, History: "h"} }).did(model.OpVerify, "n2", proof)
 	}
 	for name, tt := range map[string]struct {
 		x    *sit
@@ -198,11 +198,11 @@ func TestUnobservedWritesAreReportedAsPossibleLoss(t *testing.T) {
 		"the old primary answers and is not ahead":           {back().says("n1", "h", 70).says("n2", "h", 70).says("n3", "h", 70), false},
 		"the old primary answers and has lost its data":      {back().says("n1", "", 0).says("n2", "h", 70).says("n3", "h", 70), true},
 		"a switchover verified the position":                 {fenced(calm(3)), false},
-		"the primary restarted before the switchover":        {fenced(calm(3).did(ferryman.OpStart, "n1", nil)), true},
+		"the primary restarted before the switchover":        {fenced(calm(3).did(model.OpStart, "n1", nil)), true},
 	} {
-		tt.x.v.Written = ferryman.Written{}
+		tt.x.v.Written = model.Written{}
 		d := plan.Next(tt.x.s, tt.x.v, t0)
-		if len(d.Moves) == 0 || d.Moves[0].Kind != ferryman.MovePrimary || d.Moves[0].Lost != tt.lost || strings.Contains(d.Moves[0].Reason, "the last writes of n1 may be MISSING") != tt.lost {
+		if len(d.Moves) == 0 || d.Moves[0].Kind != model.MovePrimary || d.Moves[0].Lost != tt.lost || strings.Contains(d.Moves[0].Reason, "the last writes of n1 may be MISSING") != tt.lost {
 			t.Errorf("%s: got moves %+v, want Lost = %t; waits %s", name, d.Moves, tt.lost, waits(d))
 		}
 	}
@@ -214,14 +214,14 @@ func empty(x *sit, name string) *sit {
 
 func TestSwitchover(t *testing.T) {
 	t.Parallel()
-	position := func(st *step) { st.Outcome.Result = ferryman.Result{Position: 71, History: "h"} }
-	proof := func(st *step) { st.Args = ferryman.Args{Position: 71, History: "h"} }
+	position := func(st *step) { st.Outcome.Result = model.Result{Position: 71, History: "h"} }
+	proof := func(st *step) { st.Args = model.Args{Position: 71, History: "h"} }
 	fenced := func(x *sit) *sit {
-		return x.did(ferryman.OpFence, "n1", position).instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true })
+		return x.did(model.OpFence, "n1", position).instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true })
 	}
-	verified := func(x *sit) *sit { return fenced(x).did(ferryman.OpVerify, "n2", proof) }
+	verified := func(x *sit) *sit { return fenced(x).did(model.OpVerify, "n2", proof) }
 	loads := func(in *instance) {
-		in.Healthy, in.History, in.Position, in.Work = false, "", 0, &ferryman.Work{What: "replays its log"}
+		in.Healthy, in.History, in.Position, in.Work = false, "", 0, &model.Work{What: "replays its log"}
 	}
 	committed := func(x *sit) *sit {
 		verified(x)
@@ -229,8 +229,8 @@ func TestSwitchover(t *testing.T) {
 		return x
 	}
 	promoted := func(x *sit) *sit {
-		return committed(x).did(ferryman.OpPromote, "n2", nil).instance("n2", func(in *instance) {
-			in.Writable, in.Role, in.Following, in.Streaming, in.Epoch = true, ferryman.RolePrimary, "", false, 4
+		return committed(x).did(model.OpPromote, "n2", nil).instance("n2", func(in *instance) {
+			in.Writable, in.Role, in.Following, in.Streaming, in.Epoch = true, model.RolePrimary, "", false, 4
 		})
 	}
 	begun := func() *sit { return calm(3).switching(nil) }
@@ -239,11 +239,11 @@ func TestSwitchover(t *testing.T) {
 	}
 	back := func() *sit { return calm(3).switching(func(sw *switchover) { sw.Back = "it was too slow" }) }
 	newLeader := func(x *sit) *sit { x.v.Since = t0.Add(-time.Second); return x }
-	keyed := func(x *sit) *sit { x.s.Format = ferryman.FormatKeys; return x }
-	frozen := func(x *sit) *sit { x.s.Frozen = &ferryman.Hold{By: "a person"}; return x }
-	paused := func(x *sit) *sit { x.s.Paused = &ferryman.Hold{By: "a person"}; return x }
+	keyed := func(x *sit) *sit { x.s.Format = model.FormatKeys; return x }
+	frozen := func(x *sit) *sit { x.s.Frozen = &model.Hold{By: "a person"}; return x }
+	paused := func(x *sit) *sit { x.s.Paused = &model.Hold{By: "a person"}; return x }
 	wrote := func(x *sit, position uint64) *sit {
-		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: position, At: t0}
+		x.v.Written = model.Written{Epoch: 3, History: "h", Position: position, At: t0}
 		return x
 	}
 	past := func(x *sit) *sit {
@@ -258,18 +258,18 @@ func TestSwitchover(t *testing.T) {
 		try(t, []row{
 			{"first the old primary is fenced", begun().candidateChecked(), "fence n1 epoch 3", ""},
 			{"a primary that restarted without data has no position", func() *sit {
-				x := empty(calm(3), "n1").did(ferryman.OpStart, "n1", nil).switching(nil).did(ferryman.OpFence, "n1", nil)
-				x.s.Format = ferryman.FormatControls
+				x := empty(calm(3), "n1").did(model.OpStart, "n1", nil).switching(nil).did(model.OpFence, "n1", nil)
+				x.s.Format = model.FormatControls
 				return x.instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true })
 			}(), "verify n2 h:70", ""},
-			{"a running fence is awaited", begun().open(ferryman.OpFence, "n1", nil), "", "step"},
-			{"the candidate is checked while the fence runs", keyed(begun().open(ferryman.OpFence, "n1", nil)), "verify n2 :0", "step"},
-			{"the candidate is checked only once while the fence runs", keyed(begun().open(ferryman.OpFence, "n1", nil).open(ferryman.OpVerify, "n2", nil)), "", "step"},
+			{"a running fence is awaited", begun().open(model.OpFence, "n1", nil), "", "step"},
+			{"the candidate is checked while the fence runs", keyed(begun().open(model.OpFence, "n1", nil)), "verify n2 :0", "step"},
+			{"the candidate is checked only once while the fence runs", keyed(begun().open(model.OpFence, "n1", nil).open(model.OpVerify, "n2", nil)), "", "step"},
 			{"after the fence the candidate verifies the final position", fenced(begun()), "verify n2 h:71", ""},
-			{"a running verification is awaited", fenced(begun()).open(ferryman.OpVerify, "n2", proof), "", "step"},
+			{"a running verification is awaited", fenced(begun()).open(model.OpVerify, "n2", proof), "", "step"},
 			{"the epoch is committed after the verification", wrote(verified(begun()), 71), "primary n2 epoch 4", ""},
 			{"the switchover is aborted if another replica is ahead of the fenced position", verified(begun()).instance("n3", func(in *instance) { in.Position = 72 }), "back-switchover", ""},
-			{"the switchover is aborted if a different position was verified", fenced(begun()).did(ferryman.OpVerify, "n2", func(st *step) { st.Args = ferryman.Args{Position: 70, History: "h"} }),
+			{"the switchover is aborted if a different position was verified", fenced(begun()).did(model.OpVerify, "n2", func(st *step) { st.Args = model.Args{Position: 70, History: "h"} }),
 				"back-switchover", ""},
 			{"the candidate is promoted after the commit", committed(begun()), "promote n2 epoch 4", "no-primary"},
 			{"the other nodes follow once the new primary is writable", promoted(begun()), "end-switchover; follow n1 epoch 4 from n2:5000; follow n3 epoch 4 from n2:5000", ""},
@@ -278,14 +278,14 @@ func TestSwitchover(t *testing.T) {
 			{"the switchover ends if the new primary has restarted without data", committed(begun()).instance("n2", func(in *instance) { in.Initialised = false }), "end-switchover", ""},
 			{"a verified candidate is promoted despite a stale report of a lower position", committed(verified(begun())).instance("n2", func(in *instance) { in.Position = 69 }), "promote n2 epoch 4", ""},
 			{"a candidate that is replaying WAL is promoted", committed(begun()).instance("n2", loads).silent("n1", 9*time.Second).silent("n3", 9*time.Second), "promote n2 epoch 4", ""},
-			{"a candidate that is replaying WAL after a restart is awaited", committed(begun()).did(ferryman.OpStart, "n2", nil).instance("n2", loads), "", "working"},
+			{"a candidate that is replaying WAL after a restart is awaited", committed(begun()).did(model.OpStart, "n2", nil).instance("n2", loads), "", "working"},
 			{"the switchover is aborted if the candidate's agent is stopping", begun().member("n2", maintenance(time.Hour)), "back-switchover", ""},
 			{"after the commit an unreachable candidate is not replaced", committed(begun()).silent("n2", time.Hour), "promote n2 epoch 4", "primary-lost"},
 			{"after the commit a failed promotion is tried again",
-				committed(begun()).failed(ferryman.OpPromote, "n2", ago(2*time.Second)), "promote n2 epoch 4", ""},
-			{"a failed promotion is retried only after a backoff", committed(begun()).failed(ferryman.OpPromote, "n2", nil), "", "backoff"},
+				committed(begun()).failed(model.OpPromote, "n2", ago(2*time.Second)), "promote n2 epoch 4", ""},
+			{"a failed promotion is retried only after a backoff", committed(begun()).failed(model.OpPromote, "n2", nil), "", "backoff"},
 			{"a freeze does not stop a switchover", frozen(fenced(begun())), "verify n2 h:71", ""},
-			{"a freeze stops the other rules during a switchover", frozen(calm(3).upgrade().preflighted(ferryman.Result{}).switching(nil).open(ferryman.OpFence, "n1", nil).document(nodes(5))), "", "frozen"},
+			{"a freeze stops the other rules during a switchover", frozen(calm(3).upgrade().preflighted(model.Result{}).switching(nil).open(model.OpFence, "n1", nil).document(nodes(5))), "", "frozen"},
 			{"during a freeze a stopped candidate is started after the commit", frozen(committed(begun()).stopped("n2")), "start n2", "frozen primary-down"},
 			{"a pause does not stop a switchover", paused(fenced(begun())), "verify n2 h:71", ""},
 			{"the old primary is not fenced once more for an old report",
@@ -302,24 +302,24 @@ func TestSwitchover(t *testing.T) {
 				"fence n1 epoch 3", "leave"},
 			{"aborted if the candidate is not a member", func() *sit { x := begun(); x.s.Switchover.To = "n9"; return x }(), "back-switchover", ""},
 			{"aborted if the old primary is unreachable", begun().silent("n1", time.Second), "back-switchover", ""},
-			{"aborted if the fence fails", begun().failed(ferryman.OpFence, "n1", nil), "back-switchover", ""},
-			{"aborted if the verification fails", fenced(begun()).failed(ferryman.OpVerify, "n2", proof), "back-switchover", ""},
+			{"aborted if the fence fails", begun().failed(model.OpFence, "n1", nil), "back-switchover", ""},
+			{"aborted if the verification fails", fenced(begun()).failed(model.OpVerify, "n2", proof), "back-switchover", ""},
 			{"aborted if the primary was seen ahead of the fenced position", wrote(verified(begun()), 72), "back-switchover", ""},
 			{"aborted after switchoverTimeout", long(), "back-switchover", ""},
 			{"a new leader restarts switchoverTimeout", newLeader(long().candidateChecked()), "fence n1 epoch 3", ""},
-			{"aborted if writeBudget expires during the fence", begun().open(ferryman.OpFence, "n1", ago(5*time.Second)), "back-switchover", ""},
+			{"aborted if writeBudget expires during the fence", begun().open(model.OpFence, "n1", ago(5*time.Second)), "back-switchover", ""},
 			{"aborted if writeBudget expires before the verification", past(fenced(begun())), "back-switchover", ""},
 			{"a new leader restarts writeBudget", newLeader(past(fenced(begun()))), "verify n2 h:71", ""},
 			{"an abort before any step ends immediately", back(), "end-switchover", ""},
-			{"an abort waits for a running fence", back().open(ferryman.OpFence, "n1", nil), "", "step"},
+			{"an abort waits for a running fence", back().open(model.OpFence, "n1", nil), "", "step"},
 			{"an abort unfences the primary", fenced(back()), "unfence n1 epoch 3", ""},
-			{"an abort unfences the primary after a failed fence", back().failed(ferryman.OpFence, "n1", nil), "unfence n1 epoch 3", ""},
+			{"an abort unfences the primary after a failed fence", back().failed(model.OpFence, "n1", nil), "unfence n1 epoch 3", ""},
 			{"an abort waits for an unreachable primary", fenced(back()).silent("n1", time.Second), "", "unreachable"},
-			{"an abort ends once the primary is unfenced", fenced(back()).did(ferryman.OpUnfence, "n1", nil), "end-switchover", ""},
-			{"an abort ends if the primary crashes after its restart", fenced(back()).did(ferryman.OpStart, "n1", nil).stopped("n1"), "end-switchover; start n1", ""},
-			{"an abort ends if the primary hangs", fenced(back()).failed(ferryman.OpUnfence, "n1", nil).instance("n1", func(in *instance) { in.Running = false }), "end-switchover", ""},
+			{"an abort ends once the primary is unfenced", fenced(back()).did(model.OpUnfence, "n1", nil), "end-switchover", ""},
+			{"an abort ends if the primary crashes after its restart", fenced(back()).did(model.OpStart, "n1", nil).stopped("n1"), "end-switchover; start n1", ""},
+			{"an abort ends if the primary hangs", fenced(back()).failed(model.OpUnfence, "n1", nil).instance("n1", func(in *instance) { in.Running = false }), "end-switchover", ""},
 			{"a primary that restarted with less data is replaced after an aborted attempt",
-				wrote(verified(calm(3).did(ferryman.OpStart, "n1", nil).did(ferryman.OpUnfence, "n1", nil).switching(nil)), 72), "primary n2 lost epoch 4", ""},
+				wrote(verified(calm(3).did(model.OpStart, "n1", nil).did(model.OpUnfence, "n1", nil).switching(nil)), 72), "primary n2 lost epoch 4", ""},
 			{"an abort never promotes the candidate", verified(back()), "unfence n1 epoch 3", ""},
 		})
 	})
@@ -329,12 +329,12 @@ func TestSwitchover(t *testing.T) {
 			{"a leaving primary begins a switchover", calm(3).member("n1", leaving).document(nodes(2)), "begin-switchover n2", ""},
 			{"a leaving primary waits for the running switchover", fenced(begun()).member("n1", leaving).document(nodes(2)), "verify n2 h:71", ""},
 			{"the primary's update waits for the running switchover",
-				fenced(calm(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, "n1").switching(nil)), "verify n2 h:71", "switchover"},
+				fenced(calm(3).upgrade().preflighted(model.Result{}).carrying(model.PartDatabase, "n1").switching(nil)), "verify n2 h:71", "switchover"},
 		})
 	})
 }
 
-func inEpoch3(st *ferryman.Step) { st.Args.Epoch = 3 }
+func inEpoch3(st *model.Step) { st.Args.Epoch = 3 }
 
 func TestRestartedPrimaryWaitsOnlyForARunningUpdate(t *testing.T) {
 	t.Parallel()
@@ -344,22 +344,22 @@ func TestRestartedPrimaryWaitsOnlyForARunningUpdate(t *testing.T) {
 		waits bool
 	}{
 		{"running", func(*sit) {}, true},
-		{"frozen", func(x *sit) { x.s.Frozen = &ferryman.Hold{By: "root", At: t0} }, false},
+		{"frozen", func(x *sit) { x.s.Frozen = &model.Hold{By: "root", At: t0} }, false},
 		{"halted", func(x *sit) {
-			x.database(func(p *ferryman.PartProgress) { p.Status = ferryman.PartHalted })
+			x.database(func(p *model.PartProgress) { p.Status = model.PartHalted })
 		}, false},
 	} {
-		x := calm(3).upgrade().carrying(ferryman.PartDatabase, "n3").did(ferryman.OpStart, "n1", nil).
+		x := calm(3).upgrade().carrying(model.PartDatabase, "n3").did(model.OpStart, "n1", nil).
 			instance("n1", func(in *instance) { in.Writable = false }).
-			service("n3", func(s *ferryman.ServiceStatus) {
+			service("n3", func(s *model.ServiceStatus) {
 				s.Traits.TellsDown, s.Unit.Active = true, false
 				s.Instance = instance{Initialised: true, History: "h", Position: 75}
 			}).down("n3", time.Minute)
-		x.s.Format = ferryman.FormatControls
+		x.s.Format = model.FormatControls
 		test.hold(x)
 		next := plan.Next(x.s, x.v, t0)
-		promoted := slices.ContainsFunc(next.Steps, func(st step) bool { return st.Op == ferryman.OpPromote })
-		explained := slices.ContainsFunc(next.Waits, func(w ferryman.Wait) bool {
+		promoted := slices.ContainsFunc(next.Steps, func(st step) bool { return st.Op == model.OpPromote })
+		explained := slices.ContainsFunc(next.Waits, func(w model.Wait) bool {
 			return strings.Contains(w.Reason, "n3, which is being updated")
 		})
 		if explained != test.waits {
@@ -374,7 +374,7 @@ func TestRestartedPrimaryWaitsOnlyForARunningUpdate(t *testing.T) {
 func TestRestartedPrimaryComparesFinalPositions(t *testing.T) {
 	t.Parallel()
 	restarted := func(d time.Duration) *sit {
-		return calm(3).did(ferryman.OpStart, "n1", ago(d)).
+		return calm(3).did(model.OpStart, "n1", ago(d)).
 			instance("n1", func(in *instance) { in.Writable, in.Position = false, 10 }).
 			instance("n2", func(in *instance) { in.Streaming, in.Position = false, 71 })
 	}

@@ -6,66 +6,66 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 )
 
 // Deadlines of steps that do not get the policy's stepDeadline.
 const (
-	shortDeadline  = ferryman.Duration(30 * time.Second)
-	minuteDeadline = ferryman.Duration(time.Minute)
+	shortDeadline  = model.Duration(30 * time.Second)
+	minuteDeadline = model.Duration(time.Minute)
 )
 
 // proposal collects what one rule wants.
 type proposal struct {
-	steps   []ferryman.Step
-	moves   []ferryman.Transition
-	cancels []ferryman.Outcome
-	waits   []ferryman.Wait
+	steps   []model.Step
+	moves   []model.Transition
+	cancels []model.Outcome
+	waits   []model.Wait
 }
 
 // wait returns a reason for waiting. A check returns one, or nil, and the rule decides whether to
 // add it to its proposal.
-func wait(code string, node ferryman.NodeID, format string, args ...any) *ferryman.Wait {
-	return &ferryman.Wait{Code: code, Node: node, Reason: fmt.Sprintf(format, args...)}
+func wait(code string, node model.NodeID, format string, args ...any) *model.Wait {
+	return &model.Wait{Code: code, Node: node, Reason: fmt.Sprintf(format, args...)}
 }
 
-// refusal returns an error that wraps ferryman.ErrRefused.
-func refusal(why string) error { return fmt.Errorf("%w: %s", ferryman.ErrRefused, why) }
+// refusal returns an error that wraps model.ErrRefused.
+func refusal(why string) error { return fmt.Errorf("%w: %s", model.ErrRefused, why) }
 
 // add adds w unless it is nil.
-func (p *proposal) add(w *ferryman.Wait) {
+func (p *proposal) add(w *model.Wait) {
 	if w != nil && !slices.Contains(p.waits, *w) { // the services of one node can share a wait
 		p.waits = append(p.waits, *w)
 	}
 }
 
-func (p *proposal) wait(code string, node ferryman.NodeID, format string, args ...any) {
+func (p *proposal) wait(code string, node model.NodeID, format string, args ...any) {
 	p.add(wait(code, node, format, args...))
 }
 
 // step proposes st exactly as given. Most rules use attempt instead.
-func (p *proposal) step(st ferryman.Step) { p.steps = append(p.steps, st) }
+func (p *proposal) step(st model.Step) { p.steps = append(p.steps, st) }
 
-func (p *proposal) move(t ferryman.Transition) { p.moves = append(p.moves, t) }
+func (p *proposal) move(t model.Transition) { p.moves = append(p.moves, t) }
 
 // close proposes to close an open step without waiting for its node.
-func (p *proposal) close(c *facts.Cluster, st *ferryman.Step, status ferryman.OutcomeStatus, reason string) {
-	p.cancels = append(p.cancels, ferryman.Outcome{Step: st.ID, Status: status, Ended: c.Now, Reason: reason})
+func (p *proposal) close(c *facts.Cluster, st *model.Step, status model.OutcomeStatus, reason string) {
+	p.cancels = append(p.cancels, model.Outcome{Step: st.ID, Status: status, Ended: c.Now, Reason: reason})
 }
 
 // cancel proposes to cancel the open steps that match.
-func (p *proposal) cancel(c *facts.Cluster, reason string, match func(*ferryman.Step) bool) {
+func (p *proposal) cancel(c *facts.Cluster, reason string, match func(*model.Step) bool) {
 	for st := range c.Steps.Open() {
 		if match(st) {
-			p.close(c, st, ferryman.StatusCancelled, reason)
+			p.close(c, st, model.StatusCancelled, reason)
 		}
 	}
 }
 
 // attempt proposes the next attempt of st. If an attempt is still running, or recent ones failed
 // and the backoff has not passed, it adds a wait instead. Steps with an ID below since are ignored.
-func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
+func (p *proposal) attempt(c *facts.Cluster, st model.Step, since uint64) {
 	earlier := c.Steps.AttemptsOf(st, since)
 	failures := 0
 	for i := len(earlier) - 1; i >= 0 && !earlier[i].Outcome.Done(); i-- {
@@ -85,11 +85,11 @@ func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
 		}
 	}
 	switch st.Op {
-	case ferryman.OpPromote, ferryman.OpFollow:
-		st.Args.Sync = c.SyncSetting(ferryman.Database.Guarantees)
-	case ferryman.OpPreflight:
-		st.Args.Sync = c.SyncSetting(ferryman.Database.Confirms)
-	case ferryman.OpConfigure:
+	case model.OpPromote, model.OpFollow:
+		st.Args.Sync = c.SyncSetting(model.Database.Guarantees)
+	case model.OpPreflight:
+		st.Args.Sync = c.SyncSetting(model.Database.Confirms)
+	case model.OpConfigure:
 		st.Args.Sync = c.UnchangedSyncSetting(st.Node, st.Service)
 	}
 	st.Attempt = len(earlier) + 1
@@ -99,27 +99,27 @@ func (p *proposal) attempt(c *facts.Cluster, st ferryman.Step, since uint64) {
 
 // changedSince reports whether a service has received new data, software or parameters since a step
 // failed on it. The failure then says nothing about the next attempt.
-func changedSince(c *facts.Cluster, failed *ferryman.Step) bool {
-	return slices.ContainsFunc([]ferryman.Op{ferryman.OpClone, ferryman.OpSwitch, ferryman.OpConfigure},
-		func(op ferryman.Op) bool {
+func changedSince(c *facts.Cluster, failed *model.Step) bool {
+	return slices.ContainsFunc([]model.Op{model.OpClone, model.OpSwitch, model.OpConfigure},
+		func(op model.Op) bool {
 			return c.Steps.Attempts(failed.Node, failed.Service, op, failed.ID).AnyDone()
 		})
 }
 
 // targetArgs returns the arguments that describe a database version and its parameters.
-func targetArgs(c *facts.Cluster, t ferryman.Target) ferryman.Args {
-	return ferryman.Args{
+func targetArgs(c *facts.Cluster, t model.Target) model.Args {
+	return model.Args{
 		Engine: c.Engine, Version: t.Version, RestartGeneration: t.RestartGeneration, Parameters: t.Parameters,
 	}
 }
 
 // onPrimary returns a step for op on the recorded primary, in its epoch.
-func onPrimary(c *facts.Cluster, op ferryman.Op) ferryman.Step {
+func onPrimary(c *facts.Cluster, op model.Op) model.Step {
 	primary := c.State.Primary
-	return ferryman.Step{Op: op, Node: primary.Node, Service: primary.Slot, Args: ferryman.Args{Epoch: primary.Epoch}}
+	return model.Step{Op: op, Node: primary.Node, Service: primary.Slot, Args: model.Args{Epoch: primary.Epoch}}
 }
 
 // onService returns a step for op on a service that runs, or is to run, target.
-func onService(c *facts.Cluster, op ferryman.Op, node ferryman.NodeID, slot string, target ferryman.Target) ferryman.Step {
-	return ferryman.Step{Op: op, Node: node, Service: slot, Args: targetArgs(c, target)}
+func onService(c *facts.Cluster, op model.Op, node model.NodeID, slot string, target model.Target) model.Step {
+	return model.Step{Op: op, Node: node, Service: slot, Args: targetArgs(c, target)}
 }

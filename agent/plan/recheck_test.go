@@ -4,46 +4,46 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // updatingFor makes the open update of a node begin d ago, without progress since.
 func (x *sit) updatingFor(name string, d time.Duration) *sit {
-	update := x.s.Rollout.Passages[ferryman.NodeID(name)]
+	update := x.s.Rollout.Passages[model.NodeID(name)]
 	update.Began = t0.Add(-d)
-	x.s.Rollout.Passages[ferryman.NodeID(name)] = update
+	x.s.Rollout.Passages[model.NodeID(name)] = update
 	return x.part(update.Part, func(pp *progress) { pp.Progress = update.Began })
 }
 
 // TestUpdateAfterTheClusterGotWorse covers node updates that would not be allowed to begin now.
 func TestUpdateAfterTheClusterGotWorse(t *testing.T) {
 	t.Parallel()
-	byRollout := func(st *step) { st.Rule = ferryman.RuleUpgrade; ago(time.Minute)(st) }
+	byRollout := func(st *step) { st.Rule = model.RuleUpgrade; ago(time.Minute)(st) }
 	leftDown := func(name string) *sit { // an abandoned update stopped n3
-		return preflightedUpgrade(3).did(ferryman.OpStop, "n3", byRollout).silent("n3", 30*time.Second).
-			carrying(ferryman.PartDatabase, name).updatingFor(name, time.Minute)
+		return preflightedUpgrade(3).did(model.OpStop, "n3", byRollout).silent("n3", 30*time.Second).
+			carrying(model.PartDatabase, name).updatingFor(name, time.Minute)
 	}
-	fenceStops := func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }
-	two := policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })
+	fenceStops := func(s *model.ServiceStatus) { s.Traits.FenceStops = true }
+	two := policy(func(p *model.Policy) { p.MaxUnavailable = 2 })
 	agent := func(d time.Duration) *sit {
-		return calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).
-			carrying(ferryman.PartAgents, "n2").updatingFor("n2", d).silent("n3", 30*time.Second)
+		return calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 }).
+			carrying(model.PartAgents, "n2").updatingFor("n2", d).silent("n3", 30*time.Second)
 	}
 	refuses := func(d time.Duration) *sit {
-		return preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").updatingFor("n2", d).
+		return preflightedUpgrade(3).carrying(model.PartDatabase, "n2").updatingFor("n2", d).
 			instance("n2", func(in *instance) { in.Blockers = []string{"a backup is running"} })
 	}
 	try(t, []row{
 		{"a replica is not stopped while a rollout has left another node down", leftDown("n2"), "end-passage n2 lost", ""},
 		{"a replica is stopped if the budget allows two nodes to be down", leftDown("n2").document(two), "stop n2", ""},
-		{"a replica is not stopped while another has crashed", preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").stopped("n3"), "start n3", "budget"},
+		{"a replica is not stopped while another has crashed", preflightedUpgrade(3).carrying(model.PartDatabase, "n2").stopped("n3"), "start n3", "budget"},
 		{"the primary does not switch over while a node is down", leftDown("n1"), "end-passage n1 lost", ""},
 		{"a switchover does not shut down the primary while a node is down", leftDown("n1").service("n1", fenceStops).switching(nil), "", "budget"},
 		{"an agent is not restarted at the cost of the quorum", agent(time.Second), "", "passage"},
 		{"a blocked agent update ends so that the other voter can be replaced", agent(time.Minute), "end-passage n2 lost", ""},
 		{"the leader's update ends if no voter can take over",
-			calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).
-				carrying(ferryman.PartAgents, "n1").updatingFor("n1", time.Minute).silent("n2", time.Second).silent("n3", time.Second),
+			calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 }).
+				carrying(model.PartAgents, "n1").updatingFor("n1", time.Minute).silent("n2", time.Second).silent("n3", time.Second),
 			"end-passage n1 lost", ""},
 		{"an engine that refuses the stop is waited for", refuses(time.Second), "", "passage"},
 		{"an update ends if the engine keeps refusing the stop", refuses(time.Minute), "end-passage n2 lost", ""},
@@ -76,9 +76,9 @@ func TestSurveyAfterAFailedPromotion(t *testing.T) {
 	t.Parallel()
 	slow := func(x *sit, d time.Duration) *sit {
 		return fencedNow(sync(x, 1).failing(nil)).says("n1", "h", 70).says("n2", "h", 70).
-			open(ferryman.OpPreflight, "n3", func(st *step) { st.Args.Alone = true; ago(d)(st) })
+			open(model.OpPreflight, "n3", func(st *step) { st.Args.Alone = true; ago(d)(st) })
 	}
-	failed := func() *sit { return watched(3).failed(ferryman.OpPromote, "n1", nil) }
+	failed := func() *sit { return watched(3).failed(model.OpPromote, "n1", nil) }
 	try(t, []row{
 		{"a slow answer is awaited after a failed promotion", slow(failed(), 3*time.Second), "", "survey"},
 		{"a slow answer is not awaited if no promotion has failed", slow(watched(3), 3*time.Second), "primary n1 epoch 4", ""},
@@ -94,13 +94,13 @@ func TestChosenPrimaryThatRestartedWaitsForTheOthers(t *testing.T) {
 	}
 	try(t, []row{
 		{"a primary that has kept running is promoted", chosen(), "promote n1 epoch 3", ""},
-		{"a primary that has restarted waits", chosen().did(ferryman.OpStart, "n1", nil), "", "comparing"},
+		{"a primary that has restarted waits", chosen().did(model.OpStart, "n1", nil), "", "comparing"},
 	})
 }
 
 func TestRestartOfANewNode(t *testing.T) {
 	t.Parallel()
-	x := calm(3).stopped("n2").requested(ferryman.RequestRestartNode, 0, "n2").
-		service("n2", func(s *ferryman.ServiceStatus) { s.Selected = ferryman.Target{} })
+	x := calm(3).stopped("n2").requested(model.RequestRestartNode, 0, "n2").
+		service("n2", func(s *model.ServiceStatus) { s.Selected = model.Target{} })
 	try(t, []row{{"the restart waits for the installation", x, "switch n2 1", "restart"}})
 }

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -41,24 +41,24 @@ func repairServices(c *facts.Cluster, p *proposal) {
 // shouldRun reports whether repair looks after n's services.
 func shouldRun(c *facts.Cluster, n upgrade.Node) bool {
 	switch n.Member.Want {
-	case ferryman.WantLeaving: // as long as its data may be needed
+	case model.WantLeaving: // as long as its data may be needed
 		if c.HasRoles() {
 			return whyPlacedNodeStays(c, n) != ""
 		}
 		return n.Primary || c.SinglePrimary && c.HasOnlyDatabase(n) ||
 			c.WhyAllCopiesNeeded() != "" || c.WhyLastReplica(n) != ""
-	case ferryman.WantMaintenance: // a former primary becomes a replica before its agent stops
+	case model.WantMaintenance: // a former primary becomes a replica before its agent stops
 		return c.LeaseEnforced() && !n.Primary && facts.AllRunning(n)
 	}
-	return n.Member.Want == ferryman.WantActive
+	return n.Member.Want == model.WantActive
 }
 
 // repairService proposes the next operation that a service needs.
-func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
+func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus) {
 	if c.State.Major.Holds(n.ID()) {
 		return
 	}
-	var goal ferryman.Goal
+	var goal model.Goal
 	if c.State.Accepted != nil {
 		goal = targetOf(c, n, svc)
 	}
@@ -69,7 +69,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 	if isUnpersisted(svc, goal.Target) {
 		w := whyNotReconfigured(c, n, svc)
 		if w == nil { // applying its current parameters again turns persistence on
-			p.attempt(c, onService(c, ferryman.OpConfigure, n.ID(), svc.Slot, svc.Launched), 0)
+			p.attempt(c, onService(c, model.OpConfigure, n.ID(), svc.Slot, svc.Launched), 0)
 			return
 		}
 		p.add(w)
@@ -92,7 +92,7 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 	case next.Switchover:
 		switchAway(c, p, n, goal.Target)
 	case next.Wait != "":
-		if next.Code == "no-answer" && svc.Launched.Equal(ferryman.Target{}) {
+		if next.Code == "no-answer" && svc.Launched.Equal(model.Target{}) {
 			next.Wait += "; if the database was started before the agent was installed, " +
 				"run `ferryman setup` to see why the agent cannot connect"
 		}
@@ -105,12 +105,12 @@ func repairService(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 }
 
 // whyNotRepairable returns why nothing may be installed or started for a service yet, or nil.
-func whyNotRepairable(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus, goal ferryman.Goal) *ferryman.Wait {
+func whyNotRepairable(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus, goal model.Goal) *model.Wait {
 	// An initialise step may have created the database without reporting its outcome.
 	foreign := svc.Traits.Primaries == 1 && !c.State.Initialised && svc.Instance.Initialised &&
-		len(c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpInitialise, 0)) == 0
+		len(c.Steps.Attempts(n.ID(), svc.Slot, model.OpInitialise, 0)) == 0
 	switch {
-	case svc.Instance.Reason == ferryman.NotObserved:
+	case svc.Instance.Reason == model.NotObserved:
 		// It is probably running, and a needless start would count toward a crash loop.
 		return wait("unheard", n.ID(), "the agent on %s has not inspected service %s yet", n.Name(), svc.Slot)
 	case foreign && !svc.Up() && (c.State.Standby == nil || svc.Instance.Epoch == 0):
@@ -134,7 +134,7 @@ func awaitsPrimaryReport(c *facts.Cluster) bool {
 
 // isUnpersisted reports whether a managed service that runs target acknowledges writes without
 // saving them to disk.
-func isUnpersisted(svc ferryman.ServiceStatus, target ferryman.Target) bool {
+func isUnpersisted(svc model.ServiceStatus, target model.Target) bool {
 	in := svc.Instance
 	return in.Unsaved != "" && in.Initialised && in.Adoption == nil &&
 		upgrade.Selects(svc, target) && svc.Up() && in.Running
@@ -142,13 +142,13 @@ func isUnpersisted(svc ferryman.ServiceStatus, target ferryman.Target) bool {
 
 // whyNotReconfigured returns a wait if an unpersisted service is already working on it or cannot
 // be reconfigured now, or nil.
-func whyNotReconfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
+func whyNotReconfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *model.Wait {
 	cause := svc.Instance.Unsaved
-	last := c.Steps.LastClosed(n.ID(), svc.Slot, ferryman.OpConfigure, 0)
+	last := c.Steps.LastClosed(n.ID(), svc.Slot, model.OpConfigure, 0)
 	triedRecently := last != nil && c.Now.Sub(last.Outcome.Ended) < persistenceRetry
 	if work := svc.Instance.Work; work != nil {
 		cause += " (the database " + work.String() + ")"
-	} else if svc.Traits.Can(ferryman.OpConfigure) && c.RoleChange() == "" && !triedRecently {
+	} else if svc.Traits.Can(model.OpConfigure) && c.RoleChange() == "" && !triedRecently {
 		return nil
 	}
 	return wait("unsaved", n.ID(), "recent writes on %s may not survive a power failure: %s", n.Name(), cause)
@@ -156,12 +156,12 @@ func whyNotReconfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceSt
 
 // attemptRepair proposes the step for next.
 func attemptRepair(
-	c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus, goal ferryman.Goal, next upgrade.Next,
+	c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus, goal model.Goal, next upgrade.Next,
 ) {
-	st := withRelease(c, ferryman.Step{Op: next.Op, Node: n.ID(), Service: next.Service, Args: next.Args}, goal, svc.Tier)
+	st := withRelease(c, model.Step{Op: next.Op, Node: n.ID(), Service: next.Service, Args: next.Args}, goal, svc.Tier)
 	var since uint64 // failures before this step were caused by the old data, and cause no backoff
 	switch next.Op {
-	case ferryman.OpStart:
+	case model.OpStart:
 		if w := cmp.Or(crashBackoff(c, n, svc), whyNotStarted(c, n, svc)); w != nil {
 			p.add(w)
 			return
@@ -169,8 +169,8 @@ func attemptRepair(
 		if c.Steps.DataJustReplaced(n.ID(), svc.Slot) {
 			since = c.State.LastStep + 1
 		}
-	case ferryman.OpFollow:
-		if clone := c.Steps.LastSuccess(n.ID(), svc.Slot, ferryman.OpClone); clone != nil {
+	case model.OpFollow:
+		if clone := c.Steps.LastSuccess(n.ID(), svc.Slot, model.OpClone); clone != nil {
 			since = clone.ID
 		}
 	}
@@ -178,7 +178,7 @@ func attemptRepair(
 }
 
 // crashBackoff returns a wait if a service has crashed too often to be started now, or nil.
-func crashBackoff(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
+func crashBackoff(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *model.Wait {
 	restarts, delay := c.CrashLoop(n.ID(), svc)
 	if delay == 0 || c.Steps.DataJustReplaced(n.ID(), svc.Slot) {
 		return nil
@@ -190,7 +190,7 @@ func crashBackoff(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) 
 }
 
 // whyNotStarted returns what a service that is down must wait for, or nil.
-func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
+func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *model.Wait {
 	mayConfirm := func(o upgrade.Node) bool {
 		_, live := c.LiveInstance(o)
 		return live && !o.Primary && o.ID() != n.ID() && o.Settings.Synchronous()
@@ -211,7 +211,7 @@ func whyNotStarted(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 }
 
 // missingTier returns a tier that precedes svc's and has services, none of them running, or "".
-func missingTier(c *facts.Cluster, svc ferryman.ServiceStatus) string {
+func missingTier(c *facts.Cluster, svc model.ServiceStatus) string {
 	for _, tier := range c.Tiers[:max(0, slices.Index(c.Tiers, svc.Tier))] {
 		exists, running := false, false
 		for n, other := range facts.Services(c.Nodes) {
@@ -229,6 +229,6 @@ func missingTier(c *facts.Cluster, svc ferryman.ServiceStatus) string {
 
 // needsPrimary reports whether op must wait for the end of a failover. In particular, a replica's
 // data must not be replaced with those of a failed primary.
-func needsPrimary(op ferryman.Op) bool {
-	return op == ferryman.OpFollow || op == ferryman.OpClone || op == ferryman.OpRewind || op == ferryman.OpVerify
+func needsPrimary(op model.Op) bool {
+	return op == model.OpFollow || op == model.OpClone || op == model.OpRewind || op == model.OpVerify
 }

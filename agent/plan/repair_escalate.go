@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -24,27 +24,27 @@ const (
 type failingReplica struct {
 	c     *facts.Cluster
 	n     upgrade.Node
-	svc   ferryman.ServiceStatus
+	svc   model.ServiceStatus
 	tried steplog.Remedies
 }
 
 // escalate returns the next operation for a service: next, or a stronger remedy if it is a replica
 // that next has not helped. It also returns waits that say why the replica is failing.
 func escalate(
-	c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus, next upgrade.Next,
-) (upgrade.Next, []*ferryman.Wait) {
+	c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus, next upgrade.Next,
+) (upgrade.Next, []*model.Wait) {
 	in := svc.Instance
 	if n.Primary || c.State.Primary.Epoch == 0 || svc.Slot != c.State.Primary.Slot || in.Streaming && !in.Diverged {
 		return next, nil
 	}
 	r := failingReplica{c, n, svc, c.Steps.Remedies(n.ID(), svc.Slot, n.View.DownSince, c.Now.Add(-repairWindow))}
 	switch {
-	case next.Op == ferryman.OpStart && r.tried.Starts >= facts.MaxAttempts:
+	case next.Op == model.OpStart && r.tried.Starts >= facts.MaxAttempts:
 		var reinit string
 		if c.PrimaryHealthy() { // it is refused otherwise
 			reinit = " run `ferryman reinit " + n.Name() + "`,"
 		}
-		waits := []*ferryman.Wait{wait("cannot-start", n.ID(), "the replica %s fails to start or keeps crashing%s; "+
+		waits := []*model.Wait{wait("cannot-start", n.ID(), "the replica %s fails to start or keeps crashing%s; "+
 			"fix the cause,%s or publish a desired state that works", n.Name(), r.diagnosis(), reinit)}
 		if !in.Diverged || !r.mayForce() {
 			return next, waits
@@ -55,10 +55,10 @@ func escalate(
 			return next, append(waits, exhausted)
 		}
 		return replace, waits
-	case (next.Op == ferryman.OpRewind || next.Op == ferryman.OpClone) && in.Initialised:
+	case (next.Op == model.OpRewind || next.Op == model.OpClone) && in.Initialised:
 		replace, exhausted := r.replaceData()
 		if exhausted != nil { // only reconnecting makes the engine look again
-			return r.fromPrimary(ferryman.OpFollow), []*ferryman.Wait{exhausted}
+			return r.fromPrimary(model.OpFollow), []*model.Wait{exhausted}
 		}
 		return replace, nil
 	case next.Code == "no-answer":
@@ -66,9 +66,9 @@ func escalate(
 		if r.stalledFor() >= hungAfter && r.tried.Starts == 0 && r.mayRestart() {
 			return r.restart(), nil
 		}
-	case (next.Op == ferryman.OpFollow || next.Done) && r.stalledFor() >= reconnectAfter &&
+	case (next.Op == model.OpFollow || next.Done) && r.stalledFor() >= reconnectAfter &&
 		in.Unobservable == "" && c.PrimaryHealthy():
-		return r.reconnect(next), []*ferryman.Wait{wait("not-streaming", n.ID(),
+		return r.reconnect(next), []*model.Wait{wait("not-streaming", n.ID(),
 			"the replica %s has not been replicating for %s%s",
 			n.Name(), r.stalledFor().Round(time.Second), r.diagnosis())}
 	}
@@ -94,19 +94,19 @@ func (r failingReplica) reconnect(next upgrade.Next) upgrade.Next {
 	case r.tried.Follows >= facts.MaxAttempts && len(last.Result.Blockers) == 0 && r.mayRestart():
 		return r.restart()
 	case next.Done && (last == nil || r.c.Now.Sub(last.Ended) >= facts.Backoff(r.tried.Follows)):
-		return r.fromPrimary(ferryman.OpFollow)
+		return r.fromPrimary(model.OpFollow)
 	}
 	return next
 }
 
 // replaceData returns the rewind or clone for a replica whose engine blames the local data, or a
 // wait if the limits allow neither.
-func (r failingReplica) replaceData() (next upgrade.Next, exhausted *ferryman.Wait) {
+func (r failingReplica) replaceData() (next upgrade.Next, exhausted *model.Wait) {
 	tried := r.tried
-	if r.svc.Traits.Can(ferryman.OpRewind) && !tried.RewindFailed && tried.Rewinds < maxRewinds && tried.Clones == 0 {
-		return r.fromPrimary(ferryman.OpRewind), nil
+	if r.svc.Traits.Can(model.OpRewind) && !tried.RewindFailed && tried.Rewinds < maxRewinds && tried.Clones == 0 {
+		return r.fromPrimary(model.OpRewind), nil
 	}
-	clone := r.fromPrimary(ferryman.OpClone)
+	clone := r.fromPrimary(model.OpClone)
 	clone.Args.Force = (tried.Clones > 0 || !r.svc.Up()) && r.mayForce()
 	var limit string
 	switch preserved := len(r.svc.Instance.SetAside); {
@@ -123,11 +123,11 @@ func (r failingReplica) replaceData() (next upgrade.Next, exhausted *ferryman.Wa
 }
 
 func (r failingReplica) restart() upgrade.Next {
-	return upgrade.Next{Op: ferryman.OpStop, Service: r.svc.Slot}
+	return upgrade.Next{Op: model.OpStop, Service: r.svc.Slot}
 }
 
 // fromPrimary returns an operation whose source is the primary.
-func (r failingReplica) fromPrimary(op ferryman.Op) upgrade.Next {
+func (r failingReplica) fromPrimary(op model.Op) upgrade.Next {
 	args := targetArgs(r.c, r.svc.Selected)
 	args.From, args.Epoch = r.c.PrimaryService().Address, r.c.State.Primary.Epoch
 	return upgrade.Next{Op: op, Service: r.svc.Slot, Args: args}
@@ -137,8 +137,8 @@ func (r failingReplica) fromPrimary(op ferryman.Op) upgrade.Next {
 // forced clone, and report a server that refuses their login as hung.
 func (r failingReplica) mayForce() bool {
 	unit, in := r.svc.Unit, r.svc.Instance
-	return r.c.State.Format >= ferryman.FormatControls && r.c.PrimaryHealthy() &&
-		r.n.Member.Want == ferryman.WantActive && unit.Other == "" && unit.Missing == "" &&
+	return r.c.State.Format >= model.FormatControls && r.c.PrimaryHealthy() &&
+		r.n.Member.Want == model.WantActive && unit.Other == "" && unit.Missing == "" &&
 		in.Unobservable == "" && in.Refuses == "" && len(in.Blockers) == 0
 }
 
@@ -154,13 +154,13 @@ func (r failingReplica) diagnosis() string {
 }
 
 // checkClone returns whether st may replace the data of its service.
-func checkClone(c *facts.Cluster, st ferryman.Step) upgrade.Gate {
+func checkClone(c *facts.Cluster, st model.Step) upgrade.Gate {
 	switch newer := c.UnreadableBy(st.Args.Version, c.State.Primary.Node, st.Service); {
 	case newer != "":
 		return upgrade.Gate{Code: "versions", Reason: whyPrimaryIsNewer(c, st.Args.Version, newer)}
 	case c.State.Topology == nil:
 		return upgrade.Gate{}
-	case c.State.NodeRequests[st.Node].Kind != ferryman.RequestReinit &&
+	case c.State.NodeRequests[st.Node].Kind != model.RequestReinit &&
 		c.Steps.Remedies(st.Node, st.Service, time.Time{}, c.Now.Add(-repairWindow)).RecentClones >= maxClones:
 		return upgrade.Gate{Code: "repair-exhausted", Reason: "the service's data files have already been rebuilt " +
 			facts.Count(maxClones, "time") + " within an hour; fix the cause, then run `ferryman reinit " + c.Name(st.Node) + " --slot " + st.Service + "`"}

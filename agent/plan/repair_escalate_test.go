@@ -4,35 +4,35 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestRepairEscalates(t *testing.T) {
 	t.Parallel()
 	const follow, clone = "follow n2 epoch 3 from n1:5000", "clone n2 epoch 3 from n1:5000"
 	earlier := ago(2 * time.Minute)
-	thrice := func(x *sit, op ferryman.Op) *sit {
+	thrice := func(x *sit, op model.Op) *sit {
 		return x.failed(op, "n2", earlier).failed(op, "n2", earlier).failed(op, "n2", earlier)
 	}
 	stuck := func() *sit {
 		return calm(3).format3().down("n2", 10*time.Minute).instance("n2", func(in *instance) { in.Streaming, in.Healthy = false, false })
 	}
-	retried := func() *sit { return thrice(stuck(), ferryman.OpFollow) }
-	crashing := func() *sit { return thrice(stuck().stopped("n2"), ferryman.OpStart) }
+	retried := func() *sit { return thrice(stuck(), model.OpFollow) }
+	crashing := func() *sit { return thrice(stuck().stopped("n2"), model.OpStart) }
 	damaged := func(x *sit) *sit {
 		return x.instance("n2", func(in *instance) { in.Initialised, in.Diverged = true, true })
 	}
-	rewinds := func(s *ferryman.ServiceStatus) { s.Traits.Ops = []ferryman.Op{ferryman.OpRewind} }
-	cloned := func(x *sit) *sit { return x.did(ferryman.OpClone, "n2", earlier) }
-	older := func(x *sit) *sit { x.s.Format = ferryman.FormatKeys; return x }
+	rewinds := func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpRewind} }
+	cloned := func(x *sit) *sit { return x.did(model.OpClone, "n2", earlier) }
+	older := func(x *sit) *sit { x.s.Format = model.FormatKeys; return x }
 	try(t, []row{
 		{"a short interruption is ignored", stuck().down("n2", time.Second), "", ""},
 		{"a disconnected replica is told to follow again", stuck(), follow, "not-streaming"},
-		{"a delayed replica keeps its delay", retried().set(ferryman.NodeSettings{ApplyDelay: seconds(3600)}, "n2"), "", "not-streaming"},
+		{"a delayed replica keeps its delay", retried().set(model.NodeSettings{ApplyDelay: seconds(3600)}, "n2"), "", "not-streaming"},
 		{"the replica is restarted after three failures to follow", retried(), "stop n2", "not-streaming"},
-		{"the replica is restarted only once", retried().did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }), follow, "not-streaming"},
-		{"a requested restart before the outage does not count", retried().did(ferryman.OpStop, "n2", func(st *step) {
-			st.Rule, st.Args.Engine = ferryman.RuleRepair, "demodb"
+		{"the replica is restarted only once", retried().did(model.OpStop, "n2", func(st *step) { st.Rule = model.RuleRepair }), follow, "not-streaming"},
+		{"a requested restart before the outage does not count", retried().did(model.OpStop, "n2", func(st *step) {
+			st.Rule, st.Args.Engine = model.RuleRepair, "demodb"
 			ago(11 * time.Minute)(st)
 		}), "stop n2", "not-streaming"},
 		{"the replica is not restarted for an external cause", retried().blockers("login refused"), follow, "not-streaming"},
@@ -44,10 +44,10 @@ func TestRepairEscalates(t *testing.T) {
 		{"a damaged stopped replica is cloned if it cannot be rewound", damaged(crashing()), clone + " force", ""},
 		{"no clone without a primary", damaged(crashing()).silent("n1", time.Second), "start n2", ""},
 		{"start after the clone", cloned(damaged(crashing())), "start n2", ""},
-		{"the replica is cloned after two ineffective rewinds", damaged(stuck()).service("n2", rewinds).did(ferryman.OpRewind, "n2", nil).did(ferryman.OpRewind, "n2", nil), clone, ""},
+		{"the replica is cloned after two ineffective rewinds", damaged(stuck()).service("n2", rewinds).did(model.OpRewind, "n2", nil).did(model.OpRewind, "n2", nil), clone, ""},
 		{"a clone is forced after an ineffective one", cloned(damaged(stuck())), clone + " force", ""},
 		{"a clone is not forced in an older state format", older(cloned(damaged(stuck()))), clone, ""},
 		{"no fourth clone is made", cloned(cloned(cloned(damaged(stuck())))), follow, "repair-exhausted"},
-		{"no clone is made if three data directories are preserved", damaged(crashing()).instance("n2", func(in *instance) { in.SetAside = make([]ferryman.Aside, 3) }), "start n2", "repair-exhausted"},
+		{"no clone is made if three data directories are preserved", damaged(crashing()).instance("n2", func(in *instance) { in.SetAside = make([]model.Aside, 3) }), "start n2", "repair-exhausted"},
 	})
 }

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -18,7 +18,7 @@ import (
 
 // restore is the restore in progress.
 type restore struct {
-	*ferryman.Restore
+	*model.Restore
 	c    *facts.Cluster
 	node upgrade.Node // zero before the restore is placed, and if the node has left
 }
@@ -37,32 +37,32 @@ func runRestore(c *facts.Cluster, p *proposal) {
 	}
 	r := newRestore(c)
 	if why := r.whyNodeIsGivenUp(); why != "" {
-		p.move(ferryman.Transition{Kind: ferryman.MoveBackRestore, Node: r.Node, Reason: why})
+		p.move(model.Transition{Kind: model.MoveBackRestore, Node: r.Node, Reason: why})
 		return
 	}
 	if restoreCommits(c) {
-		p.move(ferryman.Transition{Kind: ferryman.MoveCommitRestore, Node: r.Node})
+		p.move(model.Transition{Kind: model.MoveCommitRestore, Node: r.Node})
 		return
 	}
 	r.stopFollowers(p)
 	switch {
-	case r.In(ferryman.RestorePreparing):
+	case r.In(model.RestorePreparing):
 		r.prepare(p)
-	case r.In(ferryman.RestoreCopying):
+	case r.In(model.RestoreCopying):
 		r.copy(p)
-	case r.In(ferryman.RestoreReady):
+	case r.In(model.RestoreReady):
 		if w := r.whyNotFenced(r.size()); w != nil {
 			p.add(w)
 		} else {
-			p.move(ferryman.Transition{Kind: ferryman.MoveFenceRestore, Node: c.State.Primary.Node})
+			p.move(model.Transition{Kind: model.MoveFenceRestore, Node: c.State.Primary.Node})
 		}
-	case r.In(ferryman.RestoreFencing):
+	case r.In(model.RestoreFencing):
 		r.fence(p)
 	case !r.node.View.Reachable:
 		r.reportLostNode(p)
-	case r.In(ferryman.RestoreActivating):
+	case r.In(model.RestoreActivating):
 		r.activate(p)
-	case r.In(ferryman.RestoreStarting):
+	case r.In(model.RestoreStarting):
 		r.awaitPromotion(p)
 	}
 }
@@ -73,17 +73,17 @@ const bootstrapRetry = time.Minute
 // beginPendingBootstrap restores into a new cluster with roles once all its services run. A failed
 // restore ends before it is retried, so that a rollout can remove the cause.
 func beginPendingBootstrap(c *facts.Cluster, p *proposal) {
-	_, installed := c.State.Complete[ferryman.PartDatabase]
+	_, installed := c.State.Complete[model.PartDatabase]
 	switch last := c.State.Restore; {
 	case !c.State.AwaitsBootstrap():
 	case last != nil && c.Now.Sub(last.Since) < bootstrapRetry:
 		p.wait("restore", "", "backups.bootstrap has failed and will be retried in %s; no backups are taken "+
 			"until it succeeds or is removed: %s",
-			(bootstrapRetry - c.Now.Sub(last.Since)).Round(time.Second), ferryman.Brief(last.Reason))
+			(bootstrapRetry - c.Now.Sub(last.Since)).Round(time.Second), model.Brief(last.Reason))
 	case !installed || c.State.Rollout.Open() || c.State.Stale():
 		p.wait("restore", "", "backups.bootstrap will restore a backup once the rollout has finished")
 	default:
-		p.move(ferryman.Transition{Kind: ferryman.MoveBeginBootstrap})
+		p.move(model.Transition{Kind: model.MoveBeginBootstrap})
 	}
 }
 
@@ -92,17 +92,17 @@ func beginPendingBootstrap(c *facts.Cluster, p *proposal) {
 func (r restore) whyNodeIsGivenUp() string {
 	c := r.c
 	switch {
-	case r.In(ferryman.RestoreStarting) && c.SinglePrimary && c.State.Primary.Epoch == 0 && c.IsOverdue(r.node):
+	case r.In(model.RestoreStarting) && c.SinglePrimary && c.State.Primary.Epoch == 0 && c.IsOverdue(r.node):
 		return r.node.Name() + " is unreachable" // its copy has never accepted a write
 	case r.Node == "" || r.Committed() && (!r.Bootstrap || c.State.Initialised):
 		return ""
-	case r.node.ID() == "" || r.node.Member.Want == ferryman.WantLeaving:
+	case r.node.ID() == "" || r.node.Member.Want == model.WantLeaving:
 		return c.Name(r.Node) + " is leaving the cluster"
 	case !r.node.Settings.Promotable():
 		return r.node.Name() + " may not be promoted (its nodeSettings have neverPromote or applyDelay)"
-	case c.IsOverdue(r.node), r.In(ferryman.RestoreFencing) && c.UnreachableFor(r.node) >= facts.ReportGrace:
+	case c.IsOverdue(r.node), r.In(model.RestoreFencing) && c.UnreachableFor(r.node) >= facts.ReportGrace:
 		return r.node.Name() + " is unreachable"
-	case r.In(ferryman.RestoreFencing) && r.node.Member.Want != ferryman.WantActive:
+	case r.In(model.RestoreFencing) && r.node.Member.Want != model.WantActive:
 		return r.node.Name() + " is in maintenance"
 	}
 	return ""
@@ -110,7 +110,7 @@ func (r restore) whyNodeIsGivenUp() string {
 
 // restoreCommits reports whether a restore is about to be committed, which ends any failover.
 func restoreCommits(c *facts.Cluster) bool {
-	if r := c.State.Restore; !r.In(ferryman.RestoreReady) && !r.In(ferryman.RestoreFencing) {
+	if r := c.State.Restore; !r.In(model.RestoreReady) && !r.In(model.RestoreFencing) {
 		return false
 	}
 	r := newRestore(c)
@@ -118,21 +118,21 @@ func restoreCommits(c *facts.Cluster) bool {
 }
 
 // whyNotReady returns why the copy cannot take over now, or nil.
-func (r restore) whyNotReady() *ferryman.Wait {
+func (r restore) whyNotReady() *model.Wait {
 	c := r.c
 	// An update needs a primary in order to finish, and the restore may be the only way to get one.
-	stuck := c.Rollout(ferryman.PartDatabase).Status == ferryman.PartHalted ||
+	stuck := c.Rollout(model.PartDatabase).Status == model.PartHalted ||
 		c.State.IsSuperseded(c.State.Primary.Node) || c.State.FencedForRestore()
 	switch {
-	case !r.node.View.Reachable || r.node.Member.Want != ferryman.WantActive:
+	case !r.node.View.Reachable || r.node.Member.Want != model.WantActive:
 		return wait("restore", r.Node, "the restore is waiting for %s, which holds the restored data: %s; "+
 			"bring the node back%s", r.node.Name(), r.node.Down, r.orCancel())
-	case r.In(ferryman.RestoreFencing):
+	case r.In(model.RestoreFencing):
 		return nil
 	case c.State.Frozen != nil:
 		return wait("restore", "", "the backup has been restored to a separate copy, which will replace "+
 			"the cluster's data after `ferryman unfreeze`")
-	case c.AnyUpdating(ferryman.PartDatabase) && !stuck, c.Updates()[r.Node].Part == ferryman.PartAgents:
+	case c.AnyUpdating(model.PartDatabase) && !stuck, c.Updates()[r.Node].Part == model.PartAgents:
 		return wait("restore", "", "the backup has been restored to a separate copy, which will replace "+
 			"the cluster's data once the rollout has finished updating the current node")
 	}
@@ -153,7 +153,7 @@ func (r restore) prepare(p *proposal) {
 	c, primary, traits := r.c, r.c.State.Primary, r.c.BackupTraits()
 	archives := traits != nil && traits.PointInTime && primary.Epoch > 0 && r.Target.Backup == "" &&
 		(r.Second || c.State.WritesBackups())
-	last := c.Steps.Attempts(primary.Node, "", ferryman.OpBackupPrepare, r.FirstStep).Last()
+	last := c.Steps.Attempts(primary.Node, "", model.OpBackupPrepare, r.FirstStep).Last()
 	all, workers := c.BackupWorkers(), r.workers()
 	i := slices.IndexFunc(all, func(w facts.BackupWorker) bool { return w.Primary })
 	// The primary may have failed, and that may be the reason for the restore.
@@ -161,9 +161,9 @@ func (r restore) prepare(p *proposal) {
 	switch delay := facts.Backoff(r.Failures) - c.Now.Sub(r.Since); {
 	case r.Failures > 0 && delay > 0:
 		p.wait("restore", r.Failed, "the restore has failed %s and will be retried in %s: %s",
-			facts.Count(r.Failures, "time"), delay.Round(time.Second), ferryman.Brief(r.Reason))
+			facts.Count(r.Failures, "time"), delay.Round(time.Second), model.Brief(r.Reason))
 	case archives && last == nil && i >= 0 && c.PrimaryHealthy() && !c.State.IsSuperseded(primary.Node):
-		st := backupStep(c, ferryman.OpBackupPrepare, all[i], ferryman.BackupArgs{Restore: r.ID, Second: r.Second})
+		st := backupStep(c, model.OpBackupPrepare, all[i], model.BackupArgs{Restore: r.ID, Second: r.Second})
 		st.Deadline = minuteDeadline
 		p.step(st)
 	case archives && (last == nil && patient || last != nil && last.Open()):
@@ -173,7 +173,7 @@ func (r restore) prepare(p *proposal) {
 			"may become the primary; start or add one%s", r.orCancel())
 	default:
 		w := chooseWorker(workers, r.Failures, r.Failed)
-		p.move(ferryman.Transition{Kind: ferryman.MovePlaceRestore, Node: w.ID(), Slot: w.Service.Slot})
+		p.move(model.Transition{Kind: model.MovePlaceRestore, Node: w.ID(), Slot: w.Service.Slot})
 	}
 }
 
@@ -195,10 +195,10 @@ func (r restore) workers() []facts.BackupWorker {
 }
 
 // step returns a step of the restore on its node.
-func (r restore) step(op ferryman.Op) ferryman.Step {
+func (r restore) step(op model.Op) model.Step {
 	w := facts.BackupWorker{Node: r.node}
 	w.Service.Slot = r.Slot
-	st := backupStep(r.c, op, w, ferryman.BackupArgs{
+	st := backupStep(r.c, op, w, model.BackupArgs{
 		Restore: r.ID, Target: r.Target, Bootstrap: r.Bootstrap, Second: r.Second,
 	})
 	st.Args.From = ""
@@ -208,8 +208,8 @@ func (r restore) step(op ferryman.Op) ferryman.Step {
 // copy proposes the one step of its phase, whose outcome ends the phase.
 func (r restore) copy(p *proposal) {
 	p.wait("restore", r.Node, "%s is restoring a copy of the database (recovery target: %s)", r.node.Name(), r.Target)
-	if !r.c.Steps.IsRunning(ferryman.OpRestoreCopy) {
-		st := r.step(ferryman.OpRestoreCopy)
+	if !r.c.Steps.IsRunning(model.OpRestoreCopy) {
+		st := r.step(model.OpRestoreCopy)
 		st.Attempt = r.Failures + 1
 		p.step(st)
 	}
@@ -217,7 +217,7 @@ func (r restore) copy(p *proposal) {
 
 // whyNotFenced returns why the primary's writes may not be stopped for a copy of the given size, or
 // nil.
-func (r restore) whyNotFenced(size ferryman.Bytes) *ferryman.Wait {
+func (r restore) whyNotFenced(size model.Bytes) *model.Wait {
 	c := r.c
 	switch w := r.whyNotReady(); {
 	case w != nil:
@@ -238,7 +238,7 @@ func (r restore) whyNotFenced(size ferryman.Bytes) *ferryman.Wait {
 }
 
 // size returns the size of the restored backup, or 0 if it is unknown.
-func (r restore) size() ferryman.Bytes {
+func (r restore) size() model.Bytes {
 	if b := r.c.State.BackupSet(r.Second); b != nil && r.Restored != nil {
 		if i := b.Catalog.Index(r.Restored.Backup); i >= 0 {
 			return b.Catalog.Backups[i].Size
@@ -249,7 +249,7 @@ func (r restore) size() ferryman.Bytes {
 
 // whyCommitsWouldBlock returns why too few synchronous replicas could clone the restored data, or
 // nil. A cluster that accepts no writes anyway is not kept waiting.
-func (r restore) whyCommitsWouldBlock(size ferryman.Bytes) *ferryman.Wait {
+func (r restore) whyCommitsWouldBlock(size model.Bytes) *model.Wait {
 	c := r.c
 	lack := describeLackOfClones(c, r.Node, size)
 	if lack == "" || !c.PrimaryService().Instance.Writable {
@@ -261,7 +261,7 @@ func (r restore) whyCommitsWouldBlock(size ferryman.Bytes) *ferryman.Wait {
 
 // describeLackOfClones returns how many synchronous replicas would be missing, and why, if all
 // nodes had to clone data of the given size from source. It returns "" if there would be enough.
-func describeLackOfClones(c *facts.Cluster, source ferryman.NodeID, size ferryman.Bytes) string {
+func describeLackOfClones(c *facts.Cluster, source model.NodeID, size model.Bytes) string {
 	missing, causes := c.State.Accepted.Document.Database.Guarantees(), ""
 	for _, n := range c.Serving {
 		switch d := c.ServiceOn(n).Instance.Detail; {
@@ -283,23 +283,23 @@ func describeLackOfClones(c *facts.Cluster, source ferryman.NodeID, size ferryma
 
 // lacksSpace reports whether a clone is known not to fit. A volume for the WAL, or one that is
 // smaller than the database, holds an unknown share of it.
-func lacksSpace(d ferryman.Disk, size ferryman.Bytes) bool {
+func lacksSpace(d model.Disk, size model.Bytes) bool {
 	return d.Free < size && d.Size >= size && path.Base(d.Path) != "pg_wal"
 }
 
 // fence asks the primary to stop its writes, and kills it if that fails.
 func (r restore) fence(p *proposal) {
 	c, primary, svc := r.c, r.c.State.Primary, r.c.PrimaryService()
-	attempts := c.Steps.Attempts(primary.Node, primary.Slot, ferryman.OpFence, r.FirstStep)
+	attempts := c.Steps.Attempts(primary.Node, primary.Slot, model.OpFence, r.FirstStep)
 	p.wait("restore", primary.Node, "the restore is fencing the primary %s; if its host is lost, run "+
 		"`ferryman failover --primary-is-dead`", c.PrimaryName())
 	switch last := attempts.Last(); {
 	case c.State.Failover != nil, !c.PrimaryReachable(), attempts.AnyDone(), last != nil && last.Open():
 	case len(attempts) >= facts.MaxAttempts:
-		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore,
+		p.move(model.Transition{Kind: model.MoveEndRestore,
 			Reason: "the primary " + c.PrimaryName() + " could not be fenced: " + attempts.LastReason()})
 	default:
-		st := onPrimary(c, ferryman.OpFence)
+		st := onPrimary(c, model.OpFence)
 		st.Attempt, st.Deadline, st.Args.Kill = len(attempts)+1, c.Policy.WriteBudget, last != nil || !svc.Instance.Running
 		if svc.Traits.FenceStops {
 			st.Deadline = max(st.Deadline, c.Policy.SwitchoverTimeout)
@@ -319,8 +319,8 @@ func (r restore) followersToStop() (followers []upgrade.Node) {
 		}
 		in := c.ServiceOn(n).Instance
 		pending := in.Running && in.Following != "" && in.Following == c.PrimaryService().Address
-		if last := c.Steps.Attempts(n.ID(), primary.Slot, ferryman.OpStop, 0).Last(); last != nil &&
-			last.Rule == ferryman.RuleRestore && last.Args.Epoch == primary.Epoch {
+		if last := c.Steps.Attempts(n.ID(), primary.Slot, model.OpStop, 0).Last(); last != nil &&
+			last.Rule == model.RuleRestore && last.Args.Epoch == primary.Epoch {
 			pending = last.Open()
 		}
 		if pending {
@@ -335,8 +335,8 @@ func (r restore) stopFollowers(p *proposal) {
 	for _, n := range r.followersToStop() {
 		p.wait("restore", n.ID(), "the restore is stopping the replica on %s, so that its old data can be preserved",
 			n.Name())
-		p.step(ferryman.Step{Op: ferryman.OpStop, Node: n.ID(), Service: primary.Slot, Attempt: 1,
-			Args: ferryman.Args{Epoch: primary.Epoch}, Deadline: r.c.Policy.SwitchoverTimeout})
+		p.step(model.Step{Op: model.OpStop, Node: n.ID(), Service: primary.Slot, Attempt: 1,
+			Args: model.Args{Epoch: primary.Epoch}, Deadline: r.c.Policy.SwitchoverTimeout})
 	}
 }
 
@@ -344,7 +344,7 @@ const abandonLoadAdvice = "to give the restore up, run `ferryman pause`"
 
 // activate retries until the copy has replaced the node's data.
 func (r restore) activate(p *proposal) {
-	st := r.step(ferryman.OpRestoreActivate)
+	st := r.step(model.OpRestoreActivate)
 	st.Service = r.Slot
 	p.attempt(r.c, st, r.FirstStep)
 	switch {
@@ -373,7 +373,7 @@ func (r restore) awaitPromotion(p *proposal) {
 	c, in := r.c, r.c.PrimaryService().Instance
 	switch {
 	case in.Running && in.Writable && in.Epoch == c.State.Primary.Epoch && !c.Steps.IsBecomingWritable(r.Node):
-		p.move(ferryman.Transition{Kind: ferryman.MoveEndRestore, Node: r.Node})
+		p.move(model.Transition{Kind: model.MoveEndRestore, Node: r.Node})
 	case c.RestoredDatabaseIsStuck() && c.State.Primary.Epoch > 0:
 		p.wait("restore", r.Node, "the restored database on %s is not starting; fix the cause in its server log, "+
 			"publish a version and parameters that work, or run `ferryman restore` again", r.node.Name())
@@ -386,20 +386,20 @@ func (r restore) awaitPromotion(p *proposal) {
 // alone, because a restore is about to replace their data.
 func restoreHoldsServices(c *facts.Cluster) bool {
 	r := c.State.Restore
-	if r.In(ferryman.RestoreStarting) {
+	if r.In(model.RestoreStarting) {
 		return len(newRestore(c).followersToStop()) > 0
 	}
-	return c.SinglePrimary && (r.In(ferryman.RestoreActivating) || r.In(ferryman.RestoreFencing) && c.State.Failover == nil)
+	return c.SinglePrimary && (r.In(model.RestoreActivating) || r.In(model.RestoreFencing) && c.State.Failover == nil)
 }
 
 // discardLeftovers removes the copies of abandoned restores and verifications.
-func discardLeftovers(c *facts.Cluster, p *proposal, b *ferryman.BackupSet) {
+func discardLeftovers(c *facts.Cluster, p *proposal, b *model.BackupSet) {
 	if len(b.Leftovers) == 0 {
 		return
 	}
 	for _, w := range c.BackupWorkers() {
 		if slices.Contains(b.Leftovers, w.ID()) && c.BackupStepOn(w.ID()) == nil {
-			p.attempt(c, backupStep(c, ferryman.OpRestoreDiscard, w, ferryman.BackupArgs{Second: b.Second}), 0)
+			p.attempt(c, backupStep(c, model.OpRestoreDiscard, w, model.BackupArgs{Second: b.Second}), 0)
 		}
 	}
 }

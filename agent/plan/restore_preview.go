@@ -3,22 +3,22 @@ package plan
 import (
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 )
 
 // RestorePreview describes what a restore would do.
 type RestorePreview struct {
 	// Target is the requested one or, for an engine without point-in-time recovery, its backup.
-	Target ferryman.RestoreTarget
+	Target model.RestoreTarget
 	// Backup is where the restore would start. It is zero if the catalog omits that backup, or
 	// if the target has yet to be found.
-	Backup ferryman.Backup
+	Backup model.Backup
 	// Node would restore the copy.
-	Node ferryman.NodeID
+	Node model.NodeID
 	// Ranges are the times that can be restored once the primary has archived its log.
-	Ranges []ferryman.RestoreRange
-	// NeedsEmpty is that of ferryman.BackupTraits.
+	Ranges []model.RestoreRange
+	// NeedsEmpty is that of model.BackupTraits.
 	NeedsEmpty bool
 	// Obstacle is why the copy could not replace the cluster's data now, or "".
 	Obstacle string
@@ -29,7 +29,7 @@ type RestorePreview struct {
 
 // PreviewRestore describes the restore that r.State has just begun. It returns an error if the
 // catalog or the nodes show that the restore cannot succeed.
-func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
+func PreviewRestore(r model.Report) (RestorePreview, error) {
 	c := facts.New(r.State, r.View, r.Time)
 	restore, traits := newRestore(c), c.BackupTraits()
 	preview := RestorePreview{Target: restore.Target}
@@ -61,16 +61,16 @@ func PreviewRestore(r ferryman.Report) (RestorePreview, error) {
 	case err != nil && catalog.EndsBefore(t) && (r.BackupStatusOf(b.Second).EndUnknown || b.FullFrom > 0 && !t.Time.After(r.Time)):
 		// The node finds out where the archive ends. After a restore, the listed range grows only
 		// once a new backup exists, although an older one leads to the present.
-		preview.Backup, err = catalog.Base(ferryman.RestoreTarget{FromBackup: t.FromBackup}, true)
+		preview.Backup, err = catalog.Base(model.RestoreTarget{FromBackup: t.FromBackup}, true)
 	case err == nil && !traits.PointInTime && t.Backup == "":
-		preview.Target, err = ferryman.RestoreTarget{Backup: preview.Backup.ID}, catalog.CheckSound(preview.Backup.ID, b.Damaged)
+		preview.Target, err = model.RestoreTarget{Backup: preview.Backup.ID}, catalog.CheckSound(preview.Backup.ID, b.Damaged)
 	}
-	return preview, ferryman.AdviseFor(b.Second, err)
+	return preview, model.AdviseFor(b.Second, err)
 }
 
 // reachableRanges returns the catalog's ranges as they will be when a healthy primary has archived
 // everything.
-func reachableRanges(c *facts.Cluster, r ferryman.Report, b *ferryman.BackupSet) []ferryman.RestoreRange {
+func reachableRanges(c *facts.Cluster, r model.Report, b *model.BackupSet) []model.RestoreRange {
 	// The damage may lie after the target, so an operator is allowed to try.
 	undamaged := *b.BackupState
 	undamaged.Damaged, r.State.Backups, r.State.SecondBackups = nil, &undamaged, &undamaged

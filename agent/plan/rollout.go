@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -37,10 +37,10 @@ func runRollout(c *facts.Cluster, p *proposal) {
 	}
 	advanceUpdates(c, p)
 	suspended := false
-	for _, part := range ferryman.Parts {
+	for _, part := range model.Parts {
 		r := c.Rollout(part)
 		// A part is rolled back even while the part before it is suspended.
-		if r.Status.Done() || suspended && r.Status != ferryman.PartReverting {
+		if r.Status.Done() || suspended && r.Status != model.PartReverting {
 			continue
 		}
 		advancePart(c, p, r)
@@ -54,7 +54,7 @@ func runRollout(c *facts.Cluster, p *proposal) {
 // updates wait for the removal of a dead node or a leaving voter. For an engine with roles that
 // needs a working database, and the databases' part may be what repairs it.
 func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
-	if t := c.State.Topology; r.Part != ferryman.PartAgents || t == nil || c.AnyUpdating(r.Part) {
+	if t := c.State.Topology; r.Part != model.PartAgents || t == nil || c.AnyUpdating(r.Part) {
 		return false
 	}
 	if leavingVoter(c) == nil && !slices.ContainsFunc(r.Nodes(), c.IsDead) {
@@ -69,15 +69,15 @@ func yieldsToDatabase(c *facts.Cluster, r facts.Rollout) bool {
 // format is raised only now, because an agent that is rolled back must understand the state.
 func betweenRollouts(c *facts.Cluster, p *proposal) {
 	if n := outdatedAgent(c); n != nil {
-		p.move(ferryman.Transition{Kind: ferryman.MoveCarryAgents, Node: n.ID()})
+		p.move(model.Transition{Kind: model.MoveCarryAgents, Node: n.ID()})
 		return
 	}
 	if format := commonFormat(c); format > c.State.Format {
-		p.move(ferryman.Transition{Kind: ferryman.MoveRaiseFormat, Format: format})
+		p.move(model.Transition{Kind: model.MoveRaiseFormat, Format: format})
 	}
 	generation := c.State.Rollout.Generation
-	for _, part := range ferryman.Parts {
-		if r := c.Rollout(part); r.Status == ferryman.PartReverted {
+	for _, part := range model.Parts {
+		if r := c.Rollout(part); r.Status == model.PartReverted {
 			p.wait("complete", "",
 				"the rollout of generation %d has finished; the update of the %s was rolled back: %s",
 				generation, part, r.Reason)
@@ -90,11 +90,11 @@ func betweenRollouts(c *facts.Cluster, p *proposal) {
 // outdatedAgent returns a node whose agent's version differs from the cluster's, because its host
 // is new or was away. It returns nil if there is none.
 func outdatedAgent(c *facts.Cluster) *upgrade.Node {
-	complete, known := c.State.Complete[ferryman.PartAgents]
+	complete, known := c.State.Complete[model.PartAgents]
 	complete.Target.RestartGeneration = 0
-	return firstNode(c.Rollout(ferryman.PartAgents).Nodes(), func(n upgrade.Node) bool {
-		available := n.View.Reachable && n.View.CaughtUp && n.Member.Want == ferryman.WantActive
-		return known && available && !n.At(ferryman.PartAgents, complete.Target)
+	return firstNode(c.Rollout(model.PartAgents).Nodes(), func(n upgrade.Node) bool {
+		available := n.View.Reachable && n.View.CaughtUp && n.Member.Want == model.WantActive
+		return known && available && !n.At(model.PartAgents, complete.Target)
 	})
 }
 
@@ -113,15 +113,15 @@ func commonFormat(c *facts.Cluster) (format uint32) {
 
 // advancePart prepares a part, begins its next node updates, or finishes it.
 func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
-	if r.Status == ferryman.PartHalted {
+	if r.Status == model.PartHalted {
 		p.wait("halted", "", "the rollout of the %s is halted: %s; %s", r.Part, r.Reason, waysOut(c, r))
 		return
 	}
-	if change := c.RoleChangeBeforeUpdates(); r.Part == ferryman.PartAgents && change != "" {
+	if change := c.RoleChangeBeforeUpdates(); r.Part == model.PartAgents && change != "" {
 		p.wait(strings.ReplaceAll(change, " ", "-"), "", "agent updates are waiting for the %s to finish", change)
 		return
 	}
-	if r.Part == ferryman.PartDatabase && c.HasRoles() && c.State.Topology == nil {
+	if r.Part == model.PartDatabase && c.HasRoles() && c.State.Topology == nil {
 		return // manageTopology says what it is waiting for
 	}
 	if needsMajor(c, r) {
@@ -133,7 +133,7 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		return
 	}
 	if why := whyOutOfReach(c, r); why != "" {
-		movePart(p, r, ferryman.PartHalted, why)
+		movePart(p, r, model.PartHalted, why)
 		return
 	}
 	if why := failureAfterUpdate(c, r); why != "" {
@@ -146,16 +146,16 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 		if !c.AnyUpdating(r.Part) {
 			finishPart(c, p, r)
 		}
-	case c.State.Stale() && r.Status != ferryman.PartReverting:
+	case c.State.Stale() && r.Status != model.PartReverting:
 		// No update begins toward a goal that is no longer wanted.
-	case r.First && r.Part == ferryman.PartDatabase && (c.SinglePrimary || !c.HasRoles() && isInstalling(c)):
+	case r.First && r.Part == model.PartDatabase && (c.SinglePrimary || !c.HasRoles() && isInstalling(c)):
 		// Repair does the first installation. With a primary, choosing the first one completes it.
 		p.wait("installing", remaining[0].ID(), "waiting for the initial installation of %s on %s",
 			describe(r.To.Target), facts.Count(len(c.Serving), "node"))
 	default:
 		pending := pendingPreparations(c, r)
 		prepare(c, p, r, pending)
-		if len(pending) == 0 || r.Status == ferryman.PartReverting { // a broken service need not wait
+		if len(pending) == 0 || r.Status == model.PartReverting { // a broken service need not wait
 			beginUpdates(c, p, r, remaining)
 		}
 	}
@@ -165,7 +165,7 @@ func advancePart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 // replica that has already been updated.
 func whyOutOfReach(c *facts.Cluster, r facts.Rollout) string {
 	goal, primary := r.Goal().Target.Version, c.State.Primary
-	if newer := c.UnreadableBy(goal, primary.Node, primary.Slot); newer != "" && r.Part == ferryman.PartDatabase {
+	if newer := c.UnreadableBy(goal, primary.Node, primary.Slot); newer != "" && r.Part == model.PartDatabase {
 		return whyPrimaryIsNewer(c, goal, newer)
 	}
 	return ""
@@ -179,7 +179,7 @@ func waysOut(c *facts.Cluster, r facts.Rollout) string {
 	} else if whyOutOfReach(c, r) == "" {
 		ways += ", or carry the update forward with `ferryman rollout continue`"
 	}
-	beyond := r.Part == ferryman.PartDatabase &&
+	beyond := r.Part == model.PartDatabase &&
 		(c.State.Beyond(r.PartProgress) || c.UnreadableBy(r.From.Target.Version, primary.Node, primary.Slot) != "")
 	if !r.First && !beyond {
 		ways += ", or roll back with `ferryman rollout abort`"
@@ -197,15 +197,15 @@ func isInstalling(c *facts.Cluster) bool {
 // failureAfterUpdate returns how an updated node of an open part has failed since, or "". One crash
 // can have any cause; a second one is blamed on the release.
 func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
-	if r.Status != ferryman.PartOpen {
+	if r.Status != model.PartOpen {
 		return ""
 	}
-	repaired := func(st ferryman.Step) bool { return st.ID >= r.FirstStep && st.Rule == ferryman.RuleRepair }
+	repaired := func(st model.Step) bool { return st.ID >= r.FirstStep && st.Rule == model.RuleRepair }
 	for _, n := range r.Updated() {
 		if !n.View.Reachable || n.Carried {
 			continue
 		}
-		if r.Part == ferryman.PartAgents {
+		if r.Part == model.PartAgents {
 			if !n.At(r.Part, r.To.Target) && upgrade.PutBack(n, r.To) {
 				return agentRolledBack(n, n.View.Status.PutBack.Reason)
 			}
@@ -227,37 +227,37 @@ func failureAfterUpdate(c *facts.Cluster, r facts.Rollout) string {
 func finishPart(c *facts.Cluster, p *proposal, r facts.Rollout) {
 	if len(r.Nodes()) == 0 {
 		p.wait("no-nodes", "", "the cluster has no nodes to update")
-	} else if r.Status == ferryman.PartReverting {
-		movePart(p, r, ferryman.PartReverted, r.Reason)
+	} else if r.Status == model.PartReverting {
+		movePart(p, r, model.PartReverted, r.Reason)
 	} else if w := whyNotComplete(c, r); w != nil {
 		p.add(w)
 	} else {
-		movePart(p, r, ferryman.PartComplete, "")
+		movePart(p, r, model.PartComplete, "")
 	}
 }
 
-func whyNotComplete(c *facts.Cluster, r facts.Rollout) *ferryman.Wait {
-	if r.Part == ferryman.PartDatabase && c.HasRoles() && (r.First || len(r.Carried) > 0) {
+func whyNotComplete(c *facts.Cluster, r facts.Rollout) *model.Wait {
+	if r.Part == model.PartDatabase && c.HasRoles() && (r.First || len(r.Carried) > 0) {
 		if why := c.WhyNotSettled(); why != "" {
 			return wait("topology", "", "the rollout of %s will be complete when all services are ready: %s",
 				describe(r.To.Target), why)
 		}
 	}
-	if r.Part == ferryman.PartDatabase && recoversDatabase(c) {
-		w := ferryman.Report{Time: c.Now, State: c.State, View: c.View}.AssessWrites()
-		if w.Status != ferryman.WritesAvailable && w.Code != ferryman.CodeReadOnlyDefault {
+	if r.Part == model.PartDatabase && recoversDatabase(c) {
+		w := model.Report{Time: c.Now, State: c.State, View: c.View}.AssessWrites()
+		if w.Status != model.WritesAvailable && w.Code != model.CodeReadOnlyDefault {
 			return wait("first-commit", "", "the rollout will be complete when clients can commit: %s", w.Reason)
 		}
 	}
 	// A first version becomes the target of rollbacks, so it must be seen to work. With a primary
 	// or with roles, that has been established.
-	unproven := r.First && r.Part == ferryman.PartDatabase && !c.SinglePrimary && !c.HasRoles()
+	unproven := r.First && r.Part == model.PartDatabase && !c.SinglePrimary && !c.HasRoles()
 	if len(r.Carried) == 0 && !unproven {
 		return nil
 	}
-	if len(r.Carried) > 0 && c.Policy.Finalize == ferryman.FinalizeManual && !r.Continue {
+	if len(r.Carried) > 0 && c.Policy.Finalize == model.FinalizeManual && !r.Continue {
 		alternative := ", or `ferryman rollout abort` to roll back"
-		if r.Part == ferryman.PartDatabase && c.State.Beyond(r.PartProgress) {
+		if r.Part == model.PartDatabase && c.State.Beyond(r.PartProgress) {
 			alternative = "; a rollback is impossible, because the previous version cannot read the data written since"
 		}
 		return wait("finalize", "",
@@ -282,26 +282,26 @@ func recoversDatabase(c *facts.Cluster) bool {
 	}
 	r := s.Restore
 	return c.SinglePrimary && r != nil && r.Bootstrap &&
-		(r.Open() || r.In(ferryman.RestoreComplete) && !r.Since.Before(s.Accepted.At))
+		(r.Open() || r.In(model.RestoreComplete) && !r.Since.Before(s.Accepted.At))
 }
 
 // failPart rolls a part back. It halts the part instead if the policy says so or if there is
 // nothing to roll back to.
 func failPart(c *facts.Cluster, p *proposal, r facts.Rollout, reason string) {
-	status := ferryman.PartReverting
-	noFallback := r.First || r.Status == ferryman.PartReverting || r.To.Target.Equal(r.From.Target)
-	if c.Policy.OnFailure == ferryman.FailureHalt || noFallback || r.CannotRollBack() {
-		status = ferryman.PartHalted
+	status := model.PartReverting
+	noFallback := r.First || r.Status == model.PartReverting || r.To.Target.Equal(r.From.Target)
+	if c.Policy.OnFailure == model.FailureHalt || noFallback || r.CannotRollBack() {
+		status = model.PartHalted
 	}
 	movePart(p, r, status, reason)
 }
 
-func movePart(p *proposal, r facts.Rollout, status ferryman.PartStatus, reason string) {
-	p.move(ferryman.Transition{Kind: ferryman.MovePart, Part: r.Part, Status: status, Reason: reason})
+func movePart(p *proposal, r facts.Rollout, status model.PartStatus, reason string) {
+	p.move(model.Transition{Kind: model.MovePart, Part: r.Part, Status: status, Reason: reason})
 }
 
 // describe names a target in messages.
-func describe(t ferryman.Target) string {
+func describe(t model.Target) string {
 	if t.Version == "" {
 		return "the desired configuration"
 	}

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -20,8 +20,8 @@ const preflightLifetime = time.Minute
 type updateQueue struct {
 	c      *facts.Cluster
 	r      facts.Rollout
-	due    []upgrade.Node                       // the units that have not reached the goal, in order
-	open   map[ferryman.NodeID]ferryman.Passage // includes the updates begun in this pass
+	due    []upgrade.Node                 // the units that have not reached the goal, in order
+	open   map[model.NodeID]model.Passage // includes the updates begun in this pass
 	budget *disruption.Budget
 }
 
@@ -31,15 +31,15 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 		p.add(w)
 		return
 	}
-	q := updateQueue{c, r, remaining, map[ferryman.NodeID]ferryman.Passage{}, disruption.New(c)}
+	q := updateQueue{c, r, remaining, map[model.NodeID]model.Passage{}, disruption.New(c)}
 	for id, update := range c.Updates() {
 		q.add(id, update)
 	}
-	if upgrade.Order(r.Part, c.Tiers, q.due); r.Part == ferryman.PartDatabase && c.HasRoles() {
+	if upgrade.Order(r.Part, c.Tiers, q.due); r.Part == model.PartDatabase && c.HasRoles() {
 		q.due = dueByRole(c, r, q.due)
 	}
 	limit, waves := c.Policy.MaxUnavailable, formsWaves(c, q.due[0])
-	if r.Part == ferryman.PartAgents || c.HasRoles() && !waves {
+	if r.Part == model.PartAgents || c.HasRoles() && !waves {
 		limit = 1 // an agent may be a voter, and the quorum is judged again once it is back
 	}
 	for _, n := range q.due {
@@ -48,7 +48,7 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 		if _, open := q.open[n.ID()]; open || len(q.open) >= limit || cannotJoin {
 			continue
 		}
-		u := newUpdate(c, n, ferryman.Passage{Part: r.Part, Service: n.Slot, Goal: r.Goal(), FirstStep: c.State.LastStep + 1})
+		u := newUpdate(c, n, model.Passage{Part: r.Part, Service: n.Slot, Goal: r.Goal(), FirstStep: c.State.LastStep + 1})
 		if w, othersWait := q.check(u); w != nil {
 			if p.add(w); othersWait {
 				return
@@ -66,9 +66,9 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 			return
 		}
 		q.add(n.ID(), u.Passage)
-		p.move(ferryman.Transition{
-			Kind: ferryman.MoveBeginPassage, Node: n.ID(), Slot: n.Slot, Part: r.Part, Goal: r.Goal(),
-			BootID: n.View.Status.BootID, Voter: n.Suffrage == ferryman.Voter,
+		p.move(model.Transition{
+			Kind: model.MoveBeginPassage, Node: n.ID(), Slot: n.Slot, Part: r.Part, Goal: r.Goal(),
+			BootID: n.View.Status.BootID, Voter: n.Suffrage == model.Voter,
 		})
 		if n.Primary {
 			return
@@ -76,18 +76,18 @@ func beginUpdates(c *facts.Cluster, p *proposal, r facts.Rollout, remaining []up
 	}
 }
 
-func (q updateQueue) add(id ferryman.NodeID, update ferryman.Passage) {
+func (q updateQueue) add(id model.NodeID, update model.Passage) {
 	q.open[id] = update
 	q.budget.Take(id, update.Service)
 }
 
 // whyNoUpdateBegins returns why no node update may begin at all, or nil.
-func whyNoUpdateBegins(c *facts.Cluster, r facts.Rollout, proposed []ferryman.Step) *ferryman.Wait {
+func whyNoUpdateBegins(c *facts.Cluster, r facts.Rollout, proposed []model.Step) *model.Wait {
 	if gate := upgrade.Gates(c.State, r.Part, r.PartProgress, r.Updated(), c.Now); !gate.Open() {
 		return wait(gate.Code, "", "%s", gate.Reason)
 	}
 	for _, n := range c.Nodes {
-		if r.Part == ferryman.PartDatabase && !c.HasRoles() && isBeingTornDown(c, n, proposed) {
+		if r.Part == model.PartDatabase && !c.HasRoles() && isBeingTornDown(c, n, proposed) {
 			return wait("leave", n.ID(), "the rollout is waiting for %s to leave the cluster", n.Name())
 		}
 	}
@@ -98,12 +98,12 @@ func whyNoUpdateBegins(c *facts.Cluster, r facts.Rollout, proposed []ferryman.St
 }
 
 // check returns why u may not begin, or nil, and whether the units after it must wait too.
-func (q updateQueue) check(u nodeUpdate) (w *ferryman.Wait, othersWait bool) {
+func (q updateQueue) check(u nodeUpdate) (w *model.Wait, othersWait bool) {
 	c, r, n := q.c, q.r, u.n
 	switch first := q.otherTier(n); {
-	case n.Member.Want != ferryman.WantActive || !n.View.Reachable:
+	case n.Member.Want != model.WantActive || !n.View.Reachable:
 		return wait("unreachable", n.ID(), "%s cannot be updated now: %s%s", u.name(), n.Down, n.Remedy()), false
-	case r.Part == ferryman.PartAgents:
+	case r.Part == model.PartAgents:
 		w = q.checkAgent(u)
 		return w, w != nil
 	case c.HasRoles():
@@ -133,13 +133,13 @@ func (q updateQueue) check(u nodeUpdate) (w *ferryman.Wait, othersWait bool) {
 func (q updateQueue) awaitsReplicas(u nodeUpdate) bool {
 	c, svc := q.c, q.c.PrimaryService()
 	if !svc.Up() {
-		return q.r.Status == ferryman.PartOpen && !keepsFailing(c, u.n, svc) && !c.IsFailing(u.n.ID())
+		return q.r.Status == model.PartOpen && !keepsFailing(c, u.n, svc) && !c.IsFailing(u.n.ID())
 	}
 	inPlace := svc.Instance.Writable && upgrade.RestartsInPlace(c.Policy, svc)
 	return (u.n.Down == "" || inPlace) && !primaryGoesFirst(c, q.r) && u.replicasRemain()
 }
 
-func (q updateQueue) checkAgent(u nodeUpdate) *ferryman.Wait {
+func (q updateQueue) checkAgent(u nodeUpdate) *model.Wait {
 	c, n := q.c, u.n
 	gate := upgrade.Budget(c.Policy.MaxUnavailable, u.Part, q.r.Nodes(), q.open, n.ID())
 	if leaver := leavingVoter(c); leaver != nil && gate.Open() {
@@ -154,16 +154,16 @@ func (q updateQueue) checkAgent(u nodeUpdate) *ferryman.Wait {
 
 // checkVersions returns a wait if n would add a third version beside one that no preflight has
 // compared with it.
-func (q updateQueue) checkVersions(n upgrade.Node) *ferryman.Wait {
+func (q updateQueue) checkVersions(n upgrade.Node) *model.Wait {
 	goal, compared := q.r.Goal().Target.Version, map[string]bool{}
-	if q.r.Status != ferryman.PartOpen || q.r.Continue || goal == "" || !q.c.Serves(n) {
+	if q.r.Status != model.PartOpen || q.r.Continue || goal == "" || !q.c.Serves(n) {
 		return nil
 	}
 	for o, svc := range facts.Services(q.r.Units(q.r.Nodes())) {
 		if v := svc.Selected.Version; v == goal {
 			return nil
 		} else if v != "" && (o.ID() != n.ID() || o.Slot != n.Slot) {
-			compared[v] = compared[v] || hasPassed(q.c.Steps.LastClosed(o.ID(), svc.Slot, ferryman.OpPreflight, q.r.FirstStep))
+			compared[v] = compared[v] || hasPassed(q.c.Steps.LastClosed(o.ID(), svc.Slot, model.OpPreflight, q.r.FirstStep))
 		}
 	}
 	if len(compared) < 2 || !slices.Contains(slices.Collect(maps.Values(compared)), false) {
@@ -185,7 +185,7 @@ func (q updateQueue) otherTier(n upgrade.Node) string {
 	}
 	for _, other := range q.c.Nodes {
 		update := q.open[other.ID()]
-		if update.Part == ferryman.PartDatabase && tier(q.c.Unit(other, update.Service)) != tier(n) {
+		if update.Part == model.PartDatabase && tier(q.c.Unit(other, update.Service)) != tier(n) {
 			return update.Service + " on " + other.Name()
 		}
 	}

@@ -4,9 +4,9 @@ import (
 	"maps"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -14,14 +14,14 @@ import (
 // give way, so a waiting update never holds what another operation needs.
 
 // blocker returns what, outside the update itself, keeps it from going on with next, or nil.
-func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *ferryman.Wait {
+func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *model.Wait {
 	c, n := u.c, u.n
 	switch source, hung := c.FirstPlaced(func(o facts.Placed) bool {
 		return o.Node != n.ID() && o.IsRunning() && len(o.Status.Instance.Upkeep) > 0
 	}); {
 	case next.Code == "quorum", next.Code == "blocked", next.Code == "other-process":
 		return wait(next.Code, n.ID(), "%s", next.Wait)
-	case u.Part == ferryman.PartAgents || next.Done:
+	case u.Part == model.PartAgents || next.Done:
 		return nil
 	case hung: // the update needs that service, whose restart needs the update's place in the budget
 		return wait("blocked", n.ID(), "the update of %s is waiting for the restart of %s", u.name(), source.Name())
@@ -35,7 +35,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *ferry
 	case c.State.Failover != nil && (next.Switchover || needsPrimary(next.Op)),
 		c.RoleChangeBeforeUpdates() == "failover" && leadsToStop(next): // any replica may be needed
 		return wait("failover", n.ID(), "the update of %s is waiting for the failover to finish", n.Name())
-	case (next.Code == "catching-up" || next.Op == ferryman.OpVerify) && isRunningReplica(c, n) &&
+	case (next.Code == "catching-up" || next.Op == model.OpVerify) && isRunningReplica(c, n) &&
 		c.State.Primary.Epoch > 0 && c.State.Standby == nil && c.PrimaryReachable() && !c.PrimaryService().Up():
 		return wait("no-primary", n.ID(), "%s cannot catch up while the primary is down", n.Name())
 	case isRunningReplica(c, n) && primaryGoesFirst(c, u.r):
@@ -48,7 +48,7 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *ferry
 		}
 	}
 	// With roles, parameters that need no restart may be what repairs another service.
-	if !leadsToStop(next) && (next.Op != ferryman.OpConfigure || c.HasRoles()) {
+	if !leadsToStop(next) && (next.Op != model.OpConfigure || c.HasRoles()) {
 		return nil
 	}
 	halts := c.Steps.FencesInEpoch(u.r.FirstStep) >= facts.MaxAttempts // instead of backing off
@@ -64,20 +64,20 @@ func (u nodeUpdate) blocker(budget *disruption.Budget, next upgrade.Next) *ferry
 			return notReady(c, n.ID(), u.Goal.Target, why)
 		}
 	}
-	if c.Serves(n) && u.r.Status == ferryman.PartReverting && len(pendingPreparations(c, u.r)) > 0 {
+	if c.Serves(n) && u.r.Status == model.PartReverting && len(pendingPreparations(c, u.r)) > 0 {
 		return wait("preflight", n.ID(), "%s will be rolled back once all nodes have passed their preflight checks", n.Name())
 	}
 	return nil
 }
 
 func leadsToStop(next upgrade.Next) bool {
-	return next.Switchover || next.Op == ferryman.OpStage || next.Op == ferryman.OpDrain ||
-		next.Op == ferryman.OpCheckpoint || next.Op == ferryman.OpStop
+	return next.Switchover || next.Op == model.OpStage || next.Op == model.OpDrain ||
+		next.Op == model.OpCheckpoint || next.Op == model.OpStop
 }
 
 // givesWay reports whether an update that is blocked by w ends now, to begin again when it can act.
 // Most blockers pass within seconds, so it waits for those, unless that keeps clients away.
-func (u nodeUpdate) givesWay(w *ferryman.Wait) bool {
+func (u nodeUpdate) givesWay(w *model.Wait) bool {
 	placed, _ := u.c.PlacedAt(u.n.ID(), u.Service)
 	needsOtherUpdate := w.Code == "primary-first" || w.Code == "superseded"
 	return u.isBetweenSteps() &&
@@ -87,15 +87,15 @@ func (u nodeUpdate) givesWay(w *ferryman.Wait) bool {
 // isBetweenSteps reports whether the update can end without leaving anything half done. A verify
 // only watches.
 func (u nodeUpdate) isBetweenSteps() bool {
-	return u.c.State.Switchover == nil && !u.c.Steps.AnyOpen(func(st *ferryman.Step) bool {
-		return st.Node == u.n.ID() && st.Rule == ferryman.RuleUpgrade && st.Op != ferryman.OpVerify
+	return u.c.State.Switchover == nil && !u.c.Steps.AnyOpen(func(st *model.Step) bool {
+		return st.Node == u.n.ID() && st.Rule == model.RuleUpgrade && st.Op != model.OpVerify
 	})
 }
 
 // primaryGoesFirst reports whether the primary has yet to get parameters that it must have before
 // its replicas. It is then restarted in place: after a switchover it would be such a replica.
 func primaryGoesFirst(c *facts.Cluster, r facts.Rollout) bool {
-	return r.Part == ferryman.PartDatabase && r.PrimaryFirst() && c.State.Primary.Epoch > 0 &&
+	return r.Part == model.PartDatabase && r.PrimaryFirst() && c.State.Primary.Epoch > 0 &&
 		!maps.Equal(c.PrimaryService().Launched.Parameters, r.Goal().Target.Parameters)
 }
 

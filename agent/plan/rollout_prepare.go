@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -17,13 +17,13 @@ import (
 
 // preparation is something that must happen first: a step to run, or a condition to wait for.
 type preparation struct {
-	step ferryman.Step
-	wait *ferryman.Wait
+	step model.Step
+	wait *model.Wait
 }
 
 // pendingPreparations returns what must happen before a part may stop another service.
 func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparation) {
-	if r.Status == ferryman.PartReverting { // each node update stages its own release
+	if r.Status == model.PartReverting { // each node update stages its own release
 		for _, n := range r.Nodes() {
 			pending = append(pending, preflights(c, r, n, time.Time{})...)
 		}
@@ -34,7 +34,7 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 	}
 	for _, n := range r.Nodes() {
 		switch {
-		case n.Member.Want != ferryman.WantActive, !n.View.Reachable && !c.AwaitsFirstReport(n):
+		case n.Member.Want != model.WantActive, !n.View.Reachable && !c.AwaitsFirstReport(n):
 			// Its update stages the release when it is back.
 		case c.Updates()[n.ID()].Part == r.Part:
 		case c.AwaitsFirstReport(n):
@@ -52,9 +52,9 @@ func pendingPreparations(c *facts.Cluster, r facts.Rollout) (pending []preparati
 func preparationsOn(c *facts.Cluster, r facts.Rollout, n upgrade.Node) []preparation {
 	for _, unit := range r.Units([]upgrade.Node{n}) {
 		svc, _ := n.View.Status.Service(unit.Slot)
-		stage := ferryman.Step{Op: ferryman.OpStage, Node: n.ID(), Args: targetArgs(c, r.To.Target.For(svc.Tier))}
-		if r.Part == ferryman.PartAgents {
-			stage.Args.Engine = ferryman.AgentEngine
+		stage := model.Step{Op: model.OpStage, Node: n.ID(), Args: targetArgs(c, r.To.Target.For(svc.Tier))}
+		if r.Part == model.PartAgents {
+			stage.Args.Engine = model.AgentEngine
 		}
 		if stage = withRelease(c, stage, r.To, svc.Tier); needsStaging(c, r, unit, stage) {
 			return []preparation{{step: stage}}
@@ -63,7 +63,7 @@ func preparationsOn(c *facts.Cluster, r facts.Rollout, n upgrade.Node) []prepara
 	for _, svc := range n.View.Status.Services {
 		goal := r.To.For(svc.Tier)
 		why := whyCannotRestart(c, svc, goal.Release)
-		if why != "" && r.Part == ferryman.PartDatabase && !upgrade.Runs(svc, goal.Target) {
+		if why != "" && r.Part == model.PartDatabase && !upgrade.Runs(svc, goal.Target) {
 			// This is not the release's fault, so it never fails the rollout.
 			return []preparation{{wait: notReady(c, n.ID(), goal.Target, why)}}
 		}
@@ -73,16 +73,16 @@ func preparationsOn(c *facts.Cluster, r facts.Rollout, n upgrade.Node) []prepara
 
 // preflights returns the preflights that the services of n have not passed since the given time.
 func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Time) (pending []preparation) {
-	reverting := r.Status == ferryman.PartReverting
+	reverting := r.Status == model.PartReverting
 	for _, svc := range n.View.Status.Services {
 		goal := r.Goal().For(svc.Tier)
-		if r.Part == ferryman.PartAgents || !n.View.Reachable || !needsPreflight(c, r, n, svc) {
+		if r.Part == model.PartAgents || !n.View.Reachable || !needsPreflight(c, r, n, svc) {
 			continue
 		}
 		if reverting && n.Primary && !maps.Equal(svc.Launched.Parameters, goal.Target.Parameters) {
 			goal = withVersion(goal, svc.Launched.Version) // it may get the parameters first
 		}
-		st := withRelease(c, onService(c, ferryman.OpPreflight, n.ID(), svc.Slot, goal.Target), goal, svc.Tier)
+		st := withRelease(c, onService(c, model.OpPreflight, n.ID(), svc.Slot, goal.Target), goal, svc.Tier)
 		if reverting {
 			st.Deadline = shortDeadline
 		}
@@ -103,37 +103,37 @@ func preflights(c *facts.Cluster, r facts.Rollout, n upgrade.Node, since time.Ti
 
 // needsPreflight reports whether svc is going to change, keeps its data, and can judge the change.
 // A stopped server is asked only if its data have been converted.
-func needsPreflight(c *facts.Cluster, r facts.Rollout, n upgrade.Node, svc ferryman.ServiceStatus) bool {
+func needsPreflight(c *facts.Cluster, r facts.Rollout, n upgrade.Node, svc model.ServiceStatus) bool {
 	goal := r.Goal().Target.For(svc.Tier)
 	changes := !upgrade.Selects(svc, goal)
-	if r.Status == ferryman.PartReverting {
+	if r.Status == model.PartReverting {
 		// A role's traits say whether its version can be rolled back. Its preflight would refuse
 		// that like any downgrade, and leave the canary on a release that has failed.
 		changes = !upgrade.Runs(svc, goal) && (!c.HasRoles() || svc.Launched.Version == goal.Version)
 	}
-	return changes && svc.Traits.Can(ferryman.OpPreflight) && c.UnreadableBy(goal.Version, n.ID(), svc.Slot) == "" &&
+	return changes && svc.Traits.Can(model.OpPreflight) && c.UnreadableBy(goal.Version, n.ID(), svc.Slot) == "" &&
 		(svc.Instance.Running || c.Steps.OneWayWriter(n.ID(), svc.Slot) != "")
 }
 
 // needsStaging reports whether stage must run on n. Each rollout that installs a package stages it
 // again, because the package manager's verdict on it may have changed.
-func needsStaging(c *facts.Cluster, r facts.Rollout, n upgrade.Node, stage ferryman.Step) bool {
+func needsStaging(c *facts.Cluster, r facts.Rollout, n upgrade.Node, stage model.Step) bool {
 	release, last := *stage.Args.Release, c.Steps.AttemptsOf(stage, r.FirstStep).Last()
 	return isUnstaged(n, release) ||
 		release.Package != nil && upgrade.Installs(n, r.To.Target) && (last == nil || !last.Outcome.Done())
 }
 
-func isUnstaged(n upgrade.Node, release ferryman.Release) bool {
+func isUnstaged(n upgrade.Node, release model.Release) bool {
 	return release.Digest() != "" && !slices.Contains(n.View.Status.Staged, release.Digest())
 }
 
-func hasPassed(preflight *ferryman.Step) bool {
+func hasPassed(preflight *model.Step) bool {
 	return preflight != nil && preflight.Outcome.Done() && len(preflight.Outcome.Result.Blockers) == 0
 }
 
 // whyCannotRestart returns why a service would not come up again after its update stopped it, or
 // "". A change of parameters may need a restart too. A package may provide a missing systemd unit.
-func whyCannotRestart(c *facts.Cluster, svc ferryman.ServiceStatus, release ferryman.Release) string {
+func whyCannotRestart(c *facts.Cluster, svc model.ServiceStatus, release model.Release) string {
 	switch {
 	case svc.Unit.Missing != "" && (svc.Unit.Active || svc.Instance.Running || release.Package == nil):
 		return svc.Unit.Missing
@@ -143,8 +143,8 @@ func whyCannotRestart(c *facts.Cluster, svc ferryman.ServiceStatus, release ferr
 	return ""
 }
 
-func notReady(c *facts.Cluster, node ferryman.NodeID, target ferryman.Target, why string) *ferryman.Wait {
-	if c.HasRoles() && target.Version == c.State.Complete[ferryman.PartDatabase].Target.Version {
+func notReady(c *facts.Cluster, node model.NodeID, target model.Target, why string) *model.Wait {
+	if c.HasRoles() && target.Version == c.State.Complete[model.PartDatabase].Target.Version {
 		target.Version = "" // only the configuration changes
 	}
 	return wait("preflight", node, "%s is not ready for %s: %s", c.Name(node), describe(target), why)
@@ -163,12 +163,12 @@ func prepare(c *facts.Cluster, p *proposal, r facts.Rollout, pending []preparati
 // attemptPreparation runs a stage or preflight. Repeated failures of a stage fail the part.
 // Blockers are rechecked until progressDeadline, and so is an instance that could not be queried,
 // because the release may be what fixes it.
-func attemptPreparation(c *facts.Cluster, p *proposal, r facts.Rollout, st ferryman.Step) {
+func attemptPreparation(c *facts.Cluster, p *proposal, r facts.Rollout, st model.Step) {
 	attempts := c.Steps.AttemptsOf(st, r.FirstStep)
 	if since := attempts.BlockedSince(); !since.IsZero() {
 		last := attempts.LastClosed().Outcome
 		w := notReady(c, st.Node, r.Goal().Target, last.Result.Blockers[0])
-		if r.Status == ferryman.PartReverting {
+		if r.Status == model.PartReverting {
 			w.Reason = fmt.Sprintf("%s cannot be rolled back: %s; fix that, or publish a new generation of the "+
 				"desired state to end the rollback", c.Name(st.Node), last.Result.Blockers[0])
 		}
@@ -181,14 +181,14 @@ func attemptPreparation(c *facts.Cluster, p *proposal, r facts.Rollout, st ferry
 			return
 		}
 	}
-	failures := slices.DeleteFunc(slices.Clone(attempts), func(st ferryman.Step) bool {
+	failures := slices.DeleteFunc(slices.Clone(attempts), func(st model.Step) bool {
 		return !steplog.Failed(&st) || steplog.WasBlocked(st)
 	})
 	if len(failures) >= facts.MaxAttempts && (blamesRelease(st.Op) || r.StalledSince(failures[0].Since)) {
 		failPart(c, p, r, fmt.Sprintf("operation %s on %s failed: %s", st.Op, c.Name(st.Node), attempts.LastReason()))
 		return
 	}
-	if st.Op == ferryman.OpPreflight && steplog.Failed(attempts.LastClosed()) {
+	if st.Op == model.OpPreflight && steplog.Failed(attempts.LastClosed()) {
 		p.wait("preflight", st.Node, "the database on %s has not answered its preflight check: %s; "+
 			"restore its agent's access to the server", c.Name(st.Node), attempts.LastReason())
 	}

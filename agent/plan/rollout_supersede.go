@@ -5,15 +5,15 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 )
 
 // mayInterrupt reports whether a newer desired state stops waiting for the node updates and the
 // rollback in progress. It waits while they advance, and for at most progressDeadline.
 func mayInterrupt(c *facts.Cluster) bool {
 	accepted := c.State.Accepted.At
-	for _, part := range ferryman.Parts {
+	for _, part := range model.Parts {
 		r := c.Rollout(part)
 		advances := r.IdleFor(accepted) < facts.StallAfter+c.Policy.MinHealthy.Std()
 		if advances && !r.Status.Done() && c.Elapsed(accepted) < c.Policy.ProgressDeadline.Std() {
@@ -21,7 +21,7 @@ func mayInterrupt(c *facts.Cluster) bool {
 		}
 	}
 	return !slices.ContainsFunc(openUpdates(c), func(u nodeUpdate) bool {
-		return !u.isBetweenSteps() || u.Part == ferryman.PartAgents && !u.n.View.CaughtUp
+		return !u.isBetweenSteps() || u.Part == model.PartAgents && !u.n.View.CaughtUp
 	})
 }
 
@@ -31,9 +31,9 @@ func interruptRollout(c *facts.Cluster, p *proposal) {
 	for _, u := range openUpdates(c) {
 		u.abandon(p, why)
 	}
-	for _, part := range ferryman.Parts {
-		if r := c.Rollout(part); r.Status == ferryman.PartReverting {
-			movePart(p, r, ferryman.PartHalted, "the rollback has stalled, and "+why)
+	for _, part := range model.Parts {
+		if r := c.Rollout(part); r.Status == model.PartReverting {
+			movePart(p, r, model.PartHalted, "the rollback has stalled, and "+why)
 		}
 	}
 }
@@ -45,12 +45,12 @@ func interruptRollout(c *facts.Cluster, p *proposal) {
 // minHealthy counts as complete before the next takes over. With roles it must have reached all
 // services, or a rollback could return to parameters that have never worked.
 func supersedeRollout(c *facts.Cluster, p *proposal) {
-	r := c.Rollout(ferryman.PartDatabase)
+	r := c.Rollout(model.PartDatabase)
 	unproven := c.HasRoles() && c.State.Overtaken() && (len(r.Remaining()) > 0 || c.WhyNotSettled() != "")
 	if !c.SinglePrimary && c.State.Overtaken() && !unproven {
 		switch uptime, running := longestUptime(c, r.To.Target.Version); {
 		case running && uptime >= c.Policy.MinHealthy.Std():
-			movePart(p, r, ferryman.PartComplete, "")
+			movePart(p, r, model.PartComplete, "")
 			return
 		case running:
 			p.wait("supersede", "", "desired state generation %d has been accepted; its rollout will "+
@@ -60,7 +60,7 @@ func supersedeRollout(c *facts.Cluster, p *proposal) {
 			return
 		}
 	}
-	p.move(ferryman.Transition{Kind: ferryman.MoveSupersede})
+	p.move(model.Transition{Kind: model.MoveSupersede})
 }
 
 // longestUptime returns how long any service started with version has run without being seen to
@@ -73,7 +73,7 @@ func longestUptime(c *facts.Cluster, version string) (longest time.Duration, run
 			case start == nil || start.Args.Version != version:
 			case start.Open():
 				running = true
-			case svc.Up() || !n.View.Reachable && start.Outcome.Status != ferryman.StatusFailed:
+			case svc.Up() || !n.View.Reachable && start.Outcome.Status != model.StatusFailed:
 				longest, running = max(longest, c.Now.Sub(start.Outcome.Ended)), true
 			}
 		}

@@ -5,15 +5,15 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
-type progress = ferryman.PartProgress
+type progress = model.PartProgress
 
 var (
-	v2      = ferryman.Release{Archive: &ferryman.Archive{URL: "file:///2", SHA256: "s2", Size: 1}}
-	allowed = ferryman.Result{}
+	v2      = model.Release{Archive: &model.Archive{URL: "file:///2", SHA256: "s2", Size: 1}}
+	allowed = model.Result{}
 )
 
 // preflightedUpgrade returns an upgrade to version 2 whose preflights have all passed.
@@ -32,32 +32,32 @@ func TestHintWhenRestartedAgentDoesNotReturn(t *testing.T) {
 		return strings.Join(all, "\n")
 	}
 	const hint = "when its agent was restarted; check `journalctl -u ferryman`"
-	x := calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }).silent("n2", 30*time.Second)
+	x := calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 }).silent("n2", 30*time.Second)
 	if got := says(x); !strings.Contains(got, "unreachable since 11:59:30 UTC") || strings.Contains(got, hint) {
 		t.Errorf("an unreachable host: got %q", got)
 	}
-	x.did(ferryman.OpExit, "n2", ago(30*time.Second))
+	x.did(model.OpExit, "n2", ago(30*time.Second))
 	if got := says(x); !strings.Contains(got, hint) {
 		t.Errorf("an agent that was restarted: got %q, want %q in it", got, hint)
 	}
 }
 
-func policy(change func(*ferryman.Policy)) func(*ferryman.Document) {
-	return func(d *ferryman.Document) { change(&d.Rollout) }
+func policy(change func(*model.Policy)) func(*model.Document) {
+	return func(d *model.Document) { change(&d.Rollout) }
 }
 
 func reverting(x *sit) *sit {
-	return x.database(func(pp *progress) { pp.Status, pp.Reason = ferryman.PartReverting, "it broke" })
+	return x.database(func(pp *progress) { pp.Status, pp.Reason = model.PartReverting, "it broke" })
 }
 
 func newLeader(x *sit) *sit { x.v.Since = t0.Add(-time.Second); return x }
 
-func paused(x *sit) *sit { x.s.Paused = &ferryman.Hold{By: "a person"}; return x }
+func paused(x *sit) *sit { x.s.Paused = &model.Hold{By: "a person"}; return x }
 
 // stagingBlocked adds four attempts on a node that each reported a blocker.
 func stagingBlocked(x *sit, name string, since time.Duration) *sit {
 	for i := range 4 {
-		x.failed(ferryman.OpStage, name, func(st *step) {
+		x.failed(model.OpStage, name, func(st *step) {
 			ago(max(since-time.Duration(i)*time.Minute, time.Minute))(st)
 			st.Outcome.Result.Blockers = []string{"no room"}
 		})
@@ -68,53 +68,53 @@ func stagingBlocked(x *sit, name string, since time.Duration) *sit {
 func TestRolloutBegins(t *testing.T) {
 	t.Parallel()
 	both := func() *sit { // agents first
-		return calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration, d.Database.Version = 1, "2" })
+		return calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration, d.Database.Version = 1, "2" })
 	}
 	staging := func() *sit {
-		return calm(3).rollout(func(d *ferryman.Document) {
-			d.Database.Version, d.Releases = "2", map[string]ferryman.Release{"demodb/2": v2}
+		return calm(3).rollout(func(d *model.Document) {
+			d.Database.Version, d.Releases = "2", map[string]model.Release{"demodb/2": v2}
 		})
 	}
 	staged := func(x *sit, names ...string) *sit {
 		for _, n := range names {
-			x.view(n, func(v *ferryman.NodeView) { v.Status.Staged = []string{"sha256:s2"} })
+			x.view(n, func(v *model.NodeView) { v.Status.Staged = []string{"sha256:s2"} })
 		}
 		return x
 	}
 	blocked := func(x *sit, at time.Duration) *sit {
-		return x.did(ferryman.OpPreflight, "n2", func(st *step) {
+		return x.did(model.OpPreflight, "n2", func(st *step) {
 			ago(at)(st)
 			st.Outcome.Result.Blockers = []string{"a replication slot is in use"}
 		})
 	}
 	others := func(x *sit) *sit {
-		return x.did(ferryman.OpPreflight, "n1", nil).did(ferryman.OpPreflight, "n3", nil)
+		return x.did(model.OpPreflight, "n1", nil).did(model.OpPreflight, "n3", nil)
 	}
-	times := func(x *sit, n int, op ferryman.Op, name string, at time.Duration) *sit {
+	times := func(x *sit, n int, op model.Op, name string, at time.Duration) *sit {
 		for range n {
 			x.failed(op, name, ago(at))
 		}
 		return x
 	}
-	thrice := func(x *sit, op ferryman.Op, name string) *sit { return times(x, 3, op, name, time.Minute) }
+	thrice := func(x *sit, op model.Op, name string) *sit { return times(x, 3, op, name, time.Minute) }
 	missing := func(x *sit) *sit {
-		return x.service("n2", func(s *ferryman.ServiceStatus) { s.Unit.Missing = "no such unit" })
+		return x.service("n2", func(s *model.ServiceStatus) { s.Unit.Missing = "no such unit" })
 	}
 	unfit := func(x *sit) *sit {
-		return x.service("n2", func(s *ferryman.ServiceStatus) { s.Unit.Unfit = "its unit does as it likes" })
+		return x.service("n2", func(s *model.ServiceStatus) { s.Unit.Unfit = "its unit does as it likes" })
 	}
 	packaged := func(x *sit) *sit {
-		r := ferryman.Release{Package: &ferryman.Package{Name: "demodb", Version: "2"}}
-		x.rollout(func(d *ferryman.Document) {
-			d.Database.Version, d.Releases = "2", map[string]ferryman.Release{"demodb/2": r}
+		r := model.Release{Package: &model.Package{Name: "demodb", Version: "2"}}
+		x.rollout(func(d *model.Document) {
+			d.Database.Version, d.Releases = "2", map[string]model.Release{"demodb/2": r}
 		})
 		for _, n := range []string{"n1", "n2", "n3"} {
-			x.view(n, func(v *ferryman.NodeView) { v.Status.Staged = []string{r.Digest()} })
+			x.view(n, func(v *model.NodeView) { v.Status.Staged = []string{r.Digest()} })
 		}
 		return x
 	}
 	looked := func(x *sit) *sit {
-		return x.did(ferryman.OpStage, "n1", nil).did(ferryman.OpStage, "n2", nil).did(ferryman.OpStage, "n3", nil)
+		return x.did(model.OpStage, "n1", nil).did(model.OpStage, "n2", nil).did(model.OpStage, "n3", nil)
 	}
 	otherVersion := func(x *sit) *sit { // as if staged for a new node
 		for i := range x.s.Ledger {
@@ -124,15 +124,15 @@ func TestRolloutBegins(t *testing.T) {
 	}
 	agentsOf := func(x *sit) *sit {
 		for i := range x.s.Ledger {
-			x.s.Ledger[i].Args.Engine = ferryman.AgentEngine
+			x.s.Ledger[i].Args.Engine = model.AgentEngine
 		}
 		return x
 	}
 	agentsOpen := func(x *sit) *sit {
-		return x.part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen })
+		return x.part(model.PartAgents, func(pp *progress) { pp.Status = model.PartOpen })
 	}
 	never := func(x *sit, name string) *sit { // the node has never reported to this leader
-		return x.view(name, func(v *ferryman.NodeView) { *v = ferryman.NodeView{} })
+		return x.view(name, func(v *model.NodeView) { *v = model.NodeView{} })
 	}
 	stale := func(x *sit) *sit { // generation 3 is accepted during the rollout of generation 2
 		return x.republished("3", 0)
@@ -145,54 +145,54 @@ func TestRolloutBegins(t *testing.T) {
 		{"agents come before the database", both(), "begin-passage n2 agents", ""},
 		{"a release is first staged on all nodes", staging(), "stage n1 2; stage n2 2; stage n3 2", ""},
 		{"preflights run on all nodes after staging", staged(staging(), "n1", "n2", "n3"), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
-		{"no update begins while one node lacks the release", others(staged(staging(), "n1", "n3")).did(ferryman.OpPreflight, "n2", nil), "stage n2 2", ""},
+		{"no update begins while one node lacks the release", others(staged(staging(), "n1", "n3")).did(model.OpPreflight, "n2", nil), "stage n2 2", ""},
 		{"no update begins while one preflight reports a blocker", blocked(others(calm(3).upgrade()), time.Second), "", "preflight"},
 		{"a blocked preflight is repeated after 10s", blocked(others(calm(3).upgrade()), 11*time.Second), "preflight n2 2", "preflight"},
 		{"a preflight that is blocked for progressDeadline causes a rollback", blocked(slow(others(calm(3).upgrade())), 20*time.Minute), "part database reverting", "preflight"},
 		{"a package is staged again even if it is cached", packaged(calm(3)), "stage n1 2; stage n2 2; stage n3 2", ""},
 		{"a package is staged only once in each rollout", looked(packaged(calm(3))), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
-		{"a package is not staged where it is already installed", packaged(calm(3)).service("n2", func(s *ferryman.ServiceStatus) { s.Selected.Version = "2" }), "stage n1 2; stage n3 2", ""},
+		{"a package is not staged where it is already installed", packaged(calm(3)).service("n2", func(s *model.ServiceStatus) { s.Selected.Version = "2" }), "stage n1 2; stage n3 2", ""},
 		{"staging from before the rollout does not count", packaged(looked(calm(3))), "stage n1 2; stage n2 2; stage n3 2", ""},
 		{"a missing unit blocks the rollout", missing(calm(3).upgrade()), "preflight n1 2; preflight n3 2", "preflight"},
 		{"a missing unit causes no rollback after progressDeadline", missing(slow(others(calm(3).upgrade()))), "", "preflight"},
 		{"a missing unit blocks the rollout even if the database is stopped", missing(others(calm(3).upgrade()).stopped("n2")), "start n2", "preflight"},
 		{"a missing unit does not block a package for a stopped database", missing(looked(packaged(calm(3).stopped("n2")))), "start n2; preflight n1 2; preflight n3 2", ""},
 		{"a missing unit blocks a package for a running database", missing(looked(packaged(calm(3)))), "preflight n1 2; preflight n3 2", "preflight"},
-		{"a missing unit blocks a package for a database that runs outside the unit", missing(looked(packaged(calm(3)))).service("n2", func(s *ferryman.ServiceStatus) { s.Unit.Active = false }), "start n2; preflight n1 2; preflight n3 2", "preflight"},
+		{"a missing unit blocks a package for a database that runs outside the unit", missing(looked(packaged(calm(3)))).service("n2", func(s *model.ServiceStatus) { s.Unit.Active = false }), "start n2; preflight n1 2; preflight n3 2", "preflight"},
 		{"a unit that could start writable blocks the rollout under a lease", unfit(leased(nil).upgrade()), "preflight n1 2; preflight n3 2", "preflight"},
 		{"a unit that could start writable is accepted without a lease", unfit(calm(3).upgrade()), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
 		{"a new leader restarts progressDeadline for a blocked preflight", newLeader(blocked(slow(others(calm(3).upgrade())), time.Second)), "", "preflight"},
 		{"an unreachable node blocks the budget instead of the preflight", others(calm(3).upgrade()).silent("n2", time.Second), "", "budget"},
-		{"the rollout waits for a node that has not reported to a new leader", newLeader(others(calm(3).upgrade()).view("n2", func(v *ferryman.NodeView) { *v = ferryman.NodeView{} })), "", "unreachable"},
+		{"the rollout waits for a node that has not reported to a new leader", newLeader(others(calm(3).upgrade()).view("n2", func(v *model.NodeView) { *v = model.NodeView{} })), "", "unreachable"},
 		{"an unchanged agent part completes without a dead node's report", never(agentsOpen(calm(3).upgrade()), "n3"), "part agents complete; request-hosts 3 remove [] lost [n3]", "hosts"},
-		{"an agent restart does not complete without a dead node's report", never(calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 }), "n3"), "request-hosts 3 remove [] lost [n3]", "budget hosts unreachable"},
+		{"an agent restart does not complete without a dead node's report", never(calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 }), "n3"), "request-hosts 3 remove [] lost [n3]", "budget hosts unreachable"},
 		{"an unchanged agent part waits for a node that is not dead yet", newLeader(never(agentsOpen(calm(3).upgrade()), "n3")), "", "unreachable"},
 		{"staging skips a dead node", never(staging(), "n3"), "request-hosts 3 remove [] lost [n3]; stage n2 2", ""},
-		{"staging is retried after two failures", staging().failed(ferryman.OpStage, "n1", ago(time.Minute)).failed(ferryman.OpStage, "n1", ago(time.Minute)), "stage n1 2; stage n2 2; stage n3 2", ""},
-		{"three staging failures cause a rollback", thrice(staging(), ferryman.OpStage, "n1"), "part database reverting; stage n2 2; stage n3 2", ""},
+		{"staging is retried after two failures", staging().failed(model.OpStage, "n1", ago(time.Minute)).failed(model.OpStage, "n1", ago(time.Minute)), "stage n1 2; stage n2 2; stage n3 2", ""},
+		{"three staging failures cause a rollback", thrice(staging(), model.OpStage, "n1"), "part database reverting; stage n2 2; stage n3 2", ""},
 		{"staging failures with blockers are retried", stagingBlocked(staging(), "n1", 4*time.Minute), "stage n1 2; stage n2 2; stage n3 2", "preflight"},
 		{"staging failures of another version do not count", otherVersion(stagingBlocked(slow(staging()), "n1", time.Hour)), "stage n1 2; stage n2 2; stage n3 2", ""},
 		{"staging that is blocked for progressDeadline causes a rollback", stagingBlocked(slow(staging()), "n1", 20*time.Minute), "part database reverting; stage n2 2; stage n3 2", "preflight"},
 		{"progressDeadline counts from the first staging blocker", stagingBlocked(slow(staging()), "n1", 19*time.Minute), "stage n1 2; stage n2 2; stage n3 2", "preflight"},
-		{"a preflight that could not run is retried", thrice(others(calm(3).upgrade()), ferryman.OpPreflight, "n2"), "preflight n2 2", ""},
-		{"a preflight that fails for progressDeadline causes a rollback", times(slow(others(calm(3).upgrade())), 3, ferryman.OpPreflight, "n2", 20*time.Minute), "part database reverting", ""},
-		{"progressDeadline counts from the first preflight failure", times(slow(others(calm(3).upgrade())), 3, ferryman.OpPreflight, "n2", 19*time.Minute), "preflight n2 2", ""},
-		{"staging failures of the agent do not count against the database release", agentsOf(thrice(staging(), ferryman.OpStage, "n1")), "stage n1 2; stage n2 2; stage n3 2", ""},
-		{"attempts before this rollout do not count", thrice(calm(3), ferryman.OpPreflight, "n2").upgrade(), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
+		{"a preflight that could not run is retried", thrice(others(calm(3).upgrade()), model.OpPreflight, "n2"), "preflight n2 2", ""},
+		{"a preflight that fails for progressDeadline causes a rollback", times(slow(others(calm(3).upgrade())), 3, model.OpPreflight, "n2", 20*time.Minute), "part database reverting", ""},
+		{"progressDeadline counts from the first preflight failure", times(slow(others(calm(3).upgrade())), 3, model.OpPreflight, "n2", 19*time.Minute), "preflight n2 2", ""},
+		{"staging failures of the agent do not count against the database release", agentsOf(thrice(staging(), model.OpStage, "n1")), "stage n1 2; stage n2 2; stage n3 2", ""},
+		{"attempts before this rollout do not count", thrice(calm(3), model.OpPreflight, "n2").upgrade(), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
 		{"an operator's pause prevents staging", paused(staging()), "", "paused"},
-		{"a pause in the desired state prevents staging", staging().document(func(d *ferryman.Document) { d.Paused = true }), "", "paused"},
+		{"a pause in the desired state prevents staging", staging().document(func(d *model.Document) { d.Paused = true }), "", "paused"},
 
 		{"a rollout is superseded before its first node", stale(preflightedUpgrade(3)), "supersede", ""},
 		{"a rollout is superseded between two node updates", stale(preflightedUpgrade(3).runs("n2", "2").updated("n2")), "supersede", ""},
-		{"a rollout is not superseded during a node update", stale(preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "switch n2 2", "supersede"},
+		{"a rollout is not superseded during a node update", stale(preflightedUpgrade(3).carrying(model.PartDatabase, "n2").stopped("n2")), "switch n2 2", "supersede"},
 		{"no further node update begins toward an outdated target",
-			stale(preflightedUpgrade(4).document(policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "switch n2 2", "supersede"},
+			stale(preflightedUpgrade(4).document(policy(func(p *model.Policy) { p.MaxUnavailable = 2 })).carrying(model.PartDatabase, "n2").stopped("n2")), "switch n2 2", "supersede"},
 		{"a rollback continues before the rollout is superseded", stale(reverting(preflightedUpgrade(3).runs("n2", "2").updated("n2"))), "begin-passage n2 database 1", "supersede"},
 		{"an outdated open agent part does not delay the rollback",
-			stale(reverting(both().preflighted(allowed).runs("n2", "2").updated("n2")).part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen })), "begin-passage n2 database 1", "supersede"},
+			stale(reverting(both().preflighted(allowed).runs("n2", "2").updated("n2")).part(model.PartAgents, func(pp *progress) { pp.Status = model.PartOpen })), "begin-passage n2 database 1", "supersede"},
 		{"a halted rollout is superseded despite an open node update",
-			stale(preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").database(func(pp *progress) { pp.Status = ferryman.PartHalted })), "supersede", ""},
-		{"a halted rollout is reported", preflightedUpgrade(3).database(func(pp *progress) { pp.Status, pp.Reason = ferryman.PartHalted, "it broke" }), "", "halted"},
+			stale(preflightedUpgrade(3).carrying(model.PartDatabase, "n2").database(func(pp *progress) { pp.Status = model.PartHalted })), "supersede", ""},
+		{"a halted rollout is reported", preflightedUpgrade(3).database(func(pp *progress) { pp.Status, pp.Reason = model.PartHalted, "it broke" }), "", "halted"},
 		{"a first installation is no rollout", preflightedUpgrade(3).database(func(pp *progress) { pp.First = true }), "", "installing"},
 	})
 }
@@ -202,48 +202,48 @@ func TestRolloutOrder(t *testing.T) {
 	second := func() *sit { return preflightedUpgrade(3).runs("n2", "2").updated("n2") }
 	third := func() *sit { return second().runs("n3", "2").updated("n3") }
 	since := func(x *sit, name string, d time.Duration) *sit {
-		return x.view(name, func(v *ferryman.NodeView) { v.HealthySince = t0.Add(-d) })
+		return x.view(name, func(v *model.NodeView) { v.HealthySince = t0.Add(-d) })
 	}
 	baking := func(x *sit, rest time.Duration) *sit {
 		return x.database(func(pp *progress) { pp.Carried[0].Ended = t0.Add(rest - time.Minute) })
 	}
 	told := func(x *sit) *sit { return x.database(func(pp *progress) { pp.Continue = true }) }
 	agents := func(n int) *sit {
-		return calm(n).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration = 1 })
+		return calm(n).rollout(func(d *model.Document) { d.Agent.RestartGeneration = 1 })
 	}
 	restarted := func(x *sit, names ...string) *sit {
 		for _, n := range names {
-			x.view(n, func(v *ferryman.NodeView) { v.Status.Agent.RestartGeneration = 1 })
+			x.view(n, func(v *model.NodeView) { v.Status.Agent.RestartGeneration = 1 })
 		}
 		return x
 	}
-	joined := func(after time.Duration) func(*ferryman.Member) {
-		return func(m *ferryman.Member) { m.Joined = t0.Add(after) }
+	joined := func(after time.Duration) func(*model.Member) {
+		return func(m *model.Member) { m.Joined = t0.Add(after) }
 	}
-	two := policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })
-	night := policy(func(p *ferryman.Policy) { p.Windows = []ferryman.Window{{Start: 2 * time.Hour, End: 5 * time.Hour}} })
-	noon := policy(func(p *ferryman.Policy) { p.Windows = []ferryman.Window{{Start: 11 * time.Hour, End: 13 * time.Hour}} })
-	manual := policy(func(p *ferryman.Policy) { p.Finalize = ferryman.FinalizeManual })
+	two := policy(func(p *model.Policy) { p.MaxUnavailable = 2 })
+	night := policy(func(p *model.Policy) { p.Windows = []model.Window{{Start: 2 * time.Hour, End: 5 * time.Hour}} })
+	noon := policy(func(p *model.Policy) { p.Windows = []model.Window{{Start: 11 * time.Hour, End: 13 * time.Hour}} })
+	manual := policy(func(p *model.Policy) { p.Finalize = model.FinalizeManual })
 	try(t, []row{
 		{"replicas first", preflightedUpgrade(3), "begin-passage n2 database 2", ""},
 		{"then the next replica", second(), "begin-passage n3 database 2", ""},
 		{"the primary last", third(), "begin-passage n1 database 2", ""},
 		{"a node that is already down is updated first", preflightedUpgrade(3).stopped("n3"), "begin-passage n3 database 2; start n3", ""},
 		{"parameters that require it are applied to the primary first",
-			calm(3).rollout(func(d *ferryman.Document) { d.Database.Parameters = map[string]string{"a": "b"} }).preflighted(ferryman.Result{PrimaryFirst: true}), "begin-passage n1 database 1", ""},
+			calm(3).rollout(func(d *model.Document) { d.Database.Parameters = map[string]string{"a": "b"} }).preflighted(model.Result{PrimaryFirst: true}), "begin-passage n1 database 1", ""},
 
-		{"no second update begins if maxUnavailable is 1", preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2"), "stop n2", ""},
+		{"no second update begins if maxUnavailable is 1", preflightedUpgrade(3).carrying(model.PartDatabase, "n2"), "stop n2", ""},
 		{"two updates begin if maxUnavailable is 2", preflightedUpgrade(4).document(two), "begin-passage n2 database 2; begin-passage n3 database 2", ""},
-		{"no third update begins if maxUnavailable is 2", preflightedUpgrade(4).document(two).carrying(ferryman.PartDatabase, "n2").carrying(ferryman.PartDatabase, "n3"), "stop n2; stop n3", ""},
-		{"a second update joins a running one if maxUnavailable is 2", preflightedUpgrade(4).document(two).carrying(ferryman.PartDatabase, "n2"), "begin-passage n3 database 2; stop n2", ""},
-		{"the primary is not updated together with a replica", preflightedUpgrade(3).document(two).runs("n2", "2").updated("n2").carrying(ferryman.PartDatabase, "n3"), "stop n3", ""},
+		{"no third update begins if maxUnavailable is 2", preflightedUpgrade(4).document(two).carrying(model.PartDatabase, "n2").carrying(model.PartDatabase, "n3"), "stop n2; stop n3", ""},
+		{"a second update joins a running one if maxUnavailable is 2", preflightedUpgrade(4).document(two).carrying(model.PartDatabase, "n2"), "begin-passage n3 database 2; stop n2", ""},
+		{"the primary is not updated together with a replica", preflightedUpgrade(3).document(two).runs("n2", "2").updated("n2").carrying(model.PartDatabase, "n3"), "stop n3", ""},
 		{"an unreachable node counts against the budget", preflightedUpgrade(4).silent("n4", time.Second), "", "budget"},
 		{"a node in maintenance counts against the budget", preflightedUpgrade(4).member("n4", maintenance(time.Minute)), "", "budget"},
 		{"an unreachable node is not updated", second().runs("n1", "2").silent("n3", time.Second), "", "unreachable"},
 		{"the next update waits until the other nodes have been healthy for minHealthy", since(second(), "n2", 5*time.Second).database(func(pp *progress) { pp.Continue = true }), "", "min-healthy"},
-		{"no update begins during a switchover", preflightedUpgrade(3).switching(nil).open(ferryman.OpFence, "n1", nil), "", "switchover"},
+		{"no update begins during a switchover", preflightedUpgrade(3).switching(nil).open(model.OpFence, "n1", nil), "", "switchover"},
 		{"no update begins during a pause", paused(second()), "", "paused"},
-		{"a running update continues during a pause", paused(preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").stopped("n2")), "switch n2 2", ""},
+		{"a running update continues during a pause", paused(preflightedUpgrade(3).carrying(model.PartDatabase, "n2").stopped("n2")), "switch n2 2", ""},
 		{"progressDeadline does not apply during a pause", paused(second().database(func(pp *progress) { pp.Progress = t0.Add(-24 * time.Hour) })), "", "paused"},
 
 		{"the canary bakes", baking(second(), time.Second), "", "bake"},
@@ -260,16 +260,16 @@ func TestRolloutOrder(t *testing.T) {
 		{"agents: no update begins while another agent is unreachable", agents(3).silent("n3", time.Second), "", "budget"},
 		{"agents: a larger budget does not override the quorum", agents(3).document(two).silent("n3", time.Second), "", "quorum"},
 		{"agents: one at a time, however large the budget", agents(4).document(two), "begin-passage n4 agents", ""},
-		{"agents: no second update joins a running one", agents(3).document(two).carrying(ferryman.PartAgents, "n2"), "exit n2", ""},
+		{"agents: no second update joins a running one", agents(3).document(two).carrying(model.PartAgents, "n2"), "exit n2", ""},
 		{"agents: no update begins while a voter is leaving", agents(4).document(nodes(3)).member("n2", leaving).stopped("n2"), "vote n4", "quorum"},
-		{"agents: no update begins during a switchover", agents(3).switching(nil).open(ferryman.OpFence, "n1", nil), "", "switchover"},
+		{"agents: no update begins during a switchover", agents(3).switching(nil).open(model.OpFence, "n1", nil), "", "switchover"},
 
 		{"agents: a node that joined after the restart request is skipped", restarted(agents(3), "n1", "n2", "n3").add("n4").document(nodes(4)).member("n4", joined(time.Second)), "part agents complete", ""},
 		{"agents: a node that joined before the restart request is restarted", restarted(agents(3), "n1", "n2", "n3").add("n4").document(nodes(4)), "begin-passage n4 agents", ""},
 		{"agents: a completed restart is not repeated by a later rollout", func() *sit {
 			x := agents(3)
-			x.s.Complete[ferryman.PartAgents] = x.s.Desired(ferryman.PartAgents)
-			return x.rollout(func(d *ferryman.Document) { d.Nodes = 4 }).part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen }).add("n4")
+			x.s.Complete[model.PartAgents] = x.s.Desired(model.PartAgents)
+			return x.rollout(func(d *model.Document) { d.Nodes = 4 }).part(model.PartAgents, func(pp *progress) { pp.Status = model.PartOpen }).add("n4")
 		}(), "part agents complete", ""},
 
 		{"the part completes when all nodes are updated", third().runs("n1", "2").updated("n1"), "part database complete", ""},
@@ -282,18 +282,18 @@ func TestRolloutOrder(t *testing.T) {
 
 func TestNodeUpdate(t *testing.T) {
 	t.Parallel()
-	carry := func() *sit { return preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2") }
+	carry := func() *sit { return preflightedUpgrade(3).carrying(model.PartDatabase, "n2") }
 	selects := func(x *sit, version string) *sit {
-		return x.service("n2", func(s *ferryman.ServiceStatus) { s.Selected.Version = version })
+		return x.service("n2", func(s *model.ServiceStatus) { s.Selected.Version = version })
 	}
-	times := func(x *sit, n int, op ferryman.Op) *sit {
+	times := func(x *sit, n int, op model.Op) *sit {
 		for range n {
 			x.failed(op, "n2", ago(2*time.Minute))
 		}
 		return x
 	}
 	halts := func(x *sit) *sit {
-		return x.document(policy(func(p *ferryman.Policy) { p.OnFailure = ferryman.FailureHalt }))
+		return x.document(policy(func(p *model.Policy) { p.OnFailure = model.FailureHalt }))
 	}
 	began := func(x *sit, d time.Duration) *sit {
 		pg := x.s.Rollout.Passages["n2"]
@@ -302,7 +302,7 @@ func TestNodeUpdate(t *testing.T) {
 		return x.database(func(pp *progress) { pp.Progress = t0.Add(-d) })
 	}
 	primary := func() *sit {
-		return preflightedUpgrade(3).runs("n2", "2").updated("n2").runs("n3", "2").updated("n3").carrying(ferryman.PartDatabase, "n1")
+		return preflightedUpgrade(3).runs("n2", "2").updated("n2").runs("n3", "2").updated("n3").carrying(model.PartDatabase, "n1")
 	}
 	before := func(in *instance) { in.Following, in.Epoch = "n4:5000", 2 } // a former primary
 	again := func(x *sit) *sit {
@@ -310,60 +310,60 @@ func TestNodeUpdate(t *testing.T) {
 		return x.database(func(pp *progress) { pp.FirstStep = x.s.LastStep + 1 })
 	}
 	packaged := func() *sit { // n2 is to be stopped for a package
-		r := ferryman.Release{Package: &ferryman.Package{Name: "demodb", Version: "2"}}
+		r := model.Release{Package: &model.Package{Name: "demodb", Version: "2"}}
 		x := preflightedUpgrade(3).database(func(pp *progress) { pp.To.Release = r })
 		for _, n := range []string{"n1", "n2", "n3"} {
-			x.view(n, func(v *ferryman.NodeView) { v.Status.Staged = []string{r.Digest()} })
-			x.did(ferryman.OpStage, n, nil)
+			x.view(n, func(v *model.NodeView) { v.Status.Staged = []string{r.Digest()} })
+			x.did(model.OpStage, n, nil)
 		}
-		return x.carrying(ferryman.PartDatabase, "n2")
+		return x.carrying(model.PartDatabase, "n2")
 	}
 	lone := func() *sit { // the primary's update has reached progressDeadline
-		x := preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n1")
+		x := preflightedUpgrade(3).carrying(model.PartDatabase, "n1")
 		pg := x.s.Rollout.Passages["n1"]
 		pg.Began = t0.Add(-20 * time.Minute)
 		x.s.Rollout.Passages["n1"] = pg
 		return x.database(func(pp *progress) { pp.Progress = pg.Began })
 	}
-	noReturn := func(x *sit) *sit { return x.preflighted(ferryman.Result{NoReturn: true}) }
+	noReturn := func(x *sit) *sit { return x.preflighted(model.Result{NoReturn: true}) }
 	agent := func(version string) *sit {
-		x := calm(3).rollout(func(d *ferryman.Document) { d.Agent.RestartGeneration, d.Agent.Version = 1, version })
-		return x.carrying(ferryman.PartAgents, "n2")
+		x := calm(3).rollout(func(d *model.Document) { d.Agent.RestartGeneration, d.Agent.Version = 1, version })
+		return x.carrying(model.PartAgents, "n2")
 	}
 	hasty := func(x *sit) *sit {
-		x.v.Limits.DeadAfter = ferryman.Duration(3 * time.Second)
+		x.v.Limits.DeadAfter = model.Duration(3 * time.Second)
 		return x
 	}
 	putBack := func(x *sit, name, version string) *sit {
-		return x.view(name, func(v *ferryman.NodeView) {
-			v.Status.BootID, v.Status.PutBack = "b2", &ferryman.PutBack{Version: version, Reason: "it ended 2 times"}
+		return x.view(name, func(v *model.NodeView) {
+			v.Status.BootID, v.Status.PutBack = "b2", &model.PutBack{Version: version, Reason: "it ended 2 times"}
 		})
 	}
-	exited := func(x *sit) *sit { return x.did(ferryman.OpExit, "n2", ago(time.Minute)) }
+	exited := func(x *sit) *sit { return x.did(model.OpExit, "n2", ago(time.Minute)) }
 	straggler := func(x *sit, version string) *sit { // n4 has joined with a different agent version
-		return x.add("n4").document(nodes(4)).view("n4", func(v *ferryman.NodeView) {
+		return x.add("n4").document(nodes(4)).view("n4", func(v *model.NodeView) {
 			v.Status.Release, v.Status.Agent.Version, v.Status.Selected = "sha256:x", version, []string{"ferryman/" + version}
 		})
 	}
 	knows := func(x *sit, formats ...uint32) *sit {
 		for i, f := range formats {
-			x.view([]string{"n1", "n2", "n3"}[i], func(v *ferryman.NodeView) { v.Status.Format = f })
+			x.view([]string{"n1", "n2", "n3"}[i], func(v *model.NodeView) { v.Status.Format = f })
 		}
 		return x
 	}
 	gone := func(x *sit) *sit { // n4 is being updated to the cluster's agent version
 		x.s.Rollout.Ended = time.Time{}
-		c := x.s.Complete[ferryman.PartAgents]
-		return straggler(x, "9").part(ferryman.PartAgents, func(pp *progress) { pp.Status, pp.From, pp.To = ferryman.PartOpen, c, c }).carrying(ferryman.PartAgents, "n4")
+		c := x.s.Complete[model.PartAgents]
+		return straggler(x, "9").part(model.PartAgents, func(pp *progress) { pp.Status, pp.From, pp.To = model.PartOpen, c, c }).carrying(model.PartAgents, "n4")
 	}
 	crashes := func(restarts int) *sit {
 		x := preflightedUpgrade(3).runs("n2", "2").updated("n2").stopped("n2")
 		for range restarts {
-			x.did(ferryman.OpStart, "n2", func(st *step) { ago(9 * time.Minute)(st); st.Rule = ferryman.RuleRepair })
+			x.did(model.OpStart, "n2", func(st *step) { ago(9 * time.Minute)(st); st.Rule = model.RuleRepair })
 		}
 		return x
 	}
-	failing := func() *sit { return times(selects(carry(), "2").stopped("n2"), 3, ferryman.OpStart) }
+	failing := func() *sit { return times(selects(carry(), "2").stopped("n2"), 3, model.OpStart) }
 	first := func(pp *progress) { pp.First = true }
 	t.Run("progress", func(t *testing.T) {
 		t.Parallel()
@@ -376,17 +376,17 @@ func TestNodeUpdate(t *testing.T) {
 			{"the format is not raised before a different agent version is replaced", knows(straggler(calm(3), "9"), 2, 2, 2), "carry-agents n4", ""},
 			{"the format is not raised while an agent may be rolled back", knows(agent("9"), 2, 2, 2), "switch n2 9", ""},
 			{"a finished agent update ends even if the part is halted", func() *sit {
-				x := agent("9").view("n2", func(v *ferryman.NodeView) {
-					v.Status.Agent, v.Status.BootID = ferryman.Target{Version: "9", RestartGeneration: 1}, "b2"
+				x := agent("9").view("n2", func(v *model.NodeView) {
+					v.Status.Agent, v.Status.BootID = model.Target{Version: "9", RestartGeneration: 1}, "b2"
 				})
-				return x.part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartHalted })
+				return x.part(model.PartAgents, func(pp *progress) { pp.Status = model.PartHalted })
 			}(), "end-passage n2", "halted"},
 			{"a rollback switches back an agent that has not restarted yet", func() *sit {
-				x := agent("9").view("n2", func(v *ferryman.NodeView) { v.Status.Selected = []string{"ferryman/9"} })
+				x := agent("9").view("n2", func(v *model.NodeView) { v.Status.Selected = []string{"ferryman/9"} })
 				pg := x.s.Rollout.Passages["n2"]
-				pg.Goal = x.s.Complete[ferryman.PartAgents]
+				pg.Goal = x.s.Complete[model.PartAgents]
 				x.s.Rollout.Passages["n2"] = pg
-				return x.part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartReverting })
+				return x.part(model.PartAgents, func(pp *progress) { pp.Status = model.PartReverting })
 			}(), "switch n2 ", ""},
 			{"the replica is stopped", carry(), "stop n2", ""},
 			{"the stopped replica is switched to the new version", carry().stopped("n2"), "switch n2 2", ""},
@@ -394,45 +394,45 @@ func TestNodeUpdate(t *testing.T) {
 			{"the started replica is told to follow", carry().runs("n2", "2").instance("n2", stopReplicating), "follow n2 epoch 3 from n1:5000", ""},
 			{"the update waits until the replica streams", carry().runs("n2", "2").instance("n2", func(in *instance) { in.Streaming = false }), "", "passage"},
 			{"the streaming replica is verified", carry().runs("n2", "2"), "verify n2 h:70", ""},
-			{"the update ends after the verification", carry().runs("n2", "2").did(ferryman.OpVerify, "n2", nil), "end-passage n2", ""},
+			{"the update ends after the verification", carry().runs("n2", "2").did(model.OpVerify, "n2", nil), "end-passage n2", ""},
 			{"the primary switches over first", primary(), "begin-switchover n2", ""},
 			{"the switchover waits for a candidate that streams", primary().instance("n2", stopReplicating).instance("n3", stopReplicating), "follow n2 epoch 3 from n1:5000; follow n3 epoch 3 from n1:5000", "switchover-candidate"},
 			{"the switchover waits for a candidate that streams from the current primary", primary().instance("n2", before).instance("n3", before), "follow n2 epoch 3 from n1:5000; follow n3 epoch 3 from n1:5000", "switchover-candidate"},
 			{"a missing release is staged", carry().stopped("n2").release(v2), "stage n2 2; stage n1 2; stage n3 2", ""},
 			{"a database rollback continues while the agent part is open",
-				times(selects(carry(), "2").stopped("n2"), 3, ferryman.OpStart).database(func(pp *progress) { pp.Status = ferryman.PartReverting }).
-					part(ferryman.PartAgents, func(pp *progress) { pp.Status = ferryman.PartOpen }), "part agents complete; start n2", ""},
-			{"a failed step is tried again", times(selects(carry(), "2").stopped("n2"), 2, ferryman.OpStart), "start n2", ""},
+				times(selects(carry(), "2").stopped("n2"), 3, model.OpStart).database(func(pp *progress) { pp.Status = model.PartReverting }).
+					part(model.PartAgents, func(pp *progress) { pp.Status = model.PartOpen }), "part agents complete; start n2", ""},
+			{"a failed step is tried again", times(selects(carry(), "2").stopped("n2"), 2, model.OpStart), "start n2", ""},
 			{"an unreachable node is awaited", carry().silent("n2", time.Second), "", "unreachable"},
 			{"a slow update is awaited until progressDeadline", began(carry().runs("n2", "2").instance("n2", func(in *instance) { in.Streaming = false }), 19*time.Minute), "", "passage"},
 			{"a new leader restarts progressDeadline", newLeader(began(carry(), time.Hour)), "stop n2", ""},
 			{"progress on another node restarts progressDeadline", began(carry(), time.Hour).database(func(pp *progress) { pp.Progress = t0 }), "stop n2", ""},
-			{"failures to follow do not count against the release", times(carry().runs("n2", "2").instance("n2", stopReplicating), 9, ferryman.OpFollow), "follow n2 epoch 3 from n1:5000", ""},
+			{"failures to follow do not count against the release", times(carry().runs("n2", "2").instance("n2", stopReplicating), 9, model.OpFollow), "follow n2 epoch 3 from n1:5000", ""},
 			{"a host that reports blockers is awaited", stagingBlocked(packaged(), "n2", 4*time.Minute), "stage n2 2", "preflight"},
 			{"a blocked host is awaited until progressDeadline", began(stagingBlocked(packaged(), "n2", 4*time.Minute), 19*time.Minute), "stage n2 2", "preflight"},
 			{"progressDeadline counts from the beginning of the node update", stagingBlocked(packaged(), "n2", 4*time.Minute).database(func(pp *progress) { pp.Progress = t0.Add(-20 * time.Minute) }), "stage n2 2", "preflight"},
-			{"blockers cause a rollback if the database is already stopped", times(carry().stopped("n2"), 3, ferryman.OpSwitch).blockers("no room"), "part database reverting", ""},
-			{"three real failures after blockers cause a rollback", times(stagingBlocked(packaged(), "n2", 4*time.Minute), 3, ferryman.OpStage), "part database reverting", ""},
+			{"blockers cause a rollback if the database is already stopped", times(carry().stopped("n2"), 3, model.OpSwitch).blockers("no room"), "part database reverting", ""},
+			{"three real failures after blockers cause a rollback", times(stagingBlocked(packaged(), "n2", 4*time.Minute), 3, model.OpStage), "part database reverting", ""},
 			{"a single crash causes no rollback", crashes(0), "start n2", "bake"},
-			{"a reboot does not count as a crash", crashes(2).service("n2", func(s *ferryman.ServiceStatus) { s.Unit.StartID = "" }), "start n2", "bake"},
+			{"a reboot does not count as a crash", crashes(2).service("n2", func(s *model.ServiceStatus) { s.Unit.StartID = "" }), "start n2", "bake"},
 		})
 	})
 	t.Run("failure", func(t *testing.T) {
 		t.Parallel()
 		try(t, []row{
 			{"three failed starts cause a rollback", failing(), "part database reverting", ""},
-			{"a crash after a successful start counts as a failed attempt", times(selects(carry(), "2").stopped("n2"), 2, ferryman.OpStart).did(ferryman.OpStart, "n2", ago(time.Minute)), "part database reverting", ""},
+			{"a crash after a successful start counts as a failed attempt", times(selects(carry(), "2").stopped("n2"), 2, model.OpStart).did(model.OpStart, "n2", ago(time.Minute)), "part database reverting", ""},
 			{"the rollout halts if onFailure is halt", halts(failing()), "part database halted", ""},
 			{"the rollout halts if no version was ever fully deployed", failing().database(first), "part database halted", ""},
 			{"progressDeadline causes a rollback", began(carry(), 20*time.Minute), "part database reverting", ""},
 			{"a rollback that reaches progressDeadline halts", reverting(began(carry(), 20*time.Minute)), "part database halted", ""},
 			{"a rollback is retried until progressDeadline", reverting(failing()), "start n2", ""},
 			{"a failure after the point of no return halts the rollout", noReturn(began(carry(), 20*time.Minute)).runs("n1", "2"), "part database halted", ""},
-			{"no return: the rollout halts even if the updated primary has not reported", noReturn(times(selects(carry().updated("n1"), "2").stopped("n2"), 3, ferryman.OpStart)).neverReported("n1"), "part database halted", ""},
-			{"no return: the rollout halts if the primary has started the new version and is down", noReturn(lone()).did(ferryman.OpStart, "n1", func(st *step) { st.Args.Version = "2" }).stopped("n1"), "part database halted", ""},
-			{"no return: a rollback begins if the primary never started the new version", noReturn(lone()).failed(ferryman.OpStart, "n1", ago(time.Minute)).stopped("n1"), "part database reverting", ""},
+			{"no return: the rollout halts even if the updated primary has not reported", noReturn(times(selects(carry().updated("n1"), "2").stopped("n2"), 3, model.OpStart)).neverReported("n1"), "part database halted", ""},
+			{"no return: the rollout halts if the primary has started the new version and is down", noReturn(lone()).did(model.OpStart, "n1", func(st *step) { st.Args.Version = "2" }).stopped("n1"), "part database halted", ""},
+			{"no return: a rollback begins if the primary never started the new version", noReturn(lone()).failed(model.OpStart, "n1", ago(time.Minute)).stopped("n1"), "part database reverting", ""},
 			{"no return: the rollout halts again after rollout continue", again(noReturn(began(carry().updated("n1"), 20*time.Minute))), "part database halted; preflight n1 2; preflight n3 2", ""},
-			{"no return: the rollout halts if the primary started the new version in an abandoned update", noReturn(began(carry(), 20*time.Minute)).did(ferryman.OpStart, "n1", func(st *step) { st.Args.Version = "2" }).stopped("n1"), "part database halted; start n1", ""},
+			{"no return: the rollout halts if the primary started the new version in an abandoned update", noReturn(began(carry(), 20*time.Minute)).did(model.OpStart, "n1", func(st *step) { st.Args.Version = "2" }).stopped("n1"), "part database halted; start n1", ""},
 			{"a failure before the point of no return causes a rollback", noReturn(began(carry(), 20*time.Minute)), "part database reverting", ""},
 			{"repeated crashes of an updated node cause a rollback", crashes(2), "part database reverting; start n2", ""},
 			{"the update of a dead node is abandoned", carry().silent("n2", time.Minute), "end-passage n2 lost; request-hosts 3 remove [] lost [n2]", ""},
@@ -444,17 +444,17 @@ func TestNodeUpdate(t *testing.T) {
 			{"a local rollback from an earlier attempt is ignored", putBack(agent("9"), "n2", "9"), "switch n2 9", ""},
 			{"a local rollback of another version is ignored", putBack(exited(agent("9")), "n2", "8"), "switch n2 9", ""},
 			{"a local rollback after a finished update rolls back the part",
-				putBack(calm(3).rollout(func(d *ferryman.Document) { d.Agent.Version = "9" }).part(ferryman.PartAgents, func(pp *progress) {
-					pp.Carried = []ferryman.Carried{{Node: "n2", Ended: t0}}
+				putBack(calm(3).rollout(func(d *model.Document) { d.Agent.Version = "9" }).part(model.PartAgents, func(pp *progress) {
+					pp.Carried = []model.Carried{{Node: "n2", Ended: t0}}
 				}), "n2", "9"), "part agents reverting", ""},
-			{"a new node's local rollback of the cluster's agent version halts the part", putBack(gone(calm(3)).did(ferryman.OpExit, "n4", ago(time.Minute)), "n4", ""), "part agents halted", ""},
+			{"a new node's local rollback of the cluster's agent version halts the part", putBack(gone(calm(3)).did(model.OpExit, "n4", ago(time.Minute)), "n4", ""), "part agents halted", ""},
 			{"a new leader restarts the dead_after timer", newLeader(carry().silent("n2", time.Hour)), "", "unreachable"},
 		})
 	})
 	t.Run("rollback", func(t *testing.T) {
 		t.Parallel()
 		undone := func() *sit { return reverting(preflightedUpgrade(3).runs("n2", "2").updated("n2")) }
-		night := policy(func(p *ferryman.Policy) { p.Windows = []ferryman.Window{{Start: 2 * time.Hour, End: 5 * time.Hour}} })
+		night := policy(func(p *model.Policy) { p.Windows = []model.Window{{Start: 2 * time.Hour, End: 5 * time.Hour}} })
 		try(t, []row{
 			{"updated nodes are rolled back", undone(), "begin-passage n2 database 1", ""},
 			{"a rollback ignores windows and bake time",
@@ -466,13 +466,13 @@ func TestNodeUpdate(t *testing.T) {
 			{"a rollback begins with a preflight", reverting(calm(3).upgrade().runs("n2", "2")), "preflight n2 1", ""},
 			{"a node on a third version is updated directly", preflightedUpgrade(4).runs("n2", "0"), "begin-passage n2 database 2", ""},
 			{"a rolling restart keeps the version",
-				calm(4).rollout(func(d *ferryman.Document) { d.Database.RestartGeneration = 1 }).preflighted(allowed).runs("n1", "1"), "begin-passage n2 database 1", ""},
+				calm(4).rollout(func(d *model.Document) { d.Database.RestartGeneration = 1 }).preflighted(allowed).runs("n1", "1"), "begin-passage n2 database 1", ""},
 		})
 	})
 }
 
 // release makes version 2 a release tarball.
-func (x *sit) release(r ferryman.Release) *sit {
+func (x *sit) release(r model.Release) *sit {
 	x.database(func(pp *progress) { pp.To.Release = r })
 	for n, pg := range x.s.Rollout.Passages {
 		pg.Goal.Release = r

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 func noSession(in *instance) { in.Unobservable = "too many connections" }
@@ -21,7 +21,7 @@ func withSlot(in *instance) { in.Unreplicated = []string{"logical replication sl
 func TestRollbackNeedsAnAnswerFromAWorkingServer(t *testing.T) {
 	t.Parallel()
 	unanswered := func() *sit {
-		return preflightedUpgrade(3).runs("n2", "2").updated("n2").rollingBack(0).failed(ferryman.OpPreflight, "n2", nil)
+		return preflightedUpgrade(3).runs("n2", "2").updated("n2").rollingBack(0).failed(model.OpPreflight, "n2", nil)
 	}
 	try(t, []row{
 		{"the rollback waits for a healthy server's preflight", unanswered(), "", "backoff preflight"},
@@ -34,8 +34,8 @@ func TestRollbackNeedsAnAnswerFromAWorkingServer(t *testing.T) {
 func TestRollbackWithRolesChecksTheParameters(t *testing.T) {
 	t.Parallel()
 	for version, want := range map[string]string{"1": "preflight n1", "2": "begin-passage n1"} {
-		x := running(t).upgrade().rollingBack(0).runs("n1", version).service("n1", func(s *ferryman.ServiceStatus) {
-			s.Traits.Ops = []ferryman.Op{ferryman.OpPreflight}
+		x := running(t).upgrade().rollingBack(0).runs("n1", version).service("n1", func(s *model.ServiceStatus) {
+			s.Traits.Ops = []model.Op{model.OpPreflight}
 			s.Selected.Parameters = map[string]string{"data/DataMemory": "2G"}
 			s.Launched = s.Selected
 		})
@@ -48,9 +48,9 @@ func TestRollbackWithRolesChecksTheParameters(t *testing.T) {
 func TestNoSwitchoverWhileUnreplicatedObjectsAreUnknown(t *testing.T) {
 	t.Parallel()
 	last := func() *sit { return preflightedUpgrade(3).runs("n2", "2").updated("n2").runs("n3", "2").updated("n3") }
-	begun := func() *sit { return last().carrying(ferryman.PartDatabase, "n1") }
+	begun := func() *sit { return last().carrying(model.PartDatabase, "n1") }
 	drifted := func() *sit { return calm(3).runs("n1", "0") }
-	consent := policy(func(p *ferryman.Policy) { p.PrimaryUpdate = ferryman.PrimaryUpdateSwitchover })
+	consent := policy(func(p *model.Policy) { p.PrimaryUpdate = model.PrimaryUpdateSwitchover })
 	try(t, []row{
 		{"the update waits while the primary hangs", last().instance("n1", notResponding), "promote n1 epoch 3", "blocked"},
 		{"the update waits while the primary is unobservable", begun().instance("n1", noSession), "", "passage"},
@@ -62,18 +62,18 @@ func TestNoSwitchoverWhileUnreplicatedObjectsAreUnknown(t *testing.T) {
 
 func TestCloneEndsTheCrashBackoffOfAnUpdate(t *testing.T) {
 	t.Parallel()
-	x := preflightedUpgrade(3).rollingBack(0).carrying(ferryman.PartDatabase, "n2").stopped("n2")
+	x := preflightedUpgrade(3).rollingBack(0).carrying(model.PartDatabase, "n2").stopped("n2")
 	for range 4 {
-		x.did(ferryman.OpStart, "n2", func(st *step) { st.Outcome.PriorExit = ferryman.ExitAbnormal })
+		x.did(model.OpStart, "n2", func(st *step) { st.Outcome.PriorExit = model.ExitAbnormal })
 	}
-	try(t, []row{{"the node starts immediately after the clone", x.did(ferryman.OpClone, "n2", nil), "start n2", ""}})
+	try(t, []row{{"the node starts immediately after the clone", x.did(model.OpClone, "n2", nil), "start n2", ""}})
 }
 
 func TestStopOfALeavingNodeIsNotBlamedOnTheRelease(t *testing.T) {
 	t.Parallel()
 	x := preflightedUpgrade(4).runs("n2", "2").updated("n2").member("n2", leaving).
-		did(ferryman.OpStart, "n2", func(st *step) { st.Rule, st.Outcome.PriorExit = ferryman.RuleRepair, ferryman.ExitAbnormal }).
-		did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleMembers }).stopped("n2")
+		did(model.OpStart, "n2", func(st *step) { st.Rule, st.Outcome.PriorExit = model.RuleRepair, model.ExitAbnormal }).
+		did(model.OpStop, "n2", func(st *step) { st.Rule = model.RuleMembers }).stopped("n2")
 	if got := acts(plan.Next(x.s, x.v, t0)); strings.Contains(got, "reverting") {
 		t.Errorf("got %q, want no rollback", got)
 	}
@@ -81,24 +81,24 @@ func TestStopOfALeavingNodeIsNotBlamedOnTheRelease(t *testing.T) {
 
 func TestAbortOverridesAnEarlierPause(t *testing.T) {
 	t.Parallel()
-	after := func(format uint32, inDocument bool, kinds ...ferryman.RequestKind) *sit {
-		x := preflightedUpgrade(3).runs("n2", "2").updated("n2").document(func(d *ferryman.Document) { d.Paused = inDocument })
+	after := func(format uint32, inDocument bool, kinds ...model.RequestKind) *sit {
+		x := preflightedUpgrade(3).runs("n2", "2").updated("n2").document(func(d *model.Document) { d.Paused = inDocument })
 		x.s.Format = format
 		for i, kind := range kinds {
 			var err error
-			cmd := state.Command{At: t0.Add(time.Duration(i-len(kinds)) * time.Second), Request: &ferryman.Request{Kind: kind}}
+			cmd := state.Command{At: t0.Add(time.Duration(i-len(kinds)) * time.Second), Request: &model.Request{Kind: kind}}
 			if x.s, _, err = state.Apply(x.s, cmd); err != nil {
 				t.Fatal(err)
 			}
 		}
-		return x.did(ferryman.OpPreflight, "n2", nil)
+		return x.did(model.OpPreflight, "n2", nil)
 	}
-	const pause, abort, begins = ferryman.RequestPause, ferryman.RequestAbort, "begin-passage n2 database 1"
+	const pause, abort, begins = model.RequestPause, model.RequestAbort, "begin-passage n2 database 1"
 	try(t, []row{
 		{"paused by a command", after(state.Format, false, pause, abort), begins, ""},
 		{"paused by the desired state", after(state.Format, true, abort), begins, ""},
 		{"a later pause holds the rollback", after(state.Format, true, abort, pause), "", "paused"},
-		{"an older state format keeps the pause", after(ferryman.FormatControls, false, pause, abort), "", "paused"},
+		{"an older state format keeps the pause", after(model.FormatControls, false, pause, abort), "", "paused"},
 	})
 	x := after(state.Format, false, pause, abort)
 	if _, _, err := state.Apply(x.s, state.Command{At: t0, Moves: plan.Next(x.s, x.v, t0).Moves}); err != nil {
@@ -117,9 +117,9 @@ func TestWaitsOfARolloutNameTheirRemedy(t *testing.T) {
 		"unhealthy":   {preflightedUpgrade(3).runs("n3", "2").instance("n3", notStreaming), "budget", "repair n3"},
 		"maintenance": {preflightedUpgrade(3).member("n3", maintenance(time.Minute)), "budget", "start the agent on n3"},
 		"unreachable": {preflightedUpgrade(3).silent("n3", time.Second), "unreachable", "bring n3 back"},
-		"mid-update":  {preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n2").silent("n2", time.Second), "unreachable", "bring n2 back"},
+		"mid-update":  {preflightedUpgrade(3).carrying(model.PartDatabase, "n2").silent("n2", time.Second), "unreachable", "bring n2 back"},
 		"roles":       {running(t).upgrade().silent("n1", time.Second), "budget", "bring n1 back"},
-		"pause":       {preflightedUpgrade(3).document(func(d *ferryman.Document) { d.Paused = true }), "paused", "without `paused: true`"},
+		"pause":       {preflightedUpgrade(3).document(func(d *model.Document) { d.Paused = true }), "paused", "without `paused: true`"},
 	} {
 		d, found := plan.Next(tt.x.s, tt.x.v, t0), false
 		for _, w := range d.Waits {

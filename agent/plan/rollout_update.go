@@ -6,16 +6,16 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // nodeUpdate is one node's part of a rollout. The state calls it a Passage.
 type nodeUpdate struct {
-	ferryman.Passage
+	model.Passage
 	c *facts.Cluster
 	r facts.Rollout
 	n upgrade.Node
@@ -24,10 +24,10 @@ type nodeUpdate struct {
 // newUpdate returns the update of passage. A primary that needs the parameters ahead of its
 // replicas first gets only those: installing a release while it is stopped would prolong the write
 // downtime.
-func newUpdate(c *facts.Cluster, n upgrade.Node, passage ferryman.Passage) nodeUpdate {
+func newUpdate(c *facts.Cluster, n upgrade.Node, passage model.Passage) nodeUpdate {
 	u := nodeUpdate{Passage: passage, c: c, r: c.Rollout(passage.Part), n: c.Unit(n, passage.Service)}
 	svc := c.PrimaryService()
-	installs := u.Part == ferryman.PartDatabase && u.Goal.Target.Version != "" && upgrade.Installs(u.n, u.Goal.Target)
+	installs := u.Part == model.PartDatabase && u.Goal.Target.Version != "" && upgrade.Installs(u.n, u.Goal.Target)
 	if installs && u.n.Primary && len(c.Serving) > 1 && !keepsFailing(c, n, svc) &&
 		(primaryGoesFirst(c, u.r) || u.r.PrimaryFirst() && u.replicasRemain()) {
 		u.Goal = withVersion(u.Goal, svc.Selected.Version)
@@ -50,12 +50,12 @@ func openUpdates(c *facts.Cluster) (open []nodeUpdate) {
 // rollout leaves its databases to repair.
 func advanceUpdates(c *facts.Cluster, p *proposal) {
 	for _, u := range openUpdates(c) {
-		switch agent := u.Part == ferryman.PartAgents; {
+		switch agent := u.Part == model.PartAgents; {
 		case !u.r.HoldsUpdates() && whyOutOfReach(c, u.r) == "" && (!agent || c.RoleChange() == ""):
 			u.advance(p)
 		case agent && u.next().Done:
 			u.complete(p)
-		case !agent && u.r.Status == ferryman.PartHalted:
+		case !agent && u.r.Status == model.PartHalted:
 			u.abandon(p, "the rollout is halted")
 		}
 	}
@@ -72,7 +72,7 @@ func (u nodeUpdate) name() string {
 // complete ends an update that has reached its goal. After an interim goal, the node has yet to be
 // counted as updated.
 func (u nodeUpdate) complete(p *proposal) {
-	end := ferryman.Transition{Kind: ferryman.MoveEndPassage, Node: u.n.ID()}
+	end := model.Transition{Kind: model.MoveEndPassage, Node: u.n.ID()}
 	if !u.Goal.Target.Equal(u.c.Updates()[end.Node].Goal.Target) {
 		end.Lost, end.Goal, end.Reason = true, u.Goal, "its version will change after that of the replicas"
 	}
@@ -80,19 +80,19 @@ func (u nodeUpdate) complete(p *proposal) {
 }
 
 func (u nodeUpdate) abandon(p *proposal, reason string) {
-	p.move(ferryman.Transition{Kind: ferryman.MoveEndPassage, Node: u.n.ID(), Lost: true, Reason: reason})
+	p.move(model.Transition{Kind: model.MoveEndPassage, Node: u.n.ID(), Lost: true, Reason: reason})
 	u.cancelVerify(p, "the node's update was abandoned")
 }
 
 // cancelVerify frees the service from a verify, which would wait for health until its deadline.
 func (u nodeUpdate) cancelVerify(p *proposal, reason string) {
-	p.cancel(u.c, reason, func(st *ferryman.Step) bool {
-		return st.Node == u.n.ID() && st.Rule == ferryman.RuleUpgrade && st.Op == ferryman.OpVerify
+	p.cancel(u.c, reason, func(st *model.Step) bool {
+		return st.Node == u.n.ID() && st.Rule == model.RuleUpgrade && st.Op == model.OpVerify
 	})
 }
 
 func (u nodeUpdate) advance(p *proposal) {
-	c, n, database := u.c, u.n, u.Part == ferryman.PartDatabase
+	c, n, database := u.c, u.n, u.Part == model.PartDatabase
 	progress := u.Began
 	if database { // it may be advancing a long task, such as recovery
 		progress = facts.Later(progress, n.View.Moved)
@@ -106,7 +106,7 @@ func (u nodeUpdate) advance(p *proposal) {
 		why := fmt.Sprintf("the update of %s made no progress within progressDeadline (%s)%s",
 			n.Name(), c.Policy.ProgressDeadline, upgrade.Detail(cmp.Or(c.Steps.LastFailure(n.ID()), n.Down)))
 		if u.next().Switchover { // the release has not run here, so it is not to blame
-			movePart(p, u.r, ferryman.PartHalted, why)
+			movePart(p, u.r, model.PartHalted, why)
 		} else {
 			failPart(c, p, u.r, why)
 		}
@@ -121,7 +121,7 @@ func (u nodeUpdate) advance(p *proposal) {
 		next := u.next()
 		other, held := u.awaitedInWave()
 		switch w := u.blocker(disruption.New(c), next); {
-		case held && next.Op == ferryman.OpStart:
+		case held && next.Op == model.OpStart:
 			p.wait("passage", n.ID(), "%s will start once %s has stopped", u.name(), other.Name())
 		case w == nil:
 			u.perform(p, next)
@@ -139,7 +139,7 @@ func (u nodeUpdate) advance(p *proposal) {
 // replaced, or updated again when it returns. Only a new agent version is blamed.
 func (u nodeUpdate) giveUpOnNode(p *proposal) {
 	r, away := u.r, u.c.UnreachableFor(u.n).Round(time.Second)
-	if u.Part == ferryman.PartAgents && r.Status == ferryman.PartOpen && r.To.Target.Version != r.From.Target.Version {
+	if u.Part == model.PartAgents && r.Status == model.PartOpen && r.To.Target.Version != r.From.Target.Version {
 		failPart(u.c, p, r, fmt.Sprintf("the agent on %s did not come back within %s; check that the host is up, "+
 			"and see `journalctl -u ferryman` there", u.n.Name(), away))
 	}
@@ -150,8 +150,8 @@ func (u nodeUpdate) giveUpOnNode(p *proposal) {
 func (u nodeUpdate) next() upgrade.Next {
 	c, n := u.c, u.n
 	input := serviceFacts(c, n, u.Goal, u.FirstStep)
-	if u.Part == ferryman.PartAgents {
-		return upgrade.Agent(n, u.Passage, input, c.Nodes, c.Policy.DemoteOnRestart == ferryman.DemoteAlways)
+	if u.Part == model.PartAgents {
+		return upgrade.Agent(n, u.Passage, input, c.Nodes, c.Policy.DemoteOnRestart == model.DemoteAlways)
 	}
 	input.CanSwitchOver = input.CanSwitchOver && !primaryGoesFirst(c, u.r)
 	return nextOperation(c, n, upgrade.Database(n, u.Passage, input))
@@ -160,23 +160,23 @@ func (u nodeUpdate) next() upgrade.Next {
 func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 	c, r, n := u.c, u.r, u.n
 	switch svc, stray := strayStandby(c, n); {
-	case stray && next.Op == ferryman.OpVerify:
+	case stray && next.Op == model.OpVerify:
 		followSource(c, p, n, svc) // repair leaves a node alone during its update
 	case next.Done:
 		u.complete(p)
-	case next.Failed != "" && r.Status == ferryman.PartOpen:
+	case next.Failed != "" && r.Status == model.PartOpen:
 		failPart(c, p, r, agentRolledBack(n, next.Failed))
 	case next.Failed != "":
 		p.wait("put-back", n.ID(), "%s", agentRolledBack(n, next.Failed))
 	case next.Switchover && c.RoleChange() == "" && c.Steps.FencesInEpoch(r.FirstStep) >= facts.MaxAttempts:
-		movePart(p, r, ferryman.PartHalted, fmt.Sprintf("the switchover from %s was aborted %d times; see `ferryman events`",
+		movePart(p, r, model.PartHalted, fmt.Sprintf("the switchover from %s was aborted %d times; see `ferryman events`",
 			n.Name(), facts.MaxAttempts))
 	case next.Switchover:
 		switchAway(c, p, n, u.Goal.Target)
 	case next.Wait != "":
 		p.wait("passage", n.ID(), "%s", next.Wait)
 	default:
-		if next.Op != ferryman.OpVerify && needsPrimary(next.Op) {
+		if next.Op != model.OpVerify && needsPrimary(next.Op) {
 			u.cancelVerify(p, "the replica must first connect to the current primary")
 		}
 		u.attempt(p, u.stepFor(next))
@@ -186,21 +186,21 @@ func (u nodeUpdate) perform(p *proposal, next upgrade.Next) {
 // replicasRemain reports whether a running replica has yet to reach the goal.
 func (u nodeUpdate) replicasRemain() bool {
 	return slices.ContainsFunc(u.r.Remaining(), func(n upgrade.Node) bool {
-		return isRunningReplica(u.c, n) && n.View.Reachable && n.Member.Want == ferryman.WantActive
+		return isRunningReplica(u.c, n) && n.View.Reachable && n.Member.Want == model.WantActive
 	})
 }
 
-func (u nodeUpdate) stepFor(next upgrade.Next) ferryman.Step {
-	st := ferryman.Step{Op: next.Op, Node: cmp.Or(next.Node, u.n.ID()), Service: next.Service, Args: next.Args}
+func (u nodeUpdate) stepFor(next upgrade.Next) model.Step {
+	st := model.Step{Op: next.Op, Node: cmp.Or(next.Node, u.n.ID()), Service: next.Service, Args: next.Args}
 	if st.Op.ByLeader() {
 		st.Deadline = minuteDeadline
 	}
-	if st.Op == ferryman.OpSwitch && u.Part == ferryman.PartAgents {
+	if st.Op == model.OpSwitch && u.Part == model.PartAgents {
 		// The new agent is rolled back unless it rejoins in this time. The old one is then back
 		// before the node counts as dead and before the primary's extended lease expires.
-		st.Deadline = min(max(u.c.View.Limits.DeadAfter/2, facts.MinAgentRestart), ferryman.RestartLease/2)
+		st.Deadline = min(max(u.c.View.Limits.DeadAfter/2, facts.MinAgentRestart), model.RestartLease/2)
 		if isUnstaged(u.n, u.Goal.Release) {
-			st.Op, st.Service, st.Deadline = ferryman.OpStage, "", 0
+			st.Op, st.Service, st.Deadline = model.OpStage, "", 0
 		}
 	}
 	svc, _ := u.n.View.Status.Service(u.Service)
@@ -209,7 +209,7 @@ func (u nodeUpdate) stepFor(next upgrade.Next) ferryman.Step {
 
 // attempt tries st, or fails the part if st has been tried too often. An attempt that succeeded and
 // is needed again counts as well.
-func (u nodeUpdate) attempt(p *proposal, st ferryman.Step) {
+func (u nodeUpdate) attempt(p *proposal, st model.Step) {
 	c, n := u.c, u.n
 	attempts := c.Steps.Attempts(st.Node, st.Service, st.Op, u.FirstStep)
 	if last := attempts.LastClosed(); last != nil && steplog.WasBlocked(*last) {
@@ -218,9 +218,9 @@ func (u nodeUpdate) attempt(p *proposal, st ferryman.Step) {
 	counted := len(slices.DeleteFunc(slices.Clone(attempts), steplog.WasBlocked))
 	svc, _ := n.View.Status.Service(st.Service)
 	switch last, backoff := attempts.Last(), crashBackoff(c, n, svc); {
-	case st.Op == ferryman.OpStart && counted > facts.MaxAttempts && last.Outcome.Done() && backoff != nil:
+	case st.Op == model.OpStart && counted > facts.MaxAttempts && last.Outcome.Done() && backoff != nil:
 		p.add(backoff)
-	case counted < facts.MaxAttempts || last.Open() || u.r.Status != ferryman.PartOpen || !blamesRelease(st.Op):
+	case counted < facts.MaxAttempts || last.Open() || u.r.Status != model.PartOpen || !blamesRelease(st.Op):
 		p.attempt(c, st, u.FirstStep)
 	case last.Outcome.Done():
 		failPart(c, p, u.r, fmt.Sprintf("%s is still not ready after %d %s operations%s",
@@ -232,10 +232,10 @@ func (u nodeUpdate) attempt(p *proposal, st ferryman.Step) {
 
 // blamesRelease reports whether repeated failures of op count against what is being rolled out.
 // Operations that depend on other nodes are retried until progressDeadline instead.
-func blamesRelease(op ferryman.Op) bool {
+func blamesRelease(op model.Op) bool {
 	switch op {
-	case ferryman.OpStage, ferryman.OpSwitch, ferryman.OpConfigure, ferryman.OpStart, ferryman.OpStop,
-		ferryman.OpVerify, ferryman.OpExit:
+	case model.OpStage, model.OpSwitch, model.OpConfigure, model.OpStart, model.OpStop,
+		model.OpVerify, model.OpExit:
 		return true
 	}
 	return false

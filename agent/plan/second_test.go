@@ -6,22 +6,22 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
 // withSecond adds a second repository that is as up to date as that of backedUp.
 func (x *sit) withSecond(change func(*backupState)) *sit {
-	x.s.Format, x.s.SecondBackups = ferryman.FormatOperations, backedUp(change).s.Backups
-	return x.policy(func(p *ferryman.BackupPolicy) {
-		p.Repository.Path, p.Second = "/first", &ferryman.SecondBackupPolicy{}
+	x.s.Format, x.s.SecondBackups = model.FormatOperations, backedUp(change).s.Backups
+	return x.policy(func(p *model.BackupPolicy) {
+		p.Repository.Path, p.Second = "/first", &model.SecondBackupPolicy{}
 	})
 }
 
-func secondArgs(st *ferryman.Step) { backupArgs(st); st.Args.Backup.Second = true }
+func secondArgs(st *model.Step) { backupArgs(st); st.Args.Backup.Second = true }
 
 // backupActs is like acts for the backup lane, and marks the steps for the second repository.
-func backupActs(d ferryman.Decision) string {
+func backupActs(d model.Decision) string {
 	var out []string
 	for _, o := range d.Cancel {
 		out = append(out, "cancel: "+o.Reason)
@@ -29,7 +29,7 @@ func backupActs(d ferryman.Decision) string {
 	for _, st := range d.Steps {
 		if st.Op.InBackupLane() {
 			out = append(out, fmt.Sprint(st.Op, " ", st.Node, map[bool]string{true: " second"}[st.OnSecond()]))
-		} else if st.Op == ferryman.OpFence {
+		} else if st.Op == model.OpFence {
 			out = append(out, "fence")
 		}
 	}
@@ -38,7 +38,7 @@ func backupActs(d ferryman.Decision) string {
 
 func TestScheduleOfTwoRepositories(t *testing.T) {
 	t.Parallel()
-	const create, prepare = ferryman.OpBackupCreate, ferryman.OpBackupPrepare
+	const create, prepare = model.OpBackupCreate, model.OpBackupPrepare
 	due := func(b *backupState) { b.Create.Began = t0.Add(-13 * time.Hour) }
 	down := func(b *backupState) {
 		due(b)
@@ -46,29 +46,29 @@ func TestScheduleOfTwoRepositories(t *testing.T) {
 	}
 	unprepared := func(b *backupState) { due(b); b.PreparedEpoch = 2 }
 	old := func(b *backupState) {
-		b.Catalog.Backups = []ferryman.Backup{{ID: "b0", Ended: t0.AddDate(0, 0, -30)}, {ID: "b1", Ended: t0.AddDate(0, 0, -20)}}
+		b.Catalog.Backups = []model.Backup{{ID: "b0", Ended: t0.AddDate(0, 0, -30)}, {ID: "b1", Ended: t0.AddDate(0, 0, -20)}}
 	}
-	longer := func(d *ferryman.Document) { d.Backups.Second.Retention = ferryman.Period(90 * 24 * time.Hour) }
-	gate := func(d *ferryman.Document) { d.Backups.MaxAgeBeforeUpgrade = ferryman.Period(time.Hour) }
-	dropped := func(in *instance) { in.SecondArchive = &ferryman.ArchiveStatus{Dropped: t0.Add(-time.Minute)} }
-	launched := func(value string) func(*ferryman.ServiceStatus) {
-		return func(s *ferryman.ServiceStatus) {
-			s.Launched.Parameters = map[string]string{ferryman.ParameterArchive: value}
+	longer := func(d *model.Document) { d.Backups.Second.Retention = model.Period(90 * 24 * time.Hour) }
+	gate := func(d *model.Document) { d.Backups.MaxAgeBeforeUpgrade = model.Period(time.Hour) }
+	dropped := func(in *instance) { in.SecondArchive = &model.ArchiveStatus{Dropped: t0.Add(-time.Minute)} }
+	launched := func(value string) func(*model.ServiceStatus) {
+		return func(s *model.ServiceStatus) {
+			s.Launched.Parameters = map[string]string{model.ParameterArchive: value}
 		}
 	}
 	demoting := func(first func(*backupState)) *sit {
-		return backedUp(first).standbyBlock(ferryman.StandbyPolicy{Demote: true}).withSecond(nil).service("n1", launched("on"))
+		return backedUp(first).standbyBlock(model.StandbyPolicy{Demote: true}).withSecond(nil).service("n1", launched("on"))
 	}
 	standby := func(second func(*backupState)) *sit {
-		x := standbyCluster(nil).backupTraits(ferryman.BackupTraits{}).withSecond(second)
+		x := standbyCluster(nil).backupTraits(model.BackupTraits{}).withSecond(second)
 		x.s.Backups = backedUp(due).s.Backups
 		return x
 	}
 	archiving := func(b *backupState) { due(b); b.Archiving = true }
 	cutOff := func(in *instance) { in.Healthy, in.Reason = false, "no source" }
-	restoring := func(phase ferryman.RestorePhase, node ferryman.NodeID) *sit {
-		x := backedUp(nil).withSecond(nil).backupTraits(ferryman.BackupTraits{PointInTime: true})
-		x.s.Restore = &ferryman.Restore{ID: 7, Second: true, Phase: phase, Since: t0, FirstStep: x.s.LastStep + 1, Node: node, Slot: "db"}
+	restoring := func(phase model.RestorePhase, node model.NodeID) *sit {
+		x := backedUp(nil).withSecond(nil).backupTraits(model.BackupTraits{PointInTime: true})
+		x.s.Restore = &model.Restore{ID: 7, Second: true, Phase: phase, Since: t0, FirstStep: x.s.LastStep + 1, Node: node, Slot: "db"}
 		return x
 	}
 
@@ -91,7 +91,7 @@ func TestScheduleOfTwoRepositories(t *testing.T) {
 		"expiry beside the other's backup":     {backedUp(nil).withSecond(old).open(create, "n2", backupArgs), "backup-expire n3 second"},
 		"the second has its own retention":     {backedUp(nil).withSecond(old).document(longer), ""},
 		"an upgrade needs only the first": {
-			backedUp(down).withSecond(nil).document(gate).upgrade().preflighted(ferryman.Result{}), ""},
+			backedUp(down).withSecond(nil).document(gate).upgrade().preflighted(model.Result{}), ""},
 
 		"a demotion ignores the second's check": {demoting(nil).did(prepare, "n1", secondArgs), "backup-prepare n1"},
 		"a demotion takes the primary's lane": {
@@ -102,10 +102,10 @@ func TestScheduleOfTwoRepositories(t *testing.T) {
 		"a standby prepares in its own epoch":  {standby(unprepared).instance("n1", cutOff).instance("n2", cutOff), "backup-prepare n3 second"},
 		"a standby without its source goes on": {standby(due).instance("n1", cutOff).instance("n2", cutOff).instance("n3", cutOff).silent("n2", time.Second).silent("n3", time.Second), "backup-create n1 second"},
 		"a standby waits for its restart":      {standby(archiving).withArchiveTarget().service("n3", launched("on")), ""},
-		"a standby uses a restarted node":      {standby(archiving).withArchiveTarget().service("n3", launched(ferryman.ArchiveAlways)), "backup-create n3 second"},
+		"a standby uses a restarted node":      {standby(archiving).withArchiveTarget().service("n3", launched(model.ArchiveAlways)), "backup-create n3 second"},
 
-		"a restore archives to its repository": {restoring(ferryman.RestorePreparing, ""), "backup-prepare n1 second"},
-		"a restore copies from its repository": {restoring(ferryman.RestoreCopying, "n2"), "restore-copy n2 second"},
+		"a restore archives to its repository": {restoring(model.RestorePreparing, ""), "backup-prepare n1 second"},
+		"a restore copies from its repository": {restoring(model.RestoreCopying, "n2"), "restore-copy n2 second"},
 	} {
 		d := plan.Next(tt.in.s, tt.in.v, t0)
 		if got := backupActs(d); got != tt.want {

@@ -4,12 +4,12 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
-func (x *sit) set(settings ferryman.NodeSettings, names ...string) *sit {
-	return x.format3().document(func(d *ferryman.Document) {
-		d.NodeSettings = map[string]ferryman.NodeSettings{}
+func (x *sit) set(settings model.NodeSettings, names ...string) *sit {
+	return x.format3().document(func(d *model.Document) {
+		d.NodeSettings = map[string]model.NodeSettings{}
 		for _, name := range names {
 			d.NodeSettings[name] = settings
 		}
@@ -18,10 +18,10 @@ func (x *sit) set(settings ferryman.NodeSettings, names ...string) *sit {
 
 func TestNodeSettings(t *testing.T) {
 	t.Parallel()
-	never, first := ferryman.NodeSettings{NeverPromote: true}, ferryman.NodeSettings{FailoverPriority: 5}
-	delayed := ferryman.NodeSettings{ApplyDelay: seconds(3600)}
+	never, first := model.NodeSettings{NeverPromote: true}, model.NodeSettings{FailoverPriority: 5}
+	delayed := model.NodeSettings{ApplyDelay: seconds(3600)}
 	answered := func(n3 uint64) *sit { return safe(3).says("n2", "h", 70).says("n3", "h", n3) }
-	excluded := func(x *sit) *sit { x.s.Asynchronous = []ferryman.NodeID{"n3"}; return sync(x, 1) }
+	excluded := func(x *sit) *sit { x.s.Asynchronous = []model.NodeID{"n3"}; return sync(x, 1) }
 	named := func(x *sit) *sit { x.s.Failover.By, x.s.Failover.To = "operator", "n3"; return x }
 	restarted := func() *sit {
 		return calm(3).set(never, "n3").instance("n1", func(in *instance) { in.Writable = false }).
@@ -29,7 +29,7 @@ func TestNodeSettings(t *testing.T) {
 	}
 	leaves := func() *sit { return calm(3).member("n1", leaving).document(nodes(2)) }
 	updating := func(name string) *sit {
-		return calm(3).upgrade().preflighted(ferryman.Result{}).carrying(ferryman.PartDatabase, name)
+		return calm(3).upgrade().preflighted(model.Result{}).carrying(model.PartDatabase, name)
 	}
 	blank := func() *sit { x := empty(withoutPrimary(), "n2"); x.s.Initialised = false; return x }
 	try(t, []row{
@@ -39,7 +39,7 @@ func TestNodeSettings(t *testing.T) {
 		{"a replica with neverPromote that is ahead is skipped, and data loss is reported", answered(71).set(never, "n3"), "primary n2 lost epoch 4", ""},
 		{"the election waits if a replica with neverPromote is far ahead", answered(1<<30).set(never, "n3"), "", "failover-candidate"},
 		{"the candidate catches up from a synchronous replica with neverPromote", sync(answered(71), 1).set(never, "n3"), "follow n2 epoch 3 from n3:5000", "catching-up"},
-		{"the candidate is surveyed again after catching up", sync(answered(71), 1).set(never, "n3").did(ferryman.OpFollow, "n2", nil), "preflight n2 alone", ""},
+		{"the candidate is surveyed again after catching up", sync(answered(71), 1).set(never, "n3").did(model.OpFollow, "n2", nil), "preflight n2 alone", ""},
 		{"an operator may choose a replica with neverPromote", named(answered(70)).set(never, "n3"), "primary n3 epoch 4", ""},
 		{"a delayed replica is passed over", excluded(answered(71)).set(delayed, "n3"), "primary n2 lost epoch 4", ""},
 		{"an unreachable delayed replica is not awaited", excluded(safe(3)).set(delayed, "n3").silent("n3", 9*time.Second).says("n2", "h", 70), "primary n2 epoch 4", ""},
@@ -47,7 +47,7 @@ func TestNodeSettings(t *testing.T) {
 		{"a restarted primary behind a replica with neverPromote reports data loss", restarted(), "want n3 active lost; promote n1 epoch 3", ""},
 		{"a restarted primary waits instead of dropping acknowledged writes", sync(restarted(), 1), "", "primary-behind"},
 		{"a restarted primary switches over once neverPromote is removed", restarted().set(never), "begin-switchover n3", ""},
-		{"a running promotion continues after neverPromote is removed", restarted().set(never).open(ferryman.OpPromote, "n1", nil), "", "step"},
+		{"a running promotion continues after neverPromote is removed", restarted().set(never).open(model.OpPromote, "n1", nil), "", "step"},
 		{"switchover by priority", leaves().set(first, "n3"), "begin-switchover n3", ""},
 		{"switchover avoids neverPromote", leaves().set(never, "n2"), "begin-switchover n3", ""},
 		{"a rollout restarts the only promotable node in place", updating("n1").set(never, "n2", "n3"), "stop n1", ""},

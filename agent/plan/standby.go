@@ -6,9 +6,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/internal/election"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -27,7 +27,7 @@ const (
 // standbyNode is a node of a standby cluster and its database.
 type standbyNode struct {
 	upgrade.Node
-	svc ferryman.ServiceStatus
+	svc model.ServiceStatus
 }
 
 // standbyNodes returns the reachable nodes that follow the source and whose data are usable.
@@ -44,7 +44,7 @@ func standbyNodes(c *facts.Cluster) (nodes []standbyNode) {
 
 // needsNewCopy reports whether a standby's data cannot follow the source. Only a server that was
 // promoted by hand is fenced in the standby's own epoch.
-func needsNewCopy(c *facts.Cluster, n upgrade.Node, in ferryman.Instance) bool {
+func needsNewCopy(c *facts.Cluster, n upgrade.Node, in model.Instance) bool {
 	return c.State.IsSuperseded(n.ID()) || in.Epoch == c.State.Standby.Epoch && (in.Diverged || in.Fenced)
 }
 
@@ -65,12 +65,12 @@ func runStandby(c *facts.Cluster, p *proposal) {
 	nodes := standbyNodes(c)
 	switch final := c.State.Standby.Final; {
 	case c.State.PromotionExpired(c.Now):
-		p.move(ferryman.Transition{Kind: ferryman.MoveExpirePromotion})
+		p.move(model.Transition{Kind: model.MoveExpirePromotion})
 	case !c.State.Initialised && len(nodes) > 0:
 		doc, svc := c.State.Accepted.Document, nodes[0].svc
-		release := doc.Releases[ferryman.ReleaseKey(c.Engine, svc.Selected.Version)]
-		p.move(ferryman.Transition{Kind: ferryman.MoveStandbySeeded, Node: nodes[0].ID(),
-			Goal: ferryman.Goal{Generation: doc.Generation, Target: svc.Selected, Release: release}})
+		release := doc.Releases[model.ReleaseKey(c.Engine, svc.Selected.Version)]
+		p.move(model.Transition{Kind: model.MoveStandbySeeded, Node: nodes[0].ID(),
+			Goal: model.Goal{Generation: doc.Generation, Target: svc.Selected, Release: release}})
 	case !c.State.Initialised:
 		p.wait("standby-seeding", "", "this standby cluster is waiting for its first node to clone the source "+
 			"cluster's database")
@@ -91,8 +91,8 @@ func fencePromotedStandbys(c *facts.Cluster, p *proposal) {
 		// A report from the former primary can be older than its fence.
 		if in := svc.Instance; n.View.Reachable && in.Writable && in.Epoch == c.State.Standby.Epoch {
 			p.wait("stray-primary", n.ID(), "%s is accepting writes in a standby cluster; fencing it", n.Name())
-			p.attempt(c, ferryman.Step{
-				Op: ferryman.OpFence, Node: n.ID(), Service: svc.Slot, Args: ferryman.Args{Epoch: in.Epoch},
+			p.attempt(c, model.Step{
+				Op: model.OpFence, Node: n.ID(), Service: svc.Slot, Args: model.Args{Epoch: in.Epoch},
 			}, 0)
 		}
 	}
@@ -100,7 +100,7 @@ func fencePromotedStandbys(c *facts.Cluster, p *proposal) {
 
 // promoteCluster checks the most advanced node, and then makes it the primary.
 func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
-	final, planned := ferryman.ParsePlaceToken(c.State.StandbyPolicy().Promote.At)
+	final, planned := model.ParsePlaceToken(c.State.StandbyPolicy().Promote.At)
 	best, w := promotionCandidate(c, nodes, planned)
 	if w != nil {
 		p.add(w)
@@ -118,7 +118,7 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 			"value again from the demoted cluster's `ferryman status` or, if the source cluster has accepted "+
 			"writes since, demote it again", in.Place(), final)
 	case checked && len(check.Outcome.Result.Blockers) == 0 && c.Now.Sub(check.Outcome.Ended) < promotionCheckValid:
-		move := ferryman.Transition{Kind: ferryman.MovePromoteCluster, Node: best.ID(), Slot: best.svc.Slot}
+		move := model.Transition{Kind: model.MovePromoteCluster, Node: best.ID(), Slot: best.svc.Slot}
 		if !planned {
 			move.Reason = describeStandbyLoss(c, best)
 		}
@@ -127,12 +127,12 @@ func promoteCluster(c *facts.Cluster, p *proposal, nodes []standbyNode) {
 		since := c.State.Standby.FirstStep
 		if checked && len(check.Outcome.Result.Blockers) > 0 {
 			waiting("%s", check.Outcome.Result.Blockers[0])
-			checks := len(c.Steps.Attempts(best.ID(), best.svc.Slot, ferryman.OpPreflight, since))
+			checks := len(c.Steps.Attempts(best.ID(), best.svc.Slot, model.OpPreflight, since))
 			if c.Now.Sub(check.Outcome.Ended) < facts.Backoff(1+checks/4) {
 				return
 			}
 		}
-		p.attempt(c, ferryman.Step{Op: ferryman.OpPreflight, Node: best.ID(), Service: best.svc.Slot, Args: ferryman.Args{
+		p.attempt(c, model.Step{Op: model.OpPreflight, Node: best.ID(), Service: best.svc.Slot, Args: model.Args{
 			Standby: true, Epoch: c.State.Standby.Epoch + 1, History: final.History, Position: final.Position,
 		}}, since)
 	}
@@ -164,8 +164,8 @@ func isSwitchingSites(c *facts.Cluster) bool {
 		return false
 	}
 	restarting := slices.ContainsFunc(c.Serving, func(n upgrade.Node) bool {
-		return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(svc ferryman.ServiceStatus) bool {
-			return svc.Instance.Epoch != standby.Epoch || svc.Instance.Role != ferryman.RoleReplica
+		return n.View.Reachable && slices.ContainsFunc(n.View.Status.Services, func(svc model.ServiceStatus) bool {
+			return svc.Instance.Epoch != standby.Epoch || svc.Instance.Role != model.RoleReplica
 		})
 	})
 	return c.State.PendingPromotion() != nil ||
@@ -173,19 +173,19 @@ func isSwitchingSites(c *facts.Cluster) bool {
 }
 
 // strayStandby returns a running service of n that does not follow the source of a standby cluster.
-func strayStandby(c *facts.Cluster, n upgrade.Node) (ferryman.ServiceStatus, bool) {
+func strayStandby(c *facts.Cluster, n upgrade.Node) (model.ServiceStatus, bool) {
 	for _, svc := range n.View.Status.Services {
 		if in := svc.Instance; c.State.Standby != nil && in.Running &&
 			(!in.Initialised || in.Epoch != c.State.Standby.Epoch || needsNewCopy(c, n, in)) {
 			return svc, true
 		}
 	}
-	return ferryman.ServiceStatus{}, false
+	return model.ServiceStatus{}, false
 }
 
 // promotionCandidate returns the most advanced node that may be promoted. Without a final position,
 // any node that has not reported yet, or is still replaying WAL, could be that one.
-func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (standbyNode, *ferryman.Wait) {
+func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (standbyNode, *model.Wait) {
 	for _, n := range c.Serving {
 		if !planned && !n.View.Known && c.Elapsed(c.View.Since) < facts.ReportGrace {
 			return standbyNode{}, wait("standby-promotion", n.ID(), "the promotion of the standby cluster is waiting for %s to report its status", n.Name())
@@ -213,9 +213,9 @@ func promotionCandidate(c *facts.Cluster, nodes []standbyNode, planned bool) (st
 }
 
 // followSource is the repair of a running database in a standby cluster.
-func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus) {
+func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus) {
 	in, epoch := svc.Instance, c.State.Standby.Epoch
-	st := onService(c, ferryman.OpFollow, n.ID(), svc.Slot, svc.Selected)
+	st := onService(c, model.OpFollow, n.ID(), svc.Slot, svc.Selected)
 	st.Args.Standby, st.Args.Epoch = true, epoch
 	switch {
 	case in.Initialised && in.Epoch == 0:
@@ -226,14 +226,14 @@ func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.Se
 	case in.Writable && in.Epoch == epoch: // runStandby fences it
 		return
 	case !in.Initialised || needsNewCopy(c, n, in):
-		st.Op, st.Args.Force = ferryman.OpClone, in.Initialised
+		st.Op, st.Args.Force = model.OpClone, in.Initialised
 		if st.Args.Force && len(in.SetAside) >= maxClones {
 			p.wait("repair-exhausted", n.ID(), "%s must be re-cloned from the source cluster (%s), but already has %d "+
 				"preserved data directories; remove them with `ferryman set-aside`", n.Name(), in.Reason, len(in.SetAside))
 			return
 		}
 		// Several base backups at once would burden the source and the link between the sites.
-		if other := busyWith(c, ferryman.OpClone, p.steps); other != "" && other != n.ID() {
+		if other := busyWith(c, model.OpClone, p.steps); other != "" && other != n.ID() {
 			p.wait("standby-seeding", n.ID(), "%s will clone the source cluster's database once %s has finished cloning it", n.Name(), c.Name(other))
 			return
 		}
@@ -245,13 +245,13 @@ func followSource(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.Se
 
 // whyNotAdoptedAsStandby returns why an existing database cannot join the standby cluster now, or
 // nil. Joining restarts it, so one node goes at a time.
-func whyNotAdoptedAsStandby(c *facts.Cluster, n upgrade.Node, in ferryman.Instance, proposed []ferryman.Step) *ferryman.Wait {
+func whyNotAdoptedAsStandby(c *facts.Cluster, n upgrade.Node, in model.Instance, proposed []model.Step) *model.Wait {
 	restarting := slices.ContainsFunc(c.Serving, func(other upgrade.Node) bool {
-		return other.View.Reachable && slices.ContainsFunc(other.View.Status.Services, func(s ferryman.ServiceStatus) bool {
+		return other.View.Reachable && slices.ContainsFunc(other.View.Status.Services, func(s model.ServiceStatus) bool {
 			return s.Instance.Epoch == c.State.Standby.Epoch && !s.Instance.Running
 		})
 	})
-	switch other := busyWith(c, ferryman.OpFollow, proposed); {
+	switch other := busyWith(c, model.OpFollow, proposed); {
 	case in.Writable:
 		return wait("foreign-data", n.ID(), "%s has a database that accepts writes, so it cannot join a standby "+
 			"cluster; stop it and move its data directory away", n.Name())
@@ -268,13 +268,13 @@ func whyNotAdoptedAsStandby(c *facts.Cluster, n upgrade.Node, in ferryman.Instan
 }
 
 // busyWith returns a reachable node on which op is running or has been proposed, or "".
-func busyWith(c *facts.Cluster, op ferryman.Op, proposed []ferryman.Step) ferryman.NodeID {
+func busyWith(c *facts.Cluster, op model.Op, proposed []model.Step) model.NodeID {
 	for st := range c.Steps.Open() {
 		if st.Op == op && c.View.Nodes[st.Node].Reachable {
 			return st.Node
 		}
 	}
-	if i := slices.IndexFunc(proposed, func(st ferryman.Step) bool { return st.Op == op }); i >= 0 {
+	if i := slices.IndexFunc(proposed, func(st model.Step) bool { return st.Op == op }); i >= 0 {
 		return proposed[i].Node
 	}
 	return ""

@@ -4,32 +4,32 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
-func (x *sit) standbyBlock(policy ferryman.StandbyPolicy) *sit {
-	x.s.Format = ferryman.FormatControls
+func (x *sit) standbyBlock(policy model.StandbyPolicy) *sit {
+	x.s.Format = model.FormatControls
 	x.s.Accepted.Document.Standby = &policy
 	return x
 }
 
 // standbyCluster returns three nodes that follow a source in epoch 3, at position 70 (0/46).
-func standbyCluster(promotion *ferryman.StandbyPromotion) *sit {
-	x := calm(3).standbyBlock(ferryman.StandbyPolicy{Promote: promotion})
-	x.s.Primary, x.s.Standby = ferryman.Primary{}, &ferryman.StandbyState{Epoch: 3, FirstStep: 101}
-	return x.instance("n1", func(in *ferryman.Instance) { in.Role, in.Writable = ferryman.RoleReplica, false })
+func standbyCluster(promotion *model.StandbyPromotion) *sit {
+	x := calm(3).standbyBlock(model.StandbyPolicy{Promote: promotion})
+	x.s.Primary, x.s.Standby = model.Primary{}, &model.StandbyState{Epoch: 3, FirstStep: 101}
+	return x.instance("n1", func(in *model.Instance) { in.Role, in.Writable = model.RoleReplica, false })
 }
 
 func TestStandbyCluster(t *testing.T) {
 	t.Parallel()
-	empty := func(in *ferryman.Instance) { *in = ferryman.Instance{Running: true} }
-	foreign := func(writable bool, wrong ...string) func(*ferryman.Instance) {
-		return func(in *ferryman.Instance) {
-			in.Epoch, in.Writable, in.Adoption = 0, writable, &ferryman.Adoption{Wrong: wrong}
+	empty := func(in *model.Instance) { *in = model.Instance{Running: true} }
+	foreign := func(writable bool, wrong ...string) func(*model.Instance) {
+		return func(in *model.Instance) {
+			in.Epoch, in.Writable, in.Adoption = 0, writable, &model.Adoption{Wrong: wrong}
 		}
 	}
-	diverged := func(preserved int) func(*ferryman.Instance) {
-		return func(in *ferryman.Instance) { in.Diverged, in.SetAside = true, make([]ferryman.Aside, preserved) }
+	diverged := func(preserved int) func(*model.Instance) {
+		return func(in *model.Instance) { in.Diverged, in.SetAside = true, make([]model.Aside, preserved) }
 	}
 	unseeded := standbyCluster(nil)
 	unseeded.s.Initialised = false
@@ -38,13 +38,13 @@ func TestStandbyCluster(t *testing.T) {
 		{"the first copy is recorded", unseeded, "standby-seeded n1 1", ""},
 		{"one copy at a time", standbyCluster(nil).instance("n2", empty).instance("n3", empty),
 			"clone n2 epoch 3", "standby-seeding"},
-		{"a former primary follows", standbyCluster(nil).instance("n1", func(in *ferryman.Instance) { in.Epoch, in.Fenced = 2, true }),
+		{"a former primary follows", standbyCluster(nil).instance("n1", func(in *model.Instance) { in.Epoch, in.Fenced = 2, true }),
 			"follow n1 epoch 3", ""},
 		{"diverged data are replaced", standbyCluster(nil).instance("n2", diverged(0)), "clone n2 epoch 3 force", ""},
 		{"but not forever", standbyCluster(nil).instance("n2", diverged(3)), "", "repair-exhausted"},
-		{"a manual promotion is fenced", standbyCluster(nil).instance("n2", func(in *ferryman.Instance) { in.Writable = true }),
+		{"a manual promotion is fenced", standbyCluster(nil).instance("n2", func(in *model.Instance) { in.Writable = true }),
 			"fence n2 epoch 3", "stray-primary"},
-		{"and then replaced", standbyCluster(nil).instance("n2", func(in *ferryman.Instance) { in.Fenced = true }),
+		{"and then replaced", standbyCluster(nil).instance("n2", func(in *model.Instance) { in.Fenced = true }),
 			"clone n2 epoch 3 force", ""},
 		{"an existing primary is left alone", standbyCluster(nil).instance("n2", foreign(true)), "", "foreign-data"},
 		{"so is another manager's standby", standbyCluster(nil).instance("n2", foreign(false, "Patroni")), "", "foreign-data"},
@@ -55,22 +55,22 @@ func TestStandbyCluster(t *testing.T) {
 
 func TestStandbyClusterPromotion(t *testing.T) {
 	t.Parallel()
-	at := func(token string) *sit { return standbyCluster(&ferryman.StandbyPromotion{At: token}) }
-	forced := func(state ferryman.ForcedPromotion) *sit {
-		x := standbyCluster(&ferryman.StandbyPromotion{AcceptDataLoss: true})
+	at := func(token string) *sit { return standbyCluster(&model.StandbyPromotion{At: token}) }
+	forced := func(state model.ForcedPromotion) *sit {
+		x := standbyCluster(&model.StandbyPromotion{AcceptDataLoss: true})
 		x.s.Standby.Forced = state
 		return x
 	}
-	lossy := func() *sit { return forced(ferryman.ForcedPromotion{Requested: t0}) }
-	ahead := func(in *ferryman.Instance) { in.Position++ }
+	lossy := func() *sit { return forced(model.ForcedPromotion{Requested: t0}) }
+	ahead := func(in *model.Instance) { in.Position++ }
 	checked := func(x *sit, age time.Duration, blockers ...string) *sit {
-		x.did(ferryman.OpPreflight, "n1", func(st *ferryman.Step) { st.Args = ferryman.Args{Standby: true, Epoch: 4} })
+		x.did(model.OpPreflight, "n1", func(st *model.Step) { st.Args = model.Args{Standby: true, Epoch: 4} })
 		outcome := x.s.Ledger[len(x.s.Ledger)-1].Outcome
 		outcome.Ended, outcome.Result.Blockers = t0.Add(-age), blockers
 		return x
 	}
-	replaying := lossy().instance("n3", func(in *ferryman.Instance) {
-		in.History, in.Position, in.Work = "", 0, &ferryman.Work{What: "is replaying WAL"}
+	replaying := lossy().instance("n3", func(in *model.Instance) {
+		in.History, in.Position, in.Work = "", 0, &model.Work{What: "is replaying WAL"}
 	})
 	for id, view := range replaying.v.Nodes {
 		view.Moved = t0
@@ -81,18 +81,18 @@ func TestStandbyClusterPromotion(t *testing.T) {
 		{"before it", at("h@0/47"), "", "standby-promotion"},
 		{"one node beyond it", at("h@0/46").instance("n3", ahead), "", "standby-promotion"},
 		{"the most advanced node", lossy().instance("n3", ahead), "preflight n3 ", ""},
-		{"not a diverged one", lossy().instance("n3", func(in *ferryman.Instance) { in.Position, in.Diverged = 99, true }),
+		{"not a diverged one", lossy().instance("n3", func(in *model.Instance) { in.Position, in.Diverged = 99, true }),
 			"preflight n1 ; clone n3 epoch 3 force", ""},
 		{"one that is replaying may be ahead", replaying, "", "standby-promotion"},
 		{"after the check", checked(lossy(), 0), "promote-cluster n1", ""},
-		{"no step of a standby after it", checked(lossy(), 0).instance("n3", func(in *ferryman.Instance) { in.Diverged = true }),
+		{"no step of a standby after it", checked(lossy(), 0).instance("n3", func(in *model.Instance) { in.Diverged = true }),
 			"promote-cluster n1", ""},
-		{"not beside a stray primary", checked(lossy(), 0).instance("n3", func(in *ferryman.Instance) { in.Writable = true }),
+		{"not beside a stray primary", checked(lossy(), 0).instance("n3", func(in *model.Instance) { in.Writable = true }),
 			"fence n3 epoch 3", "stray-primary"},
 		{"an old check is repeated", checked(lossy(), time.Minute), "preflight n1 ", ""},
-		{"an old request expires", checked(forced(ferryman.ForcedPromotion{Requested: t0.Add(-time.Hour)}), 0),
+		{"an old request expires", checked(forced(model.ForcedPromotion{Requested: t0.Add(-time.Hour)}), 0),
 			"expire-promotion", ""},
-		{"a cancelled request stays so", checked(forced(ferryman.ForcedPromotion{Requested: t0, Cancelled: "alive"}), 0),
+		{"a cancelled request stays so", checked(forced(model.ForcedPromotion{Requested: t0, Cancelled: "alive"}), 0),
 			"", "promotion-cancelled"},
 		{"a blocker is shown", checked(lossy(), 0, "the repository cannot be read"), "", "standby-promotion"},
 		{"and checked again", checked(lossy(), 2*time.Second, "the repository cannot be read"), "preflight n1 ", "standby-promotion"},
@@ -101,12 +101,12 @@ func TestStandbyClusterPromotion(t *testing.T) {
 
 func TestClusterDemotion(t *testing.T) {
 	t.Parallel()
-	demoting := func() *sit { return calm(3).standbyBlock(ferryman.StandbyPolicy{Demote: true}) }
+	demoting := func() *sit { return calm(3).standbyBlock(model.StandbyPolicy{Demote: true}) }
 	fenced := func(x *sit, age time.Duration) *sit {
-		x.did(ferryman.OpFence, "n1", func(st *ferryman.Step) { st.Rule, st.Args.Epoch = ferryman.RuleStandby, 3 })
+		x.did(model.OpFence, "n1", func(st *model.Step) { st.Rule, st.Args.Epoch = model.RuleStandby, 3 })
 		outcome := x.s.Ledger[len(x.s.Ledger)-1].Outcome
-		outcome.Ended, outcome.Result = t0.Add(-age), ferryman.Result{History: "h", Position: 70}
-		return x.instance("n1", func(in *ferryman.Instance) { in.Writable, in.Fenced = false, true })
+		outcome.Ended, outcome.Result = t0.Add(-age), model.Result{History: "h", Position: 70}
+		return x.instance("n1", func(in *model.Instance) { in.Writable, in.Fenced = false, true })
 	}
 	try(t, []row{
 		{"the primary is fenced", demoting(), "fence n1 epoch 3", "standby-demotion"},
@@ -118,33 +118,33 @@ func TestClusterDemotion(t *testing.T) {
 		{"an old fence is repeated", fenced(demoting(), time.Minute), "fence n1 epoch 3", ""},
 		{"a withdrawn demotion is undone", fenced(calm(3), time.Minute), "unfence n1 epoch 3", ""},
 		{"a replica that Ferryman has stopped starts first", demoting().
-			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }).stopped("n2").
-			did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }), "start n2", "standby-demotion"},
+			service("n1", func(s *model.ServiceStatus) { s.Traits.FenceStops = true }).stopped("n2").
+			did(model.OpStop, "n2", func(st *step) { st.Rule = model.RuleRepair }), "start n2", "standby-demotion"},
 		{"also if its first start has failed", demoting().
-			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }).stopped("n2").
-			did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair }).
-			failed(ferryman.OpStart, "n2", ago(10*time.Second)), "start n2", "standby-demotion"},
+			service("n1", func(s *model.ServiceStatus) { s.Traits.FenceStops = true }).stopped("n2").
+			did(model.OpStop, "n2", func(st *step) { st.Rule = model.RuleRepair }).
+			failed(model.OpStart, "n2", ago(10*time.Second)), "start n2", "standby-demotion"},
 		{"but not if its host failed long after that", demoting().
-			service("n1", func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = true }).
-			did(ferryman.OpStop, "n2", func(st *step) { st.Rule = ferryman.RuleRepair; ago(2 * time.Hour)(st) }).
-			failed(ferryman.OpStart, "n2", ago(time.Hour)).silent("n2", time.Minute), "fence n1 epoch 3", ""},
+			service("n1", func(s *model.ServiceStatus) { s.Traits.FenceStops = true }).
+			did(model.OpStop, "n2", func(st *step) { st.Rule = model.RuleRepair; ago(2 * time.Hour)(st) }).
+			failed(model.OpStart, "n2", ago(time.Hour)).silent("n2", time.Minute), "fence n1 epoch 3", ""},
 		{"an unreachable primary", demoting().silent("n1", time.Second), "", "standby-demotion primary-lost"},
 	})
 }
 
 func TestRolloutsInAStandbyCluster(t *testing.T) {
 	t.Parallel()
-	atGate := func(in *ferryman.Instance) { in.Epoch, in.Fenced, in.Healthy = 2, true, false }
-	upgrading := func(promotion *ferryman.StandbyPromotion) *sit {
-		return standbyCluster(promotion).upgrade().preflighted(ferryman.Result{})
+	atGate := func(in *model.Instance) { in.Epoch, in.Fenced, in.Healthy = 2, true, false }
+	upgrading := func(promotion *model.StandbyPromotion) *sit {
+		return standbyCluster(promotion).upgrade().preflighted(model.Result{})
 	}
 	demoted := upgrading(nil).instance("n1", atGate)
-	demoted.s.Standby.Since, demoted.s.Standby.Final = t0, &ferryman.Place{History: "h", Position: 70}
+	demoted.s.Standby.Since, demoted.s.Standby.Final = t0, &model.Place{History: "h", Position: 70}
 	try(t, []row{
 		{"an updated node follows the source first",
-			upgrading(nil).carrying(ferryman.PartDatabase, "n1").runs("n1", "2").instance("n1", atGate),
+			upgrading(nil).carrying(model.PartDatabase, "n1").runs("n1", "2").instance("n1", atGate),
 			"follow n1 epoch 3", ""},
 		{"no update begins right after a demotion", demoted, "follow n1 epoch 3", "standby-demoted"},
-		{"nor before a promotion", upgrading(&ferryman.StandbyPromotion{At: "h@0/47"}), "", "standby-promotion"},
+		{"nor before a promotion", upgrading(&model.StandbyPromotion{At: "h@0/47"}), "", "standby-promotion"},
 	})
 }

@@ -4,8 +4,8 @@ import (
 	"maps"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -14,7 +14,7 @@ import (
 
 // hideSuperseded returns v with superseded databases shown as empty. No rule then takes them for
 // ahead or promotable, and repair clones them.
-func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
+func hideSuperseded(s model.State, v model.View) model.View {
 	if len(s.Superseded) == 0 {
 		return v
 	}
@@ -46,7 +46,7 @@ func hideSuperseded(s ferryman.State, v ferryman.View) ferryman.View {
 
 // awaitsReclone reports whether the update of n to goal can go no further until the primary accepts
 // writes. It must not hold up the other updates, which may be what repairs the primary.
-func awaitsReclone(c *facts.Cluster, n upgrade.Node, goal ferryman.Goal) bool {
+func awaitsReclone(c *facts.Cluster, n upgrade.Node, goal model.Goal) bool {
 	svc, ok := n.View.Status.Service(c.State.Primary.Slot)
 	return ok && !n.Primary && c.State.IsSuperseded(n.ID()) && !svc.Up() &&
 		upgrade.Selects(svc, goal.Target) && !c.PrimaryService().Instance.Writable
@@ -54,22 +54,22 @@ func awaitsReclone(c *facts.Cluster, n upgrade.Node, goal ferryman.Goal) bool {
 
 // recloneSuperseded adapts the steps for superseded databases. Their clones are forced, and they
 // stay down while the authoritative node is not writable, because it could replicate from them.
-func recloneSuperseded(c *facts.Cluster, d ferryman.Decision) ferryman.Decision {
+func recloneSuperseded(c *facts.Cluster, d model.Decision) model.Decision {
 	steps, primary := d.Steps, c.PrimaryService()
 	d.Steps = nil
 	for _, st := range steps {
 		switch {
-		case !c.State.IsSuperseded(st.Node) || st.Service != c.State.Primary.Slot || st.Rule == ferryman.RuleMajor:
-		case st.Op == ferryman.OpClone:
+		case !c.State.IsSuperseded(st.Node) || st.Service != c.State.Primary.Slot || st.Rule == model.RuleMajor:
+		case st.Op == model.OpClone:
 			st.Args.Force = true
-		case st.Op == ferryman.OpStart && !primary.Instance.Writable:
-			d.Waits = append(d.Waits, ferryman.Wait{Rule: st.Rule, Code: "superseded", Node: st.Node,
+		case st.Op == model.OpStart && !primary.Instance.Writable:
+			d.Waits = append(d.Waits, model.Wait{Rule: st.Rule, Code: "superseded", Node: st.Node,
 				Reason: c.Name(st.Node) + " will be re-cloned once the primary accepts writes"})
 			continue
-		case st.Op == ferryman.OpStart && !c.Steps.ForcedCloneJustFailed(st.Node, st.Service):
+		case st.Op == model.OpStart && !c.Steps.ForcedCloneJustFailed(st.Node, st.Service):
 			// Once started, it might resynchronize by itself before its data are preserved. Only
 			// engines that cannot clone a stopped database get the start.
-			st.Op, st.Args.Force = ferryman.OpClone, true
+			st.Op, st.Args.Force = model.OpClone, true
 			st.Args.From, st.Args.Epoch = primary.Address, c.State.Primary.Epoch
 		}
 		d.Steps = append(d.Steps, st)

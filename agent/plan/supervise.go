@@ -3,8 +3,8 @@ package plan
 import (
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -24,12 +24,12 @@ func superviseSteps(c *facts.Cluster, p *proposal) {
 		}
 		switch risk := inheritedQuorumRisk(c, st, n); {
 		case c.Elapsed(began) >= st.Deadline.Std():
-			p.close(c, st, ferryman.StatusTimedOut, "the operation did not finish within "+st.Deadline.String())
-		case st.Op == ferryman.OpVerify && isSeenDown(n, st.Service):
+			p.close(c, st, model.StatusTimedOut, "the operation did not finish within "+st.Deadline.String())
+		case st.Op == model.OpVerify && isSeenDown(n, st.Service):
 			// The verify waits for health, which needs a start, which waits for the verify.
-			p.close(c, st, ferryman.StatusCancelled, "the database process exited")
+			p.close(c, st, model.StatusCancelled, "the database process exited")
 		case risk != "":
-			p.close(c, st, ferryman.StatusFailed,
+			p.close(c, st, model.StatusFailed,
 				"this operation was planned by a previous Raft leader and is no longer safe: "+risk)
 		case member && !st.Op.ByLeader() && !n.View.Reachable:
 			p.wait("unreachable", st.Node, "operation %s is waiting for %s, which has been unreachable for %s%s",
@@ -46,9 +46,9 @@ func isSeenDown(n upgrade.Node, service string) bool {
 
 // inheritedQuorumRisk returns why an earlier leader's step must not remove n's vote, or "". Voters
 // that responded to that leader may not respond to this one.
-func inheritedQuorumRisk(c *facts.Cluster, st *ferryman.Step, n upgrade.Node) string {
-	removesVote := st.Op == ferryman.OpDemote || st.Op == ferryman.OpRemove
-	if !removesVote || !c.View.Since.After(st.Since) || n.Suffrage != ferryman.Voter {
+func inheritedQuorumRisk(c *facts.Cluster, st *model.Step, n upgrade.Node) string {
+	removesVote := st.Op == model.OpDemote || st.Op == model.OpRemove
+	if !removesVote || !c.View.Since.After(st.Since) || n.Suffrage != model.Voter {
 		return ""
 	}
 	return upgrade.WithoutVote(c.Nodes, st.Node).Reason

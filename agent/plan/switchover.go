@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -15,17 +15,17 @@ import (
 
 // switchover is the switchover in progress, with the facts that all its phases need.
 type switchover struct {
-	*ferryman.Switchover
+	*model.Switchover
 	c        *facts.Cluster
-	from, to upgrade.Node   // zero if the node is no longer a member
-	fence    *ferryman.Step // the newest attempt, or nil
+	from, to upgrade.Node // zero if the node is no longer a member
+	fence    *model.Step  // the newest attempt, or nil
 }
 
 func newSwitchover(c *facts.Cluster) switchover {
 	sw := switchover{Switchover: c.State.Switchover, c: c}
 	sw.from, _ = c.Node(sw.From)
 	sw.to, _ = c.Node(sw.To)
-	sw.fence = c.Steps.Attempts(sw.From, sw.Slot, ferryman.OpFence, sw.FirstStep).Last()
+	sw.fence = c.Steps.Attempts(sw.From, sw.Slot, model.OpFence, sw.FirstStep).Last()
 	return sw
 }
 
@@ -34,7 +34,7 @@ func newSwitchover(c *facts.Cluster) switchover {
 func (sw switchover) phase() (advance func(*proposal), affectsWrites bool) {
 	steps, aborted := sw.c.Steps, sw.Back != ""
 	switch fenced, verified := sw.c.State.SwitchoverProof(); {
-	case sw.Committed && steps.Attempts(sw.To, sw.Slot, ferryman.OpPromote, sw.FirstStep).AnyDone():
+	case sw.Committed && steps.Attempts(sw.To, sw.Slot, model.OpPromote, sw.FirstStep).AnyDone():
 		return endSwitchover, false
 	case sw.Committed:
 		return sw.promote, true
@@ -44,7 +44,7 @@ func (sw switchover) phase() (advance func(*proposal), affectsWrites bool) {
 		return sw.drainFence, false
 	case aborted && sw.oldPrimaryFailed(): // staying open would block the failover or rollout that fixes it
 		return endSwitchover, false
-	case aborted && steps.Attempts(sw.From, sw.Slot, ferryman.OpUnfence, sw.fence.ID).AnyDone():
+	case aborted && steps.Attempts(sw.From, sw.Slot, model.OpUnfence, sw.fence.ID).AnyDone():
 		return sw.restore, true
 	case aborted:
 		return sw.unfence, true
@@ -73,10 +73,10 @@ func runSwitchover(c *facts.Cluster, p *proposal) {
 }
 
 func abortSwitchover(p *proposal, reason string) {
-	p.move(ferryman.Transition{Kind: ferryman.MoveBackSwitchover, Reason: reason})
+	p.move(model.Transition{Kind: model.MoveBackSwitchover, Reason: reason})
 }
 
-func endSwitchover(p *proposal) { p.move(ferryman.Transition{Kind: ferryman.MoveEndSwitchover}) }
+func endSwitchover(p *proposal) { p.move(model.Transition{Kind: model.MoveEndSwitchover}) }
 
 // abortReason returns why the switchover must be aborted in any phase before the commit, or "".
 func (sw switchover) abortReason() string {
@@ -84,9 +84,9 @@ func (sw switchover) abortReason() string {
 	switch {
 	case sw.Committed || sw.Back != "":
 		return ""
-	case sw.to.ID() == "" || sw.to.Member.Want == ferryman.WantLeaving && !c.IsAheadOfPrimary(sw.to):
+	case sw.to.ID() == "" || sw.to.Member.Want == model.WantLeaving && !c.IsAheadOfPrimary(sw.to):
 		return "the switchover candidate is leaving the cluster"
-	case sw.fence == nil && sw.to.Member.Want == ferryman.WantMaintenance:
+	case sw.fence == nil && sw.to.Member.Want == model.WantMaintenance:
 		return "the agent on the switchover candidate " + sw.to.Name() + " is stopping"
 	case !sw.to.Settings.Promotable():
 		return sw.to.Name() + " may not be promoted (its nodeSettings have neverPromote or applyDelay)"
@@ -113,7 +113,7 @@ func (sw switchover) abortReason() string {
 
 // maxDowntime returns how long the switchover may block writes. A shutdown that has begun cannot be
 // called off, so an engine that fences by shutting down gets longer.
-func (sw switchover) maxDowntime() ferryman.Duration {
+func (sw switchover) maxDowntime() model.Duration {
 	policy := sw.c.Policy
 	if sw.c.PrimaryService().Traits.FenceStops {
 		return max(policy.WriteBudget, policy.SwitchoverTimeout)
@@ -145,17 +145,17 @@ func (sw switchover) awaitFence(p *proposal) {
 		return
 	}
 	p.wait("step", sw.From, "the switchover is fencing the primary %s", sw.from.Name())
-	if sw.c.State.Format >= ferryman.FormatKeys && sw.lastVerify() == nil &&
+	if sw.c.State.Format >= model.FormatKeys && sw.lastVerify() == nil &&
 		!sw.c.OldPrimaryMayHaveRegressed(sw.Switchover) {
-		p.step(ferryman.Step{
-			Op: ferryman.OpVerify, Node: sw.To, Service: sw.Slot,
+		p.step(model.Step{
+			Op: model.OpVerify, Node: sw.To, Service: sw.Slot,
 			Attempt: 1, Deadline: sw.maxDowntime(), After: sw.fence.ID,
 		})
 	}
 }
 
-func (sw switchover) lastVerify() *ferryman.Step {
-	return sw.c.Steps.Attempts(sw.To, sw.Slot, ferryman.OpVerify, sw.fence.ID).Last()
+func (sw switchover) lastVerify() *model.Step {
+	return sw.c.Steps.Attempts(sw.To, sw.Slot, model.OpVerify, sw.fence.ID).Last()
 }
 
 // verify has the candidate prove that it has reached the fence's position. It is asked once.
@@ -173,20 +173,20 @@ func (sw switchover) verify(p *proposal) {
 	}
 	fenced, _ := c.State.SwitchoverProof()
 	target := fenced.Result.Place()
-	if in, live := c.LiveInstance(sw.to); live && c.State.Format >= ferryman.FormatKeys {
+	if in, live := c.LiveInstance(sw.to); live && c.State.Format >= model.FormatKeys {
 		order := c.State.Order(target.History)
 		if order > 0 && c.State.Order(c.Steps.EffectiveHistory(in.History, in.Position)) > order {
 			target = in.Place() // the old primary restarted on a history that the cluster has left
 		}
 		// Without a position, the candidate would wait to replicate from an empty primary.
-		if target == (ferryman.Place{}) && c.State.Format >= ferryman.FormatControls &&
+		if target == (model.Place{}) && c.State.Format >= model.FormatControls &&
 			c.OldPrimaryMayHaveRegressed(sw.Switchover) {
 			target = in.Place()
 		}
 	}
-	p.step(ferryman.Step{
-		Op: ferryman.OpVerify, Node: sw.To, Service: sw.Slot, Attempt: 1, Deadline: c.Policy.WriteBudget,
-		Args: ferryman.Args{History: target.History, Position: target.Position},
+	p.step(model.Step{
+		Op: model.OpVerify, Node: sw.To, Service: sw.Slot, Attempt: 1, Deadline: c.Policy.WriteBudget,
+		Args: model.Args{History: target.History, Position: target.Position},
 	})
 }
 
@@ -209,8 +209,8 @@ func (sw switchover) commit(p *proposal) {
 	if written.Epoch != c.State.Primary.Epoch && regressed {
 		loss = c.UnknownLoss()
 	}
-	p.move(ferryman.Transition{
-		Kind: ferryman.MovePrimary, Node: sw.To, Slot: sw.Slot, Epoch: c.State.Primary.Epoch + 1,
+	p.move(model.Transition{
+		Kind: model.MovePrimary, Node: sw.To, Slot: sw.Slot, Epoch: c.State.Primary.Epoch + 1,
 		Reason: loss, Lost: loss != "",
 	})
 }
@@ -240,9 +240,9 @@ func (sw switchover) promote(p *proposal) {
 		endSwitchover(p) // it restarted after the verify; restorePrimary takes over
 		return
 	}
-	st := onPrimary(c, ferryman.OpPromote)
+	st := onPrimary(c, model.OpPromote)
 	if reachable && in.Fenced && in.Epoch >= epoch {
-		st.Op = ferryman.OpUnfence // its lease expired before it was promoted
+		st.Op = model.OpUnfence // its lease expired before it was promoted
 	} else if c.OldPrimaryMayHaveRegressed(sw.Switchover) {
 		st.Args.History, st.Args.Position = in.History, c.Steps.ProvenPosition(sw.To, in)
 	}

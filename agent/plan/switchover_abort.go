@@ -1,9 +1,9 @@
 package plan
 
 import (
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 )
 
 // This file has the phases of an aborted switchover, which make the old primary writable again.
@@ -19,7 +19,7 @@ func (sw switchover) unfence(p *proposal) {
 		sw.awaitOldPrimary(p)
 		return
 	}
-	p.attempt(sw.c, onPrimary(sw.c, ferryman.OpUnfence), sw.fence.ID)
+	p.attempt(sw.c, onPrimary(sw.c, model.OpUnfence), sw.fence.ID)
 }
 
 // restore promotes an old primary that its fence shut down, after repair has started it.
@@ -39,9 +39,9 @@ func (sw switchover) restore(p *proposal) {
 		p.wait("comparing", sw.From, "the switchover was aborted; before accepting writes again, the primary "+
 			"%s is waiting up to %s for %s to report its replication position", sw.from.Name(), facts.ReportGrace, expected)
 	case svc.Instance.Fenced && svc.Instance.Epoch >= c.State.Primary.Epoch:
-		resumeWrites(c, p, sw.from, ferryman.OpUnfence) // its guard has fenced it again since
+		resumeWrites(c, p, sw.from, model.OpUnfence) // its guard has fenced it again since
 	default:
-		resumeWrites(c, p, sw.from, ferryman.OpPromote)
+		resumeWrites(c, p, sw.from, model.OpPromote)
 	}
 }
 
@@ -76,6 +76,6 @@ func (sw switchover) oldPrimaryFailed() bool {
 	if c.PrimaryService().Instance.Running {
 		return len(c.Steps.FailedPromotions()) >= facts.MaxAttempts
 	}
-	return c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpStart, sw.fence.ID) != nil ||
-		steplog.Failed(c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpUnfence, sw.fence.ID))
+	return c.Steps.LastClosed(sw.From, sw.Slot, model.OpStart, sw.fence.ID) != nil ||
+		steplog.Failed(c.Steps.LastClosed(sw.From, sw.Slot, model.OpUnfence, sw.fence.ID))
 }

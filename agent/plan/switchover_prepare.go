@@ -1,9 +1,9 @@
 package plan
 
 import (
-	"ferryman"
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -40,13 +40,13 @@ func (sw switchover) prepare(p *proposal) {
 		p.attempt(c, *preflight, sw.FirstStep)
 	}
 	if sw.needsCheckpoint() {
-		p.attempt(c, ferryman.Step{
-			Op: ferryman.OpCheckpoint, Node: sw.From, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout / 2,
+		p.attempt(c, model.Step{
+			Op: model.OpCheckpoint, Node: sw.From, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout / 2,
 		}, sw.FirstStep)
 	} else if blocked == nil && preflight == nil {
-		p.step(ferryman.Step{
-			Op: ferryman.OpFence, Node: sw.From, Service: sw.Slot, Attempt: 1, Deadline: sw.maxDowntime(),
-			Args: ferryman.Args{Epoch: c.State.Primary.Epoch},
+		p.step(model.Step{
+			Op: model.OpFence, Node: sw.From, Service: sw.Slot, Attempt: 1, Deadline: sw.maxDowntime(),
+			Args: model.Args{Epoch: c.State.Primary.Epoch},
 		})
 	}
 }
@@ -57,7 +57,7 @@ func (sw switchover) prepare(p *proposal) {
 func checkFenceBudget(c *facts.Cluster) upgrade.Gate {
 	primary, svc := c.State.Primary, c.PrimaryService()
 	serving := svc.Instance.Writable && svc.Instance.Refuses == ""
-	if !svc.Traits.FenceStops || !serving || c.State.Members[primary.Node].Want != ferryman.WantActive {
+	if !svc.Traits.FenceStops || !serving || c.State.Members[primary.Node].Want != model.WantActive {
 		return upgrade.Gate{}
 	}
 	purpose := disruption.Repair
@@ -69,12 +69,12 @@ func checkFenceBudget(c *facts.Cluster) upgrade.Gate {
 
 // checkCandidate returns why the candidate cannot serve as the primary, what must be waited for, or
 // the preflight that has yet to succeed. It returns none of them if the check has passed.
-func (sw switchover) checkCandidate() (failure string, blocked *ferryman.Wait, preflight *ferryman.Step) {
+func (sw switchover) checkCandidate() (failure string, blocked *model.Wait, preflight *model.Step) {
 	c := sw.c
 	if why := c.WhySwitchoverBlocksCommits(sw.To); why != "" {
 		return why, nil, nil
 	}
-	if !c.PrimaryService().Instance.Writable || !c.ServiceOn(sw.to).Traits.Can(ferryman.OpPreflight) {
+	if !c.PrimaryService().Instance.Writable || !c.ServiceOn(sw.to).Traits.Can(model.OpPreflight) {
 		return "", nil, nil
 	}
 	if svc := c.PrimaryService(); sw.By == byRollout && upgrade.RestartsInPlace(c.Policy, svc) {
@@ -88,9 +88,9 @@ func (sw switchover) checkCandidate() (failure string, blocked *ferryman.Wait, p
 			return "", wait("blocked", n.ID(), "the switchover cannot go on: %s", why), nil
 		}
 	}
-	urgent := c.PrimaryService().Instance.Refuses != "" && c.State.Format >= ferryman.FormatControls
-	preflight = &ferryman.Step{Op: ferryman.OpPreflight, Node: sw.To, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout,
-		Args: ferryman.Args{Engine: c.Engine, Epoch: c.State.Primary.Epoch + 1, Force: urgent}}
+	urgent := c.PrimaryService().Instance.Refuses != "" && c.State.Format >= model.FormatControls
+	preflight = &model.Step{Op: model.OpPreflight, Node: sw.To, Service: sw.Slot, Deadline: c.Policy.SwitchoverTimeout,
+		Args: model.Args{Engine: c.Engine, Epoch: c.State.Primary.Epoch + 1, Force: urgent}}
 	if last := c.Steps.AttemptsOf(*preflight, sw.FirstStep).LastClosed(); last != nil {
 		if why := c.CandidateRejection(last); why != "" || last.Outcome.Done() {
 			return why, nil, nil
@@ -103,15 +103,15 @@ func (sw switchover) checkCandidate() (failure string, blocked *ferryman.Wait, p
 // It is only an optimization, so it is tried once, and not at all on a server that it could crash.
 func (sw switchover) needsCheckpoint() bool {
 	svc := sw.c.PrimaryService()
-	return svc.Traits.FenceStops && svc.Traits.Can(ferryman.OpCheckpoint) && svc.Instance.Refuses == "" &&
-		sw.c.Steps.LastClosed(sw.From, sw.Slot, ferryman.OpCheckpoint, sw.FirstStep) == nil
+	return svc.Traits.FenceStops && svc.Traits.Can(model.OpCheckpoint) && svc.Instance.Refuses == "" &&
+		sw.c.Steps.LastClosed(sw.From, sw.Slot, model.OpCheckpoint, sw.FirstStep) == nil
 }
 
 // byRollout is the requester of a rollout's switchover.
 const byRollout = "rollout"
 
 // switchAway begins a switchover from the primary n, which must be stopped to run target.
-func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target ferryman.Target) {
+func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target model.Target) {
 	if change := c.RoleChange(); change != "" {
 		p.wait(change, n.ID(), "the update of %s is waiting for the %s to finish", n.Name(), change)
 		return
@@ -122,5 +122,5 @@ func switchAway(c *facts.Cluster, p *proposal, n upgrade.Node, target ferryman.T
 			"and no replica is ready: %s; repair or add a replica, or run `ferryman rollout abort`", n.Name(), why)
 		return
 	}
-	p.move(ferryman.Transition{Kind: ferryman.MoveBeginSwitchover, Node: to.ID(), By: byRollout})
+	p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(), By: byRollout})
 }

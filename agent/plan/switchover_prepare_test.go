@@ -4,24 +4,24 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // candidateChecked adds a switchover's preflight on n2.
 func (x *sit) candidateChecked(blockers ...string) *sit {
-	return x.did(ferryman.OpPreflight, "n2", func(st *step) { st.Args.Epoch, st.Outcome.Result.Blockers = 4, blockers })
+	return x.did(model.OpPreflight, "n2", func(st *step) { st.Args.Epoch, st.Outcome.Result.Blockers = 4, blockers })
 }
 
 func TestSwitchoverPreflight(t *testing.T) {
 	t.Parallel()
 	begun := func() *sit { return calm(3).switching(nil) }
 	failed := func(attempt int) *sit {
-		return begun().failed(ferryman.OpPreflight, "n2", func(st *step) {
+		return begun().failed(model.OpPreflight, "n2", func(st *step) {
 			st.Args.Epoch, st.Attempt, st.Outcome.Ended = 4, attempt, t0.Add(-time.Second)
 		})
 	}
-	busy := func(in *ferryman.Instance) { in.Blockers = []string{"a reason"} }
-	invalid := func(in *ferryman.Instance) { busy(in); in.Warnings = in.Blockers }
+	busy := func(in *model.Instance) { in.Blockers = []string{"a reason"} }
+	invalid := func(in *model.Instance) { busy(in); in.Warnings = in.Blockers }
 	try(t, []row{
 		{"aborted if the primary has an invalid configuration", begun().instance("n1", invalid), "back-switchover", ""},
 		{"the switchover waits if a replica has an invalid configuration", begun().instance("n3", invalid), "", "blocked"},
@@ -30,7 +30,7 @@ func TestSwitchoverPreflight(t *testing.T) {
 		{"a blocker aborts", begun().candidateChecked("pg_hba.conf admits no replicas"), "back-switchover", ""},
 		{"an error is retried", failed(1), "preflight n2 ", ""},
 		{"repeated errors abort", failed(3), "back-switchover", ""},
-		{"a rollout's preflight is no substitute", begun().did(ferryman.OpPreflight, "n2", nil), "preflight n2 ", ""},
+		{"a rollout's preflight is no substitute", begun().did(model.OpPreflight, "n2", nil), "preflight n2 ", ""},
 		{"a switchover's preflight does not count for a rollout", calm(3).upgrade().candidateChecked(), "preflight n1 2; preflight n2 2; preflight n3 2", ""},
 		{"another candidate is chosen next", calm(3).candidateChecked("no").member("n1", leaving).document(nodes(2)), "begin-switchover n3", ""},
 	})
@@ -38,19 +38,19 @@ func TestSwitchoverPreflight(t *testing.T) {
 
 func TestSwitchoverWithArchiveBacklog(t *testing.T) {
 	t.Parallel()
-	type archiving = ferryman.Archiving
-	with := func(x *sit, durability ferryman.Durability, a archiving, synchronous ...string) *sit {
-		return sync(x, 1).document(func(d *ferryman.Document) { d.Database.Durability = durability }).
-			service("n1", func(s *ferryman.ServiceStatus) {
+	type archiving = model.Archiving
+	with := func(x *sit, durability model.Durability, a archiving, synchronous ...string) *sit {
+		return sync(x, 1).document(func(d *model.Document) { d.Database.Durability = durability }).
+			service("n1", func(s *model.ServiceStatus) {
 				s.Traits.FenceStops = true
-				s.Instance.Replicas, s.Instance.Detail = synchronous, &ferryman.Detail{Archive: &a}
+				s.Instance.Replicas, s.Instance.Detail = synchronous, &model.Detail{Archive: &a}
 			})
 	}
-	const required, fence, abort = ferryman.DurabilityRequired, "fence n1 epoch 3", "back-switchover"
+	const required, fence, abort = model.DurabilityRequired, "fence n1 epoch 3", "back-switchover"
 	begun := func() *sit { return calm(3).switching(nil).candidateChecked() }
 	alone := func(a archiving) *sit { return with(begun(), required, a, "n2:5000") }
 	failing := archiving{Waiting: 1, Failed: t0, Last: t0.Add(-time.Second)}
-	updating := preflightedUpgrade(2).runs("n2", "2").updated("n2").carrying(ferryman.PartDatabase, "n1")
+	updating := preflightedUpgrade(2).runs("n2", "2").updated("n2").carrying(model.PartDatabase, "n1")
 	try(t, []row{
 		{"aborted if archiving fails", alone(failing), abort, ""},
 		{"aborted if archiving hangs", alone(archiving{Waiting: 2, Last: t0.Add(-time.Minute)}), abort, ""},
@@ -58,7 +58,7 @@ func TestSwitchoverWithArchiveBacklog(t *testing.T) {
 		{"a small backlog is accepted", alone(archiving{Waiting: 9, Last: t0}), fence, ""},
 		{"an archiver that was idle until now is accepted", alone(archiving{Waiting: 1}), fence, ""},
 		{"a failing archiver is accepted if another replica can confirm commits", with(begun(), required, failing, "n2:5000", "n3:5000"), fence, ""},
-		{"a failing archiver is accepted if durability is preferred", with(begun(), ferryman.DurabilityPreferred, failing, "n2:5000"), fence, ""},
+		{"a failing archiver is accepted if durability is preferred", with(begun(), model.DurabilityPreferred, failing, "n2:5000"), fence, ""},
 		{"a failing archiver is accepted if the primary rejects writes", alone(failing).instance("n1", func(in *instance) { in.Refuses = "disk full" }), fence, ""},
 		{"a rollout waits", with(updating, required, failing, "n2:5000"), "", "switchover-candidate"},
 	})

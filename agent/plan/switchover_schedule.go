@@ -3,8 +3,8 @@ package plan
 import (
 	"fmt"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -16,16 +16,16 @@ func runScheduledSwitchover(c *facts.Cluster, p *proposal) {
 		return
 	}
 	drop := func(format string, args ...any) {
-		p.move(ferryman.Transition{Kind: ferryman.MoveDropSchedule, Reason: fmt.Sprintf(format, args...)})
+		p.move(model.Transition{Kind: model.MoveDropSchedule, Reason: fmt.Sprintf(format, args...)})
 	}
 	switch to, obstacle := c.SwitchoverCandidate(scheduled.To); {
 	case c.State.Primary.Node != scheduled.From:
 		drop("%s is no longer the primary", c.Name(scheduled.From))
-	case c.Now.Sub(scheduled.At) > ferryman.ScheduleGrace:
-		drop("it could not begin within %s%s", ferryman.ScheduleGrace, upgrade.Detail(obstacle))
+	case c.Now.Sub(scheduled.At) > model.ScheduleGrace:
+		drop("it could not begin within %s%s", model.ScheduleGrace, upgrade.Detail(obstacle))
 	case obstacle != "":
 		p.wait("schedule", scheduled.To, "the scheduled switchover is waiting: %s", obstacle)
 	default:
-		p.move(ferryman.Transition{Kind: ferryman.MoveRunSchedule, Node: to})
+		p.move(model.Transition{Kind: model.MoveRunSchedule, Node: to})
 	}
 }

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // TestSwitchoverWithShutdownFence covers engines that fence by shutting the server down.
@@ -12,71 +12,71 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 	t.Parallel()
 	kind := func(x *sit) *sit {
 		for name := range x.s.Members {
-			x.service(string(name), func(s *ferryman.ServiceStatus) {
+			x.service(string(name), func(s *model.ServiceStatus) {
 				s.Traits.FenceStops, s.Traits.TellsDown = true, true
 			})
 		}
 		return x
 	}
-	checkpoints := func(s *ferryman.ServiceStatus) {
-		s.Traits.Ops = append(s.Traits.Ops[:len(s.Traits.Ops):len(s.Traits.Ops)], ferryman.OpCheckpoint)
+	checkpoints := func(s *model.ServiceStatus) {
+		s.Traits.Ops = append(s.Traits.Ops[:len(s.Traits.Ops):len(s.Traits.Ops)], model.OpCheckpoint)
 	}
 	down := func(x *sit) *sit { // n1 has been shut down by its fence
-		return x.did(ferryman.OpFence, "n1", func(st *step) { st.Outcome.Result = ferryman.Result{History: "h", Position: 70} }).
-			service("n1", func(s *ferryman.ServiceStatus) {
+		return x.did(model.OpFence, "n1", func(st *step) { st.Outcome.Result = model.Result{History: "h", Position: 70} }).
+			service("n1", func(s *model.ServiceStatus) {
 				s.Unit.Active = false
 				s.Instance.Running, s.Instance.Writable, s.Instance.Fenced, s.Instance.Healthy = false, false, true, false
 			})
 	}
-	back := func(sw *ferryman.Switchover) { sw.Back = "it took too long" }
+	back := func(sw *model.Switchover) { sw.Back = "it took too long" }
 	up := func(x *sit) *sit {
-		return x.service("n1", func(s *ferryman.ServiceStatus) {
-			s.Unit.Active, s.Instance.Running, s.Instance.Fenced, s.Instance.Role = true, true, false, ferryman.RoleReplica
+		return x.service("n1", func(s *model.ServiceStatus) {
+			s.Unit.Active, s.Instance.Running, s.Instance.Fenced, s.Instance.Role = true, true, false, model.RoleReplica
 		})
 	}
 	last := func() *sit { // the replicas are updated, and the primary's update has begun
-		return preflightedUpgrade(3).runs("n2", "2").updated("n2").runs("n3", "2").updated("n3").carrying(ferryman.PartDatabase, "n1")
+		return preflightedUpgrade(3).runs("n2", "2").updated("n2").runs("n3", "2").updated("n3").carrying(model.PartDatabase, "n1")
 	}
 	slow := func(x *sit, after time.Duration) *sit {
 		x.s.Switchover.Began = t0.Add(-after)
-		return x.open(ferryman.OpFence, "n1", ago(after))
+		return x.open(model.OpFence, "n1", ago(after))
 	}
-	unfenced := func(x *sit) *sit { return x.did(ferryman.OpUnfence, "n1", nil) }
+	unfenced := func(x *sit) *sit { return x.did(model.OpUnfence, "n1", nil) }
 	lost := func() *sit {
 		return down(kind(calm(3))).stopped("n2").instance("n2", func(in *instance) { in.Initialised, in.History, in.Position = true, "h", 70 })
 	}
 	failing := func(x *sit) *sit {
-		x.s.Failover = &ferryman.Failover{From: "n1", Slot: "db", By: "a person", Dead: true, Proof: "a person vouches for it", Began: t0.Add(-time.Second),
+		x.s.Failover = &model.Failover{From: "n1", Slot: "db", By: "a person", Dead: true, Proof: "a person vouches for it", Began: t0.Add(-time.Second),
 			FirstStep: x.s.LastStep + 1, Survey: x.s.LastStep + 1}
 		return x
 	}
 	chosen := func(position uint64) *sit { // n1 was elected while it was down, and fails to start
-		x := kind(watched(3)).stopped("n1").failed(ferryman.OpStart, "n1", nil)
+		x := kind(watched(3)).stopped("n1").failed(model.OpStart, "n1", nil)
 		x.s.Primary.History, x.s.Primary.Before = "", "h"
 		return x.instance("n1", func(in *instance) { in.Initialised, in.History, in.Position = true, "h", position })
 	}
 	unsent := func(replicas int, position uint64) *sit { // the primary crashed with more than it sent
 		x := sync(fencedNow(kind(watched(3)).failing(nil)), replicas).stopped("n1")
-		x.s.Format = ferryman.FormatKeys
+		x.s.Format = model.FormatKeys
 		return x.instance("n1", func(in *instance) { in.Initialised, in.History, in.Position = true, "h", position }).
 			says("n1", "h", position).says("n2", "h", 70)
 	}
 	writing := func(x *sit, position uint64) *sit { // the primary's position when the switchover began
-		x.v.Written = ferryman.Written{Epoch: 3, History: "h", Position: position, At: x.s.Switchover.Began}
+		x.v.Written = model.Written{Epoch: 3, History: "h", Position: position, At: x.s.Switchover.Began}
 		return x
 	}
-	broken := func(x *sit) *sit { return x.failed(ferryman.OpStart, "n1", nil) }
+	broken := func(x *sit) *sit { return x.failed(model.OpStart, "n1", nil) }
 	took := func(d time.Duration) *sit { // a fence of 30 s ago, whose outcome is not committed yet
 		x := slow(kind(calm(3)).switching(nil), 30*time.Second)
-		return x.view("n1", func(v *ferryman.NodeView) {
-			v.Status.Outcomes = []ferryman.Outcome{{Step: x.s.LastStep, Status: ferryman.StatusDone, Began: t0, Ended: t0.Add(d)}}
+		return x.view("n1", func(v *model.NodeView) {
+			v.Status.Outcomes = []model.Outcome{{Step: x.s.LastStep, Status: model.StatusDone, Began: t0, Ended: t0.Add(d)}}
 		})
 	}
 	promoting := func(nodes, replicas int, since time.Duration) *sit { // from n2 to n1
 		x := sync(kind(calm(nodes)), replicas).stopped("n2")
-		x.switching(func(sw *ferryman.Switchover) { sw.From, sw.To, sw.Committed = "n2", "n1", true })
+		x.switching(func(sw *model.Switchover) { sw.From, sw.To, sw.Committed = "n2", "n1", true })
 		x.s.Primary.Since = t0.Add(-since)
-		return x.open(ferryman.OpPromote, "n1", ago(since))
+		return x.open(model.OpPromote, "n1", ago(since))
 	}
 	try(t, []row{
 		{"the old primary's start does not compete with the promotion", promoting(3, 1, 0), "", "step"},
@@ -95,7 +95,7 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 		{"an elected primary that cannot start is kept if it is ahead of all replicas", chosen(71), "", "no-candidate"},
 		{"an elected primary that cannot start is replaced by a replica at the same position", chosen(70), "begin-failover n1", ""},
 		{"a checkpoint precedes the shutdown", kind(calm(3).service("n1", checkpoints)).switching(nil).candidateChecked(), "checkpoint n1", ""},
-		{"the checkpoint runs only once", kind(calm(3).service("n1", checkpoints)).switching(nil).did(ferryman.OpCheckpoint, "n1", nil).candidateChecked(), "fence n1 epoch 3", ""},
+		{"the checkpoint runs only once", kind(calm(3).service("n1", checkpoints)).switching(nil).did(model.OpCheckpoint, "n1", nil).candidateChecked(), "fence n1 epoch 3", ""},
 		{"no checkpoint precedes a fence without a shutdown", calm(3).service("n1", checkpoints).switching(nil).candidateChecked(), "fence n1 epoch 3", ""},
 		{"the shutdown may take longer than writeBudget", slow(kind(calm(3)).switching(nil), 30*time.Second), "", "step"},
 		{"the fenced primary is not started before the commit", down(kind(calm(3)).switching(nil)), "verify n2 h:70", "switchover"},
@@ -113,10 +113,10 @@ func TestSwitchoverWithShutdownFence(t *testing.T) {
 			up(unfenced(down(kind(calm(3)).switching(back)))).instance("n1", func(in *instance) { in.Fenced = true }),
 			"unfence n1 epoch 3", ""},
 		{"an abort ends once the primary is writable", up(unfenced(down(kind(calm(3)).switching(back)))).instance("n1", func(in *instance) { in.Writable = true }), "end-switchover", ""},
-		{"the switchover waits while a rollout is stopping another node", kind(preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n3")).open(ferryman.OpStop, "n3", nil).switching(nil), "", "budget"},
-		{"an update that has stopped nothing waits for the switchover", kind(preflightedUpgrade(3).carrying(ferryman.PartDatabase, "n3")).switching(nil), "preflight n2 ", "budget"},
+		{"the switchover waits while a rollout is stopping another node", kind(preflightedUpgrade(3).carrying(model.PartDatabase, "n3")).open(model.OpStop, "n3", nil).switching(nil), "", "budget"},
+		{"an update that has stopped nothing waits for the switchover", kind(preflightedUpgrade(3).carrying(model.PartDatabase, "n3")).switching(nil), "preflight n2 ", "budget"},
 		{"a shutdown for a switchover does not count as a crash of the release", down(kind(preflightedUpgrade(3).runs("n1", "2").updated("n1")).
-			did(ferryman.OpStart, "n1", func(st *step) { st.Rule = ferryman.RuleRepair }).switching(nil)), "verify n2 h:70", "switchover"},
+			did(model.OpStart, "n1", func(st *step) { st.Rule = model.RuleRepair }).switching(nil)), "verify n2 h:70", "switchover"},
 		{"a failover also surveys stopped nodes that can report their positions", failing(lost()), "preflight n1 alone; preflight n2 alone; preflight n3 alone", "survey"},
 	})
 }

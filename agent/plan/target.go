@@ -3,10 +3,10 @@ package plan
 import (
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -16,12 +16,12 @@ import (
 // targetOf returns the version and parameters of a service that has no node update. That is
 // normally what it has selected, so a restart never spreads an unproven release. A desired state
 // must have been accepted.
-func targetOf(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) ferryman.Goal {
-	r := c.Rollout(ferryman.PartDatabase)
-	complete, anyComplete := c.State.Complete[ferryman.PartDatabase]
+func targetOf(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) model.Goal {
+	r := c.Rollout(model.PartDatabase)
+	complete, anyComplete := c.State.Complete[model.PartDatabase]
 	// A bootstrap from backups may be failing because of what the empty servers run.
 	awaitsBackup := c.SinglePrimary && !c.State.Initialised && !svc.Instance.Initialised &&
-		c.State.Restore.In(ferryman.RestorePreparing) && !c.Steps.IsRunning(ferryman.OpRestoreCopy)
+		c.State.Restore.In(model.RestorePreparing) && !c.Steps.IsRunning(model.OpRestoreCopy)
 	switch {
 	case movesWithTier(c, n, svc):
 		return r.Goal()
@@ -30,27 +30,27 @@ func targetOf(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) ferr
 	case anyComplete && needsSourceVersion(c, n, svc):
 		return sourceGoal(c, complete, svc.Tier)
 	case anyComplete || svc.Up() && !awaitsBackup:
-		return ferryman.Goal{Target: svc.Selected}
+		return model.Goal{Target: svc.Selected}
 	case c.State.Topology != nil && c.State.Topology.Adopted:
 		return adoptedGoal(c)
 	case c.State.Rollout.Open() && !r.Status.Done():
 		return r.To // even if a newer desired state is waiting for this rollout
 	}
-	return c.State.Desired(ferryman.PartDatabase)
+	return c.State.Desired(model.PartDatabase)
 }
 
 // movesWithTier reports whether a stopped service of an engine with tiers gets a rollout's goal
 // without a node update. A tier that is wholly down can come up only together, so the members that
 // have failed with what they ran join the one that is being updated, as all do in a rollback.
-func movesWithTier(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) bool {
-	r := c.Rollout(ferryman.PartDatabase)
+func movesWithTier(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
+	r := c.Rollout(model.PartDatabase)
 	if len(c.Tiers) < 2 || svc.Up() || !c.State.Rollout.Open() {
 		return false
 	}
 	placed, _ := c.PlacedAt(n.ID(), svc.Slot)
 	oneWay := c.State.NoReturn(r.PartProgress) && (!c.HasRoles() || placed.Traits.NoDowngrade)
-	if r.Status != ferryman.PartOpen || oneWay && !r.Continue {
-		return r.Status == ferryman.PartReverting
+	if r.Status != model.PartOpen || oneWay && !r.Continue {
+		return r.Status == model.PartReverting
 	}
 	updating, serving := false, false
 	for o, peer := range facts.Services(c.Nodes) {
@@ -61,26 +61,26 @@ func movesWithTier(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus)
 }
 
 // keepsFailing reports whether starting a stopped service as it is has been tried in vain.
-func keepsFailing(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) bool {
+func keepsFailing(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
 	restarts, _ := c.CrashLoop(n.ID(), svc)
-	return restarts > 1 || steplog.Failed(c.Steps.LastClosed(n.ID(), svc.Slot, ferryman.OpStart, 0))
+	return restarts > 1 || steplog.Failed(c.Steps.LastClosed(n.ID(), svc.Slot, model.OpStart, 0))
 }
 
 // needsSourceVersion reports whether a service must run the version of the one that supplies its
 // data: it has never run, or it has stopped replicating from a primary whose data it cannot read.
-func needsSourceVersion(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) bool {
+func needsSourceVersion(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) bool {
 	in := svc.Instance
 	if !n.Primary && c.UnreadableBy(svc.Selected.Version, c.State.Primary.Node, svc.Slot) != "" {
 		return !in.Streaming && c.PrimaryHealthy() && (!svc.Up() || !in.Initialised || in.Diverged || c.IsFailing(n.ID()))
 	}
-	installed := svc.Selected.Version != "" || c.HasRoles() && !svc.Selected.Equal(ferryman.Target{})
+	installed := svc.Selected.Version != "" || c.HasRoles() && !svc.Selected.Equal(model.Target{})
 	// A node that was prepared before the cluster had a primary may have any version.
-	return !svc.Up() && (!installed || c.SinglePrimary && !in.Initialised && svc.Launched.Equal(ferryman.Target{}))
+	return !svc.Up() && (!installed || c.SinglePrimary && !in.Initialised && svc.Launched.Equal(model.Target{}))
 }
 
 // sourceGoal returns the goal with the primary's version. Without a primary it returns complete or,
 // if nothing runs that any more, a version that still runs.
-func sourceGoal(c *facts.Cluster, complete ferryman.Goal, tier string) ferryman.Goal {
+func sourceGoal(c *facts.Cluster, complete model.Goal, tier string) model.Goal {
 	version := c.PrimaryService().Selected.Version
 	for _, svc := range facts.Services(c.Serving) {
 		better := version == "" || svc.Tier == tier || svc.Selected.Version == complete.Target.Version
@@ -88,29 +88,29 @@ func sourceGoal(c *facts.Cluster, complete ferryman.Goal, tier string) ferryman.
 			version = svc.Selected.Version
 		}
 	}
-	goals := []ferryman.Goal{complete, c.Rollout(ferryman.PartDatabase).To}
+	goals := []model.Goal{complete, c.Rollout(model.PartDatabase).To}
 	for i := range slices.Backward(c.State.Past) {
-		goals = append(goals, c.State.Past[i].Part(ferryman.PartDatabase).To)
+		goals = append(goals, c.State.Past[i].Part(model.PartDatabase).To)
 	}
-	return goals[max(0, slices.IndexFunc(goals, func(g ferryman.Goal) bool {
+	return goals[max(0, slices.IndexFunc(goals, func(g model.Goal) bool {
 		// The primary of a major upgrade may not have selected the cluster's version yet.
 		return version != "" && g.Target.Version == version && (c.State.Major == nil || g.Major() == complete.Major())
 	}))]
 }
 
 // withVersion returns goal with a version that is already installed.
-func withVersion(goal ferryman.Goal, version string) ferryman.Goal {
-	goal.Target.Version, goal.Release = version, ferryman.Release{}
+func withVersion(goal model.Goal, version string) model.Goal {
+	goal.Target.Version, goal.Release = version, model.Release{}
 	return goal
 }
 
 // serviceFacts returns the input from which package upgrade chooses the next operation that brings
 // n to goal. Steps with an ID below since are ignored. The primary restarts in place if a
 // switchover would lose something, or if its stop is running.
-func serviceFacts(c *facts.Cluster, n upgrade.Node, goal ferryman.Goal, since uint64) upgrade.Facts {
+func serviceFacts(c *facts.Cluster, n upgrade.Node, goal model.Goal, since uint64) upgrade.Facts {
 	primary := c.PrimaryService()
-	stopped := func(svc ferryman.ServiceStatus) bool { return c.IsStoppedForSwitchover(n, svc) }
-	stops := func(st *ferryman.Step) bool { return st.Node == n.ID() && disruption.IsStop(st) }
+	stopped := func(svc model.ServiceStatus) bool { return c.IsStoppedForSwitchover(n, svc) }
+	stops := func(st *model.Step) bool { return st.Node == n.ID() && disruption.IsStop(st) }
 	return upgrade.Facts{
 		Goal:           goal,
 		Engine:         c.Engine,
@@ -121,9 +121,9 @@ func serviceFacts(c *facts.Cluster, n upgrade.Node, goal ferryman.Goal, since ui
 		GivesWay:       slices.ContainsFunc(n.View.Status.Services, stopped),
 		FailingOver:    c.State.Failover != nil,
 		LastCopy:       c.State.Topology != nil && !c.CheckClone(n.ID(), n.Slot).Open(),
-		Ended: func(service string, op ferryman.Op) *ferryman.Step {
+		Ended: func(service string, op model.Op) *model.Step {
 			// A failed rewind may stop the process, so it still counts after the next start.
-			if op == ferryman.OpRewind {
+			if op == model.OpRewind {
 				last := c.Steps.LastClosed(n.ID(), service, op, 0)
 				if last != nil && last.Args.Epoch == c.State.Primary.Epoch {
 					return last
@@ -142,34 +142,34 @@ func nextOperation(c *facts.Cluster, n upgrade.Node, next upgrade.Next) upgrade.
 	newer := c.UnreadableBy(next.Args.Version, n.ID(), next.Service)
 	switch {
 	case next.Switchover && c.RoleChange() == "" && !c.PrimaryHealthy() && c.PrimaryService().Instance.Refuses == "" &&
-		c.Policy.PrimaryUpdate != ferryman.PrimaryUpdateSwitchover:
+		c.Policy.PrimaryUpdate != model.PrimaryUpdateSwitchover:
 		consent := "set rollout.primaryUpdate: switchover"
-		if c.State.Format < ferryman.FormatOperations {
+		if c.State.Format < model.FormatOperations {
 			consent = "run `ferryman switchover`"
 		}
 		return upgrade.Next{Code: "blocked", Wait: "the primary " + n.Name() + " is not accepting writes or cannot " +
 			"be queried, so a switchover might lose data that only it has; repair it, or " + consent + " to accept that"}
-	case newer == "" || n.Primary || c.State.Format < ferryman.FormatControls:
+	case newer == "" || n.Primary || c.State.Format < model.FormatControls:
 		return next
 	case !c.PrimaryHealthy():
 		return upgrade.Next{Code: "no-primary", Wait: n.Name() + " has data of version " + newer +
 			", and will be re-cloned once the primary accepts writes"}
-	case next.Op != ferryman.OpStart:
+	case next.Op != model.OpStart:
 		return next
 	}
-	last := c.Steps.LastClosed(n.ID(), next.Service, ferryman.OpClone, c.Steps.StartID(n.ID(), next.Service))
+	last := c.Steps.LastClosed(n.ID(), next.Service, model.OpClone, c.Steps.StartID(n.ID(), next.Service))
 	if last != nil && last.Attempt >= facts.MaxAttempts && c.Steps.CloneFailedSinceStart(n.ID(), next.Service) {
 		// An engine that can work on stopped data says here that the start is futile.
 		svc, _ := n.View.Status.Service(next.Service)
-		check := c.Steps.LastClosed(n.ID(), next.Service, ferryman.OpPreflight, last.ID)
-		if check == nil && svc.Traits.Can(ferryman.OpPreflight) {
-			next.Op = ferryman.OpPreflight
+		check := c.Steps.LastClosed(n.ID(), next.Service, model.OpPreflight, last.ID)
+		if check == nil && svc.Traits.Can(model.OpPreflight) {
+			next.Op = model.OpPreflight
 		}
 		if check == nil || len(check.Outcome.Result.Blockers) == 0 {
 			return next
 		}
 	}
-	next.Op, next.Args.Force = ferryman.OpClone, true
+	next.Op, next.Args.Force = model.OpClone, true
 	next.Args.From, next.Args.Epoch = c.PrimaryService().Address, c.State.Primary.Epoch
 	return next
 }

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // TestTiers is about an engine with several kinds of services, of which a node runs more than one.
@@ -13,12 +13,12 @@ func TestTiers(t *testing.T) {
 	tiers := []string{"manager", "data", "sql"}
 	// Each of three nodes runs all kinds; the data of n1 and n2 are the same.
 	grouped := func(x *sit) *sit {
-		x.s.Format, x.s.Primary = ferryman.FormatKeys, ferryman.Primary{}
+		x.s.Format, x.s.Primary = model.FormatKeys, model.Primary{}
 		for name, m := range x.s.Members {
 			v := x.v.Nodes[name]
 			one := v.Status.Services[0]
-			one.Traits = ferryman.Traits{Tiers: tiers, MaxDownPerGroup: 1, Ops: []ferryman.Op{ferryman.OpPreflight, ferryman.OpVerify}}
-			one.Instance = ferryman.Instance{Running: true, Initialised: true, Healthy: true, Version: one.Instance.Version}
+			one.Traits = model.Traits{Tiers: tiers, MaxDownPerGroup: 1, Ops: []model.Op{model.OpPreflight, model.OpVerify}}
+			one.Instance = model.Instance{Running: true, Initialised: true, Healthy: true, Version: one.Instance.Version}
 			m.Services, v.Status.Services = nil, nil
 			for _, tier := range tiers {
 				one.Slot, one.Tier, one.Instance.Group = tier, tier, ""
@@ -31,8 +31,8 @@ func TestTiers(t *testing.T) {
 		}
 		return x
 	}
-	of := func(x *sit, name, slot string, change func(*ferryman.ServiceStatus)) *sit {
-		return x.view(name, func(v *ferryman.NodeView) {
+	of := func(x *sit, name, slot string, change func(*model.ServiceStatus)) *sit {
+		return x.view(name, func(v *model.NodeView) {
 			for i := range v.Status.Services {
 				if v.Status.Services[i].Slot == slot {
 					change(&v.Status.Services[i])
@@ -42,7 +42,7 @@ func TestTiers(t *testing.T) {
 	}
 	done := func(x *sit, slot string, names ...string) *sit {
 		for _, name := range names {
-			of(x, name, slot, func(s *ferryman.ServiceStatus) {
+			of(x, name, slot, func(s *model.ServiceStatus) {
 				s.Selected.Version, s.Launched.Version, s.Instance.Version = "2", "2", "2"
 			})
 		}
@@ -52,64 +52,64 @@ func TestTiers(t *testing.T) {
 		x := grouped(calm(3).upgrade())
 		for _, name := range []string{"n1", "n2", "n3"} {
 			for _, slot := range tiers {
-				x.did(ferryman.OpPreflight, name, func(st *step) { st.Service = slot })
+				x.did(model.OpPreflight, name, func(st *step) { st.Service = slot })
 			}
 		}
 		return x
 	}
 	managers := func() *sit { return done(upgrade(), "manager", "n1", "n2", "n3") }
-	down := func(s *ferryman.ServiceStatus) {
-		s.Unit.Active, s.Instance = false, ferryman.Instance{Group: s.Instance.Group}
+	down := func(s *model.ServiceStatus) {
+		s.Unit.Active, s.Instance = false, model.Instance{Group: s.Instance.Group}
 	}
-	two := policy(func(p *ferryman.Policy) { p.MaxUnavailable = 2 })
+	two := policy(func(p *model.Policy) { p.MaxUnavailable = 2 })
 	carrying := func(x *sit, name, slot string) *sit {
-		x.carrying(ferryman.PartDatabase, name)
-		pg := x.s.Rollout.Passages[ferryman.NodeID(name)]
+		x.carrying(model.PartDatabase, name)
+		pg := x.s.Rollout.Passages[model.NodeID(name)]
 		pg.Service = slot
-		x.s.Rollout.Passages[ferryman.NodeID(name)] = pg
+		x.s.Rollout.Passages[model.NodeID(name)] = pg
 		return x
 	}
 	first := func(x *sit) *sit { // the first document was replaced before all services ran
 		x.s.Complete = nil
-		return x.database(func(pp *progress) { pp.First, pp.From = true, ferryman.Goal{} })
+		return x.database(func(pp *progress) { pp.First, pp.From = true, model.Goal{} })
 	}
 	overtaken := func(started time.Duration) *sit {
 		return done(first(upgrade()), "manager", "n1").
-			did(ferryman.OpStart, "n1", func(st *step) { st.Service, st.Args.Version = "manager", "2"; ago(started)(st) }).
-			document(func(d *ferryman.Document) { d.Generation, d.Database.Version = 3, "3" })
+			did(model.OpStart, "n1", func(st *step) { st.Service, st.Args.Version = "manager", "2"; ago(started)(st) }).
+			document(func(d *model.Document) { d.Generation, d.Database.Version = 3, "3" })
 	}
 	installed := func(healthyFor time.Duration) *sit {
 		x := first(upgrade())
 		for _, slot := range tiers {
 			done(x, slot, "n1", "n2", "n3")
 		}
-		return x.view("n2", func(v *ferryman.NodeView) { v.HealthySince = t0.Add(-healthyFor) })
+		return x.view("n2", func(v *model.NodeView) { v.HealthySince = t0.Add(-healthyFor) })
 	}
 	came := func(group string) *sit { // n2 is dead, and n3 one too many
-		x := grouped(calm(3)).silent("n2", time.Hour).document(func(d *ferryman.Document) { d.Nodes = 2 })
-		return of(x, "n3", "data", func(s *ferryman.ServiceStatus) { s.Instance.Group = group })
+		x := grouped(calm(3)).silent("n2", time.Hour).document(func(d *model.Document) { d.Nodes = 2 })
+		return of(x, "n3", "data", func(s *model.ServiceStatus) { s.Instance.Group = group })
 	}
-	elsewhere := func(m *ferryman.Member) { m.Zone = "b" }
+	elsewhere := func(m *model.Member) { m.Zone = "b" }
 	// The updates of n1 and n2 began while they were down, and both have started since.
 	both := func() *sit {
 		return carrying(carrying(managers().document(two), "n1", "data"), "n2", "data")
 	}
 	data := func(st *step) { st.Service = "data" }
 	longAgo := func(st *step) { data(st); ago(time.Minute)(st) }
-	unhealthy := func(s *ferryman.ServiceStatus) { s.Instance.Healthy = false }
+	unhealthy := func(s *model.ServiceStatus) { s.Instance.Healthy = false }
 	// Two updates are open, and maxUnavailable has been lowered to 1 since they began.
 	lowered := func() *sit { return carrying(carrying(managers(), "n1", "data"), "n3", "data") }
 	blocked := func(d time.Duration) *sit {
 		return of(carrying(managers(), "n1", "data"), "n2", "data", down).updatingFor("n1", d)
 	}
 	failing := func(x *sit, slot string, d time.Duration) *sit {
-		return of(x, "n2", slot, unhealthy).view("n2", func(v *ferryman.NodeView) { v.DownSince, v.HealthySince = t0.Add(-d), time.Time{} })
+		return of(x, "n2", slot, unhealthy).view("n2", func(v *model.NodeView) { v.DownSince, v.HealthySince = t0.Add(-d), time.Time{} })
 	}
 	try(t, []row{
 		{"a failing later tier does not block the update that it waits for", failing(upgrade(), "sql", time.Minute),
 			"begin-passage n1 database 2", ""},
-		{"unless its host may be about to restart", failing(upgrade(), "sql", time.Minute).member("n2", func(m *ferryman.Member) {
-			m.Want, m.Maintenance = ferryman.WantMaintenance, &ferryman.Maintenance{Until: t0.Add(time.Hour)}
+		{"unless its host may be about to restart", failing(upgrade(), "sql", time.Minute).member("n2", func(m *model.Member) {
+			m.Want, m.Maintenance = model.WantMaintenance, &model.Maintenance{Until: t0.Add(time.Hour)}
 		}), "", "budget"},
 		{"or it has only just failed", failing(upgrade(), "sql", time.Second), "", "budget"},
 		{"or has the new version", done(failing(upgrade(), "sql", time.Minute), "sql", "n2"), "", "budget"},
@@ -118,10 +118,10 @@ func TestTiers(t *testing.T) {
 		{"both stop within the limit", lowered().document(two), "stop n1; stop n3", ""},
 		{"two updates in a group take turns", both(), "stop n1", "group"},
 		{"the unhealthy one goes first", of(both(), "n2", "data", unhealthy), "stop n2", "group"},
-		{"not while the other is stopping", both().open(ferryman.OpStop, "n2", data), "", "group"},
+		{"not while the other is stopping", both().open(model.OpStop, "n2", data), "", "group"},
 		{"or is stopped", of(both(), "n2", "data", down), "switch n2 2", "group"},
 		{"or is not verified", done(both(), "data", "n2"), "verify n2 :0", "group"},
-		{"a failed stop may still take effect", both().failed(ferryman.OpStop, "n2", longAgo), "stop n2", "group"},
+		{"a failed stop may still take effect", both().failed(model.OpStop, "n2", longAgo), "stop n2", "group"},
 		{"an update that its group blocks keeps its turn", blocked(time.Second), "start n2", "group"},
 		{"but only briefly", blocked(time.Minute), "end-passage n1 lost; start n2", ""},
 		{"a first version that has lasted is complete when another is wanted", overtaken(time.Minute), "part database complete", ""},
@@ -151,26 +151,26 @@ func TestTiers(t *testing.T) {
 func TestNeighbours(t *testing.T) {
 	t.Parallel()
 	beside := func(x *sit, first bool) *sit {
-		x.s.Format = ferryman.FormatKeys
+		x.s.Format = model.FormatKeys
 		for name, m := range x.s.Members {
 			v := x.v.Nodes[name]
 			db := v.Status.Services[0]
 			proxy := db
-			proxy.Slot, proxy.Traits = "proxy", ferryman.Traits{Ops: []ferryman.Op{ferryman.OpVerify}}
-			proxy.Instance = ferryman.Instance{Running: true, Initialised: true, Healthy: true, Writable: true, Version: "1"}
-			v.Status.Services = []ferryman.ServiceStatus{db, proxy}
+			proxy.Slot, proxy.Traits = "proxy", model.Traits{Ops: []model.Op{model.OpVerify}}
+			proxy.Instance = model.Instance{Running: true, Initialised: true, Healthy: true, Writable: true, Version: "1"}
+			v.Status.Services = []model.ServiceStatus{db, proxy}
 			if first {
-				v.Status.Services = []ferryman.ServiceStatus{proxy, db}
+				v.Status.Services = []model.ServiceStatus{proxy, db}
 			}
-			m.Services = []ferryman.Service{v.Status.Services[0].Service, v.Status.Services[1].Service}
+			m.Services = []model.Service{v.Status.Services[0].Service, v.Status.Services[1].Service}
 			x.s.Members[name], x.v.Nodes[name] = m, v
 		}
 		return x
 	}
-	begun := func(x *sit) *sit { x.s.Primary = ferryman.Primary{}; x.s.Founder = "n1"; return x }
+	begun := func(x *sit) *sit { x.s.Primary = model.Primary{}; x.s.Founder = "n1"; return x }
 	down := func(x *sit) *sit {
-		return x.view("n2", func(v *ferryman.NodeView) {
-			v.Status.Services[1].Unit.Active, v.Status.Services[1].Instance = false, ferryman.Instance{}
+		return x.view("n2", func(v *model.NodeView) {
+			v.Status.Services[1].Unit.Active, v.Status.Services[1].Instance = false, model.Instance{}
 		})
 	}
 	try(t, []row{

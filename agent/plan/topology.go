@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/layout"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -24,7 +24,7 @@ type topologyChange struct {
 
 func (ch *topologyChange) commit(d layout.Draft, format string, args ...any) {
 	ch.waits = nil
-	ch.move(ferryman.Transition{Kind: ferryman.MoveTopology, Topology: &d.Topology, Reason: fmt.Sprintf(format, args...)})
+	ch.move(model.Transition{Kind: model.MoveTopology, Topology: &d.Topology, Reason: fmt.Sprintf(format, args...)})
 }
 
 // manageTopology commits the next change of the topology.
@@ -36,13 +36,13 @@ func nextTopology(c *facts.Cluster) topologyChange {
 	if !c.HasRoles() || c.State.Accepted == nil {
 		return ch
 	}
-	unset := slices.IndexFunc(c.Roles, func(role ferryman.RoleTraits) bool {
+	unset := slices.IndexFunc(c.Roles, func(role model.RoleTraits) bool {
 		return !role.Optional && c.State.Accepted.Document.Database.Roles[role.Name].Count == 0
 	})
 	switch {
 	case unset >= 0:
 		ch.wait("topology", "", "the desired state must set database.engine and database.roles.%s.count", c.Roles[unset].Name)
-	case c.State.Format < ferryman.FormatControls:
+	case c.State.Format < model.FormatControls:
 		ch.wait("topology", "", "database.roles is not supported by an older agent in this cluster; upgrade all agents")
 	case c.State.Topology == nil && c.State.Initialised:
 		if d, why := adoptedTopology(c); why != "" {
@@ -86,7 +86,7 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 				return
 			}
 		}
-		if n.View.Reachable && n.Suffrage != "" && n.Member.Want == ferryman.WantActive {
+		if n.View.Reachable && n.Suffrage != "" && n.Member.Want == model.WantActive {
 			ready++
 		}
 	}
@@ -104,7 +104,7 @@ func createTopology(c *facts.Cluster, ch *topologyChange) {
 }
 
 // whyCritical returns how t depends on a single host, or "" if it does not or if that is allowed.
-func whyCritical(c *facts.Cluster, t *ferryman.Topology) string {
+func whyCritical(c *facts.Cluster, t *model.Topology) string {
 	host := t.CriticalHost()
 	for _, role := range t.Roles {
 		if host != "" && role.Arbitrates && !c.State.Accepted.Document.Database.Roles[role.Name].AllowColocation {
@@ -117,8 +117,8 @@ func whyCritical(c *facts.Cluster, t *ferryman.Topology) string {
 }
 
 // PreviewAdoption returns the topology with which the cluster would adopt the existing database of
-// an engine with roles, or nil for other engines. An error wraps ferryman.ErrRefused.
-func PreviewAdoption(r ferryman.Report) (*ferryman.Topology, error) {
+// an engine with roles, or nil for other engines. An error wraps model.ErrRefused.
+func PreviewAdoption(r model.Report) (*model.Topology, error) {
 	c := facts.New(r.State, r.View, r.Time)
 	switch {
 	case !c.HasRoles():
@@ -138,7 +138,7 @@ func PreviewAdoption(r ferryman.Report) (*ferryman.Topology, error) {
 // adoptedTopology returns the topology of an existing database, or why it is not known or does not
 // match the desired state.
 func adoptedTopology(c *facts.Cluster) (layout.Draft, string) {
-	d := layout.Next(ferryman.Topology{Roles: c.Roles, Created: true, Adopted: true}, nil)
+	d := layout.Next(model.Topology{Roles: c.Roles, Created: true, Adopted: true}, nil)
 	var configured []int
 	for _, s := range c.Unplaced {
 		in, name := s.Status.Instance, "service "+s.Slot+" on "+s.Host
@@ -198,7 +198,7 @@ func recordCreation(c *facts.Cluster, p *proposal) {
 	if anyUp && !c.State.Topology.Created {
 		d := draft(c)
 		d.Created = true
-		p.move(ferryman.Transition{Kind: ferryman.MoveTopology, Topology: &d.Topology, Reason: "the database was created"})
+		p.move(model.Transition{Kind: model.MoveTopology, Topology: &d.Topology, Reason: "the database was created"})
 	}
 }
 
@@ -231,7 +231,7 @@ func followAddresses(c *facts.Cluster, ch *topologyChange) {
 func replaceVacant(c *facts.Cluster, ch *topologyChange) {
 	for _, p := range c.Placed {
 		vacant := c.IsVacant(p)
-		if p.Stage == ferryman.StageLeaving || !vacant && c.State.Members[p.Node].Want != ferryman.WantLeaving {
+		if p.Stage == model.StageLeaving || !vacant && c.State.Members[p.Node].Want != model.WantLeaving {
 			continue
 		}
 		switch d, code, why := withReplacement(c, p); {
@@ -254,7 +254,7 @@ func replaceVacant(c *facts.Cluster, ch *topologyChange) {
 // returns a wait code and the reason.
 func withReplacement(c *facts.Cluster, p facts.Placed) (d layout.Draft, code, why string) {
 	d = draft(c)
-	d.Spares = slices.DeleteFunc(slices.Clone(d.Spares), func(s ferryman.Placement) bool {
+	d.Spares = slices.DeleteFunc(slices.Clone(d.Spares), func(s model.Placement) bool {
 		return p.KeepsAddress() && s.Address != p.Address
 	})
 	switch placed := d.Place(p.Placement); {
@@ -283,7 +283,7 @@ func describeMissing(missing map[string]int) string {
 		"a node group need separate hosts and empty data directories)"
 }
 
-func describePlacements(all []ferryman.Placement) string {
+func describePlacements(all []model.Placement) string {
 	var parts []string
 	for _, p := range all {
 		parts = append(parts, facts.Placed{Placement: p}.Name())

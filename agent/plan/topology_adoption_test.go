@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // justAdopted returns a database whose services have not been configured since their adoption. The
@@ -17,19 +17,19 @@ import (
 func justAdopted(t *testing.T) *sit {
 	x := running(t)
 	x.s.Topology = nil
-	delete(x.s.Complete, ferryman.PartDatabase)
-	x.rollout(func(d *ferryman.Document) {
+	delete(x.s.Complete, model.PartDatabase)
+	x.rollout(func(d *model.Document) {
 		d.Database.Version = "2"
-		d.Database.Roles["data"] = ferryman.RoleSpec{Count: 4, Parameters: &map[string]string{"p": "1"}}
+		d.Database.Roles["data"] = model.RoleSpec{Count: 4, Parameters: &map[string]string{"p": "1"}}
 	})
-	x.database(func(pp *ferryman.PartProgress) { pp.First = true })
+	x.database(func(pp *model.PartProgress) { pp.First = true })
 	x.apply(t, state.Command{Moves: plan.Next(x.s, x.v, t0).Moves})
 	if x.s.Topology == nil {
 		t.Fatal("the database was not adopted")
 	}
 	for i := 1; i <= 6; i++ {
 		x.runs(string(id(i)), "")
-		x.membership(string(id(i)), func(m *ferryman.Membership) { m.Needs = ferryman.NeedsConfigure })
+		x.membership(string(id(i)), func(m *model.Membership) { m.Needs = model.NeedsConfigure })
 	}
 	return x
 }
@@ -48,24 +48,24 @@ func (x *sit) apply(t *testing.T, c state.Command) {
 
 // configure runs the configure step that the planner proposes for a node, and returns its
 // parameters.
-func (x *sit) configure(t *testing.T, name ferryman.NodeID) map[string]string {
+func (x *sit) configure(t *testing.T, name model.NodeID) map[string]string {
 	t.Helper()
 	steps := plan.Next(x.s, x.v, t0).Steps
-	i := slices.IndexFunc(steps, func(st ferryman.Step) bool { return st.Op == ferryman.OpConfigure && st.Node == name })
+	i := slices.IndexFunc(steps, func(st model.Step) bool { return st.Op == model.OpConfigure && st.Node == name })
 	if i < 0 {
 		t.Fatalf("got steps %+v, want %s to be configured", steps, name)
 	}
 	x.apply(t, state.Command{Steps: steps[i : i+1]})
-	x.apply(t, state.Command{Outcomes: []ferryman.Outcome{{Step: x.s.LastStep, Status: ferryman.StatusDone}}})
+	x.apply(t, state.Command{Outcomes: []model.Outcome{{Step: x.s.LastStep, Status: model.StatusDone}}})
 	parameters := steps[i].Args.Parameters
-	x.service(string(name), func(s *ferryman.ServiceStatus) {
+	x.service(string(name), func(s *model.ServiceStatus) {
 		s.Selected.Parameters, s.Launched.Parameters, s.Instance.Membership.Needs = parameters, parameters, ""
 	})
 	return parameters
 }
 
-var rollBack = state.Command{At: t0, Moves: []ferryman.Transition{
-	{Kind: ferryman.MovePart, Part: ferryman.PartDatabase, Status: ferryman.PartReverting},
+var rollBack = state.Command{At: t0, Moves: []model.Transition{
+	{Kind: model.MovePart, Part: model.PartDatabase, Status: model.PartReverting},
 }}
 
 func TestRollbackAfterAdoptionKeepsTheParameters(t *testing.T) {
@@ -73,8 +73,8 @@ func TestRollbackAfterAdoptionKeepsTheParameters(t *testing.T) {
 	x := justAdopted(t)
 	x.configure(t, "n5")
 	x.apply(t, rollBack)
-	want := ferryman.Target{Parameters: map[string]string{"data/p": "1"}}
-	if got := x.s.Rollout.Part(ferryman.PartDatabase).From.Target; !got.Equal(want) {
+	want := model.Target{Parameters: map[string]string{"data/p": "1"}}
+	if got := x.s.Rollout.Part(model.PartDatabase).From.Target; !got.Equal(want) {
 		t.Errorf("the rollback returns to %+v, want %+v", got, want)
 	}
 	if got := x.configure(t, "n6"); fmt.Sprint(got) != fmt.Sprint(want.Parameters) {
@@ -88,7 +88,7 @@ func TestRolloutWaitsForTheAdoptedParameters(t *testing.T) {
 	if got := actions(t, x); got != "configure n5" {
 		t.Errorf("got %q, want only the management node to be configured", got)
 	}
-	if _, _, err := state.Apply(x.s, rollBack); !errors.Is(err, ferryman.ErrRefused) {
+	if _, _, err := state.Apply(x.s, rollBack); !errors.Is(err, model.ErrRefused) {
 		t.Errorf("a rollback to unknown parameters: got %v, want a refusal", err)
 	}
 }
@@ -97,8 +97,8 @@ func TestAdoptedServicesKeepTheConfirmedParameters(t *testing.T) {
 	t.Parallel()
 	x := justAdopted(t)
 	x.configure(t, "n5")
-	x.document(func(d *ferryman.Document) {
-		d.Database.Roles["data"] = ferryman.RoleSpec{Count: 4, Parameters: &map[string]string{"p": "2"}}
+	x.document(func(d *model.Document) {
+		d.Database.Roles["data"] = model.RoleSpec{Count: 4, Parameters: &map[string]string{"p": "2"}}
 	})
 	if got := x.configure(t, "n6")["data/p"]; got != "1" {
 		t.Errorf("the next service is adopted with p=%s, which it does not run", got)
@@ -109,7 +109,7 @@ func TestCrashDuringAdoptionInstallsNoRelease(t *testing.T) {
 	t.Parallel()
 	x := justAdopted(t).stopped("n1")
 	steps := plan.Next(x.s, x.v, t0).Steps
-	i := slices.IndexFunc(steps, func(st ferryman.Step) bool { return st.Node == "n1" })
+	i := slices.IndexFunc(steps, func(st model.Step) bool { return st.Node == "n1" })
 	if i < 0 || steps[i].Args.Version != "" || steps[i].Args.Parameters["data/p"] != "1" {
 		t.Errorf("got steps %+v, want n1 to get the host's program and the parameter", steps)
 	}
@@ -119,7 +119,7 @@ func TestAdoptedDatabaseKeepsTheIDsOfItsClients(t *testing.T) {
 	t.Parallel()
 	x := running(t)
 	x.s.Topology = nil
-	x.membership("n5", func(m *ferryman.Membership) { m.Reserved = []int{5, 7} })
+	x.membership("n5", func(m *model.Membership) { m.Reserved = []int{5, 7} })
 	x.apply(t, state.Command{Moves: plan.Next(x.s, x.v, t0).Moves})
 	if got := actions(t, x.count("data", 6)); !strings.Contains(got, "node 6 on") || !strings.Contains(got, "node 8 on") {
 		t.Errorf("got %q, want data nodes 6 and 8 to be added", got)
@@ -131,15 +131,15 @@ func TestAdoptionOfACriticalHostNeedsConsent(t *testing.T) {
 	x := hostsWithRoles(1, 2, 0, "a mgm data", "b data")
 	x.s.Initialised = true
 	for name, ids := range map[string][]int{"n1": {49, 1}, "n2": {2}} {
-		x.view(name, func(v *ferryman.NodeView) {
+		x.view(name, func(v *model.NodeView) {
 			for i, id := range ids {
-				v.Status.Services[i].Instance = ferryman.Instance{
-					Running: true, Group: "0", Membership: &ferryman.Membership{ID: id},
+				v.Status.Services[i].Instance = model.Instance{
+					Running: true, Group: "0", Membership: &model.Membership{ID: id},
 				}
 			}
 		})
 	}
-	_, err := plan.PreviewAdoption(ferryman.Report{State: x.s, View: x.v, Time: t0})
+	_, err := plan.PreviewAdoption(model.Report{State: x.s, View: x.v, Time: t0})
 	if err == nil || !strings.Contains(err.Error(), "allowColocation") {
 		t.Errorf("got %v, want a refusal", err)
 	}

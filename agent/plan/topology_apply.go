@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -33,7 +33,7 @@ func applyTopology(c *facts.Cluster, p *proposal) {
 // another host while theirs was away.
 func stopUnwanted(c *facts.Cluster, p *proposal) {
 	for _, s := range c.Placed {
-		if s.Stage == ferryman.StageLeaving && s.Observed && s.Status.Unit.Active {
+		if s.Stage == model.StageLeaving && s.Observed && s.Status.Unit.Active {
 			stopPlaced(c, p, s)
 		}
 	}
@@ -52,7 +52,7 @@ func stopUnwanted(c *facts.Cluster, p *proposal) {
 
 // stopPlaced proposes the next step toward stopping a service. Admission checks its safety.
 func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
-	st := onService(c, ferryman.OpStop, s.Node, s.Slot, s.Status.Selected)
+	st := onService(c, model.OpStop, s.Node, s.Slot, s.Status.Selected)
 	st.Args.Topology = c.State.Topology.Generation
 	switch in := s.Status.Instance; {
 	case s.Status.Unit.Other != "":
@@ -61,8 +61,8 @@ func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
 	case len(in.Blockers) > 0:
 		p.wait("blocked", s.Node, "service %s on %s cannot be stopped safely now: %s; fix that if it lasts", s.Slot, s.Host, in.Blockers[0])
 		return
-	case s.Healthy() && !in.Drained && s.Status.Traits.Can(ferryman.OpDrain):
-		st.Op = ferryman.OpDrain
+	case s.Healthy() && !in.Drained && s.Status.Traits.Can(model.OpDrain):
+		st.Op = model.OpDrain
 	}
 	p.attempt(c, st, 0)
 }
@@ -71,18 +71,18 @@ func stopPlaced(c *facts.Cluster, p *proposal, s facts.Placed) {
 // distributes the configuration, without which the service that failed cannot start again. So does
 // a rollout that has passed its preflights, if it may repair a group or is ahead of that tier.
 func restoreParameters(c *facts.Cluster, p *proposal) {
-	r := c.Rollout(ferryman.PartDatabase)
-	outOfTurn := c.State.Rollout.Open() && r.Status == ferryman.PartOpen && !c.State.Stale() &&
+	r := c.Rollout(model.PartDatabase)
+	outOfTurn := c.State.Rollout.Open() && r.Status == model.PartOpen && !c.State.Stale() &&
 		(mayRepairGroup(c, r) || isAheadOfLeaving(c, r)) && len(pendingPreparations(c, r)) == 0
-	if !outOfTurn && (!c.State.Rollout.Open() || r.Status != ferryman.PartReverting) {
+	if !outOfTurn && (!c.State.Rollout.Open() || r.Status != model.PartReverting) {
 		return
 	}
 	for _, s := range c.Placed {
 		restored := s.Status.Selected
 		restored.Parameters = r.Goal().Target.Parameters
 		if s.Tier == 0 && s.IsRunning() && !c.IsUpdatingService(s.Node, s.Slot) &&
-			s.Status.Traits.Can(ferryman.OpConfigure) && !restored.Equal(s.Status.Selected) {
-			p.attempt(c, onService(c, ferryman.OpConfigure, s.Node, s.Slot, restored), r.FirstStep)
+			s.Status.Traits.Can(model.OpConfigure) && !restored.Equal(s.Status.Selected) {
+			p.attempt(c, onService(c, model.OpConfigure, s.Node, s.Slot, restored), r.FirstStep)
 			return
 		}
 	}
@@ -94,9 +94,9 @@ func mayRepairGroup(c *facts.Cluster, r facts.Rollout) bool {
 	failing, found := c.FirstPlaced(func(s facts.Placed) bool {
 		return s.Traits.Grouped && s.Runs() && s.IsStopped() && c.IsFailing(s.Node)
 	})
-	wanted := ferryman.ParametersOf(r.To.Target.Parameters, failing.Role)
+	wanted := model.ParametersOf(r.To.Target.Parameters, failing.Role)
 	return found && c.AnyPlaced(func(s facts.Placed) bool {
-		return s.Tier == 0 && s.Observed && !maps.Equal(ferryman.ParametersOf(s.Status.Selected.Parameters, failing.Role), wanted)
+		return s.Tier == 0 && s.Observed && !maps.Equal(model.ParametersOf(s.Status.Selected.Parameters, failing.Role), wanted)
 	})
 }
 
@@ -110,7 +110,7 @@ func isAheadOfLeaving(c *facts.Cluster, r facts.Rollout) bool {
 
 // isMidRollout reports whether a rollout has updated some services and has others left.
 func isMidRollout(c *facts.Cluster) bool {
-	r := c.Rollout(ferryman.PartDatabase)
+	r := c.Rollout(model.PartDatabase)
 	return c.AnyUpdating(r.Part) ||
 		c.State.Rollout.Open() && !r.Status.Done() && len(r.Carried) > 0 && len(r.Remaining()) > 0
 }
@@ -132,7 +132,7 @@ func updateOutdated(c *facts.Cluster, p *proposal) {
 	for _, s := range outdated {
 		// Reloading is harmless, and need not wait for anything but the source of the
 		// configuration.
-		if s.Needs(t) == ferryman.NeedsConfigure && (s.Tier == 0 || outdated[0].Tier > 0) {
+		if s.Needs(t) == model.NeedsConfigure && (s.Tier == 0 || outdated[0].Tier > 0) {
 			reconfigure(c, p, s)
 			return
 		}
@@ -141,7 +141,7 @@ func updateOutdated(c *facts.Cluster, p *proposal) {
 		switch {
 		case rank(s) > rank(outdated[0]) && outdated[0].Healthy():
 			return
-		case s.Needs(t) == ferryman.NeedsRestart && !c.IsUpdatingService(s.Node, s.Slot):
+		case s.Needs(t) == model.NeedsRestart && !c.IsUpdatingService(s.Node, s.Slot):
 			if w := whyNotRestarted(c, s); w != nil {
 				p.add(w)
 			} else {
@@ -153,14 +153,14 @@ func updateOutdated(c *facts.Cluster, p *proposal) {
 }
 
 // earlierSteps returns the recent steps for op that applied the current topology to s.
-func earlierSteps(c *facts.Cluster, s facts.Placed, op ferryman.Op) steplog.Attempts {
+func earlierSteps(c *facts.Cluster, s facts.Placed, op model.Op) steplog.Attempts {
 	all := c.Steps.ForTopology(op, c.State.Topology.Generation, c.Now.Add(-repairWindow))
-	return slices.DeleteFunc(all, func(st ferryman.Step) bool { return st.Node != s.Node || st.Service != s.Slot })
+	return slices.DeleteFunc(all, func(st model.Step) bool { return st.Node != s.Node || st.Service != s.Slot })
 }
 
 func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 	// A step that succeeded without effect backs off like one that failed.
-	earlier := earlierSteps(c, s, ferryman.OpConfigure)
+	earlier := earlierSteps(c, s, model.OpConfigure)
 	if last := earlier.Last(); last != nil && last.Outcome.Done() {
 		if delay := facts.Backoff(len(earlier)) - c.Now.Sub(last.Outcome.Ended); delay > 0 {
 			p.wait("backoff", s.Node, "the configuration of %s will be retried in %s%s", s.Name(), delay.Round(time.Second),
@@ -169,31 +169,31 @@ func reconfigure(c *facts.Cluster, p *proposal, s facts.Placed) {
 		}
 	}
 	target := s.Status.Selected
-	if c.State.Topology.Adopted && target.Equal(ferryman.Target{}) {
+	if c.State.Topology.Adopted && target.Equal(model.Target{}) {
 		// The engine records the first parameters as those with which the process was started.
 		target = adoptedGoal(c).Target
 	}
-	st := onService(c, ferryman.OpConfigure, s.Node, s.Slot, target)
+	st := onService(c, model.OpConfigure, s.Node, s.Slot, target)
 	st.Args.Topology = c.State.Topology.Generation
 	p.attempt(c, st, 0)
 }
 
 // adoptedGoal returns what the services of an adopted database run before their first update: the
 // hosts' programs, with the confirmed parameters or, until there are any, the desired ones.
-func adoptedGoal(c *facts.Cluster) ferryman.Goal {
-	goal, confirmed := c.State.Complete[ferryman.PartDatabase]
+func adoptedGoal(c *facts.Cluster) model.Goal {
+	goal, confirmed := c.State.Complete[model.PartDatabase]
 	if !confirmed {
-		goal = c.State.Desired(ferryman.PartDatabase)
+		goal = c.State.Desired(model.PartDatabase)
 	}
-	return ferryman.Goal{Target: ferryman.Target{Parameters: goal.Target.Parameters}}
+	return model.Goal{Target: model.Target{Parameters: goal.Target.Parameters}}
 }
 
 // whyNotRestarted returns why s may not be restarted for the topology now, or nil. A restart that
 // costs nothing, or that a replacement depends on, ignores rollouts and maintenance windows.
-func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
+func whyNotRestarted(c *facts.Cluster, s facts.Placed) *model.Wait {
 	needs := s.Name() + " needs a restart (" + s.Status.Instance.Membership.Why + ")"
 	since := lastParameterChange(c, s)
-	restarts := slices.DeleteFunc(earlierSteps(c, s, ferryman.OpStop), func(st ferryman.Step) bool {
+	restarts := slices.DeleteFunc(earlierSteps(c, s, model.OpStop), func(st model.Step) bool {
 		return !st.Outcome.Done() || st.ID < since
 	})
 	if len(restarts) >= maxTopologyRestarts {
@@ -203,13 +203,13 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 	if c.AnyPlaced(func(o facts.Placed) bool { return o.ID != s.ID && o.Runs() && c.RestartAdmits(s, o) }) || !s.MayServe() {
 		return nil
 	}
-	r := c.Rollout(ferryman.PartDatabase)
+	r := c.Rollout(model.PartDatabase)
 	// Either part of the rollout may wait for a node that cannot leave before this restart.
 	_, awaitsLeave := leavingBehind(c, r)
-	awaitsLeave = awaitsLeave || !c.Rollout(ferryman.PartAgents).Status.Done()
-	if c.State.Rollout.Open() && r.Status == ferryman.PartOpen && !awaitsLeave {
+	awaitsLeave = awaitsLeave || !c.Rollout(model.PartAgents).Status.Done()
+	if c.State.Rollout.Open() && r.Status == model.PartOpen && !awaitsLeave {
 		unit, _ := c.Node(s.Node)
-		skipped := unit.Member.Want == ferryman.WantLeaving
+		skipped := unit.Member.Want == model.WantLeaving
 		if !skipped && !c.Unit(unit, s.Slot).At(r.Part, r.To.Target) {
 			return wait("topology", s.Node, "%s, but the rollout must update it first", needs)
 		}
@@ -217,7 +217,7 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 			return wait("topology", s.Node, "%s, but the rollout must update %s first", needs, source.Name())
 		}
 	}
-	if gate := upgrade.Gates(c.State, r.Part, ferryman.PartProgress{Continue: true}, nil, c.Now); !gate.Open() {
+	if gate := upgrade.Gates(c.State, r.Part, model.PartProgress{Continue: true}, nil, c.Now); !gate.Open() {
 		return wait(gate.Code, s.Node, "%s, but %s", needs, gate.Reason)
 	}
 	return nil
@@ -227,8 +227,8 @@ func whyNotRestarted(c *facts.Cluster, s facts.Placed) *ferryman.Wait {
 // for the role of s differ from those that s is to run.
 func distributesOthers(source, s facts.Placed) bool {
 	return source.Tier == 0 && s.Tier > 0 && source.Runs() && source.Healthy() && !maps.Equal(
-		ferryman.ParametersOf(source.Status.Selected.Parameters, s.Role),
-		ferryman.ParametersOf(s.Status.Selected.Parameters, s.Role))
+		model.ParametersOf(source.Status.Selected.Parameters, s.Role),
+		model.ParametersOf(s.Status.Selected.Parameters, s.Role))
 }
 
 // lastParameterChange returns the ID of the newest step that may have changed the parameters that
@@ -238,7 +238,7 @@ func lastParameterChange(c *facts.Cluster, s facts.Placed) (id uint64) {
 		if o.Tier > 0 || s.Tier == 0 {
 			continue
 		}
-		for _, op := range []ferryman.Op{ferryman.OpSwitch, ferryman.OpConfigure} {
+		for _, op := range []model.Op{model.OpSwitch, model.OpConfigure} {
 			if st := c.Steps.LastSuccess(o.Node, o.Slot, op); st != nil && st.Args.Topology == 0 {
 				id = max(id, st.ID)
 			}
@@ -250,7 +250,7 @@ func lastParameterChange(c *facts.Cluster, s facts.Placed) (id uint64) {
 // whyNotConfigured returns why a service without data must not start yet, or nil. It gets its
 // configuration from the first tier, which must know of it. So must the services for clients before
 // it joins a group, or the database would disconnect them.
-func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) *ferryman.Wait {
+func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) *model.Wait {
 	s, placed := c.PlacedAt(n.ID(), svc.Slot)
 	if !placed || svc.Instance.Initialised {
 		return nil
@@ -259,7 +259,7 @@ func whyNotConfigured(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStat
 		known := o.Status.Instance.Membership.Current(s.Since)
 		informs := o.Tier == 0 && o.IsRunning()
 		serves := o.Traits.Clients && !c.DatabaseDown() &&
-			(o.Healthy() || c.IsStalledClient(o) || o.Needs(c.State.Topology) == ferryman.NeedsRestart)
+			(o.Healthy() || c.IsStalledClient(o) || o.Needs(c.State.Topology) == model.NeedsRestart)
 		if (informs || s.Traits.Grouped && serves) && o.Runs() && o.Since < s.Since && !known {
 			return wait("tier", s.Node, "service %s will be started once %s has loaded the new cluster "+
 				"configuration that lists that service",

@@ -3,8 +3,8 @@ package plan
 import (
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -42,7 +42,7 @@ func whyPlacedNodeStays(c *facts.Cluster, n upgrade.Node) string {
 	for _, s := range c.Placed {
 		switch {
 		case s.Node != n.ID():
-		case s.Stage == ferryman.StageLeaving:
+		case s.Stage == model.StageLeaving:
 			return "service " + s.Name() + " must be removed first"
 		case s.Traits.KeepsAddress: // its replacement cannot join before this node has left
 		default:
@@ -73,9 +73,9 @@ func whyAbsentNodeStays(c *facts.Cluster, n upgrade.Node) string {
 // firstToStop chooses the service of a leaving node to stop next. An unhealthy service for clients
 // is first: it would block every other stop, and no rollout repairs it. Those that cannot be
 // replaced before their node has left are last, because nothing may be stopped while they are down.
-func firstToStop(c *facts.Cluster, active []ferryman.ServiceStatus) ferryman.ServiceStatus {
-	rank := func(svc ferryman.ServiceStatus) int {
-		switch role, _ := ferryman.FindRole(c.Roles, svc.Tier); {
+func firstToStop(c *facts.Cluster, active []model.ServiceStatus) model.ServiceStatus {
+	rank := func(svc model.ServiceStatus) int {
+		switch role, _ := model.FindRole(c.Roles, svc.Tier); {
 		case role.KeepsAddress:
 			return 1
 		case role.Clients && !svc.Instance.Healthy:
@@ -83,5 +83,5 @@ func firstToStop(c *facts.Cluster, active []ferryman.ServiceStatus) ferryman.Ser
 		}
 		return 0
 	}
-	return slices.MinFunc(active, func(a, b ferryman.ServiceStatus) int { return rank(a) - rank(b) })
+	return slices.MinFunc(active, func(a, b model.ServiceStatus) int { return rank(a) - rank(b) })
 }

@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -22,7 +22,7 @@ func dueByRole(c *facts.Cluster, r facts.Rollout, remaining []upgrade.Node) []up
 		switch s := placed(n); {
 		case s.MayServe():
 			return 2*s.Tier + 1
-		case r.Status == ferryman.PartReverting && s.Traits.Grouped, isBrokenByParameters(c, r, s):
+		case r.Status == model.PartReverting && s.Traits.Grouped, isBrokenByParameters(c, r, s):
 			return -1 // the others cannot be stopped until it is back
 		default:
 			return 2 * s.Tier
@@ -60,22 +60,22 @@ func (u nodeUpdate) awaitedInWave() (facts.Placed, bool) {
 // other parameters for it. Nothing else can be stopped meanwhile, so it is updated out of turn.
 func isBrokenByParameters(c *facts.Cluster, r facts.Rollout, s facts.Placed) bool {
 	return !s.Traits.Grouped && c.DatabaseUp() && c.IsFailing(s.Node) &&
-		!maps.Equal(ferryman.ParametersOf(s.Status.Launched.Parameters, s.Role),
-			ferryman.ParametersOf(r.Goal().Target.Parameters, s.Role))
+		!maps.Equal(model.ParametersOf(s.Status.Launched.Parameters, s.Role),
+			model.ParametersOf(r.Goal().Target.Parameters, s.Role))
 }
 
 // leavingBehind returns a service of the first tier whose replacement the rollout has to wait for.
 // A rollout skips leaving nodes, but no service may run ahead of the first tier.
 func leavingBehind(c *facts.Cluster, r facts.Rollout) (facts.Placed, bool) {
 	return c.FirstPlaced(func(o facts.Placed) bool {
-		return o.Tier == 0 && o.Runs() && c.State.Members[o.Node].Want == ferryman.WantLeaving &&
+		return o.Tier == 0 && o.Runs() && c.State.Members[o.Node].Want == model.WantLeaving &&
 			o.Observed && o.Status.Up() && !upgrade.Runs(o.Status, r.Goal().Target)
 	})
 }
 
 // whyTopologyHoldsUpdate returns the change of the topology that the update of n must wait for, or
 // nil.
-func whyTopologyHoldsUpdate(c *facts.Cluster, r facts.Rollout, n upgrade.Node) *ferryman.Wait {
+func whyTopologyHoldsUpdate(c *facts.Cluster, r facts.Rollout, n upgrade.Node) *model.Wait {
 	t := c.State.Topology
 	s, _ := c.PlacedAt(n.ID(), n.Slot)
 	behind, leaving := leavingBehind(c, r)
@@ -94,7 +94,7 @@ func whyTopologyHoldsUpdate(c *facts.Cluster, r facts.Rollout, n upgrade.Node) *
 		return wait("unreachable", s.Node, "%s cannot be updated now: %s%s", s.Name(), n.Down, n.Remedy())
 	case !s.Status.Up() && (r.First || facts.NothingInstalled(n)):
 		return wait("installing", s.Node, "waiting for the initial installation of %s", s.Name())
-	case c.Steps.IsRunning(ferryman.OpRedistribute) || c.Steps.IsRunning(ferryman.OpAddGroup):
+	case c.Steps.IsRunning(model.OpRedistribute) || c.Steps.IsRunning(model.OpAddGroup):
 		return wait("topology", "", "the rollout is waiting for the new node group to be added")
 	}
 	return nil
@@ -106,11 +106,11 @@ func whyTopologyHoldsUpdate(c *facts.Cluster, r facts.Rollout, n upgrade.Node) *
 func (u nodeUpdate) whyGroupIsStranded() string {
 	c := u.c
 	own, placed := c.PlacedAt(u.n.ID(), u.Service)
-	if !placed || own.Group == "" || u.r.Status != ferryman.PartOpen || !c.DatabaseDown() {
+	if !placed || own.Group == "" || u.r.Status != model.PartOpen || !c.DatabaseDown() {
 		return ""
 	}
 	peer, found := c.FirstPlaced(func(s facts.Placed) bool {
-		failed := c.Steps.Attempts(s.Node, s.Slot, ferryman.OpStart, u.FirstStep).LastClosed()
+		failed := c.Steps.Attempts(s.Node, s.Slot, model.OpStart, u.FirstStep).LastClosed()
 		return s.Group == own.Group && s.ID != own.ID && s.Status.Instance.Diverged && steplog.Failed(failed)
 	})
 	if !found || maps.Equal(u.r.From.Target.Parameters, u.r.To.Target.Parameters) {
@@ -121,13 +121,13 @@ func (u nodeUpdate) whyGroupIsStranded() string {
 }
 
 // withRelease completes a stage, preflight or switch of a service with the release of its role.
-func withRelease(c *facts.Cluster, st ferryman.Step, goal ferryman.Goal, role string) ferryman.Step {
+func withRelease(c *facts.Cluster, st model.Step, goal model.Goal, role string) model.Step {
 	release := goal.For(role).Release
 	switch {
-	case st.Op == ferryman.OpStage:
+	case st.Op == model.OpStage:
 		// The releases of all roles are pruned together.
 		st.Args.Release, st.Args.Keep = &release, c.Policy.KeepVersions*(1+len(goal.Releases))
-	case (st.Op == ferryman.OpSwitch || st.Op == ferryman.OpPreflight) && release.Digest() != "":
+	case (st.Op == model.OpSwitch || st.Op == model.OpPreflight) && release.Digest() != "":
 		st.Args.Release = &release // one version can have several releases
 	}
 	return st

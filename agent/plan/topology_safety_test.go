@@ -7,22 +7,22 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // stalled makes a node's service fail its health check since d ago, while its process runs.
 func (x *sit) stalled(name string, d time.Duration) *sit {
-	return x.instance(name, func(in *ferryman.Instance) { in.Healthy, in.Writable = false, false }).
-		view(name, func(v *ferryman.NodeView) { v.DownSince = t0.Add(-d) })
+	return x.instance(name, func(in *model.Instance) { in.Healthy, in.Writable = false, false }).
+		view(name, func(v *model.NodeView) { v.DownSince = t0.Add(-d) })
 }
 
 // replacing makes data node 1 an empty replacement, of which SQL node 53 does not know.
 func (x *sit) replacing() *sit {
 	x.s.Topology.Generation, x.s.Topology.Services[0].Since = 2, 2
 	for i := 1; i <= 6; i++ {
-		x.membership(string(id(i)), func(m *ferryman.Membership) { m.Generation = 2 })
+		x.membership(string(id(i)), func(m *model.Membership) { m.Generation = 2 })
 	}
 	return x.stopped("n1").needsRestart("n6")
 }
@@ -42,9 +42,9 @@ func TestStalledSQLNodeRestartsOnlyAfterAGracePeriod(t *testing.T) {
 		other := x.s.Topology.Services[5]
 		other.ID, other.Node, other.Host = 54, "n7", "n7"
 		x.s.Topology.Services = append(x.s.Topology.Services, other)
-		x.member("n7", func(m *ferryman.Member) { m.Services = x.s.Members["n6"].Services })
-		x.view("n7", func(v *ferryman.NodeView) {
-			v.Status.Services = []ferryman.ServiceStatus{x.v.Nodes["n6"].Status.Services[0]}
+		x.member("n7", func(m *model.Member) { m.Services = x.s.Members["n6"].Services })
+		x.view("n7", func(v *model.NodeView) {
+			v.Status.Services = []model.ServiceStatus{x.v.Nodes["n6"].Status.Services[0]}
 		})
 		x.stopped("n7").needsRestart("n6").stalled("n6", stall)
 		if got := actions(t, x); strings.Contains(got, "stop n6") != wantStop {
@@ -65,7 +65,7 @@ func TestAbsentNodeWithAnIndispensableServiceStays(t *testing.T) {
 		"an SQL node":              {node: "n6"},
 	} {
 		x := running(t).silent(tt.node, time.Hour)
-		x.member(tt.node, func(m *ferryman.Member) { m.Want, m.Lost = ferryman.WantLeaving, tt.lost })
+		x.member(tt.node, func(m *model.Member) { m.Want, m.Lost = model.WantLeaving, tt.lost })
 		if tt.peer != "" {
 			x.stopped(tt.peer)
 		}
@@ -78,12 +78,12 @@ func TestAbsentNodeWithAnIndispensableServiceStays(t *testing.T) {
 func TestSpareHostStaysWhileAnotherIsUnreachable(t *testing.T) {
 	t.Parallel()
 	for _, unreachable := range []bool{false, true} {
-		x := running(t).document(func(d *ferryman.Document) { d.Nodes-- })
+		x := running(t).document(func(d *model.Document) { d.Nodes-- })
 		if unreachable {
 			x.silent("n1", time.Second)
 		}
-		leaves := slices.ContainsFunc(plan.Next(x.s, x.v, t0).Moves, func(m ferryman.Transition) bool {
-			return m.Want == ferryman.WantLeaving
+		leaves := slices.ContainsFunc(plan.Next(x.s, x.v, t0).Moves, func(m model.Transition) bool {
+			return m.Want == model.WantLeaving
 		})
 		if leaves == unreachable {
 			t.Errorf("n1 is unreachable: %t; a spare host leaves: %t", unreachable, leaves)
@@ -92,40 +92,40 @@ func TestSpareHostStaysWhileAnotherIsUnreachable(t *testing.T) {
 }
 
 // firstRelease returns an adopted database whose management node has been updated to a release.
-func firstRelease(t *testing.T, release ferryman.Release) *sit {
+func firstRelease(t *testing.T, release model.Release) *sit {
 	x := running(t)
-	x.s.Complete[ferryman.PartDatabase] = ferryman.Goal{}
+	x.s.Complete[model.PartDatabase] = model.Goal{}
 	for i := 1; i <= 6; i++ {
 		x.runs(string(id(i)), "")
 	}
-	return x.rollout(func(d *ferryman.Document) {
-		d.Database.Version, d.Releases = "2", map[string]ferryman.Release{"demodb/2": release}
+	return x.rollout(func(d *model.Document) {
+		d.Database.Version, d.Releases = "2", map[string]model.Release{"demodb/2": release}
 	}).runs("n5", "2")
 }
 
 func TestFirstReleaseIsRolledBackToTheHostProgram(t *testing.T) {
 	t.Parallel()
-	x := firstRelease(t, ferryman.Release{})
-	x.database(func(pp *ferryman.PartProgress) { pp.Status = ferryman.PartReverting })
+	x := firstRelease(t, model.Release{})
+	x.database(func(pp *model.PartProgress) { pp.Status = model.PartReverting })
 	if got := actions(t, x); got != "begin-passage n5" {
 		t.Errorf("got %q, want the rollback of n5", got)
 	}
 	d := x.s.Accepted.Document
 	d.Generation, d.Database.Version = 3, ""
-	if _, _, err := state.Apply(x.s, state.Command{Accept: &ferryman.Accepted{Document: d, Digest: "d3"}}); err != nil {
+	if _, _, err := state.Apply(x.s, state.Command{Accept: &model.Accepted{Document: d, Digest: "d3"}}); err != nil {
 		t.Errorf("withdrawing the version: %v", err)
 	}
 }
 
 func TestFirstPackageCannotBeRolledBack(t *testing.T) {
 	t.Parallel()
-	x := firstRelease(t, ferryman.Release{Package: &ferryman.Package{Name: "server", Version: "2"}})
-	x.carrying(ferryman.PartDatabase, "n5").stopped("n5")
-	x.view("n5", func(v *ferryman.NodeView) {
-		v.Status.Staged = []string{x.s.Rollout.Part(ferryman.PartDatabase).To.Release.Digest()}
+	x := firstRelease(t, model.Release{Package: &model.Package{Name: "server", Version: "2"}})
+	x.carrying(model.PartDatabase, "n5").stopped("n5")
+	x.view("n5", func(v *model.NodeView) {
+		v.Status.Staged = []string{x.s.Rollout.Part(model.PartDatabase).To.Release.Digest()}
 	})
 	for range 3 {
-		x.failed(ferryman.OpStart, "n5", func(st *ferryman.Step) { st.Service = "mgm" })
+		x.failed(model.OpStart, "n5", func(st *model.Step) { st.Service = "mgm" })
 	}
 	if got := actions(t, x); !strings.Contains(got, "part halted") {
 		t.Errorf("got %q, want the rollout to halt", got)
@@ -134,7 +134,7 @@ func TestFirstPackageCannotBeRolledBack(t *testing.T) {
 
 func TestUninspectedServiceIsNotStarted(t *testing.T) {
 	t.Parallel()
-	x := running(t).stopped("n6").instance("n6", func(in *ferryman.Instance) { in.Reason = ferryman.NotObserved })
+	x := running(t).stopped("n6").instance("n6", func(in *model.Instance) { in.Reason = model.NotObserved })
 	if got := actions(t, x); got != "" {
 		t.Errorf("got %q, want no step", got)
 	}
@@ -143,19 +143,19 @@ func TestUninspectedServiceIsNotStarted(t *testing.T) {
 func TestCrashLoopNamesItsCause(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
-		status          ferryman.OutcomeStatus
+		status          model.OutcomeStatus
 		lastError, want string
 	}{
-		{ferryman.StatusDone, "", "its process exited with status 0"},
-		{ferryman.StatusDone, "error 2810", "error 2810"},
-		{ferryman.StatusFailed, "error 2810", "the disk is full"},
+		{model.StatusDone, "", "its process exited with status 0"},
+		{model.StatusDone, "error 2810", "error 2810"},
+		{model.StatusFailed, "error 2810", "the disk is full"},
 	} {
-		x := running(t).stopped("n1").service("n1", func(s *ferryman.ServiceStatus) {
+		x := running(t).stopped("n1").service("n1", func(s *model.ServiceStatus) {
 			s.Unit.Result, s.Instance.Initialised, s.Instance.LastError = "success", true, tt.lastError
 		})
 		for range 3 {
-			x.ended(ferryman.OpStart, "n1", ferryman.Outcome{Status: tt.status, Reason: "the disk is full"},
-				func(st *ferryman.Step) { st.Service = "data" })
+			x.ended(model.OpStart, "n1", model.Outcome{Status: tt.status, Reason: "the disk is full"},
+				func(st *model.Step) { st.Service = "data" })
 		}
 		waits := fmt.Sprint(plan.Next(x.s, x.v, t0).Waits)
 		if !strings.Contains(waits, "is down after 3 start attempts") || !strings.Contains(waits, ": "+tt.want) {
@@ -166,13 +166,13 @@ func TestCrashLoopNamesItsCause(t *testing.T) {
 
 func TestLastSQLNodeIsNotLeftDrained(t *testing.T) {
 	t.Parallel()
-	x := running(t).upgrade().carrying(ferryman.PartDatabase, "n6")
+	x := running(t).upgrade().carrying(model.PartDatabase, "n6")
 	update := x.s.Rollout.Passages["n6"]
 	update.Service = "sql"
 	x.s.Rollout.Passages["n6"] = update
-	x.instance("n6", func(in *ferryman.Instance) { in.Drained, in.Blockers = true, []string{"it is the last"} })
+	x.instance("n6", func(in *model.Instance) { in.Drained, in.Blockers = true, []string{"it is the last"} })
 	moves := plan.Next(x.s, x.v, t0).Moves
-	if len(moves) == 0 || moves[0].Kind != ferryman.MoveEndPassage || !moves[0].Lost {
+	if len(moves) == 0 || moves[0].Kind != model.MoveEndPassage || !moves[0].Lost {
 		t.Errorf("got %+v, want the update to be abandoned, so that repair ends the drain", moves)
 	}
 }
@@ -185,16 +185,16 @@ func TestManagementNodeRestartsOnlyForAReplacementThatCanStart(t *testing.T) {
 		want     bool
 	}{{"1", nil, true}, {"", nil, false}, {"1", []string{"no config.ini"}, false}} {
 		x := running(t).count("mgm", 2)
-		svc := ferryman.Service{Slot: "mgm", Tier: "mgm", Engine: "demodb", Address: "n7:mgm"}
-		x.member("n7", func(m *ferryman.Member) { m.Services = []ferryman.Service{svc} })
-		x.service("n7", func(s *ferryman.ServiceStatus) {
+		svc := model.Service{Slot: "mgm", Tier: "mgm", Engine: "demodb", Address: "n7:mgm"}
+		x.member("n7", func(m *model.Member) { m.Services = []model.Service{svc} })
+		x.service("n7", func(s *model.ServiceStatus) {
 			s.Service, s.Selected.Version, s.Instance.Blockers = svc, tt.version, tt.blockers
 		})
 		x.s.Topology.Generation = 2
-		x.s.Topology.Services = slices.Insert(x.s.Topology.Services, 5, ferryman.Placement{
+		x.s.Topology.Services = slices.Insert(x.s.Topology.Services, 5, model.Placement{
 			ID: 50, Role: "mgm", Node: "n7", Slot: "mgm", Host: "n7", Zone: "b", Address: svc.Address, Since: 2,
 		})
-		x.membership("n5", func(m *ferryman.Membership) { m.Generation = 2 }).needsRestart("n5")
+		x.membership("n5", func(m *model.Membership) { m.Generation = 2 }).needsRestart("n5")
 		if got := actions(t, x); strings.Contains(got, "stop n5") != tt.want {
 			t.Errorf("%+v: got %q", tt, got)
 		}
@@ -203,9 +203,9 @@ func TestManagementNodeRestartsOnlyForAReplacementThatCanStart(t *testing.T) {
 
 func TestCreationIsRecordedDuringAFreezeOrPause(t *testing.T) {
 	t.Parallel()
-	for name, hold := range map[string]func(*ferryman.State){
-		"freeze": func(s *ferryman.State) { s.Frozen = &ferryman.Hold{} },
-		"pause":  func(s *ferryman.State) { s.Unmanaged = &ferryman.Hold{} },
+	for name, hold := range map[string]func(*model.State){
+		"freeze": func(s *model.State) { s.Frozen = &model.Hold{} },
+		"pause":  func(s *model.State) { s.Unmanaged = &model.Hold{} },
 	} {
 		x := running(t)
 		x.s.Topology.Created = false
@@ -222,9 +222,9 @@ func TestOnlyRunningManagementNodeIsNotRemoved(t *testing.T) {
 	other := x.s.Topology.Services[4]
 	other.ID, other.Node, other.Host = 50, "n7", "n7"
 	x.s.Topology.Services = append(x.s.Topology.Services, other)
-	x.member("n7", func(m *ferryman.Member) { m.Services = x.s.Members["n5"].Services })
-	x.view("n7", func(v *ferryman.NodeView) { v.Status.Services = slices.Clone(x.v.Nodes["n5"].Status.Services) })
-	x.silent("n5", time.Second).instance("n7", func(in *ferryman.Instance) { in.Healthy = false })
+	x.member("n7", func(m *model.Member) { m.Services = x.s.Members["n5"].Services })
+	x.view("n7", func(v *model.NodeView) { v.Status.Services = slices.Clone(x.v.Nodes["n5"].Status.Services) })
+	x.silent("n5", time.Second).instance("n7", func(in *model.Instance) { in.Healthy = false })
 	if got := actions(t, x); strings.Contains(got, "node 50 on n7 will be removed") {
 		t.Errorf("got %q", got)
 	}
@@ -233,38 +233,38 @@ func TestOnlyRunningManagementNodeIsNotRemoved(t *testing.T) {
 func TestUpdateGivesWayToTheRestartOfAHungManagementNode(t *testing.T) {
 	t.Parallel()
 	hung := func() *sit {
-		x := running(t).rollout(func(d *ferryman.Document) { d.Database.Version = "2" }).runs("n5", "2").runs("n1", "2")
-		x.instance("n1", func(in *ferryman.Instance) { in.Healthy, in.Unobservable = false, "no management node" })
-		return x.service("n5", func(s *ferryman.ServiceStatus) {
-			s.Traits.Ops = append(s.Traits.Ops, ferryman.OpUpkeep)
+		x := running(t).rollout(func(d *model.Document) { d.Database.Version = "2" }).runs("n5", "2").runs("n1", "2")
+		x.instance("n1", func(in *model.Instance) { in.Healthy, in.Unobservable = false, "no management node" })
+		return x.service("n5", func(s *model.ServiceStatus) {
+			s.Traits.Ops = append(s.Traits.Ops, model.OpUpkeep)
 			s.Instance.Healthy, s.Instance.Membership = false, nil
-			s.Instance.Upkeep = []ferryman.Upkeep{{ID: "kill", Stops: true}}
+			s.Instance.Upkeep = []model.Upkeep{{ID: "kill", Stops: true}}
 		})
 	}
-	x := hung().carrying(ferryman.PartDatabase, "n1")
+	x := hung().carrying(model.PartDatabase, "n1")
 	update := x.s.Rollout.Passages["n1"]
 	update.Service, update.Began = "data", t0.Add(-time.Minute)
 	x.s.Rollout.Passages["n1"] = update
-	part := x.s.Rollout.Parts[ferryman.PartDatabase]
+	part := x.s.Rollout.Parts[model.PartDatabase]
 	part.Progress = update.Began
-	x.s.Rollout.Parts[ferryman.PartDatabase] = part
+	x.s.Rollout.Parts[model.PartDatabase] = part
 	if d := plan.Next(x.s, x.v, t0); len(d.Moves) != 1 || !d.Moves[0].Lost || len(d.Steps) > 0 {
 		t.Errorf("the update keeps its place in the budget: %+v", d)
 	}
 	x = hung()
-	if d := plan.Next(x.s, x.v, t0); actions(t, x) != "" || len(d.Steps) != 1 || d.Steps[0].Op != ferryman.OpUpkeepStop {
+	if d := plan.Next(x.s, x.v, t0); actions(t, x) != "" || len(d.Steps) != 1 || d.Steps[0].Op != model.OpUpkeepStop {
 		t.Errorf("the management node is not restarted: %+v", d)
 	}
 }
 
 func TestOnlyManagementNodeIsRestartedForADataNodeThatItCannotSee(t *testing.T) {
 	t.Parallel()
-	x := running(t).instance("n1", func(in *ferryman.Instance) { in.Healthy, in.Unobservable = false, "no contact" })
-	x.service("n5", func(s *ferryman.ServiceStatus) {
-		s.Traits.Ops = append(s.Traits.Ops, ferryman.OpUpkeep)
-		s.Instance.Upkeep = []ferryman.Upkeep{{ID: "reconnect", Stops: true}}
+	x := running(t).instance("n1", func(in *model.Instance) { in.Healthy, in.Unobservable = false, "no contact" })
+	x.service("n5", func(s *model.ServiceStatus) {
+		s.Traits.Ops = append(s.Traits.Ops, model.OpUpkeep)
+		s.Instance.Upkeep = []model.Upkeep{{ID: "reconnect", Stops: true}}
 	})
-	if d := plan.Next(x.s, x.v, t0); len(d.Steps) != 1 || d.Steps[0].Op != ferryman.OpUpkeepStop {
+	if d := plan.Next(x.s, x.v, t0); len(d.Steps) != 1 || d.Steps[0].Op != model.OpUpkeepStop {
 		t.Errorf("the management node is not restarted: %+v", d)
 	}
 }

@@ -4,16 +4,16 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/layout"
+	"ferryman/model"
 )
 
 // This file adds services to a running database and removes them. Each placement records its own
 // stage, so that any leader can resume.
 
-func inStage(c *facts.Cluster, stage ferryman.PlacementStage) (all []ferryman.Placement) {
+func inStage(c *facts.Cluster, stage model.PlacementStage) (all []model.Placement) {
 	for _, p := range c.Placed {
 		if p.Stage == stage {
 			all = append(all, p.Placement)
@@ -30,8 +30,8 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 	for _, role := range c.Roles {
 		d, spec := draft(c), c.State.Accepted.Document.Database.Roles[role.Name]
 		all := d.OfRole(role.Name)
-		unstarted := slices.DeleteFunc(slices.Clone(all), func(p ferryman.Placement) bool {
-			return p.Stage != ferryman.StageAnnounced
+		unstarted := slices.DeleteFunc(slices.Clone(all), func(p model.Placement) bool {
+			return p.Stage != model.StageAnnounced
 		})
 		resized := role.Grouped && spec.GroupSize() != d.Replicas
 		switch {
@@ -43,7 +43,7 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 				d.Replicas = len(d.Groups()[0])
 			}
 			ch.commit(d, "the addition of %s was cancelled", describePlacements(unstarted))
-		case slices.ContainsFunc(all, func(p ferryman.Placement) bool { return p.Stage != ferryman.StageActive }):
+		case slices.ContainsFunc(all, func(p model.Placement) bool { return p.Stage != model.StageActive }):
 		case resized && spec.GroupSize() < d.Replicas:
 			shrinkGroups(c, ch)
 		case len(all) < spec.Count || resized:
@@ -53,7 +53,7 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 			growRole(c, ch, d, role, spec.Count)
 		case len(all) > spec.Count && !role.Grouped:
 			surplus := leastNeeded(c, all)
-			surplus.Stage = ferryman.StageLeaving
+			surplus.Stage = model.StageLeaving
 			d.Set(surplus.Placement)
 			switch {
 			case surplus.Pinned:
@@ -76,9 +76,9 @@ func scaleRoles(c *facts.Cluster, ch *topologyChange) {
 
 // growRole announces new services. Members of groups are added together or not at all, because the
 // others are restarted for them.
-func growRole(c *facts.Cluster, ch *topologyChange, d layout.Draft, role ferryman.RoleTraits, count int) {
-	missing := d.Grow(role, count, ferryman.StageAnnounced)
-	added := slices.DeleteFunc(d.OfRole(role.Name), func(p ferryman.Placement) bool { return p.Since != d.Generation })
+func growRole(c *facts.Cluster, ch *topologyChange, d layout.Draft, role model.RoleTraits, count int) {
+	missing := d.Grow(role, count, model.StageAnnounced)
+	added := slices.DeleteFunc(d.OfRole(role.Name), func(p model.Placement) bool { return p.Since != d.Generation })
 	if len(added) > 0 && (missing == 0 || !role.Grouped) {
 		ch.commit(d, "adding %s", describePlacements(added))
 		return
@@ -91,14 +91,14 @@ func growRole(c *facts.Cluster, ch *topologyChange, d layout.Draft, role ferryma
 // shrinkGroups begins to remove one member from each group.
 func shrinkGroups(c *facts.Cluster, ch *topologyChange) {
 	d := draft(c)
-	var leaving []ferryman.Placement
+	var leaving []model.Placement
 	for _, group := range d.Groups() {
 		surplus := leastNeeded(c, group)
 		if !c.HasHealthyPeer(surplus) {
 			ch.wait("topology", "", "node group %s cannot shrink until another member is healthy", surplus.Group)
 			return
 		}
-		surplus.Stage = ferryman.StageLeaving
+		surplus.Stage = model.StageLeaving
 		d.Set(surplus.Placement)
 		leaving = append(leaving, surplus.Placement)
 	}
@@ -108,12 +108,12 @@ func shrinkGroups(c *facts.Cluster, ch *topologyChange) {
 
 // leastNeeded chooses the service to remove: one that is down or leaving, an arbitrator beside
 // data, one whose host then becomes free, or the newest.
-func leastNeeded(c *facts.Cluster, among []ferryman.Placement) facts.Placed {
+func leastNeeded(c *facts.Cluster, among []model.Placement) facts.Placed {
 	weight := func(p facts.Placed) []int {
 		beside := func(o facts.Placed) bool { return o.Node == p.Node && o.ID != p.ID }
 		besideData := c.AnyPlaced(func(o facts.Placed) bool { return beside(o) && o.Traits.Grouped })
 		return []int{
-			layout.Number(p.Healthy() && c.State.Members[p.Node].Want != ferryman.WantLeaving),
+			layout.Number(p.Healthy() && c.State.Members[p.Node].Want != model.WantLeaving),
 			layout.Number(!p.Traits.Arbitrates || !besideData), layout.Number(c.AnyPlaced(beside)), -p.ID,
 		}
 	}
@@ -127,7 +127,7 @@ func leastNeeded(c *facts.Cluster, among []ferryman.Placement) facts.Placed {
 func removeLeaving(c *facts.Cluster, ch *topologyChange) {
 	for _, p := range c.Placed {
 		switch {
-		case p.Stage != ferryman.StageLeaving:
+		case p.Stage != model.StageLeaving:
 		case c.HoldsData(p) && !c.HasHealthyPeer(p):
 			ch.wait("topology", p.Node, "%s will not be removed while no other member of its node group is healthy", p.Name())
 		case p.IsStopped() || c.IsVacant(p) && c.WhyIrreplaceable(p) == "":
@@ -143,36 +143,36 @@ func removeLeaving(c *facts.Cluster, ch *topologyChange) {
 
 // advanceStages moves new services to their next stage.
 func advanceStages(c *facts.Cluster, ch *topologyChange) {
-	advanced := func(all []ferryman.Placement, stage ferryman.PlacementStage) layout.Draft {
+	advanced := func(all []model.Placement, stage model.PlacementStage) layout.Draft {
 		d := draft(c)
 		for _, p := range all {
 			p.Stage = stage
-			if p.Group != "" && stage == ferryman.StageActive && !c.State.Topology.GroupExists(p.Group) {
-				p.Stage = ferryman.StageJoining
+			if p.Group != "" && stage == model.StageActive && !c.State.Topology.GroupExists(p.Group) {
+				p.Stage = model.StageJoining
 			}
 			d.Set(p)
 		}
 		return d
 	}
 	step, members := nextGroupStep(c)
-	switch announced := inStage(c, ferryman.StageAnnounced); {
-	case step.Op == ferryman.OpAddGroup && hasSucceeded(c, step):
-		ch.commit(advanced(members, ferryman.StageRedistributing), "node group %s was created", step.Args.Group)
-	case step.Op == ferryman.OpRedistribute && hasSucceeded(c, step):
-		ch.commit(advanced(members, ferryman.StageActive), "the data were redistributed over all node groups")
+	switch announced := inStage(c, model.StageAnnounced); {
+	case step.Op == model.OpAddGroup && hasSucceeded(c, step):
+		ch.commit(advanced(members, model.StageRedistributing), "node group %s was created", step.Args.Group)
+	case step.Op == model.OpRedistribute && hasSucceeded(c, step):
+		ch.commit(advanced(members, model.StageActive), "the data were redistributed over all node groups")
 	case len(announced) == 0:
 	case whyNotInformed(c) != "":
 		ch.wait("topology", "", "%s will be started when the other services are ready: %s",
 			describePlacements(announced), whyNotInformed(c))
 	default:
-		ch.commit(advanced(announced, ferryman.StageActive), "starting %s", describePlacements(announced))
+		ch.commit(advanced(announced, model.StageActive), "starting %s", describePlacements(announced))
 	}
 }
 
 // whyNotInformed returns why announced services may not start yet, or "". A service without data
 // need not wait for the others to be healthy: it may be added because one has failed.
 func whyNotInformed(c *facts.Cluster) string {
-	if c.AnyPlaced(func(p facts.Placed) bool { return p.Stage == ferryman.StageAnnounced && p.Traits.Grouped }) {
+	if c.AnyPlaced(func(p facts.Placed) bool { return p.Stage == model.StageAnnounced && p.Traits.Grouped }) {
 		return c.WhyNotSettled()
 	}
 	for _, p := range c.Placed {
@@ -186,19 +186,19 @@ func whyNotInformed(c *facts.Cluster) string {
 
 // nextGroupStep returns the operation that new groups need next, without a node, and the services
 // that it advances. Data are redistributed once, after all groups have been created.
-func nextGroupStep(c *facts.Cluster) (st ferryman.Step, members []ferryman.Placement) {
+func nextGroupStep(c *facts.Cluster) (st model.Step, members []model.Placement) {
 	st.Args.Topology = c.State.Topology.Generation
-	if members = inStage(c, ferryman.StageJoining); len(members) > 0 {
-		st.Op, st.Args.Group = ferryman.OpAddGroup, members[0].Group
-		return st, slices.DeleteFunc(members, func(p ferryman.Placement) bool { return p.Group != st.Args.Group })
+	if members = inStage(c, model.StageJoining); len(members) > 0 {
+		st.Op, st.Args.Group = model.OpAddGroup, members[0].Group
+		return st, slices.DeleteFunc(members, func(p model.Placement) bool { return p.Group != st.Args.Group })
 	}
-	if members = inStage(c, ferryman.StageRedistributing); len(members) > 0 {
-		st.Op = ferryman.OpRedistribute
+	if members = inStage(c, model.StageRedistributing); len(members) > 0 {
+		st.Op = model.OpRedistribute
 	}
 	return st, members
 }
 
-func hasSucceeded(c *facts.Cluster, st ferryman.Step) bool {
+func hasSucceeded(c *facts.Cluster, st model.Step) bool {
 	return c.Steps.ForTopology(st.Op, st.Args.Topology, time.Time{}).AnyDone()
 }
 
@@ -209,17 +209,17 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 		return
 	}
 	task := "the data will be redistributed"
-	if st.Op == ferryman.OpAddGroup {
+	if st.Op == model.OpAddGroup {
 		task = "node group " + st.Args.Group + " will be created"
 	}
 	for open := range c.Steps.Open() {
-		if open.Op != ferryman.OpAddGroup && open.Op != ferryman.OpRedistribute {
+		if open.Op != model.OpAddGroup && open.Op != model.OpRedistribute {
 			continue
 		}
 		s, _ := c.PlacedAt(open.Node, open.Service)
 		switch work := s.Status.Instance.Work; {
 		case s.IsStopped():
-			p.close(c, open, ferryman.StatusCancelled, "the database process exited")
+			p.close(c, open, model.StatusCancelled, "the database process exited")
 		case work != nil:
 			p.wait("step", s.Node, "%s %s", s.Name(), work)
 		default:

@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
-var roleTraits = []ferryman.RoleTraits{
+var roleTraits = []model.RoleTraits{
 	{Name: "mgm", FirstID: 49, LastID: 52, Arbitrates: true},
 	{Name: "data", FirstID: 1, LastID: 48, Grouped: true, MaxReplicas: 4},
 	{Name: "sql", FirstID: 53, LastID: 99, Clients: true, NoDowngrade: true},
@@ -22,32 +22,32 @@ var roleTraits = []ferryman.RoleTraits{
 // hostsWithRoles returns a cluster without a database. Each host is described as "ZONE ROLE...".
 func hostsWithRoles(mgm, data, sql int, hosts ...string) *sit {
 	x := calm(len(hosts))
-	x.s.Format, x.s.Initialised, x.s.Primary = state.Format, false, ferryman.Primary{}
+	x.s.Format, x.s.Initialised, x.s.Primary = state.Format, false, model.Primary{}
 	x.count("mgm", mgm).count("data", data).count("sql", sql)
 	for i, host := range hosts {
 		name, fields := string(id(i+1)), strings.Fields(host)
-		var declared []ferryman.Service
-		var reported []ferryman.ServiceStatus
+		var declared []model.Service
+		var reported []model.ServiceStatus
 		for _, role := range fields[1:] {
-			svc := ferryman.Service{Slot: role, Tier: role, Engine: "demodb", Address: name + ":" + role}
+			svc := model.Service{Slot: role, Tier: role, Engine: "demodb", Address: name + ":" + role}
 			declared = append(declared, svc)
-			reported = append(reported, ferryman.ServiceStatus{Service: svc, Traits: ferryman.Traits{
+			reported = append(reported, model.ServiceStatus{Service: svc, Traits: model.Traits{
 				Tiers: []string{"mgm", "data", "sql"}, Roles: roleTraits,
-				Ops: []ferryman.Op{ferryman.OpConfigure, ferryman.OpClone, ferryman.OpAddGroup},
+				Ops: []model.Op{model.OpConfigure, model.OpClone, model.OpAddGroup},
 			}})
 		}
-		x.member(name, func(m *ferryman.Member) { m.Zone, m.Services = fields[0], declared })
-		x.view(name, func(v *ferryman.NodeView) { v.Status.Services = reported })
+		x.member(name, func(m *model.Member) { m.Zone, m.Services = fields[0], declared })
+		x.view(name, func(v *model.NodeView) { v.Status.Services = reported })
 	}
 	return x
 }
 
 func (x *sit) count(role string, n int) *sit {
-	return x.document(func(d *ferryman.Document) {
+	return x.document(func(d *model.Document) {
 		if d.Database.Roles == nil {
-			d.Database.Roles = map[string]ferryman.RoleSpec{}
+			d.Database.Roles = map[string]model.RoleSpec{}
 		}
-		d.Database.Roles[role] = ferryman.RoleSpec{Count: n}
+		d.Database.Roles[role] = model.RoleSpec{Count: n}
 	})
 }
 
@@ -56,21 +56,21 @@ func (x *sit) count(role string, n int) *sit {
 func running(t *testing.T) *sit {
 	x := hostsWithRoles(1, 4, 1, "a data", "b data", "a data", "b data", "c mgm", "c sql", "b data", "a data")
 	x.s.Initialised = true
-	x.s.Topology = &ferryman.Topology{Generation: 1, Roles: roleTraits, Replicas: 2, Created: true}
+	x.s.Topology = &model.Topology{Generation: 1, Roles: roleTraits, Replicas: 2, Created: true}
 	for i, nodeID := range []int{1, 2, 3, 4, 49, 53} {
 		m := x.s.Members[id(i+1)]
 		svc := m.Services[0]
-		p := ferryman.Placement{
+		p := model.Placement{
 			ID: nodeID, Role: svc.Tier, Node: m.ID, Slot: svc.Slot, Host: m.Name, Zone: m.Zone, Address: svc.Address, Since: 1,
 		}
 		if nodeID <= 4 {
 			p.Group = fmt.Sprint(i / 2)
 		}
 		x.s.Topology.Services = append(x.s.Topology.Services, p)
-		x.service(m.Name, func(s *ferryman.ServiceStatus) {
-			s.Selected.Version, s.Launched.Version, s.Unit = "1", "1", ferryman.UnitState{Active: true, StartID: "i1"}
-			s.Instance = ferryman.Instance{Running: true, Initialised: true, Healthy: true, Version: "1", Group: p.Group,
-				Membership: &ferryman.Membership{ID: nodeID, Generation: 1}}
+		x.service(m.Name, func(s *model.ServiceStatus) {
+			s.Selected.Version, s.Launched.Version, s.Unit = "1", "1", model.UnitState{Active: true, StartID: "i1"}
+			s.Instance = model.Instance{Running: true, Initialised: true, Healthy: true, Version: "1", Group: p.Group,
+				Membership: &model.Membership{ID: nodeID, Generation: 1}}
 		})
 	}
 	if got := actions(t, x); got != "" {
@@ -79,16 +79,16 @@ func running(t *testing.T) *sit {
 	return x
 }
 
-func (x *sit) membership(name string, change func(*ferryman.Membership)) *sit {
-	return x.instance(name, func(in *ferryman.Instance) { change(in.Membership) })
+func (x *sit) membership(name string, change func(*model.Membership)) *sit {
+	return x.instance(name, func(in *model.Instance) { change(in.Membership) })
 }
 
 func (x *sit) connected(ids ...int) *sit {
-	return x.membership("n5", func(m *ferryman.Membership) { m.Connected = ids })
+	return x.membership("n5", func(m *model.Membership) { m.Connected = ids })
 }
 
 func (x *sit) needsRestart(name string) *sit {
-	return x.membership(name, func(m *ferryman.Membership) { m.Needs = ferryman.NeedsRestart })
+	return x.membership(name, func(m *model.Membership) { m.Needs = model.NeedsRestart })
 }
 
 // actions returns the steps on services and the changes of the topology or rollout that the planner
@@ -102,9 +102,9 @@ func actions(t *testing.T, x *sit) string {
 	var all []string
 	for _, m := range d.Moves {
 		switch m.Kind {
-		case ferryman.MoveTopology:
+		case model.MoveTopology:
 			all = append(all, m.Reason)
-		case ferryman.MoveBeginPassage, ferryman.MovePart:
+		case model.MoveBeginPassage, model.MovePart:
 			all = append(all, strings.Join(strings.Fields(fmt.Sprintln(m.Kind, m.Node, m.Status)), " "))
 		}
 	}
@@ -137,26 +137,26 @@ func TestPlacement(t *testing.T) {
 		},
 		"two hosts need consent": {x: hostsWithRoles(1, 2, 1, "a"+any3, "b"+any3), wait: "allowColocation"},
 		"two hosts with consent": {
-			x: hostsWithRoles(1, 2, 1, "a"+any3, "b"+any3).document(func(d *ferryman.Document) {
-				d.Database.Roles["mgm"] = ferryman.RoleSpec{Count: 1, AllowColocation: true}
+			x: hostsWithRoles(1, 2, 1, "a"+any3, "b"+any3).document(func(d *model.Document) {
+				d.Database.Roles["mgm"] = model.RoleSpec{Count: 1, AllowColocation: true}
 			}),
 			want: "1@n1/0 2@n2/0 49@n1 53@n2",
 		},
 		"a group needs separate hosts": {x: hostsWithRoles(1, 2, 1, "a data", "b mgm sql"), wait: "1 more data service"},
 		"a host has not joined": {
-			x:    hostsWithRoles(1, 2, 1, "a data", "b data", "c mgm sql").document(func(d *ferryman.Document) { d.Nodes = 4 }),
+			x:    hostsWithRoles(1, 2, 1, "a data", "b data", "c mgm sql").document(func(d *model.Document) { d.Nodes = 4 }),
 			wait: "when all 4 nodes are ready",
 		},
 		"a host has data": {
 			x: hostsWithRoles(1, 2, 1, "a data", "b data", "c mgm sql").
-				instance("n2", func(in *ferryman.Instance) { in.Initialised = true }),
+				instance("n2", func(in *model.Instance) { in.Initialised = true }),
 			wait: "ferryman adopt n2",
 		},
 	} {
 		d := plan.Next(tt.x.s, tt.x.v, t0)
 		var placed []string
 		for _, m := range d.Moves {
-			if m.Kind == ferryman.MoveTopology {
+			if m.Kind == model.MoveTopology {
 				for _, p := range m.Topology.Services {
 					placed = append(placed, strings.TrimSuffix(fmt.Sprintf("%d@%s/%s", p.ID, p.Host, p.Group), "/"))
 				}
@@ -168,31 +168,31 @@ func TestPlacement(t *testing.T) {
 	}
 }
 
-func waitsFor(d ferryman.Decision, text string) bool {
-	return text == "" || slices.ContainsFunc(d.Waits, func(w ferryman.Wait) bool { return strings.Contains(w.Reason, text) })
+func waitsFor(d model.Decision, text string) bool {
+	return text == "" || slices.ContainsFunc(d.Waits, func(w model.Wait) bool { return strings.Contains(w.Reason, text) })
 }
 
 func TestTopologyDecisions(t *testing.T) {
 	t.Parallel()
-	starting := func(in *ferryman.Instance) { in.Healthy, in.Work = false, &ferryman.Work{What: "is starting"} }
-	damaged := func(in *ferryman.Instance) { in.Initialised, in.Diverged = true, true }
+	starting := func(in *model.Instance) { in.Healthy, in.Work = false, &model.Work{What: "is starting"} }
+	damaged := func(in *model.Instance) { in.Initialised, in.Diverged = true, true }
 	unadopted := func(x *sit) { x.s.Topology = nil }
-	unhealthy := func(in *ferryman.Instance) { in.Healthy = false }
+	unhealthy := func(in *model.Instance) { in.Healthy = false }
 	withAgents := func(x *sit) *sit { // an upgrade that also restarts the agents, beside a dead node
-		return x.silent("n4", time.Hour).rollout(func(d *ferryman.Document) {
+		return x.silent("n4", time.Hour).rollout(func(d *model.Document) {
 			d.Database.Version, d.Agent.RestartGeneration = "2", 1
 		})
 	}
-	stopFor := func(slot string, topology uint64) func(*ferryman.Step) {
-		return func(st *ferryman.Step) { st.Service, st.Rule, st.Args.Topology = slot, ferryman.RuleRepair, topology }
+	stopFor := func(slot string, topology uint64) func(*model.Step) {
+		return func(st *model.Step) { st.Service, st.Rule, st.Args.Topology = slot, model.RuleRepair, topology }
 	}
 	restartedTwice := func(x *sit) {
-		x.needsRestart("n1").did(ferryman.OpStop, "n1", stopFor("data", 1)).did(ferryman.OpStop, "n1", stopFor("data", 1))
+		x.needsRestart("n1").did(model.OpStop, "n1", stopFor("data", 1)).did(model.OpStop, "n1", stopFor("data", 1))
 	}
 	sqlUpdated := func(x *sit) {
-		x.upgrade().carrying(ferryman.PartDatabase, "n6").stopped("n6").runs("n6", "2")
+		x.upgrade().carrying(model.PartDatabase, "n6").stopped("n6").runs("n6", "2")
 		for range 3 {
-			x.failed(ferryman.OpStart, "n6", func(st *ferryman.Step) { st.Service = "sql" })
+			x.failed(model.OpStart, "n6", func(st *model.Step) { st.Service = "sql" })
 		}
 	}
 	for name, tt := range map[string]struct {
@@ -205,14 +205,14 @@ func TestTopologyDecisions(t *testing.T) {
 		},
 		"a host that may be rebooting is not replaced": {
 			change: func(x *sit) {
-				x.silent("n1", 10*time.Minute).connected(2, 3, 4, 49).v.Limits.ReassignAfter = ferryman.DefaultReassignAfter
+				x.silent("n1", 10*time.Minute).connected(2, 3, 4, 49).v.Limits.ReassignAfter = model.DefaultReassignAfter
 			},
 			wait: "if it is lost, run `ferryman leave n1`",
 		},
 		"leave replaces it at once": {
 			change: func(x *sit) {
-				x.silent("n1", 10*time.Minute).connected(2, 3, 4, 49).v.Limits.ReassignAfter = ferryman.DefaultReassignAfter
-				x.member("n1", func(m *ferryman.Member) { m.Want = ferryman.WantLeaving })
+				x.silent("n1", 10*time.Minute).connected(2, 3, 4, 49).v.Limits.ReassignAfter = model.DefaultReassignAfter
+				x.member("n1", func(m *model.Member) { m.Want = model.WantLeaving })
 			},
 			want: "data node 1 on n1 was replaced by a service on n8",
 		},
@@ -233,14 +233,14 @@ func TestTopologyDecisions(t *testing.T) {
 		"no second host is requested while the first is joining": {
 			change: func(x *sit) {
 				x.silent("n6", time.Hour).add("n9").neverReported("n9").v.Since = t0.Add(-time.Hour)
-				x.member("n9", func(m *ferryman.Member) { m.Joined, m.Services[0].Tier = t0, "sql" })
+				x.member("n9", func(m *model.Member) { m.Joined, m.Services[0].Tier = t0, "sql" })
 			},
 			wait: "1 more sql service",
 		},
 		"no restart while another host is in maintenance": {
 			change: func(x *sit) {
-				x.needsRestart("n1").member("n2", func(m *ferryman.Member) {
-					m.Want, m.Maintenance = ferryman.WantMaintenance, &ferryman.Maintenance{Until: t0.Add(time.Minute)}
+				x.needsRestart("n1").member("n2", func(m *model.Member) {
+					m.Want, m.Maintenance = model.WantMaintenance, &model.Maintenance{Until: t0.Add(time.Minute)}
 				})
 			},
 			wait: "may be about to restart",
@@ -249,7 +249,7 @@ func TestTopologyDecisions(t *testing.T) {
 			change: func(x *sit) {
 				x.s.Topology.Generation, x.s.Topology.Services[0].Since = 2, 2
 				for i := 1; i <= 6; i++ {
-					x.membership(string(id(i)), func(m *ferryman.Membership) { m.Generation = 2 })
+					x.membership(string(id(i)), func(m *model.Membership) { m.Generation = 2 })
 				}
 				x.stopped("n1").needsRestart("n2").needsRestart("n6")
 			},
@@ -259,9 +259,9 @@ func TestTopologyDecisions(t *testing.T) {
 			change: func(x *sit) {
 				x.s.Topology.Generation, x.s.Topology.Services[5].Since = 3, 3
 				for i := 1; i <= 5; i++ {
-					x.membership(string(id(i)), func(m *ferryman.Membership) { m.Generation = 3 })
+					x.membership(string(id(i)), func(m *model.Membership) { m.Generation = 3 })
 				}
-				x.stopped("n6").needsRestart("n5").did(ferryman.OpStop, "n6", stopFor("sql", 2))
+				x.stopped("n6").needsRestart("n5").did(model.OpStop, "n6", stopFor("sql", 2))
 			},
 			want: "stop n5", wait: "once mgm node 49 on n5",
 		},
@@ -269,17 +269,17 @@ func TestTopologyDecisions(t *testing.T) {
 		"new parameters allow another restart": {
 			change: func(x *sit) {
 				restartedTwice(x)
-				x.did(ferryman.OpConfigure, "n5", func(st *ferryman.Step) { st.Service = "mgm" })
+				x.did(model.OpConfigure, "n5", func(st *model.Step) { st.Service = "mgm" })
 			},
 			want: "stop n1",
 		},
 		"no restart for parameters that are not distributed yet": {
 			change: func(x *sit) {
-				x.rollout(func(d *ferryman.Document) {
-					d.Database.Roles["data"] = ferryman.RoleSpec{Count: 4, Parameters: &map[string]string{"p": "1"}}
+				x.rollout(func(d *model.Document) {
+					d.Database.Roles["data"] = model.RoleSpec{Count: 4, Parameters: &map[string]string{"p": "1"}}
 				})
-				x.needsRestart("n1").service("n1", func(s *ferryman.ServiceStatus) {
-					s.Selected = x.s.Desired(ferryman.PartDatabase).Target.For("data")
+				x.needsRestart("n1").service("n1", func(s *model.ServiceStatus) {
+					s.Selected = x.s.Desired(model.PartDatabase).Target.For("data")
 					s.Launched = s.Selected
 				})
 			},
@@ -300,8 +300,8 @@ func TestTopologyDecisions(t *testing.T) {
 		},
 		"no restart while the disk of another data node is full": {
 			change: func(x *sit) {
-				x.needsRestart("n1").instance("n2", func(in *ferryman.Instance) {
-					in.Detail = &ferryman.Detail{Disk: &ferryman.Disk{Path: "/data", Size: 1 << 30}}
+				x.needsRestart("n1").instance("n2", func(in *model.Instance) {
+					in.Detail = &model.Detail{Disk: &model.Disk{Path: "/data", Size: 1 << 30}}
 				})
 			},
 			wait: "data node 2 on n2 needs 64 MiB of free space in /data",
@@ -311,7 +311,7 @@ func TestTopologyDecisions(t *testing.T) {
 		},
 		"a rollout begins with the first role": {change: func(x *sit) { x.upgrade() }, want: "begin-passage n5"},
 		"a rollout does not overtake a leaving management node": {
-			change: func(x *sit) { x.upgrade().member("n5", func(m *ferryman.Member) { m.Want = ferryman.WantLeaving }) },
+			change: func(x *sit) { x.upgrade().member("n5", func(m *model.Member) { m.Want = model.WantLeaving }) },
 			wait:   "waiting for mgm node 49 on n5 to be replaced",
 		},
 		"agents come first while the database is up": {
@@ -323,15 +323,15 @@ func TestTopologyDecisions(t *testing.T) {
 		},
 		"a role with its own version is left alone": {
 			change: func(x *sit) {
-				x.runs("n5", "").rollout(func(d *ferryman.Document) {
-					d.Database.Version, d.Database.Roles["mgm"] = "2", ferryman.RoleSpec{Count: 1, Version: ferryman.HostVersion}
+				x.runs("n5", "").rollout(func(d *model.Document) {
+					d.Database.Version, d.Database.Roles["mgm"] = "2", model.RoleSpec{Count: 1, Version: model.HostVersion}
 				})
 			},
 			want: "begin-passage n1",
 		},
 		"a rollout is not complete until the configuration is confirmed": {
 			change: func(x *sit) {
-				x.upgrade().updated("n5").membership("n3", func(m *ferryman.Membership) { m.Generation = 0 })
+				x.upgrade().updated("n5").membership("n3", func(m *model.Membership) { m.Generation = 0 })
 				for i := 1; i <= 6; i++ {
 					x.runs(string(id(i)), "2")
 				}
@@ -341,20 +341,20 @@ func TestTopologyDecisions(t *testing.T) {
 		"a version that never started is rolled back": {change: sqlUpdated, want: "part reverting"},
 		"a role that cannot be downgraded halts the rollout": {
 			change: func(x *sit) {
-				x.did(ferryman.OpStart, "n6", func(st *ferryman.Step) { st.Service, st.Args.Version, st.Since = "sql", "2", t0 })
+				x.did(model.OpStart, "n6", func(st *model.Step) { st.Service, st.Args.Version, st.Since = "sql", "2", t0 })
 				sqlUpdated(x)
 			},
 			want: "part halted",
 		},
 		"a management node that hides the data nodes is rolled back": {
 			change: func(x *sit) {
-				x.upgrade().database(func(pp *ferryman.PartProgress) { pp.Status = ferryman.PartReverting })
-				x.runs("n5", "2").carrying(ferryman.PartDatabase, "n5")
+				x.upgrade().database(func(pp *model.PartProgress) { pp.Status = model.PartReverting })
+				x.runs("n5", "2").carrying(model.PartDatabase, "n5")
 				update := x.s.Rollout.Passages["n5"]
 				update.Service = "mgm"
 				x.s.Rollout.Passages["n5"] = update
 				for i := 1; i <= 5; i++ {
-					x.instance(string(id(i)), func(in *ferryman.Instance) { in.Healthy, in.Unobservable = false, "no reply" })
+					x.instance(string(id(i)), func(in *model.Instance) { in.Healthy, in.Unobservable = false, "no reply" })
 				}
 			},
 			want: "stop n5",
@@ -364,23 +364,23 @@ func TestTopologyDecisions(t *testing.T) {
 		},
 		"half a group is not added": {change: func(x *sit) { x.count("data", 8) }, wait: "2 more data services"},
 		"adoption keeps IDs and groups": {
-			change: func(x *sit) { unadopted(x); x.membership("n6", func(m *ferryman.Membership) { m.ID = 200 }) },
+			change: func(x *sit) { unadopted(x); x.membership("n6", func(m *model.Membership) { m.ID = 200 }) },
 			want: "the existing services were adopted: data node 1 on n1, data node 2 on n2, data node 3 on n3, " +
 				"data node 4 on n4, mgm node 49 on n5, sql node 200 on n6",
 		},
 		"adoption refuses clashing IDs": {
-			change: func(x *sit) { unadopted(x); x.membership("n2", func(m *ferryman.Membership) { m.ID = 1 }) },
+			change: func(x *sit) { unadopted(x); x.membership("n2", func(m *model.Membership) { m.ID = 1 }) },
 			wait:   "both have node ID 1",
 		},
 		"adoption needs an agent for every node": {
 			change: func(x *sit) {
 				unadopted(x)
-				x.membership("n5", func(m *ferryman.Membership) { m.Configured = []int{1, 50} })
+				x.membership("n5", func(m *model.Membership) { m.Configured = []int{1, 50} })
 			},
 			wait: "node with ID 50 is not managed by any agent",
 		},
 		"a running data node keeps its address": {
-			change: func(x *sit) { x.service("n1", func(s *ferryman.ServiceStatus) { s.Address = "n1:other" }) },
+			change: func(x *sit) { x.service("n1", func(s *model.ServiceStatus) { s.Address = "n1:other" }) },
 			wait:   "set it back to n1:data",
 		},
 		"adoption never scales": {
@@ -398,45 +398,45 @@ func TestTopologyDecisions(t *testing.T) {
 // The state machine must protect the data even from a faulty leader.
 func TestTopologyRefusals(t *testing.T) {
 	t.Parallel()
-	move := func(change func([]ferryman.Placement)) func(*sit) state.Command {
+	move := func(change func([]model.Placement)) func(*sit) state.Command {
 		return func(x *sit) state.Command {
 			next := *x.s.Topology
 			next.Generation, next.Services = 2, slices.Clone(next.Services)
 			change(next.Services)
-			return state.Command{Moves: []ferryman.Transition{{Kind: ferryman.MoveTopology, Topology: &next}}}
+			return state.Command{Moves: []model.Transition{{Kind: model.MoveTopology, Topology: &next}}}
 		}
 	}
-	accept := func(format uint32, data ferryman.RoleSpec) func(*sit) state.Command {
+	accept := func(format uint32, data model.RoleSpec) func(*sit) state.Command {
 		return func(x *sit) state.Command {
 			d := x.s.Accepted.Document
 			d.Database.Roles = maps.Clone(d.Database.Roles)
 			d.Generation, d.Database.Roles["data"], x.s.Format = 2, data, format
-			return state.Command{Accept: &ferryman.Accepted{Document: d, Digest: "d2"}}
+			return state.Command{Accept: &model.Accepted{Document: d, Digest: "d2"}}
 		}
 	}
-	stop := func(node ferryman.NodeID) ferryman.Step {
-		return ferryman.Step{Op: ferryman.OpStop, Node: node, Service: "data", Deadline: 1}
+	stop := func(node model.NodeID) model.Step {
+		return model.Step{Op: model.OpStop, Node: node, Service: "data", Deadline: 1}
 	}
 	for want, command := range map[string]func(*sit) state.Command{
-		"would lose all of its members": move(func(p []ferryman.Placement) {
+		"would lose all of its members": move(func(p []model.Placement) {
 			p[0].Node, p[0].Since, p[1].Node, p[1].Since = "n7", 2, "n8", 2
 		}),
-		"cannot change its role or node group": move(func(p []ferryman.Placement) { p[0].Group = "1" }),
-		"was assigned two database node IDs":   move(func(p []ferryman.Placement) { p[1].Node = "n1" }),
-		"cannot be removed":                    accept(state.Format, ferryman.RoleSpec{Count: 2}),
-		"cannot change from 2 to 4":            accept(state.Format, ferryman.RoleSpec{Count: 8, Replicas: 4}),
-		"not supported by an older agent":      accept(ferryman.FormatKeys, ferryman.RoleSpec{Count: 4, Replicas: 2}),
-		"cannot go back to the executable":     accept(state.Format, ferryman.RoleSpec{Count: 4, Version: ferryman.HostVersion}),
+		"cannot change its role or node group": move(func(p []model.Placement) { p[0].Group = "1" }),
+		"was assigned two database node IDs":   move(func(p []model.Placement) { p[1].Node = "n1" }),
+		"cannot be removed":                    accept(state.Format, model.RoleSpec{Count: 2}),
+		"cannot change from 2 to 4":            accept(state.Format, model.RoleSpec{Count: 8, Replicas: 4}),
+		"not supported by an older agent":      accept(model.FormatKeys, model.RoleSpec{Count: 4, Replicas: 2}),
+		"cannot go back to the executable":     accept(state.Format, model.RoleSpec{Count: 4, Version: model.HostVersion}),
 		"is still stopping data node 1": func(x *sit) state.Command {
-			x.member("n2", func(m *ferryman.Member) { m.Zone = "a" })
-			return state.Command{Steps: []ferryman.Step{stop("n1"), stop("n2")}}
+			x.member("n2", func(m *model.Member) { m.Zone = "a" })
+			return state.Command{Steps: []model.Step{stop("n1"), stop("n2")}}
 		},
 		"is still stopping data node 3": func(x *sit) state.Command { // older agents allow no wave
-			x.s.Format = ferryman.FormatControls
-			return state.Command{Steps: []ferryman.Step{stop("n3"), stop("n1")}}
+			x.s.Format = model.FormatControls
+			return state.Command{Steps: []model.Step{stop("n3"), stop("n1")}}
 		},
 	} {
-		x := running(t).document(func(d *ferryman.Document) { d.Rollout.MaxUnavailable = 2 })
+		x := running(t).document(func(d *model.Document) { d.Rollout.MaxUnavailable = 2 })
 		c := command(x)
 		if _, _, err := state.Apply(x.s, c); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want a refusal with %q", err, want)
@@ -446,16 +446,16 @@ func TestTopologyRefusals(t *testing.T) {
 
 func TestEachRoleStagesItsOwnRelease(t *testing.T) {
 	t.Parallel()
-	pkg := func(name string) ferryman.Release {
-		return ferryman.Release{Package: &ferryman.Package{Name: name, Version: "1"}}
+	pkg := func(name string) model.Release {
+		return model.Release{Package: &model.Package{Name: name, Version: "1"}}
 	}
-	x := running(t).rollout(func(d *ferryman.Document) {
-		d.Database.Version, d.Database.Roles["sql"] = "2", ferryman.RoleSpec{Count: 1, Version: "3"}
-		d.Releases = map[string]ferryman.Release{"demodb/2": pkg("all"), "demodb.mgm/2": pkg("mgm"), "demodb/3": pkg("sql")}
+	x := running(t).rollout(func(d *model.Document) {
+		d.Database.Version, d.Database.Roles["sql"] = "2", model.RoleSpec{Count: 1, Version: "3"}
+		d.Releases = map[string]model.Release{"demodb/2": pkg("all"), "demodb.mgm/2": pkg("mgm"), "demodb/3": pkg("sql")}
 	})
 	var got []string
 	for _, st := range plan.Next(x.s, x.v, t0).Steps {
-		if st.Op == ferryman.OpStage {
+		if st.Op == model.OpStage {
 			got = append(got, fmt.Sprint(st.Node, ":", st.Args.Release.Package.Name, st.Args.Version))
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestDataNodesRestartInWaves(t *testing.T) {
@@ -12,30 +12,30 @@ func TestDataNodesRestartInWaves(t *testing.T) {
 	// Data nodes 1 and 2 form one group, and 3 and 4 the other. The odd ones are in zone a.
 	updating := func(x *sit, names ...string) *sit {
 		for _, name := range names {
-			x.carrying(ferryman.PartDatabase, name)
-			update := x.s.Rollout.Passages[ferryman.NodeID(name)]
+			x.carrying(model.PartDatabase, name)
+			update := x.s.Rollout.Passages[model.NodeID(name)]
 			update.Service, update.Began = "data", t0.Add(-time.Second)
-			x.s.Rollout.Passages[ferryman.NodeID(name)] = update
+			x.s.Rollout.Passages[model.NodeID(name)] = update
 		}
 		return x
 	}
 	upgrade := func(limit int, names ...string) *sit {
-		return updating(running(t).rollout(func(d *ferryman.Document) {
+		return updating(running(t).rollout(func(d *model.Document) {
 			d.Database.Version, d.Rollout.MaxUnavailable = "2", limit
 		}).runs("n5", "2"), names...)
 	}
-	byRollout := func(st *ferryman.Step) { st.Service, st.Rule = "data", ferryman.RuleUpgrade }
+	byRollout := func(st *model.Step) { st.Service, st.Rule = "data", model.RuleUpgrade }
 	switched := func(x *sit, name string) *sit {
-		return x.did(ferryman.OpStop, name, byRollout).stopped(name).service(name, func(s *ferryman.ServiceStatus) { s.Selected.Version = "2" })
+		return x.did(model.OpStop, name, byRollout).stopped(name).service(name, func(s *model.ServiceStatus) { s.Selected.Version = "2" })
 	}
-	parameters := running(t).rollout(func(d *ferryman.Document) {
+	parameters := running(t).rollout(func(d *model.Document) {
 		d.Database.Parameters, d.Rollout.MaxUnavailable = map[string]string{"data/p": "1"}, 2
 	})
-	parameters.service("n5", func(s *ferryman.ServiceStatus) {
-		s.Selected = parameters.s.Desired(ferryman.PartDatabase).Target
+	parameters.service("n5", func(s *model.ServiceStatus) {
+		s.Selected = parameters.s.Desired(model.PartDatabase).Target
 		s.Launched = s.Selected
 	})
-	parameters.member("n2", func(m *ferryman.Member) { m.Zone = "a" }).s.Topology.Services[1].Zone = "a"
+	parameters.member("n2", func(m *model.Member) { m.Zone = "a" }).s.Topology.Services[1].Zone = "a"
 	for name, tt := range map[string]struct {
 		x    *sit
 		want string
@@ -47,11 +47,11 @@ func TestDataNodesRestartInWaves(t *testing.T) {
 		"they stop together":                  {upgrade(2, "n1", "n3"), "stop n1; stop n3"},
 		"none starts before all stopped":      {switched(upgrade(2, "n1", "n3"), "n1"), "stop n3"},
 		"none joins a node that has crashed":  {upgrade(2, "n1").stopped("n1"), "switch n1"},
-		"a refused stop releases the others":  {switched(upgrade(2, "n1", "n3"), "n1").failed(ferryman.OpStop, "n3", byRollout), "start n1"},
-		"so does the loss of a stopping host": {switched(upgrade(2, "n1", "n3"), "n1").open(ferryman.OpStop, "n3", byRollout).silent("n3", time.Second), "start n1"},
+		"a refused stop releases the others":  {switched(upgrade(2, "n1", "n3"), "n1").failed(model.OpStop, "n3", byRollout), "start n1"},
+		"so does the loss of a stopping host": {switched(upgrade(2, "n1", "n3"), "n1").open(model.OpStop, "n3", byRollout).silent("n3", time.Second), "start n1"},
 		"they start together":                 {switched(switched(upgrade(2, "n1", "n3"), "n1"), "n3"), "start n1; start n3"},
-		"none joins a wave that starts":       {switched(upgrade(2, "n1"), "n1").open(ferryman.OpStart, "n1", byRollout), ""},
-		"none stops beside a start":           {switched(upgrade(2, "n1", "n3"), "n1").open(ferryman.OpStart, "n1", byRollout), ""},
+		"none joins a wave that starts":       {switched(upgrade(2, "n1"), "n1").open(model.OpStart, "n1", byRollout), ""},
+		"none stops beside a start":           {switched(upgrade(2, "n1", "n3"), "n1").open(model.OpStart, "n1", byRollout), ""},
 		"none stops beside a failure":         {switched(upgrade(2, "n1", "n3"), "n1").silent("n2", time.Second), ""},
 		"none joins an unreachable node":      {upgrade(2, "n1").silent("n1", time.Second), ""},
 		"SQL nodes go after the last one":     {upgrade(2, "n4").runs("n1", "2").runs("n2", "2").runs("n3", "2"), "stop n4"},

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // trimmed commits enough unrelated steps on n3 that state.Apply trims the older closed ones.
@@ -14,9 +14,9 @@ func (x *sit) trimmed(t *testing.T) *sit {
 	t.Helper()
 	for range 1024 {
 		x.s.LastStep++
-		x.s.Ledger = append(x.s.Ledger, ferryman.Step{
-			ID: x.s.LastStep, Op: ferryman.OpCheckpoint, Node: "n3", Service: "db", Since: t0,
-			Outcome: &ferryman.Outcome{Step: x.s.LastStep, Status: ferryman.StatusDone, Ended: t0},
+		x.s.Ledger = append(x.s.Ledger, model.Step{
+			ID: x.s.LastStep, Op: model.OpCheckpoint, Node: "n3", Service: "db", Since: t0,
+			Outcome: &model.Outcome{Step: x.s.LastStep, Status: model.StatusDone, Ended: t0},
 		})
 	}
 	var err error
@@ -27,21 +27,21 @@ func (x *sit) trimmed(t *testing.T) *sit {
 }
 
 func reportsNoReturn(st *step) {
-	st.Outcome.Result = ferryman.Result{NoReturn: true, History: "h", Position: 80}
+	st.Outcome.Result = model.Result{NoReturn: true, History: "h", Position: 80}
 }
 
 // TestTrimmingAssumptions checks state.Apply against what package steplog assumes.
 func TestTrimmingAssumptions(t *testing.T) {
 	t.Parallel()
 	x := calm(3).upgrade().
-		open(ferryman.OpClone, "n2", nil).
-		did(ferryman.OpPreflight, "n1", reportsNoReturn).
-		did(ferryman.OpStart, "n1", nil).
-		did(ferryman.OpPromote, "n1", nil).
+		open(model.OpClone, "n2", nil).
+		did(model.OpPreflight, "n1", reportsNoReturn).
+		did(model.OpStart, "n1", nil).
+		did(model.OpPromote, "n1", nil).
 		trimmed(t)
 
 	ledger := x.s.Ledger
-	if ledger[0].Op != ferryman.OpClone || ledger[1].Op != ferryman.OpPreflight {
+	if ledger[0].Op != model.OpClone || ledger[1].Op != model.OpPreflight {
 		t.Fatalf("the history begins with %s and %s, want the open clone and the preflight", ledger[0].Op, ledger[1].Op)
 	}
 	for i, st := range slices.Backward(ledger[2:]) {
@@ -57,7 +57,7 @@ func TestDecisionsAfterTrimming(t *testing.T) {
 	readOnly := func(in *instance) { in.Writable = false }
 	aborted := func() *sit {
 		return calm(3).switching(func(sw *switchover) { sw.Back = "it took too long" }).
-			did(ferryman.OpFence, "n1", nil).
+			did(model.OpFence, "n1", nil).
 			instance("n1", func(in *instance) { in.Writable, in.Fenced = false, true }).trimmed(t)
 	}
 	ended := aborted()
@@ -65,8 +65,8 @@ func TestDecisionsAfterTrimming(t *testing.T) {
 
 	// n1 was at 80 for the preflight, crashed, and restarted at 70. Its start has been trimmed.
 	regressed := calm(3).upgrade().
-		did(ferryman.OpPreflight, "n1", reportsNoReturn).did(ferryman.OpStart, "n1", nil).
-		database(func(pp *ferryman.PartProgress) { pp.Status = ferryman.PartHalted }).
+		did(model.OpPreflight, "n1", reportsNoReturn).did(model.OpStart, "n1", nil).
+		database(func(pp *model.PartProgress) { pp.Status = model.PartHalted }).
 		instance("n1", readOnly).instance("n2", func(in *instance) { in.Position = 75 }).trimmed(t)
 
 	try(t, []row{
@@ -74,8 +74,8 @@ func TestDecisionsAfterTrimming(t *testing.T) {
 		{"the primary is unfenced after the aborted switchover has ended", ended, "unfence n1 epoch 3", ""},
 		{"a failover asks for trimmed positions again", safe(3).says("n2", "h", 70).says("n3", "h", 70).trimmed(t),
 			"preflight n2 alone; preflight n3 alone", "survey"},
-		{"an open step still times out", calm(3).open(ferryman.OpFollow, "n2", ago(time.Hour)).trimmed(t),
-			"close 101 " + string(ferryman.StatusTimedOut), ""},
+		{"an open step still times out", calm(3).open(model.OpFollow, "n2", ago(time.Hour)).trimmed(t),
+			"close 101 " + string(model.StatusTimedOut), ""},
 		{"a retained preflight does not hide that the primary is behind", regressed, "begin-switchover n2", ""},
 	})
 }

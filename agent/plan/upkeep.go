@@ -3,8 +3,8 @@ package plan
 import (
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -14,17 +14,17 @@ const upkeepWindow = 10 * time.Minute
 // runUpkeep commits a step for each destructive task that an engine reports. The steps belong to
 // the node rather than the service, so they never occupy the lane of a fence or a repair.
 func runUpkeep(c *facts.Cluster, p *proposal) {
-	if c.State.Format < ferryman.FormatControls { // the nodes run the tasks themselves
+	if c.State.Format < model.FormatControls { // the nodes run the tasks themselves
 		return
 	}
 	if change := c.RoleChange(); change != "" {
-		p.cancel(c, "a "+change+" began", func(st *ferryman.Step) bool { return st.Rule == ferryman.RuleUpkeep })
+		p.cancel(c, "a "+change+" began", func(st *model.Step) bool { return st.Rule == model.RuleUpkeep })
 		return
 	}
 	for _, n := range c.Nodes {
 		for _, declared := range n.Member.Services {
 			svc, _ := n.View.Status.Service(declared.Slot)
-			if n.View.Reachable && n.Suffrage != "" && svc.Instance.Running && svc.Traits.Can(ferryman.OpUpkeep) {
+			if n.View.Reachable && n.Suffrage != "" && svc.Instance.Running && svc.Traits.Can(model.OpUpkeep) {
 				for _, task := range svc.Instance.Upkeep {
 					proposeUpkeep(c, p, n, svc, task)
 				}
@@ -33,7 +33,7 @@ func runUpkeep(c *facts.Cluster, p *proposal) {
 	}
 }
 
-func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.ServiceStatus, task ferryman.Upkeep) {
+func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc model.ServiceStatus, task model.Upkeep) {
 	task.Service = svc.Slot
 	report := func(code, state string) {
 		p.wait(code, n.ID(), "upkeep on %s (%s, because %s) %s", n.Name(), task.Action, task.Reason, state)
@@ -58,12 +58,12 @@ func proposeUpkeep(c *facts.Cluster, p *proposal, n upgrade.Node, svc ferryman.S
 		}
 		deadline = minuteDeadline
 	}
-	p.step(ferryman.Step{Op: task.Op(), Node: n.ID(), Args: ferryman.Args{Upkeep: &task},
+	p.step(model.Step{Op: task.Op(), Node: n.ID(), Args: model.Args{Upkeep: &task},
 		Attempt: len(earlier) + 1, Deadline: deadline})
 }
 
 // whyNotStopForUpkeep returns why a server must keep running, or "".
-func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceStatus) string {
+func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc model.ServiceStatus) string {
 	switch {
 	case n.Primary && svc.Slot == c.State.Primary.Slot:
 		return "database maintenance tasks are not allowed to stop the primary; run `ferryman switchover`"
@@ -71,7 +71,7 @@ func whyNotStopForUpkeep(c *facts.Cluster, n upgrade.Node, svc ferryman.ServiceS
 		return "the primary is not healthy"
 	case len(svc.Instance.Blockers) > 0:
 		return svc.Instance.Blockers[0]
-	case n.Member.Want != ferryman.WantActive || svc.Unit.Other != "" || svc.Unit.Missing != "":
+	case n.Member.Want != model.WantActive || svc.Unit.Other != "" || svc.Unit.Missing != "":
 		return "the agent would not be able to start the database server again; repair its unit, " +
 			"or end the node's maintenance"
 	}

@@ -5,41 +5,41 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
 func TestUpkeep(t *testing.T) {
 	t.Parallel()
-	drop := ferryman.Upkeep{ID: "drop", Service: "db"}
-	stop := ferryman.Upkeep{ID: "stop", Service: "db", Stops: true}
-	needs := func(x *sit, task ferryman.Upkeep, names ...string) *sit {
+	drop := model.Upkeep{ID: "drop", Service: "db"}
+	stop := model.Upkeep{ID: "stop", Service: "db", Stops: true}
+	needs := func(x *sit, task model.Upkeep, names ...string) *sit {
 		for _, name := range names {
-			x.service(name, func(s *ferryman.ServiceStatus) {
-				s.Traits.Ops = []ferryman.Op{ferryman.OpUpkeep}
-				s.Instance.Upkeep = []ferryman.Upkeep{task}
+			x.service(name, func(s *model.ServiceStatus) {
+				s.Traits.Ops = []model.Op{model.OpUpkeep}
+				s.Instance.Upkeep = []model.Upkeep{task}
 			})
 		}
 		return x
 	}
-	of := func(task ferryman.Upkeep, age time.Duration) func(*ferryman.Step) {
-		return func(st *ferryman.Step) {
-			st.Service, st.Rule, st.Args.Upkeep = "", ferryman.RuleUpkeep, &task
+	of := func(task model.Upkeep, age time.Duration) func(*model.Step) {
+		return func(st *model.Step) {
+			st.Service, st.Rule, st.Args.Upkeep = "", model.RuleUpkeep, &task
 			if ago(age)(st); st.Outcome.Done() {
 				st.Outcome.Result.Notes = []string{"done"}
 			}
 		}
 	}
 	base := func() *sit { return calm(3).format3() }
-	with := func(change func(*ferryman.State)) *sit {
+	with := func(change func(*model.State)) *sit {
 		x := needs(base(), drop, "n1")
 		change(&x.s)
 		return x
 	}
 	try(t, []row{
 		{"on the primary", needs(base(), drop, "n1"), "upkeep n1", ""},
-		{"beside a step of the service", needs(base(), drop, "n2").open(ferryman.OpVerify, "n2", nil), "upkeep n2", ""},
-		{"but no stop beside one", needs(base(), stop, "n2").open(ferryman.OpFollow, "n2", nil), "", "busy"},
+		{"beside a step of the service", needs(base(), drop, "n2").open(model.OpVerify, "n2", nil), "upkeep n2", ""},
+		{"but no stop beside one", needs(base(), stop, "n2").open(model.OpFollow, "n2", nil), "", "busy"},
 		{"and no step beside a stop", base().open(stop.Op(), "n2", of(stop, 0)).
 			instance("n2", func(in *instance) { in.Streaming, in.Following = false, "" }), "", "busy"},
 		{"running", needs(base(), drop, "n1").open(drop.Op(), "n1", of(drop, 0)), "", "step"},
@@ -47,9 +47,9 @@ func TestUpkeep(t *testing.T) {
 		{"after the backoff", needs(base(), drop, "n1").failed(drop.Op(), "n1", of(drop, time.Second)), "upkeep n1", ""},
 		{"done but still reported", needs(base(), drop, "n1").did(drop.Op(), "n1", of(drop, 0)), "", "backoff"},
 		{"unreachable", needs(base(), drop, "n2").silent("n2", time.Second), "", ""},
-		{"older format", with(func(s *ferryman.State) { s.Format = ferryman.FormatKeys }), "", ""},
-		{"frozen", with(func(s *ferryman.State) { s.Frozen = &ferryman.Hold{} }), "", "frozen"},
-		{"paused", with(func(s *ferryman.State) { s.Unmanaged = &ferryman.Hold{} }), "", "unmanaged"},
+		{"older format", with(func(s *model.State) { s.Format = model.FormatKeys }), "", ""},
+		{"frozen", with(func(s *model.State) { s.Frozen = &model.Hold{} }), "", "frozen"},
+		{"paused", with(func(s *model.State) { s.Unmanaged = &model.Hold{} }), "", "unmanaged"},
 		{"one stop at a time", needs(base(), stop, "n2", "n3"), "upkeep-stop n2", "budget"},
 		{"until it has been started", needs(base(), stop, "n3").did(stop.Op(), "n2", of(stop, 0)).stopped("n2"), "start n2", "budget"},
 		{"no stop beside a failed replica", needs(base(), stop, "n2").silent("n3", time.Second), "", "budget"},
@@ -63,10 +63,10 @@ func TestUpkeep(t *testing.T) {
 
 func TestDisconnectedDelayedReplicaIsAvailable(t *testing.T) {
 	t.Parallel()
-	for delay, wantBlocked := range map[ferryman.Duration]bool{0: true, seconds(3600): false} {
-		x := calm(3).format3().set(ferryman.NodeSettings{ApplyDelay: delay}, "n2").
+	for delay, wantBlocked := range map[model.Duration]bool{0: true, seconds(3600): false} {
+		x := calm(3).format3().set(model.NodeSettings{ApplyDelay: delay}, "n2").
 			instance("n2", func(in *instance) { in.Streaming = false }).upgrade().
-			preflighted(ferryman.Result{}).runs("n2", "2").carrying(ferryman.PartDatabase, "n2")
+			preflighted(model.Result{}).runs("n2", "2").carrying(model.PartDatabase, "n2")
 		got := waits(plan.Next(x.s, x.v, t0))
 		if strings.Contains(got, "catching up") != wantBlocked {
 			t.Errorf("applyDelay %s: got waits %q", delay, got)
@@ -76,16 +76,16 @@ func TestDisconnectedDelayedReplicaIsAvailable(t *testing.T) {
 
 func TestUpkeepYieldsToOtherWork(t *testing.T) {
 	t.Parallel()
-	task := ferryman.Upkeep{ID: "drop", Service: "db"}
-	needs := func(s *ferryman.ServiceStatus) {
-		s.Traits.Ops, s.Instance.Upkeep = append(s.Traits.Ops, ferryman.OpUpkeep), []ferryman.Upkeep{task}
+	task := model.Upkeep{ID: "drop", Service: "db"}
+	needs := func(s *model.ServiceStatus) {
+		s.Traits.Ops, s.Instance.Upkeep = append(s.Traits.Ops, model.OpUpkeep), []model.Upkeep{task}
 	}
-	running := func(st *ferryman.Step) { st.Service, st.Rule, st.Args.Upkeep = "", ferryman.RuleUpkeep, &task }
-	x := calm(3).format3().service("n1", needs).open(task.Op(), "n3", running).switching(func(*ferryman.Switchover) {})
+	running := func(st *model.Step) { st.Service, st.Rule, st.Args.Upkeep = "", model.RuleUpkeep, &task }
+	x := calm(3).format3().service("n1", needs).open(task.Op(), "n3", running).switching(func(*model.Switchover) {})
 	if got := acts(plan.Next(x.s, x.v, t0)); !strings.Contains(got, "cancelled") || strings.Contains(got, "upkeep") {
 		t.Errorf("during a switchover: got %q, want the open step cancelled and no new one", got)
 	}
-	x = calm(3).format3().service("n1", needs).document(func(d *ferryman.Document) { d.Generation, d.Database.Version = 2, "2" })
+	x = calm(3).format3().service("n1", needs).document(func(d *model.Document) { d.Generation, d.Database.Version = 2, "2" })
 	if d := plan.Next(x.s, x.v, t0); len(d.Moves) == 0 || strings.Contains(acts(d), "upkeep") {
 		t.Errorf("got %q, want a transition and no upkeep beside it", acts(d))
 	}

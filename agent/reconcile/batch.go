@@ -5,9 +5,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // maxRounds limits how often the planner is called for one Raft entry. It usually proposes nothing
@@ -20,29 +20,29 @@ const maxRounds = 8
 //
 // Batch is pure. Whatever Apply would refuse is left out of the command and becomes a wait. The
 // decision has everything that the command commits, and the remaining waits.
-func Batch(s ferryman.State, v ferryman.View, outcomes []ferryman.Outcome, now time.Time) (state.Command, ferryman.Decision) {
+func Batch(s model.State, v model.View, outcomes []model.Outcome, now time.Time) (state.Command, model.Decision) {
 	return batch(plan.Next, s, v, outcomes, now)
 }
 
-func batch(next func(ferryman.State, ferryman.View, time.Time) ferryman.Decision,
-	s ferryman.State, v ferryman.View, outcomes []ferryman.Outcome, now time.Time,
-) (state.Command, ferryman.Decision) {
+func batch(next func(model.State, model.View, time.Time) model.Decision,
+	s model.State, v model.View, outcomes []model.Outcome, now time.Time,
+) (state.Command, model.Decision) {
 	b := &builder{before: s, after: s, cmd: state.Command{At: now}}
-	b.add(ferryman.Decision{Cancel: openOnly(s, outcomes)})
+	b.add(model.Decision{Cancel: openOnly(s, outcomes)})
 	reported := len(b.cmd.Outcomes)
 
-	var d ferryman.Decision
+	var d model.Decision
 	for range maxRounds {
 		b.left = nil
 		d = next(b.after, v, now)
 		// Apply takes an entry's transitions before its steps, which a new phase may not allow.
-		entersPhase := slices.ContainsFunc(d.Moves, func(m ferryman.Transition) bool { return m.Kind == ferryman.MoveMajor })
+		entersPhase := slices.ContainsFunc(d.Moves, func(m model.Transition) bool { return m.Kind == model.MoveMajor })
 		if entersPhase && len(b.cmd.Steps) > 0 || !b.add(d) {
 			break
 		}
 	}
 	b.cmd.Written = positionToRecord(b.after, v, now)
-	return b.cmd, ferryman.Decision{
+	return b.cmd, model.Decision{
 		Steps:  b.cmd.Steps,
 		Moves:  b.cmd.Moves,
 		Cancel: b.cmd.Outcomes[reported:],
@@ -51,11 +51,11 @@ func batch(next func(ferryman.State, ferryman.View, time.Time) ferryman.Decision
 }
 
 // openOnly returns the final outcomes of the steps that are still open, at most one per step.
-func openOnly(s ferryman.State, outcomes []ferryman.Outcome) []ferryman.Outcome {
-	var open []ferryman.Outcome
+func openOnly(s model.State, outcomes []model.Outcome) []model.Outcome {
+	var open []model.Outcome
 	seen := map[uint64]bool{}
 	for _, o := range outcomes {
-		if st, ok := s.Step(o.Step); ok && st.Open() && !seen[o.Step] && o.Status != ferryman.StatusRunning {
+		if st, ok := s.Step(o.Step); ok && st.Open() && !seen[o.Step] && o.Status != model.StatusRunning {
 			seen[o.Step] = true
 			open = append(open, o)
 		}
@@ -66,15 +66,15 @@ func openOnly(s ferryman.State, outcomes []ferryman.Outcome) []ferryman.Outcome 
 // builder builds a command incrementally. It always applies the whole command to the initial state,
 // so that the planner sees exactly the state that the Raft entry will produce.
 type builder struct {
-	before, after ferryman.State
+	before, after model.State
 	cmd           state.Command
-	left          []ferryman.Wait // the actions that Apply refused in this round
+	left          []model.Wait // the actions that Apply refused in this round
 }
 
 // add adds the parts of d that Apply accepts, and reports whether there were any.
-func (b *builder) add(d ferryman.Decision) bool {
-	d.Cancel = slices.DeleteFunc(slices.Clone(d.Cancel), func(o ferryman.Outcome) bool {
-		return slices.ContainsFunc(b.cmd.Outcomes, func(p ferryman.Outcome) bool { return p.Step == o.Step })
+func (b *builder) add(d model.Decision) bool {
+	d.Cancel = slices.DeleteFunc(slices.Clone(d.Cancel), func(o model.Outcome) bool {
+		return slices.ContainsFunc(b.cmd.Outcomes, func(p model.Outcome) bool { return p.Step == o.Step })
 	})
 	if len(d.Cancel)+len(d.Moves)+len(d.Steps) == 0 {
 		return false
@@ -83,10 +83,10 @@ func (b *builder) add(d ferryman.Decision) bool {
 		return true
 	}
 	added := false
-	take := func(piece ferryman.Decision, rule ferryman.Rule, node ferryman.NodeID, what string) {
+	take := func(piece model.Decision, rule model.Rule, node model.NodeID, what string) {
 		if err := b.try(piece); err != nil {
 			b.left = append(b.left,
-				ferryman.Wait{Rule: rule, Code: "refused", Node: node,
+				model.Wait{Rule: rule, Code: "refused", Node: node,
 					Reason: what + " is not allowed now: " + reason(err)})
 			return
 		}
@@ -94,20 +94,20 @@ func (b *builder) add(d ferryman.Decision) bool {
 	}
 	for _, o := range d.Cancel {
 		st, _ := b.after.Step(o.Step)
-		take(ferryman.Decision{Cancel: []ferryman.Outcome{o}}, st.Rule, st.Node, "recording the result "+
+		take(model.Decision{Cancel: []model.Outcome{o}}, st.Rule, st.Node, "recording the result "+
 			"of operation "+string(st.Op))
 	}
 	for _, m := range d.Moves {
-		take(ferryman.Decision{Moves: []ferryman.Transition{m}}, "", m.Node, string(m.Kind))
+		take(model.Decision{Moves: []model.Transition{m}}, "", m.Node, string(m.Kind))
 	}
 	for _, st := range d.Steps {
-		take(ferryman.Decision{Steps: []ferryman.Step{st}}, st.Rule, st.Node, string(st.Op))
+		take(model.Decision{Steps: []model.Step{st}}, st.Rule, st.Node, string(st.Op))
 	}
 	return added
 }
 
 // try adds all of d or nothing.
-func (b *builder) try(d ferryman.Decision) error {
+func (b *builder) try(d model.Decision) error {
 	cmd := b.cmd
 	cmd.Outcomes = slices.Concat(cmd.Outcomes, d.Cancel)
 	cmd.Moves = slices.Concat(cmd.Moves, d.Moves)
@@ -122,5 +122,5 @@ func (b *builder) try(d ferryman.Decision) error {
 
 // reason returns the text of a refusal without "refused: ", which the caller's message implies.
 func reason(err error) string {
-	return strings.Replace(err.Error(), ferryman.ErrRefused.Error()+": ", "", 1)
+	return strings.Replace(err.Error(), model.ErrRefused.Error()+": ", "", 1)
 }

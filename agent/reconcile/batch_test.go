@@ -7,20 +7,20 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 var t0 = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 
-func member(name string) ferryman.Member {
-	return ferryman.Member{ID: ferryman.NodeID(name), Name: name, Address: name + ":7440",
-		Services: []ferryman.Service{{Slot: "db", Engine: "fake", Address: name + ":5000"}}}
+func member(name string) model.Member {
+	return model.Member{ID: model.NodeID(name), Name: name, Address: name + ":7440",
+		Services: []model.Service{{Slot: "db", Engine: "fake", Address: name + ":5000"}}}
 }
 
-func step(node string, op ferryman.Op, change func(*ferryman.Step)) ferryman.Step {
-	st := ferryman.Step{Op: op, Node: ferryman.NodeID(node), Service: "db", Attempt: 1, Deadline: ferryman.Duration(time.Minute), Rule: ferryman.RulePrimary}
+func step(node string, op model.Op, change func(*model.Step)) model.Step {
+	st := model.Step{Op: op, Node: model.NodeID(node), Service: "db", Attempt: 1, Deadline: model.Duration(time.Minute), Rule: model.RulePrimary}
 	if op.ByLeader() {
 		st.Service = ""
 	}
@@ -31,9 +31,9 @@ func step(node string, op ferryman.Op, change func(*ferryman.Step)) ferryman.Ste
 }
 
 // build applies commands to an empty state, one after the other.
-func build(t *testing.T, commands ...state.Command) ferryman.State {
+func build(t *testing.T, commands ...state.Command) model.State {
 	t.Helper()
-	var s ferryman.State
+	var s model.State
 	for i, c := range commands {
 		c.At = t0.Add(-time.Hour)
 		var err error
@@ -52,12 +52,12 @@ func bootstrapped() []state.Command {
 	}
 }
 
-func done(id uint64) ferryman.Outcome {
-	return ferryman.Outcome{Step: id, Status: ferryman.StatusDone}
+func done(id uint64) model.Outcome {
+	return model.Outcome{Step: id, Status: model.StatusDone}
 }
 
 // open lists the open steps as "op node".
-func open(s ferryman.State) []string {
+func open(s model.State) []string {
 	var list []string
 	for _, st := range s.Ledger {
 		if st.Open() {
@@ -67,7 +67,7 @@ func open(s ferryman.State) []string {
 	return list
 }
 
-func must(t *testing.T, s ferryman.State, c state.Command) ferryman.State {
+func must(t *testing.T, s model.State, c state.Command) model.State {
 	t.Helper()
 	after, _, err := state.Apply(s, c)
 	if err != nil {
@@ -81,18 +81,18 @@ func must(t *testing.T, s ferryman.State, c state.Command) ferryman.State {
 func TestBatchRunsUntilThePlannerProposesNothing(t *testing.T) {
 	t.Parallel()
 	s := build(t, append(bootstrapped(),
-		state.Command{Steps: []ferryman.Step{step("n1", ferryman.OpInitialise, nil)}},
-		state.Command{Outcomes: []ferryman.Outcome{done(1)}})...)
-	plan := func(s ferryman.State, _ ferryman.View, _ time.Time) ferryman.Decision {
+		state.Command{Steps: []model.Step{step("n1", model.OpInitialise, nil)}},
+		state.Command{Outcomes: []model.Outcome{done(1)}})...)
+	plan := func(s model.State, _ model.View, _ time.Time) model.Decision {
 		switch {
 		case s.Primary.Epoch == 0:
-			return ferryman.Decision{Moves: []ferryman.Transition{{Kind: ferryman.MovePrimary, Node: "n1", Slot: "db", Epoch: 1}}}
+			return model.Decision{Moves: []model.Transition{{Kind: model.MovePrimary, Node: "n1", Slot: "db", Epoch: 1}}}
 		case len(open(s)) == 0:
-			return ferryman.Decision{Steps: []ferryman.Step{step("n1", ferryman.OpPromote, func(st *ferryman.Step) { st.Args.Epoch = 1 })}}
+			return model.Decision{Steps: []model.Step{step("n1", model.OpPromote, func(st *model.Step) { st.Args.Epoch = 1 })}}
 		}
-		return ferryman.Decision{Waits: []ferryman.Wait{{Code: "step"}}}
+		return model.Decision{Waits: []model.Wait{{Code: "step"}}}
 	}
-	cmd, d := reconcile.BatchWith(plan, s, ferryman.View{}, nil, t0)
+	cmd, d := reconcile.BatchWith(plan, s, model.View{}, nil, t0)
 	after := must(t, s, cmd)
 	if got, want := open(after), []string{"promote n1"}; !slices.Equal(got, want) || after.Primary.Epoch != 1 {
 		t.Errorf("after the batch: open %q, epoch %d; want %q, epoch 1", got, after.Primary.Epoch, want)
@@ -105,24 +105,24 @@ func TestBatchRunsUntilThePlannerProposesNothing(t *testing.T) {
 func TestBatchTakesOutcomesOfOpenStepsOnce(t *testing.T) {
 	t.Parallel()
 	s := build(t, append(bootstrapped(),
-		state.Command{Steps: []ferryman.Step{step("n1", ferryman.OpStart, nil), step("n2", ferryman.OpStart, nil), step("n3", ferryman.OpStart, nil)}},
-		state.Command{Outcomes: []ferryman.Outcome{done(1)}})...)
-	quiet := func(ferryman.State, ferryman.View, time.Time) ferryman.Decision { return ferryman.Decision{} }
+		state.Command{Steps: []model.Step{step("n1", model.OpStart, nil), step("n2", model.OpStart, nil), step("n3", model.OpStart, nil)}},
+		state.Command{Outcomes: []model.Outcome{done(1)}})...)
+	quiet := func(model.State, model.View, time.Time) model.Decision { return model.Decision{} }
 
-	outcomes := []ferryman.Outcome{
-		done(1),                                           // closed already
-		done(99),                                          // unknown step
-		done(2), {Step: 2, Status: ferryman.StatusFailed}, // a second outcome of the same step
-		{Step: 3, Status: ferryman.StatusRunning}, // not finished
+	outcomes := []model.Outcome{
+		done(1),                                        // closed already
+		done(99),                                       // unknown step
+		done(2), {Step: 2, Status: model.StatusFailed}, // a second outcome of the same step
+		{Step: 3, Status: model.StatusRunning}, // not finished
 	}
-	cmd, d := reconcile.BatchWith(quiet, s, ferryman.View{}, outcomes, t0)
+	cmd, d := reconcile.BatchWith(quiet, s, model.View{}, outcomes, t0)
 	if len(cmd.Outcomes) != 1 || cmd.Outcomes[0].Step != 2 || !cmd.Outcomes[0].Done() {
 		t.Errorf("outcomes = %+v, want step 2 done, alone", cmd.Outcomes)
 	}
 	if len(d.Cancel) != 0 {
 		t.Errorf("cancel = %+v, want none: reported outcomes are not part of the decision", d.Cancel)
 	}
-	if cmd, _ := reconcile.BatchWith(quiet, s, ferryman.View{}, nil, t0); !cmd.Empty() {
+	if cmd, _ := reconcile.BatchWith(quiet, s, model.View{}, nil, t0); !cmd.Empty() {
 		t.Errorf("command = %+v, want an empty one when nothing is to be done", cmd)
 	}
 }
@@ -130,23 +130,23 @@ func TestBatchTakesOutcomesOfOpenStepsOnce(t *testing.T) {
 func TestBatchOmitsRefusedProposals(t *testing.T) {
 	t.Parallel()
 	s := build(t, bootstrapped()...)
-	plan := func(s ferryman.State, _ ferryman.View, _ time.Time) ferryman.Decision {
-		d := ferryman.Decision{
+	plan := func(s model.State, _ model.View, _ time.Time) model.Decision {
+		d := model.Decision{
 			// Not before the database is initialised.
-			Moves: []ferryman.Transition{{Kind: ferryman.MovePrimary, Node: "n1", Slot: "db", Epoch: 1}},
-			Waits: []ferryman.Wait{{Code: "own"}},
+			Moves: []model.Transition{{Kind: model.MovePrimary, Node: "n1", Slot: "db", Epoch: 1}},
+			Waits: []model.Wait{{Code: "own"}},
 		}
 		if len(open(s)) == 0 {
-			d.Steps = []ferryman.Step{
-				step("n2", ferryman.OpStart, nil),
-				step("n2", ferryman.OpCheckpoint, nil), // the service is busy with the step before
-				step("nobody", ferryman.OpStart, nil),
-				step("n3", ferryman.OpStart, nil),
+			d.Steps = []model.Step{
+				step("n2", model.OpStart, nil),
+				step("n2", model.OpCheckpoint, nil), // the service is busy with the step before
+				step("nobody", model.OpStart, nil),
+				step("n3", model.OpStart, nil),
 			}
 		}
 		return d
 	}
-	cmd, d := reconcile.BatchWith(plan, s, ferryman.View{}, nil, t0)
+	cmd, d := reconcile.BatchWith(plan, s, model.View{}, nil, t0)
 	if got, want := open(must(t, s, cmd)), []string{"start n2", "start n3"}; !slices.Equal(got, want) {
 		t.Errorf("open = %q, want %q", got, want)
 	}
@@ -168,15 +168,15 @@ func TestBatchIsBounded(t *testing.T) {
 	t.Parallel()
 	s := build(t, bootstrapped()...)
 	asked := 0
-	plan := func(s ferryman.State, _ ferryman.View, _ time.Time) ferryman.Decision {
+	plan := func(s model.State, _ model.View, _ time.Time) model.Decision {
 		asked++
-		want := ferryman.WantMaintenance
-		if s.Members["n2"].Want == ferryman.WantMaintenance {
-			want = ferryman.WantActive
+		want := model.WantMaintenance
+		if s.Members["n2"].Want == model.WantMaintenance {
+			want = model.WantActive
 		}
-		return ferryman.Decision{Moves: []ferryman.Transition{{Kind: ferryman.MoveWant, Node: "n2", Want: want, Maintenance: &ferryman.Maintenance{Owner: "test"}}}}
+		return model.Decision{Moves: []model.Transition{{Kind: model.MoveWant, Node: "n2", Want: want, Maintenance: &model.Maintenance{Owner: "test"}}}}
 	}
-	cmd, _ := reconcile.BatchWith(plan, s, ferryman.View{}, nil, t0)
+	cmd, _ := reconcile.BatchWith(plan, s, model.View{}, nil, t0)
 	must(t, s, cmd)
 	if asked > 16 {
 		t.Errorf("the planner was called %d times for one batch", asked)
@@ -188,18 +188,18 @@ func TestBatchIsBounded(t *testing.T) {
 func TestPlannerSeesTheStateThatTheBatchProduces(t *testing.T) {
 	t.Parallel()
 	s := build(t, bootstrapped()...)
-	var seen []ferryman.State
-	plan := func(s ferryman.State, _ ferryman.View, _ time.Time) ferryman.Decision {
+	var seen []model.State
+	plan := func(s model.State, _ model.View, _ time.Time) model.Decision {
 		seen = append(seen, s)
 		switch len(seen) {
 		case 1:
-			return ferryman.Decision{Steps: []ferryman.Step{step("n2", ferryman.OpStart, nil)}}
+			return model.Decision{Steps: []model.Step{step("n2", model.OpStart, nil)}}
 		case 2:
-			return ferryman.Decision{Moves: []ferryman.Transition{{Kind: ferryman.MoveWant, Node: "n3", Want: ferryman.WantLeaving, Reason: "test"}}}
+			return model.Decision{Moves: []model.Transition{{Kind: model.MoveWant, Node: "n3", Want: model.WantLeaving, Reason: "test"}}}
 		}
-		return ferryman.Decision{}
+		return model.Decision{}
 	}
-	cmd, _ := reconcile.BatchWith(plan, s, ferryman.View{}, nil, t0)
+	cmd, _ := reconcile.BatchWith(plan, s, model.View{}, nil, t0)
 	after := must(t, s, cmd)
 	last := seen[len(seen)-1]
 	if fmt.Sprintf("%+v", last) != fmt.Sprintf("%+v", after) {
@@ -212,17 +212,17 @@ func TestPlannerSeesTheStateThatTheBatchProduces(t *testing.T) {
 func TestBatchDoesNotForgetALongerLease(t *testing.T) {
 	t.Parallel()
 	s := build(t, bootstrapped()...)
-	seconds := func(n int) ferryman.Duration { return ferryman.Duration(n) * ferryman.Duration(time.Second) }
+	seconds := func(n int) model.Duration { return model.Duration(n) * model.Duration(time.Second) }
 	s.Initialised = true
-	s.Primary = ferryman.Primary{Node: "n1", Slot: "db", Epoch: 1, Lease: &ferryman.Lease{Length: seconds(20), Longest: seconds(20), Enforced: true}}
-	s.Accepted = &ferryman.Accepted{Document: ferryman.Document{Nodes: 3, Database: ferryman.Database{Engine: "fake",
-		Failover: ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic, LeaseTTL: seconds(2)}}}}
-	v := ferryman.View{Self: "n2", Since: t0.Add(-time.Hour), Nodes: map[ferryman.NodeID]ferryman.NodeView{}, Raft: map[ferryman.NodeID]ferryman.Suffrage{},
-		Lease: ferryman.LeaseView{Epoch: 1, Quiet: seconds(1), Steady: seconds(3600), Length: seconds(20)}}
+	s.Primary = model.Primary{Node: "n1", Slot: "db", Epoch: 1, Lease: &model.Lease{Length: seconds(20), Longest: seconds(20), Enforced: true}}
+	s.Accepted = &model.Accepted{Document: model.Document{Nodes: 3, Database: model.Database{Engine: "fake",
+		Failover: model.FailoverPolicy{Mode: model.FailoverAutomatic, LeaseTTL: seconds(2)}}}}
+	v := model.View{Self: "n2", Since: t0.Add(-time.Hour), Nodes: map[model.NodeID]model.NodeView{}, Raft: map[model.NodeID]model.Suffrage{},
+		Lease: model.LeaseView{Epoch: 1, Quiet: seconds(1), Steady: seconds(3600), Length: seconds(20)}}
 	for id, m := range s.Members {
-		v.Raft[id] = ferryman.Voter
-		v.Nodes[id] = ferryman.NodeView{Known: true, Reachable: true, Status: ferryman.NodeStatus{
-			Services: []ferryman.ServiceStatus{{Service: m.Services[0], Traits: ferryman.Traits{Primaries: 1}}}}}
+		v.Raft[id] = model.Voter
+		v.Nodes[id] = model.NodeView{Known: true, Reachable: true, Status: model.NodeStatus{
+			Services: []model.ServiceStatus{{Service: m.Services[0], Traits: model.Traits{Primaries: 1}}}}}
 	}
 	cmd, _ := reconcile.Batch(s, v, nil, t0)
 	after, _, err := state.Apply(s, cmd)

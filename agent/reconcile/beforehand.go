@@ -3,12 +3,12 @@ package reconcile
 import (
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // dependentPosition returns the position to send with st: the result of the step that st depends
 // on, if that result is not committed yet. It returns false if st must wait.
-func dependentPosition(s ferryman.State, st ferryman.Step, heard []ferryman.Outcome) (*ferryman.Place, bool) {
+func dependentPosition(s model.State, st model.Step, heard []model.Outcome) (*model.Place, bool) {
 	before, ok := s.Step(st.After)
 	if !ok || !before.Open() {
 		// The node reads the committed result from its state.
@@ -18,7 +18,7 @@ func dependentPosition(s ferryman.State, st ferryman.Step, heard []ferryman.Outc
 	if !ok || !o.Done() {
 		return nil, false
 	}
-	return &ferryman.Place{History: o.Result.History, Position: o.Result.Position}, true
+	return &model.Place{History: o.Result.History, Position: o.Result.Position}, true
 }
 
 // deferDependentOutcomes filters out the outcomes that must be committed with one that has not
@@ -26,7 +26,7 @@ func dependentPosition(s ferryman.State, st ferryman.Step, heard []ferryman.Outc
 // reachable, and the outcome of a step whose dependency has none. A fence and the proof that the
 // switchover candidate has caught up thus need only one commit. The planner closes both steps if
 // the wait is too long.
-func deferDependentOutcomes(s ferryman.State, heard []ferryman.Outcome, answers func(ferryman.NodeID) bool) []ferryman.Outcome {
+func deferDependentOutcomes(s model.State, heard []model.Outcome, answers func(model.NodeID) bool) []model.Outcome {
 	for _, st := range s.Ledger {
 		if !st.Open() {
 			continue
@@ -44,13 +44,13 @@ func deferDependentOutcomes(s ferryman.State, heard []ferryman.Outcome, answers 
 		case first.Done() && !ended && answers(st.Node):
 			early = before.ID
 		}
-		heard = slices.DeleteFunc(heard, func(o ferryman.Outcome) bool { return o.Step == early })
+		heard = slices.DeleteFunc(heard, func(o model.Outcome) bool { return o.Step == early })
 	}
 	return heard
 }
 
-func findOutcome(heard []ferryman.Outcome, step uint64) (*ferryman.Outcome, bool) {
-	i := slices.IndexFunc(heard, func(o ferryman.Outcome) bool { return o.Step == step && o.Status != ferryman.StatusRunning })
+func findOutcome(heard []model.Outcome, step uint64) (*model.Outcome, bool) {
+	i := slices.IndexFunc(heard, func(o model.Outcome) bool { return o.Step == step && o.Status != model.StatusRunning })
 	if i < 0 {
 		return nil, false
 	}

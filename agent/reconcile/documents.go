@@ -7,14 +7,14 @@ import (
 	"io/fs"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
 	"ferryman/internal/redact"
+	"ferryman/model"
 )
 
 // document is a desired state fetched from the source, parsed as far as possible.
 type document struct {
-	accepted ferryman.Accepted
+	accepted model.Accepted
 	err      error // why it cannot be parsed
 	// edited is the modification time of a file that already existed when this node became leader.
 	edited time.Time
@@ -22,7 +22,7 @@ type document struct {
 
 // stale reports whether a node's file is older than the accepted desired state. It compares
 // generations, or times if the documents have no generation.
-func (d *document) stale(a *ferryman.Accepted) bool {
+func (d *document) stale(a *model.Accepted) bool {
 	switch g := d.accepted.Document.Generation; {
 	case d.err != nil || a == nil:
 		return false
@@ -97,7 +97,7 @@ func (t *term) read(raw []byte) *document {
 }
 
 // seenSource returns the state of the source for a report.
-func (t *term) seenSource() ferryman.SourceView {
+func (t *term) seenSource() model.SourceView {
 	v := t.view.Source
 	v.Error = t.sourceErr
 	if s, ok := t.Source.(responseTimer); ok {
@@ -121,7 +121,7 @@ func (t *term) sourceFailed(text string) {
 // judge accepts or rejects the most recently fetched desired state. It reports whether it proposed
 // a command, in which case s is out of date. A rejection is committed only if it is new, and at
 // most once per refuseEvery, so that a source cannot flood the Raft log.
-func (t *term) judge(s ferryman.State, now time.Time) bool {
+func (t *term) judge(s model.State, now time.Time) bool {
 	d := t.pending
 	if d == nil {
 		return false
@@ -142,7 +142,7 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 		_, _, err = state.Apply(s, cmd)
 	}
 	if err != nil {
-		r := ferryman.Refusal{Digest: d.accepted.Digest, Reason: redact.Text(reason(err))}
+		r := model.Refusal{Digest: d.accepted.Digest, Reason: redact.Text(reason(err))}
 		if old := s.Refused; old != nil && old.Digest == r.Digest && old.Reason == r.Reason {
 			t.pending = nil
 			return false
@@ -154,7 +154,7 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 		cmd = state.Command{At: now, Refuse: &r}
 	}
 	if err := t.propose(cmd); err != nil {
-		if errors.Is(err, ferryman.ErrRefused) {
+		if errors.Is(err, model.ErrRefused) {
 			t.scheduleTurn(now) // the state changed in the meantime, so evaluate the document again
 		} else {
 			t.log.Warn("could not commit the desired state to the Raft log; retrying", "error", err)
@@ -169,6 +169,6 @@ func (t *term) judge(s ferryman.State, now time.Time) bool {
 	return true
 }
 
-func (t *term) renewsSignatures(old, now ferryman.Accepted) bool {
+func (t *term) renewsSignatures(old, now model.Accepted) bool {
 	return t.Renews != nil && t.Renews(old, now)
 }

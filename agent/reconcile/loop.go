@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // Leader is the Raft functionality that is available for the duration of a term.
@@ -21,7 +21,7 @@ type Leader interface {
 	Barrier(ctx context.Context) (uint64, error)
 	state.Proposer
 	// Group returns the Raft group's committed configuration.
-	Group() (map[ferryman.NodeID]ferryman.Suffrage, error)
+	Group() (map[model.NodeID]model.Suffrage, error)
 
 	AddNonvoter(ctx context.Context, id, address string) (index uint64, err error)
 	AddVoter(ctx context.Context, id string) (index uint64, err error)
@@ -33,10 +33,10 @@ type Leader interface {
 // Peers calls the agents of the cluster, including this node's own.
 type Peers interface {
 	// Status returns the node's status once its sequence number differs from since, or after wait.
-	Status(ctx context.Context, m ferryman.Member, since uint64, wait time.Duration) (ferryman.NodeStatus, error)
+	Status(ctx context.Context, m model.Member, since uint64, wait time.Duration) (model.NodeStatus, error)
 	// RunStep asks the node to run a step, which it reads from its own state as of index, on behalf
 	// of the leader of term. It returns the attempt's outcome, which may be StatusRunning.
-	RunStep(ctx context.Context, m ferryman.Member, step, index, term uint64, told *ferryman.Place) (ferryman.Outcome, error)
+	RunStep(ctx context.Context, m model.Member, step, index, term uint64, told *model.Place) (model.Outcome, error)
 }
 
 // Source supplies the desired state. Fetch blocks until it changes.
@@ -55,9 +55,9 @@ type Hosts interface {
 	// Ask sends a host request. If a failed request certainly created no host, the error is an
 	// Unheard.
 	Ask(ctx context.Context, a Ask) error
-	// Report sends a status report. It returns ferryman.ErrUnsupported if the server does not
+	// Report sends a status report. It returns model.ErrUnsupported if the server does not
 	// accept reports.
-	Report(ctx context.Context, r ferryman.Report) error
+	Report(ctx context.Context, r model.Report) error
 }
 
 // Ask is a host request to the api-server.
@@ -80,7 +80,7 @@ func (u Unheard) Unwrap() error { return u.Err }
 
 // Store is the replicated state on this node.
 type Store interface {
-	State() (ferryman.State, uint64)
+	State() (model.State, uint64)
 	Changed() <-chan struct{}
 }
 
@@ -89,13 +89,13 @@ type Lease interface {
 	// Lead is called when this node becomes leader, after the first barrier.
 	Lead()
 	// View returns the planner's view of the lease in s. The caller must read s first.
-	View(s ferryman.State) ferryman.LeaseView
+	View(s model.State) model.LeaseView
 }
 
 // Config holds the dependencies and settings of a Loop.
 type Config struct {
-	Self   ferryman.NodeID
-	Limits ferryman.Limits
+	Self   model.NodeID
+	Limits model.Limits
 	Store  Store
 	Peers  Peers
 	// Source supplies the desired state. If it is nil, the accepted one remains in effect.
@@ -104,12 +104,12 @@ type Config struct {
 	// which node is the leader.
 	Files bool
 	// Parse parses a desired state. It may set the digest even if it returns an error.
-	Parse func(raw []byte) (ferryman.Accepted, error)
+	Parse func(raw []byte) (model.Accepted, error)
 	// Renews reports whether a desired state with the same content as the accepted one should
 	// replace it because of its signatures. Nil means never.
-	Renews func(old, now ferryman.Accepted) bool
+	Renews func(old, now model.Accepted) bool
 	// Allows returns an error if this node must not run one of the leader's steps. Nil allows all.
-	Allows func(ferryman.State, ferryman.Step) error
+	Allows func(model.State, model.Step) error
 	// Hosts is nil when no api-server is configured.
 	Hosts Hosts
 	// Lease is nil if the primary never holds a lease.
@@ -144,7 +144,7 @@ const (
 type Loop struct {
 	cfg    Config
 	order  *order
-	report atomic.Pointer[ferryman.Report]
+	report atomic.Pointer[model.Report]
 }
 
 // New returns a loop that is idle until Lead is called.
@@ -152,11 +152,11 @@ func New(cfg Config) *Loop { return &Loop{cfg: cfg, order: newOrder()} }
 
 // Report returns the leader's latest report, or false if this node is not the leader or has not
 // completed its first turn.
-func (l *Loop) Report() (ferryman.Report, bool) {
+func (l *Loop) Report() (model.Report, bool) {
 	if r := l.report.Load(); r != nil {
 		return *r, true
 	}
-	return ferryman.Report{}, false
+	return model.Report{}, false
 }
 
 // Lead runs until ctx is done, which must happen when leadership ends. All of its goroutines have
@@ -177,18 +177,18 @@ func (l *Loop) Lead(ctx context.Context, leader Leader) {
 		barrier: barrier,
 		ctx:     ctx,
 		began:   time.Now(),
-		view: ferryman.View{
+		view: model.View{
 			Self:   l.cfg.Self,
 			Term:   leader.Term(),
 			Since:  time.Now(),
-			Nodes:  map[ferryman.NodeID]ferryman.NodeView{},
+			Nodes:  map[model.NodeID]model.NodeView{},
 			Limits: l.cfg.Limits,
-			Hosts:  ferryman.HostsView{None: l.cfg.Hosts == nil},
+			Hosts:  model.HostsView{None: l.cfg.Hosts == nil},
 		},
-		watched:   map[ferryman.NodeID]*watch{},
+		watched:   map[model.NodeID]*watch{},
 		attempts:  map[uint64]*attempt{},
 		operating: map[uint64]context.CancelFunc{},
-		results:   map[uint64]ferryman.Outcome{},
+		results:   map[uint64]model.Outcome{},
 		inbox:     make(chan func(*term)),
 		reports:   make(chan struct{}, 1),
 		loop:      l,
@@ -227,11 +227,11 @@ type term struct {
 	owned   sync.WaitGroup
 	began   time.Time
 
-	view      ferryman.View
-	watched   map[ferryman.NodeID]*watch
+	view      model.View
+	watched   map[model.NodeID]*watch
 	attempts  map[uint64]*attempt           // steps dispatched to nodes
 	operating map[uint64]context.CancelFunc // steps that this leader is running
-	results   map[uint64]ferryman.Outcome   // outcomes that are not committed yet
+	results   map[uint64]model.Outcome      // outcomes that are not committed yet
 
 	pending   *document // fetched but not yet accepted or rejected
 	offer     string    // the latest desired state offered from a node's file
@@ -244,7 +244,7 @@ type term struct {
 	commands int
 
 	outage   outageTracker
-	decision ferryman.Decision
+	decision model.Decision
 	changed  bool // the planner's input has changed
 	again    time.Time
 	inbox    chan func(*term)
@@ -341,7 +341,7 @@ func (t *term) turn() {
 		return // the state has changed, or the command will be retried
 	}
 	if !t.lookedAround(s, now) {
-		t.decision = ferryman.Decision{Waits: []ferryman.Wait{{Rule: ruleLeader, Code: "observing", Reason: "the newly elected Raft leader is collecting the status of all nodes"}}}
+		t.decision = model.Decision{Waits: []model.Wait{{Rule: ruleLeader, Code: "observing", Reason: "the newly elected Raft leader is collecting the status of all nodes"}}}
 		t.scheduleTurn(t.began.Add(lookFor(s)))
 		t.publish(s, now)
 		return
@@ -372,14 +372,14 @@ func (t *term) turn() {
 
 // lease updates the view of the lease. A view taken before a failover was committed does not cover
 // the grants made until the commit; LeaseView.Closed distinguishes the two cases.
-func (t *term) lease(s ferryman.State) {
+func (t *term) lease(s model.State) {
 	if t.Lease != nil {
 		t.view.Lease = t.Lease.View(s)
 	}
 }
 
 // leaseEnds schedules a turn for each lease expiry that the planner may be waiting for.
-func (t *term) leaseEnds(s ferryman.State, now time.Time) {
+func (t *term) leaseEnds(s model.State, now time.Time) {
 	l := s.Primary.Lease
 	if t.Lease == nil || l == nil {
 		return
@@ -407,18 +407,18 @@ func (t *term) exceedsRateLimit(now time.Time) bool {
 }
 
 // ruleLeader marks the waits that come from the loop rather than from the planner.
-const ruleLeader ferryman.Rule = "leader"
+const ruleLeader model.Rule = "leader"
 
 // externalWaits returns waits for the external services that the leader cannot reach, and for the
 // steps that their nodes refuse to run.
-func (t *term) externalWaits(s ferryman.State) []ferryman.Wait {
-	var waits []ferryman.Wait
+func (t *term) externalWaits(s model.State) []model.Wait {
+	var waits []model.Wait
 	if t.sourceErr != "" {
-		waits = append(waits, ferryman.Wait{Rule: ruleLeader, Code: "source",
+		waits = append(waits, model.Wait{Rule: ruleLeader, Code: "source",
 			Reason: "the desired state cannot be fetched, so the last accepted one remains in effect: " + t.sourceErr})
 	}
 	if t.hostsErr != "" {
-		waits = append(waits, ferryman.Wait{Rule: ruleLeader, Code: "hosts",
+		waits = append(waits, model.Wait{Rule: ruleLeader, Code: "hosts",
 			Reason: "cannot get the list of hosts from the api-server: " + t.hostsErr})
 	}
 	for _, st := range s.Ledger {
@@ -430,7 +430,7 @@ func (t *term) externalWaits(s ferryman.State) []ferryman.Wait {
 			why = a.why
 		}
 		if why != "" {
-			waits = append(waits, ferryman.Wait{Rule: st.Rule, Code: "step-refused", Node: st.Node,
+			waits = append(waits, model.Wait{Rule: st.Rule, Code: "step-refused", Node: st.Node,
 				Reason: fmt.Sprintf("operation %s on %s was refused: %s", st.Op, s.Members[st.Node].Name, why)})
 		}
 	}
@@ -442,7 +442,7 @@ func (t *term) externalWaits(s ferryman.State) []ferryman.Wait {
 const toldAfter = 3
 
 // whyForbidden returns why this node must not run one of the leader's steps, or "".
-func (t *term) whyForbidden(s ferryman.State, st ferryman.Step) string {
+func (t *term) whyForbidden(s model.State, st model.Step) string {
 	if t.Allows == nil || !st.Op.ByLeader() {
 		return ""
 	}

@@ -16,9 +16,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // group is a fake Raft group that applies every proposal.
@@ -27,10 +27,10 @@ type group struct {
 
 	mu      sync.Mutex
 	index   uint64
-	servers map[ferryman.NodeID]ferryman.Suffrage
+	servers map[model.NodeID]model.Suffrage
 	// fail is called before each membership change and may return an error for it.
-	fail func(op ferryman.Op) error
-	at   map[ferryman.Op]int // the number of calls for each operation
+	fail func(op model.Op) error
+	at   map[model.Op]int // the number of calls for each operation
 	busy int
 	most int // the highest number of concurrent membership changes
 
@@ -41,8 +41,8 @@ type group struct {
 func newGroup(t *testing.T, commands ...state.Command) *group {
 	g := &group{
 		store:   state.NewStore(slog.New(slog.DiscardHandler), func(err error) { t.Error(err) }),
-		servers: map[ferryman.NodeID]ferryman.Suffrage{"n1": ferryman.Voter},
-		at:      map[ferryman.Op]int{},
+		servers: map[model.NodeID]model.Suffrage{"n1": model.Voter},
+		at:      map[model.Op]int{},
 	}
 	for _, c := range commands {
 		g.commit(t, c)
@@ -86,13 +86,13 @@ func (g *group) Propose(_ context.Context, data []byte) (uint64, any, error) {
 	return g.index, g.store.Apply(g.index, data), nil
 }
 
-func (g *group) Group() (map[ferryman.NodeID]ferryman.Suffrage, error) {
+func (g *group) Group() (map[model.NodeID]model.Suffrage, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return maps.Clone(g.servers), nil
 }
 
-func (g *group) change(op ferryman.Op, id string, to ferryman.Suffrage) (uint64, error) {
+func (g *group) change(op model.Op, id string, to model.Suffrage) (uint64, error) {
 	g.mu.Lock()
 	g.busy++
 	g.most = max(g.most, g.busy)
@@ -109,33 +109,33 @@ func (g *group) change(op ferryman.Op, id string, to ferryman.Suffrage) (uint64,
 		}
 	}
 	g.index++
-	g.servers[ferryman.NodeID(id)] = to
+	g.servers[model.NodeID(id)] = to
 	if to == "" {
-		delete(g.servers, ferryman.NodeID(id))
+		delete(g.servers, model.NodeID(id))
 	}
 	return g.index, nil
 }
 
 func (g *group) AddNonvoter(_ context.Context, id, _ string) (uint64, error) {
-	return g.change(ferryman.OpAdmit, id, ferryman.Nonvoter)
+	return g.change(model.OpAdmit, id, model.Nonvoter)
 }
 func (g *group) AddVoter(_ context.Context, id string) (uint64, error) {
-	return g.change(ferryman.OpVote, id, ferryman.Voter)
+	return g.change(model.OpVote, id, model.Voter)
 }
 func (g *group) DemoteVoter(_ context.Context, id string) (uint64, error) {
-	return g.change(ferryman.OpDemote, id, ferryman.Nonvoter)
+	return g.change(model.OpDemote, id, model.Nonvoter)
 }
 func (g *group) Remove(_ context.Context, id string) (uint64, error) {
-	return g.change(ferryman.OpRemove, id, "")
+	return g.change(model.OpRemove, id, "")
 }
 func (g *group) Transfer(context.Context, string) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.at[ferryman.OpTransfer]++
+	g.at[model.OpTransfer]++
 	return errors.New("not here")
 }
 
-func (g *group) count(op ferryman.Op) int {
+func (g *group) count(op model.Op) int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.at[op]
@@ -148,22 +148,22 @@ type nodes struct {
 	mu    sync.Mutex
 	calls map[uint64]int // RunStep, by step
 	// run answers RunStep.
-	run func(step uint64) (ferryman.Outcome, error)
+	run func(step uint64) (model.Outcome, error)
 	// deaf is a node that responds but does not receive the Raft log.
-	deaf ferryman.NodeID
+	deaf model.NodeID
 	// offer is the desired state in n2's local file.
 	offer []byte
 	// cutOff is a node whose status calls hang.
-	cutOff ferryman.NodeID
+	cutOff model.NodeID
 }
 
-func (n *nodes) Status(ctx context.Context, m ferryman.Member, since uint64, wait time.Duration) (ferryman.NodeStatus, error) {
+func (n *nodes) Status(ctx context.Context, m model.Member, since uint64, wait time.Duration) (model.NodeStatus, error) {
 	if m.ID == n.cutOff {
 		<-ctx.Done()
-		return ferryman.NodeStatus{}, ctx.Err()
+		return model.NodeStatus{}, ctx.Err()
 	}
 	n.g.mu.Lock()
-	s := ferryman.NodeStatus{Seq: 1, ID: m.ID, Name: m.Name, BootID: "b", Applied: n.g.index, Term: n.g.Term(), Leader: "n1"}
+	s := model.NodeStatus{Seq: 1, ID: m.ID, Name: m.Name, BootID: "b", Applied: n.g.index, Term: n.g.Term(), Leader: "n1"}
 	n.g.mu.Unlock()
 	if m.ID == "n2" {
 		s.Offer = n.offer
@@ -181,7 +181,7 @@ func (n *nodes) Status(ctx context.Context, m ferryman.Member, since uint64, wai
 	return s, nil
 }
 
-func (n *nodes) RunStep(_ context.Context, _ ferryman.Member, step, index, term uint64, _ *ferryman.Place) (ferryman.Outcome, error) {
+func (n *nodes) RunStep(_ context.Context, _ model.Member, step, index, term uint64, _ *model.Place) (model.Outcome, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.calls[step]++
@@ -191,7 +191,7 @@ func (n *nodes) RunStep(_ context.Context, _ ferryman.Member, step, index, term 
 // lead runs the loop until stop is called.
 func lead(g *group, n *nodes, change func(*reconcile.Config)) (loop *reconcile.Loop, stop func()) {
 	cfg := reconcile.Config{Self: "n1", Store: g.store, Peers: n, Log: slog.New(slog.DiscardHandler),
-		Limits: ferryman.Limits{MaxVoters: 5, DeadAfter: ferryman.Duration(time.Hour), ProvisionTimeout: ferryman.Duration(time.Minute)}}
+		Limits: model.Limits{MaxVoters: 5, DeadAfter: model.Duration(time.Hour), ProvisionTimeout: model.Duration(time.Minute)}}
 	if change != nil {
 		change(&cfg)
 	}
@@ -210,10 +210,10 @@ func lead(g *group, n *nodes, change func(*reconcile.Config)) (loop *reconcile.L
 
 // frozen returns a freeze request, which keeps the planner from proposing anything.
 func frozen() state.Command {
-	return state.Command{Request: &ferryman.Request{Kind: ferryman.RequestFreeze, By: "test"}}
+	return state.Command{Request: &model.Request{Kind: model.RequestFreeze, By: "test"}}
 }
 
-func stepOf(g *group, id uint64) ferryman.Step {
+func stepOf(g *group, id uint64) model.Step {
 	s, _ := g.store.State()
 	st, _ := s.Step(id)
 	return st
@@ -225,12 +225,12 @@ func TestRequestsDoNotOvertakeDecisions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, bootstrapped()...)
 		g.slow = 30 * time.Millisecond
-		n := &nodes{g: g, calls: map[uint64]int{}, run: func(id uint64) (ferryman.Outcome, error) { return done(id), nil }}
+		n := &nodes{g: g, calls: map[uint64]int{}, run: func(id uint64) (model.Outcome, error) { return done(id), nil }}
 		loop, stop := lead(g, n, nil)
 		defer stop()
 		for i := range 40 {
-			kind := []ferryman.RequestKind{ferryman.RequestPause, ferryman.RequestRestart, ferryman.RequestResume}[i%3]
-			if err := loop.Propose(t.Context(), g, state.Command{At: time.Now(), Request: &ferryman.Request{Kind: kind, By: "test"}}); err != nil && !errors.Is(err, ferryman.ErrRefused) {
+			kind := []model.RequestKind{model.RequestPause, model.RequestRestart, model.RequestResume}[i%3]
+			if err := loop.Propose(t.Context(), g, state.Command{At: time.Now(), Request: &model.Request{Kind: kind, By: "test"}}); err != nil && !errors.Is(err, model.ErrRefused) {
 				t.Fatal(err)
 			}
 			time.Sleep(7 * time.Millisecond)
@@ -246,11 +246,11 @@ func TestRequestsDoNotOvertakeDecisions(t *testing.T) {
 func TestRunStepIsRetriedUntilItReturnsAnOutcome(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, append(bootstrapped(), state.Command{Steps: []ferryman.Step{step("n2", ferryman.OpStart, nil)}}, frozen())...)
+		g := newGroup(t, append(bootstrapped(), state.Command{Steps: []model.Step{step("n2", model.OpStart, nil)}}, frozen())...)
 		n := &nodes{g: g, calls: map[uint64]int{}}
-		n.run = func(id uint64) (ferryman.Outcome, error) {
+		n.run = func(id uint64) (model.Outcome, error) {
 			if n.calls[id] < 4 {
-				return ferryman.Outcome{}, ferryman.ErrUnavailable
+				return model.Outcome{}, model.ErrUnavailable
 			}
 			return done(id), nil
 		}
@@ -268,7 +268,7 @@ func TestLeadershipTransferNeedsANodeThatReceivesTheLog(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name string
-		deaf ferryman.NodeID
+		deaf model.NodeID
 		want string
 		asks bool
 	}{
@@ -278,13 +278,13 @@ func TestLeadershipTransferNeedsANodeThatReceivesTheLog(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				to := func(st *ferryman.Step) { st.Args.To = "n2" }
-				g := newGroup(t, append(bootstrapped(), state.Command{Steps: []ferryman.Step{step("n1", ferryman.OpTransfer, to)}}, frozen())...)
+				to := func(st *model.Step) { st.Args.To = "n2" }
+				g := newGroup(t, append(bootstrapped(), state.Command{Steps: []model.Step{step("n1", model.OpTransfer, to)}}, frozen())...)
 				_, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}, deaf: tt.deaf}, nil)
 				defer stop()
 				time.Sleep(20 * time.Second)
 				st := stepOf(g, 1)
-				if asked := g.count(ferryman.OpTransfer) > 0; asked != tt.asks || st.Open() || !strings.Contains(st.Outcome.Reason, tt.want) {
+				if asked := g.count(model.OpTransfer) > 0; asked != tt.asks || st.Open() || !strings.Contains(st.Outcome.Reason, tt.want) {
 					t.Errorf("transfer attempted: %v, outcome %+v; want %v and %q", asked, st.Outcome, tt.asks, tt.want)
 				}
 			})
@@ -297,13 +297,13 @@ func TestLeadershipTransferNeedsANodeThatReceivesTheLog(t *testing.T) {
 func TestNewLeaderObservesForLessThanTheLease(t *testing.T) {
 	t.Parallel()
 	promoted := []state.Command{
-		{Steps: []ferryman.Step{step("n1", ferryman.OpInitialise, nil)}},
-		{Outcomes: []ferryman.Outcome{done(1)}},
-		{Moves: []ferryman.Transition{{Kind: ferryman.MovePrimary, Node: "n1", Slot: "db", Epoch: 1}}},
+		{Steps: []model.Step{step("n1", model.OpInitialise, nil)}},
+		{Outcomes: []model.Outcome{done(1)}},
+		{Moves: []model.Transition{{Kind: model.MovePrimary, Node: "n1", Slot: "db", Epoch: 1}}},
 	}
 	lease := func(enforced bool) state.Command {
-		l := ferryman.Duration(2 * time.Second)
-		return state.Command{Moves: []ferryman.Transition{{Kind: ferryman.MoveLease, Node: "n1", Lease: &ferryman.Lease{Length: l, Longest: l, Enforced: enforced}}}}
+		l := model.Duration(2 * time.Second)
+		return state.Command{Moves: []model.Transition{{Kind: model.MoveLease, Node: "n1", Lease: &model.Lease{Length: l, Longest: l, Enforced: enforced}}}}
 	}
 	for _, tt := range []struct {
 		name     string
@@ -321,7 +321,7 @@ func TestNewLeaderObservesForLessThanTheLease(t *testing.T) {
 				loop, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}, cutOff: "n3"}, nil)
 				defer stop()
 				began := time.Now()
-				observing := func(w ferryman.Wait) bool { return w.Code == "observing" }
+				observing := func(w model.Wait) bool { return w.Code == "observing" }
 				for {
 					r, ok := loop.Report()
 					if ok && !slices.ContainsFunc(r.Decision.Waits, observing) {
@@ -340,9 +340,9 @@ func TestNewLeaderObservesForLessThanTheLease(t *testing.T) {
 func TestTheLeaderChangesTheGroupOneStepAtATime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, append(bootstrapped(), state.Command{Steps: []ferryman.Step{step("n2", ferryman.OpAdmit, nil), step("n3", ferryman.OpAdmit, nil)}}, frozen())...)
+		g := newGroup(t, append(bootstrapped(), state.Command{Steps: []model.Step{step("n2", model.OpAdmit, nil), step("n3", model.OpAdmit, nil)}}, frozen())...)
 		failed := false
-		g.fail = func(ferryman.Op) error {
+		g.fail = func(model.Op) error {
 			if failed {
 				return nil
 			}
@@ -360,7 +360,7 @@ func TestTheLeaderChangesTheGroupOneStepAtATime(t *testing.T) {
 		if g.most != 1 {
 			t.Errorf("%d changes of the group at the same time", g.most)
 		}
-		if got := g.count(ferryman.OpAdmit); got != 3 {
+		if got := g.count(model.OpAdmit); got != 3 {
 			t.Errorf("%d changes, want 3: one was tried again", got)
 		}
 	})
@@ -370,18 +370,18 @@ func TestTheLeaderChangesTheGroupOneStepAtATime(t *testing.T) {
 func TestRefusedStepIsReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, append(bootstrapped(), state.Command{Steps: []ferryman.Step{step("n2", ferryman.OpAdmit, nil), step("n3", ferryman.OpStart, nil)}}, frozen())...)
+		g := newGroup(t, append(bootstrapped(), state.Command{Steps: []model.Step{step("n2", model.OpAdmit, nil), step("n3", model.OpStart, nil)}}, frozen())...)
 		var trusted atomic.Bool
 		n := &nodes{g: g, calls: map[uint64]int{}}
-		n.run = func(id uint64) (ferryman.Outcome, error) {
+		n.run = func(id uint64) (model.Outcome, error) {
 			if !trusted.Load() {
-				return ferryman.Outcome{}, fmt.Errorf("step %d: %w: nobody signed it there", id, ferryman.ErrRefused)
+				return model.Outcome{}, fmt.Errorf("step %d: %w: nobody signed it there", id, model.ErrRefused)
 			}
 			return done(id), nil
 		}
 		loop, stop := lead(g, n, func(c *reconcile.Config) {
-			c.Allows = func(_ ferryman.State, st ferryman.Step) error {
-				if !trusted.Load() && st.Op == ferryman.OpAdmit {
+			c.Allows = func(_ model.State, st model.Step) error {
+				if !trusted.Load() && st.Op == model.OpAdmit {
 					return errors.New("nobody signed it here")
 				}
 				return nil
@@ -390,11 +390,11 @@ func TestRefusedStepIsReported(t *testing.T) {
 		defer stop()
 		told := func(what string) bool {
 			r, _ := loop.Report()
-			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "step-refused" && strings.Contains(w.Reason, what) })
+			return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "step-refused" && strings.Contains(w.Reason, what) })
 		}
 		time.Sleep(20 * time.Second)
-		if g.count(ferryman.OpAdmit) != 0 || !told("admit on n2 was refused: nobody signed it here") {
-			t.Errorf("the leader's own step ran %d times, or its refusal is not reported", g.count(ferryman.OpAdmit))
+		if g.count(model.OpAdmit) != 0 || !told("admit on n2 was refused: nobody signed it here") {
+			t.Errorf("the leader's own step ran %d times, or its refusal is not reported", g.count(model.OpAdmit))
 		}
 		if !stepOf(g, 2).Open() || !told("start on n3 was refused: step 2: nobody signed it there") {
 			t.Errorf("the node's refusal is not reported; its outcome is %+v", stepOf(g, 2).Outcome)
@@ -425,7 +425,7 @@ func (a *apiServer) Ask(_ context.Context, ask reconcile.Ask) error {
 	a.asked = append(a.asked, ask)
 	return a.err
 }
-func (a *apiServer) Report(context.Context, ferryman.Report) error {
+func (a *apiServer) Report(context.Context, model.Report) error {
 	a.reports.Add(1)
 	return a.err
 }
@@ -436,7 +436,7 @@ func TestReportsAreRetriedAfterErrUnsupported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, append(bootstrapped(), frozen())...)
-		api := &apiServer{err: ferryman.ErrUnsupported}
+		api := &apiServer{err: model.ErrUnsupported}
 		_, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) { c.Hosts = api })
 		defer stop()
 		time.Sleep(59 * time.Second)
@@ -463,7 +463,7 @@ func TestHostRequestIsSentOnce(t *testing.T) {
 		{"answered", false, false, nil, 1, true},
 		{"a request that timed out is not repeated", false, false, errors.New("timed out"), 1, false},
 		{"an undelivered request fails with a blocker", true, false, reconcile.Unheard{Err: errors.New("connection refused")}, 1, false},
-		{"the server has no provisioner", false, false, fmt.Errorf("%w: no provisioner", ferryman.ErrUnsupported), 1, false},
+		{"the server has no provisioner", false, false, fmt.Errorf("%w: no provisioner", model.ErrUnsupported), 1, false},
 		{"a previous leader's request is sent again", false, true, nil, 1, true},
 		{"a previous leader's request is not sent again to a minimal server", true, true, nil, 0, false},
 	}
@@ -472,7 +472,7 @@ func TestHostRequestIsSentOnce(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				g := newGroup(t, bootstrapped()...)
-				request := state.Command{Steps: []ferryman.Step{step("n1", ferryman.OpRequestHosts, func(st *ferryman.Step) { st.Args.Total = 5 })}}
+				request := state.Command{Steps: []model.Step{step("n1", model.OpRequestHosts, func(st *model.Step) { st.Args.Total = 5 })}}
 				api := &apiServer{minimal: test.minimal, err: test.err}
 				n := &nodes{g: g, calls: map[uint64]int{}}
 				if test.inherited {
@@ -489,7 +489,7 @@ func TestHostRequestIsSentOnce(t *testing.T) {
 				}
 				time.Sleep(20 * time.Second)
 				s, _ := g.store.State()
-				i := slices.IndexFunc(s.Ledger, func(st ferryman.Step) bool { return st.Op == ferryman.OpRequestHosts })
+				i := slices.IndexFunc(s.Ledger, func(st model.Step) bool { return st.Op == model.OpRequestHosts })
 				st := s.Ledger[i]
 				if len(api.asked) != test.asked || st.Open() || st.Outcome.Done() != test.done {
 					t.Errorf("asked %d times, outcome %+v; want %d and done %v", len(api.asked), st.Outcome, test.asked, test.done)
@@ -502,7 +502,7 @@ func TestHostRequestIsSentOnce(t *testing.T) {
 				}
 				if r, ok := loop.Report(); !ok || len(r.View.Hosts.Names) != 2 || r.View.Hosts.Names[0] != "n1" {
 					t.Errorf("hosts in the view: %+v", r.View.Hosts)
-				} else if none := errors.Is(test.err, ferryman.ErrUnsupported); r.View.Hosts.Unmade.IsZero() == none {
+				} else if none := errors.Is(test.err, model.ErrUnsupported); r.View.Hosts.Unmade.IsZero() == none {
 					t.Errorf("got Unmade %v, want it set: %v", r.View.Hosts.Unmade, none)
 				}
 			})
@@ -559,14 +559,14 @@ func TestRecoveredSourceIsNoLongerReported(t *testing.T) {
 		f := &flaky{}
 		loop, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) {
 			c.Source = f
-			c.Parse = func([]byte) (ferryman.Accepted, error) {
-				return ferryman.Accepted{Document: ferryman.Document{Generation: 9}}, errors.New("it is of no interest here")
+			c.Parse = func([]byte) (model.Accepted, error) {
+				return model.Accepted{Document: model.Document{Generation: 9}}, errors.New("it is of no interest here")
 			}
 		})
 		defer stop()
 		complains := func() bool {
 			r, _ := loop.Report()
-			return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "source" })
+			return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "source" })
 		}
 		time.Sleep(time.Minute + 50*time.Millisecond)
 		if !complains() {
@@ -602,7 +602,7 @@ func TestLeaderNeedsNoFileOfItsOwn(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			commands := bootstrapped()
 			if tt.accepted {
-				commands = append(commands, state.Command{Accept: &ferryman.Accepted{Digest: "2", Document: ferryman.Document{Generation: 2, Nodes: 2}}})
+				commands = append(commands, state.Command{Accept: &model.Accepted{Digest: "2", Document: model.Document{Generation: 2, Nodes: 2}}})
 			}
 			g := newGroup(t, append(commands, frozen())...)
 			loop, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) {
@@ -621,9 +621,9 @@ func TestLeaderNeedsNoFileOfItsOwn(t *testing.T) {
 // node leads.
 func TestTheNewestFileCounts(t *testing.T) {
 	t.Parallel()
-	parse := func(raw []byte) (ferryman.Accepted, error) {
+	parse := func(raw []byte) (model.Accepted, error) {
 		generation, err := strconv.ParseUint(string(raw), 10, 64)
-		return ferryman.Accepted{Digest: string(raw), Document: ferryman.Document{Generation: generation, Nodes: 2}}, err
+		return model.Accepted{Digest: string(raw), Document: model.Document{Generation: generation, Nodes: 2}}, err
 	}
 	for _, test := range []struct {
 		name       string
@@ -641,7 +641,7 @@ func TestTheNewestFileCounts(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				g := newGroup(t, append(bootstrapped(), state.Command{Accept: &ferryman.Accepted{Digest: "2", Document: ferryman.Document{Generation: 2, Nodes: 2}}}, frozen())...)
+				g := newGroup(t, append(bootstrapped(), state.Command{Accept: &model.Accepted{Digest: "2", Document: model.Document{Generation: 2, Nodes: 2}}}, frozen())...)
 				loop, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}, offer: []byte(test.offer)}, func(c *reconcile.Config) {
 					c.Files, c.Parse, c.Source = test.files, parse, &fixed{raw: []byte(test.own)}
 				})
@@ -663,13 +663,13 @@ func TestTheNewestFileCounts(t *testing.T) {
 // leader's older file does not revert the cluster.
 func TestOlderFileIsIgnored(t *testing.T) {
 	t.Parallel()
-	parse := func(raw []byte) (ferryman.Accepted, error) {
+	parse := func(raw []byte) (model.Accepted, error) {
 		nodes, err := strconv.Atoi(string(raw))
-		return ferryman.Accepted{Digest: string(raw), Document: ferryman.Document{Nodes: nodes}}, err
+		return model.Accepted{Digest: string(raw), Document: model.Document{Nodes: nodes}}, err
 	}
 	for after, want := range map[time.Duration]int{-time.Hour: 4, time.Hour: 3} {
 		synctest.Test(t, func(t *testing.T) {
-			g := newGroup(t, append(bootstrapped(), state.Command{Accept: &ferryman.Accepted{Digest: "4", Document: ferryman.Document{Nodes: 4}}}, frozen())...)
+			g := newGroup(t, append(bootstrapped(), state.Command{Accept: &model.Accepted{Digest: "4", Document: model.Document{Nodes: 4}}}, frozen())...)
 			_, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) {
 				c.Files, c.Parse, c.Source = true, parse, &fixed{raw: []byte("3"), edited: time.Now().Add(after)}
 			})

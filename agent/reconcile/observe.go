@@ -7,12 +7,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // watch is the leader's state for polling one node.
 type watch struct {
-	member ferryman.Member
+	member model.Member
 	cancel context.CancelFunc
 	// bootID, target and proofs track whether the node has caught up: it must report twice in a
 	// row, in this term, that it has applied the index target.
@@ -25,14 +25,14 @@ type watch struct {
 
 // statusResult is the result of one status call.
 type statusResult struct {
-	node   ferryman.NodeID
+	node   model.NodeID
 	at     time.Time
-	status ferryman.NodeStatus
+	status model.NodeStatus
 	err    error
 }
 
 // watch keeps one polling goroutine per member, and stops those of removed members.
-func (t *term) watch(s ferryman.State) {
+func (t *term) watch(s model.State) {
 	for id, w := range t.watched {
 		if m, ok := s.Members[id]; !ok || m.Address != w.member.Address {
 			w.cancel()
@@ -47,14 +47,14 @@ func (t *term) watch(s ferryman.State) {
 		ctx, cancel := context.WithCancel(t.ctx)
 		w := &watch{member: m, cancel: cancel}
 		t.watched[id] = w
-		t.view.Nodes[id] = ferryman.NodeView{}
+		t.view.Nodes[id] = model.NodeView{}
 		t.owned.Go(func() { t.pollStatus(ctx, m, w) })
 	}
 }
 
 // pollStatus long-polls one node's status. The node responds when its status changes, or after
 // pollWait. The wait is shorter until it has caught up, because not every log entry is a change.
-func (t *term) pollStatus(ctx context.Context, m ferryman.Member, w *watch) {
+func (t *term) pollStatus(ctx context.Context, m model.Member, w *watch) {
 	var since uint64
 	retry := retryFirst
 	for ctx.Err() == nil {
@@ -70,7 +70,7 @@ func (t *term) pollStatus(ctx context.Context, m ferryman.Member, w *watch) {
 		}
 		if err == nil && status.ID != m.ID {
 			err = fmt.Errorf("%w: the wrong node (ID %q, name %s) responded at address %s; expected node ID %s",
-				ferryman.ErrConflict, status.ID, status.Name, m.Address, m.ID)
+				model.ErrConflict, status.ID, status.Name, m.Address, m.ID)
 		}
 		seen := statusResult{node: m.ID, at: time.Now(), status: status, err: err}
 		if !t.enqueue(func(t *term) {
@@ -137,7 +137,7 @@ func (t *term) recordStatus(w *watch, seen statusResult) {
 // because a wiped node has applied all of its empty Raft log. It must report this leader, this
 // term, and an index that the leader knew before asking. After an agent restart or a loss of
 // contact, the check starts over with the index committed by then.
-func (w *watch) confirmCaughtUp(s ferryman.NodeStatus, self ferryman.NodeID, index, barrier, term uint64) bool {
+func (w *watch) confirmCaughtUp(s model.NodeStatus, self model.NodeID, index, barrier, term uint64) bool {
 	if w.bootID != s.BootID {
 		w.bootID, w.target, w.proofs = s.BootID, max(index, barrier), 0
 	}
@@ -151,7 +151,7 @@ func (w *watch) confirmCaughtUp(s ferryman.NodeStatus, self ferryman.NodeID, ind
 
 // healthySince returns when all of the node's services became healthy. A restart of a service
 // resets the time.
-func healthySince(old ferryman.NodeView, seen statusResult) time.Time {
+func healthySince(old model.NodeView, seen statusResult) time.Time {
 	for _, svc := range seen.status.Services {
 		if svc.Spare {
 			continue
@@ -171,7 +171,7 @@ func healthySince(old ferryman.NodeView, seen statusResult) time.Time {
 
 // lookedAround reports whether every member's first status call has returned, or the time for that
 // has expired. A new leader must not make decisions about a node that it has not polled.
-func (t *term) lookedAround(s ferryman.State, now time.Time) bool {
+func (t *term) lookedAround(s model.State, now time.Time) bool {
 	if now.Sub(t.began) >= lookFor(s) {
 		return true
 	}
@@ -185,7 +185,7 @@ func (t *term) lookedAround(s ferryman.State, now time.Time) bool {
 
 // lookFor returns how long a new leader waits for the first statuses. With automatic failover it is
 // shorter than the lease, so that an unresponsive node delays neither a failover nor other work.
-func lookFor(s ferryman.State) time.Duration {
+func lookFor(s model.State) time.Duration {
 	if l := s.Primary.Lease; l != nil && l.Enforced {
 		return min(observeFor, l.Length.Std()/2)
 	}
@@ -193,7 +193,7 @@ func lookFor(s ferryman.State) time.Duration {
 }
 
 // lastProgress returns when a long-running task of the node's services last progressed or finished.
-func lastProgress(old ferryman.NodeView, seen statusResult) time.Time {
+func lastProgress(old model.NodeView, seen statusResult) time.Time {
 	for _, svc := range seen.status.Services {
 		before, _ := old.Status.Service(svc.Slot)
 		w, b := svc.Instance.Work, before.Instance.Work
@@ -206,7 +206,7 @@ func lastProgress(old ferryman.NodeView, seen statusResult) time.Time {
 
 // lastStop returns when one of the node's services last ended. A service that had not loaded its
 // data does not count, so that one which keeps failing to start is not expected back forever.
-func lastStop(old ferryman.NodeView, seen statusResult) time.Time {
+func lastStop(old model.NodeView, seen statusResult) time.Time {
 	for _, svc := range seen.status.Services {
 		before, _ := old.Status.Service(svc.Slot)
 		if before.Instance.Running && before.Instance.History != "" && !svc.Instance.Running {
@@ -217,13 +217,13 @@ func lastStop(old ferryman.NodeView, seen statusResult) time.Time {
 }
 
 // written returns the primary's position if seen shows the writable primary, and last otherwise.
-func written(last ferryman.Written, p ferryman.Primary, old ferryman.NodeView, seen statusResult) ferryman.Written {
+func written(last model.Written, p model.Primary, old model.NodeView, seen statusResult) model.Written {
 	svc, _ := seen.status.Service(p.Slot)
 	in := svc.Instance
 	if seen.node != p.Node || !in.Running || !in.Writable || in.Epoch != p.Epoch || in.History == "" {
 		return last
 	}
-	now := ferryman.Written{Epoch: p.Epoch, History: in.History, Position: in.Position, At: seen.at}
+	now := model.Written{Epoch: p.Epoch, History: in.History, Position: in.Position, At: seen.at}
 	switch before, _ := old.Status.Service(p.Slot); {
 	case !old.Reachable || !replicatesAlike(before.Instance, in):
 	case before.Instance.Position < in.Position:
@@ -235,16 +235,16 @@ func written(last ferryman.Written, p ferryman.Primary, old ferryman.NodeView, s
 }
 
 // replicatesAlike reports whether a primary confirmed its writes in the same way in two reports.
-func replicatesAlike(a, b ferryman.Instance) bool {
+func replicatesAlike(a, b model.Instance) bool {
 	return a.Writable && a.Unobservable == "" && a.Epoch == b.Epoch && a.History == b.History &&
 		a.SyncReplicas == b.SyncReplicas && slices.Equal(a.SyncOf, b.SyncOf) && slices.Equal(a.Replicas, b.Replicas)
 }
 
 // wasUnobservable reports whether a server of the node was last seen alive but could not be
 // queried, and may have been serving writes. That time does not count toward a later outage.
-func wasUnobservable(v ferryman.NodeView) bool {
+func wasUnobservable(v model.NodeView) bool {
 	for _, svc := range v.Status.Services {
-		if in := svc.Instance; in.Running && in.Unobservable != "" && in.Refuses == "" && in.Role != ferryman.RoleReplica {
+		if in := svc.Instance; in.Running && in.Unobservable != "" && in.Refuses == "" && in.Role != model.RoleReplica {
 			return true
 		}
 	}

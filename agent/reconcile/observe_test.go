@@ -4,41 +4,41 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/reconcile"
+	"ferryman/model"
 )
 
 func TestCaughtUpNeedsTwoReportsUnderThisLeader(t *testing.T) {
 	t.Parallel()
 	const barrier, term = 100, 7
-	good := ferryman.NodeStatus{BootID: "a", Applied: barrier, Term: term, Leader: "n1"}
-	with := func(change func(*ferryman.NodeStatus)) ferryman.NodeStatus {
+	good := model.NodeStatus{BootID: "a", Applied: barrier, Term: term, Leader: "n1"}
+	with := func(change func(*model.NodeStatus)) model.NodeStatus {
 		s := good
 		change(&s)
 		return s
 	}
-	missed := ferryman.NodeStatus{BootID: "missed"}
+	missed := model.NodeStatus{BootID: "missed"}
 	tests := []struct {
 		name    string
-		answers []ferryman.NodeStatus
+		answers []model.NodeStatus
 		index   uint64 // known to the leader at each answer
 		want    bool
 	}{
 		{"no report", nil, barrier, false},
-		{"one report", []ferryman.NodeStatus{good}, barrier, false},
-		{"two reports", []ferryman.NodeStatus{good, good}, barrier, true},
-		{"a wiped node that has applied nothing", []ferryman.NodeStatus{
-			with(func(s *ferryman.NodeStatus) { s.Applied = 0 }), with(func(s *ferryman.NodeStatus) { s.Applied = 0 })}, barrier, false},
-		{"reports from an older term", []ferryman.NodeStatus{
-			with(func(s *ferryman.NodeStatus) { s.Term-- }), with(func(s *ferryman.NodeStatus) { s.Term-- })}, barrier, false},
-		{"reports that name another leader", []ferryman.NodeStatus{
-			with(func(s *ferryman.NodeStatus) { s.Leader = "n2" }), with(func(s *ferryman.NodeStatus) { s.Leader = "n2" })}, barrier, false},
-		{"two reports that are not consecutive", []ferryman.NodeStatus{good, with(func(s *ferryman.NodeStatus) { s.Leader = "" }), good}, barrier, false},
-		{"a missed report in between", []ferryman.NodeStatus{good, missed, good}, barrier, false},
-		{"one report after a restart", []ferryman.NodeStatus{good, good, with(func(s *ferryman.NodeStatus) { s.BootID = "b" })}, barrier, false},
-		{"two reports after a restart", []ferryman.NodeStatus{good, good,
-			with(func(s *ferryman.NodeStatus) { s.BootID = "b" }), with(func(s *ferryman.NodeStatus) { s.BootID = "b" })}, barrier, true},
-		{"reports behind the leader's index", []ferryman.NodeStatus{good, good}, barrier + 20, false},
+		{"one report", []model.NodeStatus{good}, barrier, false},
+		{"two reports", []model.NodeStatus{good, good}, barrier, true},
+		{"a wiped node that has applied nothing", []model.NodeStatus{
+			with(func(s *model.NodeStatus) { s.Applied = 0 }), with(func(s *model.NodeStatus) { s.Applied = 0 })}, barrier, false},
+		{"reports from an older term", []model.NodeStatus{
+			with(func(s *model.NodeStatus) { s.Term-- }), with(func(s *model.NodeStatus) { s.Term-- })}, barrier, false},
+		{"reports that name another leader", []model.NodeStatus{
+			with(func(s *model.NodeStatus) { s.Leader = "n2" }), with(func(s *model.NodeStatus) { s.Leader = "n2" })}, barrier, false},
+		{"two reports that are not consecutive", []model.NodeStatus{good, with(func(s *model.NodeStatus) { s.Leader = "" }), good}, barrier, false},
+		{"a missed report in between", []model.NodeStatus{good, missed, good}, barrier, false},
+		{"one report after a restart", []model.NodeStatus{good, good, with(func(s *model.NodeStatus) { s.BootID = "b" })}, barrier, false},
+		{"two reports after a restart", []model.NodeStatus{good, good,
+			with(func(s *model.NodeStatus) { s.BootID = "b" }), with(func(s *model.NodeStatus) { s.BootID = "b" })}, barrier, true},
+		{"reports behind the leader's index", []model.NodeStatus{good, good}, barrier + 20, false},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -63,24 +63,24 @@ func TestCaughtUpNeedsTwoReportsUnderThisLeader(t *testing.T) {
 func TestHealthySince(t *testing.T) {
 	t.Parallel()
 	before, now := t0.Add(-time.Hour), t0
-	status := func(healthy bool, start string) ferryman.NodeStatus {
-		return ferryman.NodeStatus{Services: []ferryman.ServiceStatus{{
-			Service:  ferryman.Service{Slot: "db"},
-			Instance: ferryman.Instance{Running: true, Healthy: healthy},
-			Unit:     ferryman.UnitState{Active: true, StartID: start},
+	status := func(healthy bool, start string) model.NodeStatus {
+		return model.NodeStatus{Services: []model.ServiceStatus{{
+			Service:  model.Service{Slot: "db"},
+			Instance: model.Instance{Running: true, Healthy: healthy},
+			Unit:     model.UnitState{Active: true, StartID: start},
 		}}}
 	}
 	tests := []struct {
 		name string
-		old  ferryman.NodeView
-		next ferryman.NodeStatus
+		old  model.NodeView
+		next model.NodeStatus
 		want time.Time
 	}{
-		{"becomes healthy", ferryman.NodeView{Status: status(false, "1")}, status(true, "1"), now},
-		{"stays healthy", ferryman.NodeView{Status: status(true, "1"), HealthySince: before}, status(true, "1"), before},
-		{"becomes unhealthy", ferryman.NodeView{Status: status(true, "1"), HealthySince: before}, status(false, "1"), time.Time{}},
-		{"has restarted", ferryman.NodeView{Status: status(true, "1"), HealthySince: before}, status(true, "2"), now},
-		{"a witness is always healthy", ferryman.NodeView{}, ferryman.NodeStatus{}, now},
+		{"becomes healthy", model.NodeView{Status: status(false, "1")}, status(true, "1"), now},
+		{"stays healthy", model.NodeView{Status: status(true, "1"), HealthySince: before}, status(true, "1"), before},
+		{"becomes unhealthy", model.NodeView{Status: status(true, "1"), HealthySince: before}, status(false, "1"), time.Time{}},
+		{"has restarted", model.NodeView{Status: status(true, "1"), HealthySince: before}, status(true, "2"), now},
+		{"a witness is always healthy", model.NodeView{}, model.NodeStatus{}, now},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -95,7 +95,7 @@ func TestHealthySince(t *testing.T) {
 // Replicas are compared with Written.Previous, so it must not predate a change of durability.
 func TestPreviousPositionNeedsTheSameReplication(t *testing.T) {
 	t.Parallel()
-	type report = ferryman.Instance
+	type report = model.Instance
 	for _, test := range []struct {
 		name    string
 		reports []report
@@ -110,16 +110,16 @@ func TestPreviousPositionNeedsTheSameReplication(t *testing.T) {
 		{"a replica disconnects", []report{{Position: 5, Replicas: []string{"n2"}}, {Position: 6}}, 0},
 		{"an incomplete report", []report{{Position: 5, Unobservable: "refused"}, {Position: 6}}, 0},
 	} {
-		primary := ferryman.Primary{Node: "n1", Slot: "db", Epoch: 1}
-		var view ferryman.View
-		var old ferryman.NodeView
+		primary := model.Primary{Node: "n1", Slot: "db", Epoch: 1}
+		var view model.View
+		var old model.NodeView
 		for _, in := range test.reports {
 			in.Running, in.Writable, in.Epoch, in.History = true, true, 1, "h"
-			status := ferryman.NodeStatus{Services: []ferryman.ServiceStatus{
-				{Service: ferryman.Service{Slot: "db"}, Instance: in},
+			status := model.NodeStatus{Services: []model.ServiceStatus{
+				{Service: model.Service{Slot: "db"}, Instance: in},
 			}}
 			reconcile.See(&view, primary, "n1", old, status, time.Time{})
-			old = ferryman.NodeView{Reachable: true, Status: status}
+			old = model.NodeView{Reachable: true, Status: status}
 		}
 		if got := view.Written.Previous; got != test.want {
 			t.Errorf("%s: got previous position %d, want %d", test.name, got, test.want)

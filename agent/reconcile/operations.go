@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A leader operation that fails transiently is retried for operationFor before its step fails.
@@ -18,10 +18,10 @@ const (
 
 // operate starts the leader's own open steps: one change of the Raft group at a
 // time, and one host request.
-func (t *term) operate(s ferryman.State) {
+func (t *term) operate(s model.State) {
 	hosts, raft := false, false
 	for id := range t.operating {
-		if st, _ := s.Step(id); st.Op == ferryman.OpRequestHosts {
+		if st, _ := s.Step(id); st.Op == model.OpRequestHosts {
 			hosts = true
 		} else {
 			raft = true
@@ -35,7 +35,7 @@ func (t *term) operate(s ferryman.State) {
 			continue
 		}
 		busy := &raft
-		if st.Op == ferryman.OpRequestHosts {
+		if st.Op == model.OpRequestHosts {
 			busy = &hosts
 		}
 		if *busy || t.whyForbidden(s, st) != "" {
@@ -51,15 +51,15 @@ func (t *term) operate(s ferryman.State) {
 
 // operation is a step that the leader runs, with the context that it needs.
 type operation struct {
-	step   ferryman.Step
-	member ferryman.Member
+	step   model.Step
+	member model.Member
 	// inherited reports that the step was committed before this node became leader.
 	inherited bool
 }
 
 func (t *term) carryOut(ctx context.Context, op operation) {
 	began := time.Now()
-	o := ferryman.Outcome{Step: op.step.ID, Status: ferryman.StatusDone, Began: began}
+	o := model.Outcome{Step: op.step.ID, Status: model.StatusDone, Began: began}
 	err := t.operation(ctx, op)
 	for err != nil && ctx.Err() == nil && isTransient(op.step.Op, err) && time.Since(began) < operationFor {
 		select {
@@ -69,7 +69,7 @@ func (t *term) carryOut(ctx context.Context, op operation) {
 		}
 	}
 	if err != nil {
-		o.Status, o.Reason = ferryman.StatusFailed, err.Error()
+		o.Status, o.Reason = model.StatusFailed, err.Error()
 		if errors.As(err, new(Unheard)) {
 			o.Result.Blockers = []string{err.Error()}
 		}
@@ -79,7 +79,7 @@ func (t *term) carryOut(ctx context.Context, op operation) {
 	t.enqueue(func(t *term) {
 		t.operating[o.Step]()
 		delete(t.operating, o.Step)
-		if op.step.Op == ferryman.OpRequestHosts && errors.Is(err, ferryman.ErrUnsupported) {
+		if op.step.Op == model.OpRequestHosts && errors.Is(err, model.ErrUnsupported) {
 			t.view.Hosts.Unmade = o.Ended
 		}
 		if !withdrawn {
@@ -92,22 +92,22 @@ func (t *term) carryOut(ctx context.Context, op operation) {
 // isTransient reports whether err is transient, so that the operation may be retried. A host
 // request is never retried automatically: if only the response was lost, the api-server could
 // create the hosts twice.
-func isTransient(op ferryman.Op, err error) bool {
-	return op != ferryman.OpRequestHosts && !errors.Is(err, ferryman.ErrConflict) && !errors.Is(err, ferryman.ErrInvalid)
+func isTransient(op model.Op, err error) bool {
+	return op != model.OpRequestHosts && !errors.Is(err, model.ErrConflict) && !errors.Is(err, model.ErrInvalid)
 }
 
 // operation runs one attempt of op. It is idempotent: it succeeds if the goal is already met.
 func (t *term) operation(ctx context.Context, op operation) (err error) {
 	st, id := op.step, string(op.step.Node)
 	switch st.Op {
-	case ferryman.OpAdmit:
-		if group, err := t.leader.Group(); err == nil && group[st.Node] == ferryman.Voter {
+	case model.OpAdmit:
+		if group, err := t.leader.Group(); err == nil && group[st.Node] == model.Voter {
 			return nil
 		}
 		_, err = t.leader.AddNonvoter(ctx, id, op.member.Address)
-	case ferryman.OpVote:
+	case model.OpVote:
 		_, err = t.leader.AddVoter(ctx, id)
-	case ferryman.OpDemote:
+	case model.OpDemote:
 		if group, err := t.leader.Group(); err == nil && group[st.Node] == "" {
 			return nil
 		}
@@ -115,9 +115,9 @@ func (t *term) operation(ctx context.Context, op operation) (err error) {
 		if index, err = t.leader.DemoteVoter(ctx, id); err == nil {
 			t.heardOf(ctx, op.member, index)
 		}
-	case ferryman.OpRemove:
+	case model.OpRemove:
 		_, err = t.leader.Remove(ctx, id)
-	case ferryman.OpTransfer:
+	case model.OpTransfer:
 		// The goal is only that the node is no longer the leader.
 		if st.Node != t.Self {
 			return nil
@@ -128,17 +128,17 @@ func (t *term) operation(ctx context.Context, op operation) (err error) {
 		if err = t.leader.Transfer(ctx, string(st.Args.To)); err == nil {
 			return t.awaitStepDown(ctx)
 		}
-	case ferryman.OpRequestHosts:
+	case model.OpRequestHosts:
 		return t.sendHostRequest(ctx, op)
 	default:
-		return fmt.Errorf("%w: this Raft leader does not implement operation %q", ferryman.ErrUnsupported, st.Op)
+		return fmt.Errorf("%w: this Raft leader does not implement operation %q", model.ErrUnsupported, st.Op)
 	}
 	return err
 }
 
 // heardOf waits until a node has applied its own demotion or stops responding. A node that still
 // believes that it is a voter may start an election.
-func (t *term) heardOf(ctx context.Context, m ferryman.Member, index uint64) {
+func (t *term) heardOf(ctx context.Context, m model.Member, index uint64) {
 	ctx, cancel := context.WithTimeout(ctx, operationFor)
 	defer cancel()
 	for ctx.Err() == nil {
@@ -156,7 +156,7 @@ func (t *term) heardOf(ctx context.Context, m ferryman.Member, index uint64) {
 // checkReplicating checks that a node is receiving this leader's Raft log, by waiting for it to
 // apply a barrier. A transfer to a node that is not would block everything until it times out, and
 // the raft library leaks goroutines when a transfer is retried.
-func (t *term) checkReplicating(ctx context.Context, id ferryman.NodeID) error {
+func (t *term) checkReplicating(ctx context.Context, id model.NodeID) error {
 	index, err := t.leader.Barrier(ctx)
 	if err != nil {
 		return fmt.Errorf("cannot confirm that this node is still the Raft leader before "+
@@ -178,7 +178,7 @@ func (t *term) checkReplicating(ctx context.Context, id ferryman.NodeID) error {
 		case <-time.After(retryFirst):
 		case <-ctx.Done():
 			return fmt.Errorf("cannot transfer Raft leadership to %s: that node is not receiving the Raft log: %w",
-				m.Name, ferryman.ErrUnavailable)
+				m.Name, model.ErrUnavailable)
 		}
 	}
 }
@@ -197,7 +197,7 @@ func (t *term) awaitStepDown(ctx context.Context) error {
 // sendHostRequest sends a host request to the api-server, without retrying.
 func (t *term) sendHostRequest(ctx context.Context, op operation) error {
 	if t.Hosts == nil {
-		return fmt.Errorf("%w: cannot request hosts because no api-server is configured; set source.url", ferryman.ErrUnsupported)
+		return fmt.Errorf("%w: cannot request hosts because no api-server is configured; set source.url", model.ErrUnsupported)
 	}
 	if op.inherited && t.minimal(ctx) {
 		return errors.New("the Raft leader changed during a request for new hosts; to avoid creating " +

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // order serializes the leader's commands, so that each is decided on the state that the previous
@@ -32,9 +32,9 @@ func (o *order) take(ctx context.Context) error {
 func (o *order) give() { <-o.turn }
 
 // propose commits a command; the caller holds the turn.
-func (o *order) propose(ctx context.Context, s ferryman.State, to state.Proposer, c state.Command) error {
+func (o *order) propose(ctx context.Context, s model.State, to state.Proposer, c state.Command) error {
 	err := state.Propose(ctx, s, to, c)
-	o.unsure = o.unsure || err != nil && !errors.Is(err, ferryman.ErrRefused)
+	o.unsure = o.unsure || err != nil && !errors.Is(err, model.ErrRefused)
 	return err
 }
 

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // recordOutageAfter is how long an outage lasts before it is committed. Waiting keeps the Raft
@@ -13,24 +13,24 @@ const recordOutageAfter = 2 * time.Second
 
 // outageTracker remembers since when clients have been unable to write.
 type outageTracker struct {
-	last ferryman.Writes
+	last model.Writes
 	// sawWrites reports that this leader saw writes work, and so saw any later outage begin.
 	sawWrites bool
 }
 
 // observe returns the availability of writes, with the time at which an outage began.
-func (o *outageTracker) observe(s ferryman.State, v ferryman.View, now time.Time) ferryman.Writes {
-	w := ferryman.Report{Time: now, State: s, View: v}.AssessWrites()
+func (o *outageTracker) observe(s model.State, v model.View, now time.Time) model.Writes {
+	w := model.Report{Time: now, State: s, View: v}.AssessWrites()
 	switch {
-	case w.Status == ferryman.WritesAvailable:
+	case w.Status == model.WritesAvailable:
 		o.sawWrites = true
-	case (o.last.Code == "no-primary" || o.last.Code == ferryman.CodeStandby) && s.Primary.Epoch > 0:
+	case (o.last.Code == "no-primary" || o.last.Code == model.CodeStandby) && s.Primary.Epoch > 0:
 		w.Since = now // the bootstrap does not count as an outage
 	case w.Status == o.last.Status:
 		w.Since, w.OrEarlier = o.last.Since, o.last.OrEarlier
 	case s.Outage != nil && s.Outage.Status == w.Status: // AssessWrites used the recorded time
 	case w.Since.IsZero():
-		w.Since, w.OrEarlier = now, !o.sawWrites || o.last.Status == ferryman.WritesUnknown
+		w.Since, w.OrEarlier = now, !o.sawWrites || o.last.Status == model.WritesUnknown
 	default:
 		w.OrEarlier = !o.sawWrites
 	}
@@ -39,18 +39,18 @@ func (o *outageTracker) observe(s ferryman.State, v ferryman.View, now time.Time
 }
 
 // change returns the availability of writes if it should be committed now, or nil.
-func (o *outageTracker) change(s ferryman.State, v ferryman.View, now time.Time) *ferryman.Writes {
-	w, recorded := o.observe(s, v, now), ferryman.WritesAvailable
+func (o *outageTracker) change(s model.State, v model.View, now time.Time) *model.Writes {
+	w, recorded := o.observe(s, v, now), model.WritesAvailable
 	if s.Outage != nil {
 		recorded = s.Outage.Status
 	}
-	_, deployed := s.Complete[ferryman.PartDatabase]
+	_, deployed := s.Complete[model.PartDatabase]
 	switch {
-	case s.Format < ferryman.FormatControls || !deployed || s.Standby != nil || w.Status == recorded:
+	case s.Format < model.FormatControls || !deployed || s.Standby != nil || w.Status == recorded:
 		return nil
-	case w.Status == ferryman.WritesUnknown && recorded == ferryman.WritesUnavailable:
+	case w.Status == model.WritesUnknown && recorded == model.WritesUnavailable:
 		return nil // losing sight of an outage does not end it
-	case w.Status != ferryman.WritesAvailable && now.Sub(w.Since) < recordOutageAfter:
+	case w.Status != model.WritesAvailable && now.Sub(w.Since) < recordOutageAfter:
 		return nil
 	}
 	return &w
@@ -58,13 +58,13 @@ func (o *outageTracker) change(s ferryman.State, v ferryman.View, now time.Time)
 
 // stalledSince returns a node's NodeView.StalledSince after a new status.
 func stalledSince(
-	old ferryman.NodeView, seen statusResult, p ferryman.Primary, head ferryman.Written,
+	old model.NodeView, seen statusResult, p model.Primary, head model.Written,
 ) time.Time {
 	before, _ := old.Status.Service(p.Slot)
 	svc, _ := seen.status.Service(p.Slot)
 	in := svc.Instance
 	behind := head.Epoch == p.Epoch && in.History == head.History && in.Position < head.Position
-	if !behind || in.Role != ferryman.RoleReplica || in.Position != before.Instance.Position {
+	if !behind || in.Role != model.RoleReplica || in.Position != before.Instance.Position {
 		return time.Time{}
 	}
 	if in.Unobservable != "" {

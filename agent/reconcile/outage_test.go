@@ -4,22 +4,22 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 func TestOutageSurvivesALeaderChange(t *testing.T) {
 	t.Parallel()
 	began := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
-	s := ferryman.State{Cluster: "c", Format: ferryman.FormatControls,
-		Primary:  ferryman.Primary{Node: "n1", Epoch: 1},
-		Complete: map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: {}}}
-	view := func(up bool) ferryman.View {
-		svc := ferryman.ServiceStatus{Instance: ferryman.Instance{Running: up, Writable: up}}
-		return ferryman.View{Nodes: map[ferryman.NodeID]ferryman.NodeView{
-			"n1": {Reachable: true, Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{svc}}}}}
+	s := model.State{Cluster: "c", Format: model.FormatControls,
+		Primary:  model.Primary{Node: "n1", Epoch: 1},
+		Complete: map[model.Part]model.Goal{model.PartDatabase: {}}}
+	view := func(up bool) model.View {
+		svc := model.ServiceStatus{Instance: model.Instance{Running: up, Writable: up}}
+		return model.View{Nodes: map[model.NodeID]model.NodeView{
+			"n1": {Reachable: true, Status: model.NodeStatus{Services: []model.ServiceStatus{svc}}}}}
 	}
-	turn := func(leader *outageTracker, v ferryman.View, after time.Duration, commits bool) {
+	turn := func(leader *outageTracker, v model.View, after time.Duration, commits bool) {
 		t.Helper()
 		now := began.Add(after)
 		cmd := state.Command{At: now, Writes: leader.change(s, v, now)}
@@ -32,22 +32,22 @@ func TestOutageSurvivesALeaderChange(t *testing.T) {
 	turn(&first, view(true), -time.Second, false)
 	turn(&first, view(false), 0, false)
 	turn(&first, view(false), recordOutageAfter, true)
-	turn(&second, ferryman.View{}, time.Minute, false)
-	turn(&second, ferryman.View{}, 2*time.Minute, false)
+	turn(&second, model.View{}, time.Minute, false)
+	turn(&second, model.View{}, 2*time.Minute, false)
 	turn(&second, view(false), time.Hour, false)
 	if !second.last.Since.Equal(began) || second.last.OrEarlier {
 		t.Errorf("the second leader reports %+v, want since %s", second.last, began)
 	}
 	turn(&second, view(true), 2*time.Hour, true)
 
-	s.Format = ferryman.FormatKeys // older agents would reject the entry
+	s.Format = model.FormatKeys // older agents would reject the entry
 	turn(&second, view(false), 3*time.Hour, false)
 	turn(&second, view(false), 4*time.Hour, false)
 }
 
 func TestStalledReplica(t *testing.T) {
 	t.Parallel()
-	node := ferryman.NodeView{Contact: time.Unix(0, 0)}
+	node := model.NodeView{Contact: time.Unix(0, 0)}
 	for i, tt := range []struct {
 		replica, primary uint64
 		stalled          bool
@@ -56,11 +56,11 @@ func TestStalledReplica(t *testing.T) {
 		{10, 20, false}, {10, 20, true},
 		{11, 30, false}, {12, 40, false}, // slow, but receiving
 	} {
-		in := ferryman.Instance{Role: ferryman.RoleReplica, Position: tt.replica}
+		in := model.Instance{Role: model.RoleReplica, Position: tt.replica}
 		seen := statusResult{at: node.Contact.Add(time.Minute)}
-		seen.status.Services = []ferryman.ServiceStatus{{Instance: in}}
-		since := stalledSince(node, seen, ferryman.Primary{}, ferryman.Written{Position: tt.primary})
-		node = ferryman.NodeView{Status: seen.status, Contact: seen.at, StalledSince: since}
+		seen.status.Services = []model.ServiceStatus{{Instance: in}}
+		since := stalledSince(node, seen, model.Primary{}, model.Written{Position: tt.primary})
+		node = model.NodeView{Status: seen.status, Contact: seen.at, StalledSince: since}
 		if node.Stalled() != tt.stalled {
 			t.Errorf("sample %d: stalled is %t", i, node.Stalled())
 		}

@@ -4,12 +4,12 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestPositionIsRecordedPeriodically(t *testing.T) {
 	t.Parallel()
-	last := ferryman.Written{Epoch: 3, History: "h", Position: 70, At: time.Unix(1e9, 0)}
+	last := model.Written{Epoch: 3, History: "h", Position: 70, At: time.Unix(1e9, 0)}
 	for name, tt := range map[string]struct {
 		format       uint32
 		syncReplicas int
@@ -25,12 +25,12 @@ func TestPositionIsRecordedPeriodically(t *testing.T) {
 		"asynchronous":         {4, 0, 71, time.Hour, false},
 		"older agents":         {3, 1, 71, time.Hour, false},
 	} {
-		s := ferryman.State{Format: tt.format, Written: last, Primary: ferryman.Primary{Epoch: 3, SyncReplicas: tt.syncReplicas}}
+		s := model.State{Format: tt.format, Written: last, Primary: model.Primary{Epoch: 3, SyncReplicas: tt.syncReplicas}}
 		seen := last
 		seen.Position = tt.position + 5 // inside a record that no replica has
-		replica := ferryman.ServiceStatus{Instance: ferryman.Instance{History: "h", Position: tt.position}}
-		v := ferryman.View{Written: seen, Nodes: map[ferryman.NodeID]ferryman.NodeView{
-			"n2": {Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{replica}}},
+		replica := model.ServiceStatus{Instance: model.Instance{History: "h", Position: tt.position}}
+		v := model.View{Written: seen, Nodes: map[model.NodeID]model.NodeView{
+			"n2": {Status: model.NodeStatus{Services: []model.ServiceStatus{replica}}},
 		}}
 		if got := positionToRecord(s, v, last.At.Add(tt.after)); (got != nil) != tt.want || got != nil && got.Position != tt.position {
 			t.Errorf("%s: got %v, want a record: %t", name, got, tt.want)

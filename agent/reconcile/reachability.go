@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // recordAbsenceAfter is how long a node is unreachable before an event says so. An agent that
@@ -14,14 +14,14 @@ import (
 const recordAbsenceAfter = 10 * time.Second
 
 // reachabilityChanges returns the failures and returns of nodes that the event log lacks.
-func reachabilityChanges(s ferryman.State, v ferryman.View, now time.Time) (changes []state.Reachability) {
-	if s.Format < ferryman.FormatOperations {
+func reachabilityChanges(s model.State, v model.View, now time.Time) (changes []state.Reachability) {
+	if s.Format < model.FormatOperations {
 		return nil
 	}
-	recorded := map[ferryman.NodeID]bool{} // as unreachable
+	recorded := map[model.NodeID]bool{} // as unreachable
 	for i := range s.Events {
-		if e := &s.Events[i]; e.Code == ferryman.EventNodeUnreachable || e.Code == ferryman.EventNodeReachable {
-			recorded[e.Node] = e.Code == ferryman.EventNodeUnreachable
+		if e := &s.Events[i]; e.Code == model.EventNodeUnreachable || e.Code == model.EventNodeReachable {
+			recorded[e.Node] = e.Code == model.EventNodeUnreachable
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
@@ -31,7 +31,7 @@ func reachabilityChanges(s ferryman.State, v ferryman.View, now time.Time) (chan
 			changes = append(changes, state.Reachability{Node: id, Reachable: true})
 		case !recorded[id] && absent && now.Sub(since) >= recordAbsenceAfter:
 			changes = append(changes, state.Reachability{Node: id, Since: since,
-				Reason: ferryman.LastLines(ferryman.Brief(v.Nodes[id].Error), 300)})
+				Reason: model.LastLines(model.Brief(v.Nodes[id].Error), 300)})
 		}
 	}
 	return changes

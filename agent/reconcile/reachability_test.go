@@ -6,22 +6,22 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 func TestUnreachableNodeCausesOneEvent(t *testing.T) {
 	t.Parallel()
 	began := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
-	up, down := ferryman.NodeView{Known: true, Reachable: true}, ferryman.NodeView{Known: true, Contact: began, Error: "timeout"}
-	var s ferryman.State
-	reset := func(format uint32, want ferryman.Want) {
-		s = ferryman.State{Cluster: "c", Format: format,
-			Members: map[ferryman.NodeID]ferryman.Member{"a": {ID: "a", Name: "n1", Want: want}}}
+	up, down := model.NodeView{Known: true, Reachable: true}, model.NodeView{Known: true, Contact: began, Error: "timeout"}
+	var s model.State
+	reset := func(format uint32, want model.Want) {
+		s = model.State{Cluster: "c", Format: format,
+			Members: map[model.NodeID]model.Member{"a": {ID: "a", Name: "n1", Want: want}}}
 	}
-	turn := func(node ferryman.NodeView, seconds int, want string) {
+	turn := func(node model.NodeView, seconds int, want string) {
 		t.Helper()
-		v := ferryman.View{Since: began, Nodes: map[ferryman.NodeID]ferryman.NodeView{"a": node}}
+		v := model.View{Since: began, Nodes: map[model.NodeID]model.NodeView{"a": node}}
 		cmd := state.Command{At: began.Add(time.Duration(seconds) * time.Second)}
 		cmd.Reachability = reachabilityChanges(s, v, cmd.At)
 		next, events, err := state.Apply(s, cmd)
@@ -33,13 +33,13 @@ func TestUnreachableNodeCausesOneEvent(t *testing.T) {
 			t.Fatalf("after %d s: got %q, %v; want %q", seconds, got, err, want)
 		}
 	}
-	reset(ferryman.FormatOperations, ferryman.WantActive)
+	reset(model.FormatOperations, model.WantActive)
 	turn(up, 0, "")
 	turn(down, 9, "")
 	turn(down, 10, "n1 node-unreachable")
 	turn(down, 11, "")
-	turn(ferryman.NodeView{}, 12, "") // a new leader
-	turn(ferryman.NodeView{Error: "timeout"}, 60, "")
+	turn(model.NodeView{}, 12, "") // a new leader
+	turn(model.NodeView{Error: "timeout"}, 60, "")
 	for range 20 {
 		turn(up, 61, "n1 node-reachable")
 		turn(up, 62, "")
@@ -49,17 +49,17 @@ func TestUnreachableNodeCausesOneEvent(t *testing.T) {
 		t.Errorf("a flapping node left %d events", len(s.Events))
 	}
 
-	reset(ferryman.FormatOperations, ferryman.WantMaintenance)
+	reset(model.FormatOperations, model.WantMaintenance)
 	turn(down, 600, "")
-	s.Rollout = &ferryman.Rollout{Passages: map[ferryman.NodeID]ferryman.Passage{"a": {Part: ferryman.PartAgents}}}
+	s.Rollout = &model.Rollout{Passages: map[model.NodeID]model.Passage{"a": {Part: model.PartAgents}}}
 	turn(down, 20, "")
 	turn(down, 30, "n1 node-unreachable")
 
-	for format := uint32(1); format < ferryman.FormatOperations; format++ {
-		reset(format, ferryman.WantActive)
+	for format := uint32(1); format < model.FormatOperations; format++ {
+		reset(format, model.WantActive)
 		turn(down, 600, "")
 		_, _, err := state.Apply(s, state.Command{Reachability: []state.Reachability{{Node: "a"}}})
-		if !errors.Is(err, ferryman.ErrRefused) {
+		if !errors.Is(err, model.ErrRefused) {
 			t.Errorf("format %d: got %v, want a refusal", format, err)
 		}
 	}

@@ -7,23 +7,23 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/redact"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // publish stores the leader's current report for other goroutines to read.
-func (t *term) publish(s ferryman.State, now time.Time) {
+func (t *term) publish(s model.State, now time.Time) {
 	v := t.view
 	v.Nodes, v.Source = maps.Clone(v.Nodes), t.seenSource()
 	if t.restored {
 		s.Refused = nil
 	}
 	writes := t.outage.observe(s, v, now)
-	report := ferryman.Report{Time: now, Writes: writes, State: redact.Tokens(s), View: v, Decision: t.decision}
+	report := model.Report{Time: now, Writes: writes, State: redact.Tokens(s), View: v, Decision: t.decision}
 	report.Backups, report.SecondBackups = report.BackupStatus(), report.BackupStatusOf(true)
 	if source, ok := t.Source.(interface{ Problem() string }); ok && t.sourceErr == "" && source.Problem() != "" {
-		report.Decision.Waits = append(slices.Clip(t.decision.Waits), ferryman.Wait{Rule: ruleLeader, Code: "source",
+		report.Decision.Waits = append(slices.Clip(t.decision.Waits), model.Wait{Rule: ruleLeader, Code: "source",
 			Reason: "the api-server cannot use its desired state file, so the last accepted desired state " +
 				"remains in effect: " + source.Problem()})
 	}
@@ -38,18 +38,18 @@ func (t *term) publish(s ferryman.State, now time.Time) {
 
 // reportChanged reports whether the cluster has changed since the old report, other than by time
 // passing.
-func reportChanged(old ferryman.Report, s ferryman.State, v ferryman.View, d ferryman.Decision) bool {
+func reportChanged(old model.Report, s model.State, v model.View, d model.Decision) bool {
 	if old.State.LastEvent != s.LastEvent || old.State.LastStep != s.LastStep || !slices.Equal(old.Decision.Waits, d.Waits) {
 		return true
 	}
-	return !maps.EqualFunc(old.View.Nodes, v.Nodes, func(a, b ferryman.NodeView) bool {
+	return !maps.EqualFunc(old.View.Nodes, v.Nodes, func(a, b model.NodeView) bool {
 		return a.Reachable == b.Reachable && a.Status.Seq == b.Status.Seq && a.Status.BootID == b.Status.BootID
 	})
 }
 
 // urgent reports whether r has news that someone may be watching for: an event, a change in the
 // availability of writes, or a rejection that begins or ends.
-func urgent(old, r ferryman.Report) bool {
+func urgent(old, r model.Report) bool {
 	return old.State.LastEvent != r.State.LastEvent || old.Writes.Status != r.Writes.Status ||
 		(old.State.Refused == nil) != (r.State.Refused == nil)
 }
@@ -61,7 +61,7 @@ const reportSoon = 250 * time.Millisecond
 // within reportEvery, and otherwise one per reportIdle. A server that does not accept reports is
 // retried later, because that response may have come from a proxy while the server was restarting.
 func (t *term) push() {
-	var sent ferryman.Report
+	var sent model.Report
 	var err error
 	at := time.Now().Add(-reportEvery) // when the last attempt finished; the first report need not wait
 	for pause := reportIdle; ; {
@@ -83,7 +83,7 @@ func (t *term) push() {
 			err = t.Hosts.Report(t.ctx, sent)
 		}
 		at, pause = time.Now(), reportIdle
-		if errors.Is(err, ferryman.ErrUnsupported) {
+		if errors.Is(err, model.ErrUnsupported) {
 			pause = reportAgain
 		} else if err != nil {
 			pause = reportEvery

@@ -7,9 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // eventSink is an api-server that records the newest event that it has received.
@@ -20,12 +20,12 @@ type eventSink struct {
 	down  bool
 }
 
-func (s *eventSink) Report(_ context.Context, r ferryman.Report) error {
+func (s *eventSink) Report(_ context.Context, r model.Report) error {
 	s.lock.Lock()
 	defer s.lock.Unlock()
 	s.reports.Add(1)
 	if s.down {
-		return ferryman.ErrUnavailable
+		return model.ErrUnavailable
 	}
 	s.event = r.State.LastEvent
 	return nil
@@ -45,10 +45,10 @@ func TestEventsAreReportedPromptly(t *testing.T) {
 		g, sink := newGroup(t, append(bootstrapped(), frozen())...), &eventSink{}
 		_, stop := lead(g, &nodes{g: g, calls: map[uint64]int{}}, func(c *reconcile.Config) { c.Hosts = sink })
 		defer stop()
-		kinds := []ferryman.RequestKind{ferryman.RequestFreeze, ferryman.RequestUnfreeze}
+		kinds := []model.RequestKind{model.RequestFreeze, model.RequestUnfreeze}
 		emit := func() uint64 {
 			kinds[0], kinds[1] = kinds[1], kinds[0]
-			g.commit(t, state.Command{Request: &ferryman.Request{Kind: kinds[0], By: "test"}})
+			g.commit(t, state.Command{Request: &model.Request{Kind: kinds[0], By: "test"}})
 			s, _ := g.store.State()
 			return s.LastEvent
 		}

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/redact"
+	"ferryman/model"
 )
 
 // attempt is the leader's state for dispatching one step to its node.
@@ -21,7 +21,7 @@ type attempt struct {
 }
 
 // forget drops the state of steps that are no longer open.
-func (t *term) forget(s ferryman.State) {
+func (t *term) forget(s model.State) {
 	closed := func(id uint64) bool {
 		st, ok := s.Step(id)
 		return !ok || !st.Open()
@@ -44,19 +44,19 @@ func (t *term) forget(s ferryman.State) {
 }
 
 // outcomes returns the outcomes that can be committed now.
-func (t *term) outcomes(s ferryman.State) []ferryman.Outcome {
+func (t *term) outcomes(s model.State) []model.Outcome {
 	pending := t.pendingOutcomes(s)
 	for i := range pending {
 		// A reason becomes an event, which reaches the logs and hooks of every node.
 		pending[i].Reason = redact.Text(pending[i].Reason)
 	}
-	return deferDependentOutcomes(s, pending, func(id ferryman.NodeID) bool { return t.view.Nodes[id].Reachable })
+	return deferDependentOutcomes(s, pending, func(id model.NodeID) bool { return t.view.Nodes[id].Reachable })
 }
 
 // pendingOutcomes returns the uncommitted outcomes of open steps. They come from the leader's own
 // operations, from responses to RunStep, and from the nodes' statuses.
-func (t *term) pendingOutcomes(s ferryman.State) []ferryman.Outcome {
-	var all []ferryman.Outcome
+func (t *term) pendingOutcomes(s model.State) []model.Outcome {
+	var all []model.Outcome
 	for _, st := range s.Ledger {
 		if !st.Open() {
 			continue
@@ -73,19 +73,19 @@ func (t *term) pendingOutcomes(s ferryman.State) []ferryman.Outcome {
 	return all
 }
 
-func recorded(s ferryman.NodeStatus, id uint64) (ferryman.Outcome, bool) {
+func recorded(s model.NodeStatus, id uint64) (model.Outcome, bool) {
 	for _, o := range s.Outcomes {
-		if o.Step == id && o.Status != ferryman.StatusRunning {
+		if o.Step == id && o.Status != model.StatusRunning {
 			return o, true
 		}
 	}
-	return ferryman.Outcome{}, false
+	return model.Outcome{}, false
 }
 
 // dispatch asks the nodes to run their open steps. A request is repeated until the outcome arrives
 // or the planner closes the step; the node runs each attempt only once. The planner, not the loop,
 // decides when to give up.
-func (t *term) dispatch(s ferryman.State, index uint64, now time.Time) {
+func (t *term) dispatch(s model.State, index uint64, now time.Time) {
 	heard := t.pendingOutcomes(s)
 	for _, st := range s.Ledger {
 		if !st.Open() || st.Op.ByLeader() {
@@ -123,7 +123,7 @@ func (t *term) dispatch(s ferryman.State, index uint64, now time.Time) {
 	}
 }
 
-func (t *term) call(m ferryman.Member, id, index uint64, told *ferryman.Place) {
+func (t *term) call(m model.Member, id, index uint64, told *model.Place) {
 	ctx, cancel := context.WithTimeout(t.ctx, stepTimeout)
 	o, err := t.Peers.RunStep(ctx, m, id, index, t.leader.Term(), told)
 	cancel()
@@ -137,13 +137,13 @@ func (t *term) call(m ferryman.Member, id, index uint64, told *ferryman.Place) {
 		switch {
 		case err != nil:
 			a.refusals, a.why = a.refusals+1, reason(err)
-			if !errors.Is(err, ferryman.ErrRefused) {
+			if !errors.Is(err, model.ErrRefused) {
 				a.refusals = 0
 			}
 			t.log.Warn("could not start an operation on a node; retrying", "step", id, "node", m.Name, "error", err)
 			a.next = time.Now().Add(a.pause)
 			a.pause = min(2*a.pause, retryLast)
-		case o.Status == ferryman.StatusRunning || o.Step != id:
+		case o.Status == model.StatusRunning || o.Step != id:
 			a.refusals = 0
 			// The node's status will soon report this too.
 			a.next, a.pause = time.Now().Add(retryLast), retryFirst

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // agentReleases are the agent versions on a host. The empty version is the installed one, version
@@ -17,7 +17,7 @@ type agentReleases struct {
 	trial    bool
 	failing  bool      // the new one was started and failed
 	dies     time.Time // when the running version will crash
-	putBack  *ferryman.PutBack
+	putBack  *model.PutBack
 }
 
 // Faulty agent versions: one never starts, and the other exits after a while.
@@ -29,18 +29,18 @@ const (
 // agentRollbackDelay is the time after which a host rolls a failing agent back.
 const agentRollbackDelay = 15 * time.Second
 
-func agentRelease(version string) ferryman.Release {
-	return ferryman.Release{Archive: &ferryman.Archive{URL: "file:///agent" + version, SHA256: "agent" + version, Size: 1}}
+func agentRelease(version string) model.Release {
+	return model.Release{Archive: &model.Archive{URL: "file:///agent" + version, SHA256: "agent" + version, Size: 1}}
 }
 
 // showAgent adds the agent's versions to a status.
-func (a *agentReleases) showAgent(restarts uint64, st *ferryman.NodeStatus) {
-	st.Agent = ferryman.Target{Version: "1", RestartGeneration: restarts}
+func (a *agentReleases) showAgent(restarts uint64, st *model.NodeStatus) {
+	st.Agent = model.Target{Version: "1", RestartGeneration: restarts}
 	if a.version != "" {
 		st.Agent.Version, st.Release = a.version, agentRelease(a.version).Digest()
 	}
 	if a.selected != "" {
-		st.Selected = []string{ferryman.ReleaseKey(ferryman.AgentEngine, a.selected)}
+		st.Selected = []string{model.ReleaseKey(model.AgentEngine, a.selected)}
 	}
 	st.PutBack = a.putBack
 }
@@ -56,7 +56,7 @@ func (a *agentReleases) try(version string) {
 func (w *world) launch(n *simNode) bool {
 	a := &n.agentReleases
 	if a.trial && a.failing {
-		a.putBack = &ferryman.PutBack{Version: a.selected, Reason: "it kept crashing"}
+		a.putBack = &model.PutBack{Version: a.selected, Reason: "it kept crashing"}
 		if a.selected != "" {
 			a.putBack.Digest = agentRelease(a.selected).Digest()
 		}
@@ -82,9 +82,9 @@ func (w *world) superviseAgent(n *simNode) {
 	if !n.agent || !a.trial {
 		return
 	}
-	part := w.state.Rollout.Part(ferryman.PartAgents)
+	part := w.state.Rollout.Part(model.PartAgents)
 	switch {
-	case part.Status.Done() && w.state.Complete[ferryman.PartAgents].Target.Version == a.version:
+	case part.Status.Done() && w.state.Complete[model.PartAgents].Target.Version == a.version:
 		a.trial, a.dies = false, time.Time{}
 	case !a.dies.IsZero() && !w.now.Before(a.dies) && !n.paused && n.wakes.IsZero():
 		a.failing = a.version == a.selected // a newer selection has not been tried yet
@@ -111,7 +111,7 @@ func (w *world) agentsUnsettled() string {
 	if w.state.Rollout == nil {
 		return "there is no rollout yet"
 	}
-	want := w.state.Complete[ferryman.PartAgents].Target.Version
+	want := w.state.Complete[model.PartAgents].Target.Version
 	for id := range w.state.Members {
 		if n := w.byID(id); n.version != want {
 			return fmt.Sprintf("%s runs agent %q, but the cluster's version is %q", n.name, n.version, want)
@@ -121,7 +121,7 @@ func (w *world) agentsUnsettled() string {
 		return ""
 	}
 	for _, r := range append(slices.Clone(w.state.Past), *w.state.Rollout) {
-		if r.Generation == w.doc.Generation && r.Parts[ferryman.PartAgents].Status == ferryman.PartReverted {
+		if r.Generation == w.doc.Generation && r.Parts[model.PartAgents].Status == model.PartReverted {
 			return ""
 		}
 	}

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
+	"ferryman/model"
 )
 
 // firstWithBackups is the seed, within each kind that has a primary, from which the cluster takes
@@ -20,7 +20,7 @@ const firstWithBackups = kinds / 4 * 3
 // backupModel is a world's backup repositories, and the copies that nodes have restored from them.
 type backupModel struct {
 	archivist     *rand.Rand // nil if the world has no backups
-	backupTraits  ferryman.BackupTraits
+	backupTraits  model.BackupTraits
 	first, second simRepository
 	// chooser picks the repository of an incident. It is nil if the world has no second one.
 	chooser *rand.Rand
@@ -42,7 +42,7 @@ func (m *backupModel) repository(second bool) *simRepository {
 func (w *world) picksSecond() bool { return w.state.SecondBackups != nil && w.chooser.IntN(2) == 0 }
 
 type storedBackup struct {
-	ferryman.Backup
+	model.Backup
 	data    savedData
 	damaged bool
 }
@@ -63,25 +63,25 @@ func (w *world) chooseBackups(seed uint64) {
 	if seed%2 == 0 { // the stored regressions have odd seeds
 		w.chooser = rand.New(rand.NewPCG(seed, 35))
 	}
-	w.backupTraits = ferryman.BackupTraits{
+	w.backupTraits = model.BackupTraits{
 		Incremental: dice.IntN(2) == 0, PointInTime: dice.IntN(2) == 0, NotDuringUpgrade: dice.IntN(3) == 0,
 	}
-	if w.format < ferryman.FormatControls || dice.IntN(4) > 0 {
+	if w.format < model.FormatControls || dice.IntN(4) > 0 {
 		return
 	}
 	w.writes = 3
 	w.first.stored = []storedBackup{{
-		Backup: ferryman.Backup{ID: "inherited", Ended: begin.Add(-time.Hour)},
+		Backup: model.Backup{ID: "inherited", Ended: begin.Add(-time.Hour)},
 		data:   savedData{initialised: true, log: []int{1, 2, 3}, history: "inherited"},
 	}}
 	w.configureBackups()
-	w.doc.Backups.Bootstrap = &ferryman.BackupBootstrap{}
+	w.doc.Backups.Bootstrap = &model.BackupBootstrap{}
 }
 
 func (w *world) configureBackups() {
-	seconds := func(n time.Duration) ferryman.Period { return ferryman.Period(n * time.Second) }
-	w.doc.Backups = &ferryman.BackupPolicy{
-		Repository: ferryman.Repository{Path: "/backups"},
+	seconds := func(n time.Duration) model.Period { return model.Period(n * time.Second) }
+	w.doc.Backups = &model.BackupPolicy{
+		Repository: model.Repository{Path: "/backups"},
 		Every:      seconds(20), FullEvery: seconds(40), VerifyEvery: seconds(60), Retention: seconds(30),
 	}
 	if w.archivist.IntN(3) == 0 {
@@ -91,13 +91,13 @@ func (w *world) configureBackups() {
 
 // enableBackups adds the backups block as soon as the state format allows it.
 func (w *world) enableBackups() {
-	if w.archivist != nil && w.state.Format >= ferryman.FormatControls && w.doc.Backups == nil {
+	if w.archivist != nil && w.state.Format >= model.FormatControls && w.doc.Backups == nil {
 		w.configureBackups()
 		w.publish()
 	}
-	if w.chooser != nil && w.state.Format >= ferryman.FormatOperations && w.doc.Backups.Second == nil {
+	if w.chooser != nil && w.state.Format >= model.FormatOperations && w.doc.Backups.Second == nil {
 		policy := *w.doc.Backups
-		policy.Second = &ferryman.SecondBackupPolicy{Repository: ferryman.Repository{Path: "/second"}}
+		policy.Second = &model.SecondBackupPolicy{Repository: model.Repository{Path: "/second"}}
 		w.doc.Backups = &policy
 		w.publish()
 	}
@@ -117,7 +117,7 @@ func (w *world) damageBackup() {
 }
 
 func (w *world) requestRestore(n *simNode) {
-	r := ferryman.Request{Kind: ferryman.RequestRestore, Second: w.picksSecond()}
+	r := model.Request{Kind: model.RequestRestore, Second: w.picksSecond()}
 	stored := w.repository(r.Second).stored
 	if len(stored) == 0 {
 		return
@@ -151,7 +151,7 @@ func (w *world) interruptRestore() {
 		return
 	}
 	allUp := !slices.ContainsFunc(w.nodes, func(o *simNode) bool { return !o.gone && !o.up() })
-	forever := n.id == r.Node && r.In(ferryman.RestoreActivating) && !r.Bootstrap && allUp && w.raftSurvives(n)
+	forever := n.id == r.Node && r.In(model.RestoreActivating) && !r.Bootstrap && allUp && w.raftSurvives(n)
 	w.log("host %s dies during the restore (permanently: %v)", n.name, forever)
 	w.powerOff(n)
 	if n.wakes = wakes; forever {
@@ -161,14 +161,14 @@ func (w *world) interruptRestore() {
 }
 
 // laneOf returns the key of a step in simNode.running.
-func laneOf(st ferryman.Step) string {
+func laneOf(st model.Step) string {
 	if st.Op.InBackupLane() {
 		return "backups"
 	}
 	return st.Service
 }
 
-func (w *world) showBackups(n *simNode, st *ferryman.NodeStatus) {
+func (w *world) showBackups(n *simNode, st *model.NodeStatus) {
 	if w.archivist == nil {
 		return
 	}
@@ -179,7 +179,7 @@ func (w *world) showBackups(n *simNode, st *ferryman.NodeStatus) {
 	slices.Sort(st.Running)
 }
 
-func (r *simRepository) catalog() (c ferryman.Catalog) {
+func (r *simRepository) catalog() (c model.Catalog) {
 	for _, b := range r.stored {
 		c.Backups = append(c.Backups, b.Backup)
 	}
@@ -187,39 +187,39 @@ func (r *simRepository) catalog() (c ferryman.Catalog) {
 }
 
 // backupEffect runs a backup or restore step.
-func (w *world) backupEffect(n *simNode, st ferryman.Step) (res ferryman.Result, fail string) {
-	args, out := st.Args.Backup, &ferryman.BackupResult{}
+func (w *world) backupEffect(n *simNode, st model.Step) (res model.Result, fail string) {
+	args, out := st.Args.Backup, &model.BackupResult{}
 	res.Backup = out
 	repo := w.repository(args.Second)
 	switch {
-	case st.Op == ferryman.OpRestoreActivate:
+	case st.Op == model.OpRestoreActivate:
 		return res, w.activate(n, st)
-	case st.Op == ferryman.OpRestoreDiscard:
+	case st.Op == model.OpRestoreDiscard:
 		delete(w.copies, n)
 		return res, ""
 	case w.now.Before(repo.down):
 		return res, "the repository is unreachable"
 	}
 	switch catalog := repo.catalog(); st.Op {
-	case ferryman.OpBackupCreate:
+	case model.OpBackupCreate:
 		d := &n.db
 		if !d.running || d.hung || !d.initialised || !d.streaming && !d.writable {
 			return res, "the database is not available"
 		}
 		out.Backup = fmt.Sprint("b", st.ID)
 		repo.stored = append(repo.stored, storedBackup{
-			Backup: ferryman.Backup{ID: out.Backup, Incremental: !args.Full && len(repo.stored) > 0, Began: st.Since, Ended: w.now},
+			Backup: model.Backup{ID: out.Backup, Incremental: !args.Full && len(repo.stored) > 0, Began: st.Since, Ended: w.now},
 			data:   savedData{true, slices.Clone(d.log), d.history, d.past},
 		})
-		w.counts["backups"+ferryman.InRepository(args.Second)]++
-	case ferryman.OpBackupExpire:
+		w.counts["backups"+model.InRepository(args.Second)]++
+	case model.OpBackupExpire:
 		expired := catalog.Expired(args.Cutoff, args.Keep)
 		if v := w.state.BackupSet(args.Second).Verified; v != nil && catalog.Index(v.Backup) >= 0 && catalog.Index(v.Backup) < expired {
 			w.violated("backups", "the last verified backup %s has expired", v.Backup)
 		}
 		repo.stored = repo.stored[expired:]
 		w.counts["expired backups"] += expired
-	case ferryman.OpBackupVerify, ferryman.OpRestoreCopy:
+	case model.OpBackupVerify, model.OpRestoreCopy:
 		base, err := catalog.Base(args.Target, false)
 		if out.Backup, out.Invalid = base.ID, err != nil; err != nil {
 			return res, err.Error()
@@ -229,9 +229,9 @@ func (w *world) backupEffect(n *simNode, st ferryman.Step) (res ferryman.Result,
 			w.counts["damaged backups found"]++
 			return res, "the backup is damaged"
 		}
-		end := ferryman.Place{History: b.data.history, Position: uint64(len(b.data.log))}
-		out.Restored = &ferryman.RestorePoint{Backup: b.ID, End: end}
-		if st.Op == ferryman.OpRestoreCopy {
+		end := model.Place{History: b.data.history, Position: uint64(len(b.data.log))}
+		out.Restored = &model.RestorePoint{Backup: b.ID, End: end}
+		if st.Op == model.OpRestoreCopy {
 			w.copies[n] = restoredCopy{restore: args.Restore, data: b.data}
 		}
 		return res, ""
@@ -241,7 +241,7 @@ func (w *world) backupEffect(n *simNode, st ferryman.Step) (res ferryman.Result,
 	return res, ""
 }
 
-func (w *world) activate(n *simNode, st ferryman.Step) (fail string) {
+func (w *world) activate(n *simNode, st model.Step) (fail string) {
 	c, d := w.copies[n], &n.db
 	if c.restore != st.Args.Backup.Restore {
 		w.violated("backups", "%s is to activate a copy that it does not have", n.name)
@@ -259,38 +259,38 @@ func (w *world) activate(n *simNode, st ferryman.Step) (fail string) {
 	if d.fenced < st.Args.Epoch {
 		d.fenced = 0
 	}
-	d.place, d.before, d.earlier = ferryman.Place{}, nil, nil
+	d.place, d.before, d.earlier = model.Place{}, nil, nil
 	n.save()
 	w.copies[n] = restoredCopy{c.restore, c.data, true}
-	if r := w.state.Restore; r.In(ferryman.RestoreActivating) && r.ID == c.restore && r.Node == n.id {
+	if r := w.state.Restore; r.In(model.RestoreActivating) && r.ID == c.restore && r.Node == n.id {
 		w.acked = slices.Clone(d.log) // the restored writes must all be on the next primary
 	}
 	return ""
 }
 
 // noteBackups follows what a commit did to backups and restores.
-func (w *world) noteBackups(before ferryman.State) {
+func (w *world) noteBackups(before model.State) {
 	if w.archivist == nil {
 		return
 	}
 	r := w.state.Restore
-	if r.In(ferryman.RestoreActivating) && !before.Restore.In(ferryman.RestoreActivating) {
+	if r.In(model.RestoreActivating) && !before.Restore.In(model.RestoreActivating) {
 		w.acked, w.once, w.gone = nil, nil, nil // the operator has given these writes up
 		if before.Failover != nil {
 			w.counts["restores that ended a failover"]++
 		}
 	}
 	if before.Restore.Open() && !r.Open() {
-		w.counts[fmt.Sprintf("restores %s%s", r.Phase, ferryman.InRepository(r.Second))]++
+		w.counts[fmt.Sprintf("restores %s%s", r.Phase, model.InRepository(r.Second))]++
 		if r.Bootstrap {
 			w.counts["bootstraps"]++
 		}
 	}
 	for _, st := range w.state.Ledger {
-		created := st.ID > before.LastStep && st.Op == ferryman.OpBackupCreate
+		created := st.ID > before.LastStep && st.Op == model.OpBackupCreate
 		if created && w.backupTraits.NotDuringUpgrade && w.state.Rollout.Open() {
 			for _, p := range w.state.Rollout.Passages {
-				if p.Part == ferryman.PartDatabase {
+				if p.Part == model.PartDatabase {
 					w.violated("backups", "step %d takes a backup during an upgrade", st.ID)
 				}
 			}
@@ -313,7 +313,7 @@ func (w *world) checkBackups() {
 			w.violated("I1", "%s accepts writes although a restore has superseded its data", n.name)
 		}
 	}
-	running := func(st ferryman.Step) bool { return st.Open() && st.Op.InBackupLane() }
+	running := func(st model.Step) bool { return st.Open() && st.Op.InBackupLane() }
 	if w.leader == nil || w.view.Raft == nil || w.state.Restore.Open() || !slices.ContainsFunc(w.state.Ledger, running) {
 		return
 	}
@@ -322,8 +322,8 @@ func (w *world) checkBackups() {
 	without.Ledger = slices.DeleteFunc(slices.Clone(without.Ledger), running)
 	got, want := urgent(plan.Next(w.state, w.view, w.now)), urgent(plan.Next(without, w.view, w.now))
 	preparesMajor := slices.ContainsFunc(want, func(action any) bool { // which does wait for a backup
-		move, _ := action.(ferryman.Transition)
-		return move.Phase == ferryman.MajorPreparing
+		move, _ := action.(model.Transition)
+		return move.Phase == model.MajorPreparing
 	})
 	if !reflect.DeepEqual(got, want) && !preparesMajor {
 		w.violated("backups", "a backup changes the plan from %+v to %+v", want, got)
@@ -334,14 +334,14 @@ func (w *world) checkBackups() {
 }
 
 // urgent returns the part of a decision that must never wait for a backup.
-func urgent(d ferryman.Decision) (actions []any) {
+func urgent(d model.Decision) (actions []any) {
 	for _, st := range d.Steps {
-		if st.Rule == ferryman.RulePrimary || st.Rule == ferryman.RuleRepair {
+		if st.Rule == model.RulePrimary || st.Rule == model.RuleRepair {
 			actions = append(actions, st)
 		}
 	}
 	for _, m := range d.Moves {
-		if m.Kind != ferryman.MoveBeginPassage && m.Kind != ferryman.MoveEndPassage {
+		if m.Kind != model.MoveBeginPassage && m.Kind != model.MoveEndPassage {
 			actions = append(actions, m)
 		}
 	}
@@ -366,22 +366,22 @@ func (w *world) rescueRestore() {
 	if r == nil || primary == nil {
 		return
 	}
-	asked := slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool {
-		return x.Rule == ferryman.RuleRestore && strings.Contains(x.Reason, "--primary-is-dead")
+	asked := slices.ContainsFunc(w.decision.Waits, func(x model.Wait) bool {
+		return x.Rule == model.RuleRestore && strings.Contains(x.Reason, "--primary-is-dead")
 	})
 	pinned := w.byID(r.Pinned)
 	switch {
 	case asked && primary.gone:
-		w.ask(ferryman.Request{Kind: ferryman.RequestFailover, By: "an operator", Dead: true})
-	case r.In(ferryman.RestorePreparing) && pinned != nil && w.now.Sub(r.Since) > time.Minute:
-		w.ask(ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "an operator"})
+		w.ask(model.Request{Kind: model.RequestFailover, By: "an operator", Dead: true})
+	case r.In(model.RestorePreparing) && pinned != nil && w.now.Sub(r.Since) > time.Minute:
+		w.ask(model.Request{Kind: model.RequestCancelRestore, By: "an operator"})
 	case w.state.IsSuperseded(primary.id) && !r.Open(), primary.gone && !w.hasOtherCopy(primary) && (r.Committed() || !r.Open()):
 		sound := slices.IndexFunc(w.first.stored, func(b storedBackup) bool { return !b.damaged })
 		if sound < 0 {
 			sound, w.first.stored[0].damaged = 0, false
 		}
-		w.ask(ferryman.Request{
-			Kind: ferryman.RequestRestore, By: "an operator", Restore: ferryman.RestoreTarget{Backup: w.first.stored[sound].ID},
+		w.ask(model.Request{
+			Kind: model.RequestRestore, By: "an operator", Restore: model.RestoreTarget{Backup: w.first.stored[sound].ID},
 		})
 	}
 }
@@ -410,9 +410,9 @@ func (w *world) backupsUnsettled() string {
 	for _, b := range w.state.BackupSets() {
 		switch {
 		case b.Verified == nil || w.repository(b.Second).catalog().Index(b.Verified.Backup) < 0:
-			return "there is no verified backup" + ferryman.InRepository(b.Second)
+			return "there is no verified backup" + model.InRepository(b.Second)
 		case w.now.Sub(b.Create.Began) > time.Minute || b.FullFrom > 0:
-			return "a backup is overdue" + ferryman.InRepository(b.Second)
+			return "a backup is overdue" + model.InRepository(b.Second)
 		}
 	}
 	for n, c := range w.copies {

@@ -1,12 +1,12 @@
 package reconcile_test
 
 import (
-	"ferryman"
+	"ferryman/model"
 )
 
 // noteDependentSteps counts the outcomes of steps that were committed with the step that they
 // depend on.
-func (w *world) noteDependentSteps(before ferryman.State) {
+func (w *world) noteDependentSteps(before model.State) {
 	for _, st := range before.Ledger {
 		now, ok := w.state.Step(st.ID)
 		if st.After == 0 || !st.Open() || !ok || now.Open() {
@@ -16,7 +16,7 @@ func (w *world) noteDependentSteps(before ferryman.State) {
 		switch {
 		case now.Outcome.Done() && fence.Open() && w.state.Primary.Epoch > before.Primary.Epoch:
 			w.counts["switchovers in one commit"]++
-		case now.Outcome.Status == ferryman.StatusCancelled:
+		case now.Outcome.Status == model.StatusCancelled:
 			w.counts["questions withdrawn"]++
 		}
 	}
@@ -33,7 +33,7 @@ func (w *world) loseJournalTail(n *simNode) {
 	if !w.faults || !ok || w.now.UnixMilli()%2 == 0 {
 		return
 	}
-	if st.Op == ferryman.OpFence || st.Op == ferryman.OpVerify {
+	if st.Op == model.OpFence || st.Op == model.OpVerify {
 		w.counts["records lost"]++
 		delete(n.journal, newest)
 		delete(n.runs, newest)
@@ -41,18 +41,18 @@ func (w *world) loseJournalTail(n *simNode) {
 }
 
 // lastSeenPosition returns a node's position in the leader's view.
-func (w *world) lastSeenPosition(id ferryman.NodeID) *ferryman.Place {
+func (w *world) lastSeenPosition(id model.NodeID) *model.Place {
 	svc, _ := w.view.Nodes[id].Status.Service("db")
-	return &ferryman.Place{History: svc.Instance.History, Position: svc.Instance.Position}
+	return &model.Place{History: svc.Instance.History, Position: svc.Instance.Position}
 }
 
 // forge makes each verify appear to have checked the position of its fence.
-func (w *world) forge(outcomes []ferryman.Outcome) {
+func (w *world) forge(outcomes []model.Outcome) {
 	for i, o := range outcomes {
 		st, _ := w.state.Step(o.Step)
 		for _, before := range outcomes {
 			if o.Told != nil && before.Step == st.After {
-				outcomes[i].Told = &ferryman.Place{History: before.Result.History, Position: before.Result.Position}
+				outcomes[i].Told = &model.Place{History: before.Result.History, Position: before.Result.Position}
 			}
 		}
 	}

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // bug is a deliberate fault in the planner or the model, which a checker must detect.
@@ -72,7 +72,7 @@ const (
 )
 
 // batch returns the leader's next command, with any planted bug.
-func (w *world) batch(outcomes []ferryman.Outcome) (state.Command, ferryman.Decision) {
+func (w *world) batch(outcomes []model.Outcome) (state.Command, model.Decision) {
 	if w.plant == "" {
 		return reconcile.Batch(w.state, w.view, outcomes, w.now)
 	}
@@ -94,38 +94,38 @@ func (w *world) batch(outcomes []ferryman.Outcome) (state.Command, ferryman.Deci
 }
 
 // buggyPlan is plan.Next with the planted bug.
-func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d ferryman.Decision) {
+func (w *world) buggyPlan(s model.State, v model.View, now time.Time) (d model.Decision) {
 	switch l, f := s.Primary.Lease, s.Failover; {
 	case w.plant == noWait:
-		v.Lease.Quiet = max(v.Lease.Quiet, ferryman.Duration(time.Hour))
+		v.Lease.Quiet = max(v.Lease.Quiet, model.Duration(time.Hour))
 	case w.plant == staleLeaseView && f != nil:
-		v.Lease.Closed, v.Lease.Quiet = f.FirstStep, ferryman.Duration(w.clock(w.leader)-w.seen)
+		v.Lease.Closed, v.Lease.Quiet = f.FirstStep, model.Duration(w.clock(w.leader)-w.seen)
 	case w.plant == staleSurvey && len(w.before) > 0: // the planner also compares the status reports
-		v = changedService(v, func(s *ferryman.ServiceStatus) {
+		v = changedService(v, func(s *model.ServiceStatus) {
 			s.Instance.Position = w.before[w.byAddress(s.Address)].Position
 		})
 	case w.plant == shortRestart:
 		v = w.withLongLease(s, v)
 	case w.plant == loadingIsHung:
-		v = changed(v, func(in *ferryman.Instance) { in.Work = nil })
+		v = changed(v, func(in *model.Instance) { in.Work = nil })
 		for id, n := range v.Nodes {
 			n.Moved = time.Time{}
 			v.Nodes[id] = n
 		}
 	case w.plant == refusalIsDeath:
-		v = changed(v, func(in *ferryman.Instance) { in.Running = in.Running && in.Unobservable == "" })
+		v = changed(v, func(in *model.Instance) { in.Running = in.Running && in.Unobservable == "" })
 		if n := v.Nodes[s.Primary.Node]; n.DownSince.IsZero() {
 			n.DownSince = n.HealthySince
 			v.Nodes[s.Primary.Node] = n
 		}
 	case w.plant == killsPromotion:
-		s.Ledger = slices.DeleteFunc(slices.Clone(s.Ledger), func(st ferryman.Step) bool {
-			return st.Open() && st.Op == ferryman.OpPromote
+		s.Ledger = slices.DeleteFunc(slices.Clone(s.Ledger), func(st model.Step) bool {
+			return st.Open() && st.Op == model.OpPromote
 		})
 	case w.plant == clonesAnyway:
-		v = changed(v, func(in *ferryman.Instance) { in.Diverged = in.Diverged || in.LastError != "" })
+		v = changed(v, func(in *model.Instance) { in.Diverged = in.Diverged || in.LastError != "" })
 	case w.plant == excludesEarly:
-		v = changed(v, func(in *ferryman.Instance) {
+		v = changed(v, func(in *model.Instance) {
 			in.SyncOf = slices.DeleteFunc(slices.Clone(in.SyncOf), func(address string) bool {
 				return !s.Settings(w.byAddress(address).id).Synchronous()
 			})
@@ -134,26 +134,26 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 		accepted := *s.Accepted
 		accepted.Document.NodeSettings, s.Accepted = nil, &accepted
 	case w.plant == ignoresRejectedWrites:
-		v = changed(v, func(in *ferryman.Instance) { in.Refuses = "" })
+		v = changed(v, func(in *model.Instance) { in.Refuses = "" })
 	case w.plant == freeFence:
-		v = changedService(v, func(s *ferryman.ServiceStatus) { s.Traits.FenceStops = false })
+		v = changedService(v, func(s *model.ServiceStatus) { s.Traits.FenceStops = false })
 	case w.plant == ignoresStoppedPosition:
-		v = changedService(v, func(s *ferryman.ServiceStatus) {
+		v = changedService(v, func(s *model.ServiceStatus) {
 			if s.Traits.TellsDown = false; !s.Instance.Running {
 				s.Instance.History, s.Instance.Position = "", 0
 			}
 		})
-	case w.plant == restartsLinked && s.Major.In(ferryman.MajorFinishing):
+	case w.plant == restartsLinked && s.Major.In(model.MajorFinishing):
 		forgetful := *s.Major
 		forgetful.Fenced, s.Major, w.state.Major = time.Time{}, &forgetful, &forgetful // nor does Apply
 	case w.plant == anyOrder:
-		v = changedService(v, func(s *ferryman.ServiceStatus) { s.Traits.Tiers = nil })
+		v = changedService(v, func(s *model.ServiceStatus) { s.Traits.Tiers = nil })
 	case w.plant == wholeGroup:
-		v = changedService(v, func(s *ferryman.ServiceStatus) {
+		v = changedService(v, func(s *model.ServiceStatus) {
 			s.Traits.MaxDownPerGroup, s.Instance.Group, s.Instance.Blockers = 0, "", nil
 		})
 	case w.plant == startingIsHealthy:
-		v = changedService(v, func(s *ferryman.ServiceStatus) {
+		v = changedService(v, func(s *model.ServiceStatus) {
 			if in := &s.Instance; in.Work != nil {
 				in.Healthy, in.Work = true, nil
 			}
@@ -167,44 +167,44 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 	case w.plant == skipsComparison:
 		v = w.withoutReplicaPositions(s, v)
 	case w.plant == forgetsLonger && l != nil:
-		v.Lease.Steady, v.Lease.Length = ferryman.Duration(time.Hour), l.Length
+		v.Lease.Steady, v.Lease.Length = model.Duration(time.Hour), l.Length
 	}
 	d = plan.Next(s, v, now)
-	without := func(op ferryman.Op) {
-		d.Steps = slices.DeleteFunc(d.Steps, func(st ferryman.Step) bool { return st.Op == op && st.Rule != ferryman.RuleUpgrade })
+	without := func(op model.Op) {
+		d.Steps = slices.DeleteFunc(d.Steps, func(st model.Step) bool { return st.Op == op && st.Rule != model.RuleUpgrade })
 	}
-	never := func(forbidden func(ferryman.Transition) bool) { d.Moves = slices.DeleteFunc(d.Moves, forbidden) }
+	never := func(forbidden func(model.Transition) bool) { d.Moves = slices.DeleteFunc(d.Moves, forbidden) }
 	defer func() {
 		if w.plant == silence {
 			d.Waits = nil
 		} else {
-			d.Waits = append(d.Waits, ferryman.Wait{Rule: ferryman.RuleResume, Code: "bug", Reason: string(w.plant)})
+			d.Waits = append(d.Waits, model.Wait{Rule: model.RuleResume, Code: "bug", Reason: string(w.plant)})
 		}
 	}()
 	switch w.plant {
 	case shortRestart:
 		for i, m := range d.Moves {
-			if m.Kind == ferryman.MoveLease && m.Lease != nil {
+			if m.Kind == model.MoveLease && m.Lease != nil {
 				d.Moves[i].Lease.Length = w.doc.Database.Failover.LeaseTTL
 			}
 		}
 	case fencesWithoutCandidate:
-		if slices.ContainsFunc(d.Waits, func(x ferryman.Wait) bool { return x.Code == "no-candidate" }) {
-			d.Moves = []ferryman.Transition{{Kind: ferryman.MoveBeginFailover, Node: s.Primary.Node}}
+		if slices.ContainsFunc(d.Waits, func(x model.Wait) bool { return x.Code == "no-candidate" }) {
+			d.Moves = []model.Transition{{Kind: model.MoveBeginFailover, Node: s.Primary.Node}}
 		}
 	case neverForces:
-		d.Steps = slices.DeleteFunc(d.Steps, func(st ferryman.Step) bool { return st.Args.Force })
+		d.Steps = slices.DeleteFunc(d.Steps, func(st model.Step) bool { return st.Args.Force })
 	case neverStarts:
-		without(ferryman.OpStart)
+		without(model.OpStart)
 	case neverAsks:
-		without(ferryman.OpRequestHosts)
+		without(model.OpRequestHosts)
 	case neverSwaps:
-		never(func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveWant && t.Lost })
+		never(func(t model.Transition) bool { return t.Kind == model.MoveWant && t.Lost })
 	case neverEnds:
-		never(func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveEndPassage })
+		never(func(t model.Transition) bool { return t.Kind == model.MoveEndPassage })
 	case demotesLiveVoter:
 		if id, ok := w.liveVoter(v); ok {
-			d.Steps = append(d.Steps, ferryman.Step{Op: ferryman.OpDemote, Node: id, Attempt: 1, Deadline: ferryman.Duration(time.Minute), Rule: ferryman.RuleMembers})
+			d.Steps = append(d.Steps, model.Step{Op: model.OpDemote, Node: id, Attempt: 1, Deadline: model.Duration(time.Minute), Rule: model.RuleMembers})
 		}
 	}
 	return d
@@ -212,11 +212,11 @@ func (w *world) buggyPlan(s ferryman.State, v ferryman.View, now time.Time) (d f
 
 // liveVoter returns a reachable voter other than the leader, and whether another voter is
 // unreachable.
-func (w *world) liveVoter(v ferryman.View) (live ferryman.NodeID, ok bool) {
+func (w *world) liveVoter(v model.View) (live model.NodeID, ok bool) {
 	dead := false
 	for _, n := range w.nodes {
 		switch {
-		case v.Raft[n.id] != ferryman.Voter:
+		case v.Raft[n.id] != model.Voter:
 		case !v.Nodes[n.id].Reachable:
 			dead = true
 		case n.id != v.Self:
@@ -235,26 +235,26 @@ func (w *world) commitEarly() {
 	if w.plant == commitWithoutProof && w.primary().db.writable {
 		return
 	}
-	s.Primary = ferryman.Primary{Node: sw.To, Slot: "db", Epoch: s.Primary.Epoch + 1, Since: w.now}
-	s.Ledger = slices.DeleteFunc(slices.Clone(s.Ledger), ferryman.Step.Open)
+	s.Primary = model.Primary{Node: sw.To, Slot: "db", Epoch: s.Primary.Epoch + 1, Since: w.now}
+	s.Ledger = slices.DeleteFunc(slices.Clone(s.Ledger), model.Step.Open)
 	next := *sw
 	next.Committed = true
 	s.Switchover = &next
 	w.state = s
-	w.commit(state.Command{Steps: []ferryman.Step{{
-		Op: ferryman.OpPromote, Node: sw.To, Service: sw.Slot, Args: ferryman.Args{Epoch: s.Primary.Epoch},
-		Attempt: 1, Deadline: ferryman.Duration(time.Minute), Rule: ferryman.RulePrimary,
+	w.commit(state.Command{Steps: []model.Step{{
+		Op: model.OpPromote, Node: sw.To, Service: sw.Slot, Args: model.Args{Epoch: s.Primary.Epoch},
+		Attempt: 1, Deadline: model.Duration(time.Minute), Rule: model.RulePrimary,
 	}}})
 }
 
 // withLongLease returns a view in which the lease looks long enough for an agent restart.
-func (w *world) withLongLease(s ferryman.State, v ferryman.View) ferryman.View {
+func (w *world) withLongLease(s model.State, v model.View) model.View {
 	n := v.Nodes[s.Primary.Node]
 	if n.Status.Lease == nil {
 		return v
 	}
 	long := *n.Status.Lease
-	long.Length = ferryman.RestartLease
+	long.Length = model.RestartLease
 	n.Status.Lease = &long
 	v.Nodes = maps.Clone(v.Nodes)
 	v.Nodes[s.Primary.Node] = n
@@ -262,11 +262,11 @@ func (w *world) withLongLease(s ferryman.State, v ferryman.View) ferryman.View {
 }
 
 // changed returns a copy of the view with change applied to each instance.
-func changed(v ferryman.View, change func(*ferryman.Instance)) ferryman.View {
-	return changedService(v, func(s *ferryman.ServiceStatus) { change(&s.Instance) })
+func changed(v model.View, change func(*model.Instance)) model.View {
+	return changedService(v, func(s *model.ServiceStatus) { change(&s.Instance) })
 }
 
-func changedService(v ferryman.View, change func(*ferryman.ServiceStatus)) ferryman.View {
+func changedService(v model.View, change func(*model.ServiceStatus)) model.View {
 	v.Nodes = maps.Clone(v.Nodes)
 	for id, n := range v.Nodes {
 		n.Status.Services = slices.Clone(n.Status.Services)
@@ -279,9 +279,9 @@ func changedService(v ferryman.View, change func(*ferryman.ServiceStatus)) ferry
 }
 
 // withoutReplicaPositions returns a view in which only the primary has a position.
-func (w *world) withoutReplicaPositions(s ferryman.State, v ferryman.View) ferryman.View {
+func (w *world) withoutReplicaPositions(s model.State, v model.View) model.View {
 	own := v.Nodes[s.Primary.Node]
-	v = changed(v, func(in *ferryman.Instance) { in.History = "" })
+	v = changed(v, func(in *model.Instance) { in.History = "" })
 	v.Nodes[s.Primary.Node] = own
 	return v
 }
@@ -290,16 +290,16 @@ func (w *world) withoutReplicaPositions(s ferryman.State, v ferryman.View) ferry
 func (w *world) replaceEarly() {
 	s := w.state
 	f, survey := s.Failover, s.Survey()
-	survey = slices.DeleteFunc(survey, func(h ferryman.Held) bool { return f.From == h.Node || len(h.Blockers) > 0 })
+	survey = slices.DeleteFunc(survey, func(h model.Held) bool { return f.From == h.Node || len(h.Blockers) > 0 })
 	if len(survey) == 0 || w.plant == acrossHistories && len(survey) < len(s.Holders()) {
 		return
 	}
 	best := survey[0]
 	if w.plant == acrossHistories {
-		best = slices.MaxFunc(survey, func(a, b ferryman.Held) int { return cmp.Compare(a.Position, b.Position) })
+		best = slices.MaxFunc(survey, func(a, b model.Held) int { return cmp.Compare(a.Position, b.Position) })
 	}
 	s.Failover = nil
-	s.Primary = ferryman.Primary{Node: best.Node, Slot: "db", Epoch: s.Primary.Epoch + 1, Since: w.now, Before: s.Primary.History, Lease: s.Primary.Lease}
+	s.Primary = model.Primary{Node: best.Node, Slot: "db", Epoch: s.Primary.Epoch + 1, Since: w.now, Before: s.Primary.History, Lease: s.Primary.Lease}
 	before := w.state
 	w.state = s
 	w.notePrimaryChange(before)
@@ -309,7 +309,7 @@ func (w *world) replaceEarly() {
 // committed, so a lower limit applies from the next stop.
 func (w *world) maxUnavailable() int {
 	if w.plant == largerBudget {
-		return ferryman.DefaultMaxUnavailable
+		return model.DefaultMaxUnavailable
 	}
 	return max(w.state.Policy().MaxUnavailable, w.limitAtStop)
 }

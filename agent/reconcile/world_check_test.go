@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // violation is a broken invariant (design, section 14).
@@ -46,7 +46,7 @@ func (w *world) check() {
 	agents, databases := 0, 0
 	for id, m := range w.state.Members {
 		n := w.byID(id)
-		if m.Want == ferryman.WantLeaving || !n.alive {
+		if m.Want == model.WantLeaving || !n.alive {
 			continue
 		}
 		if n.exiting {
@@ -126,7 +126,7 @@ func (w *world) endFaults() {
 // liftDesiredReleases ends the quarantine of working releases that were blamed for a fault.
 func (w *world) liftDesiredReleases() {
 	for _, key := range []string{"demodb/" + w.doc.Database.Version, "ferryman/" + w.doc.Agent.Version} {
-		w.ask(ferryman.Request{Kind: ferryman.RequestLift, Release: key, By: "an operator"})
+		w.ask(model.Request{Kind: model.RequestLift, Release: key, By: "an operator"})
 	}
 }
 
@@ -164,7 +164,7 @@ func (w *world) unsettled() string {
 	if len(s.Members) != w.doc.Nodes {
 		return fmt.Sprintf("%d members, %d wanted", len(s.Members), w.doc.Nodes)
 	}
-	reverted := s.Rollout.Parts[ferryman.PartDatabase].Status == ferryman.PartReverted
+	reverted := s.Rollout.Parts[model.PartDatabase].Status == model.PartReverted
 	if w.kind == kindRoles {
 		if why := w.unsettledRoles(reverted); why != "" {
 			return why
@@ -173,7 +173,7 @@ func (w *world) unsettled() string {
 	voters := 0
 	for id := range s.Members {
 		n := w.byID(id)
-		if w.raft[id] == ferryman.Voter {
+		if w.raft[id] == model.Voter {
 			voters++
 		}
 		if w.kind == kindRoles {

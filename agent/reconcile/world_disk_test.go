@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // diskModel is the state of a world in which a crashed database loses its unsaved writes.
@@ -24,14 +24,14 @@ type diskModel struct {
 // storage is the on-disk state of a database.
 type storage struct {
 	saved        savedData
-	torn         bool            // the next start loads only what was saved
-	loads        time.Time       // when loading ends
-	work         int             // the loading progress
-	refuses      bool            // the disk is full, so writes fail
-	full         bool            // the disk stays full while this node is the primary
-	place        ferryman.Place  // the position that the agent last saw
-	before       *ferryman.Place // the last position that it saw in the previous history
-	earlier      []ferryman.Place
+	torn         bool         // the next start loads only what was saved
+	loads        time.Time    // when loading ends
+	work         int          // the loading progress
+	refuses      bool         // the disk is full, so writes fail
+	full         bool         // the disk stays full while this node is the primary
+	place        model.Place  // the position that the agent last saw
+	before       *model.Place // the last position that it saw in the previous history
+	earlier      []model.Place
 	visibleSince time.Time // since when the leader can read its position, or zero
 }
 
@@ -116,11 +116,11 @@ func (w *world) recordPosition(n *simNode) {
 	}
 	if last := d.place; last.History != "" && last.History != d.history {
 		if d.before != nil {
-			d.earlier = append([]ferryman.Place{*d.before}, d.earlier[:min(len(d.earlier), 3)]...)
+			d.earlier = append([]model.Place{*d.before}, d.earlier[:min(len(d.earlier), 3)]...)
 		}
 		d.before = &last
 	}
-	d.place = ferryman.Place{History: d.history, Position: uint64(len(d.log))}
+	d.place = model.Place{History: d.history, Position: uint64(len(d.log))}
 }
 
 // reportsPosition reports whether n's agent can read the position of its database now.
@@ -189,7 +189,7 @@ func (w *world) healDisks() {
 	l := w.state.Primary.Lease
 	for _, n := range w.nodes {
 		d := &n.db
-		d.full = w.disks && l != nil && l.Enforced && w.doc.Database.Failover.Mode != ferryman.FailoverManual && n.id == w.state.Primary.Node && w.doc.Nodes >= 3 && w.fate.IntN(3) == 0
+		d.full = w.disks && l != nil && l.Enforced && w.doc.Database.Failover.Mode != model.FailoverManual && n.id == w.state.Primary.Node && w.doc.Nodes >= 3 && w.fate.IntN(3) == 0
 		d.refuses = d.full
 	}
 }
@@ -255,12 +255,12 @@ func (d *database) next(history string) {
 }
 
 // showDisk adds loading and a full disk to a status.
-func (w *world) showDisk(n *simNode, in *ferryman.Instance) {
+func (w *world) showDisk(n *simNode, in *model.Instance) {
 	d := &n.db
 	if w.loading(n) {
 		d.work++
 		in.Healthy, in.Streaming, in.History, in.Position, in.Reason = false, false, "", 0, "loads its data"
-		in.Work = &ferryman.Work{What: "loads its data", Done: ferryman.Bytes(d.work)}
+		in.Work = &model.Work{What: "loads its data", Done: model.Bytes(d.work)}
 	}
 	if d.running && d.refuses {
 		in.Healthy, in.Refuses, in.Reason = false, "the disk is full", fmt.Sprintf("refuses writes: %s", "the disk is full")
@@ -302,7 +302,7 @@ func (w *world) noteReport(n *simNode) {
 }
 
 // noteLossEvent records the nodes that a data-loss event names.
-func (w *world) noteLossEvent(e ferryman.Event) {
+func (w *world) noteLossEvent(e model.Event) {
 	if !e.Bad || !strings.Contains(e.Text, "MISSING") {
 		return
 	}

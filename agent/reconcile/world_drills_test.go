@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // drill injects one lasting fault into a cluster that has settled. Without other faults the outcome
@@ -20,7 +20,7 @@ func (w *world) drill() {
 	}
 	w.runFor(45 * time.Second)
 	w.settle()
-	if w.bad[w.state.Complete[ferryman.PartDatabase].Target.Version] != "" {
+	if w.bad[w.state.Complete[model.PartDatabase].Target.Version] != "" {
 		return
 	}
 	primary := w.byID(w.state.Primary.Node)
@@ -77,14 +77,14 @@ func (w *world) breakReplica(n *simNode) {
 	if d == handPromoted {
 		w.writes++
 		n.db.next("foreign")
-		n.db.log, n.db.following, n.db.role = append(slices.Clip(n.db.log), w.writes), "", ferryman.RolePrimary
+		n.db.log, n.db.following, n.db.role = append(slices.Clip(n.db.log), w.writes), "", model.RolePrimary
 	}
 	incurable := d == badDisk || d == badConfig || d == firewalled
 	if incurable {
 		w.runFor(4 * time.Minute)
 	}
 	w.await("the repair or diagnosis of "+string(d), func() bool {
-		return n.db.streaming || slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool {
+		return n.db.streaming || slices.ContainsFunc(w.decision.Waits, func(x model.Wait) bool {
 			return x.Node == n.id && strings.Contains(x.Reason, string(d)) && (incurable || x.Code == "repair-exhausted")
 		})
 	})
@@ -106,7 +106,7 @@ func (w *world) breakPrimary(n *simNode) {
 
 // loseBesideRestricted crashes the primary's host while a replica that is never promoted is ahead.
 func (w *world) loseBesideRestricted(primary, ahead *simNode) {
-	w.setSettings(map[string]ferryman.NodeSettings{
+	w.setSettings(map[string]model.NodeSettings{
 		ahead.name: {NeverPromote: true, NeverSynchronous: w.dice.IntN(2) == 0},
 	})
 	w.runFor(time.Second + w.roll(10*time.Second))

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // failoverModel is the state of a world with automatic failover.
@@ -13,7 +13,7 @@ type failoverModel struct {
 	auto     bool
 	sync     int  // Instance.SyncReplicas of every instance
 	volatile bool // a database that crashes loses its data
-	policy   ferryman.FailoverPolicy
+	policy   model.FailoverPolicy
 
 	commitDelay time.Duration // added to each commit by a script
 
@@ -22,14 +22,14 @@ type failoverModel struct {
 	blocked   map[[2]*simNode]bool // the links, from one host to another, that drop messages
 	ready     bool                 // the leader has committed its first barrier
 	proposing bool
-	asks      []ferryman.Request // requests that wait for the commit
+	asks      []model.Request // requests that wait for the commit
 	edgeAt    time.Time
-	judged    ferryman.ServiceStatus // the primary's status at the last decision
-	yielded   bool                   // a failover was followed by a corrective switchover
-	slow      time.Time              // lease grants are slow until this time
-	seen      time.Duration          // the time of the last grant that the leader knew when it proposed a failover
-	quiet     bool                   // the only disturbance is a restart of the agents
-	before    map[*simNode]ferryman.Result
+	judged    model.ServiceStatus // the primary's status at the last decision
+	yielded   bool                // a failover was followed by a corrective switchover
+	slow      time.Time           // lease grants are slow until this time
+	seen      time.Duration       // the time of the last grant that the leader knew when it proposed a failover
+	quiet     bool                // the only disturbance is a restart of the agents
+	before    map[*simNode]model.Result
 }
 
 // automatic makes every second world one with automatic failover.
@@ -40,12 +40,12 @@ func (w *world) automatic(seed uint64) {
 	w.sync = w.rng.IntN(2)
 	w.volatile = w.rng.IntN(4) == 0 && w.kind != kindStops // data on disk survives the process
 	w.blocked = map[[2]*simNode]bool{}
-	w.before = map[*simNode]ferryman.Result{}
-	w.policy = ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic, LeaseTTL: w.someTTL(), MaxLagBytes: []ferryman.Bytes{1, 3, 1 << 20}[w.rng.IntN(3)]}
+	w.before = map[*simNode]model.Result{}
+	w.policy = model.FailoverPolicy{Mode: model.FailoverAutomatic, LeaseTTL: w.someTTL(), MaxLagBytes: []model.Bytes{1, 3, 1 << 20}[w.rng.IntN(3)]}
 }
 
-func (w *world) someTTL() ferryman.Duration {
-	return ferryman.Duration([]time.Duration{1, 2, 5, 10, 20}[w.rng.IntN(5)] * time.Second)
+func (w *world) someTTL() model.Duration {
+	return model.Duration([]time.Duration{1, 2, 5, 10, 20}[w.rng.IntN(5)] * time.Second)
 }
 
 // checkSingleWriter checks I1: at most one instance accepts writes, and none that counts as fenced.
@@ -69,8 +69,8 @@ func (w *world) checkSingleWriter() {
 }
 
 // awaitsLease reports whether a promote or unfence must wait for the lease.
-func (w *world) awaitsLease(n *simNode, st ferryman.Step) bool {
-	if !w.auto || st.Op != ferryman.OpPromote && st.Op != ferryman.OpUnfence || w.plant == promoteUnheld {
+func (w *world) awaitsLease(n *simNode, st model.Step) bool {
+	if !w.auto || st.Op != model.OpPromote && st.Op != model.OpUnfence || w.plant == promoteUnheld {
 		return false
 	}
 	l := n.knows.Primary.Lease
@@ -78,9 +78,9 @@ func (w *world) awaitsLease(n *simNode, st ferryman.Step) bool {
 }
 
 // noteBypass counts a step that may make a database writable and did not wait for the lease.
-func (w *world) noteBypass(n *simNode, st ferryman.Step) {
+func (w *world) noteBypass(n *simNode, st model.Step) {
 	l := n.knows.Primary.Lease
-	if (st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence) && (l == nil || !l.Enforced) {
+	if (st.Op == model.OpPromote || st.Op == model.OpUnfence) && (l == nil || !l.Enforced) {
 		n.bypassed++
 	}
 }
@@ -89,8 +89,8 @@ func (w *world) noteBypass(n *simNode, st ferryman.Step) {
 func (w *world) isGuarded(n *simNode) bool { return n.covered == n.bypassed || w.plant == trustsBypass }
 
 // preflight returns the result of a preflight.
-func (w *world) preflight(n *simNode, st ferryman.Step) ferryman.Result {
-	r := ferryman.Result{Position: uint64(len(n.db.log)), History: n.db.history}
+func (w *world) preflight(n *simNode, st model.Step) model.Result {
+	r := model.Result{Position: uint64(len(n.db.log)), History: n.db.history}
 	if !n.db.initialised && st.Args.Epoch > 0 { // a rollout's preflight does not check for a promotion
 		r.Blockers = append(r.Blockers, "there are no data here")
 	}
@@ -99,7 +99,7 @@ func (w *world) preflight(n *simNode, st ferryman.Step) ferryman.Result {
 	}
 	r.PrimaryFirst = w.inPlace && n.db.writable && !st.Args.Alone
 	if n.db.positionUnknown {
-		return ferryman.Result{Blockers: []string{"the position cannot be read"}}
+		return model.Result{Blockers: []string{"the position cannot be read"}}
 	}
 	if old, ok := w.before[n]; ok && w.plant == staleSurvey && st.Args.Alone {
 		r = old
@@ -108,7 +108,7 @@ func (w *world) preflight(n *simNode, st ferryman.Step) ferryman.Result {
 }
 
 // notePrimaryChange checks and counts what a commit did to the primary and its lease.
-func (w *world) notePrimaryChange(before ferryman.State) {
+func (w *world) notePrimaryChange(before model.State) {
 	if w.auto && w.leader != nil && w.ready {
 		w.deliverState(w.leader)
 	}
@@ -144,13 +144,13 @@ func (w *world) checkFailoverCause() {
 		w.violated("I9", "%s is replaced while it is loading its data: %s", n.name, w.state.Failover.Why)
 	}
 	for _, n := range w.nodes {
-		w.before[n] = ferryman.Result{Position: uint64(len(n.db.log)), History: n.db.history}
+		w.before[n] = model.Result{Position: uint64(len(n.db.log)), History: n.db.history}
 	}
 }
 
 // checkFailoverLoss checks I2 for a failover. Without consent, it may lose no synchronously
 // acknowledged write, and otherwise at most maxLagBytes of the writes that the leader saw.
-func (w *world) checkFailoverLoss(before ferryman.State) {
+func (w *world) checkFailoverLoss(before model.State) {
 	f, p := before.Failover, before.Primary
 	from, to := w.byID(f.From), w.byID(w.state.Primary.Node)
 	lost := missing(w.acked, to.db.log)
@@ -219,9 +219,9 @@ func (w *world) failoverUnsettled() string {
 	switch {
 	case w.state.Failover != nil:
 		return "a failover is open"
-	case policy.Mode != ferryman.FailoverAutomatic && l != nil:
+	case policy.Mode != model.FailoverAutomatic && l != nil:
 		return "failover is manual and there is a lease"
-	case policy.Mode != ferryman.FailoverAutomatic || w.doc.Nodes < 3:
+	case policy.Mode != model.FailoverAutomatic || w.doc.Nodes < 3:
 		return ""
 	case l == nil || !l.Enforced:
 		return "automatic failover is not active"
@@ -241,7 +241,7 @@ func (w *world) isDead(n *simNode) bool {
 		return false
 	}
 	for _, r := range n.running {
-		if r.step.Op == ferryman.OpPromote || r.step.Op == ferryman.OpUnfence {
+		if r.step.Op == model.OpPromote || r.step.Op == model.OpUnfence {
 			return false
 		}
 	}

@@ -3,7 +3,7 @@ package reconcile_test
 import (
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // noteFault counts a fault, of which the leader does not know yet.
@@ -128,11 +128,11 @@ func (w *world) publishRestart() {
 // publishFailoverMode toggles the mode. Manual failover sometimes lasts only a few seconds.
 func (w *world) publishFailoverMode() {
 	mode := &w.doc.Database.Failover.Mode
-	if *mode == ferryman.FailoverManual {
-		*mode = ferryman.FailoverAutomatic
-	} else if *mode = ferryman.FailoverManual; w.rng.IntN(2) == 0 {
+	if *mode == model.FailoverManual {
+		*mode = model.FailoverAutomatic
+	} else if *mode = model.FailoverManual; w.rng.IntN(2) == 0 {
 		w.after(w.upTo(4*time.Second), func() {
-			*mode = ferryman.FailoverAutomatic
+			*mode = model.FailoverAutomatic
 			w.publishLeaseTTL()
 		})
 	}
@@ -148,7 +148,7 @@ func (w *world) publishLeaseTTL() {
 
 func (w *world) requestFailover() {
 	if n := w.primary(); n != nil && w.ready {
-		w.request(ferryman.Request{Kind: ferryman.RequestFailover, Dead: w.rng.IntN(2) == 0 && w.isDead(n)})
+		w.request(model.Request{Kind: model.RequestFailover, Dead: w.rng.IntN(2) == 0 && w.isDead(n)})
 	}
 }
 

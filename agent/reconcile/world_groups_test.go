@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The tiers of a database with several kinds of service, such as MySQL NDB Cluster.
@@ -36,7 +36,7 @@ type hostServices struct {
 	group string
 	procs []*process
 	// topology is what the engines of a world with roles know.
-	topology *ferryman.Topology
+	topology *model.Topology
 }
 
 // process is one service of a host.
@@ -48,7 +48,7 @@ type process struct {
 	ready              time.Time // the earliest time at which it can finish starting
 	stopped            bool      // a step stopped it while it was serving
 	drained            bool
-	selected, launched ferryman.Target
+	selected, launched model.Target
 	start              int
 	begun              bool // it has been started since its host booted
 	fell               time.Time
@@ -107,7 +107,7 @@ func (w *world) place(n *simNode) {
 	}
 	count := make([]int, len(w.places))
 	for _, o := range w.nodes {
-		if o.gone || w.state.Members[o.id].Want == ferryman.WantLeaving {
+		if o.gone || w.state.Members[o.id].Want == model.WantLeaving {
 			continue
 		}
 		if count[o.at]++; o.alive {
@@ -132,9 +132,9 @@ func (n *simNode) proc(tier string) *process {
 	return nil
 }
 
-func (n *simNode) services() (out []ferryman.Service) {
+func (n *simNode) services() (out []model.Service) {
 	for _, p := range n.procs {
-		out = append(out, ferryman.Service{Slot: p.tier, Tier: p.tier, Engine: "demodb", Address: n.name + ":" + p.tier})
+		out = append(out, model.Service{Slot: p.tier, Tier: p.tier, Engine: "demodb", Address: n.name + ":" + p.tier})
 	}
 	return out
 }
@@ -275,10 +275,10 @@ func (w *world) stopBlockers(n *simNode, p *process) (out []string) {
 	return out
 }
 
-func (w *world) shownGroups(n *simNode) (out []ferryman.ServiceStatus) {
+func (w *world) shownGroups(n *simNode) (out []model.ServiceStatus) {
 	for i, svc := range n.services() {
 		p := n.procs[i]
-		in := ferryman.Instance{Running: p.running, Initialised: p.start > 0, Healthy: p.started, Drained: p.drained, Blockers: w.stopBlockers(n, p)}
+		in := model.Instance{Running: p.running, Initialised: p.start > 0, Healthy: p.started, Drained: p.drained, Blockers: w.stopBlockers(n, p)}
 		if p.running {
 			in.Version = p.launched.Version
 		}
@@ -288,30 +288,30 @@ func (w *world) shownGroups(n *simNode) (out []ferryman.ServiceStatus) {
 		if p.tier == tierData && w.managed() {
 			in.Group = n.group
 		}
-		unit := ferryman.UnitState{Active: p.running}
+		unit := model.UnitState{Active: p.running}
 		if p.begun {
 			unit.StartID = fmt.Sprint(p.start)
 		}
-		out = append(out, ferryman.ServiceStatus{Service: svc, Instance: in, Unit: unit, Selected: p.selected, Launched: p.launched,
-			Traits: ferryman.Traits{Tiers: tierOrder, MaxDownPerGroup: 1, Ops: []ferryman.Op{ferryman.OpCheckpoint, ferryman.OpDrain, ferryman.OpVerify, ferryman.OpPreflight}}})
+		out = append(out, model.ServiceStatus{Service: svc, Instance: in, Unit: unit, Selected: p.selected, Launched: p.launched,
+			Traits: model.Traits{Tiers: tierOrder, MaxDownPerGroup: 1, Ops: []model.Op{model.OpCheckpoint, model.OpDrain, model.OpVerify, model.OpPreflight}}})
 	}
 	return out
 }
 
 // effectOn applies a step to one service.
-func (w *world) effectOn(n *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+func (w *world) effectOn(n *simNode, st model.Step) (res model.Result, fail string, wait bool) {
 	p := n.proc(st.Service)
 	if st.Op.ByEngine() && !p.running {
 		return res, "it does not run", false
 	}
 	switch st.Op {
-	case ferryman.OpSwitch:
+	case model.OpSwitch:
 		p.selected = st.Args.Target()
-	case ferryman.OpStop:
+	case model.OpStop:
 		w.stopService(n, p, st)
-	case ferryman.OpDrain:
+	case model.OpDrain:
 		p.drained = true
-	case ferryman.OpStart:
+	case model.OpStart:
 		if p.running {
 			return res, "", false
 		}
@@ -324,12 +324,12 @@ func (w *world) effectOn(n *simNode, st ferryman.Step) (res ferryman.Result, fai
 		if w.bad[p.selected.Version] == "crash" {
 			p.dies = w.now.Add(time.Duration(200+w.rng.IntN(700)) * time.Millisecond)
 		}
-	case ferryman.OpVerify:
+	case model.OpVerify:
 		if st.Args.Version != "" && p.launched.Version != st.Args.Version {
 			return res, "another version", false
 		}
 		return res, "", !p.started
-	case ferryman.OpCheckpoint, ferryman.OpPreflight:
+	case model.OpCheckpoint, model.OpPreflight:
 	default:
 		return res, "this database knows no " + string(st.Op), false
 	}
@@ -343,13 +343,13 @@ func (w *world) fixLayout() {
 	// Groups stay unknown while a broken release keeps the first tier down.
 	for _, x := range w.decision.Waits {
 		if n := w.byID(x.Node); x.Code == "swap" && n != nil && n.gone && w.crashesRepeatedly() {
-			w.ask(ferryman.Request{Kind: ferryman.RequestLeave, Node: n.name, By: "an operator"})
+			w.ask(model.Request{Kind: model.RequestLeave, Node: n.name, By: "an operator"})
 			return
 		}
 	}
 	hosts, known := make([][]*simNode, len(w.places)), make([]bool, len(w.places))
 	for _, n := range w.nodes {
-		if w.state.Members[n.id].Want == ferryman.WantLeaving {
+		if w.state.Members[n.id].Want == model.WantLeaving {
 			return
 		}
 		_, member := w.state.Members[n.id]
@@ -360,11 +360,11 @@ func (w *world) fixLayout() {
 	}
 	duplicated := slices.IndexFunc(hosts, func(at []*simNode) bool { return len(at) > 1 })
 	if duplicated >= 0 && slices.Contains(known, false) && len(w.hosts) == 0 {
-		w.ask(ferryman.Request{Kind: ferryman.RequestLeave, Node: hosts[duplicated][1].name, By: "an operator"})
+		w.ask(model.Request{Kind: model.RequestLeave, Node: hosts[duplicated][1].name, By: "an operator"})
 	}
 }
 
 // crashesRepeatedly reports whether the planner is delaying the restart of a crashing service.
 func (w *world) crashesRepeatedly() bool {
-	return slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool { return x.Code == "flapping" })
+	return slices.ContainsFunc(w.decision.Waits, func(x model.Wait) bool { return x.Code == "flapping" })
 }

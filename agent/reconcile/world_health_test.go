@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // defect is a lasting reason why a server does not work.
@@ -30,7 +30,7 @@ type healthState struct {
 	began        string    // the history that it last wrote as the primary
 	syncOf       []string
 	syncCount    int // counts only with preferred durability
-	upkeep       []ferryman.Upkeep
+	upkeep       []model.Upkeep
 	standby      bool // it is configured to replicate from the other site
 	cascades     bool // it replicates from a replica
 }
@@ -49,17 +49,17 @@ func (w *world) refuseLogin(n *simNode) {
 
 // slowDown makes some promotions take longer than two leases.
 func (w *world) slowDown(r *runningStep) {
-	if w.eventful && w.faults && r.step.Op == ferryman.OpPromote && w.dice.IntN(4) == 0 {
+	if w.eventful && w.faults && r.step.Op == model.OpPromote && w.dice.IntN(4) == 0 {
 		w.counts["slow promotions"]++
 		r.ends = r.ends.Add(w.roll(20 * time.Second))
 	}
 }
 
 // showHealth adds defects, the synchronous set and refused logins to a status.
-func (w *world) showHealth(n *simNode, s *ferryman.ServiceStatus) {
+func (w *world) showHealth(n *simNode, s *model.ServiceStatus) {
 	d, in := &n.db, &s.Instance
 	if w.namedSync {
-		s.Traits.Ops, in.SyncOf = append(slices.Clip(s.Traits.Ops), ferryman.OpSync), d.syncOf
+		s.Traits.Ops, in.SyncOf = append(slices.Clip(s.Traits.Ops), model.OpSync), d.syncOf
 		in.SyncReplicas = w.sync
 	}
 	if w.eventful && n.id == w.state.Primary.Node && !in.Writable {
@@ -79,19 +79,19 @@ func (w *world) showHealth(n *simNode, s *ferryman.ServiceStatus) {
 }
 
 // applyDefect lets an operation cure a server's defect, or returns why the defect makes it fail.
-func (w *world) applyDefect(n *simNode, st ferryman.Step) (fail string) {
+func (w *world) applyDefect(n *simNode, st model.Step) (fail string) {
 	d := &n.db
 	switch op := st.Op; {
 	case d.defect == "":
-	case op == ferryman.OpStop && d.defect == stuckReceiver, op == ferryman.OpFence && d.defect == handPromoted:
+	case op == model.OpStop && d.defect == stuckReceiver, op == model.OpFence && d.defect == handPromoted:
 		d.defect = ""
-	case op == ferryman.OpStart && d.defect.preventsStart(), op == ferryman.OpFollow && d.defect.preventsStream():
+	case op == model.OpStart && d.defect.preventsStart(), op == model.OpFollow && d.defect.preventsStream():
 		return string(d.defect)
-	case op == ferryman.OpPromote && d.defect == badRecovery:
+	case op == model.OpPromote && d.defect == badRecovery:
 		d.crashed = true
 		n.stopDB()
 		return string(d.defect)
-	case op == ferryman.OpClone && d.defect != badRecovery:
+	case op == model.OpClone && d.defect != badRecovery:
 		if d.clones++; d.clones > 3 || !d.defect.inData() && !d.diverged && d.initialised {
 			w.violated("repair", "clone %d of %s is no remedy for %s", d.clones, n.name, d.defect)
 		}
@@ -120,9 +120,9 @@ func (w *world) beginHistory(n *simNode, epoch uint64) {
 
 // checkFailoverStart checks a decision to fail over from a primary that still holds its lease.
 // There must be a candidate, and neither a refused login nor a slow promotion may be the cause.
-func (w *world) checkFailoverStart(d ferryman.Decision, outcomes []ferryman.Outcome) {
+func (w *world) checkFailoverStart(d model.Decision, outcomes []model.Outcome) {
 	p := w.state.Primary
-	i := slices.IndexFunc(d.Moves, func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveBeginFailover })
+	i := slices.IndexFunc(d.Moves, func(t model.Transition) bool { return t.Kind == model.MoveBeginFailover })
 	if i < 0 || d.Moves[i].Node != p.Node || w.state.Failover != nil || p.Lease == nil || w.view.Lease.Quiet >= p.Lease.Length {
 		return
 	}
@@ -139,8 +139,8 @@ func (w *world) checkFailoverStart(d ferryman.Decision, outcomes []ferryman.Outc
 		w.violated("candidate", "no node can be promoted, and the primary is fenced: %s", d.Moves[i].Reason)
 	}
 	for _, st := range w.state.Ledger {
-		ended := slices.ContainsFunc(outcomes, func(o ferryman.Outcome) bool { return o.Step == st.ID })
-		if st.Open() && !ended && st.Op == ferryman.OpPromote && st.Node == p.Node && w.now.Sub(st.Since) < 25*time.Second {
+		ended := slices.ContainsFunc(outcomes, func(o model.Outcome) bool { return o.Step == st.ID })
+		if st.Open() && !ended && st.Op == model.OpPromote && st.Node == p.Node && w.now.Sub(st.Since) < 25*time.Second {
 			w.violated("alive", "a promotion is killed after %s", w.now.Sub(st.Since))
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // An incident is an event from outside the cluster: a fault, a request or a new desired state.
@@ -112,15 +112,15 @@ var incidentTypes = slices.Concat([]incidentType{
 	onCluster("interrupt-restore", 833, withBackups, (*world).interruptRestore),
 },
 	versionChanges(19, "1", "2", "3", "4"),
-	requests(9, everywhere, false, ferryman.RequestPause, ferryman.RequestResume, ferryman.RequestAbort,
-		ferryman.RequestUndo, ferryman.RequestRestart, ferryman.RequestContinue, ferryman.RequestFreeze,
-		ferryman.RequestUnfreeze, ferryman.RequestLift),
-	requests(9, everywhere, true, ferryman.RequestSwitchover),
-	requests(100, withControls, true, ferryman.RequestRestartNode, ferryman.RequestReinit),
-	requests(50, withControls, true, ferryman.RequestCancelRestart, ferryman.RequestCancelReinit),
-	requests(40, withControls, false, ferryman.RequestCancelSwitchover, ferryman.RequestUnmanage),
-	requests(33, withBackups, false, ferryman.RequestFullBackup, ferryman.RequestVerifyBackup),
-	requests(250, withBackups, false, ferryman.RequestCancelRestore),
+	requests(9, everywhere, false, model.RequestPause, model.RequestResume, model.RequestAbort,
+		model.RequestUndo, model.RequestRestart, model.RequestContinue, model.RequestFreeze,
+		model.RequestUnfreeze, model.RequestLift),
+	requests(9, everywhere, true, model.RequestSwitchover),
+	requests(100, withControls, true, model.RequestRestartNode, model.RequestReinit),
+	requests(50, withControls, true, model.RequestCancelRestart, model.RequestCancelReinit),
+	requests(40, withControls, false, model.RequestCancelSwitchover, model.RequestUnmanage),
+	requests(33, withBackups, false, model.RequestFullBackup, model.RequestVerifyBackup),
+	requests(250, withBackups, false, model.RequestCancelRestore),
 )
 
 func versionChanges(rate int, versions ...string) (types []incidentType) {
@@ -135,17 +135,17 @@ func versionChanges(rate int, versions ...string) (types []incidentType) {
 }
 
 // requests skip the checks of the command line, which the planner must repeat anyway.
-func requests(rate int, scale func(*world) int, hasNode bool, kinds ...ferryman.RequestKind) (types []incidentType) {
+func requests(rate int, scale func(*world) int, hasNode bool, kinds ...model.RequestKind) (types []incidentType) {
 	for _, kind := range kinds {
 		types = append(types, incidentType{"request-" + string(kind), rate, scale, hasNode, func(w *world, n *simNode) {
-			r := ferryman.Request{Kind: kind}
+			r := model.Request{Kind: kind}
 			if hasNode {
 				r.Node = n.name
 			}
-			if kind == ferryman.RequestFullBackup || kind == ferryman.RequestVerifyBackup {
+			if kind == model.RequestFullBackup || kind == model.RequestVerifyBackup {
 				r.Second = w.picksSecond()
 			}
-			if kind == ferryman.RequestLift {
+			if kind == model.RequestLift {
 				r.Release = "demodb/" + w.version("3")
 			}
 			w.request(r)

@@ -3,8 +3,8 @@ package reconcile_test
 import (
 	"time"
 
-	"ferryman"
 	"ferryman/agent/lease"
+	"ferryman/model"
 )
 
 // leaseState is a host's clock, lease holder, guard and granter. The granter is the real one. The
@@ -18,7 +18,7 @@ type leaseState struct {
 	missed  []func() // the actions that run when the suspended agent resumes
 
 	// knows is the node's copy of the state, which may lag behind the committed one.
-	knows    ferryman.State
+	knows    model.State
 	informed bool // it has received the state since its agent started
 	leader   *simNode
 	leads    uint64 // the term in which it believes that it is the leader, or zero
@@ -168,7 +168,7 @@ func (w *world) renew(n *simNode, want wantedLease) {
 		if w.plant == countsFromAnswer {
 			sent = w.clock(n)
 		}
-		until := sent + length - ferryman.Allowance(length)
+		until := sent + length - model.Allowance(length)
 		n.armed = true
 		bypassed := n.bypassed
 		arms := w.upTo(20 * time.Millisecond)
@@ -318,7 +318,7 @@ func (w *world) kill(n *simNode, epoch uint64) {
 	if was && w.plant == revives {
 		w.after(time.Second, func() {
 			if n.alive && n.db.initialised && !n.db.running {
-				n.db.running, n.db.writable, n.db.role, n.db.start = true, true, ferryman.RolePrimary, n.db.start+1
+				n.db.running, n.db.writable, n.db.role, n.db.start = true, true, model.RolePrimary, n.db.start+1
 			}
 		})
 	}
@@ -344,7 +344,7 @@ func (w *world) killDatabase(n *simNode) {
 func (w *world) hasOtherCopy(n *simNode) bool {
 	for _, o := range w.nodes {
 		m, member := w.state.Members[o.id]
-		if o == n || !member || m.Want == ferryman.WantLeaving || !o.up() || o.gone || !o.db.initialised || o.db.lost || o.db.diverged || o.db.torn && !o.db.saved.initialised {
+		if o == n || !member || m.Want == model.WantLeaving || !o.up() || o.gone || !o.db.initialised || o.db.lost || o.db.diverged || o.db.torn && !o.db.saved.initialised {
 			continue
 		}
 		if w.state.IsSuperseded(o.id) {

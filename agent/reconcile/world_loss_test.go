@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file decides which losses of acknowledged writes are excused (invariant I2).
@@ -28,7 +28,7 @@ func (d *database) durableLog() []int {
 }
 
 // checkWritable checks a database that begins to accept writes.
-func (w *world) checkWritable(n *simNode, st ferryman.Step) {
+func (w *world) checkWritable(n *simNode, st model.Step) {
 	if w.disks || w.volatile || w.yielded {
 		w.excuseLoss(n, nil, w.decidedAt[st.ID], w.ruledOutAt[st.ID], "accepts writes")
 	}
@@ -39,7 +39,7 @@ func (w *world) checkWritable(n *simNode, st ferryman.Step) {
 //
 // With required durability an unreachable holder is no excuse, unless a fault has destroyed one of
 // the write's copies: a node that has silently lost a write looks like one that never received it.
-func (w *world) excuseLoss(to, failed *simNode, decided time.Time, ruledOut []ferryman.NodeID, what string) {
+func (w *world) excuseLoss(to, failed *simNode, decided time.Time, ruledOut []model.NodeID, what string) {
 	lost := missing(w.acked, to.db.log)
 	if len(lost) == 0 {
 		return

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // withMajor is added to a seed of kindStops from firstWithRequests or firstWithBackups on. The
@@ -47,11 +47,11 @@ type conversion struct {
 func (d *database) isHeld() bool { return d.stage == filesHalted || d.stage == filesLinked }
 
 func majorOf(version string) int {
-	return ferryman.Goal{Target: ferryman.Target{Version: version}}.Major()
+	return model.Goal{Target: model.Target{Version: version}}.Major()
 }
 
 // clusterMajor returns the major version that the cluster has decided on.
-func (w *world) clusterMajor() int { return w.state.Complete[ferryman.PartDatabase].Major() }
+func (w *world) clusterMajor() int { return w.state.Complete[model.PartDatabase].Major() }
 
 // version returns the name of a minor version of the desired major version.
 func (w *world) version(minor string) string {
@@ -84,11 +84,11 @@ func (w *world) chooseMajors() {
 	dice := rand.New(rand.NewPCG(w.seed, 37))
 	w.line, w.undoesOnce, w.faultyTurns = majors[0], dice.IntN(2) == 0, 2*w.faultyTurns
 	w.doc.Database.Version, w.doc.Nodes = w.version("1"), []int{1, 2, 3, 3, 3, 4, 5}[dice.IntN(7)]
-	w.doc.Rollout.MajorUpgrade = ferryman.MajorPolicy{Approve: majors[1] * dice.IntN(2), NoReserve: dice.IntN(4) == 0}
+	w.doc.Rollout.MajorUpgrade = model.MajorPolicy{Approve: majors[1] * dice.IntN(2), NoReserve: dice.IntN(4) == 0}
 	w.backupTraits.NotDuringUpgrade = false // as in PostgreSQL
 	// The simulated client of an automatic world relies on the count of synchronous replicas.
 	if w.preferred = w.sync == 0 && !w.auto && dice.IntN(2) == 0; w.preferred {
-		w.doc.Database.Durability = ferryman.DurabilityPreferred
+		w.doc.Database.Durability = model.DurabilityPreferred
 	}
 }
 
@@ -96,28 +96,28 @@ var majorIncidentTypes = slices.Concat([]incidentType{
 	onCluster("publish-next-major", 500, everywhere, (*world).publishNextMajor),
 	onCluster("publish-first-major", 10, everywhere, func(w *world) { w.publishMajor(majors[0], "1") }),
 	onCluster("approve-major", 2000, everywhere, func(w *world) {
-		if w.state.Major.In(ferryman.MajorRehearsed, ferryman.MajorFailed) {
-			w.request(ferryman.Request{Kind: ferryman.RequestContinue})
+		if w.state.Major.In(model.MajorRehearsed, model.MajorFailed) {
+			w.request(model.Request{Kind: model.RequestContinue})
 		}
 	}),
 	onCluster("undo-major-with-loss", 100, everywhere, func(w *world) {
-		w.request(ferryman.Request{Kind: ferryman.RequestUndoMajor, AcceptLoss: true})
+		w.request(model.Request{Kind: model.RequestUndoMajor, AcceptLoss: true})
 	}),
 	onCluster("change-unpublished", 50, everywhere, func(w *world) {
 		m := w.state.Major
-		w.unpublished = w.unpublished || m.In(ferryman.MajorReversible) && w.primary().db.writable
+		w.unpublished = w.unpublished || m.In(model.MajorReversible) && w.primary().db.writable
 	}),
 	onCluster("demote-before-major", 15, withStandby, (*world).demoteCluster),
 	onNode("interrupt-major", 300, everywhere, (*world).interruptMajor),
 },
-	requests(300, everywhere, false, ferryman.RequestUndoMajor),
-	requests(60, everywhere, false, ferryman.RequestReleaseReserve),
+	requests(300, everywhere, false, model.RequestUndoMajor),
+	requests(60, everywhere, false, model.RequestReleaseReserve),
 )
 
 // isCritical reports whether a major upgrade or its undo is stopping, converting or starting nodes.
 func (w *world) isCritical() bool {
 	m := w.state.Major
-	return m.In(ferryman.MajorPreparing, ferryman.MajorChecking) || m.BlocksWrites() || m.Holds(w.state.Primary.Node)
+	return m.In(model.MajorPreparing, model.MajorChecking) || m.BlocksWrites() || m.Holds(w.state.Primary.Node)
 }
 
 // possibleIncidents returns the types from which the current turn draws. A major upgrade needs a
@@ -140,7 +140,7 @@ func (w *world) publishMajor(major int, minor string) {
 
 func (w *world) publishNextMajor() {
 	next := slices.Index(majors, w.clusterMajor()) + 1
-	pending := w.line > w.clusterMajor() && w.state.Rollout.Open() && !w.state.Major.In(ferryman.MajorUndone)
+	pending := w.line > w.clusterMajor() && w.state.Rollout.Open() && !w.state.Major.In(model.MajorUndone)
 	if next > 0 && next < len(majors) && !pending && (!w.state.Major.Open() || w.rng.IntN(10) == 0) {
 		w.publishMajor(majors[next], []string{"1", "2", "4", "1", "2", "4", "3"}[w.rng.IntN(7)])
 	}
@@ -161,17 +161,17 @@ func (w *world) interruptMajor(n *simNode) {
 
 // showMajor adds the trait, and hides what the engine does not report of a database that an upgrade
 // is in charge of.
-func (w *world) showMajor(n *simNode, s *ferryman.ServiceStatus) {
+func (w *world) showMajor(n *simNode, s *model.ServiceStatus) {
 	d, in := &n.db, &s.Instance
 	if s.Traits.MajorUpgrades = w.hasMajors; w.preferred {
-		s.Traits.Ops, in.SyncOf, in.SyncReplicas = append(slices.Clip(s.Traits.Ops), ferryman.OpSync), d.syncOf, d.syncCount
+		s.Traits.Ops, in.SyncOf, in.SyncReplicas = append(slices.Clip(s.Traits.Ops), model.OpSync), d.syncOf, d.syncCount
 	}
 	if d.stage < filesHalted {
 		return
 	}
-	*in = ferryman.Instance{Initialised: true, Running: in.Running, Healthy: in.Running, Fenced: in.Fenced, Epoch: in.Epoch}
+	*in = model.Instance{Initialised: true, Running: in.Running, Healthy: in.Running, Fenced: in.Fenced, Epoch: in.Epoch}
 	if d.stage == filesOfReserve {
-		in.Reserve = &ferryman.ReserveStatus{Checked: w.now, Losses: w.reserveLosses(n)}
+		in.Reserve = &model.ReserveStatus{Checked: w.now, Losses: w.reserveLosses(n)}
 	}
 }
 
@@ -189,7 +189,7 @@ func (w *world) reserveLosses(n *simNode) (losses []string) {
 func (w *world) feedReserve(n, p *simNode) bool {
 	answers := func(n *simNode) bool { return n.alive && !n.cut && n.db.running && !n.db.hung && !w.loading(n) }
 	connected := n.db.stage == filesOfReserve && answers(n) && answers(p) && w.linked(n, p) &&
-		p.db.major > n.db.major && p.db.role == ferryman.RolePrimary
+		p.db.major > n.db.major && p.db.role == model.RolePrimary
 	if connected && prefix(n.db.log, p.db.log) {
 		n.db.log = slices.Clip(p.db.log)
 	}
@@ -204,37 +204,37 @@ func (w *world) runReserve() {
 }
 
 // majorNeeds lists the stages that allow an operation, if not all do.
-var majorNeeds = map[ferryman.Op][]fileStage{
-	ferryman.OpMajorPrepare:  {filesUntouched, filesPrepared},
-	ferryman.OpMajorHalt:     {filesPrepared, filesHalted},
-	ferryman.OpMajorConvert:  {filesHalted},
-	ferryman.OpMajorRelink:   {filesHalted, filesLinked},
-	ferryman.OpMajorRevert:   {filesUntouched, filesPrepared, filesHalted, filesLinked},
-	ferryman.OpMajorClean:    {filesUntouched},
-	ferryman.OpReserveFollow: {filesHalted, filesOfReserve},
-	ferryman.OpReserveCheck:  {filesOfReserve},
-	ferryman.OpReserveExport: {filesHalted},
-	ferryman.OpReserveImport: {filesOfReserve},
+var majorNeeds = map[model.Op][]fileStage{
+	model.OpMajorPrepare:  {filesUntouched, filesPrepared},
+	model.OpMajorHalt:     {filesPrepared, filesHalted},
+	model.OpMajorConvert:  {filesHalted},
+	model.OpMajorRelink:   {filesHalted, filesLinked},
+	model.OpMajorRevert:   {filesUntouched, filesPrepared, filesHalted, filesLinked},
+	model.OpMajorClean:    {filesUntouched},
+	model.OpReserveFollow: {filesHalted, filesOfReserve},
+	model.OpReserveCheck:  {filesOfReserve},
+	model.OpReserveExport: {filesHalted},
+	model.OpReserveImport: {filesOfReserve},
 }
 
 // majorEffect runs a step of a major upgrade. Some fail after they have had their effect.
-func (w *world) majorEffect(n *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+func (w *world) majorEffect(n *simNode, st model.Step) (res model.Result, fail string, wait bool) {
 	d := &n.db
 	for _, r := range n.running { // the engine runs them one at a time
 		if r.step.Args.Major != nil && r.step.ID < st.ID {
 			return res, "", true
 		}
 	}
-	queries := st.Op.RunsBesideService() && st.Op != ferryman.OpMajorClean || st.Op == ferryman.OpReserveImport
+	queries := st.Op.RunsBesideService() && st.Op != model.OpMajorClean || st.Op == model.OpReserveImport
 	from := w.byAddress(st.Args.From)
 	switch stages, restricted := majorNeeds[st.Op]; {
 	case restricted && !slices.Contains(stages, d.stage):
 		return res, fmt.Sprintf("the files are in stage %d", d.stage), false
 	case queries && !d.running:
 		return res, "the database does not run", false
-	case st.Op != ferryman.OpMajorHalt && from != nil && (!from.up() || !w.linked(n, from)):
+	case st.Op != model.OpMajorHalt && from != nil && (!from.up() || !w.linked(n, from)):
 		return res, "the source does not answer", false
-	case d.hung && st.Op != ferryman.OpMajorReset && st.Op != ferryman.OpMajorRevert:
+	case d.hung && st.Op != model.OpMajorReset && st.Op != model.OpMajorRevert:
 		return res, "", true
 	}
 	if strings.HasPrefix(string(st.Op), "reserve-") {
@@ -248,17 +248,17 @@ func (w *world) majorEffect(n *simNode, st ferryman.Step) (res ferryman.Result, 
 	return res, fail, wait
 }
 
-func (w *world) conversionEffect(n, from *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+func (w *world) conversionEffect(n, from *simNode, st model.Step) (res model.Result, fail string, wait bool) {
 	d := &n.db
 	switch st.Op {
-	case ferryman.OpMajorRehearse, ferryman.OpMajorPrepare:
-		res.Major = &ferryman.MajorFindings{Downtime: ferryman.Duration(20 * time.Second)}
+	case model.OpMajorRehearse, model.OpMajorPrepare:
+		res.Major = &model.MajorFindings{Downtime: model.Duration(20 * time.Second)}
 		if w.bad[st.Args.Version] == "start" {
 			res.Major.Blockers = []string{"the new version does not start"}
-		} else if st.Op == ferryman.OpMajorPrepare {
+		} else if st.Op == model.OpMajorPrepare {
 			d.stage = filesPrepared
 		}
-	case ferryman.OpMajorFence:
+	case model.OpMajorFence:
 		if d.stage != filesHalted && !d.running && (!d.shuttingDown || d.crashed) {
 			d.shuttingDown = false
 			return res, "the database does not run, or did not shut down cleanly", false
@@ -272,7 +272,7 @@ func (w *world) conversionEffect(n, from *simNode, st ferryman.Step) (res ferrym
 		}
 		d.stage, d.shuttingDown = filesHalted, false
 		res.History, res.Position = d.history, uint64(len(d.log))
-	case ferryman.OpMajorHalt:
+	case model.OpMajorHalt:
 		behind := d.history != st.Args.History || uint64(len(d.log)) != st.Args.Position
 		if behind = behind && w.plant != haltsAnywhere; d.running && !behind {
 			n.save()
@@ -282,17 +282,17 @@ func (w *world) conversionEffect(n, from *simNode, st ferryman.Step) (res ferrym
 		if behind || d.stage != filesHalted {
 			return res, "the replica is not at the final checkpoint", false
 		}
-	case ferryman.OpMajorConvert:
+	case model.OpMajorConvert:
 		d.stage, d.converted = filesLinked, fmt.Sprint("m", st.ID)
 		res.History = d.converted
-	case ferryman.OpMajorRelink:
+	case model.OpMajorRelink:
 		if from == nil || from.db.converted == "" {
 			return res, "the source has no converted files", false
 		}
 		d.stage, d.converted = filesLinked, from.db.converted
-	case ferryman.OpMajorRevert, ferryman.OpMajorClean:
+	case model.OpMajorRevert, model.OpMajorClean:
 		d.conversion = conversion{}
-	case ferryman.OpMajorActivate:
+	case model.OpMajorActivate:
 		if d.stage == filesLinked {
 			d.stage, d.major, d.history, d.past, d.began = filesUntouched, st.Args.Major.Version, d.converted, nil, ""
 			if d.selected = st.Args.Target(); st.Args.Major.Primary {
@@ -303,7 +303,7 @@ func (w *world) conversionEffect(n, from *simNode, st ferryman.Step) (res ferrym
 		if d.major != st.Args.Major.Version {
 			return res, "the data have not been converted", false
 		}
-	case ferryman.OpMajorReset:
+	case model.OpMajorReset:
 		if d.writable && n.id == w.state.Primary.Node {
 			w.violated("major", "the primary %s is reset", n.name)
 		}
@@ -315,26 +315,26 @@ func (w *world) conversionEffect(n, from *simNode, st ferryman.Step) (res ferrym
 	return res, "", false
 }
 
-func (w *world) reserveEffect(n, from *simNode, st ferryman.Step) (res ferryman.Result, fail string) {
+func (w *world) reserveEffect(n, from *simNode, st model.Step) (res model.Result, fail string) {
 	d := &n.db
 	switch st.Op {
-	case ferryman.OpReserveFollow:
+	case model.OpReserveFollow:
 		d.stage, d.history, d.past = filesOfReserve, fmt.Sprint("r", st.Args.Major.Upgrade), nil
 		n.save()
-	case ferryman.OpReserveCheck:
+	case model.OpReserveCheck:
 		if !w.feedReserve(n, from) {
 			return res, "the primary does not answer"
 		}
-		res.Major = &ferryman.MajorFindings{Losses: w.reserveLosses(n)}
-	case ferryman.OpReserveExport:
+		res.Major = &model.MajorFindings{Losses: w.reserveLosses(n)}
+	case model.OpReserveExport:
 		d.exported = len(d.log)
-	case ferryman.OpReserveImport:
-		res.Major = &ferryman.MajorFindings{Losses: w.reserveLosses(n)}
+	case model.OpReserveImport:
+		res.Major = &model.MajorFindings{Losses: w.reserveLosses(n)}
 		if from != nil && from.db.exported != len(d.log) && w.plant != importsAnything {
 			res.Major.Losses = append(res.Major.Losses, "the last transactions")
 		}
 		n.save()
-	case ferryman.OpReservePromote:
+	case model.OpReservePromote:
 		n.stopDB()
 		d.stage, d.selected, d.began = filesUntouched, st.Args.Target(), d.history
 	}
@@ -343,14 +343,14 @@ func (w *world) reserveEffect(n, from *simNode, st ferryman.Step) (res ferryman.
 
 // refuseForMajor returns why the engine refuses an ordinary step, or "". A step that the leader has
 // closed may still run, but an open one must not have been planned.
-func (w *world) refuseForMajor(n *simNode, st ferryman.Step) (fail string) {
+func (w *world) refuseForMajor(n *simNode, st model.Step) (fail string) {
 	d, from := &n.db, w.byAddress(st.Args.From)
-	opens := []ferryman.Op{ferryman.OpStart, ferryman.OpPromote, ferryman.OpUnfence, ferryman.OpFollow, ferryman.OpClone}
+	opens := []model.Op{model.OpStart, model.OpPromote, model.OpUnfence, model.OpFollow, model.OpClone}
 	switch selected := majorOf(d.selected.Version); {
 	case !w.hasMajors || !slices.Contains(opens, st.Op) || w.clusterMajor() == 0:
 	case d.isHeld():
 		fail = "a major upgrade is in charge of the data"
-	case d.stage == filesOfReserve && st.Op != ferryman.OpStart:
+	case d.stage == filesOfReserve && st.Op != model.OpStart:
 		fail = "this is the reserve"
 	case d.initialised && d.major != selected:
 		fail = fmt.Sprintf("version %s cannot open data of version %d", d.selected.Version, d.major)
@@ -366,7 +366,7 @@ func (w *world) refuseForMajor(n *simNode, st ferryman.Step) (fail string) {
 }
 
 // noteMajor counts the phases, and checks the data at the two commits.
-func (w *world) noteMajor(before ferryman.State) {
+func (w *world) noteMajor(before model.State) {
 	m, old := w.state.Major, before.Major
 	if m == nil {
 		return
@@ -387,11 +387,11 @@ func (w *world) noteMajor(before ferryman.State) {
 		w.counts[fmt.Sprintf("major upgrades of %d nodes", len(m.Nodes))]++
 		w.counts[fmt.Sprintf("major upgrades with durability %q", w.doc.Database.Durability)]++
 		for id, stage := range m.Nodes {
-			if n := w.byID(id); stage == ferryman.StageConverted && !slices.Equal(n.db.log, w.primary().db.log) {
+			if n := w.byID(id); stage == model.StageConverted && !slices.Equal(n.db.log, w.primary().db.log) {
 				w.violated("major", "%s was converted with other data than the primary", n.name)
 			}
 		}
-	case m.In(ferryman.MajorUndone):
+	case m.In(model.MajorUndone):
 		lost := missing(w.acked, w.primary().db.log)
 		if consent := m.Undo.AcceptLoss && (m.Undo.Alone || len(m.Undo.Losses) > 0); !consent && (len(lost) > 0 || w.unpublished) {
 			w.violated("I2", "the undo loses %d acknowledged writes, or an unpublished change, without consent", len(lost))
@@ -421,26 +421,26 @@ func (w *world) healMajors() {
 		w.doc.Standby = nil
 		w.publish()
 	case w.state.Standby != nil && standby.Promote != nil && w.runsBadVersion():
-		w.doc.Standby = &ferryman.StandbyPolicy{Sources: standby.Sources}
+		w.doc.Standby = &model.StandbyPolicy{Sources: standby.Sources}
 		w.publish()
 	}
 }
 
 // answerMajorWait does what a wait of a major upgrade asks for, and reports whether it did.
-func (w *world) answerMajorWait(x ferryman.Wait) bool {
+func (w *world) answerMajorWait(x model.Wait) bool {
 	switch m := w.state.Major; {
 	case x.Code == "major-approval":
-		return w.request(ferryman.Request{Kind: ferryman.RequestContinue})
+		return w.request(model.Request{Kind: model.RequestContinue})
 	case (x.Code == "major-undo" || x.Code == "preflight") && w.line < w.clusterMajor(),
 		x.Code == "major-upgrade" && !m.BlocksWrites() && w.runsBadVersion() && w.line > w.clusterMajor():
 		w.publishMajor(w.clusterMajor(), "2")
 		return true
 	case x.Code == "reserve" && w.undoesOnce:
 		consent := strings.Contains(x.Reason, "--accept-data-loss")
-		w.undoesOnce = !w.request(ferryman.Request{Kind: ferryman.RequestUndoMajor, AcceptLoss: consent})
+		w.undoesOnce = !w.request(model.Request{Kind: model.RequestUndoMajor, AcceptLoss: consent})
 		return true
 	case x.Code == "reserve" && strings.Contains(x.Reason, "release-reserve"):
-		return w.request(ferryman.Request{Kind: ferryman.RequestReleaseReserve})
+		return w.request(model.Request{Kind: model.RequestReleaseReserve})
 	}
 	return false
 }
@@ -459,15 +459,15 @@ func (w *world) majorUnsettled() string {
 }
 
 // upgradeMajor returns once an upgrade has reached the phase.
-func (w *world) upgradeMajor(phase ferryman.MajorPhase) {
-	w.doc.Rollout.MajorUpgrade = ferryman.MajorPolicy{Approve: majors[1]}
+func (w *world) upgradeMajor(phase model.MajorPhase) {
+	w.doc.Rollout.MajorUpgrade = model.MajorPolicy{Approve: majors[1]}
 	w.publishMajor(majors[1], "1")
 	w.await("phase "+string(phase), func() bool { return w.state.Major.In(phase) })
 }
 
 // convertBesideDisconnected disconnects a replica before the primary's last write.
 func (w *world) convertBesideDisconnected() {
-	w.upgradeMajor(ferryman.MajorConverting)
+	w.upgradeMajor(model.MajorConverting)
 	m := w.state.Major
 	for _, n := range w.replicas() {
 		if n.id != m.Reserve {
@@ -480,8 +480,8 @@ func (w *world) convertBesideDisconnected() {
 
 // undoBesideDisconnected cuts the reserve off from the primary's last write.
 func (w *world) undoBesideDisconnected() {
-	w.upgradeMajor(ferryman.MajorReversible)
-	w.request(ferryman.Request{Kind: ferryman.RequestUndoMajor})
+	w.upgradeMajor(model.MajorReversible)
+	w.request(model.Request{Kind: model.RequestUndoMajor})
 	w.await("the downtime of the undo", w.blocksWrites)
 	reserve := w.byID(w.state.Major.Reserve)
 	reserve.db.loads = w.now.Add(time.Hour) // it receives nothing

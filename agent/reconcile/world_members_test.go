@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // pendingHost is a host that the api-server promised.
@@ -17,48 +17,48 @@ type pendingHost struct {
 }
 
 // leaderEffect runs a step that the leader performs itself.
-func (w *world) leaderEffect(st ferryman.Step) ferryman.Outcome {
-	done := ferryman.Outcome{Step: st.ID, Status: ferryman.StatusDone}
-	fail := func(reason string) ferryman.Outcome {
-		return ferryman.Outcome{Step: st.ID, Status: ferryman.StatusFailed, Reason: reason}
+func (w *world) leaderEffect(st model.Step) model.Outcome {
+	done := model.Outcome{Step: st.ID, Status: model.StatusDone}
+	fail := func(reason string) model.Outcome {
+		return model.Outcome{Step: st.ID, Status: model.StatusFailed, Reason: reason}
 	}
 	if w.faults && w.rng.IntN(30) == 0 {
 		return fail("an injected failure")
 	}
 	switch st.Op {
-	case ferryman.OpAdmit:
+	case model.OpAdmit:
 		if w.raft[st.Node] == "" {
-			w.raft[st.Node] = ferryman.Nonvoter
+			w.raft[st.Node] = model.Nonvoter
 		}
-	case ferryman.OpVote:
+	case model.OpVote:
 		if w.raft[st.Node] == "" {
 			return fail("not in the group")
 		}
-		w.reconfigure(st.Node, ferryman.Voter)
-	case ferryman.OpDemote:
+		w.reconfigure(st.Node, model.Voter)
+	case model.OpDemote:
 		if st.Node == w.leader.id {
 			return fail("the leader is not demoted")
 		}
-		w.reconfigure(st.Node, ferryman.Nonvoter)
-	case ferryman.OpRemove:
+		w.reconfigure(st.Node, model.Nonvoter)
+	case model.OpRemove:
 		w.reconfigure(st.Node, "")
-	case ferryman.OpTransfer:
+	case model.OpTransfer:
 		if st.Node != w.leader.id {
 			return done
 		}
 		to := w.byID(st.Args.To)
-		if !to.up() || w.raft[to.id] != ferryman.Voter {
+		if !to.up() || w.raft[to.id] != model.Voter {
 			return fail("it does not answer")
 		}
 		w.lead(to)
-	case ferryman.OpRequestHosts:
+	case model.OpRequestHosts:
 		w.provision(st.Args)
 	}
 	return done
 }
 
 // reconfigure changes the Raft group, and checks that the change does not cost its quorum.
-func (w *world) reconfigure(id ferryman.NodeID, s ferryman.Suffrage) {
+func (w *world) reconfigure(id model.NodeID, s model.Suffrage) {
 	before := w.quorum()
 	if s == "" {
 		delete(w.raft, id)
@@ -73,7 +73,7 @@ func (w *world) reconfigure(id ferryman.NodeID, s ferryman.Suffrage) {
 func (w *world) quorum() bool {
 	total, up := 0, 0
 	for id, s := range w.raft {
-		if s == ferryman.Voter {
+		if s == model.Voter {
 			total++
 			if w.byID(id).up() {
 				up++
@@ -84,7 +84,7 @@ func (w *world) quorum() bool {
 }
 
 // provision simulates the reference API server, or a minimal one that only counts hosts.
-func (w *world) provision(a ferryman.Args) {
+func (w *world) provision(a model.Args) {
 	w.counts["host requests"]++
 	if w.kind == kindRoles {
 		w.destroy(a.Lost)
@@ -114,7 +114,7 @@ func (w *world) provision(a ferryman.Args) {
 	} else if running > a.Total && len(alive) > 0 {
 		victim := alive[w.rng.IntN(len(alive))]
 		w.log("the api-server stops %s", victim.name)
-		w.commit(state.Command{Request: &ferryman.Request{Kind: ferryman.RequestLeave, Node: victim.name, By: victim.name}})
+		w.commit(state.Command{Request: &model.Request{Kind: model.RequestLeave, Node: victim.name, By: victim.name}})
 		return
 	}
 	for ; running < a.Total; running++ {

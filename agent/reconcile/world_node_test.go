@@ -6,13 +6,13 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // simNode is a host with an agent, its journal and a database process. Its disk outlives both
 // processes.
 type simNode struct {
-	id   ferryman.NodeID
+	id   model.NodeID
 	name string
 
 	alive     bool      // the host runs
@@ -28,7 +28,7 @@ type simNode struct {
 	pending   uint64    // what the next start of the agent reports
 
 	staged  []string
-	journal map[uint64]ferryman.Outcome
+	journal map[uint64]model.Outcome
 	running map[string]*runningStep // by service lane
 	runs    map[uint64]int          // effects of each step
 	db      database
@@ -39,7 +39,7 @@ type simNode struct {
 }
 
 type runningStep struct {
-	step ferryman.Step
+	step model.Step
 	ends time.Time
 	fail string
 }
@@ -47,11 +47,11 @@ type runningStep struct {
 type database struct {
 	running, initialised  bool
 	stopped               bool // by a step
-	selected, launched    ferryman.Target
+	selected, launched    model.Target
 	launchedOnce          bool
 	start                 int
 	begun                 bool // it has been started since its host booted
-	role                  ferryman.Role
+	role                  model.Role
 	writable              bool
 	fenced                uint64 // the epoch it was fenced at
 	held                  uint64 // the newest epoch it was promoted under
@@ -107,15 +107,15 @@ func (n *simNode) crashAgent() {
 func (n *simNode) startAgent() {
 	n.alive, n.agent, n.exiting, n.wakes = true, true, false, time.Time{}
 	n.bootID++
-	n.db.place, n.db.before, n.db.earlier = ferryman.Place{}, nil, nil
+	n.db.place, n.db.before, n.db.earlier = model.Place{}, nil, nil
 	n.restarts = n.pending
 }
 
-func (n *simNode) status() ferryman.NodeStatus {
+func (n *simNode) status() model.NodeStatus {
 	d := &n.db // a stopped database keeps its last observed values
-	st := ferryman.NodeStatus{ID: n.id, Name: n.name, BootID: fmt.Sprint(n.bootID), Staged: slices.Clone(n.staged)}
+	st := model.NodeStatus{ID: n.id, Name: n.name, BootID: fmt.Sprint(n.bootID), Staged: slices.Clone(n.staged)}
 	n.showAgent(n.restarts, &st)
-	in := ferryman.Instance{Running: d.running, Initialised: d.initialised, Role: d.role, Writable: d.writable, Fenced: d.fenced > 0,
+	in := model.Instance{Running: d.running, Initialised: d.initialised, Role: d.role, Writable: d.writable, Fenced: d.fenced > 0,
 		Epoch:   max(d.epoch, d.fenced), // as in dbhooks.Marker, a fence raises the epoch
 		History: d.history, Position: uint64(len(d.log)), Before: d.before, Earlier: d.earlier, Following: d.following, Streaming: d.streaming, Diverged: d.diverged, Healthy: d.running && !d.diverged}
 	if d.running {
@@ -125,20 +125,20 @@ func (n *simNode) status() ferryman.NodeStatus {
 	if d.begun {
 		started = fmt.Sprint(d.start)
 	}
-	st.Services = []ferryman.ServiceStatus{{Service: serviceOf(n), Traits: replicatedTraits, Instance: in,
-		Unit: ferryman.UnitState{Active: d.running, StartID: started}, Selected: d.selected, Launched: d.launched}}
+	st.Services = []model.ServiceStatus{{Service: serviceOf(n), Traits: replicatedTraits, Instance: in,
+		Unit: model.UnitState{Active: d.running, StartID: started}, Selected: d.selected, Launched: d.launched}}
 	return st
 }
 
-var replicatedTraits = ferryman.Traits{Primaries: 1, Ops: []ferryman.Op{ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence,
-	ferryman.OpUnfence, ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight}}
+var replicatedTraits = model.Traits{Primaries: 1, Ops: []model.Op{model.OpInitialise, model.OpClone, model.OpPromote, model.OpFollow, model.OpFence,
+	model.OpUnfence, model.OpConfigure, model.OpVerify, model.OpPreflight}}
 
-func serviceOf(n *simNode) ferryman.Service {
-	return ferryman.Service{Slot: "db", Engine: "demodb", Address: n.address()}
+func serviceOf(n *simNode) model.Service {
+	return model.Service{Slot: "db", Engine: "demodb", Address: n.address()}
 }
 
 // run is RunStep: it starts the attempt or returns its record.
-func (w *world) run(n *simNode, st ferryman.Step) {
+func (w *world) run(n *simNode, st model.Step) {
 	if _, done := n.journal[st.ID]; done && w.plant != noJournal || w.raft[n.id] == "" {
 		return // a node outside the Raft group cannot read the step
 	}
@@ -146,7 +146,7 @@ func (w *world) run(n *simNode, st ferryman.Step) {
 		return
 	}
 	r := &runningStep{step: st, ends: w.now.Add(time.Duration(w.rng.IntN(int(w.opTime))) + time.Millisecond)}
-	if w.faults && w.rng.IntN(40) == 0 && st.Op != ferryman.OpExit && st.Op != ferryman.OpDepart {
+	if w.faults && w.rng.IntN(40) == 0 && st.Op != model.OpExit && st.Op != model.OpDepart {
 		r.fail = "an injected failure"
 	}
 	w.slowDown(r)
@@ -158,7 +158,7 @@ func (w *world) run(n *simNode, st ferryman.Step) {
 	}
 	if w.kind == kindGroups {
 		w.recheckStop(n, r)
-	} else if st.Op == ferryman.OpStop {
+	} else if st.Op == model.OpStop {
 		n.db.stopped = n.db.streaming && !n.db.hung || n.db.writable // it counts against maxUnavailable
 	}
 	w.counts["steps"]++
@@ -171,7 +171,7 @@ func (w *world) finish(n *simNode) {
 		if w.now.Before(r.ends) || !n.alive || !n.agent || n.paused {
 			continue
 		}
-		fail, result, wait := r.fail, ferryman.Result{}, false
+		fail, result, wait := r.fail, model.Result{}, false
 		if fail == "" {
 			result, fail, wait = w.effect(n, r.step)
 		} else {
@@ -189,21 +189,21 @@ func (w *world) finish(n *simNode) {
 		if n.runs[r.step.ID]++; n.runs[r.step.ID] > 1 {
 			w.violated("I6", "step %d ran twice on %s", r.step.ID, n.name)
 		}
-		o := ferryman.Outcome{Step: r.step.ID, Status: ferryman.StatusDone, Result: result}
+		o := model.Outcome{Step: r.step.ID, Status: model.StatusDone, Result: result}
 		if fail != "" {
-			o.Status, o.Reason = ferryman.StatusFailed, fail
+			o.Status, o.Reason = model.StatusFailed, fail
 		}
-		if r.step.Op == ferryman.OpStart && fail == "" && n.db.crashed && w.results {
+		if r.step.Op == model.OpStart && fail == "" && n.db.crashed && w.results {
 			o.Reason, n.db.crashed = "it had ended with a signal", false
 		}
 		if r.step.After > 0 {
-			o.Told = &ferryman.Place{History: r.step.Args.History, Position: r.step.Args.Position}
+			o.Told = &model.Place{History: r.step.Args.History, Position: r.step.Args.Position}
 		}
 		n.journal[r.step.ID] = o
 		w.log("%s ends step %d: %s %s", n.name, o.Step, r.step.Op, o.Status)
-		if fail == "" && (r.step.Op == ferryman.OpExit || r.step.Op == ferryman.OpDepart) {
-			n.exiting = r.step.Op == ferryman.OpExit
-			if r.step.Op == ferryman.OpExit {
+		if fail == "" && (r.step.Op == model.OpExit || r.step.Op == model.OpDepart) {
+			n.exiting = r.step.Op == model.OpExit
+			if r.step.Op == model.OpExit {
 				n.pending = r.step.Args.RestartGeneration
 				n.wakes = w.now.Add(time.Duration(w.rng.IntN(3000)) * time.Millisecond)
 			} else {
@@ -217,7 +217,7 @@ func (w *world) finish(n *simNode) {
 }
 
 // effect applies a step to its node. Wait means that the step cannot finish yet.
-func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+func (w *world) effect(n *simNode, st model.Step) (res model.Result, fail string, wait bool) {
 	d := &n.db
 	if st.Args.Backup != nil {
 		res, fail = w.backupEffect(n, st)
@@ -239,34 +239,34 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 		return res, fail, false
 	}
 	switch {
-	case st.Op == ferryman.OpFence && st.Args.Kill:
+	case st.Op == model.OpFence && st.Args.Kill:
 		w.kill(n, st.Args.Epoch)
 		return res, "", false
 	case st.Op.ByEngine() && !d.running && !st.Args.Force && !(w.kind == kindStops && worksWhenStopped(st)):
 		return res, "the database does not run", false
 	case st.Op.ByEngine() && (d.hung || w.loading(n)), w.awaitsLease(n, st):
 		return res, "", true
-	case w.kind == kindStops && st.Op == ferryman.OpFence:
+	case w.kind == kindStops && st.Op == model.OpFence:
 		return w.fenceStops(n, st)
 	}
-	if st.Args.Sync != nil && st.Op != ferryman.OpPreflight {
+	if st.Args.Sync != nil && st.Op != model.OpPreflight {
 		d.syncOf, d.syncCount = st.Args.Sync.Of, st.Args.Sync.Replicas
 	}
 	switch st.Op {
-	case ferryman.OpUpkeep, ferryman.OpUpkeepStop:
+	case model.OpUpkeep, model.OpUpkeepStop:
 		res = w.runUpkeep(n, st)
-	case ferryman.OpStage:
+	case model.OpStage:
 		n.staged = append(n.staged, st.Args.Release.Digest())
-	case ferryman.OpSwitch:
+	case model.OpSwitch:
 		if st.Service == "" {
 			n.try(st.Args.Version)
 			break
 		}
 		d.selected = st.Args.Target()
-	case ferryman.OpStop:
+	case model.OpStop:
 		n.save()
 		n.stopDB()
-	case ferryman.OpStart:
+	case model.OpStart:
 		if d.running {
 			return res, "", d.hung
 		}
@@ -277,39 +277,39 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 			return res, "the process ended at once", false
 		}
 		d.positionUnknown, d.shuttingDown = false, false
-		d.running, d.stopped, d.launched, d.launchedOnce, d.role = true, false, d.selected, true, ferryman.RoleReplica
+		d.running, d.stopped, d.launched, d.launchedOnce, d.role = true, false, d.selected, true, model.RoleReplica
 		d.start++
 		d.begun = true
 		if d.standby {
 			d.following = w.source.address()
 		}
 		if w.plant == restartsWritable && d.fenced > 0 && d.held == d.epoch {
-			d.writable, d.role = true, ferryman.RolePrimary
+			d.writable, d.role = true, model.RolePrimary
 		}
 		w.loadData(n)
 		d.dies = time.Time{}
 		if w.bad[d.selected.Version] == "crash" {
 			d.dies = w.now.Add(time.Duration(200+w.rng.IntN(700)) * time.Millisecond)
 		}
-	case ferryman.OpInitialise:
+	case model.OpInitialise:
 		if d.initialised && (d.history != "h0" || len(d.log) > 0) {
 			return res, "there are data", false
 		}
 		d.initialised, d.history, d.major = true, "h0", majorOf(d.selected.Version)
-	case ferryman.OpPromote:
+	case model.OpPromote:
 		if st.Args.Epoch < d.epoch || d.fenced >= st.Args.Epoch || st.Args.Epoch == d.epoch && d.held != st.Args.Epoch && d.named {
 			return res, fmt.Sprintf("epoch refused: %d, heard %d, fenced at %d", st.Args.Epoch, d.epoch, d.fenced), false
 		}
 		if !d.initialised {
 			return res, "there are no data here", false
 		}
-		d.epoch, d.held, d.fenced, d.writable, d.role, d.following, d.streaming = st.Args.Epoch, st.Args.Epoch, 0, true, ferryman.RolePrimary, "", false
+		d.epoch, d.held, d.fenced, d.writable, d.role, d.following, d.streaming = st.Args.Epoch, st.Args.Epoch, 0, true, model.RolePrimary, "", false
 		d.named, d.standby = true, false
 		w.beginHistory(n, st.Args.Epoch)
 		d.diverged, d.had = false, 0
 		w.checkWritable(n, st)
 		res.Position, res.History = uint64(len(d.log)), d.history
-	case ferryman.OpFollow, ferryman.OpClone:
+	case model.OpFollow, model.OpClone:
 		if st.Args.Standby {
 			st.Args.From = w.source.address()
 		}
@@ -320,19 +320,19 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 		if src == nil || !src.alive || !w.linked(n, src) || !src.db.running || src.db.hung || w.loading(src) {
 			return res, "the source does not answer", false
 		}
-		if st.Op == ferryman.OpClone {
+		if st.Op == model.OpClone {
 			if !prefix(d.log, src.db.log) {
 				res.SetAside = "aside"
 			}
 			d.log, d.initialised, d.diverged, d.history, d.past = slices.Clone(src.db.log), true, false, src.db.history, src.db.past
 			d.major, d.conversion = src.db.major, conversion{}
-			d.role, d.following, d.streaming = ferryman.RoleReplica, "", false // a clone also ends replication
+			d.role, d.following, d.streaming = model.RoleReplica, "", false // a clone also ends replication
 			n.save()
 		}
 		if d.standby = st.Args.Standby; d.standby { // the engine does not wait for the other site
 			d.epoch, d.fenced, d.following, d.began = st.Args.Epoch, 0, st.Args.From, ""
 		}
-		if d.standby || st.Op == ferryman.OpClone {
+		if d.standby || st.Op == model.OpClone {
 			break
 		}
 		if !d.initialised {
@@ -343,15 +343,15 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 			return res, "diverged", false
 		}
 		d.named, d.fenced, d.wasWritableWhenFenced = true, 0, false // an unfence must not make a replica writable
-		d.epoch, d.writable, d.role, d.following, d.diverged = st.Args.Epoch, false, ferryman.RoleReplica, st.Args.From, false
-		d.cascades, d.began = st.Rule == ferryman.RulePrimary, ""
+		d.epoch, d.writable, d.role, d.following, d.diverged = st.Args.Epoch, false, model.RoleReplica, st.Args.From, false
+		d.cascades, d.began = st.Rule == model.RulePrimary, ""
 		w.stream(n)
 		return res, "", !d.streaming
-	case ferryman.OpFence:
+	case model.OpFence:
 		d.wasWritableWhenFenced = d.writable || d.wasWritableWhenFenced && d.fenced > 0
 		d.fenced, d.writable = max(st.Args.Epoch, d.fenced), false
 		res.Position, res.History = uint64(len(d.log)), d.history
-	case ferryman.OpUnfence:
+	case model.OpUnfence:
 		if d.fenced > st.Args.Epoch {
 			return res, "fenced at a newer epoch", false
 		}
@@ -361,9 +361,9 @@ func (w *world) effect(n *simNode, st ferryman.Step) (res ferryman.Result, fail 
 				w.checkWritable(n, st)
 			}
 		}
-	case ferryman.OpPreflight:
+	case model.OpPreflight:
 		res = w.preflight(n, st)
-	case ferryman.OpVerify:
+	case model.OpVerify:
 		if st.Args.Version != "" && d.launched.Version != st.Args.Version {
 			return res, "another version", false
 		}
@@ -392,7 +392,7 @@ func (w *world) stream(n *simNode) {
 	}
 	if !prefix(d.log, src.db.log) {
 		// Only PostgreSQL has standby clusters, and it never replaces its data by itself.
-		if d.diverged = !w.resyncs || d.standby; d.diverged || src.db.role != ferryman.RolePrimary {
+		if d.diverged = !w.resyncs || d.standby; d.diverged || src.db.role != model.RolePrimary {
 			return // only a primary serves a full resync
 		}
 		w.noteResync(n, src)
@@ -410,7 +410,7 @@ func (w *world) stream(n *simNode) {
 func prefix(a, b []int) bool { return len(a) <= len(b) && slices.Equal(a, b[:len(a)]) }
 
 // outcomes returns the journal records that a node reports: those of open and of recent steps.
-func (w *world) outcomes(n *simNode) (out []ferryman.Outcome) {
+func (w *world) outcomes(n *simNode) (out []model.Outcome) {
 	for i := range w.state.Ledger {
 		st := &w.state.Ledger[i]
 		if st.Outcome != nil && st.ID+3 < w.state.LastStep {

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Once faults have ended, the operator acts only on waits that ask for it. Each such wait must be
@@ -16,7 +16,7 @@ import (
 type operatorState struct {
 	askedSince time.Time // when the planner began to ask for consent to a failover
 	askedLast  time.Time
-	halts      map[ferryman.Part]int
+	halts      map[model.Part]int
 	recovered  bool // the cluster has converged since the random faults
 }
 
@@ -24,7 +24,7 @@ type operatorState struct {
 const consentDelay = 90 * time.Second
 
 // request makes a request as the operator, and reports whether it was accepted.
-func (w *world) request(r ferryman.Request) bool {
+func (w *world) request(r model.Request) bool {
 	r.By = "an operator"
 	accepted := w.leader != nil && w.ask(r)
 	if accepted {
@@ -51,9 +51,9 @@ func (w *world) answerWaits() {
 		case w.hasMajors && w.answerMajorWait(x):
 			return
 		case x.Code == "paused":
-			w.request(ferryman.Request{Kind: ferryman.RequestResume})
+			w.request(model.Request{Kind: model.RequestResume})
 		case x.Code == "frozen":
-			w.request(ferryman.Request{Kind: ferryman.RequestUnfreeze})
+			w.request(model.Request{Kind: model.RequestUnfreeze})
 		case x.Code == "unmanaged":
 			w.resumeManagement()
 		case x.Code == "halted":
@@ -61,11 +61,11 @@ func (w *world) answerWaits() {
 			return
 		case x.Code == "bake" && w.primary() != nil && w.bad[w.primary().db.selected.Version] != "":
 			// No canary can prove itself without a primary, so only an operator can vouch for it.
-			if !w.state.Rollout.Part(ferryman.PartDatabase).Continue && strings.Contains(x.Reason, "not replicating") {
-				w.request(ferryman.Request{Kind: ferryman.RequestContinue})
+			if !w.state.Rollout.Part(model.PartDatabase).Continue && strings.Contains(x.Reason, "not replicating") {
+				w.request(model.Request{Kind: model.RequestContinue})
 			}
 		case x.Code == "flapping" && strings.Contains(x.Reason, "`ferryman failover`"):
-			w.request(ferryman.Request{Kind: ferryman.RequestFailover})
+			w.request(model.Request{Kind: model.RequestFailover})
 		case (x.Code == "first-commit" || x.Code == "writes-wait" && w.state.Restore.Open()) && w.doc.Nodes == 1 && w.sync > 0:
 			w.doc.Nodes = 3 // commits need a replica
 			w.publish()
@@ -78,17 +78,17 @@ func (w *world) answerWaits() {
 // answerHalt retries a halted rollout. The faults can explain two halts of a part: one of the
 // rollout or rollback that they hit, and one for the quarantine that resulted from it.
 func (w *world) answerHalt() {
-	for _, part := range ferryman.Parts {
+	for _, part := range model.Parts {
 		pp := w.state.Rollout.Part(part)
-		if pp.Status != ferryman.PartHalted || w.state.Stale() {
+		if pp.Status != model.PartHalted || w.state.Stale() {
 			continue
 		}
 		if w.halts[part]++; w.halts[part] > 2 || w.recovered {
 			w.violated("operator", "the rollout halts without a fault: %s%s", pp.Reason, w.describeWaits())
 		}
-		r := ferryman.Request{Kind: ferryman.RequestContinue}
+		r := model.Request{Kind: model.RequestContinue}
 		if q, ok := w.state.Quarantined[pp.To.Release.Digest()]; ok {
-			r = ferryman.Request{Kind: ferryman.RequestLift, Release: q.Key}
+			r = model.Request{Kind: model.RequestLift, Release: q.Key}
 		}
 		w.counts["halts answered"]++
 		if !w.request(r) {
@@ -102,8 +102,8 @@ var namedCandidate = regexp.MustCompile(`(n\d+) has diverged|ferryman failover (
 
 // answerFailoverWait accepts data loss if the planner keeps asking for that.
 func (w *world) answerFailoverWait() {
-	i := slices.IndexFunc(w.decision.Waits, func(x ferryman.Wait) bool {
-		return x.Rule == ferryman.RulePrimary && strings.Contains(x.Reason, "--primary-is-dead")
+	i := slices.IndexFunc(w.decision.Waits, func(x model.Wait) bool {
+		return x.Rule == model.RulePrimary && strings.Contains(x.Reason, "--primary-is-dead")
 	})
 	if i < 0 {
 		return
@@ -118,7 +118,7 @@ func (w *world) answerFailoverWait() {
 	if !w.mayNeedConsent() {
 		w.violated("operator", "no data were destroyed, but a failover needs consent:%s", w.describeWaits())
 	}
-	r := ferryman.Request{Kind: ferryman.RequestFailover, Dead: true}
+	r := model.Request{Kind: model.RequestFailover, Dead: true}
 	if m := namedCandidate.FindStringSubmatch(w.decision.Waits[i].Reason); m != nil {
 		if f := w.state.Failover; m[2] != "" || f != nil && f.By != "" {
 			r.Node = m[1] + m[2]
@@ -134,7 +134,7 @@ func (w *world) answerFailoverWait() {
 func (w *world) mayNeedConsent() bool {
 	p, givenUp := w.primary(), missing(w.once, w.acked)
 	// Apply cannot accept more in an older format than the agents that defined it.
-	refusedByOldAgents := w.state.Format < ferryman.FormatOperations && p.db.history != w.state.Primary.History
+	refusedByOldAgents := w.state.Format < model.FormatOperations && p.db.history != w.state.Primary.History
 	return len(w.damaged) > 0 || refusedByOldAgents || w.bad[p.db.selected.Version] != "" || w.state.IsSuperseded(p.id) ||
 		slices.ContainsFunc(w.nodes, func(n *simNode) bool {
 			unrecorded := n != p && n.db.began != "" && w.state.Order(n.db.history) == 0

@@ -3,13 +3,13 @@ package reconcile_test
 import (
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // recheckStop fails a stop that has blockers when it begins, as the runner does.
 func (w *world) recheckStop(n *simNode, r *runningStep) {
-	if r.step.Op != ferryman.OpStop || r.fail != "" {
+	if r.step.Op != model.OpStop || r.fail != "" {
 		return
 	}
 	if why := w.stopBlockers(n, n.proc(r.step.Service)); len(why) > 0 {
@@ -19,7 +19,7 @@ func (w *world) recheckStop(n *simNode, r *runningStep) {
 }
 
 // stopService runs a stop, and checks that it leaves the service's group a member.
-func (w *world) stopService(n *simNode, p *process, st ferryman.Step) {
+func (w *world) stopService(n *simNode, p *process, st model.Step) {
 	was := p.started
 	p.ends()
 	p.stopped = was
@@ -48,7 +48,7 @@ func (w *world) checkGroups() {
 	down, zones := map[string]int{}, map[string]bool{}
 	for id, m := range w.state.Members {
 		n := w.byID(id)
-		if m.Want == ferryman.WantLeaving || !n.alive || !n.hasStoppedService() {
+		if m.Want == model.WantLeaving || !n.alive || !n.hasStoppedService() {
 			continue
 		}
 		zones[n.zone] = true
@@ -67,13 +67,13 @@ func (w *world) checkGroups() {
 }
 
 // checkNewSteps checks the steps just committed against the leader's view.
-func (w *world) checkNewSteps(before ferryman.State) {
+func (w *world) checkNewSteps(before model.State) {
 	if w.kind != kindGroups {
 		return
 	}
 	if r := w.state.Rollout; r != nil {
 		for id, pg := range r.Passages {
-			if began := before.Rollout == nil || before.Rollout.Passages[id].Began != pg.Began; began && pg.Part == ferryman.PartDatabase {
+			if began := before.Rollout == nil || before.Rollout.Passages[id].Began != pg.Began; began && pg.Part == model.PartDatabase {
 				w.checkTierOrder(id, pg)
 			}
 		}
@@ -87,7 +87,7 @@ func (w *world) checkNewSteps(before ferryman.State) {
 		}
 		n, seen := w.byID(st.Node), w.view.Nodes[st.Node]
 		svc, _ := seen.Status.Service(st.Service)
-		if st.Op != ferryman.OpStop || !svc.Instance.Healthy {
+		if st.Op != model.OpStop || !svc.Instance.Healthy {
 			continue
 		}
 		if len(svc.Instance.Blockers) > 0 {
@@ -105,7 +105,7 @@ func (w *world) checkNewSteps(before ferryman.State) {
 			if !o.Reachable {
 				ok, why = false, "it has been unreachable since "+o.Contact.Format("15:04:05")
 			}
-			if m.Zone != n.zone && m.Want != ferryman.WantLeaving && w.state.Members[st.Node].Want != ferryman.WantLeaving && !ok {
+			if m.Zone != n.zone && m.Want != model.WantLeaving && w.state.Members[st.Node].Want != model.WantLeaving && !ok {
 				w.violated("zones", "%s of %s is to be stopped in zone %s, and %s in zone %s is down: %s", st.Service, n.name, n.zone, m.Name, m.Zone, why)
 			}
 		}
@@ -118,11 +118,11 @@ func (n *simNode) isNew() bool {
 }
 
 // checkTierOrder checks that a node update does not begin before those of earlier tiers.
-func (w *world) checkTierOrder(id ferryman.NodeID, pg ferryman.Passage) {
+func (w *world) checkTierOrder(id model.NodeID, pg model.Passage) {
 	tier := slices.Index(tierOrder, pg.Service)
 	for other, m := range w.state.Members {
 		o := w.view.Nodes[other]
-		if !o.Reachable || m.Want == ferryman.WantLeaving {
+		if !o.Reachable || m.Want == model.WantLeaving {
 			continue
 		}
 		for _, svc := range o.Status.Services {
@@ -155,10 +155,10 @@ func (w *world) anyNodeInService() bool {
 	for id, m := range w.state.Members {
 		seen := w.view.Nodes[id]
 		healthy, _ := seen.Status.Healthy()
-		writable := slices.ContainsFunc(seen.Status.Services, func(s ferryman.ServiceStatus) bool {
+		writable := slices.ContainsFunc(seen.Status.Services, func(s model.ServiceStatus) bool {
 			return s.Instance.Writable
 		})
-		if m.Want != ferryman.WantLeaving && !m.Witness && !w.byID(id).isNew() && (healthy || writable || !seen.Reachable) {
+		if m.Want != model.WantLeaving && !m.Witness && !w.byID(id).isNew() && (healthy || writable || !seen.Reachable) {
 			return true
 		}
 	}

@@ -3,7 +3,7 @@ package reconcile_test
 import (
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // switchOverByHand shuts the primary of a paused cluster down and promotes n. The operator is
@@ -13,10 +13,10 @@ func (w *world) switchOverByHand(n *simNode) {
 	if w.state.Unmanaged == nil || old == nil || !old.db.writable || old.db.hung || len(w.asks) > 0 {
 		return
 	}
-	busy := slices.ContainsFunc(w.state.Ledger, ferryman.Step.Open) || slices.ContainsFunc(w.nodes, func(o *simNode) bool {
+	busy := slices.ContainsFunc(w.state.Ledger, model.Step.Open) || slices.ContainsFunc(w.nodes, func(o *simNode) bool {
 		return !o.gone && (!o.up() || len(o.running) > 0 || w.auto && (o.knows.Unmanaged == nil || o.armed))
 	})
-	active := w.state.Members[n.id].Want == ferryman.WantActive && !w.state.IsSuperseded(n.id)
+	active := w.state.Members[n.id].Want == model.WantActive && !w.state.IsSuperseded(n.id)
 	if w.stream(n); busy || !active || !n.db.streaming || !slices.Equal(n.db.log, old.db.log) {
 		return
 	}
@@ -24,7 +24,7 @@ func (w *world) switchOverByHand(n *simNode) {
 	old.save()
 	old.stopDB()
 	d := &n.db
-	d.writable, d.role, d.following, d.streaming = true, ferryman.RolePrimary, "", false
+	d.writable, d.role, d.following, d.streaming = true, model.RolePrimary, "", false
 	d.next("by hand at " + w.now.Format("04:05.000"))
 	d.began = d.history
 	n.save()
@@ -36,7 +36,7 @@ func (w *world) resumeManagement() {
 	if w.state.Unmanaged == nil || w.proposing || slices.ContainsFunc(w.nodes, func(n *simNode) bool { return !n.gone && !n.up() }) {
 		return
 	}
-	r := ferryman.Request{Kind: ferryman.RequestManage}
+	r := model.Request{Kind: model.RequestManage}
 	if n := w.promotedByHand; n != nil {
 		r.Node, r.Resume.History = n.name, n.db.history
 	}
@@ -47,7 +47,7 @@ func (w *world) resumeManagement() {
 }
 
 // checkPause checks that no step is planned during a pause.
-func (w *world) checkPause(before ferryman.State) {
+func (w *world) checkPause(before model.State) {
 	if before.Unmanaged != nil && w.state.LastStep > before.LastStep {
 		w.violated("pause", "step %d was committed during a pause", w.state.LastStep)
 	}

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // A plantedBug is a bug, the invariant that it violates, and a way to provoke it. Scripts wait for
@@ -62,7 +62,7 @@ var plantedBugs = []plantedBug{
 	{ignoresStoppedPosition, "I2", kindStops, losesUnsavedWrites, (*world).revertPrimaryBesideStopped},
 	{haltsAnywhere, "major", kindStops, hasThreeNodesAndMajors, (*world).convertBesideDisconnected},
 	{importsAnything, "I2", kindStops, hasThreeNodesAndMajors, (*world).undoBesideDisconnected},
-	{restartsLinked, "major", kindStops, hasThreeNodesAndMajors, func(w *world) { w.upgradeMajor(ferryman.MajorReversible) }},
+	{restartsLinked, "major", kindStops, hasThreeNodesAndMajors, func(w *world) { w.upgradeMajor(model.MajorReversible) }},
 	{anyOrder, "tiers", kindGroups, nil, nil},
 	{wholeGroup, "groups", kindGroups, nil, nil},
 	{eachZone, "zones", kindGroups, func(w *world) bool { return w.doc.Rollout.MaxUnavailable > 1 }, nil},
@@ -142,7 +142,7 @@ func (w *world) runUntil(done func() bool) {
 }
 
 // awaitStep returns the step for op once n has begun to run it.
-func (w *world) awaitStep(n *simNode, op ferryman.Op) (r *runningStep) {
+func (w *world) awaitStep(n *simNode, op model.Op) (r *runningStep) {
 	w.runUntil(func() bool {
 		r = n.running["db"]
 		return r != nil && r.step.Op == op
@@ -151,7 +151,7 @@ func (w *world) awaitStep(n *simNode, op ferryman.Op) (r *runningStep) {
 }
 
 // prolong keeps the running steps for op from finishing within the next two seconds.
-func (w *world) prolong(op ferryman.Op, nodes ...*simNode) {
+func (w *world) prolong(op model.Op, nodes ...*simNode) {
 	for _, n := range nodes {
 		if r := n.running["db"]; r != nil && r.step.Op == op {
 			r.ends = w.now.Add(2 * time.Second)
@@ -160,7 +160,7 @@ func (w *world) prolong(op ferryman.Op, nodes ...*simNode) {
 }
 
 func (w *world) switchOver() {
-	w.ask(ferryman.Request{Kind: ferryman.RequestSwitchover, Node: w.replicas()[0].name, By: "an operator"})
+	w.ask(model.Request{Kind: model.RequestSwitchover, Node: w.replicas()[0].name, By: "an operator"})
 }
 
 func (w *world) switchOverToStalled() {
@@ -195,7 +195,7 @@ func (w *world) restartBesideStarting() {
 	w.crashService(n, p, "crashes")
 	w.runUntil(func() bool { return p.running })
 	p.started, p.recovery = false, time.Hour
-	w.ask(ferryman.Request{Kind: ferryman.RequestRestartNode, Node: group[1].Host, By: "an operator"})
+	w.ask(model.Request{Kind: model.RequestRestartNode, Node: group[1].Host, By: "an operator"})
 }
 
 func (w *world) growToFive() {
@@ -210,7 +210,7 @@ func (w *world) upgradeFiveNodes() {
 }
 
 func (w *world) upgradeDelayedReplica() {
-	w.setSettings(map[string]ferryman.NodeSettings{w.replicas()[0].name: {ApplyDelay: ferryman.Duration(time.Hour)}})
+	w.setSettings(map[string]model.NodeSettings{w.replicas()[0].name: {ApplyDelay: model.Duration(time.Hour)}})
 	w.upgrade()
 }
 
@@ -244,13 +244,13 @@ func (w *world) isolateAfterSlowGrant() {
 func (w *world) isolateDuringPromotion() {
 	n := w.replicas()[0]
 	w.switchOver()
-	w.awaitStep(n, ferryman.OpPromote)
+	w.awaitStep(n, model.OpPromote)
 	n.cut = true
 }
 
 func (w *world) isolateAndShortenLease() {
 	w.primary().cut = true
-	w.doc.Database.Failover.LeaseTTL = ferryman.MinLeaseTTL
+	w.doc.Database.Failover.LeaseTTL = model.MinLeaseTTL
 	w.publish()
 }
 
@@ -259,20 +259,20 @@ func (w *world) unfenceAfterGuardFence() {
 	n := w.primary()
 	n.cut = true
 	w.runUntil(func() bool { return n.guard.fenced > 0 })
-	w.effect(n, ferryman.Step{Op: ferryman.OpUnfence, Args: ferryman.Args{Epoch: n.db.epoch}})
+	w.effect(n, model.Step{Op: model.OpUnfence, Args: model.Args{Epoch: n.db.epoch}})
 }
 
 // unfenceBeforeEnforcement leaves the primary writable with a lease, but with no armed guard.
 func (w *world) unfenceBeforeEnforcement() {
 	n := w.primary()
-	w.doc.Database.Failover.Mode = ferryman.FailoverManual
+	w.doc.Database.Failover.Mode = model.FailoverManual
 	w.publish()
 	w.runFor(5 * time.Second)
-	w.doc.Database.Failover.Mode = ferryman.FailoverAutomatic
+	w.doc.Database.Failover.Mode = model.FailoverAutomatic
 	w.publish()
 	w.runUntil(func() bool { return n.held.epoch > 0 })
 	w.fenceInPlace(n)
-	unfence := ferryman.Step{Op: ferryman.OpUnfence, Args: ferryman.Args{Epoch: n.db.epoch}}
+	unfence := model.Step{Op: model.OpUnfence, Args: model.Args{Epoch: n.db.epoch}}
 	w.effect(n, unfence)
 	w.noteBypass(n, unfence)
 	w.turn(0)
@@ -321,11 +321,11 @@ func (w *world) failOverBesideStalled() {
 // failOverDuringExclusion loses the primary before it has stopped counting a restricted replica.
 func (w *world) failOverDuringExclusion() {
 	n, replicas := w.primary(), w.replicas()
-	w.setSettings(map[string]ferryman.NodeSettings{replicas[0].name: {NeverPromote: true, NeverSynchronous: true}})
+	w.setSettings(map[string]model.NodeSettings{replicas[0].name: {NeverPromote: true, NeverSynchronous: true}})
 	for range 3 {
 		w.turn(0)
 		w.runUntil(func() bool { return !w.proposing })
-		w.prolong(ferryman.OpSync, n)
+		w.prolong(model.OpSync, n)
 	}
 	replicas[1].db.stalled = true
 	w.write()
@@ -349,7 +349,7 @@ func (w *world) revertPrimaryBesideStopped() {
 	w.revertPrimary()
 	for range 20 {
 		w.turn(time.Second)
-		w.prolong(ferryman.OpStart, replicas...)
+		w.prolong(model.OpStart, replicas...)
 	}
 }
 
@@ -367,13 +367,13 @@ func (w *world) fillPrimaryDisk() {
 func (w *world) promoteSlowly() {
 	w.eventful = true // a read-only primary then reports that it is unhealthy
 	w.killDatabase(w.primary())
-	w.awaitStep(w.primary(), ferryman.OpPromote).ends = w.now.Add(20 * time.Second)
+	w.awaitStep(w.primary(), model.OpPromote).ends = w.now.Add(20 * time.Second)
 }
 
 func (w *world) crashWithoutCandidate() {
-	settings := map[string]ferryman.NodeSettings{}
+	settings := map[string]model.NodeSettings{}
 	for _, n := range w.replicas() {
-		settings[n.name] = ferryman.NodeSettings{NeverPromote: true}
+		settings[n.name] = model.NodeSettings{NeverPromote: true}
 	}
 	w.setSettings(settings)
 	w.inflict(w.primary(), badConfig)

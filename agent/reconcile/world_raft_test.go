@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // link reports whether a message gets from one agent to another.
@@ -23,7 +23,7 @@ func (w *world) linked(a, b *simNode) bool { return w.link(a, b) && w.link(b, a)
 func (w *world) majority(n *simNode) bool {
 	total, reached := 0, 0
 	for id, s := range w.raft {
-		if s == ferryman.Voter {
+		if s == model.Voter {
 			total++
 			if o := w.byID(id); o.up() && w.linked(n, o) {
 				reached++
@@ -35,13 +35,13 @@ func (w *world) majority(n *simNode) bool {
 
 // electAmong is elect for a network with partial partitions.
 func (w *world) electAmong() {
-	if l := w.leader; l != nil && l.up() && w.raft[l.id] == ferryman.Voter && w.majority(l) {
+	if l := w.leader; l != nil && l.up() && w.raft[l.id] == model.Voter && w.majority(l) {
 		return
 	}
 	w.leader = nil
 	var able []*simNode
 	for _, n := range w.nodes {
-		if w.raft[n.id] == ferryman.Voter && n.up() && w.majority(n) {
+		if w.raft[n.id] == model.Voter && n.up() && w.majority(n) {
 			able = append(able, n)
 		}
 	}
@@ -111,7 +111,7 @@ func (w *world) deliverState(n *simNode) {
 		id := n.running[lane].step.ID
 		if st, ok := n.knows.Step(id); !ok || !st.Open() {
 			delete(n.running, lane)
-			n.journal[id] = ferryman.Outcome{Step: id, Status: ferryman.StatusFailed, Reason: "the leader closed it"}
+			n.journal[id] = model.Outcome{Step: id, Status: model.StatusFailed, Reason: "the leader closed it"}
 		}
 	}
 	if n.wanted() != n.want {
@@ -171,7 +171,7 @@ func (w *world) grant(l, n *simNode, epoch uint64, reply func(time.Duration, boo
 			return // the barrier cannot reach a quorum
 		}
 		w.later(l, w.delay(), func() {
-			length, err := l.granter.Grant(func() (uint64, ferryman.Duration, error) {
+			length, err := l.granter.Grant(func() (uint64, model.Duration, error) {
 				p := l.knows.Primary
 				if p.Node != n.id || p.Epoch != epoch || p.Lease == nil || l.knows.Failover != nil {
 					return 0, 0, errNotGranted
@@ -191,7 +191,7 @@ func (w *world) propose(cmd state.Command) {
 	w.proposing = true
 	term, l := w.term, w.leader
 	w.judged, _ = w.view.Nodes[w.state.Primary.Node].Status.Service("db")
-	began := slices.ContainsFunc(cmd.Moves, func(t ferryman.Transition) bool { return t.Kind == ferryman.MoveBeginFailover })
+	began := slices.ContainsFunc(cmd.Moves, func(t model.Transition) bool { return t.Kind == model.MoveBeginFailover })
 	if began {
 		w.seen = w.clock(l) - w.view.Lease.Quiet.Std()
 	}
@@ -247,7 +247,7 @@ func (w *world) ttl() time.Duration {
 	return max(w.doc.Database.Failover.LeaseTTL.Std(), time.Second)
 }
 
-func (w *world) status(n *simNode) ferryman.NodeStatus {
+func (w *world) status(n *simNode) model.NodeStatus {
 	st := n.status()
 	st.Outcomes, st.Format = w.outcomes(n), w.formatOf(n)
 	if w.kind == kindRoles {
@@ -270,7 +270,7 @@ func (w *world) status(n *simNode) ferryman.NodeStatus {
 		}
 		in.SyncReplicas = w.sync
 		if h := n.held; h.epoch > 0 && w.holds(n, h.epoch) && w.isGuarded(n) {
-			st.Lease = &ferryman.LeaseStatus{Epoch: h.epoch, Serial: h.serial, Length: ferryman.Duration(h.length)}
+			st.Lease = &model.LeaseStatus{Epoch: h.epoch, Serial: h.serial, Length: model.Duration(h.length)}
 		}
 		st.Problems = append(st.Problems, fmt.Sprintf("guard out %v", n.guard.out))
 	}

@@ -3,7 +3,7 @@ package reconcile_test
 import (
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // firstWithRequests is the seed, within each kind, from which every world has node requests,
@@ -11,7 +11,7 @@ import (
 const firstWithRequests = kinds / 2
 
 func (w *world) scheduleSwitchover(n *simNode) {
-	r := ferryman.Request{Kind: ferryman.RequestScheduleSwitchover, At: w.now.Add(time.Second + w.upTo(20*time.Second))}
+	r := model.Request{Kind: model.RequestScheduleSwitchover, At: w.now.Add(time.Second + w.upTo(20*time.Second))}
 	if w.rng.IntN(2) == 0 {
 		r.Node = n.name
 	}
@@ -19,7 +19,7 @@ func (w *world) scheduleSwitchover(n *simNode) {
 }
 
 // noteRequests counts the requests that a commit has finished.
-func (w *world) noteRequests(before ferryman.State) {
+func (w *world) noteRequests(before model.State) {
 	for id, r := range before.NodeRequests {
 		if _, pending := w.state.NodeRequests[id]; !pending {
 			w.counts["requests to "+r.Command()+" a node"]++

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file has the faults and the invariants of a world with roles.
@@ -29,7 +29,7 @@ func (w *world) damageFiles(n *simNode) {
 }
 
 func (w *world) requestLeave(n *simNode) {
-	if n.up() && w.raftSurvives(n) && w.canSpare(n) && w.request(ferryman.Request{Kind: ferryman.RequestLeave, Node: n.name}) {
+	if n.up() && w.raftSurvives(n) && w.canSpare(n) && w.request(model.Request{Kind: model.RequestLeave, Node: n.name}) {
 		w.counts["hosts asked to leave"]++
 	}
 }
@@ -43,7 +43,7 @@ func (w *world) canSpare(n *simNode) bool {
 		if !placed || p.tier == tierSQL {
 			continue
 		}
-		if !slices.ContainsFunc(t.OfRole(p.tier), func(o ferryman.Placement) bool {
+		if !slices.ContainsFunc(t.OfRole(p.tier), func(o model.Placement) bool {
 			peer := w.byID(o.Node)
 			return peer != n && o.Group == own.Group && o.Runs() && peer.proc(p.tier).started && !peer.cut
 		}) {
@@ -55,7 +55,7 @@ func (w *world) canSpare(n *simNode) bool {
 
 // checkPlacedStop checks a stop that is about to take effect. What failed after the stop was
 // planned is not held against the planner.
-func (w *world) checkPlacedStop(n *simNode, p *process, st ferryman.Step) {
+func (w *world) checkPlacedStop(n *simNode, p *process, st model.Step) {
 	if w.lastFall.After(st.Since) || w.lastTrouble.After(st.Since) {
 		return
 	}
@@ -86,7 +86,7 @@ func (w *world) checkPlacedStop(n *simNode, p *process, st ferryman.Step) {
 func (w *world) checkRoles() {
 	t := w.state.Topology
 	for _, group := range w.created {
-		if !slices.ContainsFunc(t.OfRole(tierData), func(p ferryman.Placement) bool {
+		if !slices.ContainsFunc(t.OfRole(tierData), func(p model.Placement) bool {
 			n := w.byID(p.Node)
 			return p.Group == group && !n.gone && n.proc(tierData).hasData && !n.proc(tierData).damaged
 		}) {
@@ -104,7 +104,7 @@ func (w *world) checkRoles() {
 }
 
 // noteTopology counts replacements.
-func (w *world) noteTopology(before ferryman.State) {
+func (w *world) noteTopology(before model.State) {
 	if w.state.Topology == before.Topology {
 		return
 	}
@@ -119,8 +119,8 @@ func (w *world) noteTopology(before ferryman.State) {
 func (w *world) checkWrites() {
 	writable := false
 	w.each(tierSQL, func(_ *simNode, p *process) { writable = writable || p.started })
-	writes := ferryman.Report{State: w.state, View: w.view}.AssessWrites()
-	if writes.Status == ferryman.WritesAvailable && !writable {
+	writes := model.Report{State: w.state, View: w.view}.AssessWrites()
+	if writes.Status == model.WritesAvailable && !writable {
 		w.violated("writes", "status says that %s accepts writes, but no service does", writes.On)
 	}
 	if writes.Code == "group-down" && w.databaseUp() {
@@ -132,7 +132,7 @@ func (w *world) checkWrites() {
 func (w *world) healRoles() {
 	for _, role := range []string{tierData, tierSQL} {
 		if p := w.doc.Database.Roles[role].Parameters; p != nil && (*p)["p"] == badParameter {
-			w.editRole(role, func(r *ferryman.RoleSpec) { r.Parameters = nil })
+			w.editRole(role, func(r *model.RoleSpec) { r.Parameters = nil })
 			w.publish()
 		}
 	}
@@ -144,18 +144,18 @@ func (w *world) healRoles() {
 func (w *world) fixHosts() {
 	for _, x := range w.decision.Waits {
 		if x.Code == "only-service" && w.doc.Database.Roles[tierManagement].Count == 1 {
-			w.editRole(tierManagement, func(r *ferryman.RoleSpec) { r.Count++ })
+			w.editRole(tierManagement, func(r *model.RoleSpec) { r.Count++ })
 			w.publish()
 		}
 		if x.Code == "repair-exhausted" && strings.Contains(x.Reason, "`ferryman reinit ") && len(w.state.NodeRequests) == 0 {
-			w.request(ferryman.Request{Kind: ferryman.RequestReinit, Node: w.byID(x.Node).name})
+			w.request(model.Request{Kind: model.RequestReinit, Node: w.byID(x.Node).name})
 		}
 		if x.Code == "colocation" && w.state.Topology != nil && !w.doc.Database.Roles[tierManagement].AllowColocation {
-			w.editRole(tierManagement, func(r *ferryman.RoleSpec) { r.AllowColocation = true })
+			w.editRole(tierManagement, func(r *model.RoleSpec) { r.AllowColocation = true })
 			w.publish()
 		}
 	}
-	stuck := slices.ContainsFunc(w.decision.Waits, func(x ferryman.Wait) bool {
+	stuck := slices.ContainsFunc(w.decision.Waits, func(x model.Wait) bool {
 		return x.Code == "colocation" || x.Code == "shrink" || x.Code == "missing-service"
 	})
 	if !stuck || len(w.hosts) > 0 || w.rng.IntN(60) > 0 {
@@ -188,7 +188,7 @@ func (w *world) unsettledRoles(reverted bool) string {
 		for _, p := range n.procs {
 			own, placed := t.Find(n.id, p.tier)
 			switch name := p.tier + " of " + n.name; {
-			case placed != p.started || own.Stage != ferryman.StageActive:
+			case placed != p.started || own.Stage != model.StageActive:
 				return fmt.Sprintf("%s: placed %v, started %v, stage %q", name, placed, p.started, own.Stage)
 			case !placed:
 			case w.needs(n, p) != "":

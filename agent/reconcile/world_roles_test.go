@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file simulates a database whose services Ferryman places in a topology. It behaves like NDB
@@ -15,7 +15,7 @@ import (
 
 // roleModel is the state of such a world.
 type roleModel struct {
-	roles []ferryman.RoleTraits
+	roles []model.RoleTraits
 	// dedicated makes new hosts offer only the requested roles, and cautious makes the engine
 	// report blockers. Without those, the planner alone must keep the database up.
 	dedicated, cautious bool
@@ -30,15 +30,15 @@ type roleModel struct {
 
 // roleConfig is one version of the database's configuration.
 type roleConfig struct {
-	topology   *ferryman.Topology
+	topology   *model.Topology
 	parameters map[string]string
 }
 
 // roleMember is the part of a service that concerns the topology.
 type roleMember struct {
-	placement ferryman.Placement // as of its start
-	config    roleConfig         // as of its start, or of its last reload
-	boot      *ferryman.Topology // as of its start
+	placement model.Placement // as of its start
+	config    roleConfig      // as of its start, or of its last reload
+	boot      *model.Topology // as of its start
 	hasData   bool
 	damaged   bool
 	recovered time.Duration // how much of its start is behind it
@@ -55,7 +55,7 @@ func (w *world) chooseRoles() {
 	}
 	w.minimal, w.zones = false, 1+w.rng.IntN(3)
 	w.dedicated, w.cautious = w.rng.IntN(2) == 0, w.rng.IntN(2) == 0
-	w.roles = []ferryman.RoleTraits{
+	w.roles = []model.RoleTraits{
 		{Name: tierManagement, FirstID: 49, LastID: 52, Arbitrates: true},
 		{Name: tierData, FirstID: 1, LastID: 48, Grouped: true, MaxReplicas: 3, Resizable: w.rng.IntN(3) == 0},
 		{Name: tierSQL, FirstID: 53, LastID: 99, Clients: true, NoDowngrade: w.rng.IntN(2) == 0},
@@ -63,17 +63,17 @@ func (w *world) chooseRoles() {
 }
 
 func (w *world) describeRoles() {
-	w.doc.Database.Roles = map[string]ferryman.RoleSpec{
+	w.doc.Database.Roles = map[string]model.RoleSpec{
 		tierManagement: {Count: 1 + w.rng.IntN(2)}, tierData: {Count: 2}, tierSQL: {Count: 1 + w.rng.IntN(2)},
 	}
 	if w.rng.IntN(3) == 0 {
-		w.editRole(tierSQL, func(r *ferryman.RoleSpec) { r.Version = ferryman.HostVersion })
+		w.editRole(tierSQL, func(r *model.RoleSpec) { r.Version = model.HostVersion })
 	}
-	w.editRole(tierData, func(r *ferryman.RoleSpec) { r.Count += 2 * w.rng.IntN(2) })
+	w.editRole(tierData, func(r *model.RoleSpec) { r.Count += 2 * w.rng.IntN(2) })
 }
 
 // editRole changes a role in the desired state, and gives the cluster enough hosts.
-func (w *world) editRole(name string, edit func(*ferryman.RoleSpec)) {
+func (w *world) editRole(name string, edit func(*model.RoleSpec)) {
 	roles := maps.Clone(w.doc.Database.Roles)
 	role := roles[name]
 	edit(&role)
@@ -89,15 +89,15 @@ func (w *world) changeRoles() {
 	switch data := w.doc.Database.Roles[tierData]; w.rng.IntN(6) {
 	case 0:
 		if data.Count < 3*data.GroupSize() && !w.roles[1].Resizable {
-			w.editRole(tierData, func(r *ferryman.RoleSpec) { r.Count += r.GroupSize() })
+			w.editRole(tierData, func(r *model.RoleSpec) { r.Count += r.GroupSize() })
 		}
 	case 1:
-		w.editRole(tierSQL, func(r *ferryman.RoleSpec) { r.Count = 1 + w.rng.IntN(3) })
+		w.editRole(tierSQL, func(r *model.RoleSpec) { r.Count = 1 + w.rng.IntN(3) })
 	case 2:
-		w.editRole(tierManagement, func(r *ferryman.RoleSpec) { r.Count = 1 + w.rng.IntN(2) })
+		w.editRole(tierManagement, func(r *model.RoleSpec) { r.Count = 1 + w.rng.IntN(2) })
 	case 3:
 		if w.roles[1].Resizable {
-			w.editRole(tierData, func(r *ferryman.RoleSpec) {
+			w.editRole(tierData, func(r *model.RoleSpec) {
 				groups := r.Count / r.GroupSize()
 				r.Replicas = 5 - r.GroupSize()
 				r.Count = groups * r.Replicas
@@ -105,7 +105,7 @@ func (w *world) changeRoles() {
 		}
 	default:
 		role, value := []string{tierData, tierSQL}[w.rng.IntN(2)], []string{"1", "2", badParameter}[w.rng.IntN(3)]
-		w.editRole(role, func(r *ferryman.RoleSpec) { r.Parameters = &map[string]string{"p": value} })
+		w.editRole(role, func(r *model.RoleSpec) { r.Parameters = &map[string]string{"p": value} })
 	}
 	w.log("the roles are now %v", w.doc.Database.Target().Parameters)
 	for _, role := range tierOrder {
@@ -125,7 +125,7 @@ func (w *world) destroy(names []string) {
 }
 
 // promiseRoles deals the requested roles out to the hosts that a request creates.
-func (w *world) promiseRoles(a ferryman.Args, hosts int) {
+func (w *world) promiseRoles(a model.Args, hosts int) {
 	if hosts <= 0 || !w.dedicated {
 		return
 	}
@@ -256,9 +256,9 @@ func (w *world) startData(step time.Duration) {
 }
 
 // needs compares a running process with the topology that its node knows.
-func (w *world) needs(n *simNode, p *process) ferryman.ConfigAction {
-	moved := func(role string, since *ferryman.Topology) bool {
-		return slices.ContainsFunc(n.topology.OfRole(role), func(now ferryman.Placement) bool {
+func (w *world) needs(n *simNode, p *process) model.ConfigAction {
+	moved := func(role string, since *model.Topology) bool {
+		return slices.ContainsFunc(n.topology.OfRole(role), func(now model.Placement) bool {
 			old, _ := since.ByID(now.ID)
 			return old.Address != now.Address
 		})
@@ -266,12 +266,12 @@ func (w *world) needs(n *simNode, p *process) ferryman.ConfigAction {
 	key := p.tier + "/p"
 	switch {
 	case p.tier == tierManagement && moved(tierManagement, p.boot):
-		return ferryman.NeedsRestart
+		return model.NeedsRestart
 	case p.tier == tierManagement && (p.config.topology != n.topology || w.config.topology.Generation < n.topology.Generation):
-		return ferryman.NeedsConfigure
+		return model.NeedsConfigure
 	case p.tier == tierManagement || p.config.topology == nil:
 	case moved(tierData, p.config.topology) || p.config.parameters[key] != p.selected.Parameters[key]:
-		return ferryman.NeedsRestart
+		return model.NeedsRestart
 	}
 	return ""
 }
@@ -294,7 +294,7 @@ func (w *world) blockers(n *simNode, p *process) (why []string) {
 
 // restartsWith reports whether the user has allowed p to stop although the data service o is down:
 // a rollout has stopped o in another group, and o is not starting yet.
-func (w *world) restartsWith(p *process, o ferryman.Placement) bool {
+func (w *world) restartsWith(p *process, o model.Placement) bool {
 	return w.maxUnavailable() > 1 && o.Group != p.placement.Group && !w.byID(o.Node).proc(tierData).running &&
 		w.state.Rollout.Open() && w.state.Rollout.Passages[o.Node].Service == o.Slot
 }
@@ -306,7 +306,7 @@ func (w *world) inform(n *simNode) {
 	}
 }
 
-func (w *world) shownRoles(n *simNode) (out []ferryman.ServiceStatus) {
+func (w *world) shownRoles(n *simNode) (out []model.ServiceStatus) {
 	w.inform(n)
 	var connected []int
 	for _, o := range w.nodes {
@@ -318,39 +318,39 @@ func (w *world) shownRoles(n *simNode) (out []ferryman.ServiceStatus) {
 	}
 	for i, svc := range n.services() {
 		p := n.procs[i]
-		in := ferryman.Instance{
+		in := model.Instance{
 			Running: p.running, Initialised: p.hasData, Healthy: p.started, Drained: p.drained,
 			Writable: p.started && p.tier == tierSQL, Diverged: p.damaged && !p.running, Blockers: w.blockers(n, p),
 		}
 		switch {
 		case p.running && p.tier == tierData && !p.started:
-			in.Work = &ferryman.Work{What: "is starting", Done: ferryman.Bytes(p.recovered)}
+			in.Work = &model.Work{What: "is starting", Done: model.Bytes(p.recovered)}
 		case p.started && p.tier == tierData && !w.managed():
 			in.Healthy, in.Unobservable = false, "no management service answers"
-		case n.running[p.tier] != nil && n.running[p.tier].step.Op == ferryman.OpRedistribute:
-			in.Work = &ferryman.Work{What: "is redistributing", Done: ferryman.Bytes(time.Hour - w.unmoved)}
+		case n.running[p.tier] != nil && n.running[p.tier].step.Op == model.OpRedistribute:
+			in.Work = &model.Work{What: "is redistributing", Done: model.Bytes(time.Hour - w.unmoved)}
 		}
 		if p.running {
 			in.Version = p.launched.Version
-			in.Membership = &ferryman.Membership{
+			in.Membership = &model.Membership{
 				ID: p.placement.ID, Generation: n.topology.Generation, Needs: w.needs(n, p), Connected: connected,
 			}
 		}
-		unit := ferryman.UnitState{Active: p.running}
+		unit := model.UnitState{Active: p.running}
 		if p.begun {
 			unit.StartID = fmt.Sprint(p.start)
 		}
-		ops := map[string][]ferryman.Op{
-			tierManagement: {ferryman.OpAddGroup}, tierData: {ferryman.OpClone},
-			tierSQL: {ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpRedistribute},
+		ops := map[string][]model.Op{
+			tierManagement: {model.OpAddGroup}, tierData: {model.OpClone},
+			tierSQL: {model.OpDrain, model.OpUndrain, model.OpRedistribute},
 		}[p.tier]
 		placement, placed := n.topology.Find(n.id, p.tier)
-		out = append(out, ferryman.ServiceStatus{
+		out = append(out, model.ServiceStatus{
 			Service: svc, Instance: in, Unit: unit, Selected: p.selected, Launched: p.launched,
 			Spare: !placed || !placement.Runs(),
-			Traits: ferryman.Traits{
+			Traits: model.Traits{
 				Tiers: tierOrder, Roles: w.roles, MaxDownPerGroup: 1,
-				Ops: append(ops, ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight),
+				Ops: append(ops, model.OpConfigure, model.OpVerify, model.OpPreflight),
 			},
 		})
 	}
@@ -378,36 +378,36 @@ func (w *world) distributed() roleConfig {
 }
 
 // effectOnRole is what an operation does to one service.
-func (w *world) effectOnRole(n *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+func (w *world) effectOnRole(n *simNode, st model.Step) (res model.Result, fail string, wait bool) {
 	w.inform(n)
 	p := n.proc(st.Service)
-	if st.Op.ByEngine() && p.running == (st.Op == ferryman.OpClone) {
+	if st.Op.ByEngine() && p.running == (st.Op == model.OpClone) {
 		return res, "the service is not in the state that the operation needs", false
 	}
 	switch st.Op {
-	case ferryman.OpStop:
+	case model.OpStop:
 		if why := w.blockers(n, p); len(why) > 0 {
 			w.counts["stops refused"]++
-			return ferryman.Result{Blockers: why}, why[0], false
+			return model.Result{Blockers: why}, why[0], false
 		}
 		w.checkPlacedStop(n, p, st)
 		p.ends()
-	case ferryman.OpStart:
+	case model.OpStart:
 		return res, w.startPlaced(n, p, st), false
-	case ferryman.OpConfigure:
+	case model.OpConfigure:
 		p.selected.Parameters = st.Args.Parameters
 		if p.tier == tierManagement {
 			w.load(n, p)
 		}
-		if res.RestartNeeded = w.needs(n, p) == ferryman.NeedsRestart; !res.RestartNeeded {
+		if res.RestartNeeded = w.needs(n, p) == model.NeedsRestart; !res.RestartNeeded {
 			p.launched.Parameters = st.Args.Parameters
 		}
-	case ferryman.OpUndrain:
+	case model.OpUndrain:
 		p.drained = false
-	case ferryman.OpClone:
+	case model.OpClone:
 		w.counts["damaged files replaced"]++
 		p.hasData, p.damaged, res.SetAside = false, false, "aside"
-	case ferryman.OpAddGroup:
+	case model.OpAddGroup:
 		if !w.databaseUp() {
 			return res, "the database is down", false
 		}
@@ -415,7 +415,7 @@ func (w *world) effectOnRole(n *simNode, st ferryman.Step) (res ferryman.Result,
 			w.counts["groups added"]++
 			w.created, w.unmoved = append(w.created, st.Args.Group), w.upTo(time.Minute)
 		}
-	case ferryman.OpRedistribute:
+	case model.OpRedistribute:
 		if !p.started {
 			return res, "the database is down", false
 		}
@@ -427,7 +427,7 @@ func (w *world) effectOnRole(n *simNode, st ferryman.Step) (res ferryman.Result,
 	return res, "", false
 }
 
-func (w *world) startPlaced(n *simNode, p *process, st ferryman.Step) (fail string) {
+func (w *world) startPlaced(n *simNode, p *process, st model.Step) (fail string) {
 	placement, placed := n.topology.Find(n.id, p.tier)
 	switch {
 	case p.running:
@@ -456,9 +456,9 @@ func (w *world) startPlaced(n *simNode, p *process, st ferryman.Step) (fail stri
 }
 
 // lastProgress returns when a step's service last advanced, which restarts the step's deadline.
-func (w *world) lastProgress(n *simNode, st ferryman.Step) time.Time {
+func (w *world) lastProgress(n *simNode, st model.Step) time.Time {
 	switch p := n.proc(st.Service); {
-	case st.Op == ferryman.OpRedistribute:
+	case st.Op == model.OpRedistribute:
 		return w.moving
 	case p != nil && p.advanced.After(st.Since):
 		return p.advanced

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 var (
@@ -153,7 +153,7 @@ func TestMain(m *testing.M) {
 
 // dump writes the report that the leader would give, as JSON.
 func (w *world) dump(t *testing.T, path string) {
-	text, err := json.MarshalIndent(ferryman.Report{Time: w.now, State: w.state, View: w.view}, "", "  ")
+	text, err := json.MarshalIndent(model.Report{Time: w.now, State: w.state, View: w.view}, "", "  ")
 	if err == nil {
 		err = os.WriteFile(path, text, 0o600)
 	}

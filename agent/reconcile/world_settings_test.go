@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // settingsModel is the part of a world that has state formats, node settings and a synchronous set.
@@ -17,12 +17,12 @@ type settingsModel struct {
 	eventful  bool       // settings change, logins are refused and promotions are slow
 	namedSync bool       // durability is required, and the primary counts replicas by name
 
-	ruledOutAt map[uint64][]ferryman.NodeID // by step ID, as of the step's commit
+	ruledOutAt map[uint64][]model.NodeID // by step ID, as of the step's commit
 }
 
 func (w *world) chooseSettings(seed uint64) {
 	w.dice, w.format = rand.New(rand.NewPCG(seed, 15)), state.Format
-	w.ruledOutAt = map[uint64][]ferryman.NodeID{}
+	w.ruledOutAt = map[uint64][]model.NodeID{}
 	if w.dice.IntN(4) == 0 && !w.hasMajors {
 		w.format = 1 + w.dice.Uint32N(3) // a constant, so that regressions keep their worlds
 		w.upgradeAt = begin.Add(w.roll(4 * time.Minute))
@@ -32,14 +32,14 @@ func (w *world) chooseSettings(seed uint64) {
 		return
 	}
 	if w.kind == kindGroups {
-		w.format = max(w.format, ferryman.FormatKeys) // format 1 has one service per node
+		w.format = max(w.format, model.FormatKeys) // format 1 has one service per node
 		return
 	}
 	w.eventful = w.dice.IntN(2) == 0
-	if !w.auto && w.eventful && w.format >= ferryman.FormatKeys {
+	if !w.auto && w.eventful && w.format >= model.FormatKeys {
 		w.sync = w.dice.IntN(2)
 	}
-	w.namedSync = w.eventful && w.sync > 0 && !w.volatile && w.format >= ferryman.FormatKeys
+	w.namedSync = w.eventful && w.sync > 0 && !w.volatile && w.format >= model.FormatKeys
 }
 
 func (w *world) roll(limit time.Duration) time.Duration {
@@ -57,19 +57,19 @@ func (w *world) formatOf(n *simNode) uint32 {
 
 // changeSettings restricts one node and gives another a priority.
 func (w *world) changeSettings() {
-	if w.state.Format < ferryman.FormatControls {
+	if w.state.Format < model.FormatControls {
 		return
 	}
-	choices := []ferryman.NodeSettings{
-		{}, {NeverPromote: true}, {NeverSynchronous: true}, {ApplyDelay: ferryman.Duration(time.Hour)},
+	choices := []model.NodeSettings{
+		{}, {NeverPromote: true}, {NeverSynchronous: true}, {ApplyDelay: model.Duration(time.Hour)},
 	}
-	settings := map[string]ferryman.NodeSettings{}
-	settings[w.nodes[w.rng.IntN(len(w.nodes))].name] = ferryman.NodeSettings{FailoverPriority: 1}
+	settings := map[string]model.NodeSettings{}
+	settings[w.nodes[w.rng.IntN(len(w.nodes))].name] = model.NodeSettings{FailoverPriority: 1}
 	settings[w.nodes[w.rng.IntN(len(w.nodes))].name] = choices[w.rng.IntN(len(choices))]
 	w.setSettings(settings)
 }
 
-func (w *world) setSettings(settings map[string]ferryman.NodeSettings) {
+func (w *world) setSettings(settings map[string]model.NodeSettings) {
 	w.log("node settings are %+v", settings)
 	w.counts["settings changed"]++
 	w.doc.NodeSettings = settings
@@ -83,7 +83,7 @@ func (w *world) confirms(primary, replica *simNode) bool {
 
 // ruledOut returns the asynchronous members that are never promoted. Writes that reached only them
 // may be lost, as may those that reached only a member that a restore has superseded.
-func ruledOut(s ferryman.State) (ids []ferryman.NodeID) {
+func ruledOut(s model.State) (ids []model.NodeID) {
 	for id := range s.Members {
 		asynchronous := s.Required() == 0 || !slices.Contains(s.Holders(), id)
 		if !s.Settings(id).Promotable() && asynchronous || s.IsSuperseded(id) {
@@ -96,17 +96,17 @@ func ruledOut(s ferryman.State) (ids []ferryman.NodeID) {
 // recordRuledOut records which members the steps just committed may pass over. A running promotion
 // cannot be recalled, so settings that change later neither condemn nor excuse it. The state
 // before the commit counts too, because committing a promotion widens the synchronous set.
-func (w *world) recordRuledOut(before ferryman.State) {
+func (w *world) recordRuledOut(before model.State) {
 	for id := before.LastStep + 1; id <= w.state.LastStep; id++ {
 		w.ruledOutAt[id], w.decidedAt[id] = append(ruledOut(before), ruledOut(w.state)...), w.decided
 	}
 }
 
 // checkSettings checks a commit against the node settings and the state format.
-func (w *world) checkSettings(before ferryman.State) {
+func (w *world) checkSettings(before model.State) {
 	s := w.state
 	moved := before.Primary.Epoch > 0 && s.Primary.Node != before.Primary.Node
-	undoes := before.Major.In(ferryman.MajorUndoing, ferryman.MajorUndone) && s.Major.Phase != before.Major.Phase
+	undoes := before.Major.In(model.MajorUndoing, model.MajorUndone) && s.Major.Phase != before.Major.Phase
 	if moved && !undoes && before.Unmanaged == nil && !before.Settings(s.Primary.Node).Promotable() {
 		w.violated("settings", "%s is never promoted, and became the primary", s.Primary.Node)
 	}
@@ -116,8 +116,8 @@ func (w *world) checkSettings(before ferryman.State) {
 	if s.Format > before.Format && before.Format > 0 {
 		w.counts["formats raised"]++
 	}
-	forced := func(st ferryman.Step) bool { return st.Args.Force }
-	if s.Format < ferryman.FormatControls && (s.Asynchronous != nil || slices.ContainsFunc(s.Ledger, forced)) {
+	forced := func(st model.Step) bool { return st.Args.Force }
+	if s.Format < model.FormatControls && (s.Asynchronous != nil || slices.ContainsFunc(s.Ledger, forced)) {
 		w.violated("format", "the state has fields that agents of format %d reject", s.Format)
 	}
 }

@@ -3,31 +3,31 @@ package reconcile_test
 import (
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file models a planned switch of sites and back. The other site is one server that never
 // fails. It takes over where the demoted primary ended, commits a write, and is demoted in turn.
 
 func (w *world) demoteCluster() {
-	if w.state.Format >= ferryman.FormatControls && len(w.acked) > 0 && w.doc.Standby == nil {
-		w.doc.Standby = &ferryman.StandbyPolicy{Sources: []string{"source:5000"}, Demote: true}
+	if w.state.Format >= model.FormatControls && len(w.acked) > 0 && w.doc.Standby == nil {
+		w.doc.Standby = &model.StandbyPolicy{Sources: []string{"source:5000"}, Demote: true}
 		w.publish()
 	}
 }
 
 func (w *world) promoteCluster() {
 	if w.state.Standby != nil && w.doc.Standby.Promote == nil && (w.faults || !w.runsBadVersion()) {
-		final := ferryman.Place{History: w.source.db.history, Position: uint64(len(w.source.db.log))}
-		w.doc.Standby = &ferryman.StandbyPolicy{
-			Sources: w.doc.Standby.Sources, Promote: &ferryman.StandbyPromotion{At: final.Token()},
+		final := model.Place{History: w.source.db.history, Position: uint64(len(w.source.db.log))}
+		w.doc.Standby = &model.StandbyPolicy{
+			Sources: w.doc.Standby.Sources, Promote: &model.StandbyPromotion{At: final.Token()},
 		}
 		w.publish()
 	}
 }
 
 // noteStandby follows a demotion or promotion, and checks that a standby accepts no writes.
-func (w *world) noteStandby(before ferryman.State) {
+func (w *world) noteStandby(before model.State) {
 	switch standby := w.state.Standby; {
 	case standby != nil && before.Standby == nil:
 		w.counts["clusters demoted"]++
@@ -36,7 +36,7 @@ func (w *world) noteStandby(before ferryman.State) {
 		w.writes++
 		w.acked = append(w.acked, w.writes)
 		w.source = &simNode{name: "source", alive: true, db: database{
-			major: old.db.major, running: true, initialised: true, role: ferryman.RolePrimary, history: old.db.history, past: old.db.past,
+			major: old.db.major, running: true, initialised: true, role: model.RolePrimary, history: old.db.history, past: old.db.past,
 			log: slices.Clip(old.db.log),
 		}}
 		w.source.db.next("source at " + w.now.Format("04:05.000"))

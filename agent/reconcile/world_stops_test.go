@@ -3,17 +3,17 @@ package reconcile_test
 import (
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // worksWhenStopped reports whether an engine that can read its stopped data supports st without a
 // process.
-func worksWhenStopped(st ferryman.Step) bool {
-	return st.Op == ferryman.OpFence || st.Op == ferryman.OpUnfence || st.Op == ferryman.OpPreflight && st.Args.Alone
+func worksWhenStopped(st model.Step) bool {
+	return st.Op == model.OpFence || st.Op == model.OpUnfence || st.Op == model.OpPreflight && st.Args.Alone
 }
 
 // showFenceStops adds the traits of such an engine. After a crash its position may be unreadable.
-func (n *simNode) showFenceStops(s *ferryman.ServiceStatus) {
+func (n *simNode) showFenceStops(s *model.ServiceStatus) {
 	s.Traits.FenceStops, s.Traits.TellsDown = true, true
 	if n.db.positionUnknown {
 		s.Instance.History, s.Instance.Position = "", 0
@@ -21,14 +21,14 @@ func (n *simNode) showFenceStops(s *ferryman.ServiceStatus) {
 }
 
 // fenceStops fences a database by a clean shutdown. The fence outlasts the next start.
-func (w *world) fenceStops(n *simNode, st ferryman.Step) (res ferryman.Result, fail string, wait bool) {
+func (w *world) fenceStops(n *simNode, st model.Step) (res model.Result, fail string, wait bool) {
 	d := &n.db
 	d.fenced = max(st.Args.Epoch, d.fenced)
 	if d.running {
 		// A primary that rejects writes is fenced even if the budget is used up.
 		exempt := d.refuses && slices.ContainsFunc(w.nodes, func(o *simNode) bool { return o.db.stopped && !o.db.running })
 		served := d.streaming || d.writable && !exempt
-		d.stopped = d.stopped || st.Rule != ferryman.RuleRestore && served // it is down because of Ferryman
+		d.stopped = d.stopped || st.Rule != model.RuleRestore && served // it is down because of Ferryman
 		d.writable, d.ending = false, true
 		w.finishShutdown(n)
 	} else {

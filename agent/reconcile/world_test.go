@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // world runs the planner and Apply against simulated hosts, in one goroutine. The Raft log never
@@ -18,14 +18,14 @@ import (
 type world struct {
 	rng    *rand.Rand
 	now    time.Time
-	state  ferryman.State
-	raft   map[ferryman.NodeID]ferryman.Suffrage
+	state  model.State
+	raft   map[model.NodeID]model.Suffrage
 	nodes  []*simNode
 	leader *simNode
 	// lastTrouble is when a fault struck that the leader may not know of yet.
 	lastTrouble time.Time
 	term        uint64
-	view        ferryman.View
+	view        model.View
 	byStep      map[uint64]time.Time // leader operations under way, by when they end
 
 	seed, timing       uint64
@@ -42,7 +42,7 @@ type world struct {
 	opTime  time.Duration
 	bad     map[string]string // versions that do not work, and how
 	docs    int
-	doc     ferryman.Document
+	doc     model.Document
 	hosts   []pendingHost
 	made    int
 	minimal bool
@@ -57,7 +57,7 @@ type world struct {
 	traced   []string
 	verbose  bool
 	plant    bug // a planted bug; empty for none
-	decision ferryman.Decision
+	decision model.Decision
 	// decided is when that was made, and decidedAt the same for each step. Its commit can be slow.
 	decided   time.Time
 	decidedAt map[uint64]time.Time
@@ -77,10 +77,10 @@ type world struct {
 var begin = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
 func newWorld(seed uint64) *world {
-	w := &world{seed: seed, pcg: rand.NewPCG(seed, 1), now: begin, raft: map[ferryman.NodeID]ferryman.Suffrage{},
+	w := &world{seed: seed, pcg: rand.NewPCG(seed, 1), now: begin, raft: map[model.NodeID]model.Suffrage{},
 		byStep: map[uint64]time.Time{}, bad: map[string]string{}, counts: map[string]int{}, faults: true,
 		decidedAt: map[uint64]time.Time{}}
-	w.rng, w.chaos, w.halts = rand.New(w.pcg), rand.New(rand.NewPCG(seed, 3)), map[ferryman.Part]int{}
+	w.rng, w.chaos, w.halts = rand.New(w.pcg), rand.New(rand.NewPCG(seed, 3)), map[model.Part]int{}
 	w.kind, w.results = kindOf(seed), seed%8 != 1
 	w.hasMajors = seedHasMajors(seed)
 	w.inPlace = w.kind == kindStops && seed%7 == 0
@@ -97,21 +97,21 @@ func newWorld(seed uint64) *world {
 	}
 	first := w.host()
 	w.start(first)
-	w.raft[first.id] = ferryman.Voter
+	w.raft[first.id] = model.Voter
 	w.commit(state.Command{Bootstrap: &state.Bootstrap{Cluster: "world-1", Format: w.format, Member: w.member(first)}})
-	w.doc = ferryman.Document{Nodes: 3, Database: ferryman.Database{Engine: "demodb", Version: "1"}, Rollout: ferryman.Policy{
-		Bake: ferryman.Duration(2 * time.Second), MinHealthy: ferryman.Duration(time.Second), StepDeadline: ferryman.Duration(40 * time.Second),
-		ProgressDeadline: ferryman.Duration(4 * time.Minute), SwitchoverTimeout: ferryman.Duration(20 * time.Second), WriteBudget: ferryman.Duration(8 * time.Second)}}
+	w.doc = model.Document{Nodes: 3, Database: model.Database{Engine: "demodb", Version: "1"}, Rollout: model.Policy{
+		Bake: model.Duration(2 * time.Second), MinHealthy: model.Duration(time.Second), StepDeadline: model.Duration(40 * time.Second),
+		ProgressDeadline: model.Duration(4 * time.Minute), SwitchoverTimeout: model.Duration(20 * time.Second), WriteBudget: model.Duration(8 * time.Second)}}
 	w.doc.Database.Failover = w.policy
 	if w.namedSync {
-		w.doc.Database.Durability = ferryman.DurabilityRequired
+		w.doc.Database.Durability = model.DurabilityRequired
 	}
 	if w.kind == kindGroups {
 		w.doc.Nodes, w.doc.Rollout.MaxUnavailable = len(w.places), 1+w.rng.IntN(3)
 	}
 	if w.kind == kindRoles {
 		w.describeRoles()
-		if w.format >= ferryman.FormatOperations && seed/kinds%2 == 1 {
+		if w.format >= model.FormatOperations && seed/kinds%2 == 1 {
 			w.doc.Rollout.MaxUnavailable = 2 + int(seed/kinds/2%2)
 		}
 	}
@@ -123,7 +123,7 @@ func newWorld(seed uint64) *world {
 
 func (w *world) host() *simNode {
 	w.made++
-	n := &simNode{id: ferryman.NodeID(fmt.Sprintf("id%d", w.made)), name: fmt.Sprintf("n%d", w.made), journal: map[uint64]ferryman.Outcome{},
+	n := &simNode{id: model.NodeID(fmt.Sprintf("id%d", w.made)), name: fmt.Sprintf("n%d", w.made), journal: map[uint64]model.Outcome{},
 		running: map[string]*runningStep{}, runs: map[uint64]int{}}
 	if w.auto {
 		n.rate = []float64{0.96, 1.04, 0.96 + w.rng.Float64()*0.08}[w.rng.IntN(3)]
@@ -133,8 +133,8 @@ func (w *world) host() *simNode {
 	return n
 }
 
-func (w *world) member(n *simNode) ferryman.Member {
-	m := ferryman.Member{ID: n.id, Name: n.name, Address: n.name + ":7400", Services: []ferryman.Service{serviceOf(n)}, LeaveOnTerminate: true}
+func (w *world) member(n *simNode) model.Member {
+	m := model.Member{ID: n.id, Name: n.name, Address: n.name + ":7400", Services: []model.Service{serviceOf(n)}, LeaveOnTerminate: true}
 	if w.hasTiers() {
 		m.Zone, m.Services = n.zone, n.services()
 	}
@@ -153,7 +153,7 @@ func (w *world) byAddress(a string) *simNode {
 	return nil
 }
 
-func (w *world) byID(id ferryman.NodeID) *simNode {
+func (w *world) byID(id model.NodeID) *simNode {
 	for _, n := range w.nodes {
 		if n.id == id {
 			return n
@@ -204,7 +204,7 @@ func (w *world) commit(c state.Command) bool {
 
 // ask commits a request and reports whether it was accepted. During the commit of a decision it
 // queues the request, as the reconcile loop does.
-func (w *world) ask(r ferryman.Request) bool {
+func (w *world) ask(r model.Request) bool {
 	if w.proposing {
 		w.asks = append(w.asks, r)
 		return true
@@ -219,14 +219,14 @@ func (w *world) publish() {
 		w.doc.Rollout.MaxUnavailable = 3
 	}
 	w.doc.Generation = uint64(w.docs)
-	w.doc.Releases = map[string]ferryman.Release{}
+	w.doc.Releases = map[string]model.Release{}
 	for _, minor := range []string{"1", "2", "3", "4"} {
 		for _, v := range w.inEachMajor(minor) {
-			w.doc.Releases["demodb/"+v] = ferryman.Release{Archive: &ferryman.Archive{URL: "file:///" + v, SHA256: "sum" + v, Size: 1}}
+			w.doc.Releases["demodb/"+v] = model.Release{Archive: &model.Archive{URL: "file:///" + v, SHA256: "sum" + v, Size: 1}}
 		}
 	}
 	for _, v := range []string{"2", "3", "4", "5"} {
-		w.doc.Releases[ferryman.ReleaseKey(ferryman.AgentEngine, v)] = agentRelease(v)
+		w.doc.Releases[model.ReleaseKey(model.AgentEngine, v)] = agentRelease(v)
 	}
 	w.doc.ConfirmShrink = w.doc.Nodes
 }
@@ -239,7 +239,7 @@ func (w *world) elect() {
 	}
 	total, up := 0, []*simNode{}
 	for id, s := range w.raft {
-		if s != ferryman.Voter {
+		if s != model.Voter {
 			continue
 		}
 		total++
@@ -252,7 +252,7 @@ func (w *world) elect() {
 		w.leader = nil
 		return
 	}
-	if w.leader != nil && w.leader.up() && w.raft[w.leader.id] == ferryman.Voter {
+	if w.leader != nil && w.leader.up() && w.raft[w.leader.id] == model.Voter {
 		return
 	}
 	w.lead(up[w.rng.IntN(len(up))])
@@ -263,9 +263,9 @@ func (w *world) lead(n *simNode) {
 	w.term++
 	w.counts["leader changes"]++
 	w.byStep = map[uint64]time.Time{}
-	w.view = ferryman.View{Self: n.id, Term: w.term, Since: w.now, Nodes: map[ferryman.NodeID]ferryman.NodeView{},
-		Limits: ferryman.Limits{MaxVoters: 5, DeadAfter: ferryman.Duration(10 * time.Second), ProvisionTimeout: ferryman.Duration(30 * time.Second)},
-		Hosts:  ferryman.HostsView{Minimal: w.minimal}}
+	w.view = model.View{Self: n.id, Term: w.term, Since: w.now, Nodes: map[model.NodeID]model.NodeView{},
+		Limits: model.Limits{MaxVoters: 5, DeadAfter: model.Duration(10 * time.Second), ProvisionTimeout: model.Duration(30 * time.Second)},
+		Hosts:  model.HostsView{Minimal: w.minimal}}
 	for _, o := range w.nodes {
 		o.polls = 0
 	}
@@ -335,9 +335,9 @@ func (w *world) decide() {
 		return
 	}
 	if w.state.Accepted == nil || w.state.Accepted.Document.Generation < w.doc.Generation {
-		w.commit(state.Command{Accept: &ferryman.Accepted{Document: w.doc.WithDefaults(), Digest: fmt.Sprint(w.docs)}})
+		w.commit(state.Command{Accept: &model.Accepted{Document: w.doc.WithDefaults(), Digest: fmt.Sprint(w.docs)}})
 	}
-	outcomes := reconcile.Together(w.state, w.reportedOutcomes(), func(id ferryman.NodeID) bool { return w.view.Nodes[id].Reachable })
+	outcomes := reconcile.Together(w.state, w.reportedOutcomes(), func(id model.NodeID) bool { return w.view.Nodes[id].Reachable })
 	for _, st := range w.state.Ledger {
 		if end, ok := w.byStep[st.ID]; ok && st.Open() && !w.now.Before(end) {
 			outcomes = append(outcomes, w.leaderEffect(st))
@@ -369,13 +369,13 @@ func (w *world) decide() {
 }
 
 // reportedOutcomes returns the outcomes that reachable nodes have reported.
-func (w *world) reportedOutcomes() (outcomes []ferryman.Outcome) {
+func (w *world) reportedOutcomes() (outcomes []model.Outcome) {
 	for id := range w.state.Members {
 		if v := w.view.Nodes[id]; v.Reachable {
 			outcomes = append(outcomes, v.Status.Outcomes...)
 		}
 	}
-	slices.SortFunc(outcomes, func(a, b ferryman.Outcome) int { return int(a.Step) - int(b.Step) })
+	slices.SortFunc(outcomes, func(a, b model.Outcome) int { return int(a.Step) - int(b.Step) })
 	if w.plant == provesBefore {
 		w.forge(outcomes)
 	}

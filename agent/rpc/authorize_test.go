@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func TestMemberMayCall(t *testing.T) {
@@ -27,7 +27,7 @@ func TestMemberMayCall(t *testing.T) {
 				t.Errorf("%s: %v, want ErrWrongSender", method, err)
 			}
 		case "/ferryman.Peer/Enroll":
-			if !errors.Is(err, ferryman.ErrUnavailable) {
+			if !errors.Is(err, model.ErrUnavailable) {
 				t.Errorf("%s: %v, want the backend's answer", method, err)
 			}
 		case "/ferryman.Peer/AddVoter", "/ferryman.Peer/DemoteVoter", "/ferryman.Peer/RemoveServer":
@@ -49,12 +49,12 @@ func TestNonMemberIsRefusedOnEveryMethod(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	for method, err := range w.everyMethod(t, w.dial(t, rpc.DialOptions(w.node(t, "n9"), anyNode)...)) {
-		want := ferryman.ErrNotMember
+		want := model.ErrNotMember
 		switch method {
 		case "/ferryman.Peer/Join":
 			want = rpc.ErrWrongSender
 		case "/ferryman.Peer/Enroll":
-			want = ferryman.ErrUnavailable // open to all; the token decides
+			want = model.ErrUnavailable // open to all; the token decides
 		case "/ferryman.Peer/AddVoter", "/ferryman.Peer/DemoteVoter", "/ferryman.Peer/RemoveServer":
 			continue // the empty message is refused even before
 		}
@@ -68,7 +68,7 @@ func TestNonMemberIsRefusedOnEveryMethod(t *testing.T) {
 		"DemoteVoter":  c.DemoteVoter(testContext(t), "x"),
 		"RemoveServer": c.RemoveServer(testContext(t), "x"),
 	} {
-		if !errors.Is(err, ferryman.ErrNotMember) {
+		if !errors.Is(err, model.ErrNotMember) {
 			t.Errorf("%s: %v, want ErrNotMember", name, err)
 		}
 	}
@@ -86,7 +86,7 @@ func TestStrangerMayOnlyEnroll(t *testing.T) {
 		want := rpc.ErrUnauthenticated
 		switch method {
 		case "/ferryman.Peer/Enroll":
-			want = ferryman.ErrUnavailable
+			want = model.ErrUnavailable
 		case "/ferryman.Peer/AddVoter", "/ferryman.Peer/DemoteVoter", "/ferryman.Peer/RemoveServer":
 			continue
 		}
@@ -130,19 +130,19 @@ func TestCertificatesThatAreRefused(t *testing.T) {
 		id   *identity.Identity
 		want error
 	}{
-		"another cluster":   {nodeOf(t, billing, "n2", time.Hour), ferryman.ErrWrongCluster},
+		"another cluster":   {nodeOf(t, billing, "n2", time.Hour), model.ErrWrongCluster},
 		"another authority": {nodeOf(t, namesake, "n2", time.Hour), identity.ErrUntrusted},
 		"expired":           {nodeOf(t, w.ca, "n2", time.Nanosecond), rpc.ErrUnauthenticated},
 	} {
 		_, err := w.client(t, c.id).Status(testContext(t), 0, 0)
-		if !errors.Is(err, c.want) || !errors.Is(err, ferryman.ErrUnavailable) {
+		if !errors.Is(err, c.want) || !errors.Is(err, model.ErrUnavailable) {
 			t.Errorf("%s: %v, want %v", name, err, c.want)
 		}
 		// One that does not care who answers is refused by the server.
 		config := c.id.ClientConfig(identity.AnyNode)
 		config.VerifyConnection = nil
 		for method, err := range w.everyMethod(t, w.dial(t, grpc.WithTransportCredentials(credentials.NewTLS(config)))) {
-			if !errors.Is(err, ferryman.ErrUnavailable) {
+			if !errors.Is(err, model.ErrUnavailable) {
 				t.Errorf("%s: %s: %v, want no connection", name, method, err)
 			}
 		}
@@ -287,7 +287,7 @@ func TestNewNodeListensToThoseItWasTold(t *testing.T) {
 		conn := w.dial(t, rpc.DialOptions(w.node(t, name), anyNode)...)
 		return rpc.FromStatus(conn.Invoke(testContext(t), "/RaftTransport/AppendEntries", raftMessage(id, address), new(structpb.Struct)))
 	}
-	if err := message("n2", "id2", "a:2"); !errors.Is(err, ferryman.ErrNotMember) {
+	if err := message("n2", "id2", "a:2"); !errors.Is(err, model.ErrNotMember) {
 		t.Errorf("before it was told: %v, want ErrNotMember", err)
 	}
 	w.members.Admit(rpc.Node{ID: "id2", Name: "n2", Address: "a:2"})
@@ -297,7 +297,7 @@ func TestNewNodeListensToThoseItWasTold(t *testing.T) {
 	if err := message("n2", "id3", "a:2"); !errors.Is(err, rpc.ErrWrongSender) {
 		t.Errorf("told, with another id: %v, want ErrWrongSender", err)
 	}
-	if err := message("n3", "id2", "a:2"); !errors.Is(err, ferryman.ErrNotMember) {
+	if err := message("n3", "id2", "a:2"); !errors.Is(err, model.ErrNotMember) {
 		t.Errorf("not among the told: %v, want ErrNotMember", err)
 	}
 	// A state that is behind still has the old address.
@@ -328,7 +328,7 @@ func TestJoinSpeaksForOneselfOnly(t *testing.T) {
 	if _, err := c.Join(testContext(t), req); !errors.Is(err, rpc.ErrWrongSender) {
 		t.Errorf("join as another: %v, want ErrWrongSender", err)
 	}
-	if _, err := c.Join(testContext(t), rpc.JoinRequest{Name: "n9"}); !errors.Is(err, ferryman.ErrInvalid) {
+	if _, err := c.Join(testContext(t), rpc.JoinRequest{Name: "n9"}); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("join without id and address: %v, want ErrInvalid", err)
 	}
 	if got := w.backend.count(); got != 1 {

@@ -8,8 +8,8 @@ import (
 	"io"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // ServeBackupStream returns as many bytes as the step's number, and then fails, unless that is 0.
@@ -27,7 +27,7 @@ func (b *backend) ServeBackupStream(ctx context.Context, ref rpc.StepRef, stream
 		return err
 	}
 	caller, _ := rpc.CallerFrom(ctx)
-	return fmt.Errorf("%w: enough for %s", ferryman.ErrRefused, caller.Name)
+	return fmt.Errorf("%w: enough for %s", model.ErrRefused, caller.Name)
 }
 
 func TestBackupStreamCarriesBytesAndError(t *testing.T) {
@@ -43,7 +43,7 @@ func TestBackupStreamCarriesBytesAndError(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := io.ReadAll(stream)
-	if !bytes.Equal(got, sent) || !errors.Is(err, ferryman.ErrRefused) || !bytes.Contains([]byte(err.Error()), []byte("n2")) {
+	if !bytes.Equal(got, sent) || !errors.Is(err, model.ErrRefused) || !bytes.Contains([]byte(err.Error()), []byte("n2")) {
 		t.Errorf("got %d bytes and %v, want the %d that were sent and a refusal for n2", len(got), err, len(sent))
 	}
 }
@@ -56,7 +56,7 @@ func TestBackupStreamRequiresMembership(t *testing.T) {
 		defer stream.Close()
 		_, err = io.ReadAll(stream)
 	}
-	if !errors.Is(err, ferryman.ErrNotMember) || w.backend.count() > 0 {
-		t.Errorf("got %v and %d calls of the backend, want %v and none", err, w.backend.count(), ferryman.ErrNotMember)
+	if !errors.Is(err, model.ErrNotMember) || w.backend.count() > 0 {
+		t.Errorf("got %v and %d calls of the backend, want %v and none", err, w.backend.count(), model.ErrNotMember)
 	}
 }

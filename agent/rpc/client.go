@@ -13,9 +13,9 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 // DialOptions returns the options for calling a peer port, which the Raft transport also uses.
@@ -70,9 +70,9 @@ func invoke[Resp any](ctx context.Context, c caller, call string, req any) (Resp
 		return resp, nil
 	}
 	err = fromStatus(err)
-	if why := c.last.get(); why != nil && errors.Is(err, ferryman.ErrUnavailable) {
+	if why := c.last.get(); why != nil && errors.Is(err, model.ErrUnavailable) {
 		// Use the original cause instead of gRPC's verbose rendering of it.
-		err = fmt.Errorf("%w: %w", ferryman.ErrUnavailable, why)
+		err = fmt.Errorf("%w: %w", model.ErrUnavailable, why)
 	}
 	return resp, fmt.Errorf("%s call to %s: %w", call, c.whom, err)
 }
@@ -103,7 +103,7 @@ func (c *Clients) Peer(name, address string) (*PeerClient, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return nil, fmt.Errorf("cannot contact node %s at %s: %w: this agent is shutting down", name, address, ferryman.ErrUnavailable)
+		return nil, fmt.Errorf("cannot contact node %s at %s: %w: this agent is shutting down", name, address, model.ErrUnavailable)
 	}
 	if p := c.peers[place]; p != nil {
 		return p, nil
@@ -158,13 +158,13 @@ var _ Cluster = (*PeerClient)(nil)
 
 // Status waits up to wait for a status whose Seq differs from since. With a zero wait it returns
 // immediately. The deadline of ctx should be later than the wait.
-func (p *PeerClient) Status(ctx context.Context, since uint64, wait time.Duration) (ferryman.NodeStatus, error) {
-	return invoke[ferryman.NodeStatus](ctx, p.caller, callStatus, StatusRequest{Since: since, Wait: ferryman.Duration(wait)})
+func (p *PeerClient) Status(ctx context.Context, since uint64, wait time.Duration) (model.NodeStatus, error) {
+	return invoke[model.NodeStatus](ctx, p.caller, callStatus, StatusRequest{Since: since, Wait: model.Duration(wait)})
 }
 
 // RunStep starts a step on the node, or returns its progress.
-func (p *PeerClient) RunStep(ctx context.Context, ref StepRef) (ferryman.Outcome, error) {
-	return invoke[ferryman.Outcome](ctx, p.caller, callRunStep, ref)
+func (p *PeerClient) RunStep(ctx context.Context, ref StepRef) (model.Outcome, error) {
+	return invoke[model.Outcome](ctx, p.caller, callRunStep, ref)
 }
 
 // Renew asks the leader for the primary's lease.
@@ -183,12 +183,12 @@ func (p *PeerClient) Enroll(ctx context.Context, req EnrollRequest) (EnrollReply
 }
 
 // Report implements Cluster.
-func (p *PeerClient) Report(ctx context.Context) (ferryman.Report, error) {
-	return invoke[ferryman.Report](ctx, p.caller, callReport, none{})
+func (p *PeerClient) Report(ctx context.Context) (model.Report, error) {
+	return invoke[model.Report](ctx, p.caller, callReport, none{})
 }
 
 // Request implements Cluster.
-func (p *PeerClient) Request(ctx context.Context, r ferryman.Request) error {
+func (p *PeerClient) Request(ctx context.Context, r model.Request) error {
 	_, err := invoke[none](ctx, p.caller, callRequest, r)
 	return err
 }
@@ -199,19 +199,19 @@ func (p *PeerClient) LeaderWithID(ctx context.Context) (Node, error) {
 }
 
 // AddVoter promotes a member to voter.
-func (p *PeerClient) AddVoter(ctx context.Context, id ferryman.NodeID) error {
+func (p *PeerClient) AddVoter(ctx context.Context, id model.NodeID) error {
 	_, err := invoke[none](ctx, p.caller, callAddVoter, id)
 	return err
 }
 
 // DemoteVoter makes a member a nonvoter.
-func (p *PeerClient) DemoteVoter(ctx context.Context, id ferryman.NodeID) error {
+func (p *PeerClient) DemoteVoter(ctx context.Context, id model.NodeID) error {
 	_, err := invoke[none](ctx, p.caller, callDemoteVoter, id)
 	return err
 }
 
 // RemoveServer removes a node from the Raft group.
-func (p *PeerClient) RemoveServer(ctx context.Context, id ferryman.NodeID) error {
+func (p *PeerClient) RemoveServer(ctx context.Context, id model.NodeID) error {
 	_, err := invoke[none](ctx, p.caller, callRemoveServer, id)
 	return err
 }

@@ -13,7 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Control is the backend of the control socket, which serves the local operator.
@@ -53,7 +53,7 @@ func NewControlServer(backend Control, log *slog.Logger) *Server {
 		HandlerType: (*Control)(nil),
 		Methods: append(optional,
 			handleQuery(s, callReport, backend.Report),
-			command(s, callRequest, func(ctx context.Context, r ferryman.Request) error {
+			command(s, callRequest, func(ctx context.Context, r model.Request) error {
 				r.By = userOf(ctx) // from the socket's peer credentials
 				return backend.Request(ctx, r)
 			}),
@@ -105,12 +105,12 @@ func DialControl(path string) (*ControlClient, error) {
 func (c *ControlClient) Close() error { return c.conn.Close() }
 
 // Report implements Cluster.
-func (c *ControlClient) Report(ctx context.Context) (ferryman.Report, error) {
-	return ask[ferryman.Report](ctx, c, callReport, none{})
+func (c *ControlClient) Report(ctx context.Context) (model.Report, error) {
+	return ask[model.Report](ctx, c, callReport, none{})
 }
 
 // Request implements Cluster. The agent fills in By.
-func (c *ControlClient) Request(ctx context.Context, r ferryman.Request) error {
+func (c *ControlClient) Request(ctx context.Context, r model.Request) error {
 	_, err := ask[none](ctx, c, callRequest, r)
 	return err
 }

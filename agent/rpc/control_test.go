@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func listen(t *testing.T) net.Listener {
@@ -52,10 +52,10 @@ func dialControl(t *testing.T, path string) *rpc.ControlClient {
 func TestControl(t *testing.T) {
 	t.Parallel()
 	b := newBackend()
-	var got ferryman.Request
-	b.request = func(_ context.Context, r ferryman.Request) error {
+	var got model.Request
+	b.request = func(_ context.Context, r model.Request) error {
 		got = r
-		if r.Kind == ferryman.RequestAbort {
+		if r.Kind == model.RequestAbort {
 			return rpc.NotLeader{}
 		}
 		return nil
@@ -79,28 +79,28 @@ func TestControl(t *testing.T) {
 	if d, err := c.Debug(ctx); err != nil || d.Raft["term"] != "7" || d.Goroutines != "goroutine 1" {
 		t.Errorf("Debug: %+v, %v", d, err)
 	}
-	if s, err := c.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(time.Hour)}); err != nil || s != "token for 1h0m0s" {
+	if s, err := c.Token(ctx, rpc.TokenRequest{TTL: model.Duration(time.Hour)}); err != nil || s != "token for 1h0m0s" {
 		t.Errorf("Token: %q, %v", s, err)
 	}
-	stop := rpc.StopRequest{Reason: "disk", For: ferryman.Duration(time.Minute)}
+	stop := rpc.StopRequest{Reason: "disk", For: model.Duration(time.Minute)}
 	if err := c.Stop(ctx, stop); err != nil || len(b.stopped) != 1 || b.stopped[0] != stop {
 		t.Errorf("Stop: %v, %+v", err, b.stopped)
 	}
-	if err := c.Discard(ctx, rpc.DiscardRequest{Paths: []string{"/a"}}); !errors.Is(err, ferryman.ErrInvalid) || !strings.Contains(err.Error(), `"/a"`) {
+	if err := c.Discard(ctx, rpc.DiscardRequest{Paths: []string{"/a"}}); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), `"/a"`) {
 		t.Errorf("Discard: %v, want it refused with the path", err)
 	}
 	// Who asked is what the kernel says.
-	if err := c.Request(ctx, ferryman.Request{Kind: ferryman.RequestPause, By: "somebody else"}); err != nil {
+	if err := c.Request(ctx, model.Request{Kind: model.RequestPause, By: "somebody else"}); err != nil {
 		t.Fatal(err)
 	}
 	if me, err := user.Current(); err == nil && got.By != me.Username {
 		t.Errorf("request by %q, want %q", got.By, me.Username)
 	}
-	if err := c.Request(ctx, ferryman.Request{Kind: ferryman.RequestAbort}); !errors.Is(err, ferryman.ErrNotLeader) {
+	if err := c.Request(ctx, model.Request{Kind: model.RequestAbort}); !errors.Is(err, model.ErrNotLeader) {
 		t.Errorf("got %v, want ErrNotLeader", err)
 	}
 	var out struct{}
-	if err := c.InvokeControl(ctx, "/ferryman.Peer/RemoveServer", "id1", &out); !errors.Is(err, ferryman.ErrUnsupported) {
+	if err := c.InvokeControl(ctx, "/ferryman.Peer/RemoveServer", "id1", &out); !errors.Is(err, model.ErrUnsupported) {
 		t.Errorf("a peer's call on the control socket: %v, want ErrUnsupported", err)
 	}
 }
@@ -149,7 +149,7 @@ func TestControlSocketThatIsNotThere(t *testing.T) {
 		t.Fatalf("listen over what was left behind: %v", err)
 	}
 	defer ln.Close()
-	if _, err := rpc.ListenControl(path); !errors.Is(err, ferryman.ErrConflict) {
+	if _, err := rpc.ListenControl(path); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("a second agent: %v, want ErrConflict", err)
 	}
 }

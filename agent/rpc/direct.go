@@ -6,18 +6,18 @@ import (
 
 	"google.golang.org/grpc"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Direct holds the calls between any two members, which work without a Raft leader. A Peer may
-// implement it, and PeerClient does. Agents older than ferryman.FormatControls lack these calls.
+// implement it, and PeerClient does. Agents older than model.FormatControls lack these calls.
 type Direct interface {
 	// Challenge begins a failsafe confirmation. Only a primary that holds its lease answers.
 	Challenge(context.Context) (Challenge, error)
 	// Confirm tells the primary that the caller takes no part in a failover for a while.
 	Confirm(context.Context, ConfirmRequest) error
 	// Observe returns the status of one database.
-	Observe(context.Context, ObserveRequest) (ferryman.Instance, error)
+	Observe(context.Context, ObserveRequest) (model.Instance, error)
 }
 
 // Challenge is a reading of the primary's clock, valid for one run of its agent.
@@ -28,11 +28,11 @@ type Challenge struct {
 
 // ConfirmRequest is a promise that the caller made after it received the Challenge.
 type ConfirmRequest struct {
-	Challenge Challenge         `json:"challenge"`
-	Node      ferryman.NodeID   `json:"node"`
-	Length    ferryman.Duration `json:"length"`
+	Challenge Challenge      `json:"challenge"`
+	Node      model.NodeID   `json:"node"`
+	Length    model.Duration `json:"length"`
 	// Members are the nodes that the caller knows.
-	Members []ferryman.NodeID `json:"members"`
+	Members []model.NodeID `json:"members"`
 }
 
 // ObserveRequest names a service. Fresh queries its database instead of returning the last poll.
@@ -65,6 +65,6 @@ func (p *PeerClient) Confirm(ctx context.Context, req ConfirmRequest) error {
 }
 
 // Observe implements Direct.
-func (p *PeerClient) Observe(ctx context.Context, req ObserveRequest) (ferryman.Instance, error) {
-	return invoke[ferryman.Instance](ctx, p.caller, callObserve, req)
+func (p *PeerClient) Observe(ctx context.Context, req ObserveRequest) (model.Instance, error) {
+	return invoke[model.Instance](ctx, p.caller, callObserve, req)
 }

@@ -18,9 +18,9 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/peer"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // firstLife is the lifetime of a new node's first certificate. The agent renews it.
@@ -33,14 +33,14 @@ const firstLife = 365 * 24 * time.Hour
 // The first response consumes the token. If that response is lost, a new token is needed.
 func Enroll(ctx context.Context, dir, name string, token identity.Token, addresses []string) error {
 	if !identity.ValidName(name) {
-		return fmt.Errorf("enroll: %w node name %q", ferryman.ErrInvalid, name)
+		return fmt.Errorf("enroll: %w node name %q", model.ErrInvalid, name)
 	}
 	if identity.Exists(dir) {
 		return fmt.Errorf("cannot enroll node %s: %w: directory %s already contains a certificate; "+
-			"move the certificate away to enroll again", name, ferryman.ErrConflict, dir)
+			"move the certificate away to enroll again", name, model.ErrConflict, dir)
 	}
 	if len(addresses) == 0 {
-		return fmt.Errorf("cannot enroll node %s: %w: no address of a cluster member was given", name, ferryman.ErrInvalid)
+		return fmt.Errorf("cannot enroll node %s: %w: no address of a cluster member was given", name, model.ErrInvalid)
 	}
 	req, key, err := identity.NewRequest(name)
 	if err != nil {
@@ -82,7 +82,7 @@ func enrollSigned(dir, name string, token identity.Token, reply EnrollReply, key
 const membersFile = "members.json"
 
 // Present returns the members that are not lost, with their keys.
-func Present(s ferryman.State) (nodes []Node) {
+func Present(s model.State) (nodes []Node) {
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
 		if m := s.Members[id]; !m.Lost {
 			nodes = append(nodes, Node{ID: id, Name: m.Name, Address: m.Address,
@@ -136,7 +136,7 @@ func askToEnroll(ctx context.Context, token identity.Token, addresses []string, 
 		}
 		failed = append(failed, err)
 		// Try another address only if no leader has decided.
-		if !errors.Is(err, ferryman.ErrUnavailable) && !errors.Is(err, ferryman.ErrNotLeader) {
+		if !errors.Is(err, model.ErrUnavailable) && !errors.Is(err, model.ErrNotLeader) {
 			break
 		}
 	}
@@ -178,10 +178,10 @@ func connected(ctx context.Context, conn *grpc.ClientConn, last *failure) error 
 		case connectivity.Ready:
 			return nil
 		case connectivity.TransientFailure:
-			return fmt.Errorf("%w: %w", ferryman.ErrUnavailable, last.get())
+			return fmt.Errorf("%w: %w", model.ErrUnavailable, last.get())
 		}
 		if !conn.WaitForStateChange(ctx, state) {
-			return errors.Join(ferryman.ErrUnavailable, ctx.Err())
+			return errors.Join(model.ErrUnavailable, ctx.Err())
 		}
 	}
 }

@@ -10,10 +10,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"ferryman"
+	"ferryman/model"
 )
 
-// Errors of the RPC layer. All others are defined in package ferryman.
+// Errors of the RPC layer. All others are defined in package model.
 var (
 	// ErrUnauthenticated means that the caller presented no certificate, or that the peer rejected
 	// ours.
@@ -23,7 +23,7 @@ var (
 	ErrWrongSender = errors.New("the sender named in the Raft message does not match the connection's TLS certificate")
 )
 
-// NotLeader is a ferryman.ErrNotLeader that names the leader. Backends return it from leader-only
+// NotLeader is a model.ErrNotLeader that names the leader. Backends return it from leader-only
 // calls, and it is preserved across the wire.
 type NotLeader struct {
 	Leader Node // empty while no leader is known
@@ -31,14 +31,14 @@ type NotLeader struct {
 
 func (e NotLeader) Error() string {
 	if e.Leader.ID == "" {
-		return ferryman.ErrNotLeader.Error() +
+		return model.ErrNotLeader.Error() +
 			", and no leader of the Raft cluster is currently known"
 	}
-	return fmt.Sprintf("%v; the Raft leader is %s (%s) at %s", ferryman.ErrNotLeader, e.Leader.Name, e.Leader.ID, e.Leader.Address)
+	return fmt.Sprintf("%v; the Raft leader is %s (%s) at %s", model.ErrNotLeader, e.Leader.Name, e.Leader.ID, e.Leader.Address)
 }
 
-// Unwrap returns ferryman.ErrNotLeader.
-func (e NotLeader) Unwrap() error { return ferryman.ErrNotLeader }
+// Unwrap returns model.ErrNotLeader.
+func (e NotLeader) Unwrap() error { return model.ErrNotLeader }
 
 // errorMapping maps an error to its wire representation.
 type errorMapping struct {
@@ -53,14 +53,14 @@ func errorMappings() []errorMapping {
 	return []errorMapping{
 		{ErrUnauthenticated, "UNAUTHENTICATED", codes.Unauthenticated},
 		{ErrWrongSender, "WRONG_SENDER", codes.PermissionDenied},
-		{ferryman.ErrNotMember, "NOT_MEMBER", codes.PermissionDenied},
-		{ferryman.ErrWrongCluster, "WRONG_CLUSTER", codes.PermissionDenied},
-		{ferryman.ErrNotLeader, "NOT_LEADER", codes.FailedPrecondition},
-		{ferryman.ErrInvalid, "INVALID", codes.InvalidArgument},
-		{ferryman.ErrConflict, "CONFLICT", codes.Aborted},
-		{ferryman.ErrRefused, "REFUSED", codes.FailedPrecondition},
-		{ferryman.ErrUnsupported, "UNSUPPORTED", codes.Unimplemented},
-		{ferryman.ErrUnavailable, "UNAVAILABLE", codes.Unavailable},
+		{model.ErrNotMember, "NOT_MEMBER", codes.PermissionDenied},
+		{model.ErrWrongCluster, "WRONG_CLUSTER", codes.PermissionDenied},
+		{model.ErrNotLeader, "NOT_LEADER", codes.FailedPrecondition},
+		{model.ErrInvalid, "INVALID", codes.InvalidArgument},
+		{model.ErrConflict, "CONFLICT", codes.Aborted},
+		{model.ErrRefused, "REFUSED", codes.FailedPrecondition},
+		{model.ErrUnsupported, "UNSUPPORTED", codes.Unimplemented},
+		{model.ErrUnavailable, "UNAVAILABLE", codes.Unavailable},
 	}
 }
 
@@ -101,8 +101,8 @@ func toStatus(err error) error {
 		l := notLeader.Leader
 		info.Metadata = map[string]string{"id": string(l.ID), "name": l.Name, "address": l.Address, "keys": l.Keys}
 	}
-	if errors.Is(err, ferryman.ErrRefused) {
-		info.Metadata["refusal"] = strings.ToValidUTF8(ferryman.TrimRefusal(err).Error(), "?")
+	if errors.Is(err, model.ErrRefused) {
+		info.Metadata["refusal"] = strings.ToValidUTF8(model.TrimRefusal(err).Error(), "?")
 	}
 	if detailed, err := st.WithDetails(info); err == nil {
 		st = detailed
@@ -132,7 +132,7 @@ func fromStatus(err error) error {
 			continue
 		}
 		if text := info.Metadata["refusal"]; text != "" { // older agents do not send it
-			e.is = append(e.is, &callError{text, []error{ferryman.ErrRefused}})
+			e.is = append(e.is, &callError{text, []error{model.ErrRefused}})
 		}
 		for reason := range strings.SplitSeq(info.Reason, ",") {
 			for _, m := range errorMappings() {
@@ -142,7 +142,7 @@ func fromStatus(err error) error {
 			}
 			if reason == "NOT_LEADER" {
 				e.is = append(e.is, NotLeader{Node{
-					ID:      ferryman.NodeID(info.Metadata["id"]),
+					ID:      model.NodeID(info.Metadata["id"]),
 					Name:    info.Metadata["name"],
 					Address: info.Metadata["address"],
 					Keys:    info.Metadata["keys"],
@@ -153,13 +153,13 @@ func fromStatus(err error) error {
 	// These may also come from gRPC itself.
 	switch st.Code() {
 	case codes.Unavailable:
-		e.is = append(e.is, ferryman.ErrUnavailable)
+		e.is = append(e.is, model.ErrUnavailable)
 	case codes.DeadlineExceeded:
 		e.is = append(e.is, context.DeadlineExceeded)
 	case codes.Canceled:
 		e.is = append(e.is, context.Canceled)
 	case codes.Unimplemented:
-		e.is = append(e.is, ferryman.ErrUnsupported)
+		e.is = append(e.is, model.ErrUnsupported)
 	}
 	return e
 }

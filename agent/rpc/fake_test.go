@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // backend is a node behind the peer port and the control socket. Its function
@@ -24,8 +24,8 @@ import (
 type backend struct {
 	join    func(context.Context, rpc.JoinRequest) (rpc.JoinReply, error)
 	enroll  func(context.Context, rpc.EnrollRequest) (rpc.EnrollReply, error)
-	request func(context.Context, ferryman.Request) error
-	runStep func(context.Context, rpc.StepRef) (ferryman.Outcome, error)
+	request func(context.Context, model.Request) error
+	runStep func(context.Context, rpc.StepRef) (model.Outcome, error)
 
 	mu      sync.Mutex
 	calls   int
@@ -57,26 +57,26 @@ func (b *backend) change() {
 	b.changed = make(chan struct{})
 }
 
-func (b *backend) Status() (ferryman.NodeStatus, <-chan struct{}) {
+func (b *backend) Status() (model.NodeStatus, <-chan struct{}) {
 	b.called()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.polled != nil {
 		b.polled <- struct{}{}
 	}
-	return ferryman.NodeStatus{Seq: b.seq, Name: "n1"}, b.changed
+	return model.NodeStatus{Seq: b.seq, Name: "n1"}, b.changed
 }
 
 func (b *backend) Renew(context.Context, rpc.RenewRequest) (rpc.RenewReply, error) {
-	return rpc.RenewReply{Length: ferryman.MinLeaseTTL}, nil
+	return rpc.RenewReply{Length: model.MinLeaseTTL}, nil
 }
 
-func (b *backend) RunStep(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, error) {
+func (b *backend) RunStep(ctx context.Context, ref rpc.StepRef) (model.Outcome, error) {
 	b.called()
 	if b.runStep != nil {
 		return b.runStep(ctx, ref)
 	}
-	return ferryman.Outcome{Step: ref.Step, Status: ferryman.StatusRunning}, nil
+	return model.Outcome{Step: ref.Step, Status: model.StatusRunning}, nil
 }
 
 func (b *backend) Join(ctx context.Context, req rpc.JoinRequest) (rpc.JoinReply, error) {
@@ -92,15 +92,15 @@ func (b *backend) Enroll(ctx context.Context, req rpc.EnrollRequest) (rpc.Enroll
 	if b.enroll != nil {
 		return b.enroll(ctx, req)
 	}
-	return rpc.EnrollReply{}, ferryman.ErrUnavailable
+	return rpc.EnrollReply{}, model.ErrUnavailable
 }
 
-func (b *backend) Report(context.Context) (ferryman.Report, error) {
+func (b *backend) Report(context.Context) (model.Report, error) {
 	b.called()
-	return ferryman.Report{State: ferryman.State{Cluster: "orders"}}, nil
+	return model.Report{State: model.State{Cluster: "orders"}}, nil
 }
 
-func (b *backend) Request(ctx context.Context, r ferryman.Request) error {
+func (b *backend) Request(ctx context.Context, r model.Request) error {
 	b.called()
 	if b.request != nil {
 		return b.request(ctx, r)
@@ -113,13 +113,13 @@ func (b *backend) LeaderWithID(context.Context) (rpc.Node, error) {
 	return rpc.Node{ID: "id1", Name: "n1", Address: "a:1"}, nil
 }
 
-func (b *backend) AddVoter(context.Context, ferryman.NodeID) error     { b.called(); return nil }
-func (b *backend) DemoteVoter(context.Context, ferryman.NodeID) error  { b.called(); return nil }
-func (b *backend) RemoveServer(context.Context, ferryman.NodeID) error { b.called(); return nil }
+func (b *backend) AddVoter(context.Context, model.NodeID) error     { b.called(); return nil }
+func (b *backend) DemoteVoter(context.Context, model.NodeID) error  { b.called(); return nil }
+func (b *backend) RemoveServer(context.Context, model.NodeID) error { b.called(); return nil }
 
 func (b *backend) Local(context.Context) (rpc.LocalReport, error) {
 	b.called()
-	return rpc.LocalReport{Status: ferryman.NodeStatus{Name: "n1"}}, nil
+	return rpc.LocalReport{Status: model.NodeStatus{Name: "n1"}}, nil
 }
 
 func (b *backend) Token(_ context.Context, req rpc.TokenRequest) (string, error) {
@@ -140,7 +140,7 @@ func (b *backend) Stop(_ context.Context, req rpc.StopRequest) error {
 }
 
 func (b *backend) Discard(_ context.Context, req rpc.DiscardRequest) error {
-	return fmt.Errorf("%w: %q", ferryman.ErrInvalid, req.Paths)
+	return fmt.Errorf("%w: %q", model.ErrInvalid, req.Paths)
 }
 
 // membership is a table of members; a Raft message of these tests is a struct

@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/grpc"
 
-	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/model"
 )
 
 // Inviter tells the holder of an unused join token how to configure its host. A Peer may implement
@@ -95,7 +95,7 @@ func FetchInvitation(ctx context.Context, token identity.Token, address, name st
 	}
 	reply, err := invoke[Invitation](ctx, c, callInvite, req)
 	switch {
-	case errors.Is(err, ferryman.ErrUnsupported):
+	case errors.Is(err, model.ErrUnsupported):
 		return Invitation{}, fmt.Errorf("%w; upgrade that agent, or configure this host by hand and run `ferryman join`", err)
 	case err != nil:
 		return Invitation{}, err

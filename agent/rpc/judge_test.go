@@ -4,9 +4,9 @@ import (
 	"errors"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // Who is let in, and whom this node believes when it calls.
@@ -67,7 +67,7 @@ func TestJudge(t *testing.T) {
 		want              error
 	}{
 		"a member":                     {"n1", "one", status, nil},
-		"another key":                  {"n1", "other", status, ferryman.ErrNotMember},
+		"another key":                  {"n1", "other", status, model.ErrNotMember},
 		"another key that joins":       {"n1", "other", join, nil},
 		"renewed by its authority":     {"n8", "renewed", status, nil},
 		"thrown out":                   {"n3", "stolen", status, rpc.ErrOutcast},

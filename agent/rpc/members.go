@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/model"
 )
 
 // Membership provides the cluster facts that authorization needs.
@@ -82,7 +82,7 @@ func (m *Members) AcceptAt(n Node, until time.Time) {
 }
 
 // Recognizes reports whether the caller of Join, with this name and key, is the member with the ID.
-func (m *Members) Recognizes(id ferryman.NodeID, name, key string) bool {
+func (m *Members) Recognizes(id model.NodeID, name, key string) bool {
 	return m.membership.Outcast(name, key) == "" && (len(m.keys(name)) == 0 || m.ownsKey(name, key)) &&
 		slices.ContainsFunc(m.known(name), func(n Node) bool { return n.ID == id })
 }
@@ -166,11 +166,11 @@ func (m *Members) Authorize(c Call) error {
 	known := m.known(c.Peer.Name)
 	if len(known) == 0 {
 		return fmt.Errorf("%w: %s has a certificate of this cluster, but is not in this node's member list",
-			ferryman.ErrNotMember, c.Peer.Name)
+			model.ErrNotMember, c.Peer.Name)
 	}
 	if !c.Known && len(m.keys(c.Peer.Name)) > 0 && !m.ownsKey(c.Peer.Name, c.Key) {
 		return fmt.Errorf("%w: the key presented by %s does not match the key registered for that member",
-			ferryman.ErrNotMember, c.Peer.Name)
+			model.ErrNotMember, c.Peer.Name)
 	}
 	if !strings.HasPrefix(c.Method, raftPrefix) {
 		return nil
@@ -195,7 +195,7 @@ func (m *Members) Authorize(c Call) error {
 func (m *Members) known(name string) []Node {
 	var known []Node
 	if id, address, ok := m.membership.MemberByName(name); ok {
-		known = append(known, Node{ID: ferryman.NodeID(id), Name: name, Address: address})
+		known = append(known, Node{ID: model.NodeID(id), Name: name, Address: address})
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -3,25 +3,25 @@ package rpc
 import (
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Node identifies a node and its address.
 type Node struct {
-	ID      ferryman.NodeID `json:"id"`
-	Name    string          `json:"name"`
-	Address string          `json:"address"` // of its peer port, host:port
+	ID      model.NodeID `json:"id"`
+	Name    string       `json:"name"`
+	Address string       `json:"address"` // of its peer port, host:port
 	// Keys are the node's key fingerprints, separated by commas. Older clusters have none.
 	Keys string `json:"keys,omitempty"`
-	// Foreign is as in ferryman.Member.
+	// Foreign is as in model.Member.
 	Foreign bool `json:"foreign,omitempty"`
 }
 
 // StatusRequest asks for a node's status once its sequence number differs from Since, or after
 // Wait. A zero Wait returns it immediately.
 type StatusRequest struct {
-	Since uint64            `json:"since"`
-	Wait  ferryman.Duration `json:"wait"`
+	Since uint64         `json:"since"`
+	Wait  model.Duration `json:"wait"`
 }
 
 // StepRef refers to a step's intent in the replicated state. The node reads the instructions from
@@ -31,7 +31,7 @@ type StepRef struct {
 	Index uint64 `json:"index"` // the log index that holds the intent
 	Term  uint64 `json:"term"`  // the caller's
 	// Told is the result of the step's After, if it has not been committed yet.
-	Told *ferryman.Place `json:"told,omitempty"`
+	Told *model.Place `json:"told,omitempty"`
 }
 
 // RenewRequest asks for the primary's lease.
@@ -41,22 +41,22 @@ type RenewRequest struct {
 
 // RenewReply grants a lease, which runs from the time that the request was sent.
 type RenewReply struct {
-	Length ferryman.Duration `json:"length"`
+	Length model.Duration `json:"length"`
 }
 
 // JoinRequest asks for membership or announces a changed address. Name must match the caller's
 // certificate.
 type JoinRequest struct {
-	ID               ferryman.NodeID    `json:"id"`
-	Name             string             `json:"name"`
-	Address          string             `json:"address"`
-	Zone             string             `json:"zone,omitempty"`
-	Witness          bool               `json:"witness,omitempty"`
-	LeaveOnTerminate bool               `json:"leaveOnTerminate,omitempty"`
-	Services         []ferryman.Service `json:"services,omitempty"`
-	BootID           string             `json:"bootID"`
-	Version          string             `json:"version"` // of the agent
-	Format           uint32             `json:"format"`  // the newest state format that the agent supports
+	ID               model.NodeID    `json:"id"`
+	Name             string          `json:"name"`
+	Address          string          `json:"address"`
+	Zone             string          `json:"zone,omitempty"`
+	Witness          bool            `json:"witness,omitempty"`
+	LeaveOnTerminate bool            `json:"leaveOnTerminate,omitempty"`
+	Services         []model.Service `json:"services,omitempty"`
+	BootID           string          `json:"bootID"`
+	Version          string          `json:"version"` // of the agent
+	Format           uint32          `json:"format"`  // the newest state format that the agent supports
 	// Signs is the fingerprint of the CA whose key is on the node's disk.
 	Signs string `json:"signs,omitempty"`
 	// Next is the node's next key during a key rotation.
@@ -125,7 +125,7 @@ func (EnrollReply) String() string { return "certificate and CA" }
 
 // TokenRequest asks for a join token that expires after TTL.
 type TokenRequest struct {
-	TTL ferryman.Duration `json:"ttl"`
+	TTL model.Duration `json:"ttl"`
 	// Node restricts the token to one node name, unless it is empty.
 	Node string `json:"node,omitempty"`
 	// Secrets lets the token's holder fetch the database's secrets from this agent; see Inviter.
@@ -135,8 +135,8 @@ type TokenRequest struct {
 // StopRequest asks the agent to shut down as on SIGTERM. The node remains a member, in maintenance
 // for the duration For; zero means the agent's default.
 type StopRequest struct {
-	Reason string            `json:"reason,omitempty"`
-	For    ferryman.Duration `json:"for,omitempty"`
+	Reason string         `json:"reason,omitempty"`
+	For    model.Duration `json:"for,omitempty"`
 }
 
 // DiscardRequest lists the paths of preserved data to remove.
@@ -146,9 +146,9 @@ type DiscardRequest struct {
 
 // LocalReport is a node's own view, which is available without a leader.
 type LocalReport struct {
-	Status ferryman.NodeStatus `json:"status"`
-	State  ferryman.State      `json:"state"`
-	Leader Node                `json:"leader,omitzero"` // empty while none is known
+	Status model.NodeStatus `json:"status"`
+	State  model.State      `json:"state"`
+	Leader Node             `json:"leader,omitzero"` // empty while none is known
 	// LeaderContact is when this node last heard from a leader.
 	LeaderContact time.Time `json:"leaderContact,omitzero"`
 }
@@ -165,7 +165,7 @@ type DebugReport struct {
 // RaftServer is one node of the Raft group.
 type RaftServer struct {
 	Node
-	Suffrage ferryman.Suffrage `json:"suffrage"`
+	Suffrage model.Suffrage `json:"suffrage"`
 }
 
 // none is an empty request or response.

@@ -8,17 +8,17 @@ import (
 
 	"google.golang.org/grpc"
 
-	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/model"
 )
 
 // Cluster holds the calls that the leader answers for the whole cluster. On the peer port other
 // nodes return [NotLeader]; on the control socket they forward the call.
 type Cluster interface {
 	// Report returns the leader's view of the cluster and its next decision.
-	Report(context.Context) (ferryman.Report, error)
+	Report(context.Context) (model.Report, error)
 	// Request commits a request from an operator or from a node that is stopping.
-	Request(context.Context, ferryman.Request) error
+	Request(context.Context, model.Request) error
 }
 
 // Peer is the backend of the peer port. [CallerFrom] returns the caller.
@@ -27,10 +27,10 @@ type Peer interface {
 
 	// Status returns the node's status and a channel that is closed when it changes. This package
 	// implements the long poll.
-	Status() (ferryman.NodeStatus, <-chan struct{})
+	Status() (model.NodeStatus, <-chan struct{})
 	// RunStep starts a step whose intent this node has, or returns its progress. It does not wait
 	// for the step to finish.
-	RunStep(context.Context, StepRef) (ferryman.Outcome, error)
+	RunStep(context.Context, StepRef) (model.Outcome, error)
 	// Renew grants the primary's lease to the caller, which must be the primary of that epoch. The
 	// leader answers after a barrier; other nodes return NotLeader.
 	Renew(context.Context, RenewRequest) (RenewReply, error)
@@ -45,9 +45,9 @@ type Peer interface {
 	LeaderWithID(context.Context) (Node, error)
 	// AddVoter, DemoteVoter and RemoveServer change the Raft group, under the same rules as the
 	// leader's own steps. Other nodes return NotLeader.
-	AddVoter(context.Context, ferryman.NodeID) error
-	DemoteVoter(context.Context, ferryman.NodeID) error
-	RemoveServer(context.Context, ferryman.NodeID) error
+	AddVoter(context.Context, model.NodeID) error
+	DemoteVoter(context.Context, model.NodeID) error
+	RemoveServer(context.Context, model.NodeID) error
 }
 
 // maxWait caps the duration of a status long poll.
@@ -61,7 +61,7 @@ func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 		HandlerType: (*Peer)(nil),
 		Streams:     backupStreams(b),
 		Methods: append(slices.Concat(directMethods(b), inviteMethods(b), preflightMethods(s, b)),
-			handle(s, callStatus, func(ctx context.Context, req StatusRequest) (ferryman.NodeStatus, error) {
+			handle(s, callStatus, func(ctx context.Context, req StatusRequest) (model.NodeStatus, error) {
 				return awaitStatus(ctx, b, req, stopping)
 			}),
 			handle(s, callRunStep, b.RunStep),
@@ -80,7 +80,7 @@ func registerPeer(r grpc.ServiceRegistrar, b Peer, stopping <-chan struct{}) {
 	}, b)
 }
 
-func awaitStatus(ctx context.Context, b Peer, req StatusRequest, stopping <-chan struct{}) (ferryman.NodeStatus, error) {
+func awaitStatus(ctx context.Context, b Peer, req StatusRequest, stopping <-chan struct{}) (model.NodeStatus, error) {
 	over := time.NewTimer(min(req.Wait.Std(), maxWait))
 	defer over.Stop()
 	for {
@@ -95,7 +95,7 @@ func awaitStatus(ctx context.Context, b Peer, req StatusRequest, stopping <-chan
 		case <-stopping:
 			return st, nil
 		case <-ctx.Done():
-			return ferryman.NodeStatus{}, ctx.Err()
+			return model.NodeStatus{}, ctx.Err()
 		}
 	}
 }
@@ -109,7 +109,7 @@ func join(ctx context.Context, b Peer, req JoinRequest) (JoinReply, error) {
 	}
 	if req.ID == "" || req.Address == "" {
 		return JoinReply{}, fmt.Errorf("join request from %s: %w: a node needs an ID and an address, got %q and %q",
-			req.Name, ferryman.ErrInvalid, req.ID, req.Address)
+			req.Name, model.ErrInvalid, req.ID, req.Address)
 	}
 	return b.Join(ctx, req)
 }

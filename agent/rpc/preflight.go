@@ -6,24 +6,24 @@ import (
 
 	"google.golang.org/grpc"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Preflighter runs a preflight check for a dry run, which commits no step. A Peer or a Control may
-// implement it, and both clients do. An older agent answers with ferryman.ErrUnsupported.
+// implement it, and both clients do. An older agent answers with model.ErrUnsupported.
 type Preflighter interface {
 	// Preflight returns the engine's verdict. An error means that the check was not made. On the
 	// control socket, the call is forwarded to the node that the request names.
-	Preflight(context.Context, PreflightRequest) (ferryman.Result, error)
+	Preflight(context.Context, PreflightRequest) (model.Result, error)
 }
 
 // PreflightRequest describes the preflight step that the planner would commit.
 type PreflightRequest struct {
-	Node    ferryman.NodeID `json:"node"`
-	Service string          `json:"service"`
-	Args    ferryman.Args   `json:"args"`
+	Node    model.NodeID `json:"node"`
+	Service string       `json:"service"`
+	Args    model.Args   `json:"args"`
 	// Repository, if set, is tested instead: the cluster is about to write its backups there.
-	Repository *ferryman.Repository `json:"repository,omitempty"`
+	Repository *model.Repository `json:"repository,omitempty"`
 	// Envelope is the signed desired state from which Args come, if it is not active yet.
 	Envelope json.RawMessage `json:"envelope,omitempty"`
 }
@@ -37,11 +37,11 @@ func preflightMethods(service string, backend any) []grpc.MethodDesc {
 }
 
 // Preflight implements Preflighter.
-func (p *PeerClient) Preflight(ctx context.Context, req PreflightRequest) (ferryman.Result, error) {
-	return invoke[ferryman.Result](ctx, p.caller, callPreflight, req)
+func (p *PeerClient) Preflight(ctx context.Context, req PreflightRequest) (model.Result, error) {
+	return invoke[model.Result](ctx, p.caller, callPreflight, req)
 }
 
 // Preflight implements Preflighter.
-func (c *ControlClient) Preflight(ctx context.Context, req PreflightRequest) (ferryman.Result, error) {
-	return ask[ferryman.Result](ctx, c, callPreflight, req)
+func (c *ControlClient) Preflight(ctx context.Context, req PreflightRequest) (model.Result, error) {
+	return ask[model.Result](ctx, c, callPreflight, req)
 }

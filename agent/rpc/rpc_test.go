@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/structpb"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
@@ -28,7 +28,7 @@ func TestCallsCarryTheirMessages(t *testing.T) {
 	c, ctx := w.client(t, w.node(t, "n2")), testContext(t)
 
 	outcome, err := c.RunStep(ctx, rpc.StepRef{Step: 7, Index: 8, Term: 9})
-	if err != nil || outcome.Step != 7 || outcome.Status != ferryman.StatusRunning {
+	if err != nil || outcome.Step != 7 || outcome.Status != model.StatusRunning {
 		t.Errorf("RunStep: %+v, %v", outcome, err)
 	}
 	leader, err := c.LeaderWithID(ctx)
@@ -39,15 +39,15 @@ func TestCallsCarryTheirMessages(t *testing.T) {
 	if err != nil || report.State.Cluster != "orders" {
 		t.Errorf("Report: %+v, %v", report, err)
 	}
-	var got ferryman.Request
-	w.backend.request = func(ctx context.Context, r ferryman.Request) error {
+	var got model.Request
+	w.backend.request = func(ctx context.Context, r model.Request) error {
 		if p, ok := rpc.CallerFrom(ctx); !ok || p.Name != "n2" {
 			t.Errorf("caller = %v, %v, want n2", p, ok)
 		}
 		got = r
 		return nil
 	}
-	want := ferryman.Request{Kind: ferryman.RequestPause, By: "alice", Reason: "lunch", For: ferryman.Duration(time.Hour)}
+	want := model.Request{Kind: model.RequestPause, By: "alice", Reason: "lunch", For: model.Duration(time.Hour)}
 	if err := c.Request(ctx, want); err != nil || got != want {
 		t.Errorf("Request: got %+v, %v, want %+v", got, err, want)
 	}
@@ -66,13 +66,13 @@ func TestErrorsCrossTheWire(t *testing.T) {
 	c := w.client(t, w.node(t, "n2"))
 	leader := rpc.Node{ID: "id3", Name: "n3", Address: "b:3", Keys: "a1,b2"}
 	for _, sent := range []error{
-		ferryman.ErrNotLeader, ferryman.ErrRefused, ferryman.ErrNotMember, ferryman.ErrWrongCluster, ferryman.ErrConflict,
-		ferryman.ErrUnsupported, ferryman.ErrUnavailable, ferryman.ErrInvalid, rpc.ErrUnauthenticated, rpc.ErrWrongSender,
+		model.ErrNotLeader, model.ErrRefused, model.ErrNotMember, model.ErrWrongCluster, model.ErrConflict,
+		model.ErrUnsupported, model.ErrUnavailable, model.ErrInvalid, rpc.ErrUnauthenticated, rpc.ErrWrongSender,
 		context.Canceled, context.DeadlineExceeded,
 		rpc.NotLeader{}, rpc.NotLeader{Leader: leader},
 	} {
-		w.backend.request = func(context.Context, ferryman.Request) error { return fmt.Errorf("commit 42: %w", sent) }
-		err := c.Request(testContext(t), ferryman.Request{})
+		w.backend.request = func(context.Context, model.Request) error { return fmt.Errorf("commit 42: %w", sent) }
+		err := c.Request(testContext(t), model.Request{})
 		if !errors.Is(err, sent) {
 			t.Errorf("got %v (%T), want %v", err, err, sent)
 		}
@@ -82,20 +82,20 @@ func TestErrorsCrossTheWire(t *testing.T) {
 			}
 		}
 		var notLeader rpc.NotLeader
-		if errors.As(sent, &notLeader) && (!errors.As(err, &notLeader) || !errors.Is(err, ferryman.ErrNotLeader)) {
+		if errors.As(sent, &notLeader) && (!errors.As(err, &notLeader) || !errors.Is(err, model.ErrNotLeader)) {
 			t.Errorf("%v does not tell that it is not the leader", err)
 		}
 	}
 
-	w.backend.request = func(context.Context, ferryman.Request) error {
-		return fmt.Errorf("%w: %w", ferryman.ErrRefused, ferryman.ErrConflict)
+	w.backend.request = func(context.Context, model.Request) error {
+		return fmt.Errorf("%w: %w", model.ErrRefused, model.ErrConflict)
 	}
-	if err := c.Request(testContext(t), ferryman.Request{}); !errors.Is(err, ferryman.ErrRefused) || !errors.Is(err, ferryman.ErrConflict) {
+	if err := c.Request(testContext(t), model.Request{}); !errors.Is(err, model.ErrRefused) || !errors.Is(err, model.ErrConflict) {
 		t.Errorf("an error with two meanings: %v", err)
 	}
-	w.backend.request = func(context.Context, ferryman.Request) error { return io.ErrUnexpectedEOF }
-	err := c.Request(testContext(t), ferryman.Request{})
-	if err == nil || !strings.Contains(err.Error(), io.ErrUnexpectedEOF.Error()) || errors.Is(err, ferryman.ErrUnavailable) {
+	w.backend.request = func(context.Context, model.Request) error { return io.ErrUnexpectedEOF }
+	err := c.Request(testContext(t), model.Request{})
+	if err == nil || !strings.Contains(err.Error(), io.ErrUnexpectedEOF.Error()) || errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("an error without a meaning: %v", err)
 	}
 }
@@ -106,7 +106,7 @@ func TestUnknownMethod(t *testing.T) {
 	conn := w.dial(t, rpc.DialOptions(w.node(t, "n2"), anyNode)...)
 	for _, m := range []string{"/ferryman.Peer/Nonsense", "/ferryman.Control/Stop", "/x.Y/Z"} {
 		err := rpc.FromStatus(conn.Invoke(testContext(t), m, struct{}{}, &struct{}{}, grpc.ForceCodecV2(rpc.NewCodec())))
-		if !errors.Is(err, ferryman.ErrUnsupported) {
+		if !errors.Is(err, model.ErrUnsupported) {
 			t.Errorf("%s: %v, want ErrUnsupported", m, err)
 		}
 	}
@@ -123,7 +123,7 @@ func TestNobodyAnswers(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := c.Status(testContext(t), 0, 0)
-	if !errors.Is(err, ferryman.ErrUnavailable) || !strings.Contains(err.Error(), w.address) {
+	if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), w.address) {
 		t.Errorf("got %v, want ErrUnavailable with the address", err)
 	}
 }
@@ -145,7 +145,7 @@ func TestACertificateThatRanOutIsNamed(t *testing.T) {
 	for name, c := range map[string]*rpc.PeerClient{"theirs": theirs, "ours": w.client(t, late)} {
 		_, err := c.Status(testContext(t), 0, 0)
 		var expired *identity.Expired
-		if !errors.Is(err, ferryman.ErrUnavailable) || !errors.As(err, &expired) || !strings.HasPrefix(expired.Error(), "the certificate of n2 expired at ") {
+		if !errors.Is(err, model.ErrUnavailable) || !errors.As(err, &expired) || !strings.HasPrefix(expired.Error(), "the certificate of n2 expired at ") {
 			t.Errorf("%s: got %v, want that n2's certificate ran out", name, err)
 		}
 	}
@@ -233,10 +233,10 @@ func TestStopCancelsAHandlerThatDoesNotEnd(t *testing.T) {
 	w := newWorld(t)
 	w.server.StopWithin(time.Millisecond)
 	started := make(chan struct{})
-	w.backend.runStep = func(ctx context.Context, _ rpc.StepRef) (ferryman.Outcome, error) {
+	w.backend.runStep = func(ctx context.Context, _ rpc.StepRef) (model.Outcome, error) {
 		close(started)
 		<-ctx.Done()
-		return ferryman.Outcome{}, ctx.Err()
+		return model.Outcome{}, ctx.Err()
 	}
 	called := make(chan error, 1)
 	go func() {
@@ -275,7 +275,7 @@ func TestClientsKeepConnections(t *testing.T) {
 		t.Error("a closed connection answers")
 	}
 	clients.Close()
-	if _, err := clients.Peer("n1", w.address); !errors.Is(err, ferryman.ErrUnavailable) {
+	if _, err := clients.Peer("n1", w.address); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("after Close: %v, want ErrUnavailable", err)
 	}
 }
@@ -292,7 +292,7 @@ func TestEnroll(t *testing.T) {
 			return rpc.EnrollReply{}, err
 		}
 		if got.ID != token.ID || !got.Matches(token.Hash()) || used[got.ID] {
-			return rpc.EnrollReply{}, fmt.Errorf("%w: token %s is unknown, used or over", ferryman.ErrRefused, got.ID)
+			return rpc.EnrollReply{}, fmt.Errorf("%w: token %s is unknown, used or over", model.ErrRefused, got.ID)
 		}
 		used[got.ID] = true
 		cert, err := w.ca.Sign(req.Name, req.Request, time.Hour)
@@ -335,11 +335,11 @@ func TestEnroll(t *testing.T) {
 		t.Errorf("call with the new certificate: %v", err)
 	}
 
-	if err := rpc.Enroll(ctx, dir, "n9", token, []string{w.address}); !errors.Is(err, ferryman.ErrConflict) {
+	if err := rpc.Enroll(ctx, dir, "n9", token, []string{w.address}); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("over an existing certificate: %v, want ErrConflict", err)
 	}
 	again := t.TempDir()
-	if err := rpc.Enroll(ctx, again, "n10", token, []string{w.address}); !errors.Is(err, ferryman.ErrRefused) {
+	if err := rpc.Enroll(ctx, again, "n10", token, []string{w.address}); !errors.Is(err, model.ErrRefused) {
 		t.Errorf("the same token again: %v, want ErrRefused", err)
 	}
 	if identity.Exists(again) {
@@ -357,7 +357,7 @@ func TestEnrollByKey(t *testing.T) {
 	w.backend.enroll = func(ctx context.Context, req rpc.EnrollRequest) (rpc.EnrollReply, error) {
 		met, ok := rpc.Meeting(ctx)
 		if !ok || req.Token != "" || !identity.Proves(req.Proof, token.Hash(), identity.Newcomer, met) {
-			return rpc.EnrollReply{}, fmt.Errorf("%w: no proof of token %s", ferryman.ErrRefused, req.TokenID)
+			return rpc.EnrollReply{}, fmt.Errorf("%w: no proof of token %s", model.ErrRefused, req.TokenID)
 		}
 		key, err := identity.KeyOf(req.Request)
 		if err != nil {

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/peer"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // ListenControl listens on a Unix socket with mode 0660 at path. It replaces a stale socket, but
@@ -26,7 +26,7 @@ func ListenControl(path string) (net.Listener, error) {
 		conn, dialErr := net.Dial("unix", path)
 		if dialErr == nil {
 			conn.Close()
-			return nil, fmt.Errorf("control socket %s: %w: another agent is already listening on it", path, ferryman.ErrConflict)
+			return nil, fmt.Errorf("control socket %s: %w: another agent is already listening on it", path, model.ErrConflict)
 		}
 		info, statErr := os.Lstat(path)
 		if !errors.Is(dialErr, syscall.ECONNREFUSED) || statErr != nil || info.Mode().Type() != fs.ModeSocket {

@@ -13,9 +13,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/backupstore"
+	"ferryman/model"
 )
 
 // maxBackupNotes limits the notes of one step, because each becomes an event.
@@ -27,7 +27,7 @@ type backupLane struct {
 	turn chan struct{}
 
 	mu       sync.Mutex
-	progress *ferryman.BackupProgress
+	progress *model.BackupProgress
 	opening  map[string]chan struct{} // by directory; closed when awaitStorage has opened it
 }
 
@@ -67,7 +67,7 @@ func (l *backupLane) awaitStorage(ctx context.Context, dir string) error {
 
 // setProgress publishes the progress of a step with the next status, and reports whether it has
 // changed.
-func (l *backupLane) setProgress(p ferryman.BackupProgress) bool {
+func (l *backupLane) setProgress(p model.BackupProgress) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	changed := l.progress == nil || *l.progress != p
@@ -76,7 +76,7 @@ func (l *backupLane) setProgress(p ferryman.BackupProgress) bool {
 }
 
 // currentProgress returns the latest progress if its step is among the running ones.
-func (l *backupLane) currentProgress(running map[uint64]*attempt) *ferryman.BackupProgress {
+func (l *backupLane) currentProgress(running map[uint64]*attempt) *model.BackupProgress {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.progress == nil || running[l.progress.Step] == nil {
@@ -87,28 +87,28 @@ func (l *backupLane) currentProgress(running map[uint64]*attempt) *ferryman.Back
 
 // backup runs a backup or restore step. The step fails if it makes no progress for its deadline,
 // even if the engine does not return, as on a hung network file system.
-func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
+func (r *Runner) backup(ctx context.Context, s model.Step) (effect, error) {
 	w, job, err := r.backupJob(s)
 	if err != nil {
 		return effect{}, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	limit := cmp.Or(s.Deadline, ferryman.DefaultStepDeadline).Std()
+	limit := cmp.Or(s.Deadline, model.DefaultStepDeadline).Std()
 	stall := time.AfterFunc(limit, func() {
 		cancel(fmt.Errorf("the backup or restore made no progress "+
 			"for %s", limit))
 	})
 	defer stall.Stop()
-	job.Progress = func(work ferryman.Work) {
-		if s.Op == ferryman.OpBackupVerify { // which must not look like a restore of the database
+	job.Progress = func(work model.Work) {
+		if s.Op == model.OpBackupVerify { // which must not look like a restore of the database
 			work.What += " for a verification"
 		}
-		if ctx.Err() == nil && r.lane.setProgress(ferryman.BackupProgress{Step: s.ID, Work: work}) {
+		if ctx.Err() == nil && r.lane.setProgress(model.BackupProgress{Step: s.ID, Work: work}) {
 			stall.Reset(limit)
 		}
 	}
-	if dir := job.Repository.Path; dir != "" && s.Op != ferryman.OpRestoreDiscard && s.Op != ferryman.OpRestoreActivate {
+	if dir := job.Repository.Path; dir != "" && s.Op != model.OpRestoreDiscard && s.Op != model.OpRestoreActivate {
 		if err := r.lane.awaitStorage(ctx, dir); err != nil {
 			return effect{}, err
 		}
@@ -120,7 +120,7 @@ func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
 			"whether the repository's storage is hung", context.Cause(ctx))
 	}
 
-	var result ferryman.Result
+	var result model.Result
 	done := make(chan error, 1)
 	r.work.Go(func() {
 		defer func() { <-r.lane.turn }()
@@ -136,31 +136,31 @@ func (r *Runner) backup(ctx context.Context, s ferryman.Step) (effect, error) {
 	if err != nil && ctx.Err() != nil {
 		return effect{}, context.Cause(ctx)
 	}
-	return effect{result: result}, ferryman.AdviseFor(job.Second, err)
+	return effect{result: result}, model.AdviseFor(job.Second, err)
 }
 
 // backupJob returns the service of a backup step and the arguments that all engine calls share.
-func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error) {
+func (r *Runner) backupJob(s model.Step) (*watcher, dbhooks.BackupJob, error) {
 	job := dbhooks.BackupJob{Primary: s.Args.From, Epoch: s.Args.Epoch}
 	args := s.Args.Backup
 	if args == nil {
-		return nil, job, fmt.Errorf("%w: internal error: backup operation %s has no arguments", ferryman.ErrInvalid, s.Op)
+		return nil, job, fmt.Errorf("%w: internal error: backup operation %s has no arguments", model.ErrInvalid, s.Op)
 	}
 	w := r.watcher(args.Service)
 	if w == nil || w.svc.Backups == nil || r.deps.Repository == nil {
-		return nil, job, fmt.Errorf("backups of service %q: %w on this node", args.Service, ferryman.ErrUnsupported)
+		return nil, job, fmt.Errorf("backups of service %q: %w on this node", args.Service, model.ErrUnsupported)
 	}
 	var err error
 	if job.Repository, job.TakeOver, err = r.deps.Repository(*args); err != nil {
 		return nil, job, err
 	}
 	// Only a preparation checks that the owner of the second repository is down.
-	job.Second, job.TakeOver = args.Second, job.TakeOver && (!args.Second || s.Op == ferryman.OpBackupPrepare)
+	job.Second, job.TakeOver = args.Second, job.TakeOver && (!args.Second || s.Op == model.OpBackupPrepare)
 	state := r.replicatedState()
 	if b := state.BackupSet(args.Second); b != nil {
 		job.Damaged = b.Damaged
 		job.Existed = b.Prepare.Step > 0 || !b.Second && wasBootstrappedFromOwnRepository(state)
-		if s.Op == ferryman.OpBackupPrepare {
+		if s.Op == model.OpBackupPrepare {
 			job.Reclaim, job.TakeOver = b.ReclaimFrom, job.TakeOver && (!b.Second || b.ReclaimFrom == "")
 		}
 	}
@@ -181,14 +181,14 @@ func (r *Runner) backupJob(s ferryman.Step) (*watcher, dbhooks.BackupJob, error)
 
 // wasBootstrappedFromOwnRepository reports whether the cluster's database came from the repository
 // that it uses now.
-func wasBootstrappedFromOwnRepository(s ferryman.State) bool {
+func wasBootstrappedFromOwnRepository(s model.State) bool {
 	p, r := s.BackupPolicy(), s.Restore
 	return r != nil && r.Bootstrap && r.Restored != nil && !r.Began.Before(s.Backups.Since) &&
 		p != nil && p.Bootstrap != nil && p.Bootstrap.Repository == nil
 }
 
 // replicatedState returns the zero value if the runner has no access to it.
-func (r *Runner) replicatedState() (s ferryman.State) {
+func (r *Runner) replicatedState() (s model.State) {
 	if r.deps.State != nil {
 		s = r.deps.State()
 	}
@@ -197,21 +197,21 @@ func (r *Runner) replicatedState() (s ferryman.State) {
 
 // checkRepositoryIsUnused keeps a cluster that replaces a lost one from serving an empty database.
 // Only a complete listing shows that there are no backups.
-func (r *Runner) checkRepositoryIsUnused(ctx context.Context, s ferryman.Step) error {
+func (r *Runner) checkRepositoryIsUnused(ctx context.Context, s model.Step) error {
 	if err := r.checkHasNoBackups(ctx, s, false); err != nil || r.replicatedState().SecondBackups == nil {
 		return err
 	}
-	return ferryman.AdviseFor(true, r.checkHasNoBackups(ctx, s, true))
+	return model.AdviseFor(true, r.checkHasNoBackups(ctx, s, true))
 }
 
-func (r *Runner) checkHasNoBackups(ctx context.Context, s ferryman.Step, second bool) error {
-	s.Args.Backup = &ferryman.BackupArgs{Service: s.Service, Second: second}
+func (r *Runner) checkHasNoBackups(ctx context.Context, s model.Step, second bool) error {
+	s.Args.Backup = &model.BackupArgs{Service: s.Service, Second: second}
 	block, remedy := "the backups block", "set backups.bootstrap"
 	if second {
 		block, remedy = "backups.second", "make it backups.repository and set backups.bootstrap"
 	}
 	w, job, err := r.backupJob(s)
-	if errors.Is(err, ferryman.ErrUnsupported) || errors.Is(err, ferryman.ErrConflict) {
+	if errors.Is(err, model.ErrUnsupported) || errors.Is(err, model.ErrConflict) {
 		return nil // the engine or the desired state has no backups
 	} else if err != nil {
 		return err
@@ -237,7 +237,7 @@ func (r *Runner) checkHasNoBackups(ctx context.Context, s ferryman.Step, second 
 
 // ServeBackup has the engine serve a stream for another node's step. The caller must have checked
 // that the step is committed and open, and that the stream comes from its node.
-func (r *Runner) ServeBackup(ctx context.Context, s ferryman.Step, stream io.ReadWriter) error {
+func (r *Runner) ServeBackup(ctx context.Context, s model.Step, stream io.ReadWriter) error {
 	if s.Args.Major != nil {
 		return r.serveMajor(ctx, s, stream)
 	}
@@ -253,38 +253,38 @@ func (r *Runner) ServeBackup(ctx context.Context, s ferryman.Step, stream io.Rea
 	}
 	server, ok := w.svc.Backups.(dbhooks.BackupServer)
 	if !ok {
-		return fmt.Errorf("sending data to another node for its backup is %w by this engine", ferryman.ErrUnsupported)
+		return fmt.Errorf("sending data to another node for its backup is %w by this engine", model.ErrUnsupported)
 	}
 	job.Dial = nil
 	return server.ServeBackup(ctx, job, stream)
 }
 
 // runBackupOp makes the engine calls of one step. The result is meaningful even after an error.
-func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.BackupJob) (ferryman.Result, error) {
+func (w *watcher) runBackupOp(ctx context.Context, s model.Step, job dbhooks.BackupJob) (model.Result, error) {
 	var mu sync.Mutex
 	var notes []string
 	job.Note = func(note string) {
 		mu.Lock()
 		defer mu.Unlock()
 		if len(notes) < maxBackupNotes {
-			notes = append(notes, ferryman.LastLines(note, maxReason/4))
+			notes = append(notes, model.LastLines(note, maxReason/4))
 		}
 	}
-	e, out := w.svc.Backups, &ferryman.BackupResult{}
+	e, out := w.svc.Backups, &model.BackupResult{}
 	var setAside string
 	var err error
 	switch s.Op {
-	case ferryman.OpBackupPrepare:
+	case model.OpBackupPrepare:
 		if err = w.r.checkTakeOver(ctx, s, job); err == nil {
 			err = e.PrepareBackups(ctx, job)
 		}
-	case ferryman.OpBackupCreate:
+	case model.OpBackupCreate:
 		out.Backup, err = e.CreateBackup(ctx, job)
-	case ferryman.OpBackupExpire:
+	case model.OpBackupExpire:
 		err = expireBackups(ctx, e, job, *s.Args.Backup)
-	case ferryman.OpBackupVerify:
+	case model.OpBackupVerify:
 		err = verifyBackup(ctx, e, job, out)
-	case ferryman.OpRestoreCopy:
+	case model.OpRestoreCopy:
 		job.Target = s.Args.Backup.Target
 		if err = w.r.checkTakeOver(ctx, s, job); err == nil && w.r.deps.CheckRestore != nil {
 			err = w.r.deps.CheckRestore(ctx, &job)
@@ -292,16 +292,16 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 		if err == nil {
 			err = restoreCopy(ctx, e, job, s.Args.Backup.Target, out)
 		}
-	case ferryman.OpRestoreActivate:
+	case model.OpRestoreActivate:
 		if err = w.r.checkTakeOver(ctx, s, job); err == nil { // the copy may have taken hours
 			setAside, err = w.activateRestore(ctx, job)
 		}
-	case ferryman.OpRestoreDiscard:
+	case model.OpRestoreDiscard:
 		err = e.DiscardRestore(ctx, job)
 	default:
-		err = fmt.Errorf("%s: this agent version does not know this operation: %w", s.Op, ferryman.ErrUnsupported)
+		err = fmt.Errorf("%s: this agent version does not know this operation: %w", s.Op, model.ErrUnsupported)
 	}
-	changes := s.Op == ferryman.OpBackupPrepare || s.Op == ferryman.OpBackupCreate || s.Op == ferryman.OpBackupExpire
+	changes := s.Op == model.OpBackupPrepare || s.Op == model.OpBackupCreate || s.Op == model.OpBackupExpire
 	if err == nil && changes && job.Restore == 0 { // the restoring node reads the catalog next
 		err = readCatalog(ctx, e, job, out)
 	}
@@ -310,23 +310,23 @@ func (w *watcher) runBackupOp(ctx context.Context, s ferryman.Step, job dbhooks.
 		err = fmt.Errorf("the agent cannot write to the backup directory; list %s under "+
 			"backups.directories in agent.yaml, run `sudo ferryman setup` and restart the agent: %w", dir, err)
 	}
-	out.Damaged, out.Invalid = errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, ferryman.ErrInvalid)
-	if s.Op == ferryman.OpBackupPrepare { // nothing else lets a demotion begin without the archive
+	out.Damaged, out.Invalid = errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, model.ErrInvalid)
+	if s.Op == model.OpBackupPrepare { // nothing else lets a demotion begin without the archive
 		out.Invalid = errors.Is(err, backupstore.ErrNotOwner)
 	}
 	if replaced, ok := errors.AsType[backupstore.ReplacedError](err); ok &&
-		w.r.replicatedState().Format >= ferryman.FormatOperations { // older agents reject the field
+		w.r.replicatedState().Format >= model.FormatOperations { // older agents reject the field
 		out.ReplacedBy = replaced.By
 	}
 	out.Partial = errors.Is(err, dbhooks.ErrPartlyRestored)
 	mu.Lock()
 	defer mu.Unlock()
-	return ferryman.Result{Backup: out, SetAside: setAside, Notes: notes}, err
+	return model.Result{Backup: out, SetAside: setAside, Notes: notes}, err
 }
 
 // checkTakeOver fails if s would take the repository from a running cluster. A promotion does that
 // on purpose if its source is known to be demoted or down.
-func (r *Runner) checkTakeOver(ctx context.Context, s ferryman.Step, job dbhooks.BackupJob) error {
+func (r *Runner) checkTakeOver(ctx context.Context, s model.Step, job dbhooks.BackupJob) error {
 	b := r.replicatedState().Backups
 	unproven := b != nil && !b.CheckOwnerFrom.IsZero() && !s.Since.Before(b.CheckOwnerFrom)
 	if !s.Args.Backup.Bootstrap && !job.Second && !unproven || !job.TakeOver || r.deps.CheckTakeOver == nil {
@@ -336,7 +336,7 @@ func (r *Runner) checkTakeOver(ctx context.Context, s ferryman.Step, job dbhooks
 }
 
 // readCatalog adds the repository's content to out, and checks that it has out's backup.
-func readCatalog(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, out *ferryman.BackupResult) error {
+func readCatalog(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, out *model.BackupResult) error {
 	catalog, err := e.ListBackups(ctx, job)
 	if err != nil {
 		return err
@@ -345,20 +345,20 @@ func readCatalog(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.Backup
 		return fmt.Errorf("backup %s was reported as complete, but the repository does not list it", out.Backup)
 	}
 	catalog = catalog.Trimmed()
-	catalog.Gap = ferryman.LastLines(catalog.Gap, maxReason/4)
+	catalog.Gap = model.LastLines(catalog.Gap, maxReason/4)
 	out.Catalog = &catalog
 	return nil
 }
 
 // expireBackups decides by the whole catalog, of which the leader knows only the newest part.
-func expireBackups(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, args ferryman.BackupArgs) error {
+func expireBackups(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, args model.BackupArgs) error {
 	catalog, err := e.ListBackups(ctx, job)
 	if err != nil || catalog.Newest() == nil {
 		return err
 	}
 	n := catalog.Expired(args.Cutoff, cmp.Or(args.Keep, catalog.Newest().ID))
 	// The period of a damaged backup is restored from the one before it.
-	known := ferryman.BackupState{Catalog: catalog, Damaged: job.Damaged}
+	known := model.BackupState{Catalog: catalog, Damaged: job.Damaged}
 	for n > 0 && (known.Suspect(n) || catalog.Backups[n].Incremental) {
 		n--
 	}
@@ -369,9 +369,9 @@ func expireBackups(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.Back
 	return e.ExpireBackups(ctx, job)
 }
 
-func verifyBackup(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, out *ferryman.BackupResult) error {
+func verifyBackup(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, out *model.BackupResult) error {
 	job.Damaged = nil // a verification may clear a backup
-	job, err := planFromCatalog(ctx, e, job, ferryman.RestoreTarget{})
+	job, err := planFromCatalog(ctx, e, job, model.RestoreTarget{})
 	if err != nil {
 		return err
 	}
@@ -386,8 +386,8 @@ func verifyBackup(ctx context.Context, e dbhooks.BackupEngine, job dbhooks.Backu
 }
 
 func restoreCopy(
-	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target ferryman.RestoreTarget,
-	out *ferryman.BackupResult,
+	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target model.RestoreTarget,
+	out *model.BackupResult,
 ) error {
 	var err error
 	_, plans := e.(restorePlanner)
@@ -416,7 +416,7 @@ type restorePlanner interface {
 // PlanRestore reads the repository and completes job for a restore to target. It fails if the
 // repository cannot reach the target.
 func PlanRestore(
-	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target ferryman.RestoreTarget,
+	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target model.RestoreTarget,
 ) (dbhooks.BackupJob, error) {
 	if planner, ok := e.(restorePlanner); ok {
 		job.Target = target
@@ -426,7 +426,7 @@ func PlanRestore(
 }
 
 func planFromCatalog(
-	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target ferryman.RestoreTarget,
+	ctx context.Context, e dbhooks.BackupEngine, job dbhooks.BackupJob, target model.RestoreTarget,
 ) (dbhooks.BackupJob, error) {
 	if err := target.Check(false); err != nil {
 		return job, err
@@ -444,7 +444,7 @@ func planFromCatalog(
 		}
 	}
 	job.Target = target
-	if n := len(catalog.Ranges); n > 0 && target == (ferryman.RestoreTarget{}) {
+	if n := len(catalog.Ranges); n > 0 && target == (model.RestoreTarget{}) {
 		job.Reach = catalog.Ranges[n-1].End
 	}
 	return job, nil
@@ -477,13 +477,13 @@ func (w *watcher) activateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 func (w *watcher) forgetData() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.place = ferryman.Place{}
+	w.place = model.Place{}
 	w.instance.Initialised, w.instance.History, w.instance.Position, w.instance.Before = true, "", 0, nil
 	w.instance.Earlier = nil
 }
 
 // backupTraits returns nil if the service cannot be backed up.
-func backupTraits(s Service) *ferryman.BackupTraits {
+func backupTraits(s Service) *model.BackupTraits {
 	if s.Backups == nil {
 		return nil
 	}
@@ -492,11 +492,11 @@ func backupTraits(s Service) *ferryman.BackupTraits {
 }
 
 // lastingArchive returns a without the fields that change constantly.
-func lastingArchive(a *ferryman.ArchiveStatus) *ferryman.ArchiveStatus {
+func lastingArchive(a *model.ArchiveStatus) *model.ArchiveStatus {
 	if a == nil {
 		return nil
 	}
-	return &ferryman.ArchiveStatus{Error: a.Error, Dropped: a.Dropped, Altered: a.Altered}
+	return &model.ArchiveStatus{Error: a.Error, Dropped: a.Dropped, Altered: a.Altered}
 }
 
 // dropCatalogs removes the catalogs from recorded outcomes. They are large, and the leader has read

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // weeklyBackups has three full backups and an incremental one, and records an expiry.
@@ -16,12 +16,12 @@ type weeklyBackups struct {
 	oldestKept *string
 }
 
-func (weeklyBackups) BackupTraits() ferryman.BackupTraits { return ferryman.BackupTraits{} }
+func (weeklyBackups) BackupTraits() model.BackupTraits { return model.BackupTraits{} }
 
 func week(n int) time.Time { return time.Unix(0, 0).AddDate(0, 0, 7*n) }
 
-func (weeklyBackups) ListBackups(context.Context, dbhooks.BackupJob) (ferryman.Catalog, error) {
-	return ferryman.Catalog{Backups: []ferryman.Backup{{ID: "f1", Ended: week(1)}, {ID: "f2", Ended: week(2)},
+func (weeklyBackups) ListBackups(context.Context, dbhooks.BackupJob) (model.Catalog, error) {
+	return model.Catalog{Backups: []model.Backup{{ID: "f1", Ended: week(1)}, {ID: "f2", Ended: week(2)},
 		{ID: "i2", Ended: week(3), Incremental: true}, {ID: "f4", Ended: week(4)}}}, nil
 }
 
@@ -34,7 +34,7 @@ func TestExpiryKeepsASoundBackupBeforeTheCutoff(t *testing.T) {
 	t.Parallel()
 	for damaged, want := range map[string]string{"": "f4", "f2": "f4", "f4": "f2", "i2 f4": "f1"} {
 		kept, job := "f1", dbhooks.BackupJob{Damaged: strings.Fields(damaged)}
-		err := expireBackups(t.Context(), weeklyBackups{oldestKept: &kept}, job, ferryman.BackupArgs{Cutoff: week(5)})
+		err := expireBackups(t.Context(), weeklyBackups{oldestKept: &kept}, job, model.BackupArgs{Cutoff: week(5)})
 		if err != nil || kept != want {
 			t.Errorf("damaged %q: kept %s (%v), want %s", damaged, kept, err, want)
 		}
@@ -44,7 +44,7 @@ func TestExpiryKeepsASoundBackupBeforeTheCutoff(t *testing.T) {
 func TestDamagedSnapshotIsRestoredOnlyByName(t *testing.T) {
 	t.Parallel()
 	job := dbhooks.BackupJob{Damaged: []string{"f4"}}
-	for target, want := range map[ferryman.RestoreTarget]string{
+	for target, want := range map[model.RestoreTarget]string{
 		{}: "earlier backup i2", {Time: week(5)}: "earlier backup i2", {Time: week(3)}: "", {Backup: "f4"}: "",
 	} {
 		_, err := PlanRestore(t.Context(), weeklyBackups{}, job, target)

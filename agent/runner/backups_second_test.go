@@ -12,12 +12,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
-func onSecond(s ferryman.Step) ferryman.Step { s.Args.Backup.Second = true; return s }
+func onSecond(s model.Step) model.Step { s.Args.Backup.Second = true; return s }
 
 func TestHungDirectoryLeavesTheLaneToTheOtherRepository(t *testing.T) {
 	t.Parallel()
@@ -31,7 +31,7 @@ func TestHungDirectoryLeavesTheLaneToTheOtherRepository(t *testing.T) {
 		_, _ = os.ReadFile(job.Repository.Path)
 		return "b1", nil
 	}}
-	d.Repository = func(args ferryman.BackupArgs) (r dbhooks.Repository, _ bool, _ error) {
+	d.Repository = func(args model.BackupArgs) (r dbhooks.Repository, _ bool, _ error) {
 		r.Path = paths[args.Second]
 		return r, false, nil
 	}
@@ -46,8 +46,8 @@ func TestHungDirectoryLeavesTheLaneToTheOtherRepository(t *testing.T) {
 	t.Cleanup(loop.Wait)
 	<-r.Changed(seq)
 	defer os.WriteFile(paths[true], nil, 0o600)
-	hung, other := onSecond(backupStep(1, ferryman.OpBackupCreate)), backupStep(2, ferryman.OpBackupCreate)
-	hung.Deadline, other.Deadline = ferryman.Duration(50*time.Millisecond), ferryman.Duration(20*time.Second)
+	hung, other := onSecond(backupStep(1, model.OpBackupCreate)), backupStep(2, model.OpBackupCreate)
+	hung.Deadline, other.Deadline = model.Duration(50*time.Millisecond), model.Duration(20*time.Second)
 	if out := a.carry(t, hung); !strings.Contains(out.Reason, "is not responding") {
 		t.Errorf("got %s (%s)", out.Status, out.Reason)
 	}
@@ -57,9 +57,9 @@ func TestHungDirectoryLeavesTheLaneToTheOtherRepository(t *testing.T) {
 // secondOnly has backups only in the second repository.
 type secondOnly struct{ scriptedBackups }
 
-func (e secondOnly) ListBackups(ctx context.Context, job dbhooks.BackupJob) (ferryman.Catalog, error) {
+func (e secondOnly) ListBackups(ctx context.Context, job dbhooks.BackupJob) (model.Catalog, error) {
 	if !job.Second {
-		return ferryman.Catalog{}, nil
+		return model.Catalog{}, nil
 	}
 	return e.scriptedBackups.ListBackups(ctx, job)
 }
@@ -71,17 +71,17 @@ func TestSecondRepositoryOfAnotherClusterIsRespected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newHost(t).deps()
 		d.Services[0].Backups = secondOnly{}
-		d.State = func() ferryman.State { return ferryman.State{SecondBackups: &ferryman.BackupState{}} }
-		d.Repository = func(args ferryman.BackupArgs) (dbhooks.Repository, bool, error) {
+		d.State = func() model.State { return model.State{SecondBackups: &model.BackupState{}} }
+		d.Repository = func(args model.BackupArgs) (dbhooks.Repository, bool, error) {
 			return dbhooks.Repository{}, args.Second, nil
 		}
 		d.CheckTakeOver = func(context.Context, dbhooks.Repository) error { return errors.New("its owner is running") }
 		a := run(t, d)
-		a.must(t, step(1, ferryman.OpStart, ferryman.Args{}))
-		if out := a.carry(t, step(2, ferryman.OpInitialise, ferryman.Args{})); !strings.Contains(out.Reason, "backups.second.repository.name") {
+		a.must(t, step(1, model.OpStart, model.Args{}))
+		if out := a.carry(t, step(2, model.OpInitialise, model.Args{})); !strings.Contains(out.Reason, "backups.second.repository.name") {
 			t.Errorf("creating an empty database: got %s (%s)", out.Status, out.Reason)
 		}
-		if out := a.carry(t, onSecond(backupStep(3, ferryman.OpBackupPrepare))); !strings.Contains(out.Reason, "its owner is running") {
+		if out := a.carry(t, onSecond(backupStep(3, model.OpBackupPrepare))); !strings.Contains(out.Reason, "its owner is running") {
 			t.Errorf("taking it over: got %s (%s)", out.Status, out.Reason)
 		}
 	})

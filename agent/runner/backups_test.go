@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // scriptedBackups lists one backup, and takes backups with create.
@@ -18,29 +18,29 @@ type scriptedBackups struct {
 	create func(context.Context, dbhooks.BackupJob) (string, error)
 }
 
-func (scriptedBackups) BackupTraits() ferryman.BackupTraits { return ferryman.BackupTraits{} }
+func (scriptedBackups) BackupTraits() model.BackupTraits { return model.BackupTraits{} }
 
-func (scriptedBackups) ListBackups(context.Context, dbhooks.BackupJob) (ferryman.Catalog, error) {
-	return ferryman.Catalog{Backups: []ferryman.Backup{{ID: "b1"}}}, nil
+func (scriptedBackups) ListBackups(context.Context, dbhooks.BackupJob) (model.Catalog, error) {
+	return model.Catalog{Backups: []model.Backup{{ID: "b1"}}}, nil
 }
 
 func (e scriptedBackups) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (string, error) {
 	return e.create(ctx, job)
 }
 
-func (scriptedBackups) VerifyBackup(context.Context, dbhooks.BackupJob) (ferryman.RestorePoint, error) {
-	return ferryman.RestorePoint{}, fmt.Errorf("%w: bad checksum", dbhooks.ErrDamagedBackup)
+func (scriptedBackups) VerifyBackup(context.Context, dbhooks.BackupJob) (model.RestorePoint, error) {
+	return model.RestorePoint{}, fmt.Errorf("%w: bad checksum", dbhooks.ErrDamagedBackup)
 }
 
 func runWithBackups(t *testing.T, create func(context.Context, dbhooks.BackupJob) (string, error)) agent {
 	d := newHost(t).deps()
 	d.Services[0].Backups = scriptedBackups{create: create}
-	d.Repository = func(ferryman.BackupArgs) (dbhooks.Repository, bool, error) { return dbhooks.Repository{}, false, nil }
+	d.Repository = func(model.BackupArgs) (dbhooks.Repository, bool, error) { return dbhooks.Repository{}, false, nil }
 	return run(t, d)
 }
 
-func backupStep(id uint64, op ferryman.Op) ferryman.Step {
-	return node(id, op, ferryman.Args{Backup: &ferryman.BackupArgs{Service: "db"}})
+func backupStep(id uint64, op model.Op) model.Step {
+	return node(id, op, model.Args{Backup: &model.BackupArgs{Service: "db"}})
 }
 
 func TestBackupOutlastsItsDeadlineWhileItMakesProgress(t *testing.T) {
@@ -48,17 +48,17 @@ func TestBackupOutlastsItsDeadlineWhileItMakesProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := runWithBackups(t, func(_ context.Context, job dbhooks.BackupJob) (string, error) {
 			for i := range 4 {
-				job.Report(ferryman.Work{What: "is uploading", Done: ferryman.Bytes(i)})
+				job.Report(model.Work{What: "is uploading", Done: model.Bytes(i)})
 				time.Sleep(6 * time.Second)
 			}
 			return "b1", nil
 		})
-		backup := backupStep(1, ferryman.OpBackupCreate)
-		backup.Deadline = ferryman.Duration(10 * time.Second)
+		backup := backupStep(1, model.OpBackupCreate)
+		backup.Deadline = model.Duration(10 * time.Second)
 		if _, err := a.Run(backup); err != nil {
 			t.Fatal(err)
 		}
-		a.must(t, step(2, ferryman.OpStart, ferryman.Args{}))
+		a.must(t, step(2, model.OpStart, model.Args{}))
 		time.Sleep(time.Second)
 		if p := a.Status().Backup; p == nil || p.Step != 1 || p.Work.What != "is uploading" {
 			t.Errorf("got progress %+v", p)
@@ -66,7 +66,7 @@ func TestBackupOutlastsItsDeadlineWhileItMakesProgress(t *testing.T) {
 		if result := a.must(t, backup).Result.Backup; result.Backup != "b1" || result.Catalog.Newest() == nil {
 			t.Errorf("got %+v", result)
 		}
-		if out := a.carry(t, backupStep(3, ferryman.OpBackupVerify)); out.Done() || !out.Result.Backup.Damaged {
+		if out := a.carry(t, backupStep(3, model.OpBackupVerify)); out.Done() || !out.Result.Backup.Damaged {
 			t.Errorf("a damaged backup gives %+v", out)
 		}
 	})
@@ -82,15 +82,15 @@ func TestHungBackupFailsAndBlocksOnlyItsLane(t *testing.T) {
 		})
 		expect := func(id uint64, want string) {
 			t.Helper()
-			backup := backupStep(id, ferryman.OpBackupCreate)
-			backup.Deadline = ferryman.Duration(5 * time.Second)
+			backup := backupStep(id, model.OpBackupCreate)
+			backup.Deadline = model.Duration(5 * time.Second)
 			if out := a.carry(t, backup); out.Done() || !strings.Contains(out.Reason, want) {
 				t.Errorf("step %d: got %s (%s), want a failure with %q", id, out.Status, out.Reason, want)
 			}
 		}
 		expect(1, "no progress for 5s")
 		expect(2, "an earlier backup operation is still running")
-		a.must(t, step(3, ferryman.OpStart, ferryman.Args{}))
+		a.must(t, step(3, model.OpStart, model.Args{}))
 		close(storage)
 		expect(4, "the repository does not list it")
 	})
@@ -98,12 +98,12 @@ func TestHungBackupFailsAndBlocksOnlyItsLane(t *testing.T) {
 
 func TestBackupJobsCarryWhatTheClusterKnowsOfItsRepository(t *testing.T) {
 	t.Parallel()
-	used := ferryman.State{Backups: &ferryman.BackupState{Prepare: ferryman.BackupAttempts{Step: 1}, Damaged: []string{"b0"}}}
-	restored := ferryman.State{Backups: &ferryman.BackupState{}, Accepted: &ferryman.Accepted{},
-		Restore: &ferryman.Restore{Bootstrap: true, Restored: &ferryman.RestorePoint{}}}
-	restored.Accepted.Document.Backups = &ferryman.BackupPolicy{Bootstrap: &ferryman.BackupBootstrap{}}
-	for want, s := range map[string]ferryman.State{
-		"false []": {Backups: &ferryman.BackupState{}}, "true [b0]": used, "true []": restored,
+	used := model.State{Backups: &model.BackupState{Prepare: model.BackupAttempts{Step: 1}, Damaged: []string{"b0"}}}
+	restored := model.State{Backups: &model.BackupState{}, Accepted: &model.Accepted{},
+		Restore: &model.Restore{Bootstrap: true, Restored: &model.RestorePoint{}}}
+	restored.Accepted.Document.Backups = &model.BackupPolicy{Bootstrap: &model.BackupBootstrap{}}
+	for want, s := range map[string]model.State{
+		"false []": {Backups: &model.BackupState{}}, "true [b0]": used, "true []": restored,
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			d := newHost(t).deps()
@@ -113,10 +113,10 @@ func TestBackupJobsCarryWhatTheClusterKnowsOfItsRepository(t *testing.T) {
 				}
 				return "b1", nil
 			}}
-			d.Repository = func(ferryman.BackupArgs) (dbhooks.Repository, bool, error) { return dbhooks.Repository{}, false, nil }
+			d.Repository = func(model.BackupArgs) (dbhooks.Repository, bool, error) { return dbhooks.Repository{}, false, nil }
 			s.Accepted = restored.Accepted
-			d.State = func() ferryman.State { return s }
-			run(t, d).must(t, backupStep(1, ferryman.OpBackupCreate))
+			d.State = func() model.State { return s }
+			run(t, d).must(t, backupStep(1, model.OpBackupCreate))
 		})
 	}
 }

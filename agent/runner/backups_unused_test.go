@@ -8,29 +8,29 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/backupstore"
+	"ferryman/model"
 )
 
 // listing is a repository that answers after a delay.
 type listing struct {
 	scriptedBackups
 	delay   time.Duration
-	backups []ferryman.Backup
+	backups []model.Backup
 	note    string
 	err     error
 }
 
-func (l listing) ListBackups(ctx context.Context, job dbhooks.BackupJob) (ferryman.Catalog, error) {
+func (l listing) ListBackups(ctx context.Context, job dbhooks.BackupJob) (model.Catalog, error) {
 	if l.note != "" {
 		job.Notef("%s", l.note)
 	}
 	select {
 	case <-time.After(l.delay):
-		return ferryman.Catalog{Backups: l.backups}, l.err
+		return model.Catalog{Backups: l.backups}, l.err
 	case <-ctx.Done():
-		return ferryman.Catalog{}, ctx.Err()
+		return model.Catalog{}, ctx.Err()
 	}
 }
 
@@ -42,7 +42,7 @@ func TestDatabaseIsCreatedOnlyIfTheRepositoryIsKnownToBeEmpty(t *testing.T) {
 	}{
 		"empty":           {listing{}, ""},
 		"not created yet": {listing{err: backupstore.ErrNotFound}, ""},
-		"slow":            {listing{delay: 22 * time.Second, backups: []ferryman.Backup{{ID: "b1"}}}, "earlier cluster"},
+		"slow":            {listing{delay: 22 * time.Second, backups: []model.Backup{{ID: "b1"}}}, "earlier cluster"},
 		"unreadable":      {listing{err: errors.New("access denied")}, "access denied"},
 		"damaged":         {listing{note: "bad manifest"}, "bad manifest"},
 		"no answer":       {listing{delay: time.Hour}, "cannot tell"},
@@ -51,13 +51,13 @@ func TestDatabaseIsCreatedOnlyIfTheRepositoryIsKnownToBeEmpty(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				d := newHost(t).deps()
 				d.Services[0].Backups = tt.listing
-				d.Repository = func(ferryman.BackupArgs) (dbhooks.Repository, bool, error) {
+				d.Repository = func(model.BackupArgs) (dbhooks.Repository, bool, error) {
 					return dbhooks.Repository{}, false, nil
 				}
 				a := run(t, d)
-				a.must(t, step(1, ferryman.OpStart, ferryman.Args{}))
-				create := step(2, ferryman.OpInitialise, ferryman.Args{})
-				create.Deadline = ferryman.Duration(25 * time.Second)
+				a.must(t, step(1, model.OpStart, model.Args{}))
+				create := step(2, model.OpInitialise, model.Args{})
+				create.Deadline = model.Duration(25 * time.Second)
 				if out := a.carry(t, create); out.Done() != (tt.refusal == "") || !strings.Contains(out.Reason, tt.refusal) {
 					t.Errorf("got %s (%s), want the refusal %q", out.Status, out.Reason, tt.refusal)
 				}

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"ferryman"
 	database "ferryman/dbhooks/fake"
+	"ferryman/model"
 )
 
 // What speaks against a stop is read when it is about to begin, and not only when it was decided.
@@ -16,11 +16,11 @@ func TestAStopAsksOnceMore(t *testing.T) {
 		a := h.run(t)
 		id := a.follower(t, 1)
 		h.db.Faults(database.Faults{Blockers: []string{"a backup runs"}})
-		out := a.carry(t, step(id, ferryman.OpStop, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || len(out.Result.Blockers) != 1 || !a.service(t).Unit.Active {
+		out := a.carry(t, step(id, model.OpStop, model.Args{}))
+		if out.Status != model.StatusFailed || len(out.Result.Blockers) != 1 || !a.service(t).Unit.Active {
 			t.Errorf("a stop while a backup runs: got %+v, want it failed with the blocker, and the service up", out)
 		}
 		h.db.Faults(database.Faults{})
-		a.must(t, step(id+1, ferryman.OpStop, ferryman.Args{}))
+		a.must(t, step(id+1, model.OpStop, model.Args{}))
 	})
 }

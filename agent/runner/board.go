@@ -6,19 +6,19 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // statusBoard holds the node's published status. A status is replaced, never modified.
 type statusBoard struct {
 	mu      sync.Mutex
-	shown   ferryman.NodeStatus
+	shown   model.NodeStatus
 	changed chan struct{} // closed and replaced when Seq moves
 
 	// selected, staged and problem are the result of the last store query.
 	selected, staged []string
 	agent            string // the digest of the agent's release that the next start runs
-	putBack          *ferryman.PutBack
+	putBack          *model.PutBack
 	problem          string
 }
 
@@ -35,7 +35,7 @@ const keepOutcomes = 64
 // Status returns the runner's part of the node status: Seq, Services, Selected, Staged, Release,
 // PutBack, Running, Outcomes and Problems. The caller must not modify it. A change of position
 // alone does not change Seq.
-func (r *Runner) Status() ferryman.NodeStatus {
+func (r *Runner) Status() model.NodeStatus {
 	r.board.mu.Lock()
 	defer r.board.mu.Unlock()
 	return r.board.shown
@@ -55,7 +55,7 @@ func (r *Runner) Changed(seq uint64) <-chan struct{} {
 
 // publish updates the status, and wakes waiters if it changed significantly. r.mu is held.
 func (r *Runner) publish() {
-	var next ferryman.NodeStatus
+	var next model.NodeStatus
 	next.Running = r.runningSteps()
 	next.Backup = r.lane.currentProgress(r.running)
 	for _, w := range r.watchers {
@@ -72,7 +72,7 @@ func (r *Runner) publish() {
 		w.mu.Unlock()
 	}
 	next.Problems = append(next.Problems, r.journal.problems()...)
-	next.Outcomes = slices.DeleteFunc(r.journal.outcomes(keepOutcomes), func(o ferryman.Outcome) bool {
+	next.Outcomes = slices.DeleteFunc(r.journal.outcomes(keepOutcomes), func(o model.Outcome) bool {
 		return r.running[o.Step] != nil
 	})
 
@@ -94,7 +94,7 @@ func (r *Runner) publish() {
 }
 
 // withoutVolatileFields returns n without the fields that change constantly on a busy database.
-func withoutVolatileFields(n ferryman.NodeStatus) ferryman.NodeStatus {
+func withoutVolatileFields(n model.NodeStatus) model.NodeStatus {
 	n.Services = slices.Clone(n.Services)
 	for i := range n.Services {
 		n.Services[i].Instance.Position, n.Services[i].Instance.Lag, n.Services[i].Instance.Detail = 0, 0, nil

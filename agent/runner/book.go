@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // journalState is the runner's durable state. It is stored in one small file, so that a step's
@@ -32,10 +32,10 @@ const keepEntries = 256
 
 // selection holds a service's target for the next start and the target it was started with.
 type selection struct {
-	Selected ferryman.Target `json:"selected,omitzero"`
+	Selected model.Target `json:"selected,omitzero"`
 	// Digest pins the selected version to one release.
-	Digest   string          `json:"digest,omitempty"`
-	Launched ferryman.Target `json:"launched,omitzero"`
+	Digest   string       `json:"digest,omitempty"`
+	Launched model.Target `json:"launched,omitzero"`
 	// StartID identifies the unit start that Launched describes.
 	StartID string `json:"startID,omitempty"`
 }
@@ -43,14 +43,14 @@ type selection struct {
 // entry is the record of one attempt. Its outcome is StatusRunning from before it begins until
 // after it ended, also across a crash.
 type entry struct {
-	Step    uint64           `json:"step"`
-	Op      ferryman.Op      `json:"op"`
-	Service string           `json:"service,omitempty"`
-	Attempt int              `json:"attempt"`
-	Outcome ferryman.Outcome `json:"outcome"`
+	Step    uint64        `json:"step"`
+	Op      model.Op      `json:"op"`
+	Service string        `json:"service,omitempty"`
+	Attempt int           `json:"attempt"`
+	Outcome model.Outcome `json:"outcome"`
 }
 
-func (e entry) ended() bool { return e.Outcome.Status != ferryman.StatusRunning }
+func (e entry) ended() bool { return e.Outcome.Status != model.StatusRunning }
 
 func (b journalState) clone() journalState {
 	b.Services = maps.Clone(b.Services)
@@ -88,7 +88,7 @@ func (b *journalState) begin(e entry) {
 	}
 }
 
-func (b *journalState) end(o ferryman.Outcome) {
+func (b *journalState) end(o model.Outcome) {
 	if o.Result.Backup != nil {
 		b.dropCatalogs()
 	}
@@ -110,13 +110,13 @@ func (b *journalState) service(slot string, f func(*selection)) {
 }
 
 // outcomes returns the newest n outcomes of attempts that ended, oldest first.
-func (b *journalState) outcomes(n int) []ferryman.Outcome {
-	var out []ferryman.Outcome
+func (b *journalState) outcomes(n int) []model.Outcome {
+	var out []model.Outcome
 	for _, e := range b.Entries {
 		if e.ended() {
 			out = append(out, e.Outcome)
 		}
 	}
-	slices.SortStableFunc(out, func(x, y ferryman.Outcome) int { return x.Ended.Compare(y.Ended) })
+	slices.SortStableFunc(out, func(x, y model.Outcome) int { return x.Ended.Compare(y.Ended) })
 	return out[max(0, len(out)-n):]
 }

@@ -6,8 +6,8 @@ import (
 	"log/slog"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 	"ferryman/systemd"
 	"ferryman/upgrade/install"
 )
@@ -24,7 +24,7 @@ type Units interface {
 
 // Store is what the runner uses of install.Store, where its methods are described.
 type Store interface {
-	Stage(ctx context.Context, engine, version string, r ferryman.Release) (install.Installed, error)
+	Stage(ctx context.Context, engine, version string, r model.Release) (install.Installed, error)
 	List(engine string) ([]install.Installed, error)
 	Current(engine string) (install.Installed, error)
 	Switch(ctx context.Context, engine, version, digest string) error
@@ -40,7 +40,7 @@ type Store interface {
 
 // Service describes a service of this node and how to run it.
 type Service struct {
-	ferryman.Service
+	model.Service
 	Engine dbhooks.Engine
 	// Backups is nil if the service cannot be backed up.
 	Backups dbhooks.BackupEngine
@@ -96,9 +96,9 @@ type Deps struct {
 	ManagerIsBusy func() bool
 	// Repository returns the repository of a backup step, and whether a restore takes it over. Nil
 	// means that there are no backups. Arguments without a repository select the cluster's own.
-	Repository func(ferryman.BackupArgs) (r dbhooks.Repository, takeOver bool, err error)
+	Repository func(model.BackupArgs) (r dbhooks.Repository, takeOver bool, err error)
 	// State, if set, returns this node's copy of the replicated state, for backup steps.
-	State func() ferryman.State
+	State func() model.State
 	// CheckTakeOver, if set, returns why a bootstrap must not take the repository from its owner.
 	CheckTakeOver func(context.Context, dbhooks.Repository) error
 	// CheckRestore, if set, completes a restore's job from the record of the repository's owner, or
@@ -106,10 +106,10 @@ type Deps struct {
 	CheckRestore func(context.Context, *dbhooks.BackupJob) error
 	// DialBackup, if set, opens a stream for a backup step to the member whose service has the
 	// address. That member calls ServeBackup.
-	DialBackup func(ctx context.Context, s ferryman.Step, address string) (io.ReadWriteCloser, error)
+	DialBackup func(ctx context.Context, s model.Step, address string) (io.ReadWriteCloser, error)
 	// Before, if set, is called at the start of each attempt and may use part of the attempt's
 	// time.
-	Before func(ctx context.Context, s ferryman.Step)
+	Before func(ctx context.Context, s model.Step)
 	// Turns, if set, is called on each iteration of a service's observation loop with the maximum
 	// time until the next one.
 	Turns func(slot string, wait time.Duration)
@@ -150,7 +150,7 @@ func (d Deps) withDefaults() Deps {
 		d.ManagerIsBusy = func() bool { return false }
 	}
 	if d.Before == nil {
-		d.Before = func(context.Context, ferryman.Step) {}
+		d.Before = func(context.Context, model.Step) {}
 	}
 	if d.Turns == nil {
 		d.Turns = func(string, time.Duration) {}

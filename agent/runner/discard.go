@@ -5,7 +5,7 @@ import (
 	"os"
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Discard deletes preserved data directories. It deletes nothing unless every path is listed in a
@@ -14,7 +14,7 @@ func (r *Runner) Discard(paths []string) error {
 	for _, path := range paths {
 		if !slices.ContainsFunc(r.watchers, func(w *watcher) bool { return w.hasPreserved(path) }) {
 			return fmt.Errorf("cannot remove %s: %w: this path is not a preserved data directory on "+
-				"this host; `ferryman set-aside` lists them", path, ferryman.ErrInvalid)
+				"this host; `ferryman set-aside` lists them", path, model.ErrInvalid)
 		}
 	}
 	for _, path := range paths {
@@ -29,5 +29,5 @@ func (r *Runner) Discard(paths []string) error {
 }
 
 func (w *watcher) hasPreserved(path string) bool {
-	return slices.ContainsFunc(w.status().Instance.SetAside, func(a ferryman.Aside) bool { return a.Path == path })
+	return slices.ContainsFunc(w.status().Instance.SetAside, func(a model.Aside) bool { return a.Path == path })
 }

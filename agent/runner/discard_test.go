@@ -8,17 +8,17 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // keeper is an engine beside whose data others lie.
 type keeper struct {
 	dbhooks.Engine
-	asides []ferryman.Aside
+	asides []model.Aside
 }
 
-func (k keeper) Status(ctx context.Context) (ferryman.Instance, error) {
+func (k keeper) Status(ctx context.Context) (model.Instance, error) {
 	in, err := k.Engine.Status(ctx)
 	in.SetAside = k.asides
 	return in, err
@@ -36,11 +36,11 @@ func TestDiscard(t *testing.T) {
 			}
 		}
 		deps := newHost(t).deps()
-		deps.Services[0].Engine = keeper{deps.Services[0].Engine, []ferryman.Aside{{Path: old}}}
+		deps.Services[0].Engine = keeper{deps.Services[0].Engine, []model.Aside{{Path: old}}}
 		a := run(t, deps)
 		synctest.Wait() // until it has looked once
 		for _, paths := range [][]string{{data}, {old, data}, {old + "/../data"}, {old + "/log"}, {""}} {
-			if err := a.Discard(paths); !errors.Is(err, ferryman.ErrInvalid) {
+			if err := a.Discard(paths); !errors.Is(err, model.ErrInvalid) {
 				t.Errorf("discard %q: got %v, want it refused", paths, err)
 			}
 		}

@@ -10,8 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/runner"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -22,7 +22,7 @@ type driftingStore struct {
 
 func (s *driftingStore) CurrentOf(engine, slot string) (install.Installed, error) {
 	if s.upgraded.Load() {
-		return install.Installed{Package: &ferryman.Package{Name: "fakedb", Version: "1.0"}, Drift: "1.1"}, nil
+		return install.Installed{Package: &model.Package{Name: "fakedb", Version: "1.0"}, Drift: "1.1"}, nil
 	}
 	return s.Store.CurrentOf(engine, slot)
 }
@@ -89,14 +89,14 @@ func TestStartDuringManualUpgrade(t *testing.T) {
 				store := &upgradingStore{Store: deps.Store}
 				deps.Store, deps.ManagerIsBusy = store, func() bool { return tt.busy }
 				a := run(t, deps)
-				to := ferryman.Args{Engine: "fakedb", Version: "2.0", Keep: 2,
-					Release: &ferryman.Release{Package: &ferryman.Package{Name: "fakedb", Version: "2.0-1"}}}
-				a.must(t, node(1, ferryman.OpStage, to))
-				a.must(t, step(2, ferryman.OpSwitch, to))
+				to := model.Args{Engine: "fakedb", Version: "2.0", Keep: 2,
+					Release: &model.Release{Package: &model.Package{Name: "fakedb", Version: "2.0-1"}}}
+				a.must(t, node(1, model.OpStage, to))
+				a.must(t, step(2, model.OpSwitch, to))
 				began := time.Now()
 				store.configured.Store(new(began.Add(tt.configured)))
-				start := step(3, ferryman.OpStart, ferryman.Args{})
-				start.Deadline = ferryman.DefaultStepDeadline
+				start := step(3, model.OpStart, model.Args{})
+				start.Deadline = model.DefaultStepDeadline
 				a.must(t, start)
 				if took := time.Since(began).Round(time.Second); took != tt.end || store.repairs.Load() != tt.repairs {
 					t.Errorf("started after %s with %d repairs, want %s and %d", took, store.repairs.Load(), tt.end, tt.repairs)

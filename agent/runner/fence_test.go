@@ -10,9 +10,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/runner"
 	database "ferryman/dbhooks/fake"
+	"ferryman/model"
 )
 
 // diary notes in which order a unit was killed and its instance marked.
@@ -73,13 +73,13 @@ func TestFence(t *testing.T) {
 					deps, d := h.watched(tt.refuse)
 					a := run(t, deps)
 					id := a.follower(t, 1)
-					a.must(t, step(id, ferryman.OpPromote, ferryman.Args{Epoch: 2}))
+					a.must(t, step(id, model.OpPromote, model.Args{Epoch: 2}))
 					var failed bool
 					if how == "alone" {
 						failed = a.Fence(t.Context(), 2) != nil
 					} else {
-						out := a.carry(t, step(id+1, ferryman.OpFence, ferryman.Args{Epoch: 2, Kill: true}))
-						failed = out.Status != ferryman.StatusDone
+						out := a.carry(t, step(id+1, model.OpFence, model.Args{Epoch: 2, Kill: true}))
+						failed = out.Status != model.StatusDone
 					}
 					if failed != (tt.refuse != nil) || !slices.Equal(d.lines, tt.lines) {
 						t.Errorf("%s: failed %v after %q, want %q", how, failed, d.lines, tt.lines)
@@ -92,10 +92,10 @@ func TestFence(t *testing.T) {
 						t.Errorf("%s: it runs %v, want %v", how, st.Active, tt.runs)
 					}
 					if !tt.runs {
-						a.must(t, step(id+2, ferryman.OpStart, ferryman.Args{}))
+						a.must(t, step(id+2, model.OpStart, model.Args{}))
 					}
-					out := a.carry(t, step(id+3, ferryman.OpPromote, ferryman.Args{Epoch: 2}))
-					if refused := out.Status == ferryman.StatusFailed; refused != tt.fenced {
+					out := a.carry(t, step(id+3, model.OpPromote, model.Args{Epoch: 2}))
+					if refused := out.Status == model.StatusFailed; refused != tt.fenced {
 						t.Errorf("%s: promoted again under its epoch: %+v, want it refused %v", how, out, tt.fenced)
 					}
 				})
@@ -112,7 +112,7 @@ func TestAFenceWithoutKillAsksTheDatabase(t *testing.T) {
 		deps, d := h.watched(nil)
 		a := run(t, deps)
 		id := a.follower(t, 1)
-		out := a.must(t, step(id, ferryman.OpFence, ferryman.Args{Epoch: 1}))
+		out := a.must(t, step(id, model.OpFence, model.Args{Epoch: 1}))
 		if len(d.lines) > 0 || out.Result.Position == 0 || !a.service(t).Instance.Running {
 			t.Errorf("it did %q, and said %+v; want its position, and no kill", d.lines, out.Result)
 		}
@@ -129,7 +129,7 @@ func TestFenceDoesNotWaitForTheDatabase(t *testing.T) {
 		a := run(t, deps)
 		id := a.follower(t, 1)
 		h.db.Faults(database.Faults{Hang: true})
-		if _, err := a.Run(step(id, ferryman.OpDrain, ferryman.Args{})); err != nil {
+		if _, err := a.Run(step(id, model.OpDrain, model.Args{})); err != nil {
 			t.Fatal(err)
 		}
 		began := time.Now()
@@ -152,14 +152,14 @@ func TestWritable(t *testing.T) {
 	}{
 		{"a replica", func(*testing.T, *host, agent, uint64) {}, false, true},
 		{"a primary", func(t *testing.T, _ *host, a agent, id uint64) {
-			a.must(t, step(id, ferryman.OpPromote, ferryman.Args{Epoch: 2}))
+			a.must(t, step(id, model.OpPromote, model.Args{Epoch: 2}))
 		}, true, true},
 		{"one that is fenced", func(t *testing.T, _ *host, a agent, id uint64) {
-			a.must(t, step(id, ferryman.OpPromote, ferryman.Args{Epoch: 2}))
-			a.must(t, step(id+1, ferryman.OpFence, ferryman.Args{Epoch: 2}))
+			a.must(t, step(id, model.OpPromote, model.Args{Epoch: 2}))
+			a.must(t, step(id+1, model.OpFence, model.Args{Epoch: 2}))
 		}, false, true},
 		{"one that does not run", func(t *testing.T, _ *host, a agent, id uint64) {
-			a.must(t, step(id, ferryman.OpStop, ferryman.Args{}))
+			a.must(t, step(id, model.OpStop, model.Args{}))
 		}, false, true},
 		{"one that does not answer", func(_ *testing.T, h *host, _ agent, _ uint64) { h.db.Faults(database.Faults{Hang: true}) }, true, false},
 	} {
@@ -220,20 +220,20 @@ func (l *held) hold(ctx context.Context, epoch uint64) (context.Context, context
 // with the lease, and end with it.
 func TestWhatMakesWritableHoldsTheLease(t *testing.T) {
 	t.Parallel()
-	for _, op := range []ferryman.Op{ferryman.OpPromote, ferryman.OpUnfence} {
-		under := func(t *testing.T) (*host, *held, agent, ferryman.Step) {
+	for _, op := range []model.Op{model.OpPromote, model.OpUnfence} {
+		under := func(t *testing.T) (*host, *held, agent, model.Step) {
 			h := newHost(t)
 			l := newHeld()
 			deps := h.deps()
 			deps.Hold = l.hold
 			a := run(t, deps)
 			id := a.follower(t, 1)
-			if op == ferryman.OpUnfence {
-				a.must(t, step(id, ferryman.OpFence, ferryman.Args{Epoch: 2}))
+			if op == model.OpUnfence {
+				a.must(t, step(id, model.OpFence, model.Args{Epoch: 2}))
 			}
-			return h, l, a, step(id+1, op, ferryman.Args{Epoch: 2})
+			return h, l, a, step(id+1, op, model.Args{Epoch: 2})
 		}
-		begin := func(t *testing.T, a agent, s ferryman.Step) {
+		begin := func(t *testing.T, a agent, s model.Step) {
 			if _, err := a.Run(s); err != nil {
 				t.Fatal(err)
 			}
@@ -260,7 +260,7 @@ func TestWhatMakesWritableHoldsTheLease(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				h, _, a, s := under(t)
 				out := a.carry(t, s)
-				if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, errLost.Error()) || h.db.Calls(op) != 0 {
+				if out.Status != model.StatusFailed || !strings.Contains(out.Reason, errLost.Error()) || h.db.Calls(op) != 0 {
 					t.Errorf("got %+v, and it was begun %d times", out, h.db.Calls(op))
 				}
 			})
@@ -269,7 +269,7 @@ func TestWhatMakesWritableHoldsTheLease(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				h, l, a, s := under(t)
-				h.db.Takes(func(ferryman.Op) time.Duration { return time.Hour })
+				h.db.Takes(func(model.Op) time.Duration { return time.Hour })
 				close(l.granted)
 				begin(t, a, s)
 				if h.db.Calls(op) != 1 {
@@ -278,7 +278,7 @@ func TestWhatMakesWritableHoldsTheLease(t *testing.T) {
 				l.end(errLost)
 				began := time.Now()
 				out := a.carry(t, s)
-				if took := time.Since(began); out.Status != ferryman.StatusFailed || took > time.Second {
+				if took := time.Since(began); out.Status != model.StatusFailed || took > time.Second {
 					t.Errorf("after %v: %+v, want it failed at once", took, out)
 				}
 				if a.service(t).Instance.Writable {
@@ -296,8 +296,8 @@ func TestWhatMakesWritableHoldsTheLease(t *testing.T) {
 			deps.Hold = l.hold
 			a := run(t, deps)
 			id := a.follower(t, 1)
-			for i, op := range []ferryman.Op{ferryman.OpFence, ferryman.OpDrain, ferryman.OpStop, ferryman.OpStart} {
-				a.must(t, step(id+uint64(i), op, ferryman.Args{Epoch: 1}))
+			for i, op := range []model.Op{model.OpFence, model.OpDrain, model.OpStop, model.OpStart} {
+				a.must(t, step(id+uint64(i), op, model.Args{Epoch: 1}))
 			}
 			if len(l.asked) > 0 {
 				t.Errorf("the lease of epochs %v was asked for", l.asked)

@@ -6,8 +6,8 @@ import (
 	"os"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // File stores the journal.
@@ -72,5 +72,5 @@ func logAfter(path string, first int64) string {
 	if err != nil {
 		return ""
 	}
-	return ferryman.LastLines(string(raw), maxLog)
+	return model.LastLines(string(raw), maxLog)
 }

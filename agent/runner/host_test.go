@@ -9,10 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/runner"
 	disk "ferryman/agent/runner/fake"
 	database "ferryman/dbhooks/fake"
+	"ferryman/model"
 	units "ferryman/systemd/fake"
 	store "ferryman/upgrade/install/fake"
 )
@@ -39,8 +39,8 @@ func newHost(t *testing.T) *host {
 	if err := h.p.Start([]string{"fakedb", "1.0"}, func(int) {}); err != nil {
 		t.Fatal(err)
 	}
-	for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpPromote} {
-		if _, err := h.p.Do(t.Context(), op, ferryman.Args{Epoch: 1}); err != nil {
+	for _, op := range []model.Op{model.OpInitialise, model.OpPromote} {
+		if _, err := h.p.Do(t.Context(), op, model.Args{Epoch: 1}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -50,7 +50,7 @@ func newHost(t *testing.T) *host {
 func (h *host) deps() runner.Deps {
 	return runner.Deps{
 		Services: []runner.Service{{
-			Service: ferryman.Service{Slot: "db", Engine: "fakedb", Address: "db"}, Engine: h.db, Unit: "db", Log: h.db.Log,
+			Service: model.Service{Slot: "db", Engine: "fakedb", Address: "db"}, Engine: h.db, Unit: "db", Log: h.db.Log,
 		}},
 		Units: h.units, Store: &h.store, Journal: &h.file, Log: slog.New(slog.DiscardHandler),
 		Exit: func(reason string) {
@@ -95,7 +95,7 @@ func run(t *testing.T, d runner.Deps) agent {
 func (h *host) run(t *testing.T) agent { t.Helper(); return run(t, h.deps()) }
 
 // carry runs a step to its end.
-func (a agent) carry(t *testing.T, s ferryman.Step) ferryman.Outcome {
+func (a agent) carry(t *testing.T, s model.Step) model.Outcome {
 	t.Helper()
 	for {
 		seq := a.Status().Seq
@@ -103,7 +103,7 @@ func (a agent) carry(t *testing.T, s ferryman.Step) ferryman.Outcome {
 		if err != nil {
 			t.Fatalf("run step %d (%s): %v", s.ID, s.Op, err)
 		}
-		if out.Status != ferryman.StatusRunning {
+		if out.Status != model.StatusRunning {
 			return out
 		}
 		select {
@@ -114,16 +114,16 @@ func (a agent) carry(t *testing.T, s ferryman.Step) ferryman.Outcome {
 	}
 }
 
-func (a agent) must(t *testing.T, s ferryman.Step) ferryman.Outcome {
+func (a agent) must(t *testing.T, s model.Step) model.Outcome {
 	t.Helper()
 	out := a.carry(t, s)
-	if out.Status != ferryman.StatusDone {
+	if out.Status != model.StatusDone {
 		t.Fatalf("step %d (%s): got %s (%s), want done", s.ID, s.Op, out.Status, out.Reason)
 	}
 	return out
 }
 
-func (a agent) service(t *testing.T) ferryman.ServiceStatus {
+func (a agent) service(t *testing.T) model.ServiceStatus {
 	t.Helper()
 	s, ok := a.Status().Service("db")
 	if !ok {
@@ -133,26 +133,26 @@ func (a agent) service(t *testing.T) ferryman.ServiceStatus {
 }
 
 // step is a step on db.
-func step(id uint64, op ferryman.Op, args ferryman.Args) ferryman.Step {
-	return ferryman.Step{ID: id, Op: op, Service: "db", Args: args, Attempt: 1, Deadline: ferryman.Duration(10 * time.Minute)}
+func step(id uint64, op model.Op, args model.Args) model.Step {
+	return model.Step{ID: id, Op: op, Service: "db", Args: args, Attempt: 1, Deadline: model.Duration(10 * time.Minute)}
 }
 
 // node is a step on the node itself.
-func node(id uint64, op ferryman.Op, args ferryman.Args) ferryman.Step {
+func node(id uint64, op model.Op, args model.Args) model.Step {
 	s := step(id, op, args)
 	s.Service = ""
 	return s
 }
 
-func release(digit string) *ferryman.Release {
-	return &ferryman.Release{Archive: &ferryman.Archive{URL: "https://example.com/" + digit, SHA256: strings.Repeat(digit, 64), Size: 1}}
+func release(digit string) *model.Release {
+	return &model.Release{Archive: &model.Archive{URL: "https://example.com/" + digit, SHA256: strings.Repeat(digit, 64), Size: 1}}
 }
 
 // follower brings db up as a replica, by steps from id on.
 func (a agent) follower(t *testing.T, id uint64) uint64 {
 	t.Helper()
-	a.must(t, step(id, ferryman.OpStart, ferryman.Args{}))
-	a.must(t, step(id+1, ferryman.OpClone, ferryman.Args{From: "p"}))
-	a.must(t, step(id+2, ferryman.OpFollow, ferryman.Args{From: "p", Epoch: 1}))
+	a.must(t, step(id, model.OpStart, model.Args{}))
+	a.must(t, step(id+1, model.OpClone, model.Args{From: "p"}))
+	a.must(t, step(id+2, model.OpFollow, model.Args{From: "p", Epoch: 1}))
 	return id + 3
 }

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // journal stores the state in a file.
@@ -199,7 +199,7 @@ func (j *journal) problems() []string {
 }
 
 // outcomes is described at journalState.
-func (j *journal) outcomes(n int) []ferryman.Outcome {
+func (j *journal) outcomes(n int) []model.Outcome {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.state.outcomes(n)

@@ -7,7 +7,7 @@ import (
 	"os/exec"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 const (
@@ -30,7 +30,7 @@ type outputError struct {
 
 // lastError returns the last fatal message in the output of a service that is down or cannot
 // replicate. The first search is delayed, so that it does not slow down a switchover.
-func (w *watcher) lastError(ctx context.Context, in ferryman.Instance) string {
+func (w *watcher) lastError(ctx context.Context, in model.Instance) string {
 	finder, ok := w.svc.Engine.(errorFinder)
 	switch {
 	case !ok || in.Writable || in.Streaming || in.Healthy && in.Membership != nil:

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // leaderlessDelay is how long a crashed service waits for a leader. It is longer than an election,
@@ -43,7 +43,7 @@ func (w *watcher) startUnplanned(ctx context.Context) error {
 		return err
 	}
 	defer end()
-	ctx, cancel := context.WithTimeout(ctx, ferryman.DefaultStepDeadline.Std())
+	ctx, cancel := context.WithTimeout(ctx, model.DefaultStepDeadline.Std())
 	defer cancel()
 	_, err = w.start(ctx)
 	return err

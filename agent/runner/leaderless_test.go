@@ -5,15 +5,15 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 type engineWithRoles struct{ dbhooks.Engine }
 
-func (e engineWithRoles) Traits() ferryman.Traits {
+func (e engineWithRoles) Traits() model.Traits {
 	t := e.Engine.Traits()
-	t.Primaries, t.Roles = 0, []ferryman.RoleTraits{{Name: "sql"}}
+	t.Primaries, t.Roles = 0, []model.RoleTraits{{Name: "sql"}}
 	return t
 }
 
@@ -35,15 +35,15 @@ func TestRestartWithoutLeader(t *testing.T) {
 				deps := h.deps()
 				deps.HasLeader, deps.Paused = func() bool { return tt.leader }, func() bool { return tt.paused }
 				if tt.frozen {
-					deps.State = func() ferryman.State { return ferryman.State{Frozen: &ferryman.Hold{}} }
+					deps.State = func() model.State { return model.State{Frozen: &model.Hold{}} }
 				}
 				if tt.roles {
 					deps.Services[0].Engine = engineWithRoles{h.db}
 				}
 				a := run(t, deps)
-				a.must(t, step(1, ferryman.OpStart, ferryman.Args{}))
+				a.must(t, step(1, model.OpStart, model.Args{}))
 				if tt.stopped {
-					a.must(t, step(2, ferryman.OpStop, ferryman.Args{}))
+					a.must(t, step(2, model.OpStop, model.Args{}))
 				}
 				h.units.Exit("db", 1)
 				time.Sleep(5 * time.Second)

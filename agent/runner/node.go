@@ -7,14 +7,14 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // stage installs a release on this node without selecting it, and then prunes old releases.
-func (r *Runner) stage(ctx context.Context, s ferryman.Step) (effect, error) {
+func (r *Runner) stage(ctx context.Context, s model.Step) (effect, error) {
 	if s.Args.Release == nil {
 		return effect{}, fmt.Errorf("cannot prepare the installation of %s %s: the request names no "+
-			"release: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
+			"release: %w", s.Args.Engine, s.Args.Version, model.ErrInvalid)
 	}
 	if _, err := r.deps.Store.Stage(ctx, s.Args.Engine, s.Args.Version, *s.Args.Release); err != nil {
 		return effect{}, err
@@ -30,7 +30,7 @@ func (r *Runner) stage(ctx context.Context, s ferryman.Step) (effect, error) {
 
 // inUse returns the paths that pruning must keep: the release being staged, and the releases that
 // services run or have selected.
-func (r *Runner) inUse(s ferryman.Step) []string {
+func (r *Runner) inUse(s model.Step) []string {
 	versions := []string{s.Args.Version}
 	for _, w := range r.watchers {
 		if w.svc.Service.Engine == s.Args.Engine {
@@ -49,13 +49,13 @@ func (r *Runner) inUse(s ferryman.Step) []string {
 }
 
 // switchAgent selects the agent version for the next start.
-func (r *Runner) switchAgent(ctx context.Context, s ferryman.Step) (effect, error) {
-	if s.Args.Engine != ferryman.AgentEngine {
-		return effect{}, fmt.Errorf("cannot switch to %s %s: the request names no service: %w", s.Args.Engine, s.Args.Version, ferryman.ErrInvalid)
+func (r *Runner) switchAgent(ctx context.Context, s model.Step) (effect, error) {
+	if s.Args.Engine != model.AgentEngine {
+		return effect{}, fmt.Errorf("cannot switch to %s %s: the request names no service: %w", s.Args.Engine, s.Args.Version, model.ErrInvalid)
 	}
 	limit := s.Deadline
 	if limit <= 0 {
-		limit = ferryman.DefaultStepDeadline
+		limit = model.DefaultStepDeadline
 	}
 	if s.Args.Version == "" { // the version installed on the host
 		return effect{}, r.deps.Store.Try(ctx, s.Args.Engine, "", "", s.ID, limit.Std())
@@ -70,31 +70,31 @@ func (r *Runner) switchAgent(ctx context.Context, s ferryman.Step) (effect, erro
 // Prove records the progress of an unconfirmed upgrade of this agent. The release has arrived when
 // this node's update is over, which the leader decides only after the agent has caught up. It is
 // confirmed when all agents run that version.
-func (r *Runner) Prove(self ferryman.NodeID, s ferryman.State) error {
-	t, err := r.deps.Store.Trial(ferryman.AgentEngine)
+func (r *Runner) Prove(self model.NodeID, s model.State) error {
+	t, err := r.deps.Store.Trial(model.AgentEngine)
 	if err != nil || !t.Open() || t.Digest() != r.deps.Release || s.LastStep < t.Step || s.Rollout == nil {
 		return err // nil if there is no open trial of the running release
 	}
 	if _, carried := s.Rollout.Passages[self]; carried {
 		return nil
 	}
-	if s.Rollout.Parts[ferryman.PartAgents].Status.Done() && s.Complete[ferryman.PartAgents].Target.Version == t.Version {
-		return r.deps.Store.Confirm(ferryman.AgentEngine)
+	if s.Rollout.Parts[model.PartAgents].Status.Done() && s.Complete[model.PartAgents].Target.Version == t.Version {
+		return r.deps.Store.Confirm(model.AgentEngine)
 	}
-	return r.deps.Store.Arrive(ferryman.AgentEngine)
+	return r.deps.Store.Arrive(model.AgentEngine)
 }
 
 // EndStart records a clean shutdown, which does not count against an unconfirmed upgrade.
-func (r *Runner) EndStart() error { return r.deps.Store.EndStart(ferryman.AgentEngine) }
+func (r *Runner) EndStart() error { return r.deps.Store.EndStart(model.AgentEngine) }
 
 // exit stops the agent so that it restarts under a new generation. The outcome is recorded first;
 // otherwise the agent would exit again each time the step is requested. An agent that already runs
 // the requested generation and release does nothing.
-func (r *Runner) exit(s ferryman.Step) (effect, error) {
+func (r *Runner) exit(s model.Step) (effect, error) {
 	r.board.mu.Lock()
 	another := r.board.agent != r.deps.Release
 	r.board.mu.Unlock()
-	if (s.Args.Engine == ferryman.AgentEngine || s.Args.RestartGeneration > 0) && r.generation >= s.Args.RestartGeneration && !another {
+	if (s.Args.Engine == model.AgentEngine || s.Args.RestartGeneration > 0) && r.generation >= s.Args.RestartGeneration && !another {
 		return effect{}, nil
 	}
 	return effect{
@@ -110,8 +110,8 @@ func (r *Runner) exit(s ferryman.Step) (effect, error) {
 // this without the leader, because it only stops its own services. Depart does not wait, so call it
 // until the agent exits: one call returns the error of a failed attempt, and the next one retries.
 func (r *Runner) Depart(why string) error {
-	out, err := r.Run(ferryman.Step{Op: ferryman.OpDepart, Attempt: 1, Deadline: ferryman.Duration(time.Minute)})
-	if err == nil && out.Status == ferryman.StatusFailed {
+	out, err := r.Run(model.Step{Op: model.OpDepart, Attempt: 1, Deadline: model.Duration(time.Minute)})
+	if err == nil && out.Status == model.StatusFailed {
 		r.journal.updateInMemory(func(b *journalState) { b.forget(out.Step) })
 		err = errors.New(out.Reason)
 	}
@@ -122,7 +122,7 @@ func (r *Runner) Depart(why string) error {
 }
 
 // depart stops the services and shuts the agent down permanently.
-func (r *Runner) depart(ctx context.Context, s ferryman.Step) (effect, error) {
+func (r *Runner) depart(ctx context.Context, s model.Step) (effect, error) {
 	r.departing.Store(true)
 	var errs []error
 	for _, w := range r.watchers {

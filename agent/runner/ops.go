@@ -5,15 +5,15 @@ import (
 	"errors"
 	"fmt"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // effect is what an operation achieved: its result, the changes to journal together with its
 // outcome (note), and an action to run once those are durable (then).
 type effect struct {
-	result ferryman.Result
-	reason string               // as in Outcome
-	exit   ferryman.ProcessExit // Outcome.PriorExit
+	result model.Result
+	reason string            // as in Outcome
+	exit   model.ProcessExit // Outcome.PriorExit
 	note   func(*journalState)
 	then   func()
 }
@@ -34,10 +34,10 @@ var (
 // prevents a second promotion. The exceptions are operations that replace data: a partial result
 // can look like the old or the new data, and a program started earlier may still be running. They
 // are not repeated within the same attempt.
-func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (effect, error) {
+func (r *Runner) attempt(ctx context.Context, s model.Step, doubt error) (effect, error) {
 	if doubt != nil {
 		switch s.Op {
-		case ferryman.OpInitialise:
+		case model.OpInitialise:
 			w, err := r.service(s)
 			if err != nil {
 				return effect{}, err
@@ -47,10 +47,10 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 				return effect{}, fmt.Errorf("cannot check whether the database was initialized: %w", err)
 			}
 			if i.Initialised {
-				return effect{result: ferryman.Result{Position: i.Position, History: i.History}}, nil
+				return effect{result: model.Result{Position: i.Position, History: i.History}}, nil
 			}
 			return effect{}, doubt
-		case ferryman.OpClone, ferryman.OpRewind, ferryman.OpMajorConvert:
+		case model.OpClone, model.OpRewind, model.OpMajorConvert:
 			return effect{}, doubt
 		}
 		if s.Op.InBackupLane() { // the step may be what killed the agent, so the retry must back off
@@ -65,19 +65,19 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 		return r.major(ctx, s)
 	}
 	switch s.Op {
-	case ferryman.OpInitialise:
+	case model.OpInitialise:
 		if err := r.checkRepositoryIsUnused(ctx, s); err != nil {
 			return effect{}, err
 		}
-	case ferryman.OpStage:
+	case model.OpStage:
 		return r.stage(ctx, s)
-	case ferryman.OpUpkeep, ferryman.OpUpkeepStop:
+	case model.OpUpkeep, model.OpUpkeepStop:
 		return r.upkeep(ctx, s)
-	case ferryman.OpExit:
+	case model.OpExit:
 		return r.exit(s)
-	case ferryman.OpDepart:
+	case model.OpDepart:
 		return r.depart(ctx, s)
-	case ferryman.OpSwitch:
+	case model.OpSwitch:
 		if s.Service == "" {
 			return r.switchAgent(ctx, s)
 		}
@@ -87,22 +87,22 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 		return effect{}, err
 	}
 	switch s.Op {
-	case ferryman.OpSwitch:
+	case model.OpSwitch:
 		return w.selectTarget(ctx, s.Args)
-	case ferryman.OpStart:
+	case model.OpStart:
 		return w.start(ctx)
-	case ferryman.OpStop:
+	case model.OpStop:
 		if why := w.blockers(ctx); len(why) > 0 {
-			return effect{result: ferryman.Result{Blockers: why}}, fmt.Errorf("cannot stop %s now: %s", w.svc.Slot, why[0])
+			return effect{result: model.Result{Blockers: why}}, fmt.Errorf("cannot stop %s now: %s", w.svc.Slot, why[0])
 		}
 		return effect{}, w.stop(ctx)
-	case ferryman.OpVerify:
+	case model.OpVerify:
 		return w.verify(ctx, s.Args)
-	case ferryman.OpFence:
+	case model.OpFence:
 		if s.Args.Kill {
 			return effect{}, w.fence(ctx, s.Args.Epoch)
 		}
-	case ferryman.OpPromote, ferryman.OpUnfence:
+	case model.OpPromote, model.OpUnfence:
 		held, release, err := r.deps.Hold(ctx, s.Args.Epoch)
 		if err != nil {
 			return effect{}, fmt.Errorf("%s %s: %w", s.Op, w.svc.Slot, err)
@@ -110,7 +110,7 @@ func (r *Runner) attempt(ctx context.Context, s ferryman.Step, doubt error) (eff
 		defer release()
 		ctx = held
 	}
-	if w.svc.Engine.Traits().FenceStops && (s.Op == ferryman.OpFence || s.Op == ferryman.OpClone || s.Op == ferryman.OpRewind) {
+	if w.svc.Engine.Traits().FenceStops && (s.Op == model.OpFence || s.Op == model.OpClone || s.Op == model.OpRewind) {
 		return w.runStopping(ctx, s.Op, s.Args)
 	}
 	return w.do(ctx, s.Op, s.Args)
@@ -128,26 +128,26 @@ func (w *watcher) blockers(ctx context.Context) []string {
 	return in.Blockers
 }
 
-func (r *Runner) service(s ferryman.Step) (*watcher, error) {
+func (r *Runner) service(s model.Step) (*watcher, error) {
 	w := r.watcher(s.Service)
 	if w == nil {
-		return nil, fmt.Errorf("%s: this node has no service %q: %w", s.Op, s.Service, ferryman.ErrInvalid)
+		return nil, fmt.Errorf("%s: this node has no service %q: %w", s.Op, s.Service, model.ErrInvalid)
 	}
 	return w, nil
 }
 
 // do runs an operation that the engine implements.
-func (w *watcher) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (effect, error) {
+func (w *watcher) do(ctx context.Context, op model.Op, args model.Args) (effect, error) {
 	if !op.ByEngine() {
-		return effect{}, fmt.Errorf("%s: this agent version does not know this operation: %w", op, ferryman.ErrUnsupported)
+		return effect{}, fmt.Errorf("%s: this agent version does not know this operation: %w", op, model.ErrUnsupported)
 	}
-	if op == ferryman.OpPreflight {
+	if op == model.OpPreflight {
 		args.Home = w.homeOf(args)
 	}
 	result, err := w.svc.Engine.Do(ctx, op, args)
-	if errors.Is(err, ferryman.ErrUnsupported) {
+	if errors.Is(err, model.ErrUnsupported) {
 		switch op {
-		case ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpCheckpoint:
+		case model.OpDrain, model.OpUndrain, model.OpCheckpoint:
 			// These only make later steps smoother or faster, so it is safe to skip them.
 			return effect{}, nil
 		}
@@ -155,11 +155,11 @@ func (w *watcher) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (e
 	if err != nil {
 		return effect{result: result}, fmt.Errorf("%s %s: %w", op, w.svc.Slot, err)
 	}
-	if op == ferryman.OpPromote || op == ferryman.OpUnfence {
+	if op == model.OpPromote || op == model.OpUnfence {
 		w.promotions.Add(1)
 	}
 	e := effect{result: result}
-	if op == ferryman.OpConfigure {
+	if op == model.OpConfigure {
 		e.note = func(b *journalState) {
 			b.service(w.svc.Slot, func(s *selection) {
 				s.Selected.Parameters = args.Parameters

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -17,7 +17,7 @@ type unitProcess struct {
 // foreignProcess describes the process that responded if it does not belong to the service's unit,
 // such as a manually started server. Otherwise it returns "". unit must have been observed before
 // i.
-func (w *watcher) foreignProcess(ctx context.Context, unit ferryman.UnitState, i ferryman.Instance) string {
+func (w *watcher) foreignProcess(ctx context.Context, unit model.UnitState, i model.Instance) string {
 	if known := w.own.Load(); !i.Running || unit.Active && (i.PID == 0 || known != nil && *known == unitProcess{unit.StartID, i.PID}) {
 		return ""
 	}
@@ -63,7 +63,7 @@ func (w *watcher) confirmStopped(ctx context.Context, epoch uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, w.r.deps.Answer)
 	defer cancel()
 	i, err := w.svc.Engine.Status(ctx)
-	who := w.foreignProcess(ctx, ferryman.UnitState{}, i)
+	who := w.foreignProcess(ctx, model.UnitState{}, i)
 	if err != nil {
 		w.mu.Lock()
 		who = w.unit.Other // a process seen earlier may still be running
@@ -73,7 +73,7 @@ func (w *watcher) confirmStopped(ctx context.Context, epoch uint64) error {
 		return nil
 	}
 	told := "and was told to reject writes"
-	if _, err := w.svc.Engine.Do(ctx, ferryman.OpFence, ferryman.Args{Epoch: epoch}); err != nil {
+	if _, err := w.svc.Engine.Do(ctx, model.OpFence, model.Args{Epoch: epoch}); err != nil {
 		told = fmt.Sprintf("and could not be told to reject writes (%v)", err)
 	}
 	return fmt.Errorf("cannot fence service %s: %w: unit %s has stopped, but %s is still "+

@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	database "ferryman/dbhooks/fake"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -30,15 +30,15 @@ func TestADatabaseThatNoUnitRuns(t *testing.T) {
 			}
 		}
 		look("as it was found", true)
-		out := a.carry(t, step(1, ferryman.OpStart, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || h.units.Starts("db") != 0 {
+		out := a.carry(t, step(1, model.OpStart, model.Args{}))
+		if out.Status != model.StatusFailed || h.units.Starts("db") != 0 {
 			t.Errorf("start: got %+v after %d starts; want it refused", out, h.units.Starts("db"))
 		}
-		for id, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpPromote} {
-			a.must(t, step(uint64(id)+2, op, ferryman.Args{Epoch: 1}))
+		for id, op := range []model.Op{model.OpInitialise, model.OpPromote} {
+			a.must(t, step(uint64(id)+2, op, model.Args{Epoch: 1}))
 		}
-		out = a.carry(t, step(4, ferryman.OpFence, ferryman.Args{Epoch: 1, Kill: true}))
-		if in := a.service(t).Instance; out.Status != ferryman.StatusFailed || !in.Running || in.Writable {
+		out = a.carry(t, step(4, model.OpFence, model.Args{Epoch: 1, Kill: true}))
+		if in := a.service(t).Instance; out.Status != model.StatusFailed || !in.Running || in.Writable {
 			t.Errorf("fence: got %+v, and %+v; want no receipt of what still runs, and no writes", out, in)
 		}
 		if err := a.Fence(t.Context(), 1); !errors.Is(err, systemd.ErrNotEmpty) {
@@ -57,7 +57,7 @@ func TestADatabaseThatNoUnitRuns(t *testing.T) {
 		if err := a.Fence(t.Context(), 1); err != nil {
 			t.Errorf("fence of one that ended: %v", err)
 		}
-		a.must(t, step(5, ferryman.OpStart, ferryman.Args{}))
+		a.must(t, step(5, model.OpStart, model.Args{}))
 		if s := a.service(t); !s.Unit.Active || s.Unit.Other != "" || s.Unit.Unfit != "" {
 			t.Errorf("started by its unit: got %+v", s.Unit)
 		}

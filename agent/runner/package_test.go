@@ -5,7 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A release that is a package is staged, selected and reported by what binds it, and an archive can
@@ -16,20 +16,20 @@ func TestCarriesAServiceToAPackageAndBack(t *testing.T) {
 		h := newHost(t)
 		a := h.run(t)
 		id := a.follower(t, 1)
-		packaged := &ferryman.Release{Package: &ferryman.Package{Name: "fakedb", Version: "1:2.0-1"}}
-		for _, to := range []ferryman.Args{
+		packaged := &model.Release{Package: &model.Package{Name: "fakedb", Version: "1:2.0-1"}}
+		for _, to := range []model.Args{
 			{Engine: "fakedb", Version: "2.0", Release: packaged, Keep: 2},
 			{Engine: "fakedb", Version: "3.0", Release: release("c"), Keep: 2},
 			{Engine: "fakedb", Version: "2.0", Release: packaged, Keep: 2},
 		} {
-			a.must(t, node(id, ferryman.OpStage, to))
+			a.must(t, node(id, model.OpStage, to))
 			if got := a.Status().Staged; !slices.Contains(got, to.Release.Digest()) {
 				t.Errorf("staged: got %q, want %s among them", got, to.Release.Digest())
 			}
-			a.must(t, step(id+1, ferryman.OpStop, ferryman.Args{}))
+			a.must(t, step(id+1, model.OpStop, model.Args{}))
 			to.Release = nil // as a passage has it
-			a.must(t, step(id+2, ferryman.OpSwitch, to))
-			a.must(t, step(id+3, ferryman.OpStart, ferryman.Args{}))
+			a.must(t, step(id+2, model.OpSwitch, to))
+			a.must(t, step(id+3, model.OpStart, model.Args{}))
 			if s := a.service(t); !s.Launched.Equal(to.Target()) || s.Instance.Version != to.Version {
 				t.Errorf("started: got launched %+v, version %s; want %s", s.Launched, s.Instance.Version, to.Version)
 			}

@@ -6,13 +6,13 @@ import (
 	"fmt"
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
 // engines returns the engines whose releases this node may store.
 func (r *Runner) engines() []string {
-	all := []string{ferryman.AgentEngine}
+	all := []string{model.AgentEngine}
 	for _, w := range r.watchers {
 		if e := w.svc.Service.Engine; !slices.Contains(all, e) {
 			all = append(all, e)
@@ -83,11 +83,11 @@ func (r *Runner) findRelease(engine, version, digest string) (install.Installed,
 		return all[0], nil
 	}
 	return install.Installed{}, fmt.Errorf("this node has downloaded %s %s %d times with different "+
-		"checksums, and the request does not say which copy to use: %w", engine, version, len(all), ferryman.ErrConflict)
+		"checksums, and the request does not say which copy to use: %w", engine, version, len(all), model.ErrConflict)
 }
 
 // digestOf returns the digest of the release in a, or "" if there is none.
-func digestOf(a ferryman.Args) string {
+func digestOf(a model.Args) string {
 	if a.Release == nil {
 		return ""
 	}
@@ -107,13 +107,13 @@ func (r *Runner) observeStore() {
 		errs = append(errs, err)
 	}
 	chosen := func(in install.Installed, err error) {
-		if key := ferryman.ReleaseKey(in.Engine, in.Version); err == nil && !slices.Contains(selected, key) {
+		if key := model.ReleaseKey(in.Engine, in.Version); err == nil && !slices.Contains(selected, key) {
 			selected = append(selected, key)
 		} else if err != nil && !errors.Is(err, install.ErrNone) {
 			errs = append(errs, err)
 		}
 	}
-	now, err := r.deps.Store.Current(ferryman.AgentEngine)
+	now, err := r.deps.Store.Current(model.AgentEngine)
 	if err == nil {
 		agent = now.Release().Digest()
 	}
@@ -121,10 +121,10 @@ func (r *Runner) observeStore() {
 	for _, w := range r.watchers {
 		chosen(w.currentRelease())
 	}
-	var putBack *ferryman.PutBack
-	t, err := r.deps.Store.Trial(ferryman.AgentEngine)
+	var putBack *model.PutBack
+	t, err := r.deps.Store.Trial(model.AgentEngine)
 	if errs = append(errs, err); t.PutBack != "" {
-		putBack = &ferryman.PutBack{Version: t.Version, Digest: t.Digest(), Reason: t.PutBack}
+		putBack = &model.PutBack{Version: t.Version, Digest: t.Digest(), Reason: t.PutBack}
 	}
 	slices.Sort(staged)
 	r.board.mu.Lock()

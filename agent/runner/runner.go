@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -40,7 +40,7 @@ type Runner struct {
 
 // attempt is a running step.
 type attempt struct {
-	step   ferryman.Step
+	step   model.Step
 	began  time.Time
 	cancel context.CancelCauseFunc
 }
@@ -57,7 +57,7 @@ func New(deps Deps) (*Runner, error) {
 	var slots []string
 	for _, s := range deps.Services {
 		if slices.Contains(slots, s.Slot) {
-			return nil, fmt.Errorf("two services are named %q: %w", s.Slot, ferryman.ErrInvalid)
+			return nil, fmt.Errorf("two services are named %q: %w", s.Slot, model.ErrInvalid)
 		}
 		slots = append(slots, s.Slot)
 		r.watchers = append(r.watchers, newWatcher(r, s))
@@ -137,30 +137,30 @@ func (r *Runner) forwardUnitChanges(ctx context.Context) {
 // checked that the step is committed, open and meant for this node. After an error nothing was
 // started, and the call can be repeated. ErrConflict means that another step is running on the same
 // service.
-func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
+func (r *Runner) Run(s model.Step) (model.Outcome, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if a, ok := r.running[s.ID]; ok {
-		return ferryman.Outcome{Step: s.ID, Status: ferryman.StatusRunning, Began: a.began}, nil
+		return model.Outcome{Step: s.ID, Status: model.StatusRunning, Began: a.began}, nil
 	}
 	before, known := r.journal.entry(s.ID)
 	if known && before.ended() {
 		return before.Outcome, nil
 	}
 	if s.Op.ByLeader() {
-		return ferryman.Outcome{}, fmt.Errorf("operation %d (%s) must be run by the Raft leader: %w", s.ID, s.Op, ferryman.ErrInvalid)
+		return model.Outcome{}, fmt.Errorf("operation %d (%s) must be run by the Raft leader: %w", s.ID, s.Op, model.ErrInvalid)
 	}
 	if r.ctx == nil {
-		return ferryman.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: this agent is "+
-			"starting or stopping", s.ID, s.Op, ferryman.ErrUnavailable)
+		return model.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: this agent is "+
+			"starting or stopping", s.ID, s.Op, model.ErrUnavailable)
 	}
 	if why := r.Departed(); why != "" {
-		return ferryman.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: this node has left "+
-			"the cluster (%s)", s.ID, s.Op, ferryman.ErrConflict, why)
+		return model.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: this node has left "+
+			"the cluster (%s)", s.ID, s.Op, model.ErrConflict, why)
 	}
 	if other := r.conflictingAttempt(s); other != nil {
-		return ferryman.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: the earlier "+
-			"operation %d (%s) is still running on %s", s.ID, s.Op, ferryman.ErrConflict,
+		return model.Outcome{}, fmt.Errorf("cannot start operation %d (%s): %w: the earlier "+
+			"operation %d (%s) is still running on %s", s.ID, s.Op, model.ErrConflict,
 			other.step.ID, other.step.Op, s.Service)
 	}
 
@@ -172,7 +172,7 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 	}
 	began := time.Now()
 	e := entry{Step: s.ID, Op: s.Op, Service: s.Service, Attempt: s.Attempt,
-		Outcome: ferryman.Outcome{Step: s.ID, Status: ferryman.StatusRunning, Began: began}}
+		Outcome: model.Outcome{Step: s.ID, Status: model.StatusRunning, Began: began}}
 	r.journal.read(func(b *journalState) {
 		if !known && slices.Contains(b.Doubt, s.Service) {
 			doubt = errLost
@@ -184,22 +184,22 @@ func (r *Runner) Run(s ferryman.Step) (ferryman.Outcome, error) {
 			r.journal.updateInMemory(begin)
 		} else if err := r.journal.updateDurably(begin); err != nil {
 			r.publish()
-			return ferryman.Outcome{}, fmt.Errorf("operation %d (%s) was not started: %w", s.ID, s.Op, err)
+			return model.Outcome{}, fmt.Errorf("operation %d (%s) was not started: %w", s.ID, s.Op, err)
 		}
 	} else {
 		began = before.Outcome.Began
 	}
 	r.start(s, began, doubt)
-	return ferryman.Outcome{Step: s.ID, Status: ferryman.StatusRunning, Began: began}, nil
+	return model.Outcome{Step: s.ID, Status: model.StatusRunning, Began: began}, nil
 }
 
 // movesPrimary reports whether op is part of a switchover or failover. Such steps start without
 // waiting for the journal, because writes are blocked and the disk may be full or broken. They are
 // safe to repeat after an agent restart, since they are idempotent and the marker rejects old
 // epochs.
-func movesPrimary(op ferryman.Op) bool {
+func movesPrimary(op model.Op) bool {
 	switch op {
-	case ferryman.OpFence, ferryman.OpUnfence, ferryman.OpPreflight, ferryman.OpVerify, ferryman.OpPromote, ferryman.OpFollow:
+	case model.OpFence, model.OpUnfence, model.OpPreflight, model.OpVerify, model.OpPromote, model.OpFollow:
 		return true
 	}
 	return false
@@ -208,11 +208,11 @@ func movesPrimary(op ferryman.Op) bool {
 // reportsBeforeSync reports whether op's outcome is published before the journal is synced. Fence
 // and verify run while writes are blocked, so they leave the disk to the Raft log and the database.
 // Promote and unfence are journaled first, because data-loss detection relies on their outcomes.
-func reportsBeforeSync(op ferryman.Op) bool { return op == ferryman.OpFence || op == ferryman.OpVerify }
+func reportsBeforeSync(op model.Op) bool { return op == model.OpFence || op == model.OpVerify }
 
 // conflictingAttempt returns the attempt running on the service of s, or nil. Node-level steps can
 // run concurrently with any other step.
-func (r *Runner) conflictingAttempt(s ferryman.Step) *attempt {
+func (r *Runner) conflictingAttempt(s model.Step) *attempt {
 	if s.Service == "" {
 		return nil
 	}
@@ -225,10 +225,10 @@ func (r *Runner) conflictingAttempt(s ferryman.Step) *attempt {
 }
 
 // start runs the attempt in a goroutine that Loop waits for. r.mu is held.
-func (r *Runner) start(s ferryman.Step, began time.Time, doubt error) {
+func (r *Runner) start(s model.Step, began time.Time, doubt error) {
 	limit := s.Deadline
 	if limit <= 0 {
-		limit = ferryman.DefaultStepDeadline
+		limit = model.DefaultStepDeadline
 	}
 	ctx, cancel := context.WithCancelCause(r.ctx)
 	r.running[s.ID] = &attempt{step: s, began: began, cancel: cancel}
@@ -288,7 +288,7 @@ func (r *Runner) Cancel(step uint64, why string) {
 }
 
 // execute runs one attempt and records its outcome.
-func (r *Runner) execute(ctx context.Context, s ferryman.Step, began time.Time, doubt error) {
+func (r *Runner) execute(ctx context.Context, s model.Step, began time.Time, doubt error) {
 	log := r.log.With("step", s.ID, "op", s.Op, "service", s.Service, "attempt", s.Attempt)
 	log.Info("step started", "again", doubt != nil)
 	if w := r.watcher(s.Service); w != nil {
@@ -302,16 +302,16 @@ func (r *Runner) execute(ctx context.Context, s ferryman.Step, began time.Time, 
 		return
 	}
 	// Observe the effect before reporting the outcome, or the leader would plan on stale state.
-	if s.Op != ferryman.OpVerify || !checksCandidate(s.Args) { // verifying a candidate changes nothing
+	if s.Op != model.OpVerify || !checksCandidate(s.Args) { // verifying a candidate changes nothing
 		r.observeAfterStep(s)
 	}
 
-	out := ferryman.Outcome{
-		Step: s.ID, Status: ferryman.StatusDone, Reason: e.reason, PriorExit: e.exit, Result: e.result,
+	out := model.Outcome{
+		Step: s.ID, Status: model.StatusDone, Reason: e.reason, PriorExit: e.exit, Result: e.result,
 		Began: began, Ended: time.Now(),
 	}
 	if s.After > 0 {
-		out.Told = &ferryman.Place{History: s.Args.History, Position: s.Args.Position}
+		out.Told = &model.Place{History: s.Args.History, Position: s.Args.Position}
 	}
 	if err == nil && e.note != nil {
 		// The step's changes count only once they are durable, together with its outcome.
@@ -320,9 +320,9 @@ func (r *Runner) execute(ctx context.Context, s ferryman.Step, began time.Time, 
 		r.recordOutcome(s, out)
 	}
 	if err != nil {
-		out.Status, out.Reason = ferryman.StatusFailed, failureReason(ctx, err)
+		out.Status, out.Reason = model.StatusFailed, failureReason(ctx, err)
 		if host := (install.NotReady{}); errors.As(err, &host) {
-			out.Result.Blockers = []string{ferryman.Brief(host.Error())}
+			out.Result.Blockers = []string{model.Brief(host.Error())}
 		} else if blocked, ok := errors.AsType[*dbhooks.BlockedError](err); ok {
 			out.Result.Blockers = blocked.Reasons
 		}
@@ -337,7 +337,7 @@ func (r *Runner) execute(ctx context.Context, s ferryman.Step, began time.Time, 
 
 // recordOutcome records an outcome. The outcome is reported even if the write fails: after a crash,
 // the step is requested again and resolved from the observed state.
-func (r *Runner) recordOutcome(s ferryman.Step, out ferryman.Outcome) {
+func (r *Runner) recordOutcome(s model.Step, out model.Outcome) {
 	r.journal.updateInMemory(func(b *journalState) { b.end(out) })
 	if reportsBeforeSync(s.Op) {
 		r.journal.writeLater()
@@ -363,7 +363,7 @@ func failureReason(ctx context.Context, err error) string {
 		text = fmt.Sprintf("%v: %s", cause, text)
 	}
 	if len(text) > maxReason {
-		text = strings.ToValidUTF8(text[:maxReason/3], "") + " … " + ferryman.LastLines(text, maxReason/2)
+		text = strings.ToValidUTF8(text[:maxReason/3], "") + " … " + model.LastLines(text, maxReason/2)
 	}
 	return text
 }
@@ -379,14 +379,14 @@ func (r *Runner) watcher(slot string) *watcher {
 
 // observeAfterStep observes what the step may have changed: its service (all services for a
 // departure) and the release store.
-func (r *Runner) observeAfterStep(s ferryman.Step) {
+func (r *Runner) observeAfterStep(s model.Step) {
 	for _, w := range r.watchers {
-		if w.svc.Slot == s.Service || s.Op == ferryman.OpDepart {
+		if w.svc.Slot == s.Service || s.Op == model.OpDepart {
 			_, _ = w.freshStatus(r.loopContext())
 		}
 	}
 	// A start installs the selected version if the host has a different one.
-	if s.Op == ferryman.OpStage || s.Op == ferryman.OpSwitch || s.Op == ferryman.OpStart {
+	if s.Op == model.OpStage || s.Op == model.OpSwitch || s.Op == model.OpStart {
 		r.observeStore()
 	}
 }
@@ -422,6 +422,6 @@ func (r *Runner) isBusy(slot string) bool {
 func (r *Runner) isPromoting(slot string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	a := r.conflictingAttempt(ferryman.Step{Service: slot})
-	return a != nil && a.step.Op == ferryman.OpPromote
+	a := r.conflictingAttempt(model.Step{Service: slot})
+	return a != nil && a.step.Op == model.OpPromote
 }

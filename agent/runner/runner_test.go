@@ -13,10 +13,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/runner"
 	disk "ferryman/agent/runner/fake"
 	database "ferryman/dbhooks/fake"
+	"ferryman/model"
 	"ferryman/systemd"
 	"ferryman/upgrade/install"
 )
@@ -27,30 +27,30 @@ func TestCarriesAServiceToAVersion(t *testing.T) {
 		h := newHost(t)
 		a := h.run(t)
 		id := a.follower(t, 1)
-		to := ferryman.Args{Engine: "fakedb", Version: "2.0", RestartGeneration: 5, Parameters: map[string]string{"k": "v"}, Keep: 2}
+		to := model.Args{Engine: "fakedb", Version: "2.0", RestartGeneration: 5, Parameters: map[string]string{"k": "v"}, Keep: 2}
 		stage := to
 		stage.Release = release("a")
-		a.must(t, node(id, ferryman.OpStage, stage))
+		a.must(t, node(id, model.OpStage, stage))
 		if got := a.Status().Staged; !slices.Equal(got, []string{release("a").Digest()}) {
 			t.Errorf("staged: got %q", got)
 		}
-		a.must(t, step(id+1, ferryman.OpDrain, ferryman.Args{}))
-		a.must(t, step(id+2, ferryman.OpStop, ferryman.Args{}))
+		a.must(t, step(id+1, model.OpDrain, model.Args{}))
+		a.must(t, step(id+2, model.OpStop, model.Args{}))
 		if s := a.service(t); s.Unit.Active || s.Instance.Running || !s.Instance.Initialised {
 			t.Errorf("stopped: got %+v, want it down and its data remembered", s)
 		}
-		a.must(t, step(id+3, ferryman.OpSwitch, to))
+		a.must(t, step(id+3, model.OpSwitch, to))
 		if s := a.service(t); !s.Selected.Equal(to.Target()) || s.Launched.Equal(to.Target()) {
 			t.Errorf("switched: got selected %+v, launched %+v; want only the selection changed", s.Selected, s.Launched)
 		}
-		a.must(t, step(id+4, ferryman.OpStart, ferryman.Args{}))
+		a.must(t, step(id+4, model.OpStart, model.Args{}))
 		if s := a.service(t); !s.Launched.Equal(to.Target()) || s.Instance.Version != "2.0" {
 			t.Errorf("started: got launched %+v, version %s; want %+v", s.Launched, s.Instance.Version, to.Target())
 		}
-		a.must(t, step(id+5, ferryman.OpVerify, to))
+		a.must(t, step(id+5, model.OpVerify, to))
 		other := to
 		other.RestartGeneration = 6
-		if out := a.carry(t, step(id+6, ferryman.OpVerify, other)); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "restartGeneration is 5") {
+		if out := a.carry(t, step(id+6, model.OpVerify, other)); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "restartGeneration is 5") {
 			t.Errorf("verify of another generation: got %+v, want it failed with the one that runs", out)
 		}
 		// An agent that comes later adopts what runs, with what it was started under.
@@ -61,7 +61,7 @@ func TestCarriesAServiceToAVersion(t *testing.T) {
 			t.Errorf("adopted: got %+v", s)
 		}
 		// Without a version a switch keeps the one that there is.
-		b.must(t, step(id+7, ferryman.OpSwitch, ferryman.Args{RestartGeneration: 7}))
+		b.must(t, step(id+7, model.OpSwitch, model.Args{RestartGeneration: 7}))
 		if s := b.service(t); s.Selected.Version != "2.0" || s.Selected.RestartGeneration != 7 || s.Launched.RestartGeneration != 5 {
 			t.Errorf("switched without a version: got selected %+v, launched %+v", s.Selected, s.Launched)
 		}
@@ -74,9 +74,9 @@ func TestRepeatReturnsTheRecord(t *testing.T) {
 		h := newHost(t)
 		a := h.run(t)
 		id := a.follower(t, 1)
-		s := step(id, ferryman.OpFence, ferryman.Args{Epoch: 1})
+		s := step(id, model.OpFence, model.Args{Epoch: 1})
 		first := a.must(t, s)
-		calls := h.db.Calls(ferryman.OpFence)
+		calls := h.db.Calls(model.OpFence)
 		if again := a.must(t, s); again.Result.Position != first.Result.Position || !again.Ended.Equal(first.Ended) {
 			t.Errorf("repeat: got %+v, want %+v", again, first)
 		}
@@ -85,10 +85,10 @@ func TestRepeatReturnsTheRecord(t *testing.T) {
 		if again := b.must(t, s); again.Result.Position != first.Result.Position || !again.Ended.Equal(first.Ended) {
 			t.Errorf("repeat after a restart: got %+v, want %+v", again, first)
 		}
-		if got := h.db.Calls(ferryman.OpFence); got != calls {
+		if got := h.db.Calls(model.OpFence); got != calls {
 			t.Errorf("fences: got %d, want %d", got, calls)
 		}
-		if i := slices.IndexFunc(b.Status().Outcomes, func(o ferryman.Outcome) bool { return o.Step == id }); i < 0 {
+		if i := slices.IndexFunc(b.Status().Outcomes, func(o model.Outcome) bool { return o.Step == id }); i < 0 {
 			t.Error("the outcome is missing in the status after a restart")
 		}
 	})
@@ -100,24 +100,24 @@ func TestOneStepAService(t *testing.T) {
 		h := newHost(t)
 		a := h.run(t)
 		id := a.follower(t, 1)
-		h.db.Takes(func(op ferryman.Op) time.Duration { return time.Minute })
-		if _, err := a.Run(step(id, ferryman.OpDrain, ferryman.Args{})); err != nil {
+		h.db.Takes(func(op model.Op) time.Duration { return time.Minute })
+		if _, err := a.Run(step(id, model.OpDrain, model.Args{})); err != nil {
 			t.Fatal(err)
 		}
-		_, err := a.Run(step(id+1, ferryman.OpStop, ferryman.Args{}))
-		if !errors.Is(err, ferryman.ErrConflict) || !strings.Contains(fmt.Sprint(err), fmt.Sprintf("operation %d (drain)", id)) {
+		_, err := a.Run(step(id+1, model.OpStop, model.Args{}))
+		if !errors.Is(err, model.ErrConflict) || !strings.Contains(fmt.Sprint(err), fmt.Sprintf("operation %d (drain)", id)) {
 			t.Errorf("second step: got %v, want ErrConflict that names the first", err)
 		}
-		a.must(t, node(id+2, ferryman.OpStage, ferryman.Args{Engine: "fakedb", Version: "2.0", Release: release("a")}))
+		a.must(t, node(id+2, model.OpStage, model.Args{Engine: "fakedb", Version: "2.0", Release: release("a")}))
 		if got := a.Status().Running; !slices.Equal(got, []uint64{id}) {
 			t.Errorf("running: got %v, want the drain alone", got)
 		}
 		a.Cancel(id, "timed out")
-		out := a.carry(t, step(id, ferryman.OpDrain, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "the Raft leader cancelled the operation: timed out") {
+		out := a.carry(t, step(id, model.OpDrain, model.Args{}))
+		if out.Status != model.StatusFailed || !strings.Contains(out.Reason, "the Raft leader cancelled the operation: timed out") {
 			t.Errorf("cancelled: got %+v", out)
 		}
-		a.must(t, step(id+1, ferryman.OpStop, ferryman.Args{}))
+		a.must(t, step(id+1, model.OpStop, model.Args{}))
 	})
 }
 
@@ -127,9 +127,9 @@ func TestDeadline(t *testing.T) {
 		h := newHost(t)
 		a := h.run(t)
 		id := a.follower(t, 1)
-		h.db.Takes(func(op ferryman.Op) time.Duration { return 24 * time.Hour })
-		out := a.carry(t, step(id, ferryman.OpDrain, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "the operation timed out") || out.Ended.Sub(out.Began) != 10*time.Minute {
+		h.db.Takes(func(op model.Op) time.Duration { return 24 * time.Hour })
+		out := a.carry(t, step(id, model.OpDrain, model.Args{}))
+		if out.Status != model.StatusFailed || !strings.Contains(out.Reason, "the operation timed out") || out.Ended.Sub(out.Began) != 10*time.Minute {
 			t.Errorf("got %+v after %s, want it failed at its deadline", out, out.Ended.Sub(out.Began))
 		}
 	})
@@ -150,8 +150,8 @@ func TestAHostThatIsNotReady(t *testing.T) {
 			{install.ErrRefused, nil},
 		} {
 			h.store.Fail(func(string, string) error { return tt.err })
-			out := a.carry(t, node(id, ferryman.OpStage, ferryman.Args{Engine: "fakedb", Version: "2.0", Release: release("b"), Keep: 2}))
-			if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, tt.err.Error()) || !slices.Equal(out.Result.Blockers, tt.want) {
+			out := a.carry(t, node(id, model.OpStage, model.Args{Engine: "fakedb", Version: "2.0", Release: release("b"), Keep: 2}))
+			if out.Status != model.StatusFailed || !strings.Contains(out.Reason, tt.err.Error()) || !slices.Equal(out.Result.Blockers, tt.want) {
 				t.Errorf("got %+v, want it failed by %q with blockers %q", out, tt.err, tt.want)
 			}
 			id++
@@ -182,11 +182,11 @@ func TestAUnitThatIsNotThere(t *testing.T) {
 func TestAUnitThatIsMaskedWhileItRuns(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*testing.T, agent, uint64){
-		"stop": func(t *testing.T, a agent, id uint64) { a.must(t, step(id, ferryman.OpStop, ferryman.Args{})) },
+		"stop": func(t *testing.T, a agent, id uint64) { a.must(t, step(id, model.OpStop, model.Args{})) },
 		"fence": func(t *testing.T, a agent, id uint64) {
-			a.must(t, step(id, ferryman.OpFence, ferryman.Args{Epoch: 2, Kill: true}))
+			a.must(t, step(id, model.OpFence, model.Args{Epoch: 2, Kill: true}))
 		},
-		"depart": func(t *testing.T, a agent, id uint64) { a.must(t, node(id, ferryman.OpDepart, ferryman.Args{})) },
+		"depart": func(t *testing.T, a agent, id uint64) { a.must(t, node(id, model.OpDepart, model.Args{})) },
 		"nobody": func(*testing.T, agent, uint64) {},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -225,13 +225,13 @@ func TestStartOfAProcessThatDies(t *testing.T) {
 		h := newHost(t)
 		h.db.Faults(database.Faults{NoStart: "cannot read the catalogue"})
 		a := h.run(t)
-		out := a.carry(t, step(1, ferryman.OpStart, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "cannot read the catalogue") || !strings.Contains(out.Reason, "exit-code") {
+		out := a.carry(t, step(1, model.OpStart, model.Args{}))
+		if out.Status != model.StatusFailed || !strings.Contains(out.Reason, "cannot read the catalogue") || !strings.Contains(out.Reason, "exit-code") {
 			t.Errorf("got %+v, want it failed with its log and result", out)
 		}
 		h.db.Faults(database.Faults{Hang: true})
-		slow := step(2, ferryman.OpStart, ferryman.Args{})
-		if out := a.carry(t, slow); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "did not respond") {
+		slow := step(2, model.OpStart, model.Args{})
+		if out := a.carry(t, slow); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "did not respond") {
 			t.Errorf("start of a process that hangs: got %+v", out)
 		}
 	})
@@ -265,11 +265,11 @@ func TestTheLogOfAFailedStartIsItsOwn(t *testing.T) {
 		u := &talking{Units: d.Units, log: filepath.Join(t.TempDir(), "db.log"), says: "ready to accept connections\n"}
 		d.Units, d.Services[0].LogFile, d.Services[0].Log = u, u.log, nil
 		a := run(t, d)
-		if out := a.carry(t, step(1, ferryman.OpStart, ferryman.Args{})); !strings.HasSuffix(out.Reason, "last lines of the server log:\n"+strings.TrimSpace(u.says)) {
+		if out := a.carry(t, step(1, model.OpStart, model.Args{})); !strings.HasSuffix(out.Reason, "last lines of the server log:\n"+strings.TrimSpace(u.says)) {
 			t.Errorf("the first start: got %q, want the end of its log", out.Reason)
 		}
 		u.says = ""
-		if out := a.carry(t, step(2, ferryman.OpStart, ferryman.Args{})); out.Status != ferryman.StatusFailed || strings.Contains(out.Reason, "server log") {
+		if out := a.carry(t, step(2, model.OpStart, model.Args{})); out.Status != model.StatusFailed || strings.Contains(out.Reason, "server log") {
 			t.Errorf("a start that said nothing: got %q, want no word of the one before", out.Reason)
 		}
 	})
@@ -281,16 +281,16 @@ func TestUnsupported(t *testing.T) {
 		h := newHost(t)
 		a := h.run(t)
 		a.follower(t, 1)
-		a.must(t, step(10, ferryman.OpCheckpoint, ferryman.Args{}))
-		if out := a.carry(t, step(11, ferryman.OpRewind, ferryman.Args{})); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, ferryman.ErrUnsupported.Error()) {
+		a.must(t, step(10, model.OpCheckpoint, model.Args{}))
+		if out := a.carry(t, step(11, model.OpRewind, model.Args{})); out.Status != model.StatusFailed || !strings.Contains(out.Reason, model.ErrUnsupported.Error()) {
 			t.Errorf("rewind: got %+v, want it failed as not supported", out)
 		}
-		unknown := step(12, ferryman.OpStop, ferryman.Args{})
+		unknown := step(12, model.OpStop, model.Args{})
 		unknown.Service = "other"
-		if out := a.carry(t, unknown); out.Status != ferryman.StatusFailed {
+		if out := a.carry(t, unknown); out.Status != model.StatusFailed {
 			t.Errorf("a step on a service that is not here: got %+v, want it failed", out)
 		}
-		if _, err := a.Run(node(13, ferryman.OpVote, ferryman.Args{})); !errors.Is(err, ferryman.ErrInvalid) {
+		if _, err := a.Run(node(13, model.OpVote, model.Args{})); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("a step of the leader's: got %v, want ErrInvalid", err)
 		}
 	})
@@ -303,12 +303,12 @@ func TestConfigure(t *testing.T) {
 		a := h.run(t)
 		a.follower(t, 1)
 		live := map[string]string{"k": "v"}
-		a.must(t, step(10, ferryman.OpConfigure, ferryman.Args{Parameters: live}))
+		a.must(t, step(10, model.OpConfigure, model.Args{Parameters: live}))
 		if s := a.service(t); !maps.Equal(s.Selected.Parameters, live) || !maps.Equal(s.Launched.Parameters, live) {
 			t.Errorf("in force at once: got %+v, %+v", s.Selected, s.Launched)
 		}
 		later := map[string]string{"k": "v", database.RestartParameter: "2"}
-		a.must(t, step(11, ferryman.OpConfigure, ferryman.Args{Parameters: later}))
+		a.must(t, step(11, model.OpConfigure, model.Args{Parameters: later}))
 		if s := a.service(t); !maps.Equal(s.Selected.Parameters, later) || !maps.Equal(s.Launched.Parameters, live) {
 			t.Errorf("in force after a restart: got %+v, %+v", s.Selected, s.Launched)
 		}
@@ -318,14 +318,14 @@ func TestConfigure(t *testing.T) {
 func TestShutdownLeavesTheRecordBegun(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
-		op    ferryman.Op
-		args  ferryman.Args
-		want  ferryman.OutcomeStatus
+		op    model.Op
+		args  model.Args
+		want  model.OutcomeStatus
 		calls int // in all, with the one that was cut off
 	}{
-		{ferryman.OpFence, ferryman.Args{Epoch: 1}, ferryman.StatusDone, 2},
-		{ferryman.OpClone, ferryman.Args{From: "p"}, ferryman.StatusFailed, 1},
-		{ferryman.OpInitialise, ferryman.Args{}, ferryman.StatusDone, 1}, // there are data: that is how it came out
+		{model.OpFence, model.Args{Epoch: 1}, model.StatusDone, 2},
+		{model.OpClone, model.Args{From: "p"}, model.StatusFailed, 1},
+		{model.OpInitialise, model.Args{}, model.StatusDone, 1}, // there are data: that is how it came out
 	}
 	for _, test := range tests {
 		t.Run(string(test.op), func(t *testing.T) {
@@ -335,14 +335,14 @@ func TestShutdownLeavesTheRecordBegun(t *testing.T) {
 				a := h.run(t)
 				id := a.follower(t, 1)
 				before := h.db.Calls(test.op)
-				h.db.Takes(func(op ferryman.Op) time.Duration { return time.Minute })
+				h.db.Takes(func(op model.Op) time.Duration { return time.Minute })
 				s := step(id, test.op, test.args)
 				if _, err := a.Run(s); err != nil {
 					t.Fatal(err)
 				}
 				time.Sleep(time.Second)
 				a.end()
-				if _, err := a.Run(s); !errors.Is(err, ferryman.ErrUnavailable) {
+				if _, err := a.Run(s); !errors.Is(err, model.ErrUnavailable) {
 					t.Errorf("run after the end: got %v, want ErrUnavailable", err)
 				}
 				b := h.run(t)
@@ -366,14 +366,14 @@ func TestShutdownLeavesTheRecordBegun(t *testing.T) {
 // that was asked to end had recorded that before.
 func TestCrashAtEachWrite(t *testing.T) {
 	t.Parallel()
-	steps := []ferryman.Step{
-		step(10, ferryman.OpPromote, ferryman.Args{Epoch: 2}),
-		step(10, ferryman.OpClone, ferryman.Args{From: "p"}),
-		step(10, ferryman.OpStop, ferryman.Args{}),
-		step(10, ferryman.OpSwitch, ferryman.Args{Version: "2.0", RestartGeneration: 3}),
-		step(10, ferryman.OpStart, ferryman.Args{}),
-		node(10, ferryman.OpExit, ferryman.Args{RestartGeneration: 4}),
-		node(10, ferryman.OpDepart, ferryman.Args{}),
+	steps := []model.Step{
+		step(10, model.OpPromote, model.Args{Epoch: 2}),
+		step(10, model.OpClone, model.Args{From: "p"}),
+		step(10, model.OpStop, model.Args{}),
+		step(10, model.OpSwitch, model.Args{Version: "2.0", RestartGeneration: 3}),
+		step(10, model.OpStart, model.Args{}),
+		node(10, model.OpExit, model.Args{RestartGeneration: 4}),
+		node(10, model.OpDepart, model.Args{}),
 	}
 	crashes := 0
 	for _, s := range steps {
@@ -394,15 +394,15 @@ func TestCrashAtEachWrite(t *testing.T) {
 	}
 }
 
-func crashAt(t *testing.T, s ferryman.Step, fault disk.Fault, at int) (crashed bool) {
+func crashAt(t *testing.T, s model.Step, fault disk.Fault, at int) (crashed bool) {
 	h := newHost(t)
 	a := h.run(t)
 	a.follower(t, 1)
-	a.must(t, node(5, ferryman.OpStage, ferryman.Args{Engine: "fakedb", Version: "2.0", Release: release("a")}))
-	if s.Op == ferryman.OpStart {
-		a.must(t, step(6, ferryman.OpStop, ferryman.Args{}))
+	a.must(t, node(5, model.OpStage, model.Args{Engine: "fakedb", Version: "2.0", Release: release("a")}))
+	if s.Op == model.OpStart {
+		a.must(t, step(6, model.OpStop, model.Args{}))
 	}
-	clones := h.db.Calls(ferryman.OpClone)
+	clones := h.db.Calls(model.OpClone)
 	h.exits, h.recorded = nil, nil
 	h.file.Fault(func(save int) disk.Fault {
 		switch {
@@ -422,30 +422,30 @@ func crashAt(t *testing.T, s ferryman.Step, fault disk.Fault, at int) (crashed b
 	h.file.Fault(nil)
 
 	b := h.run(t)
-	if s.Op == ferryman.OpDepart && b.Departed() != "" {
+	if s.Op == model.OpDepart && b.Departed() != "" {
 		return crashed // it does not come up again
 	}
 	out := b.carry(t, s)
 	synctest.Wait() // the exit follows the record
-	if out.Status == ferryman.StatusRunning {
+	if out.Status == model.StatusRunning {
 		t.Errorf("got %+v, want an end", out)
 	}
-	if out.Status == ferryman.StatusFailed && s.Op != ferryman.OpClone {
+	if out.Status == model.StatusFailed && s.Op != model.OpClone {
 		t.Errorf("got %+v, want it done", out)
 	}
-	if got := h.db.Calls(ferryman.OpClone) - clones; got > 1 {
+	if got := h.db.Calls(model.OpClone) - clones; got > 1 {
 		t.Errorf("clones: got %d, want one at most", got)
 	}
 	switch s.Op {
-	case ferryman.OpSwitch:
+	case model.OpSwitch:
 		if got := b.service(t).Selected.RestartGeneration; got != 3 {
 			t.Errorf("selected generation: got %d, want 3", got)
 		}
-	case ferryman.OpStart:
+	case model.OpStart:
 		if st := b.service(t); !st.Instance.Running || h.units.Starts("db") != 2 {
 			t.Errorf("started: got %+v after %d starts, want it running after the second", st, h.units.Starts("db"))
 		}
-	case ferryman.OpExit:
+	case model.OpExit:
 		if len(h.exits) > 1 || slices.Contains(h.recorded, false) {
 			t.Errorf("exits: got %q, recorded before: %t; want one at most, and recorded", h.exits, h.recorded)
 		}
@@ -463,11 +463,11 @@ func TestLostJournal(t *testing.T) {
 		h := newHost(t)
 		a := h.run(t)
 		id := a.follower(t, 1)
-		a.must(t, node(id, ferryman.OpStage, ferryman.Args{Engine: "fakedb", Version: "2.0", Release: release("a")}))
-		a.must(t, step(id+1, ferryman.OpSwitch, ferryman.Args{Version: "2.0", RestartGeneration: 3}))
+		a.must(t, node(id, model.OpStage, model.Args{Engine: "fakedb", Version: "2.0", Release: release("a")}))
+		a.must(t, step(id+1, model.OpSwitch, model.Args{Version: "2.0", RestartGeneration: 3}))
 		a.end()
 		h.file.Set([]byte(`{"format":1,"entries":[{"st`))
-		clones := h.db.Calls(ferryman.OpClone)
+		clones := h.db.Calls(model.OpClone)
 
 		b := h.run(t)
 		if got := h.file.Aside(); len(got) != 1 || !strings.HasSuffix(string(got[0]), `{"st`) {
@@ -482,13 +482,13 @@ func TestLostJournal(t *testing.T) {
 		b.end()
 
 		c := h.run(t) // the doubt outlives agents
-		if out := c.carry(t, step(id+2, ferryman.OpClone, ferryman.Args{From: "p"})); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "journal was lost") {
+		if out := c.carry(t, step(id+2, model.OpClone, model.Args{From: "p"})); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "journal was lost") {
 			t.Errorf("an unsafe step of unknown fate: got %+v, want it failed", out)
 		}
-		if got := h.db.Calls(ferryman.OpClone); got != clones {
+		if got := h.db.Calls(model.OpClone); got != clones {
 			t.Errorf("clones: got %d, want none since the loss", got-clones)
 		}
-		c.must(t, step(id+3, ferryman.OpClone, ferryman.Args{From: "p"}))
+		c.must(t, step(id+3, model.OpClone, model.Args{From: "p"}))
 	})
 }
 
@@ -510,7 +510,7 @@ func TestNothingBeginsWithoutAJournal(t *testing.T) {
 		a := h.run(t)
 		a.follower(t, 1)
 		h.file.Fault(func(int) disk.Fault { return disk.Lost })
-		clone := step(10, ferryman.OpClone, ferryman.Args{From: "p"})
+		clone := step(10, model.OpClone, model.Args{From: "p"})
 		if _, err := a.Run(clone); err == nil {
 			t.Fatal("a step began that could not be recorded")
 		}
@@ -534,15 +534,15 @@ func TestThePrimaryMovesWithoutAJournal(t *testing.T) {
 		a := h.run(t)
 		id := a.follower(t, 1)
 		h.file.Fault(func(int) disk.Fault { return disk.Lost })
-		steps := []ferryman.Step{
-			step(id, ferryman.OpPreflight, ferryman.Args{}),
-			step(id+1, ferryman.OpVerify, ferryman.Args{}),
-			step(id+2, ferryman.OpFollow, ferryman.Args{Epoch: 1, From: "p"}),
-			step(id+3, ferryman.OpPromote, ferryman.Args{Epoch: 2}),
-			step(id+4, ferryman.OpFence, ferryman.Args{Epoch: 2}),
-			step(id+5, ferryman.OpUnfence, ferryman.Args{Epoch: 2}),
+		steps := []model.Step{
+			step(id, model.OpPreflight, model.Args{}),
+			step(id+1, model.OpVerify, model.Args{}),
+			step(id+2, model.OpFollow, model.Args{Epoch: 1, From: "p"}),
+			step(id+3, model.OpPromote, model.Args{Epoch: 2}),
+			step(id+4, model.OpFence, model.Args{Epoch: 2}),
+			step(id+5, model.OpUnfence, model.Args{Epoch: 2}),
 		}
-		ended, calls := map[uint64]time.Time{}, map[ferryman.Op]int{}
+		ended, calls := map[uint64]time.Time{}, map[model.Op]int{}
 		for _, s := range steps {
 			ended[s.ID] = a.must(t, s).Ended
 			calls[s.Op] = h.db.Calls(s.Op)
@@ -579,7 +579,7 @@ func TestAFenceWaitsForNoRecord(t *testing.T) {
 		id := a.follower(t, 1)
 		h.file.Fault(func(int) disk.Fault { time.Sleep(time.Minute); return disk.None })
 		began := time.Now()
-		a.must(t, step(id, ferryman.OpFence, ferryman.Args{Epoch: 1}))
+		a.must(t, step(id, model.OpFence, model.Args{Epoch: 1}))
 		if took := time.Since(began); took >= time.Minute {
 			t.Errorf("it took %s, as long as the disk", took)
 		}
@@ -597,8 +597,8 @@ func TestJournalIsNotWrittenWhileWritesAreStopped(t *testing.T) {
 		a := h.run(t)
 		id := a.follower(t, 1)
 		before := h.file.Saves()
-		a.must(t, step(id, ferryman.OpVerify, ferryman.Args{}))
-		a.must(t, step(id+1, ferryman.OpFence, ferryman.Args{Epoch: 1}))
+		a.must(t, step(id, model.OpVerify, model.Args{}))
+		a.must(t, step(id+1, model.OpFence, model.Args{Epoch: 1}))
 		time.Sleep(500 * time.Millisecond)
 		if n := h.file.Saves() - before; n > 0 {
 			t.Errorf("the journal was written %d times", n)
@@ -616,7 +616,7 @@ func TestJournalIsBounded(t *testing.T) {
 		h := newHost(t)
 		a := h.run(t)
 		for id := range uint64(300) {
-			a.must(t, step(id+1, ferryman.OpSwitch, ferryman.Args{RestartGeneration: id}))
+			a.must(t, step(id+1, model.OpSwitch, model.Args{RestartGeneration: id}))
 		}
 		raw, err := h.file.Load()
 		if err != nil {
@@ -639,7 +639,7 @@ func TestExitAndDepart(t *testing.T) {
 		a := h.run(t)
 		a.follower(t, 1)
 		h.exits, h.recorded = nil, nil
-		a.must(t, node(10, ferryman.OpExit, ferryman.Args{RestartGeneration: 2}))
+		a.must(t, node(10, model.OpExit, model.Args{RestartGeneration: 2}))
 		synctest.Wait()
 		if len(h.exits) != 1 || !strings.Contains(h.exits[0], "operation 10") {
 			t.Errorf("exit: got %q, want one that names the step", h.exits)
@@ -652,22 +652,22 @@ func TestExitAndDepart(t *testing.T) {
 		if got := b.RestartGeneration(); got != 2 {
 			t.Errorf("generation of the next: got %d, want 2", got)
 		}
-		b.must(t, node(10, ferryman.OpExit, ferryman.Args{RestartGeneration: 2}))
+		b.must(t, node(10, model.OpExit, model.Args{RestartGeneration: 2}))
 		synctest.Wait()
 		if len(h.exits) != 1 {
 			t.Errorf("a repeated exit: got %q, want no second one", h.exits)
 		}
-		b.must(t, node(13, ferryman.OpExit, ferryman.Args{RestartGeneration: 2}))
+		b.must(t, node(13, model.OpExit, model.Args{RestartGeneration: 2}))
 		synctest.Wait()
 		if len(h.exits) != 1 {
 			t.Errorf("another exit to the generation that it came up under: got %q, want none", h.exits)
 		}
-		b.must(t, node(11, ferryman.OpDepart, ferryman.Args{}))
+		b.must(t, node(11, model.OpDepart, model.Args{}))
 		synctest.Wait()
 		if st, _ := h.units.Status(t.Context(), "db"); st.Active || b.Departed() == "" || len(h.exits) != 2 {
 			t.Errorf("departed: got active %t, mark %q, exits %q", st.Active, b.Departed(), h.exits)
 		}
-		if _, err := b.Run(step(12, ferryman.OpStart, ferryman.Args{})); !errors.Is(err, ferryman.ErrConflict) {
+		if _, err := b.Run(step(12, model.OpStart, model.Args{})); !errors.Is(err, model.ErrConflict) {
 			t.Errorf("a step after the departure: got %v, want ErrConflict", err)
 		}
 		b.end()
@@ -684,14 +684,14 @@ func TestWitness(t *testing.T) {
 		d := h.deps()
 		d.Services, d.Units = nil, nil
 		a := run(t, d)
-		to := ferryman.Args{Engine: ferryman.AgentEngine, Version: "0.2.0", RestartGeneration: 1, Release: release("b"), Keep: 1}
-		a.must(t, node(1, ferryman.OpStage, to))
-		a.must(t, node(2, ferryman.OpSwitch, to))
+		to := model.Args{Engine: model.AgentEngine, Version: "0.2.0", RestartGeneration: 1, Release: release("b"), Keep: 1}
+		a.must(t, node(1, model.OpStage, to))
+		a.must(t, node(2, model.OpSwitch, to))
 		if got := a.Status().Selected; !slices.Equal(got, []string{"ferryman/0.2.0"}) {
 			t.Errorf("selected: got %q", got)
 		}
-		a.must(t, node(3, ferryman.OpExit, to))
-		if out := a.carry(t, node(4, ferryman.OpSwitch, ferryman.Args{Engine: ferryman.AgentEngine, Version: "0.3.0"})); out.Status != ferryman.StatusFailed {
+		a.must(t, node(3, model.OpExit, to))
+		if out := a.carry(t, node(4, model.OpSwitch, model.Args{Engine: model.AgentEngine, Version: "0.3.0"})); out.Status != model.StatusFailed {
 			t.Errorf("switch to what is not staged: got %+v, want it failed", out)
 		}
 	})
@@ -704,37 +704,37 @@ func TestTrial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t)
 		a := h.run(t)
-		to := ferryman.Args{Engine: ferryman.AgentEngine, Version: "0.2.0", RestartGeneration: 1, Release: release("b"), Keep: 1}
-		a.must(t, node(1, ferryman.OpStage, to))
-		a.must(t, node(7, ferryman.OpSwitch, to))
-		a.must(t, node(8, ferryman.OpExit, to))
+		to := model.Args{Engine: model.AgentEngine, Version: "0.2.0", RestartGeneration: 1, Release: release("b"), Keep: 1}
+		a.must(t, node(1, model.OpStage, to))
+		a.must(t, node(7, model.OpSwitch, to))
+		a.must(t, node(8, model.OpExit, to))
 		a.end()
 
 		d := h.deps()
 		d.Release = release("b").Digest()
 		b := run(t, d)
-		passage := map[ferryman.NodeID]ferryman.Passage{"me": {Part: ferryman.PartAgents}}
-		part := func(status ferryman.PartStatus) map[ferryman.Part]ferryman.PartProgress {
-			return map[ferryman.Part]ferryman.PartProgress{ferryman.PartAgents: {Status: status}}
+		passage := map[model.NodeID]model.Passage{"me": {Part: model.PartAgents}}
+		part := func(status model.PartStatus) map[model.Part]model.PartProgress {
+			return map[model.Part]model.PartProgress{model.PartAgents: {Status: status}}
 		}
-		complete := func(version string) map[ferryman.Part]ferryman.Goal {
-			return map[ferryman.Part]ferryman.Goal{ferryman.PartAgents: {Target: ferryman.Target{Version: version}}}
+		complete := func(version string) map[model.Part]model.Goal {
+			return map[model.Part]model.Goal{model.PartAgents: {Target: model.Target{Version: version}}}
 		}
 		for _, tt := range []struct {
 			name          string
-			state         ferryman.State
+			state         model.State
 			open, arrived bool
 		}{
-			{"a state of before the switch", ferryman.State{LastStep: 6, Rollout: &ferryman.Rollout{Parts: part(ferryman.PartComplete)}, Complete: complete("0.2.0")}, true, false},
-			{"while it is carried", ferryman.State{LastStep: 9, Rollout: &ferryman.Rollout{Passages: passage, Parts: part(ferryman.PartOpen)}}, true, false},
-			{"it was carried", ferryman.State{LastStep: 9, Rollout: &ferryman.Rollout{Parts: part(ferryman.PartOpen)}}, true, true},
-			{"another is that of all", ferryman.State{LastStep: 9, Rollout: &ferryman.Rollout{Parts: part(ferryman.PartReverted)}, Complete: complete("0.1.0")}, true, true},
-			{"it is that of all", ferryman.State{LastStep: 9, Rollout: &ferryman.Rollout{Parts: part(ferryman.PartComplete)}, Complete: complete("0.2.0")}, false, false},
+			{"a state of before the switch", model.State{LastStep: 6, Rollout: &model.Rollout{Parts: part(model.PartComplete)}, Complete: complete("0.2.0")}, true, false},
+			{"while it is carried", model.State{LastStep: 9, Rollout: &model.Rollout{Passages: passage, Parts: part(model.PartOpen)}}, true, false},
+			{"it was carried", model.State{LastStep: 9, Rollout: &model.Rollout{Parts: part(model.PartOpen)}}, true, true},
+			{"another is that of all", model.State{LastStep: 9, Rollout: &model.Rollout{Parts: part(model.PartReverted)}, Complete: complete("0.1.0")}, true, true},
+			{"it is that of all", model.State{LastStep: 9, Rollout: &model.Rollout{Parts: part(model.PartComplete)}, Complete: complete("0.2.0")}, false, false},
 		} {
 			if err := b.Prove("me", tt.state); err != nil {
 				t.Fatal(err)
 			}
-			if trial, err := h.store.Trial(ferryman.AgentEngine); err != nil || trial.Open() != tt.open || trial.Arrived != tt.arrived {
+			if trial, err := h.store.Trial(model.AgentEngine); err != nil || trial.Open() != tt.open || trial.Arrived != tt.arrived {
 				t.Errorf("%s: the trial is %+v, %v; want open %t, arrived %t", tt.name, trial, err, tt.open, tt.arrived)
 			}
 		}
@@ -743,16 +743,16 @@ func TestTrial(t *testing.T) {
 		}
 
 		// What does not hold is told, and what all have is installed again.
-		back := ferryman.Args{Engine: ferryman.AgentEngine, RestartGeneration: 1}
-		b.must(t, node(10, ferryman.OpSwitch, back))
-		h.store.PutBack(ferryman.AgentEngine, "it ended 2 times")
-		b.must(t, node(11, ferryman.OpStage, to))
+		back := model.Args{Engine: model.AgentEngine, RestartGeneration: 1}
+		b.must(t, node(10, model.OpSwitch, back))
+		h.store.PutBack(model.AgentEngine, "it ended 2 times")
+		b.must(t, node(11, model.OpStage, to))
 		if got := b.Status().PutBack; got == nil || got.Version != "" || got.Digest != "" || got.Reason != "it ended 2 times" {
 			t.Errorf("put back: got %+v", got)
 		}
 		synctest.Wait()
 		exits := len(h.exits)
-		b.must(t, node(12, ferryman.OpExit, back))
+		b.must(t, node(12, model.OpExit, back))
 		synctest.Wait()
 		if len(h.exits) != exits+1 {
 			t.Error("an agent that runs another release than the next start would did not end")
@@ -794,11 +794,11 @@ func TestStatusWakes(t *testing.T) {
 		default:
 			t.Error("a caller with an old Seq waits")
 		}
-		if out := a.carry(t, step(90, ferryman.OpStart, ferryman.Args{})); !out.Done() || out.PriorExit != ferryman.ExitAbnormal ||
+		if out := a.carry(t, step(90, model.OpStart, model.Args{})); !out.Done() || out.PriorExit != model.ExitAbnormal ||
 			out.Reason != "the previous process exited with exit-code 7" {
 			t.Errorf("started again: %+v, want it to say how it had ended", out)
 		}
-		if out := a.carry(t, step(91, ferryman.OpStart, ferryman.Args{})); !out.Done() || out.PriorExit != ferryman.ExitNormal ||
+		if out := a.carry(t, step(91, model.OpStart, model.Args{})); !out.Done() || out.PriorExit != model.ExitNormal ||
 			out.Reason != "" {
 			t.Errorf("started while it runs: %+v", out)
 		}
@@ -837,11 +837,11 @@ func TestWhatADatabaseHeldBeforeIsRemembered(t *testing.T) {
 		id := a.follower(t, 1)
 		time.Sleep(5 * time.Second)
 		had := a.service(t).Instance
-		a.must(t, step(id, ferryman.OpPromote, ferryman.Args{Epoch: 2}))
+		a.must(t, step(id, model.OpPromote, model.Args{Epoch: 2}))
 		h.db.Faults(database.Faults{Hang: true}) // and it stays while nobody answers
 		time.Sleep(5 * time.Second)
 		now := a.service(t).Instance
-		if want := (ferryman.Place{History: had.History, Position: had.Position}); now.History == had.History || now.Before == nil || *now.Before != want {
+		if want := (model.Place{History: had.History, Position: had.Position}); now.History == had.History || now.Before == nil || *now.Before != want {
 			t.Errorf("it holds %d of history %q after %+v, want that after %+v", now.Position, now.History, now.Before, want)
 		}
 	})
@@ -852,13 +852,13 @@ func TestPositionsInSeveralEarlierHistoriesAreRemembered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := newHost(t).run(t)
 		id := a.follower(t, 1)
-		var had []ferryman.Place
+		var had []model.Place
 		for epoch := range uint64(2) {
 			time.Sleep(5 * time.Second)
 			had = slices.Insert(had, 0, a.service(t).Instance.Place())
-			a.must(t, step(id+3*epoch, ferryman.OpStop, ferryman.Args{}))
-			a.must(t, step(id+3*epoch+1, ferryman.OpStart, ferryman.Args{}))
-			a.must(t, step(id+3*epoch+2, ferryman.OpPromote, ferryman.Args{Epoch: 2 + epoch}))
+			a.must(t, step(id+3*epoch, model.OpStop, model.Args{}))
+			a.must(t, step(id+3*epoch+1, model.OpStart, model.Args{}))
+			a.must(t, step(id+3*epoch+2, model.OpPromote, model.Args{Epoch: 2 + epoch}))
 		}
 		time.Sleep(5 * time.Second)
 		if now := a.service(t).Instance; now.Before == nil || *now.Before != had[0] || !slices.Equal(now.Earlier, had[1:]) {
@@ -874,7 +874,7 @@ func TestVerifyWaitsForHealth(t *testing.T) {
 		a := h.run(t)
 		a.follower(t, 1)
 		h.db.Faults(database.Faults{Unhealthy: "rebuilding an index"})
-		s := step(10, ferryman.OpVerify, ferryman.Args{})
+		s := step(10, model.OpVerify, model.Args{})
 		if _, err := a.Run(s); err != nil {
 			t.Fatal(err)
 		}
@@ -885,7 +885,7 @@ func TestVerifyWaitsForHealth(t *testing.T) {
 		h.db.Faults(database.Faults{})
 		a.must(t, s)
 		h.db.Faults(database.Faults{Unhealthy: "rebuilding an index"})
-		if out := a.carry(t, step(11, ferryman.OpVerify, ferryman.Args{})); out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "rebuilding an index") {
+		if out := a.carry(t, step(11, model.OpVerify, model.Args{})); out.Status != model.StatusFailed || !strings.Contains(out.Reason, "rebuilding an index") {
 			t.Errorf("verify of what does not get healthy: got %+v", out)
 		}
 	})
@@ -905,12 +905,12 @@ func TestASuccessorProvesWhatItHoldsWithoutAPrimary(t *testing.T) {
 		if in := a.service(t).Instance; in.Healthy || has.History == "" {
 			t.Fatalf("cut off from its primary: got %+v, want it not healthy, and in a history", in)
 		}
-		a.must(t, step(10, ferryman.OpVerify, ferryman.Args{History: has.History, Position: has.Position}))
-		if out := a.carry(t, step(11, ferryman.OpVerify, ferryman.Args{History: has.History, Position: has.Position + 1})); out.Status != ferryman.StatusFailed {
+		a.must(t, step(10, model.OpVerify, model.Args{History: has.History, Position: has.Position}))
+		if out := a.carry(t, step(11, model.OpVerify, model.Args{History: has.History, Position: has.Position + 1})); out.Status != model.StatusFailed {
 			t.Errorf("verify of what it does not hold: got %+v, want it failed", out)
 		}
-		rollout := ferryman.Args{Engine: "fakedb", Version: "1.0", History: has.History, Position: has.Position}
-		if out := a.carry(t, step(12, ferryman.OpVerify, rollout)); out.Status != ferryman.StatusFailed {
+		rollout := model.Args{Engine: "fakedb", Version: "1.0", History: has.History, Position: has.Position}
+		if out := a.carry(t, step(12, model.OpVerify, rollout)); out.Status != model.StatusFailed {
 			t.Errorf("verify of a version, not healthy: got %+v, want it failed", out)
 		}
 	})
@@ -928,7 +928,7 @@ func TestAnEndWithTheHostIsNoneOfItsOwn(t *testing.T) {
 		if u := a.service(t).Unit; u.Active || u.StartID == "" {
 			t.Errorf("it crashed: got %+v, want the start that ended", u)
 		}
-		a.must(t, step(id, ferryman.OpStart, ferryman.Args{}))
+		a.must(t, step(id, model.OpStart, model.Args{}))
 		a.end()
 		h.units.Crash()
 		if u := h.run(t).service(t).Unit; u.Active || u.StartID != "" {
@@ -943,7 +943,7 @@ func TestStartedBehindOurBack(t *testing.T) {
 		h := newHost(t)
 		a := h.run(t)
 		a.follower(t, 1)
-		a.must(t, step(10, ferryman.OpSwitch, ferryman.Args{RestartGeneration: 2}))
+		a.must(t, step(10, model.OpSwitch, model.Args{RestartGeneration: 2}))
 		if s := a.service(t); s.Launched.RestartGeneration != 0 {
 			t.Errorf("launched before a restart: got %+v", s.Launched)
 		}

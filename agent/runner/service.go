@@ -7,15 +7,15 @@ import (
 	"maps"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 	"ferryman/systemd"
 	"ferryman/upgrade/install"
 )
 
 // selectTarget makes args the target of the next start. The release must be staged; none is needed
 // for a version that is not managed.
-func (w *watcher) selectTarget(ctx context.Context, args ferryman.Args) (effect, error) {
+func (w *watcher) selectTarget(ctx context.Context, args model.Args) (effect, error) {
 	// Observe first, so that a start not yet journaled is recorded with the old selection.
 	if _, err := w.freshStatus(ctx); err != nil {
 		return effect{}, err
@@ -61,20 +61,20 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 	}
 	if now.Unit.Other != "" {
 		return effect{}, fmt.Errorf("cannot start %s: %w: another server is already running: %s",
-			w.svc.Slot, ferryman.ErrConflict, now.Unit.Unfit)
+			w.svc.Slot, model.ErrConflict, now.Unit.Unfit)
 	}
 	if !now.Unit.Active && now.Unit.Unfit != "" && w.canBePrimary() && w.r.deps.Leased() {
-		return effect{}, fmt.Errorf("start %s: %w: %s", w.svc.Slot, ferryman.ErrRefused, now.Unit.Unfit)
+		return effect{}, fmt.Errorf("start %s: %w: %s", w.svc.Slot, model.ErrRefused, now.Unit.Unfit)
 	}
 	home, err := w.activateRelease(ctx)
 	if err != nil {
 		return effect{}, err
 	}
-	parameters := ferryman.Args{Parameters: w.r.journal.selection(w.svc.Slot).Selected.Parameters, Home: home}
+	parameters := model.Args{Parameters: w.r.journal.selection(w.svc.Slot).Selected.Parameters, Home: home}
 	var early error
-	if !now.Unit.Active && w.svc.Engine.Traits().Can(ferryman.OpConfigure) {
+	if !now.Unit.Active && w.svc.Engine.Traits().Can(model.OpConfigure) {
 		// Write the parameters now, so that they apply to every start, including the first.
-		if _, early = w.svc.Engine.Do(ctx, ferryman.OpConfigure, parameters); errors.Is(early, ferryman.ErrInvalid) {
+		if _, early = w.svc.Engine.Do(ctx, model.OpConfigure, parameters); errors.Is(early, model.ErrInvalid) {
 			return effect{}, fmt.Errorf("cannot apply the parameters of %s before starting it: %w", w.svc.Slot, early)
 		}
 	}
@@ -82,7 +82,7 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 		return effect{}, err
 	}
 	if early != nil { // a custom engine may be able to configure only a running database
-		result, err := w.svc.Engine.Do(ctx, ferryman.OpConfigure, parameters)
+		result, err := w.svc.Engine.Do(ctx, model.OpConfigure, parameters)
 		if err == nil && result.RestartNeeded {
 			if err = w.stop(ctx); err == nil {
 				err = w.bringUp(ctx, home)
@@ -94,9 +94,9 @@ func (w *watcher) start(ctx context.Context) (effect, error) {
 		}
 	}
 	if !exitedAbnormally(now.Unit) {
-		return effect{exit: ferryman.ExitNormal}, nil
+		return effect{exit: model.ExitNormal}, nil
 	}
-	return effect{exit: ferryman.ExitAbnormal, reason: w.describeExit(now.Unit)}, nil
+	return effect{exit: model.ExitAbnormal, reason: w.describeExit(now.Unit)}, nil
 }
 
 // bringUp starts the unit, and returns when the database answers.
@@ -142,12 +142,12 @@ func (w *watcher) bringUp(ctx context.Context, home string) error {
 }
 
 // exitedAbnormally reports whether a unit is down and is known not to have exited cleanly.
-func exitedAbnormally(u ferryman.UnitState) bool {
+func exitedAbnormally(u model.UnitState) bool {
 	return !u.Active && u.Result != "" && u.Result != systemd.ResultSuccess && u.Result != systemd.ResultUnknown
 }
 
 // describeExit describes an abnormal exit of the service. It returns "" if none is known.
-func (w *watcher) describeExit(u ferryman.UnitState) string {
+func (w *watcher) describeExit(u model.UnitState) string {
 	if !exitedAbnormally(u) {
 		return ""
 	}
@@ -190,7 +190,7 @@ func (w *watcher) activateRelease(ctx context.Context) (string, error) {
 
 // homeOf returns the directory of the release in args, or "" if its binaries are not present, as
 // with a package that is not installed yet.
-func (w *watcher) homeOf(args ferryman.Args) string {
+func (w *watcher) homeOf(args model.Args) string {
 	in, err := w.r.findRelease(w.svc.Service.Engine, args.Version, digestOf(args))
 	if err != nil || in.Package != nil && in.Version != w.r.journal.selection(w.svc.Slot).Selected.Version {
 		return ""
@@ -222,7 +222,7 @@ func (w *watcher) withLog(before int64, err error) error {
 	case w.svc.LogFile != "":
 		said = logAfter(w.svc.LogFile, before)
 	case w.svc.Log != nil:
-		said = ferryman.LastLines(w.svc.Log(), maxLog)
+		said = model.LastLines(w.svc.Log(), maxLog)
 	}
 	if said == "" {
 		return err
@@ -233,12 +233,12 @@ func (w *watcher) withLog(before int64, err error) error {
 // checkpoint prepares a clean shutdown if the engine supports it. An incomplete checkpoint only
 // slows the next start, so an error is returned only if stopping would lose data.
 func (w *watcher) checkpoint(ctx context.Context) error {
-	if !w.status().Instance.Running || !w.svc.Engine.Traits().Can(ferryman.OpCheckpoint) {
+	if !w.status().Instance.Running || !w.svc.Engine.Traits().Can(model.OpCheckpoint) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, w.r.deps.Answer)
 	defer cancel()
-	if _, err := w.svc.Engine.Do(ctx, ferryman.OpCheckpoint, ferryman.Args{}); errors.Is(err, dbhooks.ErrOnlyCopy) {
+	if _, err := w.svc.Engine.Do(ctx, model.OpCheckpoint, model.Args{}); errors.Is(err, dbhooks.ErrOnlyCopy) {
 		return err
 	}
 	return nil
@@ -270,17 +270,17 @@ func (w *watcher) stop(ctx context.Context) error {
 }
 
 // checksCandidate reports whether a verify step only checks the data of a promotion candidate.
-func checksCandidate(args ferryman.Args) bool { return args.History != "" && args.Engine == "" }
+func checksCandidate(args model.Args) bool { return args.History != "" && args.Engine == "" }
 
 // verify waits until the service is healthy, and fails immediately on errors that waiting cannot
 // fix. For a promotion candidate it checks only the data, because a replica that is ahead of the
 // primary cannot replicate and so is never healthy.
-func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error) {
+func (w *watcher) verify(ctx context.Context, args model.Args) (effect, error) {
 	want := args.Target()
 	successor := checksCandidate(args)
-	if successor && w.svc.Engine.Traits().Can(ferryman.OpVerify) {
+	if successor && w.svc.Engine.Traits().Can(model.OpVerify) {
 		// Fast path, since writes are blocked. A server that is not up yet is awaited below.
-		if e, err := w.do(ctx, ferryman.OpVerify, args); err == nil || ctx.Err() != nil {
+		if e, err := w.do(ctx, model.OpVerify, args); err == nil || ctx.Err() != nil {
 			return e, err
 		}
 	}
@@ -295,22 +295,22 @@ func (w *watcher) verify(ctx context.Context, args ferryman.Args) (effect, error
 			return effect{}, fmt.Errorf("service %s failed the agent's verification: the server is "+
 				"running version %s, expected %s",
 				w.svc.Slot, st.Instance.Version, want.Version)
-		case st.Instance.Running && !want.Equal(ferryman.Target{}) && st.Launched.RestartGeneration != want.RestartGeneration:
+		case st.Instance.Running && !want.Equal(model.Target{}) && st.Launched.RestartGeneration != want.RestartGeneration:
 			return effect{}, fmt.Errorf("service %s failed the agent's verification: the server has not "+
 				"been restarted as requested (its restartGeneration is %d, expected %d)", w.svc.Slot,
 				st.Launched.RestartGeneration, want.RestartGeneration)
-		case st.Instance.Running && !want.Equal(ferryman.Target{}) && !maps.Equal(st.Launched.Parameters, want.Parameters):
+		case st.Instance.Running && !want.Equal(model.Target{}) && !maps.Equal(st.Launched.Parameters, want.Parameters):
 			return effect{}, fmt.Errorf("service %s failed the agent's verification: the server was "+
 				"started with parameters that differ from the requested ones", w.svc.Slot)
 		case st.Instance.Running && (st.Instance.Healthy || successor):
-			if !st.Traits.Can(ferryman.OpVerify) {
+			if !st.Traits.Can(model.OpVerify) {
 				if args.Position > 0 || args.History != "" {
 					return effect{}, fmt.Errorf("cannot verify the replication position of %s: %w",
-						w.svc.Slot, ferryman.ErrUnsupported)
+						w.svc.Slot, model.ErrUnsupported)
 				}
-				return effect{result: ferryman.Result{Position: st.Instance.Position, History: st.Instance.History}}, nil
+				return effect{result: model.Result{Position: st.Instance.Position, History: st.Instance.History}}, nil
 			}
-			return w.do(ctx, ferryman.OpVerify, args)
+			return w.do(ctx, model.OpVerify, args)
 		}
 		if err := pause(ctx, w.r.deps.Busy); err != nil {
 			return effect{}, fmt.Errorf("verify %s: %w; last status: %s", w.svc.Slot, err, st.Instance.Reason)

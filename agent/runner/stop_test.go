@@ -7,22 +7,22 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // precious is a database that nothing else has the data of.
 type precious struct{ dbhooks.Engine }
 
-func (p precious) Traits() ferryman.Traits {
+func (p precious) Traits() model.Traits {
 	t := p.Engine.Traits()
-	t.Ops = append(t.Ops, ferryman.OpCheckpoint)
+	t.Ops = append(t.Ops, model.OpCheckpoint)
 	return t
 }
 
-func (p precious) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	if op == ferryman.OpCheckpoint {
-		return ferryman.Result{}, fmt.Errorf("%w: the disk is full", dbhooks.ErrOnlyCopy)
+func (p precious) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+	if op == model.OpCheckpoint {
+		return model.Result{}, fmt.Errorf("%w: the disk is full", dbhooks.ErrOnlyCopy)
 	}
 	return p.Engine.Do(ctx, op, args)
 }
@@ -35,8 +35,8 @@ func TestWhatWouldBeLostIsNotStopped(t *testing.T) {
 		d.Services[0].Engine = precious{h.db}
 		a := run(t, d)
 		a.follower(t, 1)
-		out := a.carry(t, step(10, ferryman.OpStop, ferryman.Args{}))
-		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "keeps running") || !strings.Contains(out.Reason, "the disk is full") {
+		out := a.carry(t, step(10, model.OpStop, model.Args{}))
+		if out.Status != model.StatusFailed || !strings.Contains(out.Reason, "keeps running") || !strings.Contains(out.Reason, "the disk is full") {
 			t.Errorf("got %+v, want it failed, with the reason", out)
 		}
 		if s := a.service(t); !s.Unit.Active || !s.Instance.Running {

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // stopper is an engine whose Stop returns the given results in turn.
@@ -27,13 +27,13 @@ func TestEngineCanRefuseToStop(t *testing.T) {
 		engine.results <- nil
 		d.Services[0].Engine = engine
 		a := run(t, d)
-		a.must(t, step(1, ferryman.OpStart, ferryman.Args{}))
+		a.must(t, step(1, model.OpStart, model.Args{}))
 
-		out := a.carry(t, step(2, ferryman.OpStop, ferryman.Args{}))
+		out := a.carry(t, step(2, model.OpStop, model.Args{}))
 		if out.Done() || !slices.Equal(out.Result.Blockers, reasons) || !a.service(t).Unit.Active {
 			t.Errorf("got %+v, want a failure with the engine's reasons and the unit still active", out)
 		}
-		a.must(t, step(3, ferryman.OpStop, ferryman.Args{}))
+		a.must(t, step(3, model.OpStop, model.Args{}))
 		if len(engine.results) > 0 || a.service(t).Unit.Active {
 			t.Error("the second stop did not call the engine and then stop the unit")
 		}

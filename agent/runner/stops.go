@@ -4,19 +4,19 @@ import (
 	"context"
 	"fmt"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // runStopping runs an operation that may shut the server down. It does not wait for the process to
 // exit, which can take longer, as when PostgreSQL is archiving WAL. Only the next start waits.
-func (w *watcher) runStopping(ctx context.Context, op ferryman.Op, args ferryman.Args) (effect, error) {
+func (w *watcher) runStopping(ctx context.Context, op model.Op, args model.Args) (effect, error) {
 	before, unknown := w.r.deps.Units.Status(ctx, w.svc.Unit)
 	e, err := w.do(ctx, op, args)
 	if err != nil || unknown != nil || !before.Active {
 		return e, err
 	}
 	in, err := w.svc.Engine.Status(ctx)
-	if err == nil && op == ferryman.OpFence && in.Writable {
+	if err == nil && op == model.OpFence && in.Writable {
 		return e, fmt.Errorf("cannot fence service %s: the engine reported success, but the database "+
 			"still accepts writes", w.svc.Slot)
 	}

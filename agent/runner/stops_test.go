@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	database "ferryman/dbhooks/fake"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -22,16 +22,16 @@ type stopping struct {
 
 	mu   sync.Mutex
 	down bool
-	held ferryman.Instance // what its disk tells
+	held model.Instance // what its disk tells
 }
 
-func (e *stopping) Traits() ferryman.Traits {
+func (e *stopping) Traits() model.Traits {
 	t := e.Engine.Traits()
 	t.FenceStops, t.TellsDown, t.StopSignal = true, true, "SIGINT"
 	return t
 }
 
-func (e *stopping) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e *stopping) Status(ctx context.Context) (model.Instance, error) {
 	in, err := e.Engine.Status(ctx)
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -41,19 +41,19 @@ func (e *stopping) Status(ctx context.Context) (ferryman.Instance, error) {
 	return in, err
 }
 
-func (e *stopping) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (e *stopping) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	result, err := e.Engine.Do(ctx, op, args)
-	if err == nil && op == ferryman.OpFence {
-		e.is(true, ferryman.Instance{Initialised: true, Fenced: true, Epoch: args.Epoch, History: result.History, Position: result.Position})
+	if err == nil && op == model.OpFence {
+		e.is(true, model.Instance{Initialised: true, Fenced: true, Epoch: args.Epoch, History: result.History, Position: result.Position})
 		time.AfterFunc(e.lasts, func() {
 			_ = e.units.Stop(context.Background(), "db")
-			e.is(false, ferryman.Instance{})
+			e.is(false, model.Instance{})
 		})
 	}
 	return result, err
 }
 
-func (e *stopping) is(down bool, held ferryman.Instance) {
+func (e *stopping) is(down bool, held model.Instance) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.down, e.held = down, held
@@ -81,11 +81,11 @@ func TestFenceThatStops(t *testing.T) {
 		deps.Services[0].Engine, deps.Units = db, u
 		a := run(t, deps)
 		id := a.follower(t, 1)
-		a.must(t, step(id, ferryman.OpPromote, ferryman.Args{Epoch: 2}))
+		a.must(t, step(id, model.OpPromote, model.Args{Epoch: 2}))
 		if u.stop != syscall.SIGINT {
 			t.Errorf("the unit is stopped by %v, want SIGINT", u.stop)
 		}
-		out := a.must(t, step(id+1, ferryman.OpFence, ferryman.Args{Epoch: 2}))
+		out := a.must(t, step(id+1, model.OpFence, model.Args{Epoch: 2}))
 		svc := a.service(t)
 		if svc.Instance.Running || !svc.Instance.Fenced || svc.Instance.Position != out.Result.Position || out.Result.Position == 0 {
 			t.Errorf("after the fence (%+v): got %+v; want it down and fenced, with its position", out.Result, svc)
@@ -93,7 +93,7 @@ func TestFenceThatStops(t *testing.T) {
 		if writable, err := a.Writable(t.Context()); writable || err != nil {
 			t.Errorf("writable: got %t, %v, want false", writable, err)
 		}
-		out = a.must(t, step(id+2, ferryman.OpStart, ferryman.Args{}))
+		out = a.must(t, step(id+2, model.OpStart, model.Args{}))
 		if n := h.units.Starts("db"); n != 2 {
 			t.Errorf("it was started %d times, want twice", n)
 		}
@@ -102,7 +102,7 @@ func TestFenceThatStops(t *testing.T) {
 		}
 
 		// What a disk does not tell after a crash is not made up from before.
-		db.is(false, ferryman.Instance{Initialised: true, Epoch: 2})
+		db.is(false, model.Instance{Initialised: true, Epoch: 2})
 		h.units.Exit("db", 1)
 		a.Look()
 		time.Sleep(time.Second)
@@ -115,9 +115,9 @@ func TestFenceThatStops(t *testing.T) {
 // deaf is a database whose engine says that a fence is done, and does nothing.
 type deaf struct{ *stopping }
 
-func (e deaf) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	if op == ferryman.OpFence {
-		return ferryman.Result{History: "h", Position: 1}, nil
+func (e deaf) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+	if op == model.OpFence {
+		return model.Result{History: "h", Position: 1}, nil
 	}
 	return e.stopping.Do(ctx, op, args)
 }
@@ -131,9 +131,9 @@ func TestFenceThatDoesNotStop(t *testing.T) {
 		deps.Services[0].Engine = deaf{&stopping{Engine: h.db, units: h.units}}
 		a := run(t, deps)
 		id := a.follower(t, 1)
-		a.must(t, step(id, ferryman.OpPromote, ferryman.Args{Epoch: 2}))
-		out := a.carry(t, step(id+1, ferryman.OpFence, ferryman.Args{Epoch: 2}))
-		if out.Status != ferryman.StatusFailed || !strings.Contains(out.Reason, "accepts writes") {
+		a.must(t, step(id, model.OpPromote, model.Args{Epoch: 2}))
+		out := a.carry(t, step(id+1, model.OpFence, model.Args{Epoch: 2}))
+		if out.Status != model.StatusFailed || !strings.Contains(out.Reason, "accepts writes") {
 			t.Errorf("the fence: got %+v, want that it failed, as the database accepts writes", out)
 		}
 	})

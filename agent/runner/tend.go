@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // tendEvery is the interval of the rounds of an engine's upkeep.
@@ -34,7 +34,7 @@ func (w *watcher) tend(ctx context.Context) {
 // watchUpkeep runs the reported tasks that cannot wait for a step.
 func (w *watcher) watchUpkeep(ctx context.Context) {
 	var pending pendingTasks
-	for w.svc.Engine.Traits().Can(ferryman.OpUpkeep) && pause(ctx, wait.Tick(tendEvery)) == nil {
+	for w.svc.Engine.Traits().Can(model.OpUpkeep) && pause(ctx, wait.Tick(tendEvery)) == nil {
 		before := pending
 		pending = nil // the wait starts again after a pause
 		w.whileManaged(func() { pending = w.runUnplanned(ctx, before) })

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // unplannedGrace is how long a step waits for the work that it cancels. The step may be a fence.
@@ -26,7 +26,7 @@ func (w *watcher) beginUnplanned(ctx context.Context) (_ context.Context, end fu
 	work := &unplanned{cancel: cancel, done: make(chan struct{})}
 	w.r.mu.Lock()
 	defer w.r.mu.Unlock()
-	if w.r.conflictingAttempt(ferryman.Step{Service: w.svc.Slot}) != nil || !w.unplanned.CompareAndSwap(nil, work) {
+	if w.r.conflictingAttempt(model.Step{Service: w.svc.Slot}) != nil || !w.unplanned.CompareAndSwap(nil, work) {
 		cancel(nil)
 		return nil, nil, errServiceBusy
 	}

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 const (
@@ -16,9 +16,9 @@ const (
 )
 
 // upkeep runs an upkeep step. It may run beside a step on the same service.
-func (r *Runner) upkeep(ctx context.Context, s ferryman.Step) (effect, error) {
+func (r *Runner) upkeep(ctx context.Context, s model.Step) (effect, error) {
 	if s.Args.Upkeep == nil {
-		return effect{}, fmt.Errorf("%w: the %s request does not specify which maintenance task to run", ferryman.ErrInvalid, s.Op)
+		return effect{}, fmt.Errorf("%w: the %s request does not specify which maintenance task to run", model.ErrInvalid, s.Op)
 	}
 	s.Service = s.Args.Upkeep.Service
 	w, err := r.service(s)
@@ -30,17 +30,17 @@ func (r *Runner) upkeep(ctx context.Context, s ferryman.Step) (effect, error) {
 
 // runUpkeep has the engine run a task, and then observes the service, so that the task is no longer
 // reported by the time its outcome is.
-func (w *watcher) runUpkeep(ctx context.Context, task ferryman.Upkeep) (effect, error) {
+func (w *watcher) runUpkeep(ctx context.Context, task model.Upkeep) (effect, error) {
 	defer func() { _, _ = w.freshStatus(ctx) }() // it fails only if ctx is done
-	args := ferryman.Args{Upkeep: &task}
+	args := model.Args{Upkeep: &task}
 	if !task.Stops {
-		return w.do(ctx, ferryman.OpUpkeep, args)
+		return w.do(ctx, model.OpUpkeep, args)
 	}
 	if why := w.blockers(ctx); len(why) > 0 {
-		return effect{result: ferryman.Result{Blockers: why}},
+		return effect{result: model.Result{Blockers: why}},
 			fmt.Errorf("this maintenance task needs to stop service %s, which must not be stopped now: %s", w.svc.Slot, why[0])
 	}
-	return w.runStopping(ctx, ferryman.OpUpkeep, args)
+	return w.runStopping(ctx, model.OpUpkeep, args)
 }
 
 // pendingTasks holds the time since which each task has been waiting for a step, by its ID.

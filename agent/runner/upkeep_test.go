@@ -8,9 +8,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // needsUpkeep is an engine that reports its tasks until they have run.
@@ -19,16 +19,16 @@ type needsUpkeep struct {
 	blockers []string
 
 	mu    sync.Mutex
-	tasks []ferryman.Upkeep
+	tasks []model.Upkeep
 }
 
-func (e *needsUpkeep) Traits() ferryman.Traits {
+func (e *needsUpkeep) Traits() model.Traits {
 	t := e.Engine.Traits()
-	t.Ops = append(slices.Clone(t.Ops), ferryman.OpUpkeep)
+	t.Ops = append(slices.Clone(t.Ops), model.OpUpkeep)
 	return t
 }
 
-func (e *needsUpkeep) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e *needsUpkeep) Status(ctx context.Context) (model.Instance, error) {
 	in, err := e.Engine.Status(ctx)
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -36,14 +36,14 @@ func (e *needsUpkeep) Status(ctx context.Context) (ferryman.Instance, error) {
 	return in, err
 }
 
-func (e *needsUpkeep) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	if op != ferryman.OpUpkeep {
+func (e *needsUpkeep) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+	if op != model.OpUpkeep {
 		return e.Engine.Do(ctx, op, args)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.tasks = slices.DeleteFunc(e.tasks, func(u ferryman.Upkeep) bool { return u.ID == args.Upkeep.ID })
-	return ferryman.Result{Notes: []string{"did " + args.Upkeep.ID}}, nil
+	e.tasks = slices.DeleteFunc(e.tasks, func(u model.Upkeep) bool { return u.ID == args.Upkeep.ID })
+	return model.Result{Notes: []string{"did " + args.Upkeep.ID}}, nil
 }
 
 // startWithUpkeep returns an agent whose running database has a routine, an urgent and a stopping
@@ -51,10 +51,10 @@ func (e *needsUpkeep) Do(ctx context.Context, op ferryman.Op, args ferryman.Args
 func startWithUpkeep(t *testing.T, blockers []string, change func(*runner.Deps)) agent {
 	d := newHost(t).deps()
 	d.Services[0].Engine = &needsUpkeep{Engine: d.Services[0].Engine, blockers: blockers,
-		tasks: []ferryman.Upkeep{{ID: "routine"}, {ID: "urgent", Urgent: true}, {ID: "stop", Urgent: true, Stops: true}}}
+		tasks: []model.Upkeep{{ID: "routine"}, {ID: "urgent", Urgent: true}, {ID: "stop", Urgent: true, Stops: true}}}
 	change(&d)
 	a := run(t, d)
-	a.must(t, step(1, ferryman.OpStart, ferryman.Args{}))
+	a.must(t, step(1, model.OpStart, model.Args{}))
 	return a
 }
 
@@ -69,13 +69,13 @@ func TestUpkeepStep(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		a := startWithUpkeep(t, []string{"a backup is running"}, func(*runner.Deps) {})
-		task := ferryman.Upkeep{ID: "routine", Service: a.service(t).Slot}
-		out := a.must(t, node(2, task.Op(), ferryman.Args{Upkeep: &task}))
+		task := model.Upkeep{ID: "routine", Service: a.service(t).Slot}
+		out := a.must(t, node(2, task.Op(), model.Args{Upkeep: &task}))
 		if !slices.Equal(out.Result.Notes, []string{"did routine"}) {
 			t.Errorf("got notes %q", out.Result.Notes)
 		}
-		stop := ferryman.Upkeep{ID: "stop", Stops: true, Service: task.Service}
-		if out := a.carry(t, node(3, stop.Op(), ferryman.Args{Upkeep: &stop})); out.Done() {
+		stop := model.Upkeep{ID: "stop", Stops: true, Service: task.Service}
+		if out := a.carry(t, node(3, stop.Op(), model.Args{Upkeep: &stop})); out.Done() {
 			t.Error("the server was stopped in spite of a blocker")
 		}
 		if got := a.pendingUpkeep(t); !slices.Equal(got, []string{"urgent", "stop"}) {

@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/wait"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -42,9 +42,9 @@ type watcher struct {
 	unplanned atomic.Pointer[unplanned]
 
 	mu       sync.Mutex
-	instance ferryman.Instance
-	place    ferryman.Place // the last position that the database reported
-	unit     ferryman.UnitState
+	instance model.Instance
+	place    model.Place // the last position that the database reported
+	unit     model.UnitState
 	problem  string
 	drift    []string  // warnings about the installed package
 	heard    bool      // the database has responded since this agent started
@@ -54,18 +54,18 @@ type watcher struct {
 }
 
 type statusReply struct {
-	instance ferryman.Instance
+	instance model.Instance
 	err      error
 }
 
 // NotObserved is the Instance.Reason of a service before its first observation.
-const NotObserved = ferryman.NotObserved
+const NotObserved = model.NotObserved
 
 func newWatcher(r *Runner, s Service) *watcher {
 	w := &watcher{
 		r: r, svc: s, wake: make(chan struct{}, 1), asks: make(chan chan struct{}),
 		// Assume that an unobserved service has data, so that nothing overwrites it.
-		instance: ferryman.Instance{Initialised: true, Reason: NotObserved},
+		instance: model.Instance{Initialised: true, Reason: NotObserved},
 	}
 	if s.Unfit != nil {
 		w.unit.Unfit = fmt.Sprintf("the agent has not checked the state of unit %s yet", s.Unit)
@@ -82,29 +82,29 @@ func (w *watcher) requestObservation() {
 }
 
 // freshStatus returns the result of an observation that began after the call.
-func (w *watcher) freshStatus(ctx context.Context) (ferryman.ServiceStatus, error) {
+func (w *watcher) freshStatus(ctx context.Context) (model.ServiceStatus, error) {
 	done := make(chan struct{})
 	select {
 	case w.asks <- done:
 	case <-ctx.Done():
-		return ferryman.ServiceStatus{}, context.Cause(ctx)
+		return model.ServiceStatus{}, context.Cause(ctx)
 	}
 	select {
 	case <-done:
 		return w.status(), nil
 	case <-ctx.Done():
-		return ferryman.ServiceStatus{}, context.Cause(ctx)
+		return model.ServiceStatus{}, context.Cause(ctx)
 	}
 }
 
 // status returns the latest observation with the current selection.
-func (w *watcher) status() ferryman.ServiceStatus {
+func (w *watcher) status() model.ServiceStatus {
 	sel := w.r.journal.selection(w.svc.Slot)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	instance := w.instance
 	instance.Warnings = slices.Concat(instance.Warnings, w.drift)
-	return ferryman.ServiceStatus{Service: w.svc.Service, Traits: w.svc.Engine.Traits(), Instance: instance, Unit: w.unit,
+	return model.ServiceStatus{Service: w.svc.Service, Traits: w.svc.Engine.Traits(), Instance: instance, Unit: w.unit,
 		Selected: sel.Selected, Launched: sel.Launched, Backups: backupTraits(w.svc)}
 }
 
@@ -160,7 +160,7 @@ func (w *watcher) run(ctx context.Context) {
 }
 
 // isQuiet reports whether a healthy database received no write between two observations.
-func isQuiet(before, now ferryman.Instance) bool {
+func isQuiet(before, now model.Instance) bool {
 	return before.Healthy && now.Healthy && now.History != "" && before.Place() == now.Place()
 }
 
@@ -171,7 +171,7 @@ const unitEvery = 5 * time.Second
 // database, so a periodic query skips it while the same process keeps answering.
 func (w *watcher) query(
 	ctx context.Context, periodic bool,
-) (unit ferryman.UnitState, problem string, in ferryman.Instance, err error) {
+) (unit model.UnitState, problem string, in model.Instance, err error) {
 	w.mu.Lock()
 	unit, problem, last := w.unit, w.problem, w.instance
 	w.mu.Unlock()
@@ -241,7 +241,7 @@ func (w *watcher) observe(ctx context.Context, periodic bool) {
 // isUnobservable reports whether err is a failure of the engine, such as a corrupt marker, while a
 // server that was in service still runs. Unlike a timeout, that is no evidence against the server.
 // w.mu is held.
-func (w *watcher) isUnobservable(unit ferryman.UnitState, err error) bool {
+func (w *watcher) isUnobservable(unit model.UnitState, err error) bool {
 	return isEngineFailure(err) &&
 		unit.Active && w.alive != nil && *w.alive == unit.StartID && w.instance.Initialised
 }
@@ -253,7 +253,7 @@ func isEngineFailure(err error) bool {
 
 // describeUnobservable returns the last observation without the conditions that may have changed
 // since. The result is unhealthy, so that no rollout relies on it. w.mu is held.
-func (w *watcher) describeUnobservable(err error) ferryman.Instance {
+func (w *watcher) describeUnobservable(err error) model.Instance {
 	in := w.instance
 	in.Running, in.Unobservable, in.Reason = true, err.Error(), "the agent cannot read the server's status: "+err.Error()
 	in.Healthy, in.Streaming, in.Diverged, in.Replicas = false, false, false, nil
@@ -272,7 +272,7 @@ const objectionLifetime = time.Minute
 // interpret interprets the engine's reply. If the server did not respond, which a missing version
 // indicates, the last known state of its data is kept: otherwise an existing database could look
 // like an empty directory. w.mu is held.
-func (w *watcher) interpret(i ferryman.Instance, err error) ferryman.Instance {
+func (w *watcher) interpret(i model.Instance, err error) model.Instance {
 	last := w.instance
 	if err != nil || i.Running && i.Version == "" {
 		if time.Since(w.replied) >= objectionLifetime {
@@ -307,7 +307,7 @@ const keepEarlier = 4
 
 // previousPositions returns the instance's last positions in its previous histories. For a replica
 // that resynchronized by itself, nothing else records what it had. w.mu is held.
-func (w *watcher) previousPositions(i ferryman.Instance) (before *ferryman.Place, earlier []ferryman.Place) {
+func (w *watcher) previousPositions(i model.Instance) (before *model.Place, earlier []model.Place) {
 	last, before, earlier := w.place, w.instance.Before, w.instance.Earlier
 	if i.History == "" {
 		return before, earlier
@@ -317,7 +317,7 @@ func (w *watcher) previousPositions(i ferryman.Instance) (before *ferryman.Place
 		return before, earlier
 	}
 	if before != nil {
-		earlier = append([]ferryman.Place{*before}, earlier[:min(len(earlier), keepEarlier-1)]...)
+		earlier = append([]model.Place{*before}, earlier[:min(len(earlier), keepEarlier-1)]...)
 	}
 	return &last, earlier
 }
@@ -325,7 +325,7 @@ func (w *watcher) previousPositions(i ferryman.Instance) (before *ferryman.Place
 // observeUnit queries the service manager and records the target of a start that is not yet in the
 // journal. Every start runs the selected target, whoever initiated it, and the selection changes
 // only after an observation.
-func (w *watcher) observeUnit(ctx context.Context) (ferryman.UnitState, string) {
+func (w *watcher) observeUnit(ctx context.Context) (model.UnitState, string) {
 	ctx, cancel := context.WithTimeout(ctx, w.r.deps.Answer)
 	defer cancel()
 	name := w.svc.Unit
@@ -335,7 +335,7 @@ func (w *watcher) observeUnit(ctx context.Context) (ferryman.UnitState, string) 
 		defer w.mu.Unlock()
 		return w.unit, fmt.Sprintf("could not get the state of unit %s: %v", name, err)
 	}
-	unit := ferryman.UnitState{Active: st.Active, StartID: st.StartID, Since: st.Since, Result: st.Ending()}
+	unit := model.UnitState{Active: st.Active, StartID: st.StartID, Since: st.Since, Result: st.Ending()}
 	if !st.Active && st.Result == systemd.ResultUnknown {
 		// The process died together with the agent, as when a container is killed. Treat that like
 		// a reboot, which also clears the start ID, and not as a crash.
@@ -364,7 +364,7 @@ var errNoResponse = errors.New("did not respond")
 
 // callStatus calls Engine.Status with a timeout. If a call outlives its context, no other is made
 // until it has returned.
-func (w *watcher) callStatus(ctx context.Context) (ferryman.Instance, error) {
+func (w *watcher) callStatus(ctx context.Context) (model.Instance, error) {
 	limit := w.r.deps.Answer
 	silent := fmt.Errorf("%w within %s", errNoResponse, limit)
 	timeout := time.NewTimer(limit)
@@ -374,9 +374,9 @@ func (w *watcher) callStatus(ctx context.Context) (ferryman.Instance, error) {
 		case <-w.late: // discard the stale result
 			w.late = nil
 		case <-timeout.C:
-			return ferryman.Instance{}, silent
+			return model.Instance{}, silent
 		case <-ctx.Done():
-			return ferryman.Instance{}, context.Cause(ctx)
+			return model.Instance{}, context.Cause(ctx)
 		}
 	}
 	asked, cancel := context.WithTimeoutCause(ctx, limit, silent)
@@ -400,5 +400,5 @@ func (w *watcher) callStatus(ctx context.Context) (ferryman.Instance, error) {
 	case <-ctx.Done():
 	}
 	w.late = got
-	return ferryman.Instance{}, silent
+	return model.Instance{}, silent
 }

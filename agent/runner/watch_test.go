@@ -8,17 +8,17 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
 	database "ferryman/dbhooks/fake"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
 // lockedOut is an engine whose server is unobservable whenever it responds.
 type lockedOut struct{ dbhooks.Engine }
 
-func (e lockedOut) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e lockedOut) Status(ctx context.Context) (model.Instance, error) {
 	in, err := e.Engine.Status(ctx)
 	if in.Running && in.Version != "" {
 		in.Unobservable, in.PID = "login refused", 1
@@ -89,9 +89,9 @@ type broken struct {
 	err atomic.Pointer[error]
 }
 
-func (e *broken) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e *broken) Status(ctx context.Context) (model.Instance, error) {
 	if err := e.err.Load(); err != nil {
-		return ferryman.Instance{}, *err
+		return model.Instance{}, *err
 	}
 	return e.Engine.Status(ctx)
 }
@@ -99,19 +99,19 @@ func (e *broken) Status(ctx context.Context) (ferryman.Instance, error) {
 func TestEngineErrorIsNotAHang(t *testing.T) {
 	t.Parallel()
 	corrupt := errors.New("the marker is corrupt")
-	promote := step(10, ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	promote := step(10, model.OpPromote, model.Args{Epoch: 2})
 	type rig struct {
 		*host
 		agent
 		deps runner.Deps
 		// fail makes Status return err, and returns what the runner reports a minute later.
-		fail func(a agent, err error) ferryman.Instance
+		fail func(a agent, err error) model.Instance
 	}
 	for name, test := range map[string]func(*testing.T, rig){
 		"a primary keeps serving": func(t *testing.T, r rig) {
 			r.must(t, promote)
 			in := r.fail(r.agent, corrupt)
-			if !in.Running || !in.Writable || in.Role != ferryman.RolePrimary || in.Unobservable != corrupt.Error() {
+			if !in.Running || !in.Writable || in.Role != model.RolePrimary || in.Unobservable != corrupt.Error() {
 				t.Errorf("got %+v, want a writable primary that is unobservable", in)
 			}
 			if in := r.fail(r.agent, nil); !in.Healthy || in.Unobservable != "" {
@@ -120,7 +120,7 @@ func TestEngineErrorIsNotAHang(t *testing.T) {
 		},
 		"a replica is not assumed to be streaming": func(t *testing.T, r rig) {
 			in := r.fail(r.agent, corrupt)
-			if !in.Running || in.Unobservable == "" || in.Role != ferryman.RoleReplica || in.Healthy || in.Streaming {
+			if !in.Running || in.Unobservable == "" || in.Role != model.RoleReplica || in.Healthy || in.Streaming {
 				t.Errorf("got %+v, want an unobservable replica", in)
 			}
 		},
@@ -147,11 +147,11 @@ func TestEngineErrorIsNotAHang(t *testing.T) {
 		"a stopped or restarted server is not serving": func(t *testing.T, r rig) {
 			r.must(t, promote)
 			r.fail(r.agent, corrupt)
-			r.must(t, step(11, ferryman.OpStop, ferryman.Args{}))
+			r.must(t, step(11, model.OpStop, model.Args{}))
 			if in := r.service(t).Instance; in.Running || in.Unobservable != "" {
 				t.Errorf("stopped: got %+v, want it down", in)
 			}
-			if out := r.carry(t, step(12, ferryman.OpStart, ferryman.Args{})); out.Done() {
+			if out := r.carry(t, step(12, model.OpStart, model.Args{})); out.Done() {
 				t.Error("the start succeeded although the server was never observed")
 			}
 			if s := r.service(t); !s.Up() || s.Instance.Running || s.Instance.Unobservable != "" {
@@ -190,7 +190,7 @@ func TestEngineErrorIsNotAHang(t *testing.T) {
 				deps.Services[0].Engine = engine
 				a := run(t, deps)
 				a.follower(t, 1)
-				test(t, rig{h, a, deps, func(a agent, err error) ferryman.Instance {
+				test(t, rig{h, a, deps, func(a agent, err error) model.Instance {
 					if engine.err.Store(&err); err == nil {
 						engine.err.Store(nil)
 					}
@@ -209,7 +209,7 @@ type counting struct {
 	step  uint64
 }
 
-func (e counting) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e counting) Status(ctx context.Context) (model.Instance, error) {
 	in, err := e.Engine.Status(ctx)
 	in.Position += e.step * e.calls.Add(1)
 	return in, err
@@ -239,17 +239,17 @@ type recovering struct {
 	queries   atomic.Int32 // during the promotion
 }
 
-func (e *recovering) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e *recovering) Status(ctx context.Context) (model.Instance, error) {
 	in, err := e.Engine.Status(ctx)
 	if e.promoting.Load() {
 		e.queries.Add(1)
-		in.Work = &ferryman.Work{What: "is replaying WAL"}
+		in.Work = &model.Work{What: "is replaying WAL"}
 	}
 	return in, err
 }
 
-func (e *recovering) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	if op == ferryman.OpPromote {
+func (e *recovering) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+	if op == model.OpPromote {
 		e.promoting.Store(true)
 		time.Sleep(time.Second)
 		e.promoting.Store(false)
@@ -265,7 +265,7 @@ func TestAPromotionIsNotSlowedByQueries(t *testing.T) {
 		deps.Services[0].Engine = engine
 		a := run(t, deps)
 		a.follower(t, 1)
-		step := ferryman.Step{ID: 100, Op: ferryman.OpPromote, Service: deps.Services[0].Slot, Args: ferryman.Args{Epoch: 9}}
+		step := model.Step{ID: 100, Op: model.OpPromote, Service: deps.Services[0].Slot, Args: model.Args{Epoch: 9}}
 		if _, err := a.Run(step); err != nil {
 			t.Fatal(err)
 		}
@@ -279,11 +279,11 @@ func TestAPromotionIsNotSlowedByQueries(t *testing.T) {
 // objecting is an engine whose server gives every reason against a stop or a rebuild.
 type objecting struct{ dbhooks.Engine }
 
-func (e objecting) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e objecting) Status(ctx context.Context) (model.Instance, error) {
 	in, err := e.Engine.Status(ctx)
 	if in.Running && in.Version != "" {
 		in.Blockers, in.CannotClone, in.Refuses = []string{"a peer is starting"}, "no room", "the disk is full"
-		in.Upkeep = []ferryman.Upkeep{{ID: "restart", Stops: true}}
+		in.Upkeep = []model.Upkeep{{ID: "restart", Stops: true}}
 	}
 	return in, err
 }
@@ -320,8 +320,8 @@ func TestObjectionsOfAHungServerExpire(t *testing.T) {
 // arbitrator is an engine whose healthy server neither accepts writes nor replicates.
 type arbitrator struct{ lockedOut }
 
-func (arbitrator) Status(context.Context) (ferryman.Instance, error) {
-	return ferryman.Instance{Running: true, Version: "1", Healthy: true, Membership: &ferryman.Membership{}}, nil
+func (arbitrator) Status(context.Context) (model.Instance, error) {
+	return model.Instance{Running: true, Version: "1", Healthy: true, Membership: &model.Membership{}}, nil
 }
 
 func TestOutputOfAHealthyServiceWithARoleIsNotSearched(t *testing.T) {

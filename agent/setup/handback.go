@@ -11,11 +11,11 @@ import (
 	"strings"
 	"unicode"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/internal/atomicfile"
 	"ferryman/internal/handback"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // handBackFile records the progress of a hand-back. While it exists, the agent's unit does not
@@ -84,7 +84,7 @@ func (b *HandBack) Plan() error {
 	}
 	if len(b.Config.All()) > 0 && b.Config.Supervisor() != config.SupervisorSystemd {
 		return fmt.Errorf("%w: the agent runs the database itself, so nothing would start it at boot; first "+
-			"move it to a systemd unit (database.supervisor: systemd)", ferryman.ErrRefused)
+			"move it to a systemd unit (database.supervisor: systemd)", model.ErrRefused)
 	}
 	dbs, err := h.inspectUnits(b.Config)
 	if err != nil {
@@ -95,7 +95,7 @@ func (b *HandBack) Plan() error {
 	for _, db := range dbs {
 		if b.user == "" || !h.exists(dropInFor(h.Instance, db.unit)) {
 			return fmt.Errorf("%w: Ferryman does not run unit %s; if it did before `ferryman setup --remove`, "+
-				"run `ferryman setup` again first", ferryman.ErrRefused, db.unit)
+				"run `ferryman setup` again first", model.ErrRefused, db.unit)
 		}
 		db.user = b.user
 		s := standalone{database: db, destination: b.destination(db.Database)}

@@ -14,11 +14,11 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/internal/atomicfile"
 	"ferryman/internal/engine"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 const (
@@ -100,7 +100,7 @@ func (m *Relocation) Plan(desired string) (needed bool, err error) {
 	}
 	unit, file, err := findUnit(h.Root, r.Settings["unit"])
 	if err != nil {
-		return false, fmt.Errorf("%w: %w", ferryman.ErrRefused, err)
+		return false, fmt.Errorf("%w: %w", model.ErrRefused, err)
 	}
 	files, err := config.Files(filepath.Join(h.Root, m.ConfigPath))
 	if err != nil {
@@ -111,7 +111,7 @@ func (m *Relocation) Plan(desired string) (needed bool, err error) {
 	taken, _ := filepath.Glob(filepath.Join(h.Root, unitsDir, unit+".d", anyDropIn))
 	isLocal := func(path string) bool { return within(path, filepath.Join(h.Root, unitsDir)) }
 	refuse := func(format string, args ...any) (bool, error) {
-		return false, fmt.Errorf("%w: %s", ferryman.ErrRefused, fmt.Sprintf(format, args...))
+		return false, fmt.Errorf("%w: %s", model.ErrRefused, fmt.Sprintf(format, args...))
 	}
 	switch last := files[len(files)-1]; {
 	case m.record.User == "" || !h.exists(dropInFor(h.Instance, old)):

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/internal/engine"
+	"ferryman/model"
 )
 
 const nodeYAML = "node: {name: n1}\nsource: {file: /etc/ferryman/desired.yaml}\n" +
@@ -189,7 +189,7 @@ func TestRelocationIsRefusedBeforeAnyChange(t *testing.T) {
 	if err := os.Remove(m.Host.Root + "/usr/lib/systemd/system/postgresql-17.service"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.Plan(""); !errors.Is(err, ferryman.ErrRefused) {
+	if _, err := m.Plan(""); !errors.Is(err, model.ErrRefused) {
 		t.Errorf("without the new unit: got %v", err)
 	}
 }

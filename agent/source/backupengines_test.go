@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 func TestBackupsRespectTheLimitsOfTheEngine(t *testing.T) {
@@ -14,8 +14,8 @@ func TestBackupsRespectTheLimitsOfTheEngine(t *testing.T) {
 	for engine, want := range map[string]string{
 		"rondb": "are not supported for RonDB",
 	} {
-		err := source.Validate(ferryman.Document{Nodes: 3, Database: ferryman.Database{Engine: engine},
-			Backups: &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: "/mnt/backups"}}})
+		err := source.Validate(model.Document{Nodes: 3, Database: model.Database{Engine: engine},
+			Backups: &model.BackupPolicy{Repository: model.Repository{Path: "/mnt/backups"}}})
 		if !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: got %v, want an error with %q", engine, err, want)
 		}

@@ -9,14 +9,14 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 // Limits on the periods of the backups block. The upper one keeps sums of periods from overflowing.
 const (
-	minBackupPeriod = ferryman.Period(time.Second)
-	maxBackupPeriod = ferryman.Period(36500 * 24 * time.Hour)
+	minBackupPeriod = model.Period(time.Second)
+	maxBackupPeriod = model.Period(36500 * 24 * time.Hour)
 )
 
 // These values are written to the configuration files of backup tools, so they are kept plain.
@@ -29,9 +29,9 @@ var (
 const maxRepositoryPath = 512
 
 // backups checks the backups block.
-func (c *checker) backups(d ferryman.Document) {
-	_, reserved := d.Database.Parameters[ferryman.ParameterArchive]
-	c.refuse(reserved, "database.parameters["+ferryman.ParameterArchive+"]",
+func (c *checker) backups(d model.Document) {
+	_, reserved := d.Database.Parameters[model.ParameterArchive]
+	c.refuse(reserved, "database.parameters["+model.ParameterArchive+"]",
 		"this parameter is set by Ferryman; use the backups block instead")
 	b := d.Backups
 	if b == nil {
@@ -41,7 +41,7 @@ func (c *checker) backups(d ferryman.Document) {
 	engine := builtin.Resolve(d.Database.Engine)
 	c.refuse(engine.NoBackups, "backups", "backups are not supported for %s; use the database's own "+
 		"backup tools", engine.Title)
-	if b.Repository != (ferryman.Repository{}) {
+	if b.Repository != (model.Repository{}) {
 		c.repository("backups.repository", b.Repository)
 	} else {
 		c.refuse(b.Second == nil || d.Standby == nil, "backups.repository", "is missing; it needs either path "+
@@ -51,8 +51,8 @@ func (c *checker) backups(d ferryman.Document) {
 	c.period("backups.maxAgeBeforeUpgrade", b.MaxAgeBeforeUpgrade)
 	if s := b.Second; s != nil {
 		c.repository("backups.second.repository", s.Repository)
-		c.schedule("backups.second", ferryman.BackupPolicy{
-			Every: s.Every, FullEvery: s.FullEvery, At: *cmp.Or(s.At, new(ferryman.TimeOfDay)),
+		c.schedule("backups.second", model.BackupPolicy{
+			Every: s.Every, FullEvery: s.FullEvery, At: *cmp.Or(s.At, new(model.TimeOfDay)),
 			Retention: s.Retention, VerifyEvery: s.VerifyEvery,
 		})
 	}
@@ -65,7 +65,7 @@ func (c *checker) backups(d ferryman.Document) {
 		c.repository("backups.bootstrap.repository", *from.Repository)
 	}
 	if err := b.BootstrapTarget().Check(engine.ArchivesLog); err != nil {
-		c.refuse(true, "backups.bootstrap", "%s", strings.TrimPrefix(err.Error(), ferryman.ErrInvalid.Error()+": "))
+		c.refuse(true, "backups.bootstrap", "%s", strings.TrimPrefix(err.Error(), model.ErrInvalid.Error()+": "))
 	}
 	year := from.Time.UTC().Year()
 	c.refuse(!from.Time.IsZero() && (year < 2000 || year > 9999), "backups.bootstrap.time",
@@ -81,11 +81,11 @@ func (c *checker) backups(d ferryman.Document) {
 }
 
 // schedule checks the keys that each repository has.
-func (c *checker) schedule(at string, b ferryman.BackupPolicy) {
+func (c *checker) schedule(at string, b model.BackupPolicy) {
 	c.period(at+".every", b.Every)
 	c.period(at+".fullEvery", b.FullEvery)
 	c.period(at+".retention", b.Retention)
-	if b.VerifyEvery != ferryman.Never {
+	if b.VerifyEvery != model.Never {
 		c.period(at+".verifyEvery", b.VerifyEvery)
 	}
 	c.refuse(b.FullEvery > 0 && b.FullEvery < b.Every, at+".fullEvery",
@@ -93,12 +93,12 @@ func (c *checker) schedule(at string, b ferryman.BackupPolicy) {
 	c.refuse(b.At < 0 || time.Duration(b.At) >= 24*time.Hour, at+".at", "the value must be a time of day")
 }
 
-func (c *checker) period(at string, p ferryman.Period) {
+func (c *checker) period(at string, p model.Period) {
 	c.refuse(p != 0 && (p < minBackupPeriod || p > maxBackupPeriod), at,
 		"is %s; expected %s to %s", p, minBackupPeriod, maxBackupPeriod)
 }
 
-func (c *checker) repository(at string, r ferryman.Repository) {
+func (c *checker) repository(at string, r model.Repository) {
 	c.refuse(r.Path == "" && r.S3 == nil, at, "this block needs either path (a shared directory) or s3")
 	c.refuse(r.Path != "" && r.S3 != nil, at, "this block has both path and s3; keep only one")
 	c.refuse(r.Path != "" && !isPlainPath(r.Path), at+".path",

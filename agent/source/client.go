@@ -12,9 +12,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/text"
 	"ferryman/internal/redact"
+	"ferryman/model"
 )
 
 // The paths of the control API, below the api-server's base URL.
@@ -79,8 +79,8 @@ func (c *Client) Desired() *HTTP {
 	}
 }
 
-// RequestHosts asks for a total number of hosts. ferryman.ErrConflict means that the server knows a
-// newer leader, and ferryman.ErrUnsupported that it cannot create hosts.
+// RequestHosts asks for a total number of hosts. model.ErrConflict means that the server knows a
+// newer leader, and model.ErrUnsupported that it cannot create hosts.
 func (c *Client) RequestHosts(ctx context.Context, r HostRequest) error {
 	if err := c.post(ctx, PathDesiredHosts, r); err != nil {
 		return fmt.Errorf("cannot request %d hosts from the api-server: %w", r.NumDesiredHosts, err)
@@ -106,14 +106,14 @@ func (c *Client) CurrentHosts(ctx context.Context) ([]Host, error) {
 func ParseHosts(raw []byte) ([]Host, error) {
 	raw, err := text.Decode(raw)
 	if err != nil {
-		return nil, fmt.Errorf("%w: the host list %w", ferryman.ErrInvalid, err)
+		return nil, fmt.Errorf("%w: the host list %w", model.ErrInvalid, err)
 	}
 	var entries []string
 	if err := json.Unmarshal(raw, &entries); err != nil {
-		return nil, fmt.Errorf("%w: expected a JSON list of host names: %w", ferryman.ErrInvalid, err)
+		return nil, fmt.Errorf("%w: expected a JSON list of host names: %w", model.ErrInvalid, err)
 	}
 	if len(entries) > MaxNodes {
-		return nil, fmt.Errorf("%w: the list has %d hosts; the limit is %d", ferryman.ErrInvalid, len(entries), MaxNodes)
+		return nil, fmt.Errorf("%w: the list has %d hosts; the limit is %d", model.ErrInvalid, len(entries), MaxNodes)
 	}
 	hosts := make([]Host, 0, len(entries))
 	seen := map[string]bool{}
@@ -123,15 +123,15 @@ func ParseHosts(raw []byte) ([]Host, error) {
 			host, port, err := net.SplitHostPort(entry)
 			if err != nil || port == "" {
 				return nil, fmt.Errorf("%w: host list entry %q is neither a name nor name:port",
-					ferryman.ErrInvalid, short(entry))
+					model.ErrInvalid, short(entry))
 			}
 			name = host
 		}
 		if !ValidName(name) {
-			return nil, fmt.Errorf("%w: %q is not a valid host name", ferryman.ErrInvalid, short(name))
+			return nil, fmt.Errorf("%w: %q is not a valid host name", model.ErrInvalid, short(name))
 		}
 		if seen[name] {
-			return nil, fmt.Errorf("%w: %s is listed twice", ferryman.ErrInvalid, name)
+			return nil, fmt.Errorf("%w: %s is listed twice", model.ErrInvalid, name)
 		}
 		seen[name] = true
 		hosts = append(hosts, Host{Name: name, Address: entry})
@@ -145,7 +145,7 @@ func ValidName(name string) bool { return namePattern.MatchString(name) }
 
 // Report sends the leader's status report, without secrets. It succeeds without effect on a minimal
 // server.
-func (c *Client) Report(ctx context.Context, r ferryman.Report) error {
+func (c *Client) Report(ctx context.Context, r model.Report) error {
 	raw, err := json.Marshal(r)
 	if err == nil {
 		err = c.post(ctx, PathStatus, json.RawMessage(redact.JSON(raw)))
@@ -166,8 +166,8 @@ func (c *Client) Report(ctx context.Context, r ferryman.Report) error {
 var ErrNoReport = errors.New("no Raft leader has sent the cluster's status yet")
 
 // LastReport returns the latest report and its age by the server's clock. It returns
-// ferryman.ErrUnsupported if the server does not store reports.
-func (c *Client) LastReport(ctx context.Context) (r ferryman.Report, age time.Duration, err error) {
+// model.ErrUnsupported if the server does not store reports.
+func (c *Client) LastReport(ctx context.Context) (r model.Report, age time.Duration, err error) {
 	u := c.connection.base.JoinPath(PathStatus)
 	got, err := c.connection.do(ctx, http.MethodGet, u, nil, nil, 0, MaxReport)
 	if err != nil {
@@ -179,11 +179,11 @@ func (c *Client) LastReport(ctx context.Context) (r ferryman.Report, age time.Du
 	if err := json.Unmarshal(got.body, &r); err != nil {
 		return r, 0, fmt.Errorf("cannot read the cluster's last status report: GET %s: %w: the response "+
 			"is not a status report: %w",
-			u.Redacted(), ferryman.ErrInvalid, err)
+			u.Redacted(), model.ErrInvalid, err)
 	}
 	if r.Time.IsZero() {
 		return r, 0, fmt.Errorf("cannot read the cluster's last status report: GET %s: %w: the response "+
-			"is not a status report: it has no timestamp", u.Redacted(), ferryman.ErrInvalid)
+			"is not a status report: it has no timestamp", u.Redacted(), model.ErrInvalid)
 	}
 	age = max(0, time.Since(r.Time)) // fallback that depends on two clocks
 	if seconds, err := strconv.ParseUint(got.header.Get("Age"), 10, 31); err == nil {

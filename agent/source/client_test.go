@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 // patience is for answers that are to come, on a machine that has other work.
@@ -50,8 +50,8 @@ func TestRequestHostsIsOneObject(t *testing.T) {
 func TestClientErrors(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[int]error{
-		409: ferryman.ErrConflict, 404: ferryman.ErrUnsupported, 501: ferryman.ErrUnsupported,
-		403: source.ErrUnauthorized, 503: ferryman.ErrUnavailable,
+		409: model.ErrConflict, 404: model.ErrUnsupported, 501: model.ErrUnsupported,
+		403: source.ErrUnauthorized, 503: model.ErrUnavailable,
 	} {
 		c := newClient(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) })
 		err := c.RequestHosts(t.Context(), source.HostRequest{NumDesiredHosts: 3})
@@ -189,7 +189,7 @@ func TestMinimalIsFoundOut(t *testing.T) {
 		minimal bool
 	}{{404, false, true}, {200, false, false}, {500, true, false}, {405, false, true}} {
 		code = step.code
-		err := c.Report(t.Context(), ferryman.Report{})
+		err := c.Report(t.Context(), model.Report{})
 		if (err != nil) != step.fails || c.Minimal() != step.minimal {
 			t.Errorf("%d: got %v, minimal %v; want failure %v, minimal %v", step.code, err, c.Minimal(), step.fails, step.minimal)
 		}
@@ -209,13 +209,13 @@ func TestLastReport(t *testing.T) {
 	}{
 		{"by the server's clock", 200, "75", report, 75 * time.Second, nil},
 		{"none yet", 204, "", "", 0, source.ErrNoReport},
-		{"a server that keeps none", 404, "", "", 0, ferryman.ErrUnsupported},
-		{"one that takes some and gives none", 405, "", "", 0, ferryman.ErrUnsupported},
+		{"a server that keeps none", 404, "", "", 0, model.ErrUnsupported},
+		{"one that takes some and gives none", 405, "", "", 0, model.ErrUnsupported},
 		{"another token", 401, "", "", 0, source.ErrUnauthorized},
-		{"a sick server", 500, "", "", 0, ferryman.ErrUnavailable},
-		{"a web page", 200, "", "<html>", 0, ferryman.ErrInvalid},
-		{"JSON of another kind", 200, "1", `{"status":"ok"}`, 0, ferryman.ErrInvalid},
-		{"half a report", 200, "1", report[:20], 0, ferryman.ErrInvalid},
+		{"a sick server", 500, "", "", 0, model.ErrUnavailable},
+		{"a web page", 200, "", "<html>", 0, model.ErrInvalid},
+		{"JSON of another kind", 200, "1", `{"status":"ok"}`, 0, model.ErrInvalid},
+		{"half a report", 200, "1", report[:20], 0, model.ErrInvalid},
 		{"too much", 200, "1", strings.Repeat(" ", source.MaxReport+1), 0, source.ErrTooLarge},
 	}
 	for _, test := range tests {

@@ -13,9 +13,9 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"ferryman"
 	"ferryman/agent/text"
 	"ferryman/internal/spelling"
+	"ferryman/model"
 )
 
 // decoder decodes YAML nodes into structs by their json tags. Unlike the library decoders, it
@@ -156,7 +156,7 @@ var instant = regexp.MustCompile(`^(\d{4}-\d\d-\d\d)[Tt ](\d\d:\d\d)(:\d\d(?:\.\
 // parseTime parses the submatches of instant.
 func parseTime(m []string) (time.Time, error) {
 	if m == nil {
-		return time.Time{}, ferryman.ErrInvalid
+		return time.Time{}, model.ErrInvalid
 	}
 	seconds, zone := cmp.Or(m[3], ":00"), strings.ReplaceAll(m[4], ":", "")
 	switch len(zone) {

@@ -6,12 +6,12 @@ import (
 	"encoding/json"
 	"fmt"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Digest identifies the content of a desired state. Comments, key order, the choice of YAML or
 // JSON, and signatures do not affect it.
-func Digest(d ferryman.Document) string {
+func Digest(d model.Document) string {
 	if d.Rollout.Canary != nil {
 		// Older agents accept this form and drop the zero. All agents must compute the same digest.
 		d.Rollout.ZeroBake = false
@@ -19,7 +19,7 @@ func Digest(d ferryman.Document) string {
 	return sum(canonical(d))
 }
 
-func canonical(d ferryman.Document) []byte {
+func canonical(d model.Document) []byte {
 	raw, err := json.Marshal(d) // sorts the keys of maps
 	if err != nil {
 		panic(fmt.Sprintf("internal error: the desired state cannot be written as JSON: %v", err)) // plain fields only

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/text"
+	"ferryman/model"
 )
 
 // PayloadType is the DSSE payload type of a desired state in YAML or JSON. It is covered by the
@@ -71,7 +71,7 @@ func Signed(raw []byte) bool {
 func ParseEnvelope(raw []byte) (Envelope, error) {
 	fail := func(format string, args ...any) (Envelope, error) {
 		return Envelope{}, fmt.Errorf("%w: not a valid DSSE signature envelope: %s",
-			ferryman.ErrInvalid, fmt.Sprintf(format, args...))
+			model.ErrInvalid, fmt.Sprintf(format, args...))
 	}
 	if len(raw) > MaxEnvelope {
 		return fail("the signed file is %d bytes long; the limit is %d", len(raw), MaxEnvelope)
@@ -155,13 +155,13 @@ func (e Envelope) signed() []byte {
 
 // Read parses a desired state that may be in an envelope, without checking signatures. It is for
 // tools that write or relay desired states.
-func Read(raw []byte, name string) (ferryman.Document, error) {
+func Read(raw []byte, name string) (model.Document, error) {
 	if !Signed(raw) {
 		return Parse(raw, name)
 	}
 	e, err := ParseEnvelope(raw)
 	if err != nil {
-		return ferryman.Document{}, Problem{Name: name, Reason: strings.TrimPrefix(err.Error(), ferryman.ErrInvalid.Error()+": ")}
+		return model.Document{}, Problem{Name: name, Reason: strings.TrimPrefix(err.Error(), model.ErrInvalid.Error()+": ")}
 	}
 	return e.document(name)
 }
@@ -169,22 +169,22 @@ func Read(raw []byte, name string) (ferryman.Document, error) {
 // document parses the payload. It requires a cluster, without which the signature would be valid
 // for every cluster that trusts the key, and a generation, without which an older desired state
 // could be replayed.
-func (e Envelope) document(name string) (ferryman.Document, error) {
+func (e Envelope) document(name string) (model.Document, error) {
 	var c checker
 	c.refuse(e.Type != PayloadType, "payloadType", "is %q; expected %q", short(e.Type), PayloadType)
 	if len(c.problems) > 0 {
-		return ferryman.Document{}, named(c.problems, name)
+		return model.Document{}, named(c.problems, name)
 	}
 	d, err := Parse(e.Payload, name)
 	if err != nil {
-		return ferryman.Document{}, err
+		return model.Document{}, err
 	}
 	c.refuse(d.Cluster == "", "cluster", "this key is required in a signed desired state; otherwise the "+
 		"signature would be valid for every cluster that trusts the key")
 	c.refuse(d.Generation == 0, "generation", "this key is required in a signed desired state; "+
 		"otherwise an older signed version could be replayed in place of the current one")
 	if len(c.problems) > 0 {
-		return ferryman.Document{}, named(c.problems, name)
+		return model.Document{}, named(c.problems, name)
 	}
 	return d, nil
 }

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"unicode/utf16"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 // key is the same in every run: n makes it another one.
@@ -154,7 +154,7 @@ func TestVerify(t *testing.T) {
 			if err == nil || !strings.Contains(err.Error(), test.want) || d.Nodes != 0 || mark != test.last {
 				t.Errorf("got %+v, %+v, %v; want nothing, the mark as it was, and %q", d, mark, err, test.want)
 			}
-			if !errors.Is(err, source.ErrUntrusted) && !errors.Is(err, ferryman.ErrInvalid) {
+			if !errors.Is(err, source.ErrUntrusted) && !errors.Is(err, model.ErrInvalid) {
 				t.Errorf("%v is neither ErrUntrusted nor ErrInvalid", err)
 			}
 		})
@@ -223,7 +223,7 @@ func TestParseEnvelopeRefuses(t *testing.T) {
 		`{"payload":"` + strings.Repeat("A", source.MaxEnvelope) + `"}`:        "bytes long; the limit is 98304",
 	} {
 		_, err := source.ParseEnvelope([]byte(text))
-		if !errors.Is(err, ferryman.ErrInvalid) || !strings.Contains(err.Error(), want) || len(err.Error()) > 300 {
+		if !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), want) || len(err.Error()) > 300 {
 			t.Errorf("%.60s: got %v, want %q", text, err, want)
 		}
 	}

@@ -14,10 +14,10 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/dirwatch"
 	"ferryman/internal/settle"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // File is a Source that reads a local file.
@@ -32,15 +32,15 @@ type File struct {
 
 // rewrites is what a File needs in order to recognize content that may be incomplete.
 type rewrites struct {
-	previous func() *ferryman.Document
+	previous func() *model.Document
 	held     func(why string)
-	last     *ferryman.Document // the last valid content that Fetch returned
+	last     *model.Document // the last valid content that Fetch returned
 	history  settle.File
 }
 
 // Replaces names the desired state that the file's content would replace, which may have come from
 // elsewhere. If it is not set or returns nil, that is the last valid content. Call it before Fetch.
-func (f *File) Replaces(previous func() *ferryman.Document) { f.previous = previous }
+func (f *File) Replaces(previous func() *model.Document) { f.previous = previous }
 
 // OnHold sets a function that Fetch calls when it holds back content that may be incomplete, and
 // with "" when it stops doing so. Call it before Fetch.
@@ -117,10 +117,10 @@ func (f *File) Fetch(ctx context.Context, etag string) ([]byte, string, error) {
 	}
 }
 
-func parseFile(raw []byte) (ferryman.Document, error) { return Read(raw, "") }
+func parseFile(raw []byte) (model.Document, error) { return Read(raw, "") }
 
 // replaced returns the desired state that new content would replace, or nil.
-func (f *File) replaced() *ferryman.Document {
+func (f *File) replaced() *model.Document {
 	if f.previous == nil {
 		return f.last
 	}

@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 func TestFileThatMayBeIncomplete(t *testing.T) {
@@ -78,7 +78,7 @@ func TestFileThatMayBeIncomplete(t *testing.T) {
 	replace(t, path, part)
 	synctest.Test(t, func(t *testing.T) {
 		s, began := source.NewFile(path, time.Second), time.Now()
-		s.Replaces(func() *ferryman.Document { return &ferryman.Document{Backups: &ferryman.BackupPolicy{}} })
+		s.Replaces(func() *model.Document { return &model.Document{Backups: &model.BackupPolicy{}} })
 		if <-fetch(t.Context(), s, ""); time.Since(began) < 10*time.Second {
 			t.Errorf("a recent file without backups counted after %s", time.Since(began))
 		}

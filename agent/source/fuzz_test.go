@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 // What Parse accepts is valid, and means the same when it is written again;
@@ -34,7 +34,7 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		doc, err := source.Parse(raw, "fuzz")
 		if err != nil {
-			if !errors.Is(err, ferryman.ErrInvalid) {
+			if !errors.Is(err, model.ErrInvalid) {
 				t.Fatalf("error %v is not ErrInvalid", err)
 			}
 			if len(err.Error()) > 16<<10 {

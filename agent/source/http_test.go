@@ -18,8 +18,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 // server starts an HTTP server whose hanging handlers end with the test.
@@ -63,9 +63,9 @@ func TestHTTPFaultsAreErrors(t *testing.T) {
 		is      error
 		want    string
 	}{
-		"500":          {func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "out of order", 500) }, ferryman.ErrUnavailable, `500 Internal Server Error: "out of order"`},
-		"503 and 1 GB": {func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(503); forever(w, r, make([]byte, 64<<10)) }, ferryman.ErrUnavailable, "503"},
-		"404":          {http.NotFound, ferryman.ErrUnsupported, "404"},
+		"500":          {func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "out of order", 500) }, model.ErrUnavailable, `500 Internal Server Error: "out of order"`},
+		"503 and 1 GB": {func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(503); forever(w, r, make([]byte, 64<<10)) }, model.ErrUnavailable, "503"},
+		"404":          {http.NotFound, model.ErrUnsupported, "404"},
 		"401":          {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(401) }, source.ErrUnauthorized, "token_file"},
 		"another host": {func(w http.ResponseWriter, r *http.Request) { http.Redirect(w, r, elsewhere.URL, http.StatusFound) }, source.ErrRedirect, elsewhere.URL},
 		"another scheme": {func(w http.ResponseWriter, r *http.Request) {
@@ -77,12 +77,12 @@ func TestHTTPFaultsAreErrors(t *testing.T) {
 			forever(w, r, make([]byte, 64<<10))
 		}, source.ErrTooLarge, "1000000000 bytes; the limit is 98304"},
 		"unannounced 1 GB": {func(w http.ResponseWriter, r *http.Request) { forever(w, r, make([]byte, 64<<10)) }, source.ErrTooLarge, "more than 98304 bytes"},
-		"slow body":        {func(w http.ResponseWriter, r *http.Request) { forever(w, r, []byte{' '}) }, ferryman.ErrUnavailable, "timed out waiting for the response"},
-		"no answer":        {func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, ferryman.ErrUnavailable, "timed out waiting for the response"},
+		"slow body":        {func(w http.ResponseWriter, r *http.Request) { forever(w, r, []byte{' '}) }, model.ErrUnavailable, "timed out waiting for the response"},
+		"no answer":        {func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }, model.ErrUnavailable, "timed out waiting for the response"},
 		"cut": {func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Length", "10")
 			_, _ = w.Write([]byte("nodes"))
-		}, ferryman.ErrUnavailable, "EOF"},
+		}, model.ErrUnavailable, "EOF"},
 		"reset": {func(w http.ResponseWriter, _ *http.Request) {
 			conn, _, err := http.NewResponseController(w).Hijack()
 			if err != nil {
@@ -91,7 +91,7 @@ func TestHTTPFaultsAreErrors(t *testing.T) {
 			}
 			_ = conn.(*net.TCPConn).SetLinger(0)
 			conn.Close()
-		}, ferryman.ErrUnavailable, ""},
+		}, model.ErrUnavailable, ""},
 		"not HTTP": {func(w http.ResponseWriter, _ *http.Request) {
 			conn, _, err := http.NewResponseController(w).Hijack()
 			if err != nil {
@@ -100,8 +100,8 @@ func TestHTTPFaultsAreErrors(t *testing.T) {
 			}
 			_, _ = conn.Write(bytes.Repeat([]byte("garbage "), 1000))
 			conn.Close()
-		}, ferryman.ErrUnavailable, "malformed"},
-		"endless header": {func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X", strings.Repeat("x", 1<<20)) }, ferryman.ErrUnavailable, "header"},
+		}, model.ErrUnavailable, "malformed"},
+		"endless header": {func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("X", strings.Repeat("x", 1<<20)) }, model.ErrUnavailable, "header"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -199,7 +199,7 @@ func TestHTTPTrustsItsCAOnly(t *testing.T) {
 	if raw, _, err := newHTTP(t, source.Remote{URL: s.URL, CAFile: ca}).Fetch(t.Context(), ""); err != nil || string(raw) != "nodes: 3" {
 		t.Errorf("with its CA: got %q, %v", raw, err)
 	}
-	if _, _, err := newHTTP(t, source.Remote{URL: s.URL}).Fetch(t.Context(), ""); !errors.Is(err, ferryman.ErrUnavailable) {
+	if _, _, err := newHTTP(t, source.Remote{URL: s.URL}).Fetch(t.Context(), ""); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("without its CA: got %v, want an error", err)
 	}
 }
@@ -213,7 +213,7 @@ func TestHTTPDownThenUp(t *testing.T) {
 		}
 		return respond(http.StatusOK, "", "nodes: 3")
 	})})
-	if _, _, err := s.Fetch(t.Context(), ""); !errors.Is(err, ferryman.ErrUnavailable) {
+	if _, _, err := s.Fetch(t.Context(), ""); !errors.Is(err, model.ErrUnavailable) {
 		t.Fatalf("down: got %v, want ErrUnavailable", err)
 	}
 	up = true
@@ -225,7 +225,7 @@ func TestHTTPDownThenUp(t *testing.T) {
 func TestNewHTTPRefuses(t *testing.T) {
 	t.Parallel()
 	for _, bad := range []string{"", "x", "ftp://h/x", "http://", "http://u:hunter2@ h/", "/etc/x"} {
-		if _, err := source.NewHTTP(source.Remote{URL: bad}); !errors.Is(err, ferryman.ErrInvalid) || strings.Contains(err.Error(), "hunter2") {
+		if _, err := source.NewHTTP(source.Remote{URL: bad}); !errors.Is(err, model.ErrInvalid) || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%q: got %v, want ErrInvalid without the URL", bad, err)
 		}
 	}
@@ -339,7 +339,7 @@ func TestHTTPBacksOff(t *testing.T) {
 		var gaps []time.Duration
 		for range 12 {
 			began := time.Now()
-			if _, _, err := s.Fetch(t.Context(), ""); !errors.Is(err, ferryman.ErrUnavailable) {
+			if _, _, err := s.Fetch(t.Context(), ""); !errors.Is(err, model.ErrUnavailable) {
 				t.Fatalf("got %v, want ErrUnavailable", err)
 			}
 			gaps = append(gaps, time.Since(began))

@@ -12,8 +12,8 @@ import (
 	"os"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/text"
+	"ferryman/model"
 )
 
 // PublicKey verifies desired states.
@@ -91,7 +91,7 @@ func ReadPublicKey(path string) (PublicKey, error) {
 		return PublicKey{}, err
 	}
 	fail := func(why string) (PublicKey, error) {
-		return PublicKey{}, fmt.Errorf("%w: %s %s", ferryman.ErrInvalid, path, why)
+		return PublicKey{}, fmt.Errorf("%w: %s %s", model.ErrInvalid, path, why)
 	}
 	block, rest := pem.Decode(raw)
 	switch {
@@ -127,13 +127,13 @@ func ReadPrivateKey(path string) (key PrivateKey, exposed string, err error) {
 	block, rest := pem.Decode(raw)
 	if block == nil || block.Type != pemPrivate || strings.TrimSpace(string(rest)) != "" {
 		return PrivateKey{}, "", fmt.Errorf("%w: %s must contain exactly one unencrypted PEM private key "+
-			"(PKCS#8); create one with `ferryman desired keygen`", ferryman.ErrInvalid, path)
+			"(PKCS#8); create one with `ferryman desired keygen`", model.ErrInvalid, path)
 	}
 	any, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	private, ok := any.(ed25519.PrivateKey)
 	if err != nil || !ok {
 		return PrivateKey{}, "", fmt.Errorf("%w: %s contains a key that is not an ed25519 key; "+
-			"create one with `ferryman desired keygen`", ferryman.ErrInvalid, path)
+			"create one with `ferryman desired keygen`", model.ErrInvalid, path)
 	}
 	return PrivateKey{private}, exposed, nil
 }

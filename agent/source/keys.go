@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // ErrUntrusted means that a desired state lacks the required signatures, is for another cluster, or
@@ -30,15 +30,15 @@ type Keys struct {
 func NewKeys(need int, keys ...PublicKey) (Keys, error) {
 	for i, k := range keys {
 		if j := slices.IndexFunc(keys[:i], func(o PublicKey) bool { return o.ID == k.ID }); j >= 0 {
-			return Keys{}, fmt.Errorf("%w: %s and %s are the same key; remove one of them", ferryman.ErrInvalid, keys[j], k)
+			return Keys{}, fmt.Errorf("%w: %s and %s are the same key; remove one of them", model.ErrInvalid, keys[j], k)
 		}
 	}
 	switch {
 	case len(keys) > maxKeys:
-		return Keys{}, fmt.Errorf("%w: %d trusted keys are configured; the limit is %d", ferryman.ErrInvalid, len(keys), maxKeys)
+		return Keys{}, fmt.Errorf("%w: %d trusted keys are configured; the limit is %d", model.ErrInvalid, len(keys), maxKeys)
 	case need < 1 || need > len(keys):
 		return Keys{}, fmt.Errorf("%w: cannot require %d signatures with %d trusted keys; set "+
-			"source.signatures to a number from 1 to %d", ferryman.ErrInvalid, need, len(keys), len(keys))
+			"source.signatures to a number from 1 to %d", model.ErrInvalid, need, len(keys), len(keys))
 	}
 	return Keys{keys: slices.Clone(keys), need: need}, nil
 }
@@ -86,7 +86,7 @@ func KeyFiles(path string) ([]string, error) {
 		}
 	}
 	if len(files) == 0 {
-		return nil, fmt.Errorf("%w: the directory %s contains no key files (*.pub)", ferryman.ErrInvalid, path)
+		return nil, fmt.Errorf("%w: the directory %s contains no key files (*.pub)", model.ErrInvalid, path)
 	}
 	return files, nil
 }
@@ -141,9 +141,9 @@ func first(text string, n int) string {
 
 // Open returns the desired state in an envelope with enough trusted signatures, and the signers. It
 // parses the payload only after verifying it.
-func (k Keys) Open(raw []byte, name string) (ferryman.Document, []string, error) {
-	fail := func(format string, args ...any) (ferryman.Document, []string, error) {
-		return ferryman.Document{}, nil, fmt.Errorf("%w: %s", ErrUntrusted, fmt.Sprintf(format, args...))
+func (k Keys) Open(raw []byte, name string) (model.Document, []string, error) {
+	fail := func(format string, args ...any) (model.Document, []string, error) {
+		return model.Document{}, nil, fmt.Errorf("%w: %s", ErrUntrusted, fmt.Sprintf(format, args...))
 	}
 	if k.None() {
 		return fail("no trusted keys are configured, so signatures cannot be verified")
@@ -153,7 +153,7 @@ func (k Keys) Open(raw []byte, name string) (ferryman.Document, []string, error)
 	}
 	e, err := ParseEnvelope(raw)
 	if err != nil {
-		return fail("%s", strings.TrimPrefix(err.Error(), ferryman.ErrInvalid.Error()+": "))
+		return fail("%s", strings.TrimPrefix(err.Error(), model.ErrInvalid.Error()+": "))
 	}
 	good, bad := k.signers(e)
 	if len(good) < k.need {
@@ -183,17 +183,17 @@ type Mark struct {
 // (by name or ID), and is not older than last. Every node calls it before acting, regardless of who
 // accepted the desired state, and privileged helpers call it again. It has no side effects: store
 // the returned mark durably before acting.
-func (k Keys) Verify(raw []byte, cluster string, last Mark) (ferryman.Document, Mark, error) {
-	fail := func(err error) (ferryman.Document, Mark, error) { return ferryman.Document{}, last, err }
+func (k Keys) Verify(raw []byte, cluster string, last Mark) (model.Document, Mark, error) {
+	fail := func(err error) (model.Document, Mark, error) { return model.Document{}, last, err }
 	d, _, err := k.Open(raw, "desired state")
 	if err != nil {
 		return fail(err)
 	}
 	next := Mark{Generation: d.Generation, Digest: Digest(d)}
 	switch {
-	case d.Cluster != cluster && d.Cluster != ferryman.ClusterName(cluster):
+	case d.Cluster != cluster && d.Cluster != model.ClusterName(cluster):
 		return fail(fmt.Errorf("%w: the desired state is for cluster %s, but this cluster is %s",
-			ErrUntrusted, d.Cluster, ferryman.ClusterName(cluster)))
+			ErrUntrusted, d.Cluster, model.ClusterName(cluster)))
 	case next.Generation < last.Generation:
 		return fail(fmt.Errorf("%w: desired state generation %d is older than %d, which this node has "+
 			"already verified",

@@ -3,7 +3,7 @@ package source
 import (
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Memory is a verifier's record of the desired states that it has verified. It must be stored
@@ -19,10 +19,10 @@ type Memory struct {
 const keepReleases = 256
 
 // With returns the memory after d was verified with the given mark.
-func (m Memory) With(d ferryman.Document, mark Mark) Memory {
+func (m Memory) With(d model.Document, mark Mark) Memory {
 	named := make([]string, 0, len(d.Releases))
 	for key, r := range d.Releases {
-		named = append(named, ferryman.Binding(d.EngineKey(key), r))
+		named = append(named, model.Binding(d.EngineKey(key), r))
 	}
 	slices.Sort(named)
 	before := slices.DeleteFunc(slices.Clone(m.Releases), func(b string) bool { return slices.Contains(named, b) })
@@ -34,8 +34,8 @@ func (m Memory) With(d ferryman.Document, mark Mark) Memory {
 }
 
 // Names reports whether a verified desired state binds the release to key.
-func (m Memory) Names(key string, r ferryman.Release) bool {
-	return slices.Contains(m.Releases, ferryman.Binding(key, r))
+func (m Memory) Names(key string, r model.Release) bool {
+	return slices.Contains(m.Releases, model.Binding(key, r))
 }
 
 // Equal reports whether two memories are equal.

@@ -8,15 +8,15 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 // maxApplyDelay is the upper limit of PostgreSQL's recovery_min_apply_delay.
 const maxApplyDelay = math.MaxInt32 * time.Millisecond
 
 // nodeSettings checks each node's settings, and that together they leave a working cluster.
-func (c *checker) nodeSettings(d ferryman.Document) {
+func (c *checker) nodeSettings(d model.Document) {
 	promotable, synchronous, both := d.Nodes, d.Nodes, d.Nodes
 	prioritized := false
 	for _, name := range slices.Sorted(maps.Keys(d.NodeSettings)) {
@@ -54,7 +54,7 @@ func synchronousReplicas(n int) string {
 	return fmt.Sprintf("%d synchronous replicas", n)
 }
 
-func (c *checker) settingsOfNode(name string, n ferryman.NodeSettings, engine string) {
+func (c *checker) settingsOfNode(name string, n model.NodeSettings, engine string) {
 	path := fmt.Sprintf("nodeSettings[%s]", short(name))
 	c.refuse(!namePattern.MatchString(name), path, "%q is not a node name", short(name))
 	c.refuse(n.FailoverPriority != 0 && !n.Promotable(), path+".failoverPriority",

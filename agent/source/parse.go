@@ -11,8 +11,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"ferryman"
 	"ferryman/agent/text"
+	"ferryman/model"
 )
 
 // MaxDocument is the maximum size of a desired state in bytes. It is stored both decoded and in its
@@ -26,11 +26,11 @@ const maxDecoded = 128 << 10
 // unknown keys, duplicate keys, and zeros that would silently become defaults. It reports up to ten
 // errors at once, each a [Problem] labeled with name. Unset fields are zero; see
 // Document.WithDefaults.
-func Parse(raw []byte, name string) (ferryman.Document, error) {
+func Parse(raw []byte, name string) (model.Document, error) {
 	root, problem := load(raw)
 	if problem != nil {
 		problem.Name = name
-		return ferryman.Document{}, *problem
+		return model.Document{}, *problem
 	}
 	d := decoder{lines: map[string]int{}}
 	doc := d.document(root)
@@ -53,7 +53,7 @@ func Parse(raw []byte, name string) (ferryman.Document, error) {
 	for i := range d.problems {
 		d.problems[i].Name = name
 	}
-	return ferryman.Document{}, join(d.problems)
+	return model.Document{}, join(d.problems)
 }
 
 // load returns the mapping at the root of the only document in raw.
@@ -134,7 +134,7 @@ func plainEscapes(raw []byte) []byte {
 const minimalKey = "NumberReplicas"
 
 // document decodes the root mapping.
-func (d *decoder) document(root *yaml.Node) (doc ferryman.Document) {
+func (d *decoder) document(root *yaml.Node) (doc model.Document) {
 	if root.Kind != yaml.MappingNode || !hasKey(root, minimalKey) {
 		d.value(root, valueOf(&doc), "")
 		failover := &doc.Database.Failover

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 func TestParseMinimal(t *testing.T) {
@@ -71,8 +71,8 @@ func TestParseFull(t *testing.T) {
 		{"expires", doc.Expires.Format("2006-01-02"), "2036-01-01"},
 		{"version", doc.Database.Version, "8.10"},
 		{"parameter", doc.Database.Parameters["maxmemory"], "2gb"},
-		{"mode", doc.Database.Failover.Mode, ferryman.FailoverAutomatic},
-		{"lag", doc.Database.Failover.MaxLagBytes, ferryman.Bytes(1 << 20)},
+		{"mode", doc.Database.Failover.Mode, model.FailoverAutomatic},
+		{"lag", doc.Database.Failover.MaxLagBytes, model.Bytes(1 << 20)},
 		{"size", doc.Releases["redis/8.10"].Archive.Size, int64(1847296)},
 		{"canary", *doc.Rollout.Canary, 1},
 		{"window", doc.Rollout.Windows[0].String(), "Sun 02:00-05:00 UTC"},
@@ -215,7 +215,7 @@ func TestParseRefuses(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			doc, err := source.Parse([]byte(test.text), "orders.yaml")
-			if !errors.Is(err, ferryman.ErrInvalid) {
+			if !errors.Is(err, model.ErrInvalid) {
 				t.Fatalf("got document %+v and error %v, want ErrInvalid", doc, err)
 			}
 			for _, want := range test.want {
@@ -290,12 +290,12 @@ func TestParseKeepsCanaryZeroAndUnset(t *testing.T) {
 
 func TestValidateNeedsNoText(t *testing.T) {
 	t.Parallel()
-	err := source.Validate(ferryman.Document{Nodes: -1, Rollout: ferryman.Policy{MaxUnavailable: -2}})
+	err := source.Validate(model.Document{Nodes: -1, Rollout: model.Policy{MaxUnavailable: -2}})
 	want := "nodes: is -1; expected 1 to 1000\nrollout.maxUnavailable: must be at least 1"
 	if err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
-	if err := source.Validate(ferryman.Document{Nodes: 2}.WithDefaults()); err != nil {
+	if err := source.Validate(model.Document{Nodes: 2}.WithDefaults()); err != nil {
 		t.Errorf("the defaults are refused: %v", err)
 	}
 }

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
-// Problem is one error in a desired state. It matches ferryman.ErrInvalid.
+// Problem is one error in a desired state. It matches model.ErrInvalid.
 type Problem struct {
 	Name   string // as passed to Parse; may be empty
 	Line   int    // 1-based; 0 if unknown
@@ -35,8 +35,8 @@ func (p Problem) Error() string {
 	return strings.Join(append(parts, p.Reason), ": ")
 }
 
-// Unwrap returns ferryman.ErrInvalid.
-func (p Problem) Unwrap() error { return ferryman.ErrInvalid }
+// Unwrap returns model.ErrInvalid.
+func (p Problem) Unwrap() error { return model.ErrInvalid }
 
 // maxProblems limits the problems reported at once, so that they fit in an event.
 const maxProblems = 10

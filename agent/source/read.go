@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"net/url"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // maxRead is the maximum size of a response of the read API, in bytes.
@@ -24,7 +24,7 @@ func (c *Client) Get(ctx context.Context, path string, query url.Values, into an
 		return err
 	}
 	if err := json.Unmarshal(got.body, into); err != nil {
-		return fmt.Errorf("GET %s: %w: the response is not the expected JSON: %w", u.Redacted(), ferryman.ErrInvalid, err)
+		return fmt.Errorf("GET %s: %w: the response is not the expected JSON: %w", u.Redacted(), model.ErrInvalid, err)
 	}
 	return nil
 }

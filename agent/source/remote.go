@@ -16,9 +16,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/text"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 // Remote describes how to reach an HTTP server.
@@ -46,7 +46,7 @@ const (
 )
 
 // StatusError is an unexpected HTTP status. Depending on its code it matches ErrUnauthorized,
-// ferryman.ErrConflict, ferryman.ErrUnsupported or ferryman.ErrUnavailable.
+// model.ErrConflict, model.ErrUnsupported or model.ErrUnavailable.
 type StatusError struct {
 	Method, URL string
 	Code        int
@@ -73,11 +73,11 @@ func (e *StatusError) Unwrap() error {
 	case e.Code == http.StatusUnauthorized || e.Code == http.StatusForbidden:
 		return ErrUnauthorized
 	case e.Code == http.StatusConflict:
-		return ferryman.ErrConflict
+		return model.ErrConflict
 	case e.Code == http.StatusNotFound || e.Code == http.StatusMethodNotAllowed || e.Code == http.StatusNotImplemented:
-		return ferryman.ErrUnsupported
+		return model.ErrUnsupported
 	case e.Code >= 500:
-		return ferryman.ErrUnavailable
+		return model.ErrUnavailable
 	}
 	return nil
 }
@@ -123,7 +123,7 @@ func (r Remote) connect() (*connection, error) {
 	if err != nil || base.Host == "" || base.Scheme != "http" && base.Scheme != "https" {
 		// Omit the URL, which may contain a password.
 		return nil, fmt.Errorf("%w: the URL of the desired state source must be https://host/… or http://host/…",
-			ferryman.ErrInvalid)
+			model.ErrInvalid)
 	}
 	c := &connection{base: base, tokenFile: r.TokenFile, timeout: orDefault(r.Timeout, DefaultTimeout)}
 	transport := r.Transport
@@ -146,7 +146,7 @@ func (r Remote) connect() (*connection, error) {
 			}
 			t.TLSClientConfig.RootCAs = x509.NewCertPool()
 			if !t.TLSClientConfig.RootCAs.AppendCertsFromPEM(pem) {
-				return nil, fmt.Errorf("%w: %s contains no PEM certificate", ferryman.ErrInvalid, r.CAFile)
+				return nil, fmt.Errorf("%w: %s contains no PEM certificate", model.ErrInvalid, r.CAFile)
 			}
 		}
 		transport = t
@@ -199,7 +199,7 @@ func (c *connection) do(
 	hold time.Duration, limit int64,
 ) (answer, error) {
 	fail := func(err error) (answer, error) {
-		return answer{}, fmt.Errorf("%s %s: %w: %w", method, u.Redacted(), ferryman.ErrUnavailable, err)
+		return answer{}, fmt.Errorf("%s %s: %w: %w", method, u.Redacted(), model.ErrUnavailable, err)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -285,7 +285,7 @@ func ReadToken(path string) (string, error) {
 	token := strings.TrimSpace(string(decoded))
 	if err != nil || token == "" || strings.ContainsFunc(token, func(r rune) bool { return r <= ' ' || r > '~' }) {
 		return "", fmt.Errorf("%w: %s does not contain a bearer token; expected one line of printable ASCII",
-			ferryman.ErrInvalid, path)
+			model.ErrInvalid, path)
 	}
 	return token, nil
 }

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 func TestReportIsSentWithoutSecrets(t *testing.T) {
@@ -23,7 +23,7 @@ func TestReportIsSentWithoutSecrets(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := ferryman.Report{State: ferryman.State{Events: []ferryman.Event{{Text: "https://h/r?sig=planted"}}}}
+	r := model.Report{State: model.State{Events: []model.Event{{Text: "https://h/r?sig=planted"}}}}
 	if err := client.Report(t.Context(), r); err != nil {
 		t.Fatal(err)
 	}

@@ -1,12 +1,12 @@
 package source
 
-import "ferryman"
+import "ferryman/model"
 
 // ParseRepository parses the keys of backups.repository on their own, as Parse would. Problems are
 // labeled with name.
-func ParseRepository(raw []byte, name string) (ferryman.Repository, error) {
+func ParseRepository(raw []byte, name string) (model.Repository, error) {
 	const at = "repository"
-	var r ferryman.Repository
+	var r model.Repository
 	root, problem := load(raw)
 	if problem != nil {
 		problem.Name = name
@@ -26,5 +26,5 @@ func ParseRepository(raw []byte, name string) (ferryman.Repository, error) {
 	for i := range d.problems {
 		d.problems[i].Name = name
 	}
-	return ferryman.Repository{}, join(d.problems)
+	return model.Repository{}, join(d.problems)
 }

@@ -7,12 +7,12 @@ import (
 	"strings"
 	"unicode"
 
-	"ferryman"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 // roles checks database.roles, against the roles of the engine if it has any.
-func (c *checker) roles(d ferryman.Document) {
+func (c *checker) roles(d model.Document) {
 	db, engine := d.Database, builtin.Resolve(d.Database.Engine)
 	var names []string
 	for _, role := range engine.Roles {
@@ -24,12 +24,12 @@ func (c *checker) roles(d ferryman.Document) {
 	for _, name := range slices.Sorted(maps.Keys(db.Roles)) {
 		path, spec := fmt.Sprintf("database.roles[%s]", short(name)), db.Roles[name]
 		c.refuse(!namePattern.MatchString(name), path, "%q is not a valid role name", short(name))
-		role, known := ferryman.FindRole(engine.Roles, name)
+		role, known := model.FindRole(engine.Roles, name)
 		switch {
 		case spec.Count < 0:
 			c.refuse(true, path+".count", "must not be negative")
 		case len(engine.Roles) == 0:
-			c.refuse(spec != ferryman.RoleSpec{Count: spec.Count}, path,
+			c.refuse(spec != model.RoleSpec{Count: spec.Count}, path,
 				"a role can only have a count here, because database.engine does not name an engine with roles")
 		case !known:
 			c.refuse(true, path, "%s has no such role%s", engine.Title, suggestion(name, names))
@@ -51,7 +51,7 @@ func (c *checker) roles(d ferryman.Document) {
 	}
 	unused(len(db.Parameters) > 0, "database.parameters", "; set the parameters of each role under database.roles")
 	unused(len(db.Access) > 0, "database.access", "")
-	unused(db.Failover != ferryman.FailoverPolicy{}, "database.failover", ", which has no primary")
+	unused(db.Failover != model.FailoverPolicy{}, "database.failover", ", which has no primary")
 	unused(db.Durability != "", "database.durability", ", which writes to all members of a node group")
 	unused(len(d.NodeSettings) > 0, "nodeSettings", ", which has no primary")
 	groups := 1
@@ -64,7 +64,7 @@ func (c *checker) roles(d ferryman.Document) {
 		"a node group must be restarted one at a time; use at most %d", d.Rollout.MaxUnavailable, groups)
 }
 
-func (c *checker) roleSize(path string, role ferryman.RoleTraits, spec ferryman.RoleSpec, nodes int) {
+func (c *checker) roleSize(path string, role model.RoleTraits, spec model.RoleSpec, nodes int) {
 	least, most := 1, role.LastID-role.FirstID+1
 	if role.Optional {
 		least = 0
@@ -90,17 +90,17 @@ func (c *checker) roleSize(path string, role ferryman.RoleTraits, spec ferryman.
 	}
 }
 
-func (c *checker) roleVersion(path, role string, d ferryman.Document) {
+func (c *checker) roleVersion(path, role string, d model.Document) {
 	db := d.Database
 	version := db.Roles[role].Version
 	c.version(path+".version", version)
-	_, own := d.Releases[ferryman.RoleReleaseKey(db.Engine, role, version)]
-	if version != "" && version != ferryman.HostVersion && !own {
+	_, own := d.Releases[model.RoleReleaseKey(db.Engine, role, version)]
+	if version != "" && version != model.HostVersion && !own {
 		c.listed(d, path+".version", db.Engine, version)
 	}
 }
 
-func (c *checker) roleParameters(path, role string, spec ferryman.RoleSpec, check func(role, name, value string) error) {
+func (c *checker) roleParameters(path, role string, spec model.RoleSpec, check func(role, name, value string) error) {
 	if spec.Parameters == nil {
 		return
 	}
@@ -108,7 +108,7 @@ func (c *checker) roleParameters(path, role string, spec ferryman.RoleSpec, chec
 		at, value, before := fmt.Sprintf("%s.parameters[%s]", path, short(name)), (*spec.Parameters)[name], len(c.problems)
 		if c.parameter(at, name, value); check != nil && len(c.problems) == before {
 			err := check(role, name, value)
-			c.refuse(err != nil, at, "%s", strings.TrimPrefix(fmt.Sprint(err), ferryman.ErrInvalid.Error()+": "))
+			c.refuse(err != nil, at, "%s", strings.TrimPrefix(fmt.Sprint(err), model.ErrInvalid.Error()+": "))
 		}
 	}
 }

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 func TestRoles(t *testing.T) {
@@ -22,7 +22,7 @@ database:
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := ferryman.ParametersOf(d.Database.Target().Parameters, "data"); got["DataMemory"] != "4G" {
+	if got := model.ParametersOf(d.Database.Target().Parameters, "data"); got["DataMemory"] != "4G" {
 		t.Errorf("the data role has the parameters %v", got)
 	}
 	for _, tt := range []struct{ old, new, want string }{

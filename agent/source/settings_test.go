@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 func TestNodeSettings(t *testing.T) {
@@ -48,7 +48,7 @@ func TestExplicitZerosSurviveReplication(t *testing.T) {
 			t.Fatal(err)
 		}
 		raw, _ := json.Marshal(doc)
-		var stored ferryman.Document
+		var stored model.Document
 		if err := json.Unmarshal(raw, &stored); err != nil {
 			t.Fatal(err)
 		}

@@ -6,8 +6,8 @@ import (
 	"regexp"
 	"strconv"
 
-	"ferryman"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 const maxStandbySources = 32
@@ -15,7 +15,7 @@ const maxStandbySources = 32
 var hostPattern = regexp.MustCompile(`^[A-Za-z0-9:][A-Za-z0-9._:-]{0,252}$`)
 
 // standby checks the standby block.
-func (c *checker) standby(d ferryman.Document) {
+func (c *checker) standby(d model.Document) {
 	s := d.Standby
 	if s == nil {
 		return
@@ -44,7 +44,7 @@ func (c *checker) standby(d ferryman.Document) {
 		"this block needs either `at` (the position that `ferryman status` shows on the demoted "+
 			"cluster) or `acceptDataLoss: true`")
 	c.refuse(p.Attempt > 0 && !p.AcceptDataLoss, "standby.promote.attempt", "applies only to acceptDataLoss")
-	_, ok := ferryman.ParsePlaceToken(p.At)
+	_, ok := model.ParsePlaceToken(p.At)
 	c.refuse(p.At != "" && (!ok || len(p.At) > 200), "standby.promote.at",
 		"%q is not a replication position as shown by `ferryman status` on the demoted cluster", short(p.At))
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 	"unicode"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Limits on a desired state.
@@ -29,7 +29,7 @@ var (
 
 // Validate rejects a desired state that is invalid regardless of the cluster. It reports up to ten
 // errors, each a [Problem] with its path.
-func Validate(d ferryman.Document) error { return join(check(d)) }
+func Validate(d model.Document) error { return join(check(d)) }
 
 // checker collects problems.
 type checker struct{ problems []Problem }
@@ -40,7 +40,7 @@ func (c *checker) refuse(bad bool, path, format string, args ...any) {
 	}
 }
 
-func check(d ferryman.Document) []Problem {
+func check(d model.Document) []Problem {
 	var c checker
 	c.name("cluster", d.Cluster)
 	if year := d.Expires.UTC().Year(); !d.Expires.IsZero() {
@@ -57,7 +57,7 @@ func check(d ferryman.Document) []Problem {
 	c.database(d)
 	c.version("agent.version", d.Agent.Version)
 	if d.Agent.Version != "" {
-		c.listed(d, "agent.version", ferryman.AgentEngine, d.Agent.Version)
+		c.listed(d, "agent.version", model.AgentEngine, d.Agent.Version)
 	}
 	for _, key := range slices.Sorted(maps.Keys(d.Releases)) {
 		c.release(key, d.Releases[key])
@@ -81,16 +81,16 @@ func (c *checker) version(path, version string) {
 }
 
 // listed requires a version to have an entry under releases.
-func (c *checker) listed(d ferryman.Document, path, engine, version string) {
-	key := ferryman.ReleaseKey(engine, version)
+func (c *checker) listed(d model.Document, path, engine, version string) {
+	key := model.ReleaseKey(engine, version)
 	_, ok := d.Releases[key]
 	c.refuse(!ok, path, "no release is defined for version %s; add releases[%s]", short(version), short(key))
 }
 
-func (c *checker) database(d ferryman.Document) {
+func (c *checker) database(d model.Document) {
 	db := d.Database
 	c.name("database.engine", db.Engine)
-	c.refuse(db.Engine == ferryman.AgentEngine, "database.engine", "%s is the agent itself, not a database", db.Engine)
+	c.refuse(db.Engine == model.AgentEngine, "database.engine", "%s is the agent itself, not a database", db.Engine)
 	c.version("database.version", db.Version)
 	switch {
 	case db.Version != "" && db.Engine == "":
@@ -101,7 +101,7 @@ func (c *checker) database(d ferryman.Document) {
 	for _, key := range slices.Sorted(maps.Keys(db.Parameters)) {
 		c.parameter(fmt.Sprintf("database.parameters[%s]", short(key)), key, db.Parameters[key])
 	}
-	_, both := db.Parameters[ferryman.ParameterAccess]
+	_, both := db.Parameters[model.ParameterAccess]
 	c.refuse(both && len(db.Access) > 0, "database.access", "this key is also set under "+
 		"database.parameters; remove one of the two")
 	for i, line := range db.Access {
@@ -111,13 +111,13 @@ func (c *checker) database(d ferryman.Document) {
 			"the value must be a single non-empty line without control characters")
 	}
 	f := db.Failover
-	c.oneOf("database.failover.mode", string(f.Mode), string(ferryman.FailoverManual), string(ferryman.FailoverAutomatic))
-	c.refuse(f.LeaseTTL != 0 && (f.LeaseTTL < ferryman.MinLeaseTTL || f.LeaseTTL > ferryman.MaxLeaseTTL),
+	c.oneOf("database.failover.mode", string(f.Mode), string(model.FailoverManual), string(model.FailoverAutomatic))
+	c.refuse(f.LeaseTTL != 0 && (f.LeaseTTL < model.MinLeaseTTL || f.LeaseTTL > model.MaxLeaseTTL),
 		"database.failover.leaseTTL",
-		"is %s; expected %s to %s", f.LeaseTTL, ferryman.MinLeaseTTL, ferryman.MaxLeaseTTL)
+		"is %s; expected %s to %s", f.LeaseTTL, model.MinLeaseTTL, model.MaxLeaseTTL)
 	c.refuse(f.MaxLagBytes < 0, "database.failover.maxLagBytes", "must not be negative")
-	c.oneOf("database.durability", string(db.Durability), string(ferryman.DurabilityRequired),
-		string(ferryman.DurabilityPreferred), string(ferryman.DurabilityLocal))
+	c.oneOf("database.durability", string(db.Durability), string(model.DurabilityRequired),
+		string(model.DurabilityPreferred), string(model.DurabilityLocal))
 	c.refuse(db.SyncReplicas < 0, "database.syncReplicas", "must be at least 1")
 	c.refuse(db.SyncReplicas > 0 && db.Confirms() == 0, "database.syncReplicas",
 		"this key requires database.durability to be `required` (writes wait for the replicas) or "+
@@ -130,7 +130,7 @@ func (c *checker) database(d ferryman.Document) {
 	c.roles(d)
 }
 
-func (c *checker) release(key string, r ferryman.Release) {
+func (c *checker) release(key string, r model.Release) {
 	path := fmt.Sprintf("releases[%s]", short(key))
 	engine, version, ok := strings.Cut(key, "/")
 	c.refuse(!ok || !namePattern.MatchString(engine) || !versionPattern.MatchString(version), path,
@@ -140,10 +140,10 @@ func (c *checker) release(key string, r ferryman.Release) {
 	c.refuse(r.Archive != nil && r.Package != nil, path,
 		"the release has both archive (a tarball) and package (an OS package); keep only one")
 	if p := r.Package; p != nil {
-		c.refuse(engine == ferryman.AgentEngine, path+".package",
+		c.refuse(engine == model.AgentEngine, path+".package",
 			"Ferryman cannot upgrade the agent from an OS package; use archive (a tarball) instead")
 		if err := p.Check(); err != nil {
-			c.refuse(true, path+".package", "%s", strings.TrimPrefix(err.Error(), ferryman.ErrInvalid.Error()+": "))
+			c.refuse(true, path+".package", "%s", strings.TrimPrefix(err.Error(), model.ErrInvalid.Error()+": "))
 		}
 	}
 	if a := r.Archive; a != nil {
@@ -176,19 +176,19 @@ func (c *checker) archiveURL(path, raw string) {
 	}
 }
 
-func (c *checker) policy(p ferryman.Policy) {
+func (c *checker) policy(p model.Policy) {
 	c.refuse(p.MaxUnavailable < 0, "rollout.maxUnavailable", "must be at least 1")
 	c.refuse(p.Canary != nil && *p.Canary < 0, "rollout.canary", "must not be negative")
 	c.refuse(p.KeepVersions < 0, "rollout.keepVersions", "must be at least 1")
 	for _, d := range durations(p) {
 		c.refuse(d.value < 0, d.path, "must not be negative")
 	}
-	c.oneOf("rollout.onFailure", string(p.OnFailure), string(ferryman.FailureRevert), string(ferryman.FailureHalt))
-	c.oneOf("rollout.finalize", string(p.Finalize), string(ferryman.FinalizeAutomatic), string(ferryman.FinalizeManual))
+	c.oneOf("rollout.onFailure", string(p.OnFailure), string(model.FailureRevert), string(model.FailureHalt))
+	c.oneOf("rollout.finalize", string(p.Finalize), string(model.FinalizeAutomatic), string(model.FinalizeManual))
 	c.oneOf("rollout.primaryUpdate", string(p.PrimaryUpdate),
-		string(ferryman.PrimaryUpdateAuto), string(ferryman.PrimaryUpdateSwitchover))
+		string(model.PrimaryUpdateAuto), string(model.PrimaryUpdateSwitchover))
 	c.refuse(p.MajorUpgrade.Approve < 0, "rollout.majorUpgrade.approve", "must be a major version, such as 17")
-	c.oneOf("rollout.demoteOnRestart", string(p.DemoteOnRestart), string(ferryman.DemoteSafe), string(ferryman.DemoteAlways))
+	c.oneOf("rollout.demoteOnRestart", string(p.DemoteOnRestart), string(model.DemoteSafe), string(model.DemoteAlways))
 	for i, w := range p.Windows {
 		day := 24 * time.Hour
 		c.refuse(w.Start < 0 || w.Start >= day || w.End < 0 || w.End >= day || w.Start == w.End,
@@ -204,10 +204,10 @@ func (c *checker) oneOf(path, value string, known ...string) {
 
 type namedDuration struct {
 	path  string
-	value ferryman.Duration
+	value model.Duration
 }
 
-func durations(p ferryman.Policy) []namedDuration {
+func durations(p model.Policy) []namedDuration {
 	return []namedDuration{
 		{"rollout.bake", p.Bake},
 		{"rollout.minHealthy", p.MinHealthy},
@@ -221,7 +221,7 @@ func durations(p ferryman.Policy) []namedDuration {
 
 // zeros rejects explicit zeros that would silently become defaults. The author of maxUnavailable: 0
 // did not mean 1.
-func (d *decoder) zeros(doc ferryman.Document) []Problem {
+func (d *decoder) zeros(doc model.Document) []Problem {
 	var c checker
 	refuse := func(zero bool, path, format string, args ...any) {
 		_, present := d.lines[path]
@@ -235,7 +235,7 @@ func (d *decoder) zeros(doc ferryman.Document) []Problem {
 	refuse(doc.Rollout.MaxUnavailable == 0, "rollout.maxUnavailable", "must be at least 1")
 	refuse(doc.Rollout.KeepVersions == 0, "rollout.keepVersions", "must be at least 1")
 	refuse(doc.Database.Failover.LeaseTTL == 0, "database.failover.leaseTTL", "is 0s; expected %s to %s",
-		ferryman.MinLeaseTTL, ferryman.MaxLeaseTTL)
+		model.MinLeaseTTL, model.MaxLeaseTTL)
 	refuse(doc.Backups.BootstrapTarget().BeforeXID == 0, "backups.bootstrap.beforeXid", "0 is not a transaction ID")
 	refuse(doc.Backups.BootstrapTarget().AfterXID == 0, "backups.bootstrap.afterXid", "0 is not a transaction ID")
 	refuse(doc.Backups.BootstrapTarget().Time.IsZero(), "backups.bootstrap.time",

@@ -6,28 +6,28 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/internal/engine/builtin"
 	"ferryman/internal/spelling"
+	"ferryman/model"
 )
 
 // Warnings describes the keys of a valid desired state that cannot work or that defeat each other.
 // [Validate] must accept them, because an upgraded agent must not reject its cluster's desired
 // state.
-func Warnings(d ferryman.Document) []string {
+func Warnings(d model.Document) []string {
 	return slices.Concat(engineWarnings(d), durabilityWarnings(d.Database),
 		deadlineWarnings(d.WithDefaults().Rollout))
 }
 
 // engineWarnings reports engine names that no agent can be configured with.
-func engineWarnings(d ferryman.Document) (warnings []string) {
+func engineWarnings(d model.Document) (warnings []string) {
 	if name := d.Database.Engine; name != "" && builtin.Get(name).Name == "" {
 		warnings = append(warnings, fmt.Sprintf("database.engine is %s, which is not an engine; %s "+
 			"(the key must match agent.yaml, and cannot change once it is accepted)", name, suggestEngine(name)))
 	}
 	for _, key := range slices.Sorted(maps.Keys(d.Releases)) {
 		name, _, _ := strings.Cut(key, "/")
-		if name != ferryman.AgentEngine && name != d.Database.Engine && builtin.Get(name).Name == "" {
+		if name != model.AgentEngine && name != d.Database.Engine && builtin.Get(name).Name == "" {
 			warnings = append(warnings, fmt.Sprintf("releases[%s] will never be used, because %s is not "+
 				"an engine; %s", key, name, suggestEngine(name)))
 		}
@@ -48,7 +48,7 @@ func suggestEngine(name string) string {
 	return "write one of " + strings.Join(names, ", ")
 }
 
-func durabilityWarnings(db ferryman.Database) (warnings []string) {
+func durabilityWarnings(db model.Database) (warnings []string) {
 	check := builtin.Get(db.Engine).CheckSynchronous
 	if check == nil || db.Confirms() == 0 {
 		return nil
@@ -63,12 +63,12 @@ func durabilityWarnings(db ferryman.Database) (warnings []string) {
 
 // deadlineWarnings reports time limits that another one cuts short. It ignores a default that is
 // cut short, which is the purpose of lowering the other limit.
-func deadlineWarnings(p ferryman.Policy) (warnings []string) {
-	if p.StepDeadline > p.ProgressDeadline && p.StepDeadline != ferryman.DefaultStepDeadline {
+func deadlineWarnings(p model.Policy) (warnings []string) {
+	if p.StepDeadline > p.ProgressDeadline && p.StepDeadline != model.DefaultStepDeadline {
 		warnings = append(warnings, fmt.Sprintf("rollout.stepDeadline is %s, but a rollout fails after %s "+
 			"without progress; raise rollout.progressDeadline above it", p.StepDeadline, p.ProgressDeadline))
 	}
-	if p.WriteBudget > p.SwitchoverTimeout && p.WriteBudget != ferryman.DefaultWriteBudget {
+	if p.WriteBudget > p.SwitchoverTimeout && p.WriteBudget != model.DefaultWriteBudget {
 		warnings = append(warnings, fmt.Sprintf("rollout.writeBudget is %s, but a switchover is aborted "+
 			"after %s; raise rollout.switchoverTimeout above it", p.WriteBudget, p.SwitchoverTimeout))
 	}

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/model"
 )
 
 // Limits on the history that the state retains.
@@ -20,13 +20,13 @@ const (
 )
 
 // Apply returns the state after c and the events that c caused. It never modifies s. If c is
-// refused, the error wraps ferryman.ErrRefused and no part of c takes effect.
-func Apply(s ferryman.State, c Command) (ferryman.State, []ferryman.Event, error) {
+// refused, the error wraps model.ErrRefused and no part of c takes effect.
+func Apply(s model.State, c Command) (model.State, []model.Event, error) {
 	return transact(s, c.At, func(a *applier) error { return a.command(c) })
 }
 
 // transact applies change to a copy of s. If change fails, it returns s.
-func transact(s ferryman.State, at time.Time, change func(*applier) error) (ferryman.State, []ferryman.Event, error) {
+func transact(s model.State, at time.Time, change func(*applier) error) (model.State, []model.Event, error) {
 	a := &applier{s: clone(s), at: at}
 	if err := change(a); err != nil {
 		return s, nil, err
@@ -38,9 +38,9 @@ func transact(s ferryman.State, at time.Time, change func(*applier) error) (ferr
 
 // applier holds a private copy of the state while one command applies.
 type applier struct {
-	s      ferryman.State
+	s      model.State
 	at     time.Time
-	events []ferryman.Event
+	events []model.Event
 }
 
 func (a *applier) command(c Command) error {
@@ -113,8 +113,8 @@ func (a *applier) bootstrap(b Bootstrap) error {
 	}
 	// Use the entry's format, because newer builds replay it too.
 	a.s.Cluster, a.s.Format = b.Cluster, b.Format
-	a.s.Members = map[ferryman.NodeID]ferryman.Member{}
-	a.event("cluster", ferryman.EventClusterCreated, "", 0, false,
+	a.s.Members = map[model.NodeID]model.Member{}
+	a.event("cluster", model.EventClusterCreated, "", 0, false,
 		"cluster %s was created by %s", b.Cluster, b.Member.Name)
 	return a.join(b.Member)
 }
@@ -123,7 +123,7 @@ func (a *applier) bootstrap(b Bootstrap) error {
 func (a *applier) check(action operation.Action) error { return operation.Admit(&a.s, a.at, action) }
 
 // openStep returns the oldest open step that matches, or nil.
-func (a *applier) openStep(match func(ferryman.Step) bool) *ferryman.Step {
+func (a *applier) openStep(match func(model.Step) bool) *model.Step {
 	for i := range a.s.Ledger { // by index, because steps are large
 		if st := &a.s.Ledger[i]; st.Outcome == nil && match(*st) {
 			return st
@@ -133,28 +133,28 @@ func (a *applier) openStep(match func(ferryman.Step) bool) *ferryman.Step {
 }
 
 // cancelSteps cancels the open steps that match.
-func (a *applier) cancelSteps(reason string, match func(ferryman.Step) bool) {
+func (a *applier) cancelSteps(reason string, match func(model.Step) bool) {
 	for i := range a.s.Ledger {
 		if st := &a.s.Ledger[i]; st.Outcome == nil && match(*st) {
-			st.Outcome = &ferryman.Outcome{Step: st.ID, Status: ferryman.StatusCancelled, Reason: reason, Ended: a.at}
+			st.Outcome = &model.Outcome{Step: st.ID, Status: model.StatusCancelled, Reason: reason, Ended: a.at}
 		}
 	}
 }
 
-// refuse returns an error that wraps ferryman.ErrRefused.
+// refuse returns an error that wraps model.ErrRefused.
 func refuse(format string, args ...any) error {
-	return fmt.Errorf("%w: %s", ferryman.ErrRefused, fmt.Sprintf(format, args...))
+	return fmt.Errorf("%w: %s", model.ErrRefused, fmt.Sprintf(format, args...))
 }
 
 func (a *applier) event(
-	kind string, code ferryman.EventCode, node ferryman.NodeID, step uint64, bad bool, format string, args ...any,
+	kind string, code model.EventCode, node model.NodeID, step uint64, bad bool, format string, args ...any,
 ) {
-	a.emit(ferryman.Event{Kind: kind, Code: code, Node: node, Step: step, Bad: bad, Text: fmt.Sprintf(format, args...)})
+	a.emit(model.Event{Kind: kind, Code: code, Node: node, Step: step, Bad: bad, Text: fmt.Sprintf(format, args...)})
 }
 
 // emit completes e from the state and records it. A lease's serial number is taken from the event
 // counter, so the number of events that a command emits is part of the state format.
-func (a *applier) emit(e ferryman.Event) {
+func (a *applier) emit(e model.Event) {
 	a.s.LastEvent++
 	e.Seq, e.Time, e.Epoch = a.s.LastEvent, a.at, a.s.Primary.Epoch
 	e.NodeName = cmp.Or(e.NodeName, a.s.Members[e.Node].Name)
@@ -163,10 +163,10 @@ func (a *applier) emit(e ferryman.Event) {
 }
 
 // name returns a member's name, or its ID if it is not a member.
-func (a *applier) name(id ferryman.NodeID) string { return cmp.Or(a.s.Members[id].Name, string(id)) }
+func (a *applier) name(id model.NodeID) string { return cmp.Or(a.s.Members[id].Name, string(id)) }
 
 // clone copies the parts of s that Apply modifies in place. Other records are replaced whole.
-func clone(s ferryman.State) ferryman.State {
+func clone(s model.State) model.State {
 	s.Complete = maps.Clone(s.Complete)
 	s.Previous = maps.Clone(s.Previous)
 	s.Members = maps.Clone(s.Members)
@@ -195,7 +195,7 @@ func (a *applier) trim() {
 	a.s.Events, a.s.Past = newest(a.s.Events, keepEvents), newest(a.s.Past, keepRollouts)
 	a.trimBackupSteps()
 	if surplus := len(a.s.Ledger) - keepClosedSteps; surplus > 0 {
-		a.s.Ledger = slices.DeleteFunc(a.s.Ledger, func(st ferryman.Step) bool {
+		a.s.Ledger = slices.DeleteFunc(a.s.Ledger, func(st model.Step) bool {
 			if surplus == 0 || st.Open() ||
 				a.s.Rollout.Open() && st.Outcome.Result.NoReturn && len(st.Outcome.Result.Blockers) == 0 {
 				return false

@@ -6,23 +6,23 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // randomCommand returns a command that may or may not be valid for s. It draws names and IDs from
 // small sets, so that both cases are frequent.
-func randomCommand(rng *rand.Rand, s ferryman.State) command {
+func randomCommand(rng *rand.Rand, s model.State) command {
 	one := func(of ...string) string { return of[rng.IntN(len(of))] }
-	id := func() ferryman.NodeID { return ferryman.NodeID("id-" + one("n1", "n2", "n3", "n4")) }
+	id := func() model.NodeID { return model.NodeID("id-" + one("n1", "n2", "n3", "n4")) }
 	number := func() uint64 { return uint64(rng.IntN(4)) }
 	c := command{At: t0.Add(time.Duration(s.LastEvent) * time.Second)}
 	for range 1 + rng.IntN(2) {
 		switch rng.IntN(7) {
 		case 0, 1:
-			ops := []ferryman.Op{ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence, ferryman.OpVerify,
-				ferryman.OpStop, ferryman.OpStart, ferryman.OpExit, ferryman.OpDepart, ferryman.OpVote, ferryman.OpDemote, ferryman.OpRemove, ferryman.OpRequestHosts}
-			st := ferryman.Step{Op: ops[rng.IntN(len(ops))], Node: id(), Attempt: 1, Deadline: 1, Rule: ferryman.Rule(one("primary", "repair", "upgrade"))}
+			ops := []model.Op{model.OpInitialise, model.OpClone, model.OpPromote, model.OpFollow, model.OpFence, model.OpUnfence, model.OpVerify,
+				model.OpStop, model.OpStart, model.OpExit, model.OpDepart, model.OpVote, model.OpDemote, model.OpRemove, model.OpRequestHosts}
+			st := model.Step{Op: ops[rng.IntN(len(ops))], Node: id(), Attempt: 1, Deadline: 1, Rule: model.Rule(one("primary", "repair", "upgrade"))}
 			if st.Op.ByEngine() || rng.IntN(2) == 0 {
 				st.Service = "db"
 			}
@@ -31,17 +31,17 @@ func randomCommand(rng *rand.Rand, s ferryman.State) command {
 		case 2, 3:
 			for _, st := range s.Ledger {
 				if st.Open() && rng.IntN(2) == 0 {
-					c.Outcomes = append(c.Outcomes, ferryman.Outcome{Step: st.ID, Status: ferryman.OutcomeStatus(one("done", "done", "failed", "timed out", "running")), Reason: "a reason"})
+					c.Outcomes = append(c.Outcomes, model.Outcome{Step: st.ID, Status: model.OutcomeStatus(one("done", "done", "failed", "timed out", "running")), Reason: "a reason"})
 				}
 			}
 		case 4, 5:
-			m := change{Node: id(), Slot: "db", Epoch: s.Primary.Epoch + number()/2, Lost: rng.IntN(4) == 0, Reason: "a reason", Part: ferryman.Part(one("agents", "database")),
-				Kind: ferryman.TransitionKind(one("begin-passage", "begin-passage", "end-passage", "part", "part", "supersede", "begin-switchover", "back-switchover", "end-switchover", "primary", "want", "forget",
+			m := change{Node: id(), Slot: "db", Epoch: s.Primary.Epoch + number()/2, Lost: rng.IntN(4) == 0, Reason: "a reason", Part: model.Part(one("agents", "database")),
+				Kind: model.TransitionKind(one("begin-passage", "begin-passage", "end-passage", "part", "part", "supersede", "begin-switchover", "back-switchover", "end-switchover", "primary", "want", "forget",
 					"end-hold", "forget-request")),
-				Status: ferryman.PartStatus(one("complete", "complete", "reverting", "reverted", "halted")), Want: ferryman.Want(one("active", "maintenance", "leaving"))}
+				Status: model.PartStatus(one("complete", "complete", "reverting", "reverted", "halted")), Want: model.Want(one("active", "maintenance", "leaving"))}
 			m.Goal = s.Rollout.Part(m.Part).Goal()
 			if rng.IntN(2) == 0 {
-				m.Maintenance = &ferryman.Maintenance{Owner: "anna", Until: c.At}
+				m.Maintenance = &model.Maintenance{Owner: "anna", Until: c.At}
 			}
 			c.Moves = append(c.Moves, m)
 		case 6:
@@ -55,9 +55,9 @@ func randomCommand(rng *rand.Rand, s ferryman.State) command {
 				}
 				c.Join = &m
 			default:
-				c.Request = ask(ferryman.RequestKind(one("pause", "resume", "freeze", "unfreeze", "continue", "abort", "undo", "lift", "switchover", "restart", "leave", "maintain")),
+				c.Request = ask(model.RequestKind(one("pause", "resume", "freeze", "unfreeze", "continue", "abort", "undo", "lift", "switchover", "restart", "leave", "maintain")),
 					func(r *request) {
-						r.Node, r.Release, r.For = one("n1", "n2", "n3"), "demodb/2", ferryman.Duration(number())
+						r.Node, r.Release, r.For = one("n1", "n2", "n3"), "demodb/2", model.Duration(number())
 					}).Request
 			}
 		}
@@ -73,7 +73,7 @@ func TestApplyProperties(t *testing.T) {
 	for seed := range uint64(15) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		s := running(t)
-		seen := []ferryman.State{s}
+		seen := []model.State{s}
 		texts := []string{text(t, s)}
 		for i := range 150 {
 			c := randomCommand(rng, s)
@@ -116,7 +116,7 @@ func TestApplyProperties(t *testing.T) {
 
 // checkInvariants checks the conditions that must hold after any command, even from a faulty
 // leader.
-func checkInvariants(t *testing.T, when string, before, after ferryman.State) {
+func checkInvariants(t *testing.T, when string, before, after model.State) {
 	t.Helper()
 	lanes, reconfigures := map[string]bool{}, 0
 	for _, st := range after.Ledger {
@@ -156,13 +156,13 @@ func checkInvariants(t *testing.T, when string, before, after ferryman.State) {
 // A preflight that reports NoReturn is kept for as long as its rollout is open.
 func TestNoReturnResultSurvivesTrimming(t *testing.T) {
 	t.Parallel()
-	s := apply(t, upgrading(t), steps(step(ferryman.OpPreflight, "n1")))
-	s = apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{NoReturn: true})}})
+	s := apply(t, upgrading(t), steps(step(model.OpPreflight, "n1")))
+	s = apply(t, s, command{Outcomes: []model.Outcome{done(s.LastStep, model.Result{NoReturn: true})}})
 	for range 1100 {
-		s = apply(t, s, steps(step(ferryman.OpClone, "n2")))
-		s = apply(t, s, command{Outcomes: []ferryman.Outcome{{Step: s.LastStep, Status: ferryman.StatusFailed}}})
+		s = apply(t, s, steps(step(model.OpClone, "n2")))
+		s = apply(t, s, command{Outcomes: []model.Outcome{{Step: s.LastStep, Status: model.StatusFailed}}})
 	}
-	if !s.NoReturn(s.Rollout.Parts[ferryman.PartDatabase]) {
+	if !s.NoReturn(s.Rollout.Parts[model.PartDatabase]) {
 		t.Error("the NoReturn result was trimmed after 1100 steps")
 	}
 }
@@ -170,11 +170,11 @@ func TestNoReturnResultSurvivesTrimming(t *testing.T) {
 // TestBounds checks that the size of the state is bounded and that open steps are never trimmed.
 func TestBounds(t *testing.T) {
 	t.Parallel()
-	s := apply(t, running(t), steps(step(ferryman.OpStage, "n1")))
+	s := apply(t, running(t), steps(step(model.OpStage, "n1")))
 	openID := s.LastStep
 	for i := range 1200 {
-		s = apply(t, s, steps(step(ferryman.OpVerify, "n2")))
-		s = apply(t, s, command{Outcomes: []ferryman.Outcome{{Step: s.LastStep, Status: ferryman.StatusFailed}}})
+		s = apply(t, s, steps(step(model.OpVerify, "n2")))
+		s = apply(t, s, command{Outcomes: []model.Outcome{{Step: s.LastStep, Status: model.StatusFailed}}})
 		if i%50 == 0 {
 			s = apply(t, s, accept(document(s.Accepted.Document.Generation+1, fmt.Sprint(i))))
 		}

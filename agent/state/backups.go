@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/engine/builtin"
 	"ferryman/internal/operation"
+	"ferryman/model"
 )
 
 // keepBackupSteps limits each repository's closed steps. A frequent schedule would otherwise push
@@ -18,7 +18,7 @@ import (
 const keepBackupSteps = 32
 
 // acceptBackups adapts the state to the backups block of the desired state that has replaced old.
-func (a *applier) acceptBackups(old *ferryman.Accepted) error {
+func (a *applier) acceptBackups(old *model.Accepted) error {
 	first, second, before := a.s.BackupPolicy(), a.s.SecondBackupPolicy(), a.s
 	before.Accepted = old
 	if err := checkRepositoriesDiffer(first, second); err != nil {
@@ -26,18 +26,18 @@ func (a *applier) acceptBackups(old *ferryman.Accepted) error {
 	}
 	moved := map[bool]bool{false: hasMoved(a.s.Backups, first), true: hasMoved(a.s.SecondBackups, second)}
 	switch r := a.s.Restore; {
-	case !r.Open() || r.In(ferryman.RestoreStarting):
-	case r.Bootstrap && !r.In(ferryman.RestoreActivating):
+	case !r.Open() || r.In(model.RestoreStarting):
+	case r.Bootstrap && !r.In(model.RestoreActivating):
 		if !sameBootstrap(old.Document.Backups, a.s.Accepted.Document.Backups) {
 			a.finishRestore("the backups block of the desired state has changed")
 		}
 	case moved[r.Second]:
 		return refuse("%s.repository cannot change: %s", backupsKey(r.Second), operation.ExplainRestore(&a.s))
 	}
-	a.cancelSteps("the backup repository has changed", func(st ferryman.Step) bool {
+	a.cancelSteps("the backup repository has changed", func(st model.Step) bool {
 		return st.Op.InBackupLane() && moved[st.OnSecond()]
 	})
-	leftovers := cmp.Or(a.s.Backups, a.s.SecondBackups, &ferryman.BackupState{}).Leftovers
+	leftovers := cmp.Or(a.s.Backups, a.s.SecondBackups, &model.BackupState{}).Leftovers
 	a.s.Backups, a.s.SecondBackups = a.adaptBackups(before, first, false), a.adaptBackups(before, second, true)
 	if b := cmp.Or(a.s.Backups, a.s.SecondBackups); b != nil {
 		b.Leftovers = leftovers
@@ -54,16 +54,16 @@ func backupsKey(second bool) string {
 	return "backups"
 }
 
-func hasMoved(b *ferryman.BackupState, policy *ferryman.BackupPolicy) bool {
+func hasMoved(b *model.BackupState, policy *model.BackupPolicy) bool {
 	return b != nil && (policy == nil || policy.Repository.String() != b.Repository)
 }
 
 // checkRepositoriesDiffer is not left to the parser, because the names default to the cluster's.
-func checkRepositoriesDiffer(first, second *ferryman.BackupPolicy) error {
+func checkRepositoriesDiffer(first, second *model.BackupPolicy) error {
 	if first == nil || second == nil {
 		return nil
 	}
-	isSecond := func(r ferryman.Repository) bool { return strings.EqualFold(r.String(), second.Repository.String()) }
+	isSecond := func(r model.Repository) bool { return strings.EqualFold(r.String(), second.Repository.String()) }
 	switch from := first.Bootstrap; {
 	case isSecond(first.Repository):
 		return refuse("backups.repository and backups.second.repository are both %s; give the second "+
@@ -78,11 +78,11 @@ func checkRepositoriesDiffer(first, second *ferryman.BackupPolicy) error {
 
 // adaptBackups returns the record of the first or second repository under a new policy, without
 // leftovers. A repository that changes places keeps its record, and so its damaged backups.
-func (a *applier) adaptBackups(before ferryman.State, policy *ferryman.BackupPolicy, second bool) *ferryman.BackupState {
+func (a *applier) adaptBackups(before model.State, policy *model.BackupPolicy, second bool) *model.BackupState {
 	if policy == nil {
 		return nil
 	}
-	b := ferryman.BackupState{Repository: policy.Repository.String(), Since: a.at}
+	b := model.BackupState{Repository: policy.Repository.String(), Since: a.at}
 	for _, known := range before.BackupSets() {
 		switch {
 		case known.Repository != b.Repository:
@@ -104,7 +104,7 @@ func (a *applier) adaptBackups(before ferryman.State, policy *ferryman.BackupPol
 }
 
 // writtenRepository returns the first or second repository as a desired state has it, or nil.
-func writtenRepository(d *ferryman.Accepted, second bool) *ferryman.Repository {
+func writtenRepository(d *model.Accepted, second bool) *model.Repository {
 	switch {
 	case d == nil || d.Document.Backups == nil:
 	case !second:
@@ -116,7 +116,7 @@ func writtenRepository(d *ferryman.Accepted, second bool) *ferryman.Repository {
 }
 
 // requestedBackups returns the repository that a request is about.
-func (a *applier) requestedBackups(r ferryman.Request) (*ferryman.BackupSet, error) {
+func (a *applier) requestedBackups(r model.Request) (*model.BackupSet, error) {
 	switch b := a.s.BackupSet(r.Second); {
 	case b != nil:
 		return b, nil
@@ -129,7 +129,7 @@ func (a *applier) requestedBackups(r ferryman.Request) (*ferryman.BackupSet, err
 }
 
 // backupRequest makes an operation due.
-func (a *applier) backupRequest(r ferryman.Request) error {
+func (a *applier) backupRequest(r model.Request) error {
 	b, err := a.requestedBackups(r)
 	switch {
 	case err != nil:
@@ -138,22 +138,22 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 		return refuse("a standby cluster only reads backups.repository; add --second for its own backups")
 	case !b.Writable:
 		return refuse("this cluster has read-only access to its backup repository")
-	case a.s.PartlyRestored && r.Kind != ferryman.RequestListBackups:
-		return refuse("%s", ferryman.PartlyRestoredText)
+	case a.s.PartlyRestored && r.Kind != model.RequestListBackups:
+		return refuse("%s", model.PartlyRestoredText)
 	case a.s.AwaitsBootstrap():
 		return refuse("the cluster has yet to restore the backup that backups.bootstrap names; see `ferryman status`")
 	}
 	attempts := &b.Create
 	switch r.Kind {
-	case ferryman.RequestFullBackup:
+	case model.RequestFullBackup:
 		b.FullFrom = a.s.LastStep + 1
-	case ferryman.RequestListBackups:
+	case model.RequestListBackups:
 		attempts = &b.Prepare
-	case ferryman.RequestReclaimBackups: // the newest backup may be the other cluster's
+	case model.RequestReclaimBackups: // the newest backup may be the other cluster's
 		attempts, b.ReclaimFrom, b.FullFrom = &b.Prepare, r.Owner, a.s.LastStep+1
-	case ferryman.RequestVerifyBackup:
+	case model.RequestVerifyBackup:
 		if b.Catalog.Newest() == nil {
-			return ferryman.AdviseFor(r.Second, refuse("there is no backup yet; run `ferryman backups create` first"))
+			return model.AdviseFor(r.Second, refuse("there is no backup yet; run `ferryman backups create` first"))
 		}
 		attempts = &b.Verify
 	}
@@ -163,16 +163,16 @@ func (a *applier) backupRequest(r ferryman.Request) error {
 
 // checkBackupStep enforces the rules for backup and restore steps, and those that a restore imposes
 // on other steps.
-func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
+func (a *applier) checkBackupStep(m model.Member, st model.Step) error {
 	args, b, policy := st.Args.Backup, a.s.BackupSet(st.OnSecond()), a.s.BackupPolicy()
-	switch ordinary := !st.Op.InBackupLane() && st.Op != ferryman.OpRestoreActivate; {
+	switch ordinary := !st.Op.InBackupLane() && st.Op != model.OpRestoreActivate; {
 	case ordinary && args != nil:
 		return refuse("internal error: backup arguments were passed to an operation that is " +
 			"not a backup or restore")
-	case st.Op == ferryman.OpInitialise && policy != nil && policy.Bootstrap != nil:
+	case st.Op == model.OpInitialise && policy != nil && policy.Bootstrap != nil:
 		return refuse("an empty database cannot be created, because backups.bootstrap asks for " +
 			"a restore from a backup")
-	case (st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence) && a.s.Restore != nil && a.s.IsSuperseded(st.Node):
+	case (st.Op == model.OpPromote || st.Op == model.OpUnfence) && a.s.Restore != nil && a.s.IsSuperseded(st.Node):
 		return refuse("a restore is replacing the node's data")
 	case ordinary:
 		return nil
@@ -187,7 +187,7 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 		return refuse("this cluster has read-only access to its backup repository")
 	case a.s.IsSuperseded(st.Node):
 		return refuse("the node's data are obsolete and will be re-cloned")
-	case st.Op != ferryman.OpBackupExpire:
+	case st.Op != model.OpBackupExpire:
 		return nil
 	}
 	if keep, ok := b.ToKeep(); !ok || args.Keep != keep {
@@ -197,11 +197,11 @@ func (a *applier) checkBackupStep(m ferryman.Member, st ferryman.Step) error {
 }
 
 // backupOutcome records the outcome of st, if it is a backup or restore step.
-func (a *applier) backupOutcome(st ferryman.Step) {
+func (a *applier) backupOutcome(st model.Step) {
 	if st.Args.Backup == nil {
 		return
 	}
-	copies := st.Op == ferryman.OpBackupVerify || st.Op == ferryman.OpBackupCreate && st.OnSecond() && a.s.Standby != nil
+	copies := st.Op == model.OpBackupVerify || st.Op == model.OpBackupCreate && st.OnSecond() && a.s.Standby != nil
 	if copies && !st.Outcome.Done() {
 		a.addLeftover(st.Node) // a killed agent leaves its copy, and the retry runs elsewhere
 	}
@@ -209,7 +209,7 @@ func (a *applier) backupOutcome(st ferryman.Step) {
 	if b == nil {
 		return
 	}
-	var result ferryman.BackupResult
+	var result model.BackupResult
 	if kept := cloned(st.Outcome.Result.Backup); kept != nil {
 		result, kept.Catalog = *kept, nil
 		st.Outcome.Result.Backup = kept // the outcome is this command's own copy
@@ -220,33 +220,33 @@ func (a *applier) backupOutcome(st ferryman.Step) {
 		a.restoreOutcome(st, result)
 	case st.Outcome.Done():
 		a.backupSucceeded(b, st, result)
-		*attempts = ferryman.BackupAttempts{Step: st.ID, Began: st.Since, Requested: attempts.Requested}
-	case st.Outcome.Status != ferryman.StatusCancelled:
+		*attempts = model.BackupAttempts{Step: st.ID, Began: st.Since, Requested: attempts.Requested}
+	case st.Outcome.Status != model.StatusCancelled:
 		attempts.Failures++
 		attempts.Failed, attempts.Node, attempts.Error = a.at, st.Node, st.Outcome.Reason
 		a.backupFailed(b, st, result)
 	}
 }
 
-func (a *applier) backupSucceeded(b *ferryman.BackupSet, st ferryman.Step, result ferryman.BackupResult) {
-	node, where := a.name(st.Node), ferryman.InRepository(b.Second)
+func (a *applier) backupSucceeded(b *model.BackupSet, st model.Step, result model.BackupResult) {
+	node, where := a.name(st.Node), model.InRepository(b.Second)
 	took := a.at.Sub(st.Since).Round(100 * time.Millisecond)
 	before := len(b.Catalog.Backups) + b.Catalog.Omitted
-	if st.Op == ferryman.OpBackupPrepare && b.Listed.After(st.Since) {
+	if st.Op == model.OpBackupPrepare && b.Listed.After(st.Since) {
 		b.Prepare.Requested = a.s.LastStep + 1 // its catalog may be older than the recorded one
 	} else if c := result.Catalog; c != nil {
 		if c.Gap != "" && b.Catalog.Gap == "" && b.Create.Step > 0 && b.FullFrom == 0 {
-			a.event("archive", ferryman.EventArchiveGap, st.Node, st.ID, true,
+			a.event("archive", model.EventArchiveGap, st.Node, st.ID, true,
 				"a new backup is due%s, because point-in-time recovery cannot restore "+
 					"recent changes without one: %s", where, c.Gap)
-			if st.Op == ferryman.OpBackupExpire && a.s.Format >= ferryman.FormatOperations {
+			if st.Op == model.OpBackupExpire && a.s.Format >= model.FormatOperations {
 				b.Prepare.Requested = a.s.LastStep + 1 // only a gap that a check has seen causes a backup
 			}
 		}
 		b.Catalog, b.Listed = c.Trimmed(), a.at
 	}
 	switch st.Op {
-	case ferryman.OpBackupPrepare:
+	case model.OpBackupPrepare:
 		a.s.Blank, b.ReclaimFrom, b.CheckOwnerFrom = a.s.Blank && b.Second, "", time.Time{}
 		if b.TakeOver = false; result.Catalog != nil { // a restore's step does not read the catalog
 			b.PreparedEpoch = st.Args.Epoch
@@ -254,7 +254,7 @@ func (a *applier) backupSucceeded(b *ferryman.BackupSet, st ferryman.Step, resul
 		if b.Prepare.Error != "" { // the repository is back
 			b.Create.Failures, b.Verify.Failures, b.Expire.Failures = 0, 0, 0
 		}
-	case ferryman.OpBackupCreate:
+	case model.OpBackupCreate:
 		kind, size := "full", ""
 		if i := b.Catalog.Index(result.Backup); i >= 0 {
 			size = fmt.Sprintf(" (%s stored)", b.Catalog.Backups[i].Stored.Human())
@@ -268,27 +268,27 @@ func (a *applier) backupSucceeded(b *ferryman.BackupSet, st ferryman.Step, resul
 				b.FullFrom = 0
 			}
 		}
-		a.event("backup", ferryman.EventBackupCompleted, st.Node, st.ID, false,
+		a.event("backup", model.EventBackupCompleted, st.Node, st.ID, false,
 			"%s backup %s%s was taken on %s in %s%s", kind, result.Backup, where, node, took, size)
-	case ferryman.OpBackupVerify:
+	case model.OpBackupVerify:
 		forgetDamage(b, result.Backup)
 		if result.Restored != nil {
-			b.Verified = &ferryman.Verification{
-				RestorePoint: *result.Restored, Node: node, At: a.at, Took: ferryman.Duration(took),
+			b.Verified = &model.Verification{
+				RestorePoint: *result.Restored, Node: node, At: a.at, Took: model.Duration(took),
 			}
 		}
-		a.event("backup", ferryman.EventBackupVerified, st.Node, st.ID, false,
+		a.event("backup", model.EventBackupVerified, st.Node, st.ID, false,
 			"backup %s%s was verified by a test restore on %s in %s", result.Backup, where, node, took)
-	case ferryman.OpBackupExpire:
+	case model.OpBackupExpire:
 		if removed := before - len(b.Catalog.Backups) - b.Catalog.Omitted; removed > 0 {
-			a.event("backup", ferryman.EventBackupsExpired, st.Node, st.ID, false,
+			a.event("backup", model.EventBackupsExpired, st.Node, st.ID, false,
 				"the retention policy removed %d of %d backups%s", removed, before, where)
 		}
 	}
 }
 
-func (a *applier) backupFailed(b *ferryman.BackupSet, st ferryman.Step, result ferryman.BackupResult) {
-	if st.Op == ferryman.OpBackupPrepare {
+func (a *applier) backupFailed(b *model.BackupSet, st model.Step, result model.BackupResult) {
+	if st.Op == model.OpBackupPrepare {
 		// An operator's decision, or a promotion since the record was written, takes precedence.
 		if result.ReplacedBy != "" && !b.Second && b.HasOwned() && b.ReclaimFrom == "" && !a.s.WantsDemotion() {
 			a.s.ReplacedBy = result.ReplacedBy
@@ -297,12 +297,12 @@ func (a *applier) backupFailed(b *ferryman.BackupSet, st ferryman.Step, result f
 	}
 	// Find out cheaply whether the repository is the cause, and when it is back.
 	b.Prepare.Requested = a.s.LastStep + 1
-	if st.Op == ferryman.OpBackupVerify && result.Damaged {
+	if st.Op == model.OpBackupVerify && result.Damaged {
 		b.FullFrom = a.s.LastStep + 1
 		if forgetDamage(b, result.Backup); result.Backup != "" {
 			b.Damaged = append(b.Damaged, result.Backup)
 		}
-		if a.s.Format >= ferryman.FormatOperations {
+		if a.s.Format >= model.FormatOperations {
 			b.DamagedOn = a.s.BackupNode(b.Second, result.Backup)
 		}
 		if b.Verified != nil && b.Verified.Backup == result.Backup {
@@ -313,10 +313,10 @@ func (a *applier) backupFailed(b *ferryman.BackupSet, st ferryman.Step, result f
 
 // recordRestoreDamage stops listing a target that a restore has failed to reach because of damage.
 // Only the newest backup is verified, so this is how damage to an older one becomes known.
-func (a *applier) recordRestoreDamage(b *ferryman.BackupSet, st ferryman.Step, result ferryman.BackupResult) {
+func (a *applier) recordRestoreDamage(b *model.BackupSet, st model.Step, result model.BackupResult) {
 	target := st.Args.Backup.Target
-	if st.Op != ferryman.OpRestoreCopy || !result.Damaged || st.Args.Backup.Bootstrap || target.IsExtended() ||
-		a.s.Format < ferryman.FormatOperations {
+	if st.Op != model.OpRestoreCopy || !result.Damaged || st.Args.Backup.Bootstrap || target.IsExtended() ||
+		a.s.Format < model.FormatOperations {
 		return
 	}
 	base, err := b.Catalog.Base(target, len(b.Catalog.Ranges) > 0)
@@ -334,7 +334,7 @@ func (a *applier) recordRestoreDamage(b *ferryman.BackupSet, st ferryman.Step, r
 }
 
 // forgetDamage removes a backup, and those that have expired, from BackupState.Damaged.
-func forgetDamage(b *ferryman.BackupSet, backup string) {
+func forgetDamage(b *model.BackupSet, backup string) {
 	b.Damaged = slices.DeleteFunc(slices.Clone(b.Damaged), func(id string) bool {
 		return id == backup || b.Catalog.Index(id) < 0
 	})
@@ -342,7 +342,7 @@ func forgetDamage(b *ferryman.BackupSet, backup string) {
 
 // cancelBackupSteps cancels the open steps of the backup lane.
 func (a *applier) cancelBackupSteps(reason string) {
-	a.cancelSteps(reason, func(st ferryman.Step) bool { return st.Op.InBackupLane() })
+	a.cancelSteps(reason, func(st model.Step) bool { return st.Op.InBackupLane() })
 }
 
 func (a *applier) trimBackupSteps() {

@@ -3,25 +3,25 @@ package state_test
 import (
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // failedWith runs a backup step on n1 that fails.
-func failedWith(t *testing.T, s ferryman.State, op ferryman.Op, result ferryman.BackupResult) ferryman.State {
+func failedWith(t *testing.T, s model.State, op model.Op, result model.BackupResult) model.State {
 	t.Helper()
 	s = apply(t, s, backupStep(s, op, "n1", ""))
-	return apply(t, s, command{Outcomes: []ferryman.Outcome{{
-		Step: s.LastStep, Status: ferryman.StatusFailed, Reason: "it failed", Result: ferryman.Result{Backup: &result},
+	return apply(t, s, command{Outcomes: []model.Outcome{{
+		Step: s.LastStep, Status: model.StatusFailed, Reason: "it failed", Result: model.Result{Backup: &result},
 	}}})
 }
 
 func TestDamageIsTracedToTheNodeThatTookTheBackup(t *testing.T) {
 	t.Parallel()
-	for format, want := range map[uint32]ferryman.NodeID{ferryman.FormatControls: "", ferryman.FormatOperations: "id-n2"} {
+	for format, want := range map[uint32]model.NodeID{model.FormatControls: "", model.FormatOperations: "id-n2"} {
 		s := running(t)
 		s.Format = format
-		s = succeeded(t, apply(t, s, withBackups(s, "/a")), ferryman.OpBackupCreate)
-		s = failedWith(t, s, ferryman.OpBackupVerify, ferryman.BackupResult{Backup: "b1", Damaged: true})
+		s = succeeded(t, apply(t, s, withBackups(s, "/a")), model.OpBackupCreate)
+		s = failedWith(t, s, model.OpBackupVerify, model.BackupResult{Backup: "b1", Damaged: true})
 		if got := s.Backups.DamagedOn; got != want {
 			t.Errorf("format %d: got %q, want %q", format, got, want)
 		}
@@ -33,19 +33,19 @@ func TestReclaimLastsUntilTheRepositoryIsPrepared(t *testing.T) {
 	s := running(t)
 	s = apply(t, s, withBackups(s, "/a"))
 	older := s
-	older.Format = ferryman.FormatControls
-	reclaim := ask(ferryman.RequestReclaimBackups, func(r *request) { r.Owner = "drill-1" })
+	older.Format = model.FormatControls
+	reclaim := ask(model.RequestReclaimBackups, func(r *request) { r.Owner = "drill-1" })
 	confirmed := document(9, "1")
-	confirmed.Backups = &ferryman.BackupPolicy{Bootstrap: &ferryman.BackupBootstrap{TakeOverFrom: "orders-1"}}
+	confirmed.Backups = &model.BackupPolicy{Bootstrap: &model.BackupBootstrap{TakeOverFrom: "orders-1"}}
 	try(t, []row{
 		{"reclaim with older agents", older, reclaim, "older agent"},
 		{"takeOverFrom with older agents", older, accept(confirmed), "takeOverFrom is not supported"},
 	})
-	s = failedWith(t, apply(t, s, reclaim), ferryman.OpBackupPrepare, ferryman.BackupResult{})
+	s = failedWith(t, apply(t, s, reclaim), model.OpBackupPrepare, model.BackupResult{})
 	if b := s.Backups; b.ReclaimFrom != "drill-1" || b.FullFrom == 0 {
 		t.Errorf("got %+v, want a pending reclaim and full backup", b)
 	}
-	if b := succeeded(t, s, ferryman.OpBackupPrepare).Backups; b.ReclaimFrom != "" {
+	if b := succeeded(t, s, model.OpBackupPrepare).Backups; b.ReclaimFrom != "" {
 		t.Errorf("got %+v, want the reclaim to be over", b)
 	}
 }
@@ -53,24 +53,24 @@ func TestReclaimLastsUntilTheRepositoryIsPrepared(t *testing.T) {
 func TestPromotionOfTheStandbyDemotesTheCluster(t *testing.T) {
 	t.Parallel()
 	// The block is left over from the promotion that made this cluster the active one.
-	stale := ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true}}
-	replaced := func(s ferryman.State) ferryman.State {
-		return failedWith(t, s, ferryman.OpBackupPrepare, ferryman.BackupResult{Invalid: true, ReplacedBy: "west"})
+	stale := model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true}}
+	replaced := func(s model.State) model.State {
+		return failedWith(t, s, model.OpBackupPrepare, model.BackupResult{Invalid: true, ReplacedBy: "west"})
 	}
 	s := apply(t, running(t), standbyDocument(2, stale))
 	if replaced(s).WantsDemotion() {
 		t.Error("a record from before the cluster owned the repository demotes it")
 	}
-	s = succeeded(t, s, ferryman.OpBackupPrepare)
-	if replaced(apply(t, s, standbyDocument(3, ferryman.StandbyPolicy{Demote: true}))).ReplacedBy != "" {
+	s = succeeded(t, s, model.OpBackupPrepare)
+	if replaced(apply(t, s, standbyDocument(3, model.StandbyPolicy{Demote: true}))).ReplacedBy != "" {
 		t.Error("the record overrides the operator's standby block")
 	}
-	s = apply(t, replaced(s), standbyStep(ferryman.OpFence, "n1", ferryman.Args{Epoch: 1}))
+	s = apply(t, replaced(s), standbyStep(model.OpFence, "n1", model.Args{Epoch: 1}))
 	s = apply(t, s, finishing(s, finalPlace, demotion), standbyDocument(3, stale))
 	if s.Standby == nil || s.PendingPromotion() != nil {
 		t.Fatalf("got standby %+v with promotion %+v, want it to stay a standby", s.Standby, s.PendingPromotion())
 	}
-	again := ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}}
+	again := model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}}
 	if s = apply(t, s, standbyDocument(4, again)); s.PendingPromotion() == nil {
 		t.Error("a new standby block does not promote the cluster")
 	}
@@ -78,12 +78,12 @@ func TestPromotionOfTheStandbyDemotesTheCluster(t *testing.T) {
 
 func TestRestoreThatFindsDamageRecordsIt(t *testing.T) {
 	t.Parallel()
-	for format, want := range map[uint32]int{ferryman.FormatControls: 0, ferryman.FormatOperations: 1} {
+	for format, want := range map[uint32]int{model.FormatControls: 0, model.FormatOperations: 1} {
 		s := promoted(t)
 		s.Format = format
-		s = succeeded(t, apply(t, s, withBackups(s, "/a")), ferryman.OpBackupVerify)
-		s = apply(t, s, ask(ferryman.RequestRestore, nil), moves(change{Kind: ferryman.MovePlaceRestore, Node: "id-n1", Slot: "db"}))
-		b := failedWith(t, s, ferryman.OpRestoreCopy, ferryman.BackupResult{Damaged: true}).Backups
+		s = succeeded(t, apply(t, s, withBackups(s, "/a")), model.OpBackupVerify)
+		s = apply(t, s, ask(model.RequestRestore, nil), moves(change{Kind: model.MovePlaceRestore, Node: "id-n1", Slot: "db"}))
+		b := failedWith(t, s, model.OpRestoreCopy, model.BackupResult{Damaged: true}).Backups
 		if len(b.Damaged) != want || (b.Verified == nil) != (want > 0) || len(b.SoundBackups()) != 1-want {
 			t.Errorf("format %d: got %+v, want %d damaged backups", format, b, want)
 		}

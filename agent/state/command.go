@@ -11,38 +11,38 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Format is the newest format of commands and records that this build supports. Raise it for any
 // change that older agents could not read or would apply differently. A feature may be used only
-// once ferryman.State.Format has reached its format, which the planner raises when all agents
+// once model.State.Format has reached its format, which the planner raises when all agents
 // support it.
 const Format uint32 = 4
 
 // Command is one Raft log entry. It is applied atomically.
 type Command struct {
 	// At is the proposing leader's clock; Apply reads no other.
-	At        time.Time             `json:"at"`
-	Bootstrap *Bootstrap            `json:"bootstrap,omitempty"`
-	Outcomes  []ferryman.Outcome    `json:"outcomes,omitempty"`
-	Moves     []ferryman.Transition `json:"moves,omitempty"`
-	Steps     []ferryman.Step       `json:"steps,omitempty"`
-	Accept    *ferryman.Accepted    `json:"accept,omitempty"`
-	Refuse    *ferryman.Refusal     `json:"refuse,omitempty"`
-	Join      *ferryman.Member      `json:"join,omitempty"`
-	Request   *ferryman.Request     `json:"request,omitempty"`
-	Writes    *ferryman.Writes      `json:"writes,omitempty"`
-	Written   *ferryman.Written     `json:"written,omitempty"`
+	At        time.Time          `json:"at"`
+	Bootstrap *Bootstrap         `json:"bootstrap,omitempty"`
+	Outcomes  []model.Outcome    `json:"outcomes,omitempty"`
+	Moves     []model.Transition `json:"moves,omitempty"`
+	Steps     []model.Step       `json:"steps,omitempty"`
+	Accept    *model.Accepted    `json:"accept,omitempty"`
+	Refuse    *model.Refusal     `json:"refuse,omitempty"`
+	Join      *model.Member      `json:"join,omitempty"`
+	Request   *model.Request     `json:"request,omitempty"`
+	Writes    *model.Writes      `json:"writes,omitempty"`
+	Written   *model.Written     `json:"written,omitempty"`
 	// Reachability requires FormatOperations.
 	Reachability []Reachability `json:"reachability,omitempty"`
 }
 
 // Bootstrap creates the cluster with its first member, in that member's Format.
 type Bootstrap struct {
-	Cluster string          `json:"cluster"`
-	Format  uint32          `json:"format"`
-	Member  ferryman.Member `json:"member"`
+	Cluster string       `json:"cluster"`
+	Format  uint32       `json:"format"`
+	Member  model.Member `json:"member"`
 }
 
 // Empty reports whether the command would change nothing.
@@ -55,16 +55,16 @@ func (c Command) Empty() bool {
 // Encode returns a command as a Raft log entry: one format byte, then JSON. The format is that of
 // the state, or the one that the command raises it to, so that an agent that does not support it
 // stops.
-func Encode(s ferryman.State, c Command) ([]byte, error) {
+func Encode(s model.State, c Command) ([]byte, error) {
 	if c.Request != nil {
 		if err := s.Takes(*c.Request); err != nil {
 			return nil, fmt.Errorf("%s: %w", c.Request.Kind, err)
 		}
 	}
-	if s.Format < ferryman.FormatControls { // older agents reject unknown fields
+	if s.Format < model.FormatControls { // older agents reject unknown fields
 		c.Moves = slices.Clone(c.Moves)
 		for i := range c.Moves {
-			c.Moves[i].Loss = ferryman.Loss{}
+			c.Moves[i].Loss = model.Loss{}
 		}
 		c.Outcomes = slices.Clone(c.Outcomes)
 		for i := range c.Outcomes {

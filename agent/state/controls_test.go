@@ -7,53 +7,53 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 func TestControlRequests(t *testing.T) {
 	t.Parallel()
-	of := func(kind ferryman.RequestKind, name string) command {
+	of := func(kind model.RequestKind, name string) command {
 		return ask(kind, func(r *request) { r.Node = name })
 	}
 	schedule := func(name string, after time.Duration) command {
-		return ask(ferryman.RequestScheduleSwitchover, func(r *request) { r.Node, r.At = name, t0.Add(after) })
+		return ask(model.RequestScheduleSwitchover, func(r *request) { r.Node, r.At = name, t0.Add(after) })
 	}
 	settings, noLag := document(2, "1"), document(2, "1")
-	settings.NodeSettings = map[string]ferryman.NodeSettings{"n2": {NeverPromote: true}}
+	settings.NodeSettings = map[string]model.NodeSettings{"n2": {NeverPromote: true}}
 	noLag.Database.Failover.ZeroLag = true
-	delayed := ferryman.Document{Nodes: 3, NodeSettings: map[string]ferryman.NodeSettings{"n2": {ApplyDelay: 1}}}
+	delayed := model.Document{Nodes: 3, NodeSettings: map[string]model.NodeSettings{"n2": {ApplyDelay: 1}}}
 	up, mixed, paused := running(t), running(t), running(t)
-	mixed.Format, paused.Unmanaged = ferryman.FormatKeys, &ferryman.Hold{}
-	pending := apply(t, up, of(ferryman.RequestReinit, "n2"))
+	mixed.Format, paused.Unmanaged = model.FormatKeys, &model.Hold{}
+	pending := apply(t, up, of(model.RequestReinit, "n2"))
 	roles, oldRoles := running(t), running(t)
-	roles.Primary, roles.Topology = ferryman.Primary{}, &ferryman.Topology{Services: []ferryman.Placement{{Node: "id-n2", Slot: "db"}}}
-	oldRoles.Primary, oldRoles.Topology, oldRoles.Format = roles.Primary, roles.Topology, ferryman.FormatControls
+	roles.Primary, roles.Topology = model.Primary{}, &model.Topology{Services: []model.Placement{{Node: "id-n2", Slot: "db"}}}
+	oldRoles.Primary, oldRoles.Topology, oldRoles.Format = roles.Primary, roles.Topology, model.FormatControls
 	reinitSlot := func(slot string) command {
-		return ask(ferryman.RequestReinit, func(r *request) { r.Node, r.Slot = "n2", slot })
+		return ask(model.RequestReinit, func(r *request) { r.Node, r.Slot = "n2", slot })
 	}
-	run := moves(change{Kind: ferryman.MoveRunSchedule, Node: "id-n2"})
+	run := moves(change{Kind: model.MoveRunSchedule, Node: "id-n2"})
 	try(t, []row{
 		{"settings with old agents", mixed, accept(settings), "older agent"},
 		{"zero lag with old agents", mixed, accept(noLag), "older agent"},
-		{"reinit with old agents", mixed, of(ferryman.RequestReinit, "n2"), "older agent"},
+		{"reinit with old agents", mixed, of(model.RequestReinit, "n2"), "older agent"},
 		{"schedule with old agents", mixed, schedule("", 2*time.Hour), "older agent"},
 		{"delay for the members' engine", bootstrapped(t), accept(delayed), "only for PostgreSQL"},
-		{"reinit of the primary", up, of(ferryman.RequestReinit, "n1"), "is the primary"},
+		{"reinit of the primary", up, of(model.RequestReinit, "n1"), "is the primary"},
 		{"reinit with roles", roles, reinitSlot("db"), ""},
 		{"reinit with roles and old agents", oldRoles, reinitSlot(""), "no primary"},
 		{"reinit of a slot with old agents", oldRoles, reinitSlot("db"), "older agent"},
 		{"reinit of an unknown slot", roles, reinitSlot("sql"), "no role is assigned"},
-		{"restart while paused", paused, of(ferryman.RequestRestartNode, "n2"), "paused"},
-		{"second request", pending, of(ferryman.RequestRestartNode, "n2"), "is pending"},
-		{"cancel", pending, of(ferryman.RequestCancelReinit, "n2"), ""},
-		{"cancel another kind", pending, of(ferryman.RequestCancelRestart, "n2"), "no restart"},
+		{"restart while paused", paused, of(model.RequestRestartNode, "n2"), "paused"},
+		{"second request", pending, of(model.RequestRestartNode, "n2"), "is pending"},
+		{"cancel", pending, of(model.RequestCancelReinit, "n2"), ""},
+		{"cancel another kind", pending, of(model.RequestCancelRestart, "n2"), "no restart"},
 		{"a switchover scheduled in the past", up, schedule("n2", time.Minute), "in the past"},
 		{"a switchover scheduled to a node with neverPromote", apply(t, up, accept(settings)), schedule("n2", 2*time.Hour), "neverPromote"},
 		{"second schedule", apply(t, up, schedule("", time.Hour)), schedule("", 2*time.Hour), "already"},
 		{"a scheduled switchover runs on time", apply(t, up, schedule("", time.Hour)), run, ""},
-		{"after a pause with a new epoch", apply(t, apply(t, apply(t, up, schedule("", time.Hour)), of(ferryman.RequestUnmanage, "")),
-			of(ferryman.RequestManage, "n1")), run, "no switchover is scheduled"},
+		{"after a pause with a new epoch", apply(t, apply(t, apply(t, up, schedule("", time.Hour)), of(model.RequestUnmanage, "")),
+			of(model.RequestManage, "n1")), run, "no switchover is scheduled"},
 		{"a scheduled switchover does not run late", apply(t, up, schedule("", time.Minute)), run, "is scheduled for"},
 	})
 }
@@ -71,25 +71,25 @@ func TestZeroBakeAppliesDespiteAnEqualDigest(t *testing.T) {
 func TestCrashLoopKeepsItsCause(t *testing.T) {
 	t.Parallel()
 	const rounds = 150
-	for _, format := range []uint32{ferryman.FormatKeys, ferryman.FormatControls} {
+	for _, format := range []uint32{model.FormatKeys, model.FormatControls} {
 		s := running(t)
 		s.Format = format
 		fail := func(reason string) {
-			s = apply(t, s, steps(step(ferryman.OpStart, "n3")))
-			failed := ferryman.Outcome{Step: s.LastStep, Status: ferryman.StatusFailed, Reason: reason}
-			s = apply(t, s, command{Outcomes: []ferryman.Outcome{failed}})
+			s = apply(t, s, steps(step(model.OpStart, "n3")))
+			failed := model.Outcome{Step: s.LastStep, Status: model.StatusFailed, Reason: reason}
+			s = apply(t, s, command{Outcomes: []model.Outcome{failed}})
 		}
 		fail("the cause")
 		for i := range rounds {
-			s = apply(t, s, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n2"},
-				change{Kind: ferryman.MoveBackSwitchover, Reason: "timeout"},
-				change{Kind: ferryman.MoveEndSwitchover}))
+			s = apply(t, s, moves(change{Kind: model.MoveBeginSwitchover, Node: "id-n2"},
+				change{Kind: model.MoveBackSwitchover, Reason: "timeout"},
+				change{Kind: model.MoveEndSwitchover}))
 			fail(fmt.Sprintf("[%d] FATAL: invalid record at 0/%X", 900+i, i))
 		}
-		kept := slices.ContainsFunc(s.Events, func(e ferryman.Event) bool {
+		kept := slices.ContainsFunc(s.Events, func(e model.Event) bool {
 			return strings.HasSuffix(e.Text, "the cause")
 		})
-		last, collapses := s.Events[len(s.Events)-1], format == ferryman.FormatControls
+		last, collapses := s.Events[len(s.Events)-1], format == model.FormatControls
 		if kept != collapses || last.Seq != s.LastEvent || (last.Count == rounds-1) != collapses {
 			t.Errorf("format %d: cause kept: %t; last of %d events: %+v", format, kept, len(s.Events), last)
 		}

@@ -6,15 +6,15 @@ import (
 	"encoding/json"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 func TestDeprecatedFieldsAreFilledButNotStored(t *testing.T) {
-	before := ferryman.State{
+	before := model.State{
 		Cluster:  "orders",
-		Past:     make([]ferryman.Rollout, 2),
-		Failover: &ferryman.Failover{Proof: "lease expired"},
+		Past:     make([]model.Rollout, 2),
+		Failover: &model.Failover{Proof: "lease expired"},
 	}
 	applied, _, err := state.Apply(before, state.Command{})
 	if err != nil {
@@ -24,11 +24,11 @@ func TestDeprecatedFieldsAreFilledButNotStored(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var decoded ferryman.State
+	var decoded model.State
 	if err := json.Unmarshal(stored, &decoded); err != nil {
 		t.Fatal(err)
 	}
-	for name, s := range map[string]ferryman.State{"applied": applied, "decoded": decoded} {
+	for name, s := range map[string]model.State{"applied": applied, "decoded": decoded} {
 		if len(s.History) != 2 || s.Failover.Fenced != "lease expired" {
 			t.Errorf("%s: History has %d rollouts, Fenced is %q", name, len(s.History), s.Failover.Fenced)
 		}

@@ -4,11 +4,11 @@ import (
 	"bytes"
 	"cmp"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // accept validates a desired state against the current one and puts it into effect.
-func (a *applier) accept(n ferryman.Accepted) error {
+func (a *applier) accept(n model.Accepted) error {
 	old, d := a.s.Accepted, n.Document
 	switch {
 	case ChangesBakeOnly(a.s, n):
@@ -16,9 +16,9 @@ func (a *applier) accept(n ferryman.Accepted) error {
 		return nil
 	case old != nil && old.Digest == n.Digest:
 		return a.updateSignatures(*old, n)
-	case d.Cluster != "" && d.Cluster != ferryman.ClusterName(a.s.Cluster) && d.Cluster != a.s.Cluster:
+	case d.Cluster != "" && d.Cluster != model.ClusterName(a.s.Cluster) && d.Cluster != a.s.Cluster:
 		return refuse("the desired state is for cluster %s, but this is cluster %s",
-			d.Cluster, ferryman.ClusterName(a.s.Cluster))
+			d.Cluster, model.ClusterName(a.s.Cluster))
 	case !d.Expires.IsZero() && !a.at.Before(d.Expires):
 		return refuse("the desired state expired at %s", d.Expires.Format("2006-01-02 15:04:05 MST"))
 	}
@@ -27,14 +27,14 @@ func (a *applier) accept(n ferryman.Accepted) error {
 		return err
 	}
 	if d.Generation == 0 { // it gets the next number
-		n.Implicit, n.Document.Generation = true, a.s.Desired(ferryman.PartDatabase).Generation+1
+		n.Implicit, n.Document.Generation = true, a.s.Desired(model.PartDatabase).Generation+1
 	}
 	n.At = a.at
 	a.s.Accepted, a.s.Refused = &n, nil
 	if err := cmp.Or(a.acceptStandby(old), a.acceptBackups(old)); err != nil {
 		return err
 	}
-	a.event("document", ferryman.EventDesiredAccepted, "", 0, false,
+	a.event("document", model.EventDesiredAccepted, "", 0, false,
 		"generation %d of the desired state was accepted", n.Document.Generation)
 	if a.s.Stale() && a.opensAtOnce() {
 		a.open()
@@ -44,13 +44,13 @@ func (a *applier) accept(n ferryman.Accepted) error {
 
 // updateSignatures replaces the signatures of the current desired state, for example after the
 // signing keys were rotated.
-func (a *applier) updateSignatures(old, n ferryman.Accepted) error {
+func (a *applier) updateSignatures(old, n model.Accepted) error {
 	if len(n.Envelope) == 0 || bytes.Equal(old.Envelope, n.Envelope) {
 		return refuse("this desired state is already in effect")
 	}
 	old.Envelope = n.Envelope
 	a.s.Accepted, a.s.Refused = &old, nil
-	a.event("document", ferryman.EventDesiredSigned, "", 0, false,
+	a.event("document", model.EventDesiredSigned, "", 0, false,
 		"the signatures of the current desired state (generation %d) were updated", old.Document.Generation)
 	return nil
 }
@@ -58,13 +58,13 @@ func (a *applier) updateSignatures(old, n ferryman.Accepted) error {
 // checkRunningReleases protects the releases to which a failed rollout would roll back. A signed
 // desired state must list them, because a node that joins during the rollout installs only releases
 // that it can verify.
-func (a *applier) checkRunningReleases(n ferryman.Accepted) error {
-	for _, part := range ferryman.Parts {
+func (a *applier) checkRunningReleases(n model.Accepted) error {
+	for _, part := range model.Parts {
 		running := a.s.Complete[part]
 		if running.Release.Digest() == "" {
 			continue
 		}
-		key := ferryman.ReleaseKey(a.engine(part), running.Target.Version)
+		key := model.ReleaseKey(a.engine(part), running.Target.Version)
 		switch r, listed := n.Document.Releases[key]; {
 		case !listed && len(n.Envelope) > 0:
 			return refuse("releases[%s] is missing; a signed desired state must also list the "+
@@ -95,7 +95,7 @@ func (a *applier) checkGeneration(g uint64) error {
 }
 
 // checkChange returns an error if d may not replace the accepted desired state.
-func (a *applier) checkChange(d ferryman.Document) error {
+func (a *applier) checkChange(d model.Document) error {
 	if a.s.Accepted == nil {
 		return nil
 	}
@@ -135,12 +135,12 @@ func (a *applier) checkChange(d ferryman.Document) error {
 }
 
 // refused records the most recently rejected desired state.
-func (a *applier) refused(r ferryman.Refusal) {
+func (a *applier) refused(r model.Refusal) {
 	if old := a.s.Refused; old != nil && old.Digest == r.Digest && old.Reason == r.Reason {
 		return
 	}
 	r.At = a.at
 	a.s.Refused = &r
-	a.event("document", ferryman.EventDesiredRejected, "", 0, true,
+	a.event("document", model.EventDesiredRejected, "", 0, true,
 		"a desired state was rejected: %s", r.Reason)
 }

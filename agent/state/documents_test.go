@@ -6,82 +6,82 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestDocuments(t *testing.T) {
 	t.Parallel()
-	doc := func(generation uint64, change func(*ferryman.Document)) command {
+	doc := func(generation uint64, change func(*model.Document)) command {
 		d := document(generation, "1")
 		change(&d)
 		return accept(d)
 	}
 	var (
 		run      = running(t)
-		same     = func(*ferryman.Document) {}
-		minimal  = apply(t, bootstrapped(t), accept(ferryman.Document{Nodes: 3}))
-		six      = apply(t, bootstrapped(t), accept(ferryman.Document{Nodes: 6}))
-		restarts = apply(t, run, doc(2, func(d *ferryman.Document) { d.Database.RestartGeneration, d.Agent.RestartGeneration = 5, 6 }))
-		back     = func() ferryman.State {
+		same     = func(*model.Document) {}
+		minimal  = apply(t, bootstrapped(t), accept(model.Document{Nodes: 3}))
+		six      = apply(t, bootstrapped(t), accept(model.Document{Nodes: 6}))
+		restarts = apply(t, run, doc(2, func(d *model.Document) { d.Database.RestartGeneration, d.Agent.RestartGeneration = 5, 6 }))
+		back     = func() model.State {
 			s := upgrading(t)
-			s = apply(t, s, moves(begin(s, "n2", ferryman.PartDatabase)))
-			return apply(t, s, moves(part(ferryman.PartDatabase, ferryman.PartReverting)))
+			s = apply(t, s, moves(begin(s, "n2", model.PartDatabase)))
+			return apply(t, s, moves(part(model.PartDatabase, model.PartReverting)))
 		}()
-		two = func(digest string) func(*ferryman.Document) {
-			return func(d *ferryman.Document) { d.Database.Version, d.Releases["demodb/2"] = "2", release(digest) }
+		two = func(digest string) func(*model.Document) {
+			return func(d *model.Document) { d.Database.Version, d.Releases["demodb/2"] = "2", release(digest) }
 		}
 		mistyped = apply(t, run, doc(2, two("wrong")))
-		other    = func(d *ferryman.Document) { d.Releases["demodb/1"] = release("other") }
+		other    = func(d *model.Document) { d.Releases["demodb/1"] = release("other") }
 		// The agents have been upgraded to version 9.
-		agents = func() ferryman.State {
-			s := apply(t, run, doc(2, func(d *ferryman.Document) { d.Agent.Version, d.Releases["ferryman/9"] = "9", release("agent") }))
-			return apply(t, s, moves(part(ferryman.PartAgents, ferryman.PartComplete)), moves(part(ferryman.PartDatabase, ferryman.PartComplete)))
+		agents = func() model.State {
+			s := apply(t, run, doc(2, func(d *model.Document) { d.Agent.Version, d.Releases["ferryman/9"] = "9", release("agent") }))
+			return apply(t, s, moves(part(model.PartAgents, model.PartComplete)), moves(part(model.PartDatabase, model.PartComplete)))
 		}()
 	)
 	try(t, []row{
 		{"a newer generation", run, doc(2, same), ""},
 		{"generations may be skipped", run, doc(9, same), ""},
 		{"the same content", run, doc(1, same), "this desired state is already in effect"},
-		{"the same generation, other content", run, doc(1, func(d *ferryman.Document) { d.Nodes = 4 }), "generation 1 is already in effect with different content"},
+		{"the same generation, other content", run, doc(1, func(d *model.Document) { d.Nodes = 4 }), "generation 1 is already in effect with different content"},
 		{"an older generation", apply(t, run, doc(5, same)), doc(4, same), "generation 4 is older than the current generation, 5"},
 		{"a missing generation is refused after an explicit one", run, doc(0, same), "has no generation"},
-		{"the first desired state may omit the generation", bootstrapped(t), accept(ferryman.Document{Nodes: 3}), ""},
-		{"a later desired state may also omit the generation", minimal, accept(ferryman.Document{Nodes: 4}), ""},
+		{"the first desired state may omit the generation", bootstrapped(t), accept(model.Document{Nodes: 3}), ""},
+		{"a later desired state may also omit the generation", minimal, accept(model.Document{Nodes: 4}), ""},
 		{"an explicit generation may follow an implicit one", minimal, doc(1, same), ""},
-		{"for this cluster by name", run, doc(2, func(d *ferryman.Document) { d.Cluster = "orders" }), ""},
-		{"for this cluster by id", run, doc(2, func(d *ferryman.Document) { d.Cluster = "orders-1a2b" }), ""},
-		{"for another cluster", run, doc(2, func(d *ferryman.Document) { d.Cluster = "billing" }), "the desired state is for cluster billing, but this is cluster orders"},
-		{"expired", run, doc(2, func(d *ferryman.Document) { d.Expires = t0.Add(time.Hour) }), "expired"},
-		{"not expired yet", run, doc(2, func(d *ferryman.Document) { d.Expires = t0.Add(time.Hour + 1) }), ""},
-		{"another engine", run, doc(2, func(d *ferryman.Document) { d.Database.Engine = "redis" }), "database.engine cannot change from demodb to \"redis\""},
-		{"removing the version is refused", run, doc(2, func(d *ferryman.Document) { d.Database.Version = "" }), "database.version is missing"},
-		{"a lower database.restartGeneration is refused", restarts, doc(3, func(d *ferryman.Document) { d.Database.RestartGeneration, d.Agent.RestartGeneration = 4, 6 }), "database.restartGeneration cannot decrease from 5 to 4"},
-		{"a lower agent.restartGeneration is refused", restarts, doc(3, func(d *ferryman.Document) { d.Database.RestartGeneration, d.Agent.RestartGeneration = 5, 5 }), "agent.restartGeneration cannot decrease from 6 to 5"},
-		{"shrinking below half needs confirmation", run, doc(2, func(d *ferryman.Document) { d.Nodes = 1 }), "add confirmShrink: 1"},
-		{"shrinking below half is accepted with confirmation", run, doc(2, func(d *ferryman.Document) { d.Nodes, d.ConfirmShrink = 1, 1 }), ""},
-		{"a confirmation of another size is refused", run, doc(2, func(d *ferryman.Document) { d.Nodes, d.ConfirmShrink = 1, 2 }), "add confirmShrink: 1"},
-		{"a minimal desired state cannot shrink below half", six, accept(ferryman.Document{Nodes: 2}), "nodes would drop from 6 to 2, which is less than half"},
-		{"a minimal desired state can shrink in two steps", apply(t, six, accept(ferryman.Document{Nodes: 3})), accept(ferryman.Document{Nodes: 2}), ""},
-		{"shrinking to more than half needs no confirmation", run, doc(2, func(d *ferryman.Document) { d.Nodes = 2 }), ""},
+		{"for this cluster by name", run, doc(2, func(d *model.Document) { d.Cluster = "orders" }), ""},
+		{"for this cluster by id", run, doc(2, func(d *model.Document) { d.Cluster = "orders-1a2b" }), ""},
+		{"for another cluster", run, doc(2, func(d *model.Document) { d.Cluster = "billing" }), "the desired state is for cluster billing, but this is cluster orders"},
+		{"expired", run, doc(2, func(d *model.Document) { d.Expires = t0.Add(time.Hour) }), "expired"},
+		{"not expired yet", run, doc(2, func(d *model.Document) { d.Expires = t0.Add(time.Hour + 1) }), ""},
+		{"another engine", run, doc(2, func(d *model.Document) { d.Database.Engine = "redis" }), "database.engine cannot change from demodb to \"redis\""},
+		{"removing the version is refused", run, doc(2, func(d *model.Document) { d.Database.Version = "" }), "database.version is missing"},
+		{"a lower database.restartGeneration is refused", restarts, doc(3, func(d *model.Document) { d.Database.RestartGeneration, d.Agent.RestartGeneration = 4, 6 }), "database.restartGeneration cannot decrease from 5 to 4"},
+		{"a lower agent.restartGeneration is refused", restarts, doc(3, func(d *model.Document) { d.Database.RestartGeneration, d.Agent.RestartGeneration = 5, 5 }), "agent.restartGeneration cannot decrease from 6 to 5"},
+		{"shrinking below half needs confirmation", run, doc(2, func(d *model.Document) { d.Nodes = 1 }), "add confirmShrink: 1"},
+		{"shrinking below half is accepted with confirmation", run, doc(2, func(d *model.Document) { d.Nodes, d.ConfirmShrink = 1, 1 }), ""},
+		{"a confirmation of another size is refused", run, doc(2, func(d *model.Document) { d.Nodes, d.ConfirmShrink = 1, 2 }), "add confirmShrink: 1"},
+		{"a minimal desired state cannot shrink below half", six, accept(model.Document{Nodes: 2}), "nodes would drop from 6 to 2, which is less than half"},
+		{"a minimal desired state can shrink in two steps", apply(t, six, accept(model.Document{Nodes: 3})), accept(model.Document{Nodes: 2}), ""},
+		{"shrinking to more than half needs no confirmation", run, doc(2, func(d *model.Document) { d.Nodes = 2 }), ""},
 		{"another digest of a release", run, doc(2, other), "the digest of release demodb/1 "},
 		{"correcting the digest of a listed release is refused", mistyped, doc(3, two("right")), "the digest of release demodb/2 has changed, which is not allowed"},
 		{"a digest can be corrected after a generation without the release", apply(t, mistyped, doc(3, same)), doc(4, two("right")), ""},
 		{"the deployed release's digest cannot change even after it was unlisted",
-			apply(t, run, doc(2, func(d *ferryman.Document) { d.Releases = nil })), doc(3, other), "the digest of release demodb/1 "},
-		{"a database release may have the same version as an agent release", agents, doc(3, func(d *ferryman.Document) { d.Releases["demodb/9"] = release("db") }), ""},
-		{"another digest of the agents' release", agents, doc(3, func(d *ferryman.Document) { d.Releases["ferryman/9"] = release("other") }), "the digest of release ferryman/9 has changed, which is not allowed"},
+			apply(t, run, doc(2, func(d *model.Document) { d.Releases = nil })), doc(3, other), "the digest of release demodb/1 "},
+		{"a database release may have the same version as an agent release", agents, doc(3, func(d *model.Document) { d.Releases["demodb/9"] = release("db") }), ""},
+		{"another digest of the agents' release", agents, doc(3, func(d *model.Document) { d.Releases["ferryman/9"] = release("other") }), "the digest of release ferryman/9 has changed, which is not allowed"},
 		{"signed, without the agent release for a rollback", agents, signed(document(3, "1"), "a"), "releases[ferryman/9] is missing"},
 		{"the same content, signed", run, signed(document(1, "1"), "a"), ""},
 		{"the same content with the same signature", apply(t, run, signed(document(1, "1"), "a")), signed(document(1, "1"), "a"), "this desired state is already in effect"},
 		{"the same content without its signature", apply(t, run, signed(document(1, "1"), "a")), doc(1, same), "this desired state is already in effect"},
-		{"signed, without the database release for a rollback", run, signed(func() ferryman.Document { d := document(2, "2"); delete(d.Releases, "demodb/1"); return d }(), "a"), "releases[demodb/1] is missing"},
+		{"signed, without the database release for a rollback", run, signed(func() model.Document { d := document(2, "2"); delete(d.Releases, "demodb/1"); return d }(), "a"), "releases[demodb/1] is missing"},
 		{"signed, with the database release for a rollback", run, signed(document(2, "1"), "a"), ""},
 		{"a desired state is accepted during a rollback", back, accept(document(3, "3")), ""},
-		{"before there is a cluster", ferryman.State{}, doc(1, same), "the cluster has not been created yet"},
+		{"before there is a cluster", model.State{}, doc(1, same), "the cluster has not been created yet"},
 	})
 
 	t.Run("a minimal desired state gets an implicit generation", func(t *testing.T) {
-		s := apply(t, minimal, accept(ferryman.Document{Nodes: 4}), accept(ferryman.Document{Nodes: 5}))
+		s := apply(t, minimal, accept(model.Document{Nodes: 4}), accept(model.Document{Nodes: 5}))
 		if got := s.Accepted.Document.Generation; got != 3 || !s.Accepted.Implicit {
 			t.Errorf("got generation %d (implicit %v), want the implicit generation 3", got, s.Accepted.Implicit)
 		}
@@ -98,7 +98,7 @@ func TestDocuments(t *testing.T) {
 		}
 	})
 	t.Run("a refused desired state is recorded once", func(t *testing.T) {
-		c := command{Refuse: &ferryman.Refusal{Digest: "d", Reason: "unknown key"}}
+		c := command{Refuse: &model.Refusal{Digest: "d", Reason: "unknown key"}}
 		s := apply(t, run, c)
 		twice := apply(t, s, c)
 		if s.Refused == nil || twice.LastEvent != s.LastEvent || s.LastEvent != run.LastEvent+1 {
@@ -116,7 +116,7 @@ func TestDocuments(t *testing.T) {
 	})
 }
 
-func signed(d ferryman.Document, by string) command {
+func signed(d model.Document, by string) command {
 	c := accept(d)
 	c.Accept.Envelope = json.RawMessage(`"` + by + `"`)
 	return c

@@ -7,12 +7,12 @@ import (
 	"time"
 	"unicode"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // phrase is an event's code and the words that its text uses for it.
 type phrase struct {
-	code ferryman.EventCode
+	code model.EventCode
 	text string
 }
 
@@ -29,7 +29,7 @@ const (
 // record appends e to the history. Of a series of repeats it keeps the first, which stands next to
 // the cause, and the latest, which carries a count. Other events may lie between the repeats, so a
 // cycle of several events collapses too. The latest has a new Seq, so that watchers see it.
-func (a *applier) record(e ferryman.Event) {
+func (a *applier) record(e model.Event) {
 	if i := a.replaced(e); i >= 0 {
 		old := a.s.Events[i]
 		e.Count, e.First = max(1, old.Count)+1, cmp.Or(old.First, old.Time)
@@ -41,11 +41,11 @@ func (a *applier) record(e ferryman.Event) {
 // replaced returns the index of the event that e replaces in a series of repeats, or -1. Requests,
 // membership changes and reports of preserved data never replace one; role changes do so only when
 // the history is filling up.
-func (a *applier) replaced(e ferryman.Event) int {
+func (a *applier) replaced(e model.Event) int {
 	events, length, window := a.s.Events, 2, repeatWindow
 	roleChange := e.Kind == "primary" && !e.Bad || e.Kind == "failover" || e.Kind == "switchover" || e.Kind == "lease"
 	switch {
-	case a.s.Format < ferryman.FormatControls || e.ReportsDataLoss():
+	case a.s.Format < model.FormatControls || e.ReportsDataLoss():
 		return -1
 	case e.Kind == "step", e.Kind == "database", e.Kind == "hook", e.Kind == "node", e.Kind == "document" && e.Bad:
 	case e.Kind == "backup": // an hourly schedule must not push everything else out of the history
@@ -68,7 +68,7 @@ func (a *applier) replaced(e ferryman.Event) int {
 }
 
 // lastRepeat returns the index of the latest of events that e repeats within window, or -1.
-func (a *applier) lastRepeat(events []ferryman.Event, e ferryman.Event, window time.Duration) int {
+func (a *applier) lastRepeat(events []model.Event, e model.Event, window time.Duration) int {
 	want := a.pattern(e.Text)
 	for i, old := range slices.Backward(events) {
 		if e.Time.Sub(old.Time) > window {
@@ -85,7 +85,7 @@ func (a *applier) lastRepeat(events []ferryman.Event, e ferryman.Event, window t
 // pattern returns the words of text without those that vary between repeats: attempt numbers,
 // times, process IDs and positions. Node names are kept.
 func (a *applier) pattern(text string) []string {
-	return slices.DeleteFunc(strings.Fields(ferryman.Brief(text)), func(word string) bool {
+	return slices.DeleteFunc(strings.Fields(model.Brief(text)), func(word string) bool {
 		if !strings.ContainsFunc(word, unicode.IsDigit) {
 			return false
 		}

@@ -5,16 +5,16 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // outage records an outage of five seconds that begins at since.
-func outage(t *testing.T, s ferryman.State, since time.Time, orEarlier bool) ferryman.State {
+func outage(t *testing.T, s model.State, since time.Time, orEarlier bool) model.State {
 	t.Helper()
-	for _, w := range []ferryman.Writes{
-		{Status: ferryman.WritesUnavailable, Reason: "n1 is down", Since: since, OrEarlier: orEarlier},
-		{Status: ferryman.WritesAvailable, On: "n1"},
+	for _, w := range []model.Writes{
+		{Status: model.WritesUnavailable, Reason: "n1 is down", Since: since, OrEarlier: orEarlier},
+		{Status: model.WritesAvailable, On: "n1"},
 	} {
 		var err error
 		if s, _, err = state.Apply(s, command{At: since.Add(5 * time.Second), Writes: &w}); err != nil {
@@ -37,7 +37,7 @@ func TestOutagesCollapseOnlyInALoop(t *testing.T) {
 		{"loop", 200, time.Minute, 10, 191},
 	} {
 		s := running(t)
-		s.Format = ferryman.FormatControls
+		s.Format = model.FormatControls
 		before, began := len(s.Events), s.Events[len(s.Events)-1].Time
 		for i := range tt.outages {
 			s = outage(t, s, began.Add(time.Duration(i)*tt.gap), false)
@@ -53,7 +53,7 @@ func TestOutagesCollapseOnlyInALoop(t *testing.T) {
 func TestOutageWhoseBeginningWasNotSeen(t *testing.T) {
 	t.Parallel()
 	s := running(t)
-	s.Format = ferryman.FormatControls
+	s.Format = model.FormatControls
 	s = outage(t, s, s.Events[len(s.Events)-1].Time, true)
 	began, ended := s.Events[len(s.Events)-2].Text, s.Events[len(s.Events)-1].Text
 	if !strings.Contains(began, "UTC or earlier: ") || !strings.HasSuffix(ended, "after at least 5s") {

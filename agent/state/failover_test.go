@@ -5,53 +5,53 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
-const second = ferryman.Duration(time.Second)
+const second = model.Duration(time.Second)
 
-func leased(length, longest ferryman.Duration, enforced bool) change {
-	return change{Kind: ferryman.MoveLease, Node: "id-n1", Lease: &ferryman.Lease{Length: length, Longest: longest, Enforced: enforced}}
+func leased(length, longest model.Duration, enforced bool) change {
+	return change{Kind: model.MoveLease, Node: "id-n1", Lease: &model.Lease{Length: length, Longest: longest, Enforced: enforced}}
 }
 
 // ended completes the newest step with the result r.
-func ended(t *testing.T, s ferryman.State, r ferryman.Result) ferryman.State {
+func ended(t *testing.T, s model.State, r model.Result) model.State {
 	t.Helper()
-	return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, r)}})
+	return apply(t, s, command{Outcomes: []model.Outcome{done(s.LastStep, r)}})
 }
 
 // promoted returns a cluster in which n1 was promoted in epoch 1 and began history h1.
-func promoted(t *testing.T) ferryman.State {
+func promoted(t *testing.T) model.State {
 	t.Helper()
-	s := apply(t, running(t), steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1})))
-	return ended(t, s, ferryman.Result{History: "h1"})
+	s := apply(t, running(t), steps(with(step(model.OpPromote, "n1"), model.Args{Epoch: 1})))
+	return ended(t, s, model.Result{History: "h1"})
 }
 
 // enforced is like promoted, with an enforced lease of 5s.
-func enforced(t *testing.T) ferryman.State {
+func enforced(t *testing.T) model.State {
 	t.Helper()
 	return apply(t, promoted(t), moves(leased(5*second, 5*second, false)), moves(leased(5*second, 5*second, true)))
 }
 
 // synchronous is like enforced, with n synchronous replicas.
-func synchronous(t *testing.T, n int) ferryman.State {
+func synchronous(t *testing.T, n int) model.State {
 	t.Helper()
 	return apply(t, enforced(t), moves(replicas(n)))
 }
 
 func replicas(n int) change {
-	return change{Kind: ferryman.MoveSyncReplicas, Node: "id-n1", Epoch: 1, SyncReplicas: n}
+	return change{Kind: model.MoveSyncReplicas, Node: "id-n1", Epoch: 1, SyncReplicas: n}
 }
 
 var (
-	beginFailover = change{Kind: ferryman.MoveBeginFailover, Node: "id-n1", Reason: "its lease was not renewed"}
-	backFailover  = change{Kind: ferryman.MoveBackFailover, Reason: "failover.mode is manual now"}
-	fence         = change{Kind: ferryman.MoveFenced, Node: "id-n1"}
-	expired       = change{Kind: ferryman.MoveFenced, Node: "id-n1", Expired: true}
-	kill          = with(step(ferryman.OpFence, "n1"), ferryman.Args{Epoch: 1, Kill: true})
+	beginFailover = change{Kind: model.MoveBeginFailover, Node: "id-n1", Reason: "its lease was not renewed"}
+	backFailover  = change{Kind: model.MoveBackFailover, Reason: "failover.mode is manual now"}
+	fence         = change{Kind: model.MoveFenced, Node: "id-n1"}
+	expired       = change{Kind: model.MoveFenced, Node: "id-n1", Expired: true}
+	kill          = with(step(model.OpFence, "n1"), model.Args{Epoch: 1, Kill: true})
 )
 
-func editFailover(s ferryman.State, f func(*ferryman.Failover)) ferryman.State {
+func editFailover(s model.State, f func(*model.Failover)) model.State {
 	change := *s.Failover
 	f(&change)
 	s.Failover = &change
@@ -59,22 +59,22 @@ func editFailover(s ferryman.State, f func(*ferryman.Failover)) ferryman.State {
 }
 
 // failingOver begins a failover from n1.
-func failingOver(t *testing.T, s ferryman.State) ferryman.State {
+func failingOver(t *testing.T, s model.State) model.State {
 	t.Helper()
 	return apply(t, s, moves(beginFailover))
 }
 
 // leaseExpiredFailover begins a failover from n1 and records that its lease has expired.
-func leaseExpiredFailover(t *testing.T, s ferryman.State) ferryman.State {
+func leaseExpiredFailover(t *testing.T, s model.State) model.State {
 	t.Helper()
 	return apply(t, failingOver(t, s), moves(expired))
 }
 
 // surveyAnswer adds a node's answer to the failover's survey.
-func surveyAnswer(t *testing.T, s ferryman.State, name, history string, position uint64, blockers ...string) ferryman.State {
+func surveyAnswer(t *testing.T, s model.State, name, history string, position uint64, blockers ...string) model.State {
 	t.Helper()
-	s = apply(t, s, steps(with(step(ferryman.OpPreflight, name), ferryman.Args{Epoch: 2, Alone: true})))
-	return ended(t, s, ferryman.Result{History: history, Position: position, Blockers: blockers})
+	s = apply(t, s, steps(with(step(model.OpPreflight, name), model.Args{Epoch: 2, Alone: true})))
+	return ended(t, s, model.Result{History: history, Position: position, Blockers: blockers})
 }
 
 func TestBeginFailover(t *testing.T) {
@@ -82,33 +82,33 @@ func TestBeginFailover(t *testing.T) {
 	manual := promoted(t)
 	offered := apply(t, manual, moves(leased(5*second, 5*second, false)))
 	dead := func(to string) command {
-		return ask(ferryman.RequestFailover, func(r *request) { r.Dead, r.Node = true, to })
+		return ask(model.RequestFailover, func(r *request) { r.Dead, r.Node = true, to })
 	}
-	witness := ferryman.Member{ID: "id-w", Name: "w", Address: "w:7400", Witness: true}
+	witness := model.Member{ID: "id-w", Name: "w", Address: "w:7400", Witness: true}
 	try(t, []row{
 		{"automatic: accepted under an enforced lease", enforced(t), moves(beginFailover), ""},
 		{"automatic: refused before there is a primary", bootstrapped(t), moves(beginFailover), "no primary yet"},
 		{"automatic: refused in manual mode", manual, moves(beginFailover), "automatic failover is not active"},
 		{"automatic: refused before the lease is enforced", offered, moves(beginFailover), "automatic failover is not active"},
 		{"automatic: refused during another failover", failingOver(t, enforced(t)), moves(beginFailover), "is in progress"},
-		{"automatic: refused during a freeze", apply(t, enforced(t), ask(ferryman.RequestFreeze, nil)), moves(beginFailover), "frozen by anna"},
-		{"operator: accepted during a freeze", apply(t, enforced(t), ask(ferryman.RequestFreeze, nil)), dead(""), ""},
+		{"automatic: refused during a freeze", apply(t, enforced(t), ask(model.RequestFreeze, nil)), moves(beginFailover), "frozen by anna"},
+		{"operator: accepted during a freeze", apply(t, enforced(t), ask(model.RequestFreeze, nil)), dead(""), ""},
 
 		{"operator: accepted in manual mode with --primary-is-dead", manual, dead(""), ""},
-		{"operator: refused in manual mode without --primary-is-dead", manual, ask(ferryman.RequestFailover, nil), "--primary-is-dead"},
-		{"operator: refused without an enforced lease or --primary-is-dead", offered, ask(ferryman.RequestFailover, nil), "--primary-is-dead"},
-		{"operator: accepted under an enforced lease", enforced(t), ask(ferryman.RequestFailover, nil), ""},
+		{"operator: refused in manual mode without --primary-is-dead", manual, ask(model.RequestFailover, nil), "--primary-is-dead"},
+		{"operator: refused without an enforced lease or --primary-is-dead", offered, ask(model.RequestFailover, nil), "--primary-is-dead"},
+		{"operator: accepted under an enforced lease", enforced(t), ask(model.RequestFailover, nil), ""},
 		{"operator: accepted for a named replica", manual, dead("n2"), ""},
 		{"operator: refused for the primary itself", manual, dead("n1"), "is the current primary, a witness or a lost node"},
 		{"operator: refused for a witness", apply(t, manual, command{Join: &witness}), dead("w"), "is the current primary, a witness or a lost node"},
 		{"operator: refused for an unknown node", manual, dead("n9"), "ferryman nodes"},
 		{"operator: refused before there is a primary", bootstrapped(t), dead(""), "no primary yet"},
 		{"operator: a running failover can be forced", failingOver(t, enforced(t)), dead("n3"), ""},
-		{"operator: a plain request is refused during a failover", failingOver(t, enforced(t)), ask(ferryman.RequestFailover, nil), "a failover is already in progress"},
+		{"operator: a plain request is refused during a failover", failingOver(t, enforced(t)), ask(model.RequestFailover, nil), "a failover is already in progress"},
 	})
 
 	t.Run("a failover ends a switchover and cancels its steps", func(t *testing.T) {
-		s := apply(t, enforced(t), moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n2"}), steps(step(ferryman.OpFence, "n1")), steps(repair(step(ferryman.OpStart, "n3"))))
+		s := apply(t, enforced(t), moves(change{Kind: model.MoveBeginSwitchover, Node: "id-n2"}), steps(step(model.OpFence, "n1")), steps(repair(step(model.OpStart, "n3"))))
 		s = failingOver(t, s)
 		fence, _ := s.Step(s.LastStep - 1)
 		start, _ := s.Step(s.LastStep)
@@ -135,13 +135,13 @@ func TestBeginFailover(t *testing.T) {
 	t.Run("an operator's request resets the failover limit", func(t *testing.T) {
 		s := enforced(t)
 		s.Failovers = []time.Time{t0, t0, t0}
-		if s = apply(t, s, ask(ferryman.RequestFailover, nil)); len(s.Failovers) != 0 || s.Failover != nil {
+		if s = apply(t, s, ask(model.RequestFailover, nil)); len(s.Failovers) != 0 || s.Failover != nil {
 			t.Errorf("failovers %v, failover %+v; want none, because the planner decides whether the primary has failed", s.Failovers, s.Failover)
 		}
 	})
 }
 
-func repair(st ferryman.Step) ferryman.Step { st.Rule = ferryman.RuleRepair; return st }
+func repair(st model.Step) model.Step { st.Rule = model.RuleRepair; return st }
 
 func TestCancelFailover(t *testing.T) {
 	t.Parallel()
@@ -152,8 +152,8 @@ func TestCancelFailover(t *testing.T) {
 		{"refused without a failover", enforced(t), moves(backFailover), "the failover cannot be cancelled: none is in progress"},
 		{"refused once the old primary is fenced", leaseExpiredFailover(t, enforced(t)), moves(backFailover), "the failover cannot be cancelled: none is in progress"},
 		{"refused while the fence runs", fencing, moves(backFailover), "the failover cannot be cancelled: operation 3 may already have fenced the primary"},
-		{"refused after a failed fence, which may have taken effect", apply(t, fencing, command{Outcomes: []ferryman.Outcome{{Step: fencing.LastStep, Status: ferryman.StatusFailed}}}), moves(backFailover), "the failover cannot be cancelled: operation 3 may already have fenced the primary"},
-		{"accepted while a stray primary is being fenced", apply(t, open, steps(step(ferryman.OpFence, "n3"))), moves(backFailover), ""},
+		{"refused after a failed fence, which may have taken effect", apply(t, fencing, command{Outcomes: []model.Outcome{{Step: fencing.LastStep, Status: model.StatusFailed}}}), moves(backFailover), "the failover cannot be cancelled: operation 3 may already have fenced the primary"},
+		{"accepted while a stray primary is being fenced", apply(t, open, steps(step(model.OpFence, "n3"))), moves(backFailover), ""},
 	})
 }
 
@@ -161,29 +161,29 @@ func TestFenced(t *testing.T) {
 	t.Parallel()
 	open := failingOver(t, enforced(t))
 	fencing := apply(t, open, steps(kill))
-	manual := apply(t, promoted(t), ask(ferryman.RequestFailover, func(r *request) { r.Dead = true }))
+	manual := apply(t, promoted(t), ask(model.RequestFailover, func(r *request) { r.Dead = true }))
 	polite := apply(t, open, steps(kill))
 	polite.Ledger[len(polite.Ledger)-1].Args.Kill = false
-	elsewhere := apply(t, open, steps(with(step(ferryman.OpFence, "n3"), ferryman.Args{Epoch: 1, Kill: true})))
-	earlier := ended(t, fencing, ferryman.Result{})
-	earlier = editFailover(earlier, func(f *ferryman.Failover) { f.FirstStep = earlier.LastStep + 1 })
+	elsewhere := apply(t, open, steps(with(step(model.OpFence, "n3"), model.Args{Epoch: 1, Kill: true})))
+	earlier := ended(t, fencing, model.Result{})
+	earlier = editFailover(earlier, func(f *model.Failover) { f.FirstStep = earlier.LastStep + 1 })
 	try(t, []row{
-		{"accepted after a successful kill", ended(t, fencing, ferryman.Result{}), moves(fence), ""},
+		{"accepted after a successful kill", ended(t, fencing, model.Result{}), moves(fence), ""},
 		{"accepted after the lease has expired", open, moves(expired), ""},
 		{"accepted if an operator declares the primary dead", manual, moves(fence), ""},
 		{"refused without evidence", open, moves(fence), "n1 is not fenced, and its lease may not have expired"},
 		{"refused while the fence runs", fencing, moves(fence), "n1 is not fenced, and its lease may not have expired"},
-		{"refused after a failed fence", apply(t, fencing, command{Outcomes: []ferryman.Outcome{{Step: fencing.LastStep, Status: ferryman.StatusFailed}}}), moves(fence), "n1 is not fenced, and its lease may not have expired"},
-		{"refused after a fence without a kill", ended(t, polite, ferryman.Result{}), moves(fence), "n1 is not fenced, and its lease may not have expired"},
-		{"refused after a fence of another node", ended(t, elsewhere, ferryman.Result{}), moves(fence), "n1 is not fenced, and its lease may not have expired"},
+		{"refused after a failed fence", apply(t, fencing, command{Outcomes: []model.Outcome{{Step: fencing.LastStep, Status: model.StatusFailed}}}), moves(fence), "n1 is not fenced, and its lease may not have expired"},
+		{"refused after a fence without a kill", ended(t, polite, model.Result{}), moves(fence), "n1 is not fenced, and its lease may not have expired"},
+		{"refused after a fence of another node", ended(t, elsewhere, model.Result{}), moves(fence), "n1 is not fenced, and its lease may not have expired"},
 		{"refused after a fence from before the failover", earlier, moves(fence), "n1 is not fenced, and its lease may not have expired"},
-		{"lease expiry is refused if there is no lease", editFailover(manual, func(f *ferryman.Failover) { f.Dead = false }), moves(expired), "n1 is not fenced, and its lease may not have expired"},
+		{"lease expiry is refused if there is no lease", editFailover(manual, func(f *model.Failover) { f.Dead = false }), moves(expired), "n1 is not fenced, and its lease may not have expired"},
 		{"refused without a failover", enforced(t), moves(expired), "no failover is waiting for that"},
 		{"refused a second time", leaseExpiredFailover(t, enforced(t)), moves(expired), "no failover is waiting for that"},
 	})
 	t.Run("the evidence is recorded", func(t *testing.T) {
-		for want, s := range map[string]ferryman.State{
-			"cannot restart as a primary":                 apply(t, ended(t, fencing, ferryman.Result{}), moves(expired)),
+		for want, s := range map[string]model.State{
+			"cannot restart as a primary":                 apply(t, ended(t, fencing, model.Result{}), moves(expired)),
 			"its lease (5s) has expired":                  leaseExpiredFailover(t, enforced(t)),
 			"anna confirmed that the old primary is down": apply(t, manual, moves(expired)),
 		} {
@@ -198,54 +198,54 @@ func TestFenced(t *testing.T) {
 func TestFailoverCommit(t *testing.T) {
 	t.Parallel()
 	to := func(name string) command {
-		return moves(change{Kind: ferryman.MovePrimary, Node: ferryman.NodeID("id-" + name), Slot: "db", Epoch: 2})
+		return moves(change{Kind: model.MovePrimary, Node: model.NodeID("id-" + name), Slot: "db", Epoch: 2})
 	}
-	by := func(s ferryman.State) ferryman.State {
-		return editFailover(s, func(f *ferryman.Failover) { f.By = "anna" })
+	by := func(s model.State) model.State {
+		return editFailover(s, func(f *model.Failover) { f.By = "anna" })
 	}
 	async, one, two := leaseExpiredFailover(t, enforced(t)), leaseExpiredFailover(t, synchronous(t, 1)), leaseExpiredFailover(t, synchronous(t, 2))
 	// In again, n1 was promoted twice in its epoch and began h2 after h1.
-	again := func() ferryman.State {
-		s := apply(t, enforced(t), steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1})))
-		return ended(t, s, ferryman.Result{History: "h2"})
+	again := func() model.State {
+		s := apply(t, enforced(t), steps(with(step(model.OpPromote, "n1"), model.Args{Epoch: 1})))
+		return ended(t, s, model.Result{History: "h2"})
 	}
 	// In promoting, n1 is being promoted again after a restart, and the step has no outcome yet.
-	promoting := func() ferryman.State {
-		return apply(t, enforced(t), steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1})))
+	promoting := func() model.State {
+		return apply(t, enforced(t), steps(with(step(model.OpPromote, "n1"), model.Args{Epoch: 1})))
 	}
 	// In young, n2 was elected after h1 and failed before it reported its new history.
-	young := func() ferryman.State {
+	young := func() model.State {
 		s := surveyAnswer(t, leaseExpiredFailover(t, enforced(t)), "n2", "h1", 7)
-		s = apply(t, s, moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 2}))
+		s = apply(t, s, moves(change{Kind: model.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 2}))
 		return apply(t, s, moves(beginFailover), moves(expired))
 	}
 	// In third, n3 was elected in epoch 3, after h1 and h2, and failed before it reported a
 	// history.
-	third := func() ferryman.State {
+	third := func() model.State {
 		s := apply(t, surveyAnswer(t, leaseExpiredFailover(t, enforced(t)), "n2", "h1", 7), moves(commit))
-		s = ended(t, apply(t, s, steps(with(step(ferryman.OpPromote, "n2"), ferryman.Args{Epoch: 2}))), ferryman.Result{History: "h2"})
+		s = ended(t, apply(t, s, steps(with(step(model.OpPromote, "n2"), model.Args{Epoch: 2}))), model.Result{History: "h2"})
 		s = surveyAnswer(t, apply(t, s, moves(beginFailover), moves(expired)), "n3", "h2", 9)
-		s = apply(t, s, moves(change{Kind: ferryman.MovePrimary, Node: "id-n3", Slot: "db", Epoch: 3}))
+		s = apply(t, s, moves(change{Kind: model.MovePrimary, Node: "id-n3", Slot: "db", Epoch: 3}))
 		return surveyAnswer(t, apply(t, s, moves(beginFailover), moves(expired)), "n2", "h2", 9)
 	}
-	last := moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 4})
+	last := moves(change{Kind: model.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 4})
 	next := func(name string) command {
 		c := to(name)
 		c.Moves[0].Epoch = 3
 		return c
 	}
-	both := func(s ferryman.State, n2, n3 uint64) ferryman.State {
+	both := func(s model.State, n2, n3 uint64) model.State {
 		return surveyAnswer(t, surveyAnswer(t, s, "n2", "h1", n2), "n3", "h1", n3)
 	}
-	witness := ferryman.Member{ID: "id-w", Name: "w", Address: "w:7400", Witness: true}
+	witness := model.Member{ID: "id-w", Name: "w", Address: "w:7400", Witness: true}
 	try(t, []row{
 		{"refused before the old primary is fenced", failingOver(t, enforced(t)), to("n2"), "n1 is not fenced, and its lease may not have expired"},
 		{"refused without a failover", enforced(t), to("n2"), "no switchover to n2"},
 		{"a node that has not answered is refused", async, to("n2"), "n2 has not reported its replication position since n1 was fenced"},
 		{"a node that answered before the fence is refused", apply(t, surveyAnswer(t, failingOver(t, enforced(t)), "n2", "h1", 7), moves(expired)), to("n2"), "n2 has not reported its replication position since n1 was fenced"},
-		{"a node that only passed an ordinary preflight is refused", func() ferryman.State {
-			s := apply(t, async, steps(with(step(ferryman.OpPreflight, "n2"), ferryman.Args{Epoch: 2})))
-			return ended(t, s, ferryman.Result{History: "h1", Position: 7})
+		{"a node that only passed an ordinary preflight is refused", func() model.State {
+			s := apply(t, async, steps(with(step(model.OpPreflight, "n2"), model.Args{Epoch: 2})))
+			return ended(t, s, model.Result{History: "h1", Position: 7})
 		}(), to("n2"), "n2 has not reported its replication position since n1 was fenced"},
 		{"a witness is refused", apply(t, async, command{Join: &witness}), to("w"), "id-w is not a database node"},
 		{"a node with a blocker is refused", surveyAnswer(t, async, "n2", "h1", 7, "there are no data here"), to("n2"), "n2: there are no data here"},
@@ -270,9 +270,9 @@ func TestFailoverCommit(t *testing.T) {
 		{"unfinished promotion: a replica on the old primary's new history is accepted", surveyAnswer(t, surveyAnswer(t, surveyAnswer(t, leaseExpiredFailover(t, promoting()), "n2", "h1", 7), "n1", "h2", 9), "n3", "h2", 9), to("n3"), ""},
 		{"unfinished promotion: a replica that is not on the old primary's new history is refused", surveyAnswer(t, surveyAnswer(t, leaseExpiredFailover(t, promoting()), "n2", "h1", 9), "n1", "h2", 9), to("n2"), "n1 is ahead of n2"},
 		{"the old primary is refused on a history that it did not begin", surveyAnswer(t, surveyAnswer(t, async, "n2", "h1", 7), "n1", "h2", 9), to("n1"), "n2 is ahead of n1"},
-		{"unfinished promotion: an older state format refuses the old primary's new history", func() ferryman.State {
+		{"unfinished promotion: an older state format refuses the old primary's new history", func() model.State {
 			s := surveyAnswer(t, leaseExpiredFailover(t, promoting()), "n1", "h2", 9)
-			s.Format = ferryman.FormatKeys - 1
+			s.Format = model.FormatKeys - 1
 			return s
 		}(), to("n1"), "n1 has data from history h2, but the primary was writing on history h1"},
 		{"a foreign history does not block the commit if no promotion was unfinished", surveyAnswer(t, surveyAnswer(t, async, "n2", "h1", 7), "n3", "h2", 9), to("n2"), ""},
@@ -282,7 +282,7 @@ func TestFailoverCommit(t *testing.T) {
 		{"the old primary needs no other answer", surveyAnswer(t, one, "n1", "h1", 7), to("n1"), ""},
 		{"the old primary is refused if a replica is ahead", surveyAnswer(t, surveyAnswer(t, one, "n1", "h1", 7), "n2", "h1", 8), to("n1"), "n2 is ahead of n1"},
 		{"the old primary's answer does not count toward a replica's quorum", surveyAnswer(t, surveyAnswer(t, one, "n1", "h1", 7), "n2", "h1", 7), to("n2"), "only 1 of 2 synchronous replicas have reported their position"},
-		{"a lost member does not count toward the quorum", apply(t, surveyAnswer(t, one, "n2", "h1", 7), moves(change{Kind: ferryman.MoveWant, Node: "id-n3", Want: ferryman.WantLeaving, Lost: true})), to("n2"), ""},
+		{"a lost member does not count toward the quorum", apply(t, surveyAnswer(t, one, "n2", "h1", 7), moves(change{Kind: model.MoveWant, Node: "id-n3", Want: model.WantLeaving, Lost: true})), to("n2"), ""},
 
 		{"an operator may choose a node that is behind", by(both(async, 7, 6)), to("n3"), ""},
 		{"an operator needs no quorum of answers", by(surveyAnswer(t, one, "n2", "h1", 7)), to("n2"), ""},
@@ -290,7 +290,7 @@ func TestFailoverCommit(t *testing.T) {
 		{"an operator may not choose a node with a blocker", by(surveyAnswer(t, async, "n2", "h1", 7, "there are no data here")), to("n2"), "there are no data here"},
 		{"an operator may not choose a node that has not answered", by(async), to("n2"), "n2 has not reported its replication position since n1 was fenced"},
 		{"an operator must also wait for the fence", by(failingOver(t, enforced(t))), to("n2"), "n1 is not fenced, and its lease may not have expired"},
-		{"skipping an epoch is refused", both(async, 7, 6), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "the next must be 2, not"},
+		{"skipping an epoch is refused", both(async, 7, 6), moves(change{Kind: model.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "the next must be 2, not"},
 	})
 
 	t.Run("the new primary gets a lease of the configured length", func(t *testing.T) {
@@ -299,7 +299,7 @@ func TestFailoverCommit(t *testing.T) {
 		l.Length, l.Longest = 900*second, 900*second // extended for maintenance, in n1's epoch only
 		before.Primary.Lease = &l
 		s := apply(t, before, to("n2"))
-		want := ferryman.Primary{Node: "id-n2", Slot: "db", Epoch: 2, Since: s.Primary.Since, Before: "h1", Lease: &ferryman.Lease{Serial: s.Primary.Lease.Serial, Length: 5 * second, Longest: 5 * second, Enforced: true}}
+		want := model.Primary{Node: "id-n2", Slot: "db", Epoch: 2, Since: s.Primary.Since, Before: "h1", Lease: &model.Lease{Serial: s.Primary.Lease.Serial, Length: 5 * second, Longest: 5 * second, Enforced: true}}
 		if text(t, s.Primary) != text(t, want) {
 			t.Errorf("got %s\nwant %s", text(t, s.Primary), text(t, want))
 		}
@@ -333,7 +333,7 @@ func TestLease(t *testing.T) {
 	offered := apply(t, manual, moves(leased(5*second, 5*second, false)))
 	longer := apply(t, on, moves(leased(30*second, 30*second, true)))
 	shorter := apply(t, longer, moves(leased(5*second, 30*second, true)))
-	end := change{Kind: ferryman.MoveLease}
+	end := change{Kind: model.MoveLease}
 	try(t, []row{
 		{"a new lease is accepted", manual, moves(leased(5*second, 5*second, false)), ""},
 		{"a new lease cannot be enforced immediately", manual, moves(leased(5*second, 5*second, true)), "a new primary lease must not"},
@@ -364,8 +364,8 @@ func TestLease(t *testing.T) {
 
 func TestHistory(t *testing.T) {
 	t.Parallel()
-	goesOn := func(node ferryman.NodeID, epoch uint64, history string) command {
-		return moves(change{Kind: ferryman.MoveHistory, Node: node, Epoch: epoch, History: history})
+	goesOn := func(node model.NodeID, epoch uint64, history string) command {
+		return moves(change{Kind: model.MoveHistory, Node: node, Epoch: epoch, History: history})
 	}
 	one := enforced(t)
 	try(t, []row{
@@ -376,7 +376,7 @@ func TestHistory(t *testing.T) {
 		{"refused for another epoch", one, goesOn("id-n1", 2, "g"), "the primary of epoch 1 is n1"},
 		{"refused for another node", one, goesOn("id-n2", 1, "g"), "the primary of epoch 1 is n1"},
 		{"refused during a failover", failingOver(t, one), goesOn("id-n1", 1, "g"), "a failover from n1"},
-		{"refused during a promotion", apply(t, one, steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1}))), goesOn("id-n1", 1, "g"), "the promotion (operation 3) has not finished"},
+		{"refused during a promotion", apply(t, one, steps(with(step(model.OpPromote, "n1"), model.Args{Epoch: 1}))), goesOn("id-n1", 1, "g"), "the promotion (operation 3) has not finished"},
 	})
 	after := apply(t, one, goesOn("id-n1", 1, "g"))
 	if got := after.Primary; got.History != "g" || got.Before != one.Primary.History {
@@ -387,16 +387,16 @@ func TestHistory(t *testing.T) {
 func TestSyncReplicas(t *testing.T) {
 	t.Parallel()
 	one := synchronous(t, 1)
-	configuring := apply(t, one, steps(step(ferryman.OpConfigure, "n1")))
-	elsewhere := apply(t, one, steps(step(ferryman.OpConfigure, "n2")))
+	configuring := apply(t, one, steps(step(model.OpConfigure, "n1")))
+	elsewhere := apply(t, one, steps(step(model.OpConfigure, "n2")))
 	try(t, []row{
 		{"a first count is accepted", enforced(t), moves(replicas(1)), ""},
 		{"a higher count is accepted", one, moves(replicas(2)), ""},
 		{"a lower count is accepted", one, moves(replicas(0)), ""},
 		{"a negative count is refused", one, moves(replicas(-1)), "synchronous replicas was not recorded"},
 		{"refused before there is a primary", bootstrapped(t), moves(replicas(1)), "synchronous replicas was not recorded"},
-		{"refused for another epoch", one, moves(change{Kind: ferryman.MoveSyncReplicas, Node: "id-n1", Epoch: 2, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
-		{"refused for another node", one, moves(change{Kind: ferryman.MoveSyncReplicas, Node: "id-n2", Epoch: 1, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
+		{"refused for another epoch", one, moves(change{Kind: model.MoveSyncReplicas, Node: "id-n1", Epoch: 2, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
+		{"refused for another node", one, moves(change{Kind: model.MoveSyncReplicas, Node: "id-n2", Epoch: 1, SyncReplicas: 2}), "the primary of epoch 1 is n1"},
 		{"refused during a failover", failingOver(t, one), moves(replicas(0)), "a failover from n1"},
 		{"refused while the primary is being configured", configuring, moves(replicas(1)), "operation 3 is still running and may change the number of synchronous replicas"},
 		{"accepted while a replica is being configured", elsewhere, moves(replicas(2)), ""},
@@ -415,39 +415,39 @@ func TestDurability(t *testing.T) {
 	t.Parallel()
 	s := synchronous(t, 2)
 	a := *s.Accepted
-	a.Document.Database.Durability, a.Document.Database.SyncReplicas = ferryman.DurabilityRequired, 2
+	a.Document.Database.Durability, a.Document.Database.SyncReplicas = model.DurabilityRequired, 2
 	s.Accepted = &a
-	told := func(op ferryman.Op, n int) ferryman.State {
-		return apply(t, s, steps(with(step(op, "n1"), ferryman.Args{Epoch: 1, Sync: &ferryman.Sync{Replicas: n}})))
+	told := func(op model.Op, n int) model.State {
+		return apply(t, s, steps(with(step(op, "n1"), model.Args{Epoch: 1, Sync: &model.Sync{Replicas: n}})))
 	}
 	for what, tt := range map[string]struct {
-		s    ferryman.State
+		s    model.State
 		want int
 	}{
-		"lowered to 1": {told(ferryman.OpSync, 1), 1}, "raised to 3": {told(ferryman.OpSync, 3), 2}, "promoted in place": {told(ferryman.OpPromote, 2), 2},
-		"with other parameters": {told(ferryman.OpConfigure, 2), 2}, "switched over": {apply(t, surveyAnswer(t, leaseExpiredFailover(t, s), "n2", "h1", 7), moves(commit)), 2},
+		"lowered to 1": {told(model.OpSync, 1), 1}, "raised to 3": {told(model.OpSync, 3), 2}, "promoted in place": {told(model.OpPromote, 2), 2},
+		"with other parameters": {told(model.OpConfigure, 2), 2}, "switched over": {apply(t, surveyAnswer(t, leaseExpiredFailover(t, s), "n2", "h1", 7), moves(commit)), 2},
 	} {
 		if got := tt.s.Primary.SyncReplicas; got != tt.want {
 			t.Errorf("%s: got %d synchronous replicas, want %d", what, got, tt.want)
 		}
 	}
-	try(t, []row{{"the count is refused while a sync step runs", told(ferryman.OpSync, 1), moves(replicas(2)), "operation 3 is still running and may change the number of synchronous replicas"}})
+	try(t, []row{{"the count is refused while a sync step runs", told(model.OpSync, 1), moves(replicas(2)), "operation 3 is still running and may change the number of synchronous replicas"}})
 }
 
 // TestHistoryOfThePrimary checks which histories are recorded as containing acknowledged writes.
 func TestHistoryOfThePrimary(t *testing.T) {
 	t.Parallel()
-	promote := func(s ferryman.State, epoch uint64, history string) ferryman.State {
-		s = apply(t, s, steps(with(step(ferryman.OpPromote, s.Members[s.Primary.Node].Name), ferryman.Args{Epoch: epoch})))
-		return ended(t, s, ferryman.Result{History: history})
+	promote := func(s model.State, epoch uint64, history string) model.State {
+		s = apply(t, s, steps(with(step(model.OpPromote, s.Members[s.Primary.Node].Name), model.Args{Epoch: epoch})))
+		return ended(t, s, model.Result{History: history})
 	}
-	handed := func(s ferryman.State) ferryman.State {
+	handed := func(s model.State) model.State {
 		return apply(t, surveyAnswer(t, leaseExpiredFailover(t, s), "n2", "h1", 7), moves(commit))
 	}
-	late := apply(t, enforced(t), steps(with(step(ferryman.OpPromote, "n1"), ferryman.Args{Epoch: 1})))
+	late := apply(t, enforced(t), steps(with(step(model.OpPromote, "n1"), model.Args{Epoch: 1})))
 	for _, tt := range []struct {
 		name            string
-		in              ferryman.State
+		in              model.State
 		history, before string
 	}{
 		{"before the promotion has ended", running(t), "", ""},
@@ -456,7 +456,7 @@ func TestHistoryOfThePrimary(t *testing.T) {
 		{"a second promotion begins a new history", promote(promoted(t), 1, "h2"), "h2", "h1"},
 		{"the next primary before its promotion", handed(enforced(t)), "", "h1"},
 		{"the next primary after its promotion", promote(handed(enforced(t)), 2, "h2"), "h2", "h1"},
-		{"the result of a cancelled promotion is ignored", ended(t, failingOver(t, late), ferryman.Result{History: "h9"}), "h1", ""},
+		{"the result of a cancelled promotion is ignored", ended(t, failingOver(t, late), model.Result{History: "h9"}), "h1", ""},
 	} {
 		if p := tt.in.Primary; p.History != tt.history || p.Before != tt.before {
 			t.Errorf("%s: got %q after %q, want %q after %q", tt.name, p.History, p.Before, tt.history, tt.before)
@@ -467,23 +467,23 @@ func TestHistoryOfThePrimary(t *testing.T) {
 // TestStepsOfAFailover checks which steps are allowed during a failover.
 func TestStepsOfAFailover(t *testing.T) {
 	t.Parallel()
-	epoch := func(st ferryman.Step, e uint64) ferryman.Step { return with(st, ferryman.Args{Epoch: e}) }
+	epoch := func(st model.Step, e uint64) model.Step { return with(st, model.Args{Epoch: e}) }
 	open, after := failingOver(t, enforced(t)), leaseExpiredFailover(t, enforced(t))
-	frozen := apply(t, after, ask(ferryman.RequestFreeze, nil))
-	upgrade := func(st ferryman.Step) ferryman.Step { st.Rule = ferryman.RuleUpgrade; return st }
+	frozen := apply(t, after, ask(model.RequestFreeze, nil))
+	upgrade := func(st model.Step) model.Step { st.Rule = model.RuleUpgrade; return st }
 	try(t, []row{
 		{"the old primary may be killed", open, steps(kill), ""},
 		{"the old primary may be killed after it counts as fenced", after, steps(kill), ""},
-		{"a fence without a kill is refused", open, steps(epoch(step(ferryman.OpFence, "n1"), 1)), "the primary may be fenced only during a switchover or a failover"},
+		{"a fence without a kill is refused", open, steps(epoch(step(model.OpFence, "n1"), 1)), "the primary may be fenced only during a switchover or a failover"},
 		{"a kill outside a failover is refused", enforced(t), steps(kill), "the primary may be fenced only during a switchover or a failover"},
-		{"the old primary may not be promoted again", open, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "a failover from n1 is in progress"},
-		{"a candidate may not be promoted before the commit", after, steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
-		{"the old primary may not be unfenced", after, steps(epoch(step(ferryman.OpUnfence, "n1"), 1)), "a failover from n1 is in progress"},
-		{"the old primary may not be re-cloned", after, steps(step(ferryman.OpClone, "n1")), "the primary's data must not be replaced"},
-		{"the old primary may be started", after, steps(repair(step(ferryman.OpStart, "n1"))), ""},
-		{"the old primary's node may not depart", apply(t, after, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n1" })), steps(step(ferryman.OpDepart, "n1")), "the node is the primary"},
-		{"no switchover begins", open, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n2"}), "a failover from n1 is in progress"},
-		{"a freeze does not stop the survey", frozen, steps(with(step(ferryman.OpPreflight, "n2"), ferryman.Args{Alone: true})), ""},
-		{"a freeze stops other steps", frozen, steps(upgrade(step(ferryman.OpStage, "n2"))), "frozen"},
+		{"the old primary may not be promoted again", open, steps(epoch(step(model.OpPromote, "n1"), 1)), "a failover from n1 is in progress"},
+		{"a candidate may not be promoted before the commit", after, steps(epoch(step(model.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
+		{"the old primary may not be unfenced", after, steps(epoch(step(model.OpUnfence, "n1"), 1)), "a failover from n1 is in progress"},
+		{"the old primary may not be re-cloned", after, steps(step(model.OpClone, "n1")), "the primary's data must not be replaced"},
+		{"the old primary may be started", after, steps(repair(step(model.OpStart, "n1"))), ""},
+		{"the old primary's node may not depart", apply(t, after, ask(model.RequestLeave, func(r *request) { r.Node = "n1" })), steps(step(model.OpDepart, "n1")), "the node is the primary"},
+		{"no switchover begins", open, moves(change{Kind: model.MoveBeginSwitchover, Node: "id-n2"}), "a failover from n1 is in progress"},
+		{"a freeze does not stop the survey", frozen, steps(with(step(model.OpPreflight, "n2"), model.Args{Alone: true})), ""},
+		{"a freeze stops other steps", frozen, steps(upgrade(step(model.OpStage, "n2"))), "frozen"},
 	})
 }

@@ -17,8 +17,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 var update = flag.Bool("update", false, "rewrite the file of the current, unreleased format")
@@ -27,15 +27,15 @@ var update = flag.Bool("update", false, "rewrite the file of the current, unrele
 // Such an agent stops at the entry that raises it.
 func TestEntriesHaveTheFormatOfTheState(t *testing.T) {
 	t.Parallel()
-	raise := moves(change{Kind: ferryman.MoveRaiseFormat, Format: state.Format + 1})
+	raise := moves(change{Kind: model.MoveRaiseFormat, Format: state.Format + 1})
 	for name, tt := range map[string]struct {
-		s    ferryman.State
+		s    model.State
 		c    command
 		want uint32
 	}{
-		"the first entry has the bootstrap node's format": {ferryman.State{}, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: 3}}, 3},
-		"an ordinary entry has the state's format":        {ferryman.State{Format: 7}, ask(ferryman.RequestPause, nil), 7},
-		"an entry that raises the format has the new one": {ferryman.State{Format: state.Format}, raise, state.Format + 1},
+		"the first entry has the bootstrap node's format": {model.State{}, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: 3}}, 3},
+		"an ordinary entry has the state's format":        {model.State{Format: 7}, ask(model.RequestPause, nil), 7},
+		"an entry that raises the format has the new one": {model.State{Format: state.Format}, raise, state.Format + 1},
 	} {
 		data, err := state.Encode(tt.s, tt.c)
 		if err != nil || uint32(data[0]) != tt.want {
@@ -43,7 +43,7 @@ func TestEntriesHaveTheFormatOfTheState(t *testing.T) {
 		}
 	}
 	s, failed := newStore(t)
-	data, err := state.Encode(ferryman.State{Format: state.Format}, raise)
+	data, err := state.Encode(model.State{Format: state.Format}, raise)
 	if a := s.Apply(9, data).(state.Applied); err != nil || a.Err == nil || *failed == nil {
 		t.Errorf("an agent that supports format %d applied the change to %d: %v, %v, %v", state.Format, state.Format+1, err, a.Err, *failed)
 	}
@@ -56,12 +56,12 @@ func TestEntriesHaveTheFormatOfTheState(t *testing.T) {
 // Older agents stop at a field that they do not know.
 func TestNewFieldsAreEncodedOnlyFromFormatControls(t *testing.T) {
 	t.Parallel()
-	loss := ferryman.Loss{Node: "a", Held: ferryman.Place{History: "h", Position: 7}}
-	c := moves(change{Kind: ferryman.MoveWant, Node: "a", Want: ferryman.WantActive, Lost: true, Loss: loss})
-	c.Outcomes = []ferryman.Outcome{{Step: 1, Status: ferryman.StatusDone, PriorExit: ferryman.ExitAbnormal,
-		Result: ferryman.Result{Notes: []string{"stopped the server"}}}}
+	loss := model.Loss{Node: "a", Held: model.Place{History: "h", Position: 7}}
+	c := moves(change{Kind: model.MoveWant, Node: "a", Want: model.WantActive, Lost: true, Loss: loss})
+	c.Outcomes = []model.Outcome{{Step: 1, Status: model.StatusDone, PriorExit: model.ExitAbnormal,
+		Result: model.Result{Notes: []string{"stopped the server"}}}}
 	for format, want := range map[uint32]bool{1: false, 2: false, 3: true} {
-		data, err := state.Encode(ferryman.State{Format: format}, c)
+		data, err := state.Encode(model.State{Format: format}, c)
 		if err != nil || strings.Contains(string(data), `"loss"`) != want ||
 			strings.Contains(string(data), `"priorExit"`) != want ||
 			strings.Contains(string(data), `"notes"`) != want {
@@ -78,7 +78,7 @@ func TestNewFieldsAreEncodedOnlyFromFormatControls(t *testing.T) {
 func TestFormatMatchesItsFile(t *testing.T) {
 	t.Parallel()
 	file := fmt.Sprintf("testdata/format-%d.txt", state.Format)
-	got := "command\n" + fields(reflect.TypeFor[state.Command](), 1) + "state\n" + fields(reflect.TypeFor[ferryman.State](), 1) + "words\n" + stringConstants(t)
+	got := "command\n" + fields(reflect.TypeFor[state.Command](), 1) + "state\n" + fields(reflect.TypeFor[model.State](), 1) + "words\n" + stringConstants(t)
 	if *update {
 		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
 			t.Fatal(err)
@@ -136,11 +136,11 @@ func fields(of reflect.Type, depth int) (out string) {
 	return out
 }
 
-// stringConstants returns the values of the typed string constants in package ferryman, such as
+// stringConstants returns the values of the typed string constants in package model, such as
 // operations, transitions, requests and statuses.
 func stringConstants(t *testing.T) (out string) {
 	t.Helper()
-	files, err := filepath.Glob("../../*.go")
+	files, err := filepath.Glob("../../model/*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -180,7 +180,7 @@ func shape(of reflect.Type) (string, reflect.Type) {
 		kind, inner := shape(of.Elem())
 		return "map to " + kind, inner
 	}
-	if of == reflect.TypeFor[ferryman.Policy]() || of == reflect.TypeFor[ferryman.FailoverPolicy]() {
+	if of == reflect.TypeFor[model.Policy]() || of == reflect.TypeFor[model.FailoverPolicy]() {
 		return "object", of // their encoders only keep explicit zeros
 	}
 	for _, own := range []reflect.Type{reflect.TypeFor[json.Marshaler](), reflect.TypeFor[encoding.TextMarshaler]()} {

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -28,7 +28,7 @@ func (a *applier) admit(name, key string, until time.Time) error {
 	case out:
 		return refuse("the name %s belongs to a revoked node; choose another name", name)
 	}
-	a.admitted(ferryman.Admission{Name: name, Key: key, Until: until})
+	a.admitted(model.Admission{Name: name, Key: key, Until: until})
 	return nil
 }
 
@@ -39,8 +39,8 @@ func (a *applier) retireCA(fingerprint string) {
 	}
 }
 
-func (a *applier) admitted(n ferryman.Admission) {
-	kept := slices.DeleteFunc(slices.Clone(a.s.Admitted), func(o ferryman.Admission) bool {
+func (a *applier) admitted(n model.Admission) {
+	kept := slices.DeleteFunc(slices.Clone(a.s.Admitted), func(o model.Admission) bool {
 		return o.Key == n.Key || !o.Until.IsZero() && a.at.After(o.Until)
 	})
 	a.s.Admitted = append(newest(kept, keepAdmitted-1), n)
@@ -48,8 +48,8 @@ func (a *applier) admitted(n ferryman.Admission) {
 
 // revoke invalidates the keys of a current or former member, and everything that could have been
 // created with its files: join tokens, admissions and, if it had the CA key, certificates.
-func (a *applier) revoke(r ferryman.Request) error {
-	out := ferryman.Outcast{Name: r.Node, By: r.By, Reason: r.Reason, At: a.at}
+func (a *applier) revoke(r model.Request) error {
+	out := model.Outcast{Name: r.Node, By: r.By, Reason: r.Reason, At: a.at}
 	signs := ""
 	m, member := a.s.Member(r.Node)
 	if member {
@@ -81,7 +81,7 @@ func (a *applier) revoke(r ferryman.Request) error {
 	a.retireCA(signs)
 	slices.Sort(out.Keys)
 	out.Keys = slices.Compact(out.Keys)
-	a.s.Admitted = slices.DeleteFunc(slices.Clone(a.s.Admitted), func(n ferryman.Admission) bool {
+	a.s.Admitted = slices.DeleteFunc(slices.Clone(a.s.Admitted), func(n model.Admission) bool {
 		return !n.Until.IsZero() || slices.Contains(out.Keys, n.Key)
 	})
 	also := ""
@@ -93,26 +93,26 @@ func (a *applier) revoke(r ferryman.Request) error {
 	}
 	a.s.Tokens = nil
 	a.s.Outcasts = append(slices.Clip(a.s.Outcasts), out)
-	a.event("member", ferryman.EventMemberRevoked, out.ID, 0, true,
+	a.event("member", model.EventMemberRevoked, out.ID, 0, true,
 		"%s was revoked by %s%s; its keys are no longer accepted%s",
 		out.Name, r.By, upgrade.Detail(r.Reason), also)
 	if member && !m.Lost {
-		return a.want(ferryman.Transition{Node: m.ID, Want: ferryman.WantLeaving, Lost: true,
+		return a.want(model.Transition{Node: m.ID, Want: model.WantLeaving, Lost: true,
 			Reason: "revoked by " + r.By + upgrade.Detail(r.Reason)})
 	}
 	return nil
 }
 
 // renewKeys starts the rotation of all members' keys.
-func (a *applier) renewKeys(r ferryman.Request) error {
-	if !slices.ContainsFunc(slices.Collect(maps.Values(a.s.Members)), func(m ferryman.Member) bool { return !m.Foreign }) {
+func (a *applier) renewKeys(r model.Request) error {
+	if !slices.ContainsFunc(slices.Collect(maps.Values(a.s.Members)), func(m model.Member) bool { return !m.Foreign }) {
 		return refuse("all members have certificates from an external CA; renew them with that CA " +
 			"and replace the files, which the agents reload automatically")
 	}
 	if on := a.s.Renewal; on != nil {
 		return refuse("a key rotation has been in progress since %s; see `ferryman status`", formatTime(on.At))
 	}
-	a.s.Renewal = &ferryman.Renewal{By: r.By, At: a.at}
+	a.s.Renewal = &model.Renewal{By: r.By, At: a.at}
 	return nil
 }
 
@@ -136,7 +136,7 @@ func (a *applier) keys() error {
 		}
 	}
 	a.s.Renewal = nil
-	a.event("member", ferryman.EventKeysRotated, "", 0, false,
+	a.event("member", model.EventKeysRotated, "", 0, false,
 		"key rotation is complete; the old keys are no longer accepted")
 	return nil
 }

@@ -6,13 +6,13 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // keyed returns three members with registered keys. n1, the bootstrap node, had the CA's key on
 // disk.
-func keyed(t *testing.T) ferryman.State {
+func keyed(t *testing.T) model.State {
 	t.Helper()
 	s := running(t)
 	for id, m := range s.Members {
@@ -28,14 +28,14 @@ func keyed(t *testing.T) ferryman.State {
 func TestRevocationAndAdmission(t *testing.T) {
 	t.Parallel()
 	throw := func(node string) command {
-		return ask(ferryman.RequestLeave, func(r *request) { r.Node, r.Revoke, r.Reason = node, true, "stolen" })
+		return ask(model.RequestLeave, func(r *request) { r.Node, r.Revoke, r.Reason = node, true, "stolen" })
 	}
 	admit := func(name, key string) command {
-		return ask(ferryman.RequestAdmit, func(r *request) { r.Node, r.Key, r.For = name, key, ferryman.Duration(time.Hour) })
+		return ask(model.RequestAdmit, func(r *request) { r.Node, r.Key, r.For = name, key, model.Duration(time.Hour) })
 	}
-	token := func(kind ferryman.RequestKind) command {
+	token := func(kind model.RequestKind) command {
 		return ask(kind, func(r *request) {
-			r.TokenID, r.Key, r.Token = "a", "key-n4", &ferryman.Token{Hash: "h", Expires: t0.Add(2 * time.Hour)}
+			r.TokenID, r.Key, r.Token = "a", "key-n4", &model.Token{Hash: "h", Expires: t0.Add(2 * time.Hour)}
 		})
 	}
 	run := keyed(t)
@@ -46,7 +46,7 @@ func TestRevocationAndAdmission(t *testing.T) {
 	n2 := untold.Members["id-n2"]
 	n2.Keys = nil
 	untold.Members["id-n2"] = n2
-	away := apply(t, run, ask(ferryman.RequestSwitchover, func(r *request) { r.Node = "n2" }))
+	away := apply(t, run, ask(model.RequestSwitchover, func(r *request) { r.Node = "n2" }))
 	away.Primary.Node, away.Switchover = "id-n2", nil
 	untold.Primary.Node = "id-n2"
 	thrown := apply(t, run, throw("n3"))
@@ -61,20 +61,20 @@ func TestRevocationAndAdmission(t *testing.T) {
 		{"admit among older agents", old, admit("n4", "key-n4"), "is not supported by an older agent in this cluster"},
 		{"admit a node without a key", run, admit("n4", ""), "a joining node needs a name and a public key"},
 		{"admit the key of a revoked node", thrown, admit("n4", "key-n3"), "this key belongs to revoked node n3"},
-		{"drop a token", apply(t, run, token(ferryman.RequestToken)), token(ferryman.RequestDropToken), ""},
-		{"drop a token with older agents", old, token(ferryman.RequestDropToken), "is not supported by an older agent in this cluster"},
-		{"drop an unknown token", run, token(ferryman.RequestDropToken), "certs tokens"},
+		{"drop a token", apply(t, run, token(model.RequestToken)), token(model.RequestDropToken), ""},
+		{"drop a token with older agents", old, token(model.RequestDropToken), "is not supported by an older agent in this cluster"},
+		{"drop an unknown token", run, token(model.RequestDropToken), "certs tokens"},
 	})
 
 	// A command that would stop older agents must not reach their Raft log.
-	if _, err := state.Encode(old, throw("n3")); !errors.Is(err, ferryman.ErrRefused) {
+	if _, err := state.Encode(old, throw("n3")); !errors.Is(err, model.ErrRefused) {
 		t.Errorf("revocation with older agents: got %v, want Encode to refuse it", err)
 	}
-	if _, err := state.Encode(old, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n3" })); err != nil {
+	if _, err := state.Encode(old, ask(model.RequestLeave, func(r *request) { r.Node = "n3" })); err != nil {
 		t.Errorf("a plain leave among older agents: %v", err)
 	}
 
-	open := apply(t, away, token(ferryman.RequestToken), admit("n4", "key-n4"))
+	open := apply(t, away, token(model.RequestToken), admit("n4", "key-n4"))
 	if !open.Admits("n4", "key-n4", t0) || open.Admits("n5", "key-n4", t0) || open.Admits("n4", "key-n4", t0.Add(3*time.Hour)) {
 		t.Errorf("admitted: %+v", open.Admitted)
 	}
@@ -85,13 +85,13 @@ func TestRevocationAndAdmission(t *testing.T) {
 	if !slices.Equal(s.Closed, []string{"authority"}) || len(s.Tokens) != 0 || len(s.Admitted) != 0 {
 		t.Errorf("closed CAs %v, tokens %v, admitted %v; want n1's CA closed and no tokens or admissions", s.Closed, s.Tokens, s.Admitted)
 	}
-	if m := s.Members["id-n1"]; m.Want != ferryman.WantLeaving || !m.Lost {
+	if m := s.Members["id-n1"]; m.Want != model.WantLeaving || !m.Lost {
 		t.Errorf("n1 is %+v, want it leaving and lost", m)
 	}
 
 	// A node that has left may rejoin with its key, unless it is revoked later.
-	gone := moves(change{Kind: ferryman.MoveForget, Node: "id-n3"})
-	left := apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n3" }), gone)
+	gone := moves(change{Kind: model.MoveForget, Node: "id-n3"})
+	left := apply(t, run, ask(model.RequestLeave, func(r *request) { r.Node = "n3" }), gone)
 	if !left.Admits("n3", "key-n3", t0.Add(1000*time.Hour)) {
 		t.Errorf("a node that has left is not admitted: %+v", left.Admitted)
 	}
@@ -111,22 +111,22 @@ func TestExternalCA(t *testing.T) {
 		m.Foreign = true
 		s.Members[id] = m
 	}
-	thrown := apply(t, s, ask(ferryman.RequestLeave, func(r *request) { r.Node, r.Revoke = "n3", true }))
+	thrown := apply(t, s, ask(model.RequestLeave, func(r *request) { r.Node, r.Revoke = "n3", true }))
 	if o, out := thrown.Outcast("n3", "renewed"); !out || o.Name != "n3" {
 		t.Errorf("n3 with a renewed key: %+v, %t, want it revoked", o, out)
 	}
 	try(t, []row{
-		{"admit the name again", thrown, ask(ferryman.RequestAdmit, func(r *request) { r.Node, r.Key = "n3", "renewed" }), "the name n3 belongs to a revoked node"},
-		{"rotate all keys", s, ask(ferryman.RequestKeys, nil), "all members have certificates from an external CA"},
+		{"admit the name again", thrown, ask(model.RequestAdmit, func(r *request) { r.Node, r.Key = "n3", "renewed" }), "the name n3 belongs to a revoked node"},
+		{"rotate all keys", s, ask(model.RequestKeys, nil), "all members have certificates from an external CA"},
 	})
 }
 
 func TestKeysAreRotatedInTwoPhases(t *testing.T) {
 	t.Parallel()
-	begin, on := ask(ferryman.RequestKeys, nil), moves(change{Kind: ferryman.MoveKeys})
-	with := func(s ferryman.State, change func(*ferryman.Member)) ferryman.State {
+	begin, on := ask(model.RequestKeys, nil), moves(change{Kind: model.MoveKeys})
+	with := func(s model.State, change func(*model.Member)) model.State {
 		s = apply(t, s)
-		members := map[ferryman.NodeID]ferryman.Member{}
+		members := map[model.NodeID]model.Member{}
 		for id, m := range s.Members {
 			change(&m)
 			members[id] = m
@@ -135,13 +135,13 @@ func TestKeysAreRotatedInTwoPhases(t *testing.T) {
 		return s
 	}
 	begun := apply(t, keyed(t), begin)
-	told := with(begun, func(m *ferryman.Member) { m.Next = "next-" + m.Name })
-	thrown := apply(t, told, ask(ferryman.RequestLeave, func(r *request) { r.Node, r.Revoke = "n3", true }), moves(change{Kind: ferryman.MoveForget, Node: "id-n3"}))
+	told := with(begun, func(m *model.Member) { m.Next = "next-" + m.Name })
+	thrown := apply(t, told, ask(model.RequestLeave, func(r *request) { r.Node, r.Revoke = "n3", true }), moves(change{Kind: model.MoveForget, Node: "id-n3"}))
 	if _, out := thrown.Outcast("", "next-n3"); !out || thrown.Admits("n3", "next-n3", t0) {
 		t.Errorf("n3 was revoked, but its next key was not: %+v", thrown.Outcasts)
 	}
 	using := apply(t, told, on)
-	turned := with(using, func(m *ferryman.Member) { m.Keys, m.Next = []string{m.Next, m.Keys[0]}, "" })
+	turned := with(using, func(m *model.Member) { m.Keys, m.Next = []string{m.Next, m.Keys[0]}, "" })
 	old := keyed(t)
 	old.Format = 1
 	try(t, []row{

@@ -4,59 +4,59 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
-func want(name string, w ferryman.Want, lost bool) change {
-	return change{Kind: ferryman.MoveWant, Node: ferryman.NodeID("id-" + name), Want: w, Lost: lost, Reason: "a reason"}
+func want(name string, w model.Want, lost bool) change {
+	return change{Kind: model.MoveWant, Node: model.NodeID("id-" + name), Want: w, Lost: lost, Reason: "a reason"}
 }
 
 func TestMembers(t *testing.T) {
 	t.Parallel()
-	joins := func(m ferryman.Member, change func(*ferryman.Member)) command {
+	joins := func(m model.Member, change func(*model.Member)) command {
 		change(&m)
 		return command{Join: &m}
 	}
-	same := func(*ferryman.Member) {}
-	other := func(m *ferryman.Member) { m.ID = "id-other" }
+	same := func(*model.Member) {}
+	other := func(m *model.Member) { m.ID = "id-other" }
 	var (
 		run    = running(t)
-		lost   = apply(t, run, moves(want("n3", ferryman.WantLeaving, true)))
-		leaver = apply(t, run, moves(want("n3", ferryman.WantLeaving, false)))
+		lost   = apply(t, run, moves(want("n3", model.WantLeaving, true)))
+		leaver = apply(t, run, moves(want("n3", model.WantLeaving, false)))
 		forget = func(name string) command {
-			return moves(change{Kind: ferryman.MoveForget, Node: ferryman.NodeID("id-" + name)})
+			return moves(change{Kind: model.MoveForget, Node: model.NodeID("id-" + name)})
 		}
-		absent   = apply(t, run, ask(ferryman.RequestMaintain, func(r *request) { r.Node, r.For = "n3", ferryman.Duration(time.Minute) }))
+		absent   = apply(t, run, ask(model.RequestMaintain, func(r *request) { r.Node, r.For = "n3", model.Duration(time.Minute) }))
 		takeOver = apply(t, lost, joins(node("n3"), other))
 	)
 	try(t, []row{
-		{"bootstrap", ferryman.State{}, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: state.Format, Member: node("n1")}}, ""},
+		{"bootstrap", model.State{}, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: state.Format, Member: node("n1")}}, ""},
 		{"bootstrap twice", run, command{Bootstrap: &state.Bootstrap{Cluster: "c-1", Format: state.Format, Member: node("n1")}}, "cluster orders-1a2b already exists"},
-		{"bootstrap without an id", ferryman.State{}, command{Bootstrap: &state.Bootstrap{Member: node("n1")}}, "an ID"},
-		{"join before the bootstrap", ferryman.State{}, joins(node("n1"), same), "the cluster has not been created yet"},
+		{"bootstrap without an id", model.State{}, command{Bootstrap: &state.Bootstrap{Member: node("n1")}}, "an ID"},
+		{"join before the bootstrap", model.State{}, joins(node("n1"), same), "the cluster has not been created yet"},
 		{"join", run, joins(node("n4"), same), ""},
-		{"join again", run, joins(node("n3"), func(m *ferryman.Member) { m.Address = "elsewhere:7400" }), ""},
-		{"without a name", run, joins(node("n4"), func(m *ferryman.Member) { m.Name = "" }), "a member needs an ID, a name and an address"},
-		{"without an id", run, joins(node("n4"), func(m *ferryman.Member) { m.ID = "" }), "a member needs an ID, a name and an address"},
-		{"without an address", run, joins(node("n4"), func(m *ferryman.Member) { m.Address = "" }), "a member needs an ID, a name and an address"},
+		{"join again", run, joins(node("n3"), func(m *model.Member) { m.Address = "elsewhere:7400" }), ""},
+		{"without a name", run, joins(node("n4"), func(m *model.Member) { m.Name = "" }), "a member needs an ID, a name and an address"},
+		{"without an id", run, joins(node("n4"), func(m *model.Member) { m.ID = "" }), "a member needs an ID, a name and an address"},
+		{"without an address", run, joins(node("n4"), func(m *model.Member) { m.Address = "" }), "a member needs an ID, a name and an address"},
 		{"with a name that is taken", run, joins(node("n3"), other), "the name n3 belongs to node id-n3"},
-		{"with an address that is taken", run, joins(node("n3"), func(m *ferryman.Member) { other(m); m.Name = "n4" }), "the address n3:7400 belongs to n3"},
+		{"with an address that is taken", run, joins(node("n3"), func(m *model.Member) { other(m); m.Name = "n4" }), "the address n3:7400 belongs to n3"},
 		{"with the name and address of a leaving node", leaver, joins(node("n3"), other), "the name n3 belongs"},
 		{"with the name and address of a lost node", lost, joins(node("n3"), other), ""},
 		{"rejoin while leaving", leaver, joins(node("n3"), same), "n3 is leaving"},
 
-		{"leave", run, moves(want("n3", ferryman.WantLeaving, false)), ""},
-		{"mark a leaving node as lost", leaver, moves(want("n3", ferryman.WantLeaving, true)), ""},
-		{"reactivate a leaving node", leaver, moves(want("n3", ferryman.WantActive, false)), "is leaving"},
-		{"maintenance while leaving", leaver, ask(ferryman.RequestMaintain, func(r *request) { r.Node = "n3" }), "is leaving"},
-		{"come back from maintenance", absent, moves(want("n3", ferryman.WantActive, false)), ""},
-		{"maintenance without an end", run, moves(want("n3", ferryman.WantMaintenance, false)), "needs an owner and an end"},
-		{"change an unknown node", run, moves(want("n9", ferryman.WantActive, false)), "is not a member of the cluster"},
+		{"leave", run, moves(want("n3", model.WantLeaving, false)), ""},
+		{"mark a leaving node as lost", leaver, moves(want("n3", model.WantLeaving, true)), ""},
+		{"reactivate a leaving node", leaver, moves(want("n3", model.WantActive, false)), "is leaving"},
+		{"maintenance while leaving", leaver, ask(model.RequestMaintain, func(r *request) { r.Node = "n3" }), "is leaving"},
+		{"come back from maintenance", absent, moves(want("n3", model.WantActive, false)), ""},
+		{"maintenance without an end", run, moves(want("n3", model.WantMaintenance, false)), "needs an owner and an end"},
+		{"change an unknown node", run, moves(want("n9", model.WantActive, false)), "is not a member of the cluster"},
 		{"an unknown membership state", run, moves(want("n3", "happy", false)), "unknown membership state \"happy\""},
 		{"forget", leaver, forget("n3"), ""},
 		{"forget an active node", run, forget("n3"), "has not been asked to leave"},
-		{"forget the primary", apply(t, run, moves(want("n1", ferryman.WantLeaving, false))), forget("n1"), "is the primary"},
+		{"forget the primary", apply(t, run, moves(want("n1", model.WantLeaving, false))), forget("n1"), "is the primary"},
 		{"forget an unknown node", run, forget("n9"), "is not a member of the cluster"},
 	})
 
@@ -71,16 +71,16 @@ func TestMembers(t *testing.T) {
 		}
 	})
 	t.Run("rejoining updates only the fields that the node reports", func(t *testing.T) {
-		s := apply(t, absent, joins(node("n3"), func(m *ferryman.Member) {
-			m.Address, m.Want, m.Joined = "elsewhere:7400", ferryman.WantActive, t0.Add(time.Hour)
+		s := apply(t, absent, joins(node("n3"), func(m *model.Member) {
+			m.Address, m.Want, m.Joined = "elsewhere:7400", model.WantActive, t0.Add(time.Hour)
 		}))
-		if m := s.Members["id-n3"]; m.Address != "elsewhere:7400" || m.Want != ferryman.WantMaintenance || m.Maintenance == nil || !m.Joined.Equal(run.Members["id-n3"].Joined) {
+		if m := s.Members["id-n3"]; m.Address != "elsewhere:7400" || m.Want != model.WantMaintenance || m.Maintenance == nil || !m.Joined.Equal(run.Members["id-n3"].Joined) {
 			t.Errorf("it is %+v, want the new address in maintenance as before", m)
 		}
 	})
 	t.Run("open steps on a lost node are closed", func(t *testing.T) {
-		s := apply(t, run, steps(step(ferryman.OpStart, "n3"), step(ferryman.OpDemote, "n3")))
-		s = apply(t, s, moves(want("n3", ferryman.WantLeaving, true)))
+		s := apply(t, run, steps(step(model.OpStart, "n3"), step(model.OpDemote, "n3")))
+		s = apply(t, s, moves(want("n3", model.WantLeaving, true)))
 		start, _ := s.Step(s.LastStep - 1)
 		demote, _ := s.Step(s.LastStep)
 		if start.Open() || !demote.Open() {
@@ -88,14 +88,14 @@ func TestMembers(t *testing.T) {
 		}
 	})
 	t.Run("data loss on an active node is reported as a data event", func(t *testing.T) {
-		s := apply(t, run, moves(want("n3", ferryman.WantActive, true)))
-		if e := s.Events[len(s.Events)-1]; e.Kind != "data" || !e.Bad || e.Text != "a reason" || s.Members["id-n3"].Want != ferryman.WantActive {
+		s := apply(t, run, moves(want("n3", model.WantActive, true)))
+		if e := s.Events[len(s.Events)-1]; e.Kind != "data" || !e.Bad || e.Text != "a reason" || s.Members["id-n3"].Want != model.WantActive {
 			t.Errorf("the event is %+v", e)
 		}
 	})
 	t.Run("the update of a leaving node ends", func(t *testing.T) {
 		s := upgrading(t)
-		s = apply(t, s, moves(begin(s, "n3", ferryman.PartDatabase)), moves(want("n3", ferryman.WantLeaving, false)))
+		s = apply(t, s, moves(begin(s, "n3", model.PartDatabase)), moves(want("n3", model.WantLeaving, false)))
 		if len(s.Rollout.Passages) != 0 {
 			t.Errorf("got node updates %v, want none", s.Rollout.Passages)
 		}
@@ -104,8 +104,8 @@ func TestMembers(t *testing.T) {
 
 func TestDataLossEventsRecordTheLossAndAreNeverCollapsed(t *testing.T) {
 	t.Parallel()
-	loss := ferryman.Loss{Node: "id-n2", Held: ferryman.Place{History: "h", Position: 7}}
-	report := moves(change{Kind: ferryman.MoveWant, Node: "id-n2", Want: ferryman.WantActive, Lost: true, Loss: loss})
+	loss := model.Loss{Node: "id-n2", Held: model.Place{History: "h", Position: 7}}
+	report := moves(change{Kind: model.MoveWant, Node: "id-n2", Want: model.WantActive, Lost: true, Loss: loss})
 	before := running(t)
 	s := apply(t, before, report, report, report)
 	if got := len(s.Events) - len(before.Events); got != 3 || !s.LossReported(loss) {

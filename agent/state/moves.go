@@ -4,87 +4,87 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // move applies one transition.
-func (a *applier) move(t ferryman.Transition) error {
+func (a *applier) move(t model.Transition) error {
 	action := operation.Moves[t.Kind]
-	if t.Kind == ferryman.MoveBeginPassage && upgrade.Paused(a.s, a.s.Rollout.Part(t.Part)).Open() {
+	if t.Kind == model.MoveBeginPassage && upgrade.Paused(a.s, a.s.Rollout.Part(t.Part)).Open() {
 		action.Despite |= operation.RolloutPause // an operator has asked for a rollback since
 	}
 	if err := a.check(action); err != nil {
 		return err
 	}
 	switch t.Kind {
-	case ferryman.MoveBeginPassage:
+	case model.MoveBeginPassage:
 		return a.beginPassage(t)
-	case ferryman.MoveEndPassage:
+	case model.MoveEndPassage:
 		return a.endPassage(t)
-	case ferryman.MovePart:
+	case model.MovePart:
 		return a.part(t)
-	case ferryman.MoveSupersede:
+	case model.MoveSupersede:
 		return a.supersede()
-	case ferryman.MoveBeginSwitchover:
+	case model.MoveBeginSwitchover:
 		return a.beginSwitchover(t.Node, t.By, t.Lost)
-	case ferryman.MoveBackSwitchover:
+	case model.MoveBackSwitchover:
 		return a.backSwitchover(t.Reason)
-	case ferryman.MoveEndSwitchover:
+	case model.MoveEndSwitchover:
 		return a.endSwitchover()
-	case ferryman.MoveBeginFailover:
-		return a.beginFailover(ferryman.Failover{Why: t.Reason})
-	case ferryman.MoveBackFailover:
+	case model.MoveBeginFailover:
+		return a.beginFailover(model.Failover{Why: t.Reason})
+	case model.MoveBackFailover:
 		return a.backFailover(t.Reason)
-	case ferryman.MoveCarryAgents:
+	case model.MoveCarryAgents:
 		return a.reopenForAgent(t.Node)
-	case ferryman.MoveFenced:
+	case model.MoveFenced:
 		return a.fenced(t)
-	case ferryman.MoveSyncReplicas:
+	case model.MoveSyncReplicas:
 		return a.syncReplicas(t)
-	case ferryman.MoveHistory:
+	case model.MoveHistory:
 		return a.history(t)
-	case ferryman.MoveLease:
+	case model.MoveLease:
 		return a.lease(t.Lease)
-	case ferryman.MovePrimary:
+	case model.MovePrimary:
 		return a.primary(t)
-	case ferryman.MoveWant:
+	case model.MoveWant:
 		return a.want(t)
-	case ferryman.MoveForget:
+	case model.MoveForget:
 		return a.forget(t.Node)
-	case ferryman.MoveForgetRequest:
+	case model.MoveForgetRequest:
 		a.s.HostRequest = nil
-	case ferryman.MoveEndHold:
+	case model.MoveEndHold:
 		return a.endHolds()
-	case ferryman.MoveEndNodeRequest:
+	case model.MoveEndNodeRequest:
 		return a.endNodeRequest(t.Node, t.Reason)
-	case ferryman.MoveRunSchedule:
+	case model.MoveRunSchedule:
 		return a.runSchedule(t.Node)
-	case ferryman.MoveDropSchedule:
+	case model.MoveDropSchedule:
 		return a.dropSchedule(t.Reason)
-	case ferryman.MoveBeginBootstrap, ferryman.MovePlaceRestore, ferryman.MoveFenceRestore,
-		ferryman.MoveCommitRestore, ferryman.MoveBackRestore, ferryman.MoveEndRestore:
+	case model.MoveBeginBootstrap, model.MovePlaceRestore, model.MoveFenceRestore,
+		model.MoveCommitRestore, model.MoveBackRestore, model.MoveEndRestore:
 		return a.restoreMove(t)
-	case ferryman.MoveBeginMajor:
+	case model.MoveBeginMajor:
 		return a.beginMajor()
-	case ferryman.MoveMajor:
+	case model.MoveMajor:
 		return a.majorMove(t)
-	case ferryman.MoveWayBack:
+	case model.MoveWayBack:
 		return a.recordWayBack(t.Reason)
-	case ferryman.MoveTopology:
+	case model.MoveTopology:
 		return a.topology(t)
-	case ferryman.MoveDemoteCluster:
+	case model.MoveDemoteCluster:
 		return a.demoteCluster()
-	case ferryman.MoveStandbySeeded, ferryman.MovePromoteCluster, ferryman.MoveExpirePromotion:
+	case model.MoveStandbySeeded, model.MovePromoteCluster, model.MoveExpirePromotion:
 		return a.standbyMove(t)
-	case ferryman.MoveKeys:
+	case model.MoveKeys:
 		return a.keys()
-	case ferryman.MoveRaiseFormat:
+	case model.MoveRaiseFormat:
 		if t.Format <= a.s.Format || t.Format > Format {
 			return refuse("cannot raise the cluster state's format version from %d to %d", a.s.Format, t.Format)
 		}
-		a.event("cluster", ferryman.EventFormatRaised, "", 0, false,
+		a.event("cluster", model.EventFormatRaised, "", 0, false,
 			"the cluster state was upgraded from format %d to %d; older agents can no longer run in this cluster",
 			a.s.Format, t.Format)
 		a.s.Format = t.Format
@@ -96,7 +96,7 @@ func (a *applier) move(t ferryman.Transition) error {
 
 func (a *applier) endHolds() error {
 	ended := false
-	for _, h := range []**ferryman.Hold{&a.s.Paused, &a.s.Frozen} {
+	for _, h := range []**model.Hold{&a.s.Paused, &a.s.Frozen} {
 		if *h != nil && !(*h).Until.IsZero() && !a.at.Before((*h).Until) {
 			*h, ended = nil, true
 		}
@@ -105,18 +105,18 @@ func (a *applier) endHolds() error {
 		return refuse("no freeze or rollout pause has expired")
 	}
 	a.resetProgress()
-	a.event("hold", ferryman.EventHoldExpired, "", 0, false, "a freeze or rollout pause has ended, "+
+	a.event("hold", model.EventHoldExpired, "", 0, false, "a freeze or rollout pause has ended, "+
 		"because its time limit expired")
 	return nil
 }
 
 // beginSwitchover starts a switchover. A leaving node may be the candidate only to pass on writes
 // that the others lack, and only from FormatKeys on.
-func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) error {
+func (a *applier) beginSwitchover(to model.NodeID, by string, lacking bool) error {
 	p := a.s.Primary
 	m, ok := a.s.Members[to]
-	stays := m.Want == ferryman.WantActive ||
-		lacking && m.Want == ferryman.WantLeaving && !m.Lost && a.s.Format >= ferryman.FormatKeys
+	stays := m.Want == model.WantActive ||
+		lacking && m.Want == model.WantLeaving && !m.Lost && a.s.Format >= model.FormatKeys
 	switch err := a.check(operation.BeginSwitchover); {
 	case err != nil:
 		return err
@@ -126,11 +126,11 @@ func (a *applier) beginSwitchover(to ferryman.NodeID, by string, lacking bool) e
 		return refuse("%s is already the primary", a.name(to))
 	case !ok || !stays || m.Witness:
 		return refuse("%s cannot become the primary: it is not an active database node", a.name(to))
-	case a.s.Format >= ferryman.FormatControls && !a.s.Settings(to).Promotable():
+	case a.s.Format >= model.FormatControls && !a.s.Settings(to).Promotable():
 		return refuse("%s cannot become the primary: it has %s set; change its nodeSettings first", m.Name, promotionBar(a.s.Settings(to)))
 	}
-	a.s.Switchover = &ferryman.Switchover{From: p.Node, To: to, Slot: p.Slot, By: by, Began: a.at, FirstStep: a.s.LastStep + 1}
-	a.event("switchover", ferryman.EventSwitchoverStarted, to, 0, false,
+	a.s.Switchover = &model.Switchover{From: p.Node, To: to, Slot: p.Slot, By: by, Began: a.at, FirstStep: a.s.LastStep + 1}
+	a.event("switchover", model.EventSwitchoverStarted, to, 0, false,
 		"switchover from %s to %s started (%s)", a.name(p.Node), a.name(to), by)
 	return nil
 }
@@ -143,10 +143,10 @@ func (a *applier) backSwitchover(reason string) error {
 	}
 	sw.Back = reason
 	// The switchover's remaining steps must not finish after the primary is unfenced.
-	a.cancelSteps("the switchover was aborted", func(st ferryman.Step) bool {
-		return st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary && st.Op != ferryman.OpFence
+	a.cancelSteps("the switchover was aborted", func(st model.Step) bool {
+		return st.ID >= sw.FirstStep && st.Rule == model.RulePrimary && st.Op != model.OpFence
 	})
-	a.event("switchover", ferryman.EventSwitchoverAborted, sw.To, 0, true,
+	a.event("switchover", model.EventSwitchoverAborted, sw.To, 0, true,
 		"switchover from %s to %s was aborted: %s", a.name(sw.From), a.name(sw.To), reason)
 	return nil
 }
@@ -159,19 +159,19 @@ func (a *applier) endSwitchover() error {
 	if !sw.Committed && sw.Back == "" {
 		return refuse("the switchover is in progress")
 	}
-	if st := a.openStep(func(st ferryman.Step) bool {
-		return st.ID >= sw.FirstStep && st.Rule == ferryman.RulePrimary &&
-			(st.Op == ferryman.OpFence || st.Op == ferryman.OpUnfence)
+	if st := a.openStep(func(st model.Step) bool {
+		return st.ID >= sw.FirstStep && st.Rule == model.RulePrimary &&
+			(st.Op == model.OpFence || st.Op == model.OpUnfence)
 	}); st != nil {
 		return refuse("operation %d (%s) is still running", st.ID, st.Op)
 	}
 	a.s.Switchover = nil
 	if sw.Committed {
-		a.event("switchover", ferryman.EventSwitchoverCompleted, sw.To, 0, false,
+		a.event("switchover", model.EventSwitchoverCompleted, sw.To, 0, false,
 			"switchover completed in %s; %s is the primary (epoch %d)",
 			a.at.Sub(sw.Began).Round(time.Millisecond), a.name(sw.To), a.s.Primary.Epoch)
 	} else {
-		a.event("switchover", ferryman.EventSwitchoverRolledBack, sw.From, 0, false,
+		a.event("switchover", model.EventSwitchoverRolledBack, sw.From, 0, false,
 			"%s remains the primary (epoch %d)", a.name(sw.From), a.s.Primary.Epoch)
 	}
 	return nil
@@ -179,17 +179,17 @@ func (a *applier) endSwitchover() error {
 
 // recordFirstVersion makes the first primary's version the last complete one, which new nodes
 // install and rollbacks return to.
-func (a *applier) recordFirstVersion(k ferryman.Goal) {
-	a.s.Complete = put(a.s.Complete, ferryman.PartDatabase, k)
-	if pp := a.s.Rollout.Part(ferryman.PartDatabase); a.s.Rollout.Open() && !pp.Status.Done() {
+func (a *applier) recordFirstVersion(k model.Goal) {
+	a.s.Complete = put(a.s.Complete, model.PartDatabase, k)
+	if pp := a.s.Rollout.Part(model.PartDatabase); a.s.Rollout.Open() && !pp.Status.Done() {
 		pp.From, pp.First = k, false
-		a.s.Rollout.Parts[ferryman.PartDatabase] = pp
+		a.s.Rollout.Parts[model.PartDatabase] = pp
 	}
 }
 
 // primary is the commit point of a switchover or failover: it starts a new epoch. The step history
 // must prove that the old primary accepts no writes and that no guaranteed write is lost.
-func (a *applier) primary(t ferryman.Transition) error {
+func (a *applier) primary(t model.Transition) error {
 	p := a.s.Primary
 	m, ok := a.s.Members[t.Node]
 	var err error
@@ -213,22 +213,22 @@ func (a *applier) primary(t ferryman.Transition) error {
 	if err != nil {
 		return err
 	}
-	a.nextHistory("")                            // the promotion will report the new one
-	if a.s.Restore.In(ferryman.RestoreFencing) { // its proof concerned the old primary
-		a.enterPhase(ferryman.RestoreReady)
+	a.nextHistory("")                         // the promotion will report the new one
+	if a.s.Restore.In(model.RestoreFencing) { // its proof concerned the old primary
+		a.enterPhase(model.RestoreReady)
 	}
-	a.s.Asynchronous = slices.DeleteFunc(slices.Clone(a.s.Asynchronous), func(id ferryman.NodeID) bool { return id == t.Node })
+	a.s.Asynchronous = slices.DeleteFunc(slices.Clone(a.s.Asynchronous), func(id model.NodeID) bool { return id == t.Node })
 	holds := 0
 	if a.s.Accepted != nil { // the new primary is promoted with the same synchronous setting
 		holds = min(p.SyncReplicas, a.s.Accepted.Document.Database.Guarantees())
 	}
-	a.s.Primary = ferryman.Primary{
+	a.s.Primary = model.Primary{
 		Node: t.Node, Slot: t.Slot, Epoch: t.Epoch, Since: a.at, Before: a.s.Primary.Before,
 		Lease: a.nextLease(t.Node), SyncReplicas: holds,
 	}
-	code := ferryman.EventPrimaryChosen
+	code := model.EventPrimaryChosen
 	if t.Lost {
-		code = ferryman.EventPrimaryChosenWithLoss
+		code = model.EventPrimaryChosenWithLoss
 	}
 	a.event("primary", code, t.Node, 0, t.Lost,
 		"%s was chosen as the primary of epoch %d%s", m.Name, t.Epoch, upgrade.Detail(t.Reason))
@@ -237,7 +237,7 @@ func (a *applier) primary(t ferryman.Transition) error {
 
 // nextLease returns the lease for a new epoch. Grants of earlier epochs matter only if the same
 // node stays the primary.
-func (a *applier) nextLease(to ferryman.NodeID) *ferryman.Lease {
+func (a *applier) nextLease(to model.NodeID) *model.Lease {
 	p := a.s.Primary
 	if p.Lease == nil {
 		return nil
@@ -266,7 +266,7 @@ func (a *applier) nextHistory(h string) {
 }
 
 // commitSwitchover checks the proof for a switchover, which cannot be aborted afterwards.
-func (a *applier) commitSwitchover(to ferryman.Member) error {
+func (a *applier) commitSwitchover(to model.Member) error {
 	sw := a.s.Switchover
 	switch fenced, verified := a.s.SwitchoverProof(); {
 	case sw == nil || sw.Committed || sw.Back != "" || sw.To != to.ID:
@@ -281,7 +281,7 @@ func (a *applier) commitSwitchover(to ferryman.Member) error {
 }
 
 // promotionBar names the setting that keeps a node from being promoted.
-func promotionBar(n ferryman.NodeSettings) string {
+func promotionBar(n model.NodeSettings) string {
 	if n.NeverPromote {
 		return "neverPromote"
 	}

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 func TestSwitchover(t *testing.T) {
@@ -13,36 +13,36 @@ func TestSwitchover(t *testing.T) {
 	var (
 		run       = running(t)
 		sw        = switching(t)
-		begin     = change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n2"}
-		handsOver = change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n2", Lost: true}
-		back      = change{Kind: ferryman.MoveBackSwitchover, Reason: "slow"}
-		finish    = change{Kind: ferryman.MoveEndSwitchover}
-		fencing   = apply(t, sw, steps(step(ferryman.OpFence, "n1")))
-		fenced    = apply(t, fencing, command{Outcomes: []ferryman.Outcome{done(fencing.LastStep, ferryman.Result{Position: 7, History: "h"})}})
+		begin     = change{Kind: model.MoveBeginSwitchover, Node: "id-n2"}
+		handsOver = change{Kind: model.MoveBeginSwitchover, Node: "id-n2", Lost: true}
+		back      = change{Kind: model.MoveBackSwitchover, Reason: "slow"}
+		finish    = change{Kind: model.MoveEndSwitchover}
+		fencing   = apply(t, sw, steps(step(model.OpFence, "n1")))
+		fenced    = apply(t, fencing, command{Outcomes: []model.Outcome{done(fencing.LastStep, model.Result{Position: 7, History: "h"})}})
 		committed = apply(t, verifiedSwitchover(t), moves(commit))
-		witness   = ferryman.Member{ID: "id-w", Name: "w", Address: "w:7400", Witness: true}
-		verify    = func(s ferryman.State, pos uint64, history string) ferryman.State {
-			s = apply(t, s, steps(with(step(ferryman.OpVerify, "n2"), ferryman.Args{Position: pos, History: history})))
-			return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{})}})
+		witness   = model.Member{ID: "id-w", Name: "w", Address: "w:7400", Witness: true}
+		verify    = func(s model.State, pos uint64, history string) model.State {
+			s = apply(t, s, steps(with(step(model.OpVerify, "n2"), model.Args{Position: pos, History: history})))
+			return apply(t, s, command{Outcomes: []model.Outcome{done(s.LastStep, model.Result{})}})
 		}
 	)
 	try(t, []row{
 		{"begins", run, moves(begin), ""},
-		{"a second one", sw, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n3"}), "a switchover to n2 is in progress"},
-		{"two at once", run, moves(begin, change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n3"}), "is in progress"},
-		{"a second one, requested by an operator", sw, ask(ferryman.RequestSwitchover, func(r *request) { r.Node = "n3" }), "is in progress"},
+		{"a second one", sw, moves(change{Kind: model.MoveBeginSwitchover, Node: "id-n3"}), "a switchover to n2 is in progress"},
+		{"two at once", run, moves(begin, change{Kind: model.MoveBeginSwitchover, Node: "id-n3"}), "is in progress"},
+		{"a second one, requested by an operator", sw, ask(model.RequestSwitchover, func(r *request) { r.Node = "n3" }), "is in progress"},
 		{"before there is a primary", bootstrapped(t), moves(begin), "no primary yet"},
-		{"to the primary", run, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n1"}), "n1 is already the primary"},
-		{"to an unknown node", run, moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n9"}), "cannot become the primary: it is not an active database node"},
-		{"to a witness", apply(t, run, command{Join: &witness}), moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-w"}), "cannot become the primary: it is not an active database node"},
-		{"to a leaving node", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" })), moves(begin), "cannot become the primary: it is not an active database node"},
-		{"to a leaving node that is ahead", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" })), moves(handsOver), ""},
-		{"unsupported by older agents", func() ferryman.State {
-			s := apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" }))
-			s.Format = ferryman.FormatKeys - 1
+		{"to the primary", run, moves(change{Kind: model.MoveBeginSwitchover, Node: "id-n1"}), "n1 is already the primary"},
+		{"to an unknown node", run, moves(change{Kind: model.MoveBeginSwitchover, Node: "id-n9"}), "cannot become the primary: it is not an active database node"},
+		{"to a witness", apply(t, run, command{Join: &witness}), moves(change{Kind: model.MoveBeginSwitchover, Node: "id-w"}), "cannot become the primary: it is not an active database node"},
+		{"to a leaving node", apply(t, run, ask(model.RequestLeave, func(r *request) { r.Node = "n2" })), moves(begin), "cannot become the primary: it is not an active database node"},
+		{"to a leaving node that is ahead", apply(t, run, ask(model.RequestLeave, func(r *request) { r.Node = "n2" })), moves(handsOver), ""},
+		{"unsupported by older agents", func() model.State {
+			s := apply(t, run, ask(model.RequestLeave, func(r *request) { r.Node = "n2" }))
+			s.Format = model.FormatKeys - 1
 			return s
 		}(), moves(handsOver), "cannot become the primary: it is not an active database node"},
-		{"while frozen", apply(t, run, ask(ferryman.RequestFreeze, nil)), moves(begin), "frozen"},
+		{"while frozen", apply(t, run, ask(model.RequestFreeze, nil)), moves(begin), "frozen"},
 
 		{"commit after the verification", verifiedSwitchover(t), moves(commit), ""},
 		{"commit without a switchover", run, moves(commit), "no switchover to n2"},
@@ -51,22 +51,22 @@ func TestSwitchover(t *testing.T) {
 		{"commit without a verification", fenced, moves(commit), "n2 has not confirmed that it has all writes of n1"},
 		{"commit after verifying a lower position", verify(fenced, 6, "h"), moves(commit), "n2 has not confirmed that it has all writes of n1"},
 		{"commit after verifying another history", verify(fenced, 7, "g"), moves(commit), "n2 has not confirmed that it has all writes of n1"},
-		{"commit with a verification from before the fence", func() ferryman.State {
+		{"commit with a verification from before the fence", func() model.State {
 			s := verify(sw, 7, "h")
-			s = apply(t, s, steps(step(ferryman.OpFence, "n1")))
-			return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{Position: 7, History: "h"})}})
+			s = apply(t, s, steps(step(model.OpFence, "n1")))
+			return apply(t, s, command{Outcomes: []model.Outcome{done(s.LastStep, model.Result{Position: 7, History: "h"})}})
 		}(), moves(commit), "n2 has not confirmed that it has all writes of n1"},
-		{"commit with the verification of an earlier switchover", func() ferryman.State {
+		{"commit with the verification of an earlier switchover", func() model.State {
 			s := apply(t, verifiedSwitchover(t), moves(back))
-			s = apply(t, s, steps(step(ferryman.OpUnfence, "n1")))
-			return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{})}}, moves(finish), moves(begin))
+			s = apply(t, s, steps(step(model.OpUnfence, "n1")))
+			return apply(t, s, command{Outcomes: []model.Outcome{done(s.LastStep, model.Result{})}}, moves(finish), moves(begin))
 		}(), moves(commit), "n1 is not fenced"},
-		{"commit to another node", verifiedSwitchover(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n3", Slot: "db", Epoch: 2}), "no switchover to n3"},
-		{"commit the current epoch again", verifiedSwitchover(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 1}), "the next must be 2, not"},
-		{"commit that skips an epoch", verifiedSwitchover(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "the next must be 2, not"},
+		{"commit to another node", verifiedSwitchover(t), moves(change{Kind: model.MovePrimary, Node: "id-n3", Slot: "db", Epoch: 2}), "no switchover to n3"},
+		{"commit the current epoch again", verifiedSwitchover(t), moves(change{Kind: model.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 1}), "the next must be 2, not"},
+		{"commit that skips an epoch", verifiedSwitchover(t), moves(change{Kind: model.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "the next must be 2, not"},
 		{"commit after an abort", apply(t, verifiedSwitchover(t), moves(back)), moves(commit), "no switchover to n2"},
-		{"a first primary before initialisation", bootstrapped(t), moves(change{Kind: ferryman.MovePrimary, Node: "id-n1", Slot: "db", Epoch: 1}), "not initialised"},
-		{"commit twice", committed, moves(change{Kind: ferryman.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "no switchover"},
+		{"a first primary before initialisation", bootstrapped(t), moves(change{Kind: model.MovePrimary, Node: "id-n1", Slot: "db", Epoch: 1}), "not initialised"},
+		{"commit twice", committed, moves(change{Kind: model.MovePrimary, Node: "id-n2", Slot: "db", Epoch: 3}), "no switchover"},
 
 		{"abort", sw, moves(back), ""},
 		{"abort without a switchover", run, moves(back), "the switchover cannot be aborted"},
@@ -79,9 +79,9 @@ func TestSwitchover(t *testing.T) {
 	})
 
 	t.Run("an abort cancels the running verification", func(t *testing.T) {
-		s := apply(t, fenced, steps(with(step(ferryman.OpVerify, "n2"), ferryman.Args{Position: 7, History: "h"})))
+		s := apply(t, fenced, steps(with(step(model.OpVerify, "n2"), model.Args{Position: 7, History: "h"})))
 		s = apply(t, s, moves(back))
-		if st, _ := s.Step(s.LastStep); st.Outcome == nil || st.Outcome.Status != ferryman.StatusCancelled {
+		if st, _ := s.Step(s.LastStep); st.Outcome == nil || st.Outcome.Status != model.StatusCancelled {
 			t.Errorf("the verification ended as %+v, want cancelled", st.Outcome)
 		}
 	})
@@ -90,16 +90,16 @@ func TestSwitchover(t *testing.T) {
 func TestRollout(t *testing.T) {
 	t.Parallel()
 	var (
-		db, agents = ferryman.PartDatabase, ferryman.PartAgents
+		db, agents = model.PartDatabase, model.PartAgents
 		run        = running(t)
 		up         = upgrading(t)
 		one        = apply(t, up, moves(begin(up, "n2", db)))
 		carried    = apply(t, one, moves(end("n2")))
-		back       = apply(t, carried, moves(part(db, ferryman.PartReverting)))
-		halted     = apply(t, carried, moves(part(db, ferryman.PartHalted)))
-		reverted   = apply(t, back, moves(part(db, ferryman.PartReverted)))
+		back       = apply(t, carried, moves(part(db, model.PartReverting)))
+		halted     = apply(t, carried, moves(part(db, model.PartHalted)))
+		reverted   = apply(t, back, moves(part(db, model.PartReverted)))
 		first      = apply(t, bootstrapped(t), accept(document(1, "1")))
-		leave      = ask(ferryman.RequestLeave, func(r *request) { r.Node = "n2" })
+		leave      = ask(model.RequestLeave, func(r *request) { r.Node = "n2" })
 		third      = accept(document(3, "3"))
 		bad        = func() change { c := begin(up, "n2", db); c.Goal.Release = release("2"); return c }()
 	)
@@ -108,55 +108,55 @@ func TestRollout(t *testing.T) {
 		{"update a node twice", one, moves(begin(up, "n2", db)), "n2 is already being updated"},
 		{"update a second node beyond maxUnavailable", one, moves(begin(up, "n3", db)), "the limit set by rollout.maxUnavailable"},
 		{"update two nodes in one command", up, moves(begin(up, "n2", db), begin(up, "n3", db)), "the limit set by rollout.maxUnavailable"},
-		{"update a node while another is being stopped", apply(t, up, steps(step(ferryman.OpStop, "n3"))), moves(begin(up, "n2", db)), "the limit set by rollout.maxUnavailable"},
-		{"update the node that is being stopped", apply(t, up, steps(step(ferryman.OpStop, "n2"))), moves(begin(up, "n2", db)), ""},
+		{"update a node while another is being stopped", apply(t, up, steps(step(model.OpStop, "n3"))), moves(begin(up, "n2", db)), "the limit set by rollout.maxUnavailable"},
+		{"update the node that is being stopped", apply(t, up, steps(step(model.OpStop, "n2"))), moves(begin(up, "n2", db)), ""},
 		{"update an unknown node", up, moves(begin(up, "n9", db)), "is not a member, or is leaving"},
 		{"update a leaving node", apply(t, up, leave), moves(begin(up, "n2", db)), "is not a member, or is leaving"},
-		{"update a node to a third version", up, moves(change{Kind: ferryman.MoveBeginPassage, Node: "id-n2", Part: db, Goal: ferryman.Goal{Target: ferryman.Target{Version: "9"}}}), "the database rollout can only update a node to version 2 or roll it back to 1, but 9 was"},
+		{"update a node to a third version", up, moves(change{Kind: model.MoveBeginPassage, Node: "id-n2", Part: db, Goal: model.Goal{Target: model.Target{Version: "9"}}}), "the database rollout can only update a node to version 2 or roll it back to 1, but 9 was"},
 		{"update a node without a rollout", run, moves(begin(up, "n2", db)), "no rollout is in progress"},
 		{"update a node for a completed part", up, moves(begin(up, "n2", agents)), "the agent rollout has status complete"},
 		{"update a node for a halted part", halted, moves(begin(up, "n3", db)), "the database rollout has status halted"},
 		{"update a node for a rollback", back, moves(begin(back, "n2", db)), ""},
-		{"update a node during an operator's pause", apply(t, up, ask(ferryman.RequestPause, nil)), moves(begin(up, "n2", db)), "paused by anna"},
-		{"update a node during a pause in the desired state", apply(t, up, accept(func() ferryman.Document { d := document(3, "2"); d.Paused = true; return d }())), moves(begin(up, "n2", db)), "the rollout is paused by the desired state"},
-		{"update a node during a freeze", apply(t, up, ask(ferryman.RequestFreeze, nil)), moves(begin(up, "n2", db)), "frozen"},
+		{"update a node during an operator's pause", apply(t, up, ask(model.RequestPause, nil)), moves(begin(up, "n2", db)), "paused by anna"},
+		{"update a node during a pause in the desired state", apply(t, up, accept(func() model.Document { d := document(3, "2"); d.Paused = true; return d }())), moves(begin(up, "n2", db)), "the rollout is paused by the desired state"},
+		{"update a node during a freeze", apply(t, up, ask(model.RequestFreeze, nil)), moves(begin(up, "n2", db)), "frozen"},
 		{"update a node to a quarantined release", back, moves(bad), "quarantine"},
 		{"end a node update", one, moves(end("n2")), ""},
 		{"end a node update that never began", up, moves(end("n2")), "is not being updated"},
 
-		{"complete", carried, moves(part(db, ferryman.PartComplete)), ""},
-		{"complete during a node update", one, moves(part(db, ferryman.PartComplete)), "n2 is still being updated"},
-		{"complete during a rollback", back, moves(part(db, ferryman.PartComplete)), "the database rollout has status reverting"},
-		{"complete a halted part", halted, moves(part(db, ferryman.PartComplete)), "the database rollout has status halted"},
-		{"complete twice", carried, moves(part(agents, ferryman.PartComplete)), "the agent rollout has status complete"},
-		{"without a rollout", run, moves(part(db, ferryman.PartComplete)), "no rollout is in progress"},
-		{"an unknown part", carried, moves(part("moon", ferryman.PartComplete)), "moon"},
+		{"complete", carried, moves(part(db, model.PartComplete)), ""},
+		{"complete during a node update", one, moves(part(db, model.PartComplete)), "n2 is still being updated"},
+		{"complete during a rollback", back, moves(part(db, model.PartComplete)), "the database rollout has status reverting"},
+		{"complete a halted part", halted, moves(part(db, model.PartComplete)), "the database rollout has status halted"},
+		{"complete twice", carried, moves(part(agents, model.PartComplete)), "the agent rollout has status complete"},
+		{"without a rollout", run, moves(part(db, model.PartComplete)), "no rollout is in progress"},
+		{"an unknown part", carried, moves(part("moon", model.PartComplete)), "moon"},
 		{"an unknown status", carried, moves(part(db, "upside down")), "is not a valid status"},
-		{"the planner may not set the status superseded", carried, moves(part(db, ferryman.PartSuperseded)), "is not a valid status"},
-		{"roll back during a node update", one, moves(part(db, ferryman.PartReverting)), ""},
-		{"roll back twice", back, moves(part(db, ferryman.PartReverting)), "rollout is already being rolled back"},
-		{"roll back the first rollout", first, moves(part(db, ferryman.PartReverting)), "this is the first rollout, so there is no version to roll back to"},
-		{"finish a rollback that never began", carried, moves(part(db, ferryman.PartReverted)), "the database rollout has status open"},
-		{"finish a rollback", back, moves(part(db, ferryman.PartReverted)), ""},
-		{"halt", one, moves(part(db, ferryman.PartHalted)), ""},
-		{"halt twice", halted, moves(part(db, ferryman.PartHalted)), "the database rollout is already halted"},
-		{"halt a rollback", back, moves(part(db, ferryman.PartHalted)), ""},
-		{"change a part after the rollout has ended", reverted, moves(part(db, ferryman.PartReverting)), "no rollout is in progress"},
+		{"the planner may not set the status superseded", carried, moves(part(db, model.PartSuperseded)), "is not a valid status"},
+		{"roll back during a node update", one, moves(part(db, model.PartReverting)), ""},
+		{"roll back twice", back, moves(part(db, model.PartReverting)), "rollout is already being rolled back"},
+		{"roll back the first rollout", first, moves(part(db, model.PartReverting)), "this is the first rollout, so there is no version to roll back to"},
+		{"finish a rollback that never began", carried, moves(part(db, model.PartReverted)), "the database rollout has status open"},
+		{"finish a rollback", back, moves(part(db, model.PartReverted)), ""},
+		{"halt", one, moves(part(db, model.PartHalted)), ""},
+		{"halt twice", halted, moves(part(db, model.PartHalted)), "the database rollout is already halted"},
+		{"halt a rollback", back, moves(part(db, model.PartHalted)), ""},
+		{"change a part after the rollout has ended", reverted, moves(part(db, model.PartReverting)), "no rollout is in progress"},
 
-		{"reopen the agent part during a rollout", up, moves(change{Kind: ferryman.MoveCarryAgents, Node: "id-n2"}), "until a rollout has completed"},
-		{"reopen the agent part after a rollout", running(t), moves(change{Kind: ferryman.MoveCarryAgents, Node: "id-n2"}), ""},
-		{"supersede a rollout that is up to date", up, moves(change{Kind: ferryman.MoveSupersede}), "no new rollout is needed"},
-		{"supersede during a node update", apply(t, one, third), moves(change{Kind: ferryman.MoveSupersede}), "a node update or a rollback must finish first"},
-		{"supersede during a rollback", apply(t, back, third), moves(change{Kind: ferryman.MoveSupersede}), "a node update or a rollback must finish first"},
-		{"supersede between two nodes", apply(t, apply(t, one, third), moves(end("n2"))), moves(change{Kind: ferryman.MoveSupersede}), ""},
+		{"reopen the agent part during a rollout", up, moves(change{Kind: model.MoveCarryAgents, Node: "id-n2"}), "until a rollout has completed"},
+		{"reopen the agent part after a rollout", running(t), moves(change{Kind: model.MoveCarryAgents, Node: "id-n2"}), ""},
+		{"supersede a rollout that is up to date", up, moves(change{Kind: model.MoveSupersede}), "no new rollout is needed"},
+		{"supersede during a node update", apply(t, one, third), moves(change{Kind: model.MoveSupersede}), "a node update or a rollback must finish first"},
+		{"supersede during a rollback", apply(t, back, third), moves(change{Kind: model.MoveSupersede}), "a node update or a rollback must finish first"},
+		{"supersede between two nodes", apply(t, apply(t, one, third), moves(end("n2"))), moves(change{Kind: model.MoveSupersede}), ""},
 		{"an unknown transition", up, moves(change{Kind: "beam-up"}), "does not support the requested change"},
-		{"lower the format", up, moves(change{Kind: ferryman.MoveRaiseFormat, Format: 1}), "cannot raise the cluster state's format version from"},
-		{"raise the format beyond the supported one", up, moves(change{Kind: ferryman.MoveRaiseFormat, Format: 99}), "cannot raise the cluster state's format version from"},
+		{"lower the format", up, moves(change{Kind: model.MoveRaiseFormat, Format: 1}), "cannot raise the cluster state's format version from"},
+		{"raise the format beyond the supported one", up, moves(change{Kind: model.MoveRaiseFormat, Format: 99}), "cannot raise the cluster state's format version from"},
 		{"one refused transition refuses the whole command", up, moves(begin(up, "n2", db), end("n3")), "is not being updated"},
 	})
 
 	t.Run("a rollback quarantines the release", func(t *testing.T) {
-		s := apply(t, one, moves(part(db, ferryman.PartReverting)))
+		s := apply(t, one, moves(part(db, model.PartReverting)))
 		if got := s.Rollout.Passages["id-n2"].Goal.Target.Version; got != "1" {
 			t.Errorf("the open node update has target %s, want 1", got)
 		}
@@ -164,24 +164,24 @@ func TestRollout(t *testing.T) {
 			t.Errorf("quarantined are %v, want the digest of demodb/2", s.Quarantined)
 		}
 		again := apply(t, reverted, accept(document(3, "2")))
-		if pp := again.Rollout.Parts[db]; pp.Status != ferryman.PartHalted {
+		if pp := again.Rollout.Parts[db]; pp.Status != model.PartHalted {
 			t.Errorf("the next rollout of the quarantined release is %s, want halted", pp.Status)
 		}
 		d := document(3, "2b")
 		d.Releases["demodb/2b"] = release("2") // by another name
-		if pp := apply(t, reverted, accept(d)).Rollout.Parts[db]; pp.Status != ferryman.PartHalted {
+		if pp := apply(t, reverted, accept(d)).Rollout.Parts[db]; pp.Status != model.PartHalted {
 			t.Errorf("the same digest by another name is %s, want halted", pp.Status)
 		}
-		if pp := apply(t, reverted, third).Rollout.Parts[db]; pp.Status != ferryman.PartOpen || pp.From.Target.Version != "1" {
+		if pp := apply(t, reverted, third).Rollout.Parts[db]; pp.Status != model.PartOpen || pp.From.Target.Version != "1" {
 			t.Errorf("the next version is %s from %s, want open from 1", pp.Status, pp.From.Target.Version)
 		}
-		lifted := apply(t, again, ask(ferryman.RequestLift, func(r *request) { r.Release = "demodb/2" }))
-		if pp := lifted.Rollout.Parts[db]; pp.Status != ferryman.PartOpen || len(lifted.Quarantined) != 0 {
+		lifted := apply(t, again, ask(model.RequestLift, func(r *request) { r.Release = "demodb/2" }))
+		if pp := lifted.Rollout.Parts[db]; pp.Status != model.PartOpen || len(lifted.Quarantined) != 0 {
 			t.Errorf("after the lift it is %s with %v in quarantine, want open and none", pp.Status, lifted.Quarantined)
 		}
 	})
 	t.Run("the rollout ends when all parts are done", func(t *testing.T) {
-		s := apply(t, carried, moves(part(db, ferryman.PartComplete)))
+		s := apply(t, carried, moves(part(db, model.PartComplete)))
 		if s.Rollout.Open() || s.Complete[db].Target.Version != "2" || s.Previous[db].Target.Version != "1" {
 			t.Errorf("open %v, complete %s, previous %s; want ended, 2 and 1", s.Rollout.Open(), s.Complete[db].Target.Version, s.Previous[db].Target.Version)
 		}
@@ -194,68 +194,68 @@ func TestRollout(t *testing.T) {
 		if s.Accepted.Document.Generation != 3 || s.Rollout.Generation != 2 || s.Rollout.Passages["id-n2"].Goal.Target.Version != "2" {
 			t.Errorf("generation %d is accepted and %d is being rolled out; want 3 and 2", s.Accepted.Document.Generation, s.Rollout.Generation)
 		}
-		s = apply(t, s, moves(end("n2")), moves(change{Kind: ferryman.MoveSupersede}))
-		if old := s.Past[len(s.Past)-1]; s.Rollout.Generation != 3 || old.Generation != 2 || old.Parts[db].Status != ferryman.PartSuperseded {
+		s = apply(t, s, moves(end("n2")), moves(change{Kind: model.MoveSupersede}))
+		if old := s.Past[len(s.Past)-1]; s.Rollout.Generation != 3 || old.Generation != 2 || old.Parts[db].Status != model.PartSuperseded {
 			t.Errorf("generation %d is being rolled out after %d (%s); want 3 after 2, superseded", s.Rollout.Generation, old.Generation, old.Parts[db].Status)
 		}
 	})
 	t.Run("no rollback is possible after the point of no return", func(t *testing.T) {
-		asked := func(r ferryman.Result) ferryman.State {
-			s := apply(t, upgrading(t), steps(step(ferryman.OpPreflight, "n1")))
-			return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, r)}})
+		asked := func(r model.Result) model.State {
+			s := apply(t, upgrading(t), steps(step(model.OpPreflight, "n1")))
+			return apply(t, s, command{Outcomes: []model.Outcome{done(s.LastStep, r)}})
 		}
-		to := func(s ferryman.State, name string) ferryman.State {
+		to := func(s model.State, name string) model.State {
 			return apply(t, s, moves(begin(s, name, db)), moves(end(name)))
 		}
-		never := asked(ferryman.Result{NoReturn: true})
-		again := func(s ferryman.State) ferryman.State {
-			return apply(t, s, moves(part(db, ferryman.PartHalted)), ask(ferryman.RequestContinue, nil))
+		never := asked(model.Result{NoReturn: true})
+		again := func(s model.State) model.State {
+			return apply(t, s, moves(part(db, model.PartHalted)), ask(model.RequestContinue, nil))
 		}
-		lost := func(s ferryman.State, name string) ferryman.State { // abandons the update after the new version has started
-			s = apply(t, s, moves(begin(s, name, db)), steps(with(step(ferryman.OpStart, name), ferryman.Args{Version: "2"})))
-			return apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{})}},
-				moves(change{Kind: ferryman.MoveEndPassage, Node: ferryman.NodeID("id-" + name), Lost: true}))
+		lost := func(s model.State, name string) model.State { // abandons the update after the new version has started
+			s = apply(t, s, moves(begin(s, name, db)), steps(with(step(model.OpStart, name), model.Args{Version: "2"})))
+			return apply(t, s, command{Outcomes: []model.Outcome{done(s.LastStep, model.Result{})}},
+				moves(change{Kind: model.MoveEndPassage, Node: model.NodeID("id-" + name), Lost: true}))
 		}
 		for _, tt := range []struct {
 			name string
-			in   ferryman.State
+			in   model.State
 			want string
 		}{
 			{"the primary was updated", to(never, "n1"), "2"},
 			{"the primary's update was abandoned after its start", lost(never, "n1"), "2"},
 			{"a replica's update was abandoned after its start", lost(never, "n2"), "1"},
-			{"the rollout halted after the primary's update", apply(t, to(never, "n1"), moves(part(db, ferryman.PartHalted))), "2"},
+			{"the rollout halted after the primary's update", apply(t, to(never, "n1"), moves(part(db, model.PartHalted))), "2"},
 			{"only a replica was updated", to(never, "n2"), "1"},
 			{"an operator continued the rollout after a halt", again(to(never, "n1")), "2"},
-			{"the engine supports a downgrade", to(asked(ferryman.Result{}), "n1"), "1"},
+			{"the engine supports a downgrade", to(asked(model.Result{}), "n1"), "1"},
 		} {
 			if got := apply(t, tt.in, third).Rollout.Parts[db].From.Target.Version; got != tt.want {
 				t.Errorf("%s: the next rollout would roll back to %s, want %s", tt.name, got, tt.want)
 			}
-			if _, _, err := state.Apply(tt.in, ask(ferryman.RequestAbort, nil)); (err == nil) != (tt.want == "1") {
+			if _, _, err := state.Apply(tt.in, ask(model.RequestAbort, nil)); (err == nil) != (tt.want == "1") {
 				t.Errorf("%s: abort: got %v, want a refusal only if a rollback is impossible", tt.name, err)
 			}
 		}
 		for _, tt := range []struct {
-			in   ferryman.State
+			in   model.State
 			back bool
-		}{{never, false}, {asked(ferryman.Result{}), true}} {
-			s := apply(t, tt.in, moves(part(db, ferryman.PartComplete)))
-			if _, _, err := state.Apply(s, ask(ferryman.RequestUndo, nil)); (err == nil) != tt.back {
+		}{{never, false}, {asked(model.Result{}), true}} {
+			s := apply(t, tt.in, moves(part(db, model.PartComplete)))
+			if _, _, err := state.Apply(s, ask(model.RequestUndo, nil)); (err == nil) != tt.back {
 				t.Errorf("undo of a completed rollout: got %v, want accepted = %v", err, tt.back)
 			}
 		}
 	})
 	t.Run("time during a pause or freeze does not count toward progressDeadline", func(t *testing.T) {
-		for _, kinds := range [][2]ferryman.RequestKind{{ferryman.RequestPause, ferryman.RequestResume}, {ferryman.RequestFreeze, ferryman.RequestUnfreeze}} {
+		for _, kinds := range [][2]model.RequestKind{{model.RequestPause, model.RequestResume}, {model.RequestFreeze, model.RequestUnfreeze}} {
 			s := apply(t, one, ask(kinds[0], nil))
 			c := ask(kinds[1], nil)
 			c.At = t0.Add(time.Hour)
 			if got := must(t, s, c).Rollout.Parts[db].Progress; !got.Equal(c.At) {
 				t.Errorf("after %s progress is measured from %s, want %s", kinds[1], got, c.At)
 			}
-			s = apply(t, one, ask(kinds[0], func(r *request) { r.For = ferryman.Duration(time.Minute) }))
-			c = moves(change{Kind: ferryman.MoveEndHold})
+			s = apply(t, one, ask(kinds[0], func(r *request) { r.For = model.Duration(time.Minute) }))
+			c = moves(change{Kind: model.MoveEndHold})
 			c.At = t0.Add(time.Hour)
 			if got := must(t, s, c).Rollout.Parts[db].Progress; !got.Equal(c.At) {
 				t.Errorf("after an expired %s progress is measured from %s, want %s", kinds[0], got, c.At)
@@ -271,14 +271,14 @@ func TestNewNodeGetsTheOldAgentVersionAfterARollback(t *testing.T) {
 	d := document(2, "1")
 	d.Agent.Version, d.Releases["ferryman/9"] = "9", release("agent")
 	s := apply(t, running(t), accept(d))
-	s = apply(t, s, moves(part(ferryman.PartDatabase, ferryman.PartComplete)), moves(part(ferryman.PartAgents, ferryman.PartReverting)))
-	s = apply(t, s, moves(part(ferryman.PartAgents, ferryman.PartReverted)))
+	s = apply(t, s, moves(part(model.PartDatabase, model.PartComplete)), moves(part(model.PartAgents, model.PartReverting)))
+	s = apply(t, s, moves(part(model.PartAgents, model.PartReverted)))
 	if s.Rollout.Open() {
 		t.Fatalf("the rollout is open: %+v", s.Rollout)
 	}
-	s = apply(t, s, moves(change{Kind: ferryman.MoveCarryAgents, Node: "id-n2"}))
-	pp := s.Rollout.Part(ferryman.PartAgents)
-	if pp.Status != ferryman.PartReverting || pp.Goal().Target.Version != "" || s.Stale() || !s.Rollout.Open() {
+	s = apply(t, s, moves(change{Kind: model.MoveCarryAgents, Node: "id-n2"}))
+	pp := s.Rollout.Part(model.PartAgents)
+	if pp.Status != model.PartReverting || pp.Goal().Target.Version != "" || s.Stale() || !s.Rollout.Open() {
 		t.Errorf("the agent part is %s, to %q, stale %t, open %t; want an open rollback", pp.Status, pp.Goal().Target.Version, s.Stale(), s.Rollout.Open())
 	}
 }

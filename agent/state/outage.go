@@ -3,33 +3,33 @@ package state
 import (
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // recordWrites stores the beginning or the end of a write outage, for later leaders.
-func (a *applier) recordWrites(w ferryman.Writes) error {
-	if a.s.Format < ferryman.FormatControls {
+func (a *applier) recordWrites(w model.Writes) error {
+	if a.s.Format < model.FormatControls {
 		return refuse("write outages cannot be recorded until all agents are upgraded (the cluster "+
-			"state must have format %d)", ferryman.FormatControls)
+			"state must have format %d)", model.FormatControls)
 	}
 	old := a.s.Outage
 	a.s.Outage = &w
 	switch w.Status {
-	case ferryman.WritesUnavailable:
+	case model.WritesUnavailable:
 		since := formatTime(w.Since)
 		if w.OrEarlier {
 			since += " or earlier"
 		}
-		a.event("writes", ferryman.EventWritesUnavailable, "", 0, false, "writes are unavailable since %s: %s",
+		a.event("writes", model.EventWritesUnavailable, "", 0, false, "writes are unavailable since %s: %s",
 			since, w.Reason)
-	case ferryman.WritesAvailable:
+	case model.WritesAvailable:
 		a.s.Outage = nil
-		if old != nil && old.Status == ferryman.WritesUnavailable {
+		if old != nil && old.Status == model.WritesUnavailable {
 			lasted := max(0, a.at.Sub(old.Since)).Round(100 * time.Millisecond).String()
 			if old.OrEarlier {
 				lasted = "at least " + lasted
 			}
-			a.event("writes", ferryman.EventWritesAvailable, "", 0, false,
+			a.event("writes", model.EventWritesAvailable, "", 0, false,
 				"writes are available again on %s after %s", w.On, lasted)
 		}
 	}

@@ -5,14 +5,14 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestRefusalsAdviseOnlyAcceptedCommands(t *testing.T) {
 	t.Parallel()
 	advised, commands := regexp.MustCompile("`ferryman ([^`]+)`"), operatorCommands()
 	readOnly := map[string]bool{"status": true, "nodes": true, "rollout status": true}
-	for _, format := range []uint32{ferryman.FormatControls, ferryman.FormatOperations} {
+	for _, format := range []uint32{model.FormatControls, model.FormatOperations} {
 		for situation, s := range situations(t, format) {
 			all := allCommands(s)
 			for _, v := range variants(t, s) {
@@ -29,7 +29,7 @@ func TestRefusalsAdviseOnlyAcceptedCommands(t *testing.T) {
 						from := v
 						if node, ok := strings.CutPrefix(match[1], "resume --authoritative "); ok { // follows a pause
 							from, _, _ = v.apply(commands["pause"])
-							advice, known = askNode(ferryman.RequestManage, node), true
+							advice, known = askNode(model.RequestManage, node), true
 							advice.Request.Resume.Authoritative = true
 						}
 						if _, _, err := from.apply(advice); err != nil || !known && !readOnly[match[1]] {
@@ -44,15 +44,15 @@ func TestRefusalsAdviseOnlyAcceptedCommands(t *testing.T) {
 
 func TestNodeRequestsOverrideAStuckUpdate(t *testing.T) {
 	t.Parallel()
-	all := situations(t, ferryman.FormatOperations)
-	verify := step(ferryman.OpVerify, "n3")
-	verify.Rule = ferryman.RuleUpgrade
+	all := situations(t, model.FormatOperations)
+	verify := step(model.OpVerify, "n3")
+	verify.Rule = model.RuleUpgrade
 	for situation, want := range map[string][2]bool{ // at once, and after an hour
 		"update": {false, true}, "update-halted": {true, true}, "rollback": {true, true},
 		"rollback-halted": {true, true}, "agent-update": {false, false},
 	} {
 		for i, v := range variants(t, apply(t, all[situation], steps(verify)))[:2] {
-			for _, kind := range []ferryman.RequestKind{ferryman.RequestReinit, ferryman.RequestRestartNode} {
+			for _, kind := range []model.RequestKind{model.RequestReinit, model.RequestRestartNode} {
 				after, _, err := v.apply(askNode(kind, "n3"))
 				waiting, _ := after.Step(after.LastStep)
 				if (err == nil) != want[i] || err == nil && (len(after.Rollout.Passages) > 0 || waiting.Open()) {
@@ -65,11 +65,11 @@ func TestNodeRequestsOverrideAStuckUpdate(t *testing.T) {
 
 func TestAbortAndContinueRetryARollback(t *testing.T) {
 	t.Parallel()
-	s := apply(t, situations(t, ferryman.FormatOperations)["rollback"], steps(step(ferryman.OpStart, "n3")))
-	for _, kind := range []ferryman.RequestKind{ferryman.RequestAbort, ferryman.RequestContinue} {
+	s := apply(t, situations(t, model.FormatOperations)["rollback"], steps(step(model.OpStart, "n3")))
+	for _, kind := range []model.RequestKind{model.RequestAbort, model.RequestContinue} {
 		r := apply(t, s, ask(kind, nil)).Rollout
 		update := r.Passages["id-n3"]
-		if r.Part(update.Part).Status != ferryman.PartReverting || update.FirstStep <= s.LastStep ||
+		if r.Part(update.Part).Status != model.PartReverting || update.FirstStep <= s.LastStep ||
 			update.Goal.Target.Version != "1" {
 			t.Errorf("%s: got %+v", kind, r)
 		}

@@ -11,154 +11,154 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 var recordPairs = flag.Bool("record-pairs", false,
 	"rewrite testdata/pairs-3.txt; use only in a checkout of the release that introduced format 3")
 
-func askNode(kind ferryman.RequestKind, name string) command {
+func askNode(kind model.RequestKind, name string) command {
 	return ask(kind, func(r *request) { r.Node = name })
 }
 
 // situations returns a cluster of the given format in each phase of each operation.
-func situations(t *testing.T, format uint32) map[string]ferryman.State {
-	const db = ferryman.PartDatabase
-	start := func(s ferryman.State) ferryman.State {
+func situations(t *testing.T, format uint32) map[string]model.State {
+	const db = model.PartDatabase
+	start := func(s model.State) model.State {
 		s.Format = format
 		return s
 	}
-	edit := func(s ferryman.State, f func(*ferryman.Document)) ferryman.State {
+	edit := func(s model.State, f func(*model.Document)) model.State {
 		d := s.Accepted.Document
 		d.Generation++
 		f(&d)
-		return apply(t, s, accept(d), moves(part(ferryman.PartAgents, ferryman.PartComplete)))
+		return apply(t, s, accept(d), moves(part(model.PartAgents, model.PartComplete)))
 	}
-	update := func(s ferryman.State) ferryman.State { return apply(t, s, moves(begin(s, "n3", db))) }
-	backups := ferryman.BackupPolicy{Repository: ferryman.Repository{Path: "/a"}}
-	idle := edit(start(enforced(t)), func(d *ferryman.Document) { d.Backups = &backups })
-	idle = succeeded(t, apply(t, idle, moves(part(db, ferryman.PartComplete))), ferryman.OpBackupVerify)
+	update := func(s model.State) model.State { return apply(t, s, moves(begin(s, "n3", db))) }
+	backups := model.BackupPolicy{Repository: model.Repository{Path: "/a"}}
+	idle := edit(start(enforced(t)), func(d *model.Document) { d.Backups = &backups })
+	idle = succeeded(t, apply(t, idle, moves(part(db, model.PartComplete))), model.OpBackupVerify)
 
-	m := map[string]ferryman.State{"idle": idle}
+	m := map[string]model.State{"idle": idle}
 	next := func(name, from string, c ...command) { m[name] = apply(t, m[from], c...) }
 	m["new"] = apply(t, start(bootstrapped(t)), accept(document(1, "1")))
 	m["first-update"] = update(m["new"])
-	m["bootstrap-pending"] = edit(m["new"], func(d *ferryman.Document) {
-		d.Backups = &ferryman.BackupPolicy{Repository: backups.Repository, Bootstrap: &ferryman.BackupBootstrap{}}
+	m["bootstrap-pending"] = edit(m["new"], func(d *model.Document) {
+		d.Backups = &model.BackupPolicy{Repository: backups.Repository, Bootstrap: &model.BackupBootstrap{}}
 	})
-	next("bootstrap", "bootstrap-pending", moves(change{Kind: ferryman.MoveBeginBootstrap}))
-	next("switchover", "idle", askNode(ferryman.RequestSwitchover, "n2"))
-	next("switchover-aborted", "switchover", moves(change{Kind: ferryman.MoveBackSwitchover, Reason: "a reason"}))
+	next("bootstrap", "bootstrap-pending", moves(change{Kind: model.MoveBeginBootstrap}))
+	next("switchover", "idle", askNode(model.RequestSwitchover, "n2"))
+	next("switchover-aborted", "switchover", moves(change{Kind: model.MoveBackSwitchover, Reason: "a reason"}))
 	m["switchover-committed"] = apply(t, start(verifiedSwitchover(t)), moves(commit))
-	next("scheduled", "idle", ask(ferryman.RequestScheduleSwitchover, func(r *request) { r.At = t0.Add(time.Hour) }))
+	next("scheduled", "idle", ask(model.RequestScheduleSwitchover, func(r *request) { r.At = t0.Add(time.Hour) }))
 	next("failover", "idle", moves(beginFailover))
-	next("restart", "idle", askNode(ferryman.RequestRestartNode, "n3"))
-	next("leave", "idle", askNode(ferryman.RequestLeave, "n3"))
-	next("backup", "idle", backupStep(idle, ferryman.OpBackupCreate, "n2", ""))
+	next("restart", "idle", askNode(model.RequestRestartNode, "n3"))
+	next("leave", "idle", askNode(model.RequestLeave, "n3"))
+	next("backup", "idle", backupStep(idle, model.OpBackupCreate, "n2", ""))
 
-	next("restore-preparing", "idle", ask(ferryman.RequestRestore, nil))
-	next("restore-copying", "restore-preparing", moves(change{Kind: ferryman.MovePlaceRestore, Node: "id-n2", Slot: "db"}))
-	m["restore-ready"] = succeeded(t, m["restore-copying"], ferryman.OpRestoreCopy)
-	next("restore+switchover", "restore-ready", askNode(ferryman.RequestSwitchover, "n2"))
-	next("restore-fencing", "restore-ready", moves(change{Kind: ferryman.MoveFenceRestore}), steps(kill))
-	m["restore-fencing"] = ended(t, m["restore-fencing"], ferryman.Result{})
+	next("restore-preparing", "idle", ask(model.RequestRestore, nil))
+	next("restore-copying", "restore-preparing", moves(change{Kind: model.MovePlaceRestore, Node: "id-n2", Slot: "db"}))
+	m["restore-ready"] = succeeded(t, m["restore-copying"], model.OpRestoreCopy)
+	next("restore+switchover", "restore-ready", askNode(model.RequestSwitchover, "n2"))
+	next("restore-fencing", "restore-ready", moves(change{Kind: model.MoveFenceRestore}), steps(kill))
+	m["restore-fencing"] = ended(t, m["restore-fencing"], model.Result{})
 	next("restore+failover", "restore-fencing", moves(beginFailover))
-	next("restore-activating", "restore-fencing", moves(change{Kind: ferryman.MoveCommitRestore}))
-	m["restore-starting"] = succeeded(t, m["restore-activating"], ferryman.OpRestoreActivate)
+	next("restore-activating", "restore-fencing", moves(change{Kind: model.MoveCommitRestore}))
+	m["restore-starting"] = succeeded(t, m["restore-activating"], model.OpRestoreActivate)
 	loading := m["restore-activating"]
-	loading.Primary, loading.Superseded, loading.Topology = ferryman.Primary{}, nil, &ferryman.Topology{}
+	loading.Primary, loading.Superseded, loading.Topology = model.Primary{}, nil, &model.Topology{}
 	m["restore-loading"] = loading
 
-	m["demotion"] = edit(idle, func(d *ferryman.Document) { d.Standby = &ferryman.StandbyPolicy{Demote: true} })
-	next("demotion-fencing", "demotion", standbyStep(ferryman.OpFence, "n1", ferryman.Args{Epoch: 1}))
+	m["demotion"] = edit(idle, func(d *model.Document) { d.Standby = &model.StandbyPolicy{Demote: true} })
+	next("demotion-fencing", "demotion", standbyStep(model.OpFence, "n1", model.Args{Epoch: 1}))
 	next("demotion+failover", "demotion", moves(beginFailover))
-	next("demotion+restore", "demotion-fencing", ask(ferryman.RequestRestore, nil))
+	next("demotion+restore", "demotion-fencing", ask(model.RequestRestore, nil))
 	next("standby", "demotion-fencing", finishing(m["demotion-fencing"], finalPlace, demotion))
 
-	m["rollout"] = edit(idle, func(d *ferryman.Document) { d.Database.Version, d.Releases = "2", document(0, "2").Releases })
-	next("rollout-complete", "rollout", moves(part(db, ferryman.PartComplete)))
+	m["rollout"] = edit(idle, func(d *model.Document) { d.Database.Version, d.Releases = "2", document(0, "2").Releases })
+	next("rollout-complete", "rollout", moves(part(db, model.PartComplete)))
 	m["update"] = update(m["rollout"])
-	next("update-halted", "update", moves(part(db, ferryman.PartHalted)))
-	next("rollback", "update", moves(part(db, ferryman.PartReverting)))
-	next("rollback-halted", "rollback", moves(part(db, ferryman.PartHalted)))
-	s := ended(t, apply(t, m["rollout"], steps(step(ferryman.OpPreflight, "n1"))), ferryman.Result{NoReturn: true})
-	s = apply(t, s, steps(with(step(ferryman.OpStart, "n1"), ferryman.Args{Version: "2"})))
-	m["update-irreversible"] = update(ended(t, s, ferryman.Result{}))
+	next("update-halted", "update", moves(part(db, model.PartHalted)))
+	next("rollback", "update", moves(part(db, model.PartReverting)))
+	next("rollback-halted", "rollback", moves(part(db, model.PartHalted)))
+	s := ended(t, apply(t, m["rollout"], steps(step(model.OpPreflight, "n1"))), model.Result{NoReturn: true})
+	s = apply(t, s, steps(with(step(model.OpStart, "n1"), model.Args{Version: "2"})))
+	m["update-irreversible"] = update(ended(t, s, model.Result{}))
 	s = apply(t, idle, accept(document(9, "1")))
-	m["agent-update"] = apply(t, s, moves(begin(s, "n3", ferryman.PartAgents)))
+	m["agent-update"] = apply(t, s, moves(begin(s, "n3", model.PartAgents)))
 	return m
 }
 
 // operatorCommands returns the requests that operators can make, by their command lines.
 func operatorCommands() map[string]command {
 	return map[string]command{
-		"pause":                      ask(ferryman.RequestUnmanage, nil),
-		"resume":                     ask(ferryman.RequestManage, nil),
-		"freeze":                     ask(ferryman.RequestFreeze, nil),
-		"unfreeze":                   ask(ferryman.RequestUnfreeze, nil),
-		"rollout resume":             ask(ferryman.RequestResume, nil),
-		"rollout continue":           ask(ferryman.RequestContinue, nil),
-		"rollout abort":              ask(ferryman.RequestAbort, nil),
-		"rollout undo":               ask(ferryman.RequestUndo, nil),
-		"rollout lift demodb/2":      ask(ferryman.RequestLift, func(r *request) { r.Release = "demodb/2" }),
-		"switchover":                 askNode(ferryman.RequestSwitchover, "n2"),
-		"switchover n3":              askNode(ferryman.RequestSwitchover, "n3"),
-		"switchover --at":            ask(ferryman.RequestScheduleSwitchover, func(r *request) { r.At = t0.AddDate(0, 0, 1) }),
-		"switchover --cancel":        ask(ferryman.RequestCancelSwitchover, nil),
-		"failover":                   ask(ferryman.RequestFailover, nil),
-		"failover --primary-is-dead": ask(ferryman.RequestFailover, func(r *request) { r.Dead = true }),
-		"restart":                    ask(ferryman.RequestRestart, nil),
-		"restart n3":                 askNode(ferryman.RequestRestartNode, "n3"),
-		"restart n3 --cancel":        askNode(ferryman.RequestCancelRestart, "n3"),
-		"reinit n1":                  askNode(ferryman.RequestReinit, "n1"),
-		"reinit n3":                  askNode(ferryman.RequestReinit, "n3"),
-		"leave n3":                   askNode(ferryman.RequestLeave, "n3"),
-		"leave n1 --revoke":          ask(ferryman.RequestLeave, func(r *request) { r.Node, r.Revoke = "n1", true }),
-		"adopt n1":                   askNode(ferryman.RequestAdopt, "n1"),
-		"backups create":             ask(ferryman.RequestBackup, nil),
-		"backups verify":             ask(ferryman.RequestVerifyBackup, nil),
-		"restore":                    ask(ferryman.RequestRestore, nil),
-		"restore --cancel":           ask(ferryman.RequestCancelRestore, nil),
+		"pause":                      ask(model.RequestUnmanage, nil),
+		"resume":                     ask(model.RequestManage, nil),
+		"freeze":                     ask(model.RequestFreeze, nil),
+		"unfreeze":                   ask(model.RequestUnfreeze, nil),
+		"rollout resume":             ask(model.RequestResume, nil),
+		"rollout continue":           ask(model.RequestContinue, nil),
+		"rollout abort":              ask(model.RequestAbort, nil),
+		"rollout undo":               ask(model.RequestUndo, nil),
+		"rollout lift demodb/2":      ask(model.RequestLift, func(r *request) { r.Release = "demodb/2" }),
+		"switchover":                 askNode(model.RequestSwitchover, "n2"),
+		"switchover n3":              askNode(model.RequestSwitchover, "n3"),
+		"switchover --at":            ask(model.RequestScheduleSwitchover, func(r *request) { r.At = t0.AddDate(0, 0, 1) }),
+		"switchover --cancel":        ask(model.RequestCancelSwitchover, nil),
+		"failover":                   ask(model.RequestFailover, nil),
+		"failover --primary-is-dead": ask(model.RequestFailover, func(r *request) { r.Dead = true }),
+		"restart":                    ask(model.RequestRestart, nil),
+		"restart n3":                 askNode(model.RequestRestartNode, "n3"),
+		"restart n3 --cancel":        askNode(model.RequestCancelRestart, "n3"),
+		"reinit n1":                  askNode(model.RequestReinit, "n1"),
+		"reinit n3":                  askNode(model.RequestReinit, "n3"),
+		"leave n3":                   askNode(model.RequestLeave, "n3"),
+		"leave n1 --revoke":          ask(model.RequestLeave, func(r *request) { r.Node, r.Revoke = "n1", true }),
+		"adopt n1":                   askNode(model.RequestAdopt, "n1"),
+		"backups create":             ask(model.RequestBackup, nil),
+		"backups verify":             ask(model.RequestVerifyBackup, nil),
+		"restore":                    ask(model.RequestRestore, nil),
+		"restore --cancel":           ask(model.RequestCancelRestore, nil),
 	}
 }
 
 // allCommands adds desired states, and the transitions and steps that a leader could propose in s.
-func allCommands(s ferryman.State) map[string]command {
+func allCommands(s model.State) map[string]command {
 	m, p := operatorCommands(), s.Primary
 	m["new repository"] = withBackups(s, "/b")
 	m["move demote-cluster"] = finishing(s, finalPlace, demotion)
 	for _, move := range []change{
-		beginFailover, leased(9*second, 9*second, p.Lease != nil), begin(s, "n2", ferryman.PartDatabase),
-		{Kind: ferryman.MoveBeginSwitchover, Node: "id-n3"}, {Kind: ferryman.MoveRunSchedule, Node: "id-n3"},
-		{Kind: ferryman.MoveSyncReplicas, Node: p.Node, Epoch: p.Epoch},
-		{Kind: ferryman.MoveHistory, Node: p.Node, Epoch: p.Epoch, History: "h9"},
-		{Kind: ferryman.MoveBeginBootstrap}, {Kind: ferryman.MoveFenceRestore}, {Kind: ferryman.MoveCommitRestore},
-		{Kind: ferryman.MoveTopology, Topology: &ferryman.Topology{Generation: 1}},
+		beginFailover, leased(9*second, 9*second, p.Lease != nil), begin(s, "n2", model.PartDatabase),
+		{Kind: model.MoveBeginSwitchover, Node: "id-n3"}, {Kind: model.MoveRunSchedule, Node: "id-n3"},
+		{Kind: model.MoveSyncReplicas, Node: p.Node, Epoch: p.Epoch},
+		{Kind: model.MoveHistory, Node: p.Node, Epoch: p.Epoch, History: "h9"},
+		{Kind: model.MoveBeginBootstrap}, {Kind: model.MoveFenceRestore}, {Kind: model.MoveCommitRestore},
+		{Kind: model.MoveTopology, Topology: &model.Topology{Generation: 1}},
 	} {
 		m["move "+string(move.Kind)] = moves(move)
 	}
-	add := func(rule ferryman.Rule, node string, ops ...ferryman.Op) {
+	add := func(rule model.Rule, node string, ops ...model.Op) {
 		for _, op := range ops {
-			st := with(step(op, node), ferryman.Args{Epoch: p.Epoch, Kill: true})
+			st := with(step(op, node), model.Args{Epoch: p.Epoch, Kill: true})
 			if st.Rule = rule; node == "primary" {
 				st.Node = p.Node
 			}
-			if op == ferryman.OpUpkeep {
-				st.Service, st.Args.Upkeep = "", &ferryman.Upkeep{Service: "db"}
+			if op == model.OpUpkeep {
+				st.Service, st.Args.Upkeep = "", &model.Upkeep{Service: "db"}
 			}
 			m[fmt.Sprintf("step %s on %s for %s", op, node, rule)] = steps(st)
 		}
 	}
-	add(ferryman.RulePrimary, "primary", ferryman.OpPromote, ferryman.OpUnfence, ferryman.OpFence, ferryman.OpStart)
-	add(ferryman.RuleStandby, "primary", ferryman.OpFence)
-	add(ferryman.RuleRepair, "n3", ferryman.OpStart, ferryman.OpClone, ferryman.OpFollow, ferryman.OpRewind)
-	add(ferryman.RuleRestore, "n3", ferryman.OpStop)
-	add(ferryman.RuleUpgrade, "n3", ferryman.OpStop)
-	add(ferryman.RuleUpkeep, "n3", ferryman.OpUpkeep)
+	add(model.RulePrimary, "primary", model.OpPromote, model.OpUnfence, model.OpFence, model.OpStart)
+	add(model.RuleStandby, "primary", model.OpFence)
+	add(model.RuleRepair, "n3", model.OpStart, model.OpClone, model.OpFollow, model.OpRewind)
+	add(model.RuleRestore, "n3", model.OpStop)
+	add(model.RuleUpgrade, "n3", model.OpStop)
+	add(model.RuleUpkeep, "n3", model.OpUpkeep)
 	if s.Backups != nil {
-		for _, op := range []ferryman.Op{ferryman.OpBackupPrepare, ferryman.OpBackupCreate, ferryman.OpBackupExpire,
-			ferryman.OpRestoreCopy, ferryman.OpRestoreActivate, ferryman.OpRestoreDiscard} {
+		for _, op := range []model.Op{model.OpBackupPrepare, model.OpBackupCreate, model.OpBackupExpire,
+			model.OpRestoreCopy, model.OpRestoreActivate, model.OpRestoreDiscard} {
 			m["step "+string(op)] = backupStep(s, op, "n2", "b1")
 		}
 	}
@@ -167,21 +167,21 @@ func allCommands(s ferryman.State) map[string]command {
 
 // A variant is a state at a time.
 type variant struct {
-	ferryman.State
+	model.State
 	at time.Time
 }
 
-func (v variant) apply(c command) (variant, []ferryman.Event, error) {
+func (v variant) apply(c command) (variant, []model.Event, error) {
 	c.At = v.at
 	s, events, err := state.Apply(v.State, c)
 	return variant{s, v.at}, events, err
 }
 
 // variants returns s at once, after an hour, and then under each of the three holds.
-func variants(t *testing.T, s ferryman.State) []variant {
+func variants(t *testing.T, s model.State) []variant {
 	late := variant{s, t0.Add(time.Hour)}
 	all := []variant{{s, t0.Add(time.Duration(s.LastEvent) * time.Second)}, late}
-	for _, hold := range []ferryman.RequestKind{ferryman.RequestPause, ferryman.RequestFreeze, ferryman.RequestUnmanage} {
+	for _, hold := range []model.RequestKind{model.RequestPause, model.RequestFreeze, model.RequestUnmanage} {
 		held, _, err := late.apply(ask(hold, nil))
 		if err != nil {
 			t.Fatal(err)
@@ -200,7 +200,7 @@ func TestPairsOfOperationsInFormat3(t *testing.T) {
 		"# with rollouts paused, frozen, and paused. The situations with that result follow.",
 	}
 	results := map[string][]string{}
-	for situation, s := range situations(t, ferryman.FormatControls) {
+	for situation, s := range situations(t, model.FormatControls) {
 		all := variants(t, s)
 		for name, c := range allCommands(s) {
 			result := name + ": "

@@ -3,13 +3,13 @@ package state
 import (
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Reachability is the leader's finding that a node has stopped responding, or responds again.
 type Reachability struct {
-	Node      ferryman.NodeID `json:"node"`
-	Reachable bool            `json:"reachable,omitempty"`
+	Node      model.NodeID `json:"node"`
+	Reachable bool         `json:"reachable,omitempty"`
 	// Since and Reason describe an unreachable node's absence.
 	Since  time.Time `json:"since,omitzero"`
 	Reason string    `json:"reason,omitempty"`
@@ -18,13 +18,13 @@ type Reachability struct {
 // recordReachability emits an event. Decisions use the leader's view, so nothing else is stored.
 func (a *applier) recordReachability(r Reachability) error {
 	switch {
-	case a.s.Format < ferryman.FormatOperations:
+	case a.s.Format < model.FormatOperations:
 		return refuse("unreachable nodes cannot be recorded until all agents are upgraded (the cluster "+
-			"state must have format %d)", ferryman.FormatOperations)
+			"state must have format %d)", model.FormatOperations)
 	case r.Reachable:
-		a.event("node", ferryman.EventNodeReachable, r.Node, 0, false, "%s is reachable again", a.name(r.Node))
+		a.event("node", model.EventNodeReachable, r.Node, 0, false, "%s is reachable again", a.name(r.Node))
 	default:
-		a.event("node", ferryman.EventNodeUnreachable, r.Node, 0, true,
+		a.event("node", model.EventNodeUnreachable, r.Node, 0, true,
 			"%s has been unreachable since %s; check its host, its network and its agent: %s",
 			a.name(r.Node), formatTime(r.Since), r.Reason)
 	}

@@ -7,12 +7,12 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // backupFile returns the contents of a backup file of s.
-func backupFile(t *testing.T, s ferryman.State) []byte {
+func backupFile(t *testing.T, s model.State) []byte {
 	t.Helper()
 	raw, err := json.Marshal(state.Backup{Format: s.Format, Index: 9, Term: 2, At: t0, State: s})
 	if err != nil {
@@ -23,7 +23,7 @@ func backupFile(t *testing.T, s ferryman.State) []byte {
 
 func TestRecover(t *testing.T) {
 	t.Parallel()
-	before := apply(t, keyed(t), moves(want("n2", ferryman.WantLeaving, false)))
+	before := apply(t, keyed(t), moves(want("n2", model.WantLeaving, false)))
 	store := state.NewStore(slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
 	if err := store.Restore(backupFile(t, before)); err != nil {
 		t.Fatal(err)
@@ -37,7 +37,7 @@ func TestRecover(t *testing.T) {
 	}
 	for id, m := range s.Members {
 		alone := id == "id-n2"
-		if m.Lost == alone || s.Admits(m.Name, m.Keys[0], t0) == alone || (m.Want == ferryman.WantActive) != alone || slices.Contains(s.Departed, id) == alone {
+		if m.Lost == alone || s.Admits(m.Name, m.Keys[0], t0) == alone || (m.Want == model.WantActive) != alone || slices.Contains(s.Departed, id) == alone {
 			t.Errorf("%s is %+v; the departed nodes are %v", m.Name, m, s.Departed)
 		}
 	}

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/model"
 )
 
 // This file has the state machine of a restore. docs/decisions/0020-backups.md has the diagram.
@@ -17,7 +17,7 @@ import (
 const maxRestoreFailures = 5
 
 // requestRestore handles `ferryman restore`.
-func (a *applier) requestRestore(req ferryman.Request) error {
+func (a *applier) requestRestore(req model.Request) error {
 	old := a.s.Restore // if it is open, it has stalled after its commit
 	if _, err := a.requestedBackups(req); err != nil {
 		return err
@@ -26,7 +26,7 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 	switch {
 	case old.Open() && a.s.Primary.Epoch == 0 && old.Bootstrap:
 		return refuse("a restore is in progress; see `ferryman status`")
-	case a.s.Primary.Epoch == 0 && a.s.Complete[ferryman.PartDatabase].Generation == 0:
+	case a.s.Primary.Epoch == 0 && a.s.Complete[model.PartDatabase].Generation == 0:
 		return refuse("the cluster has no database yet; to create it from a backup, " +
 			"set backups.bootstrap in the desired state")
 	case req.Node != "" && err != nil:
@@ -35,7 +35,7 @@ func (a *applier) requestRestore(req ferryman.Request) error {
 		a.s.PartlyRestored = a.s.Topology != nil
 		a.finishRestore("the restore had stalled, and " + req.By + " requested a new one")
 	}
-	a.beginRestore(ferryman.Restore{Target: req.Restore, Second: req.Second, By: req.By, Pinned: pinned.ID})
+	a.beginRestore(model.Restore{Target: req.Restore, Second: req.Second, By: req.By, Pinned: pinned.ID})
 	return nil
 }
 
@@ -44,36 +44,36 @@ func (a *applier) beginBootstrap() error {
 	if policy == nil || policy.Bootstrap == nil || a.s.Initialised && !a.s.Blank {
 		return refuse("backups.bootstrap does not apply: the cluster is not waiting for its first database")
 	}
-	a.beginRestore(ferryman.Restore{Target: policy.BootstrapTarget(), By: "backups.bootstrap", Bootstrap: true})
+	a.beginRestore(model.Restore{Target: policy.BootstrapTarget(), By: "backups.bootstrap", Bootstrap: true})
 	return nil
 }
 
-func sameBootstrap(a, b *ferryman.BackupPolicy) bool {
+func sameBootstrap(a, b *model.BackupPolicy) bool {
 	return a != nil && b != nil && reflect.DeepEqual(a.Repository, b.Repository) &&
 		reflect.DeepEqual(a.Bootstrap, b.Bootstrap)
 }
 
-func (a *applier) beginRestore(r ferryman.Restore) {
+func (a *applier) beginRestore(r model.Restore) {
 	a.cancelBackupSteps("a restore started") // above all, an expiry must not remove its backup
-	a.event("restore", ferryman.EventRestoreStarted, "", 0, false, "restore to %s%s started (%s)",
-		r.Target, ferryman.InRepository(r.Second), r.By)
+	a.event("restore", model.EventRestoreStarted, "", 0, false, "restore to %s%s started (%s)",
+		r.Target, model.InRepository(r.Second), r.By)
 	r.ID, r.Began = a.s.LastEvent, a.at
 	a.s.Restore = &r
-	a.enterPhase(ferryman.RestorePreparing)
+	a.enterPhase(model.RestorePreparing)
 }
 
-func (a *applier) enterPhase(phase ferryman.RestorePhase) {
+func (a *applier) enterPhase(phase model.RestorePhase) {
 	r := a.s.Restore
 	r.Phase, r.Since, r.FirstStep = phase, a.at, a.s.LastStep+1
 }
 
 // restoreNode returns the named member if it may run a restore.
-func (a *applier) restoreNode(name string) (ferryman.Member, error) {
+func (a *applier) restoreNode(name string) (model.Member, error) {
 	m, err := a.member(name)
 	switch {
 	case err != nil:
 		return m, err
-	case m.Witness || m.Lost || len(m.Services) == 0 || m.Want == ferryman.WantLeaving:
+	case m.Witness || m.Lost || len(m.Services) == 0 || m.Want == model.WantLeaving:
 		return m, refuse("%s is not an active database node", m.Name)
 	case !a.s.Settings(m.ID).Promotable():
 		return m, refuse("%s cannot run the restore: the node that restores becomes the primary, and this "+
@@ -83,31 +83,31 @@ func (a *applier) restoreNode(name string) (ferryman.Member, error) {
 }
 
 // restoreMove applies a transition of the restore.
-func (a *applier) restoreMove(t ferryman.Transition) error {
+func (a *applier) restoreMove(t model.Transition) error {
 	switch r := a.s.Restore; {
-	case t.Kind == ferryman.MoveBeginBootstrap:
+	case t.Kind == model.MoveBeginBootstrap:
 		return a.beginBootstrap()
 	case !r.Open():
 		return refuse("no restore is in progress")
-	case t.Kind == ferryman.MovePlaceRestore && r.In(ferryman.RestorePreparing):
+	case t.Kind == model.MovePlaceRestore && r.In(model.RestorePreparing):
 		return a.placeRestore(t)
-	case t.Kind == ferryman.MoveFenceRestore && r.In(ferryman.RestoreReady):
+	case t.Kind == model.MoveFenceRestore && r.In(model.RestoreReady):
 		if a.s.Primary.Epoch == 0 {
 			return refuse("there is no primary to fence")
 		}
 		// The downtime begins. From now on no step may make the old primary writable.
 		a.cancelSteps("a restore is fencing the primary", a.targetsPrimary)
-		a.enterPhase(ferryman.RestoreFencing)
-	case t.Kind == ferryman.MoveCommitRestore && (r.In(ferryman.RestoreReady) || r.In(ferryman.RestoreFencing)):
+		a.enterPhase(model.RestoreFencing)
+	case t.Kind == model.MoveCommitRestore && (r.In(model.RestoreReady) || r.In(model.RestoreFencing)):
 		return a.commitRestore()
-	case t.Kind == ferryman.MoveBackRestore && r.In(ferryman.RestoreFencing):
-		a.enterPhase(ferryman.RestoreReady)
-	case t.Kind == ferryman.MoveBackRestore && r.In(ferryman.RestoreStarting) && r.Bootstrap && a.s.Primary.Epoch == 0:
+	case t.Kind == model.MoveBackRestore && r.In(model.RestoreFencing):
+		a.enterPhase(model.RestoreReady)
+	case t.Kind == model.MoveBackRestore && r.In(model.RestoreStarting) && r.Bootstrap && a.s.Primary.Epoch == 0:
 		a.s.Initialised, a.s.Founder = false, ""
 		a.retryRestore(t.Reason)
-	case t.Kind == ferryman.MoveBackRestore && r.Node != "" && (!r.Committed() || r.Bootstrap && !a.s.Initialised):
+	case t.Kind == model.MoveBackRestore && r.Node != "" && (!r.Committed() || r.Bootstrap && !a.s.Initialised):
 		a.retryRestore(t.Reason)
-	case t.Kind == ferryman.MoveEndRestore && (!r.Committed() && t.Reason != "" || r.In(ferryman.RestoreStarting) && t.Reason == ""):
+	case t.Kind == model.MoveEndRestore && (!r.Committed() && t.Reason != "" || r.In(model.RestoreStarting) && t.Reason == ""):
 		a.finishRestore(t.Reason)
 	default:
 		return refuse("the restore is in phase %s", r.Phase)
@@ -115,14 +115,14 @@ func (a *applier) restoreMove(t ferryman.Transition) error {
 	return nil
 }
 
-func (a *applier) placeRestore(t ferryman.Transition) error {
+func (a *applier) placeRestore(t model.Transition) error {
 	m, err := a.restoreNode(string(t.Node))
 	if err != nil {
 		return err
 	}
 	a.s.Restore.Node, a.s.Restore.Slot = m.ID, t.Slot
 	a.forgetLeftover(m.ID) // the new copy replaces it
-	a.enterPhase(ferryman.RestoreCopying)
+	a.enterPhase(model.RestoreCopying)
 	return nil
 }
 
@@ -144,24 +144,24 @@ func (a *applier) commitRestore() error {
 		a.replacePrimary(m, "restore", "a restore was committed")
 	}
 	if a.s.Topology != nil {
-		a.event("restore", ferryman.EventRestoreCommitted, m.ID, 0, false,
+		a.event("restore", model.EventRestoreCommitted, m.ID, 0, false,
 			"%s is loading the backup into the cluster", m.Name)
 	} else {
-		a.event("restore", ferryman.EventRestoreCommitted, m.ID, 0, !r.Bootstrap,
+		a.event("restore", model.EventRestoreCommitted, m.ID, 0, !r.Bootstrap,
 			"the backup restored on %s is becoming the cluster's database; any older "+
 				"data will be preserved on each node", m.Name)
 	}
-	a.enterPhase(ferryman.RestoreActivating)
+	a.enterPhase(model.RestoreActivating)
 	return nil
 }
 
 // replacePrimary begins an epoch for m that shares no history with the previous ones. The lease is
 // dropped, as in a pause, because there is no replica to fail over to.
-func (a *applier) replacePrimary(m ferryman.Member, command, reason string) {
+func (a *applier) replacePrimary(m model.Member, command, reason string) {
 	a.supersedeAllBut("")
 	if a.s.Rollout.Open() { // only the updates of a halted rollout can be left; repair takes over
-		maps.DeleteFunc(a.s.Rollout.Passages, func(_ ferryman.NodeID, p ferryman.Passage) bool {
-			return p.Part == ferryman.PartDatabase
+		maps.DeleteFunc(a.s.Rollout.Passages, func(_ model.NodeID, p model.Passage) bool {
+			return p.Part == model.PartDatabase
 		})
 	}
 	if p := &a.s.Primary; p.Lease != nil {
@@ -172,39 +172,39 @@ func (a *applier) replacePrimary(m ferryman.Member, command, reason string) {
 }
 
 // checkRestoreStep allows a step to make, activate or remove a copy only in the right phase.
-func (a *applier) checkRestoreStep(st ferryman.Step) error {
+func (a *applier) checkRestoreStep(st model.Step) error {
 	r := a.s.Restore
 	own := r.Open() && r.Node == st.Node
 	switch {
-	case st.Op == ferryman.OpRestoreDiscard && own:
+	case st.Op == model.OpRestoreDiscard && own:
 		return refuse("the restored data cannot be discarded, because the restore in progress needs them")
-	case st.Op == ferryman.OpRestoreDiscard:
+	case st.Op == model.OpRestoreDiscard:
 	case !own || st.Args.Backup.Restore != r.ID,
-		st.Op == ferryman.OpRestoreCopy && !r.In(ferryman.RestoreCopying),
-		st.Op == ferryman.OpRestoreActivate && !r.In(ferryman.RestoreActivating):
+		st.Op == model.OpRestoreCopy && !r.In(model.RestoreCopying),
+		st.Op == model.OpRestoreActivate && !r.In(model.RestoreActivating):
 		return refuse("the operation belongs to a restore that has ended or moved on to another phase")
 	}
 	return nil
 }
 
 // restoreOutcome advances the restore after one of its steps.
-func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult) {
+func (a *applier) restoreOutcome(st model.Step, result model.BackupResult) {
 	r, o := a.s.Restore, st.Outcome
 	switch {
-	case st.Op == ferryman.OpRestoreDiscard && o.Done():
+	case st.Op == model.OpRestoreDiscard && o.Done():
 		a.forgetLeftover(st.Node)
 	case !r.Open() || st.Args.Backup.Restore != r.ID || st.ID < r.FirstStep:
-	case st.Op == ferryman.OpRestoreActivate && o.Done():
+	case st.Op == model.OpRestoreActivate && o.Done():
 		a.activated(st)
-	case st.Op == ferryman.OpRestoreActivate && result.Invalid && a.s.Primary.Epoch == 0 && a.restoreMayFail():
+	case st.Op == model.OpRestoreActivate && result.Invalid && a.s.Primary.Epoch == 0 && a.restoreMayFail():
 		a.s.PartlyRestored = a.s.PartlyRestored || result.Partial
 		a.finishRestore(o.Reason) // an engine without a primary has given up, and is still running
-	case st.Op != ferryman.OpRestoreCopy:
+	case st.Op != model.OpRestoreCopy:
 	case o.Done() && result.Restored != nil:
 		r.Restored, r.Reason = result.Restored, ""
-		a.event("restore", ferryman.EventRestoreCopied, st.Node, st.ID, false,
+		a.event("restore", model.EventRestoreCopied, st.Node, st.ID, false,
 			"node %s has restored a separate copy of the database from %s", a.name(st.Node), r.Restored)
-		a.enterPhase(ferryman.RestoreReady)
+		a.enterPhase(model.RestoreReady)
 	case (result.Invalid || result.Damaged) && a.restoreMayFail():
 		a.finishRestore(o.Reason)
 	default:
@@ -213,8 +213,8 @@ func (a *applier) restoreOutcome(st ferryman.Step, result ferryman.BackupResult)
 	}
 }
 
-func (a *applier) activated(st ferryman.Step) {
-	a.s.Superseded = slices.DeleteFunc(slices.Clone(a.s.Superseded), func(id ferryman.NodeID) bool { return id == st.Node })
+func (a *applier) activated(st model.Step) {
+	a.s.Superseded = slices.DeleteFunc(slices.Clone(a.s.Superseded), func(id model.NodeID) bool { return id == st.Node })
 	for _, b := range a.s.BackupSets() {
 		b.FullFrom, b.Create.Failures = a.s.LastStep+1, 0
 	}
@@ -223,7 +223,7 @@ func (a *applier) activated(st ferryman.Step) {
 		b.TakeOver = true
 	}
 	a.s.Blank, a.s.PartlyRestored = false, false
-	a.enterPhase(ferryman.RestoreStarting)
+	a.enterPhase(model.RestoreStarting)
 	if a.s.Restore.Bootstrap && !a.s.Initialised {
 		a.s.Initialised, a.s.Founder = true, st.Node
 	} else if a.s.Primary.Epoch == 0 { // the engine has no primary to promote
@@ -244,13 +244,13 @@ func (a *applier) retryRestore(reason string) {
 	}
 	a.abandonCopy(reason)
 	r.Failed, r.Node, r.Restored, r.Reason = r.Node, "", nil, reason
-	a.enterPhase(ferryman.RestorePreparing)
+	a.enterPhase(model.RestorePreparing)
 }
 
 // abandonCopy cancels the work on the restore's copy, and has the copy removed.
 func (a *applier) abandonCopy(reason string) {
 	r := a.s.Restore
-	a.cancelSteps(reason, func(st ferryman.Step) bool {
+	a.cancelSteps(reason, func(st model.Step) bool {
 		return st.Args.Backup != nil && st.Args.Backup.Restore == r.ID
 	})
 	if r.Node != "" {
@@ -258,21 +258,21 @@ func (a *applier) abandonCopy(reason string) {
 	}
 }
 
-func (a *applier) addLeftover(node ferryman.NodeID) {
+func (a *applier) addLeftover(node model.NodeID) {
 	a.forgetLeftover(node)
 	if b := cmp.Or(a.s.Backups, a.s.SecondBackups); b != nil {
 		b.Leftovers = append(b.Leftovers, node)
 	}
 }
 
-func (a *applier) forgetLeftover(node ferryman.NodeID) {
+func (a *applier) forgetLeftover(node model.NodeID) {
 	if b := cmp.Or(a.s.Backups, a.s.SecondBackups); b != nil {
 		b.Leftovers = a.otherMembers(b.Leftovers, node)
 	}
 }
 
 // cancelRestore handles `ferryman restore --cancel`.
-func (a *applier) cancelRestore(req ferryman.Request) error {
+func (a *applier) cancelRestore(req model.Request) error {
 	switch r := a.s.Restore; {
 	case !r.Open() && a.s.PartlyRestored:
 		a.s.PartlyRestored, a.s.Blank = false, false
@@ -307,12 +307,12 @@ func (a *applier) finishRestore(failure string) {
 	r.Reason = failure
 	if failure != "" {
 		a.abandonCopy(failure)
-		a.enterPhase(ferryman.RestoreFailed)
-		a.event("restore", ferryman.EventRestoreFinished, r.Node, 0, true,
+		a.enterPhase(model.RestoreFailed)
+		a.event("restore", model.EventRestoreFinished, r.Node, 0, true,
 			"restore to %s did not complete: %s", r.Target, failure)
 		return
 	}
-	a.enterPhase(ferryman.RestoreComplete)
-	a.event("restore", ferryman.EventRestoreFinished, r.Node, 0, false, "restore to %s completed on %s in %s",
+	a.enterPhase(model.RestoreComplete)
+	a.event("restore", model.EventRestoreFinished, r.Node, 0, false, "restore to %s completed on %s in %s",
 		r.Target, a.name(r.Node), a.at.Sub(r.Began).Round(100*time.Millisecond))
 }

@@ -1,9 +1,9 @@
 package state
 
-import "ferryman"
+import "ferryman/model"
 
 // scheduleSwitchover records a switchover for later. The candidate need not be ready until then.
-func (a *applier) scheduleSwitchover(r ferryman.Request) error {
+func (a *applier) scheduleSwitchover(r model.Request) error {
 	to, err := a.member(r.Node)
 	switch old := a.s.Scheduled; {
 	case a.s.Primary.Epoch == 0:
@@ -19,7 +19,7 @@ func (a *applier) scheduleSwitchover(r ferryman.Request) error {
 		return err
 	case to.ID == a.s.Primary.Node:
 		return refuse("%s is already the primary", to.Name)
-	case to.Witness || to.Want == ferryman.WantLeaving:
+	case to.Witness || to.Want == model.WantLeaving:
 		return refuse("%s cannot become the primary: it is a witness or is leaving", to.Name)
 	case a.s.Major.IsReserve(to.ID):
 		return a.checkNotHeld(to.ID)
@@ -27,14 +27,14 @@ func (a *applier) scheduleSwitchover(r ferryman.Request) error {
 		return refuse("%s cannot become the primary: it has %s set in nodeSettings",
 			to.Name, promotionBar(a.s.Settings(to.ID)))
 	}
-	a.s.Scheduled = &ferryman.ScheduledSwitchover{From: a.s.Primary.Node, To: to.ID, At: r.At.UTC(), By: r.By}
-	a.event("schedule", ferryman.EventSwitchoverScheduled, to.ID, 0, false,
+	a.s.Scheduled = &model.ScheduledSwitchover{From: a.s.Primary.Node, To: to.ID, At: r.At.UTC(), By: r.By}
+	a.event("schedule", model.EventSwitchoverScheduled, to.ID, 0, false,
 		"a switchover from %s is scheduled for %s", a.name(a.s.Primary.Node), formatTime(r.At))
 	return nil
 }
 
 // takeSchedule removes the scheduled switchover and returns it.
-func (a *applier) takeSchedule() (*ferryman.ScheduledSwitchover, error) {
+func (a *applier) takeSchedule() (*model.ScheduledSwitchover, error) {
 	scheduled := a.s.Scheduled
 	if scheduled == nil {
 		return nil, refuse("no switchover is scheduled")
@@ -43,12 +43,12 @@ func (a *applier) takeSchedule() (*ferryman.ScheduledSwitchover, error) {
 	return scheduled, nil
 }
 
-func (a *applier) runSchedule(to ferryman.NodeID) error {
+func (a *applier) runSchedule(to model.NodeID) error {
 	scheduled, err := a.takeSchedule()
 	if err != nil {
 		return err
 	}
-	if late := a.at.Sub(scheduled.At); late < 0 || late > ferryman.ScheduleGrace {
+	if late := a.at.Sub(scheduled.At); late < 0 || late > model.ScheduleGrace {
 		return refuse("the switchover is not due now; it is scheduled for %s", formatTime(scheduled.At))
 	}
 	return a.beginSwitchover(to, scheduled.By+", scheduled", false)
@@ -59,7 +59,7 @@ func (a *applier) dropSchedule(reason string) error {
 	if err != nil {
 		return err
 	}
-	a.event("schedule", ferryman.EventSwitchoverSkipped, scheduled.To, 0, true,
+	a.event("schedule", model.EventSwitchoverSkipped, scheduled.To, 0, true,
 		"the switchover scheduled for %s was skipped: %s",
 		formatTime(scheduled.At), reason)
 	return nil

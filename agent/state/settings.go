@@ -5,39 +5,39 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 // checkSupported refuses a desired state that this cluster's agents or engine cannot honour.
-func (a *applier) checkSupported(d ferryman.Document) error {
+func (a *applier) checkSupported(d model.Document) error {
 	type setting struct {
 		name  string
 		set   bool
 		since uint32 // the first state format that has it
 	}
 	settings := []setting{
-		{"database.durability", d.Database.Durability != "", ferryman.FormatKeys},
-		{"database.access", len(d.Database.Access) > 0, ferryman.FormatKeys},
-		{"database.syncAcrossZones", d.Database.SyncAcrossZones, ferryman.FormatOperations},
-		{"database.failover.failback", d.Database.Failover.Failback, ferryman.FormatOperations},
-		{"nodeSettings", len(d.NodeSettings) > 0, ferryman.FormatControls},
-		{"standby", d.Standby != nil, ferryman.FormatControls},
-		{"backups", d.Backups != nil, ferryman.FormatControls},
-		{"maxLagBytes: 0", d.Database.Failover.ZeroLag, ferryman.FormatControls},
-		{"bake: 0s without canary", d.Rollout.ZeroBake && d.Rollout.Canary == nil, ferryman.FormatControls},
-		{"backups.bootstrap.takeOverFrom", d.Backups.TakeOverFrom() != "", ferryman.FormatOperations},
+		{"database.durability", d.Database.Durability != "", model.FormatKeys},
+		{"database.access", len(d.Database.Access) > 0, model.FormatKeys},
+		{"database.syncAcrossZones", d.Database.SyncAcrossZones, model.FormatOperations},
+		{"database.failover.failback", d.Database.Failover.Failback, model.FormatOperations},
+		{"nodeSettings", len(d.NodeSettings) > 0, model.FormatControls},
+		{"standby", d.Standby != nil, model.FormatControls},
+		{"backups", d.Backups != nil, model.FormatControls},
+		{"maxLagBytes: 0", d.Database.Failover.ZeroLag, model.FormatControls},
+		{"bake: 0s without canary", d.Rollout.ZeroBake && d.Rollout.Canary == nil, model.FormatControls},
+		{"backups.bootstrap.takeOverFrom", d.Backups.TakeOverFrom() != "", model.FormatOperations},
 		{"restorePoint, beforeXid, afterXid or fromBackup in backups.bootstrap",
-			d.Backups.BootstrapTarget().IsExtended(), ferryman.FormatOperations},
-		{"backups.second", d.Backups != nil && d.Backups.Second != nil, ferryman.FormatOperations},
-		{"s3.instanceRole", d.Backups.UsesInstanceRole(), ferryman.FormatOperations},
-		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", ferryman.FormatOperations},
-		{"rollout.majorUpgrade", d.Rollout.MajorUpgrade != ferryman.MajorPolicy{}, ferryman.FormatOperations},
+			d.Backups.BootstrapTarget().IsExtended(), model.FormatOperations},
+		{"backups.second", d.Backups != nil && d.Backups.Second != nil, model.FormatOperations},
+		{"s3.instanceRole", d.Backups.UsesInstanceRole(), model.FormatOperations},
+		{"rollout.primaryUpdate", d.Rollout.PrimaryUpdate != "", model.FormatOperations},
+		{"rollout.majorUpgrade", d.Rollout.MajorUpgrade != model.MajorPolicy{}, model.FormatOperations},
 	}
 	for _, role := range slices.Sorted(maps.Keys(d.Database.Roles)) {
 		spec := d.Database.Roles[role]
 		settings = append(settings, setting{"a key of database.roles[" + role + "] other than count",
-			spec != ferryman.RoleSpec{Count: spec.Count}, ferryman.FormatControls})
+			spec != model.RoleSpec{Count: spec.Count}, model.FormatControls})
 	}
 	for _, key := range settings {
 		if key.set && a.s.Format < key.since {
@@ -63,17 +63,17 @@ func (a *applier) checkSupported(d ferryman.Document) error {
 
 // ChangesBakeOnly reports whether next is the accepted desired state with `bake: 0s` added or
 // removed. The digest does not show that difference, because older agents do not see it.
-func ChangesBakeOnly(s ferryman.State, next ferryman.Accepted) bool {
+func ChangesBakeOnly(s model.State, next model.Accepted) bool {
 	old := s.Accepted
-	return s.Format >= ferryman.FormatControls && old != nil && old.Digest == next.Digest &&
+	return s.Format >= model.FormatControls && old != nil && old.Digest == next.Digest &&
 		old.Document.Rollout.ZeroBake != next.Document.Rollout.ZeroBake
 }
 
-func (a *applier) changeBake(next ferryman.Accepted) {
+func (a *applier) changeBake(next model.Accepted) {
 	accepted := *a.s.Accepted
 	accepted.Document.Rollout, accepted.Envelope = next.Document.Rollout, next.Envelope
 	a.s.Accepted, a.s.Refused = &accepted, nil
-	a.event("document", ferryman.EventDesiredAccepted, "", 0, false, "the canary's observation time "+
+	a.event("document", model.EventDesiredAccepted, "", 0, false, "the canary's observation time "+
 		"(rollout.bake) for generation %d is now %s",
 		accepted.Document.Generation, a.s.Policy().Bake)
 }

@@ -3,14 +3,14 @@ package state_test
 import (
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The release accepts any parameter, so a refusal would make the agents' states diverge.
 func TestPgBackRestOptionsAreAcceptedInEveryFormat(t *testing.T) {
 	t.Parallel()
 	tuned, older := document(2, "1"), running(t)
-	tuned.Database.Parameters, older.Format = map[string]string{"pgbackrest.process-max": "4"}, ferryman.FormatControls
+	tuned.Database.Parameters, older.Format = map[string]string{"pgbackrest.process-max": "4"}, model.FormatControls
 	try(t, []row{
 		{"current agents", running(t), accept(tuned), ""},
 		{"older agents", older, accept(tuned), ""},
@@ -21,7 +21,7 @@ func TestPromotionPoliciesNeedFormatOperations(t *testing.T) {
 	t.Parallel()
 	zones, failback, older := document(2, "1"), document(2, "1"), running(t)
 	zones.Database.SyncAcrossZones, failback.Database.Failover.Failback = true, true
-	older.Format = ferryman.FormatControls
+	older.Format = model.FormatControls
 	try(t, []row{
 		{"zones", running(t), accept(zones), ""},
 		{"zones with older agents", older, accept(zones), "database.syncAcrossZones is not supported"},

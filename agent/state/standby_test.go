@@ -5,78 +5,78 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
-func standbyDocument(generation uint64, policy ferryman.StandbyPolicy) command {
+func standbyDocument(generation uint64, policy model.StandbyPolicy) command {
 	d := document(generation, "1")
-	d.Standby, d.Backups = &policy, &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: "/backups"}}
+	d.Standby, d.Backups = &policy, &model.BackupPolicy{Repository: model.Repository{Path: "/backups"}}
 	return accept(d)
 }
 
-func standbyStep(op ferryman.Op, name string, args ferryman.Args) command {
+func standbyStep(op model.Op, name string, args model.Args) command {
 	st := with(step(op, name), args)
-	st.Rule = ferryman.RuleStandby
+	st.Rule = model.RuleStandby
 	return steps(st)
 }
 
-func finishing(s ferryman.State, result ferryman.Result, then ...change) command {
-	return command{Outcomes: []ferryman.Outcome{done(s.LastStep, result)}, Moves: then}
+func finishing(s model.State, result model.Result, then ...change) command {
+	return command{Outcomes: []model.Outcome{done(s.LastStep, result)}, Moves: then}
 }
 
 var (
-	finalPlace     = ferryman.Result{History: "h", Position: 7}
-	demotion       = change{Kind: ferryman.MoveDemoteCluster}
-	clusterPromote = change{Kind: ferryman.MovePromoteCluster, Node: "id-n2", Slot: "db"}
+	finalPlace     = model.Result{History: "h", Position: 7}
+	demotion       = change{Kind: model.MoveDemoteCluster}
+	clusterPromote = change{Kind: model.MovePromoteCluster, Node: "id-n2", Slot: "db"}
 )
 
 // beingDemoted is a cluster whose primary is being fenced for a demotion.
-func beingDemoted(t *testing.T) ferryman.State {
-	return apply(t, running(t), standbyDocument(2, ferryman.StandbyPolicy{Demote: true}),
-		standbyStep(ferryman.OpFence, "n1", ferryman.Args{Epoch: 1}))
+func beingDemoted(t *testing.T) model.State {
+	return apply(t, running(t), standbyDocument(2, model.StandbyPolicy{Demote: true}),
+		standbyStep(model.OpFence, "n1", model.Args{Epoch: 1}))
 }
 
-func demoted(t *testing.T) ferryman.State {
+func demoted(t *testing.T) model.State {
 	s := beingDemoted(t)
 	return apply(t, s, finishing(s, finalPlace, demotion))
 }
 
 // beingChecked is a standby cluster whose node n2 is being checked for a promotion at "h@0/7".
-func beingChecked(t *testing.T) ferryman.State {
-	return apply(t, demoted(t), standbyDocument(3, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{At: "h@0/7"}}),
-		standbyStep(ferryman.OpPreflight, "n2", ferryman.Args{Standby: true, Epoch: 3, History: "h", Position: 7}))
+func beingChecked(t *testing.T) model.State {
+	return apply(t, demoted(t), standbyDocument(3, model.StandbyPolicy{Promote: &model.StandbyPromotion{At: "h@0/7"}}),
+		standbyStep(model.OpPreflight, "n2", model.Args{Standby: true, Epoch: 3, History: "h", Position: 7}))
 }
 
 func TestStandbyClusterRules(t *testing.T) {
 	t.Parallel()
 	fencing, standby, checking := beingDemoted(t), demoted(t), beingChecked(t)
-	fresh := apply(t, bootstrapped(t), standbyDocument(1, ferryman.StandbyPolicy{}))
+	fresh := apply(t, bootstrapped(t), standbyDocument(1, model.StandbyPolicy{}))
 	older := running(t)
-	older.Format = ferryman.FormatKeys
-	follow := ferryman.Args{Standby: true, Epoch: 2}
+	older.Format = model.FormatKeys
+	follow := model.Args{Standby: true, Epoch: 2}
 	try(t, []row{
-		{"older agents", older, standbyDocument(2, ferryman.StandbyPolicy{Demote: true}), "older agent"},
-		{"demotion needs confirmation", running(t), standbyDocument(2, ferryman.StandbyPolicy{}), "standby.demote: true"},
-		{"no fence without demotion", running(t), standbyStep(ferryman.OpFence, "n1", ferryman.Args{Epoch: 1}), "not being demoted"},
+		{"older agents", older, standbyDocument(2, model.StandbyPolicy{Demote: true}), "older agent"},
+		{"demotion needs confirmation", running(t), standbyDocument(2, model.StandbyPolicy{}), "standby.demote: true"},
+		{"no fence without demotion", running(t), standbyStep(model.OpFence, "n1", model.Args{Epoch: 1}), "not being demoted"},
 		{"no demotion without a fence", fencing, moves(demotion), "may still accept writes"},
 		{"no demotion after an old fence", apply(t, fencing, finishing(fencing, finalPlace)), moves(demotion), "may still accept writes"},
 		{"the block must stay", standby, accept(document(3, "1")), "set standby.promote"},
 		{"an empty standby may become an ordinary cluster", fresh, accept(document(2, "1")), ""},
-		{"no database of its own", fresh, steps(step(ferryman.OpInitialise, "n1")), "standby cluster"},
-		{"no adoption", fresh, ask(ferryman.RequestAdopt, func(r *request) { r.Node = "n1" }), "standby cluster"},
-		{"no restore", standby, ask(ferryman.RequestRestore, nil), "standby cluster"},
-		{"no backup", standby, ask(ferryman.RequestBackup, nil), "read-only access"},
+		{"no database of its own", fresh, steps(step(model.OpInitialise, "n1")), "standby cluster"},
+		{"no adoption", fresh, ask(model.RequestAdopt, func(r *request) { r.Node = "n1" }), "standby cluster"},
+		{"no restore", standby, ask(model.RequestRestore, nil), "standby cluster"},
+		{"no backup", standby, ask(model.RequestBackup, nil), "read-only access"},
 		{"no ordinary primary", standby, moves(commit), "no primary"},
-		{"no ordinary follow", standby, steps(step(ferryman.OpFollow, "n1")), "only from the source cluster"},
-		{"follow the source", standby, standbyStep(ferryman.OpFollow, "n1", follow), ""},
-		{"only a standby follows a source", running(t), standbyStep(ferryman.OpFollow, "n2", follow), "not a standby"},
+		{"no ordinary follow", standby, steps(step(model.OpFollow, "n1")), "only from the source cluster"},
+		{"follow the source", standby, standbyStep(model.OpFollow, "n1", follow), ""},
+		{"only a standby follows a source", running(t), standbyStep(model.OpFollow, "n2", follow), "not a standby"},
 		{"no promotion without a request", standby, moves(clusterPromote), "does not promote"},
 		{"no promotion without a check", checking, moves(clusterPromote), "has not passed"},
-		{"no promotion when blocked", checking, finishing(checking, ferryman.Result{Blockers: []string{"no"}}, clusterPromote), "has not passed"},
-		{"no promotion at another position", checking, finishing(checking, ferryman.Result{History: "h", Position: 8}, clusterPromote), "has not confirmed"},
+		{"no promotion when blocked", checking, finishing(checking, model.Result{Blockers: []string{"no"}}, clusterPromote), "has not passed"},
+		{"no promotion at another position", checking, finishing(checking, model.Result{History: "h", Position: 8}, clusterPromote), "has not confirmed"},
 		{"a new desired state needs a new check", apply(t, checking, finishing(checking, finalPlace),
-			standbyDocument(4, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{At: "h@0/9"}})),
+			standbyDocument(4, model.StandbyPolicy{Promote: &model.StandbyPromotion{At: "h@0/9"}})),
 			moves(clusterPromote), "has not passed"},
 	})
 }
@@ -99,19 +99,19 @@ func TestDemotionAndPromotionAdvanceTheEpoch(t *testing.T) {
 func TestForcedPromotionNeverFiresUnattended(t *testing.T) {
 	t.Parallel()
 	forced := func(generation, attempt uint64) command {
-		return standbyDocument(generation, ferryman.StandbyPolicy{
-			Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true, Attempt: attempt},
+		return standbyDocument(generation, model.StandbyPolicy{
+			Promote: &model.StandbyPromotion{AcceptDataLoss: true, Attempt: attempt},
 		})
 	}
-	check := standbyStep(ferryman.OpPreflight, "n2", ferryman.Args{Standby: true, Epoch: 3})
+	check := standbyStep(model.OpPreflight, "n2", model.Args{Standby: true, Epoch: 3})
 	requested := apply(t, demoted(t), forced(3, 0))
 	cancelled := apply(t, requested, check)
-	cancelled = apply(t, cancelled, finishing(cancelled, ferryman.Result{Blockers: []string{"alive"}, LiveSource: "east1:5432"}))
-	if e := cancelled.Events[len(cancelled.Events)-1]; e.Code != ferryman.EventPromotionCancelled ||
+	cancelled = apply(t, cancelled, finishing(cancelled, model.Result{Blockers: []string{"alive"}, LiveSource: "east1:5432"}))
+	if e := cancelled.Events[len(cancelled.Events)-1]; e.Code != model.EventPromotionCancelled ||
 		!strings.Contains(e.Text, "east1:5432") || !strings.Contains(e.Text, "attempt to 1") {
 		t.Errorf("got the event %+v, want the cancellation with its cause and remedy", e)
 	}
-	expiry := moves(change{Kind: ferryman.MoveExpirePromotion})
+	expiry := moves(change{Kind: model.MoveExpirePromotion})
 	if _, _, err := state.Apply(requested, command{At: requested.Accepted.At, Moves: expiry.Moves}); err == nil {
 		t.Error("a new promotion has expired")
 	}
@@ -122,18 +122,18 @@ func TestForcedPromotionNeverFiresUnattended(t *testing.T) {
 	}
 
 	for name, tt := range map[string]struct {
-		in       ferryman.State
+		in       model.State
 		after    time.Duration
 		promoted bool
 	}{
 		"at once":                   {requested, time.Minute, true},
-		"too late":                  {requested, ferryman.ForcedPromotionTimeout, false},
+		"too late":                  {requested, model.ForcedPromotionTimeout, false},
 		"after its expiry":          {expired, time.Minute, false},
 		"after the source answered": {cancelled, time.Minute, false},
 		"after an unrelated change": {apply(t, cancelled, forced(4, 0)), time.Minute, false},
 		"with a higher attempt":     {apply(t, cancelled, forced(4, 1)), time.Minute, true},
 		"removed and added again": {
-			apply(t, cancelled, standbyDocument(4, ferryman.StandbyPolicy{}), forced(5, 0)), time.Minute, true,
+			apply(t, cancelled, standbyDocument(4, model.StandbyPolicy{}), forced(5, 0)), time.Minute, true,
 		},
 	} {
 		s := apply(t, tt.in, check)

@@ -6,107 +6,107 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // TestSteps checks that Apply refuses unsafe steps, whatever the planner proposes.
 func TestSteps(t *testing.T) {
 	t.Parallel()
 	var (
-		epoch    = func(st ferryman.Step, e uint64) ferryman.Step { return with(st, ferryman.Args{Epoch: e}) }
+		epoch    = func(st model.Step, e uint64) model.Step { return with(st, model.Args{Epoch: e}) }
 		run      = running(t)
 		sw       = switching(t)
 		promoted = apply(t, verifiedSwitchover(t), moves(commit))
-		back     = apply(t, switching(t), moves(change{Kind: ferryman.MoveBackSwitchover, Reason: "slow"}))
+		back     = apply(t, switching(t), moves(change{Kind: model.MoveBackSwitchover, Reason: "slow"}))
 		up       = upgrading(t)
-		carried  = apply(t, up, moves(begin(up, "n2", ferryman.PartDatabase)))
-		frozen   = apply(t, run, ask(ferryman.RequestFreeze, nil))
-		leaver   = apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n3" }))
-		open     = func(s ferryman.State, st ferryman.Step) ferryman.State { return apply(t, s, steps(st)) }
-		agents   = func() ferryman.State {
+		carried  = apply(t, up, moves(begin(up, "n2", model.PartDatabase)))
+		frozen   = apply(t, run, ask(model.RequestFreeze, nil))
+		leaver   = apply(t, run, ask(model.RequestLeave, func(r *request) { r.Node = "n3" }))
+		open     = func(s model.State, st model.Step) model.State { return apply(t, s, steps(st)) }
+		agents   = func() model.State {
 			d := document(2, "1")
 			d.Agent.RestartGeneration = 1
 			s := apply(t, run, accept(d))
-			return apply(t, s, moves(begin(s, "n2", ferryman.PartAgents)))
+			return apply(t, s, moves(begin(s, "n2", model.PartAgents)))
 		}()
-		repaired = func(st ferryman.Step) ferryman.Step { st.Rule = ferryman.RuleRepair; return st }
+		repaired = func(st model.Step) model.Step { st.Rule = model.RuleRepair; return st }
 	)
 	try(t, []row{
-		{"an ordinary step", run, steps(step(ferryman.OpStart, "n2")), ""},
-		{"no member", run, steps(step(ferryman.OpStart, "n9")), "is not a member of the cluster"},
+		{"an ordinary step", run, steps(step(model.OpStart, "n2")), ""},
+		{"no member", run, steps(step(model.OpStart, "n9")), "is not a member of the cluster"},
 		{"no operation", run, steps(step("", "n2")), "needs an operation"},
-		{"no deadline", run, steps(func() ferryman.Step { st := step(ferryman.OpStart, "n2"); st.Deadline = 0; return st }()), "deadline"},
-		{"no such service", run, steps(func() ferryman.Step { st := step(ferryman.OpStart, "n2"); st.Service = "web"; return st }()), "no service"},
-		{"a second step on a busy service", open(run, step(ferryman.OpStart, "n2")), steps(step(ferryman.OpVerify, "n2")), "operation 2 (start) is still running on the node"},
-		{"a node step beside a service step", open(run, step(ferryman.OpStart, "n2")), steps(step(ferryman.OpStage, "n2")), ""},
-		{"two steps on one service in one command", run, steps(step(ferryman.OpStart, "n2"), step(ferryman.OpVerify, "n2")), "operation 2 (start) is still running on the node"},
-		{"two changes of the Raft group", open(run, step(ferryman.OpVote, "n2")), steps(step(ferryman.OpDemote, "n3")), "operation 2 (vote of n2) is still running"},
-		{"a vote beside an admission", open(run, step(ferryman.OpAdmit, "n2")), steps(step(ferryman.OpVote, "n3")), ""},
-		{"frozen", frozen, steps(step(ferryman.OpStart, "n2")), "frozen by anna"},
-		{"frozen in a switchover: its own step", apply(t, sw, ask(ferryman.RequestFreeze, nil)), steps(step(ferryman.OpFence, "n1")), ""},
-		{"frozen in a switchover: another rule's step", apply(t, sw, ask(ferryman.RequestFreeze, nil)), steps(func() ferryman.Step { st := step(ferryman.OpStage, "n2"); st.Rule = ferryman.RuleUpgrade; return st }()), "frozen"},
+		{"no deadline", run, steps(func() model.Step { st := step(model.OpStart, "n2"); st.Deadline = 0; return st }()), "deadline"},
+		{"no such service", run, steps(func() model.Step { st := step(model.OpStart, "n2"); st.Service = "web"; return st }()), "no service"},
+		{"a second step on a busy service", open(run, step(model.OpStart, "n2")), steps(step(model.OpVerify, "n2")), "operation 2 (start) is still running on the node"},
+		{"a node step beside a service step", open(run, step(model.OpStart, "n2")), steps(step(model.OpStage, "n2")), ""},
+		{"two steps on one service in one command", run, steps(step(model.OpStart, "n2"), step(model.OpVerify, "n2")), "operation 2 (start) is still running on the node"},
+		{"two changes of the Raft group", open(run, step(model.OpVote, "n2")), steps(step(model.OpDemote, "n3")), "operation 2 (vote of n2) is still running"},
+		{"a vote beside an admission", open(run, step(model.OpAdmit, "n2")), steps(step(model.OpVote, "n3")), ""},
+		{"frozen", frozen, steps(step(model.OpStart, "n2")), "frozen by anna"},
+		{"frozen in a switchover: its own step", apply(t, sw, ask(model.RequestFreeze, nil)), steps(step(model.OpFence, "n1")), ""},
+		{"frozen in a switchover: another rule's step", apply(t, sw, ask(model.RequestFreeze, nil)), steps(func() model.Step { st := step(model.OpStage, "n2"); st.Rule = model.RuleUpgrade; return st }()), "frozen"},
 
-		{"a second initialisation", run, steps(step(ferryman.OpInitialise, "n2")), "the database is already initialised"},
-		{"two initialisations at once", open(apply(t, bootstrapped(t), accept(document(1, "1"))), step(ferryman.OpInitialise, "n1")), steps(step(ferryman.OpInitialise, "n2")), "already being initialised (operation 1 on n1)"},
+		{"a second initialisation", run, steps(step(model.OpInitialise, "n2")), "the database is already initialised"},
+		{"two initialisations at once", open(apply(t, bootstrapped(t), accept(document(1, "1"))), step(model.OpInitialise, "n1")), steps(step(model.OpInitialise, "n2")), "already being initialised (operation 1 on n1)"},
 
-		{"promote the primary again", run, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), ""},
-		{"promote a replica", run, steps(epoch(step(ferryman.OpPromote, "n2"), 1)), "the primary of epoch 1 is n1"},
-		{"promote a replica in the next epoch", run, steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
-		{"promote under an old epoch", promoted, steps(epoch(step(ferryman.OpPromote, "n2"), 1)), "epoch 2"},
-		{"promote before there is a primary", bootstrapped(t), steps(step(ferryman.OpPromote, "n1")), "epoch 0"},
-		{"promote the old one before the commit", sw, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "a switchover to n2 is in progress"},
-		{"promote the new one before the commit", verifiedSwitchover(t), steps(epoch(step(ferryman.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
-		{"promote the new one after the commit", promoted, steps(epoch(step(ferryman.OpPromote, "n2"), 2)), ""},
-		{"promote the old one after the commit", promoted, steps(epoch(step(ferryman.OpPromote, "n1"), 1)), "the primary of epoch 2 is n2"},
+		{"promote the primary again", run, steps(epoch(step(model.OpPromote, "n1"), 1)), ""},
+		{"promote a replica", run, steps(epoch(step(model.OpPromote, "n2"), 1)), "the primary of epoch 1 is n1"},
+		{"promote a replica in the next epoch", run, steps(epoch(step(model.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
+		{"promote under an old epoch", promoted, steps(epoch(step(model.OpPromote, "n2"), 1)), "epoch 2"},
+		{"promote before there is a primary", bootstrapped(t), steps(step(model.OpPromote, "n1")), "epoch 0"},
+		{"promote the old one before the commit", sw, steps(epoch(step(model.OpPromote, "n1"), 1)), "a switchover to n2 is in progress"},
+		{"promote the new one before the commit", verifiedSwitchover(t), steps(epoch(step(model.OpPromote, "n2"), 2)), "the primary of epoch 1 is n1"},
+		{"promote the new one after the commit", promoted, steps(epoch(step(model.OpPromote, "n2"), 2)), ""},
+		{"promote the old one after the commit", promoted, steps(epoch(step(model.OpPromote, "n1"), 1)), "the primary of epoch 2 is n2"},
 
-		{"follow", run, steps(epoch(step(ferryman.OpFollow, "n2"), 1)), ""},
-		{"follow under an old epoch", promoted, steps(epoch(step(ferryman.OpFollow, "n3"), 1)), "the current primary has epoch 2"},
-		{"the primary follows", run, steps(epoch(step(ferryman.OpFollow, "n1"), 1)), "the node is the primary"},
-		{"fence the primary", run, steps(step(ferryman.OpFence, "n1")), "the primary may be fenced only during a switchover or a failover"},
-		{"fence the primary in a switchover", sw, steps(step(ferryman.OpFence, "n1")), ""},
-		{"fence the primary in an aborted switchover", back, steps(step(ferryman.OpFence, "n1")), "the primary may be fenced only during a switchover or a failover"},
-		{"fence the new primary", promoted, steps(step(ferryman.OpFence, "n2")), "the primary may be fenced only during a switchover or a failover"},
-		{"fence a stray primary", run, steps(step(ferryman.OpFence, "n3")), ""},
-		{"unfence before the switchover is aborted", sw, steps(step(ferryman.OpUnfence, "n1")), "a switchover to n2 is in progress"},
-		{"unfence the primary that was found fenced", run, steps(step(ferryman.OpUnfence, "n1")), ""},
-		{"unfence after the switchover is aborted", back, steps(step(ferryman.OpUnfence, "n1")), ""},
-		{"unfence a replica", back, steps(step(ferryman.OpUnfence, "n2")), "may be unfenced"},
-		{"unfence after the commit", promoted, steps(step(ferryman.OpUnfence, "n1")), "may be unfenced"},
-		{"unfence the new primary after the commit", promoted, steps(step(ferryman.OpUnfence, "n2")), ""},
-		{"clone over the primary", run, steps(step(ferryman.OpClone, "n1")), "the primary's data must not be replaced"},
-		{"rewind the primary", run, steps(step(ferryman.OpRewind, "n1")), "the primary's data must not be replaced"},
+		{"follow", run, steps(epoch(step(model.OpFollow, "n2"), 1)), ""},
+		{"follow under an old epoch", promoted, steps(epoch(step(model.OpFollow, "n3"), 1)), "the current primary has epoch 2"},
+		{"the primary follows", run, steps(epoch(step(model.OpFollow, "n1"), 1)), "the node is the primary"},
+		{"fence the primary", run, steps(step(model.OpFence, "n1")), "the primary may be fenced only during a switchover or a failover"},
+		{"fence the primary in a switchover", sw, steps(step(model.OpFence, "n1")), ""},
+		{"fence the primary in an aborted switchover", back, steps(step(model.OpFence, "n1")), "the primary may be fenced only during a switchover or a failover"},
+		{"fence the new primary", promoted, steps(step(model.OpFence, "n2")), "the primary may be fenced only during a switchover or a failover"},
+		{"fence a stray primary", run, steps(step(model.OpFence, "n3")), ""},
+		{"unfence before the switchover is aborted", sw, steps(step(model.OpUnfence, "n1")), "a switchover to n2 is in progress"},
+		{"unfence the primary that was found fenced", run, steps(step(model.OpUnfence, "n1")), ""},
+		{"unfence after the switchover is aborted", back, steps(step(model.OpUnfence, "n1")), ""},
+		{"unfence a replica", back, steps(step(model.OpUnfence, "n2")), "may be unfenced"},
+		{"unfence after the commit", promoted, steps(step(model.OpUnfence, "n1")), "may be unfenced"},
+		{"unfence the new primary after the commit", promoted, steps(step(model.OpUnfence, "n2")), ""},
+		{"clone over the primary", run, steps(step(model.OpClone, "n1")), "the primary's data must not be replaced"},
+		{"rewind the primary", run, steps(step(model.OpRewind, "n1")), "the primary's data must not be replaced"},
 
-		{"stop a replica within the budget", run, steps(repaired(step(ferryman.OpStop, "n2"))), ""},
-		{"stop two replicas", run, steps(step(ferryman.OpStop, "n2"), step(ferryman.OpStop, "n3")), "the limit set by rollout.maxUnavailable"},
-		{"stop a replica during another node's update", carried, steps(step(ferryman.OpStop, "n3")), "the limit set by rollout.maxUnavailable"},
-		{"stop the node that is being updated", carried, steps(step(ferryman.OpStop, "n2")), ""},
-		{"stop a leaving node during another node's update", apply(t, carried, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n3" })), steps(step(ferryman.OpStop, "n3")), "already taken down 1 node"},
-		{"stop the primary outside a node update", run, steps(step(ferryman.OpStop, "n1")), "the node is the primary"},
-		{"restart an agent outside a node update", run, steps(step(ferryman.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
-		{"restart an agent during a database update", carried, steps(step(ferryman.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
-		{"restart the agent that is being updated", agents, steps(step(ferryman.OpExit, "n2")), ""},
-		{"restart an agent while another is being updated", agents, steps(step(ferryman.OpExit, "n3")), "an agent may be restarted only while a rollout is updating it"},
-		{"an active node departs", run, steps(step(ferryman.OpDepart, "n3")), "has not been asked to leave"},
-		{"a leaving node departs", leaver, steps(step(ferryman.OpDepart, "n3")), ""},
-		{"remove an active node", run, steps(step(ferryman.OpRemove, "n3")), "has not been asked to leave"},
-		{"remove the primary", apply(t, run, ask(ferryman.RequestLeave, func(r *request) { r.Node = "n1" })), steps(step(ferryman.OpRemove, "n1")), "the node is the primary"},
+		{"stop a replica within the budget", run, steps(repaired(step(model.OpStop, "n2"))), ""},
+		{"stop two replicas", run, steps(step(model.OpStop, "n2"), step(model.OpStop, "n3")), "the limit set by rollout.maxUnavailable"},
+		{"stop a replica during another node's update", carried, steps(step(model.OpStop, "n3")), "the limit set by rollout.maxUnavailable"},
+		{"stop the node that is being updated", carried, steps(step(model.OpStop, "n2")), ""},
+		{"stop a leaving node during another node's update", apply(t, carried, ask(model.RequestLeave, func(r *request) { r.Node = "n3" })), steps(step(model.OpStop, "n3")), "already taken down 1 node"},
+		{"stop the primary outside a node update", run, steps(step(model.OpStop, "n1")), "the node is the primary"},
+		{"restart an agent outside a node update", run, steps(step(model.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
+		{"restart an agent during a database update", carried, steps(step(model.OpExit, "n2")), "an agent may be restarted only while a rollout is updating it"},
+		{"restart the agent that is being updated", agents, steps(step(model.OpExit, "n2")), ""},
+		{"restart an agent while another is being updated", agents, steps(step(model.OpExit, "n3")), "an agent may be restarted only while a rollout is updating it"},
+		{"an active node departs", run, steps(step(model.OpDepart, "n3")), "has not been asked to leave"},
+		{"a leaving node departs", leaver, steps(step(model.OpDepart, "n3")), ""},
+		{"remove an active node", run, steps(step(model.OpRemove, "n3")), "has not been asked to leave"},
+		{"remove the primary", apply(t, run, ask(model.RequestLeave, func(r *request) { r.Node = "n1" })), steps(step(model.OpRemove, "n1")), "the node is the primary"},
 	})
 }
 
 // TestOutcomes checks how the outcomes of steps are recorded.
 func TestOutcomes(t *testing.T) {
 	t.Parallel()
-	s := apply(t, running(t), steps(step(ferryman.OpClone, "n2")))
+	s := apply(t, running(t), steps(step(model.OpClone, "n2")))
 	id := s.LastStep
 	try(t, []row{
-		{"the status running is refused", s, command{Outcomes: []ferryman.Outcome{{Step: id, Status: ferryman.StatusRunning}}}, "has invalid outcome"},
-		{"an empty status is refused", s, command{Outcomes: []ferryman.Outcome{{Step: id}}}, "has invalid outcome"},
-		{"the outcome of an unknown step is ignored", s, command{Outcomes: []ferryman.Outcome{{Step: 999, Status: ferryman.StatusDone}}}, ""},
+		{"the status running is refused", s, command{Outcomes: []model.Outcome{{Step: id, Status: model.StatusRunning}}}, "has invalid outcome"},
+		{"an empty status is refused", s, command{Outcomes: []model.Outcome{{Step: id}}}, "has invalid outcome"},
+		{"the outcome of an unknown step is ignored", s, command{Outcomes: []model.Outcome{{Step: 999, Status: model.StatusDone}}}, ""},
 	})
 
 	began := t0.Add(-100 * time.Hour) // the node's clock is wrong
-	o := ferryman.Outcome{Step: id, Status: ferryman.StatusDone, Began: began, Ended: began.Add(3 * time.Second), Result: ferryman.Result{SetAside: "/old"}}
-	s = apply(t, s, command{Outcomes: []ferryman.Outcome{o}})
+	o := model.Outcome{Step: id, Status: model.StatusDone, Began: began, Ended: began.Add(3 * time.Second), Result: model.Result{SetAside: "/old"}}
+	s = apply(t, s, command{Outcomes: []model.Outcome{o}})
 	st, _ := s.Step(id)
 	if took := st.Outcome.Ended.Sub(st.Outcome.Began); took != 3*time.Second || st.Outcome.Ended.Before(t0) {
 		t.Errorf("it took %s until %s, want 3s by the leader's clock", took, st.Outcome.Ended)
@@ -114,15 +114,15 @@ func TestOutcomes(t *testing.T) {
 	if last := s.Events[len(s.Events)-1]; last.Kind != "data" || !last.Bad {
 		t.Errorf("the last event is %+v, want one about the preserved data directory", last)
 	}
-	s = apply(t, s, command{Outcomes: []ferryman.Outcome{{Step: id, Status: ferryman.StatusFailed, Reason: "late news"}}})
+	s = apply(t, s, command{Outcomes: []model.Outcome{{Step: id, Status: model.StatusFailed, Reason: "late news"}}})
 	if st, _ := s.Step(id); !st.Outcome.Done() {
 		t.Error("the second outcome of a step replaced the first, which was acted upon")
 	}
 
-	again := step(ferryman.OpStart, "n2")
-	again.Rule = ferryman.RuleRepair
+	again := step(model.OpStart, "n2")
+	again.Rule = model.RuleRepair
 	s = apply(t, running(t), steps(again))
-	s = apply(t, s, command{Outcomes: []ferryman.Outcome{{Step: s.LastStep, Status: ferryman.StatusDone, Reason: "it had ended with signal 9"}}})
+	s = apply(t, s, command{Outcomes: []model.Outcome{{Step: s.LastStep, Status: model.StatusDone, Reason: "it had ended with signal 9"}}})
 	if got, want := s.Events[len(s.Events)-1].Text, "the database on n2 was started: it had ended with signal 9"; got != want {
 		t.Errorf("the event says %q, want %q", got, want)
 	}
@@ -133,8 +133,8 @@ func TestPreflightBlockerIsReportedOnce(t *testing.T) {
 	t.Parallel()
 	s := running(t)
 	ask := func(blockers ...string) {
-		s = apply(t, s, steps(step(ferryman.OpPreflight, "n2")))
-		s = apply(t, s, command{Outcomes: []ferryman.Outcome{{Step: s.LastStep, Status: ferryman.StatusDone, Result: ferryman.Result{Blockers: blockers}}}})
+		s = apply(t, s, steps(step(model.OpPreflight, "n2")))
+		s = apply(t, s, command{Outcomes: []model.Outcome{{Step: s.LastStep, Status: model.StatusDone, Result: model.Result{Blockers: blockers}}}})
 	}
 	told := func() (n int) {
 		for _, e := range s.Events {
@@ -163,12 +163,12 @@ func TestPreflightBlockerIsReportedOnce(t *testing.T) {
 // Older agents emit no event for a preflight blocker.
 func TestAllAgentsOfAMixedClusterCountTheSameEvents(t *testing.T) {
 	t.Parallel()
-	for format, want := range map[uint32]uint64{1: 0, ferryman.FormatKeys: 1} {
+	for format, want := range map[uint32]uint64{1: 0, model.FormatKeys: 1} {
 		s := running(t)
 		s.Format = format
-		s = apply(t, s, steps(step(ferryman.OpPreflight, "n2")))
+		s = apply(t, s, steps(step(model.OpPreflight, "n2")))
 		before := s.LastEvent
-		s = apply(t, s, command{Outcomes: []ferryman.Outcome{done(s.LastStep, ferryman.Result{Blockers: []string{"maxmemry: unknown"}})}})
+		s = apply(t, s, command{Outcomes: []model.Outcome{done(s.LastStep, model.Result{Blockers: []string{"maxmemry: unknown"}})}})
 		if got := s.LastEvent - before; got != want {
 			t.Errorf("in format %d: got %d events, want %d", format, got, want)
 		}
@@ -182,20 +182,20 @@ func TestAServiceBesideThePrimaryIsNotThePrimary(t *testing.T) {
 	s := running(t)
 	s.Primary.SyncReplicas = 1
 	m := s.Members["id-n1"]
-	m.Services = append(slices.Clone(m.Services), ferryman.Service{Slot: "proxy", Engine: "demodb", Tier: "proxy"})
+	m.Services = append(slices.Clone(m.Services), model.Service{Slot: "proxy", Engine: "demodb", Tier: "proxy"})
 	s.Members["id-n1"] = m
-	beside := func(op ferryman.Op) ferryman.Step {
+	beside := func(op model.Op) model.Step {
 		st := step(op, "n1")
-		st.Service, st.Rule = "proxy", ferryman.RuleRepair
+		st.Service, st.Rule = "proxy", model.RuleRepair
 		return st
 	}
-	if got := apply(t, s, steps(beside(ferryman.OpConfigure))).Primary.SyncReplicas; got != 1 {
+	if got := apply(t, s, steps(beside(model.OpConfigure))).Primary.SyncReplicas; got != 1 {
 		t.Errorf("got %d synchronous replicas after another service was configured, want 1", got)
 	}
 	s.Format = 1 // older agents compare only the node
-	try(t, []row{{"in format 1", s, steps(beside(ferryman.OpStop)), "the node is the primary"}})
-	s.Format = ferryman.FormatKeys
-	try(t, []row{{"another service may be stopped", s, steps(beside(ferryman.OpStop)), ""}, {"the primary may not be stopped", s, steps(step(ferryman.OpStop, "n1")), "the node is the primary"}})
+	try(t, []row{{"in format 1", s, steps(beside(model.OpStop)), "the node is the primary"}})
+	s.Format = model.FormatKeys
+	try(t, []row{{"another service may be stopped", s, steps(beside(model.OpStop)), ""}, {"the primary may not be stopped", s, steps(step(model.OpStop, "n1")), "the node is the primary"}})
 }
 
 func TestNodeUpdateEventsNameTheChange(t *testing.T) {
@@ -204,7 +204,7 @@ func TestNodeUpdateEventsNameTheChange(t *testing.T) {
 		d := document(2, version)
 		d.Database.Parameters = map[string]string{"work_mem": "8MB"}
 		s := apply(t, running(t), accept(d))
-		for _, move := range []change{begin(s, "n2", ferryman.PartDatabase), end("n2")} {
+		for _, move := range []change{begin(s, "n2", model.PartDatabase), end("n2")} {
 			s = apply(t, s, moves(move))
 			if got := s.Events[len(s.Events)-1].Text; !strings.Contains(got, want) {
 				t.Errorf("version %s: event %q does not contain %q", version, got, want)

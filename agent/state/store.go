@@ -9,12 +9,12 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Applied is the result of a Raft log entry: its events, or the reason why it was refused.
 type Applied struct {
-	Events []ferryman.Event
+	Events []model.Event
 	Err    error
 }
 
@@ -25,7 +25,7 @@ type Proposer interface {
 
 // Propose commits a command that was planned on state s. The command may be refused if the state
 // has changed since.
-func Propose(ctx context.Context, s ferryman.State, to Proposer, c Command) error {
+func Propose(ctx context.Context, s model.State, to Proposer, c Command) error {
 	data, err := Encode(s, c)
 	if err != nil {
 		return err
@@ -48,7 +48,7 @@ type Store struct {
 	created time.Time
 
 	mu      sync.Mutex
-	state   ferryman.State
+	state   model.State
 	index   uint64
 	changed chan struct{}
 }
@@ -60,7 +60,7 @@ func NewStore(log *slog.Logger, fail func(error)) *Store {
 }
 
 // State returns the state and the index of the last Raft log entry applied to it.
-func (s *Store) State() (ferryman.State, uint64) {
+func (s *Store) State() (model.State, uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.state, s.index
@@ -97,7 +97,7 @@ func (s *Store) Apply(index uint64, data []byte) any {
 
 // logEvent logs an event of the current state. Raft replays its log whenever an agent starts, so
 // events from before that are marked as past, and are not warnings.
-func (s *Store) logEvent(e ferryman.Event) {
+func (s *Store) logEvent(e model.Event) {
 	level, text := slog.LevelInfo, e.Text
 	attrs := []any{"kind", e.Kind, "code", string(e.Code)}
 	if e.Node != "" {
@@ -115,16 +115,16 @@ func (s *Store) logEvent(e ferryman.Event) {
 	s.log.Log(context.Background(), level, text, attrs...)
 }
 
-func (s *Store) set(next ferryman.State) {
+func (s *Store) set(next model.State) {
 	s.state = next
 	close(s.changed)
 	s.changed = make(chan struct{})
 }
 
 type snapshot struct {
-	Format uint32         `json:"format"`
-	Index  uint64         `json:"index"`
-	State  ferryman.State `json:"state"`
+	Format uint32      `json:"format"`
+	Index  uint64      `json:"index"`
+	State  model.State `json:"state"`
 }
 
 // Snapshot returns the state as JSON, readable by every agent that supports its format.

@@ -10,13 +10,13 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 func encode(t testing.TB, c command) []byte {
 	t.Helper()
-	data, err := state.Encode(ferryman.State{Format: state.Format}, c)
+	data, err := state.Encode(model.State{Format: state.Format}, c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,8 +31,8 @@ func newStore(t testing.TB) (*state.Store, *error) {
 
 func TestDecode(t *testing.T) {
 	t.Parallel()
-	good := encode(t, ask(ferryman.RequestPause, nil))
-	if c, err := state.Decode(good); err != nil || text(t, c) != text(t, ask(ferryman.RequestPause, nil)) {
+	good := encode(t, ask(model.RequestPause, nil))
+	if c, err := state.Decode(good); err != nil || text(t, c) != text(t, ask(model.RequestPause, nil)) {
 		t.Errorf("what was encoded decodes to %s (%v)", text(t, c), err)
 	}
 	for name, data := range map[string][]byte{
@@ -80,7 +80,7 @@ func TestStore(t *testing.T) {
 		t.Error("the Changed channel was not signalled")
 	}
 	before, _ := s.State()
-	if a := s.Apply(4, encode(t, command{At: t0, Bootstrap: &state.Bootstrap{Cluster: "other", Format: state.Format, Member: m}})).(state.Applied); !errors.Is(a.Err, ferryman.ErrRefused) {
+	if a := s.Apply(4, encode(t, command{At: t0, Bootstrap: &state.Bootstrap{Cluster: "other", Format: state.Format, Member: m}})).(state.Applied); !errors.Is(a.Err, model.ErrRefused) {
 		t.Errorf("a second bootstrap returned %v, want a refusal", a.Err)
 	}
 	if after, index := s.State(); index != 4 || text(t, after) != text(t, before) {
@@ -160,9 +160,9 @@ func FuzzDecode(f *testing.F) {
 	d := document(2, "2")
 	n4 := node("n4")
 	for _, c := range []command{
-		{}, accept(d), {Join: &n4}, ask(ferryman.RequestUndo, nil), ask(ferryman.RequestRestart, nil), steps(step(ferryman.OpStop, "n2")),
-		moves(change{Kind: ferryman.MoveBeginSwitchover, Node: "id-n2"}), moves(commit), moves(part(ferryman.PartDatabase, ferryman.PartReverting)),
-		{Bootstrap: &state.Bootstrap{Cluster: "c", Format: state.Format, Member: n4}}, {Outcomes: []ferryman.Outcome{done(1, ferryman.Result{})}}, {Refuse: &ferryman.Refusal{}},
+		{}, accept(d), {Join: &n4}, ask(model.RequestUndo, nil), ask(model.RequestRestart, nil), steps(step(model.OpStop, "n2")),
+		moves(change{Kind: model.MoveBeginSwitchover, Node: "id-n2"}), moves(commit), moves(part(model.PartDatabase, model.PartReverting)),
+		{Bootstrap: &state.Bootstrap{Cluster: "c", Format: state.Format, Member: n4}}, {Outcomes: []model.Outcome{done(1, model.Result{})}}, {Refuse: &model.Refusal{}},
 	} {
 		f.Add(encode(f, c))
 	}
@@ -173,13 +173,13 @@ func FuzzDecode(f *testing.F) {
 		if err != nil {
 			return
 		}
-		for _, s := range []ferryman.State{{}, bootstrapped(t), running(t), upgrading(t), verifiedSwitchover(t)} {
+		for _, s := range []model.State{{}, bootstrapped(t), running(t), upgrading(t), verifiedSwitchover(t)} {
 			before := text(t, s)
 			next, _, err := state.Apply(s, c)
 			if text(t, s) != before {
 				t.Error("Apply changed the state that it was given")
 			}
-			if err != nil && (!errors.Is(err, ferryman.ErrRefused) || text(t, next) != before) {
+			if err != nil && (!errors.Is(err, model.ErrRefused) || text(t, next) != before) {
 				t.Errorf("got %v, want it refused, and nothing changed", err)
 			}
 		}

@@ -3,7 +3,7 @@ package state
 import (
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A member joins the committed synchronous set before the primary may count its confirmations, and
@@ -11,14 +11,14 @@ import (
 // queries too few replicas.
 
 // setAsynchronous commits which members are outside the synchronous set.
-func (a *applier) setAsynchronous(ids []ferryman.NodeID) error {
+func (a *applier) setAsynchronous(ids []model.NodeID) error {
 	switch changing := a.openStep(a.changesSyncSet); {
 	case len(ids) == 0:
 		a.s.Asynchronous = nil
 		return nil
-	case a.s.Format < ferryman.FormatControls:
+	case a.s.Format < model.FormatControls:
 		return refuse("replicas cannot be marked as asynchronous until all agents are upgraded (the "+
-			"cluster state must have format %d)", ferryman.FormatControls)
+			"cluster state must have format %d)", model.FormatControls)
 	case slices.Contains(ids, a.s.Primary.Node):
 		return refuse("the primary cannot be an asynchronous replica")
 	case changing != nil:
@@ -29,22 +29,22 @@ func (a *applier) setAsynchronous(ids []ferryman.NodeID) error {
 	return nil
 }
 
-func (a *applier) changesSyncSet(st ferryman.Step) bool {
+func (a *applier) changesSyncSet(st model.Step) bool {
 	return a.targetsPrimary(st) &&
-		(st.Op == ferryman.OpSync || st.Op == ferryman.OpPromote || st.Op == ferryman.OpConfigure)
+		(st.Op == model.OpSync || st.Op == model.OpPromote || st.Op == model.OpConfigure)
 }
 
 // anticipateSyncChange lowers the committed guarantee before st can take effect, and returns to the
 // synchronous set every member that st may make the primary count.
-func (a *applier) anticipateSyncChange(st ferryman.Step) {
+func (a *applier) anticipateSyncChange(st model.Step) {
 	setting := st.Args.Sync
 	if setting != nil {
 		a.s.Primary.SyncReplicas = min(a.s.Primary.SyncReplicas, setting.Replicas)
-	} else if st.Op == ferryman.OpConfigure { // a parameter may turn synchronous replication off
+	} else if st.Op == model.OpConfigure { // a parameter may turn synchronous replication off
 		a.s.Primary.SyncReplicas = 0
 	}
-	a.s.Asynchronous = slices.DeleteFunc(slices.Clone(a.s.Asynchronous), func(id ferryman.NodeID) bool {
-		named := func(s ferryman.Service) bool { return slices.Contains(setting.Of, s.Address) }
+	a.s.Asynchronous = slices.DeleteFunc(slices.Clone(a.s.Asynchronous), func(id model.NodeID) bool {
+		named := func(s model.Service) bool { return slices.Contains(setting.Of, s.Address) }
 		return setting == nil || slices.ContainsFunc(a.s.Members[id].Services, named)
 	})
 }

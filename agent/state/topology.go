@@ -5,19 +5,19 @@ import (
 	"maps"
 	"slices"
 
-	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/model"
 )
 
 // topology replaces the topology. A node ID keeps its role and group, and a group never loses all
 // of its members at once.
-func (a *applier) topology(t ferryman.Transition) error {
+func (a *applier) topology(t model.Transition) error {
 	old, next := a.s.Topology, t.Topology
-	generation := cmp.Or(old, &ferryman.Topology{}).Generation
+	generation := cmp.Or(old, &model.Topology{}).Generation
 	onlyRecordsCreation := old != nil && next != nil && !old.Created && next.Created &&
 		slices.Equal(old.Services, next.Services)
 	switch {
-	case a.s.Format < ferryman.FormatControls:
+	case a.s.Format < model.FormatControls:
 		return refuse("database.roles is not supported by an older agent in this cluster; upgrade all agents")
 	case next == nil || next.Generation != generation+1:
 		return refuse("the planned assignment of services to hosts is out of date (expected revision %d)", generation+1)
@@ -32,7 +32,7 @@ func (a *applier) topology(t ferryman.Transition) error {
 		return err
 	}
 	for _, group := range old.Groups() {
-		keeps := func(p ferryman.Placement) bool {
+		keeps := func(p model.Placement) bool {
 			now, _ := next.ByID(p.ID)
 			return now.Since == p.Since && now.Runs()
 		}
@@ -41,7 +41,7 @@ func (a *applier) topology(t ferryman.Transition) error {
 		}
 	}
 	a.s.Topology, a.s.Initialised = next, true
-	a.event("topology", ferryman.EventTopologyChanged, "", 0, false, "%s", t.Reason)
+	a.event("topology", model.EventTopologyChanged, "", 0, false, "%s", t.Reason)
 	if old == nil {
 		a.s.Blank = !next.Adopted && a.s.Backups != nil
 	} else {
@@ -53,21 +53,21 @@ func (a *applier) topology(t ferryman.Transition) error {
 // recordAdoptedParameters gives an adopted database its first complete version: the hosts' programs
 // with the parameters of the first successful configure step, which the engine has compared with
 // the running ones. Until then there is nothing to roll back to.
-func (a *applier) recordAdoptedParameters(st ferryman.Step) {
-	_, known := a.s.Complete[ferryman.PartDatabase]
+func (a *applier) recordAdoptedParameters(st model.Step) {
+	_, known := a.s.Complete[model.PartDatabase]
 	if t := a.s.Topology; t == nil || !t.Adopted || known || st.Args.Topology == 0 || st.Args.Version != "" {
 		return
 	}
-	a.recordFirstVersion(ferryman.Goal{
-		Generation: a.s.Desired(ferryman.PartDatabase).Generation,
-		Target:     ferryman.Target{Parameters: st.Args.Parameters},
+	a.recordFirstVersion(model.Goal{
+		Generation: a.s.Desired(model.PartDatabase).Generation,
+		Target:     model.Target{Parameters: st.Args.Parameters},
 	})
 }
 
-func (a *applier) checkPlacements(old, next *ferryman.Topology) error {
+func (a *applier) checkPlacements(old, next *model.Topology) error {
 	for i, p := range next.Services {
 		before, existed := old.ByID(p.ID)
-		declared := slices.ContainsFunc(a.s.Members[p.Node].Services, func(s ferryman.Service) bool {
+		declared := slices.ContainsFunc(a.s.Members[p.Node].Services, func(s model.Service) bool {
 			return s.Slot == p.Slot && s.Tier == p.Role
 		})
 		switch {
@@ -91,18 +91,18 @@ func (a *applier) checkPlacements(old, next *ferryman.Topology) error {
 }
 
 // releaseServices ends the updates and steps of the services that ran in old and no longer do.
-func (a *applier) releaseServices(old *ferryman.Topology) {
+func (a *applier) releaseServices(old *model.Topology) {
 	for _, p := range old.Services {
 		now, placed := a.s.Topology.Find(p.Node, p.Slot)
 		if placed && now.Runs() {
 			continue
 		}
-		if update, ok := a.passage(p.Node); ok && update.Part == ferryman.PartDatabase && update.Service == p.Slot {
+		if update, ok := a.passage(p.Node); ok && update.Part == model.PartDatabase && update.Service == p.Slot {
 			delete(a.s.Rollout.Passages, p.Node)
-			a.event("passage", ferryman.EventNodeUpdateAbandoned, p.Node, 0, false,
+			a.event("passage", model.EventNodeUpdateAbandoned, p.Node, 0, false,
 				"the update of %s was abandoned, because the service is leaving the database", a.serviceName(p.Node, p.Slot))
 		}
-		a.cancelSteps("the service is no longer a member of the database cluster", func(st ferryman.Step) bool {
+		a.cancelSteps("the service is no longer a member of the database cluster", func(st model.Step) bool {
 			return !placed && st.Node == p.Node && st.Service == p.Slot
 		})
 	}
@@ -110,22 +110,22 @@ func (a *applier) releaseServices(old *ferryman.Topology) {
 
 // checkTopologyStep refuses a step that only a topology gives a meaning to if there is none, and a
 // second stop within the role that holds the data, unless the user allows one in another group.
-func (a *applier) checkTopologyStep(st ferryman.Step) error {
+func (a *applier) checkTopologyStep(st model.Step) error {
 	t := a.s.Topology
 	p, placed := t.Find(st.Node, st.Service)
 	switch {
-	case (st.Op == ferryman.OpAddGroup || st.Op == ferryman.OpRedistribute) && !placed,
-		t != nil && st.Op == ferryman.OpStart && !placed:
+	case (st.Op == model.OpAddGroup || st.Op == model.OpRedistribute) && !placed,
+		t != nil && st.Op == model.OpStart && !placed:
 		return refuse("the service is not a member of the database cluster")
-	case len(st.Args.Roles) > 0 && a.s.Format < ferryman.FormatControls:
+	case len(st.Args.Roles) > 0 && a.s.Format < model.FormatControls:
 		return refuse("roles are not supported by an older agent in this cluster")
-	case st.Op != ferryman.OpStop || p.Group == "":
+	case st.Op != model.OpStop || p.Group == "":
 		return nil
 	}
-	waves := a.s.Format >= ferryman.FormatOperations && a.s.Policy().MaxUnavailable > 1
+	waves := a.s.Format >= model.FormatOperations && a.s.Policy().MaxUnavailable > 1
 	for _, o := range a.s.Ledger {
 		other, _ := t.Find(o.Node, o.Service)
-		if o.Open() && o.Op == ferryman.OpStop && other.Group != "" && (!waves || other.Group == p.Group) {
+		if o.Open() && o.Op == model.OpStop && other.Group != "" && (!waves || other.Group == p.Group) {
 			return refuse("operation %d is still stopping %s node %d", o.ID, other.Role, other.ID)
 		}
 	}
@@ -134,12 +134,12 @@ func (a *applier) checkTopologyStep(st ferryman.Step) error {
 
 // establishedTarget returns the target of the database behind which no rollout can go. It has no
 // version while an adopted database can still return to the host's programs.
-func (a *applier) establishedTarget() ferryman.Target {
-	pp := a.s.Rollout.Part(ferryman.PartDatabase)
-	complete, known := a.s.Complete[ferryman.PartDatabase]
+func (a *applier) establishedTarget() model.Target {
+	pp := a.s.Rollout.Part(model.PartDatabase)
+	complete, known := a.s.Complete[model.PartDatabase]
 	switch {
 	case !known && !a.s.Topology.Adopted:
-		return a.s.Desired(ferryman.PartDatabase).Target
+		return a.s.Desired(model.PartDatabase).Target
 	case !pp.Status.Done() && a.s.Beyond(pp):
 		return pp.To.Target
 	}
@@ -147,7 +147,7 @@ func (a *applier) establishedTarget() ferryman.Target {
 }
 
 // checkRoles refuses a desired state that would need an outage or a restore to reach.
-func (a *applier) checkRoles(d ferryman.Document) error {
+func (a *applier) checkRoles(d model.Document) error {
 	t := a.s.Topology
 	if t == nil {
 		return nil
@@ -157,7 +157,7 @@ func (a *applier) checkRoles(d ferryman.Document) error {
 		running := a.establishedTarget().For(role.Name).Version
 		groups := map[string]bool{}
 		for _, p := range t.OfRole(role.Name) {
-			if p.Stage != ferryman.StageAnnounced {
+			if p.Stage != model.StageAnnounced {
 				groups[p.Group] = true
 			}
 		}
@@ -184,17 +184,17 @@ func (a *applier) checkRoles(d ferryman.Document) error {
 }
 
 // role returns the role of a service, or "" if it is not placed in a topology.
-func (a *applier) role(node ferryman.NodeID, slot string) string {
+func (a *applier) role(node model.NodeID, slot string) string {
 	p, _ := a.s.Topology.Find(node, slot)
 	return p.Role
 }
 
 // checkRoleReleases is checkRunningReleases for the roles that have a release of their own.
-func (a *applier) checkRoleReleases(n ferryman.Accepted) error {
-	running, listed := a.s.Complete[ferryman.PartDatabase], slices.Collect(maps.Values(n.Document.Releases))
+func (a *applier) checkRoleReleases(n model.Accepted) error {
+	running, listed := a.s.Complete[model.PartDatabase], slices.Collect(maps.Values(n.Document.Releases))
 	for _, role := range slices.Sorted(maps.Keys(running.Releases)) {
 		digest := running.Releases[role].Digest()
-		same := func(r ferryman.Release) bool { return r.Digest() == digest }
+		same := func(r model.Release) bool { return r.Digest() == digest }
 		if len(n.Envelope) > 0 && digest != "" && !slices.ContainsFunc(listed, same) {
 			return refuse("the release of version %s for the %s role is missing; a signed desired state must also "+
 				"list the releases that are running now, so that a failed rollout can be rolled back",

@@ -1,9 +1,9 @@
 package telemetry
 
-import "ferryman"
+import "ferryman/model"
 
 // backups adds the metrics of backups, which are absent without a backups block.
-func (p *page) backups(r ferryman.Report) {
+func (p *page) backups(r model.Report) {
 	for _, b := range r.State.BackupSets() {
 		if b.Writable {
 			repositoryPage{p, b.Second}.repository(r.BackupStatusOf(b.Second), b)
@@ -26,8 +26,8 @@ func (p repositoryPage) all(name, help string, value float64, labels ...string) 
 	p.page.all(name, help, value, labels...)
 }
 
-func (p repositoryPage) repository(s *ferryman.BackupStatus, b *ferryman.BackupSet) {
-	var last ferryman.Backup
+func (p repositoryPage) repository(s *model.BackupStatus, b *model.BackupSet) {
+	var last model.Backup
 	if s.Last != nil {
 		last = *s.Last
 	}
@@ -35,15 +35,15 @@ func (p repositoryPage) repository(s *ferryman.BackupStatus, b *ferryman.BackupS
 		unix(last.Ended))
 	p.all("backup_last_size_bytes", "Size of the data in the newest backup.", float64(last.Size))
 	p.all("backup_overdue", "Whether a scheduled backup is overdue.", truth(s.Overdue))
-	var proof ferryman.Verification
+	var proof model.Verification
 	if s.Verified != nil {
 		proof = *s.Verified
 	}
 	p.all("backup_verified_timestamp_seconds", "When a test restore last succeeded, in Unix time; 0 if none has.",
 		unix(proof.At))
 	p.all("backup_verify_duration_seconds", "Duration of the last successful test restore.", proof.Took.Std().Seconds())
-	for _, op := range []ferryman.Op{
-		ferryman.OpBackupPrepare, ferryman.OpBackupCreate, ferryman.OpBackupVerify, ferryman.OpBackupExpire,
+	for _, op := range []model.Op{
+		model.OpBackupPrepare, model.OpBackupCreate, model.OpBackupVerify, model.OpBackupExpire,
 	} {
 		failures := b.Attempts(op).Failures
 		if b.Attempts(op).Error != "" {

@@ -6,32 +6,32 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/telemetry"
+	"ferryman/model"
 )
 
 // backupFacts describes a cluster whose repository has been unreachable for two days.
 func backupFacts() telemetry.Facts {
 	f := facts()
 	s := &f.Report.State
-	s.Accepted.Document.Backups = &ferryman.BackupPolicy{}
+	s.Accepted.Document.Backups = &model.BackupPolicy{}
 	last := before(48 * time.Hour)
-	s.Backups = &ferryman.BackupState{
-		Catalog: ferryman.Catalog{
-			Backups: []ferryman.Backup{{ID: "b1", Began: last, Ended: last}},
-			Ranges:  []ferryman.RestoreRange{{From: last, To: last}},
+	s.Backups = &model.BackupState{
+		Catalog: model.Catalog{
+			Backups: []model.Backup{{ID: "b1", Began: last, Ended: last}},
+			Ranges:  []model.RestoreRange{{From: last, To: last}},
 		},
-		Create:  ferryman.BackupAttempts{Step: 1, Began: last},
-		Prepare: ferryman.BackupAttempts{Failures: 3, Error: "no route to host"},
+		Create:  model.BackupAttempts{Step: 1, Began: last},
+		Prepare: model.BackupAttempts{Failures: 3, Error: "no route to host"},
 	}
 	primary := f.Report.View.Nodes["a1"]
-	primary.Status.Services = []ferryman.ServiceStatus{service(ferryman.RolePrimary)}
-	primary.Status.Services[0].Instance.Archive = &ferryman.ArchiveStatus{Error: "no route to host", Pending: 4096}
+	primary.Status.Services = []model.ServiceStatus{service(model.RolePrimary)}
+	primary.Status.Services[0].Instance.Archive = &model.ArchiveStatus{Error: "no route to host", Pending: 4096}
 	f.Report.View.Nodes["a1"] = primary
 	// Its second repository works.
-	s.Accepted.Document.Backups.Repository.Path, s.Accepted.Document.Backups.Second = "/a", &ferryman.SecondBackupPolicy{}
-	s.SecondBackups = &ferryman.BackupState{Since: before(0)}
-	primary.Status.Services[0].Instance.SecondArchive = &ferryman.ArchiveStatus{}
+	s.Accepted.Document.Backups.Repository.Path, s.Accepted.Document.Backups.Second = "/a", &model.SecondBackupPolicy{}
+	s.SecondBackups = &model.BackupState{Since: before(0)}
+	primary.Status.Services[0].Instance.SecondArchive = &model.ArchiveStatus{}
 	return f
 }
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Check is the result of one health check. Reason is empty if it passed. A check that passed may
@@ -42,11 +42,11 @@ func Live(f Facts, now time.Time) []Check {
 }
 
 // Ready checks that the node is a working member of its cluster.
-func Ready(f Facts, self ferryman.NodeID) []Check {
+func Ready(f Facts, self model.NodeID) []Check {
 	return []Check{member(f, self), caughtUp(f), database(f)}
 }
 
-func member(f Facts, self ferryman.NodeID) Check {
+func member(f Facts, self model.NodeID) Check {
 	c := Check{Name: "member"}
 	m, ok := f.State.Members[self]
 	switch {
@@ -56,7 +56,7 @@ func member(f Facts, self ferryman.NodeID) Check {
 		c.Reason = "this node has not joined a cluster yet"
 	case !ok:
 		c.Reason = "this node is not a member of the cluster"
-	case m.Want == ferryman.WantLeaving:
+	case m.Want == model.WantLeaving:
 		c.Reason = "this node is leaving the cluster"
 		if m.Why != "" {
 			c.Reason += ": " + m.Why
@@ -86,7 +86,7 @@ func caughtUp(f Facts) Check {
 
 // certificate only ever warns. Members accept a known key even with an expired certificate; if they
 // do not, the node has no leader and fails that check.
-func certificate(s ferryman.NodeStatus) Check {
+func certificate(s model.NodeStatus) Check {
 	c := Check{Name: "certificate"}
 	if s.Certificate != nil {
 		c.Warning = s.Certificate.Problem
@@ -118,9 +118,9 @@ func list(checks []Check) string {
 	for _, c := range checks {
 		switch {
 		case c.Reason != "":
-			fmt.Fprintf(&text, "[-]%s failed: %s\n", c.Name, ferryman.Brief(c.Reason))
+			fmt.Fprintf(&text, "[-]%s failed: %s\n", c.Name, model.Brief(c.Reason))
 		case c.Warning != "":
-			fmt.Fprintf(&text, "[!]%s warning: %s\n", c.Name, ferryman.Brief(c.Warning))
+			fmt.Fprintf(&text, "[!]%s warning: %s\n", c.Name, model.Brief(c.Warning))
 		default:
 			fmt.Fprintf(&text, "[+]%s ok\n", c.Name)
 		}

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/telemetry"
+	"ferryman/model"
 )
 
 // reasons are the checks that failed, as name: reason.
@@ -30,17 +30,17 @@ func TestReady(t *testing.T) {
 		{"a follower", func(*telemetry.Facts) {}, ""},
 		{"the leader", func(f *telemetry.Facts) { *f = facts() }, ""},
 		{"a witness", func(f *telemetry.Facts) { f.Status.Services = nil }, ""},
-		{"no cluster", func(f *telemetry.Facts) { f.State = ferryman.State{}; f.Status.Leader = ""; f.Raft.Voters = 0 },
+		{"no cluster", func(f *telemetry.Facts) { f.State = model.State{}; f.Status.Leader = ""; f.Raft.Voters = 0 },
 			"member: this node has not joined a cluster yet; caught-up: no Raft leader is known"},
-		{"started just now", func(f *telemetry.Facts) { f.State = ferryman.State{}; f.Status.Leader = "" },
+		{"started just now", func(f *telemetry.Facts) { f.State = model.State{}; f.Status.Leader = "" },
 			"member: this node has not loaded its Raft log yet; caught-up: no Raft leader is known"},
 		{"no member", func(f *telemetry.Facts) {
-			f.State.Members = map[ferryman.NodeID]ferryman.Member{"a2": {}}
+			f.State.Members = map[model.NodeID]model.Member{"a2": {}}
 			f.Status.Leader = "a2"
 		},
 			"member: this node is not a member of the cluster"},
 		{"leaving", func(f *telemetry.Facts) {
-			f.State.Members = map[ferryman.NodeID]ferryman.Member{"a1": {Want: ferryman.WantLeaving, Why: "asked by kim"}}
+			f.State.Members = map[model.NodeID]model.Member{"a1": {Want: model.WantLeaving, Why: "asked by kim"}}
 		}, "member: this node is leaving the cluster: asked by kim"},
 		{"no leader", func(f *telemetry.Facts) { f.Status.Leader = "" }, "caught-up: no Raft leader is known"},
 		{"never in touch", func(f *telemetry.Facts) { f.Raft.LastContact = time.Time{} }, "caught-up: no contact with the Raft leader for more than 5s"},

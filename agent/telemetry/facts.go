@@ -3,13 +3,13 @@ package telemetry
 import (
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Self identifies the local node.
 type Self struct {
 	Cluster string // the cluster's ID
-	ID      ferryman.NodeID
+	ID      model.NodeID
 	Node    string // the node's name
 	Version string // the agent's version
 }
@@ -19,10 +19,10 @@ type Facts struct {
 	At time.Time
 	// Hangs describes a loop of the agent that is stalled, if any.
 	Hangs  string
-	Status ferryman.NodeStatus
-	State  ferryman.State
+	Status model.NodeStatus
+	State  model.State
 	// Report is the leader's report, or nil if this node is not the leader.
-	Report *ferryman.Report
+	Report *model.Report
 	Raft   Raft
 	// CertificateEnds is when the node's certificate expires. Metrics use it only if
 	// Status.Certificate is nil.

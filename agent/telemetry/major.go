@@ -1,9 +1,9 @@
 package telemetry
 
-import "ferryman"
+import "ferryman/model"
 
 // major adds the metrics of a major upgrade, which are absent unless one is open.
-func (p *page) major(r ferryman.Report) {
+func (p *page) major(r model.Report) {
 	m := r.State.Major
 	if !m.Open() {
 		return
@@ -14,8 +14,8 @@ func (p *page) major(r ferryman.Report) {
 	if back == nil {
 		return
 	}
-	for _, status := range []ferryman.WayBackStatus{
-		ferryman.WayBackComplete, ferryman.WayBackIncomplete, ferryman.WayBackUnknown,
+	for _, status := range []model.WayBackStatus{
+		model.WayBackComplete, model.WayBackIncomplete, model.WayBackUnknown,
 	} {
 		p.all("way_back_status", "Whether undoing the major upgrade would keep all writes: 1 for the current "+
 			"value of the status label (complete, incomplete or unknown), otherwise 0; absent without a reserve.",

@@ -6,18 +6,18 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/telemetry"
+	"ferryman/model"
 )
 
 // reserveFacts describes a leader whose own node has been the reserve of a major upgrade for a day.
 func reserveFacts() telemetry.Facts {
 	f := facts()
-	m := &ferryman.MajorUpgrade{Phase: ferryman.MajorReversible, Fenced: before(24 * time.Hour), Committed: before(24 * time.Hour),
-		Reserve: "a1", Nodes: map[ferryman.NodeID]ferryman.MajorStage{"a1": ferryman.StageReserve}}
+	m := &model.MajorUpgrade{Phase: model.MajorReversible, Fenced: before(24 * time.Hour), Committed: before(24 * time.Hour),
+		Reserve: "a1", Nodes: map[model.NodeID]model.MajorStage{"a1": model.StageReserve}}
 	f.State.Major, f.Report.State.Major, f.Report.State.Primary.Node = m, m, "b2"
-	f.Status.Services[0].Instance.Reserve = &ferryman.ReserveStatus{Checked: now, Lag: 4096}
-	f.Report.View.Nodes["a1"] = ferryman.NodeView{Reachable: true, Status: f.Status}
+	f.Status.Services[0].Instance.Reserve = &model.ReserveStatus{Checked: now, Lag: 4096}
+	f.Report.View.Nodes["a1"] = model.NodeView{Reachable: true, Status: f.Status}
 	return f
 }
 

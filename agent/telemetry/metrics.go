@@ -8,7 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // gauges computes the metrics of the current state from the latest Facts. Label values come from
@@ -79,7 +79,7 @@ func (p *page) own(f Facts, self Self) {
 	p.of(node, "problems", "Number of problems that the node reports; see `ferryman status`.", float64(len(f.Status.Problems)))
 	c := f.Status.Certificate
 	if c == nil && !f.CertificateEnds.IsZero() {
-		c = &ferryman.Certificate{Ends: f.CertificateEnds}
+		c = &model.Certificate{Ends: f.CertificateEnds}
 	}
 	if c != nil {
 		p.of(node, "certificate_expiry_timestamp_seconds", "When the node's certificate or one of its CA certificates expires, "+
@@ -102,7 +102,7 @@ func (p *page) own(f Facts, self Self) {
 			max(0, f.At.Sub(f.Raft.LastContact).Seconds()))
 	}
 
-	held := ferryman.LeaseStatus{}
+	held := model.LeaseStatus{}
 	if f.Status.Lease != nil {
 		held = *f.Status.Lease
 	}
@@ -116,14 +116,14 @@ func (p *page) own(f Facts, self Self) {
 }
 
 // services adds the metrics of the local databases.
-func (p *page) services(s ferryman.NodeStatus, node string, reserve bool) {
+func (p *page) services(s model.NodeStatus, node string, reserve bool) {
 	for _, svc := range s.Services {
 		if svc.Spare && !svc.Up() {
 			continue
 		}
 		p.placed(svc, node)
 		in, slot := svc.Instance, svc.Slot
-		ok, _ := ferryman.NodeStatus{Services: []ferryman.ServiceStatus{svc}}.Healthy()
+		ok, _ := model.NodeStatus{Services: []model.ServiceStatus{svc}}.Healthy()
 		p.of(node, "database_healthy", "Whether the database is running and passes its local health check.",
 			truth(ok), "slot", slot)
 		if reserve { // neither a primary nor a replica, whatever its server says
@@ -139,7 +139,7 @@ func (p *page) services(s ferryman.NodeStatus, node string, reserve bool) {
 			float64(len(in.Warnings)), "slot", slot)
 		p.of(node, "database_epoch", "Epoch in which the database was last promoted or made a replica. "+
 			"The epoch increases with each new primary.", float64(in.Epoch), "slot", slot)
-		for _, role := range []ferryman.Role{ferryman.RolePrimary, ferryman.RoleReplica} {
+		for _, role := range []model.Role{model.RolePrimary, model.RoleReplica} {
 			p.of(node, "database_role",
 				"Whether the database has the role in the role label (primary or replica).",
 				truth(in.Role == role), "slot", slot, "role", string(role))
@@ -148,7 +148,7 @@ func (p *page) services(s ferryman.NodeStatus, node string, reserve bool) {
 }
 
 // led adds the metrics that only the leader reports.
-func (p *page) led(r ferryman.Report) {
+func (p *page) led(r model.Report) {
 	p.writes(r.AssessWrites())
 	p.document(r)
 	p.failover(r.State)
@@ -157,9 +157,9 @@ func (p *page) led(r ferryman.Report) {
 	p.backups(r)
 	p.nodes(r)
 	p.topology(r)
-	counts := map[ferryman.Wait]int{}
+	counts := map[model.Wait]int{}
 	for _, w := range r.Decision.Waits {
-		counts[ferryman.Wait{Rule: w.Rule, Code: w.Code}]++
+		counts[model.Wait{Rule: w.Rule, Code: w.Code}]++
 	}
 	for w, n := range counts {
 		p.all("waits", "Number of conditions that Ferryman is waiting for before it can act, by rule "+
@@ -167,21 +167,21 @@ func (p *page) led(r ferryman.Report) {
 	}
 }
 
-func (p *page) writes(w ferryman.Writes) {
-	for _, status := range []ferryman.WriteStatus{
-		ferryman.WritesAvailable, ferryman.WritesUnavailable, ferryman.WritesUnknown,
+func (p *page) writes(w model.Writes) {
+	for _, status := range []model.WriteStatus{
+		model.WritesAvailable, model.WritesUnavailable, model.WritesUnknown,
 	} {
 		p.all("writes_status", "Write availability: 1 for the current value of the status label "+
 			"(available, unavailable or unknown), otherwise 0.",
 			truth(w.Status == status), "status", string(status))
 	}
-	if w.Status == ferryman.WritesUnavailable && !w.Since.IsZero() {
+	if w.Status == model.WritesUnavailable && !w.Since.IsZero() {
 		p.all("writes_unavailable_timestamp_seconds", "When the current write outage began, in Unix time.",
 			unix(w.Since), "code", w.Code)
 	}
 }
 
-func (p *page) document(r ferryman.Report) {
+func (p *page) document(r model.Report) {
 	s, src := r.State, r.View.Source
 	if src.Generation > 0 {
 		p.all("desired_generation", "Generation of the last fetched desired state, even if it was rejected; "+
@@ -202,32 +202,32 @@ func (p *page) document(r ferryman.Report) {
 	p.all("quarantined_releases", "Number of quarantined releases.", float64(len(s.Quarantined)))
 }
 
-func (p *page) failover(s ferryman.State) {
+func (p *page) failover(s model.State) {
 	p.all("primary_epoch", "Epoch of the current primary, a number that increases with each new "+
 		"primary; 0 before the first promotion.", float64(s.Primary.Epoch))
 	p.all("failover_automatic", "Whether automatic failover is configured.",
-		truth(s.FailoverMode() == ferryman.FailoverAutomatic))
+		truth(s.FailoverMode() == model.FailoverAutomatic))
 	p.all("failover_in_force", "Whether automatic failover is active: the primary has a lease that the "+
 		"fencing watchdog (ferryman-guard) enforces.", truth(s.Primary.Lease != nil && s.Primary.Lease.Enforced))
 	p.all("failover_running", "Whether a failover is in progress.", truth(s.Failover != nil))
 	p.all("switchover_running", "Whether a switchover is in progress.", truth(s.Switchover != nil))
 }
 
-func (p *page) rollout(s ferryman.State) {
+func (p *page) rollout(s model.State) {
 	r := s.Rollout
 	if r == nil {
 		return
 	}
-	name := func(id ferryman.NodeID) string { return s.Members[id].Name }
+	name := func(id model.NodeID) string { return s.Members[id].Name }
 	p.all("rollout_generation", "Generation of the latest rollout.", float64(r.Generation))
 	p.all("rollout_open", "Whether the latest rollout is unfinished.", truth(r.Open()))
-	for _, part := range ferryman.Parts {
+	for _, part := range model.Parts {
 		pp := r.Parts[part]
-		if m := s.Major; part == ferryman.PartDatabase && r.Open() && m.Open() { // it updates no node in turn
+		if m := s.Major; part == model.PartDatabase && r.Open() && m.Open() { // it updates no node in turn
 			pp.Progress = slices.MaxFunc([]time.Time{pp.Progress, m.Since, m.Approved}, time.Time.Compare)
 		}
-		for _, status := range []ferryman.PartStatus{ferryman.PartOpen, ferryman.PartReverting,
-			ferryman.PartHalted, ferryman.PartComplete, ferryman.PartReverted, ferryman.PartSuperseded} {
+		for _, status := range []model.PartStatus{model.PartOpen, model.PartReverting,
+			model.PartHalted, model.PartComplete, model.PartReverted, model.PartSuperseded} {
 			p.all("rollout_status", "Status of the latest rollout's agent and database updates: 1 for "+
 				"the current value of the status label, otherwise 0.", truth(pp.Status == status), "part", string(part), "status", string(status))
 		}
@@ -242,7 +242,7 @@ func (p *page) rollout(s ferryman.State) {
 	}
 }
 
-func (p *page) nodes(r ferryman.Report) {
+func (p *page) nodes(r model.Report) {
 	s := r.State
 	wanted, members := 0, 0
 	if s.Accepted != nil {
@@ -260,8 +260,8 @@ func (p *page) nodes(r ferryman.Report) {
 		if lag, ok := r.Lag(svc); ok && v.Reachable && id != s.Primary.Node && !s.Major.Holds(id) {
 			p.of(m.Name, "replication_lag_bytes", "Number of bytes by which the replica is behind the primary.", float64(lag))
 		}
-		p.of(m.Name, "node_voter", "Whether the node is a Raft voter.", truth(r.View.Raft[id] == ferryman.Voter))
-		p.of(m.Name, "node_maintenance", "Whether the node is in maintenance.", truth(m.Want == ferryman.WantMaintenance))
+		p.of(m.Name, "node_voter", "Whether the node is a Raft voter.", truth(r.View.Raft[id] == model.Voter))
+		p.of(m.Name, "node_maintenance", "Whether the node is in maintenance.", truth(m.Want == model.WantMaintenance))
 	}
 	p.all("nodes_wanted", "Number of nodes in the desired state.", float64(wanted))
 	p.all("nodes", "Number of cluster members.", float64(members))
@@ -269,7 +269,7 @@ func (p *page) nodes(r ferryman.Report) {
 }
 
 // steps adds the open steps, by node.
-func (p *page) steps(s ferryman.State) {
+func (p *page) steps(s model.State) {
 	for _, st := range s.Ledger { // oldest first; later duplicates are dropped
 		if st.Open() {
 			p.of(s.Members[st.Node].Name, "step_begin_timestamp_seconds",

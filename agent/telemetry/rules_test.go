@@ -10,7 +10,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 const (
@@ -52,7 +52,7 @@ func rules(t *testing.T) []rule {
 func TestAlertsAreAboutMetricsThatThereAre(t *testing.T) {
 	t.Parallel()
 	guarded := facts()
-	guarded.Report.Writes = ferryman.Writes{Status: ferryman.WritesUnavailable, Since: now}
+	guarded.Report.Writes = model.Writes{Status: model.WritesUnavailable, Since: now}
 	exported := scrape(t, guarded) + scrape(t, backupFacts())
 	exported += scrape(t, withTopology()) + scrape(t, reserveFacts())
 	name := regexp.MustCompile(`ferryman_[a-z_]+`)

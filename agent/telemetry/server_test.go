@@ -19,8 +19,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"ferryman"
 	"ferryman/agent/telemetry"
+	"ferryman/model"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew; then read the difference")
@@ -82,7 +82,7 @@ func TestHealthIsAnswered(t *testing.T) {
 	ill.Status.Services[0].Instance.Healthy, ill.Status.Services[0].Instance.Reason = false, "does not stream\nits log"
 	const passed = "[+]agent ok\n[+]member ok\n[+]caught-up ok\n[+]database ok\n[+]certificate ok\nreadyz check passed\n"
 	late := follower()
-	late.Status.Certificate = &ferryman.Certificate{Ends: now, Overdue: before(time.Hour), Problem: "its certificate ran out at 03:02; have it renewed"}
+	late.Status.Certificate = &model.Certificate{Ends: now, Overdue: before(time.Hour), Problem: "its certificate ran out at 03:02; have it renewed"}
 	lateAndIll := late
 	lateAndIll.Status.Leader = ""
 	tests := []struct {
@@ -155,7 +155,7 @@ func scrape(t *testing.T, f telemetry.Facts) string {
 
 func TestMetrics(t *testing.T) {
 	t.Parallel()
-	bare := telemetry.Facts{At: now, Status: ferryman.NodeStatus{Name: "n1"}}
+	bare := telemetry.Facts{At: now, Status: model.NodeStatus{Name: "n1"}}
 	for name, f := range map[string]telemetry.Facts{"leader": facts(), "follower": follower(), "newcomer": bare} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

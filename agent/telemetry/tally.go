@@ -7,7 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The reasons for a rollback.
@@ -19,7 +19,7 @@ const (
 // Tally derives counters from the replicated state. It ignores what happened before the agent
 // started, so replaying the Raft log adds nothing.
 type Tally struct {
-	self  ferryman.NodeID
+	self  model.NodeID
 	since time.Time
 
 	events    *prometheus.CounterVec
@@ -27,9 +27,9 @@ type Tally struct {
 	steps     *prometheus.HistogramVec
 
 	mu     sync.Mutex
-	last   uint64                      // Seq of the last event counted
-	closed map[uint64]bool             // steps that were counted
-	turned map[ferryman.Part]time.Time // Rollout.Opened of each part's counted rollback
+	last   uint64                   // Seq of the last event counted
+	closed map[uint64]bool          // steps that were counted
+	turned map[model.Part]time.Time // Rollout.Opened of each part's counted rollback
 }
 
 // NewTally returns a Tally that counts from the given time.
@@ -46,9 +46,9 @@ func NewTally(self Self, since time.Time) *Tally {
 		steps: prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "ferryman_step_duration_seconds", ConstLabels: labels,
 			Help:    "Duration of the operations (steps) run on this node, by operation and outcome.",
 			Buckets: []float64{0.01, 0.05, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800}}, []string{"op", "outcome"}),
-		closed: map[uint64]bool{}, turned: map[ferryman.Part]time.Time{},
+		closed: map[uint64]bool{}, turned: map[model.Part]time.Time{},
 	}
-	for _, part := range ferryman.Parts {
+	for _, part := range model.Parts {
 		for _, reason := range []string{turnedFailed, turnedAsked} {
 			t.rollbacks.WithLabelValues(string(part), reason)
 		}
@@ -71,7 +71,7 @@ func (t *Tally) Collect(out chan<- prometheus.Metric) {
 }
 
 // Observe counts what is new in s, which must not be older than the previous state.
-func (t *Tally) Observe(s ferryman.State) {
+func (t *Tally) Observe(s model.State) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	reason := turnedAsked
@@ -93,10 +93,10 @@ func (t *Tally) Observe(s ferryman.State) {
 }
 
 // turns counts the parts that have started to roll back.
-func (t *Tally) turns(r *ferryman.Rollout, reason string) {
-	for _, part := range ferryman.Parts {
+func (t *Tally) turns(r *model.Rollout, reason string) {
+	for _, part := range model.Parts {
 		pp := r.Part(part)
-		if pp.Status != ferryman.PartReverting && pp.Status != ferryman.PartReverted {
+		if pp.Status != model.PartReverting && pp.Status != model.PartReverted {
 			delete(t.turned, part)
 			continue
 		}
@@ -111,7 +111,7 @@ func (t *Tally) turns(r *ferryman.Rollout, reason string) {
 }
 
 // durations records the durations of this node's finished steps.
-func (t *Tally) durations(ledger []ferryman.Step) {
+func (t *Tally) durations(ledger []model.Step) {
 	for _, st := range ledger {
 		if st.Open() || st.Node != t.self || t.closed[st.ID] {
 			continue

@@ -6,8 +6,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"ferryman"
 	"ferryman/agent/telemetry"
+	"ferryman/model"
 )
 
 // counted is what a tally says, by name and labels other than who speaks; of a
@@ -41,51 +41,51 @@ func counted(t *testing.T, tally *telemetry.Tally) map[string]float64 {
 
 func TestTally(t *testing.T) {
 	t.Parallel()
-	step := func(id uint64, node ferryman.NodeID, ended time.Time, status ferryman.OutcomeStatus) ferryman.Step {
-		return ferryman.Step{ID: id, Node: node, Op: ferryman.OpStage, Since: ended.Add(-3 * time.Second),
-			Outcome: &ferryman.Outcome{Status: status, Began: ended.Add(-2 * time.Second), Ended: ended}}
+	step := func(id uint64, node model.NodeID, ended time.Time, status model.OutcomeStatus) model.Step {
+		return model.Step{ID: id, Node: node, Op: model.OpStage, Since: ended.Add(-3 * time.Second),
+			Outcome: &model.Outcome{Status: status, Began: ended.Add(-2 * time.Second), Ended: ended}}
 	}
-	unbegun := step(4, "a1", now.Add(time.Second), ferryman.StatusCancelled)
+	unbegun := step(4, "a1", now.Add(time.Second), model.StatusCancelled)
 	unbegun.Outcome.Began = time.Time{}
-	event := func(seq uint64, at time.Time, kind string, bad bool) ferryman.Event {
-		return ferryman.Event{Seq: seq, Time: at, Kind: kind, Bad: bad}
+	event := func(seq uint64, at time.Time, kind string, bad bool) model.Event {
+		return model.Event{Seq: seq, Time: at, Kind: kind, Bad: bad}
 	}
-	turned := func(opened, at time.Time, status ferryman.PartStatus) *ferryman.Rollout {
-		return &ferryman.Rollout{Opened: opened, Parts: map[ferryman.Part]ferryman.PartProgress{ferryman.PartDatabase: {Status: status, Progress: at}}}
+	turned := func(opened, at time.Time, status model.PartStatus) *model.Rollout {
+		return &model.Rollout{Opened: opened, Parts: map[model.Part]model.PartProgress{model.PartDatabase: {Status: status, Progress: at}}}
 	}
 	later := now.Add(time.Second)
 	tests := []struct {
 		name   string
-		states []ferryman.State
+		states []model.State
 		want   map[string]float64
 	}{
-		{"a log that is replayed", []ferryman.State{{
-			Events: []ferryman.Event{event(1, before(time.Hour), "rollout", true)}, LastEvent: 1,
-			Ledger:  []ferryman.Step{step(1, "a1", before(time.Hour), ferryman.StatusDone)},
-			Rollout: turned(before(2*time.Hour), before(time.Hour), ferryman.PartReverting),
+		{"a log that is replayed", []model.State{{
+			Events: []model.Event{event(1, before(time.Hour), "rollout", true)}, LastEvent: 1,
+			Ledger:  []model.Step{step(1, "a1", before(time.Hour), model.StatusDone)},
+			Rollout: turned(before(2*time.Hour), before(time.Hour), model.PartReverting),
 		}}, map[string]float64{}},
-		{"events once", []ferryman.State{
-			{Events: []ferryman.Event{event(1, before(time.Hour), "member", false), event(2, later, "member", false)}},
-			{Events: []ferryman.Event{event(2, later, "member", false), event(3, later, "primary", false), event(4, later, "member", true)}},
+		{"events once", []model.State{
+			{Events: []model.Event{event(1, before(time.Hour), "member", false), event(2, later, "member", false)}},
+			{Events: []model.Event{event(2, later, "member", false), event(3, later, "primary", false), event(4, later, "member", true)}},
 		}, map[string]float64{"ferryman_events_total member": 2, "ferryman_events_total primary": 1}},
-		{"the node's own steps once", []ferryman.State{
-			{Ledger: []ferryman.Step{step(1, "a1", later, ferryman.StatusDone), {ID: 2, Node: "a1"}, step(3, "b2", later, ferryman.StatusDone), unbegun}},
-			{Ledger: []ferryman.Step{step(1, "a1", later, ferryman.StatusDone), step(2, "a1", later, ferryman.StatusTimedOut), unbegun}},
-			{Ledger: []ferryman.Step{step(2, "a1", later, ferryman.StatusTimedOut), step(5, "a1", later, ferryman.StatusDone)}},
+		{"the node's own steps once", []model.State{
+			{Ledger: []model.Step{step(1, "a1", later, model.StatusDone), {ID: 2, Node: "a1"}, step(3, "b2", later, model.StatusDone), unbegun}},
+			{Ledger: []model.Step{step(1, "a1", later, model.StatusDone), step(2, "a1", later, model.StatusTimedOut), unbegun}},
+			{Ledger: []model.Step{step(2, "a1", later, model.StatusTimedOut), step(5, "a1", later, model.StatusDone)}},
 		}, map[string]float64{
 			"ferryman_step_duration_seconds stage done n": 2, "ferryman_step_duration_seconds stage done s": 4,
 			"ferryman_step_duration_seconds stage timed out n": 1, "ferryman_step_duration_seconds stage timed out s": 2,
 			"ferryman_step_duration_seconds stage cancelled n": 1, "ferryman_step_duration_seconds stage cancelled s": 3,
 		}},
-		{"a failure turns a rollout back once", []ferryman.State{
-			{Rollout: turned(now, later, ferryman.PartOpen)},
-			{Rollout: turned(now, later, ferryman.PartReverting), Events: []ferryman.Event{event(1, later, "rollout", true)}},
-			{Rollout: turned(now, later, ferryman.PartReverting)},
-			{Rollout: turned(now, later, ferryman.PartReverted)},
+		{"a failure turns a rollout back once", []model.State{
+			{Rollout: turned(now, later, model.PartOpen)},
+			{Rollout: turned(now, later, model.PartReverting), Events: []model.Event{event(1, later, "rollout", true)}},
+			{Rollout: turned(now, later, model.PartReverting)},
+			{Rollout: turned(now, later, model.PartReverted)},
 		}, map[string]float64{"ferryman_events_total rollout": 1, "ferryman_rollbacks_total database failed": 1}},
-		{"a person turns two back", []ferryman.State{
-			{Rollout: turned(now, later, ferryman.PartReverting), Events: []ferryman.Event{event(1, later, "request", false)}},
-			{Rollout: turned(later, later, ferryman.PartReverting)},
+		{"a person turns two back", []model.State{
+			{Rollout: turned(now, later, model.PartReverting), Events: []model.Event{event(1, later, "request", false)}},
+			{Rollout: turned(later, later, model.PartReverting)},
 		}, map[string]float64{"ferryman_events_total request": 1, "ferryman_rollbacks_total database asked": 2}},
 	}
 	for _, test := range tests {

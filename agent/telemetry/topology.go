@@ -3,11 +3,11 @@ package telemetry
 import (
 	"strconv"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // placed adds the metrics of a local service that belongs to a topology.
-func (p *page) placed(svc ferryman.ServiceStatus, node string) {
+func (p *page) placed(svc model.ServiceStatus, node string) {
 	d := svc.Instance.Detail
 	if d == nil || d.Node == nil || !svc.Instance.Running {
 		return
@@ -29,13 +29,13 @@ func (p *page) placed(svc ferryman.ServiceStatus, node string) {
 }
 
 // topology adds the leader's metrics of roles and groups.
-func (p *page) topology(r ferryman.Report) {
+func (p *page) topology(r model.Report) {
 	t := r.State.Topology
 	if t == nil {
 		return
 	}
 	// A service whose agent is away still counts while the database has contact with it.
-	countUp := func(placements []ferryman.Placement) (up float64) {
+	countUp := func(placements []model.Placement) (up float64) {
 		for _, placement := range placements {
 			svc, observed := r.View.Observed(placement)
 			connected, _ := r.View.Connected(t, placement.ID)

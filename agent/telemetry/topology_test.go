@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/telemetry"
+	"ferryman/model"
 )
 
 // withTopology returns the facts of a leader with one node group. Its own data node is healthy, the
@@ -13,14 +13,14 @@ import (
 func withTopology() telemetry.Facts {
 	f := facts()
 	data := service("")
-	data.Instance.Membership = &ferryman.Membership{Needs: ferryman.NeedsRestart, Connected: []int{1, 2}}
-	data.Instance.Detail = &ferryman.Detail{Node: &ferryman.NodeDetail{Arbitrator: new(0), MemoryUsed: 3, MemoryTotal: 4}}
-	f.Status.Services = []ferryman.ServiceStatus{data, {Service: ferryman.Service{Slot: "unused"}, Spare: true}}
-	f.Report.View.Nodes["a1"] = ferryman.NodeView{Status: f.Status, Known: true, Reachable: true}
-	f.Report.State.Accepted.Document.Database.Roles = map[string]ferryman.RoleSpec{"data": {Count: 3}}
-	f.Report.State.Topology = &ferryman.Topology{
-		Roles: []ferryman.RoleTraits{{Name: "data", Grouped: true}},
-		Services: []ferryman.Placement{
+	data.Instance.Membership = &model.Membership{Needs: model.NeedsRestart, Connected: []int{1, 2}}
+	data.Instance.Detail = &model.Detail{Node: &model.NodeDetail{Arbitrator: new(0), MemoryUsed: 3, MemoryTotal: 4}}
+	f.Status.Services = []model.ServiceStatus{data, {Service: model.Service{Slot: "unused"}, Spare: true}}
+	f.Report.View.Nodes["a1"] = model.NodeView{Status: f.Status, Known: true, Reachable: true}
+	f.Report.State.Accepted.Document.Database.Roles = map[string]model.RoleSpec{"data": {Count: 3}}
+	f.Report.State.Topology = &model.Topology{
+		Roles: []model.RoleTraits{{Name: "data", Grouped: true}},
+		Services: []model.Placement{
 			{ID: 1, Role: "data", Group: "0", Node: "a1", Host: "n1", Slot: "db"},
 			{ID: 2, Role: "data", Group: "0", Node: "b2", Host: "n2", Slot: "db"},
 			{ID: 3, Role: "data", Group: "0", Node: "c3", Host: "n3", Slot: "db"},

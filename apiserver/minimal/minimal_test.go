@@ -8,9 +8,9 @@ import (
 	"sync"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/apiserver/minimal"
+	"ferryman/model"
 )
 
 // slow is machinery whose hosts count only once they are booted.
@@ -93,7 +93,7 @@ func TestTheConvention(t *testing.T) {
 		t.Errorf("got requests %v, want %v", got, want)
 	}
 
-	if err := c.Report(t.Context(), ferryman.Report{}); err != nil || !c.Minimal() {
+	if err := c.Report(t.Context(), model.Report{}); err != nil || !c.Minimal() {
 		t.Errorf("got %v, minimal %v; want it found out without an error", err, c.Minimal())
 	}
 	response, err := http.Get(web.URL + "/status")

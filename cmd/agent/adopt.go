@@ -5,13 +5,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func adoptCommand() *cobra.Command {
-	return requestCommand{kind: ferryman.RequestAdopt, use: "adopt NODE", short: "Adopt the existing database on NODE as the primary",
+	return requestCommand{kind: model.RequestAdopt, use: "adopt NODE", short: "Adopt the existing database on NODE as the primary",
 		long: `Adopt the existing database on NODE. It becomes the primary, and the other nodes
 replicate from it. Diverged data on those nodes are preserved, never deleted. Only a
 cluster that has no database yet can adopt one. If the engine has roles, NODE is any
@@ -19,11 +19,11 @@ host of the database, and the services of all hosts are adopted together.
 
 Use --dry-run to see the steps, the settings that will change, and any problems to
 fix first.`,
-		args: cobra.ExactArgs(1), about: func(r *ferryman.Request, args []string) { r.Node = args[0] },
+		args: cobra.ExactArgs(1), about: func(r *model.Request, args []string) { r.Node = args[0] },
 		dry: previewAdoption, said: "the database was adopted; run `ferryman status --watch` to see the progress"}.command()
 }
 
-func previewAdoption(w io.Writer, r ferryman.Report, node string) error {
+func previewAdoption(w io.Writer, r model.Report, node string) error {
 	topology, err := plan.PreviewAdoption(r)
 	switch {
 	case err != nil:

@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // pollEvery is how often a command that waits for a result asks for the leader's report.
@@ -19,22 +19,22 @@ const pollEvery = 100 * time.Millisecond
 var errStillWaiting = errors.New("still waiting")
 
 // report returns the leader's report, within --timeout.
-func (k *console) report(c *cobra.Command, client *rpc.ControlClient) (ferryman.Report, error) {
+func (k *console) report(c *cobra.Command, client *rpc.ControlClient) (model.Report, error) {
 	ctx, cancel := context.WithTimeout(c.Context(), k.timeout)
 	defer cancel()
 	return client.Report(ctx)
 }
 
 // submit sends a request to the agent, within --timeout.
-func (k *console) submit(c *cobra.Command, client *rpc.ControlClient, r ferryman.Request) error {
+func (k *console) submit(c *cobra.Command, client *rpc.ControlClient, r model.Request) error {
 	return k.within(c, func(ctx context.Context) error { return submitRequest(ctx, client, r) })
 }
 
 // await polls until done reports true, and returns the last report with done's error. It keeps
 // polling across leader changes. An explicit --timeout replaces limit; zero means no limit.
 func (k *console) await(c *cobra.Command, client *rpc.ControlClient, limit time.Duration,
-	done func(ferryman.Report) (bool, error),
-) (last ferryman.Report, err error) {
+	done func(model.Report) (bool, error),
+) (last model.Report, err error) {
 	if c.Flags().Changed("timeout") {
 		limit = k.timeout
 	}
@@ -62,10 +62,10 @@ func (k *console) await(c *cobra.Command, client *rpc.ControlClient, limit time.
 }
 
 // canCommit returns nil if the recorded primary can commit, and otherwise the reason.
-func canCommit(r ferryman.Report) error {
-	r.Writes = ferryman.Writes{} // the leader may have assessed the previous primary
+func canCommit(r model.Report) error {
+	r.Writes = model.Writes{} // the leader may have assessed the previous primary
 	w := r.AssessWrites()
-	if w.Status == ferryman.WritesAvailable || w.Code == ferryman.CodeReadOnlyDefault {
+	if w.Status == model.WritesAvailable || w.Code == model.CodeReadOnlyDefault {
 		return nil
 	}
 	return fmt.Errorf("%s is the primary of epoch %d, but writes are %s: %s; see `ferryman status`",

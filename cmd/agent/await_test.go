@@ -4,16 +4,16 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestPromotionAloneIsNoSuccess(t *testing.T) {
 	t.Parallel()
-	services := []ferryman.ServiceStatus{{Instance: ferryman.Instance{Running: true, Writable: true}}}
-	r := ferryman.Report{Writes: ferryman.Writes{Status: ferryman.WritesAvailable, On: "n1"}}
-	r.State.Primary = ferryman.Primary{Node: "n2", Epoch: 2}
-	r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{
-		"n2": {Reachable: true, Status: ferryman.NodeStatus{Services: services}}}
+	services := []model.ServiceStatus{{Instance: model.Instance{Running: true, Writable: true}}}
+	r := model.Report{Writes: model.Writes{Status: model.WritesAvailable, On: "n1"}}
+	r.State.Primary = model.Primary{Node: "n2", Epoch: 2}
+	r.View.Nodes = map[model.NodeID]model.NodeView{
+		"n2": {Reachable: true, Status: model.NodeStatus{Services: services}}}
 	if err := canCommit(r); err != nil {
 		t.Errorf("asynchronous primary: %v", err)
 	}

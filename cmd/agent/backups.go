@@ -7,14 +7,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // errNoBackups is the result of a backup command in a cluster without a backups block.
 var errNoBackups = fmt.Errorf("%w: backups are not configured; add a backups block to the desired state",
-	ferryman.ErrRefused)
+	model.ErrRefused)
 
 func backupsCommand() *cobra.Command {
 	return commandGroup("backups", "List, take and verify database backups",
@@ -23,8 +23,8 @@ func backupsCommand() *cobra.Command {
 
 // backupList is the output of `backups list -o json`.
 type backupList struct {
-	*ferryman.BackupStatus
-	Backups []ferryman.Backup `json:"backups"`
+	*model.BackupStatus
+	Backups []model.Backup `json:"backups"`
 	// Omitted counts older backups, and Listed is when the repository was read.
 	Omitted int       `json:"omitted,omitempty"`
 	Listed  time.Time `json:"listed,omitzero"`
@@ -36,30 +36,30 @@ func secondFlag(c *cobra.Command, second *bool) {
 }
 
 // findBackups returns the first or the second repository.
-func findBackups(s ferryman.State, second bool) (*ferryman.BackupSet, error) {
+func findBackups(s model.State, second bool) (*model.BackupSet, error) {
 	switch b := s.BackupSet(second); {
 	case b != nil:
 		return b, nil
 	case second:
 		return nil, fmt.Errorf("%w: there is no second repository; add backups.second to the desired state",
-			ferryman.ErrRefused)
+			model.ErrRefused)
 	case s.SecondBackups != nil:
-		return nil, fmt.Errorf("%w: this cluster has only a second repository; add --second", ferryman.ErrRefused)
+		return nil, fmt.Errorf("%w: this cluster has only a second repository; add --second", model.ErrRefused)
 	}
 	return nil, errNoBackups
 }
 
 // findCatalog is like findBackups, but fails unless the cluster keeps a list of those backups.
-func findCatalog(s ferryman.State, second bool) (*ferryman.BackupSet, error) {
+func findCatalog(s model.State, second bool) (*model.BackupSet, error) {
 	switch b, err := findBackups(s, second); {
 	case err != nil || b.Writable:
 		return b, err
 	case s.SecondBackups != nil:
 		return nil, fmt.Errorf("%w: a standby cluster keeps no list of the source's backups; add --second for "+
-			"its own", ferryman.ErrRefused)
+			"its own", model.ErrRefused)
 	}
 	return nil, fmt.Errorf("%w: a standby cluster keeps no list of backups; run this command on the source cluster, "+
-		"or check a target here with `ferryman restore --to TARGET --into DIR --dry-run`", ferryman.ErrRefused)
+		"or check a target here with `ferryman restore --to TARGET --into DIR --dry-run`", model.ErrRefused)
 }
 
 func backupsListCommand() *cobra.Command {
@@ -67,14 +67,14 @@ func backupsListCommand() *cobra.Command {
 	var refresh, second bool
 	c := &cobra.Command{Use: "list", Short: "Show the backups and the times that can be restored", Args: cobra.NoArgs,
 		Long: fmt.Sprintf(`Show the newest %d backups, the times that can be restored, and the last test restore.
-The cluster reads the repository after each backup and once an hour.`, ferryman.MaxCatalogBackups),
+The cluster reads the repository after each backup and once an hour.`, model.MaxCatalogBackups),
 		RunE: func(c *cobra.Command, _ []string) error {
 			if err := v.check(); err != nil {
 				return err
 			}
 			return v.with(c, func(client *rpc.ControlClient) error {
 				if refresh {
-					request := ferryman.Request{Kind: ferryman.RequestListBackups, Second: second}
+					request := model.Request{Kind: model.RequestListBackups, Second: second}
 					if _, err := v.runBackupRequest(c, client, request, 0); err != nil {
 						return err
 					}
@@ -91,8 +91,8 @@ The cluster reads the repository after each backup and once an hour.`, ferryman.
 				if second {
 					table = render.SecondBackups
 				}
-				return v.draw(c.OutOrStdout(), r, page{table: table, data: func(r ferryman.Report) any {
-					return backupList{r.BackupStatusOf(second), append([]ferryman.Backup{}, b.Catalog.Backups...), b.Catalog.Omitted, b.Listed}
+				return v.draw(c.OutOrStdout(), r, page{table: table, data: func(r model.Report) any {
+					return backupList{r.BackupStatusOf(second), append([]model.Backup{}, b.Catalog.Backups...), b.Catalog.Omitted, b.Listed}
 				}})
 			})
 		}}
@@ -108,11 +108,11 @@ func backupsCreateCommand() *cobra.Command {
 	c := backupRequestCommand("create", "Take a backup now",
 		`Take a backup now, and print its ID when it is complete. It is incremental if the engine
 supports that and no full backup is due.`,
-		func() ferryman.RequestKind {
+		func() model.RequestKind {
 			if full {
-				return ferryman.RequestFullBackup
+				return model.RequestFullBackup
 			}
-			return ferryman.RequestBackup
+			return model.RequestBackup
 		})
 	c.Flags().BoolVar(&full, "full", false, "take a full backup")
 	return c
@@ -122,7 +122,7 @@ func backupsVerifyCommand() *cobra.Command {
 	return backupRequestCommand("verify", "Prove that the newest backup can be restored",
 		`Restore the newest backup into a scratch directory on one node, check the data, and print
 the backup's ID. The running databases are not touched.`,
-		func() ferryman.RequestKind { return ferryman.RequestVerifyBackup })
+		func() model.RequestKind { return model.RequestVerifyBackup })
 }
 
 func backupsReclaimCommand() *cobra.Command {
@@ -141,7 +141,7 @@ A full backup follows.`,
 				return usage("OWNER is empty; name the cluster that owns the repository")
 			}
 			return k.with(c, func(client *rpc.ControlClient) error {
-				request := ferryman.Request{Kind: ferryman.RequestReclaimBackups, Owner: args[0], Second: second}
+				request := model.Request{Kind: model.RequestReclaimBackups, Owner: args[0], Second: second}
 				_, err := k.runBackupRequest(c, client, request, 0)
 				if err == nil {
 					say(c, "this cluster owns the repository, and will take a full backup; see `ferryman status`")
@@ -154,13 +154,13 @@ A full backup follows.`,
 	return c
 }
 
-func backupRequestCommand(use, short, long string, kind func() ferryman.RequestKind) *cobra.Command {
+func backupRequestCommand(use, short, long string, kind func() model.RequestKind) *cobra.Command {
 	var k console
 	var noWait, second bool
 	c := &cobra.Command{Use: use, Short: short, Long: long, Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return k.with(c, func(client *rpc.ControlClient) error {
-				request := ferryman.Request{Kind: kind(), Second: second}
+				request := model.Request{Kind: kind(), Second: second}
 				if noWait {
 					err := k.submit(c, client, request)
 					if err == nil {
@@ -182,24 +182,24 @@ func backupRequestCommand(use, short, long string, kind func() ferryman.RequestK
 }
 
 // backupOps are the operations that the requests make due.
-var backupOps = map[ferryman.RequestKind]ferryman.Op{
-	ferryman.RequestBackup:         ferryman.OpBackupCreate,
-	ferryman.RequestFullBackup:     ferryman.OpBackupCreate,
-	ferryman.RequestVerifyBackup:   ferryman.OpBackupVerify,
-	ferryman.RequestListBackups:    ferryman.OpBackupPrepare,
-	ferryman.RequestReclaimBackups: ferryman.OpBackupPrepare,
+var backupOps = map[model.RequestKind]model.Op{
+	model.RequestBackup:         model.OpBackupCreate,
+	model.RequestFullBackup:     model.OpBackupCreate,
+	model.RequestVerifyBackup:   model.OpBackupVerify,
+	model.RequestListBackups:    model.OpBackupPrepare,
+	model.RequestReclaimBackups: model.OpBackupPrepare,
 }
 
 // runBackupRequest submits a request and returns the step that fulfilled it. limit is as for await.
 func (k *console) runBackupRequest(
-	c *cobra.Command, client *rpc.ControlClient, request ferryman.Request, limit time.Duration,
-) (done ferryman.Step, err error) {
+	c *cobra.Command, client *rpc.ControlClient, request model.Request, limit time.Duration,
+) (done model.Step, err error) {
 	if err := k.submit(c, client, request); err != nil {
 		return done, err
 	}
 	op, first := backupOps[request.Kind], uint64(0)
 	progress := newProgressPrinter(c)
-	last, err := k.await(c, client, limit, func(r ferryman.Report) (bool, error) {
+	last, err := k.await(c, client, limit, func(r model.Report) (bool, error) {
 		b, err := findBackups(r.State, request.Second)
 		if err != nil {
 			return true, err
@@ -207,14 +207,14 @@ func (k *console) runBackupRequest(
 		if first == 0 {
 			first = b.Attempts(op).Requested
 		}
-		var failed *ferryman.Step
+		var failed *model.Step
 		for _, st := range r.State.Ledger {
 			switch {
-			case st.ID < first || st.Open() || st.Outcome.Status == ferryman.StatusCancelled || st.OnSecond() != b.Second:
+			case st.ID < first || st.Open() || st.Outcome.Status == model.StatusCancelled || st.OnSecond() != b.Second:
 			case st.Op == op && st.Outcome.Done():
 				done = st
 				return true, nil
-			case st.Op == op, st.Op == ferryman.OpBackupPrepare && !st.Outcome.Done():
+			case st.Op == op, st.Op == model.OpBackupPrepare && !st.Outcome.Done():
 				failed = &st
 			}
 		}
@@ -257,4 +257,4 @@ func (p *progressPrinter) print(line string) {
 	}
 }
 
-func (p *progressPrinter) report(r ferryman.Report) { p.print(render.BackupActivity(r)) }
+func (p *progressPrinter) report(r model.Report) { p.print(render.BackupActivity(r)) }

@@ -16,9 +16,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func certsCommand() *cobra.Command {
@@ -59,7 +59,7 @@ on the host where you ran "ferryman init".`,
 			}
 			if identity.Exists(dir) {
 				return fmt.Errorf("%w: %s already contains a certificate; move it away, "+
-					"or choose another directory with --dir", ferryman.ErrConflict, dir)
+					"or choose another directory with --dir", model.ErrConflict, dir)
 			}
 			cfg, err := loadConfig(k.config)
 			if err != nil {
@@ -105,7 +105,7 @@ func hasCertificate(configPath, dir, node string) (bool, error) {
 	own, err := readCertificate(cfg.TLS.Dir)
 	if err == nil && (own.Cluster != cert.Cluster || time.Now().After(cert.NotAfter)) {
 		err = fmt.Errorf("%w: the certificate in %s has expired or is not for cluster %s; move it away",
-			ferryman.ErrConflict, dir, own.Cluster)
+			model.ErrConflict, dir, own.Cluster)
 	}
 	return err == nil, err
 }
@@ -118,9 +118,9 @@ func admit(c *cobra.Command, k *console, own, name, dir string, life time.Durati
 		if err != nil {
 			return err
 		}
-		if local.State.Format < ferryman.FormatKeys {
+		if local.State.Format < model.FormatKeys {
 			return fmt.Errorf("%w: some agents in the cluster are of an older version, so issuing a "+
-				"certificate requires the CA key; run the command on a node that has that key", ferryman.ErrRefused)
+				"certificate requires the CA key; run the command on a node that has that key", model.ErrRefused)
 		}
 		ca, err := os.ReadFile(filepath.Join(own, "ca.crt"))
 		if err != nil {
@@ -138,8 +138,8 @@ func admit(c *cobra.Command, k *console, own, name, dir string, life time.Durati
 		if err != nil {
 			return err
 		}
-		if err := client.Request(ctx, ferryman.Request{Kind: ferryman.RequestAdmit, Node: name,
-			Key: fingerprint, For: ferryman.Duration(life)}); err != nil {
+		if err := client.Request(ctx, model.Request{Kind: model.RequestAdmit, Node: name,
+			Key: fingerprint, For: model.Duration(life)}); err != nil {
 			return err
 		}
 		if err := rpc.Introduce(dir, rpc.Present(local.State)); err != nil {
@@ -176,7 +176,7 @@ host's database password and backup secrets, once, until this agent restarts.`,
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				var token string
 				err := whenLeaderReady(ctx, c, client, func() (err error) {
-					token, err = client.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(life), Node: node, Secrets: secrets})
+					token, err = client.Token(ctx, rpc.TokenRequest{TTL: model.Duration(life), Node: node, Secrets: secrets})
 					return err
 				})
 				if err != nil {
@@ -208,7 +208,7 @@ authority whose key was stored on a member. The rotation runs in the background,
 needs no restart, and waits for unreachable members.`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
-				if err := client.Request(ctx, ferryman.Request{Kind: ferryman.RequestKeys}); err != nil {
+				if err := client.Request(ctx, model.Request{Kind: model.RequestKeys}); err != nil {
 					return err
 				}
 				say(c, "key rotation started; `ferryman status` shows its progress and `ferryman events` its completion")

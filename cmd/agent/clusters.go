@@ -13,9 +13,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/internal/fleet"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func clustersCommand() *cobra.Command {
@@ -87,7 +87,7 @@ func (o *apiReader) list(ctx context.Context, names []string) (f fleet.Fleet, er
 		return f, nil
 	}
 	err = o.client.Get(ctx, fleet.PathClusters, nil, &f)
-	if errors.Is(err, ferryman.ErrUnsupported) {
+	if errors.Is(err, model.ErrUnsupported) {
 		return f, fmt.Errorf("this server cannot list clusters; check the URL, or upgrade the api-server: %w", err)
 	}
 	return f, o.explain(err)

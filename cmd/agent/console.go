@@ -11,9 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // defaultTimeout is the default of --timeout.
@@ -96,11 +96,11 @@ func (k *console) explain(c *cobra.Command, path string, err error) error {
 	case errors.Is(err, context.DeadlineExceeded):
 		return exitStatus{exitUnreachable,
 			fmt.Errorf("no response within %s; check `ferryman status`, or increase --timeout: %w", k.timeout, err)}
-	case errors.Is(err, ferryman.ErrRefused):
-		return ferryman.TrimRefusal(err)
-	case errors.Is(err, ferryman.ErrNotLeader):
+	case errors.Is(err, model.ErrRefused):
+		return model.TrimRefusal(err)
+	case errors.Is(err, model.ErrNotLeader):
 		return exitStatus{exitUnreachable, fmt.Errorf("no Raft leader is reachable; see `ferryman status`: %w", err)}
-	case errors.Is(err, ferryman.ErrUnavailable):
+	case errors.Is(err, model.ErrUnavailable):
 		return exitStatus{exitUnreachable,
 			fmt.Errorf("the local agent or the Raft leader is not responding; see `ferryman status`: %w", err)}
 	}

@@ -11,9 +11,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/apiserver"
+	"ferryman/model"
 )
 
 func desiredCommand() *cobra.Command {
@@ -82,7 +82,7 @@ func validateDocument(c *cobra.Command, name string, strict bool) error {
 }
 
 // expiryWarning returns a warning if the desired state has expired, or "".
-func expiryWarning(d ferryman.Document) string {
+func expiryWarning(d model.Document) string {
 	if d.Expires.IsZero() || time.Now().Before(d.Expires) {
 		return ""
 	}

@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/cmd/agent/internal/release"
+	"ferryman/model"
 )
 
 func desiredArchiveCommand() *cobra.Command {
@@ -39,7 +39,7 @@ The nodes accept only a file with the printed SHA-256 digest.`,
 			}
 			if checksum != "" && !strings.EqualFold(checksum, actual) {
 				return fmt.Errorf("%w: %s has the checksum %s instead of %s; download it again, and check that "+
-					"the checksum is for this version and platform", ferryman.ErrRefused, args[0], actual, checksum)
+					"the checksum is for this version and platform", model.ErrRefused, args[0], actual, checksum)
 			}
 			_, err = fmt.Fprintf(c.OutOrStdout(), "{archive: {url: %q, sha256: %q, size: %d}}\n",
 				cmp.Or(location, archive.URL), archive.SHA256, archive.Size)

@@ -11,7 +11,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
@@ -19,6 +18,7 @@ import (
 	"ferryman/cmd/agent/internal/edit"
 	"ferryman/cmd/agent/internal/preview"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // desiredEditor is one run of a command that changes the desired state.
@@ -30,9 +30,9 @@ type desiredEditor struct {
 
 	cmd    *cobra.Command
 	client *rpc.ControlClient
-	path   string          // source.file
-	onDisk []byte          // its content when editing began
-	before ferryman.Report // the cluster when editing began
+	path   string       // source.file
+	onDisk []byte       // its content when editing began
+	before model.Report // the cluster when editing began
 
 	blocked   bool   // a preflight check has failed for the text that was last reviewed
 	published uint64 // the generation that the cluster has accepted from this command
@@ -167,7 +167,7 @@ func (e *desiredEditor) editDraft(draft edit.Draft, original []byte) error {
 }
 
 // renumber validates the edited text, and raises its generation if needed.
-func (e *desiredEditor) renumber(edited []byte, name string) ([]byte, ferryman.Document, error) {
+func (e *desiredEditor) renumber(edited []byte, name string) ([]byte, model.Document, error) {
 	doc, err := source.Parse(edited, name)
 	if err != nil {
 		return nil, doc, err
@@ -187,7 +187,7 @@ func (e *desiredEditor) renumber(edited []byte, name string) ([]byte, ferryman.D
 }
 
 // review is renumber, and also prints the changes.
-func (e *desiredEditor) review(edited []byte, name string) ([]byte, ferryman.Document, error) {
+func (e *desiredEditor) review(edited []byte, name string) ([]byte, model.Document, error) {
 	edited, doc, err := e.renumber(edited, name)
 	if err != nil {
 		return nil, doc, err
@@ -204,10 +204,10 @@ func (e *desiredEditor) review(edited []byte, name string) ([]byte, ferryman.Doc
 }
 
 var errOvertaken = fmt.Errorf("%w: the desired state changed while you were editing; run the command again",
-	ferryman.ErrConflict)
+	model.ErrConflict)
 
 // publish writes the edited text to --out, or has it confirmed and saves it.
-func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
+func (e *desiredEditor) publish(edited []byte, doc model.Document) error {
 	if e.out != "" {
 		err := edit.Save(e.out, edited)
 		if err == nil {
@@ -227,7 +227,7 @@ func (e *desiredEditor) publish(edited []byte, doc ferryman.Document) error {
 }
 
 // save replaces source.file with the edited text, and waits until the cluster has accepted it.
-func (e *desiredEditor) save(edited []byte, doc ferryman.Document) error {
+func (e *desiredEditor) save(edited []byte, doc model.Document) error {
 	now, err := e.report(e.cmd, e.client)
 	if err != nil {
 		return err
@@ -240,9 +240,9 @@ func (e *desiredEditor) save(edited []byte, doc ferryman.Document) error {
 		return err
 	}
 	digest := source.Digest(doc)
-	after, err := e.await(e.cmd, e.client, 30*time.Second, func(r ferryman.Report) (bool, error) {
+	after, err := e.await(e.cmd, e.client, 30*time.Second, func(r model.Report) (bool, error) {
 		if f := render.Refused(r.State); f != nil && f.Digest == digest && f.At.After(now.Time) {
-			return true, fmt.Errorf("%w: %s", ferryman.ErrRefused, f.Reason)
+			return true, fmt.Errorf("%w: %s", model.ErrRefused, f.Reason)
 		}
 		if active := acceptedDigest(r); active != digest && active != acceptedDigest(now) {
 			return true, errOvertaken
@@ -262,7 +262,7 @@ func (e *desiredEditor) save(edited []byte, doc ferryman.Document) error {
 	return nil
 }
 
-func acceptedDigest(r ferryman.Report) string {
+func acceptedDigest(r model.Report) string {
 	if r.State.Accepted == nil {
 		return ""
 	}

@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/cmd/agent/internal/edit"
+	"ferryman/model"
 )
 
 func desiredSetCommand() *cobra.Command {
@@ -47,7 +47,7 @@ ferryman desired set --unset nodeSettings.n3`,
 				if active := e.before.State.Accepted; c.Flags().Changed("if-generation") &&
 					(active == nil || active.Document.Generation != expected) {
 					return fmt.Errorf("%w: generation %d is not the active one; see `ferryman desired show`",
-						ferryman.ErrConflict, expected)
+						model.ErrConflict, expected)
 				}
 				if err := e.assign(changes); err != nil || !wait {
 					return err
@@ -73,7 +73,7 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 	if draft, err := source.Parse(original, e.path); err == nil && active != nil && !active.Implicit &&
 		draft.Generation > active.Document.Generation {
 		return fmt.Errorf("%w: %s has generation %d, which the cluster has not accepted; correct it with "+
-			"`ferryman desired edit`, or remove the file", ferryman.ErrConflict, e.path, draft.Generation)
+			"`ferryman desired edit`, or remove the file", model.ErrConflict, e.path, draft.Generation)
 	}
 	edited, err := edit.Assign(original, changes)
 	if err != nil {
@@ -85,7 +85,7 @@ func (e *desiredEditor) assign(changes []edit.Assignment) error {
 		return err
 	case e.blocked:
 		return fmt.Errorf("%w: a preflight check has failed, so nothing was changed; fix its cause, or publish "+
-			"the change anyway with `ferryman desired edit`", ferryman.ErrRefused)
+			"the change anyway with `ferryman desired edit`", model.ErrRefused)
 	case e.dry:
 		return nil
 	case e.out == "" && active != nil && source.Digest(doc) == active.Digest:

@@ -6,8 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func desiredShowCommand() *cobra.Command {
@@ -53,10 +53,10 @@ func desiredShowCommand() *cobra.Command {
 
 // activeDocument returns the accepted desired state in a form that can be published again. The
 // minimal form implies automatic failover, which a document with a generation has to state.
-func activeDocument(s ferryman.State) ferryman.Document {
+func activeDocument(s model.State) model.Document {
 	doc := s.Accepted.Document
-	if s.FailoverMode() == ferryman.FailoverAutomatic {
-		doc.Database.Failover.Mode = ferryman.FailoverAutomatic
+	if s.FailoverMode() == model.FailoverAutomatic {
+		doc.Database.Failover.Mode = model.FailoverAutomatic
 	}
 	return doc
 }

@@ -6,8 +6,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func eventsCommand() *cobra.Command {
@@ -15,23 +15,23 @@ func eventsCommand() *cobra.Command {
 	c := &cobra.Command{Use: "events", Short: "Show recent events, oldest first", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			var shown uint64 // sequence number of the last event that --watch has printed
-			fresh := func(r ferryman.Report) []ferryman.Event {
-				return slices.DeleteFunc(append([]ferryman.Event{}, r.State.Events...), func(e ferryman.Event) bool {
+			fresh := func(r model.Report) []model.Event {
+				return slices.DeleteFunc(append([]model.Event{}, r.State.Events...), func(e model.Event) bool {
 					return e.Seq <= shown
 				})
 			}
 			p := page{
-				table: func(w io.Writer, r ferryman.Report, o render.Options) error {
+				table: func(w io.Writer, r model.Report, o render.Options) error {
 					r.State.Events = abbreviate(r.State.Events)
 					r.State.Events, shown = fresh(r), r.State.LastEvent
 					return render.Events(w, r, o)
 				},
-				data: func(r ferryman.Report) any {
+				data: func(r model.Report) any {
 					events := fresh(r)
 					shown = r.State.LastEvent
 					return events
 				},
-				log:    func(r ferryman.Report) bool { return r.State.LastEvent > shown },
+				log:    func(r model.Report) bool { return r.State.LastEvent > shown },
 				events: true,
 			}
 			return v.show(c, p)
@@ -43,10 +43,10 @@ func eventsCommand() *cobra.Command {
 
 // abbreviate replaces a long reason with "see above" only if the preceding event has the same one.
 // A reference to an event further back could be mistaken for one to a nearer event.
-func abbreviate(events []ferryman.Event) []ferryman.Event {
-	out := make([]ferryman.Event, len(events))
+func abbreviate(events []model.Event) []model.Event {
+	out := make([]model.Event, len(events))
 	for i := range events {
-		pair := ferryman.TellOnce(events[max(0, i-1) : i+1])
+		pair := model.TellOnce(events[max(0, i-1) : i+1])
 		out[i] = pair[len(pair)-1]
 	}
 	return out

@@ -9,10 +9,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/rpc"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // The exit statuses, for scripts; exitStatuses says what each means.
@@ -23,8 +23,8 @@ const (
 	exitUnreachable = 3
 	exitRefused     = 4
 	exitPending     = 5
-	exitRestart     = ferryman.ExitRestart
-	exitStay        = ferryman.ExitStay
+	exitRestart     = model.ExitRestart
+	exitStay        = model.ExitStay
 )
 
 // exitDescription pairs an exit status with its description.
@@ -85,12 +85,12 @@ func usage(format string, args ...any) error {
 func exitCode(err error) int {
 	var problems config.Problems
 	switch {
-	case errors.Is(err, ferryman.ErrRefused), errors.Is(err, ferryman.ErrConflict), errors.Is(err, rpc.ErrUnauthenticated),
-		errors.Is(err, ferryman.ErrNotMember), errors.Is(err, ferryman.ErrWrongCluster):
+	case errors.Is(err, model.ErrRefused), errors.Is(err, model.ErrConflict), errors.Is(err, rpc.ErrUnauthenticated),
+		errors.Is(err, model.ErrNotMember), errors.Is(err, model.ErrWrongCluster):
 		return exitRefused
-	case errors.Is(err, ferryman.ErrUnavailable), errors.Is(err, ferryman.ErrNotLeader), errors.Is(err, context.DeadlineExceeded):
+	case errors.Is(err, model.ErrUnavailable), errors.Is(err, model.ErrNotLeader), errors.Is(err, context.DeadlineExceeded):
 		return exitUnreachable
-	case errors.Is(err, ferryman.ErrInvalid), errors.As(err, &problems):
+	case errors.Is(err, model.ErrInvalid), errors.As(err, &problems):
 		return exitUsage
 	}
 	return exitFailed

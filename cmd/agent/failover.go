@@ -10,13 +10,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func failoverCommand() *cobra.Command {
 	var k console
-	r := ferryman.Request{Kind: ferryman.RequestFailover}
+	r := model.Request{Kind: model.RequestFailover}
 	c := &cobra.Command{Use: "failover [NODE]",
 		Short: "Replace a failed primary with NODE or the most advanced replica", Args: cobra.MaximumNArgs(1),
 		Long: `Replace a failed primary by promoting NODE, or the most advanced replica.
@@ -61,13 +61,13 @@ const failoverWait = 30 * time.Second
 
 // awaitFailover waits until a primary can commit, which must be the named node if there is one.
 func (k *console) awaitFailover(
-	c *cobra.Command, client *rpc.ControlClient, before ferryman.Report, named string,
+	c *cobra.Command, client *rpc.ControlClient, before model.Report, named string,
 ) error {
 	old, limit := before.State.Primary, failoverWait
 	if old.Lease != nil {
 		limit += old.Lease.Over()
 	}
-	last, err := k.await(c, client, limit, func(r ferryman.Report) (bool, error) {
+	last, err := k.await(c, client, limit, func(r model.Report) (bool, error) {
 		return r.State.Failover == nil && canCommit(r) == nil, nil
 	})
 	now := last.State.Primary
@@ -90,43 +90,43 @@ func (k *console) awaitFailover(
 }
 
 // notYet returns the reason why a requested failover has not finished, if the planner gives one.
-func notYet(r ferryman.Report) error {
+func notYet(r model.Report) error {
 	for _, w := range r.Decision.Waits {
-		if w.Rule == ferryman.RulePrimary {
-			return fmt.Errorf("%w: no new primary has been promoted yet: %s", ferryman.ErrUnavailable, w.Reason)
+		if w.Rule == model.RulePrimary {
+			return fmt.Errorf("%w: no new primary has been promoted yet: %s", model.ErrUnavailable, w.Reason)
 		}
 	}
 	return nil
 }
 
 // checkFailoverAllowed refuses a failover from a primary that accepts writes.
-func checkFailoverAllowed(r ferryman.Report, req ferryman.Request) error {
+func checkFailoverAllowed(r model.Report, req model.Request) error {
 	s := r.State
 	primary := s.Members[s.Primary.Node]
 	if s.Primary.Epoch == 0 {
-		return fmt.Errorf("%w: there is no primary yet; see `ferryman status`", ferryman.ErrRefused)
+		return fmt.Errorf("%w: there is no primary yet; see `ferryman status`", model.ErrRefused)
 	}
 	svc, _ := r.View.Nodes[primary.ID].Status.Service(s.Primary.Slot)
-	asked := slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool {
-		return w.Rule == ferryman.RulePrimary && w.Code == "flapping"
+	asked := slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool {
+		return w.Rule == model.RulePrimary && w.Code == "flapping"
 	})
 	// A primary that hangs, rejects writes or cannot be queried is fenced first, which older
 	// leaders would not do.
-	in, killable := svc.Instance, s.Format >= ferryman.FormatOperations
+	in, killable := svc.Instance, s.Format >= model.FormatOperations
 	broken := req.Dead && killable && (!in.Running || in.Refuses != "" || in.Unobservable != "")
 	if r.View.Nodes[primary.ID].Reachable && in.Writable && !broken && (req.Dead || req.Node != "" || !asked) {
 		if killable && in.Unobservable != "" {
 			return fmt.Errorf("%w: the primary %s cannot be queried (%s), but may still serve its clients; to kill "+
-				"it and accept possible data loss, add --primary-is-dead", ferryman.ErrRefused, primary.Name, in.Unobservable)
+				"it and accept possible data loss, add --primary-is-dead", model.ErrRefused, primary.Name, in.Unobservable)
 		}
 		return fmt.Errorf("%w: the primary %s is reachable and accepts writes; "+
-			"use `ferryman switchover` to replace it without data loss", ferryman.ErrRefused, primary.Name)
+			"use `ferryman switchover` to replace it without data loss", model.ErrRefused, primary.Name)
 	}
 	if req.Node == "" {
 		return nil
 	}
 	if _, ok := s.Member(req.Node); !ok {
-		return fmt.Errorf("%w: there is no node %q; `ferryman nodes` lists them", ferryman.ErrRefused, req.Node)
+		return fmt.Errorf("%w: there is no node %q; `ferryman nodes` lists them", model.ErrRefused, req.Node)
 	}
 	return nil
 }

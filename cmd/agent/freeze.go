@@ -3,15 +3,15 @@ package main
 import (
 	"github.com/spf13/cobra"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func freezeCommand() *cobra.Command {
-	return requestCommand{kind: ferryman.RequestFreeze, use: "freeze", short: "Suspend rollouts, switchovers and repairs", lasts: true,
+	return requestCommand{kind: model.RequestFreeze, use: "freeze", short: "Suspend rollouts, switchovers and repairs", lasts: true,
 		said: "the cluster is frozen: rollouts, switchovers and repairs are suspended until `ferryman unfreeze`"}.command()
 }
 
 func unfreezeCommand() *cobra.Command {
-	return requestCommand{kind: ferryman.RequestUnfreeze, use: "unfreeze", short: "End a freeze",
+	return requestCommand{kind: model.RequestUnfreeze, use: "unfreeze", short: "End a freeze",
 		said: "the cluster is no longer frozen"}.command()
 }

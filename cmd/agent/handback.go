@@ -17,13 +17,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/rpc"
 	"ferryman/agent/setup"
 	"ferryman/cmd/agent/internal/account"
 	"ferryman/internal/database"
 	"ferryman/internal/handback"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -66,7 +66,7 @@ repeat. To remove only one node from a managed cluster, use ` + "`ferryman leave
 			case !yes && !isTerminal(c.InOrStdin()):
 				return usage("hand-back ends the management of the whole cluster; confirm with --yes")
 			case !yes && !agreed(c, "Hand the cluster back?"):
-				return fmt.Errorf("%w: nothing was changed", ferryman.ErrRefused)
+				return fmt.Errorf("%w: nothing was changed", model.ErrRefused)
 			}
 			if !b.Begun() {
 				if err := b.StartAtBoot(); err != nil {
@@ -158,7 +158,7 @@ func refuseDuringMajor(c *cobra.Command, k console) error {
 
 // checkNoMajorUpgrade refuses a hand-back that would leave a database stopped, or on another major
 // version than the primary.
-func checkNoMajorUpgrade(s ferryman.State) error {
+func checkNoMajorUpgrade(s model.State) error {
 	m, why := s.Major, ""
 	switch {
 	case m.Undecided():
@@ -171,7 +171,7 @@ func checkNoMajorUpgrade(s ferryman.State) error {
 	default:
 		return nil
 	}
-	return fmt.Errorf("%w: %s", ferryman.ErrRefused, why)
+	return fmt.Errorf("%w: %s", model.ErrRefused, why)
 }
 
 // pauseForGood returns once no agent will fail over, fence or repair. The first host waits until
@@ -190,12 +190,12 @@ func pauseForGood(c *cobra.Command, k console, b *setup.HandBack, force bool) er
 		}
 		// After the freeze, nothing could repair the primary.
 		if r, err := client.Report(ctx); err == nil && r.State.Unmanaged == nil && r.State.Standby == nil && !force {
-			if w := r.AssessWrites(); w.Status == ferryman.WritesUnavailable && w.Code != ferryman.CodeReadOnlyDefault {
+			if w := r.AssessWrites(); w.Status == model.WritesUnavailable && w.Code != model.CodeReadOnlyDefault {
 				return fmt.Errorf("%w: writes are unavailable: %s; let Ferryman repair the cluster first",
-					ferryman.ErrRefused, w.Reason)
+					model.ErrRefused, w.Reason)
 			}
 		}
-		pause := ferryman.Request{Kind: ferryman.RequestUnmanage, Reason: handback.FreezeReason}
+		pause := model.Request{Kind: model.RequestUnmanage, Reason: handback.FreezeReason}
 		if err := submitRequest(ctx, client, pause); err != nil {
 			return err
 		}
@@ -204,7 +204,7 @@ func pauseForGood(c *cobra.Command, k console, b *setup.HandBack, force bool) er
 		}
 		ctx, cancel = context.WithTimeout(c.Context(), k.timeout)
 		defer cancel()
-		return submitRequest(ctx, client, ferryman.Request{Kind: ferryman.RequestFreeze, Reason: handback.FreezeReason})
+		return submitRequest(ctx, client, model.Request{Kind: model.RequestFreeze, Reason: handback.FreezeReason})
 	})
 	if err != nil && (!force || c.Context().Err() != nil) {
 		say(c, "this host has not been handed back; repeat the command, or pass --force if every other agent is "+
@@ -216,12 +216,12 @@ func pauseForGood(c *cobra.Command, k console, b *setup.HandBack, force bool) er
 	}
 	if !b.Paused() {
 		return fmt.Errorf("%w: the pause is not in effect on this node; start its agent, restore the Raft "+
-			"quorum and repeat the command", ferryman.ErrRefused)
+			"quorum and repeat the command", model.ErrRefused)
 	}
 	return nil
 }
 
-func isHandingBack(s ferryman.State) bool {
+func isHandingBack(s model.State) bool {
 	return s.Unmanaged != nil && s.Frozen != nil && s.Frozen.Reason == handback.FreezeReason &&
 		!s.Frozen.At.Before(s.Unmanaged.At)
 }
@@ -266,7 +266,7 @@ func runServiceAs(ctx context.Context, name string, r serviceRequest) (handback.
 	}
 	quoted := strconv.Quote(strings.ReplaceAll(answer.Error, "\n", "; ")) // it may hold terminal escapes
 	if err = errors.New(strings.ReplaceAll(quoted[1:len(quoted)-1], `\"`, `"`)); answer.Refused {
-		err = fmt.Errorf("%w: %w", ferryman.ErrRefused, err)
+		err = fmt.Errorf("%w: %w", model.ErrRefused, err)
 	}
 	return answer.Summary, err
 }

@@ -14,10 +14,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
+	"ferryman/model"
 )
 
 // certificateLife is the validity period of new certificates.
@@ -83,12 +83,12 @@ func isInitialised(cfg config.Config, name string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if exists && cert.Cluster != name && ferryman.ClusterName(cert.Cluster) != name {
-		return false, fmt.Errorf("%w: the certificate in %s is for cluster %s", ferryman.ErrConflict,
+	if exists && cert.Cluster != name && model.ClusterName(cert.Cluster) != name {
+		return false, fmt.Errorf("%w: the certificate in %s is for cluster %s", model.ErrConflict,
 			cfg.TLS.Dir, cert.Cluster)
 	}
 	err = checkNeverMember(cfg, cert.Foreign)
-	if exists && errors.Is(err, ferryman.ErrConflict) {
+	if exists && errors.Is(err, model.ErrConflict) {
 		return true, nil
 	}
 	if err != nil {
@@ -105,7 +105,7 @@ func isInitialised(cfg config.Config, name string) (bool, error) {
 func checkClusterName(name string) error {
 	if !identity.ValidName(name) || len(name) > 100 {
 		return fmt.Errorf("%w cluster name %q: use at most 100 letters and digits, "+
-			"separated by single -, _ or . characters", ferryman.ErrInvalid, name)
+			"separated by single -, _ or . characters", model.ErrInvalid, name)
 	}
 	return nil
 }
@@ -156,9 +156,9 @@ func externalCertCluster(cfg config.Config, name string) (string, error) {
 	switch {
 	case !id.Foreign():
 		return "", nil
-	case self.Name != cfg.Node.Name || self.Cluster != name && ferryman.ClusterName(self.Cluster) != name:
+	case self.Name != cfg.Node.Name || self.Cluster != name && model.ClusterName(self.Cluster) != name:
 		return "", fmt.Errorf("%w: the certificate in %s is for %s, not for %s",
-			ferryman.ErrConflict, cfg.TLS.Dir, self, identity.Peer{Cluster: name, Name: cfg.Node.Name})
+			model.ErrConflict, cfg.TLS.Dir, self, identity.Peer{Cluster: name, Name: cfg.Node.Name})
 	}
 	return self.Cluster, nil
 }
@@ -177,14 +177,14 @@ func checkNeverMember(cfg config.Config, brought bool) error {
 		path := filepath.Join(cfg.DataDir, state)
 		if _, err := os.Stat(path); err == nil {
 			return fmt.Errorf("%w: %s exists, so this node is or was a cluster member (see `ferryman status`); "+
-				"to bootstrap a new cluster here, move %s away", ferryman.ErrConflict, path, cfg.DataDir)
+				"to bootstrap a new cluster here, move %s away", model.ErrConflict, path, cfg.DataDir)
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("data_dir: %w", err)
 		}
 	}
 	if !brought && identity.Exists(cfg.TLS.Dir) {
 		return fmt.Errorf("%w: %s already contains a node certificate (see `ferryman certs show`); "+
-			"start the agent, or move the directory away to bootstrap a new cluster", ferryman.ErrConflict, cfg.TLS.Dir)
+			"start the agent, or move the directory away to bootstrap a new cluster", model.ErrConflict, cfg.TLS.Dir)
 	}
 	return nil
 }
@@ -207,11 +207,11 @@ func checkOwner(dir string) error {
 func leftoverCA(dir, name string) (*identity.CA, error) {
 	ca, err := identity.LoadCA(dir)
 	switch {
-	case err == nil && ferryman.ClusterName(ca.Cluster()) == name:
+	case err == nil && model.ClusterName(ca.Cluster()) == name:
 		return ca, nil
 	case err == nil:
 		return nil, fmt.Errorf("%w: %s contains the CA of cluster %s; move it away first",
-			ferryman.ErrConflict, dir, ca.Cluster())
+			model.ErrConflict, dir, ca.Cluster())
 	case !errors.Is(err, fs.ErrNotExist):
 		return nil, err
 	}

@@ -14,13 +14,13 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 func joinCommand() *cobra.Command {
@@ -60,7 +60,7 @@ known to the api-server.`,
 			}
 			if identity.Exists(cfg.TLS.Dir) {
 				return fmt.Errorf("%w: %s already contains a certificate (see `ferryman certs show`); "+
-					"start the agent, which joins automatically", ferryman.ErrConflict, cfg.TLS.Dir)
+					"start the agent, which joins automatically", model.ErrConflict, cfg.TLS.Dir)
 			}
 			// Root only saves the token: a certificate would end up in a directory owned by root.
 			asRoot := cfg.JoinTokenFile != "" && os.Geteuid() == 0
@@ -166,7 +166,7 @@ func membersToAsk(ctx context.Context, cfg config.Config) ([]string, error) {
 	}
 	if len(addresses) == 0 {
 		return nil, errors.Join(fmt.Errorf("%w: no cluster address is configured; "+
-			"set `join` in agent.yaml to the address of a member", ferryman.ErrInvalid), failed)
+			"set `join` in agent.yaml to the address of a member", model.ErrInvalid), failed)
 	}
 	return addresses, nil
 }

@@ -10,10 +10,10 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // lastConfigDir returns where the agent keeps a copy of the configuration that it loaded from path.
@@ -53,7 +53,7 @@ func checkConfigFiles(path string, loaded config.Config) error {
 	if err != nil {
 		first, _, _ := strings.Cut(err.Error(), "\n")
 		return fmt.Errorf("the agent's configuration is invalid and not in use: %s; correct it, and "+
-			"check it with `ferryman config validate`", ferryman.Brief(first))
+			"check it with `ferryman config validate`", model.Brief(first))
 	}
 	if !reflect.DeepEqual(cfg.All(), loaded.All()) {
 		return errors.New("the database settings in the agent's configuration files have changed " +

@@ -9,14 +9,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func leaveCommand() *cobra.Command {
 	var k console
 	var sure bool
-	r := ferryman.Request{Kind: ferryman.RequestLeave}
+	r := model.Request{Kind: model.RequestLeave}
 	c := &cobra.Command{Use: "leave NODE", Short: "Remove a node from the cluster permanently", Args: cobra.MaximumNArgs(1),
 		Long: `Remove a node from the cluster permanently. Its database is drained and stopped, and
 its agent exits. The data stay on its disk. For temporary maintenance, use
@@ -83,7 +83,7 @@ because the host knows them.`,
 
 // leaveCosts returns a warning about the effect of a node's removal on the quorum, or "". With
 // fewer than three nodes, only one is a voter.
-func leaveCosts(r ferryman.Report, node string) string {
+func leaveCosts(r model.Report, node string) string {
 	leaver, ok := r.State.Member(node)
 	if away := unreachableQuorumVoter(r, leaver.ID); ok && away != "" {
 		return fmt.Sprintf("%[1]s is unreachable, so removing %[2]s would break the quorum; "+
@@ -92,15 +92,15 @@ func leaveCosts(r ferryman.Report, node string) string {
 	}
 	stay := 0
 	for id, m := range r.State.Members {
-		if id != leaver.ID && m.Want != ferryman.WantLeaving {
+		if id != leaver.ID && m.Want != model.WantLeaving {
 			stay++
 		}
 	}
-	if !ok || leaver.Want == ferryman.WantLeaving || stay != 2 {
+	if !ok || leaver.Want == model.WantLeaving || stay != 2 {
 		return "" // warn only when three nodes shrink to two
 	}
 	text := fmt.Sprintf("without %s the cluster has a single Raft voter and loses quorum if that host fails", leaver.Name)
-	if r.State.FailoverMode() == ferryman.FailoverAutomatic {
+	if r.State.FailoverMode() == model.FailoverAutomatic {
 		text += "; automatic failover will be impossible"
 	}
 	return text + "; add another node or a witness first"
@@ -108,13 +108,13 @@ func leaveCosts(r ferryman.Report, node string) string {
 
 // unreachableQuorumVoter returns the name of an unreachable voter that the quorum needs if voter
 // leaves, or "".
-func unreachableQuorumVoter(r ferryman.Report, voter ferryman.NodeID) string {
-	if r.View.Raft[voter] != ferryman.Voter {
+func unreachableQuorumVoter(r model.Report, voter model.NodeID) string {
+	if r.View.Raft[voter] != model.Voter {
 		return ""
 	}
 	left, away := 0, []string{}
 	for id, suffrage := range r.View.Raft {
-		if id == voter || suffrage != ferryman.Voter {
+		if id == voter || suffrage != model.Voter {
 			continue
 		}
 		left++

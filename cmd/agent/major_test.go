@@ -9,32 +9,32 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 var majorTime = time.Date(2026, 5, 4, 3, 2, 1, 0, time.UTC)
 
-func goalOf(generation uint64, version string) ferryman.Goal {
-	return ferryman.Goal{Generation: generation, Target: ferryman.Target{Version: version}}
+func goalOf(generation uint64, version string) model.Goal {
+	return model.Goal{Generation: generation, Target: model.Target{Version: version}}
 }
 
 // inPhase returns a cluster whose upgrade from 15.18 to 17.12, in generation 7, is in a phase.
-func inPhase(phase ferryman.MajorPhase, status ferryman.PartStatus) (r ferryman.Report) {
-	m := &ferryman.MajorUpgrade{ID: 9, Phase: phase, From: goalOf(6, "15.18"), To: goalOf(7, "17.12"), Reserve: "c"}
-	r.State = ferryman.State{
-		Major: m, Members: map[ferryman.NodeID]ferryman.Member{"a": {ID: "a", Name: "n1"}, "c": {ID: "c", Name: "n3"}},
-		Primary: ferryman.Primary{Node: "a", Slot: "db", Epoch: 1},
-		Rollout: &ferryman.Rollout{Generation: 7, Opened: majorTime, Parts: map[ferryman.Part]ferryman.PartProgress{
-			ferryman.PartDatabase: {Status: status, From: m.From, To: m.To, Reason: "undone by ann"},
+func inPhase(phase model.MajorPhase, status model.PartStatus) (r model.Report) {
+	m := &model.MajorUpgrade{ID: 9, Phase: phase, From: goalOf(6, "15.18"), To: goalOf(7, "17.12"), Reserve: "c"}
+	r.State = model.State{
+		Major: m, Members: map[model.NodeID]model.Member{"a": {ID: "a", Name: "n1"}, "c": {ID: "c", Name: "n3"}},
+		Primary: model.Primary{Node: "a", Slot: "db", Epoch: 1},
+		Rollout: &model.Rollout{Generation: 7, Opened: majorTime, Parts: map[model.Part]model.PartProgress{
+			model.PartDatabase: {Status: status, From: m.From, To: m.To, Reason: "undone by ann"},
 		}},
 	}
 	if status.Done() {
 		r.State.Rollout.Ended = majorTime
 	}
-	if !m.In(ferryman.MajorRehearsing, ferryman.MajorRehearsed, ferryman.MajorFailed) {
+	if !m.In(model.MajorRehearsing, model.MajorRehearsed, model.MajorFailed) {
 		m.Fenced, m.Committed = majorTime, majorTime
 	}
-	if m.In(ferryman.MajorUndone) {
+	if m.In(model.MajorUndone) {
 		r.State.Rollout.Opened = majorTime.Add(time.Hour)
 	}
 	return r
@@ -54,24 +54,24 @@ func checkExit(t *testing.T, name string, err error, code int, text string) {
 
 func TestWatchOfMajorUpgrade(t *testing.T) {
 	t.Parallel()
-	const open, complete = ferryman.PartOpen, ferryman.PartComplete
-	rehearsed, approved := inPhase(ferryman.MajorRehearsed, open), inPhase(ferryman.MajorRehearsed, open)
+	const open, complete = model.PartOpen, model.PartComplete
+	rehearsed, approved := inPhase(model.MajorRehearsed, open), inPhase(model.MajorRehearsed, open)
 	approved.State.Major.Approved = majorTime
-	done, givenUp := inPhase(ferryman.MajorReversible, complete), inPhase(ferryman.MajorReversible, complete)
+	done, givenUp := inPhase(model.MajorReversible, complete), inPhase(model.MajorReversible, complete)
 	givenUp.State.Major.Reason = "it would lose data"
-	undoing := inPhase(ferryman.MajorUndoing, complete)
-	reverting, reverted := inPhase(ferryman.MajorUndone, ferryman.PartReverting), inPhase(ferryman.MajorUndone, ferryman.PartReverted)
-	type reports = []ferryman.Report
+	undoing := inPhase(model.MajorUndoing, complete)
+	reverting, reverted := inPhase(model.MajorUndone, model.PartReverting), inPhase(model.MajorUndone, model.PartReverted)
+	type reports = []model.Report
 	for name, tt := range map[string]struct {
 		seen reports // the last one ends the watch
 		code int
 		text string
 	}{
-		"needs approval":          {reports{inPhase(ferryman.MajorRehearsing, open), rehearsed, rehearsed}, exitPending, "rollout continue"},
+		"needs approval":          {reports{inPhase(model.MajorRehearsing, open), rehearsed, rehearsed}, exitPending, "rollout continue"},
 		"approved just before":    {reports{rehearsed, approved, approved, done}, exitOK, ""},
 		"keeps a reserve":         {reports{done}, exitOK, ""},
-		"undone":                  {reports{inPhase(ferryman.MajorChecking, complete), undoing, reverting, reverted}, exitFailed, "rolled back: undone by ann"},
-		"undone before it ended":  {reports{inPhase(ferryman.MajorFinishing, open), undoing, reverting, reverted}, exitFailed, "rolled back: undone by ann"},
+		"undone":                  {reports{inPhase(model.MajorChecking, complete), undoing, reverting, reverted}, exitFailed, "rolled back: undone by ann"},
+		"undone before it ended":  {reports{inPhase(model.MajorFinishing, open), undoing, reverting, reverted}, exitFailed, "rolled back: undone by ann"},
 		"the undo was given up":   {reports{undoing, givenUp}, exitFailed, "stays on 17.12: it would lose data"},
 		"an earlier undo did not": {reports{givenUp}, exitOK, ""},
 	} {
@@ -89,20 +89,20 @@ func TestWatchOfMajorUpgrade(t *testing.T) {
 
 func TestWhatUndoMeans(t *testing.T) {
 	t.Parallel()
-	type previous = map[ferryman.Part]ferryman.Goal
+	type previous = map[model.Part]model.Goal
 	for name, tt := range map[string]struct {
-		phase    ferryman.MajorPhase
+		phase    model.MajorPhase
 		previous previous
 		major    bool
 	}{
-		"reserve":                  {ferryman.MajorReversible, nil, true},
-		"agents upgraded before":   {ferryman.MajorReversible, previous{ferryman.PartAgents: goalOf(3, "0.1.0")}, true},
-		"agents upgraded since":    {ferryman.MajorReversible, previous{ferryman.PartAgents: goalOf(7, "0.1.0")}, false},
-		"parameters changed since": {ferryman.MajorReversible, previous{ferryman.PartDatabase: goalOf(7, "17.12")}, false},
-		"not committed":            {ferryman.MajorRehearsed, nil, false},
-		"released":                 {ferryman.MajorComplete, nil, false},
+		"reserve":                  {model.MajorReversible, nil, true},
+		"agents upgraded before":   {model.MajorReversible, previous{model.PartAgents: goalOf(3, "0.1.0")}, true},
+		"agents upgraded since":    {model.MajorReversible, previous{model.PartAgents: goalOf(7, "0.1.0")}, false},
+		"parameters changed since": {model.MajorReversible, previous{model.PartDatabase: goalOf(7, "17.12")}, false},
+		"not committed":            {model.MajorRehearsed, nil, false},
+		"released":                 {model.MajorComplete, nil, false},
 	} {
-		s := inPhase(tt.phase, ferryman.PartComplete).State
+		s := inPhase(tt.phase, model.PartComplete).State
 		if s.Previous = tt.previous; isMajorLast(s) != tt.major {
 			t.Errorf("%s: undoing the major upgrade is %t", name, !tt.major)
 		}
@@ -111,16 +111,16 @@ func TestWhatUndoMeans(t *testing.T) {
 
 func TestEndOfUndo(t *testing.T) {
 	t.Parallel()
-	undo := func(phase ferryman.MajorPhase, at time.Time) *ferryman.MajorUpgrade {
-		return &ferryman.MajorUpgrade{Phase: phase, Undo: &ferryman.MajorUndo{At: at}, Reason: "the reserve is not running"}
+	undo := func(phase model.MajorPhase, at time.Time) *model.MajorUpgrade {
+		return &model.MajorUpgrade{Phase: phase, Undo: &model.MajorUndo{At: at}, Reason: "the reserve is not running"}
 	}
-	before, later := undo(ferryman.MajorReversible, majorTime), majorTime.Add(time.Hour)
-	for _, now := range []*ferryman.MajorUpgrade{before, undo(ferryman.MajorChecking, later), undo(ferryman.MajorUndoing, later)} {
+	before, later := undo(model.MajorReversible, majorTime), majorTime.Add(time.Hour)
+	for _, now := range []*model.MajorUpgrade{before, undo(model.MajorChecking, later), undo(model.MajorUndoing, later)} {
 		if over, err := endOfUndo(before, now); over {
 			t.Errorf("the undo ended in phase %s: %v", now.Phase, err)
 		}
 	}
-	for phase, code := range map[ferryman.MajorPhase]int{ferryman.MajorUndone: exitOK, ferryman.MajorFinishing: exitFailed} {
+	for phase, code := range map[model.MajorPhase]int{model.MajorUndone: exitOK, model.MajorFinishing: exitFailed} {
 		over, err := endOfUndo(before, undo(phase, later))
 		if checkExit(t, string(phase), err, code, "the reserve is not running"); !over {
 			t.Errorf("the undo has not ended in phase %s", phase)
@@ -161,15 +161,15 @@ func TestMajorUpgradeIsCheckedBeforePublishing(t *testing.T) {
 		"after an undo":       {versionBump{}, "15.18", "15.18", "17.11", exitRefused, "rollout lift postgresql/17.11"},
 		"after a rolled-back": {versionBump{rehearse: true}, "15.18", "15.20", "17.12", exitRefused, "has not reached"},
 	} {
-		r := inPhase(ferryman.MajorFailed, ferryman.PartComplete)
-		r.State.Complete = map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: goalOf(6, tt.declared)}
-		r.State.Accepted = &ferryman.Accepted{Document: ferryman.Document{Generation: 7, Database: ferryman.Database{Version: tt.desired}}}
-		r.State.Rollout.Parts[ferryman.PartDatabase] = ferryman.PartProgress{To: goalOf(7, tt.desired)}
-		r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{"a": {Status: ferryman.NodeStatus{Services: []ferryman.ServiceStatus{{
-			Service: ferryman.Service{Slot: "db", Engine: "postgresql"}, Traits: ferryman.Traits{MajorUpgrades: true},
-			Instance: ferryman.Instance{Version: "15.18"},
+		r := inPhase(model.MajorFailed, model.PartComplete)
+		r.State.Complete = map[model.Part]model.Goal{model.PartDatabase: goalOf(6, tt.declared)}
+		r.State.Accepted = &model.Accepted{Document: model.Document{Generation: 7, Database: model.Database{Version: tt.desired}}}
+		r.State.Rollout.Parts[model.PartDatabase] = model.PartProgress{To: goalOf(7, tt.desired)}
+		r.View.Nodes = map[model.NodeID]model.NodeView{"a": {Status: model.NodeStatus{Services: []model.ServiceStatus{{
+			Service: model.Service{Slot: "db", Engine: "postgresql"}, Traits: model.Traits{MajorUpgrades: true},
+			Instance: model.Instance{Version: "15.18"},
 		}}}}}
-		r.State.Quarantined = map[string]ferryman.Quarantine{"digest": {Key: "postgresql/17.11"}}
+		r.State.Quarantined = map[string]model.Quarantine{"digest": {Key: "postgresql/17.11"}}
 		tt.flags.before = r
 		_, err := tt.flags.checkMajor(goalOf(0, tt.version))
 		checkExit(t, name, err, tt.code, tt.text)
@@ -179,8 +179,8 @@ func TestMajorUpgradeIsCheckedBeforePublishing(t *testing.T) {
 // No client is set, so an attempt to approve would crash the test.
 func TestScriptsApproveOnlyWhatTheyName(t *testing.T) {
 	t.Parallel()
-	m, risky := &ferryman.MajorUpgrade{}, &ferryman.MajorUpgrade{
-		Findings: map[ferryman.NodeID]ferryman.MajorFindings{"a": {Risks: []string{"a standby outside the cluster"}}},
+	m, risky := &model.MajorUpgrade{}, &model.MajorUpgrade{
+		Findings: map[model.NodeID]model.MajorFindings{"a": {Risks: []string{"a standby outside the cluster"}}},
 	}
 	c := &cobra.Command{}
 	c.SetIn(strings.NewReader("y\n"))
@@ -196,27 +196,27 @@ func TestScriptsApproveOnlyWhatTheyName(t *testing.T) {
 
 func TestHandBackWaitsForMajorUpgrade(t *testing.T) {
 	t.Parallel()
-	late := inPhase(ferryman.MajorUndone, ferryman.PartReverted).State
-	late.Major.Nodes = map[ferryman.NodeID]ferryman.MajorStage{"c": ferryman.StageObsolete}
-	for text, s := range map[string]ferryman.State{
-		"rollout abort":   inPhase(ferryman.MajorRehearsed, ferryman.PartOpen).State,
-		"release-reserve": inPhase(ferryman.MajorReversible, ferryman.PartComplete).State,
+	late := inPhase(model.MajorUndone, model.PartReverted).State
+	late.Major.Nodes = map[model.NodeID]model.MajorStage{"c": model.StageObsolete}
+	for text, s := range map[string]model.State{
+		"rollout abort":   inPhase(model.MajorRehearsed, model.PartOpen).State,
+		"release-reserve": inPhase(model.MajorReversible, model.PartComplete).State,
 		"on all nodes":    late,
 	} {
 		checkExit(t, text, checkNoMajorUpgrade(s), exitRefused, text)
 	}
-	for _, s := range []ferryman.State{{}, inPhase(ferryman.MajorComplete, ferryman.PartComplete).State} {
+	for _, s := range []model.State{{}, inPhase(model.MajorComplete, model.PartComplete).State} {
 		checkExit(t, "no upgrade is open", checkNoMajorUpgrade(s), exitOK, "")
 	}
 }
 
 func TestReserveIsNoSwitchoverCandidate(t *testing.T) {
 	t.Parallel()
-	r := inPhase(ferryman.MajorReversible, ferryman.PartComplete)
-	r.State.Members["c"] = ferryman.Member{ID: "c", Name: "n3", Want: ferryman.WantActive, Services: []ferryman.Service{{Slot: "db"}}}
-	r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{"c": {Known: true, Reachable: true, Status: ferryman.NodeStatus{
-		Services: []ferryman.ServiceStatus{{Service: ferryman.Service{Slot: "db"}, Unit: ferryman.UnitState{Active: true},
-			Instance: ferryman.Instance{Running: true, Healthy: true, Role: ferryman.RoleReplica, Streaming: true, Epoch: 1}}},
+	r := inPhase(model.MajorReversible, model.PartComplete)
+	r.State.Members["c"] = model.Member{ID: "c", Name: "n3", Want: model.WantActive, Services: []model.Service{{Slot: "db"}}}
+	r.View.Nodes = map[model.NodeID]model.NodeView{"c": {Known: true, Reachable: true, Status: model.NodeStatus{
+		Services: []model.ServiceStatus{{Service: model.Service{Slot: "db"}, Unit: model.UnitState{Active: true},
+			Instance: model.Instance{Running: true, Healthy: true, Role: model.RoleReplica, Streaming: true, Epoch: 1}}},
 	}}}
 	for _, named := range [][]string{nil, {"n3"}} {
 		_, err := switchoverCandidate(r, named)

@@ -6,10 +6,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // errDeclined is the result of answering no to a confirmation.
@@ -18,7 +18,7 @@ var errDeclined = errors.New("nothing was changed")
 // nodeRequest holds what `restart NODE` and `reinit NODE` have in common.
 type nodeRequest struct {
 	console
-	kind, cancelKind    ferryman.RequestKind
+	kind, cancelKind    model.RequestKind
 	reason, slot        string
 	yes, noWait, cancel bool
 }
@@ -33,9 +33,9 @@ func (n *nodeRequest) flags(c *cobra.Command) {
 
 // run checks the request, has it confirmed, submits it and waits for the result.
 func (n *nodeRequest) run(
-	c *cobra.Command, node string, confirm func(ferryman.Report, ferryman.Member) error,
+	c *cobra.Command, node string, confirm func(model.Report, model.Member) error,
 ) error {
-	request := ferryman.Request{Kind: n.kind, Node: node, Reason: n.reason, Slot: n.slot}
+	request := model.Request{Kind: n.kind, Node: node, Reason: n.reason, Slot: n.slot}
 	return n.with(c, func(client *rpc.ControlClient) error {
 		if n.cancel {
 			request.Kind = n.cancelKind
@@ -69,7 +69,7 @@ func (n *nodeRequest) run(
 }
 
 // checkNodeRequest returns the member that request names, or why it cannot begin now.
-func checkNodeRequest(r ferryman.Report, request ferryman.Request) (ferryman.Member, error) {
+func checkNodeRequest(r model.Report, request model.Request) (model.Member, error) {
 	m, _ := r.State.Member(request.Node)
 	var err error // the request may end a node update that would otherwise block it
 	if r.State, _, err = state.Apply(r.State, state.Command{At: r.Time, Request: &request}); err != nil {
@@ -84,19 +84,19 @@ func checkNodeRequest(r ferryman.Report, request ferryman.Request) (ferryman.Mem
 
 // wait prints the node's events after seen until its request has finished.
 func (n *nodeRequest) wait(
-	c *cobra.Command, client *rpc.ControlClient, m ferryman.Member, seen uint64,
+	c *cobra.Command, client *rpc.ControlClient, m model.Member, seen uint64,
 ) error {
-	_, err := n.await(c, client, 0, func(r ferryman.Report) (bool, error) {
+	_, err := n.await(c, client, 0, func(r model.Report) (bool, error) {
 		for _, e := range r.State.Events {
 			if e.Seq <= seen || e.Node != m.ID {
 				continue
 			}
 			seen = e.Seq
-			final := e.Kind == ferryman.NodeRequest{Kind: n.kind}.Command()
+			final := e.Kind == model.NodeRequest{Kind: n.kind}.Command()
 			if final && e.Bad {
 				return true, errors.New(e.Text)
 			}
-			say(c, "%s", ferryman.Brief(e.Text))
+			say(c, "%s", model.Brief(e.Text))
 			if final {
 				return true, nil
 			}

@@ -3,8 +3,8 @@ package main
 import (
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func nodesCommand() *cobra.Command {
@@ -19,17 +19,17 @@ func nodesCommand() *cobra.Command {
 
 // nodeData is one node in the output of `nodes -o json`.
 type nodeData struct {
-	Member  ferryman.Member   `json:"member"`
-	Raft    ferryman.Suffrage `json:"raft,omitempty"`
-	Leader  bool              `json:"leader,omitempty"`
-	Primary bool              `json:"primary,omitempty"`
-	View    ferryman.NodeView `json:"view"`
+	Member  model.Member   `json:"member"`
+	Raft    model.Suffrage `json:"raft,omitempty"`
+	Leader  bool           `json:"leader,omitempty"`
+	Primary bool           `json:"primary,omitempty"`
+	View    model.NodeView `json:"view"`
 	// LagBytes is measured against the primary; it is absent where that is not possible.
-	LagBytes *int64                `json:"lagBytes,omitempty"`
-	Settings ferryman.NodeSettings `json:"settings,omitzero"`
+	LagBytes *int64             `json:"lagBytes,omitempty"`
+	Settings model.NodeSettings `json:"settings,omitzero"`
 }
 
-func nodesData(r ferryman.Report) any {
+func nodesData(r model.Report) any {
 	all := []nodeData{}
 	for _, m := range render.Members(r) {
 		node := nodeData{Member: m, Raft: r.View.Raft[m.ID], Leader: r.View.Self == m.ID,

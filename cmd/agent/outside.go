@@ -12,10 +12,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // apiReader reads the last report that a leader sent to the api-server.
@@ -52,7 +52,7 @@ const defaultStaleAfter = 2 * time.Minute
 
 // storedReport is a report from the api-server.
 type storedReport struct {
-	ferryman.Report
+	model.Report
 	age   time.Duration
 	stale bool
 }
@@ -119,7 +119,7 @@ func (o *apiReader) show(c *cobra.Command, v *viewer, p page) error {
 }
 
 // current is the reporter of a watch, which must not draw conclusions from a stale report.
-func (o *apiReader) current(ctx context.Context) (ferryman.Report, error) {
+func (o *apiReader) current(ctx context.Context) (model.Report, error) {
 	r, err := o.fetch(ctx)
 	switch {
 	case errors.Is(err, source.ErrNoReport):
@@ -146,7 +146,7 @@ func (o *apiReader) fetch(ctx context.Context) (r storedReport, err error) {
 			o.cluster = f.Clusters[0].Name
 			return o.fetch(ctx)
 		}
-		if errors.Is(err, ferryman.ErrUnsupported) && o.client.Get(ctx, fleet.PathSession, nil, new(fleet.Session)) == nil {
+		if errors.Is(err, model.ErrUnsupported) && o.client.Get(ctx, fleet.PathSession, nil, new(fleet.Session)) == nil {
 			return r, usage("this api-server serves several clusters; add --cluster NAME " +
 				"(`ferryman clusters` lists them)")
 		}
@@ -180,7 +180,7 @@ func (o *apiReader) named(ctx context.Context, name string) (c fleet.Cluster, er
 		return c, usage("%q is not a valid cluster name", name)
 	}
 	err = o.client.Get(ctx, fleet.PathClusters+"/"+name, nil, &c)
-	if errors.Is(err, ferryman.ErrUnsupported) {
+	if errors.Is(err, model.ErrUnsupported) {
 		err = usage("the api-server has no cluster %q, or is too old to support named "+
 			"clusters; `ferryman clusters` lists its clusters", name)
 	}
@@ -236,7 +236,7 @@ func (o *apiReader) explain(err error) error {
 	switch {
 	case errors.Is(err, source.ErrUnauthorized):
 		return exitStatus{exitRefused, fmt.Errorf("the api-server requires a valid token in --token-file: %w", err)}
-	case errors.Is(err, ferryman.ErrUnsupported):
+	case errors.Is(err, model.ErrUnsupported):
 		return exitStatus{exitFailed,
 			fmt.Errorf("the api-server at that URL does not store the cluster's status; run `ferryman "+
 				"status` on a node: %w", err)}
@@ -245,7 +245,7 @@ func (o *apiReader) explain(err error) error {
 	case errors.Is(err, source.ErrNoReport):
 		return exitStatus{exitUnreachable, fmt.Errorf("%w; the Raft leader sends the cluster's status "+
 			"within seconds of its election, if its source.url points to this api-server", err)}
-	case errors.Is(err, ferryman.ErrInvalid):
+	case errors.Is(err, model.ErrInvalid):
 		return exitStatus{exitFailed, err} // not a usage error
 	}
 	return err

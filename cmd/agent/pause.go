@@ -9,14 +9,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func pauseCommand() *cobra.Command {
 	var k console
-	r := ferryman.Request{Kind: ferryman.RequestUnmanage}
+	r := model.Request{Kind: model.RequestUnmanage}
 	c := &cobra.Command{Use: "pause", Short: "Stop managing the databases, for manual maintenance", Args: cobra.NoArgs,
 		Long: `Stop managing the databases until ` + "`ferryman resume`" + `: no failover, fencing, repair, rollout
 or upkeep. The databases keep running and the agents can be stopped.
@@ -43,7 +43,7 @@ The command returns once the pause is in effect on every node. It can be repeate
 func resumeCommand() *cobra.Command {
 	var k console
 	var yes bool
-	r := ferryman.Request{Kind: ferryman.RequestManage}
+	r := model.Request{Kind: model.RequestManage}
 	c := &cobra.Command{Use: "resume", Short: "Manage the databases again after a pause", Args: cobra.NoArgs,
 		Long: `End a pause. If exactly one database accepts writes, it is the primary, even after a manual
 switchover. If none does, the previous primary is started.
@@ -90,8 +90,8 @@ other nodes are ahead. Their data are preserved on their hosts and then re-clone
 
 // awaitSettled polls until pending returns "" or ctx is done, and returns the last results.
 func awaitSettled(
-	ctx context.Context, client *rpc.ControlClient, pending func(ferryman.Report) string,
-) (ferryman.Report, string) {
+	ctx context.Context, client *rpc.ControlClient, pending func(model.Report) string,
+) (model.Report, string) {
 	last := "the Raft leader is not responding"
 	for {
 		report, err := client.Report(ctx)
@@ -109,7 +109,7 @@ func awaitSettled(
 }
 
 // pausePending describes the activity that may still modify a database.
-func pausePending(r ferryman.Report) string {
+func pausePending(r model.Report) string {
 	var pending []string
 	for _, st := range r.State.Ledger {
 		if st.Open() && !st.Op.ByLeader() {
@@ -130,7 +130,7 @@ func pausePending(r ferryman.Report) string {
 }
 
 // resumePending returns "" once the primary accepts writes in the current epoch.
-func resumePending(r ferryman.Report) string {
+func resumePending(r model.Report) string {
 	p := r.State.Primary
 	v := r.View.Nodes[p.Node]
 	svc, _ := v.Status.Service(p.Slot)

@@ -7,11 +7,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
 	"ferryman/cmd/agent/internal/preview"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func planCommand() *cobra.Command {
@@ -25,7 +25,7 @@ func planCommand() *cobra.Command {
 			if c.Flags().Changed("file") {
 				return v.planFile(c, file)
 			}
-			return v.show(c, page{table: render.Plan, data: func(r ferryman.Report) any { return r.Decision }})
+			return v.show(c, page{table: render.Plan, data: func(r model.Report) any { return r.Decision }})
 		},
 	}
 	v.flags(c, false)
@@ -62,11 +62,11 @@ func (v *viewer) planFile(c *cobra.Command, name string) error {
 		if err := v.printPreview(c.OutOrStdout(), r, p); err != nil || len(p.Blockers) == 0 {
 			return err
 		}
-		return fmt.Errorf("%w: the rollout would be blocked: %s", ferryman.ErrRefused, p.Blockers[0])
+		return fmt.Errorf("%w: the rollout would be blocked: %s", model.ErrRefused, p.Blockers[0])
 	})
 }
 
-func (v *viewer) printPreview(out io.Writer, r ferryman.Report, p preview.Preview) error {
+func (v *viewer) printPreview(out io.Writer, r model.Report, p preview.Preview) error {
 	if v.form != formTable {
 		return v.write(out, p)
 	}

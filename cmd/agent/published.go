@@ -8,10 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // describeFile returns what the content of a desired-state file is, or why it is invalid.
@@ -61,8 +61,8 @@ func (w *watchedRollout) localFile(configPath string) fleet.Desired {
 // checkContent compares the accepted desired state, which has the watched generation or a later
 // one, with the published file. The number alone proves nothing, because a file may reuse it. It
 // reports whether the answer has to wait.
-func (w *watchedRollout) checkContent(r ferryman.Report) (undecided bool, err error) {
-	accepted, file := cmp.Or(r.State.Accepted, &ferryman.Accepted{}), w.expected
+func (w *watchedRollout) checkContent(r model.Report) (undecided bool, err error) {
+	accepted, file := cmp.Or(r.State.Accepted, &model.Accepted{}), w.expected
 	if file.Digest == "" && w.published != nil {
 		file = w.published()
 	}

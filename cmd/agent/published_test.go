@@ -12,24 +12,24 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/internal/fleet"
+	"ferryman/model"
 )
 
 func TestReusedGenerationIsNoSuccess(t *testing.T) {
 	t.Parallel()
 	const accepted, other = "generation: 8\nnodes: 3\n", "generation: 8\nnodes: 5\n"
-	refuse := func(generation uint64) func(*ferryman.Report) {
-		return func(r *ferryman.Report) {
-			r.State.Refused, r.View.Source.Generation = &ferryman.Refusal{At: time.Now()}, generation
+	refuse := func(generation uint64) func(*model.Report) {
+		return func(r *model.Report) {
+			r.State.Refused, r.View.Source.Generation = &model.Refusal{At: time.Now()}, generation
 		}
 	}
 	const waits = -1
 	for name, test := range map[string]struct {
 		file    string // empty if it is not known
 		pending string
-		change  func(*ferryman.Report)
+		change  func(*model.Report)
 		want    int
 	}{
 		"same content":      {file: "# a comment\n" + accepted, want: exitOK},
@@ -43,12 +43,12 @@ func TestReusedGenerationIsNoSuccess(t *testing.T) {
 		"leader refuses it": {change: refuse(8), want: exitRefused},
 		"unparsable":        {change: refuse(0), want: exitRefused},
 		"server cannot use it": {want: exitRefused,
-			change: func(r *ferryman.Report) { r.Decision.Waits = []ferryman.Wait{{Code: "source", Reason: "line 2"}} }},
+			change: func(r *model.Report) { r.Decision.Waits = []model.Wait{{Code: "source", Reason: "line 2"}} }},
 		"first explicit generation": {file: other, want: waits,
-			change: func(r *ferryman.Report) { r.State.Accepted.Implicit = true }},
+			change: func(r *model.Report) { r.State.Accepted.Implicit = true }},
 	} {
-		r := ferryman.Report{State: ferryman.State{Rollout: &ferryman.Rollout{Generation: 8, Ended: time.Now()},
-			Accepted: &ferryman.Accepted{Document: ferryman.Document{Generation: 8},
+		r := model.Report{State: model.State{Rollout: &model.Rollout{Generation: 8, Ended: time.Now()},
+			Accepted: &model.Accepted{Document: model.Document{Generation: 8},
 				Digest: describeFile([]byte(accepted), "").Digest}}}
 		if test.change != nil {
 			test.change(&r)
@@ -74,12 +74,12 @@ func TestReusedGenerationIsNoSuccess(t *testing.T) {
 func TestReportsCannotControlTheTerminal(t *testing.T) {
 	t.Parallel()
 	const evil = "n\x1b]0;title\a\x1b[2J\u009b2J\r\b\x7f\u202e1"
-	r := ferryman.Report{Time: time.Now(), View: ferryman.View{Self: "a",
-		Nodes: map[ferryman.NodeID]ferryman.NodeView{"a": {Error: evil}}}}
-	r.State = ferryman.State{Cluster: evil, Members: map[ferryman.NodeID]ferryman.Member{"a": {ID: "a", Name: evil}},
-		Events: []ferryman.Event{{Seq: 1, Kind: evil, Text: evil}}, LastEvent: 1,
-		Rollout: &ferryman.Rollout{Generation: 1, Parts: map[ferryman.Part]ferryman.PartProgress{
-			ferryman.PartDatabase: {Status: ferryman.PartHalted, Reason: evil}}}}
+	r := model.Report{Time: time.Now(), View: model.View{Self: "a",
+		Nodes: map[model.NodeID]model.NodeView{"a": {Error: evil}}}}
+	r.State = model.State{Cluster: evil, Members: map[model.NodeID]model.Member{"a": {ID: "a", Name: evil}},
+		Events: []model.Event{{Seq: 1, Kind: evil, Text: evil}}, LastEvent: 1,
+		Rollout: &model.Rollout{Generation: 1, Parts: map[model.Part]model.PartProgress{
+			model.PartDatabase: {Status: model.PartHalted, Reason: evil}}}}
 	raw, _ := json.Marshal(r)
 	summary := fleet.Summarize(r)
 	summary.Name, summary.Reported = evil, r.Time

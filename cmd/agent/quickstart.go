@@ -13,7 +13,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
@@ -21,6 +20,7 @@ import (
 	"ferryman/cmd/agent/internal/quickstart"
 	"ferryman/internal/database"
 	"ferryman/internal/engine"
+	"ferryman/model"
 )
 
 // quickStart is one run of `ferryman quickstart`.
@@ -133,7 +133,7 @@ func (q *quickStart) prepareHost(ctx context.Context) (err error) {
 		}
 	}
 	if err != nil {
-		return ferryman.TrimRefusal(err)
+		return model.TrimRefusal(err)
 	}
 	out := q.cmd.ErrOrStderr()
 	if q.dry {
@@ -189,8 +189,8 @@ func (q *quickStart) isEnrolled() (bool, error) {
 		return false, err
 	case invalid != nil:
 		return false, invalidInput(invalid)
-	case q.Cluster != "" && ferryman.ClusterName(cert.Cluster) != q.Cluster:
-		return false, fmt.Errorf("%w: this host belongs to cluster %s", ferryman.ErrConflict, cert.Cluster)
+	case q.Cluster != "" && model.ClusterName(cert.Cluster) != q.Cluster:
+		return false, fmt.Errorf("%w: this host belongs to cluster %s", model.ErrConflict, cert.Cluster)
 	}
 	say(q.cmd, "%s already belongs to cluster %s, so its configuration stays as it is", cert.Node, cert.Cluster)
 	for _, flag := range []string{"nodes", "desired", "name", "address", "port", "zone", "network", "unit", "roles", "witness", "replace-data"} {
@@ -296,12 +296,12 @@ func (q *quickStart) finish(client *rpc.ControlClient) error {
 	var last, shown string
 	var changed, printed time.Time
 	var refusal error
-	r, err := q.await(c, client, 0, func(r ferryman.Report) (bool, error) {
+	r, err := q.await(c, client, 0, func(r model.Report) (bool, error) {
 		text, done := quickstart.Progress(r, q.Name)
 		if q.Adopt && !r.State.Initialised && r.State.Accepted != nil {
 			text = "the database is being adopted"
 			if refusal = q.adopt(client, r); refusal != nil {
-				text = "the database cannot be adopted yet: " + ferryman.TrimRefusal(refusal).Error()
+				text = "the database cannot be adopted yet: " + model.TrimRefusal(refusal).Error()
 			}
 		}
 		if text != last {
@@ -328,7 +328,7 @@ func (q *quickStart) finish(client *rpc.ControlClient) error {
 	return errors.Join(q.inviteOthers(client, r.State), err)
 }
 
-func (q *quickStart) adopt(client *rpc.ControlClient, r ferryman.Report) error {
+func (q *quickStart) adopt(client *rpc.ControlClient, r model.Report) error {
 	err := database.CheckAdoptable(r, q.Name)
 	if err == nil && !q.previewed {
 		err = previewAdoption(q.Out, r, q.Name)
@@ -337,11 +337,11 @@ func (q *quickStart) adopt(client *rpc.ControlClient, r ferryman.Report) error {
 	if err != nil {
 		return err
 	}
-	return q.submit(q.cmd, client, ferryman.Request{Kind: ferryman.RequestAdopt, Node: q.Name})
+	return q.submit(q.cmd, client, model.Request{Kind: model.RequestAdopt, Node: q.Name})
 }
 
 // inviteOthers prints the tokens, and nothing else, to standard output.
-func (q *quickStart) inviteOthers(client *rpc.ControlClient, s ferryman.State) error {
+func (q *quickStart) inviteOthers(client *rpc.ControlClient, s model.State) error {
 	missing, command := quickstart.MissingNodes(s), "sudo ferryman quickstart --join "+q.Address+q.Instance().Flag()
 	if missing == 0 {
 		return nil
@@ -359,7 +359,7 @@ func (q *quickStart) inviteOthers(client *rpc.ControlClient, s ferryman.State) e
 		"They give access to the database, and are valid for an hour:", command)
 	for range missing {
 		err := q.within(q.cmd, func(ctx context.Context) error {
-			token, err := client.Token(ctx, rpc.TokenRequest{TTL: ferryman.Duration(time.Hour), Secrets: true})
+			token, err := client.Token(ctx, rpc.TokenRequest{TTL: model.Duration(time.Hour), Secrets: true})
 			if err == nil {
 				_, err = fmt.Fprintln(q.cmd.OutOrStdout(), token)
 			}

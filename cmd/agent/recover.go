@@ -13,9 +13,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/cluster"
+	"ferryman/model"
 )
 
 func recoverCommand() *cobra.Command {
@@ -51,7 +51,7 @@ entry.`,
 			r, err := agent.OpenRecovery(cfg, backup)
 			if errors.Is(err, cluster.ErrInUse) {
 				return fmt.Errorf("%w: the agent is running on this host; if `ferryman status` shows "+
-					"that the cluster has no Raft leader, stop the agent and retry (%w)", ferryman.ErrRefused, err)
+					"that the cluster has no Raft leader, stop the agent and retry (%w)", model.ErrRefused, err)
 			}
 			if err != nil && from != "" {
 				return fmt.Errorf("recover from %s: %w", from, err)
@@ -116,10 +116,10 @@ func checkRecoveryNeeded(r *agent.Recovery, others []agent.Other) error {
 		switch {
 		case o.Leads != "":
 			return fmt.Errorf("%w: no recovery is needed: %s reports that %s is the Raft leader; start "+
-				"the agent here to rejoin", ferryman.ErrRefused, o.Name, o.Leads)
+				"the agent here to rejoin", model.ErrRefused, o.Name, o.Leads)
 		case o.Err == nil && o.Applied > r.Past.Index:
 			return fmt.Errorf("%w: %s has a newer Raft log than this host (entry %d); run the recovery there",
-				ferryman.ErrRefused, o.Name, o.Applied)
+				model.ErrRefused, o.Name, o.Applied)
 		case o.Err == nil:
 			if o.Voter {
 				there++
@@ -130,7 +130,7 @@ func checkRecoveryNeeded(r *agent.Recovery, others []agent.Other) error {
 	if there > voters/2 {
 		return fmt.Errorf("%w: no recovery is needed: a majority of the voters is available "+
 			"(%d of %d: this host%s); start the agent here",
-			ferryman.ErrRefused, there, voters, strings.Join(answer, ""))
+			model.ErrRefused, there, voters, strings.Join(answer, ""))
 	}
 	return nil
 }

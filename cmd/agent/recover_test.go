@@ -6,23 +6,23 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/cluster"
+	"ferryman/model"
 )
 
 func TestMayRecover(t *testing.T) {
 	t.Parallel()
 	of := func(voters ...string) *agent.Recovery {
-		r := &agent.Recovery{Self: "n1", Past: cluster.Past{Index: 40, Term: 3}, State: ferryman.State{Cluster: "orders-1a2b", Members: map[ferryman.NodeID]ferryman.Member{"n1": {ID: "n1", Name: "n1"}},
-			Primary: ferryman.Primary{Node: "n1", Epoch: 2}}}
+		r := &agent.Recovery{Self: "n1", Past: cluster.Past{Index: 40, Term: 3}, State: model.State{Cluster: "orders-1a2b", Members: map[model.NodeID]model.Member{"n1": {ID: "n1", Name: "n1"}},
+			Primary: model.Primary{Node: "n1", Epoch: 2}}}
 		for _, id := range voters {
 			r.Past.Servers = append(r.Past.Servers, cluster.Server{ID: id, Suffrage: cluster.Voter})
 		}
 		return r
 	}
 	other := func(name string, applied uint64, err error) agent.Other {
-		return agent.Other{Member: ferryman.Member{ID: ferryman.NodeID(name), Name: name}, Voter: true, Applied: applied, Err: err}
+		return agent.Other{Member: model.Member{ID: model.NodeID(name), Name: name}, Voter: true, Applied: applied, Err: err}
 	}
 	gone := errors.New("connection refused")
 	leads := other("n2", 0, nil)
@@ -45,7 +45,7 @@ func TestMayRecover(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
 			err := checkRecoveryNeeded(test.r, test.others)
-			if (err != nil) != (test.want != "") || err != nil && (!errors.Is(err, ferryman.ErrRefused) || !strings.Contains(err.Error(), test.want)) {
+			if (err != nil) != (test.want != "") || err != nil && (!errors.Is(err, model.ErrRefused) || !strings.Contains(err.Error(), test.want)) {
 				t.Errorf("got %v, want %q", err, test.want)
 			}
 			var out bytes.Buffer

@@ -10,8 +10,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 const glossaryFile = "testdata/reference/glossary.yaml"
@@ -32,17 +32,17 @@ func glossaryTables(t *testing.T) map[string]string {
 		"events":     findCodes(t, `\.event\(`, "agent/state"),
 		"writes":     findCodes(t, `\bwrites(?:Unavailable|Unknown)\(|\bCode\w+ =`, "."),
 		"operations": findCodes(t, `\bOp =`, "."),
-		"traits":     jsonFields(ferryman.Traits{}),
-		"status":     jsonFields(ferryman.Instance{}),
+		"traits":     jsonFields(model.Traits{}),
+		"status":     jsonFields(model.Instance{}),
 		"command":    jsonFields(dbhooks.Command{}),
-		"arguments":  jsonFields(ferryman.Args{}),
-		"result":     jsonFields(ferryman.Result{}),
+		"arguments":  jsonFields(model.Args{}),
+		"result":     jsonFields(model.Result{}),
 	}
 	maps.DeleteFunc(found["operations"], func(op string, _ []string) bool {
-		return !ferryman.Op(op).ByEngine()
+		return !model.Op(op).ByEngine()
 	})
 	// The codes of node requests are computed, so findCodes does not see them.
-	for _, r := range []ferryman.NodeRequest{{}, {Kind: ferryman.RequestReinit}} {
+	for _, r := range []model.NodeRequest{{}, {Kind: model.RequestReinit}} {
 		found["waits"][r.Command()], found["events"][r.Command()] = nil, nil
 	}
 

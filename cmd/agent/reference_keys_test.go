@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
+	"ferryman/model"
 )
 
 type schemaNode = map[string]any
@@ -30,14 +30,14 @@ var keyChoices = map[string][]any{
 	"log.level":              {"debug", "info", "warn", "error"},
 	"log.format":             {"text", "json"},
 	"database.supervisor":    {config.SupervisorProcess, config.SupervisorSystemd},
-	"database.failover.mode": {ferryman.FailoverManual, ferryman.FailoverAutomatic},
+	"database.failover.mode": {model.FailoverManual, model.FailoverAutomatic},
 	"database.durability": {
-		ferryman.DurabilityRequired, ferryman.DurabilityPreferred, ferryman.DurabilityLocal,
+		model.DurabilityRequired, model.DurabilityPreferred, model.DurabilityLocal,
 	},
-	"rollout.onFailure":       {ferryman.FailureRevert, ferryman.FailureHalt},
-	"rollout.finalize":        {ferryman.FinalizeAutomatic, ferryman.FinalizeManual},
-	"rollout.primaryUpdate":   {ferryman.PrimaryUpdateAuto, ferryman.PrimaryUpdateSwitchover},
-	"rollout.demoteOnRestart": {ferryman.DemoteSafe, ferryman.DemoteAlways},
+	"rollout.onFailure":       {model.FailureRevert, model.FailureHalt},
+	"rollout.finalize":        {model.FinalizeAutomatic, model.FinalizeManual},
+	"rollout.primaryUpdate":   {model.PrimaryUpdateAuto, model.PrimaryUpdateSwitchover},
+	"rollout.demoteOnRestart": {model.DemoteSafe, model.DemoteAlways},
 }
 
 func agentKeys(t *testing.T) *keyReference {
@@ -49,8 +49,8 @@ func apiServerKeys(t *testing.T) *keyReference {
 }
 
 func desiredKeys(t *testing.T) *keyReference {
-	backups := ferryman.BackupPolicy{}.WithDefaults()
-	r := describeKeys(t, "configs/desired/full.yaml", ferryman.Document{Backups: &backups}.WithDefaults())
+	backups := model.BackupPolicy{}.WithDefaults()
+	r := describeKeys(t, "configs/desired/full.yaml", model.Document{Backups: &backups}.WithDefaults())
 	r.schema["type"] = "object"
 	r.schema["properties"].(schemaNode)["NumberReplicas"] = schemaNode{
 		"type": "integer", "description": "Short form of nodes. It must be the only key.",
@@ -154,15 +154,15 @@ func keyName(field reflect.StructField) string {
 
 func typeName(t reflect.Type) string {
 	switch t {
-	case reflect.TypeFor[ferryman.Duration]():
+	case reflect.TypeFor[model.Duration]():
 		return "duration"
-	case reflect.TypeFor[ferryman.Bytes]():
+	case reflect.TypeFor[model.Bytes]():
 		return "size"
 	case reflect.TypeFor[time.Time]():
 		return "timestamp"
-	case reflect.TypeFor[ferryman.Period]():
+	case reflect.TypeFor[model.Period]():
 		return "period"
-	case reflect.TypeFor[ferryman.Window](), reflect.TypeFor[ferryman.TimeOfDay]():
+	case reflect.TypeFor[model.Window](), reflect.TypeFor[model.TimeOfDay]():
 		return "string"
 	}
 	switch t.Kind() {

@@ -6,11 +6,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func reinitCommand() *cobra.Command {
-	n := nodeRequest{kind: ferryman.RequestReinit, cancelKind: ferryman.RequestCancelReinit}
+	n := nodeRequest{kind: model.RequestReinit, cancelKind: model.RequestCancelReinit}
 	c := &cobra.Command{
 		Use:   "reinit NODE",
 		Short: "Rebuild a replica, or the services of an NDB host",
@@ -24,7 +24,7 @@ With NDB Cluster or RonDB, the services of NODE are rebuilt in turn from the oth
 or only the one that --slot names.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(c *cobra.Command, args []string) error {
-			return n.run(c, args[0], func(r ferryman.Report, m ferryman.Member) error {
+			return n.run(c, args[0], func(r model.Report, m model.Member) error {
 				if !isTerminal(c.InOrStdin()) {
 					return usage("reinit replaces the data on %s; pass --yes to confirm", m.Name)
 				}

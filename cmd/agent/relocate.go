@@ -17,13 +17,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/agent/rpc"
 	"ferryman/agent/setup"
 	"ferryman/cmd/agent/internal/quickstart"
 	"ferryman/internal/engine"
+	"ferryman/model"
 )
 
 const (
@@ -112,9 +112,9 @@ func (r *relocator) run() error {
 		return fmt.Errorf("the relocation is incomplete: %w; correct this and repeat the command", err)
 	}
 	return r.with(c, func(client *rpc.ControlClient) error {
-		_, err := r.await(c, client, relocationTime, func(report ferryman.Report) (bool, error) {
+		_, err := r.await(c, client, relocationTime, func(report model.Report) (bool, error) {
 			text, done := quickstart.Progress(report, r.node)
-			if self, _ := report.State.Member(r.node); self.Want != ferryman.WantActive {
+			if self, _ := report.State.Member(r.node); self.Want != model.WantActive {
 				return false, nil // the report may be from before the restart
 			}
 			r.sayOnce(text)
@@ -158,7 +158,7 @@ func (r *relocator) plan(m *setup.Relocation) (needed bool, err error) {
 func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 	c := r.cmd
 	for aborted := 0; ; {
-		report, err := r.await(c, client, 0, func(report ferryman.Report) (bool, error) {
+		report, err := r.await(c, client, 0, func(report model.Report) (bool, error) {
 			err, why := checkRelocation(report, r.node, r.force), whyRelocationWaits(report, r.node, r.force)
 			if err == nil && why != "" {
 				r.sayOnce("waiting: " + why)
@@ -179,19 +179,19 @@ func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 			}
 			continue
 		}
-		away := ferryman.Request{Kind: ferryman.RequestMaintain, Node: r.node, Reason: "its database is being relocated",
-			For: ferryman.Duration(relocationTime), BootID: report.View.Nodes[self.ID].Status.BootID}
+		away := model.Request{Kind: model.RequestMaintain, Node: r.node, Reason: "its database is being relocated",
+			For: model.Duration(relocationTime), BootID: report.View.Nodes[self.ID].Status.BootID}
 		if err := r.submit(c, client, away); err != nil {
 			return err
 		}
-		now, err := r.await(c, client, time.Minute, func(now ferryman.Report) (bool, error) {
+		now, err := r.await(c, client, time.Minute, func(now model.Report) (bool, error) {
 			m := now.State.Members[self.ID].Maintenance
 			return m != nil && m.Until.After(now.Time) && m.Until.Sub(now.Time) < relocationTime-announcementTime, nil
 		})
 		if err == nil && now.State.Primary.Epoch == report.State.Primary.Epoch && (r.force || isOnlyChange(now.State, self.ID)) {
 			return nil
 		}
-		away.For = ferryman.Duration(time.Millisecond)
+		away.For = model.Duration(time.Millisecond)
 		if err := errors.Join(err, r.submit(c, client, away)); err != nil {
 			return err
 		}
@@ -205,9 +205,9 @@ func (r *relocator) takeTurn(client *rpc.ControlClient) error {
 
 // isOnlyChange reports whether the primary is staying, and no other node is in maintenance or
 // leaving.
-func isOnlyChange(s ferryman.State, self ferryman.NodeID) bool {
+func isOnlyChange(s model.State, self model.NodeID) bool {
 	for id, m := range s.Members {
-		if id != self && m.Want != ferryman.WantActive {
+		if id != self && m.Want != model.WantActive {
 			return false
 		}
 	}
@@ -215,7 +215,7 @@ func isOnlyChange(s ferryman.State, self ferryman.NodeID) bool {
 }
 
 // checkRelocation returns an error if the named node must not be stopped, however long it waits.
-func checkRelocation(r ferryman.Report, node string, force bool) error {
+func checkRelocation(r model.Report, node string, force bool) error {
 	s := r.State
 	self, _ := s.Member(node)
 	svc, _ := r.View.Nodes[self.ID].Status.Service(s.Primary.Slot)
@@ -238,11 +238,11 @@ func checkRelocation(r ferryman.Report, node string, force bool) error {
 	if why == "" {
 		return nil
 	}
-	return fmt.Errorf("%w: %s", ferryman.ErrRefused, why)
+	return fmt.Errorf("%w: %s", model.ErrRefused, why)
 }
 
 // countConfirming returns the number of other nodes that can be the primary or confirm its commits.
-func countConfirming(s ferryman.State, self ferryman.NodeID) (n int) {
+func countConfirming(s model.State, self model.NodeID) (n int) {
 	for id, m := range s.Members {
 		if id != self && !m.Witness && (id == s.Primary.Node || s.Settings(id).Synchronous()) {
 			n++
@@ -251,14 +251,14 @@ func countConfirming(s ferryman.State, self ferryman.NodeID) (n int) {
 	return n
 }
 
-func neededConfirmations(r ferryman.Report) int {
+func neededConfirmations(r model.Report) int {
 	p := r.State.Primary
 	svc, _ := r.View.Nodes[p.Node].Status.Service(p.Slot)
 	return max(r.State.Accepted.Document.Database.Confirms(), svc.Instance.SyncReplicas)
 }
 
 // whyRelocationWaits returns why the named node should not be stopped now, or "".
-func whyRelocationWaits(r ferryman.Report, node string, force bool) string {
+func whyRelocationWaits(r model.Report, node string, force bool) string {
 	s := r.State
 	self, _ := s.Member(node)
 	switch {
@@ -271,14 +271,14 @@ func whyRelocationWaits(r ferryman.Report, node string, force bool) string {
 	case s.Rollout.Open():
 		return "a rollout is in progress"
 	}
-	if i := slices.IndexFunc(s.Ledger, ferryman.Step.Open); i >= 0 {
+	if i := slices.IndexFunc(s.Ledger, model.Step.Open); i >= 0 {
 		return fmt.Sprintf("%s is running operation %s", s.NodeName(s.Ledger[i].Node), s.Ledger[i].Op)
 	}
 	var reasons []string
 	for id, m := range s.Members {
 		switch text, healthy := quickstart.Progress(r, m.Name); {
 		case id == self.ID:
-		case m.Want != ferryman.WantActive || !r.View.Nodes[id].Reachable:
+		case m.Want != model.WantActive || !r.View.Nodes[id].Reachable:
 			reasons = append(reasons, m.Name+" is away")
 		case !healthy:
 			reasons = append(reasons, text)
@@ -314,7 +314,7 @@ func (r *relocator) renameAs(user string, plan engine.Relocation, apply bool) er
 	}
 	quoted := strconv.Quote(strings.ReplaceAll(out, "\n", "; ")) // it may hold terminal escapes
 	if err = errors.New(quoted[1 : len(quoted)-1]); !apply {
-		err = fmt.Errorf("%w: %w", ferryman.ErrRefused, err)
+		err = fmt.Errorf("%w: %w", model.ErrRefused, err)
 	}
 	return err
 }

@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 const checkUsage = "change nothing; exit with 0 if there is nothing to do, or with 5 if the command " +
@@ -49,7 +49,7 @@ func ownCertificate(dir, node string) (cert certificate, exists bool, err error)
 		return cert, false, nil
 	}
 	if cert, err = readCertificate(dir); err == nil && cert.Node != node {
-		err = fmt.Errorf("%w: the certificate in %s is for node %s, not for %s", ferryman.ErrConflict,
+		err = fmt.Errorf("%w: the certificate in %s is for node %s, not for %s", model.ErrConflict,
 			dir, cert.Node, node)
 	}
 	return cert, true, err
@@ -65,7 +65,7 @@ func whenLeaderReady(ctx context.Context, c *cobra.Command, client *rpc.ControlC
 	for began, said := time.Now(), false; ; {
 		r, err := client.Report(ctx)
 		if err == nil && r.State.Cluster == "" {
-			err = ferryman.ErrNotLeader
+			err = model.ErrNotLeader
 		}
 		if err == nil {
 			err = request()
@@ -73,7 +73,7 @@ func whenLeaderReady(ctx context.Context, c *cobra.Command, client *rpc.ControlC
 		if err != nil && ctx.Err() != nil && previous != nil {
 			return previous // more informative than the deadline
 		}
-		starting := isNotListening(err) || errors.Is(err, ferryman.ErrNotLeader) || errors.Is(err, ferryman.ErrUnavailable)
+		starting := isNotListening(err) || errors.Is(err, model.ErrNotLeader) || errors.Is(err, model.ErrUnavailable)
 		if !starting || errors.Is(err, fs.ErrPermission) {
 			return err
 		}

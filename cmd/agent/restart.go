@@ -5,12 +5,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func restartCommand() *cobra.Command {
-	n := nodeRequest{kind: ferryman.RequestRestartNode, cancelKind: ferryman.RequestCancelRestart}
+	n := nodeRequest{kind: model.RequestRestartNode, cancelKind: model.RequestCancelRestart}
 	c := &cobra.Command{
 		Use:   "restart [NODE]",
 		Short: "Restart the database on NODE, or on all nodes in turn",
@@ -24,7 +24,7 @@ Without NODE, begin a rolling restart of all nodes and return at once.`,
 			if len(args) == 0 {
 				return n.restartAll(c)
 			}
-			return n.run(c, args[0], func(r ferryman.Report, m ferryman.Member) error {
+			return n.run(c, args[0], func(r model.Report, m model.Member) error {
 				if m.ID != r.State.Primary.Node {
 					return nil
 				}
@@ -49,9 +49,9 @@ func (n *nodeRequest) restartAll(c *cobra.Command) error {
 	return n.with(c, func(client *rpc.ControlClient) error {
 		// It would begin, with a switchover, when the pause ends. The request reports any error.
 		if r, err := n.report(c, client); err == nil && r.State.Unmanaged != nil {
-			return fmt.Errorf("%w: Ferryman is paused; run `ferryman resume` first", ferryman.ErrRefused)
+			return fmt.Errorf("%w: Ferryman is paused; run `ferryman resume` first", model.ErrRefused)
 		}
-		err := n.submit(c, client, ferryman.Request{Kind: ferryman.RequestRestart, Reason: n.reason})
+		err := n.submit(c, client, model.Request{Kind: model.RequestRestart, Reason: n.reason})
 		if err == nil {
 			say(c, "rolling restart requested; run `ferryman rollout status --watch` to see the progress")
 		}

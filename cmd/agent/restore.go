@@ -11,12 +11,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/cmd/agent/internal/when"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // restorer holds the flags of `ferryman restore`.
@@ -71,7 +71,7 @@ sudo -u postgres ferryman restore --to latest --into /var/tmp/copy --repository 
 			return r.with(c, func(client *rpc.ControlClient) error {
 				switch {
 				case r.cancel:
-					err := r.submit(c, client, ferryman.Request{Kind: ferryman.RequestCancelRestore, Reason: r.reason})
+					err := r.submit(c, client, model.Request{Kind: model.RequestCancelRestore, Reason: r.reason})
 					if err == nil {
 						say(c, "the restore is cancelled; the cluster keeps its data")
 					}
@@ -112,7 +112,7 @@ sudo -u postgres ferryman restore --to latest --into /var/tmp/copy --repository 
 var lsnForm = regexp.MustCompile(`^([0-9A-Fa-f]{1,8})/([0-9A-Fa-f]{5,8})$`)
 
 // target returns the target that the flags describe.
-func (r *restorer) target(catalog ferryman.Catalog) (ferryman.RestoreTarget, error) {
+func (r *restorer) target(catalog model.Catalog) (model.RestoreTarget, error) {
 	t, err := parseTarget(r.to, catalog, time.Now())
 	if t.FromBackup = r.fromBackup; err != nil {
 		return t, err
@@ -121,13 +121,13 @@ func (r *restorer) target(catalog ferryman.Catalog) (ferryman.RestoreTarget, err
 }
 
 // parseTarget parses the value of --to. A backup that the catalog omits needs the prefix "backup:".
-func parseTarget(text string, catalog ferryman.Catalog, now time.Time) (t ferryman.RestoreTarget, err error) {
+func parseTarget(text string, catalog model.Catalog, now time.Time) (t model.RestoreTarget, err error) {
 	// A name is taken as it is, even with spaces around it.
 	if name, ok := strings.CutPrefix(text, "point:"); ok {
 		if name == "" {
 			return t, usage("--to: the name of the restore point is empty")
 		}
-		return ferryman.RestoreTarget{RestorePoint: name}, nil
+		return model.RestoreTarget{RestorePoint: name}, nil
 	}
 	text = strings.TrimSpace(text)
 	kind, value, _ := strings.Cut(text, ":")
@@ -175,7 +175,7 @@ func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient) e
 	if err != nil {
 		return err
 	}
-	request := ferryman.Request{Kind: ferryman.RequestRestore, Node: r.node, Reason: r.reason, Second: r.second}
+	request := model.Request{Kind: model.RequestRestore, Node: r.node, Reason: r.reason, Second: r.second}
 	if request.Restore, err = r.target(backups.Catalog); err != nil {
 		return err
 	}
@@ -207,7 +207,7 @@ func (r *restorer) restoreCluster(c *cobra.Command, client *rpc.ControlClient) e
 	case r.yes:
 	case !isTerminal(c.InOrStdin()):
 		return usage("restore changes the data of the whole cluster; pass --yes to confirm")
-	case !agreed(c, question+ferryman.ClusterName(before.State.Cluster)+"?"):
+	case !agreed(c, question+model.ClusterName(before.State.Cluster)+"?"):
 		return errDeclined
 	}
 	if before, err = r.report(c, client); err != nil {
@@ -228,7 +228,7 @@ func (r *restorer) wait(c *cobra.Command, client *rpc.ControlClient, seen uint64
 	progress := newProgressPrinter(c)
 	var id uint64
 	began := seen
-	_, err := r.await(c, client, 0, func(now ferryman.Report) (bool, error) {
+	_, err := r.await(c, client, 0, func(now model.Report) (bool, error) {
 		restore := now.State.Restore
 		if restore == nil || restore.ID <= began {
 			return false, nil
@@ -238,15 +238,15 @@ func (r *restorer) wait(c *cobra.Command, client *rpc.ControlClient, seen uint64
 		}
 		for _, e := range now.State.Events {
 			shown := slices.Contains([]string{"restore", "data", "step"}, e.Kind)
-			if e.Seq > max(seen, id) && shown && (e.Code != ferryman.EventRestoreFinished || !e.Bad) {
-				say(c, "%s", ferryman.Brief(e.Text))
+			if e.Seq > max(seen, id) && shown && (e.Code != model.EventRestoreFinished || !e.Bad) {
+				say(c, "%s", model.Brief(e.Text))
 			}
 		}
 		seen = now.State.LastEvent
 		switch {
 		case restore.ID != id:
 			return true, errors.New("another restore has begun; see `ferryman events` for the result of this one")
-		case restore.In(ferryman.RestoreFailed):
+		case restore.In(model.RestoreFailed):
 			return true, fmt.Errorf("the restore did not complete: %s", restore.Reason)
 		case restore.Open():
 			progress.report(now)
@@ -257,7 +257,7 @@ func (r *restorer) wait(c *cobra.Command, client *rpc.ControlClient, seen uint64
 			progress.print(err.Error())
 			return false, nil
 		}
-		if w := now.AssessWrites(); now.State.Topology != nil && w.Status == ferryman.WritesUnavailable {
+		if w := now.AssessWrites(); now.State.Topology != nil && w.Status == model.WritesUnavailable {
 			progress.print("waiting until clients can write; see `ferryman status`")
 			return false, nil
 		}

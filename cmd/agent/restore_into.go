@@ -15,13 +15,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // archiveTime is how long `restore --into` waits for the primary to archive its latest changes.
@@ -117,7 +117,7 @@ func (r *restorer) searchHere(c *cobra.Command, client *rpc.ControlClient, previ
 // content. dir is where the copy will be, or "".
 func (r *restorer) openCopier(
 	c *cobra.Command, client *rpc.ControlClient, cfg config.Config, db config.Database, dir string,
-) (_ *agent.Copier, catalog ferryman.Catalog, err error) {
+) (_ *agent.Copier, catalog model.Catalog, err error) {
 	if err := r.within(c, func(ctx context.Context) (err error) { r.local, err = client.Local(ctx); return err }); err != nil {
 		return nil, catalog, err
 	}
@@ -150,12 +150,12 @@ func (r *restorer) openCopier(
 }
 
 // readRepository reads the value of --repository.
-func readRepository(value string) (ferryman.Repository, error) {
+func readRepository(value string) (model.Repository, error) {
 	text, name := []byte(value), "--repository"
 	if !strings.HasPrefix(strings.TrimSpace(value), "{") {
 		var err error
 		if text, err = os.ReadFile(value); err != nil {
-			return ferryman.Repository{}, usage("--repository: %w; name a YAML file, or write the keys in braces, "+
+			return model.Repository{}, usage("--repository: %w; name a YAML file, or write the keys in braces, "+
 				"as in '{path: /mnt/backups, name: orders}'", err)
 		}
 		name = value
@@ -169,16 +169,16 @@ func readRepository(value string) (ferryman.Repository, error) {
 
 // awaitArchive has the primary archive its latest changes, unless the target is known not to need
 // them.
-func (r *restorer) awaitArchive(c *cobra.Command, client *rpc.ControlClient, db config.Database, target ferryman.RestoreTarget) {
+func (r *restorer) awaitArchive(c *cobra.Command, client *rpc.ControlClient, db config.Database, target model.RestoreTarget) {
 	svc, _ := r.local.Status.Service(db.Slot)
 	own := r.local.State.BackupSet(r.second)
 	if r.repository != "" || svc.Backups == nil || !svc.Backups.PointInTime || target.Backup != "" ||
 		!own.Writable || isArchived(own.Catalog, target) {
 		return
 	}
-	request := ferryman.Request{Kind: ferryman.RequestListBackups, Second: r.second}
+	request := model.Request{Kind: model.RequestListBackups, Second: r.second}
 	if _, err := r.runBackupRequest(c, client, request, archiveTime); err != nil {
-		say(c, "warning: the latest changes may not be in the WAL archive: %s", ferryman.Brief(err.Error()))
+		say(c, "warning: the latest changes may not be in the WAL archive: %s", model.Brief(err.Error()))
 	}
 }
 
@@ -189,14 +189,14 @@ func (r *restorer) copyError(err error) error {
 	if r.repository != "" {
 		err = errors.New(strings.ReplaceAll(err.Error(), "`ferryman backups list`", "the list that --dry-run prints"))
 	}
-	return exitStatus{code, ferryman.AdviseFor(r.second, err)}
+	return exitStatus{code, model.AdviseFor(r.second, err)}
 }
 
 // copyReporters returns functions that print a Copier's progress and notes.
-func copyReporters(c *cobra.Command) (progress func(ferryman.Work), note func(string)) {
+func copyReporters(c *cobra.Command) (progress func(model.Work), note func(string)) {
 	var mu sync.Mutex
 	printer := newProgressPrinter(c)
-	progress = func(w ferryman.Work) {
+	progress = func(w model.Work) {
 		mu.Lock()
 		defer mu.Unlock()
 		printer.print("this command " + w.String())
@@ -208,7 +208,7 @@ func copyReporters(c *cobra.Command) (progress func(ferryman.Work), note func(st
 	}
 }
 
-func printCatalog(c *cobra.Command, catalog ferryman.Catalog) {
+func printCatalog(c *cobra.Command, catalog model.Catalog) {
 	for _, b := range catalog.Backups {
 		fmt.Fprintf(c.OutOrStdout(), "backup %s finished %s, size %s\n", b.ID, render.Timestamp(b.Ended), b.Size.Human())
 	}
@@ -218,7 +218,7 @@ func printCatalog(c *cobra.Command, catalog ferryman.Catalog) {
 }
 
 // isArchived reports whether the catalog is known to reach a time.
-func isArchived(catalog ferryman.Catalog, t ferryman.RestoreTarget) bool {
+func isArchived(catalog model.Catalog, t model.RestoreTarget) bool {
 	n := len(catalog.Ranges)
 	return n > 0 && !t.Time.IsZero() && !t.Time.After(catalog.Ranges[n-1].To)
 }

@@ -7,14 +7,14 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestParseTarget(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2027, 1, 15, 12, 0, 0, 0, time.UTC)
-	catalog := ferryman.Catalog{Backups: []ferryman.Backup{{ID: "20270110-020000F"}}}
-	for text, want := range map[string]ferryman.RestoreTarget{
+	catalog := model.Catalog{Backups: []model.Backup{{ID: "20270110-020000F"}}}
+	for text, want := range map[string]model.RestoreTarget{
 		"Latest":                {},
 		"20270110-020000F":      {Backup: "20270110-020000F"},
 		"backup:unlisted":       {Backup: "unlisted"},
@@ -41,9 +41,9 @@ func TestParseTarget(t *testing.T) {
 
 func TestStandbyClusterListsNoBackups(t *testing.T) {
 	t.Parallel()
-	r := ferryman.Report{State: ferryman.State{
-		Accepted: &ferryman.Accepted{Document: ferryman.Document{Backups: &ferryman.BackupPolicy{}}},
-		Backups:  &ferryman.BackupState{}, Standby: &ferryman.StandbyState{},
+	r := model.Report{State: model.State{
+		Accepted: &model.Accepted{Document: model.Document{Backups: &model.BackupPolicy{}}},
+		Backups:  &model.BackupState{}, Standby: &model.StandbyState{},
 	}}
 	if _, err := findCatalog(r.State, false); err == nil || !strings.Contains(err.Error(), "on the source cluster") {
 		t.Errorf("got %v, want a refusal that points to the source cluster", err)

@@ -9,32 +9,32 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/internal/fleet"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func rolloutCommand() *cobra.Command {
 	return commandGroup("rollout", "Monitor and control rollouts",
 		rolloutStatusCommand(),
-		requestCommand{kind: ferryman.RequestPause, use: "pause",
+		requestCommand{kind: model.RequestPause, use: "pause",
 			short: "Pause the rollout before the next node; repairs continue", lasts: true,
 			said: "the rollout is paused; run `ferryman rollout resume` to continue"}.command(),
-		requestCommand{kind: ferryman.RequestResume, deferrable: true, use: "resume", short: "Resume a paused rollout",
+		requestCommand{kind: model.RequestResume, deferrable: true, use: "resume", short: "Resume a paused rollout",
 			said: "the rollout is resumed"}.command(),
-		requestCommand{kind: ferryman.RequestContinue, deferrable: true, use: "continue",
+		requestCommand{kind: model.RequestContinue, deferrable: true, use: "continue",
 			short: "Continue a waiting rollout: skip the canary's observation time, give confirmation, " +
 				"approve a major upgrade, or retry after a halt",
 			said: "the rollout continues; see `ferryman rollout status --watch`"}.command(),
-		requestCommand{kind: ferryman.RequestAbort, deferrable: true, use: "abort",
+		requestCommand{kind: model.RequestAbort, deferrable: true, use: "abort",
 			short: "Abort the rollout and roll back to the last fully deployed version",
 			said:  "the rollout is being rolled back; see `ferryman rollout status --watch`"}.command(),
 		undoCommand(),
 		releaseReserveCommand(),
 		historyCommand(),
-		requestCommand{kind: ferryman.RequestLift, use: "lift RELEASE",
+		requestCommand{kind: model.RequestLift, use: "lift RELEASE",
 			short: "Take a release, such as redis/7.0.15, out of quarantine", args: cobra.ExactArgs(1),
-			about: func(r *ferryman.Request, args []string) { r.Release = args[0] },
+			about: func(r *model.Request, args []string) { r.Release = args[0] },
 			said:  "the release is no longer quarantined"}.command(),
 	)
 }
@@ -92,8 +92,8 @@ func historyCommand() *cobra.Command {
 	var v viewer
 	c := &cobra.Command{Use: "history", Short: "List finished rollouts, newest first", Args: cobra.NoArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			return v.show(c, page{table: render.History, data: func(r ferryman.Report) any {
-				return append([]ferryman.Rollout{}, render.Ended(r.State)...)
+			return v.show(c, page{table: render.History, data: func(r model.Report) any {
+				return append([]model.Rollout{}, render.Ended(r.State)...)
 			}})
 		}}
 	v.flags(c, false)
@@ -101,20 +101,20 @@ func historyCommand() *cobra.Command {
 }
 
 // rolloutData returns the output of `rollout status -o json`.
-func rolloutData(r ferryman.Report) any {
+func rolloutData(r model.Report) any {
 	return struct {
-		Rollout     *ferryman.Rollout              `json:"rollout"`
-		Stale       bool                           `json:"stale,omitempty"` // a new rollout is imminent
-		Paused      *ferryman.Hold                 `json:"paused,omitempty"`
-		Frozen      *ferryman.Hold                 `json:"frozen,omitempty"`
-		Quarantined map[string]ferryman.Quarantine `json:"quarantined,omitempty"`
-		Steps       []ferryman.Step                `json:"steps"`
-		Waits       []ferryman.Wait                `json:"waits"`
-		Major       *ferryman.MajorUpgrade         `json:"major,omitempty"`
-		WayBack     *ferryman.WayBack              `json:"wayBack,omitempty"`
+		Rollout     *model.Rollout              `json:"rollout"`
+		Stale       bool                        `json:"stale,omitempty"` // a new rollout is imminent
+		Paused      *model.Hold                 `json:"paused,omitempty"`
+		Frozen      *model.Hold                 `json:"frozen,omitempty"`
+		Quarantined map[string]model.Quarantine `json:"quarantined,omitempty"`
+		Steps       []model.Step                `json:"steps"`
+		Waits       []model.Wait                `json:"waits"`
+		Major       *model.MajorUpgrade         `json:"major,omitempty"`
+		WayBack     *model.WayBack              `json:"wayBack,omitempty"`
 	}{r.State.Rollout, r.State.Stale(), r.State.Paused, r.State.Frozen, r.State.Quarantined,
-		slices.DeleteFunc(append([]ferryman.Step{}, r.State.Ledger...), func(s ferryman.Step) bool { return !s.Open() }),
-		append([]ferryman.Wait{}, r.Decision.Waits...), r.State.Major, r.WayBack()}
+		slices.DeleteFunc(append([]model.Step{}, r.State.Ledger...), func(s model.Step) bool { return !s.Open() }),
+		append([]model.Wait{}, r.Decision.Waits...), r.State.Major, r.WayBack()}
 }
 
 // watchedRollout is the rollout that --watch follows: that of a given generation, or the first one
@@ -146,9 +146,9 @@ const settleTime = 3 * time.Second
 
 // notStarted reports whether the generation's rollout has not started, with an error if it never
 // will.
-func (w *watchedRollout) notStarted(r ferryman.Report) (bool, error) {
+func (w *watchedRollout) notStarted(r model.Report) (bool, error) {
 	s := r.State
-	begun := func(one ferryman.Rollout) bool { return one.Generation == w.generation }
+	begun := func(one model.Rollout) bool { return one.Generation == w.generation }
 	accepted := uint64(0)
 	if s.Accepted != nil {
 		accepted = s.Accepted.Document.Generation
@@ -198,7 +198,7 @@ func (w *watchedRollout) unfinished() string {
 }
 
 // done reports whether the watched rollout has finished, with an error unless it completed.
-func (w *watchedRollout) done(r ferryman.Report) (bool, error) {
+func (w *watchedRollout) done(r model.Report) (bool, error) {
 	if early, err := w.notStarted(r); early {
 		return err != nil, err
 	}
@@ -234,34 +234,34 @@ func (w *watchedRollout) done(r ferryman.Report) (bool, error) {
 			return true, err
 		}
 		err := rolloutResult(*now)
-		w.restoring = r.State.AwaitsBootstrap() || w.restoring && r.AssessWrites().Status == ferryman.WritesUnavailable
+		w.restoring = r.State.AwaitsBootstrap() || w.restoring && r.AssessWrites().Status == model.WritesUnavailable
 		return err != nil || !isScaling(r.State) && !w.restoring, err
 	}
 	w.opened = now.Opened
-	for _, p := range ferryman.Parts {
+	for _, p := range model.Parts {
 		part := now.Parts[p]
-		if part.Status != ferryman.PartHalted {
+		if part.Status != model.PartHalted {
 			continue
 		}
 		return true, exitStatus{exitFailed, fmt.Errorf("the rollout of generation %d is halted: %s: %s\n"+
 			"once the cause is fixed, `ferryman rollout continue` retries; `ferryman rollout abort` rolls back",
-			now.Generation, p, ferryman.Brief(part.Reason))}
+			now.Generation, p, model.Brief(part.Reason))}
 	}
 	return false, nil
 }
 
 // isScaling reports whether services of a database with roles have yet to be added or removed.
-func isScaling(s ferryman.State) bool {
+func isScaling(s model.State) bool {
 	if s.Topology == nil || s.Accepted == nil {
 		return false
 	}
-	return slices.ContainsFunc(s.Topology.Roles, func(role ferryman.RoleTraits) bool {
+	return slices.ContainsFunc(s.Topology.Roles, func(role model.RoleTraits) bool {
 		return len(s.Topology.OfRole(role.Name)) != s.Accepted.Document.Database.Roles[role.Name].Count
-	}) || slices.ContainsFunc(s.Topology.Services, func(p ferryman.Placement) bool { return p.Stage != ferryman.StageActive })
+	}) || slices.ContainsFunc(s.Topology.Services, func(p model.Placement) bool { return p.Stage != model.StageActive })
 }
 
 // checkNotRejected returns an error if the newest desired state was rejected.
-func checkNotRejected(r ferryman.Report) error {
+func checkNotRejected(r model.Report) error {
 	refused := render.Refused(r.State)
 	if refused == nil {
 		return nil
@@ -271,16 +271,16 @@ func checkNotRejected(r ferryman.Report) error {
 }
 
 // rolloutResult returns an error unless all parts of a finished rollout are complete.
-func rolloutResult(r ferryman.Rollout) error {
+func rolloutResult(r model.Rollout) error {
 	var bad []string
-	for _, p := range ferryman.Parts {
+	for _, p := range model.Parts {
 		part := r.Parts[p]
-		if part.Status == ferryman.PartComplete || part.Status == "" {
+		if part.Status == model.PartComplete || part.Status == "" {
 			continue
 		}
 		text := fmt.Sprintf("%s %s", p, render.PartStatus(part.Status))
 		if part.Reason != "" {
-			text += ": " + ferryman.Brief(part.Reason)
+			text += ": " + model.Brief(part.Reason)
 		}
 		bad = append(bad, text)
 	}

@@ -10,10 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // rolloutUndo is one run of `ferryman rollout undo`.
@@ -59,7 +59,7 @@ func (u *rolloutUndo) run(c *cobra.Command, client *rpc.ControlClient) error {
 		return usage("--accept-data-loss applies only to a major upgrade; add --major to undo one")
 	}
 	return u.within(c, func(ctx context.Context) error {
-		if err := submitRequest(ctx, client, ferryman.Request{Kind: ferryman.RequestUndo, Reason: u.reason}); err != nil {
+		if err := submitRequest(ctx, client, model.Request{Kind: model.RequestUndo, Reason: u.reason}); err != nil {
 			return err
 		}
 		say(c, "%s", requestCommand{deferrable: true,
@@ -72,24 +72,24 @@ func (u *rolloutUndo) run(c *cobra.Command, client *rpc.ControlClient) error {
 }
 
 // isMajorLast reports whether a major upgrade keeps a reserve and no later rollout can be undone.
-func isMajorLast(s ferryman.State) bool {
+func isMajorLast(s model.State) bool {
 	m := s.Major
 	if m == nil || !m.IsReserve(m.Reserve) {
 		return false
 	}
-	_, database := s.Previous[ferryman.PartDatabase]
-	agents, changed := s.Previous[ferryman.PartAgents]
+	_, database := s.Previous[model.PartDatabase]
+	agents, changed := s.Previous[model.PartAgents]
 	return !database && (!changed || agents.Generation < m.To.Generation)
 }
 
 // checkRequest returns the error with which the cluster would refuse a request.
-func checkRequest(r ferryman.Report, request ferryman.Request) error {
+func checkRequest(r model.Report, request model.Request) error {
 	_, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request})
 	return err
 }
 
-func (u *rolloutUndo) undoMajor(c *cobra.Command, client *rpc.ControlClient, before ferryman.Report) error {
-	request := ferryman.Request{Kind: ferryman.RequestUndoMajor, Reason: u.reason, AcceptLoss: u.acceptLoss}
+func (u *rolloutUndo) undoMajor(c *cobra.Command, client *rpc.ControlClient, before model.Report) error {
+	request := model.Request{Kind: model.RequestUndoMajor, Reason: u.reason, AcceptLoss: u.acceptLoss}
 	if err := checkRequest(before, request); err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func (u *rolloutUndo) undoMajor(c *cobra.Command, client *rpc.ControlClient, bef
 	back := before.WayBack()
 	question := "Return to " + back.Version + "?"
 	if !u.yes {
-		if back.Status == ferryman.WayBackIncomplete || u.acceptLoss {
+		if back.Status == model.WayBackIncomplete || u.acceptLoss {
 			question, request.AcceptLoss = "Return to "+back.Version+", and lose whatever the reserve lacks?", true
 		}
 		if !isTerminal(c.InOrStdin()) {
@@ -120,9 +120,9 @@ func (u *rolloutUndo) undoMajor(c *cobra.Command, client *rpc.ControlClient, bef
 }
 
 // awaitUndo waits until the old version can commit, or the undo has been given up.
-func (u *rolloutUndo) awaitUndo(c *cobra.Command, client *rpc.ControlClient, before ferryman.Report) error {
+func (u *rolloutUndo) awaitUndo(c *cobra.Command, client *rpc.ControlClient, before model.Report) error {
 	progress := progressLog{cmd: c}
-	last, err := u.await(c, client, 0, func(r ferryman.Report) (bool, error) {
+	last, err := u.await(c, client, 0, func(r model.Report) (bool, error) {
 		if over, err := endOfUndo(before.State.Major, r.State.Major); !over || err != nil {
 			progress.printWaits(r, "major-undo")
 			return over, err
@@ -153,21 +153,21 @@ func (u *rolloutUndo) awaitUndo(c *cobra.Command, client *rpc.ControlClient, bef
 
 // endOfUndo reports whether the undo that was requested after before has ended, with an error if
 // the cluster has stayed on the new version.
-func endOfUndo(before, now *ferryman.MajorUpgrade) (bool, error) {
+func endOfUndo(before, now *model.MajorUpgrade) (bool, error) {
 	switch {
 	case now.ID != before.ID:
 		return true, exitStatus{exitFailed, errors.New("another major upgrade has begun; see `ferryman events`")}
 	case now.Undo == nil || before.Undo != nil && now.Undo.At.Equal(before.Undo.At): // an older report
 		return false, nil
-	case now.In(ferryman.MajorChecking, ferryman.MajorUndoing):
+	case now.In(model.MajorChecking, model.MajorUndoing):
 		return false, nil
 	}
 	return true, checkUndone(now)
 }
 
 // checkUndone returns why the latest undo was given up, or nil if it was not.
-func checkUndone(m *ferryman.MajorUpgrade) error {
-	if m.In(ferryman.MajorUndone) {
+func checkUndone(m *model.MajorUpgrade) error {
+	if m.In(model.MajorUndone) {
 		return nil
 	}
 	return exitStatus{exitFailed, fmt.Errorf("the major upgrade was not undone, and the cluster stays on %s: %s",
@@ -191,10 +191,10 @@ func (p *progressLog) print(line string) {
 }
 
 // printWaits prints the waits that have one of the codes.
-func (p *progressLog) printWaits(r ferryman.Report, codes ...string) {
+func (p *progressLog) printWaits(r model.Report, codes ...string) {
 	for _, w := range r.Decision.Waits {
 		if slices.Contains(codes, w.Code) {
-			p.print(ferryman.Brief(w.Reason))
+			p.print(model.Brief(w.Reason))
 		}
 	}
 }
@@ -202,7 +202,7 @@ func (p *progressLog) printWaits(r ferryman.Report, codes ...string) {
 func releaseReserveCommand() *cobra.Command {
 	var k console
 	var yes bool
-	request := ferryman.Request{Kind: ferryman.RequestReleaseReserve}
+	request := model.Request{Kind: model.RequestReleaseReserve}
 	c := &cobra.Command{Use: "release-reserve", Short: "Make a major upgrade final, and its reserve a replica again", Args: cobra.NoArgs,
 		Long: `Give up the way back from a major upgrade. The reserve, which has stayed on the old version, is
 cloned from the primary and becomes a replica again. Its old data are preserved on its host
@@ -248,7 +248,7 @@ var errAwaitsApproval = exitStatus{exitPending, errors.New("the major upgrade is
 
 // watchMajor reports whether a major upgrade, instead of the rollout's parts, decides the watch.
 // The watch then ends if err is set, and otherwise goes on.
-func (w *watchedRollout) watchMajor(r ferryman.Report) (decides bool, err error) {
+func (w *watchedRollout) watchMajor(r model.Report) (decides bool, err error) {
 	s, m := r.State, r.State.Major
 	if s.Rollout == nil || w.generation > 0 && s.Rollout.Generation != w.generation {
 		return false, nil
@@ -258,10 +258,10 @@ func (w *watchedRollout) watchMajor(r ferryman.Report) (decides bool, err error)
 	switch w.unapproved = render.AwaitsApproval(s) && !s.Stale(); {
 	case w.unapproved && again:
 		return true, errAwaitsApproval
-	case m.In(ferryman.MajorChecking, ferryman.MajorUndoing):
+	case m.In(model.MajorChecking, model.MajorUndoing):
 		w.undoing = true
 		return true, nil
-	case w.undoing && m.In(ferryman.MajorUndone):
+	case w.undoing && m.In(model.MajorUndone):
 		w.undoing, w.opened = false, s.Rollout.Opened // the undo has opened a rollout of its own
 	case w.undoing:
 		return true, checkUndone(m)

@@ -5,10 +5,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/when"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // scheduleSwitchover implements `switchover [NODE] --at TIME`.
@@ -17,7 +17,7 @@ func (k *console) scheduleSwitchover(c *cobra.Command, args []string, at string,
 	if err != nil {
 		return usage("--at: %w", err)
 	}
-	request := ferryman.Request{Kind: ferryman.RequestScheduleSwitchover, At: due}
+	request := model.Request{Kind: model.RequestScheduleSwitchover, At: due}
 	if len(args) > 0 {
 		request.Node = args[0]
 	}
@@ -44,7 +44,7 @@ func (k *console) scheduleSwitchover(c *cobra.Command, args []string, at string,
 // cancelSwitchover implements `switchover --cancel`.
 func (k *console) cancelSwitchover(c *cobra.Command) error {
 	return k.with(c, func(client *rpc.ControlClient) error {
-		err := k.submit(c, client, ferryman.Request{Kind: ferryman.RequestCancelSwitchover})
+		err := k.submit(c, client, model.Request{Kind: model.RequestCancelSwitchover})
 		if err == nil {
 			say(c, "the scheduled switchover is cancelled")
 		}

@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // setAsideCommand lists and removes preserved data directories, which are never deleted
@@ -84,8 +84,8 @@ age. "ferryman set-aside" lists them.`,
 	return c
 }
 
-func listPreserved(ctx context.Context, client *rpc.ControlClient) ([]ferryman.Aside, error) {
-	all := []ferryman.Aside{}
+func listPreserved(ctx context.Context, client *rpc.ControlClient) ([]model.Aside, error) {
+	all := []model.Aside{}
 	local, err := client.Local(ctx)
 	for _, svc := range local.Status.Services {
 		all = append(all, svc.Instance.SetAside...)
@@ -93,7 +93,7 @@ func listPreserved(ctx context.Context, client *rpc.ControlClient) ([]ferryman.A
 	return all, err
 }
 
-func writePreserved(w io.Writer, all []ferryman.Aside) error {
+func writePreserved(w io.Writer, all []model.Aside) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "SINCE\tSIZE\tPATH")
 	for _, a := range all {

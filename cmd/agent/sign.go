@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/source"
 	"ferryman/agent/text"
+	"ferryman/model"
 )
 
 func desiredKeygenCommand() *cobra.Command {
@@ -50,7 +50,7 @@ key, whose file name ends in .pub, to every node and list it in source.trusted_k
 			}
 			if _, err := os.Lstat(trusted); err == nil {
 				return fmt.Errorf("%w: %s already exists; move it away, or choose another file with --out",
-					ferryman.ErrConflict, trusted)
+					model.ErrConflict, trusted)
 			}
 			if err := writeNew(out, private, 0o600); err != nil {
 				return err
@@ -81,7 +81,7 @@ func existingKeyPair(privateFile, publicFile string) (string, error) {
 	}
 	if err != nil {
 		return "", fmt.Errorf("%w: %s and %s are not a key pair; move them away, or choose another file "+
-			"with --out: %v", ferryman.ErrConflict, privateFile, publicFile, err)
+			"with --out: %v", model.ErrConflict, privateFile, publicFile, err)
 	}
 	return public.ID, nil
 }
@@ -90,7 +90,7 @@ func existingKeyPair(privateFile, publicFile string) (string, error) {
 func writeNew(path string, content []byte, mode fs.FileMode) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, mode)
 	if errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%w: %s already exists; move it away, or choose another file with --out", ferryman.ErrConflict, path)
+		return fmt.Errorf("%w: %s already exists; move it away, or choose another file with --out", model.ErrConflict, path)
 	}
 	if err != nil {
 		return err

@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func statusCommand() *cobra.Command {
@@ -37,14 +37,14 @@ The command exits with 3 if the report is stale.`,
 
 // statusData returns the output of `status -o json`. It computes Writes, which an older leader does
 // not report.
-func statusData(r ferryman.Report) any {
+func statusData(r model.Report) any {
 	r.Writes = r.AssessWrites()
 	return r
 }
 
 // localStatus is the output of `status -o json` when no leader is reachable.
 type localStatus struct {
-	Writes  ferryman.Writes `json:"writes"`
+	Writes  model.Writes    `json:"writes"`
 	Missing string          `json:"missing"`
 	Local   rpc.LocalReport `json:"local"`
 }

@@ -7,9 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func stopCommand() *cobra.Command {
@@ -27,11 +27,11 @@ agent.yaml, and a node with leave_on_terminate leaves the cluster permanently.`,
 			if c.Flags().Changed("for") && away <= 0 {
 				return usage("--for %s: must be positive", away)
 			}
-			r.For = ferryman.Duration(away)
+			r.For = model.Duration(away)
 			if warning := stopWarning(c, k); warning != "" {
 				say(c, "warning: %s", warning)
 				if !yes && !agreed(c, "Stop this agent anyway?") {
-					return fmt.Errorf("%w: the agent was not stopped", ferryman.ErrRefused)
+					return fmt.Errorf("%w: the agent was not stopped", model.ErrRefused)
 				}
 			}
 			if err := k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {

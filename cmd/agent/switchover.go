@@ -12,12 +12,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/cmd/agent/internal/preview"
 	"ferryman/internal/render"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -81,7 +81,7 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) err
 		if err := confirmImmediate(c, before, to, yes); err != nil {
 			return err
 		}
-		request := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to}
+		request := model.Request{Kind: model.RequestSwitchover, Node: to}
 		if err := k.submit(c, client, request); err != nil {
 			return err
 		}
@@ -92,14 +92,14 @@ func (k *console) switchOver(c *cobra.Command, args []string, yes, dry bool) err
 
 // checkedCandidate is switchoverCandidate for an immediate switchover. It passes over nodes that
 // fail their preflight check, unless all do, and refuses a switchover that could only time out.
-func checkedCandidate(ctx context.Context, agent rpc.Preflighter, r ferryman.Report, named []string) (string, error) {
+func checkedCandidate(ctx context.Context, agent rpc.Preflighter, r model.Report, named []string) (string, error) {
 	best, err := switchoverCandidate(r, named)
 	others := r
 	others.State.Members = maps.Clone(r.State.Members)
 	for to, none := best, err; none == nil; to, none = switchoverCandidate(others, nil) {
 		first, refusal := rehearseSwitchover(r, to)
 		if i := slices.IndexFunc(first.Waits, isSwitchoverBlocker); i >= 0 && refusal == nil {
-			return "", fmt.Errorf("%w: %s", ferryman.ErrRefused, first.Waits[i].Reason)
+			return "", fmt.Errorf("%w: %s", model.ErrRefused, first.Waits[i].Reason)
 		}
 		if len(named) > 0 || refusal == nil && len(checkCandidate(ctx, agent, first).Blockers) == 0 {
 			return to, nil
@@ -111,12 +111,12 @@ func checkedCandidate(ctx context.Context, agent rpc.Preflighter, r ferryman.Rep
 }
 
 // isSwitchoverBlocker reports whether a switchover would wait for an operator to repair a node.
-func isSwitchoverBlocker(w ferryman.Wait) bool {
-	return w.Rule == ferryman.RulePrimary && w.Code == "blocked"
+func isSwitchoverBlocker(w model.Wait) bool {
+	return w.Rule == model.RulePrimary && w.Code == "blocked"
 }
 
 // previewSwitchover prints what a switchover would do, or returns why it would be refused.
-func previewSwitchover(ctx context.Context, w io.Writer, agent rpc.Preflighter, r ferryman.Report, to string) error {
+func previewSwitchover(ctx context.Context, w io.Writer, agent rpc.Preflighter, r model.Report, to string) error {
 	first, err := rehearseSwitchover(r, to)
 	if err != nil {
 		return err
@@ -124,7 +124,7 @@ func previewSwitchover(ctx context.Context, w io.Writer, agent rpc.Preflighter, 
 	v := checkCandidate(ctx, agent, first)
 	if len(v.Blockers) > 0 {
 		return fmt.Errorf("%w: the switchover would be aborted: %s cannot serve as the primary: %s",
-			ferryman.ErrRefused, to, strings.Join(v.Blockers, "; "))
+			model.ErrRefused, to, strings.Join(v.Blockers, "; "))
 	}
 	text := fmt.Sprintf("%s would replace %s as the primary\n", to, primaryOf(r))
 	if v.Unchecked != "" {
@@ -139,18 +139,18 @@ func previewSwitchover(ctx context.Context, w io.Writer, agent rpc.Preflighter, 
 
 // checkCandidate runs the preflight step in a switchover's first decision. A switchover that begins
 // with its fence has no such step.
-func checkCandidate(ctx context.Context, agent rpc.Preflighter, first ferryman.Decision) preview.Verdict {
+func checkCandidate(ctx context.Context, agent rpc.Preflighter, first model.Decision) preview.Verdict {
 	for _, st := range first.Steps {
 		switch {
-		case st.Rule != ferryman.RulePrimary:
-		case st.Op == ferryman.OpPreflight:
+		case st.Rule != model.RulePrimary:
+		case st.Op == model.OpPreflight:
 			return preview.Ask(ctx, agent, st, nil)
-		case st.Op == ferryman.OpFence:
+		case st.Op == model.OpFence:
 			return preview.Verdict{}
 		}
 	}
 	for _, w := range first.Waits {
-		if w.Rule == ferryman.RulePrimary {
+		if w.Rule == model.RulePrimary {
 			return preview.Verdict{Unchecked: w.Reason}
 		}
 	}
@@ -159,29 +159,29 @@ func checkCandidate(ctx context.Context, agent rpc.Preflighter, first ferryman.D
 
 // rehearseSwitchover returns the first decision of a switchover to the named node, or why the
 // cluster would refuse it, or abort it before asking any database.
-func rehearseSwitchover(r ferryman.Report, to string) (ferryman.Decision, error) {
-	request := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to}
+func rehearseSwitchover(r model.Report, to string) (model.Decision, error) {
+	request := model.Request{Kind: model.RequestSwitchover, Node: to}
 	begun, _, err := state.Apply(r.State, state.Command{At: r.Time, Request: &request})
 	if err != nil {
-		return ferryman.Decision{}, err
+		return model.Decision{}, err
 	}
 	first := plan.Next(begun, r.View, r.Time)
 	for _, move := range first.Moves {
-		if move.Kind == ferryman.MoveBackSwitchover {
-			return first, fmt.Errorf("%w: the switchover would be aborted: %s", ferryman.ErrRefused, move.Reason)
+		if move.Kind == model.MoveBackSwitchover {
+			return first, fmt.Errorf("%w: the switchover would be aborted: %s", model.ErrRefused, move.Reason)
 		}
 	}
 	return first, nil
 }
 
 // confirmDifferences warns of what will work differently on the new primary, and asks to go on.
-func confirmDifferences(c *cobra.Command, r ferryman.Report, to string, yes bool) error {
+func confirmDifferences(c *cobra.Command, r model.Report, to string, yes bool) error {
 	return confirmSwitchover(c, differences(r, to), yes)
 }
 
 // confirmImmediate also warns of the work that a switchover would interrupt now, which says nothing
 // about a scheduled one.
-func confirmImmediate(c *cobra.Command, r ferryman.Report, to string, yes bool) error {
+func confirmImmediate(c *cobra.Command, r model.Report, to string, yes bool) error {
 	return confirmSwitchover(c, append(differences(r, to), interruptions(r, to)...), yes)
 }
 
@@ -196,9 +196,9 @@ func confirmSwitchover(c *cobra.Command, warnings []string, yes bool) error {
 }
 
 // differences returns what a switchover to the named node will lose or change.
-func differences(r ferryman.Report, to string) (all []string) {
+func differences(r model.Report, to string) (all []string) {
 	m, _ := r.State.Member(to)
-	for _, id := range []ferryman.NodeID{r.State.Primary.Node, m.ID} {
+	for _, id := range []model.NodeID{r.State.Primary.Node, m.ID} {
 		svc, _ := r.View.Nodes[id].Status.Service(r.State.Primary.Slot)
 		for _, what := range svc.Instance.Unreplicated {
 			all = append(all, r.State.Members[id].Name+": a switchover will lose "+what)
@@ -212,15 +212,15 @@ func differences(r ferryman.Report, to string) (all []string) {
 
 // interruptions returns a warning for each clone or rewind that a switchover to the named node
 // would interrupt, and another if commits would wait because those replicas are missing.
-func interruptions(r ferryman.Report, to string) (all []string) {
+func interruptions(r model.Report, to string) (all []string) {
 	s, spare := r.State, 0
 	for _, m := range render.Members(r) {
 		svc, _ := r.View.Nodes[m.ID].Status.Service(s.Primary.Slot)
 		switch op := rebuildOf(s, m.ID); {
-		case op == ferryman.OpRewind:
+		case op == model.OpRewind:
 			all = append(all, m.Name+" is being rewound from the primary; a switchover can interrupt that, "+
 				"and the node may then need a full clone; wait until `ferryman status` shows it as healthy")
-		case op == ferryman.OpClone:
+		case op == model.OpClone:
 			all = append(all, m.Name+" is being cloned from the primary, or is about to be; a switchover "+
 				"can interrupt the clone, which then starts over; wait until `ferryman status` shows "+
 				"the node as healthy")
@@ -237,20 +237,20 @@ func interruptions(r ferryman.Report, to string) (all []string) {
 
 // rebuildOf returns the clone or rewind from the primary that the node is undergoing, or "". A
 // pending reinit counts, because its clone can begin before the switchover does.
-func rebuildOf(s ferryman.State, id ferryman.NodeID) ferryman.Op {
+func rebuildOf(s model.State, id model.NodeID) model.Op {
 	request, pending := s.NodeRequests[id]
-	pending = pending && request.Kind == ferryman.RequestReinit
+	pending = pending && request.Kind == model.RequestReinit
 	for _, st := range s.Ledger {
 		switch {
 		case st.Node != id || st.Service != s.Primary.Slot:
-		case st.Open() && (st.Op == ferryman.OpClone || st.Op == ferryman.OpRewind):
+		case st.Open() && (st.Op == model.OpClone || st.Op == model.OpRewind):
 			return st.Op
-		case st.Op == ferryman.OpClone && st.ID >= request.FirstStep && st.Outcome.Done():
+		case st.Op == model.OpClone && st.ID >= request.FirstStep && st.Outcome.Done():
 			pending = false
 		}
 	}
 	if pending {
-		return ferryman.OpClone
+		return model.OpClone
 	}
 	return ""
 }
@@ -262,16 +262,16 @@ func (k *console) within(c *cobra.Command, f func(context.Context) error) error 
 	return f(ctx)
 }
 
-func primaryOf(r ferryman.Report) string { return r.State.Members[r.State.Primary.Node].Name }
+func primaryOf(r model.Report) string { return r.State.Members[r.State.Primary.Node].Name }
 
 // awaitSwitchover waits until the new primary can commit or the switchover has been aborted.
 func (k *console) awaitSwitchover(
-	c *cobra.Command, client *rpc.ControlClient, before ferryman.Report, to string,
+	c *cobra.Command, client *rpc.ControlClient, before model.Report, to string,
 ) error {
 	policy := before.State.Policy()
 	limit := k.timeout + policy.SwitchoverTimeout.Std() + policy.WriteBudget.Std()
 	var blocked error
-	last, err := k.await(c, client, limit, func(r ferryman.Report) (bool, error) {
+	last, err := k.await(c, client, limit, func(r model.Report) (bool, error) {
 		if over, err := endOfSwitchover(before, r, to); !over || err != nil {
 			return over, err
 		}
@@ -289,10 +289,10 @@ func (k *console) awaitSwitchover(
 
 // endOfSwitchover reports whether the switchover that started after before has finished, with an
 // error if its candidate did not become the primary.
-func endOfSwitchover(before, now ferryman.Report, to string) (over bool, err error) {
+func endOfSwitchover(before, now model.Report, to string) (over bool, err error) {
 	why, begun := "", false
 	for _, e := range now.State.Events {
-		if e.Seq > before.State.LastEvent && e.Kind == string(ferryman.RequestSwitchover) {
+		if e.Seq > before.State.LastEvent && e.Kind == string(model.RequestSwitchover) {
 			begun = true
 			if e.Bad {
 				why = e.Text
@@ -316,11 +316,11 @@ func endOfSwitchover(before, now ferryman.Report, to string) (over bool, err err
 
 // switchoverCandidate returns the switchover candidate: the named node if it is eligible, or else
 // the planner's choice.
-func switchoverCandidate(r ferryman.Report, named []string) (string, error) {
+func switchoverCandidate(r model.Report, named []string) (string, error) {
 	s := r.State
 	primary := s.Members[s.Primary.Node]
 	if s.Primary.Epoch == 0 {
-		return "", fmt.Errorf("%w: there is no primary yet; see `ferryman status`", ferryman.ErrRefused)
+		return "", fmt.Errorf("%w: there is no primary yet; see `ferryman status`", model.ErrRefused)
 	}
 	running, _ := r.View.Nodes[primary.ID].Status.Service(s.Primary.Slot)
 	var nodes []upgrade.Node
@@ -328,7 +328,7 @@ func switchoverCandidate(r ferryman.Report, named []string) (string, error) {
 		nodes = append(nodes, nodeOf(r, m))
 	}
 	if len(named) == 0 {
-		target := s.Desired(ferryman.PartDatabase).Target
+		target := s.Desired(model.PartDatabase).Target
 		passing := slices.DeleteFunc(slices.Clone(nodes), func(n upgrade.Node) bool {
 			_, err := rehearseSwitchover(r, n.Name())
 			return err != nil
@@ -338,27 +338,27 @@ func switchoverCandidate(r ferryman.Report, named []string) (string, error) {
 			to, why, ok = upgrade.Successor(nodes, s.Primary, running, target)
 		}
 		if !ok {
-			return "", fmt.Errorf("%w: no replica can replace %s at the moment: %s", ferryman.ErrRefused, primary.Name, why)
+			return "", fmt.Errorf("%w: no replica can replace %s at the moment: %s", model.ErrRefused, primary.Name, why)
 		}
 		return to.Name(), nil
 	}
 	m, ok := s.Member(named[0])
 	switch {
 	case !ok:
-		return "", fmt.Errorf("%w: there is no node %q; `ferryman nodes` lists them", ferryman.ErrRefused, named[0])
+		return "", fmt.Errorf("%w: there is no node %q; `ferryman nodes` lists them", model.ErrRefused, named[0])
 	case m.ID == primary.ID:
-		return "", fmt.Errorf("%w: %s is already the primary", ferryman.ErrRefused, m.Name)
+		return "", fmt.Errorf("%w: %s is already the primary", model.ErrRefused, m.Name)
 	case s.Major.IsReserve(m.ID):
 		return "", fmt.Errorf("%w: %s is the reserve and runs the old major version; only `ferryman rollout undo "+
-			"--major` makes it the primary", ferryman.ErrRefused, m.Name)
+			"--major` makes it the primary", model.ErrRefused, m.Name)
 	}
 	if why := upgrade.CannotSucceed(nodeOf(r, m), s.Primary, running); why != "" {
-		return "", fmt.Errorf("%w: %s cannot become the primary now: %s", ferryman.ErrRefused, m.Name, why)
+		return "", fmt.Errorf("%w: %s cannot become the primary now: %s", model.ErrRefused, m.Name, why)
 	}
 	return m.Name, nil
 }
 
-func nodeOf(r ferryman.Report, m ferryman.Member) upgrade.Node {
+func nodeOf(r model.Report, m model.Member) upgrade.Node {
 	n := upgrade.Node{Member: m, View: r.View.Nodes[m.ID], Suffrage: r.View.Raft[m.ID],
 		Leader: m.ID == r.View.Self, Primary: m.ID == r.State.Primary.Node}
 	n.Settings = r.State.Settings(m.ID)

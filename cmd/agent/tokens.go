@@ -11,8 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // listedToken is a join token as it is listed, without its secret.
@@ -58,7 +58,7 @@ func certsTokensCommand() *cobra.Command {
 }
 
 // listTokens returns the unexpired tokens, ordered by expiry.
-func listTokens(s ferryman.State, now time.Time) []listedToken {
+func listTokens(s model.State, now time.Time) []listedToken {
 	open := []listedToken{}
 	for _, id := range slices.Sorted(maps.Keys(s.Tokens)) {
 		if t := s.Tokens[id]; now.Before(t.Expires) {
@@ -75,7 +75,7 @@ func certsTokensRevokeCommand() *cobra.Command {
 		RunE: func(c *cobra.Command, ids []string) error {
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				for _, id := range ids {
-					if err := client.Request(ctx, ferryman.Request{Kind: ferryman.RequestDropToken, TokenID: id}); err != nil {
+					if err := client.Request(ctx, model.Request{Kind: model.RequestDropToken, TokenID: id}); err != nil {
 						return err
 					}
 					say(c, "token %s was revoked", id)

@@ -11,11 +11,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/installer"
 	"ferryman/cmd/agent/internal/edit"
 	"ferryman/cmd/agent/internal/release"
+	"ferryman/model"
 )
 
 // versionBump is one run of `ferryman upgrade`.
@@ -25,8 +25,8 @@ type versionBump struct {
 	rehearse          bool
 	approve           int // the major version that --approve names
 	tarball, pkg      string
-	archive           ferryman.Archive // as far as the operator has given it
-	engine, key, from string           // the engine of the releases, and the version's key and value
+	archive           model.Archive // as far as the operator has given it
+	engine, key, from string        // the engine of the releases, and the version's key and value
 }
 
 func upgradeCommand() *cobra.Command {
@@ -58,7 +58,7 @@ sudo ferryman upgrade --agent 0.2.0 --tarball https://artefacts.example.com/ferr
 			switch {
 			case u.tarball != "" && u.pkg != "":
 				return usage("--tarball cannot be combined with --package")
-			case u.tarball == "" && u.archive != ferryman.Archive{}:
+			case u.tarball == "" && u.archive != model.Archive{}:
 				return usage("--url, --sha256 and --size need --tarball")
 			case u.rehearse && (u.approve != 0 || u.noWait || u.out != ""):
 				return usage("--rehearse cannot be combined with --approve, --no-wait or --out")
@@ -84,7 +84,7 @@ sudo ferryman upgrade --agent 0.2.0 --tarball https://artefacts.example.com/ferr
 
 func (u *versionBump) run(version string) error {
 	if u.before.State.Accepted == nil {
-		return fmt.Errorf("%w: the cluster has no desired state yet; see `ferryman status`", ferryman.ErrRefused)
+		return fmt.Errorf("%w: the cluster has no desired state yet; see `ferryman status`", model.ErrRefused)
 	}
 	doc := u.before.State.Accepted.Document
 	u.engine, u.key, u.from = doc.Database.Engine, "database.version", doc.Database.Version
@@ -94,13 +94,13 @@ func (u *versionBump) run(version string) error {
 		}
 	}
 	if u.agent {
-		u.engine, u.key, u.from = ferryman.AgentEngine, "agent.version", doc.Agent.Version
+		u.engine, u.key, u.from = model.AgentEngine, "agent.version", doc.Agent.Version
 	}
 	wanted, err := u.findRelease(version, doc)
 	if err != nil {
 		return err
 	}
-	if major, err := u.checkMajor(ferryman.Goal{Target: ferryman.Target{Version: version}, Release: wanted}); err != nil {
+	if major, err := u.checkMajor(model.Goal{Target: model.Target{Version: version}, Release: wanted}); err != nil {
 		return err
 	} else if major {
 		return u.upgradeMajor(version, wanted)
@@ -113,24 +113,24 @@ func (u *versionBump) run(version string) error {
 	return u.rollOut(version, wanted, !u.noWait)
 }
 
-func (u *versionBump) findRelease(version string, doc ferryman.Document) (r ferryman.Release, err error) {
-	listed, known := doc.Releases[ferryman.ReleaseKey(u.engine, version)]
+func (u *versionBump) findRelease(version string, doc model.Document) (r model.Release, err error) {
+	listed, known := doc.Releases[model.ReleaseKey(u.engine, version)]
 	switch {
 	case u.tarball != "":
 		r.Archive, err = u.describeTarball()
 	case known && u.pkg == "":
 		r = listed
 	default:
-		r.Package, err = u.findPackage(version, doc.Releases[ferryman.ReleaseKey(u.engine, u.from)])
+		r.Package, err = u.findPackage(version, doc.Releases[model.ReleaseKey(u.engine, u.from)])
 	}
 	if err == nil && known && r.Digest() != listed.Digest() {
 		err = fmt.Errorf("%w: the desired state lists another digest or package for %s, which is never replaced; "+
-			"check the file, or give the new build another version name", ferryman.ErrRefused, version)
+			"check the file, or give the new build another version name", model.ErrRefused, version)
 	}
 	return r, err
 }
 
-func (u *versionBump) describeTarball() (_ *ferryman.Archive, err error) {
+func (u *versionBump) describeTarball() (_ *model.Archive, err error) {
 	found, given := u.archive, u.archive
 	switch remote := strings.HasPrefix(u.tarball, "https://") || strings.HasPrefix(u.tarball, "http://"); {
 	case !remote:
@@ -142,13 +142,13 @@ func (u *versionBump) describeTarball() (_ *ferryman.Archive, err error) {
 	}
 	if err == nil && (given.SHA256 != "" && !strings.EqualFold(given.SHA256, found.SHA256) || given.Size != 0 && given.Size != found.Size) {
 		err = fmt.Errorf("%w: the tarball has %d bytes and the digest %s, not the given ones; download it again",
-			ferryman.ErrRefused, found.Size, found.SHA256)
+			model.ErrRefused, found.Size, found.SHA256)
 	}
 	found.URL = cmp.Or(given.URL, found.URL)
 	return &found, err
 }
 
-func (u *versionBump) findPackage(version string, running ferryman.Release) (*ferryman.Package, error) {
+func (u *versionBump) findPackage(version string, running model.Release) (*model.Package, error) {
 	name, exact, _ := strings.Cut(u.pkg, "=")
 	if name == "" && running.Package != nil {
 		name = packageFor(running.Package.Name, version)
@@ -161,9 +161,9 @@ func (u *versionBump) findPackage(version string, running ferryman.Release) (*fe
 	switch {
 	case name == "":
 		return nil, fmt.Errorf("%w: version %s is not listed under releases; say where it comes from with "+
-			"--package or --tarball", ferryman.ErrInvalid, version)
+			"--package or --tarball", model.ErrInvalid, version)
 	case exact != "" && (u.from != "" || u.out != ""): // staging checks it before any restart
-		return &ferryman.Package{Name: name, Version: exact}, nil
+		return &model.Package{Name: name, Version: exact}, nil
 	}
 	found, err := release.HostPackages().Find(u.cmd.Context(), name, cmp.Or(exact, version))
 	return &found, err
@@ -171,7 +171,7 @@ func (u *versionBump) findPackage(version string, running ferryman.Release) (*fe
 
 // declareInstalled rolls the installed package out, so that a rollback has a target. It reports
 // whether that package differs from the wanted one.
-func (u *versionBump) declareInstalled(label string, wanted ferryman.Package) (bool, error) {
+func (u *versionBump) declareInstalled(label string, wanted model.Package) (bool, error) {
 	installed, err := release.HostPackages().Installed(u.cmd.Context(), wanted.Name)
 	if err != nil || installed == wanted {
 		return false, err
@@ -182,27 +182,27 @@ func (u *versionBump) declareInstalled(label string, wanted ferryman.Package) (b
 	}
 	if u.out != "" {
 		return true, fmt.Errorf("%w: no version is set, so a failed upgrade could not be rolled back; first publish "+
-			"the result of `ferryman upgrade %s --package %s=%s --out FILE`", ferryman.ErrRefused, first, installed.Name, installed.Version)
+			"the result of `ferryman upgrade %s --package %s=%s --out FILE`", model.ErrRefused, first, installed.Name, installed.Version)
 	}
 	// Nothing is restarted for an upgrade that would then be refused.
 	dry := u.dry
 	u.dry = true
-	err = u.rollOut(label, ferryman.Release{Package: &wanted}, false)
+	err = u.rollOut(label, model.Release{Package: &wanted}, false)
 	if u.dry = dry; err != nil {
 		return true, err
 	}
 	say(u.cmd, "no version is set yet, so the installed version %s is rolled out first:", first)
-	if err := u.rollOut(first, ferryman.Release{Package: &installed}, true); err != nil {
+	if err := u.rollOut(first, model.Release{Package: &installed}, true); err != nil {
 		return true, err
 	}
 	u.before, err = u.report(u.cmd, u.client)
 	return true, err
 }
 
-func (u *versionBump) rollOut(label string, r ferryman.Release, follow bool, more ...edit.Assignment) error {
+func (u *versionBump) rollOut(label string, r model.Release, follow bool, more ...edit.Assignment) error {
 	entry, err := json.Marshal(r)
 	changes := []edit.Assignment{
-		{Key: "releases." + ferryman.ReleaseKey(u.engine, label), Value: string(entry)}, {Key: u.key, Value: label},
+		{Key: "releases." + model.ReleaseKey(u.engine, label), Value: string(entry)}, {Key: u.key, Value: label},
 	}
 	if !u.agent {
 		changes = append(changes, edit.Assignment{Key: "database.engine", Value: u.engine})

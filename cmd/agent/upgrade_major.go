@@ -9,15 +9,15 @@ import (
 	"slices"
 	"strconv"
 
-	"ferryman"
 	"ferryman/cmd/agent/internal/edit"
 	"ferryman/cmd/agent/internal/preview"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // majorOf returns the major version of a version number, or 0 if it is not one.
 func majorOf(version string) int {
-	return ferryman.Goal{Target: ferryman.Target{Version: version}}.Major()
+	return model.Goal{Target: model.Target{Version: version}}.Major()
 }
 
 // versionedPackage matches the names of PostgreSQL's server packages in Debian and in PGDG's RPM
@@ -36,41 +36,41 @@ func packageFor(name, version string) string {
 
 // checkMajor reports whether reaching goal takes a major upgrade, with an error if the flags or the
 // cluster do not allow it.
-func (u *versionBump) checkMajor(goal ferryman.Goal) (bool, error) {
+func (u *versionBump) checkMajor(goal model.Goal) (bool, error) {
 	s := u.before.State
 	primary, _ := u.before.View.Nodes[s.Primary.Node].Status.Service(s.Primary.Slot)
 	running := primary.Instance.Version
 	major := !u.agent && preview.NeedsMajorUpgrade(u.before, goal)
-	key := ferryman.ReleaseKey(primary.Engine, goal.Target.Version)
-	quarantined := slices.ContainsFunc(slices.Collect(maps.Values(s.Quarantined)), func(q ferryman.Quarantine) bool { return q.Key == key })
-	switch unset := s.Complete[ferryman.PartDatabase].Target.Version == ""; {
+	key := model.ReleaseKey(primary.Engine, goal.Target.Version)
+	quarantined := slices.ContainsFunc(slices.Collect(maps.Values(s.Quarantined)), func(q model.Quarantine) bool { return q.Key == key })
+	switch unset := s.Complete[model.PartDatabase].Target.Version == ""; {
 	case !u.agent && unset && primary.Traits.MajorUpgrades && majorOf(running) > 0 && goal.Major() > majorOf(running):
 		return true, fmt.Errorf("%w: no version is set, so a failed major upgrade could not return to one; first "+
-			"run `ferryman upgrade %s`, which restarts the databases in turn", ferryman.ErrRefused, running)
+			"run `ferryman upgrade %s`, which restarts the databases in turn", model.ErrRefused, running)
 	case major && quarantined:
-		return true, fmt.Errorf("%w: %s is quarantined; first run `ferryman rollout lift %[2]s`", ferryman.ErrRefused, key)
+		return true, fmt.Errorf("%w: %s is quarantined; first run `ferryman rollout lift %[2]s`", model.ErrRefused, key)
 	case !major && u.rehearse:
 		return false, fmt.Errorf("%w: --rehearse is for major upgrades of PostgreSQL, and the change to %s is "+
-			"not one; use --dry-run", ferryman.ErrInvalid, goal.Target.Version)
+			"not one; use --dry-run", model.ErrInvalid, goal.Target.Version)
 	case u.approve != 0 && u.approve != goal.Major():
-		return major, fmt.Errorf("%w: --approve %d does not match version %s", ferryman.ErrInvalid, u.approve, goal.Target.Version)
+		return major, fmt.Errorf("%w: --approve %d does not match version %s", model.ErrInvalid, u.approve, goal.Target.Version)
 	case u.rehearse && !isSettled(s):
 		return true, fmt.Errorf("%w: the cluster has not reached its desired state, so it could not be left as it "+
-			"is; finish the rollout, or set the versions that are running (see `ferryman rollout status`)", ferryman.ErrRefused)
+			"is; finish the rollout, or set the versions that are running (see `ferryman rollout status`)", model.ErrRefused)
 	}
 	return major, nil
 }
 
 // isSettled reports whether publishing the active desired state again would change nothing.
-func isSettled(s ferryman.State) bool {
-	return !s.Rollout.Open() && !s.Stale() && !slices.ContainsFunc(ferryman.Parts[:], func(p ferryman.Part) bool {
+func isSettled(s model.State) bool {
+	return !s.Rollout.Open() && !s.Stale() && !slices.ContainsFunc(model.Parts[:], func(p model.Part) bool {
 		return !s.Desired(p).Target.Equal(s.Complete[p].Target)
 	})
 }
 
 // upgradeMajor publishes the version, follows the rehearsal and has the upgrade approved. If the
 // upgrade is not to take place, the version is withdrawn, so that it blocks no later rollout.
-func (u *versionBump) upgradeMajor(label string, r ferryman.Release) error {
+func (u *versionBump) upgradeMajor(label string, r model.Release) error {
 	settled := isSettled(u.before.State)
 	original, err := u.startingText()
 	if err != nil {
@@ -94,14 +94,14 @@ func (u *versionBump) upgradeMajor(label string, r ferryman.Release) error {
 	case render.AwaitsApproval(rehearsed.State):
 		err = u.approveUpgrade(m)
 	}
-	failed := err != nil && m.In(ferryman.MajorFailed) && rehearsed.State.Rollout.Part(ferryman.PartDatabase).Status == ferryman.PartHalted
+	failed := err != nil && m.In(model.MajorFailed) && rehearsed.State.Rollout.Part(model.PartDatabase).Status == model.PartHalted
 	if settled && (u.rehearse || failed || errors.Is(err, errDeclined)) {
 		if err := u.withdraw(original); err != nil {
 			return fmt.Errorf("cannot withdraw version %s: %w; run `ferryman desired set database.version=%s`",
 				label, err, u.from)
 		}
 		if failed {
-			return fmt.Errorf("%w: the rehearsal failed: %s\nfix that, and repeat the command", ferryman.ErrRefused, m.Reason)
+			return fmt.Errorf("%w: the rehearsal failed: %s\nfix that, and repeat the command", model.ErrRefused, m.Reason)
 		}
 		return err
 	}
@@ -114,18 +114,18 @@ func (u *versionBump) upgradeMajor(label string, r ferryman.Release) error {
 }
 
 // followUpgrade prints the progress of an approved upgrade, and returns the result of its rollout.
-func (u *versionBump) followUpgrade(rehearsed ferryman.State) error {
+func (u *versionBump) followUpgrade(rehearsed model.State) error {
 	progress, watch, seen := progressLog{cmd: u.cmd}, watchedRollout{generation: u.published}, rehearsed.LastEvent
-	last, err := u.await(u.cmd, u.client, 0, func(r ferryman.Report) (bool, error) {
+	last, err := u.await(u.cmd, u.client, 0, func(r model.Report) (bool, error) {
 		if render.AwaitsApproval(r.State) && r.State.LastEvent <= rehearsed.LastEvent { // older than the approval
 			return false, nil
 		}
-		if r.State.Major.In(ferryman.MajorPreparing) {
+		if r.State.Major.In(model.MajorPreparing) {
 			progress.print("preparing; clients are not affected yet")
 		}
 		for _, e := range r.State.Events {
 			if e.Seq > seen && (e.Kind == "major" || e.Kind == "writes") {
-				say(u.cmd, "%s", ferryman.Brief(e.Text))
+				say(u.cmd, "%s", model.Brief(e.Text))
 			}
 		}
 		seen = max(seen, r.State.LastEvent)
@@ -141,22 +141,22 @@ func (u *versionBump) followUpgrade(rehearsed ferryman.State) error {
 		say(u.cmd, "%s stays on %s as the reserve: `ferryman rollout undo` returns to that version, and "+
 			"`ferryman rollout release-reserve` makes the upgrade final", back.Reserve, back.Version)
 	}
-	say(u.cmd, "the cluster runs %s", last.State.Complete[ferryman.PartDatabase].Target.Version)
+	say(u.cmd, "the cluster runs %s", last.State.Complete[model.PartDatabase].Target.Version)
 	return nil
 }
 
 // awaitRehearsal waits until the rehearsal for the published desired state has ended, and prints
 // its findings.
-func (u *versionBump) awaitRehearsal() (ferryman.Report, error) {
+func (u *versionBump) awaitRehearsal() (model.Report, error) {
 	progress, watch := progressLog{cmd: u.cmd}, watchedRollout{generation: u.published}
-	ours := func(s ferryman.State) bool {
-		return s.Major != nil && s.Major.To.Generation == u.published && !s.Major.In(ferryman.MajorRehearsing)
+	ours := func(s model.State) bool {
+		return s.Major != nil && s.Major.To.Generation == u.published && !s.Major.In(model.MajorRehearsing)
 	}
-	r, err := u.await(u.cmd, u.client, 0, func(r ferryman.Report) (bool, error) {
+	r, err := u.await(u.cmd, u.client, 0, func(r model.Report) (bool, error) {
 		if ours(r.State) && r.State.Major.Open() {
 			return true, nil
 		}
-		if r.State.Major.In(ferryman.MajorRehearsing) {
+		if r.State.Major.In(model.MajorRehearsing) {
 			progress.print("rehearsing the upgrade; clients are not affected")
 		}
 		progress.printWaits(r, "major-upgrade", "paused", "frozen", "unmanaged", "supersede", "backoff")
@@ -179,7 +179,7 @@ func (u *versionBump) awaitRehearsal() (ferryman.Report, error) {
 
 // approveUpgrade sends the approval if --approve or the operator gives it. --yes does not, because
 // it is typed before the findings are known, and would let a mistyped version stop the cluster.
-func (u *versionBump) approveUpgrade(m *ferryman.MajorUpgrade) error {
+func (u *versionBump) approveUpgrade(m *model.MajorUpgrade) error {
 	question := fmt.Sprintf("Upgrade to %s, and block writes for about %s?", m.To.Target.Version, m.Downtime())
 	if m.Source == "" { // a standby cluster
 		question = fmt.Sprintf("Change to %s, and clone each node again?", m.To.Target.Version)
@@ -198,11 +198,11 @@ func (u *versionBump) approveUpgrade(m *ferryman.MajorUpgrade) error {
 	case err != nil:
 		return err
 	case now.State.Major.ID != m.ID || !now.State.Major.Open() || !slices.Equal(now.State.Major.Risks(), m.Risks()):
-		return fmt.Errorf("%w: the upgrade has changed since these findings; see `ferryman rollout status`", ferryman.ErrConflict)
+		return fmt.Errorf("%w: the upgrade has changed since these findings; see `ferryman rollout status`", model.ErrConflict)
 	case !now.State.Major.Approved.IsZero():
 		return nil
 	}
-	if err := u.submit(u.cmd, u.client, ferryman.Request{Kind: ferryman.RequestContinue}); err != nil {
+	if err := u.submit(u.cmd, u.client, model.Request{Kind: model.RequestContinue}); err != nil {
 		return err
 	}
 	say(u.cmd, "the upgrade is approved; it continues if this command is interrupted")

@@ -10,10 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/internal/redact"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // watchEvery is the refresh interval of --watch.
@@ -21,17 +21,17 @@ const watchEvery = time.Second
 
 // page is a command's presentation of the leader's report.
 type page struct {
-	table func(io.Writer, ferryman.Report, render.Options) error
-	data  func(ferryman.Report) any
+	table func(io.Writer, model.Report, render.Options) error
+	data  func(model.Report) any
 	// done ends a watch, perhaps with an error; nil watches until interrupted.
-	done func(ferryman.Report) (bool, error)
+	done func(model.Report) (bool, error)
 	// unfinished, if set, says what had not happened when a watch with done timed out.
 	unfinished func() string
 	// hopeless, if set, returns why a watch without a current report should end, or nil.
 	hopeless func() error
 	// log is set if a watch appends to its output instead of redrawing it. It reports whether there
 	// is anything to append.
-	log func(ferryman.Report) bool
+	log func(model.Report) bool
 	// overview puts the age of an api-server's report above the table, not on standard error.
 	overview bool
 	// events adds the events that an api-server has kept beyond those of the report.
@@ -48,7 +48,7 @@ type viewer struct {
 }
 
 // reporter returns the leader's report.
-type reporter func(context.Context) (ferryman.Report, error)
+type reporter func(context.Context) (model.Report, error)
 
 func (v *viewer) flags(c *cobra.Command, watchable bool) {
 	v.console.flags(c)
@@ -78,7 +78,7 @@ func (v *viewer) show(c *cobra.Command, p page) error {
 	})
 }
 
-func (v *viewer) draw(w io.Writer, r ferryman.Report, p page) error {
+func (v *viewer) draw(w io.Writer, r model.Report, p page) error {
 	if v.form == formTable {
 		return p.table(w, r, renderStyle(w))
 	}
@@ -99,7 +99,7 @@ func (v *viewer) follow(c *cobra.Command, p page, report reporter) error {
 		ctx, cancel = context.WithTimeout(c.Context(), v.timeout)
 	}
 	defer cancel()
-	var last ferryman.Report
+	var last model.Report
 	var failure error // of the latest request
 	for first := true; ; {
 		r, err := v.ask(ctx, report)
@@ -139,7 +139,7 @@ func (v *viewer) follow(c *cobra.Command, p page, report reporter) error {
 	}
 }
 
-func (v *viewer) ask(ctx context.Context, report reporter) (ferryman.Report, error) {
+func (v *viewer) ask(ctx context.Context, report reporter) (model.Report, error) {
 	call, cancel := context.WithTimeout(ctx, defaultTimeout)
 	defer cancel()
 	return withoutSecrets(report(call))
@@ -170,7 +170,7 @@ func (v *viewer) interruptedResult(c *cobra.Command, p page) error {
 }
 
 // next draws the page again, over the previous one if live is set.
-func (v *viewer) next(w io.Writer, r ferryman.Report, p page, live, first bool) error {
+func (v *viewer) next(w io.Writer, r model.Report, p page, live, first bool) error {
 	if live {
 		var screen bytes.Buffer
 		screen.WriteString("\x1b[H\x1b[2J") // drawn at once, so that it does not flicker
@@ -195,11 +195,11 @@ func (v *viewer) next(w io.Writer, r ferryman.Report, p page, live, first bool) 
 }
 
 // hasChanged reports whether two reports differ in more than their times and positions.
-func hasChanged(old, now ferryman.Report) bool { return digest(old) != digest(now) }
+func hasChanged(old, now model.Report) bool { return digest(old) != digest(now) }
 
 // digest summarizes the report, omitting ages and replication positions. It is deterministic
 // because fmt prints maps in sorted order.
-func digest(r ferryman.Report) string {
+func digest(r model.Report) string {
 	var open []uint64
 	for _, s := range r.State.Ledger {
 		if s.Open() {
@@ -210,11 +210,11 @@ func digest(r ferryman.Report) string {
 	for _, w := range r.Decision.Waits {
 		waits = append(waits, w.Code, string(w.Node))
 	}
-	nodes := map[ferryman.NodeID][2]bool{}
+	nodes := map[model.NodeID][2]bool{}
 	for id, n := range r.View.Nodes {
 		nodes[id] = [2]bool{n.Reachable, n.CaughtUp}
 	}
-	var phase ferryman.MajorPhase
+	var phase model.MajorPhase
 	if m := r.State.Major; m != nil {
 		phase = m.Phase
 	}

@@ -10,31 +10,31 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // requestCommand describes a command that submits a request and returns without waiting for its
 // effect.
 type requestCommand struct {
-	kind  ferryman.RequestKind
+	kind  model.RequestKind
 	use   string
 	short string
 	long  string
 	args  cobra.PositionalArgs // none if nil
 	lasts bool                 // the request can expire (--for)
-	about func(*ferryman.Request, []string)
+	about func(*model.Request, []string)
 	said  string
 	// deferrable is set if the request is accepted during a freeze or a pause, but acts afterwards.
 	deferrable bool
 	// dry prints what the request would do; nil if the command has no --dry-run.
-	dry func(io.Writer, ferryman.Report, string) error
+	dry func(io.Writer, model.Report, string) error
 }
 
 func (w requestCommand) command() *cobra.Command {
 	var k console
-	var r = ferryman.Request{Kind: w.kind}
+	var r = model.Request{Kind: w.kind}
 	var lasts time.Duration
 	var dry bool
 	c := &cobra.Command{Use: w.use, Short: w.short, Long: w.long, Args: cobra.NoArgs,
@@ -42,7 +42,7 @@ func (w requestCommand) command() *cobra.Command {
 			if c.Flags().Changed("for") && lasts <= 0 {
 				return usage("--for %s: must be positive", lasts)
 			}
-			r.For = ferryman.Duration(lasts)
+			r.For = model.Duration(lasts)
 			if w.about != nil {
 				w.about(&r, args)
 			}
@@ -94,7 +94,7 @@ func (w requestCommand) outcome(ctx context.Context, client *rpc.ControlClient) 
 }
 
 // submitRequest submits a request. After a timeout its outcome is unknown.
-func submitRequest(ctx context.Context, client *rpc.ControlClient, r ferryman.Request) error {
+func submitRequest(ctx context.Context, client *rpc.ControlClient, r model.Request) error {
 	err := client.Request(ctx, r)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("the request may or may not have been accepted; check `ferryman events`: %w", err)

@@ -4,7 +4,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // restartsWithOlderData restores a replica's disk from an older backup and kills the primary. The
@@ -14,7 +14,7 @@ func restartsWithOlderData(t T, s Suite) {
 	primary, older, best := nodes[0], nodes[1], nodes[2]
 	primary.put(t, "a", "1")
 	at := primary.status(t)
-	older.must(t, ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
+	older.must(t, model.OpVerify, model.Args{History: at.History, Position: at.Position})
 	older.stop(t)
 	backup := filepath.Join(t.TempDir(), "backup")
 	if err := os.CopyFS(backup, os.DirFS(older.cfg.Dir)); err != nil {
@@ -25,7 +25,7 @@ func restartsWithOlderData(t T, s Suite) {
 	primary.put(t, "b", "2")
 	now := primary.status(t)
 	for _, n := range []*node{older, best} {
-		n.must(t, ferryman.OpVerify, ferryman.Args{History: now.History, Position: now.Position})
+		n.must(t, model.OpVerify, model.Args{History: now.History, Position: now.Position})
 	}
 	older.stop(t)
 	primary.kill(t) // otherwise the replica could catch up by itself
@@ -41,7 +41,7 @@ func restartsWithOlderData(t T, s Suite) {
 			"the first", is, other)
 	}
 	older.refusesWrites(t)
-	best.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	best.must(t, model.OpPromote, model.Args{Epoch: 2})
 	older.joins(t, 2, best)
 	older.expectValue(t, "b", "2")
 }
@@ -59,12 +59,12 @@ func restartsWithoutData(t T, s Suite) {
 		t.Errorf("status after losing the data: got %+v; want uninitialised, read-only and unhealthy, "+
 			"with a reason", in)
 	}
-	empty.expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	empty.expectBlocker(t, ferryman.Args{Epoch: 2, Alone: true})
+	empty.expectRefusal(t, model.OpPromote, model.Args{Epoch: 1})
+	empty.expectBlocker(t, model.Args{Epoch: 2, Alone: true})
 	// The switchover to the replica waits until the replica has reached what the fence reports.
-	end := empty.must(t, ferryman.OpFence, ferryman.Args{Epoch: 1})
-	other.must(t, ferryman.OpVerify, ferryman.Args{History: end.History, Position: end.Position})
-	other.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	end := empty.must(t, model.OpFence, model.Args{Epoch: 1})
+	other.must(t, model.OpVerify, model.Args{History: end.History, Position: end.Position})
+	other.must(t, model.OpPromote, model.Args{Epoch: 2})
 	if empty.Traits().FenceStops {
 		empty.awaitExit(t, "the fence")
 		empty.start(t)

@@ -4,9 +4,9 @@ import (
 	"net"
 	"sync"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 // operationDoesNotReconnect restarts the server at each protocol message of a promotion, as can
@@ -16,21 +16,21 @@ func operationDoesNotReconnect(t T, s Suite) {
 	way := newCuttingProxy(t)
 	n := newNode(t, s, dbhooks.Config{Address: way.address(), Listen: way.to})
 	replica := newNodes(t, s, 1)[0]
-	promote, from := ferryman.Args{Epoch: 1}, ferryman.Args{Epoch: 1, From: way.address()}
-	n.must(t, ferryman.OpInitialise, ferryman.Args{})
-	n.must(t, ferryman.OpPromote, promote)
-	replica.must(t, ferryman.OpClone, from)
-	replica.must(t, ferryman.OpFollow, from)
+	promote, from := model.Args{Epoch: 1}, model.Args{Epoch: 1, From: way.address()}
+	n.must(t, model.OpInitialise, model.Args{})
+	n.must(t, model.OpPromote, promote)
+	replica.must(t, model.OpClone, from)
+	replica.must(t, model.OpFollow, from)
 	n.put(t, "a", "1")
 	replica.stop(t) // it would also use the proxy
 	n.stop(t)
 	n.start(t)
 	for at, over := 0, false; ; at++ {
-		n.must(t, ferryman.OpVerify, ferryman.Args{}) // lets the engine open any persistent connection
+		n.must(t, model.OpVerify, model.Args{}) // lets the engine open any persistent connection
 		way.arm(at)
 		ended := make(chan error, 1)
 		go func() {
-			_, err := n.try(t, ferryman.OpPromote, promote)
+			_, err := n.try(t, model.OpPromote, promote)
 			ended <- err
 		}()
 		select {

@@ -3,8 +3,8 @@ package conformance
 import (
 	"os"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // manyDatabases checks that data in a non-default database count, even without a marker: the
@@ -17,7 +17,7 @@ func manyDatabases(t T, s Suite) {
 	}
 	n := nodes[1]
 	at := nodes[0].status(t)
-	n.must(t, ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
+	n.must(t, model.OpVerify, model.Args{History: at.History, Position: at.Position})
 	n.stop(t)
 	if err := dbhooks.SaveMarker(n.cfg.Dir, struct{}{}); err != nil {
 		t.Fatal(err)
@@ -27,11 +27,11 @@ func manyDatabases(t T, s Suite) {
 		t.Errorf("status of a server whose only data are in a non-default database: got %+v; want it "+
 			"reported as initialised", in)
 	}
-	n.expectRefusal(t, ferryman.OpInitialise, ferryman.Args{})
+	n.expectRefusal(t, model.OpInitialise, model.Args{})
 	stranger := newCluster(t, s, 1)[0]
-	from := ferryman.Args{Epoch: 1, From: stranger.cfg.Address}
-	n.expectRefusal(t, ferryman.OpFollow, from)
-	result, err := n.try(t, ferryman.OpClone, from)
+	from := model.Args{Epoch: 1, From: stranger.cfg.Address}
+	n.expectRefusal(t, model.OpFollow, from)
+	result, err := n.try(t, model.OpClone, from)
 	if err != nil {
 		t.Fatalf("clone: %v", err)
 	}

@@ -3,7 +3,7 @@ package conformance
 import (
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // durableAfter is the age at which a write must be on disk: one second, plus time to observe it.
@@ -35,7 +35,7 @@ func killedAtOnce(order ...int) func(T, Suite) {
 			n.kill(t)
 		}
 		var best *node
-		var most ferryman.Result
+		var most model.Result
 		for _, i := range order {
 			nodes[i].start(t)
 			r := nodes[i].preflightWithoutPrimary(t, 2)
@@ -48,7 +48,7 @@ func killedAtOnce(order ...int) func(T, Suite) {
 				best, most = nodes[i], r
 			}
 		}
-		best.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
+		best.must(t, model.OpPromote, model.Args{Epoch: 2})
 		for _, n := range nodes {
 			if n != best {
 				n.joins(t, 2, best)

@@ -4,14 +4,14 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // fence fences the instance. With Traits.FenceStops, it also checks that the process exited cleanly
 // and that Status reports the same position.
-func (n *node) fence(t T, epoch uint64) ferryman.Result {
+func (n *node) fence(t T, epoch uint64) model.Result {
 	t.Helper()
-	r := n.must(t, ferryman.OpFence, ferryman.Args{Epoch: epoch})
+	r := n.must(t, model.OpFence, model.Args{Epoch: epoch})
 	if !n.Traits().FenceStops {
 		return r
 	}
@@ -42,14 +42,14 @@ func (n *node) revive(t T) {
 func fenceStopsAfterReplicas(t T, s Suite) {
 	nodes := newCluster(t, s, 3)
 	primary, slow := nodes[0], nodes[2]
-	slow.until(t, "the replica is streaming", func(in ferryman.Instance) bool { return in.Streaming })
+	slow.until(t, "the replica is streaming", func(in model.Instance) bool { return in.Streaming })
 	slow.freeze(t)
 	primary.put(t, "a", "1") // the other replica has it
 	fenced := make(chan error, 1)
-	var final ferryman.Result
+	var final model.Result
 	go func() {
 		var err error
-		final, err = primary.try(t, ferryman.OpFence, ferryman.Args{Epoch: 1})
+		final, err = primary.try(t, model.OpFence, model.Args{Epoch: 1})
 		fenced <- err
 	}()
 	select {
@@ -65,7 +65,7 @@ func fenceStopsAfterReplicas(t T, s Suite) {
 	}
 	primary.awaitExit(t, "the fence")
 	for _, n := range nodes[1:] {
-		n.must(t, ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
+		n.must(t, model.OpVerify, model.Args{History: final.History, Position: final.Position})
 		n.expectValue(t, "a", "1")
 	}
 }
@@ -77,7 +77,7 @@ func reportsPositionWhenStopped(t T, s Suite) {
 	primary, n := nodes[0], nodes[1]
 	primary.put(t, "a", "1")
 	at := primary.status(t)
-	n.must(t, ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
+	n.must(t, model.OpVerify, model.Args{History: at.History, Position: at.Position})
 	n.stop(t)
 	down := n.status(t)
 	if down.Running || !down.Initialised || down.Fenced || down.Epoch != 1 || down.History != at.History ||
@@ -90,8 +90,8 @@ func reportsPositionWhenStopped(t T, s Suite) {
 		t.Errorf("preflight check of a stopped instance: got %+v; want the replication position that "+
 			"its status reports (%d of history %s)", r, down.Position, down.History)
 	}
-	n.expectBlocker(t, ferryman.Args{Epoch: 1, Alone: true}) // that epoch has another primary
-	n.expectBlocker(t, ferryman.Args{Epoch: 2})              // not streaming
+	n.expectBlocker(t, model.Args{Epoch: 1, Alone: true}) // that epoch has another primary
+	n.expectBlocker(t, model.Args{Epoch: 2})              // not streaming
 	n.start(t)
 	if r := n.preflightWithoutPrimary(t, 2); r.History != down.History || r.Position < down.Position {
 		t.Errorf("preflight check after a restart: got %+v; want at least the replication position that "+
@@ -108,7 +108,7 @@ func reportsPositionWhenStopped(t T, s Suite) {
 		t.Errorf("status of a killed primary: got %+v; want stopped and initialised", crashed)
 	}
 	if crashed.History == "" {
-		primary.expectBlocker(t, ferryman.Args{Epoch: 2, Alone: true})
+		primary.expectBlocker(t, model.Args{Epoch: 2, Alone: true})
 	} else if r := primary.preflightWithoutPrimary(t, 2); r.History != now.History || r.Position < now.Position {
 		t.Errorf("preflight check of a killed primary: got %+v; want it to refuse the promotion, or to "+
 			"report at least the position of the last acknowledged write (%d of history %s)", r, now.Position, now.History)
@@ -121,6 +121,6 @@ func reportsPositionWhenStopped(t T, s Suite) {
 		t.Errorf("preflight check after a restart: got %+v; want at least the replication position that "+
 			"the stopped server reported (%d of history %s)", r, crashed.Position, crashed.History)
 	}
-	primary.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1}) // reads need not work before promotion
+	primary.must(t, model.OpPromote, model.Args{Epoch: 1}) // reads need not work before promotion
 	primary.expectValue(t, "b", "2")
 }

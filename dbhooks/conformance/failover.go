@@ -5,8 +5,8 @@ import (
 	"errors"
 	"os"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 func killedPrimaryRecovers(t T, s Suite) {
@@ -21,11 +21,11 @@ func killedPrimaryRecovers(t T, s Suite) {
 	}
 	nodes[0].refusesWrites(t)
 	if s.Volatile {
-		nodes[0].expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
-		nodes[0].expectBlocker(t, ferryman.Args{Epoch: 2, Alone: true})
+		nodes[0].expectRefusal(t, model.OpPromote, model.Args{Epoch: 1})
+		nodes[0].expectBlocker(t, model.Args{Epoch: 2, Alone: true})
 		return
 	}
-	nodes[0].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	nodes[0].must(t, model.OpPromote, model.Args{Epoch: 1})
 	nodes[1].joins(t, 1, nodes[0])
 	nodes[0].expectValue(t, "a", "1")
 	nodes[0].put(t, "b", "2")
@@ -48,28 +48,28 @@ func fencedWhileDown(t T, s Suite) {
 			t.Errorf("status of a server that was fenced at epoch %d while it was stopped: got %+v; "+
 				"want fenced, initialised and read-only", epoch, in)
 		}
-		_, err := nodes[0].try(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
+		_, err := nodes[0].try(t, model.OpPromote, model.Args{Epoch: epoch})
 		if !errors.Is(err, dbhooks.ErrFenced) && !errors.Is(err, dbhooks.ErrEpoch) { // exec engines use one exit code for both
 			t.Errorf("promoting a server in the same epoch in which it was fenced must fail: got error "+
 				"%v; want error %v", err, dbhooks.ErrFenced)
 		}
-		nodes[0].expectBlocker(t, ferryman.Args{Epoch: epoch, Alone: true})
+		nodes[0].expectBlocker(t, model.Args{Epoch: epoch, Alone: true})
 		nodes[0].refusesWrites(t)
 	}
 	promoted := func(epoch uint64, key string) {
 		t.Helper()
-		nodes[0].must(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
+		nodes[0].must(t, model.OpPromote, model.Args{Epoch: epoch})
 		nodes[1].joins(t, epoch, nodes[0])
 		nodes[0].put(t, key, "1")
 	}
 	down(1)
-	nodes[0].must(t, ferryman.OpUnfence, ferryman.Args{Epoch: 1})
+	nodes[0].must(t, model.OpUnfence, model.Args{Epoch: 1})
 	nodes[0].refusesWrites(t)
 	promoted(1, "unfenced")
 	down(1)
 	promoted(2, "promoted")
 	down(2)
-	nodes[1].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 3})
+	nodes[1].must(t, model.OpPromote, model.Args{Epoch: 3})
 	nodes[0].joins(t, 3, nodes[1])
 	if in := nodes[0].status(t); in.Fenced || in.Writable || in.Epoch != 3 {
 		t.Errorf("a fenced former primary that is told to replicate from the new primary must become an "+
@@ -105,14 +105,14 @@ func lostPrimary(t T, s Suite) {
 	old, best, behind := nodes[0], nodes[1], nodes[2]
 	old.put(t, "a", "1")
 	at := old.status(t)
-	behind.must(t, ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
+	behind.must(t, model.OpVerify, model.Args{History: at.History, Position: at.Position})
 	behind.stop(t)
 	old.put(t, "b", "2")
 	old.kill(t)
 	behind.start(t)
-	best.until(t, "the replica has lost its connection to the primary", func(in ferryman.Instance) bool { return !in.Streaming })
-	best.expectBlocker(t, ferryman.Args{Epoch: 2})
-	best.expectBlocker(t, ferryman.Args{Epoch: 1, Alone: true})
+	best.until(t, "the replica has lost its connection to the primary", func(in model.Instance) bool { return !in.Streaming })
+	best.expectBlocker(t, model.Args{Epoch: 2})
+	best.expectBlocker(t, model.Args{Epoch: 1, Alone: true})
 	is, other := best.preflightWithoutPrimary(t, 2), behind.preflightWithoutPrimary(t, 2)
 	if is.History != other.History || is.Position <= other.Position {
 		t.Errorf("replication positions in the preflight check: got %+v for the more advanced replica "+
@@ -162,26 +162,26 @@ func unreplicatedWrites(t T, s Suite) {
 // the path of the old primary's preserved data, if any.
 func failover(t T, old, to, other *node, epoch uint64) (aside string) {
 	t.Helper()
-	to.must(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
-	from := ferryman.Args{Epoch: epoch, From: to.cfg.Address}
-	other.must(t, ferryman.OpFollow, from)
+	to.must(t, model.OpPromote, model.Args{Epoch: epoch})
+	from := model.Args{Epoch: epoch, From: to.cfg.Address}
+	other.must(t, model.OpFollow, from)
 	to.put(t, "after", "1")
 	old.start(t)
 	old.refusesWrites(t)
 	aside = old.joins(t, epoch, to)
-	old.expectRefusal(t, ferryman.OpPromote, ferryman.Args{Epoch: epoch})
+	old.expectRefusal(t, model.OpPromote, model.Args{Epoch: epoch})
 	old.refusesWrites(t)
 	at := to.status(t)
-	old.must(t, ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
+	old.must(t, model.OpVerify, model.Args{History: at.History, Position: at.Position})
 	old.expectValue(t, "after", "1")
 	return aside
 }
 
 // preflightWithoutPrimary runs the preflight of a promotion without a primary and expects no
 // blockers.
-func (n *node) preflightWithoutPrimary(t T, epoch uint64) ferryman.Result {
+func (n *node) preflightWithoutPrimary(t T, epoch uint64) model.Result {
 	t.Helper()
-	r := n.must(t, ferryman.OpPreflight, ferryman.Args{Epoch: epoch, Alone: true})
+	r := n.must(t, model.OpPreflight, model.Args{Epoch: epoch, Alone: true})
 	if len(r.Blockers) > 0 || r.History == "" {
 		t.Fatalf("preflight check of %s while there is no primary: got %+v; want its history (timeline) "+
 			"reported, and no objection to its promotion", n.cfg.Address, r)
@@ -190,9 +190,9 @@ func (n *node) preflightWithoutPrimary(t T, epoch uint64) ferryman.Result {
 }
 
 // expectBlocker expects preflight to return a blocker.
-func (n *node) expectBlocker(t T, args ferryman.Args) {
+func (n *node) expectBlocker(t T, args model.Args) {
 	t.Helper()
-	if r := n.must(t, ferryman.OpPreflight, args); len(r.Blockers) == 0 {
+	if r := n.must(t, model.OpPreflight, args); len(r.Blockers) == 0 {
 		t.Errorf("the preflight check on %s accepted a promotion that it must refuse (arguments %+v); "+
 			"want at least one entry in Blockers", n.cfg.Address, args)
 	}

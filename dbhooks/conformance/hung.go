@@ -6,16 +6,16 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 func callsToHungServerTimeOut(t T, s Suite) {
 	nodes := newCluster(t, s, 2)
 	n := nodes[1]
 	n.freeze(t)
-	in := within(t, "status of a hung process", func(ctx context.Context) ferryman.Instance {
+	in := within(t, "status of a hung process", func(ctx context.Context) model.Instance {
 		in, err := n.Status(ctx)
 		if err != nil {
 			t.Errorf("status of a hung process: got error %v; want a status that says running and not healthy", err)
@@ -26,14 +26,14 @@ func callsToHungServerTimeOut(t T, s Suite) {
 		t.Errorf("status of a hung process: got %+v; want running and not healthy, with a reason", in)
 	}
 	err := within(t, "an operation on a hung process", func(ctx context.Context) error {
-		_, err := n.Do(ctx, ferryman.OpPromote, ferryman.Args{Epoch: 2})
+		_, err := n.Do(ctx, model.OpPromote, model.Args{Epoch: 2})
 		return err
 	})
 	if err == nil {
 		t.Error("promoting a hung database process succeeded; want an error")
 	}
 	n.signal(t, syscall.SIGCONT)
-	n.until(t, "the server responds again", func(in ferryman.Instance) bool { return in.Version != "" })
+	n.until(t, "the server responds again", func(in model.Instance) bool { return in.Version != "" })
 }
 
 // freeze sends SIGSTOP and waits until all threads have stopped, which happens asynchronously.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strconv"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // loadsSlowly checks that a server reports its progress while it loads its data. Meanwhile it must
@@ -18,12 +18,12 @@ func loadsSlowly(t T, s Suite) {
 	for i := range keys {
 		primary.put(t, strconv.Itoa(i), fmt.Sprintf("%x", sha256.Sum256([]byte{byte(i)}))) // incompressible
 	}
-	at := ferryman.Args{History: primary.status(t).History, Position: primary.status(t).Position}
-	slow.must(t, ferryman.OpVerify, at)
+	at := model.Args{History: primary.status(t).History, Position: primary.status(t).Position}
+	slow.must(t, model.OpVerify, at)
 	slow.stop(t)
 	slow.with = s.Slowly
 	slow.launch(t)
-	loads := func(in ferryman.Instance) bool { return in.Running && in.Version != "" && in.Work != nil }
+	loads := func(in model.Instance) bool { return in.Running && in.Version != "" && in.Work != nil }
 	first := slow.up(t, "the server reports that it is loading data", loads)
 	if !first.Initialised || first.Writable || first.Healthy || first.Reason == "" {
 		t.Errorf("status while the server is loading data: got %+v; want initialised, read-only and "+
@@ -31,16 +31,16 @@ func loadsSlowly(t T, s Suite) {
 	}
 	held := make(chan error, 1)
 	go func() {
-		_, err := slow.try(t, ferryman.OpVerify, at)
+		_, err := slow.try(t, model.OpVerify, at)
 		held <- err
 	}()
-	r, err := slow.try(t, ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true})
+	r, err := slow.try(t, model.OpPreflight, model.Args{Epoch: 2, Alone: true})
 	if in := slow.status(t); loads(in) && (err != nil || len(r.Blockers) == 0) {
 		t.Errorf("the preflight check must refuse to promote a server that is loading data; got result "+
 			"%+v, error %v", r, err)
 	}
 	moved := false
-	slow.up(t, "the server has loaded its data", func(in ferryman.Instance) bool {
+	slow.up(t, "the server has loaded its data", func(in model.Instance) bool {
 		moved = moved || loads(in) && in.Work.Done > first.Work.Done
 		return in.Version != "" && in.Work == nil
 	})

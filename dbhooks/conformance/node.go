@@ -11,9 +11,9 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 // testTimeout is a generous timeout, after which the test fails.
@@ -64,15 +64,15 @@ func newNode(t T, s Suite, cfg dbhooks.Config) *node {
 func newCluster(t T, s Suite, n int) []*node {
 	t.Helper()
 	nodes := newNodes(t, s, n)
-	nodes[0].must(t, ferryman.OpInitialise, ferryman.Args{})
-	nodes[0].must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	nodes[0].must(t, model.OpInitialise, model.Args{})
+	nodes[0].must(t, model.OpPromote, model.Args{Epoch: 1})
 	for _, replica := range nodes[1:] {
-		from := ferryman.Args{Epoch: 1, From: nodes[0].cfg.Address}
-		replica.must(t, ferryman.OpClone, from)
-		replica.must(t, ferryman.OpFollow, from)
+		from := model.Args{Epoch: 1, From: nodes[0].cfg.Address}
+		replica.must(t, model.OpClone, from)
+		replica.must(t, model.OpFollow, from)
 	}
 	for _, n := range nodes {
-		n.must(t, ferryman.OpVerify, ferryman.Args{Version: n.status(t).Version})
+		n.must(t, model.OpVerify, model.Args{Version: n.status(t).Version})
 	}
 	return nodes
 }
@@ -81,15 +81,15 @@ func newCluster(t T, s Suite, n int) []*node {
 // preserved data.
 func (n *node) joins(t T, epoch uint64, primary *node) (aside string) {
 	t.Helper()
-	from := ferryman.Args{Epoch: epoch, From: primary.cfg.Address}
-	if _, err := n.try(t, ferryman.OpFollow, from); err != nil {
-		result, err := n.try(t, ferryman.OpClone, from)
+	from := model.Args{Epoch: epoch, From: primary.cfg.Address}
+	if _, err := n.try(t, model.OpFollow, from); err != nil {
+		result, err := n.try(t, model.OpClone, from)
 		if err != nil {
 			t.Fatalf("clone of %s: %v\n%s", n.cfg.Address, err, n.output)
 		}
 		aside = result.SetAside
 	}
-	n.must(t, ferryman.OpFollow, from)
+	n.must(t, model.OpFollow, from)
 	return aside
 }
 
@@ -105,7 +105,7 @@ func configs(nodes []*node) []dbhooks.Config {
 func (n *node) start(t T) {
 	t.Helper()
 	n.launch(t)
-	n.up(t, "the server responds and has loaded its data", func(in ferryman.Instance) bool {
+	n.up(t, "the server responds and has loaded its data", func(in model.Instance) bool {
 		return in.Running && in.Version != "" && in.Work == nil
 	})
 }
@@ -140,9 +140,9 @@ func (n *node) launch(t T) {
 }
 
 // up is like until, but fails the test if the process exits.
-func (n *node) up(t T, what string, done func(ferryman.Instance) bool) ferryman.Instance {
+func (n *node) up(t T, what string, done func(model.Instance) bool) model.Instance {
 	t.Helper()
-	return n.until(t, what, func(in ferryman.Instance) bool {
+	return n.until(t, what, func(in model.Instance) bool {
 		select {
 		case <-n.ended:
 			t.Fatalf("the server process exited unexpectedly; its output: %s", n.output)
@@ -191,8 +191,8 @@ func (n *node) awaitExit(t T, after string) {
 // stop performs a planned stop, after a checkpoint if the engine supports one.
 func (n *node) stop(t T) {
 	t.Helper()
-	if n.Traits().Can(ferryman.OpCheckpoint) && n.status(t).Running {
-		n.must(t, ferryman.OpCheckpoint, ferryman.Args{})
+	if n.Traits().Can(model.OpCheckpoint) && n.status(t).Running {
+		n.must(t, model.OpCheckpoint, model.Args{})
 	}
 	sig, err := dbhooks.StopSignal(n.Traits())
 	if err != nil {
@@ -204,13 +204,13 @@ func (n *node) stop(t T) {
 func (n *node) kill(t T) { t.Helper(); n.end(t, syscall.SIGKILL) }
 
 // must runs an operation and expects success. It repeats mutating operations to test idempotence.
-func (n *node) must(t T, op ferryman.Op, args ferryman.Args) ferryman.Result {
+func (n *node) must(t T, op model.Op, args model.Args) model.Result {
 	t.Helper()
 	result, err := n.try(t, op, args)
 	if err != nil {
 		t.Fatalf("%s of %s: %v\n%s", op, n.cfg.Address, err, n.output)
 	}
-	if op == ferryman.OpVerify || op == ferryman.OpPreflight {
+	if op == model.OpVerify || op == model.OpPreflight {
 		return result
 	}
 	if _, err := n.try(t, op, args); err != nil {
@@ -219,11 +219,11 @@ func (n *node) must(t T, op ferryman.Op, args ferryman.Args) ferryman.Result {
 	return result
 }
 
-func (n *node) try(t T, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (n *node) try(t T, op model.Op, args model.Args) (model.Result, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	result, err := n.Do(ctx, op, args)
-	if err == nil && op == ferryman.OpClone && n.Traits().FenceStops && !n.status(t).Running { // the clone stopped the server
+	if err == nil && op == model.OpClone && n.Traits().FenceStops && !n.status(t).Running { // the clone stopped the server
 		n.awaitExit(t, "its data were replaced by a clone")
 		n.start(t)
 	}
@@ -231,7 +231,7 @@ func (n *node) try(t T, op ferryman.Op, args ferryman.Args) (ferryman.Result, er
 }
 
 // expectRefusal expects the operation to fail, other than by a timeout.
-func (n *node) expectRefusal(t T, op ferryman.Op, args ferryman.Args) {
+func (n *node) expectRefusal(t T, op model.Op, args model.Args) {
 	t.Helper()
 	_, err := n.try(t, op, args)
 	switch {
@@ -242,7 +242,7 @@ func (n *node) expectRefusal(t T, op ferryman.Op, args ferryman.Args) {
 	}
 }
 
-func (n *node) status(t T) ferryman.Instance {
+func (n *node) status(t T) model.Instance {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
@@ -253,9 +253,9 @@ func (n *node) status(t T) ferryman.Instance {
 	return in
 }
 
-func (n *node) until(t T, what string, done func(ferryman.Instance) bool) ferryman.Instance {
+func (n *node) until(t T, what string, done func(model.Instance) bool) model.Instance {
 	t.Helper()
-	var in ferryman.Instance
+	var in model.Instance
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {

@@ -5,9 +5,9 @@ import (
 	"path/filepath"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 // parametersFromTheStart checks that parameters set before the first start apply to it, and that a
@@ -15,25 +15,25 @@ import (
 func parametersFromTheStart(t T, s Suite) {
 	cfg := dbhooks.Config{Address: port.Free(), Dir: filepath.Join(t.TempDir(), "data")}
 	n := &node{Engine: s.New(cfg), suite: s, cfg: cfg, home: s.Home}
-	wanted := ferryman.Args{Parameters: s.Parameters}
-	n.must(t, ferryman.OpConfigure, wanted)
+	wanted := model.Args{Parameters: s.Parameters}
+	n.must(t, model.OpConfigure, wanted)
 	n.start(t)
-	n.must(t, ferryman.OpVerify, wanted)
+	n.must(t, model.OpVerify, wanted)
 
 	n.stop(t)
 	if len(s.Refused) > 0 {
-		if _, err := n.try(t, ferryman.OpConfigure, ferryman.Args{Parameters: s.Refused}); !errors.Is(err, ferryman.ErrInvalid) {
+		if _, err := n.try(t, model.OpConfigure, model.Args{Parameters: s.Refused}); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("setting invalid parameters %v on a stopped server: got error %v; want error %v",
-				s.Refused, err, ferryman.ErrInvalid)
+				s.Refused, err, model.ErrInvalid)
 		}
 	}
 	n.start(t)
-	n.must(t, ferryman.OpVerify, wanted)
+	n.must(t, model.OpVerify, wanted)
 
 	n.stop(t)
-	n.must(t, ferryman.OpConfigure, ferryman.Args{})
+	n.must(t, model.OpConfigure, model.Args{})
 	n.start(t)
-	n.expectRefusal(t, ferryman.OpVerify, wanted) // back to the defaults
+	n.expectRefusal(t, model.OpVerify, wanted) // back to the defaults
 }
 
 // fatalParametersAreReported checks that fatal parameters are either rejected in advance or make
@@ -45,17 +45,17 @@ func fatalParametersAreReported(t T, s Suite) {
 	primary, n := nodes[0], nodes[1]
 	primary.put(t, "a", "1")
 	at := primary.status(t)
-	n.must(t, ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
-	before := ferryman.Args{Parameters: s.Parameters}
-	n.must(t, ferryman.OpConfigure, before)
+	n.must(t, model.OpVerify, model.Args{History: at.History, Position: at.Position})
+	before := model.Args{Parameters: s.Parameters}
+	n.must(t, model.OpConfigure, before)
 	for _, fatal := range s.Fatal {
-		with := ferryman.Args{Parameters: fatal}
-		told := len(n.must(t, ferryman.OpPreflight, with).Blockers) > 0
+		with := model.Args{Parameters: fatal}
+		told := len(n.must(t, model.OpPreflight, with).Blockers) > 0
 		n.stop(t)
-		_, err := n.try(t, ferryman.OpConfigure, with)
-		if refused := errors.Is(err, ferryman.ErrInvalid); refused != told || err != nil && !refused {
+		_, err := n.try(t, model.OpConfigure, with)
+		if refused := errors.Is(err, model.ErrInvalid); refused != told || err != nil && !refused {
 			t.Errorf("setting parameters that prevent startup (%v) on a stopped server: got error %v; "+
-				"want error %v if the preflight check rejected them (rejected: %t), and otherwise success", fatal, err, ferryman.ErrInvalid, told)
+				"want error %v if the preflight check rejected them (rejected: %t), and otherwise success", fatal, err, model.ErrInvalid, told)
 		}
 		if err == nil {
 			n.launch(t)
@@ -69,10 +69,10 @@ func fatalParametersAreReported(t T, s Suite) {
 				t.Errorf("the server was started with invalid parameters %v and exited without output; "+
 					"want an error message", fatal)
 			}
-			n.must(t, ferryman.OpConfigure, before)
+			n.must(t, model.OpConfigure, before)
 		}
 		n.start(t)
-		n.must(t, ferryman.OpVerify, before)
+		n.must(t, model.OpVerify, before)
 		n.joins(t, 1, primary)
 		n.expectValue(t, "a", "1")
 	}

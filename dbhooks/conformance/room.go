@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // refusesWritesOnAFullDisk checks that a primary with a full disk responds and reports why it
@@ -24,11 +24,11 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 	}
 	primary.stop(t)
 	primary.start(t)
-	primary.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	primary.must(t, model.OpPromote, model.Args{Epoch: 1})
 	for _, n := range nodes[1:] {
 		n.joins(t, 1, primary)
 	}
-	primary.must(t, ferryman.OpVerify, ferryman.Args{Version: primary.status(t).Version})
+	primary.must(t, model.OpVerify, model.Args{Version: primary.status(t).Version})
 
 	written := 0
 	fill := func() {
@@ -46,7 +46,7 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 					"size limit has been reached")
 			}
 		}
-		in := primary.until(t, "the server reports why it rejects writes", func(in ferryman.Instance) bool {
+		in := primary.until(t, "the server reports why it rejects writes", func(in model.Instance) bool {
 			return in.Refuses != ""
 		})
 		if !in.Running || in.Healthy {
@@ -55,13 +55,13 @@ func refusesWritesOnAFullDisk(t T, s Suite) {
 	}
 	fill()
 	primary.limitFiles(t, "unlimited")
-	primary.until(t, "the server accepts writes again", func(in ferryman.Instance) bool { return in.Healthy && in.Refuses == "" })
+	primary.until(t, "the server accepts writes again", func(in model.Instance) bool { return in.Healthy && in.Refuses == "" })
 	primary.put(t, "room", "1")
 
 	fill()
 	final := primary.fence(t, 1)
-	next.must(t, ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
-	next.must(t, ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	next.must(t, model.OpVerify, model.Args{History: final.History, Position: final.Position})
+	next.must(t, model.OpPromote, model.Args{Epoch: 2})
 	other.joins(t, 2, next)
 	next.put(t, "after", "1")
 	next.expectValue(t, "room", "1")

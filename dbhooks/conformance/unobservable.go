@@ -1,6 +1,6 @@
 package conformance
 
-import "ferryman"
+import "ferryman/model"
 
 // refusedLoginIsNotDown checks that an engine that cannot log in reports its primary as alive and
 // writable, and never reports a fence that has not happened.
@@ -12,7 +12,7 @@ func refusedLoginIsNotDown(t T, s Suite) {
 			"writable, with the fields Version and Unobservable set", in)
 	}
 	primary.put(t, "a", "1")
-	if _, err := primary.try(t, ferryman.OpFence, ferryman.Args{Epoch: 1}); err == nil {
+	if _, err := primary.try(t, model.OpFence, model.Args{Epoch: 1}); err == nil {
 		primary.refusesWrites(t)
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // notRunning returns the Reason of a stopped instance.
@@ -14,12 +14,12 @@ import (
 func (e *Engine) notRunning() string { return "nothing is listening on " + e.cfg.Address }
 
 // stop fences the server and waits for its process to exit.
-func (e *Engine) stop(ctx context.Context, client *Client, args ferryman.Args) (ferryman.Result, error) {
+func (e *Engine) stop(ctx context.Context, client *Client, args model.Args) (model.Result, error) {
 	st, err := client.Status(ctx)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	result, err := change(ctx, client, ferryman.OpFence, args)
+	result, err := change(ctx, client, model.OpFence, args)
 	if err == nil {
 		err = dbhooks.Ended(ctx, st.PID)
 	}
@@ -44,32 +44,32 @@ func (e *Engine) stoppedStatus() (Status, error) {
 }
 
 // doDown implements Do for a stopped server. Unsupported operations return refused.
-func (e *Engine) doDown(op ferryman.Op, args ferryman.Args, refused error) (ferryman.Result, error) {
-	mark := map[ferryman.Op]func(dbhooks.Marker, uint64) (dbhooks.Marker, error){
-		ferryman.OpFence: dbhooks.Marker.Fence, ferryman.OpUnfence: dbhooks.Marker.Unfence,
+func (e *Engine) doDown(op model.Op, args model.Args, refused error) (model.Result, error) {
+	mark := map[model.Op]func(dbhooks.Marker, uint64) (dbhooks.Marker, error){
+		model.OpFence: dbhooks.Marker.Fence, model.OpUnfence: dbhooks.Marker.Unfence,
 	}[op]
-	if mark == nil && op != ferryman.OpPreflight {
-		return ferryman.Result{}, refused
+	if mark == nil && op != model.OpPreflight {
+		return model.Result{}, refused
 	}
 	if mark != nil {
 		var old dbhooks.Marker
 		if err := dbhooks.LoadMarker(e.cfg.Dir, &old); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 		next, err := mark(old, args.Epoch)
 		if err == nil && next != old {
 			err = dbhooks.ReplaceMarker(e.cfg.Dir, old, next)
 		}
 		if err != nil {
-			return ferryman.Result{}, fmt.Errorf("demodb %s (stopped): %w", e.cfg.Address, err)
+			return model.Result{}, fmt.Errorf("demodb %s (stopped): %w", e.cfg.Address, err)
 		}
 	}
 	st, err := e.stoppedStatus()
 	switch {
-	case err != nil || op == ferryman.OpUnfence:
-		return ferryman.Result{}, err
-	case op == ferryman.OpFence:
-		return ferryman.Result{Position: st.Position, History: st.History}, nil
+	case err != nil || op == model.OpUnfence:
+		return model.Result{}, err
+	case op == model.OpFence:
+		return model.Result{Position: st.Position, History: st.History}, nil
 	}
 	return e.preflight(st, args), nil
 }

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Engine drives one demodb process; it is a dbhooks.Engine.
@@ -48,14 +48,14 @@ func (e *Engine) client(ctx context.Context) (c *Client, done func(), err error)
 // Close closes the engine's connection.
 func (e *Engine) Close() error { return e.watch.Close() }
 
-var ops = []ferryman.Op{
-	ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence,
-	ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight,
+var ops = []model.Op{
+	model.OpInitialise, model.OpClone, model.OpPromote, model.OpFollow, model.OpFence, model.OpUnfence,
+	model.OpConfigure, model.OpVerify, model.OpPreflight,
 }
 
 // Traits implements dbhooks.Engine.
-func (e *Engine) Traits() ferryman.Traits {
-	return ferryman.Traits{Primaries: 1, FenceStops: e.fenceStopsServer(), TellsDown: e.fenceStopsServer(), Ops: slices.Clone(ops)}
+func (e *Engine) Traits() model.Traits {
+	return model.Traits{Primaries: 1, FenceStops: e.fenceStopsServer(), TellsDown: e.fenceStopsServer(), Ops: slices.Clone(ops)}
 }
 
 // fenceStopsServer reports whether a fence shuts the server down.
@@ -97,44 +97,44 @@ func (e *Engine) defaults() Settings {
 }
 
 // Status queries the server. A refused connection means that it is down.
-func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
 	in, err := e.serverStatus(ctx)
 	in.SetAside = preserved(e.cfg.Dir)
 	return in, err
 }
 
-func (e *Engine) serverStatus(ctx context.Context) (ferryman.Instance, error) {
+func (e *Engine) serverStatus(ctx context.Context) (model.Instance, error) {
 	st, err := e.watch.Status(ctx)
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED) && e.fenceStopsServer():
 		st, err := e.stoppedStatus()
-		return ferryman.Instance{Initialised: st.Initialised, Fenced: st.Fenced, Epoch: st.Epoch,
+		return model.Instance{Initialised: st.Initialised, Fenced: st.Fenced, Epoch: st.Epoch,
 			History: st.History, Position: st.Position, Reason: st.Reason}, err
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return ferryman.Instance{Reason: e.notRunning()}, nil
+		return model.Instance{Reason: e.notRunning()}, nil
 	case err != nil:
-		return ferryman.Instance{Running: true, Reason: fmt.Sprintf("not responding: %v", err)}, nil
+		return model.Instance{Running: true, Reason: fmt.Sprintf("not responding: %v", err)}, nil
 	}
-	in := ferryman.Instance{
-		Running: true, Initialised: st.Initialised, Role: ferryman.RoleReplica, Writable: st.Writable,
+	in := model.Instance{
+		Running: true, Initialised: st.Initialised, Role: model.RoleReplica, Writable: st.Writable,
 		Fenced: st.Fenced, Version: st.Version, Epoch: st.Epoch,
 		History: st.History, Position: st.Position, Following: st.Following, Streaming: st.Streaming,
-		Diverged: st.Diverged, Lag: ferryman.Bytes(st.Lag),
+		Diverged: st.Diverged, Lag: model.Bytes(st.Lag),
 		Replicas: st.Replicas, SyncReplicas: st.Settings.SyncReplicas, Healthy: st.Healthy, Reason: st.Reason,
 		Refuses: st.Refuses, Work: st.Work,
 	}
 	if st.Role == "primary" {
-		in.Role = ferryman.RolePrimary
+		in.Role = model.RolePrimary
 	}
 	return in, nil
 }
 
 // Do runs one operation. The server process checks the operation against the marker.
-func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (e *Engine) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	if !slices.Contains(ops, op) {
-		return ferryman.Result{}, fmt.Errorf("demodb: %s: %w", op, ferryman.ErrUnsupported)
+		return model.Result{}, fmt.Errorf("demodb: %s: %w", op, model.ErrUnsupported)
 	}
-	if op == ferryman.OpConfigure {
+	if op == model.OpConfigure {
 		return e.configure(ctx, args)
 	}
 	client, done, err := e.client(ctx)
@@ -142,35 +142,35 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 		return e.doDown(op, args, err)
 	}
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	defer done()
 	switch op {
-	case ferryman.OpFence:
+	case model.OpFence:
 		if e.fenceStopsServer() {
 			return e.stop(ctx, client, args)
 		}
-	case ferryman.OpVerify:
+	case model.OpVerify:
 		return e.verify(ctx, client, args)
-	case ferryman.OpPreflight:
+	case model.OpPreflight:
 		st, err := client.Status(ctx)
 		if err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 		return e.preflight(st, args), nil
 	}
 	return change(ctx, client, op, args)
 }
 
-func change(ctx context.Context, client *Client, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func change(ctx context.Context, client *Client, op model.Op, args model.Args) (model.Result, error) {
 	res, err := client.do(ctx, request{Op: string(op), Epoch: args.Epoch, From: args.From, Force: args.Force})
-	return ferryman.Result{Position: res.Position, History: res.History, SetAside: res.SetAside}, err
+	return model.Result{Position: res.Position, History: res.History, SetAside: res.SetAside}, err
 }
 
-func (e *Engine) verify(ctx context.Context, client *Client, args ferryman.Args) (ferryman.Result, error) {
+func (e *Engine) verify(ctx context.Context, client *Client, args model.Args) (model.Result, error) {
 	if args.History != "" {
 		if _, err := client.do(ctx, request{Op: "wait", History: args.History, Position: args.Position}); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 	}
 	st, err := client.Status(ctx)
@@ -183,45 +183,45 @@ func (e *Engine) verify(ctx context.Context, client *Client, args ferryman.Args)
 			err = fmt.Errorf("demodb %s: running with settings %+v, expected %+v", e.cfg.Address, st.Settings, want)
 		}
 	}
-	return ferryman.Result{Position: st.Position, History: st.History}, err
+	return model.Result{Position: st.Position, History: st.History}, err
 }
 
 // configure stores the parameters; omitted ones revert to their defaults. It also works on a
 // stopped instance.
-func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+func (e *Engine) configure(ctx context.Context, args model.Args) (model.Result, error) {
 	old, err := e.defaults().load(e.cfg.Dir)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	settings, err := e.defaults().With(args.Parameters)
 	if err != nil {
-		return ferryman.Result{}, fmt.Errorf("demodb: %w: %w", ferryman.ErrInvalid, err)
+		return model.Result{}, fmt.Errorf("demodb: %w: %w", model.ErrInvalid, err)
 	}
 	if settings != old {
 		if err := errors.Join(os.MkdirAll(e.cfg.Dir, 0o700), settings.save(e.cfg.Dir)); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 	}
 	client, err := bind(ctx, e.cfg.Address)
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		return ferryman.Result{}, nil // applied at the next start
+		return model.Result{}, nil // applied at the next start
 	}
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	defer client.Close()
 	if _, err := client.do(ctx, request{Op: "reload"}); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	st, err := client.Status(ctx)
-	return ferryman.Result{RestartNeeded: st.Settings != settings}, err
+	return model.Result{RestartNeeded: st.Settings != settings}, err
 }
 
 // preflight treats versions with the same major number as compatible on disk and in replication.
 // The position is the end of the log on disk, which covers every entry that a replica has
 // confirmed, whether or not the primary is reachable.
-func (e *Engine) preflight(st Status, args ferryman.Args) ferryman.Result {
-	var res ferryman.Result
+func (e *Engine) preflight(st Status, args model.Args) model.Result {
+	var res model.Result
 	if args.Version != "" {
 		res.NoReturn = major(args.Version) != major(st.Version)
 	}

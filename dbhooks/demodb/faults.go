@@ -4,17 +4,17 @@ import (
 	"fmt"
 	"strconv"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Faults are defects that can be built into a demodb release, to test that an upgrade detects them.
 type Faults struct {
-	NoStart     bool              `json:"noStart,omitempty"`     // prints a reason and exits 1
-	CrashAfter  ferryman.Duration `json:"crashAfter,omitempty"`  // exits 3 this long after starting
-	Hang        bool              `json:"hang,omitempty"`        // accepts connections and never answers
-	SlowCatchUp ferryman.Duration `json:"slowCatchUp,omitempty"` // a replica receives nothing for this long after its start
-	SlowLoad    ferryman.Duration `json:"slowLoad,omitempty"`    // delay per log entry at startup
-	LieHealthy  bool              `json:"lieHealthy,omitempty"`  // a replica receives nothing but reports no problem
+	NoStart     bool           `json:"noStart,omitempty"`     // prints a reason and exits 1
+	CrashAfter  model.Duration `json:"crashAfter,omitempty"`  // exits 3 this long after starting
+	Hang        bool           `json:"hang,omitempty"`        // accepts connections and never answers
+	SlowCatchUp model.Duration `json:"slowCatchUp,omitempty"` // a replica receives nothing for this long after its start
+	SlowLoad    model.Duration `json:"slowLoad,omitempty"`    // delay per log entry at startup
+	LieHealthy  bool           `json:"lieHealthy,omitempty"`  // a replica receives nothing but reports no problem
 }
 
 // set parses one fault, as in --fault crashAfter=2s. A bare name means true.

@@ -144,6 +144,6 @@ func clientMain(ctx context.Context, verb string, args []string, stdout io.Write
 	if res.Status != nil {
 		return json.NewEncoder(stdout).Encode(res.Status)
 	}
-	// The field names match ferryman.Result, so an exec engine can pass the output through.
+	// The field names match model.Result, so an exec engine can pass the output through.
 	return json.NewEncoder(stdout).Encode(res)
 }

@@ -10,9 +10,9 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/demodb"
+	"ferryman/model"
 )
 
 const plantedVariable = "DEMODB_PLANTED_BUG"
@@ -24,17 +24,17 @@ type planted struct {
 	bug string
 }
 
-func (p planted) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (p planted) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	switch {
-	case p.bug == "fence does not stop writes" && op == ferryman.OpFence, p.bug == "verify does not wait" && op == ferryman.OpVerify:
+	case p.bug == "fence does not stop writes" && op == model.OpFence, p.bug == "verify does not wait" && op == model.OpVerify:
 		in, err := p.Status(ctx)
-		return ferryman.Result{Position: in.Position, History: in.History}, err
-	case p.bug == "follow clones by itself" && op == ferryman.OpFollow:
-		if _, err := p.Engine.Do(ctx, ferryman.OpClone, args); err != nil {
-			return ferryman.Result{}, err
+		return model.Result{Position: in.Position, History: in.History}, err
+	case p.bug == "follow clones by itself" && op == model.OpFollow:
+		if _, err := p.Engine.Do(ctx, model.OpClone, args); err != nil {
+			return model.Result{}, err
 		}
 	}
-	if p.bug == "a fence kills" && op == ferryman.OpFence {
+	if p.bug == "a fence kills" && op == model.OpFence {
 		if st, err := demodb.Dial(p.cfg.Address).Status(ctx); err == nil {
 			_ = syscall.Kill(st.PID, syscall.SIGKILL)
 			_ = dbhooks.Ended(ctx, st.PID)
@@ -47,14 +47,14 @@ func (p planted) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	if p.bug == "an operation goes on with another process" && err != nil {
 		result, err = p.Engine.Do(ctx, op, args)
 	}
-	if p.bug == "refused parameters are stored" && errors.Is(err, ferryman.ErrInvalid) {
+	if p.bug == "refused parameters are stored" && errors.Is(err, model.ErrInvalid) {
 		stored := os.WriteFile(filepath.Join(p.cfg.Dir, "settings.json"), []byte(`{"maxValueBytes": "none"}`), 0o600)
 		err = errors.Join(err, stored)
 	}
 	if p.bug == "old epochs are taken" && errors.Is(err, dbhooks.ErrEpoch) {
 		err = nil
 	}
-	if p.bug == "old data pass for new" && op == ferryman.OpPreflight {
+	if p.bug == "old data pass for new" && op == model.OpPreflight {
 		result.Position = 1000
 	}
 	if p.bug == "old data are not named" {
@@ -63,7 +63,7 @@ func (p planted) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	return result, err
 }
 
-func (p planted) Status(ctx context.Context) (ferryman.Instance, error) {
+func (p planted) Status(ctx context.Context) (model.Instance, error) {
 	in, err := p.Engine.Status(ctx)
 	if p.bug == "a hung process is healthy" {
 		in.Healthy = true

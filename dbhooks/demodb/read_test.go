@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/demodb"
+	"ferryman/model"
 )
 
 // A value that the primary alone has may be lost with it: nobody who asks for
@@ -35,8 +35,8 @@ func TestGetFromPrimaryShowsWhatIsAcknowledged(t *testing.T) {
 	}
 
 	replica, other, _ := serve(t, demodb.Release{})
-	do(t, replica, ferryman.OpClone, ferryman.Args{From: addr})
-	do(t, replica, ferryman.OpFollow, ferryman.Args{From: addr, Epoch: 1})
+	do(t, replica, model.OpClone, model.Args{From: addr})
+	do(t, replica, model.OpFollow, model.Args{From: addr, Epoch: 1})
 	if got, found, err := c.GetFromPrimary(t.Context(), "a"); got != "1" || !found || err != nil {
 		t.Errorf("read from the primary, with a replica: got %q, %v, %v, want 1", got, found, err)
 	}
@@ -46,7 +46,7 @@ func TestGetFromPrimaryShowsWhatIsAcknowledged(t *testing.T) {
 	if got, _, err := d.GetFromPrimary(t.Context(), "a"); !errors.As(err, &not) {
 		t.Errorf("read from a replica as from the primary: got %q, %v, want a NotPrimaryError", got, err)
 	}
-	do(t, e, ferryman.OpFence, ferryman.Args{Epoch: 1})
+	do(t, e, model.OpFence, model.Args{Epoch: 1})
 	if got, _, err := c.GetFromPrimary(t.Context(), "a"); !errors.As(err, &not) {
 		t.Errorf("read from a fenced primary: got %q, %v, want a NotPrimaryError", got, err)
 	}

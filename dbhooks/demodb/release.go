@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // DefaultVersion is the version of a demodb that runs without a release.
@@ -41,6 +41,6 @@ func ReadRelease(home string) (Release, error) {
 
 // WriteArchive makes the release archive at path, see dbhooks.WriteRelease. The executable is a
 // ferryman binary, or anything else that understands `demodb serve`.
-func (r Release) WriteArchive(path, executable string) (ferryman.Archive, error) {
+func (r Release) WriteArchive(path, executable string) (model.Archive, error) {
 	return dbhooks.WriteRelease(path, "demodb", executable, r)
 }

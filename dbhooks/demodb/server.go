@@ -16,9 +16,9 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // server is one demodb process.
@@ -43,7 +43,7 @@ type server struct {
 	changed  chan struct{}
 	marker   dbhooks.Marker
 	journal  *journal // nil while it loads
-	load     ferryman.Work
+	load     model.Work
 	data     map[string]string
 	primary  bool // promoted at the marker's epoch and not demoted since
 	writable bool
@@ -110,7 +110,7 @@ func Serve(ctx context.Context, cfg Config, ready func(net.Addr)) error {
 	// The first status may be requested before begin runs, and must not show an empty database.
 	s.load.What = "is loading its data"
 	if log, err := os.Stat(logPath(filepath.Join(s.dir, "db"))); err == nil {
-		s.load.Total = ferryman.Bytes(log.Size())
+		s.load.Total = model.Bytes(log.Size())
 	}
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", cfg.Listen)
 	if err != nil {
@@ -138,7 +138,7 @@ func (s *server) begin(ctx context.Context) error {
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.load.Done += ferryman.Bytes(e.size())
+		s.load.Done += model.Bytes(e.size())
 	})
 	if err != nil {
 		return err

@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/demodb"
+	"ferryman/model"
 )
 
 // serve runs a demodb in this process and returns its address, its engine, and what ends it and
@@ -52,7 +52,7 @@ func serveIn(t *testing.T, dir string, release demodb.Release) (*demodb.Engine, 
 	}
 }
 
-func do(t *testing.T, e *demodb.Engine, op ferryman.Op, args ferryman.Args) {
+func do(t *testing.T, e *demodb.Engine, op model.Op, args model.Args) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -64,8 +64,8 @@ func do(t *testing.T, e *demodb.Engine, op ferryman.Op, args ferryman.Args) {
 func primary(t *testing.T) (*demodb.Engine, string) {
 	t.Helper()
 	e, addr, _ := serve(t, demodb.Release{})
-	do(t, e, ferryman.OpInitialise, ferryman.Args{})
-	do(t, e, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	do(t, e, model.OpInitialise, model.Args{})
+	do(t, e, model.OpPromote, model.Args{Epoch: 1})
 	return e, addr
 }
 
@@ -79,7 +79,7 @@ func TestAloneAPrimaryWaitsOrNot(t *testing.T) {
 	if err := c.Put(ctx, "a", "1"); !errors.Is(err, demodb.ErrUnknown) && !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("syncReplicas 1, no replica: got %v, want no acknowledgement", err)
 	}
-	do(t, e, ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"syncReplicas": "0"}})
+	do(t, e, model.OpConfigure, model.Args{Parameters: map[string]string{"syncReplicas": "0"}})
 	if err := c.Put(t.Context(), "b", "1"); err != nil {
 		t.Errorf("syncReplicas 0: %v", err)
 	}
@@ -89,7 +89,7 @@ func TestSyncReplicasAreThoseInForce(t *testing.T) {
 	t.Parallel()
 	e, _ := primary(t)
 	for _, want := range []int{1, 0} {
-		do(t, e, ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"syncReplicas": fmt.Sprint(want)}})
+		do(t, e, model.OpConfigure, model.Args{Parameters: map[string]string{"syncReplicas": fmt.Sprint(want)}})
 		if in, err := e.Status(t.Context()); err != nil || in.SyncReplicas != want {
 			t.Errorf("status: got %+v, %v; want %d sync replicas", in, err, want)
 		}
@@ -141,8 +141,8 @@ func TestFenceRefusesWhatIsNotAcknowledged(t *testing.T) {
 	}
 	outcome := make(chan error, 1)
 	go func() { outcome <- c.Put(t.Context(), "a", "1") }() // no replica: it waits in the log
-	do(t, e, ferryman.OpVerify, ferryman.Args{History: before.History, Position: before.Position + 1})
-	do(t, e, ferryman.OpFence, ferryman.Args{Epoch: 1})
+	do(t, e, model.OpVerify, model.Args{History: before.History, Position: before.Position + 1})
+	do(t, e, model.OpFence, model.Args{Epoch: 1})
 	if err := <-outcome; !errors.Is(err, demodb.ErrUnknown) {
 		t.Errorf("a write in flight: got %v, want %v", err, demodb.ErrUnknown)
 	}
@@ -156,9 +156,9 @@ func TestWriterFindsThePrimary(t *testing.T) {
 	t.Parallel()
 	_, first := primary(t)
 	replica, second, _ := serve(t, demodb.Release{})
-	from := ferryman.Args{Epoch: 1, From: first}
-	do(t, replica, ferryman.OpClone, from)
-	do(t, replica, ferryman.OpFollow, from)
+	from := model.Args{Epoch: 1, From: first}
+	do(t, replica, model.OpClone, from)
+	do(t, replica, model.OpFollow, from)
 	w := demodb.NewWriter(func() []string { return []string{second, first} })
 	defer w.Close()
 	at, err := w.Put(t.Context(), "a", "1")
@@ -176,11 +176,11 @@ func TestWriterFindsThePrimary(t *testing.T) {
 func TestFaultSlowCatchUp(t *testing.T) {
 	t.Parallel()
 	_, first := primary(t)
-	slow, _, _ := serve(t, demodb.Release{Faults: demodb.Faults{SlowCatchUp: ferryman.Duration(time.Hour)}})
-	do(t, slow, ferryman.OpClone, ferryman.Args{From: first})
+	slow, _, _ := serve(t, demodb.Release{Faults: demodb.Faults{SlowCatchUp: model.Duration(time.Hour)}})
+	do(t, slow, model.OpClone, model.Args{From: first})
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if _, err := slow.Do(ctx, ferryman.OpFollow, ferryman.Args{Epoch: 1, From: first}); err == nil {
+	if _, err := slow.Do(ctx, model.OpFollow, model.Args{Epoch: 1, From: first}); err == nil {
 		t.Error("follow of one that catches up in an hour: got nil")
 	}
 	if in, err := slow.Status(t.Context()); err != nil || in.Healthy || in.Streaming || in.Reason == "" {
@@ -192,9 +192,9 @@ func TestFaultLieHealthy(t *testing.T) {
 	t.Parallel()
 	e, first := primary(t)
 	liar, _, _ := serve(t, demodb.Release{Faults: demodb.Faults{LieHealthy: true}})
-	do(t, liar, ferryman.OpClone, ferryman.Args{From: first})
-	do(t, liar, ferryman.OpFollow, ferryman.Args{Epoch: 1, From: first})
-	do(t, e, ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"syncReplicas": "0"}})
+	do(t, liar, model.OpClone, model.Args{From: first})
+	do(t, liar, model.OpFollow, model.Args{Epoch: 1, From: first})
+	do(t, e, model.OpConfigure, model.Args{Parameters: map[string]string{"syncReplicas": "0"}})
 	c := demodb.Dial(first)
 	defer c.Close()
 	if err := c.Put(t.Context(), "a", "1"); err != nil {
@@ -210,7 +210,7 @@ func TestFaultLieHealthy(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	if _, err := liar.Do(ctx, ferryman.OpVerify, ferryman.Args{History: truth.History, Position: truth.Position}); err == nil {
+	if _, err := liar.Do(ctx, model.OpVerify, model.Args{History: truth.History, Position: truth.Position}); err == nil {
 		t.Error("verify believed it")
 	}
 }
@@ -268,8 +268,8 @@ func TestArchiveIsDeterministicAndComplete(t *testing.T) {
 	if err := os.WriteFile(program, []byte("#!/bin/sh\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	release := demodb.Release{Version: "1.1.0", Faults: demodb.Faults{CrashAfter: ferryman.Duration(3 * time.Second)}}
-	var archives []ferryman.Archive
+	release := demodb.Release{Version: "1.1.0", Faults: demodb.Faults{CrashAfter: model.Duration(3 * time.Second)}}
+	var archives []model.Archive
 	for i := range 2 {
 		a, err := release.WriteArchive(filepath.Join(dir, fmt.Sprint(i)), program)
 		if err != nil {
@@ -299,16 +299,16 @@ func TestMarkerFencedWhileTheServerRuns(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	e, _, _ := serveIn(t, dir, demodb.Release{})
-	do(t, e, ferryman.OpInitialise, ferryman.Args{})
-	do(t, e, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	do(t, e, model.OpInitialise, model.Args{})
+	do(t, e, model.OpPromote, model.Args{Epoch: 1})
 	if err := dbhooks.FenceMarker(dir, 1); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); !errors.Is(err, dbhooks.ErrFenced) {
+	if _, err := e.Do(t.Context(), model.OpPromote, model.Args{Epoch: 1}); !errors.Is(err, dbhooks.ErrFenced) {
 		t.Errorf("promote at the fenced epoch: got %v, want ErrFenced", err)
 	}
 	if in, err := e.Status(t.Context()); err != nil || in.Writable || !in.Fenced {
 		t.Errorf("got %+v, %v; want it fenced", in, err)
 	}
-	do(t, e, ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	do(t, e, model.OpPromote, model.Args{Epoch: 2})
 }

@@ -10,13 +10,13 @@ import (
 	"path/filepath"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // SnapshotTraits implements dbhooks.Snapshotter. A backup is a copy of the log.
-func (e *Engine) SnapshotTraits() (ferryman.BackupTraits, bool) { return ferryman.BackupTraits{}, true }
+func (e *Engine) SnapshotTraits() (model.BackupTraits, bool) { return model.BackupTraits{}, true }
 
 // CreateSnapshot copies the running server's log, as a clone does.
 func (e *Engine) CreateSnapshot(
@@ -51,7 +51,7 @@ func (e *Engine) saveSnapshot(ctx context.Context, dir string) (dbhooks.Snapshot
 		return dbhooks.Snapshot{}, fmt.Errorf("cannot copy the write-ahead log of %s: %w", e.cfg.Address, err)
 	}
 	last, current, err := readLogEnd(dir)
-	return dbhooks.Snapshot{Version: st.Version, End: ferryman.Place{History: current.id, Position: last}}, err
+	return dbhooks.Snapshot{Version: st.Version, End: model.Place{History: current.id, Position: last}}, err
 }
 
 // CheckSnapshot reads every entry of the log. Unlike a start, it does not tolerate a torn end.
@@ -113,16 +113,16 @@ const asideLayout = "set-aside-20060102T150405.000000000Z"
 func asidePath(dir string) string { return filepath.Join(dir, time.Now().UTC().Format(asideLayout)) }
 
 // preserved lists the preserved data in dir, oldest first.
-func preserved(dir string) (all []ferryman.Aside) {
+func preserved(dir string) (all []model.Aside) {
 	entries, _ := os.ReadDir(dir) // it does not exist before the first start
 	for _, entry := range entries {
 		since, err := time.Parse(asideLayout, entry.Name())
 		if err != nil {
 			continue
 		}
-		aside := ferryman.Aside{Path: filepath.Join(dir, entry.Name()), Since: since}
+		aside := model.Aside{Path: filepath.Join(dir, entry.Name()), Since: since}
 		if log, err := os.Stat(logPath(aside.Path)); err == nil {
-			aside.Bytes = ferryman.Bytes(log.Size())
+			aside.Bytes = model.Bytes(log.Size())
 		}
 		all = append(all, aside)
 	}

@@ -1,6 +1,6 @@
 package demodb
 
-import "ferryman"
+import "ferryman/model"
 
 // Status is the state that a demodb server reports.
 type Status struct {
@@ -23,8 +23,8 @@ type Status struct {
 	Diverged    bool     `json:"diverged"`
 	PID         int      `json:"pid"`
 
-	Refuses string         `json:"refuses,omitempty"` // why writes fail although Writable is set
-	Work    *ferryman.Work `json:"work,omitempty"`    // progress while loading
+	Refuses string      `json:"refuses,omitempty"` // why writes fail although Writable is set
+	Work    *model.Work `json:"work,omitempty"`    // progress while loading
 }
 
 func (s *server) status() Status {

@@ -4,8 +4,8 @@ import (
 	"context"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // For returns an engine that runs the same program for another instance.
@@ -32,5 +32,5 @@ func Get(ctx context.Context, program string, cfg dbhooks.Config, key string) (v
 
 func client(ctx context.Context, program, verb string, cfg dbhooks.Config, env ...string) ([]byte, error) {
 	e := Engine{cfg: cfg}
-	return Run(ctx, program, verb, append(e.environment(ferryman.Args{}), env...), nil)
+	return Run(ctx, program, verb, append(e.environment(model.Args{}), env...), nil)
 }

@@ -1,8 +1,8 @@
 // Package exec turns any program into an engine, by mapping the dbhooks contract to a command line.
 //
 // The program's only argument is traits, status, command, or an operation listed in its traits. It
-// reads ferryman.Args as JSON from standard input, and writes ferryman.Traits, ferryman.Instance,
-// dbhooks.Command or ferryman.Result as JSON to standard output. No output means an empty Result.
+// reads model.Args as JSON from standard input, and writes model.Traits, model.Instance,
+// dbhooks.Command or model.Result as JSON to standard output. No output means an empty Result.
 // Unknown fields are rejected. After a failure, the last 4 KiB of standard error are shown to the
 // operator.
 //

@@ -12,15 +12,15 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Engine is a dbhooks.Engine that delegates to an external program.
 type Engine struct {
 	cfg    dbhooks.Config
 	hook   string
-	traits ferryman.Traits
+	traits model.Traits
 	// backups reports that the program implements the operations in snapshot.go.
 	backups bool
 }
@@ -29,22 +29,22 @@ type Engine struct {
 func New(ctx context.Context, cfg dbhooks.Config, hook string) (*Engine, error) {
 	e := &Engine{cfg: cfg, hook: hook}
 	var traits struct {
-		ferryman.Traits
+		model.Traits
 		Snapshots bool `json:"snapshots"`
 	}
-	if err := e.call(ctx, "traits", ferryman.Args{}, nil, &traits); err != nil {
+	if err := e.call(ctx, "traits", model.Args{}, nil, &traits); err != nil {
 		return nil, fmt.Errorf("engine exec: %w", err)
 	}
 	e.traits, e.backups = traits.Traits, traits.Snapshots
 	for _, op := range e.traits.Ops {
 		if !op.ByEngine() {
 			return nil, fmt.Errorf("engine exec: program %s declares invalid capabilities (traits): %w: "+
-				"%q is not an engine operation", hook, ferryman.ErrInvalid, op)
+				"%q is not an engine operation", hook, model.ErrInvalid, op)
 		}
 	}
 	if len(e.traits.Roles) > 0 {
 		return nil, fmt.Errorf("engine exec: program %s declares invalid capabilities (traits): %w: "+
-			"only built-in engines can have roles; declare tiers instead", hook, ferryman.ErrInvalid)
+			"only built-in engines can have roles; declare tiers instead", hook, model.ErrInvalid)
 	}
 	if _, err := dbhooks.StopSignal(e.traits); err != nil {
 		return nil, fmt.Errorf("engine exec: %s traits: %w", hook, err)
@@ -53,7 +53,7 @@ func New(ctx context.Context, cfg dbhooks.Config, hook string) (*Engine, error) 
 }
 
 // Traits returns the traits that the program reported to New.
-func (e *Engine) Traits() ferryman.Traits {
+func (e *Engine) Traits() model.Traits {
 	t := e.traits
 	t.Tiers, t.Ops = slices.Clone(t.Tiers), slices.Clone(t.Ops)
 	return t
@@ -61,20 +61,20 @@ func (e *Engine) Traits() ferryman.Traits {
 
 // Status runs `status`. A timeout, or exit code 75 or 124, is reported as a hung server; any other
 // failure is returned as an error.
-func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
-	var in ferryman.Instance
-	err := e.call(ctx, "status", ferryman.Args{}, nil, &in)
-	if err != nil && (ctx.Err() != nil || errors.Is(err, ferryman.ErrUnavailable)) {
-		return ferryman.Instance{Running: true, Reason: "not responding: " + err.Error()}, nil
+func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
+	var in model.Instance
+	err := e.call(ctx, "status", model.Args{}, nil, &in)
+	if err != nil && (ctx.Err() != nil || errors.Is(err, model.ErrUnavailable)) {
+		return model.Instance{Running: true, Reason: "not responding: " + err.Error()}, nil
 	}
 	return in, err
 }
 
 // Do runs the operation.
-func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	var result ferryman.Result
+func (e *Engine) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+	var result model.Result
 	if !e.traits.Can(op) {
-		return result, fmt.Errorf("%s: %s: %w", e.hook, op, ferryman.ErrUnsupported)
+		return result, fmt.Errorf("%s: %s: %w", e.hook, op, model.ErrUnsupported)
 	}
 	return result, e.call(ctx, string(op), args, nil, &result)
 }
@@ -82,7 +82,7 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 // Command runs `command`.
 func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, error) {
 	var c dbhooks.Command
-	if err := e.call(ctx, "command", ferryman.Args{}, []string{"FERRYMAN_HOME=" + home}, &c); err != nil {
+	if err := e.call(ctx, "command", model.Args{}, []string{"FERRYMAN_HOME=" + home}, &c); err != nil {
 		return c, err
 	}
 	if len(c.Exec) == 0 {
@@ -91,7 +91,7 @@ func (e *Engine) Command(ctx context.Context, home string) (dbhooks.Command, err
 	return c, nil
 }
 
-func (e *Engine) call(ctx context.Context, op string, args ferryman.Args, env []string, answer any) error {
+func (e *Engine) call(ctx context.Context, op string, args model.Args, env []string, answer any) error {
 	input, err := json.Marshal(args)
 	if err != nil {
 		return err
@@ -113,7 +113,7 @@ func (e *Engine) call(ctx context.Context, op string, args ferryman.Args, env []
 	return nil
 }
 
-func (e *Engine) environment(args ferryman.Args) []string {
+func (e *Engine) environment(args model.Args) []string {
 	env := []string{
 		"FERRYMAN_ADDRESS=" + e.cfg.Address, "FERRYMAN_LISTEN=" + e.cfg.Bind(), "FERRYMAN_DIR=" + e.cfg.Dir,
 		"FERRYMAN_PROGRAM=" + e.cfg.Program,

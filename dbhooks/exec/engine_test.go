@@ -10,12 +10,12 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/demodb"
 	"ferryman/dbhooks/exec"
 	"ferryman/internal/testflag"
+	"ferryman/model"
 )
 
 // TestMain makes the test binary a demodb, as the ferryman binary is one.
@@ -108,11 +108,11 @@ func TestExitCodesAndOutput(t *testing.T) {
 		say        string
 	}{
 		{"failed", "echo the disk is full >&2; exit 1", nil, "the disk is full"},
-		{"unsupported", "exit 2", ferryman.ErrUnsupported, ""},
+		{"unsupported", "exit 2", model.ErrUnsupported, ""},
 		{"epoch", "exit 4", dbhooks.ErrEpoch, ""},
 		{"diverged", "exit 5", dbhooks.ErrDiverged, ""},
-		{"try again", "exit 75", ferryman.ErrUnavailable, ""},
-		{"timeout(1)", "timeout 0.01 sleep 10", ferryman.ErrUnavailable, ""},
+		{"try again", "exit 75", model.ErrUnavailable, ""},
+		{"timeout(1)", "timeout 0.01 sleep 10", model.ErrUnavailable, ""},
 		{"not JSON", "echo done", exec.ErrOutput, ""},
 		{"unknown field", `echo '{"postion": 3}'`, exec.ErrOutput, "postion"},
 		{"two values", `echo '{}{}'`, exec.ErrOutput, "more than one"},
@@ -123,7 +123,7 @@ func TestExitCodesAndOutput(t *testing.T) {
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			t.Parallel()
-			_, err := open(t, test.body).Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 3})
+			_, err := open(t, test.body).Do(t.Context(), model.OpPromote, model.Args{Epoch: 3})
 			switch {
 			case err == nil:
 				t.Fatal("got nil, want an error")
@@ -147,7 +147,7 @@ func TestTimeKillsTheWholeGroup(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	answer := make(chan error, 1)
 	go func() {
-		_, err := e.Do(ctx, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+		_, err := e.Do(ctx, model.OpPromote, model.Args{Epoch: 1})
 		answer <- err
 	}()
 	wait, stop := context.WithTimeout(t.Context(), 20*time.Second)
@@ -179,7 +179,7 @@ func TestEnvironmentIsClean(t *testing.T) {
 [ "$FERRYMAN_EPOCH" = 3 ] && [ "$FERRYMAN_ALONE" = true ] && [ "$FERRYMAN_PASSWORD" = secret ] && [ "$FERRYMAN_ADDRESS" = 127.0.0.1:9 ] || { env >&2; exit 1; }
 grep -q '"epoch":3,"alone":true' || { echo no JSON on stdin >&2; exit 1; }
 echo '{"position": 7, "history": "h"}'`)
-	got, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 3, Alone: true})
+	got, err := e.Do(t.Context(), model.OpPromote, model.Args{Epoch: 3, Alone: true})
 	if err != nil || got.Position != 7 || got.History != "h" {
 		t.Errorf("got %+v, %v; want position 7 of h", got, err)
 	}

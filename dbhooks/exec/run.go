@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Limits on a program's output.
@@ -98,8 +98,8 @@ func explain(ctx context.Context, err error, over bool, reason string) error {
 		code = exit.ExitCode()
 	}
 	kinds := map[int]error{
-		exitUnsupported: ferryman.ErrUnsupported, exitEpoch: dbhooks.ErrEpoch, exitDiverged: dbhooks.ErrDiverged,
-		exitTryAgain: ferryman.ErrUnavailable, exitTimedOut: ferryman.ErrUnavailable,
+		exitUnsupported: model.ErrUnsupported, exitEpoch: dbhooks.ErrEpoch, exitDiverged: dbhooks.ErrDiverged,
+		exitTryAgain: model.ErrUnavailable, exitTimedOut: model.ErrUnavailable,
 	}
 	if reason == "" {
 		reason = "the program printed nothing on standard error"

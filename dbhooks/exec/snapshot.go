@@ -11,13 +11,13 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // SnapshotTraits implements dbhooks.Snapshotter. A program opts in with the trait "snapshots".
-func (e *Engine) SnapshotTraits() (ferryman.BackupTraits, bool) {
-	return ferryman.BackupTraits{}, e.backups
+func (e *Engine) SnapshotTraits() (model.BackupTraits, bool) {
+	return model.BackupTraits{}, e.backups
 }
 
 // CreateSnapshot runs `create-snapshot` and passes on the files that it leaves in job.Dir.
@@ -25,7 +25,7 @@ func (e *Engine) CreateSnapshot(
 	ctx context.Context, job dbhooks.BackupJob, add dbhooks.AddFile,
 ) (dbhooks.Snapshot, error) {
 	var answer struct {
-		ferryman.Place
+		model.Place
 		Version string `json:"version"`
 	}
 	stop := reportGrowth(ctx, job)
@@ -61,9 +61,9 @@ func reportGrowth(ctx context.Context, job dbhooks.BackupJob) (stop func()) {
 				return
 			case <-ticker.C:
 			}
-			work := ferryman.Work{What: "is writing a snapshot"}
+			work := model.Work{What: "is writing a snapshot"}
 			_ = walkFiles(job.Dir, func(_ string, info fs.FileInfo) error { // files come and go
-				work.Done += ferryman.Bytes(info.Size())
+				work.Done += model.Bytes(info.Size())
 				return nil
 			})
 			job.Report(work)
@@ -108,7 +108,7 @@ func (e *Engine) InstallSnapshot(ctx context.Context, job dbhooks.BackupJob) (se
 }
 
 func (e *Engine) callSnapshot(ctx context.Context, op string, job dbhooks.BackupJob, answer any) error {
-	args := ferryman.Args{Epoch: job.Epoch, Home: job.Home, Parameters: job.Parameters}
+	args := model.Args{Epoch: job.Epoch, Home: job.Home, Parameters: job.Parameters}
 	return e.call(ctx, op, args, []string{"FERRYMAN_SNAPSHOT_DIR=" + job.Dir}, answer)
 }
 

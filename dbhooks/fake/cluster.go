@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Faults are the defects injected into an instance or a version.
@@ -67,7 +67,7 @@ func (c *Cluster) Engine(address string) *Engine {
 	defer c.mu.Unlock()
 	e := c.engines[address]
 	if e == nil {
-		e = &Engine{c: c, address: address, calls: map[ferryman.Op]int{}}
+		e = &Engine{c: c, address: address, calls: map[model.Op]int{}}
 		c.engines[address] = e
 	}
 	return e
@@ -116,16 +116,16 @@ func (c *Cluster) Write(address, value string) error {
 	e := c.engines[address]
 	switch {
 	case e == nil || !e.running:
-		return fmt.Errorf("write to %s: %w: the server is not running", address, ferryman.ErrUnavailable)
+		return fmt.Errorf("write to %s: %w: the server is not running", address, model.ErrUnavailable)
 	case e.bad().Hang:
-		return fmt.Errorf("write to %s: %w: the server is not responding", address, ferryman.ErrUnavailable)
+		return fmt.Errorf("write to %s: %w: the server is not responding", address, model.ErrUnavailable)
 	case !e.writable:
-		return fmt.Errorf("write to %s: %w: the server is not the primary", address, ferryman.ErrRefused)
+		return fmt.Errorf("write to %s: %w: the server is not the primary", address, model.ErrRefused)
 	}
 	e.add(entry{value: value})
 	c.replicate()
 	if has := len(e.replicas()); has < c.sync {
-		return fmt.Errorf("write to %s: %w: confirmed by %d replicas, %d required", address, ferryman.ErrUnavailable, has, c.sync)
+		return fmt.Errorf("write to %s: %w: confirmed by %d replicas, %d required", address, model.ErrUnavailable, has, c.sync)
 	}
 	c.acked = append(c.acked, value)
 	return nil

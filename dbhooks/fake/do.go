@@ -6,28 +6,28 @@ import (
 	"maps"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // look is the polling interval of operations that wait.
 const look = 10 * time.Millisecond
 
 // Do implements dbhooks.Engine.
-func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (e *Engine) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	e.calls[op]++
 	if !e.Traits().Can(op) {
-		return ferryman.Result{}, fmt.Errorf("fakedb: %s: %w", op, ferryman.ErrUnsupported)
+		return model.Result{}, fmt.Errorf("fakedb: %s: %w", op, model.ErrUnsupported)
 	}
 	found := e.ended
 	err := e.prepare(ctx, op)
-	if err == nil && e.running && e.ended != found && op != ferryman.OpConfigure {
+	if err == nil && e.running && e.ended != found && op != model.OpConfigure {
 		err = errEnded
 	}
 	if err != nil {
-		return ferryman.Result{}, fmt.Errorf("fakedb %s: %s: %w", e.address, op, err)
+		return model.Result{}, fmt.Errorf("fakedb %s: %s: %w", e.address, op, err)
 	}
 	e.c.replicate()
 	defer e.c.replicate()
@@ -39,7 +39,7 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 }
 
 // prepare applies the delays and failures that precede an operation's effect.
-func (e *Engine) prepare(ctx context.Context, op ferryman.Op) error {
+func (e *Engine) prepare(ctx context.Context, op model.Op) error {
 	if err := e.hang(ctx); err != nil {
 		return err
 	}
@@ -53,8 +53,8 @@ func (e *Engine) prepare(ctx context.Context, op ferryman.Op) error {
 			return err
 		}
 	}
-	if !e.running && op != ferryman.OpConfigure {
-		return fmt.Errorf("%w: the server is not running", ferryman.ErrUnavailable)
+	if !e.running && op != model.OpConfigure {
+		return fmt.Errorf("%w: the server is not running", model.ErrUnavailable)
 	}
 	return nil
 }
@@ -95,53 +95,53 @@ func (e *Engine) until(ctx context.Context, done func() (bool, string, error)) e
 	}
 }
 
-func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	here := func() ferryman.Result { return ferryman.Result{Position: uint64(len(e.log)), History: e.history()} }
+func (e *Engine) do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+	here := func() model.Result { return model.Result{Position: uint64(len(e.log)), History: e.history()} }
 	switch op {
-	case ferryman.OpInitialise:
+	case model.OpInitialise:
 		if len(e.log) == 1 && e.log[0].history == "h0" {
 			return here(), nil
 		}
 		if len(e.log) > 0 || e.marker.Epoch > 0 {
-			return ferryman.Result{}, fmt.Errorf("%w: a database already exists, or existed, on this instance",
-				ferryman.ErrConflict)
+			return model.Result{}, fmt.Errorf("%w: a database already exists, or existed, on this instance",
+				model.ErrConflict)
 		}
 		e.add(entry{history: "h0"})
 		return here(), nil
-	case ferryman.OpClone:
+	case model.OpClone:
 		return e.clone(args)
-	case ferryman.OpPromote:
+	case model.OpPromote:
 		err := e.promote(args.Epoch)
 		return here(), err
-	case ferryman.OpFollow:
-		return ferryman.Result{}, e.follow(ctx, args)
-	case ferryman.OpFence:
+	case model.OpFollow:
+		return model.Result{}, e.follow(ctx, args)
+	case model.OpFence:
 		m, err := e.marker.Fence(args.Epoch)
 		if err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 		e.marker, e.writable = m, false
 		return here(), nil
-	case ferryman.OpUnfence:
+	case model.OpUnfence:
 		m, err := e.marker.Unfence(args.Epoch)
 		if err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 		e.marker, e.writable = m, e.promoted
-		return ferryman.Result{}, nil
-	case ferryman.OpConfigure:
+		return model.Result{}, nil
+	case model.OpConfigure:
 		e.parameters = maps.Clone(args.Parameters)
-		return ferryman.Result{RestartNeeded: e.apply(args.Parameters)}, nil
-	case ferryman.OpDrain, ferryman.OpUndrain:
-		e.drained = op == ferryman.OpDrain
-		return ferryman.Result{}, nil
-	case ferryman.OpVerify:
+		return model.Result{RestartNeeded: e.apply(args.Parameters)}, nil
+	case model.OpDrain, model.OpUndrain:
+		e.drained = op == model.OpDrain
+		return model.Result{}, nil
+	case model.OpVerify:
 		err := e.verify(ctx, args)
 		return here(), err
-	case ferryman.OpPreflight:
+	case model.OpPreflight:
 		return e.preflight(args), nil
 	}
-	return ferryman.Result{}, ferryman.ErrUnsupported
+	return model.Result{}, model.ErrUnsupported
 }
 
 // apply sets the parameters that can change at run time and reports whether a restart is needed.
@@ -161,17 +161,17 @@ func (e *Engine) apply(p map[string]string) (restart bool) {
 	return restart
 }
 
-func (e *Engine) clone(args ferryman.Args) (ferryman.Result, error) {
+func (e *Engine) clone(args model.Args) (model.Result, error) {
 	source := e.c.engines[args.From]
 	switch {
 	case source == nil || !source.running || source.bad().Hang || e.c.cut[[2]string{e.address, args.From}]:
-		return ferryman.Result{}, fmt.Errorf("%w: %s cannot be reached", ferryman.ErrUnavailable, args.From)
+		return model.Result{}, fmt.Errorf("%w: %s cannot be reached", model.ErrUnavailable, args.From)
 	case e.writable:
-		return ferryman.Result{}, fmt.Errorf("%w: refusing to overwrite a writable primary", ferryman.ErrConflict)
+		return model.Result{}, fmt.Errorf("%w: refusing to overwrite a writable primary", model.ErrConflict)
 	case len(source.log) == 0:
-		return ferryman.Result{}, fmt.Errorf("%w: %s has no data", ferryman.ErrConflict, args.From)
+		return model.Result{}, fmt.Errorf("%w: %s has no data", model.ErrConflict, args.From)
 	}
-	var r ferryman.Result
+	var r model.Result
 	if len(e.log) == 0 || args.Force || !e.partOf(source) {
 		if len(e.log) > 0 {
 			e.aside++
@@ -189,7 +189,7 @@ func (e *Engine) promote(epoch uint64) error {
 		return nil
 	}
 	if len(e.log) == 0 {
-		return fmt.Errorf("%w: the instance has no data", ferryman.ErrConflict)
+		return fmt.Errorf("%w: the instance has no data", model.ErrConflict)
 	}
 	m, err := e.marker.Promote(epoch)
 	if err != nil {
@@ -203,9 +203,9 @@ func (e *Engine) promote(epoch uint64) error {
 	return nil
 }
 
-func (e *Engine) follow(ctx context.Context, args ferryman.Args) error {
+func (e *Engine) follow(ctx context.Context, args model.Args) error {
 	if len(e.log) == 0 {
-		return fmt.Errorf("%w: the instance has no data; clone it first", ferryman.ErrConflict)
+		return fmt.Errorf("%w: the instance has no data; clone it first", model.ErrConflict)
 	}
 	m, err := e.marker.Follow(args.Epoch, args.From)
 	if err != nil {
@@ -215,7 +215,7 @@ func (e *Engine) follow(ctx context.Context, args ferryman.Args) error {
 	return e.until(ctx, func() (bool, string, error) {
 		switch {
 		case e.marker.From != args.From:
-			return false, "", fmt.Errorf("%w: superseded by another role change", ferryman.ErrConflict)
+			return false, "", fmt.Errorf("%w: superseded by another role change", model.ErrConflict)
 		case e.diverged:
 			return false, "", fmt.Errorf("%w: the data have diverged from %s", dbhooks.ErrDiverged, args.From)
 		}
@@ -223,7 +223,7 @@ func (e *Engine) follow(ctx context.Context, args ferryman.Args) error {
 	})
 }
 
-func (e *Engine) verify(ctx context.Context, args ferryman.Args) error {
+func (e *Engine) verify(ctx context.Context, args model.Args) error {
 	if args.Version != "" && args.Version != e.version {
 		return fmt.Errorf("running version %s, expected %s", e.version, args.Version)
 	}
@@ -251,8 +251,8 @@ func (e *Engine) holds(history string, position uint64) bool {
 	return found && uint64(len(e.log)) >= position
 }
 
-func (e *Engine) preflight(args ferryman.Args) ferryman.Result {
-	r := ferryman.Result{Position: uint64(len(e.log)), History: e.history()}
+func (e *Engine) preflight(args model.Args) model.Result {
+	r := model.Result{Position: uint64(len(e.log)), History: e.history()}
 	if args.Parameters != nil {
 		r.RestartNeeded = e.inForce[RestartParameter] != args.Parameters[RestartParameter]
 	}

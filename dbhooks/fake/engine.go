@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // DefaultVersion is the version that runs when no release is selected.
@@ -47,15 +47,15 @@ type Engine struct {
 	inForce   map[string]string
 
 	faults Faults
-	takes  func(ferryman.Op) time.Duration
-	fail   func(ferryman.Op) error
-	calls  map[ferryman.Op]int
+	takes  func(model.Op) time.Duration
+	fail   func(model.Op) error
+	calls  map[model.Op]int
 	said   string
 }
 
-var ops = []ferryman.Op{
-	ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence,
-	ferryman.OpConfigure, ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpVerify, ferryman.OpPreflight,
+var ops = []model.Op{
+	model.OpInitialise, model.OpClone, model.OpPromote, model.OpFollow, model.OpFence, model.OpUnfence,
+	model.OpConfigure, model.OpDrain, model.OpUndrain, model.OpVerify, model.OpPreflight,
 }
 
 // Faults sets the faults of this instance.
@@ -67,21 +67,21 @@ func (e *Engine) Faults(f Faults) {
 }
 
 // Takes sets the delay before each operation takes effect; nil means none.
-func (e *Engine) Takes(f func(ferryman.Op) time.Duration) {
+func (e *Engine) Takes(f func(model.Op) time.Duration) {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	e.takes = f
 }
 
 // Fail sets which operations fail without an effect; nil means none.
-func (e *Engine) Fail(f func(ferryman.Op) error) {
+func (e *Engine) Fail(f func(model.Op) error) {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	e.fail = f
 }
 
 // Calls returns how often op was requested.
-func (e *Engine) Calls(op ferryman.Op) int {
+func (e *Engine) Calls(op model.Op) int {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	return e.calls[op]
@@ -199,28 +199,28 @@ func (e *Engine) end() {
 }
 
 // Traits implements dbhooks.Engine.
-func (e *Engine) Traits() ferryman.Traits {
-	return ferryman.Traits{Primaries: 1, Ops: slices.Clone(ops)}
+func (e *Engine) Traits() model.Traits {
+	return model.Traits{Primaries: 1, Ops: slices.Clone(ops)}
 }
 
 // Status implements dbhooks.Engine. Like most engines, it reports nothing about the data of a
 // stopped instance.
-func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
 	e.c.mu.Lock()
 	defer e.c.mu.Unlock()
 	if err := e.hang(ctx); err != nil {
-		return ferryman.Instance{Running: true, Reason: "not responding: " + err.Error()}, nil
+		return model.Instance{Running: true, Reason: "not responding: " + err.Error()}, nil
 	}
 	e.c.replicate()
 	if !e.running {
-		return ferryman.Instance{Reason: "not running"}, nil
+		return model.Instance{Reason: "not running"}, nil
 	}
 	f := e.bad()
 	if f.StatusError != "" {
-		return ferryman.Instance{}, errors.New(f.StatusError)
+		return model.Instance{}, errors.New(f.StatusError)
 	}
-	in := ferryman.Instance{
-		Running: true, Initialised: len(e.log) > 0, Role: ferryman.RoleReplica, Writable: e.writable,
+	in := model.Instance{
+		Running: true, Initialised: len(e.log) > 0, Role: model.RoleReplica, Writable: e.writable,
 		Fenced: e.marker.Fenced, Version: e.version,
 		Epoch: e.marker.Epoch, History: e.history(), Position: uint64(len(e.log)), Following: e.marker.From,
 		Streaming: e.streaming, Diverged: e.diverged,
@@ -229,7 +229,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 	source := e.c.engines[e.marker.From]
 	switch {
 	case e.primary:
-		in.Role, in.Healthy = ferryman.RolePrimary, e.writable
+		in.Role, in.Healthy = model.RolePrimary, e.writable
 		if !e.writable {
 			in.Reason = "read-only"
 		}
@@ -245,7 +245,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 		in.Reason = "not streaming from " + e.marker.From
 	default:
 		in.Healthy = true
-		in.Lag = ferryman.Bytes(len(source.log) - len(e.log))
+		in.Lag = model.Bytes(len(source.log) - len(e.log))
 	}
 	if f.Unhealthy != "" {
 		in.Healthy, in.Reason = false, f.Unhealthy
@@ -270,7 +270,7 @@ func (e *Engine) hang(ctx context.Context) error {
 	}
 }
 
-var errEnded = fmt.Errorf("%w: the server process exited during the operation", ferryman.ErrUnavailable)
+var errEnded = fmt.Errorf("%w: the server process exited during the operation", model.ErrUnavailable)
 
 // history returns the ID of the newest history in the log.
 func (e *Engine) history() string {

@@ -9,12 +9,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/fake"
+	"ferryman/model"
 )
 
-func must(t *testing.T, e *fake.Engine, op ferryman.Op, args ferryman.Args) ferryman.Result {
+func must(t *testing.T, e *fake.Engine, op model.Op, args model.Args) model.Result {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -49,11 +49,11 @@ func cluster(t *testing.T, c *fake.Cluster, addresses ...string) []*fake.Engine 
 		e := c.Engine(address)
 		start(t, e, "")
 		if i == 0 {
-			must(t, e, ferryman.OpInitialise, ferryman.Args{})
-			must(t, e, ferryman.OpPromote, ferryman.Args{Epoch: 1})
+			must(t, e, model.OpInitialise, model.Args{})
+			must(t, e, model.OpPromote, model.Args{Epoch: 1})
 		} else {
-			must(t, e, ferryman.OpClone, ferryman.Args{From: addresses[0]})
-			must(t, e, ferryman.OpFollow, ferryman.Args{From: addresses[0], Epoch: 1})
+			must(t, e, model.OpClone, model.Args{From: addresses[0]})
+			must(t, e, model.OpFollow, model.Args{From: addresses[0], Epoch: 1})
 		}
 		all = append(all, e)
 	}
@@ -74,14 +74,14 @@ func TestSwitchoverLosesNothing(t *testing.T) {
 		if got := len(c.Missing("b")); got != 10 {
 			t.Errorf("missing within the lag: got %d, want 10", got)
 		}
-		final := must(t, n[0], ferryman.OpFence, ferryman.Args{Epoch: 1})
+		final := must(t, n[0], model.OpFence, model.Args{Epoch: 1})
 		if err := c.Write("a", "late"); err == nil {
 			t.Error("a fenced primary took a write")
 		}
-		must(t, n[1], ferryman.OpVerify, ferryman.Args{Position: final.Position, History: final.History})
-		must(t, n[1], ferryman.OpPromote, ferryman.Args{Epoch: 2})
-		must(t, n[0], ferryman.OpFollow, ferryman.Args{From: "b", Epoch: 2})
-		must(t, n[2], ferryman.OpFollow, ferryman.Args{From: "b", Epoch: 2})
+		must(t, n[1], model.OpVerify, model.Args{Position: final.Position, History: final.History})
+		must(t, n[1], model.OpPromote, model.Args{Epoch: 2})
+		must(t, n[0], model.OpFollow, model.Args{From: "b", Epoch: 2})
+		must(t, n[2], model.OpFollow, model.Args{From: "b", Epoch: 2})
 		if got := c.Primaries(); !slices.Equal(got, []string{"b"}) {
 			t.Errorf("primaries: got %q, want b", got)
 		}
@@ -94,7 +94,7 @@ func TestSwitchoverLosesNothing(t *testing.T) {
 				t.Errorf("%s misses %q", address, got)
 			}
 		}
-		if _, err := n[0].Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 2}); !errors.Is(err, dbhooks.ErrEpoch) {
+		if _, err := n[0].Do(t.Context(), model.OpPromote, model.Args{Epoch: 2}); !errors.Is(err, dbhooks.ErrEpoch) {
 			t.Errorf("promote at another's epoch: got %v, want ErrEpoch", err)
 		}
 	})
@@ -108,10 +108,10 @@ func TestRestartedPrimaryWaitsForPromotion(t *testing.T) {
 		n[0].Stop()
 		start(t, n[0], "/releases/fakedb/2.0-0123456789ab")
 		in, _ := n[0].Status(t.Context())
-		if in.Writable || in.Version != "2.0" || in.Role != ferryman.RolePrimary {
+		if in.Writable || in.Version != "2.0" || in.Role != model.RolePrimary {
 			t.Errorf("restarted: got %+v, want a primary at 2.0 without writes", in)
 		}
-		must(t, n[0], ferryman.OpPromote, ferryman.Args{Epoch: 1})
+		must(t, n[0], model.OpPromote, model.Args{Epoch: 1})
 		if err := c.Write("a", "x"); err != nil {
 			t.Error(err)
 		}
@@ -131,18 +131,18 @@ func TestDivergedIsRefusedAndSetAside(t *testing.T) {
 			t.Fatal(err)
 		}
 		n[0].Stop()
-		must(t, n[1], ferryman.OpPromote, ferryman.Args{Epoch: 2})
+		must(t, n[1], model.OpPromote, model.Args{Epoch: 2})
 		c.Cut("a", "b", false)
 		start(t, n[0], "")
-		args := ferryman.Args{From: "b", Epoch: 2}
-		if _, err := n[0].Do(t.Context(), ferryman.OpFollow, args); !errors.Is(err, dbhooks.ErrDiverged) {
+		args := model.Args{From: "b", Epoch: 2}
+		if _, err := n[0].Do(t.Context(), model.OpFollow, args); !errors.Is(err, dbhooks.ErrDiverged) {
 			t.Errorf("follow: got %v, want ErrDiverged", err)
 		}
-		r, err := n[0].Do(t.Context(), ferryman.OpClone, args)
+		r, err := n[0].Do(t.Context(), model.OpClone, args)
 		if err != nil || r.SetAside == "" {
 			t.Errorf("clone: got %+v, %v; want the old data set aside", r, err)
 		}
-		must(t, n[0], ferryman.OpFollow, args)
+		must(t, n[0], model.OpFollow, args)
 		if got := c.Missing("b"); !slices.Equal(got, []string{"alone"}) {
 			t.Errorf("the checker for lost writes: got %q, want the one that was lost", got)
 		}
@@ -197,11 +197,11 @@ func TestCrashLosesDataWhereTheyAreInMemory(t *testing.T) {
 			if in, _ := n[0].Status(t.Context()); in.Initialised == volatile || in.Writable || in.Epoch != 1 || in.SyncReplicas != 1 {
 				t.Errorf("volatile %t: a killed primary came back as %+v", volatile, in)
 			}
-			if _, err := n[0].Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); (err != nil) != volatile {
+			if _, err := n[0].Do(t.Context(), model.OpPromote, model.Args{Epoch: 1}); (err != nil) != volatile {
 				t.Errorf("volatile %t: promote of a killed primary: got %v", volatile, err)
 			}
-			if _, err := n[0].Do(t.Context(), ferryman.OpInitialise, ferryman.Args{}); !errors.Is(err, ferryman.ErrConflict) {
-				t.Errorf("volatile %t: initialise where a database was: got %v, want %v", volatile, err, ferryman.ErrConflict)
+			if _, err := n[0].Do(t.Context(), model.OpInitialise, model.Args{}); !errors.Is(err, model.ErrConflict) {
+				t.Errorf("volatile %t: initialise where a database was: got %v, want %v", volatile, err, model.ErrConflict)
 			}
 			if got := c.Missing("b"); len(got) > 0 {
 				t.Errorf("volatile %t: the replica that was stopped misses %q", volatile, got)
@@ -222,27 +222,27 @@ func TestLostPrimaryIsReplaced(t *testing.T) {
 		if err := n[0].Fence(1); err != nil {
 			t.Fatal(err)
 		}
-		if r := must(t, n[1], ferryman.OpPreflight, ferryman.Args{Epoch: 2}); len(r.Blockers) == 0 {
+		if r := must(t, n[1], model.OpPreflight, model.Args{Epoch: 2}); len(r.Blockers) == 0 {
 			t.Error("preflight of a replica that does not stream: no blockers")
 		}
 		for epoch, blocked := range map[uint64]bool{1: true, 2: false} {
-			r := must(t, n[1], ferryman.OpPreflight, ferryman.Args{Epoch: epoch, Alone: true})
+			r := must(t, n[1], model.OpPreflight, model.Args{Epoch: epoch, Alone: true})
 			if len(r.Blockers) > 0 != blocked || r.Position == 0 || r.History == "" {
 				t.Errorf("preflight without the primary at epoch %d: got %+v, want blockers: %t", epoch, r, blocked)
 			}
 		}
-		must(t, n[1], ferryman.OpPromote, ferryman.Args{Epoch: 2})
+		must(t, n[1], model.OpPromote, model.Args{Epoch: 2})
 		start(t, n[0], "")
 		if in, _ := n[0].Status(t.Context()); !in.Fenced || in.Writable || !in.Initialised {
 			t.Errorf("fenced while it was down: got %+v", in)
 		}
-		if _, err := n[0].Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); !errors.Is(err, dbhooks.ErrFenced) {
+		if _, err := n[0].Do(t.Context(), model.OpPromote, model.Args{Epoch: 1}); !errors.Is(err, dbhooks.ErrFenced) {
 			t.Errorf("promote at the epoch of the fence: got %v, want %v", err, dbhooks.ErrFenced)
 		}
 		if err := n[0].Fence(0); !errors.Is(err, dbhooks.ErrEpoch) {
 			t.Errorf("fence at an old epoch: got %v, want %v", err, dbhooks.ErrEpoch)
 		}
-		must(t, n[0], ferryman.OpFollow, ferryman.Args{From: "b", Epoch: 2})
+		must(t, n[0], model.OpFollow, model.Args{From: "b", Epoch: 2})
 	})
 }
 
@@ -251,12 +251,12 @@ func TestOperationKeepsToItsProcess(t *testing.T) {
 	tests := []struct {
 		name string
 		slow func(*fake.Engine)
-		args ferryman.Args
-		op   ferryman.Op
+		args model.Args
+		op   model.Op
 	}{
-		{"before its effect", func(e *fake.Engine) { e.Takes(func(ferryman.Op) time.Duration { return time.Minute }) }, ferryman.Args{Epoch: 1}, ferryman.OpPromote},
-		{"while it waits", func(*fake.Engine) {}, ferryman.Args{History: "h1", Position: 100}, ferryman.OpVerify},
-		{"while it hangs", func(e *fake.Engine) { e.Faults(fake.Faults{Hang: true}) }, ferryman.Args{Epoch: 1}, ferryman.OpPromote},
+		{"before its effect", func(e *fake.Engine) { e.Takes(func(model.Op) time.Duration { return time.Minute }) }, model.Args{Epoch: 1}, model.OpPromote},
+		{"while it waits", func(*fake.Engine) {}, model.Args{History: "h1", Position: 100}, model.OpVerify},
+		{"while it hangs", func(e *fake.Engine) { e.Faults(fake.Faults{Hang: true}) }, model.Args{Epoch: 1}, model.OpPromote},
 	}
 	for _, test := range tests {
 		synctest.Test(t, func(t *testing.T) {
@@ -273,8 +273,8 @@ func TestOperationKeepsToItsProcess(t *testing.T) {
 			synctest.Wait()
 			n[0].Kill()
 			start(t, n[0], "")
-			if err := <-ended; !errors.Is(err, ferryman.ErrUnavailable) {
-				t.Errorf("%s: got %v, want %v", test.name, err, ferryman.ErrUnavailable)
+			if err := <-ended; !errors.Is(err, model.ErrUnavailable) {
+				t.Errorf("%s: got %v, want %v", test.name, err, model.ErrUnavailable)
 			}
 			if got := c.Primaries(); len(got) > 0 {
 				t.Errorf("%s: %q became writable", test.name, got)

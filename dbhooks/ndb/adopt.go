@@ -9,14 +9,14 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 // describeAdoption describes a management node that was running before the cluster had a topology.
-func (m *managementNode) describeAdoption(in *ferryman.Instance, home string, served mgm.Config, status mgm.Status) {
-	a := &ferryman.Adoption{Changes: []string{"Ferryman will replace config.ini with a generated file " +
+func (m *managementNode) describeAdoption(in *model.Instance, home string, served mgm.Config, status mgm.Status) {
+	a := &model.Adoption{Changes: []string{"Ferryman will replace config.ini with a generated file " +
 		"when the desired state or a host first changes; settings of individual nodes are kept, but " +
 		"later edits of the original file have no effect"}}
 	if m.cfg.Listen == "" {
@@ -63,7 +63,7 @@ func (m *managementNode) describeAdoption(in *ferryman.Instance, home string, se
 // assignsID reports whether the planner would give the ID of a management or data node to a node of
 // the same type.
 func (p product) assignsID(n mgm.Node) bool {
-	role, _ := ferryman.FindRole(p.roles(), map[mgm.NodeType]string{mgm.Management: RoleManagement, mgm.Data: RoleData}[n.Type])
+	role, _ := model.FindRole(p.roles(), map[mgm.NodeType]string{mgm.Management: RoleManagement, mgm.Data: RoleData}[n.Type])
 	return role.FirstID <= n.ID && n.ID <= role.LastID
 }
 
@@ -88,7 +88,7 @@ func (m *managementNode) checkAdoptedParameters(ctx context.Context, v snapshot,
 	}
 	if names := slices.Sorted(maps.Keys(serverOptions(parameters))); len(names) > 0 {
 		return fmt.Errorf("%w: the SQL nodes were not started with the parameter %s; remove it from the desired "+
-			"state until the adoption is complete", ferryman.ErrInvalid, names[0])
+			"state until the adoption is complete", model.ErrInvalid, names[0])
 	}
 	why := droppedParameter(original, want)
 	for _, kind := range []configini.Kind{configini.Management, configini.Data, configini.API} {
@@ -96,7 +96,7 @@ func (m *managementNode) checkAdoptedParameters(ctx context.Context, v snapshot,
 	}
 	if why != "" {
 		return fmt.Errorf("%w: %s; put the running value in the desired state, and change it after the adoption",
-			ferryman.ErrInvalid, why)
+			model.ErrInvalid, why)
 	}
 	return nil
 }
@@ -209,8 +209,8 @@ func (d *dataNode) idInConfig(ctx context.Context, v snapshot) int {
 
 // adoption describes a data node that was running before the cluster had a topology. It also
 // returns the served configuration, which is empty if no management node is reachable.
-func (d *dataNode) adoption(ctx context.Context, v snapshot, id int) (*ferryman.Adoption, mgm.Config) {
-	a := &ferryman.Adoption{}
+func (d *dataNode) adoption(ctx context.Context, v snapshot, id int) (*model.Adoption, mgm.Config) {
+	a := &model.Adoption{}
 	if id == 0 {
 		a.Wrong = append(a.Wrong, fmt.Sprintf("cannot determine the data node's ID; use its HostName in the "+
 			"service's address, give each data node a DataDir of its own, and set data_dir (%s) to it", d.cfg.Dir))

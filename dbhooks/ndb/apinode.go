@@ -4,19 +4,19 @@ import (
 	"context"
 	"fmt"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 // This file has what SQL nodes and REST servers have in common.
 
 // configureClient stores the parameters, which take effect at the next start.
-func (s *service) configureClient(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+func (s *service) configureClient(ctx context.Context, args model.Args) (model.Result, error) {
 	v, err := s.placedSnapshot()
 	if err == nil {
 		err = s.store(ctx, &v, settings{Parameters: args.Parameters})
 	}
-	return ferryman.Result{RestartNeeded: err == nil && v.running() && ownParametersChanged(v, s.role)}, err
+	return model.Result{RestartNeeded: err == nil && v.running() && ownParametersChanged(v, s.role)}, err
 }
 
 // clientBlockers returns why a serving SQL node or REST server must keep running: it could not

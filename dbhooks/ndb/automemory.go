@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"fmt"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/model"
 )
 
 // RonDB sizes a data node's memory by itself. It takes a budget, which by default is the whole
@@ -14,21 +14,21 @@ import (
 // bounds.
 
 // automaticBuffers are the large buffers, at their sizes for one thread.
-var automaticBuffers = map[string]ferryman.Bytes{
+var automaticBuffers = map[string]model.Bytes{
 	"TransactionMemory": 345 << 20, "SharedGlobalMemory": 750 << 20, "LongMessageBuffer": 32 << 20,
 	"TotalSendBufferMemory": 0,
 }
 
 const (
-	minAutomaticBudget ferryman.Bytes = 2 << 30
-	minAutomaticRest   ferryman.Bytes = 512 << 20
-	minPageBuffer      ferryman.Bytes = 64 << 20
+	minAutomaticBudget model.Bytes = 2 << 30
+	minAutomaticRest   model.Bytes = 512 << 20
+	minPageBuffer      model.Bytes = 64 << 20
 )
 
 // automaticMemory holds the parameters of the calculation. Zero means computed.
 type automaticMemory struct {
-	budget, data, pageBuffer ferryman.Bytes
-	buffers, system          ferryman.Bytes
+	budget, data, pageBuffer model.Bytes
+	buffers, system          model.Bytes
 }
 
 // isMemoryAutomatic reports whether a data node with these parameters sizes its memory by itself.
@@ -38,7 +38,7 @@ func (p product) isMemoryAutomatic(params configini.Params) bool {
 }
 
 func parseAutomaticMemory(params configini.Params, inContainer bool) automaticMemory {
-	size := func(name string, computed ferryman.Bytes) ferryman.Bytes {
+	size := func(name string, computed model.Bytes) model.Bytes {
 		return cmp.Or(sizeParameter(params, name, 0), computed)
 	}
 	m := automaticMemory{
@@ -48,7 +48,7 @@ func parseAutomaticMemory(params configini.Params, inContainer bool) automaticMe
 	for name, computed := range automaticBuffers {
 		m.buffers += size(name, computed)
 	}
-	if static := ferryman.Bytes(1400 << 20); m.budget == 0 {
+	if static := model.Bytes(1400 << 20); m.budget == 0 {
 		if inContainer {
 			static = 200 << 20
 		}
@@ -63,7 +63,7 @@ func (m automaticMemory) isFixed() bool { return m.data != 0 && m.pageBuffer != 
 func (m automaticMemory) takesWholeHost() bool { return m.budget == 0 && !m.isFixed() }
 
 // footprint returns how much the process allocates on a host with total memory.
-func (m automaticMemory) footprint(total ferryman.Bytes) ferryman.Bytes {
+func (m automaticMemory) footprint(total model.Bytes) model.Bytes {
 	if m.isFixed() {
 		return m.buffers + m.data + m.pageBuffer
 	}
@@ -72,7 +72,7 @@ func (m automaticMemory) footprint(total ferryman.Bytes) ferryman.Bytes {
 
 // check fails if the node could not start on a host with total memory, or not load the data that it
 // has in use.
-func (m automaticMemory) check(total, used ferryman.Bytes) error {
+func (m automaticMemory) check(total, used model.Bytes) error {
 	budget, source := total, "this host has"
 	if m.budget != 0 {
 		budget, source = m.budget, "TotalMemoryConfig is"
@@ -92,7 +92,7 @@ func (m automaticMemory) check(total, used ferryman.Bytes) error {
 
 // checkAutomaticMemory is checkMemory for a node that sizes its memory by itself.
 func (d *dataNode) checkAutomaticMemory(v snapshot, own configini.Params) error {
-	launched := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	launched := configini.Params(model.ParametersOf(v.launch.Parameters, RoleData))
 	next, current := parseAutomaticMemory(own, inContainer()), parseAutomaticMemory(launched, inContainer())
 	wasAutomatic := v.launch.ID != 0 && d.product.isMemoryAutomatic(launched)
 	total, available := d.hostMemory()
@@ -104,7 +104,7 @@ func (d *dataNode) checkAutomaticMemory(v snapshot, own configini.Params) error 
 			"host; set TotalMemoryConfig", other.ID)
 	}
 	d.seenMu.Lock()
-	used := ferryman.Bytes(d.memory.DataUsed)
+	used := model.Bytes(d.memory.DataUsed)
 	d.seenMu.Unlock()
 	if err := next.check(total, used); err != nil || !wasAutomatic || !v.running() || next.takesWholeHost() {
 		return err
@@ -120,7 +120,7 @@ func (d *dataNode) checkAutomaticMemory(v snapshot, own configini.Params) error 
 // memoryWarnings reports a server that competes with a data node for its host's memory. RonDB
 // leaves enough only for the system and a management node.
 func (d *dataNode) memoryWarnings(v snapshot) []string {
-	own := configini.Params(ferryman.ParametersOf(v.stored.Parameters, RoleData))
+	own := configini.Params(model.ParametersOf(v.stored.Parameters, RoleData))
 	if !d.product.isMemoryAutomatic(own) || !parseAutomaticMemory(own, false).takesWholeHost() {
 		return nil
 	}
@@ -134,11 +134,11 @@ func (d *dataNode) memoryWarnings(v snapshot) []string {
 }
 
 // neighbor returns another service of a role on this service's host.
-func neighbor(v snapshot, role string) (ferryman.Placement, bool) {
+func neighbor(v snapshot, role string) (model.Placement, bool) {
 	for _, p := range v.topology.OfRole(role) {
 		if v.self.ID != 0 && p.ID != v.self.ID && hostOf(p.Address) == hostOf(v.self.Address) {
 			return p, true
 		}
 	}
-	return ferryman.Placement{}, false
+	return model.Placement{}, false
 }

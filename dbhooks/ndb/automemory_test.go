@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/model"
 )
 
 type params = map[string]string
@@ -18,7 +18,7 @@ func TestAutomaticMemory(t *testing.T) {
 	const gib = 1 << 30
 	for _, tc := range []struct {
 		params      configini.Params
-		total, used ferryman.Bytes
+		total, used model.Bytes
 		container   bool
 		want        string
 	}{
@@ -70,9 +70,9 @@ func TestRonDBHostChecks(t *testing.T) {
 			t.Parallel()
 			c := newFakeCluster(t, productRonDB, 1)
 			d := c.engine.(*dataNode)
-			d.hostMemory = func() (_, _ ferryman.Bytes) { return 16 << 30, 1 << 30 }
+			d.hostMemory = func() (_, _ model.Bytes) { return 16 << 30, 1 << 30 }
 			if tc.neighbor != 0 {
-				c.edit(tc.neighbor, func(p *ferryman.Placement) { p.Address = "127.0.0.1:1" })
+				c.edit(tc.neighbor, func(p *model.Placement) { p.Address = "127.0.0.1:1" })
 			}
 			var l launch
 			if c.running = tc.before != nil; c.running {
@@ -80,7 +80,7 @@ func TestRonDBHostChecks(t *testing.T) {
 			}
 			must(t, c.writeRecord(launchFile, l))
 			c.create("release/bin/ndb_config", fakeNDBConfig)
-			args := ferryman.Args{Home: c.path("release"), Parameters: dataParameters(tc.next)}
+			args := model.Args{Home: c.path("release"), Parameters: dataParameters(tc.next)}
 			v, err := c.snapshot()
 			must(t, err)
 			if expectError(t, d.checkHost(t.Context(), v, args.Home, args.Parameters), tc.want); tc.want == "" {
@@ -98,7 +98,7 @@ func TestRedoLogMustFitTheDisk(t *testing.T) {
 	c.create("release/bin/ndb_config", fakeNDBConfig)
 	configure := func(files string) error {
 		must(t, c.writeRecord(launchFile, launch{}))
-		_, err := d.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{
+		_, err := d.Do(t.Context(), model.OpConfigure, model.Args{
 			Home:       c.path("release"),
 			Parameters: params{"data/AutomaticMemoryConfig": "0", "data/NoOfFragmentLogFiles": files},
 		})
@@ -111,7 +111,7 @@ func TestRedoLogMustFitTheDisk(t *testing.T) {
 	expectError(t, configure("99999"), "the redo log will grow")
 
 	c.running = true
-	for _, size := range []ferryman.Bytes{0, 2 * diskOf(c.cfg.Dir).Size} {
+	for _, size := range []model.Bytes{0, 2 * diskOf(c.cfg.Dir).Size} {
 		c.create("ndb_1_fs/D8/DBLQH/S0.FragLog", "")
 		must(t, os.Truncate(c.path("ndb_1_fs/D8/DBLQH/S0.FragLog"), int64(size)))
 		d.asked = time.Time{}

@@ -18,11 +18,11 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // A native backup leaves one part on every data node. The node that runs the step opens a stream to
@@ -40,8 +40,8 @@ var (
 )
 
 // SnapshotTraits implements dbhooks.Snapshotter.
-func (d *dataNode) SnapshotTraits() (ferryman.BackupTraits, bool) {
-	return ferryman.BackupTraits{NotDuringUpgrade: true, NeedsEmpty: true}, !d.product.rondb
+func (d *dataNode) SnapshotTraits() (model.BackupTraits, bool) {
+	return model.BackupTraits{NotDuringUpgrade: true, NeedsEmpty: true}, !d.product.rondb
 }
 
 // CreateSnapshot takes a native backup, and passes on the part of every running data node.
@@ -104,14 +104,14 @@ func summarize(ctx context.Context, client *mgm.Client) ([]byte, error) {
 }
 
 // memoryOfOneCopy adds up the DataMemory of one running member of each node group.
-func memoryOfOneCopy(ctx context.Context, client *mgm.Client, status mgm.Status) (used, total ferryman.Bytes, _ error) {
+func memoryOfOneCopy(ctx context.Context, client *mgm.Client, status mgm.Status) (used, total model.Bytes, _ error) {
 	usage, err := client.Memory(ctx)
 	counted := map[int]bool{mgm.NoGroup: true}
 	for _, m := range usage {
 		if n, _ := status.Node(m.Node); n.State == mgm.Started && !counted[n.Group] {
 			counted[n.Group] = true
-			used += ferryman.Bytes(m.DataUsed + m.IndexUsed)
-			total += ferryman.Bytes(m.DataTotal + m.IndexUsed)
+			used += model.Bytes(m.DataUsed + m.IndexUsed)
+			total += model.Bytes(m.DataTotal + m.IndexUsed)
 		}
 	}
 	return used, total, err
@@ -162,7 +162,7 @@ func (d *dataNode) runBackup(ctx context.Context, job dbhooks.BackupJob, client 
 	defer cancel()
 	reporter.Go(func() {
 		for tick := time.Tick(time.Second); ; {
-			job.Report(ferryman.Work{What: "is waiting for the NDB backup", Done: sizeOf(dir)})
+			job.Report(model.Work{What: "is waiting for the NDB backup", Done: sizeOf(dir)})
 			select {
 			case <-tick:
 			case <-ctx.Done():
@@ -300,7 +300,7 @@ func (d *dataNode) preparePart(ctx context.Context, r partRequest) (_ string, ra
 	}
 	need := minFreeSpace
 	for _, m := range usage {
-		need += ferryman.Bytes(m.DataUsed)
+		need += model.Bytes(m.DataUsed)
 	}
 	if disk := diskOf(parent); disk != nil && disk.Free < need {
 		return "", 0, fmt.Errorf("a backup needs %s in %s, but only %s are free", need.Human(), parent, disk.Free.Human())

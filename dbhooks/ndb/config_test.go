@@ -13,10 +13,10 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/model"
 )
 
 func TestCheckParameter(t *testing.T) {
@@ -44,7 +44,7 @@ func TestCheckParameter(t *testing.T) {
 func TestGeneratedConfig(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productNDB, 49)
-	c.edit(1, func(p *ferryman.Placement) { p.Since = 5 })
+	c.edit(1, func(p *model.Placement) { p.Since = 5 })
 	config, err := c.generate(&c.topology, map[string]string{"sql/BatchSize": "9", "sql/max_connections": "9"})
 	must(t, err)
 	if api := config.Defaults[configini.API]; len(api) != 1 || api["BatchSize"] != "9" {
@@ -74,7 +74,7 @@ func TestAdoptedSettingsAreKept(t *testing.T) {
 		text += fmt.Sprintf("[ndbd]\nNodeId=%d\nHostName=127.0.0.%[1]d\nHeartbeatOrder=%[1]d\nLockPagesInMainMemory=1\n", id)
 	}
 	c.create(adoptedFile, text)
-	c.edit(2, func(p *ferryman.Placement) { p.Address = "192.0.2.7:11860" })
+	c.edit(2, func(p *model.Placement) { p.Address = "192.0.2.7:11860" })
 	config, err := c.generate(&c.topology, nil)
 	must(t, err)
 	for id, want := range map[int]string{
@@ -155,7 +155,7 @@ func TestLastSQLNodeKeepsRunning(t *testing.T) {
 	check("")
 	c.setState(58, mgm.NoContact)
 	check("no other sql node")
-	c.edit(58, func(p *ferryman.Placement) { p.Stage = ferryman.StageLeaving })
+	c.edit(58, func(p *model.Placement) { p.Stage = model.StageLeaving })
 	check("") // the only one must be able to restart
 	c.setState(3, mgm.Starting)
 	check("data node 3 is STARTING")
@@ -191,7 +191,7 @@ func TestRedistributionWaitsForSQLNodes(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productNDB, 57)
 	c.setState(58, mgm.NoContact)
-	_, err := c.engine.Do(t.Context(), ferryman.OpRedistribute, ferryman.Args{})
+	_, err := c.engine.Do(t.Context(), model.OpRedistribute, model.Args{})
 	expectError(t, err, "SQL node 58 is not connected")
 }
 
@@ -225,7 +225,7 @@ func TestRESTServer(t *testing.T) {
 		}
 	}
 
-	result, err := c.engine.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{
+	result, err := c.engine.Do(t.Context(), model.OpConfigure, model.Args{
 		Parameters: map[string]string{
 			"rest/REST.NumThreads": "4", "rest/Log.Level": "warn", "rest/Security.APIKey.UseHopsworksAPIKeys": "true",
 		},
@@ -281,9 +281,9 @@ func TestServedConfigForbidsPartitionedStarts(t *testing.T) {
 
 func TestNoServiceIsStoppedOnAFullDisk(t *testing.T) {
 	t.Parallel()
-	for free, want := range map[ferryman.Bytes]string{0: "is full", 16 << 20: ""} {
+	for free, want := range map[model.Bytes]string{0: "is full", 16 << 20: ""} {
 		management, sql := newFakeCluster(t, productNDB, 49), newFakeCluster(t, productNDB, 57)
-		disk := func(dir string) *ferryman.Disk { return &ferryman.Disk{Path: dir, Size: 1 << 30, Free: free} }
+		disk := func(dir string) *model.Disk { return &model.Disk{Path: dir, Size: 1 << 30, Free: free} }
 		management.disk, sql.disk = disk, disk
 		management.create(configFile, "")
 		expectError(t, blocked(management.status().Blockers...), want)

@@ -10,9 +10,9 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 const (
@@ -35,18 +35,18 @@ func kindOf(role string) configini.Kind {
 
 // configParams returns the parameters that belong in config.ini.
 func configParams(parameters map[string]string) map[configini.Kind]configini.Params {
-	api := ferryman.ParametersOf(parameters, RoleSQL)
+	api := model.ParametersOf(parameters, RoleSQL)
 	maps.DeleteFunc(api, func(name, _ string) bool { return isServerOption(name) })
 	return map[configini.Kind]configini.Params{
-		configini.Management: ferryman.ParametersOf(parameters, RoleManagement),
-		configini.Data:       ferryman.ParametersOf(parameters, RoleData),
+		configini.Management: model.ParametersOf(parameters, RoleManagement),
+		configini.Data:       model.ParametersOf(parameters, RoleData),
 		configini.API:        api,
 	}
 }
 
 // generate returns the config.ini of a topology. It sets no DataDir, so that each node uses its
 // working directory, which only its own host knows.
-func (s *service) generate(t *ferryman.Topology, parameters map[string]string) (*configini.Config, error) {
+func (s *service) generate(t *model.Topology, parameters map[string]string) (*configini.Config, error) {
 	// The planner keeps the members of a group on separate hosts, which may share an address.
 	layout := configini.Layout{Replicas: t.Replicas, Params: configParams(parameters), SharedHosts: true}
 	for _, p := range t.Services {
@@ -88,7 +88,7 @@ func (s *service) generate(t *ferryman.Topology, parameters map[string]string) (
 	return config, nil
 }
 
-func addSpareSlots(config *configini.Config, t *ferryman.Topology) {
+func addSpareSlots(config *configini.Config, t *model.Topology) {
 	add := func(id int, params configini.Params) {
 		if _, taken := config.Node(id); !taken {
 			config.Nodes = append(config.Nodes, configini.Node{Kind: configini.API, ID: id, Params: params})
@@ -117,7 +117,7 @@ func addSpareSlots(config *configini.Config, t *ferryman.Topology) {
 // group still has the address of the lost host, and cannot restart to learn the new one, but it
 // accepts a connection from any address. NDB takes the port of a connection from the node that it
 // would have chosen as the server, so this works only if both nodes have the same port.
-func connectionSections(t *ferryman.Topology, existing []configini.Section) (sections []configini.Section) {
+func connectionSections(t *model.Topology, existing []configini.Section) (sections []configini.Section) {
 	data := t.OfRole(RoleData)
 	for i, a := range data {
 		for _, b := range data[i+1:] {

@@ -12,10 +12,10 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 // memoryRefresh is how often the use of DataMemory is queried. NDB logs each report.
@@ -25,7 +25,7 @@ const memoryRefresh = time.Minute
 type dataNode struct {
 	*service
 	// hostMemory is the function of that name, except in tests.
-	hostMemory func() (total, available ferryman.Bytes)
+	hostMemory func() (total, available model.Bytes)
 
 	paths         pathCheck
 	start         startMeter
@@ -36,10 +36,10 @@ type dataNode struct {
 	asked  time.Time // for memory
 	kills  *int      // oomKills when the node was last seen started
 
-	size, unwritten ferryman.Bytes // the last results of sizeOf and unwrittenSize; also under seenMu
+	size, unwritten model.Bytes // the last results of sizeOf and unwrittenSize; also under seenMu
 }
 
-func (d *dataNode) Traits() ferryman.Traits { return d.traits(ferryman.OpClone, ferryman.OpVerify) }
+func (d *dataNode) Traits() model.Traits { return d.traits(model.OpClone, model.OpVerify) }
 
 // id returns the node ID of the running process or, if none is running, of the next one.
 func (d *dataNode) id(v snapshot) int {
@@ -57,18 +57,18 @@ func (d *dataNode) managementAddrs(v snapshot) []string {
 	return []string{d.cfg.Extra[keyConnect]}
 }
 
-func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
+func (d *dataNode) Status(ctx context.Context) (model.Instance, error) {
 	v, err := d.statusSnapshot()
 	if err != nil {
-		return ferryman.Instance{}, err
+		return model.Instance{}, err
 	}
 	id := d.id(v)
 	if id == 0 && v.running() {
 		id = d.idInConfig(ctx, v)
 	}
-	in := ferryman.Instance{
+	in := model.Instance{
 		PID: v.process.PID, Group: v.self.Group, Initialised: d.hasData(v, id), SetAside: d.preserved(v, id),
-		Detail: &ferryman.Detail{Node: &ferryman.NodeDetail{}, Disk: diskOf(d.fileSystemParent(v))},
+		Detail: &model.Detail{Node: &model.NodeDetail{}, Disk: diskOf(d.fileSystemParent(v))},
 	}
 	in.Warnings = slices.Concat(d.failures(v, id).warnings(v, exists(d.path(copyingFile))), d.memoryWarnings(v), d.diskWarnings(in.Detail.Disk))
 	if !v.running() {
@@ -98,7 +98,7 @@ func (d *dataNode) Status(ctx context.Context) (ferryman.Instance, error) {
 }
 
 // describe adds what a management node says of the running data node.
-func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status) {
+func (d *dataNode) describe(in *model.Instance, v snapshot, status mgm.Status) {
 	id := in.Membership.ID
 	node, _ := status.Node(id)
 	in.Membership.Connected, in.Detail.Node.State = connectedIDs(status), string(node.State)
@@ -122,8 +122,8 @@ func (d *dataNode) describe(in *ferryman.Instance, v snapshot, status mgm.Status
 				disk.Path, minFreeSpace.Human()))
 		}
 		d.seenMu.Lock()
-		in.Detail.Node.MemoryUsed = ferryman.Bytes(d.memory.DataUsed)
-		in.Detail.Node.MemoryTotal = ferryman.Bytes(d.memory.DataTotal)
+		in.Detail.Node.MemoryUsed = model.Bytes(d.memory.DataUsed)
+		in.Detail.Node.MemoryTotal = model.Bytes(d.memory.DataTotal)
 		d.seenMu.Unlock()
 	case mgm.Starting:
 		in.Detail.Node.StartPhase = &node.StartPhase
@@ -202,39 +202,39 @@ func (d *dataNode) Command(ctx context.Context, home string) (dbhooks.Command, e
 	return d.command(ctx, v, home, append(args, nowaitArgs(d.consentedAbsence())...)...)
 }
 
-func (d *dataNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (d *dataNode) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	switch op {
-	case ferryman.OpConfigure:
+	case model.OpConfigure:
 		return d.configure(ctx, args)
-	case ferryman.OpPreflight:
+	case model.OpPreflight:
 		return d.preflight(ctx, d, args, d.checkHost)
-	case ferryman.OpVerify:
-		return ferryman.Result{}, d.verify(ctx)
-	case ferryman.OpClone:
+	case model.OpVerify:
+		return model.Result{}, d.verify(ctx)
+	case model.OpClone:
 		return d.preserveFiles(ctx, args.Force)
 	}
-	return ferryman.Result{}, d.unsupported(op)
+	return model.Result{}, d.unsupported(op)
 }
 
-func (d *dataNode) configure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+func (d *dataNode) configure(ctx context.Context, args model.Args) (model.Result, error) {
 	v, err := d.placedSnapshot()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	own := ferryman.ParametersOf(args.Parameters, RoleData)
+	own := model.ParametersOf(args.Parameters, RoleData)
 	next := settings{Parameters: args.Parameters, Initial: v.stored.Initial}
 	// Parameters that have worked are not checked again, so that no check can keep a node down.
-	if v.launch.ID == 0 || !maps.Equal(own, ferryman.ParametersOf(v.stored.Parameters, RoleData)) {
+	if v.launch.ID == 0 || !maps.Equal(own, model.ParametersOf(v.stored.Parameters, RoleData)) {
 		if err := cmp.Or(d.checkMemory(v, own), d.checkRedoLog(v, own)); err != nil && !v.running() {
-			return ferryman.Result{}, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+			return model.Result{}, fmt.Errorf("%w: %w", model.ErrInvalid, err)
 		}
 		if next.Initial, err = d.initialParameters(ctx, cmp.Or(args.Home, v.launch.Home), own); err != nil {
-			return ferryman.Result{}, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+			return model.Result{}, fmt.Errorf("%w: %w", model.ErrInvalid, err)
 		}
 	}
 	adopting := v.launch.ID == 0
 	if err := d.store(ctx, &v, next); err != nil || !v.running() || adopting {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	restart, err := d.differsFromServed(ctx, v)
 	if err == nil && !restart && v.launch.Version == "" {
@@ -243,7 +243,7 @@ func (d *dataNode) configure(ctx context.Context, args ferryman.Args) (ferryman.
 		v.launch.settings = next
 		err = d.writeRecord(launchFile, v.launch)
 	}
-	return ferryman.Result{RestartNeeded: restart || lacksPoolSlots(v)}, err
+	return model.Result{RestartNeeded: restart || lacksPoolSlots(v)}, err
 }
 
 // initialParameters returns those of a data node's parameters whose change requires an initial
@@ -310,5 +310,5 @@ const keyHeartbeatOrder = 167
 // ownParametersChanged reports whether a role's stored parameters differ from those with which its
 // process was started.
 func ownParametersChanged(v snapshot, role string) bool {
-	return !maps.Equal(ferryman.ParametersOf(v.stored.Parameters, role), ferryman.ParametersOf(v.launch.Parameters, role))
+	return !maps.Equal(model.ParametersOf(v.stored.Parameters, role), model.ParametersOf(v.launch.Parameters, role))
 }

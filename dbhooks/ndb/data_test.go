@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
 	"ferryman/internal/engine"
+	"ferryman/model"
 )
 
 func TestStopChecksTheCluster(t *testing.T) {
@@ -64,7 +64,7 @@ func TestStopChecksTheCluster(t *testing.T) {
 		"announced group": {func(c *fakeCluster) {
 			for _, id := range []int{3, 4} {
 				c.setState(id, mgm.NoContact)
-				c.edit(id, func(p *ferryman.Placement) { p.Stage = ferryman.StageAnnounced })
+				c.edit(id, func(p *model.Placement) { p.Stage = model.StageAnnounced })
 			}
 		}, ""},
 	} {
@@ -104,7 +104,7 @@ func TestReplacedManagementNodeDoesNotBlockItsStop(t *testing.T) {
 		t.Fatalf("the current management node has no blockers: %+v", in)
 	}
 	c.id = 0
-	c.edit(49, func(p *ferryman.Placement) { p.Address = "192.0.2.7:1186" })
+	c.edit(49, func(p *model.Placement) { p.Address = "192.0.2.7:1186" })
 	if in := c.status(); !in.Running || len(in.Blockers) > 0 {
 		t.Errorf("got %+v, want a running node without blockers", in)
 	}
@@ -151,8 +151,8 @@ func TestClosedPathIsReported(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	defer listener.Close()
-	v := snapshot{self: placement(1, "n2:11860"), topology: &ferryman.Topology{
-		Services: []ferryman.Placement{placement(2, listener.Addr().String())},
+	v := snapshot{self: placement(1, "n2:11860"), topology: &model.Topology{
+		Services: []model.Placement{placement(2, listener.Addr().String())},
 	}}
 	status := mgm.Status{Nodes: []mgm.Node{
 		{ID: 1, Type: mgm.Data, State: mgm.Starting, StartPhase: 1}, {ID: 2, Type: mgm.Data, State: mgm.Started},
@@ -179,7 +179,7 @@ func TestClosedPathIsReported(t *testing.T) {
 func TestRestartIsNeededOnlyForUnknownNodes(t *testing.T) {
 	t.Parallel()
 	move := func(id int) func(*fakeCluster) {
-		return func(c *fakeCluster) { c.edit(id, func(p *ferryman.Placement) { p.Address = "192.0.2.7:1" }) }
+		return func(c *fakeCluster) { c.edit(id, func(p *model.Placement) { p.Address = "192.0.2.7:1" }) }
 	}
 	add := func(c *fakeCluster) {
 		c.topology.Services = append(c.topology.Services, placement(99, "192.0.2.7:1"))
@@ -189,18 +189,18 @@ func TestRestartIsNeededOnlyForUnknownNodes(t *testing.T) {
 		product product
 		id      int
 		change  func(*fakeCluster)
-		want    ferryman.ConfigAction
+		want    model.ConfigAction
 	}{
-		{productNDB, 1, move(2), ferryman.NeedsRestart},
-		{productNDB, 57, move(2), ferryman.NeedsRestart},
+		{productNDB, 1, move(2), model.NeedsRestart},
+		{productNDB, 57, move(2), model.NeedsRestart},
 		{productNDB, 1, move(57), ""},
-		{productNDB, 1, add, ferryman.NeedsRestart},
+		{productNDB, 1, add, model.NeedsRestart},
 		{productNDB, 57, add, ""},
-		{productRonDB, 1, move(2), ferryman.NeedsRestart}, // to another port
+		{productRonDB, 1, move(2), model.NeedsRestart}, // to another port
 		{productRonDB, 1, func(c *fakeCluster) {
-			c.edit(2, func(p *ferryman.Placement) { p.Address = "192.0.2.7:11860" })
+			c.edit(2, func(p *model.Placement) { p.Address = "192.0.2.7:11860" })
 		}, ""},
-		{productRonDB, 1, move(49), ferryman.NeedsRestart},
+		{productRonDB, 1, move(49), model.NeedsRestart},
 	} {
 		c := newFakeCluster(t, tc.product, tc.id)
 		tc.change(c)
@@ -224,7 +224,7 @@ func TestAdoptedNodeKeepsItsFiles(t *testing.T) {
 	}
 	must(t, c.writeRecord(settingsFile, stored))
 	must(t, c.writeRecord(launchFile, launch{ID: 1})) // adopted without parameters
-	result, err := c.engine.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: stored.Parameters})
+	result, err := c.engine.Do(t.Context(), model.OpConfigure, model.Args{Parameters: stored.Parameters})
 	must(t, err)
 	c.running = false
 	if in := c.status(); result.RestartNeeded || in.Diverged {
@@ -264,7 +264,7 @@ func TestEmptyNodeStartsOnlyBesideItsPeer(t *testing.T) {
 	c.topology.Created = false
 	c.publish()
 	start("")
-	c.edit(1, func(p *ferryman.Placement) { p.Stage = ferryman.StageAnnounced })
+	c.edit(1, func(p *model.Placement) { p.Stage = model.StageAnnounced })
 	if _, err := c.engine.Command(t.Context(), home); !errors.Is(err, engine.ErrSpare) {
 		t.Errorf("an announced node: %v", err)
 	}
@@ -329,10 +329,10 @@ func TestOnlyDamagedFilesAreReplaced(t *testing.T) {
 	}
 
 	c.setState(2, mgm.Starting)
-	_, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{})
+	_, err := c.engine.Do(t.Context(), model.OpClone, model.Args{})
 	expectError(t, err, "may be the last copy")
 	c.setState(2, mgm.Started)
-	result, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{})
+	result, err := c.engine.Do(t.Context(), model.OpClone, model.Args{})
 	must(t, err)
 	kept, _ := os.ReadFile(result.SetAside + "/D1/DBDIH/P0.sysfile")
 	if in := c.status(); string(kept) != "data" || in.Diverged || in.Initialised || len(in.SetAside) != 1 {
@@ -351,7 +351,7 @@ func TestInitialRestartNeedsRoomForACopy(t *testing.T) {
 	c.create(sysfile, "")
 	must(t, os.Truncate(c.path(sysfile), int64(diskOf(c.cfg.Dir).Size+1<<30))) // sparse, with the redo log
 	for name, want := range map[string]string{"data/DataMemory": "", "data/FragmentLogFileSize": "need an initial restart"} {
-		result, err := c.engine.Do(t.Context(), ferryman.OpPreflight, ferryman.Args{
+		result, err := c.engine.Do(t.Context(), model.OpPreflight, model.Args{
 			Version: "9.7.2", Home: home, Parameters: map[string]string{name: "8M"},
 		})
 		must(t, err)
@@ -378,7 +378,7 @@ func TestPreflight(t *testing.T) {
 		if tc.program != "" {
 			c.create("release/bin/ndbmtd", tc.program)
 		}
-		result, err := c.engine.Do(t.Context(), ferryman.OpPreflight, ferryman.Args{
+		result, err := c.engine.Do(t.Context(), model.OpPreflight, model.Args{
 			Version: tc.listed, Home: home, Parameters: map[string]string{"data/DataMemory": tc.memory},
 		})
 		must(t, err)

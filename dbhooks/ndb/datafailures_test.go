@@ -7,13 +7,13 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 // failStart starts the data node as the agent and then its unit do, and has it exit with an error.
-func (c *fakeCluster) failStart(home string, code int, status string) ferryman.Instance {
+func (c *fakeCluster) failStart(home string, code int, status string) model.Instance {
 	c.running = false
 	for range 2 {
 		_, err := c.engine.Command(c.t.Context(), home)
@@ -49,7 +49,7 @@ func TestRepairFollowsTheClassOfARepeatedFailure(t *testing.T) {
 		if in.Diverged != tc.replaces || !strings.Contains(fmt.Sprint(in.Warnings), tc.want) {
 			t.Errorf("error %d: %+v", tc.code, in)
 		}
-		_, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{})
+		_, err := c.engine.Do(t.Context(), model.OpClone, model.Args{})
 		must(t, err)
 		c.create(sysfile, "new data")
 		if in := c.failStart(home, tc.code, tc.status); in.Diverged {

@@ -14,9 +14,9 @@ import (
 	"strconv"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 // copyingFile exists from the moment at which a data node is empty beside a started peer until that
@@ -142,19 +142,19 @@ func (d *dataNode) whyUnusable(v snapshot, id int) string {
 // mayTryNewFiles reports whether files that are only suspect may be replaced: no earlier ones are
 // preserved, so that it happens once, and the disk has room for both.
 func (d *dataNode) mayTryNewFiles(v snapshot, id int) bool {
-	own := ferryman.ParametersOf(v.stored.Parameters, RoleData)
+	own := model.ParametersOf(v.stored.Parameters, RoleData)
 	return len(d.preserved(v, id)) == 0 && d.checkRoomToReplace(v, sizeOf(d.fileSystem(v, id)), own) == nil
 }
 
 // checkRoomToReplace fails unless the disk can hold new files beside old ones of the given size.
 // The redo log is not copied, and its size may change.
-func (d *dataNode) checkRoomToReplace(v snapshot, size ferryman.Bytes, own configini.Params) error {
-	oldRedo := d.redoSize(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+func (d *dataNode) checkRoomToReplace(v snapshot, size model.Bytes, own configini.Params) error {
+	oldRedo := d.redoSize(model.ParametersOf(v.launch.Parameters, RoleData))
 	return checkFreeSpace(d.fileSystemParent(v), max(0, size-oldRedo)+d.redoSize(own)+minFreeSpace)
 }
 
 // checkFreeSpace fails unless dir has the space for files that replace preserved ones.
-func checkFreeSpace(dir string, need ferryman.Bytes) error {
+func checkFreeSpace(dir string, need model.Bytes) error {
 	// need is rounded, because the message may become part of the status.
 	if disk := diskOf(dir); disk != nil && disk.Free < need {
 		return fmt.Errorf("the old files are preserved, so %s needs %s of free space but has %s; free some, "+
@@ -169,7 +169,7 @@ func (d *dataNode) whyCannotClone(v snapshot) string {
 	d.seenMu.Lock()
 	size := d.size
 	d.seenMu.Unlock()
-	own := ferryman.ParametersOf(v.stored.Parameters, RoleData)
+	own := model.ParametersOf(v.stored.Parameters, RoleData)
 	v.process = process{} // the checks are more lenient with a node that is running
 	if err := cmp.Or(d.checkRoomToReplace(v, size, own), d.checkStart(v, own)); err != nil {
 		return "the data node's files cannot be replaced: " + err.Error()
@@ -179,25 +179,25 @@ func (d *dataNode) whyCannotClone(v snapshot) string {
 
 // preserveFiles moves a stopped node's file system aside, so that the next start copies the data
 // from its group. It is the only initial restart that Ferryman performs.
-func (d *dataNode) preserveFiles(ctx context.Context, requested bool) (ferryman.Result, error) {
+func (d *dataNode) preserveFiles(ctx context.Context, requested bool) (model.Result, error) {
 	v, err := d.stoppedSnapshot()
 	dir := d.fileSystem(v, v.self.ID)
 	if err != nil || !exists(dir) {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	own := ferryman.ParametersOf(v.stored.Parameters, RoleData)
+	own := model.ParametersOf(v.stored.Parameters, RoleData)
 	// The need is an estimate, so a node whose files are of no use in any case may try.
 	usable := requested && d.whyUnusable(v, v.self.ID) == "" || d.initialChanged(v) && !exists(d.path(copyingFile))
 	if err := d.checkRoomToReplace(v, sizeOf(dir), own); err != nil && usable {
-		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced: %v", dir, err))
+		return model.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced: %v", dir, err))
 	}
 	if err := d.requirePeer(ctx, v, mgm.Started); err != nil {
-		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because they may be the last copy of "+
+		return model.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because they may be the last copy of "+
 			"the data: %v; start another data node of that group, or restore a "+
 			"backup into a new cluster", dir, err))
 	}
 	if err := d.checkStart(v, own); err != nil {
-		return ferryman.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because the data "+
+		return model.Result{}, blocked(fmt.Sprintf("the files in %s were not replaced, because the data "+
 			"node could not start: %v", dir, err))
 	}
 	result, err := preserve(dir)
@@ -207,15 +207,15 @@ func (d *dataNode) preserveFiles(ctx context.Context, requested bool) (ferryman.
 	return result, err
 }
 
-func (d *dataNode) preserved(v snapshot, id int) []ferryman.Aside {
+func (d *dataNode) preserved(v snapshot, id int) []model.Aside {
 	return d.preservedDirs.list(d.fileSystem(v, id))
 }
 
-func sizeOf(dir string) (size ferryman.Bytes) {
+func sizeOf(dir string) (size model.Bytes) {
 	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() {
 			if info, err := entry.Info(); err == nil {
-				size += ferryman.Bytes(info.Size())
+				size += model.Bytes(info.Size())
 			}
 		}
 		return nil
@@ -224,19 +224,19 @@ func sizeOf(dir string) (size ferryman.Bytes) {
 }
 
 // diskOf returns nil if the directory's file system cannot be examined.
-func diskOf(dir string) *ferryman.Disk {
+func diskOf(dir string) *model.Disk {
 	var stat syscall.Statfs_t
 	if syscall.Statfs(dir, &stat) != nil {
 		return nil
 	}
-	blocks := func(n uint64) ferryman.Bytes { // rounded, so that the status does not keep changing
-		return ferryman.Bytes(n*uint64(stat.Bsize)) &^ (16<<20 - 1)
+	blocks := func(n uint64) model.Bytes { // rounded, so that the status does not keep changing
+		return model.Bytes(n*uint64(stat.Bsize)) &^ (16<<20 - 1)
 	}
-	return &ferryman.Disk{Path: dir, Free: blocks(stat.Bavail), Size: blocks(stat.Blocks)}
+	return &model.Disk{Path: dir, Free: blocks(stat.Bavail), Size: blocks(stat.Blocks)}
 }
 
 // whyFull returns "" unless a disk from diskOf has practically no free space.
-func whyFull(disk *ferryman.Disk) string {
+func whyFull(disk *model.Disk) string {
 	if disk == nil || disk.Size == 0 || disk.Free > 0 {
 		return ""
 	}

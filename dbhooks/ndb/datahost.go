@@ -12,15 +12,15 @@ import (
 	"regexp"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/model"
 )
 
 // This file checks what the start of a data node needs from its host.
 
 // checkHost checks that the host can run a data node with the given parameters.
 func (d *dataNode) checkHost(ctx context.Context, v snapshot, home string, parameters map[string]string) error {
-	own := ferryman.ParametersOf(parameters, RoleData)
+	own := model.ParametersOf(parameters, RoleData)
 	if err := cmp.Or(d.checkStart(v, own), d.checkDataMemory(v, own), d.checkRedoLog(v, own)); err != nil {
 		return err
 	}
@@ -50,27 +50,27 @@ func (d *dataNode) checkPassword(own configini.Params) error {
 
 // memoryParameters are the large allocations of a data node, with NDB's defaults. The node takes
 // all of them at its start.
-var memoryParameters = map[string]ferryman.Bytes{
+var memoryParameters = map[string]model.Bytes{
 	"DataMemory": 98 << 20, "SharedGlobalMemory": 128 << 20, "DiskPageBufferMemory": 64 << 20,
 	"RedoBuffer": 32 << 20, "LongMessageBuffer": 64 << 20,
 	"IndexMemory": 0, "TransactionMemory": 0, "TotalSendBufferMemory": 0,
 }
 
 // baseMemory is the least that a data node needs besides them.
-const baseMemory ferryman.Bytes = 128 << 20
+const baseMemory model.Bytes = 128 << 20
 
 // sizeParameter returns fallback for a missing value. The management node reports an invalid one.
-func sizeParameter(params configini.Params, name string, fallback ferryman.Bytes) ferryman.Bytes {
+func sizeParameter(params configini.Params, name string, fallback model.Bytes) model.Bytes {
 	value, _ := params.Get(name)
 	n, err := configini.ParseSize(value)
 	if err != nil {
 		return fallback
 	}
-	return ferryman.Bytes(min(n, 1<<56))
+	return model.Bytes(min(n, 1<<56))
 }
 
 // memoryNeed returns a lower bound of a data node's memory.
-func memoryNeed(params configini.Params) ferryman.Bytes {
+func memoryNeed(params configini.Params) model.Bytes {
 	need := baseMemory
 	for name, fallback := range memoryParameters {
 		need += sizeParameter(params, name, fallback)
@@ -85,7 +85,7 @@ func (d *dataNode) checkMemory(v snapshot, own configini.Params) error {
 		return d.checkAutomaticMemory(v, own)
 	}
 	need := memoryNeed(own)
-	launched := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	launched := configini.Params(model.ParametersOf(v.launch.Parameters, RoleData))
 	growth := need - memoryNeed(launched)
 	isKnown := v.running() && v.launch.ID != 0
 	// A process that was restarted by hand may have the new parameters already.
@@ -107,7 +107,7 @@ func (d *dataNode) checkMemory(v snapshot, own configini.Params) error {
 
 // checkDirectories fails for a new directory without which the node would exit at its start.
 func (d *dataNode) checkDirectories(v snapshot, own configini.Params) error {
-	launched := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	launched := configini.Params(model.ParametersOf(v.launch.Parameters, RoleData))
 	for _, name := range []string{"FileSystemPath", "BackupDataDir"} {
 		dir, set := own.Get(name)
 		// The agent's sandbox can hide a directory that an adopted node uses.
@@ -130,7 +130,7 @@ func (d *dataNode) checkDirectories(v snapshot, own configini.Params) error {
 func (d *dataNode) checkDataMemory(v snapshot, own configini.Params) error {
 	const name, fallback = "DataMemory", "98M"
 	value, set := own.Get(name)
-	launched := configini.Params(ferryman.ParametersOf(v.launch.Parameters, RoleData))
+	launched := configini.Params(model.ParametersOf(v.launch.Parameters, RoleData))
 	old, _ := launched.Get(name)
 	isComputed := (!set || value == "0") && d.product.isMemoryAutomatic(own)
 	if value == old && d.product.isMemoryAutomatic(own) == d.product.isMemoryAutomatic(launched) || isComputed {
@@ -138,7 +138,7 @@ func (d *dataNode) checkDataMemory(v snapshot, own configini.Params) error {
 	}
 	value = cmp.Or(value, fallback)
 	d.seenMu.Lock()
-	used := ferryman.Bytes(d.memory.DataUsed)
+	used := model.Bytes(d.memory.DataUsed)
 	d.seenMu.Unlock()
 	// NDB keeps 5% free for restarts.
 	if size, err := configini.ParseSize(value); err == nil && size-size/20 < uint64(used) {
@@ -150,7 +150,7 @@ func (d *dataNode) checkDataMemory(v snapshot, own configini.Params) error {
 // checkRoomForCopy fails if parameters need an initial restart for which the disk is too small. The
 // old files are preserved, so the data must fit twice.
 func (d *dataNode) checkRoomForCopy(ctx context.Context, v snapshot, home string, own map[string]string) error {
-	if v.launch.ID == 0 || maps.Equal(own, ferryman.ParametersOf(v.launch.Parameters, RoleData)) {
+	if v.launch.ID == 0 || maps.Equal(own, model.ParametersOf(v.launch.Parameters, RoleData)) {
 		return nil
 	}
 	initial, err := d.initialParameters(ctx, home, own)
@@ -187,19 +187,19 @@ func (d *dataNode) checkRedoLog(v snapshot, own configini.Params) error {
 }
 
 // unwrittenSize returns how much more disk space the sparse redo log of a node will take.
-func unwrittenSize(dir string) (size ferryman.Bytes) {
+func unwrittenSize(dir string) (size model.Bytes) {
 	files, _ := filepath.Glob(filepath.Join(dir, "D*/DBLQH/*.FragLog"))
 	for _, file := range files {
 		var stat syscall.Stat_t
 		if syscall.Stat(file, &stat) == nil {
-			size += ferryman.Bytes(max(0, stat.Size-stat.Blocks*512))
+			size += model.Bytes(max(0, stat.Size-stat.Blocks*512))
 		}
 	}
 	return size
 }
 
 // diskWarnings reports a redo log that will outgrow the disk.
-func (d *dataNode) diskWarnings(disk *ferryman.Disk) []string {
+func (d *dataNode) diskWarnings(disk *model.Disk) []string {
 	d.seenMu.Lock()
 	defer d.seenMu.Unlock()
 	if disk == nil || d.unwritten <= disk.Free+minFreeSpace { // Free is rounded down
@@ -210,8 +210,8 @@ func (d *dataNode) diskWarnings(disk *ferryman.Disk) []string {
 }
 
 // redoSize returns the size of a data node's redo log.
-func (d *dataNode) redoSize(own configini.Params) ferryman.Bytes {
-	file := ferryman.Bytes(16 << 20)
+func (d *dataNode) redoSize(own configini.Params) model.Bytes {
+	file := model.Bytes(16 << 20)
 	if d.product.rondb {
 		file = 1 << 30
 	}

@@ -4,15 +4,15 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 func TestHostIsCheckedBeforeHarmIsDone(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		name, value string
-		available   ferryman.Bytes
+		available   model.Bytes
 		want        string
 		moves       bool
 	}{
@@ -25,13 +25,13 @@ func TestHostIsCheckedBeforeHarmIsDone(t *testing.T) {
 		{"BackupDataDir", "missing", 0, "missing, does not exist", false},
 	} {
 		c := newFakeCluster(t, productNDB, 1)
-		c.engine.(*dataNode).hostMemory = func() (_, _ ferryman.Bytes) { return 3 << 30, tc.available }
+		c.engine.(*dataNode).hostMemory = func() (_, _ model.Bytes) { return 3 << 30, tc.available }
 		home := c.release("9.7.2", "ndbmtd", "ndbinfo_select_all")
 		c.create("release/bin/ndb_config", fakeNDBConfig)
 		c.create(sysfile, "data")
 		parameters := map[string]string{"data/" + tc.name: tc.value}
-		result, err := c.engine.Do(t.Context(), ferryman.OpPreflight,
-			ferryman.Args{Version: "9.7.2", Home: home, Parameters: parameters})
+		result, err := c.engine.Do(t.Context(), model.OpPreflight,
+			model.Args{Version: "9.7.2", Home: home, Parameters: parameters})
 		must(t, err)
 		expectError(t, blocked(result.Blockers...), tc.want)
 
@@ -39,7 +39,7 @@ func TestHostIsCheckedBeforeHarmIsDone(t *testing.T) {
 		expectError(t, c.engine.(dbhooks.Stopper).Stop(t.Context()), tc.want)
 
 		c.running = false
-		if _, err = c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{}); exists(c.path(sysfile)) == tc.moves {
+		if _, err = c.engine.Do(t.Context(), model.OpClone, model.Args{}); exists(c.path(sysfile)) == tc.moves {
 			t.Errorf("%+v: replacing the files: %v", tc, err)
 		}
 	}
@@ -50,7 +50,7 @@ func TestLargerRedoLogNeedsRoom(t *testing.T) {
 	c := newFakeCluster(t, productNDB, 1)
 	home := c.release("9.7.2", "ndbmtd", "ndbinfo_select_all")
 	c.create("release/bin/ndb_config", fakeNDBConfig)
-	result, err := c.engine.Do(t.Context(), ferryman.OpPreflight, ferryman.Args{Version: "9.7.2", Home: home,
+	result, err := c.engine.Do(t.Context(), model.OpPreflight, model.Args{Version: "9.7.2", Home: home,
 		Parameters: map[string]string{"data/FragmentLogFileSize": "1G", "data/NoOfFragmentLogFiles": "1000000"}})
 	must(t, err)
 	expectError(t, blocked(result.Blockers...), "of free space")

@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // busyWindow is the period over which a starting node's use of the CPU is measured.
@@ -24,8 +24,8 @@ type startMeter struct {
 // progress reports the start phase, how much the process has read and written, and for how long it
 // has been computing, as it does to rebuild indexes. A node that only waits for others does too
 // little of either to count as making progress.
-func (m *startMeter) progress(pid, phase int) *ferryman.Work {
-	work := &ferryman.Work{What: fmt.Sprintf("is in start phase %d", phase)}
+func (m *startMeter) progress(pid, phase int) *model.Work {
+	work := &model.Work{What: fmt.Sprintf("is in start phase %d", phase)}
 	if phase == rondbBarrierPhase {
 		work.What = "has recovered its data and is waiting for other data nodes to start"
 	} else if stat, err := proc.ReadStat(pid); err == nil {
@@ -34,7 +34,7 @@ func (m *startMeter) progress(pid, phase int) *ferryman.Work {
 		}
 	}
 	if io, err := proc.IO(pid); err == nil {
-		work.Done = ferryman.Bytes((io.RChar + io.WriteBytes) &^ (1<<20 - 1))
+		work.Done = model.Bytes((io.RChar + io.WriteBytes) &^ (1<<20 - 1))
 	}
 	return work
 }

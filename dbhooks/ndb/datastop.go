@@ -9,13 +9,13 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 // minFreeSpace is the least free space with which a data node is stopped. A start writes a
 // checkpoint, and a data node exits when a write fails.
-const minFreeSpace ferryman.Bytes = 64 << 20
+const minFreeSpace model.Bytes = 64 << 20
 
 // blockers returns why the states of the nodes forbid stopping the started data node id.
 func (d *dataNode) blockers(v snapshot, status mgm.Status, id int) (reasons []string) {
@@ -132,7 +132,7 @@ func (d *dataNode) contact(ctx context.Context, v snapshot, id int) (*mgm.Client
 
 // checkCluster runs the checks that are too costly for Status.
 func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Client, id int) error {
-	own := ferryman.ParametersOf(v.stored.Parameters, RoleData)
+	own := model.ParametersOf(v.stored.Parameters, RoleData)
 	err := d.checkStart(v, own)
 	if err == nil && d.initialChanged(v) {
 		err = d.checkRoomForInitialRestart(v, own)
@@ -169,7 +169,7 @@ func (d *dataNode) checkCluster(ctx context.Context, v snapshot, client *mgm.Cli
 func (d *dataNode) checkManagementNodes(ctx context.Context, v snapshot, transporters []row) error {
 	links := connectedLinks(transporters)
 	for _, p := range v.topology.OfRole(RoleManagement) {
-		connected := slices.DeleteFunc(v.topology.OfRole(RoleData), func(n ferryman.Placement) bool {
+		connected := slices.DeleteFunc(v.topology.OfRole(RoleData), func(n model.Placement) bool {
 			return !links[[2]int{n.ID, p.ID}]
 		})
 		if len(connected) == 0 { // they learn a new address only by restarting

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/engine"
+	"ferryman/model"
 )
 
 // The roles, in the order in which they start and are upgraded.
@@ -73,8 +73,8 @@ func (p product) descriptor() engine.Descriptor {
 	}
 }
 
-func (p product) roles() []ferryman.RoleTraits {
-	roles := []ferryman.RoleTraits{
+func (p product) roles() []model.RoleTraits {
+	roles := []model.RoleTraits{
 		// With three management nodes, the survivors of a lost one would have to stop together.
 		{Name: RoleManagement, FirstID: 49, LastID: 50, Arbitrates: true},
 		{Name: RoleData, FirstID: 1, LastID: 48, Grouped: true, MaxReplicas: 4},
@@ -83,7 +83,7 @@ func (p product) roles() []ferryman.RoleTraits {
 	if p.rondb {
 		roles[1].MaxReplicas, roles[1].Resizable = rondbReplicas, true
 		roles = append(roles,
-			ferryman.RoleTraits{Name: RoleREST, FirstID: 185, LastID: 232, Optional: true, Clients: true})
+			model.RoleTraits{Name: RoleREST, FirstID: 185, LastID: 232, Optional: true, Clients: true})
 	}
 	return roles
 }
@@ -117,7 +117,7 @@ func (p product) newEngine(cfg dbhooks.Config) (dbhooks.Engine, error) {
 		return &restServer{service: s}, nil
 	}
 	return nil, fmt.Errorf("%w: a service of engine %s needs one of these tiers: %s",
-		ferryman.ErrInvalid, p.name, strings.Join(p.tiers(), ", "))
+		model.ErrInvalid, p.name, strings.Join(p.tiers(), ", "))
 }
 
 func (p product) validate(s engine.Service, c engine.Checker) {

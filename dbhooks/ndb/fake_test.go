@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // fakeCluster is one service of a cluster with two node groups and two SQL nodes, whose management
@@ -25,7 +25,7 @@ type fakeCluster struct {
 	t        *testing.T
 	engine   dbhooks.Engine
 	server   *fake.Server
-	topology ferryman.Topology
+	topology model.Topology
 	id       int
 	running  bool
 	tables   map[string]string // ndbinfo, as ndbinfo_select_all prints it
@@ -38,7 +38,7 @@ func newFakeCluster(t *testing.T, p product, id int) *fakeCluster {
 	}
 	c := &fakeCluster{
 		t: t, id: id, running: true, server: fake.New(t, nodes...),
-		topology: ferryman.Topology{Generation: 1, Roles: p.roles(), Replicas: 2, Created: true},
+		topology: model.Topology{Generation: 1, Roles: p.roles(), Replicas: 2, Created: true},
 		tables: map[string]string{
 			"membership": "node_id\tleft_node\tright_node\tpresident\tarbitrator\tarb_connected\n" +
 				"1\t4\t2\t1\t49\t1\n2\t1\t3\t1\t49\t1\n3\t2\t4\t1\t49\t1\n4\t3\t1\t1\t49\t1\n",
@@ -105,8 +105,8 @@ func (c *fakeCluster) publish() {
 	must(c.t, dbhooks.WriteClusterInfo(c.cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: c.id}))
 }
 
-func (c *fakeCluster) edit(id int, f func(*ferryman.Placement)) {
-	f(&c.topology.Services[slices.IndexFunc(c.topology.Services, func(p ferryman.Placement) bool { return p.ID == id })])
+func (c *fakeCluster) edit(id int, f func(*model.Placement)) {
+	f(&c.topology.Services[slices.IndexFunc(c.topology.Services, func(p model.Placement) bool { return p.ID == id })])
 	c.publish()
 }
 
@@ -125,7 +125,7 @@ func (c *fakeCluster) sent(command string) (n int) {
 	return n
 }
 
-func (c *fakeCluster) status() ferryman.Instance {
+func (c *fakeCluster) status() model.Instance {
 	c.t.Helper()
 	in, err := c.engine.Status(c.t.Context())
 	must(c.t, err)

@@ -6,27 +6,27 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // hostMemory returns the total and the available memory of the host or, if they are lower, of the
 // container that serves as the host. It returns zeros if they are unknown.
-func hostMemory() (total, available ferryman.Bytes) {
+func hostMemory() (total, available model.Bytes) {
 	physical, free := proc.Memory()
-	total, available = ferryman.Bytes(physical), ferryman.Bytes(free)
+	total, available = model.Bytes(physical), model.Bytes(free)
 	for _, group := range []struct{ dir, limit, usage, prefix string }{
 		{"/sys/fs/cgroup/", "memory.max", "memory.current", ""},
 		{"/sys/fs/cgroup/memory/", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_"},
 	} {
-		limit := ferryman.Bytes(readNumber(group.dir + group.limit))
+		limit := model.Bytes(readNumber(group.dir + group.limit))
 		if limit == 0 || limit >= total {
 			continue
 		}
 		// The usage includes the page cache, which the kernel gives up on demand.
 		active, _ := readCounter(group.dir+"memory.stat", group.prefix+"active_file")
 		inactive, _ := readCounter(group.dir+"memory.stat", group.prefix+"inactive_file")
-		used := ferryman.Bytes(readNumber(group.dir+group.usage) - active - inactive)
+		used := model.Bytes(readNumber(group.dir+group.usage) - active - inactive)
 		total, available = limit, min(available, max(0, limit-used))
 	}
 	return total, available
@@ -36,11 +36,11 @@ func hostMemory() (total, available ferryman.Bytes) {
 func inContainer() bool { return readNumber("/sys/fs/cgroup/memory.max") != 0 }
 
 // residentMemory returns the physical memory that a process uses, or 0 if it is unknown.
-func residentMemory(pid int) ferryman.Bytes {
+func residentMemory(pid int) model.Bytes {
 	var size, pages int
 	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 	_, _ = fmt.Sscan(string(text), &size, &pages)
-	return ferryman.Bytes(pages * os.Getpagesize())
+	return model.Bytes(pages * os.Getpagesize())
 }
 
 // oomKills returns how many processes the kernel has killed for lack of memory since it booted, or

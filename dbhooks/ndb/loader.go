@@ -15,9 +15,9 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/model"
 )
 
 // summaryName is the file in a backup that describes the cluster from which it was taken.
@@ -25,11 +25,11 @@ const summaryName = "ferryman-summary.json"
 
 type summary struct {
 	// Memory is the DataMemory that one copy of all data was using.
-	Memory ferryman.Bytes `json:"memory"`
+	Memory model.Bytes `json:"memory"`
 }
 
 // memoryToLoad allows for the memory that NDB keeps in reserve, and that an index build takes.
-func (s summary) memoryToLoad() ferryman.Bytes { return s.Memory * 5 / 4 }
+func (s summary) memoryToLoad() model.Bytes { return s.Memory * 5 / 4 }
 
 // backupFiles is a downloaded backup.
 type backupFiles struct {
@@ -83,7 +83,7 @@ func connectArgs(defaults, management string, id int) []string {
 func (l loader) run(ctx context.Context, out output, name string, args ...string) error {
 	program, err := l.tool(l.job.Home, name)
 	if err != nil {
-		return fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+		return fmt.Errorf("%w: %w", model.ErrInvalid, err)
 	}
 	return runTo(ctx, out, program, slices.Concat(l.connect, args)...)
 }
@@ -127,7 +127,7 @@ func (l loader) restore(ctx context.Context, task string, p backupPart, args ...
 	defer cancel()
 	reporter.Go(func() {
 		for began, tick, suffix := time.Now(), time.Tick(10*time.Second), ""; ; {
-			l.job.Report(ferryman.Work{What: "is " + task + " with ndb_restore" + suffix})
+			l.job.Report(model.Work{What: "is " + task + " with ndb_restore" + suffix})
 			select {
 			case <-tick:
 				suffix = fmt.Sprintf(" (for %s)", time.Since(began).Round(time.Second))
@@ -217,7 +217,7 @@ func (l loader) drop(ctx context.Context, b backupFiles, d dictionary) error {
 	}
 	for database, tables := range names {
 		for batch := range slices.Chunk(tables, 100) {
-			l.job.Report(ferryman.Work{What: "is dropping the partly loaded table " + database + "." + batch[0]})
+			l.job.Report(model.Work{What: "is dropping the partly loaded table " + database + "." + batch[0]})
 			if err := l.run(ctx, &tail{}, "ndb_drop_table", append([]string{"--database=" + database, "--"}, batch...)...); err != nil {
 				return err
 			}

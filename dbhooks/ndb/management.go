@@ -14,10 +14,10 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 const (
@@ -50,8 +50,8 @@ type servedConfig struct {
 	confirmed bool // all management nodes have agreed on it, so that other nodes can fetch it
 }
 
-func (m *managementNode) Traits() ferryman.Traits {
-	t := m.traits(ferryman.OpAddGroup, ferryman.OpVerify, ferryman.OpClone, ferryman.OpUpkeep)
+func (m *managementNode) Traits() model.Traits {
+	t := m.traits(model.OpAddGroup, model.OpVerify, model.OpClone, model.OpUpkeep)
 	// On SIGTERM, ndb_mgmd stops listening and then waits up to 30 seconds for idle sessions to
 	// time out. It has nothing to save: its configuration cache is replaced atomically.
 	t.StopSignal = "SIGINT"
@@ -66,16 +66,16 @@ func (m *managementNode) address() string {
 	return m.cfg.Bind()
 }
 
-func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) {
+func (m *managementNode) Status(ctx context.Context) (model.Instance, error) {
 	v, err := m.statusSnapshot()
 	if err != nil {
-		return ferryman.Instance{}, err
+		return model.Instance{}, err
 	}
 	client, err := m.client(m.address())
 	if err != nil {
-		return ferryman.Instance{}, err
+		return model.Instance{}, err
 	}
-	in := ferryman.Instance{PID: v.process.PID, Initialised: exists(m.path(configFile))}
+	in := model.Instance{PID: v.process.PID, Initialised: exists(m.path(configFile))}
 	status, err := client.Status(ctx)
 	var served servedConfig
 	if err == nil {
@@ -104,8 +104,8 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 	self, _ := status.Node(id)
 	in.Running, in.Initialised, in.Healthy = true, true, served.confirmed
 	in.Version = cmp.Or(v.launch.Version, m.product.formatVersion(self.Version))
-	in.Membership = &ferryman.Membership{ID: id, Connected: connectedIDs(status)}
-	in.Detail = &ferryman.Detail{Node: &ferryman.NodeDetail{State: string(self.State)}}
+	in.Membership = &model.Membership{ID: id, Connected: connectedIDs(status)}
+	in.Detail = &model.Detail{Node: &model.NodeDetail{State: string(self.State)}}
 	in.Warnings = m.heartbeats.warnings(time.Now())
 	if !served.confirmed {
 		in.Reason = "the configuration is not in effect until all management nodes have started"
@@ -115,7 +115,7 @@ func (m *managementNode) Status(ctx context.Context) (ferryman.Instance, error) 
 	} else if v.self.ID != 0 {
 		m.compare(&in, v, served.Config, status)
 	}
-	if in.Membership.Needs != ferryman.NeedsRestart && served.confirmed && !m.isReplaced(v) {
+	if in.Membership.Needs != model.NeedsRestart && served.confirmed && !m.isReplaced(v) {
 		in.Blockers = append(managementBlockers(status.WithoutInactive(served.Config), id), m.diskBlockers()...)
 	}
 	m.describeLinks(&in, v, status)
@@ -179,9 +179,9 @@ func managementBlockers(status mgm.Status, id int) (reasons []string) {
 }
 
 // compare reports what the management node needs to serve the topology and the stored parameters.
-func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.Config, status mgm.Status) {
+func (m *managementNode) compare(in *model.Instance, v snapshot, served mgm.Config, status mgm.Status) {
 	in.Membership.Generation = v.topology.Generation
-	needs := func(action ferryman.ConfigAction, why string) {
+	needs := func(action model.ConfigAction, why string) {
 		in.Membership.Needs, in.Membership.Why = action, why
 	}
 	if !v.topology.Adopted && m.cfg.Extra[keyConfigFile] != "" {
@@ -190,12 +190,12 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 	}
 	if moved := movedManagementNode(v, served); moved != "" {
 		// A reload needs every management node of the old configuration.
-		needs(ferryman.NeedsRestart, moved)
+		needs(model.NeedsRestart, moved)
 		return
 	}
 	want, text, err := m.desiredConfig(v)
 	if err != nil {
-		needs(ferryman.NeedsConfigure, err.Error())
+		needs(model.NeedsConfigure, err.Error())
 		return
 	}
 	switch why := m.whyReload(v, served, want, text); {
@@ -204,7 +204,7 @@ func (m *managementNode) compare(in *ferryman.Instance, v snapshot, served mgm.C
 		// The reload would fail until the other one is back.
 		in.Membership.Generation = 0
 	default:
-		needs(ferryman.NeedsConfigure, why)
+		needs(model.NeedsConfigure, why)
 	}
 	if given, err := m.generate(v.topology, v.stored.Parameters); err == nil && forbidPartitionedStart(given) {
 		in.Warnings = append(in.Warnings, partitionedStartWarning)
@@ -390,76 +390,76 @@ func (m *managementNode) loadedCurrentManagementNodes(v snapshot) bool {
 	})
 }
 
-func (m *managementNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (m *managementNode) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	defer m.forgetServedConfig()
 	switch op {
-	case ferryman.OpConfigure:
+	case model.OpConfigure:
 		return m.configure(ctx, args)
-	case ferryman.OpVerify:
+	case model.OpVerify:
 		// A server that was down during configure has started from its cache. It must serve the
 		// parameters before the data nodes restart.
 		_, err := m.configure(ctx, args)
-		return ferryman.Result{}, err
-	case ferryman.OpPreflight:
+		return model.Result{}, err
+	case model.OpPreflight:
 		return m.preflight(ctx, m, args, m.checkConfig)
-	case ferryman.OpAddGroup:
+	case model.OpAddGroup:
 		return m.addGroup(ctx, args.Group)
-	case ferryman.OpUpkeep:
+	case model.OpUpkeep:
 		if args.Upkeep != nil && args.Upkeep.ID == reconnectTask.ID {
 			return m.stopToReconnect(ctx)
 		}
 		return m.killIfHung(ctx, args.Upkeep)
-	case ferryman.OpClone:
-		return ferryman.Result{}, m.rebuild(ctx)
+	case model.OpClone:
+		return model.Result{}, m.rebuild(ctx)
 	}
-	return ferryman.Result{}, m.unsupported(op)
+	return model.Result{}, m.unsupported(op)
 }
 
 // configure stores the parameters and has a running server distribute the resulting configuration.
-func (m *managementNode) configure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+func (m *managementNode) configure(ctx context.Context, args model.Args) (model.Result, error) {
 	v, err := m.placedSnapshot()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if err := m.copyAdoptedConfig(v); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	adopting := v.running() && v.topology.Adopted && !exists(m.path(configFile))
 	if adopting {
 		if err := m.checkAdoptedParameters(ctx, v, args.Parameters); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 	}
 	home := cmp.Or(args.Home, v.launch.Home)
 	if err := m.checkParameters(ctx, v, home, args.Parameters); err != nil {
-		return ferryman.Result{}, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+		return model.Result{}, fmt.Errorf("%w: %w", model.ErrInvalid, err)
 	}
 	if err := m.store(ctx, &v, settings{Parameters: args.Parameters}); err != nil || !v.running() {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	client, err := m.patientClient(m.address())
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	served, err := client.Config(ctx)
 	if isRefusal(err) {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	} else if err != nil {
-		return ferryman.Result{}, blocked("ndb_mgmd is not responding: " + err.Error())
+		return model.Result{}, blocked("ndb_mgmd is not responding: " + err.Error())
 	}
 	if err := m.recordUsedPool(ctx, v, client); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	want, text, err := m.desiredConfig(v)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if adopting { // the running configuration stays until something changes
 		if err := m.writeFile(configFile, text); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 	}
-	result := ferryman.Result{RestartNeeded: ownParametersChanged(v, RoleManagement)}
+	result := model.Result{RestartNeeded: ownParametersChanged(v, RoleManagement)}
 	if movedManagementNode(v, served) != "" {
 		result.RestartNeeded = true
 		return result, nil
@@ -510,24 +510,24 @@ func (m *managementNode) reload(ctx context.Context, client *mgm.Client, want *c
 }
 
 // addGroup makes the data nodes of a new group in the topology a node group.
-func (m *managementNode) addGroup(ctx context.Context, group string) (ferryman.Result, error) {
+func (m *managementNode) addGroup(ctx context.Context, group string) (model.Result, error) {
 	v, err := m.placedSnapshot()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	client, err := m.patientClient(m.address())
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	status, err := client.Status(ctx)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	var members, waiting []int
 	for _, p := range v.topology.OfRole(RoleData) {
 		n, _ := status.Node(p.ID)
 		if p.Runs() && n.State != mgm.Started {
-			return ferryman.Result{}, blocked(fmt.Sprintf("data node %d is not STARTED", p.ID))
+			return model.Result{}, blocked(fmt.Sprintf("data node %d is not STARTED", p.ID))
 		}
 		if p.Group != group {
 			continue
@@ -536,22 +536,22 @@ func (m *managementNode) addGroup(ctx context.Context, group string) (ferryman.R
 		if n.Group == mgm.NoGroup {
 			waiting = append(waiting, p.ID)
 		} else if strconv.Itoa(n.Group) != group {
-			return ferryman.Result{}, fmt.Errorf("%w: data node %d is in node group %d instead of %s; "+
-				"run DROP NODEGROUP %[3]d in ndb_mgm", ferryman.ErrConflict, p.ID, n.Group, group)
+			return model.Result{}, fmt.Errorf("%w: data node %d is in node group %d instead of %s; "+
+				"run DROP NODEGROUP %[3]d in ndb_mgm", model.ErrConflict, p.ID, n.Group, group)
 		}
 	}
 	switch {
 	case len(members) == 0:
-		return ferryman.Result{}, fmt.Errorf("%w: the cluster's layout has no node group %q", ferryman.ErrInvalid, group)
+		return model.Result{}, fmt.Errorf("%w: the cluster's layout has no node group %q", model.ErrInvalid, group)
 	case len(waiting) == 0:
-		return ferryman.Result{}, nil
+		return model.Result{}, nil
 	}
 	created, err := client.CreateNodeGroup(ctx, members...)
 	if errors.Is(err, mgm.ErrBusy) {
-		return ferryman.Result{}, blocked(err.Error())
+		return model.Result{}, blocked(err.Error())
 	}
 	if err == nil && strconv.Itoa(created) != group {
-		err = fmt.Errorf("%w: NDB created node group %d instead of %s", ferryman.ErrConflict, created, group)
+		err = fmt.Errorf("%w: NDB created node group %d instead of %s", model.ErrConflict, created, group)
 	}
-	return ferryman.Result{}, err
+	return model.Result{}, err
 }

@@ -10,10 +10,10 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/hostname"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // A hung ndb_mgmd is reported as upkeep that stops the server. Repair then starts it again.
@@ -21,7 +21,7 @@ import (
 // hungAfter is how long ndb_mgmd may fail to respond before it counts as hung.
 const hungAfter = time.Minute
 
-var killTask = ferryman.Upkeep{
+var killTask = model.Upkeep{
 	ID: "kill-hung", Action: "kill ndb_mgmd", Reason: "it has not responded for a minute", Stops: true,
 }
 
@@ -71,7 +71,7 @@ func (m *managementNode) isManaged(v snapshot) bool {
 }
 
 // describeHang adds to the status of a server that has not responded whether it is to be killed.
-func (m *managementNode) describeHang(in *ferryman.Instance, v snapshot) {
+func (m *managementNode) describeHang(in *model.Instance, v snapshot) {
 	m.hang.recordFailure(v.process.PID, time.Now())
 	m.hang.mu.Lock()
 	defer m.hang.mu.Unlock()
@@ -80,7 +80,7 @@ func (m *managementNode) describeHang(in *ferryman.Instance, v snapshot) {
 	case m.hang.verdict != nil:
 		in.Reason = m.hang.verdict.Error()
 	default: // the agent disregards a report without a version
-		in.Initialised, in.Version, in.Upkeep = true, cmp.Or(v.launch.Version, "unknown"), []ferryman.Upkeep{killTask}
+		in.Initialised, in.Version, in.Upkeep = true, cmp.Or(v.launch.Version, "unknown"), []model.Upkeep{killTask}
 	}
 }
 
@@ -127,21 +127,21 @@ func (m *managementNode) checkKill(ctx context.Context, v snapshot) error {
 }
 
 // killIfHung runs killTask if it is still needed.
-func (m *managementNode) killIfHung(ctx context.Context, task *ferryman.Upkeep) (ferryman.Result, error) {
+func (m *managementNode) killIfHung(ctx context.Context, task *model.Upkeep) (model.Result, error) {
 	v, err := m.snapshot()
 	if err != nil || task == nil || task.ID != killTask.ID {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if err := m.checkKill(ctx, v); errors.Is(err, errNotHung) {
-		return ferryman.Result{}, nil
+		return model.Result{}, nil
 	} else if err != nil {
-		return ferryman.Result{}, blocked(err.Error())
+		return model.Result{}, blocked(err.Error())
 	}
 	// It has nothing to save, and would not react to another signal.
 	if err := syscall.Kill(v.process.PID, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
-		return ferryman.Result{}, fmt.Errorf("cannot kill the hung ndb_mgmd (process %d): %w", v.process.PID, err)
+		return model.Result{}, fmt.Errorf("cannot kill the hung ndb_mgmd (process %d): %w", v.process.PID, err)
 	}
-	return ferryman.Result{Notes: []string{"killed ndb_mgmd, which had not responded for a minute"}}, m.awaitExit(ctx)
+	return model.Result{Notes: []string{"killed ndb_mgmd, which had not responded for a minute"}}, m.awaitExit(ctx)
 }
 
 func acceptsConnections(ctx context.Context, address string) bool {
@@ -152,7 +152,7 @@ func acceptsConnections(ctx context.Context, address string) bool {
 // hasSubstitute reports whether another management node can arbitrate for the data nodes. While
 // this one is still connected, all of them must be started, so that no arbitration is under way.
 func (m *managementNode) hasSubstitute(ctx context.Context, v snapshot) bool {
-	return slices.ContainsFunc(v.topology.OfRole(RoleManagement), func(other ferryman.Placement) bool {
+	return slices.ContainsFunc(v.topology.OfRole(RoleManagement), func(other model.Placement) bool {
 		client, err := m.patientClient(other.Address)
 		if other.ID == v.self.ID || err != nil {
 			return false

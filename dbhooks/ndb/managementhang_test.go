@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 func TestHungManagementNode(t *testing.T) {
@@ -65,7 +65,7 @@ func TestHungManagementNode(t *testing.T) {
 				s.Nodes = append(s.Nodes, mgm.Node{ID: 50, Type: mgm.Management, State: tt.other})
 			})
 			if tt.other == "" {
-				c.edit(49, func(p *ferryman.Placement) { p.Address = "127.0.0.1:1" })
+				c.edit(49, func(p *model.Placement) { p.Address = "127.0.0.1:1" })
 			} else if tt.dataNode != "" {
 				c.setState(1, tt.dataNode)
 			}
@@ -88,12 +88,12 @@ func TestHungManagementNode(t *testing.T) {
 				t.Errorf("got %+v", in)
 			}
 			c.create(configFile, "")
-			_, err = m.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{})
+			_, err = m.Do(t.Context(), model.OpConfigure, model.Args{})
 			expectError(t, err, "not responding") // and kills nothing
 			if tt.recovers {
 				m.cfg.Address = c.server.Addr()
 			}
-			result, err := m.Do(t.Context(), ferryman.OpUpkeep, ferryman.Args{Upkeep: &killTask})
+			result, err := m.Do(t.Context(), model.OpUpkeep, model.Args{Upkeep: &killTask})
 			_ = signalWorker(p.PID)
 			_ = server.Wait()
 			killed := server.ProcessState.Sys().(syscall.WaitStatus).Signal() == syscall.SIGKILL
@@ -113,7 +113,7 @@ func TestNoReloadIsRequestedWhileAManagementNodeIsAbsent(t *testing.T) {
 			s.Nodes = slices.Concat(s.Nodes, []mgm.Node{{ID: 50, Type: mgm.Management, State: state}})
 		})
 		m := c.status().Membership
-		if m.Current(1) || (m.Needs == ferryman.NeedsConfigure) != (state == mgm.Connected) {
+		if m.Current(1) || (m.Needs == model.NeedsConfigure) != (state == mgm.Connected) {
 			t.Errorf("node 50 is %s: got %+v", state, m)
 		}
 	}

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 // ndb_mgmd can reconnect to the loser of an arbitration just before that node exits. It then waits
@@ -20,7 +20,7 @@ import (
 // linkCheckEvery is much longer than ndb_mgmd needs to connect to a data node.
 const linkCheckEvery = 10 * time.Second
 
-var reconnectTask = ferryman.Upkeep{
+var reconnectTask = model.Upkeep{
 	ID: "reconnect", Action: "restart ndb_mgmd", Reason: "it does not reconnect to a running data node", Stops: true,
 }
 
@@ -63,7 +63,7 @@ func (m *managementNode) findIgnoredNode(ctx context.Context, v snapshot) int {
 	}
 	status, err := client.Status(ctx)
 	// Reading ndbinfo occupies an API slot, so it is not tried for a node that is simply down.
-	reachable := slices.DeleteFunc(v.topology.OfRole(RoleData), func(p ferryman.Placement) bool {
+	reachable := slices.DeleteFunc(v.topology.OfRole(RoleData), func(p model.Placement) bool {
 		return err != nil || !p.Runs() || hasContact(status, p.ID) || !m.links.hasMet(p.ID, v.process.PID) ||
 			!acceptsConnections(ctx, p.Address)
 	})
@@ -80,7 +80,7 @@ func (m *managementNode) findIgnoredNode(ctx context.Context, v snapshot) int {
 }
 
 // describeLinks reports an ignored data node, and asks for a restart if nothing forbids one.
-func (m *managementNode) describeLinks(in *ferryman.Instance, v snapshot, status mgm.Status) {
+func (m *managementNode) describeLinks(in *model.Instance, v snapshot, status mgm.Status) {
 	w := &m.links
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -96,28 +96,28 @@ func (m *managementNode) describeLinks(in *ferryman.Instance, v snapshot, status
 	in.Warnings = append(in.Warnings, fmt.Sprintf("ndb_mgmd does not reconnect to the running data node %d, and "+
 		"cannot arbitrate for it until ndb_mgmd is restarted", w.node))
 	if len(in.Blockers) == 0 && m.isManaged(v) {
-		in.Upkeep = []ferryman.Upkeep{reconnectTask}
+		in.Upkeep = []model.Upkeep{reconnectTask}
 	}
 }
 
 // stopToReconnect runs reconnectTask if it is still needed. Repair then starts the server.
-func (m *managementNode) stopToReconnect(ctx context.Context) (ferryman.Result, error) {
+func (m *managementNode) stopToReconnect(ctx context.Context) (model.Result, error) {
 	v, err := m.snapshot()
 	if err != nil || !m.isManaged(v) {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	node := m.findIgnoredNode(ctx, v)
 	if node == 0 {
-		return ferryman.Result{}, ctx.Err()
+		return model.Result{}, ctx.Err()
 	}
 	// That check takes a moment, so the states are read again.
 	in, err := m.Status(ctx)
 	if err = errors.Join(err, blocked(in.Blockers...)); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if err := syscall.Kill(v.process.PID, syscall.SIGINT); err != nil && !errors.Is(err, syscall.ESRCH) {
-		return ferryman.Result{}, fmt.Errorf("cannot stop ndb_mgmd (process %d): %w", v.process.PID, err)
+		return model.Result{}, fmt.Errorf("cannot stop ndb_mgmd (process %d): %w", v.process.PID, err)
 	}
 	note := fmt.Sprintf("stopped ndb_mgmd to restart it, because it did not reconnect to data node %d", node)
-	return ferryman.Result{Notes: []string{note}}, m.awaitExit(ctx)
+	return model.Result{Notes: []string{note}}, m.awaitExit(ctx)
 }

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 func TestManagementNodeThatIgnoresADataNode(t *testing.T) {
@@ -33,7 +33,7 @@ func TestManagementNodeThatIgnoresADataNode(t *testing.T) {
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			must(t, err)
 			defer listener.Close()
-			c.edit(1, func(p *ferryman.Placement) { p.Address = listener.Addr().String() })
+			c.edit(1, func(p *model.Placement) { p.Address = listener.Addr().String() })
 			server := exec.CommandContext(t.Context(), "sleep", "600")
 			must(t, server.Start())
 			defer func() { _, _ = server.Process.Kill(), server.Wait() }()
@@ -69,7 +69,7 @@ func TestManagementNodeThatIgnoresADataNode(t *testing.T) {
 				c.setState(1, mgm.Started)
 			}
 			if tt.warns {
-				_, err = m.Do(t.Context(), ferryman.OpUpkeep, ferryman.Args{Upkeep: &reconnectTask})
+				_, err = m.Do(t.Context(), model.OpUpkeep, model.Args{Upkeep: &reconnectTask})
 			}
 			if p, _ := m.findProcess(); (p.PID == 0) != tt.stops || (err != nil) != tt.partnerStarts {
 				t.Errorf("got process %d and %v", p.PID, err)

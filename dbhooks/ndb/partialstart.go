@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 const (
@@ -32,7 +32,7 @@ type consent struct {
 // awaitedNodes returns the absent data nodes for which the starting ones would wait indefinitely,
 // because the absent ones could be running as a cluster of their own. Otherwise it says why a
 // partial start is unnecessary or impossible.
-func awaitedNodes(v snapshot, status mgm.Status) (absent []ferryman.Placement, err error) {
+func awaitedNodes(v snapshot, status mgm.Status) (absent []model.Placement, err error) {
 	if v.topology == nil || !v.topology.Created {
 		return nil, errors.New("the database has never been up")
 	}
@@ -42,7 +42,7 @@ func awaitedNodes(v snapshot, status mgm.Status) (absent []ferryman.Placement, e
 		}
 	}
 	for _, group := range v.topology.Groups() {
-		missing := slices.DeleteFunc(slices.Clone(group), func(p ferryman.Placement) bool { return hasContact(status, p.ID) })
+		missing := slices.DeleteFunc(slices.Clone(group), func(p model.Placement) bool { return hasContact(status, p.ID) })
 		switch len(missing) {
 		case 0:
 			return nil, fmt.Errorf("node group %s is complete, so the data nodes start by themselves", group[0].Group)
@@ -55,7 +55,7 @@ func awaitedNodes(v snapshot, status mgm.Status) (absent []ferryman.Placement, e
 	return absent, nil
 }
 
-func describeNodes(nodes []ferryman.Placement) string {
+func describeNodes(nodes []model.Placement) string {
 	var names []string
 	for _, p := range nodes {
 		names = append(names, fmt.Sprintf("data node %d on %s", p.ID, hostOf(p.Address)))
@@ -66,7 +66,7 @@ func describeNodes(nodes []ferryman.Placement) string {
 // describePartialStart names the remedy for a node that waits for absent ones. A node that has
 // started without them must restart once they are back, because its angel process would keep the
 // option.
-func describePartialStart(in *ferryman.Instance, v snapshot, status mgm.Status) {
+func describePartialStart(in *model.Instance, v snapshot, status mgm.Status) {
 	if absent, err := awaitedNodes(v, status); err == nil && time.Since(v.launch.At) > partialStartAdviceAfter {
 		in.Warnings = append(in.Warnings, "the start is waiting for "+describeNodes(absent)+"; bring that back, or "+
 			"make sure that it is down and run `ferryman partial-start` on each remaining data host")
@@ -75,7 +75,7 @@ func describePartialStart(in *ferryman.Instance, v snapshot, status mgm.Status) 
 		n, _ := status.Node(id)
 		return n.State != mgm.Started
 	}) {
-		in.Membership.Needs, in.Membership.Why = ferryman.NeedsRestart, "the process still has the options of a partial start"
+		in.Membership.Needs, in.Membership.Why = model.NeedsRestart, "the process still has the options of a partial start"
 	}
 }
 
@@ -112,13 +112,13 @@ func (d *dataNode) PartialStart(ctx context.Context, confirm func(absent string,
 		return err
 	}
 	if !confirm(describeNodes(absent), saved) {
-		return fmt.Errorf("%w: nothing was changed", ferryman.ErrRefused)
+		return fmt.Errorf("%w: nothing was changed", model.ErrRefused)
 	}
 	// The answer may have taken long.
 	if now, err := d.checkPartialStart(ctx); err != nil {
 		return err
 	} else if !slices.Equal(now, absent) {
-		return fmt.Errorf("%w: other data nodes are absent now; run the command again", ferryman.ErrRefused)
+		return fmt.Errorf("%w: other data nodes are absent now; run the command again", model.ErrRefused)
 	}
 	c := consent{At: time.Now()}
 	for _, p := range absent {
@@ -146,7 +146,7 @@ func (d *dataNode) lastSaved() (saved time.Time, err error) {
 	return saved, err
 }
 
-func (d *dataNode) checkPartialStart(ctx context.Context) ([]ferryman.Placement, error) {
+func (d *dataNode) checkPartialStart(ctx context.Context) ([]model.Placement, error) {
 	v, err := d.placedSnapshot()
 	if err != nil {
 		return nil, err
@@ -166,13 +166,13 @@ func (d *dataNode) checkPartialStart(ctx context.Context) ([]ferryman.Placement,
 		err = d.checkUnseen(ctx, v, absent)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ferryman.ErrRefused, err)
+		return nil, fmt.Errorf("%w: %w", model.ErrRefused, err)
 	}
 	return absent, nil
 }
 
 // checkUnseen fails if any management node that responds has contact with one of the nodes.
-func (d *dataNode) checkUnseen(ctx context.Context, v snapshot, nodes []ferryman.Placement) error {
+func (d *dataNode) checkUnseen(ctx context.Context, v snapshot, nodes []model.Placement) error {
 	for _, p := range nodes {
 		status, err := d.clusterStatus(ctx, v.managementAddrs(), p.ID)
 		if err != nil {

@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // Each connection in an SQL node's pool needs a node ID. The first has that of the SQL node, from
@@ -76,7 +76,7 @@ func checkPoolSize(name, value string) error {
 }
 
 // checkRole rejects more SQL nodes than can have a pool.
-func checkRole(role string, spec ferryman.RoleSpec) error {
+func checkRole(role string, spec model.RoleSpec) error {
 	if role == RoleSQL && spec.Count > slotBlock && spec.Parameters != nil && poolSize(*spec.Parameters) > 1 {
 		return fmt.Errorf("at most %d SQL nodes can have connection pools; lower the count, or remove %s",
 			slotBlock, poolParameter)
@@ -85,7 +85,7 @@ func checkRole(role string, spec ferryman.RoleSpec) error {
 }
 
 // checkPool fails if the cluster has no node IDs for the pools that the parameters ask for.
-func checkPool(t *ferryman.Topology, parameters map[string]string) error {
+func checkPool(t *model.Topology, parameters map[string]string) error {
 	size := poolSize(serverOptions(parameters))
 	if size > 0 && t != nil && t.Adopted {
 		return fmt.Errorf("an adopted cluster has node IDs of its own, so %s cannot be set in the desired "+
@@ -102,7 +102,7 @@ func checkPool(t *ferryman.Topology, parameters map[string]string) error {
 
 // addPoolSlots declares the slots of all pools that can exist, so that a new SQL node needs no
 // restart of the data nodes. A slot names its host, or a replaced host could return and take it.
-func addPoolSlots(config *configini.Config, t *ferryman.Topology, size int) {
+func addPoolSlots(config *configini.Config, t *model.Topology, size int) {
 	for n := size - 1; n > 0; n-- {
 		for id := firstSQLID; id < firstSQLID+slotBlock; id++ {
 			if _, taken := config.Node(poolID(id, n)); !taken {

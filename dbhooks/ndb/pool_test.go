@@ -5,9 +5,9 @@ import (
 	"slices"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/model"
 )
 
 const poolKey = "sql/ndb_cluster_connection_pool"
@@ -54,7 +54,7 @@ func TestPoolIsRefusedWithoutNodeIDs(t *testing.T) {
 		adopted bool
 		want    string
 	}{{"2", 72, false, ""}, {"2", 73, false, "below 73"}, {"1", 73, false, ""}, {"2", 57, true, "config_file"}} {
-		topology := &ferryman.Topology{Adopted: tt.adopted, Services: []ferryman.Placement{placement(tt.id, "")}}
+		topology := &model.Topology{Adopted: tt.adopted, Services: []model.Placement{placement(tt.id, "")}}
 		expectError(t, checkPool(topology, params{poolKey: tt.size}), tt.want)
 	}
 }
@@ -63,9 +63,9 @@ func TestDataNodeRestartsForALargerPool(t *testing.T) {
 	t.Parallel()
 	c := newFakeCluster(t, productNDB, 1)
 	for size, want := range map[string]bool{"1": false, "2": true} {
-		result, err := c.engine.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: params{poolKey: size}})
+		result, err := c.engine.Do(t.Context(), model.OpConfigure, model.Args{Parameters: params{poolKey: size}})
 		must(t, err)
-		if m := c.status().Membership; result.RestartNeeded != want || (m.Needs == ferryman.NeedsRestart) != want {
+		if m := c.status().Membership; result.RestartNeeded != want || (m.Needs == model.NeedsRestart) != want {
 			t.Errorf("size %s: %+v, %+v", size, result, m)
 		}
 	}
@@ -86,10 +86,10 @@ func TestSQLNodeStartsAndVerifiesItsPool(t *testing.T) {
 	}
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err = c.engine.Do(expired, ferryman.OpVerify, ferryman.Args{})
+	_, err = c.engine.Do(expired, model.OpVerify, model.Args{})
 	expectError(t, err, "node ID 170")
 	c.connect(170)
 	c.connect(154)
-	_, err = c.engine.Do(t.Context(), ferryman.OpVerify, ferryman.Args{})
+	_, err = c.engine.Do(t.Context(), model.OpVerify, model.Args{})
 	must(t, err)
 }

@@ -10,10 +10,10 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/catalog"
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/model"
 )
 
 // roleCheck returns why a role cannot run the release in home with the given parameters.
@@ -21,8 +21,8 @@ type roleCheck func(ctx context.Context, v snapshot, home string, parameters map
 
 // preflight checks a release and parameters without changing the service.
 func (s *service) preflight(
-	ctx context.Context, e dbhooks.Engine, args ferryman.Args, check roleCheck,
-) (result ferryman.Result, err error) {
+	ctx context.Context, e dbhooks.Engine, args model.Args, check roleCheck,
+) (result model.Result, err error) {
 	v, err := s.snapshot()
 	if err != nil {
 		return result, err

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 const (
@@ -18,22 +18,22 @@ const (
 )
 
 // preserve moves a directory aside.
-func preserve(dir string) (ferryman.Result, error) {
+func preserve(dir string) (model.Result, error) {
 	to := dir + preservedInfix + time.Now().UTC().Format(preservedTime)
 	if err := atomicfile.Rename(dir, to); err != nil {
-		return ferryman.Result{}, fmt.Errorf("cannot preserve the files in %s: %w", dir, err)
+		return model.Result{}, fmt.Errorf("cannot preserve the files in %s: %w", dir, err)
 	}
-	return ferryman.Result{SetAside: to}, nil
+	return model.Result{SetAside: to}, nil
 }
 
 // preservedDirs remembers the sizes of preserved directories, which never change.
 type preservedDirs struct {
 	mu    sync.Mutex
-	sizes map[string]ferryman.Bytes
+	sizes map[string]model.Bytes
 }
 
 // list returns the earlier contents of dir that preserve has moved, oldest first.
-func (p *preservedDirs) list(dir string) (all []ferryman.Aside) {
+func (p *preservedDirs) list(dir string) (all []model.Aside) {
 	parent, prefix := filepath.Split(dir + preservedInfix)
 	entries, _ := os.ReadDir(parent)
 	p.mu.Lock()
@@ -47,11 +47,11 @@ func (p *preservedDirs) list(dir string) (all []ferryman.Aside) {
 		path := filepath.Join(parent, entry.Name())
 		if _, known := p.sizes[path]; !known {
 			if p.sizes == nil {
-				p.sizes = map[string]ferryman.Bytes{}
+				p.sizes = map[string]model.Bytes{}
 			}
 			p.sizes[path] = sizeOf(path)
 		}
-		all = append(all, ferryman.Aside{Path: path, Bytes: p.sizes[path], Since: since})
+		all = append(all, model.Aside{Path: path, Bytes: p.sizes[path], Since: since})
 	}
 	return all
 }

@@ -6,8 +6,8 @@ import (
 	"os"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/model"
 )
 
 func TestCloneOfEachRole(t *testing.T) {
@@ -24,18 +24,18 @@ func TestCloneOfEachRole(t *testing.T) {
 		"data node":               {id: 1, file: "ndb_1_fs/D1/DBDIH/P0.sysfile", preserves: true},
 		"SQL node":                {id: 57, file: "data/mysql.ibd", preserves: true},
 		"running SQL node":        {id: 57, file: "data/mysql.ibd", running: true, want: "is running"},
-		"adopted SQL node":        {id: 57, file: "mysql.ibd", want: ferryman.ErrUnsupported.Error()},
+		"adopted SQL node":        {id: 57, file: "mysql.ibd", want: model.ErrUnsupported.Error()},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newFakeCluster(t, productNDB, tt.id)
 			c.running = tt.running
 			c.create(tt.file, "")
-			result, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{Force: true})
+			result, err := c.engine.Do(t.Context(), model.OpClone, model.Args{Force: true})
 			expectError(t, err, tt.want)
 			if exists(c.path(tt.file)) != (tt.want != "") {
 				t.Errorf("%s exists: %t", tt.file, tt.want == "")
 			}
-			if can := c.engine.Traits().Can(ferryman.OpClone); can != (tt.want == "" || tt.running) {
+			if can := c.engine.Traits().Can(model.OpClone); can != (tt.want == "" || tt.running) {
 				t.Errorf("offers a clone: %t", can)
 			}
 			listed := c.status().SetAside
@@ -57,7 +57,7 @@ func TestManagementNodeKeepsItsCacheWhileTheOtherIsDown(t *testing.T) {
 		c.publish()
 		c.running = false
 		c.create(cache, "")
-		_, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{Force: true})
+		_, err := c.engine.Do(t.Context(), model.OpClone, model.Args{Force: true})
 		if expectError(t, err, want); exists(c.path(cache)) != (want != "") {
 			t.Errorf("the other node serves generation %d; the cache exists: %t", generation, want == "")
 		}
@@ -97,7 +97,7 @@ func TestLackOfRoomIsKnownBeforeTheStop(t *testing.T) {
 				expectError(t, c.engine.(*dataNode).Stop(t.Context()), want)
 			}
 			c.running = false
-			_, err := c.engine.Do(t.Context(), ferryman.OpClone, ferryman.Args{Force: !tt.initial})
+			_, err := c.engine.Do(t.Context(), model.OpClone, model.Args{Force: !tt.initial})
 			if expectError(t, err, want); !exists(c.path(tt.file)) {
 				t.Error("the files were moved")
 			}

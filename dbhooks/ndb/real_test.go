@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 func (c *realCluster) management() *mgm.Client {
@@ -69,8 +69,8 @@ func TestRealRestarts(t *testing.T) {
 		parameters[tc.name] = tc.value
 		version, err := ReleaseVersion(t.Context(), c.releases[1])
 		must(t, err)
-		args := ferryman.Args{Home: c.releases[1], Version: version, Parameters: parameters}
-		got := strings.Join(c.succeed(tc.id, ferryman.OpPreflight, args).Blockers, "; ")
+		args := model.Args{Home: c.releases[1], Version: version, Parameters: parameters}
+		got := strings.Join(c.succeed(tc.id, model.OpPreflight, args).Blockers, "; ")
 		if !strings.Contains(got, tc.want) || tc.want == "" && got != "" {
 			t.Errorf("%s=%s on node %d: blockers %q, want %q", tc.name, tc.value, tc.id, got, tc.want)
 		}
@@ -82,14 +82,14 @@ func TestRealRestarts(t *testing.T) {
 	c.step("a management node that restarts from its cache does not count as applying a change")
 	c.parameters["data/DataMemory"] = "48M"
 	c.restart(49)
-	c.expectNeeds(ferryman.NeedsConfigure, 49)
-	c.succeed(49, ferryman.OpVerify, ferryman.Args{})
+	c.expectNeeds(model.NeedsConfigure, 49)
+	c.succeed(49, model.OpVerify, model.Args{})
 	c.expectNeeds("", 49)
 	c.awaitHealthy(1)
-	if !c.succeed(1, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded {
+	if !c.succeed(1, model.OpConfigure, model.Args{}).RestartNeeded {
 		t.Error("data node 1 needs no restart for a new DataMemory")
 	}
-	if _, err := c.do(1, ferryman.OpVerify, ferryman.Args{}); err == nil {
+	if _, err := c.do(1, model.OpVerify, model.Args{}); err == nil {
 		t.Error("data node 1 was verified with the old DataMemory")
 	}
 
@@ -108,7 +108,7 @@ func TestRealRestarts(t *testing.T) {
 	c.expectStopBlocked(2, "")
 	c.launch(1)
 	phases := map[string]bool{}
-	c.awaitStatus(1, func(in ferryman.Instance) bool {
+	c.awaitStatus(1, func(in model.Instance) bool {
 		if in.Work != nil && !phases[in.Work.What] {
 			phases[in.Work.What] = true
 			if len(phases) == 1 && (len(c.status(2).Blockers) == 0 || len(c.status(49).Blockers) == 0) {
@@ -120,15 +120,15 @@ func TestRealRestarts(t *testing.T) {
 	if len(phases) < 2 {
 		t.Errorf("the start reported only %v", phases)
 	}
-	c.succeed(1, ferryman.OpVerify, ferryman.Args{})
+	c.succeed(1, model.OpVerify, model.Args{})
 	c.write(10)
 
 	c.step("a long schema change succeeds while a second SQL node starts")
 	const otherSQL = sqlID + 1
-	c.place(ferryman.StageActive, otherSQL)
-	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.place(model.StageActive, otherSQL)
+	c.succeed(49, model.OpConfigure, model.Args{})
 	c.launch(otherSQL)
-	c.awaitStatus(49, func(in ferryman.Instance) bool { return slices.Contains(in.Membership.Connected, otherSQL) })
+	c.awaitStatus(49, func(in model.Instance) bool { return slices.Contains(in.Membership.Connected, otherSQL) })
 	_, err := c.db().Exec("CREATE LOGFILE GROUP lg ADD UNDOFILE 'undo' INITIAL_SIZE 64M UNDO_BUFFER_SIZE 1M ENGINE=NDB")
 	must(t, err)
 	c.awaitHealthy(otherSQL)
@@ -156,7 +156,7 @@ func TestRealRestarts(t *testing.T) {
 	})
 	for _, id := range []int{sqlID, otherSQL} {
 		c.await(func() error {
-			_, drainErr := c.do(id, ferryman.OpDrain, ferryman.Args{})
+			_, drainErr := c.do(id, model.OpDrain, model.Args{})
 			if !isBlocked(drainErr) || !isBlocked(c.nodes[id].Engine.(dbhooks.Stopper).Stop(ctx)) {
 				return fmt.Errorf("SQL node %d may be drained or stopped during a schema change", id)
 			}
@@ -173,11 +173,11 @@ func TestRealRepairs(t *testing.T) {
 	worker, management := c.status(2).PID, c.nodes[49].Engine.(dbhooks.Tender)
 	must(t, management.Tend(t.Context()))
 	must(t, syscall.Kill(worker, syscall.SIGSTOP))
-	c.awaitStatus(49, func(in ferryman.Instance) bool {
+	c.awaitStatus(49, func(in model.Instance) bool {
 		must(t, management.Tend(t.Context()))
 		return strings.Contains(fmt.Sprint(in.Warnings), "node 2 missed heartbeats")
 	})
-	c.awaitStatus(1, func(in ferryman.Instance) bool { return !slices.Contains(in.Membership.Connected, 2) })
+	c.awaitStatus(1, func(in model.Instance) bool { return !slices.Contains(in.Membership.Connected, 2) })
 	if in := c.status(2); !in.Running || in.Healthy {
 		t.Errorf("a suspended node: %+v", in)
 	}
@@ -197,9 +197,9 @@ func TestRealRepairs(t *testing.T) {
 		must(t, os.Remove(file))
 	}
 	c.launch(2)
-	t.Log(c.awaitStatus(2, func(in ferryman.Instance) bool { return in.Diverged }).Reason)
+	t.Log(c.awaitStatus(2, func(in model.Instance) bool { return in.Diverged }).Reason)
 	<-c.nodes[2].exited
-	aside := c.succeed(2, ferryman.OpClone, ferryman.Args{}).SetAside
+	aside := c.succeed(2, model.OpClone, model.Args{}).SetAside
 	c.start(2)
 	if in := c.status(2); len(in.SetAside) != 1 || in.SetAside[0].Path != aside || in.SetAside[0].Bytes == 0 {
 		t.Errorf("preserved: %+v", in.SetAside)
@@ -211,20 +211,20 @@ func TestRealRepairs(t *testing.T) {
 		return err
 	})
 	c.kill(1)
-	c.awaitStatus(49, func(in ferryman.Instance) bool { return in.Membership.Connected == nil })
-	if _, err := c.do(2, ferryman.OpClone, ferryman.Args{}); !isBlocked(err) {
+	c.awaitStatus(49, func(in model.Instance) bool { return in.Membership.Connected == nil })
+	if _, err := c.do(2, model.OpClone, model.Args{}); !isBlocked(err) {
 		t.Fatalf("moving the files of a group that is down: %v", err)
 	}
 
 	c.step("an SQL node without data nodes is running but not ready")
-	if in := c.awaitStatus(sqlID, func(in ferryman.Instance) bool { return !in.Healthy }); !in.Running || in.Writable {
+	if in := c.awaitStatus(sqlID, func(in model.Instance) bool { return !in.Healthy }); !in.Running || in.Writable {
 		t.Errorf("without data nodes: %+v", in)
 	}
 
 	c.step("a group recovers from one copy, and the other node's host is replaced at a new address")
-	c.place(ferryman.StageActive, 2)
-	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
-	c.succeed(2, ferryman.OpConfigure, ferryman.Args{Home: c.releases[0]})
+	c.place(model.StageActive, 2)
+	c.succeed(49, model.OpConfigure, model.Args{})
+	c.succeed(2, model.OpConfigure, model.Args{Home: c.releases[0]})
 	if _, err := c.nodes[2].Command(t.Context(), c.releases[0]); !isBlocked(err) {
 		t.Fatalf("starting an empty node of a group that is down: %v", err)
 	}
@@ -246,12 +246,12 @@ func TestRealReplacements(t *testing.T) {
 
 	c.step("a data node moves to a new address while its peer keeps serving")
 	c.kill(1)
-	c.place(ferryman.StageActive, 1)
-	c.expectNeeds(ferryman.NeedsConfigure, 49, 50)
-	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
-	c.succeed(50, ferryman.OpConfigure, ferryman.Args{})
+	c.place(model.StageActive, 1)
+	c.expectNeeds(model.NeedsConfigure, 49, 50)
+	c.succeed(49, model.OpConfigure, model.Args{})
+	c.succeed(50, model.OpConfigure, model.Args{})
 	if !c.product.rondb { // RonDB tells the running nodes
-		c.expectNeeds(ferryman.NeedsRestart, 2, sqlID)
+		c.expectNeeds(model.NeedsRestart, 2, sqlID)
 		c.restart(sqlID) // first, because the new node waits for every SQL node to connect to it
 	}
 	c.write(10)
@@ -268,15 +268,15 @@ func TestRealReplacements(t *testing.T) {
 
 	c.step("a management node moves to a new address")
 	c.kill(49)
-	c.place(ferryman.StageActive, 49)
-	c.expectNeeds(ferryman.NeedsRestart, 50)
+	c.place(model.StageActive, 49)
+	c.expectNeeds(model.NeedsRestart, 50)
 	c.stop(50)
 	c.launch(50)
 	c.expectNeeds("", 50)
 	c.start(49)
 	c.awaitHealthy(50)
 	c.expectNeeds("", 49, 50)
-	c.expectNeeds(ferryman.NeedsRestart, 1, 2, sqlID)
+	c.expectNeeds(model.NeedsRestart, 1, 2, sqlID)
 	c.restart(2)
 	c.expectNeeds("", 2)
 	c.write(10)
@@ -284,7 +284,7 @@ func TestRealReplacements(t *testing.T) {
 	c.step("a management node is removed")
 	c.kill(49)
 	c.remove(49)
-	c.expectNeeds(ferryman.NeedsRestart, 50)
+	c.expectNeeds(model.NeedsRestart, 50)
 	c.restart(50)
 	c.expectNeeds("", 50, 2)
 }
@@ -292,13 +292,13 @@ func TestRealReplacements(t *testing.T) {
 // checkRonDBRoles adds and removes the services that only RonDB has.
 func (c *realCluster) checkRonDBRoles() {
 	configure := func() {
-		c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
-		c.succeed(50, ferryman.OpConfigure, ferryman.Args{})
+		c.succeed(49, model.OpConfigure, model.Args{})
+		c.succeed(50, model.OpConfigure, model.Args{})
 		c.expectNeeds("", 49, 50, 1, 2, sqlID)
 	}
 	for _, id := range []int{3, 185} {
 		c.step(fmt.Sprintf("%s node %d is added and removed, and no other node restarts", placement(id, "").Role, id))
-		c.place(ferryman.StageActive, id)
+		c.place(model.StageActive, id)
 		configure()
 		c.start(id)
 		c.write(10)
@@ -316,30 +316,30 @@ func TestRealNewGroup(t *testing.T) {
 	must(t, err)
 
 	c.step("the running nodes learn of the new ones")
-	c.place(ferryman.StageAnnounced, 3, 4)
-	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.place(model.StageAnnounced, 3, 4)
+	c.succeed(49, model.OpConfigure, model.Args{})
 	for _, id := range []int{1, 2, sqlID} {
-		c.expectNeeds(ferryman.NeedsRestart, id)
+		c.expectNeeds(model.NeedsRestart, id)
 		c.restart(id)
 		c.expectNeeds("", id)
 	}
 
 	c.step("the new nodes become a group, and get their share of every table")
-	c.setStage(ferryman.StageJoining, 3, 4)
+	c.setStage(model.StageJoining, 3, 4)
 	c.start(3, 4)
 	for range 2 {
-		c.succeed(49, ferryman.OpAddGroup, ferryman.Args{Group: "1"})
+		c.succeed(49, model.OpAddGroup, model.Args{Group: "1"})
 	}
-	c.setStage(ferryman.StageRedistributing, 3, 4)
-	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.setStage(model.StageRedistributing, 3, 4)
+	c.succeed(49, model.OpConfigure, model.Args{})
 	c.expectNeeds("", 49, 1, 2, 3, 4, sqlID)
 	_, err = c.db().Exec("ALTER TABLE " + writerTable + " ALGORITHM=INPLACE, REORGANIZE PARTITION")
 	must(t, err) // as if an earlier attempt had been interrupted after this table
-	notes := c.succeed(sqlID, ferryman.OpRedistribute, ferryman.Args{}).Notes
+	notes := c.succeed(sqlID, model.OpRedistribute, model.Args{}).Notes
 	if len(notes) != 1 || !strings.Contains(notes[0], "1 table(s)") || !strings.Contains(notes[0], "odd") {
 		t.Errorf("notes: %q", notes)
 	}
-	if notes := c.succeed(sqlID, ferryman.OpRedistribute, ferryman.Args{}).Notes; len(notes) != 0 {
+	if notes := c.succeed(sqlID, model.OpRedistribute, model.Args{}).Notes; len(notes) != 0 {
 		t.Errorf("a repeated redistribution: %q", notes)
 	}
 	c.write(10)
@@ -347,7 +347,7 @@ func TestRealNewGroup(t *testing.T) {
 	c.step("a starting node exits when a node of another group fails, and keeps its files")
 	c.kill(1)
 	c.launch(1)
-	c.awaitStatus(1, func(in ferryman.Instance) bool {
+	c.awaitStatus(1, func(in model.Instance) bool {
 		phase := in.Detail.Node.StartPhase
 		return phase != nil && *phase >= 2
 	})
@@ -364,10 +364,10 @@ func TestRealNewGroup(t *testing.T) {
 func newHandmadeCluster(t *testing.T, defaults string) *realCluster {
 	c := newEmptyCluster(t)
 	maps.DeleteFunc(c.parameters, func(name, _ string) bool { return strings.HasPrefix(name, "sql/") })
-	c.place(ferryman.StageActive, 49, 1, 2)
+	c.place(model.StageActive, 49, 1, 2)
 	file, address := filepath.Join(c.dir, "config.ini"), c.nodes[49].cfg.Address
 	text := "[ndbd default]\nNoOfReplicas=2\n" + defaults
-	for name, value := range ferryman.ParametersOf(c.parameters, RoleData) {
+	for name, value := range model.ParametersOf(c.parameters, RoleData) {
 		text += name + "=" + value + "\n"
 	}
 	text += fmt.Sprintf("[tcp default]\nSendBufferMemory=1M\n[api]\nNodeId=60\n[api]\nNodeId=61\n"+
@@ -402,7 +402,7 @@ func TestRealAdoption(t *testing.T) {
 	c.step("the running nodes report their IDs and groups")
 	pids := map[int]int{}
 	for id := range c.nodes {
-		in := c.awaitStatus(id, func(in ferryman.Instance) bool { return in.Healthy })
+		in := c.awaitStatus(id, func(in model.Instance) bool { return in.Healthy })
 		if pids[id] = in.PID; in.Membership.ID != id || len(in.Adoption.Wrong) > 0 || (in.Group == "0") != (id != 49) {
 			t.Fatalf("node %d: %+v, %+v", id, in, in.Adoption)
 		}
@@ -421,14 +421,14 @@ func TestRealAdoption(t *testing.T) {
 
 	c.step("adoption neither restarts a node nor changes the configuration")
 	c.change(func() { c.topology.Created, c.topology.Adopted = true, true })
-	_, err := c.do(49, ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"sql/max_connections": "9"}})
+	_, err := c.do(49, model.OpConfigure, model.Args{Parameters: map[string]string{"sql/max_connections": "9"}})
 	expectError(t, err, "the SQL nodes were not started with")
 	incomplete := maps.Clone(c.parameters)
 	delete(incomplete, "data/DataMemory")
-	_, err = c.do(49, ferryman.OpConfigure, ferryman.Args{Parameters: incomplete})
+	_, err = c.do(49, model.OpConfigure, model.Args{Parameters: incomplete})
 	expectError(t, err, "DataMemory=40M, which the desired state does not have")
 	for _, id := range []int{49, 1, 2} {
-		if c.succeed(id, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded || c.status(id).PID != pids[id] {
+		if c.succeed(id, model.OpConfigure, model.Args{}).RestartNeeded || c.status(id).PID != pids[id] {
 			t.Errorf("node %d needs a restart", id)
 		}
 		c.expectNeeds("", id)
@@ -439,15 +439,15 @@ func TestRealAdoption(t *testing.T) {
 
 	c.step("the first change restarts the nodes under Ferryman, with their data")
 	c.parameters["data/DataMemory"] = "48M"
-	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.succeed(49, model.OpConfigure, model.Args{})
 	c.restart(49)
 	c.expectNeeds("", 49)
 	c.awaitHealthy(1)
-	if !c.succeed(1, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded {
+	if !c.succeed(1, model.OpConfigure, model.Args{}).RestartNeeded {
 		t.Error("data node 1 needs no restart for a new DataMemory")
 	}
 	c.restart(1)
-	c.succeed(1, ferryman.OpVerify, ferryman.Args{})
+	c.succeed(1, model.OpVerify, model.Args{})
 	if log, _ := os.ReadFile(filepath.Join(c.nodes[1].cfg.Dir, "output")); strings.Contains(string(log), "initial node restart") {
 		t.Error("data node 1 did not find its files")
 	}

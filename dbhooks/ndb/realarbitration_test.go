@@ -10,9 +10,9 @@ import (
 	"sync"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 // shareHost moves nodes that have not started to the host of another.
@@ -51,7 +51,7 @@ func (c *realCluster) table(id int, name string) []row {
 
 func TestRealTwoHosts(t *testing.T) {
 	c := newEmptyCluster(t)
-	c.place(ferryman.StageActive, 49, 1, 2, 3, 4)
+	c.place(model.StageActive, 49, 1, 2, 3, 4)
 	c.shareHost(49, 1, 3)
 	c.shareHost(2, 4)
 	c.startAll(RoleManagement)
@@ -87,7 +87,7 @@ func TestRealReplacedManagementNodeReturns(t *testing.T) {
 	fromCache, err := old.Command(t.Context(), c.releases[0])
 	must(t, err)
 	c.kill(49)
-	c.place(ferryman.StageActive, 49)
+	c.place(model.StageActive, 49)
 	replacement := c.nodes[49]
 	c.stop(50)
 	c.launch(50)
@@ -171,7 +171,7 @@ func TestRealSplitBrain(t *testing.T) {
 
 	c.step("a cluster without arbitration is reported before its adoption")
 	for _, id := range []int{1, 2, 49} {
-		c.awaitStatus(id, func(in ferryman.Instance) bool { return in.Healthy })
+		c.awaitStatus(id, func(in model.Instance) bool { return in.Healthy })
 	}
 	if warnings := c.status(49).Warnings; !strings.Contains(fmt.Sprint(warnings), "arbitration is off") {
 		t.Errorf("warnings: %q", warnings)
@@ -180,7 +180,7 @@ func TestRealSplitBrain(t *testing.T) {
 	c.step("none of its data nodes is stopped")
 	c.change(func() { c.topology.Created, c.topology.Adopted = true, true })
 	for _, id := range []int{49, 1, 2} {
-		c.succeed(id, ferryman.OpConfigure, ferryman.Args{})
+		c.succeed(id, model.OpConfigure, model.Args{})
 	}
 	c.expectStopBlocked(1, "not connected to an arbitrator")
 

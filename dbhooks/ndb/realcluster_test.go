@@ -16,10 +16,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 // testPassword has the characters that need quoting in SQL.
@@ -31,7 +31,7 @@ type realCluster struct {
 	product    product
 	dir        string
 	releases   []string
-	topology   ferryman.Topology
+	topology   model.Topology
 	parameters map[string]string
 	nodes      map[int]*realNode
 	hosts      int
@@ -50,7 +50,7 @@ type realNode struct {
 // newRealCluster starts a cluster with the given node IDs, which also determine the roles.
 func newRealCluster(t *testing.T, ids ...int) *realCluster {
 	c := newEmptyCluster(t)
-	c.place(ferryman.StageActive, ids...)
+	c.place(model.StageActive, ids...)
 	c.startAll(RoleManagement)
 	c.startAll(RoleData)
 	c.startAll(RoleSQL)
@@ -72,7 +72,7 @@ func newEmptyCluster(t *testing.T) *realCluster {
 	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
 	c := &realCluster{
 		t: t, product: productNDB, dir: dir, releases: []string{filepath.Dir(bins[0]), filepath.Dir(bins[1])},
-		topology: ferryman.Topology{Roles: productNDB.roles(), Replicas: 2}, nodes: map[int]*realNode{},
+		topology: model.Topology{Roles: productNDB.roles(), Replicas: 2}, nodes: map[int]*realNode{},
 		parameters: map[string]string{
 			"data/DataMemory": "40M", "data/SharedGlobalMemory": "20M", "data/DiskPageBufferMemory": "4M",
 			"data/RedoBuffer": "4M", "data/NoOfFragmentLogFiles": "3", "data/FragmentLogFileSize": "4M",
@@ -109,14 +109,14 @@ func must(t *testing.T, err error) {
 func (c *realCluster) change(f func()) {
 	c.topology.Generation++
 	f()
-	slices.SortFunc(c.topology.Services, func(a, b ferryman.Placement) int { return a.ID - b.ID })
+	slices.SortFunc(c.topology.Services, func(a, b model.Placement) int { return a.ID - b.ID })
 	for id, n := range c.nodes {
 		must(c.t, dbhooks.WriteClusterInfo(n.cfg.Dir, dbhooks.ClusterInfo{Topology: &c.topology, ID: id}))
 	}
 }
 
 // place gives each ID to a new host, with a new address and an empty directory.
-func (c *realCluster) place(stage ferryman.PlacementStage, ids ...int) {
+func (c *realCluster) place(stage model.PlacementStage, ids ...int) {
 	c.change(func() {
 		for _, id := range ids {
 			c.hosts++
@@ -138,18 +138,18 @@ func (c *realCluster) place(stage ferryman.PlacementStage, ids ...int) {
 			must(c.t, err)
 			c.nodes[id] = &realNode{Engine: e, cfg: cfg}
 			c.topology.Services = append(slices.DeleteFunc(c.topology.Services,
-				func(old ferryman.Placement) bool { return old.ID == id }), p)
+				func(old model.Placement) bool { return old.ID == id }), p)
 		}
 	})
 }
 
 func (c *realCluster) remove(id int) {
 	c.change(func() {
-		c.topology.Services = slices.DeleteFunc(c.topology.Services, func(p ferryman.Placement) bool { return p.ID == id })
+		c.topology.Services = slices.DeleteFunc(c.topology.Services, func(p model.Placement) bool { return p.ID == id })
 	})
 }
 
-func (c *realCluster) setStage(stage ferryman.PlacementStage, ids ...int) {
+func (c *realCluster) setStage(stage model.PlacementStage, ids ...int) {
 	c.change(func() {
 		for i, p := range c.topology.Services {
 			if slices.Contains(ids, p.ID) {
@@ -160,8 +160,8 @@ func (c *realCluster) setStage(stage ferryman.PlacementStage, ids ...int) {
 }
 
 // placement derives the role from the ID, and puts consecutive pairs of data nodes in a group.
-func placement(id int, address string) ferryman.Placement {
-	p := ferryman.Placement{ID: id, Address: address}
+func placement(id int, address string) model.Placement {
+	p := model.Placement{ID: id, Address: address}
 	for _, role := range productRonDB.roles() {
 		if role.FirstID <= id && id <= role.LastID {
 			p.Role = role.Name
@@ -173,7 +173,7 @@ func placement(id int, address string) ferryman.Placement {
 	return p
 }
 
-func (c *realCluster) do(id int, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (c *realCluster) do(id int, op model.Op, args model.Args) (model.Result, error) {
 	if args.Parameters == nil {
 		args.Parameters = maps.Clone(c.parameters)
 	}
@@ -181,7 +181,7 @@ func (c *realCluster) do(id int, op ferryman.Op, args ferryman.Args) (ferryman.R
 }
 
 // succeed runs an operation, and retries it for as long as it is blocked.
-func (c *realCluster) succeed(id int, op ferryman.Op, args ferryman.Args) (result ferryman.Result) {
+func (c *realCluster) succeed(id int, op model.Op, args model.Args) (result model.Result) {
 	c.t.Helper()
 	c.untilUnblocked(func() (err error) {
 		result, err = c.do(id, op, args)
@@ -210,7 +210,7 @@ func isBlocked(err error) bool {
 func (c *realCluster) launch(id int) {
 	c.t.Helper()
 	n := c.nodes[id]
-	c.succeed(id, ferryman.OpConfigure, ferryman.Args{Home: c.releases[0]})
+	c.succeed(id, model.OpConfigure, model.Args{Home: c.releases[0]})
 	var command dbhooks.Command
 	c.untilUnblocked(func() (err error) {
 		command, err = n.Command(c.t.Context(), c.releases[0])
@@ -296,11 +296,11 @@ func (c *realCluster) kill(ids ...int) {
 	}
 	for _, id := range ids {
 		<-c.nodes[id].exited
-		c.awaitStatus(id, func(in ferryman.Instance) bool { return !in.Running && in.PID == 0 })
+		c.awaitStatus(id, func(in model.Instance) bool { return !in.Running && in.PID == 0 })
 	}
 }
 
-func (c *realCluster) status(id int) ferryman.Instance {
+func (c *realCluster) status(id int) model.Instance {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Second)
 	defer cancel()
@@ -323,7 +323,7 @@ func (c *realCluster) await(f func() error) {
 	}
 }
 
-func (c *realCluster) awaitStatus(id int, ok func(ferryman.Instance) bool) (in ferryman.Instance) {
+func (c *realCluster) awaitStatus(id int, ok func(model.Instance) bool) (in model.Instance) {
 	c.t.Helper()
 	c.await(func() error {
 		if in = c.status(id); !ok(in) {
@@ -336,7 +336,7 @@ func (c *realCluster) awaitStatus(id int, ok func(ferryman.Instance) bool) (in f
 
 func (c *realCluster) awaitHealthy(id int) {
 	c.t.Helper()
-	c.awaitStatus(id, func(in ferryman.Instance) bool {
+	c.awaitStatus(id, func(in model.Instance) bool {
 		select {
 		case <-c.nodes[id].exited:
 			c.t.Fatalf("node %d has exited: %s", id, in.LastError)
@@ -360,10 +360,10 @@ func (c *realCluster) tendSQLNodes() {
 }
 
 // expectNeeds checks what the nodes need to run the current topology.
-func (c *realCluster) expectNeeds(want ferryman.ConfigAction, ids ...int) {
+func (c *realCluster) expectNeeds(want model.ConfigAction, ids ...int) {
 	c.t.Helper()
 	for _, id := range ids {
-		m := c.awaitStatus(id, func(in ferryman.Instance) bool { return in.Membership != nil }).Membership
+		m := c.awaitStatus(id, func(in model.Instance) bool { return in.Membership != nil }).Membership
 		if m.Needs != want || m.Generation != c.topology.Generation {
 			c.t.Fatalf("node %d: %+v, want it to need %q in generation %d", id, m, want, c.topology.Generation)
 		}

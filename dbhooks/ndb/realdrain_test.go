@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // startHAProxy balances connections over SQL nodes with HAProxy's default checks, and returns its
@@ -46,7 +46,7 @@ func TestRealDrain(t *testing.T) {
 	c := newEmptyCluster(t)
 	delete(c.parameters, "sql/skip_log_bin")
 	c.parameters["sql/ndb_log_bin"] = "ON"
-	c.place(ferryman.StageActive, 49, 1, 2, sqlID, second)
+	c.place(model.StageActive, 49, 1, 2, sqlID, second)
 	for _, role := range productNDB.tiers() {
 		c.startAll(role)
 	}
@@ -81,7 +81,7 @@ func TestRealDrain(t *testing.T) {
 		}
 	})
 	for _, id := range []int{sqlID, second} {
-		if notes := c.succeed(id, ferryman.OpDrain, ferryman.Args{}).Notes; len(notes) > 0 {
+		if notes := c.succeed(id, model.OpDrain, model.Args{}).Notes; len(notes) > 0 {
 			t.Errorf("SQL node %d has no replica, but: %q", id, notes)
 		}
 		c.restart(id)
@@ -104,7 +104,7 @@ func TestRealDrain(t *testing.T) {
 		}
 		return nil
 	})
-	if notes := c.succeed(sqlID, ferryman.OpDrain, ferryman.Args{}).Notes; !strings.Contains(fmt.Sprint(notes), "binary log") {
+	if notes := c.succeed(sqlID, model.OpDrain, model.Args{}).Notes; !strings.Contains(fmt.Sprint(notes), "binary log") {
 		t.Errorf("got the notes %q", notes)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestRealLoserOfArbitrationWaits(t *testing.T) {
@@ -26,11 +26,11 @@ func TestRealLoserOfArbitrationWaits(t *testing.T) {
 
 	c.step("a cluster that allows partitioned starts is adopted without a restart")
 	for _, id := range []int{1, 2, 49} {
-		c.awaitStatus(id, func(in ferryman.Instance) bool { return in.Healthy })
+		c.awaitStatus(id, func(in model.Instance) bool { return in.Healthy })
 	}
 	c.change(func() { c.topology.Created, c.topology.Adopted = true, true })
 	for _, id := range []int{49, 1, 2} {
-		if c.succeed(id, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded {
+		if c.succeed(id, model.OpConfigure, model.Args{}).RestartNeeded {
 			t.Errorf("node %d needs a restart", id)
 		}
 		c.expectNeeds("", id)
@@ -91,7 +91,7 @@ func TestRealLoserOfArbitrationWaits(t *testing.T) {
 func TestRealPartialStart(t *testing.T) {
 	c := newEmptyCluster(t)
 	c.parameters["data/StartPartialTimeout"] = "1000"
-	c.place(ferryman.StageActive, 49, 1, 2, sqlID)
+	c.place(model.StageActive, 49, 1, 2, sqlID)
 	for _, role := range productNDB.tiers() {
 		c.startAll(role)
 	}
@@ -106,7 +106,7 @@ func TestRealPartialStart(t *testing.T) {
 	c.kill(1, 2, sqlID)
 	outage := time.Now()
 	c.launch(1)
-	c.awaitStatus(1, func(in ferryman.Instance) bool {
+	c.awaitStatus(1, func(in model.Instance) bool {
 		return in.Healthy || strings.Contains(fmt.Sprint(in.Warnings), "ferryman partial-start")
 	})
 
@@ -129,7 +129,7 @@ func TestRealPartialStart(t *testing.T) {
 
 	c.step("the peer returns after all, and the consent ends with a restart")
 	c.start(2)
-	c.expectNeeds(ferryman.NeedsRestart, 1)
+	c.expectNeeds(model.NeedsRestart, 1)
 	c.stop(1)
 	c.write(1)
 	c.launch(1)

@@ -12,9 +12,9 @@ import (
 	"sync"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 // shop has the kinds of object that a restore must recreate, and names that need quoting.
@@ -87,7 +87,7 @@ func (c *realCluster) interrupt(job dbhooks.BackupJob, task string) {
 	c.t.Helper()
 	ctx, cancel := context.WithCancel(c.t.Context())
 	defer cancel()
-	job.Progress = func(w ferryman.Work) {
+	job.Progress = func(w model.Work) {
 		if strings.Contains(w.What, task) {
 			cancel()
 		}
@@ -115,7 +115,7 @@ func TestRealRestore(t *testing.T) {
 	job := c.backUp()
 	expectRefusal := func(err error, want string) {
 		t.Helper()
-		if !errors.Is(err, ferryman.ErrInvalid) || !strings.Contains(err.Error(), want) {
+		if !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), want) {
 			t.Fatalf("got %v, want a refusal with %q", err, want)
 		}
 		t.Log(err)

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/model"
 )
 
 // localObjects has every kind of object that NDB does not distribute. The statements share a
@@ -84,10 +84,10 @@ func (c *realCluster) publish(ids ...int) {
 // launchNewSQLNode starts an SQL node on a new host, and waits until it could write.
 func (c *realCluster) launchNewSQLNode(id int) {
 	c.t.Helper()
-	c.place(ferryman.StageActive, id)
-	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.place(model.StageActive, id)
+	c.succeed(49, model.OpConfigure, model.Args{})
 	c.launch(id)
-	in := c.awaitStatus(id, func(in ferryman.Instance) bool { return in.Healthy || strings.Contains(in.Reason, "is new") })
+	in := c.awaitStatus(id, func(in model.Instance) bool { return in.Healthy || strings.Contains(in.Reason, "is new") })
 	if in.Healthy || in.Writable {
 		c.t.Errorf("SQL node %d serves before it has the others' objects", id)
 	}
@@ -97,7 +97,7 @@ func (c *realCluster) launchNewSQLNode(id int) {
 func (c *realCluster) awaitCopy(id int) {
 	c.t.Helper()
 	last := map[int]string{}
-	in := c.awaitStatus(id, func(in ferryman.Instance) bool {
+	in := c.awaitStatus(id, func(in model.Instance) bool {
 		c.tendSQLNodes()
 		for _, p := range c.topology.OfRole(RoleSQL) {
 			if err := c.nodes[p.ID].Engine.(*sqlNode).sharing.lastError(); err != nil && err.Error() != last[p.ID] {
@@ -105,7 +105,7 @@ func (c *realCluster) awaitCopy(id int) {
 				c.t.Logf("SQL node %d: %v", p.ID, err)
 			}
 		}
-		return in.Healthy || in.Membership.Needs == ferryman.NeedsRestart
+		return in.Healthy || in.Membership.Needs == model.NeedsRestart
 	})
 	if !in.Healthy {
 		c.t.Log(in.Reason)
@@ -158,7 +158,7 @@ func TestRealSQLNodeState(t *testing.T) {
 	c.session(c.login(sqlID, "root", testPassword), localObjects...)
 	c.expectLocalObjects(sqlID, 1, "ENABLED")
 	c.launchNewSQLNode(second)
-	c.awaitStatus(second, func(in ferryman.Instance) bool {
+	c.awaitStatus(second, func(in model.Instance) bool {
 		must(t, c.nodes[second].Engine.(dbhooks.Tender).Tend(t.Context()))
 		return in.Healthy || strings.Contains(in.Reason, "no other SQL node has published")
 	})
@@ -208,7 +208,7 @@ func TestRealSQLNodeState(t *testing.T) {
 
 	c.step("it keeps working until its SQL node has restarted with a smaller one")
 	c.parameters[poolKey] = "2"
-	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.succeed(49, model.OpConfigure, model.Args{})
 	c.restart(1)
 	c.expectPool("57,153,169")
 	c.rollOutPool(2, sqlID)
@@ -220,17 +220,17 @@ func (c *realCluster) rollOutPool(size int, restarts ...int) {
 	c.t.Helper()
 	c.parameters[poolKey] = fmt.Sprint(size)
 	for _, id := range []int{49, 1, 2, sqlID} {
-		if blockers := c.succeed(id, ferryman.OpPreflight, ferryman.Args{}).Blockers; len(blockers) > 0 {
+		if blockers := c.succeed(id, model.OpPreflight, model.Args{}).Blockers; len(blockers) > 0 {
 			c.t.Fatalf("node %d: %q", id, blockers)
 		}
-		needed := c.succeed(id, ferryman.OpConfigure, ferryman.Args{}).RestartNeeded
+		needed := c.succeed(id, model.OpConfigure, model.Args{}).RestartNeeded
 		if needed != slices.Contains(restarts, id) {
 			c.t.Fatalf("node %d asks for a restart: %t", id, needed)
 		}
 		if needed {
 			c.restart(id)
 		}
-		c.succeed(id, ferryman.OpVerify, ferryman.Args{})
+		c.succeed(id, model.OpVerify, model.Args{})
 		c.expectNeeds("", id)
 	}
 }
@@ -277,7 +277,7 @@ func TestRealFullTable(t *testing.T) {
 		t.Errorf("inserts fail, but the status says %q", got)
 	}
 	c.exec("DROP TABLE shop.big")
-	c.awaitStatus(sqlID, func(ferryman.Instance) bool { return readOnly() == "" })
+	c.awaitStatus(sqlID, func(model.Instance) bool { return readOnly() == "" })
 	c.checkStalledCommits()
 }
 
@@ -285,7 +285,7 @@ func TestRealFullTable(t *testing.T) {
 func (c *realCluster) checkStalledCommits() {
 	c.step("an idle cluster has not stalled")
 	idle := time.Now()
-	c.awaitStatus(sqlID, func(in ferryman.Instance) bool {
+	c.awaitStatus(sqlID, func(in model.Instance) bool {
 		if in.CommitsStalled {
 			c.t.Fatal("commits have stalled")
 		}
@@ -306,7 +306,7 @@ func (c *realCluster) checkStalledCommits() {
 		return nil
 	})
 	must(c.t, syscall.Kill(worker, syscall.SIGCONT))
-	c.awaitStatus(sqlID, func(in ferryman.Instance) bool { return in.Writable && !in.CommitsStalled })
+	c.awaitStatus(sqlID, func(in model.Instance) bool { return in.Writable && !in.CommitsStalled })
 }
 
 // checkAccessSettings tries the settings that refuse applications but not the agent.
@@ -344,7 +344,7 @@ func (c *realCluster) checkAccountMigration() {
 	must(c.t, n.writeRecord(launchFile, old))
 	expect := func(parameters params, want ...string) {
 		c.t.Helper()
-		blockers := c.succeed(sqlID, ferryman.OpPreflight, ferryman.Args{Version: next, Parameters: parameters}).Blockers
+		blockers := c.succeed(sqlID, model.OpPreflight, model.Args{Version: next, Parameters: parameters}).Blockers
 		blockers = slices.DeleteFunc(blockers, func(text string) bool { return !strings.Contains(text, "'legacy'@'%'") })
 		if !slices.EqualFunc(blockers, want, strings.Contains) {
 			c.t.Errorf("with %v: got %q, want %q", parameters, blockers, want)

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // writeCertificates fills dir as ndb_sign_keys would, which the test's releases lack. NDB derives a
@@ -61,7 +61,7 @@ func TestRealTLS(t *testing.T) {
 	dir := filepath.Join(c.dir, "ndb-tls")
 	writeCertificates(t, dir)
 	c.parameters["management/RequireTls"], c.parameters["data/RequireTls"] = "true", "true"
-	c.place(ferryman.StageActive, 49, 1, 2, sqlID)
+	c.place(model.StageActive, 49, 1, 2, sqlID)
 	for _, n := range c.nodes {
 		n.cfg.Extra[keyTLSCA] = filepath.Join(dir, "NDB-Cluster-cert")
 		n.cfg.Extra[keyTLSCert] = filepath.Join(dir, "ndb-api-cert")
@@ -82,9 +82,9 @@ func TestRealTLS(t *testing.T) {
 
 	c.step("a parameter is distributed, and a data node restarts with it")
 	c.parameters["data/DataMemory"] = "48M"
-	c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+	c.succeed(49, model.OpConfigure, model.Args{})
 	c.restart(1)
-	c.succeed(1, ferryman.OpVerify, ferryman.Args{})
+	c.succeed(1, model.OpVerify, model.Args{})
 	c.write(10)
 
 	c.step("an agent without a certificate finds its nodes running but unobservable")
@@ -102,13 +102,13 @@ func TestRealRollbackOfManagementParameter(t *testing.T) {
 	t.Setenv("HOME", t.TempDir())
 	for _, ids := range [][]int{{49}, {49, 50}} {
 		c := newEmptyCluster(t)
-		c.place(ferryman.StageActive, append(ids, 1, 2, sqlID)...)
+		c.place(model.StageActive, append(ids, 1, 2, sqlID)...)
 		c.startAll(RoleManagement)
 		c.change(func() { c.topology.Created = true })
 
 		c.step("a parameter is distributed with which the node cannot start")
 		c.parameters["management/RequireCertificate"] = "true"
-		c.succeed(49, ferryman.OpConfigure, ferryman.Args{})
+		c.succeed(49, model.OpConfigure, model.Args{})
 		c.kill(49)
 		c.launch(49)
 		<-c.nodes[49].exited

@@ -12,9 +12,9 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 // The engine's files in the data directory.
@@ -113,16 +113,16 @@ func (s *service) servedConfig(ctx context.Context, v snapshot) (mgm.Config, err
 }
 
 // membership compares a running data or API node with the topology.
-func (s *service) membership(v snapshot) *ferryman.Membership {
-	m := &ferryman.Membership{ID: v.launch.ID}
+func (s *service) membership(v snapshot) *model.Membership {
+	m := &model.Membership{ID: v.launch.ID}
 	if v.self.ID == 0 {
 		return m
 	}
 	m.Generation = v.topology.Generation
 	if v.launch.ID == 0 {
-		m.Needs, m.Why = ferryman.NeedsConfigure, "the running process has not been adopted by Ferryman yet"
+		m.Needs, m.Why = model.NeedsConfigure, "the running process has not been adopted by Ferryman yet"
 	} else if m.Why = s.whyStale(v); m.Why != "" {
-		m.Needs = ferryman.NeedsRestart
+		m.Needs = model.NeedsRestart
 	}
 	return m
 }

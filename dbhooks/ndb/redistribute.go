@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // unevenTables lists the tables that have no partition in some node group. A table with an explicit
@@ -29,7 +29,7 @@ ORDER BY i.table_schema, i.table_name`
 
 // redistribute runs REORGANIZE PARTITION on each table that a node group has no part of. It keeps
 // no state, so another SQL node can continue after an interruption.
-func (s *sqlNode) redistribute(ctx context.Context) (result ferryman.Result, err error) {
+func (s *sqlNode) redistribute(ctx context.Context) (result model.Result, err error) {
 	db, err := s.db()
 	if err != nil {
 		return result, err
@@ -120,7 +120,7 @@ func (s *sqlNode) reorganize(ctx context.Context, db *sql.DB, table string, rema
 	defer watcher.Wait()
 	defer stop()
 	what := fmt.Sprintf("is reorganizing table %s, with %d more to follow", table, remaining)
-	s.setWork(&ferryman.Work{What: what})
+	s.setWork(&model.Work{What: what})
 	watcher.Go(func() { s.watchNewGroups(watching, db, what) })
 
 	_, err = conn.ExecContext(ctx, "ALTER TABLE "+table+" ALGORITHM=INPLACE, REORGANIZE PARTITION")
@@ -140,9 +140,9 @@ func (s *sqlNode) reorganize(ctx context.Context, db *sql.DB, table string, rema
 // watchNewGroups reports as progress how much the data nodes' use of memory has changed. It rises
 // while rows are copied, and falls while the originals are deleted.
 func (s *sqlNode) watchNewGroups(ctx context.Context, db *sql.DB, what string) {
-	var last, moved ferryman.Bytes
+	var last, moved model.Bytes
 	for ; ctx.Err() == nil; wait.Sleep(ctx, 2*time.Second) {
-		var used ferryman.Bytes
+		var used model.Bytes
 		err := db.QueryRowContext(ctx,
 			"SELECT SUM(used) FROM ndbinfo.memoryusage WHERE memory_type = 'Data memory'").Scan(&used)
 		if err != nil {
@@ -152,11 +152,11 @@ func (s *sqlNode) watchNewGroups(ctx context.Context, db *sql.DB, what string) {
 			moved += max(used-last, last-used)
 		}
 		last = used
-		s.setWork(&ferryman.Work{What: what, Done: moved})
+		s.setWork(&model.Work{What: what, Done: moved})
 	}
 }
 
-func (s *sqlNode) setWork(work *ferryman.Work) {
+func (s *sqlNode) setWork(work *model.Work) {
 	s.stateMu.Lock()
 	defer s.stateMu.Unlock()
 	s.work = work

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 func TestProgramsAreFoundInEveryLayout(t *testing.T) {
@@ -57,7 +57,7 @@ func TestMissingToolsAreReported(t *testing.T) {
 	} {
 		c := newFakeCluster(t, tc.product, tc.id)
 		home := c.release("9.7.2", tc.programs...)
-		result, err := c.engine.Do(t.Context(), ferryman.OpPreflight, ferryman.Args{Version: "9.7.2", Home: home})
+		result, err := c.engine.Do(t.Context(), model.OpPreflight, model.Args{Version: "9.7.2", Home: home})
 		must(t, err)
 		expectError(t, blocked(result.Blockers...), "has no program bin/"+tc.want)
 

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/model"
 )
 
 // certificateNames are the files in which NDB's nodes look for their certificates, by role. Each
@@ -48,14 +48,14 @@ func (s *service) checkTLS(v snapshot, parameters map[string]string) error {
 }
 
 func isOn(parameters map[string]string, role, name string) bool {
-	text, _ := configini.Params(ferryman.ParametersOf(parameters, role)).Get(name)
+	text, _ := configini.Params(model.ParametersOf(parameters, role)).Get(name)
 	on, _ := configini.ParseBool(text) // checkConfig reports invalid values
 	return on
 }
 
 // mayHaveOwnSearchPath reports whether the node's options could name another directory.
 func (s *service) mayHaveOwnSearchPath(parameters map[string]string) bool {
-	for name := range ferryman.ParametersOf(parameters, s.role) {
+	for name := range model.ParametersOf(parameters, s.role) {
 		if strings.HasSuffix(strings.ReplaceAll(name, "_", "-"), "ndb-tls-search-path") {
 			return true
 		}

@@ -16,9 +16,9 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 const restConfigFile = "ferryman-rest.json"
@@ -27,7 +27,7 @@ const restConfigFile = "ferryman-rest.json"
 // configuration, such as REST.NumThreads, with JSON values or plain text.
 type restServer struct{ *service }
 
-func (r *restServer) Traits() ferryman.Traits { return r.traits(ferryman.OpClone) }
+func (r *restServer) Traits() model.Traits { return r.traits(model.OpClone) }
 
 // restClient uses no proxy.
 var restClient = &http.Client{Transport: &http.Transport{DialContext: hostname.Dial, DisableKeepAlives: true}}
@@ -53,7 +53,7 @@ const authenticationWarning = "by default the REST server refuses all requests w
 // choosesAuthentication reports whether the parameters say if Hopsworks' keys are required. The
 // server itself rejects a combination that makes no sense.
 func choosesAuthentication(parameters map[string]string) bool {
-	for name, value := range ferryman.ParametersOf(parameters, RoleREST) {
+	for name, value := range model.ParametersOf(parameters, RoleREST) {
 		if strings.Contains(name+value, "UseHopsworksAPIKeys") { // the value may be a JSON object
 			return true
 		}
@@ -76,12 +76,12 @@ func numericHost(ctx context.Context, host string) (string, error) {
 	return addrs[first].Unmap().String(), nil
 }
 
-func (r *restServer) Status(ctx context.Context) (ferryman.Instance, error) {
+func (r *restServer) Status(ctx context.Context) (model.Instance, error) {
 	v, err := r.statusSnapshot()
 	if err != nil {
-		return ferryman.Instance{}, err
+		return model.Instance{}, err
 	}
-	in := ferryman.Instance{PID: v.process.PID}
+	in := model.Instance{PID: v.process.PID}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+r.cfg.Address+"/0.1.0/health", nil)
 	if err != nil {
 		return in, err
@@ -140,7 +140,7 @@ func (r *restServer) writeConfig(ctx context.Context, name string, v snapshot, p
 		"RonDB.Mgmds":   []any{map[string]any{"IP": mgmHost, "Port": mgmPort}},
 		"RonDB.NodeIDs": []int{v.self.ID}, "RonDB.ConnectionPoolSize": 1,
 	}
-	for key, text := range ferryman.ParametersOf(parameters, RoleREST) {
+	for key, text := range model.ParametersOf(parameters, RoleREST) {
 		if values[key] = text; json.Valid([]byte(text)) {
 			values[key] = json.RawMessage(text)
 		}
@@ -155,7 +155,7 @@ func (r *restServer) writeConfig(ctx context.Context, name string, v snapshot, p
 			var ok bool
 			if section, ok = section[part].(map[string]any); !ok {
 				return fmt.Errorf("%w: parameter %s cannot be set, because its parent key %s already "+
-					"has a value", ferryman.ErrInvalid, key, part)
+					"has a value", model.ErrInvalid, key, part)
 			}
 		}
 		section[path[len(path)-1]] = values[key]
@@ -163,16 +163,16 @@ func (r *restServer) writeConfig(ctx context.Context, name string, v snapshot, p
 	return r.writeRecord(name, root)
 }
 
-func (r *restServer) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (r *restServer) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	switch op {
-	case ferryman.OpConfigure:
+	case model.OpConfigure:
 		return r.configureClient(ctx, args)
-	case ferryman.OpPreflight:
+	case model.OpPreflight:
 		return r.preflight(ctx, r, args, r.checkConfig)
-	case ferryman.OpClone: // its only file is generated at each start
-		return ferryman.Result{}, nil
+	case model.OpClone: // its only file is generated at each start
+		return model.Result{}, nil
 	}
-	return ferryman.Result{}, r.unsupported(op)
+	return model.Result{}, r.unsupported(op)
 }
 
 // checkConfig has the release's server check the configuration.

@@ -9,10 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // NDB cannot keep a second copy of its data, so a restore never replaces a table: it needs a
@@ -137,7 +137,7 @@ func (l *load) enter(phase loadPhase) error {
 // or if a restore is certain to be refused.
 func (d *dataNode) BeforeDownload(ctx context.Context, job dbhooks.BackupJob) error {
 	d.seenMu.Lock()
-	need := job.Backup.Size + ferryman.Bytes(d.memory.DataUsed) + minFreeSpace
+	need := job.Backup.Size + model.Bytes(d.memory.DataUsed) + minFreeSpace
 	d.seenMu.Unlock()
 	if disk := diskOf(job.Dir); disk != nil && disk.Free < need {
 		return fmt.Errorf("the backup and the data node's checkpoints need %s in %s, but only %s are free",
@@ -161,19 +161,19 @@ func (d *dataNode) BeforeDownload(ctx context.Context, job dbhooks.BackupJob) er
 func (l *load) checkCluster(ctx context.Context) error {
 	for _, name := range []string{"ndb_restore", "ndb_show_tables", "ndb_drop_table"} {
 		if _, err := l.tool(l.job.Home, name); err != nil {
-			return fmt.Errorf("%w: a restore needs NDB's program %s: %w", ferryman.ErrInvalid, name, err)
+			return fmt.Errorf("%w: a restore needs NDB's program %s: %w", model.ErrInvalid, name, err)
 		}
 	}
 	if l.access != accessOpen {
 		return fmt.Errorf("%w: the cluster is in single user mode; run EXIT SINGLE USER MODE in ndb_mgm, and drop "+
-			"any tables that an interrupted restore has left, because they are incomplete", ferryman.ErrInvalid)
+			"any tables that an interrupted restore has left, because they are incomplete", model.ErrInvalid)
 	}
 	d, err := l.dictionary(ctx)
 	if err != nil {
 		return err
 	}
 	if why := whyNotEmpty(d); why != "" {
-		return fmt.Errorf("%w: %s", ferryman.ErrInvalid, why)
+		return fmt.Errorf("%w: %s", model.ErrInvalid, why)
 	}
 	// An SQL node can hang at its start if ndb_restore has created these tables instead.
 	if name := d.missingSystemTable(); name != "" && len(l.v.topology.OfRole(RoleSQL)) > 0 {
@@ -187,7 +187,7 @@ func (l *load) checkCapacity(ctx context.Context) error {
 	_, capacity, err := memoryOfOneCopy(ctx, l.client, l.status)
 	if err == nil && l.files.Memory > capacity {
 		err = fmt.Errorf("%w: the backup's data used %s of DataMemory, but the node groups have %s in total; "+
-			"raise DataMemory until they have %s", ferryman.ErrInvalid, l.files.Memory.Human(), capacity.Human(),
+			"raise DataMemory until they have %s", model.ErrInvalid, l.files.Memory.Human(), capacity.Human(),
 			l.files.memoryToLoad().Human())
 	}
 	return err
@@ -221,9 +221,9 @@ func (d *dataNode) InstallSnapshot(ctx context.Context, job dbhooks.BackupJob) (
 	switch {
 	case err != nil:
 	case l.record.Partial:
-		err = fmt.Errorf("%w: %w", ferryman.ErrInvalid, errAccessChanged)
+		err = fmt.Errorf("%w: %w", model.ErrInvalid, errAccessChanged)
 	case l.record.Failure != "":
-		err = fmt.Errorf("%w: %s", ferryman.ErrInvalid, l.record.Failure)
+		err = fmt.Errorf("%w: %s", model.ErrInvalid, l.record.Failure)
 	}
 	return "", err
 }

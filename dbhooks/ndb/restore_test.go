@@ -10,10 +10,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/model"
 )
 
 // fakeTools are scripts that keep the user's tables in a file, and log their work in another.
@@ -119,7 +119,7 @@ func TestRestoreDropsOnlyItsOwnTables(t *testing.T) {
 			_, err := c.engine.(*dataNode).InstallSnapshot(t.Context(), job)
 			log, _ := os.ReadFile(c.path("log"))
 			if got := strings.Join(strings.Fields(string(log)), " "); got != tt.log || (err == nil) != (tt.err == "") ||
-				!strings.Contains(fmt.Sprint(err), tt.err) || errors.Is(err, ferryman.ErrInvalid) != tt.final {
+				!strings.Contains(fmt.Sprint(err), tt.err) || errors.Is(err, model.ErrInvalid) != tt.final {
 				t.Errorf("%s, attempt %d: ran %q with error %v; want %q and %q", name, attempt, got, err, tt.log, tt.err)
 			}
 		}

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
+	"ferryman/model"
 )
 
 const (
@@ -70,7 +70,7 @@ func keepAdoptedPorts(config, adopted *configini.Config) {
 
 // learnsOfMove reports whether a running process can reach data node p without a restart. RonDB
 // tells it the new host, but not the port.
-func learnsOfMove(v snapshot, p ferryman.Placement) bool {
+func learnsOfMove(v snapshot, p model.Placement) bool {
 	if !slices.Contains(v.launch.Nodes, p.ID) {
 		return false
 	}
@@ -81,7 +81,7 @@ func learnsOfMove(v snapshot, p ferryman.Placement) bool {
 		return portOf(known) == portOf(p.Address)
 	}
 	// The inactive node had the port of one of the others.
-	return !slices.ContainsFunc(v.topology.OfRole(RoleData), func(other ferryman.Placement) bool {
+	return !slices.ContainsFunc(v.topology.OfRole(RoleData), func(other model.Placement) bool {
 		known, wasActive := v.launch.Peers[other.ID]
 		return wasActive && portOf(known) != portOf(p.Address)
 	})
@@ -136,7 +136,7 @@ func (a *activator) sync(ctx context.Context, want *configini.Config, n configin
 	group, _ := want.Value(n, "NodeGroup")
 	if was := current["nodegroup"]; !known || was != "" && was != group {
 		return fmt.Errorf("%w: data node %d is not configured in node group %s; RonDB's node groups "+
-			"cannot change", ferryman.ErrConflict, n.ID, group)
+			"cannot change", model.ErrConflict, n.ID, group)
 	}
 	status, err := a.client.Status(ctx)
 	if err != nil {

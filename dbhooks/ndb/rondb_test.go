@@ -7,11 +7,11 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
+	"ferryman/model"
 )
 
 // newFakeRonDB returns the management node of a node group whose third replica is inactive.
@@ -21,8 +21,8 @@ func newFakeRonDB(t *testing.T) *fakeCluster {
 		s.Nodes = slices.DeleteFunc(s.Nodes, func(n mgm.Node) bool { return n.ID == 4 })
 		s.RonDB, s.Inactive[3], s.Nodes[2].State = true, true, mgm.NoContact
 	})
-	c.topology.Services = slices.DeleteFunc(c.topology.Services, func(p ferryman.Placement) bool { return p.ID == 4 })
-	c.edit(1, func(p *ferryman.Placement) { p.Address = "127.0.0.9:11860" }) // off the management host
+	c.topology.Services = slices.DeleteFunc(c.topology.Services, func(p model.Placement) bool { return p.ID == 4 })
+	c.edit(1, func(p *model.Placement) { p.Address = "127.0.0.9:11860" }) // off the management host
 	c.server.Update(func(s *fake.State) { s.Hostnames[1] = "127.0.0.9" })
 	c.placeThird("")
 	c.create("release/bin/ndb_mgm", fake.ClientScript)
@@ -37,22 +37,22 @@ func newFakeRonDB(t *testing.T) *fakeCluster {
 
 // placeThird puts data node 3 on a host, or removes it.
 func (c *fakeCluster) placeThird(host string) {
-	c.topology.Services = slices.DeleteFunc(c.topology.Services, func(p ferryman.Placement) bool { return p.ID == 3 })
+	c.topology.Services = slices.DeleteFunc(c.topology.Services, func(p model.Placement) bool { return p.ID == 3 })
 	if host != "" {
 		c.topology.Services = append(c.topology.Services,
-			ferryman.Placement{ID: 3, Role: RoleData, Group: "0", Address: host + ":11860", Since: 2})
+			model.Placement{ID: 3, Role: RoleData, Group: "0", Address: host + ":11860", Since: 2})
 	}
 	c.publish()
 }
 
 func (c *fakeCluster) configure() (string, error) {
-	result, err := c.engine.Do(c.t.Context(), ferryman.OpConfigure, ferryman.Args{})
+	result, err := c.engine.Do(c.t.Context(), model.OpConfigure, model.Args{})
 	return strings.Join(result.Notes, "; "), err
 }
 
 // needsConfigure reports whether the planner would run the configure operation.
 func (c *fakeCluster) needsConfigure() bool {
-	return c.status().Membership.Needs == ferryman.NeedsConfigure
+	return c.status().Membership.Needs == model.NeedsConfigure
 }
 
 // expectThird checks both the served configuration and what the running processes know.
@@ -150,10 +150,10 @@ func TestActivationChangesNoConnection(t *testing.T) {
 		if file != "" {
 			c.create(adoptedFile, file)
 		}
-		topology := ferryman.Topology{Created: true, Services: []ferryman.Placement{placement(49, "m:1186")}}
+		topology := model.Topology{Created: true, Services: []model.Placement{placement(49, "m:1186")}}
 		activate := func(since uint64, ids ...int) *configini.Config {
 			for _, id := range ids {
-				topology.Services = append(topology.Services, ferryman.Placement{
+				topology.Services = append(topology.Services, model.Placement{
 					ID: id, Role: RoleData, Group: fmt.Sprint((id - 1) / 3), Address: fmt.Sprintf("n%d:2202", id), Since: since,
 				})
 			}
@@ -191,7 +191,7 @@ func newHandmadeRonDB(t *testing.T, id int) *fakeCluster {
 	must(t, os.Remove(c.path(dbhooks.ClusterInfoFile)))
 	c.topology.Adopted = true
 	c.topology.Services = slices.DeleteFunc(c.topology.Services,
-		func(p ferryman.Placement) bool { return p.ID == 3 || p.ID == 4 })
+		func(p model.Placement) bool { return p.ID == 3 || p.ID == 4 })
 	return c
 }
 
@@ -228,7 +228,7 @@ func TestInactiveNodesBlockNoDataNode(t *testing.T) {
 		t.Errorf("before the adoption: %+v, %+v", in, in.Adoption)
 	}
 	c.publish()
-	_, err := c.engine.Do(t.Context(), ferryman.OpVerify, ferryman.Args{}) // fetches the packed configuration
+	_, err := c.engine.Do(t.Context(), model.OpVerify, model.Args{}) // fetches the packed configuration
 	must(t, err)
 	must(t, c.engine.(dbhooks.Stopper).Stop(t.Context()))
 }

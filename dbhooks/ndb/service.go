@@ -13,11 +13,11 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/engine"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // service holds what the engines of all roles have in common.
@@ -35,7 +35,7 @@ type service struct {
 	// readTables is selectAll, except in tests.
 	readTables func(ctx context.Context, v snapshot, names ...string) ([][]row, error)
 	// disk is diskOf, except in tests.
-	disk func(dir string) *ferryman.Disk
+	disk func(dir string) *model.Disk
 }
 
 // process is a running server.
@@ -44,23 +44,23 @@ type process struct {
 	args []string
 }
 
-func (s *service) traits(ops ...ferryman.Op) ferryman.Traits {
-	return ferryman.Traits{
+func (s *service) traits(ops ...model.Op) model.Traits {
+	return model.Traits{
 		Tiers: s.product.tiers(), Roles: s.product.roles(), MaxDownPerGroup: 1,
-		Ops: append(ops, ferryman.OpConfigure, ferryman.OpPreflight),
+		Ops: append(ops, model.OpConfigure, model.OpPreflight),
 	}
 }
 
 func (s *service) path(name string) string { return filepath.Join(s.cfg.Dir, name) }
 
-func (s *service) unsupported(op ferryman.Op) error {
-	return fmt.Errorf("%s on a %s node: %w", op, s.role, ferryman.ErrUnsupported)
+func (s *service) unsupported(op model.Op) error {
+	return fmt.Errorf("%s on a %s node: %w", op, s.role, model.ErrUnsupported)
 }
 
 // snapshot is what the host knows of the service without asking a server.
 type snapshot struct {
-	topology *ferryman.Topology // nil until the services have been placed
-	self     ferryman.Placement // zero for a spare
+	topology *model.Topology // nil until the services have been placed
+	self     model.Placement // zero for a spare
 	stored   settings
 	launch   launch
 	process  process // zero if none is running
@@ -142,7 +142,7 @@ func (s *service) startSnapshot() (snapshot, error) {
 // first that answers, and a new one cannot admit them until the data nodes have restarted.
 func (v snapshot) managementAddrs() (addrs []string) {
 	all := v.topology.OfRole(RoleManagement)
-	slices.SortStableFunc(all, func(a, b ferryman.Placement) int { return cmp.Compare(a.Since, b.Since) })
+	slices.SortStableFunc(all, func(a, b model.Placement) int { return cmp.Compare(a.Since, b.Since) })
 	for _, p := range all {
 		addrs = append(addrs, p.Address)
 	}
@@ -195,7 +195,7 @@ func blocked(reasons ...string) error {
 }
 
 // setUnobservable marks a server that is alive but cannot be queried.
-func setUnobservable(in *ferryman.Instance, err error) {
+func setUnobservable(in *model.Instance, err error) {
 	in.Running, in.Healthy, in.Version = true, false, cmp.Or(in.Version, "unknown")
 	in.Unobservable, in.Reason = err.Error(), err.Error()
 }

@@ -15,11 +15,11 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 const (
@@ -41,8 +41,8 @@ type sqlNode struct {
 	stateMu    sync.Mutex
 	pool       *sql.DB
 	arbitrator *int
-	full       string         // why inserts fail, if they do
-	work       *ferryman.Work // of a redistribution
+	full       string      // why inserts fail, if they do
+	work       *model.Work // of a redistribution
 
 	discovery     discovery
 	epochs        epochWatch
@@ -50,10 +50,10 @@ type sqlNode struct {
 	preservedDirs preservedDirs
 }
 
-func (s *sqlNode) Traits() ferryman.Traits {
-	t := s.traits(ferryman.OpDrain, ferryman.OpUndrain, ferryman.OpRedistribute, ferryman.OpVerify)
+func (s *sqlNode) Traits() model.Traits {
+	t := s.traits(model.OpDrain, model.OpUndrain, model.OpRedistribute, model.OpVerify)
 	if s.dataDir() != s.cfg.Dir { // see preserveFiles
-		t.Ops = append(t.Ops, ferryman.OpClone)
+		t.Ops = append(t.Ops, model.OpClone)
 	}
 	return t
 }
@@ -113,17 +113,17 @@ func errorNumber(err error) int {
 	return 0
 }
 
-func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
+func (s *sqlNode) Status(ctx context.Context) (model.Instance, error) {
 	v, err := s.statusSnapshot()
 	if err != nil {
-		return ferryman.Instance{}, err
+		return model.Instance{}, err
 	}
 	db, err := s.db()
 	if err != nil {
-		return ferryman.Instance{}, err
+		return model.Instance{}, err
 	}
 	// An SQL node holds none of the cluster's data, so only a running one can be adopted.
-	in := ferryman.Instance{PID: v.process.PID, Initialised: v.self.ID != 0 && exists(s.dataDir())}
+	in := model.Instance{PID: v.process.PID, Initialised: v.self.ID != 0 && exists(s.dataDir())}
 	in.SetAside = s.preservedDirs.list(s.dataDir())
 	if v.running() {
 		in.CannotClone = s.whyCannotClone(v)
@@ -146,7 +146,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 	in.Running, in.Initialised, in.Version = true, true, v.launch.Version
 	if in.Version == "" {
 		if err := db.QueryRowContext(ctx, "SELECT @@version").Scan(&in.Version); err != nil {
-			return ferryman.Instance{}, err
+			return model.Instance{}, err
 		}
 		in.Version = serverVersion.FindString(in.Version)
 	}
@@ -157,7 +157,7 @@ func (s *sqlNode) Status(ctx context.Context) (ferryman.Instance, error) {
 		in.Adoption = s.adoption(ctx, db, in.Membership.ID)
 	}
 	s.stateMu.Lock()
-	in.Work, in.Detail = s.work, &ferryman.Detail{Node: &ferryman.NodeDetail{Arbitrator: s.arbitrator}}
+	in.Work, in.Detail = s.work, &model.Detail{Node: &model.NodeDetail{Arbitrator: s.arbitrator}}
 	in.ReadOnly = s.full
 	s.stateMu.Unlock()
 	in.Reason = s.discovery.whyNotReady(ctx, db, whyNotReady(ctx, db, status))
@@ -272,24 +272,24 @@ func (s *sqlNode) findFullNode(ctx context.Context, db *sql.DB) {
 	s.full = full
 }
 
-func (s *sqlNode) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (s *sqlNode) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	switch op {
-	case ferryman.OpConfigure:
+	case model.OpConfigure:
 		return s.configureClient(ctx, args)
-	case ferryman.OpPreflight:
+	case model.OpPreflight:
 		return s.preflight(ctx, s, args, s.checkOptions)
-	case ferryman.OpVerify:
-		return ferryman.Result{}, s.awaitPool(ctx)
-	case ferryman.OpDrain:
+	case model.OpVerify:
+		return model.Result{}, s.awaitPool(ctx)
+	case model.OpDrain:
 		return s.drain(ctx)
-	case ferryman.OpUndrain:
-		return ferryman.Result{}, removeIfExists(s.path(drainedFile))
-	case ferryman.OpRedistribute:
+	case model.OpUndrain:
+		return model.Result{}, removeIfExists(s.path(drainedFile))
+	case model.OpRedistribute:
 		return s.redistribute(ctx)
-	case ferryman.OpClone:
+	case model.OpClone:
 		return s.preserveFiles()
 	}
-	return ferryman.Result{}, s.unsupported(op)
+	return model.Result{}, s.unsupported(op)
 }
 
 // Stop only checks that the server may stop. The unit's signal then stops it cleanly.
@@ -319,8 +319,8 @@ func (s *sqlNode) checkSchemaChanges(ctx context.Context) error {
 }
 
 // adoption describes an SQL node that was running before the cluster had a topology.
-func (s *sqlNode) adoption(ctx context.Context, db *sql.DB, id int) *ferryman.Adoption {
-	a := &ferryman.Adoption{Changes: []string{"the definitions of any triggers, views, routines, events and local " +
+func (s *sqlNode) adoption(ctx context.Context, db *sql.DB, id int) *model.Adoption {
+	a := &model.Adoption{Changes: []string{"the definitions of any triggers, views, routines, events and local " +
 		"accounts will be kept in the NDB table mysql." + sqlobjects.TableName + ", for new SQL nodes"}}
 	if id == 0 {
 		a.Wrong = append(a.Wrong, "mysqld is not connected to an NDB cluster")

@@ -6,12 +6,12 @@ import (
 	"database/sql"
 	"fmt"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // describeAccess reports the settings that keep applications out. The agent's own session proves
 // nothing about them, because administrators are exempt. It returns false if no client can connect.
-func describeAccess(ctx context.Context, db *sql.DB, in *ferryman.Instance, connections int) bool {
+func describeAccess(ctx context.Context, db *sql.DB, in *model.Instance, connections int) bool {
 	var offline, readOnly bool
 	var limit int
 	err := db.QueryRowContext(ctx, "SELECT @@offline_mode, @@read_only, @@max_connections").Scan(&offline, &readOnly, &limit)

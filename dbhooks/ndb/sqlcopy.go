@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/model"
 )
 
 const (
@@ -42,7 +42,7 @@ func (s *sqlNode) awaitsRestart() bool {
 }
 
 // describeNewNode reports whether the server is still waiting for its objects, and if so says why.
-func (s *sqlNode) describeNewNode(in *ferryman.Instance) bool {
+func (s *sqlNode) describeNewNode(in *model.Instance) bool {
 	if !exists(s.path(newNodeFile)) {
 		return false
 	}
@@ -50,7 +50,7 @@ func (s *sqlNode) describeNewNode(in *ferryman.Instance) bool {
 		"local accounts of the others"
 	if s.awaitsRestart() {
 		in.Reason = "mysqld must restart, so that NDB grants its stored users their privileges on the copied objects"
-		in.Membership.Needs, in.Membership.Why = ferryman.NeedsRestart, in.Reason
+		in.Membership.Needs, in.Membership.Why = model.NeedsRestart, in.Reason
 	} else if err := s.sharing.lastError(); err != nil {
 		in.Reason += fmt.Sprintf(": %v; to let it serve as it is, delete %s", err, s.path(newNodeFile))
 	}
@@ -71,7 +71,7 @@ func (s *sqlNode) copyObjects(ctx context.Context, db *sql.DB, v snapshot) error
 	}
 	// Of several new nodes, the first does not wait for the others. A rebuilt one is the newest.
 	rebuilt := len(s.preservedDirs.list(s.dataDir())) > 0
-	hasElder := slices.ContainsFunc(v.topology.OfRole(RoleSQL), func(p ferryman.Placement) bool {
+	hasElder := slices.ContainsFunc(v.topology.OfRole(RoleSQL), func(p model.Placement) bool {
 		older := cmp.Or(cmp.Compare(p.Since, v.self.Since), cmp.Compare(p.ID, v.self.ID)) < 0
 		return p.Runs() && (older || rebuilt && p.ID != v.self.ID)
 	})

@@ -5,8 +5,8 @@ import (
 	"database/sql"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 const (
@@ -20,7 +20,7 @@ const (
 )
 
 // drain takes the server out of load balancing, and waits briefly for its clients to leave.
-func (s *sqlNode) drain(ctx context.Context) (result ferryman.Result, err error) {
+func (s *sqlNode) drain(ctx context.Context) (result model.Result, err error) {
 	// Otherwise the server would stay drained for as long as the schema change takes.
 	if err := s.checkSchemaChanges(ctx); err != nil {
 		return result, err

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/configini"
+	"ferryman/model"
 )
 
 // When a data node falls silent, commits wait until NDB has missed four of its heartbeats, although
@@ -72,7 +72,7 @@ func readEpochs(ctx context.Context, db *sql.DB) string {
 
 // epochInterval returns the longest time between two epochs of a healthy cluster.
 func epochInterval(parameters map[string]string) time.Duration {
-	value, set := configini.Params(ferryman.ParametersOf(parameters, RoleData)).Get("TimeBetweenEpochs")
+	value, set := configini.Params(model.ParametersOf(parameters, RoleData)).Get("TimeBetweenEpochs")
 	if !set {
 		return 100 * time.Millisecond
 	}

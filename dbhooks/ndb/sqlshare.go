@@ -10,9 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/sqlobjects"
+	"ferryman/model"
 )
 
 const (
@@ -77,7 +77,7 @@ func (s *sqlNode) publishObjects(ctx context.Context, db *sql.DB, v snapshot) er
 		return err
 	}
 	interval := publishEvery
-	if !noTable && slices.ContainsFunc(v.topology.OfRole(RoleSQL), func(p ferryman.Placement) bool {
+	if !noTable && slices.ContainsFunc(v.topology.OfRole(RoleSQL), func(p model.Placement) bool {
 		return p.Runs() && !slices.ContainsFunc(entries, func(e sqlobjects.Entry) bool { return isEntryOf(e, p) })
 	}) {
 		interval = publishSoon
@@ -105,7 +105,7 @@ func (s *sqlNode) publishObjects(ctx context.Context, db *sql.DB, v snapshot) er
 	return errors.Join(err, s.compareObjects(ctx, db, v, own, entries))
 }
 
-func isEntryOf(e sqlobjects.Entry, p ferryman.Placement) bool {
+func isEntryOf(e sqlobjects.Entry, p model.Placement) bool {
 	return e.NodeID == p.ID && e.Since == p.Since
 }
 

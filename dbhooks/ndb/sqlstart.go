@@ -12,10 +12,10 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 func (s *sqlNode) username() string { return cmp.Or(s.cfg.Username, "root") }
@@ -49,7 +49,7 @@ func sameDir(a, b string) bool {
 }
 
 func serverOptions(parameters map[string]string) map[string]string {
-	options := ferryman.ParametersOf(parameters, RoleSQL)
+	options := model.ParametersOf(parameters, RoleSQL)
 	maps.DeleteFunc(options, func(name, _ string) bool { return !isServerOption(name) })
 	return options
 }
@@ -124,14 +124,14 @@ func (s *sqlNode) prepareStart(ctx context.Context, v snapshot, home string) err
 
 // preserveFiles moves a stopped server's datadir aside, so that it starts as a new SQL node. An
 // adopted server's datadir also holds the agent's files, and its my.cnf may name paths in it.
-func (s *sqlNode) preserveFiles() (ferryman.Result, error) {
+func (s *sqlNode) preserveFiles() (model.Result, error) {
 	switch v, err := s.stoppedSnapshot(); {
 	case s.dataDir() == s.cfg.Dir:
-		return ferryman.Result{}, s.unsupported(ferryman.OpClone)
+		return model.Result{}, s.unsupported(model.OpClone)
 	case err != nil || !exists(s.dataDir()):
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	case s.whyCannotClone(v) != "":
-		return ferryman.Result{}, blocked(s.whyCannotClone(v))
+		return model.Result{}, blocked(s.whyCannotClone(v))
 	}
 	return preserve(s.dataDir())
 }
@@ -182,7 +182,7 @@ func (s *sqlNode) initialize(ctx context.Context, home string) error {
 	}
 	password := s.cfg.CurrentPassword()
 	if password == "" {
-		return fmt.Errorf("%w: an SQL node needs password_file", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: an SQL node needs password_file", model.ErrInvalid)
 	}
 	// Each attempt has a directory of its own, because the mysqld of an interrupted one may still
 	// run.

@@ -14,10 +14,10 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // scratchConfig is the cluster in which a backup is verified. Diskless keeps it from writing any
@@ -46,7 +46,7 @@ HostName=127.0.0.1
 `
 
 // scratchOverhead is the memory that the scratch cluster needs besides DataMemory.
-const scratchOverhead ferryman.Bytes = 512 << 20
+const scratchOverhead model.Bytes = 512 << 20
 
 // schemaLimits are the parameters that the scratch cluster takes from the real one.
 var schemaLimits = []string{
@@ -95,8 +95,8 @@ type scratchCluster struct {
 	stop    context.CancelCauseFunc
 }
 
-func (s *scratchCluster) start(ctx context.Context, memory ferryman.Bytes) error {
-	s.job.Report(ferryman.Work{What: "is starting a temporary cluster"})
+func (s *scratchCluster) start(ctx context.Context, memory model.Bytes) error {
+	s.job.Report(model.Work{What: "is starting a temporary cluster"})
 	dir := filepath.Join(s.job.Dir, "cluster")
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -104,7 +104,7 @@ func (s *scratchCluster) start(ctx context.Context, memory ferryman.Bytes) error
 	}
 	address := listener.Addr().String()
 	var limits strings.Builder
-	for name, value := range ferryman.ParametersOf(s.job.Parameters, RoleData) {
+	for name, value := range model.ParametersOf(s.job.Parameters, RoleData) {
 		if slices.Contains(schemaLimits, strings.ToLower(name)) {
 			fmt.Fprintf(&limits, "%s=%s\n", name, value)
 		}

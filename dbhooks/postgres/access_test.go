@@ -8,11 +8,11 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
+	"ferryman/model"
 )
 
-func access(lines ...string) ferryman.Args {
-	return ferryman.Args{Parameters: ferryman.Database{Access: lines}.Target().Parameters}
+func access(lines ...string) model.Args {
+	return model.Args{Parameters: model.Database{Access: lines}.Target().Parameters}
 }
 
 // letsIn tells whether a role with the password gets in.
@@ -58,33 +58,33 @@ func TestAccess(t *testing.T) {
 	holds("before", true)
 	rules := access("hostssl all other all cert", "host all app 127.0.0.0/8 scram-sha-256", "host all all all reject")
 	for _, n := range both {
-		if r := n.must(ferryman.OpPreflight, rules); len(r.Blockers) > 0 {
+		if r := n.must(model.OpPreflight, rules); len(r.Blockers) > 0 {
 			t.Fatalf("got %+v, want no blockers", r)
 		}
-		if r := n.must(ferryman.OpConfigure, rules); r.RestartNeeded {
+		if r := n.must(model.OpConfigure, rules); r.RestartNeeded {
 			t.Errorf("rules need a restart: %+v", r)
 		}
-		n.must(ferryman.OpVerify, rules)
+		n.must(model.OpVerify, rules)
 	}
 	holds("by reload", false)
 
 	wrong := access("host all app 127.0.0.0/8 scram", "hostssl all all all cert", "host all all 300.0.0.1/8 md5")
-	r := replica.must(ferryman.OpPreflight, wrong)
+	r := replica.must(model.OpPreflight, wrong)
 	if len(r.Blockers) != 1 || !strings.Contains(r.Blockers[0], `"host all app 127.0.0.0/8 scram": invalid authentication method "scram"`) || strings.Contains(r.Blockers[0], "hostssl") {
 		t.Errorf("wrong rules: got %q", r.Blockers)
 	}
-	if _, err := replica.try(ferryman.OpConfigure, wrong); err == nil {
+	if _, err := replica.try(model.OpConfigure, wrong); err == nil {
 		t.Error("wrong rules were taken")
 	}
-	replica.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	replica.must(model.OpFence, model.Args{Epoch: 1})
 	<-replica.ended
-	replica.must(ferryman.OpConfigure, access("host all app all scram-sha-256"))
+	replica.must(model.OpConfigure, access("host all app all scram-sha-256"))
 	replica.start()
 	if !replica.letsIn("app") || replica.letsIn("other") {
 		t.Error("rules of a server that was down do not hold from its next start on")
 	}
 	for _, n := range both {
-		n.must(ferryman.OpConfigure, ferryman.Args{})
+		n.must(model.OpConfigure, model.Args{})
 	}
 	holds("without rules of the document", true)
 	if now := file(primary); now != own {

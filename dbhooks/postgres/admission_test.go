@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 )
 
 func (n *instance) setMembers(members ...string) {
@@ -56,20 +56,20 @@ func TestOnlyMembersAreAdmitted(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	n.start()
-	n.must(ferryman.OpInitialise, ferryman.Args{})
-	n.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	n.must(model.OpInitialise, model.Args{})
+	n.must(model.OpPromote, model.Args{Epoch: 1})
 	admin := n.openSession("postgres")
 	warnsAsExpected := noWarnings
 	rulesBecome := func(want string) {
 		t.Helper()
-		n.tended(want, func(in ferryman.Instance) bool {
+		n.tended(want, func(in model.Instance) bool {
 			return warnsAsExpected(in) && want == admin(`select concat_ws(' ', min(type),
 				string_agg(address, ','), min(auth_method)) from pg_hba_file_rules where user_name <> '{all}'`)
 		})
 	}
 	plain, secured := access("host all all all reject"), access("host all all all reject")
 	n.setMembers("127.0.0.2:5432")
-	n.must(ferryman.OpConfigure, plain)
+	n.must(model.OpConfigure, plain)
 	rulesBecome("host 127.0.0.2,samehost scram-sha-256")
 	n.setMembers("127.0.0.3:5432", "[::1]:5432")
 	rulesBecome("host 127.0.0.3,::1,samehost scram-sha-256")
@@ -77,7 +77,7 @@ func TestOnlyMembersAreAdmitted(t *testing.T) {
 	cert := expiredCertificate(t)
 	secured.Parameters["ssl"] = "on"
 	secured.Parameters["ssl_cert_file"], secured.Parameters["ssl_key_file"] = cert, cert
-	n.must(ferryman.OpConfigure, secured)
+	n.must(model.OpConfigure, secured)
 	rulesBecome("hostssl 127.0.0.3,::1,samehost scram-sha-256")
 	if n.letsIn("postgres") {
 		t.Error("the agent's role can log in without TLS")
@@ -87,8 +87,8 @@ func TestOnlyMembersAreAdmitted(t *testing.T) {
 	verifying.replaceEngine()
 	verifying.until("the certificate has expired", unobservable("expired"))
 
-	n.must(ferryman.OpConfigure, plain)
-	n.must(ferryman.OpVerify, plain)
+	n.must(model.OpConfigure, plain)
+	n.must(model.OpVerify, plain)
 	admin("set password_encryption = md5; alter role postgres password " + passwordLiteral)
 	n.replaceEngine()
 	rulesBecome("host 127.0.0.3,::1,samehost md5")

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // byItsOwner runs a program of PostgreSQL's as a person does.
@@ -40,7 +40,7 @@ func (n *instance) setUpByHand(name string, args ...string) (pid int) {
 		_ = cmd.Process.Signal(syscall.SIGQUIT)
 		<-ended
 	})
-	return n.until("it serves", func(in ferryman.Instance) bool { return in.Writable || in.Streaming }).PID
+	return n.until("it serves", func(in model.Instance) bool { return in.Writable || in.Streaming }).PID
 }
 
 // A primary and standbys that were set up by hand become a cluster with synchronous replication and
@@ -59,20 +59,20 @@ func TestARunningClusterIsAdopted(t *testing.T) {
 	for slot, n := range map[string]*instance{"repmgr_slot_2": b, "repmgr_slot_3": c} {
 		pids[n] = n.setUpByHand("pg_basebackup", "--no-sync", "-R", "-C", "-S", slot, "-c", "fast", "-h", host, "-p", port, "-U", "postgres")
 	}
-	sync := &ferryman.Sync{Replicas: 1, Of: []string{a.cfg.Address, b.cfg.Address, c.cfg.Address}}
+	sync := &model.Sync{Replicas: 1, Of: []string{a.cfg.Address, b.cfg.Address, c.cfg.Address}}
 	for n := range pids {
-		n.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"work_mem": "7MB"}})
+		n.must(model.OpConfigure, model.Args{Parameters: map[string]string{"work_mem": "7MB"}})
 	}
-	a.must(ferryman.OpPromote, ferryman.Args{Epoch: 1, Sync: sync})
+	a.must(model.OpPromote, model.Args{Epoch: 1, Sync: sync})
 	for n := range pids {
-		n.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: a.cfg.Address, Sync: sync})
+		n.must(model.OpFollow, model.Args{Epoch: 1, From: a.cfg.Address, Sync: sync})
 	}
 	a.comesTo("2", "select count(*) from pg_stat_replication where sync_state = 'quorum'")
 	a.ask("create table kv as select 'kept' k")
 	a.handsOver(b, 1)
-	c.must(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: b.cfg.Address, Sync: sync})
+	c.must(model.OpFollow, model.Args{Epoch: 2, From: b.cfg.Address, Sync: sync})
 	for _, n := range []*instance{a, b, c} {
-		in := n.until("it is well", func(in ferryman.Instance) bool { return in.Healthy })
+		in := n.until("it is well", func(in model.Instance) bool { return in.Healthy })
 		if got := n.ask("select k || current_setting('work_mem') from kv"); got != "kept7MB" || in.SyncReplicas != 1 || n != a && in.PID != pids[n] {
 			t.Errorf("%s has %q and is %+v; want its row, its parameter, and process %d", n.cfg.Address, got, in, pids[n])
 		}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A server that somebody else set up is told apart from one of the cluster's, and keeps its data,
@@ -18,8 +18,8 @@ func TestAdoption(t *testing.T) {
 	n := newInstance(t, server(t), nil)
 	data := filepath.Join(n.cfg.Dir, "data")
 	n.start() // makes the files that a person would have made
-	n.must(ferryman.OpInitialise, ferryman.Args{})
-	n.must(ferryman.OpFence, ferryman.Args{})
+	n.must(model.OpInitialise, model.Args{})
+	n.must(model.OpFence, model.Args{})
 	<-n.ended
 	if err := os.Remove(filepath.Join(n.cfg.Dir, "ferryman-marker.json")); err != nil {
 		t.Fatal(err)
@@ -41,28 +41,28 @@ func TestAdoption(t *testing.T) {
 		_ = cmd.Process.Kill()
 		<-ended
 	})
-	n.until("it answers", func(in ferryman.Instance) bool { return in.Writable }) // it tells its version sooner
+	n.until("it answers", func(in model.Instance) bool { return in.Writable }) // it tells its version sooner
 	n.ask("create table kv (k text); insert into kv values ('theirs'); select pg_create_physical_replication_slot('barman')")
 
-	in := n.until("it tells what adoption means", func(in ferryman.Instance) bool { return in.Adoption != nil })
+	in := n.until("it tells what adoption means", func(in model.Instance) bool { return in.Adoption != nil })
 	if !in.Initialised || !in.Writable || in.Healthy || len(in.Adoption.Wrong) > 0 || !strings.Contains(strings.Join(in.Adoption.Changes, "\n"), "barman") {
 		t.Errorf("a database of before: got %+v with %+v; want it writable and not healthy, nothing wrong, and its slot named", in, in.Adoption)
 	}
-	if _, err := n.try(ferryman.OpInitialise, ferryman.Args{}); err == nil {
+	if _, err := n.try(model.OpInitialise, model.Args{}); err == nil {
 		t.Error("initialise: got nil, want it refused where there are data")
 	}
-	n.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	if now := n.until("it is the cluster's", func(in ferryman.Instance) bool { return in.Healthy }); now.PID != cmd.Process.Pid || now.Adoption != nil {
+	n.must(model.OpPromote, model.Args{Epoch: 1})
+	if now := n.until("it is the cluster's", func(in model.Instance) bool { return in.Healthy }); now.PID != cmd.Process.Pid || now.Adoption != nil {
 		t.Errorf("adopted: got %+v, want process %d as before", now, cmd.Process.Pid)
 	}
 
 	replica := newInstance(t, n.cfg.Program, nil)
 	replica.start()
-	from := ferryman.Args{Epoch: 1, From: n.cfg.Address}
-	replica.must(ferryman.OpClone, from)
+	from := model.Args{Epoch: 1, From: n.cfg.Address}
+	replica.must(model.OpClone, from)
 	<-replica.ended
 	replica.start()
-	replica.must(ferryman.OpFollow, from)
+	replica.must(model.OpFollow, from)
 	if got := replica.ask("select k from kv"); got != "theirs" {
 		t.Errorf("a replica of it has %q", got)
 	}
@@ -79,7 +79,7 @@ func TestTablespacesAreCopied(t *testing.T) {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	replica.must(ferryman.OpFence, ferryman.Args{Epoch: 1}) // it would make the tablespace in the same directory
+	replica.must(model.OpFence, model.Args{Epoch: 1}) // it would make the tablespace in the same directory
 	<-replica.ended
 	log, link := filepath.Join(t.TempDir(), "wal"), filepath.Join(replica.cfg.Dir, "data", "pg_wal")
 	primary.ask("create tablespace far location '" + dir + "'")
@@ -88,17 +88,17 @@ func TestTablespacesAreCopied(t *testing.T) {
 		t.Fatal(err)
 	}
 	replica.start()
-	replica.must(ferryman.OpFence, ferryman.Args{})
+	replica.must(model.OpFence, model.Args{})
 	<-replica.ended
 	if err := errors.Join(os.Rename(link, log), os.Symlink(log, link)); err != nil { // the log on a disk of its own
 		t.Fatal(err)
 	}
 	replica.start()
-	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
-	replica.must(ferryman.OpClone, from)
+	from := model.Args{Epoch: 1, From: primary.cfg.Address}
+	replica.must(model.OpClone, from)
 	<-replica.ended
 	replica.start()
-	replica.must(ferryman.OpFollow, from)
+	replica.must(model.OpFollow, from)
 	if got := replica.ask("select k from kv"); got != "there" {
 		t.Errorf("the table in a tablespace: got %q", got)
 	}

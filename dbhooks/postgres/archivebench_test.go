@@ -14,11 +14,11 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/internal/s3test"
+	"ferryman/model"
 )
 
 // TestArchivingBenchmark has one server archive the same backlog in turn with Ferryman's command
@@ -54,7 +54,7 @@ func TestArchivingBenchmark(t *testing.T) {
 	measure := func(command string) (mibPerSecond float64) {
 		runs++
 		use(pgbackrest.ArchiveCommand(dir))
-		c.repository.Repository = ferryman.Repository{Name: "shop", S3: &ferryman.S3Repository{Endpoint: endpoint,
+		c.repository.Repository = model.Repository{Name: "shop", S3: &model.S3Repository{Endpoint: endpoint,
 			Region: s3test.Region, Bucket: s3test.Bucket, Prefix: strconv.Itoa(runs), PathStyle: true}}
 		n.setCluster(dbhooks.ClusterInfo{Backups: &c.repository})
 		c.prepare()

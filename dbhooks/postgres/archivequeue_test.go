@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // archivingPair shares an archive whose command refuses to overwrite files.
@@ -25,8 +25,8 @@ func newArchivingPair(t *testing.T, restores bool) archivingPair {
 	if restores {
 		with["restore_command"] = "cp " + file + " %p"
 	}
-	p.old.must(ferryman.OpConfigure, ferryman.Args{Parameters: with})
-	p.next.must(ferryman.OpConfigure, ferryman.Args{Parameters: with})
+	p.old.must(model.OpConfigure, model.Args{Parameters: with})
+	p.next.must(model.OpConfigure, model.Args{Parameters: with})
 	p.old.founds().ask("create table kv (k int)")
 	return p
 }
@@ -50,7 +50,7 @@ func (p archivingPair) catchUp() {
 func (p archivingPair) failOver() {
 	p.catchUp()
 	p.old.stopImmediately()
-	p.next.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	p.next.must(model.OpPromote, model.Args{Epoch: 2})
 }
 
 func (p archivingPair) archiveByHand(segment string) {
@@ -63,14 +63,14 @@ func (p archivingPair) has(segment string) bool {
 	return err == nil
 }
 
-func warnsOfGap(in ferryman.Instance) bool {
+func warnsOfGap(in model.Instance) bool {
 	return strings.Contains(strings.Join(in.Warnings, "\n"), "WAL archive may lack")
 }
 
 func TestFailoverArchivesTheBacklog(t *testing.T) {
 	t.Parallel()
 	p := newArchivingPair(t, true)
-	p.next.rejoins(ferryman.OpClone, p.old, 1)
+	p.next.rejoins(model.OpClone, p.old, 1)
 	p.old.archived()
 	p.old.plantFiles("", "../blocked")
 	duplicate, unarchived := p.old.completeSegment(), p.old.completeSegment()
@@ -82,7 +82,7 @@ func TestFailoverArchivesTheBacklog(t *testing.T) {
 	}
 	p.failOver()
 	p.archiveByHand(duplicate)
-	in := p.next.tended("the backlog is archived", func(in ferryman.Instance) bool {
+	in := p.next.tended("the backlog is archived", func(in model.Instance) bool {
 		return p.has(unarchived) || warnsOfGap(in)
 	})
 	if warnsOfGap(in) {
@@ -95,7 +95,7 @@ func TestFailoverReportsAnArchiveGap(t *testing.T) {
 	p := newArchivingPair(t, true)
 	p.old.plantFiles("", "../blocked")
 	lost := p.old.completeSegment() // before the standby's base backup
-	p.next.rejoins(ferryman.OpClone, p.old, 1)
+	p.next.rejoins(model.OpClone, p.old, 1)
 	p.failOver()
 	in := p.next.tended("the gap is reported", warnsOfGap)
 	p.next.Detail(t.Context(), in.Detail)
@@ -108,20 +108,20 @@ func TestFailoverReportsAnArchiveGap(t *testing.T) {
 		p.archiveByHand(segment)
 	}
 	p.next.ExpireArchiveTimers()
-	p.next.tended("the gap is closed", func(in ferryman.Instance) bool { return !warnsOfGap(in) })
+	p.next.tended("the gap is closed", func(in model.Instance) bool { return !warnsOfGap(in) })
 }
 
 // Without restore_command a duplicate cannot be recognized, but it must not block the archiver.
 func TestRejectedSegmentIsSkipped(t *testing.T) {
 	t.Parallel()
 	p := newArchivingPair(t, false)
-	p.next.rejoins(ferryman.OpClone, p.old, 1)
+	p.next.rejoins(model.OpClone, p.old, 1)
 	p.old.archived()
 	p.old.plantFiles("", "../blocked")
 	duplicate, unarchived := p.old.completeSegment(), p.old.completeSegment()
 	p.failOver()
 	p.archiveByHand(duplicate)
-	p.next.tended("archiving continues", func(in ferryman.Instance) bool {
+	p.next.tended("archiving continues", func(in model.Instance) bool {
 		p.next.ExpireArchiveTimers()
 		return p.has(unarchived) && warnsOfGap(in)
 	})
@@ -158,7 +158,7 @@ func TestRejectedPartialSegmentIsSkipped(t *testing.T) {
 	replica.promoteAt(2)
 	replica.comesTo(segment+".partial", "select last_failed_wal from pg_stat_archiver")
 	next := replica.ask("select pg_walfile_name(pg_switch_wal())")
-	replica.tended("archiving continues", func(ferryman.Instance) bool {
+	replica.tended("archiving continues", func(model.Instance) bool {
 		_, err := os.Stat(archive + "/" + next)
 		return err == nil
 	})
@@ -167,15 +167,15 @@ func TestRejectedPartialSegmentIsSkipped(t *testing.T) {
 func TestHungArchiverDoesNotBlockCommits(t *testing.T) {
 	t.Parallel()
 	p := newArchivingPair(t, true)
-	p.next.rejoins(ferryman.OpClone, p.old, 1)
+	p.next.rejoins(model.OpClone, p.old, 1)
 	p.old.ask("alter system set archive_command = 'sleep 600'")
 	p.old.ask("select pg_reload_conf()")
 	p.old.comesTo("sleep 600", "show archive_command")
 	p.old.setMembers(p.next.cfg.Address)
 	segment := p.old.completeSegment()
 	p.catchUp()
-	final := p.old.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
-	p.next.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
+	final := p.old.must(model.OpFence, model.Args{Epoch: 1})
+	p.next.must(model.OpVerify, model.Args{History: final.History, Position: final.Position})
 	p.next.promoteAt(2)
 	keepsArchiving := func(why string) {
 		t.Helper()
@@ -184,14 +184,14 @@ func TestHungArchiverDoesNotBlockCommits(t *testing.T) {
 			t.Fatalf("the backlog was abandoned although %s", why)
 		}
 	}
-	p.old.until("the grace period is over", func(in ferryman.Instance) bool {
+	p.old.until("the grace period is over", func(in model.Instance) bool {
 		return strings.Contains(in.Reason, "kill -QUIT")
 	})
 	keepsArchiving("no commit waits")
-	p.next.must(ferryman.OpSync, ferryman.Args{Sync: &ferryman.Sync{Replicas: 1, Of: []string{p.old.cfg.Address}}})
+	p.next.must(model.OpSync, model.Args{Sync: &model.Sync{Replicas: 1, Of: []string{p.old.cfg.Address}}})
 	inherited := p.next.inData("pg_wal/" + segment)
 	succeed(t, os.Rename(inherited, inherited+".away"))
-	p.old.tended("it exits", func(in ferryman.Instance) bool { return !strings.Contains(in.Reason, "archiving") })
+	p.old.tended("it exits", func(in model.Instance) bool { return !strings.Contains(in.Reason, "archiving") })
 	<-p.old.ended
 	if _, err := os.Stat(p.old.cfg.Dir + "/ferryman-unarchived/" + segment); err != nil {
 		t.Errorf("the segment that the new primary lacks was not saved: %v", err)
@@ -202,11 +202,11 @@ func TestHungArchiverDoesNotBlockCommits(t *testing.T) {
 	if !p.next.acknowledged(patience) {
 		t.Error("commits are still blocked")
 	}
-	p.old.tended("it reports a possible gap and the saved segment", func(in ferryman.Instance) bool {
+	p.old.tended("it reports a possible gap and the saved segment", func(in model.Instance) bool {
 		return warnsOfGap(in) && strings.Contains(strings.Join(in.Warnings, " "), "ferryman-unarchived")
 	})
-	p.next.tended("it archives the backlog", func(ferryman.Instance) bool { return p.has(segment) })
-	p.old.tended("the gap is closed", func(in ferryman.Instance) bool {
+	p.next.tended("it archives the backlog", func(model.Instance) bool { return p.has(segment) })
+	p.old.tended("the gap is closed", func(in model.Instance) bool {
 		p.old.ExpireArchiveTimers()
 		return !warnsOfGap(in)
 	})

@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/nativebackup"
+	"ferryman/model"
 )
 
 func TestManagedBackupOnReplica(t *testing.T) {
@@ -54,7 +54,7 @@ func TestManagedBackupOnReplica(t *testing.T) {
 	if _, err := os.Stat(interrupted); err == nil {
 		t.Error("the copy of an interrupted verification was not discarded")
 	}
-	c.restores(ferryman.RestoreTarget{Backup: full}, "1")
+	c.restores(model.RestoreTarget{Backup: full}, "1")
 	if raw, err := os.ReadFile(c.files("backup/shop/backup.info")[0]); err != nil || !strings.HasPrefix(string(raw), "Salted__") {
 		t.Errorf("backup.info is not encrypted (%v)", err)
 	}
@@ -64,7 +64,7 @@ func TestManagedBackupReportsWrongKeyOnReplica(t *testing.T) {
 	t.Parallel()
 	c := startBackupCluster(t, nil)
 	c.repository.SecretsDir = writeKey(t, "battery staple")
-	c.addReplica().tended("the wrong key is reported", func(in ferryman.Instance) bool {
+	c.addReplica().tended("the wrong key is reported", func(in model.Instance) bool {
 		return strings.Contains(strings.Join(in.Warnings, "; "), "cannot decrypt")
 	})
 }
@@ -78,16 +78,16 @@ func TestManagedBackupRestoresCluster(t *testing.T) {
 	awaitNextSecond()
 	first := c.insert(1)
 	c.insert(2)
-	position := c.primary.until("it has a position", func(in ferryman.Instance) bool { return in.Position > 0 }).Position
+	position := c.primary.until("it has a position", func(in model.Instance) bool { return in.Position > 0 }).Position
 	third := c.insert(3)
 	c.backUp(c.primary, false) // which the restore will leave on an abandoned timeline
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{Position: position}, "1 2")
+	c.restores(model.RestoreTarget{Position: position}, "1 2")
 
-	aside := c.restoreCluster(replica, ferryman.RestoreTarget{Time: first})
+	aside := c.restoreCluster(replica, model.RestoreTarget{Time: first})
 	c.primary.answers(allRows, "1")
 	fileHas(t, aside+"/PG_VERSION", "")
-	old.must(ferryman.OpClone, ferryman.Args{Epoch: c.epoch, From: replica.cfg.Address, Force: true})
+	old.must(model.OpClone, model.Args{Epoch: c.epoch, From: replica.cfg.Address, Force: true})
 	old.start()
 	old.followAt(c.epoch, replica)
 	fourth := c.insert(4)
@@ -96,14 +96,14 @@ func TestManagedBackupRestoresCluster(t *testing.T) {
 	if catalog := c.catalog(); len(catalog.Ranges) != 2 || catalog.Gap == "" {
 		t.Errorf("got catalog %+v, want two ranges and a request for a backup", catalog)
 	}
-	c.restores(ferryman.RestoreTarget{Time: fourth}, "1 4")
+	c.restores(model.RestoreTarget{Time: fourth}, "1 4")
 
-	c.restoreCluster(c.primary, ferryman.RestoreTarget{Time: third})
+	c.restoreCluster(c.primary, model.RestoreTarget{Time: third})
 	c.primary.answers(allRows, "1 2 3")
 	c.backUp(c.primary, false)
 	c.insert(6)
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{}, "1 2 3 6")
+	c.restores(model.RestoreTarget{}, "1 2 3 6")
 }
 
 // Situation: the primary is destroyed while WAL waits for the archive.
@@ -125,11 +125,11 @@ func TestManagedBackupFailoverLeavesNoGap(t *testing.T) {
 	if catalog := c.catalog(); len(catalog.Ranges) != 1 || catalog.Gap != "" {
 		t.Errorf("got catalog %+v, want one range and no gap", catalog)
 	}
-	c.restores(ferryman.RestoreTarget{}, "0 1 2 3 4")
+	c.restores(model.RestoreTarget{}, "0 1 2 3 4")
 
 	// The cluster can be lost before it has recorded its timeline, or may not be Ferryman's.
 	succeed(t, os.Remove(c.files("ferryman/shop/owner.json")[0]))
-	c.restores(ferryman.RestoreTarget{}, "0 1 2 3 4")
+	c.restores(model.RestoreTarget{}, "0 1 2 3 4")
 }
 
 // Situation: the repository is down until WAL reaches its limit.
@@ -140,13 +140,13 @@ func TestManagedBackupOutageOfRepository(t *testing.T) {
 	awaitNextSecond()
 	before := c.insert(1)
 	c.prepare()
-	c.primary.tended("archiving is up to date", func(in ferryman.Instance) bool {
+	c.primary.tended("archiving is up to date", func(in model.Instance) bool {
 		return in.Archive != nil && in.Archive.Through.After(before) && in.Archive.Error == ""
 	})
 	reconnect := c.cutOff()
 	during := c.insert(2)
 	c.switchSegment()
-	a := c.primary.tended("the failure is reported", func(in ferryman.Instance) bool {
+	a := c.primary.tended("the failure is reported", func(in model.Instance) bool {
 		return in.Archive != nil && in.Archive.Error != ""
 	}).Archive
 	if a.Pending != 16<<20 || a.FullIn <= 0 || a.Through.After(during) || !a.Dropped.IsZero() {
@@ -156,7 +156,7 @@ func TestManagedBackupOutageOfRepository(t *testing.T) {
 		c.insert(3 + k)
 		c.switchSegment()
 	}
-	c.primary.tended("WAL is discarded", func(in ferryman.Instance) bool {
+	c.primary.tended("WAL is discarded", func(in model.Instance) bool {
 		return !in.Archive.Dropped.IsZero() && in.Archive.Pending <= 40<<20
 	})
 	reconnect()
@@ -164,8 +164,8 @@ func TestManagedBackupOutageOfRepository(t *testing.T) {
 	if gap := c.catalog().Gap; !strings.Contains(gap, "is missing") {
 		t.Errorf("got gap %q, want a missing segment", gap)
 	}
-	_, err := c.restoreInto(ferryman.RestoreTarget{})
-	failsAs(t, err, ferryman.ErrInvalid, "is missing")
+	_, err := c.restoreInto(model.RestoreTarget{})
+	failsAs(t, err, model.ErrInvalid, "is missing")
 
 	warning := c.primary.cfg.Dir + "/ferryman-archive-gap"
 	succeed(t, os.WriteFile(warning, []byte(c.switchSegment()+"\n"), 0o600))
@@ -177,9 +177,9 @@ func TestManagedBackupOutageOfRepository(t *testing.T) {
 	if catalog := c.catalog(); len(catalog.Ranges) != 2 || catalog.Gap != "" {
 		t.Errorf("got catalog %+v, want two ranges and no open gap", catalog)
 	}
-	_, err = c.restoreInto(ferryman.RestoreTarget{Time: during})
-	failsAs(t, err, ferryman.ErrInvalid, "has a gap")
-	c.restores(ferryman.RestoreTarget{Time: before}, "1")
+	_, err = c.restoreInto(model.RestoreTarget{Time: during})
+	failsAs(t, err, model.ErrInvalid, "has a gap")
+	c.restores(model.RestoreTarget{Time: before}, "1")
 }
 
 // Situation: the repository is down until the disk is nearly full.
@@ -197,7 +197,7 @@ func TestManagedBackupDiscardedWALLeavesTheDisk(t *testing.T) {
 		c.insert(k)
 		segments = append(segments, c.switchSegment())
 	}
-	c.primary.tended("the discarded WAL is removed", func(in ferryman.Instance) bool {
+	c.primary.tended("the discarded WAL is removed", func(in model.Instance) bool {
 		_, err := os.Stat(c.primary.inData("pg_wal/" + segments[0]))
 		return err != nil && in.Archive != nil && !in.Archive.Dropped.IsZero()
 	})
@@ -216,7 +216,7 @@ func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
 	c.backUp(c.primary, true)
 	c.insert(1)
 	c.prepare()
-	dir, err := c.restoreInto(ferryman.RestoreTarget{})
+	dir, err := c.restoreInto(model.RestoreTarget{})
 	succeed(t, err)
 	got := c.askCopy(dir, "insert into kv values (99); select current_setting('archive_mode'), pg_switch_wal() is null")
 	if !strings.HasSuffix(got, "off|f") || len(c.files("archive/shop/*/00000003*")) > 0 {
@@ -225,7 +225,7 @@ func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
 	c.archiveTimelineOf(dir)
 	c.insert(2)
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{}, "1 2")
+	c.restores(model.RestoreTarget{}, "1 2")
 
 	replica.restartWith(c.parameters)
 	replica.followAt(c.epoch, c.primary)
@@ -233,7 +233,7 @@ func TestManagedBackupIgnoresStrayTimeline(t *testing.T) {
 	c.failOver(replica)
 	c.insert(4)
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{}, "1 2 3 4")
+	c.restores(model.RestoreTarget{}, "1 2 3 4")
 }
 
 // The checkpoint after a promotion is spread out, and pg_control has the old timeline meanwhile.
@@ -260,14 +260,14 @@ func TestManagedBackupWithHistoryFileOfACopy(t *testing.T) {
 	c.backUp(c.primary, true)
 	c.insert(1)
 	c.prepare()
-	dir, err := c.restoreInto(ferryman.RestoreTarget{})
+	dir, err := c.restoreInto(model.RestoreTarget{})
 	succeed(t, err)
 	c.insert(2)
 	c.switchSegment()
 	c.insert(3)
 	c.prepare()
 	c.failOver(replica)
-	target := ferryman.RestoreTarget{Time: c.insert(4)}
+	target := model.RestoreTarget{Time: c.insert(4)}
 	c.insert(5)
 	c.prepare()
 
@@ -277,7 +277,7 @@ func TestManagedBackupWithHistoryFileOfACopy(t *testing.T) {
 		t.Error("no gap is reported")
 	}
 	_, err = c.restoreInto(target)
-	failsAs(t, err, ferryman.ErrInvalid, "")
+	failsAs(t, err, model.ErrInvalid, "")
 	c.prepare()
 	c.restores(target, "1 2 3 4")
 }
@@ -323,10 +323,10 @@ func TestManagedBackupWithTimelineOfACopy(t *testing.T) {
 	if gap := c.catalog().Gap; !strings.Contains(gap, "timeline 3 was written by another server") {
 		t.Errorf("got gap %q, want one before the current timeline", gap)
 	}
-	_, err := c.restoreInto(ferryman.RestoreTarget{})
-	failsAs(t, err, ferryman.ErrInvalid, "cannot restore to the latest point")
+	_, err := c.restoreInto(model.RestoreTarget{})
+	failsAs(t, err, model.ErrInvalid, "cannot restore to the latest point")
 
-	former.rejoins(ferryman.OpClone, c.primary, c.epoch)
+	former.rejoins(model.OpClone, c.primary, c.epoch)
 	c.failOver(former)
 	c.insert(4)
 	// After a failure, the node would leave the repository alone for a minute.
@@ -338,10 +338,10 @@ func TestManagedBackupWithTimelineOfACopy(t *testing.T) {
 	if before.Gap == "" || len(before.Ranges) != 1 {
 		t.Fatalf("got ranges %v and gap %q, want one range that ends at a gap", before.Ranges, before.Gap)
 	}
-	c.restores(ferryman.RestoreTarget{Time: before.Ranges[0].To}, "1")
+	c.restores(model.RestoreTarget{Time: before.Ranges[0].To}, "1")
 	c.backUp(c.primary, true)
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{}, "1 2 3 4")
+	c.restores(model.RestoreTarget{}, "1 2 3 4")
 }
 
 // Situations: the target lies in an idle period, and all hosts are lost right after a backup.
@@ -351,12 +351,12 @@ func TestManagedBackupOfIdleDatabase(t *testing.T) {
 	c.insert(1)
 	c.backUp(c.primary, true)
 	awaitNextSecond()
-	idle := ferryman.RestoreTarget{Time: time.Now()}
+	idle := model.RestoreTarget{Time: time.Now()}
 	_, err := c.restoreInto(idle)
-	failsAs(t, err, ferryman.ErrInvalid, "the latest restorable time is")
+	failsAs(t, err, model.ErrInvalid, "the latest restorable time is")
 	c.prepare()
 	c.restores(idle, "1")
-	c.restores(ferryman.RestoreTarget{Time: c.catalog().Ranges[0].To}, "1")
+	c.restores(model.RestoreTarget{Time: c.catalog().Ranges[0].To}, "1")
 
 	c.insert(2)
 	c.backUp(c.primary, false)
@@ -379,21 +379,21 @@ func TestManagedBackupOfIdleDatabase(t *testing.T) {
 		t.Fatalf("activation: got %q, %v; want nothing preserved", aside, err)
 	}
 	n.start()
-	if in := n.until("it has data", func(in ferryman.Instance) bool { return in.Initialised }); in.Adoption != nil || in.Writable {
+	if in := n.until("it has data", func(in model.Instance) bool { return in.Initialised }); in.Adoption != nil || in.Writable {
 		t.Errorf("got %+v, want a read-only server that needs no adoption", in)
 	}
 	n.promoteAt(1)
 	c.primary, c.epoch = n, 1
 	c.insert(3)
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{}, "1 2 3")
+	c.restores(model.RestoreTarget{}, "1 2 3")
 
 	lost.primary.start()
 	lost.primary.promoteAt(1)
-	failsAs(t, lost.primary.PrepareBackups(c.context(), lost.job()), ferryman.ErrInvalid, "belongs to cluster shop-2")
+	failsAs(t, lost.primary.PrepareBackups(c.context(), lost.job()), model.ErrInvalid, "belongs to cluster shop-2")
 	lost.insert(9)
 	lost.switchSegment()
-	lost.primary.tended("the former owner cannot archive", func(in ferryman.Instance) bool {
+	lost.primary.tended("the former owner cannot archive", func(in model.Instance) bool {
 		return in.Archive != nil && strings.Contains(in.Archive.Error, "belongs to another cluster")
 	})
 }
@@ -419,11 +419,11 @@ func TestManagedBackupRejectsBadInput(t *testing.T) {
 	unchanged := func(*dbhooks.BackupJob) {}
 
 	err := restore(func(j *dbhooks.BackupJob) { j.Repository.SecretsDir = writeKey(t, "battery staple") })
-	failsAs(t, err, ferryman.ErrInvalid, "cannot decrypt")
+	failsAs(t, err, model.ErrInvalid, "cannot decrypt")
 	failsWith(t, restore(func(j *dbhooks.BackupJob) { j.Repository.Path += "/unmounted" }), "does not exist")
 	err = restore(func(j *dbhooks.BackupJob) { j.Target.Time = time.Now().Add(-time.Hour) })
-	failsAs(t, err, ferryman.ErrInvalid, "the earliest restorable time is")
-	failsAs(t, restore(func(j *dbhooks.BackupJob) { j.Dir = c.primary.inData("") }), ferryman.ErrInvalid, "is not empty")
+	failsAs(t, err, model.ErrInvalid, "the earliest restorable time is")
+	failsAs(t, restore(func(j *dbhooks.BackupJob) { j.Dir = c.primary.inData("") }), model.ErrInvalid, "is not empty")
 	c.primary.SetReserve(1 << 60)
 	failsWith(t, restore(unchanged), "free some space")
 	c.primary.SetReserve(0)
@@ -441,15 +441,15 @@ func TestManagedBackupRejectsBadInput(t *testing.T) {
 	_, err = c.verify(c.primary, id)
 	failsAs(t, err, dbhooks.ErrDamagedBackup, middle)
 	succeed(t, os.Truncate(c.files("backup/shop/" + id + "/bundle/1")[0], 1000))
-	failsAs(t, restore(unchanged), ferryman.ErrInvalid, middle+" in the archive is damaged")
+	failsAs(t, restore(unchanged), model.ErrInvalid, middle+" in the archive is damaged")
 	failsAs(t, restore(func(j *dbhooks.BackupJob) { j.Target.Backup = id }), dbhooks.ErrDamagedBackup, "pgbackrest restore")
 
 	other := *c
 	other.repository.Cluster = "shop-2"
 	other.bootstrap(newInstance(t, server(t), nil))
-	failsAs(t, other.primary.PrepareBackups(c.context(), other.job()), ferryman.ErrInvalid, "belongs to cluster shop-1")
+	failsAs(t, other.primary.PrepareBackups(c.context(), other.job()), model.ErrInvalid, "belongs to cluster shop-1")
 	succeed(t, os.Remove(c.files("ferryman/shop/owner.json")[0]))
-	failsAs(t, other.primary.PrepareBackups(c.context(), other.job()), ferryman.ErrInvalid, "holds another database")
+	failsAs(t, other.primary.PrepareBackups(c.context(), other.job()), model.ErrInvalid, "holds another database")
 	c.prepare() // takes over a stanza without an owner
 	c.primary.answers(allRows, "1 2")
 }
@@ -508,7 +508,7 @@ func TestManagedBackupExpiry(t *testing.T) {
 	if left := c.files("archive/shop/*/*/" + old + "-*"); !slices.Equal(ids, kept) || len(left) > 0 {
 		t.Errorf("got backups %q and old WAL %q, want %q and none", ids, left, kept)
 	}
-	c.restores(ferryman.RestoreTarget{Time: between}, "1 2")
+	c.restores(model.RestoreTarget{Time: between}, "1 2")
 }
 
 func TestManagedBackupWithTablespaces(t *testing.T) {
@@ -553,19 +553,19 @@ func TestManagedBackupWithTablespaces(t *testing.T) {
 	}
 	_, err = besideLiveFiles(created)
 	failsWith(t, err, "would overwrite its live files")
-	_, err = c.catalog().Base(ferryman.RestoreTarget{Time: created}, true)
+	_, err = c.catalog().Base(model.RestoreTarget{Time: created}, true)
 	failsWith(t, err, "a new tablespace had no backup") // it is not listed
-	dir, err := c.restoreInto(ferryman.RestoreTarget{Time: before})
+	dir, err := c.restoreInto(model.RestoreTarget{Time: before})
 	succeed(t, err)
 	const count = "select count(*) from spaced"
 	if got := c.askCopy(dir+"/data", count); got != "1000" {
 		t.Errorf("side copy: got %s rows, want 1000", got)
 	}
 	c.primary.answers(count, "0")
-	c.restoreCluster(c.primary, ferryman.RestoreTarget{Time: before})
+	c.restoreCluster(c.primary, model.RestoreTarget{Time: before})
 	c.primary.answers(count, "1000")
 	c.backUp(c.primary, true) // beside the preserved data
-	_, err = c.catalog().Base(ferryman.RestoreTarget{Time: created}, true)
+	_, err = c.catalog().Base(model.RestoreTarget{Time: created}, true)
 	failsWith(t, err, "a new tablespace had no backup") // although the restore has made a new link
 }
 
@@ -585,7 +585,7 @@ func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
 		dbhooks.EncryptionKeyFile: unusable, "does not exist": missing, "cannot write to": readOnly, "": c.repository,
 	} {
 		n.setCluster(dbhooks.ClusterInfo{Backups: &repository, Epoch: 1})
-		got := strings.Join(n.must(ferryman.OpPreflight, ferryman.Args{Parameters: c.parameters}).Blockers, "; ")
+		got := strings.Join(n.must(model.OpPreflight, model.Args{Parameters: c.parameters}).Blockers, "; ")
 		if !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("got blockers %q, want %q", got, want)
 		}
@@ -594,7 +594,7 @@ func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
 		}
 	}
 	n.setCluster(dbhooks.ClusterInfo{Backups: &c.repository})
-	if r := n.must(ferryman.OpConfigure, ferryman.Args{Parameters: c.parameters}); !r.RestartNeeded {
+	if r := n.must(model.OpConfigure, model.Args{Parameters: c.parameters}); !r.RestartNeeded {
 		t.Error("archive_mode was turned on without a restart")
 	}
 	n.restartWith(c.parameters)
@@ -608,7 +608,7 @@ func TestManagedBackupIsTurnedOnAndOff(t *testing.T) {
 	n.ask("alter system reset archive_command")
 
 	n.setCluster(dbhooks.ClusterInfo{})
-	n.must(ferryman.OpConfigure, ferryman.Args{})
+	n.must(model.OpConfigure, model.Args{})
 	n.ask("create table kv (k int)")
 	segment := c.switchSegment()
 	n.comesTo(segment, "select last_archived_wal from pg_stat_archiver")
@@ -661,7 +661,7 @@ func TestManagedBackupAfterRestoreToBeforeAFailover(t *testing.T) {
 	replica := c.addReplica()
 	c.backUp(c.primary, true)
 	awaitNextSecond()
-	target := ferryman.RestoreTarget{Time: c.insert(0)}
+	target := model.RestoreTarget{Time: c.insert(0)}
 	for k := range 6 {
 		c.insert(1 + k)
 		c.switchSegment()
@@ -673,7 +673,7 @@ func TestManagedBackupAfterRestoreToBeforeAFailover(t *testing.T) {
 	c.restoreCluster(c.primary, target)
 	c.insert(8)
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{}, "0 8")
+	c.restores(model.RestoreTarget{}, "0 8")
 	c.backUp(c.primary, true)
 	if gap := c.catalog().Gap; gap != "" {
 		t.Errorf("got the gap %q after a new backup", gap)

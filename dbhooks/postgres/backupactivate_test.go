@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A directory that cannot be renamed interrupts the activation where a killed agent could.
@@ -15,7 +15,7 @@ func TestManagedBackupActivationSurvivesInterruption(t *testing.T) {
 	c := startBackupCluster(t, nil)
 	n := c.primary
 	c.insert(1)
-	target := ferryman.RestoreTarget{Backup: c.backUp(n, true)}
+	target := model.RestoreTarget{Backup: c.backUp(n, true)}
 	for _, step := range []struct {
 		name     string
 		stuck    string
@@ -31,7 +31,7 @@ func TestManagedBackupActivationSurvivesInterruption(t *testing.T) {
 		job.Target, job.Restore = target, c.epoch
 		_, err := n.RestoreBackup(c.context(), job)
 		succeed(t, err)
-		n.must(ferryman.OpFence, ferryman.Args{Epoch: c.epoch})
+		n.must(model.OpFence, model.Args{Epoch: c.epoch})
 		<-n.ended
 		c.epoch++
 		job.Epoch = c.epoch
@@ -43,7 +43,7 @@ func TestManagedBackupActivationSurvivesInterruption(t *testing.T) {
 		succeed(t, os.Chmod(stuck, 0o700))
 		if step.restarts {
 			n.start()
-			if in := n.until("it answers", func(ferryman.Instance) bool { return true }); in.Initialised {
+			if in := n.until("it answers", func(model.Instance) bool { return true }); in.Initialised {
 				t.Fatalf("half of a data directory was started: %+v", in)
 			}
 			n.stopWith(syscall.SIGINT)

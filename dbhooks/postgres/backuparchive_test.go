@@ -11,10 +11,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/internal/nativebackup"
+	"ferryman/model"
 )
 
 // writeSegments commits one row in each of count segments, and returns their names.
@@ -50,13 +50,13 @@ func TestManagedBackupTransfersWALInParallel(t *testing.T) {
 	for key, value := range map[string]string{"buffer-size": "3MiB", "backup.compress-level": "40"} {
 		parameters := maps.Clone(c.parameters)
 		parameters["pgbackrest."+key] = value
-		got := strings.Join(n.must(ferryman.OpPreflight, ferryman.Args{Parameters: parameters}).Blockers, "; ")
+		got := strings.Join(n.must(model.OpPreflight, model.Args{Parameters: parameters}).Blockers, "; ")
 		if !strings.Contains(got, "'"+value+"'") {
 			t.Errorf("%s = %s: got blockers %q, want pgBackRest's refusal", key, value, got)
 		}
 	}
 	delete(c.parameters, "pgbackrest.archive-push.compress-type")
-	if n.must(ferryman.OpConfigure, ferryman.Args{Parameters: c.parameters}).RestartNeeded {
+	if n.must(model.OpConfigure, model.Args{Parameters: c.parameters}).RestartNeeded {
 		t.Error("pgBackRest's options need a restart")
 	}
 
@@ -68,7 +68,7 @@ func TestManagedBackupTransfersWALInParallel(t *testing.T) {
 	conflict := c.files("archive/shop/*/" + segments[0][:pgbackrest.FolderLength])[0] + "/" + segments[0] + "-" + strings.Repeat("0", 40)
 	succeed(t, os.WriteFile(conflict, nil, 0o600), lock.Close())
 	c.awaitSegment(segments[4])
-	n.tended("the rejected segment is reported", func(in ferryman.Instance) bool {
+	n.tended("the rejected segment is reported", func(in model.Instance) bool {
 		return in.Archive != nil && strings.Contains(in.Archive.Error, "different checksum") && in.Archive.Pending == 16<<20
 	})
 	succeed(t, os.Remove(conflict))
@@ -114,7 +114,7 @@ func (c *backupCluster) prepareAsSecond(primary *instance) {
 
 func TestManagedBackupArchivesToTwoRepositories(t *testing.T) {
 	t.Parallel()
-	c := startBackupCluster(t, map[string]string{ferryman.ParameterArchive: ferryman.ArchiveAlways})
+	c := startBackupCluster(t, map[string]string{model.ParameterArchive: model.ArchiveAlways})
 	replica := c.addReplica()
 	second := c.addSecond(c.primary, replica)
 	second.prepareAsSecond(c.primary)
@@ -124,7 +124,7 @@ func TestManagedBackupArchivesToTwoRepositories(t *testing.T) {
 	segments := c.writeSegments(0, 2)
 	second.awaitSegment(segments[1])
 	second.prepareAsSecond(c.primary)
-	c.primary.tended("only the first repository is failing", func(in ferryman.Instance) bool {
+	c.primary.tended("only the first repository is failing", func(in model.Instance) bool {
 		return in.Archive.Error != "" && in.SecondArchive.Error == "" && in.SecondArchive.Pending == 0
 	})
 	reconnect()
@@ -134,11 +134,11 @@ func TestManagedBackupArchivesToTwoRepositories(t *testing.T) {
 	segments = append(segments, c.writeSegments(2, 2)...)
 	c.prepare()
 	c.backUp(c.primary, false)
-	c.primary.tended("only the second repository is failing", func(in ferryman.Instance) bool {
+	c.primary.tended("only the second repository is failing", func(in model.Instance) bool {
 		return in.Archive.Error == "" && in.Archive.Pending == 0 && in.SecondArchive.Error != "" &&
 			in.SecondArchive.Pending >= 32<<20 && in.SecondArchive.FullIn > 0
 	})
-	var detail ferryman.Detail
+	var detail model.Detail
 	if c.primary.Detail(c.context(), &detail); detail.Archive.Waiting > 0 || !detail.Archive.Failed.IsZero() {
 		t.Errorf("got %+v, which would prevent a switchover", detail.Archive)
 	}
@@ -151,7 +151,7 @@ func TestManagedBackupArchivesToTwoRepositories(t *testing.T) {
 	c.failOver(replica)
 	reconnectFirst()
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{}, "0 1 2 3 4 5")
+	c.restores(model.RestoreTarget{}, "0 1 2 3 4 5")
 	reconnect()
 	second.prepareAsSecond(replica)
 	for _, name := range segments {
@@ -174,11 +174,11 @@ func TestManagedBackupStandbyClusterArchives(t *testing.T) {
 		n.UseStores(nativebackup.OpenStore)
 		n.setCluster(dbhooks.ClusterInfo{SecondBackups: &second.repository, Standby: &dbhooks.StandbySource{
 			Repository: &source, Addresses: []string{c.primary.cfg.Address, replica.cfg.Address}}})
-		n.must(ferryman.OpConfigure, ferryman.Args{
-			Parameters: map[string]string{ferryman.ParameterArchive: ferryman.ArchiveAlways}})
+		n.must(model.OpConfigure, model.Args{
+			Parameters: map[string]string{model.ParameterArchive: model.ArchiveAlways}})
 		n.start()
 		n.copyRemote(false)
-		n.tended("it is streaming", func(in ferryman.Instance) bool { return in.Streaming && in.SecondArchive != nil })
+		n.tended("it is streaming", func(in model.Instance) bool { return in.Streaming && in.SecondArchive != nil })
 		nodes = append(nodes, n)
 	}
 	out, err := exec.Command("pgbackrest", "--config="+nodes[0].cfg.Dir+"/pgbackrest/second/pgbackrest.conf",
@@ -194,14 +194,14 @@ func TestManagedBackupStandbyClusterArchives(t *testing.T) {
 	c.failOver(replica)
 	before := time.Now().Truncate(time.Second)
 	for _, n := range nodes {
-		n.tended("it follows the new primary", func(in ferryman.Instance) bool {
+		n.tended("it follows the new primary", func(in model.Instance) bool {
 			n.StallRemote()
 			return in.Streaming && in.Following == replica.cfg.Address
 		})
 	}
 	segments = append(segments, c.writeSegments(3, 1)...)
 	for _, n := range nodes {
-		n.tended("it has archived everything", func(in ferryman.Instance) bool {
+		n.tended("it has archived everything", func(in model.Instance) bool {
 			a := in.SecondArchive
 			return in.Archive == nil && a != nil && a.Error == "" && a.Pending == 0 && !a.Through.Before(before) &&
 				a.Dropped.IsZero()

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Situation: a segment in the middle of the archive is truncated, which no listing shows.
@@ -31,7 +31,7 @@ func TestManagedBackupRangeEndsAtDamagedWAL(t *testing.T) {
 	if !strings.Contains(listed.Gap, segment) {
 		t.Fatalf("got gap %q, want one at segment %s", listed.Gap, segment)
 	}
-	c.restores(ferryman.RestoreTarget{Time: listed.Ranges[0].To}, "1")
+	c.restores(model.RestoreTarget{Time: listed.Ranges[0].To}, "1")
 
 	succeed(t, os.WriteFile(path, sound, 0o600))
 	if gap := c.catalog().Gap; gap != "" {

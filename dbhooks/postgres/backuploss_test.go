@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Situation: the repository's file system is unmounted, which leaves an empty directory.
@@ -28,13 +28,13 @@ func TestManagedBackupWithLostMount(t *testing.T) {
 	c.switchSegment()
 	c.primary.tendTwice()
 	failsWith(t, c.primary.PrepareBackups(c.context(), c.job()), "backups.repository.name")
-	c.primary.tended("the failure is reported", func(in ferryman.Instance) bool {
+	c.primary.tended("the failure is reported", func(in model.Instance) bool {
 		return in.Archive != nil && strings.Contains(in.Archive.Error, "not mounted")
 	})
 
 	succeed(t, os.Remove(c.repository.Path), os.Rename(mounted, c.repository.Path))
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{}, "1 2")
+	c.restores(model.RestoreTarget{}, "1 2")
 
 	c.repository.Name, c.existed = "shop-new", false
 	c.primary.setCluster(dbhooks.ClusterInfo{Backups: &c.repository})
@@ -49,7 +49,7 @@ func TestManagedBackupWithDiscardingCommand(t *testing.T) {
 	c.primary.ask("alter system set archive_command = '/bin/true'")
 	c.primary.ask("select pg_reload_conf()")
 	c.primary.comesTo("/bin/true", "show archive_command")
-	c.primary.tended("the command is reported", func(in ferryman.Instance) bool {
+	c.primary.tended("the command is reported", func(in model.Instance) bool {
 		return in.Archive != nil && strings.Contains(in.Archive.Error, "its own archive_command")
 	})
 	began := time.Now().Add(-time.Second) // a file's time comes from a coarser clock
@@ -57,7 +57,7 @@ func TestManagedBackupWithDiscardingCommand(t *testing.T) {
 	c.primary.comesTo(c.switchSegment(), "select last_archived_wal from pg_stat_archiver")
 	c.primary.ask("alter system reset archive_command")
 	c.primary.ask("select pg_reload_conf()")
-	a := c.primary.tended("archiving works again", func(in ferryman.Instance) bool {
+	a := c.primary.tended("archiving works again", func(in model.Instance) bool {
 		return in.Archive != nil && in.Archive.Error == ""
 	}).Archive
 	if a.Dropped.Before(began) {
@@ -74,7 +74,7 @@ func TestManagedBackupWithDiscardingCommand(t *testing.T) {
 	c.prepare()
 	use(own + "another || true")
 	failsWith(t, c.primary.PrepareBackups(c.context(), c.job()), "it is not in repository")
-	c.primary.tended("the range ends", func(in ferryman.Instance) bool { return in.Archive.Dropped.After(a.Dropped) })
+	c.primary.tended("the range ends", func(in model.Instance) bool { return in.Archive.Dropped.After(a.Dropped) })
 }
 
 func TestManagedBackupFallsBackToSoundBackup(t *testing.T) {
@@ -85,15 +85,15 @@ func TestManagedBackupFallsBackToSoundBackup(t *testing.T) {
 	c.insert(1)
 	newest := c.backUp(c.primary, true)
 	awaitNextSecond()
-	target := ferryman.RestoreTarget{Time: c.insert(2)}
+	target := model.RestoreTarget{Time: c.insert(2)}
 	c.insert(3)
 	c.prepare()
 	truncate(newest)
 
-	_, err := c.restoreInto(ferryman.RestoreTarget{Backup: newest})
+	_, err := c.restoreInto(model.RestoreTarget{Backup: newest})
 	failsAs(t, err, dbhooks.ErrDamagedBackup, "")
 	c.restores(target, "1 2")
-	c.restoreCluster(c.primary, ferryman.RestoreTarget{})
+	c.restoreCluster(c.primary, model.RestoreTarget{})
 	c.primary.answers(allRows, "1 2 3")
 
 	truncate(sound)
@@ -122,9 +122,9 @@ func TestManagedBackupBeforeDropDatabase(t *testing.T) {
 	c.primary.ask("create database second")
 	c.backUp(c.primary, true)
 	awaitNextSecond()
-	idle := ferryman.RestoreTarget{Time: time.Now()} // no commit since the backup
+	idle := model.RestoreTarget{Time: time.Now()} // no commit since the backup
 	c.primary.ask("drop database first")
-	written := ferryman.RestoreTarget{Time: c.insert(1)}
+	written := model.RestoreTarget{Time: c.insert(1)}
 	c.switchSegment()
 	c.primary.ask("drop database second")
 	c.prepare()
@@ -153,7 +153,7 @@ func TestManagedBackupReclaimsRepositoryFromDrill(t *testing.T) {
 	testFormerDrill(t, func(c *backupCluster) {
 		job := c.job()
 		job.Reclaim = "another"
-		failsAs(t, c.primary.PrepareBackups(c.context(), job), ferryman.ErrInvalid, "ferryman backups reclaim drill")
+		failsAs(t, c.primary.PrepareBackups(c.context(), job), model.ErrInvalid, "ferryman backups reclaim drill")
 		job.Reclaim = "drill"
 		succeed(t, c.primary.PrepareBackups(c.context(), job))
 	})
@@ -188,8 +188,8 @@ func testFormerDrill(t *testing.T, regain func(*backupCluster)) {
 	c.insert(2)
 	regain(c)
 	c.prepare()
-	_, err = c.restoreInto(ferryman.RestoreTarget{})
-	failsAs(t, err, ferryman.ErrInvalid, "never had a primary")
+	_, err = c.restoreInto(model.RestoreTarget{})
+	failsAs(t, err, model.ErrInvalid, "never had a primary")
 	c.backUp(c.primary, false)
 
 	// The names of the drill's segments follow all of the cluster's.
@@ -197,7 +197,7 @@ func testFormerDrill(t *testing.T, regain func(*backupCluster)) {
 		listed, job := c.catalog(), c.job()
 		job.Expired, job.Backup.ID = listed.Backups[:listed.Index(id)], id
 		succeed(t, c.primary.ExpireBackups(c.context(), job))
-		c.restores(ferryman.RestoreTarget{}, "1 2")
+		c.restores(model.RestoreTarget{}, "1 2")
 	}
 	expireBefore(ofDrill)
 	expireBefore(c.backUp(c.primary, true))
@@ -205,10 +205,10 @@ func testFormerDrill(t *testing.T, regain func(*backupCluster)) {
 		t.Errorf("got backups %+v after the expiry, want only the newest", left)
 	}
 	awaitNextSecond()
-	target := ferryman.RestoreTarget{Time: c.insert(3)}
+	target := model.RestoreTarget{Time: c.insert(3)}
 	c.insert(4)
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{}, "1 2 3 4")
+	c.restores(model.RestoreTarget{}, "1 2 3 4")
 
 	// The cluster's next timeline has a higher number than the drill's.
 	succeed(t, os.RemoveAll(replica.cfg.Dir+"/pgbackrest/archive-unreachable"))
@@ -254,7 +254,7 @@ func TestManagedBackupRestoreOnReplicaKeepsAlterSystem(t *testing.T) {
 	c.backUp(c.primary, true)
 	c.primary.ask("alter system set work_mem = '5MB'")
 	c.primary.ask("alter system set max_connections = 150")
-	c.restoreCluster(replica, ferryman.RestoreTarget{})
+	c.restoreCluster(replica, model.RestoreTarget{})
 	replica.answers("select current_setting('work_mem') || ' ' || current_setting('max_connections')", "5MB 150")
 }
 
@@ -267,6 +267,6 @@ func TestManagedBackupRestoresListedTimesWithoutLaterCommit(t *testing.T) {
 	awaitNextSecond()
 	c.backUp(c.primary, false)
 	listed := c.catalog().Ranges[0]
-	c.restores(ferryman.RestoreTarget{Time: listed.From}, "1")
-	c.restores(ferryman.RestoreTarget{Time: listed.To}, "1")
+	c.restores(model.RestoreTarget{Time: listed.From}, "1")
+	c.restores(model.RestoreTarget{Time: listed.To}, "1")
 }

@@ -6,12 +6,12 @@ import (
 	"strconv"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestManagedBackupRestoresFromSecondRepository(t *testing.T) {
 	t.Parallel()
-	c := startBackupCluster(t, map[string]string{ferryman.ParameterArchive: ferryman.ArchiveAlways})
+	c := startBackupCluster(t, map[string]string{model.ParameterArchive: model.ArchiveAlways})
 	replica := c.addReplica()
 	second := c.addSecond(c.primary, replica)
 	second.second = true
@@ -38,7 +38,7 @@ func TestManagedBackupRestoresFromSecondRepository(t *testing.T) {
 		"--stanza=shop", "archive-push", stray).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	second.restoreCluster(c.primary, ferryman.RestoreTarget{Time: afterOne})
+	second.restoreCluster(c.primary, model.RestoreTarget{Time: afterOne})
 	c.epoch = second.epoch
 	c.primary.answers(allRows, "1")
 	name := c.primary.ask("select pg_walfile_name(pg_current_wal_lsn())")
@@ -48,6 +48,6 @@ func TestManagedBackupRestoresFromSecondRepository(t *testing.T) {
 	afterFour := c.insert(4)
 	c.insert(5)
 	c.prepare()
-	c.restores(ferryman.RestoreTarget{Time: abandoned}, "1 2")
-	c.restores(ferryman.RestoreTarget{Time: afterFour}, "1 4")
+	c.restores(model.RestoreTarget{Time: abandoned}, "1 2")
+	c.restores(model.RestoreTarget{Time: afterFour}, "1 4")
 }

@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/internal/nativebackup"
+	"ferryman/model"
 )
 
 func init() { pgbackrest.RetryDelays = "0.1" }
@@ -40,9 +40,9 @@ func newBackupCluster(t *testing.T, parameters map[string]string) *backupCluster
 	if _, err := exec.LookPath("pgbackrest"); err != nil {
 		t.Skip("pgbackrest is not installed; scripts/lab/test installs it and runs this")
 	}
-	c := &backupCluster{t: t, epoch: 1, parameters: map[string]string{ferryman.ParameterArchive: "on"},
+	c := &backupCluster{t: t, epoch: 1, parameters: map[string]string{model.ParameterArchive: "on"},
 		repository: dbhooks.Repository{Cluster: "shop-1", SecretsDir: writeKey(t, "correct horse"),
-			Repository: ferryman.Repository{Path: t.TempDir(), Name: "shop"}}}
+			Repository: model.Repository{Path: t.TempDir(), Name: "shop"}}}
 	maps.Copy(c.parameters, parameters)
 	return c
 }
@@ -68,7 +68,7 @@ func (c *backupCluster) configure(n *instance) *instance {
 	c.t.Helper()
 	n.UseStores(nativebackup.OpenStore)
 	n.setCluster(dbhooks.ClusterInfo{Backups: &c.repository})
-	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: c.parameters})
+	n.must(model.OpConfigure, model.Args{Parameters: c.parameters})
 	return n
 }
 
@@ -81,7 +81,7 @@ func (c *backupCluster) bootstrap(n *instance) {
 func (c *backupCluster) addReplica() *instance {
 	c.t.Helper()
 	n := c.configure(newInstance(c.t, server(c.t), nil))
-	n.rejoins(ferryman.OpClone, c.primary, c.epoch)
+	n.rejoins(model.OpClone, c.primary, c.epoch)
 	return n
 }
 
@@ -140,14 +140,14 @@ func (c *backupCluster) backupJob(n *instance, full bool) dbhooks.BackupJob {
 	return job
 }
 
-func (c *backupCluster) catalog() ferryman.Catalog {
+func (c *backupCluster) catalog() model.Catalog {
 	c.t.Helper()
 	catalog, err := c.primary.ListBackups(c.context(), c.job())
 	succeed(c.t, err)
 	return catalog
 }
 
-func (c *backupCluster) verify(n *instance, id string) (ferryman.RestorePoint, error) {
+func (c *backupCluster) verify(n *instance, id string) (model.RestorePoint, error) {
 	job := c.job()
 	job.Backup.ID = id
 	return n.VerifyBackup(c.context(), job)
@@ -167,7 +167,7 @@ const allRows = "select coalesce(string_agg(k::text, ' ' order by k), '') from k
 func awaitNextSecond() { time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second))) }
 
 // restoreInto restores a side copy with a node that has no data.
-func (c *backupCluster) restoreInto(target ferryman.RestoreTarget) (dir string, err error) {
+func (c *backupCluster) restoreInto(target model.RestoreTarget) (dir string, err error) {
 	job := c.job()
 	job.Target, job.Dir = target, filepath.Join(shortTempDir(c.t), "copy")
 	n := newInstance(c.t, c.primary.cfg.Program, nil)
@@ -208,7 +208,7 @@ func (c *backupCluster) askCopy(dir, sql string) string {
 }
 
 // restores checks the rows of a side copy.
-func (c *backupCluster) restores(target ferryman.RestoreTarget, want string) {
+func (c *backupCluster) restores(target model.RestoreTarget, want string) {
 	c.t.Helper()
 	dir, err := c.restoreInto(target)
 	if err != nil {
@@ -221,13 +221,13 @@ func (c *backupCluster) restores(target ferryman.RestoreTarget, want string) {
 }
 
 // restoreCluster restores on n and makes it the primary. It returns the preserved data's path.
-func (c *backupCluster) restoreCluster(n *instance, target ferryman.RestoreTarget) string {
+func (c *backupCluster) restoreCluster(n *instance, target model.RestoreTarget) string {
 	c.t.Helper()
 	job := c.job()
 	job.Target, job.Restore = target, c.epoch
 	_, err := n.RestoreBackup(c.context(), job)
 	succeed(c.t, err)
-	c.primary.must(ferryman.OpFence, ferryman.Args{Epoch: c.epoch})
+	c.primary.must(model.OpFence, model.Args{Epoch: c.epoch})
 	<-c.primary.ended
 	if n != c.primary {
 		n.stopWith(syscall.SIGINT)

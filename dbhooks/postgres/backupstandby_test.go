@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/internal/nativebackup"
+	"ferryman/model"
 )
 
 // standbySite is a standby cluster of one node, which the embedded cluster has as its primary, with
@@ -21,14 +21,14 @@ type standbySite struct{ *backupCluster }
 
 func startStandbySite(t *testing.T, n *instance, source dbhooks.StandbySource) standbySite {
 	t.Helper()
-	s := standbySite{newBackupCluster(t, map[string]string{ferryman.ParameterArchive: ferryman.ArchiveAlways})}
+	s := standbySite{newBackupCluster(t, map[string]string{model.ParameterArchive: model.ArchiveAlways})}
 	s.primary, s.second, s.repository.Cluster = n, true, "shop-2"
 	n.UseStores(nativebackup.OpenStore)
 	n.setCluster(dbhooks.ClusterInfo{Standby: &source, SecondBackups: &s.repository})
-	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: s.parameters})
+	n.must(model.OpConfigure, model.Args{Parameters: s.parameters})
 	n.start()
 	n.copyRemote(false)
-	n.tended("it is healthy", func(in ferryman.Instance) bool { return in.Healthy })
+	n.tended("it is healthy", func(in model.Instance) bool { return in.Healthy })
 	s.prepare()
 	return s
 }
@@ -43,7 +43,7 @@ func (s standbySite) awaitReplay(source *instance) {
 func (s standbySite) archives(source *backupCluster) string {
 	s.t.Helper()
 	segment := source.switchSegment()
-	s.primary.tended("it has archived "+segment, func(ferryman.Instance) bool {
+	s.primary.tended("it has archived "+segment, func(model.Instance) bool {
 		return len(s.files("archive/shop/*/*/"+segment+"-*.zst")) > 0
 	})
 	return segment
@@ -81,7 +81,7 @@ func TestManagedBackupAtStandbySite(t *testing.T) {
 	source.primary = newInstance(t, server(t), nil).founds()
 	source.primary.ask("create table kv (k int primary key)")
 	successor := newInstance(t, server(t), nil)
-	successor.rejoins(ferryman.OpClone, source.primary, 1)
+	successor.rejoins(model.OpClone, source.primary, 1)
 	n := newInstance(t, server(t), nil)
 	s := startStandbySite(t, n, dbhooks.StandbySource{Addresses: []string{source.primary.cfg.Address, successor.cfg.Address}})
 	started := n.ask("select pg_postmaster_start_time()")
@@ -98,14 +98,14 @@ func TestManagedBackupAtStandbySite(t *testing.T) {
 		t.Fatalf("got catalog %+v, want one backup and range as of %s", catalog, committed)
 	}
 	s.verifies(first)
-	s.restores(ferryman.RestoreTarget{Time: catalog.Ranges[0].To}, "1")
+	s.restores(model.RestoreTarget{Time: catalog.Ranges[0].To}, "1")
 
 	t.Log("the archive continues it")
 	afterTwo := source.insert(2)
 	source.insert(3)
 	oldSegment := s.archives(source)
-	s.restores(ferryman.RestoreTarget{Time: afterTwo}, "1 2")
-	s.restores(ferryman.RestoreTarget{Backup: first}, "1")
+	s.restores(model.RestoreTarget{Time: afterTwo}, "1 2")
+	s.restores(model.RestoreTarget{Backup: first}, "1")
 	if got := s.restoreByHand(); got != "1" {
 		t.Errorf("pgBackRest alone: got rows %q, want those of the backup", got)
 	}
@@ -130,7 +130,7 @@ func TestManagedBackupAtStandbySite(t *testing.T) {
 		t.Fatalf("got catalog %+v, want an increment and one range", catalog)
 	}
 	s.verifies(increment)
-	s.restores(ferryman.RestoreTarget{Time: afterSix}, "1 2 3 4 5 6")
+	s.restores(model.RestoreTarget{Time: afterSix}, "1 2 3 4 5 6")
 
 	t.Log("a backup after the source was shut down, and expiry")
 	source.insert(8)
@@ -156,9 +156,9 @@ func TestManagedBackupAtStandbySite(t *testing.T) {
 	afterNine := s.insert(9)
 	s.insert(10)
 	s.prepare()
-	s.restores(ferryman.RestoreTarget{Time: afterNine}, "1 2 3 4 5 6 7 8 9")
+	s.restores(model.RestoreTarget{Time: afterNine}, "1 2 3 4 5 6 7 8 9")
 	s.backUp(n, false)
-	s.restores(ferryman.RestoreTarget{}, "1 2 3 4 5 6 7 8 9 10")
+	s.restores(model.RestoreTarget{}, "1 2 3 4 5 6 7 8 9 10")
 }
 
 func TestManagedBackupAtStandbySiteWithTablespaces(t *testing.T) {
@@ -192,7 +192,7 @@ func TestManagedBackupAtStandbySiteWithTablespaces(t *testing.T) {
 	succeed(t, os.RemoveAll(location))
 	fresh := onDisks(t, map[string]string{})
 	fresh.UseStores(nativebackup.OpenStore)
-	job := dbhooks.BackupJob{Repository: s.repository, Restore: 1, Target: ferryman.RestoreTarget{Time: before}}
+	job := dbhooks.BackupJob{Repository: s.repository, Restore: 1, Target: model.RestoreTarget{Time: before}}
 	_, err = fresh.RestoreBackup(s.context(), job)
 	succeed(t, err)
 	_, err = fresh.ActivateRestore(s.context(), job)
@@ -221,14 +221,14 @@ func TestManagedBackupAtStandbySiteAfterRestoreOfSource(t *testing.T) {
 	source.insert(3)
 	s.archives(source)
 
-	source.restoreCluster(source.primary, ferryman.RestoreTarget{Time: afterOne})
+	source.restoreCluster(source.primary, model.RestoreTarget{Time: afterOne})
 	source.insert(4)
 	source.backUp(source.primary, true)
-	n.tended("it has diverged", func(in ferryman.Instance) bool { n.StallRemote(); return in.Diverged })
+	n.tended("it has diverged", func(in model.Instance) bool { n.StallRemote(); return in.Diverged })
 	_, err := n.CreateBackup(s.context(), s.backupJob(n, true))
 	failsWith(t, err, "cannot follow the source cluster")
 	n.copyRemote(true)
-	n.tended("it is healthy", func(in ferryman.Instance) bool { return in.Healthy })
+	n.tended("it is healthy", func(in model.Instance) bool { return in.Healthy })
 	s.prepare()
 	if gap := s.catalog().Gap; gap == "" && len(s.catalog().Ranges) < 2 {
 		t.Errorf("got catalog %+v, want a new range or a request for a backup", s.catalog())
@@ -241,6 +241,6 @@ func TestManagedBackupAtStandbySiteAfterRestoreOfSource(t *testing.T) {
 	if catalog := s.catalog(); len(catalog.Ranges) != 2 || catalog.Gap != "" {
 		t.Errorf("got catalog %+v, want a range for each timeline", catalog)
 	}
-	s.restores(ferryman.RestoreTarget{Time: abandoned}, "1 2")
-	s.restores(ferryman.RestoreTarget{Time: afterFive}, "1 4 5")
+	s.restores(model.RestoreTarget{Time: abandoned}, "1 2")
+	s.restores(model.RestoreTarget{Time: afterFive}, "1 4 5")
 }

@@ -4,7 +4,7 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestManagedBackupCopiesLeaveThePublishersSlot(t *testing.T) {
@@ -16,7 +16,7 @@ func TestManagedBackupCopiesLeaveThePublishersSlot(t *testing.T) {
 	c.backUp(c.primary, true)
 	const subscription = "select concat(subenabled, ':', subslotname) from pg_subscription"
 
-	dir, err := c.restoreInto(ferryman.RestoreTarget{})
+	dir, err := c.restoreInto(model.RestoreTarget{})
 	succeed(t, err)
 	if got := c.askCopy(dir, subscription); got != "f:" {
 		t.Errorf("side copy: got %q, want a disabled subscription without a slot", got)

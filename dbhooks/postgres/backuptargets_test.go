@@ -10,13 +10,13 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/nativebackup"
+	"ferryman/model"
 )
 
-type restoreTarget = ferryman.RestoreTarget
+type restoreTarget = model.RestoreTarget
 
 // resetWAL restarts the primary after pg_resetwal. The repository must not be prepared yet.
 func (c *backupCluster) resetWAL(args ...string) {
@@ -58,7 +58,7 @@ func (c *backupCluster) plans(target restoreTarget, backup, text string) {
 	if err != nil {
 		said = err.Error()
 	}
-	if job.Backup.ID != backup || !strings.Contains(said, text) || errors.Is(err, ferryman.ErrInvalid) != (backup == "") {
+	if job.Backup.ID != backup || !strings.Contains(said, text) || errors.Is(err, model.ErrInvalid) != (backup == "") {
 		c.t.Errorf("%s: got backup %q and %q, want %q and %q", target, job.Backup.ID, said, backup, text)
 	}
 }
@@ -144,7 +144,7 @@ func TestManagedBackupFindsRestorePointsAndTransactions(t *testing.T) {
 	c.restorePoint("abandoned")
 	lost := c.switchSegment()
 	c.prepare()
-	c.primary.must(ferryman.OpFence, ferryman.Args{Epoch: c.epoch})
+	c.primary.must(model.OpFence, model.Args{Epoch: c.epoch})
 	<-c.primary.ended
 	c.epoch++
 	job.Epoch, job.Target = c.epoch, restoreTarget{}
@@ -191,7 +191,7 @@ func TestManagedBackupStartsFromChosenBackup(t *testing.T) {
 	other.founds().addTablespace()
 	other.UseStores(nativebackup.OpenStore)
 	_, err = other.RestoreBackup(c.context(), job)
-	failsAs(t, err, ferryman.ErrInvalid, "could overwrite the files of this node's tablespaces")
+	failsAs(t, err, model.ErrInvalid, "could overwrite the files of this node's tablespaces")
 	job.Target = restoreTarget{Backup: first}
 	_, err = other.RestoreBackup(c.context(), job)
 	succeed(t, err)

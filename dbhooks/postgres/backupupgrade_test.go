@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Situation: timelines and LSNs say nothing about age after pg_upgrade. Both sides of the upgrade
@@ -60,16 +60,16 @@ func TestManagedBackupAcrossMajorUpgrade(t *testing.T) {
 	if b := catalog.Backups; len(b) != 2 || b[0].Version != "15" || b[1].Incremental || len(catalog.Ranges) != 2 {
 		t.Fatalf("got catalog %+v, want a full backup and a range for each version", catalog)
 	}
-	c.restores(ferryman.RestoreTarget{Time: before}, "1")
+	c.restores(model.RestoreTarget{Time: before}, "1")
 	job := c.job()
 	job.Target.Time = before
 	_, err = next.RestoreBackup(c.context(), job)
-	failsAs(t, err, ferryman.ErrInvalid, "is of PostgreSQL 15")
+	failsAs(t, err, model.ErrInvalid, "is of PostgreSQL 15")
 
 	job.Expired, job.Backup = catalog.Backups[:1], catalog.Backups[1]
 	succeed(t, next.ExpireBackups(c.context(), job))
 	if left := c.files("archive/shop/15-*"); len(left) > 0 {
 		t.Errorf("the old version's WAL remains: %v", left)
 	}
-	c.restores(ferryman.RestoreTarget{}, "1 2 3")
+	c.restores(model.RestoreTarget{}, "1 2 3")
 }

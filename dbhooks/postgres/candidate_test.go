@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // connectFrom keeps a session open until the test ends, as a client on the host source would.
@@ -28,13 +28,13 @@ func connectFrom(t *testing.T, source, server string) {
 func TestSwitchoverPreflight(t *testing.T) {
 	t.Parallel()
 	primary, n := pair(t, server(t), nil)
-	check := func(want string, sync *ferryman.Sync) {
+	check := func(want string, sync *model.Sync) {
 		t.Helper()
-		blockers := n.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Sync: sync}).Blockers
+		blockers := n.must(model.OpPreflight, model.Args{Epoch: 2, Sync: sync}).Blockers
 		if got := strings.Join(blockers, "; "); !strings.Contains(got, want) || want == "" && got != "" {
 			t.Errorf("switchover: got blockers %q, want %q", got, want)
 		}
-		failover := n.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true})
+		failover := n.must(model.OpPreflight, model.Args{Epoch: 2, Alone: true})
 		if len(failover.Blockers) > 0 {
 			t.Errorf("failover: got blockers %q, want none", failover.Blockers)
 		}
@@ -44,7 +44,7 @@ func TestSwitchoverPreflight(t *testing.T) {
 		return names
 	}
 	before := files()
-	n.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, DryRun: true})
+	n.must(model.OpPreflight, model.Args{Epoch: 2, DryRun: true})
 	if after := files(); !slices.Equal(after, before) {
 		t.Errorf("a dry run changed the prepared files from %q to %q", before, after)
 	}
@@ -74,21 +74,21 @@ func TestSwitchoverPreflight(t *testing.T) {
 	primary.plantFiles(members+application, "pg_hba.conf")
 	primary.ask("select pg_reload_conf()")
 	n.plantFiles(members, "pg_hba.conf")
-	n.tended("the missing line is reported", func(in ferryman.Instance) bool {
+	n.tended("the missing line is reported", func(in model.Instance) bool {
 		return strings.Contains(strings.Join(in.Differs, ""), "the primary admits (host all all all md5)")
 	})
 	check("", nil)
 	connectFrom(t, "127.0.0.9", primary.cfg.Address)
 	check("role postgres in database postgres from 127.0.0.9", nil)
-	if r := n.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Force: true}); len(r.Blockers) > 0 {
+	if r := n.must(model.OpPreflight, model.Args{Epoch: 2, Force: true}); len(r.Blockers) > 0 {
 		t.Errorf("from a primary that rejects writes: got blockers %q, want none", r.Blockers)
 	}
 	n.plantFiles("# From database.access\n"+members, "pg_hba.conf")
 	check("", nil)
 	n.plantFiles(members+application, "pg_hba.conf")
 	check("", nil)
-	missing := ferryman.Args{Parameters: map[string]string{"unix_socket_directories": "/nowhere"}}
-	if got := strings.Join(n.must(ferryman.OpPreflight, missing).Blockers, ""); !strings.Contains(got, "/nowhere does not exist") {
+	missing := model.Args{Parameters: map[string]string{"unix_socket_directories": "/nowhere"}}
+	if got := strings.Join(n.must(model.OpPreflight, missing).Blockers, ""); !strings.Contains(got, "/nowhere does not exist") {
 		t.Errorf("a missing socket directory: got blockers %q", got)
 	}
 	n.plantFiles(string(original), "pg_hba.conf")
@@ -101,10 +101,10 @@ func TestSwitchoverPreflight(t *testing.T) {
 	n.ask("select pg_reload_conf()")
 	n.comesTo("gone", "show synchronous_standby_names")
 	check("commits would hang", nil)
-	check("", &ferryman.Sync{})
+	check("", &model.Sync{})
 
 	n.ask("select pg_drop_replication_slot(slot_name) from pg_replication_slots")
 	n.ask(`select pg_create_physical_replication_slot('other' || i)
 		from generate_series(1, current_setting('max_replication_slots')::int) i`)
-	check("max_replication_slots", &ferryman.Sync{})
+	check("max_replication_slots", &model.Sync{})
 }

@@ -4,7 +4,7 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A failover does this when the most advanced standby is never promoted.
@@ -12,18 +12,18 @@ func TestCandidateCatchesUpFromAStandby(t *testing.T) {
 	t.Parallel()
 	primary, ahead := pair(t, server(t), nil)
 	candidate := newInstance(t, primary.cfg.Program, nil)
-	candidate.rejoins(ferryman.OpClone, primary, 1)
+	candidate.rejoins(model.OpClone, primary, 1)
 	candidate.stopWith(syscall.SIGINT)
 	primary.ask("create table kv as select generate_series(1, 1000) k")
-	ahead.until("it has the table", func(ferryman.Instance) bool {
+	ahead.until("it has the table", func(model.Instance) bool {
 		return ahead.ask("select to_regclass('kv') is not null") == "t"
 	})
 	primary.stopWith(syscall.SIGQUIT)
 
 	candidate.start()
 	candidate.followAt(1, ahead)
-	survey := ferryman.Args{Epoch: 2, Alone: true}
-	got, want := candidate.must(ferryman.OpPreflight, survey), ahead.must(ferryman.OpPreflight, survey)
+	survey := model.Args{Epoch: 2, Alone: true}
+	got, want := candidate.must(model.OpPreflight, survey), ahead.must(model.OpPreflight, survey)
 	if got.History != want.History || got.Position != want.Position || len(got.Blockers) > 0 {
 		t.Fatalf("the candidate answers %+v, its source %+v", got, want)
 	}

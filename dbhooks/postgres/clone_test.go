@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func succeed(t *testing.T, errs ...error) {
@@ -53,21 +53,21 @@ func (n *instance) answers(sql, want string) {
 func (n *instance) founds() *instance {
 	n.t.Helper()
 	n.start()
-	n.must(ferryman.OpInitialise, ferryman.Args{})
-	n.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	n.must(model.OpInitialise, model.Args{})
+	n.must(model.OpPromote, model.Args{Epoch: 1})
 	return n
 }
 
 // rejoins has it follow a primary after a clone or a rewind.
-func (n *instance) rejoins(op ferryman.Op, primary *instance, epoch uint64) ferryman.Result {
+func (n *instance) rejoins(op model.Op, primary *instance, epoch uint64) model.Result {
 	n.t.Helper()
-	from := ferryman.Args{Epoch: epoch, From: primary.cfg.Address}
+	from := model.Args{Epoch: epoch, From: primary.cfg.Address}
 	r := n.must(op, from)
 	if n.ended != nil {
 		<-n.ended
 	}
 	n.start()
-	n.must(ferryman.OpFollow, from)
+	n.must(model.OpFollow, from)
 	return r
 }
 
@@ -112,11 +112,11 @@ func (n *instance) addTablespace() string {
 // losesTo has a primary write on after another was promoted, and then end.
 func (n *instance) losesTo(next *instance, epoch uint64, statements ...string) {
 	n.t.Helper()
-	next.must(ferryman.OpPromote, ferryman.Args{Epoch: epoch})
+	next.must(model.OpPromote, model.Args{Epoch: epoch})
 	for _, sql := range statements {
 		n.ask(sql)
 	}
-	n.must(ferryman.OpFence, ferryman.Args{Epoch: epoch - 1})
+	n.must(model.OpFence, model.Args{Epoch: epoch - 1})
 	<-n.ended
 }
 
@@ -128,18 +128,18 @@ func TestDataOnSeveralDisks(t *testing.T) {
 	space := a.addTablespace()
 	succeed(t, os.WriteFile(a.inData("pg_ident.conf"), []byte("# of a\n"), 0o600))
 	b.start()
-	b.rejoins(ferryman.OpClone, a, 1)
+	b.rejoins(model.OpClone, a, 1)
 	fileHas(t, b.inData("pg_ident.conf"), "# of a")
 	succeed(t, os.WriteFile(b.inData("pg_ident.conf"), []byte("# of b\n"), 0o600))
-	_, err := a.try(ferryman.OpClone, ferryman.Args{Epoch: 1, From: b.cfg.Address})
+	_, err := a.try(model.OpClone, model.Args{Epoch: 1, From: b.cfg.Address})
 	failsWith(t, err, "writable primary")
 
 	a.losesTo(b, 2, "insert into spaced values (-1)")
-	aside := a.rejoins(ferryman.OpClone, b, 2).SetAside
+	aside := a.rejoins(model.OpClone, b, 2).SetAside
 	b.losesTo(a, 3, "insert into spaced values (-2)")
-	b.rejoins(ferryman.OpRewind, a, 3)
+	b.rejoins(model.OpRewind, a, 3)
 	a.losesTo(b, 4, "insert into spaced values (-3)")
-	a.rejoins(ferryman.OpRewind, b, 4)
+	a.rejoins(model.OpRewind, b, 4)
 
 	a.answers("select pg_tablespace_location(oid) from pg_tablespace where spcname = 'ts'", space)
 	fileHas(t, a.inData("pg_ident.conf"), "# of a")
@@ -168,7 +168,7 @@ func TestCopiesThatFail(t *testing.T) {
 	n.start()
 	refused := func(why string) {
 		t.Helper()
-		_, err := n.try(ferryman.OpClone, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+		_, err := n.try(model.OpClone, model.Args{Epoch: 1, From: primary.cfg.Address})
 		failsWith(t, err, why)
 		n.leftNoCopies(space)
 		n.answers("select 'runs on'", "runs on")
@@ -188,7 +188,7 @@ func TestCopiesThatFail(t *testing.T) {
 	succeed(t, os.Truncate(large, 1))
 	refused("make that file readable")
 
-	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	primary.must(model.OpFence, model.Args{Epoch: 1})
 	refused("replication source")
 }
 
@@ -199,15 +199,15 @@ func TestCloneFromAStandby(t *testing.T) {
 	for _, origin := range []string{
 		standby.cfg.Address, primary.cfg.Address + " (" + standby.cfg.Address + " failed",
 	} {
-		primary.until("the standby has told how far it is", func(ferryman.Instance) bool {
+		primary.until("the standby has told how far it is", func(model.Instance) bool {
 			return primary.ask(`select bool_and(replay_lsn >= redo_lsn) and count(*) = 1
 				from pg_stat_replication, pg_control_checkpoint() where state = 'streaming'`) == "t"
 		})
 		n := newInstance(t, primary.cfg.Program, map[string]string{"clone_from": "replica"})
-		n.rejoins(ferryman.OpClone, primary, 1)
+		n.rejoins(model.OpClone, primary, 1)
 		n.cameFrom(origin)
 		n.answers("select k from kv", "1")
-		n.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+		n.must(model.OpFence, model.Args{Epoch: 1})
 		succeed(t, os.WriteFile(standby.inData("unreadable"), nil, 0o200))
 	}
 }
@@ -219,7 +219,7 @@ var recycles = []string{"select pg_switch_wal()", "checkpoint", "select pg_switc
 func (n *instance) archived() {
 	n.t.Helper()
 	n.ask("select pg_switch_wal()")
-	n.until("it has archived its WAL", func(ferryman.Instance) bool {
+	n.until("it has archived its WAL", func(model.Instance) bool {
 		return n.ask("select count(*) from pg_ls_archive_statusdir() where name ~ 'ready'") == "0"
 	})
 }
@@ -237,7 +237,7 @@ func TestCloneFromPgBackRest(t *testing.T) {
 		"[main]\npg1-socket-path=%[1]s\npg1-path=%s\npg1-port=%s\npg1-user=postgres\n",
 		repo, primary.inData(""), port), 0o600))
 	tool := "pgbackrest --config=" + repo + "/conf --stanza=main "
-	primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+	primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{
 		"archive_mode": "on", "archive_command": tool + "archive-push %p", "wal_keep_size": "0",
 		"unix_socket_directories": repo}})
 	space := primary.founds().addTablespace()
@@ -256,15 +256,15 @@ func TestCloneFromPgBackRest(t *testing.T) {
 	restore := tool + `--pg1-path="$PGDATA" --type=immediate --target-action=promote restore`
 	mapped := restore + ` $(for t in $TABLESPACES; do echo --tablespace-map=$t; done)`
 	n := onDisks(t, map[string]string{"clone_command": mapped})
-	n.rejoins(ferryman.OpClone, primary, 1)
+	n.rejoins(model.OpClone, primary, 1)
 	n.cameFrom("database.clone_command")
 	n.answers("select count(*) from spaced where pg_is_in_recovery()", "1001")
 
 	// The document's command, which knows the data directory as it is when a server runs.
 	other := onDisks(t, map[string]string{"clone_command": mapped})
-	other.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+	other.must(model.OpConfigure, model.Args{Parameters: map[string]string{
 		"restore_command": tool + "--pg1-path=" + other.inData("") + " archive-get %f %p"}})
-	other.must(ferryman.OpClone, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+	other.must(model.OpClone, model.Args{Epoch: 1, From: primary.cfg.Address})
 	other.cameFrom("database.clone_command")
 
 	succeed(t, exec.Command("find", repo+"/archive", "-name", "*.lz4", "-delete").Run())
@@ -272,10 +272,10 @@ func TestCloneFromPgBackRest(t *testing.T) {
 		restore: "clone_command does not use $TABLESPACES", mapped: "restore_command cannot fetch",
 	} {
 		n := newInstance(t, primary.cfg.Program, map[string]string{"clone_command": command})
-		n.rejoins(ferryman.OpClone, primary, 1)
+		n.rejoins(model.OpClone, primary, 1)
 		n.cameFrom(primary.cfg.Address + " (database.clone_command failed: " + why)
 		n.leftNoCopies(space)
-		n.tended("it warns of the fallback", func(in ferryman.Instance) bool {
+		n.tended("it warns of the fallback", func(in model.Instance) bool {
 			return strings.Contains(strings.Join(in.Warnings, ""), why)
 		})
 	}
@@ -285,7 +285,7 @@ func TestCloneFromPgBackRest(t *testing.T) {
 func TestCloneFromAnArchiveWithAGap(t *testing.T) {
 	t.Parallel()
 	primary, backup := newInstance(t, server(t), nil).founds(), t.TempDir()
-	primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"wal_keep_size": "0"}})
+	primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{"wal_keep_size": "0"}})
 	primary.ask("alter system set update_process_title = off")
 	label := primary.ask(`do $$ begin perform pg_backup_start('gap', true), pg_switch_wal(); end $$;
 		copy (select where false) to program 'cp -a . ` + backup + ` || true';
@@ -296,16 +296,16 @@ func TestCloneFromAnArchiveWithAGap(t *testing.T) {
 	}
 	n := newInstance(t, primary.cfg.Program,
 		map[string]string{"clone_command": "cp -a " + backup + `/. "$PGDATA"`})
-	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
-	n.must(ferryman.OpClone, from)
+	from := model.Args{Epoch: 1, From: primary.cfg.Address}
+	n.must(model.OpClone, from)
 	n.cameFrom("database.clone_command")
 	n.launch()
-	n.until("it listens", func(in ferryman.Instance) bool { return in.Running })
-	_, err := n.try(ferryman.OpFollow, from)
+	n.until("it listens", func(in model.Instance) bool { return in.Running })
+	_, err := n.try(model.OpFollow, from)
 	failsWith(t, err, "neither in the WAL archive")
 	<-n.ended
 	n.start()
-	n.rejoins(ferryman.OpClone, primary, 1)
+	n.rejoins(model.OpClone, primary, 1)
 	n.cameFrom(primary.cfg.Address + " (the previous copy")
 }
 
@@ -319,16 +319,16 @@ func TestCloneCommandHangs(t *testing.T) {
 	defer cancel()
 	ended := make(chan error, 1)
 	go func() {
-		_, err := n.Do(ctx, ferryman.OpClone, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+		_, err := n.Do(ctx, model.OpClone, model.Args{Epoch: 1, From: primary.cfg.Address})
 		ended <- err
 	}()
-	n.until("the copy moves", func(in ferryman.Instance) bool {
+	n.until("the copy moves", func(in model.Instance) bool {
 		return in.Work != nil && in.Work.Done > 0 && in.Work.Total > in.Work.Done
 	})
 	cancel()
 	failsWith(t, <-ended, "canceled")
 	n.leftNoCopies()
-	n.rejoins(ferryman.OpClone, primary, 1)
+	n.rejoins(model.OpClone, primary, 1)
 	n.cameFrom(primary.cfg.Address + " (the previous copy")
 }
 
@@ -339,15 +339,15 @@ func TestForeignDatabase(t *testing.T) {
 	other := newInstance(t, n.cfg.Program, nil)
 	_, err := other.Command(t.Context(), "")
 	succeed(t, err)
-	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
+	from := model.Args{Epoch: 1, From: primary.cfg.Address}
 	for _, member := range []*instance{n, primary} {
-		member.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+		member.must(model.OpFence, model.Args{Epoch: 1})
 		<-member.ended
 		succeed(t, os.RemoveAll(member.inData("")), os.Rename(other.inData(""), member.inData("")))
 		const why = "neither started nor replaced"
 		_, err = member.Command(t.Context(), "")
 		failsWith(t, err, why)
-		_, err = member.try(ferryman.OpClone, from)
+		_, err = member.try(model.OpClone, from)
 		failsWith(t, err, why)
 		if in, _ := member.Status(t.Context()); in.History != "" || !strings.Contains(in.Reason, why) {
 			t.Errorf("status: got %+v, want no history, and %q", in, why)
@@ -355,7 +355,7 @@ func TestForeignDatabase(t *testing.T) {
 		succeed(t, os.Rename(member.inData(""), other.inData("")))
 		if member == n {
 			n.start()
-			n.rejoins(ferryman.OpClone, primary, 1)
+			n.rejoins(model.OpClone, primary, 1)
 		}
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 )
 
 // includeFile makes the host's configuration include an empty file, and returns its name.
@@ -40,14 +40,14 @@ func TestInvalidConfigurationBlocksPlannedWork(t *testing.T) {
 			matches := func(all []string) bool {
 				return (len(all) == 0) == (tt.want == "") && strings.Contains(strings.Join(all, ""), tt.want)
 			}
-			n.tended(tt.line, func(in ferryman.Instance) bool {
+			n.tended(tt.line, func(in model.Instance) bool {
 				return observable(in) && matches(in.Blockers) && matches(in.Warnings)
 			})
-			got := replica.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2}).Blockers
+			got := replica.must(model.OpPreflight, model.Args{Epoch: 2}).Blockers
 			if n == replica && !matches(got) {
 				t.Errorf("%s: got switchover blockers %q, want %q", tt.line, got, tt.want)
 			}
-			failover := replica.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true})
+			failover := replica.must(model.OpPreflight, model.Args{Epoch: 2, Alone: true})
 			if len(failover.Blockers) > 0 {
 				t.Errorf("%s: a failover is blocked by %q", tt.line, failover.Blockers)
 			}
@@ -65,7 +65,7 @@ func TestInvalidAuthFilesBlockPlannedWork(t *testing.T) {
 	}
 	blocks := func(want string) {
 		t.Helper()
-		n.tended("blocker: "+want, func(in ferryman.Instance) bool {
+		n.tended("blocker: "+want, func(in model.Instance) bool {
 			got := strings.Join(in.Blockers, "")
 			return observable(in) && (got == "") == (want == "") && strings.Contains(got, want) &&
 				slices.Equal(in.Blockers, in.Warnings)
@@ -96,31 +96,31 @@ func TestInvalidAuthFilesBlockPlannedWork(t *testing.T) {
 	blocks("")
 	n.plantFiles(rules+typo+"\n", "pg_hba.conf")
 	n.stopWith(syscall.SIGINT)
-	n.until("it names the line", func(in ferryman.Instance) bool { return strings.Contains(in.LastError, typo) })
+	n.until("it names the line", func(in model.Instance) bool { return strings.Contains(in.LastError, typo) })
 }
 
 func TestFollowReportsRejectedReload(t *testing.T) {
 	t.Parallel()
 	primary, n := pair(t, server(t), nil)
 	other := newInstance(t, server(t), nil)
-	other.rejoins(ferryman.OpClone, primary, 1)
+	other.rejoins(model.OpClone, primary, 1)
 	n.until("it streams", observable)
 	file := n.includeFile()
 	n.plantFiles("work_mem = 16 MB x\n", file)
 	primary.ask("create table t ()")
 	other.comesTo("1", "select count(*) from pg_class where relname = 't'")
-	n.until("follow names the cause", func(ferryman.Instance) bool {
-		_, err := n.Do(t.Context(), ferryman.OpFollow, ferryman.Args{Epoch: 2, From: other.cfg.Address})
+	n.until("follow names the cause", func(model.Instance) bool {
+		_, err := n.Do(t.Context(), model.OpFollow, model.Args{Epoch: 2, From: other.cfg.Address})
 		return err != nil && strings.Contains(err.Error(), file+`" line 1`)
 	})
-	n.until("it reports its real source", func(in ferryman.Instance) bool {
+	n.until("it reports its real source", func(in model.Instance) bool {
 		return !in.Healthy && in.Following == primary.cfg.Address
 	})
 	for range 2 { // the first round only notes the new source
 		_ = n.Tend(t.Context())
 	}
 	n.plantFiles("", file)
-	n.tended("it recovers", func(in ferryman.Instance) bool {
+	n.tended("it recovers", func(in model.Instance) bool {
 		return observable(in) && in.Following == other.cfg.Address
 	})
 }
@@ -149,7 +149,7 @@ func TestStoppedServerReportsInvalidConfiguration(t *testing.T) {
 	file := n.includeFile()
 	n.plantFiles("work_mem = 4 megs x\n", file)
 	n.stopWith(syscall.SIGINT)
-	n.until("it names the line", func(in ferryman.Instance) bool {
+	n.until("it names the line", func(in model.Instance) bool {
 		return strings.Contains(in.LastError, file+`" line 1`)
 	})
 	_, err := postgres.New(n.cfg).Command(t.Context(), "") // as the unit does, without cached results

@@ -7,15 +7,15 @@ import (
 	"maps"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // configure stores the parameters and applies those that a running server can reload. The others
 // take effect at its next start.
-func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
-	var result ferryman.Result
+func (e *Engine) configure(ctx context.Context, args model.Args) (model.Result, error) {
+	var result model.Result
 	old, err := e.data.Parameters()
 	if err != nil {
 		return result, err
@@ -33,7 +33,7 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 			return result, err
 		}
 		if len(wrong) > 0 {
-			return result, fmt.Errorf("%w: %s", ferryman.ErrInvalid, strings.Join(wrong, "; "))
+			return result, fmt.Errorf("%w: %s", model.ErrInvalid, strings.Join(wrong, "; "))
 		}
 	}
 	if err := e.data.SaveParameters(args.Parameters); err != nil {

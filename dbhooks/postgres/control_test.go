@@ -11,12 +11,12 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/model"
 )
 
 // futureData returns a data directory whose control file has an unknown version and layout.
@@ -77,7 +77,7 @@ func TestUnknownControlVersionIsNoDamage(t *testing.T) {
 	if err != nil || in.Diverged || !in.Initialised || !strings.Contains(fmt.Sprint(in.Blockers), "version 9900") {
 		t.Errorf("got %+v, %v; want intact data and a blocker", in, err)
 	}
-	if _, err := e.Do(t.Context(), ferryman.OpClone, ferryman.Args{}); !errors.Is(err, control.ErrUnknownVersion) {
+	if _, err := e.Do(t.Context(), model.OpClone, model.Args{}); !errors.Is(err, control.ErrUnknownVersion) {
 		t.Errorf("clone: got %v, want %v", err, control.ErrUnknownVersion)
 	}
 }

@@ -7,16 +7,16 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 func TestApplyDelaySurvivesRestartAndSwitchover(t *testing.T) {
 	t.Parallel()
 	primary, next := pair(t, server(t), nil)
 	delayed := newInstance(t, server(t), nil)
-	delayed.rejoins(ferryman.OpClone, primary, 1)
-	delayed.setCluster(dbhooks.ClusterInfo{Settings: ferryman.NodeSettings{ApplyDelay: ferryman.Duration(time.Hour)}})
+	delayed.rejoins(model.OpClone, primary, 1)
+	delayed.setCluster(dbhooks.ClusterInfo{Settings: model.NodeSettings{ApplyDelay: model.Duration(time.Hour)}})
 	delayed.comesTo("1h", "show recovery_min_apply_delay")
 	primary.ask("create table t ()")
 	flushed := primary.ask("select pg_current_wal_flush_lsn()")
@@ -25,7 +25,7 @@ func TestApplyDelaySurvivesRestartAndSwitchover(t *testing.T) {
 	staysDelayed := func(epoch uint64, source *instance) {
 		t.Helper()
 		delayed.followAt(epoch, source)
-		delayed.until("it is healthy", func(in ferryman.Instance) bool {
+		delayed.until("it is healthy", func(in model.Instance) bool {
 			return in.Healthy && in.Following == source.cfg.Address
 		})
 		delayed.answers(tables, "0")
@@ -38,7 +38,7 @@ func TestApplyDelaySurvivesRestartAndSwitchover(t *testing.T) {
 	staysDelayed(2, next)
 
 	delayed.setCluster(dbhooks.ClusterInfo{}) // as if the delay had passed
-	delayed.tended("it streams", func(in ferryman.Instance) bool { return in.Streaming })
+	delayed.tended("it streams", func(in model.Instance) bool { return in.Streaming })
 	delayed.answers(tables, "1")
 }
 
@@ -47,14 +47,14 @@ func TestDelayedStandbyIsPromotedBeforeAMistake(t *testing.T) {
 	t.Parallel()
 	primary, delayed := pair(t, server(t), nil)
 	const tables = "select count(*) from pg_class where relname = 'precious'"
-	settings := ferryman.NodeSettings{ApplyDelay: ferryman.Duration(time.Hour)}
+	settings := model.NodeSettings{ApplyDelay: model.Duration(time.Hour)}
 	delayed.setCluster(dbhooks.ClusterInfo{Settings: settings})
 	delayed.comesTo("1h", "show recovery_min_apply_delay")
 	primary.ask("create table precious ()")
 	before := primary.ask("select now()")
 	primary.ask("drop table precious")
 	delayed.comesTo("t", "select pg_last_wal_receive_lsn() >= '"+primary.ask("select pg_current_wal_flush_lsn()")+"'")
-	delayed.until("it holds WAL back", func(in ferryman.Instance) bool { return in.Unapplied })
+	delayed.until("it holds WAL back", func(in model.Instance) bool { return in.Unapplied })
 
 	delayed.setCluster(dbhooks.ClusterInfo{Settings: settings, Paused: true})
 	delayed.ask("alter system set recovery_target_time = '" + before + "'")
@@ -62,7 +62,7 @@ func TestDelayedStandbyIsPromotedBeforeAMistake(t *testing.T) {
 	primary.stopWith(syscall.SIGINT)
 	delayed.stopWith(syscall.SIGINT)
 	delayed.start()
-	in := delayed.until("it is at its target", func(in ferryman.Instance) bool {
+	in := delayed.until("it is at its target", func(in model.Instance) bool {
 		return strings.HasPrefix(in.Reason, "recovery is paused")
 	})
 	if in.Unapplied {
@@ -77,8 +77,8 @@ func TestDelayedStandbyAtTheEndOfATimeline(t *testing.T) {
 	t.Parallel()
 	primary, next := pair(t, server(t), nil)
 	delayed := newInstance(t, server(t), nil)
-	delayed.rejoins(ferryman.OpClone, primary, 1)
-	delayed.setCluster(dbhooks.ClusterInfo{Settings: ferryman.NodeSettings{ApplyDelay: ferryman.Duration(time.Hour)}})
+	delayed.rejoins(model.OpClone, primary, 1)
+	delayed.setCluster(dbhooks.ClusterInfo{Settings: model.NodeSettings{ApplyDelay: model.Duration(time.Hour)}})
 	delayed.comesTo("1h", "show recovery_min_apply_delay")
 	delayed.stopWith(syscall.SIGINT)
 	primary.ask("create table t ()")
@@ -87,7 +87,7 @@ func TestDelayedStandbyAtTheEndOfATimeline(t *testing.T) {
 	delayed.start()
 	delayed.followAt(2, next)
 	delayed.comesTo("waiting", "select status from pg_stat_wal_receiver")
-	delayed.until("it is healthy", func(in ferryman.Instance) bool {
+	delayed.until("it is healthy", func(in model.Instance) bool {
 		return in.Healthy && in.Following == next.cfg.Address
 	})
 	delayed.followAt(2, next)
@@ -105,7 +105,7 @@ func TestDelaySetByAlterSystemIsReported(t *testing.T) {
 	delayed.comesTo("t", "select pg_last_wal_receive_lsn() - '0/0' >= "+flushed)
 	primary.stopImmediately()
 
-	answer := delayed.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true})
+	answer := delayed.must(model.OpPreflight, model.Args{Epoch: 2, Alone: true})
 	if want, _ := strconv.ParseUint(flushed, 10, 64); answer.Position < want {
 		t.Errorf("got position %d, want the received WAL up to %d", answer.Position, want)
 	}

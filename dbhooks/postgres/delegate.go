@@ -4,11 +4,11 @@ import (
 	"context"
 	"io"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/internal/backupstore"
+	"ferryman/model"
 )
 
 var (
@@ -23,7 +23,7 @@ var (
 )
 
 // BackupTraits implements dbhooks.BackupEngine.
-func (e *Engine) BackupTraits() ferryman.BackupTraits {
+func (e *Engine) BackupTraits() model.BackupTraits {
 	return e.backups.BackupTraits()
 }
 
@@ -53,7 +53,7 @@ func (e *Engine) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) error
 }
 
 // ListBackups implements dbhooks.BackupEngine.
-func (e *Engine) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out ferryman.Catalog, err error) {
+func (e *Engine) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out model.Catalog, err error) {
 	return e.backups.ListBackups(ctx, job)
 }
 
@@ -74,7 +74,7 @@ func (e *Engine) PlanRestore(ctx context.Context, job dbhooks.BackupJob) (dbhook
 }
 
 // RestoreBackup implements dbhooks.BackupEngine.
-func (e *Engine) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
+func (e *Engine) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point model.RestorePoint, err error) {
 	return e.backups.RestoreBackup(ctx, job)
 }
 
@@ -89,12 +89,12 @@ func (e *Engine) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (se
 }
 
 // VerifyBackup implements dbhooks.BackupEngine.
-func (e *Engine) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
+func (e *Engine) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (point model.RestorePoint, err error) {
 	return e.backups.VerifyBackup(ctx, job)
 }
 
 // DoMajor implements dbhooks.MajorEngine.
-func (e *Engine) DoMajor(ctx context.Context, op ferryman.Op, job dbhooks.MajorJob) (ferryman.Result, error) {
+func (e *Engine) DoMajor(ctx context.Context, op model.Op, job dbhooks.MajorJob) (model.Result, error) {
 	var notes []string
 	result, err := e.major.Do(report.WithNotes(ctx, &notes), op, job)
 	result.Notes = notes
@@ -102,7 +102,7 @@ func (e *Engine) DoMajor(ctx context.Context, op ferryman.Op, job dbhooks.MajorJ
 }
 
 // ServeMajor implements dbhooks.MajorEngine.
-func (e *Engine) ServeMajor(_ context.Context, op ferryman.Op, args ferryman.MajorArgs, to io.Writer) error {
+func (e *Engine) ServeMajor(_ context.Context, op model.Op, args model.MajorArgs, to io.Writer) error {
 	return e.major.Serve(op, args, to)
 }
 
@@ -118,7 +118,7 @@ func (e *Engine) ForkPosition(ctx context.Context) (uint64, error) {
 
 // Timelines returns the promotions that led to this node's data, oldest first, from the timeline
 // history files.
-func (e *Engine) Timelines(ctx context.Context) ([]ferryman.Branch, error) {
+func (e *Engine) Timelines(ctx context.Context) ([]model.Branch, error) {
 	return e.data.Timelines(ctx)
 }
 

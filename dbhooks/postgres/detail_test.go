@@ -6,12 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // shows completes what the engine says of itself, if that runs.
-func (n *instance) shows(in *ferryman.Instance) bool {
+func (n *instance) shows(in *model.Instance) bool {
 	dbhooks.Show(n.t.Context(), n.Engine, in)
 	return in.Detail != nil
 }
@@ -20,18 +20,18 @@ func (n *instance) shows(in *ferryman.Instance) bool {
 func TestDetail(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	replica.tended("its clone slot is dropped", func(ferryman.Instance) bool {
+	replica.tended("its clone slot is dropped", func(model.Instance) bool {
 		return primary.ask("select count(*) from pg_replication_slots") == "1"
 	})
 	primary.ask("alter system set max_connections = 123")
 	primary.ask("select pg_create_physical_replication_slot('unused', true); create table t (n int); insert into t values (1)")
 	primary.ask("select pg_reload_conf()")
-	in := primary.until("what waits for a restart", func(in ferryman.Instance) bool { return primary.shows(&in) && len(in.Detail.Restart) > 0 })
+	in := primary.until("what waits for a restart", func(in model.Instance) bool { return primary.shows(&in) && len(in.Detail.Restart) > 0 })
 	d := in.Detail
-	if want := []ferryman.Pending{{Name: "max_connections", Old: "100", New: "123"}}; !slices.Equal(d.Restart, want) {
+	if want := []model.Pending{{Name: "max_connections", Old: "100", New: "123"}}; !slices.Equal(d.Restart, want) {
 		t.Errorf("parameters that wait for a restart: got %+v, want %+v", d.Restart, want)
 	}
-	at := slices.IndexFunc(d.Slots, func(s ferryman.Slot) bool { return s.Name == "unused" })
+	at := slices.IndexFunc(d.Slots, func(s model.Slot) bool { return s.Name == "unused" })
 	if at < 0 || d.Slots[at].Active || d.Slots[at].Keeps == 0 || len(d.Slots) != 2 {
 		t.Errorf("slots: got %+v, want the replica's and one that nobody uses and that keeps something", d.Slots)
 	}
@@ -47,14 +47,14 @@ func TestDetail(t *testing.T) {
 	if len(d.Streams) != 1 || d.Streams[0].Name != replica.cfg.Address || d.Streams[0].State != "streaming" || d.Streams[0].Sync != "async" || d.Streams[0].User != "postgres" || d.Streams[0].Host != "127.0.0.1" {
 		t.Errorf("who streams: got %+v, want the replica", d.Streams)
 	}
-	in = replica.until("it has replayed all", func(in ferryman.Instance) bool {
+	in = replica.until("it has replayed all", func(in model.Instance) bool {
 		return in.Detail != nil && in.Detail.Replayed == in.Position && in.Position >= d.Replayed && !in.Detail.Committed.IsZero()
 	})
 	if r := in.Detail; r.System != d.System || r.Timeline != d.Timeline || r.Received != r.Replayed || r.Paused || len(r.Streams) != 0 || time.Since(r.Committed).Abs() > patience {
 		t.Errorf("the replica: got %+v", r)
 	}
 	replica.ask("select pg_wal_replay_pause()")
-	if in := replica.until("it is paused", func(in ferryman.Instance) bool { return !in.Healthy }); !in.Detail.Paused {
+	if in := replica.until("it is paused", func(in model.Instance) bool { return !in.Healthy }); !in.Detail.Paused {
 		t.Errorf("a replica that does not replay: got %+v", in.Detail)
 	}
 }
@@ -64,14 +64,14 @@ func TestDetailOfAnArchive(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	n.start()
-	n.must(ferryman.OpInitialise, ferryman.Args{})
-	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"archive_mode": "on", "archive_command": "false"}})
-	n.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	n.must(model.OpInitialise, model.Args{})
+	n.must(model.OpConfigure, model.Args{Parameters: map[string]string{"archive_mode": "on", "archive_command": "false"}})
+	n.must(model.OpFence, model.Args{Epoch: 1})
 	<-n.ended
 	n.start()
-	n.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	n.must(model.OpPromote, model.Args{Epoch: 2})
 	file := n.ask("select pg_walfile_name(pg_switch_wal())")
-	in := n.until("its archive fails", func(in ferryman.Instance) bool {
+	in := n.until("its archive fails", func(in model.Instance) bool {
 		return n.shows(&in) && in.Detail.Archive != nil && !in.Detail.Archive.Failed.IsZero() && in.Detail.Archive.Waiting > 0
 	})
 	if a := in.Detail.Archive; !a.Last.IsZero() || a.File == "" || a.File > file {
@@ -84,7 +84,7 @@ func TestDetailOfAnArchive(t *testing.T) {
 func TestReplayThatIsHeldUp(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	replica.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"max_standby_streaming_delay": "-1"}})
+	replica.must(model.OpConfigure, model.Args{Parameters: map[string]string{"max_standby_streaming_delay": "-1"}})
 	primary.ask("create table kv (k int)")
 	replica.comesTo("kv", "select to_regclass('kv')")
 	reader, err := client(t.Context(), replica.cfg, "postgres")
@@ -96,22 +96,22 @@ func TestReplayThatIsHeldUp(t *testing.T) {
 	}
 	defer reader.Close(t.Context())
 	primary.ask("truncate kv")
-	replica.until("it names the reader", func(in ferryman.Instance) bool {
+	replica.until("it names the reader", func(in model.Instance) bool {
 		return replica.shows(&in) && strings.Contains(in.Detail.HeldBy, "'report'")
 	})
 
 	delayed := map[string]string{"recovery_min_apply_delay": "1h"}
 	replica.restartWith(nil)
-	replica.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
-	replica.must(ferryman.OpConfigure, ferryman.Args{Parameters: delayed})
+	replica.must(model.OpFollow, model.Args{Epoch: 1, From: primary.cfg.Address})
+	replica.must(model.OpConfigure, model.Args{Parameters: delayed})
 	primary.ask("insert into kv values (1)")
 	primary.ask("insert into kv values (2)")
-	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	final := primary.must(model.OpFence, model.Args{Epoch: 1})
 	replica.restartWith(delayed)
-	if r := replica.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true}); r.Position != final.Position || len(r.Blockers) > 0 {
+	if r := replica.must(model.OpPreflight, model.Args{Epoch: 2, Alone: true}); r.Position != final.Position || len(r.Blockers) > 0 {
 		t.Errorf("what it holds: got %+v, want %d", r, final.Position)
 	}
-	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	replica.must(model.OpPromote, model.Args{Epoch: 2})
 	if got := replica.ask("select count(*) from kv"); got != "2" {
 		t.Errorf("rows: got %s, want 2", got)
 	}

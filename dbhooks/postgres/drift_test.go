@@ -4,20 +4,20 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // What another primary would lack is said before it is one.
 func TestWhatASwitchoverCosts(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	with := ferryman.Args{Parameters: map[string]string{"wal_level": "logical"}}
-	primary.must(ferryman.OpConfigure, with)
-	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	with := model.Args{Parameters: map[string]string{"wal_level": "logical"}}
+	primary.must(model.OpConfigure, with)
+	primary.must(model.OpFence, model.Args{Epoch: 1})
 	<-primary.ended
-	primary.must(ferryman.OpUnfence, ferryman.Args{Epoch: 1})
+	primary.must(model.OpUnfence, model.Args{Epoch: 1})
 	primary.start()
-	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	primary.must(model.OpPromote, model.Args{Epoch: 1})
 	primary.ask("select pg_create_logical_replication_slot('cdc', 'test_decoding')")
 	primary.ask("create database app template template0 locale_provider icu icu_locale 'en'") // C.UTF-8 is the same everywhere
 	primary.ask(`create function gone() returns int language c as '$libdir/plpgsql', 'plpgsql_call_handler'`)
@@ -26,7 +26,7 @@ func TestWhatASwitchoverCosts(t *testing.T) {
 	primary.ask(waits)
 	hasCode := func(n *instance, want ...string) {
 		t.Helper()
-		in := n.tended("it says what it costs", func(in ferryman.Instance) bool { return len(in.Differs) == len(want) })
+		in := n.tended("it says what it costs", func(in model.Instance) bool { return len(in.Differs) == len(want) })
 		for i, w := range want {
 			if !strings.Contains(in.Differs[i], w) {
 				t.Errorf("%s: got %q, want %q", n.cfg.Address, in.Differs[i], w)

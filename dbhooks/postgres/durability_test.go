@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // acknowledged tells whether a write is, within a moment.
@@ -28,14 +28,14 @@ func TestWritesWaitForReplicasOfTheCluster(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	all := []string{primary.cfg.Address, replica.cfg.Address}
-	in := func() ferryman.Instance {
-		return primary.until("it is the primary", func(in ferryman.Instance) bool { return in.Writable })
+	in := func() model.Instance {
+		return primary.until("it is the primary", func(in model.Instance) bool { return in.Writable })
 	}
-	primary.must(ferryman.OpSync, ferryman.Args{Sync: &ferryman.Sync{Replicas: 1, Of: all}})
+	primary.must(model.OpSync, model.Args{Sync: &model.Sync{Replicas: 1, Of: all}})
 	if in := in(); in.SyncReplicas != 1 || len(in.SyncOf) != 2 || !primary.acknowledged(patience) {
 		t.Errorf("with its replica: %+v, or no write was acknowledged", in)
 	}
-	primary.must(ferryman.OpSync, ferryman.Args{Sync: &ferryman.Sync{Replicas: 1, Of: all[:1]}})
+	primary.must(model.OpSync, model.Args{Sync: &model.Sync{Replicas: 1, Of: all[:1]}})
 	if primary.acknowledged(300 * time.Millisecond) {
 		t.Error("a write was acknowledged that only who is no instance of the cluster confirmed")
 	}
@@ -43,29 +43,29 @@ func TestWritesWaitForReplicasOfTheCluster(t *testing.T) {
 	succeed(t, err)
 	defer c.Close(t.Context())
 	commit := c.Exec(t.Context(), "insert into written values (2)")
-	primary.until("the waiting commit is reported", func(in ferryman.Instance) bool { return in.CommitsStalled })
-	primary.must(ferryman.OpSync, ferryman.Args{Sync: &ferryman.Sync{Of: all}})
+	primary.until("the waiting commit is reported", func(in model.Instance) bool { return in.CommitsStalled })
+	primary.must(model.OpSync, model.Args{Sync: &model.Sync{Of: all}})
 	succeed(t, commit.Close())
 	if in := in(); in.SyncReplicas != 0 || in.CommitsStalled || !primary.acknowledged(patience) {
 		t.Errorf("without a replica that has to: %+v, or no write was acknowledged", in)
 	}
 
-	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	primary.must(model.OpFence, model.Args{Epoch: 1})
 	<-primary.ended
-	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 2, Sync: &ferryman.Sync{Replicas: 1, Of: all}})
+	replica.must(model.OpPromote, model.Args{Epoch: 2, Sync: &model.Sync{Replicas: 1, Of: all}})
 	if replica.acknowledged(300 * time.Millisecond) {
 		t.Error("the next primary acknowledged a write alone")
 	}
 	primary.start()
-	primary.must(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: replica.cfg.Address, Sync: &ferryman.Sync{Replicas: 1, Of: all}})
+	primary.must(model.OpFollow, model.Args{Epoch: 2, From: replica.cfg.Address, Sync: &model.Sync{Replicas: 1, Of: all}})
 	if !replica.acknowledged(patience) {
 		t.Error("no write was acknowledged with a replica")
 	}
-	if in := primary.until("it follows", func(in ferryman.Instance) bool { return in.Streaming }); in.SyncReplicas != 1 {
+	if in := primary.until("it follows", func(in model.Instance) bool { return in.Streaming }); in.SyncReplicas != 1 {
 		t.Errorf("the replica would acknowledge with %d replicas, want 1", in.SyncReplicas)
 	}
-	with := ferryman.Args{Sync: &ferryman.Sync{Replicas: 1, Of: all}, Parameters: map[string]string{"synchronous_commit": "local"}}
-	if r := replica.must(ferryman.OpPreflight, with); len(r.Blockers) != 1 {
+	with := model.Args{Sync: &model.Sync{Replicas: 1, Of: all}, Parameters: map[string]string{"synchronous_commit": "local"}}
+	if r := replica.must(model.OpPreflight, with); len(r.Blockers) != 1 {
 		t.Errorf("synchronous_commit local: got %+v, want a blocker", r)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/access"
 	"ferryman/dbhooks/postgres/internal/archiving"
@@ -25,6 +24,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/standby"
+	"ferryman/model"
 )
 
 // Engine manages one PostgreSQL server. It implements dbhooks.Engine by dispatching to the
@@ -90,22 +90,22 @@ func (e *Engine) Close() error {
 	return nil
 }
 
-var ops = []ferryman.Op{
-	ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence,
-	ferryman.OpConfigure, ferryman.OpCheckpoint, ferryman.OpVerify, ferryman.OpPreflight, ferryman.OpRewind, ferryman.OpSync,
-	ferryman.OpUpkeep,
+var ops = []model.Op{
+	model.OpInitialise, model.OpClone, model.OpPromote, model.OpFollow, model.OpFence, model.OpUnfence,
+	model.OpConfigure, model.OpCheckpoint, model.OpVerify, model.OpPreflight, model.OpRewind, model.OpSync,
+	model.OpUpkeep,
 }
 
 // Traits describes a database with one primary, which is fenced by shutting it down.
-func (e *Engine) Traits() ferryman.Traits {
-	return ferryman.Traits{Primaries: 1, FenceStops: true, TellsDown: true, StopSignal: "SIGINT", MajorUpgrades: true,
+func (e *Engine) Traits() model.Traits {
+	return model.Traits{Primaries: 1, FenceStops: true, TellsDown: true, StopSignal: "SIGINT", MajorUpgrades: true,
 		Ops: slices.Clone(ops)}
 }
 
 // Do runs one operation.
-func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (e *Engine) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	if !slices.Contains(ops, op) {
-		return ferryman.Result{}, fmt.Errorf("postgres: %s: %w", op, ferryman.ErrUnsupported)
+		return model.Result{}, fmt.Errorf("postgres: %s: %w", op, model.ErrUnsupported)
 	}
 	var notes []string
 	result, err := e.do(report.WithNotes(ctx, &notes), op, args)
@@ -116,14 +116,14 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	return result, err
 }
 
-func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	if u, _ := e.data.LoadUpgrade(); u.Stage == datadir.UpgradeReserve && op == ferryman.OpConfigure {
-		return ferryman.Result{}, nil // it precedes each start, but the reserve has its own settings
+func (e *Engine) do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+	if u, _ := e.data.LoadUpgrade(); u.Stage == datadir.UpgradeReserve && op == model.OpConfigure {
+		return model.Result{}, nil // it precedes each start, but the reserve has its own settings
 	}
 	if err := e.data.CheckNotHeld(); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	if op == ferryman.OpFence { // a fence must not wait for the lock
+	if op == model.OpFence { // a fence must not wait for the lock
 		return e.server.Fence(ctx, args)
 	}
 	e.data.Operations.RLock()
@@ -131,30 +131,30 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	if args.Standby {
 		return e.standby.Do(ctx, op, args)
 	}
-	if args.Sync != nil && op != ferryman.OpPreflight {
+	if args.Sync != nil && op != model.OpPreflight {
 		if value, altered := e.settings.AlteredStandbyNames(); altered {
 			defer e.settings.NoteRevert(ctx, value)
 		}
 	}
 	switch op {
-	case ferryman.OpUnfence:
+	case model.OpUnfence:
 		return e.server.Unfence(ctx, args)
-	case ferryman.OpConfigure:
+	case model.OpConfigure:
 		return e.configure(ctx, args)
-	case ferryman.OpPromote:
+	case model.OpPromote:
 		return e.server.Promote(ctx, args)
-	case ferryman.OpFollow:
+	case model.OpFollow:
 		return e.replication.Follow(ctx, args)
-	case ferryman.OpSync:
+	case model.OpSync:
 		return e.replication.Sync(ctx, args)
-	case ferryman.OpVerify:
+	case model.OpVerify:
 		return e.replication.Verify(ctx, args)
-	case ferryman.OpClone, ferryman.OpRewind:
+	case model.OpClone, model.OpRewind:
 		if err := e.server.StopGate(ctx); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 		return e.repair.Run(ctx, op, args)
-	case ferryman.OpPreflight:
+	case model.OpPreflight:
 		if args.Alone {
 			return e.checker.CheckFailover(ctx, args)
 		}
@@ -163,45 +163,45 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 }
 
 // doInSession runs the operations that use SQL.
-func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (e *Engine) doInSession(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	data, err := e.data.Path()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	if op == ferryman.OpCheckpoint && e.server.FindGate(data) != nil { // nothing is in memory
-		return ferryman.Result{}, nil
+	if op == model.OpCheckpoint && e.server.FindGate(data) != nil { // nothing is in memory
+		return model.Result{}, nil
 	}
-	if op == ferryman.OpCheckpoint && datadir.DescribeFullDisk(data) != "" {
+	if op == model.OpCheckpoint && datadir.DescribeFullDisk(data) != "" {
 		report.Note(ctx, "skipped the checkpoint, because PostgreSQL would crash if it ran out of disk space")
-		return ferryman.Result{}, nil
+		return model.Result{}, nil
 	}
 	c, err := e.dialer.DialLocal(ctx)
-	if op == ferryman.OpPreflight && args.Epoch == 0 && (session.IsNotListening(err) || session.IsStartingOrStopping(err)) {
+	if op == model.OpPreflight && args.Epoch == 0 && (session.IsNotListening(err) || session.IsStartingOrStopping(err)) {
 		return e.checker.CheckStopped(ctx, args)
 	}
 	if session.IsNotListening(err) {
 		return e.doDown(ctx, op, args, err)
 	}
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	defer c.Close()
 	in, err := e.monitor.QueryInfo(ctx, c)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	// The marker is read after connecting, so that it is at least as new as the process.
 	st, err := e.data.LoadState()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	switch op {
-	case ferryman.OpInitialise:
+	case model.OpInitialise:
 		return e.server.Initialise(ctx, st, in)
-	case ferryman.OpUpkeep:
-		return ferryman.Result{}, e.slots.RunUpkeep(ctx, st, c, in, args.Upkeep)
-	case ferryman.OpCheckpoint:
-		result := ferryman.Result{History: in.Position().History(), Position: uint64(in.LSN)}
+	case model.OpUpkeep:
+		return model.Result{}, e.slots.RunUpkeep(ctx, st, c, in, args.Upkeep)
+	case model.OpCheckpoint:
+		result := model.Result{History: in.Position().History(), Position: uint64(in.LSN)}
 		return result, c.Query(ctx, "checkpoint", nil)
 	default:
 		if args.Epoch > st.Epoch && in.Replica && !args.DryRun {
@@ -212,13 +212,13 @@ func (e *Engine) doInSession(ctx context.Context, op ferryman.Op, args ferryman.
 }
 
 // doDown handles an operation while the server is down. Only preflight can succeed.
-func (e *Engine) doDown(ctx context.Context, op ferryman.Op, args ferryman.Args, down error) (ferryman.Result, error) {
+func (e *Engine) doDown(ctx context.Context, op model.Op, args model.Args, down error) (model.Result, error) {
 	st, err := e.data.LoadState()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	if op == ferryman.OpPreflight {
+	if op == model.OpPreflight {
 		return e.checker.CheckPromotionFromDisk(ctx, st, args)
 	}
-	return ferryman.Result{}, fmt.Errorf("%w: %w", postmaster.ErrNotRunning, down)
+	return model.Result{}, fmt.Errorf("%w: %w", postmaster.ErrNotRunning, down)
 }

@@ -3,9 +3,9 @@ package postgres
 import (
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/replslot"
+	"ferryman/model"
 )
 
 const ProbeName = datadir.ProbeName
@@ -20,8 +20,8 @@ func (e *Engine) Due() {
 }
 
 // SetReserve sets the space that a restore must leave free.
-func (e *Engine) SetReserve(reserve ferryman.Bytes) {
-	e.data.Reserve = func(ferryman.Bytes) ferryman.Bytes { return reserve }
+func (e *Engine) SetReserve(reserve model.Bytes) {
+	e.data.Reserve = func(model.Bytes) model.Bytes { return reserve }
 }
 
 // StallRemote makes a standby cluster's node look as if its replay had been stalled for long.

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // canMount reports whether the test has a mount namespace of its own. If not, it runs the test
@@ -46,7 +46,7 @@ func TestFullDataDisk(t *testing.T) {
 	disk := filepath.Dir(primary.cfg.Dir)
 	succeed(t, syscall.Mount("tmpfs", disk, "tmpfs", 0, "size=160m"))
 	t.Cleanup(func() { _ = syscall.Unmount(disk, syscall.MNT_DETACH) })
-	replica.rejoins(ferryman.OpClone, primary.founds(), 1)
+	replica.rejoins(model.OpClone, primary.founds(), 1)
 	primary.ask("create table kv as select 1")
 	replica.comesTo("1", "select count(*) from pg_class where relname = 'kv'")
 	ask := primary.openSession("postgres")
@@ -60,12 +60,12 @@ func TestFullDataDisk(t *testing.T) {
 	}
 
 	fill()
-	hasNote(t, primary.must(ferryman.OpCheckpoint, ferryman.Args{}), "skipped the checkpoint")
+	hasNote(t, primary.must(model.OpCheckpoint, model.Args{}), "skipped the checkpoint")
 	ask("select 1") // a crash would have ended the session
 
 	// PostgreSQL's own next checkpoint crashes it. Depending on the few blocks that recovery
 	// frees, it then exits, keeps crashing, or refuses all logins.
-	in := primary.until("it reports the crash", func(in ferryman.Instance) bool {
+	in := primary.until("it reports the crash", func(in model.Instance) bool {
 		fill()
 		if c, err := client(t.Context(), primary.cfg, "postgres"); err == nil {
 			_, _ = c.Exec(t.Context(), "checkpoint").ReadAll()
@@ -77,7 +77,7 @@ func TestFullDataDisk(t *testing.T) {
 	if in.Healthy || in.MayAccept || in.Work != nil || !strings.Contains(in.Reason, "the disk is full") {
 		t.Errorf("got %+v, want a server that makes no progress because its disk is full", in)
 	}
-	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	primary.must(model.OpFence, model.Args{Epoch: 1})
 	<-primary.ended
 	replica.promoteAt(2)
 	replica.answers("select count(*) from kv", "1")

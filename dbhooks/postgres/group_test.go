@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // ofAnotherGroup is the same program, whose processes have another group than this one: then the
@@ -67,10 +67,10 @@ func TestServersOfAnotherGroup(t *testing.T) {
 		t.Fatalf("the kernel shows that the server works in %s: the test shows nothing", dir)
 	}
 	primary.ask("create table kv as select generate_series(1, 1000) k")
-	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	final := primary.must(model.OpFence, model.Args{Epoch: 1})
 	<-primary.ended
-	replica.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
-	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	replica.must(model.OpVerify, model.Args{History: final.History, Position: final.Position})
+	replica.must(model.OpPromote, model.Args{Epoch: 2})
 	if got := replica.ask("select count(*) from kv"); got != "1000" {
 		t.Errorf("rows: got %s, want 1000", got)
 	}
@@ -82,7 +82,7 @@ func TestReplicaStartedByHand(t *testing.T) {
 	t.Parallel()
 	program := server(t)
 	primary, replica := pair(t, program, nil)
-	replica.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	replica.must(model.OpFence, model.Args{Epoch: 1})
 	<-replica.ended
 	data := filepath.Join(replica.cfg.Dir, "data")
 	byHand := exec.Command(program, "-D", data, "-c", "config_file="+filepath.Join(data, "postgresql.conf"), "-c", "listen_addresses=", "-c", "unix_socket_directories="+t.TempDir())
@@ -92,7 +92,7 @@ func TestReplicaStartedByHand(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- byHand.Wait() }()
 	t.Cleanup(func() { _ = byHand.Process.Kill() })
-	replica.until("the other runs", func(ferryman.Instance) bool {
+	replica.until("the other runs", func(model.Instance) bool {
 		raw, err := os.ReadFile(filepath.Join(data, "postmaster.pid"))
 		return err == nil && strings.Contains(string(raw), "ready")
 	})
@@ -100,5 +100,5 @@ func TestReplicaStartedByHand(t *testing.T) {
 	if err := <-ended; err != nil {
 		t.Errorf("the server that was started by hand ended with %v, want it to end in good order", err)
 	}
-	replica.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+	replica.must(model.OpFollow, model.Args{Epoch: 1, From: primary.cfg.Address})
 }

@@ -9,16 +9,16 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // A replica that was away for longer than its primary keeps the log says so, and is copied anew.
 func TestAwayForTooLong(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"max_slot_wal_keep_size": "1MB", "wal_keep_size": "0"}})
-	replica.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{"max_slot_wal_keep_size": "1MB", "wal_keep_size": "0"}})
+	replica.must(model.OpFence, model.Args{Epoch: 1})
 	<-replica.ended
 	primary.ask("create table kv (k text)")
 	for range 5 {
@@ -29,17 +29,17 @@ func TestAwayForTooLong(t *testing.T) {
 		primary.ask("checkpoint")
 	}
 	replica.start()
-	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
-	if _, err := replica.try(ferryman.OpFollow, from); !errors.Is(err, dbhooks.ErrDiverged) {
+	from := model.Args{Epoch: 1, From: primary.cfg.Address}
+	if _, err := replica.try(model.OpFollow, from); !errors.Is(err, dbhooks.ErrDiverged) {
 		t.Errorf("follow: got %v, want %v", err, dbhooks.ErrDiverged)
 	}
-	if _, err := replica.try(ferryman.OpRewind, from); err == nil {
+	if _, err := replica.try(model.OpRewind, from); err == nil {
 		t.Error("rewind: got nil, want it to say that only a copy helps")
 	}
-	replica.must(ferryman.OpClone, from)
+	replica.must(model.OpClone, from)
 	<-replica.ended
 	replica.start()
-	replica.must(ferryman.OpFollow, from)
+	replica.must(model.OpFollow, from)
 	if got := replica.ask("select count(*) from kv"); got != "5" {
 		t.Errorf("rows: got %s, want 5", got)
 	}
@@ -50,9 +50,9 @@ func TestReadersHoldUpNoPromotion(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	primary.ask("create table kv as select generate_series(1, 1000) k")
-	at := primary.until("it is the primary", func(in ferryman.Instance) bool { return in.Writable })
-	replica.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"max_standby_streaming_delay": "-1"}})
-	replica.must(ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
+	at := primary.until("it is the primary", func(in model.Instance) bool { return in.Writable })
+	replica.must(model.OpConfigure, model.Args{Parameters: map[string]string{"max_standby_streaming_delay": "-1"}})
+	replica.must(model.OpVerify, model.Args{History: at.History, Position: at.Position})
 	reader, err := client(t.Context(), replica.cfg, "postgres")
 	if err != nil {
 		t.Fatal(err)
@@ -67,10 +67,10 @@ func TestReadersHoldUpNoPromotion(t *testing.T) {
 	primary.ask("delete from kv where k <= 500")
 	primary.ask("vacuum kv")
 	primary.ask("insert into kv values (0)")
-	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	final := primary.must(model.OpFence, model.Args{Epoch: 1})
 	began := time.Now()
-	replica.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
-	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	replica.must(model.OpVerify, model.Args{History: final.History, Position: final.Position})
+	replica.must(model.OpPromote, model.Args{Epoch: 2})
 	t.Logf("verified and promoted within %s", time.Since(began))
 	if got := replica.ask("select count(*) from kv"); got != "501" {
 		t.Errorf("rows: got %s, want 501", got)
@@ -81,30 +81,30 @@ func TestReadersHoldUpNoPromotion(t *testing.T) {
 func TestSlowArchive(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	slow := ferryman.Args{Parameters: map[string]string{"archive_mode": "on", "archive_command": "sleep 300"}}
-	if r := primary.must(ferryman.OpConfigure, slow); !r.RestartNeeded {
+	slow := model.Args{Parameters: map[string]string{"archive_mode": "on", "archive_command": "sleep 300"}}
+	if r := primary.must(model.OpConfigure, slow); !r.RestartNeeded {
 		t.Errorf("archive_mode: got %+v, want a restart", r)
 	}
-	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	primary.must(model.OpFence, model.Args{Epoch: 1})
 	<-primary.ended
 	primary.start()
-	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
-	from := ferryman.Args{Epoch: 2, From: primary.cfg.Address}
-	replica.must(ferryman.OpFollow, from)
+	primary.must(model.OpPromote, model.Args{Epoch: 2})
+	from := model.Args{Epoch: 2, From: primary.cfg.Address}
+	replica.must(model.OpFollow, from)
 	primary.ask("create table kv as select generate_series(1, 1000) k")
 	primary.ask("select pg_switch_wal()")
-	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 2})
+	final := primary.must(model.OpFence, model.Args{Epoch: 2})
 	select {
 	case <-primary.ended:
 		t.Error("the server ended: the test shows nothing, as its archive was not slow")
 	default:
 	}
-	in := primary.until("it is down", func(in ferryman.Instance) bool { return !in.Running })
+	in := primary.until("it is down", func(in model.Instance) bool { return !in.Running })
 	if in.Writable || in.History != final.History || in.Position != final.Position {
 		t.Errorf("fenced, while it hands files to its archive: got %+v, want it at %d of %s", in, final.Position, final.History)
 	}
-	replica.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
-	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 3})
+	replica.must(model.OpVerify, model.Args{History: final.History, Position: final.Position})
+	replica.must(model.OpPromote, model.Args{Epoch: 3})
 	if got := replica.ask("select count(*) from kv"); got != "1000" {
 		t.Errorf("rows: got %s, want 1000", got)
 	}
@@ -114,11 +114,11 @@ func TestSlowArchive(t *testing.T) {
 func TestSilentClientDoesNotDelayTheExit(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
-	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+	n.must(model.OpConfigure, model.Args{Parameters: map[string]string{
 		"authentication_timeout": "600", "archive_mode": "on",
 		"archive_command": "until test -e released; do sleep 0.05; done", // prolongs the shutdown
 	}})
-	n.founds().must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	n.founds().must(model.OpFence, model.Args{Epoch: 1})
 	conn, err := net.Dial("tcp", n.cfg.Address)
 	succeed(t, err)
 	defer conn.Close()
@@ -127,7 +127,7 @@ func TestSilentClientDoesNotDelayTheExit(t *testing.T) {
 	_, answered := conn.Read(make([]byte, 1))
 	succeed(t, sent, answered)
 	n.plantFiles("", "released")
-	n.tended("it exits", func(ferryman.Instance) bool {
+	n.tended("it exits", func(model.Instance) bool {
 		select {
 		case <-n.ended:
 			return true
@@ -142,16 +142,16 @@ func TestStoppedReceiverDoesNotHoldUpAFence(t *testing.T) {
 	for _, titles := range []string{"on", "off"} {
 		t.Run("update_process_title="+titles, func(t *testing.T) {
 			primary, replica := newInstance(t, server(t), nil), newInstance(t, server(t), nil)
-			primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+			primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{
 				"update_process_title": titles, "wal_sender_timeout": "0"}})
-			replica.rejoins(ferryman.OpClone, primary.founds(), 1)
+			replica.rejoins(model.OpClone, primary.founds(), 1)
 			receiver, err := strconv.Atoi(replica.ask("select pid from pg_stat_wal_receiver"))
 			succeed(t, err)
 			succeed(t, syscall.Kill(receiver, syscall.SIGSTOP))
 			defer syscall.Kill(receiver, syscall.SIGCONT)
 			primary.ask("select pg_logical_emit_message(true, '', repeat('x', 48 << 20))") // fills the socket
 			var sent []string
-			primary.until("its sender is blocked", func(ferryman.Instance) bool {
+			primary.until("its sender is blocked", func(model.Instance) bool {
 				sent = append(sent, primary.ask(`select sent_lsn from pg_stat_replication
 					where state = 'streaming' and sent_lsn > flush_lsn and sent_lsn < pg_current_wal_flush_lsn()`))
 				last := len(sent) - 1
@@ -159,7 +159,7 @@ func TestStoppedReceiverDoesNotHoldUpAFence(t *testing.T) {
 			})
 			ctx, cancel := context.WithTimeout(t.Context(), 45*time.Second) // less than tcp_user_timeout
 			defer cancel()
-			_, err = primary.Do(ctx, ferryman.OpFence, ferryman.Args{Epoch: 1})
+			_, err = primary.Do(ctx, model.OpFence, model.Args{Epoch: 1})
 			succeed(t, err)
 		})
 	}

@@ -26,9 +26,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // slowBucket serves a directory as an S3 bucket on the loopback interface, with pages of 1,000
@@ -69,7 +69,7 @@ func (b *slowBucket) serve(t *testing.T, r dbhooks.Repository) dbhooks.Repositor
 	} {
 		succeed(t, os.WriteFile(filepath.Join(r.SecretsDir, name), content, 0o600))
 	}
-	r.Path, r.S3 = "", &ferryman.S3Repository{Endpoint: s.URL, Region: "us-east-1", Bucket: "bucket", PathStyle: true}
+	r.Path, r.S3 = "", &model.S3Repository{Endpoint: s.URL, Region: "us-east-1", Bucket: "bucket", PathStyle: true}
 	return r
 }
 

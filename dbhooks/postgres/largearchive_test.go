@@ -16,11 +16,11 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/backupstore"
 	"ferryman/internal/nativebackup"
+	"ferryman/model"
 )
 
 const (
@@ -120,12 +120,12 @@ func measurePostgreSQL(t *testing.T, m *timings, backups int) {
 	source.Cluster = "shop-2"
 	n := newNode()
 	n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Repository: &source}})
-	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: c.parameters})
+	n.must(model.OpConfigure, model.Args{Parameters: c.parameters})
 	n.start()
 	n.copyRemote(false)
-	n.tended("it is healthy", func(in ferryman.Instance) bool { return in.Healthy })
+	n.tended("it is healthy", func(in model.Instance) bool { return in.Healthy })
 	n.comesTo("1", allRows)
-	n.tended("it may be promoted", func(ferryman.Instance) bool { return n.promotionBlockers() == "" })
+	n.tended("it may be promoted", func(model.Instance) bool { return n.promotionBlockers() == "" })
 	check := func() {
 		if blockers := n.promotionBlockers(); blockers != "" {
 			t.Fatal(blockers)

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The host's own configuration is elsewhere, as Debian has it. It counts, stays as it is, and says
@@ -36,17 +36,17 @@ func TestConfigurationOfTheHost(t *testing.T) {
 	own := write("etc/postgresql.conf", text)
 
 	n := newInstance(t, program, map[string]string{"config_file": own})
-	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"maintenance_work_mem": "70MB"}})
+	n.must(model.OpConfigure, model.Args{Parameters: map[string]string{"maintenance_work_mem": "70MB"}})
 	n.start()
-	n.must(ferryman.OpInitialise, ferryman.Args{})
+	n.must(model.OpInitialise, model.Args{})
 	for name, want := range map[string]string{"work_mem": "6MB", "maintenance_work_mem": "70MB", "data_directory": data, "hba_file": rules} {
 		if got := n.ask("show " + name); got != want {
 			t.Errorf("%s: got %q, want %q", name, got, want)
 		}
 	}
 	n.ask("alter system set maintenance_work_mem = '50MB'")
-	with := ferryman.Args{Parameters: map[string]string{"maintenance_work_mem": "80MB", "max_connections": "90"}}
-	if r := n.must(ferryman.OpConfigure, with); !r.RestartNeeded {
+	with := model.Args{Parameters: map[string]string{"maintenance_work_mem": "80MB", "max_connections": "90"}}
+	if r := n.must(model.OpConfigure, with); !r.RestartNeeded {
 		t.Errorf("another max_connections: got %+v, want a restart", r)
 	}
 	if got := n.ask("show maintenance_work_mem"); got != "80MB" {
@@ -79,7 +79,7 @@ func TestParametersHaveAnOrder(t *testing.T) {
 		{map[string]string{"a' = b": "1"}, false, 1},
 	}
 	for _, tt := range tests {
-		r := n.must(ferryman.OpPreflight, ferryman.Args{Parameters: tt.parameters})
+		r := n.must(model.OpPreflight, model.Args{Parameters: tt.parameters})
 		if r.PrimaryFirst != tt.primaryFirst || len(r.Blockers) != tt.blockers {
 			t.Errorf("%v: got %+v, want the primary first: %t, and %d blockers", tt.parameters, r, tt.primaryFirst, tt.blockers)
 		} else if tt.blockers > 0 {
@@ -94,12 +94,12 @@ func TestSynchronousReplication(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
 	primary.ask("create table kv (k text)")
-	primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"synchronous_standby_names": `ANY 1 ("` + replica.cfg.Address + `")`}})
-	if in := primary.until("it is the primary", func(in ferryman.Instance) bool { return in.Writable }); in.SyncReplicas != 1 {
+	primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{"synchronous_standby_names": `ANY 1 ("` + replica.cfg.Address + `")`}})
+	if in := primary.until("it is the primary", func(in model.Instance) bool { return in.Writable }); in.SyncReplicas != 1 {
 		t.Errorf("sync replicas: got %d, want 1", in.SyncReplicas)
 	}
 	primary.ask("insert into kv values ('held')")
-	replica.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	replica.must(model.OpFence, model.Args{Epoch: 1})
 	<-replica.ended
 	if got := primary.ask("set statement_timeout = '300ms'; select count(*) from kv"); got != "1" {
 		t.Errorf("rows: got %s, want 1", got)

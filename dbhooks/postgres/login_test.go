@@ -3,8 +3,8 @@ package postgres_test
 import (
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 )
 
 // Names and passwords may have any character, also such as PostgreSQL keeps in another form.
@@ -20,13 +20,13 @@ func TestLoginWithAnyCharacter(t *testing.T) {
 	}
 	primary, replica := both[0], both[1]
 	primary.start()
-	primary.must(ferryman.OpInitialise, ferryman.Args{})
-	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	primary.must(ferryman.OpConfigure, access("host all all all reject"))
+	primary.must(model.OpInitialise, model.Args{})
+	primary.must(model.OpPromote, model.Args{Epoch: 1})
+	primary.must(model.OpConfigure, access("host all all all reject"))
 	replica.start()
-	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
-	replica.must(ferryman.OpClone, from)
+	from := model.Args{Epoch: 1, From: primary.cfg.Address}
+	replica.must(model.OpClone, from)
 	<-replica.ended
 	replica.start()
-	replica.must(ferryman.OpFollow, from)
+	replica.must(model.OpFollow, from)
 }

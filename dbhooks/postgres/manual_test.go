@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 const currentTimeline = "select left(pg_walfile_name(pg_current_wal_lsn()), 8)"
@@ -20,10 +20,10 @@ func TestRestoreAtTheGateKeepsItsTarget(t *testing.T) {
 	n.stopWith(syscall.SIGINT)
 	const target = "recovery_target_name = 'before'\n"
 	auto, signal := n.inData("postgresql.auto.conf"), n.inData("recovery.signal")
-	for _, op := range []ferryman.Op{ferryman.OpPromote, ferryman.OpFollow} {
+	for _, op := range []model.Op{model.OpPromote, model.OpFollow} {
 		n.start()
 		succeed(t, os.WriteFile(signal, nil, 0o600), os.WriteFile(auto, []byte(target), 0o600))
-		_, err := n.try(op, ferryman.Args{Epoch: 1, From: n.cfg.Address})
+		_, err := n.try(op, model.Args{Epoch: 1, From: n.cfg.Address})
 		failsWith(t, err, "ferryman pause")
 		<-n.ended
 		fileHas(t, auto, target)
@@ -39,7 +39,7 @@ func TestRestoredSnapshotStartsANewTimeline(t *testing.T) {
 	startsOn := func(timeline string) {
 		t.Helper()
 		n.launch()
-		n.until("it accepts writes", func(in ferryman.Instance) bool { return in.Writable })
+		n.until("it accepts writes", func(in model.Instance) bool { return in.Writable })
 		n.answers(currentTimeline, timeline)
 	}
 	n.plantFiles(namedTarget, n.includeFile()) // a leftover, which recovery would never reach
@@ -63,7 +63,7 @@ func TestPausedStartBesideAnotherPrimary(t *testing.T) {
 	old.stopWith(syscall.SIGINT)
 	old.start()
 	old.setCluster(dbhooks.ClusterInfo{Paused: true, Members: []string{next.cfg.Address}})
-	old.until("it says how to leave the gate", func(in ferryman.Instance) bool {
+	old.until("it says how to leave the gate", func(in model.Instance) bool {
 		return strings.Contains(in.Reason, "restart its unit")
 	})
 	old.stopWith(syscall.SIGINT)
@@ -81,7 +81,7 @@ func TestPauseBeforeTheFirstCheckpointKeepsThePrimary(t *testing.T) {
 	old.archived()
 	old.ask("insert into t values (1)")
 	next.comesTo("1", "select count(*) from t")
-	before := next.until("it streams", func(in ferryman.Instance) bool { return in.Streaming }).History
+	before := next.until("it streams", func(in model.Instance) bool { return in.Streaming }).History
 	old.stopWith(syscall.SIGQUIT)
 	checkpointer, err := strconv.Atoi(next.ask("select pid from pg_stat_activity where backend_type = 'checkpointer'"))
 	succeed(t, err)
@@ -103,7 +103,7 @@ func TestRemoveInterlock(t *testing.T) {
 		t.Error("the primary does not start")
 	}
 	n.start()
-	n.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	n.must(model.OpFence, model.Args{Epoch: 1})
 	succeed(t, n.RemoveInterlock(t.Context()))
 	if _, err := os.Stat(n.inData("standby.signal")); err != nil {
 		t.Errorf("a fenced primary would start writable: %v", err)

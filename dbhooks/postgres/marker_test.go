@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestDeletingACorruptMarker(t *testing.T) {
@@ -22,24 +22,24 @@ func TestDeletingACorruptMarker(t *testing.T) {
 		}
 		succeed(t, os.Remove(path))
 	}
-	serves := func(in ferryman.Instance) bool { return in.Healthy && in.Writable && in.Epoch == 1 }
+	serves := func(in model.Instance) bool { return in.Healthy && in.Writable && in.Epoch == 1 }
 
 	corruptAndDelete(primary)
 	primary.ask("create table t ()")
 	// The planner promotes a writable primary again only if it looks unadopted.
-	primary.until("it asks for its epoch", func(in ferryman.Instance) bool { return in.Writable && in.Adoption != nil })
-	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	primary.until("it asks for its epoch", func(in model.Instance) bool { return in.Writable && in.Adoption != nil })
+	primary.must(model.OpPromote, model.Args{Epoch: 1})
 	primary.until("the running primary has its role again", serves)
 
 	primary.stopWith(syscall.SIGINT)
 	corruptAndDelete(primary)
 	primary.start()
 	primary.comesTo("t", "select pg_is_in_recovery()")
-	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	primary.must(model.OpPromote, model.Args{Epoch: 1})
 	primary.until("the restarted primary has its role again", serves)
 
 	corruptAndDelete(replica)
-	replica.must(ferryman.OpClone, ferryman.Args{Epoch: 1, From: primary.cfg.Address, Force: true})
+	replica.must(model.OpClone, model.Args{Epoch: 1, From: primary.cfg.Address, Force: true})
 	<-replica.ended
 	replica.start()
 	replica.followAt(1, primary)
@@ -57,13 +57,13 @@ func TestPromotionUsesTheFilesThatItsPreflightPrepared(t *testing.T) {
 		}
 		return found
 	}
-	replica.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2})
+	replica.must(model.OpPreflight, model.Args{Epoch: 2})
 	if files := prepared(); len(files) != 2 {
 		t.Errorf("got %q, want a marker and an interlock", files)
 	}
-	replica.until("it is still a standby", func(in ferryman.Instance) bool { return in.Streaming && in.Epoch == 1 })
-	primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
-	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	replica.until("it is still a standby", func(in model.Instance) bool { return in.Streaming && in.Epoch == 1 })
+	primary.must(model.OpFence, model.Args{Epoch: 1})
+	replica.must(model.OpPromote, model.Args{Epoch: 2})
 	if files := prepared(); len(files) > 0 {
 		t.Errorf("the promotion did not use %q", files)
 	}

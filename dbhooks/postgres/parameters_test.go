@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // What people have in their configurations is taken, although the server spells it otherwise, and
@@ -15,7 +15,7 @@ import (
 func TestOrdinaryParameters(t *testing.T) {
 	t.Parallel()
 	a, b := pair(t, server(t), nil)
-	with := ferryman.Args{Parameters: map[string]string{
+	with := model.Args{Parameters: map[string]string{
 		"DateStyle": "iso, mdy", "timezone": "europe/berlin", "wal_level": "hot_standby", "wal_compression": "on", "wal_buffers": "-1",
 		"archive_command": "test ! -f '/a b/%f'", "log_line_prefix": "%m [%p] ", "unix_socket_permissions": "0770", "tcp_keepalives_idle": "0",
 		"search_path": `"$user", app`, "app.tenant": "ä's", "random_page_cost": "1.1", "default_text_search_config": "english",
@@ -25,21 +25,21 @@ func TestOrdinaryParameters(t *testing.T) {
 	}}
 	a.ask("alter system set random_page_cost = 1.2")
 	for _, n := range []*instance{b, a} {
-		if r := n.must(ferryman.OpPreflight, with); len(r.Blockers) > 0 {
+		if r := n.must(model.OpPreflight, with); len(r.Blockers) > 0 {
 			t.Fatal(r.Blockers)
 		}
 		n.restartWith(with.Parameters)
-		n.must(ferryman.OpVerify, with)
-		if r := n.must(ferryman.OpConfigure, with); r.RestartNeeded {
+		n.must(model.OpVerify, with)
+		if r := n.must(model.OpConfigure, with); r.RestartNeeded {
 			t.Error("it wants a restart for what it runs with")
 		}
 	}
-	a.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	b.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: a.cfg.Address})
-	a.must(ferryman.OpCheckpoint, ferryman.Args{})
+	a.must(model.OpPromote, model.Args{Epoch: 1})
+	b.must(model.OpFollow, model.Args{Epoch: 1, From: a.cfg.Address})
+	a.must(model.OpCheckpoint, model.Args{})
 	a.handsOver(b, 1)
 	for name, other := range map[string]string{"random_page_cost": "1.2", "app.tenant": "b", "DateStyle": "german"} {
-		if _, err := b.try(ferryman.OpVerify, ferryman.Args{Parameters: map[string]string{name: other}}); err == nil {
+		if _, err := b.try(model.OpVerify, model.Args{Parameters: map[string]string{name: other}}); err == nil {
 			t.Errorf("verify %s = %s: got nil, want it to fail", name, other)
 		}
 	}
@@ -60,7 +60,7 @@ func TestImpossibleParameters(t *testing.T) {
 		{"log_statement", "some", "ddl"},
 		{"include", "other.conf", "config_file"},
 	} {
-		r := n.must(ferryman.OpPreflight, ferryman.Args{Parameters: map[string]string{tt.name: tt.value}})
+		r := n.must(model.OpPreflight, model.Args{Parameters: map[string]string{tt.name: tt.value}})
 		if len(r.Blockers) != 1 || !strings.Contains(r.Blockers[0], tt.want) || strings.Contains(r.Blockers[0], "trial") {
 			t.Errorf("%s = %s: got %q, want it to name %s", tt.name, tt.value, r.Blockers, tt.want)
 		}
@@ -71,7 +71,7 @@ func TestParametersMustFitTheData(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	fits := map[string]string{"max_prepared_transactions": "2", "wal_level": "logical"}
-	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: fits})
+	n.must(model.OpConfigure, model.Args{Parameters: fits})
 	n.founds()
 	for _, name := range []string{"a", "b"} { // a new slot would wait for prepared transactions
 		n.ask("select pg_create_logical_replication_slot('" + name + "', 'pgoutput')")
@@ -94,15 +94,15 @@ func TestParametersMustFitTheData(t *testing.T) {
 	}
 	for i, tt := range slices.Concat(tests, tests) {
 		if i == len(tests) { // the same again on a stopped server
-			_, err := n.try(ferryman.OpConfigure, ferryman.Args{})
-			failsAs(t, err, ferryman.ErrInvalid, "logical replication slots (2)")
+			_, err := n.try(model.OpConfigure, model.Args{})
+			failsAs(t, err, model.ErrInvalid, "logical replication slots (2)")
 			n.stopWith(syscall.SIGINT)
 		}
 		next := maps.Clone(fits)
 		if next[tt.name] = tt.value; tt.value == "" {
 			delete(next, tt.name)
 		}
-		got := strings.Join(n.must(ferryman.OpPreflight, ferryman.Args{Parameters: next}).Blockers, "\n")
+		got := strings.Join(n.must(model.OpPreflight, model.Args{Parameters: next}).Blockers, "\n")
 		if (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
 			t.Errorf("%s = %q: got %q, want %q", tt.name, tt.value, got, tt.want)
 		}
@@ -113,60 +113,60 @@ func TestParametersMustFitTheData(t *testing.T) {
 func TestLimitsGoDown(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	fewer := ferryman.Args{Parameters: map[string]string{"max_connections": "50", "max_locks_per_transaction": "32"}}
+	fewer := model.Args{Parameters: map[string]string{"max_connections": "50", "max_locks_per_transaction": "32"}}
 	for name, tt := range map[string]struct {
 		value   string
 		blocked bool
 	}{"huge_pages": {"off", true}, "wal_level": {"replica", false}, "work_mem": {"9MB", false}} {
 		both := map[string]string{"max_connections": "50", name: tt.value}
-		r := primary.must(ferryman.OpPreflight, ferryman.Args{Parameters: both})
+		r := primary.must(model.OpPreflight, model.Args{Parameters: both})
 		if blocked := len(r.Blockers) > 0; blocked != tt.blocked {
 			t.Errorf("preflight of %v: blockers = %q, want any: %t", both, r.Blockers, tt.blocked)
 		}
 	}
 	replica.restartWith(fewer.Parameters)
-	replica.must(ferryman.OpVerify, fewer)
+	replica.must(model.OpVerify, fewer)
 	replica.answers("show max_connections", "100")
 	primary.restartWith(fewer.Parameters)
 	if in, err := primary.Status(t.Context()); err != nil || in.Writable {
 		t.Error("the primary came up with writes")
 	}
-	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	primary.must(ferryman.OpVerify, fewer)
-	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
-	replica.must(ferryman.OpFollow, from)
-	replica.tended("upkeep stops it", func(in ferryman.Instance) bool { return in.Version == "" })
+	primary.must(model.OpPromote, model.Args{Epoch: 1})
+	primary.must(model.OpVerify, fewer)
+	from := model.Args{Epoch: 1, From: primary.cfg.Address}
+	replica.must(model.OpFollow, from)
+	replica.tended("upkeep stops it", func(in model.Instance) bool { return in.Version == "" })
 	<-replica.ended
 	replica.start()
-	replica.must(ferryman.OpVerify, fewer)
-	replica.must(ferryman.OpFollow, from)
+	replica.must(model.OpVerify, fewer)
+	replica.must(model.OpFollow, from)
 	replica.answers("show max_connections", "50")
 	replica.answers("show max_locks_per_transaction", "32")
 
 	// Up in the wrong order: the standby pauses for good, and so it is ended.
 	primary.restartWith(nil)
-	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	replica.tended("it ends", func(in ferryman.Instance) bool { return in.Version == "" })
+	primary.must(model.OpPromote, model.Args{Epoch: 1})
+	replica.tended("it ends", func(in model.Instance) bool { return in.Version == "" })
 	<-replica.ended
 	replica.start()
-	replica.must(ferryman.OpFollow, from)
+	replica.must(model.OpFollow, from)
 	replica.answers("show max_connections", "100")
 }
 
 func TestPromotedStandbyReportsRaisedLimits(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	fewer := ferryman.Args{Parameters: map[string]string{"max_worker_processes": "4"}}
+	fewer := model.Args{Parameters: map[string]string{"max_worker_processes": "4"}}
 	replica.restartWith(fewer.Parameters)
-	replica.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+	replica.must(model.OpFollow, model.Args{Epoch: 1, From: primary.cfg.Address})
 	primary.handsOver(replica, 1)
-	replica.tended("it warns", func(in ferryman.Instance) bool {
+	replica.tended("it warns", func(in model.Instance) bool {
 		return strings.Contains(strings.Join(in.Warnings, "\n"), "a higher max_worker_processes")
 	})
-	if _, err := replica.try(ferryman.OpVerify, fewer); err == nil {
+	if _, err := replica.try(model.OpVerify, fewer); err == nil {
 		t.Error("verify of a primary with a raised limit succeeded")
 	}
-	if r := replica.must(ferryman.OpPreflight, fewer); !r.PrimaryFirst {
+	if r := replica.must(model.OpPreflight, fewer); !r.PrimaryFirst {
 		t.Errorf("preflight = %+v, want the next rollout to restart the primary in place", r)
 	}
 }

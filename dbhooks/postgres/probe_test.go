@@ -8,9 +8,9 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 )
 
 // A server that answers is not well while a write to its disk does not end. A pipe that nobody
@@ -19,15 +19,15 @@ func TestAWriteThatHangs(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	n.start()
-	n.must(ferryman.OpInitialise, ferryman.Args{})
-	n.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	n.must(model.OpInitialise, model.Args{})
+	n.must(model.OpPromote, model.Args{Epoch: 1})
 	pipe := filepath.Join(n.cfg.Dir, "data", "pg_wal", postgres.ProbeName)
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	tended := make(chan error, 1)
 	go func() { tended <- n.Tend(t.Context()) }()
-	in := n.until("it is not well", func(in ferryman.Instance) bool { return !in.Healthy })
+	in := n.until("it is not well", func(in model.Instance) bool { return !in.Healthy })
 	if !strings.Contains(in.Reason, "the disk is not responding") || dbhooks.ClosedToWrites(in, nil) == nil {
 		t.Errorf("got %+v, want the disk named, and no word that it takes no writes", in)
 	}
@@ -35,5 +35,5 @@ func TestAWriteThatHangs(t *testing.T) {
 	if err := errors.Join(err, <-tended, reader.Close()); err != nil {
 		t.Fatal(err)
 	}
-	n.until("it is well again", func(in ferryman.Instance) bool { return in.Healthy })
+	n.until("it is well again", func(in model.Instance) bool { return in.Healthy })
 }

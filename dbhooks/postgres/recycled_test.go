@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestPositionOfStandbyOnRecycledSegment(t *testing.T) {
@@ -29,13 +29,13 @@ func TestPositionOfStandbyOnRecycledSegment(t *testing.T) {
 	fillSegment(2)
 	primary.stopWith(syscall.SIGQUIT)
 
-	got := replica.until("it is disconnected", func(in ferryman.Instance) bool { return !in.Streaming && in.History != "" })
+	got := replica.until("it is disconnected", func(in model.Instance) bool { return !in.Streaming && in.History != "" })
 	received := replica.ask("select pg_last_wal_receive_lsn() - '0/0'")
 	if position := strconv.FormatUint(got.Position, 10); position != received {
 		t.Errorf("the running standby reports position %s, but has received %s", position, received)
 	}
 	replica.stopWith(syscall.SIGINT)
-	got = replica.until("it is down", func(in ferryman.Instance) bool { return !in.Running && in.History != "" })
+	got = replica.until("it is down", func(in model.Instance) bool { return !in.Running && in.History != "" })
 	if position := strconv.FormatUint(got.Position, 10); position != received {
 		t.Errorf("the stopped standby reports position %s, but has received %s", position, received)
 	}

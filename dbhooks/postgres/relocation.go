@@ -11,10 +11,10 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/internal/engine"
+	"ferryman/model"
 )
 
 // A major upgrade converts the data in place, so the new version runs in the old one's unit and
@@ -138,13 +138,13 @@ func relocateDebianConfig(r *engine.Relocation, old, next packageLayout, root, f
 	case len(fsutil.Entries(filepath.Join(root, config.To))) > 0:
 		return fmt.Errorf("%w: cluster %s/%s exists already, perhaps because its package was installed by hand; if it "+
 			"holds nothing of value, remove it with `pg_dropcluster --stop %[2]s %[3]s`",
-			ferryman.ErrRefused, next.major, next.cluster)
+			model.ErrRefused, next.major, next.cluster)
 	case config.IsIn(fixed):
 		return fmt.Errorf("%w: the desired state or the agent's configuration names a file in %s, which will be "+
-			"renamed; first move that file to a directory without a version", ferryman.ErrRefused, config.From)
+			"renamed; first move that file to a directory without a version", model.ErrRefused, config.From)
 	case fsutil.IsMount(filepath.Join(root, config.From)) || fsutil.IsMount(filepath.Join(root, filepath.Dir(config.From))):
 		return fmt.Errorf("%w: %s cannot be renamed, because it or its parent is a mount point; mount /etc/postgresql "+
-			"instead", ferryman.ErrRefused, config.From)
+			"instead", model.ErrRefused, config.From)
 	}
 	r.Moves, r.Names = append(r.Moves, config), append(r.Names, config)
 	for _, name := range []string{"/postgresql/{major}-{cluster}.pid", "'{major}/{cluster}'"} { // and cluster_name

@@ -8,19 +8,19 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/nativebackup"
+	"ferryman/model"
 )
 
-var asStandby = ferryman.Args{Standby: true, Epoch: 1}
+var asStandby = model.Args{Standby: true, Epoch: 1}
 
 // copyRemote copies the source into a running node of a standby cluster, and restarts that.
-func (n *instance) copyRemote(force bool) ferryman.Result {
+func (n *instance) copyRemote(force bool) model.Result {
 	n.t.Helper()
 	args := asStandby
 	args.Force = force
-	result := n.must(ferryman.OpClone, args)
+	result := n.must(model.OpClone, args)
 	<-n.ended
 	n.launch()
 	return result
@@ -28,7 +28,7 @@ func (n *instance) copyRemote(force bool) ferryman.Result {
 
 func (n *instance) promotionBlockers() string {
 	n.t.Helper()
-	return strings.Join(n.must(ferryman.OpPreflight, ferryman.Args{Standby: true, Epoch: 2}).Blockers, "; ")
+	return strings.Join(n.must(model.OpPreflight, model.Args{Standby: true, Epoch: 2}).Blockers, "; ")
 }
 
 func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
@@ -41,10 +41,10 @@ func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
 	n := newInstance(t, server(t), nil)
 	n.UseStores(nativebackup.OpenStore)
 	n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Repository: &repository}})
-	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: c.parameters})
+	n.must(model.OpConfigure, model.Args{Parameters: c.parameters})
 	n.start()
 	n.copyRemote(false)
-	n.tended("it is healthy", func(in ferryman.Instance) bool { return in.Healthy })
+	n.tended("it is healthy", func(in model.Instance) bool { return in.Healthy })
 	n.comesTo("1", allRows)
 
 	// A promoted copy archives its history file.
@@ -77,12 +77,12 @@ func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
 	c.insert(6)
 	c.prepare()
 	n.ask("select pg_wal_replay_resume()")
-	n.tended("the gap is reported", func(in ferryman.Instance) bool {
+	n.tended("the gap is reported", func(in model.Instance) bool {
 		n.StallRemote()
 		return !in.Healthy && strings.Contains(in.Reason, lost+" is missing")
 	})
 	c.backUp(c.primary, true)
-	n.tended("the gap is found", func(in ferryman.Instance) bool {
+	n.tended("the gap is found", func(in model.Instance) bool {
 		n.StallRemote()
 		return in.Diverged && strings.Contains(in.Reason, "the archive lacks the WAL")
 	})
@@ -90,9 +90,9 @@ func TestManagedBackupFeedsAStandbyCluster(t *testing.T) {
 		t.Error("the old data were not preserved")
 	}
 	succeed(t, os.RemoveAll(filepath.Join(n.cfg.Dir, "pgbackrest", "archive-unreachable")))
-	n.tended("it is healthy", func(in ferryman.Instance) bool { return in.Healthy })
+	n.tended("it is healthy", func(in model.Instance) bool { return in.Healthy })
 	n.comesTo("1 2 3 4 5 6", allRows)
-	n.tended("it may be promoted", func(ferryman.Instance) bool { return n.promotionBlockers() == "" })
+	n.tended("it may be promoted", func(model.Instance) bool { return n.promotionBlockers() == "" })
 }
 
 func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
@@ -107,13 +107,13 @@ func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 	}
 
 	follow(other)
-	_, err := n.try(ferryman.OpFollow, asStandby)
+	_, err := n.try(model.OpFollow, asStandby)
 	failsWith(t, err, "has a different database")
 	follow(source)
-	if in := n.until("it is inspected", func(in ferryman.Instance) bool { return in.Adoption != nil }); len(in.Adoption.Wrong) > 0 {
+	if in := n.until("it is inspected", func(in model.Instance) bool { return in.Adoption != nil }); len(in.Adoption.Wrong) > 0 {
 		t.Fatalf("it cannot be adopted: %q", in.Adoption.Wrong)
 	}
-	n.must(ferryman.OpFollow, asStandby)
+	n.must(model.OpFollow, asStandby)
 	<-n.ended
 	n.start()
 	source.ask("insert into kv values (2)")
@@ -121,20 +121,20 @@ func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 	if got := n.promotionBlockers(); !strings.Contains(got, "still accepting writes") {
 		t.Errorf("with a live source: got blockers %q", got)
 	}
-	if got := n.must(ferryman.OpPreflight, ferryman.Args{Standby: true, Epoch: 2}).LiveSource; got != source.cfg.Address {
+	if got := n.must(model.OpPreflight, model.Args{Standby: true, Epoch: 2}).LiveSource; got != source.cfg.Address {
 		t.Errorf("got the live source %q, want %s", got, source.cfg.Address)
 	}
 
-	missing := dbhooks.NewRepository(ferryman.Repository{Path: "/nonexistent", Name: "shop", Unencrypted: true}, "shop-2", "")
+	missing := dbhooks.NewRepository(model.Repository{Path: "/nonexistent", Name: "shop", Unencrypted: true}, "shop-2", "")
 	n.UseStores(nativebackup.OpenStore)
 	n.setCluster(dbhooks.ClusterInfo{Standby: &dbhooks.StandbySource{Addresses: []string{source.cfg.Address}, Repository: &missing}})
-	n.tended("an unusable repository is reported", func(in ferryman.Instance) bool {
+	n.tended("an unusable repository is reported", func(in model.Instance) bool {
 		return in.Healthy && strings.Contains(strings.Join(in.Warnings, "; "), "only by streaming")
 	})
 
 	follow(other)
-	_, err = n.try(ferryman.OpClone, ferryman.Args{Standby: true, Epoch: 1, Force: true})
-	failsAs(t, err, ferryman.ErrConflict, "a different database")
+	_, err = n.try(model.OpClone, model.Args{Standby: true, Epoch: 1, Force: true})
+	failsAs(t, err, model.ErrConflict, "a different database")
 	if got := n.ask(allRows); got != "1 2" {
 		t.Errorf("got rows %q after a refused copy", got)
 	}
@@ -142,7 +142,7 @@ func TestExistingStandbyJoinsAStandbyCluster(t *testing.T) {
 	n.ask("select pg_promote()")
 	n.stopWith(syscall.SIGINT)
 	n.start()
-	n.until("a restart does not hide a manual promotion", func(in ferryman.Instance) bool {
-		return in.Fenced && in.Role == ferryman.RoleReplica
+	n.until("a restart does not hide a manual promotion", func(in model.Instance) bool {
+		return in.Fenced && in.Role == model.RoleReplica
 	})
 }

@@ -9,9 +9,9 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 )
 
 func (n *instance) signalPostmaster(sig syscall.Signal) {
@@ -51,7 +51,7 @@ func TestCloneReplacesDamagedData(t *testing.T) {
 	t.Parallel()
 	primary, n := newInstance(t, server(t), nil).founds(), newInstance(t, server(t), nil)
 	primary.addTablespace()
-	n.rejoins(ferryman.OpClone, primary, 1)
+	n.rejoins(model.OpClone, primary, 1)
 	for _, tt := range []struct {
 		diagnosis string
 		damage    func()
@@ -72,9 +72,9 @@ func TestCloneReplacesDamagedData(t *testing.T) {
 		t.Log(tt.diagnosis)
 		n.stopImmediately()
 		tt.damage()
-		_, err := n.try(ferryman.OpRewind, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+		_, err := n.try(model.OpRewind, model.Args{Epoch: 1, From: primary.cfg.Address})
 		failsWith(t, err, tt.diagnosis)
-		preserved := n.rejoins(ferryman.OpClone, primary, 1).SetAside
+		preserved := n.rejoins(model.OpClone, primary, 1).SetAside
 		if found, _ := filepath.Glob(preserved + "/pg_tblspc/*/PG_*"); len(found) != 1 {
 			t.Fatalf("tablespaces preserved in %q: got %v, want one", preserved, found)
 		}
@@ -86,7 +86,7 @@ func TestCloneReplacesDamagedData(t *testing.T) {
 func TestForcedClone(t *testing.T) {
 	t.Parallel()
 	primary, n := pair(t, server(t), nil)
-	forced := ferryman.Args{Epoch: 1, From: primary.cfg.Address, Force: true}
+	forced := model.Args{Epoch: 1, From: primary.cfg.Address, Force: true}
 	for _, tt := range []struct {
 		name    string
 		prepare func()
@@ -104,22 +104,22 @@ func TestForcedClone(t *testing.T) {
 		t.Log(tt.name)
 		tt.prepare()
 		n.plantFiles(tt.name, "base/note")
-		preserved := n.must(ferryman.OpClone, forced).SetAside
+		preserved := n.must(model.OpClone, forced).SetAside
 		fileHas(t, preserved+"/base/note", tt.name)
 		<-n.ended
 		n.start()
-		n.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+		n.must(model.OpFollow, model.Args{Epoch: 1, From: primary.cfg.Address})
 		succeed(t, os.RemoveAll(preserved))
 	}
 
-	backwards := ferryman.Args{Epoch: 1, From: n.cfg.Address, Force: true}
-	_, err := primary.try(ferryman.OpClone, backwards)
+	backwards := model.Args{Epoch: 1, From: n.cfg.Address, Force: true}
+	_, err := primary.try(model.OpClone, backwards)
 	failsWith(t, err, "writable primary")
 	primary.stopImmediately()
-	if _, err := primary.try(ferryman.OpClone, backwards); !errors.Is(err, dbhooks.ErrEpoch) {
+	if _, err := primary.try(model.OpClone, backwards); !errors.Is(err, dbhooks.ErrEpoch) {
 		t.Errorf("forced clone of the crashed primary: got %v, want %v", err, dbhooks.ErrEpoch)
 	}
-	_, err = n.try(ferryman.OpClone, forced)
+	_, err = n.try(model.OpClone, forced)
 	failsWith(t, err, "replication source")
 	n.answers("select 'still serving'", "still serving")
 }
@@ -129,15 +129,15 @@ func TestRewindCrashedServers(t *testing.T) {
 	t.Parallel()
 	old, next := pair(t, server(t), nil)
 	standby := newInstance(t, old.cfg.Program, nil)
-	standby.rejoins(ferryman.OpClone, old, 1)
-	next.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	standby.rejoins(model.OpClone, old, 1)
+	next.must(model.OpPromote, model.Args{Epoch: 2})
 	old.ask("create table lost (n int); select pg_switch_wal()")
 	const lost = "select count(*) from pg_class where relname = 'lost'"
 	standby.comesTo("1", lost)
 	for _, n := range []*instance{standby, old} {
 		n.stopImmediately()
 		n.plantFiles("", "postmaster.pid", "recovery.signal", "promote")
-		n.rejoins(ferryman.OpRewind, next, 2)
+		n.rejoins(model.OpRewind, next, 2)
 		n.answers(lost, "0")
 		n.answers("select pg_is_in_recovery()", "t")
 	}
@@ -148,26 +148,26 @@ func TestCloneOutrunByThePrimary(t *testing.T) {
 	t.Parallel()
 	primary, n := newInstance(t, server(t), nil).founds(), newInstance(t, server(t), nil)
 	setLimit := func(limit string) {
-		primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+		primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{
 			"max_slot_wal_keep_size": limit, "wal_keep_size": "0"}})
 	}
 	setLimit("1MB")
-	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
+	from := model.Args{Epoch: 1, From: primary.cfg.Address}
 	for range 2 {
-		n.must(ferryman.OpClone, from)
+		n.must(model.OpClone, from)
 		primary.recycles()
 	}
-	_, err := n.try(ferryman.OpClone, from)
+	_, err := n.try(model.OpClone, from)
 	failsWith(t, err, "raise max_slot_wal_keep_size")
 
 	setLimit("1GB")
-	n.must(ferryman.OpClone, from)
+	n.must(model.OpClone, from)
 	own := postgres.Slot(n.cfg.Address)
 	primary.ask("select pg_drop_replication_slot('" + own + "')") // as it is at 4 GB
 	primary.recycles()
 	n.start()
-	n.must(ferryman.OpFollow, from)
-	n.tended("the clone slot is dropped", func(ferryman.Instance) bool {
+	n.must(model.OpFollow, from)
+	n.tended("the clone slot is dropped", func(model.Instance) bool {
 		return primary.ask(slotNames) == own
 	})
 }

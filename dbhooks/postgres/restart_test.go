@@ -11,15 +11,15 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 )
 
 // stopWith signals the unit's process and waits for its exit.
 func (n *instance) stopWith(sig syscall.Signal) {
 	n.t.Helper()
-	in := n.until("its process is known", func(in ferryman.Instance) bool { return in.PID > 0 })
+	in := n.until("its process is known", func(in model.Instance) bool { return in.PID > 0 })
 	succeed(n.t, syscall.Kill(in.PID, sig))
 	<-n.ended
 }
@@ -40,14 +40,14 @@ func (n *instance) setCluster(info dbhooks.ClusterInfo) {
 	succeed(n.t, dbhooks.WriteClusterInfo(n.cfg.Dir, info), n.ClusterInfoChanged(n.t.Context()))
 }
 
-func (n *instance) promoteAt(epoch uint64) ferryman.Result {
+func (n *instance) promoteAt(epoch uint64) model.Result {
 	n.t.Helper()
-	return n.must(ferryman.OpPromote, ferryman.Args{Epoch: epoch})
+	return n.must(model.OpPromote, model.Args{Epoch: epoch})
 }
 
 func (n *instance) followAt(epoch uint64, source *instance) {
 	n.t.Helper()
-	n.must(ferryman.OpFollow, ferryman.Args{Epoch: epoch, From: source.cfg.Address})
+	n.must(model.OpFollow, model.Args{Epoch: epoch, From: source.cfg.Address})
 }
 
 func (n *instance) program(name string, args ...string) *exec.Cmd {
@@ -101,7 +101,7 @@ func TestPrimaryRestartsAsAPrimary(t *testing.T) {
 
 	n.stopWith(syscall.SIGINT)
 	resumes(1)
-	n.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	n.must(model.OpFence, model.Args{Epoch: 1})
 	<-n.ended
 	resumes(2)
 	n.answers("select count(*) from u", "1")
@@ -127,10 +127,10 @@ func TestFenceStopsAWaitingPrimary(t *testing.T) {
 	n := newInstance(t, server(t), nil).founds()
 	succeed(t, syscall.Kill(n.holdOpen("select"), syscall.SIGSTOP)) // it ignores the shutdown
 	for range 2 {
-		n.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+		n.must(model.OpFence, model.Args{Epoch: 1})
 		<-n.ended
 		n.start()
-		_, err := n.try(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+		_, err := n.try(model.OpPromote, model.Args{Epoch: 1})
 		failsWith(t, err, "fenced")
 	}
 }
@@ -169,7 +169,7 @@ func TestPrimaryThatLostWALStartsANewTimeline(t *testing.T) {
 	rollBack("the replica is away")
 	rollBack("the agent saw less")
 	replica.start()
-	_, err := replica.try(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address})
+	_, err := replica.try(model.OpFollow, model.Args{Epoch: 1, From: primary.cfg.Address})
 	failsWith(t, err, "diverged")
 }
 
@@ -177,18 +177,18 @@ func TestPrimaryThatLostWALStartsANewTimeline(t *testing.T) {
 func archiving(t *testing.T) (primary, replica *instance, archive string) {
 	t.Helper()
 	archive = t.TempDir()
-	args := ferryman.Args{Parameters: map[string]string{
+	args := model.Args{Parameters: map[string]string{
 		"archive_mode":    "on",
 		"archive_command": "test ! -f " + archive + "/%f && cp %p " + archive + "/%f",
 		"restore_command": "test -f " + archive + "/hang && sleep 600; cp '" + archive + "/%f' \"%p\"",
 	}}
 	primary, replica = newInstance(t, server(t), nil), newInstance(t, server(t), nil)
-	primary.must(ferryman.OpConfigure, args)
-	replica.must(ferryman.OpConfigure, args)
+	primary.must(model.OpConfigure, args)
+	replica.must(model.OpConfigure, args)
 	primary.founds().ask("create table t (i int)")
 	primary.archived()
 	replica.start() // its placeholder database must not read the archive
-	replica.rejoins(ferryman.OpClone, primary, 1)
+	replica.rejoins(model.OpClone, primary, 1)
 	return primary, replica, archive
 }
 
@@ -221,9 +221,9 @@ func TestSwitchoverWithAHungArchive(t *testing.T) {
 	startup, err := strconv.Atoi(replica.ask("select pid from pg_stat_activity where backend_type = 'startup'"))
 	succeed(t, err)
 	succeed(t, syscall.Kill(startup, syscall.SIGSTOP))
-	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	final := primary.must(model.OpFence, model.Args{Epoch: 1})
 	succeed(t, syscall.Kill(startup, syscall.SIGCONT))
-	replica.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
+	replica.must(model.OpVerify, model.Args{History: final.History, Position: final.Position})
 	replica.promoteAt(2)
 	<-primary.ended
 	primary.start()
@@ -256,7 +256,7 @@ func TestPointInTimeRecovery(t *testing.T) {
 	failsWith(t, err, "ferryman pause")
 	n.setCluster(dbhooks.ClusterInfo{Paused: true})
 	n.start()
-	n.until("recovery has reached its target", func(ferryman.Instance) bool {
+	n.until("recovery has reached its target", func(model.Instance) bool {
 		return n.ask("select pg_is_wal_replay_paused()") == "t"
 	})
 	n.setCluster(dbhooks.ClusterInfo{})
@@ -271,16 +271,16 @@ func TestFailedStartIsReportedAtTheGate(t *testing.T) {
 	t.Parallel()
 	n := newInstance(t, server(t), nil)
 	parameters := map[string]string{"logging_collector": "on", "max_prepared_transactions": "1"}
-	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: parameters})
+	n.must(model.OpConfigure, model.Args{Parameters: parameters})
 	n.founds().ask("begin; prepare transaction 'a'")
 	n.restartWith(map[string]string{"logging_collector": "on"})
-	_, err := n.try(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	_, err := n.try(model.OpPromote, model.Args{Epoch: 1})
 	failsWith(t, err, "PostgreSQL exited")
 	<-n.ended
 	n.start()
 	says := func(text string) {
 		t.Helper()
-		n.until(text, func(in ferryman.Instance) bool { return strings.Contains(in.Reason, text) })
+		n.until(text, func(in model.Instance) bool { return strings.Contains(in.Reason, text) })
 	}
 	says("failed to start and is waiting for the next attempt: FATAL: maximum number of prepared")
 	n.restartWith(parameters)
@@ -299,17 +299,17 @@ func TestRoleChangesWithoutASession(t *testing.T) {
 	replica.ask("checkpoint")
 	replica.stopWith(syscall.SIGINT)
 	replica.launch() // it accepts no connections while that transaction is open
-	replica.until("it runs", func(in ferryman.Instance) bool { return in.Running })
+	replica.until("it runs", func(in model.Instance) bool { return in.Running })
 	primary.ask("insert into t values (1)")
 	replica.followAt(1, primary)
 	primary.stopWith(syscall.SIGQUIT)
-	if r := replica.must(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true}); len(r.Blockers) > 0 {
+	if r := replica.must(model.OpPreflight, model.Args{Epoch: 2, Alone: true}); len(r.Blockers) > 0 {
 		t.Fatalf("preflight: %q", r.Blockers)
 	}
 	_, err := client(t.Context(), replica.cfg, "postgres")
 	failsWith(t, err, "57P03")
-	replica.until("it reports its position", func(in ferryman.Instance) bool {
-		return in.Role == ferryman.RoleReplica && in.History != "" && !in.Diverged
+	replica.until("it reports its position", func(in model.Instance) bool {
+		return in.Role == model.RoleReplica && in.History != "" && !in.Diverged
 	})
 	replica.promoteAt(2)
 	replica.answers("select count(*) from t", "1")
@@ -319,7 +319,7 @@ func TestDelayedReplica(t *testing.T) {
 	t.Parallel()
 	primary, delayed := pair(t, server(t), nil)
 	const show = "show recovery_min_apply_delay"
-	delayed.setCluster(dbhooks.ClusterInfo{Settings: ferryman.NodeSettings{ApplyDelay: 7200e9}})
+	delayed.setCluster(dbhooks.ClusterInfo{Settings: model.NodeSettings{ApplyDelay: 7200e9}})
 	delayed.comesTo("2h", show)
 	delayed.setCluster(dbhooks.ClusterInfo{})
 	delayed.comesTo("0", show)
@@ -343,7 +343,7 @@ func TestReceivedLSNInsideARecord(t *testing.T) {
 	primary, next := pair(t, server(t), nil)
 	other := newInstance(t, server(t), nil)
 	other.start()
-	other.rejoins(ferryman.OpClone, primary, 1)
+	other.rejoins(model.OpClone, primary, 1)
 	// The WAL writer flushes only the complete pages of this record.
 	primary.holdOpen("begin; select pg_logical_emit_message(true, '', repeat('x', 20000000))")
 	flushed := primary.ask("select pg_current_wal_flush_lsn()")
@@ -353,7 +353,7 @@ func TestReceivedLSNInsideARecord(t *testing.T) {
 	primary.stopWith(syscall.SIGQUIT)
 	var positions []uint64
 	for _, n := range []*instance{next, other} {
-		positions = append(positions, n.until("it has lost the primary", func(in ferryman.Instance) bool {
+		positions = append(positions, n.until("it has lost the primary", func(in model.Instance) bool {
 			return !in.Streaming && in.History != ""
 		}).Position)
 	}
@@ -362,7 +362,7 @@ func TestReceivedLSNInsideARecord(t *testing.T) {
 	}
 	other.followAt(1, next) // a standby can be the source
 	next.promoteAt(2)
-	if r, err := other.try(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: next.cfg.Address}); err != nil {
+	if r, err := other.try(model.OpFollow, model.Args{Epoch: 2, From: next.cfg.Address}); err != nil {
 		failsWith(t, err, "incomplete WAL record")
 		hasNote(t, r, "stopped the standby")
 		<-other.ended
@@ -380,11 +380,11 @@ func TestStandbyWithDamagedFiles(t *testing.T) {
 	replica.stopWith(syscall.SIGQUIT)
 	succeed(t, os.Truncate(replica.inData("pg_wal/"+segment), 10000))
 	replica.launch()
-	replica.until("it runs", func(in ferryman.Instance) bool { return in.Running })
-	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
-	if _, err := replica.try(ferryman.OpFollow, from); err != nil {
+	replica.until("it runs", func(in model.Instance) bool { return in.Running })
+	from := model.Args{Epoch: 1, From: primary.cfg.Address}
+	if _, err := replica.try(model.OpFollow, from); err != nil {
 		failsWith(t, err, "truncated")
-		replica.rejoins(ferryman.OpClone, primary, 1)
+		replica.rejoins(model.OpClone, primary, 1)
 	}
 	replica.answers("select count(*) from t", "10000")
 
@@ -392,7 +392,7 @@ func TestStandbyWithDamagedFiles(t *testing.T) {
 	succeed(t, os.RemoveAll(replica.inData("")), os.Mkdir(replica.inData(""), 0o700),
 		os.WriteFile(replica.inData("ferryman-timelines.json"), []byte("{}"), 0o600))
 	replica.start()
-	replica.rejoins(ferryman.OpClone, primary, 1)
+	replica.rejoins(model.OpClone, primary, 1)
 }
 
 // pg_ctl restart reuses the previous command line, which names the generated configuration.
@@ -415,7 +415,7 @@ func TestManualRestartOfAPrimaryIsRefused(t *testing.T) {
 	<-a.ended
 	a.start()
 	a.promoteAt(1)
-	a.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	a.must(model.OpFence, model.Args{Epoch: 1})
 	<-a.ended
 	if restarts(a) {
 		t.Fatal("pg_ctl restarts a fenced primary")
@@ -441,7 +441,7 @@ func TestCommandLineOfAKilledPrimaryIsRefused(t *testing.T) {
 	b.promoteAt(2)
 	for name, n := range map[string]*instance{"restarted primary": a, "promoted standby": b} {
 		n.answers("select count(*) from pg_file_settings where error is not null", "0")
-		in := n.until("its process is known", func(in ferryman.Instance) bool { return in.PID > 0 })
+		in := n.until("its process is known", func(in model.Instance) bool { return in.PID > 0 })
 		line, err := os.ReadFile("/proc/" + strconv.Itoa(in.PID) + "/cmdline")
 		succeed(t, err)
 		n.stopWith(syscall.SIGQUIT)
@@ -462,7 +462,7 @@ func TestCommandLineOfAKilledPrimaryIsRefused(t *testing.T) {
 func TestFencedPrimaryOnAnotherAddressIsReported(t *testing.T) {
 	t.Parallel()
 	a, _ := pair(t, server(t), nil)
-	a.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	a.must(model.OpFence, model.Args{Epoch: 1})
 	<-a.ended
 	succeed(t, os.Remove(a.inData("pgsql_tmp/ferryman.conf")))
 	log := filepath.Join(t.TempDir(), "log")
@@ -470,7 +470,7 @@ func TestFencedPrimaryOnAnotherAddressIsReported(t *testing.T) {
 	succeed(t, a.program("pg_ctl", "start", "-D", a.inData(""), "-l", log, "-o", options).Run())
 	t.Cleanup(func() { _ = a.program("pg_ctl", "stop", "-m", "immediate", "-D", a.inData("")).Run() })
 
-	a.until("it is reported as writable", func(in ferryman.Instance) bool { return in.Writable && !in.Healthy })
-	a.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
-	a.until("it is down", func(in ferryman.Instance) bool { return !in.Running && !in.Writable })
+	a.until("it is reported as writable", func(in model.Instance) bool { return in.Writable && !in.Healthy })
+	a.must(model.OpFence, model.Args{Epoch: 1})
+	a.until("it is down", func(in model.Instance) bool { return !in.Running && !in.Writable })
 }

@@ -10,9 +10,9 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 )
 
 // An old primary that wrote on takes that back, without a copy of all data. What it takes back is
@@ -21,23 +21,23 @@ func TestRewind(t *testing.T) {
 	t.Parallel()
 	old, next := pair(t, server(t), nil)
 	old.ask("create table kv (k text primary key, v text); insert into kv values ('both', '1')")
-	at := old.until("it is the primary", func(in ferryman.Instance) bool { return in.Writable })
-	next.must(ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
-	next.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	at := old.until("it is the primary", func(in model.Instance) bool { return in.Writable })
+	next.must(model.OpVerify, model.Args{History: at.History, Position: at.Position})
+	next.must(model.OpPromote, model.Args{Epoch: 2})
 	old.ask("insert into kv values ('lost', '1')")
 	next.ask("insert into kv values ('kept', '1')")
 
-	from := ferryman.Args{Epoch: 2, From: next.cfg.Address}
-	if _, err := old.try(ferryman.OpRewind, from); !errors.Is(err, ferryman.ErrConflict) {
-		t.Errorf("rewind of a writable primary: got %v, want %v", err, ferryman.ErrConflict)
+	from := model.Args{Epoch: 2, From: next.cfg.Address}
+	if _, err := old.try(model.OpRewind, from); !errors.Is(err, model.ErrConflict) {
+		t.Errorf("rewind of a writable primary: got %v, want %v", err, model.ErrConflict)
 	}
-	old.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	old.must(model.OpFence, model.Args{Epoch: 1})
 	<-old.ended
 	old.start()
-	if _, err := old.try(ferryman.OpFollow, from); !errors.Is(err, dbhooks.ErrDiverged) {
+	if _, err := old.try(model.OpFollow, from); !errors.Is(err, dbhooks.ErrDiverged) {
 		t.Errorf("follow: got %v, want %v", err, dbhooks.ErrDiverged)
 	}
-	if in := old.until("it says so", func(in ferryman.Instance) bool { return in.Diverged }); in.Healthy ||
+	if in := old.until("it says so", func(in model.Instance) bool { return in.Diverged }); in.Healthy ||
 		!strings.HasPrefix(in.Reason, "local WAL ends") {
 		t.Errorf("diverged: got %+v, want it not healthy, with a reason", in)
 	}
@@ -45,7 +45,7 @@ func TestRewind(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	written := make(chan error, 1)
 	go func() { written <- writesAll(ctx, next) }()
-	r := old.must(ferryman.OpRewind, from) // while the other goes on to write
+	r := old.must(model.OpRewind, from) // while the other goes on to write
 	cancel()
 	if err := <-written; err != nil {
 		t.Error(err)
@@ -55,11 +55,11 @@ func TestRewind(t *testing.T) {
 		t.Errorf("the log of what was taken back: got %v, %v in %q; want some of timeline 2", kept, err, r.SetAside)
 	}
 	old.start()
-	old.must(ferryman.OpFollow, from)
+	old.must(model.OpFollow, from)
 	if got := old.ask("select string_agg(k, ' ' order by k) from kv"); got != "both kept" {
 		t.Errorf("what it holds: got %q, want %q", got, "both kept")
 	}
-	if again := old.must(ferryman.OpRewind, from); again.SetAside != "" {
+	if again := old.must(model.OpRewind, from); again.SetAside != "" {
 		t.Errorf("rewind, repeated: got %+v, want nothing set aside", again)
 	}
 }
@@ -83,31 +83,31 @@ func TestRewoundToOneThatIsLost(t *testing.T) {
 	old, next := pair(t, server(t), nil)
 	third := newInstance(t, old.cfg.Program, nil)
 	third.start()
-	third.must(ferryman.OpClone, ferryman.Args{Epoch: 1, From: next.cfg.Address})
+	third.must(model.OpClone, model.Args{Epoch: 1, From: next.cfg.Address})
 	<-third.ended
 	third.start()
-	next.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	next.must(model.OpPromote, model.Args{Epoch: 2})
 	old.ask("create table lost (n int)")
-	old.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	old.must(model.OpFence, model.Args{Epoch: 1})
 	<-old.ended
 	old.start()
 	next.ask("create table busy (n int)")
 	ctx, cancel := context.WithCancel(t.Context())
 	written := make(chan error, 1)
 	go func() { written <- writesAll(ctx, next) }()
-	old.must(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
+	old.must(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
 	cancel()
 	if err := <-written; err != nil {
 		t.Error(err)
 	}
 	<-old.ended
-	next.must(ferryman.OpFence, ferryman.Args{Epoch: 2})
+	next.must(model.OpFence, model.Args{Epoch: 2})
 	<-next.ended
-	third.must(ferryman.OpPromote, ferryman.Args{Epoch: 3})
-	from := ferryman.Args{Epoch: 3, From: third.cfg.Address}
+	third.must(model.OpPromote, model.Args{Epoch: 3})
+	from := model.Args{Epoch: 3, From: third.cfg.Address}
 	old.launch()
-	old.until("it listens", func(in ferryman.Instance) bool { return in.Running })
-	_, err := old.try(ferryman.OpFollow, from)
+	old.until("it listens", func(in model.Instance) bool { return in.Running })
+	_, err := old.try(model.OpFollow, from)
 	if err == nil {
 		t.Error("follow: got nil, want it to say that only a copy helps")
 	}
@@ -115,10 +115,10 @@ func TestRewoundToOneThatIsLost(t *testing.T) {
 		<-old.ended
 		old.start()
 	}
-	old.must(ferryman.OpClone, from)
+	old.must(model.OpClone, from)
 	<-old.ended
 	old.start()
-	old.must(ferryman.OpFollow, from)
+	old.must(model.OpFollow, from)
 }
 
 // Two that are promoted from one place begin timelines of one number. PostgreSQL takes them for
@@ -129,37 +129,37 @@ func TestTimelinesOfOneNumber(t *testing.T) {
 	primary, a := pair(t, program, nil)
 	b := newInstance(t, program, nil)
 	b.start()
-	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
-	b.must(ferryman.OpClone, from)
+	from := model.Args{Epoch: 1, From: primary.cfg.Address}
+	b.must(model.OpClone, from)
 	<-b.ended
 	b.start()
-	b.must(ferryman.OpFollow, from)
-	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	b.must(model.OpFollow, from)
+	final := primary.must(model.OpFence, model.Args{Epoch: 1})
 	for _, n := range []*instance{a, b} {
-		n.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
+		n.must(model.OpVerify, model.Args{History: final.History, Position: final.Position})
 	}
-	one, other := a.must(ferryman.OpPromote, ferryman.Args{Epoch: 2}), b.must(ferryman.OpPromote, ferryman.Args{Epoch: 3})
+	one, other := a.must(model.OpPromote, model.Args{Epoch: 2}), b.must(model.OpPromote, model.Args{Epoch: 3})
 	if one.History == other.History {
 		t.Errorf("two that were promoted from %d of %s: both are in history %s", final.Position, final.History, one.History)
 	}
 	b.ask("create table longer as select generate_series(1, 1000)")
-	a.must(ferryman.OpFence, ferryman.Args{Epoch: 2})
+	a.must(model.OpFence, model.Args{Epoch: 2})
 	<-a.ended
 	a.start()
-	from = ferryman.Args{Epoch: 3, From: b.cfg.Address}
-	if _, err := a.try(ferryman.OpFollow, from); !errors.Is(err, dbhooks.ErrDiverged) {
+	from = model.Args{Epoch: 3, From: b.cfg.Address}
+	if _, err := a.try(model.OpFollow, from); !errors.Is(err, dbhooks.ErrDiverged) {
 		t.Errorf("follow: got %v, want %v", err, dbhooks.ErrDiverged)
 	}
-	if _, err := a.try(ferryman.OpRewind, from); err == nil {
+	if _, err := a.try(model.OpRewind, from); err == nil {
 		t.Error("rewind: got nil; PostgreSQL's own would have done nothing")
 	}
-	r := a.must(ferryman.OpClone, from)
+	r := a.must(model.OpClone, from)
 	<-a.ended
 	if _, err := os.Stat(r.SetAside); err != nil {
 		t.Errorf("the old data: %v", err)
 	}
 	a.start()
-	a.must(ferryman.OpFollow, from)
+	a.must(model.OpFollow, from)
 	if got := a.ask("select count(*) from longer"); got != "1000" {
 		t.Errorf("rows: got %s, want 1000", got)
 	}
@@ -179,9 +179,9 @@ func TestRewindLeavesTheHostsFiles(t *testing.T) {
 		syscall.Mknod(old.inData(".s.PGSQL.1"), syscall.S_IFSOCK|0o600, 0))
 	old.ask("alter system set work_mem = '7MB'")
 	old.ask("create table kv as select generate_series(1, 100000) k") // for a slow first checkpoint
-	at := old.until("it is the primary", func(in ferryman.Instance) bool { return in.Writable })
-	next.must(ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
-	next.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	at := old.until("it is the primary", func(in model.Instance) bool { return in.Writable })
+	next.must(model.OpVerify, model.Args{History: at.History, Position: at.Position})
+	next.must(model.OpPromote, model.Args{Epoch: 2})
 	old.ask("insert into kv values (0)")
 	old.ask("create tablespace lost location '" + t.TempDir() + "'")
 	pid, err := strconv.Atoi(strings.Fields(old.ask("select pg_read_file('postmaster.pid')"))[0])
@@ -194,11 +194,11 @@ func TestRewindLeavesTheHostsFiles(t *testing.T) {
 	spaces, _ := filepath.Glob(old.inData("pg_tblspc/*/PG_*"))
 	odd := filepath.Join(spaces[0], "odd")
 	succeed(t, os.WriteFile(odd, nil, 0o400))
-	_, err = old.try(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
+	_, err = old.try(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
 	failsWith(t, err, "odd is not writable")
 	succeed(t, os.Remove(odd))
 
-	old.rejoins(ferryman.OpRewind, next, 2)
+	old.rejoins(model.OpRewind, next, 2)
 	old.answers("select count(*) from kv", "100000")
 	old.answers("show work_mem", "7MB")
 	fileHas(t, old.inData("server.key"), "old")
@@ -212,14 +212,14 @@ func TestRewindWithTheArchive(t *testing.T) {
 	old, next := newInstance(t, program, nil), newInstance(t, program, nil)
 	with := map[string]string{"archive_mode": "on", "archive_command": "cp %p " + archive + "/%f",
 		"wal_keep_size": "0", "max_slot_wal_keep_size": "0"}
-	old.must(ferryman.OpConfigure, ferryman.Args{Parameters: with})
+	old.must(model.OpConfigure, model.Args{Parameters: with})
 	old.founds().ask("create table kv as select 1 k")
-	next.rejoins(ferryman.OpClone, old, 1)
-	next.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	next.rejoins(model.OpClone, old, 1)
+	next.must(model.OpPromote, model.Args{Epoch: 2})
 	old.ask("insert into kv values (2)")
 	old.archived()
 	old.losesTo(next, 2, recycles...)
-	_, err := old.try(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
+	_, err := old.try(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
 	failsWith(t, err, "could not")
 	old.start()
 	old.answers("select count(*) from kv", "2")
@@ -228,7 +228,7 @@ func TestRewindWithTheArchive(t *testing.T) {
 	command := `sh -c "test \$# = 0" sh --pg1-path=` + old.inData("") + ` && cp $ARCHIVE/%f %p`
 	old.ask("alter system set restore_command = '" + command + "'")
 	succeed(t, postgres.SaveEnvironment(old.cfg.Dir, []string{"ARCHIVE=" + archive}))
-	old.rejoins(ferryman.OpRewind, next, 2)
+	old.rejoins(model.OpRewind, next, 2)
 	old.answers("select count(*) from kv", "1")
 }
 
@@ -239,7 +239,7 @@ func TestRewindFailsHalfWay(t *testing.T) {
 	old.losesTo(next, 2, "create table lost (n int)")
 	succeed(t, os.WriteFile(old.inData("pg_ident.conf"), []byte("# of old\n"), 0o600),
 		os.WriteFile(next.inData("unreadable"), []byte("x"), 0o200))
-	_, err := old.try(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
+	_, err := old.try(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
 	failsWith(t, err, "make that file readable")
 	if found, _ := filepath.Glob(old.cfg.Dir + "/*/global/pg_control"); len(found) > 0 {
 		t.Errorf("got %v, want nothing that can be started", found)
@@ -249,7 +249,7 @@ func TestRewindFailsHalfWay(t *testing.T) {
 		t.Errorf("got %+v, %v; want no data, and the WAL and the remains set aside", in, err)
 	}
 	succeed(t, os.Remove(next.inData("unreadable")))
-	old.rejoins(ferryman.OpClone, next, 2)
+	old.rejoins(model.OpClone, next, 2)
 	fileHas(t, old.inData("pg_ident.conf"), "# of old")
 }
 
@@ -275,7 +275,7 @@ func TestRewoundAndNeverUp(t *testing.T) {
 	t.Parallel()
 	old, next := pair(t, server(t), nil)
 	old.losesTo(next, 2, "create table lost (n int)")
-	old.must(ferryman.OpRewind, ferryman.Args{Epoch: 2, From: next.cfg.Address})
+	old.must(model.OpRewind, model.Args{Epoch: 2, From: next.cfg.Address})
 	<-old.ended
 	succeed(t, os.WriteFile(old.inData("backup_label"), []byte("damaged"), 0o600))
 	for range 3 {

@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 // patience bounds what should be done much sooner.
@@ -36,7 +36,7 @@ func newInstance(t *testing.T, program string, extra map[string]string) *instanc
 func (n *instance) start() {
 	n.t.Helper()
 	n.launch()
-	n.until("it answers", func(in ferryman.Instance) bool { return in.Running && in.Version != "" && in.Work == nil })
+	n.until("it answers", func(in model.Instance) bool { return in.Running && in.Version != "" && in.Work == nil })
 }
 
 // launch runs it.
@@ -70,11 +70,11 @@ func (n *instance) launch() {
 	})
 }
 
-func (n *instance) until(what string, done func(ferryman.Instance) bool) ferryman.Instance {
+func (n *instance) until(what string, done func(model.Instance) bool) model.Instance {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), patience)
 	defer cancel()
-	var in ferryman.Instance
+	var in model.Instance
 	pace := time.NewTicker(25 * time.Millisecond) // or the questions take a core
 	defer pace.Stop()
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
@@ -89,9 +89,9 @@ func (n *instance) until(what string, done func(ferryman.Instance) bool) ferryma
 }
 
 // tended is until, with the upkeep that an agent has done.
-func (n *instance) tended(what string, done func(ferryman.Instance) bool) ferryman.Instance {
+func (n *instance) tended(what string, done func(model.Instance) bool) model.Instance {
 	n.t.Helper()
-	return n.until(what, func(in ferryman.Instance) bool {
+	return n.until(what, func(in model.Instance) bool {
 		if done(in) {
 			return true
 		}
@@ -100,7 +100,7 @@ func (n *instance) tended(what string, done func(ferryman.Instance) bool) ferrym
 			n.t.Log(err) // as of a server that ends: the next round tries again
 		}
 		for _, task := range in.Upkeep {
-			if _, err := n.try(ferryman.OpUpkeep, ferryman.Args{Upkeep: &task}); err != nil {
+			if _, err := n.try(model.OpUpkeep, model.Args{Upkeep: &task}); err != nil {
 				n.t.Log(err)
 			}
 		}
@@ -111,33 +111,33 @@ func (n *instance) tended(what string, done func(ferryman.Instance) bool) ferrym
 // comesTo waits, under upkeep, for a query's answer.
 func (n *instance) comesTo(want, sql string) {
 	n.t.Helper()
-	n.tended(sql+" says "+want, func(ferryman.Instance) bool { return n.ask(sql) == want })
+	n.tended(sql+" says "+want, func(model.Instance) bool { return n.ask(sql) == want })
 }
 
 // restartWith stops it as a unit does, and starts it with other parameters.
 func (n *instance) restartWith(parameters map[string]string) {
 	n.t.Helper()
-	in := n.until("its process is known", func(in ferryman.Instance) bool { return in.PID > 0 })
+	in := n.until("its process is known", func(in model.Instance) bool { return in.PID > 0 })
 	if err := syscall.Kill(in.PID, syscall.SIGINT); err != nil {
 		n.t.Fatal(err)
 	}
 	<-n.ended
-	n.must(ferryman.OpConfigure, ferryman.Args{Parameters: parameters})
+	n.must(model.OpConfigure, model.Args{Parameters: parameters})
 	n.start()
 }
 
 // handsOver is a switchover from the primary of that epoch, which follows afterwards.
 func (n *instance) handsOver(to *instance, epoch uint64) {
 	n.t.Helper()
-	final := n.must(ferryman.OpFence, ferryman.Args{Epoch: epoch})
-	to.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
-	to.must(ferryman.OpPromote, ferryman.Args{Epoch: epoch + 1})
+	final := n.must(model.OpFence, model.Args{Epoch: epoch})
+	to.must(model.OpVerify, model.Args{History: final.History, Position: final.Position})
+	to.must(model.OpPromote, model.Args{Epoch: epoch + 1})
 	<-n.ended
 	n.start()
-	n.must(ferryman.OpFollow, ferryman.Args{Epoch: epoch + 1, From: to.cfg.Address})
+	n.must(model.OpFollow, model.Args{Epoch: epoch + 1, From: to.cfg.Address})
 }
 
-func (n *instance) must(op ferryman.Op, args ferryman.Args) ferryman.Result {
+func (n *instance) must(op model.Op, args model.Args) model.Result {
 	n.t.Helper()
 	r, err := n.try(op, args)
 	if err != nil {
@@ -146,7 +146,7 @@ func (n *instance) must(op ferryman.Op, args ferryman.Args) ferryman.Result {
 	return r
 }
 
-func (n *instance) try(op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (n *instance) try(op model.Op, args model.Args) (model.Result, error) {
 	ctx, cancel := context.WithTimeout(n.t.Context(), patience)
 	defer cancel()
 	return n.Do(ctx, op, args)
@@ -177,13 +177,13 @@ func pair(t *testing.T, program string, extra map[string]string) (primary, repli
 	t.Helper()
 	primary, replica = newInstance(t, program, extra), newInstance(t, program, extra)
 	primary.start()
-	primary.must(ferryman.OpInitialise, ferryman.Args{})
-	primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	primary.must(model.OpInitialise, model.Args{})
+	primary.must(model.OpPromote, model.Args{Epoch: 1})
 	replica.start()
-	from := ferryman.Args{Epoch: 1, From: primary.cfg.Address}
-	replica.must(ferryman.OpClone, from)
+	from := model.Args{Epoch: 1, From: primary.cfg.Address}
+	replica.must(model.OpClone, from)
 	<-replica.ended
 	replica.start()
-	replica.must(ferryman.OpFollow, from)
+	replica.must(model.OpFollow, from)
 	return primary, replica
 }

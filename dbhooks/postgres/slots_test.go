@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 )
 
 const slotNames = "select string_agg(slot_name, ' ' order by slot_name) from pg_replication_slots"
@@ -25,7 +25,7 @@ func (n *instance) recycles() {
 func TestSlotsOutliveTheirPrimary(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	replica.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"wal_keep_size": "0"}})
+	replica.must(model.OpConfigure, model.Args{Parameters: map[string]string{"wal_keep_size": "0"}})
 	primary.ask("select pg_create_physical_replication_slot(n, true) from unnest('{ferryman_away_1_abcdef,ferryman_left_1_abcdef,barman}'::text[]) n")
 	replica.ask("select pg_create_physical_replication_slot('theirs')")
 	ours := postgres.Slot(primary.cfg.Address) + " ferryman_away_1_abcdef "
@@ -37,14 +37,14 @@ func TestSlotsOutliveTheirPrimary(t *testing.T) {
 	at := primary.ask("select end_lsn from pg_replication_slot_advance('ferryman_away_1_abcdef', pg_current_wal_flush_lsn())")
 	replica.comesTo(at, "select restart_lsn from pg_replication_slots where slot_name = 'ferryman_away_1_abcdef'")
 
-	final := primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
-	replica.must(ferryman.OpVerify, ferryman.Args{History: final.History, Position: final.Position})
-	replica.must(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	final := primary.must(model.OpFence, model.Args{Epoch: 1})
+	replica.must(model.OpVerify, model.Args{History: final.History, Position: final.Position})
+	replica.must(model.OpPromote, model.Args{Epoch: 2})
 	replica.ask("select pg_drop_replication_slot('ferryman_away_1_abcdef')")
 	replica.recycles()
 	<-primary.ended
 	primary.start()
-	primary.must(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: replica.cfg.Address})
+	primary.must(model.OpFollow, model.Args{Epoch: 2, From: replica.cfg.Address})
 	primary.comesTo("barman "+postgres.Slot(replica.cfg.Address), slotNames)
 }
 
@@ -53,20 +53,20 @@ func TestSlotsOutliveTheirPrimary(t *testing.T) {
 func TestALostSlot(t *testing.T) {
 	t.Parallel()
 	primary, replica := pair(t, server(t), nil)
-	primary.must(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"max_slot_wal_keep_size": "1MB", "wal_keep_size": "0"}})
+	primary.must(model.OpConfigure, model.Args{Parameters: map[string]string{"max_slot_wal_keep_size": "1MB", "wal_keep_size": "0"}})
 	primary.ask("select pg_create_physical_replication_slot('barman', true)")
-	replica.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
-	replica.must(ferryman.OpUnfence, ferryman.Args{Epoch: 1})
+	replica.must(model.OpFence, model.Args{Epoch: 1})
+	replica.must(model.OpUnfence, model.Args{Epoch: 1})
 	<-replica.ended
 	primary.recycles()
 	primary.comesTo("barman", slotNames)
 	replica.start()
-	replica.until("it asks to be told", func(in ferryman.Instance) bool {
+	replica.until("it asks to be told", func(in model.Instance) bool {
 		return in.Following == "" && strings.Contains(in.Reason, "is not connected")
 	})
 	// An older segment stays behind if it had not been archived at the checkpoint.
 	primary.ask("copy (select 1) to '" + primary.ask("show data_directory") + "/pg_wal/000000010000000000000000'")
-	if _, err := replica.try(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.cfg.Address}); !errors.Is(err, dbhooks.ErrDiverged) {
+	if _, err := replica.try(model.OpFollow, model.Args{Epoch: 1, From: primary.cfg.Address}); !errors.Is(err, dbhooks.ErrDiverged) {
 		t.Errorf("follow: got %v, want %v", err, dbhooks.ErrDiverged)
 	}
 }
@@ -79,10 +79,10 @@ func TestLogicalSlots(t *testing.T) {
 	for _, n := range []*instance{b, a} {
 		n.restartWith(map[string]string{"wal_level": "logical"})
 	}
-	a.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	b.must(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: a.cfg.Address})
+	a.must(model.OpPromote, model.Args{Epoch: 1})
+	b.must(model.OpFollow, model.Args{Epoch: 1, From: a.cfg.Address})
 	a.ask("create table kv (k text)")
-	warns := func(in ferryman.Instance) bool { return strings.Contains(strings.Join(in.Differs, ""), "(cdc)") }
+	warns := func(in model.Instance) bool { return strings.Contains(strings.Join(in.Differs, ""), "(cdc)") }
 	if a.ask("select current_setting('server_version_num')::int < 170000") == "t" {
 		a.ask("select pg_create_logical_replication_slot('cdc', 'test_decoding')")
 		a.tended("it warns", warns)
@@ -97,7 +97,7 @@ func TestLogicalSlots(t *testing.T) {
 	const consume = "select string_agg(data, ' ') from pg_logical_slot_get_changes('cdc', null, null)"
 	for i, word := range []string{"there", "back", "again"} {
 		a.comesTo(postgres.Slot(b.cfg.Address), "show synchronized_standby_slots")
-		b.tended("it has a copy", func(in ferryman.Instance) bool {
+		b.tended("it has a copy", func(in model.Instance) bool {
 			a.ask("select pg_log_standby_snapshot(), pg_current_xact_id()")
 			a.ask(consume)
 			return !warns(in) && b.ask("select synced and not temporary from pg_replication_slots where slot_name = 'cdc'") == "t"
@@ -117,23 +117,23 @@ func TestOnlyAnUpkeepStepDropsASlot(t *testing.T) {
 	primary, replica := pair(t, server(t), nil)
 	const create = "select pg_create_physical_replication_slot('ferryman_left_1_abcdef', true)"
 	const count = "select count(*) from pg_replication_slots where slot_name = 'ferryman_left_1_abcdef'"
-	reported := func() ferryman.Args {
-		in := replica.until("it reports the slot", func(in ferryman.Instance) bool {
+	reported := func() model.Args {
+		in := replica.until("it reports the slot", func(in model.Instance) bool {
 			replica.Due()
 			succeed(t, replica.Tend(t.Context()))
 			return len(in.Upkeep) == 1
 		})
 		replica.answers(count, "1")
-		return ferryman.Args{Upkeep: &in.Upkeep[0]}
+		return model.Args{Upkeep: &in.Upkeep[0]}
 	}
 	replica.ask(create)
 	args := reported()
 	primary.ask(create) // the slot is needed after all
-	if r := replica.must(ferryman.OpUpkeep, args); len(r.Notes) > 0 {
+	if r := replica.must(model.OpUpkeep, args); len(r.Notes) > 0 {
 		t.Errorf("got notes %q, want nothing done", r.Notes)
 	}
 	primary.ask("select pg_drop_replication_slot('ferryman_left_1_abcdef')")
-	hasNote(t, replica.must(ferryman.OpUpkeep, reported()), "dropped replication slot ferryman_left_1_abcdef")
+	hasNote(t, replica.must(model.OpUpkeep, reported()), "dropped replication slot ferryman_left_1_abcdef")
 	replica.answers(count, "0")
 	if in, err := replica.Status(t.Context()); err != nil || len(in.Upkeep) > 0 {
 		t.Errorf("got %+v, %v; want no task left", in.Upkeep, err)

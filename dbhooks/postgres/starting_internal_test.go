@@ -7,11 +7,11 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/testfiles"
+	"ferryman/model"
 )
 
 // listenAsStartingServer refuses every session as PostgreSQL does before recovery is consistent.
@@ -56,7 +56,7 @@ func TestStartingStandbyReportsItsRelease(t *testing.T) {
 	testfiles.Write(t, data, map[string]string{
 		control.StandbySignal: "", "postmaster.opts": `postgres "-D" "x" "-c" "ferryman.release=15.8-custom"`,
 	})
-	var in ferryman.Instance
+	var in model.Instance
 	e.observe(t.Context(), datadir.State{}, nil, data, &in)
 	if in.Version != "15.8-custom" {
 		t.Errorf("got version %q (%s), want the name of the release", in.Version, in.Reason)

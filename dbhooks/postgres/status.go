@@ -10,7 +10,6 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -22,19 +21,20 @@ import (
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 // Status queries the server. If it cannot, it describes the server from its files and processes.
-func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
 	st, err := e.data.LoadState()
 	if err != nil {
-		return ferryman.Instance{}, err
+		return model.Instance{}, err
 	}
 	data, err := e.data.Path()
 	if err != nil {
-		return ferryman.Instance{}, err
+		return model.Instance{}, err
 	}
-	out := ferryman.Instance{Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.data.ListPreserved(data),
+	out := model.Instance{Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.data.ListPreserved(data),
 		Work: e.condition.CurrentWork()}
 	if u, err := e.data.LoadUpgrade(); u.Stage == datadir.UpgradeReserve {
 		err = e.reserve.Describe(ctx, &out)
@@ -78,7 +78,7 @@ func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
 
 // observe finds out whether the server is down, starting, stopping, hung or serving.
 func (e *Engine) observe(
-	ctx context.Context, st datadir.State, p *postmaster.Process, data string, out *ferryman.Instance,
+	ctx context.Context, st datadir.State, p *postmaster.Process, data string, out *model.Instance,
 ) {
 	if p.IsLingering() { // a connection would only delay its exit, and a switchover with it
 		e.describeDown(p, data, out)
@@ -113,7 +113,7 @@ func (e *Engine) observe(
 		}
 	case session.IsNotListening(err) && st.Epoch > 0 && (!st.Primary || st.Fenced) && p != nil && p.IsPrimary():
 		// Local clients can still write to it, so the planner must know in order to fence it.
-		out.Running, out.Role, out.Writable = true, ferryman.RolePrimary, true
+		out.Running, out.Role, out.Writable = true, model.RolePrimary, true
 		out.Reason = fmt.Sprintf("PostgreSQL (process %d) was started outside Ferryman and accepts "+
 			"writes on another address", p.Pid)
 	case session.IsNotListening(err), session.IsStartingOrStopping(err) && p.IsLingering():
@@ -136,7 +136,7 @@ func (e *Engine) observe(
 		e.observeWithoutSession(ctx, st, p, err, out)
 	}
 	if unadopted && out.Running && err != nil {
-		out.Adoption = &ferryman.Adoption{Wrong: []string{"the agent cannot query the server: " + session.DescribeFailure(err)}}
+		out.Adoption = &model.Adoption{Wrong: []string{"the agent cannot query the server: " + session.DescribeFailure(err)}}
 	}
 }
 
@@ -144,7 +144,7 @@ func (e *Engine) observe(
 // to no cluster yet is not described, because no decision about it is safe before it has been
 // inspected.
 func (e *Engine) observeWithoutSession(
-	ctx context.Context, st datadir.State, p *postmaster.Process, cause error, out *ferryman.Instance,
+	ctx context.Context, st datadir.State, p *postmaster.Process, cause error, out *model.Instance,
 ) {
 	// For a moment after each crash, pg_control and postmaster.pid are those of a serving primary.
 	crashed := p != nil && control.RanAsPrimary(p.Data) && !p.IsPrimary()
@@ -166,7 +166,7 @@ func (e *Engine) observeWithoutSession(
 }
 
 func (e *Engine) describeServing(
-	st datadir.State, in session.Info, p *postmaster.Process, data string, out *ferryman.Instance,
+	st datadir.State, in session.Info, p *postmaster.Process, data string, out *model.Instance,
 ) {
 	out.Running = true
 	e.condition.SetStartFailed(false)
@@ -207,8 +207,8 @@ func (e *Engine) describeServing(
 	out.Detail.ReplayBlocked = e.replication.BlockedFor(in) >= replication.BlockedAfter
 }
 
-func describePrimary(st datadir.State, out *ferryman.Instance) {
-	out.Role, out.Writable, out.Healthy = ferryman.RolePrimary, true, st.Primary && !st.Fenced
+func describePrimary(st datadir.State, out *model.Instance) {
+	out.Role, out.Writable, out.Healthy = model.RolePrimary, true, st.Primary && !st.Fenced
 	switch {
 	case st.Fenced:
 		out.Reason = "the server was fenced and is still shutting down"
@@ -218,7 +218,7 @@ func describePrimary(st datadir.State, out *ferryman.Instance) {
 }
 
 // describeDown describes a server that is not listening, with the position read from its disk.
-func (e *Engine) describeDown(p *postmaster.Process, data string, out *ferryman.Instance) {
+func (e *Engine) describeDown(p *postmaster.Process, data string, out *model.Instance) {
 	out.Reason = "nothing is listening on " + cmp.Or(e.cfg.Extra[option.Connect], e.cfg.Address)
 	if p != nil && !p.IsStopping() {
 		// The server may have become ready since the connection was refused.
@@ -240,12 +240,12 @@ func (e *Engine) describeDown(p *postmaster.Process, data string, out *ferryman.
 		return
 	}
 	out.History, out.Position = at.History(), uint64(at.LSN)
-	out.Detail = &ferryman.Detail{System: at.System, Timeline: at.Timeline, Place: at.LSN.String(),
+	out.Detail = &model.Detail{System: at.System, Timeline: at.Timeline, Place: at.LSN.String(),
 		Disk: datadir.DiskUsage(data)}
 }
 
 // Detail implements dbhooks.Detailer. It adds the slots, the archiver's state and pending restarts.
-func (e *Engine) Detail(ctx context.Context, d *ferryman.Detail) {
+func (e *Engine) Detail(ctx context.Context, d *model.Detail) {
 	e.monitor.AddSlowDetail(ctx, d)
 	e.archive.ExcludeSecond(d)
 	e.archive.ReportGap(d)
@@ -262,7 +262,7 @@ const (
 // describeStuck adds what the planner needs to repair or promote a server that is down or whose
 // recovery is stuck: its position, and whether its data are the cause.
 func (e *Engine) describeStuck(
-	ctx context.Context, st datadir.State, p *postmaster.Process, data string, out *ferryman.Instance,
+	ctx context.Context, st datadir.State, p *postmaster.Process, data string, out *model.Instance,
 ) {
 	stalled := damagedAfter
 	if p != nil {
@@ -298,7 +298,7 @@ func (e *Engine) describeStuck(
 // because the WAL needs a higher limit. It must not pass for the result of the recovery, and a
 // promotion would make it exit.
 func (e *Engine) describeLimitPause(
-	ctx context.Context, c *session.Client, in session.Info, data string, out *ferryman.Instance,
+	ctx context.Context, c *session.Client, in session.Info, data string, out *model.Instance,
 ) {
 	if !in.Paused || in.Target == "" {
 		return

@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 const namedTarget = "recovery_target_name = 'before'\n"
@@ -37,7 +37,7 @@ func TestRestoredStandbyKeepsItsTarget(t *testing.T) {
 	n.refusesToStart("recovery_target_name")
 	n.setCluster(dbhooks.ClusterInfo{Paused: true})
 	n.start()
-	n.until("it is at its target", func(in ferryman.Instance) bool {
+	n.until("it is at its target", func(in model.Instance) bool {
 		return in.Detail != nil && in.Detail.Paused
 	})
 	n.answers("select count(*) from t", "0")
@@ -74,7 +74,7 @@ func TestLeftoverTargetStopsNoMember(t *testing.T) {
 	restart(a)
 	a.promoteAt(1)
 	b.start()
-	b.rejoins(ferryman.OpClone, a, 1) // which copies the target
+	b.rejoins(model.OpClone, a, 1) // which copies the target
 	a.handsOver(b, 1)
 	restart(a)
 	a.followAt(2, b)
@@ -111,16 +111,16 @@ func TestPauseForALimitIsNotTheTarget(t *testing.T) {
 	succeed(t, os.RemoveAll(n.inData("")), os.Rename(backup, n.inData("")))
 	n.plantFiles(namedTarget, "postgresql.auto.conf")
 	n.plantFiles("", "recovery.signal")
-	pauses := func(reason string) ferryman.Instance {
+	pauses := func(reason string) model.Instance {
 		t.Helper()
 		n.launch()
-		return n.until(reason, func(in ferryman.Instance) bool { return strings.Contains(in.Reason, reason) })
+		return n.until(reason, func(in model.Instance) bool { return strings.Contains(in.Reason, reason) })
 	}
 	if in := pauses("has not reached its target"); in.History != "" {
 		t.Errorf("got history %q, with which the data could be declared authoritative", in.History)
 	}
 	n.setCluster(dbhooks.ClusterInfo{})
-	_, err := n.try(ferryman.OpPromote, ferryman.Args{Epoch: 3})
+	_, err := n.try(model.OpPromote, model.Args{Epoch: 3})
 	failsWith(t, err, "PostgreSQL exited")
 	<-n.ended
 	n.refusesToStart("recovery_target_name")

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 )
 
 // observed is a primary and a replica whose agents use the role "agent".
@@ -30,15 +30,15 @@ func newObserved(t *testing.T, parameters map[string]string) *observed {
 	o := &observed{primary: newInstance(t, server(t), nil), replica: newInstance(t, server(t), nil)}
 	o.passwordFile.Store(password)
 	for _, n := range o.both() {
-		n.must(ferryman.OpConfigure, ferryman.Args{Parameters: parameters})
+		n.must(model.OpConfigure, model.Args{Parameters: parameters})
 		n.start()
 	}
-	o.primary.must(ferryman.OpInitialise, ferryman.Args{})
-	o.primary.must(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	o.primary.must(model.OpInitialise, model.Args{})
+	o.primary.must(model.OpPromote, model.Args{Epoch: 1})
 	o.primary.ask("create role agent superuser login password " + passwordLiteral)
 	o.primary.ask("create database app")
-	from := ferryman.Args{Epoch: 1, From: o.primary.cfg.Address}
-	o.replica.must(ferryman.OpClone, from)
+	from := model.Args{Epoch: 1, From: o.primary.cfg.Address}
+	o.replica.must(model.OpClone, from)
 	<-o.replica.ended
 	for _, n := range o.both() {
 		n.cfg.Username = "agent"
@@ -46,7 +46,7 @@ func newObserved(t *testing.T, parameters map[string]string) *observed {
 		n.replaceEngine()
 	}
 	o.replica.start()
-	o.replica.must(ferryman.OpFollow, from)
+	o.replica.must(model.OpFollow, from)
 	o.admin = o.primary.openSession("app")
 	return o
 }
@@ -91,21 +91,21 @@ func (n *instance) openSession(database string) func(string) string {
 	}
 }
 
-func observable(in ferryman.Instance) bool { return in.Healthy && in.Unobservable == "" }
+func observable(in model.Instance) bool { return in.Healthy && in.Unobservable == "" }
 
-func unobservable(cause string) func(ferryman.Instance) bool {
-	return func(in ferryman.Instance) bool {
+func unobservable(cause string) func(model.Instance) bool {
+	return func(in model.Instance) bool {
 		return in.Healthy && strings.Contains(in.Unobservable, cause)
 	}
 }
 
-func warnsOf(text string) func(ferryman.Instance) bool {
-	return func(in ferryman.Instance) bool {
+func warnsOf(text string) func(model.Instance) bool {
+	return func(in model.Instance) bool {
 		return observable(in) && strings.Contains(strings.Join(in.Warnings, "\n"), text)
 	}
 }
 
-func noWarnings(in ferryman.Instance) bool { return observable(in) && len(in.Warnings) == 0 }
+func noWarnings(in model.Instance) bool { return observable(in) && len(in.Warnings) == 0 }
 
 func TestLockedOutServersStayInService(t *testing.T) {
 	t.Parallel()
@@ -122,7 +122,7 @@ func TestLockedOutServersStayInService(t *testing.T) {
 		o.replicate("alter role agent " + tt.lock)
 		for _, n := range o.both() {
 			n.replaceEngine()
-			in := n.until(tt.lock, func(in ferryman.Instance) bool {
+			in := n.until(tt.lock, func(in model.Instance) bool {
 				return unobservable(tt.cause)(in) && in.Position > written
 			})
 			if in.Writable != (n == o.primary) || in.Streaming != (n == o.replica) || in.PID == 0 ||
@@ -163,7 +163,7 @@ func TestAgentRegainsAccess(t *testing.T) {
 	for _, n := range o.both() {
 		n.replaceEngine()
 		n.until("the role's settings are overridden", noWarnings)
-		n.must(ferryman.OpCheckpoint, ferryman.Args{})
+		n.must(model.OpCheckpoint, model.Args{})
 	}
 
 	for _, tt := range [][2]string{
@@ -174,7 +174,7 @@ func TestAgentRegainsAccess(t *testing.T) {
 		n.Close()
 		o.admin(tt[0])
 		n.until(tt[0], warnsOf("template1"))
-		n.must(ferryman.OpCheckpoint, ferryman.Args{})
+		n.must(model.OpCheckpoint, model.Args{})
 		o.admin(tt[1])
 		n.until(tt[1], noWarnings)
 	}
@@ -276,13 +276,13 @@ func TestSyncAndPromotionWithoutSessionsOrTitles(t *testing.T) {
 	o.replicate("create table t ()")
 	o.replica.openSession("app")("begin; select from t")
 	o.replicate("alter role agent nologin")
-	for _, sync := range []ferryman.Sync{{Replicas: 1, Of: []string{o.replica.cfg.Address}}, {}} {
-		o.primary.must(ferryman.OpSync, ferryman.Args{Sync: &sync})
-		o.primary.until("it has reloaded", func(ferryman.Instance) bool {
+	for _, sync := range []model.Sync{{Replicas: 1, Of: []string{o.replica.cfg.Address}}, {}} {
+		o.primary.must(model.OpSync, model.Args{Sync: &sync})
+		o.primary.until("it has reloaded", func(model.Instance) bool {
 			return (o.admin("show synchronous_standby_names") == "") == (sync.Replicas == 0)
 		})
 	}
 	o.admin("drop table t") // its replay waits for the reader
-	o.primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	o.primary.must(model.OpFence, model.Args{Epoch: 1})
 	o.replica.promoteAt(2)
 }

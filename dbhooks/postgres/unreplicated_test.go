@@ -5,31 +5,31 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestRestartInPlaceKeepsWhatASwitchoverLoses(t *testing.T) {
 	t.Parallel()
-	logical := ferryman.Args{Parameters: map[string]string{"wal_level": "logical"}}
+	logical := model.Args{Parameters: map[string]string{"wal_level": "logical"}}
 	primary, replica := newInstance(t, server(t), nil), newInstance(t, server(t), nil)
-	primary.must(ferryman.OpConfigure, logical)
-	replica.must(ferryman.OpConfigure, logical)
-	replica.rejoins(ferryman.OpClone, primary.founds(), 1)
+	primary.must(model.OpConfigure, logical)
+	replica.must(model.OpConfigure, logical)
+	replica.rejoins(model.OpClone, primary.founds(), 1)
 	primary.setMembers(primary.cfg.Address, replica.cfg.Address)
 	reports := func(want ...string) {
 		t.Helper()
-		in := primary.until("it is the primary", func(in ferryman.Instance) bool { return in.Writable })
+		in := primary.until("it is the primary", func(in model.Instance) bool { return in.Writable })
 		if !slices.Equal(in.Unreplicated, want) {
 			t.Fatalf("got %q, want %q", in.Unreplicated, want)
 		}
 	}
 	primary.ask("create unlogged table cache (k serial primary key, v text)")
-	primary.must(ferryman.OpPreflight, logical)
+	primary.must(model.OpPreflight, logical)
 	reports()
 
 	primary.ask("select pg_create_logical_replication_slot('cdc', 'test_decoding')")
 	primary.ask("insert into cache default values; create table kv as select 1 k")
-	primary.must(ferryman.OpPreflight, logical)
+	primary.must(model.OpPreflight, logical)
 	both := []string{"logical replication slot cdc", "the rows of unlogged tables in database postgres"}
 	reports(both...)
 
@@ -37,7 +37,7 @@ func TestRestartInPlaceKeepsWhatASwitchoverLoses(t *testing.T) {
 		if epoch == 1 {
 			primary.stopWith(syscall.SIGINT)
 		} else {
-			primary.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+			primary.must(model.OpFence, model.Args{Epoch: 1})
 			<-primary.ended
 		}
 		primary.start()
@@ -59,5 +59,5 @@ func TestNewAgentFindsUnloggedRowsInATablespace(t *testing.T) {
 	n.ask("create tablespace fast location '" + t.TempDir() + "'")
 	n.ask("create unlogged table cache tablespace fast as select 1")
 	n.replaceEngine()
-	n.tended("it reports the table", func(in ferryman.Instance) bool { return len(in.Unreplicated) == 1 })
+	n.tended("it reports the table", func(in model.Instance) bool { return len(in.Unreplicated) == 1 })
 }

@@ -8,20 +8,20 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 )
 
 func TestOverridesAreReported(t *testing.T) {
 	t.Parallel()
 	o := newObserved(t, map[string]string{"work_mem": "8MB"})
 	n := o.primary
-	sync := ferryman.Args{Sync: &ferryman.Sync{Replicas: 1, Of: []string{o.replica.cfg.Address}}}
-	n.must(ferryman.OpSync, sync)
+	sync := model.Args{Sync: &model.Sync{Replicas: 1, Of: []string{o.replica.cfg.Address}}}
+	n.must(model.OpSync, sync)
 	for _, scope := range []string{"DATABASE postgres", "ROLE agent", "ROLE agent IN DATABASE app", "ROLE ALL"} {
 		o.admin("alter " + scope + " set synchronous_commit = 'OFF'")
 		n.replaceEngine()
-		n.must(ferryman.OpSync, sync)
+		n.must(model.OpSync, sync)
 		if in := n.tended(scope, warnsOf("for "+scope+",")); in.SyncReplicas != 1 {
 			t.Errorf("%s: got %d synchronous replicas, want 1", scope, in.SyncReplicas)
 		}
@@ -43,13 +43,13 @@ func TestExhaustedConnectionsAreReported(t *testing.T) {
 func TestServerWideSynchronousCommitIsReported(t *testing.T) {
 	t.Parallel()
 	o := newObserved(t, nil)
-	sync := ferryman.Args{Sync: &ferryman.Sync{Replicas: 1, Of: []string{o.replica.cfg.Address}}}
-	o.primary.must(ferryman.OpSync, sync)
+	sync := model.Args{Sync: &model.Sync{Replicas: 1, Of: []string{o.replica.cfg.Address}}}
+	o.primary.must(model.OpSync, sync)
 	o.admin("alter system set synchronous_commit = local")
 	o.admin("select pg_reload_conf()")
 	const remedy = "ALTER SYSTEM RESET synchronous_commit"
 	o.primary.tended("the setting is reported", warnsOf(remedy))
-	if _, err := o.primary.try(ferryman.OpSync, sync); err == nil || !strings.Contains(err.Error(), remedy) {
+	if _, err := o.primary.try(model.OpSync, sync); err == nil || !strings.Contains(err.Error(), remedy) {
 		t.Errorf("sync: got %v, want %q", err, remedy)
 	}
 }
@@ -67,7 +67,7 @@ func TestStalledStreamIsReportedAndRestarted(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.admin("create table t ()")
-	o.replica.tended("the stall is found", func(in ferryman.Instance) bool {
+	o.replica.tended("the stall is found", func(in model.Instance) bool {
 		return !in.Healthy && !in.Streaming && strings.Contains(in.LastError, "is active for PID")
 	})
 	if err := syscall.Kill(sender, syscall.SIGCONT); err != nil {
@@ -83,7 +83,7 @@ func TestAdoptionRequiresDataDir(t *testing.T) {
 	n.cfg.Extra = map[string]string{postgres.PGData: filepath.Join(n.cfg.Dir, "data")}
 	n.cfg.Dir = filepath.Join(t.TempDir(), "missing")
 	n.replaceEngine()
-	in := n.until("it is inspected", func(in ferryman.Instance) bool { return in.Adoption != nil })
+	in := n.until("it is inspected", func(in model.Instance) bool { return in.Adoption != nil })
 	if !strings.Contains(strings.Join(in.Adoption.Wrong, "\n"), "database.data_dir") {
 		t.Errorf("got %q, want database.data_dir named", in.Adoption.Wrong)
 	}
@@ -92,7 +92,7 @@ func TestAdoptionRequiresDataDir(t *testing.T) {
 func TestCorruptControlFileIsReportedAsDamage(t *testing.T) {
 	t.Parallel()
 	_, n := pair(t, server(t), nil)
-	n.must(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	n.must(model.OpFence, model.Args{Epoch: 1})
 	<-n.ended
 	if err := os.Truncate(filepath.Join(n.cfg.Dir, "data", "global", "pg_control"), 10); err != nil {
 		t.Fatal(err)

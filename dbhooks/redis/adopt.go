@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // adoptionInterval is the minimum interval between adoption checks, which run the costly CLIENT
@@ -20,14 +20,14 @@ const adoptionInterval = 5 * time.Second
 
 // adoption checks whether a server that has data and was never managed by this engine can be
 // adopted.
-func (e *server) adoption(ctx context.Context, in info) (*ferryman.Adoption, error) {
+func (e *server) adoption(ctx context.Context, in info) (*model.Adoption, error) {
 	e.mu.Lock()
 	known, at := e.looks.adoption, e.looks.asked
 	e.mu.Unlock()
 	if known != nil && time.Since(at) < adoptionInterval {
 		return known, nil
 	}
-	a := &ferryman.Adoption{}
+	a := &model.Adoption{}
 	wrong := func(format string, args ...any) { a.Wrong = append(a.Wrong, fmt.Sprintf(format, args...)) }
 	if from := in.upstream(); from != "" {
 		wrong("the server is a replica of %s and adoption would stop that replication; adopt that "+

@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 // byHand is where a server is to be, and the command with which its user runs it there.
@@ -44,7 +44,7 @@ func run(t *testing.T, e dbhooks.Engine, dir string, command ...string) (stop fu
 			ended = true
 			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 			defer cancel()
-			_, _ = e.Do(ctx, ferryman.OpCheckpoint, ferryman.Args{}) // where the agent is let in
+			_, _ = e.Do(ctx, model.OpCheckpoint, model.Args{}) // where the agent is let in
 			_ = cmd.Process.Signal(syscall.SIGTERM)
 			_ = cmd.Wait()
 		}
@@ -82,15 +82,15 @@ func TestDataFromBeforeAreAdopted(t *testing.T) {
 			cfg, command := byHand(t, program)
 			e := redis.New(cfg)
 			stop := run(t, e, cfg.Dir, append(command, tt.own...)...)
-			look := func(what string, want ferryman.Instance) {
+			look := func(what string, want model.Instance) {
 				t.Helper()
 				in, err := e.Status(t.Context())
-				got := ferryman.Instance{Running: in.Running, Initialised: in.Initialised, Writable: in.Writable, Healthy: in.Healthy}
+				got := model.Instance{Running: in.Running, Initialised: in.Initialised, Writable: in.Writable, Healthy: in.Healthy}
 				if err != nil || got.Running != want.Running || got.Initialised != want.Initialised || got.Writable != want.Writable || got.Healthy != want.Healthy {
 					t.Errorf("%s: got %+v (%s), %v; want %+v", what, got, in.Reason, err, want)
 				}
 			}
-			look("an empty server", ferryman.Instance{Running: true, Writable: true})
+			look("an empty server", model.Instance{Running: true, Writable: true})
 			c := client(cfg)
 			defer c.Close()
 			has := func(what string, keys ...string) {
@@ -113,27 +113,27 @@ func TestDataFromBeforeAreAdopted(t *testing.T) {
 			if err := c.Set(t.Context(), "mine", "1", 0).Err(); err != nil {
 				t.Fatal(err)
 			}
-			look("one with a key", ferryman.Instance{Running: true, Initialised: true, Writable: true})
-			if _, err := e.Do(t.Context(), ferryman.OpInitialise, ferryman.Args{}); !errors.Is(err, ferryman.ErrConflict) {
+			look("one with a key", model.Instance{Running: true, Initialised: true, Writable: true})
+			if _, err := e.Do(t.Context(), model.OpInitialise, model.Args{}); !errors.Is(err, model.ErrConflict) {
 				t.Errorf("initialise: got %v, want a conflict", err)
 			}
 			if !tt.live {
 				stop()
-				look("while it is down", ferryman.Instance{Initialised: true})
+				look("while it is down", model.Instance{Initialised: true})
 				restart()
-				look("started once it was adopted", ferryman.Instance{Running: true, Initialised: true})
+				look("started once it was adopted", model.Instance{Running: true, Initialised: true})
 			}
-			if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); err != nil {
+			if _, err := e.Do(t.Context(), model.OpPromote, model.Args{Epoch: 1}); err != nil {
 				t.Fatal(err)
 			}
-			look("promoted", ferryman.Instance{Running: true, Initialised: true, Writable: true, Healthy: true})
+			look("promoted", model.Instance{Running: true, Initialised: true, Writable: true, Healthy: true})
 			has("promoted", "mine")
 			if err := c.Set(t.Context(), "next", "1", 0).Err(); err != nil {
 				t.Fatal(err)
 			}
 			restart()
-			look("started again", ferryman.Instance{Running: true, Initialised: true})
-			if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); err != nil {
+			look("started again", model.Instance{Running: true, Initialised: true})
+			if _, err := e.Do(t.Context(), model.OpPromote, model.Args{Epoch: 1}); err != nil {
 				t.Fatal(err)
 			}
 			has("started again", "mine", "next")
@@ -235,19 +235,19 @@ func TestDataFromBeforeAreSetAside(t *testing.T) {
 		}
 		engines, configs = append(engines, e), append(configs, cfg)
 	}
-	if _, err := engines[0].Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); err != nil {
+	if _, err := engines[0].Do(t.Context(), model.OpPromote, model.Args{Epoch: 1}); err != nil {
 		t.Fatal(err)
 	}
-	args := ferryman.Args{Epoch: 1, From: configs[0].Address}
-	if _, err := engines[1].Do(t.Context(), ferryman.OpFollow, args); !errors.Is(err, dbhooks.ErrDiverged) {
+	args := model.Args{Epoch: 1, From: configs[0].Address}
+	if _, err := engines[1].Do(t.Context(), model.OpFollow, args); !errors.Is(err, dbhooks.ErrDiverged) {
 		t.Errorf("follow: got %v, want that it diverged", err)
 	}
 	gone := args
 	gone.From = "127.0.0.1:1"
-	if _, err := engines[1].Do(t.Context(), ferryman.OpClone, gone); err == nil {
+	if _, err := engines[1].Do(t.Context(), model.OpClone, gone); err == nil {
 		t.Error("a copy of nobody's: got nil, want an error")
 	}
-	result, err := engines[1].Do(t.Context(), ferryman.OpClone, args)
+	result, err := engines[1].Do(t.Context(), model.OpClone, args)
 	if err != nil || filepath.Dir(result.SetAside) != configs[1].Dir {
 		t.Fatalf("clone: got %+v, %v; want the old data set aside in %s", result, err, configs[1].Dir)
 	}
@@ -280,7 +280,7 @@ func TestAnAdoptedServerIsReachedByOthers(t *testing.T) {
 	if in, err := e.Status(t.Context()); err != nil || in.Adoption == nil || !strings.Contains(strings.Join(in.Adoption.Changes, "\n"), "will also listen on "+cfg.Address) {
 		t.Errorf("before: got %+v, %v; want it said that it will listen there", in.Adoption, err)
 	}
-	if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); err != nil {
+	if _, err := e.Do(t.Context(), model.OpPromote, model.Args{Epoch: 1}); err != nil {
 		t.Fatal(err)
 	}
 	if v, _, err := get(t.Context(), there, "mine"); v != "1" || err != nil {
@@ -349,7 +349,7 @@ func TestWhatStandsInTheWayOfAnAdoption(t *testing.T) {
 	}
 	look("a replica", redis.New(second), "is a replica of "+cfg.Address)
 
-	if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); err != nil {
+	if _, err := e.Do(t.Context(), model.OpPromote, model.Args{Epoch: 1}); err != nil {
 		t.Fatal(err)
 	}
 	if in, err := e.Status(t.Context()); err != nil || in.Adoption != nil {

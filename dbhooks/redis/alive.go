@@ -6,7 +6,7 @@ import (
 	"io"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 var errPostponed = errors.New("the server responds but does not run the agent's commands, as during " +
@@ -18,7 +18,7 @@ var errPostponed = errors.New("the server responds but does not run the agent's 
 // Both checks fit into the caller's deadline, because a hung server must be found no later. The
 // probe starts halfway, so that a working server never sees it, and the query ends slightly early,
 // so that the result arrives before the caller gives up.
-func (e *Engine) statusOrPostponed(ctx context.Context, st state, known ferryman.Instance) ferryman.Instance {
+func (e *Engine) statusOrPostponed(ctx context.Context, st state, known model.Instance) model.Instance {
 	deadline, ok := ctx.Deadline()
 	if !ok || e.held != nil { // a bound engine must not report stale state
 		return e.status(ctx, st, known)

@@ -10,16 +10,16 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // answerTime is how long the agent waits for a status.
 const answerTime = 2 * time.Second
 
 // statusInTime returns the status under the agent's deadline, and whether it arrived before that.
-func statusInTime(t *testing.T, e *redis.Engine) (in ferryman.Instance, inTime bool) {
+func statusInTime(t *testing.T, e *redis.Engine) (in model.Instance, inTime bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), answerTime)
 	defer cancel()
@@ -39,9 +39,9 @@ func newPrimary(t *testing.T, edit func(*dbhooks.Config)) (m *managed, pid int) 
 	m.Engine = redis.New(m.cfg)
 	m.connectAdmin()
 	m.start()
-	m.do(ferryman.OpInitialise, ferryman.Args{})
-	m.do(ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	m.await(func(in ferryman.Instance) bool { pid = in.PID; return in.Healthy && in.Work == nil })
+	m.do(model.OpInitialise, model.Args{})
+	m.do(model.OpPromote, model.Args{Epoch: 1})
+	m.await(func(in model.Instance) bool { pid = in.PID; return in.Healthy && in.Work == nil })
 	if pid == 0 {
 		t.Fatal("the status has no process ID")
 	}

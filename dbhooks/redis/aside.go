@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 const (
@@ -23,21 +23,21 @@ const (
 )
 
 // listPreserved lists the preserved data, oldest first.
-func (e *Engine) listPreserved() []ferryman.Aside {
+func (e *Engine) listPreserved() []model.Aside {
 	names, err := filepath.Glob(filepath.Join(e.cfg.Dir, asidePrefix+"*"))
 	if err != nil {
 		return nil
 	}
-	var all []ferryman.Aside
+	var all []model.Aside
 	for _, path := range append(names, filepath.Join(e.cfg.Dir, oldPromotion)) {
-		aside := ferryman.Aside{Path: path}
+		aside := model.Aside{Path: path}
 		err := filepath.WalkDir(path, func(_ string, d fs.DirEntry, err error) error {
 			if err != nil {
 				return err
 			}
 			info, err := d.Info()
 			if err == nil && info.Mode().IsRegular() {
-				aside.Bytes += ferryman.Bytes(info.Size())
+				aside.Bytes += model.Bytes(info.Size())
 				aside.Since = info.ModTime()
 			}
 			return err
@@ -51,7 +51,7 @@ func (e *Engine) listPreserved() []ferryman.Aside {
 		}
 		all = append(all, aside)
 	}
-	slices.SortFunc(all, func(a, b ferryman.Aside) int { return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Path, b.Path)) })
+	slices.SortFunc(all, func(a, b model.Aside) int { return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Path, b.Path)) })
 	return all
 }
 

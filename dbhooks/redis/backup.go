@@ -15,12 +15,12 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // SnapshotTraits implements dbhooks.Snapshotter. A backup is one RDB file.
-func (e *Engine) SnapshotTraits() (ferryman.BackupTraits, bool) { return ferryman.BackupTraits{}, true }
+func (e *Engine) SnapshotTraits() (model.BackupTraits, bool) { return model.BackupTraits{}, true }
 
 // CreateSnapshot runs BGSAVE and passes on the RDB file while the server is writing it. Fetching it
 // by replication would need no disk space, but a slow upload would then prolong the fork, whose
@@ -54,7 +54,7 @@ func (e *Engine) CreateSnapshot(
 		return dbhooks.Snapshot{}, fmt.Errorf("cannot read the snapshot that version %s has saved: %w; "+
 			"upgrade Ferryman", in.reportedVersion(), err)
 	}
-	return dbhooks.Snapshot{Version: in.version(), End: ferryman.Place(at)}, nil
+	return dbhooks.Snapshot{Version: in.version(), End: model.Place(at)}, nil
 }
 
 // awaitSave waits for a save in progress, which may lack the latest writes.
@@ -64,7 +64,7 @@ func (e *server) awaitSave(ctx context.Context, job dbhooks.BackupJob) (in info,
 		in, err = queryInfo(ctx, e.client)
 		busy := in["rdb_bgsave_in_progress"] == "1"
 		if busy {
-			job.Report(ferryman.Work{What: what, Done: size(in, "current_save_keys_processed")})
+			job.Report(model.Work{What: what, Done: size(in, "current_save_keys_processed")})
 		}
 		return !busy, "Redis " + what, err
 	})
@@ -86,7 +86,7 @@ func (e *Engine) checkBackupSource(in info) error {
 	need := in.number("used_memory_dataset")
 	if free, err := e.freeBytes(); err == nil && free < need {
 		return fmt.Errorf("not enough free disk space in %s: an RDB snapshot may need %s, but only %s are free",
-			e.cfg.Dir, ferryman.Bytes(need).Human(), ferryman.Bytes(free).Human())
+			e.cfg.Dir, model.Bytes(need).Human(), model.Bytes(free).Human())
 	}
 	return nil
 }
@@ -129,7 +129,7 @@ func (e *server) beginSave(ctx context.Context, job dbhooks.BackupJob, before in
 			return false, "", errSaveFailed
 		}
 		const what = "is waiting for an AOF rewrite"
-		job.Report(ferryman.Work{What: what, Done: e.sizeOf("temp-rewriteaof-*.aof")})
+		job.Report(model.Work{What: what, Done: e.sizeOf("temp-rewriteaof-*.aof")})
 		return false, "Redis " + what, nil
 	})
 	return file, err

@@ -13,9 +13,9 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // snapshot takes a snapshot, and returns a job whose directory contains it. during is called while
@@ -52,10 +52,10 @@ func TestRestoredSnapshotSurvivesRestartsWithAOF(t *testing.T) {
 	}
 	primary.command("SET key mistake")
 	job.Epoch = 2
-	if _, err := primary.InstallSnapshot(t.Context(), job); !errors.Is(err, ferryman.ErrConflict) {
+	if _, err := primary.InstallSnapshot(t.Context(), job); !errors.Is(err, model.ErrConflict) {
 		t.Fatalf("install on a running server: got %v, want a conflict", err)
 	}
-	primary.do(ferryman.OpFence, ferryman.Args{Epoch: 1})
+	primary.do(model.OpFence, model.Args{Epoch: 1})
 	primary.stop()
 	setAside, err := primary.InstallSnapshot(t.Context(), job)
 	if _, again := primary.InstallSnapshot(t.Context(), job); errors.Join(err, again) != nil {
@@ -68,10 +68,10 @@ func TestRestoredSnapshotSurvivesRestartsWithAOF(t *testing.T) {
 	// The first restart precedes the promotion, and the others have an AOF.
 	for i, promote := range []bool{false, true, true, true} {
 		primary.start()
-		primary.await(func(in ferryman.Instance) bool { return in.Initialised && in.Work == nil && !in.Writable })
+		primary.await(func(in model.Instance) bool { return in.Initialised && in.Work == nil && !in.Writable })
 		if promote {
-			primary.do(ferryman.OpPromote, ferryman.Args{Epoch: 2})
-			primary.await(func(in ferryman.Instance) bool { return in.Healthy && in.Unsaved == "" })
+			primary.do(model.OpPromote, model.Args{Epoch: 2})
+			primary.await(func(in model.Instance) bool { return in.Healthy && in.Unsaved == "" })
 			primary.command("INCR restarts")
 		}
 		if got := primary.command("GET key"); got != "value" {
@@ -81,7 +81,7 @@ func TestRestoredSnapshotSurvivesRestartsWithAOF(t *testing.T) {
 			primary.stop()
 		}
 	}
-	replica.do(ferryman.OpClone, ferryman.Args{From: primary.cfg.Address, Force: true})
+	replica.do(model.OpClone, model.Args{From: primary.cfg.Address, Force: true})
 	if got := replica.command("MGET key restarts"); got != "[value 3]" {
 		t.Errorf("the replica has %s, want [value 3]", got)
 	}
@@ -108,13 +108,13 @@ func TestSnapshotIsReadWhileItIsSaved(t *testing.T) {
 func TestSaveThatLeavesLastSaveUnchangedIsRepeated(t *testing.T) {
 	t.Parallel()
 	primary, _ := newPair(t)
-	primary.await(func(in ferryman.Instance) bool { return in.Healthy && in.Unsaved == "" })
+	primary.await(func(in model.Instance) bool { return in.Healthy && in.Unsaved == "" })
 	primary.command("CONFIG SET rdb-key-save-delay 60000000")
 	primary.command("SET key later")
 	saved := make(chan error, 1)
 	go func() { saved <- redis.SaveSnapshot(timeout(t), primary.Engine) }()
 	var child int
-	primary.await(func(ferryman.Instance) bool {
+	primary.await(func(model.Instance) bool {
 		files, _ := filepath.Glob(filepath.Join(primary.cfg.Dir, "temp-[0-9]*.rdb"))
 		for _, file := range files {
 			_, _ = fmt.Sscanf(filepath.Base(file), "temp-%d.rdb", &child) // the pattern has a digit
@@ -157,7 +157,7 @@ func TestDisconnectedReplicaIsNotBackedUp(t *testing.T) {
 	t.Parallel()
 	primary, replica := newPair(t)
 	primary.stop()
-	replica.await(func(in ferryman.Instance) bool { return !in.Streaming })
+	replica.await(func(in model.Instance) bool { return !in.Streaming })
 	if _, err := replica.snapshot(func() {}); err == nil || !strings.Contains(err.Error(), "outdated") {
 		t.Errorf("got %v, want a refusal", err)
 	}
@@ -180,8 +180,8 @@ func TestCheckFindsUnusableSnapshots(t *testing.T) {
 		"truncated": {good[:len(good)-12], dbhooks.ErrDamagedBackup},
 		"altered":   {bytes.Replace(good, []byte("value"), []byte("valuE"), 1), dbhooks.ErrDamagedBackup},
 		"not RDB":   {[]byte("something else entirely"), dbhooks.ErrDamagedBackup},
-		"foreign":   {append([]byte("VALKEY999"), good[9:]...), ferryman.ErrInvalid},
-		"newer":     {append([]byte("REDIS0999"), good[9:]...), ferryman.ErrInvalid},
+		"foreign":   {append([]byte("VALKEY999"), good[9:]...), model.ErrInvalid},
+		"newer":     {append([]byte("REDIS0999"), good[9:]...), model.ErrInvalid},
 	} {
 		if err := os.WriteFile(path, c.content, 0o600); err != nil {
 			t.Fatal(err)

@@ -15,9 +15,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 const (
@@ -47,7 +47,7 @@ func (e *Engine) CheckSnapshot(ctx context.Context, job dbhooks.BackupJob) error
 	}
 	if need, spare := saved+saved/4, spareMemory(); need > spare {
 		job.Notef("checked backup %s with redis-check-rdb instead of loading it, because "+
-			"loading needs %s of memory and only %s is available", job.Backup.ID, ferryman.Bytes(need).Human(), ferryman.Bytes(spare).Human())
+			"loading needs %s of memory and only %s is available", job.Backup.ID, model.Bytes(need).Human(), model.Bytes(spare).Human())
 		if err := scanSnapshot(ctx, job, program, path); err != nil {
 			return err
 		}
@@ -116,7 +116,7 @@ func awaitLoad(ctx context.Context, job dbhooks.BackupJob, c *client) (info, err
 		if err != nil || !in.loading() {
 			return in, err
 		}
-		job.Report(ferryman.Work{
+		job.Report(model.Work{
 			What: checksBackup, Done: size(in, "loading_loaded_bytes"), Total: size(in, "loading_total_bytes"),
 		})
 		select {
@@ -143,7 +143,7 @@ func scanSnapshot(ctx context.Context, job dbhooks.BackupJob, program, path stri
 		select {
 		case <-ticker.C:
 			counters, _ := proc.IO(cmd.Process.Pid) // zero if the process has just exited
-			job.Report(ferryman.Work{What: checksBackup, Done: ferryman.Bytes(counters.RChar), Total: job.Backup.Size})
+			job.Report(model.Work{What: checksBackup, Done: model.Bytes(counters.RChar), Total: job.Backup.Size})
 		case err := <-exited:
 			if err == nil || ctx.Err() != nil {
 				return ctx.Err()
@@ -170,7 +170,7 @@ func explainLoad(job dbhooks.BackupJob, lines []directive, output string) error 
 	}
 	if why != "" {
 		return fmt.Errorf("%w: this server cannot load the backup (%s); use the version, modules and number "+
-			"of databases that the backup was taken with", ferryman.ErrInvalid, why)
+			"of databases that the backup was taken with", model.ErrInvalid, why)
 	}
 	if why := damagedSnapshot.FindString(output); why != "" {
 		return fmt.Errorf("%w: Redis cannot load the backup: %s", dbhooks.ErrDamagedBackup, why)

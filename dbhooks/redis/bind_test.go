@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // A server outside its unit survives the agent's kill, and finds its marker fenced.
@@ -24,13 +24,13 @@ func TestMarkerFencedWhileTheServerRuns(t *testing.T) {
 		if err := dbhooks.FenceMarker(configs[0].Dir, 1); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 1}); !errors.Is(err, dbhooks.ErrFenced) {
+		if _, err := e.Do(t.Context(), model.OpPromote, model.Args{Epoch: 1}); !errors.Is(err, dbhooks.ErrFenced) {
 			t.Errorf("promote at the fenced epoch: got %v, want ErrFenced", err)
 		}
-		if _, err := e.Do(t.Context(), ferryman.OpFence, ferryman.Args{Epoch: 1}); err != nil {
+		if _, err := e.Do(t.Context(), model.OpFence, model.Args{Epoch: 1}); err != nil {
 			t.Errorf("fence: %v", err)
 		}
-		if _, err := e.Do(t.Context(), ferryman.OpPromote, ferryman.Args{Epoch: 2}); err != nil {
+		if _, err := e.Do(t.Context(), model.OpPromote, model.Args{Epoch: 2}); err != nil {
 			t.Errorf("promote at the next epoch: %v", err)
 		}
 	})
@@ -67,9 +67,9 @@ func TestFenceOnAFullDisk(t *testing.T) {
 			t.Fatalf("write another file: got %v, want that the disk is full", err)
 		}
 		e := redis.New(cfg)
-		do := func(op ferryman.Op, epoch uint64) {
+		do := func(op model.Op, epoch uint64) {
 			t.Helper()
-			if _, err := e.Do(ctx, op, ferryman.Args{Epoch: epoch}); err != nil {
+			if _, err := e.Do(ctx, op, model.Args{Epoch: epoch}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -83,13 +83,13 @@ func TestFenceOnAFullDisk(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		do(ferryman.OpFence, in.Epoch)
+		do(model.OpFence, in.Epoch)
 		looks(false)
 		var noted dbhooks.Marker
 		if err := dbhooks.LoadMarker(cfg.Dir, &noted); err != nil || !noted.Fenced {
 			t.Errorf("the marker: got %+v, %v; want it fenced", noted, err)
 		}
-		do(ferryman.OpUnfence, in.Epoch)
+		do(model.OpUnfence, in.Epoch)
 		looks(true)
 		if _, err := e.Command(ctx, ""); err != nil {
 			t.Errorf("it cannot be started again as it was: %v", err)
@@ -127,7 +127,7 @@ func TestBound(t *testing.T) {
 			t.Fatal("there is room for another connection: the test shows nothing")
 		}
 
-		_, err = bound.Do(ctx, ferryman.OpFence, ferryman.Args{Epoch: in.Epoch})
+		_, err = bound.Do(ctx, model.OpFence, model.Args{Epoch: in.Epoch})
 		ok(errors.Join(err, dbhooks.ClosedToWrites(bound.Status(ctx))))
 		short, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
 		defer cancel()
@@ -139,7 +139,7 @@ func TestBound(t *testing.T) {
 		}
 
 		ok(reader.Do(ctx, "client", "kill", "type", "normal", "skipme", "yes").Err())
-		if _, err := bound.Do(ctx, ferryman.OpUnfence, ferryman.Args{Epoch: in.Epoch}); err == nil {
+		if _, err := bound.Do(ctx, model.OpUnfence, model.Args{Epoch: in.Epoch}); err == nil {
 			t.Error("an operation over a connection that broke: got nil, want an error")
 		}
 		if err := dbhooks.ClosedToWrites(bound.Status(ctx)); err == nil {

@@ -19,9 +19,9 @@ import (
 
 	goredis "github.com/redis/go-redis/v9"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // certify writes an authority, and a certificate for loopback with its key.
@@ -90,8 +90,8 @@ func TestWaysToAServer(t *testing.T) {
 			e := redis.New(cfg)
 			defer e.Close()
 			run(t, e, cfg.Dir, append(command, own...)...)
-			for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpPreflight, ferryman.OpPromote, ferryman.OpFence, ferryman.OpUnfence} {
-				if _, err := e.Do(t.Context(), op, ferryman.Args{Epoch: 1}); err != nil {
+			for _, op := range []model.Op{model.OpInitialise, model.OpPreflight, model.OpPromote, model.OpFence, model.OpUnfence} {
+				if _, err := e.Do(t.Context(), op, model.Args{Epoch: 1}); err != nil {
 					t.Errorf("%s: %v", op, err)
 				}
 			}
@@ -147,7 +147,7 @@ func TestLooksKeepTheirConnection(t *testing.T) {
 	c := client(cfg)
 	defer c.Close()
 	before := received(t, c)
-	var first ferryman.Instance
+	var first model.Instance
 	for range 20 {
 		in, err := e.Status(t.Context())
 		if err != nil || !in.Writable {
@@ -175,15 +175,15 @@ func TestAServerThatIsFullIsNotDead(t *testing.T) {
 	e := redis.New(cfg)
 	defer e.Close()
 	run(t, e, cfg.Dir, append(command, "--maxclients", "10")...)
-	for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpPromote} {
-		if _, err := e.Do(t.Context(), op, ferryman.Args{Epoch: 1}); err != nil {
+	for _, op := range []model.Op{model.OpInitialise, model.OpPromote} {
+		if _, err := e.Do(t.Context(), op, model.Args{Epoch: 1}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	look := func(what string, e *redis.Engine, healthy bool) {
 		t.Helper()
 		in, err := e.Status(t.Context())
-		if err != nil || !in.Running || !in.Writable || in.Version == "" || in.Role != ferryman.RolePrimary || in.Healthy != healthy || !healthy && !strings.Contains(in.Reason, "maxclients") {
+		if err != nil || !in.Running || !in.Writable || in.Version == "" || in.Role != model.RolePrimary || in.Healthy != healthy || !healthy && !strings.Contains(in.Reason, "maxclients") {
 			t.Errorf("%s: got %+v, %v; want a primary that takes writes, healthy: %v", what, in, err, healthy)
 		}
 	}

@@ -14,8 +14,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // ConfigFile is the key in dbhooks.Config.Extra for the path of the host's own redis.conf.
@@ -102,7 +102,7 @@ func (e *Engine) configFile(parameters map[string]string) ([]byte, error) {
 		return nil, err
 	}
 	if wrong := rejectedLines(changes); len(wrong) > 0 {
-		return nil, fmt.Errorf("%w: %s", ferryman.ErrInvalid, strings.Join(wrong, "; "))
+		return nil, fmt.Errorf("%w: %s", model.ErrInvalid, strings.Join(wrong, "; "))
 	}
 	fromAOF, err := e.startsFromAOF(parameters)
 	if err != nil {

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/redis"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 // TestParametersAreTried: what a server would not start with is refused before it has to, whether
@@ -32,7 +32,7 @@ func TestParametersAreTried(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			e := redis.New(dbhooks.Config{Address: port.Free(), Dir: t.TempDir(), Program: program})
-			_, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: test.parameters})
+			_, err := e.Do(t.Context(), model.OpConfigure, model.Args{Parameters: test.parameters})
 			if test.refused == "" && err != nil || test.refused != "" && (err == nil || !strings.Contains(err.Error(), test.refused)) {
 				t.Errorf("got %v, want it refused with %q", err, test.refused)
 			}
@@ -55,7 +55,7 @@ func TestAProgramThatEndsAtOnce(t *testing.T) {
 				t.Fatal(err)
 			}
 			e := redis.New(dbhooks.Config{Address: port.Free(), Dir: t.TempDir(), Program: program})
-			if _, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"maxmemory": "1gb"}}); err != nil {
+			if _, err := e.Do(t.Context(), model.OpConfigure, model.Args{Parameters: map[string]string{"maxmemory": "1gb"}}); err != nil {
 				t.Errorf("the configuration is refused: %v", err)
 			}
 		})
@@ -198,7 +198,7 @@ func TestTheHostsOwnFile(t *testing.T) {
 			e, cfg := withOwnFile(t, dbhooks.Config{Program: program, Username: test.username, Password: test.password}, test.text)
 			changes, err := e.Changes()
 			if err == nil {
-				_, err = e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{})
+				_, err = e.Do(t.Context(), model.OpConfigure, model.Args{})
 			}
 			if test.refused != "" {
 				if err == nil || !strings.Contains(err.Error(), test.refused) {
@@ -219,7 +219,7 @@ func TestTheHostsOwnFile(t *testing.T) {
 				t.Errorf("changes: got %q, want %d", changes, len(test.changes))
 			}
 			conformance.WithProcess(t, e, cfg, func() {
-				if _, err := e.Do(t.Context(), ferryman.OpVerify, ferryman.Args{Parameters: test.runs}); err != nil {
+				if _, err := e.Do(t.Context(), model.OpVerify, model.Args{Parameters: test.runs}); err != nil {
 					t.Error(err)
 				}
 			})
@@ -234,7 +234,7 @@ func TestReplicasOfAShortPatienceStay(t *testing.T) {
 	conformance.WithProcess(t, e, cfg, func() {
 		c := client(cfg)
 		defer c.Close()
-		do := func(op ferryman.Op, args ferryman.Args, want string) {
+		do := func(op model.Op, args model.Args, want string) {
 			t.Helper()
 			if _, err := e.Do(t.Context(), op, args); err != nil {
 				t.Fatal(err)
@@ -243,13 +243,13 @@ func TestReplicasOfAShortPatienceStay(t *testing.T) {
 				t.Errorf("after %s: got %v, %v; want a ping every %s s", op, got, err, want)
 			}
 		}
-		do(ferryman.OpInitialise, ferryman.Args{}, "10")
-		do(ferryman.OpPromote, ferryman.Args{Epoch: 1}, "2")
-		do(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"repl-timeout": "60"}}, "10")
-		do(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"repl-timeout": "3"}}, "1")
-		do(ferryman.OpFence, ferryman.Args{Epoch: 1}, "1000000")
-		do(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"repl-timeout": "9"}}, "1000000")
-		do(ferryman.OpUnfence, ferryman.Args{Epoch: 1}, "3")
+		do(model.OpInitialise, model.Args{}, "10")
+		do(model.OpPromote, model.Args{Epoch: 1}, "2")
+		do(model.OpConfigure, model.Args{Parameters: map[string]string{"repl-timeout": "60"}}, "10")
+		do(model.OpConfigure, model.Args{Parameters: map[string]string{"repl-timeout": "3"}}, "1")
+		do(model.OpFence, model.Args{Epoch: 1}, "1000000")
+		do(model.OpConfigure, model.Args{Parameters: map[string]string{"repl-timeout": "9"}}, "1000000")
+		do(model.OpUnfence, model.Args{Epoch: 1}, "3")
 	})
 }
 
@@ -272,7 +272,7 @@ exit 1
 		t.Fatal(err)
 	}
 	e := redis.New(dbhooks.Config{Address: port.Free(), Dir: t.TempDir(), Program: program})
-	if _, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{}); err == nil || !strings.Contains(err.Error(), "Redis 6.2.14 is too old; 7.0 or newer is required") {
+	if _, err := e.Do(t.Context(), model.OpConfigure, model.Args{}); err == nil || !strings.Contains(err.Error(), "Redis 6.2.14 is too old; 7.0 or newer is required") {
 		t.Errorf("got %v, want its version named", err)
 	}
 }
@@ -296,7 +296,7 @@ func TestParametersThatWouldLockOutOrOpenUp(t *testing.T) {
 		"another port than ours":          {map[string]string{"tls-port": "1"}, map[string]string{redis.TLSCA: "/ca"}, "parameter tls-port is managed by Ferryman"},
 	} {
 		e := redis.New(dbhooks.Config{Address: address, Dir: t.TempDir(), Password: "secret", Program: server(t), Extra: test.extra})
-		_, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: test.parameters})
+		_, err := e.Do(t.Context(), model.OpConfigure, model.Args{Parameters: test.parameters})
 		if err == nil || !strings.Contains(err.Error(), test.refused) {
 			t.Errorf("%s: got %v, want it refused with %q", name, err, test.refused)
 		}
@@ -306,7 +306,7 @@ func TestParametersThatWouldLockOutOrOpenUp(t *testing.T) {
 func TestAModuleIsLoaded(t *testing.T) {
 	t.Parallel()
 	e, cfg := withOwnFile(t, dbhooks.Config{Program: server(t)}, "loadmodule "+module(t)+" one two\n")
-	if _, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{}); err != nil {
+	if _, err := e.Do(t.Context(), model.OpConfigure, model.Args{}); err != nil {
 		t.Fatal(err)
 	}
 	conformance.WithProcess(t, e, cfg, func() {

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // crash kills the server. It does not ask for the process ID, because Status could write a mark.
@@ -24,13 +24,13 @@ func (m *managed) crash(pid int) {
 }
 
 // awaitStatus is like await, but returns the status.
-func (m *managed) awaitStatus(ok func(ferryman.Instance) bool) (last ferryman.Instance) {
+func (m *managed) awaitStatus(ok func(model.Instance) bool) (last model.Instance) {
 	m.t.Helper()
-	m.await(func(in ferryman.Instance) bool { last = in; return ok(in) })
+	m.await(func(in model.Instance) bool { last = in; return ok(in) })
 	return last
 }
 
-func isLoaded(in ferryman.Instance) bool { return in.History != "" }
+func isLoaded(in model.Instance) bool { return in.History != "" }
 
 // The planner switches over from a restarted primary if a replica is beyond the primary's estimated
 // offset. The replica must then be able to verify what the fence reports.
@@ -49,7 +49,7 @@ func TestCrashedPrimaryIsComparedWithItsReplica(t *testing.T) {
 			primary, replica := newPair(t)
 			primary.command("CONFIG SET appendfsync always")
 			marks := filepath.Join(primary.cfg.Dir, "ferryman-positions")
-			before := primary.awaitStatus(func(in ferryman.Instance) bool {
+			before := primary.awaitStatus(func(in model.Instance) bool {
 				text, _ := os.ReadFile(marks)
 				return bytes.Contains(text, []byte(in.History))
 			})
@@ -59,7 +59,7 @@ func TestCrashedPrimaryIsComparedWithItsReplica(t *testing.T) {
 				}
 			}
 			write("replicated")
-			replica.await(func(ferryman.Instance) bool { return replica.command("EXISTS replicated9") == "1" })
+			replica.await(func(model.Instance) bool { return replica.command("EXISTS replicated9") == "1" })
 			if test.replicaLags {
 				replica.command("REPLICAOF 127.0.0.1 1") // the engine's address for no primary
 				write("local")
@@ -80,8 +80,8 @@ func TestCrashedPrimaryIsComparedWithItsReplica(t *testing.T) {
 					own.Position, own.Unproven, other.Position)
 			}
 			if !test.replicaLags {
-				end := primary.do(ferryman.OpFence, ferryman.Args{Epoch: 1})
-				replica.do(ferryman.OpVerify, ferryman.Args{History: end.History, Position: end.Position})
+				end := primary.do(model.OpFence, model.Args{Epoch: 1})
+				replica.do(model.OpVerify, model.Args{History: end.History, Position: end.Position})
 			}
 		})
 	}

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // catchUpTime is how long a demoted primary may go without receiving data before its promotion
@@ -26,7 +26,7 @@ func (e *server) catchUpAfterDemotion(ctx context.Context, in info) (info, error
 	}
 	if in["master_failover_state"] == "failover-in-progress" {
 		return nil, fmt.Errorf("%w: a FAILOVER to %s is in progress; wait for it, or run `FAILOVER ABORT`",
-			ferryman.ErrConflict, from)
+			model.ErrConflict, from)
 	}
 	source, writable, err := e.finalInfo(ctx, from)
 	switch {
@@ -36,7 +36,7 @@ func (e *server) catchUpAfterDemotion(ctx context.Context, in info) (info, error
 		return in, nil // no more writes can come from there
 	case writable:
 		return nil, fmt.Errorf("%w: this server replicates from %s, which was promoted manually and still "+
-			"accepts writes; the promotion will be retried once the agent there has fenced it", ferryman.ErrConflict, from)
+			"accepts writes; the promotion will be retried once the agent there has fenced it", model.ErrConflict, from)
 	}
 	progressed := time.Now()
 	err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 func TestDemotedPrimaryTakesOverAllWrites(t *testing.T) {
@@ -16,20 +16,20 @@ func TestDemotedPrimaryTakesOverAllWrites(t *testing.T) {
 	if err := dbhooks.WriteClusterInfo(former.cfg.Dir, members); err != nil {
 		t.Fatal(err)
 	}
-	former.await(func(in ferryman.Instance) bool { return len(in.Blockers) == 0 })
+	former.await(func(in model.Instance) bool { return len(in.Blockers) == 0 })
 	former.command("FAILOVER TO " + strings.Replace(promoted.cfg.Address, ":", " ", 1))
-	former.await(func(in ferryman.Instance) bool { return in.Streaming })
-	epoch := ferryman.Args{Epoch: 1}
-	if _, err := former.Do(timeout(t), ferryman.OpPromote, epoch); !errors.Is(err, ferryman.ErrConflict) {
+	former.await(func(in model.Instance) bool { return in.Streaming })
+	epoch := model.Args{Epoch: 1}
+	if _, err := former.Do(timeout(t), model.OpPromote, epoch); !errors.Is(err, model.ErrConflict) {
 		t.Fatalf("promotion beside a writable server: got %v, want a conflict", err)
 	}
 
 	former.command("CLIENT PAUSE 500 WRITE") // makes it lag
 	promoted.command("SET key last")
-	promoted.do(ferryman.OpFence, epoch)
-	former.do(ferryman.OpPromote, epoch)
+	promoted.do(model.OpFence, epoch)
+	former.do(model.OpPromote, epoch)
 	if got := former.command("GET key"); got != "last" {
 		t.Errorf("got %q, want the last write", got)
 	}
-	promoted.do(ferryman.OpFollow, ferryman.Args{Epoch: 1, From: former.cfg.Address})
+	promoted.do(model.OpFollow, model.Args{Epoch: 1, From: former.cfg.Address})
 }

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/engine"
+	"ferryman/model"
 )
 
 // Descriptor describes this engine to the agent.
@@ -66,7 +66,7 @@ func overriddenSettings(s engine.Service, root string) ([]string, error) {
 		}
 	}
 	if len(refused) > 0 {
-		err = fmt.Errorf("%w: %s", ferryman.ErrInvalid, strings.Join(refused, "; "))
+		err = fmt.Errorf("%w: %s", model.ErrInvalid, strings.Join(refused, "; "))
 	}
 	return overridden, err
 }

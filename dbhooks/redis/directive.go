@@ -10,7 +10,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // directive is one line of a redis.conf.
@@ -126,7 +126,7 @@ func readDirectives(path string) ([]directive, error) { return readIncluded(path
 
 func readIncluded(path string, depth int) ([]directive, error) {
 	if depth > maxIncludes {
-		return nil, fmt.Errorf("%s: %w: circular include", path, ferryman.ErrInvalid)
+		return nil, fmt.Errorf("%s: %w: circular include", path, model.ErrInvalid)
 	}
 	raw, err := os.ReadFile(path)
 	if err != nil {
@@ -161,7 +161,7 @@ func readIncluded(path string, depth int) ([]directive, error) {
 // none.
 func included(d directive) ([]string, error) {
 	if len(d.args) != 1 || !filepath.IsAbs(d.args[0]) {
-		return nil, fmt.Errorf("%w: include requires exactly one absolute path", ferryman.ErrInvalid)
+		return nil, fmt.Errorf("%w: include requires exactly one absolute path", model.ErrInvalid)
 	}
 	if !strings.ContainsAny(d.args[0], "*?[") {
 		return d.args, nil
@@ -173,7 +173,7 @@ func included(d directive) ([]string, error) {
 func parseDirectives(path string, raw []byte) ([]directive, error) {
 	if bytes.HasPrefix(raw, []byte{0xff, 0xfe}) || bytes.HasPrefix(raw, []byte{0xfe, 0xff}) || slices.Contains(raw, 0) {
 		return nil, fmt.Errorf("%s: %w: the file is not plain text (possibly UTF-16); save it as UTF-8", path,
-			ferryman.ErrInvalid)
+			model.ErrInvalid)
 	}
 	var all []directive
 	n := 0
@@ -186,12 +186,12 @@ func parseDirectives(path string, raw []byte) ([]directive, error) {
 		at := fmt.Sprintf("%s:%d", path, n)
 		words, err := splitArgs(line)
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w: %w", at, ferryman.ErrInvalid, err)
+			return nil, fmt.Errorf("%s: %w: %w", at, model.ErrInvalid, err)
 		}
 		for _, r := range words[0] {
 			if r >= utf8.RuneSelf {
 				return nil, fmt.Errorf("%s: %w: directive %q contains the non-ASCII character %+q; it "+
-					"may be a non-breaking space", at, ferryman.ErrInvalid, words[0], r)
+					"may be a non-breaking space", at, model.ErrInvalid, words[0], r)
 			}
 		}
 		all = append(all, directive{strings.ToLower(words[0]), words[1:], at})

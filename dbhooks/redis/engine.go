@@ -12,8 +12,8 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Engine drives one Redis or Valkey server; it is a dbhooks.Engine.
@@ -59,29 +59,29 @@ type server struct {
 	refused error // why the server refused a new connection, if client is that of Status
 }
 
-var ops = []ferryman.Op{
-	ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence, ferryman.OpUnfence,
-	ferryman.OpConfigure, ferryman.OpCheckpoint, ferryman.OpVerify, ferryman.OpPreflight,
+var ops = []model.Op{
+	model.OpInitialise, model.OpClone, model.OpPromote, model.OpFollow, model.OpFence, model.OpUnfence,
+	model.OpConfigure, model.OpCheckpoint, model.OpVerify, model.OpPreflight,
 }
 
 // Traits implements dbhooks.Engine.
-func (e *Engine) Traits() ferryman.Traits {
-	return ferryman.Traits{Primaries: 1, Ops: slices.Clone(ops)}
+func (e *Engine) Traits() model.Traits {
+	return model.Traits{Primaries: 1, Ops: slices.Clone(ops)}
 }
 
 // Status reads INFO, the fence and the marker.
-func (e *Engine) Status(ctx context.Context) (ferryman.Instance, error) {
+func (e *Engine) Status(ctx context.Context) (model.Instance, error) {
 	st, err := e.load()
 	if err != nil {
-		return ferryman.Instance{}, err
+		return model.Instance{}, err
 	}
-	out := ferryman.Instance{Initialised: st.with(e.hasFiles() && !e.savedNothing()).Initialised,
+	out := model.Instance{Initialised: st.with(e.hasFiles() && !e.savedNothing()).Initialised,
 		Fenced: st.Fenced, Epoch: st.Epoch, SetAside: e.listPreserved()}
 	return e.statusOrPostponed(ctx, st, out), nil
 }
 
 // status adds what the server reports to out, which holds what is known from the data directory.
-func (e *Engine) status(ctx context.Context, st state, out ferryman.Instance) ferryman.Instance {
+func (e *Engine) status(ctx context.Context, st state, out model.Instance) model.Instance {
 	log, _ := e.readAOF() // read before INFO; see measure
 	db, in, closed, err := e.statusInfo(ctx)
 	if isClosed(err) && e.held == nil {
@@ -107,7 +107,7 @@ func (e *Engine) status(ctx context.Context, st state, out ferryman.Instance) fe
 	e.writeMarkIfDue(log, in, st.Fenced)
 	st = st.with(in.hasData() || in.loading())
 	out.Running, out.PID, out.Version, out.Initialised = true, in.pid(), in.version(), st.Initialised
-	out.History, out.Position, out.Unproven = in.history(), in.position(), ferryman.Bytes(in.number(beyond))
+	out.History, out.Position, out.Unproven = in.history(), in.position(), model.Bytes(in.number(beyond))
 	out.Replicas, out.Blockers = in.replicas()
 	out.Work, out.Warnings, out.Differs = e.work(in), e.warnings(in), e.differs(in)
 	if in.master() {
@@ -135,8 +135,8 @@ func (e *Engine) status(ctx context.Context, st state, out ferryman.Instance) fe
 	return e.rememberStatus(out, closed)
 }
 
-func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferryman.Instance) error {
-	out.Role = ferryman.RolePrimary
+func (e *server) statusPrimary(ctx context.Context, st state, in info, out *model.Instance) error {
+	out.Role = model.RolePrimary
 	needed, err := e.minReplicas(ctx)
 	if err != nil {
 		out.Version = "" // writability is unknown, so report the server as not responding
@@ -172,15 +172,15 @@ func (e *server) statusPrimary(ctx context.Context, st state, in info, out *ferr
 	return nil
 }
 
-func (e *server) statusReplica(ctx context.Context, st state, in info, out *ferryman.Instance) (err error) {
+func (e *server) statusReplica(ctx context.Context, st state, in info, out *model.Instance) (err error) {
 	e.mu.Lock()
 	diverged := e.diverged
 	e.mu.Unlock()
-	out.Role, out.Following, out.Streaming = ferryman.RoleReplica, in.upstream(), in.streaming()
+	out.Role, out.Following, out.Streaming = model.RoleReplica, in.upstream(), in.streaming()
 	out.Healthy = out.Streaming && st.Initialised
 	if behind := in.number("slave_read_repl_offset") - min(in.number("slave_repl_offset"),
 		in.number("slave_read_repl_offset")); out.Streaming {
-		out.Lag = ferryman.Bytes(behind)
+		out.Lag = model.Bytes(behind)
 	}
 	switch overrun := e.lastOverrun(in); {
 	case e.cameUpEmpty(st, in):
@@ -206,9 +206,9 @@ func (e *server) statusReplica(ctx context.Context, st state, in info, out *ferr
 }
 
 // Do runs one operation.
-func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (e *Engine) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	if !slices.Contains(ops, op) {
-		return ferryman.Result{}, fmt.Errorf("redis: %s: %w", op, ferryman.ErrUnsupported)
+		return model.Result{}, fmt.Errorf("redis: %s: %w", op, model.ErrUnsupported)
 	}
 	result, err := e.do(ctx, op, args)
 	if err != nil {
@@ -217,33 +217,33 @@ func (e *Engine) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 	return result, err
 }
 
-func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
-	if op == ferryman.OpConfigure {
+func (e *Engine) do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
+	if op == model.OpConfigure {
 		return e.reconfigure(ctx, args)
 	}
 	db, err := e.session(ctx)
-	if isNotListening(err) && op == ferryman.OpClone && args.Force {
+	if isNotListening(err) && op == model.OpClone && args.Force {
 		return e.preserveFiles(ctx, args.From)
 	}
-	if isNotListening(err) && op == ferryman.OpPreflight && args.Epoch == 0 && !args.Alone {
+	if isNotListening(err) && op == model.OpPreflight && args.Epoch == 0 && !args.Alone {
 		return e.preflightStopped(ctx, args)
 	}
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	defer db.client.Close()
 	// Read the marker only after connecting. Otherwise the server could be fenced and restarted in
 	// between, and the operation would act on the new process with a stale marker.
 	st, err := e.load()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	db.known = st
 	in, err := db.readInfo(ctx)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	if op == ferryman.OpFollow || op == ferryman.OpClone {
+	if op == model.OpFollow || op == model.OpClone {
 		// The data can be compared with the source's only after they are loaded.
 		err = dbhooks.Poll(ctx, func(ctx context.Context) (bool, string, error) {
 			if in.loading() {
@@ -252,26 +252,26 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 			return !in.loading(), "Redis is still loading the dataset", err
 		})
 		if err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 	}
 	st = st.with(in.hasData() || in.loading())
 	switch op {
-	case ferryman.OpInitialise:
+	case model.OpInitialise:
 		return db.initialise(ctx, st, in)
-	case ferryman.OpPromote:
+	case model.OpPromote:
 		return db.promote(ctx, st, in, args)
-	case ferryman.OpFence:
+	case model.OpFence:
 		return db.fence(ctx, st, in, args)
-	case ferryman.OpUnfence:
+	case model.OpUnfence:
 		return db.unfence(ctx, st, in, args)
-	case ferryman.OpFollow:
+	case model.OpFollow:
 		return db.follow(ctx, st, in, args)
-	case ferryman.OpClone:
+	case model.OpClone:
 		return db.clone(ctx, st, in, args)
-	case ferryman.OpCheckpoint:
+	case model.OpCheckpoint:
 		return db.checkpoint(ctx, in)
-	case ferryman.OpPreflight:
+	case model.OpPreflight:
 		return db.preflight(ctx, st, in, args)
 	default:
 		return db.verify(ctx, st, in, args)
@@ -281,7 +281,7 @@ func (e *Engine) do(ctx context.Context, op ferryman.Op, args ferryman.Args) (fe
 // verify also waits until the AOF contains all data, because a rollout relies on the updated node
 // next. A switchover passes only a position, and does not wait for the AOF: writes are blocked, and
 // preflight has already checked it.
-func (e *server) verify(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
+func (e *server) verify(ctx context.Context, st state, in info, args model.Args) (model.Result, error) {
 	gap := args.History != "" && args.Version == "" && args.Engine == ""
 	kept := !gap && st.Initialised && !e.cameUpEmpty(st, in)
 	err := dbhooks.Poll(ctx, func(ctx context.Context) (ok bool, why string, err error) {
@@ -300,7 +300,7 @@ func (e *server) verify(ctx context.Context, st state, in info, args ferryman.Ar
 		return !kept || !e.writesInitialAOF(in), "Redis " + writesLog, nil
 	})
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if version := in.version(); args.Version != "" && version != args.Version {
 		err = fmt.Errorf("running version %s, expected %s", version, args.Version)
@@ -311,7 +311,7 @@ func (e *server) verify(ctx context.Context, st state, in info, args ferryman.Ar
 			err = errors.New(missing)
 		}
 	}
-	return ferryman.Result{Position: in.position(), History: in.history()}, err
+	return model.Result{Position: in.position(), History: in.history()}, err
 }
 
 // release is major.minor of a version.

@@ -13,10 +13,10 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 	"github.com/redis/go-redis/v9/maintnotifications"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // server is the program to try with, from REDIS_SERVER or PATH.
@@ -160,8 +160,8 @@ func TestFenceDuringAPromotionStands(t *testing.T) {
 	t.Parallel()
 	conformance.WithCluster(t, suite(server(t)), 2, func(configs []dbhooks.Config) {
 		e := redis.New(configs[0])
-		if err := redis.AcceptWritesAfterFence(t.Context(), e); !errors.Is(err, ferryman.ErrConflict) {
-			t.Errorf("promote of an instance that was fenced meanwhile: got %v, want %v", err, ferryman.ErrConflict)
+		if err := redis.AcceptWritesAfterFence(t.Context(), e); !errors.Is(err, model.ErrConflict) {
+			t.Errorf("promote of an instance that was fenced meanwhile: got %v, want %v", err, model.ErrConflict)
 		}
 		if in, err := e.Status(t.Context()); err != nil || in.Writable || !in.Fenced {
 			t.Errorf("status: got %+v, %v; want it fenced and not writable", in, err)
@@ -174,7 +174,7 @@ func TestAnOlderReleaseIsRefused(t *testing.T) {
 	conformance.WithCluster(t, suite(server(t)), 2, func(configs []dbhooks.Config) {
 		ask := func(i int, version string) []string {
 			t.Helper()
-			r, err := redis.New(configs[i]).Do(t.Context(), ferryman.OpPreflight, ferryman.Args{Version: version})
+			r, err := redis.New(configs[i]).Do(t.Context(), model.OpPreflight, model.Args{Version: version})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -197,8 +197,8 @@ func TestAnOlderReleaseIsRefused(t *testing.T) {
 			}
 		}
 		for version, older := range map[string]bool{"5:6.0.16-1+deb11u2": true, "6.2.14-1.el9": true, "5:" + now.Version[:3] + ".2-1~deb12u7": false} {
-			r := ferryman.Release{Package: &ferryman.Package{Name: filepath.Base(server(t)), Version: version}}
-			got, err := redis.New(configs[0]).Do(t.Context(), ferryman.OpPreflight, ferryman.Args{Version: "stable", Release: &r})
+			r := model.Release{Package: &model.Package{Name: filepath.Base(server(t)), Version: version}}
+			got, err := redis.New(configs[0]).Do(t.Context(), model.OpPreflight, model.Args{Version: "stable", Release: &r})
 			if err != nil || (len(got.Blockers) == 1) != older || got.NoReturn != older {
 				t.Errorf("package %s, called stable: got %+v, %v; want it refused: %t", version, got, err, older)
 			}
@@ -244,7 +244,7 @@ func TestClientsOfAnOldPrimaryAreSentAway(t *testing.T) {
 			t.Fatal(err)
 		}
 		old, next := redis.New(configs[0]), redis.New(configs[1])
-		do := func(e *redis.Engine, op ferryman.Op, args ferryman.Args) ferryman.Result {
+		do := func(e *redis.Engine, op model.Op, args model.Args) model.Result {
 			t.Helper()
 			r, err := e.Do(ctx, op, args)
 			if err != nil {
@@ -256,13 +256,13 @@ func TestClientsOfAnOldPrimaryAreSentAway(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		at := do(old, ferryman.OpFence, ferryman.Args{Epoch: in.Epoch})
+		at := do(old, model.OpFence, model.Args{Epoch: in.Epoch})
 		if err := writer.Set(ctx, "key", "2", 0).Err(); err == nil || !strings.HasPrefix(err.Error(), "NOREPLICAS") {
 			t.Errorf("a write to the fenced primary: got %v, want NOREPLICAS", err)
 		}
-		do(next, ferryman.OpVerify, ferryman.Args{Position: at.Position, History: at.History})
-		do(next, ferryman.OpPromote, ferryman.Args{Epoch: in.Epoch + 1})
-		do(old, ferryman.OpFollow, ferryman.Args{Epoch: in.Epoch + 1, From: configs[1].Address})
+		do(next, model.OpVerify, model.Args{Position: at.Position, History: at.History})
+		do(next, model.OpPromote, model.Args{Epoch: in.Epoch + 1})
+		do(old, model.OpFollow, model.Args{Epoch: in.Epoch + 1, From: configs[1].Address})
 		if err := writer.Ping(ctx).Err(); err == nil {
 			t.Error("a client of before: got an answer, want its connection closed")
 		}

@@ -9,24 +9,24 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // follow replicates from a source that has all local data. A primary is demoted.
-func (e *server) follow(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
+func (e *server) follow(ctx context.Context, st state, in info, args model.Args) (model.Result, error) {
 	marker, err := st.Follow(args.Epoch, args.From)
 	switch {
 	case err != nil:
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	case !st.Initialised:
-		return ferryman.Result{}, errors.New("the instance has no data; clone it first")
+		return model.Result{}, errors.New("the instance has no data; clone it first")
 	case e.cameUpEmpty(st, in):
-		return ferryman.Result{}, errLost
+		return model.Result{}, errLost
 	}
 	source, err := e.source(ctx, args.From)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if !source.holds(in) {
 		least := ""
@@ -37,11 +37,11 @@ func (e *server) follow(ctx context.Context, st state, in info, args ferryman.Ar
 			"writes that primary %s (offset %d of replication ID %s) lacks; a full resync is required",
 			dbhooks.ErrDiverged, least, in.position(), in.history(), args.From, source.position(), source.history())
 		e.setDiverged(strings.TrimPrefix(err.Error(), dbhooks.ErrDiverged.Error()+": "))
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	st.Marker, st.RunID = marker, in["run_id"]
 	if err := e.save(st); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	result, err := e.replicate(ctx, args.From, in)
 	if err == nil && in[claimed] != "" {
@@ -51,26 +51,26 @@ func (e *server) follow(ctx context.Context, st state, in info, args ferryman.Ar
 }
 
 // replicate starts replication and waits until the replica is streaming and has caught up.
-func (e *server) replicate(ctx context.Context, from string, was info) (ferryman.Result, error) {
+func (e *server) replicate(ctx context.Context, from string, was info) (model.Result, error) {
 	host, port, err := net.SplitHostPort(from)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if err := e.setOrigin(ctx, place{}); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if err := e.updateMasterauth(ctx, from); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if err := e.makeReplicaReadOnly(ctx); err != nil { // a primary hides that the setting is off
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	e.preset(ctx) // otherwise a replica with a full disk exits on the first write
 	if err := e.client.Do(ctx, "replicaof", sourceHost(ctx, host), port).Err(); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if err := e.allowWrites(ctx); err != nil { // paused clients now get READONLY
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if was.master() {
 		e.client.sendAway(ctx)
@@ -101,7 +101,7 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 		return in.streaming() && !in.loading() && in.contains(source.history(), source.position()), why, nil
 	})
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if was.master() {
 		e.client.sendAway(ctx) // clients may have reconnected with a stale primary address
@@ -109,13 +109,13 @@ func (e *server) replicate(ctx context.Context, from string, was info) (ferryman
 	e.setDiverged("")
 	e.setOverrun(overrunError{})
 	_ = e.turnLogOn(ctx, in) // Status reports a failure, and the source has the same data
-	return ferryman.Result{History: in.history(), Position: in.position()}, nil
+	return model.Result{History: in.history(), Position: in.position()}, nil
 }
 
 // source returns the INFO of the replication source. The credentials are the same on all nodes.
 func (e *Engine) source(ctx context.Context, from string) (info, error) {
 	if from == "" || from == e.cfg.Address {
-		return nil, fmt.Errorf("%w: source %q", ferryman.ErrInvalid, from)
+		return nil, fmt.Errorf("%w: source %q", model.ErrInvalid, from)
 	}
 	c, err := e.reach(ctx, from)
 	if err != nil {
@@ -134,35 +134,35 @@ func (e *Engine) source(ctx context.Context, from string) (info, error) {
 
 // clone preserves the local data and then lets a full resync replace them. Unless args.Force is
 // set, it does nothing if the source already has all local data.
-func (e *server) clone(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
+func (e *server) clone(ctx context.Context, st state, in info, args model.Args) (model.Result, error) {
 	if in.master() && st.Primary && !st.Fenced {
 		if fenced, err := e.refusesWrites(ctx); err != nil || !fenced {
-			return ferryman.Result{}, errors.Join(fmt.Errorf("%w: refusing to overwrite a writable primary",
-				ferryman.ErrConflict), err)
+			return model.Result{}, errors.Join(fmt.Errorf("%w: refusing to overwrite a writable primary",
+				model.ErrConflict), err)
 		}
 	}
 	source, err := e.source(ctx, args.From)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if args.Force {
 		if err := e.detach(ctx); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 		delete(in, beyond) // preserve everything, not only the end of the AOF
 	} else if st.Initialised && !e.cameUpEmpty(st, in) && source.holds(in) {
-		return ferryman.Result{History: in.history(), Position: in.position()}, nil
+		return model.Result{History: in.history(), Position: in.position()}, nil
 	}
 	aside := e.preservedEarlier(st, in, args.From)
 	if aside == "" && in.hasData() {
 		if aside, err = e.setAside(ctx, in, source); err != nil {
-			return ferryman.Result{}, fmt.Errorf("cannot preserve the old data before cloning: %w", err)
+			return model.Result{}, fmt.Errorf("cannot preserve the old data before cloning: %w", err)
 		}
 	}
 	// The instance stays uninitialised until the resync is complete, even across a crash.
 	st.Initialised, st.Primary, st.RunID = false, false, in["run_id"]
 	if err := errors.Join(e.save(st), e.deleteMarks()); err != nil {
-		return ferryman.Result{SetAside: aside}, err
+		return model.Result{SetAside: aside}, err
 	}
 	e.mu.Lock()
 	e.preserved = aside

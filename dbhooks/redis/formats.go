@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 const (
@@ -52,7 +52,7 @@ func (b build) canLoad(writer build) bool {
 
 // checkFormats adds to a preflight's result whether next can load the data of current, and whether
 // that change could be rolled back.
-func checkFormats(result *ferryman.Result, current, next build) {
+func checkFormats(result *model.Result, current, next build) {
 	next.product = cmp.Or(next.product, current.product)
 	// Any other series may write a new RDB format, or commands that the current one lacks.
 	result.NoReturn = next.String() != current.String()
@@ -67,7 +67,7 @@ var versionBanner = regexp.MustCompile(`^(Redis s|Valkey s|S)erver v=([0-9]+\.[0
 
 // requestedBuild asks the requested release's program, because a release can have any name. For a
 // package that is not installed yet, or a program that does not run, the names must do.
-func (e *Engine) requestedBuild(ctx context.Context, args ferryman.Args) build {
+func (e *Engine) requestedBuild(ctx context.Context, args model.Args) build {
 	if program, err := e.program(args.Home); err == nil && args.Home != "" {
 		ctx, cancel := context.WithTimeout(ctx, trialTime)
 		defer cancel()
@@ -84,7 +84,7 @@ func (e *Engine) requestedBuild(ctx context.Context, args ferryman.Args) build {
 }
 
 // namedBuild derives a build from the names in the desired state.
-func namedBuild(args ferryman.Args) build {
+func namedBuild(args model.Args) build {
 	b, name := build{version: args.Version}, ""
 	switch r := args.Release; {
 	case r == nil:

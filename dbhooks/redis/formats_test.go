@@ -5,22 +5,22 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestPreflightComparesFormats(t *testing.T) {
 	t.Parallel()
 	redis := func(version string) info { return info{"redis_version": version} }
 	valkey := func(version string) info { return info{"redis_version": "7.2.4", "valkey_version": version} }
-	archive := func(name, version string) ferryman.Args {
-		return ferryman.Args{Version: version, Release: &ferryman.Release{Archive: &ferryman.Archive{URL: "https://artefacts.example.com/" + name + "-" + version + ".tar.gz"}}}
+	archive := func(name, version string) model.Args {
+		return model.Args{Version: version, Release: &model.Release{Archive: &model.Archive{URL: "https://artefacts.example.com/" + name + "-" + version + ".tar.gz"}}}
 	}
-	debian := func(name, version string) ferryman.Args {
-		return ferryman.Args{Version: "stable", Release: &ferryman.Release{Package: &ferryman.Package{Name: name, Version: version}}}
+	debian := func(name, version string) model.Args {
+		return model.Args{Version: "stable", Release: &model.Release{Package: &model.Package{Name: name, Version: version}}}
 	}
 	for _, test := range []struct {
 		in       info
-		args     ferryman.Args
+		args     model.Args
 		noReturn bool
 		blocker  string
 	}{
@@ -30,8 +30,8 @@ func TestPreflightComparesFormats(t *testing.T) {
 		{redis("7.2.4"), archive("valkey", "8.1.1"), true, ""},
 		{redis("7.4.0"), archive("valkey", "8.0.1"), true, "Valkey 8.0 cannot load"},
 		{redis("8.0.2"), debian("valkey-server", "8.1.1+dfsg1-3"), true, "Valkey 8.1 cannot load"},
-		{redis("8.0.2"), ferryman.Args{Version: "8.1.1"}, true, ""},
-		{redis("8.0.2"), ferryman.Args{Version: "stable"}, true, ""},
+		{redis("8.0.2"), model.Args{Version: "8.1.1"}, true, ""},
+		{redis("8.0.2"), model.Args{Version: "stable"}, true, ""},
 		{valkey("8.0.1"), archive("build", "8.0.2"), false, ""},
 		{valkey("8.0.1"), archive("redis", "8.0.2"), true, ""},
 		{valkey("8.1.1"), archive("redis", "7.0.15"), true, "Redis 7.0 cannot load"},
@@ -39,10 +39,10 @@ func TestPreflightComparesFormats(t *testing.T) {
 		{valkey("9.1.0"), archive("valkey", "8.1.1"), true, "Valkey 8.1 cannot load"},
 		{valkey("9.1.0"), archive("redis", "10.0.0"), true, "Redis 10.0 cannot load"},
 	} {
-		var running ferryman.Result
+		var running model.Result
 		writer := test.in.build()
 		checkFormats(&running, writer, namedBuild(test.args))
-		results := map[string]ferryman.Result{"running": running}
+		results := map[string]model.Result{"running": running}
 
 		field := strings.ToLower(writer.product) + "-ver"
 		rdb := fmt.Sprintf("REDIS0011\xfa%c%s%c%s\xff", len(field), field, len(writer.version), writer.version)

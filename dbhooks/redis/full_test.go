@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // A primary without a log has its data on disk once it is stopped. Where there is no room for them
@@ -34,7 +34,7 @@ func TestWithoutALogAFullDiskKeepsItFromItsEnd(t *testing.T) {
 			}
 			t.Cleanup(func() { _ = syscall.Unmount(cfg.Dir, syscall.MNT_DETACH) })
 			e := redis.New(cfg)
-			do := func(op ferryman.Op, args ferryman.Args) error {
+			do := func(op model.Op, args model.Args) error {
 				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 				defer cancel()
 				_, err := e.Do(ctx, op, args)
@@ -72,12 +72,12 @@ func TestWithoutALogAFullDiskKeepsItFromItsEnd(t *testing.T) {
 				return ended, cmd.Process
 			}
 			parameters := map[string]string{"appendonly": "no", "save": tt.save}
-			if err := do(ferryman.OpConfigure, ferryman.Args{Parameters: parameters}); err != nil {
+			if err := do(model.OpConfigure, model.Args{Parameters: parameters}); err != nil {
 				t.Fatal(err)
 			}
 			ended, process := start()
-			for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpPromote} {
-				if err := do(op, ferryman.Args{Epoch: 1}); err != nil {
+			for _, op := range []model.Op{model.OpInitialise, model.OpPromote} {
+				if err := do(op, model.Args{Epoch: 1}); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -94,7 +94,7 @@ func TestWithoutALogAFullDiskKeepsItFromItsEnd(t *testing.T) {
 			if err := c.Set(t.Context(), "only", strings.Repeat("x", 10000), 0).Err(); err != nil {
 				t.Fatal(err)
 			}
-			if err := do(ferryman.OpCheckpoint, ferryman.Args{}); tt.stops {
+			if err := do(model.OpCheckpoint, model.Args{}); tt.stops {
 				if err != nil {
 					t.Errorf("checkpoint of a cache: %v", err)
 				}
@@ -109,7 +109,7 @@ func TestWithoutALogAFullDiskKeepsItFromItsEnd(t *testing.T) {
 				t.Fatal(err)
 			}
 			filler.Close()
-			if err := do(ferryman.OpCheckpoint, ferryman.Args{}); err != nil {
+			if err := do(model.OpCheckpoint, model.Args{}); err != nil {
 				t.Fatalf("checkpoint, with room: %v", err)
 			}
 			if err := process.Signal(syscall.SIGTERM); err != nil {

@@ -9,10 +9,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // A replica that comes up from its log is told to follow while it still loads. What it holds is
@@ -28,7 +28,7 @@ func TestFollowWaitsForWhatIsLoaded(t *testing.T) {
 			t.Fatal(err)
 		}
 		e := suite(server(t)).New(replica)
-		until := func(what string, done func(ferryman.Instance) bool) {
+		until := func(what string, done func(model.Instance) bool) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 			defer cancel()
@@ -43,14 +43,14 @@ func TestFollowWaitsForWhatIsLoaded(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := e.Do(t.Context(), ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position}); err != nil {
+		if _, err := e.Do(t.Context(), model.OpVerify, model.Args{History: at.History, Position: at.Position}); err != nil {
 			t.Fatal(err)
 		}
-		until("a whole log", func(in ferryman.Instance) bool { return in.Streaming && in.Work == nil && in.Unsaved == "" })
+		until("a whole log", func(in model.Instance) bool { return in.Streaming && in.Work == nil && in.Unsaved == "" })
 		c := client(replica)
 		_ = c.ShutdownNoSave(t.Context()).Err() // says nothing where it did
 		c.Close()
-		until("its end", func(in ferryman.Instance) bool { return !in.Running })
+		until("its end", func(in model.Instance) bool { return !in.Running })
 		old := "REDIS0010\xfa\x05ctime\xc2\x00\x00\x00\x40\xfa\x0erepl-stream-db\xc0\x00\xfa\x07repl-id\x28" + strings.Repeat("a", 40) + "\xfa\x0brepl-offset\xc1\x39\x30\xff"
 		if err := os.WriteFile(filepath.Join(replica.Dir, "dump.rdb"), []byte(old), 0o600); err != nil {
 			t.Fatal(err)
@@ -67,10 +67,10 @@ func TestFollowWaitsForWhatIsLoaded(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-		until("it loads", func(in ferryman.Instance) bool { return in.Running && in.Work != nil })
+		until("it loads", func(in model.Instance) bool { return in.Running && in.Work != nil })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, err := e.Do(ctx, ferryman.OpFollow, ferryman.Args{Epoch: 1, From: primary.Address}); err != nil {
+		if _, err := e.Do(ctx, model.OpFollow, model.Args{Epoch: 1, From: primary.Address}); err != nil {
 			t.Errorf("follow, told while it loads: %v", err)
 		}
 	})

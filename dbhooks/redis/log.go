@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // stopsWithin is how soon a server is expected to stop after its AOF was closed.
@@ -221,7 +221,7 @@ func (e *server) applyAOFSetting(ctx context.Context, in info) error {
 }
 
 // reconfigure wraps configure so that the data stay on disk when appendonly changes.
-func (e *Engine) reconfigure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+func (e *Engine) reconfigure(ctx context.Context, args model.Args) (model.Result, error) {
 	if !wantsAOF(args.Parameters) {
 		err := e.whileRunning(ctx, func(db *server, in info) error {
 			if in["aof_enabled"] != "1" {
@@ -230,7 +230,7 @@ func (e *Engine) reconfigure(ctx context.Context, args ferryman.Args) (ferryman.
 			return db.saveSnapshot(ctx)
 		})
 		if err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 	}
 	result, err := e.configure(ctx, args)

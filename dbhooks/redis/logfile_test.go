@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 func TestDebianLogFile(t *testing.T) {
@@ -56,7 +56,7 @@ func TestDefaultLogFile(t *testing.T) {
 	restart := func(unitLog string, parameters map[string]string) string {
 		t.Helper()
 		m.stop()
-		m.do(ferryman.OpConfigure, ferryman.Args{Parameters: parameters})
+		m.do(model.OpConfigure, model.Args{Parameters: parameters})
 		redis.SetUnitLogFile(m.Engine, unitLog)
 		m.start()
 		return m.admin.ConfigGet(t.Context(), "logfile").Val()["logfile"]

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // connectionMaxAge is the age at which Status replaces its connection, to check that the server
@@ -16,11 +16,11 @@ const connectionMaxAge = 30 * time.Second
 
 // statusCache is the state kept between calls to Status.
 type statusCache struct {
-	client *client           // nil if there is none
-	last   ferryman.Instance // the last observation
+	client *client        // nil if there is none
+	last   model.Instance // the last observation
 	closed bool
 
-	adoption *ferryman.Adoption // cached result from the time in asked
+	adoption *model.Adoption // cached result from the time in asked
 	asked    time.Time
 }
 
@@ -158,7 +158,7 @@ func (e *Engine) Close() error {
 
 // rememberStatus remembers an observation for times when none is possible. refusal is why the
 // server rejected a new connection, if the observation came over an older one.
-func (e *Engine) rememberStatus(out ferryman.Instance, refusal error) ferryman.Instance {
+func (e *Engine) rememberStatus(out model.Instance, refusal error) model.Instance {
 	e.mu.Lock()
 	previous := e.looks.last
 	e.looks.last = out
@@ -180,21 +180,21 @@ func (e *Engine) rememberStatus(out ferryman.Instance, refusal error) ferryman.I
 
 // lastKnownStatus describes a server that refuses the agent: as it was last observed, or, if the
 // agent has never observed it, as the marker has it.
-func (e *Engine) lastKnownStatus(st state, out ferryman.Instance, refusal error) ferryman.Instance {
+func (e *Engine) lastKnownStatus(st state, out model.Instance, refusal error) model.Instance {
 	e.mu.Lock()
 	last := e.looks.last
 	e.mu.Unlock()
 	switch {
 	case last.Version == "":
-		out.Version, out.Role = "unknown", ferryman.RoleReplica
+		out.Version, out.Role = "unknown", model.RoleReplica
 		if st.Primary {
-			out.Role, out.Writable = ferryman.RolePrimary, !st.Fenced
+			out.Role, out.Writable = model.RolePrimary, !st.Fenced
 			out.Healthy = out.Writable
 		}
 	case last.PID == 0 || proc.Exists(last.PID):
 		out = last
 	default: // a new process starts read-only
-		out.Version, out.Role = "unknown", ferryman.RoleReplica
+		out.Version, out.Role = "unknown", model.RoleReplica
 	}
 	if isClosed(refusal) && !isMaxClients(refusal) {
 		refusal = fmt.Errorf("%w; Redis closes new connections; check maxclients and the TLS settings", refusal)

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // memorySlack is the share of maxmemory by which the same data can grow when they are loaded again.
@@ -26,7 +26,7 @@ func checkMaxmemory(job dbhooks.BackupJob, lines []directive, need uint64, expir
 		return nil
 	}
 	sizes := fmt.Sprintf("the data need %s of memory and maxmemory is %s",
-		ferryman.Bytes(need).Human(), ferryman.Bytes(limit).Human())
+		model.Bytes(need).Human(), model.Bytes(limit).Human())
 	switch evicts := strings.HasPrefix(policy, "allkeys-") || strings.HasPrefix(policy, "volatile-") && expiring; {
 	case !evicts:
 		job.Notef("found that Redis may reject writes after the restore: %s", sizes)
@@ -34,7 +34,7 @@ func checkMaxmemory(job dbhooks.BackupJob, lines []directive, need uint64, expir
 		job.Notef("found that %s may evict keys right after the restore: %s", policy, sizes)
 	default:
 		return fmt.Errorf("%w: %s, so %s would evict keys; raise maxmemory in database.parameters",
-			ferryman.ErrInvalid, sizes, policy)
+			model.ErrInvalid, sizes, policy)
 	}
 	return nil
 }

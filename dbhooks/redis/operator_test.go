@@ -12,9 +12,9 @@ import (
 
 	goredis "github.com/redis/go-redis/v9"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // managed is a server with its engine and an operator's session.
@@ -45,13 +45,13 @@ func (m *managed) connectAdmin() {
 
 func newPair(t *testing.T) (primary, replica *managed) {
 	primary, replica = newManaged(t), newManaged(t)
-	primary.do(ferryman.OpInitialise, ferryman.Args{})
-	primary.do(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	primary.do(model.OpInitialise, model.Args{})
+	primary.do(model.OpPromote, model.Args{Epoch: 1})
 	primary.command("SET key value")
-	replica.do(ferryman.OpClone, ferryman.Args{From: primary.cfg.Address})
-	replica.do(ferryman.OpFollow, ferryman.Args{From: primary.cfg.Address, Epoch: 1})
+	replica.do(model.OpClone, model.Args{From: primary.cfg.Address})
+	replica.do(model.OpFollow, model.Args{From: primary.cfg.Address, Epoch: 1})
 	for _, m := range []*managed{primary, replica} {
-		m.await(func(in ferryman.Instance) bool { return in.Healthy && in.Work == nil })
+		m.await(func(in model.Instance) bool { return in.Healthy && in.Work == nil })
 	}
 	return primary, replica
 }
@@ -65,7 +65,7 @@ func (m *managed) start() {
 	m.stop = run(m.t, m.Engine, m.cfg.Dir, c.Exec...)
 }
 
-func (m *managed) do(op ferryman.Op, args ferryman.Args) ferryman.Result {
+func (m *managed) do(op model.Op, args model.Args) model.Result {
 	m.t.Helper()
 	result, err := m.Do(timeout(m.t), op, args)
 	if err != nil {
@@ -87,7 +87,7 @@ func (m *managed) command(line string) string {
 	return fmt.Sprint(reply)
 }
 
-func (m *managed) await(ok func(ferryman.Instance) bool) {
+func (m *managed) await(ok func(model.Instance) bool) {
 	m.t.Helper()
 	err := dbhooks.Poll(timeout(m.t), func(ctx context.Context) (bool, string, error) {
 		in, err := m.Status(ctx)
@@ -112,7 +112,7 @@ func TestRefusedAgentReportsAServingPrimary(t *testing.T) {
 				}
 			}
 			primary.command("ACL SETUSER default on >old +@all")
-			primary.await(func(in ferryman.Instance) bool { return in.Healthy && in.Unobservable == "" })
+			primary.await(func(in model.Instance) bool { return in.Healthy && in.Unobservable == "" })
 		})
 	}
 }
@@ -122,25 +122,25 @@ func TestPasswordRotationNeedsNoRestart(t *testing.T) {
 	primary, replica := newPair(t)
 	for _, m := range []*managed{primary, replica} {
 		m.password.Store("new")
-		m.do(ferryman.OpVerify, ferryman.Args{}) // the file is ahead of the server
+		m.do(model.OpVerify, model.Args{}) // the file is ahead of the server
 		m.command("CONFIG SET requirepass new")
 		m.command("CLIENT KILL USER default")
 	}
-	replica.await(func(in ferryman.Instance) bool { return !in.Streaming })
+	replica.await(func(in model.Instance) bool { return !in.Streaming })
 	if err := replica.Tend(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	replica.await(func(in ferryman.Instance) bool { return in.Streaming && in.Unobservable == "" })
+	replica.await(func(in model.Instance) bool { return in.Streaming && in.Unobservable == "" })
 }
 
 func TestCandidateMustAdmitReplicas(t *testing.T) {
 	t.Parallel()
 	_, replica := newPair(t)
 	replica.command("ACL SETUSER default -psync")
-	if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2}).Blockers; !strings.Contains(fmt.Sprint(got), "+psync") {
+	if got := replica.do(model.OpPreflight, model.Args{Epoch: 2}).Blockers; !strings.Contains(fmt.Sprint(got), "+psync") {
 		t.Errorf("switchover blockers: got %q, want the missing right", got)
 	}
-	if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true}).Blockers; len(got) > 0 {
+	if got := replica.do(model.OpPreflight, model.Args{Epoch: 2, Alone: true}).Blockers; len(got) > 0 {
 		t.Errorf("failover blockers: got %q, want none", got)
 	}
 }
@@ -155,14 +155,14 @@ func TestForcedCloneReplacesAndPreservesData(t *testing.T) {
 			if stopped {
 				replica.stop()
 			}
-			result := replica.do(ferryman.OpClone, ferryman.Args{From: primary.cfg.Address, Force: true})
+			result := replica.do(model.OpClone, model.Args{From: primary.cfg.Address, Force: true})
 			if _, err := os.Stat(result.SetAside); err != nil {
 				t.Errorf("preserved data: %v", err)
 			}
 			if stopped {
 				replica.start()
-				replica.await(func(in ferryman.Instance) bool { return !in.Initialised })
-				replica.do(ferryman.OpClone, ferryman.Args{From: primary.cfg.Address})
+				replica.await(func(in model.Instance) bool { return !in.Initialised })
+				replica.do(model.OpClone, model.Args{From: primary.cfg.Address})
 			}
 			if got := replica.command("GET key"); got != "value" {
 				t.Errorf("got %q, want the primary's value", got)
@@ -174,7 +174,7 @@ func TestForcedCloneReplacesAndPreservesData(t *testing.T) {
 func TestReplacedPrimaryStartsReadOnlyDuringPause(t *testing.T) {
 	t.Parallel()
 	old, promoted := newPair(t)
-	promoted.do(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	promoted.do(model.OpPromote, model.Args{Epoch: 2})
 	for _, cluster := range []dbhooks.ClusterInfo{
 		{Paused: true, Epoch: 2},
 		{Paused: true, Epoch: 1, Members: []string{old.cfg.Address, promoted.cfg.Address}},
@@ -209,13 +209,13 @@ func TestObservedReplicaThatRefusesConnectionsCanBePromoted(t *testing.T) {
 					}
 				}
 			})
-			if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2}).Blockers; len(got) != 1 {
+			if got := replica.do(model.OpPreflight, model.Args{Epoch: 2}).Blockers; len(got) != 1 {
 				t.Errorf("switchover blockers: got %q, want the refusal", got)
 			}
-			if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true}).Blockers; len(got) > 0 {
+			if got := replica.do(model.OpPreflight, model.Args{Epoch: 2, Alone: true}).Blockers; len(got) > 0 {
 				t.Errorf("failover blockers: got %q, want none", got)
 			}
-			replica.do(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+			replica.do(model.OpPromote, model.Args{Epoch: 2})
 			replica.command("SET key new")
 		})
 	}
@@ -249,7 +249,7 @@ func TestSwitchoverNeedsACandidateThatServesAsWell(t *testing.T) {
 	check := func(what string, e *redis.Engine, want string) {
 		t.Helper()
 		for _, alone := range []bool{false, true} {
-			got, err := e.Do(timeout(t), ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: alone})
+			got, err := e.Do(timeout(t), model.OpPreflight, model.Args{Epoch: 2, Alone: alone})
 			blocked := want != "" && !alone
 			if err != nil || (len(got.Blockers) > 0) != blocked || blocked && !strings.Contains(got.Blockers[0], want) {
 				t.Errorf("%s, failover %t: got %q, %v; want blocked: %t", what, alone, got.Blockers, err, blocked)

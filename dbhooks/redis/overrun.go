@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 const (
@@ -135,10 +135,10 @@ func (o *overruns) diagnosis(primary string) string {
 	}
 	var limits []string
 	if o.limit.hard > 0 {
-		limits = append(limits, ferryman.Bytes(o.limit.hard).String())
+		limits = append(limits, model.Bytes(o.limit.hard).String())
 	}
 	if o.limit.soft > 0 {
-		limits = append(limits, fmt.Sprintf("%s for %s", ferryman.Bytes(o.limit.soft), o.limit.softFor))
+		limits = append(limits, fmt.Sprintf("%s for %s", model.Bytes(o.limit.soft), o.limit.softFor))
 	}
 	return fmt.Sprintf("full resyncs keep failing because the writes during each exceed %s for replicas "+
 		"(%s) on %s; raise it there with CONFIG SET, and in database.parameters", bufferLimitSetting,

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 const bufferLimit = "client-output-buffer-limit"
@@ -60,14 +60,14 @@ func TestResyncThatOutrunsTheOutputBufferIsDiagnosed(t *testing.T) {
 			stopWrites := every(t, 20*time.Millisecond, func(ctx context.Context) { primary.admin.Set(ctx, "big", value, 0) })
 			stopAgent := every(t, 200*time.Millisecond, func(context.Context) { _, _ = primary.Status(t.Context()) })
 
-			clone := ferryman.Args{From: primary.cfg.Address, Force: true}
-			failed, err := replica.Do(timeout(t), ferryman.OpClone, clone)
+			clone := model.Args{From: primary.cfg.Address, Force: true}
+			failed, err := replica.Do(timeout(t), model.OpClone, clone)
 			if _, blocked := errors.AsType[*dbhooks.BlockedError](err); !blocked || !strings.Contains(err.Error(), bufferLimit) {
 				t.Fatalf("clone: got %v, want it blocked by %s", err, bufferLimit)
 			}
-			replica.await(func(in ferryman.Instance) bool { return strings.Contains(in.Reason, bufferLimit) })
+			replica.await(func(in model.Instance) bool { return strings.Contains(in.Reason, bufferLimit) })
 			stopAgent()
-			primary.await(func(in ferryman.Instance) bool { return strings.Contains(fmt.Sprint(in.Warnings), bufferLimit) })
+			primary.await(func(in model.Instance) bool { return strings.Contains(fmt.Sprint(in.Warnings), bufferLimit) })
 			if after := primary.command("CONFIG GET " + bufferLimit); after != before {
 				t.Errorf("the limit changed from %s to %s", before, after)
 			}
@@ -75,12 +75,12 @@ func TestResyncThatOutrunsTheOutputBufferIsDiagnosed(t *testing.T) {
 			primary.set("rdb-key-save-delay", "0")
 			primary.set(bufferLimit, "replica 1gb 0 0")
 			primary.command("CLIENT KILL TYPE replica") // its snapshot is still a slow one
-			if got := replica.do(ferryman.OpClone, ferryman.Args{From: primary.cfg.Address}); got.SetAside != failed.SetAside {
+			if got := replica.do(model.OpClone, model.Args{From: primary.cfg.Address}); got.SetAside != failed.SetAside {
 				t.Errorf("the retry reports preserved data in %q, want %q", got.SetAside, failed.SetAside)
 			}
 			stopWrites()
-			replica.await(func(in ferryman.Instance) bool { return in.Healthy && in.Reason == "" })
-			primary.await(func(in ferryman.Instance) bool { return len(in.Warnings) == 0 })
+			replica.await(func(in model.Instance) bool { return in.Healthy && in.Reason == "" })
+			primary.await(func(in model.Instance) bool { return len(in.Warnings) == 0 })
 			if in, _ := replica.Status(t.Context()); len(in.SetAside) != 1 {
 				t.Errorf("got preserved data %v, want one copy for both attempts", in.SetAside)
 			}
@@ -95,11 +95,11 @@ func TestInterruptedResyncsAreNotBlamedOnTheOutputBuffer(t *testing.T) {
 	every(t, 20*time.Millisecond, func(ctx context.Context) { primary.admin.Incr(ctx, "counter") })
 	cloned := make(chan error, 1)
 	go func() {
-		_, err := replica.Do(timeout(t), ferryman.OpClone, ferryman.Args{From: primary.cfg.Address, Force: true})
+		_, err := replica.Do(timeout(t), model.OpClone, model.Args{From: primary.cfg.Address, Force: true})
 		cloned <- err
 	}()
 	for i := range 4 {
-		primary.await(func(in ferryman.Instance) bool {
+		primary.await(func(in model.Instance) bool {
 			if len(in.Warnings) > 0 {
 				t.Fatalf("got the warnings %q, want none", in.Warnings)
 			}

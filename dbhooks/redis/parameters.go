@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // multiArgument lists the directives that take several arguments. A parameter gives them as one
@@ -83,7 +83,7 @@ func (e *Engine) check(ctx context.Context, program string, parameters map[strin
 		return wrong, nil
 	}
 	lines, changes, err := e.configuration(parameters)
-	if errors.Is(err, ferryman.ErrInvalid) {
+	if errors.Is(err, model.ErrInvalid) {
 		return []string{err.Error()}, nil
 	}
 	if err != nil {
@@ -121,8 +121,8 @@ func (e *Engine) whyLoginFails(ctx context.Context, c *client) (string, error) {
 
 // configure applies the parameters. Omitted ones revert to their defaults at the next restart. A
 // stopped server gets them at its next start.
-func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
-	var result ferryman.Result
+func (e *Engine) configure(ctx context.Context, args model.Args) (model.Result, error) {
+	var result model.Result
 	old, err := e.parameters()
 	if err != nil {
 		return result, err
@@ -147,7 +147,7 @@ func (e *Engine) configure(ctx context.Context, args ferryman.Args) (ferryman.Re
 		return result, err
 	}
 	if len(wrong) > 0 {
-		return result, fmt.Errorf("%w: %s", ferryman.ErrInvalid, strings.Join(wrong, "; "))
+		return result, fmt.Errorf("%w: %s", model.ErrInvalid, strings.Join(wrong, "; "))
 	}
 	if running {
 		if result.RestartNeeded, err = db.apply(ctx, old, args.Parameters); err != nil {
@@ -196,7 +196,7 @@ func (e *server) apply(ctx context.Context, old, parameters map[string]string) (
 			}
 			restart = restart || now[d.name] != d.value()
 		default:
-			return restart, fmt.Errorf("parameter %s: %w: %w", name, ferryman.ErrInvalid, err)
+			return restart, fmt.Errorf("parameter %s: %w: %w", name, model.ErrInvalid, err)
 		}
 	}
 	if _, ok := parameters["repl-timeout"]; ok {

@@ -15,10 +15,10 @@ import (
 
 	goredis "github.com/redis/go-redis/v9"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // TestThePasswordIsChanged follows docs/redis/getting-started.md, "Rotate the password", exactly,
@@ -153,7 +153,7 @@ func TestAPasswordInTheHostsOwnFiles(t *testing.T) {
 				t.Helper()
 				cfg.Password = password
 				e = redis.New(cfg)
-				if _, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{}); err != nil {
+				if _, err := e.Do(t.Context(), model.OpConfigure, model.Args{}); err != nil {
 					t.Fatalf("configure it before its start: %v", err)
 				}
 				command, err := e.Command(t.Context(), "")
@@ -213,11 +213,11 @@ func TestAPasswordInTheHostsOwnFiles(t *testing.T) {
 			keep(next, was+" ", "")
 			stop()
 			start(next)
-			if _, err := redis.New(cfg).Do(t.Context(), ferryman.OpInitialise, ferryman.Args{}); err != nil {
+			if _, err := redis.New(cfg).Do(t.Context(), model.OpInitialise, model.Args{}); err != nil {
 				t.Errorf("its agent, with the new password: %v", err)
 			}
 			cfg.Password = old
-			if _, err := redis.New(cfg).Do(t.Context(), ferryman.OpInitialise, ferryman.Args{}); err == nil || !strings.Contains(err.Error(), "WRONGPASS") {
+			if _, err := redis.New(cfg).Do(t.Context(), model.OpInitialise, model.Args{}); err == nil || !strings.Contains(err.Error(), "WRONGPASS") {
 				t.Errorf("the old password: got %v, want it refused", err)
 			}
 		})

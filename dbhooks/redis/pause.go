@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // pausedRoleName is the file that records a role change made by hand during a pause.
@@ -24,8 +24,8 @@ type pausedRole struct {
 	Final bool `json:"final,omitempty"`
 }
 
-func roleOf(in ferryman.Instance) pausedRole {
-	primary := in.Writable || in.Role == ferryman.RolePrimary && !in.Fenced
+func roleOf(in model.Instance) pausedRole {
+	primary := in.Writable || in.Role == model.RolePrimary && !in.Fenced
 	return pausedRole{Epoch: in.Epoch, Primary: primary, From: in.Following}
 }
 

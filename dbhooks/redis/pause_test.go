@@ -10,11 +10,11 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
 	"ferryman/internal/database"
+	"ferryman/model"
 )
 
 // unit runs a server as its systemd unit does while no agent is running: nothing calls Status.
@@ -111,7 +111,7 @@ func TestRestartDuringPauseKeepsTheRole(t *testing.T) {
 		t.Fatal(err)
 	}
 	promoted.start()
-	promoted.await(func(in ferryman.Instance) bool { return in.Role == ferryman.RoleReplica })
+	promoted.await(func(in model.Instance) bool { return in.Role == model.RoleReplica })
 }
 
 func TestRestartDuringPauseKeepsAManualFailover(t *testing.T) {

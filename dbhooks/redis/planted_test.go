@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 const plantedVariable = "REDIS_PLANTED_BUG"
@@ -21,7 +21,7 @@ type blind struct {
 	cfg dbhooks.Config
 }
 
-func (b blind) Status(ctx context.Context) (ferryman.Instance, error) {
+func (b blind) Status(ctx context.Context) (model.Instance, error) {
 	in, err := b.Engine.Status(ctx)
 	c := client(b.cfg)
 	defer c.Close()

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"maps"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // preflight reports the offset of applied data: on a replica, master_repl_offset advances with
@@ -13,8 +13,8 @@ import (
 // which is all that WAIT counts. The position therefore covers every write acknowledged on this
 // replica's confirmation, even if the link is down. A partly received command or transaction was
 // never confirmed, and Redis discards it when the link closes.
-func (e *server) preflight(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
-	result := ferryman.Result{Position: in.position(), History: in.history()}
+func (e *server) preflight(ctx context.Context, st state, in info, args model.Args) (model.Result, error) {
+	result := model.Result{Position: in.position(), History: in.history()}
 	program := in["executable"]
 	newVersion := args.Version != "" && args.Version != in.version()
 	if newVersion {
@@ -40,7 +40,7 @@ func (e *server) preflight(ctx context.Context, st state, in info, args ferryman
 }
 
 // preflightStopped checks a version and parameters against the files of a stopped server.
-func (e *Engine) preflightStopped(ctx context.Context, args ferryman.Args) (result ferryman.Result, err error) {
+func (e *Engine) preflightStopped(ctx context.Context, args model.Args) (result model.Result, err error) {
 	if args.Version != "" && e.hasFiles() {
 		writer, err := e.buildOnDisk(args.Parameters)
 		if err != nil {
@@ -55,7 +55,7 @@ func (e *Engine) preflightStopped(ctx context.Context, args ferryman.Args) (resu
 }
 
 // stagedProgram returns the server of the requested release, or "" if it is not on this host.
-func (e *Engine) stagedProgram(args ferryman.Args) string {
+func (e *Engine) stagedProgram(args model.Args) string {
 	if args.Home == "" && args.Version != "" {
 		return ""
 	}
@@ -64,7 +64,7 @@ func (e *Engine) stagedProgram(args ferryman.Args) string {
 }
 
 // promotionBlockers returns why the server should not become the primary of args.Epoch.
-func (e *server) promotionBlockers(ctx context.Context, st state, in info, args ferryman.Args) (blockers []string) {
+func (e *server) promotionBlockers(ctx context.Context, st state, in info, args model.Args) (blockers []string) {
 	if _, err := st.Promote(args.Epoch); err != nil {
 		blockers = append(blockers, err.Error())
 	}

@@ -7,11 +7,11 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/redis"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 // What a server is run with unless somebody says otherwise.
@@ -33,7 +33,7 @@ func TestPresets(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			e, cfg := withOwnFile(t, dbhooks.Config{Program: program}, test.text)
-			if _, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: test.parameters}); err != nil {
+			if _, err := e.Do(t.Context(), model.OpConfigure, model.Args{Parameters: test.parameters}); err != nil {
 				t.Fatal(err)
 			}
 			conformance.WithProcess(t, e, cfg, func() {
@@ -55,7 +55,7 @@ func TestPresets(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				if _, err := e.Do(t.Context(), ferryman.OpInitialise, ferryman.Args{}); err != nil {
+				if _, err := e.Do(t.Context(), model.OpInitialise, model.Args{}); err != nil {
 					t.Fatal(err)
 				}
 				check("while it runs")
@@ -101,7 +101,7 @@ func TestARestartCostsNoFullCopy(t *testing.T) {
 			}
 		}
 		e := redis.New(configs[1])
-		if _, err := e.Do(ctx, ferryman.OpFollow, ferryman.Args{Epoch: 1, From: configs[0].Address}); err != nil {
+		if _, err := e.Do(ctx, model.OpFollow, model.Args{Epoch: 1, From: configs[0].Address}); err != nil {
 			t.Fatal(err)
 		}
 		if after := copies(); after != before {

@@ -8,9 +8,9 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 // proxy forwards connections to a server, and closes them if it cannot.
@@ -104,7 +104,7 @@ func TestOperationNeverFallsBackToANewerProcess(t *testing.T) {
 	p.hold.Store(&held)
 	promoted := make(chan error, 1)
 	go func() {
-		_, err := m.Do(timeout(t), ferryman.OpPromote, ferryman.Args{Epoch: 2})
+		_, err := m.Do(timeout(t), model.OpPromote, model.Args{Epoch: 2})
 		promoted <- err
 	}()
 	conn := <-held

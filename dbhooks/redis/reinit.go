@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // detach gives the server a new replication ID, which makes its next synchronization a full one.
@@ -30,15 +30,15 @@ func (e *server) detach(ctx context.Context) error {
 
 // preserveFiles is a forced clone of a server that cannot start, for example with a corrupt AOF.
 // It moves the data files away. The server then starts empty and is cloned like a new one.
-func (e *Engine) preserveFiles(ctx context.Context, from string) (ferryman.Result, error) {
+func (e *Engine) preserveFiles(ctx context.Context, from string) (model.Result, error) {
 	if source, err := e.source(ctx, from); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	} else if !source.master() { // it may have restarted without its data
-		return ferryman.Result{}, fmt.Errorf("%w: %s is not a primary, so the local data may be the only "+
-			"copy; nothing was changed", ferryman.ErrConflict, from)
+		return model.Result{}, fmt.Errorf("%w: %s is not a primary, so the local data may be the only "+
+			"copy; nothing was changed", model.ErrConflict, from)
 	}
 	setAside, err := e.moveDataAway()
-	return ferryman.Result{SetAside: setAside}, err
+	return model.Result{SetAside: setAside}, err
 }
 
 // stoppedRunID is the RunID of a state that was saved while no server ran.

@@ -5,8 +5,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Release is the content of release.json in an unpacked release. It distinguishes builds that
@@ -28,6 +28,6 @@ func ReadRelease(home string) (Release, error) {
 // WriteArchive creates a release tarball from a redis-server or valkey-server binary; see
 // dbhooks.WriteRelease. Shared libraries such as liblua and libjemalloc are not included and must
 // be installed on the host.
-func (r Release) WriteArchive(path, executable string) (ferryman.Archive, error) {
+func (r Release) WriteArchive(path, executable string) (model.Archive, error) {
 	return dbhooks.WriteRelease(path, "redis-server", executable, r)
 }

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Redis reads its configuration, ACL file, certificates and modules when it starts, so a mistake
@@ -39,7 +39,7 @@ func (e *Engine) startBlockers(ctx context.Context, program string, parameters m
 // describeNextStart adds to out why the server could not start again. The agent asks for a status
 // just before each stop, so a changed file is tested at once. A test that takes too long is left to
 // Tend, or the server would count as hung.
-func (e *Engine) describeNextStart(ctx context.Context, program string, out *ferryman.Instance) {
+func (e *Engine) describeNextStart(ctx context.Context, program string, out *model.Instance) {
 	e.mu.Lock()
 	v, tended := e.nextStart, e.tended
 	e.mu.Unlock()

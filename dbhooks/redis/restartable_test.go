@@ -8,17 +8,17 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 func TestInvalidConfigurationBlocksStops(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t)
-	m.do(ferryman.OpInitialise, ferryman.Args{})
-	m.do(ferryman.OpPromote, ferryman.Args{Epoch: 1})
-	m.await(func(in ferryman.Instance) bool { return in.Healthy && len(in.Blockers) == 0 })
+	m.do(model.OpInitialise, model.Args{})
+	m.do(model.OpPromote, model.Args{Epoch: 1})
+	m.await(func(in model.Instance) bool { return in.Healthy && len(in.Blockers) == 0 })
 	if err := m.Tend(timeout(t)); err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func TestInvalidConfigurationBlocksStops(t *testing.T) {
 			}
 		}
 		in, _ := m.Status(t.Context())
-		preflight := m.do(ferryman.OpPreflight, ferryman.Args{RestartGeneration: 1})
+		preflight := m.do(model.OpPreflight, model.Args{RestartGeneration: 1})
 		for _, got := range [][]string{in.Blockers, in.Warnings, preflight.Blockers} {
 			if text := fmt.Sprint(got); !strings.Contains(text, tt.want) || strings.Contains(text, "hunter2") {
 				t.Errorf("%s: got %q, want %q and no secret", tt.name, got, tt.want)

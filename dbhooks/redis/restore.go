@@ -8,9 +8,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // InstallSnapshot makes the RDB file in job.Dir the stopped server's only data file. An AOF would
@@ -22,7 +22,7 @@ func (e *Engine) InstallSnapshot(ctx context.Context, job dbhooks.BackupJob) (se
 			db.client.Close()
 		}
 		return "", fmt.Errorf("%w: cannot replace the data while a server may be running on %s",
-			ferryman.ErrConflict, e.localAddress())
+			model.ErrConflict, e.localAddress())
 	}
 	restored := filepath.Join(job.Dir, snapshotName)
 	if _, err := os.Stat(restored); err == nil {

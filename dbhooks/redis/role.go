@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 var errLost = errors.New("the server started without data because no RDB or AOF file was found; " +
@@ -19,18 +19,18 @@ var errLost = errors.New("the server started without data because no RDB or AOF 
 const pauseWrites = 30 * time.Second
 
 // initialise records that a database exists. An empty server needs no other setup.
-func (e *server) initialise(ctx context.Context, st state, in info) (ferryman.Result, error) {
+func (e *server) initialise(ctx context.Context, st state, in info) (model.Result, error) {
 	switch {
 	case st.Initialised && st.Epoch == 0 && !in.hasData():
 	case st.Initialised:
-		return ferryman.Result{}, fmt.Errorf("%w: cannot initialise: this node has, or once had, a "+
-			"database; nothing was changed", ferryman.ErrConflict)
+		return model.Result{}, fmt.Errorf("%w: cannot initialise: this node has, or once had, a "+
+			"database; nothing was changed", model.ErrConflict)
 	case in.hasData():
-		return ferryman.Result{}, fmt.Errorf("%w: cannot initialise: the server already contains keys; "+
-			"nothing was changed", ferryman.ErrConflict)
+		return model.Result{}, fmt.Errorf("%w: cannot initialise: the server already contains keys; "+
+			"nothing was changed", model.ErrConflict)
 	}
 	st.Initialised, st.RunID = true, in["run_id"]
-	return ferryman.Result{History: in.history(), Position: in.position()}, errors.Join(e.save(st), e.turnLogOn(ctx, in))
+	return model.Result{History: in.history(), Position: in.position()}, errors.Join(e.save(st), e.turnLogOn(ctx, in))
 }
 
 // promotable returns an error if the local data do not allow a promotion.
@@ -46,8 +46,8 @@ func (e *server) promotable(st state, in info) error {
 	return nil
 }
 
-func (e *server) promote(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
-	var result ferryman.Result
+func (e *server) promote(ctx context.Context, st state, in info, args model.Args) (model.Result, error) {
+	var result model.Result
 	marker, err := st.Promote(args.Epoch)
 	if err == nil {
 		err = e.promotable(st, in)
@@ -88,18 +88,18 @@ func (e *server) promote(ctx context.Context, st state, in info, args ferryman.A
 		return result, errors.New("the server is still a replica after REPLICAOF NO ONE; check whether a " +
 			"Sentinel or another tool also manages it")
 	}
-	return ferryman.Result{History: in.history(), Position: in.position()}, nil
+	return model.Result{History: in.history(), Position: in.position()}, nil
 }
 
 // fence blocks writes and returns the final offset. The package comment explains the order.
-func (e *server) fence(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
+func (e *server) fence(ctx context.Context, st state, in info, args model.Args) (model.Result, error) {
 	marker, err := st.Fence(args.Epoch)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if in.master() { // first, because saving the marker on a slow disk could miss the deadline
 		if err := e.forbidWrites(ctx); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 	}
 	if marker != st.Marker {
@@ -107,39 +107,39 @@ func (e *server) fence(ctx context.Context, st state, in info, args ferryman.Arg
 		// A full disk must not prevent a fence. Even without the marker, this process rejects
 		// writes and the next one starts read-only.
 		if err := e.save(st); err != nil && !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 		// A concurrent promotion may have read the old marker and enabled writes again.
 		if refuses, err := e.refusesWrites(ctx); err != nil || in.master() && !refuses {
 			if err = errors.Join(err, e.forbidWrites(ctx)); err != nil {
-				return ferryman.Result{}, err
+				return model.Result{}, err
 			}
 		}
 	}
 	// No replica could ever reach the replication ID that a server generates when it starts.
 	if in, err = e.readInfo(ctx); err != nil || in.untouched() {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	return ferryman.Result{History: in.history(), Position: in.position()}, nil
+	return model.Result{History: in.history(), Position: in.position()}, nil
 }
 
-func (e *server) unfence(ctx context.Context, st state, in info, args ferryman.Args) (ferryman.Result, error) {
+func (e *server) unfence(ctx context.Context, st state, in info, args model.Args) (model.Result, error) {
 	marker, err := st.Unfence(args.Epoch)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if marker != st.Marker {
 		st.Marker = marker
 		if err := e.save(st); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 	}
 	if !in.master() || !st.Primary {
-		return ferryman.Result{}, nil
+		return model.Result{}, nil
 	}
 	err = e.acceptWrites(ctx)
 	_ = e.turnLogOn(ctx, in) // a canceled stop may have disabled the AOF
-	return ferryman.Result{}, err
+	return model.Result{}, err
 }
 
 // acceptWrites enables writes, then rechecks the marker so that a concurrent fence is not undone.
@@ -209,8 +209,8 @@ const pauseStop = 5 * time.Second
 
 // checkpoint prepares for a stop. A replica or fenced primary closes its AOF; a writable primary
 // keeps it open until it exits.
-func (e *server) checkpoint(ctx context.Context, in info) (ferryman.Result, error) {
-	result := ferryman.Result{History: in.history(), Position: in.position()}
+func (e *server) checkpoint(ctx context.Context, in info) (model.Result, error) {
+	result := model.Result{History: in.history(), Position: in.position()}
 	if in.loading() {
 		return result, nil
 	}

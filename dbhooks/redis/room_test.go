@@ -13,10 +13,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // sparing is the server as a program that outlives what the kernel sends to those whose files may
@@ -48,7 +48,7 @@ func TestAReplicaOutlivesAFullDisk(t *testing.T) {
 		c, primary := client(configs[1]), client(configs[0])
 		defer c.Close()
 		defer primary.Close()
-		until := func(what string, done func(ferryman.Instance) bool) (in ferryman.Instance) {
+		until := func(what string, done func(model.Instance) bool) (in model.Instance) {
 			t.Helper()
 			if err := dbhooks.Poll(ctx, func(ctx context.Context) (_ bool, _ string, err error) {
 				if err := primary.Incr(ctx, "writes").Err(); err != nil {
@@ -61,25 +61,25 @@ func TestAReplicaOutlivesAFullDisk(t *testing.T) {
 			}
 			return in
 		}
-		was := until("it is well", func(in ferryman.Instance) bool { return in.Healthy && in.Unsaved == "" && in.Work == nil })
+		was := until("it is well", func(in model.Instance) bool { return in.Healthy && in.Unsaved == "" && in.Work == nil })
 		if err := c.ConfigSet(ctx, setting, "no").Err(); err != nil { // as an older agent started it
 			t.Fatal(err)
 		}
-		if _, err := e.Do(ctx, ferryman.OpFollow, ferryman.Args{Epoch: 1, From: configs[0].Address}); err != nil {
+		if _, err := e.Do(ctx, model.OpFollow, model.Args{Epoch: 1, From: configs[0].Address}); err != nil {
 			t.Fatal(err)
 		}
 		limitFiles(t, was.PID, 1)
-		now := until("it says that its disk is full", func(in ferryman.Instance) bool { return in.Refuses != "" })
+		now := until("it says that its disk is full", func(in model.Instance) bool { return in.Refuses != "" })
 		if now.Healthy || now.Reason == "" || !now.Streaming {
 			t.Errorf("got %+v, want it streaming, and not healthy for a reason", now)
 		}
 		for range 10 { // each was the end of it
-			if now = until("it goes on", func(in ferryman.Instance) bool { return in.Position > now.Position }); now.PID != was.PID {
+			if now = until("it goes on", func(in model.Instance) bool { return in.Position > now.Position }); now.PID != was.PID {
 				t.Fatalf("it is process %d, and was %d", now.PID, was.PID)
 			}
 		}
 		limitFiles(t, was.PID, unix.RLIM_INFINITY)
-		until("it is well again", func(in ferryman.Instance) bool { return in.Healthy && in.Refuses == "" })
+		until("it is well again", func(in model.Instance) bool { return in.Healthy && in.Refuses == "" })
 
 		// What it cannot write does not fill its memory.
 		limitFiles(t, was.PID, 1)
@@ -89,8 +89,8 @@ func TestAReplicaOutlivesAFullDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		until("it says that its memory fills", func(in ferryman.Instance) bool { return in.Unsaved != "" && in.Work == nil })
-		if _, err := e.Do(ctx, ferryman.OpConfigure, ferryman.Args{}); err != nil { // as the plan has it do then
+		until("it says that its memory fills", func(in model.Instance) bool { return in.Unsaved != "" && in.Work == nil })
+		if _, err := e.Do(ctx, model.OpConfigure, model.Args{}); err != nil { // as the plan has it do then
 			t.Fatal(err)
 		}
 		text, err := c.Info(ctx, "persistence").Result()
@@ -100,7 +100,7 @@ func TestAReplicaOutlivesAFullDisk(t *testing.T) {
 		if _, kept, _ := strings.Cut(text, "aof_buffer_length:"); len(strings.TrimSpace(strings.SplitN(kept, "\n", 2)[0])) > 6 {
 			t.Errorf("it keeps more than some kilobytes:\n%s", text)
 		}
-		until("it says that its log is not whole", func(in ferryman.Instance) bool { return in.PID == was.PID && in.Streaming && in.Unsaved != "" })
+		until("it says that its log is not whole", func(in model.Instance) bool { return in.PID == was.PID && in.Streaming && in.Unsaved != "" })
 	})
 }
 
@@ -113,10 +113,10 @@ func TestWhatIsNowhereElseIsNotStopped(t *testing.T) {
 	e := redis.New(cfg)
 	c := client(cfg)
 	defer c.Close()
-	do := func(op ferryman.Op) error {
+	do := func(op model.Op) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
-		_, err := e.Do(ctx, op, ferryman.Args{Epoch: 1})
+		_, err := e.Do(ctx, op, model.Args{Epoch: 1})
 		return err
 	}
 	set := func(key string) {
@@ -144,11 +144,11 @@ func TestWhatIsNowhereElseIsNotStopped(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	t.Cleanup(func() { _ = cmd.Process.Kill() })
-	until := func(what string, done func(ferryman.Instance) bool) {
+	until := func(what string, done func(model.Instance) bool) {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
-		var in ferryman.Instance
+		var in model.Instance
 		if err := dbhooks.Poll(ctx, func(ctx context.Context) (_ bool, _ string, err error) {
 			in, err = e.Status(ctx)
 			return done(in), what, err
@@ -156,16 +156,16 @@ func TestWhatIsNowhereElseIsNotStopped(t *testing.T) {
 			t.Fatalf("%v; last seen %+v", err, in)
 		}
 	}
-	until("it has loaded its data", func(in ferryman.Instance) bool { return in.Version != "" && in.Work == nil })
-	if err := do(ferryman.OpPromote); err != nil {
+	until("it has loaded its data", func(in model.Instance) bool { return in.Version != "" && in.Work == nil })
+	if err := do(model.OpPromote); err != nil {
 		t.Fatal(err)
 	}
-	unsaved := func(in ferryman.Instance) bool {
+	unsaved := func(in model.Instance) bool {
 		return in.Writable && in.Unsaved != "" && in.Work != nil && len(in.Blockers) > 0
 	}
 	until("it says that its writes are not on disk", unsaved)
 	set("before")
-	if err := do(ferryman.OpCheckpoint); !errors.Is(err, dbhooks.ErrOnlyCopy) {
+	if err := do(model.OpCheckpoint); !errors.Is(err, dbhooks.ErrOnlyCopy) {
 		t.Errorf("checkpoint without room: got %v, want %v", err, dbhooks.ErrOnlyCopy)
 	}
 	set("after")
@@ -174,18 +174,18 @@ func TestWhatIsNowhereElseIsNotStopped(t *testing.T) {
 	if err := unix.Prlimit(cmd.Process.Pid, unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: unix.RLIM_INFINITY, Max: unix.RLIM_INFINITY}, nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := do(ferryman.OpCheckpoint); err != nil {
+	if err := do(model.OpCheckpoint); err != nil {
 		t.Fatalf("checkpoint, with room: %v", err)
 	}
 	if err := c.Set(t.Context(), "late", "1", 0).Err(); err == nil {
 		t.Error("a write was taken after the checkpoint, with no log to keep it")
 	}
-	if err := do(ferryman.OpUnfence); err != nil { // the stop is called off
+	if err := do(model.OpUnfence); err != nil { // the stop is called off
 		t.Fatal(err)
 	}
 	set("called off")
-	until("it keeps its log", func(in ferryman.Instance) bool { return in.Writable && in.Unsaved == "" && len(in.Blockers) == 0 })
-	if err := do(ferryman.OpCheckpoint); err != nil {
+	until("it keeps its log", func(in model.Instance) bool { return in.Writable && in.Unsaved == "" && len(in.Blockers) == 0 })
+	if err := do(model.OpCheckpoint); err != nil {
 		t.Fatal(err)
 	}
 	_ = cmd.Process.Signal(syscall.SIGTERM)
@@ -234,7 +234,7 @@ func TestAFullDiskIsNoReasonToBeTakenForDead(t *testing.T) {
 			t.Fatalf("connect to it: %v", err)
 		}
 		defer bound.Close()
-		_, err = bound.Do(ctx, ferryman.OpFence, ferryman.Args{Epoch: in.Epoch})
+		_, err = bound.Do(ctx, model.OpFence, model.Args{Epoch: in.Epoch})
 		if err := errors.Join(err, dbhooks.ClosedToWrites(bound.Status(ctx))); err != nil {
 			t.Error(err)
 		}

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 const (
@@ -96,7 +96,7 @@ type outputError struct {
 
 // describeDown adds why a server is down, and whether a clone would help. It never blames the data
 // of the current primary, which no other node can replace.
-func (e *Engine) describeDown(st state, out *ferryman.Instance) {
+func (e *Engine) describeDown(st state, out *model.Instance) {
 	e.mu.Lock()
 	found := e.output
 	e.mu.Unlock()

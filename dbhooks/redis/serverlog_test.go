@@ -8,12 +8,12 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // failStart attempts a start that must fail, and returns the status as the runner would see it.
-func (m *managed) failStart(args ...string) ferryman.Instance {
+func (m *managed) failStart(args ...string) model.Instance {
 	m.t.Helper()
 	if c, err := m.Command(m.t.Context(), ""); err == nil {
 		output, err := exec.CommandContext(timeout(m.t), c.Exec[0], append(c.Exec[1:], args...)...).CombinedOutput()
@@ -53,7 +53,7 @@ func TestFailedStartIsDiagnosed(t *testing.T) {
 			t.Parallel()
 			_, replica := newPair(t)
 			replica.stop()
-			replica.do(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"logfile": logfile}})
+			replica.do(model.OpConfigure, model.Args{Parameters: map[string]string{"logfile": logfile}})
 			for _, tt := range []struct {
 				file, content, args, want string
 				damaged                   bool
@@ -86,7 +86,7 @@ func TestFailedStartIsDiagnosed(t *testing.T) {
 func TestOnlyAReplicaWithCorruptFilesIsReplaced(t *testing.T) {
 	t.Parallel()
 	const garbage = "neither a snapshot nor an AOF"
-	corrupt := func(m *managed) ferryman.Instance {
+	corrupt := func(m *managed) model.Instance {
 		m.stop()
 		m.overwrite("dump.rdb", garbage)
 		m.overwrite("appendonlydir/*.rdb", garbage)
@@ -96,23 +96,23 @@ func TestOnlyAReplicaWithCorruptFilesIsReplaced(t *testing.T) {
 	if in := corrupt(primary); in.Diverged || in.LastError == "" {
 		t.Errorf("the primary: got %+v, want only a diagnosis", in)
 	}
-	clone := ferryman.Args{From: replica.cfg.Address, Force: true}
-	if _, err := primary.Do(timeout(t), ferryman.OpClone, clone); !errors.Is(err, ferryman.ErrConflict) {
-		t.Errorf("a clone from a replica: got %v, want %v", err, ferryman.ErrConflict)
+	clone := model.Args{From: replica.cfg.Address, Force: true}
+	if _, err := primary.Do(timeout(t), model.OpClone, clone); !errors.Is(err, model.ErrConflict) {
+		t.Errorf("a clone from a replica: got %v, want %v", err, model.ErrConflict)
 	}
 
-	replica.do(ferryman.OpPromote, ferryman.Args{Epoch: 2})
+	replica.do(model.OpPromote, model.Args{Epoch: 2})
 	if err := dbhooks.WriteClusterInfo(primary.cfg.Dir, dbhooks.ClusterInfo{Epoch: 2}); err != nil {
 		t.Fatal(err)
 	}
-	primary.await(func(in ferryman.Instance) bool { return in.Diverged })
-	preserved := primary.do(ferryman.OpClone, clone).SetAside
+	primary.await(func(in model.Instance) bool { return in.Diverged })
+	preserved := primary.do(model.OpClone, clone).SetAside
 	if got, err := os.ReadFile(filepath.Join(preserved, "dump.rdb")); string(got) != garbage {
 		t.Errorf("preserved snapshot: got %q, %v", got, err)
 	}
-	primary.await(func(in ferryman.Instance) bool { return !in.Diverged })
+	primary.await(func(in model.Instance) bool { return !in.Diverged })
 	primary.start()
-	primary.do(ferryman.OpClone, ferryman.Args{From: replica.cfg.Address})
+	primary.do(model.OpClone, model.Args{From: replica.cfg.Address})
 	if got := primary.command("GET key"); got != "value" {
 		t.Errorf("got %q after the clone, want the value", got)
 	}

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // What a start loads is the newer of what is on disk, whoever wrote it, and whatever the parameters
@@ -59,7 +59,7 @@ func TestAStartLoadsTheNewerData(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if _, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: parameters}); err != nil {
+			if _, err := e.Do(t.Context(), model.OpConfigure, model.Args{Parameters: parameters}); err != nil {
 				t.Fatal(err)
 			}
 			start(t, cfg, e)
@@ -72,12 +72,12 @@ func TestAStartLoadsTheNewerData(t *testing.T) {
 		cfg, _ := byHand(t, program)
 		e := redis.New(cfg)
 		stop := start(t, cfg, e)
-		for _, op := range []ferryman.Op{ferryman.OpInitialise, ferryman.OpPromote} {
-			if _, err := e.Do(t.Context(), op, ferryman.Args{Epoch: 1}); err != nil {
+		for _, op := range []model.Op{model.OpInitialise, model.OpPromote} {
+			if _, err := e.Do(t.Context(), op, model.Args{Epoch: 1}); err != nil {
 				t.Fatal(err)
 			}
 		}
-		look := func(what string, done func(ferryman.Instance) bool) {
+		look := func(what string, done func(model.Instance) bool) {
 			t.Helper()
 			err := dbhooks.Poll(t.Context(), func(ctx context.Context) (bool, string, error) {
 				in, err := e.Status(ctx)
@@ -89,9 +89,9 @@ func TestAStartLoadsTheNewerData(t *testing.T) {
 			}
 		}
 		do(t, cfg, []any{"set", "mine", "old"})
-		look("it keeps a log", func(in ferryman.Instance) bool { return in.Unsaved == "" && in.Work == nil })
+		look("it keeps a log", func(in model.Instance) bool { return in.Unsaved == "" && in.Work == nil })
 		do(t, cfg, []any{"set", "mine", "older"}, []any{"config", "set", "appendonly", "no"}, []any{"set", "mine", "new"})
-		look("it keeps none", func(in ferryman.Instance) bool { return in.Unsaved != "" })
+		look("it keeps none", func(in model.Instance) bool { return in.Unsaved != "" })
 		stop()
 		start(t, cfg, e)
 		newest(t, cfg)
@@ -106,7 +106,7 @@ func TestAStartLoadsTheNewerData(t *testing.T) {
 		time.Sleep(1100 * time.Millisecond) // a snapshot says in seconds when it was made
 		do(t, cfg, []any{"set", "mine", "new"}, []any{"config", "set", "shutdown-on-sigterm", "nosave"})
 		stop()
-		if _, err := e.Do(t.Context(), ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{"appendonly": "no"}}); err != nil {
+		if _, err := e.Do(t.Context(), model.OpConfigure, model.Args{Parameters: map[string]string{"appendonly": "no"}}); err != nil {
 			t.Fatal(err)
 		}
 		start(t, cfg, e)

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // warns checks that the instance's only warning contains want, or that it has none.
@@ -39,27 +39,27 @@ func TestWritableReplicaIsMadeReadOnly(t *testing.T) {
 	}
 	replica.command("CONFIG SET replica-read-only no")
 	replica.warns("replica-read-only is off")
-	if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2}).Blockers; len(got) != 1 {
+	if got := replica.do(model.OpPreflight, model.Args{Epoch: 2}).Blockers; len(got) != 1 {
 		t.Errorf("switchover blockers: got %q, want one", got)
 	}
 	replica.tend()
 	readOnly(replica)
 	replica.warns("ferryman reinit")
-	replica.do(ferryman.OpClone, ferryman.Args{From: primary.cfg.Address, Force: true})
+	replica.do(model.OpClone, model.Args{From: primary.cfg.Address, Force: true})
 	replica.warns("")
 
 	primary.command("CONFIG SET replica-read-only no")
-	at := primary.do(ferryman.OpFence, ferryman.Args{Epoch: 1})
-	replica.do(ferryman.OpVerify, ferryman.Args{History: at.History, Position: at.Position})
-	replica.do(ferryman.OpPromote, ferryman.Args{Epoch: 2})
-	primary.do(ferryman.OpFollow, ferryman.Args{Epoch: 2, From: replica.cfg.Address})
+	at := primary.do(model.OpFence, model.Args{Epoch: 1})
+	replica.do(model.OpVerify, model.Args{History: at.History, Position: at.Position})
+	replica.do(model.OpPromote, model.Args{Epoch: 2})
+	primary.do(model.OpFollow, model.Args{Epoch: 2, From: replica.cfg.Address})
 	readOnly(primary)
 }
 
 func TestOverriddenParameterIsReported(t *testing.T) {
 	t.Parallel()
 	primary, _ := newPair(t)
-	primary.do(ferryman.OpConfigure, ferryman.Args{Parameters: map[string]string{
+	primary.do(model.OpConfigure, model.Args{Parameters: map[string]string{
 		"maxmemory": "1gb", "maxclients": "500", "save": "3600 1", "appendonly": "yes"}})
 	for _, tt := range []struct{ settings, want string }{
 		{"hz 20", ""},

@@ -14,10 +14,10 @@ import (
 
 	goredis "github.com/redis/go-redis/v9"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // Where a redis.conf has TLS for clients and replicas, and no other port, switchovers there and
@@ -84,8 +84,8 @@ func TestTLSRefusalIsNotAHang(t *testing.T) {
 		TLSConfig: &tls.Config{InsecureSkipVerify: true, Certificates: []tls.Certificate{pair}}})}
 	defer m.admin.Close()
 	m.start()
-	m.do(ferryman.OpInitialise, ferryman.Args{})
-	m.do(ferryman.OpPromote, ferryman.Args{Epoch: 1})
+	m.do(model.OpInitialise, model.Args{})
+	m.do(model.OpPromote, model.Args{Epoch: 1})
 	serving := func(what string, e *redis.Engine, unobservable bool, cause string) {
 		t.Helper()
 		in, err := e.Status(timeout(t))

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 func TestPlannedWorkKeepsUsers(t *testing.T) {
@@ -16,9 +16,9 @@ func TestPlannedWorkKeepsUsers(t *testing.T) {
 	const rules = "app on >secret ~app:* +@read +set"
 	primary, replica := newPair(t)
 	secret := regexp.MustCompile(`secret|[0-9a-f]{64}`)
-	expect := func(m *managed, args ferryman.Args, want string) {
+	expect := func(m *managed, args model.Args, want string) {
 		t.Helper()
-		blockers := fmt.Sprint(m.do(ferryman.OpPreflight, args).Blockers)
+		blockers := fmt.Sprint(m.do(model.OpPreflight, args).Blockers)
 		redis.CompareAgain(m.Engine)
 		if err := m.Tend(timeout(t)); err != nil {
 			t.Fatal(err)
@@ -34,11 +34,11 @@ func TestPlannedWorkKeepsUsers(t *testing.T) {
 			}
 		}
 	}
-	switchover, restart := ferryman.Args{Epoch: 2}, ferryman.Args{RestartGeneration: 1}
+	switchover, restart := model.Args{Epoch: 2}, model.Args{RestartGeneration: 1}
 
 	primary.command("ACL SETUSER " + rules)
 	expect(replica, switchover, `"app" is missing`)
-	if got := replica.do(ferryman.OpPreflight, ferryman.Args{Epoch: 2, Alone: true}).Blockers; len(got) > 0 {
+	if got := replica.do(model.OpPreflight, model.Args{Epoch: 2, Alone: true}).Blockers; len(got) > 0 {
 		t.Errorf("a failover is blocked: %q", got)
 	}
 	replica.command("ACL SETUSER " + rules)

@@ -5,42 +5,42 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // work returns the progress of a long-running task that others may be waiting for, or nil.
-func (e *Engine) work(in info) *ferryman.Work {
+func (e *Engine) work(in info) *model.Work {
 	switch {
 	case in["master_sync_in_progress"] == "1" && !in.loading():
-		return &ferryman.Work{What: "is receiving a full resync", Done: size(in, "master_sync_read_bytes"),
+		return &model.Work{What: "is receiving a full resync", Done: size(in, "master_sync_read_bytes"),
 			Total: size(in, "master_sync_total_bytes")}
 	case in.loading():
-		return &ferryman.Work{What: "is loading its data", Done: size(in, "loading_loaded_bytes"),
+		return &model.Work{What: "is loading its data", Done: size(in, "loading_loaded_bytes"),
 			Total: size(in, "loading_total_bytes")}
 	case in["rdb_bgsave_in_progress"] == "1" && e.stops(in):
-		return &ferryman.Work{What: "is saving an RDB snapshot before shutdown", Done: e.sizeOf("temp-*.rdb")}
+		return &model.Work{What: "is saving an RDB snapshot before shutdown", Done: e.sizeOf("temp-*.rdb")}
 	case e.writesInitialAOF(in):
-		return &ferryman.Work{What: writesLog, Done: e.sizeOf("temp-rewriteaof-*.aof")}
+		return &model.Work{What: writesLog, Done: e.sizeOf("temp-rewriteaof-*.aof")}
 	}
 	return nil
 }
 
-func size(in info, name string) ferryman.Bytes { return ferryman.Bytes(in.number(name)) }
+func size(in info, name string) model.Bytes { return model.Bytes(in.number(name)) }
 
 // saving returns the progress of a shutdown snapshot, or nil. The server saves it in the
 // foreground, to a file named after its PID, and does not respond meanwhile.
-func (e *Engine) saving() *ferryman.Work {
+func (e *Engine) saving() *model.Work {
 	e.mu.Lock()
 	pid := e.pid
 	e.mu.Unlock()
 	if done := e.sizeOf("temp-" + pid + ".rdb"); done > 0 {
-		return &ferryman.Work{What: "is saving an RDB snapshot", Done: done}
+		return &model.Work{What: "is saving an RDB snapshot", Done: done}
 	}
 	return nil
 }
 
 // sizeOf returns the size of the newest file that matches pattern. A crash can leave older ones.
-func (e *Engine) sizeOf(pattern string) ferryman.Bytes {
+func (e *Engine) sizeOf(pattern string) model.Bytes {
 	names, err := filepath.Glob(filepath.Join(e.cfg.Dir, pattern))
 	if err != nil {
 		return 0
@@ -54,7 +54,7 @@ func (e *Engine) sizeOf(pattern string) ferryman.Bytes {
 	if newest == nil {
 		return 0
 	}
-	return ferryman.Bytes(newest.Size())
+	return model.Bytes(newest.Size())
 }
 
 // refuses returns why the server rejects writes, or "". See

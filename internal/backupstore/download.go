@@ -14,8 +14,8 @@ import (
 	"filippo.io/age"
 	"github.com/klauspost/compress/zstd"
 
-	"ferryman"
 	"ferryman/internal/diskspace"
+	"ferryman/model"
 )
 
 // Download writes the files of a backup into the existing directory dir, checks them and syncs
@@ -136,7 +136,7 @@ func CheckSpace(dir string, size int64) error {
 	reserve := min(total/20, 1<<30)
 	if uint64(size)+reserve > free {
 		return fmt.Errorf("%w in %s: the restore needs %s plus a reserve of %s, but only %s are free", ErrNoSpace,
-			dir, ferryman.Bytes(size).Human(), ferryman.Bytes(reserve).Human(), ferryman.Bytes(free).Human())
+			dir, model.Bytes(size).Human(), model.Bytes(reserve).Human(), model.Bytes(free).Human())
 	}
 	return nil
 }

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/fleet"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // Config configures the dashboard.
@@ -50,13 +50,13 @@ func New(config Config) http.Handler {
 type ClusterPage struct {
 	Summary fleet.Summary `json:"summary"`
 	// Overview is nil if the cluster has sent no readable report.
-	Overview *render.Overview       `json:"overview,omitempty"`
-	Backups  *ferryman.BackupStatus `json:"backups,omitempty"`
+	Overview *render.Overview    `json:"overview,omitempty"`
+	Backups  *model.BackupStatus `json:"backups,omitempty"`
 	// BackupTimes are the times at which the listed backups ended.
 	BackupTimes []time.Time `json:"backupTimes,omitempty"`
 	// SecondBackups and SecondBackupTimes are the same for the second repository.
-	SecondBackups     *ferryman.BackupStatus `json:"secondBackups,omitempty"`
-	SecondBackupTimes []time.Time            `json:"secondBackupTimes,omitempty"`
+	SecondBackups     *model.BackupStatus `json:"secondBackups,omitempty"`
+	SecondBackupTimes []time.Time         `json:"secondBackupTimes,omitempty"`
 	// Timelines and Events are newest first.
 	Timelines []Timeline        `json:"timelines,omitempty"`
 	Events    []render.EventRow `json:"events,omitempty"`
@@ -92,7 +92,7 @@ func clusterPage(source fleet.Source, name string) (ClusterPage, bool) {
 	for _, e := range slices.Backward(stored.Events) {
 		page.Events = append(page.Events, render.NewEventRow(e))
 	}
-	var report ferryman.Report
+	var report model.Report
 	if json.Unmarshal(cluster.Report, &report) != nil {
 		return page, true // the summary says that the report is missing or unreadable
 	}
@@ -107,7 +107,7 @@ func clusterPage(source fleet.Source, name string) (ClusterPage, bool) {
 	return page, true
 }
 
-func backupTimes(b *ferryman.BackupState) (times []time.Time) {
+func backupTimes(b *model.BackupState) (times []time.Time) {
 	if b != nil {
 		for _, backup := range b.Catalog.Backups {
 			times = append(times, backup.Ended)

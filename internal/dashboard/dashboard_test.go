@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/fleet"
+	"ferryman/model"
 )
 
 // reports is a fleet.Source with a raw report for each cluster.
@@ -26,7 +26,7 @@ func (s reports) Cluster(name string) (fleet.Cluster, bool) {
 }
 
 func (reports) Events(string, int) (fleet.Events, bool) {
-	return fleet.Events{Events: []ferryman.Event{{Seq: 1, Kind: "passage"}, {Seq: 2, Kind: "member"}}}, true
+	return fleet.Events{Events: []model.Event{{Seq: 1, Kind: "passage"}, {Seq: 2, Kind: "member"}}}, true
 }
 
 func (reports) History(string, time.Duration) (fleet.History, bool) { return fleet.History{}, true }

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/fleet"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // Timeline is one failover or switchover.
@@ -49,24 +49,24 @@ var (
 )
 
 // stepLabels names the events that belong on a timeline.
-var stepLabels = map[ferryman.EventCode]render.Cell{
-	ferryman.EventFailoverStarted:       {Text: "Failure detected", Tone: render.ToneBad},
-	ferryman.EventFailoverFenced:        {Text: "Old primary fenced", Tone: render.ToneWarn},
-	ferryman.EventFailoverDecided:       {Text: "New primary chosen", Tone: render.ToneBusy},
-	ferryman.EventFailoverCancelled:     {Text: "Cancelled", Tone: render.ToneWarn},
-	ferryman.EventSwitchoverStarted:     {Text: "Started", Tone: render.ToneBusy},
-	ferryman.EventSwitchoverAborted:     {Text: "Aborted", Tone: render.ToneBad},
-	ferryman.EventSwitchoverRolledBack:  {Text: "Rolled back", Tone: render.ToneWarn},
-	ferryman.EventSwitchoverCompleted:   {Text: "Completed", Tone: render.ToneGood},
-	ferryman.EventPrimaryChosen:         {Text: "Committed", Tone: render.ToneBusy},
-	ferryman.EventPrimaryChosenWithLoss: {Text: "Committed with possible data loss", Tone: render.ToneBad},
-	ferryman.EventPrimaryPromoted:       {Text: "Promoted", Tone: render.ToneGood},
-	ferryman.EventRoleChangeAbandoned:   {Text: "Abandoned", Tone: render.ToneWarn},
-	ferryman.EventDataLoss:              {Text: "Data loss reported", Tone: render.ToneBad},
+var stepLabels = map[model.EventCode]render.Cell{
+	model.EventFailoverStarted:       {Text: "Failure detected", Tone: render.ToneBad},
+	model.EventFailoverFenced:        {Text: "Old primary fenced", Tone: render.ToneWarn},
+	model.EventFailoverDecided:       {Text: "New primary chosen", Tone: render.ToneBusy},
+	model.EventFailoverCancelled:     {Text: "Cancelled", Tone: render.ToneWarn},
+	model.EventSwitchoverStarted:     {Text: "Started", Tone: render.ToneBusy},
+	model.EventSwitchoverAborted:     {Text: "Aborted", Tone: render.ToneBad},
+	model.EventSwitchoverRolledBack:  {Text: "Rolled back", Tone: render.ToneWarn},
+	model.EventSwitchoverCompleted:   {Text: "Completed", Tone: render.ToneGood},
+	model.EventPrimaryChosen:         {Text: "Committed", Tone: render.ToneBusy},
+	model.EventPrimaryChosenWithLoss: {Text: "Committed with possible data loss", Tone: render.ToneBad},
+	model.EventPrimaryPromoted:       {Text: "Promoted", Tone: render.ToneGood},
+	model.EventRoleChangeAbandoned:   {Text: "Abandoned", Tone: render.ToneWarn},
+	model.EventDataLoss:              {Text: "Data loss reported", Tone: render.ToneBad},
 }
 
 // timelines returns the latest failovers and switchovers in events, newest first.
-func timelines(s ferryman.State, events []ferryman.Event) []Timeline {
+func timelines(s model.State, events []model.Event) []Timeline {
 	var all []Timeline
 	for _, e := range events {
 		var last *Timeline
@@ -80,15 +80,15 @@ func timelines(s ferryman.State, events []ferryman.Event) []Timeline {
 			e.NodeName = s.NodeName(e.Node)
 		}
 		switch e.Code {
-		case ferryman.EventFailoverStarted, ferryman.EventSwitchoverStarted:
+		case model.EventFailoverStarted, model.EventSwitchoverStarted:
 			last.end(e.Time, unfinished)
 			t := Timeline{Seq: e.Seq, Kind: kindFailover, From: e.NodeName, Outcome: inProgress}
-			if e.Code == ferryman.EventSwitchoverStarted {
+			if e.Code == model.EventSwitchoverStarted {
 				t.Kind, t.From, t.To = kindSwitchover, "", e.NodeName
 			}
 			t.add(e)
 			all = append(all, t)
-		case ferryman.EventDataLoss: // usually reported later, when the old primary returns
+		case model.EventDataLoss: // usually reported later, when the old primary returns
 			if last != nil && last.Kind == kindFailover && last.epoch != 0 && last.epoch == e.Epoch {
 				last.add(e)
 			}
@@ -110,26 +110,26 @@ func timelines(s ferryman.State, events []ferryman.Event) []Timeline {
 
 // inferCode returns the code of a failover's event from an agent that predates event codes. Its
 // switchovers cannot be recognized without reading the text, and get no timeline.
-func inferCode(e ferryman.Event, last *Timeline) ferryman.EventCode {
+func inferCode(e model.Event, last *Timeline) model.EventCode {
 	switch {
 	case e.Kind == kindFailover && e.Bad:
-		return ferryman.EventFailoverStarted
+		return model.EventFailoverStarted
 	case !last.open():
 		return ""
 	case e.Kind == kindFailover && len(last.Steps) == 1:
 		return codeFencedOrCancelled
 	case e.Kind == kindFailover:
-		return ferryman.EventFailoverDecided
+		return model.EventFailoverDecided
 	case e.Kind == "primary" && e.ReportsDataLoss():
-		return ferryman.EventPrimaryChosenWithLoss
+		return model.EventPrimaryChosenWithLoss
 	case e.Kind == "primary" && e.Step != 0 && last.To != "":
-		return ferryman.EventPrimaryPromoted
+		return model.EventPrimaryPromoted
 	}
 	return ""
 }
 
 // codeFencedOrCancelled stands for two events of older agents that differ only in their text.
-const codeFencedOrCancelled ferryman.EventCode = "failover-fenced-or-cancelled"
+const codeFencedOrCancelled model.EventCode = "failover-fenced-or-cancelled"
 
 func (t *Timeline) open() bool { return t != nil && t.Ended.IsZero() }
 
@@ -143,29 +143,29 @@ func (t *Timeline) end(at time.Time, outcome render.Cell) {
 	}
 }
 
-func (t *Timeline) add(e ferryman.Event) {
+func (t *Timeline) add(e model.Event) {
 	label, shown := stepLabels[e.Code]
 	switch e.Code {
 	case codeFencedOrCancelled:
 		label, shown = render.Cell{Text: "Old primary checked", Tone: render.ToneWarn}, true
-	case ferryman.EventFailoverDecided:
+	case model.EventFailoverDecided:
 		t.To = e.NodeName
-	case ferryman.EventPrimaryChosen:
+	case model.EventPrimaryChosen:
 		shown = t.Kind == kindSwitchover // a failover has its own event for this moment
-	case ferryman.EventPrimaryChosenWithLoss, ferryman.EventDataLoss:
+	case model.EventPrimaryChosenWithLoss, model.EventDataLoss:
 		t.Outcome = dataLoss
-	case ferryman.EventPrimaryPromoted:
+	case model.EventPrimaryPromoted:
 		t.epoch = e.Epoch
 		if t.Kind == kindFailover {
 			t.end(e.Time, completed)
 		}
-	case ferryman.EventSwitchoverCompleted:
+	case model.EventSwitchoverCompleted:
 		t.end(e.Time, completed)
-	case ferryman.EventFailoverCancelled, ferryman.EventSwitchoverRolledBack, ferryman.EventRoleChangeAbandoned:
+	case model.EventFailoverCancelled, model.EventSwitchoverRolledBack, model.EventRoleChangeAbandoned:
 		t.end(e.Time, cancelled)
 	}
 	if shown {
-		t.Steps = append(t.Steps, TimelineStep{e.Time, label, ferryman.Shorten(ferryman.Brief(e.Text))})
+		t.Steps = append(t.Steps, TimelineStep{e.Time, label, model.Shorten(model.Brief(e.Text))})
 	}
 }
 
@@ -184,7 +184,7 @@ func (t *Timeline) addOutage(outages []fleet.Outage) {
 	}
 	if first != nil {
 		label := render.Cell{Text: "Writes " + string(first.Status), Tone: render.ToneBad}
-		t.Steps = slices.Insert(t.Steps, 0, TimelineStep{start, label, ferryman.Shorten(first.Reason)})
+		t.Steps = slices.Insert(t.Steps, 0, TimelineStep{start, label, model.Shorten(first.Reason)})
 	}
 	end := t.Ended
 	for _, o := range outages {

@@ -7,28 +7,28 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/fleet"
+	"ferryman/model"
 )
 
 var began = time.Date(2026, 5, 4, 3, 2, 1, 0, time.UTC)
 
 func TestTimelines(t *testing.T) {
 	t.Parallel()
-	type events = []ferryman.Event
+	type events = []model.Event
 	var (
-		started  = ferryman.Event{Kind: "failover", Code: ferryman.EventFailoverStarted, Node: "n1", Bad: true}
-		fenced   = ferryman.Event{Kind: "failover", Code: ferryman.EventFailoverFenced, Node: "n1"}
-		returned = ferryman.Event{Kind: "failover", Code: ferryman.EventFailoverCancelled, Node: "n1"}
-		decided  = ferryman.Event{Kind: "failover", Code: ferryman.EventFailoverDecided, Node: "n2"}
-		chosen   = ferryman.Event{Kind: "primary", Code: ferryman.EventPrimaryChosen, Node: "n2", Epoch: 2}
-		promoted = ferryman.Event{Kind: "primary", Code: ferryman.EventPrimaryPromoted, Node: "n2", Step: 9, Epoch: 2}
-		lost     = ferryman.Event{Kind: "data", Code: ferryman.EventDataLoss, Node: "n1", Epoch: 2}
-		planned  = ferryman.Event{Kind: "switchover", Code: ferryman.EventSwitchoverStarted, Node: "n2"}
-		switched = ferryman.Event{Kind: "switchover", Code: ferryman.EventSwitchoverCompleted, Node: "n2"}
-		aborted  = ferryman.Event{Kind: "switchover", Code: ferryman.EventSwitchoverAborted, Node: "n2", Bad: true}
+		started  = model.Event{Kind: "failover", Code: model.EventFailoverStarted, Node: "n1", Bad: true}
+		fenced   = model.Event{Kind: "failover", Code: model.EventFailoverFenced, Node: "n1"}
+		returned = model.Event{Kind: "failover", Code: model.EventFailoverCancelled, Node: "n1"}
+		decided  = model.Event{Kind: "failover", Code: model.EventFailoverDecided, Node: "n2"}
+		chosen   = model.Event{Kind: "primary", Code: model.EventPrimaryChosen, Node: "n2", Epoch: 2}
+		promoted = model.Event{Kind: "primary", Code: model.EventPrimaryPromoted, Node: "n2", Step: 9, Epoch: 2}
+		lost     = model.Event{Kind: "data", Code: model.EventDataLoss, Node: "n1", Epoch: 2}
+		planned  = model.Event{Kind: "switchover", Code: model.EventSwitchoverStarted, Node: "n2"}
+		switched = model.Event{Kind: "switchover", Code: model.EventSwitchoverCompleted, Node: "n2"}
+		aborted  = model.Event{Kind: "switchover", Code: model.EventSwitchoverAborted, Node: "n2", Bad: true}
 	)
-	withoutCodes := func(all ...ferryman.Event) events {
+	withoutCodes := func(all ...model.Event) events {
 		for i := range all {
 			all[i].Code = ""
 		}
@@ -36,14 +36,14 @@ func TestTimelines(t *testing.T) {
 	}
 	for _, test := range []struct {
 		name   string
-		state  ferryman.State
+		state  model.State
 		events events
 		want   []string
 	}{
 		{name: "first promotion", events: events{chosen, promoted}},
 		{name: "failover", events: events{started, fenced, decided, chosen, promoted, promoted}, want: []string{
 			"failover n1>n2 completed: Failure detected, Old primary fenced, New primary chosen, Promoted"}},
-		{name: "waiting for the fence", state: ferryman.State{Failover: &ferryman.Failover{}}, events: events{started},
+		{name: "waiting for the fence", state: model.State{Failover: &model.Failover{}}, events: events{started},
 			want: []string{"failover n1> in progress: Failure detected"}},
 		{name: "waiting for the promotion", events: events{started, fenced, decided, chosen}, want: []string{
 			"failover n1>n2 in progress: Failure detected, Old primary fenced, New primary chosen"}},
@@ -84,10 +84,10 @@ func TestTimelineBeginsWithItsOutage(t *testing.T) {
 	at := func(seconds int) time.Time { return began.Add(time.Duration(seconds) * time.Second) }
 	failover := Timeline{Kind: kindFailover, Steps: []TimelineStep{{Time: at(0)}}}
 	failover.addOutage([]fleet.Outage{
-		{From: at(-60), To: at(-50), Status: ferryman.WritesUnavailable, Reason: "an earlier outage"},
-		{From: at(-9), To: at(-5), Status: ferryman.WritesUnknown, Code: fleet.CodeStale},
-		{From: at(-5), To: at(-1), Status: ferryman.WritesUnknown, Reason: "unreachable"},
-		{From: at(-1), To: at(2), Status: ferryman.WritesUnavailable, Reason: "lease expired"},
+		{From: at(-60), To: at(-50), Status: model.WritesUnavailable, Reason: "an earlier outage"},
+		{From: at(-9), To: at(-5), Status: model.WritesUnknown, Code: fleet.CodeStale},
+		{From: at(-5), To: at(-1), Status: model.WritesUnknown, Reason: "unreachable"},
+		{From: at(-1), To: at(2), Status: model.WritesUnavailable, Reason: "lease expired"},
 	})
 	if first := failover.Steps[0]; len(failover.Steps) != 2 || !first.Time.Equal(at(-5)) || first.Text != "unreachable" {
 		t.Errorf("got %+v, want a first step 5s before the detection", failover.Steps)
@@ -98,7 +98,7 @@ func TestTimelineEndsWhenWritesReturn(t *testing.T) {
 	t.Parallel()
 	failover := Timeline{Kind: kindFailover, Outcome: completed, Ended: began, Steps: []TimelineStep{{Time: began}}}
 	back := began.Add(3 * time.Second)
-	failover.addOutage([]fleet.Outage{{From: began, To: back, Status: ferryman.WritesUnavailable}})
+	failover.addOutage([]fleet.Outage{{From: began, To: back, Status: model.WritesUnavailable}})
 	if last := failover.Steps[len(failover.Steps)-1]; !failover.Ended.Equal(back) || last.Label.Text != "Writes available" {
 		t.Errorf("got %+v, want it to end 3s after the promotion", failover)
 	}

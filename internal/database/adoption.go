@@ -7,10 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/internal/engine"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 // OverriddenSettings describes the lines of the databases' own configuration files that Ferryman
@@ -64,14 +64,14 @@ func ConnectionProblem(ctx context.Context, db config.Database) string {
 
 // CheckAdoptable refuses to adopt the database of a node whose agent does not see a usable one,
 // because no other database could be adopted or created afterwards.
-func CheckAdoptable(r ferryman.Report, node string) error {
+func CheckAdoptable(r model.Report, node string) error {
 	m, ok := r.State.Member(node)
 	if !ok {
 		return nil // the state machine rejects the request
 	}
 	refuse := func(reason string) error {
 		return fmt.Errorf("cannot adopt the database of %s: %w", m.Name,
-			fmt.Errorf("%w: %s", ferryman.ErrRefused, reason))
+			fmt.Errorf("%w: %s", model.ErrRefused, reason))
 	}
 	reason := "the agent has not reported its status to the Raft leader yet"
 	for _, s := range r.View.Nodes[m.ID].Status.Services {

@@ -8,11 +8,11 @@ import (
 	"fmt"
 	"io"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/dbhooks"
 	"ferryman/internal/engine"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 // NewEngine creates the named engine. The password is read from passwordFile unless that is empty.
@@ -29,7 +29,7 @@ func NewEngine(
 	}
 	create := builtin.Get(name).New
 	if create == nil {
-		return nil, fmt.Errorf("database.engine %s: %w", name, ferryman.ErrUnsupported)
+		return nil, fmt.Errorf("database.engine %s: %w", name, model.ErrUnsupported)
 	}
 	return create(ctx, cfg, program)
 }
@@ -52,10 +52,10 @@ func CloseEngine(e dbhooks.Engine) error {
 }
 
 // Traits returns the traits of a service's engine without contacting the database.
-func Traits(ctx context.Context, db config.Database) (ferryman.Traits, error) {
+func Traits(ctx context.Context, db config.Database) (model.Traits, error) {
 	e, err := NewEngine(ctx, db.Engine, engine.ServiceOf(db).Config, "", db.Exec)
 	if err != nil {
-		return ferryman.Traits{}, err
+		return model.Traits{}, err
 	}
 	defer CloseEngine(e)
 	return e.Traits(), nil

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"unicode"
 
-	"ferryman"
 	"ferryman/agent/text"
+	"ferryman/model"
 )
 
 // maxPassword is the maximum length of a password file, in bytes.
@@ -32,7 +32,7 @@ func readPassword(path string) (string, error) {
 	control := func(r rune) bool { return unicode.IsControl(r) && r != '\t' }
 	if err != nil || password == "" || len(raw) > maxPassword || strings.ContainsFunc(password, control) {
 		return "", fmt.Errorf("%w: database.password_file: %s must contain one line of at most %d bytes, "+
-			"without control characters", ferryman.ErrInvalid, path, maxPassword)
+			"without control characters", model.ErrInvalid, path, maxPassword)
 	}
 	return password, nil
 }

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/config"
+	"ferryman/model"
 )
 
 // What the configuration says of the database reaches its engine.
@@ -63,7 +63,7 @@ func TestReadPassword(t *testing.T) {
 				t.Fatal(err)
 			}
 			got, err := readPassword(path)
-			if got != test.want || (test.want == "") != errors.Is(err, ferryman.ErrInvalid) {
+			if got != test.want || (test.want == "") != errors.Is(err, model.ErrInvalid) {
 				t.Errorf("got %q, %v; want %q", got, err, test.want)
 			}
 			if err != nil && strings.Contains(err.Error(), "hunter2") {

@@ -10,12 +10,12 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
 	"ferryman/internal/engine"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -26,7 +26,7 @@ func NewService(ctx context.Context, cfg config.Config, db config.Database) (run
 		return runner.Service{}, err
 	}
 	s := runner.Service{
-		Service: ferryman.Service{Slot: db.Slot, Engine: db.Engine, Tier: db.Tier, Address: db.Address},
+		Service: model.Service{Slot: db.Slot, Engine: db.Engine, Tier: db.Tier, Address: db.Address},
 		Engine:  e,
 		Unit:    cmp.Or(db.Unit, "ferryman-"+db.Slot),
 		Mark:    func(epoch uint64) error { return dbhooks.FenceMarker(db.DataDir, epoch) },
@@ -77,12 +77,12 @@ func unitProblem(unit, slot string, hasPrimary bool, st systemd.UnitStatus) stri
 
 // Guarded returns the index of the service that needs the guard, or -1. A node has one guard, so
 // two such services are an error. So is a tier that the engine does not have.
-func Guarded(all []config.Database, traits []ferryman.Traits) (int, error) {
+func Guarded(all []config.Database, traits []model.Traits) (int, error) {
 	found := -1
 	for i, db := range all {
 		if tiers := traits[i].Tiers; db.Tier != "" && !slices.Contains(tiers, db.Tier) {
 			return -1, fmt.Errorf("tier %q of service %s is %w: engine %s has %s", db.Tier, db.Slot,
-				ferryman.ErrInvalid, db.Engine, cmp.Or(strings.Join(tiers, ", "), "no tiers; remove the key"))
+				model.ErrInvalid, db.Engine, cmp.Or(strings.Join(tiers, ", "), "no tiers; remove the key"))
 		}
 		// A node's only service always gets the guard.
 		if len(all) > 1 && traits[i].Primaries != 1 && db.HealthListen == "" && db.SentinelListen == "" {
@@ -92,7 +92,7 @@ func Guarded(all []config.Database, traits []ferryman.Traits) (int, error) {
 			return -1, fmt.Errorf("services %s and %s: %w: both need the fencing watchdog (to fence a "+
 				"primary, or to serve health_listen or sentinel_listen), but a node has "+
 				"only one; run one of the services in a separate cluster",
-				all[found].Slot, db.Slot, ferryman.ErrInvalid)
+				all[found].Slot, db.Slot, model.ErrInvalid)
 		}
 		found = i
 	}
@@ -105,7 +105,7 @@ func CheckServices(ctx context.Context, all []config.Database) error {
 	if len(all) == 1 && all[0].Tier == "" {
 		return nil
 	}
-	traits := make([]ferryman.Traits, len(all))
+	traits := make([]model.Traits, len(all))
 	for i, db := range all {
 		var err error
 		if traits[i], err = Traits(ctx, db); err != nil {
@@ -141,7 +141,7 @@ func CheckFiles(section string, db config.Database) error {
 	if db.Exec != "" {
 		info, err := os.Stat(db.Exec)
 		if err == nil && (info.IsDir() || info.Mode()&0o111 == 0) {
-			err = fmt.Errorf("%w: %s is not an executable file", ferryman.ErrInvalid, db.Exec)
+			err = fmt.Errorf("%w: %s is not an executable file", model.ErrInvalid, db.Exec)
 		}
 		add("exec", err)
 	}

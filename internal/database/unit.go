@@ -8,11 +8,11 @@ import (
 	"os"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/dbhooks"
 	"ferryman/internal/engine"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -72,7 +72,7 @@ func PrepareStop(ctx context.Context, db config.Database, log *slog.Logger) erro
 	bounded, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
 	e, err := OpenEngine(bounded, db)
-	if err != nil || !e.Traits().Can(ferryman.OpCheckpoint) {
+	if err != nil || !e.Traits().Can(model.OpCheckpoint) {
 		return err
 	}
 	for {
@@ -126,12 +126,12 @@ func shutDown(ctx context.Context, db config.Database) error {
 func checkpoint(ctx context.Context, e dbhooks.Engine) error {
 	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
-	_, err := e.Do(ctx, ferryman.OpCheckpoint, ferryman.Args{})
+	_, err := e.Do(ctx, model.OpCheckpoint, model.Args{})
 	return err
 }
 
 // pendingWork returns what a responsive database is busy with after its checkpoint timed out.
-func pendingWork(ctx context.Context, e dbhooks.Engine, checkpointErr error) *ferryman.Work {
+func pendingWork(ctx context.Context, e dbhooks.Engine, checkpointErr error) *model.Work {
 	if !errors.Is(checkpointErr, context.DeadlineExceeded) && !errors.Is(checkpointErr, os.ErrDeadlineExceeded) {
 		return nil
 	}

@@ -6,35 +6,35 @@ import (
 	"fmt"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // observed is an engine that only looks.
 type observed struct {
 	dbhooks.Engine
-	in ferryman.Instance
+	in model.Instance
 }
 
-func (o observed) Status(context.Context) (ferryman.Instance, error) { return o.in, nil }
+func (o observed) Status(context.Context) (model.Instance, error) { return o.in, nil }
 
 // A database that is not ready for its stop in time is waited for while it answers and works at
 // something. Whatever else keeps it, it is stopped.
 func TestPendingWork(t *testing.T) {
 	t.Parallel()
 	late := fmt.Errorf("checkpoint: %w", context.DeadlineExceeded)
-	saves := &ferryman.Work{What: "saves its data"}
+	saves := &model.Work{What: "saves its data"}
 	for _, tt := range []struct {
 		name  string
 		err   error
-		in    ferryman.Instance
+		in    model.Instance
 		waits bool
 	}{
-		{"it saves", late, ferryman.Instance{Running: true, Version: "7.0", Work: saves}, true},
-		{"it is ready", nil, ferryman.Instance{Running: true, Version: "7.0", Work: saves}, false},
-		{"it failed", errors.New("no such command"), ferryman.Instance{Running: true, Version: "7.0", Work: saves}, false},
-		{"it does nothing", late, ferryman.Instance{Running: true, Version: "7.0"}, false},
-		{"it hangs", late, ferryman.Instance{Running: true, Work: saves}, false},
+		{"it saves", late, model.Instance{Running: true, Version: "7.0", Work: saves}, true},
+		{"it is ready", nil, model.Instance{Running: true, Version: "7.0", Work: saves}, false},
+		{"it failed", errors.New("no such command"), model.Instance{Running: true, Version: "7.0", Work: saves}, false},
+		{"it does nothing", late, model.Instance{Running: true, Version: "7.0"}, false},
+		{"it hangs", late, model.Instance{Running: true, Work: saves}, false},
 	} {
 		if got := pendingWork(t.Context(), observed{in: tt.in}, tt.err); (got != nil) != tt.waits {
 			t.Errorf("%s: got %v, want it waited for: %t", tt.name, got, tt.waits)

@@ -8,7 +8,7 @@ import (
 	"fmt"
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Evidence is what is known about the copies of the data.
@@ -28,10 +28,10 @@ type Policy struct {
 	// Unconfirmed means that commits were only meant to be synchronous, so MaxLag applies as well.
 	Unconfirmed bool
 	// MaxLag is how far the winner may then be behind Head, and behind excluded nodes.
-	MaxLag ferryman.Bytes
+	MaxLag model.Bytes
 	Head   uint64
 	// Named is the only candidate, if it is set.
-	Named ferryman.NodeID
+	Named model.NodeID
 	// Consent accepts the loss of writes that no eligible node has.
 	Consent bool
 }
@@ -51,7 +51,7 @@ const (
 type Verdict struct {
 	Outcome Outcome
 	// Node is the best candidate, and Ahead a node with more data that stands in its way.
-	Node, Ahead ferryman.NodeID
+	Node, Ahead model.NodeID
 	// Lag is set if only Policy.MaxLag stands in its way.
 	Lag uint64
 	// Reason says why Node is not promoted. It is empty if there is no candidate at all.
@@ -146,5 +146,5 @@ func (e Evidence) checkLag(c Node, p Policy) Verdict {
 		return Verdict{Outcome: Promote, Node: c.ID}
 	}
 	return Verdict{Outcome: NeedsConsent, Node: c.ID, Ahead: holder.ID, Lag: head - c.Offset,
-		Reason: fmt.Sprintf("%s is %s behind %s", c.Name, ferryman.DistanceText(c.History, head-c.Offset), holder.Name)}
+		Reason: fmt.Sprintf("%s is %s behind %s", c.Name, model.DistanceText(c.History, head-c.Offset), holder.Name)}
 }

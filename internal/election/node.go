@@ -1,6 +1,6 @@
 package election
 
-import "ferryman"
+import "ferryman/model"
 
 // Position is how much data a node has. The zero value is no data.
 type Position struct {
@@ -31,7 +31,7 @@ func (a Position) Ahead(b Position) bool {
 
 // Node is a node whose current position is known.
 type Node struct {
-	ID   ferryman.NodeID
+	ID   model.NodeID
 	Name string
 	Position
 
@@ -57,12 +57,12 @@ type Node struct {
 }
 
 // NewNode returns a node with what follows from its membership, settings and status.
-func NewNode(m ferryman.Member, settings ferryman.NodeSettings, svc ferryman.ServiceStatus) Node {
+func NewNode(m model.Member, settings model.NodeSettings, svc model.ServiceStatus) Node {
 	in := svc.Instance
 	return Node{
 		ID: m.ID, Name: m.Name, Position: Position{HasData: in.Initialised, Offset: in.Position},
 		Candidate: settings.Promotable(), Excluded: !settings.Promotable(), Priority: settings.FailoverPriority,
-		Inactive: m.Want != ferryman.WantActive, Unfit: in.Refuses != "" || svc.Unit.Unfit != "",
+		Inactive: m.Want != model.WantActive, Unfit: in.Refuses != "" || svc.Unit.Unfit != "",
 		Unapplied: in.Unapplied,
 	}
 }

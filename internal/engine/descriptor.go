@@ -9,8 +9,8 @@ import (
 	"log/slog"
 	"slices"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Descriptor holds everything that code outside an engine's folder needs to know about the engine.
@@ -36,7 +36,7 @@ type Descriptor struct {
 	// ApplyDelay is set if replicas support nodeSettings.applyDelay. The replicated state machine
 	// reads it, so changing it for a released engine requires a new state format.
 	ApplyDelay bool
-	// ArchivesLog is set if the engine needs ferryman.ParameterArchive while backups are
+	// ArchivesLog is set if the engine needs model.ParameterArchive while backups are
 	// configured. The replicated state machine reads it, as it does ApplyDelay.
 	ArchivesLog bool
 	// NoBackups is set if the engine cannot take backups, so that the backups block is refused.
@@ -49,12 +49,12 @@ type Descriptor struct {
 	ClusterEndpoints bool
 
 	// Roles equals Traits.Roles. The desired state of an engine with roles must count each of them.
-	Roles []ferryman.RoleTraits
+	Roles []model.RoleTraits
 	// CheckParameter rejects a parameter that no release accepts, such as one that Ferryman sets
 	// itself. role is empty for database.parameters. It must not access the host.
 	CheckParameter func(role, name, value string) error
 	// CheckRole rejects a role whose count and parameters conflict. It must not access the host.
-	CheckRole func(role string, spec ferryman.RoleSpec) error
+	CheckRole func(role string, spec model.RoleSpec) error
 	// CheckSynchronous rejects a parameter that conflicts with synchronous replication.
 	CheckSynchronous func(name, value string) error
 	// ParameterWarnings describes the disruption that a change of database.parameters may cause

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The paths of the read API, below the api-server's base URL.
@@ -89,9 +89,9 @@ type Summary struct {
 	// Problems are the reasons for Health, the most urgent first.
 	Problems []Problem `json:"problems,omitempty"`
 	// Reported is when the last report arrived, by the server's clock; zero if none has.
-	Reported time.Time       `json:"reported,omitzero"`
-	Writes   ferryman.Writes `json:"writes"`
-	Engine   string          `json:"engine,omitempty"`
+	Reported time.Time    `json:"reported,omitzero"`
+	Writes   model.Writes `json:"writes"`
+	Engine   string       `json:"engine,omitempty"`
 	// Versions and AgentVersions are the distinct versions that the nodes run, sorted.
 	Versions      []string `json:"versions,omitempty"`
 	AgentVersions []string `json:"agentVersions,omitempty"`
@@ -112,7 +112,7 @@ type Summary struct {
 	// only if the cluster writes to no other.
 	Backup *Backup `json:"backup,omitempty"`
 	// LastEvent is the newest event.
-	LastEvent *ferryman.Event `json:"lastEvent,omitempty"`
+	LastEvent *model.Event `json:"lastEvent,omitempty"`
 }
 
 // Problem is one reason why a cluster is not HealthOK.
@@ -134,7 +134,7 @@ type Desired struct {
 	File string `json:"file,omitempty"`
 	// Generation is that of the version being served; zero if it has none.
 	Generation uint64 `json:"generation,omitempty"`
-	// Digest identifies its content, as ferryman.Accepted.Digest does.
+	// Digest identifies its content, as model.Accepted.Digest does.
 	Digest string `json:"digest,omitempty"`
 	Signed bool   `json:"signed,omitempty"`
 	// Pending says why a change of the file is not being served yet: it may be incomplete.
@@ -175,7 +175,7 @@ const (
 type Rollout struct {
 	Generation uint64        `json:"generation"`
 	Status     RolloutStatus `json:"status"`
-	Part       ferryman.Part `json:"part"`
+	Part       model.Part    `json:"part"`
 	// From and To are the part's previous and desired versions.
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
@@ -203,7 +203,7 @@ type Cluster struct {
 	Summary Summary   `json:"summary"`
 	// LagBytes is each replica's replication lag, by node name, where it is known.
 	LagBytes map[string]int64 `json:"lagBytes,omitempty"`
-	// Report is the ferryman.Report as the leader sent it, but without secrets; absent if there is
+	// Report is the model.Report as the leader sent it, but without secrets; absent if there is
 	// no readable one.
 	Report json.RawMessage `json:"report,omitempty"`
 	// Outages are the recorded ones, for callers of Source. They must not be modified.
@@ -212,7 +212,7 @@ type Cluster struct {
 
 // Events are a cluster's newest events, oldest first. Seq restarts if the cluster is created again.
 type Events struct {
-	Events []ferryman.Event `json:"events"`
+	Events []model.Event `json:"events"`
 }
 
 // History is a cluster's replication lag and write downtime between From and To.
@@ -238,9 +238,9 @@ type Sample struct {
 type Outage struct {
 	From time.Time `json:"from"`
 	// To is zero while the outage lasts.
-	To     time.Time            `json:"to,omitzero"`
-	Status ferryman.WriteStatus `json:"status"`
-	// Code is a ferryman.Writes.Code, or CodeStale for a period without reports.
+	To     time.Time         `json:"to,omitzero"`
+	Status model.WriteStatus `json:"status"`
+	// Code is a model.Writes.Code, or CodeStale for a period without reports.
 	Code   string `json:"code"`
 	Reason string `json:"reason,omitempty"`
 }

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The bounds of a cluster's history.
@@ -30,12 +30,12 @@ func RecordGap(outages []Outage, from, to time.Time) []Outage {
 			last.To = from
 		}
 	}
-	return append(outages, Outage{From: from, To: to, Status: ferryman.WritesUnknown, Code: CodeStale,
+	return append(outages, Outage{From: from, To: to, Status: model.WritesUnknown, Code: CodeStale,
 		Reason: "the api-server received no status updates from the cluster"})
 }
 
 // RecordReport returns outages updated with what r says about writes.
-func RecordReport(outages []Outage, r ferryman.Report) []Outage {
+func RecordReport(outages []Outage, r model.Report) []Outage {
 	if observing(r) {
 		return outages
 	}
@@ -48,8 +48,8 @@ func RecordReport(outages []Outage, r ferryman.Report) []Outage {
 		}
 	}
 	// A cluster that has never had a database has no downtime, and neither has a standby.
-	if _, deployed := r.State.Complete[ferryman.PartDatabase]; deployed && !ongoing &&
-		w.Status != ferryman.WritesAvailable && w.Code != ferryman.CodeStandby {
+	if _, deployed := r.State.Complete[model.PartDatabase]; deployed && !ongoing &&
+		w.Status != model.WritesAvailable && w.Code != model.CodeStandby {
 		outages = beginOutage(outages, w, r.Time)
 	}
 	for _, measured := range switchovers(r.State) {
@@ -63,7 +63,7 @@ func RecordReport(outages []Outage, r ferryman.Report) []Outage {
 
 // beginOutage appends an open outage. One that is known to have begun earlier replaces the time in
 // which availability was unknown.
-func beginOutage(outages []Outage, w ferryman.Writes, now time.Time) []Outage {
+func beginOutage(outages []Outage, w model.Writes, now time.Time) []Outage {
 	from := w.Since
 	if from.IsZero() {
 		from = now
@@ -73,7 +73,7 @@ func beginOutage(outages []Outage, w ferryman.Writes, now time.Time) []Outage {
 		if !last.To.After(from) {
 			break
 		}
-		if w.Status == ferryman.WritesUnknown || last.Status != ferryman.WritesUnknown {
+		if w.Status == model.WritesUnknown || last.Status != model.WritesUnknown {
 			from = last.To
 		} else if last.From.Before(from) {
 			last.To = from
@@ -87,20 +87,20 @@ func beginOutage(outages []Outage, w ferryman.Writes, now time.Time) []Outage {
 
 // switchovers returns the time from fence to promotion of each switchover in the step history. Most
 // are too short for any report to be sent during them.
-func switchovers(s ferryman.State) (all []Outage) {
-	var fence ferryman.Step
+func switchovers(s model.State) (all []Outage) {
+	var fence model.Step
 	for _, st := range s.Ledger {
 		switch {
-		case !st.Outcome.Done() || st.Rule != ferryman.RulePrimary:
-		case st.Op == ferryman.OpFence:
+		case !st.Outcome.Done() || st.Rule != model.RulePrimary:
+		case st.Op == model.OpFence:
 			fence = st
-		case fence.ID != 0 && (st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence):
+		case fence.ID != 0 && (st.Op == model.OpPromote || st.Op == model.OpUnfence):
 			from, to := fence.Outcome.Began, st.Outcome.Ended
 			if !from.IsZero() && to.After(from) && duringSwitchover(s.Events, fence.Since, st.Since) {
-				all = append(all, Outage{From: from, To: to, Status: ferryman.WritesUnavailable,
+				all = append(all, Outage{From: from, To: to, Status: model.WritesUnavailable,
 					Code: "switchover", Reason: "switchover from " + clip(s.NodeName(fence.Node), maxWord)})
 			}
-			fence = ferryman.Step{}
+			fence = model.Step{}
 		}
 	}
 	return all
@@ -108,7 +108,7 @@ func switchovers(s ferryman.State) (all []Outage) {
 
 // duringSwitchover reports whether a switchover was in progress from one time to the other. Fences
 // also occur in failovers and on nodes that should not be writable.
-func duringSwitchover(events []ferryman.Event, from, to time.Time) bool {
+func duringSwitchover(events []model.Event, from, to time.Time) bool {
 	active := false
 	for _, e := range events {
 		switch {
@@ -117,11 +117,11 @@ func duringSwitchover(events []ferryman.Event, from, to time.Time) bool {
 		case e.Kind == "failover":
 			active = false
 		case e.Kind != "switchover":
-		case e.Code == ferryman.EventSwitchoverCompleted || e.Code == ferryman.EventSwitchoverRolledBack:
+		case e.Code == model.EventSwitchoverCompleted || e.Code == model.EventSwitchoverRolledBack:
 			active = active && !e.Time.Before(to)
 		case !e.Time.After(from):
 			// Older agents' events have no code, so any recent one counts as the start.
-			active = e.Code == ferryman.EventSwitchoverStarted || e.Code == "" && from.Sub(e.Time) < time.Minute
+			active = e.Code == model.EventSwitchoverStarted || e.Code == "" && from.Sub(e.Time) < time.Minute
 		}
 	}
 	return active

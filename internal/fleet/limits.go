@@ -3,7 +3,7 @@ package fleet
 import (
 	"fmt"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The limits on the lists of a report, besides MaxEvents. Summaries and pages look the entries of
@@ -16,7 +16,7 @@ const (
 )
 
 // CheckLimits returns an error if r is larger than any agent's report.
-func CheckLimits(r ferryman.Report) error {
+func CheckLimits(r model.Report) error {
 	declared, observed, placed := 0, 0, 0
 	for _, m := range r.State.Members {
 		declared += len(m.Services)

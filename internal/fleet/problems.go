@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // codeSource is the wait code of a leader that cannot get the desired state.
@@ -38,11 +38,11 @@ type findings []Problem
 
 func (f *findings) add(health Health, code, node, text, command string) {
 	*f = append(*f, Problem{Health: health, Code: clip(code, maxWord), Node: clip(node, maxWord),
-		Text: clip(ferryman.Brief(text), maxText), Command: command})
+		Text: clip(model.Brief(text), maxText), Command: command})
 }
 
 // problems returns what needs attention in r, whose summary so far is s.
-func problems(r ferryman.Report, s Summary) []Problem {
+func problems(r model.Report, s Summary) []Problem {
 	var f findings
 	if observing(r) {
 		f.add(HealthBusy, "writes-unknown", "", "a new Raft leader is collecting the status of all nodes", "")
@@ -60,8 +60,8 @@ func problems(r ferryman.Report, s Summary) []Problem {
 			f.add(HealthWarning, w.Code, r.State.NodeName(w.Node), w.Reason, command)
 		}
 	}
-	for _, b := range []*ferryman.BackupStatus{r.Backups, r.SecondBackups} {
-		for _, text := range cmp.Or(b, &ferryman.BackupStatus{}).Problems {
+	for _, b := range []*model.BackupStatus{r.Backups, r.SecondBackups} {
+		for _, text := range cmp.Or(b, &model.BackupStatus{}).Problems {
 			f.add(HealthWarning, "backup", "", text, "")
 		}
 	}
@@ -74,19 +74,19 @@ func problems(r ferryman.Report, s Summary) []Problem {
 
 // observing reports whether writes are unknown only because a new leader has not asked the nodes
 // yet. That takes a few seconds at most, and follows every planned transfer of leadership too.
-func observing(r ferryman.Report) bool {
-	return r.AssessWrites().Status == ferryman.WritesUnknown &&
-		slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "observing" })
+func observing(r model.Report) bool {
+	return r.AssessWrites().Status == model.WritesUnknown &&
+		slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "observing" })
 }
 
-func (f *findings) writes(w ferryman.Writes, r ferryman.Report) {
+func (f *findings) writes(w model.Writes, r model.Report) {
 	health := HealthCritical
 	switch {
-	case w.Status == ferryman.WritesAvailable, w.Code == ferryman.CodeStandby:
+	case w.Status == model.WritesAvailable, w.Code == model.CodeStandby:
 		return
 	case w.Code == "switchover", w.Code == "major-upgrade" && isPlannedDowntime(r):
 		health = HealthBusy
-	case w.Code == ferryman.CodeReadOnlyDefault:
+	case w.Code == model.CodeReadOnlyDefault:
 		health = HealthWarning
 	}
 	f.add(health, "writes-"+string(w.Status), "", w.Reason, "ferryman status")
@@ -94,7 +94,7 @@ func (f *findings) writes(w ferryman.Writes, r ferryman.Report) {
 
 // isPlannedDowntime reports whether a major upgrade, or its undo, has blocked writes for no longer
 // than it may.
-func isPlannedDowntime(r ferryman.Report) bool {
+func isPlannedDowntime(r model.Report) bool {
 	m := r.State.Major
 	return m != nil && r.Time.Sub(m.Fenced) < r.State.MaxMajorDowntime().Std()
 }
@@ -123,10 +123,10 @@ func (f *findings) rollout(r *Rollout) {
 }
 
 // major adds the phase of a major upgrade. attention adds a way back that is not complete.
-func (f *findings) major(r ferryman.Report) {
+func (f *findings) major(r model.Report) {
 	m, phase := r.State.Major, render.MajorPhase(r)
 	switch {
-	case m.In(ferryman.MajorReversible):
+	case m.In(model.MajorReversible):
 		back := r.WayBack()
 		f.add(HealthBusy, "reserve", back.Reserve, back.Reserve+" stays on "+back.Version+" as the reserve of a "+
 			"major upgrade", "ferryman rollout release-reserve")
@@ -135,7 +135,7 @@ func (f *findings) major(r ferryman.Report) {
 	}
 }
 
-func (f *findings) state(r ferryman.Report) {
+func (f *findings) state(r model.Report) {
 	s := r.State
 	if refused := s.Refused; refused != nil && (s.Accepted == nil || refused.At.After(s.Accepted.At)) {
 		f.add(HealthWarning, "desired-rejected", "", "the newest desired state was rejected: "+
@@ -152,7 +152,7 @@ func (f *findings) state(r ferryman.Report) {
 	}
 	nodes := 0
 	for _, m := range s.Members {
-		if !m.Witness && m.Want != ferryman.WantLeaving {
+		if !m.Witness && m.Want != model.WantLeaving {
 			nodes++
 		}
 	}
@@ -162,7 +162,7 @@ func (f *findings) state(r ferryman.Report) {
 	}
 }
 
-func (f *findings) node(r ferryman.Report, m ferryman.Member) {
+func (f *findings) node(r model.Report, m model.Member) {
 	if fault, planned := nodeFault(r, m); planned {
 		f.add(HealthBusy, "node-busy", m.Name, m.Name+" "+fault, "")
 	} else if fault != "" {
@@ -174,7 +174,7 @@ func (f *findings) node(r ferryman.Report, m ferryman.Member) {
 var ferrymanCommand = regexp.MustCompile("`(ferryman [^`]{1,200})`")
 
 // attention adds the warnings that `ferryman status` prints under that heading.
-func (f *findings) attention(r ferryman.Report) {
+func (f *findings) attention(r model.Report) {
 	nodes := map[string]bool{}
 	for id, m := range r.State.Members {
 		nodes[string(id)], nodes[m.Name] = true, true
@@ -204,16 +204,16 @@ func (f *findings) attention(r ferryman.Report) {
 
 // failoverInactive reports whether automatic failover is configured but would not happen, outside
 // the changes that suspend it briefly.
-func failoverInactive(r ferryman.Report) bool {
+func failoverInactive(r model.Report) bool {
 	s := r.State
 	steady := s.Primary.Epoch > 0 && s.Switchover == nil && s.Failover == nil && !s.Rollout.Open()
 	active := s.Primary.Lease != nil && s.Primary.Lease.Enforced && r.View.Voters() >= 3
-	return steady && !active && s.FailoverMode() == ferryman.FailoverAutomatic
+	return steady && !active && s.FailoverMode() == model.FailoverAutomatic
 }
 
 // nodeFault returns a phrase that says why a node is not healthy, or "". planned reports that the
 // condition is part of a change in progress.
-func nodeFault(r ferryman.Report, m ferryman.Member) (fault string, planned bool) {
+func nodeFault(r model.Report, m model.Member) (fault string, planned bool) {
 	v := r.View.Nodes[m.ID]
 	if r.State.Rollout != nil {
 		_, planned = r.State.Rollout.Passages[m.ID]
@@ -222,9 +222,9 @@ func nodeFault(r ferryman.Report, m ferryman.Member) (fault string, planned bool
 	switch _, absent := r.View.UnplannedAbsence(&r.State, m.ID, r.Time); {
 	case absent:
 		return because("is unreachable", v.Error), false
-	case m.Want == ferryman.WantLeaving:
+	case m.Want == model.WantLeaving:
 		return because("is leaving", m.Why), !m.Lost
-	case m.Want == ferryman.WantMaintenance:
+	case m.Want == model.WantMaintenance:
 		return "is in maintenance", true
 	case !v.Known && v.Error == "":
 		return "has not reported to the Raft leader yet", true

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The problem codes that the api-server itself determines.
@@ -32,12 +32,12 @@ const (
 )
 
 // Summarize returns the part of a summary that depends only on the report. Call Judge to finish it.
-func Summarize(r ferryman.Report) Summary {
+func Summarize(r model.Report) Summary {
 	s := Summary{Writes: r.AssessWrites(), Nodes: len(r.State.Members), Rollout: rolloutOf(r)}
 	s.Writes.On, s.Writes.Reason = clip(s.Writes.On, maxText), clip(s.Writes.Reason, maxText)
 	s.Writes.Code = clip(s.Writes.Code, maxWord)
-	if s.Writes.Status != ferryman.WritesAvailable && s.Writes.Status != ferryman.WritesUnavailable {
-		s.Writes.Status = ferryman.WritesUnknown
+	if s.Writes.Status != model.WritesAvailable && s.Writes.Status != model.WritesUnavailable {
+		s.Writes.Status = model.WritesUnknown
 	}
 	s.Leader = clip(r.State.NodeName(r.View.Self), maxWord)
 	if p := r.State.Primary; p.Epoch > 0 {
@@ -72,8 +72,8 @@ func Summarize(r ferryman.Report) Summary {
 	}
 	if n := len(r.State.Events); n > 0 {
 		e := r.State.Events[n-1]
-		s.LastEvent = &ferryman.Event{Seq: e.Seq, Time: e.Time, Kind: clip(e.Kind, maxWord), Bad: e.Bad,
-			Code: ferryman.EventCode(clip(string(e.Code), maxWord)), Text: clip(ferryman.Brief(e.Text), maxText)}
+		s.LastEvent = &model.Event{Seq: e.Seq, Time: e.Time, Kind: clip(e.Kind, maxWord), Bad: e.Bad,
+			Code: model.EventCode(clip(string(e.Code), maxWord)), Text: clip(model.Brief(e.Text), maxText)}
 	}
 	s.Problems = mostUrgent(problems(r, s))
 	return s
@@ -100,7 +100,7 @@ func (s Summary) Judge(now time.Time, staleAfter time.Duration, extra ...Problem
 			all[i].Health, all[i].Text = HealthStale, "last reported: "+all[i].Text
 		}
 		all = slices.Insert(all, 0, stale)
-		s.Writes = ferryman.Writes{Status: ferryman.WritesUnknown, Code: stale.Code,
+		s.Writes = model.Writes{Status: model.WritesUnknown, Code: stale.Code,
 			Reason: "the cluster has not reported its status recently", Since: s.Reported}
 	}
 	if s.Desired.Error != "" {
@@ -134,13 +134,13 @@ func Sort(all []Summary) {
 }
 
 // Lags returns the replication lag in bytes of each reachable replica, by node name.
-func Lags(r ferryman.Report) map[string]int64 {
+func Lags(r model.Report) map[string]int64 {
 	lags := map[string]int64{}
 	for id, m := range r.State.Members {
 		node, name := r.View.Nodes[id], clip(m.Name, maxWord)
 		for _, svc := range node.Status.Services {
 			in := svc.Instance
-			if !node.Reachable || !in.Running || in.Role != ferryman.RoleReplica || r.State.Major.Holds(id) {
+			if !node.Reachable || !in.Running || in.Role != model.RoleReplica || r.State.Major.Holds(id) {
 				continue
 			}
 			if lag, known := r.Lag(svc); known {
@@ -165,8 +165,8 @@ func mostUrgent(all []Problem) []Problem {
 	return slices.Clone(all[:min(len(all), maxProblems)])
 }
 
-func members(r ferryman.Report) []ferryman.Member {
-	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b ferryman.Member) int {
+func members(r model.Report) []model.Member {
+	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b model.Member) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
 	})
 }
@@ -186,7 +186,7 @@ func clip(text string, size int) string {
 }
 
 // rolloutOf summarizes the current or latest rollout, or returns nil if there has been none.
-func rolloutOf(r ferryman.Report) *Rollout {
+func rolloutOf(r model.Report) *Rollout {
 	one := r.State.Rollout
 	if one == nil {
 		return nil
@@ -196,51 +196,51 @@ func rolloutOf(r ferryman.Report) *Rollout {
 	part := one.Parts[out.Part]
 	out.From, out.To = clip(part.From.Target.Version, maxWord), clip(part.To.Target.Version, maxWord)
 	out.Reason = part.Reason
-	updated := map[ferryman.NodeID]bool{}
+	updated := map[model.NodeID]bool{}
 	for _, c := range part.Carried {
 		updated[c.Node] = c.Version == "" || c.Version == part.To.Target.Version
 	}
 	for id, m := range r.State.Members {
-		if m.Witness && out.Part == ferryman.PartDatabase {
+		if m.Witness && out.Part == model.PartDatabase {
 			continue
 		}
 		out.Total++
-		if updated[id] || part.Status == ferryman.PartComplete {
+		if updated[id] || part.Status == model.PartComplete {
 			out.Updated++
 		}
 	}
 	if out.Status == RolloutRunning {
-		waitsForRollout := func(w ferryman.Wait) bool { return w.Rule == ferryman.RuleUpgrade || w.Rule == ferryman.RuleMajor }
+		waitsForRollout := func(w model.Wait) bool { return w.Rule == model.RuleUpgrade || w.Rule == model.RuleMajor }
 		if why, paused := r.State.RolloutHold(); paused {
 			out.Status, out.Reason = RolloutPaused, why
 		} else if i := slices.IndexFunc(r.Decision.Waits, waitsForRollout); i >= 0 {
 			out.Reason = r.Decision.Waits[i].Reason
 		}
 	}
-	out.Reason = clip(ferryman.Brief(out.Reason), maxText)
+	out.Reason = clip(model.Brief(out.Reason), maxText)
 	return out
 }
 
 // rolloutStatus returns the most significant status among the parts, and the part that has it.
-func rolloutStatus(one *ferryman.Rollout) (RolloutStatus, ferryman.Part) {
+func rolloutStatus(one *model.Rollout) (RolloutStatus, model.Part) {
 	for _, pair := range []struct {
-		part    ferryman.PartStatus
+		part    model.PartStatus
 		rollout RolloutStatus
 	}{
-		{ferryman.PartHalted, RolloutHalted}, {ferryman.PartReverting, RolloutRollingBack},
-		{ferryman.PartOpen, RolloutRunning}, {ferryman.PartReverted, RolloutRolledBack},
-		{ferryman.PartSuperseded, RolloutSuperseded},
+		{model.PartHalted, RolloutHalted}, {model.PartReverting, RolloutRollingBack},
+		{model.PartOpen, RolloutRunning}, {model.PartReverted, RolloutRolledBack},
+		{model.PartSuperseded, RolloutSuperseded},
 	} {
-		for _, p := range ferryman.Parts {
+		for _, p := range model.Parts {
 			if one.Parts[p].Status == pair.part {
 				return pair.rollout, p
 			}
 		}
 	}
-	if len(one.Parts[ferryman.PartDatabase].Carried) == 0 && len(one.Parts[ferryman.PartAgents].Carried) > 0 {
-		return RolloutComplete, ferryman.PartAgents
+	if len(one.Parts[model.PartDatabase].Carried) == 0 && len(one.Parts[model.PartAgents].Carried) > 0 {
+		return RolloutComplete, model.PartAgents
 	}
-	return RolloutComplete, ferryman.PartDatabase
+	return RolloutComplete, model.PartDatabase
 }
 
 // String returns the rollout's status in a few words, such as "running 1/3".

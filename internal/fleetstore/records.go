@@ -12,8 +12,8 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
-	"ferryman"
 	"ferryman/internal/fleet"
+	"ferryman/model"
 )
 
 // Each cluster has a bucket with these keys and key prefixes.
@@ -65,7 +65,7 @@ func (s *Store) Outages(cluster string) ([]fleet.Outage, error) {
 }
 
 // PutEvent stores an event. Storing it again has no effect.
-func (s *Store) PutEvent(cluster string, e ferryman.Event) {
+func (s *Store) PutEvent(cluster string, e model.Event) {
 	if len(e.Text) > maxEventSize/4 {
 		e.Text = strings.ToValidUTF8(e.Text[:maxEventSize/4], "") + "…"
 	}
@@ -74,8 +74,8 @@ func (s *Store) PutEvent(cluster string, e ferryman.Event) {
 }
 
 // Events returns a cluster's stored events, oldest first.
-func (s *Store) Events(cluster string) ([]ferryman.Event, error) {
-	return scanJSON[ferryman.Event](s, cluster, prefixEvent, "")
+func (s *Store) Events(cluster string) ([]model.Event, error) {
+	return scanJSON[model.Event](s, cluster, prefixEvent, "")
 }
 
 // PutSample stores a sample, replacing any with the same time.

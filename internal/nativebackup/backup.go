@@ -13,9 +13,9 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/backupstore"
+	"ferryman/model"
 )
 
 const (
@@ -48,12 +48,12 @@ func For(e dbhooks.Engine, name, workDir string) dbhooks.BackupEngine {
 
 type backups struct {
 	engine  dbhooks.Snapshotter
-	traits  ferryman.BackupTraits
+	traits  model.BackupTraits
 	name    string
 	workDir string
 }
 
-func (b *backups) BackupTraits() ferryman.BackupTraits { return b.traits }
+func (b *backups) BackupTraits() model.BackupTraits { return b.traits }
 
 func (b *backups) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) error {
 	access := backupstore.Write
@@ -65,7 +65,7 @@ func (b *backups) PrepareBackups(ctx context.Context, job dbhooks.BackupJob) err
 
 // ListBackups includes a backup with missing objects. A restore then fails with the cause, instead
 // of silently using older data.
-func (b *backups) ListBackups(ctx context.Context, job dbhooks.BackupJob) (catalog ferryman.Catalog, err error) {
+func (b *backups) ListBackups(ctx context.Context, job dbhooks.BackupJob) (catalog model.Catalog, err error) {
 	err = b.withRepository(ctx, job, backupstore.Read, func(repo *backupstore.Repository) error {
 		entries, err := repo.List(ctx)
 		for _, entry := range entries {
@@ -81,12 +81,12 @@ func (b *backups) ListBackups(ctx context.Context, job dbhooks.BackupJob) (catal
 	return catalog, err
 }
 
-func describe(m backupstore.Manifest) ferryman.Backup {
+func describe(m backupstore.Manifest) model.Backup {
 	size, stored := m.Sizes()
-	return ferryman.Backup{
+	return model.Backup{
 		ID: m.ID, Began: m.Began, Ended: m.Ended, Version: m.Version,
-		End:  ferryman.Place{History: m.History, Position: m.Position},
-		Size: ferryman.Bytes(size), Stored: ferryman.Bytes(stored),
+		End:  model.Place{History: m.History, Position: m.Position},
+		Size: model.Bytes(size), Stored: model.Bytes(stored),
 	}
 }
 
@@ -115,7 +115,7 @@ func (b *backups) CreateBackup(ctx context.Context, job dbhooks.BackupJob) (id s
 }
 
 func (b *backups) upload(ctx context.Context, job dbhooks.BackupJob, upload *backupstore.Upload) (string, error) {
-	progress := &meter{job: job, work: ferryman.Work{What: "is uploading a backup"}}
+	progress := &meter{job: job, work: model.Work{What: "is uploading a backup"}}
 	snapshot, err := b.engine.CreateSnapshot(ctx, job, func(name string, size int64, content io.Reader) error {
 		return upload.Add(ctx, name, size, io.TeeReader(content, progress))
 	})
@@ -132,14 +132,14 @@ func (b *backups) upload(ctx context.Context, job dbhooks.BackupJob, upload *bac
 func (b *backups) ServeBackup(ctx context.Context, job dbhooks.BackupJob, stream io.ReadWriter) error {
 	server, ok := b.engine.(dbhooks.BackupServer)
 	if !ok {
-		return fmt.Errorf("sending data to another node for its backup is %w by this engine", ferryman.ErrUnsupported)
+		return fmt.Errorf("sending data to another node for its backup is %w by this engine", model.ErrUnsupported)
 	}
 	return server.ServeBackup(ctx, job, stream)
 }
 
-func (b *backups) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (_ ferryman.RestorePoint, err error) {
+func (b *backups) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (_ model.RestorePoint, err error) {
 	if job.Dir, err = b.emptyDir(scratchName); err != nil {
-		return ferryman.RestorePoint{}, err
+		return model.RestorePoint{}, err
 	}
 	defer os.RemoveAll(job.Dir)
 	return b.downloadAndCheck(ctx, job)
@@ -162,12 +162,12 @@ func (b *backups) ExpireBackups(ctx context.Context, job dbhooks.BackupJob) erro
 			return fmt.Errorf("no old backups were removed, because %w", err)
 		}
 		for i, entry := range entries[:kept] {
-			expired := slices.ContainsFunc(job.Expired, func(b ferryman.Backup) bool { return b.ID == entry.ID })
+			expired := slices.ContainsFunc(job.Expired, func(b model.Backup) bool { return b.ID == entry.ID })
 			if expired || entry.Disowned || len(entry.Files) == 0 && entry.ID < job.Backup.ID {
 				if err := repo.Remove(ctx, entry.ID); err != nil {
 					return err
 				}
-				job.Report(ferryman.Work{What: "is removing expired backups", Done: ferryman.Bytes(i + 1)})
+				job.Report(model.Work{What: "is removing expired backups", Done: model.Bytes(i + 1)})
 			}
 		}
 		return nil
@@ -183,11 +183,11 @@ func (b *backups) emptyDir(name string) (string, error) {
 // meter reports the bytes that pass through it.
 type meter struct {
 	job  dbhooks.BackupJob
-	work ferryman.Work
+	work model.Work
 }
 
 func (m *meter) add(n int64) {
-	m.work.Done += ferryman.Bytes(n)
+	m.work.Done += model.Bytes(n)
 	m.job.Report(m.work)
 }
 

@@ -12,12 +12,12 @@ import (
 	"sync"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/demodb"
 	"ferryman/dbhooks/exec"
 	"ferryman/demo/port"
 	"ferryman/internal/nativebackup"
+	"ferryman/model"
 )
 
 func must(t *testing.T, err error) {
@@ -51,10 +51,10 @@ func newNode(t *testing.T) *node {
 	t.Cleanup(func() { must(t, errors.Join(n.engine.Close(), n.client.Close())) })
 	n.BackupEngine = nativebackup.For(n.engine, "demodb", n.cfg.Dir)
 	n.job.Repository = dbhooks.NewRepository(
-		ferryman.Repository{Path: t.TempDir(), Name: "orders", Unencrypted: true}, "orders-1", t.TempDir())
+		model.Repository{Path: t.TempDir(), Name: "orders", Unencrypted: true}, "orders-1", t.TempDir())
 	n.start()
-	n.do(ferryman.OpInitialise, 0)
-	n.do(ferryman.OpPromote, 1)
+	n.do(model.OpInitialise, 0)
+	n.do(model.OpPromote, 1)
 	return n
 }
 
@@ -75,9 +75,9 @@ func (n *node) start() {
 	n.t.Cleanup(n.stop)
 }
 
-func (n *node) do(op ferryman.Op, epoch uint64) {
+func (n *node) do(op model.Op, epoch uint64) {
 	n.t.Helper()
-	_, err := n.engine.Do(n.t.Context(), op, ferryman.Args{Epoch: epoch})
+	_, err := n.engine.Do(n.t.Context(), op, model.Args{Epoch: epoch})
 	must(n.t, err)
 }
 
@@ -92,7 +92,7 @@ func (n *node) backUp(value string) dbhooks.BackupJob {
 	return job
 }
 
-func (n *node) catalog() ferryman.Catalog {
+func (n *node) catalog() model.Catalog {
 	n.t.Helper()
 	catalog, err := n.ListBackups(n.t.Context(), n.job)
 	must(n.t, err)
@@ -155,12 +155,12 @@ func TestRestoreReplacesAndPreservesData(t *testing.T) {
 	wantError(t, err, nil, "in use by another process")
 	n.wantValue("new")
 
-	n.do(ferryman.OpFence, 1)
+	n.do(model.OpFence, 1)
 	n.stop()
 	other := job
 	other.Restore = 8
 	_, err = n.ActivateRestore(ctx, other)
-	wantError(t, err, ferryman.ErrInvalid, "no longer in")
+	wantError(t, err, model.ErrInvalid, "no longer in")
 	setAside, err := n.ActivateRestore(ctx, job)
 	must(t, err)
 	if again, err := n.ActivateRestore(ctx, job); err != nil || again != setAside {
@@ -172,7 +172,7 @@ func TestRestoreReplacesAndPreservesData(t *testing.T) {
 	n.wantNoCopy()
 	n.start()
 	wantError(t, n.client.Put(ctx, "k", "early"), nil, "not the primary")
-	n.do(ferryman.OpPromote, 2)
+	n.do(model.OpPromote, 2)
 	n.wantValue("old")
 }
 
@@ -186,11 +186,11 @@ func TestDamagedBackupLeavesTheDatabaseAlone(t *testing.T) {
 	_, err = n.RestoreBackup(ctx, job)
 	wantError(t, err, dbhooks.ErrDamagedBackup, "truncated to 10 of")
 	_, err = n.ActivateRestore(ctx, job)
-	wantError(t, err, ferryman.ErrInvalid, "no longer in")
+	wantError(t, err, model.ErrInvalid, "no longer in")
 	n.wantNoCopy()
 	n.wantValue("new")
 
-	job.Expired = []ferryman.Backup{older.Backup}
+	job.Expired = []model.Backup{older.Backup}
 	wantError(t, n.ExpireBackups(ctx, job), nil, "no old backups were removed")
 	if got := n.catalog().Backups; len(got) != 2 {
 		t.Errorf("got %v, want both backups", got)
@@ -201,9 +201,9 @@ func TestExpiryRemovesOnlyOlderBackups(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	first, second, third := n.backUp("1"), n.backUp("2"), n.backUp("3")
-	second.Expired = []ferryman.Backup{first.Backup, third.Backup}
+	second.Expired = []model.Backup{first.Backup, third.Backup}
 	must(t, n.ExpireBackups(t.Context(), second))
-	if got := n.catalog().Backups; !slices.Equal(got, []ferryman.Backup{second.Backup, third.Backup}) {
+	if got := n.catalog().Backups; !slices.Equal(got, []model.Backup{second.Backup, third.Backup}) {
 		t.Errorf("got %v, want the second and third backup", got)
 	}
 }
@@ -213,7 +213,7 @@ func TestNewClusterTakesTheRepositoryOver(t *testing.T) {
 	ctx, old, heir := t.Context(), newNode(t), newNode(t)
 	job := old.backUp("kept")
 	job.Repository.Cluster, job.TakeOver, job.Epoch = "orders-2", true, 2
-	wantError(t, heir.PrepareBackups(ctx, job), ferryman.ErrInvalid, "belongs to another cluster, orders-1")
+	wantError(t, heir.PrepareBackups(ctx, job), model.ErrInvalid, "belongs to another cluster, orders-1")
 	_, err := heir.RestoreBackup(ctx, job)
 	must(t, err)
 	must(t, old.PrepareBackups(ctx, old.job))
@@ -224,13 +224,13 @@ func TestNewClusterTakesTheRepositoryOver(t *testing.T) {
 	heir.start()
 	heir.wantValue("kept")
 	_, err = old.CreateBackup(ctx, old.job)
-	wantError(t, err, ferryman.ErrInvalid, "belongs to another cluster, orders-2")
+	wantError(t, err, model.ErrInvalid, "belongs to another cluster, orders-2")
 
 	job.Repository.Unencrypted = false
 	key := filepath.Join(job.Repository.SecretsDir, dbhooks.EncryptionKeyFile)
 	must(t, os.WriteFile(key, []byte("secret\n"), 0o600))
 	_, err = heir.ListBackups(ctx, job)
-	wantError(t, err, ferryman.ErrInvalid, key)
+	wantError(t, err, model.ErrInvalid, key)
 }
 
 func TestReclaimDisownsTheBackupsOfADrill(t *testing.T) {
@@ -245,21 +245,21 @@ func TestReclaimDisownsTheBackupsOfADrill(t *testing.T) {
 	_, err = drill.ActivateRestore(ctx, drill.job)
 	must(t, err)
 	drill.start()
-	drill.do(ferryman.OpPromote, 2)
+	drill.do(model.OpPromote, 2)
 	fake := drill.backUp("fake")
 
 	job := n.job
 	job.Reclaim = "another"
-	wantError(t, n.PrepareBackups(ctx, job), ferryman.ErrInvalid, "ferryman backups reclaim drill")
+	wantError(t, n.PrepareBackups(ctx, job), model.ErrInvalid, "ferryman backups reclaim drill")
 	job.Reclaim = "drill"
 	must(t, n.PrepareBackups(ctx, job))
-	wantError(t, drill.PrepareBackups(ctx, drill.job), ferryman.ErrInvalid, "orders-1")
-	if got := n.catalog().Backups; !slices.Equal(got, []ferryman.Backup{own.Backup}) {
+	wantError(t, drill.PrepareBackups(ctx, drill.job), model.ErrInvalid, "orders-1")
+	if got := n.catalog().Backups; !slices.Equal(got, []model.Backup{own.Backup}) {
 		t.Errorf("got %v, want only the cluster's own backup", got)
 	}
 
 	later := n.backUp("later")
-	later.Expired = []ferryman.Backup{own.Backup}
+	later.Expired = []model.Backup{own.Backup}
 	must(t, n.ExpireBackups(ctx, later))
 	if _, err := os.Stat(n.object(fake, "")); err == nil {
 		t.Error("the drill's backup did not expire")
@@ -269,7 +269,7 @@ func TestReclaimDisownsTheBackupsOfADrill(t *testing.T) {
 func TestOutdatedServerIsNotBackedUp(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	n.do(ferryman.OpFence, 1)
+	n.do(model.OpFence, 1)
 	_, err := n.CreateBackup(t.Context(), n.job)
 	wantError(t, err, nil, "may be outdated")
 	if got := n.catalog().Backups; len(got) > 0 {
@@ -302,7 +302,7 @@ esac`), 0o700))
 	}
 	b, table := open(`{"primaries": 1, "snapshots": true}`), filepath.Join(dir, "data", "table")
 	job := dbhooks.BackupJob{Epoch: 4, Repository: dbhooks.NewRepository(
-		ferryman.Repository{Path: t.TempDir(), Name: "orders", Unencrypted: true}, "orders-1", "")}
+		model.Repository{Path: t.TempDir(), Name: "orders", Unencrypted: true}, "orders-1", "")}
 	for _, content := range []string{"good", "bad"} {
 		must(t, errors.Join(os.MkdirAll(filepath.Dir(table), 0o700), os.WriteFile(table, []byte(content), 0o600)))
 		_, err := b.CreateBackup(ctx, job)
@@ -316,7 +316,7 @@ esac`), 0o700))
 
 	job.Backup = catalog.Backups[0]
 	point, err := b.RestoreBackup(ctx, job)
-	if want := (ferryman.Place{History: "h", Position: 5}); err != nil || point.End != want {
+	if want := (model.Place{History: "h", Position: 5}); err != nil || point.End != want {
 		t.Fatalf("restore: got %+v, %v; want %v", point, err, want)
 	}
 	if setAside, err := b.ActivateRestore(ctx, job); err != nil || setAside != "before" {

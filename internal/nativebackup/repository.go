@@ -7,10 +7,10 @@ import (
 	"path"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/backupstore"
 	"ferryman/internal/backupstore/s3"
+	"ferryman/model"
 )
 
 // withRepository opens the job's repository and calls use.
@@ -19,7 +19,7 @@ func (b *backups) withRepository(
 ) error {
 	r := job.Repository
 	if !filepath.IsLocal(r.Name) {
-		return fmt.Errorf("%w: %q is not a repository name", ferryman.ErrInvalid, r.Name)
+		return fmt.Errorf("%w: %q is not a repository name", model.ErrInvalid, r.Name)
 	}
 	secrets, err := r.ReadSecrets()
 	if err != nil {
@@ -40,9 +40,9 @@ func (b *backups) withRepository(
 	switch {
 	case errors.Is(err, backupstore.ErrWrongKey):
 		err = fmt.Errorf("%w (see %s)", err, filepath.Join(r.SecretsDir, dbhooks.EncryptionKeyFile))
-		return classified{err, ferryman.ErrInvalid}
+		return classified{err, model.ErrInvalid}
 	case errors.Is(err, backupstore.ErrNotOwner), errors.Is(err, backupstore.ErrNotFound):
-		return classified{err, ferryman.ErrInvalid}
+		return classified{err, model.ErrInvalid}
 	case errors.Is(err, backupstore.ErrDamaged):
 		return classified{err, dbhooks.ErrDamagedBackup}
 	}
@@ -98,7 +98,7 @@ func openFolder(r dbhooks.Repository, folder string) (backupstore.Store, func(),
 	}
 	store, err := s3.New(cfg)
 	if err != nil {
-		return nil, nil, classified{err, ferryman.ErrInvalid}
+		return nil, nil, classified{err, model.ErrInvalid}
 	}
 	return store, store.Close, nil
 }

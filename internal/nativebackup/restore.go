@@ -9,10 +9,10 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/atomicfile"
 	"ferryman/internal/backupstore"
+	"ferryman/model"
 )
 
 const (
@@ -24,21 +24,21 @@ const (
 
 // record is the progress of the latest restore on this node.
 type record struct {
-	Restore   uint64          `json:"restore"`
-	Backup    ferryman.Backup `json:"backup"`
-	Activated bool            `json:"activated,omitempty"`
-	SetAside  string          `json:"setAside,omitempty"`
+	Restore   uint64       `json:"restore"`
+	Backup    model.Backup `json:"backup"`
+	Activated bool         `json:"activated,omitempty"`
+	SetAside  string       `json:"setAside,omitempty"`
 }
 
-func (b *backups) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (_ ferryman.RestorePoint, err error) {
+func (b *backups) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (_ model.RestorePoint, err error) {
 	if job.Dir != "" { // the operator's copy, which needs no server program
 		return b.download(ctx, job)
 	}
 	if err := b.DiscardRestore(ctx, job); err != nil {
-		return ferryman.RestorePoint{}, err
+		return model.RestorePoint{}, err
 	}
 	if job.Dir, err = b.emptyDir(copyName); err != nil {
-		return ferryman.RestorePoint{}, err
+		return model.RestorePoint{}, err
 	}
 	// The check keeps the cluster from giving up its data for files that it cannot load.
 	point, err := b.downloadAndCheck(ctx, job)
@@ -46,21 +46,21 @@ func (b *backups) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (_ f
 		err = b.saveRecord(record{Restore: job.Restore, Backup: job.Backup})
 	}
 	if err != nil {
-		return ferryman.RestorePoint{}, errors.Join(err, b.DiscardRestore(ctx, job))
+		return model.RestorePoint{}, errors.Join(err, b.DiscardRestore(ctx, job))
 	}
 	return point, nil
 }
 
 // download writes the files of job.Backup into job.Dir.
-func (b *backups) download(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
+func (b *backups) download(ctx context.Context, job dbhooks.BackupJob) (point model.RestorePoint, err error) {
 	err = b.withRepository(ctx, job, backupstore.Read, func(repo *backupstore.Repository) error {
 		m, err := repo.Manifest(ctx, job.Backup.ID)
 		if err != nil {
 			return err
 		}
 		backup := describe(m)
-		point = ferryman.RestorePoint{Backup: m.ID, End: backup.End}
-		progress := &meter{job: job, work: ferryman.Work{What: "is downloading a backup", Total: backup.Size}}
+		point = model.RestorePoint{Backup: m.ID, End: backup.End}
+		progress := &meter{job: job, work: model.Work{What: "is downloading a backup", Total: backup.Size}}
 		return repo.Download(ctx, m, job.Dir, progress.add)
 	})
 	return point, err
@@ -71,10 +71,10 @@ type downloadChecker interface {
 	BeforeDownload(ctx context.Context, job dbhooks.BackupJob) error
 }
 
-func (b *backups) downloadAndCheck(ctx context.Context, job dbhooks.BackupJob) (ferryman.RestorePoint, error) {
+func (b *backups) downloadAndCheck(ctx context.Context, job dbhooks.BackupJob) (model.RestorePoint, error) {
 	if checker, ok := b.engine.(downloadChecker); ok {
 		if err := checker.BeforeDownload(ctx, job); err != nil {
-			return ferryman.RestorePoint{}, err
+			return model.RestorePoint{}, err
 		}
 	}
 	point, err := b.download(ctx, job)
@@ -94,7 +94,7 @@ func (b *backups) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 		err = json.Unmarshal(text, &r)
 	}
 	if errors.Is(err, fs.ErrNotExist) || err == nil && r.Restore != job.Restore {
-		return "", fmt.Errorf("%w: the data restored from the backup are no longer in %s", ferryman.ErrInvalid, b.workDir)
+		return "", fmt.Errorf("%w: the data restored from the backup are no longer in %s", model.ErrInvalid, b.workDir)
 	}
 	if err != nil {
 		return "", fmt.Errorf("cannot read the file that records which backup was restored: %w", err)
@@ -115,7 +115,7 @@ func (b *backups) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 func (b *backups) activate(ctx context.Context, job dbhooks.BackupJob) (setAside string, err error) {
 	// An engine takes missing files for ones that it has already installed.
 	if _, err := os.Stat(job.Dir); err != nil {
-		return "", fmt.Errorf("%w: the directory with the restored data is missing or inaccessible: %w", ferryman.ErrInvalid, err)
+		return "", fmt.Errorf("%w: the directory with the restored data is missing or inaccessible: %w", model.ErrInvalid, err)
 	}
 	if job.TakeOver {
 		err := b.withRepository(ctx, job, backupstore.TakeOver, func(*backupstore.Repository) error { return nil })

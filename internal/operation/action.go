@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // An Action is a request, transition, step or planner rule. The zero value is always admitted.
@@ -16,7 +16,7 @@ type Action struct {
 	// Stalled are the phases that it preempts once they have lasted for switchoverTimeout.
 	Stalled Set
 	// For is the rule on whose behalf it runs, if it may help an operation to finish in a freeze.
-	For ferryman.Rule
+	For model.Rule
 }
 
 // Managed is what ordinary work needs: a cluster that is neither paused nor frozen.
@@ -39,56 +39,56 @@ var (
 )
 
 // Requests has the action of each request that an operation can exclude.
-var Requests = map[ferryman.RequestKind]Action{
+var Requests = map[model.RequestKind]Action{
 	// A stalled role change is a reason to pause, but a recent one is about to restore writes.
-	ferryman.RequestUnmanage:     {Needs: PrimaryRole, Despite: RestoreLoading, Stalled: Switchover | Failover | Restore | MajorResuming},
-	ferryman.RequestRestore:      {Needs: Managed | Data, Stalled: restoreCommitted},
-	ferryman.RequestAdopt:        {Needs: Data},
-	ferryman.RequestUndo:         {Needs: Version},
-	ferryman.RequestFailover:     {Needs: Databases},
-	ferryman.RequestReinit:       {Needs: Managed},
-	ferryman.RequestRestartNode:  {Needs: Managed},
-	ferryman.RequestBackup:       Backup,
-	ferryman.RequestFullBackup:   Backup,
-	ferryman.RequestVerifyBackup: Backup,
-	ferryman.RequestListBackups:  Backup,
+	model.RequestUnmanage:     {Needs: PrimaryRole, Despite: RestoreLoading, Stalled: Switchover | Failover | Restore | MajorResuming},
+	model.RequestRestore:      {Needs: Managed | Data, Stalled: restoreCommitted},
+	model.RequestAdopt:        {Needs: Data},
+	model.RequestUndo:         {Needs: Version},
+	model.RequestFailover:     {Needs: Databases},
+	model.RequestReinit:       {Needs: Managed},
+	model.RequestRestartNode:  {Needs: Managed},
+	model.RequestBackup:       Backup,
+	model.RequestFullBackup:   Backup,
+	model.RequestVerifyBackup: Backup,
+	model.RequestListBackups:  Backup,
 
-	ferryman.RequestReclaimBackups: Backup,
-	ferryman.RequestUndoMajor:      {Needs: Managed | Data, Despite: MajorReserve | MajorResuming},
-	ferryman.RequestReleaseReserve: {Needs: Managed | PrimaryRole},
+	model.RequestReclaimBackups: Backup,
+	model.RequestUndoMajor:      {Needs: Managed | Data, Despite: MajorReserve | MajorResuming},
+	model.RequestReleaseReserve: {Needs: Managed | PrimaryRole},
 }
 
 // Moves has the action of each transition that an operation can exclude.
-var Moves = map[ferryman.TransitionKind]Action{
-	ferryman.MovePrimary:         {Needs: Databases},
-	ferryman.MoveLease:           {Needs: Databases | Lease},
-	ferryman.MoveSyncReplicas:    {Needs: Lease},
-	ferryman.MoveHistory:         RelyOnPrimary,
-	ferryman.MoveBeginPassage:    {Needs: Managed | Updates},
-	ferryman.MoveBeginBootstrap:  {Needs: Databases | Repository},
-	ferryman.MoveFenceRestore:    {Needs: Changes | PrimaryRole},
-	ferryman.MoveDemoteCluster:   {Needs: Managed | PrimaryRole | Repository},
-	ferryman.MoveStandbySeeded:   {Needs: Managed},
-	ferryman.MovePromoteCluster:  {Needs: Managed},
-	ferryman.MoveExpirePromotion: {Needs: Managed},
-	ferryman.MoveBeginMajor:      {Needs: Managed | Updates},
-	ferryman.MoveMajor:           MajorWork,
+var Moves = map[model.TransitionKind]Action{
+	model.MovePrimary:         {Needs: Databases},
+	model.MoveLease:           {Needs: Databases | Lease},
+	model.MoveSyncReplicas:    {Needs: Lease},
+	model.MoveHistory:         RelyOnPrimary,
+	model.MoveBeginPassage:    {Needs: Managed | Updates},
+	model.MoveBeginBootstrap:  {Needs: Databases | Repository},
+	model.MoveFenceRestore:    {Needs: Changes | PrimaryRole},
+	model.MoveDemoteCluster:   {Needs: Managed | PrimaryRole | Repository},
+	model.MoveStandbySeeded:   {Needs: Managed},
+	model.MovePromoteCluster:  {Needs: Managed},
+	model.MoveExpirePromotion: {Needs: Managed},
+	model.MoveBeginMajor:      {Needs: Managed | Updates},
+	model.MoveMajor:           MajorWork,
 }
 
 // Step returns the action of a step that a rule proposes.
-func Step(op ferryman.Op, rule ferryman.Rule) Action {
-	if rule == ferryman.RuleMajor {
+func Step(op model.Op, rule model.Rule) Action {
+	if rule == model.RuleMajor {
 		return MajorWork
 	}
 	a := Action{Needs: Managed, For: rule}
 	switch op {
-	case ferryman.OpPromote, ferryman.OpUnfence:
+	case model.OpPromote, model.OpUnfence:
 		a.Needs |= Writes
-	case ferryman.OpClone, ferryman.OpFollow, ferryman.OpRewind:
+	case model.OpClone, model.OpFollow, model.OpRewind:
 		a.Needs |= Replication
-	case ferryman.OpBackupPrepare, ferryman.OpBackupCreate, ferryman.OpBackupVerify, ferryman.OpBackupExpire:
-		a.Needs, a.Despite = Backup.Needs, RestorePreparing.If(op == ferryman.OpBackupPrepare)
-	case ferryman.OpRestoreCopy, ferryman.OpRestoreDiscard:
+	case model.OpBackupPrepare, model.OpBackupCreate, model.OpBackupVerify, model.OpBackupExpire:
+		a.Needs, a.Despite = Backup.Needs, RestorePreparing.If(op == model.OpBackupPrepare)
+	case model.OpRestoreCopy, model.OpRestoreDiscard:
 		a.Needs = Databases
 	}
 	return a
@@ -113,8 +113,8 @@ func (op *Operation) claims(active Set, c Claim) bool {
 	return slices.ContainsFunc(op.phases, func(p phase) bool { return p.set&active != 0 && p.claims&c != 0 })
 }
 
-// Admit returns an error that wraps ferryman.ErrRefused if an operation in s excludes a.
-func Admit(s *ferryman.State, now time.Time, a Action) error {
+// Admit returns an error that wraps model.ErrRefused if an operation in s excludes a.
+func Admit(s *model.State, now time.Time, a Action) error {
 	active := Active(s)
 	if Conflict(active, a) == nil {
 		return nil
@@ -129,8 +129,8 @@ func Admit(s *ferryman.State, now time.Time, a Action) error {
 		return nil
 	case Conflict(active&^a.Stalled, a) == nil:
 		return fmt.Errorf("%w: a %s is in progress; retry when it has finished, or has stalled for %s",
-			ferryman.ErrRefused, op.Name, timeout)
+			model.ErrRefused, op.Name, timeout)
 	default:
-		return fmt.Errorf("%w: %s", ferryman.ErrRefused, op.Explain(s))
+		return fmt.Errorf("%w: %s", model.ErrRefused, op.Explain(s))
 	}
 }

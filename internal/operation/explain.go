@@ -1,34 +1,34 @@
 package operation
 
-import "ferryman"
+import "ferryman/model"
 
 const seeStatus = "; `ferryman status` shows what it is waiting for"
 
-func explainPause(*ferryman.State) string { return "Ferryman is paused; run `ferryman resume` first" }
+func explainPause(*model.State) string { return "Ferryman is paused; run `ferryman resume` first" }
 
-func explainFreeze(s *ferryman.State) string {
+func explainFreeze(s *model.State) string {
 	return "the cluster was frozen by " + s.Frozen.By + "; run `ferryman unfreeze` first"
 }
 
-func explainRolloutPause(s *ferryman.State) string {
+func explainRolloutPause(s *model.State) string {
 	hold, _ := s.RolloutHold()
 	return "the rollout is " + hold
 }
 
-func explainSwitchover(s *ferryman.State) string {
+func explainSwitchover(s *model.State) string {
 	return "a switchover to " + s.Members[s.Switchover.To].Name + " is in progress" + seeStatus
 }
 
-func explainFailover(s *ferryman.State) string {
+func explainFailover(s *model.State) string {
 	return "a failover from " + s.Members[s.Failover.From].Name + " is in progress" + seeStatus
 }
 
-func explainStandby(*ferryman.State) string {
+func explainStandby(*model.State) string {
 	return "this is a standby cluster; to make it writable, set standby.promote in the desired state"
 }
 
 // ExplainRestore describes the restore in progress and how to end it.
-func ExplainRestore(s *ferryman.State) string {
+func ExplainRestore(s *model.State) string {
 	const text = "a restore is in progress"
 	switch r := s.Restore; {
 	case r.Committed() && s.Topology != nil:
@@ -42,26 +42,26 @@ func ExplainRestore(s *ferryman.State) string {
 }
 
 // ExplainRollout describes the rollout in progress and how to end it.
-func ExplainRollout(s *ferryman.State) string {
+func ExplainRollout(s *model.State) string {
 	for part, p := range s.Rollout.Parts {
-		forward := p.Status == ferryman.PartOpen || p.Status == ferryman.PartHalted
-		if forward && !p.First && (part != ferryman.PartDatabase || !s.Beyond(p)) {
+		forward := p.Status == model.PartOpen || p.Status == model.PartHalted
+		if forward && !p.First && (part != model.PartDatabase || !s.Beyond(p)) {
 			return "a rollout is in progress; wait for it, or run `ferryman rollout abort` to roll it back"
 		}
 	}
-	if s.Rollout.Part(ferryman.PartDatabase).Status == ferryman.PartReverting ||
-		s.Rollout.Part(ferryman.PartAgents).Status == ferryman.PartReverting {
+	if s.Rollout.Part(model.PartDatabase).Status == model.PartReverting ||
+		s.Rollout.Part(model.PartAgents).Status == model.PartReverting {
 		return "a rollback is in progress; wait for it, or publish a new desired state"
 	}
 	return "a rollout is in progress; wait for it, or publish a new desired state"
 }
 
 // ExplainMajor describes the major upgrade in progress and how to end it.
-func ExplainMajor(s *ferryman.State) string {
+func ExplainMajor(s *model.State) string {
 	switch m := s.Major; {
 	case m.Undecided():
 		return "a major upgrade is in progress; wait for it, or run `ferryman rollout abort` to cancel it"
-	case m.In(ferryman.MajorUndoing):
+	case m.In(model.MajorUndoing):
 		return "a major upgrade is being undone" + seeStatus
 	case m.Holds(s.Primary.Node):
 		return "the primary has yet to start after a major upgrade" + seeStatus
@@ -70,7 +70,7 @@ func ExplainMajor(s *ferryman.State) string {
 }
 
 // ExplainReserve says how to end the reserve of a major upgrade.
-func ExplainReserve(s *ferryman.State) string {
+func ExplainReserve(s *model.State) string {
 	return s.NodeName(s.Major.Reserve) + " is the reserve of a major upgrade; give up the way back with " +
 		"`ferryman rollout release-reserve` first"
 }

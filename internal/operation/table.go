@@ -7,7 +7,7 @@ package operation
 import (
 	"cmp"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A Claim is a set of things that a phase reserves for itself.
@@ -63,10 +63,10 @@ const (
 type Operation struct {
 	Name string
 	// Explain says what is in progress and what ends it. Any command that it names is accepted.
-	Explain func(*ferryman.State) string
+	Explain func(*model.State) string
 	phases  []phase
 	// finishers are the rules that a freeze lets run while the operation claims PrimaryRole.
-	finishers []ferryman.Rule
+	finishers []model.Rule
 }
 
 type phase struct {
@@ -82,15 +82,15 @@ var table = []Operation{
 	{"switchover", explainSwitchover, []phase{
 		{Switchover, PrimaryRole},
 		{SwitchoverUndecided, Writes},
-	}, []ferryman.Rule{ferryman.RulePrimary, ferryman.RuleRepair}},
+	}, []model.Rule{model.RulePrimary, model.RuleRepair}},
 	{"failover", explainFailover, []phase{
 		{Failover, PrimaryRole | Writes | Lease},
-	}, []ferryman.Rule{ferryman.RulePrimary, ferryman.RuleRepair}},
+	}, []model.Rule{model.RulePrimary, model.RuleRepair}},
 	{"restore", ExplainRestore, []phase{
 		{Restore, Data | Repository},
 		{RestoreFencing, PrimaryRole | Writes},
 		{restoreCommitted, PrimaryRole | Replication},
-	}, []ferryman.Rule{ferryman.RulePrimary, ferryman.RuleRepair, ferryman.RuleRestore}},
+	}, []model.Rule{model.RulePrimary, model.RuleRepair, model.RuleRestore}},
 	{"demotion", explainStandby, []phase{{Demotion, Databases}}, nil},
 	{"standby", explainStandby, []phase{{Standby, Data | Writes}}, nil},
 	{"major upgrade", ExplainMajor, []phase{
@@ -98,12 +98,12 @@ var table = []Operation{
 		{MajorStopped, Databases | Updates | Version},
 		{MajorStopped | MajorResuming, PrimaryRole | Writes | Data | Repository},
 		{MajorReserve, Data},
-	}, []ferryman.Rule{ferryman.RulePrimary, ferryman.RuleRepair}},
+	}, []model.Rule{model.RulePrimary, model.RuleRepair}},
 	{"rollout", ExplainRollout, []phase{{Rollout, Version}}, nil},
 }
 
 // Active returns the phases that are in progress in s.
-func Active(s *ferryman.State) Set {
+func Active(s *model.State) Set {
 	sw, r, m := s.Switchover, s.Restore, s.Major
 	_, held := s.RolloutHold()
 	return Pause.If(s.Unmanaged != nil) | Freeze.If(s.Frozen != nil) | RolloutPause.If(held) |
@@ -111,10 +111,10 @@ func Active(s *ferryman.State) Set {
 		cmp.Or(SwitchoverUndecided.If(sw != nil && !sw.Committed && sw.Back == ""), SwitchoverEnding.If(sw != nil)) |
 		cmp.Or(
 			RestoreLoading.If(r.Committed() && s.Topology != nil),
-			RestorePreparing.If(r.In(ferryman.RestorePreparing)),
-			RestoreFencing.If(r.In(ferryman.RestoreFencing)),
-			RestoreActivating.If(r.In(ferryman.RestoreActivating)),
-			RestoreStarting.If(r.In(ferryman.RestoreStarting)),
+			RestorePreparing.If(r.In(model.RestorePreparing)),
+			RestoreFencing.If(r.In(model.RestoreFencing)),
+			RestoreActivating.If(r.In(model.RestoreActivating)),
+			RestoreStarting.If(r.In(model.RestoreStarting)),
 			RestoreCopying.If(r.Open())) |
 		cmp.Or(MajorStopped.If(m.BlocksWrites()), MajorResuming.If(m.Holds(s.Primary.Node)), MajorRehearsing.If(m.Undecided())) |
 		MajorReserve.If(m != nil && m.IsReserve(m.Reserve))

@@ -6,12 +6,12 @@ import (
 	"maps"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Tokens returns s without the hashes of its join tokens. A joining node proves only that it knows
 // the hash, so the hash is as secret as the token. Everything else is kept, for administrators.
-func Tokens(s ferryman.State) ferryman.State {
+func Tokens(s model.State) model.State {
 	s.Tokens = maps.Clone(s.Tokens)
 	for id, token := range s.Tokens {
 		token.Hash = ""
@@ -51,7 +51,7 @@ func field(at place, value string) string {
 	switch {
 	case at.parent == "parameters":
 		return parameter(at.key, value)
-	case at.key == "old" || at.key == "new": // a ferryman.Pending
+	case at.key == "old" || at.key == "new": // a model.Pending
 		return parameter(at.name, value)
 	case at.key == "hash" && at.grandparent == "tokens",
 		at.key == "payload" && at.parent == "envelope": // an encoded copy of the desired state

@@ -6,30 +6,30 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Adoption prints the steps by which the cluster would adopt a node's database. It returns an error
 // if the database cannot be adopted now.
-func Adoption(w io.Writer, rep ferryman.Report, node string) error {
+func Adoption(w io.Writer, rep model.Report, node string) error {
 	r := report{rep}
 	m, ok := rep.State.Member(node)
 	if !ok {
-		return fmt.Errorf("%w: %q is not a member of this cluster", ferryman.ErrInvalid, node)
+		return fmt.Errorf("%w: %q is not a member of this cluster", model.ErrInvalid, node)
 	}
 	v := rep.View.Nodes[m.ID]
 	if rep.State.Primary.Epoch > 0 {
 		return fmt.Errorf("%w: the cluster already has a database, with %s as its primary",
-			ferryman.ErrRefused, r.name(rep.State.Primary.Node))
+			model.ErrRefused, r.name(rep.State.Primary.Node))
 	}
-	i := slices.IndexFunc(v.Status.Services, func(s ferryman.ServiceStatus) bool { return s.Instance.Initialised })
+	i := slices.IndexFunc(v.Status.Services, func(s model.ServiceStatus) bool { return s.Instance.Initialised })
 	if i < 0 {
-		return fmt.Errorf("%w: the agent on %s found no database", ferryman.ErrRefused, m.Name)
+		return fmt.Errorf("%w: the agent on %s found no database", model.ErrRefused, m.Name)
 	}
 	s := v.Status.Services[i]
 	known := s.Instance.Adoption
 	if known == nil {
-		known = &ferryman.Adoption{}
+		known = &model.Adoption{}
 	}
 	p := newPage(w, Options{})
 	p.printf("Adopting the database on %s (%s %s, %s) will:", m.Name, s.Engine, orDash(s.Instance.Version), s.Address)
@@ -76,7 +76,7 @@ func Adoption(w io.Writer, rep ferryman.Report, node string) error {
 	list("Changes:", known.Changes)
 	list("Fix first:", known.Wrong)
 	if p.err == nil && len(known.Wrong) > 0 {
-		return fmt.Errorf("%w: the database on %s cannot be adopted until these problems are fixed", ferryman.ErrRefused, m.Name)
+		return fmt.Errorf("%w: the database on %s cannot be adopted until these problems are fixed", model.ErrRefused, m.Name)
 	}
 	return p.err
 }

@@ -6,7 +6,7 @@ import (
 	"io"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // backups prints the state of each repository to which the cluster writes.
@@ -19,7 +19,7 @@ func (r report) backups(p *page) {
 }
 
 // repository prints the newest backup, the restorable times and the last test restore.
-func (r report) repository(p *page, b *ferryman.BackupSet) {
+func (r report) repository(p *page, b *model.BackupSet) {
 	s, where, list := r.BackupStatusOf(b.Second), text{}, "ferryman backups list"
 	if b.Second {
 		where.s, list = "second repository: ", list+" --second"
@@ -40,7 +40,7 @@ func (r report) repository(p *page, b *ferryman.BackupSet) {
 		proof = text{s: fmt.Sprintf("; verified %s ago by a restore that took %s", r.ago(v.At), took(v.Took.Std()))}
 	} else if s.Last == nil {
 		proof = text{}
-	} else if b.Policy.VerifyEvery == ferryman.Never {
+	} else if b.Policy.VerifyEvery == model.Never {
 		proof = text{s: "; not verified (verifyEvery: never)"}
 	}
 	p.line(text{"Backups ", dim}, where, last, next, proof)
@@ -62,7 +62,7 @@ func (r report) repository(p *page, b *ferryman.BackupSet) {
 }
 
 // describeRange rounds inward, so that both printed times can be restored.
-func describeRange(r ferryman.RestoreRange) string {
+func describeRange(r model.RestoreRange) string {
 	from, to := r.From.Add(time.Second-1).Truncate(time.Second), r.To.Truncate(time.Second)
 	if from.After(to) {
 		const exact = time.DateTime + ".000000 MST"
@@ -77,16 +77,16 @@ const restoreShownFor = time.Hour
 // backupProblems returns the rows that backups add to the section on attention.
 func (r report) backupProblems() (rows [][]text) {
 	for _, second := range []bool{false, true} {
-		for _, problem := range cmp.Or(r.BackupStatusOf(second), &ferryman.BackupStatus{}).Problems {
+		for _, problem := range cmp.Or(r.BackupStatusOf(second), &model.BackupStatus{}).Problems {
 			rows = append(rows, []text{{"backups", red}, {s: problem}})
 		}
 	}
 	if r.State.PartlyRestored {
-		rows = append(rows, []text{{"restore", red}, {s: ferryman.PartlyRestoredText}})
+		rows = append(rows, []text{{"restore", red}, {s: model.PartlyRestoredText}})
 	}
-	if last := r.State.Restore; last.In(ferryman.RestoreFailed) && r.Time.Sub(last.Since) < restoreShownFor {
+	if last := r.State.Restore; last.In(model.RestoreFailed) && r.Time.Sub(last.Since) < restoreShownFor {
 		rows = append(rows, []text{{"restore", amber},
-			{s: fmt.Sprintf("did not complete (%s ago): %s", r.ago(last.Since), ferryman.Brief(last.Reason))}})
+			{s: fmt.Sprintf("did not complete (%s ago): %s", r.ago(last.Since), model.Brief(last.Reason))}})
 	}
 	return rows
 }
@@ -101,19 +101,19 @@ func (r report) restoreRows() [][]text {
 	if s.Committed() {
 		stage = string(s.Phase) + ", committed"
 	}
-	return [][]text{{{"restore to " + s.Target.String() + ferryman.InRepository(s.Second), amber}, {s: r.ago(s.Began)},
+	return [][]text{{{"restore to " + s.Target.String() + model.InRepository(s.Second), amber}, {s: r.ago(s.Began)},
 		{"requested by " + s.By + "; " + stage, dim}}}
 }
 
 // stepProgress returns the progress that a backup or restore step has reported, or "".
-func (r report) stepProgress(s ferryman.Step) string {
+func (r report) stepProgress(s model.Step) string {
 	if p := r.View.Nodes[s.Node].Status.Backup; p != nil && p.Step == s.ID {
 		return r.name(s.Node) + " " + p.Work.String() + secondNote(s)
 	}
 	return ""
 }
 
-func secondNote(s ferryman.Step) string {
+func secondNote(s model.Step) string {
 	if s.OnSecond() {
 		return " (second repository)"
 	}
@@ -121,7 +121,7 @@ func secondNote(s ferryman.Step) string {
 }
 
 // BackupActivity returns one line on what backups or a restore are doing or waiting for, or "".
-func BackupActivity(rep ferryman.Report) string {
+func BackupActivity(rep model.Report) string {
 	r, running := report{rep}, ""
 	for _, s := range r.State.Ledger {
 		if !s.Open() || s.Args.Backup == nil {
@@ -133,23 +133,23 @@ func BackupActivity(rep ferryman.Report) string {
 		running = fmt.Sprintf("operation %s is running on %s%s", s.Op, r.name(s.Node), secondNote(s))
 	}
 	for _, w := range r.Decision.Waits {
-		if w.Rule == ferryman.RuleRestore || w.Rule == ferryman.RuleBackup {
-			return ferryman.Brief(w.Reason)
+		if w.Rule == model.RuleRestore || w.Rule == model.RuleBackup {
+			return model.Brief(w.Reason)
 		}
 	}
-	if w := r.AssessWrites(); running == "" && w.Status != ferryman.WritesAvailable {
+	if w := r.AssessWrites(); running == "" && w.Status != model.WritesAvailable {
 		return "waiting for the database: " + w.Reason
 	}
 	return running
 }
 
 // Backups prints the catalog of a cluster that has a backups block.
-func Backups(w io.Writer, rep ferryman.Report, o Options) error {
+func Backups(w io.Writer, rep model.Report, o Options) error {
 	return report{rep}.catalog(newPage(w, o), false)
 }
 
 // SecondBackups prints the catalog of a cluster's second repository.
-func SecondBackups(w io.Writer, rep ferryman.Report, o Options) error {
+func SecondBackups(w io.Writer, rep model.Report, o Options) error {
 	return report{rep}.catalog(newPage(w, o), true)
 }
 
@@ -211,10 +211,10 @@ func (r report) catalog(p *page, second bool) error {
 
 // RestorePreview has the fields of plan.RestorePreview.
 type RestorePreview struct {
-	Target ferryman.RestoreTarget
-	Backup ferryman.Backup
-	Node   ferryman.NodeID
-	Ranges []ferryman.RestoreRange
+	Target model.RestoreTarget
+	Backup model.Backup
+	Node   model.NodeID
+	Ranges []model.RestoreRange
 
 	NeedsEmpty bool
 	Obstacle   string
@@ -222,7 +222,7 @@ type RestorePreview struct {
 }
 
 // RestorePlan prints what a restore would do, and what it would remove from the database.
-func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Options) error {
+func RestorePlan(w io.Writer, rep model.Report, plan RestorePreview, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	row := func(label, format string, args ...any) {
 		p.line(text{fmt.Sprintf("%-8s", label), dim}, text{s: fmt.Sprintf(format, args...)})
@@ -261,7 +261,7 @@ func RestorePlan(w io.Writer, rep ferryman.Report, plan RestorePreview, o Option
 	if plan.Obstacle != "" {
 		row("Warning", "%s", plan.Obstacle)
 	}
-	if known := (ferryman.Catalog{Ranges: plan.Ranges}); known.EndsBefore(plan.Target) {
+	if known := (model.Catalog{Ranges: plan.Ranges}); known.EndsBefore(plan.Target) {
 		row("Warning", "the archive is only known to reach %s; if it ends before the target, the restore "+
 			"fails and changes nothing", Timestamp(plan.Ranges[len(plan.Ranges)-1].To))
 	}

@@ -6,31 +6,31 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func TestBackupsWithAnArchive(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2027, 1, 15, 12, 0, 0, 0, time.UTC)
 	ago := func(hours time.Duration) time.Time { return now.Add(-hours*time.Hour + time.Second/2) }
-	backup := ferryman.Backup{ID: "b2", Incremental: true, Began: ago(4), Ended: ago(3)}
-	ranges := []ferryman.RestoreRange{{From: ago(9), To: ago(7)}, {From: ago(3), To: ago(1)}}
-	r := ferryman.Report{Time: now, State: ferryman.State{
-		Accepted: &ferryman.Accepted{Document: ferryman.Document{Backups: &ferryman.BackupPolicy{}}},
-		Members:  map[ferryman.NodeID]ferryman.Member{"a": {ID: "a", Name: "n1"}},
-		Primary:  ferryman.Primary{Node: "a", Epoch: 1},
-		Backups: &ferryman.BackupState{
-			Catalog: ferryman.Catalog{Backups: []ferryman.Backup{backup}, Ranges: ranges, Omitted: 5},
-			Create:  ferryman.BackupAttempts{Began: backup.Began},
+	backup := model.Backup{ID: "b2", Incremental: true, Began: ago(4), Ended: ago(3)}
+	ranges := []model.RestoreRange{{From: ago(9), To: ago(7)}, {From: ago(3), To: ago(1)}}
+	r := model.Report{Time: now, State: model.State{
+		Accepted: &model.Accepted{Document: model.Document{Backups: &model.BackupPolicy{}}},
+		Members:  map[model.NodeID]model.Member{"a": {ID: "a", Name: "n1"}},
+		Primary:  model.Primary{Node: "a", Epoch: 1},
+		Backups: &model.BackupState{
+			Catalog: model.Catalog{Backups: []model.Backup{backup}, Ranges: ranges, Omitted: 5},
+			Create:  model.BackupAttempts{Began: backup.Began},
 		},
-		Restore: &ferryman.Restore{Phase: ferryman.RestoreCopying, By: "anna", Began: ago(1)},
-		Ledger:  []ferryman.Step{{ID: 4, Op: ferryman.OpRestoreCopy, Node: "a", Args: ferryman.Args{Backup: &ferryman.BackupArgs{}}}},
+		Restore: &model.Restore{Phase: model.RestoreCopying, By: "anna", Began: ago(1)},
+		Ledger:  []model.Step{{ID: 4, Op: model.OpRestoreCopy, Node: "a", Args: model.Args{Backup: &model.BackupArgs{}}}},
 	}}
-	archive := &ferryman.ArchiveStatus{Error: "no route to host", Pending: 1 << 30, FullIn: ferryman.Duration(90 * time.Minute)}
-	r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{"a": {Reachable: true, Status: ferryman.NodeStatus{
-		Services: []ferryman.ServiceStatus{{Instance: ferryman.Instance{Archive: archive}}},
-		Backup:   &ferryman.BackupProgress{Step: 4, Work: ferryman.Work{What: "is downloading", Done: 1024}},
+	archive := &model.ArchiveStatus{Error: "no route to host", Pending: 1 << 30, FullIn: model.Duration(90 * time.Minute)}
+	r.View.Nodes = map[model.NodeID]model.NodeView{"a": {Reachable: true, Status: model.NodeStatus{
+		Services: []model.ServiceStatus{{Instance: model.Instance{Archive: archive}}},
+		Backup:   &model.BackupProgress{Step: 4, Work: model.Work{What: "is downloading", Done: 1024}},
 	}}}
 	var out strings.Builder
 	err := errors.Join(render.Status(&out, r, render.Options{}), render.Backups(&out, r, render.Options{}),
@@ -57,9 +57,9 @@ func TestBackupsWithAnArchive(t *testing.T) {
 
 func TestRequiredDurabilityIsNeverShownAsAsynchronous(t *testing.T) {
 	t.Parallel()
-	r := ferryman.Report{State: ferryman.State{
-		Accepted: &ferryman.Accepted{Document: ferryman.Document{Database: ferryman.Database{Durability: ferryman.DurabilityRequired}}},
-		Primary:  ferryman.Primary{Node: "a", Epoch: 1, Lease: &ferryman.Lease{Enforced: true}},
+	r := model.Report{State: model.State{
+		Accepted: &model.Accepted{Document: model.Document{Database: model.Database{Durability: model.DurabilityRequired}}},
+		Primary:  model.Primary{Node: "a", Epoch: 1, Lease: &model.Lease{Enforced: true}},
 	}}
 	var out strings.Builder
 	err := render.Status(&out, r, render.Options{})
@@ -70,7 +70,7 @@ func TestRequiredDurabilityIsNeverShownAsAsynchronous(t *testing.T) {
 
 func TestEachEventIsOneLine(t *testing.T) {
 	t.Parallel()
-	r := ferryman.Report{State: ferryman.State{Events: []ferryman.Event{{Text: "clone failed:\nno entry\r\n\n\tno SSL\n"}}}}
+	r := model.Report{State: model.State{Events: []model.Event{{Text: "clone failed:\nno entry\r\n\n\tno SSL\n"}}}}
 	var out strings.Builder
 	err := render.Events(&out, r, render.Options{})
 	if err != nil || !strings.HasSuffix(out.String(), " clone failed: no entry | no SSL\n") {

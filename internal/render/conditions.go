@@ -1,11 +1,11 @@
 package render
 
-import "ferryman"
+import "ferryman/model"
 
 // conditions returns what an engine reports for the operator's attention.
-func conditions(in ferryman.Instance) (lines []text) {
+func conditions(in model.Instance) (lines []text) {
 	if in.LastError != "" {
-		lines = append(lines, text{"last error in the server log: " + ferryman.Brief(in.LastError), red})
+		lines = append(lines, text{"last error in the server log: " + model.Brief(in.LastError), red})
 	}
 	if in.Unobservable != "" {
 		lines = append(lines, text{because("the agent cannot query the database server", in.Unobservable), amber})

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The thresholds from which an inactive slot and an archive backlog are reported.
@@ -39,22 +39,22 @@ func (r report) details(p *page) {
 }
 
 // stream returns the primary's view of a replica, or the zero value.
-func (r report) stream(m ferryman.Member, s ferryman.ServiceStatus) ferryman.Stream {
+func (r report) stream(m model.Member, s model.ServiceStatus) model.Stream {
 	primary := r.View.Nodes[r.State.Primary.Node]
 	from, ok := primary.Status.Service(r.State.Primary.Slot)
 	if !ok || !primary.Reachable || from.Instance.Detail == nil || m.ID == r.State.Primary.Node {
-		return ferryman.Stream{}
+		return model.Stream{}
 	}
 	for _, one := range from.Instance.Detail.Streams {
 		if one.Name == s.Address {
 			return one
 		}
 	}
-	return ferryman.Stream{}
+	return model.Stream{}
 }
 
-func slots(all []ferryman.Slot) string {
-	var most ferryman.Bytes
+func slots(all []model.Slot) string {
+	var most model.Bytes
 	for _, s := range all {
 		most = max(most, s.Keeps)
 	}
@@ -64,7 +64,7 @@ func slots(all []ferryman.Slot) string {
 	return fmt.Sprintf("%d, retaining %s", len(all), most.Human())
 }
 
-func archive(a *ferryman.Archiving) text {
+func archive(a *model.Archiving) text {
 	switch {
 	case a == nil:
 		return text{s: "-"}
@@ -78,7 +78,7 @@ func archive(a *ferryman.Archiving) text {
 	return text{s: "up to date"}
 }
 
-func disk(d *ferryman.Disk) text {
+func disk(d *model.Disk) text {
 	if d == nil {
 		return text{s: "-"}
 	}
@@ -89,7 +89,7 @@ func disk(d *ferryman.Disk) text {
 	return t
 }
 
-func initOptions(d *ferryman.Detail) string {
+func initOptions(d *model.Detail) string {
 	switch {
 	case d.Encoding == "":
 		return "-"
@@ -100,7 +100,7 @@ func initOptions(d *ferryman.Detail) string {
 }
 
 // detailWarnings returns the conditions in d that need an operator's attention.
-func (r report) detailWarnings(d *ferryman.Detail) (all []string) {
+func (r report) detailWarnings(d *model.Detail) (all []string) {
 	if d == nil {
 		return nil
 	}
@@ -123,7 +123,7 @@ func (r report) detailWarnings(d *ferryman.Detail) (all []string) {
 	}
 	if a := d.Archive; a != nil && !a.Failed.IsZero() {
 		add("WAL archiving is failing (file %s failed %s ago; %s pending): %s", a.File, r.ago(a.Failed),
-			files(a.Waiting), cmp.Or(ferryman.Brief(a.Error), "see the server log"))
+			files(a.Waiting), cmp.Or(model.Brief(a.Error), "see the server log"))
 	} else if a != nil && a.Waiting >= longBacklog {
 		add("%d WAL files are waiting to be archived; after a switchover, this node "+
 			"cannot start replicating until they are archived", a.Waiting)
@@ -134,7 +134,7 @@ func (r report) detailWarnings(d *ferryman.Detail) (all []string) {
 	}
 	if d.HeldBy != "" {
 		add("queries on this replica are delaying the replay of %s of WAL; the oldest is %s (see pg_stat_activity)",
-			ferryman.Bytes(d.Received-d.Replayed).Human(), d.HeldBy)
+			model.Bytes(d.Received-d.Replayed).Human(), d.HeldBy)
 	}
 	if len(d.Restart) > 0 {
 		var changes []string

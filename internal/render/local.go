@@ -6,14 +6,14 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // LocalView is what a node knows when no leader is reachable.
 type LocalView struct {
 	Time   time.Time
-	Status ferryman.NodeStatus
-	State  ferryman.State
+	Status model.NodeStatus
+	State  model.State
 	Leader string // the leader's name, if the node knows of one
 	// LeaderContact is when the node last heard from a leader; zero if it never has.
 	LeaderContact time.Time
@@ -21,7 +21,7 @@ type LocalView struct {
 
 // Local prints the part of the status that needs no leader, and why the rest is unavailable.
 func Local(w io.Writer, v LocalView, o Options) error {
-	r := report{ferryman.Report{Time: v.Time, State: v.State}}
+	r := report{model.Report{Time: v.Time, State: v.State}}
 	p := newPage(w, o)
 	r.writes(p, v.Writes())
 	if !v.awaitsState() {
@@ -34,7 +34,7 @@ func Local(w io.Writer, v LocalView, o Options) error {
 	for _, s := range v.Status.Services {
 		in := s.Instance
 		rows = append(rows, []text{{s: s.Slot}, {s: orDash(in.Version)}, role(s), {s: position(in)},
-			{s: lag(in, 0)}, r.serviceState(ferryman.NodeView{}, s)})
+			{s: lag(in, 0)}, r.serviceState(model.NodeView{}, s)})
 	}
 	if len(rows) > 0 {
 		p.table("  ", []string{"SERVICE", "VERSION", "ROLE", positionHeading(v.Status.Services), "LAG", "STATE"}, rows)
@@ -93,7 +93,7 @@ func (v LocalView) Missing() string {
 		return fmt.Sprintf("Raft leader %s is unreachable; check its agent and the network", v.Leader)
 	}
 	var others []string
-	for _, m := range (report{ferryman.Report{State: v.State}}).members() {
+	for _, m := range (report{model.Report{State: v.State}}).members() {
 		if m.ID != v.Status.ID && !m.Lost {
 			others = append(others, m.Name+" ("+m.Address+")")
 		}
@@ -112,7 +112,7 @@ func (v LocalView) Missing() string {
 		"the agents on " + strings.Join(others, ", ")
 	if l := v.State.Primary.Lease; l != nil && l.Enforced {
 		missing += "; until then there is no failover, and the primary accepts writes only while it holds its lease"
-		if v.State.Format >= ferryman.FormatControls {
+		if v.State.Format >= model.FormatControls {
 			missing += "; failsafe mode extends that lease while the primary can reach all replica hosts"
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file has the progress of a major upgrade and the state of its reserve. major_findings.go has
@@ -14,8 +14,8 @@ import (
 
 // AwaitsApproval reports whether a major upgrade has been rehearsed and needs `ferryman rollout
 // continue`.
-func AwaitsApproval(s ferryman.State) bool {
-	return s.Major.In(ferryman.MajorRehearsed) && s.Major.Approved.IsZero()
+func AwaitsApproval(s model.State) bool {
+	return s.Major.In(model.MajorRehearsed) && s.Major.Approved.IsZero()
 }
 
 // MajorProgress is an unfinished major upgrade, as Status prints it.
@@ -43,41 +43,41 @@ func (r report) majorProgress() *MajorProgress {
 	}
 }
 
-func majorChange(m *ferryman.MajorUpgrade) string { return goal(m.From) + " → " + goal(m.To) }
+func majorChange(m *model.MajorUpgrade) string { return goal(m.From) + " → " + goal(m.To) }
 
 // MajorPhase returns in words what a major upgrade is doing, or "" if it needs nothing more.
-func MajorPhase(rep ferryman.Report) string { return report{rep}.majorPhase().s }
+func MajorPhase(rep model.Report) string { return report{rep}.majorPhase().s }
 
 func (r report) majorPhase() text {
 	switch m := r.State.Major; {
-	case m.In(ferryman.MajorRehearsing):
+	case m.In(model.MajorRehearsing):
 		return text{"rehearsing; clients are not affected", amber}
 	case AwaitsApproval(r.State):
 		return text{"rehearsed, waiting for approval", amber}
-	case m.In(ferryman.MajorRehearsed):
+	case m.In(model.MajorRehearsed):
 		return text{"approved, waiting to begin", amber}
-	case m.In(ferryman.MajorPreparing):
+	case m.In(model.MajorPreparing):
 		return text{"preparing; writes will soon be blocked for about " + m.Downtime().String(), amber}
-	case m.In(ferryman.MajorConverting):
+	case m.In(model.MajorConverting):
 		return text{fmt.Sprintf("converting for %s (expected %s, limit %s); writes are blocked",
 			r.ago(m.Since), m.Downtime(), r.maxDowntime()), red}
-	case m.In(ferryman.MajorFinishing) && !m.Analyzed && r.AssessWrites().Status != ferryman.WritesAvailable:
+	case m.In(model.MajorFinishing) && !m.Analyzed && r.AssessWrites().Status != model.WritesAvailable:
 		return text{"converted; starting the new version", amber}
-	case m.In(ferryman.MajorFinishing) && !m.Analyzed:
+	case m.In(model.MajorFinishing) && !m.Analyzed:
 		return text{"converted; gathering statistics", amber}
-	case m.In(ferryman.MajorFinishing):
+	case m.In(model.MajorFinishing):
 		return text{"converted; cleaning up", amber}
-	case m.In(ferryman.MajorReversible):
+	case m.In(model.MajorReversible):
 		return text{"done " + r.ago(m.Committed) + " ago; the reserve is kept", green}
-	case m.In(ferryman.MajorChecking):
+	case m.In(model.MajorChecking):
 		return text{"checking what an undo would lose", amber}
-	case m.In(ferryman.MajorUndoing):
+	case m.In(model.MajorUndoing):
 		return text{"undoing for " + r.ago(m.Since) + "; writes are blocked", red}
 	case r.heldNodes() == "":
 		return text{}
-	case m.In(ferryman.MajorUndone):
+	case m.In(model.MajorUndone):
 		return text{"undone; waiting for " + r.heldNodes(), amber}
-	case m.In(ferryman.MajorFailed):
+	case m.In(model.MajorFailed):
 		return text{"given up; waiting for " + r.heldNodes(), amber}
 	}
 	return text{"done; waiting for " + r.heldNodes(), amber}
@@ -114,7 +114,7 @@ func (r report) major(p *page) {
 // reserveCommands names the two ways to end an upgrade that waits with its reserve, or returns "".
 func (r report) reserveCommands() string {
 	m := r.State.Major
-	if !m.In(ferryman.MajorReversible) {
+	if !m.In(model.MajorReversible) {
 		return ""
 	}
 	return "`ferryman rollout undo --major` returns to " + goal(m.From) +
@@ -130,10 +130,10 @@ func (r report) reserve() text {
 	}
 	kept := fmt.Sprintf("%s stays on %s; ", w.Reserve, w.Version)
 	switch w.Status {
-	case ferryman.WayBackIncomplete:
+	case model.WayBackIncomplete:
 		return text{kept + "the way back is INCOMPLETE", red}
-	case ferryman.WayBackUnknown:
-		return text{kept + "the way back is unconfirmed: " + ferryman.Brief(w.Reason), amber}
+	case model.WayBackUnknown:
+		return text{kept + "the way back is unconfirmed: " + model.Brief(w.Reason), amber}
 	}
 	return text{kept + "the way back is complete", green}
 }
@@ -145,23 +145,23 @@ func (r report) majorProblems() (rows [][]text) {
 	switch {
 	case w == nil:
 		return nil
-	case w.Status == ferryman.WayBackIncomplete:
+	case w.Status == model.WayBackIncomplete:
 		rows = append(rows, []text{{"way back", red}, {s: "incomplete" + r.since(w) + "; an undo would lose: " +
-			ferryman.Brief(w.Reason)}})
-	case w.Status == ferryman.WayBackUnknown && m.Analyzed && !m.BlocksWrites():
-		rows = append(rows, []text{{"way back", amber}, {s: "unconfirmed: " + ferryman.Brief(w.Reason) +
+			model.Brief(w.Reason)}})
+	case w.Status == model.WayBackUnknown && m.Analyzed && !m.BlocksWrites():
+		rows = append(rows, []text{{"way back", amber}, {s: "unconfirmed: " + model.Brief(w.Reason) +
 			"; restore " + w.Reserve + ", or give the way back up with `ferryman rollout release-reserve`"}})
 	}
 	if m.Undo != nil && m.Reason != "" {
 		rows = append(rows, []text{{"undo", dim}, {s: fmt.Sprintf("requested by %s %s ago, and given up: %s",
-			m.Undo.By, r.ago(m.Undo.At), ferryman.Brief(m.Reason))}})
+			m.Undo.By, r.ago(m.Undo.At), model.Brief(m.Reason))}})
 	}
 	return rows
 }
 
 // since says since when the way back is incomplete, as a suffix. The leader may not have recorded
 // that yet.
-func (r report) since(w *ferryman.WayBack) string {
+func (r report) since(w *model.WayBack) string {
 	if w.Since.IsZero() {
 		return ""
 	}
@@ -170,23 +170,23 @@ func (r report) since(w *ferryman.WayBack) string {
 
 // MajorNodeState returns what a major upgrade is doing with the database of a node other than its
 // reserve, or "" if the database's own status applies.
-func MajorNodeState(s ferryman.State, id ferryman.NodeID) string {
+func MajorNodeState(s model.State, id model.NodeID) string {
 	m := s.Major
 	if !m.Holds(id) || m.IsReserve(id) {
 		return ""
 	}
 	switch stage := m.Nodes[id]; {
-	case stage == ferryman.StageObsolete && m.In(ferryman.MajorUndone):
+	case stage == model.StageObsolete && m.In(model.MajorUndone):
 		return "waiting to be cloned on " + goal(m.From)
-	case stage == ferryman.StageObsolete:
+	case stage == model.StageObsolete:
 		return "waiting to be cloned on " + goal(m.To)
-	case stage == ferryman.StageReturning:
+	case stage == model.StageReturning:
 		return "becoming the primary on " + goal(m.From)
-	case stage == ferryman.StageReverting && !m.Committed.IsZero():
+	case stage == model.StageReverting && !m.Committed.IsZero():
 		return "resuming on " + goal(m.To)
-	case stage == ferryman.StageReverting:
+	case stage == model.StageReverting:
 		return "resuming on " + goal(m.From)
-	case m.In(ferryman.MajorUndoing):
+	case m.In(model.MajorUndoing):
 		return "stopped for the undo"
 	case id == m.Reserve:
 		return "stopping, to become the reserve"
@@ -195,7 +195,7 @@ func MajorNodeState(s ferryman.State, id ferryman.NodeID) string {
 }
 
 // databaseState is serviceState for a database that a major upgrade may hold.
-func (r report) databaseState(id ferryman.NodeID, v ferryman.NodeView, s ferryman.ServiceStatus) text {
+func (r report) databaseState(id model.NodeID, v model.NodeView, s model.ServiceStatus) text {
 	if state := MajorNodeState(r.State, id); state != "" {
 		return text{state, amber}
 	}
@@ -203,16 +203,16 @@ func (r report) databaseState(id ferryman.NodeID, v ferryman.NodeView, s ferryma
 		return r.serviceState(v, s)
 	}
 	switch r.WayBack().Status {
-	case ferryman.WayBackComplete:
+	case model.WayBackComplete:
 		return text{"way back complete", green}
-	case ferryman.WayBackIncomplete:
+	case model.WayBackIncomplete:
 		return text{"way back incomplete", red}
 	}
 	return text{"way back unconfirmed", amber}
 }
 
 // reserveLag returns how much WAL a reserve has yet to apply, or "-" if that is not known.
-func reserveLag(in ferryman.Instance) string {
+func reserveLag(in model.Instance) string {
 	if in.Reserve == nil || in.Reserve.Checked.IsZero() {
 		return "-"
 	}

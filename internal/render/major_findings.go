@@ -6,11 +6,11 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Findings prints the results of the latest rehearsal of a major upgrade.
-func Findings(w io.Writer, rep ferryman.Report, o Options) error {
+func Findings(w io.Writer, rep model.Report, o Options) error {
 	p := newPage(w, o)
 	report{rep}.findings(p)
 	return p.err
@@ -21,7 +21,7 @@ func Findings(w io.Writer, rep ferryman.Report, o Options) error {
 // rollout that withdraws the version.
 func (r report) showsFindings() bool {
 	s, m := r.State, r.State.Major
-	if m == nil || len(m.Findings) == 0 || !m.In(ferryman.MajorRehearsing, ferryman.MajorRehearsed, ferryman.MajorFailed) {
+	if m == nil || len(m.Findings) == 0 || !m.In(model.MajorRehearsing, model.MajorRehearsed, model.MajorFailed) {
 		return false
 	}
 	return m.Open() || len(s.Past) == 0 || !m.Began.Before(s.Past[len(s.Past)-1].Opened)
@@ -38,7 +38,7 @@ func (r report) findings(p *page) {
 			rows = append(rows, []text{{label, look}, {s: line}})
 		}
 	}
-	blockers := r.collectFindings(func(f ferryman.MajorFindings) []string { return f.Blockers }, true)
+	blockers := r.collectFindings(func(f model.MajorFindings) []string { return f.Blockers }, true)
 	add(red, "blocker", blockers...)
 	if m.Downtime() > 0 {
 		add(plain, "downtime", fmt.Sprintf("writes will be blocked for about %s; after %s, %s would be started again",
@@ -47,11 +47,11 @@ func (r report) findings(p *page) {
 	if space := r.neededSpace(); space != "" {
 		add(plain, "disk space", space)
 	}
-	add(amber, "risk", r.collectFindings(func(f ferryman.MajorFindings) []string { return f.Risks }, false)...)
-	add(plain, "notice", r.collectFindings(func(f ferryman.MajorFindings) []string { return f.Notices }, false)...)
+	add(amber, "risk", r.collectFindings(func(f model.MajorFindings) []string { return f.Risks }, false)...)
+	add(plain, "notice", r.collectFindings(func(f model.MajorFindings) []string { return f.Notices }, false)...)
 
 	// The reserve is chosen when the rehearsal passes, and forgotten when the upgrade is cancelled.
-	chosen, source := m.Open() && !m.In(ferryman.MajorRehearsing), m.Findings[m.Source]
+	chosen, source := m.Open() && !m.In(model.MajorRehearsing), m.Findings[m.Source]
 	unwanted := source.NoReserve != "" || r.State.Policy().MajorUpgrade.NoReserve
 	switch {
 	case m.Reserve != "":
@@ -60,10 +60,10 @@ func (r report) findings(p *page) {
 		add(amber, "way back", r.State.DescribeWayBack())
 	}
 	if m.Reserve != "" || !chosen && !unwanted {
-		add(amber, "undo loses", r.collectFindings(func(f ferryman.MajorFindings) []string { return f.Losses }, false)...)
+		add(amber, "undo loses", r.collectFindings(func(f model.MajorFindings) []string { return f.Losses }, false)...)
 	}
 	title := fmt.Sprintf("Rehearsal of %s, %s ago", majorChange(m), r.ago(m.Began))
-	if m.In(ferryman.MajorRehearsing) {
+	if m.In(model.MajorRehearsing) {
 		title = fmt.Sprintf("Rehearsal of %s, so far", majorChange(m))
 	}
 	p.line()
@@ -73,7 +73,7 @@ func (r report) findings(p *page) {
 
 // collectFindings returns one kind of finding without repetitions. Each names its nodes if located
 // is set, or if it is not the primary's.
-func (r report) collectFindings(kind func(ferryman.MajorFindings) []string, located bool) (lines []string) {
+func (r report) collectFindings(kind func(model.MajorFindings) []string, located bool) (lines []string) {
 	m, nodes := r.State.Major, map[string][]string{}
 	for _, member := range r.members() {
 		for _, finding := range kind(m.Findings[member.ID]) {
@@ -103,7 +103,7 @@ func (r report) neededSpace() string {
 }
 
 // Undo prints what undoing the major upgrade would do and lose. The cluster must have a reserve.
-func Undo(w io.Writer, rep ferryman.Report, o Options) error {
+func Undo(w io.Writer, rep model.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	s, m, back := r.State, r.State.Major, r.WayBack()
 	var others []string
@@ -125,10 +125,10 @@ func Undo(w io.Writer, rep ferryman.Report, o Options) error {
 		rows = append(rows, []text{{"failover", amber}, {s: "there will be no replica until the first clone has finished"}})
 	}
 	switch back.Status {
-	case ferryman.WayBackComplete:
+	case model.WayBackComplete:
 		rows = append(rows, []text{{"data", green}, {s: fmt.Sprintf("the writes made since the upgrade will be kept "+
 			"(the reserve is %s behind)", back.Lag.Human())}})
-	case ferryman.WayBackIncomplete:
+	case model.WayBackIncomplete:
 		rows = append(rows, []text{{"DATA LOSS", red}, {s: "the way back is incomplete" + r.since(back) + ": " + back.Reason}})
 	default:
 		rows = append(rows, []text{{"data", amber}, {s: "what would be lost is not known yet: " + back.Reason}})

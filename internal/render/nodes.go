@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Nodes writes one line for each node.
-func Nodes(w io.Writer, rep ferryman.Report, o Options) error {
+func Nodes(w io.Writer, rep model.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	r.nodes(p)
 	r.nodeSettings(p)
@@ -28,14 +28,14 @@ func (r report) nodes(p *page) {
 		r.roleTables(p)
 		return
 	}
-	var services []ferryman.ServiceStatus
+	var services []model.ServiceStatus
 	var rows [][]text
 	for _, m := range r.members() {
 		services = append(services, r.View.Nodes[m.ID].Status.Services...)
 		rows = append(rows, r.node(m)...)
 	}
 	heading := []string{"NODE", "ROLE", "TL", positionHeading(services), "LAG", "VERSION", "AGENT", "RAFT", "STATE"}
-	if !slices.ContainsFunc(services, func(s ferryman.ServiceStatus) bool { return timeline(s.Instance) != "-" }) {
+	if !slices.ContainsFunc(services, func(s model.ServiceStatus) bool { return timeline(s.Instance) != "-" }) {
 		const column = 2
 		heading = slices.Delete(heading, column, column+1)
 		for i := range rows {
@@ -46,7 +46,7 @@ func (r report) nodes(p *page) {
 }
 
 // node returns a row for each service of a node, or a single row if it has none.
-func (r report) node(m ferryman.Member) [][]text {
+func (r report) node(m model.Member) [][]text {
 	v, none := r.View.Nodes[m.ID], text{s: "-"}
 	name, agent, raft := text{m.Name, bold}, text{s: orDash(v.Status.Agent.Version)}, r.raft(m.ID)
 	nodeState := r.nodeState(m, v)
@@ -89,7 +89,7 @@ func (r report) node(m ferryman.Member) [][]text {
 }
 
 // positionHeading returns the engine's term for a position: LSN, OFFSET or POSITION.
-func positionHeading(services []ferryman.ServiceStatus) string {
+func positionHeading(services []model.ServiceStatus) string {
 	for _, s := range services {
 		if s.Instance.History != "" {
 			return strings.ToUpper(s.Instance.Place().Unit())
@@ -98,7 +98,7 @@ func positionHeading(services []ferryman.ServiceStatus) string {
 	return "POSITION"
 }
 
-func timeline(in ferryman.Instance) string {
+func timeline(in model.Instance) string {
 	if in.Detail == nil || in.Detail.Timeline == 0 {
 		return "-"
 	}
@@ -117,7 +117,7 @@ func named(slot, is string) string {
 	return slot + ": " + is
 }
 
-func (r report) raft(id ferryman.NodeID) text {
+func (r report) raft(id model.NodeID) text {
 	if r.View.Self == id {
 		return text{"leader", green}
 	}
@@ -128,7 +128,7 @@ func (r report) raft(id ferryman.NodeID) text {
 }
 
 // nodeState returns the state of the node's agent, in green if nothing is wrong.
-func (r report) nodeState(m ferryman.Member, v ferryman.NodeView) text {
+func (r report) nodeState(m model.Member, v model.NodeView) text {
 	var notes []string
 	look := green
 	switch {
@@ -137,24 +137,24 @@ func (r report) nodeState(m ferryman.Member, v ferryman.NodeView) text {
 		if m.Joined.After(since) {
 			since = m.Joined
 		}
-		look, notes = red, append(notes, "unreachable for at least "+r.ago(since)+": "+ferryman.Brief(v.Error))
+		look, notes = red, append(notes, "unreachable for at least "+r.ago(since)+": "+model.Brief(v.Error))
 	case !v.Known:
 		look, notes = amber, append(notes, "not seen yet")
 	case !v.Reachable:
 		look = red
 		note := "unreachable for " + r.ago(v.Contact)
 		if v.Error != "" {
-			note += ": " + ferryman.Brief(v.Error)
+			note += ": " + model.Brief(v.Error)
 		}
 		notes = append(notes, note)
 	case !v.CaughtUp && m.ID != r.View.Self:
 		look, notes = amber, append(notes, "catching up with the Raft log")
 	}
 	switch m.Want {
-	case ferryman.WantLeaving:
+	case model.WantLeaving:
 		look = amber
 		notes = append(notes, because("leaving", m.Why))
-	case ferryman.WantMaintenance:
+	case model.WantMaintenance:
 		look = amber
 		if k := m.Maintenance; k != nil {
 			notes = append(notes, because("in maintenance for another "+r.until(k.Until)+", requested by "+k.Owner, k.Reason))
@@ -168,7 +168,7 @@ func (r report) nodeState(m ferryman.Member, v ferryman.NodeView) text {
 	return text{strings.Join(notes, "; "), look}
 }
 
-func (r report) serviceState(v ferryman.NodeView, s ferryman.ServiceStatus) text {
+func (r report) serviceState(v model.NodeView, s model.ServiceStatus) text {
 	in := s.Instance
 	switch {
 	case s.Spare && !s.Up() && !in.Running:
@@ -200,17 +200,17 @@ func (r report) serviceState(v ferryman.NodeView, s ferryman.ServiceStatus) text
 }
 
 // role returns a service's role. An unreachable node's last reported role may be out of date.
-func (r report) role(m ferryman.Member, v ferryman.NodeView, s ferryman.ServiceStatus) text {
+func (r report) role(m model.Member, v model.NodeView, s model.ServiceStatus) text {
 	if r.State.Major.IsReserve(m.ID) {
 		return text{s: "reserve"}
 	}
-	if p := r.State.Primary; !v.Reachable && s.Instance.Role == ferryman.RolePrimary && p.Epoch > 0 && p.Node != m.ID {
+	if p := r.State.Primary; !v.Reachable && s.Instance.Role == model.RolePrimary && p.Epoch > 0 && p.Node != m.ID {
 		return text{"former primary", dim}
 	}
 	return role(s)
 }
 
-func role(s ferryman.ServiceStatus) text {
+func role(s model.ServiceStatus) text {
 	in := s.Instance
 	if in.Reserve != nil {
 		return text{s: "reserve"}
@@ -229,7 +229,7 @@ func role(s ferryman.ServiceStatus) text {
 	return t
 }
 
-func position(in ferryman.Instance) string {
+func position(in model.Instance) string {
 	if !in.Running && in.Position == 0 {
 		return "-"
 	}
@@ -240,11 +240,11 @@ func position(in ferryman.Instance) string {
 }
 
 // lag returns how far a replica is behind in bytes and, from 100 ms on, in time.
-func lag(in ferryman.Instance, behind ferryman.Duration) string {
+func lag(in model.Instance, behind model.Duration) string {
 	switch {
 	case in.Reserve != nil:
 		return reserveLag(in)
-	case in.Role != ferryman.RoleReplica || !in.Running:
+	case in.Role != model.RoleReplica || !in.Running:
 		return "-"
 	case !in.Streaming && in.Lag > 0:
 		return in.Lag.Human() + ", not streaming"
@@ -264,5 +264,5 @@ func because(what, why string) string {
 	if why == "" {
 		return what
 	}
-	return what + ": " + ferryman.Brief(why)
+	return what + ": " + model.Brief(why)
 }

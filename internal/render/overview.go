@@ -6,7 +6,7 @@ import (
 	"io"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Overview is the content of Status as data, for the dashboard. Ages in its texts are counted up to
@@ -50,7 +50,7 @@ type Cell struct {
 	Tone Tone   `json:"tone,omitempty"`
 }
 
-func (t text) cell() Cell { return Cell{Text: ferryman.Shorten(t.s), Tone: tones[t.style]} }
+func (t text) cell() Cell { return Cell{Text: model.Shorten(t.s), Tone: tones[t.style]} }
 
 // Table is a table that Status prints.
 type Table struct {
@@ -88,7 +88,7 @@ func collectRows(section func(*page)) (rows [][]Cell) {
 }
 
 // NewOverview returns the overview of a report.
-func NewOverview(rep ferryman.Report) Overview {
+func NewOverview(rep model.Report) Overview {
 	r := report{rep}
 	o := Overview{
 		Topology:  r.drawTopology(),
@@ -119,15 +119,15 @@ type EventRow struct {
 }
 
 // NewEventRow prepares an event for display.
-func NewEventRow(e ferryman.Event) EventRow {
+func NewEventRow(e model.Event) EventRow {
 	return EventRow{
-		Seq: e.Seq, Time: e.Time, Kind: cmp.Or(kindLabels[e.Kind], e.Kind), Text: ferryman.Shorten(eventText(e)),
+		Seq: e.Seq, Time: e.Time, Kind: cmp.Or(kindLabels[e.Kind], e.Kind), Text: model.Shorten(eventText(e)),
 		Bad: e.Bad,
 	}
 }
 
 // eventText returns the text of an event, with the number of repetitions.
-func eventText(e ferryman.Event) string {
+func eventText(e model.Event) string {
 	if e.Count > 1 {
 		return fmt.Sprintf("%s (%d times since %s)", e.Text, e.Count, Timestamp(e.First))
 	}
@@ -136,4 +136,4 @@ func eventText(e ferryman.Event) string {
 
 // Attention returns the rows that Status prints under that heading: a subject, whose tone is the
 // urgency, and a message.
-func Attention(rep ferryman.Report) [][]Cell { return collectRows(report{rep}.attention) }
+func Attention(rep model.Report) [][]Cell { return collectRows(report{rep}.attention) }

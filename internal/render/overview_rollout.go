@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // RolloutProgress shows how far a rollout has moved through the nodes.
@@ -19,8 +19,8 @@ type RolloutProgress struct {
 
 // PartProgress is the rollout of the agents or of the database.
 type PartProgress struct {
-	Part   ferryman.Part `json:"part"`
-	Status Cell          `json:"status"`
+	Part   model.Part `json:"part"`
+	Status Cell       `json:"status"`
 	// Change names the versions, or what else changes.
 	Change string `json:"change"`
 	// Reason is why the part halted or was rolled back.
@@ -61,12 +61,12 @@ const maxShownSteps = 12
 
 // updateTarget is an agent, or a service if slot is set.
 type updateTarget struct {
-	node ferryman.NodeID
+	node model.NodeID
 	slot string
 }
 
 // is reports whether an update concerns t. Older agents update all services of a node together.
-func (t updateTarget) is(node ferryman.NodeID, slot string) bool {
+func (t updateTarget) is(node model.NodeID, slot string) bool {
 	return t.node == node && (slot == "" || slot == t.slot)
 }
 
@@ -76,7 +76,7 @@ func (r report) rolloutProgress() *RolloutProgress {
 		return nil
 	}
 	out := &RolloutProgress{Generation: one.Generation, Started: one.Opened, Ended: one.Ended}
-	for _, name := range ferryman.Parts {
+	for _, name := range model.Parts {
 		part, ok := one.Parts[name]
 		updates := r.nodeUpdates(name, part)
 		touched := slices.ContainsFunc(updates, func(u NodeUpdate) bool {
@@ -88,13 +88,13 @@ func (r report) rolloutProgress() *RolloutProgress {
 		}
 		p := PartProgress{
 			Part: name, Status: text{PartStatus(part.Status), partStyle(part.Status)}.cell(), Change: change(part),
-			Reason: ferryman.Shorten(ferryman.Brief(part.Reason)),
+			Reason: model.Shorten(model.Brief(part.Reason)),
 		}
-		if part.Status == ferryman.PartOpen {
+		if part.Status == model.PartOpen {
 			p.Status.Tone = ToneBusy
 		}
 		// A major upgrade does not update the nodes in turn.
-		major := name == ferryman.PartDatabase && r.State.Major != nil && part.To.Target.Version != part.From.Target.Version &&
+		major := name == model.PartDatabase && r.State.Major != nil && part.To.Target.Version != part.From.Target.Version &&
 			part.To.Target.Version == r.State.Major.To.Target.Version && part.RaisesMajor()
 		if touched || !part.First && !major {
 			p.Updates = updates
@@ -105,10 +105,10 @@ func (r report) rolloutProgress() *RolloutProgress {
 }
 
 // updateTargets returns the agents or services in the likely order of their updates.
-func (r report) updateTargets(part ferryman.Part) (all []updateTarget) {
+func (r report) updateTargets(part model.Part) (all []updateTarget) {
 	rank := map[updateTarget]int{}
 	for _, m := range r.members() {
-		if part == ferryman.PartAgents {
+		if part == model.PartAgents {
 			all = append(all, updateTarget{node: m.ID})
 			continue
 		}
@@ -128,14 +128,14 @@ func (r report) updateTargets(part ferryman.Part) (all []updateTarget) {
 	return all
 }
 
-func (r report) nodeUpdates(name ferryman.Part, part ferryman.PartProgress) (all []NodeUpdate) {
+func (r report) nodeUpdates(name model.Part, part model.PartProgress) (all []NodeUpdate) {
 	began := map[string]time.Time{}
 	for _, t := range r.updateTargets(name) {
 		u := NodeUpdate{Key: string(t.node) + "/" + t.slot, Name: r.name(t.node), State: UpdateNotNeeded}
 		if t.slot != "" && len(r.State.Members[t.node].Services) > 1 {
 			u.Name += "/" + t.slot
 		}
-		if part.Status == ferryman.PartOpen || part.Status == ferryman.PartHalted {
+		if part.Status == model.PartOpen || part.Status == model.PartHalted {
 			u.State = UpdatePending
 		}
 		for _, c := range part.Carried {
@@ -168,11 +168,11 @@ func (r report) nodeUpdates(name ferryman.Part, part ferryman.PartProgress) (all
 }
 
 // updateState returns the state of an unfinished update.
-func updateState(part ferryman.PartProgress) UpdateState {
+func updateState(part model.PartProgress) UpdateState {
 	switch part.Status {
-	case ferryman.PartHalted:
+	case model.PartHalted:
 		return UpdateHalted
-	case ferryman.PartReverting:
+	case model.PartReverting:
 		return UpdateRollingBack
 	}
 	return UpdateRunning
@@ -180,15 +180,15 @@ func updateState(part ferryman.PartProgress) UpdateState {
 
 // finishedState says whether a finished update was a rollback. If the version does not change, only
 // a node's second update can be recognized as one before the rollback is complete.
-func finishedState(part ferryman.PartProgress, c ferryman.Carried, again bool) UpdateState {
-	if part.Status == ferryman.PartReverted ||
-		part.Status == ferryman.PartReverting && (again || c.Version != part.To.Target.Version) {
+func finishedState(part model.PartProgress, c model.Carried, again bool) UpdateState {
+	if part.Status == model.PartReverted ||
+		part.Status == model.PartReverting && (again || c.Version != part.To.Target.Version) {
 		return UpdateRolledBack
 	}
 	return UpdateDone
 }
 
-func (r report) updateSteps(node ferryman.NodeID, p ferryman.Passage) (steps []Cell) {
+func (r report) updateSteps(node model.NodeID, p model.Passage) (steps []Cell) {
 	for _, s := range r.State.Ledger {
 		if s.Node != node || s.ID < p.FirstStep || s.Op.InBackupLane() {
 			continue

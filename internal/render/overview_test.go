@@ -6,13 +6,13 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func TestOverviewSaysWhatStatusSays(t *testing.T) {
 	t.Parallel()
-	for _, r := range []ferryman.Report{forming(), midRollout(), waiting(), reverted(), aside(), detailed(), twoVotes()} {
+	for _, r := range []model.Report{forming(), midRollout(), waiting(), reverted(), aside(), detailed(), twoVotes()} {
 		var status strings.Builder
 		if err := render.Status(&status, r, render.Options{}); err != nil {
 			t.Fatal(err)
@@ -35,25 +35,25 @@ func TestOverviewSaysWhatStatusSays(t *testing.T) {
 }
 
 // grouped has two data nodes in one group, of which the second is unreachable, and an arbitrator.
-func grouped() ferryman.Report {
+func grouped() model.Report {
 	r := healthy()
-	r.State.Primary = ferryman.Primary{}
-	r.State.Topology = &ferryman.Topology{
-		Roles: []ferryman.RoleTraits{{Name: "mgmd", Arbitrates: true}, {Name: "data", Grouped: true}},
-		Services: []ferryman.Placement{
+	r.State.Primary = model.Primary{}
+	r.State.Topology = &model.Topology{
+		Roles: []model.RoleTraits{{Name: "mgmd", Arbitrates: true}, {Name: "data", Grouped: true}},
+		Services: []model.Placement{
 			{ID: 1, Role: "data", Group: "0", Node: "a1", Slot: "db", Host: "n1"},
 			{ID: 2, Role: "data", Group: "0", Node: "c3", Slot: "db", Host: "n10"},
 			{ID: 3, Role: "data", Group: "1", Node: "gone", Slot: "db", Host: "n7"},
 			{ID: 49, Role: "mgmd", Node: "b2", Slot: "db", Host: "n2"},
 		},
 	}
-	r.View.Nodes["a1"].Status.Services[0].Instance.Detail = &ferryman.Detail{Node: &ferryman.NodeDetail{Arbitrator: new(49)}}
-	r.View.Nodes["c3"] = ferryman.NodeView{Known: true, Contact: now}
+	r.View.Nodes["a1"].Status.Services[0].Instance.Detail = &model.Detail{Node: &model.NodeDetail{Arbitrator: new(49)}}
+	r.View.Nodes["c3"] = model.NodeView{Known: true, Contact: now}
 	return r
 }
 
 // poweredOff returns midRollout after the failure of the host that is being updated.
-func poweredOff() ferryman.Report {
+func poweredOff() model.Report {
 	r := midRollout()
 	v := r.View.Nodes["c3"]
 	v.Reachable = false
@@ -64,7 +64,7 @@ func poweredOff() ferryman.Report {
 func TestOverviewTopology(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
-		report ferryman.Report
+		report model.Report
 		want   string
 	}{
 		"healthy":     {healthy(), "Primary: n1 good; Replicas: n2 good async leader, n10 good async"},
@@ -99,22 +99,22 @@ func TestOverviewTopology(t *testing.T) {
 func TestOverviewRollout(t *testing.T) {
 	t.Parallel()
 	// with returns midRollout with another status, and more finished updates.
-	with := func(status ferryman.PartStatus, more ...ferryman.Carried) ferryman.Report {
+	with := func(status model.PartStatus, more ...model.Carried) model.Report {
 		r := midRollout()
-		part := r.State.Rollout.Parts[ferryman.PartDatabase]
+		part := r.State.Rollout.Parts[model.PartDatabase]
 		part.Status, part.Carried = status, append(part.Carried, more...)
-		r.State.Rollout.Parts[ferryman.PartDatabase] = part
+		r.State.Rollout.Parts[model.PartDatabase] = part
 		return r
 	}
 	for name, test := range map[string]struct {
-		report ferryman.Report
+		report model.Report
 		want   string
 	}{
 		"running":      {midRollout(), "n2 updated; n10 updating; n1 pending"},
 		"powered off":  {poweredOff(), "n2 updated; n10 unreachable; n1 pending"},
-		"halted":       {with(ferryman.PartHalted), "n2 updated; n10 halted; n1 pending"},
-		"rolling back": {with(ferryman.PartReverting), "n2 updated; n10 rolling back; n1 not restarted"},
-		"one is back": {with(ferryman.PartReverting, ferryman.Carried{Node: "b2", Began: now, Version: old}),
+		"halted":       {with(model.PartHalted), "n2 updated; n10 halted; n1 pending"},
+		"rolling back": {with(model.PartReverting), "n2 updated; n10 rolling back; n1 not restarted"},
+		"one is back": {with(model.PartReverting, model.Carried{Node: "b2", Began: now, Version: old}),
 			"n2 rolled back; n10 rolling back; n1 not restarted"},
 	} {
 		parts := render.NewOverview(test.report).Rollout.Parts

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Topology is a picture of the cluster, with a column for each zone and a row for each layer.
@@ -108,12 +108,12 @@ func (r report) replicationLayers() []Layer {
 }
 
 // replicaLink returns the state of a replica's connection to the primary, and its lag.
-func (r report) replicaLink(m ferryman.Member, s ferryman.ServiceStatus) (Link, string) {
+func (r report) replicaLink(m model.Member, s model.ServiceStatus) (Link, string) {
 	v, in, stream := r.View.Nodes[m.ID], s.Instance, r.stream(m, s)
 	if !v.Reachable {
 		return LinkUnknown, ""
 	}
-	if !in.Running || in.Role != ferryman.RoleReplica {
+	if !in.Running || in.Role != model.RoleReplica {
 		return LinkBroken, ""
 	}
 	in.Lag, _ = r.Lag(s)
@@ -135,10 +135,10 @@ func (r report) replicaLink(m ferryman.Member, s ferryman.ServiceStatus) (Link, 
 
 // roleLayers returns a layer for each role and node group, and one for the nodes without a role.
 func (r report) roleLayers() (layers []Layer) {
-	t, placed := r.State.Topology, map[ferryman.NodeID]bool{}
+	t, placed := r.State.Topology, map[model.NodeID]bool{}
 	for _, role := range t.Roles {
 		placements := t.OfRole(role.Name)
-		slices.SortStableFunc(placements, func(a, b ferryman.Placement) int { return compareNames(a.Group, b.Group) })
+		slices.SortStableFunc(placements, func(a, b model.Placement) int { return compareNames(a.Group, b.Group) })
 		for i, p := range placements {
 			if i == 0 || p.Group != placements[i-1].Group {
 				layers = append(layers, Layer{Title: layerTitle(role, p.Group)})
@@ -161,7 +161,7 @@ func (r report) roleLayers() (layers []Layer) {
 	return append(layers, others)
 }
 
-func layerTitle(role ferryman.RoleTraits, group string) string {
+func layerTitle(role model.RoleTraits, group string) string {
 	switch {
 	case role.Grouped:
 		return "Node group " + group
@@ -190,7 +190,7 @@ func healthyCopies(boxes []Box) Cell {
 	return c
 }
 
-func (r report) placementBox(p ferryman.Placement) Box {
+func (r report) placementBox(p model.Placement) Box {
 	s, observed := r.View.Observed(p)
 	b := Box{
 		Key: fmt.Sprint("id/", p.ID), Node: p.Host, Zone: p.Zone, Role: fmt.Sprintf("%s, ID %d", p.Role, p.ID),
@@ -200,7 +200,7 @@ func (r report) placementBox(p ferryman.Placement) Box {
 	if d := nodeDetail(s); observed && d.MemoryTotal > 0 {
 		b.Detail = fmt.Sprintf("memory %d%% of %s", 100*d.MemoryUsed/d.MemoryTotal, d.MemoryTotal.Human())
 	}
-	b.Arbitrator = slices.ContainsFunc(r.State.Topology.Services, func(other ferryman.Placement) bool {
+	b.Arbitrator = slices.ContainsFunc(r.State.Topology.Services, func(other model.Placement) bool {
 		s, observed := r.View.Observed(other)
 		id := nodeDetail(s).Arbitrator
 		return observed && s.Instance.Running && id != nil && *id == p.ID
@@ -209,7 +209,7 @@ func (r report) placementBox(p ferryman.Placement) Box {
 }
 
 // box describes a service of a node or, if slot is empty, the node itself.
-func (r report) box(m ferryman.Member, slot string) Box {
+func (r report) box(m model.Member, slot string) Box {
 	v := r.View.Nodes[m.ID]
 	b := Box{Key: string(m.ID) + "/" + slot, Node: m.Name, Zone: m.Zone, Leader: m.ID == r.View.Self}
 	state := r.nodeState(m, v)
@@ -235,13 +235,13 @@ func (r report) box(m ferryman.Member, slot string) Box {
 }
 
 // absent reports whether a node is unreachable although nothing planned explains that.
-func (r report) absent(id ferryman.NodeID) bool {
+func (r report) absent(id model.NodeID) bool {
 	_, absent := r.View.UnplannedAbsence(&r.State, id, r.Time)
 	return absent
 }
 
 // activity names the planned change of a service. A failed node has none, so it is shown as failed.
-func (r report) activity(id ferryman.NodeID, slot string) string {
+func (r report) activity(id model.NodeID, slot string) string {
 	if r.absent(id) {
 		return ""
 	}

@@ -4,14 +4,14 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 func TestPreservedFilesOfAGroupHoldNoLostWrites(t *testing.T) {
 	t.Parallel()
 	r := aside()
-	r.State.Topology = &ferryman.Topology{}
+	r.State.Topology = &model.Topology{}
 	var status strings.Builder
 	if err := render.Status(&status, r, render.Options{}); err != nil {
 		t.Fatal(err)

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Options control the appearance of the output.
@@ -21,11 +21,11 @@ type Options struct {
 
 // report is a Report with the look-ups that several pages need.
 type report struct {
-	ferryman.Report
+	model.Report
 }
 
 // name returns a node's name, or its ID if the name is not known.
-func (r report) name(id ferryman.NodeID) string {
+func (r report) name(id model.NodeID) string {
 	if m, ok := r.State.Members[id]; ok && m.Name != "" {
 		return m.Name
 	}
@@ -36,8 +36,8 @@ func (r report) name(id ferryman.NodeID) string {
 }
 
 // members returns all nodes, sorted by name.
-func (r report) members() []ferryman.Member {
-	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b ferryman.Member) int {
+func (r report) members() []model.Member {
+	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b model.Member) int {
 		return cmp.Or(compareNames(a.Name, b.Name), strings.Compare(string(a.ID), string(b.ID)))
 	})
 }
@@ -87,4 +87,4 @@ func took(d time.Duration) string {
 func newPage(w io.Writer, o Options) *page { return &page{w: w, color: o.Color} }
 
 // Members returns all nodes of a report, sorted by name with n2 before n10.
-func Members(rep ferryman.Report) []ferryman.Member { return report{rep}.members() }
+func Members(rep model.Report) []model.Member { return report{rep}.members() }

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"ferryman"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew; then read the difference")
@@ -18,11 +18,11 @@ var update = flag.Bool("update", false, "write the golden files anew; then read 
 // TestGolden compares pages with files that were read by a person.
 func TestGolden(t *testing.T) {
 	t.Parallel()
-	type draw func(io.Writer, ferryman.Report, render.Options) error
+	type draw func(io.Writer, model.Report, render.Options) error
 	tests := []struct {
 		name   string
 		draw   draw
-		report ferryman.Report
+		report model.Report
 		look   render.Options
 	}{
 		{name: "status-forming", draw: render.Status, report: forming()},
@@ -61,8 +61,8 @@ func TestGolden(t *testing.T) {
 }
 
 // adopts draws a dry run with the error that it ends with.
-func adopts(node string) func(io.Writer, ferryman.Report, render.Options) error {
-	return func(w io.Writer, r ferryman.Report, _ render.Options) error {
+func adopts(node string) func(io.Writer, model.Report, render.Options) error {
+	return func(w io.Writer, r model.Report, _ render.Options) error {
 		if err := render.Adoption(w, r, node); err != nil {
 			fmt.Fprintln(w, "error:", err)
 		}
@@ -75,9 +75,9 @@ func TestLocal(t *testing.T) {
 	whole := waiting()
 	self := whole.View.Nodes["b2"].Status
 	alone := whole.State
-	alone.Members = map[ferryman.NodeID]ferryman.Member{"b2": whole.State.Members["b2"]}
+	alone.Members = map[model.NodeID]model.Member{"b2": whole.State.Members["b2"]}
 	late := self
-	late.Certificate = &ferryman.Certificate{Refused: true}
+	late.Certificate = &model.Certificate{Refused: true}
 	late.Problems = []string{"its certificate ran out at 2026-05-01 00:00 UTC, so that others refuse this node; have your own authority renew node.crt in /etc/ferryman/tls"}
 	tests := []struct {
 		name string
@@ -88,8 +88,8 @@ func TestLocal(t *testing.T) {
 		{"local-leaderless", render.LocalView{Time: now, Status: self, State: whole.State}},
 		{"local-leader-silent", render.LocalView{Time: now, Status: self, State: whole.State, Leader: "n1"}},
 		{"local-elected", render.LocalView{Time: now, Status: self, State: whole.State, Leader: self.Name}},
-		{"local-restarted", render.LocalView{Time: now, Status: ferryman.NodeStatus{ID: "e5", Name: "n5", Term: 3}}},
-		{"local-newcomer", render.LocalView{Time: now, Status: ferryman.NodeStatus{ID: "e5", Name: "n5"}}},
+		{"local-restarted", render.LocalView{Time: now, Status: model.NodeStatus{ID: "e5", Name: "n5", Term: 3}}},
+		{"local-newcomer", render.LocalView{Time: now, Status: model.NodeStatus{ID: "e5", Name: "n5"}}},
 		{"local-only", render.LocalView{Time: now, Status: self, State: alone}},
 	}
 	for _, test := range tests {

@@ -7,13 +7,13 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // hasRoles reports whether the cluster's engine places its services in a topology.
 func (r report) hasRoles() bool {
 	for _, v := range r.View.Nodes {
-		if slices.ContainsFunc(v.Status.Services, func(s ferryman.ServiceStatus) bool { return len(s.Traits.Roles) > 0 }) {
+		if slices.ContainsFunc(v.Status.Services, func(s model.ServiceStatus) bool { return len(s.Traits.Roles) > 0 }) {
 			return true
 		}
 	}
@@ -26,13 +26,13 @@ func (r report) roleTables(p *page) {
 		var rows [][]text
 		for _, role := range t.Roles {
 			placements := t.OfRole(role.Name)
-			slices.SortStableFunc(placements, func(a, b ferryman.Placement) int { return compareNames(a.Group, b.Group) })
+			slices.SortStableFunc(placements, func(a, b model.Placement) int { return compareNames(a.Group, b.Group) })
 			for _, placement := range placements {
 				rows = append(rows, r.placementRow(placement))
 			}
 		}
 		p.table("", []string{"ID", "ROLE", "GROUP", "NODE", "VERSION", "MEMORY", "STATE"}, rows)
-		if slices.ContainsFunc(t.Roles, func(role ferryman.RoleTraits) bool { return role.Arbitrates }) {
+		if slices.ContainsFunc(t.Roles, func(role model.RoleTraits) bool { return role.Arbitrates }) {
 			p.line(text{"Arbitrator ", dim}, r.arbitrator())
 		}
 		p.line()
@@ -56,7 +56,7 @@ func (r report) roleTables(p *page) {
 	p.table("", []string{"NODE", "ZONE", "AGENT", "RAFT", "SPARE", "STATE"}, rows)
 }
 
-func (r report) placementRow(p ferryman.Placement) []text {
+func (r report) placementRow(p model.Placement) []text {
 	s, observed := r.View.Observed(p)
 	role, memory := text{s: p.Role}, "-"
 	if observed && s.Instance.Writable {
@@ -69,24 +69,24 @@ func (r report) placementRow(p ferryman.Placement) []text {
 		{s: orDash(s.Instance.Version)}, {s: memory}, r.placementState(p)}
 }
 
-func nodeDetail(s ferryman.ServiceStatus) ferryman.NodeDetail {
+func nodeDetail(s model.ServiceStatus) model.NodeDetail {
 	if d := s.Instance.Detail; d != nil && d.Node != nil {
 		return *d.Node
 	}
-	return ferryman.NodeDetail{}
+	return model.NodeDetail{}
 }
 
-var stageNotes = map[ferryman.PlacementStage]string{
-	ferryman.StageJoining:        "its node group has not been created yet",
-	ferryman.StageRedistributing: "its node group is receiving data",
-	ferryman.StageLeaving:        "being removed",
+var stageNotes = map[model.PlacementStage]string{
+	model.StageJoining:        "its node group has not been created yet",
+	model.StageRedistributing: "its node group is receiving data",
+	model.StageLeaving:        "being removed",
 }
 
-func (r report) placementState(p ferryman.Placement) text {
+func (r report) placementState(p model.Placement) text {
 	s, observed := r.View.Observed(p)
 	_, member := r.State.Members[p.Node]
 	switch connected, known := r.View.Connected(r.State.Topology, p.ID); {
-	case p.Stage == ferryman.StageAnnounced:
+	case p.Stage == model.StageAnnounced:
 		return text{"will be started once the other services have loaded the new cluster configuration", amber}
 	case !observed && connected:
 		return text{"connected to the database, but its agent is unreachable", amber}
@@ -136,14 +136,14 @@ func (r report) arbitrator() text {
 }
 
 // topologyWarnings returns the weaknesses of a topology.
-func topologyWarnings(t *ferryman.Topology) (warnings []string) {
+func topologyWarnings(t *model.Topology) (warnings []string) {
 	if host := t.CriticalHost(); host != "" {
 		warnings = append(warnings, host+
 			" runs the only arbitrator and a member of every node group, so its loss "+
 			"would stop the database; run the arbitrator on a host without data nodes")
 	}
 	for _, group := range t.Groups() {
-		if !slices.ContainsFunc(group, func(p ferryman.Placement) bool { return p.Node != group[0].Node }) {
+		if !slices.ContainsFunc(group, func(p model.Placement) bool { return p.Node != group[0].Node }) {
 			warnings = append(warnings, fmt.Sprintf("node group %s exists only on %s, so the loss of that host "+
 				"would lose data", group[0].Group, group[0].Host))
 		}
@@ -153,13 +153,13 @@ func topologyWarnings(t *ferryman.Topology) (warnings []string) {
 
 // DowngradeWarnings says which roles could not be rolled back after an update from the last
 // complete version to the desired one.
-func DowngradeWarnings(s ferryman.State) (warnings []string) {
-	from, known := s.Complete[ferryman.PartDatabase]
+func DowngradeWarnings(s model.State) (warnings []string) {
+	from, known := s.Complete[model.PartDatabase]
 	if s.Topology == nil || !known {
 		return nil
 	}
-	to := s.Desired(ferryman.PartDatabase).Target
-	for _, role := range ferryman.Irreversible(s.Topology.Roles, from.Target, to) {
+	to := s.Desired(model.PartDatabase).Target
+	for _, role := range model.Irreversible(s.Topology.Roles, from.Target, to) {
 		if len(s.Topology.OfRole(role)) > 0 {
 			warnings = append(warnings, fmt.Sprintf("the %s role cannot be downgraded: once one of its services has "+
 				"run version %s, a failed rollout halts instead of rolling back; take a backup first",
@@ -170,7 +170,7 @@ func DowngradeWarnings(s ferryman.State) (warnings []string) {
 }
 
 // TopologyAdoption prints how the cluster would adopt the services of an existing database.
-func TopologyAdoption(w io.Writer, rep ferryman.Report, t *ferryman.Topology) error {
+func TopologyAdoption(w io.Writer, rep model.Report, t *model.Topology) error {
 	p := newPage(w, Options{})
 	p.printf("Adoption will manage these services under their current node IDs, without restarting them:")
 	var rows [][]text
@@ -186,7 +186,7 @@ func TopologyAdoption(w io.Writer, rep ferryman.Report, t *ferryman.Topology) er
 		}
 	}
 	p.table("  ", []string{"ID", "ROLE", "GROUP", "NODE", "ADDRESS", "VERSION"}, rows)
-	if version := rep.State.Desired(ferryman.PartDatabase).Target.Version; version != "" {
+	if version := rep.State.Desired(model.PartDatabase).Target.Version; version != "" {
 		changes = append(changes, "database.version is set, so a rollout will then restart the services in turn "+
 			"with release "+version)
 	}
@@ -200,7 +200,7 @@ func TopologyAdoption(w io.Writer, rep ferryman.Report, t *ferryman.Topology) er
 }
 
 // placedName returns the name of a node, followed by that of the service if there is a topology.
-func (r report) placedName(node ferryman.NodeID, slot string) string {
+func (r report) placedName(node model.NodeID, slot string) string {
 	if r.State.Topology == nil || slot == "" {
 		return r.name(node)
 	}

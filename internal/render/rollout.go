@@ -8,11 +8,11 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Rollout prints the rollout's progress, the running steps and the waits.
-func Rollout(w io.Writer, rep ferryman.Report, o Options) error {
+func Rollout(w io.Writer, rep model.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	r.refused(p)
 	r.rollout(p)
@@ -25,7 +25,7 @@ func Rollout(w io.Writer, rep ferryman.Report, o Options) error {
 }
 
 // History prints the finished rollouts, newest first.
-func History(w io.Writer, rep ferryman.Report, o Options) error {
+func History(w io.Writer, rep model.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	all := Ended(r.State)
 	if len(all) == 0 {
@@ -33,7 +33,7 @@ func History(w io.Writer, rep ferryman.Report, o Options) error {
 	}
 	for _, one := range all {
 		r.oneRollout(p, one)
-		for _, part := range ferryman.Parts {
+		for _, part := range model.Parts {
 			for _, c := range one.Parts[part].Carried {
 				p.printf("          updated %s in %s",
 					strings.TrimSpace(r.placedName(c.Node, c.Service)+" "+c.Version), took(c.Ended.Sub(c.Began)))
@@ -44,7 +44,7 @@ func History(w io.Writer, rep ferryman.Report, o Options) error {
 }
 
 // Ended returns the finished rollouts, newest first, including State.Rollout if it has finished.
-func Ended(s ferryman.State) []ferryman.Rollout {
+func Ended(s model.State) []model.Rollout {
 	all := slices.Clone(s.Past)
 	if s.Rollout != nil && !s.Rollout.Open() {
 		all = append(all, *s.Rollout)
@@ -57,7 +57,7 @@ func Ended(s ferryman.State) []ferryman.Rollout {
 var kindLabels = map[string]string{"passage": "update", "document": "desired-state"}
 
 // Events prints the events, oldest first.
-func Events(w io.Writer, rep ferryman.Report, o Options) error {
+func Events(w io.Writer, rep model.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	var rows [][]text
 	for _, e := range r.State.Events {
@@ -88,7 +88,7 @@ func oneLine(s string) string {
 }
 
 // Plan prints the planner's next actions and its waits.
-func Plan(w io.Writer, rep ferryman.Report, o Options) error {
+func Plan(w io.Writer, rep model.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	var rows [][]text
 	for _, s := range r.Decision.Steps {
@@ -124,8 +124,8 @@ func Plan(w io.Writer, rep ferryman.Report, o Options) error {
 func (r report) rolloutSummary(p *page) {
 	one := r.State.Rollout
 	succeeded := one != nil && !one.Open()
-	for _, part := range ferryman.Parts {
-		succeeded = succeeded && one.Parts[part].Status == ferryman.PartComplete
+	for _, part := range model.Parts {
+		succeeded = succeeded && one.Parts[part].Status == model.PartComplete
 	}
 	if !succeeded {
 		r.rollout(p)
@@ -157,25 +157,25 @@ func (r report) rollout(p *page) {
 
 // HeldUp returns the failed preflight check that blocks the rollout, such as an unknown parameter,
 // or "" if there is none.
-func HeldUp(rep ferryman.Report) string {
+func HeldUp(rep model.Report) string {
 	if !rep.State.Rollout.Open() {
 		return ""
 	}
 	for _, w := range rep.Decision.Waits {
 		if w.Code == "preflight" {
-			return ferryman.Brief(w.Reason)
+			return model.Brief(w.Reason)
 		}
 	}
 	return ""
 }
 
-func (r report) oneRollout(p *page, one ferryman.Rollout) {
+func (r report) oneRollout(p *page, one model.Rollout) {
 	when := "started " + r.ago(one.Opened) + " ago"
 	if !one.Ended.IsZero() {
 		when = "finished " + r.ago(one.Ended) + " ago, took " + took(one.Ended.Sub(one.Opened))
 	}
 	p.line(text{"Rollout ", dim}, text{s: fmt.Sprintf("generation %d, %s", one.Generation, when)})
-	for _, name := range ferryman.Parts {
+	for _, name := range model.Parts {
 		part, ok := one.Parts[name]
 		if !ok {
 			continue
@@ -186,13 +186,13 @@ func (r report) oneRollout(p *page, one ferryman.Rollout) {
 			parts = append(parts, text{s: "; updated " + r.updated(part.Carried)})
 		}
 		if part.Reason != "" {
-			parts = append(parts, text{s: ": " + ferryman.Brief(part.Reason)})
+			parts = append(parts, text{s: ": " + model.Brief(part.Reason)})
 		}
 		p.line(parts...)
 	}
 }
 
-func (r report) updated(all []ferryman.Carried) string {
+func (r report) updated(all []model.Carried) string {
 	var names []string
 	for _, c := range all {
 		names = append(names, r.placedName(c.Node, c.Service))
@@ -201,7 +201,7 @@ func (r report) updated(all []ferryman.Carried) string {
 }
 
 // change describes what a part changes: the version, or else the parameters or restart.
-func change(part ferryman.PartProgress) string {
+func change(part model.PartProgress) string {
 	from, to := part.From.Target, part.To.Target
 	switch {
 	case part.First, part.From.Generation == part.To.Generation: // there is no previous version
@@ -225,26 +225,26 @@ func change(part ferryman.PartProgress) string {
 	return goal(part.To) + " with " + strings.Join(with, " and ")
 }
 
-func goal(k ferryman.Goal) string { return cmp.Or(k.Target.Version, "the installed version") }
+func goal(k model.Goal) string { return cmp.Or(k.Target.Version, "the installed version") }
 
 // PartStatus returns the status of a rollout part in words.
-func PartStatus(s ferryman.PartStatus) string {
+func PartStatus(s model.PartStatus) string {
 	switch s {
-	case ferryman.PartOpen:
+	case model.PartOpen:
 		return "in progress"
-	case ferryman.PartReverting:
+	case model.PartReverting:
 		return "rolling back"
-	case ferryman.PartReverted:
+	case model.PartReverted:
 		return "rolled back"
 	}
 	return string(s)
 }
 
-func partStyle(s ferryman.PartStatus) style {
+func partStyle(s model.PartStatus) style {
 	switch s {
-	case ferryman.PartComplete:
+	case model.PartComplete:
 		return green
-	case ferryman.PartReverting, ferryman.PartHalted, ferryman.PartReverted:
+	case model.PartReverting, model.PartHalted, model.PartReverted:
 		return red
 	}
 	return amber

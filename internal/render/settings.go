@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // nodeSettings lists the members that have settings in the desired state.
@@ -24,7 +24,7 @@ func (r report) nodeSettings(p *page) {
 	}
 }
 
-func describeSettings(n ferryman.NodeSettings) string {
+func describeSettings(n model.NodeSettings) string {
 	var parts []string
 	add := func(set bool, description string) {
 		if set {
@@ -42,7 +42,7 @@ func describeSettings(n ferryman.NodeSettings) string {
 // SettingsWarnings returns the ways in which the accepted node settings do not fit the cluster.
 // They are no reason for a refusal, because a node may join later. For an engine with roles, which
 // has no node settings, it returns the weaknesses of the placement.
-func SettingsWarnings(r ferryman.Report) (warnings []string) {
+func SettingsWarnings(r model.Report) (warnings []string) {
 	s := r.State
 	if s.Topology != nil {
 		return topologyWarnings(s.Topology)
@@ -71,7 +71,7 @@ func SettingsWarnings(r ferryman.Report) (warnings []string) {
 		}
 		warnings = append(warnings, fmt.Sprintf("nodeSettings[%s] %s", name, problem))
 	}
-	candidate := slices.ContainsFunc(Members(r), func(m ferryman.Member) bool {
+	candidate := slices.ContainsFunc(Members(r), func(m model.Member) bool {
 		return m.ID != s.Primary.Node && !m.Witness && !m.Lost && s.Settings(m.ID).Promotable()
 	})
 	if !candidate && s.Primary.Epoch > 0 && doc.Nodes > 1 {

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Status prints the overview: write availability, nodes, operations in progress and warnings.
-func Status(w io.Writer, rep ferryman.Report, o Options) error {
+func Status(w io.Writer, rep model.Report, o Options) error {
 	p, r := newPage(w, o), report{rep}
 	r.writes(p, r.AssessWrites())
 	r.header(p)
@@ -34,7 +34,7 @@ func Status(w io.Writer, rep ferryman.Report, o Options) error {
 
 func (r report) header(p *page) {
 	a := r.State.Accepted
-	name := orDash(ferryman.ClusterName(r.State.Cluster))
+	name := orDash(model.ClusterName(r.State.Cluster))
 	if a != nil && a.Document.Cluster != "" {
 		name = a.Document.Cluster
 	}
@@ -42,8 +42,8 @@ func (r report) header(p *page) {
 		p.line(text{"Cluster ", dim}, text{name, bold}, text{s: "   no desired state has been accepted yet"})
 	} else {
 		d := a.Document
-		note := r.showRolledBack(ferryman.PartDatabase, &d.Database.Version, "") +
-			r.showRolledBack(ferryman.PartAgents, &d.Agent.Version, "agent ")
+		note := r.showRolledBack(model.PartDatabase, &d.Database.Version, "") +
+			r.showRolledBack(model.PartAgents, &d.Agent.Version, "agent ")
 		p.line(text{"Cluster ", dim}, text{name, bold},
 			text{s: fmt.Sprintf("   %s (generation %d, accepted %s ago%s)", summarize(d), d.Generation, r.ago(a.At), note)})
 	}
@@ -52,10 +52,10 @@ func (r report) header(p *page) {
 
 // showRolledBack replaces a desired version that has been rolled back with the one that runs, and
 // returns a clause that says so.
-func (r report) showRolledBack(part ferryman.Part, version *string, prefix string) string {
+func (r report) showRolledBack(part model.Part, version *string, prefix string) string {
 	progress := r.State.Rollout.Part(part)
 	running, desired := progress.From.Target.Version, *version
-	if progress.Status != ferryman.PartReverted || progress.To.Target.Version != desired || running == desired {
+	if progress.Status != model.PartReverted || progress.To.Target.Version != desired || running == desired {
 		return ""
 	}
 	*version = running
@@ -71,7 +71,7 @@ func (r report) refused(p *page) {
 }
 
 // Refused returns the rejection of the newest desired state, or nil if that state was accepted.
-func Refused(s ferryman.State) *ferryman.Refusal {
+func Refused(s model.State) *model.Refusal {
 	if f := s.Refused; f != nil && (s.Accepted == nil || f.At.After(s.Accepted.At)) {
 		return f
 	}
@@ -99,7 +99,7 @@ func (r report) failoverMode() text {
 		return text{fmt.Sprintf("automatic failover is impossible (needs 3 Raft voters, has %d)", r.View.Voters()), amber}
 	case enforced && s.FailoverSuspension(r.Time) != "":
 		return text{s.FailoverSuspension(r.Time), amber}
-	case enforced && l.Longest > l.Length && l.Longest > ferryman.MaxLeaseTTL:
+	case enforced && l.Longest > l.Length && l.Longest > model.MaxLeaseTTL:
 		return text{fmt.Sprintf("automatic failover would be delayed: an earlier lease of %s has not expired; "+
 			"`ferryman switchover` ends it", l.Longest), amber}
 	case enforced && l.Longest > l.Length:
@@ -107,7 +107,7 @@ func (r report) failoverMode() text {
 			l.Length, l.Longest)}
 	case enforced:
 		return text{s: fmt.Sprintf("failover is automatic (lease %s)", l.Length)}
-	case s.FailoverMode() == ferryman.FailoverAutomatic:
+	case s.FailoverMode() == model.FailoverAutomatic:
 		return text{"automatic failover is not active yet", amber}
 	}
 	return text{s: "failover is manual"}
@@ -140,7 +140,7 @@ func (r report) replicationMode() string {
 }
 
 // summarize returns the node count and versions of a desired state.
-func summarize(d ferryman.Document) string {
+func summarize(d model.Document) string {
 	parts := []string{fmt.Sprintf("%d nodes", d.Nodes)}
 	if d.Nodes == 1 {
 		parts[0] = "1 node"
@@ -162,7 +162,7 @@ func (r report) now(p *page) {
 			stage = "committed"
 		}
 		if s.Back != "" {
-			stage = "aborting: " + ferryman.Brief(s.Back)
+			stage = "aborting: " + model.Brief(s.Back)
 		}
 		rows = append(rows, []text{{s: fmt.Sprintf("switchover %s → %s", r.name(s.From), r.name(s.To))}, {s: r.ago(s.Began)},
 			{s: stage + " (" + s.By + ")", style: dim}})
@@ -173,7 +173,7 @@ func (r report) now(p *page) {
 			stage = r.name(f.From) + " is fenced: " + f.Proof
 		}
 		rows = append(rows, []text{{"failover from " + r.name(f.From), red}, {s: r.ago(f.Began)},
-			{s: ferryman.Brief(f.Why) + "; " + stage, style: dim}})
+			{s: model.Brief(f.Why) + "; " + stage, style: dim}})
 	}
 	for _, s := range r.State.Ledger {
 		if s.Open() {
@@ -188,7 +188,7 @@ func (r report) now(p *page) {
 	p.table("  ", nil, rows)
 }
 
-func (r report) step(s ferryman.Step) []text {
+func (r report) step(s model.Step) []text {
 	what := string(s.Op) + " " + r.name(s.Node)
 	if s.Service != "" {
 		what += "/" + s.Service
@@ -222,20 +222,20 @@ func (r report) waitRows() [][]text {
 		if w.Code == "complete" || w.Code == "idle" {
 			continue // the planner's way of saying that nothing is pending
 		}
-		if w.Code == "reserve" && r.reserveCommands() != "" && r.AssessWrites().Status == ferryman.WritesAvailable {
+		if w.Code == "reserve" && r.reserveCommands() != "" && r.AssessWrites().Status == model.WritesAvailable {
 			continue // the lines about the reserve have said it
 		}
 		who := ""
 		if w.Node != "" {
 			who = r.name(w.Node)
 		}
-		rows = append(rows, []text{{string(w.Rule), dim}, {s: who}, {s: ferryman.Brief(w.Reason)}})
+		rows = append(rows, []text{{string(w.Rule), dim}, {s: who}, {s: model.Brief(w.Reason)}})
 	}
 	return rows
 }
 
 // pendingAgentRestart describes a node whose package was upgraded while its agent was running.
-func pendingAgentRestart(v ferryman.NodeStatus) string {
+func pendingAgentRestart(v model.NodeStatus) string {
 	return fmt.Sprintf("agent version %s is installed but %s is still running; increase "+
 		"agent.restartGeneration in the desired state for a rolling restart", v.Installed, v.Agent.Version)
 }
@@ -246,7 +246,7 @@ func (r report) attention(p *page) {
 	add := func(look style, what, detail string) {
 		rows = append(rows, []text{{what, look}, {s: detail}})
 	}
-	hold := func(what, lift string, h *ferryman.Hold) {
+	hold := func(what, lift string, h *model.Hold) {
 		if h == nil {
 			return
 		}
@@ -268,7 +268,7 @@ func (r report) attention(p *page) {
 	}
 	voters, answer := r.View.Voters(), 0
 	for id, s := range r.View.Raft {
-		if s == ferryman.Voter && r.View.Nodes[id].Reachable {
+		if s == model.Voter && r.View.Nodes[id].Reachable {
 			answer++
 		}
 	}
@@ -280,7 +280,7 @@ func (r report) attention(p *page) {
 		q := r.State.Quarantined[digest]
 		what := fmt.Sprintf("%s since generation %d (`ferryman rollout lift %s` allows it again)", q.Key, q.Generation, q.Key)
 		if !r.rolloutShows(q.Reason) {
-			what += ": " + ferryman.Brief(q.Reason)
+			what += ": " + model.Brief(q.Reason)
 		}
 		add(red, "quarantined", what)
 	}
@@ -326,9 +326,9 @@ func (r report) attention(p *page) {
 }
 
 // preserved describes a node's preserved data directories, which only an operator removes.
-func (r report) preserved(v ferryman.NodeStatus) string {
+func (r report) preserved(v model.NodeStatus) string {
 
-	var size ferryman.Bytes
+	var size model.Bytes
 	var oldest time.Time
 	var paths []string
 	for _, svc := range v.Services {

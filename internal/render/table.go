@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // style is the appearance of text on a colour terminal.
@@ -38,7 +38,7 @@ type page struct {
 }
 
 func (p *page) paint(t text) string {
-	t.s = Printable(ferryman.Shorten(t.s))
+	t.s = Printable(model.Shorten(t.s))
 	if !p.color || t.style == plain || t.s == "" {
 		return t.s
 	}

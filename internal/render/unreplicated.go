@@ -3,22 +3,22 @@ package render
 import (
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // UnreplicatedWarnings says how the pending rollout treats what only the primary has. If found is
 // not empty, it replaces the primary's report of that.
-func UnreplicatedWarnings(r ferryman.Report, found ...string) []string {
+func UnreplicatedWarnings(r model.Report, found ...string) []string {
 	s := r.State
 	primary, _ := r.View.Nodes[s.Primary.Node].Status.Service(s.Primary.Slot)
 	if len(found) > 0 {
 		primary.Instance.Unreplicated = found
 	}
-	part := s.Rollout.Part(ferryman.PartDatabase)
-	complete, known := s.Complete[ferryman.PartDatabase]
+	part := s.Rollout.Part(model.PartDatabase)
+	complete, known := s.Complete[model.PartDatabase]
 	pending := s.Rollout.Open() && !part.Status.Done() && !part.From.Target.Equal(part.To.Target) ||
-		s.Stale() && !complete.Target.Equal(s.Desired(ferryman.PartDatabase).Target)
+		s.Stale() && !complete.Target.Equal(s.Desired(model.PartDatabase).Target)
 	lost := strings.Join(primary.Instance.Unreplicated, ", ")
 	switch prefix := "if the rollout has to restart the primary " + s.NodeName(s.Primary.Node); {
 	case !known || !pending || lost == "", s.Major.Undecided(), s.Converted(part):

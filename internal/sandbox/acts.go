@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // act is one scenario of the demo. Its do function acts on the cluster and checks the result.
@@ -44,13 +44,13 @@ type Session struct {
 	Cluster *Cluster
 	view    *view
 	Writer  *Writer
-	Doc     ferryman.Document
+	Doc     model.Document
 	began   time.Time
 
 	mu          sync.Mutex
 	current     string
 	results     []result
-	Report      ferryman.Report
+	Report      model.Report
 	reportErr   error
 	interrupted bool
 	Checked     int      // keys read back
@@ -107,7 +107,7 @@ func (p *Session) enter(a act) {
 
 // Until polls the cluster until f returns nil. If ctx is done first, the error includes the last
 // error of f and what the cluster is waiting for.
-func (p *Session) Until(ctx context.Context, f func(ferryman.Report) error) error {
+func (p *Session) Until(ctx context.Context, f func(model.Report) error) error {
 	_, pace := timingOf(p.Cluster.Engine)
 	ticker := time.NewTicker(max(50*time.Millisecond, 4*pace))
 	defer ticker.Stop()
@@ -134,7 +134,7 @@ func (p *Session) Until(ctx context.Context, f func(ferryman.Report) error) erro
 }
 
 // see records a report for the view, and gives the client the current addresses.
-func (p *Session) see(r ferryman.Report, err error) {
+func (p *Session) see(r model.Report, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.reportErr = err
@@ -165,8 +165,8 @@ func (p *Session) Publish() error { return p.Cluster.Publish(&p.Doc) }
 
 // Settled returns a check that the cluster has converged on d: every node runs version and
 // replicates from the primary, the number of voters is right, and no rollout is in progress.
-func Settled(d ferryman.Document, version string) func(ferryman.Report) error {
-	return func(r ferryman.Report) error {
+func Settled(d model.Document, version string) func(model.Report) error {
+	return func(r model.Report) error {
 		s := r.State
 		if s.Accepted == nil || s.Accepted.Document.Generation != d.Generation {
 			return fmt.Errorf("generation %d of the desired state has not been accepted", d.Generation)
@@ -183,7 +183,7 @@ func Settled(d ferryman.Document, version string) func(ferryman.Report) error {
 		voters := 0
 		for id, m := range s.Members {
 			v := r.View.Nodes[id]
-			if r.View.Raft[id] == ferryman.Voter {
+			if r.View.Raft[id] == model.Voter {
 				voters++
 			}
 			if !v.Reachable || len(v.Status.Services) != 1 {
@@ -211,8 +211,8 @@ func (p *Session) form(ctx context.Context) (err error) {
 		return err
 	}
 	// A short lease saves time, but the dashboard would warn about every agent until its restart.
-	if failover := &p.Doc.Database.Failover; p.view.live && failover.Mode == ferryman.FailoverAutomatic {
-		failover.LeaseTTL = ferryman.DefaultLeaseTTL
+	if failover := &p.Doc.Database.Failover; p.view.live && failover.Mode == model.FailoverAutomatic {
+		failover.LeaseTTL = model.DefaultLeaseTTL
 	}
 	if err := p.Publish(); err != nil {
 		return err
@@ -227,7 +227,7 @@ func (p *Session) form(ctx context.Context) (err error) {
 // Writes waits until n more writes have been acknowledged.
 func (p *Session) Writes(ctx context.Context, n int) error {
 	from, _, _ := p.Writer.Seen("")
-	return p.Until(ctx, func(ferryman.Report) error {
+	return p.Until(ctx, func(model.Report) error {
 		if now, _, _ := p.Writer.Seen(""); now < from+n {
 			return fmt.Errorf("only %d of %d test writes were acknowledged", now-from, n)
 		}
@@ -245,7 +245,7 @@ func (p *Session) upgrade(ctx context.Context) error {
 		return err
 	}
 	p.mu.Lock()
-	for _, c := range p.Report.State.Rollout.Parts[ferryman.PartDatabase].Carried {
+	for _, c := range p.Report.State.Rollout.Parts[model.PartDatabase].Carried {
 		p.nodeTimes = append(p.nodeTimes, c.Ended.Sub(c.Began))
 	}
 	p.mu.Unlock()
@@ -253,8 +253,8 @@ func (p *Session) upgrade(ctx context.Context) error {
 }
 
 func (p *Session) killFirst(ctx context.Context) error {
-	return p.kill(ctx, func(r ferryman.Report) ferryman.NodeID {
-		first := ferryman.Member{}
+	return p.kill(ctx, func(r model.Report) model.NodeID {
+		first := model.Member{}
 		for _, m := range r.State.Members {
 			if first.ID == "" || m.Joined.Before(first.Joined) {
 				first = m
@@ -265,18 +265,18 @@ func (p *Session) killFirst(ctx context.Context) error {
 }
 
 func (p *Session) killLeader(ctx context.Context) error {
-	return p.kill(ctx, func(r ferryman.Report) ferryman.NodeID { return r.View.Self })
+	return p.kill(ctx, func(r model.Report) model.NodeID { return r.View.Self })
 }
 
 func (p *Session) killPrimary(ctx context.Context) error {
-	return p.kill(ctx, func(r ferryman.Report) ferryman.NodeID { return r.State.Primary.Node })
+	return p.kill(ctx, func(r model.Report) model.NodeID { return r.State.Primary.Node })
 }
 
 // kill simulates a power failure of a host and waits for its replacement. If the host ran the
 // primary, the failover finishes well before that.
-func (p *Session) kill(ctx context.Context, pick func(ferryman.Report) ferryman.NodeID) error {
-	var victim ferryman.Member
-	if err := p.Until(ctx, func(r ferryman.Report) error {
+func (p *Session) kill(ctx context.Context, pick func(model.Report) model.NodeID) error {
+	var victim model.Member
+	if err := p.Until(ctx, func(r model.Report) error {
 		victim = r.State.Members[pick(r)]
 		if l := r.State.Primary.Lease; r.State.Topology == nil && (l == nil || !l.Enforced) {
 			return errors.New("automatic failover is not active yet")
@@ -289,7 +289,7 @@ func (p *Session) kill(ctx context.Context, pick func(ferryman.Report) ferryman.
 		return err
 	}
 	p.view.note("killed all processes of host %s", victim.Name)
-	if err := p.Until(ctx, func(r ferryman.Report) error {
+	if err := p.Until(ctx, func(r model.Report) error {
 		if _, there := r.State.Members[victim.ID]; there {
 			return fmt.Errorf("%s has not been removed from the cluster", victim.Name)
 		}
@@ -313,7 +313,7 @@ func (p *Session) scale(ctx context.Context, n int) error {
 		return err
 	}
 	// The removed hosts must also have stopped.
-	if err := p.Until(ctx, func(ferryman.Report) error {
+	if err := p.Until(ctx, func(model.Report) error {
 		hosts, err := p.Cluster.Hosts()
 		if err == nil && len(hosts) != n {
 			err = fmt.Errorf("%d hosts are running instead of %d", len(hosts), n)
@@ -342,7 +342,7 @@ func (p *Session) RestartAgents(ctx context.Context) error {
 	if err := p.Publish(); err != nil {
 		return err
 	}
-	return p.Until(ctx, func(r ferryman.Report) error {
+	return p.Until(ctx, func(r model.Report) error {
 		if err := Settled(p.Doc, p.Doc.Database.Version)(r); err != nil {
 			return err
 		}
@@ -368,11 +368,11 @@ func (p *Session) revert(ctx context.Context) error {
 	if err := p.Publish(); err != nil {
 		return err
 	}
-	if err := p.Until(ctx, func(r ferryman.Report) error {
+	if err := p.Until(ctx, func(r model.Report) error {
 		if err := Settled(p.Doc, good)(r); err != nil {
 			return err
 		}
-		if got := r.State.Rollout.Parts[ferryman.PartDatabase].Status; got != ferryman.PartReverted {
+		if got := r.State.Rollout.Parts[model.PartDatabase].Status; got != model.PartReverted {
 			return fmt.Errorf("the rollout of the broken release %s has status %s; expected it to be "+
 				"reverted (rolled back)", broken, got)
 		}

@@ -16,12 +16,12 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/apiserver"
 	"ferryman/demo/port"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 const (
@@ -151,7 +151,7 @@ func (s *Cluster) RunServer(ctx context.Context, log *slog.Logger) error {
 	}
 	server, err := apiserver.New(apiserver.Config{Document: s.Document, Artefacts: filepath.Join(s.Dir, "artefacts"),
 		State: filepath.Join(s.Dir, "api-server.json"), Provisioner: s.provisioner(log), Log: log,
-		Name: ferryman.ClusterName(clusterID)})
+		Name: model.ClusterName(clusterID)})
 	if err != nil {
 		return err
 	}
@@ -191,13 +191,13 @@ func (s *Cluster) Socket(host string) string {
 
 // Report asks all agents for the leader's report and returns the first one, so that a hung agent
 // causes no delay.
-func (s *Cluster) Report(ctx context.Context) (ferryman.Report, error) {
+func (s *Cluster) Report(ctx context.Context) (model.Report, error) {
 	hosts, err := s.Hosts()
 	if err != nil {
-		return ferryman.Report{}, err
+		return model.Report{}, err
 	}
 	type answer struct {
-		ferryman.Report
+		model.Report
 		err error
 	}
 	answers := make(chan answer, len(hosts))
@@ -217,15 +217,15 @@ func (s *Cluster) Report(ctx context.Context) (ferryman.Report, error) {
 		}
 		last = a.err
 	}
-	return ferryman.Report{}, last
+	return model.Report{}, last
 }
 
-func (s *Cluster) Ask(ctx context.Context, host string) (ferryman.Report, error) {
+func (s *Cluster) Ask(ctx context.Context, host string) (model.Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	c, err := rpc.DialControl(s.Socket(host))
 	if err != nil {
-		return ferryman.Report{}, err
+		return model.Report{}, err
 	}
 	defer c.Close()
 	return c.Report(ctx)
@@ -308,7 +308,7 @@ func (s *Cluster) recorded() (int, bool) {
 }
 
 // Request submits an operator request through any agent.
-func (s *Cluster) Request(ctx context.Context, r ferryman.Request) error {
+func (s *Cluster) Request(ctx context.Context, r model.Request) error {
 	hosts, err := s.Hosts()
 	if err != nil {
 		return err
@@ -322,7 +322,7 @@ func (s *Cluster) Request(ctx context.Context, r ferryman.Request) error {
 		}
 		err = c.Request(ctx, r)
 		c.Close()
-		if err == nil || errors.Is(err, ferryman.ErrRefused) {
+		if err == nil || errors.Is(err, model.ErrRefused) {
 			return err
 		}
 		last = err

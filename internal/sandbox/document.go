@@ -10,33 +10,33 @@ import (
 	"path/filepath"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // DescribeArchive returns the digest and size of a release tarball.
-func DescribeArchive(path string) (ferryman.Archive, error) {
+func DescribeArchive(path string) (model.Archive, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return ferryman.Archive{}, err
+		return model.Archive{}, err
 	}
 	defer f.Close()
 	sum := sha256.New()
 	n, err := io.Copy(sum, f)
-	return ferryman.Archive{SHA256: hex.EncodeToString(sum.Sum(nil)), Size: n}, err
+	return model.Archive{SHA256: hex.EncodeToString(sum.Sum(nil)), Size: n}, err
 }
 
 // FirstDocument returns the demo's initial desired state.
-func (s *Cluster) FirstDocument() (ferryman.Document, error) {
+func (s *Cluster) FirstDocument() (model.Document, error) {
 	first, next, broken := s.Engine.Versions()
-	d := ferryman.Document{
-		Cluster: ferryman.ClusterName(clusterID),
+	d := model.Document{
+		Cluster: model.ClusterName(clusterID),
 		Nodes:   3,
-		Database: ferryman.Database{Engine: s.Engine.Name(), Version: first,
-			Failover: ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic, LeaseTTL: ferryman.Duration(2 * time.Second)}},
-		Releases: map[string]ferryman.Release{},
-		Rollout: ferryman.Policy{Bake: ferryman.Duration(time.Second),
-			MinHealthy: ferryman.Duration(time.Second), StepDeadline: ferryman.Duration(30 * time.Second)},
+		Database: model.Database{Engine: s.Engine.Name(), Version: first,
+			Failover: model.FailoverPolicy{Mode: model.FailoverAutomatic, LeaseTTL: model.Duration(2 * time.Second)}},
+		Releases: map[string]model.Release{},
+		Rollout: model.Policy{Bake: model.Duration(time.Second),
+			MinHealthy: model.Duration(time.Second), StepDeadline: model.Duration(30 * time.Second)},
 	}
 	if roles, ok := s.Engine.(RoleEngine); ok {
 		roles.Describe(&d)
@@ -48,18 +48,18 @@ func (s *Cluster) FirstDocument() (ferryman.Document, error) {
 		if err != nil {
 			return d, err
 		}
-		var a ferryman.Archive
+		var a model.Archive
 		if err := json.Unmarshal(raw, &a); err != nil {
 			return d, err
 		}
 		a.URL = fmt.Sprintf("http://%s/artefacts/%s", s.Address, ArchiveName(s.Engine.Name(), v))
-		d.Releases[ferryman.ReleaseKey(s.Engine.Name(), v)] = ferryman.Release{Archive: &a}
+		d.Releases[model.ReleaseKey(s.Engine.Name(), v)] = model.Release{Archive: &a}
 	}
 	return d, nil
 }
 
 // Publish increments the generation of d and makes it the desired state.
-func (s *Cluster) Publish(d *ferryman.Document) error {
+func (s *Cluster) Publish(d *model.Document) error {
 	d.Generation++
 	raw, err := json.MarshalIndent(d, "", "  ")
 	if err != nil {

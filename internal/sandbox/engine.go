@@ -11,11 +11,11 @@ import (
 	"path/filepath"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/demodb"
 	"ferryman/dbhooks/redis"
+	"ferryman/model"
 )
 
 // Engine supplies what the demo needs beyond the engine contract: releases and a client.
@@ -65,7 +65,7 @@ func newEngine(name, bin string) (Engine, error) {
 func ArchiveName(engine, version string) string { return engine + "-" + version + ".tar.gz" }
 
 // SaveDigest writes a tarball's digest next to it, for use in the desired state.
-func SaveDigest(dir, engine, version string, a ferryman.Archive) error {
+func SaveDigest(dir, engine, version string, a model.Archive) error {
 	raw, err := json.Marshal(a)
 	if err != nil {
 		return err

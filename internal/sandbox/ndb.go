@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 // NDBPassword is the password of the demo's temporary loopback-only SQL nodes.
@@ -145,10 +145,10 @@ func (e NDBEngine) Services(c *Cluster, dir string) string {
 }
 
 // Describe asks for the smallest cluster that survives the loss of a data node or an SQL node.
-func (NDBEngine) Describe(d *ferryman.Document) {
-	d.Database.Failover = ferryman.FailoverPolicy{}
-	d.Rollout.StepDeadline = ferryman.Duration(3 * time.Minute)
-	d.Database.Roles = map[string]ferryman.RoleSpec{
+func (NDBEngine) Describe(d *model.Document) {
+	d.Database.Failover = model.FailoverPolicy{}
+	d.Rollout.StepDeadline = model.Duration(3 * time.Minute)
+	d.Database.Roles = map[string]model.RoleSpec{
 		ndb.RoleManagement: {Count: 1},
 		ndb.RoleData: {Count: 2, Parameters: &map[string]string{
 			"DataMemory": "40M", "SharedGlobalMemory": "20M", "DiskPageBufferMemory": "4M", "RedoBuffer": "4M",
@@ -181,7 +181,7 @@ func (NDBEngine) timing() (scenario, pace time.Duration) {
 }
 
 func (p *Session) killDataHost(ctx context.Context) error {
-	return p.kill(ctx, func(r ferryman.Report) ferryman.NodeID {
+	return p.kill(ctx, func(r model.Report) model.NodeID {
 		data := r.State.Topology.OfRole(ndb.RoleData)
 		return data[len(data)-1].Node
 	})

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // RoleEngine is an Engine whose hosts run several kinds of service, and which has no primary.
@@ -14,7 +14,7 @@ type RoleEngine interface {
 	// Services returns the services section of the agent's configuration for a new host in dir.
 	Services(c *Cluster, dir string) string
 	// Describe adds the roles to the first desired state.
-	Describe(d *ferryman.Document)
+	Describe(d *model.Document)
 
 	// acts returns the scenarios of the engine's demo.
 	acts() []act
@@ -31,7 +31,7 @@ func timingOf(e Engine) (scenario, pace time.Duration) {
 
 // topologySettled checks that every role has its count, and that each service is healthy and runs
 // version and the current configuration.
-func topologySettled(r ferryman.Report, d ferryman.Document, version string) error {
+func topologySettled(r model.Report, d model.Document, version string) error {
 	t := r.State.Topology
 	if t == nil || !t.Created {
 		return errors.New("the database has not been created")
@@ -46,7 +46,7 @@ func topologySettled(r ferryman.Report, d ferryman.Document, version string) err
 		svc, _ := node.Status.Service(p.Slot)
 		name := fmt.Sprintf("%s node %d on %s", p.Role, p.ID, p.Host)
 		switch in := svc.Instance; {
-		case p.Stage != ferryman.StageActive:
+		case p.Stage != model.StageActive:
 			return fmt.Errorf("%s is %s", name, p.Stage)
 		case !node.Reachable:
 			return fmt.Errorf("%s is unreachable", name)
@@ -63,11 +63,11 @@ func topologySettled(r ferryman.Report, d ferryman.Document, version string) err
 
 // clientAddresses returns the addresses of the services that applications connect to, except for
 // those that a load balancer would avoid.
-func clientAddresses(r ferryman.Report) (addrs []string) {
+func clientAddresses(r model.Report) (addrs []string) {
 	for _, p := range r.State.Topology.Services {
 		node := r.View.Nodes[p.Node]
 		svc, _ := node.Status.Service(p.Slot)
-		role, _ := ferryman.FindRole(r.State.Topology.Roles, p.Role)
+		role, _ := model.FindRole(r.State.Topology.Roles, p.Role)
 		if role.Clients && p.Runs() && (svc.Instance.Writable || !node.Reachable) {
 			addrs = append(addrs, p.Address)
 		}
@@ -76,7 +76,7 @@ func clientAddresses(r ferryman.Report) (addrs []string) {
 }
 
 // rolePicture returns the lines of the live table for a cluster with a topology.
-func rolePicture(r ferryman.Report) []string {
+func rolePicture(r model.Report) []string {
 	const format = "%-6s %-11s %-4v %-6s %-14s %s"
 	lines := []string{fmt.Sprintf(format, "NODE", "ROLE", "ID", "GROUP", "VERSION", "STATE")}
 	for _, p := range r.State.Topology.Services {

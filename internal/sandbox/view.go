@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // view prints progress lines and, on a terminal, a live table below them.
@@ -88,22 +88,22 @@ func (v *view) watch(ctx context.Context, p *Session) <-chan struct{} {
 var told = []string{"document", "rollout", "passage", "primary", "lease", "switchover", "failover",
 	"member", "quarantine", "database", "data", "cluster", "topology"}
 
-func (v *view) events(r ferryman.Report) {
+func (v *view) events(r model.Report) {
 	if r.State.LastEvent == v.seen {
 		return
 	}
-	for _, e := range ferryman.TellOnce(r.State.Events) {
+	for _, e := range model.TellOnce(r.State.Events) {
 		if e.Seq > v.seen {
 			v.seen = e.Seq
 			if slices.Contains(told, e.Kind) || e.Bad {
-				v.line("   %s", ferryman.Brief(e.Text))
+				v.line("   %s", model.Brief(e.Text))
 			}
 		}
 	}
 }
 
 // draw prints the live table.
-func (v *view) draw(r ferryman.Report, p *Session, current string) {
+func (v *view) draw(r model.Report, p *Session, current string) {
 	lines := picture(r)
 	acked, since, gap := p.Writer.Seen(current)
 	lines = append(lines,
@@ -124,7 +124,7 @@ func (v *view) draw(r ferryman.Report, p *Session, current string) {
 }
 
 // picture returns the lines of the table: the nodes, and what the cluster is waiting for.
-func picture(r ferryman.Report) []string {
+func picture(r model.Report) []string {
 	lines := nodePicture(r)
 	if r.State.Topology != nil {
 		lines = rolePicture(r)
@@ -135,13 +135,13 @@ func picture(r ferryman.Report) []string {
 	return lines
 }
 
-func nodePicture(r ferryman.Report) []string {
+func nodePicture(r model.Report) []string {
 	lines := []string{fmt.Sprintf("%-6s %-10s %-9s %-14s %-28s %s", "NODE", "RAFT", "DATABASE", "VERSION", "POSITION", "")}
-	var members []ferryman.Member
+	var members []model.Member
 	for _, m := range r.State.Members {
 		members = append(members, m)
 	}
-	slices.SortFunc(members, func(a, b ferryman.Member) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(members, func(a, b model.Member) int { return cmp.Compare(a.Name, b.Name) })
 	for _, m := range members {
 		n := r.View.Nodes[m.ID]
 		raft := string(r.View.Raft[m.ID])
@@ -158,7 +158,7 @@ func nodePicture(r ferryman.Report) []string {
 		}
 		state := ""
 		switch {
-		case m.Want != ferryman.WantActive:
+		case m.Want != model.WantActive:
 			state = string(m.Want)
 		case n.Known && !n.Reachable:
 			state = "unreachable"

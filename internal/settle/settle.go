@@ -13,8 +13,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/dirwatch"
+	"ferryman/model"
 )
 
 // Time is how long a file that may be incomplete must stay unchanged.
@@ -48,7 +48,7 @@ func (f *File) Observe(raw []byte, info fs.FileInfo, writes dirwatch.State, now 
 // Doubt returns why the observed content may be incomplete, or "". parse decodes it, and previous
 // returns the desired state that it would replace, or nil.
 func (f *File) Doubt(
-	parse func([]byte) (ferryman.Document, error), previous func() *ferryman.Document, now time.Time,
+	parse func([]byte) (model.Document, error), previous func() *model.Document, now time.Time,
 ) string {
 	open, settled := f.writes == dirwatch.Open, now.Sub(f.since) >= Time
 	if f.replaced || f.writes == dirwatch.Renamed || settled && !open || isJSONObject(f.raw) {
@@ -85,12 +85,12 @@ func isJSONObject(raw []byte) bool {
 }
 
 // dropped returns the keys that old sets and next does not, and the lists that are shorter in next.
-func dropped(old, next ferryman.Document) []string {
+func dropped(old, next model.Document) []string {
 	old.Cluster, old.Generation = "", 0 // they identify a desired state, and set nothing
 	return missing("", tree(old), tree(next))
 }
 
-func tree(d ferryman.Document) (v any) {
+func tree(d model.Document) (v any) {
 	raw, _ := json.Marshal(d) // it was decoded from YAML or JSON
 	_ = json.Unmarshal(raw, &v)
 	return v

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 )
 
 // troupe is a cluster of three, formed, that a benchmark has for itself.
@@ -31,7 +31,7 @@ type troupe struct {
 // The two modes of failover. What was measured before there was a choice is
 // measured in the manual one: some of it stops agents, whose guards would end
 // their databases.
-var byPerson = ferryman.FailoverPolicy{Mode: ferryman.FailoverManual}
+var byPerson = model.FailoverPolicy{Mode: model.FailoverManual}
 
 // agentEnv names the agent where it is built already, as for a user who has no compiler.
 const agentEnv = "FERRYMAN_BENCH_AGENT"
@@ -51,7 +51,7 @@ func program(b *testing.B) string {
 }
 
 // form sets a stage, and waits until three nodes are a cluster.
-func form(b *testing.B, eng sandbox.Engine, failover ferryman.FailoverPolicy, configuration ...string) *troupe {
+func form(b *testing.B, eng sandbox.Engine, failover model.FailoverPolicy, configuration ...string) *troupe {
 	b.Helper()
 	c := setUp(b, eng, failover, configuration...)
 	c.publishNext()
@@ -61,7 +61,7 @@ func form(b *testing.B, eng sandbox.Engine, failover ferryman.FailoverPolicy, co
 
 // setUp sets a stage, whose document waits to be published, and strikes it when the
 // benchmark ends. Each host takes the configuration on top of its own.
-func setUp(b *testing.B, eng sandbox.Engine, failover ferryman.FailoverPolicy, configuration ...string) *troupe {
+func setUp(b *testing.B, eng sandbox.Engine, failover model.FailoverPolicy, configuration ...string) *troupe {
 	b.Helper()
 	st, err := sandbox.New(b.Context(), eng, program(b))
 	if err != nil {
@@ -126,13 +126,13 @@ func (c *troupe) publishNext() {
 }
 
 // wait looks at the cluster until f is content.
-func (c *troupe) wait(f func(ferryman.Report) error) ferryman.Report {
+func (c *troupe) wait(f func(model.Report) error) model.Report {
 	c.b.Helper()
 	ctx, cancel := context.WithTimeout(c.b.Context(), c.patient)
 	defer cancel()
-	var seen ferryman.Report
+	var seen model.Report
 	var missed error
-	if err := c.Until(ctx, func(r ferryman.Report) error { seen, missed = r, f(r); return missed }); err != nil {
+	if err := c.Until(ctx, func(r model.Report) error { seen, missed = r, f(r); return missed }); err != nil {
 		var say strings.Builder
 		for _, v := range seen.View.Nodes {
 			fmt.Fprintf(&say, "\n%s: %+v", v.Status.Name, v.Status.Services)
@@ -143,9 +143,9 @@ func (c *troupe) wait(f func(ferryman.Report) error) ferryman.Report {
 }
 
 // settle waits until the document is what is, and nothing is under way.
-func (c *troupe) settle() ferryman.Report {
+func (c *troupe) settle() model.Report {
 	c.b.Helper()
-	return c.wait(func(r ferryman.Report) error {
+	return c.wait(func(r model.Report) error {
 		if err := sandbox.Settled(c.Doc, c.Doc.Database.Version)(r); err != nil {
 			return err
 		}

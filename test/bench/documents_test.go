@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -54,7 +54,7 @@ func BenchmarkAcceptance(b *testing.B) {
 func BenchmarkRollout(b *testing.B) {
 	c := form(b, sandbox.DemoEngine{}, byPerson)
 	none := 0
-	c.Doc.Rollout.Canary, c.Doc.Rollout.MinHealthy = &none, ferryman.Duration(time.Millisecond)
+	c.Doc.Rollout.Canary, c.Doc.Rollout.MinHealthy = &none, model.Duration(time.Millisecond)
 	first, next, _ := c.Cluster.Engine.Versions()
 	var overhead, passages, whole harness.Series
 	for b.Loop() {
@@ -65,7 +65,7 @@ func BenchmarkRollout(b *testing.B) {
 		if ro.Generation != c.Doc.Generation {
 			b.Fatal(errors.New("the rollout is another one's"))
 		}
-		carried := ro.Parts[ferryman.PartDatabase].Carried
+		carried := ro.Parts[model.PartDatabase].Carried
 		steps := busy(r.State.Ledger, ro.Opened, ro.Ended)
 		total := ro.Ended.Sub(ro.Opened)
 		overhead = append(overhead, (total-steps.sum())/time.Duration(len(carried)))
@@ -93,7 +93,7 @@ func BenchmarkRollout(b *testing.B) {
 type spans [][2]time.Time
 
 // busy are the stretches between from and to in which some step ran.
-func busy(ledger []ferryman.Step, from, to time.Time) (merged spans) {
+func busy(ledger []model.Step, from, to time.Time) (merged spans) {
 	var all spans
 	for _, st := range ledger {
 		if o := st.Outcome; o != nil && !o.Began.IsZero() && o.Ended.After(from) && o.Began.Before(to) {

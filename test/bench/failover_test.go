@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -92,9 +92,9 @@ func (t *trial) within(name string, do func(b *testing.B)) {
 
 // ready waits until failover is in force, under the document's lease and no
 // longer one, with the leader elsewhere and nothing under way.
-func (t *trial) ready() ferryman.Report {
+func (t *trial) ready() model.Report {
 	t.b.Helper()
-	return t.wait(func(r ferryman.Report) error {
+	return t.wait(func(r model.Report) error {
 		if err := t.inForce(r); err != nil {
 			return err
 		}
@@ -110,7 +110,7 @@ func (t *trial) ready() ferryman.Report {
 	})
 }
 
-func (t *trial) inForce(r ferryman.Report) error {
+func (t *trial) inForce(r model.Report) error {
 	if err := sandbox.Settled(t.Doc, t.Doc.Database.Version)(r); err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (t *trial) inForce(r ferryman.Report) error {
 	return nil
 }
 
-func idle(r ferryman.Report) error {
+func idle(r model.Report) error {
 	for _, st := range r.State.Ledger {
 		if st.Open() {
 			return fmt.Errorf("step %d, %s, is open", st.ID, st.Op)
@@ -141,7 +141,7 @@ func idle(r ferryman.Report) error {
 	return nil
 }
 
-func (t *trial) ask(r ferryman.Request) {
+func (t *trial) ask(r model.Request) {
 	t.b.Helper()
 	r.By = "a benchmark"
 	if err := t.Cluster.Request(t.b.Context(), r); err != nil {
@@ -179,7 +179,7 @@ func (s *scribes) since(at time.Time) bool {
 // round clears what the cluster remembers of failovers, strikes, and mends once
 // writes are back; after that it reads back what was acknowledged. What strike
 // returns is when it had struck.
-func (t *trial) round(before ferryman.Report, strike func() time.Time, mend func()) {
+func (t *trial) round(before model.Report, strike func() time.Time, mend func()) {
 	t.b.Helper()
 	for _, s := range t.scribes {
 		s.take()
@@ -196,7 +196,7 @@ func (t *trial) round(before ferryman.Report, strike func() time.Time, mend func
 }
 
 // account reads back from the primary what was acknowledged since last time.
-func (t *trial) account(before, after ferryman.Report) {
+func (t *trial) account(before, after model.Report) {
 	t.b.Helper()
 	primary := after.State.Members[after.State.Primary.Node].Services[0].Address
 	var lines []string
@@ -224,7 +224,7 @@ func (t *trial) account(before, after ferryman.Report) {
 
 // story is what the cluster did, in milliseconds since the last write before the
 // gap.
-func (t *trial) story(before, after ferryman.Report, from time.Time) string {
+func (t *trial) story(before, after model.Report, from time.Time) string {
 	var b strings.Builder
 	ms := func(at time.Time) float64 { return float64(at.Sub(from).Microseconds()) / 1000 }
 	fmt.Fprintf(&b, "  leader %s, primary %s, last write at %s\n",
@@ -265,7 +265,7 @@ func (t *trial) pace() {
 	t.ready()
 }
 
-func primaryOf(r ferryman.Report) ferryman.Member { return r.State.Members[r.State.Primary.Node] }
+func primaryOf(r model.Report) model.Member { return r.State.Members[r.State.Primary.Node] }
 
 // powerOff ends all that runs on a host.
 func (t *trial) powerOff(name string) {
@@ -340,9 +340,9 @@ func BenchmarkProcessKilled(b *testing.B) {
 }
 
 // killPrimary is a round in which the primary's process is killed.
-func (t *trial) killPrimary(before ferryman.Report) {
+func (t *trial) killPrimary(before model.Report) {
 	t.b.Helper()
-	t.ask(ferryman.Request{Kind: ferryman.RequestFailover})
+	t.ask(model.Request{Kind: model.RequestFailover})
 	t.round(before, func() time.Time {
 		t.crash(primaryOf(before).Name)
 		return time.Now()
@@ -358,7 +358,7 @@ func (t *trial) leave() {
 }
 
 // elsewhere has another of the three be the primary in each round.
-func (t *trial) elsewhere(n int) ferryman.Report {
+func (t *trial) elsewhere(n int) model.Report {
 	t.b.Helper()
 	r := t.ready()
 	var names []string
@@ -367,7 +367,7 @@ func (t *trial) elsewhere(n int) ferryman.Report {
 	}
 	slices.Sort(names)
 	if to := names[n%len(names)]; to != primaryOf(r).Name {
-		t.ask(ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to})
+		t.ask(model.Request{Kind: model.RequestSwitchover, Node: to})
 		t.moved(r)
 		r = t.ready()
 	}
@@ -375,9 +375,9 @@ func (t *trial) elsewhere(n int) ferryman.Report {
 }
 
 // moved waits until there is a newer primary that accepts writes.
-func (t *trial) moved(before ferryman.Report) ferryman.Report {
+func (t *trial) moved(before model.Report) model.Report {
 	t.b.Helper()
-	return t.wait(func(r ferryman.Report) error {
+	return t.wait(func(r model.Report) error {
 		if r.State.Primary.Epoch == before.State.Primary.Epoch {
 			return errors.New("the primary did not move")
 		}
@@ -399,7 +399,7 @@ func BenchmarkHostLost(b *testing.B) {
 				t.lease(ttl)
 				for b.Loop() {
 					before := t.ready()
-					t.ask(ferryman.Request{Kind: ferryman.RequestFailover})
+					t.ask(model.Request{Kind: model.RequestFailover})
 					lost := primaryOf(before).Name
 					t.round(before, func() time.Time {
 						t.powerOff(lost)
@@ -446,12 +446,12 @@ func BenchmarkHostOfBothLost(b *testing.B) {
 }
 
 // together moves the primary to the leader's node and leaves both there.
-func (t *trial) together() ferryman.Report {
+func (t *trial) together() model.Report {
 	t.b.Helper()
 	r := t.ready()
-	t.ask(ferryman.Request{Kind: ferryman.RequestFailover})
-	t.ask(ferryman.Request{Kind: ferryman.RequestSwitchover, Node: r.State.Members[r.View.Self].Name})
-	t.ask(ferryman.Request{Kind: ferryman.RequestFreeze})
+	t.ask(model.Request{Kind: model.RequestFailover})
+	t.ask(model.Request{Kind: model.RequestSwitchover, Node: r.State.Members[r.View.Self].Name})
+	t.ask(model.Request{Kind: model.RequestFreeze})
 	after := t.moved(r)
 	if after.View.Self != after.State.Primary.Node || after.View.Term != r.View.Term || after.State.Frozen == nil {
 		t.b.Fatalf("the leader moved from the primary's node: %s leads", after.State.Members[after.View.Self].Name)
@@ -465,9 +465,9 @@ func (t *trial) unfreeze() time.Time {
 	t.b.Helper()
 	for until := time.Now().Add(sandbox.Timeout); ; time.Sleep(5 * time.Millisecond) {
 		ctx, cancel := context.WithTimeout(t.b.Context(), time.Second)
-		err := t.Cluster.Request(ctx, ferryman.Request{Kind: ferryman.RequestUnfreeze, By: "a benchmark"})
+		err := t.Cluster.Request(ctx, model.Request{Kind: model.RequestUnfreeze, By: "a benchmark"})
 		cancel()
-		if err == nil || errors.Is(err, ferryman.ErrRefused) { // an answer can have been lost
+		if err == nil || errors.Is(err, model.ErrRefused) { // an answer can have been lost
 			return time.Now()
 		}
 		if time.Now().After(until) {
@@ -478,7 +478,7 @@ func (t *trial) unfreeze() time.Time {
 
 // unhindered checks that the failover waited for the lease and not for the end
 // of the freeze.
-func (t *trial) unhindered(before ferryman.Report, unfrozen time.Time, ttl time.Duration) {
+func (t *trial) unhindered(before model.Report, unfrozen time.Time, ttl time.Duration) {
 	t.b.Helper()
 	switch terms := t.Report.View.Term - before.View.Term; {
 	case terms == 0:
@@ -487,7 +487,7 @@ func (t *trial) unhindered(before ferryman.Report, unfrozen time.Time, ttl time.
 		t.b.Logf("%d terms passed: a vote was split, or a second leader lost its place and the lease was waited for anew", terms)
 	}
 	for _, e := range t.Report.State.Events {
-		if e.Code == ferryman.EventFailoverStarted && e.Time.After(before.State.Primary.Since) {
+		if e.Code == model.EventFailoverStarted && e.Time.After(before.State.Primary.Since) {
 			if e.Time.Sub(unfrozen) < ttl/4 {
 				t.b.Fatalf("the failover began %s after the freeze was lifted: that held it up", e.Time.Sub(unfrozen))
 			}
@@ -516,7 +516,7 @@ func (t *trial) handOver() {
 	t.round(before, func() time.Time {
 		for id, m := range before.State.Members {
 			if id != before.State.Primary.Node {
-				t.ask(ferryman.Request{Kind: ferryman.RequestSwitchover, Node: m.Name})
+				t.ask(model.Request{Kind: model.RequestSwitchover, Node: m.Name})
 				break
 			}
 		}

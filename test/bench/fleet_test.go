@@ -28,11 +28,11 @@ import (
 
 	bolt "go.etcd.io/bbolt"
 
-	"ferryman"
 	"ferryman/demo/port"
 	"ferryman/internal/fleet"
 	"ferryman/internal/fleetstore"
 	"ferryman/internal/wait"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -161,36 +161,36 @@ func (s *fleetServer) fillStore(n int) {
 	s.check(errors.Join(db.Sync(), db.Close()))
 }
 
-func sampleEvent(seq uint64, at time.Time) ferryman.Event {
-	return ferryman.Event{Seq: seq, Time: at, Kind: "passage", Code: ferryman.EventNodeUpdateCompleted,
+func sampleEvent(seq uint64, at time.Time) model.Event {
+	return model.Event{Seq: seq, Time: at, Kind: "passage", Code: model.EventNodeUpdateCompleted,
 		Node: "4d45fd9adbbe727a", NodeName: "n2", Epoch: 3, Text: "n2 was updated to release " + rand.Text() + " in 4.2s"}
 }
 
 // agedReport returns the report of a three-node cluster whose event log and step history are full.
-func agedReport(name string) ferryman.Report {
+func agedReport(name string) model.Report {
 	now := time.Now()
-	r := ferryman.Report{Time: now, View: ferryman.View{Self: "n2", Nodes: map[ferryman.NodeID]ferryman.NodeView{}},
-		State: ferryman.State{Cluster: name + "-1", Members: map[ferryman.NodeID]ferryman.Member{},
-			Primary: ferryman.Primary{Node: "n1", Slot: "db", Epoch: 3}}}
-	var outcomes []ferryman.Outcome
+	r := model.Report{Time: now, View: model.View{Self: "n2", Nodes: map[model.NodeID]model.NodeView{}},
+		State: model.State{Cluster: name + "-1", Members: map[model.NodeID]model.Member{},
+			Primary: model.Primary{Node: "n1", Slot: "db", Epoch: 3}}}
+	var outcomes []model.Outcome
 	for i := range uint64(256) {
 		at := now.Add(time.Duration(i) * time.Millisecond)
-		outcome := ferryman.Outcome{Step: i, Status: ferryman.StatusDone, Began: at, Ended: at,
-			Result: ferryman.Result{Position: i << 20, History: rand.Text()}}
+		outcome := model.Outcome{Step: i, Status: model.StatusDone, Began: at, Ended: at,
+			Result: model.Result{Position: i << 20, History: rand.Text()}}
 		outcomes, r.State.LastEvent = append(outcomes, outcome), 2000+i
 		r.State.Events = append(r.State.Events, sampleEvent(r.State.LastEvent, at))
-		r.State.Ledger = append(r.State.Ledger, ferryman.Step{ID: i, Op: ferryman.OpVerify, Node: "n2", Service: "db",
-			Since: at, Rule: ferryman.RuleUpgrade, Args: ferryman.Args{Version: "15.8"}, Outcome: &outcome})
+		r.State.Ledger = append(r.State.Ledger, model.Step{ID: i, Op: model.OpVerify, Node: "n2", Service: "db",
+			Since: at, Rule: model.RuleUpgrade, Args: model.Args{Version: "15.8"}, Outcome: &outcome})
 	}
-	for _, id := range []ferryman.NodeID{"n1", "n2", "n3"} {
-		in := ferryman.Instance{Running: true, Healthy: true, Version: "15.8", History: "h", Position: 1 << 30,
-			Role: ferryman.RoleReplica}
+	for _, id := range []model.NodeID{"n1", "n2", "n3"} {
+		in := model.Instance{Running: true, Healthy: true, Version: "15.8", History: "h", Position: 1 << 30,
+			Role: model.RoleReplica}
 		if id == "n1" {
-			in.Role, in.Writable = ferryman.RolePrimary, true
+			in.Role, in.Writable = model.RolePrimary, true
 		}
-		r.State.Members[id] = ferryman.Member{ID: id, Name: string(id)}
-		r.View.Nodes[id] = ferryman.NodeView{Known: true, Reachable: true, Status: ferryman.NodeStatus{Outcomes: outcomes[:32],
-			Services: []ferryman.ServiceStatus{{Service: ferryman.Service{Slot: "db", Engine: "postgresql"}, Instance: in}}}}
+		r.State.Members[id] = model.Member{ID: id, Name: string(id)}
+		r.View.Nodes[id] = model.NodeView{Known: true, Reachable: true, Status: model.NodeStatus{Outcomes: outcomes[:32],
+			Services: []model.ServiceStatus{{Service: model.Service{Slot: "db", Engine: "postgresql"}, Instance: in}}}}
 	}
 	return r
 }

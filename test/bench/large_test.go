@@ -19,8 +19,8 @@ import (
 
 	goredis "github.com/redis/go-redis/v9"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -190,7 +190,7 @@ func (t *trial) replicaRestarted() (snapshot string) {
 	before := t.ready()
 	ctx, cancel := context.WithCancel(t.b.Context())
 	defer cancel() // of the other replica
-	away := map[ferryman.NodeID]func() (time.Duration, error){}
+	away := map[model.NodeID]func() (time.Duration, error){}
 	for id, m := range before.State.Members {
 		if id != before.State.Primary.Node {
 			away[id] = absence(ctx, t.b, m.Services[0].Address, primaryOf(before).Services[0].Address)
@@ -198,13 +198,13 @@ func (t *trial) replicaRestarted() (snapshot string) {
 	}
 	t.Doc.Database.RestartGeneration++
 	t.publishNext()
-	after := t.wait(func(r ferryman.Report) error {
-		if r.State.Rollout.Generation != t.Doc.Generation || len(r.State.Rollout.Part(ferryman.PartDatabase).Carried) == 0 {
+	after := t.wait(func(r model.Report) error {
+		if r.State.Rollout.Generation != t.Doc.Generation || len(r.State.Rollout.Part(model.PartDatabase).Carried) == 0 {
 			return errors.New("no replica was restarted")
 		}
 		return nil
 	})
-	passed := after.State.Rollout.Part(ferryman.PartDatabase).Carried[0]
+	passed := after.State.Rollout.Part(model.PartDatabase).Carried[0]
 	took, err := away[passed.Node]()
 	if err != nil {
 		t.b.Fatal(err)

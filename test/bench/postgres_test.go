@@ -19,11 +19,11 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
 	"ferryman/apiserver"
 	"ferryman/dbhooks/postgres"
 	"ferryman/demo/port"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -269,7 +269,7 @@ func BenchmarkIdlePostgres(b *testing.B) {
 	if err != nil {
 		b.Skip(err)
 	}
-	idleAgents(b, form(b, eng, harness.Automatic(ferryman.DefaultLeaseTTL.Std())))
+	idleAgents(b, form(b, eng, harness.Automatic(model.DefaultLeaseTTL.Std())))
 }
 
 // BenchmarkDatabasesRestarted is a rolling restart of all databases, as an upgrade of their version

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/demodb"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -83,7 +83,7 @@ func (p *probes) stop() {
 }
 
 // services are the addresses of all of them, in no order.
-func services(r ferryman.Report) (list []string) {
+func services(r model.Report) (list []string) {
 	for _, m := range r.State.Members {
 		for _, s := range m.Services {
 			list = append(list, s.Address)
@@ -102,17 +102,17 @@ func (c *troupe) switchovers(p *probes) {
 		time.Sleep(50 * time.Millisecond) // writes before
 		p.restart()
 		epoch := r.State.Primary.Epoch
-		var to ferryman.Member
+		var to model.Member
 		for id, m := range r.State.Members {
 			if id != r.State.Primary.Node {
 				to = m
 				break
 			}
 		}
-		if err := c.Cluster.Request(c.b.Context(), ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to.Name, By: "a benchmark"}); err != nil {
+		if err := c.Cluster.Request(c.b.Context(), model.Request{Kind: model.RequestSwitchover, Node: to.Name, By: "a benchmark"}); err != nil {
 			c.b.Fatal(err)
 		}
-		after := c.wait(func(r ferryman.Report) error {
+		after := c.wait(func(r model.Report) error {
 			if r.State.Primary.Epoch == epoch {
 				return errors.New("the primary did not move")
 			}
@@ -129,7 +129,7 @@ func (c *troupe) switchovers(p *probes) {
 }
 
 // trace shows where the time went: each step against the beginning of the gap.
-func (c *troupe) trace(before, after ferryman.Report, gap time.Duration, from time.Time) {
+func (c *troupe) trace(before, after model.Report, gap time.Duration, from time.Time) {
 	last := uint64(0)
 	for _, st := range before.State.Ledger {
 		last = max(last, st.ID)

@@ -20,9 +20,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
 	"ferryman/internal/proc"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -93,7 +93,7 @@ func newThroughputTrial(b *testing.B, open func() (sandbox.Engine, error)) (t *t
 	if err != nil {
 		b.Skip(err)
 	}
-	t = &trial{troupe: form(b, eng, harness.Automatic(ferryman.DefaultLeaseTTL.Std()))}
+	t = &trial{troupe: form(b, eng, harness.Automatic(model.DefaultLeaseTTL.Std()))}
 	host, port, err = net.SplitHostPort(primaryOf(t.ready()).Services[0].Address)
 	if err != nil {
 		b.Fatal(err)

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -25,9 +25,9 @@ func BenchmarkEventToPage(b *testing.B) {
 	page.await("#events li")
 	var delays harness.Series
 	for i := 0; b.Loop(); i++ {
-		request := ferryman.Request{Kind: ferryman.RequestFreeze, By: "a test", Reason: fmt.Sprintf("round %d.", i)}
+		request := model.Request{Kind: model.RequestFreeze, By: "a test", Reason: fmt.Sprintf("round %d.", i)}
 		if i%2 == 1 {
-			request.Kind = ferryman.RequestUnfreeze
+			request.Kind = model.RequestUnfreeze
 		}
 		eval[any](page, `void (window.delay = new Promise((resolve) => new MutationObserver((_, observer) => {
 			const event = $$("#events li").find((e) => e.textContent.includes(arguments[0]));

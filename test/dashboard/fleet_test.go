@@ -21,9 +21,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/fleet"
 	"ferryman/internal/fleetstore"
+	"ferryman/model"
 )
 
 // sampleFleet starts a server with count clusters, of which the first few have something to show.
@@ -82,7 +82,7 @@ func storeHistory(store *fleetstore.Store, name string, failover time.Time) {
 		store.PutSample(name, fleet.Sample{Time: at, LagBytes: lags})
 	}
 	store.PutOutages(name, []fleet.Outage{{From: failover.Add(-5 * time.Second), To: failover.Add(790 * time.Millisecond),
-		Status: ferryman.WritesUnavailable, Code: "lease-expired", Reason: "primary db2 is unreachable"}})
+		Status: model.WritesUnavailable, Code: "lease-expired", Reason: "primary db2 is unreachable"}})
 }
 
 // storeReport stores a report that arrived some time ago.
@@ -141,7 +141,7 @@ func TestFortyClusters(t *testing.T) {
 
 	t.Log("a standby cluster is healthy without writes")
 	standby := replicated("mail-eu", "postgresql", "17.6")
-	standby.Writes = ferryman.Writes{Status: ferryman.WritesUnavailable, Code: ferryman.CodeStandby}
+	standby.Writes = model.Writes{Status: model.WritesUnavailable, Code: model.CodeStandby}
 	s.report("mail-eu", standby.Report)
 	b.show("mail-eu")
 	b.await(`.cluster[data-health="ok"] #writes`, "Standby")
@@ -157,7 +157,7 @@ func TestUpdatesKeepThePlaceOnAClusterPage(t *testing.T) {
 	s.start()
 	orders := replicated("orders", "postgresql", "17.5")
 	for i := range 60 {
-		orders.event(time.Minute, "request", ferryman.EventRequested, "", fmt.Sprint("event number ", i))
+		orders.event(time.Minute, "request", model.EventRequested, "", fmt.Sprint("event number ", i))
 	}
 	s.report("orders", orders.Report)
 	b.signIn(s.url())
@@ -166,7 +166,7 @@ func TestUpdatesKeepThePlaceOnAClusterPage(t *testing.T) {
 	eval[any](b, `void ($("#events ol").focus(), $("#events ol").scrollTop = 900, scrollTo(0, 120))`)
 	b.settle()
 	before := eval[string](b, place)
-	orders.event(0, "request", ferryman.EventRequested, "", "the newest event")
+	orders.event(0, "request", model.EventRequested, "", "the newest event")
 	s.report("orders", orders.Report)
 	b.await("#events", "the newest event")
 	if after := eval[string](b, place); after != before || !strings.HasPrefix(after, "Events, newest first,120,") {
@@ -294,7 +294,7 @@ func TestMarkupStaysText(t *testing.T) {
 	one := replicated("orders", "postgresql", "OLD").withBackups(time.Hour).failedOver("db3", time.Minute).
 		rolledBack("NEW", "REASON")
 	one.instance("db3").Warnings = []string{"REASON"}
-	one.Decision.Waits = []ferryman.Wait{{Rule: ferryman.RuleRepair, Code: "dead", Reason: "REASON"}}
+	one.Decision.Waits = []model.Wait{{Rule: model.RuleRepair, Code: "dead", Reason: "REASON"}}
 	raw, err := json.Marshal(one.Report)
 	must(t, err)
 	quoted, err := json.Marshal(markup)
@@ -303,7 +303,7 @@ func TestMarkupStaysText(t *testing.T) {
 	for _, word := range []string{"db1", "db2", "db3", "OLD", "NEW", "REASON", "postgresql", "eu-west", "/mnt", agentVersion} {
 		text = strings.ReplaceAll(text, word, string(quoted[1:len(quoted)-1])+word)
 	}
-	var report ferryman.Report
+	var report model.Report
 	must(t, json.Unmarshal([]byte(text), &report))
 	s.report("orders", report)
 

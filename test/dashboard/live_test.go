@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/demo/port"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -21,7 +21,7 @@ import (
 type cluster struct {
 	*sandbox.Cluster
 	t   testing.TB
-	doc ferryman.Document
+	doc model.Document
 }
 
 // startCluster runs program as the agents, and opens the dashboard at the address that the demo
@@ -35,7 +35,7 @@ func startCluster(t testing.TB, b *browser, program string) *cluster {
 	c.Address = port.Free()
 	c.doc, err = c.FirstDocument()
 	must(t, err)
-	c.doc.Database.Failover.LeaseTTL = ferryman.DefaultLeaseTTL // the demo's is too short for a busy machine
+	c.doc.Database.Failover.LeaseTTL = model.DefaultLeaseTTL // the demo's is too short for a busy machine
 	must(t, c.Publish(&c.doc))
 	background(t, func(ctx context.Context) error {
 		return sandbox.ServeAPI(ctx, c.Dir, c.Address, slog.New(slog.DiscardHandler))
@@ -47,7 +47,7 @@ func startCluster(t testing.TB, b *browser, program string) *cluster {
 }
 
 // settle waits until the cluster runs version, with automatic failover.
-func (c *cluster) settle(version string) (r ferryman.Report) {
+func (c *cluster) settle(version string) (r model.Report) {
 	c.t.Helper()
 	armed := harness.FailoverArmed(harness.Idle(c.doc, version), c.doc.Database.Failover.LeaseTTL, 1)
 	eventually(c.t, "the cluster settles", func() (err error) {
@@ -92,12 +92,12 @@ func TestRealCluster(t *testing.T) {
 	first, next, broken := c.Engine.Versions()
 
 	t.Log("a rollout waits after its canary, and names the command that continues it")
-	c.doc.Database.Version, c.doc.Rollout.Bake = next, ferryman.Duration(time.Hour)
+	c.doc.Database.Version, c.doc.Rollout.Bake = next, model.Duration(time.Hour)
 	must(t, c.Publish(&c.doc))
 	b.await(".activity code", "ferryman rollout continue")
 	b.await(`.part[data-part="database"]`, first+" → "+next, "In progress", "updated in", "pending")
 	b.screenshot("live-rollout", 0)
-	must(t, c.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestContinue, By: "a test"}))
+	must(t, c.Request(t.Context(), model.Request{Kind: model.RequestContinue, By: "a test"}))
 	c.settle(next)
 	b.awaitTrue(`$$('.track [data-state="updated"]').length === 3`)
 	b.await("#timeline", "Switchover", "Completed")

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // sample builds the report of an invented cluster. Node IDs equal node names.
-type sample struct{ ferryman.Report }
+type sample struct{ model.Report }
 
 var zones = []string{"eu-west-1a", "eu-west-1b", "eu-west-1c"}
 
@@ -23,59 +23,59 @@ func (s *sample) ago(d time.Duration) time.Time { return s.Time.Add(-d) }
 
 // newSample returns a cluster without members, whose last rollout is complete.
 func newSample(name, engine, version string, nodes int) *sample {
-	s := &sample{ferryman.Report{Time: time.Now().UTC()}}
-	goal := ferryman.Goal{Generation: 41, Target: ferryman.Target{Version: version}}
-	s.State = ferryman.State{
-		Format: 3, Cluster: name + "-0123abcd", Initialised: true, Members: map[ferryman.NodeID]ferryman.Member{},
-		Accepted: &ferryman.Accepted{At: s.ago(6 * day), Document: ferryman.Document{
-			Cluster: name, Generation: 41, Nodes: nodes, Database: ferryman.Database{Engine: engine, Version: version},
+	s := &sample{model.Report{Time: time.Now().UTC()}}
+	goal := model.Goal{Generation: 41, Target: model.Target{Version: version}}
+	s.State = model.State{
+		Format: 3, Cluster: name + "-0123abcd", Initialised: true, Members: map[model.NodeID]model.Member{},
+		Accepted: &model.Accepted{At: s.ago(6 * day), Document: model.Document{
+			Cluster: name, Generation: 41, Nodes: nodes, Database: model.Database{Engine: engine, Version: version},
 		}},
-		Complete: map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: goal},
-		Rollout: &ferryman.Rollout{Generation: 41, Opened: s.ago(6 * day), Ended: s.ago(6*day - 4*time.Second),
-			Parts: map[ferryman.Part]ferryman.PartProgress{
-				ferryman.PartAgents:   {Status: ferryman.PartComplete},
-				ferryman.PartDatabase: {Status: ferryman.PartComplete, From: goal, To: goal},
+		Complete: map[model.Part]model.Goal{model.PartDatabase: goal},
+		Rollout: &model.Rollout{Generation: 41, Opened: s.ago(6 * day), Ended: s.ago(6*day - 4*time.Second),
+			Parts: map[model.Part]model.PartProgress{
+				model.PartAgents:   {Status: model.PartComplete},
+				model.PartDatabase: {Status: model.PartComplete, From: goal, To: goal},
 			}},
 	}
-	s.View = ferryman.View{Term: 4, Since: s.ago(6 * day),
-		Nodes: map[ferryman.NodeID]ferryman.NodeView{}, Raft: map[ferryman.NodeID]ferryman.Suffrage{}}
-	s.event(6*day, "rollout", ferryman.EventRolloutStarted, "", "the rollout of generation 41 started")
-	s.event(6*day-4*time.Second, "rollout", ferryman.EventRolloutFinished, "",
+	s.View = model.View{Term: 4, Since: s.ago(6 * day),
+		Nodes: map[model.NodeID]model.NodeView{}, Raft: map[model.NodeID]model.Suffrage{}}
+	s.event(6*day, "rollout", model.EventRolloutStarted, "", "the rollout of generation 41 started")
+	s.event(6*day-4*time.Second, "rollout", model.EventRolloutFinished, "",
 		"the rollout of generation 41 finished after 4s")
 	return s
 }
 
 // addService adds a healthy service, and its node if that is new.
-func (s *sample) addService(id ferryman.NodeID, zone, slot string) {
+func (s *sample) addService(id model.NodeID, zone, slot string) {
 	db := s.State.Accepted.Document.Database
-	service := ferryman.Service{Slot: slot, Engine: db.Engine, Address: string(id) + ":5432"}
-	s.State.Members[id] = ferryman.Member{ID: id, Name: string(id), Zone: zone, Want: ferryman.WantActive,
+	service := model.Service{Slot: slot, Engine: db.Engine, Address: string(id) + ":5432"}
+	s.State.Members[id] = model.Member{ID: id, Name: string(id), Zone: zone, Want: model.WantActive,
 		Services: append(s.State.Members[id].Services, service)}
-	s.View.Raft[id] = ferryman.Voter
-	s.View.Nodes[id] = ferryman.NodeView{
+	s.View.Raft[id] = model.Voter
+	s.View.Nodes[id] = model.NodeView{
 		Known: true, Reachable: true, CaughtUp: true, Contact: s.Time, HealthySince: s.ago(6 * day),
-		Status: ferryman.NodeStatus{ID: id, Name: string(id), Agent: ferryman.Target{Version: agentVersion},
-			Services: append(s.View.Nodes[id].Status.Services, ferryman.ServiceStatus{
-				Service: service, Unit: ferryman.UnitState{Active: true},
-				Instance: ferryman.Instance{Running: true, Initialised: true, Healthy: true, Version: db.Version},
+		Status: model.NodeStatus{ID: id, Name: string(id), Agent: model.Target{Version: agentVersion},
+			Services: append(s.View.Nodes[id].Status.Services, model.ServiceStatus{
+				Service: service, Unit: model.UnitState{Active: true},
+				Instance: model.Instance{Running: true, Initialised: true, Healthy: true, Version: db.Version},
 			})},
 	}
 }
 
-func (s *sample) instance(id ferryman.NodeID) *ferryman.Instance {
+func (s *sample) instance(id model.NodeID) *model.Instance {
 	return &s.View.Nodes[id].Status.Services[0].Instance
 }
 
-func (s *sample) changeNode(id ferryman.NodeID, change func(*ferryman.NodeView)) {
+func (s *sample) changeNode(id model.NodeID, change func(*model.NodeView)) {
 	v := s.View.Nodes[id]
 	change(&v)
 	s.View.Nodes[id] = v
 }
 
-func (s *sample) event(age time.Duration, kind string, code ferryman.EventCode, node ferryman.NodeID, text string) {
+func (s *sample) event(age time.Duration, kind string, code model.EventCode, node model.NodeID, text string) {
 	s.State.LastEvent++
-	bad := code == ferryman.EventFailoverStarted || code == ferryman.EventRolloutRolledBack
-	s.State.Events = append(s.State.Events, ferryman.Event{Seq: s.State.LastEvent, Time: s.ago(age), Kind: kind,
+	bad := code == model.EventFailoverStarted || code == model.EventRolloutRolledBack
+	s.State.Events = append(s.State.Events, model.Event{Seq: s.State.LastEvent, Time: s.ago(age), Kind: kind,
 		Code: code, Node: node, NodeName: string(node), Text: text, Bad: bad})
 }
 
@@ -83,7 +83,7 @@ func (s *sample) event(age time.Duration, kind string, code ferryman.EventCode, 
 func replicated(name, engine, version string) *sample {
 	s := newSample(name, engine, version, 3)
 	for i, zone := range zones {
-		s.addService(ferryman.NodeID(fmt.Sprint("db", i+1)), zone, "db")
+		s.addService(model.NodeID(fmt.Sprint("db", i+1)), zone, "db")
 	}
 	s.View.Self = "db3"
 	s.promote("db1")
@@ -91,48 +91,48 @@ func replicated(name, engine, version string) *sample {
 }
 
 // promote makes a node the primary, and the others its replicas.
-func (s *sample) promote(primary ferryman.NodeID) {
+func (s *sample) promote(primary model.NodeID) {
 	const head = 0x2A_7F3C_91D8
 	history, postgres := "7ca04556e83b6b89018bd8ad484cdc52814d5e85", false
 	if s.State.Accepted.Document.Database.Engine == "postgresql" {
 		history, postgres = "7391/4/a", true
 	}
-	lease := ferryman.Duration(5 * time.Second)
-	s.State.Primary = ferryman.Primary{Node: primary, Slot: "db", Epoch: s.State.Primary.Epoch + 1, History: history,
-		Lease: &ferryman.Lease{Length: lease, Longest: lease, Enforced: true}}
+	lease := model.Duration(5 * time.Second)
+	s.State.Primary = model.Primary{Node: primary, Slot: "db", Epoch: s.State.Primary.Epoch + 1, History: history,
+		Lease: &model.Lease{Length: lease, Longest: lease, Enforced: true}}
 	for id := range s.State.Members {
 		in := s.instance(id)
-		in.Role, in.Streaming, in.Writable, in.History = ferryman.RoleReplica, true, false, history
+		in.Role, in.Streaming, in.Writable, in.History = model.RoleReplica, true, false, history
 		in.Position = head - uint64(id[len(id)-1]-'0')*uint64(len(s.State.Cluster))*1100
 		if postgres {
-			in.Detail = &ferryman.Detail{Timeline: 4, Encoding: "UTF8", Locale: "C.UTF-8", Checksums: true,
-				Disk: &ferryman.Disk{Path: "/var/lib/postgresql", Free: 612 << 30, Size: 1 << 40}}
+			in.Detail = &model.Detail{Timeline: 4, Encoding: "UTF8", Locale: "C.UTF-8", Checksums: true,
+				Disk: &model.Disk{Path: "/var/lib/postgresql", Free: 612 << 30, Size: 1 << 40}}
 		}
 	}
 	in := s.instance(primary)
-	in.Role, in.Streaming, in.Writable, in.Position = ferryman.RolePrimary, false, true, head
+	in.Role, in.Streaming, in.Writable, in.Position = model.RolePrimary, false, true, head
 	if postgres {
 		s.State.Primary.SyncReplicas = 1
-		in.Detail.Streams = []ferryman.Stream{{Name: "db2:5432", State: "streaming", Sync: "sync"},
+		in.Detail.Streams = []model.Stream{{Name: "db2:5432", State: "streaming", Sync: "sync"},
 			{Name: "db3:5432", State: "streaming", Sync: "async"}}
 	}
 }
 
 // withBackups adds daily backups, of which the newest has the given age.
 func (s *sample) withBackups(age time.Duration) *sample {
-	s.State.Accepted.Document.Backups = &ferryman.BackupPolicy{
-		At: ferryman.TimeOfDay(s.ago(age + time.Minute).Sub(s.ago(age + time.Minute).Truncate(day))),
+	s.State.Accepted.Document.Backups = &model.BackupPolicy{
+		At: model.TimeOfDay(s.ago(age + time.Minute).Sub(s.ago(age + time.Minute).Truncate(day))),
 	}
-	b := &ferryman.BackupState{Repository: "/mnt/backups (" + s.State.Accepted.Document.Cluster + ")",
-		Create: ferryman.BackupAttempts{Began: s.ago(age)}, PreparedEpoch: s.State.Primary.Epoch,
-		Verified: &ferryman.Verification{Node: string(s.View.Self), At: s.ago(3 * day)}}
+	b := &model.BackupState{Repository: "/mnt/backups (" + s.State.Accepted.Document.Cluster + ")",
+		Create: model.BackupAttempts{Began: s.ago(age)}, PreparedEpoch: s.State.Primary.Epoch,
+		Verified: &model.Verification{Node: string(s.View.Self), At: s.ago(3 * day)}}
 	for i := 13; i >= 0; i-- {
 		ended := s.ago(age + time.Duration(i)*day)
 		b.Catalog.Backups = append(b.Catalog.Backups,
-			ferryman.Backup{ID: ended.Format("20060102"), Began: ended, Ended: ended, Incremental: i%7 != 6})
+			model.Backup{ID: ended.Format("20060102"), Began: ended, Ended: ended, Incremental: i%7 != 6})
 	}
 	if s.State.Accepted.Document.Database.Engine == "postgresql" {
-		b.Catalog.Ranges = []ferryman.RestoreRange{{From: b.Catalog.Backups[0].Ended, To: s.ago(20 * time.Second)}}
+		b.Catalog.Ranges = []model.RestoreRange{{From: b.Catalog.Backups[0].Ended, To: s.ago(20 * time.Second)}}
 	}
 	s.State.Backups = b
 	s.Backups = s.BackupStatus()
@@ -141,40 +141,40 @@ func (s *sample) withBackups(age time.Duration) *sample {
 
 // upgrading starts a rollout that has updated db2, and is starting db3.
 func (s *sample) upgrading(version string) *sample {
-	from := s.State.Complete[ferryman.PartDatabase]
-	to := ferryman.Goal{Generation: 42, Target: ferryman.Target{Version: version}}
+	from := s.State.Complete[model.PartDatabase]
+	to := model.Goal{Generation: 42, Target: model.Target{Version: version}}
 	doc := &s.State.Accepted.Document
 	doc.Generation, doc.Database.Version = 42, version
-	s.State.Rollout = &ferryman.Rollout{Generation: 42, Opened: s.ago(110 * time.Second),
-		Parts: map[ferryman.Part]ferryman.PartProgress{
-			ferryman.PartAgents: {Status: ferryman.PartComplete},
-			ferryman.PartDatabase: {Status: ferryman.PartOpen, From: from, To: to, Carried: []ferryman.Carried{
+	s.State.Rollout = &model.Rollout{Generation: 42, Opened: s.ago(110 * time.Second),
+		Parts: map[model.Part]model.PartProgress{
+			model.PartAgents: {Status: model.PartComplete},
+			model.PartDatabase: {Status: model.PartOpen, From: from, To: to, Carried: []model.Carried{
 				{Node: "db2", Began: s.ago(80 * time.Second), Ended: s.ago(73600 * time.Millisecond), Version: version}}},
 		},
-		Passages: map[ferryman.NodeID]ferryman.Passage{
-			"db3": {Part: ferryman.PartDatabase, Service: "db", Began: s.ago(4 * time.Second), Goal: to}},
+		Passages: map[model.NodeID]model.Passage{
+			"db3": {Part: model.PartDatabase, Service: "db", Began: s.ago(4 * time.Second), Goal: to}},
 	}
-	for i, op := range []ferryman.Op{ferryman.OpDrain, ferryman.OpCheckpoint, ferryman.OpStop, ferryman.OpSwitch,
-		ferryman.OpStart} {
-		step := ferryman.Step{ID: uint64(i + 1), Op: op, Node: "db3", Service: "db", Attempt: 1,
-			Rule: ferryman.RuleUpgrade, Since: s.ago(2 * time.Second), Args: ferryman.Args{Version: version}}
-		if op != ferryman.OpStart {
-			step.Outcome = &ferryman.Outcome{Status: ferryman.StatusDone}
+	for i, op := range []model.Op{model.OpDrain, model.OpCheckpoint, model.OpStop, model.OpSwitch,
+		model.OpStart} {
+		step := model.Step{ID: uint64(i + 1), Op: op, Node: "db3", Service: "db", Attempt: 1,
+			Rule: model.RuleUpgrade, Since: s.ago(2 * time.Second), Args: model.Args{Version: version}}
+		if op != model.OpStart {
+			step.Outcome = &model.Outcome{Status: model.StatusDone}
 		}
 		s.State.Ledger = append(s.State.Ledger, step)
 	}
 	s.instance("db2").Version = version
-	s.changeNode("db2", func(v *ferryman.NodeView) { v.HealthySince = s.ago(73 * time.Second) })
+	s.changeNode("db2", func(v *model.NodeView) { v.HealthySince = s.ago(73 * time.Second) })
 	db3 := s.instance("db3")
-	db3.Version, db3.Healthy, db3.Streaming, db3.Work = version, false, false, &ferryman.Work{What: "is starting"}
-	s.Decision.Waits = []ferryman.Wait{{Rule: ferryman.RuleUpgrade, Code: "budget", Node: "db1",
+	db3.Version, db3.Healthy, db3.Streaming, db3.Work = version, false, false, &model.Work{What: "is starting"}
+	s.Decision.Waits = []model.Wait{{Rule: model.RuleUpgrade, Code: "budget", Node: "db1",
 		Reason: "maxUnavailable is 1, and 1 node(s) are already unavailable (db3)"}}
-	s.event(110*time.Second, "document", ferryman.EventDesiredAccepted, "", "generation 42 was accepted")
-	s.event(110*time.Second, "rollout", ferryman.EventRolloutStarted, "", "the rollout of generation 42 started")
-	s.event(80*time.Second, "passage", ferryman.EventNodeUpdateStarted, "db2", "updating the database on db2 to "+version)
-	s.event(73600*time.Millisecond, "passage", ferryman.EventNodeUpdateCompleted, "db2",
+	s.event(110*time.Second, "document", model.EventDesiredAccepted, "", "generation 42 was accepted")
+	s.event(110*time.Second, "rollout", model.EventRolloutStarted, "", "the rollout of generation 42 started")
+	s.event(80*time.Second, "passage", model.EventNodeUpdateStarted, "db2", "updating the database on db2 to "+version)
+	s.event(73600*time.Millisecond, "passage", model.EventNodeUpdateCompleted, "db2",
 		"updated the database on db2 to "+version+" in 6.4s")
-	s.event(4*time.Second, "passage", ferryman.EventNodeUpdateStarted, "db3", "updating the database on db3 to "+version)
+	s.event(4*time.Second, "passage", model.EventNodeUpdateStarted, "db3", "updating the database on db3 to "+version)
 	return s
 }
 
@@ -184,7 +184,7 @@ func (s *sample) baking(version string) *sample {
 	s.upgrading(version)
 	*s.instance("db3"), s.State.Rollout.Passages, s.State.Ledger = db3, nil, nil
 	s.State.Events = s.State.Events[:len(s.State.Events)-1]
-	s.Decision.Waits = []ferryman.Wait{{Rule: ferryman.RuleUpgrade, Code: "bake",
+	s.Decision.Waits = []model.Wait{{Rule: model.RuleUpgrade, Code: "bake",
 		Reason: "the canary's bake time ends in 8m46s; run `ferryman rollout continue` to skip it"}}
 	return s
 }
@@ -193,35 +193,35 @@ func (s *sample) baking(version string) *sample {
 func (s *sample) rolledBack(version, reason string) *sample {
 	old := s.instance("db2").Version
 	s.baking(version)
-	part := s.State.Rollout.Parts[ferryman.PartDatabase]
-	part.Status, part.Reason, part.Carried[0].Version = ferryman.PartReverted, reason, old
-	s.State.Rollout.Parts[ferryman.PartDatabase], s.State.Rollout.Ended = part, s.ago(70*time.Second)
+	part := s.State.Rollout.Parts[model.PartDatabase]
+	part.Status, part.Reason, part.Carried[0].Version = model.PartReverted, reason, old
+	s.State.Rollout.Parts[model.PartDatabase], s.State.Rollout.Ended = part, s.ago(70*time.Second)
 	s.instance("db2").Version, s.Decision.Waits = old, nil
-	s.State.Quarantined = map[string]ferryman.Quarantine{"sha256:beef": {
+	s.State.Quarantined = map[string]model.Quarantine{"sha256:beef": {
 		Key: s.State.Accepted.Document.Database.Engine + "/" + version, Reason: reason, Generation: 42}}
-	s.event(70*time.Second, "rollout", ferryman.EventRolloutRolledBack, "",
+	s.event(70*time.Second, "rollout", model.EventRolloutRolledBack, "",
 		"the database rollout of generation 42 was rolled back: "+reason)
 	return s
 }
 
 // unreachable makes a node's agent unreachable.
-func (s *sample) unreachable(id ferryman.NodeID, age time.Duration) *sample {
-	s.changeNode(id, func(v *ferryman.NodeView) {
+func (s *sample) unreachable(id model.NodeID, age time.Duration) *sample {
+	s.changeNode(id, func(v *model.NodeView) {
 		v.Reachable, v.Contact, v.Error = false, s.ago(age), "no route to host"
 	})
 	return s
 }
 
 // failedOver adds the events of a past failover to the current primary.
-func (s *sample) failedOver(from ferryman.NodeID, age time.Duration) *sample {
+func (s *sample) failedOver(from model.NodeID, age time.Duration) *sample {
 	to := s.State.Primary.Node
-	s.event(age, "failover", ferryman.EventFailoverStarted, from,
+	s.event(age, "failover", model.EventFailoverStarted, from,
 		fmt.Sprintf("failover from %s (epoch 3) started: it has not renewed its lease", from))
-	s.event(age-510*time.Millisecond, "failover", ferryman.EventFailoverFenced, from,
+	s.event(age-510*time.Millisecond, "failover", model.EventFailoverFenced, from,
 		fmt.Sprintf("old primary %s is fenced: its lease (5s) has expired", from))
-	s.event(age-548*time.Millisecond, "failover", ferryman.EventFailoverDecided, to,
+	s.event(age-548*time.Millisecond, "failover", model.EventFailoverDecided, to,
 		fmt.Sprintf("failover from %s chose %s as the new primary after 548ms", from, to))
-	s.event(age-790*time.Millisecond, "primary", ferryman.EventPrimaryPromoted, to,
+	s.event(age-790*time.Millisecond, "primary", model.EventPrimaryPromoted, to,
 		fmt.Sprintf("%s accepts writes in epoch 4, starting at LSN 2A/7E0011A0 on timeline 4", to))
 	return s
 }
@@ -230,9 +230,9 @@ func (s *sample) failedOver(from ferryman.NodeID, age time.Duration) *sample {
 func (s *sample) failingOver() *sample {
 	s.unreachable("db1", 47*time.Second).failedOver("db1", 42*time.Second)
 	s.State.Events = s.State.Events[:len(s.State.Events)-2]
-	s.State.Failover = &ferryman.Failover{From: "db1", Slot: "db", Why: "it has not renewed its lease",
+	s.State.Failover = &model.Failover{From: "db1", Slot: "db", Why: "it has not renewed its lease",
 		Began: s.ago(42 * time.Second), Proof: "its lease (5s) has expired"}
-	s.Decision.Waits = []ferryman.Wait{{Rule: ferryman.RulePrimary, Code: "failover-candidate",
+	s.Decision.Waits = []model.Wait{{Rule: model.RulePrimary, Code: "failover-candidate",
 		Reason: "no node can safely replace the primary db1: db2 is more than maxLagBytes behind; bring more nodes " +
 			"back, or accept possible data loss with `ferryman failover NODE --primary-is-dead`"}}
 	return s
@@ -241,21 +241,21 @@ func (s *sample) failingOver() *sample {
 // grouped returns an NDB cluster with two node groups, in which data4 is unreachable.
 func grouped(name string) *sample {
 	s := newSample(name, "ndb", "8.4.6", 7)
-	t := &ferryman.Topology{Generation: 1, Replicas: 2, Created: true, Roles: []ferryman.RoleTraits{
+	t := &model.Topology{Generation: 1, Replicas: 2, Created: true, Roles: []model.RoleTraits{
 		{Name: "mgmd", Arbitrates: true}, {Name: "data", Grouped: true}, {Name: "sql", Clients: true}}}
 	place := func(id int, role, group, host, zone string) {
-		node := ferryman.NodeID(host)
+		node := model.NodeID(host)
 		s.addService(node, zone, role)
 		t.Services = append(t.Services,
-			ferryman.Placement{ID: id, Role: role, Group: group, Node: node, Slot: role, Host: host, Zone: zone})
+			model.Placement{ID: id, Role: role, Group: group, Node: node, Slot: role, Host: host, Zone: zone})
 		status := &s.View.Nodes[node].Status.Services[0]
 		status.Tier, status.Traits.Tiers, status.Traits.Roles = role, []string{"mgmd", "data", "sql"}, t.Roles
 		status.Instance.Group, status.Instance.Writable = group, role == "sql"
 		if role == "mgmd" {
-			status.Instance.Membership = &ferryman.Membership{ID: id, Connected: []int{1, 2, 3, 49, 51, 52}}
+			status.Instance.Membership = &model.Membership{ID: id, Connected: []int{1, 2, 3, 49, 51, 52}}
 		}
 		if group != "" {
-			status.Instance.Detail = &ferryman.Detail{Node: &ferryman.NodeDetail{
+			status.Instance.Detail = &model.Detail{Node: &model.NodeDetail{
 				State: "STARTED", Arbitrator: new(49), MemoryUsed: 41 << 30, MemoryTotal: 96 << 30}}
 		}
 	}

@@ -16,9 +16,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/apiserver"
 	"ferryman/demo/port"
+	"ferryman/model"
 )
 
 const viewerToken = "the-viewer-token-of-the-tests"
@@ -83,7 +83,7 @@ func background(t testing.TB, run func(context.Context) error) (stop func()) {
 }
 
 // report sends a report as the cluster's leader would.
-func (s *server) report(name string, r ferryman.Report) {
+func (s *server) report(name string, r model.Report) {
 	s.t.Helper()
 	body, err := json.Marshal(r)
 	must(s.t, err)

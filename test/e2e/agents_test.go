@@ -16,10 +16,10 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/demo/port"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -54,7 +54,7 @@ func (c *company) adopts(t *testing.T) {
 	for _, name := range harness.Names(before) {
 		c.kill(t, name)
 		c.revive(t, name)
-		r := c.wait(t, name+" is back", func(r ferryman.Report) error {
+		r := c.wait(t, name+" is back", func(r model.Report) error {
 			if harness.StatusOf(t, r, name).BootID == harness.StatusOf(t, before, name).BootID {
 				return fmt.Errorf("%s has not answered since", name)
 			}
@@ -127,7 +127,7 @@ func (c *company) stranger(t *testing.T) {
 
 // visitor runs an agent on a host of its own, with a certificate of a stage's
 // CA, which asks a cluster to be let in. It returns what the agent says.
-func (c *company) visitor(t *testing.T, of *sandbox.Cluster, name string, r ferryman.Report) *output {
+func (c *company) visitor(t *testing.T, of *sandbox.Cluster, name string, r model.Report) *output {
 	t.Helper()
 	dir := t.TempDir()
 	peer, database := port.Free(), port.Free()
@@ -167,7 +167,7 @@ func (c *company) unmoved(t *testing.T, of *sandbox.Cluster, name, why string) {
 
 // refusedVisitor waits until the visitor says why it is not let in, and sees
 // that the cluster took no notice.
-func (c *company) refusedVisitor(t *testing.T, before ferryman.Report, out *output, why string) (after ferryman.Report) {
+func (c *company) refusedVisitor(t *testing.T, before model.Report, out *output, why string) (after model.Report) {
 	t.Helper()
 	harness.Eventually(t, "the visitor says why it is not let in", func() error {
 		if text := out.String(); !strings.Contains(text, "cannot join a cluster yet") || !strings.Contains(text, why) {
@@ -209,7 +209,7 @@ func (o *output) String() string {
 // while it reaches nobody, and joins as a new node once it does.
 func (c *company) wipedDisk(t *testing.T) {
 	before := c.settle(t)
-	var wiped ferryman.Member
+	var wiped model.Member
 	for id, m := range before.State.Members {
 		// The first host is the one that founded the cluster, if it may be wiped.
 		if id != before.State.Primary.Node && (wiped.ID == "" || m.Joined.Before(wiped.Joined)) {
@@ -247,7 +247,7 @@ func (c *company) wipedDisk(t *testing.T) {
 		t.Errorf("while it reaches nobody it has cluster %q, leader %q, and applied %d entries (%v)", l.State.Cluster, l.Leader.ID, l.Status.Applied, err)
 	}
 	g.open.Store(true)
-	after := c.wait(t, "the wiped node is a new one", func(r ferryman.Report) error {
+	after := c.wait(t, "the wiped node is a new one", func(r model.Report) error {
 		if m, ok := r.State.Member(wiped.Name); !ok || m.ID == wiped.ID {
 			return errors.New("it has not joined")
 		}

@@ -9,23 +9,23 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
 	"ferryman/dbhooks"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
 // offerAgent makes a release of the agent known to the document.
 func (c *company) offerAgent(t *testing.T, version, program string) {
 	t.Helper()
-	name := sandbox.ArchiveName(ferryman.AgentEngine, version)
-	a, err := dbhooks.WriteRelease(filepath.Join(c.Cluster.Dir, "artefacts", name), ferryman.AgentEngine, program, map[string]string{"version": version})
+	name := sandbox.ArchiveName(model.AgentEngine, version)
+	a, err := dbhooks.WriteRelease(filepath.Join(c.Cluster.Dir, "artefacts", name), model.AgentEngine, program, map[string]string{"version": version})
 	if err != nil {
 		t.Fatal(err)
 	}
 	a.URL = fmt.Sprintf("http://%s/artefacts/%s", c.Cluster.Address, name)
-	c.Doc.Releases[ferryman.ReleaseKey(ferryman.AgentEngine, version)] = ferryman.Release{Archive: &a}
+	c.Doc.Releases[model.ReleaseKey(model.AgentEngine, version)] = model.Release{Archive: &a}
 }
 
 // What hosts have installed, and the release that they are carried to.
@@ -33,10 +33,10 @@ const installedAgent, nextAgent = "0.1.0", "0.2.0"
 
 // withAgents is a cluster under automatic failover whose hosts have a released agent
 // installed.
-func withAgents(t *testing.T) (*company, ferryman.Report) {
+func withAgents(t *testing.T) (*company, model.Report) {
 	t.Helper()
 	c := newCompanyAs(t, light{}, harness.BuildAgent(t, installedAgent), backOnDisk)
-	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std()) // that is to be kept, whatever else runs here
+	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std()) // that is to be kept, whatever else runs here
 	c.open(t)
 	return c, c.settle(t)
 }
@@ -48,7 +48,7 @@ func TestAgentsUpgradeThemselves(t *testing.T) {
 	c, before := withAgents(t)
 	c.offerAgent(t, nextAgent, harness.BuildAgent(t, nextAgent))
 
-	carry := func(to, version string) ferryman.Report {
+	carry := func(to, version string) model.Report {
 		t.Helper()
 		starts := c.starts(t, harness.Names(before))
 		c.Doc.Agent.Version = to
@@ -62,7 +62,7 @@ func TestAgentsUpgradeThemselves(t *testing.T) {
 			if s.Agent.Version != version || (s.Release == "") != (to == "") || s.PutBack != nil {
 				t.Errorf("%s runs agent %s of release %q, put back %v; want %s", name, s.Agent.Version, s.Release, s.PutBack, version)
 			}
-			if name := filepath.Join(c.host(name), "data", "releases", "releases", ferryman.AgentEngine, "trial.json"); harness.Exists(name) {
+			if name := filepath.Join(c.host(name), "data", "releases", "releases", model.AgentEngine, "trial.json"); harness.Exists(name) {
 				harness.Eventually(t, "the trial is over", func() error {
 					if harness.Exists(name) {
 						return fmt.Errorf("%s is there", name)
@@ -108,8 +108,8 @@ func TestTheFormatRisesWithTheLastAgent(t *testing.T) {
 		}
 		return err
 	})
-	at := slices.IndexFunc(r.State.Events, func(e ferryman.Event) bool { return e.Code == ferryman.EventFormatRaised })
-	if at < 0 || slices.ContainsFunc(r.State.Events[at:], func(e ferryman.Event) bool { return e.Kind == "passage" }) {
+	at := slices.IndexFunc(r.State.Events, func(e model.Event) bool { return e.Code == model.EventFormatRaised })
+	if at < 0 || slices.ContainsFunc(r.State.Events[at:], func(e model.Event) bool { return e.Kind == "passage" }) {
 		t.Errorf("it rose before all agents were carried:\n%s", harness.EventLog(r))
 	}
 

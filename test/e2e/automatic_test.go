@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -18,12 +18,12 @@ const backOnDisk = "cluster: {dead_after: 10m}\n"
 // be answered: failover is automatic in force under the lease that the document
 // says, every write has as many copies as it should, the history that all write
 // is committed, and Raft's leader is elsewhere.
-func (c *company) watching() func(ferryman.Report) error {
+func (c *company) watching() func(model.Report) error {
 	copies := 0
 	if c.Cluster.Engine.Name() == (sandbox.DemoEngine{}).Name() {
 		copies = 1
 	}
-	if c.Doc.Database.Durability == ferryman.DurabilityRequired {
+	if c.Doc.Database.Durability == model.DurabilityRequired {
 		copies = max(1, c.Doc.Database.SyncReplicas)
 	}
 	return harness.FailoverArmed(c.quiet(), c.Doc.Database.Failover.LeaseTTL, copies)
@@ -31,13 +31,13 @@ func (c *company) watching() func(ferryman.Report) error {
 
 // guarded is content when, on top of that, no longer lease of before can run any
 // more: the answer would come at once.
-func (c *company) guarded() func(ferryman.Report) error { return harness.Guarded(c.watching()) }
+func (c *company) guarded() func(model.Report) error { return harness.Guarded(c.watching()) }
 
 // watched forms a cluster whose primary is replaced by itself, and has every
 // instance written to.
 func watched(t *testing.T, configuration string) (*company, *harness.Recorder) {
 	t.Helper()
-	return watchedOf(t, light{}, ferryman.DefaultLeaseTTL.Std(), configuration, openDemodb)
+	return watchedOf(t, light{}, model.DefaultLeaseTTL.Std(), configuration, openDemodb)
 }
 
 func watchedOf(t *testing.T, eng sandbox.Engine, lease time.Duration, configuration string, open func(addr string) harness.Putter) (*company, *harness.Recorder) {
@@ -56,30 +56,30 @@ func watchedFor(t *testing.T, least harness.Outcome, eng sandbox.Engine, lease t
 	return c, e
 }
 
-func (c *company) guard(t *testing.T) ferryman.Report {
+func (c *company) guard(t *testing.T) model.Report {
 	t.Helper()
 	guarded := c.guarded()
-	return c.wait(t, "guarded", func(r ferryman.Report) error {
+	return c.wait(t, "guarded", func(r model.Report) error {
 		return errors.Join(c.answer(t, r), guarded(r))
 	})
 }
 
 // answer says the person's word where the cluster asks for it: on a machine that
 // is busy with other things a lease runs out now and then, too.
-func (c *company) answer(t *testing.T, r ferryman.Report) error {
-	if !asks(r, ferryman.RulePrimary, "flapping") {
+func (c *company) answer(t *testing.T, r model.Report) error {
+	if !asks(r, model.RulePrimary, "flapping") {
 		return nil
 	}
 	c.asked++
-	err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestFailover, By: "a test"})
+	err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestFailover, By: "a test"})
 	return errors.Join(errors.New("a person was asked"), err)
 }
 
 // succeededBy waits for a primary of a later epoch that takes writes, and says
 // the person's word where the cluster asks for it.
-func (c *company) succeededBy(t *testing.T, e *harness.Recorder, before ferryman.Report) (after ferryman.Report, word bool) {
+func (c *company) succeededBy(t *testing.T, e *harness.Recorder, before model.Report) (after model.Report, word bool) {
 	t.Helper()
-	after = c.wait(t, "another primary", func(r ferryman.Report) error {
+	after = c.wait(t, "another primary", func(r model.Report) error {
 		if r.State.Primary.Epoch > before.State.Primary.Epoch {
 			return e.AnsweredSince(r.State.Primary.Since)
 		}
@@ -91,6 +91,6 @@ func (c *company) succeededBy(t *testing.T, e *harness.Recorder, before ferryman
 }
 
 // asks tells that a rule of the plan waits with this code.
-func asks(r ferryman.Report, rule ferryman.Rule, code string) bool {
-	return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Rule == rule && w.Code == code })
+func asks(r model.Report, rule model.Rule, code string) bool {
+	return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Rule == rule && w.Code == code })
 }

@@ -14,10 +14,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/dbhooks"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -25,7 +25,7 @@ import (
 type backedUp struct{ *company }
 
 // newBackedUp forms a cluster whose hosts find the repository's secrets in secretsDir.
-func newBackedUp(t *testing.T, engine sandbox.Engine, policy ferryman.BackupPolicy, secretsDir string) backedUp {
+func newBackedUp(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) backedUp {
 	t.Helper()
 	c := beginBackedUp(t, engine, policy, secretsDir)
 	c.awaitVerified(t)
@@ -33,14 +33,14 @@ func newBackedUp(t *testing.T, engine sandbox.Engine, policy ferryman.BackupPoli
 }
 
 // beginBackedUp publishes the first desired state.
-func beginBackedUp(t *testing.T, engine sandbox.Engine, policy ferryman.BackupPolicy, secretsDir string) backedUp {
+func beginBackedUp(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) backedUp {
 	t.Helper()
 	c := backedUp{newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
 	c.publishWithBackups(t, policy, "")
 	return c
 }
 
-func (c backedUp) publishWithBackups(t *testing.T, policy ferryman.BackupPolicy, durability ferryman.Durability) {
+func (c backedUp) publishWithBackups(t *testing.T, policy model.BackupPolicy, durability model.Durability) {
 	t.Helper()
 	err := c.Cluster.Serve(t.Context())
 	if err == nil {
@@ -49,15 +49,15 @@ func (c backedUp) publishWithBackups(t *testing.T, policy ferryman.BackupPolicy,
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Doc.Database.Failover, c.Doc.Backups = harness.Automatic(ferryman.DefaultLeaseTTL.Std()), &policy
-	c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = ferryman.Duration(100*time.Millisecond), 0
+	c.Doc.Database.Failover, c.Doc.Backups = harness.Automatic(model.DefaultLeaseTTL.Std()), &policy
+	c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = model.Duration(100*time.Millisecond), 0
 	c.Doc.Database.Durability = durability
 	c.change(t)
 }
 
 func (c backedUp) awaitVerified(t *testing.T) {
 	t.Helper()
-	c.await(t, "the first verified backup", func(r ferryman.Report) bool {
+	c.await(t, "the first verified backup", func(r model.Report) bool {
 		return r.Backups != nil && r.Backups.Verified != nil
 	})
 	c.guard(t)
@@ -77,9 +77,9 @@ func (c *company) setID(t *testing.T, id string) {
 }
 
 // await waits until done reports true. It allows further failovers if the cluster asks.
-func (c backedUp) await(t *testing.T, what string, done func(ferryman.Report) bool) ferryman.Report {
+func (c backedUp) await(t *testing.T, what string, done func(model.Report) bool) model.Report {
 	t.Helper()
-	return c.until(t, what, func(r ferryman.Report) error {
+	return c.until(t, what, func(r model.Report) error {
 		if done(r) {
 			return nil
 		}
@@ -87,14 +87,14 @@ func (c backedUp) await(t *testing.T, what string, done func(ferryman.Report) bo
 	})
 }
 
-func serviceAddress(r ferryman.Report, id ferryman.NodeID) string {
+func serviceAddress(r model.Report, id model.NodeID) string {
 	return r.State.Members[id].Services[0].Address
 }
 
 // put writes the test's one row on the primary.
 func (c backedUp) put(t *testing.T, value string) {
 	t.Helper()
-	c.wait(t, "a write on the primary", func(r ferryman.Report) error {
+	c.wait(t, "a write on the primary", func(r model.Report) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		w := c.Cluster.Engine.Writer(func() []string { return []string{serviceAddress(r, r.State.Primary.Node)} })
@@ -107,7 +107,7 @@ func (c backedUp) put(t *testing.T, value string) {
 // awaitRow waits until every node has the value.
 func (c backedUp) awaitRow(t *testing.T, want string) {
 	t.Helper()
-	c.wait(t, "all nodes have the row "+want, func(r ferryman.Report) error {
+	c.wait(t, "all nodes have the row "+want, func(r model.Report) error {
 		for id, m := range r.State.Members {
 			got, err := c.Cluster.Engine.Read(t.Context(), serviceAddress(r, id), []string{"row"})
 			if err != nil || got["row"] != want {
@@ -119,30 +119,30 @@ func (c backedUp) awaitRow(t *testing.T, want string) {
 }
 
 // request submits a request and waits until op has succeeded because of it.
-func (c backedUp) request(t *testing.T, kind ferryman.RequestKind, op ferryman.Op) ferryman.Report {
+func (c backedUp) request(t *testing.T, kind model.RequestKind, op model.Op) model.Report {
 	t.Helper()
 	last := c.guard(t).State.LastStep
-	c.ask(t, ferryman.Request{Kind: kind, By: "a test"})
+	c.ask(t, model.Request{Kind: kind, By: "a test"})
 	return c.awaitSuccess(t, op, last)
 }
 
-func (c backedUp) awaitSuccess(t *testing.T, op ferryman.Op, after uint64) ferryman.Report {
+func (c backedUp) awaitSuccess(t *testing.T, op model.Op, after uint64) model.Report {
 	t.Helper()
-	return c.await(t, "a successful "+string(op), func(r ferryman.Report) bool {
+	return c.await(t, "a successful "+string(op), func(r model.Report) bool {
 		return r.State.Backups.Attempts(op).Step > after
 	})
 }
 
 // backUp stores value in a new backup, which it returns as a target.
-func (c backedUp) backUp(t *testing.T, value string) ferryman.RestoreTarget {
+func (c backedUp) backUp(t *testing.T, value string) model.RestoreTarget {
 	t.Helper()
 	c.put(t, value)
 	c.awaitRow(t, value)
-	return ferryman.RestoreTarget{Backup: c.request(t, ferryman.RequestBackup, ferryman.OpBackupCreate).State.Backups.Catalog.Newest().ID}
+	return model.RestoreTarget{Backup: c.request(t, model.RequestBackup, model.OpBackupCreate).State.Backups.Catalog.Newest().ID}
 }
 
 // holdAt calls begin and returns when a step of op has started and is held up, until release.
-func (c backedUp) holdAt(t *testing.T, op ferryman.Op, begin func()) (r ferryman.Report, held ferryman.Step, release func()) {
+func (c backedUp) holdAt(t *testing.T, op model.Op, begin func()) (r model.Report, held model.Step, release func()) {
 	t.Helper()
 	file := breakpointFile(c.Cluster.Dir, op)
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -151,8 +151,8 @@ func (c backedUp) holdAt(t *testing.T, op ferryman.Op, begin func()) (r ferryman
 	release = func() { _ = os.Remove(file) }
 	t.Cleanup(release)
 	begin()
-	r = c.await(t, "a running "+string(op), func(r ferryman.Report) bool {
-		i := slices.IndexFunc(r.State.Ledger, func(st ferryman.Step) bool {
+	r = c.await(t, "a running "+string(op), func(r model.Report) bool {
+		i := slices.IndexFunc(r.State.Ledger, func(st model.Step) bool {
 			return st.Op == op && st.Open() && slices.Contains(r.View.Nodes[st.Node].Status.Running, st.ID)
 		})
 		if i >= 0 {
@@ -182,7 +182,7 @@ func (c backedUp) awaitWork(t *testing.T, host string, step uint64) {
 
 // killDuring calls begin, kills the victim while a step of op runs, and starts the victim again.
 // With a real database, a backup step is under way by then, and leaves processes and files behind.
-func (c backedUp) killDuring(t *testing.T, op ferryman.Op, victim string, begin func()) ferryman.Step {
+func (c backedUp) killDuring(t *testing.T, op model.Op, victim string, begin func()) model.Step {
 	t.Helper()
 	r, held, release := c.holdAt(t, op, begin)
 	name := harness.NameOf(r, held.Node)
@@ -204,8 +204,8 @@ func (c backedUp) killDuring(t *testing.T, op ferryman.Op, victim string, begin 
 	return held
 }
 
-func unencrypted(t *testing.T) ferryman.BackupPolicy {
-	return ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir(), Unencrypted: true}}
+func unencrypted(t *testing.T) model.BackupPolicy {
+	return model.BackupPolicy{Repository: model.Repository{Path: t.TempDir(), Unencrypted: true}}
 }
 
 // withPgBackRest returns PostgreSQL, and skips the test unless its backup tool is installed too.
@@ -224,28 +224,28 @@ func TestPostgreSQLBackupsSurviveKills(t *testing.T) { testBackupKills(t, withPg
 func testBackupKills(t *testing.T, engine sandbox.Engine) {
 	t.Parallel()
 	policy := unencrypted(t)
-	policy.Retention = ferryman.Period(time.Second)
+	policy.Retention = model.Period(time.Second)
 	c := newBackedUp(t, engine, policy, t.TempDir())
 	for _, step := range []struct {
-		op      ferryman.Op
-		request ferryman.RequestKind
+		op      model.Op
+		request model.RequestKind
 	}{
-		{ferryman.OpBackupPrepare, ferryman.RequestListBackups},
-		{ferryman.OpBackupCreate, ferryman.RequestBackup},
-		{ferryman.OpBackupVerify, ferryman.RequestVerifyBackup},
-		{ferryman.OpBackupExpire, ferryman.RequestVerifyBackup},
+		{model.OpBackupPrepare, model.RequestListBackups},
+		{model.OpBackupCreate, model.RequestBackup},
+		{model.OpBackupVerify, model.RequestVerifyBackup},
+		{model.OpBackupExpire, model.RequestVerifyBackup},
 	} {
 		for _, victim := range victims {
 			ok := t.Run(fmt.Sprintf("%s/%s", step.op, victim), func(t *testing.T) {
-				if step.op == ferryman.OpBackupExpire {
-					c.await(t, "retention has caught up", func(r ferryman.Report) bool {
+				if step.op == model.OpBackupExpire {
+					c.await(t, "retention has caught up", func(r model.Report) bool {
 						b := r.State.Backups
 						return b.Catalog.Expired(r.Time.Add(time.Hour), b.Verified.Backup) == 0
 					})
-					c.request(t, ferryman.RequestFullBackup, ferryman.OpBackupCreate)
+					c.request(t, model.RequestFullBackup, model.OpBackupCreate)
 				}
 				c.guard(t)
-				held := c.killDuring(t, step.op, victim, func() { c.ask(t, ferryman.Request{Kind: step.request, By: "a test"}) })
+				held := c.killDuring(t, step.op, victim, func() { c.ask(t, model.Request{Kind: step.request, By: "a test"}) })
 				b := c.awaitSuccess(t, step.op, held.ID-1).State.Backups
 				if b.Catalog.Index(b.Verified.Backup) < 0 {
 					t.Errorf("the verified backup %s is not among %+v", b.Verified.Backup, b.Catalog.Backups)
@@ -259,39 +259,39 @@ func testBackupKills(t *testing.T, engine sandbox.Engine) {
 
 	t.Run("a failover does not wait for a backup", func(t *testing.T) {
 		c.guard(t)
-		before, held, release := c.holdAt(t, ferryman.OpBackupCreate, func() {
-			c.ask(t, ferryman.Request{Kind: ferryman.RequestBackup, By: "a test"})
+		before, held, release := c.holdAt(t, model.OpBackupCreate, func() {
+			c.ask(t, model.Request{Kind: model.RequestBackup, By: "a test"})
 		})
 		if held.Node == before.State.Primary.Node {
 			t.Errorf("the backup runs on the primary although replicas are healthy\n%s", harness.EventLog(before))
 		}
 		c.destroy(t, harness.PrimaryHost(before))
-		c.await(t, "a new primary", func(r ferryman.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
+		c.await(t, "a new primary", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
 		c.put(t, "written during a backup")
 		release()
-		c.awaitSuccess(t, ferryman.OpBackupCreate, held.ID-1)
+		c.awaitSuccess(t, model.OpBackupCreate, held.ID-1)
 		c.revive(t, harness.PrimaryHost(before))
 	})
 
 	t.Run("the schedule survives a switchover", func(t *testing.T) {
 		before := c.guard(t)
-		c.Doc.Backups.Every = ferryman.Period(2 * time.Second)
+		c.Doc.Backups.Every = model.Period(2 * time.Second)
 		c.change(t)
-		c.awaitSuccess(t, ferryman.OpBackupCreate, before.State.LastStep)
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
-		after := c.await(t, "a new primary", func(r ferryman.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
-		c.awaitSuccess(t, ferryman.OpBackupCreate, after.State.LastStep)
+		c.awaitSuccess(t, model.OpBackupCreate, before.State.LastStep)
+		c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
+		after := c.await(t, "a new primary", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
+		c.awaitSuccess(t, model.OpBackupCreate, after.State.LastStep)
 	})
 }
 
 // restoreTo returns a function that requests a restore.
-func (c backedUp) restoreTo(t *testing.T, target ferryman.RestoreTarget) func() {
-	return func() { c.ask(t, ferryman.Request{Kind: ferryman.RequestRestore, Restore: target, By: "a test"}) }
+func (c backedUp) restoreTo(t *testing.T, target model.RestoreTarget) func() {
+	return func() { c.ask(t, model.Request{Kind: model.RequestRestore, Restore: target, By: "a test"}) }
 }
 
-func (c backedUp) awaitRestore(t *testing.T, after uint64) *ferryman.Restore {
+func (c backedUp) awaitRestore(t *testing.T, after uint64) *model.Restore {
 	t.Helper()
-	return c.await(t, "the end of the restore", func(r ferryman.Report) bool {
+	return c.await(t, "the end of the restore", func(r model.Report) bool {
 		return r.State.Restore != nil && r.State.Restore.ID > after && !r.State.Restore.Open()
 	}).State.Restore
 }
@@ -300,7 +300,7 @@ func (c backedUp) awaitRestore(t *testing.T, after uint64) *ferryman.Restore {
 // them.
 func (c backedUp) checkPreserved(t *testing.T, since time.Time) {
 	t.Helper()
-	r := c.wait(t, "every node reports its preserved data", func(r ferryman.Report) error {
+	r := c.wait(t, "every node reports its preserved data", func(r model.Report) error {
 		for _, name := range harness.Names(r) {
 			all := harness.StatusOf(t, r, name).Services[0].Instance.SetAside
 			if len(all) == 0 || all[len(all)-1].Since.Before(since.Truncate(time.Second)) {
@@ -331,16 +331,16 @@ func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 	c := newBackedUp(t, engine, unencrypted(t), t.TempDir())
 	target := c.backUp(t, "good")
 
-	for _, op := range []ferryman.Op{ferryman.OpRestoreCopy, ferryman.OpFence} {
+	for _, op := range []model.Op{model.OpRestoreCopy, model.OpFence} {
 		t.Run("cancel during "+string(op), func(t *testing.T) {
 			c.put(t, "kept")
 			before := c.guard(t)
 			_, _, release := c.holdAt(t, op, c.restoreTo(t, target))
 			c.put(t, "kept during "+string(op)) // the fence is held up too
-			c.ask(t, ferryman.Request{Kind: ferryman.RequestCancelRestore, By: "a test"})
+			c.ask(t, model.Request{Kind: model.RequestCancelRestore, By: "a test"})
 			release()
-			c.await(t, "the copy is removed", func(r ferryman.Report) bool { return len(r.State.Backups.Leftovers) == 0 })
-			if restore := c.guard(t).State.Restore; !restore.In(ferryman.RestoreFailed) {
+			c.await(t, "the copy is removed", func(r model.Report) bool { return len(r.State.Backups.Leftovers) == 0 })
+			if restore := c.guard(t).State.Restore; !restore.In(model.RestoreFailed) {
 				t.Errorf("the cancelled restore is %+v", restore)
 			}
 			c.awaitRow(t, "kept during "+string(op))
@@ -352,19 +352,19 @@ func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 		})
 	}
 
-	for _, op := range []ferryman.Op{
-		ferryman.OpRestoreCopy, ferryman.OpFence, ferryman.OpRestoreActivate, ferryman.OpStart, ferryman.OpPromote,
-		ferryman.OpClone,
+	for _, op := range []model.Op{
+		model.OpRestoreCopy, model.OpFence, model.OpRestoreActivate, model.OpStart, model.OpPromote,
+		model.OpClone,
 	} {
 		for _, victim := range victims {
 			ok := t.Run(fmt.Sprintf("%s/%s", op, victim), func(t *testing.T) {
 				c.put(t, "bad")
 				before := c.guard(t)
 				held := c.killDuring(t, op, victim, c.restoreTo(t, target))
-				if r := c.awaitRestore(t, before.State.LastEvent); !r.In(ferryman.RestoreComplete) {
+				if r := c.awaitRestore(t, before.State.LastEvent); !r.In(model.RestoreComplete) {
 					t.Fatalf("the restore has failed: %s", r.Reason)
 				}
-				c.await(t, "all nodes are re-cloned and a full backup is taken", func(r ferryman.Report) bool {
+				c.await(t, "all nodes are re-cloned and a full backup is taken", func(r model.Report) bool {
 					return len(r.State.Superseded) == 0 && r.State.Backups.FullFrom == 0 && r.State.Backups.Create.Step > held.ID
 				})
 				c.guard(t)
@@ -384,16 +384,16 @@ func TestBootstrapFromBackups(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(secrets, dbhooks.EncryptionKeyFile), []byte("a passphrase\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	policy := ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir()}}
+	policy := model.BackupPolicy{Repository: model.Repository{Path: t.TempDir()}}
 	// The end of the subtest destroys the first cluster with all its disks.
 	if !t.Run("the lost cluster", func(t *testing.T) { newBackedUp(t, light{}, policy, secrets).backUp(t, "survives") }) {
 		return
 	}
 	c := beginBackedUp(t, light{}, policy, secrets)
-	c.await(t, "the refusal to create an empty database", func(r ferryman.Report) bool {
+	c.await(t, "the refusal to create an empty database", func(r model.Report) bool {
 		return strings.Contains(harness.EventLog(r), "set backups.bootstrap")
 	})
-	c.Doc.Backups.Bootstrap = &ferryman.BackupBootstrap{}
+	c.Doc.Backups.Bootstrap = &model.BackupBootstrap{}
 	c.change(t)
 	c.awaitVerified(t)
 	c.awaitRow(t, "survives")
@@ -411,22 +411,22 @@ func TestDrillDoesNotTakeTheRepositoryUnasked(t *testing.T) {
 	production.backUp(t, "real")
 	owner := production.guard(t).State.Cluster
 
-	policy.Bootstrap = &ferryman.BackupBootstrap{}
+	policy.Bootstrap = &model.BackupBootstrap{}
 	drill := backedUp{newCompanyOf(t, light{}, backOnDisk)}
 	drill.setID(t, "demo-drill")
 	drill.publishWithBackups(t, policy, "")
 	drill.awaitEventText(t, "set backups.bootstrap.takeOverFrom to "+owner)
 	production.backUp(t, "still real")
 
-	drill.Doc.Backups.Bootstrap = &ferryman.BackupBootstrap{TakeOverFrom: owner}
+	drill.Doc.Backups.Bootstrap = &model.BackupBootstrap{TakeOverFrom: owner}
 	drill.change(t)
 	drill.awaitVerified(t)
 	drill.awaitRow(t, "still real")
 	drill.backUp(t, "fake")
 	r := drill.guard(t)
 
-	production.ask(t, ferryman.Request{Kind: ferryman.RequestReclaimBackups, Owner: r.State.Cluster, By: "a test"})
-	catalog := production.await(t, "the full backup after the reclaim", func(r ferryman.Report) bool {
+	production.ask(t, model.Request{Kind: model.RequestReclaimBackups, Owner: r.State.Cluster, By: "a test"})
+	catalog := production.await(t, "the full backup after the reclaim", func(r model.Report) bool {
 		return r.State.Backups.ReclaimFrom == "" && r.State.Backups.FullFrom == 0
 	}).State.Backups.Catalog
 	if fake := r.State.Backups.Catalog.Newest().ID; catalog.Index(fake) >= 0 {

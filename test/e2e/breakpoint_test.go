@@ -5,14 +5,14 @@ import (
 	"path/filepath"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
 // breakpointFile returns the file that holds up steps of op while it exists. dir is the directory
 // of the cluster or of any host; they share their drop-ins.
-func breakpointFile(dir string, op ferryman.Op) string {
+func breakpointFile(dir string, op model.Op) string {
 	return filepath.Join(dir, sandbox.DropInDir, "break-"+string(op))
 }
 
@@ -25,7 +25,7 @@ type breakpoints struct {
 
 func (b breakpoints) WithAttrs(attrs []slog.Attr) slog.Handler {
 	for _, a := range attrs {
-		op, ok := a.Value.Any().(ferryman.Op)
+		op, ok := a.Value.Any().(model.Op)
 		for ok && harness.Exists(breakpointFile(b.dir, op)) {
 			time.Sleep(5 * time.Millisecond)
 		}

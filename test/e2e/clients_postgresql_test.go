@@ -21,9 +21,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
 	"ferryman/demo/port"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -107,7 +107,7 @@ func TestClientsOfPostgreSQL(t *testing.T) {
 	}
 	hosts := ownAddresses{}
 	c := newCompanyOf(t, eng, "")
-	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
 	c.Cluster.Address, c.Cluster.Network = port.Free(), hosts
 	for _, name := range []string{"n1", "n2", "n3"} {
 		if err := c.Cluster.Processes().Create(t.Context(), name); err != nil {
@@ -166,10 +166,10 @@ func TestClientsOfPostgreSQL(t *testing.T) {
 			a.Forget()
 		}
 		began := time.Now()
-		if err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"}); err != nil {
+		if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"}); err != nil {
 			t.Fatal(err)
 		}
-		c.wait(t, "another primary", func(r ferryman.Report) error {
+		c.wait(t, "another primary", func(r model.Report) error {
 			if r.State.Primary.Epoch == before.State.Primary.Epoch || r.State.Primary.History == "" {
 				return errors.New("it is the one of before")
 			}
@@ -210,7 +210,7 @@ func fromReplica(ctx context.Context, conninfo string) error {
 }
 
 // patroniSays compares what every node answers to Patroni's questions with what the agents report.
-func (c *company) patroniSays(t *testing.T, hosts ownAddresses, r ferryman.Report) {
+func (c *company) patroniSays(t *testing.T, hosts ownAddresses, r model.Report) {
 	t.Helper()
 	ask := func(host, path string, into any) (int, error) {
 		resp, err := http.Get("http://" + net.JoinHostPort(hosts.of(host), "8008") + path)
@@ -245,7 +245,7 @@ func (c *company) patroniSays(t *testing.T, hosts ownAddresses, r ferryman.Repor
 			}
 			var history [][]any
 			code, err := ask(host, path, &own)
-			if err != nil || code != 200 || own.Role != role || own.State != "running" || own.Patroni.Name != host || own.Patroni.Scope != ferryman.ClusterName(r.State.Cluster) {
+			if err != nil || code != 200 || own.Role != role || own.State != "running" || own.Patroni.Name != host || own.Patroni.Scope != model.ClusterName(r.State.Cluster) {
 				return fmt.Errorf("%s: got %d %+v, %w", path, code, own, err)
 			}
 			if code, err := ask(host, "/cluster", &cluster); err != nil || code != 200 || len(cluster.Members) != 3 {

@@ -19,7 +19,7 @@ import (
 
 	goredis "github.com/redis/go-redis/v9"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -120,7 +120,7 @@ func TestClientsFindThePrimary(t *testing.T) {
 	}
 	c := newCompanyOf(t, harness.AuthRedis{Engine: realRedis(t)}, fmt.Sprintf("%sdatabase: {password_file: %q, health_listen: \":8008\", sentinel_listen: \":%s\", sentinel_master: %s}\n",
 		backOnDisk, file, sentinelPort, masterName))
-	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
 	c.Cluster.Network, c.Cluster.Address = l, l.address(apiServer)+":8000"
 	c.open(t)
 	var sentinels []string
@@ -136,18 +136,18 @@ func TestClientsFindThePrimary(t *testing.T) {
 
 	for _, e := range []struct {
 		name   string
-		strike func(t *testing.T, before ferryman.Report)
+		strike func(t *testing.T, before model.Report)
 		real   func(t *testing.T, primary string)
 	}{
-		{"a switchover", func(t *testing.T, before ferryman.Report) {
-			if err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"}); err != nil {
+		{"a switchover", func(t *testing.T, before model.Report) {
+			if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"}); err != nil {
 				t.Fatal(err)
 			}
 		}, func(t *testing.T, _ string) { real.failover(t) }},
-		{"the primary is cut off from the others, and not from clients", func(t *testing.T, before ferryman.Report) {
+		{"the primary is cut off from the others, and not from clients", func(t *testing.T, before model.Report) {
 			l.cut(t, between(harness.PrimaryHost(before), harness.Others(before)...))
 		}, func(t *testing.T, primary string) { l.cut(t, between(primary, real.others(primary)...)) }},
-		{"the host of the primary is lost", func(t *testing.T, before ferryman.Report) { l.plug(t, harness.PrimaryHost(before), false) },
+		{"the host of the primary is lost", func(t *testing.T, before model.Report) { l.plug(t, harness.PrimaryHost(before), false) },
 			func(t *testing.T, primary string) { l.plug(t, primary, false) }},
 	} {
 		ok := t.Run(e.name, func(t *testing.T) {
@@ -163,7 +163,7 @@ func TestClientsFindThePrimary(t *testing.T) {
 				e.real(t, old)
 			}
 			e.strike(t, before)
-			c.wait(t, "another primary", func(r ferryman.Report) error {
+			c.wait(t, "another primary", func(r model.Report) error {
 				if r.State.Primary.Epoch == before.State.Primary.Epoch || r.State.Primary.History == "" {
 					return errors.New("it is the one of before")
 				}

@@ -14,10 +14,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/dbhooks/demodb"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -25,8 +25,8 @@ import (
 // and its subtests.
 type company struct {
 	*sandbox.Session
-	failover ferryman.FailoverPolicy // manual, unless a test says otherwise before it opens
-	asked    int                     // how often the cluster was seen to ask for a person's word
+	failover model.FailoverPolicy // manual, unless a test says otherwise before it opens
+	asked    int                  // how often the cluster was seen to ask for a person's word
 }
 
 // light is demodb in small archives: their program only calls this binary. It
@@ -130,7 +130,7 @@ func (c *company) open(t *testing.T) {
 	}
 	c.Doc.Database.Failover = c.failover
 	canary := 0
-	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.MinHealthy = &canary, true, ferryman.Duration(100*time.Millisecond)
+	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.MinHealthy = &canary, true, model.Duration(100*time.Millisecond)
 	c.change(t)
 	c.settle(t)
 	c.Writer.Start(context.WithoutCancel(t.Context()), "test")
@@ -153,22 +153,22 @@ func (c *company) release(t *testing.T, version string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var a ferryman.Archive
+	var a model.Archive
 	if err := json.Unmarshal(raw, &a); err != nil {
 		t.Fatal(err)
 	}
 	a.URL = fmt.Sprintf("http://%s/artefacts/%s", c.Cluster.Address, name)
-	c.Doc.Releases[ferryman.ReleaseKey(c.Cluster.Engine.Name(), version)] = ferryman.Release{Archive: &a}
+	c.Doc.Releases[model.ReleaseKey(c.Cluster.Engine.Name(), version)] = model.Release{Archive: &a}
 	c.Doc.Database.Version = version
 }
 
 // wait looks at the cluster until f is content.
-func (c *company) wait(t *testing.T, what string, f func(ferryman.Report) error) ferryman.Report {
+func (c *company) wait(t *testing.T, what string, f func(model.Report) error) model.Report {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()
-	var seen ferryman.Report
-	if err := c.Until(ctx, func(r ferryman.Report) error { seen = r; return f(r) }); err != nil {
+	var seen model.Report
+	if err := c.Until(ctx, func(r model.Report) error { seen = r; return f(r) }); err != nil {
 		t.Fatalf("%s: %v\n%s", what, err, harness.EventLog(seen))
 	}
 	return seen
@@ -176,12 +176,12 @@ func (c *company) wait(t *testing.T, what string, f func(ferryman.Report) error)
 
 // settle waits until the cluster is what the document says and has caught up,
 // and nothing is under way.
-func (c *company) settle(t *testing.T) ferryman.Report {
+func (c *company) settle(t *testing.T) model.Report {
 	t.Helper()
 	return c.wait(t, "settle", c.quiet())
 }
 
-func (c *company) quiet() func(ferryman.Report) error {
+func (c *company) quiet() func(model.Report) error {
 	return harness.Idle(c.Doc, c.Doc.Database.Version)
 }
 
@@ -211,9 +211,9 @@ func (c *company) checkWrites(t *testing.T) {
 // acted says which steps came after one: "start on n1". Left out is that Raft's
 // leader moves away from the primary, as another is elected now and then where
 // the machine has other work.
-func acted(r ferryman.Report, since uint64) (steps []string) {
+func acted(r model.Report, since uint64) (steps []string) {
 	for _, st := range r.State.Ledger {
-		if st.ID > since && st.Op != ferryman.OpTransfer {
+		if st.ID > since && st.Op != model.OpTransfer {
 			steps = append(steps, fmt.Sprintf("%s on %s", st.Op, harness.NameOf(r, st.Node)))
 		}
 	}

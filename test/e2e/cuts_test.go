@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -82,7 +82,7 @@ func TestNetworkCutsOfRedis(t *testing.T) {
 func TestWriteGapsOfCuts(t *testing.T) {
 	d := newDivided(t, light{}, openDemodb, "")
 	for _, ttl := range []time.Duration{5 * time.Second, 2 * time.Second} {
-		d.Doc.Database.Failover.LeaseTTL = ferryman.Duration(ttl)
+		d.Doc.Database.Failover.LeaseTTL = model.Duration(ttl)
 		d.change(t)
 		d.pace(t)
 		var cut, lost gaps
@@ -114,7 +114,7 @@ func newDivided(t *testing.T, eng sandbox.Engine, open func(addr string) harness
 	t.Helper()
 	l := newLAN(t)
 	c := newCompanyOf(t, eng, backOnDisk+configuration)
-	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
 	c.Cluster.Network, c.Cluster.Address = l, l.address(apiServer)+":8000"
 	c.open(t)
 	c.pace(t)
@@ -181,7 +181,7 @@ func (d *divided) run(t *testing.T, name string, do func(*testing.T)) {
 }
 
 // begin sees all well, and the failovers so far forgotten.
-func (d *divided) begin(t *testing.T) (before ferryman.Report, c cast) {
+func (d *divided) begin(t *testing.T) (before model.Report, c cast) {
 	t.Helper()
 	d.calm(t)
 	before = d.guard(t)
@@ -224,9 +224,9 @@ func (d *divided) play(t *testing.T, s scene) time.Duration {
 
 // replaced waits for another primary in the next epoch, or until another leads,
 // if that is an answer, and tells which it was.
-func (d *divided) replaced(t *testing.T, before ferryman.Report, orLed bool) bool {
+func (d *divided) replaced(t *testing.T, before model.Report, orLed bool) bool {
 	t.Helper()
-	after := d.wait(t, "another primary", func(r ferryman.Report) error {
+	after := d.wait(t, "another primary", func(r model.Report) error {
 		switch {
 		case r.State.Primary.Epoch > before.State.Primary.Epoch:
 			return d.AnsweredSince(r.State.Primary.Since)
@@ -248,11 +248,11 @@ func (d *divided) replaced(t *testing.T, before ferryman.Report, orLed bool) boo
 // kept lets more than two leases pass, and wants the primary to be the one of
 // before. It tells whether that was put to the test: not if it was replaced by
 // another leader, who is cut off from it.
-func (d *divided) kept(t *testing.T, before ferryman.Report, seen bool, cut []way) bool {
+func (d *divided) kept(t *testing.T, before model.Report, seen bool, cut []way) bool {
 	t.Helper()
 	over := time.Now().Add(5 * before.State.Primary.Lease.Length.Std() / 2)
 	primary, another := harness.PrimaryHost(before), false
-	after := d.wait(t, "the cut lasts", func(r ferryman.Report) error {
+	after := d.wait(t, "the cut lasts", func(r model.Report) error {
 		leader := harness.NameOf(r, r.View.Self)
 		another = another || r.State.Primary.Epoch == before.State.Primary.Epoch && r.View.Self != before.View.Self && (slices.Contains(cut, way{leader, primary}) || slices.Contains(cut, way{primary, leader}))
 		if left := time.Until(over); left > 0 {
@@ -273,7 +273,7 @@ func (d *divided) kept(t *testing.T, before ferryman.Report, seen bool, cut []wa
 }
 
 // end sees all well again, everything lawful, and nothing lost.
-func (d *divided) end(t *testing.T, before ferryman.Report, began time.Time, aside bool) time.Duration {
+func (d *divided) end(t *testing.T, before model.Report, began time.Time, aside bool) time.Duration {
 	t.Helper()
 	healed := time.Now()
 	after := d.guard(t)
@@ -286,7 +286,7 @@ func (d *divided) end(t *testing.T, before ferryman.Report, began time.Time, asi
 	writes = slices.DeleteFunc(writes, func(w harness.Attempt) bool { return w.Sent.Before(began) })
 	d.intact(t, writes)
 	g := harness.Gap(writes, harness.Acknowledged, began, time.Now())
-	after.State.Events = slices.DeleteFunc(after.State.Events, func(e ferryman.Event) bool { return e.Time.Before(began) })
+	after.State.Events = slices.DeleteFunc(after.State.Events, func(e model.Event) bool { return e.Time.Before(began) })
 	t.Logf("epoch %d to %d; longest write gap %s; all well %s after it healed; %s\n%s", before.State.Primary.Epoch, after.State.Primary.Epoch,
 		g.Round(time.Millisecond), took.Round(time.Millisecond), harness.CountOutcomes(writes), harness.EventLog(after))
 	return g
@@ -302,7 +302,7 @@ func (d *divided) intact(t *testing.T, writes []harness.Attempt) {
 		}
 	}
 	var held map[string]string
-	r := d.wait(t, "the primary is read", func(r ferryman.Report) (err error) {
+	r := d.wait(t, "the primary is read", func(r model.Report) (err error) {
 		held, err = d.Cluster.Engine.Read(t.Context(), r.State.Members[r.State.Primary.Node].Services[0].Address, keys)
 		return err
 	})
@@ -317,7 +317,7 @@ func (d *divided) intact(t *testing.T, writes []harness.Attempt) {
 
 // setAside finds in an event where that is which only the old primary had, and
 // there at least one of the writes that it was sent in vain.
-func (d *divided) setAside(t *testing.T, before, after ferryman.Report, began time.Time) {
+func (d *divided) setAside(t *testing.T, before, after model.Report, began time.Time) {
 	t.Helper()
 	old := before.State.Primary.Node
 	var dir string

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -30,7 +30,7 @@ func (c *company) awaitOutput(t *testing.T, cli, host string, code int, want str
 }
 
 // draft writes the next generation of the desired state, with a change, to a file.
-func (c *company) draft(t *testing.T, change func(*ferryman.Document)) string {
+func (c *company) draft(t *testing.T, change func(*model.Document)) string {
 	t.Helper()
 	doc, path := c.Doc, filepath.Join(t.TempDir(), "next.json")
 	doc.Generation++
@@ -65,19 +65,19 @@ func TestRedisPrerequisites(t *testing.T) {
 	redisCommand(t, before, before.State.Primary.Node, "acl", "deluser", "app")
 
 	withParameter := func(name string) string {
-		return c.draft(t, func(d *ferryman.Document) { d.Database.Parameters = map[string]string{name: "20"} })
+		return c.draft(t, func(d *model.Document) { d.Database.Parameters = map[string]string{name: "20"} })
 	}
 	expect(0, "parameters will be applied", "plan", "--file", withParameter("hz"))
 	expect(refused, "blocked: the preflight check on "+replica, "plan", "--file", withParameter("no-such-parameter"))
-	expect(refused, "cannot load the RDB format", "plan", "--file", c.draft(t, func(d *ferryman.Document) {
-		old := ferryman.Archive{URL: "http://" + c.Cluster.Address + "/redis-6.2.0.tar.gz", SHA256: strings.Repeat("1", 64), Size: 1}
-		d.Database.Version, d.Releases = "6.2.0", map[string]ferryman.Release{"redis/6.2.0": {Archive: &old}}
+	expect(refused, "cannot load the RDB format", "plan", "--file", c.draft(t, func(d *model.Document) {
+		old := model.Archive{URL: "http://" + c.Cluster.Address + "/redis-6.2.0.tar.gz", SHA256: strings.Repeat("1", 64), Size: 1}
+		d.Database.Version, d.Releases = "6.2.0", map[string]model.Release{"redis/6.2.0": {Archive: &old}}
 	}))
 
 	if err := os.Rename(users, users+".moved"); err != nil {
 		t.Fatal(err)
 	}
-	c.wait(t, "the warning", func(r ferryman.Report) error {
+	c.wait(t, "the warning", func(r model.Report) error {
 		if in := harness.StatusOf(t, r, replica).Services[0].Instance; !strings.Contains(fmt.Sprint(in.Warnings), "users.acl") {
 			return fmt.Errorf("the warnings are %q", in.Warnings)
 		}

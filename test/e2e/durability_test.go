@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -35,16 +35,16 @@ func realPostgreSQL(t *testing.T) sandbox.Engine {
 func TestDurabilityOfPostgreSQL(t *testing.T) {
 	t.Parallel()
 	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
-	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
 	c.open(t)
-	says := func(d ferryman.Durability, replicas int) {
+	says := func(d model.Durability, replicas int) {
 		t.Helper()
 		c.Doc.Database.Durability, c.Doc.Database.SyncReplicas = d, replicas
 		c.change(t)
 	}
-	holds := func(want int) ferryman.Report {
+	holds := func(want int) model.Report {
 		t.Helper()
-		return c.wait(t, fmt.Sprintf("%d others hold each write", want), func(r ferryman.Report) error {
+		return c.wait(t, fmt.Sprintf("%d others hold each write", want), func(r model.Report) error {
 			if got := r.State.Primary.SyncReplicas; got != want {
 				return fmt.Errorf("it is %d", got)
 			}
@@ -53,14 +53,14 @@ func TestDurabilityOfPostgreSQL(t *testing.T) {
 	}
 	told := func(code string) {
 		t.Helper()
-		c.wait(t, "the status says "+code, func(r ferryman.Report) error {
-			if !asks(r, ferryman.RulePrimary, code) {
+		c.wait(t, "the status says "+code, func(r model.Report) error {
+			if !asks(r, model.RulePrimary, code) {
 				return errors.New("it does not")
 			}
 			return nil
 		})
 	}
-	says(ferryman.DurabilityRequired, 2)
+	says(model.DurabilityRequired, 2)
 	lost := harness.Others(holds(2))[0]
 	c.write(t)
 	c.destroy(t, lost)
@@ -70,18 +70,18 @@ func TestDurabilityOfPostgreSQL(t *testing.T) {
 	if c.Writes(ctx, 1) == nil {
 		t.Error("a write was acknowledged that two replicas cannot hold")
 	}
-	says(ferryman.DurabilityPreferred, 2)
+	says(model.DurabilityPreferred, 2)
 	holds(1)
 	told("unprotected-writes")
 	c.write(t)
 	c.revive(t, lost)
 	holds(2)
-	says(ferryman.DurabilityRequired, 1)
+	says(model.DurabilityRequired, 1)
 	r := holds(1)
 	c.write(t)
 	old := harness.PrimaryHost(r)
 	c.destroy(t, old)
-	c.wait(t, "another primary", func(r ferryman.Report) error {
+	c.wait(t, "another primary", func(r model.Report) error {
 		if harness.PrimaryHost(r) == old {
 			return errors.New("it is the same")
 		}
@@ -100,9 +100,9 @@ func TestPostgreSQLPrimaryRestartsEmpty(t *testing.T) {
 	t.Parallel()
 	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
 	c.open(t)
-	c.Doc.Database.Durability = ferryman.DurabilityRequired
+	c.Doc.Database.Durability = model.DurabilityRequired
 	c.change(t)
-	before := c.wait(t, "commits are synchronous", func(r ferryman.Report) error {
+	before := c.wait(t, "commits are synchronous", func(r model.Report) error {
 		if harness.StatusOf(t, r, harness.PrimaryHost(r)).Services[0].Instance.SyncReplicas == 0 {
 			return errors.New("the primary waits for no replica")
 		}
@@ -115,7 +115,7 @@ func TestPostgreSQLPrimaryRestartsEmpty(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.revive(t, old)
-	c.wait(t, "another primary", func(r ferryman.Report) error {
+	c.wait(t, "another primary", func(r model.Report) error {
 		if harness.PrimaryHost(r) == old {
 			return errors.New("the primary has not changed")
 		}

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -28,13 +28,13 @@ func TestRedisLifecycle(t *testing.T) {
 
 func TestPostgreSQLLifecycle(t *testing.T) {
 	open := func(addr string) harness.Putter { return harness.OpenPostgres(addr, sandbox.PostgresPassword) }
-	testLifecycle(t, withPgBackRest(t), open, ferryman.DurabilityRequired, "")
+	testLifecycle(t, withPgBackRest(t), open, model.DurabilityRequired, "")
 }
 
 // testLifecycle runs the essential operations and failures on one cluster. Until the backup, a
 // client writes to every node, so that split brain and data loss are detected.
 func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harness.Putter,
-	durability ferryman.Durability, configuration string) {
+	durability model.Durability, configuration string) {
 	network, policy := newLAN(t), unencrypted(t)
 	configuration += fmt.Sprintf("backups: {secrets_dir: %q}\n", t.TempDir())
 	c := backedUp{newCompanyOf(t, engine, backOnDisk+configuration)}
@@ -50,13 +50,13 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 	d.run(t, "upgrade", func(t *testing.T) {
 		c.Doc.Database.Version = next
 		c.change(t)
-		c.awaitRollout(t, ferryman.PartComplete, next)
+		c.awaitRollout(t, model.PartComplete, next)
 		writes.AwaitWrite(t)
 	})
 	d.run(t, "rollback", func(t *testing.T) {
 		c.Doc.Database.Version = broken
 		c.change(t)
-		if r := c.awaitRollout(t, ferryman.PartReverted, next); len(r.State.Quarantined) != 1 {
+		if r := c.awaitRollout(t, model.PartReverted, next); len(r.State.Quarantined) != 1 {
 			t.Errorf("got quarantine %v, want only %s", r.State.Quarantined, broken)
 		}
 		c.Doc.Database.Version = next
@@ -71,14 +71,14 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 	})
 	verifyWrites(t, writes, c.company)
 
-	var target ferryman.RestoreTarget
+	var target model.RestoreTarget
 	d.run(t, "backup", func(t *testing.T) { target = c.backUp(t, "good") })
 	d.run(t, "restore", func(t *testing.T) {
 		c.put(t, "bad")
 		c.awaitRow(t, "bad")
 		before := c.guard(t)
 		c.restoreTo(t, target)()
-		if r := c.awaitRestore(t, before.State.LastEvent); !r.In(ferryman.RestoreComplete) {
+		if r := c.awaitRestore(t, before.State.LastEvent); !r.In(model.RestoreComplete) {
 			t.Fatalf("the restore has failed: %s", r.Reason)
 		}
 		c.awaitRow(t, "good")
@@ -88,10 +88,10 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 }
 
 // awaitRollout waits until all nodes run the version, and checks how the rollout has ended.
-func (c *company) awaitRollout(t *testing.T, want ferryman.PartStatus, version string) ferryman.Report {
+func (c *company) awaitRollout(t *testing.T, want model.PartStatus, version string) model.Report {
 	t.Helper()
 	r := c.until(t, "the rollout ends", harness.Idle(c.Doc, version))
-	if part := r.State.Rollout.Part(ferryman.PartDatabase); part.Status != want {
+	if part := r.State.Rollout.Part(model.PartDatabase); part.Status != want {
 		t.Fatalf("the rollout is %s, want %s: %s\n%s", part.Status, want, part.Reason, harness.EventLog(r))
 	}
 	return r

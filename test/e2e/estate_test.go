@@ -23,9 +23,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/demo/port"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -38,8 +38,8 @@ var leave = flag.Bool("leave", false, "make test/e2e/testdata/released-*.tar.gz 
 
 // estate is what a cluster of the release said of itself last.
 type estate struct {
-	State  ferryman.State `json:"state"`
-	Writes int            `json:"writes"` // keys 0…Writes-1 are there
+	State  model.State `json:"state"`
+	Writes int         `json:"writes"` // keys 0…Writes-1 are there
 }
 
 // What stands in the data for the directory of the stage, and for the addresses of hosts. An
@@ -100,7 +100,7 @@ func leaveEstate(t *testing.T, eng sandbox.Engine) {
 		eng = movable{}
 	}
 	c := newCompanyAs(t, eng, releasedAgent(t), backOnDisk)
-	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
 	c.Cluster.Address, c.Cluster.Network = port.Free(), &wide{}
 	hosts := []string{"n1", "n2", "n3"}
 	for _, name := range hosts {
@@ -120,7 +120,7 @@ func leaveEstate(t *testing.T, eng sandbox.Engine) {
 	if !isRedis { // one is enough
 		c.snapshots(t, hosts)
 	}
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestPause, By: "a person", Reason: "to be seen later"})
+	c.ask(t, model.Request{Kind: model.RequestPause, By: "a person", Reason: "to be seen later"})
 	r := c.settle(t)
 	writes, _, _ := c.Writer.Seen("")
 	raw, err := json.Marshal(estate{State: r.State, Writes: writes})
@@ -159,12 +159,12 @@ func leaveEstate(t *testing.T, eng sandbox.Engine) {
 func (c *company) snapshots(t *testing.T, hosts []string) {
 	t.Helper()
 	for range 550 {
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestFreeze, By: "a person"})
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestUnfreeze, By: "a person"})
+		c.ask(t, model.Request{Kind: model.RequestFreeze, By: "a person"})
+		c.ask(t, model.Request{Kind: model.RequestUnfreeze, By: "a person"})
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
-	if err := c.Until(ctx, func(ferryman.Report) error {
+	if err := c.Until(ctx, func(model.Report) error {
 		for _, name := range hosts {
 			if all, _ := filepath.Glob(filepath.Join(c.host(name), "data", "raft", "snapshots", "*", "meta.json")); len(all) == 0 {
 				return fmt.Errorf("%s has no snapshot", name)

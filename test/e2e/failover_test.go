@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -19,16 +19,16 @@ import (
 func (c *company) calm(t *testing.T) {
 	t.Helper()
 	harness.Eventually(t, "the failovers so far are forgotten", func() error {
-		return c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestFailover, By: "a test"})
+		return c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestFailover, By: "a test"})
 	})
 }
 
 // ask has the cluster take a request, whose leader may just be another.
-func (c *company) ask(t *testing.T, r ferryman.Request) {
+func (c *company) ask(t *testing.T, r model.Request) {
 	t.Helper()
 	harness.Eventually(t, string(r.Kind), func() error {
 		err := c.Cluster.Request(t.Context(), r)
-		if errors.Is(err, ferryman.ErrRefused) {
+		if errors.Is(err, model.ErrRefused) {
 			t.Fatal(err)
 		}
 		return err
@@ -81,7 +81,7 @@ func (c *company) switchovers(t *testing.T, e *harness.Recorder, n int) {
 	for range n {
 		before := c.guard(t)
 		to, began := harness.Others(before)[0], time.Now()
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to, By: "a test"})
+		c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
 		after, _ := c.succeededBy(t, e, before)
 		if got := harness.PrimaryHost(after); got != to && after.State.Primary.Epoch == before.State.Primary.Epoch+1 {
 			t.Errorf("%s is the primary of epoch %d, want %s\n%s", got, after.State.Primary.Epoch, to, harness.EventLog(after))
@@ -120,12 +120,12 @@ func (c *company) hostsLost(t *testing.T, e *harness.Recorder, n int) {
 
 // databaseKilled kills the primary's database alone, and waits for writes after
 // that. It tells whether they are in the same place.
-func (c *company) databaseKilled(t *testing.T, e *harness.Recorder, before ferryman.Report) (revived bool) {
+func (c *company) databaseKilled(t *testing.T, e *harness.Recorder, before model.Report) (revived bool) {
 	t.Helper()
 	host := harness.PrimaryHost(before)
 	was := harness.StartID(t, before, host)
 	c.strike(t, host, kills(theDatabase))
-	c.wait(t, "a primary accepts writes again", func(r ferryman.Report) error {
+	c.wait(t, "a primary accepts writes again", func(r model.Report) error {
 		if err := c.answer(t, r); err != nil {
 			return err
 		}

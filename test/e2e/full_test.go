@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -24,14 +24,14 @@ func TestAFullDiskMovesThePrimary(t *testing.T) {
 	if os.Getenv("FERRYMAN_OWN_NETWORK") == "" {
 		t.Skip("mounts a small file system, as root; scripts/lab/test runs it")
 	}
-	c, e := watchedOf(t, realRedis(t), ferryman.DefaultLeaseTTL.Std(), backOnDisk, openRedis(true))
+	c, e := watchedOf(t, realRedis(t), model.DefaultLeaseTTL.Std(), backOnDisk, openRedis(true))
 	host := harness.Others(c.guard(t))[0]
 	c.destroy(t, host)
 	disk := c.small(t, host)
 	c.revive(t, host)
 	c.guard(t)
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: host, By: "a test"})
-	c.wait(t, host+" is the primary", func(r ferryman.Report) error {
+	c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: host, By: "a test"})
+	c.wait(t, host+" is the primary", func(r model.Report) error {
 		if harness.PrimaryHost(r) != host {
 			return errors.New("it is not yet")
 		}
@@ -41,7 +41,7 @@ func TestAFullDiskMovesThePrimary(t *testing.T) {
 
 	full := filepath.Join(disk, "full")
 	fillUp(t, full)
-	after := c.wait(t, "another primary", func(r ferryman.Report) error {
+	after := c.wait(t, "another primary", func(r model.Report) error {
 		fillUp(t, full) // whatever was given up has another owner at once
 		if r.State.Primary.Epoch == before.State.Primary.Epoch {
 			return errors.New("the primary is still that of before")

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -51,7 +51,7 @@ func (a address) hosts() []string {
 // alone. How long it was on two hosts is a matter of time, and a busy machine has none: that is
 // only told.
 func (c *company) addressMoves(t *testing.T, e *harness.Recorder, a address) {
-	follows := func(after ferryman.Report) {
+	follows := func(after model.Report) {
 		t.Helper()
 		want := []string{harness.PrimaryHost(after)}
 		harness.Eventually(t, "the address is where the primary is", func() error {
@@ -63,7 +63,7 @@ func (c *company) addressMoves(t *testing.T, e *harness.Recorder, a address) {
 	}
 	before := c.guard(t)
 	follows(before)
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
+	c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
 	c.succeededBy(t, e, before)
 	before = c.guard(t)
 	follows(before)

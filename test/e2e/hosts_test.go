@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -59,9 +59,9 @@ func (c *company) scaleTo(t *testing.T, n int) {
 
 // apart waits until Raft's leader is not beside the primary,
 // which it asks for.
-func (c *company) apart(t *testing.T) ferryman.Report {
+func (c *company) apart(t *testing.T) model.Report {
 	t.Helper()
-	return c.wait(t, "the leader is not beside the primary", func(r ferryman.Report) error {
+	return c.wait(t, "the leader is not beside the primary", func(r model.Report) error {
 		if err := c.quiet()(r); err != nil {
 			return err
 		}
@@ -70,7 +70,7 @@ func (c *company) apart(t *testing.T) ferryman.Report {
 		}
 		for id, m := range r.State.Members {
 			if id != r.View.Self {
-				if err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestSwitchover, Node: m.Name}); err != nil {
+				if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestSwitchover, Node: m.Name}); err != nil {
 					return err
 				}
 				break
@@ -84,7 +84,7 @@ func (c *company) leaderLostInUpgrade(t *testing.T) {
 	before := c.apart(t)
 	c.release(t, lightVersion(1))
 	c.change(t)
-	r := c.wait(t, "a node is carried", func(r ferryman.Report) error {
+	r := c.wait(t, "a node is carried", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation != c.Doc.Generation || len(r.State.Rollout.Passages) == 0 {
 			return errors.New("none is")
 		}
@@ -99,7 +99,7 @@ func (c *company) leaderLostInUpgrade(t *testing.T) {
 	if _, ok := after.State.Members[lost.ID]; ok {
 		t.Errorf("%s is still a member", lost.Name)
 	}
-	if part := after.State.Rollout.Part(ferryman.PartDatabase); part.Status != ferryman.PartComplete {
+	if part := after.State.Rollout.Part(model.PartDatabase); part.Status != model.PartComplete {
 		t.Errorf("the upgrade is %s: %s\n%s", part.Status, part.Reason, harness.EventLog(after))
 	}
 	c.write(t)
@@ -107,7 +107,7 @@ func (c *company) leaderLostInUpgrade(t *testing.T) {
 
 func (c *company) firstLost(t *testing.T) {
 	r := c.settle(t)
-	var first ferryman.Member
+	var first model.Member
 	for _, m := range r.State.Members {
 		if first.ID == "" || m.Joined.Before(first.Joined) {
 			first = m
@@ -117,13 +117,13 @@ func (c *company) firstLost(t *testing.T) {
 		t.Logf("%s is the primary; it moves first", first.Name)
 		for id, m := range r.State.Members {
 			if id != first.ID {
-				if err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestSwitchover, Node: m.Name}); err != nil {
+				if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestSwitchover, Node: m.Name}); err != nil {
 					t.Fatal(err)
 				}
 				break
 			}
 		}
-		c.wait(t, "the primary moves", func(r ferryman.Report) error {
+		c.wait(t, "the primary moves", func(r model.Report) error {
 			if r.State.Primary.Node == first.ID {
 				return errors.New("it has not")
 			}
@@ -131,7 +131,7 @@ func (c *company) firstLost(t *testing.T) {
 		})
 	}
 	c.destroy(t, first.Name)
-	c.wait(t, "the first node is replaced", func(r ferryman.Report) error {
+	c.wait(t, "the first node is replaced", func(r model.Report) error {
 		if _, ok := r.State.Members[first.ID]; ok {
 			return fmt.Errorf("%s is still a member", first.Name)
 		}
@@ -146,7 +146,7 @@ func (c *company) serverGone(t *testing.T) {
 	c.settle(t)
 	c.Doc.Database.RestartGeneration++
 	c.change(t)
-	c.wait(t, "a node is carried", func(r ferryman.Report) error {
+	c.wait(t, "a node is carried", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation != c.Doc.Generation || len(r.State.Rollout.Passages) == 0 {
 			return errors.New("none is")
 		}
@@ -158,7 +158,7 @@ func (c *company) serverGone(t *testing.T) {
 	<-c.Cluster.Done
 	c.Cluster.Server = nil
 	before := c.settle(t)
-	if part := before.State.Rollout.Part(ferryman.PartDatabase); part.Status != ferryman.PartComplete || len(part.Carried) != 3 {
+	if part := before.State.Rollout.Part(model.PartDatabase); part.Status != model.PartComplete || len(part.Carried) != 3 {
 		t.Errorf("without the api-server the rollout is %s, %d nodes were carried, want it complete with 3", part.Status, len(part.Carried))
 	}
 	c.write(t)
@@ -179,7 +179,7 @@ func (c *company) serverGone(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		var r ferryman.Report
+		var r model.Report
 		if err := json.Unmarshal(raw, &r); err != nil {
 			return err
 		}
@@ -214,13 +214,13 @@ func (c *company) staleDocument(t *testing.T) {
 	c.refused(t, &old, "is older than")
 }
 
-func (c *company) refused(t *testing.T, bad *ferryman.Document, why string) {
+func (c *company) refused(t *testing.T, bad *model.Document, why string) {
 	t.Helper()
 	before := c.settle(t)
 	if err := c.Cluster.Publish(bad); err != nil {
 		t.Fatal(err)
 	}
-	after := c.wait(t, "the document is refused", func(r ferryman.Report) error {
+	after := c.wait(t, "the document is refused", func(r model.Report) error {
 		if r.State.Refused == nil || !strings.Contains(r.State.Refused.Reason, why) {
 			return fmt.Errorf("the newest refusal is %+v", r.State.Refused)
 		}
@@ -242,8 +242,8 @@ func (c *company) badRelease(t *testing.T) {
 	c.Doc.Database.Version = broken
 	c.change(t)
 	doc := c.Doc
-	r := c.wait(t, "it is taken back", func(r ferryman.Report) error {
-		if part := r.State.Rollout.Part(ferryman.PartDatabase); r.State.Rollout.Generation != doc.Generation || part.Status != ferryman.PartReverted {
+	r := c.wait(t, "it is taken back", func(r model.Report) error {
+		if part := r.State.Rollout.Part(model.PartDatabase); r.State.Rollout.Generation != doc.Generation || part.Status != model.PartReverted {
 			return fmt.Errorf("the database's part of generation %d is %s", r.State.Rollout.Generation, part.Status)
 		}
 		return sandbox.Settled(doc, good)(r)

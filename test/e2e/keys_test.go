@@ -8,7 +8,7 @@ import (
 	"slices"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -16,12 +16,12 @@ import (
 // Whom each listens to before there is a leader is on its disk: nobody is a stranger to the others.
 func TestKeysOutliveTheirAgents(t *testing.T) {
 	t.Parallel()
-	c, e := watchedOf(t, light{}, ferryman.DefaultLeaseTTL.Std(), backOnDisk, openDemodb)
+	c, e := watchedOf(t, light{}, model.DefaultLeaseTTL.Std(), backOnDisk, openDemodb)
 	before := c.guard(t)
-	if err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestKeys, By: "a test"}); err != nil {
+	if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestKeys, By: "a test"}); err != nil {
 		t.Fatal(err)
 	}
-	after := c.wait(t, "key rotation is complete", func(r ferryman.Report) error {
+	after := c.wait(t, "key rotation is complete", func(r model.Report) error {
 		if r.State.Renewal != nil {
 			return fmt.Errorf("it waits for %v", r.State.Renewing())
 		}
@@ -42,7 +42,7 @@ func TestKeysOutliveTheirAgents(t *testing.T) {
 	for _, name := range harness.Names(after) {
 		c.revive(t, name)
 	}
-	c.wait(t, "they are a cluster again", func(r ferryman.Report) error {
+	c.wait(t, "they are a cluster again", func(r model.Report) error {
 		if r.View.Term <= after.View.Term {
 			return errors.New("no leader was elected since")
 		}

@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -29,14 +29,14 @@ func TestALeaderThatDiesAtAnyStepIsSucceeded(t *testing.T) {
 	c.open(t)
 	for _, s := range []struct {
 		name   string
-		during []ferryman.Op
+		during []model.Op
 		change func(n int)
 		starts int // of each database, with each change
 	}{
-		{"upgrade", []ferryman.Op{ferryman.OpPreflight, ferryman.OpStage, ferryman.OpStop, ferryman.OpSwitch, ferryman.OpStart,
-			ferryman.OpVerify, ferryman.OpFollow, ferryman.OpFence, ferryman.OpPromote},
+		{"upgrade", []model.Op{model.OpPreflight, model.OpStage, model.OpStop, model.OpSwitch, model.OpStart,
+			model.OpVerify, model.OpFollow, model.OpFence, model.OpPromote},
 			func(n int) { c.release(t, lightVersion(n)) }, 1},
-		{"restart of agents", []ferryman.Op{ferryman.OpExit, ferryman.OpTransfer},
+		{"restart of agents", []model.Op{model.OpExit, model.OpTransfer},
 			func(int) { c.Doc.Agent.RestartGeneration++ }, 0},
 	} {
 		if !t.Run(s.name, func(t *testing.T) { c.killDuring(t, s.during, s.change, s.starts) }) {
@@ -51,8 +51,8 @@ func TestALeaderThatDiesAtAnyStepIsSucceeded(t *testing.T) {
 //
 // Breakpoints keep the steps of nodes open until the leader is dead. The leader's own steps have no
 // breakpoint, so it is not an error to miss them.
-func (c *company) killDuring(t *testing.T, ops []ferryman.Op, change func(n int), starts int) {
-	left := map[ferryman.Op]bool{}
+func (c *company) killDuring(t *testing.T, ops []model.Op, change func(n int), starts int) {
+	left := map[model.Op]bool{}
 	for _, op := range ops {
 		left[op] = true
 		if err := os.WriteFile(breakpointFile(c.Cluster.Dir, op), nil, 0o600); err != nil {
@@ -67,7 +67,7 @@ func (c *company) killDuring(t *testing.T, ops []ferryman.Op, change func(n int)
 			c.change(t)
 		}
 		for {
-			step, leader, caught := c.catch(t, begin, func(st ferryman.Step, _ ferryman.NodeID) bool { return left[st.Op] }, c.kill)
+			step, leader, caught := c.catch(t, begin, func(st model.Step, _ model.NodeID) bool { return left[st.Op] }, c.kill)
 			if !caught {
 				break
 			}
@@ -87,8 +87,8 @@ func (c *company) killDuring(t *testing.T, ops []ferryman.Op, change func(n int)
 				t.Errorf("the database of %s was started %d times, want %d\n%s", name, now-started[name], starts, harness.EventLog(after))
 			}
 		}
-		for _, part := range ferryman.Parts {
-			if got := after.State.Rollout.Part(part); got.Status != ferryman.PartComplete {
+		for _, part := range model.Parts {
+			if got := after.State.Rollout.Part(part); got.Status != model.PartComplete {
 				t.Errorf("the rollout of the %s is %s: %s\n%s", part, got.Status, got.Reason, harness.EventLog(after))
 			}
 		}
@@ -104,12 +104,12 @@ func (c *company) killDuring(t *testing.T, ops []ferryman.Op, change func(n int)
 // catch lets a change begin, under the eyes of whom it will strike, and strikes
 // the leader as soon as its own state holds an open step that is wanted. It
 // catches none when the rollout has ended.
-func (c *company) catch(t *testing.T, begin func(), wanted func(st ferryman.Step, leader ferryman.NodeID) bool, strike func(*testing.T, string)) (ferryman.Step, string, bool) {
+func (c *company) catch(t *testing.T, begin func(), wanted func(st model.Step, leader model.NodeID) bool, strike func(*testing.T, string)) (model.Step, string, bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()
 	for ctx.Err() == nil {
-		r := c.wait(t, "all there", func(r ferryman.Report) error {
+		r := c.wait(t, "all there", func(r model.Report) error {
 			for id, m := range r.State.Members {
 				if !r.View.Nodes[id].Reachable || !r.View.Nodes[id].CaughtUp {
 					return fmt.Errorf("%s has not caught up", m.Name)
@@ -128,22 +128,22 @@ func (c *company) catch(t *testing.T, begin func(), wanted func(st ferryman.Step
 		}
 		begin()
 		begin = func() {}
-		step, ended := c.follow(ctx, client, leader, func(st ferryman.Step) bool { return wanted(st, r.View.Self) })
+		step, ended := c.follow(ctx, client, leader, func(st model.Step) bool { return wanted(st, r.View.Self) })
 		switch {
 		case ended:
-			return ferryman.Step{}, "", false
+			return model.Step{}, "", false
 		case step.ID != 0:
 			strike(t, leader)
 			return step, leader, true
 		}
 	}
 	t.Fatal("neither a step was caught nor did the rollout end")
-	return ferryman.Step{}, "", false
+	return model.Step{}, "", false
 }
 
 // follow looks at one node's own state as often as it can, until a step is
 // wanted, the rollout has ended, or the node leads no longer.
-func (c *company) follow(ctx context.Context, client *rpc.ControlClient, name string, wanted func(ferryman.Step) bool) (step ferryman.Step, ended bool) {
+func (c *company) follow(ctx context.Context, client *rpc.ControlClient, name string, wanted func(model.Step) bool) (step model.Step, ended bool) {
 	ticker := time.NewTicker(time.Millisecond)
 	defer ticker.Stop()
 	for range ticker.C {
@@ -164,7 +164,7 @@ func (c *company) follow(ctx context.Context, client *rpc.ControlClient, name st
 }
 
 // isOpen reports whether no running agent has seen the step finish.
-func (c *company) isOpen(t *testing.T, step ferryman.Step) bool {
+func (c *company) isOpen(t *testing.T, step model.Step) bool {
 	t.Helper()
 	hosts, err := c.Cluster.Hosts()
 	if err != nil {
@@ -182,9 +182,9 @@ func (c *company) isOpen(t *testing.T, step ferryman.Step) bool {
 
 // awaitTakeover waits for a new leader, restarts the dead agent, and checks that the step succeeds
 // without another attempt.
-func (c *company) awaitTakeover(t *testing.T, step ferryman.Step, dead string) {
+func (c *company) awaitTakeover(t *testing.T, step model.Step, dead string) {
 	t.Helper()
-	r := c.wait(t, "another leads", func(r ferryman.Report) error {
+	r := c.wait(t, "another leads", func(r model.Report) error {
 		if harness.NameOf(r, r.View.Self) == dead {
 			return fmt.Errorf("%s leads, which was killed", dead)
 		}
@@ -193,7 +193,7 @@ func (c *company) awaitTakeover(t *testing.T, step ferryman.Step, dead string) {
 	next := harness.NameOf(r, r.View.Self)
 	c.revive(t, dead)
 	where := harness.NameOf(r, step.Node)
-	r = c.wait(t, "the step goes on", func(r ferryman.Report) error {
+	r = c.wait(t, "the step goes on", func(r model.Report) error {
 		if st, ok := r.State.Step(step.ID); !ok || st.Open() {
 			return fmt.Errorf("step %d, %s, is still open", step.ID, step.Op)
 		}
@@ -216,8 +216,8 @@ func (c *company) pausedLeader(t *testing.T) {
 		c.Doc.Database.RestartGeneration++
 		c.change(t)
 	}
-	step, paused, caught := c.catch(t, begin, func(st ferryman.Step, leader ferryman.NodeID) bool {
-		return st.Node != leader && (st.Op == ferryman.OpStop || st.Op == ferryman.OpStart || st.Op == ferryman.OpVerify)
+	step, paused, caught := c.catch(t, begin, func(st model.Step, leader model.NodeID) bool {
+		return st.Node != leader && (st.Op == model.OpStop || st.Op == model.OpStart || st.Op == model.OpVerify)
 	}, func(t *testing.T, name string) { c.signal(t, name, syscall.SIGSTOP) })
 	if !caught {
 		t.Fatal("the rollout ended without a step on another node")
@@ -229,7 +229,7 @@ func (c *company) pausedLeader(t *testing.T) {
 		}
 	}()
 	where := harness.NameOf(before, step.Node)
-	var r ferryman.Report
+	var r model.Report
 	harness.Eventually(t, "another leader sees the step through", func() (err error) {
 		if r, err = c.Cluster.Ask(t.Context(), where); err != nil {
 			return err
@@ -258,7 +258,7 @@ func (c *company) pausedLeader(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := peer.RunStep(t.Context(), rpc.StepRef{Step: step.ID, Index: 1, Term: before.View.Term}); !errors.Is(err, ferryman.ErrRefused) {
+	if _, err := peer.RunStep(t.Context(), rpc.StepRef{Step: step.ID, Index: 1, Term: before.View.Term}); !errors.Is(err, model.ErrRefused) {
 		t.Errorf("a step that the paused leader asks for: %v, want a refusal", err)
 	}
 

@@ -16,9 +16,9 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"ferryman"
 	"ferryman/dbhooks/demodb"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -234,7 +234,7 @@ func TestReadsAndWritesAreThoseOfOneRegister(t *testing.T) {
 		c.databaseKilled(t, e, c.guard(t))
 
 		before = c.guard(t)
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
+		c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
 		c.succeededBy(t, e, before)
 	}
 	c.guard(t)

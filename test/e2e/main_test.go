@@ -12,12 +12,12 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/dbhooks/demodb"
 	"ferryman/internal/sandbox"
 	"ferryman/internal/testflag"
+	"ferryman/model"
 )
 
 // TestMain plays the ferryman binary where it is called by one of its verbs, so
@@ -50,9 +50,9 @@ var verbs = map[string]func(context.Context, []string) int{
 		}
 		switch {
 		case errors.Is(err, agent.ErrRestart):
-			return ferryman.ExitRestart
+			return model.ExitRestart
 		case errors.Is(err, agent.ErrStopped), errors.Is(err, agent.ErrDeparted):
-			return ferryman.ExitStay
+			return model.ExitStay
 		case err != nil:
 			return failed(err)
 		}

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -68,8 +68,8 @@ func (c upgrading) measure(t *testing.T, scale int, f figures) {
 	c.sql(t, "postgres", "checkpoint")
 	switchOver := func() {
 		before := c.report(t).State.Primary.Epoch
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: c.candidate(t), By: "a test"})
-		c.until(t, "the switchover", func(r ferryman.Report) error {
+		c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: c.candidate(t), By: "a test"})
+		c.until(t, "the switchover", func(r model.Report) error {
 			if r.State.Primary.Epoch == before {
 				return errors.New("it has not happened")
 			}
@@ -82,25 +82,25 @@ func (c upgrading) measure(t *testing.T, scale int, f figures) {
 
 	before := c.report(t).State.LastEvent
 	c.raise(t)
-	c.awaitPhase(t, before, ferryman.MajorRehearsed)
-	_, _, release := c.holdAt(t, ferryman.OpMajorFence, func() { c.proceed(t) })
+	c.awaitPhase(t, before, model.MajorRehearsed)
+	_, _, release := c.holdAt(t, model.OpMajorFence, func() { c.proceed(t) })
 	c.sql(t, "postgres", createBadView)
 	_, resumed := c.longestGap(t, func() {
 		release()
-		r = c.awaitPhase(t, before, ferryman.MajorFailed)
+		r = c.awaitPhase(t, before, model.MajorFailed)
 	})
 	f.add("from a failure to the first write, s", resumed.Sub(r.State.Major.Since))
 	c.sql(t, "postgres", "drop view old_counters")
 
-	before = c.until(t, "the old version serves", func(r ferryman.Report) error { return serves(r, c.old) }).State.LastEvent
+	before = c.until(t, "the old version serves", func(r model.Report) error { return serves(r, c.old) }).State.LastEvent
 	c.proceed(t)
-	f.add("estimate, s", c.awaitPhase(t, before, ferryman.MajorRehearsed).State.Major.Downtime().Std())
-	gap, _ = c.longestGap(t, func() { _, _, release = c.holdAt(t, ferryman.OpMajorClean, func() { c.proceed(t) }) })
+	f.add("estimate, s", c.awaitPhase(t, before, model.MajorRehearsed).State.Major.Downtime().Std())
+	gap, _ = c.longestGap(t, func() { _, _, release = c.holdAt(t, model.OpMajorClean, func() { c.proceed(t) }) })
 	f.add("upgrade, s", gap)
 	f["sent to a replica, MB"] = append(f["sent to a replica, MB"], float64(c.bundleSize(t))/1e6)
 	release()
-	c.until(t, "the way back is complete", func(r ferryman.Report) error {
-		if w := r.WayBack(); w == nil || w.Status != ferryman.WayBackComplete {
+	c.until(t, "the way back is complete", func(r model.Report) error {
+		if w := r.WayBack(); w == nil || w.Status != model.WayBackComplete {
 			return fmt.Errorf("%+v", w)
 		}
 		return c.runs(c.next)(r)
@@ -110,11 +110,11 @@ func (c upgrading) measure(t *testing.T, scale int, f figures) {
 	}
 
 	gap, _ = c.longestGap(t, func() {
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestUndoMajor, By: "a test"})
-		c.awaitPhase(t, before, ferryman.MajorUndone)
+		c.ask(t, model.Request{Kind: model.RequestUndoMajor, By: "a test"})
+		c.awaitPhase(t, before, model.MajorUndone)
 	})
 	f.add("undo, s", gap)
-	c.until(t, "all nodes run the old version", func(r ferryman.Report) error { return serves(r, c.old) })
+	c.until(t, "all nodes run the old version", func(r model.Report) error { return serves(r, c.old) })
 	c.checkRows(t)
 }
 

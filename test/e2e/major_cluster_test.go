@@ -14,8 +14,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -28,7 +28,7 @@ type upgrading struct {
 
 // newUpgrading forms a cluster with automatic failover, and begins to write to it. configure may
 // change the first desired state. configuration is added to that of each agent.
-func newUpgrading(t *testing.T, configuration string, configure func(*ferryman.Document)) upgrading {
+func newUpgrading(t *testing.T, configuration string, configure func(*model.Document)) upgrading {
 	t.Helper()
 	c := planUpgrading(t, configuration)
 	if configure != nil {
@@ -61,8 +61,8 @@ func planUpgrading(t *testing.T, configuration string) upgrading {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.old, c.Doc.Database.Failover = c.Doc.Database.Version, harness.Automatic(ferryman.DefaultLeaseTTL.Std())
-	c.Doc.Rollout = ferryman.Policy{Canary: new(0), MinHealthy: ferryman.Duration(100 * time.Millisecond)}
+	c.old, c.Doc.Database.Failover = c.Doc.Database.Version, harness.Automatic(model.DefaultLeaseTTL.Std())
+	c.Doc.Rollout = model.Policy{Canary: new(0), MinHealthy: model.Duration(100 * time.Millisecond)}
 	return c
 }
 
@@ -78,13 +78,13 @@ func (c upgrading) form(t *testing.T) {
 
 // runs returns a condition that holds when no work is left, and all nodes but the reserve run
 // version.
-func (c upgrading) runs(version string) func(ferryman.Report) error {
-	return func(r ferryman.Report) error {
+func (c upgrading) runs(version string) func(model.Report) error {
+	return func(r model.Report) error {
 		s := r.State
 		switch {
 		case s.Accepted == nil || s.Accepted.Document.Generation != c.Doc.Generation || s.Stale() || s.Rollout.Open():
 			return errors.New("a rollout is pending")
-		case s.Major.Open() && !s.Major.In(ferryman.MajorReversible):
+		case s.Major.Open() && !s.Major.In(model.MajorReversible):
 			return fmt.Errorf("the major upgrade is in phase %s", s.Major.Phase)
 		case len(s.Members) != c.Doc.Nodes:
 			return fmt.Errorf("the cluster has %d nodes", len(s.Members))
@@ -94,7 +94,7 @@ func (c upgrading) runs(version string) func(ferryman.Report) error {
 }
 
 // serves returns an error unless the primary is writable and all nodes but the reserve follow it.
-func serves(r ferryman.Report, version string) error {
+func serves(r model.Report, version string) error {
 	s := r.State
 	for id, m := range s.Members {
 		svc, _ := r.View.Nodes[id].Status.Service(s.Primary.Slot)
@@ -123,15 +123,15 @@ func (c upgrading) raise(t *testing.T) {
 
 // awaitPhase waits until the major upgrade that follows the given event is in one of the phases. A
 // failure that is not among them fails the test.
-func (c upgrading) awaitPhase(t *testing.T, after uint64, phases ...ferryman.MajorPhase) ferryman.Report {
+func (c upgrading) awaitPhase(t *testing.T, after uint64, phases ...model.MajorPhase) model.Report {
 	t.Helper()
-	return c.until(t, fmt.Sprint("the major upgrade reaches ", phases), func(r ferryman.Report) error {
+	return c.until(t, fmt.Sprint("the major upgrade reaches ", phases), func(r model.Report) error {
 		switch m := r.State.Major; {
 		case m == nil || m.ID <= after:
 			return errors.New("it has not begun")
 		case m.In(phases...):
 			return nil
-		case m.In(ferryman.MajorFailed):
+		case m.In(model.MajorFailed):
 			t.Fatalf("the major upgrade failed: %s\n%s", m.Reason, harness.EventLog(r))
 		}
 		return fmt.Errorf("it is in phase %s", r.State.Major.Phase)
@@ -139,19 +139,19 @@ func (c upgrading) awaitPhase(t *testing.T, after uint64, phases ...ferryman.Maj
 }
 
 // upgrade publishes the newer version, approves it and waits until the rollout is complete.
-func (c upgrading) upgrade(t *testing.T) ferryman.Report {
+func (c upgrading) upgrade(t *testing.T) model.Report {
 	t.Helper()
 	before := c.report(t).State.LastEvent
 	c.raise(t)
-	c.awaitPhase(t, before, ferryman.MajorRehearsed)
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestContinue, By: "a test"})
-	c.awaitPhase(t, before, ferryman.MajorReversible, ferryman.MajorComplete)
+	c.awaitPhase(t, before, model.MajorRehearsed)
+	c.ask(t, model.Request{Kind: model.RequestContinue, By: "a test"})
+	c.awaitPhase(t, before, model.MajorReversible, model.MajorComplete)
 	return c.until(t, "all nodes run the new version", c.runs(c.next))
 }
 
-func (c upgrading) report(t *testing.T) ferryman.Report {
+func (c upgrading) report(t *testing.T) model.Report {
 	t.Helper()
-	return c.until(t, "a report", func(ferryman.Report) error { return nil })
+	return c.until(t, "a report", func(model.Report) error { return nil })
 }
 
 // sql runs statements in a database of the primary; see querySQL.

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -47,7 +47,7 @@ func TestMajorCommands(t *testing.T) {
 		t.Helper()
 		s := c.until(t, "the version is withdrawn", c.runs(c.old)).State
 		if s.Accepted.Document.Database.Version != c.old || len(s.Quarantined) > 0 || s.Primary.Epoch != before.State.Primary.Epoch {
-			t.Fatalf("the cluster has changed:\n%s", harness.EventLog(ferryman.Report{State: s}))
+			t.Fatalf("the cluster has changed:\n%s", harness.EventLog(model.Report{State: s}))
 		}
 	}
 	name, major := sandbox.ArchiveName(c.Cluster.Engine.Name(), c.next), c.next[:2]
@@ -76,15 +76,15 @@ func TestMajorCommands(t *testing.T) {
 	c.until(t, "all nodes run the new version", c.runs(c.next))
 	c.checkRows(t)
 	run(refused, "cannot read the converted data", "desired set database.version="+c.old)
-	wayBack := func(status ferryman.WayBackStatus) *ferryman.WayBack {
-		return c.until(t, "the way back is "+string(status), func(r ferryman.Report) error {
+	wayBack := func(status model.WayBackStatus) *model.WayBack {
+		return c.until(t, "the way back is "+string(status), func(r model.Report) error {
 			if w := r.WayBack(); w.Status != status {
 				return fmt.Errorf("it is %s: %s", w.Status, w.Reason)
 			}
 			return nil
 		}).WayBack()
 	}
-	reserve := wayBack(ferryman.WayBackComplete).Reserve
+	reserve := wayBack(model.WayBackComplete).Reserve
 	run(0, "the way back is complete", "status")
 	for _, command := range []string{"switchover", "restart", "reinit --yes"} {
 		run(refused, "reserve", command+" "+reserve)
@@ -96,7 +96,7 @@ func TestMajorCommands(t *testing.T) {
 	run(0, "managing the databases again", "resume")
 
 	c.sql(t, "postgres", "create table later (id int primary key); insert into later values (1)")
-	wayBack(ferryman.WayBackIncomplete)
+	wayBack(model.WayBackIncomplete)
 	run(0, "an undo would lose", "status")
 	run(failed, "--accept-data-loss", "rollout undo --yes")
 	run(0, "is the primary on "+c.old, "rollout undo", "y")

@@ -8,14 +8,14 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
 func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 	withPgBackRest(t)
 	policy := unencrypted(t)
-	policy.VerifyEvery = ferryman.Never
+	policy.VerifyEvery = model.Never
 	plan := func(id string, nodes int) upgrading {
 		c := planUpgrading(t, "")
 		c.setID(t, id)
@@ -27,11 +27,11 @@ func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 	east.form(t)
 	source, standby := site{east.company}, site{west.company}
 	source.onPrimary(t, createRows, insertRow(1))
-	standby.setStandby(t, ferryman.StandbyPolicy{Sources: databasesOf(source.backsUp(t))})
+	standby.setStandby(t, model.StandbyPolicy{Sources: databasesOf(source.backsUp(t))})
 	before := standby.hasRows(t, "1")
 
 	west.raise(t)
-	if m := west.awaitPhase(t, before.State.LastEvent, ferryman.MajorFailed).State.Major; !strings.Contains(m.Reason, "upgrade the source first") {
+	if m := west.awaitPhase(t, before.State.LastEvent, model.MajorFailed).State.Major; !strings.Contains(m.Reason, "upgrade the source first") {
 		t.Fatalf("the standby's upgrade failed for another reason: %s", m.Reason)
 	}
 
@@ -39,7 +39,7 @@ func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 		t.Errorf("the source's risks are %q", risks)
 	}
 	source.onPrimary(t, insertRow(2))
-	before = west.until(t, "the standby says what it needs", func(r ferryman.Report) error {
+	before = west.until(t, "the standby says what it needs", func(r model.Report) error {
 		for id := range r.State.Members {
 			if _, why := r.View.Nodes[id].Status.Healthy(); !strings.Contains(why, "set database.version") {
 				return fmt.Errorf("%s says %q", harness.NameOf(r, id), why)
@@ -49,9 +49,9 @@ func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 	})
 
 	west.proceed(t)
-	west.awaitPhase(t, before.State.LastEvent, ferryman.MajorRehearsed)
+	west.awaitPhase(t, before.State.LastEvent, model.MajorRehearsed)
 	west.proceed(t)
-	west.until(t, "one node serves while the other is cloned", func(r ferryman.Report) error {
+	west.until(t, "one node serves while the other is cloned", func(r model.Report) error {
 		var withData int
 		for _, n := range r.View.Nodes {
 			if n.Status.Services[0].Instance.Initialised {

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -37,17 +37,17 @@ var patientFailover = harness.Automatic(20 * time.Second)
 func TestMajorUpgrade(t *testing.T) {
 	withPgBackRest(t)
 	policy := unencrypted(t)
-	policy.VerifyEvery = ferryman.Never
-	c := newUpgrading(t, "", func(d *ferryman.Document) {
-		d.Database.Durability, d.Backups = ferryman.DurabilityRequired, &policy
+	policy.VerifyEvery = model.Never
+	c := newUpgrading(t, "", func(d *model.Document) {
+		d.Database.Durability, d.Backups = model.DurabilityRequired, &policy
 		d.Database.Failover = patientFailover
 		d.Database.Parameters = map[string]string{"wal_level": "logical", "shared_preload_libraries": "pg_stat_statements"}
 	})
 	c.sql(t, "postgres", "create database shop")
 	c.sql(t, "shop", shopSchema)
 	first := c.report(t)
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.Others(first)[0], By: "a test"})
-	c.until(t, "the archive has a second timeline", func(r ferryman.Report) error {
+	c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Others(first)[0], By: "a test"})
+	c.until(t, "the archive has a second timeline", func(r model.Report) error {
 		if r.State.Primary.Epoch == first.State.Primary.Epoch || r.State.Backups.Catalog.Newest() == nil {
 			return errors.New("not yet")
 		}
@@ -81,41 +81,41 @@ func TestMajorUpgrade(t *testing.T) {
 		{"a consumer that fails during the shutdown", func(t *testing.T) {
 			before := c.report(t).State.LastEvent
 			c.proceed(t)
-			c.awaitPhase(t, before, ferryman.MajorRehearsed)
-			_, _, release := c.holdAt(t, ferryman.OpMajorFence, func() { c.proceed(t) })
+			c.awaitPhase(t, before, model.MajorRehearsed)
+			_, _, release := c.holdAt(t, model.OpMajorFence, func() { c.proceed(t) })
 			capture.signal(t, syscall.SIGSTOP)
 			c.sql(t, "postgres", "alter system set wal_sender_timeout = '5s'")
 			c.sql(t, "postgres", "select pg_reload_conf()")
 			release()
-			if m := c.awaitPhase(t, before, ferryman.MajorFailed).State.Major; !strings.Contains(m.Reason, "slot capture") {
+			if m := c.awaitPhase(t, before, model.MajorFailed).State.Major; !strings.Contains(m.Reason, "slot capture") {
 				t.Errorf("the reason does not name the slot: %s", m.Reason)
 			}
 			capture.signal(t, syscall.SIGCONT)
-			c.until(t, "the old version serves", func(r ferryman.Report) error { return serves(r, c.old) })
+			c.until(t, "the old version serves", func(r model.Report) error { return serves(r, c.old) })
 			c.sql(t, "postgres", "alter system reset wal_sender_timeout")
 			c.sql(t, "postgres", "select pg_reload_conf()")
 		}},
 		{"a failure of pg_upgrade starts the old version again", func(t *testing.T) {
 			before := c.report(t).State.LastEvent
 			c.proceed(t)
-			c.awaitPhase(t, before, ferryman.MajorRehearsed)
-			_, _, release := c.holdAt(t, ferryman.OpMajorFence, func() { c.proceed(t) })
+			c.awaitPhase(t, before, model.MajorRehearsed)
+			_, _, release := c.holdAt(t, model.OpMajorFence, func() { c.proceed(t) })
 			c.sql(t, "shop", createBadView)
 			release()
-			m := c.awaitPhase(t, before, ferryman.MajorFailed).State.Major
+			m := c.awaitPhase(t, before, model.MajorFailed).State.Major
 			if !strings.Contains(m.Reason, "old_counters") {
 				t.Errorf("the reason does not name the view: %s", m.Reason)
 			}
-			c.until(t, "the old version serves", func(r ferryman.Report) error { return serves(r, c.old) })
+			c.until(t, "the old version serves", func(r model.Report) error { return serves(r, c.old) })
 			c.write(t)
 			c.wantSQL(t, "shop", "drop view old_counters; select count(*) from carts", "50")
 		}},
 		{"the upgrade", func(t *testing.T) {
 			before := c.report(t).State.LastEvent
 			c.proceed(t)
-			c.awaitPhase(t, before, ferryman.MajorRehearsed)
+			c.awaitPhase(t, before, model.MajorRehearsed)
 			c.proceed(t)
-			oldBackup = c.awaitPhase(t, before, ferryman.MajorConverting, ferryman.MajorFinishing).State.Backups.Catalog.Newest().ID
+			oldBackup = c.awaitPhase(t, before, model.MajorConverting, model.MajorFinishing).State.Backups.Catalog.Newest().ID
 			r := c.until(t, "all nodes run the new version", c.runs(c.next))
 			c.checkRows(t)
 			c.wantSQL(t, "shop", shopContents, "20000 receipt")
@@ -128,7 +128,7 @@ func TestMajorUpgrade(t *testing.T) {
 			capture.wantAllWrites(t, c)
 		}},
 		{"backups of both versions", func(t *testing.T) {
-			c.await(t, "a backup of the new version", func(r ferryman.Report) bool {
+			c.await(t, "a backup of the new version", func(r model.Report) bool {
 				return r.State.Backups.Create.Began.After(r.State.Major.Committed) && r.State.Backups.Catalog.Newest().ID != oldBackup
 			})
 			old, _ := sandbox.NewPostgresEngine()
@@ -140,8 +140,8 @@ func TestMajorUpgrade(t *testing.T) {
 			c.sql(t, "postgres", "select pg_terminate_backend(active_pid, 10000) from pg_replication_slots where slot_name = 'capture'; "+
 				"select pg_drop_replication_slot('capture')")
 			before := c.report(t)
-			c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: c.candidate(t), By: "a test"})
-			c.until(t, "the switchover", func(r ferryman.Report) error {
+			c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: c.candidate(t), By: "a test"})
+			c.until(t, "the switchover", func(r model.Report) error {
 				if r.State.Primary.Node == before.State.Primary.Node {
 					return errors.New("it has not happened")
 				}
@@ -168,16 +168,16 @@ func TestMajorUpgradeOfOtherSizes(t *testing.T) {
 	for _, test := range []struct {
 		name, checksums string
 		nodes           int
-		durability      ferryman.Durability
+		durability      model.Durability
 		delayed         bool
 		reserve         bool
 	}{
 		{name: "one node without checksums", checksums: "off", nodes: 1},
-		{name: "two nodes that need each other", checksums: "on", nodes: 2, durability: ferryman.DurabilityRequired},
+		{name: "two nodes that need each other", checksums: "on", nodes: 2, durability: model.DurabilityRequired},
 		{name: "five nodes with a delayed replica", checksums: "off", nodes: 5, delayed: true, reserve: true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			c := newUpgrading(t, fmt.Sprintf("database: {data_checksums: %q}\n", test.checksums), func(d *ferryman.Document) {
+			c := newUpgrading(t, fmt.Sprintf("database: {data_checksums: %q}\n", test.checksums), func(d *model.Document) {
 				d.Nodes, d.Database.Durability = test.nodes, test.durability
 				d.Database.Parameters = map[string]string{"max_wal_senders": "20"}
 				d.Database.Failover = patientFailover
@@ -187,7 +187,7 @@ func TestMajorUpgradeOfOtherSizes(t *testing.T) {
 			if test.delayed {
 				replica, _ := before.State.Member(harness.Others(before)[0])
 				delayed = replica.ID
-				c.Doc.NodeSettings = map[string]ferryman.NodeSettings{replica.Name: {ApplyDelay: ferryman.Duration(time.Hour)}}
+				c.Doc.NodeSettings = map[string]model.NodeSettings{replica.Name: {ApplyDelay: model.Duration(time.Hour)}}
 				c.change(t)
 				c.until(t, "the delay", c.runs(c.old))
 				c.write(t)
@@ -196,9 +196,9 @@ func TestMajorUpgradeOfOtherSizes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c.Doc.Rollout.MajorUpgrade.Approve = ferryman.Goal{Target: ferryman.Target{Version: c.next}}.Major()
+			c.Doc.Rollout.MajorUpgrade.Approve = model.Goal{Target: model.Target{Version: c.next}}.Major()
 			c.raise(t)
-			c.awaitPhase(t, before.State.LastEvent, ferryman.MajorReversible, ferryman.MajorComplete)
+			c.awaitPhase(t, before.State.LastEvent, model.MajorReversible, model.MajorComplete)
 			r := c.until(t, "all nodes run the new version", c.runs(c.next))
 			c.checkRows(t)
 			c.wantSQL(t, "postgres", "show data_checksums", test.checksums)
@@ -216,7 +216,7 @@ func TestMajorUpgradeOfOtherSizes(t *testing.T) {
 // proceed runs `ferryman rollout continue`.
 func (c upgrading) proceed(t *testing.T) {
 	t.Helper()
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestContinue, By: "a test"})
+	c.ask(t, model.Request{Kind: model.RequestContinue, By: "a test"})
 }
 
 // refuses checks that the rehearsal after begin fails with all the texts, and stops nothing.
@@ -224,7 +224,7 @@ func (c upgrading) refuses(t *testing.T, begin func(*testing.T), texts ...string
 	t.Helper()
 	before, started := c.report(t).State.LastEvent, c.sql(t, "postgres", "select pg_postmaster_start_time()")
 	begin(t)
-	m := c.awaitPhase(t, before, ferryman.MajorFailed, ferryman.MajorRehearsed).State.Major
+	m := c.awaitPhase(t, before, model.MajorFailed, model.MajorRehearsed).State.Major
 	t.Log(m.Reason)
 	for _, text := range texts {
 		if !strings.Contains(m.Reason, text) {
@@ -241,10 +241,10 @@ func (c upgrading) wantSQL(t *testing.T, database, sql, want string) {
 	}
 }
 
-func wantNoClone(t *testing.T, r ferryman.Report) {
+func wantNoClone(t *testing.T, r model.Report) {
 	t.Helper()
 	for _, st := range r.State.Ledger {
-		if st.Op == ferryman.OpClone && st.Since.After(r.State.Major.Began) {
+		if st.Op == model.OpClone && st.Since.After(r.State.Major.Began) {
 			t.Errorf("%s was cloned\n%s", harness.NameOf(r, st.Node), harness.EventLog(r))
 		}
 	}

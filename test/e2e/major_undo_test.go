@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -51,9 +51,9 @@ type shop struct {
 	orders []int // the ids of the acknowledged ones
 }
 
-func newShop(t *testing.T, configure func(*ferryman.Document)) *shop {
+func newShop(t *testing.T, configure func(*model.Document)) *shop {
 	t.Helper()
-	c := &shop{upgrading: newUpgrading(t, "", func(d *ferryman.Document) {
+	c := &shop{upgrading: newUpgrading(t, "", func(d *model.Document) {
 		d.Database.Parameters = map[string]string{"max_wal_senders": "16"}
 		configure(d)
 	})}
@@ -125,12 +125,12 @@ func (c *shop) expect(t *testing.T, sql, want string) {
 }
 
 // awaitComplete waits until the reserve has found, from now on, that it lacks nothing.
-func (c *shop) awaitComplete(t *testing.T) ferryman.Report {
+func (c *shop) awaitComplete(t *testing.T) model.Report {
 	t.Helper()
 	began := time.Now()
-	return c.until(t, "the way back is complete", func(r ferryman.Report) error {
+	return c.until(t, "the way back is complete", func(r model.Report) error {
 		svc, _ := r.View.Nodes[r.State.Major.Reserve].Status.Service(r.State.Primary.Slot)
-		if w := r.WayBack(); w == nil || w.Status != ferryman.WayBackComplete || svc.Instance.Reserve.Checked.Before(began) {
+		if w := r.WayBack(); w == nil || w.Status != model.WayBackComplete || svc.Instance.Reserve.Checked.Before(began) {
 			return fmt.Errorf("it is %+v", w)
 		}
 		return nil
@@ -140,7 +140,7 @@ func (c *shop) awaitComplete(t *testing.T) ferryman.Report {
 // awaitLosses waits until the way back is incomplete for reasons that have all of the phrases.
 func (c *shop) awaitLosses(t *testing.T, phrases ...string) {
 	t.Helper()
-	c.until(t, "the reserve reports its losses", func(r ferryman.Report) error { return mentions(r.WayBack().Reason, phrases...) })
+	c.until(t, "the reserve reports its losses", func(r model.Report) error { return mentions(r.WayBack().Reason, phrases...) })
 }
 
 func mentions(text string, phrases ...string) error {
@@ -155,7 +155,7 @@ func mentions(text string, phrases ...string) error {
 // awaitSlotsSynchronized waits until a promotion of the replica would keep the reserve's slots.
 func (c *shop) awaitSlotsSynchronized(t *testing.T) (replica string) {
 	t.Helper()
-	c.until(t, "the replica has the reserve's slots", func(r ferryman.Report) error {
+	c.until(t, "the replica has the reserve's slots", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			if id == r.State.Primary.Node || r.State.Major.IsReserve(id) {
 				continue
@@ -174,12 +174,12 @@ func (c *shop) awaitSlotsSynchronized(t *testing.T) (replica string) {
 }
 
 // undo requests an undo, and waits until it has been committed or given up.
-func (c *shop) undo(t *testing.T, acceptLoss bool) *ferryman.MajorUpgrade {
+func (c *shop) undo(t *testing.T, acceptLoss bool) *model.MajorUpgrade {
 	t.Helper()
 	began := time.Now()
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestUndoMajor, AcceptLoss: acceptLoss, By: "a test"})
-	return c.until(t, "the undo ends", func(r ferryman.Report) error {
-		if m := r.State.Major; m.Undo == nil || m.Undo.At.Before(began) || m.In(ferryman.MajorChecking, ferryman.MajorUndoing) {
+	c.ask(t, model.Request{Kind: model.RequestUndoMajor, AcceptLoss: acceptLoss, By: "a test"})
+	return c.until(t, "the undo ends", func(r model.Report) error {
+		if m := r.State.Major; m.Undo == nil || m.Undo.At.Before(began) || m.In(model.MajorChecking, model.MajorUndoing) {
 			return fmt.Errorf("the upgrade is in phase %s", m.Phase)
 		}
 		return nil
@@ -187,12 +187,12 @@ func (c *shop) undo(t *testing.T, acceptLoss bool) *ferryman.MajorUpgrade {
 }
 
 // awaitOldVersion waits until all nodes run the old version after an undo.
-func (c *shop) awaitOldVersion(t *testing.T, m *ferryman.MajorUpgrade) {
+func (c *shop) awaitOldVersion(t *testing.T, m *model.MajorUpgrade) {
 	t.Helper()
-	if !m.In(ferryman.MajorUndone) {
+	if !m.In(model.MajorUndone) {
 		t.Fatalf("the undo was given up: %s", m.Reason)
 	}
-	r := c.until(t, "all nodes run the old version", func(r ferryman.Report) error { return serves(r, c.old) })
+	r := c.until(t, "all nodes run the old version", func(r model.Report) error { return serves(r, c.old) })
 	for _, st := range r.State.Ledger {
 		if st.Outcome != nil && st.Node != "" && !st.Since.Before(m.Undo.At) {
 			t.Log(st.Since.Format("05.000"), st.Op, harness.NameOf(r, st.Node), st.Outcome.Status, st.Outcome.Ended.Sub(st.Since))
@@ -204,7 +204,7 @@ func (c *shop) awaitOldVersion(t *testing.T, m *ferryman.MajorUpgrade) {
 // checkNothingLeft waits until no node has any object that served the reserve.
 func (c *shop) checkNothingLeft(t *testing.T) {
 	t.Helper()
-	c.until(t, "nothing of the reserve is left", func(r ferryman.Report) error {
+	c.until(t, "nothing of the reserve is left", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			for _, database := range []string{"postgres", "shop", "template1"} {
 				left, err := querySQL(t, databaseOf(r, id), database, `select string_agg(name, ' ') from (
@@ -223,15 +223,15 @@ func (c *shop) checkNothingLeft(t *testing.T) {
 }
 
 // fullBackup stores value in a new backup, which it returns as a target.
-func (c *shop) fullBackup(t *testing.T, value string) ferryman.RestoreTarget {
+func (c *shop) fullBackup(t *testing.T, value string) model.RestoreTarget {
 	t.Helper()
 	c.put(t, value)
 	began := time.Now().Truncate(time.Second)
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestFullBackup, By: "a test"})
-	r := c.await(t, "a new backup", func(r ferryman.Report) bool {
-		return slices.ContainsFunc(r.State.Backups.Catalog.Backups, func(b ferryman.Backup) bool { return !b.Began.Before(began) })
+	c.ask(t, model.Request{Kind: model.RequestFullBackup, By: "a test"})
+	r := c.await(t, "a new backup", func(r model.Report) bool {
+		return slices.ContainsFunc(r.State.Backups.Catalog.Backups, func(b model.Backup) bool { return !b.Began.Before(began) })
 	})
-	return ferryman.RestoreTarget{Backup: r.State.Backups.Catalog.Newest().ID}
+	return model.RestoreTarget{Backup: r.State.Backups.Catalog.Newest().ID}
 }
 
 // scenarios runs the steps in order, until one fails.
@@ -251,11 +251,11 @@ type scenario struct {
 // The reserve outlasts the loss of its host and two changes of the primary, and an undo then keeps
 // every write and every backup.
 func TestMajorUndoKeepsWrites(t *testing.T) {
-	c := newShop(t, func(d *ferryman.Document) {
-		d.Database.Durability, d.Backups = ferryman.DurabilityPreferred, new(unencrypted(t))
+	c := newShop(t, func(d *model.Document) {
+		d.Database.Durability, d.Backups = model.DurabilityPreferred, new(unencrypted(t))
 	})
-	c.awaitSuccess(t, ferryman.OpBackupVerify, 0)
-	var before, between ferryman.RestoreTarget
+	c.awaitSuccess(t, model.OpBackupVerify, 0)
+	var before, between model.RestoreTarget
 	scenarios(t, scenario{"upgrade", func(t *testing.T) {
 		before = c.fullBackup(t, "before")
 		m := c.upgrade(t).State.Major
@@ -281,14 +281,14 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 		c.awaitComplete(t)
 	}}, scenario{"switchover", func(t *testing.T) {
 		to := c.awaitSlotsSynchronized(t)
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to, By: "a test"})
-		c.await(t, "a new primary", func(r ferryman.Report) bool { return harness.PrimaryHost(r) == to && serves(r, c.next) == nil })
+		c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
+		c.await(t, "a new primary", func(r model.Report) bool { return harness.PrimaryHost(r) == to && serves(r, c.next) == nil })
 		c.awaitComplete(t)
 	}}, scenario{"failover", func(t *testing.T) {
 		to := c.awaitSlotsSynchronized(t)
 		lost := harness.PrimaryHost(c.report(t))
 		c.destroy(t, lost)
-		c.await(t, "a new primary", func(r ferryman.Report) bool { return harness.PrimaryHost(r) == to })
+		c.await(t, "a new primary", func(r model.Report) bool { return harness.PrimaryHost(r) == to })
 		c.write(t)
 		c.revive(t, lost)
 		c.until(t, "the former primary follows", c.runs(c.next))
@@ -310,17 +310,17 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 		after := c.fullBackup(t, "after")
 		catalog := c.report(t).State.Backups.Catalog
 		if catalog.Gap != "" || len(catalog.Ranges) < 3 ||
-			!slices.ContainsFunc(catalog.Backups, func(b ferryman.Backup) bool { return b.ID == between.Backup }) {
+			!slices.ContainsFunc(catalog.Backups, func(b model.Backup) bool { return b.ID == between.Backup }) {
 			t.Errorf("the catalog does not have all three periods: %+v", catalog)
 		}
 		c.wantRestorable(t, "backup:"+between.Backup, c.bin, "select 'keyless ' || count(*) from keyless", "keyless 2")
 		for _, step := range []struct {
-			target ferryman.RestoreTarget
+			target model.RestoreTarget
 			row    string
 		}{{before, "before"}, {after, "after"}} {
 			last := c.report(t).State.LastEvent
 			c.restoreTo(t, step.target)()
-			if restore := c.awaitRestore(t, last); restore.Phase != ferryman.RestoreComplete {
+			if restore := c.awaitRestore(t, last); restore.Phase != model.RestoreComplete {
 				t.Fatalf("the restore of the backup %s the upgrade failed: %+v", step.row, restore)
 			}
 			c.awaitRow(t, step.row)
@@ -332,18 +332,18 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 // The application can do whatever it could without a reserve, and the reserve reports what it
 // lacks.
 func TestMajorUndoReportsLosses(t *testing.T) {
-	c := newShop(t, func(d *ferryman.Document) { d.Database.Durability = ferryman.DurabilityPreferred })
+	c := newShop(t, func(d *model.Document) { d.Database.Durability = model.DurabilityPreferred })
 	c.sql(t, "postgres", "create database doomed")
 	c.sql(t, "doomed", "create table t (id int primary key)")
 	scenarios(t, scenario{"a late loss stops the undo", func(t *testing.T) {
 		c.upgrade(t)
 		c.awaitComplete(t)
-		_, _, release := c.holdAt(t, ferryman.OpMajorFence, func() {
-			c.ask(t, ferryman.Request{Kind: ferryman.RequestUndoMajor, By: "a test"})
+		_, _, release := c.holdAt(t, model.OpMajorFence, func() {
+			c.ask(t, model.Request{Kind: model.RequestUndoMajor, By: "a test"})
 		})
 		c.sql(t, "shop", "update keyless set n = n + 1; insert into cache values (1)")
 		release()
-		r := c.awaitPhase(t, 0, ferryman.MajorReversible, ferryman.MajorUndone)
+		r := c.awaitPhase(t, 0, model.MajorReversible, model.MajorUndone)
 		if err := mentions(r.State.Major.Reason, "public.keyless", "public.cache"); err != nil {
 			t.Fatal(err)
 		}
@@ -370,7 +370,7 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 			"altered table public.orders", "refreshed or altered materialized view public.totals", "(large objects)",
 			"new role auditor", "new database plain", "dropped database doomed", "(capture)", "public.cache")
 	}}, scenario{"the undo needs consent", func(t *testing.T) {
-		if m := c.undo(t, false); m.In(ferryman.MajorUndone) || mentions(m.Reason, "new table public.fresh", "--accept-data-loss") != nil {
+		if m := c.undo(t, false); m.In(model.MajorUndone) || mentions(m.Reason, "new table public.fresh", "--accept-data-loss") != nil {
 			t.Fatalf("the upgrade is in phase %s: %s", m.Phase, m.Reason)
 		}
 	}}, scenario{"undo without the primary", func(t *testing.T) {
@@ -380,7 +380,7 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 		r := c.until(t, "the cluster is idle", c.runs(c.next))
 		for id, m := range r.State.Members { // so that no failover can replace the primary
 			if id != r.State.Primary.Node && !r.State.Major.IsReserve(id) {
-				c.Doc.NodeSettings = map[string]ferryman.NodeSettings{m.Name: {NeverPromote: true}}
+				c.Doc.NodeSettings = map[string]model.NodeSettings{m.Name: {NeverPromote: true}}
 			}
 		}
 		c.change(t)
@@ -400,7 +400,7 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 
 // A reserve that can no longer follow says so, and releasing it leaves an ordinary cluster.
 func TestMajorReserveRelease(t *testing.T) {
-	c := newShop(t, func(*ferryman.Document) {})
+	c := newShop(t, func(*model.Document) {})
 	// This table is too large to be compared, so the statistics alone must show that it is intact.
 	c.sql(t, "shop", "create table bulk with (fillfactor = 10) as select repeat('x', 900) from generate_series(1, 9000)")
 	c.upgrade(t)
@@ -420,7 +420,7 @@ func TestMajorReserveRelease(t *testing.T) {
 	c.awaitLosses(t, "all further changes in database postgres")
 	c.sql(t, "shop", "alter system set wal_keep_size = 0")
 	c.sql(t, "shop", "alter system set max_slot_wal_keep_size = '96MB'")
-	c.until(t, "the stalled slot exceeds the limit", func(ferryman.Report) error {
+	c.until(t, "the stalled slot exceeds the limit", func(model.Report) error {
 		lost := c.sql(t, "shop", `select pg_reload_conf(), pg_switch_wal(); checkpoint;
 			select wal_status from pg_replication_slots where database = 'shop'`)
 		return mentions(lost, "lost")
@@ -429,8 +429,8 @@ func TestMajorReserveRelease(t *testing.T) {
 	c.sql(t, "shop", "alter system reset wal_keep_size")
 	c.sql(t, "shop", "alter system reset max_slot_wal_keep_size")
 	c.sql(t, "shop", "select pg_reload_conf()")
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestReleaseReserve, By: "a test"})
-	c.awaitPhase(t, 0, ferryman.MajorComplete)
+	c.ask(t, model.Request{Kind: model.RequestReleaseReserve, By: "a test"})
+	c.awaitPhase(t, 0, model.MajorComplete)
 	c.until(t, "three nodes run the new version", c.runs(c.next))
 	c.checkNothingLeft(t)
 	c.checkRows(t)

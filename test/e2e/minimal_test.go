@@ -17,10 +17,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/apiserver"
 	"ferryman/apiserver/minimal"
 	"ferryman/dbhooks/demodb"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -124,9 +124,9 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	hosts.work.Go(func() { hosts.count(ctx) })
 	t.Cleanup(cancel)
-	c.Doc = ferryman.Document{Nodes: 3, Generation: 1}
+	c.Doc = model.Document{Nodes: 3, Generation: 1}
 	c.Doc.Database.Version = demodb.DefaultVersion // which no document names
-	phase := func(t *testing.T, least, utmost int) ferryman.Report {
+	phase := func(t *testing.T, least, utmost int) model.Report {
 		t.Helper()
 		r := c.settle(t)
 		harness.Eventually(t, "as many hosts as nodes", func() error {
@@ -156,14 +156,14 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 	}{
 		{"a killed host is replaced", func(t *testing.T) {
 			r := c.settle(t)
-			var victim ferryman.Member
+			var victim model.Member
 			for id, m := range r.State.Members {
 				if id != r.State.Primary.Node {
 					victim = m
 				}
 			}
 			c.destroy(t, victim.Name)
-			c.wait(t, "it is replaced", func(r ferryman.Report) error {
+			c.wait(t, "it is replaced", func(r model.Report) error {
 				if _, ok := r.State.Members[victim.ID]; ok {
 					return fmt.Errorf("%s is still a member", victim.Name)
 				}
@@ -173,7 +173,7 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 			c.write(t)
 		}},
 		{"the primary's host too, without a person", func(t *testing.T) {
-			c.wait(t, "failover is automatic", func(r ferryman.Report) error {
+			c.wait(t, "failover is automatic", func(r model.Report) error {
 				if l := r.State.Primary.Lease; l == nil || !l.Enforced {
 					return errors.New("it is not in force yet")
 				}
@@ -181,7 +181,7 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 			})
 			r := c.settle(t)
 			c.destroy(t, r.State.Members[r.State.Primary.Node].Name)
-			c.wait(t, "it is replaced", func(now ferryman.Report) error {
+			c.wait(t, "it is replaced", func(now model.Report) error {
 				if _, ok := now.State.Members[r.State.Primary.Node]; ok {
 					return errors.New("the primary that was killed is still a member")
 				}
@@ -203,7 +203,7 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 			c.write(t)
 		}},
 		{"a document that cannot be read", func(t *testing.T) {
-			c.ignores(t, api, []byte("\x00{nodes: [garbage"), func(r ferryman.Report) error {
+			c.ignores(t, api, []byte("\x00{nodes: [garbage"), func(r model.Report) error {
 				if r.State.Refused == nil {
 					return errors.New("it is not refused")
 				}
@@ -212,7 +212,7 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 		}},
 		{"a document that is too large", func(t *testing.T) {
 			large := append(numberReplicas(3), slices.Repeat([]byte(" "), 1<<20)...)
-			c.ignores(t, api, large, func(r ferryman.Report) error {
+			c.ignores(t, api, large, func(r model.Report) error {
 				for _, w := range r.Decision.Waits {
 					if w.Code == "source" {
 						return nil
@@ -236,11 +236,11 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 
 // ignores serves something that is no document, waits until the cluster says
 // so, and sees that nothing else came of it.
-func (c *company) ignores(t *testing.T, api *minimal.Server, raw []byte, said func(ferryman.Report) error) {
+func (c *company) ignores(t *testing.T, api *minimal.Server, raw []byte, said func(model.Report) error) {
 	t.Helper()
 	before := c.settle(t)
 	api.SetDocument(raw)
-	after := c.wait(t, "it is told", func(r ferryman.Report) error {
+	after := c.wait(t, "it is told", func(r model.Report) error {
 		if err := said(r); err != nil {
 			return err
 		}

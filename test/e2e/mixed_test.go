@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -20,7 +20,7 @@ func TestAgentsOfTheReleaseBesideOurs(t *testing.T) {
 	t.Parallel()
 	theirs, ours := releasedAgent(t), harness.BuildAgent(t, nextAgent)
 	c := newCompanyAs(t, light{}, theirs, backOnDisk)
-	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
 	c.open(t)
 	e := c.recording(t, "a", harness.Acknowledged, openDemodb)
 	m := mixed{c, map[string]string{}}
@@ -30,7 +30,7 @@ func TestAgentsOfTheReleaseBesideOurs(t *testing.T) {
 	}
 	format := c.guard(t).State.Format
 	m.runs(t, hosts[0], ours)
-	restart := c.draft(t, func(d *ferryman.Document) { d.Database.RestartGeneration++ })
+	restart := c.draft(t, func(d *model.Document) { d.Database.RestartGeneration++ })
 	c.awaitOutput(t, ours, hosts[0], 0, "on "+hosts[1]+" was not made: that agent", "plan", "--file", restart)
 	for i, name := range hosts {
 		m.lead(t, name)
@@ -50,7 +50,7 @@ func TestAgentsOfTheReleaseBesideOurs(t *testing.T) {
 	c.change(t)
 	r := c.settle(t)
 	harness.CheckAgentVersion(t, r, nextAgent)
-	c.wait(t, "the state format rises", func(r ferryman.Report) error {
+	c.wait(t, "the state format rises", func(r model.Report) error {
 		if r.State.Format != state.Format {
 			return fmt.Errorf("got format %d, want %d", r.State.Format, state.Format)
 		}
@@ -101,8 +101,8 @@ func (m mixed) lead(t *testing.T, name string) {
 	r := m.wait(t, "all is well", m.watching())
 	if harness.PrimaryHost(r) == name {
 		to := harness.Others(r)[0]
-		m.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to, By: "a test"})
-		r = m.wait(t, to+" is the primary", func(r ferryman.Report) error {
+		m.ask(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
+		r = m.wait(t, to+" is the primary", func(r model.Report) error {
 			if harness.PrimaryHost(r) != to {
 				return errors.New("it is not")
 			}
@@ -114,7 +114,7 @@ func (m mixed) lead(t *testing.T, name string) {
 		return
 	}
 	m.stop(t, leader)
-	m.wait(t, name+" leads", func(r ferryman.Report) error {
+	m.wait(t, name+" leads", func(r model.Report) error {
 		if now := harness.NameOf(r, r.View.Self); now != name {
 			return fmt.Errorf("%s leads", now)
 		}

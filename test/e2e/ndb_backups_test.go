@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb"
 	"ferryman/internal/backupstore"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -22,14 +22,14 @@ import (
 func TestNDBBackups(t *testing.T) {
 	c := backedUp{newNDBCompany(t, backOnDisk)}
 	policy := unencrypted(t)
-	policy.VerifyEvery, policy.Retention = ferryman.Never, ferryman.Period(time.Second)
+	policy.VerifyEvery, policy.Retention = model.Never, model.Period(time.Second)
 	c.Doc.Backups = &policy
 	c.change(t)
 
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
-	var r ferryman.Report
-	err := c.Until(ctx, func(now ferryman.Report) error {
+	var r model.Report
+	err := c.Until(ctx, func(now model.Report) error {
 		if r = now; r.Backups == nil || r.Backups.Last == nil {
 			return errors.New("there is no backup yet")
 		}
@@ -48,9 +48,9 @@ func TestNDBBackups(t *testing.T) {
 		}
 	}
 
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestBackup, By: "a test"})
+	c.ask(t, model.Request{Kind: model.RequestBackup, By: "a test"})
 	first := r.Backups.Last.ID
-	r = c.await(t, "a new backup has replaced the first", func(r ferryman.Report) bool {
+	r = c.await(t, "a new backup has replaced the first", func(r model.Report) bool {
 		return r.State.Backups.Catalog.Index(first) < 0
 	})
 	dir := download(t, policy.Repository.Path, r)
@@ -76,7 +76,7 @@ func TestNDBBackups(t *testing.T) {
 }
 
 // download returns a directory with the files of the cluster's newest backup.
-func download(t *testing.T, repository string, r ferryman.Report) string {
+func download(t *testing.T, repository string, r model.Report) string {
 	t.Helper()
 	store := backupstore.Dir{Root: repository, Folder: r.State.BackupPolicy().Repository.Name}
 	repo, err := backupstore.Open(t.Context(), store, backupstore.Options{Engine: "ndb"})

@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/ndb"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -51,11 +51,11 @@ func (c *company) setCount(role string, count int) {
 }
 
 // awaitNDB is like wait, but allows for a rolling restart of NDB.
-func (c *company) awaitNDB(t *testing.T, check func(ferryman.Report) error) (r ferryman.Report) {
+func (c *company) awaitNDB(t *testing.T, check func(model.Report) error) (r model.Report) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
-	if err := c.Until(ctx, func(now ferryman.Report) error { r = now; return check(r) }); err != nil {
+	if err := c.Until(ctx, func(now model.Report) error { r = now; return check(r) }); err != nil {
 		t.Fatalf("%v\n%s", err, harness.EventLog(r))
 	}
 	return r
@@ -73,7 +73,7 @@ func TestNDBSecondManagementNode(t *testing.T) {
 	r := c.awaitNDB(t, c.quiet())
 	t.Log(harness.EventLog(r))
 	second := r.State.Topology.OfRole(ndb.RoleManagement)[1]
-	c.awaitNDB(t, func(r ferryman.Report) error {
+	c.awaitNDB(t, func(r model.Report) error {
 		svc, _ := r.View.Observed(second)
 		if m := svc.Instance.Membership; m == nil || len(m.Connected) != len(r.State.Topology.Services) {
 			return errors.New("the new management node is not connected to all nodes")
@@ -96,9 +96,9 @@ func TestNDBInitialRestart(t *testing.T) {
 		(*c.Doc.Database.Roles[ndb.RoleData].Parameters)["FragmentLogFileSize"] = size
 		c.change(t)
 	}
-	expect := func(want ferryman.PartStatus) ferryman.Report {
+	expect := func(want model.PartStatus) model.Report {
 		r := c.awaitNDB(t, c.quiet())
-		if got := r.State.Rollout.Part(ferryman.PartDatabase).Status; got != want {
+		if got := r.State.Rollout.Part(model.PartDatabase).Status; got != want {
 			t.Fatalf("the rollout is %s, want %s\n%s", got, want, harness.EventLog(r))
 		}
 		c.ReadBack(t.Context())
@@ -110,9 +110,9 @@ func TestNDBInitialRestart(t *testing.T) {
 
 	change("6M")
 	data := before.State.Topology.OfRole(ndb.RoleData)
-	c.awaitNDB(t, func(r ferryman.Report) error {
-		if !slices.ContainsFunc(r.State.Ledger, func(st ferryman.Step) bool {
-			return st.Op == ferryman.OpClone && st.Node == data[0].Node && st.Outcome.Done()
+	c.awaitNDB(t, func(r model.Report) error {
+		if !slices.ContainsFunc(r.State.Ledger, func(st model.Step) bool {
+			return st.Op == model.OpClone && st.Node == data[0].Node && st.Outcome.Done()
 		}) {
 			return errors.New("the first data node still has its files")
 		}
@@ -126,10 +126,10 @@ func TestNDBInitialRestart(t *testing.T) {
 	if err := syscall.Kill(peer.Instance.PID, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	expect(ferryman.PartReverted)
+	expect(model.PartReverted)
 
 	change("8M")
-	r := expect(ferryman.PartComplete)
+	r := expect(model.PartComplete)
 	t.Log(harness.EventLog(r))
 	for _, p := range data {
 		if svc, _ := r.View.Observed(p); len(svc.Instance.SetAside) == 0 {
@@ -156,9 +156,9 @@ func (c *company) hungManagementNode(t *testing.T) {
 	before := c.awaitNDB(t, c.quiet())
 	(*c.Doc.Database.Roles[ndb.RoleData].Parameters)["DataMemory"] = "48M"
 	c.change(t)
-	c.awaitNDB(t, func(r ferryman.Report) error {
-		if !slices.ContainsFunc(r.State.Ledger, func(st ferryman.Step) bool {
-			return st.ID > before.State.LastStep && st.Op == ferryman.OpStart && st.Service == ndb.RoleData
+	c.awaitNDB(t, func(r model.Report) error {
+		if !slices.ContainsFunc(r.State.Ledger, func(st model.Step) bool {
+			return st.ID > before.State.LastStep && st.Op == model.OpStart && st.Service == ndb.RoleData
 		}) {
 			return errors.New("no data node is being restarted")
 		}
@@ -168,16 +168,16 @@ func (c *company) hungManagementNode(t *testing.T) {
 	if err := syscall.Kill(hung.Instance.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestAbort, By: "a test"})
-	r := c.awaitNDB(t, func(r ferryman.Report) error {
-		if r.State.Rollout.Part(ferryman.PartDatabase).Status == ferryman.PartHalted {
+	c.ask(t, model.Request{Kind: model.RequestAbort, By: "a test"})
+	r := c.awaitNDB(t, func(r model.Report) error {
+		if r.State.Rollout.Part(model.PartDatabase).Status == model.PartHalted {
 			return nil
 		}
 		return c.quiet()(r)
 	})
 	events := harness.EventLog(r)
 	t.Log(events)
-	if status := r.State.Rollout.Part(ferryman.PartDatabase).Status; status != ferryman.PartReverted ||
+	if status := r.State.Rollout.Part(model.PartDatabase).Status; status != model.PartReverted ||
 		strings.Count(events, "killed ndb_mgmd") != 1 {
 		t.Fatalf("the rollout is %s; want a rollback, and ndb_mgmd to be killed once", status)
 	}
@@ -186,7 +186,7 @@ func (c *company) hungManagementNode(t *testing.T) {
 // reinitEachRole rebuilds the older SQL node while only the other has a procedure.
 func (c *company) reinitEachRole(t *testing.T) {
 	r := c.awaitNDB(t, c.quiet())
-	execute := func(p ferryman.Placement, statement string) {
+	execute := func(p model.Placement, statement string) {
 		db, err := sql.Open("mysql", "root:"+sandbox.NDBPassword+"@unix("+
 			filepath.Join(c.host(p.Host), ndb.RoleSQL, "mysql.sock")+")/ferryman_demo")
 		if err == nil {
@@ -199,9 +199,9 @@ func (c *company) reinitEachRole(t *testing.T) {
 	}
 	reinit := func(role string, preserved int) {
 		before, p := r, r.State.Topology.OfRole(role)[0]
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestReinit, Node: p.Host, Slot: p.Slot, By: "a test"})
-		r = c.awaitNDB(t, func(r ferryman.Report) error {
-			if !slices.ContainsFunc(r.State.Events, func(e ferryman.Event) bool {
+		c.ask(t, model.Request{Kind: model.RequestReinit, Node: p.Host, Slot: p.Slot, By: "a test"})
+		r = c.awaitNDB(t, func(r model.Report) error {
+			if !slices.ContainsFunc(r.State.Events, func(e model.Event) bool {
 				return e.Seq > before.State.LastEvent && e.Kind == "reinit"
 			}) {
 				return errors.New("the request is pending")

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/demodb"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -33,7 +33,7 @@ func TestAgentsComeAndGoBesideThePrimary(t *testing.T) {
 		}},
 		{"the agent of Raft's leader is killed", func(t *testing.T, leader string) {
 			c.kill(t, leader)
-			c.wait(t, "another leads", func(r ferryman.Report) error {
+			c.wait(t, "another leads", func(r model.Report) error {
 				if harness.NameOf(r, r.View.Self) == leader {
 					return fmt.Errorf("%s leads, which was killed", leader)
 				}
@@ -90,7 +90,7 @@ func TestWithoutAnAPIServerThePrimaryIsReplaced(t *testing.T) {
 	}
 	<-c.Cluster.Done
 	c.Cluster.Server = nil
-	alone := c.wait(t, "it is told that the api-server is gone", func(r ferryman.Report) error {
+	alone := c.wait(t, "it is told that the api-server is gone", func(r model.Report) error {
 		if !asks(r, "leader", "source") {
 			return errors.New("it is not")
 		}
@@ -104,7 +104,7 @@ func TestWithoutAnAPIServerThePrimaryIsReplaced(t *testing.T) {
 	c.destroy(t, lost.Name)
 	c.succeededBy(t, e, alone)
 	t.Logf("without an api-server, longest write gap %s", e.Gap(began).Round(time.Millisecond))
-	c.wait(t, "it says that another host cannot be had", func(r ferryman.Report) error {
+	c.wait(t, "it says that another host cannot be had", func(r model.Report) error {
 		if _, there := r.State.Members[lost.ID]; !there || len(r.State.Members) != 3 {
 			t.Fatalf("%s was given up although nobody could give another host\n%s", lost.Name, harness.EventLog(r))
 		}

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -112,7 +112,7 @@ func (c *company) injure(t *testing.T, e *harness.Recorder, faults []fault) (end
 	}
 	// What was lost shows first: writes that go on before that prove nothing.
 	how := kept
-	c.wait(t, "the faults take effect, and a primary takes writes", func(r ferryman.Report) error {
+	c.wait(t, "the faults take effect, and a primary takes writes", func(r model.Report) error {
 		p := r.State.Primary
 		svc, ok := r.View.Nodes[p.Node].Status.Service(p.Slot)
 		switch {

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -27,7 +27,7 @@ func TestParametersOfRedis(t *testing.T) {
 		t.Fatal(err)
 	}
 	canary := 0
-	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.MinHealthy = &canary, true, ferryman.Duration(100*time.Millisecond)
+	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.MinHealthy = &canary, true, model.Duration(100*time.Millisecond)
 
 	set := func(parameters map[string]string) {
 		t.Helper()
@@ -47,9 +47,9 @@ func TestParametersOfRedis(t *testing.T) {
 		}
 	}
 	set(map[string]string{"databases": "many"})
-	c.wait(t, "the first start is refused", func(r ferryman.Report) error {
+	c.wait(t, "the first start is refused", func(r model.Report) error {
 		for _, st := range r.State.Ledger {
-			if st.Op == ferryman.OpStart && !st.Open() && strings.Contains(st.Outcome.Reason, "databases: argument couldn't be parsed") {
+			if st.Op == model.OpStart && !st.Open() && strings.Contains(st.Outcome.Reason, "databases: argument couldn't be parsed") {
 				return nil
 			}
 		}
@@ -63,7 +63,7 @@ func TestParametersOfRedis(t *testing.T) {
 
 	before := c.settle(t)
 	set(map[string]string{"databases": "20", "maxmemory": "much", "notify-keyspace-events": ""})
-	c.wait(t, "a preflight refuses it", func(r ferryman.Report) error {
+	c.wait(t, "a preflight refuses it", func(r model.Report) error {
 		for _, w := range r.Decision.Waits {
 			if w.Code == "preflight" && strings.Contains(w.Reason, "maxmemory: argument must be a memory value") {
 				return nil
@@ -82,8 +82,8 @@ func TestParametersOfRedis(t *testing.T) {
 
 	// There is no such directory: a trial has a socket of its own.
 	set(map[string]string{"databases": "20", "maxmemory": "2gb", "unixsocket": "/nowhere/redis.sock"})
-	c.wait(t, "it is taken back", func(r ferryman.Report) error {
-		if p := r.State.Rollout.Part(ferryman.PartDatabase); p.Status != ferryman.PartReverted {
+	c.wait(t, "it is taken back", func(r model.Report) error {
+		if p := r.State.Rollout.Part(model.PartDatabase); p.Status != model.PartReverted {
 			return fmt.Errorf("it is %s: %s", p.Status, p.Reason)
 		}
 		return nil

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -45,15 +45,15 @@ type operated struct {
 
 func testPauseAndFailsafe(t *testing.T, eng sandbox.Engine, promote func(addr string) *exec.Cmd) {
 	c := operated{newCompanyOf(t, eng, backOnDisk), promote}
-	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
 	c.open(t)
 	_ = t.Run("failsafe", c.failsafe) && t.Run("switchover", c.manualSwitchover) &&
 		t.Run("authoritative", c.authoritative)
 }
 
 // primaryFirst returns the statuses of the nodes, beginning with the primary.
-func primaryFirst(r ferryman.Report) []ferryman.NodeStatus {
-	nodes := []ferryman.NodeStatus{r.View.Nodes[r.State.Primary.Node].Status}
+func primaryFirst(r model.Report) []model.NodeStatus {
+	nodes := []model.NodeStatus{r.View.Nodes[r.State.Primary.Node].Status}
 	for id, v := range r.View.Nodes {
 		if id != r.State.Primary.Node {
 			nodes = append(nodes, v.Status)
@@ -65,10 +65,10 @@ func primaryFirst(r ferryman.Report) []ferryman.NodeStatus {
 func (c operated) failsafe(t *testing.T) {
 	before := c.guard(t)
 	nodes := primaryFirst(before)
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestFreeze, By: "a test"})
+	c.ask(t, model.Request{Kind: model.RequestFreeze, By: "a test"})
 	c.stop(t, nodes[1].Name)
 	c.kill(t, nodes[2].Name)
-	for start := time.Now(); time.Since(start) < 3*ferryman.DefaultLeaseTTL.Std(); {
+	for start := time.Now(); time.Since(start) < 3*model.DefaultLeaseTTL.Std(); {
 		acked, _, _ := c.Writer.Seen("")
 		harness.Eventually(t, "a write without quorum", func() error {
 			if now, _, _ := c.Writer.Seen(""); now == acked {
@@ -84,11 +84,11 @@ func (c operated) failsafe(t *testing.T) {
 	c.revive(t, nodes[1].Name)
 	c.revive(t, nodes[2].Name)
 	// During the election a request can be committed although it fails, so the state decides.
-	c.wait(t, "unfrozen", func(r ferryman.Report) error {
+	c.wait(t, "unfrozen", func(r model.Report) error {
 		if r.State.Frozen == nil {
 			return nil
 		}
-		err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestUnfreeze, By: "a test"})
+		err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestUnfreeze, By: "a test"})
 		return errors.Join(errors.New("still frozen"), err)
 	})
 	if steps := acted(c.guard(t), before.State.LastStep); len(steps) > 0 {
@@ -100,7 +100,7 @@ func (c operated) manualSwitchover(t *testing.T) {
 	nodes := c.pause(t)
 	c.shutDown(t, nodes[0])
 	c.promote(t, nodes[1])
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestManage, By: "a test"})
+	c.ask(t, model.Request{Kind: model.RequestManage, By: "a test"})
 	if got := primaryFirst(c.guard(t))[0]; got.Services[0].Instance.PID != nodes[1].Services[0].Instance.PID {
 		t.Errorf("the primary is %s, want %s without a restart", got.Name, nodes[1].Name)
 	}
@@ -118,9 +118,9 @@ func (c operated) authoritative(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.shutDown(t, nodes[0])
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestManage, By: "a test", Node: nodes[1].Name,
-		Resume: ferryman.Resumption{Authoritative: true}})
-	c.wait(t, "re-cloned", func(r ferryman.Report) error {
+	c.ask(t, model.Request{Kind: model.RequestManage, By: "a test", Node: nodes[1].Name,
+		Resume: model.Resumption{Authoritative: true}})
+	c.wait(t, "re-cloned", func(r model.Report) error {
 		if len(r.State.Superseded) > 0 {
 			return fmt.Errorf("%v are superseded", r.State.Superseded)
 		}
@@ -129,7 +129,7 @@ func (c operated) authoritative(t *testing.T) {
 	r := c.guard(t)
 	for _, n := range nodes {
 		got, err := c.Cluster.Engine.Read(t.Context(), n.Services[0].Address, []string{"mistake"})
-		preserved := slices.ContainsFunc(r.State.Ledger, func(st ferryman.Step) bool {
+		preserved := slices.ContainsFunc(r.State.Ledger, func(st model.Step) bool {
 			return st.Node == n.ID && st.Args.Force && st.Outcome.Result.SetAside != ""
 		})
 		if err != nil || got["mistake"] != "" || preserved == (n.ID == nodes[1].ID) {
@@ -138,10 +138,10 @@ func (c operated) authoritative(t *testing.T) {
 	}
 }
 
-func (c operated) pause(t *testing.T) []ferryman.NodeStatus {
+func (c operated) pause(t *testing.T) []model.NodeStatus {
 	t.Helper()
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestUnmanage, By: "a test"})
-	return primaryFirst(c.wait(t, "paused", func(r ferryman.Report) error {
+	c.ask(t, model.Request{Kind: model.RequestUnmanage, By: "a test"})
+	return primaryFirst(c.wait(t, "paused", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			if !r.View.Nodes[id].Status.Paused {
 				return fmt.Errorf("%s has not confirmed", m.Name)
@@ -151,19 +151,19 @@ func (c operated) pause(t *testing.T) []ferryman.NodeStatus {
 	}))
 }
 
-func (c operated) promote(t *testing.T, n ferryman.NodeStatus) {
+func (c operated) promote(t *testing.T, n model.NodeStatus) {
 	t.Helper()
 	if out, err := c.promoteCommand(n.Services[0].Address).CombinedOutput(); err != nil {
 		t.Fatalf("promote %s: %v: %s", n.Name, err, out)
 	}
 }
 
-func (c operated) shutDown(t *testing.T, n ferryman.NodeStatus) {
+func (c operated) shutDown(t *testing.T, n model.NodeStatus) {
 	t.Helper()
 	if pid := n.Services[0].Instance.PID; pid <= 0 || syscall.Kill(pid, syscall.SIGINT) != nil {
 		t.Fatalf("cannot signal the database on %s (pid %d)", n.Name, pid)
 	}
-	c.wait(t, "shut down", func(r ferryman.Report) error {
+	c.wait(t, "shut down", func(r model.Report) error {
 		if svc, ok := r.View.Nodes[n.ID].Status.Service(r.State.Primary.Slot); !ok || svc.Up() {
 			return errors.New("the database is running")
 		}

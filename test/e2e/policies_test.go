@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -27,7 +27,7 @@ func (c *company) moveToZone(t *testing.T, name, zone string) {
 	}
 	c.stop(t, name)
 	c.reviveAgent(t, name)
-	c.wait(t, name+" is in zone "+zone, func(r ferryman.Report) error {
+	c.wait(t, name+" is in zone "+zone, func(r model.Report) error {
 		if m, _ := r.State.Member(name); m.Zone != zone {
 			return errors.New("it has not joined again")
 		}
@@ -36,10 +36,10 @@ func (c *company) moveToZone(t *testing.T, name, zone string) {
 }
 
 // awaitReason waits until the planner gives a reason for waiting that contains text.
-func (c *company) awaitReason(t *testing.T, text string) ferryman.Report {
+func (c *company) awaitReason(t *testing.T, text string) model.Report {
 	t.Helper()
-	return c.wait(t, "a wait with "+text, func(r ferryman.Report) error {
-		if !slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return strings.Contains(w.Reason, text) }) {
+	return c.wait(t, "a wait with "+text, func(r model.Report) error {
+		if !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return strings.Contains(w.Reason, text) }) {
 			return fmt.Errorf("the waits are %v", r.Decision.Waits)
 		}
 		return nil
@@ -47,9 +47,9 @@ func (c *company) awaitReason(t *testing.T, text string) ferryman.Report {
 }
 
 // awaitSynchronous waits until PostgreSQL counts n replicas as synchronous.
-func (c *company) awaitSynchronous(t *testing.T, n int) ferryman.Report {
+func (c *company) awaitSynchronous(t *testing.T, n int) model.Report {
 	t.Helper()
-	return c.wait(t, fmt.Sprintf("%d synchronous replicas", n), func(r ferryman.Report) error {
+	return c.wait(t, fmt.Sprintf("%d synchronous replicas", n), func(r model.Report) error {
 		if err := c.watching()(r); err != nil {
 			return err
 		}
@@ -85,7 +85,7 @@ func (c *company) syncAcrossZones(t *testing.T) {
 	c.write(t)
 
 	// The replicas that count depend on the primary's zone.
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: far, By: "a test"})
+	c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: far, By: "a test"})
 	if r = c.awaitSynchronous(t, 2); harness.PrimaryHost(r) != far {
 		t.Errorf("both replicas of %s are synchronous\n%s", harness.PrimaryHost(r), harness.EventLog(r))
 	}
@@ -98,14 +98,14 @@ func (c *company) failBack(t *testing.T) {
 	preferred := harness.Others(c.settle(t))[0]
 	windowAt := func(start time.Time) {
 		sinceMidnight := func(at time.Time) time.Duration { return at.Sub(at.Truncate(24 * time.Hour)).Truncate(time.Minute) }
-		c.Doc.Rollout.Windows = []ferryman.Window{{
+		c.Doc.Rollout.Windows = []model.Window{{
 			Days:  []time.Weekday{start.UTC().Weekday()},
 			Start: sinceMidnight(start), End: sinceMidnight(start.Add(2 * time.Hour)),
 		}}
 		c.change(t)
 	}
 	c.Doc.Database.Failover.Failback = true
-	c.Doc.NodeSettings = map[string]ferryman.NodeSettings{preferred: {FailoverPriority: 10}}
+	c.Doc.NodeSettings = map[string]model.NodeSettings{preferred: {FailoverPriority: 10}}
 	windowAt(time.Now().Add(6 * time.Hour))
 	c.awaitReason(t, "outside rollout.windows")
 	windowAt(time.Now().Add(-time.Hour))
@@ -115,7 +115,7 @@ func (c *company) failBack(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 7*time.Minute)
 	defer cancel()
-	err := c.Until(ctx, func(r ferryman.Report) error {
+	err := c.Until(ctx, func(r model.Report) error {
 		if harness.PrimaryHost(r) != preferred {
 			return fmt.Errorf("the waits are %v", r.Decision.Waits)
 		}

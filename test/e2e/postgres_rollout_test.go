@@ -10,13 +10,13 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
 // queryPrimary runs SQL on the primary and returns the first value of the result, if there is one.
-func queryPrimary(t *testing.T, r ferryman.Report, sql string) string {
+func queryPrimary(t *testing.T, r model.Report, sql string) string {
 	t.Helper()
 	cfg, err := pgconn.ParseConfig("postgres://postgres@" + databaseOf(r, r.State.Primary.Node) + "/postgres")
 	if err != nil {
@@ -46,23 +46,23 @@ func TestPostgreSQLRolloutsKeepUnreplicatedState(t *testing.T) {
 	first, next, _ := c.Cluster.Engine.Versions()
 	c.Doc.Database.Parameters = map[string]string{"wal_level": "logical"}
 	c.change(t)
-	before := c.awaitRollout(t, ferryman.PartComplete, first)
+	before := c.awaitRollout(t, model.PartComplete, first)
 	queryPrimary(t, before, "select pg_create_logical_replication_slot('cdc', 'pgoutput')")
 	queryPrimary(t, before, "create unlogged table cache as select generate_series(1, 100)")
 
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestUndo, By: "a test"})
-	c.until(t, "a preflight rejects the undo", func(r ferryman.Report) error {
-		if !slices.ContainsFunc(r.State.Events, func(e ferryman.Event) bool { return e.Code == ferryman.EventPreflightFailed }) {
+	c.ask(t, model.Request{Kind: model.RequestUndo, By: "a test"})
+	c.until(t, "a preflight rejects the undo", func(r model.Report) error {
+		if !slices.ContainsFunc(r.State.Events, func(e model.Event) bool { return e.Code == model.EventPreflightFailed }) {
 			return fmt.Errorf("the waits are %v", r.Decision.Waits)
 		}
 		return nil
 	})
 	c.Doc.Database.Version = next
 	c.change(t)
-	after := c.awaitRollout(t, ferryman.PartComplete, next)
+	after := c.awaitRollout(t, model.PartComplete, next)
 
 	for _, st := range after.State.Ledger {
-		if st.ID > before.State.LastStep && st.Op == ferryman.OpStop && st.Args.Version != next {
+		if st.ID > before.State.LastStep && st.Op == model.OpStop && st.Args.Version != next {
 			t.Errorf("the rejected undo stopped %s", harness.NameOf(after, st.Node))
 		}
 	}
@@ -88,7 +88,7 @@ func TestPostgreSQLRollsBackBeforeItFailsOver(t *testing.T) {
 	first, _, _ := c.Cluster.Engine.Versions()
 	c.Doc.Database.Parameters = map[string]string{"logging_collector": "on", "log_directory": "logs"}
 	c.change(t)
-	after := c.awaitRollout(t, ferryman.PartReverted, first)
+	after := c.awaitRollout(t, model.PartReverted, first)
 	if got := queryPrimary(t, after, "select count(*) from cache"); got != "100" {
 		t.Errorf("the unlogged table has %s of 100 rows\n%s", got, harness.EventLog(after))
 	}

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -20,10 +20,10 @@ func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
 	t.Parallel()
 	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
 	c.open(t)
-	c.Doc.Database.Durability = ferryman.DurabilityRequired
+	c.Doc.Database.Durability = model.DurabilityRequired
 	c.change(t)
-	recordedBeyond := func(position uint64) func(ferryman.Report) error {
-		return func(r ferryman.Report) error {
+	recordedBeyond := func(position uint64) func(model.Report) error {
+		return func(r model.Report) error {
 			if r.State.Written.Position <= position {
 				return fmt.Errorf("the recorded position is %s", r.State.Written.Place())
 			}
@@ -49,8 +49,8 @@ func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
 	}
 	c.revive(t, stale)
 	c.revive(t, primary)
-	c.wait(t, "the primary waits for "+current, func(r ferryman.Report) error {
-		if !asks(r, ferryman.RulePrimary, "primary-behind") {
+	c.wait(t, "the primary waits for "+current, func(r model.Report) error {
+		if !asks(r, model.RulePrimary, "primary-behind") {
 			return fmt.Errorf("the waits are %v", r.Decision.Waits)
 		}
 		return nil
@@ -68,10 +68,10 @@ func TestPrimaryOfTwoRestartsAlone(t *testing.T) {
 	c.change(t)
 	r := c.settle(t)
 	from, to := harness.PrimaryHost(r), harness.Others(r)[0]
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: to, By: "a test"})
-	c.wait(t, to+" has the only vote", func(r ferryman.Report) error {
+	c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
+	c.wait(t, to+" has the only vote", func(r model.Report) error {
 		for id, suffrage := range r.View.Raft {
-			if name := harness.NameOf(r, id); (suffrage == ferryman.Voter) != (name == to) || harness.PrimaryHost(r) != to {
+			if name := harness.NameOf(r, id); (suffrage == model.Voter) != (name == to) || harness.PrimaryHost(r) != to {
 				return fmt.Errorf("%s is a %s, and %s is the primary", name, suffrage, harness.PrimaryHost(r))
 			}
 		}

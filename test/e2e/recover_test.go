@@ -10,9 +10,9 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/config"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -20,7 +20,7 @@ import (
 // alone, gets others from the api-server, and has every write that was acknowledged.
 func TestQuorumIsPermanentlyLost(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []ferryman.FailoverMode{ferryman.FailoverManual, ferryman.FailoverAutomatic} {
+	for _, mode := range []model.FailoverMode{model.FailoverManual, model.FailoverAutomatic} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
 			loseQuorum(t, mode)
@@ -28,7 +28,7 @@ func TestQuorumIsPermanentlyLost(t *testing.T) {
 	}
 }
 
-func loseQuorum(t *testing.T, mode ferryman.FailoverMode) {
+func loseQuorum(t *testing.T, mode model.FailoverMode) {
 	c := newCompany(t, "cluster: {dead_after: 30s}\n")
 	c.failover.Mode = mode
 	c.open(t)
@@ -68,14 +68,14 @@ func loseQuorum(t *testing.T, mode ferryman.FailoverMode) {
 		t.Fatalf("copied to %q: %v", copied, err)
 	}
 	c.revive(t, left)
-	if mode == ferryman.FailoverManual {
-		c.wait(t, left+" leads, and gives nobody the writes by the record alone", func(r ferryman.Report) error {
+	if mode == model.FailoverManual {
+		c.wait(t, left+" leads, and gives nobody the writes by the record alone", func(r model.Report) error {
 			if harness.NameOf(r, r.View.Self) != left || !asks(r, "primary", "primary-lost") {
 				return errors.New("it does not, or waits for nobody's word")
 			}
 			return nil
 		})
-		if err := c.Cluster.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestFailover, Dead: true}); err != nil {
+		if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestFailover, Dead: true}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -15,28 +15,28 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/s3test"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
 const passphrase = "correct horse\n"
 
 func TestRedisBackupsInADirectory(t *testing.T) {
-	testRedisBackups(t, ferryman.Repository{Path: t.TempDir()}, map[string]string{})
+	testRedisBackups(t, model.Repository{Path: t.TempDir()}, map[string]string{})
 }
 
 func TestRedisBackupsInS3(t *testing.T) {
 	server := s3test.Start(t, "")
-	testRedisBackups(t, ferryman.Repository{S3: &ferryman.S3Repository{
+	testRedisBackups(t, model.Repository{S3: &model.S3Repository{
 		Endpoint: server.Endpoint, Region: s3test.Region, Bucket: s3test.Bucket, Prefix: "prod", PathStyle: true,
 	}}, server.Secrets())
 }
 
 // testRedisBackups restores a cluster after a mistake, restarts it, and then replaces it with
 // a new cluster that has only the repository and its secrets.
-func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[string]string) {
+func testRedisBackups(t *testing.T, repository model.Repository, secrets map[string]string) {
 	engine := realRedis(t)
 	secretsDir := t.TempDir()
 	secrets[dbhooks.EncryptionKeyFile] = passphrase
@@ -45,7 +45,7 @@ func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[
 			t.Fatal(err)
 		}
 	}
-	form := func(nodes int, bootstrap *ferryman.BackupBootstrap) backedUp {
+	form := func(nodes int, bootstrap *model.BackupBootstrap) backedUp {
 		c := backedUp{newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
 		err := c.Cluster.Serve(t.Context())
 		if err == nil {
@@ -54,9 +54,9 @@ func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.Doc.Nodes, c.Doc.Database.Failover = nodes, ferryman.FailoverPolicy{}
-		c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = ferryman.Duration(100*time.Millisecond), 0
-		c.Doc.Backups = &ferryman.BackupPolicy{Repository: repository, Bootstrap: bootstrap}
+		c.Doc.Nodes, c.Doc.Database.Failover = nodes, model.FailoverPolicy{}
+		c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = model.Duration(100*time.Millisecond), 0
+		c.Doc.Backups = &model.BackupPolicy{Repository: repository, Bootstrap: bootstrap}
 		c.change(t)
 		c.settle(t)
 		return c
@@ -66,13 +66,13 @@ func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[
 	c.put(t, "kept")
 	c.awaitRow(t, "kept")
 	var backup string
-	for _, kind := range []ferryman.RequestKind{ferryman.RequestBackup, ferryman.RequestVerifyBackup} {
+	for _, kind := range []model.RequestKind{model.RequestBackup, model.RequestVerifyBackup} {
 		last := c.settle(t).State.LastStep
-		c.ask(t, ferryman.Request{Kind: kind, By: "a test"})
-		r := c.wait(t, string(kind), func(r ferryman.Report) error {
+		c.ask(t, model.Request{Kind: kind, By: "a test"})
+		r := c.wait(t, string(kind), func(r model.Report) error {
 			b := r.State.Backups
-			if kind == ferryman.RequestBackup && b.Create.Step <= last ||
-				kind == ferryman.RequestVerifyBackup && (b.Verified == nil || b.Verified.Backup != backup) {
+			if kind == model.RequestBackup && b.Create.Step <= last ||
+				kind == model.RequestVerifyBackup && (b.Verified == nil || b.Verified.Backup != backup) {
 				return fmt.Errorf("%+v", b)
 			}
 			return nil
@@ -93,16 +93,16 @@ func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[
 	// The replicas stay connected to the primary's address, and would resynchronize by themselves.
 	c.put(t, "mistake")
 	c.awaitRow(t, "mistake")
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestRestore, Restore: ferryman.RestoreTarget{Backup: backup},
+	c.ask(t, model.Request{Kind: model.RequestRestore, Restore: model.RestoreTarget{Backup: backup},
 		Node: harness.PrimaryHost(c.settle(t)), By: "a test"})
 	c.awaitRow(t, "kept")
-	r := c.wait(t, "the restore, with the AOF on again", func(r ferryman.Report) error {
+	r := c.wait(t, "the restore, with the AOF on again", func(r model.Report) error {
 		for id, n := range r.View.Nodes {
 			if in := n.Status.Services[0].Instance; len(in.SetAside) == 0 || in.Unsaved != "" {
 				return fmt.Errorf("%s has preserved %v; unsaved: %q", harness.NameOf(r, id), in.SetAside, in.Unsaved)
 			}
 		}
-		if b := r.State.Backups; !r.State.Restore.In(ferryman.RestoreComplete) || b.Catalog.Newest().ID == backup {
+		if b := r.State.Backups; !r.State.Restore.In(model.RestoreComplete) || b.Catalog.Newest().ID == backup {
 			return errors.New("the restore, or the backup after it, is not complete")
 		}
 		return c.quiet()(r)
@@ -121,11 +121,11 @@ func testRedisBackups(t *testing.T, repository ferryman.Repository, secrets map[
 	for _, name := range slices.Backward(harness.Names(r)) {
 		c.destroy(t, name)
 	}
-	form(1, &ferryman.BackupBootstrap{}).awaitRow(t, "kept")
+	form(1, &model.BackupBootstrap{}).awaitRow(t, "kept")
 }
 
 // checkPreservedText fails unless the preserved files of a node contain the text.
-func checkPreservedText(t *testing.T, asides []ferryman.Aside, text string) {
+func checkPreservedText(t *testing.T, asides []model.Aside, text string) {
 	t.Helper()
 	if len(asides) != 1 {
 		t.Fatalf("got preserved data %v, want one copy", asides)

@@ -5,14 +5,14 @@ package e2e
 import (
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
 func TestRedisBootstrapWithSmallerMaxmemory(t *testing.T) {
 	t.Parallel()
-	repository := ferryman.Repository{Path: t.TempDir(), Unencrypted: true}
-	create := func(maxmemory string, bootstrap *ferryman.BackupBootstrap) backedUp {
+	repository := model.Repository{Path: t.TempDir(), Unencrypted: true}
+	create := func(maxmemory string, bootstrap *model.BackupBootstrap) backedUp {
 		c := backedUp{newCompanyOf(t, realRedis(t), backOnDisk)}
 		err := c.Cluster.Serve(t.Context())
 		if err == nil {
@@ -21,9 +21,9 @@ func TestRedisBootstrapWithSmallerMaxmemory(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.Doc.Nodes, c.Doc.Database.Failover = 1, ferryman.FailoverPolicy{}
+		c.Doc.Nodes, c.Doc.Database.Failover = 1, model.FailoverPolicy{}
 		c.Doc.Database.Parameters = map[string]string{"maxmemory": maxmemory, "maxmemory-policy": "allkeys-lru"}
-		c.Doc.Backups = &ferryman.BackupPolicy{Repository: repository, Bootstrap: bootstrap}
+		c.Doc.Backups = &model.BackupPolicy{Repository: repository, Bootstrap: bootstrap}
 		c.change(t)
 		return c
 	}
@@ -31,11 +31,11 @@ func TestRedisBootstrapWithSmallerMaxmemory(t *testing.T) {
 	r := source.settle(t)
 	redisCommand(t, r, r.State.Primary.Node, "eval", "for i = 1, 100 do redis.call('setrange', i, 1e5, 'x') end return 0", 0)
 	last := source.settle(t).State.LastStep
-	source.ask(t, ferryman.Request{Kind: ferryman.RequestBackup, By: "a test"})
-	source.awaitSuccess(t, ferryman.OpBackupCreate, last)
+	source.ask(t, model.Request{Kind: model.RequestBackup, By: "a test"})
+	source.awaitSuccess(t, model.OpBackupCreate, last)
 	source.destroy(t, harness.PrimaryHost(r))
 
-	c := create("4mb", &ferryman.BackupBootstrap{})
+	c := create("4mb", &model.BackupBootstrap{})
 	c.awaitEventText(t, "raise maxmemory")
 	c.Doc.Database.Parameters["maxmemory"] = "64mb"
 	c.change(t)

@@ -9,12 +9,12 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
 // redisCommand runs a command on a node's server, as an operator would.
-func redisCommand(t *testing.T, r ferryman.Report, node ferryman.NodeID, args ...any) string {
+func redisCommand(t *testing.T, r model.Report, node model.NodeID, args ...any) string {
 	t.Helper()
 	client := harness.RedisClient(serviceAddress(r, node))
 	defer client.Close()
@@ -25,7 +25,7 @@ func redisCommand(t *testing.T, r ferryman.Report, node ferryman.NodeID, args ..
 	return fmt.Sprint(reply)
 }
 
-func anyReplica(r ferryman.Report) ferryman.NodeID {
+func anyReplica(r model.Report) model.NodeID {
 	for id := range r.State.Members {
 		if id != r.State.Primary.Node {
 			return id
@@ -35,9 +35,9 @@ func anyReplica(r ferryman.Report) ferryman.NodeID {
 }
 
 // awaitEventText waits for an event that contains text.
-func (c *company) awaitEventText(t *testing.T, text string) ferryman.Report {
+func (c *company) awaitEventText(t *testing.T, text string) model.Report {
 	t.Helper()
-	return c.wait(t, "an event with "+text, func(r ferryman.Report) error {
+	return c.wait(t, "an event with "+text, func(r model.Report) error {
 		if !strings.Contains(harness.EventLog(r), text) {
 			return errors.New("there is none")
 		}
@@ -55,7 +55,7 @@ func TestRedisManualFailover(t *testing.T) {
 		before := c.settle(t)
 		host, port, _ := net.SplitHostPort(serviceAddress(before, anyReplica(before)))
 		redisCommand(t, before, before.State.Primary.Node, "failover", "to", host, port)
-		c.wait(t, "a promotion by Ferryman", func(r ferryman.Report) error {
+		c.wait(t, "a promotion by Ferryman", func(r model.Report) error {
 			if steps := fmt.Sprint(acted(r, before.State.LastStep)); !strings.Contains(steps, "promote") {
 				return errors.New("the steps are " + steps)
 			}
@@ -86,11 +86,11 @@ func TestRedisUserOnThePrimaryOnly(t *testing.T) {
 	before := c.settle(t)
 	to := anyReplica(before)
 	createUser := []any{"acl", "setuser", "app", "on", ">secret", "~*", "+@all"}
-	switchover := ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.NameOf(before, to), By: "a test"}
+	switchover := model.Request{Kind: model.RequestSwitchover, Node: harness.NameOf(before, to), By: "a test"}
 
 	redisCommand(t, before, before.State.Primary.Node, createUser...)
 	c.ask(t, switchover)
-	r := c.wait(t, "the end of the switchover", func(r ferryman.Report) error {
+	r := c.wait(t, "the end of the switchover", func(r model.Report) error {
 		if len(acted(r, before.State.LastStep)) == 0 {
 			return errors.New("it has not begun")
 		}
@@ -103,7 +103,7 @@ func TestRedisUserOnThePrimaryOnly(t *testing.T) {
 
 	redisCommand(t, before, to, createUser...)
 	c.ask(t, switchover)
-	c.wait(t, "the switchover", func(r ferryman.Report) error {
+	c.wait(t, "the switchover", func(r model.Report) error {
 		if r.State.Primary.Node != to {
 			return errors.New("the primary has not moved")
 		}

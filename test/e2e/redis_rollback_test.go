@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/redis"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -44,7 +44,7 @@ func TestRedisRollbackAcrossFormats(t *testing.T) {
 	c := newCompanyOf(t, realRedis(t), "")
 	c.open(t)
 	old, one := c.Doc.Database.Version, 1
-	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.Bake = &one, false, ferryman.Duration(time.Hour)
+	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.Bake = &one, false, model.Duration(time.Hour)
 
 	for _, test := range []struct {
 		release string
@@ -54,8 +54,8 @@ func TestRedisRollbackAcrossFormats(t *testing.T) {
 		c.release(t, c.offerNewerRedis(t, filepath.Join(newer, test.release)))
 		c.change(t)
 		var canary string
-		instance := func(r ferryman.Report) ferryman.Instance { return harness.StatusOf(t, r, canary).Services[0].Instance }
-		c.wait(t, "the bake", func(r ferryman.Report) error {
+		instance := func(r model.Report) model.Instance { return harness.StatusOf(t, r, canary).Services[0].Instance }
+		c.wait(t, "the bake", func(r model.Report) error {
 			for id, n := range r.View.Nodes {
 				svc, _ := n.Status.Service(r.State.Primary.Slot)
 				if svc.Instance.Version == c.Doc.Database.Version && len(r.State.Rollout.Passages) == 0 {
@@ -66,9 +66,9 @@ func TestRedisRollbackAcrossFormats(t *testing.T) {
 			return errors.New("no node has been updated")
 		})
 		if test.abort {
-			c.ask(t, ferryman.Request{Kind: ferryman.RequestAbort, By: "a test"})
-			c.wait(t, "the rollback", func(r ferryman.Report) error {
-				if p := r.State.Rollout.Part(ferryman.PartDatabase); p.Status != ferryman.PartReverted {
+			c.ask(t, model.Request{Kind: model.RequestAbort, By: "a test"})
+			c.wait(t, "the rollback", func(r model.Report) error {
+				if p := r.State.Rollout.Part(model.PartDatabase); p.Status != model.PartReverted {
 					return fmt.Errorf("the rollout is %s: %s", p.Status, p.Reason)
 				}
 				return nil
@@ -81,7 +81,7 @@ func TestRedisRollbackAcrossFormats(t *testing.T) {
 			t.Errorf("%s: %s has %d preserved copies, want %d", test.release, canary, got, want)
 		}
 		for _, st := range r.State.Ledger {
-			if st.ID > before.State.LastStep && st.Op == ferryman.OpStart && !st.Outcome.Done() {
+			if st.ID > before.State.LastStep && st.Op == model.OpStart && !st.Outcome.Done() {
 				t.Errorf("%s: a start has failed: %+v", test.release, st.Outcome)
 			}
 		}

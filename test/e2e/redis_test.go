@@ -13,8 +13,8 @@ import (
 
 	goredis "github.com/redis/go-redis/v9"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -95,7 +95,7 @@ func realRedis(t *testing.T) sandbox.Engine {
 // maxLagBytes, counted as the bytes of the commands that the primary passes on.
 func TestRedisKeepsItsPromises(t *testing.T) {
 	t.Parallel()
-	c, e := watchedOf(t, realRedis(t), ferryman.DefaultLeaseTTL.Std(), backOnDisk, openRedis(true))
+	c, e := watchedOf(t, realRedis(t), model.DefaultLeaseTTL.Std(), backOnDisk, openRedis(true))
 	c.Doc.Database.Failover.MaxLagBytes = 64 << 10 // what its client writes in half a second, and several looks of the leader
 	c.change(t)
 	c.guard(t)
@@ -122,7 +122,7 @@ func TestRedisKeepsItsPromises(t *testing.T) {
 			t.Errorf("with epoch %d %d bytes of accepted writes are lost, and maxLagBytes is %d", epoch, n, limit)
 		}
 	}
-	t.Logf("of the writes that Redis alone vouched for, %d are lost, at most %d bytes in an epoch; maxLagBytes is %s", len(lost), most, ferryman.Bytes(limit))
+	t.Logf("of the writes that Redis alone vouched for, %d are lost, at most %d bytes in an epoch; maxLagBytes is %s", len(lost), most, model.Bytes(limit))
 	c.checkWrites(t)
 }
 
@@ -132,7 +132,7 @@ func TestRedisKeepsItsPromises(t *testing.T) {
 // find. It ends when any of the three goes on.
 func TestTheClientFindsASecondPrimary(t *testing.T) {
 	t.Parallel()
-	c, e := watchedFor(t, harness.Accepted, realRedis(t), ferryman.DefaultLeaseTTL.Std(), backOnDisk, openRedis(false))
+	c, e := watchedFor(t, harness.Accepted, realRedis(t), model.DefaultLeaseTTL.Std(), backOnDisk, openRedis(false))
 	before := c.guard(t)
 	host := harness.PrimaryHost(before)
 	old := before.State.Members[before.State.Primary.Node].Services[0].Address

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -28,15 +28,15 @@ func TestUpgradeFromReleaseDuringRollout(t *testing.T) {
 		u.beginRollout(t, lightVersion(2), released)
 		u.awaitUpdated(t, 1)
 		u.elect(t, current)
-		u.ask(t, ferryman.Request{Kind: ferryman.RequestAbort, By: "a test"})
+		u.ask(t, model.Request{Kind: model.RequestAbort, By: "a test"})
 		u.elect(t, released)
-		u.awaitRollout(t, ferryman.PartReverted, lightVersion(1))
+		u.awaitRollout(t, model.PartReverted, lightVersion(1))
 
 		u.beginRollout(t, lightVersion(3), released)
 		u.awaitUpdated(t, 1)
 		u.offerAgent(t, nextAgent, current)
 		u.Doc.Agent.Version = nextAgent
-		u.Doc.Rollout.Bake, u.Doc.Rollout.MinHealthy = ferryman.Duration(time.Second), ferryman.Duration(time.Second)
+		u.Doc.Rollout.Bake, u.Doc.Rollout.MinHealthy = model.Duration(time.Second), model.Duration(time.Second)
 		u.change(t)
 		u.checkUpgraded(t)
 	})
@@ -65,7 +65,7 @@ type agentUpgrade struct {
 
 func newAgentUpgrade(t *testing.T, engine sandbox.Engine, open func(string) harness.Putter, released string) agentUpgrade {
 	c := newCompanyAs(t, engine, released, backOnDisk)
-	c.failover = harness.Automatic(ferryman.DefaultLeaseTTL.Std())
+	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
 	c.open(t)
 	c.Writer.Stop() // the recorder replaces it
 	u := agentUpgrade{mixed: mixed{c, map[string]string{}}, released: released}
@@ -74,8 +74,8 @@ func newAgentUpgrade(t *testing.T, engine sandbox.Engine, open func(string) harn
 	}
 	u.writes = lightLoad.Start(t, c.Cluster.Report, "a", harness.Acknowledged, open)
 	// The bake holds each rollout open. Node updates last long enough for a change of leader.
-	c.Doc.Rollout = ferryman.Policy{Canary: new(1), Bake: ferryman.Duration(time.Hour),
-		MinHealthy: ferryman.Duration(3 * time.Second)}
+	c.Doc.Rollout = model.Policy{Canary: new(1), Bake: model.Duration(time.Hour),
+		MinHealthy: model.Duration(3 * time.Second)}
 	return u
 }
 
@@ -88,7 +88,7 @@ func (u agentUpgrade) rollOutAlternating(t *testing.T, version, first, second st
 	u.elect(t, first)
 	u.awaitUpdated(t, 2)
 	u.elect(t, second)
-	if got := u.awaitRollout(t, ferryman.PartComplete, version).State.Format; got != format {
+	if got := u.awaitRollout(t, model.PartComplete, version).State.Format; got != format {
 		t.Errorf("the state format rose from %d to %d beside older agents", format, got)
 	}
 }
@@ -99,8 +99,8 @@ func (u agentUpgrade) beginRollout(t *testing.T, version, program string) {
 	u.elect(t, program)
 	u.release(t, version)
 	u.change(t)
-	u.wait(t, "the canary's update begins", func(r ferryman.Report) error {
-		part := r.State.Rollout.Part(ferryman.PartDatabase)
+	u.wait(t, "the canary's update begins", func(r model.Report) error {
+		part := r.State.Rollout.Part(model.PartDatabase)
 		if part.To.Target.Version != version || len(part.Carried)+len(r.State.Rollout.Passages) == 0 {
 			return errors.New("it has not begun")
 		}
@@ -110,8 +110,8 @@ func (u agentUpgrade) beginRollout(t *testing.T, version, program string) {
 
 func (u agentUpgrade) awaitUpdated(t *testing.T, nodes int) {
 	t.Helper()
-	u.wait(t, fmt.Sprint(nodes, " nodes are updated"), func(r ferryman.Report) error {
-		if part := r.State.Rollout.Part(ferryman.PartDatabase); len(part.Carried) < nodes {
+	u.wait(t, fmt.Sprint(nodes, " nodes are updated"), func(r model.Report) error {
+		if part := r.State.Rollout.Part(model.PartDatabase); len(part.Carried) < nodes {
 			return fmt.Errorf("the rollout is %s after %d", part.Status, len(part.Carried))
 		}
 		return nil
@@ -121,7 +121,7 @@ func (u agentUpgrade) awaitUpdated(t *testing.T, nodes int) {
 func (u agentUpgrade) endBake(t *testing.T) {
 	t.Helper()
 	u.awaitUpdated(t, 1)
-	u.ask(t, ferryman.Request{Kind: ferryman.RequestContinue, By: "a test"})
+	u.ask(t, model.Request{Kind: model.RequestContinue, By: "a test"})
 }
 
 // elect restarts agents until the leader runs the program. A former leader returns as the release,
@@ -134,7 +134,7 @@ func (u agentUpgrade) elect(t *testing.T, program string) {
 		candidate := slices.DeleteFunc(harness.Others(r), func(name string) bool { return name == leader })[0]
 		switch program {
 		case u.programs[leader]:
-			part := r.State.Rollout.Part(ferryman.PartDatabase)
+			part := r.State.Rollout.Part(model.PartDatabase)
 			t.Logf("agent %s leads; the rollout of %s is %s after %d nodes",
 				harness.StatusOf(t, r, leader).Agent.Version, part.To.Target.Version, part.Status, len(part.Carried))
 			u.writes.AwaitWrite(t)
@@ -155,7 +155,7 @@ func (u agentUpgrade) restart(t *testing.T, name, program string) {
 	u.stop(t, name)
 	u.programs[name] = program
 	u.start(t, name)
-	u.wait(t, "the agent of "+name+" is back", func(r ferryman.Report) error {
+	u.wait(t, "the agent of "+name+" is back", func(r model.Report) error {
 		if now := harness.StatusOf(t, r, name).BootID; now == "" || now == boot {
 			return errors.New("it has not reported yet")
 		}
@@ -164,11 +164,11 @@ func (u agentUpgrade) restart(t *testing.T, name, program string) {
 }
 
 // awaitAgents waits until any one agent can stop, and the leader is not about to move.
-func (u agentUpgrade) awaitAgents(t *testing.T) ferryman.Report {
+func (u agentUpgrade) awaitAgents(t *testing.T) model.Report {
 	t.Helper()
-	return u.wait(t, "all agents have caught up", func(r ferryman.Report) error {
+	return u.wait(t, "all agents have caught up", func(r model.Report) error {
 		for id, m := range r.State.Members {
-			if n := r.View.Nodes[id]; !n.Reachable || !n.CaughtUp || r.View.Raft[id] != ferryman.Voter {
+			if n := r.View.Nodes[id]; !n.Reachable || !n.CaughtUp || r.View.Raft[id] != model.Voter {
 				return fmt.Errorf("%s has not", m.Name)
 			}
 		}
@@ -182,8 +182,8 @@ func (u agentUpgrade) awaitAgents(t *testing.T) ferryman.Report {
 // checkUpgraded waits for the rollout and the new state format. The cluster must then survive a
 // failover, and have all acknowledged writes.
 func (u agentUpgrade) checkUpgraded(t *testing.T) {
-	harness.CheckAgentVersion(t, u.awaitRollout(t, ferryman.PartComplete, u.Doc.Database.Version), nextAgent)
-	u.wait(t, "the state format rises", func(r ferryman.Report) error {
+	harness.CheckAgentVersion(t, u.awaitRollout(t, model.PartComplete, u.Doc.Database.Version), nextAgent)
+	u.wait(t, "the state format rises", func(r model.Report) error {
 		if r.State.Format != state.Format {
 			return fmt.Errorf("got format %d, want %d", r.State.Format, state.Format)
 		}

@@ -11,8 +11,8 @@ import (
 	"reflect"
 	"testing"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 )
 
 // releasedAgent is the agent of the release that this build has to get on with.
@@ -50,7 +50,7 @@ func TestRedisDataOfTheRelease(t *testing.T) {
 // goesOnFrom wants the cluster to be what it was, with all that was written; then it is
 // written to, and its database is upgraded.
 func (c *company) goesOnFrom(t *testing.T, was estate, version string) {
-	r := c.wait(t, "the cluster is back", func(r ferryman.Report) error {
+	r := c.wait(t, "the cluster is back", func(r model.Report) error {
 		if p := r.State.Primary; p.Epoch == 0 || !r.View.Nodes[p.Node].Reachable {
 			return errors.New("its primary does not answer")
 		}
@@ -70,7 +70,7 @@ func (c *company) goesOnFrom(t *testing.T, was estate, version string) {
 	}
 	c.holds(t, was)
 
-	c.ask(t, ferryman.Request{Kind: ferryman.RequestResume, By: "a test"})
+	c.ask(t, model.Request{Kind: model.RequestResume, By: "a test"})
 	c.Writer.Start(t.Context(), "test")
 	c.write(t)
 	c.release(t, version)
@@ -103,8 +103,8 @@ func (c *company) holds(t *testing.T, was estate) {
 }
 
 // identities are what never changes of members.
-func identities(s ferryman.State) map[ferryman.NodeID]string {
-	out := map[ferryman.NodeID]string{}
+func identities(s model.State) map[model.NodeID]string {
+	out := map[model.NodeID]string{}
 	for id, m := range s.Members {
 		out[id] = fmt.Sprint(m.Name, m.Address, m.Services, m.Joined.UnixNano())
 	}

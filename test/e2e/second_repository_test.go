@@ -12,9 +12,9 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -24,7 +24,7 @@ func (c backedUp) addRows(t *testing.T, rows map[string]string) {
 	for range 50 {
 		rows[fmt.Sprint("row", len(rows))] = fmt.Sprint("value", len(rows))
 	}
-	c.until(t, "writes on the primary", func(r ferryman.Report) error {
+	c.until(t, "writes on the primary", func(r model.Report) error {
 		w := c.Cluster.Engine.Writer(func() []string { return []string{serviceAddress(r, r.State.Primary.Node)} })
 		defer w.Close()
 		for key, value := range rows {
@@ -39,7 +39,7 @@ func (c backedUp) addRows(t *testing.T, rows map[string]string) {
 
 func (c backedUp) awaitRows(t *testing.T, want map[string]string) {
 	t.Helper()
-	c.until(t, "every row on every node", func(r ferryman.Report) error {
+	c.until(t, "every row on every node", func(r model.Report) error {
 		if len(r.State.Members) < c.Doc.Nodes || len(r.State.Superseded) > 0 {
 			return errors.New("a node is missing")
 		}
@@ -56,22 +56,22 @@ func (c backedUp) awaitRows(t *testing.T, want map[string]string) {
 // saveInSecond gets all writes so far into the second repository: by its WAL archive if it has one.
 func (c backedUp) saveInSecond(t *testing.T) {
 	t.Helper()
-	before := c.await(t, "a current full backup in the second repository", func(r ferryman.Report) bool {
+	before := c.await(t, "a current full backup in the second repository", func(r model.Report) bool {
 		return r.SecondBackups != nil && r.SecondBackups.Verified != nil && r.State.SecondBackups.FullFrom == 0
 	})
-	kind, op := ferryman.RequestBackup, ferryman.OpBackupCreate
+	kind, op := model.RequestBackup, model.OpBackupCreate
 	if before.SecondBackups.PointInTime {
-		kind, op = ferryman.RequestListBackups, ferryman.OpBackupPrepare
+		kind, op = model.RequestListBackups, model.OpBackupPrepare
 	}
-	c.ask(t, ferryman.Request{Kind: kind, Second: true, By: "a test"})
-	c.await(t, string(op)+" in the second repository", func(r ferryman.Report) bool {
+	c.ask(t, model.Request{Kind: kind, Second: true, By: "a test"})
+	c.await(t, string(op)+" in the second repository", func(r model.Report) bool {
 		a := r.State.SecondBackups.Attempts(op)
 		return a.Requested > before.State.LastStep && a.Step >= a.Requested
 	})
 }
 
 // beginOther publishes the first desired state of a cluster with another ID and one node.
-func beginOther(t *testing.T, engine sandbox.Engine, id string, policy ferryman.BackupPolicy, secrets string) backedUp {
+func beginOther(t *testing.T, engine sandbox.Engine, id string, policy model.BackupPolicy, secrets string) backedUp {
 	t.Helper()
 	c := backedUp{newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secrets))}
 	c.setID(t, id)
@@ -82,7 +82,7 @@ func beginOther(t *testing.T, engine sandbox.Engine, id string, policy ferryman.
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Doc.Nodes, c.Doc.Database.Failover, c.Doc.Backups, c.Doc.Rollout.StepDeadline = 1, ferryman.FailoverPolicy{}, &policy, 0
+	c.Doc.Nodes, c.Doc.Database.Failover, c.Doc.Backups, c.Doc.Rollout.StepDeadline = 1, model.FailoverPolicy{}, &policy, 0
 	c.change(t)
 	return c
 }
@@ -94,8 +94,8 @@ func TestPostgreSQLSecondRepository(t *testing.T) { testSecondRepository(t, with
 func testSecondRepository(t *testing.T, engine sandbox.Engine) {
 	t.Parallel()
 	secrets, policy := t.TempDir(), unencrypted(t)
-	second := ferryman.Repository{Path: t.TempDir(), Name: "orders", Secrets: "offsite"}
-	policy.Second = &ferryman.SecondBackupPolicy{Repository: second}
+	second := model.Repository{Path: t.TempDir(), Name: "orders", Secrets: "offsite"}
+	policy.Second = &model.SecondBackupPolicy{Repository: second}
 	key := filepath.Join(secrets, second.Secrets, dbhooks.EncryptionKeyFile)
 	if err := errors.Join(os.Mkdir(filepath.Dir(key), 0o700), os.WriteFile(key, []byte(passphrase), 0o600)); err != nil {
 		t.Fatal(err)
@@ -109,16 +109,16 @@ func testSecondRepository(t *testing.T, engine sandbox.Engine) {
 		if err := os.Rename(policy.Repository.Path, filepath.Join(t.TempDir(), "lost")); err != nil {
 			t.Fatal(err)
 		}
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestListBackups, By: "a test"})
+		c.ask(t, model.Request{Kind: model.RequestListBackups, By: "a test"})
 		c.addRows(t, rows)
 		c.saveInSecond(t)
-		r := c.await(t, "the report of the loss", func(r ferryman.Report) bool { return len(r.Backups.Problems) > 0 })
+		r := c.await(t, "the report of the loss", func(r model.Report) bool { return len(r.Backups.Problems) > 0 })
 		if lost = r.State.Cluster; len(r.SecondBackups.Problems) > 0 {
 			t.Errorf("the second repository has the problems %q\n%s", r.SecondBackups.Problems, harness.EventLog(r))
 		}
 
-		c.ask(t, ferryman.Request{Kind: ferryman.RequestRestore, Second: true, By: "a test"})
-		if restore := c.awaitRestore(t, r.State.LastEvent); !restore.In(ferryman.RestoreComplete) {
+		c.ask(t, model.Request{Kind: model.RequestRestore, Second: true, By: "a test"})
+		if restore := c.awaitRestore(t, r.State.LastEvent); !restore.In(model.RestoreComplete) {
 			t.Fatalf("the restore has failed: %s", restore.Reason)
 		}
 		c.awaitRows(t, rows)
@@ -126,7 +126,7 @@ func testSecondRepository(t *testing.T, engine sandbox.Engine) {
 		c.saveInSecond(t)
 	})
 	if ok {
-		recovery := ferryman.BackupPolicy{Repository: second, Bootstrap: &ferryman.BackupBootstrap{TakeOverFrom: lost}}
+		recovery := model.BackupPolicy{Repository: second, Bootstrap: &model.BackupBootstrap{TakeOverFrom: lost}}
 		beginOther(t, engine, "demo-new", recovery, secrets).awaitRows(t, rows)
 	}
 }
@@ -134,15 +134,15 @@ func testSecondRepository(t *testing.T, engine sandbox.Engine) {
 func TestSecondRepositoryOwner(t *testing.T) {
 	t.Parallel()
 	policy := unencrypted(t)
-	policy.Second = &ferryman.SecondBackupPolicy{Repository: unencrypted(t).Repository}
+	policy.Second = &model.SecondBackupPolicy{Repository: unencrypted(t).Repository}
 	var owner string
 	ok := t.Run("a test copy leaves it alone", func(t *testing.T) {
 		production := newBackedUp(t, light{}, policy, t.TempDir())
 		production.saveInSecond(t)
 		owner = production.guard(t).State.Cluster
 		staging := unencrypted(t)
-		staging.Second, staging.Bootstrap = policy.Second, &ferryman.BackupBootstrap{Repository: &policy.Repository}
-		beginOther(t, light{}, "demo-copy", staging, t.TempDir()).await(t, "the refusal", func(r ferryman.Report) bool {
+		staging.Second, staging.Bootstrap = policy.Second, &model.BackupBootstrap{Repository: &policy.Repository}
+		beginOther(t, light{}, "demo-copy", staging, t.TempDir()).await(t, "the refusal", func(r model.Report) bool {
 			return r.SecondBackups != nil && strings.Contains(r.State.SecondBackups.Prepare.Error, owner) && r.Backups.Last != nil
 		})
 		production.saveInSecond(t)
@@ -150,8 +150,8 @@ func TestSecondRepositoryOwner(t *testing.T) {
 	if !ok {
 		return
 	}
-	policy.Bootstrap = &ferryman.BackupBootstrap{TakeOverFrom: owner}
-	r := beginOther(t, light{}, "demo-new", policy, t.TempDir()).await(t, "a backup after the recovery", func(r ferryman.Report) bool {
+	policy.Bootstrap = &model.BackupBootstrap{TakeOverFrom: owner}
+	r := beginOther(t, light{}, "demo-new", policy, t.TempDir()).await(t, "a backup after the recovery", func(r model.Report) bool {
 		return r.SecondBackups != nil && r.State.SecondBackups.Create.Step > 0
 	})
 	if backups := r.State.SecondBackups.Catalog.Backups; len(backups) != 4 {

@@ -17,10 +17,10 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/demo/port"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 	"ferryman/test/internal/sqlmodel"
 )
@@ -73,7 +73,7 @@ type seededCluster struct {
 }
 
 // newSeededCluster prepares a cluster whose desired state has not been published yet.
-func newSeededCluster(t *testing.T, tools seededTools, id string, backups ferryman.BackupPolicy) seededCluster {
+func newSeededCluster(t *testing.T, tools seededTools, id string, backups model.BackupPolicy) seededCluster {
 	t.Helper()
 	c := seededCluster{tools: tools, company: newCompanyAs(t, hostPostgreSQL{tools.engine}, tools.cli,
 		backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\ndatabase: {password_file: %q, program: %q}\n",
@@ -81,11 +81,11 @@ func newSeededCluster(t *testing.T, tools seededTools, id string, backups ferrym
 	t.Cleanup(func() { c.keepEvidence(t) })
 	c.setID(t, id)
 	succeed(t, c.Cluster.Serve(t.Context()))
-	c.Doc = ferryman.Document{Cluster: "demo", Nodes: 1, Backups: &backups}
+	c.Doc = model.Document{Cluster: "demo", Nodes: 1, Backups: &backups}
 	c.Doc.Database.Engine = tools.engine.Name()
 	c.Doc.Database.Access = []string{"host all,replication all 127.0.0.0/8 md5"}
 	c.Doc.Database.Parameters = map[string]string{"shared_buffers": "16MB", "min_wal_size": "2MB", "max_wal_size": "32MB"}
-	c.Doc.Rollout = ferryman.Policy{Canary: new(0), ZeroBake: true, MinHealthy: ferryman.Duration(100 * time.Millisecond)}
+	c.Doc.Rollout = model.Policy{Canary: new(0), ZeroBake: true, MinHealthy: model.Duration(100 * time.Millisecond)}
 	return c
 }
 
@@ -111,7 +111,7 @@ func (c seededCluster) keepEvidence(t *testing.T) {
 // addWitness starts an agent without a database. The api-server does not know its host.
 func (c seededCluster) addWitness(t *testing.T) {
 	t.Helper()
-	r := c.until(t, "a Raft leader", func(ferryman.Report) error { return nil })
+	r := c.until(t, "a Raft leader", func(model.Report) error { return nil })
 	dir := shortTempDir(t)
 	config := fmt.Appendf(nil, "node: {name: witness, witness: true, address: %[1]q, listen: %[1]q}\n"+
 		"data_dir: %[2]s/data\ncontrol_socket: %[2]s/agent.sock\ntls: {dir: %[2]s/tls}\n"+
@@ -128,7 +128,7 @@ func (c seededCluster) addWitness(t *testing.T) {
 }
 
 // databaseNodes returns the members but the witness, with the primary first.
-func databaseNodes(r ferryman.Report) (nodes []ferryman.Member) {
+func databaseNodes(r model.Report) (nodes []model.Member) {
 	for id, m := range r.State.Members {
 		if id == r.State.Primary.Node {
 			nodes = slices.Insert(nodes, 0, m)
@@ -140,14 +140,14 @@ func databaseNodes(r ferryman.Report) (nodes []ferryman.Member) {
 }
 
 // checkServing fails unless all databases are healthy and nothing is about to change that.
-func (c seededCluster) checkServing(r ferryman.Report) error {
+func (c seededCluster) checkServing(r model.Report) error {
 	s, nodes := r.State, databaseNodes(r)
 	switch {
 	case s.Accepted == nil || s.Accepted.Document.Generation != c.Doc.Generation || len(nodes) != c.Doc.Nodes:
 		return errors.New("the cluster does not match its desired state")
 	case s.Rollout.Open() || s.Restore.Open() || s.Switchover != nil || s.Failover != nil || len(s.Superseded) > 0:
 		return errors.New("a rollout, restore or change of the primary is in progress")
-	case s.Primary.Epoch == 0 || r.AssessWrites().Status != ferryman.WritesAvailable:
+	case s.Primary.Epoch == 0 || r.AssessWrites().Status != model.WritesAvailable:
 		return errors.New("writes are unavailable")
 	}
 	for _, m := range nodes {
@@ -160,34 +160,34 @@ func (c seededCluster) checkServing(r ferryman.Report) error {
 }
 
 // checkBackupsIdle fails if any work on a repository is running or due.
-func checkBackupsIdle(r ferryman.Report) (err error) {
+func checkBackupsIdle(r model.Report) (err error) {
 	for _, b := range r.State.BackupSets() {
 		err = errors.Join(err, checkRepositoryIdle(r, b))
 	}
 	return err
 }
 
-func checkRepositoryIdle(r ferryman.Report, b *ferryman.BackupSet) error {
+func checkRepositoryIdle(r model.Report, b *model.BackupSet) error {
 	switch status := r.BackupStatusOf(b.Second); {
 	case status == nil || status.Last == nil || b.PreparedEpoch != r.State.Primary.Epoch:
 		return errors.New("the repository has not been read")
 	case len(status.Problems) > 0:
 		return errors.New(strings.Join(status.Problems, "; "))
-	case b.FullFrom > 0 || b.Verified == nil || slices.ContainsFunc(r.State.Ledger, ferryman.Step.Open),
+	case b.FullFrom > 0 || b.Verified == nil || slices.ContainsFunc(r.State.Ledger, model.Step.Open),
 		b.Prepare.Requested > b.Prepare.Step, b.Create.Requested > b.Create.Step, b.Verify.Requested > b.Verify.Step:
 		return errors.New("a step is due or running")
 	}
 	return nil
 }
 
-func (c seededCluster) serving(t *testing.T) ferryman.Report {
+func (c seededCluster) serving(t *testing.T) model.Report {
 	t.Helper()
 	return c.until(t, "healthy databases", c.checkServing)
 }
 
-func (c seededCluster) settled(t *testing.T) ferryman.Report {
+func (c seededCluster) settled(t *testing.T) model.Report {
 	t.Helper()
-	return c.until(t, "healthy databases and idle backups", func(r ferryman.Report) error {
+	return c.until(t, "healthy databases and idle backups", func(r model.Report) error {
 		return cmp.Or(c.checkServing(r), checkBackupsIdle(r))
 	})
 }
@@ -230,6 +230,6 @@ func querier(t *testing.T, address string) sqlmodel.Querier {
 	}
 }
 
-func primaryQuerier(t *testing.T, r ferryman.Report) sqlmodel.Querier {
+func primaryQuerier(t *testing.T, r model.Report) sqlmodel.Querier {
 	return querier(t, databaseOf(r, r.State.Primary.Node))
 }

@@ -9,14 +9,14 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file has the actions in which another cluster starts from production's repository.
 
 // withCopy bootstraps a cluster, checks its content, gives it other data and lets it back them up.
 // The cluster is destroyed once during has returned.
-func (s seededStep) withCopy(policy ferryman.BackupPolicy, target seededTarget, during func(seededStep, ferryman.Report)) {
+func (s seededStep) withCopy(policy model.BackupPolicy, target seededTarget, during func(seededStep, model.Report)) {
 	id := fmt.Sprint("demo-copy", len(s.history))
 	passed := s.t.Run(id, func(t *testing.T) {
 		s.t = t
@@ -38,16 +38,16 @@ func (s seededStep) withCopy(policy ferryman.BackupPolicy, target seededTarget, 
 func (s seededStep) clone() {
 	s.commitSome(5)
 	source, target := *s.repository(), latestTarget()
-	bootstrap := ferryman.BackupBootstrap{Repository: &source}
+	bootstrap := model.BackupBootstrap{Repository: &source}
 	if s.choice%3 > 0 {
 		target = s.pickTime(s.status(s.settled(s.t)))
 		bootstrap.Time = target.from.UTC()
 	}
 	s.refresh() // only production itself can end an idle period with a commit
-	own := ferryman.Repository{Path: filepath.Join(filepath.Dir(source.Path), "clone"), Name: source.Name}
+	own := model.Repository{Path: filepath.Join(filepath.Dir(source.Path), "clone"), Name: source.Name}
 	succeed(s.t, os.Mkdir(own.Path, 0o700))
-	s.withCopy(ferryman.BackupPolicy{Repository: own, Bootstrap: &bootstrap}, target,
-		func(s seededStep, _ ferryman.Report) { s.commitSome(5) })
+	s.withCopy(model.BackupPolicy{Repository: own, Bootstrap: &bootstrap}, target,
+		func(s seededStep, _ model.Report) { s.commitSome(5) })
 	succeed(s.t, os.RemoveAll(own.Path))
 	s.mustRestoreInto(latestTarget())
 }
@@ -57,10 +57,10 @@ func (s seededStep) drill() {
 	s.second = false
 	s.commitSome(5)
 	before, repository := s.refresh(), *s.repository()
-	policy := ferryman.BackupPolicy{Repository: repository, Bootstrap: &ferryman.BackupBootstrap{TakeOverFrom: before.State.Cluster}}
+	policy := model.BackupPolicy{Repository: repository, Bootstrap: &model.BackupBootstrap{TakeOverFrom: before.State.Cluster}}
 	var owner string
 	began := time.Now()
-	s.withCopy(policy, latestTarget(), func(s seededStep, drill ferryman.Report) {
+	s.withCopy(policy, latestTarget(), func(s seededStep, drill model.Report) {
 		owner = drill.State.Cluster
 		for _, b := range drill.State.Backups.Catalog.Backups {
 			if before.State.Backups.Catalog.Index(b.ID) < 0 {

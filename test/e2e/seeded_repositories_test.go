@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file lets every action of the seeded test work on either repository.
@@ -17,14 +17,14 @@ func (s seededStep) on(second bool) seededStep {
 	return s
 }
 
-func (s seededStep) repository() *ferryman.Repository {
+func (s seededStep) repository() *model.Repository {
 	if s.second {
 		return &s.Doc.Backups.Second.Repository
 	}
 	return &s.Doc.Backups.Repository
 }
 
-func (s seededStep) setRetention(retention ferryman.Period) {
+func (s seededStep) setRetention(retention model.Period) {
 	if s.second {
 		s.Doc.Backups.Second.Retention = retention
 	} else {
@@ -33,7 +33,7 @@ func (s seededStep) setRetention(retention ferryman.Period) {
 	s.change(s.t)
 }
 
-func (s seededStep) status(r ferryman.Report) *ferryman.BackupStatus {
+func (s seededStep) status(r model.Report) *model.BackupStatus {
 	return r.BackupStatusOf(s.second)
 }
 
@@ -50,9 +50,9 @@ func (s seededStep) addSecondRepository() {
 	if s.commitSome(5); s.Doc.Backups.Second != nil || s.choice%3 == 2 {
 		return
 	}
-	second := ferryman.Repository{Path: filepath.Join(filepath.Dir(s.repository().Path), "second"), Name: "orders"}
+	second := model.Repository{Path: filepath.Join(filepath.Dir(s.repository().Path), "second"), Name: "orders"}
 	succeed(s.t, os.Mkdir(second.Path, 0o700))
-	s.Doc.Backups.Second = &ferryman.SecondBackupPolicy{Repository: second, Retention: ferryman.DefaultRetention}
+	s.Doc.Backups.Second = &model.SecondBackupPolicy{Repository: second, Retention: model.DefaultRetention}
 	s.change(s.t)
 	s.settled(s.t)
 	s.on(true).promiseAfter(time.Now())

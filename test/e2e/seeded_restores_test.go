@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 	"ferryman/test/internal/sqlmodel"
 )
@@ -40,7 +40,7 @@ func (s seededStep) check() {
 }
 
 // checkPromise keeps a cluster from passing by listing too little.
-func (s seededStep) checkPromise(status *ferryman.BackupStatus) {
+func (s seededStep) checkPromise(status *model.BackupStatus) {
 	s.t.Helper()
 	for _, v := range s.history {
 		if v.Database != "" && v.Sent.After(s.promised[s.second]) && !lists(status, v.Done) {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file chooses what the seeded test restores.
@@ -44,7 +44,7 @@ func (t seededTarget) arguments() []string {
 func (t seededTarget) String() string { return strings.Join(t.arguments()[2:], " ") }
 
 // listedRanges rounds the ranges inward to the precision of a target.
-func listedRanges(status *ferryman.BackupStatus) (all []ferryman.RestoreRange) {
+func listedRanges(status *model.BackupStatus) (all []model.RestoreRange) {
 	for _, r := range status.Ranges {
 		r.From, r.To = r.From.Add(time.Microsecond-1).Truncate(time.Microsecond), r.To.Truncate(time.Microsecond)
 		if !r.From.After(r.To) {
@@ -54,14 +54,14 @@ func listedRanges(status *ferryman.BackupStatus) (all []ferryman.RestoreRange) {
 	return all
 }
 
-func lists(status *ferryman.BackupStatus, at time.Time) bool {
-	return slices.ContainsFunc(status.Ranges, func(r ferryman.RestoreRange) bool {
+func lists(status *model.BackupStatus, at time.Time) bool {
+	return slices.ContainsFunc(status.Ranges, func(r model.RestoreRange) bool {
 		return !at.Before(r.From) && !at.After(r.To)
 	})
 }
 
 // pickTarget returns something that a settled cluster says that it can restore.
-func (s seededStep) pickTarget(r ferryman.Report) seededTarget {
+func (s seededStep) pickTarget(r model.Report) seededTarget {
 	s.t.Helper()
 	switch b := r.State.BackupSet(s.second); s.rng.IntN(8) {
 	case 0:
@@ -78,7 +78,7 @@ func (s seededStep) pickTarget(r ferryman.Report) seededTarget {
 
 // pickTime returns a listed time. It prefers the ends of ranges, the moments around a change, and
 // the recent past.
-func (s seededStep) pickTime(status *ferryman.BackupStatus) seededTarget {
+func (s seededStep) pickTime(status *model.BackupStatus) seededTarget {
 	s.t.Helper()
 	ranges := listedRanges(status)
 	if len(ranges) == 0 {

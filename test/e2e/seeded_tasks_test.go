@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/wait"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 	"ferryman/test/internal/sqlmodel"
 )
@@ -29,11 +29,11 @@ type production struct {
 }
 
 func newProduction(t *testing.T, tools seededTools) *production {
-	repository := ferryman.Repository{Path: filepath.Join(shortTempDir(t), "production"), Name: "orders"}
+	repository := model.Repository{Path: filepath.Join(shortTempDir(t), "production"), Name: "orders"}
 	succeed(t, os.Mkdir(repository.Path, 0o700))
-	p := &production{seededCluster: newSeededCluster(t, tools, "demo-production", ferryman.BackupPolicy{Repository: repository})}
+	p := &production{seededCluster: newSeededCluster(t, tools, "demo-production", model.BackupPolicy{Repository: repository})}
 	p.history.Add(sqlmodel.Change{}, time.Now())
-	p.Doc.Nodes, p.Doc.Database.Durability = 2, ferryman.DurabilityRequired
+	p.Doc.Nodes, p.Doc.Database.Durability = 2, model.DurabilityRequired
 	p.change(t)
 	p.addWitness(t)
 	p.settled(t)
@@ -57,7 +57,7 @@ func (s seededStep) run(args ...string) {
 }
 
 // refresh has all WAL archived and the repository read again.
-func (s seededStep) refresh() ferryman.Report {
+func (s seededStep) refresh() model.Report {
 	s.t.Helper()
 	s.run("backups", "list", "--refresh")
 	return s.settled(s.t)
@@ -163,14 +163,14 @@ func (s seededStep) expire() {
 	before := s.settled(s.t).State
 	b := before.BackupSet(s.second)
 	due := b.Catalog.Expired(time.Now().Add(-retention), b.Verified.Backup) > 0
-	s.setRetention(ferryman.Period(retention))
-	s.until(s.t, "the expiry", func(r ferryman.Report) error {
+	s.setRetention(model.Period(retention))
+	s.until(s.t, "the expiry", func(r model.Report) error {
 		if due && r.State.BackupSet(s.second).Expire.Step <= before.LastStep {
 			return errors.New("it has not run")
 		}
 		return nil
 	})
-	s.setRetention(ferryman.DefaultRetention)
+	s.setRetention(model.DefaultRetention)
 	s.settled(s.t)
 	s.promiseAfter(time.Now().Add(-retention))
 	s.mustRestoreInto(atTime(listedRanges(s.status(s.refresh()))[0].From))
@@ -188,15 +188,15 @@ func (s seededStep) killPrimary() {
 	nodes := databaseNodes(s.serving(s.t))
 	s.destroy(s.t, nodes[0].Name)
 	if s.choice%4 > 0 {
-		s.until(s.t, "the loss of the primary is noticed", func(r ferryman.Report) error {
+		s.until(s.t, "the loss of the primary is noticed", func(r model.Report) error {
 			if r.View.Nodes[nodes[0].ID].Reachable {
 				return errors.New("it is still reachable")
 			}
 			return nil
 		})
 		// The command would wait for commits, which need the killed host.
-		s.ask(s.t, ferryman.Request{Kind: ferryman.RequestFailover, Dead: true, By: "a test"})
-		s.until(s.t, "the failover", func(r ferryman.Report) error {
+		s.ask(s.t, model.Request{Kind: model.RequestFailover, Dead: true, By: "a test"})
+		s.until(s.t, "the failover", func(r model.Report) error {
 			if r.State.Primary.Node != nodes[1].ID || r.State.Failover != nil {
 				return errors.New("it has not finished")
 			}

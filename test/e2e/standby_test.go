@@ -16,9 +16,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -31,7 +31,7 @@ type hostPostgreSQL struct{ sandbox.Engine }
 func (hostPostgreSQL) Prepare(context.Context, string, string) error { return nil }
 
 // newSite prepares a cluster with its own ID. Its desired state has not been published yet.
-func newSite(t *testing.T, id string, nodes int, backups *ferryman.BackupPolicy) site {
+func newSite(t *testing.T, id string, nodes int, backups *model.BackupPolicy) site {
 	t.Helper()
 	secrets := t.TempDir()
 	password := filepath.Join(secrets, "password")
@@ -44,15 +44,15 @@ func newSite(t *testing.T, id string, nodes int, backups *ferryman.BackupPolicy)
 		t.Fatal(err)
 	}
 	canary := 0
-	s.Doc = ferryman.Document{Cluster: "demo", Nodes: nodes, Backups: backups}
+	s.Doc = model.Document{Cluster: "demo", Nodes: nodes, Backups: backups}
 	s.Doc.Database.Engine = s.Cluster.Engine.Name()
 	s.Doc.Database.Access = []string{"host all,replication all 127.0.0.0/8 md5"}
-	s.Doc.Rollout = ferryman.Policy{Canary: &canary, ZeroBake: true, MinHealthy: ferryman.Duration(100 * time.Millisecond)}
+	s.Doc.Rollout = model.Policy{Canary: &canary, ZeroBake: true, MinHealthy: model.Duration(100 * time.Millisecond)}
 	return s
 }
 
 // until is like wait, but allows for copying a database on a busy machine.
-func (c *company) until(t *testing.T, what string, f func(ferryman.Report) error) (last ferryman.Report) {
+func (c *company) until(t *testing.T, what string, f func(model.Report) error) (last model.Report) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*sandbox.Timeout)
 	defer cancel()
@@ -73,11 +73,11 @@ func (c *company) until(t *testing.T, what string, f func(ferryman.Report) error
 	}
 }
 
-func databaseOf(r ferryman.Report, id ferryman.NodeID) string {
+func databaseOf(r model.Report, id model.NodeID) string {
 	return r.State.Members[id].Services[0].Address
 }
 
-func databasesOf(r ferryman.Report) (addresses []string) {
+func databasesOf(r model.Report) (addresses []string) {
 	for id := range r.State.Members {
 		addresses = append(addresses, databaseOf(r, id))
 	}
@@ -104,8 +104,8 @@ func query(ctx context.Context, address, sql string) (string, error) {
 func (s site) onPrimary(t *testing.T, statements ...string) (result string) {
 	t.Helper()
 	for _, sql := range statements {
-		s.until(t, sql, func(r ferryman.Report) (err error) {
-			if r.AssessWrites().Status != ferryman.WritesAvailable || r.State.Primary.Epoch == 0 {
+		s.until(t, sql, func(r model.Report) (err error) {
+			if r.AssessWrites().Status != model.WritesAvailable || r.State.Primary.Epoch == 0 {
 				return errors.New("there is no primary")
 			}
 			result, err = query(t.Context(), databaseOf(r, r.State.Primary.Node), sql)
@@ -125,9 +125,9 @@ func insertRow(k int) string {
 }
 
 // hasRows waits until the cluster has converged and every node is healthy and has these rows.
-func (s site) hasRows(t *testing.T, want string) ferryman.Report {
+func (s site) hasRows(t *testing.T, want string) model.Report {
 	t.Helper()
-	return s.until(t, "rows "+want, func(r ferryman.Report) error {
+	return s.until(t, "rows "+want, func(r model.Report) error {
 		accepted := r.State.Accepted != nil && r.State.Accepted.Document.Generation == s.Doc.Generation
 		if !accepted || len(r.State.Members) != s.Doc.Nodes || r.State.Rollout.Open() {
 			return errors.New("the cluster has not converged")
@@ -145,7 +145,7 @@ func (s site) hasRows(t *testing.T, want string) ferryman.Report {
 	})
 }
 
-func (s site) setStandby(t *testing.T, policy ferryman.StandbyPolicy) {
+func (s site) setStandby(t *testing.T, policy model.StandbyPolicy) {
 	t.Helper()
 	s.Doc.Standby = &policy
 	s.change(t)
@@ -154,8 +154,8 @@ func (s site) setStandby(t *testing.T, policy ferryman.StandbyPolicy) {
 // demote returns the final position.
 func (s site) demote(t *testing.T, sources ...string) string {
 	t.Helper()
-	s.setStandby(t, ferryman.StandbyPolicy{Demote: true, Sources: sources})
-	return s.until(t, "the demotion", func(r ferryman.Report) error {
+	s.setStandby(t, model.StandbyPolicy{Demote: true, Sources: sources})
+	return s.until(t, "the demotion", func(r model.Report) error {
 		if r.State.Standby == nil {
 			return errors.New("the cluster has a primary")
 		}
@@ -166,11 +166,11 @@ func (s site) demote(t *testing.T, sources ...string) string {
 // refusesPromotion waits until the cluster gives the reason why it stays a standby.
 func (s site) refusesPromotion(t *testing.T, reason string) {
 	t.Helper()
-	s.until(t, "the wait "+reason, func(r ferryman.Report) error {
+	s.until(t, "the wait "+reason, func(r model.Report) error {
 		if r.State.Standby == nil {
 			t.Fatalf("the cluster was promoted\n%s", harness.EventLog(r))
 		}
-		if !slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return strings.Contains(w.Reason, reason) }) {
+		if !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return strings.Contains(w.Reason, reason) }) {
 			return errors.New("it is not shown")
 		}
 		return nil
@@ -178,9 +178,9 @@ func (s site) refusesPromotion(t *testing.T, reason string) {
 }
 
 // backsUp waits for a backup that the cluster has taken in its present role.
-func (s site) backsUp(t *testing.T) ferryman.Report {
+func (s site) backsUp(t *testing.T) model.Report {
 	t.Helper()
-	return s.until(t, "a backup", func(r ferryman.Report) error {
+	return s.until(t, "a backup", func(r model.Report) error {
 		if b := r.State.Backups; b == nil || r.State.Standby != nil || b.Create.Step == 0 {
 			return fmt.Errorf("%+v", b)
 		}
@@ -188,7 +188,7 @@ func (s site) backsUp(t *testing.T) ferryman.Report {
 	})
 }
 
-func preservedCopies(r ferryman.Report) (count int) {
+func preservedCopies(r model.Report) (count int) {
 	for _, n := range r.View.Nodes {
 		for _, svc := range n.Status.Services {
 			count += len(svc.Instance.SetAside)
@@ -202,7 +202,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 	if _, err := exec.LookPath("pgbackrest"); err != nil {
 		t.Skipf("%v; scripts/lab/test installs it and runs this", err)
 	}
-	backups := &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir()}, VerifyEvery: ferryman.Never}
+	backups := &model.BackupPolicy{Repository: model.Repository{Path: t.TempDir()}, VerifyEvery: model.Never}
 	east, west := newSite(t, "demo-east", 2, backups), newSite(t, "demo-west", 2, backups)
 	wantOwner := func(t *testing.T, id string) {
 		t.Helper()
@@ -219,17 +219,17 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			east.change(t)
 			east.onPrimary(t, createRows, insertRow(1))
 			east.backsUp(t)
-			west.setStandby(t, ferryman.StandbyPolicy{})
+			west.setStandby(t, model.StandbyPolicy{})
 			east.onPrimary(t, insertRow(2), switchWAL)
-			if w := west.hasRows(t, "1 2").AssessWrites(); w.Code != ferryman.CodeStandby {
+			if w := west.hasRows(t, "1 2").AssessWrites(); w.Code != model.CodeStandby {
 				t.Errorf("writes: got %+v, want those of a standby", w)
 			}
 			wantOwner(t, "demo-east")
 		}},
 		{"follows the source's new timeline", func(t *testing.T) {
 			before := east.hasRows(t, "1 2")
-			east.ask(t, ferryman.Request{Kind: ferryman.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
-			east.until(t, "the switchover", func(r ferryman.Report) error {
+			east.ask(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
+			east.until(t, "the switchover", func(r model.Report) error {
 				if r.State.Primary.Epoch == before.State.Primary.Epoch {
 					return errors.New("it has not happened")
 				}
@@ -239,10 +239,10 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			west.hasRows(t, "1 2 3")
 		}},
 		{"a planned switch loses nothing", func(t *testing.T) {
-			west.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{At: "1/1/@0/1"}})
+			west.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{At: "1/1/@0/1"}})
 			west.refusesPromotion(t, "beyond standby.promote.at")
 			east.onPrimary(t, insertRow(4)) // in a segment that PostgreSQL has not archived
-			west.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{At: east.demote(t)}})
+			west.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{At: east.demote(t)}})
 			west.backsUp(t)
 			wantOwner(t, "demo-west")
 			west.onPrimary(t, insertRow(5), switchWAL)
@@ -252,38 +252,38 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			}
 		}},
 		{"a live source cancels a forced promotion", func(t *testing.T) {
-			east.setStandby(t, ferryman.StandbyPolicy{
+			east.setStandby(t, model.StandbyPolicy{
 				Sources: databasesOf(west.hasRows(t, "1 2 3 4 5")),
-				Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true},
+				Promote: &model.StandbyPromotion{AcceptDataLoss: true},
 			})
 			east.refusesPromotion(t, "was still running")
 			// No source answers any more, but the request is still the old one.
-			east.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true}})
+			east.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true}})
 			east.hasRows(t, "1 2 3 4 5")
 			east.refusesPromotion(t, "set standby.promote.attempt to 1")
 		}},
 		{"a forced promotion leaves the old site behind", func(t *testing.T) {
 			// A pause stands in for the outage in which the old site learns nothing.
 			primary := west.hasRows(t, "1 2 3 4 5")
-			west.ask(t, ferryman.Request{Kind: ferryman.RequestUnmanage, By: "a test"})
-			east.setStandby(t, ferryman.StandbyPolicy{Promote: &ferryman.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}})
+			west.ask(t, model.Request{Kind: model.RequestUnmanage, By: "a test"})
+			east.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}})
 			east.onPrimary(t, insertRow(6))
 			// The old site's heartbeat is recent, as in a drill.
-			east.until(t, "the request for a confirmation", func(r ferryman.Report) error {
+			east.until(t, "the request for a confirmation", func(r model.Report) error {
 				if got := r.State.Backups.Prepare.Error; !strings.Contains(got, "backups reclaim demo-west") {
 					return fmt.Errorf("the repository's error is %q", got)
 				}
 				return nil
 			})
 			wantOwner(t, "demo-west")
-			east.ask(t, ferryman.Request{Kind: ferryman.RequestReclaimBackups, Owner: "demo-west", By: "a test"})
+			east.ask(t, model.Request{Kind: model.RequestReclaimBackups, Owner: "demo-west", By: "a test"})
 			r := east.backsUp(t)
 			wantOwner(t, "demo-east")
 			if _, err := query(t.Context(), databaseOf(primary, primary.State.Primary.Node), insertRow(99)); err != nil {
 				t.Fatal(err)
 			}
-			west.ask(t, ferryman.Request{Kind: ferryman.RequestManage, By: "a test"})
-			west.until(t, "the fence of the old site, with its data in place", func(r ferryman.Report) error {
+			west.ask(t, model.Request{Kind: model.RequestManage, By: "a test"})
+			west.until(t, "the fence of the old site, with its data in place", func(r model.Report) error {
 				if r.State.Standby == nil || r.State.ReplacedBy != "demo-east" || preservedCopies(r) > 0 {
 					return fmt.Errorf("standby %+v, replaced by %q", r.State.Standby, r.State.ReplacedBy)
 				}
@@ -296,7 +296,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			})
 			west.demote(t, databasesOf(r)...)
 			west.hasRows(t, "1 2 3 4 5 6")
-			west.until(t, "the preserved data", func(r ferryman.Report) error {
+			west.until(t, "the preserved data", func(r model.Report) error {
 				if n := preservedCopies(r); n != 2 {
 					return fmt.Errorf("%d nodes have preserved their data", n)
 				}
@@ -316,18 +316,18 @@ func TestStandbyClusterWithItsOwnBackups(t *testing.T) {
 	if _, err := exec.LookPath("pgbackrest"); err != nil {
 		t.Skipf("%v; scripts/lab/test installs it and runs this", err)
 	}
-	offsite := ferryman.Repository{Path: t.TempDir(), Name: "demo"}
+	offsite := model.Repository{Path: t.TempDir(), Name: "demo"}
 	var target time.Time
 	// The end of the subtest destroys both clusters and the source's repository.
 	if !t.Run("the standby takes a backup", func(t *testing.T) {
-		sources := ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir()}, VerifyEvery: ferryman.Never}
+		sources := model.BackupPolicy{Repository: model.Repository{Path: t.TempDir()}, VerifyEvery: model.Never}
 		both := sources
-		both.Second = &ferryman.SecondBackupPolicy{Repository: offsite, VerifyEvery: ferryman.DefaultVerifyEvery}
+		both.Second = &model.SecondBackupPolicy{Repository: offsite, VerifyEvery: model.DefaultVerifyEvery}
 		east, west := newSite(t, "demo-east", 1, &sources), newSite(t, "demo-west", 1, &both)
 		east.change(t)
 		east.onPrimary(t, createRows, insertRow(1))
-		west.setStandby(t, ferryman.StandbyPolicy{Sources: databasesOf(east.backsUp(t))})
-		west.until(t, "a verified backup", func(r ferryman.Report) error {
+		west.setStandby(t, model.StandbyPolicy{Sources: databasesOf(east.backsUp(t))})
+		west.until(t, "a verified backup", func(r model.Report) error {
 			if b := r.BackupStatusOf(true); b == nil || b.Verified == nil || time.Since(b.Last.Ended) < time.Second {
 				return fmt.Errorf("%+v", b)
 			}
@@ -337,9 +337,9 @@ func TestStandbyClusterWithItsOwnBackups(t *testing.T) {
 		target = time.Now()
 		// Status rounds the end of a range down to a second.
 		east.onPrimary(t, "select pg_sleep(1)", insertRow(3), switchWAL)
-		west.until(t, "the target in the restorable range", func(r ferryman.Report) error {
+		west.until(t, "the target in the restorable range", func(r model.Report) error {
 			ranges := r.BackupStatusOf(true).Ranges
-			if !slices.ContainsFunc(ranges, func(r ferryman.RestoreRange) bool { return r.From.Before(target) && r.To.After(target) }) {
+			if !slices.ContainsFunc(ranges, func(r model.RestoreRange) bool { return r.From.Before(target) && r.To.After(target) }) {
 				return fmt.Errorf("%+v", ranges)
 			}
 			return nil
@@ -347,8 +347,8 @@ func TestStandbyClusterWithItsOwnBackups(t *testing.T) {
 	}) {
 		return
 	}
-	recovered := newSite(t, "demo-new", 1, &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: t.TempDir()},
-		VerifyEvery: ferryman.Never, Bootstrap: &ferryman.BackupBootstrap{Repository: &offsite, Time: target}})
+	recovered := newSite(t, "demo-new", 1, &model.BackupPolicy{Repository: model.Repository{Path: t.TempDir()},
+		VerifyEvery: model.Never, Bootstrap: &model.BackupBootstrap{Repository: &offsite, Time: target}})
 	recovered.change(t)
 	recovered.onPrimary(t, insertRow(4))
 	recovered.hasRows(t, "1 2 4")
@@ -358,11 +358,11 @@ func TestStandbyClusterWithStreamingOnly(t *testing.T) {
 	t.Parallel()
 	east, west := newSite(t, "demo-east", 3, nil), newSite(t, "demo-west", 1, nil)
 	east.Doc.Database.Failover = harness.Automatic(20 * time.Second)
-	east.Doc.Database.Durability = ferryman.DurabilityRequired
+	east.Doc.Database.Durability = model.DurabilityRequired
 	east.change(t)
 	east.onPrimary(t, createRows, insertRow(1))
 	sources := databasesOf(east.hasRows(t, "1"))
-	west.setStandby(t, ferryman.StandbyPolicy{Sources: sources})
+	west.setStandby(t, model.StandbyPolicy{Sources: sources})
 	west.hasRows(t, "1")
 
 	west.Doc.Database.Parameters = map[string]string{"max_connections": "120"}
@@ -384,7 +384,7 @@ func TestStandbyClusterWithStreamingOnly(t *testing.T) {
 	west.Doc.Database.Parameters = nil // the other site could not follow with a lower limit
 	west.change(t)
 	west.hasRows(t, "1 2 3")
-	east.until(t, "the lease", func(r ferryman.Report) error {
+	east.until(t, "the lease", func(r model.Report) error {
 		if lease := r.State.Primary.Lease; lease == nil || !lease.Enforced {
 			return errors.New("it is not enforced")
 		}
@@ -392,12 +392,12 @@ func TestStandbyClusterWithStreamingOnly(t *testing.T) {
 	})
 	east.onPrimary(t, insertRow(4))
 	final := east.demote(t, standby)
-	west.setStandby(t, ferryman.StandbyPolicy{Sources: sources, Promote: &ferryman.StandbyPromotion{At: final}})
+	west.setStandby(t, model.StandbyPolicy{Sources: sources, Promote: &model.StandbyPromotion{At: final}})
 	west.onPrimary(t, insertRow(5))
 	east.hasRows(t, "1 2 3 4 5")
 
 	final = west.demote(t, sources...)
-	east.setStandby(t, ferryman.StandbyPolicy{Sources: []string{standby}, Promote: &ferryman.StandbyPromotion{At: final}})
+	east.setStandby(t, model.StandbyPolicy{Sources: []string{standby}, Promote: &model.StandbyPromotion{At: final}})
 	east.onPrimary(t, insertRow(6))
 	if n := preservedCopies(east.hasRows(t, "1 2 3 4 5 6")); n > 0 {
 		t.Errorf("%d nodes needed a new copy after two planned switches", n)

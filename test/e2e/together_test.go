@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -24,7 +24,7 @@ var orders = [][]int{{0, 1, 2}, {2, 1, 0}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {0, 
 // Nobody is asked, writes go on, and at most the last second is lost.
 func TestRedisComesBackFromNothing(t *testing.T) {
 	t.Parallel()
-	c, e := watchedOf(t, realRedis(t), ferryman.DefaultLeaseTTL.Std(), backOnDisk, openRedis(true))
+	c, e := watchedOf(t, realRedis(t), model.DefaultLeaseTTL.Std(), backOnDisk, openRedis(true))
 	plain := c.recording(t, "b", harness.Accepted, openRedis(false))
 	var ends []time.Time
 	for _, order := range orders[:harness.Rounds(2, len(orders))] {
@@ -80,9 +80,9 @@ func testRedisRestartsBehind(t *testing.T, aof string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Doc.Database.Failover = ferryman.FailoverPolicy{}
+	c.Doc.Database.Failover = model.FailoverPolicy{}
 	c.Doc.Database.Parameters = map[string]string{"appendonly": aof}
-	c.Doc.Rollout.MinHealthy = ferryman.Duration(100 * time.Millisecond)
+	c.Doc.Rollout.MinHealthy = model.Duration(100 * time.Millisecond)
 	c.change(t)
 	c.settle(t)
 	e := c.recording(t, "a", harness.Acknowledged, openRedis(true))
@@ -91,7 +91,7 @@ func testRedisRestartsBehind(t *testing.T, aof string) {
 		if kills++; kills > 3 {
 			t.Fatalf("no replica was ever ahead of the restarted primary\n%s", harness.EventLog(r))
 		}
-		c.wait(t, "the replicas' replication ID is recorded", func(r ferryman.Report) error {
+		c.wait(t, "the replicas' replication ID is recorded", func(r model.Report) error {
 			in := harness.StatusOf(t, r, harness.Others(r)[0]).Services[0].Instance
 			if in.History != r.State.Primary.History {
 				return fmt.Errorf("got %s, want %s", r.State.Primary.History, in.History)
@@ -108,7 +108,7 @@ func testRedisRestartsBehind(t *testing.T, aof string) {
 			t.Fatal(err)
 		}
 		killed := harness.StartID(t, r, host)
-		c.wait(t, "a primary accepts writes again", func(r ferryman.Report) error {
+		c.wait(t, "a primary accepts writes again", func(r model.Report) error {
 			services := harness.StatusOf(t, r, host).Services
 			if len(services) == 0 || services[0].Unit.StartID == killed || !services[0].Instance.Running {
 				return errors.New("the server has not restarted")

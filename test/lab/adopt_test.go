@@ -22,8 +22,8 @@ import (
 
 	goredis "github.com/redis/go-redis/v9"
 
-	"ferryman"
 	"ferryman/agent/identity"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -191,7 +191,7 @@ func TestAdoption(t *testing.T) {
 	before := s.run(t, labHosts[0], process)
 	harness.Eventually(t, "the database is found, and left alone", func() error {
 		r, err := s.report(t.Context())
-		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "foreign-data" }) {
+		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "foreign-data" }) {
 			err = errors.New("nobody says so")
 		}
 		return err

@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -23,7 +23,7 @@ import (
 type fleet struct {
 	site
 	e         *harness.Recorder
-	doc       ferryman.Document
+	doc       model.Document
 	installed string   // the version that the hosts have installed
 	flags     []string // with which releases are built
 	offered   int      // releases, and the newest that holds
@@ -38,7 +38,7 @@ func newFleet(t *testing.T, flags ...string) *fleet {
 	s.form(t)
 	r := s.whole(t)
 	f := &fleet{site: s, doc: r.State.Accepted.Document, installed: harness.StatusOf(t, r, "n1").Agent.Version, flags: flags}
-	f.doc.Releases = map[string]ferryman.Release{}
+	f.doc.Releases = map[string]model.Release{}
 	return f
 }
 
@@ -96,14 +96,14 @@ func (f *fleet) offer(t *testing.T, version, does string) {
 		}
 	}
 	a.URL = "file://" + name
-	f.doc.Releases[ferryman.ReleaseKey(ferryman.AgentEngine, version)] = ferryman.Release{Archive: &a}
+	f.doc.Releases[model.ReleaseKey(model.AgentEngine, version)] = model.Release{Archive: &a}
 }
 
 // want makes a version of the agent the desired one, after so much of a bake.
 func (f *fleet) want(t *testing.T, version string, bake time.Duration) {
 	t.Helper()
 	one := 1
-	f.doc.Agent.Version, f.doc.Rollout.Canary, f.doc.Rollout.Bake = version, &one, ferryman.Duration(bake)
+	f.doc.Agent.Version, f.doc.Rollout.Canary, f.doc.Rollout.Bake = version, &one, model.Duration(bake)
 	f.doc.Rollout.ZeroBake = bake == 0
 	f.doc.Generation++
 	raw, err := json.Marshal(f.doc)
@@ -118,9 +118,9 @@ func (f *fleet) want(t *testing.T, version string, bake time.Duration) {
 
 // rests waits until the rollout of the document is over and all is quiet. A
 // longer lease, for an agent that was restarted, may still run.
-func (f *fleet) rests(t *testing.T) ferryman.Report {
+func (f *fleet) rests(t *testing.T) model.Report {
 	t.Helper()
-	var seen ferryman.Report
+	var seen model.Report
 	harness.Eventually(t, "the rollout ends", func() error {
 		r, err := f.report(t.Context())
 		if err != nil {
@@ -228,11 +228,11 @@ func (f *fleet) unsound(t *testing.T) {
 			f.want(t, version, 55*time.Second)
 			r := f.rests(t)
 			t.Logf("it was put back, and all is as before, after %s; the longest time without a write was %s", time.Since(at).Round(100*time.Millisecond), f.gapSince(f.e, at))
-			part := r.State.Rollout.Parts[ferryman.PartAgents]
-			if part.Status != ferryman.PartReverted || !strings.Contains(part.Reason, bad.said) {
+			part := r.State.Rollout.Parts[model.PartAgents]
+			if part.Status != model.PartReverted || !strings.Contains(part.Reason, bad.said) {
 				t.Errorf("agents are %s: %s; want them to be reverted because it %s\n%s", part.Status, part.Reason, bad.said, harness.EventLog(r))
 			}
-			if q, ok := r.State.Quarantined[f.doc.Releases[ferryman.ReleaseKey(ferryman.AgentEngine, version)].Digest()]; !ok {
+			if q, ok := r.State.Quarantined[f.doc.Releases[model.ReleaseKey(model.AgentEngine, version)].Digest()]; !ok {
 				t.Errorf("it is not in quarantine, only %v", q)
 			}
 			touched(t, before, r, 1)
@@ -245,7 +245,7 @@ func (f *fleet) unsound(t *testing.T) {
 
 // touched wants so many agents to have been started anew, each to be of the
 // version that it was, and no database to know of it.
-func touched(t *testing.T, before, r ferryman.Report, want int) {
+func touched(t *testing.T, before, r model.Report, want int) {
 	t.Helper()
 	got := 0
 	for _, name := range harness.Names(r) {
@@ -298,7 +298,7 @@ func (f *fleet) fullDisk(t *testing.T) {
 	})
 	f.run(t, host, "rm /var/lib/ferryman/full; systemctl restart ferryman")
 	r := f.rests(t)
-	if part := r.State.Rollout.Parts[ferryman.PartAgents]; part.Status != ferryman.PartReverted {
+	if part := r.State.Rollout.Parts[model.PartAgents]; part.Status != model.PartReverted {
 		t.Errorf("agents are %s: %s\n%s", part.Status, part.Reason, harness.EventLog(r))
 	}
 	harness.CheckAgentVersion(t, r, harness.StatusOf(t, r, harness.Others(r)[0]).Agent.Version)
@@ -330,8 +330,8 @@ func TestAgentsOfAnOlderFormat(t *testing.T) {
 			t.Errorf("the log of %s does not say why", name)
 		}
 	}
-	part := r.State.Rollout.Parts[ferryman.PartAgents]
-	if part.Status != ferryman.PartReverted || !strings.Contains(part.Reason, "exited unexpectedly 2 times") {
+	part := r.State.Rollout.Parts[model.PartAgents]
+	if part.Status != model.PartReverted || !strings.Contains(part.Reason, "exited unexpectedly 2 times") {
 		t.Errorf("agents are %s: %s; want them to be reverted, because the older one ends\n%s", part.Status, part.Reason, harness.EventLog(r))
 	}
 	harness.CheckAgentVersion(t, r, "0.2.0")

@@ -21,8 +21,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -48,8 +48,8 @@ const padding = 48 << 20
 type archived struct {
 	released
 	shelf  *shelf
-	offers map[string]ferryman.Archive // by version
-	named  []string                    // versions that every document lists
+	offers map[string]model.Archive // by version
+	named  []string                 // versions that every document lists
 }
 
 // shelf serves archives, from among the clients of the lab.
@@ -164,10 +164,10 @@ func (p *archived) fill(t *testing.T) {
 	built[wideBuild] = packed(t, wideBuild, program, padding)
 	built[nextBuild] = packed(t, nextBuild, program, padding)
 	built[lastBuild] = packed(t, lastBuild, program, 0)
-	p.offers = map[string]ferryman.Archive{}
+	p.offers = map[string]model.Archive{}
 	for v, raw := range built {
 		p.shelf.put(v, raw)
-		p.offers[v] = ferryman.Archive{URL: "http://" + p.shelf.address + "/" + sandbox.ArchiveName("redis", v), SHA256: sum(raw), Size: int64(len(raw))}
+		p.offers[v] = model.Archive{URL: "http://" + p.shelf.address + "/" + sandbox.ArchiveName("redis", v), SHA256: sum(raw), Size: int64(len(raw))}
 	}
 }
 
@@ -401,7 +401,7 @@ func (p *archived) otherBytes(t *testing.T, e *harness.Recorder) {
 	last := p.lastStep(t)
 	p.refused(t, e, func() string {
 		p.publish(t, newerBuild)
-		return p.reverted(t, ferryman.PartDatabase, "sha256")
+		return p.reverted(t, model.PartDatabase, "sha256")
 	})
 	p.stagedNowhere(t, last, "redis", "sha256")
 	p.shelf.put(newerBuild, sound)
@@ -422,7 +422,7 @@ func (p *archived) noRoom(t *testing.T, e *harness.Recorder) {
 		return p.blocked(t, map[string]string{host: "not enough disk space in " + dir})
 	})
 	p.publish(t, olderBuild)
-	p.ends(t, ferryman.PartComplete)
+	p.ends(t, model.PartComplete)
 	p.run(t, host, "systemctl stop ferryman; umount "+dir+"; systemctl start ferryman")
 	p.whole(t)
 }
@@ -432,16 +432,16 @@ func (p *archived) broken(t *testing.T, e *harness.Recorder) {
 	last := p.whole(t).State.LastStep
 	started, at := p.started(t), time.Now()
 	p.publish(t, brokenBuild)
-	r := p.ends(t, ferryman.PartReverted)
-	t.Logf("taken back after %s: %s", time.Since(at).Round(100*time.Millisecond), ferryman.Brief(r.State.Rollout.Part(ferryman.PartDatabase).Reason))
+	r := p.ends(t, model.PartReverted)
+	t.Logf("taken back after %s: %s", time.Since(at).Round(100*time.Millisecond), model.Brief(r.State.Rollout.Part(model.PartDatabase).Reason))
 	p.has(t, olderBuild, started())
 	a := p.offers[brokenBuild]
-	if _, ok := p.whole(t).State.Quarantined[ferryman.Release{Archive: &a}.Digest()]; !ok {
+	if _, ok := p.whole(t).State.Quarantined[model.Release{Archive: &a}.Digest()]; !ok {
 		t.Errorf("it is not in quarantine, only %v", r.State.Quarantined)
 	}
 	tried := map[string]bool{}
 	for _, st := range r.State.Ledger {
-		if st.ID > last && st.Rule == ferryman.RuleUpgrade && (st.Op == ferryman.OpSwitch || st.Op == ferryman.OpStop) {
+		if st.ID > last && st.Rule == model.RuleUpgrade && (st.Op == model.OpSwitch || st.Op == model.OpStop) {
 			tried[harness.NameOf(r, st.Node)] = true
 		}
 	}
@@ -462,15 +462,15 @@ func (p *archived) thereAndBack(t *testing.T, e *harness.Recorder) {
 		if v == newerBuild {
 			p.lift(t, v)
 		}
-		r := p.ends(t, ferryman.PartComplete)
+		r := p.ends(t, model.PartComplete)
 		t.Logf("all three run %s after %s; the longest time without a write was %s", v, time.Since(at).Round(100*time.Millisecond), p.gapSince(e, at))
 		down := map[string]time.Time{}
 		for _, st := range r.State.Ledger {
 			switch {
 			case st.ID <= last || st.Open():
-			case st.Op == ferryman.OpStop:
+			case st.Op == model.OpStop:
 				down[harness.NameOf(r, st.Node)] = st.Outcome.Began
-			case st.Op == ferryman.OpStart:
+			case st.Op == model.OpStart:
 				t.Logf("the database of %s was down for %s", harness.NameOf(r, st.Node), st.Outcome.Ended.Sub(down[harness.NameOf(r, st.Node)]).Round(10*time.Millisecond))
 			}
 		}
@@ -526,7 +526,7 @@ func (p *archived) cutWhileFetching(t *testing.T, e *harness.Recorder) {
 		return err
 	})
 	p.powerless(t, host)
-	p.ends(t, ferryman.PartComplete)
+	p.ends(t, model.PartComplete)
 	p.shelf.mu.Lock()
 	resumed := p.shelf.resumed["10.77.0.1"+strings.TrimPrefix(host, "n")]
 	p.shelf.mu.Unlock()
@@ -583,7 +583,7 @@ func (p *archived) cutAfterTheLink(t *testing.T, e *harness.Recorder) {
 		t.Errorf("the database of %s is %s already: the power did not fail where it should", host, state)
 	}
 	p.powerless(t, host)
-	p.ends(t, ferryman.PartComplete)
+	p.ends(t, model.PartComplete)
 	p.endsAfterACut(t, e, host, newerBuild, started(), at)
 }
 
@@ -606,7 +606,7 @@ func (p *archived) cutWhileUnpacking(t *testing.T, e *harness.Recorder) {
 		t.Error(err)
 	}
 	p.lab(t, "start", host)
-	p.ends(t, ferryman.PartComplete)
+	p.ends(t, model.PartComplete)
 	p.endsAfterACut(t, e, host, nextBuild, started(), at)
 }
 
@@ -618,7 +618,7 @@ func (p *archived) oldOnesGo(t *testing.T, _ *harness.Recorder) {
 	p.run(t, host, "systemd-run --quiet --unit=stray --uid=redis --property=WorkingDirectory=/tmp "+dir+"/bin/redis-server --port 7777 --save ''")
 	started := p.started(t)
 	p.publish(t, lastBuild)
-	p.ends(t, ferryman.PartComplete)
+	p.ends(t, model.PartComplete)
 	p.has(t, lastBuild, started())
 	for _, h := range labHosts {
 		var got []string

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -143,7 +143,7 @@ func again(f *fleet, _ *testing.T) { // to what the hosts have, or have installe
 
 func demoting(f *fleet, t *testing.T) {
 	again(f, t)
-	f.doc.Rollout.DemoteOnRestart = ferryman.DemoteAlways
+	f.doc.Rollout.DemoteOnRestart = model.DemoteAlways
 }
 
 // outvoted is demoting where the power of one of the two hosts fails that vote
@@ -297,16 +297,16 @@ func (f *fleet) powerCut(t *testing.T, cut powerCut) {
 	f.doc.Rollout.DemoteOnRestart = ""
 
 	// It ended as without the cut.
-	status := ferryman.PartComplete
+	status := model.PartComplete
 	if strings.HasPrefix(wanted, "0.3.") {
-		status, f.doc.Agent.Version = ferryman.PartReverted, at
+		status, f.doc.Agent.Version = model.PartReverted, at
 	}
-	if part := r.State.Rollout.Parts[ferryman.PartAgents]; part.Status != status {
+	if part := r.State.Rollout.Parts[model.PartAgents]; part.Status != status {
 		t.Errorf("agents are %s: %s; want them to be %s\n%s", part.Status, part.Reason, status, harness.EventLog(r))
 	}
 	harness.CheckAgentVersion(t, r, cmp.Or(f.doc.Agent.Version, f.installed))
 	for id, m := range r.State.Members {
-		if r.View.Raft[id] != ferryman.Voter {
+		if r.View.Raft[id] != model.Voter {
 			t.Errorf("%s is a %s\n%s", m.Name, r.View.Raft[id], harness.EventLog(r))
 		}
 		if m.Name != host && !f.outvoted && harness.StartID(t, r, m.Name) != harness.StartID(t, before, m.Name) {
@@ -333,7 +333,7 @@ func (f *fleet) calm(t *testing.T) {
 			return err
 		}
 		defer c.Close()
-		return c.Request(t.Context(), ferryman.Request{Kind: ferryman.RequestFailover, By: "a test"})
+		return c.Request(t.Context(), model.Request{Kind: model.RequestFailover, By: "a test"})
 	})
 }
 
@@ -343,7 +343,7 @@ func (f *fleet) clean(t *testing.T, host string) {
 	t.Helper()
 	base := onDisk(host, "/var/lib/ferryman/releases")
 	harness.Eventually(t, "the store of "+host+" is clean", func() error {
-		current, err := os.Readlink(filepath.Join(base, "releases", ferryman.AgentEngine, "current"))
+		current, err := os.Readlink(filepath.Join(base, "releases", model.AgentEngine, "current"))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -351,7 +351,7 @@ func (f *fleet) clean(t *testing.T, host string) {
 			return fmt.Errorf("current leads to %q, want %q", current, v)
 		}
 		trial := struct{ Version, PutBack string }{}
-		raw, err := os.ReadFile(filepath.Join(base, "releases", ferryman.AgentEngine, "trial.json"))
+		raw, err := os.ReadFile(filepath.Join(base, "releases", model.AgentEngine, "trial.json"))
 		if err == nil {
 			err = json.Unmarshal(raw, &trial)
 		}
@@ -364,7 +364,7 @@ func (f *fleet) clean(t *testing.T, host string) {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		entries, err := os.ReadDir(filepath.Join(base, "releases", ferryman.AgentEngine))
+		entries, err := os.ReadDir(filepath.Join(base, "releases", model.AgentEngine))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -48,11 +48,11 @@ type clusterManager interface {
 }
 
 // allHosts is a report that names the servers, whoever manages them.
-func allHosts(context.Context) (r ferryman.Report, _ error) {
-	r.State.Members = map[ferryman.NodeID]ferryman.Member{}
+func allHosts(context.Context) (r model.Report, _ error) {
+	r.State.Members = map[model.NodeID]model.Member{}
 	for _, h := range labHosts {
-		services := []ferryman.Service{{Address: h + ":5432"}}
-		r.State.Members[ferryman.NodeID(h)] = ferryman.Member{Name: h, Services: services}
+		services := []model.Service{{Address: h + ":5432"}}
+		r.State.Members[model.NodeID(h)] = model.Member{Name: h, Services: services}
 	}
 	return r, nil
 }
@@ -208,17 +208,17 @@ func (m byFerryman) primary(t *testing.T) string {
 	}
 	defer agent.Close()
 	harness.Soon(t, "earlier failovers are forgotten, or the fourth would wait for a person", func() error {
-		word := ferryman.Request{Kind: ferryman.RequestFailover, By: "a benchmark"}
+		word := model.Request{Kind: model.RequestFailover, By: "a benchmark"}
 		return agent.Request(t.Context(), word)
 	})
-	return harness.PrimaryHost(m.reports(t, "Raft's leader is elsewhere", func(r ferryman.Report) bool {
+	return harness.PrimaryHost(m.reports(t, "Raft's leader is elsewhere", func(r model.Report) bool {
 		return r.View.Self != r.State.Primary.Node && wholeness(r) == nil
 	}))
 }
 
 func (m byFerryman) synchronous(t *testing.T) {
 	m.edits(t, "s/engine: postgresql/&"+onTwo+"/")
-	m.reports(t, "commits wait", func(r ferryman.Report) bool { return r.State.Primary.SyncReplicas > 0 })
+	m.reports(t, "commits wait", func(r model.Report) bool { return r.State.Primary.SyncReplicas > 0 })
 }
 
 func (m byFerryman) upgrade(t *testing.T, to debVersion) {

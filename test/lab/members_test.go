@@ -18,9 +18,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/identity"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -163,7 +163,7 @@ func (m *membership) carried(t *testing.T, e *harness.Recorder) {
 		return nil
 	})
 	r := m.whole(t)
-	if r.State.Format < ferryman.FormatKeys || r.State.Primary.Epoch != before.State.Primary.Epoch {
+	if r.State.Format < model.FormatKeys || r.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("it is format %d and epoch %d, before %d and %d\n%s", r.State.Format, r.State.Primary.Epoch, before.State.Format, before.State.Primary.Epoch, harness.EventLog(r))
 	}
 	t.Logf("agents %s were carried to %s in %s; the longest time without a write was %s", harness.StatusOf(t, before, stolen).Agent.Version, harness.StatusOf(t, r, stolen).Agent.Version,
@@ -175,7 +175,7 @@ func (m *membership) carried(t *testing.T, e *harness.Recorder) {
 func (m *membership) thrownOut(t *testing.T, e *harness.Recorder) {
 	r := m.whole(t)
 	stay := slices.DeleteFunc(harness.Names(r), func(n string) bool { return n == stolen })
-	away := stay[slices.IndexFunc(stay, func(n string) bool { return r.View.Raft[idOf(r, n)] != ferryman.Voter })] // the others decide
+	away := stay[slices.IndexFunc(stay, func(n string) bool { return r.View.Raft[idOf(r, n)] != model.Voter })] // the others decide
 	stay = slices.DeleteFunc(stay, func(n string) bool { return n == away })
 	if harness.PrimaryHost(r) == stolen {
 		if said, err := m.try(away, "ferryman", "leave", stolen, "--revoke", "--yes"); err == nil || !strings.Contains(said, "run `ferryman switchover` first") {
@@ -294,7 +294,7 @@ func entriesOn(t *testing.T, host string) (has entries) {
 	return has
 }
 
-func idOf(r ferryman.Report, name string) ferryman.NodeID {
+func idOf(r model.Report, name string) model.NodeID {
 	m, _ := r.State.Member(name)
 	return m.ID
 }
@@ -304,7 +304,7 @@ func (m *membership) ends(t *testing.T, host string) {
 	t.Helper()
 	harness.Eventually(t, host+" ends", func() error {
 		said, _ := m.try(host, "systemctl", "show", "--property=ActiveState,ExecMainStatus", "ferryman", "redis-server")
-		if strings.Count(said, "ActiveState=inactive") != 2 || !strings.Contains(said, fmt.Sprintf("ExecMainStatus=%d", ferryman.ExitStay)) {
+		if strings.Count(said, "ActiveState=inactive") != 2 || !strings.Contains(said, fmt.Sprintf("ExecMainStatus=%d", model.ExitStay)) {
 			return errors.New(said)
 		}
 		return nil
@@ -314,7 +314,7 @@ func (m *membership) ends(t *testing.T, host string) {
 // nothingComesOf wants the cluster not to have noticed a stranger: no member more, no vote, no
 // other primary, no step for it; and writes go on. Terms may change where a machine is busy:
 // entriesOn shows that it was not the stranger who had a new one.
-func (m *membership) nothingComesOf(t *testing.T, e *harness.Recorder, before ferryman.Report, what string, try func()) {
+func (m *membership) nothingComesOf(t *testing.T, e *harness.Recorder, before model.Report, what string, try func()) {
 	t.Helper()
 	began := time.Now()
 	try()
@@ -325,7 +325,7 @@ func (m *membership) nothingComesOf(t *testing.T, e *harness.Recorder, before fe
 	}
 	stay := slices.DeleteFunc(harness.Names(before), func(n string) bool { return n == stolen })
 	for id, member := range r.State.Members {
-		if !slices.Contains(stay, member.Name) && !(member.Lost && member.Want == ferryman.WantLeaving) {
+		if !slices.Contains(stay, member.Name) && !(member.Lost && member.Want == model.WantLeaving) {
 			t.Errorf("%s: %s is a member, %s", what, member.Name, id)
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -89,14 +89,14 @@ func TestNDBAdoption(t *testing.T) {
 	s.desire(t, "\ndatabase:", fastRollouts, `RedoBuffer:`, "#RedoBuffer:")
 	s.onEach(t, "ferryman setup", labHosts[:3]...)
 	s.found(t, "n2", "n3")
-	s.await(t, "the dry run succeeds", func(ferryman.Report) error {
+	s.await(t, "the dry run succeeds", func(model.Report) error {
 		if out, err := s.try("n1", "ferryman", "adopt", "n1", "--dry-run"); err != nil {
 			return errors.New(out)
 		}
 		return nil
 	})
 	t.Log(s.run(t, "n1", blocks[3]))
-	s.await(t, "the omitted parameter is reported", func(ferryman.Report) error {
+	s.await(t, "the omitted parameter is reported", func(model.Report) error {
 		if out := s.says(t, "n1", "status || true"); !strings.Contains(out, "RedoBuffer=4M") {
 			return errors.New(out)
 		}
@@ -117,7 +117,7 @@ func TestNDBAdoption(t *testing.T) {
 
 	s.desire(t, `\n  version: .*`, "", `DataMemory: "40M"`, "DataMemory: 48M", "canary: 0", "canary: 0, stepDeadline: 20s")
 	s.slowDownStart(t)
-	if pp := s.settle(t, "").State.Rollout.Part(ferryman.PartDatabase); pp.Status != ferryman.PartComplete {
+	if pp := s.settle(t, "").State.Rollout.Part(model.PartDatabase); pp.Status != model.PartComplete {
 		t.Errorf("the rollout is %s: %s", pp.Status, pp.Reason)
 	}
 	for _, p := range s.now(t).State.Topology.OfRole("data") {
@@ -136,8 +136,8 @@ func TestNDBAdoption(t *testing.T) {
 // slowDownStart pauses the next starting data node in bursts, for longer than three step deadlines.
 // The node must be left to finish.
 func (s *ndbSite) slowDownStart(t *testing.T) {
-	var slow ferryman.Placement
-	r := s.await(t, "a data node is starting", func(r ferryman.Report) error {
+	var slow model.Placement
+	r := s.await(t, "a data node is starting", func(r model.Report) error {
 		for _, slow = range r.State.Topology.OfRole("data") {
 			if placedInstance(r, slow).Work != nil {
 				return nil
@@ -146,7 +146,7 @@ func (s *ndbSite) slowDownStart(t *testing.T) {
 		return errors.New("none is")
 	})
 	pid, began := placedInstance(r, slow).PID, time.Now()
-	s.await(t, "the slow data node has started", func(r ferryman.Report) error {
+	s.await(t, "the slow data node has started", func(r model.Report) error {
 		in := placedInstance(r, slow)
 		if in.PID != pid {
 			t.Fatalf("the starting data node was interrupted: %s", in.Reason)

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -32,7 +32,7 @@ func TestNDBBadInput(t *testing.T) {
 	refused := func(parameter, reason string) func(*testing.T) {
 		return func(t *testing.T) {
 			s.desire(t, "DataMemory: 40M", parameter)
-			s.await(t, "the cause is reported", func(r ferryman.Report) error {
+			s.await(t, "the cause is reported", func(r model.Report) error {
 				if text := fmt.Sprint(r.Decision.Waits, harness.EventLog(r)); !strings.Contains(text, reason) {
 					return errors.New("it is not")
 				}
@@ -64,7 +64,7 @@ func (s *ndbSite) firewall(t *testing.T, verb string) {
 // awaitClosedPath waits until the status names both hosts and the port.
 func (s *ndbSite) awaitClosedPath(t *testing.T, from, to string) {
 	began, report := time.Now(), regexp.MustCompile(from+` cannot connect to data node \d at `+to+":11860")
-	s.await(t, "the closed path is reported", func(ferryman.Report) error {
+	s.await(t, "the closed path is reported", func(model.Report) error {
 		if out := s.says(t, "n1", "status || true"); !report.MatchString(strings.Join(strings.Fields(out), " ")) {
 			return errors.New("it is not")
 		}
@@ -92,7 +92,7 @@ func (s *ndbSite) fullDisk(t *testing.T) {
 	r := s.now(t)
 	victim, peer := placedOn(t, r, "data", "n3"), placedOn(t, r, "data", "n2")
 	s.run(t, "n3", "fallocate -l $(($(df -B1 --output=avail /var/lib/ndb/data | tail -1) - 50000000)) /var/lib/ndb/data/ballast")
-	s.await(t, "the healthy data node may not restart", func(r ferryman.Report) error {
+	s.await(t, "the healthy data node may not restart", func(r model.Report) error {
 		if d := placedInstance(r, victim).Detail; d == nil || d.Disk.Free >= 64<<20 {
 			return errors.New("the lack of space is not reported yet")
 		}
@@ -103,7 +103,7 @@ func (s *ndbSite) fullDisk(t *testing.T) {
 	}
 	s.run(t, "n3", "cat /dev/zero >>/var/lib/ndb/data/ballast 2>/dev/null || true")
 	s.ndbMgm(t, "ALL DUMP 7099") // starts a local checkpoint
-	s.await(t, "the full disk is reported", func(r ferryman.Report) error {
+	s.await(t, "the full disk is reported", func(r model.Report) error {
 		in := placedInstance(r, victim)
 		if in.Running || !strings.Contains(in.Reason, "is full") {
 			return errors.New(in.Reason)
@@ -132,7 +132,7 @@ func (s *ndbSite) brokenRelease(t *testing.T, version string) {
 	if show := s.ndbMgm(t, "SHOW"); strings.Contains(show, "ndb-"+s.next) {
 		t.Errorf("a node still runs %s:\n%s", s.next, show)
 	}
-	if pp := r.State.Rollout.Part(ferryman.PartDatabase); pp.Status != ferryman.PartReverted {
+	if pp := r.State.Rollout.Part(model.PartDatabase); pp.Status != model.PartReverted {
 		t.Errorf("the rollout is %s, not reverted: %s", pp.Status, pp.Reason)
 	}
 	restarted := map[string]int{}

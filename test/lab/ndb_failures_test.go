@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -50,7 +50,7 @@ func (s *ndbSite) withoutAgents(t *testing.T) {
 		stopped := time.Now()
 		harness.Soon(t, fmt.Sprint("writes go on without the agents on ", hosts), func() error {
 			committed, _ := s.load.snapshot()
-			if committed[len(committed)-1].at.Sub(stopped) < 2*ferryman.DefaultLeaseTTL.Std() {
+			if committed[len(committed)-1].at.Sub(stopped) < 2*model.DefaultLeaseTTL.Std() {
 				return errors.New("no late commit yet")
 			}
 			return checkSQLHealth("n1")
@@ -72,9 +72,9 @@ func (s *ndbSite) crash(t *testing.T, role, host string) {
 	s.awaitRestart(t, p, placedInstance(r, p).PID)
 }
 
-func (s *ndbSite) awaitRestart(t *testing.T, p ferryman.Placement, oldPID int) {
+func (s *ndbSite) awaitRestart(t *testing.T, p model.Placement, oldPID int) {
 	t.Helper()
-	s.await(t, fmt.Sprint("node ", p.ID, " has restarted"), func(r ferryman.Report) error {
+	s.await(t, fmt.Sprint("node ", p.ID, " has restarted"), func(r model.Report) error {
 		if placedInstance(r, p).PID == oldPID {
 			return errors.New("the old process is still reported")
 		}

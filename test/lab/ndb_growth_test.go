@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -24,7 +24,7 @@ func (s *ndbSite) addNodeGroup(t *testing.T) {
 	began := time.Now()
 	s.prepare(t, nil, []string{"n5", "n6"})
 	generation := s.desire(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
-	s.await(t, "the desired state has room for the new hosts", func(r ferryman.Report) error {
+	s.await(t, "the desired state has room for the new hosts", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation < generation {
 			return errors.New("it has not been accepted")
 		}
@@ -32,9 +32,9 @@ func (s *ndbSite) addNodeGroup(t *testing.T) {
 	})
 	s.join(t, "n1", "n5", "n6")
 	var host string
-	s.await(t, "the redistribution has begun", func(r ferryman.Report) error {
+	s.await(t, "the redistribution has begun", func(r model.Report) error {
 		for _, step := range r.State.Ledger {
-			if step.Op == ferryman.OpRedistribute {
+			if step.Op == model.OpRedistribute {
 				host = harness.NameOf(r, step.Node)
 				return nil
 			}

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -52,7 +52,7 @@ func (s *ndbSite) loseDataHost(t *testing.T, host, fault string, repair ...strin
 	s.awaitArbitrator(t)
 	lost := placedOn(t, before, "data", host)
 	s.lab(t, fault, host)
-	s.await(t, host+" is unreachable", func(r ferryman.Report) error {
+	s.await(t, host+" is unreachable", func(r model.Report) error {
 		if r.View.Nodes[lost.Node].Reachable {
 			return errors.New("it is still reported as reachable")
 		}
@@ -68,7 +68,7 @@ func (s *ndbSite) loseDataHost(t *testing.T, host, fault string, repair ...strin
 		return nil
 	})
 	s.lab(t, repair...)
-	s.await(t, "both data nodes have started", func(ferryman.Report) error {
+	s.await(t, "both data nodes have started", func(model.Report) error {
 		if n := s.asRoot(t, "n1", "SELECT COUNT(*) FROM ndbinfo.nodes WHERE status = 'STARTED'"); n != "2" {
 			return errors.New("the count is " + n)
 		}

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 	"ferryman/test/internal/random"
 )
@@ -79,7 +79,7 @@ func (s *ndbRandomSite) hostReturns(t *testing.T, target random.Target) {
 	s.lab(t, "kill", host)
 	time.Sleep(duration) // the length of the fault
 	s.lab(t, "start", host)
-	s.await(t, "only the services of "+host+" have restarted", func(r ferryman.Report) error {
+	s.await(t, "only the services of "+host+" have restarted", func(r model.Report) error {
 		if m, _ := r.State.Member(host); r.View.Nodes[m.ID].Status.BootID == before.View.Nodes[m.ID].Status.BootID {
 			return errors.New("its agent has not reported yet")
 		}
@@ -111,7 +111,7 @@ func (s *ndbRandomSite) replacedHostReturns(t *testing.T, target random.Target) 
 	s.awaitArbitrator(t)
 	t.Logf("%s replaces %s, which returns early: %t", *spare, lost, returnsEarly)
 	s.lab(t, "kill", lost)
-	s.await(t, lost+" is unreachable", func(r ferryman.Report) error {
+	s.await(t, lost+" is unreachable", func(r model.Report) error {
 		if m, _ := r.State.Member(lost); r.View.Nodes[m.ID].Reachable {
 			return errors.New("a host that joined now would be surplus")
 		}
@@ -122,17 +122,17 @@ func (s *ndbRandomSite) replacedHostReturns(t *testing.T, target random.Target) 
 	s.mu.Lock()
 	*place, *spare = *spare, lost
 	s.mu.Unlock()
-	removed := func(r ferryman.Report) error {
+	removed := func(r model.Report) error {
 		if _, isMember := r.State.Member(lost); isMember {
 			return errors.New("it is still a member")
 		}
 		return ndbSettled(r)
 	}
-	s.await(t, lost+" has been replaced", func(r ferryman.Report) error {
+	s.await(t, lost+" has been replaced", func(r model.Report) error {
 		if !returnsEarly {
 			return removed(r)
 		}
-		if slices.ContainsFunc(r.State.Topology.Services, func(p ferryman.Placement) bool { return p.Host == lost }) {
+		if slices.ContainsFunc(r.State.Topology.Services, func(p model.Placement) bool { return p.Host == lost }) {
 			return errors.New("it still has a node ID")
 		}
 		return nil

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 	"ferryman/test/internal/random"
 )
@@ -158,7 +158,7 @@ func (s *ndbSite) changePassword(t *testing.T, target random.Target) {
 		kills=$($mysql -e "SELECT CONCAT('KILL ', id, ';') FROM information_schema.processlist
 			WHERE user = 'root' AND id <> CONNECTION_ID()")
 		echo "$kills" | $mysql --force || true # a session may have ended`, password, s.tool("mysql")))
-	s.await(t, "the refused login is reported", func(r ferryman.Report) error {
+	s.await(t, "the refused login is reported", func(r model.Report) error {
 		if in := placedInstance(r, p); !strings.Contains(in.Unobservable, "Access denied") {
 			return errors.New(in.Reason)
 		}
@@ -195,10 +195,10 @@ func (c ndbCluster) Converged(ctx context.Context) (random.Roles, error) {
 
 func (c ndbCluster) Writable(ctx context.Context) (bool, error) {
 	r, err := c.s.report(ctx)
-	if err == nil && r.AssessWrites().Status == ferryman.WritesUnknown {
+	if err == nil && r.AssessWrites().Status == model.WritesUnknown {
 		err = errors.New(r.AssessWrites().Reason)
 	}
-	return err == nil && r.AssessWrites().Status == ferryman.WritesAvailable, err
+	return err == nil && r.AssessWrites().Status == model.WritesAvailable, err
 }
 
 const erDuplicateKey = 1062

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // TestNDBReplacement loses a host of each kind, and the management host returns once it has been
@@ -26,7 +26,7 @@ func TestNDBReplacement(t *testing.T) {
 		return func(t *testing.T) {
 			before, began := s.settle(t, s.version), time.Now()
 			s.lab(t, "kill", dead)
-			s.await(t, dead+" is unreachable", func(r ferryman.Report) error {
+			s.await(t, dead+" is unreachable", func(r model.Report) error {
 				if m, _ := r.State.Member(dead); r.View.Nodes[m.ID].Reachable {
 					return errors.New("a host that joined now would be surplus")
 				}
@@ -34,8 +34,8 @@ func TestNDBReplacement(t *testing.T) {
 			})
 			s.join(t, "n2", successor)
 			if slices.Contains(roles, "management") { // while the data nodes still have the old address
-				s.await(t, "the management node has moved", func(r ferryman.Report) error {
-					if slices.ContainsFunc(r.State.Topology.OfRole("management"), func(p ferryman.Placement) bool {
+				s.await(t, "the management node has moved", func(r model.Report) error {
+					if slices.ContainsFunc(r.State.Topology.OfRole("management"), func(p model.Placement) bool {
 						return p.Host == dead
 					}) {
 						return errors.New("it is still placed on " + dead)
@@ -44,7 +44,7 @@ func TestNDBReplacement(t *testing.T) {
 				})
 				s.lab(t, "start", dead)
 			}
-			after := s.await(t, successor+" has replaced "+dead, func(r ferryman.Report) error {
+			after := s.await(t, successor+" has replaced "+dead, func(r model.Report) error {
 				if _, member := r.State.Member(dead); member {
 					return errors.New(dead + " is still a member")
 				}

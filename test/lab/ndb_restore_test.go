@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/internal/s3test"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -83,7 +83,7 @@ func TestNDBRestore(t *testing.T) {
 		scenario{"single user mode ends during the load", func(t *testing.T) {
 			s.beginLoad(t, backup)
 			s.ndbMgm(t, "EXIT SINGLE USER MODE")
-			s.await(t, "the restore has failed", func(r ferryman.Report) error {
+			s.await(t, "the restore has failed", func(r model.Report) error {
 				if !r.State.PartlyRestored {
 					return fmt.Errorf("it is %+v", r.State.Restore)
 				}
@@ -106,7 +106,7 @@ func TestNDBRestore(t *testing.T) {
 			s.desire(t, "backups: {", "backups: {bootstrap: {takeOverFrom: "+lost+"}, ")
 			s.found(t, "n2", "n3", "n4")
 			t.Log(s.says(t, "n1", "rollout status --watch --timeout 10m"))
-			if r := s.now(t); !r.State.Restore.In(ferryman.RestoreComplete) {
+			if r := s.now(t); !r.State.Restore.In(model.RestoreComplete) {
 				t.Fatalf("`rollout status --watch` has returned, but the restore is %+v", r.State.Restore)
 			}
 			s.settle(t, s.version)
@@ -117,11 +117,11 @@ func TestNDBRestore(t *testing.T) {
 }
 
 // beginLoad drops the database, and returns while a restore is loading its rows.
-func (s *ndbSite) beginLoad(t *testing.T, backup string) ferryman.Report {
+func (s *ndbSite) beginLoad(t *testing.T, backup string) model.Report {
 	t.Helper()
 	s.asRoot(t, "n1", "DROP DATABASE shop")
 	s.says(t, "n1", "restore --yes --no-wait --to "+backup)
-	return s.await(t, "the rows are being loaded", func(r ferryman.Report) error {
+	return s.await(t, "the rows are being loaded", func(r model.Report) error {
 		if p := r.View.Nodes[r.State.Restore.Node].Status.Backup; p == nil || !strings.Contains(p.Work.What, "loading part") {
 			return fmt.Errorf("the restore is %+v", r.State.Restore)
 		}
@@ -131,8 +131,8 @@ func (s *ndbSite) beginLoad(t *testing.T, backup string) ferryman.Report {
 
 func (s *ndbSite) awaitRestore(t *testing.T) {
 	t.Helper()
-	s.await(t, "the restore is complete", func(r ferryman.Report) error {
-		if r.State.Restore.In(ferryman.RestoreFailed) {
+	s.await(t, "the restore is complete", func(r model.Report) error {
+		if r.State.Restore.In(model.RestoreFailed) {
 			t.Fatal(r.State.Restore.Reason)
 		}
 		if r.State.Restore.Open() {

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -210,7 +210,7 @@ func (s *ndbSite) desire(t *testing.T, edits ...string) uint64 {
 }
 
 // await polls the leader's report until check returns nil. It logs new events meanwhile.
-func (s *ndbSite) await(t *testing.T, what string, check func(ferryman.Report) error) ferryman.Report {
+func (s *ndbSite) await(t *testing.T, what string, check func(model.Report) error) model.Report {
 	t.Helper()
 	logged := time.Now()
 	for began, ticks := logged, time.Tick(500*time.Millisecond); ; <-ticks {
@@ -232,11 +232,11 @@ func (s *ndbSite) await(t *testing.T, what string, check func(ferryman.Report) e
 
 // settle waits until the cluster has reached the desired state in the hosts' files, and all of its
 // services run the given version.
-func (s *ndbSite) settle(t *testing.T, version string) ferryman.Report {
+func (s *ndbSite) settle(t *testing.T, version string) model.Report {
 	t.Helper()
 	text := harness.ReadFile(t, "/run/lab/n2/root"+ndbDesired)
 	generation := uint64(numbersIn(regexp.MustCompile(`(?m)^generation: \d+$`).FindString(text))[0])
-	return s.await(t, "the cluster has settled", func(r ferryman.Report) error {
+	return s.await(t, "the cluster has settled", func(r model.Report) error {
 		if r.State.Accepted == nil || r.State.Accepted.Document.Generation != generation {
 			return fmt.Errorf("generation %d has not been accepted", generation)
 		}
@@ -253,7 +253,7 @@ func (s *ndbSite) settle(t *testing.T, version string) ferryman.Report {
 }
 
 // ndbSettled returns an error unless every desired service is healthy and nothing is in progress.
-func ndbSettled(r ferryman.Report) error {
+func ndbSettled(r model.Report) error {
 	topology := r.State.Topology
 	if topology == nil || r.State.Accepted == nil || r.State.Rollout.Open() {
 		return errors.New("there is no topology yet, or a rollout is in progress")
@@ -267,31 +267,31 @@ func ndbSettled(r ferryman.Report) error {
 		switch in := placedInstance(r, p); {
 		case !r.View.Nodes[p.Node].Reachable:
 			return fmt.Errorf("%s is unreachable", p.Host)
-		case p.Stage != ferryman.StageActive:
+		case p.Stage != model.StageActive:
 			return fmt.Errorf("node %d is %s", p.ID, p.Stage)
 		case !in.Healthy || in.Drained:
 			return fmt.Errorf("node %d is not healthy: %s", p.ID, in.Reason)
 		case !in.Membership.Current(topology.Generation):
 			return fmt.Errorf("node %d does not run the current configuration: %+v", p.ID, in.Membership)
-		case p.Role == "management" && slices.ContainsFunc(topology.OfRole("data"), func(d ferryman.Placement) bool {
+		case p.Role == "management" && slices.ContainsFunc(topology.OfRole("data"), func(d model.Placement) bool {
 			return !slices.Contains(in.Membership.Connected, d.ID)
 		}):
 			return fmt.Errorf("management node %d has contact only with %v", p.ID, in.Membership.Connected)
 		}
 	}
-	if i := slices.IndexFunc(r.State.Ledger, ferryman.Step.Open); i >= 0 {
+	if i := slices.IndexFunc(r.State.Ledger, model.Step.Open); i >= 0 {
 		return fmt.Errorf("step %s is open", r.State.Ledger[i].Op)
 	}
 	return nil
 }
 
-func placedInstance(r ferryman.Report, p ferryman.Placement) ferryman.Instance {
+func placedInstance(r model.Report, p model.Placement) model.Instance {
 	service, _ := r.View.Nodes[p.Node].Status.Service(p.Slot)
 	return service.Instance
 }
 
 // placedOn returns the placement of a role on a host.
-func placedOn(t *testing.T, r ferryman.Report, role, host string) ferryman.Placement {
+func placedOn(t *testing.T, r model.Report, role, host string) model.Placement {
 	t.Helper()
 	for _, p := range r.State.Topology.OfRole(role) {
 		if p.Host == host {
@@ -299,11 +299,11 @@ func placedOn(t *testing.T, r ferryman.Report, role, host string) ferryman.Place
 		}
 	}
 	t.Fatalf("%s has no %s node: %+v", host, role, r.State.Topology.Services)
-	return ferryman.Placement{}
+	return model.Placement{}
 }
 
 // pids returns the process of each node, by node ID.
-func pids(r ferryman.Report) map[int]int {
+func pids(r model.Report) map[int]int {
 	all := map[int]int{}
 	for _, p := range r.State.Topology.Services {
 		all[p.ID] = placedInstance(r, p).PID

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -88,7 +88,7 @@ func (s *ndbSite) beginUpgrade(t *testing.T) {
 }
 
 // An ndbFault happens while a node is down for its update.
-type ndbFault func(t *testing.T, r ferryman.Report, updating ferryman.Placement)
+type ndbFault func(t *testing.T, r model.Report, updating model.Placement)
 
 // upgradeWithFaults follows an upgrade to its end. In each role, the nth fault hits the update of
 // the nth node.
@@ -96,10 +96,10 @@ func (s *ndbSite) upgradeWithFaults(t *testing.T, faults ...ndbFault) {
 	hit := map[int]bool{}
 	for _, role := range []string{"management", "data", "sql"} {
 		for i, fault := range faults {
-			var updating ferryman.Placement
-			r := s.await(t, "a "+role+" node is down for its update", func(r ferryman.Report) error {
-				part := r.State.Rollout.Part(ferryman.PartDatabase)
-				if part.To.Target.Version == s.next && part.Status != ferryman.PartOpen {
+			var updating model.Placement
+			r := s.await(t, "a "+role+" node is down for its update", func(r model.Report) error {
+				part := r.State.Rollout.Part(model.PartDatabase)
+				if part.To.Target.Version == s.next && part.Status != model.PartOpen {
 					t.Fatalf("the rollout is %s: %s", part.Status, part.Reason)
 				}
 				for _, updating = range r.State.Topology.OfRole(role) {
@@ -120,11 +120,11 @@ func (s *ndbSite) upgradeWithFaults(t *testing.T, faults ...ndbFault) {
 }
 
 // isDownForUpdate reports whether the update of a node has stopped it, and has not ended yet.
-func isDownForUpdate(r ferryman.Report, p ferryman.Placement) bool {
+func isDownForUpdate(r model.Report, p model.Placement) bool {
 	passage, ok := r.State.Rollout.Passages[p.Node]
 	for _, step := range r.State.Ledger {
 		if ok && passage.Service == p.Slot && step.ID >= passage.FirstStep && step.Node == p.Node &&
-			step.Op == ferryman.OpStop && step.Outcome.Done() {
+			step.Op == model.OpStop && step.Outcome.Done() {
 			return true
 		}
 	}
@@ -138,15 +138,15 @@ func TestNDBUpgradeWithNodesKilled(t *testing.T) {
 	s.upgradeWithFaults(t, s.killManagementNode, s.killDataHost)
 }
 
-func (s *ndbSite) killOwnAgent(t *testing.T, _ ferryman.Report, updating ferryman.Placement) {
+func (s *ndbSite) killOwnAgent(t *testing.T, _ model.Report, updating model.Placement) {
 	s.killUnit(t, updating.Host, "ferryman")
 }
 
-func (s *ndbSite) killLeader(t *testing.T, r ferryman.Report, _ ferryman.Placement) {
+func (s *ndbSite) killLeader(t *testing.T, r model.Report, _ model.Placement) {
 	s.killUnit(t, harness.NameOf(r, r.View.Self), "ferryman")
 }
 
-func (s *ndbSite) killManagementNode(t *testing.T, _ ferryman.Report, updating ferryman.Placement) {
+func (s *ndbSite) killManagementNode(t *testing.T, _ model.Report, updating model.Placement) {
 	victim := "n1"
 	if updating.Role == "management" && updating.Host == victim {
 		victim = "n4"
@@ -154,7 +154,7 @@ func (s *ndbSite) killManagementNode(t *testing.T, _ ferryman.Report, updating f
 	s.killUnit(t, victim, ndbUnit("management"))
 }
 
-func (s *ndbSite) killDataHost(t *testing.T, _ ferryman.Report, updating ferryman.Placement) {
+func (s *ndbSite) killDataHost(t *testing.T, _ model.Report, updating model.Placement) {
 	victim := "n3"
 	if updating.Role == "data" { // nothing could survive the loss of its peer
 		victim = updating.Host

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -39,7 +39,7 @@ const (
 
 // slowed has a host on a bad network for a while, and returns the last report of
 // that while.
-func (s site) slowed(t *testing.T, host string) (seen ferryman.Report) {
+func (s site) slowed(t *testing.T, host string) (seen model.Report) {
 	t.Helper()
 	s.lab(t, "slow", host, badDelay.String(), badLoss)
 	until := time.Now().Add(badFor)

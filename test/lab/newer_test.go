@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -80,7 +80,7 @@ func (f *fleet) another(t *testing.T, version string) {
 	f.want(t, "", 0)
 	r = f.rests(t)
 	t.Logf("all agents run %s after %s; the longest time without a write was %s", version, time.Since(at).Round(100*time.Millisecond), f.gapSince(f.e, at))
-	if part := r.State.Rollout.Part(ferryman.PartAgents); part.Status != ferryman.PartComplete {
+	if part := r.State.Rollout.Part(model.PartAgents); part.Status != model.PartComplete {
 		t.Errorf("agents are %s: %s\n%s", part.Status, part.Reason, harness.EventLog(r))
 	}
 	harness.CheckAgentVersion(t, r, version)
@@ -120,15 +120,15 @@ func (s site) databases(t *testing.T) map[string]string {
 
 // leaderLast asserts that since a step each agent was restarted once, and the one
 // that had Raft's leadership, which it gave away, as the last.
-func leaderLast(t *testing.T, r ferryman.Report, since uint64) {
+func leaderLast(t *testing.T, r model.Report, since uint64) {
 	t.Helper()
 	var exits, gave []string
 	for _, st := range r.State.Ledger {
 		switch {
-		case st.ID <= since || st.Rule != ferryman.RuleUpgrade || !st.Outcome.Done():
-		case st.Op == ferryman.OpExit:
+		case st.ID <= since || st.Rule != model.RuleUpgrade || !st.Outcome.Done():
+		case st.Op == model.OpExit:
 			exits = append(exits, harness.NameOf(r, st.Node))
-		case st.Op == ferryman.OpTransfer:
+		case st.Op == model.OpTransfer:
 			gave = append(gave, harness.NameOf(r, st.Node))
 		}
 	}

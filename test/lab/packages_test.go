@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -111,8 +111,8 @@ func (p *packaged) broken(t *testing.T, e *harness.Recorder) {
 	counted, last := p.starts(t), whole.State.LastStep
 	at := time.Now()
 	p.publish(t, brokenRedis)
-	r := p.ends(t, ferryman.PartReverted)
-	t.Logf("taken back after %s: %s", time.Since(at).Round(100*time.Millisecond), ferryman.Brief(r.State.Rollout.Part(ferryman.PartDatabase).Reason))
+	r := p.ends(t, model.PartReverted)
+	t.Logf("taken back after %s: %s", time.Since(at).Round(100*time.Millisecond), model.Brief(r.State.Rollout.Part(model.PartDatabase).Reason))
 	r = p.whole(t)
 	if _, ok := r.State.Quarantined[packageOf(brokenRedis).Digest()]; !ok {
 		t.Errorf("it is not in quarantine, only %v", r.State.Quarantined)
@@ -124,8 +124,8 @@ func (p *packaged) broken(t *testing.T, e *harness.Recorder) {
 	t.Logf("the longest time without a write was %s", p.gapSince(e, at))
 }
 
-func packageOf(version string) ferryman.Release {
-	return ferryman.Release{Package: &ferryman.Package{Name: "redis-server", Version: version}}
+func packageOf(version string) model.Release {
+	return model.Release{Package: &model.Package{Name: "redis-server", Version: version}}
 }
 
 // offerPackages gives every host a source of three more versions: brokenRedis has
@@ -173,7 +173,7 @@ func (p *packaged) publishLocked(t *testing.T, host, version string) {
 	before, at := p.touched(t), time.Now()
 	p.run(t, host, `systemd-run --quiet --unit=holder perl -e 'use Fcntl; open F, ">>", "/var/lib/dpkg/lock-frontend"; fcntl(F, F_SETLK, pack("s s x4 q q i", F_WRLCK, 0 * time, 0, 0, 0)) or die; sleep 600'`)
 	p.publish(t, version)
-	p.until(t, "the lock is told", func(r ferryman.Report) error {
+	p.until(t, "the lock is told", func(r model.Report) error {
 		for _, w := range r.Decision.Waits {
 			if strings.Contains(w.Reason, "the package manager is locked: perl") && harness.NameOf(r, w.Node) == host {
 				return nil
@@ -193,10 +193,10 @@ func (p *packaged) upgrade(t *testing.T, e *harness.Recorder) {
 	counted, last := p.starts(t), whole.State.LastStep
 	p.publishLocked(t, "n2", newerRedis)
 	at := time.Now()
-	r := p.ends(t, ferryman.PartComplete)
+	r := p.ends(t, model.PartComplete)
 	t.Logf("%s → %s on three hosts took %s from the lock's end; the longest time without a write was %s", olderRedis, newerRedis, time.Since(at).Round(100*time.Millisecond), p.gapSince(e, at))
 	for _, st := range r.State.Ledger {
-		if st.ID > last && st.Op == ferryman.OpSwitch && !st.Open() {
+		if st.ID > last && st.Op == model.OpSwitch && !st.Open() {
 			t.Logf("the switch of %s took %s", harness.NameOf(r, st.Node), st.Outcome.Ended.Sub(st.Outcome.Began).Round(10*time.Millisecond))
 		}
 	}
@@ -214,9 +214,9 @@ func (p *packaged) powerless(t *testing.T, e *harness.Recorder) {
 	p.publishLocked(t, "n3", olderRedis) // which is kept on all of them
 	at := time.Now()
 	var host string
-	p.until(t, "apt installs on a host", func(r ferryman.Report) error {
+	p.until(t, "apt installs on a host", func(r model.Report) error {
 		for _, st := range r.State.Ledger {
-			if st.ID > last && st.Op == ferryman.OpSwitch && st.Open() {
+			if st.ID > last && st.Op == model.OpSwitch && st.Open() {
 				host = harness.NameOf(r, st.Node)
 				return nil
 			}
@@ -230,7 +230,7 @@ func (p *packaged) powerless(t *testing.T, e *harness.Recorder) {
 	p.lab(t, "kill", host)
 	p.lab(t, "start", host)
 	audit := p.run(t, host, "dpkg --audit | head -3")
-	p.ends(t, ferryman.PartComplete)
+	p.ends(t, model.PartComplete)
 	t.Logf("%s → %s took %s, with a loss of power on %s in its middle (dpkg --audit: %q); the longest time without a write was %s", newerRedis, olderRedis,
 		time.Since(at).Round(100*time.Millisecond), host, audit, p.gapSince(e, at))
 	for h, n := range agentStarts(p.whole(t), last) {

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -156,10 +156,10 @@ func TestMovingFromPatroni(t *testing.T) {
 		}
 		return nil
 	})
-	addresses := func(context.Context) (ferryman.Report, error) { // the same whoever manages them
-		r := ferryman.Report{State: ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{}}}
+	addresses := func(context.Context) (model.Report, error) { // the same whoever manages them
+		r := model.Report{State: model.State{Members: map[model.NodeID]model.Member{}}}
 		for _, h := range labHosts {
-			r.State.Members[ferryman.NodeID(h)] = ferryman.Member{Name: h, Services: []ferryman.Service{{Address: h + ":5432"}}}
+			r.State.Members[model.NodeID(h)] = model.Member{Name: h, Services: []model.Service{{Address: h + ":5432"}}}
 		}
 		return r, nil
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -44,7 +44,7 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 	s.found(t, page[1], found[1], page[2]+found[2])
 	harness.Soon(t, "the database is found, and left alone", func() error {
 		r, err := s.report(t.Context())
-		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "foreign-data" }) {
+		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "foreign-data" }) {
 			err = errors.New("nobody says so")
 		}
 		return err

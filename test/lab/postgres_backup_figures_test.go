@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -52,7 +52,7 @@ func TestFiguresOfBackups(t *testing.T) {
 			asPostgres+"psql -c 'create table written (); drop table written'")
 		s.whole(t)
 		s.removePreservedData(t)
-		s.backups(t, "a backup follows the restore", func(b *ferryman.BackupState) bool {
+		s.backups(t, "a backup follows the restore", func(b *model.BackupState) bool {
 			return hasBackup(b) && len(b.Catalog.Backups) > len(r.State.Backups.Catalog.Backups)+2
 		})
 	}
@@ -77,7 +77,7 @@ func (s postgresSite) logSteps(t *testing.T, from, to time.Time) {
 	t.Log(text)
 }
 
-func (s postgresSite) peakAgentMemory(t *testing.T) (peak ferryman.Bytes) {
+func (s postgresSite) peakAgentMemory(t *testing.T) (peak model.Bytes) {
 	t.Helper()
 	for _, host := range labHosts {
 		text := s.run(t, host, `grep VmHWM /proc/$(systemctl show -P MainPID ferryman)/status | tr -dc 0-9`)
@@ -85,7 +85,7 @@ func (s postgresSite) peakAgentMemory(t *testing.T) (peak ferryman.Bytes) {
 		if err != nil {
 			t.Fatalf("%s: %v", host, err)
 		}
-		peak = max(peak, ferryman.Bytes(kilobytes)<<10)
+		peak = max(peak, model.Bytes(kilobytes)<<10)
 	}
 	return peak
 }

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/s3test"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -45,8 +45,8 @@ func newBackupSite(t *testing.T, script func(backupSite) string) backupSite {
 	return s
 }
 
-func (s backupSite) repository() ferryman.Repository {
-	return ferryman.Repository{S3: &ferryman.S3Repository{Endpoint: s.s3.Endpoint, Region: s3test.Region,
+func (s backupSite) repository() model.Repository {
+	return model.Repository{S3: &model.S3Repository{Endpoint: s.s3.Endpoint, Region: s3test.Region,
 		Bucket: s3test.Bucket, Prefix: "pg", PathStyle: true}}
 }
 
@@ -57,7 +57,7 @@ func (s backupSite) backupsBlock(more string) string {
 }
 
 // backups waits until the cluster's backups satisfy a condition and no backup step is running.
-func (s site) backups(t *testing.T, what string, done func(*ferryman.BackupState) bool) (r ferryman.Report) {
+func (s site) backups(t *testing.T, what string, done func(*model.BackupState) bool) (r model.Report) {
 	t.Helper()
 	harness.Soon(t, what, func() (err error) {
 		if r, err = s.report(t.Context()); err != nil {
@@ -76,7 +76,7 @@ func (s site) backups(t *testing.T, what string, done func(*ferryman.BackupState
 	return r
 }
 
-func hasBackup(b *ferryman.BackupState) bool { return b.Catalog.Newest() != nil && b.Catalog.Gap == "" }
+func hasBackup(b *model.BackupState) bool { return b.Catalog.Newest() != nil && b.Catalog.Gap == "" }
 
 // clock returns the server's time in the form that `ferryman restore` takes.
 func (s postgresSite) clock(t *testing.T, host string) string {
@@ -110,11 +110,11 @@ func TestPostgreSQLBackupsOnHosts(t *testing.T) {
 }
 
 func (s backupSite) turnOn(t *testing.T) {
-	s.editDesired(t, func(d *ferryman.Document) { d.Backups = &ferryman.BackupPolicy{Repository: s.repository()} })
+	s.editDesired(t, func(d *model.Document) { d.Backups = &model.BackupPolicy{Repository: s.repository()} })
 	s.backups(t, "the first backup is taken", hasBackup)
-	r := s.backups(t, "the first backup is verified", func(b *ferryman.BackupState) bool { return b.Verified != nil })
+	r := s.backups(t, "the first backup is verified", func(b *model.BackupState) bool { return b.Verified != nil })
 	for _, step := range r.State.Ledger {
-		if step.Op == ferryman.OpBackupCreate && (step.Node == r.State.Primary.Node || !step.Outcome.Done()) {
+		if step.Op == model.OpBackupCreate && (step.Node == r.State.Primary.Node || !step.Outcome.Done()) {
 			t.Errorf("got step %+v with outcome %+v, want a successful one on a replica", step, step.Outcome)
 		}
 	}
@@ -142,7 +142,7 @@ func (s backupSite) undoDropTable(t *testing.T) {
 			t.Errorf("the previous data of %s were not preserved", host)
 		}
 	}
-	s.backups(t, "a backup follows the restore", func(b *ferryman.BackupState) bool {
+	s.backups(t, "a backup follows the restore", func(b *model.BackupState) bool {
 		return hasBackup(b) && len(b.Catalog.Backups) > len(before.State.Backups.Catalog.Backups)
 	})
 }
@@ -216,7 +216,7 @@ func (s backupSite) killDuringBackup(t *testing.T) {
 	before := s.now(t)
 	killed := s.killAgentAt(t, "backup:local")
 	s.says(t, harness.PrimaryHost(before), "backups create --full --no-wait")
-	s.backups(t, "the backup is repeated", func(b *ferryman.BackupState) bool {
+	s.backups(t, "the backup is repeated", func(b *model.BackupState) bool {
 		return len(b.Catalog.Backups) > len(before.State.Backups.Catalog.Backups)
 	})
 	killed()
@@ -235,8 +235,8 @@ func (s backupSite) failOverDuringOutage(t *testing.T) {
 	s.prints(t, other, "status", "archiving is failing .* disk space for about")
 	s.hasRows(t, "1 2 3")
 	s.lab(t, "kill", primary)
-	after := s.reports(t, "another primary", func(r ferryman.Report) bool {
-		return r.State.Primary.Epoch > before.State.Primary.Epoch && r.Writes.Status == ferryman.WritesAvailable
+	after := s.reports(t, "another primary", func(r model.Report) bool {
+		return r.State.Primary.Epoch > before.State.Primary.Epoch && r.Writes.Status == model.WritesAvailable
 	})
 	s.executes(t, harness.PrimaryHost(after), "insert into kept values (4)")
 	s.s3.Restart()
@@ -263,14 +263,14 @@ func (s backupSite) killDuringRestore(t *testing.T) {
 // awaitRestore waits for each phase of the restore in turn, and fails if the restore does.
 func (s postgresSite) awaitRestore(t *testing.T) {
 	t.Helper()
-	var restore *ferryman.Restore
-	for seen := (ferryman.Restore{}); restore == nil || restore.Open(); seen = *restore {
-		restore = s.reports(t, "the restore advances from phase "+string(seen.Phase), func(r ferryman.Report) bool {
+	var restore *model.Restore
+	for seen := (model.Restore{}); restore == nil || restore.Open(); seen = *restore {
+		restore = s.reports(t, "the restore advances from phase "+string(seen.Phase), func(r model.Report) bool {
 			now := r.State.Restore
 			return now != nil && (now.Phase != seen.Phase || now.Failures != seen.Failures)
 		}).State.Restore
 	}
-	if !restore.In(ferryman.RestoreComplete) {
+	if !restore.In(model.RestoreComplete) {
 		t.Fatalf("the restore failed: %s", restore.Reason)
 	}
 }
@@ -307,7 +307,7 @@ func TestPostgreSQLDisasterRecoveryOnHosts(t *testing.T) {
 	if after.State.Cluster == lost.State.Cluster {
 		t.Fatal("the old cluster has survived")
 	}
-	s.backups(t, "the new cluster takes a backup", func(b *ferryman.BackupState) bool {
+	s.backups(t, "the new cluster takes a backup", func(b *model.BackupState) bool {
 		return hasBackup(b) && len(b.Catalog.Backups) > 2
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -16,7 +16,7 @@ import (
 
 // primaryOnVolume moves a directory of a standby to a volume of its own, where it stays, and makes
 // that one the primary. Each host has room for one volume.
-func (s postgresSite) primaryOnVolume(t *testing.T, e *harness.Recorder, host, move string) ferryman.Report {
+func (s postgresSite) primaryOnVolume(t *testing.T, e *harness.Recorder, host, move string) model.Report {
 	t.Helper()
 	if r := s.whole(t); harness.PrimaryHost(r) == host {
 		s.handsOver(t, e, harness.Others(r)[0])

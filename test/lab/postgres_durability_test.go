@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -55,7 +55,7 @@ func (s postgresSite) keepsTheGuarantee(t *testing.T, e *harness.Recorder) {
 		t.Error("a write was acknowledged that no standby had")
 	}
 	staleReturns()
-	s.reports(t, "the cluster has chosen, or cannot", func(r ferryman.Report) bool {
+	s.reports(t, "the cluster has chosen, or cannot", func(r model.Report) bool {
 		return harness.PrimaryHost(r) != host || waitsWith("failover-candidate")(r) && instanceOn(r, stale).Running
 	})
 	completeReturns()
@@ -81,7 +81,7 @@ func (s postgresSite) keepsWriting(t *testing.T, e *harness.Recorder) {
 	for _, back := range returns {
 		back()
 	}
-	s.reports(t, "writes wait for a standby", func(r ferryman.Report) bool { return r.State.Primary.SyncReplicas == 1 })
+	s.reports(t, "writes wait for a standby", func(r model.Report) bool { return r.State.Primary.SyncReplicas == 1 })
 	t.Logf("no write was acknowledged for %s", s.gapSince(e, at))
 	s.hostLost(t, e)
 }

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -109,7 +109,7 @@ func (s postgresSite) performs(t *testing.T, client string, scene postgresScene)
 	if scene.database == asynchronous {
 		least, open = harness.Accepted, openUnpromised
 	} else {
-		s.reports(t, "writes wait for a standby", func(r ferryman.Report) bool { return r.State.Primary.SyncReplicas > 0 })
+		s.reports(t, "writes wait for a standby", func(r model.Report) bool { return r.State.Primary.SyncReplicas > 0 })
 	}
 	writers := max(1, scene.writers)
 	calm := harness.Load{
@@ -137,7 +137,7 @@ func (s postgresSite) diagnoseOnFailure(t *testing.T, since time.Time) {
 		return
 	}
 	if r, err := s.report(t.Context()); err == nil {
-		r.State.Events = slices.DeleteFunc(r.State.Events, func(e ferryman.Event) bool {
+		r.State.Events = slices.DeleteFunc(r.State.Events, func(e model.Event) bool {
 			return e.Time.Before(since)
 		})
 		status, _ := s.try(harness.NameOf(r, r.View.Self), "ferryman", "status")

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -103,7 +103,7 @@ func (s postgresSite) rebooted(t *testing.T, e *harness.Recorder) {
 	for epochs, host := range []string{harness.Others(before)[0], harness.PrimaryHost(before)} {
 		at := time.Now()
 		_, _ = s.try(host, "systemctl", "reboot") // which may end the command before it answers
-		s.reports(t, host+" is back", func(r ferryman.Report) bool {
+		s.reports(t, host+" is back", func(r model.Report) bool {
 			boot := harness.StatusOf(t, r, host).BootID
 			return boot != "" && boot != harness.StatusOf(t, before, host).BootID
 		})
@@ -141,7 +141,7 @@ func (s postgresSite) lostBehindQueries(t *testing.T, e *harness.Recorder) {
 }
 
 // holdsUpReplay has a query on each standby read a table that the primary drops.
-func (s postgresSite) holdsUpReplay(t *testing.T, unit string) ferryman.Report {
+func (s postgresSite) holdsUpReplay(t *testing.T, unit string) model.Report {
 	t.Helper()
 	before := s.whole(t)
 	host := harness.PrimaryHost(before)
@@ -153,7 +153,7 @@ func (s postgresSite) holdsUpReplay(t *testing.T, unit string) ferryman.Report {
 	}
 	s.executes(t, host, "delete from reported", "vacuum reported", "drop table reported")
 	for _, h := range harness.Others(before) {
-		s.reports(t, h+" tells that it has received more than it has replayed", func(r ferryman.Report) bool {
+		s.reports(t, h+" tells that it has received more than it has replayed", func(r model.Report) bool {
 			d := instanceOn(r, h).Detail
 			return d != nil && d.Received > d.Replayed+10000
 		})
@@ -179,7 +179,7 @@ func (s postgresSite) awayForLong(t *testing.T, _ *harness.Recorder) {
 		return nil
 	})
 	s.lab(t, "start", away)
-	s.reports(t, away+" is cloned, and its old data are kept", func(r ferryman.Report) bool {
+	s.reports(t, away+" is cloned, and its old data are kept", func(r model.Report) bool {
 		return len(instanceOn(r, away).SetAside) > len(instanceOn(before, away).SetAside)
 	})
 	s.returned(t, away, before)

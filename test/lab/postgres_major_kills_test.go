@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -59,7 +59,7 @@ ferryman setup
 
 // majorKill is a fault in one phase of an upgrade.
 type majorKill struct {
-	phase  ferryman.MajorPhase
+	phase  model.MajorPhase
 	victim string
 }
 
@@ -85,15 +85,15 @@ func TestMajorUpgradeSurvivesKillsOnHosts(t *testing.T) {
 func (m *majors) killsInEachPhase(t *testing.T) {
 	var pending []majorKill
 	for _, victim := range []string{primarysAgent, leadersHost, primarysHost} {
-		for _, phase := range []ferryman.MajorPhase{ferryman.MajorRehearsing, ferryman.MajorPreparing,
-			ferryman.MajorConverting, ferryman.MajorFinishing, ferryman.MajorUndoing} {
+		for _, phase := range []model.MajorPhase{model.MajorRehearsing, model.MajorPreparing,
+			model.MajorConverting, model.MajorFinishing, model.MajorUndoing} {
 			pending = append(pending, majorKill{phase, victim})
 		}
 	}
 	m.run(t, "n1", "ferryman upgrade --no-wait "+m.next.number())
 	var lastHit time.Time // when the phase of the last kill began
 	for rests, acted := 0, m.now(t).State.Major; ; {
-		var r ferryman.Report
+		var r model.Report
 		var version string
 		due := -1
 		harness.PollFor(t, majorPatience, 50*time.Millisecond, "a phase to disturb, or a rest", func() (err error) {
@@ -127,7 +127,7 @@ func (m *majors) killsInEachPhase(t *testing.T) {
 		}
 		if rests++; rests > 40 {
 			t.Fatalf("these kills never had their turn: %v", pending)
-		} else if len(pending) == 0 && acted.In(ferryman.MajorReversible) {
+		} else if len(pending) == 0 && acted.In(model.MajorReversible) {
 			return
 		}
 		m.proceed(t, r)
@@ -136,13 +136,13 @@ func (m *majors) killsInEachPhase(t *testing.T) {
 
 // isMidway reports whether a phase is doing its main work. The conversion has then begun to link
 // files.
-func isMidway(r ferryman.Report) bool {
-	return !r.State.Major.In(ferryman.MajorConverting) || slices.ContainsFunc(r.State.Ledger, func(st ferryman.Step) bool {
-		return st.Open() && (st.Op == ferryman.OpMajorRelink || st.Op == ferryman.OpMajorConvert && r.Time.Sub(st.Since) > time.Second)
+func isMidway(r model.Report) bool {
+	return !r.State.Major.In(model.MajorConverting) || slices.ContainsFunc(r.State.Ledger, func(st model.Step) bool {
+		return st.Open() && (st.Op == model.OpMajorRelink || st.Op == model.OpMajorConvert && r.Time.Sub(st.Since) > time.Second)
 	})
 }
 
-func (m *majors) kill(t *testing.T, r ferryman.Report, k majorKill) {
+func (m *majors) kill(t *testing.T, r model.Report, k majorKill) {
 	t.Helper()
 	host := harness.PrimaryHost(r)
 	if k.victim == leadersHost {
@@ -154,19 +154,19 @@ func (m *majors) kill(t *testing.T, r ferryman.Report, k majorKill) {
 		return
 	}
 	m.lab(t, "kill", host)
-	time.Sleep(2 * ferryman.DefaultLeaseTTL.Std()) // the outage, which is long enough for a failover
+	time.Sleep(2 * model.DefaultLeaseTTL.Std()) // the outage, which is long enough for a failover
 	m.lab(t, "start", host)
 }
 
 // proceed gives a resting cluster the command that leads to its next upgrade or undo.
-func (m *majors) proceed(t *testing.T, r ferryman.Report) {
+func (m *majors) proceed(t *testing.T, r model.Report) {
 	t.Helper()
 	switch major := r.State.Major; major.Phase {
-	case ferryman.MajorRehearsed, ferryman.MajorFailed:
+	case model.MajorRehearsed, model.MajorFailed:
 		m.says(t, "n1", "rollout continue")
-	case ferryman.MajorReversible:
+	case model.MajorReversible:
 		m.says(t, "n1", "rollout undo --major --yes --no-wait")
-	case ferryman.MajorUndone:
+	case model.MajorUndone:
 		m.says(t, "n1", "rollout lift postgresql/"+m.next.number())
 	default:
 		t.Fatalf("the way back is lost: the upgrade is in phase %s %s", major.Phase, major.Reason)
@@ -177,7 +177,7 @@ func (m *majors) proceed(t *testing.T, r ferryman.Report) {
 // own unit to start them after a hand-back.
 func (m *majors) relocatesLikePGDG(t *testing.T) {
 	m.says(t, "n1", "rollout release-reserve --yes")
-	m.reports(t, "the upgrade is complete", func(r ferryman.Report) bool { return r.State.Major.In(ferryman.MajorComplete) })
+	m.reports(t, "the upgrade is complete", func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) })
 	m.rests(t, m.next)
 	m.onAll(t, inSrv+"timeout 300 ferryman relocate --yes; rm /usr/lib/systemd/system/postgresql-15.service /usr/pgsql-15\n"+
 		"apt-get purge -y postgresql-15")
@@ -188,6 +188,6 @@ func (m *majors) relocatesLikePGDG(t *testing.T) {
 	for host, want := range map[string]string{"n1": "15", "n2": "15", "n3": "17"} {
 		m.run(t, host, "systemctl is-active postgresql-17; test -e /var/lib/pgsql/"+want+"/data/postmaster.pid")
 	}
-	m.verify(t, ferryman.Report{State: ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{
+	m.verify(t, model.Report{State: model.State{Members: map[model.NodeID]model.Member{
 		"1": {Name: "n1"}, "2": {Name: "n2"}, "3": {Name: "n3"}}}})
 }

@@ -14,7 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -120,11 +120,11 @@ func (m *majors) written() []int {
 
 // restingVersion returns the version of all nodes but the reserve, or an error unless they all
 // serve and the cluster has nothing to do without an operator.
-func restingVersion(r ferryman.Report) (version string, err error) {
+func restingVersion(r model.Report) (version string, err error) {
 	s, major := r.State, r.State.Major
-	awaitsOperator := major.In(ferryman.MajorFailed) || major.In(ferryman.MajorRehearsed) && major.Approved.IsZero()
+	awaitsOperator := major.In(model.MajorFailed) || major.In(model.MajorRehearsed) && major.Approved.IsZero()
 	switch {
-	case major.Open() && !awaitsOperator && !major.In(ferryman.MajorReversible):
+	case major.Open() && !awaitsOperator && !major.In(model.MajorReversible):
 		return "", fmt.Errorf("the upgrade is in phase %s", major.Phase)
 	case s.Stale() || s.Rollout.Open() && !awaitsOperator || s.Switchover != nil || s.Failover != nil:
 		return "", errors.New("the cluster is changing")
@@ -132,7 +132,7 @@ func restingVersion(r ferryman.Report) (version string, err error) {
 	version = instanceOn(r, harness.PrimaryHost(r)).Version
 	for id, member := range s.Members {
 		switch in := instanceOn(r, member.Name); {
-		case !r.View.Nodes[id].Reachable || !r.View.Nodes[id].CaughtUp || member.Want != ferryman.WantActive:
+		case !r.View.Nodes[id].Reachable || !r.View.Nodes[id].CaughtUp || member.Want != model.WantActive:
 			return "", fmt.Errorf("%s is away", member.Name)
 		case major.IsReserve(id):
 			if in.Reserve == nil || in.Reserve.Checked.IsZero() || in.Reserve.Problem != "" {
@@ -148,7 +148,7 @@ func restingVersion(r ferryman.Report) (version string, err error) {
 }
 
 // rests waits until the cluster rests on a version, and verifies its data.
-func (m *majors) rests(t *testing.T, want debVersion) (r ferryman.Report) {
+func (m *majors) rests(t *testing.T, want debVersion) (r model.Report) {
 	t.Helper()
 	harness.PollFor(t, majorPatience, 250*time.Millisecond, "the cluster rests on "+want.number(), func() (err error) {
 		if r, err = m.report(t.Context()); err != nil {
@@ -165,7 +165,7 @@ func (m *majors) rests(t *testing.T, want debVersion) (r ferryman.Report) {
 
 // verify waits for a new write. On each node but the reserve it then looks for every acknowledged
 // row, checks pgbench's sums, and runs pg_amcheck.
-func (m *majors) verify(t *testing.T, r ferryman.Report) {
+func (m *majors) verify(t *testing.T, r model.Report) {
 	t.Helper()
 	before := len(m.written())
 	harness.Soon(t, "a write is acknowledged", func() error {

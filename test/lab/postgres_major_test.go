@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -103,7 +103,7 @@ func (g majorGuide) rehearses(t *testing.T) {
 }
 
 // checkExtensionsAndDisks checks what the primary has kept through a change of version.
-func (g majorGuide) checkExtensionsAndDisks(t *testing.T, r ferryman.Report, major string) {
+func (g majorGuide) checkExtensionsAndDisks(t *testing.T, r model.Report, major string) {
 	t.Helper()
 	host := harness.PrimaryHost(r)
 	got := g.executes(t, host, "set enable_seqscan = off", `select (select id from items order by v <-> '[7.1,7.1]' limit 1),
@@ -112,7 +112,7 @@ func (g majorGuide) checkExtensionsAndDisks(t *testing.T, r ferryman.Report, maj
 		t.Errorf("the extensions answer %q", got)
 	}
 	g.run(t, host, `test "$(readlink -f /var/lib/postgresql/*/main/pg_wal)" = /srv/wal; ls -d /srv/ts/PG_`+major+"_*")
-	g.backups(t, "a backup of version "+major, func(b *ferryman.BackupState) bool {
+	g.backups(t, "a backup of version "+major, func(b *model.BackupState) bool {
 		return hasBackup(b) && b.Create.Began.After(r.State.Major.Fenced) && b.Create.Error == ""
 	})
 }
@@ -121,7 +121,7 @@ func (g majorGuide) upgrades(t *testing.T) {
 	const installations = "journalctl -q -o short-unix -u 'ferryman-install@switch-*' | tail -n 1 | cut -d. -f1"
 	g.runBlock(t, "n3", g.upgrade)
 	r := g.rests(t, g.next)
-	if !r.State.Major.In(ferryman.MajorReversible) {
+	if !r.State.Major.In(model.MajorReversible) {
 		t.Fatalf("the upgrade is in phase %s, without a reserve", r.State.Major.Phase)
 	}
 	g.onAll(t, fmt.Sprintf("test $(%s) -le %d", installations, r.State.Major.Fenced.Unix()))
@@ -143,7 +143,7 @@ func (g majorGuide) undoes(t *testing.T) {
 
 func (g majorGuide) removesOldVersion(t *testing.T) {
 	g.runBlock(t, "n2", g.release)
-	g.reports(t, "the upgrade is complete", func(r ferryman.Report) bool { return r.State.Major.In(ferryman.MajorComplete) })
+	g.reports(t, "the upgrade is complete", func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) })
 	host := harness.Others(g.rests(t, g.next))[0]
 
 	// The command is killed once it has renamed the directories. Nothing may start then.

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -97,7 +97,7 @@ func (s postgresSite) restartPrimary(t *testing.T, e *harness.Recorder) {
 }
 
 // recovered waits until writes resume after a crash and the cluster is healthy.
-func (s postgresSite) recovered(t *testing.T, e *harness.Recorder, before ferryman.Report) ferryman.Report {
+func (s postgresSite) recovered(t *testing.T, e *harness.Recorder, before model.Report) model.Report {
 	t.Helper()
 	at := time.Now()
 	harness.Soon(t, "writes resume", func() error {
@@ -152,8 +152,8 @@ func (s postgresSite) recoversSlowly(t *testing.T, e *harness.Recorder) {
 	startup := s.run(t, host, // the status reports recovery just before this process exists
 		`timeout 60 sh -c "until pgrep -f '^postgres: .*startup'; do sleep 0.1; done"`)
 	start, began := s.property(t, host, instance, "InvocationID"), time.Now()
-	s.reports(t, "the recovery outlasts three leases", func(r ferryman.Report) bool {
-		return instanceOn(r, host).Work != nil && time.Since(began) > 3*ferryman.DefaultLeaseTTL.Std()
+	s.reports(t, "the recovery outlasts three leases", func(r model.Report) bool {
+		return instanceOn(r, host).Work != nil && time.Since(began) > 3*model.DefaultLeaseTTL.Std()
 	})
 	stop()
 	s.run(t, host, "kill -CONT "+startup)

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 	"ferryman/test/internal/random"
 )
@@ -82,7 +82,7 @@ func (c postgresCluster) stopAllAgents(t *testing.T, on random.Target) {
 		r, err := c.report(t.Context())
 		for id, m := range r.State.Members {
 			svc, _ := r.View.Nodes[id].Status.Service(r.State.Primary.Slot)
-			if m.Want != ferryman.WantActive || !svc.Instance.Healthy {
+			if m.Want != model.WantActive || !svc.Instance.Healthy {
 				return fmt.Errorf("%s is not back yet", m.Name)
 			}
 		}
@@ -113,7 +113,7 @@ func (c postgresCluster) pauseAndRestart(t *testing.T, on random.Target) {
 func (c postgresCluster) scheduledSwitchover(t *testing.T, on random.Target) {
 	to := c.candidate(t, on)
 	c.run(t, on.Primary, "ferryman switchover --yes --at +3s "+to)
-	c.reports(t, to+" is the primary", func(r ferryman.Report) bool {
+	c.reports(t, to+" is the primary", func(r model.Report) bool {
 		return harness.PrimaryHost(r) == to
 	})
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/random"
 )
 
@@ -31,7 +31,7 @@ func (c postgresCluster) faults() []random.Action {
 		{Name: "promote-scratch-copy", Do: c.promoteScratchCopy,
 			Conflicts: []string{"failing-archive", "slow-restore"}},
 		{Name: "promote-replica", Do: c.promoteReplica},
-		{Name: "change-max-connections", Do: c.edit(func(doc *ferryman.Document) {
+		{Name: "change-max-connections", Do: c.edit(func(doc *model.Document) {
 			if parameters := doc.Database.Parameters; parameters["max_connections"] == "120" {
 				parameters["max_connections"] = "80"
 			} else {

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/random"
 )
 
@@ -54,8 +54,8 @@ func (c postgresCluster) settings() []random.Action {
 				"hostssl all app,postgres samenet scram-sha-256"),
 			Revert: c.accessRules(),
 		},
-		c.nodeSetting(nodeSettings[0], ferryman.NodeSettings{NeverPromote: true}, nodeSettings),
-		c.nodeSetting(nodeSettings[1], ferryman.NodeSettings{FailoverPriority: 5}, nodeSettings),
+		c.nodeSetting(nodeSettings[0], model.NodeSettings{NeverPromote: true}, nodeSettings),
+		c.nodeSetting(nodeSettings[1], model.NodeSettings{FailoverPriority: 5}, nodeSettings),
 	})
 }
 
@@ -70,8 +70,8 @@ func withKind(kind random.Kind, actions []random.Action) []random.Action {
 func (c postgresCluster) parameters(name string, values map[string]string) random.Action {
 	return random.Action{
 		Name: name,
-		Do:   c.edit(func(doc *ferryman.Document) { maps.Copy(doc.Database.Parameters, values) }),
-		Revert: c.edit(func(doc *ferryman.Document) {
+		Do:   c.edit(func(doc *model.Document) { maps.Copy(doc.Database.Parameters, values) }),
+		Revert: c.edit(func(doc *model.Document) {
 			for parameter := range values {
 				delete(doc.Database.Parameters, parameter)
 			}
@@ -80,10 +80,10 @@ func (c postgresCluster) parameters(name string, values map[string]string) rando
 }
 
 func (c postgresCluster) accessRules(rules ...string) actionFunc {
-	return c.edit(func(doc *ferryman.Document) { doc.Database.Access = rules })
+	return c.edit(func(doc *model.Document) { doc.Database.Access = rules })
 }
 
-func (c postgresCluster) edit(edit func(*ferryman.Document)) actionFunc {
+func (c postgresCluster) edit(edit func(*model.Document)) actionFunc {
 	return func(t *testing.T, _ random.Target) { c.editDesired(t, edit) }
 }
 
@@ -97,16 +97,16 @@ func (c postgresCluster) roleDefault(name, parameter, value string) random.Actio
 }
 
 func (c postgresCluster) nodeSetting(
-	name string, settings ferryman.NodeSettings, conflicts []string,
+	name string, settings model.NodeSettings, conflicts []string,
 ) random.Action {
 	return random.Action{
 		Name:      name,
 		Conflicts: conflicts,
 		Do: func(t *testing.T, on random.Target) {
-			c.editDesired(t, func(doc *ferryman.Document) {
-				doc.NodeSettings = map[string]ferryman.NodeSettings{on.Replica: settings}
+			c.editDesired(t, func(doc *model.Document) {
+				doc.NodeSettings = map[string]model.NodeSettings{on.Replica: settings}
 			})
 		},
-		Revert: c.edit(func(doc *ferryman.Document) { doc.NodeSettings = nil }),
+		Revert: c.edit(func(doc *model.Document) { doc.NodeSettings = nil }),
 	}
 }

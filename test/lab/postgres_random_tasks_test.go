@@ -10,12 +10,12 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/random"
 )
 
 // detectionTime is longer than Ferryman takes to replace a primary that it considers hung.
-var detectionTime = 5 * ferryman.DefaultLeaseTTL.Std()
+var detectionTime = 5 * model.DefaultLeaseTTL.Std()
 
 // tasks returns routine DBA work, none of which may interrupt the application.
 func (c postgresCluster) tasks() []random.Action {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 	"ferryman/test/internal/random"
 )
@@ -51,11 +51,11 @@ func newPostgresCluster(t *testing.T) postgresCluster {
 			insert into writes values ($1); return true;
 		exception when read_only_sql_transaction then return false; end $$`)
 	// Ferryman takes over the hosts' stanza, and leaves their archive_command alone.
-	s.editDesired(t, func(d *ferryman.Document) {
-		d.Backups = &ferryman.BackupPolicy{VerifyEvery: ferryman.Never,
-			Repository: ferryman.Repository{Path: "/shared/pgbackrest", Name: "main", Unencrypted: true}}
+	s.editDesired(t, func(d *model.Document) {
+		d.Backups = &model.BackupPolicy{VerifyEvery: model.Never,
+			Repository: model.Repository{Path: "/shared/pgbackrest", Name: "main", Unencrypted: true}}
 	})
-	s.backups(t, "the repository is taken over", func(b *ferryman.BackupState) bool { return b.Create.Step != 0 })
+	s.backups(t, "the repository is taken over", func(b *model.BackupState) bool { return b.Create.Step != 0 })
 	return postgresCluster{s}
 }
 
@@ -134,11 +134,11 @@ func (postgresCluster) Rows(ctx context.Context, node string) (map[int64]bool, e
 }
 
 // editDesired publishes the next generation of the desired state and waits for its rollout.
-func (s postgresSite) editDesired(t *testing.T, edit func(*ferryman.Document)) {
+func (s postgresSite) editDesired(t *testing.T, edit func(*model.Document)) {
 	t.Helper()
 	doc := s.now(t).State.Accepted.Document
 	doc.Generation++
-	doc.Rollout = ferryman.Policy{Canary: new(0), MinHealthy: ferryman.Duration(time.Second)}
+	doc.Rollout = model.Policy{Canary: new(0), MinHealthy: model.Duration(time.Second)}
 	if doc.Database.Parameters == nil {
 		doc.Database.Parameters = map[string]string{}
 	}
@@ -150,12 +150,12 @@ func (s postgresSite) editDesired(t *testing.T, edit func(*ferryman.Document)) {
 	for _, host := range labHosts {
 		s.put(t, host, map[string]string{"/etc/ferryman/desired.yaml": string(encoded)})
 	}
-	s.reports(t, "the desired state is accepted", func(r ferryman.Report) bool {
+	s.reports(t, "the desired state is accepted", func(r model.Report) bool {
 		return r.State.Accepted.Document.Generation == doc.Generation
 	})
 	// A rollout that was rolled back also ends in a healthy cluster.
-	part := s.whole(t).State.Rollout.Part(ferryman.PartDatabase)
-	if part.Status != ferryman.PartComplete {
+	part := s.whole(t).State.Rollout.Part(model.PartDatabase)
+	if part.Status != model.PartComplete {
 		t.Fatalf("rollout of generation %d is %s", doc.Generation, part.Status)
 	}
 }

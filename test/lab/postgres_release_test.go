@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -48,8 +48,8 @@ func TestPostgreSQLFromReleaseOnHosts(t *testing.T) {
 func (s postgresSite) upgradeAgents(t *testing.T, writes *harness.Recorder) {
 	before, began := s.whole(t), time.Now()
 	s.onEach(t, aptKeep+"./new.deb")
-	s.editDesired(t, func(doc *ferryman.Document) { doc.Agent.RestartGeneration++ })
-	s.reports(t, "the state format is raised", func(r ferryman.Report) bool {
+	s.editDesired(t, func(doc *model.Document) { doc.Agent.RestartGeneration++ })
+	s.reports(t, "the state format is raised", func(r model.Report) bool {
 		return r.State.Format == state.Format
 	})
 	after := s.whole(t)

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -101,7 +101,7 @@ func (s postgresSite) found(t *testing.T, every, first, others string) {
 
 // wants has the next generation of the page's document accepted, with more of the database in it,
 // and returns when the cluster has arrived there.
-func (s postgresSite) wants(t *testing.T, database string) ferryman.Report {
+func (s postgresSite) wants(t *testing.T, database string) model.Report {
 	t.Helper()
 	next := s.now(t).State.Accepted.Document.Generation + 1
 	for _, h := range labHosts {
@@ -137,7 +137,7 @@ func (s postgresSite) takesNoWrites(t *testing.T, host, when string) {
 		if inRecovery == "f" {
 			t.Fatalf("%s is writable %s", host, when)
 		}
-		if inRecovery != "t" && time.Since(began) < ferryman.DefaultLeaseTTL.Std() {
+		if inRecovery != "t" && time.Since(began) < model.DefaultLeaseTTL.Std() {
 			return errors.New(inRecovery)
 		}
 		return nil
@@ -146,14 +146,14 @@ func (s postgresSite) takesNoWrites(t *testing.T, host, when string) {
 
 // succeeded is that of any site. After three failovers within minutes the next one takes a person's
 // word.
-func (s postgresSite) succeeded(t *testing.T, e *harness.Recorder, before ferryman.Report) ferryman.Report {
+func (s postgresSite) succeeded(t *testing.T, e *harness.Recorder, before model.Report) model.Report {
 	t.Helper()
 	harness.Soon(t, "a failover, or the question whether there is to be one", func() error {
 		r, err := s.report(t.Context())
 		if err != nil || r.State.Primary.Epoch != before.State.Primary.Epoch {
 			return err
 		}
-		if !slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == "flapping" }) {
+		if !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "flapping" }) {
 			return errors.New("neither yet")
 		}
 		said, err := s.try(harness.Others(before)[0], "ferryman", "failover")
@@ -204,7 +204,7 @@ func (s site) prints(t *testing.T, host, command, pattern string) {
 }
 
 // reports waits for a report of which something is true.
-func (s site) reports(t *testing.T, what string, is func(ferryman.Report) bool) (r ferryman.Report) {
+func (s site) reports(t *testing.T, what string, is func(model.Report) bool) (r model.Report) {
 	t.Helper()
 	harness.Soon(t, what, func() (err error) {
 		if r, err = s.report(t.Context()); err == nil && !is(r) {
@@ -216,23 +216,23 @@ func (s site) reports(t *testing.T, what string, is func(ferryman.Report) bool) 
 }
 
 // waitsWith is true of a report whose plan waits for that reason.
-func waitsWith(code string) func(ferryman.Report) bool {
-	return func(r ferryman.Report) bool {
-		return slices.ContainsFunc(r.Decision.Waits, func(w ferryman.Wait) bool { return w.Code == code })
+func waitsWith(code string) func(model.Report) bool {
+	return func(r model.Report) bool {
+		return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == code })
 	}
 }
 
 // instanceOn is what the engine of a host says in a report.
-func instanceOn(r ferryman.Report, host string) ferryman.Instance {
+func instanceOn(r model.Report, host string) model.Instance {
 	m, _ := r.State.Member(host)
 	db, _ := r.View.Nodes[m.ID].Status.Service(r.State.Primary.Slot)
 	return db.Instance
 }
 
 // eventsBetween are the texts of the events that a later report has and an earlier one has not.
-func eventsBetween(before, after ferryman.Report) string {
+func eventsBetween(before, after model.Report) string {
 	last := before.State.Events[len(before.State.Events)-1].Seq
-	after.State.Events = slices.DeleteFunc(slices.Clone(after.State.Events), func(e ferryman.Event) bool {
+	after.State.Events = slices.DeleteFunc(slices.Clone(after.State.Events), func(e model.Event) bool {
 		return e.Seq <= last
 	})
 	return harness.EventLog(after)

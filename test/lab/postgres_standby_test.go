@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -59,10 +59,10 @@ func (s *twoSites) setStandby(t *testing.T, hosts []string, block string) {
 }
 
 // await returns the first report of a host's cluster that satisfies done.
-func (s *twoSites) await(t *testing.T, host, what string, done func(ferryman.Report) bool) (r ferryman.Report) {
+func (s *twoSites) await(t *testing.T, host, what string, done func(model.Report) bool) (r model.Report) {
 	t.Helper()
 	harness.Poll(t, time.Second, what, func() error {
-		r = ferryman.Report{}
+		r = model.Report{}
 		out, err := s.try(host, "sh", "-c", "ferryman status -o json 2>/dev/null")
 		if err == nil && json.Unmarshal([]byte(out), &r) == nil && done(r) {
 			return nil
@@ -73,12 +73,12 @@ func (s *twoSites) await(t *testing.T, host, what string, done func(ferryman.Rep
 	return r
 }
 
-func acceptsWrites(r ferryman.Report) bool {
-	return r.State.Primary.Epoch > 0 && r.AssessWrites().Status == ferryman.WritesAvailable
+func acceptsWrites(r model.Report) bool {
+	return r.State.Primary.Epoch > 0 && r.AssessWrites().Status == model.WritesAvailable
 }
 
 // insert adds a row on the primary of a host's cluster, and returns the report that named it.
-func (s *twoSites) insert(t *testing.T, host string, n int) ferryman.Report {
+func (s *twoSites) insert(t *testing.T, host string, n int) model.Report {
 	t.Helper()
 	r := s.await(t, host, "writes are available", acceptsWrites)
 	s.executes(t, harness.PrimaryHost(r), "create table if not exists kept (n int)", fmt.Sprintf("insert into kept values (%d)", n))
@@ -172,7 +172,7 @@ func (s *twoSites) create(t *testing.T) {
 		s.types(t, host, strings.ReplaceAll(page[2], "TOKEN", s.token(t)))
 	}
 	s.insert(t, s.east[0], 1)
-	s.await(t, s.east[0], "the first backup", func(r ferryman.Report) bool {
+	s.await(t, s.east[0], "the first backup", func(r model.Report) bool {
 		return r.State.Backups != nil && hasBackup(r.State.Backups)
 	})
 
@@ -195,18 +195,18 @@ func (s *twoSites) create(t *testing.T) {
 
 func (s *twoSites) sourceFailsOver(t *testing.T) {
 	s.standbysHave(t, without(s.east, harness.PrimaryHost(s.await(t, s.east[0], "a primary", acceptsWrites))), "1 2")
-	before := s.await(t, s.east[0], "automatic failover", func(r ferryman.Report) bool {
+	before := s.await(t, s.east[0], "automatic failover", func(r model.Report) bool {
 		lease := r.State.Primary.Lease
 		return lease != nil && lease.Enforced && len(r.View.Raft) == 3 && !r.State.Rollout.Open() &&
 			!slices.ContainsFunc(s.east, func(host string) bool {
 				m, _ := r.State.Member(host)
-				return r.View.Raft[m.ID] != ferryman.Voter
+				return r.View.Raft[m.ID] != model.Voter
 			})
 	})
 	lost := harness.PrimaryHost(before)
 	other := without(s.east, lost)[0]
 	s.lab(t, "kill", lost)
-	s.await(t, other, "the failover", func(r ferryman.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
+	s.await(t, other, "the failover", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
 	s.insert(t, other, 3)
 	s.standbysHave(t, s.west, "1 2 3")
 	s.lab(t, "start", lost)
@@ -229,19 +229,19 @@ func (s *twoSites) switchSites(t *testing.T) {
 		checksAnswer(t, host, standbyChecks)
 		s.comesTrue(t, host, "select count(*) = 0 from pg_replication_slots")
 	}
-	r := s.await(t, s.west[0], "the promoted cluster's backup", func(r ferryman.Report) bool {
+	r := s.await(t, s.west[0], "the promoted cluster's backup", func(r model.Report) bool {
 		return r.State.Backups.Create.Step > 0 && hasBackup(r.State.Backups)
 	})
 	t.Log(s.says(t, s.west[0], "backups list"), "\n", harness.EventLog(r))
 }
 
 func (s *twoSites) standbyLosesLeader(t *testing.T) {
-	before := s.await(t, s.east[0], "a leader", func(r ferryman.Report) bool { return r.View.Self != "" })
+	before := s.await(t, s.east[0], "a leader", func(r model.Report) bool { return r.View.Self != "" })
 	lost := before.State.Members[before.View.Self].Name
 	others := without(s.east, lost)
 	s.lab(t, "kill", lost)
-	s.await(t, others[0], "another leader", func(r ferryman.Report) bool {
-		return r.View.Self != "" && r.View.Self != before.View.Self && r.AssessWrites().Code == ferryman.CodeStandby
+	s.await(t, others[0], "another leader", func(r model.Report) bool {
+		return r.View.Self != "" && r.View.Self != before.View.Self && r.AssessWrites().Code == model.CodeStandby
 	})
 	s.insert(t, s.west[0], 6)
 	s.standbysHave(t, others, "1 2 3 4 5 6")
@@ -257,15 +257,15 @@ func (s *twoSites) sourceIsLost(t *testing.T) {
 	s.prints(t, s.east[0], "events", "MISSING here: the last transaction replicated from the source cluster was committed at")
 	s.standbysHave(t, without(s.east, harness.PrimaryHost(r)), "1 2 3 4 5 6 7")
 
-	s.await(t, s.east[0], "the takeover of the repository", func(r ferryman.Report) bool { return r.State.Backups.HasOwned() })
+	s.await(t, s.east[0], "the takeover of the repository", func(r model.Report) bool { return r.State.Backups.HasOwned() })
 	s.lab(t, "start", s.west[0])
-	s.await(t, s.west[0], "the fence of the former site", func(r ferryman.Report) bool {
+	s.await(t, s.west[0], "the fence of the former site", func(r model.Report) bool {
 		return r.State.Standby != nil && r.State.ReplacedBy != ""
 	})
 	s.setStandby(t, s.west, strings.Replace(s.yamlBlocks(t, "Switching sites")[0], west, east, 1))
 	s.standbysHave(t, s.west, "1 2 3 4 5 6 7")
-	s.await(t, s.west[0], "the lost writes are preserved", func(r ferryman.Report) bool {
-		return slices.ContainsFunc(r.View.Nodes[r.View.Self].Status.Services, func(db ferryman.ServiceStatus) bool {
+	s.await(t, s.west[0], "the lost writes are preserved", func(r model.Report) bool {
+		return slices.ContainsFunc(r.View.Nodes[r.View.Self].Status.Services, func(db model.ServiceStatus) bool {
 			return len(db.Instance.SetAside) == 1
 		})
 	})

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -121,7 +121,7 @@ func (s postgresSite) besideAStuckStandby(t *testing.T, e *harness.Recorder) {
 	_, resume := s.suspends(t, harness.Others(before)[1], walReceiver)
 	s.executes(t, host, segments(4)...)
 	t.Logf("no write was acknowledged for %s", s.handsOver(t, e, harness.Others(before)[0]))
-	s.reports(t, host+" follows", func(r ferryman.Report) bool { return instanceOn(r, host).Streaming })
+	s.reports(t, host+" follows", func(r model.Report) bool { return instanceOn(r, host).Streaming })
 	resume()
 }
 
@@ -136,7 +136,7 @@ func (s postgresSite) archiveHangs(t *testing.T, host string) (drain func()) {
 	resume := s.meanwhile(t, host, "touch /srv/archive-hangs", "rm /srv/archive-hangs")
 	s.executes(t, host, segments(3)...)
 	backlog := s.run(t, host, "basename -s .ready "+pgData+"/pg_wal/archive_status/*.ready")
-	s.reports(t, "the backlog is told", func(r ferryman.Report) bool {
+	s.reports(t, "the backlog is told", func(r model.Report) bool {
 		d := instanceOn(r, host).Detail
 		return d != nil && d.Archive != nil && d.Archive.Waiting >= 3
 	})

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -112,13 +112,13 @@ func (m minors) edits(t *testing.T, script string) {
 
 func (m minors) accepted(t *testing.T, generation uint64) {
 	t.Helper()
-	m.reports(t, "the document is accepted", func(r ferryman.Report) bool {
+	m.reports(t, "the document is accepted", func(r model.Report) bool {
 		return r.State.Accepted.Document.Generation == generation
 	})
 }
 
 // arrives waits until so many nodes run a version, and then one more, up to all.
-func (m minors) arrives(t *testing.T, version string) ferryman.Report {
+func (m minors) arrives(t *testing.T, version string) model.Report {
 	t.Helper()
 	for want := 1; want <= len(labHosts); want++ {
 		harness.Soon(t, fmt.Sprintf("%d nodes run %s", want, version), func() error {
@@ -156,11 +156,11 @@ func (m minors) rolls(t *testing.T, e *harness.Recorder, version string, begin f
 	for _, st := range after.State.Ledger {
 		switch {
 		case st.ID <= before.State.LastStep:
-		case st.Op == ferryman.OpPromote:
+		case st.Op == model.OpPromote:
 			order = append(order, "switchover")
-		case st.Op == ferryman.OpSwitch && st.Node == before.State.Primary.Node:
+		case st.Op == model.OpSwitch && st.Node == before.State.Primary.Node:
 			order = append(order, "old primary")
-		case st.Op == ferryman.OpSwitch:
+		case st.Op == model.OpSwitch:
 			order = append(order, "replica")
 		}
 	}
@@ -266,7 +266,7 @@ func (m minors) quarantined(t *testing.T, version string) {
 	t.Helper()
 	all := m.now(t).State.Quarantined
 	for _, q := range all {
-		if q.Key == ferryman.ReleaseKey("postgresql", version) {
+		if q.Key == model.ReleaseKey("postgresql", version) {
 			return
 		}
 	}
@@ -317,13 +317,13 @@ func (m minors) reverts(t *testing.T, e *harness.Recorder, version, release stri
 		t.Errorf("rollout status ends well: %s", said)
 	}
 	after := m.whole(t)
-	part := after.State.Rollout.Part(ferryman.PartDatabase)
+	part := after.State.Rollout.Part(model.PartDatabase)
 	t.Logf("%s after %s; no write was acknowledged for %s: %s",
 		part.Status, time.Since(at).Round(time.Second), m.gapSince(e, at), part.Reason)
 	m.quarantined(t, version)
 	tried := m.servers().touched(t)
 	maps.DeleteFunc(tried, func(host, now string) bool { return now == was[host] })
-	if part.Status != ferryman.PartReverted || len(tried) != 1 || tried[harness.PrimaryHost(before)] != "" {
+	if part.Status != model.PartReverted || len(tried) != 1 || tried[harness.PrimaryHost(before)] != "" {
 		t.Errorf("it is %s, and touched %v; want it reverted on one replica\n%s",
 			part.Status, tried, harness.EventLog(after))
 	}

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -133,7 +133,7 @@ func (s site) formPostgreSQL(t *testing.T) {
 }
 
 // inForce waits until the database holds a lease.
-func (s site) inForce(t *testing.T) (seen ferryman.Report) {
+func (s site) inForce(t *testing.T) (seen model.Report) {
 	t.Helper()
 	defer func() {
 		if t.Failed() {

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 	"ferryman/test/internal/random"
 )
@@ -74,7 +74,7 @@ func (f hostFaults) struck(on random.Target) string {
 	return hosts[on.Choice%len(hosts)]
 }
 
-func (f hostFaults) healthy(r ferryman.Report) error {
+func (f hostFaults) healthy(r model.Report) error {
 	if !f.hasPrimary() {
 		return ndbSettled(r)
 	}
@@ -83,7 +83,7 @@ func (f hostFaults) healthy(r ferryman.Report) error {
 }
 
 // awaitReport polls the leader's report, for long enough to outlast the delays between repairs.
-func (f hostFaults) awaitReport(t *testing.T, what string, check func(ferryman.Report) error) (r ferryman.Report) {
+func (f hostFaults) awaitReport(t *testing.T, what string, check func(model.Report) error) (r model.Report) {
 	t.Helper()
 	harness.PollFor(t, 3*time.Minute, 250*time.Millisecond, what, func() (err error) {
 		if r, err = f.report(t.Context()); err == nil {
@@ -94,7 +94,7 @@ func (f hostFaults) awaitReport(t *testing.T, what string, check func(ferryman.R
 	return r
 }
 
-func (f hostFaults) settle(t *testing.T) ferryman.Report {
+func (f hostFaults) settle(t *testing.T) model.Report {
 	t.Helper()
 	return f.awaitReport(t, "the cluster is healthy", f.healthy)
 }
@@ -105,7 +105,7 @@ func (f hostFaults) restarting(t *testing.T, hosts []string, do func()) {
 	t.Helper()
 	before := f.now(t)
 	do()
-	f.awaitReport(t, "the restarted agents have reported", func(r ferryman.Report) error {
+	f.awaitReport(t, "the restarted agents have reported", func(r model.Report) error {
 		for _, host := range hosts {
 			id := harness.StatusOf(t, r, host).BootID
 			if id == "" || id == harness.StatusOf(t, before, host).BootID {
@@ -181,7 +181,7 @@ func (f hostFaults) dnsOutage(t *testing.T, on random.Target) {
 	}
 	f.prints(t, on.Replica, "status", "DNS .*"+strings.Join(slices.Sorted(slices.Values(f.hosts())), ", "))
 	dns.silent.Store(0)
-	f.reports(t, "the status notices that DNS works", func(r ferryman.Report) bool {
+	f.reports(t, "the status notices that DNS works", func(r model.Report) bool {
 		for _, v := range r.View.Nodes {
 			if strings.Contains(strings.Join(v.Status.Problems, " "), "DNS") {
 				return false
@@ -264,7 +264,7 @@ func (f hostFaults) move(t *testing.T, on random.Target, hosts ...string) {
 // awaitAddresses waits until the cluster is healthy with the hosts' agents at the given addresses.
 func (f hostFaults) awaitAddresses(t *testing.T, hosts []string, address func(host string) string) {
 	t.Helper()
-	f.awaitReport(t, "the cluster is healthy at the new addresses", func(r ferryman.Report) error {
+	f.awaitReport(t, "the cluster is healthy at the new addresses", func(r model.Report) error {
 		for _, host := range hosts {
 			if m, _ := r.State.Member(host); m.Address != address(host) {
 				return fmt.Errorf("%s is recorded at %s", host, m.Address)

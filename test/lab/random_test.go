@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 	"ferryman/test/internal/random"
 )
@@ -41,7 +41,7 @@ func (s site) Converged(ctx context.Context) (random.Roles, error) {
 
 // allowFailover gives the confirmation that is required after three failovers in ten minutes.
 // Callers poll, so a failed attempt is repeated.
-func (s site) allowFailover(r ferryman.Report) {
+func (s site) allowFailover(r model.Report) {
 	if waitsWith("flapping")(r) {
 		_, _ = s.try(harness.NameOf(r, r.View.Self), "ferryman", "failover")
 	}
@@ -53,9 +53,9 @@ func (s site) Writable(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	switch r.Writes.Status {
-	case ferryman.WritesAvailable:
+	case model.WritesAvailable:
 		return true, nil
-	case ferryman.WritesUnavailable:
+	case model.WritesUnavailable:
 		return false, nil
 	}
 	return false, fmt.Errorf("write status is %q: %s", r.Writes.Status, r.Writes.Reason)
@@ -76,7 +76,7 @@ func (s site) awaitCommit(t *testing.T, on random.Target, delay time.Duration) {
 // outlastLease waits for a commit after the current lease would have expired.
 func (s site) outlastLease(t *testing.T, on random.Target) {
 	t.Helper()
-	s.awaitCommit(t, on, 2*ferryman.DefaultLeaseTTL.Std())
+	s.awaitCommit(t, on, 2*model.DefaultLeaseTTL.Std())
 }
 
 // candidate returns a replica that may be promoted.

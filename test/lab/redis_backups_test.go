@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/internal/s3test"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -51,7 +51,7 @@ func TestRedisBackupsOnHosts(t *testing.T) {
 			server.Endpoint, s3test.Region, s3test.Bucket)
 	s.put(t, "api", map[string]string{"/etc/ferryman/next.yaml": desired})
 	s.run(t, "api", "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml")
-	r := s.backups(t, "the first backup is verified", func(b *ferryman.BackupState) bool {
+	r := s.backups(t, "the first backup is verified", func(b *model.BackupState) bool {
 		return b.Verified != nil
 	})
 	backup := r.State.Backups.Verified.Backup

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -25,7 +25,7 @@ func (p *released) refused(t *testing.T, e *harness.Recorder, begin func() (said
 	took := time.Since(at)
 	r := p.now(t)
 	for _, st := range r.State.Ledger {
-		if st.ID > last && st.Op != ferryman.OpStage && st.Op != ferryman.OpPreflight && st.Op != ferryman.OpTransfer && st.Rule != ferryman.RuleRepair {
+		if st.ID > last && st.Op != model.OpStage && st.Op != model.OpPreflight && st.Op != model.OpTransfer && st.Rule != model.RuleRepair {
 			t.Errorf("step %d is %s on %s", st.ID, st.Op, harness.NameOf(r, st.Node))
 		}
 	}
@@ -38,10 +38,10 @@ func (p *released) refused(t *testing.T, e *harness.Recorder, begin func() (said
 
 // reverted waits until a part is permanently refused, for a reason that has all of
 // the words, and returns it.
-func (p *released) reverted(t *testing.T, part ferryman.Part, words ...string) string {
+func (p *released) reverted(t *testing.T, part model.Part, words ...string) string {
 	t.Helper()
-	r := p.until(t, string(part)+" are refused", func(r ferryman.Report) error {
-		if pp := r.State.Rollout.Part(part); pp.Status != ferryman.PartReverted {
+	r := p.until(t, string(part)+" are refused", func(r model.Report) error {
+		if pp := r.State.Rollout.Part(part); pp.Status != model.PartReverted {
 			return fmt.Errorf("they are %s: %s", pp.Status, pp.Reason)
 		}
 		return nil
@@ -52,7 +52,7 @@ func (p *released) reverted(t *testing.T, part ferryman.Part, words ...string) s
 			t.Errorf("the reason is %q, want %q in it", reason, word)
 		}
 	}
-	return ferryman.Brief(reason)
+	return model.Brief(reason)
 }
 
 // stagedNowhere asserts that each host refused a release by itself.
@@ -73,7 +73,7 @@ func (p *released) stagedNowhere(t *testing.T, since uint64, engine, word string
 // blocked waits until each of the hosts is waited for by words of its own.
 func (p *released) blocked(t *testing.T, hosts map[string]string) (said string) {
 	t.Helper()
-	p.until(t, "it is blocked", func(r ferryman.Report) error {
+	p.until(t, "it is blocked", func(r model.Report) error {
 		said = ""
 		for host, words := range hosts {
 			found := false
@@ -99,7 +99,7 @@ func (p *packaged) refusedOn(t *testing.T, since uint64, host, words string) {
 	r := p.now(t)
 	var said []string
 	for _, st := range r.State.Ledger {
-		if st.ID > since && st.Op == ferryman.OpStage && harness.NameOf(r, st.Node) == host && st.Outcome != nil {
+		if st.ID > since && st.Op == model.OpStage && harness.NameOf(r, st.Node) == host && st.Outcome != nil {
 			said = append(said, st.Outcome.Reason)
 		}
 	}
@@ -114,7 +114,7 @@ func (p *packaged) refusedOn(t *testing.T, since uint64, host, words string) {
 func (p *packaged) compromised(t *testing.T, e *harness.Recorder) {
 	p.run(t, "api", "cp /etc/ferryman/desired.json /etc/ferryman/older.json")
 	p.publish(t, p.version)
-	p.ends(t, ferryman.PartComplete)
+	p.ends(t, model.PartComplete)
 	p.run(t, "api", `cd /etc/ferryman; ferryman desired keygen --out stranger >/dev/null
 		sed 's/^generation: .*/generation: 99/; s/restartGeneration: 0/restartGeneration: 1/' desired.yaml >false.yaml`)
 	p.refused(t, e, func() string {
@@ -153,7 +153,7 @@ func (p *packaged) absent(t *testing.T, e *harness.Recorder) {
 	p.stagedNowhere(t, last, "redis", "no package repository")
 	p.refusedOn(t, last, "n3", "not all repositories could be refreshed")
 	p.publish(t, was)
-	if r := p.ends(t, ferryman.PartComplete); len(r.State.Quarantined) > 0 {
+	if r := p.ends(t, model.PartComplete); len(r.State.Quarantined) > 0 {
 		t.Errorf("in quarantine: %+v", r.State.Quarantined)
 	}
 }
@@ -177,7 +177,7 @@ func (p *packaged) brokenManagers(t *testing.T, e *harness.Recorder) {
 		return p.blocked(t, says)
 	})
 	p.publish(t, olderRedis)
-	r := p.ends(t, ferryman.PartComplete)
+	r := p.ends(t, model.PartComplete)
 	if q, ok := r.State.Quarantined[packageOf(newerRedis).Digest()]; ok {
 		t.Errorf("the release is in quarantine: %+v", q)
 	}
@@ -214,7 +214,7 @@ func (p *packaged) otherBytes(t *testing.T, e *harness.Recorder) {
 	p.run(t, "n3", "rm /srv/more/redis-server_*"+strings.TrimPrefix(otherRedis, "5:")+"_*")
 	p.refused(t, e, func() string {
 		p.publish(t, otherRedis)
-		return p.reverted(t, ferryman.PartAgents, "sha256") + "; " + p.reverted(t, ferryman.PartDatabase, "package repository")
+		return p.reverted(t, model.PartAgents, "sha256") + "; " + p.reverted(t, model.PartDatabase, "package repository")
 	})
 	p.agent = ""
 	p.stagedNowhere(t, last, "ferryman", "sha256")
@@ -233,14 +233,14 @@ func (p *packaged) downgrade(t *testing.T, e *harness.Recorder) {
 	p.refused(t, e, func() string {
 		p.publish(t, oldRedis)
 		said := p.blocked(t, map[string]string{"n3": "not enough disk space: the file system of /var/lib/ferryman-install/kept has 8 MiB free"})
-		p.until(t, "it is tried more often than what proves something", func(r ferryman.Report) error {
+		p.until(t, "it is tried more often than what proves something", func(r model.Report) error {
 			if n := p.tried(r, last, "n3"); n <= 3 {
 				return fmt.Errorf("it was tried %d times", n)
 			}
 			return nil
 		})
 		p.run(t, "n3", "umount /var/lib/ferryman-install/kept")
-		p.until(t, "it is staged on n3", func(r ferryman.Report) error {
+		p.until(t, "it is staged on n3", func(r model.Report) error {
 			if !slices.Contains(harness.StatusOf(t, r, "n3").Staged, packageOf(oldRedis).Digest()) {
 				return errors.New("it is not")
 			}
@@ -249,13 +249,13 @@ func (p *packaged) downgrade(t *testing.T, e *harness.Recorder) {
 		return said + "; " + p.blocked(t, map[string]string{primary: "cannot load the RDB format of Redis 7.0; specify Redis 7.0 or newer"})
 	})
 	p.publish(t, olderRedis)
-	p.ends(t, ferryman.PartComplete)
+	p.ends(t, model.PartComplete)
 }
 
 // tried counts how often a host was to stage something.
-func (p *packaged) tried(r ferryman.Report, since uint64, host string) (n int) {
+func (p *packaged) tried(r model.Report, since uint64, host string) (n int) {
 	for _, st := range r.State.Ledger {
-		if st.ID > since && st.Op == ferryman.OpStage && harness.NameOf(r, st.Node) == host {
+		if st.ID > since && st.Op == model.OpStage && harness.NameOf(r, st.Node) == host {
 			n++
 		}
 	}
@@ -302,9 +302,9 @@ func (p *packaged) rebooted(t *testing.T, e *harness.Recorder) {
 	at := time.Now()
 	p.mend(t)
 	var host string
-	before := p.until(t, "a host is carried", func(r ferryman.Report) error {
+	before := p.until(t, "a host is carried", func(r model.Report) error {
 		for _, st := range r.State.Ledger {
-			if st.ID > last && st.Op == ferryman.OpStart && st.Rule == ferryman.RuleUpgrade {
+			if st.ID > last && st.Op == model.OpStart && st.Rule == model.RuleUpgrade {
 				host = harness.NameOf(r, st.Node)
 				return nil
 			}
@@ -312,7 +312,7 @@ func (p *packaged) rebooted(t *testing.T, e *harness.Recorder) {
 		return errors.New("none is")
 	})
 	_, away := p.reboot(t, before, host)
-	p.ends(t, ferryman.PartComplete)
+	p.ends(t, model.PartComplete)
 	r := p.whole(t)
 	for _, h := range labHosts {
 		if got := harness.StatusOf(t, r, h).Services[0].Launched.RestartGeneration; got != uint64(p.restarts) {

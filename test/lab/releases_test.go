@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -68,7 +68,7 @@ releases:
 }
 
 // until waits for something of the generation that was published last.
-func (p *released) until(t *testing.T, what string, f func(ferryman.Report) error) (seen ferryman.Report) {
+func (p *released) until(t *testing.T, what string, f func(model.Report) error) (seen model.Report) {
 	t.Helper()
 	defer func() {
 		if t.Failed() {
@@ -88,10 +88,10 @@ func (p *released) until(t *testing.T, what string, f func(ferryman.Report) erro
 	return seen
 }
 
-func (p *released) ends(t *testing.T, status ferryman.PartStatus) ferryman.Report {
+func (p *released) ends(t *testing.T, status model.PartStatus) model.Report {
 	t.Helper()
-	return p.until(t, "the rollout is "+string(status), func(r ferryman.Report) error {
-		if part := r.State.Rollout.Part(ferryman.PartDatabase); part.Status != status {
+	return p.until(t, "the rollout is "+string(status), func(r model.Report) error {
+		if part := r.State.Rollout.Part(model.PartDatabase); part.Status != status {
 			return fmt.Errorf("it is %s: %s", part.Status, part.Reason)
 		}
 		return nil
@@ -128,10 +128,10 @@ func (p *released) counted() string {
 }
 
 // agentStarts counts the steps by which agents started databases since one.
-func agentStarts(r ferryman.Report, since uint64) map[string]int {
+func agentStarts(r model.Report, since uint64) map[string]int {
 	out := map[string]int{}
 	for _, st := range r.State.Ledger {
-		if st.ID > since && st.Op == ferryman.OpStart && !st.Open() {
+		if st.ID > since && st.Op == model.OpStart && !st.Open() {
 			out[harness.NameOf(r, st.Node)]++
 		}
 	}

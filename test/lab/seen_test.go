@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -460,7 +460,7 @@ func (s site) carriedBack(t *testing.T, _ *harness.Recorder) {
 	r = s.now(t)
 	failed := map[string]float64{}
 	for _, st := range r.State.Ledger {
-		if st.Op == ferryman.OpConfigure && !st.Open() && st.Outcome.Status == ferryman.StatusFailed {
+		if st.Op == model.OpConfigure && !st.Open() && st.Outcome.Status == model.StatusFailed {
 			failed[harness.NameOf(r, st.Node)]++
 		}
 	}

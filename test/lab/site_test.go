@@ -20,10 +20,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/rpc"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -287,7 +287,7 @@ func (s site) voting(t *testing.T) func() map[string]time.Time {
 				continue
 			}
 			for id, m := range r.State.Members {
-				if _, known := votes[m.Name]; !known && r.View.Raft[id] == ferryman.Voter && r.View.Nodes[id].CaughtUp {
+				if _, known := votes[m.Name]; !known && r.View.Raft[id] == model.Voter && r.View.Nodes[id].CaughtUp {
 					votes[m.Name] = time.Now()
 				}
 			}
@@ -304,7 +304,7 @@ func (s site) voting(t *testing.T) func() map[string]time.Time {
 }
 
 // report is what the leader knows, from whichever agent answers.
-func (s site) report(ctx context.Context) (ferryman.Report, error) {
+func (s site) report(ctx context.Context) (model.Report, error) {
 	failed := []error{errors.New("no host has a report")}
 	for _, h := range labHosts {
 		leader, err := os.ReadFile(filepath.Join("/run/lab", h, "leader"))
@@ -317,11 +317,11 @@ func (s site) report(ctx context.Context) (ferryman.Report, error) {
 		}
 		failed = append(failed, fmt.Errorf("%s: %w", h, err))
 	}
-	return ferryman.Report{}, errors.Join(failed...)
+	return model.Report{}, errors.Join(failed...)
 }
 
 // now is a report, once a leader answers.
-func (s site) now(t *testing.T) (r ferryman.Report) {
+func (s site) now(t *testing.T) (r model.Report) {
 	t.Helper()
 	harness.Eventually(t, "a leader answers", func() (err error) {
 		r, err = s.report(t.Context())
@@ -330,12 +330,12 @@ func (s site) now(t *testing.T) (r ferryman.Report) {
 	return r
 }
 
-func askSocket(ctx context.Context, socket string) (ferryman.Report, error) {
+func askSocket(ctx context.Context, socket string) (model.Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	c, err := rpc.DialControl(socket)
 	if err != nil {
-		return ferryman.Report{}, err
+		return model.Report{}, err
 	}
 	defer c.Close()
 	return c.Report(ctx)
@@ -343,9 +343,9 @@ func askSocket(ctx context.Context, socket string) (ferryman.Report, error) {
 
 // whole waits until all nodes vote and have caught up, all databases but one
 // stream from that one, and its loss would be answered.
-func (s site) whole(t *testing.T) ferryman.Report {
+func (s site) whole(t *testing.T) model.Report {
 	t.Helper()
-	var seen ferryman.Report
+	var seen model.Report
 	defer func() {
 		if t.Failed() {
 			t.Log(harness.EventLog(seen))
@@ -363,18 +363,18 @@ func (s site) whole(t *testing.T) ferryman.Report {
 }
 
 // wholeness is what guarded says, of the version that the hosts happen to have.
-func wholeness(r ferryman.Report) error {
+func wholeness(r model.Report) error {
 	if r.State.Accepted == nil {
 		return errors.New("no document is accepted")
 	}
 	doc, p := r.State.Accepted.Document, r.State.Primary
 	svc, _ := r.View.Nodes[p.Node].Status.Service(p.Slot)
-	return harness.Guarded(harness.FailoverArmed(harness.Idle(doc, svc.Instance.Version), ferryman.DefaultLeaseTTL, svc.Instance.SyncReplicas))(r)
+	return harness.Guarded(harness.FailoverArmed(harness.Idle(doc, svc.Instance.Version), model.DefaultLeaseTTL, svc.Instance.SyncReplicas))(r)
 }
 
 // succeeded waits until another node than that of before is the primary and
 // takes writes.
-func (s site) succeeded(t *testing.T, e *harness.Recorder, before ferryman.Report) (after ferryman.Report) {
+func (s site) succeeded(t *testing.T, e *harness.Recorder, before model.Report) (after model.Report) {
 	t.Helper()
 	harness.Eventually(t, "another primary", func() error {
 		r, err := s.report(t.Context())
@@ -532,7 +532,7 @@ func (s site) primaryRestartsAlone(t *testing.T, e *harness.Recorder) {
 
 // unfit says why a host's database cannot become the primary for its unit: ""
 // where it can. It is not known while its agent has just begun.
-func unfit(t *testing.T, r ferryman.Report, host string) (why string, known bool) {
+func unfit(t *testing.T, r model.Report, host string) (why string, known bool) {
 	t.Helper()
 	db, known := harness.StatusOf(t, r, host).Service("db")
 	return db.Unit.Unfit, known
@@ -554,7 +554,7 @@ func (s site) setupsUnit(t *testing.T, host string) {
 
 // reboot restarts a host calmly, and waits until it votes again and its database
 // runs: as a replica, unless it is the primary's.
-func (s site) reboot(t *testing.T, before ferryman.Report, host string) (seen ferryman.Report, away time.Duration) {
+func (s site) reboot(t *testing.T, before model.Report, host string) (seen model.Report, away time.Duration) {
 	t.Helper()
 	m, _ := before.State.Member(host)
 	old, at := harness.StatusOf(t, before, host), time.Now()
@@ -566,7 +566,7 @@ func (s site) reboot(t *testing.T, before ferryman.Report, host string) (seen fe
 		}
 		seen = r
 		n := r.View.Nodes[m.ID]
-		if n.Status.BootID == old.BootID || !n.CaughtUp || r.View.Raft[m.ID] != ferryman.Voter {
+		if n.Status.BootID == old.BootID || !n.CaughtUp || r.View.Raft[m.ID] != model.Voter {
 			return fmt.Errorf("its agent of boot %s has caught up: %v; it is a %s", n.Status.BootID, n.CaughtUp, r.View.Raft[m.ID])
 		}
 		if away == 0 {
@@ -577,7 +577,7 @@ func (s site) reboot(t *testing.T, before ferryman.Report, host string) (seen fe
 		}
 		return nil
 	})
-	if db := seen.View.Nodes[m.ID].Status.Services[0].Instance; harness.PrimaryHost(seen) != host && (db.Role != ferryman.RoleReplica || db.Writable) {
+	if db := seen.View.Nodes[m.ID].Status.Services[0].Instance; harness.PrimaryHost(seen) != host && (db.Role != model.RoleReplica || db.Writable) {
 		t.Errorf("the database of %s came up as a %s that accepts writes: %v", host, db.Role, db.Writable)
 	}
 	return seen, away
@@ -617,7 +617,7 @@ func (s site) cutOff(t *testing.T, e *harness.Recorder) {
 }
 
 // returned waits until a host that was lost is whole again. It is a replica.
-func (s site) returned(t *testing.T, host string, since ferryman.Report) {
+func (s site) returned(t *testing.T, host string, since model.Report) {
 	t.Helper()
 	r := s.whole(t)
 	if got, want := r.State.Primary.Epoch, since.State.Primary.Epoch; got != want || harness.PrimaryHost(r) == host {
@@ -636,9 +636,9 @@ func (s site) withoutServer(t *testing.T, e *harness.Recorder) {
 	s.run(t, "api", "systemctl reset-failed api-server; systemctl start api-server")
 	s.fetched(t, again)
 	s.lab(t, "cut", "api")
-	time.Sleep(ferryman.DefaultLeaseTTL.Std())
+	time.Sleep(model.DefaultLeaseTTL.Std())
 	s.lab(t, "kill", "api")
-	time.Sleep(ferryman.DefaultLeaseTTL.Std())
+	time.Sleep(model.DefaultLeaseTTL.Std())
 	after := s.whole(t)
 	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
 		t.Errorf("without the api-server it is epoch %d after %d\n%s", got, want, harness.EventLog(after))

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -68,7 +68,7 @@ func (s site) killDatabase(t *testing.T, host string) {
 }
 
 // startedByAgent asserts that systemd has not started the database by itself.
-func (s site) startedByAgent(t *testing.T, before, after ferryman.Report, host string) {
+func (s site) startedByAgent(t *testing.T, before, after model.Report, host string) {
 	t.Helper()
 	if harness.StartID(t, before, host) == harness.StartID(t, after, host) {
 		t.Errorf("the database of %s was not started anew", host)

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Apt is the [Tool] for apt and dpkg. It installs a whole transaction or nothing.
@@ -27,7 +27,7 @@ var (
 
 // Installed returns the installed version of a package; see [Packages].
 func (a Apt) Installed(ctx context.Context, name string) (string, error) {
-	if err := (ferryman.Package{Name: name, Version: "0"}).Check(); err != nil {
+	if err := (model.Package{Name: name, Version: "0"}).Check(); err != nil {
 		return "", err
 	}
 	out, err := run(ctx, a.Host, "", "dpkg-query", "-W", "-f", "${db:Status-Status} ${Version}\n", name)
@@ -59,7 +59,7 @@ func (a Apt) checkIntact(ctx context.Context) error {
 	return cmp.Or(err, fmt.Errorf("%w: %s; run dpkg --configure -a and apt-get -f install, "+
 		"then reinstall any package that dpkg --audit still lists, "+
 		"or purge it with --force-remove-reinstreq; dpkg --audit output:\n%s",
-		errBroken, what, ferryman.LastLines(out, maxTail)))
+		errBroken, what, model.LastLines(out, maxTail)))
 }
 
 // checkScriptsBlocked checks that policy-rc.d forbids package scripts to start or stop services.
@@ -73,7 +73,7 @@ func (a Apt) checkScriptsBlocked(ctx context.Context) error {
 
 // repair finishes an interrupted dpkg run. It reinstalls half-unpacked packages only if they all
 // belong to p.
-func (a Apt) repair(ctx context.Context, p ferryman.Package, keep Keep) error {
+func (a Apt) repair(ctx context.Context, p model.Package, keep Keep) error {
 	if err := a.checkIntact(ctx); !errors.Is(err, errBroken) {
 		return err
 	}
@@ -131,7 +131,7 @@ func (a Apt) versions(ctx context.Context, name string, refresh bool) (versions 
 
 // control returns the control fields of an available package, or the dependency fields of an
 // installed one. It reads the first paragraph, and ignores continuation lines.
-func (a Apt) control(ctx context.Context, p ferryman.Package, installed bool) (map[string]string, error) {
+func (a Apt) control(ctx context.Context, p model.Package, installed bool) (map[string]string, error) {
 	command := []string{"apt-cache", "show", p.Name + "=" + p.Version}
 	if installed {
 		command = []string{"dpkg-query", "-W", "-f", "Pre-Depends: ${Pre-Depends}\nDepends: ${Depends}\n", p.Name}
@@ -149,11 +149,11 @@ func (a Apt) control(ctx context.Context, p ferryman.Package, installed bool) (m
 	return fields, err
 }
 
-func (a Apt) needs(ctx context.Context, p ferryman.Package, installed bool) (needs []ferryman.Package, err error) {
+func (a Apt) needs(ctx context.Context, p model.Package, installed bool) (needs []model.Package, err error) {
 	fields, err := a.control(ctx, p, installed)
 	for _, dep := range strings.Split(fields["Pre-Depends"]+","+fields["Depends"], ",") {
 		if m := debExactly.FindStringSubmatch(strings.TrimSpace(dep)); m != nil {
-			needs = append(needs, ferryman.Package{Name: m[1], Version: m[2]})
+			needs = append(needs, model.Package{Name: m[1], Version: m[2]})
 		}
 	}
 	return needs, err
@@ -163,7 +163,7 @@ func (a Apt) builds(ctx context.Context) (string, error) {
 	return run(ctx, a.Host, "", "dpkg-query", "-W", "-f", "${db:Status-Status} ${source:Package} ${Package} ${Version}\n")
 }
 
-func (a Apt) sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64) {
+func (a Apt) sizes(ctx context.Context, parts []model.Package) (files, unpacked int64) {
 	for _, part := range parts {
 		fields, err := a.control(ctx, part, false)
 		if err != nil {
@@ -185,7 +185,7 @@ var (
 
 // simulate does a dry run of apt and rejects changes to unrelated packages, except upgrades of the
 // shared ones. It returns the dependencies that would be installed.
-func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Package, shared ...string) (added []KeptFile, err error) {
+func (a Apt) simulate(ctx context.Context, what []string, parts []model.Package, shared ...string) (added []KeptFile, err error) {
 	args := slices.Concat([]string{"install", "-s"}, aptAnswers)
 	if len(shared) > 0 { // they may be held along with the running version
 		args = append(args, "--ignore-hold")
@@ -207,7 +207,7 @@ func (a Apt) simulate(ctx context.Context, what []string, parts []ferryman.Packa
 		if m == nil {
 			continue
 		}
-		next := ferryman.Package{Name: m[1], Version: m[3]}
+		next := model.Package{Name: m[1], Version: m[3]}
 		if err := next.Check(); err != nil {
 			return nil, err
 		}
@@ -232,7 +232,7 @@ func (a Apt) isNewer(ctx context.Context, version, other string) bool {
 	return err == nil
 }
 
-func (a Apt) gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
+func (a Apt) gather(ctx context.Context, dir string, parts []model.Package) ([]KeptFile, error) {
 	var wanted []string
 	for _, p := range parts {
 		wanted = append(wanted, p.Name+"="+p.Version)
@@ -256,7 +256,7 @@ func (a Apt) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 	return append(files, added...), err
 }
 
-func (a Apt) gatherInstalled(ctx context.Context, dir string, parts []ferryman.Package) (files []KeptFile, err error) {
+func (a Apt) gatherInstalled(ctx context.Context, dir string, parts []model.Package) (files []KeptFile, err error) {
 	for _, part := range parts {
 		file, err := a.fetch(ctx, dir, part)
 		if err != nil {
@@ -269,7 +269,7 @@ func (a Apt) gatherInstalled(ctx context.Context, dir string, parts []ferryman.P
 
 // fetch puts a package file into dir. It tries apt's cache, then a download that apt verifies, then
 // dpkg-repack.
-func (a Apt) fetch(ctx context.Context, dir string, p ferryman.Package) (string, error) {
+func (a Apt) fetch(ctx context.Context, dir string, p model.Package) (string, error) {
 	pattern := p.Name + "_" + escapeVersion(p.Version) + "_*.deb"
 	if cached, err := a.Host.Glob(filepath.Join(aptCache, pattern)); err == nil && len(cached) == 1 {
 		_, err = run(ctx, a.Host, dir, "cp", "--", cached[0], filepath.Join(dir, filepath.Base(cached[0])))
@@ -302,7 +302,7 @@ func (a Apt) fetch(ctx context.Context, dir string, p ferryman.Package) (string,
 	return filepath.Base(found[0]), nil
 }
 
-func (a Apt) install(ctx context.Context, p ferryman.Package, paths []string, own []ferryman.Package, only bool) error {
+func (a Apt) install(ctx context.Context, p model.Package, paths []string, own []model.Package, only bool) error {
 	if _, err := a.simulate(ctx, paths, own); err != nil || only {
 		return err
 	}
@@ -311,7 +311,7 @@ func (a Apt) install(ctx context.Context, p ferryman.Package, paths []string, ow
 	})
 }
 
-func (a Apt) hold(ctx context.Context, own []ferryman.Package) error {
+func (a Apt) hold(ctx context.Context, own []model.Package) error {
 	args := []string{"hold"}
 	for _, p := range own {
 		args = append(args, p.Name)

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -213,8 +213,8 @@ func (d *debian) apt(t *testing.T) install.Manager {
 	return install.Manager{Keep: install.Keep(filepath.Join(t.TempDir(), "kept")), Host: d, Patience: time.Millisecond, Tool: install.Apt{Host: d}}
 }
 
-func server(version string) ferryman.Package {
-	return ferryman.Package{Name: "redis-server", Version: version}
+func server(version string) model.Package {
+	return model.Package{Name: "redis-server", Version: version}
 }
 
 // installs counts the transactions that were no simulations.

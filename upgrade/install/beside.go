@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // besideLink names the package release that InstallBeside has installed, until it is selected.
@@ -27,10 +27,10 @@ func (s *Store) InstallBeside(ctx context.Context, engine, version, digest strin
 		if now, _ := s.linked(engine, currentLink); now.Package != nil && now.Package.Name == in.Package.Name {
 			return fmt.Errorf("%w: package %s would replace the programs of the running version, but a major "+
 				"upgrade needs both; use packages whose names contain the major version, or a tarball (archive)",
-				ferryman.ErrRefused, in.Package.Name)
+				model.ErrRefused, in.Package.Name)
 		}
 		// Even a package that the operator has installed must be held.
-		if err := s.install(ctx, ferryman.ReleaseKey(engine, version), *in.Package); err != nil {
+		if err := s.install(ctx, model.ReleaseKey(engine, version), *in.Package); err != nil {
 			return err
 		}
 		return s.link(engine, besideLink, filepath.Base(in.Path))

@@ -6,13 +6,13 @@ import (
 	"slices"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
 func stagePackage(t *testing.T, s *install.Store, version, name string) install.Installed {
 	t.Helper()
-	in, err := s.Stage(t.Context(), "postgresql", version, ferryman.Release{Package: &ferryman.Package{Name: name, Version: version}})
+	in, err := s.Stage(t.Context(), "postgresql", version, model.Release{Package: &model.Package{Name: name, Version: version}})
 	must(t, err)
 	return in
 }
@@ -45,7 +45,7 @@ func TestInstallBesideIsRefused(t *testing.T) {
 	old, next := stagePackage(t, s, "15.1", "postgresql-server"), stagePackage(t, s, "17.1", "postgresql-server")
 	must(t, s.Switch(t.Context(), old.Engine, old.Version, old.SHA256))
 	err := s.InstallBeside(t.Context(), next.Engine, next.Version, next.SHA256)
-	if !errors.Is(err, ferryman.ErrRefused) || host.installed["postgresql-server"] != "15.1" {
+	if !errors.Is(err, model.ErrRefused) || host.installed["postgresql-server"] != "15.1" {
 		t.Errorf("a package of the same name: got %v, and the host has %v", err, host.installed)
 	}
 	other := stagePackage(t, s, "17.2", "postgresql17-server")
@@ -62,7 +62,7 @@ func TestTheOldServerKeepsANewerLibpq(t *testing.T) {
 	d.installed["postgresql-15"], d.installed["libpq5"] = "15.1", "15.1"
 	d.sources = map[string]string{"postgresql-15": "postgresql-15", "libpq5": "postgresql-15"}
 	d.offered["postgresql-15=15.1"], d.offered["libpq5=15.1"] = nil, nil
-	a, p := d.apt(t), ferryman.Package{Name: "postgresql-15", Version: "15.1"}
+	a, p := d.apt(t), model.Package{Name: "postgresql-15", Version: "15.1"}
 	must(t, a.Stage(t.Context(), p, 2))
 	if kept, err := a.Keep.Read(p); err != nil || len(kept.Files) != 2 {
 		t.Fatalf("cached are %+v (%v)", kept.Files, err)

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // Dnf is the [Tool] for dnf 4 and rpm. dnf resolves and downloads. rpm installs, because it needs
@@ -38,14 +38,14 @@ var systemdSockets = []string{"/run/systemd/private", "/run/dbus/system_bus_sock
 
 // rpm is a package file or an installed package.
 type rpm struct {
-	ferryman.Package
+	model.Package
 	arch string
 }
 
 // parseRPMs parses the output of a query with the header format.
 func parseRPMs(out string) (all []rpm) {
 	for _, f := range rows(out, 3) {
-		all = append(all, rpm{ferryman.Package{Name: f[0], Version: strings.TrimPrefix(f[1], "0:")}, f[2]})
+		all = append(all, rpm{model.Package{Name: f[0], Version: strings.TrimPrefix(f[1], "0:")}, f[2]})
 	}
 	return all
 }
@@ -53,7 +53,7 @@ func parseRPMs(out string) (all []rpm) {
 // installed returns the installed instances of a package. Kernels and interrupted upgrades have
 // several.
 func (d Dnf) installed(ctx context.Context, name string) ([]rpm, error) {
-	if err := (ferryman.Package{Name: name, Version: "0"}).Check(); err != nil {
+	if err := (model.Package{Name: name, Version: "0"}).Check(); err != nil {
 		return nil, err
 	}
 	out, err := run(ctx, d.Host, "", "rpm", "-q", "--qf", header, name)
@@ -94,7 +94,7 @@ func (d Dnf) checkIntact(ctx context.Context) error {
 
 // repair leaves a damaged rpm database to the operator. An interrupted installation needs no
 // repair: its package counts as not installed, so it is installed again.
-func (d Dnf) repair(ctx context.Context, _ ferryman.Package, _ Keep) error {
+func (d Dnf) repair(ctx context.Context, _ model.Package, _ Keep) error {
 	return d.verifyDatabase(ctx)
 }
 
@@ -118,7 +118,7 @@ func (d Dnf) checkScriptsBlocked(context.Context) error {
 	return nil
 }
 
-func (d Dnf) install(ctx context.Context, p ferryman.Package, paths []string, own []ferryman.Package, only bool) error {
+func (d Dnf) install(ctx context.Context, p model.Package, paths []string, own []model.Package, only bool) error {
 	if err := d.rejectObsoletes(ctx, paths, own); err != nil {
 		return err
 	}
@@ -154,7 +154,7 @@ func (d Dnf) installingMarker(name string) string {
 }
 
 // rejectObsoletes rejects files that declare an installed package obsolete, in any version.
-func (d Dnf) rejectObsoletes(ctx context.Context, paths []string, own []ferryman.Package) error {
+func (d Dnf) rejectObsoletes(ctx context.Context, paths []string, own []model.Package) error {
 	out, err := run(ctx, d.Host, "", "rpm", slices.Concat([]string{"-qp", "--obsoletes"}, paths)...)
 	if err != nil {
 		return err
@@ -169,7 +169,7 @@ func (d Dnf) rejectObsoletes(ctx context.Context, paths []string, own []ferryman
 	return nil
 }
 
-func (d Dnf) hold(_ context.Context, own []ferryman.Package) error {
+func (d Dnf) hold(_ context.Context, own []model.Package) error {
 	path, err := filepath.EvalSymlinks(d.Config)
 	if err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -211,7 +211,7 @@ func (r *redhat) dnf(t *testing.T) (install.Manager, string) {
 	return install.Manager{Keep: keep, Host: r, Patience: time.Millisecond, Tool: install.Dnf{Host: r, Keep: keep, Config: conf}}, conf
 }
 
-func db(version string) ferryman.Package { return ferryman.Package{Name: "db", Version: version} }
+func db(version string) model.Package { return model.Package{Name: "db", Version: version} }
 
 func TestRpmsGoForthAndBack(t *testing.T) {
 	t.Parallel()
@@ -486,7 +486,7 @@ func TestHoldingKeepsWhatAPersonWrote(t *testing.T) {
 		"[repo]\nexcludepkgs=a\n[main]\nb=1":   "[repo]\nexcludepkgs=a\n[main]\nexcludepkgs=db tools\nb=1",
 		"[main]\n#excludepkgs=a\n":             "[main]\nexcludepkgs=db tools\n#excludepkgs=a\n",
 	} {
-		own := []ferryman.Package{db("1"), {Name: "tools", Version: "1"}}
+		own := []model.Package{db("1"), {Name: "tools", Version: "1"}}
 		got := install.Holding(before, own)
 		if got != want {
 			t.Errorf("%q: got %q, want %q", before, got, want)

@@ -4,7 +4,7 @@ import (
 	"regexp"
 	"strconv"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // upstreamVersion splits a package version into its series and patch level: 15 and 4 for 15.4-1,
@@ -32,7 +32,7 @@ func (s *Store) selected(engine, link string) (Installed, error) {
 		return in, err
 	}
 	mismatch := s.checkInstalledVersion(*in.Package)
-	if mismatch == nil || engine == ferryman.AgentEngine {
+	if mismatch == nil || engine == model.AgentEngine {
 		return in, mismatch
 	}
 	found, err := s.packages.Installed(in.Package.Name)

@@ -15,10 +15,10 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/atomicfile"
 	"ferryman/internal/diskspace"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // maxTries is the number of consecutive attempts without progress after which a download fails.
@@ -53,7 +53,7 @@ func (s *Store) discard(sha string) {
 // download is the transfer of one tarball.
 type download struct {
 	*Store
-	ferryman.Archive
+	model.Archive
 	url     *url.URL
 	file    *os.File // open for appending
 	resumed bool     // the file was assembled from several responses
@@ -61,7 +61,7 @@ type download struct {
 
 // fetch returns the verified tarball. The open file is the one that was verified, even if its path
 // is replaced later.
-func (s *Store) fetch(ctx context.Context, a ferryman.Archive) (*os.File, error) {
+func (s *Store) fetch(ctx context.Context, a model.Archive) (*os.File, error) {
 	u, err := url.Parse(a.URL)
 	switch {
 	case err != nil:

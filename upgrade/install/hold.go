@@ -4,13 +4,13 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // withExclusions returns dnf's configuration with the packages added to its exclusions. dnf 4 has
 // no drop-in directory, and most hosts lack the versionlock plugin. PackageKit and dnf-automatic
 // also honor exclusions.
-func withExclusions(conf string, own []ferryman.Package) string {
+func withExclusions(conf string, own []model.Package) string {
 	lines := strings.Split(conf, "\n")
 	main, at := -1, -1 // [main], and the last line in it that excludes packages
 	section := ""

@@ -15,8 +15,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ferryman"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // OnHost is the [Host] on which this process runs.
@@ -38,7 +38,7 @@ func (OnHost) Run(ctx context.Context, dir, program string, args ...string) (str
 	var both sharedBuffer
 	cmd.Stdout, cmd.Stderr = io.MultiWriter(&stdout, &both), &both
 	err := cmd.Run()
-	if said := ferryman.LastLines(both.text.String(), maxTail); err != nil && said != "" {
+	if said := model.LastLines(both.text.String(), maxTail); err != nil && said != "" {
 		err = fmt.Errorf("%w: %s", err, said)
 	}
 	return stdout.String(), err

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // Keep is the world-readable directory in which root caches packages, so that they can be installed
@@ -23,14 +23,14 @@ type Keep string
 
 // Kept lists the files needed to install one version of a package.
 type Kept struct {
-	Package ferryman.Package `json:"package"`
-	Files   []KeptFile       `json:"files"`
-	Time    time.Time        `json:"time"`
+	Package model.Package `json:"package"`
+	Files   []KeptFile    `json:"files"`
+	Time    time.Time     `json:"time"`
 }
 
 // KeptFile is a cached package file.
 type KeptFile struct {
-	ferryman.Package
+	model.Package
 	// Extra marks a dependency that is installed only if the host has no version of it.
 	Extra bool `json:"extra,omitempty"`
 	// Replaces is a version of an extra package that is too old, and so counts as none.
@@ -40,7 +40,7 @@ type KeptFile struct {
 	Size     int64  `json:"size"`
 }
 
-func packagesOf(files []KeptFile) (all []ferryman.Package) {
+func packagesOf(files []KeptFile) (all []model.Package) {
 	for _, f := range files {
 		all = append(all, f.Package)
 	}
@@ -48,18 +48,18 @@ func packagesOf(files []KeptFile) (all []ferryman.Package) {
 }
 
 // without returns the packages of all that are not among others.
-func without(all, others []ferryman.Package) []ferryman.Package {
-	return slices.DeleteFunc(slices.Clone(all), func(p ferryman.Package) bool { return slices.Contains(others, p) })
+func without(all, others []model.Package) []model.Package {
+	return slices.DeleteFunc(slices.Clone(all), func(p model.Package) bool { return slices.Contains(others, p) })
 }
 
 // hasName reports whether any version of the named package is among all.
-func hasName(all []ferryman.Package, name string) bool {
-	return slices.ContainsFunc(all, func(p ferryman.Package) bool { return p.Name == name })
+func hasName(all []model.Package, name string) bool {
+	return slices.ContainsFunc(all, func(p model.Package) bool { return p.Name == name })
 }
 
 const keptName = "kept.json"
 
-func (k Keep) dir(p ferryman.Package) string {
+func (k Keep) dir(p model.Package) string {
 	return filepath.Join(string(k), p.Name+"@"+escapeVersion(p.Version))
 }
 
@@ -68,7 +68,7 @@ func escapeVersion(version string) string { return strings.ReplaceAll(version, "
 
 // Read returns the manifest of a cached package. It returns [ErrNotStaged] unless all files are
 // present.
-func (k Keep) Read(p ferryman.Package) (Kept, error) {
+func (k Keep) Read(p model.Package) (Kept, error) {
 	fail := func(err error) (Kept, error) {
 		return Kept{}, fmt.Errorf("cached copy of package %s %s: %w: %w", p.Name, p.Version, ErrNotStaged, err)
 	}
@@ -93,7 +93,7 @@ func (k Keep) Read(p ferryman.Package) (Kept, error) {
 }
 
 // verify checks the digests of cached files of p and returns their paths.
-func (k Keep) verify(p ferryman.Package, files []KeptFile) ([]string, error) {
+func (k Keep) verify(p model.Package, files []KeptFile) ([]string, error) {
 	var paths []string
 	for _, f := range files {
 		path := filepath.Join(k.dir(p), f.File)
@@ -110,7 +110,7 @@ func (k Keep) verify(p ferryman.Package, files []KeptFile) ([]string, error) {
 }
 
 // put caches the files that fill writes to a directory.
-func (k Keep) put(p ferryman.Package, fill func(dir string) ([]KeptFile, error)) error {
+func (k Keep) put(p model.Package, fill func(dir string) ([]KeptFile, error)) error {
 	return makeDir(k.dir(p), func(dir string) (err error) {
 		kept := Kept{Package: p, Time: time.Now().UTC()}
 		if kept.Files, err = fill(dir); err != nil {
@@ -138,7 +138,7 @@ func (k Keep) prune(name string, count int, but ...string) error {
 	var all []Kept
 	for _, e := range entries {
 		version, ours := strings.CutPrefix(e.Name(), name+"@")
-		p := ferryman.Package{Name: name, Version: strings.ReplaceAll(version, "%3a", ":")}
+		p := model.Package{Name: name, Version: strings.ReplaceAll(version, "%3a", ":")}
 		if strings.HasPrefix(e.Name(), tempPrefix) {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(string(k), e.Name())))
 		} else if kept, missing := k.Read(p); ours && missing == nil {

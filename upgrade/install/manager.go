@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // Manager installs packages as root. It changes only the package itself, packages tied to its exact
@@ -39,25 +39,25 @@ type Tool interface {
 	// is set. If a repository fails, it returns the versions from the others along with the error.
 	versions(ctx context.Context, name string, refresh bool) ([]string, error)
 	// needs returns the exact-version dependencies of an installed or available package.
-	needs(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error)
+	needs(ctx context.Context, p model.Package, installed bool) ([]model.Package, error)
 	// builds lists the host's packages, each as a line of status, source package, name and version.
 	builds(ctx context.Context) (string, error)
 	// sizes returns the download size and the installed size of available packages.
-	sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64)
+	sizes(ctx context.Context, parts []model.Package) (files, unpacked int64)
 	// gather downloads parts and their missing dependencies into dir. It rejects changes to
 	// unrelated packages.
-	gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error)
+	gather(ctx context.Context, dir string, parts []model.Package) ([]KeptFile, error)
 	// gatherInstalled puts the files of installed packages into dir.
-	gatherInstalled(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error)
+	gatherInstalled(ctx context.Context, dir string, parts []model.Package) ([]KeptFile, error)
 	// checkScriptsBlocked checks that package scripts cannot start, restart or stop services.
 	checkScriptsBlocked(ctx context.Context) error
 	// repair finishes an interrupted installation, provided that it belongs to p.
-	repair(ctx context.Context, p ferryman.Package, keep Keep) error
+	repair(ctx context.Context, p model.Package, keep Keep) error
 	// install installs the cached files of p, or does a dry run if only is set. Of the installed
 	// packages, only those in own may change.
-	install(ctx context.Context, p ferryman.Package, paths []string, own []ferryman.Package, only bool) error
+	install(ctx context.Context, p model.Package, paths []string, own []model.Package, only bool) error
 	// hold prevents other tools from upgrading the packages.
-	hold(ctx context.Context, own []ferryman.Package) error
+	hold(ctx context.Context, own []model.Package) error
 }
 
 // Host is a Tool's access to the host.
@@ -122,7 +122,7 @@ func checkSideEffects(removed, changed []string) error {
 }
 
 // Stage caches a package as described at [Packages]. count is the number of versions to retain.
-func (m Manager) Stage(ctx context.Context, p ferryman.Package, count int) error {
+func (m Manager) Stage(ctx context.Context, p model.Package, count int) error {
 	err := m.stage(ctx, p, count)
 	if errors.Is(err, errBroken) {
 		return NotReady{err}
@@ -130,7 +130,7 @@ func (m Manager) Stage(ctx context.Context, p ferryman.Package, count int) error
 	return err
 }
 
-func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error {
+func (m Manager) stage(ctx context.Context, p model.Package, count int) error {
 	changing, asking, _ := m.Tool.lockPaths()
 	if err := m.awaitUnlocked(ctx, slices.Concat(changing, asking)); err != nil {
 		return err
@@ -164,7 +164,7 @@ func (m Manager) stage(ctx context.Context, p ferryman.Package, count int) error
 }
 
 // cache caches p and its companions. now is the installed version.
-func (m Manager) cache(ctx context.Context, p ferryman.Package, now string) error {
+func (m Manager) cache(ctx context.Context, p model.Package, now string) error {
 	if now != p.Version {
 		if err := m.checkAvailable(ctx, p); err != nil {
 			return err
@@ -193,7 +193,7 @@ func (m Manager) cache(ctx context.Context, p ferryman.Package, now string) erro
 }
 
 // Switch installs a cached package as described at [Packages].
-func (m Manager) Switch(ctx context.Context, p ferryman.Package) error {
+func (m Manager) Switch(ctx context.Context, p model.Package) error {
 	if err := m.Tool.checkScriptsBlocked(ctx); err != nil {
 		return err
 	}
@@ -220,11 +220,11 @@ func (m Manager) Switch(ctx context.Context, p ferryman.Package) error {
 
 // install installs the cached files, or does a dry run if only is set. It returns the package and
 // those tied to its version.
-func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (own []ferryman.Package, err error) {
+func (m Manager) install(ctx context.Context, p model.Package, only bool) (own []model.Package, err error) {
 	kept, missing := m.Keep.Read(p)
 	whole, err := m.Tool.Installed(ctx, p.Name)
 	if missing != nil && whole == p.Version { // an installed version needs no cache
-		return []ferryman.Package{p}, nil
+		return []model.Package{p}, nil
 	}
 	if err := errors.Join(missing, err); err != nil {
 		return nil, err
@@ -233,7 +233,7 @@ func (m Manager) install(ctx context.Context, p ferryman.Package, only bool) (ow
 		return nil, err
 	}
 	var files []KeptFile // to be installed
-	var replacing []ferryman.Package
+	var replacing []model.Package
 	there := true
 	for _, f := range kept.Files {
 		now, err := m.Tool.Installed(ctx, f.Name)
@@ -283,7 +283,7 @@ func (m Manager) awaitUnlocked(ctx context.Context, locks []string) error {
 
 // checkAvailable returns NotReady if no repository has the version even after a refresh. The
 // desired state may be published before the package is, or before a mirror has it.
-func (m Manager) checkAvailable(ctx context.Context, p ferryman.Package) error {
+func (m Manager) checkAvailable(ctx context.Context, p model.Package) error {
 	versions, err := m.Tool.versions(ctx, p.Name, false)
 	if err == nil && slices.Contains(versions, p.Version) {
 		return nil
@@ -311,12 +311,12 @@ func (m Manager) checkAvailable(ctx context.Context, p ferryman.Package) error {
 
 // withCompanions returns a package, its siblings and their exact-version dependencies, such as
 // redis-tools for Debian's redis-server. apt would not select an older version of these by itself.
-func (m Manager) withCompanions(ctx context.Context, p ferryman.Package, installed bool) ([]ferryman.Package, error) {
+func (m Manager) withCompanions(ctx context.Context, p model.Package, installed bool) ([]model.Package, error) {
 	siblings, err := m.siblings(ctx, p, installed)
 	if err != nil {
 		return nil, err
 	}
-	all := append([]ferryman.Package{p}, siblings...)
+	all := append([]model.Package{p}, siblings...)
 	for i := 0; i < len(all) && i < 32; i++ {
 		needs, err := m.Tool.needs(ctx, all[i], installed)
 		if err != nil {
@@ -338,16 +338,16 @@ func (m Manager) withCompanions(ctx context.Context, p ferryman.Package, install
 // siblings returns the host's packages from the same source package as p that are installed or
 // available in p's version. Dependencies do not reveal them: Debian's postgresql-15 accepts any
 // libpq5, which would miss its fixes, and Oracle's NDB servers and tools are not tied at all.
-func (m Manager) siblings(ctx context.Context, p ferryman.Package, installed bool) (siblings []ferryman.Package, err error) {
+func (m Manager) siblings(ctx context.Context, p model.Package, installed bool) (siblings []model.Package, err error) {
 	out, err := m.Tool.builds(ctx)
-	source, built := "", map[string][]ferryman.Package{}
+	source, built := "", map[string][]model.Package{}
 	for _, f := range rows(out, 4) {
 		switch {
 		case f[0] != "installed":
 		case f[2] == p.Name:
 			source = f[1]
 		default:
-			built[f[1]] = append(built[f[1]], ferryman.Package{Name: f[2], Version: strings.TrimPrefix(f[3], "0:")})
+			built[f[1]] = append(built[f[1]], model.Package{Name: f[2], Version: strings.TrimPrefix(f[3], "0:")})
 		}
 	}
 	for _, other := range slices.Compact(built[source]) { // listed once for each architecture
@@ -356,14 +356,14 @@ func (m Manager) siblings(ctx context.Context, p ferryman.Package, installed boo
 			versions, err = m.Tool.versions(ctx, other.Name, false)
 		}
 		if slices.Contains(versions, p.Version) {
-			siblings = append(siblings, ferryman.Package{Name: other.Name, Version: p.Version})
+			siblings = append(siblings, model.Package{Name: other.Name, Version: p.Version})
 		}
 	}
 	return siblings, err
 }
 
 // checkDiskSpace checks that there is enough disk space for the packages.
-func (m Manager) checkDiskSpace(ctx context.Context, parts []ferryman.Package) error {
+func (m Manager) checkDiskSpace(ctx context.Context, parts []model.Package) error {
 	files, unpacked := m.Tool.sizes(ctx, parts)
 	if err := os.MkdirAll(string(m.Keep), 0o755); err != nil {
 		return err
@@ -389,7 +389,7 @@ func (m Manager) checkDiskSpace(ctx context.Context, parts []ferryman.Package) e
 // packages that the files in dir will replace. It rejects new dependencies that would remain and
 // block the rollback.
 func (m Manager) prepareRollback(ctx context.Context, name, now, dir string, files []KeptFile) error {
-	p := ferryman.Package{Name: name, Version: now}
+	p := model.Package{Name: name, Version: now}
 	if now == "" || slices.Contains(packagesOf(files), p) {
 		return nil
 	}
@@ -405,7 +405,7 @@ func (m Manager) prepareRollback(ctx context.Context, name, now, dir string, fil
 		case v == "":
 			stay = append(stay, filepath.Join(dir, f.File))
 		case !f.Extra:
-			parts = append(parts, ferryman.Package{Name: f.Name, Version: v})
+			parts = append(parts, model.Package{Name: f.Name, Version: v})
 		}
 	}
 	if err == nil {
@@ -426,7 +426,7 @@ func (m Manager) prepareRollback(ctx context.Context, name, now, dir string, fil
 
 // cacheInstalled caches all parts of an installed version. An existing cache entry may lack parts
 // that were installed later or that no dependency names.
-func (m Manager) cacheInstalled(ctx context.Context, p ferryman.Package, parts []ferryman.Package) error {
+func (m Manager) cacheInstalled(ctx context.Context, p model.Package, parts []model.Package) error {
 	kept, _ := m.Keep.Read(p)
 	// An extra file would be installed only if the host had no version of it.
 	own := slices.DeleteFunc(slices.Clone(kept.Files), func(f KeptFile) bool { return f.Extra })
@@ -436,7 +436,7 @@ func (m Manager) cacheInstalled(ctx context.Context, p ferryman.Package, parts [
 	return m.Keep.put(p, func(dir string) (files []KeptFile, err error) {
 		// Reuse cached files, which the repositories may no longer have.
 		for _, f := range kept.Files {
-			if hasName(without(parts, []ferryman.Package{f.Package}), f.Name) { // in another version
+			if hasName(without(parts, []model.Package{f.Package}), f.Name) { // in another version
 				continue
 			}
 			paths, err := m.Keep.verify(p, []KeptFile{f})

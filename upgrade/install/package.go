@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Packages is the host's package manager. Stage and Switch are run by root, which authorizes each
@@ -17,12 +17,12 @@ import (
 type Packages interface {
 	// Stage caches everything needed to install the package and to roll back to the installed
 	// version. It changes nothing else.
-	Stage(ctx context.Context, key string, p ferryman.Package) error
+	Stage(ctx context.Context, key string, p model.Package) error
 	// Switch installs the cached package, even over a newer version. It does not start or stop any
 	// service.
-	Switch(ctx context.Context, key string, p ferryman.Package) error
+	Switch(ctx context.Context, key string, p model.Package) error
 	// Kept reports whether the package is cached.
-	Kept(p ferryman.Package) bool
+	Kept(p model.Package) bool
 	// Installed returns the installed version of a package, or "" if it is missing or partially
 	// installed.
 	Installed(name string) (string, error)
@@ -34,7 +34,7 @@ var ErrPackage = errors.New("installing OS packages requires systemd and `ferrym
 
 // Digest returns the key of a release in a Store: the SHA-256 of a tarball, or of a package's name
 // and version. It returns "" for an empty release.
-func Digest(r ferryman.Release) string {
+func Digest(r model.Release) string {
 	switch {
 	case r.Archive != nil:
 		return strings.ToLower(r.Archive.SHA256)
@@ -46,11 +46,11 @@ func Digest(r ferryman.Release) string {
 }
 
 // Release returns the identity of the installed release, without its URL.
-func (in Installed) Release() ferryman.Release {
+func (in Installed) Release() model.Release {
 	if in.Package != nil {
-		return ferryman.Release{Package: in.Package}
+		return model.Release{Package: in.Package}
 	}
-	return ferryman.Release{Archive: &ferryman.Archive{SHA256: in.SHA256, Size: in.Size}}
+	return model.Release{Archive: &model.Archive{SHA256: in.SHA256, Size: in.Size}}
 }
 
 // A package's files are where the distribution puts them. Its directory in the store holds
@@ -64,7 +64,7 @@ const (
 
 // cachePackage has root cache a package. It does so even for an installed package, to allow a
 // rollback to it, and even for a cached one, to check for new conflicts.
-func (s *Store) cachePackage(ctx context.Context, key string, p ferryman.Package) error {
+func (s *Store) cachePackage(ctx context.Context, key string, p model.Package) error {
 	if s.packages == nil {
 		return NotReady{ErrPackage}
 	}
@@ -79,7 +79,7 @@ func (s *Store) cachePackage(ctx context.Context, key string, p ferryman.Package
 }
 
 // checkPresent checks that a release's package, if it has one, is either cached or installed.
-func (s *Store) checkPresent(p *ferryman.Package) error {
+func (s *Store) checkPresent(p *model.Package) error {
 	if p == nil || s.packages == nil || s.packages.Kept(*p) {
 		return nil
 	}
@@ -91,7 +91,7 @@ func (s *Store) checkPresent(p *ferryman.Package) error {
 
 // checkInstalledVersion returns an error if the installed version differs from p, after a manual
 // change or an interrupted switch.
-func (s *Store) checkInstalledVersion(p ferryman.Package) error {
+func (s *Store) checkInstalledVersion(p model.Package) error {
 	if s.packages == nil {
 		return nil
 	}
@@ -106,7 +106,7 @@ func (s *Store) checkInstalledVersion(p ferryman.Package) error {
 }
 
 // install installs the package and verifies the result.
-func (s *Store) install(ctx context.Context, key string, p ferryman.Package) error {
+func (s *Store) install(ctx context.Context, key string, p model.Package) error {
 	if s.packages == nil {
 		return NotReady{ErrPackage}
 	}

@@ -8,21 +8,21 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 	"ferryman/upgrade/install/fake"
 )
 
 // installer is a host that installs what is asked for.
 type installer struct {
-	kept      map[ferryman.Package]bool
+	kept      map[model.Package]bool
 	installed map[string]string
 	asked     []string
 	err       error
 	idle      bool // it says that all went well, and does nothing
 }
 
-func (i *installer) Stage(_ context.Context, key string, p ferryman.Package) error {
+func (i *installer) Stage(_ context.Context, key string, p model.Package) error {
 	i.asked = append(i.asked, "stage "+key)
 	if i.err == nil && !i.idle {
 		i.kept[p] = true
@@ -30,7 +30,7 @@ func (i *installer) Stage(_ context.Context, key string, p ferryman.Package) err
 	return i.err
 }
 
-func (i *installer) Switch(_ context.Context, key string, p ferryman.Package) error {
+func (i *installer) Switch(_ context.Context, key string, p model.Package) error {
 	i.asked = append(i.asked, "switch "+key)
 	if i.err == nil && !i.idle {
 		i.installed[p.Name] = p.Version
@@ -38,18 +38,18 @@ func (i *installer) Switch(_ context.Context, key string, p ferryman.Package) er
 	return i.err
 }
 
-func (i *installer) Kept(p ferryman.Package) bool { return i.kept[p] }
+func (i *installer) Kept(p model.Package) bool { return i.kept[p] }
 
 func (i *installer) Installed(name string) (string, error) {
 	return i.installed[name], nil
 }
 
 func newInstaller() *installer {
-	return &installer{kept: map[ferryman.Package]bool{}, installed: map[string]string{"valkey": "7"}}
+	return &installer{kept: map[model.Package]bool{}, installed: map[string]string{"valkey": "7"}}
 }
 
-func packaged(version string) ferryman.Release {
-	return ferryman.Release{Package: &ferryman.Package{Name: "valkey", Version: version}}
+func packaged(version string) model.Release {
+	return model.Release{Package: &model.Package{Name: "valkey", Version: version}}
 }
 
 // A package has a directory as an archive has, and a cluster can go from one to the other and back.
@@ -136,7 +136,7 @@ func TestPackagesAreRefused(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		change  func(*installer)
-		release ferryman.Release
+		release model.Release
 		want    string
 	}{
 		"root refuses": {func(i *installer) { i.err = errors.New("not on the list") }, packaged("8"), "stage valkey 8.0, package valkey 8: not on the list"},

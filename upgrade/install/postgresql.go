@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file has what apt needs to install a second major version of PostgreSQL.
@@ -27,7 +27,7 @@ var (
 
 // isSecondServer reports whether p is a PostgreSQL server that is not installed, on a host that has
 // another one.
-func (a Apt) isSecondServer(ctx context.Context, p ferryman.Package) (bool, error) {
+func (a Apt) isSecondServer(ctx context.Context, p model.Package) (bool, error) {
 	if !debianServer.MatchString(p.Name) {
 		return false, nil
 	}
@@ -44,7 +44,7 @@ func (a Apt) isSecondServer(ctx context.Context, p ferryman.Package) (bool, erro
 
 // withoutMainCluster runs a command that installs p. It keeps the scripts of a second server from
 // creating a cluster, which would take the name that the upgraded one needs, and start at boot.
-func (a Apt) withoutMainCluster(ctx context.Context, p ferryman.Package, command func() error) error {
+func (a Apt) withoutMainCluster(ctx context.Context, p model.Package, command func() error) error {
 	if second, err := a.isSecondServer(ctx, p); err != nil {
 		return err
 	} else if !second {
@@ -69,7 +69,7 @@ func (a Apt) withoutMainCluster(ctx context.Context, p ferryman.Package, command
 
 // withoutAdopted returns the cached files of p without the shared packages that a newer server has
 // taken over since. Their cached versions would be downgrades that remove that server.
-func (m Manager) withoutAdopted(ctx context.Context, p ferryman.Package, files []KeptFile) ([]KeptFile, error) {
+func (m Manager) withoutAdopted(ctx context.Context, p model.Package, files []KeptFile) ([]KeptFile, error) {
 	if !debianServer.MatchString(p.Name) {
 		return files, nil
 	}

@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 var (
@@ -46,16 +46,16 @@ func (d Dnf) versions(ctx context.Context, name string, refresh bool) (versions 
 // name may be a capability rather than a package.
 var exactRequirement = regexp.MustCompile(`^([A-Za-z0-9][A-Za-z0-9+._-]+)(?:\([a-z0-9]+-(?:32|64)\))? = (\S+-\S+)$`)
 
-func parseExactRequirements(requires string) (needs []ferryman.Package) {
+func parseExactRequirements(requires string) (needs []model.Package) {
 	for line := range strings.Lines(requires) {
 		if m := exactRequirement.FindStringSubmatch(strings.TrimSpace(line)); m != nil {
-			needs = append(needs, ferryman.Package{Name: m[1], Version: strings.TrimPrefix(m[2], "0:")})
+			needs = append(needs, model.Package{Name: m[1], Version: strings.TrimPrefix(m[2], "0:")})
 		}
 	}
 	return needs
 }
 
-func (d Dnf) needs(ctx context.Context, p ferryman.Package, installed bool) (needs []ferryman.Package, err error) {
+func (d Dnf) needs(ctx context.Context, p model.Package, installed bool) (needs []model.Package, err error) {
 	var out string
 	if installed {
 		out, err = run(ctx, d.Host, "", "rpm", "-q", "--requires", p.Name)
@@ -92,7 +92,7 @@ func (d Dnf) builds(ctx context.Context) (string, error) {
 }
 
 // nevrs formats packages and their versions for dnf.
-func nevrs(parts ...ferryman.Package) (out []string) {
+func nevrs(parts ...model.Package) (out []string) {
 	for _, p := range parts {
 		if !strings.Contains(p.Version, ":") {
 			p.Version = "0:" + p.Version
@@ -102,7 +102,7 @@ func nevrs(parts ...ferryman.Package) (out []string) {
 	return out
 }
 
-func (d Dnf) sizes(ctx context.Context, parts []ferryman.Package) (files, unpacked int64) {
+func (d Dnf) sizes(ctx context.Context, parts []model.Package) (files, unpacked int64) {
 	out, err := d.query(ctx, append([]string{"--qf", "%{downloadsize} %{installsize}"}, nevrs(parts...)...)...)
 	if err != nil {
 		return 0, 0 // rpm also checks the disk space
@@ -116,7 +116,7 @@ func (d Dnf) sizes(ctx context.Context, parts []ferryman.Package) (files, unpack
 }
 
 // gather lets dnf resolve the dependencies: it downloads exactly what it would install.
-func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
+func (d Dnf) gather(ctx context.Context, dir string, parts []model.Package) ([]KeptFile, error) {
 	err := d.download(ctx, dir, "install", parts)
 	if mentions(err, "Error downloading packages") || mentions(err, "Failed to download metadata") {
 		return nil, downloadFailed(strings.Join(nevrs(parts...), ", "), err)
@@ -149,7 +149,7 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 		if err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(parseExactRequirements(out), func(need ferryman.Package) bool { return slices.Contains(parts, need) }) {
+		if !slices.ContainsFunc(parseExactRequirements(out), func(need model.Package) bool { return slices.Contains(parts, need) }) {
 			touches = append(touches, fmt.Sprintf("%s %s → %s", f.Name, now[0].Version, f.Version))
 		}
 	}
@@ -158,8 +158,8 @@ func (d Dnf) gather(ctx context.Context, dir string, parts []ferryman.Package) (
 
 // gatherInstalled tries dnf's caches first, where an operator can put files that the repositories
 // no longer have.
-func (d Dnf) gatherInstalled(ctx context.Context, dir string, parts []ferryman.Package) ([]KeptFile, error) {
-	var missing []ferryman.Package
+func (d Dnf) gatherInstalled(ctx context.Context, dir string, parts []model.Package) ([]KeptFile, error) {
+	var missing []model.Package
 	for _, p := range parts {
 		version := p.Version[strings.Index(p.Version, ":")+1:] // without the epoch
 		now, err := d.installed(ctx, p.Name)
@@ -205,7 +205,7 @@ func (d Dnf) gatherInstalled(ctx context.Context, dir string, parts []ferryman.P
 // download disables dnf's package signature check, because with -y dnf would import any key that a
 // repository names. read checks the signatures instead. --nogpgcheck would also disable the check
 // of the repository metadata.
-func (d Dnf) download(ctx context.Context, dir, verb string, parts []ferryman.Package) error {
+func (d Dnf) download(ctx context.Context, dir, verb string, parts []model.Package) error {
 	_, err := run(ctx, d.Host, dir, dnf,
 		slices.Concat([]string{verb, "--downloadonly", "--downloaddir=" + dir, "--setopt=*.gpgcheck=0"},
 			dnfAnswers, nevrs(parts...))...)

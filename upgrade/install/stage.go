@@ -10,13 +10,13 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Stage downloads, verifies and unpacks a release, unless it is already staged. It does not affect
 // the release in use. It returns [ErrRefused], and keeps nothing, if the tarball does not match the
 // desired state. After any other error it can be called again and resumes the download.
-func (s *Store) Stage(ctx context.Context, engine, version string, r ferryman.Release) (in Installed, err error) {
+func (s *Store) Stage(ctx context.Context, engine, version string, r model.Release) (in Installed, err error) {
 	what := "stage " + engine + " " + version
 	switch {
 	case r.Package != nil:
@@ -34,10 +34,10 @@ func (s *Store) Stage(ctx context.Context, engine, version string, r ferryman.Re
 	return in, err
 }
 
-func (s *Store) stage(ctx context.Context, engine, version string, r ferryman.Release) (Installed, error) {
+func (s *Store) stage(ctx context.Context, engine, version string, r model.Release) (Installed, error) {
 	sha, err := identify(engine, version, Digest(r))
 	if err == nil && r.Package != nil {
-		err = s.cachePackage(ctx, ferryman.ReleaseKey(engine, version), *r.Package)
+		err = s.cachePackage(ctx, model.ReleaseKey(engine, version), *r.Package)
 	}
 	if err != nil {
 		return Installed{}, err
@@ -69,7 +69,7 @@ func (s *Store) stage(ctx context.Context, engine, version string, r ferryman.Re
 
 // placeTarball downloads the release from url and unpacks it.
 func (s *Store) placeTarball(ctx context.Context, in Installed, url string) error {
-	tarball, err := s.fetch(ctx, ferryman.Archive{URL: url, SHA256: in.SHA256, Size: in.Size})
+	tarball, err := s.fetch(ctx, model.Archive{URL: url, SHA256: in.SHA256, Size: in.Size})
 	if err != nil {
 		return err
 	}

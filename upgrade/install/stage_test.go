@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -57,15 +57,15 @@ func digest(raw []byte) string {
 }
 
 // local offers an archive as a file.
-func local(t *testing.T, raw []byte) ferryman.Release {
+func local(t *testing.T, raw []byte) model.Release {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "artefact")
 	must(t, os.WriteFile(path, raw, 0o600))
 	return release("file://"+path, raw)
 }
 
-func release(url string, raw []byte) ferryman.Release {
-	return ferryman.Release{Archive: &ferryman.Archive{URL: url, SHA256: digest(raw), Size: int64(len(raw))}}
+func release(url string, raw []byte) model.Release {
+	return model.Release{Archive: &model.Archive{URL: url, SHA256: digest(raw), Size: int64(len(raw))}}
 }
 
 // leftovers lists all files in a store that are not of a whole release.
@@ -134,14 +134,14 @@ func TestStageRefusesInput(t *testing.T) {
 	dir := base(t)
 	s := open(t, dir, install.Options{})
 	good := local(t, gz(t, tarOf(t, file("f", "x"))))
-	archive := func(change func(*ferryman.Archive)) ferryman.Release {
+	archive := func(change func(*model.Archive)) model.Release {
 		a := *good.Archive
 		change(&a)
-		return ferryman.Release{Archive: &a}
+		return model.Release{Archive: &a}
 	}
 	for _, tt := range []struct {
 		name, engine, version string
-		release               ferryman.Release
+		release               model.Release
 		want                  string
 	}{
 		{"engine", "../valkey", "1", good, "engine name"},
@@ -150,23 +150,23 @@ func TestStageRefusesInput(t *testing.T) {
 		{"version with a slash", "valkey", "1/2", good, "version"},
 		{"no version", "valkey", "", good, "version"},
 		{"hidden version", "valkey", ".tmp-1", good, "version"},
-		{"no release", "valkey", "1", ferryman.Release{}, "does not list this version"},
-		{"digest", "valkey", "1", archive(func(a *ferryman.Archive) { a.SHA256 = "abc" }), "64 hexadecimal"},
-		{"size", "valkey", "1", archive(func(a *ferryman.Archive) { a.Size = 0 }), "size"},
-		{"scheme", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "ftp://host/x" }), "must have the form"},
-		{"no host", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "https:///x" }), "must have the form"},
-		{"password", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "https://me:secret@host/x" }), "password"},
-		{"file elsewhere", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "file://host/x" }), "host"},
-		{"no file", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "file:///no/such/file" }), "no such file"},
-		{"directory", "valkey", "1", archive(func(a *ferryman.Archive) { a.URL = "file:///tmp" }), "regular file"},
-		{"package", "valkey", "1", ferryman.Release{Package: &ferryman.Package{Name: "valkey", Version: "1"}}, "packages requires systemd"},
-		{"more than the disk holds", "valkey", "1", archive(func(a *ferryman.Archive) { a.Size = 1 << 60 }), "no space left"},
+		{"no release", "valkey", "1", model.Release{}, "does not list this version"},
+		{"digest", "valkey", "1", archive(func(a *model.Archive) { a.SHA256 = "abc" }), "64 hexadecimal"},
+		{"size", "valkey", "1", archive(func(a *model.Archive) { a.Size = 0 }), "size"},
+		{"scheme", "valkey", "1", archive(func(a *model.Archive) { a.URL = "ftp://host/x" }), "must have the form"},
+		{"no host", "valkey", "1", archive(func(a *model.Archive) { a.URL = "https:///x" }), "must have the form"},
+		{"password", "valkey", "1", archive(func(a *model.Archive) { a.URL = "https://me:secret@host/x" }), "password"},
+		{"file elsewhere", "valkey", "1", archive(func(a *model.Archive) { a.URL = "file://host/x" }), "host"},
+		{"no file", "valkey", "1", archive(func(a *model.Archive) { a.URL = "file:///no/such/file" }), "no such file"},
+		{"directory", "valkey", "1", archive(func(a *model.Archive) { a.URL = "file:///tmp" }), "regular file"},
+		{"package", "valkey", "1", model.Release{Package: &model.Package{Name: "valkey", Version: "1"}}, "packages requires systemd"},
+		{"more than the disk holds", "valkey", "1", archive(func(a *model.Archive) { a.Size = 1 << 60 }), "no space left"},
 	} {
 		if _, err := s.Stage(t.Context(), tt.engine, tt.version, tt.release); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: got %v, want an error with %q", tt.name, err, tt.want)
 		}
 	}
-	if _, err := s.Stage(t.Context(), "valkey", "1", ferryman.Release{Package: &ferryman.Package{}}); !errors.Is(err, install.ErrPackage) {
+	if _, err := s.Stage(t.Context(), "valkey", "1", model.Release{Package: &model.Package{}}); !errors.Is(err, install.ErrPackage) {
 		t.Errorf("package: got %v, want ErrPackage", err)
 	}
 	if left := leftovers(t, dir); len(left) > 0 {

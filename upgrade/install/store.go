@@ -27,8 +27,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 var (
@@ -140,8 +140,8 @@ type Installed struct {
 	Size    int64     `json:"size"`   // of the tarball
 	Time    time.Time `json:"time"`   // when it was staged
 	// Package is the OS package that the release requires, or nil for a tarball.
-	Package *ferryman.Package `json:"package,omitempty"`
-	Path    string            `json:"-"` // the release's own directory, which a switch does not change
+	Package *model.Package `json:"package,omitempty"`
+	Path    string         `json:"-"` // the release's own directory, which a switch does not change
 	// Drift is the compatible version that the host has in place of Package, if any. Only Current
 	// and CurrentOf set it.
 	Drift string `json:"-"`

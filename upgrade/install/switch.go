@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 const (
@@ -121,7 +121,7 @@ func (s *Store) switchLinks(ctx context.Context, engine, version, digest, curren
 			}
 		}
 		if p != nil && (now != name || s.checkInstalledVersion(*p) != nil) && !s.isInstalledBeside(in) {
-			if err := s.install(ctx, ferryman.ReleaseKey(engine, version), *p); err != nil {
+			if err := s.install(ctx, model.ReleaseKey(engine, version), *p); err != nil {
 				return fmt.Errorf("package %s %s: %w", p.Name, p.Version, err)
 			}
 		}

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestWithoutExclusionsKeepsTheOperatorsOwn(t *testing.T) {
@@ -14,7 +14,7 @@ func TestWithoutExclusionsKeepsTheOperatorsOwn(t *testing.T) {
 		"[main]\nexclude=kernel*,x\n":      "[main]\nexclude=kernel* x\n",
 		"[main]\n[other]\nexclude=redis\n": "[main]\nexcludepkgs=\n[other]\nexclude=redis\n",
 	} {
-		got, removed := withoutExclusions(withExclusions(before, []ferryman.Package{{Name: "redis"}}), []string{"redis", "absent"})
+		got, removed := withoutExclusions(withExclusions(before, []model.Package{{Name: "redis"}}), []string{"redis", "absent"})
 		if got != want || !slices.Equal(removed, []string{"redis"}) {
 			t.Errorf("%q: got %q and %v, want %q", before, got, removed, want)
 		}

@@ -12,11 +12,11 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // Lifetime is the validity of a node's certificate. Renewal starts when a third of it remains.
@@ -39,7 +39,7 @@ type Renewer struct {
 	Changed func()
 	Log     *slog.Logger
 
-	status  atomic.Pointer[ferryman.Certificate]
+	status  atomic.Pointer[model.Certificate]
 	failure renewalFailure
 }
 
@@ -50,7 +50,7 @@ type renewalFailure struct {
 }
 
 // Status returns the state of the certificate, or nil before the first check.
-func (r *Renewer) Status() *ferryman.Certificate { return r.status.Load() }
+func (r *Renewer) Status() *model.Certificate { return r.status.Load() }
 
 // Run maintains the certificate until ctx is done. It also closes connections to former members,
 // and removes the CA key once the cluster knows this node's own key.
@@ -83,7 +83,7 @@ func (r *Renewer) Run(ctx context.Context) {
 	}
 }
 
-func (r *Renewer) disconnectFormerMembers(s ferryman.State) {
+func (r *Renewer) disconnectFormerMembers(s model.State) {
 	if s.Cluster == "" {
 		return
 	}
@@ -181,7 +181,7 @@ func (r *Renewer) NextKey() string {
 }
 
 // activateNextKey switches to the announced key once all members know it.
-func (r *Renewer) activateNextKey(s ferryman.State) {
+func (r *Renewer) activateNextKey(s model.State) {
 	next := s.Members[r.Group.Self].Next
 	if s.Renewal == nil || !s.Renewal.Use || next == "" || next == r.Identity.Key() {
 		return
@@ -195,8 +195,8 @@ func (r *Renewer) activateNextKey(s ferryman.State) {
 
 // Recorded reports whether self, this node's member record, has all the keys that it should have,
 // and says whether an external CA may replace them. Older agents omitted that for the first node.
-func (r *Renewer) Recorded(s ferryman.State, self ferryman.Member) bool {
+func (r *Renewer) Recorded(s model.State, self model.Member) bool {
 	announced := s.Renewal == nil || s.Renewal.Use || self.Next != ""
-	issuerKnown := self.Foreign || !r.Identity.Foreign() || self.Want == ferryman.WantLeaving
-	return s.Format < ferryman.FormatKeys || slices.Contains(self.Keys, r.Identity.Key()) && announced && issuerKnown
+	issuerKnown := self.Foreign || !r.Identity.Foreign() || self.Want == model.WantLeaving
+	return s.Format < model.FormatKeys || slices.Contains(self.Keys, r.Identity.Key()) && announced && issuerKnown
 }

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // certificate is what a node knows about its certificate.
@@ -26,8 +26,8 @@ type overdue struct {
 	action          string
 }
 
-func (c certificate) status(now time.Time) ferryman.Certificate {
-	st := ferryman.Certificate{Ends: c.notAfter}
+func (c certificate) status(now time.Time) model.Certificate {
+	st := model.Certificate{Ends: c.notAfter}
 	if c.issuer != nil && c.issuer.NotAfter.Before(c.notAfter) {
 		st.Ends = c.issuer.NotAfter
 	}

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestStatus(t *testing.T) {
@@ -38,35 +38,35 @@ func TestStatus(t *testing.T) {
 		name string
 		of   certificate
 		now  time.Duration
-		want ferryman.Certificate // without Ends, where that is the certificate's
+		want model.Certificate // without Ends, where that is the certificate's
 	}{
-		{"new", own, day, ferryman.Certificate{}},
-		{"about to be renewed", own, 200 * day, ferryman.Certificate{}},
-		{"one try failed", failing, 200*day + time.Minute, ferryman.Certificate{}},
-		{"all failed for an hour", failing, 200*day + time.Hour, ferryman.Certificate{Overdue: at(200 * day),
+		{"new", own, day, model.Certificate{}},
+		{"about to be renewed", own, 200 * day, model.Certificate{}},
+		{"one try failed", failing, 200*day + time.Minute, model.Certificate{}},
+		{"all failed for an hour", failing, 200*day + time.Hour, model.Certificate{Overdue: at(200 * day),
 			Problem: "the node's certificate expires at 2026-10-28 00:00 UTC" + again}},
-		{"ran out", failing, 300 * day, ferryman.Certificate{Overdue: at(200 * day),
+		{"ran out", failing, 300 * day, model.Certificate{Overdue: at(200 * day),
 			Problem: "the node's certificate expired at 2026-10-28 00:00 UTC; other nodes still accept this node by its key" + again}},
-		{"ran out, of a node that nobody knows", stranger, 300 * day, ferryman.Certificate{Overdue: at(200 * day), Refused: true,
+		{"ran out, of a node that nobody knows", stranger, 300 * day, model.Certificate{Overdue: at(200 * day), Refused: true,
 			Problem: "the node's certificate expired at 2026-10-28 00:00 UTC, so other nodes reject this node; run `ferryman certs issue n4` on a member and copy the files to /tls on this host"}},
-		{"a company's, with a third left", company, 80 * day, ferryman.Certificate{}},
-		{"a company's, with a tenth left", company, 108 * day, ferryman.Certificate{}},
-		{"a company's, with a twelfth left", company, 110 * day, ferryman.Certificate{Overdue: at(110 * day),
+		{"a company's, with a third left", company, 80 * day, model.Certificate{}},
+		{"a company's, with a tenth left", company, 108 * day, model.Certificate{}},
+		{"a company's, with a twelfth left", company, 110 * day, model.Certificate{Overdue: at(110 * day),
 			Problem: "the node's certificate expires at 2026-05-01 00:00 UTC" + renew}},
-		{"a company's, ran out", company, 120 * day, ferryman.Certificate{Overdue: at(110 * day),
+		{"a company's, ran out", company, 120 * day, model.Certificate{Overdue: at(110 * day),
 			Problem: "the node's certificate expired at 2026-05-01 00:00 UTC; other nodes still accept this node by its key" + renew}},
-		{"of a day, with three hours left", short, 21 * time.Hour, ferryman.Certificate{}},
-		{"of a day, with two hours left", short, 22 * time.Hour, ferryman.Certificate{Overdue: at(22 * time.Hour),
+		{"of a day, with three hours left", short, 21 * time.Hour, model.Certificate{}},
+		{"of a day, with two hours left", short, 22 * time.Hour, model.Certificate{Overdue: at(22 * time.Hour),
 			Problem: "the node's certificate expires at 2026-01-02 00:00 UTC" + renew}},
-		{"its authority lasts", under(company, 3650*day, 2000*day), 80 * day, ferryman.Certificate{}},
-		{"its authority ends later, and soon", under(short, 3650*day, 20*day), time.Hour, ferryman.Certificate{Overdue: at(-10 * day),
+		{"its authority lasts", under(company, 3650*day, 2000*day), 80 * day, model.Certificate{}},
+		{"its authority ends later, and soon", under(short, 3650*day, 20*day), time.Hour, model.Certificate{Overdue: at(-10 * day),
 			Problem: `the certificate of CA "Example 2026" expires at 2026-01-21 00:00 UTC` + next}},
-		{"its authority ends before it", under(company, 3650*day, 100*day), 69 * day, ferryman.Certificate{Ends: at(100 * day)}},
-		{"its authority ends before it, and soon", under(company, 3650*day, 100*day), 70 * day, ferryman.Certificate{Ends: at(100 * day), Overdue: at(70 * day),
+		{"its authority ends before it", under(company, 3650*day, 100*day), 69 * day, model.Certificate{Ends: at(100 * day)}},
+		{"its authority ends before it, and soon", under(company, 3650*day, 100*day), 70 * day, model.Certificate{Ends: at(100 * day), Overdue: at(70 * day),
 			Problem: `the certificate of CA "Example 2026" expires at 2026-04-11 00:00 UTC` + next}},
-		{"its authority ends with it", under(company, 3650*day, 120*day), 115 * day, ferryman.Certificate{Overdue: at(90 * day),
+		{"its authority ends with it", under(company, 3650*day, 120*day), 115 * day, model.Certificate{Overdue: at(90 * day),
 			Problem: `the certificate of CA "Example 2026" expires at 2026-05-01 00:00 UTC` + next}},
-		{"it ends before its authority, and both soon", under(company, 3650*day, 130*day), 115 * day, ferryman.Certificate{Overdue: at(110 * day),
+		{"it ends before its authority, and both soon", under(company, 3650*day, 130*day), 115 * day, model.Certificate{Overdue: at(110 * day),
 			Problem: "the node's certificate expires at 2026-05-01 00:00 UTC" + renew}},
 	}
 	for _, test := range tests {

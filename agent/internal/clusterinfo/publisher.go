@@ -12,13 +12,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
 	"ferryman/dbhooks"
 	"ferryman/internal/engine/builtin"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 const (
@@ -32,7 +32,7 @@ const (
 
 // Publisher writes the files and notifies the engines.
 type Publisher struct {
-	Self      ferryman.NodeID
+	Self      model.NodeID
 	Store     *state.Store
 	Databases []config.Database
 	Services  []runner.Service
@@ -40,7 +40,7 @@ type Publisher struct {
 	// SecretsDir is the host's directory of backup secrets.
 	SecretsDir string
 	// Trusts reports whether the settings of the active desired state may be passed on.
-	Trusts func(ferryman.State) bool
+	Trusts func(model.State) bool
 	// Changed is called when Paused may have become true.
 	Changed func()
 	Log     *slog.Logger
@@ -134,9 +134,9 @@ func (p *Publisher) write(ctx context.Context, db config.Database, info dbhooks.
 }
 
 // fromState returns what the engine of a service on node self needs to know of s.
-func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.ClusterInfo {
+func fromState(s model.State, self model.NodeID, service string) dbhooks.ClusterInfo {
 	info := dbhooks.ClusterInfo{Settings: s.Settings(self), Paused: s.Unmanaged != nil}
-	info.Leaving = s.Members[self].Want == ferryman.WantLeaving
+	info.Leaving = s.Members[self].Want == model.WantLeaving
 	placement, _ := s.Topology.Find(self, service)
 	info.Topology, info.ID = s.Topology, placement.ID
 	info.Incomplete = s.PartlyRestored || s.Topology != nil && s.Restore.Committed()
@@ -156,7 +156,7 @@ func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.C
 			info.Members = append(info.Members, svc.Address)
 			if delay := s.Settings(m.ID).ApplyDelay; delay > 0 {
 				if info.ApplyDelays == nil {
-					info.ApplyDelays = map[string]ferryman.Duration{}
+					info.ApplyDelays = map[string]model.Duration{}
 				}
 				info.ApplyDelays[svc.Address] = delay
 			}
@@ -177,7 +177,7 @@ func fromState(s ferryman.State, self ferryman.NodeID, service string) dbhooks.C
 }
 
 // standbySource returns what a standby cluster follows, or nil if this is none.
-func standbySource(s ferryman.State, secretsDir string) *dbhooks.StandbySource {
+func standbySource(s model.State, secretsDir string) *dbhooks.StandbySource {
 	if s.Standby == nil {
 		return nil
 	}

@@ -5,20 +5,20 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestEnginesLearnTheApplyDelaysOfOtherMembers(t *testing.T) {
 	t.Parallel()
-	const delay = ferryman.Duration(time.Hour)
-	s := ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{}, Accepted: &ferryman.Accepted{}}
-	s.Accepted.Document.NodeSettings = map[string]ferryman.NodeSettings{"n2": {ApplyDelay: delay}}
-	for id, name := range map[ferryman.NodeID]string{"a": "n1", "b": "n2"} {
-		s.Members[id] = ferryman.Member{
-			ID: id, Name: name, Services: []ferryman.Service{{Slot: "db", Address: name + ":5432"}},
+	const delay = model.Duration(time.Hour)
+	s := model.State{Members: map[model.NodeID]model.Member{}, Accepted: &model.Accepted{}}
+	s.Accepted.Document.NodeSettings = map[string]model.NodeSettings{"n2": {ApplyDelay: delay}}
+	for id, name := range map[model.NodeID]string{"a": "n1", "b": "n2"} {
+		s.Members[id] = model.Member{
+			ID: id, Name: name, Services: []model.Service{{Slot: "db", Address: name + ":5432"}},
 		}
 	}
-	want := map[string]ferryman.Duration{"n2:5432": delay}
+	want := map[string]model.Duration{"n2:5432": delay}
 	if got := fromState(s, "a", "db").ApplyDelays; !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
@@ -26,7 +26,7 @@ func TestEnginesLearnTheApplyDelaysOfOtherMembers(t *testing.T) {
 
 func TestEpochIsPublishedAfterTheSwitchover(t *testing.T) {
 	t.Parallel()
-	s := ferryman.State{Switchover: &ferryman.Switchover{Committed: true}}
+	s := model.State{Switchover: &model.Switchover{Committed: true}}
 	s.Primary.Slot, s.Primary.Epoch = "db", 5
 	if got := fromState(s, "a", "db").Epoch; got != 4 {
 		t.Errorf("during the promotion: got epoch %d, want 4", got)
@@ -39,8 +39,8 @@ func TestEpochIsPublishedAfterTheSwitchover(t *testing.T) {
 
 func TestOnlyTheLeavingNodeIsMarked(t *testing.T) {
 	t.Parallel()
-	s := ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{
-		"a": {Want: ferryman.WantActive}, "b": {Want: ferryman.WantMaintenance}, "c": {Want: ferryman.WantLeaving},
+	s := model.State{Members: map[model.NodeID]model.Member{
+		"a": {Want: model.WantActive}, "b": {Want: model.WantMaintenance}, "c": {Want: model.WantLeaving},
 	}}
 	for id := range s.Members {
 		if got := fromState(s, id, "db").Leaving; got != (id == "c") {

@@ -6,15 +6,15 @@ import (
 	"net"
 	"strings"
 
-	"ferryman"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 // CheckOwnAddress fails if the address of one of self's services names the host of another member,
 // as after a configuration file was copied. The agent would observe and control the wrong server.
-func (l List) CheckOwnAddress(self ferryman.Member) error { return l.checkAddress(self, canBind) }
+func (l List) CheckOwnAddress(self model.Member) error { return l.checkAddress(self, canBind) }
 
-func (l List) checkAddress(self ferryman.Member, isLocal func(host string) bool) error {
+func (l List) checkAddress(self model.Member, isLocal func(host string) bool) error {
 	for _, service := range self.Services {
 		host := hostOf(service.Address)
 		if host == "" || host == hostOf(self.Address) {
@@ -24,7 +24,7 @@ func (l List) checkAddress(self ferryman.Member, isLocal func(host string) bool)
 			names := host == hostOf(other.Address) || host == strings.ToLower(other.Name)
 			if names && other.Name != self.Name && !isLocal(host) {
 				return fmt.Errorf("%w: the database address %s is on the host of node %s; set it to an "+
-					"address of this host in the agent's configuration", ferryman.ErrInvalid, service.Address, other.Name)
+					"address of this host in the agent's configuration", model.ErrInvalid, service.Address, other.Name)
 			}
 		}
 	}

@@ -3,8 +3,8 @@ package contacts
 import (
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func TestCheckOwnAddress(t *testing.T) {
@@ -23,7 +23,7 @@ func TestCheckOwnAddress(t *testing.T) {
 		{"an address that this host has taken over", "192.0.2.1:7440", "127.0.0.1:5432", false},
 		{"the node's former address", "192.0.2.9:7440", "192.0.2.1:5432", false},
 	} {
-		self := ferryman.Member{Name: "n1", Address: c.peer, Services: []ferryman.Service{{Address: c.database}}}
+		self := model.Member{Name: "n1", Address: c.peer, Services: []model.Service{{Address: c.database}}}
 		if err := list.checkAddress(self, isLocal); (err != nil) != c.refused {
 			t.Errorf("%s: got %v, want refused = %v", c.name, err, c.refused)
 		}

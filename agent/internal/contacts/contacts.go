@@ -14,9 +14,9 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
+	"ferryman/model"
 )
 
 const fileName = "contacts.json"
@@ -25,7 +25,7 @@ const fileName = "contacts.json"
 type List struct {
 	Members []rpc.Node `json:"members"`
 	// LeaseTTL determines Raft's timeouts, which must be set before there is any state.
-	LeaseTTL ferryman.Duration `json:"leaseTTL,omitempty"`
+	LeaseTTL model.Duration `json:"leaseTTL,omitempty"`
 }
 
 // Read returns the contacts in dataDir, or none if they cannot be read or are those of a copy.
@@ -73,8 +73,8 @@ func Write(dataDir string, list List) error {
 }
 
 // LeaseTTL returns the configured lease length, or zero unless failover is automatic.
-func LeaseTTL(s ferryman.State) ferryman.Duration {
-	if s.FailoverMode() != ferryman.FailoverAutomatic {
+func LeaseTTL(s model.State) model.Duration {
+	if s.FailoverMode() != model.FailoverAutomatic {
 		return 0
 	}
 	return s.Accepted.Document.WithDefaults().Database.Failover.LeaseTTL

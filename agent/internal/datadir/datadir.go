@@ -12,8 +12,8 @@ import (
 	"regexp"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/runner"
+	"ferryman/model"
 )
 
 const idFile = "node-id"
@@ -36,17 +36,17 @@ func Create(dir string) error {
 func Journal(dir string) runner.File { return runner.OpenFile(filepath.Join(dir, "journal.json")) }
 
 // ReadNodeID returns the stored node ID without validating it.
-func ReadNodeID(dir string) (ferryman.NodeID, error) {
+func ReadNodeID(dir string) (model.NodeID, error) {
 	raw, err := os.ReadFile(filepath.Join(dir, idFile))
 	if err != nil {
 		return "", fmt.Errorf("node ID: %w", err)
 	}
-	return ferryman.NodeID(strings.TrimRight(string(raw), "\n")), nil
+	return model.NodeID(strings.TrimRight(string(raw), "\n")), nil
 }
 
 // EnsureNodeID returns the stored node ID, generating it on first use. An empty disk is a new node
 // even under an old name, because the other nodes must not rely on data that is gone.
-func EnsureNodeID(dir string, random io.Reader) (ferryman.NodeID, error) {
+func EnsureNodeID(dir string, random io.Reader) (model.NodeID, error) {
 	path := filepath.Join(dir, idFile)
 	switch id, err := ReadNodeID(dir); {
 	case err == nil && !idPattern.MatchString(string(id)):
@@ -62,7 +62,7 @@ func EnsureNodeID(dir string, random io.Reader) (ferryman.NodeID, error) {
 	if err := runner.OpenFile(path).Save([]byte(id + "\n")); err != nil {
 		return "", fmt.Errorf("cannot store the node ID: %w; the agent needs write access to data_dir", err)
 	}
-	return ferryman.NodeID(id), nil
+	return model.NodeID(id), nil
 }
 
 // RandomID returns 16 random hexadecimal digits.

@@ -7,19 +7,19 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 // FileWatcher follows this node's own desired-state file and offers it to the leader, so that
 // operators can edit the file on any node.
 type FileWatcher struct {
 	Path  string
-	Parse func([]byte) (ferryman.Accepted, error)
+	Parse func([]byte) (model.Accepted, error)
 	// Changed is called after the file has been read.
 	Changed func()
 	// Accepted, if set, returns the accepted desired state, or nil.
-	Accepted func() *ferryman.Document
+	Accepted func() *model.Document
 
 	latest atomic.Pointer[localFile]
 	held   atomic.Value // string: why the file's new content may be incomplete
@@ -73,7 +73,7 @@ func (w *FileWatcher) Problem() string {
 
 // Offer returns the file's content if it is newer than active, by generation or, for documents
 // without one, by modification time. Otherwise it returns nil.
-func (w *FileWatcher) Offer(active *ferryman.Accepted) []byte {
+func (w *FileWatcher) Offer(active *model.Accepted) []byte {
 	switch f := w.latest.Load(); {
 	case f == nil || f.digest == "":
 	case active == nil,

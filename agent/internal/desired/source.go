@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 // filePoll is how often a desired-state file is checked for changes.
@@ -63,13 +63,13 @@ func (a apiServer) Ask(ctx context.Context, ask reconcile.Ask) error {
 	return err
 }
 
-// Report returns ferryman.ErrUnsupported for a minimal server, so that few reports are sent to it.
-func (a apiServer) Report(ctx context.Context, r ferryman.Report) error {
+// Report returns model.ErrUnsupported for a minimal server, so that few reports are sent to it.
+func (a apiServer) Report(ctx context.Context, r model.Report) error {
 	if err := a.Client.Report(ctx, r); err != nil {
 		return err
 	}
 	if a.Minimal() {
-		return fmt.Errorf("the api-server does not accept cluster status updates: %w", ferryman.ErrUnsupported)
+		return fmt.Errorf("the api-server does not accept cluster status updates: %w", model.ErrUnsupported)
 	}
 	return nil
 }

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 func TestTheApiServersAuthorityIsTheConfiguredOne(t *testing.T) {
@@ -40,11 +40,11 @@ func TestTheApiServersAuthorityIsTheConfiguredOne(t *testing.T) {
 func TestAMinimalServerIsNotSentReports(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[int]error{
-		http.StatusNotFound:            ferryman.ErrUnsupported,
-		http.StatusMethodNotAllowed:    ferryman.ErrUnsupported,
-		http.StatusServiceUnavailable:  ferryman.ErrUnavailable,
+		http.StatusNotFound:            model.ErrUnsupported,
+		http.StatusMethodNotAllowed:    model.ErrUnsupported,
+		http.StatusServiceUnavailable:  model.ErrUnavailable,
 		http.StatusNoContent:           nil,
-		http.StatusInternalServerError: ferryman.ErrUnavailable,
+		http.StatusInternalServerError: model.ErrUnavailable,
 	} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(code) }))
 		t.Cleanup(server.Close)
@@ -52,7 +52,7 @@ func TestAMinimalServerIsNotSentReports(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := (apiServer{client}).Report(t.Context(), ferryman.Report{}); !errors.Is(err, want) {
+		if err := (apiServer{client}).Report(t.Context(), model.Report{}); !errors.Is(err, want) {
 			t.Errorf("after %d: got %v, want %v", code, err, want)
 		}
 	}

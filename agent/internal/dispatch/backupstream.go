@@ -8,8 +8,8 @@ import (
 	"slices"
 	"sync"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // backupStreamer is a client that can open backup streams, such as *rpc.PeerClient.
@@ -18,9 +18,9 @@ type backupStreamer interface {
 }
 
 // DialBackup opens a stream for one of this node's steps to the member with the given service.
-func (e *Executor) DialBackup(ctx context.Context, step ferryman.Step, service string) (io.ReadWriteCloser, error) {
+func (e *Executor) DialBackup(ctx context.Context, step model.Step, service string) (io.ReadWriteCloser, error) {
 	for _, m := range e.Group.State().Members {
-		if m.Lost || !slices.ContainsFunc(m.Services, func(s ferryman.Service) bool { return s.Address == service }) {
+		if m.Lost || !slices.ContainsFunc(m.Services, func(s model.Service) bool { return s.Address == service }) {
 			continue
 		}
 		peer, err := e.Group.Network.Peer(m.Name, m.Address)
@@ -29,7 +29,7 @@ func (e *Executor) DialBackup(ctx context.Context, step ferryman.Step, service s
 		}
 		streamer, ok := peer.(backupStreamer)
 		if !ok {
-			return nil, fmt.Errorf("backup connections between agents are %w by this agent", ferryman.ErrUnsupported)
+			return nil, fmt.Errorf("backup connections between agents are %w by this agent", model.ErrUnsupported)
 		}
 		return streamer.OpenBackupStream(ctx, rpc.StepRef{Step: step.ID})
 	}
@@ -42,7 +42,7 @@ func (e *Executor) ServeBackup(ctx context.Context, ref rpc.StepRef, stream io.R
 	caller, _ := rpc.CallerFrom(ctx)
 	bounded, cancelWait := context.WithTimeout(ctx, commitTimeout)
 	defer cancelWait()
-	s := e.awaitState(bounded, func(s ferryman.State) bool { // the caller's state may be ahead
+	s := e.awaitState(bounded, func(s model.State) bool { // the caller's state may be ahead
 		_, known := s.Step(ref.Step)
 		return known
 	})
@@ -60,7 +60,7 @@ func (e *Executor) ServeBackup(ctx context.Context, ref rpc.StepRef, stream io.R
 	defer cancel()
 	watcher.Go(func() {
 		defer cancel()
-		e.awaitState(ctx, func(s ferryman.State) bool {
+		e.awaitState(ctx, func(s model.State) bool {
 			now, known := s.Step(step.ID)
 			return !known || !now.Open()
 		})
@@ -69,13 +69,13 @@ func (e *Executor) ServeBackup(ctx context.Context, ref rpc.StepRef, stream io.R
 }
 
 // backupStepOf returns a step if it entitles the named node to a backup stream.
-func backupStepOf(s ferryman.State, id uint64, caller string) (ferryman.Step, error) {
+func backupStepOf(s model.State, id uint64, caller string) (model.Step, error) {
 	step, known := s.Step(id)
 	switch {
 	case !known:
 		return step, errors.New("this node has no record of the requested backup operation in its copy " +
 			"of the cluster state")
-	case !step.Op.InBackupLane() && step.Op != ferryman.OpMajorRelink && step.Op != ferryman.OpReserveImport:
+	case !step.Op.InBackupLane() && step.Op != model.OpMajorRelink && step.Op != model.OpReserveImport:
 		return step, fmt.Errorf("operation %s is not a backup, so it may not open a backup connection "+
 			"to another node", step.Op)
 	case caller == "" || s.Members[step.Node].Name != caller:
@@ -87,7 +87,7 @@ func backupStepOf(s ferryman.State, id uint64, caller string) (ferryman.Step, er
 }
 
 // awaitState returns the state once it satisfies done, or when ctx is done.
-func (e *Executor) awaitState(ctx context.Context, done func(ferryman.State) bool) ferryman.State {
+func (e *Executor) awaitState(ctx context.Context, done func(model.State) bool) model.State {
 	for {
 		changed, s := e.Group.Store.Changed(), e.Group.State()
 		if done(s) {

@@ -3,17 +3,17 @@ package dispatch
 import (
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestBackupStreamNeedsOpenStepOfCaller(t *testing.T) {
-	s := ferryman.State{
-		Members: map[ferryman.NodeID]ferryman.Member{"a": {ID: "a", Name: "n1"}, "b": {ID: "b", Name: "n2"}},
-		Ledger: []ferryman.Step{
-			{ID: 1, Op: ferryman.OpBackupCreate, Node: "a", Outcome: &ferryman.Outcome{Status: ferryman.StatusCancelled}},
-			{ID: 2, Op: ferryman.OpFollow, Node: "a"},
-			{ID: 3, Op: ferryman.OpBackupCreate, Node: "a"},
-			{ID: 4, Op: ferryman.OpBackupCreate, Node: "removed"},
+	s := model.State{
+		Members: map[model.NodeID]model.Member{"a": {ID: "a", Name: "n1"}, "b": {ID: "b", Name: "n2"}},
+		Ledger: []model.Step{
+			{ID: 1, Op: model.OpBackupCreate, Node: "a", Outcome: &model.Outcome{Status: model.StatusCancelled}},
+			{ID: 2, Op: model.OpFollow, Node: "a"},
+			{ID: 3, Op: model.OpBackupCreate, Node: "a"},
+			{ID: 4, Op: model.OpBackupCreate, Node: "removed"},
 		},
 	}
 	for _, c := range []struct {

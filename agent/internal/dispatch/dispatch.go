@@ -8,11 +8,11 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
+	"ferryman/model"
 )
 
 // commitTimeout is how long a node waits for a step to reach its own state.
@@ -23,20 +23,20 @@ type Executor struct {
 	Group  *peers.Group
 	Runner *runner.Runner
 	// CheckTrust rejects a step that depends on an untrusted document.
-	CheckTrust func(ferryman.State, ferryman.Step) error
+	CheckTrust func(model.State, model.Step) error
 	// AwaitPromise blocks while a failsafe confirmation forbids the step.
-	AwaitPromise func(context.Context, ferryman.State, ferryman.Step) error
+	AwaitPromise func(context.Context, model.State, model.Step) error
 	// InformEngines brings the engines' view of the cluster up to date.
 	InformEngines func(context.Context)
 }
 
-func refuse(ref rpc.StepRef, format string, args ...any) (ferryman.Outcome, error) {
+func refuse(ref rpc.StepRef, format string, args ...any) (model.Outcome, error) {
 	reason := fmt.Sprintf(format, args...)
-	return ferryman.Outcome{}, fmt.Errorf("operation %d: %w: %s", ref.Step, ferryman.ErrRefused, reason)
+	return model.Outcome{}, fmt.Errorf("operation %d: %w: %s", ref.Step, model.ErrRefused, reason)
 }
 
 // RunForPeer is Run for a remote caller, which must be this node's leader.
-func (e *Executor) RunForPeer(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, error) {
+func (e *Executor) RunForPeer(ctx context.Context, ref rpc.StepRef) (model.Outcome, error) {
 	if caller, ok := rpc.CallerFrom(ctx); ok {
 		if leader := e.Group.Leader().Name; caller.Name != leader {
 			return refuse(ref, "the operation was requested by node %s, but only the Raft leader (%q) "+
@@ -49,11 +49,11 @@ func (e *Executor) RunForPeer(ctx context.Context, ref rpc.StepRef) (ferryman.Ou
 // Run starts a step or returns its progress. The step is read from this node's own state, where it
 // must be open and in the caller's term. Neither an uncommitted step nor a deposed leader's request
 // can therefore run. The call itself supplies only the result of a preceding step.
-func (e *Executor) Run(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, error) {
+func (e *Executor) Run(ctx context.Context, ref rpc.StepRef) (model.Outcome, error) {
 	bounded, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
 	if err := e.Group.Raft.WaitApplied(bounded, ref.Index); err != nil {
-		return ferryman.Outcome{}, fmt.Errorf("operation %d has not been replicated to this node's copy "+
+		return model.Outcome{}, fmt.Errorf("operation %d has not been replicated to this node's copy "+
 			"of the cluster state yet: %w", ref.Step, err)
 	}
 	if term := e.Group.Raft.Status().Term; term != ref.Term {
@@ -81,9 +81,9 @@ func (e *Executor) Run(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, 
 		st.Args.History, st.Args.Position = ref.Told.History, ref.Told.Position
 	}
 	if err := e.AwaitPromise(bounded, s, st); err != nil {
-		return ferryman.Outcome{}, err
+		return model.Outcome{}, err
 	}
-	if st.Op != ferryman.OpFence { // a fence must not wait for the disk
+	if st.Op != model.OpFence { // a fence must not wait for the disk
 		e.InformEngines(ctx)
 	}
 	return e.Runner.Run(st)
@@ -112,26 +112,26 @@ func (e *Executor) CancelClosedSteps(ctx context.Context) {
 type Client struct {
 	Local *Executor
 	// LocalStatus is the long poll for this node's status.
-	LocalStatus func(ctx context.Context, since uint64, timeout time.Duration) (ferryman.NodeStatus, error)
+	LocalStatus func(ctx context.Context, since uint64, timeout time.Duration) (model.NodeStatus, error)
 	// Rejections receives members that do not recognize this leader, unless it is full.
-	Rejections chan<- ferryman.Former
+	Rejections chan<- model.Former
 }
 
 // Status returns a member's status once its sequence number differs from since, or after timeout.
 func (c Client) Status(
-	ctx context.Context, m ferryman.Member, since uint64, timeout time.Duration,
-) (ferryman.NodeStatus, error) {
+	ctx context.Context, m model.Member, since uint64, timeout time.Duration,
+) (model.NodeStatus, error) {
 	if m.ID == c.Local.Group.Self {
 		return c.LocalStatus(ctx, since, timeout)
 	}
 	peer, err := c.Local.Group.Network.Peer(m.Name, m.Address)
 	if err != nil {
-		return ferryman.NodeStatus{}, err
+		return model.NodeStatus{}, err
 	}
 	status, err := peer.Status(ctx, since, timeout)
-	if errors.Is(err, ferryman.ErrNotMember) {
+	if errors.Is(err, model.ErrNotMember) {
 		select {
-		case c.Rejections <- ferryman.Former{Name: m.Name, Address: m.Address}:
+		case c.Rejections <- model.Former{Name: m.Name, Address: m.Address}:
 		default:
 		}
 	}
@@ -143,15 +143,15 @@ func (c Client) Status(
 
 // RunStep starts a step on a member or returns its progress.
 func (c Client) RunStep(
-	ctx context.Context, m ferryman.Member, step, index, term uint64, previous *ferryman.Place,
-) (ferryman.Outcome, error) {
+	ctx context.Context, m model.Member, step, index, term uint64, previous *model.Place,
+) (model.Outcome, error) {
 	ref := rpc.StepRef{Step: step, Index: index, Term: term, Told: previous}
 	if m.ID == c.Local.Group.Self {
 		return c.Local.Run(ctx, ref)
 	}
 	peer, err := c.Local.Group.Network.Peer(m.Name, m.Address)
 	if err != nil {
-		return ferryman.Outcome{}, err
+		return model.Outcome{}, err
 	}
 	return peer.RunStep(ctx, ref)
 }

@@ -13,10 +13,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/membership"
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 const (
@@ -28,10 +28,10 @@ const (
 // recovery left out, and the members that reject this leader.
 type Checker struct {
 	Group  *peers.Group
-	Self   ferryman.Member
-	Report func() (ferryman.Report, bool)
+	Self   model.Member
+	Report func() (model.Report, bool)
 	// Suspects delivers members that do not recognize this leader.
-	Suspects <-chan ferryman.Former
+	Suspects <-chan model.Former
 	// Depart stops the database permanently.
 	Depart func(reason string) error
 	Log    *slog.Logger
@@ -47,7 +47,7 @@ func (c *Checker) Problem() string {
 
 // Run checks until ctx is done.
 func (c *Checker) Run(ctx context.Context) {
-	var suspects []ferryman.Former
+	var suspects []model.Former
 	for {
 		problem := ""
 		if _, leads := c.Group.Raft.Leader(); leads {
@@ -63,7 +63,7 @@ func (c *Checker) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case m := <-c.Suspects:
-			suspects = []ferryman.Former{m}
+			suspects = []model.Former{m}
 		case <-time.After(interval):
 		}
 	}
@@ -71,7 +71,7 @@ func (c *Checker) Run(ctx context.Context) {
 
 // check describes a second cluster, or returns "". If that cluster has superseded this one, this
 // node departs instead.
-func (c *Checker) check(ctx context.Context, suspects []ferryman.Former) string {
+func (c *Checker) check(ctx context.Context, suspects []model.Former) string {
 	s := c.Group.State()
 	r, ok := c.Report()
 	if !ok {
@@ -111,7 +111,7 @@ func (c *Checker) check(ctx context.Context, suspects []ferryman.Former) string 
 	return ""
 }
 
-func hasMemberAt(s ferryman.State, address string) bool {
+func hasMemberAt(s model.State, address string) bool {
 	for _, m := range s.Members {
 		if m.Address == address && !m.Lost {
 			return true
@@ -122,12 +122,12 @@ func hasMemberAt(s ferryman.State, address string) bool {
 
 // idleBetween reports whether the cluster recorded no event in the interval, which suggests that it
 // had no quorum.
-func idleBetween(s ferryman.State, from, to time.Time) bool {
-	inside := func(e ferryman.Event) bool { return e.Time.After(from) && e.Time.Before(to) }
+func idleBetween(s model.State, from, to time.Time) bool {
+	inside := func(e model.Event) bool { return e.Time.After(from) && e.Time.Before(to) }
 	return to.After(from) && !slices.ContainsFunc(s.Events, inside)
 }
 
-func (c *Checker) askLeader(ctx context.Context, node ferryman.Former) (rpc.JoinReply, error) {
+func (c *Checker) askLeader(ctx context.Context, node model.Former) (rpc.JoinReply, error) {
 	peer, err := c.Group.Network.Peer(node.Name, node.Address)
 	if err != nil {
 		return rpc.JoinReply{}, err

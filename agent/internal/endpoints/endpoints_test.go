@@ -10,23 +10,23 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/sentinel"
+	"ferryman/model"
 )
 
 // Clients are sent to who was seen to take writes, and nowhere before that.
 func TestTopology(t *testing.T) {
 	t.Parallel()
-	member := func(id, host string) ferryman.Member {
-		return ferryman.Member{ID: ferryman.NodeID(id), Name: id, Services: []ferryman.Service{{Slot: "db", Address: host + ":6379"}}}
+	member := func(id, host string) model.Member {
+		return model.Member{ID: model.NodeID(id), Name: id, Services: []model.Service{{Slot: "db", Address: host + ":6379"}}}
 	}
 	lost := member("4", "n4")
 	lost.Lost = true
-	s := ferryman.State{
+	s := model.State{
 		Cluster: "orders-1a2b",
-		Members: map[ferryman.NodeID]ferryman.Member{"1": member("1", "n1"), "2": member("2", "n2"), "3": {ID: "3", Witness: true, Address: "n3:7440"}, "4": lost, "5": member("5", "n5")},
-		Primary: ferryman.Primary{Node: "2", Slot: "db", Epoch: 7, History: "abc", SyncReplicas: 1},
+		Members: map[model.NodeID]model.Member{"1": member("1", "n1"), "2": member("2", "n2"), "3": {ID: "3", Witness: true, Address: "n3:7440"}, "4": lost, "5": member("5", "n5")},
+		Primary: model.Primary{Node: "2", Slot: "db", Epoch: 7, History: "abc", SyncReplicas: 1},
 	}
 	cfg := config.Database{SentinelListen: ":26379"}
 	at := func(id, address string) sentinel.Instance { return sentinel.Instance{ID: id, Address: address} }
@@ -38,15 +38,15 @@ func TestTopology(t *testing.T) {
 	if got, ok := topology(s, "1", cfg); !ok || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %t\nwant %+v", got, ok, want)
 	}
-	s.Major = &ferryman.MajorUpgrade{Phase: ferryman.MajorReversible, Committed: time.Now(), Reserve: "1"}
+	s.Major = &model.MajorUpgrade{Phase: model.MajorReversible, Committed: time.Now(), Reserve: "1"}
 	if got, _ := topology(s, "1", cfg); got.Self.Tags != (sentinel.Tags{NoFailover: true, NoSync: true, NoLoadBalance: true}) {
 		t.Errorf("the reserve of a major upgrade has the tags %+v", got.Self.Tags)
 	}
-	cfg.SentinelMaster, s.Failover = "mymaster", &ferryman.Failover{}
+	cfg.SentinelMaster, s.Failover = "mymaster", &model.Failover{}
 	if got, _ := topology(s, "1", cfg); got.Name != "mymaster" || !got.Lost {
 		t.Errorf("under a failover, with a name of its own: got %+v", got)
 	}
-	for what, p := range map[string]ferryman.Primary{
+	for what, p := range map[string]model.Primary{
 		"there is none yet":              {},
 		"it was not seen to take writes": {Node: "2", Slot: "db", Epoch: 8},
 		"it left":                        {Node: "4", Slot: "db", Epoch: 7, History: "abc"},

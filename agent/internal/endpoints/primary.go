@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/observe"
 	"ferryman/agent/rpc"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // primaryPoll is how often a replica with health endpoints reads the primary's position.
@@ -16,7 +16,7 @@ const primaryPoll = time.Second
 
 // primarySighting is a database that was seen accepting writes.
 type primarySighting struct {
-	node     ferryman.NodeID
+	node     model.NodeID
 	epoch    uint64 // of the cluster at the time
 	position uint64
 }

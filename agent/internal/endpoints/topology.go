@@ -6,29 +6,29 @@ import (
 	"net"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/guard"
 	"ferryman/agent/sentinel"
+	"ferryman/model"
 )
 
 // topology returns what clients may know of s. It returns false until the primary has been seen to
 // accept writes.
-func topology(s ferryman.State, self ferryman.NodeID, cfg config.Database) (sentinel.Topology, bool) {
+func topology(s model.State, self model.NodeID, cfg config.Database) (sentinel.Topology, bool) {
 	p := s.Primary
 	if p.Epoch == 0 || p.History == "" {
 		return sentinel.Topology{}, false
 	}
 	_, port, _ := net.SplitHostPort(cfg.SentinelListen)
 	t := sentinel.Topology{
-		Name:  cmp.Or(cfg.SentinelMaster, ferryman.ClusterName(s.Cluster)),
+		Name:  cmp.Or(cfg.SentinelMaster, model.ClusterName(s.Cluster)),
 		Epoch: p.Epoch, Self: sentinel.Instance{ID: string(self)}, Lost: s.Failover != nil,
 		Sync: p.SyncReplicas,
-		Held: s.Frozen != nil || s.Unmanaged != nil || s.FailoverMode() != ferryman.FailoverAutomatic,
+		Held: s.Frozen != nil || s.Unmanaged != nil || s.FailoverMode() != model.FailoverAutomatic,
 	}
 	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
 		m := s.Members[id]
-		i := slices.IndexFunc(m.Services, func(svc ferryman.Service) bool { return svc.Slot == p.Slot })
+		i := slices.IndexFunc(m.Services, func(svc model.Service) bool { return svc.Slot == p.Slot })
 		if i < 0 && !m.Witness || m.Lost {
 			continue
 		}

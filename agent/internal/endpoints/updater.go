@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/internal/membership"
 	"ferryman/agent/internal/observe"
@@ -19,6 +18,7 @@ import (
 	"ferryman/internal/database"
 	"ferryman/internal/hostname"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 const (
@@ -107,7 +107,7 @@ func (u *Updater) Run(ctx context.Context) {
 			t.Position = position
 			t = probes.annotate(t)
 			if now-lastContact < staleAfter(s.Primary) {
-				t.Until = now + ferryman.RestartLease.Std()
+				t.Until = now + model.RestartLease.Std()
 			}
 			if !t.Same(sent) || (t.Until == 0) != (sent.Until == 0) || now >= resendAt {
 				u.send(ctx, server, t)
@@ -148,7 +148,7 @@ func (u *Updater) send(ctx context.Context, server Server, t sentinel.Topology) 
 
 // staleAfter returns how long after losing contact with the leader a node can still assume that the
 // primary has not been replaced.
-func staleAfter(p ferryman.Primary) time.Duration {
+func staleAfter(p model.Primary) time.Duration {
 	if p.Lease != nil {
 		return p.Lease.Over()
 	}

@@ -6,12 +6,12 @@ import (
 	"os"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/guard"
 	"ferryman/agent/rpc"
 	"ferryman/dbhooks"
 	"ferryman/internal/database"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -41,7 +41,7 @@ func RunProcess(
 		Engine: func(ctx context.Context) (dbhooks.Engine, error) {
 			return database.NewEngine(ctx, spec.Engine, spec.Database, spec.PasswordFile, spec.Exec)
 		},
-		Cluster:  func(ctx context.Context) (ferryman.Report, error) { return fetchReport(ctx, spec.Agent) },
+		Cluster:  func(ctx context.Context) (model.Report, error) { return fetchReport(ctx, spec.Agent) },
 		Failsafe: func(ctx context.Context) { failsafe(ctx, spec, log) },
 		Watchdog: systemd.Watchdog,
 		Ready: func() {
@@ -54,21 +54,21 @@ func RunProcess(
 
 // fetchReport asks the agent on socket for the leader's report. Without a leader it returns a
 // report that covers only the local node.
-func fetchReport(ctx context.Context, socket string) (ferryman.Report, error) {
+func fetchReport(ctx context.Context, socket string) (model.Report, error) {
 	client, err := rpc.DialControl(socket)
 	if err != nil {
-		return ferryman.Report{}, err
+		return model.Report{}, err
 	}
 	defer client.Close()
 	local, err := client.Local(ctx)
 	if err != nil {
-		return ferryman.Report{}, err
+		return model.Report{}, err
 	}
 	if report, err := client.Report(ctx); err == nil {
 		return report, nil
 	}
-	nodes := map[ferryman.NodeID]ferryman.NodeView{
+	nodes := map[model.NodeID]model.NodeView{
 		local.Status.ID: {Status: local.Status, Known: true, Reachable: true},
 	}
-	return ferryman.Report{Time: time.Now(), State: local.State, View: ferryman.View{Nodes: nodes}}, nil
+	return model.Report{Time: time.Now(), State: local.State, View: model.View{Nodes: nodes}}, nil
 }

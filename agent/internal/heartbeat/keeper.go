@@ -10,11 +10,11 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/backupstore"
 	"ferryman/internal/nativebackup"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 const (
@@ -31,15 +31,15 @@ const (
 type Keeper struct {
 	Node string
 	// State returns the replicated state, and Changed a channel that is closed at its next change.
-	State   func() ferryman.State
+	State   func() model.State
 	Changed func() <-chan struct{}
 	// Engine is nil if the node has no database with backups.
 	Engine dbhooks.BackupEngine
 	// SecretsDir is the host's directory of backup secrets.
 	SecretsDir string
 	// Trusts reports whether the settings of the active desired state may be used.
-	Trusts  func(ferryman.State) bool
-	Request func(context.Context, ferryman.Request) error
+	Trusts  func(model.State) bool
+	Request func(context.Context, model.Request) error
 	Log     *slog.Logger
 
 	// reportedMissing has the repositories whose missing owner record has caused a check. The
@@ -92,7 +92,7 @@ func (k *Keeper) keep(ctx context.Context, second bool) {
 
 // renew writes a heartbeat if the cluster owns the repository. If it has lost the repository, it
 // has the leader find that out now instead of at the hourly check.
-func (k *Keeper) renew(ctx context.Context, s ferryman.State, b *ferryman.BackupSet) error {
+func (k *Keeper) renew(ctx context.Context, s model.State, b *model.BackupSet) error {
 	if !k.Trusts(s) {
 		return nil
 	}
@@ -123,7 +123,7 @@ func (k *Keeper) renew(ctx context.Context, s ferryman.State, b *ferryman.Backup
 		}
 		reason = "node " + k.Node + " finds no owner record in the backup repository"
 	}
-	return k.Request(ctx, ferryman.Request{Kind: ferryman.RequestListBackups, Second: b.Second, By: k.Node, Reason: reason})
+	return k.Request(ctx, model.Request{Kind: model.RequestListBackups, Second: b.Second, By: k.Node, Reason: reason})
 }
 
 func readTenure(ctx context.Context, e dbhooks.BackupEngine, r dbhooks.Repository) (backupstore.Tenure, error) {
@@ -175,7 +175,7 @@ func (k *Keeper) CheckTakeOver(ctx context.Context, r dbhooks.Repository) error 
 		drill = "remove backups.second"
 	}
 	return fmt.Errorf("%w: cluster %s owns the backup repository and %s; if it is down, set "+
-		"backups.bootstrap.takeOverFrom to %[2]s; for a drill, %[4]s", ferryman.ErrInvalid, t.Cluster, condition, drill)
+		"backups.bootstrap.takeOverFrom to %[2]s; for a drill, %[4]s", model.ErrInvalid, t.Cluster, condition, drill)
 }
 
 // wasRenewed reports whether the owner's heartbeat has changed since this node first read it. A

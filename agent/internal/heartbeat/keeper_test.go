@@ -9,25 +9,25 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // site is one node of a cluster.
 type site struct {
 	*Keeper
 	t        *testing.T
-	state    ferryman.State
+	state    model.State
 	requests int
 }
 
 func newSite(t *testing.T, cluster, path string) *site {
-	s := &site{t: t, state: ferryman.State{Cluster: cluster, Accepted: &ferryman.Accepted{}, Backups: &ferryman.BackupState{}}}
-	s.state.Accepted.Document.Backups = &ferryman.BackupPolicy{Repository: ferryman.Repository{Path: path, Name: "orders"}}
+	s := &site{t: t, state: model.State{Cluster: cluster, Accepted: &model.Accepted{}, Backups: &model.BackupState{}}}
+	s.state.Accepted.Document.Backups = &model.BackupPolicy{Repository: model.Repository{Path: path, Name: "orders"}}
 	s.Keeper = &Keeper{
-		State:   func() ferryman.State { return s.state },
-		Trusts:  func(ferryman.State) bool { return true },
-		Request: func(context.Context, ferryman.Request) error { s.requests++; return nil },
+		State:   func() model.State { return s.state },
+		Trusts:  func(model.State) bool { return true },
+		Request: func(context.Context, model.Request) error { s.requests++; return nil },
 	}
 	return s
 }
@@ -81,7 +81,7 @@ func TestTakeOverWaitsForSilenceOrConfirmation(t *testing.T) {
 		time.Sleep(time.Hour)
 		heir.wantRefusal("has been running since")
 		for confirmed, want := range map[string]string{"orders-0": "orders-1", "orders-1": ""} {
-			heir.state.Accepted.Document.Backups.Bootstrap = &ferryman.BackupBootstrap{TakeOverFrom: confirmed}
+			heir.state.Accepted.Document.Backups.Bootstrap = &model.BackupBootstrap{TakeOverFrom: confirmed}
 			heir.wantRefusal(want)
 		}
 	})
@@ -149,9 +149,9 @@ func TestLostOwnerRecordCausesACheck(t *testing.T) {
 }
 
 func (s *site) addSecond(path string) dbhooks.Repository {
-	r := ferryman.Repository{Path: path, Name: "orders"}
-	s.state.Accepted.Document.Backups.Second = &ferryman.SecondBackupPolicy{Repository: r}
-	s.state.SecondBackups = &ferryman.BackupState{Repository: r.String(), Since: time.Now()}
+	r := model.Repository{Path: path, Name: "orders"}
+	s.state.Accepted.Document.Backups.Second = &model.SecondBackupPolicy{Repository: r}
+	s.state.SecondBackups = &model.BackupState{Repository: r.String(), Since: time.Now()}
 	return dbhooks.NewRepository(r, s.state.Cluster, "")
 }
 

@@ -7,14 +7,14 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/backupstore"
+	"ferryman/model"
 )
 
 // CheckRestore adds the backups that the repository's owner has found damaged to job.Damaged. It
 // fails if the cluster has lost the repository, and job.Target could give the new owner's data.
-func CheckRestore(ctx context.Context, e dbhooks.BackupEngine, s ferryman.State, job *dbhooks.BackupJob) error {
+func CheckRestore(ctx context.Context, e dbhooks.BackupEngine, s model.State, job *dbhooks.BackupJob) error {
 	t, err := readTenure(ctx, e, job.Repository)
 	switch {
 	case err != nil && t.Cluster == "" && !errors.Is(err, backupstore.ErrDamaged):
@@ -31,9 +31,9 @@ func CheckRestore(ctx context.Context, e dbhooks.BackupEngine, s ferryman.State,
 		if at := job.Target.Time; b.Catalog.Index(job.Target.Backup) >= 0 || !at.IsZero() && !at.After(b.Listed) {
 			return nil
 		}
-		return ferryman.AdviseFor(b.Second, fmt.Errorf("%w: cluster %s has taken the backup repository over, so "+
+		return model.AdviseFor(b.Second, fmt.Errorf("%w: cluster %s has taken the backup repository over, so "+
 			"this restore could return its data; %s, or choose a listed backup or a time until %s",
-			ferryman.ErrInvalid, t.Cluster, backupstore.ReclaimAdvice(t.Cluster), b.Listed.UTC().Format(time.RFC3339)))
+			model.ErrInvalid, t.Cluster, backupstore.ReclaimAdvice(t.Cluster), b.Listed.UTC().Format(time.RFC3339)))
 	}
 	return nil
 }

@@ -6,13 +6,13 @@ import (
 	"encoding/json"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/hooks"
 	"ferryman/agent/runner"
+	"ferryman/model"
 )
 
 // isSwitchingOver reports whether a switchover from the service is open and undecided.
-func isSwitchingOver(s ferryman.State, id ferryman.NodeID, slot string) bool {
+func isSwitchingOver(s model.State, id model.NodeID, slot string) bool {
 	sw := s.Switchover
 	return sw != nil && sw.From == id && sw.Slot == slot && !sw.Committed && sw.Back == ""
 }
@@ -20,14 +20,14 @@ func isSwitchingOver(s ferryman.State, id ferryman.NodeID, slot string) bool {
 // isStoppedForMajor reports whether a major upgrade, or its undo, has the primary stopped or is
 // about to. Hooks see that as a switchover that lasts until some node accepts writes, so that those
 // which hold clients back work for both.
-func isStoppedForMajor(s ferryman.State, id ferryman.NodeID, in ferryman.Instance) bool {
+func isStoppedForMajor(s model.State, id model.NodeID, in model.Instance) bool {
 	m := s.Major
 	return m != nil && m.Source == id && m.Epoch == s.Primary.Epoch && !m.Fenced.IsZero() &&
 		(m.BlocksWrites() || !in.Writable)
 }
 
 // isUpdating reports whether a rollout is upgrading or restarting the service.
-func isUpdating(s ferryman.State, id ferryman.NodeID, slot string) bool {
+func isUpdating(s model.State, id model.NodeID, slot string) bool {
 	if m := s.Major; m.Holds(id) && !m.Fenced.IsZero() && !m.IsReserve(id) {
 		return slot == s.Primary.Slot
 	}
@@ -35,18 +35,18 @@ func isUpdating(s ferryman.State, id ferryman.NodeID, slot string) bool {
 		return false
 	}
 	p, ok := s.Rollout.Passages[id]
-	return ok && p.Part == ferryman.PartDatabase && (p.Service == "" || p.Service == slot)
+	return ok && p.Part == model.PartDatabase && (p.Service == "" || p.Service == slot)
 }
 
 // serviceFacts returns what hooks may know of a service, or false if it has not been observed yet.
-func serviceFacts(s ferryman.State, id ferryman.NodeID, svc ferryman.ServiceStatus) (hooks.Facts, bool) {
+func serviceFacts(s model.State, id model.NodeID, svc model.ServiceStatus) (hooks.Facts, bool) {
 	singlePrimary := svc.Traits.Primaries == 1
 	if svc.Instance.Reason == runner.NotObserved || singlePrimary && s.Primary.Epoch == 0 {
 		return hooks.Facts{}, false
 	}
 	p, in := s.Primary, svc.Instance
 	f := hooks.Facts{
-		Up: svc.Up() || in.Running, StartID: svc.Unit.StartID, Role: ferryman.RoleReplica,
+		Up: svc.Up() || in.Running, StartID: svc.Unit.StartID, Role: model.RoleReplica,
 		Version: in.Version, Parameters: fingerprint(svc.Launched.Parameters),
 		HandsOver: isSwitchingOver(s, id, svc.Slot) || isStoppedForMajor(s, id, in),
 		Carried:   isUpdating(s, id, svc.Slot),
@@ -56,7 +56,7 @@ func serviceFacts(s ferryman.State, id ferryman.NodeID, svc ferryman.ServiceStat
 	case mayBePrimary && f.Up && in.Version == "": // no answer yet, for example after an agent restart
 		return f, false
 	case mayBePrimary && f.Up && in.Writable:
-		f.Role = ferryman.RolePrimary
+		f.Role = model.RolePrimary
 	}
 	if !singlePrimary {
 		return f, true
@@ -71,7 +71,7 @@ func serviceFacts(s ferryman.State, id ferryman.NodeID, svc ferryman.ServiceStat
 	}
 	for _, e := range slices.Backward(s.Events) {
 		switch {
-		case e.Kind == "switchover", e.Code == ferryman.EventMajorCommitted, e.Code == ferryman.EventMajorUndone:
+		case e.Kind == "switchover", e.Code == model.EventMajorCommitted, e.Code == model.EventMajorUndone:
 			f.Moved = hooks.AfterSwitchover
 		case e.Kind == "failover":
 			f.Moved = hooks.AfterFailover

@@ -12,11 +12,11 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/hooks"
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 const (
@@ -32,7 +32,7 @@ const (
 // Config holds the dependencies of a Notifier.
 type Config struct {
 	Hooks    []hooks.Hook
-	Self     ferryman.Member
+	Self     model.Member
 	Cluster  string // the cluster's name
 	DataDir  string
 	Store    *state.Store
@@ -43,7 +43,7 @@ type Config struct {
 	HoldsLease    func() bool
 	LeaderContact func() time.Time
 	// Request sends a request to the leader.
-	Request func(context.Context, ferryman.Request) error
+	Request func(context.Context, model.Request) error
 	Log     *slog.Logger
 }
 
@@ -139,12 +139,12 @@ func (n *Notifier) publish() bool {
 
 // BeforeStep runs the before_ hooks for st and waits for at most half of the step's deadline. A
 // fence that is not part of a switchover never waits.
-func (n *Notifier) BeforeStep(ctx context.Context, st ferryman.Step) {
-	stops := []ferryman.Op{ferryman.OpFence, ferryman.OpStop, ferryman.OpMajorFence}
+func (n *Notifier) BeforeStep(ctx context.Context, st model.Step) {
+	stops := []model.Op{model.OpFence, model.OpStop, model.OpMajorFence}
 	if n == nil || !slices.Contains(stops, st.Op) || !n.publish() {
 		return
 	}
-	if st.Op == ferryman.OpMajorFence {
+	if st.Op == model.OpMajorFence {
 		n.teller.Warn(st.Service, hooks.BeforeUpgrade)(ctx, st.Deadline.Std()/4)
 		n.teller.Warn(st.Service, hooks.BeforeSwitchover)(ctx, st.Deadline.Std()/4)
 		return
@@ -153,14 +153,14 @@ func (n *Notifier) BeforeStep(ctx context.Context, st ferryman.Step) {
 	s, _ := n.cfg.Store.State()
 	await := func(context.Context, time.Duration) {}
 	switch self := n.cfg.Self.ID; {
-	case st.Op == ferryman.OpStop && isUpdating(s, self, st.Service):
+	case st.Op == model.OpStop && isUpdating(s, self, st.Service):
 		await = n.teller.Warn(st.Service, hooks.BeforeUpgrade)
-	case st.Op == ferryman.OpFence && !st.Args.Kill && isSwitchingOver(s, self, st.Service) &&
+	case st.Op == model.OpFence && !st.Args.Kill && isSwitchingOver(s, self, st.Service) &&
 		st.ID >= s.Switchover.FirstStep:
 		await = n.teller.Warn(st.Service, hooks.BeforeSwitchover)
 	}
 	n.mu.Unlock()
-	await(ctx, cmp.Or(st.Deadline, ferryman.DefaultStepDeadline).Std()/2)
+	await(ctx, cmp.Or(st.Deadline, model.DefaultStepDeadline).Std()/2)
 }
 
 // reportFailures records failed hooks as cluster events.
@@ -179,9 +179,9 @@ func (n *Notifier) report(ctx context.Context, message string) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	self := n.cfg.Self
-	note := ferryman.Request{Kind: ferryman.RequestNote, Node: string(self.ID), By: self.Name, Reason: message}
+	note := model.Request{Kind: model.RequestNote, Node: string(self.ID), By: self.Name, Reason: message}
 	for ; ctx.Err() == nil; wait.Sleep(ctx, reportRetry) {
-		if err := n.cfg.Request(ctx, note); err == nil || errors.Is(err, ferryman.ErrRefused) {
+		if err := n.cfg.Request(ctx, note); err == nil || errors.Is(err, model.ErrRefused) {
 			return
 		}
 	}

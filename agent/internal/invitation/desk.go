@@ -14,12 +14,12 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/dbhooks"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 // Desk answers the holders of join tokens.
@@ -29,7 +29,7 @@ import (
 // agent that created the token.
 type Desk struct {
 	Config config.Config
-	State  func() ferryman.State
+	State  func() model.State
 	Log    *slog.Logger
 
 	mu     sync.Mutex
@@ -66,7 +66,7 @@ func (d *Desk) Invite(ctx context.Context, req rpc.InviteRequest) (rpc.Invitatio
 		return rpc.Invitation{}, fmt.Errorf("%w: the join token is valid only for node %s", rpc.ErrUnauthenticated, token.Node)
 	case taken && m.Name == d.Config.Node.Name:
 		return rpc.Invitation{}, fmt.Errorf("%w: the contacted member is also named %s; choose another name",
-			ferryman.ErrConflict, m.Name)
+			model.ErrConflict, m.Name)
 	}
 	reply := d.describe(s, req.Name)
 	var err error
@@ -95,7 +95,7 @@ func (d *Desk) Invite(ctx context.Context, req rpc.InviteRequest) (rpc.Invitatio
 	return reply, nil
 }
 
-func (d *Desk) describe(s ferryman.State, name string) rpc.Invitation {
+func (d *Desk) describe(s model.State, name string) rpc.Invitation {
 	source := d.Config.Source
 	out := rpc.Invitation{Cluster: s.Cluster, Served: source.URL != "", Signed: len(source.TrustedKeys) > 0}
 	if all := d.Config.All(); len(all) > 0 {
@@ -104,7 +104,7 @@ func (d *Desk) describe(s ferryman.State, name string) rpc.Invitation {
 	nodes := 0
 	for _, n := range rpc.Present(s) {
 		if m := s.Members[n.ID]; m.Name != name {
-			if out.Members = append(out.Members, m.Address); !m.Witness && m.Want != ferryman.WantLeaving {
+			if out.Members = append(out.Members, m.Address); !m.Witness && m.Want != model.WantLeaving {
 				nodes++
 			}
 		}
@@ -115,7 +115,7 @@ func (d *Desk) describe(s ferryman.State, name string) rpc.Invitation {
 
 // readSecrets returns the password if one of the tiers logs in with it, and the secrets of the
 // repositories that the desired state names if one of them takes backups.
-func (d *Desk) readSecrets(s ferryman.State, tiers []string) (out *rpc.Secrets, err error) {
+func (d *Desk) readSecrets(s model.State, tiers []string) (out *rpc.Secrets, err error) {
 	out = &rpc.Secrets{}
 	backsUp := false
 	for _, db := range d.Config.All() {

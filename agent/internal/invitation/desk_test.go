@@ -10,11 +10,11 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
 	"ferryman/agent/internal/invitation"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // member answers only invitations.
@@ -45,14 +45,14 @@ func TestInvitation(t *testing.T) {
 	}
 
 	plain, sql, data, revoked := identity.NewToken(ca), identity.NewToken(ca), identity.NewToken(ca), identity.NewToken(ca)
-	s := ferryman.State{Cluster: "orders-1", Tokens: map[string]ferryman.Token{}, Backups: &ferryman.BackupState{},
-		Accepted: &ferryman.Accepted{Document: ferryman.Document{Nodes: 2, Backups: &ferryman.BackupPolicy{
-			Repository: ferryman.Repository{Path: "/backups"}}}}}
-	desk := &invitation.Desk{State: func() ferryman.State { return s }, Log: log}
+	s := model.State{Cluster: "orders-1", Tokens: map[string]model.Token{}, Backups: &model.BackupState{},
+		Accepted: &model.Accepted{Document: model.Document{Nodes: 2, Backups: &model.BackupPolicy{
+			Repository: model.Repository{Path: "/backups"}}}}}
+	desk := &invitation.Desk{State: func() model.State { return s }, Log: log}
 	desk.Config.Backups.SecretsDir = dir
 	desk.Config.Services = []config.Database{{Engine: "ndb", Tier: "sql", PasswordFile: filepath.Join(dir, "password")}}
 	for _, token := range []identity.Token{plain, sql, data} {
-		s.Tokens[token.ID] = ferryman.Token{Hash: token.Hash(), Expires: time.Now().Add(time.Hour)}
+		s.Tokens[token.ID] = model.Token{Hash: token.Hash(), Expires: time.Now().Add(time.Hour)}
 	}
 	for _, token := range []identity.Token{sql, data, revoked} {
 		desk.Offer(token, time.Hour)

@@ -18,11 +18,11 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/guard"
 	"ferryman/agent/internal/datadir"
 	"ferryman/agent/runner"
 	"ferryman/internal/proc"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -45,7 +45,7 @@ func Select(releasesDir, dataDir string, log *slog.Logger) string {
 			"instead", "error", err)
 		return ""
 	}
-	if _, isRelease := store.Holds(ferryman.AgentEngine, self); isRelease {
+	if _, isRelease := store.Holds(model.AgentEngine, self); isRelease {
 		return ""
 	}
 	if runner.ReadDeparted(datadir.Journal(dataDir)) != "" {
@@ -55,7 +55,7 @@ func Select(releasesDir, dataDir string, log *slog.Logger) string {
 	if err != nil {
 		log.Error("cannot read the host's boot ID", "error", err)
 	}
-	trial, err := store.Start(ferryman.AgentEngine, boot, guard.Boottime())
+	trial, err := store.Start(model.AgentEngine, boot, guard.Boottime())
 	if err != nil {
 		log.Error("cannot record that the upgraded agent is being started; running the originally "+
 			"installed agent instead", "error", err)
@@ -71,7 +71,7 @@ func Select(releasesDir, dataDir string, log *slog.Logger) string {
 
 // currentProgram returns the executable of the current release, or "" if there is none.
 func currentProgram(store *install.Store, log *slog.Logger) string {
-	release, err := store.Current(ferryman.AgentEngine)
+	release, err := store.Current(model.AgentEngine)
 	if errors.Is(err, install.ErrNone) {
 		return ""
 	}
@@ -96,7 +96,7 @@ func RunningRelease(store *install.Store) string {
 	if err != nil {
 		return ""
 	}
-	installed, ok := store.Holds(ferryman.AgentEngine, self)
+	installed, ok := store.Holds(model.AgentEngine, self)
 	if !ok {
 		return ""
 	}
@@ -107,7 +107,7 @@ const versionTimeout = 10 * time.Second
 
 // CheckRelease rejects an agent release that cannot run on this host or has the wrong version.
 func CheckRelease(ctx context.Context, engine, version, dir string) error {
-	if engine != ferryman.AgentEngine {
+	if engine != model.AgentEngine {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, versionTimeout)

@@ -8,8 +8,8 @@ import (
 	"os/exec"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/guard"
+	"ferryman/model"
 	"ferryman/systemd"
 	"ferryman/upgrade/install"
 )
@@ -37,7 +37,7 @@ func Watch(ctx context.Context, releasesDir string, pid int, step uint64, log *s
 	var trial install.Trial
 	for {
 		// If the record becomes unreadable, keep the last value: the agent cannot update it either.
-		if latest, err := store.Trial(ferryman.AgentEngine); err == nil {
+		if latest, err := store.Trial(model.AgentEngine); err == nil {
 			trial = latest
 		} else if trial.Step == 0 {
 			return err

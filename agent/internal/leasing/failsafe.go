@@ -6,18 +6,18 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/contacts"
 	"ferryman/agent/lease"
 	"ferryman/agent/rpc"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // Challenge implements rpc.Direct.
 func (m *Manager) Challenge(context.Context) (rpc.Challenge, error) {
-	if m.cfg.Group.State().Format < ferryman.FormatControls || m.Holder.Status() == nil {
+	if m.cfg.Group.State().Format < model.FormatControls || m.Holder.Status() == nil {
 		return rpc.Challenge{}, fmt.Errorf("%w: this node received a failsafe confirmation from a "+
-			"replica, but holds no primary lease to extend", ferryman.ErrRefused)
+			"replica, but holds no primary lease to extend", model.ErrRefused)
 	}
 	return rpc.Challenge{BootID: m.cfg.BootID, At: m.cfg.Clock()}, nil
 }
@@ -27,12 +27,12 @@ func (m *Manager) Confirm(ctx context.Context, req rpc.ConfirmRequest) error {
 	s := m.cfg.Group.State()
 	if caller, ok := rpc.CallerFrom(ctx); !ok || s.Members[req.Node].Name != caller.Name {
 		return fmt.Errorf("%w: a replica's failsafe confirmation was ignored, because it names a node "+
-			"other than its sender", ferryman.ErrRefused)
+			"other than its sender", model.ErrRefused)
 	}
 	if req.Challenge.BootID != m.cfg.BootID || req.Challenge.At > m.cfg.Clock() {
 		return fmt.Errorf("%w: a replica's failsafe confirmation was ignored, because it does not "+
 			"answer any request from this agent",
-			ferryman.ErrRefused)
+			model.ErrRefused)
 	}
 	m.confirmations.Add(req.Node, lease.Confirmation{
 		At: req.Challenge.At, Length: min(req.Length, contacts.LeaseTTL(s)).Std(), Members: req.Members,
@@ -72,11 +72,11 @@ func (m *Manager) ConfirmWithoutLeader(ctx context.Context) {
 
 // AwaitPromise holds back this node's answer to a failover's survey while the old primary may still
 // be serving on its confirmation.
-func (m *Manager) AwaitPromise(ctx context.Context, s ferryman.State, st ferryman.Step) error {
+func (m *Manager) AwaitPromise(ctx context.Context, s model.State, st model.Step) error {
 	f := s.Failover
 	survey := f != nil && f.Proof != "" && st.ID >= f.Survey &&
-		st.Op == ferryman.OpPreflight && st.Args.Alone
-	if !survey || s.Format < ferryman.FormatControls || hasFenceReceipt(s) {
+		st.Op == model.OpPreflight && st.Args.Alone
+	if !survey || s.Format < model.FormatControls || hasFenceReceipt(s) {
 		return nil
 	}
 	for ctx.Err() == nil {
@@ -92,13 +92,13 @@ func (m *Manager) AwaitPromise(ctx context.Context, s ferryman.State, st ferryma
 	}
 	return fmt.Errorf("operation %d: %w: the failover must wait until the old primary's lease, which "+
 		"failsafe mode may have extended, has expired",
-		st.ID, ferryman.ErrUnavailable)
+		st.ID, model.ErrUnavailable)
 }
 
 // hasFenceReceipt reports whether the old primary's own agent has fenced it in the open failover.
-func hasFenceReceipt(s ferryman.State) bool {
-	return slices.ContainsFunc(s.Ledger, func(st ferryman.Step) bool {
+func hasFenceReceipt(s model.State) bool {
+	return slices.ContainsFunc(s.Ledger, func(st model.Step) bool {
 		return st.ID >= s.Failover.FirstStep && st.Node == s.Failover.From &&
-			st.Op == ferryman.OpFence && st.Args.Kill && st.Outcome.Done()
+			st.Op == model.OpFence && st.Args.Kill && st.Outcome.Done()
 	})
 }

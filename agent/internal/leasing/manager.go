@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/contacts"
 	"ferryman/agent/internal/liveness"
 	"ferryman/agent/internal/peers"
@@ -19,6 +18,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // Config holds the dependencies of a Manager.
@@ -31,7 +31,7 @@ type Config struct {
 	// CaughtUp is set by the Manager once the state is as new as it was before the agent started.
 	CaughtUp *atomic.Bool
 	// PreviousTTL is what the previous agent or the guard may have promised in failsafe.
-	PreviousTTL ferryman.Duration
+	PreviousTTL model.Duration
 
 	Name, Address, DataDir, BootID string
 
@@ -77,16 +77,16 @@ func (m *Manager) Renew(ctx context.Context, req rpc.RenewRequest) (rpc.RenewRep
 	caller, ok := rpc.CallerFrom(ctx)
 	if !ok {
 		return rpc.RenewReply{}, fmt.Errorf("cannot renew the primary's lease: %w: the calling node is not identified",
-			ferryman.ErrInvalid)
+			model.ErrInvalid)
 	}
 	id, _, _ := peers.Directory{Store: m.cfg.Group.Store}.MemberByName(caller.Name)
-	length, err := m.grant(ctx, ferryman.NodeID(id), req.Epoch)
+	length, err := m.grant(ctx, model.NodeID(id), req.Epoch)
 	return rpc.RenewReply{Length: length}, err
 }
 
 // grant confirms leadership after the request has arrived, so that a leader that was deposed
 // without noticing grants nothing.
-func (m *Manager) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (ferryman.Duration, error) {
+func (m *Manager) grant(ctx context.Context, to model.NodeID, epoch uint64) (model.Duration, error) {
 	if _, err := m.cfg.Group.Leadership(); err != nil {
 		return 0, err
 	}
@@ -100,7 +100,7 @@ func (m *Manager) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (
 		return 0, fmt.Errorf("cannot grant the primary's lease, because this node could not confirm "+
 			"that it is still the Raft leader: %w", err)
 	}
-	return m.Granter.Grant(func() (uint64, ferryman.Duration, error) {
+	return m.Granter.Grant(func() (uint64, model.Duration, error) {
 		s := m.cfg.Group.State()
 		var reason string
 		switch p := s.Primary; {
@@ -114,7 +114,7 @@ func (m *Manager) grant(ctx context.Context, to ferryman.NodeID, epoch uint64) (
 			m.granted.Store(epoch)
 			return p.Epoch, p.Lease.Length, nil
 		}
-		return 0, 0, fmt.Errorf("lease for epoch %d: %w: %s", epoch, ferryman.ErrRefused, reason)
+		return 0, 0, fmt.Errorf("lease for epoch %d: %w: %s", epoch, model.ErrRefused, reason)
 	})
 }
 
@@ -141,7 +141,7 @@ func (m *Manager) wanted() (lease.Wanted, <-chan struct{}) {
 }
 
 // renew requests the lease from the leader, which may be this node.
-func (m *Manager) renew(ctx context.Context, epoch uint64) (ferryman.Duration, error) {
+func (m *Manager) renew(ctx context.Context, epoch uint64) (model.Duration, error) {
 	if err := m.checkUnit(); err != nil {
 		return 0, err
 	}

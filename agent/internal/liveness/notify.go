@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/telemetry"
+	"ferryman/model"
 	"ferryman/systemd"
 )
 
@@ -34,8 +34,8 @@ func ExtendTimeout(log *slog.Logger, d time.Duration) {
 // Notifier keeps systemd's status line current and feeds its watchdog.
 type Notifier struct {
 	// Status returns the node's status and a channel that is closed when that changes.
-	Status func() (ferryman.NodeStatus, <-chan struct{})
-	State  func() ferryman.State
+	Status func() (model.NodeStatus, <-chan struct{})
+	State  func() model.State
 	// Facts must take all of the agent's locks, so that a deadlock stops the watchdog pings.
 	Facts func() telemetry.Facts
 	Log   *slog.Logger
@@ -75,7 +75,7 @@ func (n Notifier) checkLive(context.Context) error {
 	return nil
 }
 
-func statusLine(node ferryman.NodeStatus, s ferryman.State) string {
+func statusLine(node model.NodeStatus, s model.State) string {
 	self, member := s.Members[node.ID]
 	line := "waiting for a Raft leader"
 	switch {
@@ -93,7 +93,7 @@ func statusLine(node ferryman.NodeStatus, s ferryman.State) string {
 		condition := "not running"
 		switch in := svc.Instance; {
 		case in.Running && !in.Healthy && in.Reason != "":
-			condition = "unhealthy: " + ferryman.Brief(in.Reason)
+			condition = "unhealthy: " + model.Brief(in.Reason)
 		case in.Running:
 			condition = cmp.Or(string(in.Role), "running")
 		}
@@ -105,7 +105,7 @@ func statusLine(node ferryman.NodeStatus, s ferryman.State) string {
 		}
 	}
 	if len(node.Problems) > 0 {
-		line += "; " + ferryman.Brief(node.Problems[0])
+		line += "; " + model.Brief(node.Problems[0])
 	}
 	return line
 }

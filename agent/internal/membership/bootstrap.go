@@ -9,11 +9,11 @@ import (
 	"log/slog"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/state"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // Bootstrap creates a new Raft group if `ferryman init` left a marker in dataDir. The marker works
@@ -32,11 +32,11 @@ func Bootstrap(g *peers.Group, dataDir, address, clusterID string, log *slog.Log
 	if err != nil || !allowed {
 		return err
 	}
-	name := ferryman.ClusterName(clusterID)
+	name := model.ClusterName(clusterID)
 	if marker.Cluster != "" && marker.Cluster != name && marker.Cluster != clusterID {
 		return fmt.Errorf("%w: `ferryman init` was run for cluster %s, but this node's certificate "+
 			"is for cluster %s",
-			ferryman.ErrWrongCluster, marker.Cluster, name)
+			model.ErrWrongCluster, marker.Cluster, name)
 	}
 	log.Info("bootstrapping a new cluster", "cluster", clusterID)
 	err = g.Raft.Bootstrap(cluster.Server{ID: string(g.Self), Address: address, Suffrage: cluster.Voter})
@@ -48,12 +48,12 @@ func Bootstrap(g *peers.Group, dataDir, address, clusterID string, log *slog.Log
 
 // CommitBootstrap commits the cluster ID and the first member if the state is empty, which means
 // that this node has just created the Raft group.
-func (srv *Server) CommitBootstrap(ctx context.Context, l cluster.Leader, self ferryman.Member) error {
+func (srv *Server) CommitBootstrap(ctx context.Context, l cluster.Leader, self model.Member) error {
 	for ctx.Err() == nil && srv.Group.State().Cluster == "" {
 		self.Keys, self.Signs, self.Foreign = []string{srv.Identity.Key()}, srv.Identity.Signs(), srv.Identity.Foreign()
 		bootstrap := state.Bootstrap{Cluster: srv.Identity.Self().Cluster, Format: state.Format, Member: self}
 		err := srv.Loop.Propose(ctx, l, state.Command{At: time.Now(), Bootstrap: &bootstrap})
-		if err == nil || errors.Is(err, ferryman.ErrRefused) {
+		if err == nil || errors.Is(err, model.ErrRefused) {
 			return err
 		}
 		srv.Log.Warn("cannot commit the new cluster's ID to the Raft log; retrying", "error", err)

@@ -8,7 +8,6 @@ import (
 	"os"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/identity"
 	"ferryman/agent/internal/certrenew"
@@ -16,6 +15,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // ReadToken reads the join token of a node that has no certificate.
@@ -54,7 +54,7 @@ func Enroll(ctx context.Context, tlsDir, name string, token identity.Token, seed
 			return nil
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case len(addresses) > 0 && !errors.Is(err, ferryman.ErrUnavailable) && !errors.Is(err, ferryman.ErrNotLeader):
+		case len(addresses) > 0 && !errors.Is(err, model.ErrUnavailable) && !errors.Is(err, model.ErrNotLeader):
 			return err
 		}
 		log.Warn("cannot obtain a certificate yet; retrying", "error", err)
@@ -65,13 +65,13 @@ func Enroll(ctx context.Context, tlsDir, name string, token identity.Token, seed
 }
 
 // NewToken creates a join token and the request that records its hash in the cluster.
-func (srv *Server) NewToken(req rpc.TokenRequest) (string, ferryman.Request, error) {
-	var none ferryman.Request
+func (srv *Server) NewToken(req rpc.TokenRequest) (string, model.Request, error) {
+	var none model.Request
 	if req.TTL <= 0 {
-		return "", none, fmt.Errorf("the join token's lifetime must be greater than 0: %w", ferryman.ErrInvalid)
+		return "", none, fmt.Errorf("the join token's lifetime must be greater than 0: %w", model.ErrInvalid)
 	}
 	s := srv.Group.State()
-	if s.Format < ferryman.FormatKeys { // the leader will have to sign the new node's certificate
+	if s.Format < model.FormatKeys { // the leader will have to sign the new node's certificate
 		if _, err := srv.Identity.CA(); err != nil {
 			return "", none, err
 		}
@@ -81,13 +81,13 @@ func (srv *Server) NewToken(req rpc.TokenRequest) (string, ferryman.Request, err
 			return "", none, fmt.Errorf("%w: cannot create a join token while the revoked node %s is "+
 				"still a Raft member, because it would receive the token; wait until the node is removed "+
 				"(`ferryman status` shows what delays the removal)",
-				ferryman.ErrRefused, m.Name)
+				model.ErrRefused, m.Name)
 		}
 	}
 	token := srv.Identity.NewToken()
-	return token.Encode(), ferryman.Request{
-		Kind: ferryman.RequestToken, By: srv.Identity.Self().Name, TokenID: token.ID,
-		Token: &ferryman.Token{Hash: token.Hash(), Expires: time.Now().Add(req.TTL.Std()), Node: req.Node},
+	return token.Encode(), model.Request{
+		Kind: model.RequestToken, By: srv.Identity.Self().Name, TokenID: token.ID,
+		Token: &model.Token{Hash: token.Hash(), Expires: time.Now().Add(req.TTL.Std()), Node: req.Node},
 	}, nil
 }
 
@@ -109,19 +109,19 @@ func (srv *Server) enroll(
 	ctx context.Context, l cluster.Leader, req rpc.EnrollRequest,
 ) (reply rpc.EnrollReply, err error) {
 	s := srv.Group.State()
-	keyed := s.Format >= ferryman.FormatKeys
+	keyed := s.Format >= model.FormatKeys
 	session, _ := rpc.Meeting(ctx)
 	id := req.TokenID
 	matches := func(hash string) bool { return identity.Proves(req.Proof, hash, identity.Newcomer, session) }
 	if !keyed {
 		token, err := identity.ParseToken(req.Token)
 		if err != nil {
-			return reply, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+			return reply, fmt.Errorf("%w: %w", model.ErrInvalid, err)
 		}
 		id, matches = token.ID, token.Matches
 	} else if id == "" {
 		return reply, fmt.Errorf("%w: the new node's agent is too old for this cluster; install the version "+
-			"that the other nodes run", ferryman.ErrInvalid)
+			"that the other nodes run", model.ErrInvalid)
 	}
 	token := s.Tokens[id]
 	if token.Hash == "" || !time.Now().Before(token.Expires) || !matches(token.Hash) {
@@ -135,12 +135,12 @@ func (srv *Server) enroll(
 	if m, ok := s.Member(req.Name); ok && !m.Lost && srv.alive(m.ID) {
 		return reply, fmt.Errorf("%w: the requested name belongs to a member (node ID %s) that is alive; "+
 			"choose another name",
-			ferryman.ErrConflict, m.ID)
+			model.ErrConflict, m.ID)
 	}
-	use := ferryman.Request{Kind: ferryman.RequestUseToken, TokenID: id, By: req.Name}
+	use := model.Request{Kind: model.RequestUseToken, TokenID: id, By: req.Name}
 	if keyed {
 		if use.Key, err = identity.KeyOf(req.Request); err != nil {
-			return reply, fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+			return reply, fmt.Errorf("%w: %w", model.ErrInvalid, err)
 		}
 		reply.Cluster, reply.Members, reply.CACertificate = s.Cluster, rpc.Present(s), srv.Identity.Authorities()
 		reply.Proof, err = identity.Proof(token.Hash, identity.Member, session)

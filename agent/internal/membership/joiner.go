@@ -12,7 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/identity"
 	"ferryman/agent/internal/certrenew"
 	"ferryman/agent/internal/contacts"
@@ -21,6 +20,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // LeaderlessTimeout is how long a member goes without a leader before it searches for the cluster,
@@ -38,7 +38,7 @@ type Joiner struct {
 	Members  *rpc.Members
 	Keys     *certrenew.Renewer
 	Seeds    Seeds
-	Self     ferryman.Member
+	Self     model.Member
 	// Contacts starts as what was on disk. Only Run may use it afterwards.
 	Contacts        contacts.List
 	DataDir, TLSDir string
@@ -74,7 +74,7 @@ func (j *Joiner) Keyring() string {
 }
 
 // differs reports whether two member records disagree on what the node says about itself.
-func differs(a, b ferryman.Member) bool {
+func differs(a, b model.Member) bool {
 	return a.Name != b.Name || a.Address != b.Address || a.Zone != b.Zone || a.Witness != b.Witness ||
 		a.LeaveOnTerminate != b.LeaveOnTerminate ||
 		len(a.Services)+len(b.Services) > 0 && !reflect.DeepEqual(a.Services, b.Services)
@@ -150,7 +150,7 @@ func (j *Joiner) Run(ctx context.Context) {
 			j.depart(ctx, reply.Left)
 			return
 		}
-		if err != nil && !errors.Is(err, ferryman.ErrConflict) && former != "" && mayBeCopy(j.request(), former) {
+		if err != nil && !errors.Is(err, model.ErrConflict) && former != "" && mayBeCopy(j.request(), former) {
 			err = fmt.Errorf("no Raft leader is reachable: %w", unconfirmed(former))
 		}
 		if err == nil {
@@ -159,7 +159,7 @@ func (j *Joiner) Run(ctx context.Context) {
 		} else if err.Error() != lastError && ctx.Err() == nil && len(j.Group.Raft.Configuration()) == 0 {
 			j.Log.Warn("cannot join a cluster yet; retrying", "error", err)
 			lastError = err.Error()
-		} else if err.Error() != lastError && errors.Is(err, ferryman.ErrConflict) {
+		} else if err.Error() != lastError && errors.Is(err, model.ErrConflict) {
 			j.Log.Warn("the Raft leader has not accepted this node's configuration; retrying", "error", err)
 			lastError = err.Error()
 			j.problem.Store(lastError)
@@ -207,7 +207,7 @@ func (j *Joiner) stateListsPeers(joinIndex uint64) bool {
 }
 
 // saveContacts writes the contacts if they changed, and adapts Raft's timeouts to the lease.
-func (j *Joiner) saveContacts(s ferryman.State) {
+func (j *Joiner) saveContacts(s model.State) {
 	list := contacts.List{Members: rpc.Present(s), LeaseTTL: contacts.LeaseTTL(s)}
 	if len(list.Members) == 0 {
 		return
@@ -228,7 +228,7 @@ func (j *Joiner) saveContacts(s ferryman.State) {
 	j.Contacts = list
 	j.keyring.Store(s.Keyring())
 	// The TLS directory survives when an operator resets the host as a new node.
-	if s.Format >= ferryman.FormatKeys {
+	if s.Format >= model.FormatKeys {
 		if err := rpc.Introduce(j.TLSDir, list.Members); err != nil {
 			j.Log.Debug("cannot save the member list in tls.dir; if data_dir is ever emptied, "+
 				"this node will need a join token to rejoin",
@@ -237,7 +237,7 @@ func (j *Joiner) saveContacts(s ferryman.State) {
 	}
 }
 
-func joinRequest(self ferryman.Member) rpc.JoinRequest {
+func joinRequest(self model.Member) rpc.JoinRequest {
 	return rpc.JoinRequest{
 		ID: self.ID, Name: self.Name, Address: self.Address, Zone: self.Zone, Witness: self.Witness,
 		LeaveOnTerminate: self.LeaveOnTerminate, Services: self.Services, Format: state.Format,
@@ -279,7 +279,7 @@ func (j *Joiner) requestJoin(ctx context.Context) (rpc.JoinReply, error) {
 			reply, err = j.send(ctx, p, req)
 		}
 		switch {
-		case errors.Is(err, ferryman.ErrConflict) && j.formerAddress() != "":
+		case errors.Is(err, model.ErrConflict) && j.formerAddress() != "":
 			return reply, err // every other member would refer to the same leader
 		case err != nil:
 			errs = append(errs, err)
@@ -307,7 +307,7 @@ func (j *Joiner) send(ctx context.Context, to rpc.Place, req rpc.JoinRequest) (r
 	reply, err := peer.Join(ctx, req)
 	if own := j.Identity.Self().Cluster; err == nil && reply.Cluster != own {
 		err = fmt.Errorf("%w: the node at %s is in cluster %s, but this node's certificate is for cluster %s",
-			ferryman.ErrWrongCluster, to.Address, reply.Cluster, own)
+			model.ErrWrongCluster, to.Address, reply.Cluster, own)
 	}
 	return reply, err
 }
@@ -333,7 +333,7 @@ func (j *Joiner) candidates(ctx context.Context) (places []rpc.Place) {
 
 // AskLeader asks the named peer who leads its cluster. Leads is empty in the reply if no one does.
 // It uses a join request, the only call that any node with a certificate may make.
-func AskLeader(ctx context.Context, peer peers.Peer, name string, self ferryman.Member) (rpc.JoinReply, error) {
+func AskLeader(ctx context.Context, peer peers.Peer, name string, self model.Member) (rpc.JoinReply, error) {
 	req := joinRequest(self)
 	req.Ask = true
 	// An older agent treats it as a real join, which changes nothing for an up-to-date member.

@@ -7,12 +7,12 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/internal/contacts"
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // A member that has moved and a copy of its disk have the same ID and key. Only the original can
@@ -38,8 +38,8 @@ func stillRunning(name, address string) copied {
 
 // probe returns the status of the agent at address if it is the given node, or else a zero status.
 func probe(
-	ctx context.Context, g *peers.Group, id ferryman.NodeID, name, address string, timeout time.Duration,
-) ferryman.NodeStatus {
+	ctx context.Context, g *peers.Group, id model.NodeID, name, address string, timeout time.Duration,
+) model.NodeStatus {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if peer, err := g.Network.Peer(name, address); err == nil {
@@ -47,18 +47,18 @@ func probe(
 			return status
 		}
 	}
-	return ferryman.NodeStatus{}
+	return model.NodeStatus{}
 }
 
 // isOther reports whether a probe found an agent other than the one with bootID.
-func isOther(found ferryman.NodeStatus, bootID string) bool {
+func isOther(found model.NodeStatus, bootID string) bool {
 	return found.ID != "" && found.BootID != bootID
 }
 
 // hasMoved reports whether req gives a member's agent or one of its services another address.
-func hasMoved(old ferryman.Member, req rpc.JoinRequest) bool {
-	return old.Address != req.Address || slices.ContainsFunc(old.Services, func(was ferryman.Service) bool {
-		return slices.ContainsFunc(req.Services, func(is ferryman.Service) bool {
+func hasMoved(old model.Member, req rpc.JoinRequest) bool {
+	return old.Address != req.Address || slices.ContainsFunc(old.Services, func(was model.Service) bool {
+		return slices.ContainsFunc(req.Services, func(is model.Service) bool {
 			return is.Slot == was.Slot && is.Address != was.Address
 		})
 	})
@@ -72,11 +72,11 @@ func mayBeCopy(req rpc.JoinRequest, recorded string) bool {
 
 func unconfirmed(recorded string) error {
 	return fmt.Errorf("%w: this host may be a copy of the one at %s, which may still be running; make sure that the "+
-		"agent and the database there stay down, then run `ferryman confirm-move` here", ferryman.ErrConflict, recorded)
+		"agent and the database there stay down, then run `ferryman confirm-move` here", model.ErrConflict, recorded)
 }
 
 // isFenced reports whether the primary accepts no writes even if it is only unreachable.
-func isFenced(s ferryman.State, view ferryman.View) bool {
+func isFenced(s model.State, view model.View) bool {
 	if s.Failover != nil && s.Failover.Proof != "" {
 		return true
 	}
@@ -87,7 +87,7 @@ func isFenced(s ferryman.State, view ferryman.View) bool {
 
 // checkMove returns nil if the leader may record the addresses in req, an error of type copied if
 // it never may, and otherwise why the node has to try again.
-func (srv *Server) checkMove(ctx context.Context, old ferryman.Member, req rpc.JoinRequest, key string) error {
+func (srv *Server) checkMove(ctx context.Context, old model.Member, req rpc.JoinRequest, key string) error {
 	if evidence, ok := srv.refused.Load(req.BootID); ok { // an older agent keeps trying
 		return evidence.(copied)
 	}
@@ -97,11 +97,11 @@ func (srv *Server) checkMove(ctx context.Context, old ferryman.Member, req rpc.J
 	case found.ID != "": // both addresses lead to the caller
 		return nil
 	}
-	var mover ferryman.NodeStatus
+	var mover model.NodeStatus
 	if srv.Members.Recognizes(req.ID, req.Name, key) { // a node with a new key cannot be called yet
 		if mover = probe(ctx, srv.Group, req.ID, req.Name, req.Address, probeTimeout); mover.BootID != req.BootID {
 			return fmt.Errorf("%w: the Raft leader cannot reach this node at %s; check node.address and the firewall",
-				ferryman.ErrConflict, req.Address)
+				model.ErrConflict, req.Address)
 		}
 	}
 	r, ok := srv.Loop.Report()
@@ -118,7 +118,7 @@ func (srv *Server) checkMove(ctx context.Context, old ferryman.Member, req rpc.J
 		moved := was.Slot == s.Primary.Slot && !slices.Contains(req.Services, was)
 		if moved && !servesWrites(db) && r.View.Nodes[req.ID].Status.BootID != req.BootID && srv.Accepts(ctx, was.Address) {
 			return fmt.Errorf("%w: a server still accepts connections at %s, the primary's previous address; "+
-				"stop it if this host replaces it", ferryman.ErrConflict, was.Address)
+				"stop it if this host replaces it", model.ErrConflict, was.Address)
 		}
 	}
 	return nil
@@ -126,13 +126,13 @@ func (srv *Server) checkMove(ctx context.Context, old ferryman.Member, req rpc.J
 
 // servesWrites reports whether a node's own database is writable. A copy's starts read-only, but
 // its agent may be looking at the original's.
-func servesWrites(db ferryman.ServiceStatus) bool {
+func servesWrites(db model.ServiceStatus) bool {
 	return db.Instance.Writable && db.Unit.Active && db.Unit.Other == ""
 }
 
 // judgeMove is checkMove for a member that does not answer at its recorded address. mover is the
 // status of the caller.
-func judgeMove(s ferryman.State, view ferryman.View, req rpc.JoinRequest, mover ferryman.NodeStatus, now time.Time) error {
+func judgeMove(s model.State, view model.View, req rpc.JoinRequest, mover model.NodeStatus, now time.Time) error {
 	old, seen := s.Members[req.ID], view.Nodes[req.ID]
 	if seen.Status.BootID == req.BootID {
 		return nil
@@ -147,30 +147,30 @@ func judgeMove(s ferryman.State, view ferryman.View, req rpc.JoinRequest, mover 
 		return nil
 	}
 	if isPrimary && db.Instance.Writable && !servesWrites(db) {
-		return fmt.Errorf("%w: database.address leads to a server that this agent does not run", ferryman.ErrConflict)
+		return fmt.Errorf("%w: database.address leads to a server that this agent does not run", model.ErrConflict)
 	}
 	// A copy would be promoted beside its original, or would confirm a fence in its name.
 	if isPrimary && mayBeCopy(req, old.Address) && !isFenced(s, view) {
 		return unconfirmed(old.Address)
 	}
 	silence := aliveWindow
-	if old.Want == ferryman.WantMaintenance {
+	if old.Want == model.WantMaintenance {
 		silence = 0
 	} else if isPrimary { // by then, an original that is only partitioned has been fenced
-		silence = max(silence, ferryman.Lease{Longest: contacts.LeaseTTL(s)}.Over())
+		silence = max(silence, model.Lease{Longest: contacts.LeaseTTL(s)}.Over())
 	}
 	if seen.Reachable || now.Sub(seen.Contact) < silence || now.Sub(view.Since) < max(silence, aliveWindow) {
 		return fmt.Errorf("%w: the new address is accepted once %s has stayed unreachable at %s",
-			ferryman.ErrConflict, old.Name, old.Address)
+			model.ErrConflict, old.Name, old.Address)
 	}
 	// The original's database may be serving without its agent.
 	for id, v := range view.Nodes {
 		replica, _ := v.Status.Service(s.Primary.Slot)
-		isSource := func(own ferryman.Service) bool { return own.Address == replica.Instance.Following }
+		isSource := func(own model.Service) bool { return own.Address == replica.Instance.Following }
 		if isPrimary && len(db.Instance.Replicas) == 0 && v.Reachable && replica.Instance.Streaming &&
 			slices.ContainsFunc(old.Services, isSource) {
 			return fmt.Errorf("%w: %s still replicates from a primary at %s, which is not this host's database; "+
-				"stop that server if this host replaces it", ferryman.ErrConflict, s.Members[id].Name, replica.Instance.Following)
+				"stop that server if this host replaces it", model.ErrConflict, s.Members[id].Name, replica.Instance.Following)
 		}
 	}
 	return nil
@@ -178,7 +178,7 @@ func judgeMove(s ferryman.State, view ferryman.View, req rpc.JoinRequest, mover 
 
 // isSecondAgent reports whether a starting agent has the unchanged configuration of a member that
 // is running. It cannot find that out itself if /etc/hosts gives its name a loopback address.
-func (srv *Server) isSecondAgent(ctx context.Context, m ferryman.Member, req rpc.JoinRequest) bool {
+func (srv *Server) isSecondAgent(ctx context.Context, m model.Member, req rpc.JoinRequest) bool {
 	r, _ := srv.Loop.Report()
 	seen := r.View.Nodes[m.ID]
 	return req.Starting && seen.Reachable && isOther(seen.Status, req.BootID) &&
@@ -197,7 +197,7 @@ func (srv *Server) refuseMove(req rpc.JoinRequest, err error) (rpc.JoinReply, er
 		_ = srv.Group.Raft.Redirect(string(req.ID), srv.Group.State().Members[req.ID].Address, time.Time{})
 	}
 	if req.LastIndex == 0 { // an older agent shows only errors
-		return rpc.JoinReply{}, fmt.Errorf("%w: %w: %w", ferryman.ErrConflict, contacts.ErrCopy, evidence)
+		return rpc.JoinReply{}, fmt.Errorf("%w: %w: %w", model.ErrConflict, contacts.ErrCopy, evidence)
 	}
 	return rpc.JoinReply{Cluster: srv.Group.State().Cluster, Copy: string(evidence)}, nil
 }
@@ -257,7 +257,7 @@ func (srv *Server) FollowAddresses(ctx context.Context, l cluster.Leader) {
 		changed, members := srv.Group.Store.Changed(), srv.Group.State().Members
 		servers, err := l.Configuration()
 		for _, s := range servers {
-			if m, ok := members[ferryman.NodeID(s.ID)]; ok && !m.Lost && m.Address != s.Address {
+			if m, ok := members[model.NodeID(s.ID)]; ok && !m.Lost && m.Address != s.Address {
 				err = errors.Join(err, srv.Group.Raft.SetAddress(ctx, s.ID, m.Address))
 			}
 		}

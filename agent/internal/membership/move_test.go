@@ -5,16 +5,16 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 func TestJudgeMoveOfThePrimary(t *testing.T) {
 	now := time.Now()
-	database := func(in ferryman.Instance) ferryman.NodeStatus {
-		svc := ferryman.ServiceStatus{Instance: in, Unit: ferryman.UnitState{Active: in.Version != "the original's"}}
+	database := func(in model.Instance) model.NodeStatus {
+		svc := model.ServiceStatus{Instance: in, Unit: model.UnitState{Active: in.Version != "the original's"}}
 		svc.Slot = "db"
-		return ferryman.NodeStatus{Services: []ferryman.ServiceStatus{svc}}
+		return model.NodeStatus{Services: []model.ServiceStatus{svc}}
 	}
 	for _, c := range []struct {
 		name      string
@@ -22,7 +22,7 @@ func TestJudgeMoveOfThePrimary(t *testing.T) {
 		stopped   bool // the agent announced it
 		streaming bool // a replica streams from the old address
 		lastIndex uint64
-		own       ferryman.Instance
+		own       model.Instance
 		rebooted  bool // so it cannot prove that it is the host of the old address
 		confirmed bool
 		lease     time.Duration
@@ -41,31 +41,31 @@ func TestJudgeMoveOfThePrimary(t *testing.T) {
 		{name: "a stale copy", silent: time.Minute, lastIndex: 9, want: "has run since"},
 		{name: "the old host's lease may be running", silent: 8 * time.Second, want: "stayed unreachable"},
 		{name: "after an announced stop", stopped: true},
-		{name: "only the agent has moved", streaming: true, own: ferryman.Instance{Writable: true}},
+		{name: "only the agent has moved", streaming: true, own: model.Instance{Writable: true}},
 		{name: "a copy that looks at the original's database", silent: time.Minute,
-			own: ferryman.Instance{Writable: true, Version: "the original's"}, want: "does not run"},
+			own: model.Instance{Writable: true, Version: "the original's"}, want: "does not run"},
 		{name: "the old database is serving", stopped: true, streaming: true, want: "still replicates"},
 		{name: "the old address leads to the restarted database", stopped: true, streaming: true,
-			own: ferryman.Instance{Replicas: []string{"n2:5432"}}},
+			own: model.Instance{Replicas: []string{"n2:5432"}}},
 	} {
-		old := ferryman.Member{ID: "a", Name: "n1", Address: "old:7440",
-			Services: []ferryman.Service{{Slot: "db", Address: "old:5432"}}}
+		old := model.Member{ID: "a", Name: "n1", Address: "old:7440",
+			Services: []model.Service{{Slot: "db", Address: "old:5432"}}}
 		if c.stopped {
-			old.Want = ferryman.WantMaintenance
+			old.Want = model.WantMaintenance
 		}
-		s := ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{"a": old},
-			Primary: ferryman.Primary{Node: "a", Slot: "db"}, Accepted: new(ferryman.Accepted)}
-		s.Accepted.Document.Database.Failover = ferryman.FailoverPolicy{
-			Mode: ferryman.FailoverAutomatic, LeaseTTL: ferryman.Duration(10 * time.Second)}
-		view := ferryman.View{Nodes: map[ferryman.NodeID]ferryman.NodeView{
-			"a": {Contact: now.Add(-c.silent), Status: ferryman.NodeStatus{BootID: "old", Applied: 10}},
-			"b": {Reachable: true, Status: database(ferryman.Instance{Following: "old:5432", Streaming: c.streaming})},
+		s := model.State{Members: map[model.NodeID]model.Member{"a": old},
+			Primary: model.Primary{Node: "a", Slot: "db"}, Accepted: new(model.Accepted)}
+		s.Accepted.Document.Database.Failover = model.FailoverPolicy{
+			Mode: model.FailoverAutomatic, LeaseTTL: model.Duration(10 * time.Second)}
+		view := model.View{Nodes: map[model.NodeID]model.NodeView{
+			"a": {Contact: now.Add(-c.silent), Status: model.NodeStatus{BootID: "old", Applied: 10}},
+			"b": {Reachable: true, Status: database(model.Instance{Following: "old:5432", Streaming: c.streaming})},
 		}}
-		if view.Lease.Quiet = ferryman.Duration(c.silent); c.lease > 0 {
-			s.Primary.Lease = &ferryman.Lease{Longest: ferryman.Duration(c.lease), Enforced: true}
+		if view.Lease.Quiet = model.Duration(c.silent); c.lease > 0 {
+			s.Primary.Lease = &model.Lease{Longest: model.Duration(c.lease), Enforced: true}
 		}
 		if c.paused {
-			s.Unmanaged = new(ferryman.Hold)
+			s.Unmanaged = new(model.Hold)
 		}
 		req := rpc.JoinRequest{ID: "a", Address: "new:7440", BootID: "new", LastIndex: c.lastIndex, Confirmed: c.confirmed}
 		if !c.rebooted {

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/contacts"
 	"ferryman/agent/rpc"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // ownProbeTimeout replaces probeTimeout for a node that has not moved. Behind NAT, every start may
@@ -52,7 +52,7 @@ func (j *Joiner) CheckOriginal(ctx context.Context) error {
 func (j *Joiner) ConfirmMove() error {
 	if j.CaughtUp() && !j.mustJoin() {
 		return fmt.Errorf("%w: there is nothing to confirm, because the cluster has recorded this node at %s",
-			ferryman.ErrRefused, j.Self.Address)
+			model.ErrRefused, j.Self.Address)
 	}
 	j.Log.Info("an operator has confirmed that this host replaces the one at its previous address")
 	j.confirmed.Store(true)
@@ -75,7 +75,7 @@ func (j *Joiner) AwaitProofOfMove(ctx context.Context) bool {
 // recordHost keeps the proof for a later move, and reports whether it is done. It is called while
 // the member's record is current, but a copy with an unchanged configuration may be its own leader.
 func (j *Joiner) recordHost() bool {
-	leader := ferryman.NodeID(j.Group.Raft.Status().LeaderID)
+	leader := model.NodeID(j.Group.Raft.Status().LeaderID)
 	if !j.CaughtUp() || leader == "" || leader == j.Self.ID && len(j.Elsewhere) > 0 {
 		return false
 	}

@@ -12,17 +12,17 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/identity"
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // Loop is the part of the leader's reconcile loop that a Server uses.
 type Loop interface {
-	Report() (ferryman.Report, bool)
+	Report() (model.Report, bool)
 	Propose(ctx context.Context, to state.Proposer, c state.Command) error
 }
 
@@ -49,7 +49,7 @@ const removedWhileAway = "this node was removed from the cluster or replaced whi
 const aliveWindow = 5 * time.Second
 
 // alive reports whether a member responded recently. A new leader assumes that it did.
-func (srv *Server) alive(id ferryman.NodeID) bool {
+func (srv *Server) alive(id model.NodeID) bool {
 	if id == srv.Group.Self {
 		return true
 	}
@@ -86,7 +86,7 @@ func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinReque
 	var none rpc.JoinReply
 	s := srv.Group.State()
 	if s.Cluster == "" {
-		return none, fmt.Errorf("%w: the cluster is still bootstrapping", ferryman.ErrUnavailable)
+		return none, fmt.Errorf("%w: the cluster is still bootstrapping", model.ErrUnavailable)
 	}
 	key := rpc.KeyFrom(ctx)
 	if revoked, ok := s.Outcast(req.Name, key); ok {
@@ -98,14 +98,14 @@ func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinReque
 	}
 	if req.Format < s.Format {
 		return none, fmt.Errorf("%w: the node's agent supports state format %d, but the cluster uses format %d; "+
-			"install the agent version that the other nodes run", ferryman.ErrConflict, req.Format, s.Format)
+			"install the agent version that the other nodes run", model.ErrConflict, req.Format, s.Format)
 	}
 	old, exists := s.Members[req.ID]
 	if srv.isCopy(old, req, key, s.Admits(req.Name, key, time.Now())) {
 		return none, fmt.Errorf("%w: the joining node is a clone: its data_dir was copied from %s (node "+
 			"ID %s), which has a different TLS key; on the joining node, move "+
 			"everything except tls out of data_dir and restart the agent",
-			ferryman.ErrConflict, old.Name, old.ID)
+			model.ErrConflict, old.Name, old.ID)
 	}
 	if exists && req.ID == srv.Group.Self && mayBeCopy(req, old.Address) {
 		return none, unconfirmed(old.Address)
@@ -140,14 +140,14 @@ func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinReque
 }
 
 // memberRecord returns the record of the node that sent req over a connection with key.
-func memberRecord(s ferryman.State, req rpc.JoinRequest, key string) ferryman.Member {
+func memberRecord(s model.State, req rpc.JoinRequest, key string) model.Member {
 	old := s.Members[req.ID]
-	m := ferryman.Member{
+	m := model.Member{
 		ID: req.ID, Name: req.Name, Address: req.Address, Zone: req.Zone, Witness: req.Witness,
-		Services: req.Services, Want: ferryman.WantActive, LeaveOnTerminate: req.LeaveOnTerminate,
+		Services: req.Services, Want: model.WantActive, LeaveOnTerminate: req.LeaveOnTerminate,
 		Keys: old.Keys,
 	}
-	if s.Format >= ferryman.FormatKeys { // older agents stop at these fields
+	if s.Format >= model.FormatKeys { // older agents stop at these fields
 		m.Signs, m.Foreign = cmp.Or(old.Signs, req.Signs), req.Foreign
 		if key != "" && !slices.Contains(m.Keys, key) {
 			// The previous key stays valid for connections that are still open.
@@ -162,21 +162,21 @@ func memberRecord(s ferryman.State, req rpc.JoinRequest, key string) ferryman.Me
 
 // replaceDead returns the transitions that remove the members with m's name or address. It fails if
 // one of them is alive.
-func (srv *Server) replaceDead(s ferryman.State, m ferryman.Member) (moves []ferryman.Transition, err error) {
+func (srv *Server) replaceDead(s model.State, m model.Member) (moves []model.Transition, err error) {
 	for id, other := range s.Members {
 		if id == m.ID || other.Lost || other.Name != m.Name && other.Address != m.Address {
 			continue
 		}
 		if _, moves := s.Members[m.ID]; moves && other.Address == m.Address { // the other may be moving too
 			return nil, fmt.Errorf("%w: address %s belongs to %s; move that node first, or run `ferryman leave %[3]s`",
-				ferryman.ErrConflict, m.Address, other.Name)
+				model.ErrConflict, m.Address, other.Name)
 		}
 		if srv.alive(id) {
 			return nil, fmt.Errorf("%w: node %s (%s at %s) has the same name or address and is alive; "+
-				"choose another name or stop that node first", ferryman.ErrConflict, id, other.Name, other.Address)
+				"choose another name or stop that node first", model.ErrConflict, id, other.Name, other.Address)
 		}
-		moves = append(moves, ferryman.Transition{
-			Kind: ferryman.MoveWant, Node: id, Want: ferryman.WantLeaving, Lost: true,
+		moves = append(moves, model.Transition{
+			Kind: model.MoveWant, Node: id, Want: model.WantLeaving, Lost: true,
 			Reason: fmt.Sprintf("replaced by node %s", m.ID),
 		})
 	}
@@ -185,18 +185,18 @@ func (srv *Server) replaceDead(s ferryman.State, m ferryman.Member) (moves []fer
 
 // checkServiceAddresses fails if m has the database address of a live member, as after a
 // configuration file was copied. Its agent would observe and control that member's server.
-func checkServiceAddresses(s ferryman.State, m ferryman.Member, alive func(ferryman.NodeID) bool) error {
+func checkServiceAddresses(s model.State, m model.Member, alive func(model.NodeID) bool) error {
 	for _, service := range m.Services {
 		host, _, _ := net.SplitHostPort(service.Address)
 		if ip := net.ParseIP(host); host == "" || host == "localhost" || ip.IsLoopback() || ip.IsUnspecified() {
 			continue // it means another server on each host
 		}
-		same := func(other ferryman.Service) bool { return strings.EqualFold(other.Address, service.Address) }
+		same := func(other model.Service) bool { return strings.EqualFold(other.Address, service.Address) }
 		for id, other := range s.Members {
 			// A member with m's name is its predecessor on the same host; see replaceDead.
 			if !other.Lost && other.Name != m.Name && slices.ContainsFunc(other.Services, same) && alive(id) {
 				return fmt.Errorf("%w: node %s already has the database address %s; set the address of "+
-					"this host in the agent's configuration", ferryman.ErrConflict, other.Name, service.Address)
+					"this host in the agent's configuration", model.ErrConflict, other.Name, service.Address)
 			}
 		}
 	}
@@ -205,7 +205,7 @@ func checkServiceAddresses(s ferryman.State, m ferryman.Member, alive func(ferry
 
 // isCopy reports whether req comes from a copy of m's data directory, which has m's ID but not its
 // key. The same node with a reissued certificate is not a copy.
-func (srv *Server) isCopy(m ferryman.Member, req rpc.JoinRequest, key string, admitted bool) bool {
+func (srv *Server) isCopy(m model.Member, req rpc.JoinRequest, key string, admitted bool) bool {
 	if m.ID == "" || m.ID == srv.Group.Self || len(m.Keys) == 0 || key == "" || slices.Contains(m.AllKeys(), key) {
 		return false
 	}
@@ -214,7 +214,7 @@ func (srv *Server) isCopy(m ferryman.Member, req rpc.JoinRequest, key string, ad
 }
 
 // describeLeader answers AskLeader.
-func (srv *Server) describeLeader(caller ferryman.NodeID) rpc.JoinReply {
+func (srv *Server) describeLeader(caller model.NodeID) rpc.JoinReply {
 	s := srv.Group.State()
 	reply := rpc.JoinReply{Cluster: s.Cluster, Leads: srv.Group.Leader().Name}
 	if s.Recovered != nil {

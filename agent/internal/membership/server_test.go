@@ -3,7 +3,7 @@ package membership
 import (
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestJoinWithTheDatabaseAddressOfAMember(t *testing.T) {
@@ -21,14 +21,14 @@ func TestJoinWithTheDatabaseAddressOfAMember(t *testing.T) {
 		{member: "localhost:5432", joiner: "localhost:5432"},
 		{member: "", joiner: ""},
 	} {
-		s := ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{
-			"n2": {Name: "n2", Services: []ferryman.Service{{Address: tt.member}}},
+		s := model.State{Members: map[model.NodeID]model.Member{
+			"n2": {Name: "n2", Services: []model.Service{{Address: tt.member}}},
 		}}
-		joiner := ferryman.Member{Name: "n3", Services: []ferryman.Service{{Address: tt.joiner}}}
+		joiner := model.Member{Name: "n3", Services: []model.Service{{Address: tt.joiner}}}
 		if tt.reinstalled {
 			joiner.Name = "n2"
 		}
-		err := checkServiceAddresses(s, joiner, func(ferryman.NodeID) bool { return !tt.dead })
+		err := checkServiceAddresses(s, joiner, func(model.NodeID) bool { return !tt.dead })
 		if (err != nil) != tt.refused {
 			t.Errorf("%+v: got %v", tt, err)
 		}

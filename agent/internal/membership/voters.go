@@ -4,32 +4,32 @@ import (
 	"context"
 	"fmt"
 
-	"ferryman"
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
+	"ferryman/model"
 )
 
 // AddVoter makes a member a voter once it has caught up.
-func (srv *Server) AddVoter(ctx context.Context, id ferryman.NodeID) error {
+func (srv *Server) AddVoter(ctx context.Context, id model.NodeID) error {
 	l, err := srv.Group.Leadership()
 	if err != nil {
 		return err
 	}
 	r, _ := srv.Loop.Report()
 	if !r.View.Nodes[id].CaughtUp {
-		return fmt.Errorf("cannot make node %s a Raft voter: %w: it has not caught up with the Raft log", id, ferryman.ErrConflict)
+		return fmt.Errorf("cannot make node %s a Raft voter: %w: it has not caught up with the Raft log", id, model.ErrConflict)
 	}
-	if voters := peers.CountVoters(r.View); voters >= srv.MaxVoters && r.View.Raft[id] != ferryman.Voter {
+	if voters := peers.CountVoters(r.View); voters >= srv.MaxVoters && r.View.Raft[id] != model.Voter {
 		return fmt.Errorf("cannot make node %s a Raft voter: %w: there are already %d voters, the "+
 			"limit of cluster.max_voters",
-			id, ferryman.ErrConflict, voters)
+			id, model.ErrConflict, voters)
 	}
 	_, err = l.AddVoter(ctx, string(id))
 	return err
 }
 
 // DemoteVoter removes a node's vote if the others keep quorum.
-func (srv *Server) DemoteVoter(ctx context.Context, id ferryman.NodeID) error {
+func (srv *Server) DemoteVoter(ctx context.Context, id model.NodeID) error {
 	l, err := srv.Group.Leadership()
 	if err != nil {
 		return err
@@ -42,15 +42,15 @@ func (srv *Server) DemoteVoter(ctx context.Context, id ferryman.NodeID) error {
 }
 
 // RemoveServer removes a node from the Raft group if it is leaving or not a member.
-func (srv *Server) RemoveServer(ctx context.Context, id ferryman.NodeID) error {
+func (srv *Server) RemoveServer(ctx context.Context, id model.NodeID) error {
 	l, err := srv.Group.Leadership()
 	if err != nil {
 		return err
 	}
-	if m, ok := srv.Group.State().Members[id]; ok && m.Want != ferryman.WantLeaving {
+	if m, ok := srv.Group.State().Members[id]; ok && m.Want != model.WantLeaving {
 		return fmt.Errorf("cannot remove node %s from the Raft group: %w: it is still a cluster member; "+
 			"run `ferryman leave %s` first",
-			id, ferryman.ErrConflict, m.Name)
+			id, model.ErrConflict, m.Name)
 	}
 	if err := srv.checkQuorumWithout(id); err != nil {
 		return fmt.Errorf("remove %s: %w", id, err)
@@ -59,17 +59,17 @@ func (srv *Server) RemoveServer(ctx context.Context, id ferryman.NodeID) error {
 	return err
 }
 
-func (srv *Server) checkQuorumWithout(id ferryman.NodeID) error {
+func (srv *Server) checkQuorumWithout(id model.NodeID) error {
 	r, ok := srv.Loop.Report()
 	if !ok {
 		return rpc.NotLeader{}
 	}
-	if r.View.Raft[id] != ferryman.Voter {
+	if r.View.Raft[id] != model.Voter {
 		return nil
 	}
 	remaining, reachable := 0, 0
 	for other, suffrage := range r.View.Raft {
-		if suffrage != ferryman.Voter || other == id {
+		if suffrage != model.Voter || other == id {
 			continue
 		}
 		remaining++
@@ -79,7 +79,7 @@ func (srv *Server) checkQuorumWithout(id ferryman.NodeID) error {
 	}
 	if reachable <= remaining/2 {
 		return fmt.Errorf("%w: only %d of the %d other voters are reachable, so quorum would be lost",
-			ferryman.ErrConflict, reachable, remaining)
+			model.ErrConflict, reachable, remaining)
 	}
 	return nil
 }

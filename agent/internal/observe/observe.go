@@ -9,11 +9,11 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // timeout bounds the observation of one member.
@@ -28,24 +28,24 @@ type Observer struct {
 
 // Result is the status of a member's database, or the reason why it is unknown.
 type Result struct {
-	ferryman.Instance
-	Member ferryman.Member
+	model.Instance
+	Member model.Member
 	Err    error
 }
 
 // Local returns the status of a database on this node.
-func (o *Observer) Local(ctx context.Context, req rpc.ObserveRequest) (ferryman.Instance, error) {
+func (o *Observer) Local(ctx context.Context, req rpc.ObserveRequest) (model.Instance, error) {
 	if req.Fresh {
 		if err := o.Runner.Refresh(ctx); err != nil {
-			return ferryman.Instance{}, err
+			return model.Instance{}, err
 		}
 	}
 	svc, ok := o.Runner.Status().Service(req.Service)
 	switch {
 	case !ok:
-		return ferryman.Instance{}, fmt.Errorf("%w: no service %q", ferryman.ErrInvalid, req.Service)
+		return model.Instance{}, fmt.Errorf("%w: no service %q", model.ErrInvalid, req.Service)
 	case svc.Up() && !svc.Instance.Running:
-		return ferryman.Instance{}, fmt.Errorf("database is not responding: %s", svc.Instance.Reason)
+		return model.Instance{}, fmt.Errorf("database is not responding: %s", svc.Instance.Reason)
 	}
 	svc.Instance.Detail = nil
 	var err error
@@ -66,7 +66,7 @@ func (o *Observer) forkPosition(ctx context.Context, service string) (uint64, er
 }
 
 // Member returns the status of a member's database.
-func (o *Observer) Member(ctx context.Context, m ferryman.Member, req rpc.ObserveRequest) Result {
+func (o *Observer) Member(ctx context.Context, m model.Member, req rpc.ObserveRequest) Result {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	observe := o.Local
@@ -82,9 +82,9 @@ func (o *Observer) Member(ctx context.Context, m ferryman.Member, req rpc.Observ
 }
 
 // All observes every member that runs the service, and returns the results sorted by name.
-func (o *Observer) All(ctx context.Context, s ferryman.State, req rpc.ObserveRequest) []Result {
+func (o *Observer) All(ctx context.Context, s model.State, req rpc.ObserveRequest) []Result {
 	var results []Result
-	wanted := func(svc ferryman.Service) bool { return svc.Slot == req.Service }
+	wanted := func(svc model.Service) bool { return svc.Slot == req.Service }
 	for _, m := range s.Members {
 		if !m.Lost && slices.ContainsFunc(m.Services, wanted) {
 			results = append(results, Result{Member: m})

@@ -4,25 +4,25 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // Directory answers the questions of rpc.Members from the replicated state.
 type Directory struct{ Store *state.Store }
 
 // member finds a member by name. It skips lost members, whose names may have been reused.
-func member(s ferryman.State, name string) (ferryman.Member, bool) {
+func member(s model.State, name string) (model.Member, bool) {
 	for _, m := range s.Members {
 		if m.Name == name && !m.Lost {
 			return m, true
 		}
 	}
-	return ferryman.Member{}, false
+	return model.Member{}, false
 }
 
-func (d Directory) state() ferryman.State {
+func (d Directory) state() model.State {
 	s, _ := d.Store.State()
 	return s
 }

@@ -7,22 +7,22 @@ import (
 	"fmt"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // Group is this node's handle on the cluster's agents.
 type Group struct {
-	Self    ferryman.NodeID
+	Self    model.NodeID
 	Store   *state.Store
 	Raft    *cluster.Node
 	Network Network
 }
 
 // State returns this node's copy of the replicated state.
-func (g *Group) State() ferryman.State {
+func (g *Group) State() model.State {
 	s, _ := g.Store.State()
 	return s
 }
@@ -33,7 +33,7 @@ func (g *Group) Leader() rpc.Node {
 	if raft.LeaderID == "" {
 		return rpc.Node{}
 	}
-	leader := rpc.Node{ID: ferryman.NodeID(raft.LeaderID), Address: raft.LeaderAddress}
+	leader := rpc.Node{ID: model.NodeID(raft.LeaderID), Address: raft.LeaderAddress}
 	// The address is the one that the leader sends, which is newer than its record after a move.
 	leader.Name = g.State().Members[leader.ID].Name
 	return leader
@@ -74,16 +74,16 @@ func (g *Group) Direct(name, address string) (rpc.Direct, error) {
 	}
 	direct, ok := peer.(rpc.Direct)
 	if !ok {
-		return nil, fmt.Errorf("call %s directly: %w", name, ferryman.ErrUnsupported)
+		return nil, fmt.Errorf("call %s directly: %w", name, model.ErrUnsupported)
 	}
 	return direct, nil
 }
 
 // Voters returns the voters of the current Raft configuration.
-func (g *Group) Voters() (ids []ferryman.NodeID) {
+func (g *Group) Voters() (ids []model.NodeID) {
 	for _, server := range g.Raft.Configuration() {
 		if server.Suffrage == cluster.Voter {
-			ids = append(ids, ferryman.NodeID(server.ID))
+			ids = append(ids, model.NodeID(server.ID))
 		}
 	}
 	return ids
@@ -95,14 +95,14 @@ func (g *Group) Voters() (ids []ferryman.NodeID) {
 func (g *Group) Replayed() bool {
 	s := g.State()
 	raft := g.Raft.Status()
-	_, known := s.Members[ferryman.NodeID(raft.LeaderID)]
+	_, known := s.Members[model.NodeID(raft.LeaderID)]
 	return known && raft.Applied >= raft.Opened
 }
 
 // CountVoters returns the number of voters in a leader's view.
-func CountVoters(v ferryman.View) (count int) {
+func CountVoters(v model.View) (count int) {
 	for _, suffrage := range v.Raft {
-		if suffrage == ferryman.Voter {
+		if suffrage == model.Voter {
 			count++
 		}
 	}

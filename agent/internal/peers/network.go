@@ -9,11 +9,11 @@ import (
 
 	"google.golang.org/grpc"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/internal/hostname"
+	"ferryman/model"
 )
 
 // Network carries the traffic between agents. agent.Network documents its methods.
@@ -28,8 +28,8 @@ type Network interface {
 // Peer is a client of another agent, such as *rpc.PeerClient.
 type Peer interface {
 	rpc.Cluster
-	Status(ctx context.Context, since uint64, wait time.Duration) (ferryman.NodeStatus, error)
-	RunStep(ctx context.Context, ref rpc.StepRef) (ferryman.Outcome, error)
+	Status(ctx context.Context, since uint64, wait time.Duration) (model.NodeStatus, error)
+	RunStep(ctx context.Context, ref rpc.StepRef) (model.Outcome, error)
 	Renew(ctx context.Context, req rpc.RenewRequest) (rpc.RenewReply, error)
 	Join(ctx context.Context, req rpc.JoinRequest) (rpc.JoinReply, error)
 	Enroll(ctx context.Context, req rpc.EnrollRequest) (rpc.EnrollReply, error)

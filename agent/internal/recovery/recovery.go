@@ -16,7 +16,6 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/config"
 	"ferryman/agent/identity"
@@ -27,18 +26,19 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // Recovery rebuilds a cluster from this node alone. It locks the data directory while it is open,
 // and changes nothing before Apply.
 type Recovery struct {
 	// Self is this node's ID, or empty if it will get a new one.
-	Self ferryman.NodeID
+	Self model.NodeID
 	// Past is the node's Raft log, and At is the time of its newest change.
 	Past cluster.Past
 	At   time.Time
 	// State is the result of applying the whole log, including uncommitted entries.
-	State ferryman.State
+	State model.State
 	// Anew is set if the state comes from a backup.
 	Anew bool
 
@@ -58,7 +58,7 @@ func Open(cfg config.Config, backup []byte) (_ *Recovery, err error) {
 		}
 	}()
 	errNoState := fmt.Errorf("%w: there is no agent state in %s; to recover from a backup, run "+
-		"`ferryman recover --from FILE`", ferryman.ErrRefused, cfg.DataDir)
+		"`ferryman recover --from FILE`", model.ErrRefused, cfg.DataDir)
 	if !r.Anew && !cluster.HasStores(cfg.DataDir) {
 		return nil, errNoState
 	}
@@ -72,7 +72,7 @@ func Open(cfg config.Config, backup []byte) (_ *Recovery, err error) {
 	r.closers = append(r.closers, lock.Close)
 	if why := runner.ReadDeparted(datadir.Journal(cfg.DataDir)); why != "" {
 		return nil, fmt.Errorf("%w: %w: %s; run the recovery on a node that is still a member",
-			ferryman.ErrRefused, datadir.ErrDeparted, why)
+			model.ErrRefused, datadir.ErrDeparted, why)
 	}
 	if r.identity, err = identity.Open(cfg.TLS.Dir, slog.New(slog.DiscardHandler)); err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func Open(cfg config.Config, backup []byte) (_ *Recovery, err error) {
 	switch {
 	case r.Anew && has:
 		err = fmt.Errorf("%w: %s contains agent state, which is newer than any backup; omit --from, "+
-			"or move %s away", ferryman.ErrRefused, cfg.DataDir, filepath.Join(cfg.DataDir, "raft"))
+			"or move %s away", model.ErrRefused, cfg.DataDir, filepath.Join(cfg.DataDir, "raft"))
 	case r.Anew:
 		err = r.readBackup(backup)
 	case !has:
@@ -106,11 +106,11 @@ func Open(cfg config.Config, backup []byte) (_ *Recovery, err error) {
 	r.State, _ = r.machine.State()
 	if own := r.identity.Self().Cluster; r.State.Cluster != own {
 		return nil, fmt.Errorf("%w: the state belongs to cluster %q, but the certificate in %s is for cluster %s",
-			ferryman.ErrWrongCluster, r.State.Cluster, cfg.TLS.Dir, own)
+			model.ErrWrongCluster, r.State.Cluster, cfg.TLS.Dir, own)
 	}
 	if _, ok := r.State.Members[r.Self]; !ok && !r.Anew {
 		return nil, fmt.Errorf("%w: this node (%s) is not a member of cluster %s; run the recovery on a member",
-			ferryman.ErrRefused, r.Self, r.State.Cluster)
+			model.ErrRefused, r.Self, r.State.Cluster)
 	}
 	return r, nil
 }
@@ -185,7 +185,7 @@ func (h *replayStore) Restore(data []byte) error {
 
 // Other is the current condition of another member.
 type Other struct {
-	ferryman.Member
+	model.Member
 	Voter bool
 	// Leads is the leader that this member reports. If it is set, the cluster has quorum.
 	Leads string

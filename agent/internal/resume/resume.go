@@ -10,19 +10,19 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/observe"
 	"ferryman/agent/rpc"
 	"ferryman/internal/election"
 	"ferryman/internal/handback"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // Prepare inspects the databases and completes a RequestManage, or returns why it is refused.
 // The leader's view is not used, because it can predate the operator's last command.
 func Prepare(
-	ctx context.Context, observer *observe.Observer, s ferryman.State, r ferryman.Request,
-) (ferryman.Request, error) {
+	ctx context.Context, observer *observe.Observer, s model.State, r model.Request,
+) (model.Request, error) {
 	if s.Unmanaged == nil {
 		return r, nil // Apply refuses it
 	}
@@ -50,7 +50,7 @@ const (
 
 // awaitAgents repeats inspect for up to reconnectTime while an agent is unavailable.
 func awaitAgents(ctx context.Context, inspect func() []observe.Result) []observe.Result {
-	unavailable := func(o observe.Result) bool { return errors.Is(o.Err, ferryman.ErrUnavailable) }
+	unavailable := func(o observe.Result) bool { return errors.Is(o.Err, model.ErrUnavailable) }
 	for began := time.Now(); ; {
 		found := inspect()
 		if !slices.ContainsFunc(found, unavailable) || time.Since(began) >= reconnectTime || !wait.Sleep(ctx, reconnectPause) {
@@ -60,7 +60,7 @@ func awaitAgents(ctx context.Context, inspect func() []observe.Result) []observe
 }
 
 // resolve sets r.Node if a new epoch has to begin.
-func resolve(s ferryman.State, found []observe.Result, r ferryman.Request) (ferryman.Request, error) {
+func resolve(s model.State, found []observe.Result, r model.Request) (model.Request, error) {
 	if s.Primary.Epoch == 0 && !r.Resume.Authoritative {
 		return r, nil
 	}
@@ -96,7 +96,7 @@ func resolve(s ferryman.State, found []observe.Result, r ferryman.Request) (ferr
 
 // choosePrimary returns the authoritative node, else the only writable one, else the recorded
 // primary.
-func choosePrimary(s ferryman.State, found []observe.Result, r ferryman.Request) (observe.Result, error) {
+func choosePrimary(s model.State, found []observe.Result, r model.Request) (observe.Result, error) {
 	id := s.Primary.Node
 	var writers []string
 	for _, o := range found {
@@ -137,11 +137,11 @@ func choosePrimary(s ferryman.State, found []observe.Result, r ferryman.Request)
 
 // checkResumable refuses if o may be a second primary, or if ordinary repair might discard data or
 // undo a restore.
-func checkResumable(s ferryman.State, o, primary observe.Result, authoritative bool) error {
+func checkResumable(s model.State, o, primary observe.Result, authoritative bool) error {
 	const choose = "run `ferryman resume --authoritative NODE` to choose whose data to " +
 		"keep, or `ferryman resume --force` to resume and let automatic repair " +
 		"handle the other nodes"
-	replicates := slices.ContainsFunc(o.Member.Services, func(svc ferryman.Service) bool {
+	replicates := slices.ContainsFunc(o.Member.Services, func(svc model.Service) bool {
 		return slices.Contains(primary.Replicas, svc.Address)
 	})
 	// Histories that began during the pause are not recorded, so only the offsets are compared.
@@ -165,7 +165,7 @@ func checkResumable(s ferryman.State, o, primary observe.Result, authoritative b
 	case o.Streaming && replicates && o.History == primary.History:
 	case primary.History != "" && v.Outcome != election.Promote:
 		return refusal("%s is %s ahead of the primary %s%s; %s",
-			name, ferryman.Bytes(o.Position-shared), primary.Member.Name, when, choose)
+			name, model.Bytes(o.Position-shared), primary.Member.Name, when, choose)
 	case !primary.Writable && s.Order(o.History) == 0:
 		return refusal("no node accepts writes, and %s was promoted or restored during the pause; "+
 			"start the primary, or %s", name, choose)
@@ -174,5 +174,5 @@ func checkResumable(s ferryman.State, o, primary observe.Result, authoritative b
 }
 
 func refusal(format string, args ...any) error {
-	return fmt.Errorf("%w: %s", ferryman.ErrRefused, fmt.Sprintf(format, args...))
+	return fmt.Errorf("%w: %s", model.ErrRefused, fmt.Sprintf(format, args...))
 }

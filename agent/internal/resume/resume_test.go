@@ -6,16 +6,16 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/observe"
 	"ferryman/internal/handback"
+	"ferryman/model"
 )
 
 func TestResumeDetectsThePromotionOfALaggingReplica(t *testing.T) {
-	s := ferryman.State{Primary: ferryman.Primary{Node: "n1", Epoch: 1, History: "old"}}
-	stopped := observe.Result{Instance: ferryman.Instance{Initialised: true, History: "old", Position: 200}}
-	for fork, want := range map[uint64]error{100: ferryman.ErrRefused, 200: nil} {
-		promoted := observe.Result{Instance: ferryman.Instance{Writable: true, History: "new", Position: 300, Fork: fork}}
+	s := model.State{Primary: model.Primary{Node: "n1", Epoch: 1, History: "old"}}
+	stopped := observe.Result{Instance: model.Instance{Initialised: true, History: "old", Position: 200}}
+	for fork, want := range map[uint64]error{100: model.ErrRefused, 200: nil} {
+		promoted := observe.Result{Instance: model.Instance{Writable: true, History: "new", Position: 300, Fork: fork}}
 		if err := checkResumable(s, stopped, promoted, false); !errors.Is(err, want) {
 			t.Errorf("promoted at %d: got %v, want %v", fork, err, want)
 		}
@@ -23,10 +23,10 @@ func TestResumeDetectsThePromotionOfALaggingReplica(t *testing.T) {
 }
 
 func TestResumeDoesNotUndoAManualRecovery(t *testing.T) {
-	s := ferryman.State{Primary: ferryman.Primary{Node: "n1", Epoch: 1, History: "h"}}
-	primary := observe.Result{Instance: ferryman.Instance{Initialised: true, History: "h", Position: 200}}
-	restored := observe.Result{Instance: ferryman.Instance{Initialised: true, RecoveryTarget: "recovery_target_name = 'x'"}}
-	for authoritative, want := range map[bool]error{false: ferryman.ErrRefused, true: nil} {
+	s := model.State{Primary: model.Primary{Node: "n1", Epoch: 1, History: "h"}}
+	primary := observe.Result{Instance: model.Instance{Initialised: true, History: "h", Position: 200}}
+	restored := observe.Result{Instance: model.Instance{Initialised: true, RecoveryTarget: "recovery_target_name = 'x'"}}
+	for authoritative, want := range map[bool]error{false: model.ErrRefused, true: nil} {
 		if err := checkResumable(s, restored, primary, authoritative); !errors.Is(err, want) {
 			t.Errorf("authoritative %t: got %v, want %v", authoritative, err, want)
 		}
@@ -34,12 +34,12 @@ func TestResumeDoesNotUndoAManualRecovery(t *testing.T) {
 }
 
 func TestAuthoritativeReplicaMustShowWhatItWillKeep(t *testing.T) {
-	member := ferryman.Member{ID: "n3", Name: "n3"}
-	s := ferryman.State{Members: map[ferryman.NodeID]ferryman.Member{"n3": member}}
+	member := model.Member{ID: "n3", Name: "n3"}
+	s := model.State{Members: map[model.NodeID]model.Member{"n3": member}}
 	delayed := observe.Result{Member: member,
-		Instance: ferryman.Instance{Running: true, Initialised: true, History: "h", Unapplied: true}}
-	for force, want := range map[bool]error{false: ferryman.ErrRefused, true: nil} {
-		r := ferryman.Request{Node: "n3", Resume: ferryman.Resumption{Authoritative: true, Force: force}}
+		Instance: model.Instance{Running: true, Initialised: true, History: "h", Unapplied: true}}
+	for force, want := range map[bool]error{false: model.ErrRefused, true: nil} {
+		r := model.Request{Node: "n3", Resume: model.Resumption{Authoritative: true, Force: force}}
 		if _, err := resolve(s, []observe.Result{delayed}, r); !errors.Is(err, want) {
 			t.Errorf("force %t: got %v, want %v", force, err, want)
 		}
@@ -47,24 +47,24 @@ func TestAuthoritativeReplicaMustShowWhatItWillKeep(t *testing.T) {
 }
 
 func TestResumeWithAReserve(t *testing.T) {
-	n1, n3 := ferryman.Member{ID: "n1", Name: "n1"}, ferryman.Member{ID: "n3", Name: "n3"}
-	s := ferryman.State{
-		Members: map[ferryman.NodeID]ferryman.Member{"n1": n1, "n3": n3},
-		Primary: ferryman.Primary{Node: "n1", Epoch: 2, History: "new"},
-		Major:   &ferryman.MajorUpgrade{Phase: ferryman.MajorReversible, Committed: time.Now(), Reserve: "n3"},
+	n1, n3 := model.Member{ID: "n1", Name: "n1"}, model.Member{ID: "n3", Name: "n3"}
+	s := model.State{
+		Members: map[model.NodeID]model.Member{"n1": n1, "n3": n3},
+		Primary: model.Primary{Node: "n1", Epoch: 2, History: "new"},
+		Major:   &model.MajorUpgrade{Phase: model.MajorReversible, Committed: time.Now(), Reserve: "n3"},
 	}
-	primary := observe.Result{Member: n1, Instance: ferryman.Instance{Writable: true, History: "new", Epoch: 2, Position: 100}}
-	following := ferryman.Instance{Running: true, Initialised: true, History: "old", Position: 900, Reserve: &ferryman.ReserveStatus{}}
+	primary := observe.Result{Member: n1, Instance: model.Instance{Writable: true, History: "new", Epoch: 2, Position: 100}}
+	following := model.Instance{Running: true, Initialised: true, History: "old", Position: 900, Reserve: &model.ReserveStatus{}}
 	for name, tt := range map[string]struct {
 		reserve observe.Result
-		request ferryman.Request
+		request model.Request
 		want    error
 	}{
 		"with more WAL":  {reserve: observe.Result{Instance: following}},
-		"unreachable":    {reserve: observe.Result{Err: ferryman.ErrUnavailable}},
-		"opened by hand": {reserve: observe.Result{Instance: ferryman.Instance{Writable: true}}, want: ferryman.ErrRefused},
+		"unreachable":    {reserve: observe.Result{Err: model.ErrUnavailable}},
+		"opened by hand": {reserve: observe.Result{Instance: model.Instance{Writable: true}}, want: model.ErrRefused},
 		"authoritative": {observe.Result{Instance: following},
-			ferryman.Request{Node: "n3", Resume: ferryman.Resumption{Authoritative: true}}, ferryman.ErrRefused},
+			model.Request{Node: "n3", Resume: model.Resumption{Authoritative: true}}, model.ErrRefused},
 	} {
 		tt.reserve.Member = n3
 		if got, err := resolve(s, []observe.Result{primary, tt.reserve}, tt.request); !errors.Is(err, tt.want) || err == nil && got.Node != "" {
@@ -74,20 +74,20 @@ func TestResumeWithAReserve(t *testing.T) {
 }
 
 func TestAHandBackCannotBeResumed(t *testing.T) {
-	s := ferryman.State{Unmanaged: &ferryman.Hold{}, Frozen: &ferryman.Hold{Reason: handback.FreezeReason}}
-	r := ferryman.Request{Resume: ferryman.Resumption{Force: true}}
-	if _, err := Prepare(t.Context(), nil, s, r); !errors.Is(err, ferryman.ErrRefused) {
+	s := model.State{Unmanaged: &model.Hold{}, Frozen: &model.Hold{Reason: handback.FreezeReason}}
+	r := model.Request{Resume: model.Resumption{Force: true}}
+	if _, err := Prepare(t.Context(), nil, s, r); !errors.Is(err, model.ErrRefused) {
 		t.Errorf("got %v, want a refusal", err)
 	}
 }
 
 func TestResumeWaitsBrieflyForAnAgent(t *testing.T) {
-	for away, want := range map[time.Duration]error{time.Second: nil, time.Minute: ferryman.ErrUnavailable} {
+	for away, want := range map[time.Duration]error{time.Second: nil, time.Minute: model.ErrUnavailable} {
 		synctest.Test(t, func(t *testing.T) {
 			back := time.Now().Add(away)
 			found := awaitAgents(t.Context(), func() []observe.Result {
 				if time.Now().Before(back) {
-					return []observe.Result{{Err: ferryman.ErrUnavailable}}
+					return []observe.Result{{Err: model.ErrUnavailable}}
 				}
 				return []observe.Result{{}}
 			})

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // An event comes from outside the cluster. Apply reports whether it can happen in the given state.
@@ -41,7 +41,7 @@ func desired(version, value string) event {
 		if c.major {
 			c.excuseMajorChange(version)
 		}
-		if value == badValue && c.format < ferryman.FormatOperations {
+		if value == badValue && c.format < model.FormatOperations {
 			c.excuses |= mayQuarantine // older agents apply the rollback that way
 		}
 		if isOneWay(version) {
@@ -49,14 +49,14 @@ func desired(version, value string) event {
 		} else if isOneWay(c.state.Accepted.Document.Database.Version) {
 			c.excuses |= mayRollBack | mayQuarantine
 		}
-		c.publish(func(d *ferryman.Document) {
+		c.publish(func(d *model.Document) {
 			var parameters map[string]string
 			if value != "" {
 				parameters = map[string]string{parameter: value}
 			}
 			if d.Database.Version = version; c.roles {
 				d.Database.Roles = maps.Clone(roleCounts)
-				d.Database.Roles["data"] = ferryman.RoleSpec{Count: 2, Parameters: &parameters}
+				d.Database.Roles["data"] = model.RoleSpec{Count: 2, Parameters: &parameters}
 			} else {
 				d.Database.Parameters = parameters
 			}
@@ -177,7 +177,7 @@ var (
 	})
 	brokenSteps = onEachNode("the step on %s fails from now on", 0, func(c *cluster, n int) bool {
 		ok := c.failStep(n)
-		if c.hosts[n].failing != ferryman.OpCheckpoint { // an optimization must never block the goal
+		if c.hosts[n].failing != model.OpCheckpoint { // an optimization must never block the goal
 			c.excuses |= lasting
 		}
 		return ok
@@ -222,16 +222,16 @@ var (
 		return c.state.Rollout.Open() && desired("3", "").apply(c)
 	}}}
 	historyTrimmed = []event{{"the step history is trimmed", 0, func(c *cluster) bool {
-		idle := !slices.ContainsFunc(c.state.Ledger, ferryman.Step.Open)
+		idle := !slices.ContainsFunc(c.state.Ledger, model.Step.Open)
 		c.state.Ledger = nil
 		return idle
 	}}}
 	closedStepsTrimmed = []event{{"the closed steps are trimmed", 0, func(c *cluster) bool {
-		c.state.Ledger = slices.DeleteFunc(slices.Clone(c.state.Ledger), func(st ferryman.Step) bool { return !st.Open() })
+		c.state.Ledger = slices.DeleteFunc(slices.Clone(c.state.Ledger), func(st model.Step) bool { return !st.Open() })
 		return true
 	}}}
 	agentRestart = []event{{"publish a restart of the agents", 0, func(c *cluster) bool {
-		c.publish(func(d *ferryman.Document) { d.Agent.RestartGeneration++ })
+		c.publish(func(d *model.Document) { d.Agent.RestartGeneration++ })
 		if m := c.state.Major; m != nil && m.Undo != nil { // it still names the version that is undone
 			c.excuses |= mayNeedOperator
 		}

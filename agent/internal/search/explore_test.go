@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 const (
@@ -42,7 +42,7 @@ func explore(s setup, sets [][]event) *explorer {
 	}
 	c.sleep(2 * time.Hour)
 	// A short history makes every transition cheaper. Only the promotion matters later.
-	c.state.Ledger = slices.DeleteFunc(c.state.Ledger, func(st ferryman.Step) bool { return st.Op != ferryman.OpPromote })
+	c.state.Ledger = slices.DeleteFunc(c.state.Ledger, func(st model.Step) bool { return st.Op != model.OpPromote })
 	c.trace, c.began, c.state.Events = nil, c.now, nil
 	x.level = []*cluster{&c}
 	for i, events := range sets {
@@ -102,8 +102,8 @@ func (x *explorer) visit(c *cluster, k key) bool {
 }
 
 // isPreparation reports whether st changes no database. The order of two such steps is irrelevant.
-func isPreparation(st *ferryman.Step) bool {
-	return st.Op == ferryman.OpStage || st.Op.RunsBesideService() || st.Op == ferryman.OpPreflight && st.Args.Epoch == 0
+func isPreparation(st *model.Step) bool {
+	return st.Op == model.OpStage || st.Op.RunsBesideService() || st.Op == model.OpPreflight && st.Args.Epoch == 0
 }
 
 type ending int

@@ -4,16 +4,16 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // checkCommit checks the decisions that a commit has added to the state.
-func (c *cluster) checkCommit(before *ferryman.State) {
+func (c *cluster) checkCommit(before *model.State) {
 	for i := len(c.state.Ledger) - 1; i >= 0 && c.state.Ledger[i].ID > before.LastStep; i-- {
 		switch st := &c.state.Ledger[i]; {
-		case st.Op == ferryman.OpStop:
+		case st.Op == model.OpStop:
 			c.checkStop(st)
-		case st.Op == ferryman.OpFence && c.unreplicated && c.state.Switchover != nil && st.Node == names[1]:
+		case st.Op == model.OpFence && c.unreplicated && c.state.Switchover != nil && st.Node == names[1]:
 			if c.primary().writable && c.state.Switchover.By != operator {
 				c.fail("planned work destroys data", "the switchover loses an unlogged table without consent")
 			}
@@ -38,7 +38,7 @@ func (c *cluster) checkPreview() {
 }
 
 // checkStop checks that a working server is stopped only once its prerequisites are met.
-func (c *cluster) checkStop(st *ferryman.Step) {
+func (c *cluster) checkStop(st *model.Step) {
 	s, version := c.server(st.Node, st.Service), st.Args.Version
 	if !s.serves() || c.crashes(s.launched.Version) || c.state.IsSuperseded(st.Node) {
 		return
@@ -87,7 +87,7 @@ func (c *cluster) checkPromotion(s *server) {
 // whyNotConverged returns how the cluster differs from its desired state, or "".
 func (c *cluster) whyNotConverged() string {
 	s := &c.state
-	part := s.Rollout.Part(ferryman.PartDatabase)
+	part := s.Rollout.Part(model.PartDatabase)
 	switch {
 	case s.Frozen != nil || s.Unmanaged != nil:
 		return "a hold is active"
@@ -127,11 +127,11 @@ func (c *cluster) whyNotConverged() string {
 
 // checkConverged checks that a rollback had a cause.
 func (c *cluster) checkConverged() {
-	part := c.state.Rollout.Part(ferryman.PartDatabase)
-	if part.Status == ferryman.PartReverted && c.excuses&mayRollBack == 0 {
+	part := c.state.Rollout.Part(model.PartDatabase)
+	if part.Status == model.PartReverted && c.excuses&mayRollBack == 0 {
 		c.fail("a good rollout is rolled back", "%s", part.Reason)
 	}
-	if m := c.state.Major; m != nil && m.Undo != nil && !m.In(ferryman.MajorUndone) && c.excuses&mayGiveUp == 0 {
+	if m := c.state.Major; m != nil && m.Undo != nil && !m.In(model.MajorUndone) && c.excuses&mayGiveUp == 0 {
 		c.fail("an undo is given up without cause", "%s", m.Reason)
 	}
 }
@@ -139,7 +139,7 @@ func (c *cluster) checkConverged() {
 // checkStalled checks that a cluster which makes no more progress is right to need an operator,
 // and that one broken host has not cost it its primary.
 func (c *cluster) checkStalled() {
-	if c.excuses&mayNeedOperator == 0 && (c.excuses&mayGiveUp == 0 || !c.state.Major.In(ferryman.MajorFailed)) {
+	if c.excuses&mayNeedOperator == 0 && (c.excuses&mayGiveUp == 0 || !c.state.Major.In(model.MajorFailed)) {
 		c.failStalled("an operator is needed without cause")
 	}
 	c.checkAdvice()
@@ -154,12 +154,12 @@ func (c *cluster) checkStalled() {
 	}
 	held := c.state.Frozen != nil || c.state.Unmanaged != nil
 	// After an undo, no clone is known to have every write until it has become synchronous.
-	candidate = candidate && !(c.state.Major.In(ferryman.MajorUndone) && c.state.Primary.SyncReplicas == 0)
+	candidate = candidate && !(c.state.Major.In(model.MajorUndone) && c.state.Primary.SyncReplicas == 0)
 	if !writable && candidate && broken <= 1 && !c.manual && !held && c.excuses&mayBeDown == 0 {
 		c.failStalled("an outage does not escalate")
 	}
 	// A freeze may keep the replicas from being cloned after an undo, but not from being started.
-	if m := c.state.Major; m != nil && !m.In(ferryman.MajorUndone) && broken == 0 && c.state.Unmanaged == nil &&
+	if m := c.state.Major; m != nil && !m.In(model.MajorUndone) && broken == 0 && c.state.Unmanaged == nil &&
 		c.excuses&mayBeDown == 0 && !c.manual && (!writable || c.required && len(c.replicasOf(c.primary())) == 0) {
 		c.failStalled("a major upgrade leaves commits blocked")
 	}

@@ -4,7 +4,7 @@ import (
 	"hash/maphash"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A key is the hash of what distinguishes a state. Counters that grow without bound, such as epochs
@@ -38,7 +38,7 @@ func (h *hasher) flags(values ...bool) {
 	}
 }
 
-func (h *hasher) targets(targets ...ferryman.Target) {
+func (h *hasher) targets(targets ...model.Target) {
 	for _, t := range targets {
 		h.text(t.Version, t.Parameters[parameter], t.Parameters["data/"+parameter])
 		h.small(int(t.RestartGeneration))
@@ -94,7 +94,7 @@ func (c *cluster) hashState(h *hasher) {
 		h.text(string(f.To), f.By)
 		h.flags(f.Dead, f.Proof != "")
 	}
-	for _, part := range ferryman.Parts {
+	for _, part := range model.Parts {
 		pp := s.Rollout.Part(part)
 		h.text(string(pp.Status))
 		h.flags(pp.Continue, len(pp.Carried) > 0, s.Rollout.Open() && s.NoReturn(pp))

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file models major upgrades. Only the versions of such a setup have major numbers.
@@ -20,11 +20,11 @@ const (
 var majorVersions = []string{oldMajor, "15.2", newMajor, "17.2", crashingMajor, "18.1", "18.2"}
 
 func majorOf(version string) int {
-	return ferryman.Goal{Target: ferryman.Target{Version: version}}.Major()
+	return model.Goal{Target: model.Target{Version: version}}.Major()
 }
 
 // currentMajor returns the major version that the cluster has decided on.
-func (c *cluster) currentMajor() int { return c.state.Complete[ferryman.PartDatabase].Major() }
+func (c *cluster) currentMajor() int { return c.state.Complete[model.PartDatabase].Major() }
 
 // A stage is how far a server's files have come in a major upgrade.
 type stage int
@@ -49,50 +49,50 @@ func (s *server) isHeld() bool { return s.stage == halted || s.stage == linked }
 var errStage = errors.New("the files are in another stage of the upgrade")
 
 // majorNeeds lists the stages that allow an operation, if not all do.
-var majorNeeds = map[ferryman.Op][]stage{
-	ferryman.OpMajorPrepare:   {untouched, prepared},
-	ferryman.OpMajorHalt:      {prepared, halted},
-	ferryman.OpMajorConvert:   {halted},
-	ferryman.OpMajorRelink:    {halted, linked},
-	ferryman.OpMajorRevert:    {untouched, prepared, halted, linked},
-	ferryman.OpMajorActivate:  {linked},
-	ferryman.OpMajorClean:     {untouched},
-	ferryman.OpReserveFollow:  {halted},
-	ferryman.OpReserveCheck:   {reserve},
-	ferryman.OpReserveExport:  {halted},
-	ferryman.OpReserveImport:  {reserve},
-	ferryman.OpReservePromote: {reserve},
+var majorNeeds = map[model.Op][]stage{
+	model.OpMajorPrepare:   {untouched, prepared},
+	model.OpMajorHalt:      {prepared, halted},
+	model.OpMajorConvert:   {halted},
+	model.OpMajorRelink:    {halted, linked},
+	model.OpMajorRevert:    {untouched, prepared, halted, linked},
+	model.OpMajorActivate:  {linked},
+	model.OpMajorClean:     {untouched},
+	model.OpReserveFollow:  {halted},
+	model.OpReserveCheck:   {reserve},
+	model.OpReserveExport:  {halted},
+	model.OpReserveImport:  {reserve},
+	model.OpReservePromote: {reserve},
 }
 
-func (c *cluster) runMajor(st *ferryman.Step, r *ferryman.Result) error {
+func (c *cluster) runMajor(st *model.Step, r *model.Result) error {
 	s, args := c.server(st.Node, "db"), &st.Args
 	if stages, ok := majorNeeds[st.Op]; ok && !slices.Contains(stages, s.stage) {
 		return errStage
 	}
-	queries := st.Op.RunsBesideService() && st.Op != ferryman.OpMajorClean || st.Op == ferryman.OpReserveImport
-	if !s.running && (queries || st.Op == ferryman.OpMajorFence && s.stage != halted) {
+	queries := st.Op.RunsBesideService() && st.Op != model.OpMajorClean || st.Op == model.OpReserveImport
+	if !s.running && (queries || st.Op == model.OpMajorFence && s.stage != halted) {
 		return errStopped
 	}
 	var from *server
 	if args.From != "" {
-		if from = &c.servers[slices.Index(addresses, args.From)-1]; c.hosts[from.node].agentDown && st.Op != ferryman.OpMajorHalt {
+		if from = &c.servers[slices.Index(addresses, args.From)-1]; c.hosts[from.node].agentDown && st.Op != model.OpMajorHalt {
 			return errUnreachable
 		}
 	}
 	switch st.Op {
-	case ferryman.OpMajorRehearse, ferryman.OpMajorPrepare:
+	case model.OpMajorRehearse, model.OpMajorPrepare:
 		if !slices.Contains(c.hosts[s.node].staged, args.Release.Digest()) {
 			c.fail("a check precedes staging", "%s lacks version %s", s.name(), args.Version)
 		}
-		if r.Major = (&ferryman.MajorFindings{Downtime: ferryman.Duration(5 * time.Second)}); st.Op == ferryman.OpMajorPrepare {
+		if r.Major = (&model.MajorFindings{Downtime: model.Duration(5 * time.Second)}); st.Op == model.OpMajorPrepare {
 			s.stage = prepared
 		}
-	case ferryman.OpMajorFence:
+	case model.OpMajorFence:
 		c.write(s) // a client commits at the last moment
 		c.feedReserve(s)
 		c.fence(s, args.Epoch)
 		s.stage, r.History, r.Position = halted, s.history, s.position()
-	case ferryman.OpMajorHalt:
+	case model.OpMajorHalt:
 		if !s.running || s.position() >= args.Position {
 			s.stop()
 			s.stage = halted
@@ -100,54 +100,54 @@ func (c *cluster) runMajor(st *ferryman.Step, r *ferryman.Result) error {
 		if s.history != args.History || s.position() != args.Position {
 			return errData
 		}
-	case ferryman.OpMajorConvert:
+	case model.OpMajorConvert:
 		c.serial++
 		s.stage, s.next = linked, s.data
 		s.next.major, s.next.history, s.next.author = args.Major.Version, "m"+strconv.Itoa(c.serial), s.node
 		r.History = s.next.history
-	case ferryman.OpMajorRelink:
+	case model.OpMajorRelink:
 		if !from.next.initialised || from.next.writes != s.writes {
 			return errData
 		}
 		s.stage, s.next = linked, from.next
-	case ferryman.OpMajorRevert, ferryman.OpMajorClean:
+	case model.OpMajorRevert, model.OpMajorClean:
 		s.conversion = conversion{}
-	case ferryman.OpMajorActivate:
+	case model.OpMajorActivate:
 		if s.next.major != c.currentMajor() {
 			c.fail("converted data are activated without a commit", "on %s", s.name())
 		}
 		s.stage, s.data, s.selected = untouched, s.next, args.Target()
-	case ferryman.OpMajorReset:
+	case model.OpMajorReset:
 		if s.initialised && s.major == c.currentMajor() && s.writable {
 			c.fail("a writable server is reset", "%s", s.name())
 		}
 		s.stop()
 		s.data, s.conversion, s.selected, s.diverged = data{}, conversion{}, args.Target(), false
-	case ferryman.OpMajorAnalyze, ferryman.OpReserveDrop:
+	case model.OpMajorAnalyze, model.OpReserveDrop:
 	default:
 		return c.runOnReserve(st.Op, s, from, args, r)
 	}
 	return nil
 }
 
-func (c *cluster) runOnReserve(op ferryman.Op, s, from *server, args *ferryman.Args, r *ferryman.Result) error {
+func (c *cluster) runOnReserve(op model.Op, s, from *server, args *model.Args, r *model.Result) error {
 	switch op {
-	case ferryman.OpReserveFollow:
+	case model.OpReserveFollow:
 		c.serial++
 		s.stage, s.history, s.author = reserve, "r"+strconv.Itoa(c.serial), s.node
-	case ferryman.OpReserveCheck:
+	case model.OpReserveCheck:
 		if !from.running {
 			return errUnreachable
 		}
 		c.feedReserve(from)
-		r.Major = &ferryman.MajorFindings{Losses: c.reserveLosses()}
-	case ferryman.OpReserveExport:
+		r.Major = &model.MajorFindings{Losses: c.reserveLosses()}
+	case model.OpReserveExport:
 		s.exported = s.writes
-	case ferryman.OpReserveImport:
-		if r.Major = (&ferryman.MajorFindings{Losses: c.reserveLosses()}); from != nil && from.exported != s.writes {
+	case model.OpReserveImport:
+		if r.Major = (&model.MajorFindings{Losses: c.reserveLosses()}); from != nil && from.exported != s.writes {
 			r.Major.Losses = append(r.Major.Losses, "the last transactions")
 		}
-	case ferryman.OpReservePromote:
+	case model.OpReservePromote:
 		if c.unpublished && c.excuses&mayLoseWrites == 0 {
 			c.fail("acknowledged writes are lost", "the undo drops a change that the reserve has reported as missing")
 		}
@@ -177,14 +177,14 @@ func (c *cluster) reserveLosses() []string {
 }
 
 // describeMajor hides what the engine does not report of a server that an upgrade is in charge of.
-func (c *cluster) describeMajor(s *server, status *ferryman.ServiceStatus) {
+func (c *cluster) describeMajor(s *server, status *model.ServiceStatus) {
 	status.Traits.MajorUpgrades = true
 	if s.stage < halted {
 		return
 	}
-	status.Instance = ferryman.Instance{Initialised: true, Running: s.running, Fenced: s.fenced, Epoch: s.epoch}
+	status.Instance = model.Instance{Initialised: true, Running: s.running, Fenced: s.fenced, Epoch: s.epoch}
 	if s.running {
-		status.Instance.Reserve = &ferryman.ReserveStatus{Checked: origin, Losses: c.reserveLosses()}
+		status.Instance.Reserve = &model.ReserveStatus{Checked: origin, Losses: c.reserveLosses()}
 	}
 }
 
@@ -207,7 +207,7 @@ func (c *cluster) checkMajor(action string, s *server) {
 }
 
 // checkReserve checks that nothing counts on the reserve.
-func (c *cluster) checkReserve(before *ferryman.State) {
+func (c *cluster) checkReserve(before *model.State) {
 	m := c.state.Major
 	if m == nil || !m.IsReserve(m.Reserve) {
 		return
@@ -225,7 +225,7 @@ func (c *cluster) checkReserve(before *ferryman.State) {
 // whyMajorUnfinished returns what is left of a major upgrade other than its reserve, or "".
 func (c *cluster) whyMajorUnfinished() string {
 	m := c.state.Major
-	if m.Open() && !m.In(ferryman.MajorReversible) {
+	if m.Open() && !m.In(model.MajorReversible) {
 		return "the major upgrade is " + string(m.Phase)
 	}
 	for s := range c.all {
@@ -243,7 +243,7 @@ func (c *cluster) whyMajorUnfinished() string {
 // excuseMajorChange allows for what a desired state with version may lead to.
 func (c *cluster) excuseMajorChange(version string) {
 	// The version may need an approval, or the end of a reserve, or be older than the data by then.
-	if c.majorPolicy.Approve != majorOf(version) || c.state.Major.In(ferryman.MajorUndoing, ferryman.MajorUndone, ferryman.MajorChecking) {
+	if c.majorPolicy.Approve != majorOf(version) || c.state.Major.In(model.MajorUndoing, model.MajorUndone, model.MajorChecking) {
 		c.excuses |= mayNeedOperator
 	}
 	if c.crashes(version) {
@@ -255,7 +255,7 @@ var (
 	majorUpgrade = publish(newMajor)
 	approval     = []event{{"ferryman rollout continue", 0, func(c *cluster) bool {
 		c.excuses &^= mayNeedOperator // the desired state gave it for this command alone
-		return c.state.Major.In(ferryman.MajorRehearsed) && c.runCommand("rollout continue") == nil
+		return c.state.Major.In(model.MajorRehearsed) && c.runCommand("rollout continue") == nil
 	}}}
 	undos        = commands("rollout undo --major", "rollout undo --major --accept-data-loss")
 	majorEnds    = append(commands("rollout release-reserve"), undos...)
@@ -270,7 +270,7 @@ var (
 func onceReversible(events []event) (restricted []event) {
 	for _, e := range events {
 		restricted = append(restricted, event{e.name, e.excuses, func(c *cluster) bool {
-			return c.state.Major.In(ferryman.MajorReversible) && c.whyNotConverged() == "" && e.apply(c)
+			return c.state.Major.In(model.MajorReversible) && c.whyNotConverged() == "" && e.apply(c)
 		}})
 	}
 	return restricted

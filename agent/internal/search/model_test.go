@@ -8,18 +8,18 @@ import (
 	"strconv"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // Nodes are numbered from 1, so that 0 means none. A node's name is also its ID.
 var (
 	nodes = []int{1, 2, 3}
-	names = []ferryman.NodeID{"", "n1", "n2", "n3"}
+	names = []model.NodeID{"", "n1", "n2", "n3"}
 )
 
-func number(id ferryman.NodeID) int { return slices.Index(names, id) }
+func number(id model.NodeID) int { return slices.Index(names, id) }
 
 var origin = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
@@ -32,7 +32,7 @@ type setup struct {
 	unreplicated bool // a switchover from the first primary would lose something
 	roles        bool // the engine has a topology instead of a primary
 	major        bool // a higher major version needs a major upgrade
-	majorPolicy  ferryman.MajorPolicy
+	majorPolicy  model.MajorPolicy
 
 	bug func(*cluster, *state.Command) // alters each decision, to test the checks
 }
@@ -42,9 +42,9 @@ type setup struct {
 type cluster struct {
 	setup
 	now     time.Time
-	state   ferryman.State
-	view    ferryman.View
-	waits   []ferryman.Wait
+	state   model.State
+	view    model.View
+	waits   []model.Wait
 	hosts   [4]host
 	servers [5]server
 
@@ -84,17 +84,17 @@ type host struct {
 	boots          int
 	restarts       uint64
 	staged         []string
-	failing        ferryman.Op // fails until the host is repaired
+	failing        model.Op // fails until the host is repaired
 }
 
 // newCluster returns a cluster that has its members and its first desired state.
 func newCluster(s setup) cluster {
 	c := cluster{setup: s, now: origin, began: origin}
-	seconds := func(n time.Duration) ferryman.Duration { return ferryman.Duration(n * time.Second) }
-	doc := ferryman.Document{
-		Nodes: len(nodes), Database: ferryman.Database{Engine: "db", Version: "1"},
-		Releases: map[string]ferryman.Release{},
-		Rollout: ferryman.Policy{
+	seconds := func(n time.Duration) model.Duration { return model.Duration(n * time.Second) }
+	doc := model.Document{
+		Nodes: len(nodes), Database: model.Database{Engine: "db", Version: "1"},
+		Releases: map[string]model.Release{},
+		Rollout: model.Policy{
 			Bake: seconds(2), MinHealthy: seconds(1), StepDeadline: seconds(40), ProgressDeadline: seconds(240),
 			SwitchoverTimeout: seconds(20),
 		},
@@ -106,12 +106,12 @@ func newCluster(s setup) cluster {
 	for _, v := range known {
 		doc.Releases["db/"+v] = release(v)
 	}
-	doc.Database.Failover.Mode = ferryman.FailoverAutomatic
+	doc.Database.Failover.Mode = model.FailoverAutomatic
 	if s.manual || s.roles {
-		doc.Database.Failover.Mode = ferryman.FailoverManual
+		doc.Database.Failover.Mode = model.FailoverManual
 	}
 	if s.required {
-		doc.Database.Durability = ferryman.DurabilityRequired
+		doc.Database.Durability = model.DurabilityRequired
 	}
 	for i, n := range nodes {
 		c.servers[i] = server{node: n, slot: "db"}
@@ -119,9 +119,9 @@ func newCluster(s setup) cluster {
 	if s.roles {
 		c.servers, doc.Database.Roles = roleServers, roleCounts
 	}
-	c.view.Raft = map[ferryman.NodeID]ferryman.Suffrage{}
+	c.view.Raft = map[model.NodeID]model.Suffrage{}
 	for _, n := range nodes {
-		m := ferryman.Member{ID: names[n], Name: string(names[n]), Address: string(names[n]) + ":7400"}
+		m := model.Member{ID: names[n], Name: string(names[n]), Address: string(names[n]) + ":7400"}
 		for sv := range c.on(n) {
 			m.Services = append(m.Services, sv.service())
 		}
@@ -130,21 +130,21 @@ func newCluster(s setup) cluster {
 			cmd = state.Command{Bootstrap: &state.Bootstrap{Cluster: "search-1", Format: s.format, Member: m}}
 		}
 		c.mustCommit(cmd)
-		c.view.Raft[m.ID] = ferryman.Voter
+		c.view.Raft[m.ID] = model.Voter
 	}
-	c.publish(func(d *ferryman.Document) { *d = doc })
+	c.publish(func(d *model.Document) { *d = doc })
 	return c
 }
 
 // publish commits a changed desired state.
-func (c *cluster) publish(edit func(*ferryman.Document)) {
-	var doc ferryman.Document
+func (c *cluster) publish(edit func(*model.Document)) {
+	var doc model.Document
 	if c.state.Accepted != nil {
 		doc = c.state.Accepted.Document
 	}
 	edit(&doc)
 	doc.Generation++
-	c.mustCommit(state.Command{Accept: &ferryman.Accepted{Document: doc.WithDefaults(), Digest: fmt.Sprint(doc.Generation)}})
+	c.mustCommit(state.Command{Accept: &model.Accepted{Document: doc.WithDefaults(), Digest: fmt.Sprint(doc.Generation)}})
 }
 
 func (c *cluster) mustCommit(cmd state.Command) {
@@ -172,7 +172,7 @@ func (c *cluster) commit(cmd state.Command) error {
 	return nil
 }
 
-func leaseLength(s *ferryman.State) ferryman.Duration {
+func leaseLength(s *model.State) model.Duration {
 	if s.Primary.Lease == nil {
 		return 0
 	}
@@ -180,7 +180,7 @@ func leaseLength(s *ferryman.State) ferryman.Duration {
 }
 
 // react lets the databases and then the leader respond to a change.
-func (c *cluster) react(outcomes ...ferryman.Outcome) {
+func (c *cluster) react(outcomes ...model.Outcome) {
 	c.elect()
 	c.renewLease()
 	if c.roles {
@@ -209,7 +209,7 @@ func (c *cluster) elect() {
 	margin, candidate := 0, 0
 	for _, n := range nodes {
 		switch {
-		case c.view.Raft[names[n]] != ferryman.Voter:
+		case c.view.Raft[names[n]] != model.Voter:
 		case c.hosts[n].agentDown:
 			margin--
 		default:
@@ -223,13 +223,13 @@ func (c *cluster) elect() {
 	}
 }
 
-func (c *cluster) lead(id ferryman.NodeID) {
+func (c *cluster) lead(id model.NodeID) {
 	c.granted, c.steady = c.now, c.now
-	c.view = ferryman.View{
-		Self: id, Term: c.view.Term + 1, Since: c.now, Raft: c.view.Raft, Hosts: ferryman.HostsView{None: true},
-		Limits: ferryman.Limits{
-			MaxVoters: ferryman.DefaultMaxVoters, DeadAfter: ferryman.DefaultDeadAfter,
-			ProvisionTimeout: ferryman.DefaultProvisionTimeout,
+	c.view = model.View{
+		Self: id, Term: c.view.Term + 1, Since: c.now, Raft: c.view.Raft, Hosts: model.HostsView{None: true},
+		Limits: model.Limits{
+			MaxVoters: model.DefaultMaxVoters, DeadAfter: model.DefaultDeadAfter,
+			ProvisionTimeout: model.DefaultProvisionTimeout,
 		},
 	}
 }
@@ -247,7 +247,7 @@ func (c *cluster) renewLease() {
 
 // observe updates the leader's view in the way that the reconcile loop does.
 func (c *cluster) observe() {
-	views := make(map[ferryman.NodeID]ferryman.NodeView, len(nodes))
+	views := make(map[model.NodeID]model.NodeView, len(nodes))
 	for _, n := range nodes {
 		v := c.view.Nodes[names[n]]
 		if h := &c.hosts[n]; h.agentDown {
@@ -260,18 +260,18 @@ func (c *cluster) observe() {
 	c.view.Nodes = views
 	p := c.state.Primary
 	if s := c.primary(); s != nil && s.writable && s.epoch == p.Epoch && !c.hosts[s.node].agentDown {
-		c.view.Written = ferryman.Written{Epoch: p.Epoch, History: s.history, Position: s.position(), At: c.now}
+		c.view.Written = model.Written{Epoch: p.Epoch, History: s.history, Position: s.position(), At: c.now}
 	}
-	c.view.Lease = ferryman.LeaseView{
+	c.view.Lease = model.LeaseView{
 		Epoch: p.Epoch, Length: leaseLength(&c.state),
-		Quiet: ferryman.Duration(c.now.Sub(c.granted)), Steady: ferryman.Duration(c.now.Sub(c.steady)),
+		Quiet: model.Duration(c.now.Sub(c.granted)), Steady: model.Duration(c.now.Sub(c.steady)),
 	}
 	if f := c.state.Failover; f != nil {
 		c.view.Lease.Closed = f.FirstStep
 	}
 }
 
-func (c *cluster) record(v *ferryman.NodeView, status ferryman.NodeStatus) {
+func (c *cluster) record(v *model.NodeView, status model.NodeStatus) {
 	for i := range v.Status.Services {
 		if in := &v.Status.Services[i].Instance; in.Running && in.History != "" && !status.Services[i].Instance.Running {
 			v.StoppedAt = c.now
@@ -285,14 +285,14 @@ func (c *cluster) record(v *ferryman.NodeView, status ferryman.NodeStatus) {
 	}
 }
 
-func (c *cluster) status(n int) ferryman.NodeStatus {
+func (c *cluster) status(n int) model.NodeStatus {
 	h := &c.hosts[n]
-	status := ferryman.NodeStatus{
+	status := model.NodeStatus{
 		ID: names[n], Name: string(names[n]), BootID: strconv.Itoa(h.boots), Format: c.format, Staged: h.staged,
-		Agent: ferryman.Target{Version: "1", RestartGeneration: h.restarts}, Paused: c.state.Unmanaged != nil,
+		Agent: model.Target{Version: "1", RestartGeneration: h.restarts}, Paused: c.state.Unmanaged != nil,
 	}
 	if p := c.state.Primary; p.Node == names[n] && p.Lease != nil && c.now.Sub(c.granted) < p.Lease.Length.Std() {
-		status.Lease = &ferryman.LeaseStatus{Epoch: p.Epoch, Serial: p.Lease.Serial, Length: p.Lease.Length}
+		status.Lease = &model.LeaseStatus{Epoch: p.Epoch, Serial: p.Lease.Serial, Length: p.Lease.Length}
 	}
 	for s := range c.on(n) {
 		status.Services = append(status.Services, c.serviceStatus(s))
@@ -301,7 +301,7 @@ func (c *cluster) status(n int) ferryman.NodeStatus {
 }
 
 // readySteps returns the open steps that can finish now, oldest first.
-func (c *cluster) readySteps() (ready []*ferryman.Step) {
+func (c *cluster) readySteps() (ready []*model.Step) {
 	for i := range c.state.Ledger {
 		st := &c.state.Ledger[i]
 		if st.Outcome != nil || c.view.Self == "" {
@@ -318,9 +318,9 @@ func (c *cluster) readySteps() (ready []*ferryman.Step) {
 }
 
 // finish runs a step and reports its outcome.
-func (c *cluster) finish(st *ferryman.Step) {
+func (c *cluster) finish(st *model.Step) {
 	c.now = c.now.Add(10 * time.Millisecond)
-	o := ferryman.Outcome{Step: st.ID, Status: ferryman.StatusDone, Began: st.Since, Ended: c.now}
+	o := model.Outcome{Step: st.ID, Status: model.StatusDone, Began: st.Since, Ended: c.now}
 	if st.After > 0 {
 		told := st.Args.Place()
 		o.Told = &told
@@ -337,29 +337,29 @@ func (c *cluster) finish(st *ferryman.Step) {
 		err = c.runOnHost(h, st)
 	}
 	if err != nil {
-		o.Status, o.Reason = ferryman.StatusFailed, err.Error()
+		o.Status, o.Reason = model.StatusFailed, err.Error()
 	}
 	c.logStep(st, err)
 	c.react(o)
 }
 
-func (c *cluster) runOnHost(h *host, st *ferryman.Step) error {
+func (c *cluster) runOnHost(h *host, st *model.Step) error {
 	switch st.Op {
-	case ferryman.OpStage:
+	case model.OpStage:
 		if digest := st.Args.Release.Digest(); !slices.Contains(h.staged, digest) {
 			h.staged = append(slices.Clip(h.staged), digest)
 		}
-	case ferryman.OpExit:
+	case model.OpExit:
 		h.restarts, h.agentDown, h.returns = st.Args.RestartGeneration, true, c.now.Add(time.Second)
-	case ferryman.OpTransfer:
+	case model.OpTransfer:
 		if c.hosts[number(st.Args.To)].agentDown {
 			return errUnreachable
 		}
 		c.lead(st.Args.To)
-	case ferryman.OpVote, ferryman.OpDemote:
+	case model.OpVote, model.OpDemote:
 		c.view.Raft = maps.Clone(c.view.Raft)
-		if c.view.Raft[st.Node] = ferryman.Voter; st.Op == ferryman.OpDemote {
-			c.view.Raft[st.Node] = ferryman.Nonvoter
+		if c.view.Raft[st.Node] = model.Voter; st.Op == model.OpDemote {
+			c.view.Raft[st.Node] = model.Nonvoter
 		}
 	default:
 		c.fail("the model lacks an operation", "%s on %s", st.Op, st.Node)

@@ -8,35 +8,35 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 const operator = "an operator"
 
-var requestKinds = map[string]ferryman.RequestKind{
-	"rollout abort": ferryman.RequestAbort, "rollout undo": ferryman.RequestUndo,
-	"rollout continue": ferryman.RequestContinue, "rollout lift": ferryman.RequestLift,
-	"rollout pause": ferryman.RequestPause, "rollout resume": ferryman.RequestResume,
-	"pause": ferryman.RequestUnmanage, "resume": ferryman.RequestManage,
-	"freeze": ferryman.RequestFreeze, "unfreeze": ferryman.RequestUnfreeze,
-	"restart": ferryman.RequestRestart, "restart --cancel": ferryman.RequestCancelRestart,
-	"reinit": ferryman.RequestReinit, "reinit --cancel": ferryman.RequestCancelReinit,
-	"switchover": ferryman.RequestSwitchover, "failover": ferryman.RequestFailover,
-	"leave": ferryman.RequestLeave, "rollout undo --major": ferryman.RequestUndoMajor,
-	"rollout release-reserve": ferryman.RequestReleaseReserve,
+var requestKinds = map[string]model.RequestKind{
+	"rollout abort": model.RequestAbort, "rollout undo": model.RequestUndo,
+	"rollout continue": model.RequestContinue, "rollout lift": model.RequestLift,
+	"rollout pause": model.RequestPause, "rollout resume": model.RequestResume,
+	"pause": model.RequestUnmanage, "resume": model.RequestManage,
+	"freeze": model.RequestFreeze, "unfreeze": model.RequestUnfreeze,
+	"restart": model.RequestRestart, "restart --cancel": model.RequestCancelRestart,
+	"reinit": model.RequestReinit, "reinit --cancel": model.RequestCancelReinit,
+	"switchover": model.RequestSwitchover, "failover": model.RequestFailover,
+	"leave": model.RequestLeave, "rollout undo --major": model.RequestUndoMajor,
+	"rollout release-reserve": model.RequestReleaseReserve,
 }
 
 var errNotModeled = errors.New("the command is not modeled")
 
 // parseCommand returns the request for a command line. Its kind is empty if it is not modeled.
-func (c *cluster) parseCommand(line string) ferryman.Request {
-	r := ferryman.Request{By: operator}
+func (c *cluster) parseCommand(line string) model.Request {
+	r := model.Request{By: operator}
 	var words []string
 	for word := range strings.FieldsSeq(line) {
 		switch {
-		case number(ferryman.NodeID(word)) > 0:
+		case number(model.NodeID(word)) > 0:
 			r.Node = word
 		case word == "NODE":
 			r.Node = string(names[c.bestReplica()])
@@ -52,8 +52,8 @@ func (c *cluster) parseCommand(line string) ferryman.Request {
 			words = append(words, word)
 		}
 	}
-	if r.Kind = requestKinds[strings.Join(words, " ")]; r.Kind == ferryman.RequestRestart && r.Node != "" {
-		r.Kind = ferryman.RequestRestartNode
+	if r.Kind = requestKinds[strings.Join(words, " ")]; r.Kind == model.RequestRestart && r.Node != "" {
+		r.Kind = model.RequestRestartNode
 	}
 	return r
 }
@@ -78,32 +78,32 @@ func (c *cluster) runCommand(line string) error {
 	switch r.Kind {
 	case "":
 		return errNotModeled
-	case ferryman.RequestLeave: // membership is fixed, so only its acceptance is checked
+	case model.RequestLeave: // membership is fixed, so only its acceptance is checked
 		return cmp.Or(c.commit(state.Command{Request: &r}), errNotModeled)
-	case ferryman.RequestAbort, ferryman.RequestUndo:
+	case model.RequestAbort, model.RequestUndo:
 		c.excuses |= mayRollBack
-		if r.Kind == ferryman.RequestUndo {
+		if r.Kind == model.RequestUndo {
 			c.excuses |= mayQuarantine | mayNeedOperator
 		}
-	case ferryman.RequestUndoMajor:
+	case model.RequestUndoMajor:
 		c.excuses |= mayRollBack | mayQuarantine
-	case ferryman.RequestReleaseReserve:
+	case model.RequestReleaseReserve:
 		c.excuses |= mayGiveUp
-	case ferryman.RequestPause, ferryman.RequestFreeze, ferryman.RequestUnmanage:
+	case model.RequestPause, model.RequestFreeze, model.RequestUnmanage:
 		if c.excuses |= mayNeedOperator; c.major {
 			c.excuses |= mayGiveUp
 		}
-	case ferryman.RequestContinue: // it skips the bake, which is what protects the primary
+	case model.RequestContinue: // it skips the bake, which is what protects the primary
 		if !c.major {
 			c.excuses |= mayBeDown
 		}
-	case ferryman.RequestReinit, ferryman.RequestRestartNode:
+	case model.RequestReinit, model.RequestRestartNode:
 		if err := c.commit(state.Command{Request: &r}); err != nil {
 			return err
 		}
-		report := ferryman.Report{Time: c.now, State: c.state, View: c.view}
-		return plan.CheckNodeRequest(report, r.Kind, ferryman.NodeID(r.Node))
-	case ferryman.RequestManage:
+		report := model.Report{Time: c.now, State: c.state, View: c.view}
+		return plan.CheckNodeRequest(report, r.Kind, model.NodeID(r.Node))
+	case model.RequestManage:
 		for s := range c.all {
 			if !c.roles && s.writable && s != c.primary() || string(names[s.node]) == r.Node {
 				r.Node, r.Resume.History = string(names[s.node]), s.history
@@ -116,7 +116,7 @@ func (c *cluster) runCommand(line string) error {
 			c.excuses |= mayGiveUp
 		}
 	}
-	if r.Dead || r.AcceptLoss || r.Resume.Authoritative || r.Kind == ferryman.RequestFailover && r.Node != "" {
+	if r.Dead || r.AcceptLoss || r.Resume.Authoritative || r.Kind == model.RequestFailover && r.Node != "" {
 		c.excuses |= mayLoseWrites
 	}
 	return c.commit(state.Command{Request: &r})
@@ -194,7 +194,7 @@ func inSequence(lines []string) event {
 // are no waits, and every command reports the unreachable nodes.
 func (c *cluster) namesRepair(n int) bool {
 	h := &c.hosts[n]
-	return h.agentDown && c.view.Self == "" || slices.ContainsFunc(c.waits, func(w ferryman.Wait) bool {
+	return h.agentDown && c.view.Self == "" || slices.ContainsFunc(c.waits, func(w model.Wait) bool {
 		return strings.Contains(w.Reason, string(names[n])) && (h.agentDown && namesLostHost.MatchString(w.Reason) ||
 			h.failing != "" && strings.Contains(w.Reason, errBrokenHost.Error()))
 	})

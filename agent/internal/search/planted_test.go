@@ -5,19 +5,19 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 // TestSearchFindsPlantedBugs shows that each check of a stall can fail.
 func TestSearchFindsPlantedBugs(t *testing.T) {
 	doNothing := func(_ *cluster, cmd *state.Command) { cmd.Moves, cmd.Steps = nil, nil }
 	advise := func(text string) func(*cluster, *state.Command) {
-		return func(c *cluster, _ *state.Command) { c.waits = []ferryman.Wait{{Code: "frozen", Reason: text}} }
+		return func(c *cluster, _ *state.Command) { c.waits = []model.Wait{{Code: "frozen", Reason: text}} }
 	}
 	waitFor := func(code string) func(*cluster, *state.Command) {
 		return func(c *cluster, _ *state.Command) {
-			c.waits = []ferryman.Wait{{Rule: ferryman.RuleUpgrade, Code: code}}
+			c.waits = []model.Wait{{Rule: model.RuleUpgrade, Code: code}}
 		}
 	}
 	for _, tt := range []struct {

@@ -1,24 +1,24 @@
 package search
 
-import "ferryman"
+import "ferryman/model"
 
 // The smallest topology that survives the loss of any host. It behaves like NDB Cluster.
 var (
 	tiers       = []string{"mgm", "data", "sql"}
-	roleCounts  = map[string]ferryman.RoleSpec{"mgm": {Count: 1}, "data": {Count: 2}, "sql": {Count: 2}}
+	roleCounts  = map[string]model.RoleSpec{"mgm": {Count: 1}, "data": {Count: 2}, "sql": {Count: 2}}
 	roleServers = [5]server{
 		{node: 1, slot: "mgm"}, {node: 2, slot: "data"}, {node: 3, slot: "data"},
 		{node: 1, slot: "sql"}, {node: 2, slot: "sql"},
 	}
-	roleTraits = []ferryman.RoleTraits{
+	roleTraits = []model.RoleTraits{
 		{Name: "mgm", FirstID: 49, LastID: 52, Arbitrates: true},
 		{Name: "data", FirstID: 1, LastID: 48, Grouped: true, MaxReplicas: 2},
 		{Name: "sql", FirstID: 53, LastID: 99, Clients: true},
 	}
-	roleOps = map[string][]ferryman.Op{
-		"mgm":  {ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight},
-		"data": {ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight, ferryman.OpClone},
-		"sql":  {ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight, ferryman.OpDrain, ferryman.OpUndrain},
+	roleOps = map[string][]model.Op{
+		"mgm":  {model.OpConfigure, model.OpVerify, model.OpPreflight},
+		"data": {model.OpConfigure, model.OpVerify, model.OpPreflight, model.OpClone},
+		"sql":  {model.OpConfigure, model.OpVerify, model.OpPreflight, model.OpDrain, model.OpUndrain},
 	}
 )
 
@@ -43,17 +43,17 @@ func (c *cluster) connectRoles() {
 	}
 }
 
-func (c *cluster) describeRole(s *server, status *ferryman.ServiceStatus) {
+func (c *cluster) describeRole(s *server, status *model.ServiceStatus) {
 	t := c.state.Topology
 	own, placed := t.Find(names[s.node], s.slot)
 	status.Spare = !placed || !own.Runs()
-	status.Traits = ferryman.Traits{Tiers: tiers, Roles: roleTraits, MaxDownPerGroup: 1, Ops: roleOps[s.slot]}
+	status.Traits = model.Traits{Tiers: tiers, Roles: roleTraits, MaxDownPerGroup: 1, Ops: roleOps[s.slot]}
 	if !s.running {
 		return
 	}
-	m := &ferryman.Membership{ID: own.ID, Generation: t.Generation}
+	m := &model.Membership{ID: own.ID, Generation: t.Generation}
 	if s.setting(s.selected) != s.setting(s.launched) {
-		m.Needs = ferryman.NeedsRestart
+		m.Needs = model.NeedsRestart
 	}
 	for _, p := range t.Services {
 		if c.servers[0].running && c.server(p.Node, p.Slot).running {

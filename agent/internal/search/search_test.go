@@ -9,8 +9,8 @@ import (
 	"sync"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 var (
@@ -41,11 +41,11 @@ var engines = map[string]setup{
 	"unlogged": {fenceStops: true, unreplicated: true},
 	"roles":    {roles: true},
 
-	"reserve":    {fenceStops: true, required: true, major: true, majorPolicy: ferryman.MajorPolicy{Approve: 17}},
-	"no-reserve": {fenceStops: true, required: true, major: true, majorPolicy: ferryman.MajorPolicy{Approve: 17, NoReserve: true}},
+	"reserve":    {fenceStops: true, required: true, major: true, majorPolicy: model.MajorPolicy{Approve: 17}},
+	"no-reserve": {fenceStops: true, required: true, major: true, majorPolicy: model.MajorPolicy{Approve: 17, NoReserve: true}},
 	"unapproved": {fenceStops: true, required: true, major: true},
-	"async":      {fenceStops: true, major: true, majorPolicy: ferryman.MajorPolicy{Approve: 17}},
-	"by-hand":    {fenceStops: true, manual: true, major: true, majorPolicy: ferryman.MajorPolicy{Approve: 17}},
+	"async":      {fenceStops: true, major: true, majorPolicy: model.MajorPolicy{Approve: 17}},
+	"by-hand":    {fenceStops: true, manual: true, major: true, majorPolicy: model.MajorPolicy{Approve: 17}},
 }
 
 func scenarios() []scenario {
@@ -162,9 +162,9 @@ func TestSearch(t *testing.T) {
 	for _, sc := range scenarios() {
 		for _, engine := range sc.engines {
 			s, bound := engines[engine], sc.bound
-			oldest := uint32(ferryman.FormatControls)
+			oldest := uint32(model.FormatControls)
 			if s.major {
-				oldest = ferryman.FormatOperations
+				oldest = model.FormatOperations
 			}
 			for s.format = state.Format; s.format >= oldest && bound <= *searchBound; s.format-- {
 				s := s

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // A version's name describes it. One that contains "oneway" converts the data to a format that the
@@ -21,8 +21,8 @@ func (c *cluster) crashes(version string) bool {
 	return strings.Contains(version, "crash") || version == c.crashing
 }
 
-func release(version string) ferryman.Release {
-	return ferryman.Release{Archive: &ferryman.Archive{URL: "file:///" + version, SHA256: version, Size: 1}}
+func release(version string) model.Release {
+	return model.Release{Archive: &model.Archive{URL: "file:///" + version, SHA256: version, Size: 1}}
 }
 
 // The model has one parameter. Changing it needs a restart, which fails if the value is badValue.
@@ -46,7 +46,7 @@ type server struct {
 	node int
 	slot string
 
-	selected, launched ferryman.Target
+	selected, launched model.Target
 	starts             int // since the host booted
 	running, crashed   bool
 	connected          bool // to the primary or, with roles, to the rest of the database
@@ -59,7 +59,7 @@ type server struct {
 	fenced, diverged   bool
 	epoch              uint64
 	source             int // the node that it replicates from
-	sync               ferryman.Sync
+	sync               model.Sync
 }
 
 type data struct {
@@ -87,7 +87,7 @@ func (c *cluster) on(node int) iter.Seq[*server] {
 	}
 }
 
-func (c *cluster) server(id ferryman.NodeID, slot string) *server {
+func (c *cluster) server(id model.NodeID, slot string) *server {
 	for s := range c.all {
 		if names[s.node] == id && s.slot == slot {
 			return s
@@ -101,8 +101,8 @@ func (c *cluster) primary() *server { return c.server(c.state.Primary.Node, "db"
 
 var addresses = []string{"", "n1:5000", "n2:5000", "n3:5000"}
 
-func (s *server) service() ferryman.Service {
-	svc := ferryman.Service{Slot: s.slot, Engine: "db", Address: addresses[s.node]}
+func (s *server) service() model.Service {
+	svc := model.Service{Slot: s.slot, Engine: "db", Address: addresses[s.node]}
 	if s.slot != "db" {
 		svc.Tier, svc.Address = s.slot, svc.Address+strconv.Itoa(slices.Index(tiers, s.slot))
 	}
@@ -113,7 +113,7 @@ func (s *server) name() string { return strings.TrimSuffix(string(names[s.node])
 
 func (s *server) serves() bool { return s.writable || s.connected }
 
-func (s *server) setting(t ferryman.Target) string {
+func (s *server) setting(t model.Target) string {
 	return t.Parameters[parameter] + t.Parameters[s.slot+"/"+parameter]
 }
 
@@ -126,16 +126,16 @@ func (s *server) crash() {
 	s.stop()
 }
 
-var replicationOps = []ferryman.Op{
-	ferryman.OpInitialise, ferryman.OpClone, ferryman.OpPromote, ferryman.OpFollow, ferryman.OpFence,
-	ferryman.OpUnfence, ferryman.OpConfigure, ferryman.OpVerify, ferryman.OpPreflight, ferryman.OpSync,
-	ferryman.OpCheckpoint,
+var replicationOps = []model.Op{
+	model.OpInitialise, model.OpClone, model.OpPromote, model.OpFollow, model.OpFence,
+	model.OpUnfence, model.OpConfigure, model.OpVerify, model.OpPreflight, model.OpSync,
+	model.OpCheckpoint,
 }
 
-func (c *cluster) serviceStatus(s *server) ferryman.ServiceStatus {
-	status := ferryman.ServiceStatus{
-		Service: s.service(), Selected: s.selected, Launched: s.launched, Unit: ferryman.UnitState{Active: s.running},
-		Instance: ferryman.Instance{
+func (c *cluster) serviceStatus(s *server) model.ServiceStatus {
+	status := model.ServiceStatus{
+		Service: s.service(), Selected: s.selected, Launched: s.launched, Unit: model.UnitState{Active: s.running},
+		Instance: model.Instance{
 			Running: s.running, Initialised: s.initialised, Writable: s.writable, Healthy: s.serves(),
 			Fenced: s.fenced, Epoch: s.epoch, Diverged: s.diverged, Drained: s.drained,
 		},
@@ -151,16 +151,16 @@ func (c *cluster) serviceStatus(s *server) ferryman.ServiceStatus {
 		c.describeRole(s, &status)
 		return status
 	}
-	status.Traits = ferryman.Traits{Primaries: 1, FenceStops: c.fenceStops, TellsDown: c.fenceStops, Ops: replicationOps}
+	status.Traits = model.Traits{Primaries: 1, FenceStops: c.fenceStops, TellsDown: c.fenceStops, Ops: replicationOps}
 	if s.running || c.fenceStops {
 		in.History, in.Position = s.history, s.position()
 	}
 	if s.running {
-		in.Role, in.Following, in.Streaming = ferryman.RoleReplica, addresses[s.source], s.connected
+		in.Role, in.Following, in.Streaming = model.RoleReplica, addresses[s.source], s.connected
 		in.SyncReplicas, in.SyncOf = s.sync.Replicas, s.sync.Of
 	}
 	if s.promoted {
-		in.Role, in.Replicas = ferryman.RolePrimary, c.replicasOf(s)
+		in.Role, in.Replicas = model.RolePrimary, c.replicasOf(s)
 		if c.unreplicated && s.node == 1 {
 			in.Unreplicated = []string{"an unlogged table"}
 		}
@@ -216,61 +216,61 @@ func (c *cluster) write(p *server) bool {
 }
 
 // isWaiting reports whether st is a verify that can neither succeed nor fail yet.
-func (c *cluster) isWaiting(st *ferryman.Step) bool {
-	if st.Op != ferryman.OpVerify {
+func (c *cluster) isWaiting(st *model.Step) bool {
+	if st.Op != model.OpVerify {
 		return false
 	}
 	s := c.server(st.Node, st.Service)
 	return !s.running || st.Args.Engine != "" && !s.serves() || s.position() < st.Args.Position
 }
 
-func (c *cluster) runOnServer(st *ferryman.Step, o *ferryman.Outcome) (err error) {
+func (c *cluster) runOnServer(st *model.Step, o *model.Outcome) (err error) {
 	s, args := c.server(st.Node, st.Service), &st.Args
 	if !s.running && !c.worksWhenStopped(st) {
 		return errStopped
 	}
-	if args.Sync != nil && st.Op != ferryman.OpPreflight {
+	if args.Sync != nil && st.Op != model.OpPreflight {
 		s.sync = *args.Sync
 	}
 	switch st.Op {
-	case ferryman.OpSwitch:
+	case model.OpSwitch:
 		s.selected = args.Target()
-	case ferryman.OpStop:
+	case model.OpStop:
 		s.stop()
-	case ferryman.OpStart:
+	case model.OpStart:
 		return c.start(s, o)
-	case ferryman.OpConfigure:
+	case model.OpConfigure:
 		s.selected.Parameters = args.Parameters
 		if o.Result.RestartNeeded = s.setting(s.selected) != s.setting(s.launched); !o.Result.RestartNeeded {
 			s.launched.Parameters = args.Parameters
 		}
-	case ferryman.OpDrain, ferryman.OpUndrain:
-		s.drained = st.Op == ferryman.OpDrain
-	case ferryman.OpInitialise:
+	case model.OpDrain, model.OpUndrain:
+		s.drained = st.Op == model.OpDrain
+	case model.OpInitialise:
 		s.initialised, s.history, s.major = true, "h0", majorOf(s.selected.Version)
-	case ferryman.OpClone:
+	case model.OpClone:
 		return c.clone(s, args, &o.Result)
-	case ferryman.OpFollow:
+	case model.OpFollow:
 		return c.follow(s, args)
-	case ferryman.OpPreflight:
+	case model.OpPreflight:
 		o.Result = c.preflight(s, args)
-	case ferryman.OpVerify:
+	case model.OpVerify:
 		if args.Version != "" && !s.launched.Equal(args.Target()) {
 			return errTarget
 		}
-	case ferryman.OpPromote:
+	case model.OpPromote:
 		err = c.promote(s, args.Epoch)
 		if err == nil {
 			o.Result.History, o.Result.Position = s.history, s.position()
 		}
-	case ferryman.OpFence:
+	case model.OpFence:
 		if args.Kill {
 			s.crash()
 		} else {
 			o.Result.History, o.Result.Position = s.history, s.position()
 		}
 		c.fence(s, args.Epoch)
-	case ferryman.OpUnfence:
+	case model.OpUnfence:
 		if args.Epoch < s.epoch {
 			return errEpoch
 		}
@@ -278,26 +278,26 @@ func (c *cluster) runOnServer(st *ferryman.Step, o *ferryman.Outcome) (err error
 			c.checkPromotion(s)
 			s.writable, s.written = true, false
 		}
-	case ferryman.OpSync, ferryman.OpCheckpoint:
+	case model.OpSync, model.OpCheckpoint:
 	default:
 		c.fail("the model lacks an operation", "%s on %s", st.Op, s.name())
 	}
 	return err
 }
 
-func (c *cluster) worksWhenStopped(st *ferryman.Step) bool {
+func (c *cluster) worksWhenStopped(st *model.Step) bool {
 	switch st.Op {
-	case ferryman.OpFence, ferryman.OpUnfence:
+	case model.OpFence, model.OpUnfence:
 		return c.fenceStops || st.Args.Kill
-	case ferryman.OpPreflight:
+	case model.OpPreflight:
 		return st.Args.Epoch == 0 || c.fenceStops && st.Args.Alone
-	case ferryman.OpClone:
+	case model.OpClone:
 		return st.Args.Force || c.roles
 	}
 	return !st.Op.ByEngine()
 }
 
-func (c *cluster) start(s *server, o *ferryman.Outcome) error {
+func (c *cluster) start(s *server, o *model.Outcome) error {
 	if s.running {
 		return nil
 	}
@@ -311,14 +311,14 @@ func (c *cluster) start(s *server, o *ferryman.Outcome) error {
 	case version == c.rejected:
 		return errData
 	}
-	if o.PriorExit = ferryman.ExitNormal; crashed {
-		o.PriorExit, o.Reason = ferryman.ExitAbnormal, "killed by a signal"
+	if o.PriorExit = model.ExitNormal; crashed {
+		o.PriorExit, o.Reason = model.ExitAbnormal, "killed by a signal"
 	}
 	s.running, s.crashed, s.converted = true, false, isOneWay(version)
 	return nil
 }
 
-func (c *cluster) preflight(s *server, args *ferryman.Args) (r ferryman.Result) {
+func (c *cluster) preflight(s *server, args *model.Args) (r model.Result) {
 	if s.running || args.Alone {
 		r.History, r.Position = s.history, s.position()
 	}
@@ -334,7 +334,7 @@ func (c *cluster) preflight(s *server, args *ferryman.Args) (r ferryman.Result) 
 	return r
 }
 
-func (c *cluster) clone(s *server, args *ferryman.Args, r *ferryman.Result) error {
+func (c *cluster) clone(s *server, args *model.Args, r *model.Result) error {
 	var copied data
 	if c.roles && !c.hasDataServer(func(o *server) bool { return o != s && o.connected }) {
 		return errUnreachable // the engine keeps what may be the last copy
@@ -360,7 +360,7 @@ func (c *cluster) clone(s *server, args *ferryman.Args, r *ferryman.Result) erro
 	return nil
 }
 
-func (c *cluster) follow(s *server, args *ferryman.Args) error {
+func (c *cluster) follow(s *server, args *model.Args) error {
 	from := &c.servers[slices.Index(addresses, args.From)-1]
 	switch {
 	case args.Epoch < s.epoch:

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // An entry is the newest line of a trace. States share the lines before it.
@@ -27,12 +27,12 @@ const (
 
 func (c *cluster) log(w weight, text string) { c.trace = &entry{c.trace, c.now.Sub(c.began), w, text} }
 
-func (c *cluster) logStep(st *ferryman.Step, err error) {
+func (c *cluster) logStep(st *model.Step, err error) {
 	text := string(st.Op) + " " + string(st.Node)
 	if c.roles && st.Service != "" {
 		text += "/" + st.Service
 	}
-	if st.Op == ferryman.OpSwitch {
+	if st.Op == model.OpSwitch {
 		text += " to " + st.Args.Version
 	}
 	if err != nil {
@@ -41,14 +41,14 @@ func (c *cluster) logStep(st *ferryman.Step, err error) {
 	c.log(minor, text)
 }
 
-func (c *cluster) logEvents(events []ferryman.Event) {
+func (c *cluster) logEvents(events []model.Event) {
 	for _, e := range events {
 		switch e.Code {
-		case ferryman.EventRolloutHalted, ferryman.EventRolloutRollingBack, ferryman.EventRolloutSuperseded,
-			ferryman.EventRolloutFinished, ferryman.EventNodeUpdateAbandoned, ferryman.EventSwitchoverStarted,
-			ferryman.EventSwitchoverAborted, ferryman.EventFailoverStarted, ferryman.EventFailoverDecided,
-			ferryman.EventMajorRehearsed, ferryman.EventMajorCommitted, ferryman.EventMajorFinished,
-			ferryman.EventMajorUndone, ferryman.EventReserveReleased:
+		case model.EventRolloutHalted, model.EventRolloutRollingBack, model.EventRolloutSuperseded,
+			model.EventRolloutFinished, model.EventNodeUpdateAbandoned, model.EventSwitchoverStarted,
+			model.EventSwitchoverAborted, model.EventFailoverStarted, model.EventFailoverDecided,
+			model.EventMajorRehearsed, model.EventMajorCommitted, model.EventMajorFinished,
+			model.EventMajorUndone, model.EventReserveReleased:
 			c.log(major, e.Text)
 		}
 	}

@@ -1,17 +1,17 @@
 package shutdown
 
 import (
-	"ferryman"
 	"ferryman/agent/internal/peers"
+	"ferryman/model"
 )
 
 // QuorumWarning describes the consequences of stopping the agent of node id. It returns "" if the
 // cluster keeps its quorum, or is paused and does not need it.
-func QuorumWarning(s ferryman.State, v ferryman.View, id ferryman.NodeID) string {
+func QuorumWarning(s model.State, v model.View, id model.NodeID) string {
 	left := 0
 	for other, suffrage := range v.Raft {
-		running := v.Nodes[other].Reachable && s.Members[other].Want != ferryman.WantMaintenance
-		if other != id && suffrage == ferryman.Voter && running {
+		running := v.Nodes[other].Reachable && s.Members[other].Want != model.WantMaintenance
+		if other != id && suffrage == model.Voter && running {
 			left++
 		}
 	}
@@ -22,7 +22,7 @@ func QuorumWarning(s ferryman.State, v ferryman.View, id ferryman.NodeID) string
 	switch {
 	case s.Primary.Lease == nil:
 		return lost
-	case s.Primary.Node == id || s.Format < ferryman.FormatControls:
+	case s.Primary.Node == id || s.Format < model.FormatControls:
 		return lost + "; the primary can be fenced when its lease expires; start another agent first"
 	}
 	return lost +
@@ -32,13 +32,13 @@ func QuorumWarning(s ferryman.State, v ferryman.View, id ferryman.NodeID) string
 
 // quorumWarning returns this node's QuorumWarning. A node that was not the leader knows only of the
 // agents that announced their stop.
-func (q *Sequence) quorumWarning(s ferryman.State) string {
+func (q *Sequence) quorumWarning(s model.State) string {
 	v := q.LastView
 	if v.Raft == nil {
-		v.Raft, v.Nodes = map[ferryman.NodeID]ferryman.Suffrage{}, map[ferryman.NodeID]ferryman.NodeView{}
+		v.Raft, v.Nodes = map[model.NodeID]model.Suffrage{}, map[model.NodeID]model.NodeView{}
 		for _, server := range q.Group.Raft.Configuration() {
-			id := ferryman.NodeID(server.ID)
-			v.Raft[id], v.Nodes[id] = ferryman.Suffrage(server.Suffrage), ferryman.NodeView{Reachable: true}
+			id := model.NodeID(server.ID)
+			v.Raft[id], v.Nodes[id] = model.Suffrage(server.Suffrage), model.NodeView{Reachable: true}
 		}
 	}
 	return QuorumWarning(s, v, q.Group.Self)

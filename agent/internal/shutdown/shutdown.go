@@ -10,10 +10,10 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/internal/liveness"
 	"ferryman/agent/internal/peers"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // The timeouts of the phases. Before a phase, systemd is asked to wait that long.
@@ -35,13 +35,13 @@ type Sequence struct {
 	Group        *peers.Group
 	Name, BootID string
 	// Request sends a request to the leader.
-	Request  func(context.Context, ferryman.Request) error
-	Services func() []ferryman.ServiceStatus
-	Lease    func() *ferryman.LeaseStatus
+	Request  func(context.Context, model.Request) error
+	Services func() []model.ServiceStatus
+	Lease    func() *model.LeaseStatus
 	// Lead runs the leader's loop whenever this node is the leader, until stop is called.
 	Lead func() (stop func())
 	// LastView is this node's last view as the leader, if it was the leader.
-	LastView ferryman.View
+	LastView model.View
 	Log      *slog.Logger
 }
 
@@ -55,7 +55,7 @@ func (q *Sequence) Leave(reason string, awaitExit func(context.Context, time.Dur
 	liveness.ExtendTimeout(q.Log, leaveTimeout)
 	ctx, cancel := context.WithTimeout(context.Background(), leaveTimeout)
 	defer cancel()
-	leave := ferryman.Request{Kind: ferryman.RequestLeave, Node: string(q.Group.Self), By: q.Name, Reason: reason}
+	leave := model.Request{Kind: model.RequestLeave, Node: string(q.Group.Self), By: q.Name, Reason: reason}
 	for accepted := false; ctx.Err() == nil; {
 		if !accepted {
 			err := q.Request(ctx, leave)
@@ -79,8 +79,8 @@ func (q *Sequence) AwaitDeparture() {
 	for {
 		changed := q.Group.Store.Changed()
 		s := q.Group.State()
-		pending := slices.ContainsFunc(s.Ledger, func(st ferryman.Step) bool {
-			return st.Open() && st.Op == ferryman.OpDepart && st.Node == q.Group.Self
+		pending := slices.ContainsFunc(s.Ledger, func(st model.Step) bool {
+			return st.Open() && st.Op == model.OpDepart && st.Node == q.Group.Self
 		})
 		if _, member := s.Members[q.Group.Self]; !pending || !member {
 			return
@@ -133,7 +133,7 @@ func (q *Sequence) HandOver(absence *Absence) {
 	// If the other agents are stopping too, leadership comes back here. A leader without its loop
 	// would grant no lease, and would keep the others from resorting to failsafe.
 	stopLeading := q.Lead()
-	for s.Primary.Lease != nil && err != nil && !errors.Is(err, ferryman.ErrRefused) {
+	for s.Primary.Lease != nil && err != nil && !errors.Is(err, model.ErrRefused) {
 		if wait.Sleep(announcing, wait.MinRetry); announcing.Err() != nil {
 			break
 		}
@@ -151,9 +151,9 @@ func (q *Sequence) HandOver(absence *Absence) {
 }
 
 func (q *Sequence) announce(ctx context.Context, absence Absence) error {
-	return q.Request(ctx, ferryman.Request{
-		Kind: ferryman.RequestMaintain, Node: string(q.Group.Self), By: q.Name, Reason: absence.Reason,
-		For: ferryman.Duration(absence.Length), BootID: q.BootID,
+	return q.Request(ctx, model.Request{
+		Kind: model.RequestMaintain, Node: string(q.Group.Self), By: q.Name, Reason: absence.Reason,
+		For: model.Duration(absence.Length), BootID: q.BootID,
 	})
 }
 
@@ -187,10 +187,10 @@ func (q *Sequence) awaitSwitchover(epoch uint64) {
 }
 
 // whyNeeded returns what would follow if the agent exited now, or "" if it may.
-func (q *Sequence) whyNeeded(s ferryman.State, epoch uint64, inGrace bool) string {
+func (q *Sequence) whyNeeded(s model.State, epoch uint64, inGrace bool) string {
 	isPrimary, held := s.Primary.Node == q.Group.Self, q.Lease()
 	switch {
-	case s.Members[q.Group.Self].Want == ferryman.WantActive:
+	case s.Members[q.Group.Self].Want == model.WantActive:
 		return "this node's maintenance has not been confirmed; the cluster may treat the agent's stop as a failure"
 	case isPrimary && (s.Switchover != nil || held == nil || !covers(s, held.Length)):
 		return "neither a switchover nor a lease extension finished in time, so the primary will be fenced " +
@@ -210,7 +210,7 @@ func (q *Sequence) whyNeeded(s ferryman.State, epoch uint64, inGrace bool) strin
 
 // covers reports whether a lease of the given length outlasts the maintenance of the primary's
 // node, if there is one.
-func covers(s ferryman.State, length ferryman.Duration) bool {
+func covers(s model.State, length model.Duration) bool {
 	maintenance := s.Members[s.Primary.Node].Maintenance
 	return maintenance == nil || time.Now().Add(length.Std()).After(maintenance.Until.Add(-announceTimeout))
 }
@@ -240,7 +240,7 @@ func (q *Sequence) transferLeadership() {
 			q.Log.Info("transferred Raft leadership", "to", id)
 			return
 		}
-		if ctx.Err() != nil || errors.Is(err, ferryman.ErrNotLeader) {
+		if ctx.Err() != nil || errors.Is(err, model.ErrNotLeader) {
 			return
 		}
 		q.Log.Warn("cannot transfer Raft leadership", "to", id, "error", err)
@@ -249,14 +249,14 @@ func (q *Sequence) transferLeadership() {
 
 // transferTargets returns the other voters whose agents are not stopping, best first: active,
 // caught up and not the primary.
-func (q *Sequence) transferTargets() []ferryman.NodeID {
+func (q *Sequence) transferTargets() []model.NodeID {
 	s := q.Group.State()
-	ids := slices.DeleteFunc(q.Group.Voters(), func(id ferryman.NodeID) bool {
-		return id == q.Group.Self || s.Members[id].Want == ferryman.WantMaintenance
+	ids := slices.DeleteFunc(q.Group.Voters(), func(id model.NodeID) bool {
+		return id == q.Group.Self || s.Members[id].Want == model.WantMaintenance
 	})
-	rank := func(id ferryman.NodeID) int {
+	rank := func(id model.NodeID) int {
 		switch m, ok := s.Members[id]; {
-		case !ok || m.Want != ferryman.WantActive:
+		case !ok || m.Want != model.WantActive:
 			return 3
 		case !q.LastView.Nodes[id].Reachable || !q.LastView.Nodes[id].CaughtUp:
 			return 2
@@ -265,6 +265,6 @@ func (q *Sequence) transferTargets() []ferryman.NodeID {
 		}
 		return 0
 	}
-	slices.SortStableFunc(ids, func(a, b ferryman.NodeID) int { return cmp.Compare(rank(a), rank(b)) })
+	slices.SortStableFunc(ids, func(a, b model.NodeID) int { return cmp.Compare(rank(a), rank(b)) })
 	return ids
 }

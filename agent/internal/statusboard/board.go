@@ -8,22 +8,22 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Board holds the latest status of this node.
 type Board struct {
-	collect func() ferryman.NodeStatus
+	collect func() model.NodeStatus
 
 	mu        sync.Mutex
-	status    ferryman.NodeStatus
+	status    model.NodeStatus
 	runnerSeq uint64 // the runner's own sequence number for status
 	changed   chan struct{}
 }
 
 // New returns a Board that gets the status from collect, which must set Seq to the runner's
 // sequence number.
-func New(collect func() ferryman.NodeStatus) *Board {
+func New(collect func() model.NodeStatus) *Board {
 	b := &Board{collect: collect, changed: make(chan struct{})}
 	// A restarted agent must not reuse a number, or a caller waiting for a new one would hang.
 	b.status.Seq = uint64(time.Now().UnixMilli())
@@ -32,13 +32,13 @@ func New(collect func() ferryman.NodeStatus) *Board {
 }
 
 // Refresh collects the status. It returns it with a channel that is closed at the next change.
-func (b *Board) Refresh() (ferryman.NodeStatus, <-chan struct{}) { return b.refresh(false) }
+func (b *Board) Refresh() (model.NodeStatus, <-chan struct{}) { return b.refresh(false) }
 
 // Announce is Refresh after a change of the replicated state, which always counts as a change. The
 // applied index alone does not, because each renewal of the primary's lease advances it.
 func (b *Board) Announce() { b.refresh(true) }
 
-func (b *Board) refresh(changed bool) (ferryman.NodeStatus, <-chan struct{}) {
+func (b *Board) refresh(changed bool) (model.NodeStatus, <-chan struct{}) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	next := b.collect()
@@ -54,7 +54,7 @@ func (b *Board) refresh(changed bool) (ferryman.NodeStatus, <-chan struct{}) {
 }
 
 // significant clears the fields that the runner's sequence number or Announce covers.
-func significant(s ferryman.NodeStatus) ferryman.NodeStatus {
+func significant(s model.NodeStatus) model.NodeStatus {
 	s.Services, s.Staged, s.Running, s.Outcomes = nil, nil, nil, nil
 	s.Seq, s.Applied, s.Backup = 0, 0, nil
 	return s
@@ -68,7 +68,7 @@ func (b *Board) RunnerSeq() uint64 {
 }
 
 // Await returns the status once its sequence number differs from since, or after timeout.
-func (b *Board) Await(ctx context.Context, since uint64, timeout time.Duration) (ferryman.NodeStatus, error) {
+func (b *Board) Await(ctx context.Context, since uint64, timeout time.Duration) (model.NodeStatus, error) {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	for {
@@ -81,7 +81,7 @@ func (b *Board) Await(ctx context.Context, since uint64, timeout time.Duration) 
 		case <-timer.C:
 			timeout = 0
 		case <-ctx.Done():
-			return ferryman.NodeStatus{}, ctx.Err()
+			return model.NodeStatus{}, ctx.Err()
 		}
 	}
 }

@@ -6,13 +6,13 @@ import (
 	"testing/synctest"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestSequenceAdvancesOnlyOnChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		current := ferryman.NodeStatus{Seq: 1}
-		b := New(func() ferryman.NodeStatus { return current })
+		current := model.NodeStatus{Seq: 1}
+		b := New(func() model.NodeStatus { return current })
 		first, changed := b.Refresh()
 
 		start := time.Now()
@@ -36,7 +36,7 @@ func TestSequenceAdvancesOnlyOnChange(t *testing.T) {
 func TestAppliedIndexIsReportedWithoutWakingAnyone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var applied atomic.Uint64
-		b := New(func() ferryman.NodeStatus { return ferryman.NodeStatus{Applied: applied.Load()} })
+		b := New(func() model.NodeStatus { return model.NodeStatus{Applied: applied.Load()} })
 		first, changed := b.Refresh()
 
 		time.AfterFunc(time.Second, func() { applied.Store(7) })

@@ -14,10 +14,10 @@ import (
 	"slices"
 	"sync"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/runner"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 // memoryFile records the newest document that this node verified, which prevents a rollback to an
@@ -35,7 +35,7 @@ type Verifier struct {
 	memory source.Memory
 	// checked and checkErr cache the last verification. State records are immutable, so comparing
 	// pointers is enough.
-	checked  *ferryman.Accepted
+	checked  *model.Accepted
 	checkErr error
 }
 
@@ -79,34 +79,34 @@ var errNoKeys = fmt.Errorf("%w: the desired state is signed, but this node has n
 	"set source.trusted_keys on every node", source.ErrUntrusted)
 
 // Parse decodes and verifies a document fetched from the source.
-func (v *Verifier) Parse(raw []byte) (ferryman.Accepted, error) {
+func (v *Verifier) Parse(raw []byte) (model.Accepted, error) {
 	if v.keys.None() {
 		if source.Signed(raw) {
-			return ferryman.Accepted{}, errNoKeys
+			return model.Accepted{}, errNoKeys
 		}
 		d, err := source.Parse(raw, "desired state")
 		if err != nil {
-			return ferryman.Accepted{}, err
+			return model.Accepted{}, err
 		}
-		return ferryman.Accepted{Document: d, Digest: source.Digest(d)}, nil
+		return model.Accepted{Document: d, Digest: source.Digest(d)}, nil
 	}
 	v.mu.Lock()
 	last := v.memory.Mark
 	v.mu.Unlock()
 	d, mark, err := v.keys.Verify(raw, v.cluster, last)
 	if err != nil {
-		return ferryman.Accepted{}, err
+		return model.Accepted{}, err
 	}
 	e, err := source.ParseEnvelope(raw)
 	if err != nil {
-		return ferryman.Accepted{}, err
+		return model.Accepted{}, err
 	}
-	return ferryman.Accepted{Document: d, Digest: mark.Digest, Envelope: e.Marshal()}, nil
+	return model.Accepted{Document: d, Digest: mark.Digest, Envelope: e.Marshal()}, nil
 }
 
 // AddsSignatures reports whether fetched has all trusted signatures of active and at least one
 // more. Requiring growth limits how often a source can make the cluster commit the same document.
-func (v *Verifier) AddsSignatures(active, fetched ferryman.Accepted) bool {
+func (v *Verifier) AddsSignatures(active, fetched model.Accepted) bool {
 	if v.keys.None() || len(fetched.Envelope) == 0 {
 		return false
 	}
@@ -122,9 +122,9 @@ func (v *Verifier) AddsSignatures(active, fetched ferryman.Accepted) bool {
 // Admission, voting rights and leadership transfer depend on certificates and not on a document.
 // Everything else is checked, even a stop, which an unsigned document could use to shrink the
 // cluster.
-func (v *Verifier) CheckStep(s ferryman.State, st ferryman.Step) error {
+func (v *Verifier) CheckStep(s model.State, st model.Step) error {
 	switch st.Op {
-	case ferryman.OpFence, ferryman.OpUnfence, ferryman.OpAdmit, ferryman.OpVote, ferryman.OpTransfer:
+	case model.OpFence, model.OpUnfence, model.OpAdmit, model.OpVote, model.OpTransfer:
 		return nil
 	}
 	if v.keys.None() || s.Accepted == nil && st.Op.ByLeader() {
@@ -140,7 +140,7 @@ func (v *Verifier) CheckStep(s ferryman.State, st ferryman.Step) error {
 			"the active generation is %d",
 			source.ErrUntrusted, st.Generation, active)
 	}
-	key := ferryman.ReleaseKey(st.Args.Engine, st.Args.Version)
+	key := model.ReleaseKey(st.Args.Engine, st.Args.Version)
 	if r := st.Args.Release; r != nil && !v.memory.Names(key, *r) {
 		return fmt.Errorf("%w: no desired state verified by this node lists release %s with digest %s; "+
 			"add it under releases and publish a new generation", source.ErrUntrusted, key, r.Digest())
@@ -151,7 +151,7 @@ func (v *Verifier) CheckStep(s ferryman.State, st ferryman.Step) error {
 // CheckDryRun returns an error unless this node may test the parameters in args. A test runs the
 // database's programs, which parameters can make load code, so they must be those of a signed
 // desired state: the one in envelope, or else the active one.
-func (v *Verifier) CheckDryRun(s ferryman.State, args ferryman.Args, envelope []byte) error {
+func (v *Verifier) CheckDryRun(s model.State, args model.Args, envelope []byte) error {
 	if v.keys.None() || len(args.Parameters) == 0 {
 		return nil
 	}
@@ -164,9 +164,9 @@ func (v *Verifier) CheckDryRun(s ferryman.State, args ferryman.Args, envelope []
 	} else if problem := v.Problem(s); problem != "" {
 		return errors.New(problem)
 	}
-	asked, signed := maps.Clone(args.Parameters), s.Desired(ferryman.PartDatabase).Target.Parameters
-	delete(asked, ferryman.ParameterArchive) // it depends on the state, and names no program
-	delete(signed, ferryman.ParameterArchive)
+	asked, signed := maps.Clone(args.Parameters), s.Desired(model.PartDatabase).Target.Parameters
+	delete(asked, model.ParameterArchive) // it depends on the state, and names no program
+	delete(signed, model.ParameterArchive)
 	if !maps.Equal(asked, signed) {
 		return fmt.Errorf("%w: this node tests only signed parameters; sign the desired state with "+
 			"`ferryman desired sign`", source.ErrUntrusted)
@@ -176,13 +176,13 @@ func (v *Verifier) CheckDryRun(s ferryman.State, args ferryman.Args, envelope []
 
 // CheckRepository returns an error unless this node may test r. The test uses the node's secrets,
 // so r must be a repository of the signed desired state in envelope.
-func (v *Verifier) CheckRepository(s ferryman.State, r ferryman.Repository, envelope []byte) error {
+func (v *Verifier) CheckRepository(s model.State, r model.Repository, envelope []byte) error {
 	if v.keys.None() {
 		return nil
 	}
 	if signed, err := v.Parse(envelope); err == nil {
 		s.Accepted = &signed
-		for _, p := range []*ferryman.BackupPolicy{s.BackupPolicy(), s.SecondBackupPolicy()} {
+		for _, p := range []*model.BackupPolicy{s.BackupPolicy(), s.SecondBackupPolicy()} {
 			if p != nil && reflect.DeepEqual(p.Repository, r) {
 				return nil
 			}
@@ -194,7 +194,7 @@ func (v *Verifier) CheckRepository(s ferryman.State, r ferryman.Repository, enve
 
 // check verifies the accepted document and persists the result before relying on it. The caller
 // holds v.mu.
-func (v *Verifier) check(a *ferryman.Accepted) error {
+func (v *Verifier) check(a *model.Accepted) error {
 	if a == nil {
 		return fmt.Errorf("%w: no desired state has been accepted yet", source.ErrUntrusted)
 	}
@@ -214,7 +214,7 @@ func (v *Verifier) check(a *ferryman.Accepted) error {
 	return err
 }
 
-func (v *Verifier) verify(a *ferryman.Accepted) (source.Memory, error) {
+func (v *Verifier) verify(a *model.Accepted) (source.Memory, error) {
 	if len(a.Envelope) == 0 {
 		return source.Memory{}, fmt.Errorf("%w: the desired state is not signed, but this node sets "+
 			"source.trusted_keys; sign it with `ferryman desired sign` and publish it (the generation "+
@@ -244,10 +244,10 @@ func (v *Verifier) save(m source.Memory) error {
 }
 
 // Trusts reports whether this node may act on the active document.
-func (v *Verifier) Trusts(s ferryman.State) bool { return v.keys.None() || v.Problem(s) == "" }
+func (v *Verifier) Trusts(s model.State) bool { return v.keys.None() || v.Problem(s) == "" }
 
 // Problem verifies the active document and returns a message for the operator, or "".
-func (v *Verifier) Problem(s ferryman.State) string {
+func (v *Verifier) Problem(s model.State) string {
 	switch {
 	case s.Accepted == nil:
 		return ""

@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/cluster"
 	"ferryman/agent/config"
 	"ferryman/agent/source"
 	"ferryman/agent/state"
+	"ferryman/model"
 )
 
 func trustedKey(n byte) source.PrivateKey { return source.KeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
@@ -50,7 +50,7 @@ func envelope(text string, keys ...byte) []byte {
 }
 
 // acceptedBy is what a leader commits that has these keys, or none.
-func acceptedBy(t testing.TB, raw []byte, keys ...byte) *ferryman.Accepted {
+func acceptedBy(t testing.TB, raw []byte, keys ...byte) *model.Accepted {
 	t.Helper()
 	a, err := trusting(t, t.TempDir(), keys...).Parse(raw)
 	if err != nil {
@@ -68,57 +68,57 @@ const (
 func TestWhatANodeCarriesOut(t *testing.T) {
 	t.Parallel()
 	good := acceptedBy(t, envelope(gen7, 1), 1)
-	forged := func(change func(*ferryman.Accepted)) *ferryman.Accepted {
+	forged := func(change func(*model.Accepted)) *model.Accepted {
 		a := *good
 		change(&a)
 		return &a
 	}
-	of := func(digit string) *ferryman.Release {
-		return &ferryman.Release{Archive: &ferryman.Archive{URL: "https://elsewhere", SHA256: strings.Repeat(digit, 64), Size: 1}}
+	of := func(digit string) *model.Release {
+		return &model.Release{Archive: &model.Archive{URL: "https://elsewhere", SHA256: strings.Repeat(digit, 64), Size: 1}}
 	}
-	step := func(op ferryman.Op) ferryman.Step { return ferryman.Step{Op: op, Generation: 7} }
-	stage := func(version, digit string) ferryman.Step {
-		return ferryman.Step{Op: ferryman.OpStage, Generation: 7, Args: ferryman.Args{Engine: "fake", Version: version, Release: of(digit)}}
+	step := func(op model.Op) model.Step { return model.Step{Op: op, Generation: 7} }
+	stage := func(version, digit string) model.Step {
+		return model.Step{Op: model.OpStage, Generation: 7, Args: model.Args{Engine: "fake", Version: version, Release: of(digit)}}
 	}
 	for name, test := range map[string]struct {
 		keys     []byte
-		accepted *ferryman.Accepted
-		step     ferryman.Step
+		accepted *model.Accepted
+		step     model.Step
 		want     string // in the refusal
 	}{
-		"signed":                      {[]byte{1}, good, step(ferryman.OpStart), ""},
-		"planned under an older one":  {[]byte{1}, good, ferryman.Step{Op: ferryman.OpStart, Generation: 5}, ""},
+		"signed":                      {[]byte{1}, good, step(model.OpStart), ""},
+		"planned under an older one":  {[]byte{1}, good, model.Step{Op: model.OpStart, Generation: 5}, ""},
 		"its release":                 {[]byte{1}, good, stage("2", "2"), ""},
 		"another release":             {[]byte{1}, good, stage("2", "3"), "no desired state verified by this node lists release fake/2"},
 		"a release by another name":   {[]byte{1}, good, stage("3", "2"), "lists release fake/3"},
-		"without keys, unsigned":      {nil, acceptedBy(t, []byte(gen7)), step(ferryman.OpStart), ""},
-		"without keys, signed":        {nil, good, step(ferryman.OpStart), ""},
-		"without keys, nothing":       {nil, nil, step(ferryman.OpStart), ""},
-		"nothing":                     {[]byte{1}, nil, step(ferryman.OpStart), "no desired state has been accepted yet"},
-		"nothing, a vote":             {[]byte{1}, nil, step(ferryman.OpVote), ""},
-		"nothing, hosts":              {[]byte{1}, nil, step(ferryman.OpRequestHosts), ""},
-		"unsigned":                    {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpStart), "generation 7: not trusted: the desired state is not signed"},
-		"unsigned, a preflight":       {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpPreflight), "the desired state is not signed"},
-		"unsigned, a stop":            {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpStop), "the desired state is not signed"},
-		"unsigned, a departure":       {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpDepart), "the desired state is not signed"},
-		"unsigned, a removal":         {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpRemove), "the desired state is not signed"},
-		"unsigned, hosts":             {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpRequestHosts), "the desired state is not signed"},
-		"unsigned, a fence":           {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpFence), ""},
-		"unsigned, the fence's end":   {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpUnfence), ""},
-		"unsigned, leadership":        {[]byte{1}, acceptedBy(t, []byte(gen7)), step(ferryman.OpTransfer), ""},
-		"by another key":              {[]byte{2}, good, step(ferryman.OpStart), "is not trusted"},
-		"another document":            {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Document.Nodes = 1 }), step(ferryman.OpStart), "differs from the signed one"},
-		"another digest":              {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Digest = "sha256:0" }), step(ferryman.OpStart), "differs from the signed one"},
-		"another generation":          {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Document.Generation = 8 }), step(ferryman.OpStart), "differs from the signed one"},
-		"an older envelope":           {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Envelope = envelope(gen6, 1) }), step(ferryman.OpStart), "differs from the signed one"},
-		"an envelope that is garbage": {[]byte{1}, forged(func(a *ferryman.Accepted) { a.Envelope = []byte(`"x"`) }), step(ferryman.OpStart), "not signed"},
-		"a step of the future":        {[]byte{1}, good, ferryman.Step{Op: ferryman.OpStart, Generation: 8}, "planned for generation 8 of the desired state, but the active generation is 7"},
+		"without keys, unsigned":      {nil, acceptedBy(t, []byte(gen7)), step(model.OpStart), ""},
+		"without keys, signed":        {nil, good, step(model.OpStart), ""},
+		"without keys, nothing":       {nil, nil, step(model.OpStart), ""},
+		"nothing":                     {[]byte{1}, nil, step(model.OpStart), "no desired state has been accepted yet"},
+		"nothing, a vote":             {[]byte{1}, nil, step(model.OpVote), ""},
+		"nothing, hosts":              {[]byte{1}, nil, step(model.OpRequestHosts), ""},
+		"unsigned":                    {[]byte{1}, acceptedBy(t, []byte(gen7)), step(model.OpStart), "generation 7: not trusted: the desired state is not signed"},
+		"unsigned, a preflight":       {[]byte{1}, acceptedBy(t, []byte(gen7)), step(model.OpPreflight), "the desired state is not signed"},
+		"unsigned, a stop":            {[]byte{1}, acceptedBy(t, []byte(gen7)), step(model.OpStop), "the desired state is not signed"},
+		"unsigned, a departure":       {[]byte{1}, acceptedBy(t, []byte(gen7)), step(model.OpDepart), "the desired state is not signed"},
+		"unsigned, a removal":         {[]byte{1}, acceptedBy(t, []byte(gen7)), step(model.OpRemove), "the desired state is not signed"},
+		"unsigned, hosts":             {[]byte{1}, acceptedBy(t, []byte(gen7)), step(model.OpRequestHosts), "the desired state is not signed"},
+		"unsigned, a fence":           {[]byte{1}, acceptedBy(t, []byte(gen7)), step(model.OpFence), ""},
+		"unsigned, the fence's end":   {[]byte{1}, acceptedBy(t, []byte(gen7)), step(model.OpUnfence), ""},
+		"unsigned, leadership":        {[]byte{1}, acceptedBy(t, []byte(gen7)), step(model.OpTransfer), ""},
+		"by another key":              {[]byte{2}, good, step(model.OpStart), "is not trusted"},
+		"another document":            {[]byte{1}, forged(func(a *model.Accepted) { a.Document.Nodes = 1 }), step(model.OpStart), "differs from the signed one"},
+		"another digest":              {[]byte{1}, forged(func(a *model.Accepted) { a.Digest = "sha256:0" }), step(model.OpStart), "differs from the signed one"},
+		"another generation":          {[]byte{1}, forged(func(a *model.Accepted) { a.Document.Generation = 8 }), step(model.OpStart), "differs from the signed one"},
+		"an older envelope":           {[]byte{1}, forged(func(a *model.Accepted) { a.Envelope = envelope(gen6, 1) }), step(model.OpStart), "differs from the signed one"},
+		"an envelope that is garbage": {[]byte{1}, forged(func(a *model.Accepted) { a.Envelope = []byte(`"x"`) }), step(model.OpStart), "not signed"},
+		"a step of the future":        {[]byte{1}, good, model.Step{Op: model.OpStart, Generation: 8}, "planned for generation 8 of the desired state, but the active generation is 7"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			tr := trusting(t, t.TempDir(), test.keys...)
 			for range 2 { // the second time from memory
-				err := tr.CheckStep(ferryman.State{Accepted: test.accepted}, test.step)
+				err := tr.CheckStep(model.State{Accepted: test.accepted}, test.step)
 				if test.want == "" && err != nil || test.want != "" && (!errors.Is(err, source.ErrUntrusted) || !strings.Contains(err.Error(), test.want)) {
 					t.Fatalf("got %v, want %q", err, test.want)
 				}
@@ -132,9 +132,9 @@ func TestWhatANodeCarriesOut(t *testing.T) {
 func TestANodeNeverGoesBack(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	start := ferryman.Step{Op: ferryman.OpStart}
+	start := model.Step{Op: model.OpStart}
 	allows := func(raw []byte) error {
-		return trusting(t, dir, 1).CheckStep(ferryman.State{Accepted: acceptedBy(t, raw, 1)}, start)
+		return trusting(t, dir, 1).CheckStep(model.State{Accepted: acceptedBy(t, raw, 1)}, start)
 	}
 	for i, test := range []struct {
 		raw  []byte
@@ -152,9 +152,9 @@ func TestANodeNeverGoesBack(t *testing.T) {
 		}
 	}
 	// The release of generation 7 is that to which a rollout of 8 goes back.
-	back := ferryman.Step{Op: ferryman.OpStage, Args: ferryman.Args{Engine: "fake", Version: "2",
-		Release: &ferryman.Release{Archive: &ferryman.Archive{SHA256: strings.Repeat("2", 64)}}}}
-	if err := trusting(t, dir, 1).CheckStep(ferryman.State{Accepted: acceptedBy(t, envelope(gen8, 1), 1)}, back); err != nil {
+	back := model.Step{Op: model.OpStage, Args: model.Args{Engine: "fake", Version: "2",
+		Release: &model.Release{Archive: &model.Archive{SHA256: strings.Repeat("2", 64)}}}}
+	if err := trusting(t, dir, 1).CheckStep(model.State{Accepted: acceptedBy(t, envelope(gen8, 1), 1)}, back); err != nil {
 		t.Errorf("the release of an earlier document: %v", err)
 	}
 
@@ -186,7 +186,7 @@ func TestWhatCannotBeWrittenDownIsNotCarriedOut(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "later")
 	tr := trusting(t, dir, 1)
-	s, start := ferryman.State{Accepted: acceptedBy(t, envelope(gen7, 1), 1)}, ferryman.Step{Op: ferryman.OpStart}
+	s, start := model.State{Accepted: acceptedBy(t, envelope(gen7, 1), 1)}, model.Step{Op: model.OpStart}
 	if err := tr.CheckStep(s, start); err == nil || !strings.Contains(err.Error(), "cannot save") {
 		t.Errorf("without a directory: got %v, want that it is not written down", err)
 	}
@@ -243,7 +243,7 @@ func TestSignaturesAreRenewed(t *testing.T) {
 		"without keys":        {nil, []byte{1}, []byte{1, 2}, false},
 		"not signed":          {[]byte{1}, []byte{1}, nil, false},
 	} {
-		of := func(by []byte) (a ferryman.Accepted) {
+		of := func(by []byte) (a model.Accepted) {
 			if len(by) > 0 {
 				a.Envelope = envelope(gen7, by...)
 			}
@@ -265,7 +265,7 @@ func TestTheLargestSignedDocumentIsCommitted(t *testing.T) {
 	text.WriteString(strings.Repeat("x", source.MaxDocument-text.Len()))
 	keys := []byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}
 	a := acceptedBy(t, envelope(text.String(), keys...), keys...)
-	data, err := state.Encode(ferryman.State{}, state.Command{At: time.Now(), Accept: a})
+	data, err := state.Encode(model.State{}, state.Command{At: time.Now(), Accept: a})
 	if err != nil || len(data) > cluster.MaxEntry {
 		t.Errorf("%d bytes, %v; at most %d fit", len(data), err, cluster.MaxEntry)
 	}
@@ -274,7 +274,7 @@ func TestTheLargestSignedDocumentIsCommitted(t *testing.T) {
 
 func TestDryRunTestsOnlySignedParameters(t *testing.T) {
 	t.Parallel()
-	active := ferryman.State{Accepted: acceptedBy(t, envelope(gen7+"database: {parameters: {a: old}}\n", 1), 1)}
+	active := model.State{Accepted: acceptedBy(t, envelope(gen7+"database: {parameters: {a: old}}\n", 1), 1)}
 	const next = gen8 + "database: {parameters: {a: new}}\n"
 	for name, tt := range map[string]struct {
 		keys     []byte
@@ -289,7 +289,7 @@ func TestDryRunTestsOnlySignedParameters(t *testing.T) {
 		"signed by another key": {[]byte{1}, "new", envelope(next, 2), false},
 		"not those signed":      {[]byte{1}, "other", envelope(next, 1), false},
 	} {
-		args := ferryman.Args{Parameters: map[string]string{"a": tt.value, ferryman.ParameterArchive: "on"}}
+		args := model.Args{Parameters: map[string]string{"a": tt.value, model.ParameterArchive: "on"}}
 		if err := trusting(t, t.TempDir(), tt.keys...).CheckDryRun(active, args, tt.envelope); (err == nil) != tt.allowed {
 			t.Errorf("%s: got %v, want allowed: %t", name, err, tt.allowed)
 		}
@@ -310,8 +310,8 @@ func TestDryRunTestsOnlyASignedRepository(t *testing.T) {
 		"signed by another key": {[]byte{1}, envelope(next, 2), "/mnt/new", false},
 		"not the one signed":    {[]byte{1}, envelope(next, 1), "/mnt/other", false},
 	} {
-		r := ferryman.Repository{Path: tt.path, Name: "orders"}
-		if err := trusting(t, t.TempDir(), tt.keys...).CheckRepository(ferryman.State{}, r, tt.envelope); (err == nil) != tt.allowed {
+		r := model.Repository{Path: tt.path, Name: "orders"}
+		if err := trusting(t, t.TempDir(), tt.keys...).CheckRepository(model.State{}, r, tt.envelope); (err == nil) != tt.allowed {
 			t.Errorf("%s: got %v, want allowed: %t", name, err, tt.allowed)
 		}
 	}

@@ -11,15 +11,15 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 )
 
 // Recorder is a client that writes to every instance all the time, whoever the
 // primary is, so that a second one would be found out. Each instance has a
 // goroutine and a connection of its own; new addresses come from the report.
 type Recorder struct {
-	report func(context.Context) (ferryman.Report, error)
+	report func(context.Context) (model.Report, error)
 	Name   string // of its keys
 	open   func(addr string) Putter
 	Least  Outcome // what counts as a write that was answered well
@@ -29,8 +29,8 @@ type Recorder struct {
 
 	Mu     sync.Mutex
 	writes []Attempt
-	addrs  map[ferryman.NodeID]string // of all that ever were members
-	Began  map[string]bool            // instances that are written to
+	addrs  map[model.NodeID]string // of all that ever were members
+	Began  map[string]bool         // instances that are written to
 	reigns map[uint64]Epoch
 	first  uint64    // the first epoch seen; the events of earlier ones may have been collapsed
 	last   time.Time // when a write was answered well last
@@ -59,15 +59,15 @@ type Load struct {
 }
 
 // StartRecorder starts writing to every instance that the reports list, until the test ends.
-func StartRecorder(t *testing.T, report func(context.Context) (ferryman.Report, error), name string, least Outcome, open func(addr string) Putter) *Recorder {
+func StartRecorder(t *testing.T, report func(context.Context) (model.Report, error), name string, least Outcome, open func(addr string) Putter) *Recorder {
 	t.Helper()
 	return Load{1, WriteInterval, 50 * time.Millisecond}.Start(t, report, name, least, open)
 }
 
-func (p Load) Start(t *testing.T, report func(context.Context) (ferryman.Report, error), name string, least Outcome, open func(addr string) Putter) *Recorder {
+func (p Load) Start(t *testing.T, report func(context.Context) (model.Report, error), name string, least Outcome, open func(addr string) Putter) *Recorder {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
-	e := &Recorder{report: report, Name: name, open: open, Least: least, effort: p, cancel: cancel, addrs: map[ferryman.NodeID]string{}, Began: map[string]bool{}, reigns: map[uint64]Epoch{}}
+	e := &Recorder{report: report, Name: name, open: open, Least: least, effort: p, cancel: cancel, addrs: map[model.NodeID]string{}, Began: map[string]bool{}, reigns: map[uint64]Epoch{}}
 	e.work.Go(func() { e.watch(ctx) })
 	t.Cleanup(func() {
 		e.Stop()
@@ -116,7 +116,7 @@ func (e *Recorder) begin(ctx context.Context) {
 
 // see learns of new instances, and of new primaries: those that came and went
 // between two reports are in the events.
-func (e *Recorder) see(r ferryman.Report) {
+func (e *Recorder) see(r model.Report) {
 	e.Mu.Lock()
 	defer e.Mu.Unlock()
 	for id, m := range r.State.Members {
@@ -136,8 +136,8 @@ func (e *Recorder) see(r ferryman.Report) {
 }
 
 // epochOf reads the event of a new primary; zero for any other.
-func epochOf(ev ferryman.Event) (epoch uint64) {
-	if ev.Code == ferryman.EventPrimaryChosen || ev.Code == ferryman.EventPrimaryChosenWithLoss {
+func epochOf(ev model.Event) (epoch uint64) {
+	if ev.Code == model.EventPrimaryChosen || ev.Code == model.EventPrimaryChosenWithLoss {
 		return ev.Epoch
 	}
 	// Older agents report no code.
@@ -254,7 +254,7 @@ func CountOutcomes(writes []Attempt) string {
 }
 
 // Verify stops the recorder and checks for split brain and data loss. It returns the lost writes.
-func (e *Recorder) Verify(t *testing.T, r ferryman.Report, eng sandbox.Engine) (lostPromised, lostTaken []Attempt) {
+func (e *Recorder) Verify(t *testing.T, r model.Report, eng sandbox.Engine) (lostPromised, lostTaken []Attempt) {
 	t.Helper()
 	e.Stop()
 	e.CheckEpochs(t)
@@ -272,7 +272,7 @@ func (e *Recorder) Verify(t *testing.T, r ferryman.Report, eng sandbox.Engine) (
 }
 
 // Held reads every write that was taken from the primary.
-func (e *Recorder) Held(t *testing.T, eng sandbox.Engine, r ferryman.Report) map[string]string {
+func (e *Recorder) Held(t *testing.T, eng sandbox.Engine, r model.Report) map[string]string {
 	t.Helper()
 	writes := e.Written()
 	var keys []string
@@ -306,6 +306,6 @@ func (e *Recorder) AwaitWriteSoon(t *testing.T) {
 // OutlastsLease waits for a write that succeeds after the current lease would have expired.
 func (e *Recorder) OutlastsLease(t *testing.T) {
 	t.Helper()
-	over := time.Now().Add(ferryman.DefaultLeaseTTL.Std())
+	over := time.Now().Add(model.DefaultLeaseTTL.Std())
 	Soon(t, "writes outlast the lease", func() error { return e.AnsweredSince(over) })
 }

@@ -9,18 +9,18 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 )
 
 // Automatic returns the policy for automatic failover with the given lease.
-func Automatic(lease time.Duration) ferryman.FailoverPolicy {
-	return ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic, LeaseTTL: ferryman.Duration(lease)}
+func Automatic(lease time.Duration) model.FailoverPolicy {
+	return model.FailoverPolicy{Mode: model.FailoverAutomatic, LeaseTTL: model.Duration(lease)}
 }
 
 // Idle returns a condition that holds when the cluster matches doc and no step is open.
-func Idle(doc ferryman.Document, version string) func(ferryman.Report) error {
-	return func(r ferryman.Report) error {
+func Idle(doc model.Document, version string) func(model.Report) error {
+	return func(r model.Report) error {
 		if err := sandbox.Settled(doc, version)(r); err != nil {
 			return err
 		}
@@ -28,7 +28,7 @@ func Idle(doc ferryman.Document, version string) func(ferryman.Report) error {
 			return errors.New("a switchover is under way")
 		}
 		for id, m := range r.State.Members {
-			if !r.View.Nodes[id].CaughtUp || m.Want != ferryman.WantActive {
+			if !r.View.Nodes[id].CaughtUp || m.Want != model.WantActive {
 				return fmt.Errorf("%s has not caught up, or is wanted %s", m.Name, m.Want)
 			}
 		}
@@ -42,7 +42,7 @@ func Idle(doc ferryman.Document, version string) func(ferryman.Report) error {
 }
 
 // EventLog formats the cluster's events and open steps for a failure message.
-func EventLog(r ferryman.Report) string {
+func EventLog(r model.Report) string {
 	var b strings.Builder
 	for _, e := range r.State.Events {
 		fmt.Fprintf(&b, "%s %s\n", e.Time.Format("15:04:05.000"), e.Text)
@@ -56,7 +56,7 @@ func EventLog(r ferryman.Report) string {
 }
 
 // Names returns the sorted names of the members.
-func Names(r ferryman.Report) []string {
+func Names(r model.Report) []string {
 	var out []string
 	for _, m := range r.State.Members {
 		out = append(out, m.Name)
@@ -66,10 +66,10 @@ func Names(r ferryman.Report) []string {
 }
 
 // NameOf returns the name of a member.
-func NameOf(r ferryman.Report, id ferryman.NodeID) string { return r.State.Members[id].Name }
+func NameOf(r model.Report, id model.NodeID) string { return r.State.Members[id].Name }
 
 // StatusOf returns the last status that the named node reported.
-func StatusOf(t *testing.T, r ferryman.Report, name string) ferryman.NodeStatus {
+func StatusOf(t *testing.T, r model.Report, name string) model.NodeStatus {
 	t.Helper()
 	m, ok := r.State.Member(name)
 	if !ok {
@@ -79,7 +79,7 @@ func StatusOf(t *testing.T, r ferryman.Report, name string) ferryman.NodeStatus 
 }
 
 // StartID returns the start ID of the named node's database process.
-func StartID(t *testing.T, r ferryman.Report, name string) string {
+func StartID(t *testing.T, r model.Report, name string) string {
 	t.Helper()
 	services := StatusOf(t, r, name).Services
 	if len(services) != 1 || services[0].Unit.StartID == "" {
@@ -89,8 +89,8 @@ func StartID(t *testing.T, r ferryman.Report, name string) string {
 }
 
 // FailoverArmed extends quiet: automatic failover is active with this lease and number of copies.
-func FailoverArmed(quiet func(ferryman.Report) error, length ferryman.Duration, copies int) func(ferryman.Report) error {
-	return func(r ferryman.Report) error {
+func FailoverArmed(quiet func(model.Report) error, length model.Duration, copies int) func(model.Report) error {
+	return func(r model.Report) error {
 		if err := quiet(r); err != nil {
 			return err
 		}
@@ -119,8 +119,8 @@ func FailoverArmed(quiet func(ferryman.Report) error, length ferryman.Duration, 
 }
 
 // Guarded extends watching: no longer lease from an earlier period can delay a failover.
-func Guarded(watching func(ferryman.Report) error) func(ferryman.Report) error {
-	return func(r ferryman.Report) error {
+func Guarded(watching func(model.Report) error) func(model.Report) error {
+	return func(r model.Report) error {
 		err := watching(r)
 		if p := r.State.Primary; err == nil && p.Lease.Longest != p.Lease.Length {
 			err = fmt.Errorf("a lease of %s may still run", p.Lease.Longest)
@@ -130,15 +130,15 @@ func Guarded(watching func(ferryman.Report) error) func(ferryman.Report) error {
 }
 
 // PrimaryHost returns the name of the primary's node.
-func PrimaryHost(r ferryman.Report) string { return NameOf(r, r.State.Primary.Node) }
+func PrimaryHost(r model.Report) string { return NameOf(r, r.State.Primary.Node) }
 
 // Others returns the names of all members but the primary.
-func Others(r ferryman.Report) []string {
+func Others(r model.Report) []string {
 	return slices.DeleteFunc(Names(r), func(n string) bool { return n == PrimaryHost(r) })
 }
 
 // CheckAgentVersion fails the test unless every agent runs the version.
-func CheckAgentVersion(t *testing.T, r ferryman.Report, version string) {
+func CheckAgentVersion(t *testing.T, r model.Report, version string) {
 	t.Helper()
 	for _, name := range Names(r) {
 		if got := StatusOf(t, r, name).Agent.Version; got != version {

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/wait"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -48,7 +48,7 @@ func (s *Store) Stages() int {
 }
 
 // Stage stages a release.
-func (s *Store) Stage(ctx context.Context, engine, version string, r ferryman.Release) (install.Installed, error) {
+func (s *Store) Stage(ctx context.Context, engine, version string, r model.Release) (install.Installed, error) {
 	sha := install.Digest(r)
 	s.mu.Lock()
 	in, err := s.find(engine, version, sha)

@@ -9,8 +9,8 @@ import (
 	"cmp"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -29,7 +29,7 @@ const (
 
 // service identifies one service, or with an empty slot all services of a node.
 type service struct {
-	node ferryman.NodeID
+	node model.NodeID
 	slot string
 }
 
@@ -54,7 +54,7 @@ func New(c *facts.Cluster) *Budget {
 	for id, update := range c.Updates() {
 		n, _ := c.Node(id)
 		unverified := n.Only(update.Service).At(update.Part, update.Goal.Target)
-		if update.Part == ferryman.PartDatabase && (unverified || c.Steps.Disrupted(id, update.Service, update.FirstStep)) {
+		if update.Part == model.PartDatabase && (unverified || c.Steps.Disrupted(id, update.Service, update.FirstStep)) {
 			b.Take(id, update.Service)
 		}
 	}
@@ -67,31 +67,31 @@ func New(c *facts.Cluster) *Budget {
 }
 
 // Stops returns the service that st drains or stops, if it does.
-func Stops(st ferryman.Step) (slot string, ok bool) {
-	if st.Op == ferryman.OpUpkeepStop && st.Args.Upkeep != nil {
+func Stops(st model.Step) (slot string, ok bool) {
+	if st.Op == model.OpUpkeepStop && st.Args.Upkeep != nil {
 		return st.Args.Upkeep.Service, true
 	}
-	return st.Service, st.Op == ferryman.OpStop || st.Op == ferryman.OpDrain
+	return st.Service, st.Op == model.OpStop || st.Op == model.OpDrain
 }
 
 // IsStop reports whether st drains or stops a service.
-func IsStop(st *ferryman.Step) bool {
+func IsStop(st *model.Step) bool {
 	_, stops := Stops(*st)
 	return stops
 }
 
 // Take counts a service as down from now on.
-func (b *Budget) Take(node ferryman.NodeID, slot string) {
+func (b *Budget) Take(node model.NodeID, slot string) {
 	b.going = append(b.going, service{node, slot})
 }
 
 // Count records the effect of an open or admitted step. A fence needs no admission, but counts.
-func (b *Budget) Count(st ferryman.Step) {
-	if slot, stops := Stops(st); stops || st.Op == ferryman.OpFence && b.c.FenceStops {
+func (b *Budget) Count(st model.Step) {
+	if slot, stops := Stops(st); stops || st.Op == model.OpFence && b.c.FenceStops {
 		b.Take(st.Node, slot)
 		b.stopping = true
 	}
-	b.regrouping = b.regrouping || st.Op == ferryman.OpAddGroup || st.Op == ferryman.OpRedistribute
+	b.regrouping = b.regrouping || st.Op == model.OpAddGroup || st.Op == model.OpRedistribute
 }
 
 // CountSwitchover records that the primary is about to be fenced.
@@ -101,13 +101,13 @@ func (b *Budget) CountSwitchover() {
 	}
 }
 
-func (b *Budget) isGoing(node ferryman.NodeID, slot string) bool {
+func (b *Budget) isGoing(node model.NodeID, slot string) bool {
 	return slices.Contains(b.going, service{node, slot}) || slices.Contains(b.going, service{node, ""})
 }
 
 // Admit returns whether a service may be drained or stopped. An empty slot means all services of
 // the node. A stop is refused only if it takes a limit further than it is already.
-func (b *Budget) Admit(node ferryman.NodeID, slot string, purpose Purpose) upgrade.Gate {
+func (b *Budget) Admit(node model.NodeID, slot string, purpose Purpose) upgrade.Gate {
 	c := b.c
 	if c.State.AwaitsReclone(node) { // a restore has superseded its data
 		return upgrade.Gate{}
@@ -127,15 +127,15 @@ func (b *Budget) Admit(node ferryman.NodeID, slot string, purpose Purpose) upgra
 	if purpose == Update {
 		nodes = c.ExcuseLaterTiers(nodes, n)
 	}
-	gate := upgrade.Budget(c.Policy.MaxUnavailable, ferryman.PartDatabase, nodes, nil, node)
+	gate := upgrade.Budget(c.Policy.MaxUnavailable, model.PartDatabase, nodes, nil, node)
 	return cmp.Or(gate, upgrade.Apart(nodes, n), upgrade.Room(c.State, taken, node))
 }
 
 // beside returns the nodes against which a stop of n is judged, as they will be once the committed
 // and admitted steps have taken effect, and which of them Ferryman has taken down.
-func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, taken map[ferryman.NodeID]bool) {
+func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, taken map[model.NodeID]bool) {
 	c := b.c
-	nodes, taken = slices.Clone(c.Rollout(ferryman.PartDatabase).Nodes()), map[ferryman.NodeID]bool{}
+	nodes, taken = slices.Clone(c.Rollout(model.PartDatabase).Nodes()), map[model.NodeID]bool{}
 	for _, o := range c.Serving { // a rollout leaves them alone, but they are unavailable
 		if c.State.Major.Holds(o.ID()) {
 			nodes = append(nodes, o)
@@ -150,7 +150,7 @@ func (b *Budget) beside(n upgrade.Node, purpose Purpose) (nodes []upgrade.Node, 
 		if !o.View.Known { // an earlier leader may have stopped its services
 			for _, svc := range o.Member.Services {
 				o.View.Status.Services = append(o.View.Status.Services,
-					ferryman.ServiceStatus{Service: svc, Traits: ferryman.Traits{FenceStops: c.FenceStops}})
+					model.ServiceStatus{Service: svc, Traits: model.Traits{FenceStops: c.FenceStops}})
 			}
 		}
 		for j := range o.View.Status.Services {
@@ -179,7 +179,7 @@ func (b *Budget) checkCommits(n upgrade.Node, nodes []upgrade.Node, purpose Purp
 	if db.Durability == "" {
 		need = primary.Instance.SyncReplicas
 	}
-	report := ferryman.Report{State: c.State, View: c.View}
+	report := model.Report{State: c.State, View: c.View}
 	now, _ := report.SyncReplicas(primary, "")
 	left := now
 	if n.Primary {

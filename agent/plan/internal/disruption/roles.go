@@ -3,14 +3,14 @@ package disruption
 import (
 	"fmt"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/facts"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // admitPlaced is Admit for an engine with roles, where every set of services has a limit of one,
 // except in a wave. A service that cannot be observed is neither healthy nor down.
-func (b *Budget) admitPlaced(node ferryman.NodeID, slot string, purpose Purpose) upgrade.Gate {
+func (b *Budget) admitPlaced(node model.NodeID, slot string, purpose Purpose) upgrade.Gate {
 	c := b.c
 	p, placed := c.PlacedAt(node, slot)
 	peer := func(match func(facts.Placed) bool) (facts.Placed, bool) {
@@ -20,7 +20,7 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string, purpose Purpose)
 	mayJoin := purpose == Update && p.Traits.Grouped && (inWave || !c.IsUpdatingService(node, slot))
 	together := func(o facts.Placed) bool {
 		member, _ := c.InWave(o)
-		return mayJoin && member && o.Group != p.Group && upgrade.Room(c.State, map[ferryman.NodeID]bool{o.Node: true}, node).Open()
+		return mayJoin && member && o.Group != p.Group && upgrade.Room(c.State, map[model.NodeID]bool{o.Node: true}, node).Open()
 	}
 	starting, anyStarting := c.FirstPlaced(b.isRecovering)
 	_, roleDegraded := peer(func(o facts.Placed) bool { return o.Role == p.Role && !o.Healthy() })
@@ -47,13 +47,13 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string, purpose Purpose)
 	for _, o := range c.Placed {
 		switch host, _ := c.Node(o.Node); {
 		case o.ID == p.ID || !o.Runs() || b.mayBeCause(p, o) || together(o):
-		case o.Role != p.Role && !keepsData(o) && host.Member.Want == ferryman.WantLeaving: // p does not need it
+		case o.Role != p.Role && !keepsData(o) && host.Member.Want == model.WantLeaving: // p does not need it
 		case !o.Healthy() && p.Group != "" && o.Group == p.Group:
 			return upgrade.Closed("group", "%s, and has the only other copy of the data of node group %s%s",
 				o.Problem(), p.Group, host.Remedy())
 		case !o.Healthy():
 			return upgrade.Closed("budget", "%s%s", o.Problem(), host.Remedy())
-		case host.Member.Want == ferryman.WantMaintenance:
+		case host.Member.Want == model.WantMaintenance:
 			return upgrade.Closed("maintenance", "%s is in maintenance, and its host may be about to restart%s", o.Host, host.Remedy())
 		}
 	}
@@ -70,7 +70,7 @@ func (b *Budget) admitPlaced(node ferryman.NodeID, slot string, purpose Purpose)
 		return upgrade.Closed("group", "%s", whyNoRoom(full))
 	}
 	for _, n := range c.Serving {
-		if n.Down == "" && !n.View.HealthySince.IsZero() && !n.HealthyFor(ferryman.PartDatabase, c.Policy.MinHealthy, c.Now) {
+		if n.Down == "" && !n.View.HealthySince.IsZero() && !n.HealthyFor(model.PartDatabase, c.Policy.MinHealthy, c.Now) {
 			return upgrade.Closed("min-healthy", "%s has not yet been healthy for the required %s "+
 				"(rollout.minHealthy)", n.Name(), c.Policy.MinHealthy)
 		}
@@ -93,7 +93,7 @@ func keepsData(p facts.Placed) bool { return p.Traits.Grouped || p.Traits.Arbitr
 // deadlock: o needs p's restart, or p has failed too and is in a tier on which o depends.
 func (b *Budget) mayBeCause(p, o facts.Placed) bool {
 	c := b.c
-	rollsBack := c.Rollout(ferryman.PartDatabase).Status == ferryman.PartReverting
+	rollsBack := c.Rollout(model.PartDatabase).Status == model.PartReverting
 	dependent := !o.Traits.Grouped && !o.MayServe() || rollsBack && p.Tier == 0 && o.Status.Instance.Unobservable != ""
 	// An engine asks for the restart of an arbitrator that has lost sight of a running member.
 	unseen := p.Traits.Arbitrates && len(p.Status.Instance.Upkeep) > 0 && p.Healthy() &&
@@ -115,7 +115,7 @@ func whyNoRoom(p facts.Placed) string {
 	if d == nil || d.Disk == nil || d.Disk.Size == 0 {
 		return ""
 	}
-	need := ferryman.Bytes(64 << 20)
+	need := model.Bytes(64 << 20)
 	if d.Node != nil {
 		need = max(need, d.Node.MemoryUsed/2) // a checkpoint replaces its files one fragment at a time
 	}

@@ -4,18 +4,18 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // MinAgentRestart is the least time that a restarted agent is given to rejoin the cluster.
-const MinAgentRestart = ferryman.Duration(10 * time.Second)
+const MinAgentRestart = model.Duration(10 * time.Second)
 
 // whyUnavailable returns why n does not count as available, or "".
 func (c *Cluster) whyUnavailable(n upgrade.Node) string {
 	m := n.Member
 	switch {
-	case m.Want == ferryman.WantMaintenance:
+	case m.Want == model.WantMaintenance:
 		return "in maintenance until " + Clock(m.Maintenance.Until) + ": " + m.Maintenance.Reason
 	case !n.View.Known:
 		return "the node's agent has not sent its status to the current Raft leader yet"
@@ -45,7 +45,7 @@ func (c *Cluster) whyUnavailable(n upgrade.Node) string {
 // failedRestartHint returns advice if n became unreachable when its agent was told to restart. The
 // installed package may not run on that host.
 func (c *Cluster) failedRestartHint(n upgrade.Node) string {
-	exit := c.Steps.LastClosed(n.ID(), "", ferryman.OpExit, 0)
+	exit := c.Steps.LastClosed(n.ID(), "", model.OpExit, 0)
 	if exit == nil || n.View.Contact.After(exit.Since.Add(MinAgentRestart.Std())) {
 		return ""
 	}
@@ -56,14 +56,14 @@ func (c *Cluster) failedRestartHint(n upgrade.Node) string {
 // ExcuseLaterTiers returns nodes with those marked as healthy that are failing only in services
 // which the rollout will update after the unit n. That update may be their repair.
 func (c *Cluster) ExcuseLaterTiers(nodes []upgrade.Node, n upgrade.Node) []upgrade.Node {
-	goal, tier := c.Rollout(ferryman.PartDatabase).Goal().Target, upgrade.TierOf(c.Tiers, n)
-	later := func(s ferryman.ServiceStatus) bool {
+	goal, tier := c.Rollout(model.PartDatabase).Goal().Target, upgrade.TierOf(c.Tiers, n)
+	later := func(s model.ServiceStatus) bool {
 		return slices.Index(c.Tiers, s.Tier) > tier && !upgrade.Selects(s, goal)
 	}
 	for i, o := range nodes {
-		active := o.View.Reachable && o.Member.Want == ferryman.WantActive
+		active := o.View.Reachable && o.Member.Want == model.WantActive
 		if o.ID() != n.ID() && !o.Carried && active && c.IsFailing(o.ID()) && anyService(o, later) &&
-			!anyService(o, func(s ferryman.ServiceStatus) bool { return !s.Instance.Healthy && !later(s) }) {
+			!anyService(o, func(s model.ServiceStatus) bool { return !s.Instance.Healthy && !later(s) }) {
 			nodes = slices.Clone(nodes)
 			nodes[i].Down, nodes[i].View.HealthySince = "", c.Now.Add(-c.Policy.MinHealthy.Std())
 		}
@@ -89,7 +89,7 @@ func (c *Cluster) AwaitsFirstReport(n upgrade.Node) bool {
 // gets at least enough time to restart and to be rolled back.
 func (c *Cluster) IsOverdue(n upgrade.Node) bool {
 	limit := c.View.Limits.DeadAfter
-	if c.Updates()[n.ID()].Part == ferryman.PartAgents {
+	if c.Updates()[n.ID()].Part == model.PartAgents {
 		limit = max(limit, 2*MinAgentRestart)
 	}
 	return c.UnreachableFor(n) >= limit.Std()
@@ -97,7 +97,7 @@ func (c *Cluster) IsOverdue(n upgrade.Node) bool {
 
 // IsDead reports whether n is overdue and is neither in maintenance nor leaving.
 func (c *Cluster) IsDead(n upgrade.Node) bool {
-	return n.Member.Want == ferryman.WantActive && c.IsOverdue(n)
+	return n.Member.Want == model.WantActive && c.IsOverdue(n)
 }
 
 // Serves reports whether stopping n could take anything from the cluster. An unhealthy database
@@ -108,20 +108,20 @@ func (c *Cluster) Serves(n upgrade.Node) bool {
 }
 
 // IsLeftStopped reports whether Ferryman has stopped a service that is not running again yet.
-func (c *Cluster) IsLeftStopped(n upgrade.Node, svc ferryman.ServiceStatus) bool {
-	return (!svc.Up() || !n.View.Reachable) && n.Member.Want != ferryman.WantLeaving &&
+func (c *Cluster) IsLeftStopped(n upgrade.Node, svc model.ServiceStatus) bool {
+	return (!svc.Up() || !n.View.Reachable) && n.Member.Want != model.WantLeaving &&
 		(c.Steps.StoppedOnPurpose(n.ID(), svc, c.Now.Add(-StallAfter)) || c.Steps.StoppedByRollout(n.ID(), svc.Slot))
 }
 
 // RequestBegun reports whether a pending restart or reinit has taken the node out of service, which
 // the node's status may not show yet.
-func (c *Cluster) RequestBegun(id ferryman.NodeID) bool {
+func (c *Cluster) RequestBegun(id model.NodeID) bool {
 	r, ok := c.State.NodeRequests[id]
-	return ok && c.Steps.Ran(id, r.FirstStep, ferryman.OpDrain, ferryman.OpStop, ferryman.OpClone)
+	return ok && c.Steps.Ran(id, r.FirstStep, model.OpDrain, model.OpStop, model.OpClone)
 }
 
 // IsFailing reports whether a node has had an unhealthy service for StallAfter.
-func (c *Cluster) IsFailing(id ferryman.NodeID) bool {
+func (c *Cluster) IsFailing(id model.NodeID) bool {
 	down := c.View.Nodes[id].DownSince
 	return !down.IsZero() && c.Now.Sub(down) >= StallAfter
 }

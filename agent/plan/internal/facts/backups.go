@@ -3,19 +3,19 @@ package facts
 import (
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/layout"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // BackupWorker is a service that can run backup and restore steps.
 type BackupWorker struct {
 	upgrade.Node // as if it ran only Service
-	Service      ferryman.ServiceStatus
+	Service      model.ServiceStatus
 }
 
 // BackupTraits returns the engine's backup traits, or nil if no service has reported any.
-func (c *Cluster) BackupTraits() *ferryman.BackupTraits {
+func (c *Cluster) BackupTraits() *model.BackupTraits {
 	for _, svc := range Services(c.Serving) {
 		if svc.Backups != nil {
 			return svc.Backups
@@ -29,7 +29,7 @@ func (c *Cluster) BackupTraits() *ferryman.BackupTraits {
 // last.
 func (c *Cluster) BackupWorkers() (workers []BackupWorker) {
 	for n, svc := range Services(c.Serving) {
-		ready := n.View.Reachable && n.Suffrage != "" && n.Member.Want == ferryman.WantActive && !n.Carried
+		ready := n.View.Reachable && n.Suffrage != "" && n.Member.Want == model.WantActive && !n.Carried
 		if ready && svc.Backups != nil && !svc.Spare {
 			workers = append(workers, BackupWorker{c.Unit(*n, svc.Slot), *svc})
 		}
@@ -40,7 +40,7 @@ func (c *Cluster) BackupWorkers() (workers []BackupWorker) {
 }
 
 // BackupStepOn returns the open step in a node's backup lane, or nil.
-func (c *Cluster) BackupStepOn(node ferryman.NodeID) *ferryman.Step {
+func (c *Cluster) BackupStepOn(node model.NodeID) *model.Step {
 	for st := range c.Steps.Open() {
 		if st.Node == node && st.Op.InBackupLane() {
 			return st
@@ -58,13 +58,13 @@ func (c *Cluster) RunsMixedVersions() bool {
 			versions[svc.Launched.Version] = true
 		}
 	}
-	return len(versions) > 1 || c.AnyUpdating(ferryman.PartDatabase)
+	return len(versions) > 1 || c.AnyUpdating(model.PartDatabase)
 }
 
 // RestoredDatabaseIsStuck reports whether a restored database has failed to start for so long that
 // the restore must stop holding up other work. A rollout of other parameters may be the remedy.
 func (c *Cluster) RestoredDatabaseIsStuck() bool {
 	r := c.State.Restore
-	return r.In(ferryman.RestoreStarting) &&
+	return r.In(model.RestoreStarting) &&
 		c.Elapsed(Later(r.Since, c.View.Nodes[r.Node].Moved)) >= c.Policy.SwitchoverTimeout.Std()
 }

@@ -10,18 +10,18 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/layout"
 	"ferryman/agent/plan/internal/steplog"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // Cluster is the input of one planning pass. It must not be modified.
 type Cluster struct {
-	State  ferryman.State
-	View   ferryman.View
+	State  model.State
+	View   model.View
 	Now    time.Time
-	Policy ferryman.Policy
+	Policy model.Policy
 	Steps  steplog.Log
 
 	Nodes   []upgrade.Node // all members, sorted by name
@@ -38,15 +38,15 @@ type Cluster struct {
 	Tiers []string
 	// Roles is empty unless the engine's services are placed in a topology. Placed then lists
 	// them, by role and ID.
-	Roles  []ferryman.RoleTraits
+	Roles  []model.RoleTraits
 	Placed []Placed
 	// Unplaced are the other services on hosts that are ready, and Spares those that can be placed.
 	Unplaced []Placed
-	Spares   []ferryman.Placement
+	Spares   []model.Placement
 }
 
 // New derives the facts for one planning pass.
-func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
+func New(s model.State, v model.View, now time.Time) *Cluster {
 	c := &Cluster{State: s, View: v, Now: now, Policy: s.Policy()}
 	c.Steps = steplog.Of(&c.State)
 	if s.Accepted != nil {
@@ -82,7 +82,7 @@ func New(s ferryman.State, v ferryman.View, now time.Time) *Cluster {
 		return cmp.Or(cmp.Compare(a.Name(), b.Name()), cmp.Compare(a.ID(), b.ID()))
 	})
 	c.Staying = filter(c.Nodes, func(n *upgrade.Node) bool {
-		return n.Member.Want != ferryman.WantLeaving
+		return n.Member.Want != model.WantLeaving
 	})
 	c.Serving = filter(c.Staying, func(n *upgrade.Node) bool {
 		return !n.Member.Witness && len(n.Member.Services) > 0
@@ -111,7 +111,7 @@ func Tally[T any](items []T, match func(T) bool) (count int) {
 }
 
 // Node returns the member with the given ID.
-func (c *Cluster) Node(id ferryman.NodeID) (upgrade.Node, bool) {
+func (c *Cluster) Node(id model.NodeID) (upgrade.Node, bool) {
 	for i := range c.Nodes {
 		if c.Nodes[i].Member.ID == id {
 			return c.Nodes[i], true
@@ -121,7 +121,7 @@ func (c *Cluster) Node(id ferryman.NodeID) (upgrade.Node, bool) {
 }
 
 // Name returns a member's name, or its ID if it is not a member.
-func (c *Cluster) Name(id ferryman.NodeID) string {
+func (c *Cluster) Name(id model.NodeID) string {
 	return cmp.Or(c.State.Members[id].Name, string(id))
 }
 
@@ -138,7 +138,7 @@ func (c *Cluster) Unit(n upgrade.Node, service string) upgrade.Node {
 }
 
 // Updates returns the node updates that a rollout has in progress.
-func (c *Cluster) Updates() map[ferryman.NodeID]ferryman.Passage {
+func (c *Cluster) Updates() map[model.NodeID]model.Passage {
 	if !c.State.Rollout.Open() {
 		return nil
 	}
@@ -146,19 +146,19 @@ func (c *Cluster) Updates() map[ferryman.NodeID]ferryman.Passage {
 }
 
 // IsUpdating reports whether a rollout is updating the node.
-func (c *Cluster) IsUpdating(id ferryman.NodeID) bool {
+func (c *Cluster) IsUpdating(id model.NodeID) bool {
 	_, ok := c.Updates()[id]
 	return ok
 }
 
 // IsUpdatingService reports whether a rollout is updating the given service.
-func (c *Cluster) IsUpdatingService(id ferryman.NodeID, slot string) bool {
+func (c *Cluster) IsUpdatingService(id model.NodeID, slot string) bool {
 	update := c.Updates()[id]
-	return update.Part == ferryman.PartDatabase && (update.Service == "" || update.Service == slot)
+	return update.Part == model.PartDatabase && (update.Service == "" || update.Service == slot)
 }
 
 // AnyUpdating reports whether a rollout is updating the given part on any node.
-func (c *Cluster) AnyUpdating(part ferryman.Part) bool {
+func (c *Cluster) AnyUpdating(part model.Part) bool {
 	return slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool { return c.Updates()[n.ID()].Part == part })
 }
 

@@ -6,16 +6,16 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/internal/election"
+	"ferryman/model"
 )
 
 // This file describes the writes that a new primary lacks. Every description contains the word
 // MISSING, on which users' alerts rely.
 
 // DataLoss describes the writes that are or may be lost if winner is promoted, or returns "".
-func (e Election) DataLoss(winner ferryman.NodeID) string {
-	i := slices.IndexFunc(e.Answers, func(h ferryman.Held) bool { return h.Node == winner })
+func (e Election) DataLoss(winner model.NodeID) string {
+	i := slices.IndexFunc(e.Answers, func(h model.Held) bool { return h.Node == winner })
 	h := e.Answers[i]
 	var recorded string
 	if w := e.c.State.Written; e.c.IsAhead(instanceAt(w.Place()), answered(h)) {
@@ -32,12 +32,12 @@ func (e Election) DataLoss(winner ferryman.NodeID) string {
 
 // KeepsAcknowledgedWrites returns a statement that winner has every acknowledged write, if required
 // durability proves that, or else "". What the old primary wrote beyond winner is then no loss.
-func (e Election) KeepsAcknowledgedWrites(winner ferryman.NodeID) string {
+func (e Election) KeepsAcknowledgedWrites(winner model.NodeID) string {
 	c := e.c
-	h := e.Answers[slices.IndexFunc(e.Answers, func(h ferryman.Held) bool { return h.Node == winner })]
+	h := e.Answers[slices.IndexFunc(e.Answers, func(h model.Held) bool { return h.Node == winner })]
 	at, lastSeen := c.position(answered(h)), Later(c.State.Written.At, c.View.Written.At)
 	// A replica that has restarted may have come back with less than it confirmed.
-	witnesses := Tally(e.Answers, func(o ferryman.Held) bool {
+	witnesses := Tally(e.Answers, func(o model.Held) bool {
 		start := c.Steps.Starts(o.Node, e.f.Slot).Last()
 		return slices.Contains(c.State.Holders(), o.Node) && len(o.Blockers) == 0 && o.History == h.History &&
 			o.Position <= h.Position && (start == nil || start.Since.Before(lastSeen))
@@ -51,29 +51,29 @@ func (e Election) KeepsAcknowledgedWrites(winner ferryman.NodeID) string {
 }
 
 func acknowledgedWritesKept(history string) string {
-	return "every synchronous commit on " + ferryman.HistoryText(history) + " is on the new primary"
+	return "every synchronous commit on " + model.HistoryText(history) + " is on the new primary"
 }
 
 // KeptAcknowledgedWrites reports whether the failover to an epoch recorded the statement of
 // KeepsAcknowledgedWrites for a history. Without that event, a loss is assumed to be possible.
 func (c *Cluster) KeptAcknowledgedWrites(epoch uint64, history string) bool {
-	return slices.ContainsFunc(c.State.Events, func(e ferryman.Event) bool {
-		return e.Code == ferryman.EventPrimaryChosen && e.Epoch == epoch && strings.HasSuffix(e.Text, acknowledgedWritesKept(history))
+	return slices.ContainsFunc(c.State.Events, func(e model.Event) bool {
+		return e.Code == model.EventPrimaryChosen && e.Epoch == epoch && strings.HasSuffix(e.Text, acknowledgedWritesKept(history))
 	})
 }
 
 // ObservedLoss describes the writes that the leader saw on the primary and that a successor at the
 // given place lacks, or returns "".
-func (c *Cluster) ObservedLoss(at ferryman.Place) string { return c.lossSince(c.View.Written, at) }
+func (c *Cluster) ObservedLoss(at model.Place) string { return c.lossSince(c.View.Written, at) }
 
-func (c *Cluster) lossSince(w ferryman.Written, at ferryman.Place) string {
+func (c *Cluster) lossSince(w model.Written, at model.Place) string {
 	if w.Epoch == 0 || w.Epoch != c.State.Primary.Epoch || w.History == at.History && w.Position <= at.Position {
 		return ""
 	}
 	lost := fmt.Sprintf("the writes that %s made up to %s", c.PrimaryName(), w.Place())
 	if w.History == at.History {
 		lost = fmt.Sprintf("%s that %s wrote after %s",
-			ferryman.DistanceText(at.History, w.Position-at.Position), c.PrimaryName(), at)
+			model.DistanceText(at.History, w.Position-at.Position), c.PrimaryName(), at)
 	}
 	return fmt.Sprintf("data loss: %s (last seen at %s) are MISSING on the new primary; "+
 		"any that %s still has will be preserved on its host when it rejoins", lost, Clock(w.At), c.PrimaryName())
@@ -87,19 +87,19 @@ func (c *Cluster) UnknownLoss() string {
 }
 
 // unreplicatedWrites describes what the old primary reported beyond h in the same history.
-func (e Election) unreplicatedWrites(h ferryman.Held) string {
+func (e Election) unreplicatedWrites(h model.Held) string {
 	for _, old := range e.Answers {
 		if old.Node == e.f.From && len(old.Blockers) == 0 && old.History == h.History && old.Position > h.Position {
 			return fmt.Sprintf("data loss: %s that %s wrote after %s are MISSING on the new primary; "+
 				"they will be preserved on its host when the old primary rejoins",
-				ferryman.DistanceText(h.History, old.Position-h.Position), e.c.Name(old.Node), h.Place())
+				model.DistanceText(h.History, old.Position-h.Position), e.c.Name(old.Node), h.Place())
 		}
 	}
 	return ""
 }
 
 // writesOnPassedOverReplica describes what a replica that is never promoted has beyond h.
-func (e Election) writesOnPassedOverReplica(h ferryman.Held) string {
+func (e Election) writesOnPassedOverReplica(h model.Held) string {
 	for _, other := range e.Answers {
 		if !e.c.State.Settings(other.Node).Promotable() && e.c.IsAhead(answered(other), answered(h)) {
 			return "data loss: writes that reached only " + e.c.Name(other.Node) +
@@ -111,13 +111,13 @@ func (e Election) writesOnPassedOverReplica(h ferryman.Held) string {
 
 // unobservedWrites describes a possible loss if this leader was elected after the primary failed.
 // The answers rule a loss out if they include the old primary's, or enough synchronous replicas.
-func (e Election) unobservedWrites(h ferryman.Held) string {
+func (e Election) unobservedWrites(h model.Held) string {
 	c := e.c
 	if c.View.Written.Epoch == c.State.Primary.Epoch {
 		return ""
 	}
-	mostAdvanced := !slices.ContainsFunc(e.Answers, func(o ferryman.Held) bool { return c.IsAhead(answered(o), answered(h)) })
-	primaryAnswered := slices.ContainsFunc(e.Answers, func(o ferryman.Held) bool {
+	mostAdvanced := !slices.ContainsFunc(e.Answers, func(o model.Held) bool { return c.IsAhead(answered(o), answered(h)) })
+	primaryAnswered := slices.ContainsFunc(e.Answers, func(o model.Held) bool {
 		return o.Node == c.State.Primary.Node && !c.IsAhead(answered(h), answered(o))
 	})
 	synchronous := Tally(c.State.Holders(), e.hasAnswered)

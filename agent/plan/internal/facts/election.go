@@ -6,9 +6,9 @@ import (
 	"math"
 	"slices"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/election"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -16,9 +16,9 @@ import (
 // old primary was fenced.
 type Election struct {
 	c *Cluster
-	f *ferryman.Failover
+	f *model.Failover
 	// Answers has the newest answer of each node, the most advanced first.
-	Answers []ferryman.Held
+	Answers []model.Held
 }
 
 // Election returns the election of the failover in progress.
@@ -27,12 +27,12 @@ func (c *Cluster) Election() Election {
 }
 
 // answered returns an answer as an instance, for comparisons.
-func answered(h ferryman.Held) ferryman.Instance {
-	return ferryman.Instance{Initialised: h.History != "", History: h.History, Position: h.Position}
+func answered(h model.Held) model.Instance {
+	return model.Instance{Initialised: h.History != "", History: h.History, Position: h.Position}
 }
 
-func (e Election) hasAnswered(id ferryman.NodeID) bool {
-	return slices.ContainsFunc(e.Answers, func(h ferryman.Held) bool { return h.Node == id })
+func (e Election) hasAnswered(id model.NodeID) bool {
+	return slices.ContainsFunc(e.Answers, func(h model.Held) bool { return h.Node == id })
 }
 
 // Verdict returns the node to promote, or why there is none.
@@ -64,14 +64,14 @@ func (e Election) Verdict() election.Verdict {
 }
 
 // contender returns n, whose answer is h, as a node of the election.
-func (e Election) contender(n upgrade.Node, h ferryman.Held) election.Node {
+func (e Election) contender(n upgrade.Node, h model.Held) election.Node {
 	c := e.c
 	in, live := c.LiveInstance(n)
 	node := c.contender(n, answered(h))
 	if h.Rank == 3 {
 		node.Order = math.MaxInt
 	}
-	node.Candidate = n.Member.Want != ferryman.WantMaintenance && !n.Member.Lost
+	node.Candidate = n.Member.Want != model.WantMaintenance && !n.Member.Lost
 	node.Ineligible, node.Inconclusive, node.Failed = e.objection(n, h), e.whyInconclusive(h, in), n.Primary
 	node.Replicates = live && !n.Primary && h.Rank > 0 && len(h.Blockers) == 0 && (node.Excluded || !in.Diverged)
 	// State.CannotReplace decides whether the extra writes of a broken node may be given up.
@@ -87,7 +87,7 @@ func (e Election) contender(n upgrade.Node, h ferryman.Held) election.Node {
 }
 
 // objection returns why n, whose answer is h, must not be promoted, or "".
-func (e Election) objection(n upgrade.Node, h ferryman.Held) string {
+func (e Election) objection(n upgrade.Node, h model.Held) string {
 	objection := cmp.Or(
 		e.c.State.CannotReplace(h.Node),
 		e.promotedByHand(h),
@@ -104,7 +104,7 @@ func (e Election) objection(n upgrade.Node, h ferryman.Held) string {
 
 // promotedByHand objects to a replica that is on a history on which it was fenced as a stray
 // primary. An operator who wants its data has to name it.
-func (e Election) promotedByHand(h ferryman.Held) string {
+func (e Election) promotedByHand(h model.Held) string {
 	if h.Node == e.f.From || h.Node == e.f.To || h.History == "" || e.c.State.Order(h.History) > 0 {
 		return ""
 	}
@@ -112,17 +112,17 @@ func (e Election) promotedByHand(h ferryman.Held) string {
 		return ""
 	}
 	return fmt.Sprintf("%s has diverged: its data are from %s, which no primary of this cluster created",
-		e.c.Name(h.Node), ferryman.HistoryText(h.History))
+		e.c.Name(h.Node), model.HistoryText(h.History))
 }
 
 // regressedSinceAnswer objects to a node that crashed after it answered and came up with less.
-func (e Election) regressedSinceAnswer(n upgrade.Node, h ferryman.Held) string {
+func (e Election) regressedSinceAnswer(n upgrade.Node, h model.Held) string {
 	in, live := e.c.LiveInstance(n)
 	if !live || !e.c.IsAhead(answered(h), in) {
 		return ""
 	}
 	started := e.c.Steps.StartID(h.Node, e.f.Slot)
-	for _, st := range e.c.Steps.Attempts(h.Node, e.f.Slot, ferryman.OpPreflight, e.f.Survey) {
+	for _, st := range e.c.Steps.Attempts(h.Node, e.f.Slot, model.OpPreflight, e.f.Survey) {
 		if st.Args.Alone && st.Outcome.Done() && st.ID >= started {
 			return ""
 		}
@@ -133,13 +133,13 @@ func (e Election) regressedSinceAnswer(n upgrade.Node, h ferryman.Held) string {
 }
 
 // whyInconclusive returns why the answer h does not show which writes in has confirmed, or "".
-func (e Election) whyInconclusive(h ferryman.Held, in ferryman.Instance) string {
+func (e Election) whyInconclusive(h model.Held, in model.Instance) string {
 	switch name := e.c.Name(h.Node); {
 	case in.Initialised && h.History == "" && len(h.Blockers) > 0:
 		return name + " may have acknowledged writes and cannot report its replication position yet: " + h.Blockers[0]
 	case in.Initialised && h.History != "" && h.Rank == 0 && e.c.State.Order(h.History) == 0:
 		return fmt.Sprintf("%s may have acknowledged writes, but has diverged: its data are from %s, "+
-			"which no primary of this cluster created", name, ferryman.HistoryText(h.History))
+			"which no primary of this cluster created", name, model.HistoryText(h.History))
 	}
 	return ""
 }
@@ -148,7 +148,7 @@ func (e Election) whyInconclusive(h ferryman.Held, in ferryman.Instance) string 
 // A dead one may then have been removed although the others lack the writes that it confirmed.
 func (e Election) lastOfLeavingReplicas(n upgrade.Node) string {
 	s := &e.c.State
-	stays := func(id ferryman.NodeID) bool { return s.Members[id].Want != ferryman.WantLeaving }
+	stays := func(id model.NodeID) bool { return s.Members[id].Want != model.WantLeaving }
 	if e.f.By != "" || n.ID() == e.f.From || s.Required() == 0 || slices.ContainsFunc(s.Holders(), stays) {
 		return ""
 	}
@@ -157,14 +157,14 @@ func (e Election) lastOfLeavingReplicas(n upgrade.Node) string {
 
 // beforePromotionPoint objects if h reports the newest history without having reached its start,
 // and another node is further along in the parent history. Naming a node overrides this.
-func (e Election) beforePromotionPoint(h ferryman.Held) string {
+func (e Election) beforePromotionPoint(h model.Held) string {
 	if e.f.To != "" || e.c.Steps.EffectiveHistory(h.History, h.Position) == h.History {
 		return ""
 	}
 	for _, other := range e.Answers {
 		if len(other.Blockers) == 0 && e.c.IsAhead(answered(other), answered(h)) {
 			return fmt.Sprintf("replica %s has not caught up to the point where %s began, and node %s has more data",
-				e.c.Name(h.Node), ferryman.HistoryText(h.History), e.c.Name(other.Node))
+				e.c.Name(h.Node), model.HistoryText(h.History), e.c.Name(other.Node))
 		}
 	}
 	return ""
@@ -172,7 +172,7 @@ func (e Election) beforePromotionPoint(h ferryman.Held) string {
 
 // behindUnansweredReplica objects to the old primary, which may have restarted with less than it
 // acknowledged, while a replica that is seen to be ahead of it has yet to answer.
-func (e Election) behindUnansweredReplica(h ferryman.Held) string {
+func (e Election) behindUnansweredReplica(h model.Held) string {
 	if h.Node != e.f.From || e.f.By != "" {
 		return ""
 	}
@@ -190,9 +190,9 @@ func (e Election) behindUnansweredReplica(h ferryman.Held) string {
 
 // AwaitsPreferredNode reports whether a running node that would win a tie with best has yet to
 // answer.
-func (e Election) AwaitsPreferredNode(best ferryman.NodeID) bool {
+func (e Election) AwaitsPreferredNode(best model.NodeID) bool {
 	winner, _ := e.c.Node(best)
-	chosen := e.c.contender(winner, ferryman.Instance{})
+	chosen := e.c.contender(winner, model.Instance{})
 	return slices.ContainsFunc(e.c.Serving, func(n upgrade.Node) bool {
 		_, live := e.c.LiveInstance(n)
 		return live && !n.Primary && n.Settings.Promotable() && !e.hasAnswered(n.ID()) &&
@@ -202,11 +202,11 @@ func (e Election) AwaitsPreferredNode(best ferryman.NodeID) bool {
 
 // MayBeAheadOfAnswers reports whether in is ahead of every answer so far, or is on an unrecorded
 // history, which the primary may have started just before it was lost.
-func (e Election) MayBeAheadOfAnswers(in ferryman.Instance) bool {
+func (e Election) MayBeAheadOfAnswers(in model.Instance) bool {
 	if in.History != "" && e.c.State.Order(in.History) == 0 {
 		return true
 	}
-	return !slices.ContainsFunc(e.Answers, func(h ferryman.Held) bool {
+	return !slices.ContainsFunc(e.Answers, func(h model.Held) bool {
 		return !e.c.IsAhead(in, instanceAt(h.Place()))
 	})
 }
@@ -256,7 +256,7 @@ func (c *Cluster) WhyNoFailoverCandidate() string {
 
 func (c *Cluster) rehearsedElection() Election {
 	primary := c.State.Primary
-	var answers []ferryman.Step
+	var answers []model.Step
 	for _, n := range c.Nodes {
 		in, live := c.LiveInstance(n)
 		svc := c.ServiceOn(n)
@@ -265,20 +265,20 @@ func (c *Cluster) rehearsedElection() Election {
 		if !fromSession && !fromDisk || n.Member.Lost || n.Suffrage == "" {
 			continue
 		}
-		result := ferryman.Result{History: in.History, Position: in.Position}
+		result := model.Result{History: in.History, Position: in.Position}
 		if !in.Initialised {
 			result.Blockers = []string{"it has no data"}
 		}
-		answers = append(answers, ferryman.Step{
-			Op: ferryman.OpPreflight, Node: n.ID(), Service: primary.Slot,
-			Args:    ferryman.Args{Alone: true},
-			Outcome: &ferryman.Outcome{Status: ferryman.StatusDone, Result: result},
+		answers = append(answers, model.Step{
+			Op: model.OpPreflight, Node: n.ID(), Service: primary.Slot,
+			Args:    model.Args{Alone: true},
+			Outcome: &model.Outcome{Status: model.StatusDone, Result: result},
 		})
 	}
 	first := c.State.LastStep + 1
 	trial := *c
 	trial.State = steplog.WithCompleted(c.State, answers)
-	trial.State.Failover = &ferryman.Failover{
+	trial.State.Failover = &model.Failover{
 		From: primary.Node, Slot: primary.Slot, Proof: "assumed", FirstStep: first, Survey: first,
 	}
 	trial.Steps = steplog.Of(&trial.State)

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/election"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -21,11 +21,11 @@ const ReportGrace = 5 * time.Second
 const SurveyPatience = 2 * time.Second
 
 // instanceAt returns an instance that has data up to a place, for comparisons.
-func instanceAt(at ferryman.Place) ferryman.Instance {
-	return ferryman.Instance{Initialised: true, History: at.History, Position: at.Position}
+func instanceAt(at model.Place) model.Instance {
+	return model.Instance{Initialised: true, History: at.History, Position: at.Position}
 }
 
-func (c *Cluster) position(in ferryman.Instance) election.Position {
+func (c *Cluster) position(in model.Instance) election.Position {
 	history := c.Steps.EffectiveHistory(in.History, in.Position)
 	at := election.Position{HasData: in.Initialised, History: history, Offset: in.Position,
 		Order: c.State.Order(history), Renumbered: c.Steps.RenumberedSince(history)}
@@ -38,7 +38,7 @@ func (c *Cluster) position(in ferryman.Instance) election.Position {
 // mayBeFromLostPromotion reports whether the unrecorded history of in may have been begun by a
 // promotion that reported no result: its node has written on that history, or is the primary and
 // has lost it in a crash. A history on which a node was fenced was begun by hand.
-func (c *Cluster) mayBeFromLostPromotion(in ferryman.Instance) bool {
+func (c *Cluster) mayBeFromLostPromotion(in model.Instance) bool {
 	own := c.PrimaryService().Instance
 	explained := c.Steps.LastPromotionFailed(c.State.Primary.Node) && c.State.Order(own.History) > 0 && in.Position > own.Position
 	if last := c.Steps.LastPromotion(); last != nil && !last.Outcome.Done() && in.Position > last.Args.Position {
@@ -52,24 +52,24 @@ func (c *Cluster) mayBeFromLostPromotion(in ferryman.Instance) bool {
 }
 
 // IsAhead reports whether a has more than b of what this cluster's primaries wrote.
-func (c *Cluster) IsAhead(a, b ferryman.Instance) bool { return c.position(a).Ahead(c.position(b)) }
+func (c *Cluster) IsAhead(a, b model.Instance) bool { return c.position(a).Ahead(c.position(b)) }
 
 // ServiceOn returns the last reported status of the replicated service on n.
-func (c *Cluster) ServiceOn(n upgrade.Node) ferryman.ServiceStatus {
+func (c *Cluster) ServiceOn(n upgrade.Node) model.ServiceStatus {
 	svc, _ := n.View.Status.Service(c.State.Primary.Slot)
 	return svc
 }
 
 // LiveInstance returns the last reported instance of the replicated service on n. live is true if
 // the report is current: n is reachable, and the instance is running and has loaded its data.
-func (c *Cluster) LiveInstance(n upgrade.Node) (in ferryman.Instance, live bool) {
+func (c *Cluster) LiveInstance(n upgrade.Node) (in model.Instance, live bool) {
 	svc, ok := n.View.Status.Service(c.State.Primary.Slot)
 	return svc.Instance, ok && n.View.Reachable && svc.Instance.Running && !IsLoading(svc.Instance)
 }
 
 // PrimaryInstance returns the primary's instance with the highest position that it is known to have
 // reached. Unproven data count, so that a primary does not yield to a replica that lacks them.
-func (c *Cluster) PrimaryInstance() ferryman.Instance {
+func (c *Cluster) PrimaryInstance() model.Instance {
 	in := c.PrimaryService().Instance
 	in.Position += uint64(in.Unproven)
 	in.Position = c.Steps.ProvenPosition(c.State.Primary.Node, in)
@@ -87,14 +87,14 @@ func (c *Cluster) IsAheadOfPrimary(n upgrade.Node) bool {
 }
 
 // AnyReplicaAheadOf reports whether a replica was last known to have data beyond a place.
-func (c *Cluster) AnyReplicaAheadOf(at ferryman.Place) bool {
+func (c *Cluster) AnyReplicaAheadOf(at model.Place) bool {
 	return slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 		return !n.Primary && !n.Member.Lost && c.IsAhead(c.ServiceOn(n).Instance, instanceAt(at))
 	})
 }
 
 // contender returns n as a node of an election, at the position of in.
-func (c *Cluster) contender(n upgrade.Node, in ferryman.Instance) election.Node {
+func (c *Cluster) contender(n upgrade.Node, in model.Instance) election.Node {
 	svc := c.ServiceOn(n)
 	_, live := c.LiveInstance(n)
 	e := election.NewNode(n.Member, n.Settings, svc)
@@ -102,7 +102,7 @@ func (c *Cluster) contender(n upgrade.Node, in ferryman.Instance) election.Node 
 	e.Synchronous = slices.Contains(c.State.Holders(), n.ID())
 	e.Stopped, e.Updating, e.Leader = !live, n.Carried, n.Leader
 	if r := c.State.Rollout; r.Open() { // its promotion would rule out a rollback
-		part := r.Parts[ferryman.PartDatabase]
+		part := r.Parts[model.PartDatabase]
 		e.WrongVersion = svc.Selected.Version == part.To.Target.Version && c.State.NoReturn(part)
 	}
 	return e
@@ -116,7 +116,7 @@ func (c *Cluster) reached() (all []election.Position) {
 	// The very last position can lie inside a WAL record that an ordinary crash left unfinished.
 	seen := c.View.Written
 	seen.Position = seen.Previous
-	for _, w := range []ferryman.Written{c.State.Written, seen} {
+	for _, w := range []model.Written{c.State.Written, seen} {
 		if w.Epoch == c.State.Primary.Epoch {
 			all = append(all, c.position(instanceAt(w.Place())))
 		}
@@ -131,7 +131,7 @@ func (c *Cluster) reached() (all []election.Position) {
 
 // compareWithReplicas holds an election between the running replicas and holder, which has the data
 // of the read-only primary up to own. Unless those are intact, they may have regressed.
-func (c *Cluster) compareWithReplicas(holder ferryman.NodeID, own ferryman.Instance, intact bool) election.Verdict {
+func (c *Cluster) compareWithReplicas(holder model.NodeID, own model.Instance, intact bool) election.Verdict {
 	var e election.Evidence
 	// The failover that chose the primary has already judged the nodes that it passed over.
 	judged := c.State.Primary.History == "" && !c.Steps.PrimaryRestartedInEpoch()
@@ -168,7 +168,7 @@ func (c *Cluster) compareWithReplicas(holder ferryman.NodeID, own ferryman.Insta
 // made writable. A primary that was fenced and has kept running cannot have lost data.
 func (c *Cluster) ComparePrimary() election.Verdict {
 	in := c.PrimaryInstance()
-	return c.compareWithReplicas(c.State.Primary.Node, in, in.Fenced && in.Role == ferryman.RolePrimary)
+	return c.compareWithReplicas(c.State.Primary.Node, in, in.Fenced && in.Role == model.RolePrimary)
 }
 
 // PrimaryMayReopen reports whether no replica has or may have data that the primary must wait for.
@@ -194,14 +194,14 @@ func (c *Cluster) electionPolicy() election.Policy {
 
 // prefersAvailability reports whether writes are meant to go on without absent replicas.
 func (c *Cluster) prefersAvailability() bool {
-	return c.State.Accepted != nil && c.State.Accepted.Document.Database.Durability == ferryman.DurabilityPreferred
+	return c.State.Accepted != nil && c.State.Accepted.Document.Database.Durability == model.DurabilityPreferred
 }
 
 // requiresDurability reports whether durability is required and the engine can provide it. Any node
 // can tell, because a new leader may never have heard from the primary.
 func (c *Cluster) requiresDurability() bool {
 	return c.State.Accepted != nil && c.State.Accepted.Document.Database.Guarantees() > 0 &&
-		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool { return c.ServiceOn(n).Traits.Can(ferryman.OpSync) })
+		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool { return c.ServiceOn(n).Traits.Can(model.OpSync) })
 }
 
 // ExpectedReplica returns the name of a member that has not reported its position and is likely to
@@ -235,7 +235,7 @@ func (c *Cluster) AbsentReplicaAhead() (upgrade.Node, bool) {
 		if at, ok := c.Steps.FencedAt(n.ID(), c.State.Primary.Slot); ok && in.History == "" && n.View.Reachable {
 			in.History, in.Position = at.History, at.Position
 		}
-		justSilent := !n.View.Reachable && in.Running && in.Role == ferryman.RoleReplica &&
+		justSilent := !n.View.Reachable && in.Running && in.Role == model.RoleReplica &&
 			c.UnreachableFor(n) < SurveyPatience
 		if (justSilent || c.startsBesideRestartedPrimary(n)) && in.History != "" && c.IsAhead(in, c.PrimaryInstance()) {
 			return n, true
@@ -254,7 +254,7 @@ func (c *Cluster) startsBesideRestartedPrimary(n upgrade.Node) bool {
 // IsUpdateRunning reports whether a rollout is updating n's database and will start it. That can
 // take minutes.
 func (c *Cluster) IsUpdateRunning(n upgrade.Node) bool {
-	return c.Updates()[n.ID()].Part == ferryman.PartDatabase && !c.Rollout(ferryman.PartDatabase).HoldsUpdates()
+	return c.Updates()[n.ID()].Part == model.PartDatabase && !c.Rollout(model.PartDatabase).HoldsUpdates()
 }
 
 // outSince returns since when n's database has been unable to report its position. A replica is

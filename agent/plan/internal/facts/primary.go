@@ -4,13 +4,13 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/internal/operation"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // PrimaryService returns the last reported status of the recorded primary's service.
-func (c *Cluster) PrimaryService() ferryman.ServiceStatus {
+func (c *Cluster) PrimaryService() model.ServiceStatus {
 	svc, _ := c.View.Nodes[c.State.Primary.Node].Status.Service(c.State.Primary.Slot)
 	return svc
 }
@@ -64,7 +64,7 @@ func (c *Cluster) RoleChangeBeforeUpdates() string {
 		svc := c.ServiceOn(n)
 		restarts, _ := c.CrashLoop(n.ID(), svc)
 		hasData := n.View.Reachable && svc.Instance.Initialised || !n.View.Reachable && n.Primary
-		cannotStart := !svc.Up() && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, ferryman.OpStart) &&
+		cannotStart := !svc.Up() && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, model.OpStart) &&
 			c.Elapsed(n.View.DownSince) >= StallAfter
 		return hasData && restarts < MaxAttempts && !cannotStart
 	}
@@ -81,7 +81,7 @@ func (c *Cluster) HasOnlyDatabase(n upgrade.Node) bool {
 
 // AutomaticFailover reports whether the desired state asks for automatic failover.
 func (c *Cluster) AutomaticFailover() bool {
-	return c.SinglePrimary && c.State.FailoverMode() == ferryman.FailoverAutomatic
+	return c.SinglePrimary && c.State.FailoverMode() == model.FailoverAutomatic
 }
 
 // LeaseEnforced reports whether the primary is fenced when its lease expires.
@@ -90,7 +90,7 @@ func (c *Cluster) LeaseEnforced() bool {
 }
 
 // LeaseTTL returns the lease length in the desired state, which must have been accepted.
-func (c *Cluster) LeaseTTL() ferryman.Duration {
+func (c *Cluster) LeaseTTL() model.Duration {
 	return c.State.Accepted.Document.WithDefaults().Database.Failover.LeaseTTL
 }
 
@@ -104,9 +104,9 @@ func (c *Cluster) LeaseLengthStableFor() time.Duration {
 
 // MayBeServing reports whether an instance is alive, cannot be queried, and is not known to be
 // read-only.
-func MayBeServing(in ferryman.Instance) bool {
+func MayBeServing(in model.Instance) bool {
 	return in.Running && in.Unobservable != "" &&
-		(in.Writable || in.Role != ferryman.RoleReplica && !in.Fenced)
+		(in.Writable || in.Role != model.RoleReplica && !in.Fenced)
 }
 
 // StrayPrimary returns a replica that was promoted by hand and still accepts writes, or has only
@@ -118,12 +118,12 @@ func (c *Cluster) StrayPrimary() (upgrade.Node, bool) {
 		}
 		in := c.ServiceOn(n).Instance
 		// A failover can outrun the timeout of the old primary's last status call.
-		if kill := c.Steps.Attempts(n.ID(), c.State.Primary.Slot, ferryman.OpFence, 0).Last(); kill != nil &&
+		if kill := c.Steps.Attempts(n.ID(), c.State.Primary.Slot, model.OpFence, 0).Last(); kill != nil &&
 			kill.Args.Kill && !kill.Since.After(c.State.Primary.Since) && !n.View.Contact.After(kill.Since) {
 			continue
 		}
-		fencing := c.Steps.AnyOpen(func(st *ferryman.Step) bool {
-			return st.Op == ferryman.OpFence && st.Node == n.ID() && !st.Args.Kill && c.Elapsed(st.Since) < ReportGrace
+		fencing := c.Steps.AnyOpen(func(st *model.Step) bool {
+			return st.Op == model.OpFence && st.Node == n.ID() && !st.Args.Kill && c.Elapsed(st.Since) < ReportGrace
 		})
 		own := c.PrimaryService().Instance // its report can be the first to show the promotion
 		unreported := own.Streaming && own.Following == c.ServiceOn(n).Address && own.History != in.History
@@ -136,7 +136,7 @@ func (c *Cluster) StrayPrimary() (upgrade.Node, bool) {
 
 // WasFencedBySwitchover reports whether a node is the old primary of a committed switchover. A
 // report that it is writable is then older than its fence.
-func (c *Cluster) WasFencedBySwitchover(id ferryman.NodeID) bool {
+func (c *Cluster) WasFencedBySwitchover(id model.NodeID) bool {
 	sw := c.State.Switchover
 	return sw != nil && sw.Committed && sw.From == id
 }
@@ -149,7 +149,7 @@ func (c *Cluster) PrimaryFollowsStray() bool {
 	return own.Running && own.History != "" && c.State.Order(own.History) == 0 &&
 		slices.ContainsFunc(c.Nodes, func(n upgrade.Node) bool {
 			in, live := c.LiveInstance(n)
-			confirms := live && in.Role == ferryman.RolePrimary && in.History == own.History
+			confirms := live && in.Role == model.RolePrimary && in.History == own.History
 			return !n.Primary && own.Following == c.ServiceOn(n).Address && (own.Streaming || confirms)
 		})
 }

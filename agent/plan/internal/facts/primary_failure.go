@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -33,7 +33,7 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	switch {
 	case in.Writable && in.Refuses != "" && len(c.Steps.AbortedFences(c.Now.Add(-downtime))) >= 2:
 		return "the primary is rejecting writes, and switchovers keep failing: " + in.Refuses
-	case MayBeServing(in), c.primaryIsComingUp(n, ferryman.OpPromote):
+	case MayBeServing(in), c.primaryIsComingUp(n, model.OpPromote):
 		return ""
 	case c.isMakingProgress(n) && !in.Writable && (IsLoading(in) || !in.Running):
 		if name := c.completeReplica(); name != "" && downtime >= lease {
@@ -52,18 +52,18 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 	}
 	// An update that has broken the primary is rolled back first, which resets its FirstStep.
 	failed, update := c.Steps.FailedPromotions(), c.Updates()[n.ID()]
-	count := Tally(failed, func(st ferryman.Step) bool { return st.ID >= update.FirstStep })
-	if count >= 2*MaxAttempts || count >= MaxAttempts && (update.Part == "" || c.Rollout(update.Part).Status != ferryman.PartOpen) {
+	count := Tally(failed, func(st model.Step) bool { return st.ID >= update.FirstStep })
+	if count >= 2*MaxAttempts || count >= MaxAttempts && (update.Part == "" || c.Rollout(update.Part).Status != model.PartOpen) {
 		return "the primary cannot be made writable: " + failed.LastReason()
 	}
 	switch {
 	case c.updateMayRestorePrimary(n):
 		return ""
-	case HasExited(svc) && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, ferryman.OpStart):
+	case HasExited(svc) && c.Steps.LastAttemptFailed(n.ID(), svc.Slot, model.OpStart):
 		return "the primary's database exited and could not be restarted" + upgrade.Detail(svc.Unit.Result)
 	case HasExited(svc) && c.primaryKeepsCrashing(n, svc):
 		return "the primary's database keeps crashing" + upgrade.Detail(svc.Unit.Result)
-	case c.isMakingProgress(n), c.primaryIsComingUp(n, ferryman.OpStart), c.primaryStalledFor(n) < 2*lease:
+	case c.isMakingProgress(n), c.primaryIsComingUp(n, model.OpStart), c.primaryStalledFor(n) < 2*lease:
 		return ""
 	}
 	return fmt.Sprintf("the primary has not accepted writes for %s%s",
@@ -75,32 +75,32 @@ func (c *Cluster) PrimaryFailure(n upgrade.Node) string {
 // halted, so the primary is given up only once the rollback cannot start it either.
 func (c *Cluster) updateMayRestorePrimary(n upgrade.Node) bool {
 	update, svc := c.Updates()[n.ID()], c.PrimaryService()
-	if update.Part != ferryman.PartDatabase {
+	if update.Part != model.PartDatabase {
 		return false
 	}
 	switch status := c.Rollout(update.Part).Status; {
-	case svc.Instance.Running || status == ferryman.PartOpen:
+	case svc.Instance.Running || status == model.PartOpen:
 		return true
-	case status == ferryman.PartHalted:
+	case status == model.PartHalted:
 		return false
 	}
 	// A rollback resets FirstStep, so only its own attempts count.
-	exhausted := func(service string, op ferryman.Op) bool {
+	exhausted := func(service string, op model.Op) bool {
 		attempts := c.Steps.Attempts(n.ID(), service, op, update.FirstStep)
 		last := attempts.Last()
 		if last == nil || last.Open() {
 			return len(attempts) > MaxAttempts
 		}
 		// A start that succeeded and is needed again was followed by a crash.
-		return len(attempts) >= MaxAttempts && (op == ferryman.OpStart || !last.Outcome.Done())
+		return len(attempts) >= MaxAttempts && (op == model.OpStart || !last.Outcome.Done())
 	}
-	return !exhausted("", ferryman.OpStage) && !exhausted(svc.Slot, ferryman.OpSwitch) &&
-		!exhausted(svc.Slot, ferryman.OpStart)
+	return !exhausted("", model.OpStage) && !exhausted(svc.Slot, model.OpSwitch) &&
+		!exhausted(svc.Slot, model.OpStart)
 }
 
 // primaryRegression returns a description if a replica is ahead of the restarted primary, which has
 // therefore lost acknowledged writes in a crash. Otherwise it returns "".
-func (c *Cluster) primaryRegression(n upgrade.Node, in ferryman.Instance) string {
+func (c *Cluster) primaryRegression(n upgrade.Node, in model.Instance) string {
 	history := c.State.Primary.History
 	for _, other := range c.Serving {
 		svc, ok := other.View.Status.Service(c.State.Primary.Slot)
@@ -123,7 +123,7 @@ func (c *Cluster) completeReplica() string {
 		in, live := c.LiveInstance(n)
 		complete := written.Epoch == c.State.Primary.Epoch &&
 			in.History == written.History && in.Position >= written.Position
-		eligible := n.Member.Want == ferryman.WantActive && in.Refuses == "" && n.Settings.Promotable()
+		eligible := n.Member.Want == model.WantActive && in.Refuses == "" && n.Settings.Promotable()
 		if live && !n.Primary && complete && eligible {
 			return n.Name()
 		}
@@ -133,7 +133,7 @@ func (c *Cluster) completeReplica() string {
 
 // primaryKeepsCrashing reports whether the primary exited soon after recent restarts, or repair is
 // delaying its next start for that reason.
-func (c *Cluster) primaryKeepsCrashing(n upgrade.Node, svc ferryman.ServiceStatus) bool {
+func (c *Cluster) primaryKeepsCrashing(n upgrade.Node, svc model.ServiceStatus) bool {
 	restarts := c.Steps.CrashRestarts(n.ID(), svc)
 	if last := restarts.Last(); last != nil && last.Outcome.Ended.Before(c.State.Primary.Since) {
 		return false // it has been chosen as the best candidate since then
@@ -141,20 +141,20 @@ func (c *Cluster) primaryKeepsCrashing(n upgrade.Node, svc ferryman.ServiceStatu
 	if _, delay := c.CrashLoop(n.ID(), svc); delay > 0 {
 		return true
 	}
-	recent := Tally(restarts, func(st ferryman.Step) bool {
-		return st.Rule == ferryman.RuleRepair && c.Now.Sub(st.Outcome.Ended) < time.Minute
+	recent := Tally(restarts, func(st model.Step) bool {
+		return st.Rule == model.RuleRepair && c.Now.Sub(st.Outcome.Ended) < time.Minute
 	})
 	return recent >= 2 && !c.wasShutDown(n.ID(), svc)
 }
 
 // primaryIsComingUp reports whether op, a start or promotion, is running on the primary and is not
 // yet overdue.
-func (c *Cluster) primaryIsComingUp(n upgrade.Node, op ferryman.Op) bool {
+func (c *Cluster) primaryIsComingUp(n upgrade.Node, op model.Op) bool {
 	grace := StallAfter
 	if c.PrimaryService().Instance.Running {
 		grace = promotionGrace
 	}
-	return c.Steps.AnyOpen(func(st *ferryman.Step) bool {
+	return c.Steps.AnyOpen(func(st *model.Step) bool {
 		return st.Op == op && st.Node == n.ID() && st.Service == c.State.Primary.Slot &&
 			c.Elapsed(Later(st.Since, n.View.Moved)) < grace
 	})

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -14,11 +14,11 @@ import (
 // SyncSetting returns the setting that makes an instance wait for as many replicas as count asks
 // for. It returns nil if the desired state leaves that to the database's parameters. Leaving nodes
 // are excluded, so that no write ends up on their disk alone.
-func (c *Cluster) SyncSetting(count func(ferryman.Database) int) *ferryman.Sync {
+func (c *Cluster) SyncSetting(count func(model.Database) int) *model.Sync {
 	if !c.SinglePrimary || c.State.Accepted == nil || c.State.Accepted.Document.Database.Durability == "" {
 		return nil
 	}
-	setting := &ferryman.Sync{Replicas: count(c.State.Accepted.Document.Database)}
+	setting := &model.Sync{Replicas: count(c.State.Accepted.Document.Database)}
 	for _, n := range c.Serving {
 		for _, svc := range n.Member.Services {
 			if svc.Slot == c.State.Primary.Slot && (n.Primary || n.Settings.Synchronous()) {
@@ -32,13 +32,13 @@ func (c *Cluster) SyncSetting(count func(ferryman.Database) int) *ferryman.Sync 
 
 // UnchangedSyncSetting returns the setting that a configure step on a service must carry so that
 // new parameters do not change how many replicas the primary waits for.
-func (c *Cluster) UnchangedSyncSetting(node ferryman.NodeID, service string) *ferryman.Sync {
-	setting := c.SyncSetting(ferryman.Database.Guarantees)
+func (c *Cluster) UnchangedSyncSetting(node model.NodeID, service string) *model.Sync {
+	setting := c.SyncSetting(model.Database.Guarantees)
 	if setting == nil || node != c.State.Primary.Node || service != c.State.Primary.Slot {
 		return setting
 	}
 	primary := c.PrimaryService()
-	if !primary.Traits.Can(ferryman.OpSync) {
+	if !primary.Traits.Can(model.OpSync) {
 		return nil
 	}
 	if primary.Instance.Unobservable == "" {
@@ -65,7 +65,7 @@ func (c *Cluster) ConfirmingReplicas() int {
 // wrote before its replicas or synchronous settings last changed, and that keep up with it.
 func (c *Cluster) CaughtUpReplicas() int { return c.caughtUpExcept("") }
 
-func (c *Cluster) caughtUpExcept(except ferryman.NodeID) int {
+func (c *Cluster) caughtUpExcept(except model.NodeID) int {
 	primary := c.PrimaryService().Instance
 	if primary.History != c.State.Primary.History || primary.Unobservable != "" {
 		return 0 // the primary's position is only a lower bound
@@ -151,7 +151,7 @@ func (c *Cluster) WhyCopyNeeded(n upgrade.Node) string {
 // IsConnected reports whether the primary last listed a service of n among its replicas.
 func (c *Cluster) IsConnected(n upgrade.Node) bool {
 	replicas := c.PrimaryService().Instance.Replicas
-	return slices.ContainsFunc(n.Member.Services, func(svc ferryman.Service) bool {
+	return slices.ContainsFunc(n.Member.Services, func(svc model.Service) bool {
 		return slices.Contains(replicas, svc.Address)
 	})
 }

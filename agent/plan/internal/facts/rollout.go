@@ -3,19 +3,19 @@ package facts
 import (
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // Rollout has the facts about one part of a rollout: the agents or the databases.
 type Rollout struct {
 	c    *Cluster
-	Part ferryman.Part
-	ferryman.PartProgress
+	Part model.Part
+	model.PartProgress
 }
 
 // Rollout returns the facts about a part of the current rollout.
-func (c *Cluster) Rollout(part ferryman.Part) Rollout {
+func (c *Cluster) Rollout(part model.Part) Rollout {
 	return Rollout{c: c, Part: part, PartProgress: c.State.Rollout.Part(part)}
 }
 
@@ -23,11 +23,11 @@ func (c *Cluster) Rollout(part ferryman.Part) Rollout {
 // step, and is left out.
 func (r Rollout) Nodes() []upgrade.Node {
 	nodes := r.c.Serving
-	if r.Part == ferryman.PartAgents {
+	if r.Part == model.PartAgents {
 		nodes = r.c.Staying
 	}
 	return filter(nodes, func(n *upgrade.Node) bool {
-		return n.Suffrage != "" && (r.Part == ferryman.PartAgents || !r.c.State.Major.Holds(n.ID()))
+		return n.Suffrage != "" && (r.Part == model.PartAgents || !r.c.State.Major.Holds(n.ID()))
 	})
 }
 
@@ -36,7 +36,7 @@ func (r Rollout) Nodes() []upgrade.Node {
 func (r Rollout) Units(nodes []upgrade.Node) []upgrade.Node {
 	units := make([]upgrade.Node, 0, len(nodes))
 	for _, n := range nodes {
-		if r.Part == ferryman.PartAgents || r.c.State.Format < ferryman.FormatKeys {
+		if r.Part == model.PartAgents || r.c.State.Format < model.FormatKeys {
 			units = append(units, n)
 			continue
 		}
@@ -52,10 +52,10 @@ func (r Rollout) Remaining() (remaining []upgrade.Node) {
 	c := r.c
 	restartAsked := r.To.Target.RestartGeneration != r.From.Target.RestartGeneration
 	for _, n := range r.Units(r.Nodes()) {
-		if r.Part == ferryman.PartAgents && !n.View.Known && !c.AwaitsFirstReport(n) && !restartAsked {
+		if r.Part == model.PartAgents && !n.View.Known && !c.AwaitsFirstReport(n) && !restartAsked {
 			continue // its version is unknown; if outdated, it is updated when it returns
 		}
-		if !n.At(r.Part, r.targetFor(n)) || r.Part == ferryman.PartDatabase && r.First && c.SinglePrimary {
+		if !n.At(r.Part, r.targetFor(n)) || r.Part == model.PartDatabase && r.First && c.SinglePrimary {
 			remaining = append(remaining, n)
 		}
 	}
@@ -68,12 +68,12 @@ func (r Rollout) Remaining() (remaining []upgrade.Node) {
 func (r Rollout) Updated() (units []upgrade.Node) {
 	for _, done := range r.Carried {
 		n, member := r.c.Node(done.Node)
-		if !member || n.Member.Want == ferryman.WantLeaving {
+		if !member || n.Member.Want == model.WantLeaving {
 			continue
 		}
 		if n = r.c.Unit(n, done.Service); n.View.HealthySince.IsZero() {
 			n.View.HealthySince = done.Ended
-			if start := r.c.Steps.LastSuccess(done.Node, done.Service, ferryman.OpStart); start != nil {
+			if start := r.c.Steps.LastSuccess(done.Node, done.Service, model.OpStart); start != nil {
 				n.View.HealthySince = Later(done.Ended, start.Outcome.Ended)
 			}
 		}
@@ -84,10 +84,10 @@ func (r Rollout) Updated() (units []upgrade.Node) {
 
 // targetFor returns what n must run. An agent need not restart for a request that an earlier
 // rollout completed, or that predates the node.
-func (r Rollout) targetFor(n upgrade.Node) ferryman.Target {
+func (r Rollout) targetFor(n upgrade.Node) model.Target {
 	target := r.Goal().Target
 	completed := !r.First && r.From.Target.RestartGeneration >= target.RestartGeneration
-	if r.Part == ferryman.PartAgents && (completed || n.Member.Joined.After(r.c.State.Rollout.Opened)) {
+	if r.Part == model.PartAgents && (completed || n.Member.Joined.After(r.c.State.Rollout.Opened)) {
 		target.RestartGeneration = 0
 	}
 	return target
@@ -95,14 +95,14 @@ func (r Rollout) targetFor(n upgrade.Node) ferryman.Target {
 
 // HoldsUpdates reports whether even the node updates that have begun must not continue.
 func (r Rollout) HoldsUpdates() bool {
-	return r.c.State.Frozen != nil || r.Status == ferryman.PartHalted
+	return r.c.State.Frozen != nil || r.Status == model.PartHalted
 }
 
 // IsSuspended reports whether the part makes no progress until an operator acts or the rollout of
 // a newer desired state begins.
 func (r Rollout) IsSuspended() bool {
-	return r.Status == ferryman.PartHalted ||
-		r.Status == ferryman.PartOpen && r.c.State.Stale() && !r.c.AnyUpdating(r.Part)
+	return r.Status == model.PartHalted ||
+		r.Status == model.PartOpen && r.c.State.Stale() && !r.c.AnyUpdating(r.Part)
 }
 
 // StalledSince reports whether progressDeadline has passed since t and since the part last made
@@ -116,7 +116,7 @@ func (r Rollout) StalledSince(t time.Time) bool {
 // return to a host's program that a package has replaced.
 func (r Rollout) CannotRollBack() bool {
 	s := &r.c.State
-	if r.Part != ferryman.PartDatabase || r.Status != ferryman.PartOpen {
+	if r.Part != model.PartDatabase || r.Status != model.PartOpen {
 		return false
 	}
 	replacesHostProgram := r.c.AnyPlaced(func(p Placed) bool {
@@ -142,9 +142,9 @@ func (r Rollout) IdleFor(since time.Time) time.Duration {
 
 // UnreadableBy returns the version that has written a service's data, if version cannot read them.
 // A preflight says that only about the last complete version.
-func (c *Cluster) UnreadableBy(version string, node ferryman.NodeID, slot string) string {
+func (c *Cluster) UnreadableBy(version string, node model.NodeID, slot string) string {
 	if !c.SinglePrimary || slot != c.State.Primary.Slot || version == "" ||
-		version != c.State.Complete[ferryman.PartDatabase].Target.Version {
+		version != c.State.Complete[model.PartDatabase].Target.Version {
 		return ""
 	}
 	return c.Steps.OneWayWriter(node, slot)

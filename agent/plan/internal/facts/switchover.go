@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan/internal/steplog"
 	"ferryman/internal/election"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -25,14 +25,14 @@ const (
 
 // Successor returns the best switchover candidate for a primary that is to run target, or why there
 // is none.
-func (c *Cluster) Successor(target ferryman.Target) (to upgrade.Node, why string, ok bool) {
+func (c *Cluster) Successor(target model.Target) (to upgrade.Node, why string, ok bool) {
 	return upgrade.Successor(c.Nodes, c.State.Primary, c.PrimaryService(), target)
 }
 
 // LosslessSuccessor is Successor for a switchover that no operator has asked for. Unless the
 // primary is failing or the policy consents, there is none if that would lose what only the primary
 // has.
-func (c *Cluster) LosslessSuccessor(target ferryman.Target) (to upgrade.Node, why string, ok bool) {
+func (c *Cluster) LosslessSuccessor(target model.Target) (to upgrade.Node, why string, ok bool) {
 	to, why, ok = c.Successor(target)
 	if svc := c.PrimaryService(); ok && upgrade.RestartsInPlace(c.Policy, svc) && svc.Instance.Writable {
 		return upgrade.Node{}, fmt.Sprintf("a switchover would lose %s; to accept that, run `ferryman switchover %s`",
@@ -42,7 +42,7 @@ func (c *Cluster) LosslessSuccessor(target ferryman.Target) (to upgrade.Node, wh
 }
 
 // CanSwitchOver reports whether there is a replica that could eventually replace n.
-func (c *Cluster) CanSwitchOver(n upgrade.Node, target ferryman.Target) bool {
+func (c *Cluster) CanSwitchOver(n upgrade.Node, target model.Target) bool {
 	can := len(c.Serving) > 1 && slices.ContainsFunc(c.Serving, func(other upgrade.Node) bool {
 		return !other.Primary && other.Settings.Promotable()
 	})
@@ -54,7 +54,7 @@ func (c *Cluster) CanSwitchOver(n upgrade.Node, target ferryman.Target) bool {
 
 // SwitchoverCandidate returns the node to which a requested switchover could begin now, or why
 // there is none. If named is set, only that node is considered.
-func (c *Cluster) SwitchoverCandidate(named ferryman.NodeID) (ferryman.NodeID, string) {
+func (c *Cluster) SwitchoverCandidate(named model.NodeID) (model.NodeID, string) {
 	primary := c.PrimaryService()
 	_, member := c.State.Members[named]
 	switch {
@@ -79,15 +79,15 @@ func (c *Cluster) SwitchoverCandidate(named ferryman.NodeID) (ferryman.NodeID, s
 
 // SwitchoverJustFailed reports whether a fence, verify or other step of the primary rule failed on
 // one of nodes within ReportGrace.
-func (c *Cluster) SwitchoverJustFailed(nodes ...ferryman.NodeID) bool {
-	return slices.ContainsFunc(nodes, func(id ferryman.NodeID) bool {
+func (c *Cluster) SwitchoverJustFailed(nodes ...model.NodeID) bool {
+	return slices.ContainsFunc(nodes, func(id model.NodeID) bool {
 		return c.Steps.PrimaryRuleFailedAfter(id, c.Now.Add(-ReportGrace))
 	})
 }
 
 // StandingBlocker returns a node's blocker that is also a warning, such as an invalid
 // configuration. It lasts until an operator acts. It never prevents leaving an unhealthy primary.
-func (c *Cluster) StandingBlocker(id ferryman.NodeID) string {
+func (c *Cluster) StandingBlocker(id model.NodeID) string {
 	node := c.View.Nodes[id]
 	svc, _ := node.Status.Service(c.State.Primary.Slot)
 	for _, why := range svc.Instance.Blockers {
@@ -102,7 +102,7 @@ func (c *Cluster) StandingBlocker(id ferryman.NodeID) string {
 // WhySwitchoverBlocksCommits returns why commits would block after a switchover to the given node,
 // or "": the new primary would need the old one as a synchronous replica, and the old one cannot
 // restart before its archive backlog is cleared. A primary that rejects writes is exempt.
-func (c *Cluster) WhySwitchoverBlocksCommits(to ferryman.NodeID) string {
+func (c *Cluster) WhySwitchoverBlocksCommits(to model.NodeID) string {
 	primary := c.PrimaryService()
 	in := primary.Instance
 	if why := c.whyZonesBlockCommits(to); why != "" && in.Refuses == "" {
@@ -125,21 +125,21 @@ func (c *Cluster) WhySwitchoverBlocksCommits(to ferryman.NodeID) string {
 
 // NeedsOldPrimaryToCommit reports whether a switchover to the given node would shut down a primary
 // without which commits block. A replica whose agent is stopping may not follow the new primary.
-func (c *Cluster) NeedsOldPrimaryToCommit(to ferryman.NodeID) bool {
+func (c *Cluster) NeedsOldPrimaryToCommit(to model.NodeID) bool {
 	primary := c.PrimaryService()
 	if !primary.Traits.FenceStops || c.State.Accepted == nil {
 		return false
 	}
 	staying := c.View
 	staying.Nodes = maps.Clone(c.View.Nodes)
-	maps.DeleteFunc(staying.Nodes, func(id ferryman.NodeID, _ ferryman.NodeView) bool {
-		return c.State.Members[id].Want == ferryman.WantMaintenance
+	maps.DeleteFunc(staying.Nodes, func(id model.NodeID, _ model.NodeView) bool {
+		return c.State.Members[id].Want == model.WantMaintenance
 	})
 	return c.syncReplicasAfter(to, staying) < c.State.Accepted.Document.Database.Guarantees()
 }
 
 // archiveProblem returns why the primary's archive backlog will not be cleared promptly, or "".
-func (c *Cluster) archiveProblem(in ferryman.Instance) string {
+func (c *Cluster) archiveProblem(in model.Instance) string {
 	if in.Detail == nil || in.Detail.Archive == nil {
 		return ""
 	}
@@ -155,7 +155,7 @@ func (c *Cluster) archiveProblem(in ferryman.Instance) string {
 }
 
 // CandidateRejection returns why a switchover's closed preflight rules its node out, or "".
-func (c *Cluster) CandidateRejection(check *ferryman.Step) string {
+func (c *Cluster) CandidateRejection(check *model.Step) string {
 	switch o := check.Outcome; {
 	case len(o.Result.Blockers) > 0:
 		return c.Name(check.Node) + " cannot serve as the primary: " + strings.Join(o.Result.Blockers, "; ")
@@ -166,7 +166,7 @@ func (c *Cluster) CandidateRejection(check *ferryman.Step) string {
 }
 
 // whyRejected returns why a node would fail or recently failed a switchover's preflight, or "".
-func (c *Cluster) whyRejected(id ferryman.NodeID) string {
+func (c *Cluster) whyRejected(id model.NodeID) string {
 	why := cmp.Or(c.StandingBlocker(c.State.Primary.Node), c.WhySwitchoverBlocksCommits(id), c.whyNotRetried(id))
 	if last := c.Steps.LastCandidateCheck(id); why == "" && last != nil && c.Now.Sub(last.Outcome.Ended) < rejectFor {
 		return c.CandidateRejection(last)
@@ -176,13 +176,13 @@ func (c *Cluster) whyRejected(id ferryman.NodeID) string {
 
 // whyNotRetried returns why an aborted switchover is not repeated with the given candidate yet, or
 // "". Each attempt interrupts writes, and another candidate gets its turn first.
-func (c *Cluster) whyNotRetried(id ferryman.NodeID) string {
+func (c *Cluster) whyNotRetried(id model.NodeID) string {
 	aborted := c.Steps.AbortedFences(c.Now.Add(-CrashWindow))
 	if len(aborted) == 0 || c.PrimaryService().Instance.Refuses != "" {
 		return ""
 	}
 	last, delay := aborted.Last(), ReportGrace<<min(2*(len(aborted)-1), 6)
-	if steplog.Failed(c.Steps.LastClosed(id, last.Service, ferryman.OpVerify, last.ID)) {
+	if steplog.Failed(c.Steps.LastClosed(id, last.Service, model.OpVerify, last.ID)) {
 		delay += ReportGrace
 	}
 	if next := last.Outcome.Ended.Add(delay); c.Now.Before(next) {
@@ -195,10 +195,10 @@ func (c *Cluster) whyNotRetried(id ferryman.NodeID) string {
 // IsStoppedForSwitchover reports whether a service is down, or about to be, because its engine
 // fences by shutting down (Traits.FenceStops). Nothing may start it until the switchover has been
 // committed or aborted.
-func (c *Cluster) IsStoppedForSwitchover(n upgrade.Node, svc ferryman.ServiceStatus) bool {
+func (c *Cluster) IsStoppedForSwitchover(n upgrade.Node, svc model.ServiceStatus) bool {
 	sw := c.State.Switchover
 	return c.isSwitchingFrom(n) && sw.Back == "" && sw.Slot == svc.Slot && svc.Traits.FenceStops &&
-		len(c.Steps.Attempts(n.ID(), svc.Slot, ferryman.OpFence, sw.FirstStep)) > 0
+		len(c.Steps.Attempts(n.ID(), svc.Slot, model.OpFence, sw.FirstStep)) > 0
 }
 
 // IsBeingRestored reports whether n is the primary of an aborted switchover. Its database is
@@ -215,7 +215,7 @@ func (c *Cluster) isSwitchingFrom(n upgrade.Node) bool {
 // OldPrimaryMayHaveRegressed reports whether the old primary of sw has not been writable since it
 // was last started, so that it may have less than it once wrote. An unfence does not count: it does
 // not make a restarted server writable.
-func (c *Cluster) OldPrimaryMayHaveRegressed(sw *ferryman.Switchover) bool {
+func (c *Cluster) OldPrimaryMayHaveRegressed(sw *model.Switchover) bool {
 	start := c.Steps.UnpromotedStart(sw.From, sw.Slot)
 	if written := c.View.Written; written.Epoch == c.State.Primary.Epoch {
 		// The first condition covers a start by hand, which leaves no step.
@@ -227,7 +227,7 @@ func (c *Cluster) OldPrimaryMayHaveRegressed(sw *ferryman.Switchover) bool {
 // BetterCandidate returns why another node has or may have more than both the candidate of sw and
 // the old primary, whose data end at final, or "". The primary had then restarted with less than it
 // wrote.
-func (c *Cluster) BetterCandidate(sw *ferryman.Switchover, final ferryman.Result) string {
+func (c *Cluster) BetterCandidate(sw *model.Switchover, final model.Result) string {
 	to, _ := c.Node(sw.To)
 	most, _ := c.LiveInstance(to)
 	if !c.IsAhead(most, instanceAt(final.Place())) {

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Clock formats a time of day for messages.
@@ -20,7 +20,7 @@ func Count(n int, noun string) string {
 
 // DataText describes how much data an instance has: "no data", or "data up to" a position in the
 // engine's own terms.
-func DataText(in ferryman.Instance) string {
+func DataText(in model.Instance) string {
 	if !in.Initialised {
 		return "no data"
 	}

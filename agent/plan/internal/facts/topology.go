@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -13,12 +13,12 @@ import (
 
 // Placed is a placement with what is known of its service.
 type Placed struct {
-	ferryman.Placement
-	Traits ferryman.RoleTraits
+	model.Placement
+	Traits model.RoleTraits
 	// Tier is the position of its role in the start order.
 	Tier int
 	// Status is the last report, and Observed says whether it is current.
-	Status   ferryman.ServiceStatus
+	Status   model.ServiceStatus
 	Observed bool
 	// Pinned reports that it is the last service of the first tier. It cannot move to another
 	// address, because the others could learn of that only from this tier.
@@ -68,7 +68,7 @@ func (p Placed) Problem() string {
 }
 
 // Needs returns what the service needs in order to run the topology, or "" if that is unknown.
-func (p Placed) Needs(t *ferryman.Topology) ferryman.ConfigAction {
+func (p Placed) Needs(t *model.Topology) model.ConfigAction {
 	m := p.Status.Instance.Membership
 	if !p.IsRunning() || m == nil || m.Generation != t.Generation {
 		return ""
@@ -83,7 +83,7 @@ func (c *Cluster) HasRoles() bool { return len(c.Roles) > 0 }
 func (c *Cluster) findRoles() {
 	t := c.State.Topology
 	if t == nil {
-		var first ferryman.NodeID // any report will do, but the choice must be repeatable
+		var first model.NodeID // any report will do, but the choice must be repeatable
 		for id, n := range c.View.Nodes {
 			for _, svc := range n.Status.Services {
 				if len(svc.Traits.Roles) > 0 && (first == "" || id < first) {
@@ -119,10 +119,10 @@ func (c *Cluster) withoutSpares(n upgrade.Node) upgrade.Node {
 		p, placed := c.State.Topology.Find(n.ID(), slot)
 		return !placed || !p.Runs()
 	}
-	n.Member.Services = slices.DeleteFunc(slices.Clone(n.Member.Services), func(s ferryman.Service) bool {
+	n.Member.Services = slices.DeleteFunc(slices.Clone(n.Member.Services), func(s model.Service) bool {
 		return isSpare(s.Slot)
 	})
-	services := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(s ferryman.ServiceStatus) bool {
+	services := slices.DeleteFunc(slices.Clone(n.View.Status.Services), func(s model.ServiceStatus) bool {
 		return isSpare(s.Slot)
 	})
 	for i := range services {
@@ -133,7 +133,7 @@ func (c *Cluster) withoutSpares(n upgrade.Node) upgrade.Node {
 }
 
 // PlacedAt returns the placement of a service.
-func (c *Cluster) PlacedAt(node ferryman.NodeID, slot string) (Placed, bool) {
+func (c *Cluster) PlacedAt(node model.NodeID, slot string) (Placed, bool) {
 	return c.FirstPlaced(func(p Placed) bool { return p.Node == node && p.Slot == slot })
 }
 
@@ -162,7 +162,7 @@ func (c *Cluster) HasHealthyPeer(p Placed) bool {
 
 // HoldsData reports whether p belongs to a group that may have data.
 func (c *Cluster) HoldsData(p Placed) bool {
-	return p.Traits.Grouped && p.Stage != ferryman.StageAnnounced && c.State.Topology.GroupExists(p.Group)
+	return p.Traits.Grouped && p.Stage != model.StageAnnounced && c.State.Topology.GroupExists(p.Group)
 }
 
 // MayHaveOnlyCopy reports whether p may have data that no healthy service has.
@@ -208,14 +208,14 @@ func (c *Cluster) Hosts() []upgrade.Node {
 // findSpares sets c.Unplaced and c.Spares.
 func (c *Cluster) findSpares() {
 	for _, n := range c.Staying {
-		if !c.HasRoles() || n.Suffrage == "" || n.Member.Want != ferryman.WantActive {
+		if !c.HasRoles() || n.Suffrage == "" || n.Member.Want != model.WantActive {
 			continue
 		}
 		for _, svc := range c.State.Members[n.ID()].Services {
-			p := ferryman.Placement{
+			p := model.Placement{
 				Role: svc.Tier, Node: n.ID(), Slot: svc.Slot, Host: n.Name(), Zone: n.Member.Zone, Address: svc.Address,
 			}
-			role, known := ferryman.FindRole(c.Roles, svc.Tier)
+			role, known := model.FindRole(c.Roles, svc.Tier)
 			if _, placed := c.State.Topology.Find(p.Node, p.Slot); placed || !known {
 				continue
 			}
@@ -235,11 +235,11 @@ func (c *Cluster) findSpares() {
 // leaving and has stopped it.
 func (c *Cluster) IsVacant(p Placed) bool {
 	n, member := c.Node(p.Node)
-	declared := slices.ContainsFunc(c.State.Members[p.Node].Services, func(s ferryman.Service) bool {
+	declared := slices.ContainsFunc(c.State.Members[p.Node].Services, func(s model.Service) bool {
 		return s.Slot == p.Slot && s.Tier == p.Role
 	})
 	return !member || !declared || n.Member.Lost || c.IsDead(n) ||
-		n.Member.Want == ferryman.WantLeaving && (c.IsOverdue(n) || p.IsStopped())
+		n.Member.Want == model.WantLeaving && (c.IsOverdue(n) || p.IsStopped())
 }
 
 // WhyIrreplaceable returns why a vacant placement must not move to another service, or "".
@@ -269,7 +269,7 @@ func (c *Cluster) WhyIrreplaceable(p Placed) string {
 // MayOfferSpares reports whether n declares an unplaced service that has not been observed, as when
 // n has just joined.
 func (c *Cluster) MayOfferSpares(n upgrade.Node) bool {
-	return slices.ContainsFunc(c.State.Members[n.ID()].Services, func(svc ferryman.Service) bool {
+	return slices.ContainsFunc(c.State.Members[n.ID()].Services, func(svc model.Service) bool {
 		_, placed := c.State.Topology.Find(n.ID(), svc.Slot)
 		return !placed && !slices.ContainsFunc(c.Unplaced, func(s Placed) bool { return s.Node == n.ID() && s.Slot == svc.Slot })
 	})

@@ -1,7 +1,7 @@
 package facts
 
 import (
-	"ferryman"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
@@ -16,7 +16,7 @@ func (c *Cluster) IsStalledClient(p Placed) bool {
 // RestartAdmits reports whether o is a replacement that cannot come up before p has been restarted:
 // p distributes the configuration, or serves clients and must learn the address of o's data.
 func (c *Cluster) RestartAdmits(p, o Placed) bool {
-	if p.Needs(c.State.Topology) != ferryman.NeedsRestart || !o.Observed || o.Healthy() || o.Since == 1 {
+	if p.Needs(c.State.Topology) != model.NeedsRestart || !o.Observed || o.Healthy() || o.Since == 1 {
 		return false
 	}
 	empty := !o.Status.Instance.Initialised
@@ -32,14 +32,14 @@ func (c *Cluster) RestartAdmits(p, o Placed) bool {
 // member exits when another one stops. A member that fails or refuses to stop has left the wave.
 func (c *Cluster) InWave(p Placed) (member, stopped bool) {
 	update, open := c.Updates()[p.Node]
-	last := func(op ferryman.Op) *ferryman.Step {
+	last := func(op model.Op) *model.Step {
 		return c.Steps.Attempts(p.Node, p.Slot, op, update.FirstStep).Last()
 	}
 	if !open || update.Service != p.Slot || !p.Traits.Grouped || !p.Observed ||
-		c.State.Format < ferryman.FormatOperations || last(ferryman.OpStart) != nil {
+		c.State.Format < model.FormatOperations || last(model.OpStart) != nil {
 		return false, false
 	}
-	if stop := last(ferryman.OpStop); stop != nil {
+	if stop := last(model.OpStop); stop != nil {
 		return stop.Open() || stop.Outcome.Done(), stop.Outcome.Done()
 	}
 	return p.Healthy(), false
@@ -47,7 +47,7 @@ func (c *Cluster) InWave(p Placed) (member, stopped bool) {
 
 // CheckClone returns whether the unusable files of a stopped service may be moved aside, so that it
 // copies its data from its group.
-func (c *Cluster) CheckClone(node ferryman.NodeID, slot string) upgrade.Gate {
+func (c *Cluster) CheckClone(node model.NodeID, slot string) upgrade.Gate {
 	p, _ := c.PlacedAt(node, slot)
 	if c.MayHaveOnlyCopy(p) {
 		return upgrade.Closed("group", "the files of %s are unusable, but no other member of node group %s is up "+

@@ -1,19 +1,19 @@
 package facts
 
 import (
-	"ferryman"
 	"ferryman/agent/plan/internal/layout"
+	"ferryman/model"
 )
 
 // SyncsAcrossZones reports whether database.syncAcrossZones is in effect under the given primary.
 // It is not if the other zones have too few members, because every commit would block.
-func (c *Cluster) SyncsAcrossZones(primary ferryman.NodeID) bool {
+func (c *Cluster) SyncsAcrossZones(primary model.NodeID) bool {
 	s, remote := &c.State, 0
 	if s.Accepted == nil || !s.Accepted.Document.Database.SyncAcrossZones {
 		return false
 	}
 	for id, m := range s.Members {
-		serves := len(m.Services) > 0 && !m.Witness && m.Want != ferryman.WantLeaving
+		serves := len(m.Services) > 0 && !m.Witness && m.Want != model.WantLeaving
 		if serves && s.Settings(id).Synchronous() && c.inOtherZone(id, primary) {
 			remote++
 		}
@@ -21,13 +21,13 @@ func (c *Cluster) SyncsAcrossZones(primary ferryman.NodeID) bool {
 	return remote >= s.Accepted.Document.Database.Confirms()
 }
 
-func (c *Cluster) inOtherZone(a, b ferryman.NodeID) bool {
+func (c *Cluster) inOtherZone(a, b model.NodeID) bool {
 	zoneA, zoneB := c.State.Members[a].Zone, c.State.Members[b].Zone
 	return zoneA != "" && zoneB != "" && zoneA != zoneB
 }
 
 // settingsUnder returns the settings that apply to a member under the given primary.
-func (c *Cluster) settingsUnder(primary, id ferryman.NodeID) ferryman.NodeSettings {
+func (c *Cluster) settingsUnder(primary, id model.NodeID) model.NodeSettings {
 	settings := c.State.Settings(id)
 	if id != primary && c.SyncsAcrossZones(primary) && !c.inOtherZone(id, primary) {
 		settings.NeverSynchronous = true
@@ -37,9 +37,9 @@ func (c *Cluster) settingsUnder(primary, id ferryman.NodeID) ferryman.NodeSettin
 
 // syncReplicasAfter counts the replicas in v, not including the current primary, that would confirm
 // the commits of to.
-func (c *Cluster) syncReplicasAfter(to ferryman.NodeID, v ferryman.View) (count int) {
+func (c *Cluster) syncReplicasAfter(to model.NodeID, v model.View) (count int) {
 	if !c.State.Accepted.Document.Database.SyncAcrossZones {
-		count, _ = ferryman.Report{State: c.State, View: v}.SyncReplicas(c.PrimaryService(), to)
+		count, _ = model.Report{State: c.State, View: v}.SyncReplicas(c.PrimaryService(), to)
 		return count
 	}
 	for id, n := range v.Nodes { // the primary's report describes another set of replicas
@@ -53,7 +53,7 @@ func (c *Cluster) syncReplicasAfter(to ferryman.NodeID, v ferryman.View) (count 
 
 // whyZonesBlockCommits returns why too few replicas in other zones would confirm the commits of to,
 // even with the current primary as one of them, or "".
-func (c *Cluster) whyZonesBlockCommits(to ferryman.NodeID) string {
+func (c *Cluster) whyZonesBlockCommits(to model.NodeID) string {
 	if !c.SyncsAcrossZones(to) || !c.PrimaryService().Instance.Writable {
 		return ""
 	}

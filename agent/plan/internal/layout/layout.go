@@ -7,47 +7,47 @@ import (
 	"slices"
 	"strconv"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Draft is a topology that is being changed, with the services that are still unused. Its methods
 // never modify the slices that it was created with.
 type Draft struct {
-	ferryman.Topology
+	model.Topology
 	// Spares have all fields but ID, Group, Since and Stage.
-	Spares []ferryman.Placement
+	Spares []model.Placement
 	// reserved is a host that data should avoid, because an arbitrator will be placed on it.
-	reserved ferryman.NodeID
+	reserved model.NodeID
 }
 
 // Next returns a draft of the generation that follows t.
-func Next(t ferryman.Topology, spares []ferryman.Placement) Draft {
+func Next(t model.Topology, spares []model.Placement) Draft {
 	t.Generation++
 	return Draft{Topology: t, Spares: spares}
 }
 
 // Initial places all services of a new database. missing counts, by role, those that have no host.
 func Initial(
-	roles []ferryman.RoleTraits, specs map[string]ferryman.RoleSpec, spares []ferryman.Placement,
+	roles []model.RoleTraits, specs map[string]model.RoleSpec, spares []model.Placement,
 ) (best Draft, missing map[string]int) {
-	reservations := []ferryman.NodeID{""}
+	reservations := []model.NodeID{""}
 	for _, s := range spares {
-		if role, _ := ferryman.FindRole(roles, s.Role); role.Arbitrates {
+		if role, _ := model.FindRole(roles, s.Role); role.Arbitrates {
 			reservations = append(reservations, s.Node)
 		}
 	}
 	ordered := slices.Clone(roles) // the other roles make way for the data
-	slices.SortStableFunc(ordered, func(a, b ferryman.RoleTraits) int { return Number(b.Grouped) - Number(a.Grouped) })
+	slices.SortStableFunc(ordered, func(a, b model.RoleTraits) int { return Number(b.Grouped) - Number(a.Grouped) })
 	var lowest []int
 	for _, reserved := range reservations {
-		d := Next(ferryman.Topology{Roles: roles}, spares)
+		d := Next(model.Topology{Roles: roles}, spares)
 		d.reserved = reserved
 		lacking, total := map[string]int{}, 0
 		for _, role := range ordered {
 			if role.Grouped {
 				d.Replicas = specs[role.Name].GroupSize()
 			}
-			if n := d.Grow(role, specs[role.Name].Count, ferryman.StageActive); n > 0 {
+			if n := d.Grow(role, specs[role.Name].Count, model.StageActive); n > 0 {
 				lacking[role.Name], total = n, total+n
 			}
 		}
@@ -62,7 +62,7 @@ func Initial(
 func (d *Draft) flaws() []int {
 	sharedZones, onData, nearData := 0, 0, 0
 	for _, p := range d.Services {
-		role, _ := ferryman.FindRole(d.Roles, p.Role)
+		role, _ := model.FindRole(d.Roles, p.Role)
 		for _, o := range d.Services {
 			if o.Group != "" {
 				sharedZones += Number(o.ID != p.ID && o.Group == p.Group && o.Zone == p.Zone)
@@ -76,7 +76,7 @@ func (d *Draft) flaws() []int {
 
 // Grow fills up the groups of a role and adds services, or whole groups, until there are count. It
 // returns how many it could not place.
-func (d *Draft) Grow(role ferryman.RoleTraits, count int, stage ferryman.PlacementStage) (missing int) {
+func (d *Draft) Grow(role model.RoleTraits, count int, stage model.PlacementStage) (missing int) {
 	groups, size, members := []string{""}, count, map[string]int{} // without groups, all are in one
 	if role.Grouped {
 		groups, size = nil, d.Replicas
@@ -101,7 +101,7 @@ func (d *Draft) Grow(role ferryman.RoleTraits, count int, stage ferryman.Placeme
 			for _, taken := d.ByID(id); taken || slices.Contains(d.Reserved, id); _, taken = d.ByID(id) {
 				id++
 			}
-			if id > role.LastID || !d.Place(ferryman.Placement{ID: id, Role: role.Name, Group: group, Stage: stage}) {
+			if id > role.LastID || !d.Place(model.Placement{ID: id, Role: role.Name, Group: group, Stage: stage}) {
 				missing++
 			}
 		}
@@ -111,15 +111,15 @@ func (d *Draft) Grow(role ferryman.RoleTraits, count int, stage ferryman.Placeme
 
 // Place gives the ID, group and stage of p to the most suitable spare, in place of the service that
 // has the ID now. It reports whether there was a spare.
-func (d *Draft) Place(p ferryman.Placement) bool {
-	role, _ := ferryman.FindRole(d.Roles, p.Role)
+func (d *Draft) Place(p model.Placement) bool {
+	role, _ := model.FindRole(d.Roles, p.Role)
 	rest := *d
 	rest.Remove(p.ID)
-	var best ferryman.Placement
+	var best model.Placement
 	var lowest []int
 	for _, s := range d.Spares {
 		s.ID, s.Group, s.Stage, s.Since = p.ID, p.Group, p.Stage, d.Generation
-		sharesHost := func(o ferryman.Placement) bool { return o.Group == s.Group && o.Node == s.Node }
+		sharesHost := func(o model.Placement) bool { return o.Group == s.Group && o.Node == s.Node }
 		if s.Role != p.Role || role.Grouped && slices.ContainsFunc(rest.Services, sharesHost) {
 			continue
 		}
@@ -135,10 +135,10 @@ func (d *Draft) Place(p ferryman.Placement) bool {
 }
 
 // cost ranks s among the spares of its role. Lower is better, and earlier elements weigh more.
-func (d *Draft) cost(role ferryman.RoleTraits, s ferryman.Placement) []int {
+func (d *Draft) cost(role model.RoleTraits, s model.Placement) []int {
 	var onHost, inZone struct{ all, role, group, data, arbitrators, spares int }
 	for _, o := range d.Services {
-		traits, _ := ferryman.FindRole(d.Roles, o.Role)
+		traits, _ := model.FindRole(d.Roles, o.Role)
 		if o.Node == s.Node {
 			onHost.all++
 			onHost.role += Number(o.Role == s.Role)
@@ -171,18 +171,18 @@ func (d *Draft) cost(role ferryman.RoleTraits, s ferryman.Placement) []int {
 }
 
 // Set adds p, or replaces the placement with its ID.
-func (d *Draft) Set(p ferryman.Placement) {
+func (d *Draft) Set(p model.Placement) {
 	d.Remove(p.ID)
 	d.Services = append(d.Services, p)
-	slices.SortFunc(d.Services, func(a, b ferryman.Placement) int { return cmp.Compare(a.ID, b.ID) })
-	d.Spares = slices.DeleteFunc(slices.Clone(d.Spares), func(s ferryman.Placement) bool {
+	slices.SortFunc(d.Services, func(a, b model.Placement) int { return cmp.Compare(a.ID, b.ID) })
+	d.Spares = slices.DeleteFunc(slices.Clone(d.Spares), func(s model.Placement) bool {
 		return s.Node == p.Node && s.Slot == p.Slot
 	})
 }
 
 // Remove deletes the placement with the given ID, if there is one.
 func (d *Draft) Remove(id int) {
-	d.Services = slices.DeleteFunc(slices.Clone(d.Services), func(p ferryman.Placement) bool { return p.ID == id })
+	d.Services = slices.DeleteFunc(slices.Clone(d.Services), func(p model.Placement) bool { return p.ID == id })
 }
 
 // Number returns 1 for true and 0 for false, for counting and for costs that are compared.

@@ -20,20 +20,20 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Log is a read-only view of the step history. Callers must not modify the steps it returns.
 type Log struct {
-	state *ferryman.State
+	state *model.State
 }
 
 // Of returns the step history of s.
-func Of(s *ferryman.State) Log { return Log{s} }
+func Of(s *model.State) Log { return Log{s} }
 
 // WithCompleted returns a copy of s in which steps have been committed and have succeeded with
 // the results in their outcomes. It serves dry runs.
-func WithCompleted(s ferryman.State, steps []ferryman.Step) ferryman.State {
+func WithCompleted(s model.State, steps []model.Step) model.State {
 	s.Ledger = slices.Clip(s.Ledger)
 	for _, st := range steps {
 		s.LastStep++
@@ -44,18 +44,18 @@ func WithCompleted(s ferryman.State, steps []ferryman.Step) ferryman.State {
 }
 
 // Attempts is a series of steps, oldest first.
-type Attempts []ferryman.Step
+type Attempts []model.Step
 
 // Attempts returns the steps for op on a service whose ID is at least since. An empty service
 // means the node itself.
-func (l Log) Attempts(node ferryman.NodeID, service string, op ferryman.Op, since uint64) Attempts {
-	return l.all(func(st *ferryman.Step) bool {
+func (l Log) Attempts(node model.NodeID, service string, op model.Op, since uint64) Attempts {
+	return l.all(func(st *model.Step) bool {
 		return st.ID >= since && st.Op == op && st.Node == node && st.Service == service
 	})
 }
 
 // all returns the steps that match.
-func (l Log) all(match func(*ferryman.Step) bool) (found Attempts) {
+func (l Log) all(match func(*model.Step) bool) (found Attempts) {
 	for i := range l.state.Ledger { // by index: steps are large, and an idle leader spends its time here
 		if st := &l.state.Ledger[i]; match(st) {
 			found = append(found, *st)
@@ -66,16 +66,16 @@ func (l Log) all(match func(*ferryman.Step) bool) (found Attempts) {
 
 // AttemptsOf returns the earlier attempts of st whose ID is at least since. It distinguishes the
 // preflights of rollouts, switchovers and failovers, and the staging of different releases.
-func (l Log) AttemptsOf(st ferryman.Step, since uint64) Attempts {
-	return slices.DeleteFunc(l.Attempts(st.Node, st.Service, st.Op, since), func(o ferryman.Step) bool {
+func (l Log) AttemptsOf(st model.Step, since uint64) Attempts {
+	return slices.DeleteFunc(l.Attempts(st.Node, st.Service, st.Op, since), func(o model.Step) bool {
 		otherRelease := o.Args.Engine != st.Args.Engine || o.Args.Version != st.Args.Version
 		return o.Args.Alone != st.Args.Alone || isCandidateCheck(o) != isCandidateCheck(st) ||
-			st.Op == ferryman.OpStage && !o.Open() && otherRelease
+			st.Op == model.OpStage && !o.Open() && otherRelease
 	})
 }
 
 // LastClosed returns the newest closed step for op on a service whose ID is at least since, or nil.
-func (l Log) LastClosed(node ferryman.NodeID, service string, op ferryman.Op, since uint64) *ferryman.Step {
+func (l Log) LastClosed(node model.NodeID, service string, op model.Op, since uint64) *model.Step {
 	for i := len(l.state.Ledger) - 1; i >= 0 && l.state.Ledger[i].ID >= since; i-- {
 		if st := &l.state.Ledger[i]; st.Op == op && st.Node == node && st.Service == service && st.Outcome != nil {
 			return st
@@ -85,7 +85,7 @@ func (l Log) LastClosed(node ferryman.NodeID, service string, op ferryman.Op, si
 }
 
 // ByID returns the step with the given ID, or nil if it has been trimmed.
-func (l Log) ByID(id uint64) *ferryman.Step {
+func (l Log) ByID(id uint64) *model.Step {
 	if st, ok := l.state.Step(id); ok {
 		return &st
 	}
@@ -93,18 +93,18 @@ func (l Log) ByID(id uint64) *ferryman.Step {
 }
 
 // Ran reports whether node has a step for one of ops whose ID is at least since.
-func (l Log) Ran(node ferryman.NodeID, since uint64, ops ...ferryman.Op) bool {
-	return l.newest(func(st *ferryman.Step) bool {
+func (l Log) Ran(node model.NodeID, since uint64, ops ...model.Op) bool {
+	return l.newest(func(st *model.Step) bool {
 		return st.ID >= since && st.Node == node && slices.Contains(ops, st.Op)
 	}) != nil
 }
 
 // newest returns the newest step that matches, or nil.
-func (l Log) newest(match func(*ferryman.Step) bool) *ferryman.Step {
+func (l Log) newest(match func(*model.Step) bool) *model.Step {
 	return Attempts(l.state.Ledger).newest(match)
 }
 
-func (a Attempts) newest(match func(*ferryman.Step) bool) *ferryman.Step {
+func (a Attempts) newest(match func(*model.Step) bool) *model.Step {
 	for i := len(a) - 1; i >= 0; i-- {
 		if match(&a[i]) {
 			return &a[i]
@@ -114,27 +114,27 @@ func (a Attempts) newest(match func(*ferryman.Step) bool) *ferryman.Step {
 }
 
 // lastOn returns the newest step of any kind on a service, or nil.
-func (l Log) lastOn(node ferryman.NodeID, service string) *ferryman.Step {
-	return l.newest(func(st *ferryman.Step) bool { return st.Node == node && st.Service == service })
+func (l Log) lastOn(node model.NodeID, service string) *model.Step {
+	return l.newest(func(st *model.Step) bool { return st.Node == node && st.Service == service })
 }
 
 // lastDone returns the newest successful step for op on a service, or nil.
-func (l Log) lastDone(node ferryman.NodeID, service string, op ferryman.Op) *ferryman.Step {
-	return l.newest(func(st *ferryman.Step) bool {
+func (l Log) lastDone(node model.NodeID, service string, op model.Op) *model.Step {
+	return l.newest(func(st *model.Step) bool {
 		return st.Op == op && st.Node == node && st.Service == service && st.Outcome.Done()
 	})
 }
 
 // Last returns the newest attempt, or nil.
-func (a Attempts) Last() *ferryman.Step { return a.newest(func(*ferryman.Step) bool { return true }) }
+func (a Attempts) Last() *model.Step { return a.newest(func(*model.Step) bool { return true }) }
 
 // LastClosed returns the newest attempt that has an outcome, or nil.
-func (a Attempts) LastClosed() *ferryman.Step {
-	return a.newest(func(st *ferryman.Step) bool { return !st.Open() })
+func (a Attempts) LastClosed() *model.Step {
+	return a.newest(func(st *model.Step) bool { return !st.Open() })
 }
 
 // FirstDone returns the oldest successful attempt, or nil.
-func (a Attempts) FirstDone() *ferryman.Step {
+func (a Attempts) FirstDone() *model.Step {
 	for i := range a {
 		if a[i].Outcome.Done() {
 			return &a[i]
@@ -148,8 +148,8 @@ func (a Attempts) AnyDone() bool { return a.FirstDone() != nil }
 
 // LastReason returns the newest reason that an outcome gave, abbreviated.
 func (a Attempts) LastReason() string {
-	if st := a.newest(func(st *ferryman.Step) bool { return !st.Open() && st.Outcome.Reason != "" }); st != nil {
-		return ferryman.Brief(st.Outcome.Reason)
+	if st := a.newest(func(st *model.Step) bool { return !st.Open() && st.Outcome.Reason != "" }); st != nil {
+		return model.Brief(st.Outcome.Reason)
 	}
 	return "no reason was reported"
 }
@@ -170,16 +170,16 @@ func (a Attempts) BlockedSince() (since time.Time) {
 }
 
 // Failed reports whether st is closed and did not succeed. It returns false for nil.
-func Failed(st *ferryman.Step) bool { return st != nil && !st.Open() && !st.Outcome.Done() }
+func Failed(st *model.Step) bool { return st != nil && !st.Open() && !st.Outcome.Done() }
 
 // WasBlocked reports whether st is a stage that failed because the host was not ready, or a stop or
 // configure that the engine postponed. Such a failure says nothing about the release.
-func WasBlocked(st ferryman.Step) bool {
-	return (st.Op == ferryman.OpStage || st.Op == ferryman.OpStop || st.Op == ferryman.OpConfigure) &&
+func WasBlocked(st model.Step) bool {
+	return (st.Op == model.OpStage || st.Op == model.OpStop || st.Op == model.OpConfigure) &&
 		Failed(&st) && len(st.Outcome.Result.Blockers) > 0
 }
 
 // isCandidateCheck reports whether st is a switchover's preflight, not a rollout's or a failover's.
-func isCandidateCheck(st ferryman.Step) bool {
-	return st.Op == ferryman.OpPreflight && st.Args.Epoch > 0 && !st.Args.Alone
+func isCandidateCheck(st model.Step) bool {
+	return st.Op == model.OpPreflight && st.Args.Epoch > 0 && !st.Args.Alone
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file has the facts about promotions, fences and replication positions. They all concern
@@ -18,7 +18,7 @@ import (
 func (l Log) EffectiveHistory(history string, position uint64) string {
 	for i := range l.state.Ledger {
 		st := &l.state.Ledger[i]
-		if st.Op != ferryman.OpPromote || !st.Outcome.Done() || st.Outcome.Result.History != history {
+		if st.Op != model.OpPromote || !st.Outcome.Done() || st.Outcome.Result.History != history {
 			continue
 		}
 		if position < st.Outcome.Result.Position {
@@ -33,22 +33,22 @@ func (l Log) EffectiveHistory(history string, position uint64) string {
 // its primary had reached. Redis counts from zero after it has loaded its AOF.
 func (l Log) RenumberedSince(history string) bool {
 	s := l.state
-	return history != s.Primary.History && l.newest(func(st *ferryman.Step) bool {
-		return st.Op == ferryman.OpPromote && st.Outcome.Done() && st.Outcome.Result.Position < st.Args.Position &&
+	return history != s.Primary.History && l.newest(func(st *model.Step) bool {
+		return st.Op == model.OpPromote && st.Outcome.Done() && st.Outcome.Result.Position < st.Args.Position &&
 			s.Order(st.Outcome.Result.History) > s.Order(history)
 	}) != nil
 }
 
 // ProvenPosition returns the highest position that node is known to have reached in the history of
 // in. The result of a step since the last start can be newer than the last status report.
-func (l Log) ProvenPosition(node ferryman.NodeID, in ferryman.Instance) uint64 {
+func (l Log) ProvenPosition(node model.NodeID, in model.Instance) uint64 {
 	position := in.Position
 	for i := len(l.state.Ledger) - 1; i >= 0; i-- {
 		st := &l.state.Ledger[i]
 		if st.Node != node || st.Service != l.state.Primary.Slot {
 			continue
 		}
-		if st.Op == ferryman.OpStart { // whatever its outcome, the previous process is gone
+		if st.Op == model.OpStart { // whatever its outcome, the previous process is gone
 			break
 		}
 		if !st.Outcome.Done() {
@@ -58,7 +58,7 @@ func (l Log) ProvenPosition(node ferryman.NodeID, in ferryman.Instance) uint64 {
 		if st.Outcome.Result.History == in.History && !st.Outcome.Result.NoReturn {
 			position = max(position, st.Outcome.Result.Position)
 		}
-		if st.Op == ferryman.OpVerify && st.Args.History == in.History {
+		if st.Op == model.OpVerify && st.Args.History == in.History {
 			position = max(position, st.Args.Position)
 		}
 	}
@@ -68,14 +68,14 @@ func (l Log) ProvenPosition(node ferryman.NodeID, in ferryman.Instance) uint64 {
 // PromotionThatDiscarded returns the promotion that branched off before held, so that the writes
 // up to held are not in the primary's history. It returns nil if there is none. current is the
 // history that the node which held them is on now.
-func (l Log) PromotionThatDiscarded(held ferryman.Place, current string) *ferryman.Step {
+func (l Log) PromotionThatDiscarded(held model.Place, current string) *model.Step {
 	s := l.state
 	order := s.Order(held.History)
 	// A node on an unrecorded history shows that a promotion has run before its outcome arrives.
 	movedOn := current != "" && current != held.History && s.Order(current) == 0
 	for i := len(s.Ledger) - 1; i >= 0; i-- {
 		st := &s.Ledger[i]
-		if st.Op != ferryman.OpPromote || st.Args.History == "" || st.Open() && !movedOn ||
+		if st.Op != model.OpPromote || st.Args.History == "" || st.Open() && !movedOn ||
 			!st.Open() && (st.Outcome.Result.History == st.Args.History || l.failedWithoutBranching(i)) {
 			continue
 		}
@@ -96,12 +96,12 @@ func (l Log) PromotionThatDiscarded(held ferryman.Place, current string) *ferrym
 // EndedForMajor reports whether node's clients last wrote before a major upgrade stopped it, and a
 // promotion has kept all of that. What the node has beyond, up to held, was written by the
 // conversion.
-func (l Log) EndedForMajor(node ferryman.NodeID, held ferryman.Place, promotion *ferryman.Step) bool {
-	last := l.newest(func(st *ferryman.Step) bool {
+func (l Log) EndedForMajor(node model.NodeID, held model.Place, promotion *model.Step) bool {
+	last := l.newest(func(st *model.Step) bool {
 		return st.Node == node && st.ID < promotion.ID &&
-			(st.Op == ferryman.OpMajorFence || st.Op == ferryman.OpPromote || st.Op == ferryman.OpUnfence)
+			(st.Op == model.OpMajorFence || st.Op == model.OpPromote || st.Op == model.OpUnfence)
 	})
-	if last == nil || last.Op != ferryman.OpMajorFence || !last.Outcome.Done() {
+	if last == nil || last.Op != model.OpMajorFence || !last.Outcome.Done() {
 		return false
 	}
 	end := last.Outcome.Result.Place()
@@ -112,8 +112,8 @@ func (l Log) EndedForMajor(node ferryman.NodeID, held ferryman.Place, promotion 
 // An unrecorded history may then be the newest, where it is otherwise the oldest.
 func (l Log) followsLostOutcome(i int) bool {
 	for _, st := range slices.Backward(l.state.Ledger[:i]) {
-		if st.Op == ferryman.OpPromote {
-			return st.Open() || st.Outcome.Status == ferryman.StatusCancelled
+		if st.Op == model.OpPromote {
+			return st.Open() || st.Outcome.Status == model.StatusCancelled
 		}
 	}
 	return false
@@ -126,7 +126,7 @@ func (l Log) orderReached(i int, current string) int {
 	s := l.state
 	for j, st := range s.Ledger[i:] {
 		switch {
-		case st.Op != ferryman.OpPromote:
+		case st.Op != model.OpPromote:
 		case j > 0 && s.Order(st.Args.History) > 0:
 			return 0
 		case !st.Open() && s.Order(st.Outcome.Result.History) > 0:
@@ -147,9 +147,9 @@ func (l Log) failedWithoutBranching(i int) bool {
 	if s.Ledger[i].Outcome.Result.History != "" {
 		return false
 	}
-	return slices.ContainsFunc(s.Ledger[i+1:], func(later ferryman.Step) bool {
+	return slices.ContainsFunc(s.Ledger[i+1:], func(later model.Step) bool {
 		switch {
-		case later.Op != ferryman.OpPromote:
+		case later.Op != model.OpPromote:
 			return false
 		case later.Open():
 			return cmp.Or(s.Primary.History, s.Primary.Before) == from
@@ -160,21 +160,21 @@ func (l Log) failedWithoutBranching(i int) bool {
 }
 
 // FencedAt returns the position that node reported when it was last fenced.
-func (l Log) FencedAt(node ferryman.NodeID, service string) (at ferryman.Place, ok bool) {
-	fence := l.lastDone(node, service, ferryman.OpFence)
+func (l Log) FencedAt(node model.NodeID, service string) (at model.Place, ok bool) {
+	fence := l.lastDone(node, service, model.OpFence)
 	if fence == nil {
 		return at, false
 	}
-	return ferryman.Place{History: fence.Outcome.Result.History, Position: fence.Outcome.Result.Position}, true
+	return model.Place{History: fence.Outcome.Result.History, Position: fence.Outcome.Result.Position}, true
 }
 
 // RestoredTo returns the end of the restored copy that was last activated on node.
-func (l Log) RestoredTo(node ferryman.NodeID) (end ferryman.Place, ok bool) {
-	activate := l.newest(func(st *ferryman.Step) bool {
-		return st.Op == ferryman.OpRestoreActivate && st.Node == node && st.Outcome.Done()
+func (l Log) RestoredTo(node model.NodeID) (end model.Place, ok bool) {
+	activate := l.newest(func(st *model.Step) bool {
+		return st.Op == model.OpRestoreActivate && st.Node == node && st.Outcome.Done()
 	})
-	copied := l.newest(func(st *ferryman.Step) bool {
-		return activate != nil && st.ID < activate.ID && st.Op == ferryman.OpRestoreCopy && st.Node == node &&
+	copied := l.newest(func(st *model.Step) bool {
+		return activate != nil && st.ID < activate.ID && st.Op == model.OpRestoreCopy && st.Node == node &&
 			st.Outcome.Done() && st.Outcome.Result.Backup != nil && st.Outcome.Result.Backup.Restored != nil
 	})
 	if copied == nil {
@@ -186,30 +186,30 @@ func (l Log) RestoredTo(node ferryman.NodeID) (end ferryman.Place, ok bool) {
 // PromotionMayExplain reports whether a promotion of the primary may account for history: one was
 // planned from it, or the newest one has not reported which history it started.
 func (l Log) PromotionMayExplain(history string) bool {
-	promotions := l.Attempts(l.state.Primary.Node, l.state.Primary.Slot, ferryman.OpPromote, 0)
-	if slices.ContainsFunc(promotions, func(st ferryman.Step) bool { return st.Args.History == history }) {
+	promotions := l.Attempts(l.state.Primary.Node, l.state.Primary.Slot, model.OpPromote, 0)
+	if slices.ContainsFunc(promotions, func(st model.Step) bool { return st.Args.History == history }) {
 		return true
 	}
 	return len(promotions) > 0 && !promotions.Last().Outcome.Done()
 }
 
 // LastPromotion returns the newest promotion of any node, or nil.
-func (l Log) LastPromotion() *ferryman.Step {
-	return l.newest(func(st *ferryman.Step) bool { return st.Op == ferryman.OpPromote })
+func (l Log) LastPromotion() *model.Step {
+	return l.newest(func(st *model.Step) bool { return st.Op == model.OpPromote })
 }
 
 // LastPromotionFailed reports whether the last attempt to promote node failed or timed out.
-func (l Log) LastPromotionFailed(node ferryman.NodeID) bool {
-	return Failed(l.newest(func(st *ferryman.Step) bool {
-		return st.Op == ferryman.OpPromote && st.Node == node && st.Service == l.state.Primary.Slot &&
-			!st.Open() && st.Outcome.Status != ferryman.StatusCancelled
+func (l Log) LastPromotionFailed(node model.NodeID) bool {
+	return Failed(l.newest(func(st *model.Step) bool {
+		return st.Op == model.OpPromote && st.Node == node && st.Service == l.state.Primary.Slot &&
+			!st.Open() && st.Outcome.Status != model.StatusCancelled
 	}))
 }
 
 // PromotedInEpoch reports whether the primary's last promotion succeeded and was for its epoch.
 func (l Log) PromotedInEpoch() bool {
 	primary := l.state.Primary
-	last := l.LastClosed(primary.Node, primary.Slot, ferryman.OpPromote, 0)
+	last := l.LastClosed(primary.Node, primary.Slot, model.OpPromote, 0)
 	return last != nil && last.Args.Epoch >= primary.Epoch && last.Outcome.Done()
 }
 
@@ -217,15 +217,15 @@ func (l Log) PromotedInEpoch() bool {
 // have less data than it was chosen for. A start that failed or timed out may still have worked.
 func (l Log) PrimaryRestartedInEpoch() bool {
 	primary := l.state.Primary
-	start := l.LastClosed(primary.Node, primary.Slot, ferryman.OpStart, 0)
+	start := l.LastClosed(primary.Node, primary.Slot, model.OpStart, 0)
 	return start != nil && start.Outcome.Ended.After(primary.Since)
 }
 
 // UnpromotedStart returns the newest successful start of a service if no successful promotion has
 // followed it, or nil.
-func (l Log) UnpromotedStart(node ferryman.NodeID, service string) *ferryman.Step {
-	start := l.lastDone(node, service, ferryman.OpStart)
-	promote := l.lastDone(node, service, ferryman.OpPromote)
+func (l Log) UnpromotedStart(node model.NodeID, service string) *model.Step {
+	start := l.lastDone(node, service, model.OpStart)
+	promote := l.lastDone(node, service, model.OpPromote)
 	if start == nil || promote != nil && promote.ID >= start.ID {
 		return nil
 	}
@@ -234,15 +234,15 @@ func (l Log) UnpromotedStart(node ferryman.NodeID, service string) *ferryman.Ste
 
 // PrimaryRuleFailedAfter reports whether a step of the primary rule, such as a switchover's fence
 // or verify, has failed on node after t.
-func (l Log) PrimaryRuleFailedAfter(node ferryman.NodeID, t time.Time) bool {
-	return l.newest(func(st *ferryman.Step) bool {
-		return st.Rule == ferryman.RulePrimary && st.Node == node && Failed(st) && st.Outcome.Ended.After(t)
+func (l Log) PrimaryRuleFailedAfter(node model.NodeID, t time.Time) bool {
+	return l.newest(func(st *model.Step) bool {
+		return st.Rule == model.RulePrimary && st.Node == node && Failed(st) && st.Outcome.Ended.After(t)
 	}) != nil
 }
 
 // LastCandidateCheck returns node's newest closed preflight if a switchover asked for it, or nil.
-func (l Log) LastCandidateCheck(node ferryman.NodeID) *ferryman.Step {
-	last := l.LastClosed(node, l.state.Primary.Slot, ferryman.OpPreflight, 0)
+func (l Log) LastCandidateCheck(node model.NodeID) *model.Step {
+	last := l.LastClosed(node, l.state.Primary.Slot, model.OpPreflight, 0)
 	if last == nil || !isCandidateCheck(*last) {
 		return nil
 	}
@@ -252,7 +252,7 @@ func (l Log) LastCandidateCheck(node ferryman.NodeID) *ferryman.Step {
 // LastSyncCount returns the number of synchronous replicas that the primary's last successful sync
 // step set, or 0.
 func (l Log) LastSyncCount() int {
-	last := l.lastDone(l.state.Primary.Node, l.state.Primary.Slot, ferryman.OpSync)
+	last := l.lastDone(l.state.Primary.Node, l.state.Primary.Slot, model.OpSync)
 	if last == nil || last.Args.Sync == nil {
 		return 0
 	}
@@ -266,13 +266,13 @@ func (l Log) FailedPromotions() (failed Attempts) {
 	for i := range l.state.Ledger {
 		st := &l.state.Ledger[i]
 		switch {
-		case st.Op != ferryman.OpPromote && st.Op != ferryman.OpUnfence:
+		case st.Op != model.OpPromote && st.Op != model.OpUnfence:
 		case st.Node != p.Node || st.Args.Epoch != p.Epoch || st.Open():
 		case st.Outcome.Done():
-			failed = slices.DeleteFunc(failed, func(o ferryman.Step) bool {
-				return st.Op == ferryman.OpPromote || o.Op == st.Op
+			failed = slices.DeleteFunc(failed, func(o model.Step) bool {
+				return st.Op == model.OpPromote || o.Op == st.Op
 			})
-		case st.Outcome.Status != ferryman.StatusCancelled:
+		case st.Outcome.Status != model.StatusCancelled:
 			failed = append(failed, *st)
 		}
 	}
@@ -283,14 +283,14 @@ func (l Log) FailedPromotions() (failed Attempts) {
 // role.
 func (l Log) AbortedFences(t time.Time) Attempts {
 	p, sw := l.state.Primary, l.state.Switchover
-	return slices.DeleteFunc(l.Attempts(p.Node, p.Slot, ferryman.OpFence, 0), func(st ferryman.Step) bool {
-		return st.Open() || st.Rule != ferryman.RulePrimary || st.Args.Kill || st.Args.Epoch != p.Epoch ||
+	return slices.DeleteFunc(l.Attempts(p.Node, p.Slot, model.OpFence, 0), func(st model.Step) bool {
+		return st.Open() || st.Rule != model.RulePrimary || st.Args.Kill || st.Args.Epoch != p.Epoch ||
 			!st.Outcome.Ended.After(t) || sw != nil && st.ID >= sw.FirstStep
 	})
 }
 
 // PrimaryWasPromotedLast reports whether the newest successful promotion was the primary's.
 func (l Log) PrimaryWasPromotedLast() bool {
-	last := l.newest(func(st *ferryman.Step) bool { return st.Op == ferryman.OpPromote && st.Outcome.Done() })
+	last := l.newest(func(st *model.Step) bool { return st.Op == model.OpPromote && st.Outcome.Done() })
 	return last != nil && last.Node == l.state.Primary.Node
 }

@@ -4,14 +4,14 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // PrimaryFirst reports whether a preflight has said that the parameters of pp's current goal must
 // reach the primary before its replicas.
-func (l Log) PrimaryFirst(pp ferryman.PartProgress) bool {
-	return l.newest(func(st *ferryman.Step) bool {
-		if st.Op != ferryman.OpPreflight || !st.Outcome.Done() || !st.Outcome.Result.PrimaryFirst {
+func (l Log) PrimaryFirst(pp model.PartProgress) bool {
+	return l.newest(func(st *model.Step) bool {
+		if st.Op != model.OpPreflight || !st.Outcome.Done() || !st.Outcome.Result.PrimaryFirst {
 			return false
 		}
 		return st.ID >= pp.FirstStep || l.state.Of(pp, *st) && st.Args.Target().Equal(pp.Goal().Target)
@@ -20,9 +20,9 @@ func (l Log) PrimaryFirst(pp ferryman.PartProgress) bool {
 
 // Disrupted reports whether a step whose ID is at least since has taken a service down, or has
 // found it so. A stop that failed may still take effect, unless the engine refused it.
-func (l Log) Disrupted(node ferryman.NodeID, service string, since uint64) bool {
-	return l.newest(func(st *ferryman.Step) bool {
-		down := st.Op == ferryman.OpDrain || st.Op == ferryman.OpStop || st.Op == ferryman.OpSwitch
+func (l Log) Disrupted(node model.NodeID, service string, since uint64) bool {
+	return l.newest(func(st *model.Step) bool {
+		down := st.Op == model.OpDrain || st.Op == model.OpStop || st.Op == model.OpSwitch
 		return st.ID >= since && down && st.Node == node && (service == "" || st.Service == service) && !WasBlocked(*st)
 	}) != nil
 }
@@ -30,8 +30,8 @@ func (l Log) Disrupted(node ferryman.NodeID, service string, since uint64) bool 
 // LastUpdateProgress returns when a rollout's step whose ID is at least since last succeeded at its
 // first attempt, or the zero time.
 func (l Log) LastUpdateProgress(since uint64) time.Time {
-	if st := l.newest(func(st *ferryman.Step) bool {
-		return st.ID >= since && st.Rule == ferryman.RuleUpgrade && st.Attempt == 1 && st.Outcome.Done()
+	if st := l.newest(func(st *model.Step) bool {
+		return st.ID >= since && st.Rule == model.RuleUpgrade && st.Attempt == 1 && st.Outcome.Done()
 	}); st != nil {
 		return st.Outcome.Ended
 	}
@@ -40,27 +40,27 @@ func (l Log) LastUpdateProgress(since uint64) time.Time {
 
 // OneWayWriter returns the version that last ran on a service's data, if a preflight has found
 // that there is no return from it to the last complete one. A start that timed out may have run it.
-func (l Log) OneWayWriter(node ferryman.NodeID, service string) string {
-	complete := l.state.Complete[ferryman.PartDatabase]
+func (l Log) OneWayWriter(node model.NodeID, service string) string {
+	complete := l.state.Complete[model.PartDatabase]
 	old := complete.Target.Version
-	last := l.newest(func(st *ferryman.Step) bool {
-		if st.Node != node || st.Service != service || st.Op != ferryman.OpStart && st.Op != ferryman.OpClone {
+	last := l.newest(func(st *model.Step) bool {
+		if st.Node != node || st.Service != service || st.Op != model.OpStart && st.Op != model.OpClone {
 			return false
 		}
-		return st.Outcome.Done() || st.Args.Version != old && (st.Open() || st.Outcome.Status != ferryman.StatusFailed)
+		return st.Outcome.Done() || st.Args.Version != old && (st.Open() || st.Outcome.Status != model.StatusFailed)
 	})
 	writer := old
 	if last != nil {
 		writer = last.Args.Version
 	} else { // the start has been trimmed
-		for _, done := range l.state.Rollout.Part(ferryman.PartDatabase).Carried {
+		for _, done := range l.state.Rollout.Part(model.PartDatabase).Carried {
 			if done.Node == node {
 				writer = done.Version
 			}
 		}
 	}
-	if writer == old || l.newest(func(st *ferryman.Step) bool {
-		return st.Op == ferryman.OpPreflight && st.Generation > complete.Generation && st.Args.Version == writer &&
+	if writer == old || l.newest(func(st *model.Step) bool {
+		return st.Op == model.OpPreflight && st.Generation > complete.Generation && st.Args.Version == writer &&
 			st.Outcome.Done() && st.Outcome.Result.NoReturn && len(st.Outcome.Result.Blockers) == 0
 	}) == nil {
 		return ""
@@ -71,14 +71,14 @@ func (l Log) OneWayWriter(node ferryman.NodeID, service string) string {
 // FencesInEpoch counts the fences of the current primary whose ID is at least since.
 func (l Log) FencesInEpoch(since uint64) int {
 	primary := l.state.Primary
-	fences := l.Attempts(primary.Node, primary.Slot, ferryman.OpFence, since)
-	return len(slices.DeleteFunc(fences, func(st ferryman.Step) bool { return st.Args.Epoch != primary.Epoch }))
+	fences := l.Attempts(primary.Node, primary.Slot, model.OpFence, since)
+	return len(slices.DeleteFunc(fences, func(st model.Step) bool { return st.Args.Epoch != primary.Epoch }))
 }
 
 // LastFailure returns why the newest closed step on node failed, or "" if it succeeded.
-func (l Log) LastFailure(node ferryman.NodeID) string {
-	if st := l.newest(func(st *ferryman.Step) bool { return st.Node == node && !st.Open() }); Failed(st) {
-		return "operation " + string(st.Op) + " failed: " + ferryman.Brief(st.Outcome.Reason)
+func (l Log) LastFailure(node model.NodeID) string {
+	if st := l.newest(func(st *model.Step) bool { return st.Node == node && !st.Open() }); Failed(st) {
+		return "operation " + string(st.Op) + " failed: " + model.Brief(st.Outcome.Reason)
 	}
 	return ""
 }

@@ -4,18 +4,18 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // This file has the facts about the starts, stops and repairs of a service.
 
 // LastAttemptFailed reports whether the newest step for op on a service is closed and failed.
-func (l Log) LastAttemptFailed(node ferryman.NodeID, service string, op ferryman.Op) bool {
+func (l Log) LastAttemptFailed(node model.NodeID, service string, op model.Op) bool {
 	return Failed(l.Attempts(node, service, op, 0).Last())
 }
 
 // LastSuccess returns the newest closed step for op on a service if it succeeded, or nil.
-func (l Log) LastSuccess(node ferryman.NodeID, service string, op ferryman.Op) *ferryman.Step {
+func (l Log) LastSuccess(node model.NodeID, service string, op model.Op) *model.Step {
 	if st := l.LastClosed(node, service, op, 0); st != nil && st.Outcome.Done() {
 		return st
 	}
@@ -23,29 +23,29 @@ func (l Log) LastSuccess(node ferryman.NodeID, service string, op ferryman.Op) *
 }
 
 // StartID returns the ID of the step that started a service's process, or 0 if it is not known.
-func (l Log) StartID(node ferryman.NodeID, service string) uint64 {
-	if st := l.LastSuccess(node, service, ferryman.OpStart); st != nil {
+func (l Log) StartID(node model.NodeID, service string) uint64 {
+	if st := l.LastSuccess(node, service, model.OpStart); st != nil {
 		return st.ID
 	}
 	return 0
 }
 
 // Starts returns the attempts to start a service.
-func (l Log) Starts(node ferryman.NodeID, service string) Attempts {
-	return l.Attempts(node, service, ferryman.OpStart, 0)
+func (l Log) Starts(node model.NodeID, service string) Attempts {
+	return l.Attempts(node, service, model.OpStart, 0)
 }
 
 // CrashRestarts returns the closed starts of a service that count toward a crash loop. A start
 // after a clean shutdown does not count if a step had stopped the service, or if the engine fences
 // by shutting down, which the guard does without a step.
-func (l Log) CrashRestarts(node ferryman.NodeID, svc ferryman.ServiceStatus) (restarts Attempts) {
+func (l Log) CrashRestarts(node model.NodeID, svc model.ServiceStatus) (restarts Attempts) {
 	planned := false
 	for i := range l.state.Ledger {
 		switch st := &l.state.Ledger[i]; {
 		case st.Node != node || st.Open():
-		case st.Op == ferryman.OpStop && st.Service == svc.Slot, stopsForUpkeep(st, svc.Slot):
+		case st.Op == model.OpStop && st.Service == svc.Slot, stopsForUpkeep(st, svc.Slot):
 			planned = planned || st.Outcome.Done()
-		case st.Op == ferryman.OpStart && st.Service == svc.Slot:
+		case st.Op == model.OpStart && st.Service == svc.Slot:
 			if !st.Outcome.Done() || st.Outcome.FollowsCrash() || !planned && !svc.Traits.FenceStops {
 				restarts = append(restarts, *st)
 			}
@@ -57,42 +57,42 @@ func (l Log) CrashRestarts(node ferryman.NodeID, svc ferryman.ServiceStatus) (re
 
 // StoppedOnPurpose reports whether repair, upkeep or a switchover's fence stopped a service, and no
 // start has finished since. Starts that failed after retriedSince do not count.
-func (l Log) StoppedOnPurpose(node ferryman.NodeID, svc ferryman.ServiceStatus, retriedSince time.Time) bool {
-	last := l.newest(func(st *ferryman.Step) bool {
+func (l Log) StoppedOnPurpose(node model.NodeID, svc model.ServiceStatus, retriedSince time.Time) bool {
+	last := l.newest(func(st *model.Step) bool {
 		retried := Failed(st) && st.Outcome.Ended.After(retriedSince)
-		stopsOrStarts := st.Op == ferryman.OpStart && !retried || st.Op == ferryman.OpStop ||
-			st.Op == ferryman.OpFence && svc.Traits.FenceStops && !st.Args.Kill
+		stopsOrStarts := st.Op == model.OpStart && !retried || st.Op == model.OpStop ||
+			st.Op == model.OpFence && svc.Traits.FenceStops && !st.Args.Kill
 		return st.Node == node && !st.Open() &&
 			(stopsOrStarts && st.Service == svc.Slot || stopsForUpkeep(st, svc.Slot))
 	})
 	switch {
-	case last == nil || last.Op == ferryman.OpStart:
+	case last == nil || last.Op == model.OpStart:
 		return false
-	case last.Op == ferryman.OpUpkeepStop:
+	case last.Op == model.OpUpkeepStop:
 		return last.Outcome.Done() && len(last.Outcome.Result.Notes) > 0 // otherwise it did nothing
-	case last.Op == ferryman.OpStop:
-		return last.Rule == ferryman.RuleRepair && last.Outcome.Done()
+	case last.Op == model.OpStop:
+		return last.Rule == model.RuleRepair && last.Outcome.Done()
 	}
 	return true
 }
 
 // DataJustReplaced reports whether the newest step on a service is a successful rewind, clone or
 // activation of a restored copy.
-func (l Log) DataJustReplaced(node ferryman.NodeID, service string) bool {
+func (l Log) DataJustReplaced(node model.NodeID, service string) bool {
 	st := l.lastOn(node, service)
 	return st != nil && st.Outcome.Done() &&
-		(st.Op == ferryman.OpClone || st.Op == ferryman.OpRewind || st.Op == ferryman.OpRestoreActivate)
+		(st.Op == model.OpClone || st.Op == model.OpRewind || st.Op == model.OpRestoreActivate)
 }
 
 // CloneFailedSinceStart reports whether a clone has failed since the last start of a service.
-func (l Log) CloneFailedSinceStart(node ferryman.NodeID, service string) bool {
-	clone := l.LastClosed(node, service, ferryman.OpClone, 0)
-	return Failed(clone) && l.LastClosed(node, service, ferryman.OpStart, clone.ID) == nil
+func (l Log) CloneFailedSinceStart(node model.NodeID, service string) bool {
+	clone := l.LastClosed(node, service, model.OpClone, 0)
+	return Failed(clone) && l.LastClosed(node, service, model.OpStart, clone.ID) == nil
 }
 
 // ForcedCloneJustFailed reports whether the newest step on a service is a forced clone that has
 // not succeeded.
-func (l Log) ForcedCloneJustFailed(node ferryman.NodeID, service string) bool {
+func (l Log) ForcedCloneJustFailed(node model.NodeID, service string) bool {
 	st := l.lastOn(node, service)
 	return st != nil && st.Args.Force && !st.Outcome.Done()
 }
@@ -105,7 +105,7 @@ type Remedies struct {
 	Starts          int // since the last successful rewind or clone, if that is later
 
 	Follows      int // during the current outage
-	LastFollow   *ferryman.Outcome
+	LastFollow   *model.Outcome
 	Restarted    bool // during the current outage, or recently
 	RecentClones int  // that preserved a data directory
 	Busy         bool // a step is open
@@ -113,7 +113,7 @@ type Remedies struct {
 
 // Remedies returns what has been tried on a replica that has been down since downSince, which is
 // zero if it is not down. Steps that ended after recentAfter are recent.
-func (l Log) Remedies(node ferryman.NodeID, service string, downSince, recentAfter time.Time) (r Remedies) {
+func (l Log) Remedies(node model.NodeID, service string, downSince, recentAfter time.Time) (r Remedies) {
 	for i := range l.state.Ledger {
 		st := &l.state.Ledger[i]
 		if st.Node != node || st.Service != service {
@@ -121,30 +121,30 @@ func (l Log) Remedies(node ferryman.NodeID, service string, downSince, recentAft
 		}
 		o := st.Outcome
 		r.Busy = r.Busy || o == nil
-		if o == nil || o.Status == ferryman.StatusCancelled || st.Since.Before(l.state.Primary.Since) {
+		if o == nil || o.Status == model.StatusCancelled || st.Since.Before(l.state.Primary.Since) {
 			continue
 		}
 		inOutage := !downSince.IsZero() && !o.Ended.Before(downSince)
 		recent := o.Ended.After(recentAfter)
 		switch {
-		case st.Op == ferryman.OpStart:
+		case st.Op == model.OpStart:
 			r.Starts++
-		case st.Op == ferryman.OpStop && st.Rule == ferryman.RuleRepair:
+		case st.Op == model.OpStop && st.Rule == model.RuleRepair:
 			// A stop that names a target was requested or changed the version, and was no remedy.
 			remedy := st.Args.Engine == ""
 			r.Restarted = r.Restarted || (inOutage || recent && remedy) && o.Done()
-		case st.Op == ferryman.OpFollow:
+		case st.Op == model.OpFollow:
 			if inOutage {
 				r.Follows, r.LastFollow = r.Follows+1, o
 			}
 			if o.Done() {
 				r.Rewinds, r.Clones, r.Starts, r.RewindFailed = 0, 0, 0, false
 			}
-		case st.Op == ferryman.OpRewind && !o.Done():
+		case st.Op == model.OpRewind && !o.Done():
 			r.RewindFailed = len(o.Result.Blockers) == 0
-		case st.Op == ferryman.OpRewind:
+		case st.Op == model.OpRewind:
 			r.Rewinds, r.Starts, r.Follows = r.Rewinds+1, 0, 0
-		case st.Op == ferryman.OpClone && o.Done():
+		case st.Op == model.OpClone && o.Done():
 			r.Clones, r.Starts, r.Follows = r.Clones+1, 0, 0
 			if recent && o.Result.SetAside != "" {
 				r.RecentClones++
@@ -155,11 +155,11 @@ func (l Log) Remedies(node ferryman.NodeID, service string, downSince, recentAft
 }
 
 // StoppedByRollout reports whether a rollout stopped a service, and no start has succeeded since.
-func (l Log) StoppedByRollout(node ferryman.NodeID, service string) bool {
-	start := l.lastDone(node, service, ferryman.OpStart)
+func (l Log) StoppedByRollout(node model.NodeID, service string) bool {
+	start := l.lastDone(node, service, model.OpStart)
 	// A primary that its switchover has shut down gets no stop. Its switch may not have reported.
-	steps := []*ferryman.Step{l.lastDone(node, service, ferryman.OpStop), l.Attempts(node, service, ferryman.OpSwitch, 0).Last()}
-	return slices.ContainsFunc(steps, func(st *ferryman.Step) bool {
-		return st != nil && st.Rule == ferryman.RuleUpgrade && (start == nil || start.ID < st.ID)
+	steps := []*model.Step{l.lastDone(node, service, model.OpStop), l.Attempts(node, service, model.OpSwitch, 0).Last()}
+	return slices.ContainsFunc(steps, func(st *model.Step) bool {
+		return st != nil && st.Rule == model.RuleUpgrade && (start == nil || start.ID < st.ID)
 	})
 }

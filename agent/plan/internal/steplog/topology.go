@@ -4,20 +4,20 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // ForTopology returns the steps for op, on any service, that were planned for a generation of the
 // topology and are open or ended after a given time.
-func (l Log) ForTopology(op ferryman.Op, generation uint64, after time.Time) Attempts {
-	return l.all(func(st *ferryman.Step) bool {
+func (l Log) ForTopology(op model.Op, generation uint64, after time.Time) Attempts {
+	return l.all(func(st *model.Step) bool {
 		return st.Op == op && st.Args.Topology == generation && (st.Open() || st.Outcome.Ended.After(after))
 	})
 }
 
 // ReportedLostAfter reports whether a request for hosts after t has named the given host as lost.
 func (l Log) ReportedLostAfter(host string, t time.Time) bool {
-	return l.newest(func(st *ferryman.Step) bool {
-		return st.Op == ferryman.OpRequestHosts && st.Since.After(t) && slices.Contains(st.Args.Lost, host)
+	return l.newest(func(st *model.Step) bool {
+		return st.Op == model.OpRequestHosts && st.Since.After(t) && slices.Contains(st.Args.Lost, host)
 	}) != nil
 }

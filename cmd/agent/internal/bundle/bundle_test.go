@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // What is signed is the document once more, in a form in which no secret is
@@ -21,7 +21,7 @@ import (
 func TestRedactedHidesWhatIsSigned(t *testing.T) {
 	t.Parallel()
 	payload := base64.StdEncoding.EncodeToString([]byte(`{"parameters":{"requirepass":"opensesame"}}`))
-	got, err := redacted(ferryman.Accepted{Digest: "abc", Envelope: json.RawMessage(`{"payload":"` + payload + `","payloadType":"x","signatures":[{"keyid":"k","sig":"c2ln"}]}`)})
+	got, err := redacted(model.Accepted{Digest: "abc", Envelope: json.RawMessage(`{"payload":"` + payload + `","payloadType":"x","signatures":[{"keyid":"k","sig":"c2ln"}]}`)})
 	if err != nil || bytes.Contains(got, []byte(payload)) || !bytes.Contains(got, []byte(`"keyid": "k"`)) {
 		t.Errorf("got %v, %s; want no payload, and whose signatures it has", err, got)
 	}
@@ -78,14 +78,14 @@ func TestTheBundleWaitsForNoCommandThatHangs(t *testing.T) {
 
 func TestRedacted(t *testing.T) {
 	t.Parallel()
-	s := ferryman.State{
+	s := model.State{
 		LastStep: 1<<63 + 1,
-		Tokens:   map[string]ferryman.Token{"0123": {Hash: "beef"}},
-		Accepted: &ferryman.Accepted{Document: ferryman.Document{
-			Database: ferryman.Database{Version: "7.0.15", Parameters: map[string]string{"requirepass": "sesame", "masterauth": "sesame", "maxmemory": "1gb"}},
-			Releases: map[string]ferryman.Release{"redis/7.0.15": {Archive: &ferryman.Archive{URL: "https://kim:sesame@files.example.com/r.tar.gz?sign=sesame", SHA256: "aa"}}},
+		Tokens:   map[string]model.Token{"0123": {Hash: "beef"}},
+		Accepted: &model.Accepted{Document: model.Document{
+			Database: model.Database{Version: "7.0.15", Parameters: map[string]string{"requirepass": "sesame", "masterauth": "sesame", "maxmemory": "1gb"}},
+			Releases: map[string]model.Release{"redis/7.0.15": {Archive: &model.Archive{URL: "https://kim:sesame@files.example.com/r.tar.gz?sign=sesame", SHA256: "aa"}}},
 		}},
-		Events: []ferryman.Event{{Text: `fetch "https://kim:sesame@files.example.com/r.tar.gz?sign=sesame": refused`}},
+		Events: []model.Event{{Text: `fetch "https://kim:sesame@files.example.com/r.tar.gz?sign=sesame": refused`}},
 	}
 	got, err := redacted(s)
 	if err != nil {

@@ -18,13 +18,13 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/agent/installer"
 	"ferryman/agent/rpc"
 	"ferryman/internal/redact"
 	"ferryman/internal/render"
+	"ferryman/model"
 	"ferryman/upgrade/install"
 )
 
@@ -145,7 +145,7 @@ func get(ctx context.Context, listen, path string) ([]byte, error) {
 
 // collectHost collects the files on this host, whether or not an agent is running.
 func (b *Bundle) collectHost(ctx context.Context, cfg config.Config) {
-	trial := install.TrialFile(agent.StoreDir(cfg), ferryman.AgentEngine)
+	trial := install.TrialFile(agent.StoreDir(cfg), model.AgentEngine)
 	b.collectPart(ctx, "the files in "+cfg.DataDir, func(_ context.Context, b *Bundle) {
 		for _, name := range []string{"journal.json", "contacts.json", "trust.json"} {
 			b.addStateFile(name, filepath.Join(cfg.DataDir, name))

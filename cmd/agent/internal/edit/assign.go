@@ -11,7 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Assignment sets or removes one key of a desired state.
@@ -29,11 +29,11 @@ func Assign(text []byte, changes []Assignment) ([]byte, error) {
 	var root yaml.Node
 	if err := yaml.Unmarshal(text, &root); err != nil || len(root.Content) == 0 {
 		return nil, fmt.Errorf("%w: there is no readable desired state to change; write one with "+
-			"`ferryman desired edit`", ferryman.ErrInvalid)
+			"`ferryman desired edit`", model.ErrInvalid)
 	}
 	for _, a := range changes {
 		if err := a.applyTo(root.Content[0]); err != nil {
-			return nil, fmt.Errorf("%w: %s: %w", ferryman.ErrInvalid, a.Key, err)
+			return nil, fmt.Errorf("%w: %s: %w", model.ErrInvalid, a.Key, err)
 		}
 	}
 	if json.Valid(text) {
@@ -52,7 +52,7 @@ func Assign(text []byte, changes []Assignment) ([]byte, error) {
 }
 
 func (a Assignment) applyTo(node *yaml.Node) error {
-	path, leaf := splitKey(reflect.TypeFor[ferryman.Document](), strings.Split(a.Key, "."))
+	path, leaf := splitKey(reflect.TypeFor[model.Document](), strings.Split(a.Key, "."))
 	if leaf == nil {
 		return errors.New("there is no such key; see docs/reference/desired-state.md")
 	}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Change is one setting that differs between two desired states.
@@ -36,9 +36,9 @@ func (c Change) String() string {
 }
 
 // Diff returns the settings that differ between old and next, sorted by path.
-func Diff(old, next ferryman.Document) ([]Change, error) {
+func Diff(old, next model.Document) ([]Change, error) {
 	var settings [2]map[string]any
-	for i, doc := range []ferryman.Document{old, next} {
+	for i, doc := range []model.Document{old, next} {
 		raw, err := json.Marshal(doc)
 		if err != nil {
 			return nil, err

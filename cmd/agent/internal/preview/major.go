@@ -4,18 +4,18 @@ import (
 	"fmt"
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // NeedsMajorUpgrade reports whether the databases can reach goal only by a major upgrade.
-func NeedsMajorUpgrade(r ferryman.Report, goal ferryman.Goal) bool {
-	from, known := r.State.Complete[ferryman.PartDatabase]
-	part := ferryman.PartProgress{From: from, To: goal, First: !known}
+func NeedsMajorUpgrade(r model.Report, goal model.Goal) bool {
+	from, known := r.State.Complete[model.PartDatabase]
+	part := model.PartProgress{From: from, To: goal, First: !known}
 	if !r.State.AwaitsMajorUpgrade(part) {
 		return false
 	}
 	for _, node := range r.View.Nodes {
-		if slices.ContainsFunc(node.Status.Services, func(s ferryman.ServiceStatus) bool { return s.Traits.MajorUpgrades }) {
+		if slices.ContainsFunc(node.Status.Services, func(s model.ServiceStatus) bool { return s.Traits.MajorUpgrades }) {
 			return true
 		}
 	}
@@ -23,8 +23,8 @@ func NeedsMajorUpgrade(r ferryman.Report, goal ferryman.Goal) bool {
 }
 
 // majorEffects describes the major upgrade to the desired version.
-func majorEffects(s ferryman.State) []string {
-	from, to := s.Complete[ferryman.PartDatabase].Target.Version, s.Desired(ferryman.PartDatabase)
+func majorEffects(s model.State) []string {
+	from, to := s.Complete[model.PartDatabase].Target.Version, s.Desired(model.PartDatabase)
 	policy := s.Policy().MajorUpgrade
 	approval := "the upgrade will then wait for your approval; nothing is stopped before that"
 	if policy.Approve == to.Major() {
@@ -48,9 +48,9 @@ func majorEffects(s ferryman.State) []string {
 }
 
 // majorBlockers returns what is known, before a rehearsal, to prevent a major upgrade.
-func majorBlockers(s ferryman.State) []string {
+func majorBlockers(s model.State) []string {
 	switch m := s.Major; {
-	case s.Format < ferryman.FormatOperations:
+	case s.Format < model.FormatOperations:
 		return []string{"an older agent in this cluster does not support major upgrades; upgrade all agents first"}
 	case m != nil && m.IsReserve(m.Reserve):
 		return []string{s.NodeName(m.Reserve) + " is still the reserve of the previous major upgrade; run " +
@@ -60,8 +60,8 @@ func majorBlockers(s ferryman.State) []string {
 }
 
 // majorWarnings describes how a new desired state affects a pending major upgrade.
-func majorWarnings(before, after ferryman.State) []string {
-	m, to := before.Major, after.Desired(ferryman.PartDatabase)
+func majorWarnings(before, after model.State) []string {
+	m, to := before.Major, after.Desired(model.PartDatabase)
 	switch {
 	case m.Undecided() && !after.Major.Open() && to.Major() == m.To.Major():
 		return []string{"the major upgrade to " + m.To.Target.Version + " will start over with a new rehearsal, " +
@@ -73,9 +73,9 @@ func majorWarnings(before, after ferryman.State) []string {
 }
 
 // whyNotLowered returns why the cluster cannot go back to the desired major version, or "".
-func whyNotLowered(s ferryman.State) string {
-	m, to := s.Major, s.Desired(ferryman.PartDatabase)
-	if m == nil || s.Standby != nil || s.Complete[ferryman.PartDatabase].Major() != m.To.Major() || to.Major() != m.From.Major() {
+func whyNotLowered(s model.State) string {
+	m, to := s.Major, s.Desired(model.PartDatabase)
+	if m == nil || s.Standby != nil || s.Complete[model.PartDatabase].Major() != m.To.Major() || to.Major() != m.From.Major() {
 		return ""
 	}
 	way := "only a backup leads back to it"

@@ -9,17 +9,17 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/internal/render"
+	"ferryman/model"
 	"ferryman/upgrade"
 )
 
 // Verdict is what a node answered to a preflight step.
 type Verdict struct {
-	ferryman.Result
+	model.Result
 	// Unchecked says why the check was not made, or is empty.
 	Unchecked string
 
@@ -27,7 +27,7 @@ type Verdict struct {
 }
 
 // Ask runs a preflight step on its node without committing it.
-func Ask(ctx context.Context, agent rpc.Preflighter, st ferryman.Step, envelope []byte) Verdict {
+func Ask(ctx context.Context, agent rpc.Preflighter, st model.Step, envelope []byte) Verdict {
 	return request(ctx, agent, rpc.PreflightRequest{Node: st.Node, Service: st.Service, Args: st.Args, Envelope: envelope})
 }
 
@@ -36,23 +36,23 @@ func request(ctx context.Context, agent rpc.Preflighter, req rpc.PreflightReques
 	switch {
 	case err == nil:
 		return Verdict{Result: result}
-	case errors.Is(err, ferryman.ErrUnsupported):
+	case errors.Is(err, model.ErrUnsupported):
 		return Verdict{Unchecked: "that agent or the local one is too old to run it in a dry run"}
 	case errors.Is(err, context.DeadlineExceeded):
 		return Verdict{Unchecked: "there was no response in time; increase --timeout"}
 	}
-	return Verdict{Unchecked: ferryman.TrimRefusal(err).Error()}
+	return Verdict{Unchecked: model.TrimRefusal(err).Error()}
 }
 
 // Check runs the preflight checks with which the rollout would begin, and adds their results to p.
 func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
 	defer p.checkRepositories(ctx, agent) // last, because a slow one can use up the time
 	r := p.after
-	from, deployed := r.State.Complete[ferryman.PartDatabase]
+	from, deployed := r.State.Complete[model.PartDatabase]
 	if !deployed { // a first installation has no server to ask
 		return
 	}
-	if NeedsMajorUpgrade(r, r.State.Desired(ferryman.PartDatabase)) {
+	if NeedsMajorUpgrade(r, r.State.Desired(model.PartDatabase)) {
 		p.Blockers = append(p.Blockers, majorBlockers(r.State)...)
 		if !r.State.Major.Undecided() {
 			p.Unchecked = append(p.Unchecked, "the schema, extensions, parameters and disk space; the rehearsal checks them")
@@ -78,7 +78,7 @@ func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
 	for i, st := range steps {
 		p.addVerdict(st, verdicts[i])
 	}
-	to := r.State.Desired(ferryman.PartDatabase).Target
+	to := r.State.Desired(model.PartDatabase).Target
 	if to.Equal(from.Target) {
 		return
 	}
@@ -90,7 +90,7 @@ func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
 	if len(steps)+len(p.Blockers)+len(p.Unchecked) == 0 {
 		p.Unchecked = []string{"no preflight check was made, because no database needs or can answer one now"}
 	}
-	if to.Parameters[ferryman.ParameterArchive] != "" && from.Target.Parameters[ferryman.ParameterArchive] == "" {
+	if to.Parameters[model.ParameterArchive] != "" && from.Target.Parameters[model.ParameterArchive] == "" {
 		p.Unchecked = append(p.Unchecked, "the nodes will test the backup repository when the rollout begins")
 	}
 }
@@ -98,7 +98,7 @@ func (p *Preview) Check(ctx context.Context, agent rpc.Preflighter) {
 // ask runs a step of the rollout. A node that has not downloaded the release tarball tests the
 // parameters with its current programs, which may not know a new one. Only objections that also
 // apply to its current parameters are then certain.
-func (p *Preview) ask(ctx context.Context, agent rpc.Preflighter, st ferryman.Step) Verdict {
+func (p *Preview) ask(ctx context.Context, agent rpc.Preflighter, st model.Step) Verdict {
 	v := Ask(ctx, agent, st, p.after.State.Accepted.Envelope)
 	status := p.after.View.Nodes[st.Node].Status
 	svc, _ := status.Service(st.Service)
@@ -120,18 +120,18 @@ func (p *Preview) ask(ctx context.Context, agent rpc.Preflighter, st ferryman.St
 }
 
 // whyNotAsked returns why steps lack the check of a database on m that is going to change, or "".
-func whyNotAsked(r ferryman.Report, m ferryman.Member, steps []ferryman.Step, waits []ferryman.Wait) string {
+func whyNotAsked(r model.Report, m model.Member, steps []model.Step, waits []model.Wait) string {
 	node := r.View.Nodes[m.ID]
 	if len(m.Services) > 0 && !node.Reachable {
 		return "its agent is unreachable"
 	}
-	target := r.State.Desired(ferryman.PartDatabase).Target
+	target := r.State.Desired(model.PartDatabase).Target
 	for _, svc := range node.Status.Services {
-		asked := slices.ContainsFunc(steps, func(st ferryman.Step) bool { return st.Node == m.ID && st.Service == svc.Slot })
-		if asked || !svc.Traits.Can(ferryman.OpPreflight) || upgrade.Selects(svc, target.For(svc.Tier)) {
+		asked := slices.ContainsFunc(steps, func(st model.Step) bool { return st.Node == m.ID && st.Service == svc.Slot })
+		if asked || !svc.Traits.Can(model.OpPreflight) || upgrade.Selects(svc, target.For(svc.Tier)) {
 			continue
 		}
-		i := slices.IndexFunc(waits, func(w ferryman.Wait) bool { return w.Node == m.ID && w.Rule == ferryman.RuleUpgrade })
+		i := slices.IndexFunc(waits, func(w model.Wait) bool { return w.Node == m.ID && w.Rule == model.RuleUpgrade })
 		switch {
 		case i >= 0 && waits[i].Code == "preflight":
 			return "" // reported as a blocker
@@ -150,7 +150,7 @@ func NotMade(node, why string) string {
 	return "the preflight check on " + node + " was not made: " + why
 }
 
-func (p *Preview) addVerdict(st ferryman.Step, v Verdict) {
+func (p *Preview) addVerdict(st model.Step, v Verdict) {
 	name, status := p.after.State.Members[st.Node].Name, p.after.View.Nodes[st.Node].Status
 	if len(status.Services) > 1 {
 		name += " (service " + st.Service + ")"
@@ -183,19 +183,19 @@ func (p *Preview) addVerdict(st ferryman.Step, v Verdict) {
 // rolloutPreflights returns the preflight steps and the waits with which the planner would begin to
 // update the databases, once nothing precedes that: no hold, earlier work, agent update or
 // download.
-func rolloutPreflights(r ferryman.Report) (steps []ferryman.Step, waits []ferryman.Wait) {
+func rolloutPreflights(r model.Report) (steps []model.Step, waits []model.Wait) {
 	s, v := r.State, r.View
 	accepted := *s.Accepted
 	accepted.Document.Paused = false
 	s.Accepted, s.Rollout, s.Paused, s.Frozen, s.Unmanaged = &accepted, nil, nil, nil, nil
-	s.Ledger = slices.DeleteFunc(slices.Clone(s.Ledger), ferryman.Step.Open)
-	s, _, err := state.Apply(s, state.Command{At: r.Time, Moves: []ferryman.Transition{{Kind: ferryman.MoveSupersede}}})
+	s.Ledger = slices.DeleteFunc(slices.Clone(s.Ledger), model.Step.Open)
+	s, _, err := state.Apply(s, state.Command{At: r.Time, Moves: []model.Transition{{Kind: model.MoveSupersede}}})
 	if err != nil {
 		return nil, nil // Check reports that nothing was checked
 	}
-	agents := s.Rollout.Parts[ferryman.PartAgents]
-	agents.Status = ferryman.PartComplete
-	s.Rollout.Parts[ferryman.PartAgents] = agents
+	agents := s.Rollout.Parts[model.PartAgents]
+	agents.Status = model.PartComplete
+	s.Rollout.Parts[model.PartAgents] = agents
 	v.Nodes = maps.Clone(v.Nodes)
 	const maxReleases = 16 // a node stages one in each pass
 	for range maxReleases {
@@ -203,10 +203,10 @@ func rolloutPreflights(r ferryman.Report) (steps []ferryman.Step, waits []ferrym
 		steps, waits = nil, d.Waits
 		for _, st := range d.Steps {
 			switch {
-			case st.Rule != ferryman.RuleUpgrade:
-			case st.Op == ferryman.OpPreflight:
+			case st.Rule != model.RuleUpgrade:
+			case st.Op == model.OpPreflight:
 				steps = append(steps, st)
-			case st.Op == ferryman.OpStage:
+			case st.Op == model.OpStage:
 				s = assumeStaged(s, v, st, r.Time)
 			}
 		}
@@ -218,13 +218,13 @@ func rolloutPreflights(r ferryman.Report) (steps []ferryman.Step, waits []ferrym
 }
 
 // assumeStaged records in v and in the returned state that a stage step has succeeded.
-func assumeStaged(s ferryman.State, v ferryman.View, st ferryman.Step, now time.Time) ferryman.State {
+func assumeStaged(s model.State, v model.View, st model.Step, now time.Time) model.State {
 	node := v.Nodes[st.Node]
 	node.Status.Staged = append(slices.Clone(node.Status.Staged), st.Args.Release.Digest())
 	v.Nodes[st.Node] = node
 	s.LastStep++
 	st.ID, st.Since, st.Generation = s.LastStep, now, s.Accepted.Document.Generation
-	st.Outcome = &ferryman.Outcome{Step: st.ID, Status: ferryman.StatusDone, Ended: now}
+	st.Outcome = &model.Outcome{Step: st.ID, Status: model.StatusDone, Ended: now}
 	s.Ledger = append(slices.Clip(s.Ledger), st)
 	return s
 }

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/plan"
 	"ferryman/agent/source"
 	"ferryman/agent/state"
@@ -17,6 +16,7 @@ import (
 	"ferryman/internal/engine"
 	"ferryman/internal/engine/builtin"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // Preview is what publishing a desired state would do.
@@ -29,18 +29,18 @@ type Preview struct {
 	// Unchecked lists the preflight checks that Check could not make, or only in part.
 	Unchecked []string `json:"unchecked,omitempty"`
 	// Decision holds the first steps. Later ones depend on their outcomes.
-	Decision ferryman.Decision `json:"decision"`
+	Decision model.Decision `json:"decision"`
 
-	after        ferryman.Report       // with the desired state accepted
-	repositories []ferryman.Repository // to which backups would move
+	after        model.Report       // with the desired state accepted
+	repositories []model.Repository // to which backups would move
 }
 
 // New applies doc to a copy of the cluster's state and runs the planner on the result. It
 // returns the error with which the cluster would refuse doc. Signatures are not verified.
-func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, error) {
+func New(r model.Report, doc model.Document, envelope []byte) (Preview, error) {
 	before := r.State
-	next := ferryman.Accepted{Document: doc, Digest: source.Digest(doc), Envelope: envelope}
-	var old ferryman.Accepted
+	next := model.Accepted{Document: doc, Digest: source.Digest(doc), Envelope: envelope}
+	var old model.Accepted
 	if before.Accepted != nil {
 		old = *before.Accepted
 	}
@@ -55,7 +55,7 @@ func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, er
 			return Preview{}, err
 		}
 	}
-	major := NeedsMajorUpgrade(r, r.State.Desired(ferryman.PartDatabase))
+	major := NeedsMajorUpgrade(r, r.State.Desired(model.PartDatabase))
 	p := Preview{Effects: effects(before, r.State, major), Warnings: render.SettingsWarnings(r), after: r}
 	if major && old.Digest == next.Digest { // `ferryman plan` describes the upgrade in progress
 		p.Effects = nil
@@ -77,7 +77,7 @@ func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, er
 	p.repositories = changedRepositories(before, r.State)
 	p.Decision = firstDecision(r)
 	if doc.Database.Confirms() > old.Document.Database.Confirms() { // it would describe the old setting
-		p.Decision.Waits = slices.DeleteFunc(p.Decision.Waits, func(w ferryman.Wait) bool {
+		p.Decision.Waits = slices.DeleteFunc(p.Decision.Waits, func(w model.Wait) bool {
 			return w.Code == "unprotected-writes"
 		})
 	}
@@ -87,7 +87,7 @@ func New(r ferryman.Report, doc ferryman.Document, envelope []byte) (Preview, er
 
 // checkParameters returns the errors in new or changed parameters that would block the rollout on
 // every host.
-func checkParameters(descriptor engine.Descriptor, from, to ferryman.Database) error {
+func checkParameters(descriptor engine.Descriptor, from, to model.Database) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(to.Parameters)) {
 		value := to.Parameters[name]
@@ -101,13 +101,13 @@ func checkParameters(descriptor engine.Descriptor, from, to ferryman.Database) e
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("%w: %w", ferryman.ErrInvalid, err)
+		return fmt.Errorf("%w: %w", model.ErrInvalid, err)
 	}
 	return nil
 }
 
 // quarantineWarnings covers a desired state that still names the version of an undone upgrade.
-func quarantineWarnings(s ferryman.State, db ferryman.Database) []string {
+func quarantineWarnings(s model.State, db model.Database) []string {
 	for _, q := range s.Quarantined {
 		if q.Key == db.Engine+"/"+db.Version {
 			return []string{fmt.Sprintf("database.version names the quarantined release %s, so the rollout will halt; "+
@@ -119,7 +119,7 @@ func quarantineWarnings(s ferryman.State, db ferryman.Database) []string {
 
 // redundancyWarnings describes the failures that the cluster survives before a change of its size
 // or durability, but not after, and the restarts that it cannot hide from clients.
-func redundancyWarnings(before, after ferryman.State) (warnings []string) {
+func redundancyWarnings(before, after model.State) (warnings []string) {
 	if before.Accepted == nil || after.Topology != nil {
 		return nil
 	}
@@ -135,7 +135,7 @@ func redundancyWarnings(before, after ferryman.State) (warnings []string) {
 		warnings = append(warnings, "with fewer than three nodes the agents have no quorum after the loss "+
 			"of a host, so there can be no automatic failover; keep a third node, or add a witness")
 	}
-	needsAll := func(doc ferryman.Document) bool {
+	needsAll := func(doc model.Document) bool {
 		replicas := doc.Nodes - 1
 		for name, settings := range doc.NodeSettings {
 			if m, ok := after.Member(name); ok && !m.Witness && !settings.Synchronous() {
@@ -147,7 +147,7 @@ func redundancyWarnings(before, after ferryman.State) (warnings []string) {
 		}
 		return doc.Database.Guarantees() > 0 && doc.Database.Guarantees() >= replicas
 	}
-	mayRestart := !before.Desired(ferryman.PartDatabase).Target.Equal(after.Desired(ferryman.PartDatabase).Target)
+	mayRestart := !before.Desired(model.PartDatabase).Target.Equal(after.Desired(model.PartDatabase).Target)
 	if needsAll(will) && (!needsAll(was) || mayRestart) {
 		warnings = append(warnings, "commits will need every replica that may be synchronous, so they will "+
 			"block while one of them or the primary is down or restarting; add a node, lower "+
@@ -158,7 +158,7 @@ func redundancyWarnings(before, after ferryman.State) (warnings []string) {
 
 // remoteSynchronous counts the members outside the primary's zone that may be synchronous under
 // doc.
-func remoteSynchronous(s ferryman.State, doc ferryman.Document) (count int) {
+func remoteSynchronous(s model.State, doc model.Document) (count int) {
 	home := s.Members[s.Primary.Node].Zone
 	for _, m := range s.Members {
 		if !m.Witness && home != "" && m.Zone != "" && m.Zone != home && doc.NodeSettings[m.Name].Synchronous() {
@@ -169,7 +169,7 @@ func remoteSynchronous(s ferryman.State, doc ferryman.Document) (count int) {
 }
 
 // firstDecision runs the planner past bookkeeping transitions, until it has steps or only waits.
-func firstDecision(r ferryman.Report) (d ferryman.Decision) {
+func firstDecision(r model.Report) (d model.Decision) {
 	const maxRounds = 8
 	for range maxRounds {
 		next := plan.Next(r.State, r.View, r.Time)
@@ -184,15 +184,15 @@ func firstDecision(r ferryman.Report) (d ferryman.Decision) {
 }
 
 // effects describes the disruption that going from before to after involves.
-func effects(before, after ferryman.State, major bool) (lines []string) {
+func effects(before, after model.State, major bool) (lines []string) {
 	add := func(happens bool, format string, args ...any) {
 		if happens {
 			lines = append(lines, fmt.Sprintf(format, args...))
 		}
 	}
-	add(!before.Desired(ferryman.PartAgents).Target.Equal(after.Desired(ferryman.PartAgents).Target),
+	add(!before.Desired(model.PartAgents).Target.Equal(after.Desired(model.PartAgents).Target),
 		"the agents will be restarted in turn; the databases keep running")
-	from, to := before.Desired(ferryman.PartDatabase).Target, after.Desired(ferryman.PartDatabase).Target
+	from, to := before.Desired(model.PartDatabase).Target, after.Desired(model.PartDatabase).Target
 	restart := from.Version != to.Version || from.RestartGeneration != to.RestartGeneration
 	if after.Topology != nil {
 		lines = append(lines, roleEffects(before, after)...)

@@ -4,16 +4,16 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/agent/source"
+	"ferryman/model"
 )
 
 func TestPreviewOfRiskyChanges(t *testing.T) {
 	t.Parallel()
-	type document = ferryman.Document
+	type document = model.Document
 	active := func() document {
-		return document{Generation: 1, Nodes: 3, Database: ferryman.Database{
-			Engine: "postgresql", Durability: ferryman.DurabilityRequired,
+		return document{Generation: 1, Nodes: 3, Database: model.Database{
+			Engine: "postgresql", Durability: model.DurabilityRequired,
 			Parameters: map[string]string{"max_connections": "100"},
 		}}.WithDefaults()
 	}
@@ -37,9 +37,9 @@ func TestPreviewOfRiskyChanges(t *testing.T) {
 		old, doc := active(), active()
 		doc.Generation++
 		tt.change(&doc)
-		p, err := New(ferryman.Report{State: ferryman.State{
-			Cluster: "orders-1", Format: ferryman.FormatControls,
-			Accepted: &ferryman.Accepted{Document: old, Digest: source.Digest(old)},
+		p, err := New(model.Report{State: model.State{
+			Cluster: "orders-1", Format: model.FormatControls,
+			Accepted: &model.Accepted{Document: old, Digest: source.Digest(old)},
 		}}, doc, nil)
 		got := strings.Join(p.Warnings, "\n")
 		if err != nil {
@@ -53,12 +53,12 @@ func TestPreviewOfRiskyChanges(t *testing.T) {
 
 func TestPreviewWarnsOfRestartingTheOnlySynchronousReplica(t *testing.T) {
 	t.Parallel()
-	withLimit := func(limit string) ferryman.State {
-		return ferryman.State{
-			Members: map[ferryman.NodeID]ferryman.Member{"3": {ID: "3", Name: "n3"}},
-			Accepted: &ferryman.Accepted{Document: ferryman.Document{
-				Nodes: 3, NodeSettings: map[string]ferryman.NodeSettings{"n3": {NeverSynchronous: true}},
-				Database: ferryman.Database{Engine: "postgresql", Durability: ferryman.DurabilityRequired,
+	withLimit := func(limit string) model.State {
+		return model.State{
+			Members: map[model.NodeID]model.Member{"3": {ID: "3", Name: "n3"}},
+			Accepted: &model.Accepted{Document: model.Document{
+				Nodes: 3, NodeSettings: map[string]model.NodeSettings{"n3": {NeverSynchronous: true}},
+				Database: model.Database{Engine: "postgresql", Durability: model.DurabilityRequired,
 					Parameters: map[string]string{"max_connections": limit}},
 			}.WithDefaults()},
 		}
@@ -72,12 +72,12 @@ func TestPreviewWarnsOfRestartingTheOnlySynchronousReplica(t *testing.T) {
 
 func TestPreviewWarnsOfRestartingTheOnlyReplicaInAnotherZone(t *testing.T) {
 	t.Parallel()
-	cluster := func(thirdZone, limit string) ferryman.State {
-		return ferryman.State{
-			Primary: ferryman.Primary{Node: "1"},
-			Members: map[ferryman.NodeID]ferryman.Member{"1": {Zone: "a"}, "2": {Zone: "b"}, "3": {Zone: thirdZone}},
-			Accepted: &ferryman.Accepted{Document: ferryman.Document{
-				Nodes: 3, Database: ferryman.Database{Engine: "postgresql", Durability: ferryman.DurabilityRequired,
+	cluster := func(thirdZone, limit string) model.State {
+		return model.State{
+			Primary: model.Primary{Node: "1"},
+			Members: map[model.NodeID]model.Member{"1": {Zone: "a"}, "2": {Zone: "b"}, "3": {Zone: thirdZone}},
+			Accepted: &model.Accepted{Document: model.Document{
+				Nodes: 3, Database: model.Database{Engine: "postgresql", Durability: model.DurabilityRequired,
 					SyncAcrossZones: true, Parameters: map[string]string{"max_connections": limit}},
 			}.WithDefaults()},
 		}
@@ -91,12 +91,12 @@ func TestPreviewWarnsOfRestartingTheOnlyReplicaInAnotherZone(t *testing.T) {
 
 func TestPreviewWarnsOfAConflictThatIsAlreadyActive(t *testing.T) {
 	t.Parallel()
-	doc := ferryman.Document{Generation: 1, Nodes: 3, Database: ferryman.Database{
-		Engine: "postgresql", Durability: ferryman.DurabilityPreferred,
+	doc := model.Document{Generation: 1, Nodes: 3, Database: model.Database{
+		Engine: "postgresql", Durability: model.DurabilityPreferred,
 		Parameters: map[string]string{"synchronous_commit": "local"},
 	}}.WithDefaults()
-	p, err := New(ferryman.Report{State: ferryman.State{
-		Accepted: &ferryman.Accepted{Document: doc, Digest: source.Digest(doc)},
+	p, err := New(model.Report{State: model.State{
+		Accepted: &model.Accepted{Document: doc, Digest: source.Digest(doc)},
 	}}, doc, nil)
 	if err != nil || len(p.Warnings) != 1 || !strings.Contains(p.Warnings[0], "synchronous_commit") {
 		t.Errorf("got %q, %v; want a warning about synchronous_commit", p.Warnings, err)
@@ -105,20 +105,20 @@ func TestPreviewWarnsOfAConflictThatIsAlreadyActive(t *testing.T) {
 
 func TestPreviewShowsWhatOnlyThePrimaryHas(t *testing.T) {
 	t.Parallel()
-	old := ferryman.Document{Generation: 1, Nodes: 3, Database: ferryman.Database{Engine: "postgresql"}}.WithDefaults()
-	r := ferryman.Report{State: ferryman.State{
-		Cluster: "orders-1", Format: ferryman.FormatOperations, Primary: ferryman.Primary{Node: "a", Epoch: 1},
-		Accepted: &ferryman.Accepted{Document: old},
+	old := model.Document{Generation: 1, Nodes: 3, Database: model.Database{Engine: "postgresql"}}.WithDefaults()
+	r := model.Report{State: model.State{
+		Cluster: "orders-1", Format: model.FormatOperations, Primary: model.Primary{Node: "a", Epoch: 1},
+		Accepted: &model.Accepted{Document: old},
 	}}
-	r.State.Complete = map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: r.State.Desired(ferryman.PartDatabase)}
-	r.View.Nodes = map[ferryman.NodeID]ferryman.NodeView{"a": {Status: ferryman.NodeStatus{
-		Services: []ferryman.ServiceStatus{{Instance: ferryman.Instance{Unreplicated: []string{"slot cdc"}}}},
+	r.State.Complete = map[model.Part]model.Goal{model.PartDatabase: r.State.Desired(model.PartDatabase)}
+	r.View.Nodes = map[model.NodeID]model.NodeView{"a": {Status: model.NodeStatus{
+		Services: []model.ServiceStatus{{Instance: model.Instance{Unreplicated: []string{"slot cdc"}}}},
 	}}}
 	for _, tt := range []struct {
 		restart uint64
-		policy  ferryman.PrimaryUpdate
+		policy  model.PrimaryUpdate
 		want    string
-	}{{0, "", ""}, {1, "", "would lose slot cdc"}, {1, ferryman.PrimaryUpdateSwitchover, "will lose slot cdc"}} {
+	}{{0, "", ""}, {1, "", "would lose slot cdc"}, {1, model.PrimaryUpdateSwitchover, "will lose slot cdc"}} {
 		doc := old
 		doc.Generation, doc.Database.RestartGeneration, doc.Rollout.PrimaryUpdate = 2, tt.restart, tt.policy
 		p, err := New(r, doc, nil)
@@ -131,11 +131,11 @@ func TestPreviewShowsWhatOnlyThePrimaryHas(t *testing.T) {
 func TestPreviewWarnsOfAQuarantinedVersion(t *testing.T) {
 	t.Parallel()
 	for version, want := range map[string]bool{"15.20": true, "15.18": false} {
-		doc := ferryman.Document{Generation: 1, Nodes: 3, Database: ferryman.Database{Engine: "postgresql", Version: version}}.WithDefaults()
-		p, err := New(ferryman.Report{State: ferryman.State{
-			Cluster: "orders-1", Format: ferryman.FormatControls,
-			Accepted:    &ferryman.Accepted{Document: doc, Digest: source.Digest(doc)},
-			Quarantined: map[string]ferryman.Quarantine{"digest": {Key: "postgresql/15.20"}},
+		doc := model.Document{Generation: 1, Nodes: 3, Database: model.Database{Engine: "postgresql", Version: version}}.WithDefaults()
+		p, err := New(model.Report{State: model.State{
+			Cluster: "orders-1", Format: model.FormatControls,
+			Accepted:    &model.Accepted{Document: doc, Digest: source.Digest(doc)},
+			Quarantined: map[string]model.Quarantine{"digest": {Key: "postgresql/15.20"}},
 		}}, doc, nil)
 		if err != nil || strings.Contains(strings.Join(p.Warnings, "\n"), "quarantined") != want {
 			t.Errorf("%s: got %q, %v", version, p.Warnings, err)

@@ -6,14 +6,14 @@ import (
 	"slices"
 	"sync"
 
-	"ferryman"
 	"ferryman/agent/rpc"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // changedRepositories returns the new settings of the repositories to which the cluster writes.
 // Such a change needs no rollout, and so has no preflight step.
-func changedRepositories(before, after ferryman.State) (changed []ferryman.Repository) {
+func changedRepositories(before, after model.State) (changed []model.Repository) {
 	for _, set := range after.BackupSets() {
 		old := before.BackupSet(set.Second)
 		if old != nil && set.Writable && !set.TakeOver && !after.AwaitsBootstrap() &&
@@ -26,9 +26,9 @@ func changedRepositories(before, after ferryman.State) (changed []ferryman.Repos
 
 // checkRepositories has every node that takes backups test the changed repositories.
 func (p *Preview) checkRepositories(ctx context.Context, agent rpc.Preflighter) {
-	members := slices.DeleteFunc(render.Members(p.after), func(m ferryman.Member) bool {
+	members := slices.DeleteFunc(render.Members(p.after), func(m model.Member) bool {
 		v := p.after.View.Nodes[m.ID]
-		backsUp := slices.ContainsFunc(v.Status.Services, func(svc ferryman.ServiceStatus) bool { return svc.Backups != nil })
+		backsUp := slices.ContainsFunc(v.Status.Services, func(svc model.ServiceStatus) bool { return svc.Backups != nil })
 		return m.Witness || m.Lost || v.Known && !backsUp
 	})
 	for _, repository := range p.repositories {

@@ -6,18 +6,18 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // roleEffects describes what going from before to after does to a database with a topology.
-func roleEffects(before, after ferryman.State) (lines []string) {
-	from, to := before.Desired(ferryman.PartDatabase).Target, after.Desired(ferryman.PartDatabase).Target
+func roleEffects(before, after model.State) (lines []string) {
+	from, to := before.Desired(model.PartDatabase).Target, after.Desired(model.PartDatabase).Target
 	var restarted []string
 	for _, role := range after.Topology.Roles {
 		spec := after.Accepted.Document.Database.Roles[role.Name]
 		have, version := len(after.Topology.OfRole(role.Name)), to.For(role.Name).Version
 		installs := version != "" && version != from.For(role.Name).Version
-		if running := before.Complete[ferryman.PartDatabase].Target.For(role.Name).Version; have > 0 &&
+		if running := before.Complete[model.PartDatabase].Target.For(role.Name).Version; have > 0 &&
 			role.NoDowngrade && isOlder(version, running) {
 			return []string{fmt.Sprintf("the rollout will be blocked, because the %s role cannot be downgraded "+
 				"from version %s; set database.roles.%[1]s.version to keep that version", role.Name, running)}
@@ -28,7 +28,7 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 		if have > 0 && (installs || from.RestartGeneration != to.RestartGeneration) {
 			restarted = append(restarted, role.Name)
 		}
-		changed := !maps.Equal(ferryman.ParametersOf(from.Parameters, role.Name), ferryman.ParametersOf(to.Parameters, role.Name))
+		changed := !maps.Equal(model.ParametersOf(from.Parameters, role.Name), model.ParametersOf(to.Parameters, role.Name))
 		if role.Clients && have == 1 && (slices.Contains(restarted, role.Name) || changed || addsPeers(after)) {
 			lines = append(lines, "clients cannot connect while the only "+role.Name+" service restarts")
 		}
@@ -58,8 +58,8 @@ func roleEffects(before, after ferryman.State) (lines []string) {
 }
 
 // addsPeers reports whether s asks for services of which clients learn only by a restart.
-func addsPeers(s ferryman.State) bool {
-	return slices.ContainsFunc(s.Topology.Roles, func(role ferryman.RoleTraits) bool {
+func addsPeers(s model.State) bool {
+	return slices.ContainsFunc(s.Topology.Roles, func(role model.RoleTraits) bool {
 		return !role.Clients && s.Accepted.Document.Database.Roles[role.Name].Count > len(s.Topology.OfRole(role.Name))
 	})
 }

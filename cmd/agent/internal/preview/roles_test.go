@@ -5,20 +5,20 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestRoleEffects(t *testing.T) {
 	t.Parallel()
-	topology := &ferryman.Topology{
+	topology := &model.Topology{
 		Replicas: 2,
-		Roles:    []ferryman.RoleTraits{{Name: "data", Grouped: true}, {Name: "sql", Clients: true, NoDowngrade: true}},
-		Services: []ferryman.Placement{{Role: "data"}, {Role: "data"}, {Role: "sql"}},
+		Roles:    []model.RoleTraits{{Name: "data", Grouped: true}, {Name: "sql", Clients: true, NoDowngrade: true}},
+		Services: []model.Placement{{Role: "data"}, {Role: "data"}, {Role: "sql"}},
 	}
-	desiring := func(data int, sqlVersion string) ferryman.State {
-		roles := map[string]ferryman.RoleSpec{"data": {Count: data}, "sql": {Count: 1, Version: sqlVersion}}
-		return ferryman.State{Topology: topology, Accepted: &ferryman.Accepted{
-			Document: ferryman.Document{Database: ferryman.Database{Version: "1", Roles: roles}},
+	desiring := func(data int, sqlVersion string) model.State {
+		roles := map[string]model.RoleSpec{"data": {Count: data}, "sql": {Count: 1, Version: sqlVersion}}
+		return model.State{Topology: topology, Accepted: &model.Accepted{
+			Document: model.Document{Database: model.Database{Version: "1", Roles: roles}},
 		}}
 	}
 	want := []string{
@@ -36,7 +36,7 @@ func TestRoleEffects(t *testing.T) {
 	}
 
 	upgraded := desiring(2, "9.7.10")
-	upgraded.Complete = map[ferryman.Part]ferryman.Goal{ferryman.PartDatabase: upgraded.Desired(ferryman.PartDatabase)}
+	upgraded.Complete = map[model.Part]model.Goal{model.PartDatabase: upgraded.Desired(model.PartDatabase)}
 	if got := roleEffects(upgraded, desiring(2, "9.7.9")); !strings.Contains(got[0], "will be blocked") {
 		t.Errorf("a downgrade: got %q", got)
 	}

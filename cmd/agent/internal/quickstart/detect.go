@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/internal/engine"
 	"ferryman/internal/engine/builtin"
+	"ferryman/model"
 )
 
 // Choice narrows down which of the host's databases is meant. All fields are optional.
@@ -42,17 +42,17 @@ func Detect(root string, c Choice) (engine.Descriptor, []engine.Installation, er
 	}
 	switch {
 	case len(c.Roles) > 0:
-		return chosen, nil, fmt.Errorf("%w: --roles needs an engine with roles, as in --engine ndb", ferryman.ErrInvalid)
+		return chosen, nil, fmt.Errorf("%w: --roles needs an engine with roles, as in --engine ndb", model.ErrInvalid)
 	case len(found) == 0:
 		what := strings.TrimSpace(c.Engine + " " + c.Unit)
 		if what == "" {
 			what = "PostgreSQL, Redis or Valkey"
 		}
 		return chosen, nil, fmt.Errorf("%w: no packaged server was found (%s); install the database's package "+
-			"first, pass --engine ndb for NDB Cluster, or follow docs/start/install.md", ferryman.ErrInvalid, what)
+			"first, pass --engine ndb for NDB Cluster, or follow docs/start/install.md", model.ErrInvalid, what)
 	case len(found) > 1:
 		return chosen, nil, fmt.Errorf("%w: this host has several databases; choose one with --unit: %s",
-			ferryman.ErrInvalid, strings.Join(names, ", "))
+			model.ErrInvalid, strings.Join(names, ", "))
 	}
 	return chosen, found, nil
 }
@@ -63,7 +63,7 @@ func withRoles(d engine.Descriptor, all []engine.Installation, roles []string) (
 		names = append(names, in.Tier)
 	}
 	if len(roles) == 0 || slices.ContainsFunc(roles, func(role string) bool { return !slices.Contains(names, role) }) {
-		return nil, fmt.Errorf("%w: for %s, pass --roles with one or more of %s", ferryman.ErrInvalid,
+		return nil, fmt.Errorf("%w: for %s, pass --roles with one or more of %s", model.ErrInvalid,
 			d.Title, strings.Join(names, ", "))
 	}
 	return slices.DeleteFunc(all, func(in engine.Installation) bool { return !slices.Contains(roles, in.Tier) }), nil
@@ -96,7 +96,7 @@ func chooseAddress(name string, resolved, own []netip.Addr) (string, error) {
 	}
 	if len(own) != 1 {
 		return "", fmt.Errorf("%w: the name %s does not resolve to a network address of this host, which has %v; "+
-			"pass the one that the other hosts can reach with --address", ferryman.ErrInvalid, name, own)
+			"pass the one that the other hosts can reach with --address", model.ErrInvalid, name, own)
 	}
 	return own[0].String(), nil
 }

@@ -13,8 +13,8 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/agent/config"
+	"ferryman/model"
 )
 
 // header marks the file that a repeated quick start may replace.
@@ -51,7 +51,7 @@ func Base(configPath string) (config.Config, error) {
 
 func configuredByHand(path string) error {
 	return fmt.Errorf("%w: this host is already configured (see %s); continue with `ferryman setup` and "+
-		"`ferryman init` or `ferryman join`, or remove those settings", ferryman.ErrConflict, path)
+		"`ferryman init` or `ferryman join`, or remove those settings", model.ErrConflict, path)
 }
 
 // loadWith loads a copy of the configuration in which node is the content of NodeFile.
@@ -77,8 +77,8 @@ func loadWith(configPath string, node []byte) (config.Config, error) {
 		return config.Config{}, fmt.Errorf("cannot read the agent's configuration: %w", err)
 	}
 	cfg, err := config.Load(dir+configPath, nil)
-	if errors.Is(err, ferryman.ErrInvalid) {
-		err = fmt.Errorf("%w: %s", ferryman.ErrInvalid, strings.ReplaceAll(err.Error(), dir, ""))
+	if errors.Is(err, model.ErrInvalid) {
+		err = fmt.Errorf("%w: %s", model.ErrInvalid, strings.ReplaceAll(err.Error(), dir, ""))
 	}
 	return cfg, err
 }
@@ -155,9 +155,9 @@ func (r Request) desiredFile() string {
 // firstDesiredState describes a new cluster. An adopted database keeps failing over only by hand,
 // until its operator has chosen a durability.
 func (p *planner) firstDesiredState() []byte {
-	mode := ferryman.FailoverAutomatic
+	mode := model.FailoverAutomatic
 	if p.Nodes < 3 || p.Adopt {
-		mode = ferryman.FailoverManual
+		mode = model.FailoverManual
 	}
 	return fmt.Appendf(nil, "cluster: %q\ngeneration: 1\nnodes: %d\ndatabase:\n  engine: %s\n  failover:\n    mode: %s\n",
 		p.Cluster, p.Nodes, p.Engine.Name, mode)

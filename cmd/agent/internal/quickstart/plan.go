@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/agent/config"
 	"ferryman/agent/installer"
 	"ferryman/agent/rpc"
@@ -20,6 +19,7 @@ import (
 	"ferryman/agent/text"
 	"ferryman/dbhooks"
 	"ferryman/internal/engine"
+	"ferryman/model"
 )
 
 // Request is what the operator has asked for, and what has been found on the host.
@@ -118,16 +118,16 @@ func (p *planner) checkInvitation() error {
 	case in.Served && p.Base.Source.URL == "", in.Signed && len(p.Base.Source.TrustedKeys) == 0:
 		return fmt.Errorf("%w: the cluster's desired state is signed or comes from a server, and those settings are "+
 			"never taken from another host; copy the source section and its files from a member to %s, and run "+
-			"the command again", ferryman.ErrRefused, config.DropIns(p.ConfigPath))
+			"the command again", model.ErrRefused, config.DropIns(p.ConfigPath))
 	case len(p.Services) == 0:
 	case in.Engine == "":
 		return fmt.Errorf("%w: the contacted member is a witness, which does not know the database's settings; "+
-			"name a database node with --join", ferryman.ErrRefused)
+			"name a database node with --join", model.ErrRefused)
 	case in.Engine != p.Engine.Name:
-		return fmt.Errorf("%w: the cluster runs %q, not %s", ferryman.ErrRefused, in.Engine, p.Engine.Name)
+		return fmt.Errorf("%w: the cluster runs %q, not %s", model.ErrRefused, in.Engine, p.Engine.Name)
 	case !plainName.MatchString(in.Username):
 		return fmt.Errorf("%w: the agents log in as %q, which needs quoting; copy a member's configuration, and "+
-			"run `ferryman setup` and `ferryman join`", ferryman.ErrRefused, in.Username)
+			"run `ferryman setup` and `ferryman join`", model.ErrRefused, in.Username)
 	}
 	return nil
 }
@@ -138,17 +138,17 @@ func (p *planner) keepsData() bool { return p.Content.Kind >= engine.ReplicaData
 func (p *planner) checkContent() error {
 	c, joins := p.Content, p.Invitation != nil
 	refuse := func(format string, args ...any) error {
-		return fmt.Errorf("%w: the database of %s "+format, append([]any{ferryman.ErrRefused, p.Services[0].Unit}, args...)...)
+		return fmt.Errorf("%w: the database of %s "+format, append([]any{model.ErrRefused, p.Services[0].Unit}, args...)...)
 	}
 	const replace = "pass --replace-data to stop it and move its files aside"
 	switch {
 	case p.Adopt && (c.Kind != engine.PrimaryData || joins || p.ReplaceData):
-		return fmt.Errorf("%w: --adopt needs a primary that has data, on the first host", ferryman.ErrRefused)
+		return fmt.Errorf("%w: --adopt needs a primary that has data, on the first host", model.ErrRefused)
 	case c.Kind == engine.NoDatabase && p.Running:
 		return refuse("is running, but not with its package's directory and port, so it cannot be examined; " +
 			"stop it if it is unused, or else configure the agent by hand, as docs/start/adoption.md describes")
 	case len(p.Networks) > 0 && c.Admit == nil:
-		return fmt.Errorf("%w: --network does not apply to this engine", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: --network does not apply to this engine", model.ErrInvalid)
 	case !p.keepsData() && c.Kind != engine.NoDatabase && c.Unmovable != "":
 		return refuse("cannot be moved aside, because %s; stop it, move its files away yourself, and run the "+
 			"command again", c.Unmovable)
@@ -196,7 +196,7 @@ func (p *planner) addPassword() error {
 		p.password, from = existing, "the password that it has"
 	case in != nil && shared:
 		return fmt.Errorf("%w: the join token cannot fetch the database's password from the contacted member; create "+
-			"one there with `ferryman certs token --with-secrets`, or put the password in %s", ferryman.ErrRefused, path)
+			"one there with `ferryman certs token --with-secrets`, or put the password in %s", model.ErrRefused, path)
 	default:
 		p.password, from = []byte(rand.Text()+"\n"), "a new random password"
 	}
@@ -218,7 +218,7 @@ func (p *planner) addBackupSecrets() error {
 		for _, s := range in.Secrets.Backups {
 			if !plainName.MatchString(s.Set) || !slices.Contains(known, s.Name) {
 				return fmt.Errorf("%w: the contacted member has sent a secret with the unknown name %q; upgrade "+
-					"Ferryman on this host", ferryman.ErrRefused, s.Set+"/"+s.Name)
+					"Ferryman on this host", model.ErrRefused, s.Set+"/"+s.Name)
 			}
 			files[filepath.Join(dir, s.Set, s.Name)] = s.Content
 		}
@@ -252,7 +252,7 @@ func (p *planner) addConfiguration() error {
 	for _, other := range p.Neighbours { // setup would notice only after the database has been stopped
 		if err := cfg.CheckBeside(other); err != nil {
 			return fmt.Errorf("%w: %w; choose another database with --unit or another peer port with --port, or "+
-				"see docs/start/instances.md", ferryman.ErrRefused, err)
+				"see docs/start/instances.md", model.ErrRefused, err)
 		}
 	}
 	if IsNewInstance(p.ConfigPath) {
@@ -273,15 +273,15 @@ func (p *planner) addDesiredState() error {
 	case err != nil:
 		return err
 	case p.Base.Source.URL != "":
-		return fmt.Errorf("%w: --desired has no effect, because source.url is set", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: --desired has no effect, because source.url is set", model.ErrInvalid)
 	case existing != nil && content != nil && !bytes.Equal(existing, content):
-		return fmt.Errorf("%w: %s exists and differs from --desired; remove one of them", ferryman.ErrConflict, path)
+		return fmt.Errorf("%w: %s exists and differs from --desired; remove one of them", model.ErrConflict, path)
 	case existing != nil:
 		content = existing
 	case content != nil:
 	case len(p.Engine.Roles) > 0 || len(p.Base.Source.TrustedKeys) > 0:
 		return fmt.Errorf("%w: this cluster needs its roles or signatures in the desired state; pass one with --desired",
-			ferryman.ErrInvalid)
+			model.ErrInvalid)
 	default:
 		content = p.firstDesiredState()
 	}
@@ -290,7 +290,7 @@ func (p *planner) addDesiredState() error {
 	case err != nil:
 		return err
 	case doc.Cluster != "" && doc.Cluster != p.Cluster || doc.Database.Engine != "" && doc.Database.Engine != p.Engine.Name:
-		return fmt.Errorf("%w: the desired state is for cluster %q and engine %q, not for %s and %s", ferryman.ErrInvalid,
+		return fmt.Errorf("%w: the desired state is for cluster %q and engine %q, not for %s and %s", model.ErrInvalid,
 			doc.Cluster, doc.Database.Engine, p.Cluster, p.Engine.Name)
 	case existing != nil:
 		p.add(nothing, "keep the desired state in %s, with %d nodes", path, doc.Nodes)

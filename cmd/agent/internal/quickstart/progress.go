@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"slices"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Progress says what the named node is waiting for, or how it has ended up if done is true.
-func Progress(r ferryman.Report, name string) (text string, done bool) {
+func Progress(r model.Report, name string) (text string, done bool) {
 	s := r.State
 	m, joined := s.Member(name)
 	view := r.View.Nodes[m.ID]
@@ -38,8 +38,8 @@ func Progress(r ferryman.Report, name string) (text string, done bool) {
 			role = ""
 		}
 	}
-	step := slices.IndexFunc(s.Ledger, func(st ferryman.Step) bool { return st.Open() && st.Node == m.ID && !st.Op.InBackupLane() })
-	_, installed := s.Complete[ferryman.PartDatabase]
+	step := slices.IndexFunc(s.Ledger, func(st model.Step) bool { return st.Open() && st.Node == m.ID && !st.Op.InBackupLane() })
+	_, installed := s.Complete[model.PartDatabase]
 	switch {
 	case step >= 0:
 		return fmt.Sprintf("%s is running operation %s", name, s.Ledger[step].Op), false
@@ -50,28 +50,28 @@ func Progress(r ferryman.Report, name string) (text string, done bool) {
 }
 
 // firstWait returns the planner's reason about a node, or else its first one.
-func firstWait(waits []ferryman.Wait, node ferryman.NodeID) string {
+func firstWait(waits []model.Wait, node model.NodeID) string {
 	if len(waits) == 0 {
 		return ""
 	}
-	return waits[max(0, slices.IndexFunc(waits, func(w ferryman.Wait) bool { return w.Node == node }))].Reason
+	return waits[max(0, slices.IndexFunc(waits, func(w model.Wait) bool { return w.Node == node }))].Reason
 }
 
 func withCause(cause string) string {
 	if cause == "" {
 		return ""
 	}
-	return ": " + ferryman.Brief(cause)
+	return ": " + model.Brief(cause)
 }
 
 // MissingNodes returns how many database nodes have yet to join.
-func MissingNodes(s ferryman.State) int {
+func MissingNodes(s model.State) int {
 	if s.Accepted == nil {
 		return 0
 	}
 	missing := s.Accepted.Document.Nodes
 	for _, m := range s.Members {
-		if !m.Witness && m.Want != ferryman.WantLeaving {
+		if !m.Witness && m.Want != model.WantLeaving {
 			missing--
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Packages asks this host's package manager.
@@ -34,7 +34,7 @@ func HostPackages() Packages {
 }
 
 // Installed returns the package as it is installed.
-func (p Packages) Installed(ctx context.Context, name string) (ferryman.Package, error) {
+func (p Packages) Installed(ctx context.Context, name string) (model.Package, error) {
 	argv := []string{"dpkg-query", "--show", "--showformat=${Version}", "--", name}
 	if p.RPM {
 		argv = []string{"rpm", "--query", "--queryformat=%{EVR}", "--", name}
@@ -43,15 +43,15 @@ func (p Packages) Installed(ctx context.Context, name string) (ferryman.Package,
 	if out = strings.TrimSpace(out); err == nil && out == "" {
 		err = fmt.Errorf("package %s is not installed on this host", name)
 	}
-	return ferryman.Package{Name: name, Version: out}, err
+	return model.Package{Name: name, Version: out}, err
 }
 
 // Find returns the newest build of a version that the host's repositories offer. version is the
 // database's own, or that of a package.
-func (p Packages) Find(ctx context.Context, name, version string) (ferryman.Package, error) {
+func (p Packages) Find(ctx context.Context, name, version string) (model.Package, error) {
 	offered, err := p.offered(ctx, name)
 	if err != nil {
-		return ferryman.Package{}, err
+		return model.Package{}, err
 	}
 	i := slices.IndexFunc(offered, func(v string) bool {
 		return v == version || WithoutEpoch(v) == version || Upstream(v) == version
@@ -61,13 +61,13 @@ func (p Packages) Find(ctx context.Context, name, version string) (ferryman.Pack
 			return installed, nil
 		}
 		if len(offered) == 0 {
-			return ferryman.Package{}, fmt.Errorf("%w: this host's repositories do not offer %s; check the version, add a "+
-				"repository that has it, or refresh the package lists", ferryman.ErrInvalid, name)
+			return model.Package{}, fmt.Errorf("%w: this host's repositories do not offer %s; check the version, add a "+
+				"repository that has it, or refresh the package lists", model.ErrInvalid, name)
 		}
-		return ferryman.Package{}, fmt.Errorf("%w: this host's repositories offer %s in versions %v, but not in %s; "+
-			"name one of those, or refresh the package lists", ferryman.ErrInvalid, name, offered, version)
+		return model.Package{}, fmt.Errorf("%w: this host's repositories offer %s in versions %v, but not in %s; "+
+			"name one of those, or refresh the package lists", model.ErrInvalid, name, offered, version)
 	}
-	return ferryman.Package{Name: name, Version: offered[i]}, nil
+	return model.Package{Name: name, Version: offered[i]}, nil
 }
 
 // offered returns the available versions, newest first.

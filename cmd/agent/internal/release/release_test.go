@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestFind(t *testing.T) {
@@ -52,7 +52,7 @@ func TestADigestIsTakenOnlyOverHTTPS(t *testing.T) {
 	}{{secure.URL, false, true}, {plain.URL, false, false}, {secure.URL + "/moved", false, false}, {plain.URL, true, true}} {
 		got, err := DescribeURL(t.Context(), *secure.Client(), tt.url, tt.known)
 		if tt.ok && (err != nil || got.Size != 3 || !strings.HasPrefix(got.SHA256, "ba7816bf")) ||
-			!tt.ok && !errors.Is(err, ferryman.ErrInvalid) {
+			!tt.ok && !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%+v: got %+v, %v", tt, got, err)
 		}
 	}

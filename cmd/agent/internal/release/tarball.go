@@ -14,11 +14,11 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // DescribeFile reads a tarball once, so that both digests are of the same bytes.
-func DescribeFile(name string) (archive ferryman.Archive, md5Sum string, err error) {
+func DescribeFile(name string) (archive model.Archive, md5Sum string, err error) {
 	path, err := filepath.Abs(name)
 	if err != nil {
 		return archive, "", err
@@ -33,17 +33,17 @@ func DescribeFile(name string) (archive ferryman.Archive, md5Sum string, err err
 	return archive, hex.EncodeToString(weak.Sum(nil)), err
 }
 
-func describe(content io.Reader, location string) (ferryman.Archive, error) {
+func describe(content io.Reader, location string) (model.Archive, error) {
 	digest := sha256.New()
 	size, err := io.Copy(digest, content)
-	return ferryman.Archive{URL: location, SHA256: hex.EncodeToString(digest.Sum(nil)), Size: size}, err
+	return model.Archive{URL: location, SHA256: hex.EncodeToString(digest.Sum(nil)), Size: size}, err
 }
 
 var errUnverified = fmt.Errorf("%w: a digest is taken only from a local file or over HTTPS; pass the vendor's "+
-	"with --sha256", ferryman.ErrInvalid)
+	"with --sha256", model.ErrInvalid)
 
 // DescribeURL downloads a tarball. Unless the caller knows its digest, every hop must be HTTPS.
-func DescribeURL(ctx context.Context, client http.Client, location string, digestKnown bool) (ferryman.Archive, error) {
+func DescribeURL(ctx context.Context, client http.Client, location string, digestKnown bool) (model.Archive, error) {
 	client.CheckRedirect = func(next *http.Request, earlier []*http.Request) error {
 		if next.URL.Scheme != "https" && !digestKnown {
 			return errUnverified
@@ -66,11 +66,11 @@ func DescribeURL(ctx context.Context, client http.Client, location string, diges
 		err = failed.Err
 	}
 	if err != nil {
-		return ferryman.Archive{}, fmt.Errorf("cannot download the tarball: %w", err)
+		return model.Archive{}, fmt.Errorf("cannot download the tarball: %w", err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return ferryman.Archive{}, fmt.Errorf("cannot download the tarball: the server answered %d; check the URL", resp.StatusCode)
+		return model.Archive{}, fmt.Errorf("cannot download the tarball: the server answered %d; check the URL", resp.StatusCode)
 	}
 	return describe(resp.Body, location)
 }

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Resolver returns the addresses of a host name.
@@ -19,7 +19,7 @@ type Resolver func(ctx context.Context, name string) ([]netip.Addr, error)
 const slowLookup = 2 * time.Second
 
 // Names resolves the members' host names on this host, and returns the findings.
-func Names(ctx context.Context, report ferryman.Report, self string, resolve Resolver) []Finding {
+func Names(ctx context.Context, report model.Report, self string, resolve Resolver) []Finding {
 	owners := map[string]string{}
 	for _, m := range report.State.Members {
 		addresses := []string{m.Address}

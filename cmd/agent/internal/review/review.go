@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/internal/engine/builtin"
 	"ferryman/internal/render"
+	"ferryman/model"
 )
 
 // Finding is a risk and what to do about it.
@@ -21,8 +21,8 @@ type Finding struct {
 }
 
 type reviewer struct {
-	ferryman.Report
-	doc      ferryman.Document
+	model.Report
+	doc      model.Document
 	findings []Finding
 }
 
@@ -33,14 +33,14 @@ func (r *reviewer) add(topic, remedy, format string, args ...any) {
 func set(assignment string) string { return "ferryman desired set " + assignment }
 
 // Cluster returns the findings that the leader's report shows.
-func Cluster(report ferryman.Report) []Finding {
+func Cluster(report model.Report) []Finding {
 	r := &reviewer{Report: report}
 	if r.State.Accepted == nil {
 		r.add("health", "publish one with `ferryman desired edit`", "the cluster has no desired state")
 		return r.findings
 	}
 	r.doc = r.State.Accepted.Document
-	if w := r.AssessWrites(); w.Status != ferryman.WritesAvailable && r.State.Standby == nil {
+	if w := r.AssessWrites(); w.Status != model.WritesAvailable && r.State.Standby == nil {
 		r.add("health", "see `ferryman status`", "writes are %s: %s", w.Status, w.Reason)
 	}
 	for _, m := range r.members() {
@@ -62,13 +62,13 @@ func Cluster(report ferryman.Report) []Finding {
 	return r.findings
 }
 
-func (r *reviewer) members() []ferryman.Member {
-	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b ferryman.Member) int { return strings.Compare(a.Name, b.Name) })
+func (r *reviewer) members() []model.Member {
+	return slices.SortedFunc(maps.Values(r.State.Members), func(a, b model.Member) int { return strings.Compare(a.Name, b.Name) })
 }
 
 // reviewNode repeats what the node reports. A difference can abort a switchover but never stops a
 // failover, after which the new primary may refuse the applications.
-func (r *reviewer) reviewNode(name string, v ferryman.NodeView) {
+func (r *reviewer) reviewNode(name string, v model.NodeView) {
 	add := func(topic, format, text string) {
 		risk, remedy := render.PrintableLine(text), "see `ferryman status`"
 		if i := strings.LastIndex(risk, "; "); i >= 0 {
@@ -92,7 +92,7 @@ func (r *reviewer) reviewPrimary() {
 		r.add("failover", set("nodes=3")+", and add the hosts", "there is no replica")
 		return
 	}
-	if r.State.FailoverMode() != ferryman.FailoverAutomatic {
+	if r.State.FailoverMode() != model.FailoverAutomatic {
 		r.add("failover", set("database.failover.mode=automatic"),
 			"failover is manual, so writes stop with the primary's host until an operator acts")
 	}
@@ -126,10 +126,10 @@ func (r *reviewer) reviewRoles() {
 	}
 }
 
-func isDatabaseNode(m ferryman.Member) bool { return !m.Witness }
+func isDatabaseNode(m model.Member) bool { return !m.Witness }
 
 // zones counts the matching members in each zone.
-func (r *reviewer) zones(matches func(ferryman.Member) bool) map[string]int {
+func (r *reviewer) zones(matches func(model.Member) bool) map[string]int {
 	count := map[string]int{}
 	for _, m := range r.State.Members {
 		if matches(m) {
@@ -141,7 +141,7 @@ func (r *reviewer) zones(matches func(ferryman.Member) bool) map[string]int {
 
 func (r *reviewer) reviewVotes() {
 	const addWitness = "add a witness with `ferryman quickstart --join HOST --witness`"
-	voters, total := r.zones(func(m ferryman.Member) bool { return r.View.Raft[m.ID] == ferryman.Voter }), 0
+	voters, total := r.zones(func(m model.Member) bool { return r.View.Raft[m.ID] == model.Voter }), 0
 	for _, n := range voters {
 		total += n
 	}
@@ -149,7 +149,7 @@ func (r *reviewer) reviewVotes() {
 		r.add("votes", addWitness, "the agents have fewer than three votes, so the loss of one host can stop all failover and repair")
 	}
 	switch databases := r.zones(isDatabaseNode); {
-	case r.zones(func(ferryman.Member) bool { return true })[""] > 0:
+	case r.zones(func(model.Member) bool { return true })[""] > 0:
 		r.add("zones", "set node.zone in each agent's configuration, then raise agent.restartGeneration",
 			"some nodes have no zone, so votes and rollouts cannot allow for the loss of a rack or site")
 	case len(databases) == 1:
@@ -165,7 +165,7 @@ func (r *reviewer) reviewVotes() {
 }
 
 func (r *reviewer) reviewBackups() {
-	sets := slices.DeleteFunc(r.State.BackupSets(), func(b *ferryman.BackupSet) bool { return !b.Writable })
+	sets := slices.DeleteFunc(r.State.BackupSets(), func(b *model.BackupSet) bool { return !b.Writable })
 	if len(sets) == 0 && r.State.Standby == nil && !builtin.Resolve(r.doc.Database.Engine).NoBackups {
 		r.add("backups", "add a backups block, as docs/backups/schedules.md describes",
 			"Ferryman takes no backups, and replicas repeat every mistake")

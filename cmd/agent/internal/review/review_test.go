@@ -10,22 +10,22 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // cluster returns a PostgreSQL cluster with a node in each given zone, which lacks only backups.
-func cluster(zones ...string) ferryman.Report {
-	r := ferryman.Report{Writes: ferryman.Writes{Status: ferryman.WritesAvailable}}
-	r.State.Accepted = &ferryman.Accepted{Document: ferryman.Document{Nodes: len(zones), Database: ferryman.Database{
-		Engine: "postgresql", Durability: ferryman.DurabilityRequired, SyncReplicas: 1,
-		Failover: ferryman.FailoverPolicy{Mode: ferryman.FailoverAutomatic},
+func cluster(zones ...string) model.Report {
+	r := model.Report{Writes: model.Writes{Status: model.WritesAvailable}}
+	r.State.Accepted = &model.Accepted{Document: model.Document{Nodes: len(zones), Database: model.Database{
+		Engine: "postgresql", Durability: model.DurabilityRequired, SyncReplicas: 1,
+		Failover: model.FailoverPolicy{Mode: model.FailoverAutomatic},
 	}}}
-	r.State.Members = map[ferryman.NodeID]ferryman.Member{}
-	r.View.Nodes, r.View.Raft = map[ferryman.NodeID]ferryman.NodeView{}, map[ferryman.NodeID]ferryman.Suffrage{}
+	r.State.Members = map[model.NodeID]model.Member{}
+	r.View.Nodes, r.View.Raft = map[model.NodeID]model.NodeView{}, map[model.NodeID]model.Suffrage{}
 	for i, zone := range zones {
-		id := ferryman.NodeID(fmt.Sprint("n", i+1))
-		r.State.Members[id] = ferryman.Member{ID: id, Name: string(id), Zone: zone, Address: string(id) + ":7440"}
-		r.View.Nodes[id], r.View.Raft[id] = ferryman.NodeView{Reachable: true, HealthySince: time.Unix(1, 0)}, ferryman.Voter
+		id := model.NodeID(fmt.Sprint("n", i+1))
+		r.State.Members[id] = model.Member{ID: id, Name: string(id), Zone: zone, Address: string(id) + ":7440"}
+		r.View.Nodes[id], r.View.Raft[id] = model.NodeView{Reachable: true, HealthySince: time.Unix(1, 0)}, model.Voter
 	}
 	return r
 }
@@ -39,14 +39,14 @@ func topics(findings []Finding) string {
 }
 
 func TestCluster(t *testing.T) {
-	type database = ferryman.Database
+	type database = model.Database
 	for _, tt := range []struct {
 		zones  []string
 		change func(*database)
 		want   string
 	}{
 		{[]string{"a", "b", "c"}, func(*database) {}, "backups"},
-		{[]string{"a", "b", "c"}, func(d *database) { d.Failover.Mode = ferryman.FailoverManual }, "failover backups"},
+		{[]string{"a", "b", "c"}, func(d *database) { d.Failover.Mode = model.FailoverManual }, "failover backups"},
 		{[]string{"a", "b", "c"}, func(d *database) { d.Durability, d.SyncReplicas = "", 0 }, "durability backups"},
 		{[]string{"a", "b", "c"}, func(d *database) { *d = database{Engine: "redis", Failover: d.Failover} }, "backups"},
 		{[]string{"a", "b"}, func(*database) {}, "durability votes backups"},
@@ -54,7 +54,7 @@ func TestCluster(t *testing.T) {
 		{[]string{"a", "a", "a"}, func(*database) {}, "zones backups"},
 		{[]string{"", "", ""}, func(*database) {}, "zones backups"},
 		{[]string{"a", "b", "c"}, func(d *database) {
-			*d = database{Engine: "ndb", Roles: map[string]ferryman.RoleSpec{"management": {Count: 1}, "data": {Count: 2, Replicas: 1}}}
+			*d = database{Engine: "ndb", Roles: map[string]model.RoleSpec{"management": {Count: 1}, "data": {Count: 2, Replicas: 1}}}
 		}, "failover durability backups"},
 	} {
 		r := cluster(tt.zones...)

@@ -24,7 +24,7 @@ var ErrNoTable = errors.New("table " + table + " does not exist")
 // Entry describes the Set that an SQL node has published.
 type Entry struct {
 	NodeID int
-	// Since tells a node from the earlier ones with its ID, as in ferryman.Placement.
+	// Since tells a node from the earlier ones with its ID, as in model.Placement.
 	Since uint64
 	// Serial increases each time that the node publishes, and At is when it last did.
 	Serial uint64

@@ -11,12 +11,12 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 const rulesMark = "# From database.access"
@@ -46,7 +46,7 @@ func (m *Manager) writeRules(path string, parameters map[string]string) (before 
 		return nil, false, err
 	}
 	ours, link := bytes.HasPrefix(before, []byte(rulesHead)), filepath.Join(m.cfg.Dir, rulesName)
-	lines, managed := parameters[ferryman.ParameterAccess]
+	lines, managed := parameters[model.ParameterAccess]
 	if to, _ := os.Readlink(link); managed && to != path {
 		err = errors.Join(fsutil.Ignore(os.Remove(link), fs.ErrNotExist), os.Symlink(path, link))
 	} else if !managed {
@@ -85,7 +85,7 @@ func (m *Manager) PrepareStart(ctx context.Context, data string) error {
 	if err != nil {
 		return err
 	}
-	_, managed := parameters[ferryman.ParameterAccess]
+	_, managed := parameters[model.ParameterAccess]
 	if _, err := os.Readlink(filepath.Join(m.cfg.Dir, rulesName)); err != nil && !managed {
 		return nil
 	}
@@ -121,7 +121,7 @@ func (m *Manager) rulesPath(ctx context.Context, parameters map[string]string, d
 func (m *Manager) Apply(ctx context.Context, st datadir.State, c *session.Client, parameters map[string]string) error {
 	m.rulesMu.Lock()
 	defer m.rulesMu.Unlock()
-	if _, managed := parameters[ferryman.ParameterAccess]; managed {
+	if _, managed := parameters[model.ParameterAccess]; managed {
 		in, err := c.QueryInfo(ctx)
 		if err == nil {
 			_, err = m.updateAdmission(ctx, c, in)
@@ -142,7 +142,7 @@ func (m *Manager) Apply(ctx context.Context, st datadir.State, c *session.Client
 	err = c.Query(ctx, "select to_json(coalesce(string_agg(format('line %s: %s', line_number, error), '; '), '')) "+
 		"from pg_hba_file_rules where error is not null and type is null", &wrong)
 	if err == nil && wrong != "" {
-		err = fmt.Errorf("%w: database.access: %s", ferryman.ErrInvalid, wrong)
+		err = fmt.Errorf("%w: database.access: %s", model.ErrInvalid, wrong)
 	}
 	if err == nil {
 		err = m.settings.Reload(ctx, st, c, nil)
@@ -165,7 +165,7 @@ func (m *Manager) checkLogin(ctx context.Context) error {
 		c, err := m.dialer.Dial(ctx, addr)
 		if err != nil && !session.IsNotListening(err) && !session.IsOutOfConnections(err) {
 			return fmt.Errorf("%w: database.access would lock the agent out of the server at %s: %w",
-				ferryman.ErrInvalid, addr, err)
+				model.ErrInvalid, addr, err)
 		}
 		if err == nil {
 			c.Close()
@@ -177,7 +177,7 @@ func (m *Manager) checkLogin(ctx context.Context) error {
 // CheckRules returns why the rules of the desired state cannot be applied, or "". It changes
 // nothing.
 func (m *Manager) CheckRules(ctx context.Context, parameters map[string]string) string {
-	if why := m.tryRules(ctx, parameters[ferryman.ParameterAccess]); why != "" {
+	if why := m.tryRules(ctx, parameters[model.ParameterAccess]); why != "" {
 		return why
 	}
 	data, err := m.data.Path()

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -18,6 +17,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // archiverGrace is how long a former primary may go on archiving although commits wait for it.
@@ -70,7 +70,7 @@ func (m *Manager) preserveSegments(p *postmaster.Process, segments []string) err
 	if len(segments) == 0 {
 		return nil
 	}
-	need := fsutil.SizeOf(filepath.Join(p.Data, wal.DirName, segments[0])) * ferryman.Bytes(len(segments))
+	need := fsutil.SizeOf(filepath.Join(p.Data, wal.DirName, segments[0])) * model.Bytes(len(segments))
 	if d := datadir.DiskUsage(m.cfg.Dir); d != nil && d.Free-need < m.data.Reserve(d.Size) {
 		return fmt.Errorf("%s has too little free space", m.cfg.Dir)
 	}

@@ -7,12 +7,12 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // markPresent commits an empty transaction. Recovery to a time needs a later commit to stop at,
@@ -23,7 +23,7 @@ const markPresent = `set synchronous_commit = local; select pg_current_xact_id()
 // A standby cannot end a segment, so there it waits only for the complete ones. Flush returns
 // the last observation, in which Insert is where the flushed WAL ends.
 func (m *Manager) Flush(
-	ctx context.Context, c *session.Client, second bool, report func(done ferryman.Bytes),
+	ctx context.Context, c *session.Client, second bool, report func(done model.Bytes),
 ) (Progress, error) {
 	dir := m.settings.RepositoryDir(second)
 	dropped := pgbackrest.LastDrop(dir)
@@ -63,7 +63,7 @@ func (m *Manager) Flush(
 		case failing, now.Boundary() >= end:
 			return now, errors.New("WAL cannot be archived: " + cmp.Or(m.DescribeFailure(now), "see the server log"))
 		}
-		report(ferryman.Bytes(max(now.Boundary(), first.Boundary()) - first.Boundary()))
+		report(model.Bytes(max(now.Boundary(), first.Boundary()) - first.Boundary()))
 		if wait.Sleep(ctx, pause); ctx.Err() != nil {
 			return now, context.Cause(ctx)
 		}

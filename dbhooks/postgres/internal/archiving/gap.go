@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/serverconf"
+	"ferryman/model"
 )
 
 // GapName lists the inherited segments that this node could not archive, one per line.
@@ -53,9 +53,9 @@ func (m *Manager) describeGap() string {
 }
 
 // ReportGap adds the gap to d, even if this node has become a standby since it found the gap.
-func (m *Manager) ReportGap(d *ferryman.Detail) {
+func (m *Manager) ReportGap(d *model.Detail) {
 	if gap := m.describeGap(); gap != "" {
-		d.Archive = cmp.Or(d.Archive, &ferryman.Archiving{})
+		d.Archive = cmp.Or(d.Archive, &model.Archiving{})
 		d.Archive.Gap = gap
 	}
 }

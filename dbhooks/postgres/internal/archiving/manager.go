@@ -4,11 +4,11 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // Manager tracks the archiver's queue, its progress and the gaps that it has left.
@@ -20,8 +20,8 @@ type Manager struct {
 
 	upkeep archiveUpkeep
 
-	mu                   sync.Mutex              // guards the fields below
-	status, secondStatus *ferryman.ArchiveStatus // from Tend
+	mu                   sync.Mutex           // guards the fields below
+	status, secondStatus *model.ArchiveStatus // from Tend
 }
 
 // New returns the Manager of one node.

@@ -9,11 +9,11 @@ import (
 	"path/filepath"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // Progress is one observation of a server's archiving to one repository.
@@ -117,7 +117,7 @@ func (p Progress) Check() error {
 		return errors.New("a standby archives only with archive_mode=always; remove other values from the " +
 			"parameters, postgresql.conf and postgresql.auto.conf, then run `ferryman restart`")
 	case !p.usesPgBackRest():
-		return fmt.Errorf("%w: %s", ferryman.ErrInvalid, ownCommand)
+		return fmt.Errorf("%w: %s", model.ErrInvalid, ownCommand)
 	}
 	return nil
 }

@@ -12,7 +12,6 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
@@ -20,6 +19,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // With archive_mode=on, a standby marks every segment as archived on receipt, so the backlog of a
@@ -62,7 +62,7 @@ const archiverQuery = `select json_build_object('standby', pg_is_in_recovery(),
 // TrackPrimary records how much of the WAL up to own the primary has archived. It returns the LSN
 // from which this standby should retain WAL, also on failure.
 func (m *Manager) TrackPrimary(
-	ctx context.Context, primary *session.Client, own wal.Position, space *ferryman.Disk,
+	ctx context.Context, primary *session.Client, own wal.Position, space *model.Disk,
 ) (wal.LSN, error) {
 	var a archiver
 	if err := primary.Query(ctx, archiverQuery, &a); err != nil || a.Standby {
@@ -79,7 +79,7 @@ func (m *Manager) TrackPrimary(
 	err := fsutil.SaveRecord(m.cfg.Dir, MarkName, Mark{System: own.System,
 		Timeline: own.Timeline, Unarchived: uint64(from) - uint64(from)%a.SegmentSize})
 	// The rest of the slot's limit is for the former primary's return after a failover.
-	retain := min(ferryman.Bytes(own.LSN-from), replslot.MaxRetainedWAL/2)
+	retain := min(model.Bytes(own.LSN-from), replslot.MaxRetainedWAL/2)
 	if space != nil {
 		retain = min(retain, space.Free)
 	}

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -15,6 +14,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // archiveClock derives from successive observations a time before which every commit is archived.
@@ -48,7 +48,7 @@ const archiveStallAfter = 5 * time.Minute
 
 // TendStatus measures the archiving of a primary, or of a standby cluster's node, for Status.
 func (m *Manager) TendStatus(ctx context.Context, c *session.Client, in session.Info, data string) error {
-	var first, second *ferryman.ArchiveStatus
+	var first, second *model.ArchiveStatus
 	defer func() { m.setArchiveStatus(first, second) }()
 	parameters, err := m.data.Parameters()
 	if err != nil || !conf.EnablesArchiving(parameters) {
@@ -61,7 +61,7 @@ func (m *Manager) TendStatus(ctx context.Context, c *session.Client, in session.
 	if err == nil && cluster.SecondBackups != nil && (!in.Replica || cluster.Standby != nil) {
 		second, err = m.observe(ctx, c, in, parameters, true)
 	}
-	for _, status := range []*ferryman.ArchiveStatus{first, second} {
+	for _, status := range []*model.ArchiveStatus{first, second} {
 		if status != nil {
 			m.removeDiscardedWAL(ctx, status.Dropped, data)
 		}
@@ -72,22 +72,22 @@ func (m *Manager) TendStatus(ctx context.Context, c *session.Client, in session.
 // observe returns the status of one repository, or nil if the server does not archive.
 func (m *Manager) observe(
 	ctx context.Context, c *session.Client, in session.Info, parameters map[string]string, second bool,
-) (*ferryman.ArchiveStatus, error) {
+) (*model.ArchiveStatus, error) {
 	p, err := m.Measure(ctx, c, second)
 	if err != nil || p.Mode == "off" {
 		return nil, err
 	}
 	if p.Standby && p.Mode != "always" {
-		return &ferryman.ArchiveStatus{Error: p.Check().Error()}, nil
+		return &model.ArchiveStatus{Error: p.Check().Error()}, nil
 	}
 	history := &m.upkeep.first
 	if second {
 		history = &m.upkeep.second
 	}
-	status := &ferryman.ArchiveStatus{
+	status := &model.ArchiveStatus{
 		Through: history.clock.observe(p).Truncate(time.Second),
-		End:     ferryman.Place{History: in.Position().History(), Position: uint64(p.Boundary())},
-		Pending: ferryman.Bytes(uint64(p.Waiting) * p.Segment), Dropped: m.lastDrop(p, &history.observed),
+		End:     model.Place{History: in.Position().History(), Position: uint64(p.Boundary())},
+		Pending: model.Bytes(uint64(p.Waiting) * p.Segment), Dropped: m.lastDrop(p, &history.observed),
 		Error: m.DescribeFailure(p),
 	}
 	if links, err := fsutil.ModTime(filepath.Join(p.Data, datadir.TablespaceLinks)); err == nil {
@@ -107,7 +107,7 @@ func (m *Manager) observe(
 }
 
 // secondBacklog returns the limit for the second repository, which gets half of the spare space.
-func secondBacklog(pending ferryman.Bytes, d *ferryman.Disk, limit pgbackrest.Backlog) pgbackrest.Backlog {
+func secondBacklog(pending model.Bytes, d *model.Disk, limit pgbackrest.Backlog) pgbackrest.Backlog {
 	if d == nil {
 		return limit
 	}
@@ -171,7 +171,7 @@ func (m *Manager) DescribeFailure(p Progress) string {
 }
 
 // timeLeft estimates how long WAL can accumulate, given that pending has accumulated in age.
-func timeLeft(pending ferryman.Bytes, age time.Duration, d *ferryman.Disk, limit pgbackrest.Backlog) ferryman.Duration {
+func timeLeft(pending model.Bytes, age time.Duration, d *model.Disk, limit pgbackrest.Backlog) model.Duration {
 	if d == nil || pending == 0 {
 		return 0
 	}
@@ -180,21 +180,21 @@ func timeLeft(pending ferryman.Bytes, age time.Duration, d *ferryman.Disk, limit
 		left -= pgbackrest.Reserve(d.Size)
 	}
 	if limit > 0 {
-		left = min(left, ferryman.Bytes(limit)-pending)
+		left = min(left, model.Bytes(limit)-pending)
 	}
 	const year = 365 * 24 * 3600
 	seconds := float64(left) / float64(pending) * max(age, 10*time.Second).Seconds()
-	return ferryman.Duration(min(max(seconds, 1), year)) * ferryman.Duration(time.Second)
+	return model.Duration(min(max(seconds, 1), year)) * model.Duration(time.Second)
 }
 
-func (m *Manager) setArchiveStatus(first, second *ferryman.ArchiveStatus) {
+func (m *Manager) setArchiveStatus(first, second *model.ArchiveStatus) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.status, m.secondStatus = first, second
 }
 
 // Describe adds the state of archiving to the status of a running server.
-func (m *Manager) Describe(in session.Info, out *ferryman.Instance) {
+func (m *Manager) Describe(in session.Info, out *model.Instance) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if s := m.status; s != nil && !in.Replica && s.End.History == in.Position().History() {
@@ -214,7 +214,7 @@ func (m *Manager) Describe(in session.Info, out *ferryman.Instance) {
 
 // ExcludeSecond removes from d the files that wait only for the second repository. They do not
 // delay a shutdown, so they must not prevent a switchover.
-func (m *Manager) ExcludeSecond(d *ferryman.Detail) {
+func (m *Manager) ExcludeSecond(d *model.Detail) {
 	data, err := m.data.Path()
 	if err != nil || d.Archive == nil || d.Archive.Waiting == 0 || !fsutil.Exists(m.settings.RepositoryDir(true)) {
 		return
@@ -226,7 +226,7 @@ func (m *Manager) ExcludeSecond(d *ferryman.Detail) {
 		}
 	}
 	if marks.Has(d.Archive.File) && pgbackrest.FailedAt(m.settings.ArchiveDir()).IsZero() {
-		d.Archive = &ferryman.Archiving{Last: marks.Changed()}
+		d.Archive = &model.Archiving{Last: marks.Changed()}
 	}
 	d.Archive.Waiting = waiting
 }

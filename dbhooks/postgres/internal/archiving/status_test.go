@@ -4,10 +4,10 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 func TestArchiveClock(t *testing.T) {
@@ -49,7 +49,7 @@ func TestArchiveClockOfStandbyStopsAtItsLastCommit(t *testing.T) {
 }
 
 func TestTimeLeftForWAL(t *testing.T) {
-	d := &ferryman.Disk{Size: 100 << 30, Free: 14 << 30}
+	d := &model.Disk{Size: 100 << 30, Free: 14 << 30}
 	for limit, want := range map[pgbackrest.Backlog]time.Duration{
 		pgbackrest.UnlimitedBacklog: 14 * time.Hour, pgbackrest.DiskBacklog: 10 * time.Hour, 3 << 30: 2 * time.Hour,
 	} {

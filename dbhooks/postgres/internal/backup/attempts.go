@@ -7,12 +7,12 @@ import (
 	"fmt"
 	"slices"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // restorer recovers a copy and puts it in its place.
-type restorer func(*RestoredCopy, context.Context) (ferryman.RestorePoint, error)
+type restorer func(*RestoredCopy, context.Context) (model.RestorePoint, error)
 
 // PlanRestore returns job with the backup from which RestoreBackup would start, and with the
 // position at which it is to stop.
@@ -27,7 +27,7 @@ func (m *Manager) PlanRestore(ctx context.Context, job dbhooks.BackupJob) (dbhoo
 			return err
 		}
 		bases, _ := j.orderBases(listed, plan)
-		job.Backup, job.Reach = listed.backups[ferryman.Catalog{Backups: listed.backups}.Index(bases[0].Label)], plan.found
+		job.Backup, job.Reach = listed.backups[model.Catalog{Backups: listed.backups}.Index(bases[0].Label)], plan.found
 		if job.Target.IsLatest() {
 			job.Reach = plan.place(plan.LastRecord)
 		}
@@ -54,19 +54,19 @@ func (j *Job) orderBases(listed Catalog, plan RecoveryPlan) (bases []BaseBackup,
 
 // restoreTarget plans a restore to the job's target and carries it out with restore. If a backup is
 // damaged, an earlier backup and more WAL lead to the same data.
-func (j *Job) restoreTarget(ctx context.Context, restore restorer) (ferryman.RestorePoint, error) {
+func (j *Job) restoreTarget(ctx context.Context, restore restorer) (model.RestorePoint, error) {
 	listed, err := j.ReadCatalog(ctx)
 	if err != nil {
-		return ferryman.RestorePoint{}, err
+		return model.RestorePoint{}, err
 	}
 	plan, err := j.planTarget(ctx, listed)
 	if err != nil {
-		return ferryman.RestorePoint{}, err
+		return model.RestorePoint{}, err
 	}
 	newest := plan.Base.Label
 	if major := j.manager.data.Major(); j.Dir == "" && major != "" && major != plan.Database.Version {
-		return ferryman.RestorePoint{}, fmt.Errorf("%w: backup %s is of PostgreSQL %s, but this node runs version %s; "+
-			"restore it with --into, or into a new cluster of that version", ferryman.ErrInvalid, newest, plan.Database.Version, major)
+		return model.RestorePoint{}, fmt.Errorf("%w: backup %s is of PostgreSQL %s, but this node runs version %s; "+
+			"restore it with --into, or into a new cluster of that version", model.ErrInvalid, newest, plan.Database.Version, major)
 	}
 	bases, doubts := j.orderBases(listed, plan)
 	if bases[0].Label != newest {
@@ -84,7 +84,7 @@ func (j *Job) restoreTarget(ctx context.Context, restore restorer) (ferryman.Res
 		case err == nil:
 			return point, nil
 		case badFiles:
-		case errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, ferryman.ErrInvalid):
+		case errors.Is(err, dbhooks.ErrDamagedBackup), errors.Is(err, model.ErrInvalid):
 			// Every older backup needs the same WAL, but a later one that was passed over may not.
 			bases = slices.DeleteFunc(bases, func(b BaseBackup) bool { return b.Start < plan.Base.Start })
 		default:
@@ -105,7 +105,7 @@ func (j *Job) restoreTarget(ctx context.Context, restore restorer) (ferryman.Res
 // restoreBase carries out one plan. badFiles reports that it failed on the backup's own files.
 func (j *Job) restoreBase(
 	ctx context.Context, plan RecoveryPlan, restore restorer,
-) (point ferryman.RestorePoint, badFiles bool, err error) {
+) (point model.RestorePoint, badFiles bool, err error) {
 	for {
 		c, err := j.NewCopy(ctx, plan)
 		if err == nil {
@@ -130,9 +130,9 @@ func (p RecoveryPlan) usableBases() []BaseBackup {
 // doubt returns 2 if a backup is among the damaged ones or builds on one, 1 if one builds on it,
 // and otherwise 0.
 func (c Catalog) doubt(label string, damaged []string) (level int) {
-	i := ferryman.Catalog{Backups: c.backups}.Index(label)
-	for _, backups := range [][]ferryman.Backup{c.backups, c.backups[:i+1]} {
-		if b := (ferryman.BackupState{Catalog: ferryman.Catalog{Backups: backups}, Damaged: damaged}); b.Suspect(i) {
+	i := model.Catalog{Backups: c.backups}.Index(label)
+	for _, backups := range [][]model.Backup{c.backups, c.backups[:i+1]} {
+		if b := (model.BackupState{Catalog: model.Catalog{Backups: backups}, Damaged: damaged}); b.Suspect(i) {
 			level++
 		}
 	}

@@ -11,18 +11,18 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // Catalog is the content of a stanza.
 type Catalog struct {
-	backups []ferryman.Backup // oldest first
-	Spans   []Span            // oldest first
+	backups []model.Backup // oldest first
+	Spans   []Span         // oldest first
 	// Current reports whether the last span lies on the lineage of the newest primary.
 	Current bool
 	// strays are the backups that belong to a copy of the cluster, and so to no span.
@@ -35,7 +35,7 @@ func describeStray(label string) string {
 
 // ListBackups implements dbhooks.BackupEngine. pgBackRest's own reports ignore WAL that is missing
 // at a change of timeline, so the ranges are derived from the list of archived files.
-func (m *Manager) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out ferryman.Catalog, err error) {
+func (m *Manager) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out model.Catalog, err error) {
 	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) error {
 		c, err := j.ReadCatalog(ctx)
 		if err != nil {
@@ -44,7 +44,7 @@ func (m *Manager) ListBackups(ctx context.Context, job dbhooks.BackupJob) (out f
 		if !job.Second {
 			m.forgetCoveredGap(c)
 		}
-		out = ferryman.Catalog{Backups: c.backups, Ranges: c.ranges(), Gap: c.gap()}
+		out = model.Catalog{Backups: c.backups, Ranges: c.ranges(), Gap: c.gap()}
 		if len(c.Spans) == 0 {
 			return nil
 		}
@@ -67,7 +67,7 @@ func (m *Manager) forgetCoveredGap(c Catalog) {
 	}
 }
 
-func (c Catalog) ranges() (all []ferryman.RestoreRange) {
+func (c Catalog) ranges() (all []model.RestoreRange) {
 	for _, s := range c.Spans {
 		from, to, ok := s.period()
 		if !ok {
@@ -77,7 +77,7 @@ func (c Catalog) ranges() (all []ferryman.RestoreRange) {
 		if n := len(all); n > 0 && s.Alone && all[n-1].From.Equal(from) {
 			all = all[:n-1]
 		}
-		all = append(all, ferryman.RestoreRange{From: from, To: to, Start: s.place(s.start()), End: s.place(s.LastRecord)})
+		all = append(all, model.RestoreRange{From: from, To: to, Start: s.place(s.start()), End: s.place(s.LastRecord)})
 	}
 	return all
 }
@@ -96,8 +96,8 @@ func (c Catalog) basesAfter(at time.Time) (labels []string) {
 // start returns the first LSN that the span, and no span of an earlier lineage, can restore.
 func (s Span) start() wal.LSN { return min(max(s.Backups[0].stop, s.fork), s.LastRecord) }
 
-func (s Span) place(at wal.LSN) ferryman.Place {
-	return ferryman.Place{History: wal.TimelineNames{}.History(s.Database.System(), s.Line.timelineAt(at)),
+func (s Span) place(at wal.LSN) model.Place {
+	return model.Place{History: wal.TimelineNames{}.History(s.Database.System(), s.Line.timelineAt(at)),
 		Position: uint64(at)}
 }
 
@@ -164,10 +164,10 @@ func (j *Job) ReadCatalogAfter(ctx context.Context, own wal.Lineage) (c Catalog,
 				// Until a later backup exists, nothing shows which database is the one to restore.
 				c.Current = c.Current && i < len(a.backups)-1
 			}
-			c.backups = append(c.backups, ferryman.Backup{
+			c.backups = append(c.backups, model.Backup{
 				ID: b.Label, Incremental: b.Type != "full", Version: d.Version,
 				Began: time.Unix(b.Timestamp.Start, 0).UTC(), Ended: b.ended,
-				End:  ferryman.Place{History: wal.TimelineNames{}.History(d.System(), b.Timeline), Position: uint64(b.stop)},
+				End:  model.Place{History: wal.TimelineNames{}.History(d.System(), b.Timeline), Position: uint64(b.stop)},
 				Size: b.Info.Size, Stored: b.Info.Repository.Delta,
 			})
 		}

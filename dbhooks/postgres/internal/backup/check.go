@@ -10,13 +10,13 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/internal/backupstore"
+	"ferryman/model"
 )
 
 // CheckParameters returns why this host could not archive with the given parameters, if they turn
@@ -41,8 +41,8 @@ func (m *Manager) CheckParameters(ctx context.Context, parameters map[string]str
 	if cluster.Backups != nil && conf.EnablesArchiving(parameters) && !conf.EnablesArchiving(before) {
 		add("backups: ", m.checkNewRepository(ctx, *cluster.Backups, cluster.Epoch > 0)...)
 	}
-	if mode := ferryman.ParameterArchive; cluster.SecondBackups != nil &&
-		parameters[mode] == ferryman.ArchiveAlways && before[mode] != ferryman.ArchiveAlways {
+	if mode := model.ParameterArchive; cluster.SecondBackups != nil &&
+		parameters[mode] == model.ArchiveAlways && before[mode] != model.ArchiveAlways {
 		add("backups.second: ", m.checkNewRepository(ctx, *cluster.SecondBackups, cluster.Epoch > 0)...)
 	}
 	return wrong
@@ -80,7 +80,7 @@ func (m *Manager) checkRepository(ctx context.Context, r dbhooks.Repository) err
 	return m.checkKey(ctx, r)
 }
 
-// checkKey reads the repository. The error wraps ferryman.ErrInvalid if the key is wrong.
+// checkKey reads the repository. The error wraps model.ErrInvalid if the key is wrong.
 func (m *Manager) checkKey(ctx context.Context, r dbhooks.Repository) error {
 	return m.RunJob(ctx, dbhooks.BackupJob{Repository: r}, func(ctx context.Context, j *Job) error {
 		_, err := j.Tool.Info(ctx)
@@ -118,7 +118,7 @@ func (m *Manager) recheckKey(ctx context.Context, r dbhooks.Repository, last *ke
 		defer cancel()
 		if wrong = m.checkKey(ctx, r); wrong == nil {
 			last.accepted = digest
-		} else if !errors.Is(wrong, ferryman.ErrInvalid) {
+		} else if !errors.Is(wrong, model.ErrInvalid) {
 			last.at = last.at.Add(5 * time.Minute) // the primary reports an unreachable repository
 			return
 		}

@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -22,6 +21,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/repair"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // The suffixes of the spare directories that hold restored copies.
@@ -98,8 +98,8 @@ func (m *Manager) removeCopies(ctx context.Context, data, suffix string) (err er
 
 // checkSpace fails early if a copy cannot fit. pgBackRest reports no size for each tablespace, so
 // it counts the free space of all their file systems together.
-func (j *Job) checkSpace(dirs datadir.Volumes, purpose string, size ferryman.Bytes) error {
-	var free ferryman.Bytes
+func (j *Job) checkSpace(dirs datadir.Volumes, purpose string, size model.Bytes) error {
+	var free model.Bytes
 	seen := map[uint64]bool{}
 	for _, v := range dirs {
 		device, _, known := datadir.FreeSpace(v.Dir)
@@ -201,7 +201,7 @@ func (c *RestoredCopy) replay(settings ...conf.Setting) (*scratchServer, error) 
 }
 
 // reached returns how far a server has recovered.
-func (c *RestoredCopy) reached(ctx context.Context, client *session.Client) (ferryman.RestorePoint, error) {
+func (c *RestoredCopy) reached(ctx context.Context, client *session.Client) (model.RestorePoint, error) {
 	var replayed struct {
 		LSN    wal.LSN
 		Commit session.Instant
@@ -209,9 +209,9 @@ func (c *RestoredCopy) reached(ctx context.Context, client *session.Client) (fer
 	err := client.Query(ctx, `select json_build_object('lsn', pg_last_wal_replay_lsn(),
 		'commit', extract(epoch from pg_last_xact_replay_timestamp()))`, &replayed)
 	if err != nil {
-		return ferryman.RestorePoint{}, err
+		return model.RestorePoint{}, err
 	}
 	end := c.Plan.place(replayed.LSN - 1) // its timeline may end exactly there
 	end.Position++
-	return ferryman.RestorePoint{Backup: c.Base.Label, End: end, Time: replayed.Commit.Time}, nil
+	return model.RestorePoint{Backup: c.Base.Label, End: end, Time: replayed.Commit.Time}, nil
 }

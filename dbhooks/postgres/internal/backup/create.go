@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/archiving"
 	"ferryman/dbhooks/postgres/internal/fsutil"
@@ -23,11 +22,12 @@ import (
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/backupstore"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // BackupTraits implements dbhooks.BackupEngine.
-func (m *Manager) BackupTraits() ferryman.BackupTraits {
-	return ferryman.BackupTraits{Incremental: true, PointInTime: true}
+func (m *Manager) BackupTraits() model.BackupTraits {
+	return model.BackupTraits{Incremental: true, PointInTime: true}
 }
 
 // PrepareBackups implements dbhooks.BackupEngine.
@@ -137,7 +137,7 @@ func (j *Job) claimStanza(ctx context.Context, in session.Info) (pgbackrest.Data
 		err = j.Tool.UpgradeStanza(ctx, in.Replica)
 	default:
 		return none, fmt.Errorf("%w: repository %s holds another database (PostgreSQL %s, system identifier %s); "+
-			"give this cluster another location or name", ferryman.ErrInvalid, j.Repository.Repository,
+			"give this cluster another location or name", model.ErrInvalid, j.Repository.Repository,
 			current.Version, current.System())
 	}
 	if err == nil && current.System() != in.System {
@@ -195,8 +195,8 @@ func (j *Job) flushArchive(ctx context.Context, c *session.Client, in session.In
 	if !in.Replica {
 		j.awaitInheritedSegments(ctx, in)
 	}
-	flushed, err := j.manager.archive.Flush(ctx, c, j.Second, func(done ferryman.Bytes) {
-		j.Report(ferryman.Work{What: "is archiving WAL", Done: done})
+	flushed, err := j.manager.archive.Flush(ctx, c, j.Second, func(done model.Bytes) {
+		j.Report(model.Work{What: "is archiving WAL", Done: done})
 	})
 	if err != nil || flushed.Scripted {
 		return err
@@ -219,7 +219,7 @@ func (j *Job) requireSegment(ctx context.Context, segment string) error {
 		return err
 	}
 	return errors.Join(fmt.Errorf("%w: the server's own archive_command has accepted WAL segment %s, but it is not "+
-		"in repository %s; correct or remove that setting", ferryman.ErrInvalid, segment, j.Repository.Repository),
+		"in repository %s; correct or remove that setting", model.ErrInvalid, segment, j.Repository.Repository),
 		pgbackrest.RecordDrop(j.manager.settings.RepositoryDir(j.Second)))
 }
 
@@ -304,7 +304,7 @@ type backupSource struct {
 	Standby bool
 	Major   int
 	Data    string
-	Size    ferryman.Bytes
+	Size    model.Bytes
 }
 
 // describeSource queries the server at addr, or the local one if addr is empty. It runs a
@@ -374,7 +374,7 @@ func (j *Job) expire(ctx context.Context) error {
 		kept--
 	}
 	for i, b := range fulls[:kept] {
-		if !slices.ContainsFunc(j.Expired, func(expired ferryman.Backup) bool { return expired.ID == b.Label }) {
+		if !slices.ContainsFunc(j.Expired, func(expired model.Backup) bool { return expired.ID == b.Label }) {
 			break // WAL expires by the number of backups, so only the oldest one can go
 		}
 		j.begin("is removing backup "+b.Label, 0)
@@ -408,7 +408,7 @@ func (j *Job) programFor(ctx context.Context, major int) (string, error) {
 }
 
 var errRoot = fmt.Errorf("%w: PostgreSQL cannot run as root; run this command as the database's user",
-	ferryman.ErrInvalid)
+	model.ErrInvalid)
 
 func refuseRoot() error {
 	if os.Geteuid() == 0 {

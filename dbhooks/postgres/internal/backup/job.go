@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
@@ -18,6 +17,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // Job is one call of a dbhooks.BackupEngine method. It has a configuration of its own,
@@ -29,9 +29,9 @@ type Job struct {
 	data    string // the node's own data directory
 
 	mu      sync.Mutex
-	task    ferryman.Work
-	counter func() ferryman.Bytes // measures the task, if set
-	scratch datadir.Volumes       // the directories that the job is filling
+	task    model.Work
+	counter func() model.Bytes // measures the task, if set
+	scratch datadir.Volumes    // the directories that the job is filling
 }
 
 // RunJob calls f and meanwhile reports its progress. It cancels f if its scratch directories are
@@ -107,15 +107,15 @@ func (m *Manager) newJobDir() (string, error) {
 }
 
 // begin announces a task. total is zero if it is unknown.
-func (j *Job) begin(what string, total ferryman.Bytes) {
+func (j *Job) begin(what string, total model.Bytes) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.task, j.counter = ferryman.Work{What: what, Total: total}, nil
+	j.task, j.counter = model.Work{What: what, Total: total}, nil
 	j.Report(j.task)
 }
 
 // advance reports progress of a task that no process measures.
-func (j *Job) advance(done ferryman.Bytes) {
+func (j *Job) advance(done model.Bytes) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.task.Done += done
@@ -124,17 +124,17 @@ func (j *Job) advance(done ferryman.Bytes) {
 
 // watch makes the I/O of a process and its descendants the measure of the current task.
 func (j *Job) watch(pid int) {
-	j.count(func() (done ferryman.Bytes) {
+	j.count(func() (done model.Bytes) {
 		for _, pid := range append(postmaster.DescendantsOf(pid), pid) {
 			counters, _ := proc.IO(pid) // it may have exited
-			done += ferryman.Bytes(max(counters.RChar, counters.WChar))
+			done += model.Bytes(max(counters.RChar, counters.WChar))
 		}
 		return done
 	})
 }
 
 // count makes a function the measure of the current task.
-func (j *Job) count(done func() ferryman.Bytes) {
+func (j *Job) count(done func() model.Bytes) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.counter = done

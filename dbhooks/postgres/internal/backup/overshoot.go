@@ -7,10 +7,10 @@ import (
 	"path/filepath"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // A recovery to a time, or to just before a transaction, ends just before a commit. DROP DATABASE
@@ -19,7 +19,7 @@ import (
 // overshoot is the error of a recovery that must be repeated with an earlier target.
 type overshoot struct {
 	target  conf.Setting
-	reached ferryman.RestorePoint
+	reached model.RestorePoint
 }
 
 func (*overshoot) Error() string { return "recovery replayed a DROP that had not committed" }
@@ -32,10 +32,10 @@ const halfDroppedQuery = `select coalesce(json_agg(name order by name), '[]') fr
 
 // checkUnfinishedDrops returns an *overshoot if the copy has an object that is half dropped, and
 // recovery could have ended earlier with the same commits.
-func (c *RestoredCopy) checkUnfinishedDrops(ctx context.Context, client *session.Client, point ferryman.RestorePoint) error {
+func (c *RestoredCopy) checkUnfinishedDrops(ctx context.Context, client *session.Client, point model.RestorePoint) error {
 	if first := c.Plan.repeats; first != nil && !first.Time.Equal(point.Time) {
 		return fmt.Errorf("%w: the recovery that was to stop before a DROP DATABASE or DROP TABLESPACE "+
-			"reached %s instead of %s; choose an earlier time or an LSN", ferryman.ErrInvalid, point, first)
+			"reached %s instead of %s; choose an earlier time or an LSN", model.ErrInvalid, point, first)
 	}
 	var dropped []string
 	if err := client.Query(ctx, halfDroppedQuery, &dropped); err != nil || len(dropped) == 0 {

@@ -12,12 +12,12 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/backupstore"
+	"ferryman/model"
 )
 
 // Owner is the record in a repository that names the only cluster that may write to a stanza.
@@ -68,7 +68,7 @@ func (m *Manager) OwnerFolder(r dbhooks.Repository) string {
 func (m *Manager) withStore(r dbhooks.Repository, f func(backupstore.Store) error) error {
 	if m.openStore == nil {
 		return fmt.Errorf("backups are %w when this engine is embedded in a program other than ferryman",
-			ferryman.ErrUnsupported)
+			model.ErrUnsupported)
 	}
 	store, closeStore, err := m.openStore(r)
 	if err != nil {
@@ -107,12 +107,12 @@ func (o Owner) check(r dbhooks.Repository) error {
 	}
 	if o.Replaced == r.Cluster {
 		return notOwner{fmt.Errorf("%w: %w, and owns repository %s; stop this cluster's clients and set "+
-			"standby.demote", ferryman.ErrInvalid, backupstore.ReplacedError{By: o.Cluster}, r.Repository)}
+			"standby.demote", model.ErrInvalid, backupstore.ReplacedError{By: o.Cluster}, r.Repository)}
 	}
 	return notOwner{fmt.Errorf("%w: repository %s belongs to cluster %s; if that cluster was promoted or "+
 		"restored to replace this one, both may be accepting writes, so stop this cluster's clients and set "+
 		"standby.demote; %s; otherwise give this cluster another repository name",
-		ferryman.ErrInvalid, r.Repository, o.Cluster, backupstore.ReclaimAdvice(o.Cluster))}
+		model.ErrInvalid, r.Repository, o.Cluster, backupstore.ReclaimAdvice(o.Cluster))}
 }
 
 // notOwner makes an error match backupstore.ErrNotOwner without changing its text.
@@ -165,7 +165,7 @@ func (j *Job) checkOwner(o Owner) error {
 	if err != nil && j.Second {
 		return notOwner{fmt.Errorf("%w: repository %s belongs to cluster %s; %s; otherwise give this cluster "+
 			"another location or name for its second repository",
-			ferryman.ErrInvalid, j.Repository.Repository, o.Cluster, backupstore.ReclaimAdvice(o.Cluster))}
+			model.ErrInvalid, j.Repository.Repository, o.Cluster, backupstore.ReclaimAdvice(o.Cluster))}
 	}
 	return err
 }

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // RecoveryPlan says which backup to restore and where its recovery ends. It always has a target,
@@ -21,13 +21,13 @@ type RecoveryPlan struct {
 	// exclusive reports that the target is the first record to leave out.
 	exclusive bool
 	// found is where a search has found the target.
-	found ferryman.Place
+	found model.Place
 	// limit is an LSN after which no record is replayed, or 0 if only the recovery can tell.
 	limit wal.LSN
 	// next is the first backup of the span that began after the target, or "".
 	next string
 	// repeats is what an earlier recovery reached, if this one is to stop at the same commit.
-	repeats *ferryman.RestorePoint
+	repeats *model.RestorePoint
 }
 
 const targetTimeFormat = "2006-01-02 15:04:05.999999-07"
@@ -35,7 +35,7 @@ const targetTimeFormat = "2006-01-02 15:04:05.999999-07"
 // planTarget plans the recovery to the job's target.
 func (j *Job) planTarget(ctx context.Context, c Catalog) (p RecoveryPlan, err error) {
 	t := j.Target
-	if _, err := (ferryman.Catalog{Backups: c.backups, Ranges: c.ranges()}).Base(t, true); err != nil {
+	if _, err := (model.Catalog{Backups: c.backups, Ranges: c.ranges()}).Base(t, true); err != nil {
 		return p, err
 	}
 	if t.NeedsSearch() {
@@ -50,7 +50,7 @@ func (j *Job) planTarget(ctx context.Context, c Catalog) (p RecoveryPlan, err er
 	i := slices.IndexFunc(usable, func(b BaseBackup) bool { return b.Label == t.FromBackup })
 	if i < 0 {
 		return p, fmt.Errorf("%w: cannot restore to %s: that backup ended after the target, is on another "+
-			"timeline, or is followed by a gap in the WAL archive; backup %s leads there", ferryman.ErrInvalid, t, p.Base.Label)
+			"timeline, or is followed by a gap in the WAL archive; backup %s leads there", model.ErrInvalid, t, p.Base.Label)
 	}
 	p.Base = usable[i]
 	return p, nil
@@ -58,7 +58,7 @@ func (j *Job) planTarget(ctx context.Context, c Catalog) (p RecoveryPlan, err er
 
 // plan chooses the backup for a target. The newest backup before the target can be on a timeline
 // that a restore has abandoned, so the caller's choice is not used.
-func (c Catalog) plan(t ferryman.RestoreTarget, reach ferryman.Place) (RecoveryPlan, error) {
+func (c Catalog) plan(t model.RestoreTarget, reach model.Place) (RecoveryPlan, error) {
 	if t.Backup != "" {
 		p, err := c.planFrom(t.Backup)
 		p.target, p.limit = conf.Set("recovery_target", "immediate"), p.Base.stop
@@ -86,14 +86,14 @@ func (c Catalog) plan(t ferryman.RestoreTarget, reach ferryman.Place) (RecoveryP
 		}
 	}
 	return RecoveryPlan{}, fmt.Errorf("%w: %s is outside the ranges that can be restored; see `ferryman backups list`",
-		ferryman.ErrInvalid, t)
+		model.ErrInvalid, t)
 }
 
 // planLatest refuses to stop at a gap, which would lose later changes unnoticed.
-func (c Catalog) planLatest(reach ferryman.Place) (RecoveryPlan, error) {
+func (c Catalog) planLatest(reach model.Place) (RecoveryPlan, error) {
 	if !c.Current || c.Spans[len(c.Spans)-1].Gap != "" {
 		return RecoveryPlan{}, fmt.Errorf("%w: cannot restore to the latest point: %s; choose a time or "+
-			"a backup from `ferryman backups list`", ferryman.ErrInvalid, c.gap())
+			"a backup from `ferryman backups list`", model.ErrInvalid, c.gap())
 	}
 	s := c.Spans[len(c.Spans)-1]
 	return s.PlanEnd(s.Backups[len(s.Backups)-1]), s.reaches(reach)
@@ -103,7 +103,7 @@ func (c Catalog) planLatest(reach ferryman.Place) (RecoveryPlan, error) {
 func (c Catalog) planFrom(label string) (RecoveryPlan, error) {
 	if slices.Contains(c.strays, label) {
 		return RecoveryPlan{}, fmt.Errorf("%w: %s; choose another backup, or restore this one with pgBackRest",
-			ferryman.ErrInvalid, describeStray(label))
+			model.ErrInvalid, describeStray(label))
 	}
 	for _, s := range slices.Backward(c.Spans) {
 		if i := slices.IndexFunc(s.Backups, func(b BaseBackup) bool { return b.Label == label }); i >= 0 {
@@ -113,7 +113,7 @@ func (c Catalog) planFrom(label string) (RecoveryPlan, error) {
 	return RecoveryPlan{}, fmt.Errorf("%w: the WAL archive lacks WAL that backup %s needs", dbhooks.ErrDamagedBackup, label)
 }
 
-func (s Span) reaches(at ferryman.Place) error {
+func (s Span) reaches(at model.Place) error {
 	if at.Position <= uint64(s.End()) {
 		return nil
 	}

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/archiving"
 	"ferryman/dbhooks/postgres/internal/binaries"
@@ -23,6 +22,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // A restore ends its recovery in a scratch server, before the cluster stops serving. What remains
@@ -32,10 +32,10 @@ import (
 const restoreRecordName = "ferryman-restore.json"
 
 type restoreRecord struct {
-	ID     uint64                 `json:"id"`
-	Target ferryman.RestoreTarget `json:"target,omitzero"`
+	ID     uint64              `json:"id"`
+	Target model.RestoreTarget `json:"target,omitzero"`
 	// Found is where a search has found Target.
-	Found ferryman.Place `json:"found,omitzero"`
+	Found model.Place `json:"found,omitzero"`
 	// Epoch is the cluster's epoch when the copy was made, and Timeline the one that the copy
 	// began.
 	Epoch    uint64 `json:"epoch"`
@@ -53,7 +53,7 @@ type restoreRecord struct {
 }
 
 // RestoreBackup implements dbhooks.BackupEngine.
-func (m *Manager) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
+func (m *Manager) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (point model.RestorePoint, err error) {
 	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) (err error) {
 		restore := (*RestoredCopy).restoreBeside
 		if j.Dir != "" {
@@ -70,7 +70,7 @@ func (m *Manager) RestoreBackup(ctx context.Context, job dbhooks.BackupJob) (poi
 }
 
 // restoreBeside restores the copy beside the node's data. It removes the copy if it fails.
-func (c *RestoredCopy) restoreBeside(ctx context.Context) (point ferryman.RestorePoint, err error) {
+func (c *RestoredCopy) restoreBeside(ctx context.Context) (point model.RestorePoint, err error) {
 	j, m := c.Job, c.manager
 	here, err := c.FinalVolumes()
 	if err != nil {
@@ -155,8 +155,8 @@ func (c *RestoredCopy) takenTimeline(ctx context.Context) (uint32, error) {
 // server down. PostgreSQL fails instead of promoting if it does not reach the target.
 func (c *RestoredCopy) finishRecovery(
 	ctx context.Context, taken uint32, settings ...conf.Setting,
-) (ferryman.RestorePoint, error) {
-	var none ferryman.RestorePoint
+) (model.RestorePoint, error) {
+	var none model.RestorePoint
 	kept, err := c.keptSettings(ctx)
 	if err = cmp.Or(err, wal.ReserveTimelines(c.dirs.Data(), taken)); err != nil {
 		return none, err
@@ -297,7 +297,7 @@ func (m *Manager) ActivateRestore(ctx context.Context, job dbhooks.BackupJob) (s
 	r := fsutil.LoadRecord[restoreRecord](m.cfg.Dir, restoreRecordName)
 	if r.ID != job.Restore || len(r.Volumes) == 0 {
 		return "", fmt.Errorf("%w: the data directory that was restored from the backup is not on this node",
-			ferryman.ErrInvalid)
+			model.ErrInvalid)
 	}
 	if !r.Active {
 		if r, err = m.refreshCopy(ctx, job, r, data); err == nil {
@@ -457,13 +457,13 @@ var sideCopySettings = []conf.Setting{
 
 func checkEmpty(dir string) error {
 	if names, err := os.ReadDir(dir); len(names) > 0 || fsutil.Ignore(err, fs.ErrNotExist) != nil {
-		return cmp.Or(err, fmt.Errorf("%w: %s is not empty", ferryman.ErrInvalid, dir))
+		return cmp.Or(err, fmt.Errorf("%w: %s is not empty", model.ErrInvalid, dir))
 	}
 	return nil
 }
 
 // restoreInto restores a side copy that an operator can start. It removes the copy if it fails.
-func (c *RestoredCopy) restoreInto(ctx context.Context) (point ferryman.RestorePoint, err error) {
+func (c *RestoredCopy) restoreInto(ctx context.Context) (point model.RestorePoint, err error) {
 	j := c.Job
 	dirs := datadir.Volumes{{Dir: j.Dir}}
 	for _, t := range c.Base.Tablespaces { // which cannot be inside the data directory

@@ -16,7 +16,6 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
@@ -25,6 +24,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/internal/wait"
+	"ferryman/model"
 )
 
 // scratchServer is a PostgreSQL server on a restored copy. It reads neither the host's nor the
@@ -206,7 +206,7 @@ func (l *scratchLog) failure() error {
 		cause += "; check repository " + l.repository + ", and try again"
 	} else if strings.Contains(cause, "stop point is before consistent recovery point") {
 		return fmt.Errorf("%w: the backup contains a commit that is later than the target; choose a target "+
-			"after the backup's end, or an earlier backup", ferryman.ErrInvalid)
+			"after the backup's end, or an earlier backup", model.ErrInvalid)
 	} else if damageSigns.MatchString(cause) {
 		return fmt.Errorf("%w: %s", dbhooks.ErrDamagedBackup, cause)
 	}

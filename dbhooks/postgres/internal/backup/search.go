@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // Given a restore point or a transaction, PostgreSQL stops at the first match after whichever
@@ -21,10 +21,10 @@ type match struct {
 	span Span
 }
 
-func (m match) place() ferryman.Place { return m.span.place(m.Start) }
+func (m match) place() model.Place { return m.span.place(m.Start) }
 
 func (m match) String() string {
-	return fmt.Sprintf("%s (LSN %s on timeline %d)", ferryman.RestoreTarget{Time: m.Time}, m.Start,
+	return fmt.Sprintf("%s (LSN %s on timeline %d)", model.RestoreTarget{Time: m.Time}, m.Start,
 		m.span.Line.timelineAt(m.Start))
 }
 
@@ -59,7 +59,7 @@ func (j *Job) planSearch(ctx context.Context, c Catalog) (RecoveryPlan, error) {
 		}
 		find = s.findTransaction
 	}
-	repeated := j.Reach != ferryman.Place{}
+	repeated := j.Reach != model.Place{}
 	if repeated {
 		find = s.findAgain
 	}
@@ -71,7 +71,7 @@ func (j *Job) planSearch(ctx context.Context, c Catalog) (RecoveryPlan, error) {
 			"search: %w", s.subject, err)
 	}
 	if why := s.whyUnusable(spans, found, repeated); why != "" {
-		return RecoveryPlan{}, fmt.Errorf("%w: %s", ferryman.ErrInvalid, why)
+		return RecoveryPlan{}, fmt.Errorf("%w: %s", model.ErrInvalid, why)
 	}
 	m := found[0]
 	if !repeated {
@@ -152,7 +152,7 @@ func (s *search) findTransaction(ctx context.Context, spans []Span) (found []mat
 		case end.Kind == 0:
 		case checkpoint.Kind == 0 && s.xid > math.MaxUint32:
 			return nil, fmt.Errorf("%w: no checkpoint shows the epoch of the transaction that ended at %s; if "+
-				"that is the right one, give its ID as %d", ferryman.ErrInvalid, match{end, span}, uint32(s.xid))
+				"that is the right one, give its ID as %d", model.ErrInvalid, match{end, span}, uint32(s.xid))
 		default:
 			found = addMatch(found, match{end, span})
 		}

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 const testSegment = 16 << 20
@@ -95,9 +95,9 @@ func TestSpans(t *testing.T) {
 
 func TestLatestRestoreIsRefusedAtGap(t *testing.T) {
 	spans, current := testArchive(map[uint32][][2]uint64{1: {{2, 4}, {6, 9}}}, nil, [2]uint64{1, 2}).spans()
-	c := Catalog{backups: []ferryman.Backup{{ID: "2"}}, Spans: spans, Current: current}
-	_, err := c.plan(ferryman.RestoreTarget{}, ferryman.Place{})
-	if !errors.Is(err, ferryman.ErrInvalid) || !strings.Contains(err.Error(), "000000010000000000000005") {
+	c := Catalog{backups: []model.Backup{{ID: "2"}}, Spans: spans, Current: current}
+	_, err := c.plan(model.RestoreTarget{}, model.Place{})
+	if !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "000000010000000000000005") {
 		t.Errorf("got %v, want a refusal that names the missing segment", err)
 	}
 }
@@ -109,7 +109,7 @@ func TestTimeInTheSecondOfTheFirstBackupsEnd(t *testing.T) {
 	spans, _ := a.spans()
 	spans[0].LastCommit = ended.Add(time.Minute)
 	for after, usable := range map[time.Duration]bool{-time.Microsecond: false, 0: true, time.Second / 2: true} {
-		p, err := Catalog{Spans: spans}.plan(ferryman.RestoreTarget{Time: ended.Add(after)}, ferryman.Place{})
+		p, err := Catalog{Spans: spans}.plan(model.RestoreTarget{Time: ended.Add(after)}, model.Place{})
 		if got := err == nil && p.Base.Label == "2"; got != usable {
 			t.Errorf("%s after the backup's end: got backup %q, %v; want usable=%t", after, p.Base.Label, err, usable)
 		}

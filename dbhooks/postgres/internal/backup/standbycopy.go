@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
@@ -21,6 +20,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // pgBackRest needs the primary for an online backup, so a standby cluster takes a base backup of
@@ -153,7 +153,7 @@ func (j *Job) settleCopy(
 		return described, 0, err
 	}
 	j.begin("is reading the WAL of the copy", 0)
-	contents, err := wal.Scan(ctx, data, start.LSN, func(n uint64) { j.advance(ferryman.Bytes(n)) })
+	contents, err := wal.Scan(ctx, data, start.LSN, func(n uint64) { j.advance(model.Bytes(n)) })
 	if err != nil {
 		return described, 0, err
 	}

@@ -15,7 +15,6 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -24,6 +23,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/backupstore"
+	"ferryman/model"
 )
 
 // A recovery that replays CREATE TABLESPACE links the copy to the original location. On a host that
@@ -126,7 +126,7 @@ func missingFrom(b pgbackrest.Backup, tablespaces map[string]liveTablespace) []s
 
 // excludeNewTablespaces removes from the ranges of c the times between the creation of a tablespace
 // and the end of the next backup. If there is no such backup yet, it reports a gap.
-func (j *Job) excludeNewTablespaces(ctx context.Context, c *ferryman.Catalog, system string) error {
+func (j *Job) excludeNewTablespaces(ctx context.Context, c *model.Catalog, system string) error {
 	live := j.liveTablespaces(ctx, system)
 	if len(live) == 0 {
 		return nil
@@ -147,7 +147,7 @@ func (j *Job) excludeNewTablespaces(ctx context.Context, c *ferryman.Catalog, sy
 		// File times and commit times come from different clocks.
 		t, newest := live[oid], len(c.Backups)-1
 		created := times[oid].Add(-time.Second).Truncate(time.Second).UTC()
-		last := max(0, len(slices.DeleteFunc(slices.Clone(c.Backups), func(b ferryman.Backup) bool {
+		last := max(0, len(slices.DeleteFunc(slices.Clone(c.Backups), func(b model.Backup) bool {
 			return b.Began.After(created)
 		}))-1)
 		if missing, err := lacks(newest, oid); err != nil {
@@ -172,7 +172,7 @@ func (j *Job) excludeNewTablespaces(ctx context.Context, c *ferryman.Catalog, sy
 
 // withoutPeriod removes the times after from, up to the end of the first of the later backups. The
 // positions stay, because only the WAL could tell where a time lies.
-func withoutPeriod(ranges []ferryman.RestoreRange, from time.Time, later []ferryman.Backup) (kept []ferryman.RestoreRange) {
+func withoutPeriod(ranges []model.RestoreRange, from time.Time, later []model.Backup) (kept []model.RestoreRange) {
 	for _, r := range ranges {
 		if !r.To.After(from) || len(later) > 0 && !r.From.Before(later[0].Ended) {
 			kept = append(kept, r)
@@ -224,12 +224,12 @@ func (c *RestoredCopy) checkTablespaces(ctx context.Context) error {
 	if foreign {
 		return fmt.Errorf("%w: a tablespace was created after backup %s, and replaying its creation on this "+
 			"host could overwrite the files of this node's tablespaces; choose a target before its creation or "+
-			"after the next backup, or use a host without tablespaces", ferryman.ErrInvalid, c.Base.Label)
+			"after the next backup, or use a host without tablespaces", model.ErrInvalid, c.Base.Label)
 	}
 	return fmt.Errorf("%w: the tablespace in %s was created after backup %s, and replaying the "+
 		"tablespace's creation on this host would overwrite its live files; choose a target before its creation "+
 		"or after the next backup, or restore into a new cluster on other hosts",
-		ferryman.ErrInvalid, live[fmt.Sprint(created.Tablespace)].Dir, c.Base.Label)
+		model.ErrInvalid, live[fmt.Sprint(created.Tablespace)].Dir, c.Base.Label)
 }
 
 // firstCreation returns the first record that creates a matching tablespace, among those that the

@@ -14,7 +14,6 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/conf"
@@ -22,10 +21,11 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // VerifyBackup implements dbhooks.BackupEngine.
-func (m *Manager) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (point ferryman.RestorePoint, err error) {
+func (m *Manager) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (point model.RestorePoint, err error) {
 	err = m.RunJob(ctx, job, func(ctx context.Context, j *Job) (err error) {
 		point, err = j.verify(ctx)
 		return errors.Join(err, m.removeCopies(context.WithoutCancel(ctx), j.data, verifySuffix))
@@ -33,7 +33,7 @@ func (m *Manager) VerifyBackup(ctx context.Context, job dbhooks.BackupJob) (poin
 	return point, err
 }
 
-func (j *Job) verify(ctx context.Context) (point ferryman.RestorePoint, err error) {
+func (j *Job) verify(ctx context.Context) (point model.RestorePoint, err error) {
 	if err := j.manager.removeCopies(ctx, j.data, verifySuffix); err != nil {
 		return point, err
 	}

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"sync"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // markReader reads the marks in archived WAL, and fetches no segment twice for them.
@@ -77,7 +77,7 @@ func (r *markReader) readSegment(ctx context.Context, s Span, segment uint64, la
 	defer os.RemoveAll(dir)
 	source := wal.SegmentSource{Major: s.Database.Major(), SegmentSize: s.segmentSize, Dir: dir,
 		Fetch: func(n uint64, path string) error {
-			defer r.advance(ferryman.Bytes(s.segmentSize))
+			defer r.advance(model.Bytes(s.segmentSize))
 			return r.Tool.Archive(s.Database).Fetch(ctx, s.name(n), path)
 		}}
 	err = source.ReadMarks(segment, last, func(m wal.Mark) {

@@ -3,7 +3,7 @@ package conf
 import (
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The generated configuration and the WAL receiver's passfile, in dbhooks.Config.Dir.
@@ -55,11 +55,11 @@ const TuningPrefix = "pgbackrest."
 
 // IsPseudoParameter reports whether a parameter is addressed to the engine instead of the server.
 func IsPseudoParameter(name string) bool {
-	return name == ferryman.ParameterAccess || name == ferryman.ParameterArchive ||
+	return name == model.ParameterAccess || name == model.ParameterArchive ||
 		strings.HasPrefix(name, TuningPrefix)
 }
 
 // EnablesArchiving reports whether the parameters turn on managed WAL archiving.
 func EnablesArchiving(parameters map[string]string) bool {
-	return parameters[ferryman.ParameterArchive] != ""
+	return parameters[model.ParameterArchive] != ""
 }

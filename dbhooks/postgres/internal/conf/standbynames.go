@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // StandbyNames is the setting that selects the synchronous standbys.
@@ -31,7 +31,7 @@ func FewerStandbys(a, b string) bool {
 // NewSyncSetting returns the synchronous_standby_names that makes commits wait for s.Replicas
 // standbys. Standbys are named by their addresses. They are listed explicitly, because a wildcard
 // would also count other WAL consumers, such as subscribers and backup tools.
-func NewSyncSetting(s *ferryman.Sync) (SyncSetting, error) {
+func NewSyncSetting(s *model.Sync) (SyncSetting, error) {
 	if s.Replicas == 0 {
 		return SyncSetting{Managed: true}, nil
 	}
@@ -39,7 +39,7 @@ func NewSyncSetting(s *ferryman.Sync) (SyncSetting, error) {
 	for _, addr := range s.Of {
 		if len(addr) > longestName {
 			return SyncSetting{}, fmt.Errorf("%w: PostgreSQL limits standby names to %d bytes, but the name %s has %d "+
-				"bytes; give that node a shorter database.address", ferryman.ErrInvalid, longestName, addr, len(addr))
+				"bytes; give that node a shorter database.address", model.ErrInvalid, longestName, addr, len(addr))
 		}
 		all = append(all, `"`+strings.ReplaceAll(addr, `"`, `""`)+`"`)
 	}

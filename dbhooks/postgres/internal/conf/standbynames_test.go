@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestConfirms(t *testing.T) {
@@ -30,7 +30,7 @@ func FuzzConfirms(f *testing.F) {
 		if len(addr) > longestName {
 			return
 		}
-		to, err := NewSyncSetting(&ferryman.Sync{Replicas: 2, Of: []string{addr, "n1:5432"}})
+		to, err := NewSyncSetting(&model.Sync{Replicas: 2, Of: []string{addr, "n1:5432"}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,10 +10,10 @@ import (
 	"regexp"
 	"slices"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // Inspect returns the end of the local WAL, or the reason why the data directory is unusable.
@@ -46,7 +46,7 @@ func (d *Dir) DescribeDamage(st State, data string) string {
 	if err == nil && !restored { // rewound and restored data have yet to fetch their WAL
 		_, err = d.Inspect(data)
 	}
-	if err == nil || errors.Is(err, ferryman.ErrConflict) || errors.Is(err, fs.ErrPermission) ||
+	if err == nil || errors.Is(err, model.ErrConflict) || errors.Is(err, fs.ErrPermission) ||
 		errors.Is(err, control.ErrUnknownVersion) {
 		return ""
 	}

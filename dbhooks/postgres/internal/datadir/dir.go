@@ -12,11 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/model"
 )
 
 // Dir is a node's data directory, together with the engine's files in dbhooks.Config.Dir.
@@ -26,12 +26,12 @@ type Dir struct {
 	// Operations is shared by operations. Upkeep takes it exclusively to change their files.
 	Operations sync.RWMutex
 	// Reserve returns the space that restores and unarchived WAL leave free on a file system.
-	Reserve func(size ferryman.Bytes) ferryman.Bytes
+	Reserve func(size model.Bytes) model.Bytes
 	walEnd  walEndCache
 
 	mu        sync.Mutex // guards the fields below
 	resolved  string     // cached by Path
-	preserved []ferryman.Aside
+	preserved []model.Aside
 }
 
 // New returns the Dir of one node.

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // DescribeFullDisk returns why writes fail or are about to, or "". A server that has no space for
@@ -16,7 +16,7 @@ func DescribeFullDisk(data string) string {
 		if err := syscall.Statfs(dir, &stat); err != nil {
 			continue
 		}
-		if free := ferryman.Bytes(stat.Bavail) * ferryman.Bytes(stat.Bsize); free < 16<<20 {
+		if free := model.Bytes(stat.Bavail) * model.Bytes(stat.Bsize); free < 16<<20 {
 			return fmt.Sprintf("the disk is full (%s free); free up space in %s", free.Human(), dir)
 		}
 		if stat.Files > 0 && stat.Ffree == 0 {
@@ -39,15 +39,15 @@ const MinCloneWAL = 48 << 20
 
 // DiskUsage returns the usage of the file system of pg_wal or of the data directory, whichever has
 // less free space.
-func DiskUsage(data string) *ferryman.Disk {
-	var least *ferryman.Disk
+func DiskUsage(data string) *model.Disk {
+	var least *model.Disk
 	for _, dir := range []string{data, filepath.Join(data, "pg_wal")} {
 		var stat syscall.Statfs_t
 		if syscall.Statfs(dir, &stat) != nil {
 			continue
 		}
-		d := ferryman.Disk{Path: dir, Free: ferryman.Bytes(stat.Bavail) * ferryman.Bytes(stat.Bsize),
-			Size: ferryman.Bytes(stat.Blocks) * ferryman.Bytes(stat.Bsize)}
+		d := model.Disk{Path: dir, Free: model.Bytes(stat.Bavail) * model.Bytes(stat.Bsize),
+			Size: model.Bytes(stat.Blocks) * model.Bytes(stat.Bsize)}
 		if least == nil || d.Free < least.Free {
 			least = &d
 		}
@@ -56,8 +56,8 @@ func DiskUsage(data string) *ferryman.Disk {
 }
 
 // CheckFreeSpace returns an error if the sizes, summed per file system, exceed the free space.
-func CheckFreeSpace(sizes map[string]ferryman.Bytes) error {
-	sums := map[uint64]ferryman.Bytes{}
+func CheckFreeSpace(sizes map[string]model.Bytes) error {
+	sums := map[uint64]model.Bytes{}
 	for dir, size := range sizes {
 		device, free, known := FreeSpace(dir)
 		if !known {
@@ -76,13 +76,13 @@ func CheckFreeSpace(sizes map[string]ferryman.Bytes) error {
 
 // FreeSpace returns the device of dir and its free space. known is false if that cannot be read, or
 // if compression may make it an underestimate.
-func FreeSpace(dir string) (device uint64, free ferryman.Bytes, known bool) {
+func FreeSpace(dir string) (device uint64, free model.Bytes, known bool) {
 	const zfs, btrfs = 0x2fc12fc1, 0x9123683e
 	var file syscall.Stat_t
 	var disk syscall.Statfs_t
 	if syscall.Stat(dir, &file) != nil || syscall.Statfs(dir, &disk) != nil {
 		return 0, 0, false
 	}
-	return uint64(file.Dev), ferryman.Bytes(disk.Bavail) * ferryman.Bytes(disk.Bsize),
+	return uint64(file.Dev), model.Bytes(disk.Bavail) * model.Bytes(disk.Bsize),
 		uint32(disk.Type) != zfs && uint32(disk.Type) != btrfs
 }

@@ -9,11 +9,11 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/option"
+	"ferryman/model"
 )
 
 // WithLayout returns cfg without ConfigFile if that names the postgresql.conf in the data
@@ -41,7 +41,7 @@ func namedData(cfg dbhooks.Config) (string, error) {
 	}
 	if inFile != "" && named != "" && !fsutil.SameFile(inFile, named) {
 		return "", fmt.Errorf("%w: database.pgdata is %s, but data_directory in %s is %s; "+
-			"remove one of the two settings", ferryman.ErrInvalid, named, file, inFile)
+			"remove one of the two settings", model.ErrInvalid, named, file, inFile)
 	}
 	return cmp.Or(named, inFile), nil
 }
@@ -58,7 +58,7 @@ func (d *Dir) Path() (string, error) {
 	if _, err := os.Stat(filepath.Join(d.cfg.Dir, "PG_VERSION")); !errors.Is(err, fs.ErrNotExist) {
 		return "", cmp.Or(err, fmt.Errorf("%w: database.data_dir (%s) is a PostgreSQL data directory; "+
 			"set database.pgdata to that path and remove data_dir",
-			ferryman.ErrInvalid, d.cfg.Dir))
+			model.ErrInvalid, d.cfg.Dir))
 	}
 	dir, err := namedData(d.cfg)
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/model"
 )
 
 // ParametersName is the file in Config.Dir with the parameters of the desired state.
@@ -18,7 +18,7 @@ const ParametersName = "ferryman-parameters.json"
 // AccessLines returns database.access of the desired state.
 func (d *Dir) AccessLines() string {
 	parameters, _ := d.Parameters() // operations report an unreadable file
-	return parameters[ferryman.ParameterAccess]
+	return parameters[model.ParameterAccess]
 }
 
 // Parameters returns the saved parameters, or nil if none were saved.

@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // The name of a spare directory ends in one of these prefixes followed by a timestamp.
@@ -109,7 +109,7 @@ func (d *Dir) RemoveTemporary(data string) error {
 
 // ListPreserved returns the preserved data directories, oldest first. They never change, so each is
 // measured only once.
-func (d *Dir) ListPreserved(data string) []ferryman.Aside {
+func (d *Dir) ListPreserved(data string) []model.Aside {
 	paths := d.Spares(data, AsidePrefix)
 	if len(paths) == 0 {
 		return nil
@@ -118,12 +118,12 @@ func (d *Dir) ListPreserved(data string) []ferryman.Aside {
 	d.mu.Lock()
 	known := d.preserved
 	d.mu.Unlock()
-	var all []ferryman.Aside
+	var all []model.Aside
 	for _, path := range paths {
 		if st.Torn && st.Spare != "" && strings.HasSuffix(path, st.Spare) {
 			continue // an operation is still using it
 		}
-		at := slices.IndexFunc(known, func(a ferryman.Aside) bool { return a.Path == path })
+		at := slices.IndexFunc(known, func(a model.Aside) bool { return a.Path == path })
 		if at >= 0 {
 			all = append(all, known[at])
 			continue
@@ -133,9 +133,9 @@ func (d *Dir) ListPreserved(data string) []ferryman.Aside {
 		if info, gone := os.Stat(path); err != nil && gone == nil {
 			since = info.ModTime()
 		}
-		all = append(all, ferryman.Aside{Path: path, Bytes: fsutil.SizeOf(path), Since: since})
+		all = append(all, model.Aside{Path: path, Bytes: fsutil.SizeOf(path), Since: since})
 	}
-	slices.SortStableFunc(all, func(a, b ferryman.Aside) int { return a.Since.Compare(b.Since) })
+	slices.SortStableFunc(all, func(a, b model.Aside) int { return a.Since.Compare(b.Since) })
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.preserved = all

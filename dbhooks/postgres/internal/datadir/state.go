@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
+	"ferryman/model"
 )
 
 // State is the engine's persistent state. It is stored outside the data directory, whose contents
@@ -96,7 +96,7 @@ func (st State) CheckSystem(c control.File, data string) error {
 	return fmt.Errorf("%w: data directory %s has system identifier %s instead of the cluster's %s (as "+
 		"after initdb or pg_upgrade), so it will be neither started nor replaced; move its contents "+
 		"elsewhere to clone the primary, or restore the previous data directory",
-		ferryman.ErrConflict, data, c.System, st.System)
+		model.ErrConflict, data, c.System, st.System)
 }
 
 // StartAttempts counts the starts with rewound or restored data. A server writes postmaster.opts
@@ -142,7 +142,7 @@ func (d *Dir) FenceIfPromotedByHand(st *State, data string) error {
 }
 
 // WithSync returns st with the synchronous replication setting for s, or unchanged if s is nil.
-func (st State) WithSync(s *ferryman.Sync) (State, error) {
+func (st State) WithSync(s *model.Sync) (State, error) {
 	if s == nil {
 		return st, nil
 	}

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/model"
 )
 
 // Lock locks the data directory, so that a start of the unit does not clean up a move that the
@@ -27,7 +27,7 @@ func (d *Dir) Lock() (unlock func(), err error) {
 		f.Close()
 		return nil, fmt.Errorf("%w: the data directory is being replaced; the agent will "+
 			"start the server afterwards (%w)",
-			ferryman.ErrConflict, err)
+			model.ErrConflict, err)
 	}
 	return func() {
 		_ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) // a child that was just forked shares it

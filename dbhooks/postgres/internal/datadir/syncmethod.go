@@ -8,9 +8,9 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/model"
 )
 
 // Before crash recovery, PostgreSQL calls fsync for each of its files: a thousand in an empty
@@ -18,7 +18,7 @@ import (
 
 // maxUnwritten is the most data that syncfs may have to write. The call also waits for the files of
 // other programs, such as a backup on the same file system.
-const maxUnwritten ferryman.Bytes = 64 << 20
+const maxUnwritten model.Bytes = 64 << 20
 
 // syncfsTypes are the magic numbers of ext4 and XFS. On others, such as FUSE, syncfs may do less
 // than fsync.
@@ -60,10 +60,10 @@ func suitsSyncfs(postgres, kernel, meminfo string) bool {
 	if _, err := fmt.Sscanf(kernel, "%d.%d", &major, &minor); err != nil || major < 5 || major == 5 && minor < 8 {
 		return false
 	}
-	var unwritten ferryman.Bytes
+	var unwritten model.Bytes
 	for _, name := range []string{"\nDirty:", "\nWriteback:"} {
 		_, value, _ := strings.Cut(meminfo, name)
-		var kilobytes ferryman.Bytes
+		var kilobytes model.Bytes
 		if _, err := fmt.Sscanf(value, "%d kB", &kilobytes); err != nil {
 			return false
 		}

@@ -7,10 +7,10 @@ import (
 	"path/filepath"
 	"slices"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/model"
 )
 
 // LeftoversName lists the recovery targets that were already configured when the data ran as a
@@ -75,7 +75,7 @@ func (d *Dir) RefuseRecoveryTarget(data string) error {
 	}
 	return fmt.Errorf("%w: data directory %s is set up for point-in-time recovery (%s), but a "+
 		"cluster member must replay all WAL; run `ferryman pause` before "+
-		"starting PostgreSQL, or remove the setting", ferryman.ErrConflict, data, targets[0])
+		"starting PostgreSQL, or remove the setting", model.ErrConflict, data, targets[0])
 }
 
 // RestoreTargets puts back the targets that a failed promotion has removed or declared leftovers.

@@ -9,11 +9,11 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // ForkPosition implements dbhooks.ForkFinder.
@@ -27,7 +27,7 @@ func (d *Dir) ForkPosition(ctx context.Context) (uint64, error) {
 
 // Timelines returns the promotions that led to this node's data, oldest first, from the timeline
 // history files.
-func (d *Dir) Timelines(ctx context.Context) ([]ferryman.Branch, error) {
+func (d *Dir) Timelines(ctx context.Context) ([]model.Branch, error) {
 	data, err := d.Path()
 	if err != nil {
 		return nil, err
@@ -46,14 +46,14 @@ func (d *Dir) Timelines(ctx context.Context) ([]ferryman.Branch, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", names[len(names)-1], err)
 	}
-	var all []ferryman.Branch
+	var all []model.Branch
 	for line := range strings.Lines(string(raw)) {
 		words := strings.SplitN(strings.TrimSpace(line), "\t", 3)
 		before := wal.ParseBranches(line)
 		if len(before) != 1 {
 			continue
 		}
-		b := ferryman.Branch{Timeline: before[0].Timeline, End: uint64(before[0].End)}
+		b := model.Branch{Timeline: before[0].Timeline, End: uint64(before[0].End)}
 		if len(words) == 3 {
 			b.Reason = words[2]
 		}

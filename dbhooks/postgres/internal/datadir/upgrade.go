@@ -7,8 +7,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/model"
 )
 
 // upgradeName is the file in Config.Dir that holds the Upgrade.
@@ -102,7 +102,7 @@ func (d *Dir) CheckNotHeld() error {
 	u, err := d.LoadUpgrade()
 	if err == nil && u.Holds() {
 		err = fmt.Errorf("%w: a major upgrade is in charge of the data (stage %s in %s); the agent will start the "+
-			"server once the cluster has decided on its version", ferryman.ErrConflict, u.Stage,
+			"server once the cluster has decided on its version", model.ErrConflict, u.Stage,
 			filepath.Join(d.cfg.Dir, upgradeName))
 	}
 	return err

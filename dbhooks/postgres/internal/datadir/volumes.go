@@ -11,12 +11,12 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // Volume is a directory that contains part of a database. It may be a mount point or have a parent
@@ -252,7 +252,7 @@ func (vs Volumes) CheckVacant() error {
 		for _, name := range fsutil.Entries(v.Dir) {
 			if vs.holds(v, name, "") {
 				return fmt.Errorf("%w: %s contains no database but is not empty (it has %s); "+
-					"move its contents elsewhere", ferryman.ErrConflict, v.Dir, name)
+					"move its contents elsewhere", model.ErrConflict, v.Dir, name)
 			}
 		}
 	}
@@ -260,7 +260,7 @@ func (vs Volumes) CheckVacant() error {
 }
 
 // Size returns the total size of the volumes' files.
-func (vs Volumes) Size() (all ferryman.Bytes) {
+func (vs Volumes) Size() (all model.Bytes) {
 	for _, v := range vs {
 		all += fsutil.SizeOf(v.Dir)
 	}

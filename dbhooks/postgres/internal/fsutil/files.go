@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // SameFile reports whether two paths are equal after resolving symbolic links.
@@ -46,14 +46,14 @@ func ModTime(path string) (time.Time, error) {
 }
 
 // SizeOf returns the total size of the regular files under dir, skipping any that it cannot stat.
-func SizeOf(dir string) ferryman.Bytes {
-	var all ferryman.Bytes
+func SizeOf(dir string) model.Bytes {
+	var all model.Bytes
 	_ = filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return nil
 		}
 		if info, err := d.Info(); err == nil && info.Mode().IsRegular() {
-			all += ferryman.Bytes(info.Size())
+			all += model.Bytes(info.Size())
 		}
 		return nil
 	})

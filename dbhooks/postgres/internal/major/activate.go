@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
@@ -24,6 +23,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // activate puts the converted data in the place of the old ones, after the commit. The primary then
@@ -185,7 +185,7 @@ func (j *job) clean(ctx context.Context) error {
 
 // reset preserves data that are not of the cluster's version. Repair then clones the primary.
 func (j *job) reset(ctx context.Context) error {
-	goal := ferryman.Goal{Target: j.Args.Target()}
+	goal := model.Goal{Target: j.Args.Target()}
 	if j.Args.Release != nil {
 		goal.Release = *j.Args.Release
 	}

@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
@@ -19,6 +18,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // convert runs pg_upgrade on the stopped primary, and saves what the replicas need before anything
@@ -31,7 +31,7 @@ func (j *job) convert(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	j.condition.SetWork(&ferryman.Work{What: "is running pg_upgrade"})
+	j.condition.SetWork(&model.Work{What: "is running pg_upgrade"})
 	defer j.condition.SetWork(nil)
 	// With the signal file, pg_upgrade's server would be a standby and would empty unlogged tables.
 	if err := errors.Join(j.enter(datadir.UpgradeLinking), fsutil.RemoveFiles(j.path, control.StandbySignal)); err != nil {

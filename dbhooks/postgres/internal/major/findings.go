@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/model"
 )
 
 // carriesStatisticsTo is the first version whose pg_upgrade keeps the statistics of columns.
@@ -15,7 +15,7 @@ const carriesStatisticsTo = 18
 
 // judge returns what the primary's catalogs alone say about an upgrade to the given version.
 // members are the addresses of the cluster's own servers.
-func (s survey) judge(to int, members []string) (f ferryman.MajorFindings) {
+func (s survey) judge(to int, members []string) (f model.MajorFindings) {
 	var closed, invalid, idle, logical, outside, damaged []string
 	for _, d := range s.Databases {
 		switch damaged = append(damaged, d.Content.Damaged...); {
@@ -76,7 +76,7 @@ func (s survey) judge(to int, members []string) (f ferryman.MajorFindings) {
 
 // downtime estimates how long writes will be blocked, given how long pg_upgrade took for the
 // schema.
-func (s survey) downtime(rehearsal time.Duration) ferryman.Duration {
+func (s survey) downtime(rehearsal time.Duration) model.Duration {
 	const (
 		restarts       = 1500 * time.Millisecond
 		perLargeObject = 300 * time.Microsecond // each is restored by statements of its own
@@ -86,13 +86,13 @@ func (s survey) downtime(rehearsal time.Duration) ferryman.Duration {
 	for _, d := range s.Databases {
 		total += time.Duration(d.Content.LargeObjects)*perLargeObject + time.Duration(d.Content.Tables)*perTable
 	}
-	return ferryman.Duration(total.Round(100 * time.Millisecond))
+	return model.Duration(total.Round(100 * time.Millisecond))
 }
 
 // space estimates the free space that a node needs: for two sets of catalogs, for the transaction
 // status files and for WAL. Tables and indexes are not copied.
-func (s survey) space(transactionStatus ferryman.Bytes) ferryman.Bytes {
-	total := 2*transactionStatus + ferryman.Bytes(64+8*s.Segment)<<20
+func (s survey) space(transactionStatus model.Bytes) model.Bytes {
+	total := 2*transactionStatus + model.Bytes(64+8*s.Segment)<<20
 	for _, d := range s.Databases {
 		total += 3 * d.Content.Catalogs
 	}
@@ -100,7 +100,7 @@ func (s survey) space(transactionStatus ferryman.Bytes) ferryman.Bytes {
 }
 
 // size returns the size of all databases.
-func (s survey) size() (total ferryman.Bytes) {
+func (s survey) size() (total model.Bytes) {
 	for _, d := range s.Databases {
 		total += d.Content.Size
 	}

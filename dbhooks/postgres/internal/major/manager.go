@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/archiving"
 	"ferryman/dbhooks/postgres/internal/binaries"
@@ -21,6 +20,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/standby"
+	"ferryman/model"
 )
 
 // Manager runs the operations of major upgrades on one node.
@@ -58,43 +58,43 @@ type job struct {
 	dbhooks.MajorJob
 	path   string // the data directory
 	record datadir.Upgrade
-	result ferryman.Result
+	result model.Result
 }
 
-var operations = map[ferryman.Op]func(*job, context.Context) error{
-	ferryman.OpMajorRehearse: (*job).rehearse,
-	ferryman.OpMajorPrepare:  (*job).prepare,
-	ferryman.OpMajorFence:    (*job).fence,
-	ferryman.OpMajorHalt:     (*job).halt,
-	ferryman.OpMajorConvert:  (*job).convert,
-	ferryman.OpMajorRelink:   (*job).relink,
-	ferryman.OpMajorRevert:   (*job).revert,
-	ferryman.OpMajorActivate: (*job).activate,
-	ferryman.OpMajorReset:    (*job).reset,
-	ferryman.OpMajorClean:    (*job).clean,
+var operations = map[model.Op]func(*job, context.Context) error{
+	model.OpMajorRehearse: (*job).rehearse,
+	model.OpMajorPrepare:  (*job).prepare,
+	model.OpMajorFence:    (*job).fence,
+	model.OpMajorHalt:     (*job).halt,
+	model.OpMajorConvert:  (*job).convert,
+	model.OpMajorRelink:   (*job).relink,
+	model.OpMajorRevert:   (*job).revert,
+	model.OpMajorActivate: (*job).activate,
+	model.OpMajorReset:    (*job).reset,
+	model.OpMajorClean:    (*job).clean,
 
-	ferryman.OpReserveFollow:  (*job).followAsReserve,
-	ferryman.OpReserveCheck:   (*job).checkReserve,
-	ferryman.OpReserveExport:  (*job).exportToReserve,
-	ferryman.OpReserveImport:  (*job).importToReserve,
-	ferryman.OpReservePromote: (*job).promoteReserve,
-	ferryman.OpReserveDrop:    (*job).dropReserve,
+	model.OpReserveFollow:  (*job).followAsReserve,
+	model.OpReserveCheck:   (*job).checkReserve,
+	model.OpReserveExport:  (*job).exportToReserve,
+	model.OpReserveImport:  (*job).importToReserve,
+	model.OpReservePromote: (*job).promoteReserve,
+	model.OpReserveDrop:    (*job).dropReserve,
 }
 
 // Do runs one operation.
-func (m *Manager) Do(ctx context.Context, op ferryman.Op, in dbhooks.MajorJob) (_ ferryman.Result, err error) {
-	if op == ferryman.OpMajorAnalyze { // it changes no files, and can take hours
-		return ferryman.Result{}, m.analyze(ctx)
+func (m *Manager) Do(ctx context.Context, op model.Op, in dbhooks.MajorJob) (_ model.Result, err error) {
+	if op == model.OpMajorAnalyze { // it changes no files, and can take hours
+		return model.Result{}, m.analyze(ctx)
 	}
 	run := operations[op]
 	if run == nil {
-		return ferryman.Result{}, fmt.Errorf("%s: %w", op, ferryman.ErrUnsupported)
+		return model.Result{}, fmt.Errorf("%s: %w", op, model.ErrUnsupported)
 	}
 	select {
 	case m.turn <- struct{}{}:
 		defer func() { <-m.turn }()
 	case <-ctx.Done():
-		return ferryman.Result{}, context.Cause(ctx)
+		return model.Result{}, context.Cause(ctx)
 	}
 	if !op.RunsBesideService() {
 		m.data.Operations.RLock()
@@ -111,16 +111,16 @@ func (m *Manager) Do(ctx context.Context, op ferryman.Op, in dbhooks.MajorJob) (
 }
 
 // Serve sends the converted files to a replica, or the export to the reserve.
-func (m *Manager) Serve(op ferryman.Op, args ferryman.MajorArgs, to io.Writer) error {
+func (m *Manager) Serve(op model.Op, args model.MajorArgs, to io.Writer) error {
 	u, err := m.data.LoadUpgrade()
 	if err != nil {
 		return err
 	}
-	if op == ferryman.OpReserveImport && u.ID == args.Upgrade && u.Stage == datadir.UpgradeHalted {
+	if op == model.OpReserveImport && u.ID == args.Upgrade && u.Stage == datadir.UpgradeHalted {
 		return m.reserve.ServeExport(to)
 	}
-	if op != ferryman.OpMajorRelink || u.ID != args.Upgrade || len(u.New) == 0 {
-		return fmt.Errorf("%w: this node has not converted its data in this upgrade", ferryman.ErrConflict)
+	if op != model.OpMajorRelink || u.ID != args.Upgrade || len(u.New) == 0 {
+		return fmt.Errorf("%w: this node has not converted its data in this upgrade", model.ErrConflict)
 	}
 	f, err := os.Open(bundlePath(u))
 	if err != nil {
@@ -141,7 +141,7 @@ func (j *job) require(stages ...datadir.UpgradeStage) error {
 		}
 	}
 	return fmt.Errorf("%w: this node's files are in stage %q of upgrade %d, which does not allow this operation "+
-		"of upgrade %d", ferryman.ErrConflict, j.record.Stage, j.record.ID, j.Args.Major.Upgrade)
+		"of upgrade %d", model.ErrConflict, j.record.Stage, j.record.ID, j.Args.Major.Upgrade)
 }
 
 // removeSpares removes the upgrade's spare directories, after stopping any server in them. They

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -18,6 +17,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // trial is one run of the checks.
@@ -25,7 +25,7 @@ type trial struct {
 	*job
 	survey
 	plan  datadir.Upgrade
-	found ferryman.MajorFindings
+	found model.MajorFindings
 }
 
 func (t *trial) block(format string, args ...any) {
@@ -158,7 +158,7 @@ func (t *trial) checkVolumes(context.Context) (err error) {
 	for _, v := range plan.Here.WithoutTablespaces() {
 		need := t.found.Space
 		if v.Link == wal.DirName {
-			need = ferryman.Bytes(8*t.Segment) << 20
+			need = model.Bytes(8*t.Segment) << 20
 		}
 		if _, free, known := datadir.FreeSpace(v.Dir); known && free < need {
 			t.block("the upgrade needs %s on the file system of %s, but only %s is free; free disk space",
@@ -202,7 +202,7 @@ func (j *job) prepare(ctx context.Context) error {
 	defer c.Close()
 	// The backups of the old version are to reach its end, and the shutdown would wait for that.
 	if cluster, _ := dbhooks.ReadClusterInfo(j.cfg.Dir); cluster.Backups != nil && t.running["archive_mode"] != "off" {
-		if _, err := j.archive.Flush(ctx, c, false, func(ferryman.Bytes) {}); err != nil {
+		if _, err := j.archive.Flush(ctx, c, false, func(model.Bytes) {}); err != nil {
 			return err
 		}
 	}

@@ -5,11 +5,11 @@ import (
 	"slices"
 	"strconv"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/private"
 	"ferryman/dbhooks/postgres/internal/reserve"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // This file checks and records the stages of the reserve's operations; package reserve does the
@@ -46,7 +46,7 @@ func (j *job) checkReserve(ctx context.Context) error {
 }
 
 func (j *job) reportLosses(losses []string, err error) error {
-	j.result.Major = &ferryman.MajorFindings{Losses: losses, Behind: slices.ContainsFunc(losses, reserve.IsBacklog)}
+	j.result.Major = &model.MajorFindings{Losses: losses, Behind: slices.ContainsFunc(losses, reserve.IsBacklog)}
 	return err
 }
 

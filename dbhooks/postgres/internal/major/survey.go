@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"slices"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/private"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // survey is what the running server says about the things that an upgrade depends on.
@@ -59,9 +59,9 @@ type content struct {
 	Unlogged     []string          `json:"unlogged"` // sequences
 	Damaged      []string          `json:"damaged"`  // those of them that have no row
 	Foreign      int               `json:"foreign"`  // tables
-	Size         ferryman.Bytes    `json:"size"`
+	Size         model.Bytes       `json:"size"`
 	LargeObjects int               `json:"largeObjects"`
-	Catalogs     ferryman.Bytes    `json:"catalogs"`
+	Catalogs     model.Bytes       `json:"catalogs"`
 }
 
 type slot struct {

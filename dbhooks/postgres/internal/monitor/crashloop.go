@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"sync"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/model"
 )
 
 // CrashLoop detects a server whose crash recovery keeps starting over. The postmaster survives
@@ -42,7 +42,7 @@ func (l *CrashLoop) Reset() {
 
 // Describe corrects the status of a server that accepts no sessions if its recovery cannot finish.
 // Without Work, the planner does not wait for it.
-func (l *CrashLoop) Describe(p *postmaster.Process, out *ferryman.Instance) {
+func (l *CrashLoop) Describe(p *postmaster.Process, out *model.Instance) {
 	if p == nil {
 		return
 	}

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 const (
@@ -22,9 +22,9 @@ const (
 type slowDetails struct {
 	at                       time.Time
 	of                       time.Time // start time of the server process described
-	Slots                    []ferryman.Slot
+	Slots                    []model.Slot
 	Archive                  *archiverStats
-	Restart                  []ferryman.Pending
+	Restart                  []model.Pending
 	HeldBy, Encoding, Locale string
 	Checksums                bool
 }
@@ -66,24 +66,24 @@ select json_build_object(
 		from pg_settings s where pending_restart and (pg_is_in_recovery() or name !~ '^recovery_target')))`
 
 // Detail returns the details for operators that can be derived without another query.
-func Detail(in session.Info, data string) *ferryman.Detail {
-	d := &ferryman.Detail{System: in.System, Release: in.Number, Started: in.Since.Time,
+func Detail(in session.Info, data string) *model.Detail {
+	d := &model.Detail{System: in.System, Release: in.Number, Started: in.Since.Time,
 		Timeline: in.Timeline, Place: in.LSN.String(), Disk: datadir.DiskUsage(data)}
 	if in.Replica {
 		d.Received, d.Replayed, d.Committed, d.Paused =
 			uint64(max(in.Received, in.Replayed)), uint64(in.Replayed), in.Committed.Time, in.Paused
 	}
 	for _, r := range in.Replicas {
-		d.Streams = append(d.Streams, ferryman.Stream{Name: r.Name, User: r.User, Host: r.Host,
+		d.Streams = append(d.Streams, model.Stream{Name: r.Name, User: r.User, Host: r.Host,
 			State: r.State, Sync: r.Sync, Priority: r.Priority,
-			Behind: ferryman.Duration(r.Behind * float64(time.Second)).Round(time.Millisecond)})
+			Behind: model.Duration(r.Behind * float64(time.Second)).Round(time.Millisecond)})
 	}
 	return d
 }
 
 // AddSlowDetail adds the slots, the archiver's state and pending restarts,
 // and keeps the previous values if the server does not answer in time.
-func (m *Monitor) AddSlowDetail(ctx context.Context, d *ferryman.Detail) {
+func (m *Monitor) AddSlowDetail(ctx context.Context, d *model.Detail) {
 	m.mu.Lock()
 	s := m.slow
 	m.mu.Unlock()
@@ -93,7 +93,7 @@ func (m *Monitor) AddSlowDetail(ctx context.Context, d *ferryman.Detail) {
 	d.Slots, d.Restart = s.Slots, s.Restart
 	d.HeldBy, d.Encoding, d.Locale, d.Checksums = s.HeldBy, s.Encoding, s.Locale, s.Checksums
 	if a := s.Archive; a != nil {
-		d.Archive = &ferryman.Archiving{Waiting: a.Waiting, Last: a.Last.Time}
+		d.Archive = &model.Archiving{Waiting: a.Waiting, Last: a.Last.Time}
 		if a.isFailing(d.Started) {
 			d.Archive.Failed, d.Archive.File, d.Archive.Error = a.Failed.Time, a.File, a.cause
 		}
@@ -150,7 +150,7 @@ func (s *slowDetails) forecast(before slowDetails) {
 			if then.Name == now.Name && !now.Active && then.Left > now.Left {
 				seconds := s.at.Sub(before.at).Seconds() * float64(now.Left) / float64(then.Left-now.Left)
 				if seconds < replslot.MaxIdle.Seconds() {
-					s.Slots[i].Lasts = ferryman.Duration(seconds) * ferryman.Duration(time.Second)
+					s.Slots[i].Lasts = model.Duration(seconds) * model.Duration(time.Second)
 				}
 			}
 		}

@@ -4,13 +4,13 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestForecast(t *testing.T) {
 	t.Parallel()
-	before := slowDetails{at: time.Now(), Slots: []ferryman.Slot{{Name: "a", Left: 1100}, {Name: "b", Left: 7}}}
-	now := slowDetails{at: before.at.Add(6 * time.Second), Slots: []ferryman.Slot{{Name: "a", Left: 1000}, {Name: "b", Left: 7}}}
+	before := slowDetails{at: time.Now(), Slots: []model.Slot{{Name: "a", Left: 1100}, {Name: "b", Left: 7}}}
+	now := slowDetails{at: before.at.Add(6 * time.Second), Slots: []model.Slot{{Name: "a", Left: 1000}, {Name: "b", Left: 7}}}
 	if now.forecast(before); now.Slots[0].Lasts.Std() != time.Minute || now.Slots[1].Lasts != 0 {
 		t.Errorf("got %+v, want a minute, and no forecast", now.Slots)
 	}

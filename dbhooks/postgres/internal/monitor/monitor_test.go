@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 func TestArchiveFailureOfAnEarlierTermIsNotShown(t *testing.T) {
@@ -15,7 +15,7 @@ func TestArchiveFailureOfAnEarlierTermIsNotShown(t *testing.T) {
 		m := &Monitor{}
 		m.slow = slowDetails{at: time.Now().Add(time.Hour), of: started,
 			Archive: &archiverStats{Failed: session.Instant{Time: started.Add(after)}, File: "segment"}}
-		d := ferryman.Detail{Started: started}
+		d := model.Detail{Started: started}
 		if m.AddSlowDetail(t.Context(), &d); d.Archive.File != want {
 			t.Errorf("a failure %s after the start: got %q, want %q", after, d.Archive.File, want)
 		}

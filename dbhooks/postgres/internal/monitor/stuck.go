@@ -4,12 +4,12 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // recoveryProgress measures how long a standby that is not streaming has made no progress.
@@ -21,7 +21,7 @@ type recoveryProgress struct {
 }
 
 // StalledFor returns how long the standby with postmaster pid has neither streamed nor advanced.
-func (m *Monitor) StalledFor(pid int, in *ferryman.Instance) time.Duration {
+func (m *Monitor) StalledFor(pid int, in *model.Instance) time.Duration {
 	r := &m.recovery
 	at := in.Position
 	if in.Work != nil {
@@ -37,7 +37,7 @@ func (m *Monitor) StalledFor(pid int, in *ferryman.Instance) time.Duration {
 
 // DescribeWaitingStandby is for a standby that waits for its archive, or that cannot accept
 // sessions until a transaction with many subtransactions has finished.
-func (m *Monitor) DescribeWaitingStandby(st datadir.State, p *postmaster.Process, out *ferryman.Instance) {
+func (m *Monitor) DescribeWaitingStandby(st datadir.State, p *postmaster.Process, out *model.Instance) {
 	c, err := control.Read(p.Data)
 	if err != nil || c.State != control.InArchiveRecovery {
 		return
@@ -46,7 +46,7 @@ func (m *Monitor) DescribeWaitingStandby(st datadir.State, p *postmaster.Process
 	if !complete {
 		return
 	}
-	out.Role, out.PID, out.Position = ferryman.RoleReplica, p.Pid, uint64(at)
+	out.Role, out.PID, out.Position = model.RoleReplica, p.Pid, uint64(at)
 	out.History = wal.NameTimelines(p.Data, timeline).History(c.System, timeline)
 	if m.tail.streamingReceiver(p, session.Info{}) != 0 {
 		out.Following = st.From

@@ -21,8 +21,8 @@ import (
 
 	"github.com/klauspost/compress/zstd"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Archive is the WAL archive of one database system.
@@ -140,7 +140,7 @@ func (a Archive) Fetch(ctx context.Context, segment, to string) error {
 	return asDamage(a.read(ctx, func(r io.Reader) error {
 		sum := sha1.New()
 		err := decompress(ctx, io.MultiWriter(f, sum), r, m[3])
-		if _, local := errors.AsType[*os.PathError](err); local || errors.Is(err, ferryman.ErrInvalid) {
+		if _, local := errors.AsType[*os.PathError](err); local || errors.Is(err, model.ErrInvalid) {
 			return err
 		}
 		if err != nil || hex.EncodeToString(sum.Sum(nil)) != m[2] {
@@ -171,7 +171,7 @@ func decompress(ctx context.Context, w io.Writer, r io.Reader, format string) (e
 		cmd := exec.CommandContext(ctx, "lz4", "-dc")
 		cmd.Stdin, cmd.Stdout = r, w
 		if err = cmd.Run(); errors.Is(err, exec.ErrNotFound) {
-			err = fmt.Errorf("%w: the WAL archive is compressed with lz4; install the lz4 program", ferryman.ErrInvalid)
+			err = fmt.Errorf("%w: the WAL archive is compressed with lz4; install the lz4 program", model.ErrInvalid)
 		}
 		return err
 	}

@@ -16,9 +16,9 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // ConfigName is the generated configuration in Tool.Dir. It contains the secrets.
@@ -42,7 +42,7 @@ type Tool struct {
 	Second bool
 	Tuning Tuning
 	// Reserve, if set, replaces the function of that name in the scripts.
-	Reserve func(size ferryman.Bytes) ferryman.Bytes
+	Reserve func(size model.Bytes) model.Bytes
 	// Started, if set, receives the ID of each process that copies a database.
 	Started func(pid int)
 }
@@ -97,7 +97,7 @@ type section struct {
 func (t *Tool) config(secrets dbhooks.BackupSecrets) ([]byte, error) {
 	if !stanzaName.MatchString(t.Repository.Name) {
 		return nil, fmt.Errorf("%w: %q is not a valid stanza name; set backups.repository.name",
-			ferryman.ErrInvalid, t.Repository.Name)
+			model.ErrInvalid, t.Repository.Name)
 	}
 	global, err := repositoryOptions(t.Repository.Repository, secrets)
 	if err != nil {
@@ -139,7 +139,7 @@ func (t *Tool) config(secrets dbhooks.BackupSecrets) ([]byte, error) {
 		for _, o := range section.options {
 			if strings.ContainsAny(o.value, "\r\n\x00") { // the format has no quoting
 				return nil, fmt.Errorf("%w: pgBackRest's option %s must not contain a line break",
-					ferryman.ErrInvalid, o.name)
+					model.ErrInvalid, o.name)
 			}
 			if o.value != "" {
 				text = fmt.Appendf(text, "%s=%s\n", o.name, o.value)
@@ -152,7 +152,7 @@ func (t *Tool) config(secrets dbhooks.BackupSecrets) ([]byte, error) {
 // processes returns how many files pgBackRest copies at once. Most cores stay with the database.
 func processes() int { return min(max(runtime.NumCPU()/4, 2), 8) }
 
-func repositoryOptions(r ferryman.Repository, secrets dbhooks.BackupSecrets) (all []option, err error) {
+func repositoryOptions(r model.Repository, secrets dbhooks.BackupSecrets) (all []option, err error) {
 	if !r.Unencrypted {
 		all = []option{{"repo1-cipher-type", "aes-256-cbc"}, {"repo1-cipher-pass", secrets.EncryptionKey}}
 	}
@@ -161,7 +161,7 @@ func repositoryOptions(r ferryman.Repository, secrets dbhooks.BackupSecrets) (al
 	}
 	endpoint, err := url.Parse(r.S3.Endpoint)
 	if err != nil || endpoint.Hostname() == "" {
-		return nil, errors.Join(fmt.Errorf("%w: the S3 endpoint is not a URL", ferryman.ErrInvalid), err)
+		return nil, errors.Join(fmt.Errorf("%w: the S3 endpoint is not a URL", model.ErrInvalid), err)
 	}
 	host, style := endpoint.Host, "host"
 	if endpoint.Scheme == "http" {

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // readTimeout, in seconds, limits how long a command that only reads waits for the storage.
@@ -55,9 +55,9 @@ type Backup struct {
 	// Archive names the first and the last WAL segment that the backup needs.
 	Archive struct{ Start, Stop string } `json:"archive"`
 	Info    struct {
-		Size       ferryman.Bytes `json:"size"`
+		Size       model.Bytes `json:"size"`
 		Repository struct {
-			Delta ferryman.Bytes `json:"delta"`
+			Delta model.Bytes `json:"delta"`
 		} `json:"repository"`
 	} `json:"info"`
 	// Tablespaces are listed only by Tool.Describe.
@@ -88,7 +88,7 @@ func (t *Tool) Describe(ctx context.Context, label string) (Backup, error) {
 			return b, nil
 		}
 	}
-	return Backup{}, fmt.Errorf("%w: the repository has no backup %s", ferryman.ErrInvalid, label)
+	return Backup{}, fmt.Errorf("%w: the repository has no backup %s", model.ErrInvalid, label)
 }
 
 func (t *Tool) info(ctx context.Context, args ...string) (Stanza, error) {
@@ -100,7 +100,7 @@ func (t *Tool) info(ctx context.Context, args ...string) (Stanza, error) {
 }
 
 // parseInfo also reports the failures for which pgbackrest info exits with status 0.
-func parseInfo(output []byte, r ferryman.Repository) (Stanza, error) {
+func parseInfo(output []byte, r model.Repository) (Stanza, error) {
 	var all []struct {
 		Stanza
 		Repositories []Stanza `json:"repo"` // only for their Status
@@ -127,7 +127,7 @@ func parseInfo(output []byte, r ferryman.Repository) (Stanza, error) {
 	if text := status.Message; strings.Contains(text, "CryptoError") || strings.Contains(text, "FormatError") {
 		// pgBackRest's message can quote what it decrypted.
 		return Stanza{}, fmt.Errorf("%w: cannot decrypt repository %s; on every node, use the same "+
-			"encryption key and `unencrypted` setting as when the repository was created", ferryman.ErrInvalid, r)
+			"encryption key and `unencrypted` setting as when the repository was created", model.ErrInvalid, r)
 	}
 	return Stanza{}, fmt.Errorf("cannot read repository %s: %s", r, Summarize(status.Message))
 }

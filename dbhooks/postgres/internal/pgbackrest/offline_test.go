@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 func TestInfoOfStandbyBackup(t *testing.T) {
@@ -17,7 +17,7 @@ func TestInfoOfStandbyBackup(t *testing.T) {
 		`2`: "unknown format",
 	} {
 		s, err := parseInfo(fmt.Appendf(nil, `[{"backup":[{"timestamp":{"start":1800003605,"stop":1800003610},
-			"annotation":{"ferryman-standby":%q}}]}]`, annotation), ferryman.Repository{})
+			"annotation":{"ferryman-standby":%q}}]}]`, annotation), model.Repository{})
 		got := fmt.Sprint(err)
 		if err == nil {
 			b := s.Backups[0]

@@ -6,25 +6,25 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 func TestVersionRequirements(t *testing.T) {
-	plain := ferryman.Repository{S3: &ferryman.S3Repository{Endpoint: "http://s3.example"}}
+	plain := model.Repository{S3: &model.S3Repository{Endpoint: "http://s3.example"}}
 	for _, c := range []struct {
 		minor, postgres int
-		repository      ferryman.Repository
+		repository      model.Repository
 		want            string
 	}{
-		{45, 15, ferryman.Repository{}, ""},
-		{45, 17, ferryman.Repository{}, "PostgreSQL 17 needs 2.54"},
-		{33, 13, ferryman.Repository{}, "Ferryman needs 2.45"},
+		{45, 15, model.Repository{}, ""},
+		{45, 17, model.Repository{}, "PostgreSQL 17 needs 2.54"},
+		{33, 13, model.Repository{}, "Ferryman needs 2.45"},
 		{55, 17, plain, "without TLS needs 2.58"},
 		{60, 18, plain, ""},
-		{60, 18, ferryman.Repository{S3: &ferryman.S3Repository{Bucket: "a.b"}}, "only with s3.pathStyle"},
-		{55, 17, ferryman.Repository{S3: &ferryman.S3Repository{Bucket: "a.b", PathStyle: true}}, "with dots needs 2.58"},
-		{60, 18, ferryman.Repository{S3: &ferryman.S3Repository{Bucket: "a.b", PathStyle: true}}, ""},
+		{60, 18, model.Repository{S3: &model.S3Repository{Bucket: "a.b"}}, "only with s3.pathStyle"},
+		{55, 17, model.Repository{S3: &model.S3Repository{Bucket: "a.b", PathStyle: true}}, "with dots needs 2.58"},
+		{60, 18, model.Repository{S3: &model.S3Repository{Bucket: "a.b", PathStyle: true}}, ""},
 	} {
 		err := checkMinor(c.minor, c.repository, c.postgres)
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
@@ -34,13 +34,13 @@ func TestVersionRequirements(t *testing.T) {
 }
 
 func TestConfigRejectsInjectedOptions(t *testing.T) {
-	for _, r := range []ferryman.Repository{
+	for _, r := range []model.Repository{
 		{Name: "shop", Path: "/backups\ncmd=/bin/evil"},
 		{Name: "shop]\n[global", Path: "/backups"},
 		{Name: "--help", Path: "/backups"},
 	} {
 		tool := Tool{Repository: dbhooks.Repository{Repository: r}}
-		if text, err := tool.config(dbhooks.BackupSecrets{}); !errors.Is(err, ferryman.ErrInvalid) {
+		if text, err := tool.config(dbhooks.BackupSecrets{}); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%+v: got %v and\n%s", r, err, text)
 		}
 	}
@@ -57,7 +57,7 @@ func TestSummaryOmitsRequestDetails(t *testing.T) {
 func TestUnreadableRepositoryIsNotEmpty(t *testing.T) {
 	const output = `[{"db": [], "backup": [], "status": {"code": 99, "message": "other"},
 		"repo": [{"status": {"code": 99, "message": "[HostConnectError] unable to connect"}}]}]`
-	if _, err := parseInfo([]byte(output), ferryman.Repository{}); err == nil || errors.Is(err, ferryman.ErrInvalid) {
+	if _, err := parseInfo([]byte(output), model.Repository{}); err == nil || errors.Is(err, model.ErrInvalid) {
 		t.Errorf("got %v, want an error that can be retried", err)
 	}
 }
@@ -74,8 +74,8 @@ func TestServeAcceptsOnlyIdentifiers(t *testing.T) {
 // pgBackRest is not run here, because the address of its metadata service cannot be changed.
 func TestInstanceRoleNeedsNoKeyFiles(t *testing.T) {
 	for _, role := range []bool{false, true} {
-		r := dbhooks.NewRepository(ferryman.Repository{Name: "shop", Unencrypted: true,
-			S3: &ferryman.S3Repository{Endpoint: "https://s3.example", InstanceRole: role}}, "shop-1", t.TempDir())
+		r := dbhooks.NewRepository(model.Repository{Name: "shop", Unencrypted: true,
+			S3: &model.S3Repository{Endpoint: "https://s3.example", InstanceRole: role}}, "shop-1", t.TempDir())
 		secrets, err := r.ReadSecrets()
 		text, _ := (&Tool{Repository: r}).config(secrets)
 		if (err == nil) != role || bytes.Contains(text, []byte("\nrepo1-s3-key-type=auto\n")) != role {

@@ -16,8 +16,8 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Error is a failure that pgBackRest reported.
@@ -84,7 +84,7 @@ func describeExit(ctx context.Context, name string, err error, messages []byte) 
 func notInstalled(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%w: pgBackRest is not installed; install the pgbackrest package on every "+
-			"database host", ferryman.ErrInvalid)
+			"database host", model.ErrInvalid)
 	}
 	return err
 }
@@ -140,7 +140,7 @@ func minorVersion(ctx context.Context) (int, error) {
 
 // CheckVersion fails unless the installed pgBackRest can serve the repository and the given major
 // version of PostgreSQL, which may be zero.
-func CheckVersion(ctx context.Context, r ferryman.Repository, postgres int) error {
+func CheckVersion(ctx context.Context, r model.Repository, postgres int) error {
 	minor, err := minorVersion(ctx)
 	if err != nil {
 		return err
@@ -148,7 +148,7 @@ func CheckVersion(ctx context.Context, r ferryman.Repository, postgres int) erro
 	return checkMinor(minor, r, postgres)
 }
 
-func checkMinor(minor int, r ferryman.Repository, postgres int) error {
+func checkMinor(minor int, r model.Repository, postgres int) error {
 	need, purpose := 45, "Ferryman"
 	if n := map[int]int{16: 47, 17: 54, 18: 55, 19: 59}[min(postgres, 19)]; n > need {
 		need, purpose = n, "PostgreSQL "+strconv.Itoa(postgres)
@@ -159,7 +159,7 @@ func checkMinor(minor int, r ferryman.Repository, postgres int) error {
 	if r.S3 != nil && strings.Contains(r.S3.Bucket, ".") {
 		if !r.S3.PathStyle {
 			return fmt.Errorf("%w: pgBackRest accepts the dots in bucket name %s only with s3.pathStyle; "+
-				"set that key, or use another bucket", ferryman.ErrInvalid, r.S3.Bucket)
+				"set that key, or use another bucket", model.ErrInvalid, r.S3.Bucket)
 		}
 		if need < 58 {
 			need, purpose = 58, "a bucket name with dots"
@@ -167,7 +167,7 @@ func checkMinor(minor int, r ferryman.Repository, postgres int) error {
 	}
 	if minor < need {
 		return fmt.Errorf("%w: pgBackRest 2.%d is installed, but %s needs 2.%d or later; upgrade it on "+
-			"every database host", ferryman.ErrInvalid, minor, purpose, need)
+			"every database host", model.ErrInvalid, minor, purpose, need)
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // The files of the scripts in Tool.Dir. pgBackRest refuses to take a backup unless archive_command
@@ -48,10 +48,10 @@ func SecondDir(dir string) string { return filepath.Join(dir, "second") }
 var RetryDelays = "1 2 4 8 15"
 
 // The bounds of the free space below which unarchived WAL is discarded.
-const minReserve, maxReserve ferryman.Bytes = 256 << 20, 4 << 30
+const minReserve, maxReserve model.Bytes = 256 << 20, 4 << 30
 
 // Reserve returns the free space that WAL must leave on a file system of the given size.
-func Reserve(size ferryman.Bytes) ferryman.Bytes { return min(max(size/20, minReserve), maxReserve) }
+func Reserve(size model.Bytes) model.Bytes { return min(max(size/20, minReserve), maxReserve) }
 
 // Backlog is the number of unarchived bytes above which WAL is discarded while archiving fails.
 type Backlog int64

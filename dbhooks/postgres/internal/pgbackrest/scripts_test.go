@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 const segmentSize, gibibyte = 100 << 20, 1 << 30
@@ -48,10 +48,10 @@ func newFakeServer(t *testing.T, waiting, free int) *fakeServer {
 		s.must(os.Truncate(s.data+"/pg_wal/"+segmentName(i), segmentSize))
 	}
 	t.Setenv("PATH", s.data+"/bin:"+os.Getenv("PATH"))
-	s.first = Tool{Dir: s.data + "/tool", Repository: dbhooks.Repository{Repository: ferryman.Repository{Name: "shop"}}}
+	s.first = Tool{Dir: s.data + "/tool", Repository: dbhooks.Repository{Repository: model.Repository{Name: "shop"}}}
 	s.second = s.first
 	s.second.Dir, s.second.Second = SecondDir(s.first.Dir), true
-	s.second.Repository.S3 = &ferryman.S3Repository{}
+	s.second.Repository.S3 = &model.S3Repository{}
 	t.Cleanup(s.awaitWorkers)
 	return s
 }

@@ -13,9 +13,9 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
+	"ferryman/model"
 )
 
 // Tuning holds the user's options, by "OPTION" or "COMMAND.OPTION".
@@ -64,7 +64,7 @@ func (t Tuning) options(command string) (all []option) {
 }
 
 // prefetchLimit returns how much WAL the fetch script reads ahead.
-func (t Tuning) prefetchLimit() (limit ferryman.Bytes) {
+func (t Tuning) prefetchLimit() (limit model.Bytes) {
 	if limit.UnmarshalText([]byte(cmp.Or(t["archive-get."+prefetchOption], t[prefetchOption]))) != nil {
 		return 256 << 20
 	}
@@ -88,7 +88,7 @@ func checkOption(key, value string) error {
 	const mostProcesses, shortestTimeout, longestQueue = 64, 5, 16 << 30
 	command, name := splitKey(key)
 	number, notNumber := strconv.Atoi(value)
-	var size ferryman.Bytes
+	var size model.Bytes
 	switch {
 	case tunable[name] == nil:
 		return fmt.Errorf("is not a supported option; use one of %s", strings.Join(slices.Sorted(maps.Keys(tunable)), ", "))
@@ -101,10 +101,10 @@ func checkOption(key, value string) error {
 	case strings.HasSuffix(name, "-timeout") && (notNumber != nil || number < shortestTimeout):
 		return fmt.Errorf("must be a number of seconds, at least %d", shortestTimeout)
 	case name == prefetchOption && (size.UnmarshalText([]byte(value)) != nil || size > longestQueue):
-		return fmt.Errorf("must be a size such as 1GiB, at most %s", ferryman.Bytes(longestQueue))
+		return fmt.Errorf("must be a size such as 1GiB, at most %s", model.Bytes(longestQueue))
 	case name == "repo1-storage-upload-chunk-size" && (size.UnmarshalText([]byte(value)) != nil ||
 		size < 5<<20 || size > 1<<30):
-		return fmt.Errorf("must be a size from %s, which S3 requires, to %s", ferryman.Bytes(5<<20), ferryman.Bytes(1<<30))
+		return fmt.Errorf("must be a size from %s, which S3 requires, to %s", model.Bytes(5<<20), model.Bytes(1<<30))
 	}
 	return nil
 }
@@ -120,7 +120,7 @@ func (t Tuning) CheckInstalled(ctx context.Context) error {
 	}
 	defer os.RemoveAll(dir)
 	tool := Tool{Dir: dir, Tuning: t, Env: []string{}, Repository: dbhooks.Repository{
-		Repository: ferryman.Repository{Name: "trial", Path: dir, Unencrypted: true}}}
+		Repository: model.Repository{Name: "trial", Path: dir, Unencrypted: true}}}
 	config, err := tool.config(dbhooks.BackupSecrets{})
 	if err = cmp.Or(err, tool.write(ConfigName, config, 0o600)); err != nil {
 		return err

@@ -13,11 +13,11 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // Process is a server's postmaster.
@@ -242,8 +242,8 @@ func (p *Process) HasChild(kind string) bool { return len(p.Titles(kind)) > 0 }
 // ReplayWork returns the recovery progress of a server that accepts no connections yet, based on
 // the WAL segment being replayed. Before the first segment the server syncs all its files, which
 // can take longer than the replay; the result then keeps changing as long as the disk responds.
-func (p *Process) ReplayWork() *ferryman.Work {
-	w := &ferryman.Work{What: "is replaying WAL"}
+func (p *Process) ReplayWork() *model.Work {
+	w := &model.Work{What: "is replaying WAL"}
 	if p == nil {
 		return w
 	}
@@ -251,7 +251,7 @@ func (p *Process) ReplayWork() *ferryman.Work {
 		var timeline, high, low uint64
 		if n, _ := fmt.Sscanf(does[strings.LastIndex(does, " ")+1:], "%8X%8X%8X", &timeline, &high, &low); n == 3 {
 			// This assumes 16 MB segments, but increases with any segment size.
-			w.Done = ferryman.Bytes(high<<32 + low<<24)
+			w.Done = model.Bytes(high<<32 + low<<24)
 		} else {
 			w.What = fmt.Sprintf("is in recovery (%d I/O waits, CPU time %s)",
 				waitCount(pid), cpuTime(pid))
@@ -259,7 +259,7 @@ func (p *Process) ReplayWork() *ferryman.Work {
 	}
 	if !fsutil.HasAny(p.Data, control.StandbySignal) { // crash recovery ends with a checkpoint, which can take long
 		for pid := range p.Titles("checkpointer") {
-			w.Done += ferryman.Bytes(waitCount(pid))
+			w.Done += model.Bytes(waitCount(pid))
 		}
 	}
 	return w

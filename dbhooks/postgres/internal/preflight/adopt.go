@@ -7,13 +7,13 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // unmanagedServer describes a server that Ferryman did not set up.
@@ -58,7 +58,7 @@ const oldestMajor = 13
 
 // Adoption returns the problems that prevent adopting a server, and the changes that adoption would
 // make.
-func (k *Checker) Adoption(ctx context.Context, c *session.Client, in session.Info) (*ferryman.Adoption, error) {
+func (k *Checker) Adoption(ctx context.Context, c *session.Client, in session.Info) (*model.Adoption, error) {
 	var f unmanagedServer
 	if err := c.Query(ctx, adoptionQuery, &f); err != nil {
 		return nil, err
@@ -67,7 +67,7 @@ func (k *Checker) Adoption(ctx context.Context, c *session.Client, in session.In
 	if err != nil {
 		return nil, err
 	}
-	a := &ferryman.Adoption{}
+	a := &model.Adoption{}
 	wrong := func(format string, args ...any) { a.Wrong = append(a.Wrong, fmt.Sprintf(format, args...)) }
 	changes := func(format string, args ...any) { a.Changes = append(a.Changes, fmt.Sprintf(format, args...)) }
 	if cluster, _ := dbhooks.ReadClusterInfo(k.cfg.Dir); in.Replica && cluster.Standby == nil {

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/access"
 	"ferryman/dbhooks/postgres/internal/conf"
@@ -18,6 +17,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // capacity holds the facts that determine whether a server can commit and serve standbys as the
@@ -61,7 +61,7 @@ func queryCapacity(ctx context.Context, c *session.Client) (found capacity, err 
 // switchoverBlockers returns the reasons why this standby could not commit or serve the other
 // members after a promotion. A check that cannot be completed does not block.
 func (k *Checker) switchoverBlockers(
-	ctx context.Context, st datadir.State, c *session.Client, args ferryman.Args,
+	ctx context.Context, st datadir.State, c *session.Client, args model.Args,
 ) ([]string, error) {
 	st, err := st.WithSync(args.Sync)
 	if err != nil {

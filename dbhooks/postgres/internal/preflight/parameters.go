@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // reservedSettings are the settings that parameters must not set, each with the reason or the
@@ -82,7 +82,7 @@ func CheckSynchronous(name, value string) error {
 
 // CheckParameters returns the problems with the parameters. It applies Ferryman's rules first, and
 // then asks the server program that will run with them.
-func (k *Checker) CheckParameters(ctx context.Context, args ferryman.Args) ([]string, error) {
+func (k *Checker) CheckParameters(ctx context.Context, args model.Args) ([]string, error) {
 	st, err := k.data.LoadState()
 	if err == nil {
 		st, err = st.WithSync(args.Sync)
@@ -115,7 +115,7 @@ func (k *Checker) CheckParameters(ctx context.Context, args ferryman.Args) ([]st
 	if why := t.DescribeConflict(ctx, parameters); why != "" {
 		return []string{why}, ctx.Err()
 	}
-	if _, managed := parameters[ferryman.ParameterAccess]; managed {
+	if _, managed := parameters[model.ParameterAccess]; managed {
 		if why := k.access.CheckRules(ctx, parameters); why != "" {
 			return []string{"database.access: " + why}, nil
 		}
@@ -125,7 +125,7 @@ func (k *Checker) CheckParameters(ctx context.Context, args ferryman.Args) ([]st
 
 // checkHost returns what the host lacks for a start with the parameters, or "". It is only for a
 // preflight: once the server has been stopped, a wrong guess must not keep it from trying.
-func (k *Checker) checkHost(ctx context.Context, args ferryman.Args) string {
+func (k *Checker) checkHost(ctx context.Context, args model.Args) string {
 	t, _ := k.settings.NewTrial(args.Home, args.Parameters) // CheckParameters reports an error
 	if t == nil {
 		return ""
@@ -137,7 +137,7 @@ func (k *Checker) checkHost(ctx context.Context, args ferryman.Args) string {
 // CheckAgainstData returns the settings with which the server could not load the state that it has
 // now. A trial cannot find them, because it has no data. The session may be nil.
 func (k *Checker) CheckAgainstData(
-	ctx context.Context, c *session.Client, args ferryman.Args,
+	ctx context.Context, c *session.Client, args model.Args,
 ) (wrong []string, err error) {
 	data, err := k.data.Path()
 	if err != nil {

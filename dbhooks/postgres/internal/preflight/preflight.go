@@ -5,19 +5,19 @@ import (
 	"fmt"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/server"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // CheckRunning returns the blockers for a promotion, a version change or a parameter change.
 func (k *Checker) CheckRunning(
-	ctx context.Context, st datadir.State, c *session.Client, in session.Info, args ferryman.Args,
-) (ferryman.Result, error) {
-	result := ferryman.Result{Position: uint64(in.LSN), History: in.Position().History()}
+	ctx context.Context, st datadir.State, c *session.Client, in session.Info, args model.Args,
+) (model.Result, error) {
+	result := model.Result{Position: uint64(in.LSN), History: in.Position().History()}
 	block := func(why string) {
 		if why != "" {
 			result.Blockers = append(result.Blockers, why)
@@ -90,7 +90,7 @@ func (k *Checker) CheckRunning(
 
 // CheckStopped returns why a server that accepts no sessions could not start with another
 // version or other parameters. Missing or damaged data are no blocker: a clone replaces them.
-func (k *Checker) CheckStopped(ctx context.Context, args ferryman.Args) (result ferryman.Result, err error) {
+func (k *Checker) CheckStopped(ctx context.Context, args model.Args) (result model.Result, err error) {
 	if at, err := k.data.EndOfWAL(); err == nil {
 		result.Position, result.History = uint64(at.LSN), at.History()
 	}
@@ -104,14 +104,14 @@ func (k *Checker) CheckStopped(ctx context.Context, args ferryman.Args) (result 
 
 // CheckPromotionFromDisk answers a promotion's preflight from the disk, for a server that is down.
 func (k *Checker) CheckPromotionFromDisk(
-	ctx context.Context, st datadir.State, args ferryman.Args,
-) (ferryman.Result, error) {
+	ctx context.Context, st datadir.State, args model.Args,
+) (model.Result, error) {
 	at, err := k.data.EndOfWAL()
 	if err != nil {
-		return ferryman.Result{Blockers: []string{
+		return model.Result{Blockers: []string{
 			"the server is down and its last LSN cannot be determined: " + err.Error()}}, nil
 	}
-	result := ferryman.Result{Position: uint64(at.LSN), History: at.History()}
+	result := model.Result{Position: uint64(at.LSN), History: at.History()}
 	if st.Blank == at.System {
 		result.Blockers = append(result.Blockers, datadir.ErrNoData.Error())
 	}
@@ -128,7 +128,7 @@ func (k *Checker) CheckPromotionFromDisk(
 
 // versionNumber returns the requested version. For a package release that is the package's version,
 // whatever the release is called in the desired state.
-func versionNumber(args ferryman.Args) string {
+func versionNumber(args model.Args) string {
 	if args.Release == nil || args.Release.Package == nil {
 		return args.Version
 	}
@@ -154,7 +154,7 @@ func otherMajor(now, next string) string {
 }
 
 // CheckFailover answers the preflight of a failover, from the disk if the server gives no session.
-func (k *Checker) CheckFailover(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+func (k *Checker) CheckFailover(ctx context.Context, args model.Args) (model.Result, error) {
 	p, err := k.data.Postmaster()
 	var c *session.Client
 	var in session.Info
@@ -162,14 +162,14 @@ func (k *Checker) CheckFailover(ctx context.Context, args ferryman.Args) (ferrym
 		c, in, err = k.monitor.AwaitPosition(ctx, p, ctx.Err)
 	}
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if c != nil {
 		defer c.Close()
 	}
 	st, err := k.data.LoadState()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if c == nil {
 		return k.CheckPromotionFromDisk(ctx, st, args)

@@ -14,12 +14,12 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/model"
 )
 
 // Server is a running private server.
@@ -81,7 +81,7 @@ func (c *Config) logFile() string { return filepath.Join(c.Dir, "server.log") }
 // Log returns the end of the server's output.
 func (c *Config) Log() string {
 	text, _ := os.ReadFile(c.logFile()) // a server that did not start may have none
-	return ferryman.LastLines(string(text), 600)
+	return model.LastLines(string(text), 600)
 }
 
 // Connect logs in to a database.

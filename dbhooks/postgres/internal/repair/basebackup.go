@@ -6,7 +6,6 @@ import (
 	"net"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/option"
@@ -14,6 +13,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // largeDatabase is the size from which a base backup is taken from a standby, to spare the primary.
@@ -21,7 +21,7 @@ const largeDatabase = 1 << 30
 
 // donor returns a standby that can be copied instead of the primary, or "". The primary must retain
 // all WAL from that standby's replay position on. Synchronous standbys come last.
-func (m *Manager) donor(ctx context.Context, primary *session.Source, size ferryman.Bytes) (string, error) {
+func (m *Manager) donor(ctx context.Context, primary *session.Source, size model.Bytes) (string, error) {
 	if from := m.cfg.Extra[option.CloneFrom]; from == "primary" || from == "" && size < largeDatabase {
 		return "", nil
 	}

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -21,15 +20,16 @@ import (
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // clone copies the source's data into spare directories, stops the server, preserves the old data
 // and installs the copy. own is zero if the local data are missing or damaged. Data that can
 // replicate from the source are kept unless args.Force is set.
 func (m *Manager) clone(
-	ctx context.Context, st datadir.State, own wal.Position, args ferryman.Args,
-) (ferryman.Result, error) {
-	var result ferryman.Result
+	ctx context.Context, st datadir.State, own wal.Position, args model.Args,
+) (model.Result, error) {
+	var result model.Result
 	data, err := m.data.Path()
 	if err != nil {
 		return result, err
@@ -48,7 +48,7 @@ func (m *Manager) clone(
 	usable := own.System != "" && own.System != st.Blank
 	if usable && !args.Force && source.Lineage.Contains(own.History(), own.LSN) {
 		if sends, err := source.HasWALFrom(ctx, own.LSN); err != nil || sends {
-			return ferryman.Result{History: own.History(), Position: uint64(own.LSN)}, err
+			return model.Result{History: own.History(), Position: uint64(own.LSN)}, err
 		}
 		if err := m.checkOutrun(ctx, source); err != nil {
 			return result, err
@@ -210,7 +210,7 @@ func (c *Clone) Attempt(origin string, fill func(datadir.Volumes) error) error {
 	what := "is receiving a base backup from " + origin + c.describeFailures()
 	entry := time.Now().UTC().Format(time.RFC3339) + " " + what + "\n"
 	err = errors.Join(err, fsutil.Generate(filepath.Join(c.cfg.Dir, cloneLog), []byte(entry)))
-	defer c.condition.Track(what, func() (_, _ ferryman.Bytes) { return to.Size(), c.Needs.size() })()
+	defer c.condition.Track(what, func() (_, _ model.Bytes) { return to.Size(), c.Needs.size() })()
 	if err == nil {
 		err = fill(to)
 	}

@@ -5,36 +5,36 @@ import (
 	"errors"
 	"fmt"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/model"
 )
 
 // Run runs a clone or a rewind. Both judge the local data by the files alone, because the server
 // may be down, hung, unable to start or refusing the agent's login.
 func (m *Manager) Run(
-	ctx context.Context, op ferryman.Op, args ferryman.Args,
-) (ferryman.Result, error) {
+	ctx context.Context, op model.Op, args model.Args,
+) (model.Result, error) {
 	st, err := m.data.LoadState()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	data, err := m.data.Path()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	args.Force = args.Force && op == ferryman.OpClone
+	args.Force = args.Force && op == model.OpClone
 	if err := CheckReplaceable(st, data, args); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	own, damage := m.data.Inspect(data)
-	if op == ferryman.OpClone {
+	if op == model.OpClone {
 		return m.clone(ctx, st, own.Position, args)
 	}
 	if damage != nil {
-		return ferryman.Result{}, fmt.Errorf("%s cannot be rewound: %w; a new base backup is "+
+		return model.Result{}, fmt.Errorf("%s cannot be rewound: %w; a new base backup is "+
 			"required", data, damage)
 	}
 	return m.rewind(ctx, st, own, args)
@@ -42,7 +42,7 @@ func (m *Manager) Run(
 
 // CheckReplaceable protects the primary's data and, unless args.Force is set, a different database
 // that an operator has put in the data directory.
-func CheckReplaceable(st datadir.State, data string, args ferryman.Args) error {
+func CheckReplaceable(st datadir.State, data string, args model.Args) error {
 	c, unreadable := control.Read(data)
 	if errors.Is(unreadable, control.ErrUnknownVersion) && !args.Force {
 		return unreadable
@@ -56,7 +56,7 @@ func CheckReplaceable(st datadir.State, data string, args ferryman.Args) error {
 	if primary && (unreadable != nil || c.State == control.InProduction) {
 		if p, err := postmaster.Find(data); err != nil || p != nil {
 			return errors.Join(fmt.Errorf("%w: cannot rewind or re-clone this node, because it is a writable primary",
-				ferryman.ErrConflict), err)
+				model.ErrConflict), err)
 		}
 	}
 	if args.Force && (args.Epoch < st.Epoch || primary && args.Epoch == st.Epoch) {

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/datadir"
+	"ferryman/model"
 )
 
 // Requirements describes what a host must provide for a copy of a database.
@@ -15,9 +15,9 @@ type Requirements struct {
 	Major       string   `json:"major"`
 	Locales     []string `json:"locales"`
 	Tablespaces []struct {
-		OID      string         `json:"oid"`
-		Location string         `json:"location"` // not absolute if inside the data directory
-		Size     ferryman.Bytes `json:"size"`
+		OID      string      `json:"oid"`
+		Location string      `json:"location"` // not absolute if inside the data directory
+		Size     model.Bytes `json:"size"`
 	} `json:"tablespaces"`
 }
 
@@ -33,7 +33,7 @@ const RequirementsQuery = `select json_build_object(
 		'location', pg_tablespace_location(oid), 'size', pg_tablespace_size(oid)))
 		from pg_tablespace))`
 
-func (n Requirements) size() (all ferryman.Bytes) {
+func (n Requirements) size() (all model.Bytes) {
 	for _, t := range n.Tablespaces {
 		all += t.Size
 	}
@@ -55,7 +55,7 @@ func (m *Manager) PlaceCopy(ctx context.Context, n Requirements, data string, re
 		return nil, err
 	}
 	here := old.WithoutTablespaces()
-	sizes := map[string]ferryman.Bytes{here[len(here)-1].Dir: datadir.MinCloneWAL}
+	sizes := map[string]model.Bytes{here[len(here)-1].Dir: datadir.MinCloneWAL}
 	for _, t := range n.Tablespaces {
 		v := datadir.Volume{Link: filepath.Join(datadir.TablespaceLinks, t.OID), Dir: data}
 		if filepath.IsAbs(t.Location) {

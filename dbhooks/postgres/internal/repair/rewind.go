@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -25,19 +24,20 @@ import (
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/atomicfile"
 	"ferryman/internal/proc"
+	"ferryman/model"
 )
 
 // rewind stops the server, preserves the diverged WAL and runs pg_rewind.
 func (m *Manager) rewind(
-	ctx context.Context, st datadir.State, own wal.Lineage, args ferryman.Args,
-) (ferryman.Result, error) {
+	ctx context.Context, st datadir.State, own wal.Lineage, args model.Args,
+) (model.Result, error) {
 	data, err := m.data.Path()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	source, err := m.dialer.OpenSource(ctx, args.From)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	defer source.Close()
 	if source.Lineage.Contains(own.History(), own.LSN) {
@@ -46,7 +46,7 @@ func (m *Manager) rewind(
 			err = fmt.Errorf("this standby has not diverged, but primary %s has already removed the "+
 				"WAL that the standby needs; a new base backup is required", source.Addr)
 		}
-		return ferryman.Result{History: own.History(), Position: uint64(own.LSN)}, err
+		return model.Result{History: own.History(), Position: uint64(own.LSN)}, err
 	}
 	from, err := divergencePoint(source, own)
 	if err == nil && fsutil.Exists(filepath.Join(data, "backup_label")) {
@@ -63,14 +63,14 @@ func (m *Manager) rewind(
 		err = errors.Join(m.data.UseVolumes(here), here.CheckRewindable(m.data.Major()))
 	}
 	if err != nil {
-		return ferryman.Result{}, fmt.Errorf("%w; a new base backup is required", err)
+		return model.Result{}, fmt.Errorf("%w; a new base backup is required", err)
 	}
 	if err := postmaster.StopOrKill(ctx, data); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	// The slot retains the WAL that the source writes from now on.
 	if err := source.EnsureSlot(ctx, replslot.Name(m.cfg.Address)); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	kept := here.Spare(datadir.NewSuffix(datadir.CopyPrefix)).Data()
 	defer m.data.RemoveTemporary(data) // the next clone reports any failure
@@ -79,20 +79,20 @@ func (m *Manager) rewind(
 		err = copyWAL(data, kept, from, max(end.LSN, own.LSN))
 	}
 	if err != nil {
-		return ferryman.Result{}, fmt.Errorf("cannot save a copy of the diverged WAL before pg_rewind: %w", err)
+		return model.Result{}, fmt.Errorf("cannot save a copy of the diverged WAL before pg_rewind: %w", err)
 	}
 	aside := here.Spare(datadir.NewSuffix(datadir.AsidePrefix)).Data()
 	if err := errors.Join(os.Rename(kept, aside), atomicfile.SyncDir(filepath.Dir(aside))); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if err := m.rewindTo(ctx, &st, source, data); err != nil {
 		if !st.Torn && st.Rewound == "" { // nothing was rewound
-			return ferryman.Result{}, errors.Join(err, os.RemoveAll(aside))
+			return model.Result{}, errors.Join(err, os.RemoveAll(aside))
 		}
-		return ferryman.Result{SetAside: aside}, err
+		return model.Result{SetAside: aside}, err
 	}
 	m.condition.SetDiverged("")
-	return ferryman.Result{SetAside: aside}, nil
+	return model.Result{SetAside: aside}, nil
 }
 
 // rewindTo runs pg_rewind in spare directories. That keeps it away from the host's own files, which
@@ -172,7 +172,7 @@ func (m *Manager) finishCrashRecovery(ctx context.Context, bin, data string) err
 	if err = errors.Join(err, unwritten); err != nil {
 		return err
 	}
-	defer m.condition.Track("is finishing crash recovery before pg_rewind", func() (_, _ ferryman.Bytes) {
+	defer m.condition.Track("is finishing crash recovery before pg_rewind", func() (_, _ model.Bytes) {
 		return bytesReadIn(data), 0
 	})()
 	err = subprocess.RunLong(ctx, &subprocess.Transcript{}, filepath.Join(bin, "postgres"), m.programs.ToolEnvironment(),
@@ -187,12 +187,12 @@ func (m *Manager) finishCrashRecovery(ctx context.Context, bin, data string) err
 }
 
 // bytesReadIn returns how much the single-user server in data has read, or 0 if that is unknown.
-func bytesReadIn(data string) ferryman.Bytes {
+func bytesReadIn(data string) model.Bytes {
 	var pid int
 	lock, _ := os.ReadFile(filepath.Join(data, "postmaster.pid"))
 	_, _ = fmt.Sscanf(string(lock), "-%d", &pid) // a single-user server negates its pid
 	counters, _ := proc.IO(pid)
-	return ferryman.Bytes(counters.RChar)
+	return model.Bytes(counters.RChar)
 }
 
 // pgRewind runs pg_rewind and reports whether it may have changed the data. fetch is a
@@ -222,7 +222,7 @@ func (m *Manager) pgRewind(
 	var output subprocess.Transcript
 	walDir := filepath.Join(target.Data(), wal.DirName) + "/"
 	before := fsutil.SizeOf(walDir)
-	defer m.condition.Track("is running pg_rewind", func() (_, _ ferryman.Bytes) {
+	defer m.condition.Track("is running pg_rewind", func() (_, _ model.Bytes) {
 		if done, total := output.Progress(); total > 0 {
 			return done, total
 		}

@@ -8,7 +8,6 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
@@ -21,22 +20,23 @@ import (
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // Follow replicates from a source that has all the local WAL. A standby changes its source without
 // a restart; a primary is shut down first. It needs no session on the local server.
-func (m *Manager) Follow(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+func (m *Manager) Follow(ctx context.Context, args model.Args) (model.Result, error) {
 	defer m.settings.AllowFetch()
 	p, err := m.standbyFor(ctx, args)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	c, in, err := m.monitor.AwaitPosition(ctx, p, func() error { return m.abandonIfWALMissing(ctx, args.From) })
 	if errors.Is(err, monitor.ErrUnreadableWAL) {
 		m.condition.SetDiverged(err.Error())
 	}
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if c != nil {
 		defer c.Close()
@@ -44,38 +44,38 @@ func (m *Manager) Follow(ctx context.Context, args ferryman.Args) (ferryman.Resu
 	}
 	source, err := m.dialer.OpenSource(ctx, args.From)
 	if err != nil {
-		return ferryman.Result{Blockers: []string{err.Error()}}, err
+		return model.Result{Blockers: []string{err.Error()}}, err
 	}
 	defer source.Close()
 	st, err := m.recordSource(ctx, p, in, source, args)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if !in.Replica || c != nil && !m.settings.ReadsGenerated(p) && !in.Upstream { // a former primary
 		report.Note(ctx, "stopped the server to restart it as a standby of %s", args.From)
-		return ferryman.Result{}, errors.Join(errors.New("the server was stopped because it needs a restart to become a "+
+		return model.Result{}, errors.Join(errors.New("the server was stopped because it needs a restart to become a "+
 			"standby; it will replicate after its next start"),
 			control.ForbidWrites(p.Data), postmaster.FastShutdown(ctx, p.Data))
 	}
 	if err := m.settings.SignalReload(st, p); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	in, err = m.catchUp(ctx, p, c, in, source)
 	if errors.Is(err, serverconf.ErrReloadRejected) {
-		return ferryman.Result{Blockers: []string{err.Error()}}, err
+		return model.Result{Blockers: []string{err.Error()}}, err
 	}
 	if errors.Is(err, errNoStream) {
 		return m.explainNoStream(ctx, st, p, in, source, err)
 	}
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	m.condition.SetDiverged("")
-	return ferryman.Result{History: in.Position().History(), Position: uint64(in.LSN)}, nil
+	return model.Result{History: in.Position().History(), Position: uint64(in.LSN)}, nil
 }
 
 // standbyFor returns the server that is to follow, after releasing a gate as a standby.
-func (m *Manager) standbyFor(ctx context.Context, args ferryman.Args) (*postmaster.Process, error) {
+func (m *Manager) standbyFor(ctx context.Context, args model.Args) (*postmaster.Process, error) {
 	st, err := m.data.LoadState()
 	if err == nil {
 		_, err = st.Follow(args.Epoch, args.From)
@@ -108,7 +108,7 @@ func (m *Manager) standbyFor(ctx context.Context, args ferryman.Args) (*postmast
 
 // recordSource checks that the server can replicate from s, and saves and returns the new state.
 func (m *Manager) recordSource(
-	ctx context.Context, p *postmaster.Process, in session.Info, s *session.Source, args ferryman.Args,
+	ctx context.Context, p *postmaster.Process, in session.Info, s *session.Source, args model.Args,
 ) (datadir.State, error) {
 	st, err := m.data.LoadState()
 	if err != nil {
@@ -261,13 +261,13 @@ func (m *Manager) observeFromSource(
 // explainNoStream adds the cause to the error of a standby that does not connect.
 func (m *Manager) explainNoStream(
 	ctx context.Context, st datadir.State, p *postmaster.Process, in session.Info, s *session.Source, stuck error,
-) (ferryman.Result, error) {
+) (model.Result, error) {
 	if damage := m.data.DescribeDamage(st, p.Data); damage != "" {
 		m.condition.SetDiverged(damage)
-		return ferryman.Result{}, fmt.Errorf("%w: %s", dbhooks.ErrDiverged, damage)
+		return model.Result{}, fmt.Errorf("%w: %s", dbhooks.ErrDiverged, damage)
 	}
 	if err := m.checkWALAvailable(ctx, in.LSN, s); err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	cause := m.tryReplicationLogin(ctx, s.Addr)
 	if problem := m.settings.ConfigProblem(ctx, p.Data); cause == nil && problem != "" {
@@ -277,9 +277,9 @@ func (m *Manager) explainNoStream(
 		cause = errors.New("WAL replay is paused; run pg_wal_replay_resume() on this standby")
 	}
 	if cause != nil { // a restart would not help, or would undo what an operator did
-		return ferryman.Result{Blockers: []string{cause.Error()}}, fmt.Errorf("%w: %w", stuck, cause)
+		return model.Result{Blockers: []string{cause.Error()}}, fmt.Errorf("%w: %w", stuck, cause)
 	}
-	return ferryman.Result{}, fmt.Errorf("%w; the replication source accepts connections and has the required "+
+	return model.Result{}, fmt.Errorf("%w; the replication source accepts connections and has the required "+
 		"WAL, so check this standby's server log", stuck)
 }
 

@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // delayMemory bridges the moments in which a delayed standby is replaying instead of waiting.
@@ -59,7 +59,7 @@ func (m *Manager) BlockedFor(in session.Info) time.Duration {
 }
 
 // DescribeStandby completes the status of a standby of this cluster's primary.
-func (m *Manager) DescribeStandby(st datadir.State, in session.Info, out *ferryman.Instance) {
+func (m *Manager) DescribeStandby(st datadir.State, in session.Info, out *model.Instance) {
 	diverged := m.condition.Divergence()
 	m.mu.Lock()
 	if in.IsStreaming() || in.Replayed != m.stream.at {
@@ -67,12 +67,12 @@ func (m *Manager) DescribeStandby(st datadir.State, in session.Info, out *ferrym
 	}
 	stuck := time.Since(m.stream.moved) > refollowAfter
 	m.mu.Unlock()
-	out.Role, out.Streaming = ferryman.RoleReplica, in.IsStreaming()
+	out.Role, out.Streaming = model.RoleReplica, in.IsStreaming()
 	if in.Upstream {
 		out.Following = st.From
 	}
 	if in.IsStreaming() {
-		out.Lag = ferryman.Bytes(max(in.Receiver.Latest, in.LSN) - in.Replayed)
+		out.Lag = model.Bytes(max(in.Receiver.Latest, in.LSN) - in.Replayed)
 	}
 	out.Unapplied = in.HasUnappliedWAL()
 	if in.Delayed && m.settings.ApplyDelay() == nil {
@@ -86,7 +86,7 @@ func (m *Manager) DescribeStandby(st datadir.State, in session.Info, out *ferrym
 	case in.IsReplaying():
 		// The final position is not known yet.
 		out.Reason, out.History, out.Position = "the standby is replaying WAL", "", 0
-		out.Work = cmp.Or(out.Work, &ferryman.Work{What: "is replaying WAL", Done: ferryman.Bytes(in.Replayed)})
+		out.Work = cmp.Or(out.Work, &model.Work{What: "is replaying WAL", Done: model.Bytes(in.Replayed)})
 	case diverged != "":
 		out.Diverged, out.Reason = true, diverged
 	case in.Paused && in.Target != "":

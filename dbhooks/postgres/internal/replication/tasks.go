@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/postmaster"
@@ -17,11 +16,12 @@ import (
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // task is destructive upkeep. Tend finds it, Status reports it, and an upkeep step runs it.
 type task struct {
-	ferryman.Upkeep
+	model.Upkeep
 	slot replslot.Slot // the one to drop, unless the task stops the server
 }
 
@@ -38,7 +38,7 @@ func (k *SlotKeeper) setPending(p pendingUpkeep) {
 }
 
 // PendingTasks returns the destructive upkeep that the last check has found.
-func (k *SlotKeeper) PendingTasks() (all []ferryman.Upkeep) {
+func (k *SlotKeeper) PendingTasks() (all []model.Upkeep) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, t := range k.pending.tasks {
@@ -49,8 +49,8 @@ func (k *SlotKeeper) PendingTasks() (all []ferryman.Upkeep) {
 
 // dropTask returns the task of dropping s on a server whose WAL ends at end. It is urgent if the
 // slot could fill a disk, with WAL or with dead rows.
-func dropTask(s replslot.Slot, reason string, end wal.LSN, space *ferryman.Disk) task {
-	return task{slot: s, Upkeep: ferryman.Upkeep{
+func dropTask(s replslot.Slot, reason string, end wal.LSN, space *model.Disk) task {
+	return task{slot: s, Upkeep: model.Upkeep{
 		ID: "drop-slot:" + s.Name, Action: "drop replication slot " + s.Name, Reason: reason,
 		Urgent: s.Feedback || s.Unbounded && s.Retained(end) > replslot.MaxRetainedWAL || space != nil && space.Short(),
 	}}
@@ -58,7 +58,7 @@ func dropTask(s replslot.Slot, reason string, end wal.LSN, space *ferryman.Disk)
 
 // primaryTasks returns the tasks of a primary with the given slots.
 func (k *SlotKeeper) primaryTasks(
-	all []replslot.Slot, idle map[string]time.Time, end wal.LSN, space *ferryman.Disk,
+	all []replslot.Slot, idle map[string]time.Time, end wal.LSN, space *model.Disk,
 ) (tasks []task) {
 	cluster, _ := dbhooks.ReadClusterInfo(k.cfg.Dir) // WriteConfig reports an error
 	idle = replslot.ExcludeApplyDelays(idle, cluster.ApplyDelays)
@@ -84,7 +84,7 @@ type standbyState struct {
 	slots, primarySlots       []replslot.Slot
 	settings, primarySettings map[string]string
 	excessLimits              []string
-	space                     *ferryman.Disk
+	space                     *model.Disk
 }
 
 func (k *SlotKeeper) readStandby(
@@ -115,12 +115,12 @@ func (s standbyState) wantedSlots() map[string]wal.LSN {
 
 func (s standbyState) tasks() (tasks []task) {
 	if s.Paused && serverconf.HasLowerLimit(s.settings, s.primarySettings) { // the next start raises the limit
-		tasks = append(tasks, task{Upkeep: ferryman.Upkeep{
+		tasks = append(tasks, task{Upkeep: model.Upkeep{
 			ID: "raise-limits", Action: "restart the standby", Stops: true,
 			Reason: "WAL replay is paused and a limit such as max_connections is lower than on the primary",
 		}})
 	} else if len(s.excessLimits) > 0 && !s.Paused { // a restart would resume replay
-		tasks = append(tasks, task{Upkeep: ferryman.Upkeep{
+		tasks = append(tasks, task{Upkeep: model.Upkeep{
 			ID: "lower-limits", Action: "restart the standby", Stops: true,
 			Reason: "the standby is still running with a temporarily raised " +
 				strings.Join(s.excessLimits, " or ") + ", which it no longer needs",
@@ -172,10 +172,10 @@ func (k *SlotKeeper) currentTasks(
 
 // RunUpkeep runs the requested task if it is still needed.
 func (k *SlotKeeper) RunUpkeep(
-	ctx context.Context, st datadir.State, c *session.Client, in session.Info, requested *ferryman.Upkeep,
+	ctx context.Context, st datadir.State, c *session.Client, in session.Info, requested *model.Upkeep,
 ) error {
 	if requested == nil {
-		return fmt.Errorf("%w: the request names no maintenance task", ferryman.ErrInvalid)
+		return fmt.Errorf("%w: the request names no maintenance task", model.ErrInvalid)
 	}
 	data, err := k.data.Path()
 	if err != nil {

@@ -4,19 +4,19 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/replslot"
+	"ferryman/model"
 )
 
 func TestSlotsThatCouldFillADiskAreUrgent(t *testing.T) {
 	t.Parallel()
 	const gb = 1 << 30
-	roomy, short := &ferryman.Disk{Free: 50 * gb, Size: 100 * gb}, &ferryman.Disk{Free: gb, Size: 100 * gb}
+	roomy, short := &model.Disk{Free: 50 * gb, Size: 100 * gb}, &model.Disk{Free: gb, Size: 100 * gb}
 	idle := map[string]time.Time{"": time.Now().Add(-replslot.MaxIdle)}
 	for name, tt := range map[string]struct {
 		slot  replslot.Slot
-		space *ferryman.Disk
+		space *model.Disk
 		want  bool
 	}{
 		"merely old":        {replslot.Slot{Restart: 1}, roomy, false},
@@ -36,7 +36,7 @@ func TestSlotOfADelayedStandbyOutlastsItsDelay(t *testing.T) {
 	t.Parallel()
 	const addr, delay = "delayed:5432", 48 * time.Hour
 	k := &SlotKeeper{cfg: dbhooks.Config{Dir: t.TempDir()}}
-	cluster := dbhooks.ClusterInfo{ApplyDelays: map[string]ferryman.Duration{addr: ferryman.Duration(delay)}}
+	cluster := dbhooks.ClusterInfo{ApplyDelays: map[string]model.Duration{addr: model.Duration(delay)}}
 	if err := dbhooks.WriteClusterInfo(k.cfg.Dir, cluster); err != nil {
 		t.Fatal(err)
 	}

@@ -5,20 +5,20 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // Verify waits until the position has been replayed. Without a session it waits until the position
 // is in pg_wal, all of which a promotion replays.
-func (m *Manager) Verify(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+func (m *Manager) Verify(ctx context.Context, args model.Args) (model.Result, error) {
 	data, err := m.data.Path()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	var c *session.Client
 	var in session.Info
@@ -26,7 +26,7 @@ func (m *Manager) Verify(ctx context.Context, args ferryman.Args) (ferryman.Resu
 	needsSession := p != nil && (args.Version != "" || len(args.Parameters) > 0)
 	if p != nil && !needsSession {
 		if at, ok := m.hasReplayed(ctx, p, args.Place()); ok {
-			return ferryman.Result{Position: uint64(at.LSN), History: at.History()}, nil
+			return model.Result{Position: uint64(at.LSN), History: at.History()}, nil
 		}
 	}
 	switch {
@@ -44,7 +44,7 @@ func (m *Manager) Verify(ctx context.Context, args ferryman.Args) (ferryman.Resu
 		c, in, err = m.monitor.TrySession(ctx, session.ConnectTimeout)
 	}
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if c != nil {
 		defer c.Close()
@@ -75,9 +75,9 @@ func (m *Manager) Verify(ctx context.Context, args ferryman.Args) (ferryman.Resu
 		return args.History == "" || own.Contains(args.History, want), why, err
 	})
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	result := ferryman.Result{Position: uint64(in.LSN), History: in.Position().History()}
+	result := model.Result{Position: uint64(in.LSN), History: in.Position().History()}
 	if !needsSession {
 		return result, nil
 	}
@@ -99,7 +99,7 @@ const shortcutTime = 200 * time.Millisecond
 
 // hasReplayed returns the position of a standby if it is known to have replayed want. It uses the
 // monitoring session, because writes are blocked during a switchover and a login takes longer.
-func (m *Manager) hasReplayed(ctx context.Context, p *postmaster.Process, want ferryman.Place) (wal.Position, bool) {
+func (m *Manager) hasReplayed(ctx context.Context, p *postmaster.Process, want model.Place) (wal.Position, bool) {
 	ctx, cancel := context.WithTimeout(ctx, shortcutTime)
 	defer cancel()
 	c, in, err := m.monitor.Watch(ctx, p)
@@ -113,8 +113,8 @@ func (m *Manager) hasReplayed(ctx context.Context, p *postmaster.Process, want f
 }
 
 // verifyAtGate checks the version and the parameters with which a waiting server will start.
-func (m *Manager) verifyAtGate(ctx context.Context, data string, args ferryman.Args) error {
-	var status ferryman.Instance
+func (m *Manager) verifyAtGate(ctx context.Context, data string, args model.Args) error {
+	var status model.Instance
 	m.server.GateStatus(ctx, nil, data, &status)
 	if args.Version != "" && status.Version != args.Version {
 		return fmt.Errorf("the server is running version %s instead of %s", status.Version, args.Version)

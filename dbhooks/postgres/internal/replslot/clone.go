@@ -3,9 +3,9 @@ package replslot
 import (
 	"fmt"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // A new base backup replays its own WAL before it starts streaming, which can take hours. Its clone
@@ -17,8 +17,8 @@ const CaughtUpWithin = MaxRetainedWAL / 4
 
 // CloneRetention raises our default max_slot_wal_keep_size to half of the available disk space
 // while a clone is far behind. The limit stays finite in case the agent stops.
-func CloneRetention(all []Slot, end wal.LSN, space *ferryman.Disk) []conf.Setting {
-	var retained ferryman.Bytes
+func CloneRetention(all []Slot, end wal.LSN, space *model.Disk) []conf.Setting {
+	var retained model.Bytes
 	for _, s := range all {
 		if s.IsClone() {
 			retained = max(retained, s.Retained(end))

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"regexp"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // ReservePattern matches the names of the logical slots that feed the reserve of a major upgrade,
@@ -28,7 +28,7 @@ func (s Slot) IsReserve() bool { return s.Type == "logical" && IsReserveName(s.N
 
 // ReserveDropReason returns why a slot of the reserve must go even if it is in use, or "". Dropping
 // it ends the way back, so being idle is no reason.
-func (s Slot) ReserveDropReason(end wal.LSN, space *ferryman.Disk) string {
+func (s Slot) ReserveDropReason(end wal.LSN, space *model.Disk) string {
 	if !s.IsReserve() || s.Lost { // a lost one retains nothing, and tells the reserve what happened
 		return ""
 	}

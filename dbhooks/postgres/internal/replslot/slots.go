@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // Prefix is the prefix of the engine's physical slots. Each member has one for every other member,
@@ -29,9 +29,9 @@ var OwnName = regexp.MustCompile(OwnPattern)
 // permanently looks the same. With hot_standby_feedback, a slot also keeps vacuum from removing
 // dead rows.
 const (
-	MaxRetainedWAL      ferryman.Bytes = 4 << 30 // unless the user sets max_slot_wal_keep_size
-	MaxIdle                            = 24 * time.Hour
-	maxIdleWithFeedback                = time.Hour
+	MaxRetainedWAL      model.Bytes = 4 << 30 // unless the user sets max_slot_wal_keep_size
+	MaxIdle                         = 24 * time.Hour
+	maxIdleWithFeedback             = time.Hour
 )
 
 // Name returns the name of the replication slot that retains WAL for the member at addr.
@@ -88,7 +88,7 @@ func IdleSince(all []Slot, before map[string]time.Time, now time.Time) map[strin
 
 // ExcludeApplyDelays returns idle with each delayed member's time starting after its delay. Such a
 // standby reconnects only when it has replayed its WAL, and still needs the slot then.
-func ExcludeApplyDelays(idle map[string]time.Time, delays map[string]ferryman.Duration) map[string]time.Time {
+func ExcludeApplyDelays(idle map[string]time.Time, delays map[string]model.Duration) map[string]time.Time {
 	idle = maps.Clone(idle)
 	for addr, delay := range delays {
 		if since, ok := idle[Name(addr)]; ok {
@@ -100,7 +100,7 @@ func ExcludeApplyDelays(idle map[string]time.Time, delays map[string]ferryman.Du
 
 // DropReason returns why an inactive slot does more harm than good, or "". A new base backup for
 // one member is better than a primary with a full disk.
-func (s Slot) DropReason(end wal.LSN, idle time.Duration, space *ferryman.Disk) string {
+func (s Slot) DropReason(end wal.LSN, idle time.Duration, space *model.Disk) string {
 	switch retained := s.Retained(end); {
 	case s.Lost:
 		return "PostgreSQL has invalidated the replication slot"
@@ -120,9 +120,9 @@ func (s Slot) DropReason(end wal.LSN, idle time.Duration, space *ferryman.Disk) 
 func (s Slot) IsClone() bool { return s.IsOwn() && strings.HasSuffix(s.Name, CloneSuffix) }
 
 // Retained returns how much WAL the slot retains on a server whose WAL ends at end.
-func (s Slot) Retained(end wal.LSN) ferryman.Bytes {
+func (s Slot) Retained(end wal.LSN) model.Bytes {
 	if s.Restart == 0 || end < s.Restart {
 		return 0
 	}
-	return ferryman.Bytes(end - s.Restart)
+	return model.Bytes(end - s.Restart)
 }

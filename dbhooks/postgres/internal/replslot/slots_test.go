@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 func TestOnlyGeneratedSlotNamesAreOurs(t *testing.T) {
@@ -29,7 +29,7 @@ func TestCloneRetention(t *testing.T) {
 	member := Slot{Name: Name("a:1"), Type: "physical", Restart: gib, Unbounded: true}
 	clone := member
 	clone.Name += CloneSuffix
-	space := &ferryman.Disk{Free: 90 * gib, Size: 200 * gib}
+	space := &model.Disk{Free: 90 * gib, Size: 200 * gib}
 	if got := CloneRetention([]Slot{member}, 11*gib, space); got != nil {
 		t.Errorf("without a clone: got %v, want the default limit", got)
 	}
@@ -40,7 +40,7 @@ func TestCloneRetention(t *testing.T) {
 	if member.DropReason(11*gib, time.Hour, space) == "" || clone.DropReason(11*gib, time.Hour, space) != "" {
 		t.Error("only the clone slot may retain 10 GiB")
 	}
-	if clone.DropReason(11*gib, time.Hour, &ferryman.Disk{Free: gib, Size: 200 * gib}) == "" {
+	if clone.DropReason(11*gib, time.Hour, &model.Disk{Free: gib, Size: 200 * gib}) == "" {
 		t.Error("the clone slot must not fill the disk")
 	}
 }
@@ -48,13 +48,13 @@ func TestCloneRetention(t *testing.T) {
 func TestDropReason(t *testing.T) {
 	t.Parallel()
 	const gb = 1 << 30
-	roomy, short := &ferryman.Disk{Free: 50 * gb, Size: 100 * gb}, &ferryman.Disk{Free: gb, Size: 100 * gb}
+	roomy, short := &model.Disk{Free: 50 * gb, Size: 100 * gb}, &model.Disk{Free: gb, Size: 100 * gb}
 	for _, tt := range []struct {
 		name  string
 		slot  Slot
 		keeps wal.LSN
 		idle  time.Duration
-		room  *ferryman.Disk
+		room  *model.Disk
 		want  bool
 	}{
 		{"away for a while", Slot{}, gb, 5 * time.Hour, roomy, false},

@@ -5,20 +5,20 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
+	"ferryman/model"
 )
 
 // Condition holds what operations have found out about the server, for Status.
 type Condition struct {
-	mu          sync.Mutex     // guards the fields below
-	startFailed bool           // the server exited during the last promotion, and has not served since
-	diverged    string         // why follow found divergence; cleared by repair or promotion
-	work        *ferryman.Work // progress of the running operation
+	mu          sync.Mutex  // guards the fields below
+	startFailed bool        // the server exited during the last promotion, and has not served since
+	diverged    string      // why follow found divergence; cleared by repair or promotion
+	work        *model.Work // progress of the running operation
 }
 
 // CurrentWork returns the progress of the running operation, or nil.
-func (c *Condition) CurrentWork() *ferryman.Work {
+func (c *Condition) CurrentWork() *model.Work {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.work
@@ -26,13 +26,13 @@ func (c *Condition) CurrentWork() *ferryman.Work {
 
 // Track publishes the result of measure for Status every second, until stop is called. Measuring
 // runs in the background because it may take longer than Status can wait.
-func (c *Condition) Track(what string, measure func() (done, total ferryman.Bytes)) (stop func()) {
+func (c *Condition) Track(what string, measure func() (done, total model.Bytes)) (stop func()) {
 	publish := func() {
 		done, total := measure()
 		if total > 0 {
 			total = max(total, done) // total is an estimate
 		}
-		c.SetWork(&ferryman.Work{What: what, Done: done, Total: total})
+		c.SetWork(&model.Work{What: what, Done: done, Total: total})
 	}
 	publish()
 	stopped := make(chan struct{})
@@ -69,7 +69,7 @@ func (c *Condition) SetStartFailed(failed bool) {
 }
 
 // SetWork publishes the progress of the running operation, or nil when it ends.
-func (c *Condition) SetWork(w *ferryman.Work) {
+func (c *Condition) SetWork(w *model.Work) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.work = w

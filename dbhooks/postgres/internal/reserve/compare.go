@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 const (
@@ -99,7 +99,7 @@ func (m *Manager) compare(ctx context.Context, thorough bool) ([]string, error) 
 		return nil, err
 	}
 	failures := m.recentErrors()
-	status := &ferryman.ReserveStatus{Checked: time.Now(), Lag: now.lag()}
+	status := &model.ReserveStatus{Checked: time.Now(), Lag: now.lag()}
 	if len(behind) == 0 {
 		failures = applyErrors{}
 	}

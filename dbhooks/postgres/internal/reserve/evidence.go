@@ -6,10 +6,10 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // evidence is what the new version's primary shows of the things that replication does not carry.
@@ -143,10 +143,10 @@ func gather(ctx context.Context, open opener, databases []database, values bool)
 }
 
 // lag returns how much WAL the slowest of the reserve's usable slots has yet to confirm.
-func (e *evidence) lag() (most ferryman.Bytes) {
+func (e *evidence) lag() (most model.Bytes) {
 	for _, s := range e.Slots {
 		if replslot.IsReserveName(s.Name) && !s.Lost && s.Confirmed.LSN < e.Flushed.LSN {
-			most = max(most, ferryman.Bytes(e.Flushed.LSN-s.Confirmed.LSN))
+			most = max(most, model.Bytes(e.Flushed.LSN-s.Confirmed.LSN))
 		}
 	}
 	return most

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/replslot"
 	"ferryman/dbhooks/postgres/internal/report"
+	"ferryman/model"
 )
 
 // outlook is what one database has that a reserve would not receive.
@@ -47,7 +47,7 @@ type forecast struct {
 
 // Forecast adds to the primary's findings what a reserve would not receive, or why there can be
 // none. settings are the new version's.
-func (m *Manager) Forecast(ctx context.Context, args ferryman.Args, settings map[string]string, found *ferryman.MajorFindings) error {
+func (m *Manager) Forecast(ctx context.Context, args model.Args, settings map[string]string, found *model.MajorFindings) error {
 	cluster, err := dbhooks.ReadClusterInfo(m.cfg.Dir)
 	if err != nil {
 		return err

@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/conf"
@@ -17,6 +16,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/private"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // The directory in dbhooks.Config.Dir with the reserve's configuration and log, and its other
@@ -71,7 +71,7 @@ type Manager struct {
 	epoch    uint64                // the cluster's, at the last comparison
 
 	mu        sync.Mutex // guards the fields below
-	status    *ferryman.ReserveStatus
+	status    *model.ReserveStatus
 	interrupt context.CancelFunc // ends the running round of Tend
 }
 

@@ -12,7 +12,6 @@ import (
 	"strconv"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/conf"
@@ -21,6 +20,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/private"
 	"ferryman/dbhooks/postgres/internal/session"
+	"ferryman/model"
 )
 
 // TunedSettings are the settings that the reserve takes from the real server in order to keep up.
@@ -72,7 +72,7 @@ func (m *Manager) Command(ctx context.Context, u datadir.Upgrade, home string) (
 
 // Describe completes the status of the reserve. It reports no position, because the reserve's WAL
 // is not the cluster's.
-func (m *Manager) Describe(ctx context.Context, out *ferryman.Instance) error {
+func (m *Manager) Describe(ctx context.Context, out *model.Instance) error {
 	out.Initialised, out.Reserve = true, m.currentStatus()
 	p, err := m.data.Postmaster()
 	if err != nil || p == nil {
@@ -92,16 +92,16 @@ func (m *Manager) Describe(ctx context.Context, out *ferryman.Instance) error {
 		out.Reason = "the reserve is not responding: " + session.DescribeFailure(err)
 		return nil
 	}
-	out.Version, out.Role, out.Healthy = cmp.Or(release, m.programs.ServerVersion(ctx)), ferryman.RoleReplica, true
+	out.Version, out.Role, out.Healthy = cmp.Or(release, m.programs.ServerVersion(ctx)), model.RoleReplica, true
 	return nil
 }
 
 // currentStatus returns the result of the last comparison. A new agent knows only its losses.
-func (m *Manager) currentStatus() *ferryman.ReserveStatus {
+func (m *Manager) currentStatus() *model.ReserveStatus {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.status == nil {
-		m.status = &ferryman.ReserveStatus{Losses: fsutil.LoadRecord[record](m.dir, recordName).Losses}
+		m.status = &model.ReserveStatus{Losses: fsutil.LoadRecord[record](m.dir, recordName).Losses}
 	}
 	status := *m.status
 	if status.Problem == "" && !status.Checked.IsZero() && time.Since(status.Checked) > longestInterval+compareLimit {
@@ -110,7 +110,7 @@ func (m *Manager) currentStatus() *ferryman.ReserveStatus {
 	return &status
 }
 
-func (m *Manager) setStatus(status *ferryman.ReserveStatus) {
+func (m *Manager) setStatus(status *model.ReserveStatus) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.status = status

@@ -13,7 +13,6 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
@@ -22,6 +21,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/model"
 )
 
 // gatePrefix, followed by a process ID, names the FIFO in Config.Dir on which a gate waits.
@@ -162,7 +162,7 @@ func (c *Controller) StopGate(ctx context.Context) error {
 }
 
 // GateStatus completes out and returns true if the unit's process is a gate.
-func (c *Controller) GateStatus(ctx context.Context, p *postmaster.Process, data string, out *ferryman.Instance) bool {
+func (c *Controller) GateStatus(ctx context.Context, p *postmaster.Process, data string, out *model.Instance) bool {
 	if p != nil {
 		return false
 	}
@@ -180,7 +180,7 @@ func (c *Controller) GateStatus(ctx context.Context, p *postmaster.Process, data
 			out.Version = release
 		}
 	}
-	out.Version, out.Role = cmp.Or(out.Version, c.programs.ServerVersion(ctx)), ferryman.RoleReplica
+	out.Version, out.Role = cmp.Or(out.Version, c.programs.ServerVersion(ctx)), model.RoleReplica
 	out.Reason = "the server last ran as the primary and is waiting for the " +
 		"cluster to assign its role"
 	failed := c.condition.HasStartFailed()
@@ -196,7 +196,7 @@ func (c *Controller) GateStatus(ctx context.Context, p *postmaster.Process, data
 	out.Refuses = datadir.DescribeFullDisk(data)
 	if at, err := c.data.EndOfWAL(); err == nil {
 		out.History, out.Position = at.History(), uint64(at.LSN)
-		out.Detail = &ferryman.Detail{
+		out.Detail = &model.Detail{
 			System: at.System, Timeline: at.Timeline, Place: at.LSN.String(), Disk: datadir.DiskUsage(data),
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/datadir"
@@ -20,6 +19,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
 	"ferryman/internal/atomicfile"
+	"ferryman/model"
 )
 
 // defaultHBARules is appended to a new database's pg_hba.conf. It allows password logins from any
@@ -35,7 +35,7 @@ host    replication     all             all                     scram-sha-256
 func (c *Controller) createPlaceholder(ctx context.Context, st *datadir.State, data string) error {
 	if c.cfg.Password == "" {
 		return fmt.Errorf("%w: a new database needs a password for the agents and "+
-			"standbys; set database.password_file on every node", ferryman.ErrInvalid)
+			"standbys; set database.password_file on every node", model.ErrInvalid)
 	}
 	here, err := datadir.VolumesOf(data)
 	if err == nil {
@@ -131,25 +131,25 @@ func (c *Controller) initdb(ctx context.Context, to datadir.Volumes) error {
 }
 
 // Initialise turns the placeholder into the cluster's database.
-func (c *Controller) Initialise(ctx context.Context, st datadir.State, in session.Info) (ferryman.Result, error) {
+func (c *Controller) Initialise(ctx context.Context, st datadir.State, in session.Info) (model.Result, error) {
 	switch {
 	case st.Initialised && st.Epoch == 0:
 	case st.Blank != in.System:
-		return ferryman.Result{}, fmt.Errorf("%w: the data directory already contains a database, which was left unchanged",
-			ferryman.ErrConflict)
+		return model.Result{}, fmt.Errorf("%w: the data directory already contains a database, which was left unchanged",
+			model.ErrConflict)
 	default:
 		data, err := c.data.Path()
 		if err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 		if _, err := c.programs.Run(ctx, "initdb", "--sync-only", "--pgdata="+data); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 		next := st
 		next.Initialised, next.Blank, next.Stock = true, "", false
 		if err := c.data.ReplaceState(&st, next); err != nil {
-			return ferryman.Result{}, err
+			return model.Result{}, err
 		}
 	}
-	return ferryman.Result{History: in.Position().History(), Position: uint64(in.LSN)}, nil
+	return model.Result{History: in.Position().History(), Position: uint64(in.LSN)}, nil
 }

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
@@ -17,6 +16,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/serverconf"
+	"ferryman/model"
 )
 
 // isDeposed reports whether data are those of a primary that the cluster has fenced or replaced.
@@ -47,7 +47,7 @@ func (c *Controller) prepareManualStart(
 ) ([]conf.Setting, error) {
 	if there, err := control.HasData(data); err != nil || !there {
 		return nil, errors.Join(err, fmt.Errorf("%w: %s contains no database and the cluster is paused; "+
-			"restore a backup there, or run `ferryman resume`", ferryman.ErrConflict, data))
+			"restore a backup there, or run `ferryman resume`", model.ErrConflict, data))
 	}
 	wasPrimary := control.RanAsPrimary(data)
 	if err := errors.Join(c.allowManualStart(st, cluster, data), postmaster.CleanUpAfterCrash(ctx, data)); err != nil {

@@ -12,7 +12,6 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
@@ -23,6 +22,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 const (
@@ -45,10 +45,10 @@ func CheckPromotable(st datadir.State, in session.Info) error {
 }
 
 // Promote makes the unit's current process a primary. It needs no SQL session.
-func (c *Controller) Promote(ctx context.Context, args ferryman.Args) (ferryman.Result, error) {
+func (c *Controller) Promote(ctx context.Context, args model.Args) (model.Result, error) {
 	data, err := c.data.Path()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	g := c.FindGate(data)
 	p, err := postmaster.Find(data)
@@ -58,17 +58,17 @@ func (c *Controller) Promote(ctx context.Context, args ferryman.Args) (ferryman.
 		err = c.RefuseRestoredData(ctx, g)
 	}
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	// The marker is read after the process was found: a later fence stops that very process.
 	before, err := c.data.LoadState()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	targets, _ := c.data.RequestedTargets(data) // an unreadable file must not prevent a failover
 	st, err := c.recordPromotion(before, p, data, args)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	defer c.settings.AllowFetch()
 	var at wal.Position
@@ -90,10 +90,10 @@ func (c *Controller) Promote(ctx context.Context, args ferryman.Args) (ferryman.
 		err = errors.Join(err, fenced, postmaster.FastShutdown(ctx, data))
 	}
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	c.condition.SetDiverged("")
-	return ferryman.Result{History: at.History(), Position: uint64(at.LSN)}, nil
+	return model.Result{History: at.History(), Position: uint64(at.LSN)}, nil
 }
 
 // PrepareSwitchover saves the files that a promotion at epoch is likely to need, while the old
@@ -112,7 +112,7 @@ func (c *Controller) PrepareSwitchover(st datadir.State, data string, epoch uint
 
 // recordPromotion checks that the promotion is allowed, and saves and returns the new state.
 func (c *Controller) recordPromotion(
-	st datadir.State, p *postmaster.Process, data string, args ferryman.Args,
+	st datadir.State, p *postmaster.Process, data string, args model.Args,
 ) (datadir.State, error) {
 	next, err := st.WithSync(args.Sync)
 	if err == nil {

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
@@ -19,6 +18,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/model"
 )
 
 // archiveDirName is the directory in Config.Dir from which the server uses the backup repository.
@@ -50,7 +50,7 @@ func ParseBacklog(parameters map[string]string) (pgbackrest.Backlog, error) {
 	case "unlimited":
 		return pgbackrest.UnlimitedBacklog, nil
 	default:
-		var size ferryman.Bytes
+		var size model.Bytes
 		if err := size.UnmarshalText([]byte(text)); err != nil || size <= 0 {
 			return 0, fmt.Errorf(`parameter %s must be a size such as 50GiB, or "unlimited"`, backlogParameter)
 		}
@@ -64,7 +64,7 @@ func (m *Manager) archivePresets(data string, parameters map[string]string) (all
 	if conf.EnablesArchiving(parameters) {
 		mode := "on"
 		// A standby cluster archives in recovery, and a site switch must not need a restart.
-		if parameters[ferryman.ParameterArchive] == ferryman.ArchiveAlways {
+		if parameters[model.ParameterArchive] == model.ArchiveAlways {
 			mode = "always"
 		}
 		all = []conf.Setting{conf.Set("archive_mode", mode), conf.Set("archive_timeout", "60s")}

@@ -13,9 +13,9 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/model"
 )
 
 // authFiles are pg_hba.conf and the TLS files. A running server keeps their old contents if a
@@ -56,7 +56,7 @@ func (m *Manager) findAuthFiles(data string) (f authFiles) {
 		}
 		f.tls = append(f.tls, s)
 	}
-	if _, managed := parameters[ferryman.ParameterAccess]; !managed {
+	if _, managed := parameters[model.ParameterAccess]; !managed {
 		f.rules = absolute(all["hba_file"])
 		f.paths = appendConfigFiles(f.paths, f.rules, 0)
 	}

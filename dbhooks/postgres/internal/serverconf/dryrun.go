@@ -14,9 +14,9 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/model"
 )
 
 // TrialPrefix is the name prefix of the temporary directories for dry runs.
@@ -139,7 +139,7 @@ func (t *Trial) DescribeConflict(ctx context.Context, parameters map[string]stri
 	if syscall.Sysinfo(&host) != nil {
 		return ""
 	}
-	if has := ferryman.Bytes(host.Totalram) * ferryman.Bytes(host.Unit) >> 20; ferryman.Bytes(megabytes) > has {
+	if has := model.Bytes(host.Totalram) * model.Bytes(host.Unit) >> 20; model.Bytes(megabytes) > has {
 		return fmt.Sprintf("the server would need %d MiB of shared memory, but this host "+
 			"has %d MiB of RAM; lower shared_buffers or max_connections", megabytes, has)
 	}

@@ -5,11 +5,11 @@ import (
 	"path/filepath"
 	"strings"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/internal/handback"
+	"ferryman/model"
 )
 
 // standaloneArchiveName is the directory in Config.Dir with pgBackRest's files after a hand-back.
@@ -74,7 +74,7 @@ func (m *Manager) planStandaloneArchive(p *handback.Plan, data string, parameter
 		return a, nil
 	}
 	a.push, a.pushAfterWorkers = strings.Join(pushes, " && "), strings.Join(locked, " && ")
-	if parameters[ferryman.ParameterArchive] == ferryman.ArchiveAlways { // standbys run the command too
+	if parameters[model.ParameterArchive] == model.ArchiveAlways { // standbys run the command too
 		const onPrimary = "test -e standby.signal || ("
 		a.push, a.pushAfterWorkers = onPrimary+a.push+")", onPrimary+a.pushAfterWorkers+")"
 	}

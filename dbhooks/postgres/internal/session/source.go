@@ -6,11 +6,11 @@ import (
 	"slices"
 	"sync"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // Source is the instance to replicate from.
@@ -29,7 +29,7 @@ func (d *Dialer) OpenSource(ctx context.Context, from string) (*Source, error) {
 
 func (d *Dialer) openSource(ctx context.Context, from, query string) (*Source, error) {
 	if from == "" || from == d.cfg.Address {
-		return nil, fmt.Errorf("%w: cannot replicate from %q", ferryman.ErrInvalid, from)
+		return nil, fmt.Errorf("%w: cannot replicate from %q", model.ErrInvalid, from)
 	}
 	c, err := d.Dial(ctx, from)
 	if err != nil {
@@ -55,7 +55,7 @@ func (s *Source) CheckStandbyName(name string) error {
 	}
 	return fmt.Errorf("%w: synchronous_standby_names on %s is %s, which will not "+
 		"match this standby's new application_name %s; set database.durability",
-		ferryman.ErrInvalid, s.Addr, s.sync, name)
+		model.ErrInvalid, s.Addr, s.sync, name)
 }
 
 // HasWALFrom reports whether the source still has the WAL from the given LSN on.

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/backup"
 	"ferryman/dbhooks/postgres/internal/conf"
@@ -21,13 +20,14 @@ import (
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // clone copies the remote cluster's database, and preserves the local data. It prefers the
 // repository, which puts no load on the source.
 func (m *Manager) clone(
-	ctx context.Context, st datadir.State, data string, remote dbhooks.StandbySource, args ferryman.Args,
-) (result ferryman.Result, err error) {
+	ctx context.Context, st datadir.State, data string, remote dbhooks.StandbySource, args model.Args,
+) (result model.Result, err error) {
 	joined, err := st.JoinRemote(args.Epoch)
 	if err = cmp.Or(err, repair.CheckReplaceable(st, data, args)); err != nil {
 		return result, err
@@ -112,7 +112,7 @@ func checkSameSystem(own, remote string) error {
 		return nil
 	}
 	return fmt.Errorf("%w: the source cluster has a different database (system identifier %s instead of "+
-		"%s); to copy it, stop this server and move the contents of its data directory away", ferryman.ErrConflict, remote, own)
+		"%s); to copy it, stop this server and move the contents of its data directory away", model.ErrConflict, remote, own)
 }
 
 // restoreRemote restores the newest backup from which the archive leads to the source's timeline.

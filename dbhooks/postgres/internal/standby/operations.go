@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 
-	"ferryman"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/archiving"
 	"ferryman/dbhooks/postgres/internal/backup"
@@ -18,35 +17,36 @@ import (
 	"ferryman/dbhooks/postgres/internal/server"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/model"
 )
 
 // Do runs an operation that has Args.Standby.
-func (m *Manager) Do(ctx context.Context, op ferryman.Op, args ferryman.Args) (ferryman.Result, error) {
+func (m *Manager) Do(ctx context.Context, op model.Op, args model.Args) (model.Result, error) {
 	cluster, err := dbhooks.ReadClusterInfo(m.cfg.Dir)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	if cluster.Standby == nil {
-		return ferryman.Result{}, errors.New("the PostgreSQL engine has not received the desired " +
+		return model.Result{}, errors.New("the PostgreSQL engine has not received the desired " +
 			"state's standby block from the agent yet")
 	}
 	st, err := m.data.LoadState()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	data, err := m.data.Path()
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
 	switch op {
-	case ferryman.OpClone:
+	case model.OpClone:
 		return m.clone(ctx, st, data, *cluster.Standby, args)
-	case ferryman.OpFollow:
-		return ferryman.Result{}, m.follow(ctx, st, data, *cluster.Standby, args.Epoch)
-	case ferryman.OpPreflight:
+	case model.OpFollow:
+		return model.Result{}, m.follow(ctx, st, data, *cluster.Standby, args.Epoch)
+	case model.OpPreflight:
 		return m.preflight(ctx, st, data, *cluster.Standby, args)
 	}
-	return ferryman.Result{}, fmt.Errorf("in a standby cluster: %w", ferryman.ErrUnsupported)
+	return model.Result{}, fmt.Errorf("in a standby cluster: %w", model.ErrUnsupported)
 }
 
 // follow makes existing data follow the remote cluster. Tend then connects them to it.
@@ -105,7 +105,7 @@ func (m *Manager) checkAdoptedStandby(
 	ctx context.Context, p *postmaster.Process, data string, remote dbhooks.StandbySource,
 ) error {
 	if p == nil || p.IsPrimary() {
-		return fmt.Errorf("%w: only a running standby can join a standby cluster", ferryman.ErrConflict)
+		return fmt.Errorf("%w: only a running standby can join a standby cluster", model.ErrConflict)
 	}
 	own, err := m.data.EndOfWAL()
 	if err != nil {
@@ -120,13 +120,13 @@ func (m *Manager) checkAdoptedStandby(
 
 // preflight returns why the standby cluster must not be promoted on this node now.
 func (m *Manager) preflight(
-	ctx context.Context, st datadir.State, data string, remote dbhooks.StandbySource, args ferryman.Args,
-) (ferryman.Result, error) {
+	ctx context.Context, st datadir.State, data string, remote dbhooks.StandbySource, args model.Args,
+) (model.Result, error) {
 	own, in, err := m.queryPosition(ctx, data)
 	if err != nil {
-		return ferryman.Result{}, err
+		return model.Result{}, err
 	}
-	result := ferryman.Result{History: own.History(), Position: uint64(own.LSN)}
+	result := model.Result{History: own.History(), Position: uint64(own.LSN)}
 	block := func(format string, args ...any) {
 		result.Blockers = append(result.Blockers, fmt.Sprintf(format, args...))
 	}
@@ -198,11 +198,11 @@ func (m *Manager) queryPosition(ctx context.Context, data string) (wal.Lineage, 
 
 // Describe completes the status of a node of a standby cluster, which is healthy even
 // if it only reads the archive.
-func (m *Manager) Describe(st datadir.State, in session.Info, out *ferryman.Instance) {
+func (m *Manager) Describe(st datadir.State, in session.Info, out *model.Instance) {
 	diverged := m.condition.Divergence()
-	out.Role, out.Streaming, out.Following = ferryman.RoleReplica, in.IsStreaming(), st.RemoteAddress
+	out.Role, out.Streaming, out.Following = model.RoleReplica, in.IsStreaming(), st.RemoteAddress
 	if in.IsStreaming() {
-		out.Lag = ferryman.Bytes(max(in.Receiver.Latest, in.LSN) - in.Replayed)
+		out.Lag = model.Bytes(max(in.Receiver.Latest, in.LSN) - in.Replayed)
 	}
 	switch problem := m.remote.problem(); {
 	case diverged != "":
@@ -228,6 +228,6 @@ func (m *Manager) Describe(st datadir.State, in session.Info, out *ferryman.Inst
 	}
 	if in.IsReplaying() { // the final position is not known yet
 		out.History, out.Position = "", 0
-		out.Work = cmp.Or(out.Work, &ferryman.Work{What: "is replaying WAL", Done: ferryman.Bytes(in.Replayed)})
+		out.Work = cmp.Or(out.Work, &model.Work{What: "is replaying WAL", Done: model.Bytes(in.Replayed)})
 	}
 }

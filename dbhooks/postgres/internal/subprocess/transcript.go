@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"sync"
 
-	"ferryman"
+	"ferryman/model"
 )
 
 // Transcript keeps the end of a long-running program's output, and its progress.
@@ -13,7 +13,7 @@ type Transcript struct {
 	mu          sync.Mutex
 	text        []byte
 	HasProgress bool // the program has printed a --progress line
-	done, total ferryman.Bytes
+	done, total model.Bytes
 }
 
 // TranscriptLength is how many bytes a Transcript keeps.
@@ -28,7 +28,7 @@ func (t *Transcript) Write(p []byte) (int, error) {
 	for _, m := range progressLine.FindAllStringSubmatch(string(t.text), -1) {
 		done, _ := strconv.ParseUint(m[1], 10, 64)
 		total, _ := strconv.ParseUint(m[2], 10, 64)
-		t.HasProgress, t.done, t.total = true, ferryman.Bytes(done<<10), ferryman.Bytes(total<<10)
+		t.HasProgress, t.done, t.total = true, model.Bytes(done<<10), model.Bytes(total<<10)
 	}
 	t.text = progressLine.ReplaceAll(t.text, nil)
 	t.text = t.text[max(0, len(t.text)-TranscriptLength):]
@@ -36,7 +36,7 @@ func (t *Transcript) Write(p []byte) (int, error) {
 }
 
 // Progress returns the amounts in the last --progress line.
-func (t *Transcript) Progress() (done, total ferryman.Bytes) {
+func (t *Transcript) Progress() (done, total model.Bytes) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.done, t.total

@@ -1,0 +1,319 @@
+package model
+
+import (
+	"slices"
+	"time"
+)
+
+// Operations on backups. They require FormatControls. All but OpRestoreActivate run in a lane of
+// their own: their steps name the service in Args.Backup and leave Step.Service empty.
+const (
+	OpBackupPrepare   Op = "backup-prepare"   // create the repository and archive all log so far
+	OpBackupCreate    Op = "backup-create"    // take a backup
+	OpBackupVerify    Op = "backup-verify"    // restore the newest backup to a scratch directory
+	OpBackupExpire    Op = "backup-expire"    // remove the backups that retention no longer needs
+	OpRestoreCopy     Op = "restore-copy"     // restore a copy beside the node's data
+	OpRestoreActivate Op = "restore-activate" // preserve the node's data and replace them with the copy
+	OpRestoreDiscard  Op = "restore-discard"  // remove the copy
+)
+
+// InBackupLane reports whether the operation runs beside all other steps of its node.
+func (o Op) InBackupLane() bool {
+	switch o {
+	case OpBackupPrepare, OpBackupCreate, OpBackupVerify, OpBackupExpire, OpRestoreCopy, OpRestoreDiscard:
+		return true
+	}
+	return false
+}
+
+// The planner's rules for backups and restores.
+const (
+	RuleBackup  Rule = "backup"
+	RuleRestore Rule = "restore"
+)
+
+// The requests behind `ferryman backups` and `ferryman restore`. They require FormatControls.
+const (
+	RequestBackup        RequestKind = "backup"         // take a backup now
+	RequestFullBackup    RequestKind = "full-backup"    // take a full backup now
+	RequestVerifyBackup  RequestKind = "verify-backup"  // verify the newest backup now
+	RequestListBackups   RequestKind = "list-backups"   // archive all log so far and reread the catalog
+	RequestRestore       RequestKind = "restore"        // restore to Restore, on Node if it is set
+	RequestCancelRestore RequestKind = "cancel-restore" // withdraw a restore before its commit
+)
+
+// RequestReclaimBackups takes the backup repository back from cluster Owner. It requires
+// FormatOperations.
+const RequestReclaimBackups RequestKind = "reclaim-backups"
+
+// The transitions of a restore.
+const (
+	MoveBeginBootstrap TransitionKind = "begin-bootstrap" // restore the first database
+	MovePlaceRestore   TransitionKind = "place-restore"   // Node restores the copy of service Slot
+	MoveFenceRestore   TransitionKind = "fence-restore"   // the copy is ready; stop the primary's writes
+	MoveCommitRestore  TransitionKind = "commit-restore"  // the copy's node is the primary: the commit point
+	MoveBackRestore    TransitionKind = "back-restore"    // stop fencing, or give up the copy for Reason
+	MoveEndRestore     TransitionKind = "end-restore"     // the restore has failed for Reason
+)
+
+// BackupArgs are the arguments of a backup or restore step.
+type BackupArgs struct {
+	// Service is the name of the service whose engine runs the step.
+	Service string `json:"service"`
+	// Repository is the String of the repository for which the step was planned. The node takes the
+	// settings from the desired state, which it has verified.
+	Repository string `json:"repository"`
+	// Second reports that it is the second repository. It requires FormatOperations.
+	Second bool `json:"second,omitempty"`
+	// Full makes a backup a full one.
+	Full bool `json:"full,omitempty"`
+	// Cutoff and Keep are the arguments of Catalog.Expired. An empty Keep means the newest backup.
+	Cutoff time.Time `json:"cutoff,omitzero"`
+	Keep   string    `json:"keep,omitempty"`
+	// Restore is the Restore.ID to which the step belongs, and Target its target.
+	Restore uint64        `json:"restore,omitempty"`
+	Target  RestoreTarget `json:"target,omitzero"`
+	// Bootstrap reports that the restore creates the cluster's first database.
+	Bootstrap bool `json:"bootstrap,omitempty"`
+}
+
+// BackupResult is the result of a backup or restore step.
+type BackupResult struct {
+	// Catalog is the repository's content afterwards. It is moved to BackupState when the outcome
+	// is committed.
+	Catalog *Catalog `json:"catalog,omitempty"`
+	// Backup is the ID of the backup that was created, or that was to be verified or restored.
+	Backup string `json:"backup,omitempty"`
+	// Restored is what a verification or restore reached.
+	Restored *RestorePoint `json:"restored,omitempty"`
+	// Damaged reports that the step failed because the backup is unusable, and Invalid that it
+	// failed because of its arguments or, for a preparation, because the repository is another
+	// cluster's. A retry helps in neither case.
+	Damaged bool `json:"damaged,omitempty"`
+	Invalid bool `json:"invalid,omitempty"`
+	// Partial reports that the failed step has left incomplete data in the running database.
+	Partial bool `json:"partial,omitempty"`
+	// ReplacedBy is the ID of the standby cluster that took the repository from this cluster when
+	// it was promoted. It requires FormatOperations.
+	ReplacedBy string `json:"replacedBy,omitempty"`
+}
+
+// BackupProgress is the progress of a running backup or restore step.
+type BackupProgress struct {
+	Step uint64 `json:"step"`
+	Work Work   `json:"work"`
+}
+
+// BackupState is what the cluster remembers of one repository. It outlasts the step history, and
+// starts afresh when the repository changes. Its times are those of the leader.
+type BackupState struct {
+	// Repository is the String of the repository, and Since when the cluster began to use it.
+	Repository string    `json:"repository"`
+	Since      time.Time `json:"since"`
+	// Archiving reports that the database's Target has ParameterArchive.
+	Archiving bool `json:"archiving,omitempty"`
+	// Catalog is the newest part of the repository's content, as read at Listed.
+	Catalog Catalog   `json:"catalog,omitzero"`
+	Listed  time.Time `json:"listed,omitzero"`
+	// Prepare, Create, Verify and Expire record the attempts of the four recurring operations.
+	Prepare BackupAttempts `json:"prepare,omitzero"`
+	Create  BackupAttempts `json:"create,omitzero"`
+	Verify  BackupAttempts `json:"verify,omitzero"`
+	Expire  BackupAttempts `json:"expire,omitzero"`
+	// PreparedEpoch is the epoch in which the last successful OpBackupPrepare began.
+	PreparedEpoch uint64 `json:"preparedEpoch,omitempty"`
+	// Full is when the last successful full backup began.
+	Full time.Time `json:"full,omitzero"`
+	// FullFrom is not zero while a full backup is required. It is the lowest step ID that counts.
+	FullFrom uint64 `json:"fullFrom,omitempty"`
+	// Verified is the last successful verification.
+	Verified *Verification `json:"verified,omitempty"`
+	// Damaged are the IDs of the listed backups whose verification found them or their log damaged.
+	Damaged []string `json:"damaged,omitempty"`
+	// DamagedOn is the node that took the last of those backups, if that is known. It requires
+	// FormatOperations.
+	DamagedOn NodeID `json:"damagedOn,omitempty"`
+	// ReclaimFrom is the Owner of a RequestReclaimBackups that has yet to succeed.
+	ReclaimFrom string `json:"reclaimFrom,omitempty"`
+	// TakeOver is set from a standby cluster's promotion until it owns the repository. For the
+	// second repository it is set after a disaster recovery instead, and the owner must be down.
+	TakeOver bool `json:"takeOver,omitempty"`
+	// CheckOwnerFrom is when a TakeOver after a forced promotion begins to require that the owner
+	// is silent. It requires FormatOperations.
+	CheckOwnerFrom time.Time `json:"checkOwnerFrom,omitzero"`
+	// Leftovers are the nodes that may still have the copy of an abandoned restore or verification.
+	// Those of both repositories are in the first of State.BackupSets.
+	Leftovers []NodeID `json:"leftovers,omitempty"`
+}
+
+// Suspect reports whether a restore from the backup at index i of the catalog may fail, because it
+// shares a full backup with a damaged one.
+func (b *BackupState) Suspect(i int) bool {
+	all := b.Catalog.Backups
+	for i > 0 && all[i].Incremental {
+		i--
+	}
+	for first := i; i >= 0 && i < len(all) && (i == first || all[i].Incremental); i++ {
+		if slices.Contains(b.Damaged, all[i].ID) {
+			return true
+		}
+	}
+	return false
+}
+
+// SoundBackups returns the backups of the catalog that are not Suspect.
+func (b *BackupState) SoundBackups() (sound []Backup) {
+	for i, backup := range b.Catalog.Backups {
+		if !b.Suspect(i) {
+			sound = append(sound, backup)
+		}
+	}
+	return sound
+}
+
+// HasOwned reports whether the cluster has owned the repository since it began to use it, or was
+// last promoted.
+func (b *BackupState) HasOwned() bool { return b.Prepare.Step > 0 && !b.Prepare.Began.Before(b.Since) }
+
+// Attempts returns the record of a recurring operation, or nil for any other.
+func (b *BackupState) Attempts(op Op) *BackupAttempts {
+	switch op {
+	case OpBackupPrepare:
+		return &b.Prepare
+	case OpBackupCreate:
+		return &b.Create
+	case OpBackupVerify:
+		return &b.Verify
+	case OpBackupExpire:
+		return &b.Expire
+	}
+	return nil
+}
+
+// BackupAttempts records the attempts of one recurring operation.
+type BackupAttempts struct {
+	// Step is the ID of the last successful step, and Began when that step was committed.
+	Step  uint64    `json:"step,omitempty"`
+	Began time.Time `json:"began,omitzero"`
+	// Requested is the lowest step ID that satisfies the latest request, or zero.
+	Requested uint64 `json:"requested,omitempty"`
+	// Failures counts the failures since the last success or request. The last one ended at Failed,
+	// on Node, with Error.
+	Failures int       `json:"failures,omitempty"`
+	Failed   time.Time `json:"failed,omitzero"`
+	Node     NodeID    `json:"node,omitempty"`
+	Error    string    `json:"error,omitempty"`
+}
+
+// Verification is a successful test restore.
+type Verification struct {
+	RestorePoint
+	// Node is the name of the node on which it ran.
+	Node string    `json:"node"`
+	At   time.Time `json:"at"`
+	Took Duration  `json:"took"`
+}
+
+// RestorePhase is how far a restore has come.
+type RestorePhase string
+
+// The phases of a restore, in order. It can be cancelled before RestoreActivating.
+const (
+	RestorePreparing  RestorePhase = "preparing"  // the log is being archived and a node chosen
+	RestoreCopying    RestorePhase = "copying"    // the node restores beside its data
+	RestoreReady      RestorePhase = "ready"      // the copy has reached the target
+	RestoreFencing    RestorePhase = "fencing"    // the primary's writes are being stopped
+	RestoreActivating RestorePhase = "activating" // committed; the copy replaces the node's data
+	RestoreStarting   RestorePhase = "starting"   // the restored database is being started and promoted
+	RestoreComplete   RestorePhase = "complete"
+	RestoreFailed     RestorePhase = "failed" // also if it was cancelled
+)
+
+// Restore is a restore of the whole cluster from its repository.
+type Restore struct {
+	// ID is unique in the cluster.
+	ID     uint64        `json:"id"`
+	Target RestoreTarget `json:"target,omitzero"`
+	By     string        `json:"by"`
+	Began  time.Time     `json:"began"`
+	// Second reports that it reads the second repository. It requires FormatOperations.
+	Second bool `json:"second,omitempty"`
+	// Bootstrap reports that it creates the cluster's first database.
+	Bootstrap bool         `json:"bootstrap,omitempty"`
+	Phase     RestorePhase `json:"phase"`
+	// Since is when the phase began, and FirstStep the lowest step ID that can belong to it.
+	Since     time.Time `json:"since"`
+	FirstStep uint64    `json:"firstStep"`
+	// Node restores the copy of service Slot. Pinned is the node that the operator chose, if any.
+	Node   NodeID `json:"node,omitempty"`
+	Slot   string `json:"slot,omitempty"`
+	Pinned NodeID `json:"pinned,omitempty"`
+	// Failures counts the failed attempts to make the copy. The last one was on Failed.
+	Failures int    `json:"failures,omitempty"`
+	Failed   NodeID `json:"failed,omitempty"`
+	// Restored is what the copy contains, once it is ready.
+	Restored *RestorePoint `json:"restored,omitempty"`
+	// Reason is why the restore, or its last attempt to make the copy, failed.
+	Reason string `json:"reason,omitempty"`
+}
+
+// Open reports whether r is in progress. r may be nil.
+func (r *Restore) Open() bool {
+	return r != nil && r.Phase != RestoreComplete && r.Phase != RestoreFailed
+}
+
+// In reports whether r is in the given phase. r may be nil.
+func (r *Restore) In(phase RestorePhase) bool { return r != nil && r.Phase == phase }
+
+// Committed reports whether r is in progress and can no longer be cancelled. r may be nil.
+func (r *Restore) Committed() bool { return r.In(RestoreActivating) || r.In(RestoreStarting) }
+
+// BlocksWrites reports whether r is replacing the primary. r may be nil.
+func (r *Restore) BlocksWrites() bool { return r.In(RestoreFencing) || r.Committed() }
+
+// AwaitsBootstrap reports whether a new cluster with roles has yet to restore the backup that
+// backups.bootstrap names. Its servers must run first, so it is Initialised already.
+func (s State) AwaitsBootstrap() bool {
+	return s.Blank && s.Accepted != nil && s.Accepted.Document.Backups != nil &&
+		s.Accepted.Document.Backups.Bootstrap != nil
+}
+
+// PartlyRestoredText explains State.PartlyRestored to an operator.
+const PartlyRestoredText = "an interrupted restore may have left incomplete tables, so backups are suspended " +
+	"and health checks fail; end any single user mode, drop the tables and restore again, or keep them " +
+	"with `ferryman restore --cancel`"
+
+// AwaitsReclone reports whether a committed restore has made a node's data obsolete. Stopping its
+// database then costs no availability.
+func (s State) AwaitsReclone(id NodeID) bool {
+	return s.Restore.Committed() && id != s.Restore.Node && s.IsSuperseded(id)
+}
+
+// FencedForRestore reports whether the primary is proven to accept no writes, by the restore's own
+// fence or by a failover.
+func (s State) FencedForRestore() bool {
+	return s.FencedByFailover() || s.Restore.In(RestoreFencing) && s.fencedSince(s.Restore.FirstStep)
+}
+
+// BackupToKeep is BackupSet.ToKeep for the first repository.
+func (s State) BackupToKeep() (id string, ok bool) { return s.BackupSet(false).ToKeep() }
+
+// BackupNode returns the node that took a backup, or "" if the step history no longer shows that.
+func (s State) BackupNode(second bool, id string) NodeID {
+	for _, st := range s.Ledger {
+		if st.Op == OpBackupCreate && st.OnSecond() == second && st.Outcome.Done() &&
+			st.Outcome.Result.Backup != nil && st.Outcome.Result.Backup.Backup == id {
+			return st.Node
+		}
+	}
+	return ""
+}
+
+// isBackup reports whether r concerns backups.
+func (r Request) isBackup() bool {
+	switch r.Kind {
+	case RequestBackup, RequestFullBackup, RequestVerifyBackup, RequestListBackups, RequestRestore, RequestCancelRestore:
+		return true
+	}
+	return r.Restore != RestoreTarget{}
+}

@@ -1,0 +1,80 @@
+package model
+
+import (
+	"slices"
+	"time"
+)
+
+// Event is an entry in the cluster's event log, which `ferryman events` prints. Programs should
+// use Code and the other fields: the wording of Text may change in any release.
+type Event struct {
+	Seq  uint64    `json:"seq"`
+	Time time.Time `json:"time"`
+	// Kind is the event's category, such as "failover".
+	Kind string `json:"kind"`
+	// Code identifies what happened. It is empty in events stored by older agents.
+	Code EventCode `json:"code,omitempty"`
+	// Node is the node concerned, if any, and NodeName its name at the time.
+	Node     NodeID `json:"node,omitempty"`
+	NodeName string `json:"nodeName,omitempty"`
+	// Step is the ID of the step that caused the event, if any.
+	Step uint64 `json:"step,omitempty"`
+	// Epoch is the primary's epoch at the time.
+	Epoch uint64 `json:"epoch,omitempty"`
+	// Loss accompanies EventDataLoss from FormatControls on.
+	Loss Loss   `json:"loss,omitzero"`
+	Text string `json:"text"`
+	// Bad marks an event that needs an operator's attention.
+	Bad bool `json:"bad,omitempty"`
+	// Count is the number of similar events, from First to Time, that this one stands for. It is
+	// zero for a single event.
+	Count int       `json:"count,omitempty"`
+	First time.Time `json:"first,omitzero"`
+}
+
+// Loss identifies writes that a node had and that the primary may lack.
+type Loss struct {
+	// Node had the writes.
+	Node NodeID `json:"node"`
+	// Held is the position that Node had reached. Its Position is zero if the whole history is in
+	// doubt.
+	Held Place `json:"held"`
+	// Kept is the position from which the primary continued, if it is known.
+	Kept Place `json:"kept,omitzero"`
+}
+
+// ReportsDataLoss reports whether the event says that writes are, or may be, lost. The text of such
+// an event contains the word MISSING.
+func (e Event) ReportsDataLoss() bool {
+	if e.Code == "" {
+		return legacyDataLoss(e)
+	}
+	return e.Code == EventDataLoss || e.Code == EventPrimaryChosenWithLoss
+}
+
+// LossReported reports whether the event log already has an EventDataLoss for l.
+func (s State) LossReported(l Loss) bool {
+	return slices.ContainsFunc(s.Events, func(e Event) bool {
+		if e.Loss == (Loss{}) {
+			return legacyDescribesLoss(e, s.NodeName(l.Node), l)
+		}
+		return e.Loss == l
+	})
+}
+
+// NodeName returns the name of a current or former member, or its ID if the name is not known.
+func (s State) NodeName(id NodeID) string {
+	if m, ok := s.Members[id]; ok {
+		return m.Name
+	}
+	for _, e := range slices.Backward(s.Events) {
+		switch {
+		case e.Node != id || id == "":
+		case e.NodeName != "":
+			return e.NodeName
+		case e.Code == "" && e.Kind == "member":
+			return legacyMemberName(e)
+		}
+	}
+	return string(id)
+}

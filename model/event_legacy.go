@@ -1,0 +1,41 @@
+package model
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// This is the only code that reads an event's text. It serves events that lack structured fields:
+// those stored by older agents, and losses reported before the state reached FormatControls.
+
+func legacyDataLoss(e Event) bool { return strings.Contains(e.Text, "MISSING") }
+
+// legacyMemberName returns the name with which older agents began a "member" event.
+func legacyMemberName(e Event) string {
+	name, _, _ := strings.Cut(e.Text, " ")
+	return name
+}
+
+// legacyDescribesLoss reports whether e is a data-loss event that names the node and the places of
+// l, either as Place prints them or as older agents did.
+func legacyDescribesLoss(e Event, node string, l Loss) bool {
+	if e.Kind != "data" || !e.ReportsDataLoss() {
+		return false
+	}
+	words := func(text string) string {
+		return " " + strings.Join(strings.FieldsFunc(text, func(r rune) bool {
+			return strings.ContainsRune(" ,;:()'", r)
+		}), " ") + " "
+	}
+	has := func(phrases ...string) bool {
+		return slices.ContainsFunc(phrases, func(p string) bool { return strings.Contains(words(e.Text), words(p)) })
+	}
+	mentions := func(p Place) bool {
+		if p.Position == 0 {
+			return p.History == "" || has(HistoryText(p.History), "history "+p.History)
+		}
+		return has(p.String(), fmt.Sprintf("%d of history %s", p.Position, p.History))
+	}
+	return has(node) && mentions(l.Held) && mentions(l.Kept)
+}

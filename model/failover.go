@@ -1,0 +1,309 @@
+package model
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// Failover is the replacement of a failed primary. It can be cancelled until the old primary is
+// fenced.
+type Failover struct {
+	From NodeID `json:"from"`
+	Slot string `json:"slot"`
+	// Why describes how the old primary failed.
+	Why   string    `json:"why"`
+	Began time.Time `json:"began"`
+	// FirstStep is the lowest step ID that can belong to the failover.
+	FirstStep uint64 `json:"firstStep"`
+	// By is the operator who requested it; empty for an automatic failover.
+	By string `json:"by,omitempty"`
+	// To is the node that the operator named; if it is empty, the planner chooses.
+	To NodeID `json:"to,omitempty"`
+	// Dead reports that the operator confirmed that the old primary is down.
+	Dead bool `json:"dead,omitempty"`
+	// Proof describes how the old primary is known to accept no writes; empty until it is. Survey
+	// is the ID of the first step after that, from which position reports count.
+	Proof  string `json:"fenced,omitempty"`
+	Survey uint64 `json:"survey,omitempty"`
+	// Fenced is a read-only copy of Proof.
+	//
+	// Deprecated: Use Proof.
+	Fenced string `json:"-"`
+}
+
+// Held is the position that an instance reported after the old primary was fenced.
+type Held struct {
+	Node NodeID
+	Result
+	// Rank orders histories: 3 is one that the old primary started but could not report before it
+	// failed, 2 is its recorded history, 1 is the previous one, and 0 is any other.
+	Rank int
+}
+
+// Survey returns the positions reported in the current failover, most advanced first. Positions are
+// comparable only within one history.
+func (s State) Survey() []Held {
+	f := s.Failover
+	if f == nil || f.Proof == "" {
+		return nil
+	}
+	var all []Held
+	for _, st := range s.Ledger {
+		if st.ID < f.Survey || st.Op != OpPreflight || !st.Args.Alone || !st.Outcome.Done() {
+			continue
+		}
+		h := Held{Node: st.Node, Result: st.Outcome.Result}
+		if s.IsSuperseded(st.Node) {
+			// It may have resynchronized by itself and confirmed writes, so it proves nothing.
+			if h.History != "" && h.History == s.Primary.History {
+				continue
+			}
+			h.Result = Result{Blockers: []string{"this node will be re-cloned, because `ferryman resume " +
+				"--authoritative` chose another node's data"}}
+		}
+		switch {
+		case h.History == "":
+		case h.History == s.Primary.History:
+			h.Rank = 2
+		case h.History == s.Primary.Before:
+			h.Rank = 1
+		}
+		all = append(slices.DeleteFunc(all, func(o Held) bool { return o.Node == h.Node }), h)
+	}
+	begun := s.unrecordedHistory(all)
+	for i := range all {
+		if begun != "" && all[i].History == begun {
+			all[i].Rank = 3
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Held) int {
+		return cmp.Or(cmp.Compare(b.Rank, a.Rank), cmp.Compare(b.Position, a.Position), cmp.Compare(a.Node, b.Node))
+	})
+	return all
+}
+
+// unrecordedHistory returns the history that the old primary reports and that it started without
+// recording it before it failed, or "". Before FormatKeys it counts as any other.
+func (s State) unrecordedHistory(survey []Held) string {
+	for _, h := range survey {
+		if h.Node == s.Failover.From && h.Rank == 0 && s.Order(h.History) == 0 && s.promoting() && s.Format >= FormatKeys {
+			return h.History
+		}
+	}
+	return ""
+}
+
+// Order returns the rank of a recorded history; the primary's is the highest. It returns zero for
+// an unknown or empty history.
+func (s State) Order(history string) int {
+	if history == "" {
+		return 0
+	}
+	switch i := slices.Index(s.Histories, history); {
+	case i >= 0:
+		return 1 + i
+	case history == s.Primary.Before:
+		return 1 + len(s.Histories)
+	case history == s.Primary.History:
+		return 2 + len(s.Histories)
+	}
+	return 0
+}
+
+// Preceding returns the history recorded before the given one, or "" if none is known.
+func (s State) Preceding(history string) string {
+	all := append(slices.Clone(s.Histories), s.Primary.Before, s.Primary.History)
+	if i := slices.Index(all, history); i > 0 && history != "" {
+		return all[i-1]
+	}
+	return ""
+}
+
+// After maxFailovers automatic failovers within failoverWindow, the next one needs an operator.
+const (
+	maxFailovers   = 3
+	failoverWindow = 10 * time.Minute
+)
+
+// FailoverSuspension describes why there can be no automatic failover at the given time because of
+// earlier ones, or returns "".
+func (s State) FailoverSuspension(now time.Time) string {
+	recent := slices.DeleteFunc(slices.Clone(s.Failovers), func(at time.Time) bool {
+		return now.Sub(at) >= failoverWindow
+	})
+	if len(recent) < maxFailovers {
+		return ""
+	}
+	until := recent[len(recent)-maxFailovers].Add(failoverWindow)
+	return fmt.Sprintf("automatic failover is suspended after %d failovers within %s, until %s",
+		len(recent), failoverWindow, until.UTC().Format("15:04:05 MST"))
+}
+
+// Holders returns the members that an acknowledged write may depend on: all that have services,
+// except the primary, those that are committed to be outside the synchronous set, and those whose
+// data a major upgrade has not brought to the cluster's version.
+func (s State) Holders() (ids []NodeID) {
+	for id, m := range s.Members {
+		excluded := s.Primary.SyncReplicas > 0 && slices.Contains(s.Asynchronous, id) ||
+			s.Major.Holds(id) && s.IsSuperseded(id)
+		if id != s.Primary.Node && !m.Witness && !m.Lost && len(m.Services) > 0 && !excluded {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// Required returns how many of the Holders must report their position so that at least one has
+// every acknowledged write. It is zero with asynchronous replication.
+func (s State) Required() int {
+	n := s.Primary.SyncReplicas
+	if n == 0 {
+		return 0
+	}
+	return max(1, len(s.Holders())-n+1)
+}
+
+// CannotReplace returns why a member cannot replace the failed primary, or "" if it can. An
+// automatic failover requires all writes that the replication mode guarantees; an operator may
+// accept less.
+func (s State) CannotReplace(id NodeID) string {
+	f, name := s.Failover, s.Members[id].Name
+	if f == nil {
+		return "no failover is in progress"
+	}
+	if f.Proof == "" {
+		return s.Members[f.From].Name + " is not fenced, and its lease may not have expired"
+	}
+	survey := s.Survey()
+	i := slices.IndexFunc(survey, func(h Held) bool { return h.Node == id })
+	switch {
+	case i < 0:
+		return name + " has not reported its replication position since " + s.Members[f.From].Name + " was fenced"
+	case len(survey[i].Blockers) > 0:
+		return name + ": " + survey[i].Blockers[0]
+	case s.barred(id):
+		return name + " may not be promoted (its nodeSettings have neverPromote or applyDelay)"
+	case f.By != "":
+		return ""
+	}
+	return s.mayLackWrites(survey, i)
+}
+
+// barred reports whether a member's settings exclude it from the current failover. The old primary
+// may keep its role, and an operator may name any member.
+func (s State) barred(id NodeID) bool {
+	f := s.Failover
+	return s.Format >= FormatControls && !s.Settings(id).Promotable() && id != f.From && id != f.To
+}
+
+// promoting reports whether the primary's latest promotion has no successful outcome, so that it
+// may have started an unrecorded history and accepted writes in it.
+func (s State) promoting() bool {
+	unknown := false
+	for _, st := range s.Ledger {
+		// A failover may have given the same node a newer epoch since.
+		if st.Op == OpPromote && (st.Args.Epoch == s.Primary.Epoch || s.Format >= FormatOperations) {
+			unknown = !st.Outcome.Done() && st.Node == s.Primary.Node
+		}
+	}
+	return unknown
+}
+
+// stranded reports whether h is the position of an old primary that cannot be started. Its unsent
+// writes are then treated as if its host were lost, provided that enough replicas have reported to
+// cover all acknowledged writes. It is always false before FormatKeys.
+func (s State) stranded(h Held, survey []Held) bool {
+	holders, sound := s.Holders(), 0
+	for _, o := range survey {
+		if slices.Contains(holders, o.Node) && o.Rank > 0 && len(o.Blockers) == 0 {
+			sound++
+		}
+	}
+	if h.Node != s.Failover.From || s.Format < FormatKeys || sound < s.Required() {
+		return false
+	}
+	// A primary that was chosen and never became writable is still on the previous history. If
+	// that history's synchronous count did not carry over, only all holders together are safe.
+	neverWrote := s.Format >= FormatControls && h.Rank == 1 && s.Primary.History == "" &&
+		(s.Required() > 0 || sound == len(holders))
+	if h.Rank != 2 && !neverWrote {
+		return false
+	}
+	// Count since the last promotion. A successful start may still have exited during recovery.
+	starts, promotions, failed := 0, 0, false
+	for _, st := range s.Ledger {
+		switch {
+		case st.Node != h.Node || st.Service != s.Failover.Slot || st.Open():
+		case st.Op == OpStart:
+			starts, failed = starts+1, !st.Outcome.Done()
+		case st.Op == OpPromote && st.Outcome.Done():
+			starts, promotions, failed = 0, 0, false
+		case st.Op == OpPromote && st.Outcome.Status != StatusCancelled && s.Format >= FormatControls:
+			promotions++
+		}
+	}
+	return failed || starts >= 2 || promotions >= 2
+}
+
+// mayLackWrites returns why survey[i] may lack an acknowledged write, or "".
+func (s State) mayLackWrites(survey []Held, i int) string {
+	best, sync := survey[i], s.Primary.SyncReplicas > 0
+	name := func(h Held) string { return s.Members[h.Node].Name }
+	holders, passedOver := s.Holders(), 0
+	for _, h := range survey[:i] {
+		if s.stranded(h, survey) {
+			continue
+		}
+		switch ahead := h.Rank != best.Rank || h.Position != best.Position; {
+		case ahead && s.barred(h.Node):
+			// Treat the node as if it had not responded: the others must form the quorum.
+			if slices.Contains(holders, h.Node) {
+				passedOver++
+			}
+		case ahead && (sync || len(h.Blockers) == 0):
+			return name(h) + " is ahead of " + name(best)
+		}
+	}
+	answers, alike := 0, 0
+	for _, h := range survey {
+		if slices.Contains(holders, h.Node) {
+			answers++
+			if h.History == "" || h.History == best.History && h.Position <= best.Position {
+				alike++
+			}
+		}
+	}
+	switch {
+	case best.Node == s.Failover.From && alike == len(holders) && s.Format >= FormatOperations:
+		return "" // whatever the old primary has lost, no other copy has it
+	case best.Rank == 0:
+		return fmt.Sprintf("%s has data from %s, but the primary was writing on %s",
+			name(best), HistoryText(best.History), HistoryText(s.Primary.History))
+	case best.Rank == 1 && s.Primary.History != "":
+		return fmt.Sprintf("%s has not replicated anything from the primary's %s",
+			name(best), HistoryText(s.Primary.History))
+	}
+	if best.Rank == 1 || best.Rank == 2 && s.promoting() { // the primary may have started an unknown history
+		for _, h := range survey {
+			if h.Rank == 0 && h.History != "" && !slices.Contains(s.Histories, h.History) {
+				return fmt.Sprintf("%s has data from %s, which may contain the primary's latest writes",
+					name(h), HistoryText(h.History))
+			}
+		}
+	}
+	if best.Node == s.Failover.From && passedOver == 0 {
+		return "" // the old primary has all its own writes
+	}
+	if need := s.Required(); answers < need {
+		return fmt.Sprintf("only %d of %d synchronous replicas have reported their position; "+
+			"%d are required to rule out data loss", answers, len(holders), need)
+	}
+	if answers-passedOver < s.Required() {
+		return "a synchronous replica that may not be promoted (its nodeSettings have neverPromote or " +
+			"applyDelay) is ahead of " + name(best)
+	}
+	return ""
+}

@@ -1,0 +1,348 @@
+package model
+
+import (
+	"fmt"
+	"time"
+)
+
+// Traits describe an engine's capabilities. The planner uses them instead of the engine's name.
+type Traits struct {
+	// Primaries is how many instances accept writes: 1 for a single primary,
+	// 0 when all do or when the engine decides by itself.
+	Primaries int `json:"primaries"`
+	// Tiers are the kinds of service, in the order in which a rollout updates them.
+	Tiers []string `json:"tiers,omitempty"`
+	// Roles describe the tiers of an engine whose services Ferryman places in a Topology. They are
+	// empty for an engine that runs every service that a host declares.
+	Roles []RoleTraits `json:"roles,omitempty"`
+	// MaxDownPerGroup is how many services of one Instance.Group may be down at
+	// once; zero means that only the rollout's budget counts.
+	MaxDownPerGroup int `json:"maxDownPerGroup,omitempty"`
+	// FenceStops reports that fencing stops the process, which restarts read-only. Otherwise a
+	// fenced instance keeps running and serving its replicas.
+	FenceStops bool `json:"fenceStops,omitempty"`
+	// TellsDown reports that a stopped instance's position can be read from its disk: its status
+	// has History and Position, and it answers a preflight with Args.Alone.
+	TellsDown bool `json:"tellsDown,omitempty"`
+	// StopSignal requests a fast, clean shutdown, such as SIGINT; empty means SIGTERM.
+	StopSignal string `json:"stopSignal,omitempty"`
+	// MajorUpgrades reports that a higher major version needs, and can get, a MajorUpgrade.
+	MajorUpgrades bool `json:"majorUpgrades,omitempty"`
+	// Ops are the operations that the engine supports.
+	Ops []Op `json:"ops"`
+}
+
+// Can reports whether the engine supports op.
+func (t Traits) Can(op Op) bool {
+	for _, o := range t.Ops {
+		if o == op {
+			return true
+		}
+	}
+	return false
+}
+
+// Role is an instance's replication role.
+type Role string
+
+// The roles of a database with a primary.
+const (
+	RolePrimary Role = "primary"
+	RoleReplica Role = "replica"
+)
+
+// Instance is what an engine observes of one service.
+type Instance struct {
+	Running bool `json:"running"`
+	// PID is the server's process ID on this host, or zero if it is unknown.
+	PID int `json:"pid,omitempty"`
+	// Initialised reports that the data directory contains a database.
+	Initialised bool   `json:"initialised"`
+	Role        Role   `json:"role,omitempty"`
+	Writable    bool   `json:"writable,omitempty"`
+	Fenced      bool   `json:"fenced,omitempty"`
+	Version     string `json:"version,omitempty"`
+	// Epoch is the latest epoch in which the instance was promoted, fenced or made a replica.
+	Epoch uint64 `json:"epoch,omitempty"`
+	// History identifies the timeline or replication ID, and Position is the LSN or offset in it.
+	// See Place.
+	History  string `json:"history,omitempty"`
+	Position uint64 `json:"position,omitempty"`
+	// Unproven is how far the data of a restarted instance probably extend beyond Position, which
+	// is then only the last position that the engine can prove.
+	Unproven Bytes `json:"unproven,omitempty"`
+	// Before is the last position in the previous history, or nil if the agent has seen no other.
+	Before *Place `json:"before,omitempty"`
+	// Earlier are the last few values that Before had, newest first.
+	Earlier []Place `json:"earlier,omitempty"`
+	// Fork is the position at which History branched off its parent, or 0 if it is unknown. Agents
+	// look it up only when a pause ends.
+	Fork uint64 `json:"fork,omitempty"`
+	// Following is the address of the primary that it is configured to replicate from.
+	Following string `json:"following,omitempty"`
+	// Streaming reports that it is connected to that primary and has caught up.
+	Streaming bool `json:"streaming,omitempty"`
+	// Diverged reports that its data are not a prefix of the primary's history.
+	Diverged bool `json:"diverged,omitempty"`
+	// Lag is the replication lag as the replica itself measures it.
+	Lag Bytes `json:"lag,omitempty"`
+	// Replicas are the addresses of replicas seen streaming from here.
+	Replicas []string `json:"replicas,omitempty"`
+	// SyncReplicas is how many replicas must have a write before this instance acknowledges it as
+	// the primary; zero means asynchronous replication.
+	SyncReplicas int `json:"syncReplicas,omitempty"`
+	// SyncOf lists the addresses of the replicas that may confirm a write, if they are known.
+	SyncOf []string `json:"syncOf,omitempty"`
+	// Group names the set of instances that have the same data, for engines with several such sets
+	// (NDB's node groups). The last running instance of a group is never stopped, so an instance
+	// without peers has no group.
+	Group string `json:"group,omitempty"`
+	// Membership is nil for an engine without Traits.Roles.
+	Membership *Membership `json:"membership,omitempty"`
+	Healthy    bool        `json:"healthy"`
+	// Reason says why it is not healthy.
+	Reason string `json:"reason,omitempty"`
+	// Unobservable is why the agent cannot query a server that is provably alive, for example
+	// because the server refused its login. Running is true, and the other fields hold what the
+	// engine knows without a session. Such a server is left serving.
+	Unobservable string `json:"unobservable,omitempty"`
+	// Warnings are conditions that an operator should fix, each with its remedy. They do not make
+	// the instance unhealthy.
+	Warnings []string `json:"warnings,omitempty"`
+	// Upkeep lists the destructive maintenance tasks that the instance needs.
+	Upkeep []Upkeep `json:"upkeep,omitempty"`
+	// LastError is the last fatal line in the log of a server that is down or cannot replicate.
+	LastError string `json:"lastError,omitempty"`
+	// Blockers say why it must not be stopped now.
+	Blockers []string `json:"blockers,omitempty"`
+	// CannotClone is why a running service would refuse OpClone once it has been stopped for that.
+	CannotClone string `json:"cannotClone,omitempty"`
+	Drained     bool   `json:"drained,omitempty"`
+	// Work is a long-running task, such as loading the data. The planner waits for it while it
+	// makes progress. History may be empty in the meantime.
+	Work *Work `json:"work,omitempty"`
+	// ReadOnly is why a setting makes a Writable instance reject ordinary writes, for example
+	// default_transaction_read_only or Redis's maxmemory. It causes no repair or failover.
+	ReadOnly string `json:"readOnly,omitempty"`
+	// Refuses is why the instance rejects writes, or would after a promotion, such as a full disk.
+	// Writable reflects only its role.
+	Refuses string `json:"refuses,omitempty"`
+	// MayAccept reports that Refuses is a prediction: writes succeed until they need more space.
+	MayAccept bool `json:"mayAccept,omitempty"`
+	// CommitsStalled reports that commits have made no progress for several seconds, although the
+	// instance accepts them. It causes no repair or failover.
+	CommitsStalled bool `json:"commitsStalled,omitempty"`
+	// Unsaved is why recently acknowledged writes might not survive a power failure although they
+	// should. OpConfigure fixes that, unless Work shows that a fix is under way.
+	Unsaved string `json:"unsaved,omitempty"`
+	// RecoveryTarget is the point to which an operator is recovering the data by hand, if any.
+	RecoveryTarget string `json:"recoveryTarget,omitempty"`
+	// Unapplied reports that a replica whose replay is paused or delayed has received changes that
+	// queries do not show, and that a promotion would apply.
+	Unapplied bool `json:"unapplied,omitempty"`
+	// Differs lists what would behave differently after a switchover to or from this instance.
+	Differs []string `json:"differs,omitempty"`
+	// Unreplicated lists what only this primary has, so that a switchover would lose it and a clean
+	// restart would not. Each entry is a noun phrase: "logical replication slot cdc".
+	Unreplicated []string `json:"unreplicated,omitempty"`
+	// Archive is reported by a primary that archives its log to the backup repository.
+	Archive *ArchiveStatus `json:"archive,omitempty"`
+	// SecondArchive is the same for the second repository. The nodes of a standby cluster report it
+	// too.
+	SecondArchive *ArchiveStatus `json:"secondArchive,omitempty"`
+	// Reserve is set for the reserve of a major upgrade, which admits no clients.
+	Reserve *ReserveStatus `json:"reserve,omitempty"`
+	// SetAside lists the preserved data directories.
+	SetAside []Aside `json:"setAside,omitempty"`
+	// Adoption describes an existing database that the cluster has not adopted; nil for all others.
+	Adoption *Adoption `json:"adoption,omitempty"`
+	// Detail is additional information for operators; nil if the engine reports none.
+	Detail *Detail `json:"detail,omitempty"`
+}
+
+// Adoption describes the consequences of adopting an existing database.
+type Adoption struct {
+	// Wrong lists the problems that prevent adoption, such as a Sentinel that still manages it.
+	Wrong []string `json:"wrong,omitempty"`
+	// Changes lists what adoption will change, each with its reason.
+	Changes []string `json:"changes,omitempty"`
+}
+
+// Work is the progress of a task whose duration depends on the amount of data.
+type Work struct {
+	// What is a phrase that follows the instance's name: "is loading its data".
+	What string `json:"what"`
+	// Done increases while the task makes progress. Total is zero if it is unknown.
+	Done  Bytes `json:"done"`
+	Total Bytes `json:"total,omitempty"`
+}
+
+// String returns the task and its progress.
+func (w Work) String() string {
+	switch {
+	case w.Total > 0:
+		return fmt.Sprintf("%s, %s of %s", w.What, w.Done.Human(), w.Total.Human())
+	case w.Done > 0:
+		return fmt.Sprintf("%s, %s so far", w.What, w.Done.Human())
+	}
+	return w.What
+}
+
+// Aside is a data directory that was preserved when it was replaced. Only an operator removes it.
+type Aside struct {
+	Path  string    `json:"path"`
+	Bytes Bytes     `json:"bytes"`
+	Since time.Time `json:"since"`
+}
+
+// Service is one database process that a node runs.
+type Service struct {
+	// Slot is the service's name on its node.
+	Slot   string `json:"slot"`
+	Engine string `json:"engine"`
+	// Tier is its kind, one of the engine's Traits.Tiers.
+	Tier string `json:"tier,omitempty"`
+	// Address is where clients and other instances reach it, host:port.
+	Address string `json:"address"`
+}
+
+// UnitState is the service manager's view of a service's process.
+type UnitState struct {
+	Active bool `json:"active"`
+	// StartID changes with each start. It is empty if the service has not been started since the
+	// host or container booted.
+	StartID string    `json:"startID,omitempty"`
+	Since   time.Time `json:"since,omitzero"`
+	// Result describes how the process exited, if it is not active.
+	Result string `json:"result,omitempty"`
+	// Unfit is why the service could start writable without the agent, which makes a lease on this
+	// node unsafe.
+	Unfit string `json:"unfit,omitempty"`
+	// Missing is why the service manager cannot start the service, and how to fix that. A running
+	// process can still be observed and stopped.
+	Missing string `json:"missing,omitempty"`
+	// Other describes a process outside the unit that serves the address. The agent can query it
+	// but not stop it, and it may be running while the unit is inactive.
+	Other string `json:"other,omitempty"`
+}
+
+// ServiceStatus is what a node reports of one of its services.
+type ServiceStatus struct {
+	Service
+	Traits   Traits    `json:"traits"`
+	Instance Instance  `json:"instance"`
+	Unit     UnitState `json:"unit"`
+	// Selected is the target that the next start will run. Launched is the target with which the
+	// running process was started.
+	Selected Target `json:"selected,omitzero"`
+	Launched Target `json:"launched,omitzero"`
+	// Spare reports that the Topology does not want the service to run, so that it does not count
+	// toward the node's health.
+	Spare bool `json:"spare,omitempty"`
+	// Backups is nil if the service cannot be backed up.
+	Backups *BackupTraits `json:"backups,omitempty"`
+}
+
+// Up reports whether the service's process may be running, inside or outside its unit.
+func (s ServiceStatus) Up() bool { return s.Unit.Active || s.Unit.Other != "" }
+
+// NodeStatus is an agent's report on its own node.
+type NodeStatus struct {
+	// Seq changes whenever another field does, so that callers can wait for a change.
+	Seq     uint64 `json:"seq"`
+	ID      NodeID `json:"id"`
+	Name    string `json:"name"`
+	Cluster string `json:"cluster"`
+	// BootID is new with each start of the agent.
+	BootID string `json:"bootID"`
+	// Agent is the running agent's version and the restart generation with which it started.
+	Agent Target `json:"agent"`
+	// Release is the digest of the running agent's release; empty for the one installed on the
+	// host.
+	Release string `json:"release,omitempty"`
+	// PutBack is the latest agent release that failed on this host and was rolled back.
+	PutBack *PutBack `json:"putBack,omitempty"`
+	// Installed is the version to which the agent's package was upgraded while this agent was
+	// running. It takes effect at the next restart.
+	Installed string `json:"installed,omitempty"`
+	// Format is the newest format of replicated state that the agent understands.
+	Format uint32 `json:"format"`
+	// Keyring is State.Keyring of the member list on the node's disk.
+	Keyring string `json:"keyring,omitempty"`
+	// Applied is the last Raft log index that the node has applied. Term and Leader are the Raft
+	// term and leader that it knows of.
+	Applied  uint64          `json:"applied"`
+	Term     uint64          `json:"term"`
+	Leader   NodeID          `json:"leader,omitempty"`
+	Services []ServiceStatus `json:"services,omitempty"`
+	// Selected are the releases ("ferryman/0.2.0") that the next start runs.
+	Selected []string `json:"selected,omitempty"`
+	// Staged are the digests of releases that are complete on this node.
+	Staged []string `json:"staged,omitempty"`
+	// Running are the IDs of the steps in progress, and Outcomes the latest results.
+	Running  []uint64  `json:"running,omitempty"`
+	Outcomes []Outcome `json:"outcomes,omitempty"`
+	// Backup is the progress of the running backup or restore step, if it has reported any.
+	Backup *BackupProgress `json:"backup,omitempty"`
+	// Lease is the primary's lease as this node holds it; nil while it holds none.
+	Lease *LeaseStatus `json:"lease,omitempty"`
+	// Paused reports that `ferryman pause` is in effect on this node.
+	Paused bool `json:"paused,omitempty"`
+	// Offer is the desired state in this node's source file, if it is newer than the accepted one.
+	// The leader validates it and omits it from its report.
+	Offer []byte `json:"offer,omitempty"`
+	// Certificate is the state of the node's certificate; nil from older agents.
+	Certificate *Certificate `json:"certificate,omitempty"`
+	// Problems are faults of the node itself, each with its remedy.
+	Problems []string `json:"problems,omitempty"`
+}
+
+// Certificate is the validity of a node's certificate.
+type Certificate struct {
+	// Ends is the earliest expiry of the certificate and its CAs.
+	Ends time.Time `json:"ends"`
+	// Overdue is when the certificate should have been renewed, and Problem explains why it was
+	// not. Both are zero normally.
+	Overdue time.Time `json:"overdue,omitzero"`
+	Problem string    `json:"problem,omitempty"`
+	// Refused reports that the certificate has expired and other nodes do not accept its key.
+	Refused bool `json:"refused,omitempty"`
+}
+
+// PutBack is an agent release that the host rolled back automatically.
+type PutBack struct {
+	Version string `json:"version,omitempty"` // empty for the version installed on the host
+	Digest  string `json:"digest,omitempty"`
+	Reason  string `json:"reason"`
+}
+
+// Service returns the status of the service in slot.
+func (n NodeStatus) Service(slot string) (ServiceStatus, bool) {
+	for _, s := range n.Services {
+		if s.Slot == slot {
+			return s, true
+		}
+	}
+	return ServiceStatus{}, false
+}
+
+// Healthy reports whether all services of the node pass their local health checks, and if not, why.
+// It does not compare them with the desired state.
+func (n NodeStatus) Healthy() (bool, string) {
+	for _, s := range n.Services {
+		switch {
+		case s.Spare:
+		case !s.Up():
+			return false, s.Slot + " is not running"
+		case !s.Instance.Running:
+			return false, s.Slot + " is not responding"
+		case s.Instance.Refuses != "" && s.Instance.Role == RoleReplica:
+			return false, s.Slot + " would reject writes: " + s.Instance.Refuses
+		case s.Instance.Refuses != "":
+			return false, s.Slot + " rejects writes: " + s.Instance.Refuses
+		case !s.Instance.Healthy:
+			return false, s.Slot + ": " + s.Instance.Reason
+		}
+	}
+	return true, ""
+}

@@ -1,0 +1,130 @@
+package model
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// Admission allows the holder of a key to join under a given name.
+type Admission struct {
+	Name string `json:"name"`
+	Key  string `json:"key"` // fingerprint of the public key
+	// Until is when the admission expires. It is zero for a removed node, which may rejoin at any
+	// time.
+	Until time.Time `json:"until,omitzero"`
+	// Signs is Member.Signs of a removed node.
+	Signs string `json:"signs,omitempty"`
+}
+
+// Outcast is a node whose keys were revoked.
+type Outcast struct {
+	ID     NodeID    `json:"id"`
+	Name   string    `json:"name"`
+	Keys   []string  `json:"keys"`
+	By     string    `json:"by"`
+	Reason string    `json:"reason,omitempty"`
+	At     time.Time `json:"at"`
+	// Foreign also bans the name, because an external CA could sign another key for it.
+	Foreign bool `json:"foreign,omitempty"`
+}
+
+// FormatKeys is the first state format in which members are identified by their keys.
+const FormatKeys = 2
+
+// Takes returns an error unless every agent in the cluster supports r. An older agent would stop at
+// the Raft log entry, or apply it differently.
+func (s State) Takes(r Request) error {
+	reclaims := r.Kind == RequestReclaimBackups || r.Owner != ""
+	major := r.Kind == RequestUndoMajor || r.Kind == RequestReleaseReserve || r.AcceptLoss
+	if r.isControl() && s.Format < FormatControls || (reclaims || major || r.Second || r.Slot != "") && s.Format < FormatOperations {
+		return fmt.Errorf("%w: an older agent in this cluster does not support this request; "+
+			"upgrade all agents first (`ferryman nodes` lists their versions)", ErrRefused)
+	}
+	if r.Restore.IsExtended() && s.Format < FormatOperations {
+		return fmt.Errorf("%w: an older agent in this cluster cannot restore to %s; upgrade all agents first "+
+			"(`ferryman nodes` lists their versions), or restore a copy with --into", ErrRefused, r.Restore)
+	}
+	what := ""
+	switch {
+	case r.Revoke:
+		what = "revoking a node"
+	case r.Kind == RequestKeys:
+		what = "rotating keys"
+	case r.Kind == RequestDropToken:
+		what = "deleting a join token"
+	case r.Kind == RequestNote:
+		what = "reporting a failed hook"
+	case r.Token != nil && r.Token.Node != "":
+		what = "a join token for a named node"
+	case r.Key != "":
+		what = "admitting a node by its public key"
+	}
+	if what == "" || s.Format >= FormatKeys {
+		return nil
+	}
+	return fmt.Errorf("%w: %s is not supported by an older agent in this cluster; upgrade all agents "+
+		"first (`ferryman nodes` lists their versions)",
+		ErrRefused, what)
+}
+
+// Outcast returns the revoked node that had the key or that bans the name.
+func (s State) Outcast(name, key string) (Outcast, bool) {
+	i := slices.IndexFunc(s.Outcasts, func(o Outcast) bool { return slices.Contains(o.Keys, key) || o.Foreign && o.Name == name })
+	if i < 0 {
+		return Outcast{}, false
+	}
+	return s.Outcasts[i], true
+}
+
+// Admits reports whether the holder of key may join under name at the given time.
+func (s State) Admits(name, key string, now time.Time) bool {
+	return slices.ContainsFunc(s.Admitted, func(a Admission) bool {
+		return a.Key == key && a.Name == name && (a.Until.IsZero() || now.Before(a.Until))
+	})
+}
+
+// Renewal is a rotation of all members' keys. First each member announces its next key, then each
+// starts to use it, and finally the old keys are revoked.
+type Renewal struct {
+	By string    `json:"by"`
+	At time.Time `json:"at"`
+	// Use reports that every member's next key is known, so members may start to use them.
+	Use bool `json:"use,omitempty"`
+}
+
+// Renewing returns the names of the members that have not finished the current phase of a key
+// rotation.
+func (s State) Renewing() (names []string) {
+	for _, m := range s.Members {
+		if s.Renewal != nil && !m.Lost && !m.Foreign && (m.Next == "") != s.Renewal.Use {
+			names = append(names, m.Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// AllKeys returns the member's current keys and, during a rotation, its next key.
+func (m Member) AllKeys() []string {
+	keys := slices.Clone(m.Keys)
+	if m.Next != "" {
+		keys = append(keys, m.Next)
+	}
+	return keys
+}
+
+// Keyring returns a digest of the members and their keys. Each node reports the digest of the copy
+// on its disk, which is all that it trusts after a restart until a leader is elected.
+func (s State) Keyring() string {
+	h := sha256.New()
+	for _, id := range slices.Sorted(maps.Keys(s.Members)) {
+		if m := s.Members[id]; !m.Lost {
+			fmt.Fprintln(h, id, m.Name, m.Address, m.AllKeys())
+		}
+	}
+	return hex.EncodeToString(h.Sum(nil)[:8])
+}

@@ -1,0 +1,19 @@
+package model
+
+import "time"
+
+// Recovery records that `ferryman recover` rebuilt the cluster from one node.
+type Recovery struct {
+	At   time.Time `json:"at"`
+	By   string    `json:"by"`
+	Node NodeID    `json:"node"`
+	// Without are the former members. If some of them keep running, the cluster is split in two.
+	Without []Former `json:"without,omitempty"`
+}
+
+// Former is a member that a recovery removed.
+type Former struct {
+	Name    string   `json:"name"`
+	Address string   `json:"address"`
+	Keys    []string `json:"keys,omitempty"`
+}

@@ -1,0 +1,414 @@
+package model
+
+import (
+	"cmp"
+	"encoding/json"
+	"reflect"
+	"sort"
+	"strings"
+	"time"
+)
+
+// FormatOperations is the first state format with the current rules for admitting operations and
+// choosing a primary. Below it, the state machine accepts exactly what older agents accept.
+const FormatOperations = 4
+
+// State is the cluster state that the agents replicate with Raft. It is immutable: state.Apply
+// returns a new value, so readers need no lock.
+type State struct {
+	// Format is the version of commands and records that all agents understand.
+	Format  uint32 `json:"format"`
+	Cluster string `json:"cluster"`
+	// Accepted is the desired state in effect.
+	Accepted *Accepted `json:"accepted,omitempty"`
+	// Refused is the most recently rejected desired state.
+	Refused *Refusal `json:"refused,omitempty"`
+	// Complete is the goal of the last complete rollout of each part.
+	Complete map[Part]Goal `json:"complete,omitempty"`
+	// Previous is the goal before that, to which `ferryman rollout undo` returns.
+	Previous map[Part]Goal `json:"previous,omitempty"`
+
+	Members map[NodeID]Member `json:"members"`
+	// Recovered is the latest `ferryman recover`.
+	Recovered *Recovery `json:"recovered,omitempty"`
+	// Departed are the most recently removed nodes. Their IDs cannot rejoin.
+	Departed []NodeID `json:"departed,omitempty"`
+
+	// Initialised reports that the database was created or adopted. That happens once, on the
+	// bootstrap node Founder.
+	Initialised bool   `json:"initialised"`
+	Founder     NodeID `json:"founder,omitempty"`
+	// Blank reports that a cluster with roles was created with a backups block, and has neither
+	// restored a backup nor claimed a repository since. Only then does backups.bootstrap apply.
+	Blank bool `json:"blank,omitempty"`
+	// PartlyRestored reports that a restore into running servers has failed and may have left
+	// incomplete data. It lasts until a restore succeeds, or `ferryman restore --cancel`.
+	PartlyRestored bool `json:"partlyRestored,omitempty"`
+
+	Primary    Primary     `json:"primary,omitzero"`
+	Switchover *Switchover `json:"switchover,omitempty"`
+	Failover   *Failover   `json:"failover,omitempty"`
+	// Failovers are the times of recent automatic failovers, oldest first. `ferryman failover`
+	// clears them.
+	Failovers []time.Time `json:"failovers,omitempty"`
+	// Asynchronous are the members that do not count toward Primary.SyncReplicas: every
+	// acknowledged write is on that many of the others. It requires FormatControls.
+	Asynchronous []NodeID `json:"asynchronous,omitempty"`
+	// Written is a recent position of a primary with synchronous replicas. Unlike View.Written it
+	// survives a change of the leader. It requires FormatOperations.
+	Written Written `json:"written,omitzero"`
+	// Histories are the most recent histories before Primary.Before, oldest first.
+	Histories []string `json:"histories,omitempty"`
+
+	// Topology is nil until the services of an engine with roles have been placed. It requires
+	// FormatControls.
+	Topology *Topology `json:"topology,omitempty"`
+
+	// Standby is set while the cluster is a standby of another one. It requires FormatControls.
+	Standby *StandbyState `json:"standby,omitempty"`
+	// ReplacedBy is the ID of a standby cluster that was promoted while this one had a primary. It
+	// demotes this cluster until the standby block changes, and requires FormatOperations.
+	ReplacedBy string `json:"replacedBy,omitempty"`
+
+	Rollout *Rollout `json:"rollout,omitempty"`
+	// Past are the most recent finished rollouts, oldest first.
+	Past []Rollout `json:"history,omitempty"`
+	// History is a read-only copy of Past.
+	//
+	// Deprecated: Use Past.
+	History []Rollout `json:"-"`
+	// Ledger is the step history: all open steps and the newest closed ones, ordered by ID.
+	Ledger   []Step `json:"ledger,omitempty"`
+	LastStep uint64 `json:"lastStep"`
+
+	// Quarantined are the digests of releases that failed.
+	Quarantined map[string]Quarantine `json:"quarantined,omitempty"`
+	HostRequest *HostRequest          `json:"hostRequest,omitempty"`
+	// Paused and Frozen are set by `ferryman rollout pause` and `ferryman freeze`.
+	Paused *Hold `json:"paused,omitempty"`
+	Frozen *Hold `json:"frozen,omitempty"`
+	// Unmanaged is set by `ferryman pause`: agents and guards leave the databases alone.
+	Unmanaged *Hold `json:"unmanaged,omitempty"`
+	// Superseded are the nodes to re-clone after `ferryman resume --authoritative`.
+	Superseded []NodeID `json:"superseded,omitempty"`
+	// Restarts counts the rolling restarts requested with `ferryman restart`. It is added to the
+	// desired state's restart generation.
+	Restarts uint64 `json:"restarts,omitempty"`
+	// NodeRequests are the unfinished restarts and reinits of single nodes.
+	NodeRequests map[NodeID]NodeRequest `json:"nodeRequests,omitempty"`
+	// Scheduled is set by `ferryman switchover --at`.
+	Scheduled *ScheduledSwitchover `json:"scheduled,omitempty"`
+	// Backups is nil without a backups block. Restore is the current or latest restore.
+	Backups *BackupState `json:"backups,omitempty"`
+	Restore *Restore     `json:"restore,omitempty"`
+	// SecondBackups is nil without backups.second. It requires FormatOperations.
+	SecondBackups *BackupState `json:"secondBackups,omitempty"`
+	// Major is the current or latest major upgrade. It requires FormatOperations.
+	Major *MajorUpgrade `json:"major,omitempty"`
+	// Outage is the beginning of the current period in which writes are unavailable or unknown.
+	Outage *Writes `json:"outage,omitempty"`
+	// Tokens are the unused join tokens, by ID.
+	Tokens map[string]Token `json:"tokens,omitempty"`
+	// Admitted are the keys with which nodes may join, and Outcasts the revoked nodes.
+	Admitted []Admission `json:"admitted,omitempty"`
+	Outcasts []Outcast   `json:"outcasts,omitempty"`
+	// Renewal is the key rotation in progress, if any.
+	Renewal *Renewal `json:"renewal,omitempty"`
+	// Closed are the fingerprints of the CAs whose signatures no longer admit a node.
+	Closed []string `json:"closed,omitempty"`
+
+	Events    []Event `json:"events,omitempty"`
+	LastEvent uint64  `json:"lastEvent"`
+}
+
+// Member returns the member with the given name or ID. If a new node has taken the name of a lost
+// one, the name refers to the new node.
+func (s State) Member(nameOrID string) (Member, bool) {
+	if m, ok := s.Members[NodeID(nameOrID)]; ok {
+		return m, true
+	}
+	var found Member
+	for _, m := range s.Members {
+		if m.Name == nameOrID && (found.ID == "" || found.Lost && !m.Lost || found.Lost == m.Lost && m.ID < found.ID) {
+			found = m
+		}
+	}
+	return found, found.ID != ""
+}
+
+// Step returns the step with that id.
+func (s State) Step(id uint64) (Step, bool) {
+	i, ok := sort.Find(len(s.Ledger), func(i int) int { return cmp.Compare(id, s.Ledger[i].ID) })
+	if !ok {
+		return Step{}, false
+	}
+	return s.Ledger[i], true
+}
+
+// Desired returns the goal of a part according to the desired state and restart requests.
+func (s State) Desired(p Part) Goal {
+	if s.Accepted == nil {
+		return Goal{}
+	}
+	d := s.Accepted.Document
+	k := Goal{Generation: d.Generation}
+	switch p {
+	case PartAgents:
+		k.Target = d.Agent.Target()
+		k.Release = d.Releases[ReleaseKey(AgentEngine, k.Target.Version)]
+	case PartDatabase:
+		k.Target = d.Database.Target()
+		k.Target.RestartGeneration += s.Restarts
+		k.Target = s.withArchiving(k.Target)
+		k.Release = d.Releases[ReleaseKey(d.Database.Engine, k.Target.Version)]
+		k.Releases = d.roleReleases()
+	}
+	return k
+}
+
+// SwitchoverProof returns the outcomes that allow a switchover to commit: the old primary's fence
+// with its final position, and the candidate's verification of that position. Each is nil while it
+// is missing.
+func (s State) SwitchoverProof() (fenced, verified *Outcome) {
+	sw := s.Switchover
+	if sw == nil {
+		return nil, nil
+	}
+	for _, st := range s.Ledger {
+		if st.ID < sw.FirstStep || st.Rule != RulePrimary || !st.Outcome.Done() {
+			continue
+		}
+		switch {
+		case st.Op == OpFence && st.Node == sw.From:
+			fenced, verified = st.Outcome, nil
+		case st.Op == OpVerify && st.Node == sw.To && fenced != nil && s.covers(st.Args, fenced.Result):
+			verified = st.Outcome
+		}
+	}
+	return fenced, verified
+}
+
+// covers reports whether an instance at the position in args needs nothing from the fenced primary:
+// the positions are equal, or the primary restarted on an older history or without a position.
+func (s State) covers(args Args, fenced Result) bool {
+	same := args.Position == fenced.Position && args.History == fenced.History
+	old := s.Order(fenced.History)
+	return same || s.Format >= FormatKeys && old > 0 && s.Order(args.History) > old ||
+		s.Format >= FormatControls && fenced.Place() == Place{}
+}
+
+// Stale reports whether the latest rollout, finished or not, differs from the desired state.
+func (s State) Stale() bool {
+	if s.Accepted == nil {
+		return false
+	}
+	if s.Rollout == nil {
+		return true
+	}
+	for _, p := range Parts {
+		if !s.Rollout.Parts[p].To.Target.Equal(s.Desired(p).Target) {
+			return true
+		}
+	}
+	return s.Rollout.Generation != s.Accepted.Document.Generation
+}
+
+// FailoverMode returns the configured failover mode. The minimal desired state, such as
+// {"NumberReplicas": 3}, cannot set one and implies automatic failover if it has more than one
+// node.
+func (s State) FailoverMode() FailoverMode {
+	a := s.Accepted
+	switch {
+	case a == nil:
+		return FailoverManual
+	case a.Implicit && a.Document.Nodes > 1 && reflect.ValueOf(a.Document.Database).IsZero():
+		return FailoverAutomatic
+	}
+	return a.Document.WithDefaults().Database.Failover.Mode
+}
+
+// Policy returns the rollout policy in effect, with defaults.
+func (s State) Policy() Policy {
+	if s.Accepted == nil {
+		return Document{}.WithDefaults().Rollout
+	}
+	return s.Accepted.Document.WithDefaults().Rollout
+}
+
+// RolloutHold returns why the rollout is paused, if it is.
+func (s State) RolloutHold() (string, bool) {
+	switch {
+	case s.Paused != nil:
+		return "paused by " + s.Paused.By, true
+	case s.Accepted != nil && s.Accepted.Document.Paused:
+		return "paused by the desired state", true
+	}
+	return "", false
+}
+
+// ClusterName returns the user-chosen name with which a cluster ID begins.
+func ClusterName(id string) string {
+	if i := strings.LastIndexByte(id, '-'); i > 0 {
+		return id[:i]
+	}
+	return id
+}
+
+// Accepted is a desired state that is in effect.
+type Accepted struct {
+	Document Document  `json:"document"`
+	Digest   string    `json:"digest"`
+	At       time.Time `json:"at"`
+	// Envelope is the signed form of the document, which every node verifies for itself. It is
+	// empty if documents are not signed.
+	Envelope json.RawMessage `json:"envelope,omitempty"`
+	// Implicit reports that the document had no generation. Document.Generation then counts changes
+	// of its content.
+	Implicit bool `json:"implicit,omitempty"`
+}
+
+// Refusal records a rejected desired state.
+type Refusal struct {
+	Digest string    `json:"digest"`
+	Reason string    `json:"reason"`
+	At     time.Time `json:"at"`
+}
+
+// Goal is the target of a rollout part, with the generation that set it and its release.
+type Goal struct {
+	Generation uint64  `json:"generation"`
+	Target     Target  `json:"target"`
+	Release    Release `json:"release,omitzero"`
+	// Releases are those of the roles that do not install Release; see For.
+	Releases map[string]Release `json:"releases,omitempty"`
+}
+
+// Known is the former name of Goal.
+//
+// Deprecated: use Goal.
+type Known = Goal
+
+// Member is a node of the cluster.
+type Member struct {
+	ID      NodeID `json:"id"`
+	Name    string `json:"name"`
+	Address string `json:"address"`
+	Zone    string `json:"zone,omitempty"`
+	// Witness reports that the node runs no services and only votes.
+	Witness     bool         `json:"witness,omitempty"`
+	Services    []Service    `json:"services,omitempty"`
+	Want        Want         `json:"want"`
+	Maintenance *Maintenance `json:"maintenance,omitempty"`
+	// Lost reports that a leaving node is permanently unreachable.
+	Lost bool `json:"lost,omitempty"`
+	// Why is the reason why the node is leaving.
+	Why    string    `json:"why,omitempty"`
+	Joined time.Time `json:"joined"`
+	// LeaveOnTerminate reports that the node leaves the cluster when its agent is stopped.
+	LeaveOnTerminate bool `json:"leaveOnTerminate,omitempty"`
+	// Keys are the fingerprints of the node's public keys, newest first. A node without any is
+	// identified by the CA's signature.
+	Keys []string `json:"keys,omitempty"`
+	// Next is the node's next key during a key rotation.
+	Next string `json:"next,omitempty"`
+	// Signs is the fingerprint of the CA whose key was stored on this node.
+	Signs string `json:"signs,omitempty"`
+	// Foreign reports that an external CA issues and renews the node's certificate. Its signature
+	// also identifies the node.
+	Foreign bool `json:"foreign,omitempty"`
+}
+
+// Want is a member's intended membership state.
+type Want string
+
+// A member is active, in maintenance, or leaving.
+const (
+	WantActive      Want = "active"
+	WantMaintenance Want = "maintenance"
+	WantLeaving     Want = "leaving"
+)
+
+// Maintenance is a planned absence of a node. It ends when its step finishes, the node returns, or
+// it expires.
+type Maintenance struct {
+	Owner  string    `json:"owner"`
+	Reason string    `json:"reason"`
+	Until  time.Time `json:"until"`
+	// BootID is the agent's boot ID at the start; a different one means that the agent has
+	// returned.
+	BootID string `json:"bootID,omitempty"`
+	// Began is when it was announced.
+	Began time.Time `json:"began,omitzero"`
+}
+
+// Primary is the instance that accepts writes, for engines with a single writer.
+type Primary struct {
+	Node NodeID `json:"node"`
+	Slot string `json:"slot"`
+	// Epoch counts primaries; zero means that there has been none.
+	Epoch uint64    `json:"epoch"`
+	Since time.Time `json:"since"`
+	// History is the history that its promotion started, or empty until the promotion has reported
+	// it. Before is the previous history.
+	History string `json:"history,omitempty"`
+	Before  string `json:"before,omitempty"`
+	// Lease is nil in manual mode: the primary then accepts writes without one.
+	Lease *Lease `json:"lease,omitempty"`
+	// Granted is how long a grant of a removed lease of this epoch may still be valid. The next
+	// lease starts with it as its Longest.
+	Granted Duration `json:"granted,omitempty"`
+	// SyncReplicas is how many replicas are guaranteed to have every acknowledged write. The leader
+	// commits an increase after it has taken effect, and a decrease before.
+	SyncReplicas int `json:"syncReplicas,omitempty"`
+}
+
+// Switchover is a planned change of the primary. It can be aborted until it is Committed.
+type Switchover struct {
+	From NodeID `json:"from"`
+	To   NodeID `json:"to"`
+	Slot string `json:"slot"`
+	// By is the requester: an operator, a rollout or a leaving node.
+	By    string    `json:"by"`
+	Began time.Time `json:"began"`
+	// FirstStep is the lowest step ID that can belong to the switchover.
+	FirstStep uint64 `json:"firstStep"`
+	Committed bool   `json:"committed,omitempty"`
+	// Back is why the switchover is being aborted, if it is.
+	Back string `json:"back,omitempty"`
+}
+
+// Quarantine marks a failed release, which is not used until an operator lifts it.
+type Quarantine struct {
+	Key        string    `json:"key"`
+	Reason     string    `json:"reason"`
+	Generation uint64    `json:"generation"`
+	At         time.Time `json:"at"`
+}
+
+// HostRequest is the leader's latest request to the api-server for a total number of hosts.
+type HostRequest struct {
+	Step   uint64    `json:"step"`
+	Total  int       `json:"total"`
+	Remove []string  `json:"remove,omitempty"`
+	Lost   []string  `json:"lost,omitempty"`
+	At     time.Time `json:"at"`
+	// Answered reports that the api-server accepted the request.
+	Answered bool `json:"answered,omitempty"`
+}
+
+// Hold records a pause or freeze.
+type Hold struct {
+	By     string    `json:"by"`
+	Reason string    `json:"reason,omitempty"`
+	At     time.Time `json:"at"`
+	// Until is when it expires; zero means that an operator must end it.
+	Until time.Time `json:"until,omitzero"`
+}
+
+// Token admits one new node. Only a hash of its secret is kept.
+type Token struct {
+	Hash    string    `json:"hash"`
+	Expires time.Time `json:"expires"`
+	// Node is the only name that it admits; empty for any.
+	Node string `json:"node,omitempty"`
+}

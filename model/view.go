@@ -1,0 +1,164 @@
+package model
+
+import "time"
+
+// View is what the leader has observed since its election. It is kept only in memory.
+type View struct {
+	Self NodeID `json:"self"`
+	Term uint64 `json:"term"`
+	// Since is when this leader had applied all earlier Raft log entries.
+	Since time.Time           `json:"since"`
+	Nodes map[NodeID]NodeView `json:"nodes"`
+	// Raft is the Raft group's configuration.
+	Raft map[NodeID]Suffrage `json:"raft"`
+	// Source is the state of the desired state's source.
+	Source SourceView `json:"source,omitzero"`
+	// Hosts is the api-server's latest list of hosts.
+	Hosts HostsView `json:"hosts"`
+	// Lease is what this leader knows of the primary's lease.
+	Lease LeaseView `json:"lease"`
+	// Written is the most advanced position at which this leader saw the primary.
+	Written Written `json:"written,omitzero"`
+	Limits  Limits  `json:"limits"`
+}
+
+// Suffrage is a node's voting status in the Raft group.
+type Suffrage string
+
+// A voter counts toward the quorum; a non-voter only replicates the Raft log.
+const (
+	Voter    Suffrage = "voter"
+	Nonvoter Suffrage = "nonvoter"
+)
+
+// NodeView is what the leader has observed of one node.
+type NodeView struct {
+	Status NodeStatus `json:"status"`
+	// Known reports that the node has responded to this leader at least once.
+	Known bool `json:"known"`
+	// Contact is when it last responded, by the leader's clock.
+	Contact time.Time `json:"contact,omitzero"`
+	// Reachable reports that the last call succeeded.
+	Reachable bool `json:"reachable"`
+	// CaughtUp reports that the node has twice, in this leader's term, applied the Raft log up to a
+	// barrier (see docs/DESIGN.md).
+	CaughtUp bool `json:"caughtUp"`
+	// HealthySince is when its services became healthy; zero while they are not.
+	HealthySince time.Time `json:"healthySince,omitzero"`
+	// DownSince is when this leader first saw them unhealthy; zero while they are healthy.
+	DownSince time.Time `json:"downSince,omitzero"`
+	// StoppedAt is when this leader last saw a service end that had loaded its data, or zero.
+	StoppedAt time.Time `json:"stoppedAt,omitzero"`
+	// Moved is when this leader last saw progress in an Instance.Work, or zero.
+	Moved time.Time `json:"moved,omitzero"`
+	// StalledSince is when the node's replica stopped receiving data while behind the primary, or
+	// zero if it is not stalled.
+	StalledSince time.Time `json:"stalledSince,omitzero"`
+	// Error says why the last call failed.
+	Error string `json:"error,omitempty"`
+}
+
+// agentRestartTime is ample for an agent to restart during its update.
+const agentRestartTime = 30 * time.Second
+
+// UnplannedAbsence reports whether a member is unreachable although nothing planned explains that,
+// and since when. The update of a database does not: its agent keeps responding.
+func (v View) UnplannedAbsence(s *State, id NodeID, now time.Time) (since time.Time, absent bool) {
+	m, node := s.Members[id], v.Nodes[id]
+	if node.Reachable || !node.Known && node.Error == "" || m.Want == WantLeaving {
+		return time.Time{}, false
+	}
+	if since = node.Contact; !node.Known {
+		if since = v.Since; m.Joined.After(since) {
+			since = m.Joined
+		}
+	}
+	restarting := s.Rollout.Open() && s.Rollout.Passages[id].Part == PartAgents
+	if restarting {
+		return since, now.Sub(since) >= agentRestartTime
+	}
+	return since, m.Want != WantMaintenance
+}
+
+// Written is a position that the primary of an epoch reached while it accepted writes.
+type Written struct {
+	Epoch    uint64    `json:"epoch"`
+	History  string    `json:"history"`
+	Position uint64    `json:"position"`
+	At       time.Time `json:"at"`
+	// Previous is the last lower position that the primary reported with the same replicas and
+	// synchronous settings, or zero. A busy primary is always ahead of its replicas' reports, so
+	// they are compared with this position.
+	Previous uint64 `json:"previous,omitempty"`
+}
+
+// SourceView is the leader's view of the source of the desired state.
+type SourceView struct {
+	// Generation identifies the last desired state fetched, accepted or not. It is zero if there is
+	// none or it has no readable generation.
+	Generation uint64 `json:"generation,omitempty"`
+	// Answered is when the source last responded, even if nothing had changed; zero if it has not.
+	Answered time.Time `json:"answered,omitzero"`
+	// Error says why it cannot be fetched now.
+	Error string `json:"error,omitempty"`
+}
+
+// HostsView is the api-server's list of hosts.
+type HostsView struct {
+	// Known reports that the api-server has responded to this leader.
+	Known bool     `json:"known"`
+	Names []string `json:"names,omitempty"`
+	// Stable is when the list last changed.
+	Stable time.Time `json:"stable,omitzero"`
+	// Minimal reports that the server has only the three conventional endpoints, and chooses which
+	// host to stop itself.
+	Minimal bool `json:"minimal,omitempty"`
+	// None reports that no api-server is configured.
+	None bool `json:"none,omitempty"`
+	// Unmade is when the api-server responded that it does not provision hosts, or zero.
+	Unmade time.Time `json:"unmade,omitzero"`
+}
+
+// Voters returns the number of Raft voters.
+func (v View) Voters() (count int) {
+	for _, suffrage := range v.Raft {
+		if suffrage == Voter {
+			count++
+		}
+	}
+	return count
+}
+
+// Limits are the leader's own settings that the planner obeys.
+type Limits struct {
+	MaxVoters        int      `json:"maxVoters"`
+	DeadAfter        Duration `json:"deadAfter"`
+	ProvisionTimeout Duration `json:"provisionTimeout"`
+	// ReassignAfter is how long an unreachable host keeps its places in the Topology.
+	ReassignAfter Duration `json:"reassignAfter,omitempty"`
+}
+
+// The defaults of Limits.
+const (
+	DefaultMaxVoters        = 5
+	DefaultDeadAfter        = Duration(60 * time.Second)
+	DefaultProvisionTimeout = Duration(5 * time.Minute)
+	DefaultReassignAfter    = Duration(15 * time.Minute)
+)
+
+// Wait explains why the planner is not taking an action.
+type Wait struct {
+	Rule Rule   `json:"rule"`
+	Code string `json:"code"` // short and stable, for metrics and tests
+	Node NodeID `json:"node,omitempty"`
+	// Reason is a message for the operator, with a remedy if there is one.
+	Reason string `json:"reason"`
+}
+
+// Decision is the planner's output. A decision without actions always has a Wait.
+type Decision struct {
+	Steps  []Step       `json:"steps,omitempty"`
+	Moves  []Transition `json:"moves,omitempty"`
+	Cancel []Outcome    `json:"cancel,omitempty"`
+	Waits  []Wait       `json:"waits,omitempty"`
+}

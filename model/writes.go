@@ -1,0 +1,185 @@
+package model
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// WriteStatus says whether clients can commit writes.
+type WriteStatus string
+
+// The status is unknown if the primary may be serving but cannot be observed.
+const (
+	WritesAvailable   WriteStatus = "available"
+	WritesUnavailable WriteStatus = "unavailable"
+	WritesUnknown     WriteStatus = "unknown"
+)
+
+// CodeReadOnlyDefault is the Writes.Code of a healthy primary whose sessions are read-only unless
+// they ask otherwise. See Instance.ReadOnly.
+const CodeReadOnlyDefault = "read-only-default"
+
+// Writes says whether clients can write and, if not, since when and why.
+type Writes struct {
+	Status WriteStatus `json:"status"`
+	// On names the nodes that accept writes, separated by commas.
+	On string `json:"on,omitempty"`
+	// Code is a short, stable name for Reason.
+	Code   string `json:"code,omitempty"`
+	Reason string `json:"reason,omitempty"`
+	// Since is zero while writes are available, and if the time is not known.
+	Since time.Time `json:"since,omitzero"`
+	// OrEarlier reports that no leader observed the beginning, so Since is an upper bound.
+	OrEarlier bool `json:"orEarlier,omitempty"`
+}
+
+// AssessWrites returns r.Writes or, if an older leader left that empty, derives it from the report.
+func (r Report) AssessWrites() Writes {
+	if r.Writes.Status != "" {
+		return r.Writes
+	}
+	w := r.observeWrites()
+	if recorded := r.State.Outage; recorded != nil && recorded.Status == w.Status {
+		w.Since, w.OrEarlier = recorded.Since, recorded.OrEarlier
+	}
+	switch {
+	case w.Status == WritesAvailable:
+	case r.State.Unmanaged != nil:
+		w.Reason += "; Ferryman is paused and repairs nothing until `ferryman resume`"
+	case r.State.Frozen != nil:
+		w.Reason += "; the cluster is frozen"
+	}
+	return w
+}
+
+func writesUnavailable(code, format string, args ...any) Writes {
+	return Writes{Status: WritesUnavailable, Code: code, Reason: Brief(fmt.Sprintf(format, args...))}
+}
+
+func writesUnknown(code, format string, args ...any) Writes {
+	return Writes{Status: WritesUnknown, Code: code, Reason: Brief(fmt.Sprintf(format, args...))}
+}
+
+func (r Report) observeWrites() Writes {
+	s := r.State
+	if s.Topology != nil {
+		w := r.writesOnTopology()
+		if w.Status == WritesUnavailable && s.Restore.In(RestoreActivating) {
+			w = writesUnavailable("restore", "%s is loading a backup into the cluster", s.NodeName(s.Restore.Node))
+		}
+		return w
+	}
+	if s.Primary.Epoch == 0 || s.Unmanaged != nil {
+		// Ferryman does not choose the primary while paused, so any node may be writable.
+		if w, ok := r.writesOnAnyNode(); ok {
+			return w
+		}
+	}
+	if s.Standby != nil {
+		return writesUnavailable(CodeStandby, "this is a standby cluster")
+	}
+	if s.Primary.Epoch == 0 {
+		return writesUnavailable("no-primary", "no node accepts writes yet")
+	}
+	name, node := s.Members[s.Primary.Node].Name, r.View.Nodes[s.Primary.Node]
+	svc, reported := node.Status.Service(s.Primary.Slot)
+	observed := reported && node.Reachable
+	var w Writes
+	switch lease := s.Primary.Lease; {
+	case s.Failover != nil && (s.Failover.Proof != "" || observed && !svc.Instance.Writable):
+		w = writesUnavailable("failover", "no primary: failover from %s is in progress (%s)",
+			name, cmp.Or(svc.Instance.LastError, s.Failover.Why))
+		w.Since = s.Failover.Began
+	case s.Restore.In(RestoreActivating), observed && s.Restore.BlocksWrites() && !svc.Instance.Writable:
+		w = writesUnavailable("restore", "a restore is replacing the data on %s (phase %s)",
+			s.NodeName(s.Restore.Node), s.Restore.Phase)
+	case s.Major.Holds(s.Primary.Node) && (s.Major.Checkpoint != Place{} || observed && !svc.Instance.Writable):
+		w = writesUnavailable("major-upgrade", "primary %s is stopped for the major upgrade (phase %s)",
+			name, s.Major.Phase)
+	case observed && s.Switchover != nil && !svc.Instance.Writable:
+		w = writesUnavailable("switchover", "switchover from %s to %s is in progress",
+			s.Members[s.Switchover.From].Name, s.Members[s.Switchover.To].Name)
+	case observed:
+		w = r.writesOn(name, svc)
+	case lease != nil && lease.Enforced && s.Unmanaged == nil && r.View.Lease.Quiet >= lease.Longest:
+		w = writesUnavailable("lease-expired",
+			"primary %s is unreachable and its lease has expired", name)
+	default:
+		w = writesUnknown("unreachable", "the agent on primary %s is unreachable", name)
+	}
+	if !node.Reachable && !node.Contact.IsZero() {
+		w.Since = node.Contact
+	}
+	return w
+}
+
+// writesOnAnyNode assesses all writable services. It returns false if there is none.
+func (r Report) writesOnAnyNode() (Writes, bool) {
+	var names []string
+	var blocked Writes
+	for _, id := range slices.Sorted(maps.Keys(r.State.Members)) {
+		node := r.View.Nodes[id]
+		for _, svc := range node.Status.Services {
+			if !node.Reachable || !svc.Instance.Writable {
+				continue
+			}
+			if w := r.writesOn(r.State.Members[id].Name, svc); w.Status == WritesAvailable {
+				names = append(names, w.On)
+			} else {
+				blocked = w
+			}
+		}
+	}
+	if len(names) == 0 {
+		return blocked, blocked.Status != ""
+	}
+	slices.Sort(names)
+	return Writes{Status: WritesAvailable, On: strings.Join(slices.Compact(names), ", ")}, true
+}
+
+// writesOn assesses a service whose agent is reachable.
+func (r Report) writesOn(name string, svc ServiceStatus) Writes {
+	in := svc.Instance
+	cause := cmp.Or(in.LastError, in.Reason, svc.Unit.Result)
+	if cause != "" {
+		cause = ": " + cause
+	}
+	switch {
+	case !in.Writable && in.Work != nil:
+		return writesUnavailable("starting", "primary %s %s", name, in.Work)
+	case !in.Running && svc.Up():
+		return writesUnavailable("not-responding", "primary %s is not responding%s", name, cause)
+	case !in.Running:
+		return writesUnavailable("primary-down", "primary %s is down%s", name, cause)
+	case in.Refuses != "" && !in.MayAccept:
+		return writesUnavailable("rejected", "primary %s rejects writes: %s", name, in.Refuses)
+	case in.Unobservable != "":
+		return writesUnknown("unobservable",
+			"primary %s is running, but its agent cannot query it: %s", name, in.Unobservable)
+	case !in.Writable && in.Reason == "": // LastError is from its time as a replica
+		return writesUnavailable("read-only", "primary %s is read-only", name)
+	case !in.Writable:
+		return writesUnavailable("read-only", "primary %s is read-only: %s", name, in.Reason)
+	}
+	switch certain, doubtful := r.SyncReplicas(svc, ""); {
+	case certain+doubtful < in.SyncReplicas:
+		return writesUnavailable("sync-replicas",
+			"commits on %s are waiting for synchronous replicas (%d streaming, %d required)%s",
+			name, certain+doubtful, in.SyncReplicas, r.describeStoppedReplay(svc))
+	case in.CommitsStalled:
+		return writesUnavailable("sync-replicas",
+			"commits on %s are waiting for a synchronous replica that is connected but does not confirm them", name)
+	case certain < in.SyncReplicas:
+		return writesUnknown("sync-replicas",
+			"commits on %s depend on a synchronous replica whose agent is unreachable", name)
+	case in.ReadOnly != "":
+		return writesUnavailable(CodeReadOnlyDefault, "primary %s rejects writes: %s", name, in.ReadOnly)
+	case in.Refuses != "":
+		return writesUnknown("may-reject", "primary %s may reject writes: %s", name, in.Refuses)
+	}
+	return Writes{Status: WritesAvailable, On: name}
+}

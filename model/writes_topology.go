@@ -1,0 +1,116 @@
+package model
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// NotObserved is the Instance.Reason of a service before its agent has first observed it.
+const NotObserved = "not observed yet"
+
+// Observed returns the status of a placed service, and whether that status is current.
+func (v View) Observed(p Placement) (ServiceStatus, bool) {
+	node := v.Nodes[p.Node]
+	svc, reported := node.Status.Service(p.Slot)
+	return svc, reported && node.Reachable && svc.Instance.Reason != NotObserved
+}
+
+// Connected reports whether the database has contact with a placed service, according to the other
+// services. known is false if none of them can tell.
+func (v View) Connected(t *Topology, id int) (connected, known bool) {
+	for _, p := range t.Services {
+		svc, ok := v.Observed(p)
+		if m := svc.Instance.Membership; ok && svc.Instance.Running && m != nil && len(m.Connected) > 0 {
+			connected, known = connected || slices.Contains(m.Connected, id), true
+		}
+	}
+	return connected, known
+}
+
+// isOut reports whether a placed service is known not to serve: it is stopped or starting, or its
+// agent is unreachable and the database has lost contact with it too.
+func (r Report) isOut(p Placement) bool {
+	if svc, ok := r.View.Observed(p); ok {
+		in := svc.Instance
+		return !svc.Up() && !in.Running || !in.Healthy && in.Work != nil
+	}
+	connected, known := r.View.Connected(r.State.Topology, p.ID)
+	return known && !connected
+}
+
+// writesOnTopology assesses a database in which every group must be up, and any service for clients
+// accepts writes.
+func (r Report) writesOnTopology() Writes {
+	t := r.State.Topology
+	for _, group := range t.Groups() {
+		if slices.ContainsFunc(group, func(p Placement) bool { return !r.isOut(p) }) {
+			continue
+		}
+		if !t.Created {
+			return writesUnavailable("starting", "the database is starting for the first time")
+		}
+		var hosts []string
+		for _, p := range group {
+			hosts = append(hosts, p.Host)
+		}
+		return writesUnavailable("group-down", "no member of node group %s is up (%s)",
+			group[0].Group, strings.Join(hosts, ", "))
+	}
+	clients := slices.DeleteFunc(slices.Clone(t.Services), func(p Placement) bool {
+		role, _ := FindRole(t.Roles, p.Role)
+		return !role.Clients || p.Stage == StageAnnounced
+	})
+	if len(clients) == 0 {
+		return r.writesOnGroups()
+	}
+	var names []string
+	var unknown, unavailable Writes
+	for _, p := range clients {
+		svc, observed := r.View.Observed(p)
+		switch in := svc.Instance; {
+		case !observed && r.isOut(p):
+			unavailable = writesUnavailable("no-server", "no %s node accepts writes; %s is down", p.Role, p.Host)
+		case !observed:
+			unknown = writesUnknown("unreachable", "the agent on %s node %s is unreachable", p.Role, p.Host)
+		case in.Unobservable != "":
+			unknown = writesUnknown("unobservable", "%s node %s is running, but its agent cannot query it: %s",
+				p.Role, p.Host, in.Unobservable)
+		case in.Running && in.Writable && in.CommitsStalled:
+			unavailable = writesUnavailable("commits-stalled", "commits on %s node %s have stalled; "+
+				"a data node may be unreachable or overloaded", p.Role, p.Host)
+		case in.Running && in.Writable && in.Refuses == "" && in.ReadOnly == "":
+			names = append(names, p.Host)
+		default:
+			unavailable = writesUnavailable("no-server", "no %s node accepts writes; on %s: %s", p.Role, p.Host,
+				cmp.Or(in.Refuses, in.ReadOnly, in.LastError, in.Reason, "the service is not running"))
+		}
+	}
+	if len(names) == 0 {
+		return cmp.Or(unknown, unavailable)
+	}
+	slices.Sort(names)
+	return Writes{Status: WritesAvailable, On: strings.Join(slices.Compact(names), ", ")}
+}
+
+// writesOnGroups assesses a database whose clients connect directly to the members of its groups.
+func (r Report) writesOnGroups() Writes {
+	var names []string
+	for _, group := range r.State.Topology.Groups() {
+		before := len(names)
+		for _, p := range group {
+			svc, ok := r.View.Observed(p)
+			if ok && svc.Instance.Refuses != "" {
+				return writesUnavailable("rejected", "%s rejects writes: %s", p.Host, svc.Instance.Refuses)
+			}
+			if ok && svc.Instance.Healthy {
+				names = append(names, p.Host)
+			}
+		}
+		if len(names) == before {
+			return writesUnknown("unobservable", "no member of node group %s is known to be up", group[0].Group)
+		}
+	}
+	slices.Sort(names)
+	return Writes{Status: WritesAvailable, On: strings.Join(slices.Compact(names), ", ")}
+}

@@ -1,0 +1,87 @@
+package structure
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+var (
+	heading  = regexp.MustCompile(`(?m)^#+ (.+)$`)
+	link     = regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	noAnchor = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
+	fenced   = regexp.MustCompile("(?ms)^```.*?^```")
+)
+
+// anchors are the places of a page that a link can lead to, as GitHub names them.
+func anchors(t *testing.T, path string) map[string]bool {
+	t.Helper()
+	raw, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	all := map[string]bool{}
+	for _, m := range heading.FindAllStringSubmatch(fenced.ReplaceAllString(string(raw), ""), -1) {
+		all[strings.ReplaceAll(noAnchor.ReplaceAllString(strings.ToLower(m[1]), ""), " ", "-")] = true
+	}
+	return all
+}
+
+// Whoever is woken follows a link from page to page; each has to lead somewhere.
+func TestLinksOfPagesLeadSomewhere(t *testing.T) {
+	t.Parallel()
+	pages := []string{"README.md", "CHANGELOG.md"}
+	err := filepath.WalkDir("docs", func(path string, _ fs.DirEntry, err error) error {
+		if filepath.Ext(path) == ".md" {
+			pages = append(pages, path)
+		}
+		return err
+	})
+	if err != nil || len(pages) < 10 {
+		t.Fatalf("got %d pages, %v", len(pages), err)
+	}
+	for _, page := range pages {
+		raw, err := os.ReadFile(page)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range link.FindAllStringSubmatch(string(raw), -1) {
+			if strings.Contains(m[1], "://") {
+				continue
+			}
+			path, anchor, _ := strings.Cut(m[1], "#")
+			target := page
+			if path != "" {
+				target = filepath.Join(filepath.Dir(page), path)
+			}
+			if _, err := os.Stat(target); err != nil {
+				t.Errorf("%s: the link %s leads nowhere", page, m[1])
+			} else if anchor != "" && !anchors(t, target)[anchor] {
+				t.Errorf("%s: the link %s leads to no heading of %s", page, m[1], target)
+			}
+		}
+	}
+}
+
+// A page that is not listed is found by nobody.
+func TestPagesAreListed(t *testing.T) {
+	t.Parallel()
+	raw, err := os.ReadFile("docs/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	pages, err := filepath.Glob("docs/*/*.md")
+	if err != nil || len(pages) < 10 {
+		t.Fatalf("got %v, %v", pages, err)
+	}
+	for _, page := range pages {
+		name := strings.TrimPrefix(page, "docs/")
+		indexed := strings.HasPrefix(name, "decisions/") || strings.HasPrefix(name, "reference/")
+		if !indexed && !strings.Contains(string(raw), "]("+name+")") {
+			t.Errorf("docs/README.md does not list %s", name)
+		}
+	}
+}

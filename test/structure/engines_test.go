@@ -1,0 +1,78 @@
+package structure
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"ferryman/internal/engine/builtin"
+)
+
+// mayNameEngines lists the path prefixes that may refer to a particular engine, besides its folder.
+var mayNameEngines = []string{
+	"internal/engine/builtin/",     // the registration
+	"agent/config/engine_names.go", // released constants
+	"agent/patroni/",               // imports a Patroni configuration
+	"cmd/agent/import_ndb.go",      // imports an NDB configuration
+	"agent/sentinel/",              // speaks the Redis Sentinel protocol
+	"agent/hooks/hook.go",          // runs hooks like the programs of custom engines
+	"cmd/agent/engine.go",          // tests custom engines
+	"cmd/agent/demo.go", "demo/", "internal/sandbox/",
+	"scripts/", "test/",
+}
+
+// Code outside an engine's folder must use the engine's descriptor instead of its name or package.
+func TestEnginesAreNamedOnlyInTheirFolders(t *testing.T) {
+	t.Parallel()
+	folderOfName, engineFolders := map[string]string{}, map[string]bool{}
+	for _, d := range builtin.All() {
+		function := runtime.FuncForPC(reflect.ValueOf(d.New).Pointer())
+		file, _ := function.FileLine(function.Entry())
+		folder := "dbhooks/" + filepath.Base(filepath.Dir(file))
+		engineFolders[folder] = true
+		if d.External {
+			continue // "exec" is also a configuration key and a provisioner
+		}
+		for _, name := range append([]string{d.Name}, d.Aliases...) {
+			folderOfName[name] = folder
+		}
+	}
+	constant := regexp.MustCompile(`^Engine(Demodb|Redis|PostgreSQL|Exec)$`)
+	for _, s := range sources(t) {
+		exempt := func(prefix string) bool { return strings.HasPrefix(s.file, prefix) }
+		if s.test || slices.ContainsFunc(mayNameEngines, exempt) {
+			continue
+		}
+		for _, imported := range s.imports {
+			if folder, _ := folderOf(imported); engineFolders[folder] && !exempt(folder+"/") {
+				t.Errorf("%s imports %s; use the engine's descriptor", s.file, imported)
+			}
+		}
+		positions := token.NewFileSet()
+		parsed, err := parser.ParseFile(positions, s.file, nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for node := range ast.Preorder(parsed) {
+			switch node := node.(type) {
+			case *ast.Ident:
+				if constant.MatchString(node.Name) {
+					t.Errorf("%s uses %s; use the engine's descriptor", positions.Position(node.Pos()), node.Name)
+				}
+			case *ast.BasicLit:
+				text, _ := strconv.Unquote(node.Value)
+				if folder, ok := folderOfName[text]; ok && !exempt(folder+"/") {
+					t.Errorf("%s names engine %s; use its descriptor", positions.Position(node.Pos()), text)
+				}
+			}
+		}
+	}
+}

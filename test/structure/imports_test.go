@@ -1,0 +1,578 @@
+package structure
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+const module = "ferryman"
+
+// pg is the parent folder of the PostgreSQL engine's packages.
+const pg = "dbhooks/postgres/internal/"
+
+// folders is the table of docs/DESIGN.md, section 3: which folders of the module each one may
+// import, besides the standard library. A row names only rows above it, so that imports point
+// downwards. Fakes are for tests: no row names them.
+var folders = []struct {
+	folder string
+	may    []string
+}{
+	{"model", nil},
+	{".", []string{"model"}},
+	{"demo/port", nil},
+	{"internal/testflag", nil},
+	{"internal/atomicfile", nil},
+	{"internal/proc", nil},
+	{"internal/diskspace", nil},
+	{"internal/spelling", nil},
+	{"internal/wait", nil},
+	{"internal/hostname", []string{"internal/wait"}},
+	{"internal/handback", nil},
+	{"internal/operation", []string{"model"}},
+	{"internal/redact", []string{"model"}},
+	{"internal/dirwatch", nil},
+	{"internal/settle", []string{"model", "internal/dirwatch"}},
+	{"internal/backupstore", []string{"model"}},
+
+	{"dbhooks", []string{"model"}},
+	{"internal/engine", []string{"model", "dbhooks"}},
+	{"dbhooks/conformance", []string{"model", "dbhooks", "demo/port"}},
+	{"dbhooks/demodb", []string{"model", "dbhooks", "internal/engine", "internal/wait"}},
+	{"dbhooks/exec", []string{"model", "dbhooks", "internal/engine"}},
+	{"dbhooks/fake", []string{"model", "dbhooks"}},
+	{"dbhooks/ndb/internal/mgm", nil},
+	{"dbhooks/ndb/internal/configini", nil},
+	{"dbhooks/ndb/internal/mgm/fake", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm"}},
+	{"dbhooks/ndb/internal/sqlobjects", nil},
+	{"dbhooks/ndb/internal/catalog", []string{"dbhooks/ndb/internal/configini", "dbhooks/ndb/internal/mgm", "internal/spelling"}},
+	{"dbhooks/ndb/importer", []string{"dbhooks/ndb/internal/configini"}},
+	{"dbhooks/ndb", []string{
+		"model", "dbhooks", "dbhooks/ndb/internal/catalog", "dbhooks/ndb/internal/configini",
+		"dbhooks/ndb/internal/mgm", "dbhooks/ndb/internal/sqlobjects", "internal/engine", "internal/handback", "internal/wait",
+	}},
+	{pg + "testfiles", nil},
+	{pg + "fsutil", []string{"model"}},
+	{pg + "report", []string{"model", "dbhooks"}},
+	{pg + "option", nil},
+	{pg + "hba", nil},
+	{pg + "subprocess", []string{"model", pg + "fsutil"}},
+	{pg + "wal", []string{pg + "fsutil"}},
+	{pg + "control", []string{pg + "fsutil", pg + "subprocess", pg + "wal"}},
+	{pg + "conf", []string{"model", pg + "fsutil"}},
+	{pg + "pgbackrest", []string{"model", "dbhooks", "internal/wait", pg + "conf"}},
+	{pg + "replslot", []string{"model", pg + "conf", pg + "report", pg + "wal"}},
+	{pg + "postmaster", []string{"model", "dbhooks", pg + "control", pg + "fsutil", pg + "wal"}},
+	{pg + "datadir", []string{
+		"model", "dbhooks", pg + "conf", pg + "control", pg + "fsutil", pg + "option", pg + "pgbackrest",
+		pg + "postmaster", pg + "replslot", pg + "wal",
+	}},
+	{pg + "binaries", []string{
+		"dbhooks", pg + "conf", pg + "datadir", pg + "fsutil", pg + "option", pg + "subprocess",
+	}},
+	{pg + "session", []string{
+		"model", "dbhooks", pg + "conf", pg + "datadir", pg + "fsutil", pg + "option", pg + "replslot",
+		pg + "wal",
+	}},
+	{pg + "monitor", []string{
+		"model", "dbhooks", pg + "binaries", pg + "control", pg + "datadir", pg + "fsutil", pg + "postmaster",
+		pg + "replslot", pg + "session", pg + "wal",
+	}},
+	{pg + "serverconf", []string{
+		"model", "dbhooks", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
+		pg + "option", pg + "pgbackrest", pg + "postmaster", pg + "replslot", pg + "report", pg + "session",
+		pg + "subprocess", pg + "wal", "internal/wait", "internal/handback",
+	}},
+	{pg + "access", []string{
+		"model", "dbhooks", pg + "conf", pg + "datadir", pg + "fsutil", pg + "option", pg + "postmaster",
+		pg + "report", pg + "serverconf", pg + "session",
+	}},
+	{pg + "archiving", []string{
+		"model", "dbhooks", "internal/wait", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
+		pg + "pgbackrest", pg + "postmaster", pg + "replslot", pg + "serverconf", pg + "session", pg + "wal",
+	}},
+	{pg + "server", []string{
+		"model", "dbhooks", pg + "access", pg + "archiving", pg + "binaries", pg + "conf", pg + "control",
+		pg + "datadir", pg + "fsutil", pg + "monitor", pg + "option", pg + "postmaster", pg + "report",
+		pg + "serverconf", pg + "session", pg + "subprocess", pg + "wal",
+	}},
+	{pg + "repair", []string{
+		"model", "dbhooks", pg + "archiving", pg + "binaries", pg + "conf", pg + "control", pg + "datadir",
+		pg + "fsutil", pg + "option", pg + "postmaster", pg + "replslot", pg + "report", pg + "serverconf",
+		pg + "session", pg + "subprocess", pg + "wal",
+	}},
+	{pg + "replication", []string{
+		"model", "dbhooks", pg + "access", pg + "archiving", pg + "binaries", pg + "conf", pg + "control",
+		pg + "datadir", pg + "fsutil", pg + "hba", pg + "monitor", pg + "postmaster", pg + "repair",
+		pg + "replslot", pg + "report", pg + "server", pg + "serverconf", pg + "session", pg + "wal",
+	}},
+	{pg + "backup", []string{
+		"model", "dbhooks", "internal/backupstore", "internal/wait", pg + "archiving", pg + "binaries",
+		pg + "conf", pg + "control", pg + "datadir", pg + "fsutil", pg + "monitor", pg + "pgbackrest",
+		pg + "postmaster", pg + "repair", pg + "report", pg + "server", pg + "serverconf", pg + "session",
+		pg + "subprocess", pg + "wal",
+	}},
+	{pg + "standby", []string{
+		"model", "dbhooks", pg + "archiving", pg + "backup", pg + "conf", pg + "control", pg + "datadir",
+		pg + "fsutil", pg + "monitor", pg + "pgbackrest", pg + "postmaster", pg + "repair", pg + "replslot",
+		pg + "report", pg + "server", pg + "serverconf", pg + "session", pg + "wal",
+	}},
+	{pg + "preflight", []string{
+		"model", "dbhooks", pg + "access", pg + "backup", pg + "pgbackrest", pg + "conf", pg + "control", pg + "datadir",
+		pg + "fsutil", pg + "hba", pg + "monitor", pg + "option", pg + "postmaster", pg + "replication",
+		pg + "replslot", pg + "report", pg + "server", pg + "serverconf", pg + "session",
+	}},
+	{pg + "private", []string{"model", "dbhooks", pg + "conf", pg + "postmaster", pg + "session", pg + "subprocess"}},
+	{pg + "reserve", []string{
+		"model", "dbhooks", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil", pg + "postmaster",
+		pg + "private", pg + "replslot", pg + "report", pg + "session", pg + "wal",
+	}},
+	{pg + "major", []string{
+		"model", "dbhooks", pg + "archiving", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
+		pg + "pgbackrest", pg + "postmaster", pg + "private", pg + "replslot", pg + "report", pg + "server",
+		pg + "reserve", pg + "serverconf", pg + "session", pg + "standby", pg + "subprocess", pg + "wal",
+	}},
+	{"dbhooks/postgres", []string{
+		"model", "dbhooks", "internal/backupstore", "internal/engine", "internal/handback", pg + "access", pg + "archiving",
+		pg + "backup", pg + "binaries", pg + "conf", pg + "control", pg + "datadir", pg + "fsutil",
+		pg + "major", pg + "monitor", pg + "option", pg + "postmaster", pg + "preflight", pg + "repair",
+		pg + "replication", pg + "report", pg + "reserve", pg + "server", pg + "serverconf", pg + "session",
+		pg + "standby",
+	}},
+	{"dbhooks/redis/internal/acl", nil},
+	{"dbhooks/redis", []string{"model", "dbhooks", "dbhooks/redis/internal/acl", "internal/engine", "internal/handback"}},
+	{"internal/engine/builtin", []string{
+		"dbhooks/demodb", "dbhooks/exec", "dbhooks/ndb", "dbhooks/postgres", "dbhooks/redis", "internal/engine",
+	}},
+
+	{"internal/s3test", []string{"demo/port"}},
+	{"internal/backupstore/s3", []string{"internal/backupstore"}},
+	{"internal/nativebackup", []string{"model", "dbhooks", "internal/backupstore", "internal/backupstore/s3"}},
+
+	{"systemd", []string{"internal/wait"}},
+	{"systemd/fake", []string{"systemd"}},
+
+	{"internal/election", []string{"model"}},
+	{"upgrade", []string{"model", "internal/election"}},
+	{"upgrade/install", []string{"model", "internal/wait"}},
+	{"upgrade/install/fake", []string{"model", "upgrade/install", "internal/wait"}},
+
+	{"agent/hooks", []string{"model", "dbhooks/exec"}},
+	{"agent/text", nil},
+	{"agent/config", []string{"model", "agent/hooks", "agent/text", "internal/engine", "internal/engine/builtin", "internal/spelling"}},
+	{"agent/setup", []string{"model", "agent/config", "internal/handback", "internal/engine", "internal/engine/builtin"}},
+	{"agent/telemetry", []string{"model"}},
+	{"agent/state", []string{"model", "upgrade", "internal/engine/builtin", "internal/operation"}},
+	{"agent/plan/internal/steplog", []string{"model"}},
+	{"agent/plan/internal/layout", []string{"model"}},
+	{"agent/plan/internal/facts", []string{
+		"model", "upgrade", "agent/plan/internal/layout", "agent/plan/internal/steplog", "internal/election",
+		"internal/operation",
+	}},
+	{"agent/plan/internal/disruption", []string{"model", "upgrade", "agent/plan/internal/facts"}},
+	{"agent/plan", []string{
+		"model", "upgrade", "agent/plan/internal/facts", "agent/plan/internal/layout", "agent/plan/internal/steplog",
+		"agent/plan/internal/disruption", "internal/election", "internal/operation",
+	}},
+	{"agent/cluster", []string{"model", "agent/state", "agent/telemetry", "internal/wait"}},
+	{"agent/identity", []string{"model", "agent/text"}},
+	{"agent/rpc", []string{"model", "agent/identity"}},
+	{"agent/source", []string{
+		"model", "agent/text", "internal/engine/builtin", "internal/wait", "internal/spelling", "internal/redact",
+		"internal/dirwatch", "internal/settle",
+	}},
+	{"agent/patroni", []string{"model", "agent/text"}},
+	{"agent/installer", []string{"model", "agent/config", "agent/source", "agent/text", "upgrade/install",
+		"internal/engine", "internal/engine/builtin"}},
+	{"agent/sentinel", nil},
+	{"agent/guard", []string{"model", "agent/hooks", "agent/sentinel", "dbhooks", "systemd", "internal/wait"}},
+	{"agent/lease", []string{"model"}},
+	{"agent/lease/fake", nil},
+	{"agent/runner", []string{"model", "dbhooks", "systemd", "upgrade/install", "internal/wait", "internal/backupstore"}},
+	{"agent/runner/fake", nil},
+	{"agent/reconcile", []string{"model", "agent/state", "agent/plan", "internal/wait", "internal/redact"}},
+	{"agent/internal/search", []string{"model", "agent/plan", "agent/reconcile", "agent/state"}},
+	{"internal/database", []string{
+		"model", "agent/config", "agent/runner", "agent/text", "dbhooks", "internal/engine",
+		"internal/engine/builtin", "internal/handback", "systemd", "upgrade/install",
+	}},
+	{"agent/internal/datadir", []string{"model", "agent/runner"}},
+	{"agent/internal/launcher", []string{
+		"model", "agent/guard", "agent/runner", "agent/internal/datadir", "internal/wait", "systemd",
+		"upgrade/install",
+	}},
+	{"agent/internal/trust", []string{"model", "agent/config", "agent/runner", "agent/source"}},
+	{"agent/internal/guardctl", []string{
+		"model", "agent/config", "agent/guard", "agent/hooks", "agent/lease", "agent/rpc", "agent/sentinel",
+		"dbhooks", "internal/database", "internal/engine", "systemd",
+	}},
+	{"agent/internal/liveness", []string{"model", "agent/telemetry", "systemd"}},
+	{"agent/internal/peers", []string{"model", "agent/cluster", "agent/identity", "agent/rpc", "agent/state"}},
+	{"agent/internal/contacts", []string{"model", "agent/rpc", "agent/runner", "internal/proc"}},
+	{"agent/internal/certrenew", []string{"model", "agent/identity", "agent/rpc", "agent/internal/peers", "internal/wait"}},
+	{"agent/internal/membership", []string{
+		"model", "agent/cluster", "agent/identity", "agent/reconcile", "agent/rpc", "agent/state",
+		"agent/internal/certrenew", "agent/internal/contacts", "agent/internal/liveness", "agent/internal/peers", "internal/wait",
+	}},
+	{"agent/internal/recovery", []string{
+		"model", "agent/cluster", "agent/config", "agent/identity", "agent/rpc", "agent/runner", "agent/state",
+		"agent/internal/contacts", "agent/internal/datadir", "agent/internal/membership", "agent/internal/peers",
+	}},
+	{"agent/internal/observe", []string{"model", "agent/rpc", "agent/runner", "dbhooks", "agent/internal/peers"}},
+	{"agent/internal/leasing", []string{
+		"model", "agent/guard", "agent/identity", "agent/lease", "agent/rpc", "agent/runner", "agent/state",
+		"agent/internal/contacts", "agent/internal/liveness", "agent/internal/peers", "internal/wait",
+	}},
+	{"agent/internal/endpoints", []string{
+		"model", "agent/config", "agent/guard", "agent/rpc", "agent/sentinel", "internal/database",
+		"agent/internal/membership", "agent/internal/observe", "agent/internal/peers", "internal/wait",
+	}},
+	{"agent/internal/clusterinfo", []string{
+		"model", "agent/config", "agent/runner", "agent/state", "dbhooks", "internal/engine/builtin",
+		"internal/wait",
+	}},
+	{"agent/internal/hooknotify", []string{"model", "agent/hooks", "agent/runner", "agent/state", "internal/wait"}},
+	{"agent/internal/heartbeat", []string{
+		"model", "dbhooks", "internal/backupstore", "internal/nativebackup", "internal/wait",
+	}},
+	{"agent/internal/desired", []string{"model", "agent/config", "agent/reconcile", "agent/source"}},
+	{"agent/internal/shutdown", []string{"model", "agent/internal/liveness", "agent/internal/peers", "internal/wait"}},
+	{"agent/internal/invitation", []string{"model", "agent/config", "agent/identity", "agent/rpc", "dbhooks", "internal/engine/builtin"}},
+	{"agent/internal/dispatch", []string{"model", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/peers"}},
+	{"agent/internal/statusboard", []string{"model"}},
+	{"agent/internal/dupcheck", []string{"model", "agent/rpc", "agent/internal/membership", "agent/internal/peers"}},
+	{"agent/internal/resume", []string{"model", "internal/election", "internal/handback", "agent/rpc", "agent/internal/observe", "internal/wait"}},
+	{"agent", []string{
+		"model", "agent/cluster", "agent/config", "agent/guard", "agent/identity", "agent/installer",
+		"agent/plan",
+		"agent/lease", "agent/reconcile", "agent/rpc", "agent/runner", "agent/sentinel", "agent/source",
+		"agent/state", "agent/telemetry", "dbhooks", "agent/internal/certrenew", "agent/internal/clusterinfo",
+		"agent/internal/contacts", "internal/database", "agent/internal/datadir", "agent/internal/desired",
+		"agent/internal/dispatch", "agent/internal/dupcheck", "agent/internal/endpoints", "agent/internal/guardctl",
+		"agent/internal/hooknotify", "agent/internal/launcher", "agent/internal/leasing", "agent/internal/liveness",
+		"agent/internal/membership", "agent/internal/observe", "agent/internal/peers", "agent/internal/recovery", "agent/internal/resume",
+		"agent/internal/invitation",
+		"agent/internal/shutdown", "agent/internal/statusboard", "agent/internal/trust", "internal/wait", "systemd",
+		"agent/internal/heartbeat", "internal/nativebackup", "upgrade/install",
+		"internal/redact",
+	}},
+
+	{"internal/render", []string{"model", "upgrade"}},
+	{"internal/fleet", []string{"model", "internal/render"}},
+	{"internal/fleetstore", []string{"model", "internal/fleet"}},
+	{"internal/dashboard", []string{"model", "internal/fleet", "internal/render"}},
+	{"apiserver", []string{
+		"model", "agent/source", "agent/text", "internal/dashboard", "internal/fleet", "internal/fleetstore", "internal/wait",
+		"internal/redact", "internal/dirwatch", "internal/settle",
+	}},
+	{"apiserver/minimal", nil},
+
+	{"internal/sandbox", []string{ // also acts as the operator: creates a CA, bootstraps, queries agents
+		"model", "agent/cluster", "agent/config", "agent/identity", "agent/rpc", "agent/source", "apiserver", "dbhooks", "dbhooks/demodb", "dbhooks/postgres", "dbhooks/redis",
+		"dbhooks/ndb", "demo/port", "internal/fleet", "internal/wait",
+	}},
+	{"demo", []string{"internal/sandbox"}},
+	{"cmd/agent/internal/edit", []string{"model", "agent/source"}},
+	{"cmd/agent/internal/when", nil},
+	{"cmd/agent/internal/release", []string{"model"}},
+	{"cmd/agent/internal/review", []string{"model", "internal/engine/builtin", "internal/render"}},
+	{"cmd/agent/internal/account", nil},
+	{"cmd/agent/internal/quickstart", []string{
+		"model", "agent/config", "agent/installer", "agent/rpc", "agent/source", "agent/text", "dbhooks",
+		"cmd/agent/internal/account", "internal/engine", "internal/engine/builtin", "internal/wait",
+	}},
+	{"cmd/agent/internal/bundle", []string{
+		"model", "agent", "agent/config", "agent/installer", "agent/rpc", "internal/render",
+		"upgrade/install", "dbhooks", "internal/redact",
+	}},
+	{"cmd/agent/internal/importer", []string{
+		"agent/patroni", "dbhooks", "dbhooks/ndb/importer",
+	}},
+	{"cmd/agent/internal/preview", []string{
+		"model", "agent/plan", "agent/rpc", "agent/source", "agent/state", "cmd/agent/internal/edit",
+		"internal/engine", "internal/engine/builtin", "internal/render", "upgrade",
+	}},
+	{"cmd/agent", []string{
+		"internal/engine", "dbhooks/ndb/importer", "internal/database", "internal/handback",
+		"internal/fleet", "internal/redact",
+		"agent/plan", "agent/state", "cmd/agent/internal/edit", "cmd/agent/internal/when", "internal/engine/builtin",
+		"model", "agent", "agent/cluster", "agent/config", "agent/identity", "agent/installer", "agent/patroni", "agent/rpc", "agent/setup", "agent/source", "agent/telemetry", "agent/text", "apiserver", "internal/render",
+		"dbhooks", "dbhooks/conformance", "dbhooks/demodb", "dbhooks/exec", "demo", "systemd", "upgrade", "upgrade/install",
+		"cmd/agent/internal/account", "cmd/agent/internal/bundle", "cmd/agent/internal/importer", "cmd/agent/internal/preview",
+		"cmd/agent/internal/quickstart", "cmd/agent/internal/release", "cmd/agent/internal/review",
+	}},
+
+	{"test/internal/harness", []string{"model", "agent/state", "dbhooks/redis", "internal/sandbox"}},
+	{"test/internal/random", nil},
+	{"test/internal/sqlmodel", nil},
+
+	{"scripts/lab/delay", nil},
+	{"scripts/aliases", nil},
+	{"scripts/stages", nil},
+}
+
+// modules says which folders may import each module of others. Tests may import any that is listed.
+// docs/decisions/0001-dependencies.md has the same modules, and why each is there.
+var modules = map[string][]string{
+	"filippo.io/age":                            {"internal/backupstore"},
+	"github.com/Jille/raft-grpc-transport":      {"agent/cluster"},
+	"github.com/anishathalye/porcupine":         nil, // end-to-end tests
+	"github.com/coreos/go-systemd/v22":          {"systemd"},
+	"github.com/go-sql-driver/mysql":            {"dbhooks/ndb", "dbhooks/ndb/internal/sqlobjects"},
+	"github.com/go-viper/mapstructure/v2":       {"agent/config"},
+	"github.com/godbus/dbus/v5":                 {"systemd"},
+	"github.com/google/renameio/v2":             {"internal/atomicfile"},
+	"github.com/hashicorp/go-hclog":             {"agent/telemetry"},
+	"github.com/hashicorp/raft":                 {"agent/cluster"},
+	"github.com/hashicorp/raft-boltdb/v2":       {"agent/cluster"},
+	"github.com/jackc/pgx/v5":                   {pg + "session", pg + "private", "dbhooks/postgres", "test/internal/harness"},
+	"golang.org/x/text":                         {pg + "session"},
+	"github.com/klauspost/compress":             {"apiserver", pg + "major", pg + "pgbackrest", "internal/backupstore", "upgrade/install"},
+	"github.com/mikelolasagasti/xz":             {"upgrade/install"},
+	"github.com/minio/minio-go/v7":              {"internal/backupstore/s3"},
+	"github.com/prometheus/client_golang":       {"agent/telemetry", "apiserver"},
+	"github.com/prometheus/procfs":              {"internal/proc"},
+	"github.com/redis/go-redis/v9":              {"dbhooks/redis", "test/internal/harness"},
+	"github.com/rogpeppe/go-internal":           nil, // tests of the command line
+	"github.com/santhosh-tekuri/jsonschema/v6":  nil, // tests of the published schemas
+	"github.com/spf13/cobra":                    {"cmd/agent"},
+	"github.com/spf13/viper":                    {"agent/config"},
+	"go.etcd.io/bbolt":                          {"agent/cluster", "internal/fleetstore"},
+	"go.yaml.in/yaml/v3":                        {"agent/config", "agent/patroni", "agent/source", "cmd/agent", "cmd/agent/internal/edit"},
+	"golang.org/x/sys":                          {"internal/dirwatch", "agent/guard", "agent/rpc", "internal/handback", pg + "datadir", pg + "major", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
+	"golang.org/x/term":                         {"cmd/agent"},
+	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
+	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "agent/internal/peers"},
+	"google.golang.org/protobuf":                {"agent/rpc"},
+}
+
+// Every folder may import osHelpers, except for pureFolders, which do no I/O.
+var (
+	osHelpers   = []string{"internal/atomicfile", "internal/diskspace", "internal/hostname", "internal/proc"}
+	pureFolders = []string{
+		"model", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
+		"agent/plan/internal/disruption", "agent/plan/internal/layout", "agent/state", "agent/reconcile",
+		"internal/operation",
+	}
+)
+
+// source is one Go file of the module.
+type source struct {
+	file    string
+	folder  string
+	test    bool
+	doc     string // of the package clause
+	name    string // of the package
+	imports []string
+}
+
+// sources parses every Go file of the module as far as its imports, whatever system it is for.
+func sources(t *testing.T) []source {
+	t.Helper()
+	var all []source
+	err := filepath.WalkDir(".", func(file string, entry fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		name := entry.Name()
+		if entry.IsDir() {
+			if file != "." && (strings.HasPrefix(name, ".") || strings.HasPrefix(name, "_") || name == "testdata") {
+				return fs.SkipDir
+			}
+			return nil
+		}
+		if !strings.HasSuffix(name, ".go") {
+			return nil
+		}
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ImportsOnly|parser.ParseComments)
+		if err != nil {
+			return err
+		}
+		s := source{file: filepath.ToSlash(file), test: strings.HasSuffix(name, "_test.go"), doc: docOf(parsed), name: parsed.Name.Name}
+		s.folder = path.Dir(s.file)
+		for _, spec := range parsed.Imports {
+			imported, err := strconv.Unquote(spec.Path.Value)
+			if err != nil {
+				return err
+			}
+			s.imports = append(s.imports, imported)
+		}
+		all = append(all, s)
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(all) < 100 {
+		t.Fatalf("found %d Go files: the module is not here", len(all))
+	}
+	return all
+}
+
+func docOf(f *ast.File) string {
+	if f.Doc == nil {
+		return ""
+	}
+	return f.Doc.Text()
+}
+
+// folderOf returns the module's folder that an import path names.
+func folderOf(imported string) (string, bool) {
+	if imported == module {
+		return ".", true
+	}
+	return strings.CutPrefix(imported, module+"/")
+}
+
+// moduleOf returns the longest of the known modules that offers an import path, or "".
+func moduleOf(imported string) string {
+	found := ""
+	for m := range modules {
+		if (imported == m || strings.HasPrefix(imported, m+"/")) && len(m) > len(found) {
+			found = m
+		}
+	}
+	return found
+}
+
+// external says whether an import path is neither the module's nor the standard library's, whose
+// first element never has a dot.
+func external(imported string) bool {
+	first, _, _ := strings.Cut(imported, "/")
+	return strings.Contains(first, ".")
+}
+
+func TestFoldersImportDownwards(t *testing.T) {
+	t.Parallel()
+	may := map[string][]string{}
+	for _, row := range folders {
+		for _, below := range row.may {
+			if _, ok := may[below]; !ok {
+				t.Errorf("the row of %s names %s, which is not above it in the table", row.folder, below)
+			}
+			if base := path.Base(below); base == "fake" || base == "minimal" {
+				t.Errorf("the row of %s names %s, which is for tests", row.folder, below)
+			}
+		}
+		may[row.folder] = row.may
+		if !slices.Contains(pureFolders, row.folder) {
+			may[row.folder] = slices.Concat(row.may, osHelpers)
+		}
+	}
+	seen := map[string]bool{}
+	for _, s := range sources(t) {
+		if s.test {
+			continue
+		}
+		seen[s.folder] = true
+		allowed, ok := may[s.folder]
+		if !ok {
+			t.Errorf("%s: %s is not in the table of imports: add it to imports_test.go and to docs/DESIGN.md, section 3", s.file, s.folder)
+			continue
+		}
+		for _, imported := range s.imports {
+			if folder, ok := folderOf(imported); ok && !slices.Contains(allowed, folder) {
+				t.Errorf("%s imports %s, which %s may not: see docs/DESIGN.md, section 3", s.file, imported, s.folder)
+			}
+		}
+	}
+	for folder := range may {
+		if !seen[folder] {
+			t.Errorf("the table of imports names %s, which has no Go files", folder)
+		}
+	}
+}
+
+func TestModulesStayWhereTheyBelong(t *testing.T) {
+	t.Parallel()
+	used := map[string]bool{}
+	for _, s := range sources(t) {
+		for _, imported := range s.imports {
+			if !external(imported) {
+				continue
+			}
+			m := moduleOf(imported)
+			used[m] = true
+			switch {
+			case m == "":
+				t.Errorf("%s imports %s, a new dependency: add its module to imports_test.go and to %s", s.file, imported, dependencies)
+			case !s.test && !slices.Contains(modules[m], s.folder):
+				t.Errorf("%s imports %s; only %s may", s.file, imported, strings.Join(modules[m], ", "))
+			}
+		}
+	}
+	for m := range modules {
+		if !used[m] {
+			t.Errorf("nothing imports %s any more: remove it from imports_test.go and from %s", m, dependencies)
+		}
+	}
+}
+
+func TestPackagesSayWhatTheyAreFor(t *testing.T) {
+	t.Parallel()
+	said := map[string]bool{}
+	for _, s := range sources(t) {
+		if !s.test {
+			said[s.folder] = said[s.folder] || s.name == "main" && s.doc != "" || strings.HasPrefix(s.doc, "Package "+s.name+" ")
+		}
+	}
+	for folder, ok := range said {
+		if !ok {
+			t.Errorf("%s has no package comment", folder)
+		}
+	}
+}
+
+const dependencies = "docs/decisions/0001-dependencies.md"
+
+// TestDependenciesAreDecided holds the decision on dependencies against what is imported and
+// against go.mod.
+func TestDependenciesAreDecided(t *testing.T) {
+	t.Parallel()
+	text, err := os.ReadFile(dependencies)
+	if err != nil {
+		t.Fatal(err)
+	}
+	decided := map[string]bool{}
+	for _, row := range regexp.MustCompile("(?m)^\\| `([^`]+)` \\| \\S").FindAllStringSubmatch(string(text), -1) {
+		decided[row[1]] = true
+	}
+	for m := range modules {
+		if !decided[m] {
+			t.Errorf("%s does not say why %s is there", dependencies, m)
+		}
+	}
+	for m := range decided {
+		if _, ok := modules[m]; !ok {
+			t.Errorf("%s speaks of %s, which imports_test.go does not know", dependencies, m)
+		}
+	}
+
+	gomod, err := os.ReadFile("go.mod")
+	if err != nil {
+		t.Fatal(err)
+	}
+	required := map[string]bool{} // true for a direct one
+	for _, row := range regexp.MustCompile(`(?m)^(?:require )?\s*([\w.-]+\.[\w-]+/\S+) v\S+( // indirect)?$`).FindAllStringSubmatch(string(gomod), -1) {
+		required[row[1]] = row[2] == ""
+	}
+	for m, direct := range required {
+		if direct && !decided[m] {
+			t.Errorf("go.mod requires %s, and %s does not say why", m, dependencies)
+		}
+	}
+	for m := range decided {
+		if _, ok := required[m]; !ok {
+			t.Errorf("%s speaks of %s, which go.mod does not require", dependencies, m)
+		}
+	}
+}
