@@ -9,7 +9,7 @@ import (
 
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
-	"ferryman/internal/redact"
+	"ferryman/internal/text/redact"
 	"ferryman/model"
 )
 

@@ -10,8 +10,8 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"
-	"ferryman/internal/database"
-	"ferryman/internal/nativebackup"
+	"ferryman/internal/engines/database"
+	"ferryman/internal/engines/nativebackup"
 	"ferryman/model"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/dbhooks"
-	"ferryman/internal/database"
-	"ferryman/internal/hostname"
+	"ferryman/internal/engines/database"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 

@@ -11,7 +11,7 @@ import (
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	fakedb "ferryman/dbhooks/fake"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 	"ferryman/model"
 	"ferryman/systemd"
 )

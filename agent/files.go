@@ -9,7 +9,7 @@ import (
 	"ferryman/agent/internal/guardctl"
 	"ferryman/agent/internal/trust"
 	"ferryman/agent/source"
-	"ferryman/internal/database"
+	"ferryman/internal/engines/database"
 )
 
 // CheckFiles reads the files that a configuration names, as the agent does when it starts, and

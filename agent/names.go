@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"ferryman/agent/internal/contacts"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 // loadNames makes the saved addresses of host names available before anything listens or dials.

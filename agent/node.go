@@ -43,8 +43,8 @@ import (
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
 	"ferryman/dbhooks"
-	"ferryman/internal/database"
-	"ferryman/internal/hostname"
+	"ferryman/internal/engines/database"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 

@@ -11,7 +11,7 @@ import (
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
-	"ferryman/internal/database"
+	"ferryman/internal/engines/database"
 	"ferryman/model"
 )
 

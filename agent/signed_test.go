@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"ferryman/agent/source"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 	"ferryman/model"
 )
 

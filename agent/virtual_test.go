@@ -18,7 +18,7 @@ import (
 	"ferryman/agent/cluster"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 	"ferryman/model"
 )
 

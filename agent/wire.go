@@ -21,7 +21,7 @@ import (
 	"ferryman/agent/internal/statusboard"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/source"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 

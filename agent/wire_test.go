@@ -20,7 +20,7 @@ import (
 	"ferryman/agent/runner"
 	fakedb "ferryman/dbhooks/fake"
 	"ferryman/demo/port"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 	"ferryman/model"
 	fakeunits "ferryman/systemd/fake"
 	fakestore "ferryman/upgrade/install/fake"

@@ -18,9 +18,9 @@ import (
 
 	"ferryman/agent/source"
 	"ferryman/agent/text"
-	"ferryman/internal/dirwatch"
 	"ferryman/internal/fleet"
-	"ferryman/internal/settle"
+	"ferryman/internal/host/dirwatch"
+	"ferryman/internal/host/settle"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )

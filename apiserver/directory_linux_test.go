@@ -8,7 +8,7 @@ import (
 
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
-	"ferryman/internal/settle"
+	"ferryman/internal/host/settle"
 	"ferryman/model"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
-	"ferryman/internal/redact"
+	"ferryman/internal/text/redact"
 	"ferryman/model"
 )
 

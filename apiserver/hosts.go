@@ -15,7 +15,7 @@ import (
 	"sync"
 
 	"ferryman/agent/source"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

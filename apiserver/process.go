@@ -17,8 +17,8 @@ import (
 	"time"
 
 	"ferryman/agent/source"
-	"ferryman/internal/atomicfile"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // A process is dead when its last thread is, and not its first.

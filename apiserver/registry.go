@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"ferryman/internal/fleet"
-	"ferryman/internal/fleetstore"
-	"ferryman/internal/redact"
+	"ferryman/internal/fleet/fleetstore"
+	"ferryman/internal/text/redact"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )

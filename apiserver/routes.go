@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"ferryman/agent/source"
-	"ferryman/internal/dashboard"
 	"ferryman/internal/fleet"
+	"ferryman/internal/fleet/dashboard"
 )
 
 // clusterPrefix precedes the agents' routes in a fleet.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // Ended waits until the process has exited or is a zombie. It is meant for a fence that shuts the

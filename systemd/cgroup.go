@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // cgroupMounts are the mount points of systemd's hierarchy under cgroup v2 and v1.

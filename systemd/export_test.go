@@ -3,7 +3,7 @@ package systemd
 import (
 	"context"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // ProcessAlive says whether a process of that pid runs code.

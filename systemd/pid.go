@@ -6,7 +6,7 @@ import (
 	"os"
 	"syscall"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // Process identifies a process within one boot. A PID alone does not, because PIDs are reused.

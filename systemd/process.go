@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // process identifies a process within one boot; see proc.ID.

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 func startSleep(t *testing.T) (*exec.Cmd, process) {

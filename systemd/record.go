@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // record lets a restarted agent find a program again, or learn how it exited.

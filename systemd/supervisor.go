@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // Supervisor runs units as child processes. Each has its own session and a durable record, so it

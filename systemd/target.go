@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // Target locates a unit's processes without the agent or D-Bus, either by the Supervisor's record

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"ferryman/internal/election"
+	"ferryman/internal/rules/election"
 	"ferryman/model"
 )
 

@@ -17,7 +17,7 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 
 	"ferryman/agent/telemetry"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 const (

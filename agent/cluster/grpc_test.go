@@ -23,7 +23,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"ferryman/agent/cluster"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 )
 
 // mutualTLS returns credentials that trust one certificate, their own.

@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 const (

@@ -11,8 +11,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"ferryman/internal/atomicfile"
-	"ferryman/internal/diskspace"
+	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/diskspace"
 )
 
 // termStep is the minimum by which a recovery raises the term: more elections than survivors with

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman/internal/engine"
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/engines/engine"
 )
 
 // engine returns the descriptor of the named engine. For a misspelled name it reports the error

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"ferryman/internal/spelling"
+	"ferryman/internal/text/spelling"
 	"ferryman/model"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
 	"ferryman/model"
 )
 

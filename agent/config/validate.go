@@ -12,7 +12,7 @@ import (
 	"time"
 	"unicode"
 
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 

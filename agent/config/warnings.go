@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"net"
 
-	"ferryman/internal/engine"
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/engines/engine"
 )
 
 // Warnings describes settings that are valid but probably unintended.

@@ -19,7 +19,7 @@ import (
 	"ferryman/agent/guard"
 	"ferryman/dbhooks"
 	"ferryman/demo/port"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 	"ferryman/systemd"
 )
 

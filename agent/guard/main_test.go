@@ -16,7 +16,7 @@ import (
 	"ferryman/agent/guard"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/demodb"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 	"ferryman/model"
 )
 

@@ -16,7 +16,7 @@ import (
 
 	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/systemd"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 func TestStateRules(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 
 	"ferryman/agent/guard"
 	"ferryman/dbhooks/demodb"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 	"ferryman/model"
 	"ferryman/systemd"
 )

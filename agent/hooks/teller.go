@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

@@ -18,7 +18,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // The lifetime of a CA certificate, and the time by which every certificate is backdated to

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // The files in a node's certificate directory.

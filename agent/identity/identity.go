@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // Identity holds a node's certificate, its key and the CAs that it trusts. Changed files take

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"ferryman/agent/config"
-	"ferryman/internal/engine"
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
-	"ferryman/internal/operation"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )

@@ -7,7 +7,7 @@ import (
 
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/steplog"
-	"ferryman/internal/election"
+	"ferryman/internal/rules/election"
 	"ferryman/model"
 )
 

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
-	"ferryman/internal/operation"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 )
 

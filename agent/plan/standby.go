@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/facts"
-	"ferryman/internal/election"
+	"ferryman/internal/rules/election"
 	"ferryman/model"
 	"ferryman/upgrade"
 )

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"ferryman/agent/state"
-	"ferryman/internal/redact"
+	"ferryman/internal/text/redact"
 	"ferryman/model"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman/internal/redact"
+	"ferryman/internal/text/redact"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )

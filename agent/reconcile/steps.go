@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman/internal/redact"
+	"ferryman/internal/text/redact"
 	"ferryman/model"
 )
 

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"ferryman/agent/identity"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/grpc/peer"
 
 	"ferryman/agent/identity"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

@@ -6,7 +6,7 @@ import (
 	"os"
 	"time"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

@@ -12,9 +12,9 @@ import (
 	"unicode"
 
 	"ferryman/agent/config"
-	"ferryman/internal/atomicfile"
-	"ferryman/internal/handback"
-	"ferryman/internal/proc"
+	"ferryman/internal/engines/handback"
+	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

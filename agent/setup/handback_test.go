@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"ferryman/agent/config"
-	"ferryman/internal/handback"
+	"ferryman/internal/engines/handback"
 )
 
 const redisUnit = "[Service]\nUser=redis\nExecStart=/usr/bin/redis-server /etc/redis/%i.conf\n" +

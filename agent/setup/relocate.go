@@ -15,9 +15,9 @@ import (
 	"syscall"
 
 	"ferryman/agent/config"
-	"ferryman/internal/atomicfile"
-	"ferryman/internal/engine"
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/engines/engine"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"ferryman/agent/config"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"ferryman/internal/atomicfile"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
+	"ferryman/internal/host/atomicfile"
 )
 
 // This file is the part of a relocation that runs as the database's user. Root must not work in

@@ -17,7 +17,7 @@ import (
 	"syscall"
 
 	"ferryman/agent/config"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // DefaultConfig is the default path of the agent's configuration.

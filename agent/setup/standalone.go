@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode"
 
-	"ferryman/internal/handback"
+	"ferryman/internal/engines/handback"
 )
 
 // standaloneDropIn sorts before dropIn, which therefore prevails for as long as it exists.

@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"ferryman/agent/config"
-	"ferryman/internal/engine"
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/engines/engine"
 )
 
 // findLayout asks the engine where the service keeps its files.

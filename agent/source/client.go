@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"ferryman/agent/text"
-	"ferryman/internal/redact"
+	"ferryman/internal/text/redact"
 	"ferryman/model"
 )
 

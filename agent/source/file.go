@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman/internal/dirwatch"
-	"ferryman/internal/settle"
+	"ferryman/internal/host/dirwatch"
+	"ferryman/internal/host/settle"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
 	"ferryman/model"
 )
 

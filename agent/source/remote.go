@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"ferryman/agent/text"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode"
 
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
 	"ferryman/model"
 )
 

@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"strconv"
 
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
 	"ferryman/model"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman/internal/engine/builtin"
-	"ferryman/internal/spelling"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/text/spelling"
 	"ferryman/model"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman/internal/operation"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 )
 

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/internal/engine/builtin"
-	"ferryman/internal/operation"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 )
 

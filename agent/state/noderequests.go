@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"ferryman/internal/operation"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 )
 

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"ferryman/internal/operation"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 )
 

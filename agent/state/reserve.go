@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/internal/operation"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
 	"ferryman/model"
 )
 

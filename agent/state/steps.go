@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"ferryman/internal/operation"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"ferryman/internal/operation"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 )
 

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"ferryman/agent/telemetry"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 )
 
 // journald plays the journal's end of its socket.

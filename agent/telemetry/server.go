@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 // The limits on a request. No request waits for the agent; all are served from its latest Facts.

@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman/agent/plan"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -14,7 +14,7 @@ import (
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/agent/telemetry"
-	"ferryman/internal/redact"
+	"ferryman/internal/text/redact"
 	"ferryman/systemd"
 )
 

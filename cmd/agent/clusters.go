@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman/internal/fleet"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman/agent"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 )
 
 // databaseCommand is the command that the database's unit runs after `ferryman setup`.

@@ -17,7 +17,7 @@ import (
 	"ferryman/agent/text"
 	"ferryman/cmd/agent/internal/edit"
 	"ferryman/cmd/agent/internal/preview"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/agent/rpc"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -21,8 +21,8 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/setup"
 	"ferryman/cmd/agent/internal/account"
-	"ferryman/internal/database"
-	"ferryman/internal/handback"
+	"ferryman/internal/engines/database"
+	"ferryman/internal/engines/handback"
 	"ferryman/model"
 	"ferryman/upgrade/install"
 )

@@ -19,7 +19,7 @@ import (
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

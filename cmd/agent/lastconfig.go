@@ -12,7 +12,7 @@ import (
 
 	"ferryman/agent"
 	"ferryman/agent/config"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

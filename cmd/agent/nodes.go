@@ -3,7 +3,7 @@ package main
 import (
 	"github.com/spf13/cobra"
 
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -11,7 +11,7 @@ import (
 	"go.yaml.in/yaml/v3"
 	"golang.org/x/term"
 
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 )
 
 // The output formats.

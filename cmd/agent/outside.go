@@ -14,7 +14,7 @@ import (
 
 	"ferryman/agent/source"
 	"ferryman/internal/fleet"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"ferryman/internal/database"
+	"ferryman/internal/engines/database"
 )
 
 // partialStarter is an engine whose service can start without the absent members of its groups.

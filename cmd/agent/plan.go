@@ -10,7 +10,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
 	"ferryman/cmd/agent/internal/preview"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -18,8 +18,8 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/setup"
 	"ferryman/cmd/agent/internal/quickstart"
-	"ferryman/internal/database"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/database"
+	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 

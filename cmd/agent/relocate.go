@@ -22,7 +22,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/setup"
 	"ferryman/cmd/agent/internal/quickstart"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 

@@ -15,7 +15,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/cmd/agent/internal/when"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -20,7 +20,7 @@ import (
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/source"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

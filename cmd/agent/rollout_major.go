@@ -12,7 +12,7 @@ import (
 
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

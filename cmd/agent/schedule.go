@@ -7,7 +7,7 @@ import (
 
 	"ferryman/agent/rpc"
 	"ferryman/cmd/agent/internal/when"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

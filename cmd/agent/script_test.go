@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"ferryman/demo/port"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 
 	"github.com/rogpeppe/go-internal/testscript"
 )

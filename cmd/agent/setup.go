@@ -14,7 +14,7 @@ import (
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/agent/setup"
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
 )
 
 func setupCommand() *cobra.Command {

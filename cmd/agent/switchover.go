@@ -16,7 +16,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"
 	"ferryman/cmd/agent/internal/preview"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 	"ferryman/upgrade"
 )

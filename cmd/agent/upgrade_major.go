@@ -11,7 +11,7 @@ import (
 
 	"ferryman/cmd/agent/internal/edit"
 	"ferryman/cmd/agent/internal/preview"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

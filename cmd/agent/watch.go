@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman/agent/rpc"
-	"ferryman/internal/redact"
-	"ferryman/internal/render"
+	"ferryman/internal/text/redact"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ferryman/agent/rpc"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

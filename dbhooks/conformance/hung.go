@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 // Client is a connection to one demodb server, opened on first use. It is safe for concurrent use;

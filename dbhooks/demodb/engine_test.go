@@ -9,7 +9,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/demodb"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 )
 
 // TestMain makes the test binary a demodb, as the ferryman binary is one.

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 )
 
 // Descriptor describes this engine to the agent.

@@ -14,7 +14,7 @@ import (
 	"ferryman/dbhooks/conformance"
 	"ferryman/dbhooks/demodb"
 	"ferryman/dbhooks/exec"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 	"ferryman/model"
 )
 

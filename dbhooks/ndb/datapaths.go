@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/mgm"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 const (

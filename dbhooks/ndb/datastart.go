@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

@@ -9,7 +9,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
 	"ferryman/dbhooks/ndb/internal/mgm"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 

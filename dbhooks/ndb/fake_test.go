@@ -14,7 +14,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
 	"ferryman/dbhooks/ndb/internal/mgm/fake"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

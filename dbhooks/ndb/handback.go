@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/handback"
+	"ferryman/internal/engines/handback"
 )
 
 // The files with which a node runs after a hand-back.

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

@@ -1,6 +1,6 @@
 package ndb
 
-import "ferryman/internal/engine"
+import "ferryman/internal/engines/engine"
 
 // installations returns a service of each role, in the units that Ferryman's own package provides.
 func (p product) installations(string) (all []engine.Installation) {

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/mgm"
-	"ferryman/internal/hostname"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/hostname"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/mgm"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/internal/wait"
 )
 

@@ -17,7 +17,7 @@ import (
 	"syscall"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 

@@ -15,8 +15,8 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/mgm"
-	"ferryman/internal/engine"
-	"ferryman/internal/proc"
+	"ferryman/internal/engines/engine"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/ndb/internal/configini"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

@@ -17,7 +17,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
-	"ferryman/internal/s3test"
+	"ferryman/internal/testing/s3test"
 	"ferryman/model"
 )
 

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/nativebackup"
+	"ferryman/internal/engines/nativebackup"
 	"ferryman/model"
 )
 

@@ -17,7 +17,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
-	"ferryman/internal/nativebackup"
+	"ferryman/internal/engines/nativebackup"
 	"ferryman/model"
 )
 

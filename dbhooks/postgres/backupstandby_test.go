@@ -11,7 +11,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
-	"ferryman/internal/nativebackup"
+	"ferryman/internal/engines/nativebackup"
 	"ferryman/model"
 )
 

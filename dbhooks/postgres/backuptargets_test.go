@@ -12,7 +12,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/session"
-	"ferryman/internal/nativebackup"
+	"ferryman/internal/engines/nativebackup"
 	"ferryman/model"
 )
 

@@ -8,7 +8,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/preflight"
 	"ferryman/dbhooks/postgres/internal/serverconf"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 )
 
 // tablespaceDirsKey is a comma-separated list of directories. Only host setup uses it.

@@ -16,7 +16,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/session"
-	"ferryman/internal/handback"
+	"ferryman/internal/engines/handback"
 )
 
 // PlanHandBack implements handback.Engine.

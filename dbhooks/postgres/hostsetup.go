@@ -13,7 +13,7 @@ import (
 
 	"ferryman/dbhooks/postgres/internal/binaries"
 	"ferryman/dbhooks/postgres/internal/conf"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 )
 
 // unitLayout finds the directories to which the server and the agent need write access.

@@ -21,7 +21,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/session"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 )
 
 // packagedServer is a database cluster that a distribution's package has prepared.

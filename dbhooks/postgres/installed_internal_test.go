@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"ferryman/dbhooks/postgres/internal/conf"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 )
 
 func TestAdoptionRespectsAnExistingRole(t *testing.T) {

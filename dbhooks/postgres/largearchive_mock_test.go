@@ -27,7 +27,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

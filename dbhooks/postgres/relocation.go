@@ -13,7 +13,7 @@ import (
 
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/fsutil"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 

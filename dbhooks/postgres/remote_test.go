@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/nativebackup"
+	"ferryman/internal/engines/nativebackup"
 	"ferryman/model"
 )
 

@@ -20,7 +20,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/replication"
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 

@@ -22,7 +22,7 @@ import (
 	"github.com/redis/go-redis/v9/maintnotifications"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 // Keys in dbhooks.Config.Extra that control how the engine connects to servers.

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 

@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/handback"
+	"ferryman/internal/engines/handback"
 )
 
 // PlanHandBack implements handback.Engine. The server gets one file with the directives of its next

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // info holds the fields of INFO: https://redis.io/docs/latest/commands/info/

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 )
 
 // findInstalled returns the servers of Debian's and the RHEL family's packages.

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"regexp"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // logLinkName is a link in the data directory to the log file that logArguments chose. Only the

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 // reach connects to an instance of the cluster. During a password rotation the file and the servers

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

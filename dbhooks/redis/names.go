@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 // Redis resolves host names itself, and serves no client meanwhile. While DNS is failing, it is

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 // hostDirectives returns the directives of the host's redis.conf, if one is configured.

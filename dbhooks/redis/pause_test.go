@@ -13,7 +13,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/redis"
-	"ferryman/internal/database"
+	"ferryman/internal/engines/database"
 	"ferryman/model"
 )
 

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"syscall"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // partialPrefix starts the name of a file that is still being written.

@@ -14,7 +14,7 @@ import (
 	"filippo.io/age"
 	"github.com/klauspost/compress/zstd"
 
-	"ferryman/internal/diskspace"
+	"ferryman/internal/host/diskspace"
 	"ferryman/model"
 )
 

@@ -15,7 +15,7 @@ import (
 
 	"ferryman/internal/backupstore"
 	"ferryman/internal/backupstore/s3"
-	"ferryman/internal/s3test"
+	"ferryman/internal/testing/s3test"
 )
 
 func must(t *testing.T, err error) {

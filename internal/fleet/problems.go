@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

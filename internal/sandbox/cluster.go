@@ -20,7 +20,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/apiserver"
 	"ferryman/demo/port"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

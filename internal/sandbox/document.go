@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/internal/sandbox"
 )
 

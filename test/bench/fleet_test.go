@@ -30,7 +30,7 @@ import (
 
 	"ferryman/demo/port"
 	"ferryman/internal/fleet"
-	"ferryman/internal/fleetstore"
+	"ferryman/internal/fleet/fleetstore"
 	"ferryman/internal/wait"
 	"ferryman/model"
 	"ferryman/test/internal/harness"

@@ -20,7 +20,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/internal/sandbox"
 	"ferryman/model"
 	"ferryman/test/internal/harness"

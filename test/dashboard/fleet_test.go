@@ -22,7 +22,7 @@ import (
 	"time"
 
 	"ferryman/internal/fleet"
-	"ferryman/internal/fleetstore"
+	"ferryman/internal/fleet/fleetstore"
 	"ferryman/model"
 )
 

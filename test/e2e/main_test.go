@@ -16,7 +16,7 @@ import (
 	"ferryman/agent/config"
 	"ferryman/dbhooks/demodb"
 	"ferryman/internal/sandbox"
-	"ferryman/internal/testflag"
+	"ferryman/internal/testing/testflag"
 	"ferryman/model"
 )
 

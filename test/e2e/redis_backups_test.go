@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/s3test"
+	"ferryman/internal/testing/s3test"
 	"ferryman/model"
 	"ferryman/test/internal/harness"
 )

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"ferryman/internal/s3test"
+	"ferryman/internal/testing/s3test"
 	"ferryman/model"
 	"ferryman/test/internal/harness"
 )

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman/internal/s3test"
+	"ferryman/internal/testing/s3test"
 	"ferryman/model"
 	"ferryman/test/internal/harness"
 )

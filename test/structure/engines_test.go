@@ -13,12 +13,12 @@ import (
 	"strings"
 	"testing"
 
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
 )
 
 // mayNameEngines lists the path prefixes that may refer to a particular engine, besides its folder.
 var mayNameEngines = []string{
-	"internal/engine/builtin/",     // the registration
+	"internal/engines/builtin/",    // the registration
 	"agent/config/engine_names.go", // released constants
 	"agent/patroni/",               // imports a Patroni configuration
 	"cmd/agent/import_ndb.go",      // imports an NDB configuration

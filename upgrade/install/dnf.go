@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // Hasten makes the waits of downloads short.

@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"ferryman/internal/atomicfile"
-	"ferryman/internal/diskspace"
+	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/diskspace"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )

@@ -10,7 +10,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // WriteFile replaces the file at path atomically and durably. It allows one writer at a time,

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/internal/atomicfile"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/proc"
 )
 
 // Prune deletes the oldest releases of an engine until keep remain, and returns the deleted

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"ferryman/agent/runner"
 	"ferryman/agent/state"
 	"ferryman/dbhooks"
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )

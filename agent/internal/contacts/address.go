@@ -6,7 +6,7 @@ import (
 	"net"
 	"strings"
 
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 

@@ -8,7 +8,7 @@ import (
 	"syscall"
 
 	"ferryman/agent/runner"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // hostFile names the address at which the member last ran from this very directory.

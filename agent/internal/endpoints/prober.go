@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"ferryman/agent/sentinel"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 const (

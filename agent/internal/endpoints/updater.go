@@ -15,8 +15,8 @@ import (
 	"ferryman/agent/internal/observe"
 	"ferryman/agent/internal/peers"
 	"ferryman/agent/sentinel"
-	"ferryman/internal/database"
-	"ferryman/internal/hostname"
+	"ferryman/internal/engines/database"
+	"ferryman/internal/host/hostname"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )

@@ -17,8 +17,8 @@ import (
 	"ferryman/agent/hooks"
 	"ferryman/agent/sentinel"
 	"ferryman/dbhooks"
-	"ferryman/internal/database"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/database"
+	"ferryman/internal/engines/engine"
 	"ferryman/systemd"
 )
 

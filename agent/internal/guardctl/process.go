@@ -9,8 +9,8 @@ import (
 	"ferryman/agent/guard"
 	"ferryman/agent/rpc"
 	"ferryman/dbhooks"
-	"ferryman/internal/database"
-	"ferryman/internal/hostname"
+	"ferryman/internal/engines/database"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 	"ferryman/systemd"
 )

@@ -12,7 +12,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/internal/backupstore"
-	"ferryman/internal/nativebackup"
+	"ferryman/internal/engines/nativebackup"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )

@@ -18,7 +18,7 @@ import (
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
 	"ferryman/dbhooks"
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
 	"ferryman/model"
 )
 

@@ -21,7 +21,7 @@ import (
 	"ferryman/agent/guard"
 	"ferryman/agent/internal/datadir"
 	"ferryman/agent/runner"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 	"ferryman/upgrade/install"
 )

@@ -12,7 +12,7 @@ import (
 	"ferryman/agent/cluster"
 	"ferryman/agent/identity"
 	"ferryman/agent/rpc"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 	"ferryman/model"
 )
 

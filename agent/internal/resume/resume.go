@@ -12,8 +12,8 @@ import (
 
 	"ferryman/agent/internal/observe"
 	"ferryman/agent/rpc"
-	"ferryman/internal/election"
-	"ferryman/internal/handback"
+	"ferryman/internal/engines/handback"
+	"ferryman/internal/rules/election"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"ferryman/agent/internal/observe"
-	"ferryman/internal/handback"
+	"ferryman/internal/engines/handback"
 	"ferryman/model"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman/internal/election"
+	"ferryman/internal/rules/election"
 	"ferryman/model"
 )
 

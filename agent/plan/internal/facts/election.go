@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"ferryman/agent/plan/internal/steplog"
-	"ferryman/internal/election"
+	"ferryman/internal/rules/election"
 	"ferryman/model"
 	"ferryman/upgrade"
 )

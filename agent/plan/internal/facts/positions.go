@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman/internal/election"
+	"ferryman/internal/rules/election"
 	"ferryman/model"
 	"ferryman/upgrade"
 )

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman/internal/operation"
+	"ferryman/internal/rules/operation"
 	"ferryman/model"
 	"ferryman/upgrade"
 )

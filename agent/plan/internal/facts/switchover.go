@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"ferryman/agent/plan/internal/steplog"
-	"ferryman/internal/election"
+	"ferryman/internal/rules/election"
 	"ferryman/model"
 	"ferryman/upgrade"
 )

@@ -12,7 +12,7 @@ import (
 	"os"
 	"time"
 
-	"ferryman/internal/redact"
+	"ferryman/internal/text/redact"
 )
 
 // Bundle collects the files of a debug bundle. Secrets are redacted as files are added.

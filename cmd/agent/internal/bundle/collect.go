@@ -22,8 +22,8 @@ import (
 	"ferryman/agent/config"
 	"ferryman/agent/installer"
 	"ferryman/agent/rpc"
-	"ferryman/internal/redact"
-	"ferryman/internal/render"
+	"ferryman/internal/text/redact"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 	"ferryman/upgrade/install"
 )

@@ -9,7 +9,7 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/dbhooks"
-	"ferryman/internal/redact"
+	"ferryman/internal/text/redact"
 )
 
 // secretsOf returns the secrets in cfg and in the files that it names. A secret in an unreadable

@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // Draft is the path of a temporary file. Editing the source itself would publish every save.

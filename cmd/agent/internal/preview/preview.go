@@ -13,9 +13,9 @@ import (
 	"ferryman/agent/source"
 	"ferryman/agent/state"
 	"ferryman/cmd/agent/internal/edit"
-	"ferryman/internal/engine"
-	"ferryman/internal/engine/builtin"
-	"ferryman/internal/render"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/engines/engine"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"ferryman/agent/rpc"
-	"ferryman/internal/render"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman/internal/engine"
-	"ferryman/internal/engine/builtin"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 

@@ -13,7 +13,7 @@ import (
 	"syscall"
 
 	"ferryman/cmd/agent/internal/account"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // Host is the machine that a plan changes.

@@ -18,7 +18,7 @@ import (
 	"ferryman/agent/source"
 	"ferryman/agent/text"
 	"ferryman/dbhooks"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 	"ferryman/model"
 )
 

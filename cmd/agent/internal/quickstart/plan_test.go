@@ -12,7 +12,7 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/agent/rpc"
-	"ferryman/internal/engine"
+	"ferryman/internal/engines/engine"
 )
 
 // recordingHost logs what is done to it.

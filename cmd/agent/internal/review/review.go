@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"ferryman/internal/engine/builtin"
-	"ferryman/internal/render"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/text/render"
 	"ferryman/model"
 )
 

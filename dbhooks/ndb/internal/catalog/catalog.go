@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/ndb/internal/configini"
-	"ferryman/internal/spelling"
+	"ferryman/internal/text/spelling"
 )
 
 // A Param describes one parameter of config.ini.

@@ -15,7 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 const (

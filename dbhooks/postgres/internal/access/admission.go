@@ -24,7 +24,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/report"
 	"ferryman/dbhooks/postgres/internal/session"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 const (

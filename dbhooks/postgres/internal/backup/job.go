@@ -16,7 +16,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/serverconf"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

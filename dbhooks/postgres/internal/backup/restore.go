@@ -21,7 +21,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

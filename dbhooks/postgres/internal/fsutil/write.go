@@ -8,7 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // ReplaceConfig replaces a file that the server may read at any moment.

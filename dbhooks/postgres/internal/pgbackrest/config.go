@@ -17,7 +17,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

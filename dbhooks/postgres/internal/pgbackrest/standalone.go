@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"ferryman/dbhooks"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // StandaloneConfig returns a configuration for use without Ferryman. pgBackRest then connects as

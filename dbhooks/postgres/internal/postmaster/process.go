@@ -16,7 +16,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/fsutil"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

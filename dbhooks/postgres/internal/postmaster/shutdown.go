@@ -14,7 +14,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/wal"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // A fast shutdown waits indefinitely for two things: for each WAL receiver to receive and confirm

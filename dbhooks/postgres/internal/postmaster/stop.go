@@ -11,7 +11,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/control"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/proc"
 )
 
 // lateReplicas is how long a fence waits for standbys to confirm the end of the WAL. Late ones

@@ -18,7 +18,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // restore runs clone_command to make the copy, and fails unless the result can replicate from the

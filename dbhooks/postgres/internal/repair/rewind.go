@@ -22,8 +22,8 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
-	"ferryman/internal/atomicfile"
-	"ferryman/internal/proc"
+	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
 

@@ -18,7 +18,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/option"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/wal"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 	"ferryman/model"
 )
 

@@ -11,7 +11,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/control"
 	"ferryman/dbhooks/postgres/internal/fsutil"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // RemoveInterlock lets the server start without Ferryman. A primary that was fenced or replaced

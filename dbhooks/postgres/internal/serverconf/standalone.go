@@ -22,7 +22,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
-	"ferryman/internal/handback"
+	"ferryman/internal/engines/handback"
 	"ferryman/internal/wait"
 )
 

@@ -8,7 +8,7 @@ import (
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/pgbackrest"
-	"ferryman/internal/handback"
+	"ferryman/internal/engines/handback"
 	"ferryman/model"
 )
 

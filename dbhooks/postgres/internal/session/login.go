@@ -17,7 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"ferryman/dbhooks/postgres/internal/option"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 // The agent's sessions use mainDatabase unless it is missing, closed or locked.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 // withSocket calls f with a connection on which nothing has been sent.

@@ -11,7 +11,7 @@ import (
 
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/fsutil"
-	"ferryman/internal/hostname"
+	"ferryman/internal/host/hostname"
 )
 
 // PostgreSQL resolves host names itself. While DNS is failing, a name is pinned to its last known

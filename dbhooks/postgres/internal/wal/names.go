@@ -9,7 +9,7 @@ import (
 	"strconv"
 
 	"ferryman/dbhooks/postgres/internal/fsutil"
-	"ferryman/internal/atomicfile"
+	"ferryman/internal/host/atomicfile"
 )
 
 // NamesFile is the file with the timelines' names. It describes the data, so it is in the data

@@ -1,0 +1,87 @@
+package database
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"ferryman/agent/config"
+	"ferryman/internal/engines/builtin"
+	"ferryman/internal/engines/engine"
+	"ferryman/model"
+)
+
+// OverriddenSettings describes the lines of the databases' own configuration files that Ferryman
+// will override. An error means that a database would not start. root is the host's root directory.
+func OverriddenSettings(all []config.Database, root string) (lines []string, err error) {
+	for _, db := range all {
+		list := builtin.Get(db.Engine).OverriddenSettings
+		if list == nil {
+			continue
+		}
+		more, err := list(engine.ServiceOf(db), root)
+		lines = append(lines, more...)
+		if err != nil {
+			return lines, err
+		}
+	}
+	return lines, nil
+}
+
+// IgnoredConfig returns a warning if command, the unit's original ExecStart, uses a configuration
+// file that the database will no longer read. Otherwise it returns "".
+func IgnoredConfig(db config.Database, root, command string) string {
+	if check := builtin.Get(db.Engine).IgnoredConfig; check != nil {
+		return check(engine.ServiceOf(db), root, command)
+	}
+	return ""
+}
+
+const probeTimeout = 3 * time.Second
+
+// ConnectionProblem returns why the agent cannot use the running database, or "" if it can.
+func ConnectionProblem(ctx context.Context, db config.Database) string {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	e, err := OpenEngine(ctx, db)
+	if err != nil {
+		return err.Error()
+	}
+	defer CloseEngine(e)
+	in, err := e.Status(ctx)
+	switch hint := builtin.Get(db.Engine).ConnectHint; {
+	case err != nil:
+		return err.Error()
+	case !in.Running && hint != "":
+		return in.Reason + "; " + hint
+	case !in.Running || in.Version == "":
+		return in.Reason
+	}
+	return ""
+}
+
+// CheckAdoptable refuses to adopt the database of a node whose agent does not see a usable one,
+// because no other database could be adopted or created afterwards.
+func CheckAdoptable(r model.Report, node string) error {
+	m, ok := r.State.Member(node)
+	if !ok {
+		return nil // the state machine rejects the request
+	}
+	refuse := func(reason string) error {
+		return fmt.Errorf("cannot adopt the database of %s: %w", m.Name,
+			fmt.Errorf("%w: %s", model.ErrRefused, reason))
+	}
+	reason := "the agent has not reported its status to the Raft leader yet"
+	for _, s := range r.View.Nodes[m.ID].Status.Services {
+		if a := s.Instance.Adoption; a != nil && len(a.Wrong) > 0 {
+			return refuse(strings.Join(a.Wrong, "; "))
+		}
+		if s.Instance.Initialised {
+			return nil
+		}
+		reason = cmp.Or(s.Instance.Reason, "the database is not initialized")
+	}
+	return refuse("the node's agent finds no database: " + reason)
+}
