@@ -10,8 +10,8 @@ import (
 	"log/slog"
 
 	"ferryman/agent/config"
-	"ferryman/agent/internal/contacts"
-	"ferryman/agent/internal/datadir"
+	"ferryman/agent/internal/lifecycle/datadir"
+	"ferryman/agent/internal/members/contacts"
 )
 
 // Results of Run that are neither a failure nor the end of its context.

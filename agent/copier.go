@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"ferryman/agent/config"
-	"ferryman/agent/internal/heartbeat"
+	"ferryman/agent/internal/backups/heartbeat"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/dbhooks"

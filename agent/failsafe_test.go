@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"ferryman/agent"
-	"ferryman/agent/internal/leasing"
+	"ferryman/agent/internal/fencing/leasectl"
 	"ferryman/agent/rpc"
 	"ferryman/model"
 )
@@ -29,7 +29,7 @@ func (l *lab) startStandIns(hosts ...*host) (stop func()) {
 				return &line{from: from, name: name, address: address}, nil
 			}
 			for ; ctx.Err() == nil; time.Sleep(200 * time.Millisecond) { // virtual time
-				leasing.StandIn(ctx, h.cfg.Node.Name, h.cfg.DataDir, dial)
+				leasectl.StandIn(ctx, h.cfg.Node.Name, h.cfg.DataDir, dial)
 			}
 		})
 	}

@@ -6,8 +6,8 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/agent/internal/desired"
-	"ferryman/agent/internal/guardctl"
-	"ferryman/agent/internal/trust"
+	"ferryman/agent/internal/desired/trust"
+	"ferryman/agent/internal/fencing/guardctl"
 	"ferryman/agent/source"
 	"ferryman/internal/engines/database"
 )

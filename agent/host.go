@@ -11,8 +11,8 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/agent/installer"
-	"ferryman/agent/internal/guardctl"
-	"ferryman/agent/internal/launcher"
+	"ferryman/agent/internal/fencing/guardctl"
+	"ferryman/agent/internal/lifecycle/launcher"
 	"ferryman/agent/runner"
 	"ferryman/internal/engines/database"
 	"ferryman/internal/engines/nativebackup"

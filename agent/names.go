@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"ferryman/agent/internal/contacts"
+	"ferryman/agent/internal/members/contacts"
 	"ferryman/internal/host/hostname"
 )
 

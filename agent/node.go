@@ -18,26 +18,26 @@ import (
 	"ferryman/agent/guard"
 	"ferryman/agent/identity"
 	"ferryman/agent/installer"
-	"ferryman/agent/internal/certrenew"
-	"ferryman/agent/internal/clusterinfo"
-	"ferryman/agent/internal/contacts"
-	"ferryman/agent/internal/datadir"
+	"ferryman/agent/internal/backups/heartbeat"
 	"ferryman/agent/internal/desired"
+	"ferryman/agent/internal/desired/trust"
 	"ferryman/agent/internal/dispatch"
-	"ferryman/agent/internal/dupcheck"
-	"ferryman/agent/internal/endpoints"
-	"ferryman/agent/internal/guardctl"
-	"ferryman/agent/internal/heartbeat"
-	"ferryman/agent/internal/hooknotify"
-	"ferryman/agent/internal/invitation"
-	"ferryman/agent/internal/launcher"
-	"ferryman/agent/internal/leasing"
-	"ferryman/agent/internal/liveness"
-	"ferryman/agent/internal/membership"
-	"ferryman/agent/internal/observe"
-	"ferryman/agent/internal/peers"
-	"ferryman/agent/internal/statusboard"
-	"ferryman/agent/internal/trust"
+	"ferryman/agent/internal/fencing/guardctl"
+	"ferryman/agent/internal/fencing/leasectl"
+	"ferryman/agent/internal/lifecycle/datadir"
+	"ferryman/agent/internal/lifecycle/launcher"
+	"ferryman/agent/internal/lifecycle/liveness"
+	"ferryman/agent/internal/members/certrenew"
+	"ferryman/agent/internal/members/contacts"
+	"ferryman/agent/internal/members/dupcheck"
+	"ferryman/agent/internal/members/invitation"
+	"ferryman/agent/internal/members/membership"
+	"ferryman/agent/internal/members/peers"
+	"ferryman/agent/internal/notify/clusterinfo"
+	"ferryman/agent/internal/notify/endpoints"
+	"ferryman/agent/internal/notify/hooknotify"
+	"ferryman/agent/internal/status/observe"
+	"ferryman/agent/internal/status/statusboard"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
@@ -68,7 +68,7 @@ type node struct {
 	controller   *guardctl.Controller // nil without a real guard
 
 	loop        *reconcile.Loop
-	lease       *leasing.Manager
+	lease       *leasectl.Manager
 	executor    *dispatch.Executor
 	observer    *observe.Observer
 	membership  *membership.Server

@@ -6,8 +6,8 @@ import (
 	"io"
 	"time"
 
-	"ferryman/agent/internal/membership"
-	"ferryman/agent/internal/resume"
+	"ferryman/agent/internal/fencing/resume"
+	"ferryman/agent/internal/members/membership"
 	"ferryman/agent/plan"
 	"ferryman/agent/rpc"
 	"ferryman/agent/state"

@@ -6,9 +6,9 @@ import (
 
 	"ferryman/agent/config"
 	"ferryman/agent/guard"
-	"ferryman/agent/internal/guardctl"
-	"ferryman/agent/internal/launcher"
-	"ferryman/agent/internal/leasing"
+	"ferryman/agent/internal/fencing/guardctl"
+	"ferryman/agent/internal/fencing/leasectl"
+	"ferryman/agent/internal/lifecycle/launcher"
 	"ferryman/upgrade/install"
 )
 
@@ -35,5 +35,5 @@ func WatchTrial(ctx context.Context, base string, pid int, step uint64, log *slo
 
 // RunGuard runs the guard process with the spec that an agent wrote to path.
 func RunGuard(ctx context.Context, path string, standby bool, version string, log *slog.Logger) error {
-	return guardctl.RunProcess(ctx, path, standby, version, log, leasing.ConfirmForAgent)
+	return guardctl.RunProcess(ctx, path, standby, version, log, leasectl.ConfirmForAgent)
 }

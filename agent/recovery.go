@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"ferryman/agent/config"
-	"ferryman/agent/internal/recovery"
+	"ferryman/agent/internal/members/recovery"
 	"ferryman/agent/rpc"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	"ferryman/agent/cluster"
 	"ferryman/agent/guard"
-	"ferryman/agent/internal/liveness"
-	"ferryman/agent/internal/shutdown"
+	"ferryman/agent/internal/lifecycle/liveness"
+	"ferryman/agent/internal/lifecycle/shutdown"
 	"ferryman/agent/telemetry"
 	"ferryman/model"
 	"ferryman/systemd"

@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"ferryman/agent/internal/shutdown"
+	"ferryman/agent/internal/lifecycle/shutdown"
 	"ferryman/agent/state"
 	"ferryman/model"
 )

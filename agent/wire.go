@@ -4,21 +4,21 @@ import (
 	"context"
 	"time"
 
-	"ferryman/agent/internal/certrenew"
-	"ferryman/agent/internal/clusterinfo"
-	"ferryman/agent/internal/contacts"
+	"ferryman/agent/internal/backups/heartbeat"
 	"ferryman/agent/internal/desired"
 	"ferryman/agent/internal/dispatch"
-	"ferryman/agent/internal/dupcheck"
-	"ferryman/agent/internal/endpoints"
-	"ferryman/agent/internal/heartbeat"
-	"ferryman/agent/internal/hooknotify"
-	"ferryman/agent/internal/invitation"
-	"ferryman/agent/internal/launcher"
-	"ferryman/agent/internal/leasing"
-	"ferryman/agent/internal/membership"
-	"ferryman/agent/internal/observe"
-	"ferryman/agent/internal/statusboard"
+	"ferryman/agent/internal/fencing/leasectl"
+	"ferryman/agent/internal/lifecycle/launcher"
+	"ferryman/agent/internal/members/certrenew"
+	"ferryman/agent/internal/members/contacts"
+	"ferryman/agent/internal/members/dupcheck"
+	"ferryman/agent/internal/members/invitation"
+	"ferryman/agent/internal/members/membership"
+	"ferryman/agent/internal/notify/clusterinfo"
+	"ferryman/agent/internal/notify/endpoints"
+	"ferryman/agent/internal/notify/hooknotify"
+	"ferryman/agent/internal/status/observe"
+	"ferryman/agent/internal/status/statusboard"
 	"ferryman/agent/reconcile"
 	"ferryman/agent/source"
 	"ferryman/internal/host/hostname"
@@ -30,7 +30,7 @@ func (n *node) wire(known contacts.List, src source.Source, hosts reconcile.Host
 	cfg, g, log := n.cfg, &n.group, n.log
 	rejections := make(chan model.Former, 1)
 
-	n.lease = leasing.New(leasing.Config{
+	n.lease = leasectl.New(leasectl.Config{
 		Group: g, Runner: n.runner, Guard: n.guard, CanBePrimary: n.canBePrimary, CaughtUp: &n.caughtUp,
 		PreviousTTL: known.LeaseTTL, Name: cfg.Node.Name, Address: cfg.Node.Address,
 		DataDir: cfg.DataDir, BootID: n.bootID,

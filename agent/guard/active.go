@@ -73,7 +73,7 @@ func (g *guard) lead(ctx context.Context) error {
 		a.pair = newPair(g, a.tasks.Go)
 		a.tasks.Go(func() { a.pair.keepStandbyRunning(ctx) })
 	}
-	a.outside = a.openOutside(ctx)
+	a.outside = a.openEndpoints(ctx)
 	a.tasks.Go(func() { a.outside.serve(ctx) })
 	if a.Watchdog != nil {
 		a.tasks.Go(func() {

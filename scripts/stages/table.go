@@ -8,7 +8,7 @@ import (
 // The suites that several stages share.
 var (
 	everything = suite{packages: "./...", typicalLoad: 1.6}
-	search     = suite{packages: "./agent/internal/search", typicalLoad: 2}
+	search     = suite{packages: "./test/search", typicalLoad: 2}
 	simulation = suite{packages: "./agent/reconcile", typicalLoad: 2}
 
 	// Files are in memory, so that one stage's writes cannot stall another's fsync.

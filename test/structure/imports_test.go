@@ -200,69 +200,69 @@ var folders = []struct {
 	{"agent/runner", []string{"model", "dbhooks", "systemd", "upgrade/install", "internal/wait", "internal/backupstore"}},
 	{"agent/runner/fake", nil},
 	{"agent/reconcile", []string{"model", "agent/state", "agent/plan", "internal/wait", "internal/text/redact"}},
-	{"agent/internal/search", []string{"model", "agent/plan", "agent/reconcile", "agent/state"}},
+	{"test/search", []string{"model", "agent/plan", "agent/reconcile", "agent/state"}},
 	{"internal/engines/database", []string{
 		"model", "agent/config", "agent/runner", "agent/text", "dbhooks", "internal/engines/engine",
 		"internal/engines/builtin", "internal/engines/handback", "systemd", "upgrade/install",
 	}},
-	{"agent/internal/datadir", []string{"model", "agent/runner"}},
-	{"agent/internal/launcher", []string{
-		"model", "agent/guard", "agent/runner", "agent/internal/datadir", "internal/wait", "systemd",
+	{"agent/internal/lifecycle/datadir", []string{"model", "agent/runner"}},
+	{"agent/internal/lifecycle/launcher", []string{
+		"model", "agent/guard", "agent/runner", "agent/internal/lifecycle/datadir", "internal/wait", "systemd",
 		"upgrade/install",
 	}},
-	{"agent/internal/trust", []string{"model", "agent/config", "agent/runner", "agent/source"}},
-	{"agent/internal/guardctl", []string{
+	{"agent/internal/desired/trust", []string{"model", "agent/config", "agent/runner", "agent/source"}},
+	{"agent/internal/fencing/guardctl", []string{
 		"model", "agent/config", "agent/guard", "agent/hooks", "agent/lease", "agent/rpc", "agent/sentinel",
 		"dbhooks", "internal/engines/database", "internal/engines/engine", "systemd",
 	}},
-	{"agent/internal/liveness", []string{"model", "agent/telemetry", "systemd"}},
-	{"agent/internal/peers", []string{"model", "agent/cluster", "agent/identity", "agent/rpc", "agent/state"}},
-	{"agent/internal/contacts", []string{"model", "agent/rpc", "agent/runner", "internal/host/proc"}},
-	{"agent/internal/certrenew", []string{"model", "agent/identity", "agent/rpc", "agent/internal/peers", "internal/wait"}},
-	{"agent/internal/membership", []string{
+	{"agent/internal/lifecycle/liveness", []string{"model", "agent/telemetry", "systemd"}},
+	{"agent/internal/members/peers", []string{"model", "agent/cluster", "agent/identity", "agent/rpc", "agent/state"}},
+	{"agent/internal/members/contacts", []string{"model", "agent/rpc", "agent/runner", "internal/host/proc"}},
+	{"agent/internal/members/certrenew", []string{"model", "agent/identity", "agent/rpc", "agent/internal/members/peers", "internal/wait"}},
+	{"agent/internal/members/membership", []string{
 		"model", "agent/cluster", "agent/identity", "agent/reconcile", "agent/rpc", "agent/state",
-		"agent/internal/certrenew", "agent/internal/contacts", "agent/internal/liveness", "agent/internal/peers", "internal/wait",
+		"agent/internal/members/certrenew", "agent/internal/members/contacts", "agent/internal/lifecycle/liveness", "agent/internal/members/peers", "internal/wait",
 	}},
-	{"agent/internal/recovery", []string{
+	{"agent/internal/members/recovery", []string{
 		"model", "agent/cluster", "agent/config", "agent/identity", "agent/rpc", "agent/runner", "agent/state",
-		"agent/internal/contacts", "agent/internal/datadir", "agent/internal/membership", "agent/internal/peers",
+		"agent/internal/members/contacts", "agent/internal/lifecycle/datadir", "agent/internal/members/membership", "agent/internal/members/peers",
 	}},
-	{"agent/internal/observe", []string{"model", "agent/rpc", "agent/runner", "dbhooks", "agent/internal/peers"}},
-	{"agent/internal/leasing", []string{
+	{"agent/internal/status/observe", []string{"model", "agent/rpc", "agent/runner", "dbhooks", "agent/internal/members/peers"}},
+	{"agent/internal/fencing/leasectl", []string{
 		"model", "agent/guard", "agent/identity", "agent/lease", "agent/rpc", "agent/runner", "agent/state",
-		"agent/internal/contacts", "agent/internal/liveness", "agent/internal/peers", "internal/wait",
+		"agent/internal/members/contacts", "agent/internal/lifecycle/liveness", "agent/internal/members/peers", "internal/wait",
 	}},
-	{"agent/internal/endpoints", []string{
+	{"agent/internal/notify/endpoints", []string{
 		"model", "agent/config", "agent/guard", "agent/rpc", "agent/sentinel", "internal/engines/database",
-		"agent/internal/membership", "agent/internal/observe", "agent/internal/peers", "internal/wait",
+		"agent/internal/members/membership", "agent/internal/status/observe", "agent/internal/members/peers", "internal/wait",
 	}},
-	{"agent/internal/clusterinfo", []string{
+	{"agent/internal/notify/clusterinfo", []string{
 		"model", "agent/config", "agent/runner", "agent/state", "dbhooks", "internal/engines/builtin",
 		"internal/wait",
 	}},
-	{"agent/internal/hooknotify", []string{"model", "agent/hooks", "agent/runner", "agent/state", "internal/wait"}},
-	{"agent/internal/heartbeat", []string{
+	{"agent/internal/notify/hooknotify", []string{"model", "agent/hooks", "agent/runner", "agent/state", "internal/wait"}},
+	{"agent/internal/backups/heartbeat", []string{
 		"model", "dbhooks", "internal/backupstore", "internal/engines/nativebackup", "internal/wait",
 	}},
 	{"agent/internal/desired", []string{"model", "agent/config", "agent/reconcile", "agent/source"}},
-	{"agent/internal/shutdown", []string{"model", "agent/internal/liveness", "agent/internal/peers", "internal/wait"}},
-	{"agent/internal/invitation", []string{"model", "agent/config", "agent/identity", "agent/rpc", "dbhooks", "internal/engines/builtin"}},
-	{"agent/internal/dispatch", []string{"model", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/peers"}},
-	{"agent/internal/statusboard", []string{"model"}},
-	{"agent/internal/dupcheck", []string{"model", "agent/rpc", "agent/internal/membership", "agent/internal/peers"}},
-	{"agent/internal/resume", []string{"model", "internal/rules/election", "internal/engines/handback", "agent/rpc", "agent/internal/observe", "internal/wait"}},
+	{"agent/internal/lifecycle/shutdown", []string{"model", "agent/internal/lifecycle/liveness", "agent/internal/members/peers", "internal/wait"}},
+	{"agent/internal/members/invitation", []string{"model", "agent/config", "agent/identity", "agent/rpc", "dbhooks", "internal/engines/builtin"}},
+	{"agent/internal/dispatch", []string{"model", "agent/identity", "agent/rpc", "agent/runner", "agent/internal/members/peers"}},
+	{"agent/internal/status/statusboard", []string{"model"}},
+	{"agent/internal/members/dupcheck", []string{"model", "agent/rpc", "agent/internal/members/membership", "agent/internal/members/peers"}},
+	{"agent/internal/fencing/resume", []string{"model", "internal/rules/election", "internal/engines/handback", "agent/rpc", "agent/internal/status/observe", "internal/wait"}},
 	{"agent", []string{
 		"model", "agent/cluster", "agent/config", "agent/guard", "agent/identity", "agent/installer",
 		"agent/plan",
 		"agent/lease", "agent/reconcile", "agent/rpc", "agent/runner", "agent/sentinel", "agent/source",
-		"agent/state", "agent/telemetry", "dbhooks", "agent/internal/certrenew", "agent/internal/clusterinfo",
-		"agent/internal/contacts", "internal/engines/database", "agent/internal/datadir", "agent/internal/desired",
-		"agent/internal/dispatch", "agent/internal/dupcheck", "agent/internal/endpoints", "agent/internal/guardctl",
-		"agent/internal/hooknotify", "agent/internal/launcher", "agent/internal/leasing", "agent/internal/liveness",
-		"agent/internal/membership", "agent/internal/observe", "agent/internal/peers", "agent/internal/recovery", "agent/internal/resume",
-		"agent/internal/invitation",
-		"agent/internal/shutdown", "agent/internal/statusboard", "agent/internal/trust", "internal/wait", "systemd",
-		"agent/internal/heartbeat", "internal/engines/nativebackup", "upgrade/install",
+		"agent/state", "agent/telemetry", "dbhooks", "agent/internal/members/certrenew", "agent/internal/notify/clusterinfo",
+		"agent/internal/members/contacts", "internal/engines/database", "agent/internal/lifecycle/datadir", "agent/internal/desired",
+		"agent/internal/dispatch", "agent/internal/members/dupcheck", "agent/internal/notify/endpoints", "agent/internal/fencing/guardctl",
+		"agent/internal/notify/hooknotify", "agent/internal/lifecycle/launcher", "agent/internal/fencing/leasectl", "agent/internal/lifecycle/liveness",
+		"agent/internal/members/membership", "agent/internal/status/observe", "agent/internal/members/peers", "agent/internal/members/recovery", "agent/internal/fencing/resume",
+		"agent/internal/members/invitation",
+		"agent/internal/lifecycle/shutdown", "agent/internal/status/statusboard", "agent/internal/desired/trust", "internal/wait", "systemd",
+		"agent/internal/backups/heartbeat", "internal/engines/nativebackup", "upgrade/install",
 		"internal/text/redact",
 	}},
 
@@ -351,7 +351,7 @@ var modules = map[string][]string{
 	"golang.org/x/sys":                          {"internal/host/dirwatch", "agent/guard", "agent/rpc", "internal/engines/handback", pg + "datadir", pg + "major", pg + "serverconf", pg + "session", "systemd", "upgrade/install"},
 	"golang.org/x/term":                         {"cmd/agent"},
 	"google.golang.org/genproto/googleapis/rpc": {"agent/rpc"},
-	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "agent/internal/peers"},
+	"google.golang.org/grpc":                    {"agent/cluster", "agent/rpc", "agent/internal/members/peers"},
 	"google.golang.org/protobuf":                {"agent/rpc"},
 }
 

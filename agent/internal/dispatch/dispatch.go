@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"ferryman/agent/identity"
-	"ferryman/agent/internal/peers"
+	"ferryman/agent/internal/members/peers"
 	"ferryman/agent/rpc"
 	"ferryman/agent/runner"
 	"ferryman/model"

@@ -1,0 +1,222 @@
+// Package leasectl connects the primary's lease (package lease) to Raft, the runner and the guard.
+// It includes failsafe, which keeps the primary serving without quorum; the safety argument for
+// that is in docs/decisions/0016-failsafe.md.
+package leasectl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"ferryman/agent/internal/lifecycle/liveness"
+	"ferryman/agent/internal/members/contacts"
+	"ferryman/agent/internal/members/peers"
+	"ferryman/agent/lease"
+	"ferryman/agent/rpc"
+	"ferryman/agent/runner"
+	"ferryman/internal/wait"
+	"ferryman/model"
+)
+
+// Config holds the dependencies of a Manager.
+type Config struct {
+	Group  *peers.Group
+	Runner *runner.Runner
+	Guard  lease.Guard
+	// CanBePrimary is set if one of the node's services can become the primary.
+	CanBePrimary bool
+	// CaughtUp is set by the Manager once the state is as new as it was before the agent started.
+	CaughtUp *atomic.Bool
+	// PreviousTTL is what the previous agent or the guard may have promised in failsafe.
+	PreviousTTL model.Duration
+
+	Name, Address, DataDir, BootID string
+
+	Clock  func() time.Duration
+	Paused func() bool
+	// Changed is called when the lease status changes.
+	Changed func()
+	Loops   *liveness.Loops
+	Log     *slog.Logger
+}
+
+// Manager grants the lease while this node is the leader and holds it while it is the primary.
+type Manager struct {
+	Granter *lease.Granter
+	Holder  *lease.Holder
+
+	cfg           Config
+	confirmations lease.Confirmations // received as the primary
+	promise       lease.Promise
+	granted       atomic.Uint64 // the epoch of this node's latest grant
+}
+
+// New returns a Manager. The caller runs Holder.Run and ConfirmWithoutLeader.
+func New(cfg Config) *Manager {
+	m := &Manager{cfg: cfg, Granter: lease.NewGranter(cfg.Clock)}
+	m.Holder = lease.NewHolder(lease.Config{
+		Clock:    cfg.Clock,
+		Wanted:   m.wanted,
+		Renew:    m.renew,
+		Failsafe: m.failsafeDeadline,
+		Guard:    cfg.Guard,
+		Safe:     m.fenceIfDeposed,
+		Expired:  m.fenceExpired,
+		Changed:  cfg.Changed,
+		Turns:    func(next time.Duration) { cfg.Loops.Beat("lease", next) },
+		Log:      cfg.Log,
+	})
+	return m
+}
+
+// Renew handles the primary's renewal request on the leader.
+func (m *Manager) Renew(ctx context.Context, req rpc.RenewRequest) (rpc.RenewReply, error) {
+	caller, ok := rpc.CallerFrom(ctx)
+	if !ok {
+		return rpc.RenewReply{}, fmt.Errorf("cannot renew the primary's lease: %w: the calling node is not identified",
+			model.ErrInvalid)
+	}
+	id, _, _ := peers.Directory{Store: m.cfg.Group.Store}.MemberByName(caller.Name)
+	length, err := m.grant(ctx, model.NodeID(id), req.Epoch)
+	return rpc.RenewReply{Length: length}, err
+}
+
+// grant confirms leadership after the request has arrived, so that a leader that was deposed
+// without noticing grants nothing.
+func (m *Manager) grant(ctx context.Context, to model.NodeID, epoch uint64) (model.Duration, error) {
+	if _, err := m.cfg.Group.Leadership(); err != nil {
+		return 0, err
+	}
+	// Renewals commit an entry, so that a leader with a failed disk steps down before it is needed.
+	// An epoch's first grant and those during a switchover would delay a promotion, so they do not.
+	confirm := m.cfg.Group.Raft.ConfirmLeadership
+	if m.granted.Load() != epoch || m.cfg.Group.State().Switchover != nil {
+		confirm = m.cfg.Group.Raft.ConfirmTerm
+	}
+	if err := confirm(ctx); err != nil {
+		return 0, fmt.Errorf("cannot grant the primary's lease, because this node could not confirm "+
+			"that it is still the Raft leader: %w", err)
+	}
+	return m.Granter.Grant(func() (uint64, model.Duration, error) {
+		s := m.cfg.Group.State()
+		var reason string
+		switch p := s.Primary; {
+		case p.Node != to || p.Epoch != epoch:
+			reason = fmt.Sprintf("the current primary is %s (promotion epoch %d)", s.Members[p.Node].Name, p.Epoch)
+		case p.Lease == nil:
+			reason = "failover is manual, so no primary lease is needed"
+		case s.Failover != nil:
+			reason = "a failover is in progress: " + s.Failover.Why
+		default:
+			m.granted.Store(epoch)
+			return p.Epoch, p.Lease.Length, nil
+		}
+		return 0, 0, fmt.Errorf("lease for epoch %d: %w: %s", epoch, model.ErrRefused, reason)
+	})
+}
+
+// wanted returns the lease that this node should hold according to its state.
+func (m *Manager) wanted() (lease.Wanted, <-chan struct{}) {
+	g := m.cfg.Group
+	changed := g.Store.Changed()
+	// After a restart the state is stale until a leader reports what is committed.
+	if !m.cfg.CaughtUp.Load() {
+		s := g.State()
+		if s.Cluster == "" || !g.Replayed() {
+			return lease.Wanted{}, changed
+		}
+		// The previous agent or the guard may just have sent a failsafe confirmation.
+		m.promise.Make(m.cfg.Clock(), max(m.cfg.PreviousTTL, contacts.LeaseTTL(s)).Std())
+		m.cfg.CaughtUp.Store(true)
+	}
+	p := g.State().Primary // read only after catching up
+	w := lease.Wanted{Known: true, Soon: p.Lease != nil && m.cfg.CanBePrimary}
+	if p.Node == g.Self && p.Lease != nil {
+		w.Epoch, w.Serial, w.Length = p.Epoch, p.Lease.Serial, p.Lease.Length
+	}
+	return w, changed
+}
+
+// renew requests the lease from the leader, which may be this node.
+func (m *Manager) renew(ctx context.Context, epoch uint64) (model.Duration, error) {
+	if err := m.checkUnit(); err != nil {
+		return 0, err
+	}
+	length, err := m.grant(ctx, m.cfg.Group.Self, epoch)
+	var notLeader rpc.NotLeader
+	if !errors.As(err, &notLeader) {
+		return length, err
+	}
+	if notLeader.Leader.Address == "" {
+		return 0, errors.New("there is no Raft leader, because this node cannot reach a majority of the agents")
+	}
+	peer, err := m.cfg.Group.Network.Peer(notLeader.Leader.Name, notLeader.Leader.Address)
+	if err != nil {
+		return 0, err
+	}
+	reply, err := peer.Renew(ctx, rpc.RenewRequest{Epoch: epoch})
+	return reply.Length, err
+}
+
+// checkUnit fails if the service manager could start the database writable, bypassing the guard.
+// Services that cannot be the primary do not matter.
+func (m *Manager) checkUnit() error {
+	for _, svc := range m.cfg.Runner.Status().Services {
+		if svc.Traits.Primaries == 1 && svc.Unit.Unfit != "" {
+			return errors.New(svc.Unit.Unfit)
+		}
+	}
+	return nil
+}
+
+// fenceIfDeposed makes sure that a database without a lease accepts no writes. The exceptions are
+// the primary under manual failover, a paused cluster, and a cluster that has no primary yet.
+func (m *Manager) fenceIfDeposed(ctx context.Context) error {
+	s := m.cfg.Group.State()
+	if s.Primary.Epoch == 0 || s.Unmanaged != nil || s.Primary.Node == m.cfg.Group.Self && s.Primary.Lease == nil {
+		return nil
+	}
+	writable, err := m.cfg.Runner.Writable(ctx)
+	switch {
+	case !writable:
+		return nil
+	case err != nil && s.Primary.Lease == nil: // with manual failover, never fence on a guess
+		return fmt.Errorf("cannot determine whether the database accepts writes: %w", err)
+	}
+	m.cfg.Log.Warn("the database is no longer the primary but may accept writes; fencing it", "error", err)
+	return m.cfg.Runner.Fence(ctx, s.Primary.Epoch)
+}
+
+const fenceRetry = 100 * time.Millisecond
+
+// fenceExpired backs up the guard, which has usually fenced the database already. It retries until
+// the database is fenced, the lease is held again, or another epoch or primary takes over, which
+// fenceIfDeposed handles.
+func (m *Manager) fenceExpired(ctx context.Context, epoch uint64) {
+	for ctx.Err() == nil && !m.cfg.Paused() {
+		if m.cfg.Guard.Fenced(ctx, epoch) {
+			m.cfg.Runner.Look()
+			return
+		}
+		err := m.cfg.Runner.Fence(ctx, epoch)
+		p := m.cfg.Group.State().Primary
+		if err == nil || m.Holder.Status() != nil || p.Node != m.cfg.Group.Self || p.Epoch != epoch {
+			return
+		}
+		m.cfg.Log.Error("the primary's lease expired and the agent cannot fence the database; the agent "+
+			"is retrying, and the fencing watchdog (ferryman-guard) will also fence it", "epoch", epoch, "error", err)
+		wait.Sleep(ctx, fenceRetry)
+	}
+}
+
+// Hold waits for the lease and returns a context that ends with it, for operations that can make
+// the database writable. While leases are not enforced it returns ctx.
+func (m *Manager) Hold(ctx context.Context, epoch uint64) (context.Context, context.CancelFunc, error) {
+	if l := m.cfg.Group.State().Primary.Lease; l == nil || !l.Enforced {
+		return ctx, m.Holder.Bypass(), nil
+	}
+	return m.Holder.Hold(ctx, epoch)
+}

@@ -1,0 +1,178 @@
+// Package resume decides which database is the primary when a pause ends, and refuses to resume if
+// that could lose data or leave two primaries.
+package resume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"ferryman/agent/internal/status/observe"
+	"ferryman/agent/rpc"
+	"ferryman/internal/engines/handback"
+	"ferryman/internal/rules/election"
+	"ferryman/internal/wait"
+	"ferryman/model"
+)
+
+// Prepare inspects the databases and completes a RequestManage, or returns why it is refused.
+// The leader's view is not used, because it can predate the operator's last command.
+func Prepare(
+	ctx context.Context, observer *observe.Observer, s model.State, r model.Request,
+) (model.Request, error) {
+	if s.Unmanaged == nil {
+		return r, nil // Apply refuses it
+	}
+	if s.Frozen != nil && s.Frozen.Reason == handback.FreezeReason {
+		return r, refusal("`ferryman hand-back` has begun, and nothing could fence the database of a host " +
+			"that has been handed back; finish it on every host or, if no host has been changed, cancel it " +
+			"with `ferryman unfreeze`")
+	}
+	req := rpc.ObserveRequest{Service: s.Primary.Slot, Fresh: true}
+	found := awaitAgents(ctx, func() []observe.Result { return observer.All(ctx, s, req) })
+	// Read the writer again, so that a replica cannot appear to be ahead of it.
+	for i, o := range found {
+		if o.Writable {
+			found[i] = observer.Member(ctx, o.Member, req)
+		}
+	}
+	return resolve(s, found, r)
+}
+
+const (
+	// reconnectTime covers the backoff of a connection to an agent that has just been started.
+	reconnectTime  = 3 * time.Second
+	reconnectPause = 250 * time.Millisecond
+)
+
+// awaitAgents repeats inspect for up to reconnectTime while an agent is unavailable.
+func awaitAgents(ctx context.Context, inspect func() []observe.Result) []observe.Result {
+	unavailable := func(o observe.Result) bool { return errors.Is(o.Err, model.ErrUnavailable) }
+	for began := time.Now(); ; {
+		found := inspect()
+		if !slices.ContainsFunc(found, unavailable) || time.Since(began) >= reconnectTime || !wait.Sleep(ctx, reconnectPause) {
+			return found
+		}
+	}
+}
+
+// resolve sets r.Node if a new epoch has to begin.
+func resolve(s model.State, found []observe.Result, r model.Request) (model.Request, error) {
+	if s.Primary.Epoch == 0 && !r.Resume.Authoritative {
+		return r, nil
+	}
+	if m, _ := s.Member(r.Node); r.Resume.Authoritative && s.Major.IsReserve(m.ID) {
+		return r, refusal("%s is the reserve and runs the old major version; resume without it, and then run "+
+			"`ferryman rollout undo --major`", m.Name)
+	}
+	// The reserve admits no clients, and its WAL cannot be compared with the primary's. It counts
+	// only if someone has opened it by hand.
+	found = slices.DeleteFunc(slices.Clone(found), func(o observe.Result) bool {
+		return s.Major.IsReserve(o.Member.ID) && (o.Reserve != nil || !o.Writable)
+	})
+	primary, err := choosePrimary(s, found, r)
+	if err != nil {
+		return r, err
+	}
+	if !r.Resume.Force {
+		for _, o := range found {
+			if err := checkResumable(s, o, primary, r.Resume.Authoritative); err != nil {
+				return r, err
+			}
+		}
+	}
+	p := s.Primary
+	changed := primary.Member.ID != p.Node || primary.History != p.History ||
+		primary.Epoch != p.Epoch || primary.Fenced
+	r.Node = ""
+	if r.Resume.Authoritative || primary.Writable && changed {
+		r.Node, r.Resume.History = string(primary.Member.ID), primary.History
+	}
+	return r, nil
+}
+
+// choosePrimary returns the authoritative node, else the only writable one, else the recorded
+// primary.
+func choosePrimary(s model.State, found []observe.Result, r model.Request) (observe.Result, error) {
+	id := s.Primary.Node
+	var writers []string
+	for _, o := range found {
+		if o.Writable {
+			id, writers = o.Member.ID, append(writers, o.Member.Name)
+		}
+	}
+	if r.Resume.Authoritative {
+		m, _ := s.Member(r.Node)
+		id = m.ID
+	}
+	var chosen observe.Result
+	if i := slices.IndexFunc(found, func(o observe.Result) bool { return o.Member.ID == id }); i >= 0 {
+		chosen = found[i]
+	}
+	switch {
+	case len(writers) > 1:
+		return chosen, refusal("nodes %s all accept writes; stop or demote all but one, then resume",
+			strings.Join(writers, ", "))
+	case !r.Resume.Authoritative:
+	case chosen.Member.ID == "":
+		return chosen, refusal("%q is not a primary or replica of this cluster; see `ferryman nodes`", r.Node)
+	case chosen.Err != nil:
+		return chosen, refusal("cannot inspect %s (%v); start its agent and database", r.Node, chosen.Err)
+	case !chosen.Running || !chosen.Initialised || chosen.History == "":
+		return chosen, refusal("the database on %s is not ready; start it and wait until it "+
+			"accepts connections", r.Node)
+	case chosen.Unapplied && !r.Resume.Force:
+		return chosen, refusal("%s has received changes that it has not replayed, and its promotion would "+
+			"apply them all; to keep the data as they are, set a recovery target and restart its "+
+			"database, or pass --force to apply them", r.Node)
+	case len(writers) == 1 && !chosen.Writable:
+		return chosen, refusal("%s accepts writes; stop its database before declaring %s authoritative",
+			writers[0], r.Node)
+	}
+	return chosen, nil
+}
+
+// checkResumable refuses if o may be a second primary, or if ordinary repair might discard data or
+// undo a restore.
+func checkResumable(s model.State, o, primary observe.Result, authoritative bool) error {
+	const choose = "run `ferryman resume --authoritative NODE` to choose whose data to " +
+		"keep, or `ferryman resume --force` to resume and let automatic repair " +
+		"handle the other nodes"
+	replicates := slices.ContainsFunc(o.Member.Services, func(svc model.Service) bool {
+		return slices.Contains(primary.Replicas, svc.Address)
+	})
+	// Histories that began during the pause are not recorded, so only the offsets are compared.
+	shared, when := primary.Position, ""
+	if primary.History != s.Primary.History && o.History == s.Primary.History && primary.Fork > 0 {
+		shared, when = min(shared, primary.Fork), " as it was when it was promoted"
+	}
+	v := election.Decide(election.Evidence{Nodes: []election.Node{
+		{ID: primary.Member.ID, Position: election.Position{HasData: true, Offset: shared}, Candidate: true},
+		{ID: o.Member.ID, Position: election.Position{HasData: true, Offset: o.Position}},
+	}}, election.Policy{})
+	switch name := o.Member.Name; {
+	case o.Err != nil && !replicates:
+		return refusal("cannot inspect %s (%v); bring it back, or make sure that its database "+
+			"accepts no writes and pass --force", name, o.Err)
+	case authoritative || s.IsSuperseded(o.Member.ID):
+	case o.RecoveryTarget != "":
+		return refusal("%s is being recovered to a point in time (%s), which resuming would undo; %s",
+			name, o.RecoveryTarget, choose)
+	case !o.Initialised || o.History == "":
+	case o.Streaming && replicates && o.History == primary.History:
+	case primary.History != "" && v.Outcome != election.Promote:
+		return refusal("%s is %s ahead of the primary %s%s; %s",
+			name, model.Bytes(o.Position-shared), primary.Member.Name, when, choose)
+	case !primary.Writable && s.Order(o.History) == 0:
+		return refusal("no node accepts writes, and %s was promoted or restored during the pause; "+
+			"start the primary, or %s", name, choose)
+	}
+	return nil
+}
+
+func refusal(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", model.ErrRefused, fmt.Sprintf(format, args...))
+}

@@ -1,0 +1,202 @@
+// Package certrenew renews a node's certificate, rotates its key and reports certificates that are
+// overdue.
+package certrenew
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"ferryman/agent/identity"
+	"ferryman/agent/internal/members/peers"
+	"ferryman/agent/rpc"
+	"ferryman/internal/wait"
+	"ferryman/model"
+)
+
+// Lifetime is the validity of a node's certificate. Renewal starts when a third of it remains.
+const Lifetime = 365 * 24 * time.Hour
+
+const (
+	// maxInterval bounds the time between checks, because operators may replace the files.
+	maxInterval = time.Minute
+	// overdueInterval applies while renewal is overdue, so that status soon shows a manual fix.
+	overdueInterval = 5 * time.Second
+)
+
+// Renewer maintains this node's certificate and key.
+type Renewer struct {
+	Group     *peers.Group
+	Identity  *identity.Identity
+	Members   *rpc.Members
+	Node, Dir string // node.name and tls.dir
+	// Changed is called when Status changes.
+	Changed func()
+	Log     *slog.Logger
+
+	status  atomic.Pointer[model.Certificate]
+	failure renewalFailure
+}
+
+// renewalFailure describes consecutive failed renewals.
+type renewalFailure struct {
+	since  time.Time // zero if the last attempt did not fail
+	reason string
+}
+
+// Status returns the state of the certificate, or nil before the first check.
+func (r *Renewer) Status() *model.Certificate { return r.status.Load() }
+
+// Run maintains the certificate until ctx is done. It also closes connections to former members,
+// and removes the CA key once the cluster knows this node's own key.
+func (r *Renewer) Run(ctx context.Context) {
+	presented := r.Identity.Key()
+	for ctx.Err() == nil {
+		changed := r.Group.Store.Changed()
+		s := r.Group.State()
+		r.disconnectFormerMembers(s)
+		r.activateNextKey(s)
+		keyKnown := slices.Contains(s.Members[r.Group.Self].Keys, r.Identity.Key())
+		if key := r.Identity.Key(); !keyKnown && key != presented {
+			// Peers learn a new key from the next connection that uses it.
+			r.Group.Network.Keep(func(rpc.Place) bool { return false })
+			presented = key
+		}
+		r.renewIfDue(keyKnown)
+		delay := r.updateStatus()
+		if keyKnown && r.Group.Replayed() {
+			r.removeCAKey()
+		} else {
+			delay = min(delay, wait.MaxRetry)
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(delay):
+		case <-changed:
+			wait.Sleep(ctx, time.Second) // batch a burst of changes
+		}
+	}
+}
+
+func (r *Renewer) disconnectFormerMembers(s model.State) {
+	if s.Cluster == "" {
+		return
+	}
+	current := map[rpc.Place]bool{}
+	for _, m := range s.Members {
+		current[rpc.Place{Name: m.Name, Address: m.Address}] = true
+	}
+	r.Group.Network.Keep(func(p rpc.Place) bool { return current[p] || p.Name == "" })
+}
+
+// renewIfDue self-signs the new certificate if the cluster knows this node's key, and otherwise
+// signs it with the CA key.
+func (r *Renewer) renewIfDue(keyKnown bool) {
+	notBefore, notAfter := r.Identity.Life()
+	if r.Identity.Foreign() || time.Now().Before(renewalTime(notBefore, notAfter)) {
+		r.failure = renewalFailure{}
+		return
+	}
+	renew := r.Identity.Renew
+	if keyKnown {
+		renew = r.Identity.Extend
+	}
+	err := renew(min(Lifetime, notAfter.Sub(notBefore)))
+	if err == nil {
+		r.failure = renewalFailure{}
+		return
+	}
+	if r.failure.since.IsZero() {
+		r.failure.since = time.Now()
+	}
+	if reason := failureReason(err, keyKnown, r.Dir); reason != r.failure.reason {
+		r.Log.Warn("cannot renew this node's certificate; retrying", "ends", notAfter, "error", err)
+		r.failure.reason = reason
+	}
+}
+
+func renewalTime(notBefore, notAfter time.Time) time.Time {
+	return notAfter.Add(-notAfter.Sub(notBefore) / 3)
+}
+
+// failureReason describes err without the names of temporary files, which differ between attempts.
+func failureReason(err error, keyKnown bool, dir string) string {
+	var errno syscall.Errno
+	switch {
+	case !keyKnown && errors.Is(err, fs.ErrNotExist): // there is no CA key
+		return "certificate renewal requires a reachable Raft leader and upgraded agents on all members"
+	case errors.As(err, &errno):
+		return dir + ": " + errno.Error()
+	}
+	return err.Error()
+}
+
+// updateStatus refreshes Status and returns the delay until the next check.
+func (r *Renewer) updateStatus() time.Duration {
+	id := r.Identity
+	c := certificate{node: r.Node, external: id.Foreign(), issuer: id.Above(), dir: r.Dir, failure: r.failure}
+	c.notBefore, c.notAfter = id.Life()
+	// Ask what a peer with this node's state would do once the certificate has expired.
+	expired := identity.Shown{Peer: id.Self(), Key: id.Key(), Doubt: identity.ErrExpired, Called: true}
+	c.rejected = r.Members.Judge(expired) != nil
+	current := c.status(time.Now())
+	if old := r.status.Swap(&current); old == nil || *old != current {
+		r.Changed()
+	}
+	delay := min(max(c.notAfter.Sub(c.notBefore)/20, time.Second), maxInterval)
+	if current.Problem != "" {
+		delay = min(delay, overdueInterval)
+	}
+	return delay
+}
+
+// removeCAKey removes the CA key that earlier releases left on every node.
+func (r *Renewer) removeCAKey() {
+	removed, err := r.Identity.DropCA()
+	switch {
+	case err != nil:
+		r.Log.Warn("cannot remove the CA key; anyone with access to this disk can issue certificates for "+
+			"the cluster", "error", err)
+	case removed:
+		r.Log.Info("removed the CA key from this node; it is no longer needed, because " +
+			"members are now identified by their own keys")
+	}
+}
+
+// NextKey returns the key to announce during the first phase of a key rotation, or "".
+func (r *Renewer) NextKey() string {
+	if s := r.Group.State(); s.Renewal == nil || s.Renewal.Use {
+		return ""
+	}
+	key, err := r.Identity.Next()
+	if err != nil {
+		r.Log.Warn("cannot generate a new key for this node", "error", err)
+	}
+	return key
+}
+
+// activateNextKey switches to the announced key once all members know it.
+func (r *Renewer) activateNextKey(s model.State) {
+	next := s.Members[r.Group.Self].Next
+	if s.Renewal == nil || !s.Renewal.Use || next == "" || next == r.Identity.Key() {
+		return
+	}
+	if err := r.Identity.Turn(Lifetime); err != nil {
+		r.Log.Warn("cannot switch to this node's new key", "error", err)
+		return
+	}
+	r.Log.Info("switched to this node's new key")
+}
+
+// Recorded reports whether self, this node's member record, has all the keys that it should have,
+// and says whether an external CA may replace them. Older agents omitted that for the first node.
+func (r *Renewer) Recorded(s model.State, self model.Member) bool {
+	announced := s.Renewal == nil || s.Renewal.Use || self.Next != ""
+	issuerKnown := self.Foreign || !r.Identity.Foreign() || self.Want == model.WantLeaving
+	return s.Format < model.FormatKeys || slices.Contains(self.Keys, r.Identity.Key()) && announced && issuerKnown
+}

@@ -1,0 +1,170 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"time"
+
+	"ferryman/agent/cluster"
+	"ferryman/agent/identity"
+	"ferryman/agent/internal/lifecycle/liveness"
+	"ferryman/agent/internal/members/certrenew"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+	"ferryman/internal/wait"
+	"ferryman/model"
+)
+
+// ReadToken reads the join token of a node that has no certificate.
+func ReadToken(path, tlsDir string) (token identity.Token, err error) {
+	if path == "" {
+		return token, fmt.Errorf("there is no certificate in %s; run `ferryman init` on the first node of a "+
+			"cluster and `ferryman join` on the others, or set join_token_file", tlsDir)
+	}
+	raw, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrPermission) {
+		return token, fmt.Errorf("join_token_file: %w; run `sudo ferryman join` to store the token with "+
+			"the right permissions", err)
+	}
+	if err != nil {
+		return token, fmt.Errorf("join_token_file: %w", err)
+	}
+	if token, err = identity.ParseToken(string(raw)); err != nil {
+		return token, fmt.Errorf("join_token_file %s: %w", path, err)
+	}
+	return token, nil
+}
+
+// Enroll exchanges a join token for a certificate in tlsDir. It retries while the cluster is
+// unreachable or has no leader.
+func Enroll(ctx context.Context, tlsDir, name string, token identity.Token, seeds Seeds) error {
+	log := seeds.Log
+	for retry := wait.MinRetry; ; retry = min(2*retry, wait.MaxRetry) {
+		addresses := seeds.addresses(ctx)
+		err := errors.New("no cluster address is known; set `join` or source.url")
+		if len(addresses) > 0 {
+			err = rpc.Enroll(ctx, tlsDir, name, token, addresses)
+		}
+		switch {
+		case err == nil:
+			log.Info("obtained a certificate for this node", "dir", tlsDir)
+			return nil
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case len(addresses) > 0 && !errors.Is(err, model.ErrUnavailable) && !errors.Is(err, model.ErrNotLeader):
+			return err
+		}
+		log.Warn("cannot obtain a certificate yet; retrying", "error", err)
+		liveness.SetStatus(log, "waiting for a certificate: "+err.Error())
+		liveness.ExtendTimeout(log, wait.MaxRetry)
+		wait.Sleep(ctx, retry)
+	}
+}
+
+// NewToken creates a join token and the request that records its hash in the cluster.
+func (srv *Server) NewToken(req rpc.TokenRequest) (string, model.Request, error) {
+	var none model.Request
+	if req.TTL <= 0 {
+		return "", none, fmt.Errorf("the join token's lifetime must be greater than 0: %w", model.ErrInvalid)
+	}
+	s := srv.Group.State()
+	if s.Format < model.FormatKeys { // the leader will have to sign the new node's certificate
+		if _, err := srv.Identity.CA(); err != nil {
+			return "", none, err
+		}
+	}
+	for _, revoked := range s.Outcasts {
+		if m, ok := s.Members[revoked.ID]; ok {
+			return "", none, fmt.Errorf("%w: cannot create a join token while the revoked node %s is "+
+				"still a Raft member, because it would receive the token; wait until the node is removed "+
+				"(`ferryman status` shows what delays the removal)",
+				model.ErrRefused, m.Name)
+		}
+	}
+	token := srv.Identity.NewToken()
+	return token.Encode(), model.Request{
+		Kind: model.RequestToken, By: srv.Identity.Self().Name, TokenID: token.ID,
+		Token: &model.Token{Hash: token.Hash(), Expires: time.Now().Add(req.TTL.Std()), Node: req.Node},
+	}, nil
+}
+
+// Enroll admits the holder of an unused token. It records the new node's key or, in a cluster
+// without key-based membership, signs a certificate.
+func (srv *Server) Enroll(ctx context.Context, req rpc.EnrollRequest) (rpc.EnrollReply, error) {
+	l, err := srv.Group.Leadership()
+	if err != nil {
+		return rpc.EnrollReply{}, err
+	}
+	reply, err := srv.enroll(ctx, l, req)
+	if err != nil {
+		return rpc.EnrollReply{}, fmt.Errorf("enroll %s: %w", req.Name, err)
+	}
+	return reply, nil
+}
+
+func (srv *Server) enroll(
+	ctx context.Context, l cluster.Leader, req rpc.EnrollRequest,
+) (reply rpc.EnrollReply, err error) {
+	s := srv.Group.State()
+	keyed := s.Format >= model.FormatKeys
+	session, _ := rpc.Meeting(ctx)
+	id := req.TokenID
+	matches := func(hash string) bool { return identity.Proves(req.Proof, hash, identity.Newcomer, session) }
+	if !keyed {
+		token, err := identity.ParseToken(req.Token)
+		if err != nil {
+			return reply, fmt.Errorf("%w: %w", model.ErrInvalid, err)
+		}
+		id, matches = token.ID, token.Matches
+	} else if id == "" {
+		return reply, fmt.Errorf("%w: the new node's agent is too old for this cluster; install the version "+
+			"that the other nodes run", model.ErrInvalid)
+	}
+	token := s.Tokens[id]
+	if token.Hash == "" || !time.Now().Before(token.Expires) || !matches(token.Hash) {
+		return reply, fmt.Errorf("%w: the join token was already used, has expired or belongs to another "+
+			"cluster; create a new one with `ferryman certs token`", rpc.ErrUnauthenticated)
+	}
+	if token.Node != "" && token.Node != req.Name {
+		return reply, fmt.Errorf("%w: the join token is valid only for node %s", rpc.ErrUnauthenticated, token.Node)
+	}
+	// Otherwise a token would be enough to impersonate a member.
+	if m, ok := s.Member(req.Name); ok && !m.Lost && srv.alive(m.ID) {
+		return reply, fmt.Errorf("%w: the requested name belongs to a member (node ID %s) that is alive; "+
+			"choose another name",
+			model.ErrConflict, m.ID)
+	}
+	use := model.Request{Kind: model.RequestUseToken, TokenID: id, By: req.Name}
+	if keyed {
+		if use.Key, err = identity.KeyOf(req.Request); err != nil {
+			return reply, fmt.Errorf("%w: %w", model.ErrInvalid, err)
+		}
+		reply.Cluster, reply.Members, reply.CACertificate = s.Cluster, rpc.Present(s), srv.Identity.Authorities()
+		reply.Proof, err = identity.Proof(token.Hash, identity.Member, session)
+	} else {
+		reply, err = srv.sign(req)
+	}
+	if err != nil {
+		return reply, err
+	}
+	// The token is consumed before the reply is sent.
+	return reply, srv.Loop.Propose(ctx, l, state.Command{At: time.Now(), Request: &use})
+}
+
+// sign issues a certificate and shares the CA key, which every member holds in a cluster without
+// key-based membership.
+func (srv *Server) sign(req rpc.EnrollRequest) (rpc.EnrollReply, error) {
+	ca, err := srv.Identity.CA()
+	if err != nil {
+		return rpc.EnrollReply{}, err
+	}
+	cert, err := ca.Sign(req.Name, req.Request, certrenew.Lifetime)
+	if err != nil {
+		return rpc.EnrollReply{}, err
+	}
+	key, err := ca.KeyPEM()
+	return rpc.EnrollReply{Certificate: cert, CACertificate: ca.CertPEM(), CAKey: key}, err
+}

@@ -1,0 +1,113 @@
+package membership
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"ferryman/agent/internal/members/contacts"
+	"ferryman/agent/rpc"
+	"ferryman/internal/wait"
+	"ferryman/model"
+)
+
+// ownProbeTimeout replaces probeTimeout for a node that has not moved. Behind NAT, every start may
+// wait that long.
+const ownProbeTimeout = 500 * time.Millisecond
+
+// formerAddress returns this node's address in its contacts, or "" if that is the current one.
+func (j *Joiner) formerAddress() string {
+	for _, c := range j.Contacts.Members {
+		if c.ID == j.Self.ID && c.Address != j.Self.Address {
+			return c.Address
+		}
+	}
+	return ""
+}
+
+// CheckOriginal returns an error that wraps contacts.ErrCopy if another agent with this node's ID
+// is running. It must precede everything that acts in the node's name: a copy of the only voter
+// would be its own leader, and an older leader accepts any copy.
+func (j *Joiner) CheckOriginal(ctx context.Context) error {
+	addresses, timeout := j.Elsewhere, ownProbeTimeout
+	if former := j.formerAddress(); former != "" {
+		addresses, timeout = append([]string{former}, addresses...), probeTimeout
+	}
+	for _, address := range addresses {
+		if !isOther(probe(ctx, j.Group, j.Self.ID, j.Self.Name, address, timeout), j.BootID) {
+			continue
+		}
+		// Without a format, an agent that knows neither Ask nor Copy refuses the request.
+		report := rpc.JoinRequest{ID: j.Self.ID, Name: j.Self.Name, Address: j.Self.Address, Ask: true, Copy: true}
+		if _, err := j.send(ctx, rpc.Place{Name: j.Self.Name, Address: address}, report); err != nil {
+			j.Log.Warn("cannot report this copy to the original", "error", err)
+		}
+		return contacts.MarkCopy(j.DataDir, stillRunning(j.Self.Name, address).Error())
+	}
+	return nil
+}
+
+// ConfirmMove declares that the host at this node's previous address is gone. That holds until the
+// move is recorded or the agent exits.
+func (j *Joiner) ConfirmMove() error {
+	if j.CaughtUp() && !j.mustJoin() {
+		return fmt.Errorf("%w: there is nothing to confirm, because the cluster has recorded this node at %s",
+			model.ErrRefused, j.Self.Address)
+	}
+	j.Log.Info("an operator has confirmed that this host replaces the one at its previous address")
+	j.confirmed.Store(true)
+	return nil
+}
+
+// AwaitProofOfMove keeps a Raft leader that may be a copy from acting, as a copy of the only voter
+// would. It returns false if ctx ends first.
+func (j *Joiner) AwaitProofOfMove(ctx context.Context) bool {
+	for {
+		if m, ok := j.Group.State().Members[j.Self.ID]; !ok || !mayBeCopy(j.request(), m.Address) {
+			return true
+		}
+		if !wait.Sleep(ctx, wait.MinRetry) {
+			return false
+		}
+	}
+}
+
+// recordHost keeps the proof for a later move, and reports whether it is done. It is called while
+// the member's record is current, but a copy with an unchanged configuration may be its own leader.
+func (j *Joiner) recordHost() bool {
+	leader := model.NodeID(j.Group.Raft.Status().LeaderID)
+	if !j.CaughtUp() || leader == "" || leader == j.Self.ID && len(j.Elsewhere) > 0 {
+		return false
+	}
+	if err := contacts.RecordHost(j.DataDir, j.Self.Address); err != nil {
+		j.Log.Debug("cannot identify this host; a change of node.address will need `ferryman confirm-move`", "error", err)
+	}
+	return true
+}
+
+// giveWay ends an agent that the leader has found to be the second of its member.
+func (j *Joiner) giveWay(ctx context.Context, evidence string) {
+	err := contacts.MarkCopy(j.DataDir, evidence)
+	if !j.CaughtUp() { // a copy's database.address may still lead to the original's database
+		j.Fail(err)
+		return
+	}
+	j.Log.Error("another host has taken this node's place; stopping the database and exiting", "reason", evidence)
+	j.depart(ctx, evidence)
+}
+
+// announce tells the members that know no leader where this one is. They reject its Raft messages
+// while they have its former address.
+func (j *Joiner) announce(ctx context.Context) {
+	if _, leads := j.Group.Raft.Leader(); !leads {
+		return
+	}
+	r, _ := j.Server.Loop.Report()
+	req := j.request()
+	req.Confirmed = true // the move is recorded
+	for id, m := range r.State.Members {
+		if v := r.View.Nodes[id]; id != j.Self.ID && v.Reachable && v.Status.Leader == "" {
+			_, _ = j.send(ctx, rpc.Place{Name: m.Name, Address: m.Address}, req) // it is not the leader
+		}
+	}
+}

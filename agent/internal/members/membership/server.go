@@ -1,0 +1,227 @@
+package membership
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"ferryman/agent/cluster"
+	"ferryman/agent/identity"
+	"ferryman/agent/internal/members/peers"
+	"ferryman/agent/rpc"
+	"ferryman/agent/state"
+	"ferryman/model"
+)
+
+// Loop is the part of the leader's reconcile loop that a Server uses.
+type Loop interface {
+	Report() (model.Report, bool)
+	Propose(ctx context.Context, to state.Proposer, c state.Command) error
+}
+
+// Server handles the membership requests of other agents.
+type Server struct {
+	Group     *peers.Group
+	Identity  *identity.Identity
+	Loop      Loop
+	MaxVoters int
+	Members   *rpc.Members
+	Started   time.Time // when this agent started
+	// Accepts reports whether a database accepts connections at an address.
+	Accepts func(ctx context.Context, address string) bool
+	Log     *slog.Logger
+
+	refused  sync.Map // the evidence against each copy, by its boot ID
+	lastCopy atomic.Pointer[copyReport]
+}
+
+// removedWhileAway is the reason given to a node that is no longer a member.
+const removedWhileAway = "this node was removed from the cluster or replaced while it was unreachable"
+
+// aliveWindow is how recently a node must have responded to count as alive.
+const aliveWindow = 5 * time.Second
+
+// alive reports whether a member responded recently. A new leader assumes that it did.
+func (srv *Server) alive(id model.NodeID) bool {
+	if id == srv.Group.Self {
+		return true
+	}
+	r, ok := srv.Loop.Report()
+	if !ok {
+		return true
+	}
+	v := r.View.Nodes[id]
+	return v.Reachable || time.Since(r.View.Since) < aliveWindow || time.Since(v.Contact) < aliveWindow
+}
+
+// Join makes the caller a member or updates its record. It replaces a dead member with the same
+// name or address.
+func (srv *Server) Join(ctx context.Context, req rpc.JoinRequest) (rpc.JoinReply, error) {
+	if req.Ask {
+		if req.Copy && srv.Members.Recognizes(req.ID, req.Name, rpc.KeyFrom(ctx)) {
+			srv.reportCopy(req)
+		}
+		return srv.describeLeader(req.ID), nil
+	}
+	l, err := srv.Group.Leadership()
+	if err != nil {
+		srv.redirect(ctx, req)
+		return rpc.JoinReply{}, err
+	}
+	reply, err := srv.join(ctx, l, req)
+	if err != nil {
+		return rpc.JoinReply{}, fmt.Errorf("join of %s: %w", req.Name, err)
+	}
+	return reply, nil
+}
+
+func (srv *Server) join(ctx context.Context, l cluster.Leader, req rpc.JoinRequest) (rpc.JoinReply, error) {
+	var none rpc.JoinReply
+	s := srv.Group.State()
+	if s.Cluster == "" {
+		return none, fmt.Errorf("%w: the cluster is still bootstrapping", model.ErrUnavailable)
+	}
+	key := rpc.KeyFrom(ctx)
+	if revoked, ok := s.Outcast(req.Name, key); ok {
+		at := revoked.At.UTC().Format(time.DateTime + " MST")
+		return rpc.JoinReply{Cluster: s.Cluster, Left: fmt.Sprintf("the node was revoked by %s at %s", revoked.By, at)}, nil
+	}
+	if slices.Contains(s.Departed, req.ID) {
+		return rpc.JoinReply{Cluster: s.Cluster, Left: removedWhileAway}, nil
+	}
+	if req.Format < s.Format {
+		return none, fmt.Errorf("%w: the node's agent supports state format %d, but the cluster uses format %d; "+
+			"install the agent version that the other nodes run", model.ErrConflict, req.Format, s.Format)
+	}
+	old, exists := s.Members[req.ID]
+	if srv.isCopy(old, req, key, s.Admits(req.Name, key, time.Now())) {
+		return none, fmt.Errorf("%w: the joining node is a clone: its data_dir was copied from %s (node "+
+			"ID %s), which has a different TLS key; on the joining node, move "+
+			"everything except tls out of data_dir and restart the agent",
+			model.ErrConflict, old.Name, old.ID)
+	}
+	if exists && req.ID == srv.Group.Self && mayBeCopy(req, old.Address) {
+		return none, unconfirmed(old.Address)
+	}
+	if exists && req.ID != srv.Group.Self && hasMoved(old, req) {
+		if err := srv.checkMove(ctx, old, req, key); err != nil {
+			return srv.refuseMove(req, err)
+		}
+		s = srv.Group.State() // the check can take seconds
+	} else if exists && srv.isSecondAgent(ctx, old, req) {
+		return srv.refuseMove(req, stillRunning(old.Name, old.Address))
+	}
+	m := memberRecord(s, req, key)
+	if !exists {
+		if err := checkServiceAddresses(s, m, srv.alive); err != nil {
+			return none, err
+		}
+	}
+	keysChanged := !slices.Equal(old.Keys, m.Keys) || old.Next != m.Next || old.Foreign != m.Foreign
+	if !exists || differs(old, m) || keysChanged {
+		replaced, err := srv.replaceDead(s, m)
+		if err != nil {
+			return none, err
+		}
+		if err := srv.Loop.Propose(ctx, l, state.Command{At: time.Now(), Join: &m, Moves: replaced}); err != nil {
+			return none, err
+		}
+		s = srv.Group.State()
+	}
+	index := srv.Group.Raft.Status().Applied
+	return rpc.JoinReply{Cluster: s.Cluster, Joined: true, Members: rpc.Present(s), Index: index}, nil
+}
+
+// memberRecord returns the record of the node that sent req over a connection with key.
+func memberRecord(s model.State, req rpc.JoinRequest, key string) model.Member {
+	old := s.Members[req.ID]
+	m := model.Member{
+		ID: req.ID, Name: req.Name, Address: req.Address, Zone: req.Zone, Witness: req.Witness,
+		Services: req.Services, Want: model.WantActive, LeaveOnTerminate: req.LeaveOnTerminate,
+		Keys: old.Keys,
+	}
+	if s.Format >= model.FormatKeys { // older agents stop at these fields
+		m.Signs, m.Foreign = cmp.Or(old.Signs, req.Signs), req.Foreign
+		if key != "" && !slices.Contains(m.Keys, key) {
+			// The previous key stays valid for connections that are still open.
+			m.Keys = append([]string{key}, m.Keys[:min(1, len(m.Keys))]...)
+		}
+	}
+	if old.Next != key {
+		m.Next = cmp.Or(old.Next, req.Next)
+	}
+	return m
+}
+
+// replaceDead returns the transitions that remove the members with m's name or address. It fails if
+// one of them is alive.
+func (srv *Server) replaceDead(s model.State, m model.Member) (moves []model.Transition, err error) {
+	for id, other := range s.Members {
+		if id == m.ID || other.Lost || other.Name != m.Name && other.Address != m.Address {
+			continue
+		}
+		if _, moves := s.Members[m.ID]; moves && other.Address == m.Address { // the other may be moving too
+			return nil, fmt.Errorf("%w: address %s belongs to %s; move that node first, or run `ferryman leave %[3]s`",
+				model.ErrConflict, m.Address, other.Name)
+		}
+		if srv.alive(id) {
+			return nil, fmt.Errorf("%w: node %s (%s at %s) has the same name or address and is alive; "+
+				"choose another name or stop that node first", model.ErrConflict, id, other.Name, other.Address)
+		}
+		moves = append(moves, model.Transition{
+			Kind: model.MoveWant, Node: id, Want: model.WantLeaving, Lost: true,
+			Reason: fmt.Sprintf("replaced by node %s", m.ID),
+		})
+	}
+	return moves, nil
+}
+
+// checkServiceAddresses fails if m has the database address of a live member, as after a
+// configuration file was copied. Its agent would observe and control that member's server.
+func checkServiceAddresses(s model.State, m model.Member, alive func(model.NodeID) bool) error {
+	for _, service := range m.Services {
+		host, _, _ := net.SplitHostPort(service.Address)
+		if ip := net.ParseIP(host); host == "" || host == "localhost" || ip.IsLoopback() || ip.IsUnspecified() {
+			continue // it means another server on each host
+		}
+		same := func(other model.Service) bool { return strings.EqualFold(other.Address, service.Address) }
+		for id, other := range s.Members {
+			// A member with m's name is its predecessor on the same host; see replaceDead.
+			if !other.Lost && other.Name != m.Name && slices.ContainsFunc(other.Services, same) && alive(id) {
+				return fmt.Errorf("%w: node %s already has the database address %s; set the address of "+
+					"this host in the agent's configuration", model.ErrConflict, other.Name, service.Address)
+			}
+		}
+	}
+	return nil
+}
+
+// isCopy reports whether req comes from a copy of m's data directory, which has m's ID but not its
+// key. The same node with a reissued certificate is not a copy.
+func (srv *Server) isCopy(m model.Member, req rpc.JoinRequest, key string, admitted bool) bool {
+	if m.ID == "" || m.ID == srv.Group.Self || len(m.Keys) == 0 || key == "" || slices.Contains(m.AllKeys(), key) {
+		return false
+	}
+	reissued := m.Name == req.Name && (admitted || m.Foreign && req.Foreign || !srv.alive(m.ID))
+	return !reissued
+}
+
+// describeLeader answers AskLeader.
+func (srv *Server) describeLeader(caller model.NodeID) rpc.JoinReply {
+	s := srv.Group.State()
+	reply := rpc.JoinReply{Cluster: s.Cluster, Leads: srv.Group.Leader().Name}
+	if s.Recovered != nil {
+		reply.Recovered = s.Recovered.At
+	}
+	if reply.Leads != "" && slices.Contains(s.Departed, caller) {
+		reply.Left = removedWhileAway
+	}
+	return reply
+}
