@@ -88,7 +88,12 @@ func TestFormatMatchesItsFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got != string(want) {
+	// The constants are listed by source file, and their order means nothing.
+	canonical := func(text string) string {
+		structs, constants, _ := strings.Cut(text, "\nwords\n")
+		return structs + strings.Join(slices.Sorted(strings.Lines(constants)), "")
+	}
+	if canonical(got) != canonical(string(want)) {
 		t.Errorf("the fields or constants of commands or the state differ from %s, so older agents cannot read them. Raise state.Format, write the file of the new format, "+
 			"use new fields only if State.Format allows them, and omit them when empty (omitempty, omitzero), because older agents stop at an unknown field. The current format is:\n%s", file, got)
 	}

@@ -195,7 +195,7 @@ status:
   before: Last `history` and `position` before the current history. Set by the agent.
   blockers: Reasons why the instance must not be stopped now.
   cannotClone: Why a running service of an engine with roles could not be rebuilt; `reinit` is refused before it stops the service.
-  detail: Optional monitoring data; see `Detail` in [detail.go](../../detail.go).
+  detail: Optional monitoring data; see `Detail` in [instance_monitoring.go](../../model/instance_monitoring.go).
   differs: Behaviour that would change if the primary role moved to or from this instance.
   earlier: The last few values of `before`, newest first. Set by the agent.
   diverged: The instance has changes that are not in the primary's history.
