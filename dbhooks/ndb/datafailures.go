@@ -66,7 +66,7 @@ func (f failures) warnings(v snapshot, copying bool) []string {
 	// Such a node restarts and then waits, while the failures that it causes elsewhere are in view.
 	if f.Files && v.running() && !copying {
 		return []string{"the data node's last start failed because of its files: " + f.Text + "; if its node group " +
-			"is down, see \"A whole node group is down\" in docs/ndb/operations.md"}
+			"is down, see \"A whole node group is down\" in docs/ndb/failures.md"}
 	}
 	if f.Count < persistentFailures {
 		return nil
