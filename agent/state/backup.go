@@ -9,7 +9,7 @@ import (
 	"ferryman/model"
 )
 
-// Backup is a snapshot of the state, as written by `ferryman backup`. Store.Restore accepts it.
+// Backup is a snapshot of the state, as written by `ferryman save-state`. Store.Restore accepts it.
 type Backup struct {
 	Format uint32 `json:"format"`
 	// Index and Term are those of the last Raft log entry that the snapshot includes.
@@ -29,7 +29,7 @@ func ReadBackup(raw []byte) (Backup, error) {
 		return b, tooNew(b.Format)
 	}
 	if b.State.Cluster == "" || b.Index == 0 || b.Term == 0 {
-		return b, errors.Join(model.ErrInvalid, errors.New("the file was not written by `ferryman backup`"))
+		return b, errors.Join(model.ErrInvalid, errors.New("the file was not written by `ferryman save-state`"))
 	}
 	return b, nil
 }

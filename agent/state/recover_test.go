@@ -53,7 +53,7 @@ func TestReadBackup(t *testing.T) {
 		t.Errorf("got %q, %v", b.State.Cluster, err)
 	}
 	s.Format = state.Format + 1
-	for what, raw := range map[string][]byte{"install the version": backupFile(t, s), "not written by `ferryman backup`": []byte(`{}`), "invalid backup": []byte("\x00")} {
+	for what, raw := range map[string][]byte{"install the version": backupFile(t, s), "not written by `ferryman save-state`": []byte(`{}`), "invalid backup": []byte("\x00")} {
 		if _, err := state.ReadBackup(raw); err == nil || !strings.Contains(err.Error(), what) {
 			t.Errorf("got %v, want %q", err, what)
 		}

@@ -55,13 +55,8 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	return exitCode(err)
 }
 
-// The command groups in the help.
-const (
-	groupWatch  = "watch"
-	groupChange = "change"
-	groupSetUp  = "set-up"
-	groupRun    = "run"
-)
+// The help lists commands in the order in which they are added, the most common first.
+func init() { cobra.EnableCommandSorting = false }
 
 func newRoot() *cobra.Command {
 	root := commandGroup("ferryman", "Manage failover, rolling upgrades and scaling of a database cluster")
@@ -79,18 +74,19 @@ func newRoot() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	add(groupWatch, "Monitoring:", statusCommand(), nodesCommand(), planCommand(), rolloutCommand(),
-		eventsCommand(), reviewCommand(), clustersCommand(), debugCommand())
-	add(groupChange, "Operations:", upgradeCommand(), relocateCommand(), switchoverCommand(), failoverCommand(), restartCommand(),
-		reinitCommand(), pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(),
-		adoptCommand(), setAsideCommand(), stopCommand(), leaveCommand(), handBackCommand(), backupsCommand(), restoreCommand(),
-		backupCommand(), recoverCommand(), confirmMoveCommand(), partialStartCommand())
-	add(groupSetUp, "Setup:", quickstartCommand(), setupCommand(), initCommand(), joinCommand(), certsCommand(),
-		configCommand(), desiredCommand(), importCommand(), engineCommand())
-	add(groupRun, "Servers and demo:", agentCommand(), apiServerCommand(), demoCommand())
-	root.AddCommand(demoAPIServerCommand(), demodbCommand(), databaseCommand(), guardCommand(),
-		installCommand(), handBackServiceCommand(), watchCommand(), manCommand(), versionCommand(), exitCodesTopic())
-	root.AddCommand(append(patronictlCommands(), relocateFilesCommand())...)
+	add("monitoring", "Monitoring:", statusCommand(), nodesCommand(), eventsCommand(), reviewCommand(),
+		clustersCommand(), debugCommand())
+	add("operations", "Operations:", switchoverCommand(), failoverCommand(), restartCommand(), reinitCommand(),
+		pauseCommand(), resumeCommand(), freezeCommand(), unfreezeCommand(), stopCommand(), leaveCommand())
+	add("changes", "Changes and upgrades:", desiredCommand(), planCommand(), upgradeCommand(), rolloutCommand(),
+		relocateCommand(), relocateFilesCommand())
+	add("recovery", "Recovery and backups:", backupsCommand(), restoreCommand(), setAsideCommand(),
+		saveStateCommand(), oldBackupCommand(), recoverCommand(), confirmMoveCommand(), partialStartCommand())
+	add("setup", "Setup:", quickstartCommand(), setupCommand(), initCommand(), joinCommand(), certsCommand(),
+		configCommand(), adoptCommand(), importCommand(), handBackCommand(), handBackServiceCommand(), engineCommand())
+	add("servers", "Servers and demo:", agentCommand(), watchCommand(), guardCommand(), databaseCommand(),
+		installCommand(), apiServerCommand(), demoCommand(), demoAPIServerCommand(), demodbCommand())
+	root.AddCommand(append(patronictlCommands(), manCommand(), versionCommand(), exitCodesTopic())...)
 	return root
 }
 

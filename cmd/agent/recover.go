@@ -22,14 +22,14 @@ func recoverCommand() *cobra.Command {
 	var path, from string
 	var sure bool
 	c := &cobra.Command{Use: "recover",
-		Short: "Rebuild the cluster from this host after permanent loss of quorum", Args: cobra.NoArgs,
+		Short: "Rebuild the Raft cluster from this host after permanent loss of quorum", Args: cobra.NoArgs,
 		Long: `Rebuild the cluster from this host after a majority of the voters is permanently
 lost.
 
 Stop the agent on this host first. The command shows the state that this host has
 and what may be lost. Nothing changes unless you confirm or pass --yes. The state is
 then backed up and this host becomes the only member. The other hosts must join as
-new nodes. The database is not modified.
+new nodes. The database is not modified; to restore it, see "ferryman restore".
 
 Recover on one host only. If several survive, run the command on each without
 confirming, and choose the host with the highest Raft term, then the highest log
@@ -86,7 +86,7 @@ entry.`,
 			return nil
 		}}
 	configFlag(c, &path)
-	c.Flags().StringVar(&from, "from", "", "restore a `file` written by ferryman backup, if this host has no state")
+	c.Flags().StringVar(&from, "from", "", "restore a `file` written by ferryman save-state, if this host has no state")
 	c.Flags().BoolVarP(&sure, "yes", "y", false, "do not ask for confirmation")
 	return c
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"text/template"
@@ -67,7 +68,8 @@ func checkGenerated(t *testing.T, path, want string) {
 // commandSections returns a Markdown section for each visible command below parent.
 func commandSections(parent *cobra.Command) string {
 	var b strings.Builder
-	for _, c := range parent.Commands() {
+	byName := func(a, b *cobra.Command) int { return cmp.Compare(a.Name(), b.Name()) }
+	for _, c := range slices.SortedFunc(slices.Values(parent.Commands()), byName) {
 		if !c.IsAvailableCommand() {
 			continue
 		}

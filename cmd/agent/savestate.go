@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -11,9 +12,9 @@ import (
 	"ferryman/upgrade/install"
 )
 
-func backupCommand() *cobra.Command {
+func saveStateCommand() *cobra.Command {
 	var k console
-	c := &cobra.Command{Use: "backup FILE", Short: "Back up the cluster state (not the database)", Args: cobra.ExactArgs(1),
+	c := &cobra.Command{Use: "save-state FILE", Short: "Save the agents' Raft state (not the database) to a file", Args: cobra.ExactArgs(1),
 		Long: `Save the cluster state to a file: members, desired state, versions, current primary
 and events. "ferryman recover --from FILE" restores it if every host has lost its
 state.
@@ -21,10 +22,6 @@ state.
 The file contains neither the database nor the certificates in tls.dir. For backups of
 the database, see "ferryman backups" and "ferryman restore".`,
 		RunE: func(c *cobra.Command, args []string) error {
-			if args[0] == "list" || args[0] == "create" || args[0] == "verify" {
-				say(c, "warning: this command saves the cluster state to a file named %s; did "+
-					"you mean `ferryman backups %[1]s`?", args[0])
-			}
 			return k.call(c, func(ctx context.Context, client *rpc.ControlClient) error {
 				local, err := client.Local(ctx)
 				if err != nil {
@@ -48,5 +45,20 @@ the database, see "ferryman backups" and "ferryman restore".`,
 			})
 		}}
 	k.flags(c)
+	return c
+}
+
+// oldBackupCommand is save-state under its former name, which scripts may still use.
+func oldBackupCommand() *cobra.Command {
+	c := saveStateCommand()
+	c.Use, c.Hidden = "backup FILE", true
+	c.Long = "This is the former name of \"ferryman save-state\".\n\n" + c.Long
+	c.PreRun = func(c *cobra.Command, args []string) {
+		say(c, "warning: `ferryman backup` does not back up the database, and is now called `ferryman save-state`")
+		if slices.Contains([]string{"list", "create", "verify", "reclaim"}, args[0]) {
+			say(c, "warning: the cluster state will be saved to a file named %s; did you mean "+
+				"`ferryman backups %[1]s`?", args[0])
+		}
+	}
 	return c
 }
