@@ -30,8 +30,8 @@ func glossaryTables(t *testing.T) map[string]string {
 		"waits": findCodes(t, `\b(?:wait|Closed)\((?:[\w.]+,)?|\bCode:|\breturn d,`,
 			"agent/plan", "agent/reconcile", "upgrade"),
 		"events":     findCodes(t, `\.event\(`, "agent/state"),
-		"writes":     findCodes(t, `\bwrites(?:Unavailable|Unknown)\(|\bCode\w+ =`, "."),
-		"operations": findCodes(t, `\bOp =`, "."),
+		"writes":     findCodes(t, `\bwrites(?:Unavailable|Unknown)\(|\bCode\w+ =`, "model"),
+		"operations": findCodes(t, `\bOp =`, "model"),
 		"traits":     jsonFields(model.Traits{}),
 		"status":     jsonFields(model.Instance{}),
 		"command":    jsonFields(dbhooks.Command{}),
@@ -65,12 +65,12 @@ func glossaryTables(t *testing.T) map[string]string {
 // eventCodeRows returns a row for each event code, described by its comment. It fails the test if
 // a code has no comment or is never emitted.
 func eventCodeRows(t *testing.T) (rows string) {
-	source := fileText(t, repoRoot+"event_codes.go")
+	source := fileText(t, repoRoot+"model/event_codes.go")
 	emitters := strings.Join(slices.Collect(maps.Values(repoFiles(t, "agent/state/*.go"))), "")
 	declaration := regexp.MustCompile(`(?:// (.*)\n)?\t(\w+) EventCode = "(.*)"`)
 	for _, m := range declaration.FindAllStringSubmatch(source, -1) {
 		meaning, name, code := m[1], m[2], m[3]
-		if meaning == "" || !regexp.MustCompile(`ferryman\.`+name+`\b`).MatchString(emitters) {
+		if meaning == "" || !regexp.MustCompile(`model\.`+name+`\b`).MatchString(emitters) {
 			t.Errorf("%s has no comment, or agent/state does not emit it", name)
 		}
 		rows += tableRow(code, meaning)
