@@ -111,7 +111,7 @@ func TestClientsFindThePrimary(t *testing.T) {
 	l := newLAN(t)
 	libraries(t)
 	var real *watchedByRedis
-	if harness.Long() {
+	if harness.Long(t, "beside Redis Sentinel") {
 		real = newWatched(t, l)
 	}
 	file := filepath.Join(t.TempDir(), "password")

@@ -69,12 +69,12 @@ func TestFaultsInPairs(t *testing.T) {
 	c, e := watched(t, backOnDisk)
 	seen, count := map[end]int{}, 0
 	for _, in := range injuries {
-		if !in.short && !harness.Long() {
-			continue
-		}
 		var name []string
 		for _, f := range in.faults {
 			name = append(name, f.String())
+		}
+		if !in.short && !harness.Long(t, strings.Join(name, " and ")) {
+			continue
 		}
 		if !t.Run(strings.Join(name, " and "), func(t *testing.T) {
 			count++

@@ -110,7 +110,7 @@ func (c *company) failBack(t *testing.T) {
 	c.awaitReason(t, "outside rollout.windows")
 	windowAt(time.Now().Add(-time.Hour))
 	c.awaitReason(t, "under the same primary for 5 minutes")
-	if !harness.Long() {
+	if !harness.Long(t, "after five minutes") {
 		return
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 7*time.Minute)

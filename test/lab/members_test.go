@@ -359,10 +359,7 @@ func certificateOf(t *testing.T, host string) *x509.Certificate {
 // the third, which is off, runs out; then all are off for longer than that.
 func (m *membership) expired(t *testing.T, e *harness.Recorder) {
 	before := m.whole(t)
-	life := 15 * time.Second
-	if os.Getenv("FERRYMAN_LONG") != "" {
-		life = time.Minute
-	}
+	life := time.Duration(harness.Rounds(15, 60)) * time.Second
 	hosts := harness.Names(before)
 	for _, h := range hosts {
 		key, err := os.ReadFile(diskOf(h, certificates+"/node.key"))

@@ -63,7 +63,7 @@ func (s *ndbSite) measureRestart(t *testing.T, script time.Duration, maxRatio fl
 	s.load.expectNoFailures(t)
 	ratio := managed.Seconds() / script.Seconds()
 	t.Logf("script %.0f s, Ferryman %.0f s, ratio %.2f", script.Seconds(), managed.Seconds(), ratio)
-	if ratio > maxRatio && harness.Long() {
+	if ratio > maxRatio {
 		t.Errorf("the ratio exceeds %.2f", maxRatio)
 	}
 }

@@ -83,7 +83,7 @@ func TestPostgreSQLOnHosts(t *testing.T) {
 		s.restoreToPointInTime(t)
 	})
 	for i, scene := range s.scenes() {
-		if scene.long && !harness.Long() {
+		if scene.long && !harness.Long(t, scene.name) {
 			continue
 		}
 		if !t.Run(scene.name, func(t *testing.T) { s.performs(t, strconv.Itoa(i), scene) }) {

@@ -210,7 +210,7 @@ func TestPostgreSQLUpgradesOnHosts(t *testing.T) {
 	m.named(t)
 	m.has(t, m.older)
 	scenes := []onHosts{{"by package", m.upgraded}}
-	if harness.Long() {
+	if harness.Long(t, "rollback, bad packages and archives") {
 		scenes = append(scenes,
 			onHosts{"the way back", m.undone},
 			onHosts{"a package that does not start", m.brokenPackage},

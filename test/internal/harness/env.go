@@ -14,12 +14,22 @@ func Exists(path string) bool {
 // PatroniEnv names what scripts/patroni-newer made.
 const PatroniEnv = "FERRYMAN_PATRONI"
 
-// Long reports whether to add slow scenarios and more repetitions (scripts/lab/test --long).
-func Long() bool { return os.Getenv("FERRYMAN_LONG") != "" }
+// isLong reports whether to add slow cases and more repetitions (scripts/lab/test --long).
+func isLong() bool { return os.Getenv("FERRYMAN_LONG") != "" }
+
+// Long reports whether to run the named slow case. If not, it records the case as a skipped
+// subtest, which fails in CI unless another stage runs the test with FERRYMAN_LONG.
+func Long(t *testing.T, name string) bool {
+	t.Helper()
+	if !isLong() {
+		t.Run(name, func(t *testing.T) { t.Skip("takes long; set FERRYMAN_LONG=1") })
+	}
+	return isLong()
+}
 
 // Rounds returns many in a long run, and few otherwise.
 func Rounds(few, many int) int {
-	if Long() {
+	if isLong() {
 		return many
 	}
 	return few
