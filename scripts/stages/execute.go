@@ -96,7 +96,7 @@ func (j job) timeout() time.Duration {
 	case j.background:
 		return time.Hour
 	}
-	return 5*time.Minute + 4*time.Duration(j.seconds)*time.Second
+	return 5*time.Minute + 4*j.duration()
 }
 
 func (e *execution) runScript(ctx context.Context, env []string) error {

@@ -15,6 +15,7 @@ import (
 // A test is a top-level test function in the source tree.
 type test struct {
 	pkg  string // "./agent/plan"
+	file string
 	name string
 	tag  string // the build constraint that keeps it out of a plain go test
 }
@@ -39,7 +40,7 @@ func findTests(root fs.FS) ([]test, error) {
 		if err != nil {
 			return err
 		}
-		t := test{pkg: strings.TrimSuffix("./"+path.Dir(name), "/.")}
+		t := test{file: name, pkg: strings.TrimSuffix("./"+path.Dir(name), "/.")}
 		if built, err := plain.MatchFile(path.Split(name)); err != nil {
 			return err
 		} else if !built {

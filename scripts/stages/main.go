@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -11,13 +12,12 @@ import (
 	"os"
 	"os/signal"
 	"slices"
-	"strings"
 	"syscall"
 	"text/tabwriter"
 	"time"
 )
 
-const usage = `usage: scripts/lab/test [OPTION]... [STAGE[/SUBTEST]]...
+const usage = `usage: scripts/lab/test [OPTION]... [STAGE[/JOB][/SUBTEST]]...
 
 Runs the named stages, or the core stages if none is named. Most stages need root on Debian 12,
 and install the packages that they lack.
@@ -25,9 +25,10 @@ and install the packages that they lack.
 `
 
 var (
-	listFlag     = flag.Bool("list", false, "print the stages instead of running them")
-	ciFlag       = flag.Bool("ci", false, "select the stages that CI runs for HEAD")
-	shareFlag    = flag.Int("share", 0, "with --ci, the share of the rotation (default: by the date of HEAD)")
+	listFlag     = flag.Bool("list", false, "print the jobs instead of running them")
+	ciFlag       = flag.Bool("ci", false, "select the jobs of CI's next run")
+	previewFlag  = flag.Bool("preview", false, "with --ci, do not count the run, so that the next one selects the same jobs")
+	recordFlag   = flag.Bool("record", false, "write the timings of the jobs that pass to "+timingsFile)
 	parallelFlag = flag.Int("parallel", 0, "how many stages may run side by side (default 4; 1 for named stages)")
 	allFlag      = flag.Bool("all", false, "select every stage (takes hours)")
 	longFlag     = flag.Bool("long", false, "add slow scenarios and more repetitions")
@@ -47,95 +48,117 @@ func main() {
 }
 
 func run() error {
-	jobs, err := selectJobs(flag.Args())
+	if *ciFlag && *allFlag || (*ciFlag || *allFlag) && flag.NArg() > 0 {
+		return errors.New("give only one of --ci, --all and stage names")
+	}
+	tests, err := findTests(os.DirFS("."))
 	if err != nil {
 		return err
 	}
-	r := runner{parallel: maxParallel, out: os.Stdout}
-	if *parallelFlag > 0 {
-		r.parallel = *parallelFlag
-	} else if flag.NArg() > 0 {
-		r.parallel = 1
+	measured, err := parseTimings(recordedTimings)
+	if err != nil {
+		return err
 	}
+	s := session{tests: tests, measured: measured, all: expand(table, tests, measured)}
+	switch {
+	case *ciFlag:
+		return s.runCI()
+	case flag.NArg() > 0:
+		jobs, err := namedJobs(s.all, flag.Args())
+		if err != nil {
+			return err
+		}
+		_, err = s.run(runner{parallel: cmp.Or(*parallelFlag, 1)}, jobs)
+		return err
+	}
+	jobs := filter(s.all, func(j job) bool { return *allFlag || *listFlag || j.tier == core })
+	_, err = s.run(runner{parallel: cmp.Or(*parallelFlag, maxParallel)}, jobs)
+	return err
+}
+
+// A session is one invocation of the command.
+type session struct {
+	tests    []test
+	measured timings
+	all      []job
+}
+
+// runCI runs the jobs whose turn it is, and adds the run to the machine's history.
+func (s session) runCI() error {
+	head, err := git("rev-parse", "HEAD")
+	if err != nil {
+		return err
+	}
+	file, err := historyFile()
+	if err != nil {
+		return err
+	}
+	h, err := loadHistory(file, head)
+	if err != nil {
+		return err
+	}
+	changed, err := h.changedFiles()
+	if err != nil {
+		return err
+	}
+	r := runner{parallel: cmp.Or(*parallelFlag, maxParallel), deadline: ciDeadline}
+	results, err := s.run(r, selectForCI(s.all, h, changed))
+	if results == nil || *previewFlag {
+		return err
+	}
+	h.add(results, head, err == nil)
+	return errors.Join(err, h.save(file))
+}
+
+// run lists or runs the jobs. It returns no results if it was interrupted.
+func (s session) run(r runner, jobs []job) (results []*result, err error) {
 	if *listFlag || *ciFlag {
 		if err := printJobs(os.Stdout, jobs, r.parallel); err != nil || *listFlag {
-			return err
+			return nil, err
 		}
 	}
 	if r.parallel > 1 && cpuHierarchies() == nil {
-		fmt.Println("running one stage at a time, because this user cannot create control groups")
+		fmt.Println("running one job at a time, because this user cannot create control groups")
 		r.parallel = 1
 	}
 	if r.logDir, err = os.MkdirTemp("", "ferryman-stages-"); err != nil {
-		return err
+		return nil, err
 	}
-	fmt.Println("each stage's output is kept in", r.logDir)
+	fmt.Println("each job's output is kept in", r.logDir)
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 
+	r.out = os.Stdout
 	began := time.Now()
 	rep := report{results: r.run(ctx, jobs)}
 	if ctx.Err() != nil {
-		return errors.New("interrupted")
+		return nil, errors.New("interrupted")
+	}
+	if *recordFlag {
+		s.measured.update(s.all, rep.results)
+		err = s.measured.save()
 	}
 	if *ciFlag || *allFlag {
-		rep.deferred = slices.DeleteFunc(slices.Clone(table), func(s stage) bool {
-			return slices.ContainsFunc(jobs, func(j job) bool { return j.name == s.name })
+		rep.expected = s.tests
+		rep.deferred = filter(s.all, func(j job) bool {
+			return !slices.ContainsFunc(rep.results, func(r *result) bool { return r.job.name == j.name })
 		})
-		if rep.expected, err = findTests(os.DirFS(".")); err != nil {
-			return err
-		}
 	}
 	fmt.Printf("== summary after %s\n", time.Since(began).Round(time.Second))
-	return rep.print(os.Stdout)
-}
-
-// selectJobs returns the jobs that the command line asks for.
-func selectJobs(names []string) ([]job, error) {
-	switch {
-	case *ciFlag && *allFlag, (*ciFlag || *allFlag) && len(names) > 0:
-		return nil, errors.New("give only one of --ci, --all and stage names")
-	case *shareFlag != 0:
-		if !*ciFlag || *shareFlag < 1 || *shareFlag > shares {
-			return nil, fmt.Errorf("--share needs --ci and a number from 1 to %d", shares)
-		}
-		return schedule(table, *shareFlag), nil
-	case *ciFlag:
-		share, err := shareOfHead()
-		return schedule(table, share), err
-	case len(names) > 0:
-		return namedJobs(table, names)
-	}
-	return jobsOf(table, func(s stage) bool { return *allFlag || *listFlag || s.tier == core }), nil
-}
-
-func namedJobs(stages []stage, names []string) ([]job, error) {
-	var jobs []job
-	for _, arg := range names {
-		name, subtest, _ := strings.Cut(arg, "/")
-		i := slices.IndexFunc(stages, func(s stage) bool { return s.name == name })
-		if i < 0 {
-			return nil, fmt.Errorf("no stage is named %q; --list shows the stages", name)
-		}
-		if subtest != "" && stages[i].script != "" {
-			return nil, fmt.Errorf("stage %q has no subtests", name)
-		}
-		jobs = append(jobs, job{stage: stages[i], subtest: subtest})
-	}
-	return jobs, nil
+	return rep.results, errors.Join(err, rep.print(os.Stdout))
 }
 
 func printJobs(out io.Writer, jobs []job, parallel int) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "STAGE\tSECONDS\tCPU SECONDS\tIN CI")
+	fmt.Fprintln(w, "JOB\tSECONDS\tCPU SECONDS\tIN CI")
 	for _, j := range jobs {
 		cpu := fmt.Sprint(j.cpu)
 		if j.cpu == 0 {
 			cpu = fmt.Sprintf("~%.0f", j.load()*float64(j.seconds))
 		}
-		fmt.Fprintf(w, "%s\t~%d\t%s\t%s\n", j.name, j.seconds, cpu, j.when())
+		fmt.Fprintf(w, "%s\t%d\t%s\t%s\n", j.name, j.seconds, cpu, cmp.Or(j.reason, j.tier.String()))
 	}
-	fmt.Fprintf(w, "~ marks an estimate; the total is ~%d min, without setup and compilation\n",
-		(estimate(jobs, parallel)+59)/60)
+	fmt.Fprintf(w, "~ marks an estimate; the total is ~%.0f min, without setup and compilation\n",
+		estimate(jobs, parallel).Minutes())
 	return w.Flush()
 }

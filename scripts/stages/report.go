@@ -11,8 +11,8 @@ import (
 // A report sums up a run.
 type report struct {
 	results  []*result
-	deferred []stage // the other shares of the rotation, and the manual stages
-	expected []test  // each must have run, or belong to a deferred stage
+	deferred []job  // the rotating jobs that did not run, and the manual ones
+	expected []test // each must have run, or belong to a deferred job
 }
 
 // print writes the summary, and returns an error if a test failed or is run by no stage.
@@ -25,13 +25,16 @@ func (r report) print(out io.Writer) error {
 		all = append(all, res.outcomes...)
 		for _, o := range res.outcomes {
 			ran[o.id] = ran[o.id] || o.status != skipped
+			if o.status == deferred {
+				fmt.Fprintf(out, "deferred case: %s (%s)\n", o.id, o.detail)
+			}
 		}
 		failures = append(failures, res.failures()...)
 	}
 	neverRun := slices.DeleteFunc(slices.Clone(all), func(o outcome) bool { return ran[o.id] })
 
-	for _, s := range r.deferred {
-		fmt.Fprintf(out, "deferred stage: %s (%s)\n", s.name, s.when())
+	for _, j := range r.deferred {
+		fmt.Fprintf(out, "deferred job: %s (%s)\n", j.name, j.tier)
 	}
 	postponed := 0
 	for _, t := range r.expected {
@@ -40,7 +43,7 @@ func (r report) print(out io.Writer) error {
 		if ran[id] && skip < 0 {
 			continue
 		}
-		later := slices.IndexFunc(r.deferred, func(s stage) bool { return !s.maySkip && s.includes(t) })
+		later := slices.IndexFunc(r.deferred, func(j job) bool { return !j.maySkip && j.includes(t) })
 		switch {
 		case later >= 0:
 			postponed++

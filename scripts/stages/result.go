@@ -18,6 +18,9 @@ const (
 	skipped = "skip"
 )
 
+// deferred is the status of a case that only runs with FERRYMAN_LONG, which another job sets.
+const deferred = "deferred"
+
 // An outcome is how one test or subtest ended.
 type outcome struct {
 	id     string // "./package TestName/subtest"
@@ -43,12 +46,12 @@ func (all outcomes) count(status string) (n int) {
 
 func (all outcomes) String() string {
 	return fmt.Sprintf("%d passed, %d failed, %d skipped",
-		all.count(passed), all.count(failed), all.count(skipped))
+		all.count(passed), all.count(failed), all.count(skipped)+all.count(deferred))
 }
 
 // A result holds the outcomes of one stage.
 type result struct {
-	stage              stage
+	job                job
 	outcomes           outcomes
 	setupTime, runTime time.Duration
 	buildCPU, testCPU  time.Duration
@@ -56,18 +59,20 @@ type result struct {
 
 func (r *result) String() string {
 	text := fmt.Sprintf("%s: %s in %.0f s (estimate %d s, setup %.0f s)",
-		r.stage.name, r.outcomes, r.runTime.Seconds(), r.stage.seconds, r.setupTime.Seconds())
+		r.job.name, r.outcomes, r.runTime.Seconds(), r.job.seconds, r.setupTime.Seconds())
 	if r.testCPU > 0 {
 		text += fmt.Sprintf("; CPU %.0f s, and %.0f s to build", r.testCPU.Seconds(), r.buildCPU.Seconds())
 	}
 	return text
 }
 
+func (r *result) passed() bool { return r.outcomes.count(failed) == 0 }
+
 // failures returns one line for each failed test.
 func (r *result) failures() (lines []string) {
 	for _, o := range r.outcomes {
 		if o.status == failed {
-			lines = append(lines, fmt.Sprintf("%s: %s: %s", r.stage.name, o.id, o.detail))
+			lines = append(lines, fmt.Sprintf("%s: %s: %s", r.job.name, o.id, o.detail))
 		}
 	}
 	return lines
@@ -104,7 +109,15 @@ func (r *result) read(events io.Reader, out io.Writer, verbose bool) error {
 		switch {
 		case e.Action == failed:
 			fail(id, "")
-		case e.Action == skipped && !r.stage.maySkip:
+		case e.Action == skipped && strings.Contains(running[id], long):
+			name, _, _ := strings.Cut(e.Test, "/")
+			t := test{pkg: "." + strings.TrimPrefix(e.Package, "ferryman"), name: name, tag: r.job.tag}
+			if i := slices.IndexFunc(table, func(s stage) bool { return s.tier != manual && s.isLong() && s.includes(t) }); i >= 0 {
+				r.outcomes = append(r.outcomes, outcome{id, deferred, table[i].name})
+			} else {
+				fail(id, "skipped, and CI has no stage that runs it with "+long+": ")
+			}
+		case e.Action == skipped && !r.job.maySkip:
 			fail(id, "skipped in a stage that must run it: ")
 		case e.Action == passed || e.Action == skipped:
 			r.outcomes = append(r.outcomes, outcome{id, e.Action, summarize(running[id])})
@@ -136,7 +149,7 @@ func (r *result) finish(err error, wantSubtest bool) {
 	case r.outcomes.count(passed) == 0, wantSubtest && !slices.ContainsFunc(r.outcomes, outcome.isSubtest):
 		r.outcomes = append(r.outcomes, outcome{"stage", failed, "no matching test ran"})
 	case !wantSubtest:
-		for name := range strings.FieldsSeq(r.stage.scenarios) {
+		for name := range strings.FieldsSeq(r.job.scenarios) {
 			ran := func(o outcome) bool { return o.status == passed && strings.HasSuffix(o.id, "/"+name) }
 			if !slices.ContainsFunc(r.outcomes, ran) {
 				r.outcomes = append(r.outcomes, outcome{"stage", failed, "scenario " + name + " did not run"})

@@ -14,6 +14,7 @@ import (
 // A runner runs jobs side by side, and keeps the output of each in a file.
 type runner struct {
 	parallel int
+	deadline time.Duration // a rotating job that would not end by then is left out; zero for none
 	logDir   string
 	out      io.Writer
 }
@@ -22,6 +23,13 @@ type runner struct {
 func (r runner) run(ctx context.Context, jobs []job) (results []*result) {
 	q, ended, began := queue{waiting: jobs, parallel: r.parallel}, make(chan *result), time.Now()
 	for {
+		q.waiting = filter(q.waiting, func(j job) bool {
+			late := r.deadline > 0 && j.tier == rotating && time.Since(began)+j.duration()*5/4 > r.deadline
+			if late {
+				fmt.Fprintf(r.out, "== leaving %s for a later run, because this one is behind its estimate\n", j.name)
+			}
+			return !late
+		})
 		if ctx.Err() == nil {
 			for _, j := range q.start() {
 				fmt.Fprintf(r.out, "== [%s] starting %s\n", time.Since(began).Round(time.Second), j.name)
@@ -32,10 +40,10 @@ func (r runner) run(ctx context.Context, jobs []job) (results []*result) {
 			return results
 		}
 		res := <-ended
-		q.finish(job{stage: res.stage})
+		q.finish(res.job)
 		results = append(results, res)
 		if r.parallel > 1 {
-			r.printLog(res.stage)
+			r.printLog(res.job.stage)
 		}
 		fmt.Fprintf(r.out, "== [%s] %s\n", time.Since(began).Round(time.Second), res)
 		for _, failure := range res.failures() {
@@ -45,7 +53,7 @@ func (r runner) run(ctx context.Context, jobs []job) (results []*result) {
 }
 
 func (r runner) runJob(ctx context.Context, j job) *result {
-	e := execution{job: j, res: &result{stage: j.stage}, alone: r.parallel == 1}
+	e := execution{job: j, res: &result{job: j}, alone: r.parallel == 1}
 	log, err := os.Create(r.logFile(j.stage))
 	if err == nil {
 		defer log.Close()
@@ -56,11 +64,6 @@ func (r runner) runJob(ctx context.Context, j job) *result {
 	}
 	e.res.finish(err, j.subtest != "" && !j.namesTests())
 	return e.res
-}
-
-// namesTests reports whether the part after the stage's name selects tests instead of subtests.
-func (j job) namesTests() bool {
-	return j.subtest != "" && (j.tests == "" || strings.HasPrefix(j.subtest, "Test"))
 }
 
 var notInFileNames = regexp.MustCompile(`[^a-z0-9.]+`)

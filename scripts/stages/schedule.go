@@ -2,56 +2,16 @@ package main
 
 import (
 	"cmp"
-	"fmt"
-	"os"
-	"os/exec"
 	"slices"
-	"strconv"
-	"strings"
+	"time"
 )
 
 const (
-	shares = 8 // of the rotation
-
 	// The schedule is the same on every machine, and is made for two cores and 24 GB of memory.
 	cores       = 2
 	maxLoad     = 1.5 // cores; the remainder absorbs bursts, and background stages use it meanwhile
 	maxParallel = 4
 )
-
-// A job is a stage that was selected to run.
-type job struct {
-	stage
-	subtest string // pattern; empty selects all
-}
-
-// schedule returns CI's jobs: the core stages, and then one share of the rotation.
-func schedule(stages []stage, share int) []job {
-	rotation := jobsOf(stages, func(s stage) bool { return s.tier == rotating && s.share == share })
-	slices.SortStableFunc(rotation, func(a, b job) int { return cmp.Compare(b.seconds, a.seconds) })
-	return append(jobsOf(stages, func(s stage) bool { return s.tier == core }), rotation...)
-}
-
-func jobsOf(stages []stage, selected func(stage) bool) (jobs []job) {
-	for _, s := range stages {
-		if selected(s) {
-			jobs = append(jobs, job{stage: s})
-		}
-	}
-	return jobs
-}
-
-// shareOfHead returns the share for the date of HEAD in UTC. Each day has the next one.
-func shareOfHead() (int, error) {
-	cmd := exec.Command("git", "log", "-1", "--format=%ct")
-	cmd.Stderr = os.Stderr
-	out, err := cmd.Output()
-	if err != nil {
-		return 0, fmt.Errorf("%s: %w; --ci needs a clone with its history", cmd, err)
-	}
-	seconds, err := strconv.Atoi(strings.TrimSpace(string(out)))
-	return (seconds/(24*60*60)+1)%shares + 1, err
-}
 
 // A queue decides which jobs run side by side.
 type queue struct {
@@ -97,26 +57,30 @@ func (q *queue) admits(j job) bool {
 	return count == 1 || count <= q.parallel && load <= maxLoad
 }
 
-// estimate returns the seconds that the jobs take, without setup and compilation.
-func estimate(jobs []job, parallel int) (seconds int) {
-	q, progress := queue{waiting: jobs, parallel: parallel}, map[string]float64{}
-	for q.start(); len(q.running) > 0; seconds++ {
+// estimate returns how long the jobs take, without setup and compilation.
+func estimate(jobs []job, parallel int) time.Duration {
+	q, progress, total := queue{waiting: jobs, parallel: parallel}, map[string]float64{}, 0.0
+	for q.start(); len(q.running) > 0; q.start() {
 		idle := float64(cores)
 		for _, j := range q.running {
 			if !j.background {
 				idle -= j.load()
 			}
 		}
-		for _, j := range slices.Clone(q.running) {
-			speed := 1.0
+		speed := func(j job) float64 {
 			if j.background {
-				speed = min(1, max(0, idle)/j.load())
+				return min(1, max(1e-6, idle)/j.load())
 			}
-			if progress[j.name] += speed; progress[j.name] >= float64(j.seconds) {
-				q.finish(j)
-				q.start()
-			}
+			return 1
 		}
+		remaining := func(j job) float64 { return (float64(j.seconds) - progress[j.name]) / speed(j) }
+		next := slices.MinFunc(q.running, func(a, b job) int { return cmp.Compare(remaining(a), remaining(b)) })
+		step := remaining(next)
+		for _, j := range q.running {
+			progress[j.name] += step * speed(j)
+		}
+		total += step
+		q.finish(next)
 	}
-	return seconds
+	return time.Duration(total * float64(time.Second)).Round(time.Second)
 }

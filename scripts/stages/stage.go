@@ -1,31 +1,39 @@
 package main
 
 import (
-	"cmp"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // A tier says when CI runs a stage.
 type tier int
 
 const (
-	rotating tier = iota // on the day of its share
+	rotating tier = iota // when selectForCI finds time for it
 	core                 // always
 	manual               // never: a benchmark, a soak test or a longer variant of another stage
 )
 
-// A stage is one run of go test or of a script. Its lists are separated by spaces.
+func (t tier) String() string { return [...]string{"rotating", "core", "manual"}[t] }
+
+// A stage is a set of tests, or a script, with the setup that it needs. Its lists are separated by
+// spaces.
 type stage struct {
-	name    string
-	tier    tier
-	share   int    // of the rotation, from 1
-	seconds int    // estimated duration on two idle cores
-	cpu     int    // measured CPU seconds, without compilation; zero if not measured
-	needs   string // arguments of scripts/lab/provide
-	env     string // NAME=VALUE
+	name  string
+	tier  tier
+	needs string // arguments of scripts/lab/provide
+	env   string // NAME=VALUE
+
+	// covers has regular expressions for the paths whose changes the stage is likely to break. The
+	// more of them one changed file matches, the sooner CI runs the stage.
+	covers string
+
+	// split makes each test a job of its own, with fresh hosts or servers.
+	split bool
+	// variants makes a job of each entry, which is the end of the job's name and its further needs.
+	variants [][2]string
 
 	// background is for a stage that only computes, and has no deadlines and no servers. It runs
 	// beside the other stages at low priority.
@@ -53,11 +61,21 @@ type suite struct {
 
 // includes reports whether the stage runs t.
 func (s stage) includes(t test) bool {
-	matches := func(names string) bool { return regexp.MustCompile(pattern(names)).MatchString(t.name) }
+	matches := func(names string) bool { return compile(pattern(names)).MatchString(t.name) }
 	return (s.packages == "./..." || slices.Contains(strings.Fields(s.packages), t.pkg)) &&
 		(t.tag == "" || t.tag == s.tag) &&
 		(s.tests == "" || matches(s.tests)) &&
 		(s.skip == "" || !matches(s.skip))
+}
+
+var compiled sync.Map // every stage's patterns are matched against every test
+
+func compile(expr string) *regexp.Regexp {
+	re, ok := compiled.Load(expr)
+	if !ok {
+		re, _ = compiled.LoadOrStore(expr, regexp.MustCompile(expr))
+	}
+	return re.(*regexp.Regexp)
 }
 
 // pattern converts a list of test names to an argument of go test -run.
@@ -70,18 +88,7 @@ func pattern(names string) string {
 
 func (s stage) allNeeds() []string { return strings.Fields(s.setup + " " + s.needs) }
 
-// load returns the average number of cores that the stage keeps busy.
-func (s stage) load() float64 {
-	if s.cpu > 0 {
-		return float64(s.cpu) / float64(s.seconds)
-	}
-	return cmp.Or(s.typicalLoad, 1)
-}
-
-// when describes when CI runs the stage.
-func (s stage) when() string {
-	return [...]string{rotating: fmt.Sprint("share ", s.share), core: "core", manual: "manual"}[s.tier]
-}
+func (s stage) isLong() bool { return slices.Contains(strings.Fields(s.env), long) }
 
 // onHosts reports whether the suite boots hosts with systemd.
 func (s suite) onHosts() bool {

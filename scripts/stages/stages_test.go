@@ -5,20 +5,37 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // benchmarkOrSoak matches the only tests that may stay out of the rotation.
 var benchmarkOrSoak = regexp.MustCompile(`Benchmark|^TestFigures|^TestWriteGaps`)
 
-func TestTableMatchesTheSourceTree(t *testing.T) {
+// realJobs returns the jobs of the table, and the tests of the source tree.
+func realJobs(t *testing.T) ([]job, []test) {
+	t.Helper()
 	tests, err := findTests(os.DirFS("../.."))
 	if err != nil {
 		t.Fatal(err)
 	}
+	measured, err := parseTimings(recordedTimings)
+	if err != nil {
+		t.Fatal(err)
+	}
+	jobs := expand(table, tests, measured)
+	if measured.update(jobs, nil); measured.String() != recordedTimings {
+		t.Errorf("%s is unsorted, or names a job that does not exist", timingsFile)
+	}
+	return jobs, tests
+}
+
+func TestTableMatchesTheSourceTree(t *testing.T) {
+	jobs, tests := realJobs(t)
 	for _, one := range tests {
 		runs := func(s stage) bool {
 			counts := s.tier == core || s.tier == rotating && !s.maySkip || benchmarkOrSoak.MatchString(one.name)
@@ -28,12 +45,15 @@ func TestTableMatchesTheSourceTree(t *testing.T) {
 			t.Errorf("CI never runs %s in %s; add it to scripts/stages/table.go", one.name, one.pkg)
 		}
 	}
-	seen := map[string]bool{}
-	for _, s := range table {
-		if seen[s.name] || strings.Contains(s.name, "/") || s.seconds <= 0 {
-			t.Errorf("stage %q needs a unique name without a slash, and an estimate", s.name)
+	for i, j := range jobs {
+		if j.in(jobs[:i]) {
+			t.Errorf("two jobs are named %q", j.name)
 		}
-		seen[s.name] = true
+	}
+	for _, s := range table {
+		if strings.Contains(s.name, "/") || (s.tier == rotating) != (s.covers != "") {
+			t.Errorf("stage %q needs a name without a slash, and covers if it is a rotating stage", s.name)
+		}
 		for _, s.tests = range strings.Fields(s.tests) {
 			if !slices.ContainsFunc(tests, s.includes) {
 				t.Errorf("stage %q: no test matches %s", s.name, s.tests)
@@ -42,94 +62,196 @@ func TestTableMatchesTheSourceTree(t *testing.T) {
 	}
 }
 
-func TestEveryReleaseHasACoreStage(t *testing.T) {
-	raw, err := os.ReadFile("../releases")
+// A stage fails unless its scenarios pass, so declaring them is not enough to satisfy CI.
+func TestEveryRunCoversEveryEngineAndRelease(t *testing.T) {
+	jobs, _ := realJobs(t)
+	selected := selectForCI(jobs, &history{}, nil)
+	require := func(need, what string, matches func(job) bool) {
+		t.Helper()
+		if !slices.ContainsFunc(selected, func(j job) bool {
+			return j.tier == core && slices.Contains(j.allNeeds(), need) && !j.maySkip && matches(j)
+		}) {
+			t.Errorf("no core job that needs %s runs %s", need, what)
+		}
+	}
+	scenario := func(need, name string) {
+		require(need, name, func(j job) bool { return slices.Contains(strings.Fields(j.scenarios), name) })
+	}
+	for _, server := range []string{"postgresql", "postgresql=18", "redis-releases", "ndb-restore"} {
+		for _, name := range []string{"upgrade", "rollback", "failover", "partition", "backup", "restore"} {
+			scenario(server, name)
+		}
+	}
+	scenario("image=major", "undo")
+	for _, name := range []string{"UpgradeFromReleaseDuringRollout", "PostgreSQLFromReleaseOnHosts"} {
+		require("release", name, func(j job) bool { return j.tests == name })
+	}
+	releases, err := os.ReadFile("../releases")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for line := range strings.Lines(string(raw)) {
-		need := fmt.Sprintf("release=%.7s", line)
-		tested := slices.ContainsFunc(table, func(s stage) bool { return s.tier == core && s.needs == need })
-		if line[0] != '#' && !tested {
-			t.Errorf("no core stage needs %s", need)
+	for line := range strings.Lines(string(releases)) {
+		if line[0] != '#' {
+			require(fmt.Sprintf("release=%.7s", line), "any test", func(job) bool { return true })
+		}
+	}
+	if !slices.ContainsFunc(selected, func(j job) bool {
+		return j.tier == core && j.packages == "./..." && j.tests+j.skip+j.flags+j.env == ""
+	}) {
+		t.Error("no core job runs a plain go test ./...")
+	}
+}
+
+func passing(jobs []job) (results []*result) {
+	for _, j := range jobs {
+		results = append(results, &result{job: j})
+	}
+	return results
+}
+
+func TestRotationReachesEveryJobWithinTheBudget(t *testing.T) {
+	jobs, _ := realJobs(t)
+	rotation := filter(jobs, func(j job) bool { return j.tier == rotating })
+	h := &history{Jobs: map[string]lastRun{}}
+	for slices.ContainsFunc(rotation, func(j job) bool { return h.Jobs[j.name].Run == 0 }) {
+		selected := selectForCI(jobs, h, nil)
+		if total := estimate(selected, maxParallel); total > ciBudget {
+			t.Fatalf("a run takes %s, and the budget is %s", total, ciBudget)
+		}
+		if !slices.ContainsFunc(rotation, func(j job) bool { return j.in(selected) && h.Jobs[j.name].Run == 0 }) {
+			waiting := filter(rotation, func(j job) bool { return h.Jobs[j.name].Run == 0 })
+			t.Fatalf("%s does not fit beside the core stages; split it", waiting[0].name)
+		}
+		h.add(passing(selected), "", true)
+	}
+	t.Logf("%d runs reach all %d rotating jobs", h.Runs, len(rotation))
+}
+
+func TestSelectForCI(t *testing.T) {
+	// Three of these fit in the budget.
+	var jobs []job
+	for name, covers := range map[string]string{
+		"a": "x", "b": "x", "c": "x", "redis": "redis", "redis backups": "redis backup",
+	} {
+		jobs = append(jobs, job{stage: stage{name: name, covers: covers}, files: []string{name + "_test.go"},
+			timing: timing{seconds: int(ciBudget.Seconds()) / 3}})
+	}
+	for _, c := range []struct {
+		name, failed, changed, want string
+	}{
+		{name: "in order of the last run", want: "a,b,c"},
+		{name: "a failure goes first", failed: "redis", want: "redis,a,b"},
+		{name: "the closest cover goes first", changed: "redis/backup.go", want: "a,redis backups,redis"},
+		{name: "equal covers take turns", changed: "redis/follow.go", want: "a,redis,redis backups"},
+		{name: "a changed test goes before covers", changed: "redis/backup.go c_test.go", want: "a,c,redis backups"},
+		{name: "another job's test is not covered code", changed: "redis/backup_test.go", want: "a,b,c"},
+	} {
+		h := &history{Jobs: map[string]lastRun{}}
+		for i, name := range []string{"a", "b", "c", "redis", "redis backups"} {
+			h.Jobs[name] = lastRun{Run: i + 1, Failed: name == c.failed}
+		}
+		var got []string
+		for _, j := range selectForCI(jobs, h, strings.Fields(c.changed)) {
+			got = append(got, j.name)
+		}
+		if strings.Join(got, ",") != c.want {
+			t.Errorf("%s: got %q, want %s", c.name, got, c.want)
+		}
+	}
+
+	first := map[string]bool{}
+	for start := range 40 {
+		first[selectForCI(jobs, &history{Start: fmt.Sprint(start)}, nil)[0].name] = true
+	}
+	if len(first) != len(jobs) {
+		t.Errorf("machines without a history begin only with %v", first)
+	}
+}
+
+func TestHistoryKeepsAFailureUntilTheJobPasses(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "cache", "history.json")
+	a, b := job{stage: stage{name: "a"}}, job{stage: stage{name: "b"}}
+	for _, run := range []struct {
+		head    string
+		results []*result
+		failed  bool // job a, afterwards
+		passed  string
+	}{
+		{"1", []*result{{job: a, outcomes: outcomes{{status: failed}}}}, true, ""},
+		{"2", passing([]job{b}), true, "2"},
+		{"3", passing([]job{a}), false, "3"},
+	} {
+		h, err := loadHistory(file, run.head)
+		if err != nil {
+			t.Fatal(err)
+		}
+		h.add(run.results, run.head, run.results[0].passed())
+		if err := h.save(file); err != nil {
+			t.Fatal(err)
+		}
+		if h.Start != "1" || h.Jobs["a"].Failed != run.failed || h.Passed != run.passed {
+			t.Errorf("after commit %s: %+v", run.head, h)
 		}
 	}
 }
 
-// A stage fails unless its scenarios pass, so declaring them is not enough to satisfy CI.
-func TestEveryRunCoversEveryEngineAndTheLastRelease(t *testing.T) {
-	for share := 1; share <= shares; share++ {
-		runs := func(need string, matches func(job) bool) bool {
-			return slices.ContainsFunc(schedule(table, share), func(j job) bool {
-				return slices.Contains(strings.Fields(j.needs), need) && !j.maySkip && matches(j)
-			})
+func TestNamedJobs(t *testing.T) {
+	jobs := expand([]stage{
+		{name: "one", suite: everything},
+		{name: "one more", suite: everything, split: true},
+		{name: "script", script: "true"},
+	}, []test{{name: "TestA"}, {name: "TestAB"}}, nil)
+	for arg, want := range map[string]string{
+		"one":                 "one:",
+		"one/TestA/x":         "one:TestA/x",
+		"one more":            "one more/TestA: one more/TestAB:",
+		"one more/TestA":      "one more/TestA:",
+		"one more/TestA/kill": "one more/TestA:kill",
+		"one more/TestC":      "",
+		"script/x":            "",
+	} {
+		named, err := namedJobs(jobs, []string{arg})
+		var got []string
+		for _, j := range named {
+			got = append(got, j.name+":"+j.subtest)
 		}
-		for _, server := range []string{"postgresql", "postgresql=18", "redis-releases", "ndb-restore"} {
-			for _, name := range []string{"upgrade", "rollback", "failover", "partition", "backup", "restore"} {
-				if !runs(server, func(j job) bool { return slices.Contains(strings.Fields(j.scenarios), name) }) {
-					t.Errorf("share %d: no stage that needs %s has the scenario %s", share, server, name)
-				}
-			}
-		}
-		for _, name := range []string{"UpgradeFromReleaseDuringRollout", "PostgreSQLFromReleaseOnHosts"} {
-			if !runs("release", func(j job) bool { return j.tests == name }) {
-				t.Errorf("share %d: Test%s does not run with the last release", share, name)
-			}
-		}
-	}
-}
-
-func TestOneRotationReachesEveryStageWithinTheBudget(t *testing.T) {
-	const budgetSeconds = 55 * 60 // of 70 minutes; a new machine needs the rest for setup and compilation
-	ran := map[string]bool{}
-	for share := 1; share <= shares; share++ {
-		jobs := schedule(table, share)
-		for _, j := range jobs {
-			ran[j.name] = true
-		}
-		if total := estimate(jobs, maxParallel); total > budgetSeconds {
-			t.Errorf("share %d takes %d s, and the budget is %d s; move a stage to another share", share, total, budgetSeconds)
-		}
-	}
-	for _, s := range table {
-		if ran[s.name] != (s.tier != manual) || s.tier != rotating && s.share != 0 {
-			t.Errorf("stage %q needs either a tier or a share from 1 to %d", s.name, shares)
+		if strings.Join(got, " ") != want || (err != nil) != (want == "") {
+			t.Errorf("%s: got %q and error %v, want %q", arg, got, err, want)
 		}
 	}
 }
 
 func TestQueue(t *testing.T) {
-	light := stage{seconds: 100, cpu: 10, suite: e2e}
-	heavy := stage{seconds: 100, cpu: 200, suite: e2e, tier: core}
-	lightCore := stage{seconds: 100, cpu: 10, suite: e2e, tier: core}
-	unisolated := stage{seconds: 100, cpu: 10}
-	background := stage{seconds: 100, cpu: 100, background: true}
-	benchmark := stage{seconds: 100, cpu: 10, suite: e2e, tier: manual}
+	light := job{stage: stage{suite: e2e}, timing: timing{100, 10}}
+	heavy := job{stage: stage{suite: e2e, tier: core}, timing: timing{100, 200}}
+	lightCore := job{stage: stage{suite: e2e, tier: core}, timing: timing{100, 10}}
+	unisolated := job{timing: timing{100, 10}}
+	background := job{stage: stage{background: true}, timing: timing{100, 100}}
+	benchmark := job{stage: stage{suite: e2e, tier: manual}, timing: timing{100, 10}}
 	for _, c := range []struct {
 		name     string
-		stages   []stage
+		jobs     []job
 		parallel int
 		first    string // indexes of the stages that start at once
 		seconds  int
 	}{
-		{"limit", []stage{light, light, light}, 2, "01", 200},
-		{"one at a time", []stage{light, background}, 1, "0", 200},
-		{"load", []stage{heavy, light}, 4, "0", 200},
-		{"core first", []stage{lightCore, heavy, light, lightCore}, 4, "03", 300},
-		{"shared network", []stage{unisolated, unisolated, light}, 4, "02", 200},
-		{"one in the background", []stage{heavy, background, background}, 4, "01", 300},
-		{"benchmarks run alone", []stage{benchmark, light, background}, 4, "0", 200},
+		{"limit", []job{light, light, light}, 2, "01", 200},
+		{"one at a time", []job{light, background}, 1, "0", 200},
+		{"load", []job{heavy, light}, 4, "0", 200},
+		{"core first", []job{lightCore, heavy, light, lightCore}, 4, "03", 300},
+		{"shared network", []job{unisolated, unisolated, light}, 4, "02", 200},
+		{"one in the background", []job{heavy, background, background}, 4, "01", 300},
+		{"benchmarks run alone", []job{benchmark, light, background}, 4, "0", 200},
 	} {
-		var jobs []job
-		for i, s := range c.stages {
-			s.name = fmt.Sprint(i)
-			jobs = append(jobs, job{stage: s})
+		jobs := c.jobs
+		for i := range jobs {
+			jobs[i].name = fmt.Sprint(i)
 		}
 		q, first := queue{waiting: jobs, parallel: c.parallel}, ""
 		for _, j := range q.start() {
 			first += j.name
 		}
-		if seconds := estimate(jobs, c.parallel); first != c.first || seconds != c.seconds {
+		if seconds := int(estimate(jobs, c.parallel).Seconds()); first != c.first || seconds != c.seconds {
 			t.Errorf("%s: got %s and %d s, want %s and %d s", c.name, first, seconds, c.first, c.seconds)
 		}
 	}
@@ -150,6 +272,33 @@ func TestRunnerKeepsOutputApartAndReportsFailures(t *testing.T) {
 	}
 }
 
+func TestRunnerLeavesOutOnlyRotatingJobsThatWouldEndLate(t *testing.T) {
+	t.Chdir("../..")
+	r := runner{parallel: 1, deadline: time.Hour, logDir: t.TempDir(), out: io.Discard}
+	var ran []string
+	for _, res := range r.run(t.Context(), []job{
+		{stage: stage{name: "core", script: "true", tier: core}, timing: timing{seconds: 7200}},
+		{stage: stage{name: "late", script: "true"}, timing: timing{seconds: 7200}},
+		{stage: stage{name: "short", script: "true"}, timing: timing{seconds: 1}},
+	}) {
+		ran = append(ran, res.job.name)
+	}
+	if !slices.Equal(ran, []string{"core", "short"}) {
+		t.Errorf("ran %q", ran)
+	}
+}
+
+func TestASkippedLongCaseNeedsAStageThatRunsIt(t *testing.T) {
+	for name, want := range map[string]string{"TestFaultsInPairs": deferred, "TestClusterLifecycle": failed} {
+		const format = `{"Action":%q,"Package":"ferryman/test/e2e","Test":"%s/case","Output":%q}` + "\n"
+		events := fmt.Sprintf(format, "run", name, "set "+long) + fmt.Sprintf(format, "skip", name, "")
+		res := &result{job: job{stage: stage{suite: e2e}}}
+		if err := res.read(strings.NewReader(events), io.Discard, false); err != nil || res.outcomes.count(want) != 1 {
+			t.Errorf("%s: got %#v and error %v, want %s", name, res.outcomes, err, want)
+		}
+	}
+}
+
 func TestReport(t *testing.T) {
 	strict, lenient := stage{name: "s", suite: everything}, stage{maySkip: true}
 	// ran returns the result of events of the form "ACTION TEST".
@@ -162,7 +311,7 @@ func TestReport(t *testing.T) {
 			fmt.Fprintf(&stream, format, "output", name, "  why\n")
 			fmt.Fprintf(&stream, format, action, name, "")
 		}
-		res := &result{stage: s}
+		res := &result{job: job{stage: s}}
 		res.finish(errors.Join(err, res.read(strings.NewReader(stream.String()), io.Discard, false)), false)
 		return []*result{res}
 	}
@@ -170,15 +319,15 @@ func TestReport(t *testing.T) {
 	expected := []test{{pkg: "./p", name: "TestA"}}
 	for _, c := range []struct {
 		results  []*result
-		deferred []stage
+		deferred []job
 		ok       bool
 		want     string
 	}{
 		{append(ran(strict, nil, "pass TestA"), skipsA...), nil, true, "2 passed, 0 failed, 1 skipped"},
-		{skipsA, []stage{strict}, true, "deferred test: ./p TestA (s)"},
+		{skipsA, []job{{stage: strict}}, true, "deferred test: ./p TestA (s)"},
 		{skipsA, nil, false, "TestA was skipped everywhere: why"},
 		{ran(lenient, nil, "skip TestA/x", "pass TestA"), nil, false, "TestA/x was skipped everywhere"},
-		{ran(strict, nil, "skip TestA"), []stage{strict}, false, "skipped in a stage that must run it"},
+		{ran(strict, nil, "skip TestA"), []job{{stage: strict}}, false, "skipped in a stage that must run it"},
 		{ran(strict, nil, "pass TestB"), nil, false, "TestA ran in no stage"},
 		{ran(strict, exit, "fail TestA"), nil, false, "failed: s: ./p TestA: why"},
 		{ran(strict, exit, "pause TestA"), nil, false, "did not finish: why"},

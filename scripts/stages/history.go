@@ -1,0 +1,103 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+)
+
+// A history is what earlier runs of CI on this machine have found.
+type history struct {
+	// Start is the commit at which the history began. It orders the jobs that have not run yet, so
+	// that machines without a history do not all choose the same ones.
+	Start  string             `json:"start"`
+	Passed string             `json:"passed,omitempty"` // the last commit on which a run passed
+	Runs   int                `json:"runs"`
+	Jobs   map[string]lastRun `json:"jobs"`
+}
+
+type lastRun struct {
+	Run    int  `json:"run"` // counted from 1
+	Failed bool `json:"failed,omitempty"`
+}
+
+func historyFile() (string, error) {
+	dir, err := os.UserCacheDir()
+	return filepath.Join(dir, "ferryman", "ci-history.json"), err
+}
+
+// loadHistory reads the history, or begins one at head.
+func loadHistory(file, head string) (*history, error) {
+	h := &history{Start: head, Jobs: map[string]lastRun{}}
+	text, err := os.ReadFile(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return h, h.save(file)
+	} else if err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(text, h); err != nil {
+		return nil, fmt.Errorf("%s: %w; delete it to begin a new history", file, err)
+	}
+	return h, nil
+}
+
+// add records a run on head.
+func (h *history) add(results []*result, head string, passed bool) {
+	h.Runs++
+	for _, r := range results {
+		h.Jobs[r.job.name] = lastRun{Run: h.Runs, Failed: !r.passed()}
+	}
+	if passed {
+		h.Passed = head
+	}
+}
+
+func (h *history) save(file string) error {
+	text, err := json.MarshalIndent(h, "", "\t")
+	if err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
+		return err
+	}
+	if err := os.WriteFile(file+".new", text, 0o644); err != nil {
+		return err
+	}
+	return os.Rename(file+".new", file)
+}
+
+// changedFiles returns the files that have changed since the last run that passed. If there was
+// none on this branch, it returns those that changed within a day before HEAD.
+func (h *history) changedFiles() ([]string, error) {
+	base := h.Passed
+	if _, err := git("merge-base", "--is-ancestor", base, "HEAD"); err != nil {
+		date, err := git("log", "-1", "--format=%ct")
+		if err != nil {
+			return nil, err
+		}
+		seconds, err := strconv.Atoi(date)
+		if err != nil {
+			return nil, err
+		}
+		if base, err = git("rev-list", "-1", fmt.Sprint("--min-age=", seconds-24*60*60), "HEAD"); err != nil || base == "" {
+			return nil, err
+		}
+	}
+	names, err := git("diff", "--name-only", base, "--")
+	return strings.Fields(names), err
+}
+
+func git(args ...string) (string, error) {
+	cmd := exec.Command("git", args...)
+	out, err := cmd.Output()
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		err = fmt.Errorf("%s: %w: %s; --ci needs a clone with its history", cmd, err, exit.Stderr)
+	}
+	return strings.TrimSpace(string(out)), err
+}
