@@ -49,7 +49,7 @@ func TestAgentsComeAndGo(t *testing.T) {
 	c.checkWrites(t)
 }
 
-func (c *company) adopts(t *testing.T) {
+func (c *localCluster) adopts(t *testing.T) {
 	before := c.settle(t)
 	for _, name := range harness.Names(before) {
 		c.kill(t, name)
@@ -71,7 +71,7 @@ func (c *company) adopts(t *testing.T) {
 }
 
 // restartsAgents has a rollout restart every agent: once each, and no database.
-func (c *company) restartsAgents(t *testing.T) {
+func (c *localCluster) restartsAgents(t *testing.T) {
 	before := c.settle(t)
 	begun := func(name string) int {
 		return strings.Count(harness.ReadFile(t, filepath.Join(c.host(name), "agent.log")), `msg="the agent is running"`)
@@ -93,7 +93,7 @@ func (c *company) restartsAgents(t *testing.T) {
 	}
 }
 
-func (c *company) secondAgent(t *testing.T) {
+func (c *localCluster) secondAgent(t *testing.T) {
 	before := c.settle(t)
 	name := harness.Names(before)[0]
 	cmd := exec.CommandContext(t.Context(), c.Cluster.Program, "agent", "--config", filepath.Join(c.host(name), "agent.yaml"))
@@ -109,11 +109,11 @@ func (c *company) secondAgent(t *testing.T) {
 	}
 }
 
-func (c *company) takenName(t *testing.T) {
+func (c *localCluster) takenName(t *testing.T) {
 	c.unmoved(t, c.Cluster, harness.Names(c.settle(t))[1], "is alive; choose another name")
 }
 
-func (c *company) stranger(t *testing.T) {
+func (c *localCluster) stranger(t *testing.T) {
 	ca, err := identity.CreateCA("demo-2") // another cluster of the same name
 	if err != nil {
 		t.Fatal(err)
@@ -127,7 +127,7 @@ func (c *company) stranger(t *testing.T) {
 
 // visitor runs an agent on a host of its own, with a certificate of a stage's
 // CA, which asks a cluster to be let in. It returns what the agent says.
-func (c *company) visitor(t *testing.T, of *sandbox.Cluster, name string, r model.Report) *output {
+func (c *localCluster) visitor(t *testing.T, of *sandbox.Cluster, name string, r model.Report) *output {
 	t.Helper()
 	dir := t.TempDir()
 	peer, database := port.Free(), port.Free()
@@ -154,7 +154,7 @@ func (c *company) visitor(t *testing.T, of *sandbox.Cluster, name string, r mode
 
 // unmoved has visitors ask the cluster to be let in until no leader was
 // elected meanwhile, which happens by itself, too, where the machine has other work.
-func (c *company) unmoved(t *testing.T, of *sandbox.Cluster, name, why string) {
+func (c *localCluster) unmoved(t *testing.T, of *sandbox.Cluster, name, why string) {
 	t.Helper()
 	for range 5 {
 		before := c.settle(t)
@@ -167,7 +167,7 @@ func (c *company) unmoved(t *testing.T, of *sandbox.Cluster, name, why string) {
 
 // refusedVisitor waits until the visitor says why it is not let in, and sees
 // that the cluster took no notice.
-func (c *company) refusedVisitor(t *testing.T, before model.Report, out *output, why string) (after model.Report) {
+func (c *localCluster) refusedVisitor(t *testing.T, before model.Report, out *output, why string) (after model.Report) {
 	t.Helper()
 	harness.Eventually(t, "the visitor says why it is not let in", func() error {
 		if text := out.String(); !strings.Contains(text, "cannot join a cluster yet") || !strings.Contains(text, why) {
@@ -207,7 +207,7 @@ func (o *output) String() string {
 
 // wipedDisk takes a host's disk away. Its agent founds no cluster of its own
 // while it reaches nobody, and joins as a new node once it does.
-func (c *company) wipedDisk(t *testing.T) {
+func (c *localCluster) wipedDisk(t *testing.T) {
 	before := c.settle(t)
 	var wiped model.Member
 	for id, m := range before.State.Members {

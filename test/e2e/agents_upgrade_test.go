@@ -17,7 +17,7 @@ import (
 )
 
 // offerAgent makes a release of the agent known to the document.
-func (c *company) offerAgent(t *testing.T, version, program string) {
+func (c *localCluster) offerAgent(t *testing.T, version, program string) {
 	t.Helper()
 	name := sandbox.ArchiveName(model.AgentEngine, version)
 	a, err := dbhooks.WriteRelease(filepath.Join(c.Cluster.Dir, "artefacts", name), model.AgentEngine, program, map[string]string{"version": version})
@@ -33,7 +33,7 @@ const installedAgent, nextAgent = "0.1.0", "0.2.0"
 
 // withAgents is a cluster under automatic failover whose hosts have a released agent
 // installed.
-func withAgents(t *testing.T) (*company, model.Report) {
+func withAgents(t *testing.T) (*localCluster, model.Report) {
 	t.Helper()
 	c := newCompanyAs(t, light{}, harness.BuildAgent(t, installedAgent), backOnDisk)
 	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std()) // that is to be kept, whatever else runs here

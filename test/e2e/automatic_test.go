@@ -18,7 +18,7 @@ const backOnDisk = "cluster: {dead_after: 10m}\n"
 // be answered: failover is automatic in force under the lease that the document
 // says, every write has as many copies as it should, the history that all write
 // is committed, and Raft's leader is elsewhere.
-func (c *company) watching() func(model.Report) error {
+func (c *localCluster) watching() func(model.Report) error {
 	copies := 0
 	if c.Cluster.Engine.Name() == (sandbox.DemoEngine{}).Name() {
 		copies = 1
@@ -31,22 +31,22 @@ func (c *company) watching() func(model.Report) error {
 
 // guarded is content when, on top of that, no longer lease of before can run any
 // more: the answer would come at once.
-func (c *company) guarded() func(model.Report) error { return harness.Guarded(c.watching()) }
+func (c *localCluster) guarded() func(model.Report) error { return harness.Guarded(c.watching()) }
 
 // watched forms a cluster whose primary is replaced by itself, and has every
 // instance written to.
-func watched(t *testing.T, configuration string) (*company, *harness.Recorder) {
+func watched(t *testing.T, configuration string) (*localCluster, *harness.Recorder) {
 	t.Helper()
 	return watchedOf(t, light{}, model.DefaultLeaseTTL.Std(), configuration, openDemodb)
 }
 
-func watchedOf(t *testing.T, eng sandbox.Engine, lease time.Duration, configuration string, open func(addr string) harness.Putter) (*company, *harness.Recorder) {
+func watchedOf(t *testing.T, eng sandbox.Engine, lease time.Duration, configuration string, open func(addr string) harness.Putter) (*localCluster, *harness.Recorder) {
 	t.Helper()
 	return watchedFor(t, harness.Acknowledged, eng, lease, configuration, open)
 }
 
 // watchedFor counts what is at least that as written.
-func watchedFor(t *testing.T, least harness.Outcome, eng sandbox.Engine, lease time.Duration, configuration string, open func(addr string) harness.Putter) (*company, *harness.Recorder) {
+func watchedFor(t *testing.T, least harness.Outcome, eng sandbox.Engine, lease time.Duration, configuration string, open func(addr string) harness.Putter) (*localCluster, *harness.Recorder) {
 	t.Helper()
 	c := newCompanyOf(t, eng, configuration)
 	c.failover = harness.Automatic(lease)
@@ -56,7 +56,7 @@ func watchedFor(t *testing.T, least harness.Outcome, eng sandbox.Engine, lease t
 	return c, e
 }
 
-func (c *company) guard(t *testing.T) model.Report {
+func (c *localCluster) guard(t *testing.T) model.Report {
 	t.Helper()
 	guarded := c.guarded()
 	return c.wait(t, "guarded", func(r model.Report) error {
@@ -66,7 +66,7 @@ func (c *company) guard(t *testing.T) model.Report {
 
 // answer says the person's word where the cluster asks for it: on a machine that
 // is busy with other things a lease runs out now and then, too.
-func (c *company) answer(t *testing.T, r model.Report) error {
+func (c *localCluster) answer(t *testing.T, r model.Report) error {
 	if !asks(r, model.RulePrimary, "flapping") {
 		return nil
 	}
@@ -77,7 +77,7 @@ func (c *company) answer(t *testing.T, r model.Report) error {
 
 // succeededBy waits for a primary of a later epoch that takes writes, and says
 // the person's word where the cluster asks for it.
-func (c *company) succeededBy(t *testing.T, e *harness.Recorder, before model.Report) (after model.Report, word bool) {
+func (c *localCluster) succeededBy(t *testing.T, e *harness.Recorder, before model.Report) (after model.Report, word bool) {
 	t.Helper()
 	after = c.wait(t, "another primary", func(r model.Report) error {
 		if r.State.Primary.Epoch > before.State.Primary.Epoch {

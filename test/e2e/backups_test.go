@@ -22,7 +22,7 @@ import (
 )
 
 // backedUp is a cluster with automatic failover and a backups block.
-type backedUp struct{ *company }
+type backedUp struct{ *localCluster }
 
 // newBackedUp forms a cluster whose hosts find the repository's secrets in secretsDir.
 func newBackedUp(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) backedUp {
@@ -64,7 +64,7 @@ func (c backedUp) awaitVerified(t *testing.T) {
 }
 
 // setID replaces the ID that all test clusters share. It must precede the first host.
-func (c *company) setID(t *testing.T, id string) {
+func (c *localCluster) setID(t *testing.T, id string) {
 	t.Helper()
 	dir := filepath.Join(c.Cluster.Dir, "ca")
 	ca, err := identity.CreateCA(id)

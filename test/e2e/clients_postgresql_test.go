@@ -210,7 +210,7 @@ func fromReplica(ctx context.Context, conninfo string) error {
 }
 
 // patroniSays compares what every node answers to Patroni's questions with what the agents report.
-func (c *company) patroniSays(t *testing.T, hosts ownAddresses, r model.Report) {
+func (c *localCluster) patroniSays(t *testing.T, hosts ownAddresses, r model.Report) {
 	t.Helper()
 	ask := func(host, path string, into any) (int, error) {
 		resp, err := http.Get("http://" + net.JoinHostPort(hosts.of(host), "8008") + path)

@@ -21,9 +21,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// company is a cluster of real processes, with a client that writes, for a test
+// localCluster is a cluster of real processes, with a client that writes, for a test
 // and its subtests.
-type company struct {
+type localCluster struct {
 	*sandbox.Session
 	failover model.FailoverPolicy // manual, unless a test says otherwise before it opens
 	asked    int                  // how often the cluster was seen to ask for a person's word
@@ -57,12 +57,12 @@ func (e light) Prepare(ctx context.Context, dir, program string) error {
 
 // newCompany sets a stage on which nothing runs yet. Every host takes the
 // configuration on top of its own.
-func newCompany(t *testing.T, configuration string) *company {
+func newCompany(t *testing.T, configuration string) *localCluster {
 	t.Helper()
 	return newCompanyOf(t, light{}, configuration)
 }
 
-func newCompanyOf(t *testing.T, eng sandbox.Engine, configuration string) *company {
+func newCompanyOf(t *testing.T, eng sandbox.Engine, configuration string) *localCluster {
 	t.Helper()
 	program, err := os.Executable()
 	if err != nil {
@@ -72,13 +72,13 @@ func newCompanyOf(t *testing.T, eng sandbox.Engine, configuration string) *compa
 }
 
 // newCompanyAs has another program than this one on every host.
-func newCompanyAs(t *testing.T, eng sandbox.Engine, program, configuration string) *company {
+func newCompanyAs(t *testing.T, eng sandbox.Engine, program, configuration string) *localCluster {
 	t.Helper()
 	st, err := sandbox.New(t.Context(), eng, program)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &company{Session: &sandbox.Session{Cluster: st, Writer: sandbox.NewWriter(st, eng)}}
+	c := &localCluster{Session: &sandbox.Session{Cluster: st, Writer: sandbox.NewWriter(st, eng)}}
 	t.Cleanup(func() {
 		c.Writer.Stop()
 		c.sane(t)
@@ -100,7 +100,7 @@ func newCompanyAs(t *testing.T, eng sandbox.Engine, program, configuration strin
 
 // sane looks for what no process may say, and after a failure shows what each
 // host said last.
-func (c *company) sane(t *testing.T) {
+func (c *localCluster) sane(t *testing.T) {
 	t.Helper()
 	logs, _ := filepath.Glob(filepath.Join(c.Cluster.Dir, "hosts", "*", "agent.log"))
 	more, _ := filepath.Glob(filepath.Join(c.Cluster.Dir, "hosts", "*", "data", "db.log"))
@@ -119,7 +119,7 @@ func (c *company) sane(t *testing.T) {
 
 // open forms a cluster of three that the reference api-server serves, and
 // begins to write.
-func (c *company) open(t *testing.T) {
+func (c *localCluster) open(t *testing.T) {
 	t.Helper()
 	if err := c.Cluster.Serve(t.Context()); err != nil {
 		t.Fatal(err)
@@ -138,7 +138,7 @@ func (c *company) open(t *testing.T) {
 }
 
 // change publishes the document.
-func (c *company) change(t *testing.T) {
+func (c *localCluster) change(t *testing.T) {
 	t.Helper()
 	if err := c.Publish(); err != nil {
 		t.Fatal(err)
@@ -146,7 +146,7 @@ func (c *company) change(t *testing.T) {
 }
 
 // release makes one of the engine's versions the desired one.
-func (c *company) release(t *testing.T, version string) {
+func (c *localCluster) release(t *testing.T, version string) {
 	t.Helper()
 	name := sandbox.ArchiveName(c.Cluster.Engine.Name(), version)
 	raw, err := os.ReadFile(filepath.Join(c.Cluster.Dir, "artefacts", name+".json"))
@@ -163,7 +163,7 @@ func (c *company) release(t *testing.T, version string) {
 }
 
 // wait looks at the cluster until f is content.
-func (c *company) wait(t *testing.T, what string, f func(model.Report) error) model.Report {
+func (c *localCluster) wait(t *testing.T, what string, f func(model.Report) error) model.Report {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()
@@ -176,17 +176,17 @@ func (c *company) wait(t *testing.T, what string, f func(model.Report) error) mo
 
 // settle waits until the cluster is what the document says and has caught up,
 // and nothing is under way.
-func (c *company) settle(t *testing.T) model.Report {
+func (c *localCluster) settle(t *testing.T) model.Report {
 	t.Helper()
 	return c.wait(t, "settle", c.quiet())
 }
 
-func (c *company) quiet() func(model.Report) error {
+func (c *localCluster) quiet() func(model.Report) error {
 	return harness.Idle(c.Doc, c.Doc.Database.Version)
 }
 
 // write waits until the client was acknowledged some more writes.
-func (c *company) write(t *testing.T) {
+func (c *localCluster) write(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()
@@ -196,7 +196,7 @@ func (c *company) write(t *testing.T) {
 }
 
 // checkWrites ends the client and reads all back that it was acknowledged.
-func (c *company) checkWrites(t *testing.T) {
+func (c *localCluster) checkWrites(t *testing.T) {
 	t.Helper()
 	c.settle(t)
 	c.write(t)
@@ -222,7 +222,7 @@ func acted(r model.Report, since uint64) (steps []string) {
 
 // starts counts how often each host's database was started, by what it says
 // itself.
-func (c *company) starts(t *testing.T, hosts []string) map[string]int {
+func (c *localCluster) starts(t *testing.T, hosts []string) map[string]int {
 	t.Helper()
 	out := map[string]int{}
 	for _, h := range hosts {
@@ -235,10 +235,10 @@ func (c *company) starts(t *testing.T, hosts []string) map[string]int {
 	return out
 }
 
-func (c *company) host(name string) string { return filepath.Join(c.Cluster.Dir, "hosts", name) }
+func (c *localCluster) host(name string) string { return filepath.Join(c.Cluster.Dir, "hosts", name) }
 
 // local is what the node of a host knows by itself.
-func (c *company) local(ctx context.Context, name string) (rpc.LocalReport, error) {
+func (c *localCluster) local(ctx context.Context, name string) (rpc.LocalReport, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	client, err := rpc.DialControl(c.Cluster.Socket(name))
@@ -250,7 +250,7 @@ func (c *company) local(ctx context.Context, name string) (rpc.LocalReport, erro
 }
 
 // signal sends a signal to the agent of a host, and to nothing else there.
-func (c *company) signal(t *testing.T, name string, sig syscall.Signal) {
+func (c *localCluster) signal(t *testing.T, name string, sig syscall.Signal) {
 	t.Helper()
 	pid := c.Cluster.Processes().Agent(name)
 	if pid == 0 {
@@ -262,7 +262,7 @@ func (c *company) signal(t *testing.T, name string, sig syscall.Signal) {
 }
 
 // kill ends the agent of a host as a crash does; its database goes on.
-func (c *company) kill(t *testing.T, name string) {
+func (c *localCluster) kill(t *testing.T, name string) {
 	t.Helper()
 	c.signal(t, name, syscall.SIGKILL)
 	harness.Eventually(t, "the agent of "+name+" ends", func() error {
@@ -275,7 +275,7 @@ func (c *company) kill(t *testing.T, name string) {
 }
 
 // stop has the agent of a host stop, as a person does there.
-func (c *company) stop(t *testing.T, name string) {
+func (c *localCluster) stop(t *testing.T, name string) {
 	t.Helper()
 	client, err := rpc.DialControl(c.Cluster.Socket(name))
 	if err == nil {
@@ -287,7 +287,7 @@ func (c *company) stop(t *testing.T, name string) {
 }
 
 // destroy ends a host with all that runs on it.
-func (c *company) destroy(t *testing.T, name string) {
+func (c *localCluster) destroy(t *testing.T, name string) {
 	t.Helper()
 	if err := c.Cluster.Processes().Kill(t.Context(), name); err != nil {
 		t.Fatal(err)
@@ -295,7 +295,7 @@ func (c *company) destroy(t *testing.T, name string) {
 }
 
 // revive starts the agent of a host that ended, on the disk that is there.
-func (c *company) revive(t *testing.T, name string) {
+func (c *localCluster) revive(t *testing.T, name string) {
 	t.Helper()
 	peer, err := os.ReadFile(filepath.Join(c.host(name), "address"))
 	if err != nil {

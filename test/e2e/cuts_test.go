@@ -98,7 +98,7 @@ func TestWriteGapsOfCuts(t *testing.T) {
 
 // divided is a cluster on a network that is cut, and its client.
 type divided struct {
-	*company
+	*localCluster
 	lan
 	*harness.Recorder
 	// volatile databases leave nothing behind that could be set aside.
@@ -118,12 +118,12 @@ func newDivided(t *testing.T, eng sandbox.Engine, open func(addr string) harness
 	c.Cluster.Network, c.Cluster.Address = l, l.address(apiServer)+":8000"
 	c.open(t)
 	c.pace(t)
-	return &divided{company: c, lan: l, Recorder: c.recording(t, "a", harness.Acknowledged, open), struck: map[string]int{}}
+	return &divided{localCluster: c, lan: l, Recorder: c.recording(t, "a", harness.Acknowledged, open), struck: map[string]int{}}
 }
 
 // pace restarts every agent, after which its elections follow the lease that is
 // committed. A rollout does that too, and takes a longer lease for a while.
-func (c *company) pace(t *testing.T) {
+func (c *localCluster) pace(t *testing.T) {
 	t.Helper()
 	for _, name := range harness.Names(c.guard(t)) {
 		c.kill(t, name)
@@ -441,7 +441,7 @@ func (d *divided) verdict(t *testing.T) {
 	if t.Failed() {
 		return
 	}
-	verifyWrites(t, d.Recorder, d.company)
+	verifyWrites(t, d.Recorder, d.localCluster)
 	d.checkWrites(t)
 	t.Logf("%d scenarios", d.scenes)
 	for _, what := range slices.Sorted(maps.Keys(d.struck)) {

@@ -16,7 +16,7 @@ import (
 )
 
 // awaitOutput repeats a command on a host until it exits with code and prints want.
-func (c *company) awaitOutput(t *testing.T, cli, host string, code int, want string, args ...string) {
+func (c *localCluster) awaitOutput(t *testing.T, cli, host string, code int, want string, args ...string) {
 	t.Helper()
 	harness.Eventually(t, strings.Join(args, " "), func() error {
 		cmd := exec.CommandContext(t.Context(), cli, append(args, "--socket", c.Cluster.Socket(host))...)
@@ -30,7 +30,7 @@ func (c *company) awaitOutput(t *testing.T, cli, host string, code int, want str
 }
 
 // draft writes the next generation of the desired state, with a change, to a file.
-func (c *company) draft(t *testing.T, change func(*model.Document)) string {
+func (c *localCluster) draft(t *testing.T, change func(*model.Document)) string {
 	t.Helper()
 	doc, path := c.Doc, filepath.Join(t.TempDir(), "next.json")
 	doc.Generation++

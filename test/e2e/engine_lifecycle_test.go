@@ -45,7 +45,7 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 	writes := lightLoad.Start(t, c.Cluster.Report, "a", harness.Acknowledged, open)
 	writes.AwaitWriteSoon(t)
 
-	d := &divided{company: c.company, lan: network, Recorder: writes, volatile: true, struck: map[string]int{}}
+	d := &divided{localCluster: c.localCluster, lan: network, Recorder: writes, volatile: true, struck: map[string]int{}}
 	_, next, broken := engine.Versions()
 	d.run(t, "upgrade", func(t *testing.T) {
 		c.Doc.Database.Version = next
@@ -69,7 +69,7 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 		isolatePrimary := func(c cast) []way { return between(c.primary, c.leader, c.third) }
 		d.play(t, scene{"the primary from all", isolatePrimary, becomesAside})
 	})
-	verifyWrites(t, writes, c.company)
+	verifyWrites(t, writes, c.localCluster)
 
 	var target model.RestoreTarget
 	d.run(t, "backup", func(t *testing.T) { target = c.backUp(t, "good") })
@@ -83,12 +83,12 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 		}
 		c.awaitRow(t, "good")
 		c.guard(t)
-		verifyWrites(t, writes, c.company)
+		verifyWrites(t, writes, c.localCluster)
 	})
 }
 
 // awaitRollout waits until all nodes run the version, and checks how the rollout has ended.
-func (c *company) awaitRollout(t *testing.T, want model.PartStatus, version string) model.Report {
+func (c *localCluster) awaitRollout(t *testing.T, want model.PartStatus, version string) model.Report {
 	t.Helper()
 	r := c.until(t, "the rollout ends", harness.Idle(c.Doc, version))
 	if part := r.State.Rollout.Part(model.PartDatabase); part.Status != want {

@@ -156,7 +156,7 @@ func leaveEstate(t *testing.T, eng sandbox.Engine) {
 }
 
 // snapshots asks the cluster for things until every host has a snapshot of Raft's log.
-func (c *company) snapshots(t *testing.T, hosts []string) {
+func (c *localCluster) snapshots(t *testing.T, hosts []string) {
 	t.Helper()
 	for range 550 {
 		c.ask(t, model.Request{Kind: model.RequestFreeze, By: "a person"})
@@ -308,7 +308,7 @@ func giveServer(dir, program string) error {
 
 // inherit starts three hosts of this build with what the release left. Only their
 // certificates are new.
-func inherit(t *testing.T, eng sandbox.Engine) (*company, estate) {
+func inherit(t *testing.T, eng sandbox.Engine) (*localCluster, estate) {
 	t.Helper()
 	if *leave {
 		leaveEstate(t, eng)

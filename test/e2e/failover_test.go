@@ -16,7 +16,7 @@ import (
 
 // calm forgets the failovers so far, as a person does who knows why they were:
 // it is refused while there is one.
-func (c *company) calm(t *testing.T) {
+func (c *localCluster) calm(t *testing.T) {
 	t.Helper()
 	harness.Eventually(t, "the failovers so far are forgotten", func() error {
 		return c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestFailover, By: "a test"})
@@ -24,7 +24,7 @@ func (c *company) calm(t *testing.T) {
 }
 
 // ask has the cluster take a request, whose leader may just be another.
-func (c *company) ask(t *testing.T, r model.Request) {
+func (c *localCluster) ask(t *testing.T, r model.Request) {
 	t.Helper()
 	harness.Eventually(t, string(r.Kind), func() error {
 		err := c.Cluster.Request(t.Context(), r)
@@ -76,7 +76,7 @@ func TestPrimariesInARow(t *testing.T) {
 	c.checkWrites(t)
 }
 
-func (c *company) switchovers(t *testing.T, e *harness.Recorder, n int) {
+func (c *localCluster) switchovers(t *testing.T, e *harness.Recorder, n int) {
 	var g gaps
 	for range n {
 		before := c.guard(t)
@@ -95,7 +95,7 @@ func (c *company) switchovers(t *testing.T, e *harness.Recorder, n int) {
 
 // hostsLost kills the primary's host as a power failure does, and starts it
 // again on its disk once another has taken over.
-func (c *company) hostsLost(t *testing.T, e *harness.Recorder, n int) {
+func (c *localCluster) hostsLost(t *testing.T, e *harness.Recorder, n int) {
 	words, asked := 0, c.asked
 	var g gaps
 	for range n {
@@ -120,7 +120,7 @@ func (c *company) hostsLost(t *testing.T, e *harness.Recorder, n int) {
 
 // databaseKilled kills the primary's database alone, and waits for writes after
 // that. It tells whether they are in the same place.
-func (c *company) databaseKilled(t *testing.T, e *harness.Recorder, before model.Report) (revived bool) {
+func (c *localCluster) databaseKilled(t *testing.T, e *harness.Recorder, before model.Report) (revived bool) {
 	t.Helper()
 	host := harness.PrimaryHost(before)
 	was := harness.StartID(t, before, host)
@@ -144,7 +144,7 @@ func (c *company) databaseKilled(t *testing.T, e *harness.Recorder, before model
 
 // databasesKilled kills the primary's database alone. It is started again in
 // its place, and another takes over where that does not last.
-func (c *company) databasesKilled(t *testing.T, e *harness.Recorder, n int) (revived int) {
+func (c *localCluster) databasesKilled(t *testing.T, e *harness.Recorder, n int) (revived int) {
 	c.calm(t)
 	var g gaps
 	for range n {

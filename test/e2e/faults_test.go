@@ -46,7 +46,7 @@ func (f fault) String() string {
 }
 
 // process finds one of a host's; it stays that one, whoever has its pid later.
-func (c *company) process(name string, p part) (*os.Process, error) {
+func (c *localCluster) process(name string, p part) (*os.Process, error) {
 	pid := 0
 	var err error
 	switch p {
@@ -75,7 +75,7 @@ func (c *company) process(name string, p part) (*os.Process, error) {
 }
 
 // guardPID is that of the active guard, who signs the lock that it holds.
-func (c *company) guardPID(name string) (int, error) {
+func (c *localCluster) guardPID(name string) (int, error) {
 	var holder struct {
 		PID int `json:"pid"`
 	}
@@ -87,7 +87,7 @@ func (c *company) guardPID(name string) (int, error) {
 }
 
 // standbyPID finds the one that the active guard started with its own spec.
-func (c *company) standbyPID(name string) (int, error) {
+func (c *localCluster) standbyPID(name string) (int, error) {
 	all, err := os.ReadDir("/proc")
 	for _, entry := range all {
 		pid, notPID := strconv.Atoi(entry.Name())
@@ -99,7 +99,7 @@ func (c *company) standbyPID(name string) (int, error) {
 }
 
 // databasePID is that of the process that the guard would kill.
-func (c *company) databasePID(name string) (int, error) {
+func (c *localCluster) databasePID(name string) (int, error) {
 	spec, err := guard.ReadSpec(filepath.Join(c.host(name), "data", "guard", "spec.json"))
 	var unit struct {
 		PID   int       `json:"pid"`
@@ -133,7 +133,7 @@ func commandLine(pid int) []string {
 
 // strike applies faults to one host at about the same time: all processes are
 // found first.
-func (c *company) strike(t *testing.T, name string, faults ...fault) *wounds {
+func (c *localCluster) strike(t *testing.T, name string, faults ...fault) *wounds {
 	t.Helper()
 	w := &wounds{c: c, host: name}
 	var found []*os.Process
@@ -160,7 +160,7 @@ func (c *company) strike(t *testing.T, name string, faults ...fault) *wounds {
 
 // wounds are what is to be undone.
 type wounds struct {
-	c       *company
+	c       *localCluster
 	host    string
 	stopped []*os.Process
 	agent   bool // it was killed, and nobody but the test starts it
@@ -185,7 +185,7 @@ func (w *wounds) heal(t *testing.T) {
 }
 
 // reviveAgent starts the agent of a host again as soon as its end was noticed.
-func (c *company) reviveAgent(t *testing.T, name string) {
+func (c *localCluster) reviveAgent(t *testing.T, name string) {
 	t.Helper()
 	harness.Eventually(t, "the host of "+name+" ends with its agent", func() error {
 		hosts, err := c.Cluster.Hosts()

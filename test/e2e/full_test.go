@@ -57,7 +57,7 @@ func TestAFullDiskMovesThePrimary(t *testing.T) {
 }
 
 // small puts all that a host has on a disk of its own, which is small, until the test ends.
-func (c *company) small(t *testing.T, host string) string {
+func (c *localCluster) small(t *testing.T, host string) string {
 	t.Helper()
 	dir, whole := c.host(host), t.TempDir()
 	move := func(from, to string) {

@@ -50,7 +50,7 @@ func (a address) hosts() []string {
 // addressMoves has the address follow the primary, by the agent and, where that hangs, by its guard
 // alone. How long it was on two hosts is a matter of time, and a busy machine has none: that is
 // only told.
-func (c *company) addressMoves(t *testing.T, e *harness.Recorder, a address) {
+func (c *localCluster) addressMoves(t *testing.T, e *harness.Recorder, a address) {
 	follows := func(after model.Report) {
 		t.Helper()
 		want := []string{harness.PrimaryHost(after)}

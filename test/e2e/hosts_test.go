@@ -43,7 +43,7 @@ func TestHostsComeAndGo(t *testing.T) {
 }
 
 // scaleTo changes the number of nodes; as many hosts run in the end.
-func (c *company) scaleTo(t *testing.T, n int) {
+func (c *localCluster) scaleTo(t *testing.T, n int) {
 	c.Doc.Nodes = n
 	c.change(t)
 	r := c.settle(t)
@@ -59,7 +59,7 @@ func (c *company) scaleTo(t *testing.T, n int) {
 
 // apart waits until Raft's leader is not beside the primary,
 // which it asks for.
-func (c *company) apart(t *testing.T) model.Report {
+func (c *localCluster) apart(t *testing.T) model.Report {
 	t.Helper()
 	return c.wait(t, "the leader is not beside the primary", func(r model.Report) error {
 		if err := c.quiet()(r); err != nil {
@@ -80,7 +80,7 @@ func (c *company) apart(t *testing.T) model.Report {
 	})
 }
 
-func (c *company) leaderLostInUpgrade(t *testing.T) {
+func (c *localCluster) leaderLostInUpgrade(t *testing.T) {
 	before := c.apart(t)
 	c.release(t, lightVersion(1))
 	c.change(t)
@@ -105,7 +105,7 @@ func (c *company) leaderLostInUpgrade(t *testing.T) {
 	c.write(t)
 }
 
-func (c *company) firstLost(t *testing.T) {
+func (c *localCluster) firstLost(t *testing.T) {
 	r := c.settle(t)
 	var first model.Member
 	for _, m := range r.State.Members {
@@ -142,7 +142,7 @@ func (c *company) firstLost(t *testing.T) {
 
 // serverGone kills the api-server once a node is being carried. The rollout
 // ends without it, and nothing changes when it is back.
-func (c *company) serverGone(t *testing.T) {
+func (c *localCluster) serverGone(t *testing.T) {
 	c.settle(t)
 	c.Doc.Database.RestartGeneration++
 	c.change(t)
@@ -198,14 +198,14 @@ func (c *company) serverGone(t *testing.T) {
 
 // sameGeneration and staleDocument put a document in place that is refused: the
 // reason is told, and nothing changes.
-func (c *company) sameGeneration(t *testing.T) {
+func (c *localCluster) sameGeneration(t *testing.T) {
 	other := c.Doc
 	other.Nodes = 5
 	other.Generation-- // publish raises it
 	c.refused(t, &other, "is already in effect with different content")
 }
 
-func (c *company) staleDocument(t *testing.T) {
+func (c *localCluster) staleDocument(t *testing.T) {
 	old := c.Doc
 	old.Generation--
 	c.Doc.Rollout.KeepVersions = 3
@@ -214,7 +214,7 @@ func (c *company) staleDocument(t *testing.T) {
 	c.refused(t, &old, "is older than")
 }
 
-func (c *company) refused(t *testing.T, bad *model.Document, why string) {
+func (c *localCluster) refused(t *testing.T, bad *model.Document, why string) {
 	t.Helper()
 	before := c.settle(t)
 	if err := c.Cluster.Publish(bad); err != nil {
@@ -236,7 +236,7 @@ func (c *company) refused(t *testing.T, bad *model.Document, why string) {
 }
 
 // badRelease upgrades to a release that does not start.
-func (c *company) badRelease(t *testing.T) {
+func (c *localCluster) badRelease(t *testing.T) {
 	good := c.Doc.Database.Version
 	_, _, broken := c.Cluster.Engine.Versions()
 	c.Doc.Database.Version = broken

@@ -51,7 +51,7 @@ func TestALeaderThatDiesAtAnyStepIsSucceeded(t *testing.T) {
 //
 // Breakpoints keep the steps of nodes open until the leader is dead. The leader's own steps have no
 // breakpoint, so it is not an error to miss them.
-func (c *company) killDuring(t *testing.T, ops []model.Op, change func(n int), starts int) {
+func (c *localCluster) killDuring(t *testing.T, ops []model.Op, change func(n int), starts int) {
 	left := map[model.Op]bool{}
 	for _, op := range ops {
 		left[op] = true
@@ -104,7 +104,7 @@ func (c *company) killDuring(t *testing.T, ops []model.Op, change func(n int), s
 // catch lets a change begin, under the eyes of whom it will strike, and strikes
 // the leader as soon as its own state holds an open step that is wanted. It
 // catches none when the rollout has ended.
-func (c *company) catch(t *testing.T, begin func(), wanted func(st model.Step, leader model.NodeID) bool, strike func(*testing.T, string)) (model.Step, string, bool) {
+func (c *localCluster) catch(t *testing.T, begin func(), wanted func(st model.Step, leader model.NodeID) bool, strike func(*testing.T, string)) (model.Step, string, bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()
@@ -143,7 +143,7 @@ func (c *company) catch(t *testing.T, begin func(), wanted func(st model.Step, l
 
 // follow looks at one node's own state as often as it can, until a step is
 // wanted, the rollout has ended, or the node leads no longer.
-func (c *company) follow(ctx context.Context, client *rpc.ControlClient, name string, wanted func(model.Step) bool) (step model.Step, ended bool) {
+func (c *localCluster) follow(ctx context.Context, client *rpc.ControlClient, name string, wanted func(model.Step) bool) (step model.Step, ended bool) {
 	ticker := time.NewTicker(time.Millisecond)
 	defer ticker.Stop()
 	for range ticker.C {
@@ -164,7 +164,7 @@ func (c *company) follow(ctx context.Context, client *rpc.ControlClient, name st
 }
 
 // isOpen reports whether no running agent has seen the step finish.
-func (c *company) isOpen(t *testing.T, step model.Step) bool {
+func (c *localCluster) isOpen(t *testing.T, step model.Step) bool {
 	t.Helper()
 	hosts, err := c.Cluster.Hosts()
 	if err != nil {
@@ -182,7 +182,7 @@ func (c *company) isOpen(t *testing.T, step model.Step) bool {
 
 // awaitTakeover waits for a new leader, restarts the dead agent, and checks that the step succeeds
 // without another attempt.
-func (c *company) awaitTakeover(t *testing.T, step model.Step, dead string) {
+func (c *localCluster) awaitTakeover(t *testing.T, step model.Step, dead string) {
 	t.Helper()
 	r := c.wait(t, "another leads", func(r model.Report) error {
 		if harness.NameOf(r, r.View.Self) == dead {
@@ -209,7 +209,7 @@ func (c *company) awaitTakeover(t *testing.T, step model.Step, dead string) {
 // The leader is stopped while a step runs, as by a hypervisor, until another
 // leads and has seen that step through. What it had in flight is refused when
 // it goes on; it follows.
-func (c *company) pausedLeader(t *testing.T) {
+func (c *localCluster) pausedLeader(t *testing.T) {
 	before := c.settle(t)
 	started := c.starts(t, harness.Names(before))
 	begin := func() {

@@ -107,7 +107,7 @@ const (
 	keySpan = time.Second
 )
 
-func (c *company) linear(t *testing.T, e *harness.Recorder) *linearClients {
+func (c *localCluster) linear(t *testing.T, e *harness.Recorder) *linearClients {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	l := &linearClients{stage: c.Cluster, zero: time.Now(), cancel: cancel, h: &linearHistory{n: map[string]int{}, puts: map[string]int{}}, addrs: func() []string {

@@ -25,7 +25,7 @@ func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 	}
 	east, west := plan("demo-east", 1), plan("demo-west", 2)
 	east.form(t)
-	source, standby := site{east.company}, site{west.company}
+	source, standby := site{east.localCluster}, site{west.localCluster}
 	source.onPrimary(t, createRows, insertRow(1))
 	standby.setStandby(t, model.StandbyPolicy{Sources: databasesOf(source.backsUp(t))})
 	before := standby.hasRows(t, "1")

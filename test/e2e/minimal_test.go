@@ -236,7 +236,7 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 
 // ignores serves something that is no document, waits until the cluster says
 // so, and sees that nothing else came of it.
-func (c *company) ignores(t *testing.T, api *minimal.Server, raw []byte, said func(model.Report) error) {
+func (c *localCluster) ignores(t *testing.T, api *minimal.Server, raw []byte, said func(model.Report) error) {
 	t.Helper()
 	before := c.settle(t)
 	api.SetDocument(raw)

@@ -66,7 +66,7 @@ func TestAgentsOfTheReleaseBesideOurs(t *testing.T) {
 
 // mixed is a cluster whose hosts have different programs as their agents.
 type mixed struct {
-	*company
+	*localCluster
 	programs map[string]string // by host
 }
 

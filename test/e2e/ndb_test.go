@@ -23,7 +23,7 @@ import (
 
 // newNDBCompany returns the demo's cluster with one SQL node, before its first desired state is
 // published.
-func newNDBCompany(t *testing.T, configuration string) *company {
+func newNDBCompany(t *testing.T, configuration string) *localCluster {
 	t.Helper()
 	bin := os.Getenv("FERRYMAN_NDB_RELEASES")
 	if bin == "" {
@@ -44,14 +44,14 @@ func newNDBCompany(t *testing.T, configuration string) *company {
 	return c
 }
 
-func (c *company) setCount(role string, count int) {
+func (c *localCluster) setCount(role string, count int) {
 	spec := c.Doc.Database.Roles[role]
 	spec.Count = count
 	c.Doc.Database.Roles[role] = spec
 }
 
 // awaitNDB is like wait, but allows for a rolling restart of NDB.
-func (c *company) awaitNDB(t *testing.T, check func(model.Report) error) (r model.Report) {
+func (c *localCluster) awaitNDB(t *testing.T, check func(model.Report) error) (r model.Report) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
 	defer cancel()
@@ -152,7 +152,7 @@ func TestNDBRepairsOfEachRole(t *testing.T) {
 
 // hungManagementNode freezes the only management node while a data node's update, which cannot go
 // on without it, has used up the disruption budget.
-func (c *company) hungManagementNode(t *testing.T) {
+func (c *localCluster) hungManagementNode(t *testing.T) {
 	before := c.awaitNDB(t, c.quiet())
 	(*c.Doc.Database.Roles[ndb.RoleData].Parameters)["DataMemory"] = "48M"
 	c.change(t)
@@ -184,7 +184,7 @@ func (c *company) hungManagementNode(t *testing.T) {
 }
 
 // reinitEachRole rebuilds the older SQL node while only the other has a procedure.
-func (c *company) reinitEachRole(t *testing.T) {
+func (c *localCluster) reinitEachRole(t *testing.T) {
 	r := c.awaitNDB(t, c.quiet())
 	execute := func(p model.Placement, statement string) {
 		db, err := sql.Open("mysql", "root:"+sandbox.NDBPassword+"@unix("+

@@ -56,7 +56,7 @@ func TestAgentsComeAndGoBesideThePrimary(t *testing.T) {
 
 // undisturbed does something to agents. No database is started again, the
 // primary stays, and it refuses no write and leaves none open.
-func (c *company) undisturbed(t *testing.T, e *harness.Recorder, do func(t *testing.T, leader string)) {
+func (c *localCluster) undisturbed(t *testing.T, e *harness.Recorder, do func(t *testing.T, leader string)) {
 	before, began := c.guard(t), time.Now()
 	do(t, harness.NameOf(before, before.View.Self))
 	// The longer lease that a rollout takes runs for half a minute after it.
@@ -142,7 +142,7 @@ func TestWithoutAMajorityThePrimaryTakesNoWrites(t *testing.T) {
 	c.checkWrites(t)
 }
 
-func (c *company) minority(t *testing.T, e *harness.Recorder, primary bool) {
+func (c *localCluster) minority(t *testing.T, e *harness.Recorder, primary bool) {
 	before, began := c.guard(t), time.Now()
 	host, left := harness.PrimaryHost(before), harness.PrimaryHost(before)
 	database, err := c.process(host, theDatabase)

@@ -99,7 +99,7 @@ func TestFaultsInPairs(t *testing.T) {
 
 // injure strikes the primary's host, and waits for a primary that takes writes
 // and for three healthy nodes after what was stopped goes on.
-func (c *company) injure(t *testing.T, e *harness.Recorder, faults []fault) (end, time.Duration) {
+func (c *localCluster) injure(t *testing.T, e *harness.Recorder, faults []fault) (end, time.Duration) {
 	t.Helper()
 	c.calm(t)
 	before := c.guard(t)
@@ -150,7 +150,7 @@ func (c *company) injure(t *testing.T, e *harness.Recorder, faults []fault) (end
 }
 
 // guardOf is the pid of a host's active guard.
-func (c *company) guardOf(t *testing.T, host string) int {
+func (c *localCluster) guardOf(t *testing.T, host string) int {
 	t.Helper()
 	pid, err := c.guardPID(host)
 	if err != nil {

@@ -39,7 +39,7 @@ func TestPauseAndFailsafeWithPostgreSQL(t *testing.T) {
 
 // operated is a cluster that an operator works on by hand.
 type operated struct {
-	*company
+	*localCluster
 	promoteCommand func(addr string) *exec.Cmd
 }
 

@@ -18,7 +18,7 @@ import (
 )
 
 // moveToZone restarts a host's agent with node.zone set.
-func (c *company) moveToZone(t *testing.T, name, zone string) {
+func (c *localCluster) moveToZone(t *testing.T, name, zone string) {
 	t.Helper()
 	path := filepath.Join(c.host(name), "agent.yaml")
 	config := strings.Replace(harness.ReadFile(t, path), "node: {", "node: {zone: "+zone+", ", 1)
@@ -36,7 +36,7 @@ func (c *company) moveToZone(t *testing.T, name, zone string) {
 }
 
 // awaitReason waits until the planner gives a reason for waiting that contains text.
-func (c *company) awaitReason(t *testing.T, text string) model.Report {
+func (c *localCluster) awaitReason(t *testing.T, text string) model.Report {
 	t.Helper()
 	return c.wait(t, "a wait with "+text, func(r model.Report) error {
 		if !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return strings.Contains(w.Reason, text) }) {
@@ -47,7 +47,7 @@ func (c *company) awaitReason(t *testing.T, text string) model.Report {
 }
 
 // awaitSynchronous waits until PostgreSQL counts n replicas as synchronous.
-func (c *company) awaitSynchronous(t *testing.T, n int) model.Report {
+func (c *localCluster) awaitSynchronous(t *testing.T, n int) model.Report {
 	t.Helper()
 	return c.wait(t, fmt.Sprintf("%d synchronous replicas", n), func(r model.Report) error {
 		if err := c.watching()(r); err != nil {
@@ -63,7 +63,7 @@ func (c *company) awaitSynchronous(t *testing.T, n int) model.Report {
 }
 
 // syncAcrossZones needs a PostgreSQL cluster with automatic failover and required durability.
-func (c *company) syncAcrossZones(t *testing.T) {
+func (c *localCluster) syncAcrossZones(t *testing.T) {
 	r := c.settle(t)
 	primary, near, far := harness.PrimaryHost(r), harness.Others(r)[0], harness.Others(r)[1]
 	c.moveToZone(t, primary, "a")
@@ -94,7 +94,7 @@ func (c *company) syncAcrossZones(t *testing.T) {
 
 // failBack checks what a failback waits for. It begins only after five minutes, so only a long run
 // sees it happen.
-func (c *company) failBack(t *testing.T) {
+func (c *localCluster) failBack(t *testing.T) {
 	preferred := harness.Others(c.settle(t))[0]
 	windowAt := func(start time.Time) {
 		sinceMidnight := func(at time.Time) time.Duration { return at.Sub(at.Truncate(24 * time.Hour)).Truncate(time.Minute) }

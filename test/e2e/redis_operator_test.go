@@ -35,7 +35,7 @@ func anyReplica(r model.Report) model.NodeID {
 }
 
 // awaitEventText waits for an event that contains text.
-func (c *company) awaitEventText(t *testing.T, text string) model.Report {
+func (c *localCluster) awaitEventText(t *testing.T, text string) model.Report {
 	t.Helper()
 	return c.wait(t, "an event with "+text, func(r model.Report) error {
 		if !strings.Contains(harness.EventLog(r), text) {

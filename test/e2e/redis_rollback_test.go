@@ -19,7 +19,7 @@ import (
 
 // offerNewerRedis adds a release from scripts/redis-newer to the cluster's artifacts, and returns
 // its version.
-func (c *company) offerNewerRedis(t *testing.T, home string) string {
+func (c *localCluster) offerNewerRedis(t *testing.T, home string) string {
 	t.Helper()
 	product, version, _ := strings.Cut(filepath.Base(home), "-")
 	dir := filepath.Join(c.Cluster.Dir, "artefacts")

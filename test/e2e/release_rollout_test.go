@@ -193,5 +193,5 @@ func (u agentUpgrade) checkUpgraded(t *testing.T) {
 	u.destroy(t, harness.PrimaryHost(before))
 	u.succeededBy(t, u.writes, before)
 	u.start(t, harness.PrimaryHost(before))
-	verifyWrites(t, u.writes, u.company)
+	verifyWrites(t, u.writes, u.localCluster)
 }

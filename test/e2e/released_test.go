@@ -49,7 +49,7 @@ func TestRedisDataOfTheRelease(t *testing.T) {
 
 // goesOnFrom wants the cluster to be what it was, with all that was written; then it is
 // written to, and its database is upgraded.
-func (c *company) goesOnFrom(t *testing.T, was estate, version string) {
+func (c *localCluster) goesOnFrom(t *testing.T, was estate, version string) {
 	r := c.wait(t, "the cluster is back", func(r model.Report) error {
 		if p := r.State.Primary; p.Epoch == 0 || !r.View.Nodes[p.Node].Reachable {
 			return errors.New("its primary does not answer")
@@ -81,7 +81,7 @@ func (c *company) goesOnFrom(t *testing.T, was estate, version string) {
 }
 
 // holds wants the primary to have every key that the release was acknowledged.
-func (c *company) holds(t *testing.T, was estate) {
+func (c *localCluster) holds(t *testing.T, was estate) {
 	t.Helper()
 	var keys []string
 	for i := range was.Writes {

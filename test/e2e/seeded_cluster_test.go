@@ -68,14 +68,14 @@ func shortTempDir(t *testing.T) string {
 
 // seededCluster is a cluster with manual failover, so that a busy machine moves no primary.
 type seededCluster struct {
-	*company
+	*localCluster
 	tools seededTools
 }
 
 // newSeededCluster prepares a cluster whose desired state has not been published yet.
 func newSeededCluster(t *testing.T, tools seededTools, id string, backups model.BackupPolicy) seededCluster {
 	t.Helper()
-	c := seededCluster{tools: tools, company: newCompanyAs(t, hostPostgreSQL{tools.engine}, tools.cli,
+	c := seededCluster{tools: tools, localCluster: newCompanyAs(t, hostPostgreSQL{tools.engine}, tools.cli,
 		backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\ndatabase: {password_file: %q, program: %q}\n",
 			tools.secrets, filepath.Join(tools.secrets, "password"), filepath.Join(tools.bin, "postgres")))}
 	t.Cleanup(func() { c.keepEvidence(t) })

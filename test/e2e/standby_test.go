@@ -23,7 +23,7 @@ import (
 )
 
 // site is one of two PostgreSQL clusters that follow each other.
-type site struct{ *company }
+type site struct{ *localCluster }
 
 // hostPostgreSQL runs the host's installation, which saves packing and unpacking releases.
 type hostPostgreSQL struct{ sandbox.Engine }
@@ -52,7 +52,7 @@ func newSite(t *testing.T, id string, nodes int, backups *model.BackupPolicy) si
 }
 
 // until is like wait, but allows for copying a database on a busy machine.
-func (c *company) until(t *testing.T, what string, f func(model.Report) error) (last model.Report) {
+func (c *localCluster) until(t *testing.T, what string, f func(model.Report) error) (last model.Report) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*sandbox.Timeout)
 	defer cancel()

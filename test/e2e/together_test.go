@@ -130,7 +130,7 @@ func justBefore(ends []time.Time, at time.Time) bool {
 }
 
 // destroyAll ends hosts at once, each with all that runs on it.
-func (c *company) destroyAll(t *testing.T, hosts []string) {
+func (c *localCluster) destroyAll(t *testing.T, hosts []string) {
 	t.Helper()
 	errs := make([]error, len(hosts))
 	var work sync.WaitGroup
