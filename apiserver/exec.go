@@ -10,10 +10,10 @@ import (
 	"os/exec"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"ferryman/agent/source"
+	"ferryman/internal/host/child"
 )
 
 // Exec is a Provisioner that runs a user-supplied program:
@@ -116,7 +116,7 @@ func (e *Exec) run(ctx context.Context, timeout time.Duration, o order) (string,
 		args = append(args, o.Name)
 	}
 	var stdout, stderr tail
-	command := exec.CommandContext(ctx, e.Program, args...)
+	command := child.Command(ctx, child.Options{Group: true, WaitDelay: time.Second}, e.Program, args...)
 	command.Stdin, command.Stdout, command.Stderr = bytes.NewReader(input), &stdout, &stderr
 	command.Env = []string{}
 	for _, key := range []string{"PATH", "HOME", "LANG"} {
@@ -127,10 +127,6 @@ func (e *Exec) run(ctx context.Context, timeout time.Duration, o order) (string,
 	if e.Cluster != "" {
 		command.Env = append(command.Env, "FERRYMAN_CLUSTER="+e.Cluster)
 	}
-	// On a timeout, kill the program together with its children.
-	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	command.Cancel = func() error { return syscall.Kill(-command.Process.Pid, syscall.SIGKILL) }
-	command.WaitDelay = time.Second
 	err = command.Run()
 	what := strings.Join(append([]string{e.Program}, args...), " ")
 	switch {

@@ -18,6 +18,7 @@ import (
 
 	"ferryman/agent/source"
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/child"
 	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
@@ -186,39 +187,20 @@ func (p *Process) Start(name string, command Command) error {
 		return err
 	}
 	defer log.Close()
-	null, err := os.Open(os.DevNull)
-	if err != nil {
-		return err
-	}
-	defer null.Close()
-	gate, open, err := os.Pipe()
-	if err != nil {
-		return err
-	}
-	defer gate.Close()
-	defer open.Close()
-	args := append([]string{"sh", "-c", loop, "host", p.dir(name), strconv.Itoa(model.ExitRestart)}, command.Exec...)
-	pid, err := syscall.ForkExec("/bin/sh", args, &syscall.ProcAttr{
-		Dir: command.Dir, Env: command.Env,
-		Files: []uintptr{null.Fd(), log.Fd(), log.Fd(), gate.Fd()},
-		Sys:   &syscall.SysProcAttr{Setsid: true}, // outlives the server and gets no terminal signals
+	args := append([]string{"-c", loop, "host", p.dir(name), strconv.Itoa(model.ExitRestart)}, command.Exec...)
+	forked := false
+	err = child.StartDaemon(args, command.Dir, command.Env, log, func(pid int) error {
+		forked = true
+		stat, err := proc.ReadStat(pid)
+		if err != nil {
+			return err
+		}
+		return p.write(name, record{PID: pid, Start: stat.Start, Boot: bootID(), Port: command.Port})
 	})
-	if err != nil {
-		return fmt.Errorf("start in %s: %w", command.Dir, err)
-	}
-	stat, err := proc.ReadStat(pid)
-	if err == nil {
-		err = p.write(name, record{PID: pid, Start: stat.Start, Boot: bootID(), Port: command.Port})
-	}
-	if err == nil {
-		_, err = open.WriteString("go\n")
-	}
-	if err != nil {
-		open.Close() // the loop then exits
-		_, _ = syscall.Wait4(pid, nil, 0, nil)
+	if err != nil && forked {
 		return errors.Join(err, os.RemoveAll(p.recordPath(name)))
 	}
-	return nil
+	return err
 }
 
 func (p *Process) write(name string, r record) error {

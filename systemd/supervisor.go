@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -16,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ferryman/internal/host/child"
 	"ferryman/internal/host/proc"
 )
 
@@ -200,17 +202,6 @@ func (s *Supervisor) fork(u Unit) (record, error) {
 		return record{}, err
 	}
 	defer logFile.Close()
-	null, err := os.Open(os.DevNull)
-	if err != nil {
-		return record{}, err
-	}
-	defer null.Close()
-	gateR, gateW, err := os.Pipe()
-	if err != nil {
-		return record{}, err
-	}
-	defer gateW.Close()
-	defer gateR.Close()
 
 	id := make([]byte, 16)
 	if _, err := rand.Read(id); err != nil {
@@ -220,27 +211,16 @@ func (s *Supervisor) fork(u Unit) (record, error) {
 		Name: u.Name, BootID: s.boot, StartID: hex.EncodeToString(id), Exec: u.Exec, StartedAt: time.Now(),
 		StopSignal: u.StopSignal, StopTimeout: u.StopTimeout,
 	}
-	rec.PID, err = syscall.ForkExec("/bin/sh", append([]string{"sh", "-c", gate, u.Name}, u.Exec...), &syscall.ProcAttr{
-		Dir:   u.Dir,
-		Env:   append(append([]string{}, u.Env...), rec.mark()),
-		Files: []uintptr{null.Fd(), logFile.Fd(), logFile.Fd(), gateR.Fd()},
-		Sys:   &syscall.SysProcAttr{Setsid: true},
+	args, env := append([]string{"-c", gate, u.Name}, u.Exec...), append(slices.Clone(u.Env), rec.mark())
+	err = child.StartDaemon(args, u.Dir, env, logFile, func(pid int) error {
+		st, err := proc.ReadStat(pid)
+		if err != nil {
+			return err
+		}
+		rec.PID, rec.Start = pid, st.Start
+		return s.save(rec, s.dir)
 	})
 	if err != nil {
-		return record{}, fmt.Errorf("fork in %s: %w", u.Dir, err)
-	}
-	st, err := proc.ReadStat(rec.PID)
-	if err == nil {
-		rec.Start = st.Start
-		err = s.save(rec, s.dir)
-	}
-	if err == nil {
-		_, err = gateW.WriteString("go\n")
-	}
-	if err != nil {
-		// The program was not released. The shell now exits and must be reaped.
-		gateW.Close()
-		_, _ = syscall.Wait4(rec.PID, nil, 0, nil)
 		return record{}, err
 	}
 	return rec, nil

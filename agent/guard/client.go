@@ -5,14 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"ferryman/agent/sentinel"
+	"ferryman/internal/host/child"
 )
 
 const (
@@ -230,13 +229,13 @@ func (c *Client) spawn() error {
 		return err
 	}
 	defer out.Close()
-	cmd := exec.Command("/bin/sh", append([]string{"-c", `"$@" &`, "ferryman-guard", c.program}, c.args...)...)
+	cmd := child.Command(context.Background(), child.Options{Session: true},
+		"/bin/sh", append([]string{"-c", `"$@" &`, "ferryman-guard", c.program}, c.args...)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", out, out
 	// The guard must not inherit the agent's systemd variables.
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool {
 		return strings.HasPrefix(v, "NOTIFY_SOCKET=") || strings.HasPrefix(v, "WATCHDOG_") ||
 			strings.HasPrefix(v, "INVOCATION_ID=")
 	})
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	return cmd.Run()
 }

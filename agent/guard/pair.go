@@ -5,12 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
+	"ferryman/internal/host/child"
 	"ferryman/systemd"
 )
 
@@ -117,10 +116,10 @@ func (p *pair) start(ctx context.Context, program string, args []string) (*peer,
 			"from /proc/self/exe", "error", err)
 		program = "/proc/self/exe"
 	}
-	cmd := exec.Command(program, append(slices.Clone(args), "--standby")...)
+	cmd := child.Command(context.WithoutCancel(ctx), child.Options{Session: true},
+		program, append(slices.Clone(args), "--standby")...)
 	cmd.Dir = "/"
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.leaving {

@@ -1,12 +1,12 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
-	"os/exec"
 	"syscall"
 
 	"github.com/spf13/cobra"
@@ -14,6 +14,7 @@ import (
 	"ferryman/agent"
 	"ferryman/agent/config"
 	"ferryman/agent/telemetry"
+	"ferryman/internal/host/child"
 	"ferryman/internal/text/redact"
 	"ferryman/systemd"
 )
@@ -94,9 +95,9 @@ func watchCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				again := exec.Command(self, "watch-trial", "--store", store,
-					"--agent", fmt.Sprint(pid), "--step", fmt.Sprint(step))
-				again.Stderr, again.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setsid: true}
+				again := child.Command(context.Background(), child.Options{Session: true},
+					self, "watch-trial", "--store", store, "--agent", fmt.Sprint(pid), "--step", fmt.Sprint(step))
+				again.Stderr = os.Stderr
 				return again.Start()
 			}
 			return agent.WatchTrial(c.Context(), store, pid, step, newLogger(c.ErrOrStderr(), config.Default().Log))

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,6 +22,7 @@ import (
 	"ferryman/cmd/agent/internal/account"
 	"ferryman/internal/engines/database"
 	"ferryman/internal/engines/handback"
+	"ferryman/internal/host/child"
 	"ferryman/model"
 	"ferryman/upgrade/install"
 )
@@ -249,10 +249,10 @@ func runServiceAs(ctx context.Context, name string, r serviceRequest) (handback.
 	if err != nil {
 		return handback.Summary{}, err
 	}
-	cmd := exec.CommandContext(ctx, "/proc/self/exe", "hand-back-service")
+	options := child.Options{User: credential, Session: true, OnParentDeath: syscall.SIGKILL, WaitDelay: time.Second}
+	cmd := child.Command(ctx, options, "/proc/self/exe", "hand-back-service")
 	cmd.Dir, cmd.Env = "/", []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
-	cmd.Stdin, cmd.WaitDelay = bytes.NewReader(input), time.Second
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: credential, Setsid: true, Pdeathsig: syscall.SIGKILL}
+	cmd.Stdin = bytes.NewReader(input)
 	var answer serviceAnswer
 	output, err := cmd.Output()
 	if err == nil {

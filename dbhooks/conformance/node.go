@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"sync"
 	"syscall"
@@ -13,6 +12,7 @@ import (
 
 	"ferryman/dbhooks"
 	"ferryman/demo/port"
+	"ferryman/internal/host/child"
 	"ferryman/model"
 )
 
@@ -27,7 +27,7 @@ type node struct {
 	home  string                                // the release that the next start runs
 	with  func(dbhooks.Command) dbhooks.Command // if set, modifies the next start's command
 
-	process *exec.Cmd
+	process *child.Cmd
 	ended   chan struct{}
 	output  *tail
 }
@@ -123,10 +123,9 @@ func (n *node) launch(t T) {
 		command = n.with(command)
 	}
 	n.output = &tail{}
-	n.process = exec.Command(command.Exec[0], command.Exec[1:]...)
+	n.process = child.Tool(context.Background(), 0, command.Exec[0], command.Exec[1:]...)
 	n.process.Env, n.process.Dir = command.Env, command.Dir
 	n.process.Stdout, n.process.Stderr = n.output, n.output
-	n.process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := n.process.Start(); err != nil {
 		t.Fatalf("start %v: %v", command.Exec, err)
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/host/child"
 	"ferryman/model"
 )
 
@@ -71,20 +72,16 @@ func Tell(ctx context.Context, program string, arguments, env []string, input []
 
 // run runs the program and kills its process group before returning.
 func run(ctx context.Context, program string, arguments, env []string, input []byte, out, reason io.Writer) error {
-	cmd := exec.CommandContext(ctx, program, arguments...)
+	cmd := child.Command(ctx, child.Options{Group: true, WaitDelay: outputGrace}, program, arguments...)
 	cmd.Dir = "/"
 	cmd.Env = append([]string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8"}, env...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(input), out, reason
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.WaitDelay = outputGrace
-	killGroup := func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.Cancel = killGroup
 	if err := cmd.Start(); err != nil {
 		return err
 	}
 	err := cmd.Wait()
 	// Kill any leftover processes. Usually there are none (ESRCH).
-	if kill := killGroup(); kill != nil && !errors.Is(kill, syscall.ESRCH) {
+	if kill := cmd.SignalGroup(syscall.SIGKILL); kill != nil && !errors.Is(kill, syscall.ESRCH) {
 		err = errors.Join(err, kill)
 	}
 	return err

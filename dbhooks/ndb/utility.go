@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/host/child"
 )
 
 // run runs a utility and returns its standard output.
@@ -33,9 +33,9 @@ type output interface {
 
 func runTo(ctx context.Context, out output, program string, args ...string) error {
 	var stderr tail
-	cmd := exec.CommandContext(ctx, program, args...)
+	cmd := utilityCommand(ctx, program, args...)
 	cmd.Stdout, cmd.Stderr = out, &stderr
-	err := startExpendable(cmd)
+	err := cmd.StartExpendable()
 	if err == nil {
 		err = cmd.Wait()
 	}
@@ -46,16 +46,11 @@ func runTo(ctx context.Context, out output, program string, args ...string) erro
 	return nil
 }
 
-// startExpendable starts a process that dies with the agent, and that the kernel kills before the
-// database if memory runs out.
-func startExpendable(cmd *exec.Cmd) error {
-	cmd.Env, cmd.WaitDelay = environment(), time.Second
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
-	return nil
+// utilityCommand returns a command that dies with the agent.
+func utilityCommand(ctx context.Context, program string, args ...string) *child.Cmd {
+	cmd := child.Command(ctx, child.Options{OnParentDeath: syscall.SIGKILL, WaitDelay: time.Second}, program, args...)
+	cmd.Env = environment()
+	return cmd
 }
 
 // tail is an output that keeps only the last few kilobytes.

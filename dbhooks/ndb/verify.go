@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -142,10 +141,10 @@ func (s *scratchCluster) launch(ctx context.Context, dir string, names []string,
 		return err
 	}
 	out := &tail{}
-	cmd := exec.CommandContext(ctx, program, append([]string{"--no-defaults"}, args...)...)
+	cmd := utilityCommand(ctx, program, append([]string{"--no-defaults"}, args...)...)
 	cmd.Args[0] = "ferryman-verify-" + names[0] // so that isServer does not take it for the real one
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, out, out
-	if err := startExpendable(cmd); err != nil {
+	if err := cmd.StartExpendable(); err != nil {
 		return err
 	}
 	_ = syscall.Setpriority(syscall.PRIO_PROCESS, cmd.Process.Pid, 10) // the real data node comes first

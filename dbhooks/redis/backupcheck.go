@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -130,9 +129,9 @@ func awaitLoad(ctx context.Context, job dbhooks.BackupJob, c *client) (info, err
 // scanSnapshot runs the server program under the name that makes it check a file.
 func scanSnapshot(ctx context.Context, job dbhooks.BackupJob, program, path string) error {
 	var output bytes.Buffer
-	cmd := exec.CommandContext(ctx, program, path)
+	cmd := scratchCommand(ctx, program, path)
 	cmd.Args[0], cmd.Dir, cmd.Stdout, cmd.Stderr = "redis-check-rdb", job.Dir, &output, &output
-	if err := startExpendable(cmd); err != nil {
+	if err := cmd.StartExpendable(); err != nil {
 		return err
 	}
 	exited := make(chan error, 1)

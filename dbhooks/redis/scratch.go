@@ -5,15 +5,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"syscall"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/host/child"
 )
 
 // omittedInScratch lists the directives that a scratch server omits, because they would touch the
@@ -54,10 +53,10 @@ func (e *Engine) startScratch(ctx context.Context, program string, lines []direc
 	add("unixsocket", s.socket)
 	config := filepath.Join(dir, configName)
 	ctx, cancel := context.WithCancel(ctx)
-	cmd := exec.CommandContext(ctx, program, config)
+	cmd := scratchCommand(ctx, program, config)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &s.output, &s.output
 	if err = dbhooks.WriteFile(config, render(s.lines), 0o600); err == nil {
-		err = startExpendable(cmd)
+		err = cmd.StartExpendable()
 	}
 	if err != nil {
 		cancel()
@@ -75,15 +74,11 @@ func (e *Engine) startScratch(ctx context.Context, program string, lines []direc
 	return s, nil
 }
 
-// startExpendable starts a process that dies with the agent, and that the kernel kills before the
-// database if memory runs out.
-func startExpendable(cmd *exec.Cmd) error {
-	cmd.Env, cmd.SysProcAttr = environment, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", cmd.Process.Pid), []byte("1000"), 0)
-	return nil
+// scratchCommand returns a command that dies with the agent.
+func scratchCommand(ctx context.Context, program, file string) *child.Cmd {
+	cmd := child.Command(ctx, child.Options{OnParentDeath: syscall.SIGKILL}, program, file)
+	cmd.Env = environment
+	return cmd
 }
 
 // connect waits until the server responds. It fails with errScratchExited if it never will.

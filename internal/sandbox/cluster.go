@@ -20,6 +20,7 @@ import (
 	"ferryman/agent/rpc"
 	"ferryman/apiserver"
 	"ferryman/demo/port"
+	"ferryman/internal/host/child"
 	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
@@ -120,14 +121,14 @@ func (s *Cluster) Serve(context.Context) error {
 		return err
 	}
 	defer log.Close()
-	cmd := exec.Command(s.Program, "demo-api-server", s.Dir, s.Address)
+	// Ctrl-C goes to the demo only, which then stops the server.
+	cmd := child.Command(context.Background(), child.Options{Group: true}, s.Program, "demo-api-server", s.Dir, s.Address)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, s.Dir
 	cmd.Env = append(os.Environ(), insideEnv+"="+s.Dir)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C goes to the demo only, which then stops the server
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("cannot start the api-server: %w", err)
 	}
-	s.Server, s.Done = cmd, make(chan error, 1)
+	s.Server, s.Done = cmd.Cmd, make(chan error, 1)
 	go func() { s.Done <- cmd.Wait() }()
 	return os.WriteFile(filepath.Join(s.Dir, ServerPIDFile), []byte(strconv.Itoa(cmd.Process.Pid)), 0o600)
 }

@@ -6,11 +6,12 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
+
+	"ferryman/internal/host/child"
 )
 
 // An execution is one run of a job.
@@ -150,12 +151,10 @@ func (e *execution) goTest(root string) []string {
 }
 
 // command returns a command that runs in g, and whose process group is terminated when ctx is done.
-func (e *execution) command(ctx context.Context, g cgroup, args []string) *exec.Cmd {
+func (e *execution) command(ctx context.Context, g cgroup, args []string) *child.Cmd {
 	args = slices.Concat(strings.Fields("scripts/lab/"+g.wrapper()), args)
-	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	options := child.Options{Group: true, OnCancel: syscall.SIGTERM, WaitDelay: 30 * time.Second}
+	cmd := child.Command(ctx, options, args[0], args[1:]...)
 	cmd.Stderr = e.out
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
-	cmd.WaitDelay = 30 * time.Second
 	return cmd
 }

@@ -33,6 +33,7 @@ var folders = []struct {
 	{"internal/testing/testflag", nil},
 	{"internal/host/atomicfile", nil},
 	{"internal/host/proc", nil},
+	{"internal/host/child", nil},
 	{"internal/host/diskspace", nil},
 	{"internal/text/spelling", nil},
 	{"internal/wait", nil},
@@ -357,7 +358,10 @@ var modules = map[string][]string{
 
 // Every folder may import osHelpers, except for pureFolders, which do no I/O.
 var (
-	osHelpers   = []string{"internal/host/atomicfile", "internal/host/diskspace", "internal/host/hostname", "internal/host/proc"}
+	osHelpers = []string{
+		"internal/host/atomicfile", "internal/host/child", "internal/host/diskspace",
+		"internal/host/hostname", "internal/host/proc",
+	}
 	pureFolders = []string{
 		"model", "upgrade", "agent/plan", "agent/plan/internal/facts", "agent/plan/internal/steplog",
 		"agent/plan/internal/disruption", "agent/plan/internal/layout", "agent/state", "agent/reconcile",

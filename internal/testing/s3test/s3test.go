@@ -16,7 +16,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -25,6 +24,7 @@ import (
 	"time"
 
 	"ferryman/demo/port"
+	"ferryman/internal/host/child"
 )
 
 // ProgramEnv is the environment variable with the path of SeaweedFS's weed program.
@@ -148,9 +148,8 @@ func (s *Server) Restart() {
 	log, err := os.OpenFile(filepath.Join(s.dir, "log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 	s.must(err)
 	defer log.Close()
-	cmd := exec.Command(s.command[0], s.command[1:]...)
+	cmd := child.Command(context.Background(), child.Options{OnParentDeath: syscall.SIGKILL}, s.command[0], s.command[1:]...)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = s.dir, []string{"HOME=" + s.dir}, log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	s.must(cmd.Start())
 	running, exited := context.WithCancelCause(context.Background())
 	go func() { exited(errors.Join(errors.New("the S3 server exited"), cmd.Wait())) }()

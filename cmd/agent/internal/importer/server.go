@@ -5,9 +5,10 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"syscall"
 	"time"
+
+	"ferryman/internal/host/child"
 )
 
 // installedPostgres asks this host's server binary about its parameters; it is a patroni.Server.
@@ -17,13 +18,14 @@ type installedPostgres struct{ ctx context.Context }
 func (p installedPostgres) HasParameter(program, name string) (bool, error) {
 	ctx, cancel := context.WithTimeout(p.ctx, 10*time.Second)
 	defer cancel()
-	// The value is irrelevant: the server looks up the name first.
-	cmd := exec.CommandContext(ctx, program, "-C", "port", "-D", "/", "--config-file=/dev/null", "-c", name+"=")
-	cmd.Dir, cmd.Env = "/", []string{"LC_ALL=C"}
+	var options child.Options
 	if os.Geteuid() == 0 { // the path comes from files that other users may write
 		const nobody = 65534
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
+		options.User = &syscall.Credential{Uid: nobody, Gid: nobody}
 	}
+	// The value is irrelevant: the server looks up the name first.
+	cmd := child.Command(ctx, options, program, "-C", "port", "-D", "/", "--config-file=/dev/null", "-c", name+"=")
+	cmd.Dir, cmd.Env = "/", []string{"LC_ALL=C"}
 	out, err := cmd.CombinedOutput()
 	if err != nil && !bytes.Contains(out, []byte("FATAL:")) {
 		return false, fmt.Errorf("run %s: %w", program, err)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"os/user"
 	"path/filepath"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"ferryman/cmd/agent/internal/account"
 	"ferryman/internal/host/atomicfile"
+	"ferryman/internal/host/child"
 )
 
 // Host is the machine that a plan changes.
@@ -33,18 +33,20 @@ type Local struct{}
 
 // Run implements Host. The user's environment is clean, so that PGHOST and the like have no effect.
 func (Local) Run(ctx context.Context, name, stdin string, argv ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	var stderr strings.Builder
-	cmd.Stdin, cmd.Stderr, cmd.Dir = strings.NewReader(stdin), &stderr, "/"
+	var options child.Options
+	var env []string
 	if name != "" {
 		u, credential, err := account.Lookup(name)
 		if err != nil {
 			return "", err
 		}
 		// Without a session of its own, the program could type into root's terminal.
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: credential, Setsid: true}
-		cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + u.HomeDir, "LC_ALL=C"}
+		options = child.Options{User: credential, Session: true}
+		env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + u.HomeDir, "LC_ALL=C"}
 	}
+	cmd := child.Command(ctx, options, argv[0], argv[1:]...)
+	var stderr strings.Builder
+	cmd.Stdin, cmd.Stderr, cmd.Dir, cmd.Env = strings.NewReader(stdin), &stderr, "/", env
 	out, err := cmd.Output()
 	if err != nil {
 		err = fmt.Errorf("%s: %w: %s", filepath.Base(argv[0]), err, strings.TrimSpace(stderr.String()))

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -23,6 +22,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/internal/host/child"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )
@@ -69,9 +69,9 @@ func (m *Manager) startScratch(program, data string, settings []conf.Setting) (*
 	}) {
 		text = fmt.Appendln(text, line)
 	}
-	cmd := exec.Command(subprocess.Shell, "-c", lowPriority, "sh", program, "-D", data, "-c", "config_file="+config)
-	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = subprocess.Environment, "/", &s.log, &s.log, time.Second
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT, Setpgid: true}
+	cmd := child.Command(context.Background(), child.Options{OnParentDeath: syscall.SIGQUIT, Group: true, WaitDelay: time.Second},
+		subprocess.Shell, "-c", lowPriority, "sh", program, "-D", data, "-c", "config_file="+config)
+	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = subprocess.Environment, "/", &s.log, &s.log
 	err = cmp.Or(os.WriteFile(config, text, 0o600), os.WriteFile(rules, []byte("local all all trust\n"), 0o600))
 	if err == nil {
 		err = cmd.Start()

@@ -7,12 +7,10 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
-	"syscall"
 
 	"ferryman/dbhooks"
 	"ferryman/dbhooks/postgres/internal/binaries"
@@ -21,6 +19,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
 	"ferryman/dbhooks/postgres/internal/wal"
+	"ferryman/internal/host/child"
 	"ferryman/model"
 )
 
@@ -186,10 +185,8 @@ func (c *RestoredCopy) amcheck(ctx context.Context, s *scratchServer, database s
 // runCheck runs a program that fails on damaged data. s is the server that it queries, or nil.
 func (c *RestoredCopy) runCheck(ctx context.Context, s *scratchServer, program string, args ...string) error {
 	var output subprocess.Transcript
-	cmd := exec.CommandContext(ctx, program, args...)
+	cmd := child.Tool(ctx, 0, program, args...)
 	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = subprocess.Environment, "/", &output, &output
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	if s != nil {
 		cmd.Env = slices.Concat(subprocess.Environment, []string{"PGHOST=" + s.private, "PGPORT=" + scratchPort,
 			"PGUSER=" + s.role, sessionOptions(c.Plan.Database.Major())})

@@ -5,19 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"ferryman/dbhooks/postgres/internal/datadir"
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/private"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/internal/host/child"
 )
 
 // outputDir is where pg_upgrade keeps its logs and reports, in the new data directory. That of
@@ -46,10 +45,8 @@ func runUpgrade(ctx context.Context, u datadir.Upgrade) error {
 	if u.To.Major >= outputDirSince {
 		args = append(args, "--no-sync")
 	}
-	cmd := exec.CommandContext(ctx, tool(u.To, "pg_upgrade"), args...)
-	cmd.Dir, cmd.Env, cmd.WaitDelay = to.Dir, slices.Concat(subprocess.Environment, from.Environment(u.Role)), time.Second
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd := child.Tool(ctx, time.Second, tool(u.To, "pg_upgrade"), args...)
+	cmd.Dir, cmd.Env = to.Dir, slices.Concat(subprocess.Environment, from.Environment(u.Role))
 	output, err := cmd.CombinedOutput()
 	if err == nil {
 		return nil

@@ -13,10 +13,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/host/child"
 	"ferryman/model"
 )
 
@@ -45,12 +45,10 @@ func asDamage(err error) error {
 
 // command returns the process for a pgBackRest command, which is the last argument that is not a
 // path. The process and its children are killed when ctx is done.
-func (t *Tool) command(ctx context.Context, args ...string) *exec.Cmd {
+func (t *Tool) command(ctx context.Context, args ...string) *child.Cmd {
 	args = append([]string{"--config=" + filepath.Join(t.Dir, ConfigName), "--stanza=" + t.Repository.Name}, args...)
-	cmd := exec.CommandContext(ctx, program(), args...)
-	cmd.Env, cmd.Dir, cmd.WaitDelay = t.Env, "/", 5*time.Second
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	cmd := child.Tool(ctx, 5*time.Second, program(), args...)
+	cmd.Env, cmd.Dir = t.Env, "/"
 	return cmd
 }
 

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"syscall"
 	"time"
@@ -19,6 +17,7 @@ import (
 	"ferryman/dbhooks/postgres/internal/postmaster"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/internal/host/child"
 	"ferryman/model"
 )
 
@@ -41,22 +40,17 @@ func (c *Config) Start(ctx context.Context, program, data, role string, options 
 		return nil, err
 	}
 	defer log.Close()
-	cmd := exec.Command(program, slices.Concat([]string{"-D", data}, c.Arguments(), conf.AsArguments(options))...)
+	cmd := child.Command(context.WithoutCancel(ctx), child.Options{OnParentDeath: syscall.SIGINT},
+		program, slices.Concat([]string{"-D", data}, c.Arguments(), conf.AsArguments(options))...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = subprocess.Environment, log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGINT}
-	s, started := &Server{Config: c, role: role, exited: make(chan struct{})}, make(chan error)
-	go func() { // Stop waits for it
-		defer close(s.exited)
-		runtime.LockOSThread() // the signal is sent when this thread exits
-		err := cmd.Start()
-		if started <- err; err == nil {
-			_ = cmd.Wait() // the log has the cause
-		}
-	}()
-	if err := <-started; err != nil {
+	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	s.process = cmd.Process
+	s := &Server{Config: c, role: role, process: cmd.Process, exited: make(chan struct{})}
+	go func() { // Stop waits for it
+		defer close(s.exited)
+		_ = cmd.Wait() // the log has the cause
+	}()
 	if err := s.awaitLogin(ctx, data); err != nil {
 		return nil, errors.Join(fmt.Errorf("a temporary server did not start: %w: %s", err, c.Log()), s.Stop())
 	}

@@ -3,13 +3,13 @@ package server
 import (
 	"context"
 	"fmt"
-	"os/exec"
 	"strings"
 	"syscall"
 
 	"ferryman/dbhooks/postgres/internal/serverconf"
 	"ferryman/dbhooks/postgres/internal/session"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/internal/host/child"
 )
 
 // createAgentRole adds a dedicated role to a new database, if one is configured. The role takes
@@ -22,9 +22,9 @@ func (c *Controller) createAgentRole(ctx context.Context, data string) error {
 	if err != nil {
 		return err
 	}
-	cmd := exec.CommandContext(ctx, program, "--single", "-F", "-j", "-D", data,
-		"-c", "exit_on_error=on", session.MainDatabase)
-	cmd.Env, cmd.SysProcAttr = subprocess.Environment, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd := child.Command(ctx, child.Options{OnParentDeath: syscall.SIGKILL},
+		program, "--single", "-F", "-j", "-D", data, "-c", "exit_on_error=on", session.MainDatabase)
+	cmd.Env = subprocess.Environment
 	cmd.Stdin = strings.NewReader(fmt.Sprintf(`create role %s superuser login replication;
 		update pg_authid set rolpassword = (select rolpassword from pg_authid where rolname = current_user)
 			where rolname = %s;

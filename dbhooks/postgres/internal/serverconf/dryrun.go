@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -16,6 +15,7 @@ import (
 
 	"ferryman/dbhooks/postgres/internal/conf"
 	"ferryman/dbhooks/postgres/internal/subprocess"
+	"ferryman/internal/host/child"
 	"ferryman/model"
 )
 
@@ -107,10 +107,10 @@ func (t *Trial) Start(ctx context.Context, rules []byte, options ...conf.Setting
 	options = append([]conf.Setting{conf.Set("listen_addresses", ""), conf.Set("unix_socket_directories", t.dir),
 		conf.Set("shared_buffers", "128kB"), conf.Set("max_connections", "5"),
 		conf.Set("dynamic_shared_memory_type", "mmap"), conf.Set("lc_messages", "C")}, options...)
-	cmd := exec.CommandContext(ctx, t.program, append([]string{"-D", t.dir}, conf.AsArguments(options)...)...)
-	cmd.Env, cmd.SysProcAttr = subprocess.Environment, &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT}
 	// SIGKILL would leak its shared memory segment.
-	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGQUIT) }, 100*time.Millisecond
+	quit := child.Options{OnParentDeath: syscall.SIGQUIT, OnCancel: syscall.SIGQUIT, WaitDelay: 100 * time.Millisecond}
+	cmd := child.Command(ctx, quit, t.program, append([]string{"-D", t.dir}, conf.AsArguments(options)...)...)
+	cmd.Env = subprocess.Environment
 	output, _ := cmd.CombinedOutput() // it always fails
 	return string(output)
 }

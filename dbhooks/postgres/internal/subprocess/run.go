@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"ferryman/dbhooks/postgres/internal/fsutil"
+	"ferryman/internal/host/child"
 )
 
 // Environment is the base environment of all programs. It keeps their output untranslated.
@@ -25,9 +26,8 @@ const Shell = "/bin/sh"
 // process dies.
 func Run(ctx context.Context, path string, env []string, args ...string) (string, error) {
 	var out, stderr bytes.Buffer
-	cmd := exec.CommandContext(ctx, path, args...)
+	cmd := child.Command(ctx, child.Options{OnParentDeath: syscall.SIGKILL}, path, args...)
 	cmd.Env, cmd.Stdout, cmd.Stderr = slices.Concat(Environment, env), &out, &stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Run(); err != nil {
 		return "", fmt.Errorf("%s: %w: %s", filepath.Base(path), errors.Join(ctx.Err(), err),
 			strings.TrimSpace(stderr.String()))
@@ -37,11 +37,8 @@ func Run(ctx context.Context, path string, env []string, args ...string) (string
 
 // RunLong is like Run, for programs that copy data. Cancellation also kills their children.
 func RunLong(ctx context.Context, output *Transcript, path string, env []string, args ...string) error {
-	cmd := exec.CommandContext(ctx, path, args...)
-	cmd.Env, cmd.Stdout, cmd.Stderr = slices.Concat(Environment, env), output, output
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.Dir, cmd.WaitDelay = "/", 5*time.Second // some tools leave prefetch helpers running
+	cmd := child.Tool(ctx, 5*time.Second, path, args...) // some tools leave prefetch helpers running
+	cmd.Env, cmd.Dir, cmd.Stdout, cmd.Stderr = slices.Concat(Environment, env), "/", output, output
 	if err := fsutil.Ignore(cmd.Run(), exec.ErrWaitDelay); err != nil {
 		return fmt.Errorf("%s: %w: %s", filepath.Base(path), errors.Join(ctx.Err(), err),
 			strings.TrimSpace(output.String()))
