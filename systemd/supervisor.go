@@ -15,9 +15,8 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"ferryman/internal/host/child"
+	"ferryman/internal/host/filelock"
 	"ferryman/internal/host/proc"
 )
 
@@ -28,7 +27,7 @@ type Supervisor struct {
 	dir  string
 	boot string
 	log  *slog.Logger
-	lock *os.File
+	lock *filelock.File
 	save func(r record, dir string) error // record.write, except in tests
 
 	ctx     context.Context // cancelled by Close; owns the watch goroutines
@@ -65,15 +64,11 @@ func NewSupervisor(dir string, log *slog.Logger) (*Supervisor, error) {
 	if err != nil {
 		return nil, fmt.Errorf("supervisor: %w", err)
 	}
-	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("supervisor: %w", err)
+	lock, err := filelock.TryLock(filepath.Join(dir, "lock"))
+	if errors.Is(err, filelock.ErrLocked) {
+		err = ErrInUse
 	}
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		lock.Close()
-		if errors.Is(err, unix.EWOULDBLOCK) {
-			err = ErrInUse
-		}
+	if err != nil {
 		return nil, fmt.Errorf("supervisor: %s: %w", dir, err)
 	}
 	ctx, end := context.WithCancel(context.Background())
@@ -92,8 +87,7 @@ func NewSupervisor(dir string, log *slog.Logger) (*Supervisor, error) {
 func (s *Supervisor) Close() error {
 	s.end()
 	s.watches.Wait()
-	// Unlock explicitly, because a child between fork and exec also holds the lock.
-	return errors.Join(unix.Flock(int(s.lock.Fd()), unix.LOCK_UN), s.lock.Close())
+	return s.lock.Close()
 }
 
 // Changed implements [Units].

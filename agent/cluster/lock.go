@@ -8,7 +8,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
+
+	"ferryman/internal/host/filelock"
 )
 
 const lockFile = "agent.lock"
@@ -17,15 +18,15 @@ const lockFile = "agent.lock"
 // error includes the PID of the holder.
 func Lock(dir string) (io.Closer, error) {
 	path := filepath.Join(dir, lockFile)
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := filelock.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("cannot lock the data directory %s: %w; the directory must be writable "+
 			"by the agent's user", dir, err)
 	}
-	if err := flock(f); err != nil {
+	if err := f.TryLock(); err != nil {
 		holder := readPID(f)
 		f.Close()
-		if errors.Is(err, syscall.EWOULDBLOCK) {
+		if errors.Is(err, filelock.ErrLocked) {
 			return nil, fmt.Errorf("%w: %s (pid %s); stop that agent or use a different data directory", ErrInUse, dir, holder)
 		}
 		return nil, fmt.Errorf("cannot lock the data directory %s: %w", dir, err)
@@ -36,32 +37,15 @@ func Lock(dir string) (io.Closer, error) {
 		f.Close()
 		return nil, fmt.Errorf("cannot lock the data directory %s: %w", dir, err)
 	}
-	return lockedFile{f}, nil
+	return f, nil
 }
 
-// lockedFile unlocks explicitly on Close, because a newly forked child may still have the file
-// open.
-type lockedFile struct{ *os.File }
-
-func (h lockedFile) Close() error {
-	return errors.Join(syscall.Flock(int(h.Fd()), syscall.LOCK_UN), h.File.Close())
-}
-
-func flock(f *os.File) error {
-	for {
-		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-		if !errors.Is(err, syscall.EINTR) {
-			return err
-		}
-	}
-}
-
-func writeAt(f *os.File, b []byte) error {
+func writeAt(f *filelock.File, b []byte) error {
 	_, err := f.WriteAt(b, 0)
 	return err
 }
 
-func readPID(f *os.File) string {
+func readPID(f *filelock.File) string {
 	b := make([]byte, 20)
 	n, _ := f.ReadAt(b, 0)
 	if pid := strings.TrimSpace(string(b[:n])); pid != "" {

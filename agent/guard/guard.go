@@ -10,9 +10,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"ferryman/dbhooks"
+	"ferryman/internal/host/filelock"
 	"ferryman/model"
 	"ferryman/systemd"
 )
@@ -54,7 +53,7 @@ type guard struct {
 	Config
 	boot string
 	pid  int
-	lock *os.File // locked by the active guard, whose identity it contains
+	lock *filelock.File // locked by the active guard, whose identity it contains
 }
 
 // errRetired means that this process is not needed because another guard is running.
@@ -76,7 +75,7 @@ func Run(ctx context.Context, cfg Config) error {
 	if err := os.MkdirAll(cfg.Spec.Dir, 0o700); err != nil {
 		return fmt.Errorf("fencing watchdog: %w", err)
 	}
-	lock, err := os.OpenFile(filepath.Join(cfg.Spec.Dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	lock, err := filelock.Open(filepath.Join(cfg.Spec.Dir, "lock"))
 	if err != nil {
 		return fmt.Errorf("fencing watchdog: %w", err)
 	}
@@ -100,8 +99,8 @@ func (g *guard) acquire(ctx context.Context) error {
 	if g.Standby {
 		return g.runStandby(ctx)
 	}
-	err := unix.Flock(int(g.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-	if errors.Is(err, unix.EWOULDBLOCK) {
+	err := g.lock.TryLock()
+	if errors.Is(err, filelock.ErrLocked) {
 		return g.runStandby(ctx) // the holder may be hung, with no standby to kill it
 	}
 	if err != nil {

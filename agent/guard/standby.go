@@ -2,12 +2,9 @@ package guard
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -46,15 +43,10 @@ func (g *guard) runStandby(ctx context.Context) error {
 
 // wait blocks until it gets the lock, which the kernel releases however the holder exits.
 func (g *guard) wait() error {
-	for {
-		err := unix.Flock(int(g.lock.Fd()), unix.LOCK_EX)
-		if err == nil {
-			return nil
-		}
-		if !errors.Is(err, unix.EINTR) {
-			return fmt.Errorf("fencing watchdog: cannot acquire the lock file in %s: %w", g.Spec.Dir, err)
-		}
+	if err := g.lock.Lock(); err != nil {
+		return fmt.Errorf("fencing watchdog: cannot acquire the lock file in %s: %w", g.Spec.Dir, err)
 	}
+	return nil
 }
 
 // killAtDeadline also kills the database at the deadline, in case the active guard hangs just then.

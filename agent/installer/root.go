@@ -11,12 +11,12 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"ferryman/agent/config"
 	"ferryman/agent/source"
 	"ferryman/agent/text"
+	"ferryman/internal/host/filelock"
 	"ferryman/model"
 	"ferryman/upgrade/install"
 )
@@ -136,31 +136,20 @@ func (r Root) do(ctx context.Context, req Request) error {
 // lock serializes requests, and rejects one if too many are queued.
 func (r Root) lock() (unlock func(), err error) {
 	for i := range places {
-		place, err := r.flock(fmt.Sprintf("place-%d", i), syscall.LOCK_EX|syscall.LOCK_NB)
-		if errors.Is(err, syscall.EWOULDBLOCK) {
+		place, err := filelock.TryLock(filepath.Join(r.State, fmt.Sprintf("place-%d", i)))
+		if errors.Is(err, filelock.ErrLocked) {
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
-		turn, err := r.flock("lock", syscall.LOCK_EX)
+		turn, err := filelock.Lock(filepath.Join(r.State, "lock"))
 		if err != nil {
 			return nil, errors.Join(err, place.Close())
 		}
 		return func() { turn.Close(); place.Close() }, nil
 	}
 	return nil, fmt.Errorf("%w: %d requests are already queued for the package installer", model.ErrRefused, places-1)
-}
-
-func (r Root) flock(name string, how int) (*os.File, error) {
-	f, err := os.OpenFile(filepath.Join(r.State, name), os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	if err := syscall.Flock(int(f.Fd()), how); err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return f, nil
 }
 
 // authorizeRequest authorizes a request and returns its package.

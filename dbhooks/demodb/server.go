@@ -13,10 +13,10 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
-	"syscall"
 	"time"
 
 	"ferryman/dbhooks"
+	"ferryman/internal/host/filelock"
 	"ferryman/internal/wait"
 	"ferryman/model"
 )
@@ -378,13 +378,11 @@ func (s *server) waitFor(ctx context.Context, history string, position uint64) e
 
 // lockDir locks the data directory against other processes.
 func lockDir(dir string) (unlock func(), err error) {
-	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("data directory: %w", err)
-	}
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		f.Close()
+	f, err := filelock.TryLock(filepath.Join(dir, "lock"))
+	if errors.Is(err, filelock.ErrLocked) {
 		return nil, fmt.Errorf("data directory %s: in use by another process: %w", dir, err)
+	} else if err != nil {
+		return nil, fmt.Errorf("data directory: %w", err)
 	}
 	return func() { f.Close() }, nil
 }

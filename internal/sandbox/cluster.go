@@ -21,6 +21,7 @@ import (
 	"ferryman/apiserver"
 	"ferryman/demo/port"
 	"ferryman/internal/host/child"
+	"ferryman/internal/host/filelock"
 	"ferryman/internal/host/proc"
 	"ferryman/model"
 )
@@ -47,7 +48,7 @@ type Cluster struct {
 	Address  string // of the api-server
 	Server   *exec.Cmd
 	Done     chan error
-	owner    *os.File // locked while the demo runs
+	owner    *filelock.File // locked while the demo runs
 
 	// preparing serializes prepareHost, which derives a host's addresses from the earlier hosts.
 	preparing sync.Mutex

@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"ferryman/internal/host/filelock"
 )
 
 // OwnerFile is locked for the lifetime of the demo's main process. If the file exists but is not
@@ -17,15 +19,11 @@ const OwnerFile = "owner"
 // own locks the demo's directory. The file is renamed after locking, so it is never seen unlocked.
 func (s *Cluster) own() error {
 	path := filepath.Join(s.Dir, OwnerFile)
-	f, err := os.OpenFile(path+".new", os.O_CREATE|os.O_RDWR, 0o600) // closed in children
+	f, err := filelock.TryLock(path + ".new") // closed in children
 	if err != nil {
 		return err
 	}
-	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
+	if err := os.Rename(f.Name(), path); err != nil {
 		return errors.Join(fmt.Errorf("lock %s: %w", path, err), f.Close())
 	}
 	s.owner = f
@@ -73,9 +71,10 @@ func abandoned(dir string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	defer f.Close()
-	switch err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); {
-	case errors.Is(err, syscall.EWOULDBLOCK):
+	lock := filelock.File{File: f}
+	defer lock.Close()
+	switch err := lock.TryLock(); {
+	case errors.Is(err, filelock.ErrLocked):
 		return false, nil
 	case err != nil:
 		return false, err

@@ -16,6 +16,7 @@ var owners = map[string]string{
 	"ForkExec":     "internal/host/child",
 	"StartProcess": "internal/host/child",
 	"LockOSThread": "internal/host/child",
+	"Flock":        "internal/host/filelock",
 }
 
 func TestProcessAttributesAndLocksHaveOneOwner(t *testing.T) {

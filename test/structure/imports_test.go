@@ -34,6 +34,7 @@ var folders = []struct {
 	{"internal/host/atomicfile", nil},
 	{"internal/host/proc", nil},
 	{"internal/host/child", nil},
+	{"internal/host/filelock", nil},
 	{"internal/host/diskspace", nil},
 	{"internal/text/spelling", nil},
 	{"internal/wait", nil},
@@ -359,7 +360,7 @@ var modules = map[string][]string{
 // Every folder may import osHelpers, except for pureFolders, which do no I/O.
 var (
 	osHelpers = []string{
-		"internal/host/atomicfile", "internal/host/child", "internal/host/diskspace",
+		"internal/host/atomicfile", "internal/host/child", "internal/host/diskspace", "internal/host/filelock",
 		"internal/host/hostname", "internal/host/proc",
 	}
 	pureFolders = []string{

@@ -2,37 +2,31 @@ package datadir
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 
 	"ferryman/dbhooks/postgres/internal/fsutil"
 	"ferryman/dbhooks/postgres/internal/postmaster"
+	"ferryman/internal/host/filelock"
 	"ferryman/model"
 )
 
 // Lock locks the data directory, so that a start of the unit does not clean up a move that the
 // agent has in progress.
 func (d *Dir) Lock() (unlock func(), err error) {
-	path := filepath.Join(d.cfg.Dir, ".ferryman-data.lock")
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
+	f, err := filelock.TryLock(filepath.Join(d.cfg.Dir, ".ferryman-data.lock"))
+	if errors.Is(err, filelock.ErrLocked) {
+		return nil, fmt.Errorf("%w: the data directory is being replaced; the agent will "+
+			"start the server afterwards (%w)", model.ErrConflict, err)
+	} else if err != nil {
 		return nil, err
 	}
-	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		f.Close()
-		return nil, fmt.Errorf("%w: the data directory is being replaced; the agent will "+
-			"start the server afterwards (%w)",
-			model.ErrConflict, err)
-	}
-	return func() {
-		_ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) // a child that was just forked shares it
-		f.Close()
-	}, nil
+	return func() { f.Close() }, nil
 }
 
 // Vacate stops the server and moves its database to spare directories. It leaves the state Torn.

@@ -6,9 +6,9 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"time"
 
+	"ferryman/internal/host/filelock"
 	"ferryman/internal/wait"
 )
 
@@ -49,14 +49,15 @@ func DiscardPrefetched(ctx context.Context, dir string) {
 		return
 	}
 	_ = os.RemoveAll(spools) // which tells the worker to stop
-	lock, err := os.Open(spools + ".lock")
+	f, err := os.Open(spools + ".lock")
 	if err != nil {
 		return
 	}
+	lock := filelock.File{File: f}
 	defer lock.Close()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
-	for syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) != nil && ctx.Err() == nil {
+	for lock.TryLock() != nil && ctx.Err() == nil {
 		wait.Sleep(ctx, 20*time.Millisecond)
 	}
 	_ = os.RemoveAll(spools)
