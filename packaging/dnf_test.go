@@ -346,10 +346,15 @@ func (f *fedora) another(t *testing.T) {
 	first, next := packages(t, "first", "rpm")[0], packages(t, "next", "rpm")[0]
 	for _, path := range []string{next, first} {
 		agent := property(t, "ferryman", "MainPID")
+		const rule = "/etc/needrestart/conf.d/60-ferryman@old.conf" // as version 0.4.0 wrote it
+		write(t, rule, `$nrconf{override_rc}{qr(^db@a\.service$)} = 0;`)
 		if out := must(t, "rpm", "-U", "--oldpackage", path); !strings.Contains(out, "the running agent was not restarted") {
 			t.Errorf("rpm -U %s does not say that the restart waits:\n%s", path, out)
 		}
 		same(t, "the agent", property(t, "ferryman", "MainPID"), agent)
+		if got := must(t, "cat", rule); !strings.Contains(got, `(^db\@a\.service$)`) {
+			t.Errorf("after rpm -U %s the rule for needrestart is %s", path, got)
+		}
 		if got := must(t, "cat", config); got != edited {
 			t.Errorf("after rpm -U %s the configuration is\n%s", path, got)
 		}

@@ -113,7 +113,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 		}
 		head := header
 		if i == "" && configPath != DefaultConfig {
-			head += configComment + escape(configPath) + "\n"
+			head += configComment + commandLine(configPath) + "\n"
 		}
 		return []file{{dropInFor(i, i.AgentUnit()), head + "[Service]\n" + writable(writes)}}
 	}
@@ -125,7 +125,7 @@ func files(cfg config.Config, configPath string, dbs []*database) []file {
 		all = append(all, file{dropInFor(i, db.unit), header + databaseDropIn(i, configPath, db, len(dbs) > 1) +
 			writable(cfg.Backups.Directories) + roleOrder(db, dbs)})
 		units = append(units, db.unit)
-		keep += fmt.Sprintf("$nrconf{override_rc}{qr(^%s$)} = 0;\n", regexp.QuoteMeta(db.unit))
+		keep += fmt.Sprintf("$nrconf{override_rc}{qr(^%s$)} = 0;\n", escapePerlPattern(db.unit))
 	}
 	if dbs[0].hasRoles() {
 		all = append(all, file{dropInFor(i, "multi-user.target"), header + "[Unit]\n" +
@@ -154,24 +154,6 @@ func writable(paths []string) string {
 		fmt.Fprintf(&b, "ReadWritePaths=-%s\n", escapeListed(p))
 	}
 	return b.String()
-}
-
-// escape quotes the characters of a path that systemd would interpret.
-func escape(path string) string {
-	return strings.NewReplacer("%", "%%", `\`, `\\`, " ", `\x20`, `"`, `\x22`, "'", `\x27`,
-		"\n", `\x0a`, "\r", `\x0d`).Replace(path)
-}
-
-// escapeListed is escape for settings that list paths. There, a backslash only protects the next
-// character, so a line break cannot be written, but must still not end the line.
-func escapeListed(path string) string {
-	return strings.NewReplacer(`\\`, `\\`, `\x20`, `\ `, `\x22`, `\"`, `\x27`, `\'`).Replace(escape(path))
-}
-
-// unescape undoes escape.
-func unescape(path string) string {
-	return strings.NewReplacer("%%", "%", `\\`, `\`, `\x20`, " ", `\x22`, `"`, `\x27`, "'",
-		`\x0a`, "\n", `\x0d`, "\r").Replace(path)
 }
 
 // commandKeys are the settings that make up a unit's commands.
@@ -209,7 +191,7 @@ func databaseDropIn(i config.Instance, configPath string, db *database, several 
 	}
 	command := "/usr/bin/ferryman database" + i.Flag()
 	if i == "" && configPath != DefaultConfig {
-		command += " --config " + escape(configPath)
+		command += " --config " + commandLine(configPath)
 	}
 	if several {
 		command += " --slot " + db.Slot

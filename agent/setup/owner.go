@@ -20,7 +20,7 @@ var configInDropIn = regexp.MustCompile(
 
 // previous describes the files of an earlier setup.
 type previous struct {
-	config string   // the configuration for which they were written, as escape returns it
+	config string   // the configuration for which they were written
 	units  []string // the database units
 }
 
@@ -40,7 +40,7 @@ func (h Host) readPrevious() (*previous, error) {
 			return nil, err
 		}
 		if m := configInDropIn.FindSubmatch(raw); m != nil {
-			p.config = string(m[1])
+			p.config = unescapeArgument(string(m[1]))
 		}
 		if strings.Contains(string(raw), "\nExecStart=/usr/bin/ferryman database") {
 			p.units = append(p.units, unitOf(path))
@@ -55,7 +55,7 @@ func unitOf(dropIn string) string {
 }
 
 func (p *previous) isFor(configPath string) bool {
-	return config.InstanceOf(configPath) != "" || filepath.Clean(p.config) == filepath.Clean(escape(configPath))
+	return config.InstanceOf(configPath) != "" || filepath.Clean(p.config) == filepath.Clean(configPath)
 }
 
 // checkSameCluster refuses to replace the files that another configuration's cluster depends on. A
@@ -68,7 +68,7 @@ func (h Host) checkSameCluster(cfg config.Config, configPath string, dbs []*data
 	dropsUnit := slices.ContainsFunc(p.units, func(unit string) bool {
 		return !slices.ContainsFunc(dbs, func(db *database) bool { return db.unit == unit })
 	})
-	old, unreadable := config.Load(filepath.Join(h.Root, unescape(p.config)), nil)
+	old, unreadable := config.Load(filepath.Join(h.Root, p.config), nil)
 	sameDatabase := func(a, b config.Database) bool { return a.DataDir == b.DataDir && a.Address == b.Address }
 	sameNode := old.DataDir == cfg.DataDir && slices.EqualFunc(old.All(), cfg.All(), sameDatabase)
 	if !dropsUnit && (unreadable != nil || sameNode) {
@@ -76,8 +76,7 @@ func (h Host) checkSameCluster(cfg config.Config, configPath string, dbs []*data
 	}
 	return fmt.Errorf("nothing was written: this host is set up for the cluster in %s, which depends on the "+
 		"files that would be replaced; for a second cluster, use a named instance (--instance); "+
-		"to replace the first, run `ferryman setup --remove`",
-		unescape(p.config))
+		"to replace the first, run `ferryman setup --remove`", p.config)
 }
 
 // CheckConfig returns an error if the instance was set up for another configuration.
@@ -86,5 +85,5 @@ func (h Host) CheckConfig(configPath string) error {
 	if err != nil || p == nil || p.isFor(configPath) {
 		return err
 	}
-	return fmt.Errorf("this host is set up for %s, not for %s; check --config", unescape(p.config), configPath)
+	return fmt.Errorf("this host is set up for %s, not for %s; check --config", p.config, configPath)
 }

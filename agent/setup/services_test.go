@@ -72,7 +72,7 @@ func TestEachServiceHasItsUnit(t *testing.T) {
 		dropInOf(config.AgentUnit): {"\nAfter=ndbmtd@1.service mysql.service\n", "\nUser=mysql\n", "/srv/data1\n", "/srv/sql\n"},
 		dropInOf(config.GuardUnit): {"\nUser=mysql\n"},
 		polkitRule:                 {`((unit == "ndbmtd@1.service" || unit == "mysql.service") && ["start"`},
-		restarts:                   {`qr(^ndbmtd@1\.service$)`, `qr(^mysql\.service$)`},
+		restarts:                   {`qr(^ndbmtd\@1\.service$)`, `qr(^mysql\.service$)`},
 	} {
 		raw, err := os.ReadFile(filepath.Join(root, path))
 		if err != nil {

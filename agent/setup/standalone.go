@@ -33,14 +33,6 @@ func checkCommand(args []string) error {
 	return nil
 }
 
-func commandLine(args []string) string {
-	var words []string
-	for _, arg := range args {
-		words = append(words, strings.ReplaceAll(escape(arg), "$", "$$"))
-	}
-	return strings.Join(words, " ")
-}
-
 // relocate returns a path, or an assignment of one, as it is after the hand-back.
 func (s standalone) relocate(text string) string {
 	if !s.MovesData {
@@ -78,9 +70,9 @@ func (s standalone) dropIn(backupDirs []string) string {
 	for _, key := range commandKeys {
 		line("%s=", key)
 	}
-	line("ExecStart=%s", commandLine(s.Start))
+	line("ExecStart=%s", commandLine(s.Start...))
 	if s.Stop != nil {
-		line("ExecStop=-%s", commandLine(s.Stop))
+		line("ExecStop=-%s", commandLine(s.Stop...))
 	}
 	for _, stop := range s.stops {
 		if !runsFerryman(stop) {

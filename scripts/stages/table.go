@@ -130,7 +130,7 @@ var table = []stage{
 		{"format 1", "release=ee89409"}}},
 	{name: "as another user", tier: core, needs: "root",
 		suite: suite{packages: "./agent/cluster ./agent/identity", wrappers: []string{"as-nobody"}}},
-	{name: "as root", tier: core, needs: "root",
+	{name: "as root", tier: core, needs: "root apt=needrestart apt=systemd",
 		suite: suite{packages: "./agent/hooks ./agent/installer ./agent/rpc ./agent/setup"}},
 	{name: "clusters", tier: core, suite: e2e, tests: "ClusterLifecycle " + rolloutTests + failoverTests + agentUpgradeTests},
 	// Each simulation runs in one goroutine, so it has no races to find.

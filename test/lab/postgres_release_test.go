@@ -4,6 +4,7 @@ package lab
 
 import (
 	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -47,7 +48,8 @@ func TestPostgreSQLFromReleaseOnHosts(t *testing.T) {
 // upgradeAgents follows docs/start/install.md. No server may restart, and the primary may not move.
 func (s postgresSite) upgradeAgents(t *testing.T, writes *harness.Recorder) {
 	before, began := s.whole(t), time.Now()
-	s.onEach(t, aptKeep+"./new.deb")
+	s.onEach(t, "export NEEDRESTART_MODE=l; "+aptInstall+"needrestart; "+aptKeep+"./new.deb")
+	s.checkNeedrestart(t)
 	s.editDesired(t, func(doc *model.Document) { doc.Agent.RestartGeneration++ })
 	s.reports(t, "the state format is raised", func(r model.Report) bool {
 		return r.State.Format == state.Format
@@ -63,4 +65,15 @@ func (s postgresSite) upgradeAgents(t *testing.T, writes *harness.Recorder) {
 		t.Errorf("epoch is %d after the upgrade, want %d", got, want)
 	}
 	t.Logf("longest write gap: %s", writes.Gap(began))
+}
+
+// checkNeedrestart replaces a library, as an update would. Although the previous release set up the
+// host, needrestart must defer the restart of the database.
+func (s postgresSite) checkNeedrestart(t *testing.T) {
+	t.Helper()
+	said := s.run(t, "n1", `library=$(ls /usr/lib/*/libssl.so.3); cp -a $library $library.new; mv $library.new $library
+		needrestart -l -r l -u NeedRestart::UI::stdio 2>&1`)
+	if _, deferred, _ := strings.Cut(said, "being deferred"); !strings.Contains(deferred, instance) {
+		t.Errorf("needrestart does not defer %s:\n%s", instance, said)
+	}
 }
