@@ -45,12 +45,29 @@ var withDisksAndBackups = aptInstall + "iputils-arping postgresql-15-pgvector\n"
 	ferryman setup
 `
 
+// withoutJIT restricts the agent's unit as the packages up to version 0.4.0 did.
+const withoutJIT = `printf '[Service]\nMemoryDenyWriteExecute=yes\n' >/etc/systemd/system/ferryman.service.d/no-jit.conf
+	systemctl daemon-reload
+`
+
+// createManyTables makes pg_upgrade's queries of the catalog costly enough for JIT compilation.
+func (g majorGuide) createManyTables(t *testing.T) {
+	t.Helper()
+	got := g.executes(t, harness.PrimaryHost(g.whole(t)), `do $$ begin for n in 1..500 loop
+		execute format('create table t%s (id int primary key, a int, b int)', n); end loop; end $$`,
+		"analyze", "alter database postgres set jit = on", "select pg_jit_available()")
+	if got != "t" {
+		t.Fatalf("pg_jit_available() returns %q", got)
+	}
+}
+
 // TestMajorUpgradeGuide takes Debian's packages through an upgrade, its undo, another upgrade and
 // the removal of the old version. pgbench runs behind PgBouncer, and must see no error.
 func TestMajorUpgradeGuide(t *testing.T) {
 	g := newMajorGuide(t)
-	g.founded(t, g.desires(", parameters: {shared_preload_libraries: pg_stat_statements}")+withDisksAndBackups)
+	g.founded(t, g.desires(", parameters: {shared_preload_libraries: pg_stat_statements}")+withDisksAndBackups+withoutJIT)
 	g.fill(t)
+	g.createManyTables(t)
 	g.executes(t, harness.PrimaryHost(g.whole(t)), "create extension pg_stat_statements", "create extension vector",
 		"create table items (id int primary key, v vector(2))",
 		"insert into items select n, array[n, n] from generate_series(1, 200) n",

@@ -47,7 +47,7 @@ var scratchSettings = []conf.Setting{
 	conf.Set("max_logical_replication_workers", "0"), // subscriptions would consume the publisher's slots
 	conf.Set("max_replication_slots", "100"),         // also bounds the replication origins that replay can track
 	conf.Set("shared_buffers", "256MB"), conf.Set("huge_pages", "off"), conf.Set("dynamic_shared_memory_type", "mmap"),
-	conf.Set("jit", "off"), conf.Set("lc_messages", "C"), conf.Set("log_line_prefix", ""),
+	conf.NoJIT, conf.Set("lc_messages", "C"), conf.Set("log_line_prefix", ""),
 	conf.Set("log_min_error_statement", "panic"),
 	conf.Set("wal_log_hints", "on"), conf.Set("password_encryption", "scram-sha-256"),
 }

@@ -51,3 +51,7 @@ func AsArguments(options []Setting) (args []string) {
 	}
 	return args
 }
+
+// NoJIT disables JIT compilation, which fails in a unit with MemoryDenyWriteExecute. PostgreSQL
+// silently does without a missing provider. Unlike jit, no role or database can override that.
+var NoJIT = Set("jit_provider", "none")

@@ -74,6 +74,7 @@ func (c *Config) Arguments() []string {
 		conf.Set("log_statement", "none"), conf.Set("shared_buffers", "128MB"), conf.Set("huge_pages", "off"),
 		conf.Set("max_worker_processes", "0"), conf.Set("autovacuum", "off"), conf.Set(conf.StandbyNames, ""),
 		conf.Set("max_slot_wal_keep_size", "-1"), conf.Set("default_transaction_read_only", "off"),
+		conf.NoJIT,
 		// With archive_mode on and no command, WAL is kept for the real server to archive.
 		conf.Set("archive_command", ""), conf.Set(conf.RestoreSetting, ""), conf.Set("primary_conninfo", ""),
 	}
@@ -88,7 +89,7 @@ func (c *Config) Arguments() []string {
 
 // SessionOptions override what ALTER ROLE and ALTER DATABASE have set.
 const SessionOptions = "-c statement_timeout=0 -c lock_timeout=0 -c idle_in_transaction_session_timeout=0 " +
-	"-c default_transaction_read_only=off -c role=none"
+	"-c default_transaction_read_only=off -c role=none -c jit=off"
 
 // Environment returns the variables with which PostgreSQL's programs connect to the server.
 func (c *Config) Environment(role string) []string {
