@@ -7,7 +7,9 @@ import (
 	"ferryman/agent/plan/internal/disruption"
 	"ferryman/agent/plan/internal/facts"
 	"ferryman/agent/plan/internal/layout"
+	"ferryman/agent/plan/internal/steplog"
 	"ferryman/model"
+	"ferryman/upgrade"
 )
 
 // This file adds services to a running database and removes them. Each placement records its own
@@ -228,7 +230,13 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 		return
 	}
 	s, able := c.FirstPlaced(func(s facts.Placed) bool { return s.Runs() && s.Status.Traits.Can(st.Op) })
+	failure, pause := haltingFailure(c, s), upgrade.Paused(c.State, model.PartProgress{})
 	switch why := c.WhyNotSettled(); {
+	case able && failure != nil:
+		p.wait("redistribution", s.Node, "the redistribution of the data has stopped: %s; fix the cause, then run "+
+			"`ferryman restart`: the next attempt begins once every data node has restarted", model.Brief(failure.Reason))
+	case !pause.Open():
+		p.wait(pause.Code, "", "%s later: %s", task, pause.Reason)
 	case why != "":
 		p.wait("topology", "", "%s when all services are ready: %s", task, why)
 	case isMidRollout(c) || c.Steps.AnyOpen(disruption.IsStop):
@@ -240,4 +248,20 @@ func runGroupStep(c *facts.Cluster, p *proposal) {
 		st.Node, st.Service = s.Node, s.Slot
 		p.attempt(c, st, 0)
 	}
+}
+
+// haltingFailure returns the outcome that keeps next from redistributing the data, or nil. A failed
+// attempt hurts clients, and can leave records in the memory of the groups' members that a later
+// attempt would turn into damage. Only the service that ran an interrupted attempt knows its result.
+func haltingFailure(c *facts.Cluster, next facts.Placed) *model.Outcome {
+	last := c.Steps.LastRedistribution()
+	if !steplog.Failed(last) || last.Outcome.Status != model.StatusFailed && last.Node == next.Node {
+		return nil
+	}
+	if !c.AnyPlaced(func(s facts.Placed) bool {
+		return c.HoldsData(s) && !c.Steps.Attempts(s.Node, s.Slot, model.OpStart, last.ID).AnyDone()
+	}) {
+		return nil
+	}
+	return last.Outcome
 }

@@ -150,6 +150,10 @@ func (w *world) fixHosts() {
 		if x.Code == "repair-exhausted" && strings.Contains(x.Reason, "`ferryman reinit ") && len(w.state.NodeRequests) == 0 {
 			w.request(model.Request{Kind: model.RequestReinit, Node: w.byID(x.Node).name})
 		}
+		if x.Code == "redistribution" && !w.state.Rollout.Open() {
+			w.counts["redistributions resumed"]++
+			w.request(model.Request{Kind: model.RequestRestart})
+		}
 		if x.Code == "colocation" && w.state.Topology != nil && !w.doc.Database.Roles[tierManagement].AllowColocation {
 			w.editRole(tierManagement, func(r *model.RoleSpec) { r.AllowColocation = true })
 			w.publish()

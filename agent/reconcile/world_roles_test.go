@@ -417,7 +417,7 @@ func (w *world) effectOnRole(n *simNode, st model.Step) (res model.Result, fail 
 		}
 	case model.OpRedistribute:
 		if !p.started {
-			return res, "the database is down", false
+			return model.Result{Blockers: []string{"the database is down"}}, "the database is down", false
 		}
 		w.unmoved, w.moving = max(0, w.unmoved-time.Second), w.now
 		return res, "", w.unmoved > 0

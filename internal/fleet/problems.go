@@ -28,7 +28,7 @@ var operatorWaits = map[string]string{
 	"failover-candidate": "ferryman failover", "finalize": "ferryman rollout continue", "flapping": "",
 	"foreign-data": "", "foreign-history": "", "no-candidate": "", "not-streaming": "",
 	"other-process": "", "preflight": "ferryman rollout status", "promotion-cancelled": "",
-	"major-approval": "ferryman rollout status", "put-back": "",
+	"major-approval": "ferryman rollout status", "put-back": "", "redistribution": "ferryman restart",
 	"repair-exhausted": "ferryman reinit", codeSource: "", "step-refused": "", "stray-primary": "",
 	"two-voters": "", "unprotected-writes": "", "unsaved": "",
 }

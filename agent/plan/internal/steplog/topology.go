@@ -15,6 +15,14 @@ func (l Log) ForTopology(op model.Op, generation uint64, after time.Time) Attemp
 	})
 }
 
+// LastRedistribution returns the newest closed redistribution that the engine did not postpone as
+// harmless, or nil.
+func (l Log) LastRedistribution() *model.Step {
+	return l.newest(func(st *model.Step) bool {
+		return st.Op == model.OpRedistribute && !st.Open() && len(st.Outcome.Result.Blockers) == 0
+	})
+}
+
 // ReportedLostAfter reports whether a request for hosts after t has named the given host as lost.
 func (l Log) ReportedLostAfter(host string, t time.Time) bool {
 	return l.newest(func(st *model.Step) bool {
