@@ -64,6 +64,13 @@ func TestBackupSchedule(t *testing.T) {
 			upgrade().preflighted(model.Result{})
 	}
 	exclusive := model.BackupTraits{NotDuringUpgrade: true}
+	// n3 is being rolled back, and the other nodes have never left the old version.
+	rollingBack := func() *sit {
+		x := backedUp(due).backupTraits(exclusive).upgrade().preflighted(model.Result{})
+		x.database(func(pp *model.PartProgress) { pp.Status, pp.Progress = model.PartReverting, t0 })
+		return x.carrying(model.PartDatabase, "n3").stopped("n3").open(model.OpStart, "n3", nil)
+	}
+	stuck := func() *sit { return rollingBack().down("n3", time.Minute) }
 	frozen := func(x *sit) *sit { x.s.Frozen = &model.Hold{}; return x }
 	running := func(x *sit, op model.Op, name string) *sit {
 		x.open(op, name, backupArgs)
@@ -99,6 +106,11 @@ func TestBackupSchedule(t *testing.T) {
 		{"a freeze stops only expiry", frozen(backedUp(func(b *backupState) { old(b); due(b) })), "backup-create n2", ""},
 		{"an upgrade needs a backup", gated(time.Hour), "backup-create n2", "backup"},
 		{"an upgrade begins if the backup is recent enough", gated(12 * time.Hour), "begin-passage n2 database 2", ""},
+		{"a rollback that makes progress delays a backup", rollingBack(), "", "backup"},
+		{"a rollback whose node stays down does not", stuck(), "backup-create n2", ""},
+		{"nor does an idle rollback", rollingBack().database(func(pp *model.PartProgress) { pp.Progress = t0.Add(-time.Minute) }),
+			"backup-create n2", ""},
+		{"a stuck rollback delays a backup if it would start another version", stuck().runs("n1", "2").runs("n2", "2"), "", "backup"},
 		{"an upgrade waits for the running backup",
 			running(gated(0).backupTraits(exclusive), model.OpBackupCreate, "n3"), "", "backup"},
 	})

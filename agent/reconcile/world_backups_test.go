@@ -290,7 +290,7 @@ func (w *world) noteBackups(before model.State) {
 		created := st.ID > before.LastStep && st.Op == model.OpBackupCreate
 		if created && w.backupTraits.NotDuringUpgrade && w.state.Rollout.Open() {
 			for _, p := range w.state.Rollout.Passages {
-				if p.Part == model.PartDatabase {
+				if p.Part == model.PartDatabase && w.state.Rollout.Part(p.Part).Status != model.PartReverting {
 					w.violated("backups", "step %d takes a backup during an upgrade", st.ID)
 				}
 			}

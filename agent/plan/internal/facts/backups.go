@@ -49,16 +49,31 @@ func (c *Cluster) BackupStepOn(node model.NodeID) *model.Step {
 	return nil
 }
 
-// RunsMixedVersions reports whether a database is being updated, or the services that are backed up
-// differ in their versions.
+// RunsMixedVersions reports whether the services that are backed up differ in their versions, or
+// may be about to because a database is being updated. A rollback that is stuck counts only with
+// the version that it would start.
 func (c *Cluster) RunsMixedVersions() bool {
+	for id, update := range c.Updates() {
+		if update.Part == model.PartDatabase && !c.isRollbackStuck(id) {
+			return true
+		}
+	}
 	versions := map[string]bool{}
-	for _, svc := range Services(c.Serving) {
-		if svc.Up() && svc.Backups != nil {
+	for n, svc := range Services(c.Serving) {
+		if svc.Backups != nil && c.IsUpdatingService(n.ID(), svc.Slot) {
+			versions[c.Updates()[n.ID()].Goal.Target.For(svc.Tier).Version] = true
+		}
+		if svc.Backups != nil && svc.Up() {
 			versions[svc.Launched.Version] = true
 		}
 	}
-	return len(versions) > 1 || c.AnyUpdating(model.PartDatabase)
+	return len(versions) > 1
+}
+
+// isRollbackStuck reports whether a node is being rolled back, and stays down or makes no progress.
+func (c *Cluster) isRollbackStuck(id model.NodeID) bool {
+	r := c.Rollout(model.PartDatabase)
+	return r.Status == model.PartReverting && (c.IsFailing(id) || r.IdleFor(c.Updates()[id].Began) >= StallAfter)
 }
 
 // RestoredDatabaseIsStuck reports whether a restored database has failed to start for so long that
