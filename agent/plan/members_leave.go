@@ -125,6 +125,9 @@ func demoteForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 func switchOverForLeave(c *facts.Cluster, p *proposal, n upgrade.Node) {
 	switch to, why, ok := c.LosslessSuccessor(c.State.Desired(model.PartDatabase).Target); {
 	case c.RoleChange() != "":
+	case c.PrimaryHealthy() && c.Steps.FencesInEpoch(0) >= facts.MaxAttempts: // each interrupts writes
+		p.wait("switchover-candidate", n.ID(), "the primary %s cannot leave, because %d switchovers were aborted; "+
+			"fix the cause that `ferryman events` shows, then run `ferryman switchover`", n.Name(), facts.MaxAttempts)
 	case ok:
 		p.move(model.Transition{Kind: model.MoveBeginSwitchover, Node: to.ID(),
 			By: n.Name() + " is leaving the cluster"})

@@ -79,6 +79,13 @@ func TestMembers(t *testing.T) {
 			{"a node that was never admitted is forgotten immediately", outside(leaver("n4"), "n4"), "forget n4", ""},
 			{"a briefly unreachable node is still stopped first", leaver("n4").silent("n4", time.Second), "stop n4", ""},
 			{"a leaving primary switches over first", leaver("n1"), "begin-switchover n2; vote n4", ""},
+			{"a leaving primary is not fenced for a fourth switchover", func() *sit {
+				x := leaver("n1")
+				for range 3 {
+					x.did(model.OpFence, "n1", func(st *model.Step) { st.Args.Epoch = 3 })
+				}
+				return x
+			}(), "vote n4", "switchover-candidate"},
 			{"a leaving Raft leader transfers leadership", func() *sit {
 				x := leaver("n2")
 				x.v.Self = "n2"

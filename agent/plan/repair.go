@@ -169,6 +169,12 @@ func attemptRepair(
 		if c.Steps.DataJustReplaced(n.ID(), svc.Slot) {
 			since = c.State.LastStep + 1
 		}
+	case model.OpClone:
+		if failed := c.Steps.CostlyCloneFailures(n.ID(), svc.Slot); len(failed) >= maxClones {
+			p.wait("repair-exhausted", n.ID(), "%s will not be cloned again, because %d clones have loaded their source "+
+				"and then failed: %s; fix the cause, then run `ferryman reinit %[1]s`", n.Name(), len(failed), failed.LastReason())
+			return
+		}
 	case model.OpFollow:
 		if clone := c.Steps.LastSuccess(n.ID(), svc.Slot, model.OpClone); clone != nil {
 			since = clone.ID

@@ -24,6 +24,13 @@ func TestRepairEscalates(t *testing.T) {
 	}
 	rewinds := func(s *model.ServiceStatus) { s.Traits.Ops = []model.Op{model.OpRewind} }
 	cloned := func(x *sit) *sit { return x.did(model.OpClone, "n2", earlier) }
+	failedClones := func(took time.Duration) *sit {
+		x := stuck().instance("n2", func(in *instance) { in.Initialised = false })
+		for range 3 {
+			x.failed(model.OpClone, "n2", func(st *step) { earlier(st); st.Outcome.Began = st.Outcome.Ended.Add(-took) })
+		}
+		return x
+	}
 	older := func(x *sit) *sit { x.s.Format = model.FormatKeys; return x }
 	try(t, []row{
 		{"a short interruption is ignored", stuck().down("n2", time.Second), "", ""},
@@ -47,6 +54,9 @@ func TestRepairEscalates(t *testing.T) {
 		{"the replica is cloned after two ineffective rewinds", damaged(stuck()).service("n2", rewinds).did(model.OpRewind, "n2", nil).did(model.OpRewind, "n2", nil), clone, ""},
 		{"a clone is forced after an ineffective one", cloned(damaged(stuck())), clone + " force", ""},
 		{"a clone is not forced in an older state format", older(cloned(damaged(stuck()))), clone, ""},
+		{"clones that fail at once are retried", failedClones(time.Second), clone, ""},
+		{"clones that fail after loading their source are not", failedClones(time.Hour), "", "repair-exhausted"},
+		{"a successful clone resets that limit", cloned(failedClones(time.Hour)), clone, ""},
 		{"no fourth clone is made", cloned(cloned(cloned(damaged(stuck())))), follow, "repair-exhausted"},
 		{"no clone is made if three data directories are preserved", damaged(crashing()).instance("n2", func(in *instance) { in.SetAside = make([]model.Aside, 3) }), "start n2", "repair-exhausted"},
 	})

@@ -64,6 +64,10 @@ func (w *world) answerWaits() {
 			if !w.state.Rollout.Part(model.PartDatabase).Continue && strings.Contains(x.Reason, "not replicating") {
 				w.request(model.Request{Kind: model.RequestContinue})
 			}
+		case x.Code == "switchover-candidate" && strings.Contains(x.Reason, "switchovers were aborted"):
+			if replicas := w.replicas(); len(replicas) > 0 {
+				w.request(model.Request{Kind: model.RequestSwitchover, Node: replicas[w.rng.IntN(len(replicas))].name})
+			}
 		case x.Code == "flapping" && strings.Contains(x.Reason, "`ferryman failover`"):
 			w.request(model.Request{Kind: model.RequestFailover})
 		case (x.Code == "first-commit" || x.Code == "writes-wait" && w.state.Restore.Open()) && w.doc.Nodes == 1 && w.sync > 0:

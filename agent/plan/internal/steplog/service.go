@@ -154,6 +154,17 @@ func (l Log) Remedies(node model.NodeID, service string, downSince, recentAfter 
 	return r
 }
 
+// CostlyCloneFailures returns the clones of a service that ran for a minute or more and then failed,
+// since its last successful clone and under the current primary.
+func (l Log) CostlyCloneFailures(node model.NodeID, service string) Attempts {
+	done := l.lastDone(node, service, model.OpClone)
+	return slices.DeleteFunc(l.Attempts(node, service, model.OpClone, 0), func(st model.Step) bool {
+		o := st.Outcome
+		return o == nil || o.Status != model.StatusFailed || o.Began.IsZero() || o.Ended.Sub(o.Began) < time.Minute ||
+			done != nil && st.ID < done.ID || st.Since.Before(l.state.Primary.Since)
+	})
+}
+
 // StoppedByRollout reports whether a rollout stopped a service, and no start has succeeded since.
 func (l Log) StoppedByRollout(node model.NodeID, service string) bool {
 	start := l.lastDone(node, service, model.OpStart)
