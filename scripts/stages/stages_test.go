@@ -14,7 +14,7 @@ import (
 )
 
 // benchmarkOrSoak matches the only tests that may stay out of the rotation.
-var benchmarkOrSoak = regexp.MustCompile(`Benchmark|^TestFigures|^TestWriteGaps`)
+var benchmarkOrSoak = regexp.MustCompile(`Benchmark`)
 
 // realJobs returns the jobs of the table, and the tests of the source tree.
 func realJobs(t *testing.T) ([]job, []test) {
@@ -289,7 +289,7 @@ func TestRunnerLeavesOutOnlyRotatingJobsThatWouldEndLate(t *testing.T) {
 }
 
 func TestASkippedLongCaseNeedsAStageThatRunsIt(t *testing.T) {
-	for name, want := range map[string]string{"TestFaultsInPairs": deferred, "TestClusterLifecycle": failed} {
+	for name, want := range map[string]string{"TestSingleAndDoubleProcessFaults": deferred, "TestClusterLifecycle": failed} {
 		const format = `{"Action":%q,"Package":"ferryman/test/e2e","Test":"%s/case","Output":%q}` + "\n"
 		events := fmt.Sprintf(format, "run", name, "set "+long) + fmt.Sprintf(format, "skip", name, "")
 		res := &result{job: job{stage: stage{suite: e2e}}}

@@ -93,12 +93,12 @@ const (
 	lifecycle = "upgrade rollback failover partition backup restore"
 
 	// The end-to-end tests that need nothing but Go.
-	rolloutTests = "AgentsComeAndGo HostsComeAndGo ALeaderThatDiesAtAnyStepIsSucceeded " +
-		"AMinimalAPIServerIsEnough QuorumIsPermanentlyLost DataOfTheRelease " +
-		"KeysOutliveTheirAgents AgentsComeAndGoBesideThePrimary "
-	failoverTests = "PrimariesInARow FaultsInPairs WithoutA.* " +
-		"ReadsAndWritesAreThoseOfOneRegister TheRegisterModelFindsStaleReads "
-	agentUpgradeTests = "AgentsUpgradeThemselves TheFormatRisesWithTheLastAgent "
+	rolloutTests = "AgentRestartsAndRefusedJoins ScalingAndHostLoss RolloutSurvivesLeaderCrashAtEveryStep " +
+		"ClusterWorksWithMinimalAPIServer QuorumIsPermanentlyLost StartsFromOlderReleaseData " +
+		"RotatedKeysSurviveAgentCrashes AgentRestartsDoNotInterruptWrites "
+	failoverTests = "RepeatedFailoversAndSwitchovers SingleAndDoubleProcessFaults FailoverWithoutAPIServer " +
+		"PrimaryIsReadOnlyWithoutQuorum ReadsAndWritesAreLinearizable LinearizabilityModelDetectsStaleReads "
+	agentUpgradeTests = "AgentsUpgradeThemselves StateFormatIsRaisedAfterLastAgentUpgrade "
 )
 
 // table lists every stage. Core stages start in this order, as far as they fit beside each other.
@@ -125,7 +125,7 @@ var table = []stage{
 	{name: "Redis", tier: core, suite: redisEngine, needs: "redis-releases redis-newer"},
 	{name: "PostgreSQL major upgrade on hosts", tier: core, suite: majorHosts, tests: "MajorUpgradeGuide",
 		scenarios: "undo"},
-	{name: "beside a release", tier: core, suite: e2e, tests: "AgentsOfTheReleaseBesideOurs", variants: [][2]string{
+	{name: "beside a release", tier: core, suite: e2e, tests: "MixedAgentVersions", variants: [][2]string{
 		{"format 4", "release=8d1e1a8"}, {"format 3", "release=26a5bfc"}, {"format 2", "release=cb26b98"},
 		{"format 1", "release=ee89409"}}},
 	{name: "as another user", tier: core, needs: "root",
@@ -139,19 +139,20 @@ var table = []stage{
 
 	// Agents, hosts and packages.
 	{name: "agents on hosts", covers: agentCode + hostCode, suite: hosts(3), split: true, needs: "apt=prometheus",
-		tests: "AgentsOnHosts AgentsAndPowerCuts AgentsOfAnOlderFormat HostsWithSystemd UnitsOnHosts HostsThatAreSeen " +
-			"HostsOnBadNetworks AnAuthorityOfTheCompanyOnHosts"},
-	{name: "members on hosts", covers: agentCode + memberCode, suite: hosts(5), tests: "MembersOnHosts",
+		tests: "AgentUpgradesOnHosts AgentUpgradeSurvivesPowerLoss AgentDowngradeToOlderFormatIsRolledBack " +
+			"RedisSurvivesHostFailures RedisUnitStartsReadOnly MonitoringReportsFaults " +
+			"LossyNetworksAndOneWayPartitions ExternalCARenewsCertificates"},
+	{name: "members on hosts", covers: agentCode + memberCode, suite: hosts(5), tests: "MembershipChangesOnHosts",
 		needs: "release=ee89409"},
 	{name: "releases on hosts", covers: agentCode + hostCode, suite: hosts(3), split: true,
-		tests: "ReleasesThatAre.* ANewerPackageOnHosts", needs: "redis-releases deb=next"},
+		tests: "RedisUpgradesFrom.* AgentPackageUpgradeAndDowngrade", needs: "redis-releases deb=next"},
 	{name: "faults", covers: agentCode + failoverCode, suite: e2e, split: true, env: long,
-		tests: "FaultsInPairs ReadsAndWritesAreThoseOfOneRegister"},
-	{name: "network cuts", covers: agentCode + failoverCode, suite: e2e, split: true, tests: "NetworkCuts.*",
+		tests: "SingleAndDoubleProcessFaults ReadsAndWritesAreLinearizable"},
+	{name: "network cuts", covers: agentCode + failoverCode, suite: e2e, split: true, tests: "NetworkPartitions.*",
 		needs: "redis-releases"},
 	{name: "operator commands", covers: agentCode + commandCode, suite: e2e, tests: "OperatorCommands", needs: "redis"},
 	{name: "backups and restores", covers: agentCode + backupCode, suite: e2e, split: true,
-		tests: "BackupsSurviveKills RestoreSurvivesKills BootstrapFromBackups DrillDoesNotTake.* SecondRepositoryOwner"},
+		tests: "BackupsSurviveKills RestoreSurvivesKills BootstrapFromBackups RestoreDrill.* SecondRepositoryOwner"},
 	{name: "backup stores", covers: backupCode, suite: suite{packages: "./internal/backupstore"}, needs: "s3"},
 	{name: "packages", covers: hostCode, suite: suite{packages: "./packaging"}, skip: ".*Host .*Clones", needs: "packages"},
 	{name: "packages of two clones", covers: hostCode, suite: suite{packages: "./packaging"},
@@ -173,9 +174,9 @@ var table = []stage{
 	// The API server and monitoring.
 	{name: "Ansible", covers: fleetCode + "ansible", suite: ansibleHosts, split: true,
 		tests: "AnsibleCreatesNoClusterByMistake FleetWithAnsible", needs: "release=cb26b98"},
-	{name: "dashboard", covers: fleetCode + "dashboard", suite: browser, skip: "RealCluster AgentsOfTheRelease GrafanaQueries"},
+	{name: "dashboard", covers: fleetCode + "dashboard", suite: browser, skip: "RealCluster ReportsFromOlderAgents GrafanaQueries"},
 	{name: "dashboard of real clusters", covers: fleetCode + "dashboard", suite: browser,
-		tests: "RealCluster AgentsOfTheRelease", needs: "release=cb26b98"},
+		tests: "RealCluster ReportsFromOlderAgents", needs: "release=cb26b98"},
 	{name: "queries and alerts", covers: fleetCode, tests: "Promtool GrafanaQueries", needs: "apt=prometheus",
 		suite: suite{packages: "./agent/telemetry ./apiserver ./test/dashboard", tag: "e2e"}},
 
@@ -187,18 +188,18 @@ var table = []stage{
 	{name: "Redis with race detector", covers: redisCode + "^dbhooks/", suite: redisEngine,
 		skip: ".*BetweenBuilds .*AcrossReleases", needs: "redis-releases", flags: "-race", env: "CGO_ENABLED=1"},
 	{name: "Redis clusters", covers: redisCode + failoverCode, suite: e2e, split: true, needs: "redis-releases redis-newer",
-		tests: "RedisComesBackFromNothing RedisPrimaryRestartsBehindItsReplicas RedisDataOfTheRelease " +
-			"AFullDiskMovesThePrimary RedisKeepsItsPromises TheClientFindsASecondPrimary ParametersOfRedis " +
-			"RedisManualFailover RedisUserOnThePrimaryOnly RedisBootstrapWithSmallerMaxmemory " +
-			"RedisRollbackAcrossFormats RedisPrerequisites"},
-	{name: "Redis clients", covers: redisCode + failoverCode, suite: e2e, tests: "ClientsFindThePrimary",
+		tests: "RedisRecoversAfterAllHostsCrash RedisPrimaryRestartsBehindItsReplicas RedisStartsFromOlderReleaseData " +
+			"FullDiskCausesFailover RedisDataLossStaysWithinBounds RecorderDetectsSplitBrain RedisParameterChanges " +
+			"RedisManualFailover RedisSwitchoverRefusedIfReplicaLacksACLUser RedisBootstrapWithSmallerMaxmemory " +
+			"RedisRollbackAcrossFormats RedisDryRunsReportBlockers"},
+	{name: "Redis clients", covers: redisCode + failoverCode, suite: e2e, tests: "RedisClientsFindThePrimary",
 		needs: "redis redis-clients", env: long},
 	{name: "Redis backups", covers: redisCode + backupCode, suite: e2e, split: true,
 		tests: "RedisBackupsIn.* RedisSecondRepository", needs: "redis s3 apt=age apt=zstd"},
 	{name: "Redis backups with kills", covers: redisCode + backupCode, suite: e2eAsNobody, split: true, needs: "redis",
 		tests: "RedisBackupsSurviveKills RedisRestoreSurvivesKills"},
 	{name: "Redis on hosts", covers: redisCode + hostCode, suite: hosts(3), split: true, needs: "s3",
-		tests: "RedisGuide QuickStartAdoptsRedis Adoption RedisBackupsOnHosts"},
+		tests: "RedisGuide QuickStartAdoptsRedis RedisAdoptionUnderWrites RedisBackupsOnHosts"},
 	{name: "Redis host faults", covers: redisCode + failoverCode, suite: hosts(3), tests: "RedisRandom", env: hostFaults},
 
 	// PostgreSQL.
@@ -211,19 +212,19 @@ var table = []stage{
 	{name: "PostgreSQL clusters", covers: postgresCode + failoverCode, suite: e2ePostgres, split: true,
 		needs: "redis apt=haproxy apt=pgbouncer",
 		tests: "PostgreSQLRolloutsKeepUnreplicatedState PostgreSQLRollsBackBeforeItFailsOver " +
-			"PostgreSQLPrimaryRestoredFromSnapshot PrimaryOfTwoRestartsAlone PostgreSQLPrimaryRestartsEmpty " +
-			"ClientsOfPostgreSQL PauseAndFailsafe.* StandbyClusterWith.*"},
-	{name: "PostgreSQL durability", covers: postgresCode + failoverCode, suite: e2ePostgres, tests: "DurabilityOfPostgreSQL",
+			"PostgreSQLPrimaryRestoredFromSnapshot TwoNodePrimaryRestartsWithoutReplica PostgreSQLPrimaryRestartsEmpty " +
+			"PostgreSQLClientsFindThePrimary PauseAndFailsafe.* StandbyClusterWith.*"},
+	{name: "PostgreSQL durability", covers: postgresCode + failoverCode, suite: e2ePostgres, tests: "PostgreSQLDurabilityModes",
 		env: long},
 	{name: "PostgreSQL backups", covers: postgresCode + backupCode, suite: e2ePostgres, split: true,
 		tests: "PostgreSQLRestoreLoses.* PostgreSQLBackupsSurviveKills PostgreSQLSecondRepository"},
 	{name: "PostgreSQL mixed restores", covers: postgresCode + backupCode, suite: e2ePostgres, needs: "agent",
 		tests: "PostgreSQLSeededRestores", env: "FERRYMAN_ACTIONS=change,drop-database:1,restore:1,drill:1,expire:2,outage:9"},
 	{name: "PostgreSQL setups on hosts", covers: postgresCode + hostCode, suite: postgresHosts, split: true,
-		tests: "PostgreSQLGuide QuickStartAdoptsPostgreSQL PostgreSQLIsAdoptedOnHosts AClusterMadeByHandIsAdoptedOnHosts " +
-			"PostgreSQLLayoutsOnHosts UnitsOfPostgreSQL HooksOnHosts TwoClustersAreHandedBack HandBackIsInterrupted"},
+		tests: "PostgreSQLGuide QuickStartAdoptsPostgreSQL PostgreSQLIsAdoptedOnHosts CustomPostgreSQLClusterIsAdopted " +
+			"PostgreSQLLayoutsOnHosts PostgreSQLUnitStartsReadOnly HooksOnHosts TwoClustersAreHandedBack HandBackIsInterrupted"},
 	{name: "PostgreSQL moves from Patroni", covers: postgresCode + "patroni", suite: postgresHosts,
-		tests: "MovingFromPatroni", needs: "patroni"},
+		tests: "MigrationFromPatroniAndBack", needs: "patroni"},
 	{name: "PostgreSQL long scenarios on hosts", covers: postgresCode + agentCode, suite: postgresHosts, split: true,
 		tests: "PostgreSQLOnHosts PostgreSQLUpgradesOnHosts", env: long},
 	{name: "PostgreSQL random on hosts", covers: postgresCode + failoverCode, suite: postgresHosts, tests: "PostgreSQLRandom"},
@@ -235,7 +236,7 @@ var table = []stage{
 		needs: postgres17[1] + " agent",
 		tests: "MajorUpgrade MajorUpgradeOfAStandbyCluster MajorUndo.* MajorReserveRelease MajorCommands"},
 	{name: "major upgrades to 18", covers: postgresCode + majorCode, suite: e2eAsNobody, split: true, needs: postgres18[1],
-		tests: "MajorUpgradeOfOtherSizes MajorUndoReportsLosses"},
+		tests: "MajorUpgradeWithOneTwoAndFiveNodes MajorUndoReportsLosses"},
 	{name: "major upgrade loses hosts", covers: postgresCode + majorCode, suite: majorHosts,
 		tests: "MajorUpgradeSurvivesKillsOnHosts"},
 
@@ -273,11 +274,11 @@ var table = []stage{
 	{name: "clusters with race detector", tier: manual, suite: e2e, tests: rolloutTests,
 		flags: "-race", env: "CGO_ENABLED=1"},
 	{name: "repeated failovers", tier: manual, suite: e2e, env: long,
-		tests: "PrimariesInARow RedisKeepsItsPromises", needs: "redis-releases"},
+		tests: "RepeatedFailoversAndSwitchovers RedisDataLossStaysWithinBounds", needs: "redis-releases"},
 	{name: "five hosts", tier: manual, suite: hosts(5), split: true, needs: "apt=prometheus deb=next",
-		tests: "HostsWithSystemd AgentsOnHosts ReleasesThatArePackages ANewerPackageOnHosts"},
+		tests: "RedisSurvivesHostFailures AgentUpgradesOnHosts RedisUpgradesFromPackages AgentPackageUpgradeAndDowngrade"},
 	{name: "PostgreSQL figures of backups on hosts", tier: manual, suite: postgresHosts,
-		tests: "FiguresOfBackups", needs: "s3"},
+		tests: "BackupAndRestoreBenchmark", needs: "s3"},
 	{name: "PostgreSQL archiving benchmark", tier: manual, suite: postgresBench,
 		tests: "ArchivingBenchmark", needs: "s3"},
 	{name: "NDB random with replacements on hosts", tier: manual, suite: ndbHosts(6),
@@ -288,10 +289,10 @@ var table = []stage{
 		suite: suite{packages: "./test/e2e", tag: "e2e", setup: "root", wrappers: []string{"own-network", "as-nobody"}}},
 	{name: "large archive benchmark", tier: manual, tests: "LargeArchiveBenchmark",
 		suite: suite{packages: "./dbhooks/postgres", tag: "bench", setup: "root postgresql", wrappers: asNobody}},
-	{name: "write gaps of cuts", tier: manual, suite: e2e, tests: "WriteGapsOfCuts",
+	{name: "write gaps of cuts", tier: manual, suite: e2e, tests: "LeaseLengthDowntimeBenchmark",
 		needs: "redis"},
 	{name: "PostgreSQL figures on hosts", tier: manual, suite: postgresHosts,
-		tests: "FiguresOfFerryman"},
+		tests: "FerrymanDowntimeBenchmark"},
 	{name: "PostgreSQL figures of Patroni on hosts", tier: manual, suite: postgresHosts,
-		tests: "FiguresOfPatroni", needs: "patroni"},
+		tests: "PatroniDowntimeBenchmark", needs: "patroni"},
 }

@@ -22,9 +22,9 @@ import (
 // byHandPostgres is the baseline for PostgreSQL: a script that calls pg_ctl, knows of each event at
 // once, records nothing and asks nobody.
 type byHandPostgres struct {
-	*rivals
+	*baselineCluster
 	bin     string
-	primary *rival
+	primary *baselineHost
 }
 
 // byHandSettings are those of Ferryman's defaults that affect the measurements.
@@ -40,7 +40,7 @@ func newByHandPostgres(b *testing.B) *byHandPostgres {
 	if err != nil {
 		b.Skip(err)
 	}
-	w := &byHandPostgres{rivals: newRivals(b), bin: filepath.Dir(eng.(sandbox.PostgresEngine).Program)}
+	w := &byHandPostgres{baselineCluster: newBaselineCluster(b), bin: filepath.Dir(eng.(sandbox.PostgresEngine).Program)}
 	w.primary = w.nodes[0]
 	password := filepath.Join(w.dir, "password")
 	w.save(password, sandbox.PostgresPassword)
@@ -85,14 +85,14 @@ func (w *byHandPostgres) program(name string, args ...string) {
 	}
 }
 
-func (w *byHandPostgres) start(n *rival) {
+func (w *byHandPostgres) start(n *baselineHost) {
 	host, port, _ := net.SplitHostPort(n.addr)
 	w.program("pg_ctl", "start", "-w", "-D", n.data(), "-l", filepath.Join(n.dir, "log"),
 		"-o", fmt.Sprintf("-c listen_addresses=%s -c port=%s", host, port))
 }
 
 // ready waits until both standbys stream from the primary, and returns it.
-func (w *byHandPostgres) ready() *rival {
+func (w *byHandPostgres) ready() *baselineHost {
 	w.b.Helper()
 	w.until(func() error {
 		const query = "select count(*) from pg_stat_replication where state = 'streaming'"
@@ -105,7 +105,7 @@ func (w *byHandPostgres) ready() *rival {
 }
 
 // switchOver stops the primary and promotes the next node. The checkpoint shortens the shutdown.
-func (w *byHandPostgres) switchOver(old *rival) {
+func (w *byHandPostgres) switchOver(old *baselineHost) {
 	if _, err := old.ask(w.b.Context(), "checkpoint"); err != nil {
 		w.b.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func (w *byHandPostgres) switchOver(old *rival) {
 }
 
 // repoint makes the other servers replicate from the new primary.
-func (w *byHandPostgres) repoint(old *rival) {
+func (w *byHandPostgres) repoint(old *baselineHost) {
 	for _, n := range w.nodes {
 		if n == w.primary {
 			continue
@@ -131,13 +131,13 @@ func (w *byHandPostgres) repoint(old *rival) {
 }
 
 // restart is a clean restart, which needs no crash recovery.
-func (w *byHandPostgres) restart(n *rival) {
+func (w *byHandPostgres) restart(n *baselineHost) {
 	w.program("pg_ctl", "restart", "-m", "fast", "-w", "-D", n.data(), "-l", filepath.Join(n.dir, "log"))
 }
 
 // killAndStart kills the postmaster, then the children that would block a start, and starts the
 // server as soon as they are gone.
-func (w *byHandPostgres) killAndStart(n *rival) {
+func (w *byHandPostgres) killAndStart(n *baselineHost) {
 	postmaster := n.postmaster()
 	n.killPostmaster()
 	for deadline := time.Now().Add(sandbox.Timeout); ; time.Sleep(time.Millisecond) {

@@ -20,24 +20,24 @@ import (
 	"ferryman/model"
 )
 
-// troupe is a cluster of three, formed, that a benchmark has for itself.
-type troupe struct {
+// localCluster is a cluster of three, formed, that a benchmark has for itself.
+type localCluster struct {
 	*sandbox.Session
 	b       *testing.B
 	once    sync.Once
-	patient time.Duration // how long what is waited for may take
+	timeout time.Duration // how long what is waited for may take
 }
 
 // The two modes of failover. What was measured before there was a choice is
 // measured in the manual one: some of it stops agents, whose guards would end
 // their databases.
-var byPerson = model.FailoverPolicy{Mode: model.FailoverManual}
+var manualFailover = model.FailoverPolicy{Mode: model.FailoverManual}
 
 // agentEnv names the agent where it is built already, as for a user who has no compiler.
 const agentEnv = "FERRYMAN_BENCH_AGENT"
 
-// program builds the agent as it is released.
-func program(b *testing.B) string {
+// buildAgent builds the agent as it is released.
+func buildAgent(b *testing.B) string {
 	b.Helper()
 	if path := os.Getenv(agentEnv); path != "" {
 		return path
@@ -50,25 +50,25 @@ func program(b *testing.B) string {
 	return path
 }
 
-// form sets a stage, and waits until three nodes are a cluster.
-func form(b *testing.B, eng sandbox.Engine, failover model.FailoverPolicy, configuration ...string) *troupe {
+// startCluster sets a stage, and waits until three nodes are a cluster.
+func startCluster(b *testing.B, eng sandbox.Engine, failover model.FailoverPolicy, configuration ...string) *localCluster {
 	b.Helper()
-	c := setUp(b, eng, failover, configuration...)
+	c := newCluster(b, eng, failover, configuration...)
 	c.publishNext()
 	c.settle()
 	return c
 }
 
-// setUp sets a stage, whose document waits to be published, and strikes it when the
+// newCluster sets a stage, whose document waits to be published, and strikes it when the
 // benchmark ends. Each host takes the configuration on top of its own.
-func setUp(b *testing.B, eng sandbox.Engine, failover model.FailoverPolicy, configuration ...string) *troupe {
+func newCluster(b *testing.B, eng sandbox.Engine, failover model.FailoverPolicy, configuration ...string) *localCluster {
 	b.Helper()
-	st, err := sandbox.New(b.Context(), eng, program(b))
+	st, err := sandbox.New(b.Context(), eng, buildAgent(b))
 	if err != nil {
 		b.Fatal(err)
 	}
-	c := &troupe{Session: &sandbox.Session{Cluster: st, Writer: sandbox.NewWriter(st, eng)}, b: b, patient: sandbox.Timeout}
-	b.Cleanup(c.strike)
+	c := &localCluster{Session: &sandbox.Session{Cluster: st, Writer: sandbox.NewWriter(st, eng)}, b: b, timeout: sandbox.Timeout}
+	b.Cleanup(c.destroy)
 	for i, text := range configuration {
 		drops := filepath.Join(st.Dir, sandbox.DropInDir)
 		err := os.MkdirAll(drops, 0o700)
@@ -96,7 +96,7 @@ func setUp(b *testing.B, eng sandbox.Engine, failover model.FailoverPolicy, conf
 }
 
 // createDistantHosts creates the hosts before the API server would put them on loopback.
-func (c *troupe) createDistantHosts() {
+func (c *localCluster) createDistantHosts() {
 	network, err := connectHosts()
 	if err != nil {
 		c.b.Fatal(err)
@@ -109,8 +109,8 @@ func (c *troupe) createDistantHosts() {
 	}
 }
 
-// strike ends the cluster before the benchmark does, for one that needs another.
-func (c *troupe) strike() {
+// destroy ends the cluster before the benchmark does, for one that needs another.
+func (c *localCluster) destroy() {
 	c.once.Do(func() {
 		if err := c.Cluster.Destroy(); err != nil {
 			c.b.Error(err)
@@ -118,17 +118,17 @@ func (c *troupe) strike() {
 	})
 }
 
-func (c *troupe) publishNext() {
+func (c *localCluster) publishNext() {
 	c.b.Helper()
 	if err := c.Publish(); err != nil {
 		c.b.Fatal(err)
 	}
 }
 
-// wait looks at the cluster until f is content.
-func (c *troupe) wait(f func(model.Report) error) model.Report {
+// await looks at the cluster until f is content.
+func (c *localCluster) await(f func(model.Report) error) model.Report {
 	c.b.Helper()
-	ctx, cancel := context.WithTimeout(c.b.Context(), c.patient)
+	ctx, cancel := context.WithTimeout(c.b.Context(), c.timeout)
 	defer cancel()
 	var seen model.Report
 	var missed error
@@ -143,9 +143,9 @@ func (c *troupe) wait(f func(model.Report) error) model.Report {
 }
 
 // settle waits until the document is what is, and nothing is under way.
-func (c *troupe) settle() model.Report {
+func (c *localCluster) settle() model.Report {
 	c.b.Helper()
-	return c.wait(func(r model.Report) error {
+	return c.await(func(r model.Report) error {
 		if err := sandbox.Settled(c.Doc, c.Doc.Database.Version)(r); err != nil {
 			return err
 		}

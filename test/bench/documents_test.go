@@ -20,7 +20,7 @@ import (
 // the leader knowing it as committed, with the api-server's long poll. Run it
 // with -benchtime=20x or more.
 func BenchmarkAcceptance(b *testing.B) {
-	c := form(b, sandbox.DemoEngine{}, byPerson)
+	c := startCluster(b, sandbox.DemoEngine{}, manualFailover)
 	r := c.settle()
 	leader, err := rpc.DialControl(c.Cluster.Socket(r.State.Members[r.View.Self].Name))
 	if err != nil {
@@ -52,7 +52,7 @@ func BenchmarkAcceptance(b *testing.B) {
 // each node. Of the configured waits there are none. Each iteration bumps the
 // version once, up or down. Run it with -benchtime=10x.
 func BenchmarkRollout(b *testing.B) {
-	c := form(b, sandbox.DemoEngine{}, byPerson)
+	c := startCluster(b, sandbox.DemoEngine{}, manualFailover)
 	none := 0
 	c.Doc.Rollout.Canary, c.Doc.Rollout.MinHealthy = &none, model.Duration(time.Millisecond)
 	first, next, _ := c.Cluster.Engine.Versions()

@@ -24,65 +24,65 @@ import (
 // acknowledged writes that are lost. Every benchmark below is run with -benchtime
 // of a few rounds; FERRYMAN_BENCH_TRACE=1 prints what each round consisted of.
 
-// trial is a cluster with failover in force, and those who write to it.
-type trial struct {
-	*troupe
-	scribes []*scribes
-	deeds   []deeds // of each
+// failoverCluster is a cluster with failover in force, and those who write to it.
+type failoverCluster struct {
+	*localCluster
+	writers []*writers
+	impacts []impacts // of each
 }
 
-// revivable keeps a killed host a member, so that it comes back on its disk.
-const revivable = "cluster: {dead_after: 10m}\n"
+// keepLostHosts keeps a killed host a member, so that it comes back on its disk.
+const keepLostHosts = "cluster: {dead_after: 10m}\n"
 
 type engine struct {
 	name  string
 	open  func() (sandbox.Engine, error)
 	kinds []string
-	write map[string]func(b *testing.B, addr string) unique
+	write map[string]func(b *testing.B, addr string) writeFunc
 }
 
 // engines are those that are tried, and how their writes count.
 var engines = []engine{
 	{"demodb", func() (sandbox.Engine, error) { return sandbox.DemoEngine{}, nil }, []string{"acknowledged"},
-		map[string]func(*testing.B, string) unique{"acknowledged": demodbUnique}},
+		map[string]func(*testing.B, string) writeFunc{"acknowledged": demodbWriter}},
 	{"redis", sandbox.NewRedisEngine, []string{"accepted", "acknowledged"},
-		map[string]func(*testing.B, string) unique{"accepted": redisUnique(0), "acknowledged": redisUnique(1)}},
+		map[string]func(*testing.B, string) writeFunc{"accepted": redisWriter(0), "acknowledged": redisWriter(1)}},
 	{"postgresql", sandbox.NewPostgresEngine, []string{"acknowledged"},
-		map[string]func(*testing.B, string) unique{"acknowledged": postgresUnique}},
+		map[string]func(*testing.B, string) writeFunc{"acknowledged": postgresWriter}},
 }
 
 // eachEngine runs a benchmark for each engine that there is.
-func eachEngine(b *testing.B, do func(b *testing.B, try func() *trial)) {
+func eachEngine(b *testing.B, do func(b *testing.B, try func() *failoverCluster)) {
 	for _, e := range engines {
-		b.Run(e.name, func(b *testing.B) { do(b, func() *trial { return newTrial(b, e.name) }) })
+		b.Run(e.name, func(b *testing.B) { do(b, func() *failoverCluster { return newFailoverCluster(b, e.name) }) })
 	}
 }
 
-// newTrial forms a cluster of the named engine and starts to write to it.
-func newTrial(b *testing.B, name string) *trial {
+// newFailoverCluster forms a cluster of the named engine and starts to write to it.
+func newFailoverCluster(b *testing.B, name string) *failoverCluster {
 	e := engines[slices.IndexFunc(engines, func(e engine) bool { return e.name == name })]
 	eng, err := e.open()
 	if err != nil {
 		b.Skip(err)
 	}
-	t := &trial{troupe: form(b, eng, harness.Automatic(2*time.Second), revivable)}
+	fc := &failoverCluster{localCluster: startCluster(b, eng, harness.AutomaticFailover(2*time.Second), keepLostHosts)}
 	// Redis changes its first replication ID when a replica connects. A switchover records one that
 	// lasts.
-	t.elsewhere(0)
-	t.elsewhere(1)
+	fc.rotatePrimary(0)
+	fc.rotatePrimary(1)
 	for _, kind := range e.kinds {
-		t.scribes = append(t.scribes, scribe(b, kind, services(t.Report), func(addr string) unique { return e.write[kind](b, addr) }))
+		fc.writers = append(fc.writers, startWriters(b, kind, services(fc.Report), func(addr string) writeFunc { return e.write[kind](b, addr) }))
 	}
-	t.deeds = make([]deeds, len(t.scribes))
-	return t
+	fc.impacts = make([]impacts, len(fc.writers))
+	return fc
 }
 
 // within runs a part of a benchmark on the same cluster.
-func (t *trial) within(name string, do func(b *testing.B)) {
-	whole := t.b
+func (fc *failoverCluster) within(name string, do func(b *testing.B)) {
+	whole := fc.b
 	ok := whole.Run(name, func(b *testing.B) {
-		t.b = b
-		defer func() { t.b = whole }()
+		fc.b = b
+		defer func() { fc.b = whole }()
 		do(b)
 	})
 	if !ok {
@@ -92,10 +92,10 @@ func (t *trial) within(name string, do func(b *testing.B)) {
 
 // ready waits until failover is in force, under the document's lease and no
 // longer one, with the leader elsewhere and nothing under way.
-func (t *trial) ready() model.Report {
-	t.b.Helper()
-	return t.wait(func(r model.Report) error {
-		if err := t.inForce(r); err != nil {
+func (fc *failoverCluster) ready() model.Report {
+	fc.b.Helper()
+	return fc.await(func(r model.Report) error {
+		if err := fc.checkFailoverActive(r); err != nil {
 			return err
 		}
 		switch p := r.State.Primary; {
@@ -110,8 +110,8 @@ func (t *trial) ready() model.Report {
 	})
 }
 
-func (t *trial) inForce(r model.Report) error {
-	if err := sandbox.Settled(t.Doc, t.Doc.Database.Version)(r); err != nil {
+func (fc *failoverCluster) checkFailoverActive(r model.Report) error {
+	if err := sandbox.Settled(fc.Doc, fc.Doc.Database.Version)(r); err != nil {
 		return err
 	}
 	p := r.State.Primary
@@ -119,7 +119,7 @@ func (t *trial) inForce(r model.Report) error {
 	switch {
 	case r.State.Failover != nil || r.State.Switchover != nil:
 		return errors.New("the primary is being replaced")
-	case p.Lease == nil || !p.Lease.Enforced || p.Lease.Length != t.Doc.Database.Failover.LeaseTTL:
+	case p.Lease == nil || !p.Lease.Enforced || p.Lease.Length != fc.Doc.Database.Failover.LeaseTTL:
 		return errors.New("failover is not in force")
 	case held == nil || held.Epoch != p.Epoch || held.Length != p.Lease.Length:
 		return errors.New("the primary does not hold its lease")
@@ -141,20 +141,20 @@ func idle(r model.Report) error {
 	return nil
 }
 
-func (t *trial) ask(r model.Request) {
-	t.b.Helper()
+func (fc *failoverCluster) submit(r model.Request) {
+	fc.b.Helper()
 	r.By = "a benchmark"
-	if err := t.Cluster.Request(t.b.Context(), r); err != nil {
-		t.b.Fatal(err)
+	if err := fc.Cluster.Request(fc.b.Context(), r); err != nil {
+		fc.b.Fatal(err)
 	}
 }
 
-// written waits until every kind of write was acknowledged again.
-func (t *trial) written(since time.Time) {
-	t.b.Helper()
+// awaitWrites waits until every kind of write was acknowledged again.
+func (fc *failoverCluster) awaitWrites(since time.Time) {
+	fc.b.Helper()
 	for until := time.Now().Add(sandbox.Timeout); ; time.Sleep(5 * time.Millisecond) {
 		waiting := ""
-		for _, s := range t.scribes {
+		for _, s := range fc.writers {
 			if !s.since(since) {
 				waiting = s.kind
 			}
@@ -163,14 +163,14 @@ func (t *trial) written(since time.Time) {
 			return
 		}
 		if time.Now().After(until) {
-			r, err := t.Cluster.Report(t.b.Context())
-			t.b.Fatalf("no write is %s again: %v (%v)\n%+v\n%+v\n%+v\n%s", waiting, t.scribes[0].last, err, r.Decision.Waits, r.State.Primary, r.State.Survey(), t.story(r, r, since))
+			r, err := fc.Cluster.Report(fc.b.Context())
+			fc.b.Fatalf("no write is %s again: %v (%v)\n%+v\n%+v\n%+v\n%s", waiting, fc.writers[0].last, err, r.Decision.Waits, r.State.Primary, r.State.Survey(), fc.timeline(r, r, since))
 		}
 	}
 }
 
 // since tells whether a write that began later was acknowledged.
-func (s *scribes) since(at time.Time) bool {
+func (s *writers) since(at time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.all[max(0, len(s.all)-50):], func(w harness.Write) bool { return w.Began.After(at) })
@@ -179,52 +179,52 @@ func (s *scribes) since(at time.Time) bool {
 // round clears what the cluster remembers of failovers, strikes, and mends once
 // writes are back; after that it reads back what was acknowledged. What strike
 // returns is when it had struck.
-func (t *trial) round(before model.Report, strike func() time.Time, mend func()) {
-	t.b.Helper()
-	for _, s := range t.scribes {
+func (fc *failoverCluster) round(before model.Report, inject func() time.Time, repair func()) {
+	fc.b.Helper()
+	for _, s := range fc.writers {
 		s.take()
 	}
 	time.Sleep(200 * time.Millisecond) // writes before
-	struck := strike()
-	t.written(struck)
-	if mend != nil {
-		mend()
+	injected := inject()
+	fc.awaitWrites(injected)
+	if repair != nil {
+		repair()
 	}
-	after := t.ready()
+	after := fc.ready()
 	time.Sleep(50 * time.Millisecond)
-	t.account(before, after)
+	fc.account(before, after)
 }
 
 // account reads back from the primary what was acknowledged since last time.
-func (t *trial) account(before, after model.Report) {
-	t.b.Helper()
+func (fc *failoverCluster) account(before, after model.Report) {
+	fc.b.Helper()
 	primary := after.State.Members[after.State.Primary.Node].Services[0].Address
 	var lines []string
 	var from time.Time
-	for i, s := range t.scribes {
+	for i, s := range fc.writers {
 		d, err := harness.MeasureImpact(s.take(), func(keys []string) (map[string]string, error) {
-			return t.Cluster.Engine.Read(t.b.Context(), primary, keys)
+			return fc.Cluster.Engine.Read(fc.b.Context(), primary, keys)
 		})
 		if err != nil {
-			t.b.Fatal(err)
+			fc.b.Fatal(err)
 		}
-		if t.Cluster.Engine.Name() == (sandbox.DemoEngine{}).Name() && len(d.Lost) > 0 {
-			t.b.Fatalf("%d acknowledged writes of a synchronous database are lost, the first %+v\n%s", len(d.Lost), d.Lost[0], t.story(before, after, d.From))
+		if fc.Cluster.Engine.Name() == (sandbox.DemoEngine{}).Name() && len(d.Lost) > 0 {
+			fc.b.Fatalf("%d acknowledged writes of a synchronous database are lost, the first %+v\n%s", len(d.Lost), d.Lost[0], fc.timeline(before, after, d.From))
 		}
-		t.deeds[i] = append(t.deeds[i], d)
+		fc.impacts[i] = append(fc.impacts[i], d)
 		lines = append(lines, s.kind+": "+d.String())
 		if i == 0 {
 			from = d.From
 		}
 	}
 	if os.Getenv("FERRYMAN_BENCH_TRACE") != "" {
-		t.b.Logf("epoch %d to %d; %s\n%s", before.State.Primary.Epoch, after.State.Primary.Epoch, strings.Join(lines, "; "), t.story(before, after, from))
+		fc.b.Logf("epoch %d to %d; %s\n%s", before.State.Primary.Epoch, after.State.Primary.Epoch, strings.Join(lines, "; "), fc.timeline(before, after, from))
 	}
 }
 
-// story is what the cluster did, in milliseconds since the last write before the
+// timeline is what the cluster did, in milliseconds since the last write before the
 // gap.
-func (t *trial) story(before, after model.Report, from time.Time) string {
+func (fc *failoverCluster) timeline(before, after model.Report, from time.Time) string {
 	var b strings.Builder
 	ms := func(at time.Time) float64 { return float64(at.Sub(from).Microseconds()) / 1000 }
 	fmt.Fprintf(&b, "  leader %s, primary %s, last write at %s\n",
@@ -242,71 +242,71 @@ func (t *trial) story(before, after model.Report, from time.Time) string {
 	return b.String()
 }
 
-// tell reports every kind of write, and forgets them.
-func (t *trial) tell() {
-	t.b.Helper()
-	for i, s := range t.scribes {
-		t.deeds[i].tell(t.b, s.kind)
-		t.deeds[i] = nil
+// reportImpacts reports every kind of write, and forgets them.
+func (fc *failoverCluster) reportImpacts() {
+	fc.b.Helper()
+	for i, s := range fc.writers {
+		fc.impacts[i].report(fc.b, s.kind)
+		fc.impacts[i] = nil
 	}
 }
 
-// lease makes the document's leases this long.
-func (t *trial) lease(ttl time.Duration) {
-	t.Doc.Database.Failover = harness.Automatic(ttl)
-	t.publishNext()
-	t.ready()
+// setLease makes the document's leases this long.
+func (fc *failoverCluster) setLease(ttl time.Duration) {
+	fc.Doc.Database.Failover = harness.AutomaticFailover(ttl)
+	fc.publishNext()
+	fc.ready()
 }
 
-// pace restarts the agents, after which Raft's timings follow the lease.
-func (t *trial) pace() {
-	t.Doc.Agent.RestartGeneration++
-	t.publishNext()
-	t.ready()
+// restartAgents restarts the agents, after which Raft's timings follow the lease.
+func (fc *failoverCluster) restartAgents() {
+	fc.Doc.Agent.RestartGeneration++
+	fc.publishNext()
+	fc.ready()
 }
 
 func primaryOf(r model.Report) model.Member { return r.State.Members[r.State.Primary.Node] }
 
 // powerOff ends all that runs on a host.
-func (t *trial) powerOff(name string) {
-	t.b.Helper()
-	if err := t.Cluster.Processes().Kill(t.b.Context(), name); err != nil {
-		t.b.Fatal(err)
+func (fc *failoverCluster) powerOff(name string) {
+	fc.b.Helper()
+	if err := fc.Cluster.Processes().Kill(fc.b.Context(), name); err != nil {
+		fc.b.Fatal(err)
 	}
 }
 
 // powerOn starts a host on the disk that it had.
-func (t *trial) powerOn(name string) {
-	t.b.Helper()
-	dir := filepath.Join(t.Cluster.Dir, "hosts", name)
+func (fc *failoverCluster) powerOn(name string) {
+	fc.b.Helper()
+	dir := filepath.Join(fc.Cluster.Dir, "hosts", name)
 	peer, err := os.ReadFile(filepath.Join(dir, "address"))
 	if err != nil {
-		t.b.Fatal(err)
+		fc.b.Fatal(err)
 	}
-	command, err := t.Cluster.Command(dir, string(peer))
+	command, err := fc.Cluster.Command(dir, string(peer))
 	if err == nil {
-		err = t.Cluster.Processes().Start(name, command)
+		err = fc.Cluster.Processes().Start(name, command)
 	}
 	if err != nil {
-		t.b.Fatal(err)
+		fc.b.Fatal(err)
 	}
 }
 
 // crash ends the database of a host, and returns when it is gone.
-func (t *trial) crash(name string) {
-	t.b.Helper()
-	raw, err := os.ReadFile(filepath.Join(t.Cluster.Dir, "hosts", name, "data", "units", "ferryman-db.json"))
+func (fc *failoverCluster) crash(name string) {
+	fc.b.Helper()
+	raw, err := os.ReadFile(filepath.Join(fc.Cluster.Dir, "hosts", name, "data", "units", "ferryman-db.json"))
 	if err != nil {
-		t.b.Fatal(err)
+		fc.b.Fatal(err)
 	}
 	var unit struct {
 		PID int `json:"pid"`
 	}
 	if err := json.Unmarshal(raw, &unit); err != nil || unit.PID <= 1 {
-		t.b.Fatalf("the database of %s has pid %d (%v)", name, unit.PID, err)
+		fc.b.Fatalf("the database of %s has pid %d (%v)", name, unit.PID, err)
 	}
 	if err := syscall.Kill(unit.PID, syscall.SIGKILL); err != nil {
-		t.b.Fatal(err)
+		fc.b.Fatal(err)
 	}
 	for {
 		if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", unit.PID)); err != nil || strings.Contains(string(stat), ") Z ") {
@@ -324,64 +324,64 @@ const crashes = 3
 // BenchmarkProcessKilled is a SIGKILL of the primary's process alone. What it had
 // is on disk.
 func BenchmarkProcessKilled(b *testing.B) {
-	eachEngine(b, func(b *testing.B, try func() *trial) {
-		t := try()
+	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
+		fc := try()
 		for n := 0; b.Loop(); n++ {
 			if n > 0 && n%crashes == 0 {
-				t.leave()
-				told := t.deeds
-				t = try()
-				t.deeds = told
+				fc.close()
+				told := fc.impacts
+				fc = try()
+				fc.impacts = told
 			}
-			t.killPrimary(t.elsewhere(n))
+			fc.killPrimary(fc.rotatePrimary(n))
 		}
-		t.tell()
+		fc.reportImpacts()
 	})
 }
 
 // killPrimary is a round in which the primary's process is killed.
-func (t *trial) killPrimary(before model.Report) {
-	t.b.Helper()
-	t.ask(model.Request{Kind: model.RequestFailover})
-	t.round(before, func() time.Time {
-		t.crash(primaryOf(before).Name)
+func (fc *failoverCluster) killPrimary(before model.Report) {
+	fc.b.Helper()
+	fc.submit(model.Request{Kind: model.RequestFailover})
+	fc.round(before, func() time.Time {
+		fc.crash(primaryOf(before).Name)
 		return time.Now()
 	}, nil)
 }
 
-// leave ends the cluster and those who write to it.
-func (t *trial) leave() {
-	for _, s := range t.scribes {
+// close ends the cluster and those who write to it.
+func (fc *failoverCluster) close() {
+	for _, s := range fc.writers {
 		s.stop()
 	}
-	t.strike()
+	fc.destroy()
 }
 
-// elsewhere has another of the three be the primary in each round.
-func (t *trial) elsewhere(n int) model.Report {
-	t.b.Helper()
-	r := t.ready()
+// rotatePrimary has another of the three be the primary in each round.
+func (fc *failoverCluster) rotatePrimary(n int) model.Report {
+	fc.b.Helper()
+	r := fc.ready()
 	var names []string
 	for _, m := range r.State.Members {
 		names = append(names, m.Name)
 	}
 	slices.Sort(names)
 	if to := names[n%len(names)]; to != primaryOf(r).Name {
-		t.ask(model.Request{Kind: model.RequestSwitchover, Node: to})
-		t.moved(r)
-		r = t.ready()
+		fc.submit(model.Request{Kind: model.RequestSwitchover, Node: to})
+		fc.awaitNewPrimary(r)
+		r = fc.ready()
 	}
 	return r
 }
 
-// moved waits until there is a newer primary that accepts writes.
-func (t *trial) moved(before model.Report) model.Report {
-	t.b.Helper()
-	return t.wait(func(r model.Report) error {
+// awaitNewPrimary waits until there is a newer primary that accepts writes.
+func (fc *failoverCluster) awaitNewPrimary(before model.Report) model.Report {
+	fc.b.Helper()
+	return fc.await(func(r model.Report) error {
 		if r.State.Primary.Epoch == before.State.Primary.Epoch {
 			return errors.New("the primary did not move")
 		}
-		return t.inForce(r)
+		return fc.checkFailoverActive(r)
 	})
 }
 
@@ -392,21 +392,21 @@ var leases = []time.Duration{2 * time.Second, 5 * time.Second}
 // while Raft's leader is elsewhere, which is where the plan keeps it. The host
 // comes back on its disk for the next round.
 func BenchmarkHostLost(b *testing.B) {
-	eachEngine(b, func(b *testing.B, try func() *trial) {
-		t := try()
+	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
+		fc := try()
 		for _, ttl := range leases {
-			t.within("lease="+ttl.String(), func(b *testing.B) {
-				t.lease(ttl)
+			fc.within("lease="+ttl.String(), func(b *testing.B) {
+				fc.setLease(ttl)
 				for b.Loop() {
-					before := t.ready()
-					t.ask(model.Request{Kind: model.RequestFailover})
+					before := fc.ready()
+					fc.submit(model.Request{Kind: model.RequestFailover})
 					lost := primaryOf(before).Name
-					t.round(before, func() time.Time {
-						t.powerOff(lost)
+					fc.round(before, func() time.Time {
+						fc.powerOff(lost)
 						return time.Now()
-					}, func() { t.powerOn(lost) })
+					}, func() { fc.powerOn(lost) })
 				}
-				t.tell()
+				fc.reportImpacts()
 			})
 		}
 	})
@@ -417,112 +417,112 @@ func BenchmarkHostLost(b *testing.B) {
 // and the freeze is lifted as soon as another leads, long before the lease is
 // over, so that it costs nothing. That is checked.
 func BenchmarkHostOfBothLost(b *testing.B) {
-	eachEngine(b, func(b *testing.B, try func() *trial) {
-		t := try()
+	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
+		fc := try()
 		for _, ttl := range leases {
-			t.within("lease="+ttl.String(), func(b *testing.B) {
-				t.lease(ttl)
-				t.pace()
+			fc.within("lease="+ttl.String(), func(b *testing.B) {
+				fc.setLease(ttl)
+				fc.restartAgents()
 				var elections harness.Series
 				for b.Loop() {
-					before := t.together()
+					before := fc.colocateWithLeader()
 					lost := primaryOf(before).Name
-					var struck, led time.Time
-					t.round(before, func() time.Time {
+					var injected, led time.Time
+					fc.round(before, func() time.Time {
 						began := time.Now()
-						t.powerOff(lost)
-						struck = time.Now()
-						led = t.unfreeze()
+						fc.powerOff(lost)
+						injected = time.Now()
+						led = fc.unfreeze()
 						elections = append(elections, led.Sub(began))
-						return struck
-					}, func() { t.powerOn(lost) })
-					t.unhindered(before, led, ttl)
+						return injected
+					}, func() { fc.powerOn(lost) })
+					fc.checkFreezeAddedNoDelay(before, led, ttl)
 				}
-				t.tell()
+				fc.reportImpacts()
 				elections.Report(b, "election")
 			})
 		}
 	})
 }
 
-// together moves the primary to the leader's node and leaves both there.
-func (t *trial) together() model.Report {
-	t.b.Helper()
-	r := t.ready()
-	t.ask(model.Request{Kind: model.RequestFailover})
-	t.ask(model.Request{Kind: model.RequestSwitchover, Node: r.State.Members[r.View.Self].Name})
-	t.ask(model.Request{Kind: model.RequestFreeze})
-	after := t.moved(r)
+// colocateWithLeader moves the primary to the leader's node and leaves both there.
+func (fc *failoverCluster) colocateWithLeader() model.Report {
+	fc.b.Helper()
+	r := fc.ready()
+	fc.submit(model.Request{Kind: model.RequestFailover})
+	fc.submit(model.Request{Kind: model.RequestSwitchover, Node: r.State.Members[r.View.Self].Name})
+	fc.submit(model.Request{Kind: model.RequestFreeze})
+	after := fc.awaitNewPrimary(r)
 	if after.View.Self != after.State.Primary.Node || after.View.Term != r.View.Term || after.State.Frozen == nil {
-		t.b.Fatalf("the leader moved from the primary's node: %s leads", after.State.Members[after.View.Self].Name)
+		fc.b.Fatalf("the leader moved from the primary's node: %s leads", after.State.Members[after.View.Self].Name)
 	}
 	time.Sleep(3 * time.Second) // the lease is renewed, and whoever lost a vote has given up
-	return t.wait(t.inForce)
+	return fc.await(fc.checkFailoverActive)
 }
 
 // unfreeze returns when somebody led and did it.
-func (t *trial) unfreeze() time.Time {
-	t.b.Helper()
+func (fc *failoverCluster) unfreeze() time.Time {
+	fc.b.Helper()
 	for until := time.Now().Add(sandbox.Timeout); ; time.Sleep(5 * time.Millisecond) {
-		ctx, cancel := context.WithTimeout(t.b.Context(), time.Second)
-		err := t.Cluster.Request(ctx, model.Request{Kind: model.RequestUnfreeze, By: "a benchmark"})
+		ctx, cancel := context.WithTimeout(fc.b.Context(), time.Second)
+		err := fc.Cluster.Request(ctx, model.Request{Kind: model.RequestUnfreeze, By: "a benchmark"})
 		cancel()
 		if err == nil || errors.Is(err, model.ErrRefused) { // an answer can have been lost
 			return time.Now()
 		}
 		if time.Now().After(until) {
-			t.b.Fatal(err)
+			fc.b.Fatal(err)
 		}
 	}
 }
 
-// unhindered checks that the failover waited for the lease and not for the end
+// checkFreezeAddedNoDelay checks that the failover waited for the lease and not for the end
 // of the freeze.
-func (t *trial) unhindered(before model.Report, unfrozen time.Time, ttl time.Duration) {
-	t.b.Helper()
-	switch terms := t.Report.View.Term - before.View.Term; {
+func (fc *failoverCluster) checkFreezeAddedNoDelay(before model.Report, unfrozen time.Time, ttl time.Duration) {
+	fc.b.Helper()
+	switch terms := fc.Report.View.Term - before.View.Term; {
 	case terms == 0:
-		t.b.Fatal("no other leads")
+		fc.b.Fatal("no other leads")
 	case terms > 1:
-		t.b.Logf("%d terms passed: a vote was split, or a second leader lost its place and the lease was waited for anew", terms)
+		fc.b.Logf("%d terms passed: a vote was split, or a second leader lost its place and the lease was waited for anew", terms)
 	}
-	for _, e := range t.Report.State.Events {
+	for _, e := range fc.Report.State.Events {
 		if e.Code == model.EventFailoverStarted && e.Time.After(before.State.Primary.Since) {
 			if e.Time.Sub(unfrozen) < ttl/4 {
-				t.b.Fatalf("the failover began %s after the freeze was lifted: that held it up", e.Time.Sub(unfrozen))
+				fc.b.Fatalf("the failover began %s after the freeze was lifted: that held it up", e.Time.Sub(unfrozen))
 			}
 			return
 		}
 	}
-	t.b.Fatal("no failover is told of")
+	fc.b.Fatal("no failover is told of")
 }
 
 // BenchmarkSwitchoverInForce is a planned switchover while failover is automatic
 // in force.
 func BenchmarkSwitchoverInForce(b *testing.B) {
-	eachEngine(b, func(b *testing.B, try func() *trial) {
-		t := try()
+	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
+		fc := try()
 		for b.Loop() {
-			t.handOver()
+			fc.switchOver()
 		}
-		t.tell()
+		fc.reportImpacts()
 	})
 }
 
-// handOver is a round of a planned switchover.
-func (t *trial) handOver() {
-	t.b.Helper()
-	before := t.ready()
-	t.round(before, func() time.Time {
+// switchOver is a round of a planned switchover.
+func (fc *failoverCluster) switchOver() {
+	fc.b.Helper()
+	before := fc.ready()
+	fc.round(before, func() time.Time {
 		for id, m := range before.State.Members {
 			if id != before.State.Primary.Node {
-				t.ask(model.Request{Kind: model.RequestSwitchover, Node: m.Name})
+				fc.submit(model.Request{Kind: model.RequestSwitchover, Node: m.Name})
 				break
 			}
 		}
 		// Polling for reports would take CPU time from the servers, which the peers' rounds do not.
 		time.Sleep(time.Second)
-		t.moved(before)
+		fc.awaitNewPrimary(before)
 		return time.Now()
 	}, nil)
 }
@@ -531,42 +531,42 @@ func (t *trial) handOver() {
 // long a time in which nothing is done: the longest gap and the slowest write of
 // both. The goal is that the first is no worse.
 func BenchmarkAgentsRestarted(b *testing.B) {
-	eachEngine(b, func(b *testing.B, try func() *trial) {
-		t := try()
-		quiet := make([]deeds, len(t.scribes))
+	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
+		fc := try()
+		quiet := make([]impacts, len(fc.writers))
 		var times harness.Series
 		for b.Loop() {
-			before := t.settle()
-			for _, s := range t.scribes {
+			before := fc.settle()
+			for _, s := range fc.writers {
 				s.take()
 			}
 			began := time.Now()
 			ctx, cancel := context.WithTimeout(b.Context(), sandbox.Timeout)
-			err := t.Session.RestartAgents(ctx)
+			err := fc.Session.RestartAgents(ctx)
 			cancel()
 			if err != nil {
 				b.Fatal(err)
 			}
 			took := time.Since(began)
 			times = append(times, took)
-			t.account(before, t.settle())
-			before = t.settle()
-			t.deeds, quiet = quiet, t.deeds
+			fc.account(before, fc.settle())
+			before = fc.settle()
+			fc.impacts, quiet = quiet, fc.impacts
 			time.Sleep(took)
-			t.account(before, t.settle())
-			t.deeds, quiet = quiet, t.deeds
+			fc.account(before, fc.settle())
+			fc.impacts, quiet = quiet, fc.impacts
 		}
 		times.Report(b, "restart")
-		for i, s := range t.scribes {
-			t.deeds[i].slowest().Report(b, s.kind+"-slowest")
+		for i, s := range fc.writers {
+			fc.impacts[i].slowest().Report(b, s.kind+"-slowest")
 			quiet[i].slowest().Report(b, "quiet-"+s.kind+"-slowest")
-			quiet[i].tell(b, "quiet-"+s.kind)
+			quiet[i].report(b, "quiet-"+s.kind)
 		}
-		t.tell()
+		fc.reportImpacts()
 	})
 }
 
-func (d deeds) slowest() (s harness.Series) {
+func (d impacts) slowest() (s harness.Series) {
 	for _, one := range d {
 		s = append(s, one.Slowest)
 	}

@@ -56,7 +56,7 @@ func usageOf(pid int) (u usage, err error) {
 }
 
 // agents are the processes of the agents, by the host's name.
-func (c *troupe) agents() map[string]int {
+func (c *localCluster) agents() map[string]int {
 	c.b.Helper()
 	hosts, err := c.Cluster.Hosts()
 	if err != nil {
@@ -78,7 +78,9 @@ func (c *troupe) agents() map[string]int {
 // BenchmarkIdle is what agents cost that have nothing to do, beside databases
 // that nobody writes to: each iteration is ten seconds of three of them. Run it
 // with -benchtime=6x.
-func BenchmarkIdle(b *testing.B) { idleAgents(b, form(b, sandbox.DemoEngine{}, byPerson)) }
+func BenchmarkIdle(b *testing.B) {
+	idleAgents(b, startCluster(b, sandbox.DemoEngine{}, manualFailover))
+}
 
 // idleUsage is the time that processes spend during the rounds, and their memory after them.
 func idleUsage(b *testing.B, pids map[string]int) (map[string]usage, time.Duration) {
@@ -106,7 +108,7 @@ func idleUsage(b *testing.B, pids map[string]int) (map[string]usage, time.Durati
 	return after, took
 }
 
-func idleAgents(b *testing.B, c *troupe) {
+func idleAgents(b *testing.B, c *localCluster) {
 	r := c.settle()
 	leader := r.State.Members[r.View.Self].Name
 	spent, took := idleUsage(b, c.agents())

@@ -35,19 +35,19 @@ type contender struct {
 	// round causes the event and returns its impact on each kind of write.
 	round func() []harness.Impact
 	// clients write only during the contender's own rounds.
-	clients func() []*scribes
+	clients func() []*writers
 
-	impacts       map[string]deeds // by kind of write
-	fsyncs, agent []int            // consecutive calls in each round: all, and Ferryman's own
-	took          time.Duration    // by all its rounds
+	impacts       map[string]impacts // by kind of write
+	fsyncs, agent []int              // consecutive calls in each round: all, and Ferryman's own
+	took          time.Duration      // by all its rounds
 }
 
 // interleave runs one round of each contender in turn, so that a change in the machine's speed
 // affects all alike. It reports each one, and the ratio of the first one's median to each other's.
 func interleave(b *testing.B, disk *slowDisk, all ...*contender) {
 	for _, c := range all {
-		c.impacts = map[string]deeds{}
-		c.eachClient((*scribes).stop)
+		c.impacts = map[string]impacts{}
+		c.eachClient((*writers).stop)
 	}
 	for n := 0; b.Loop(); n++ {
 		next := time.Now().Add(roundPeriod)
@@ -65,7 +65,7 @@ func interleave(b *testing.B, disk *slowDisk, all ...*contender) {
 	}
 }
 
-func (c *contender) eachClient(f func(*scribes)) {
+func (c *contender) eachClient(f func(*writers)) {
 	for _, s := range c.clients() {
 		f(s)
 	}
@@ -79,9 +79,9 @@ func (c *contender) play(b *testing.B, disk *slowDisk, n int) {
 	syscall.Sync() // what the others have written is not this contender's to flush
 	var impacts []harness.Impact
 	calls := disk.during(fsyncTime, func() {
-		c.eachClient((*scribes).start)
+		c.eachClient((*writers).start)
 		impacts = c.round()
-		c.eachClient((*scribes).stop)
+		c.eachClient((*writers).stop)
 	})
 	for i, s := range c.clients() {
 		c.impacts[s.kind] = append(c.impacts[s.kind], impacts[i])
@@ -113,7 +113,7 @@ func (c *contender) play(b *testing.B, disk *slowDisk, n int) {
 func (c *contender) report(b *testing.B) {
 	b.Logf("%s: all rounds took %s", c.name, c.took.Round(time.Second))
 	for _, s := range c.clients() {
-		c.impacts[s.kind].tell(b, c.name+"-"+s.kind)
+		c.impacts[s.kind].report(b, c.name+"-"+s.kind)
 	}
 	for what, counts := range map[string][]int{"fsyncs": c.fsyncs, "agent-fsyncs": c.agent} {
 		if len(counts) > 0 && slices.Max(counts) > 0 {
@@ -124,7 +124,7 @@ func (c *contender) report(b *testing.B) {
 }
 
 // newest returns the last round's impact on each kind of write.
-func newest(all ...deeds) (impacts []harness.Impact) {
+func newest(all ...impacts) (impacts []harness.Impact) {
 	for _, d := range all {
 		impacts = append(impacts, d[len(d)-1])
 	}
@@ -132,35 +132,35 @@ func newest(all ...deeds) (impacts []harness.Impact) {
 }
 
 // switchingOver is Ferryman in a planned switchover.
-func switchingOver(t *trial) *contender {
-	return &contender{name: "ferryman", clients: func() []*scribes { return t.scribes },
+func switchingOver(fc *failoverCluster) *contender {
+	return &contender{name: "ferryman", clients: func() []*writers { return fc.writers },
 		round: func() []harness.Impact {
-			t.handOver()
-			return newest(t.deeds...)
+			fc.switchOver()
+			return newest(fc.impacts...)
 		}}
 }
 
 // restarting is Ferryman after the primary's process was killed. Each node is killed twice; then
 // the cluster is replaced, because a third crash would delay the restart.
 func restarting(b *testing.B, engine string) *contender {
-	t := newTrial(b, engine)
-	return &contender{name: "ferryman", clients: func() []*scribes { return t.scribes },
+	fc := newFailoverCluster(b, engine)
+	return &contender{name: "ferryman", clients: func() []*writers { return fc.writers },
 		prepare: func(n int) {
 			if n > 0 && n%(2*len(hostNames)) == 0 {
-				t.leave()
-				t = newTrial(b, engine)
+				fc.close()
+				fc = newFailoverCluster(b, engine)
 			}
-			t.elsewhere(n / 2)
+			fc.rotatePrimary(n / 2)
 		},
 		round: func() []harness.Impact {
-			t.killPrimary(t.ready())
-			return newest(t.deeds...)
+			fc.killPrimary(fc.ready())
+			return newest(fc.impacts...)
 		}}
 }
 
 // contender returns w as a contender that handles e.
-func (w *rivals) contender(name string, ready func() *rival, e event) *contender {
-	return &contender{name: name, clients: func() []*scribes { return []*scribes{w.scribes} },
+func (w *baselineCluster) contender(name string, ready func() *baselineHost, e event) *contender {
+	return &contender{name: name, clients: func() []*writers { return []*writers{w.writers} },
 		round: func() []harness.Impact {
 			w.round(ready, e.strike, e.mend)
 			return newest(w.deeds)
@@ -178,11 +178,11 @@ func BenchmarkInterleaved(b *testing.B) {
 	}
 	b.Run("postgresql-switchover", func(b *testing.B) {
 		script := newByHandPostgres(b)
-		all := []*contender{switchingOver(newTrial(b, "postgresql")),
+		all := []*contender{switchingOver(newFailoverCluster(b, "postgresql")),
 			script.contender("by-hand", script.ready, event{strike: script.switchOver, mend: script.repoint})}
 		if peers {
-			w := newPatronis(b, patroniFast, false)
-			all = append(all, w.contender("patroni", w.ready, event{strike: w.handOver}))
+			w := newPatroniCluster(b, patroniFast, false)
+			all = append(all, w.contender("patroni", w.ready, event{strike: w.switchOver}))
 		}
 		interleave(b, disk, all...)
 	})
@@ -192,18 +192,18 @@ func BenchmarkInterleaved(b *testing.B) {
 			script.contender("by-hand", script.ready, event{strike: script.killAndStart}),
 			script.contender("clean-restart", script.ready, event{strike: script.restart})}
 		if peers {
-			w := newPatronis(b, patroniFast, false)
-			all = append(all, w.contender("patroni", w.ready, event{strike: (*rival).killPostmaster}))
+			w := newPatroniCluster(b, patroniFast, false)
+			all = append(all, w.contender("patroni", w.ready, event{strike: (*baselineHost).killPostmaster}))
 		}
 		interleave(b, disk, all...)
 	})
 	b.Run("redis-switchover", func(b *testing.B) {
-		all := []*contender{switchingOver(newTrial(b, "redis")), redisByHand(b)}
+		all := []*contender{switchingOver(newFailoverCluster(b, "redis")), redisByHand(b)}
 		if peers {
-			w := sentinel(b, harness.SentinelFast)
-			all = append(all, &contender{name: "sentinel", clients: func() []*scribes { return w.scribes },
+			w := newSentinelCluster(b, harness.SentinelFast)
+			all = append(all, &contender{name: "sentinel", clients: func() []*writers { return w.writers },
 				round: func() []harness.Impact {
-					w.round(w.handOver, w.demote)
+					w.round(w.switchOver, w.demote)
 					return newest(w.deeds...)
 				}})
 		}

@@ -76,8 +76,8 @@ func BenchmarkLargeRedis(b *testing.B) {
 	if err != nil {
 		b.Skip(err)
 	}
-	t := &trial{troupe: setUp(b, eng, harness.Automatic(2*time.Second), revivable)}
-	t.patient = 10 * time.Minute
+	fc := &failoverCluster{localCluster: newCluster(b, eng, harness.AutomaticFailover(2*time.Second), keepLostHosts)}
+	fc.timeout = 10 * time.Minute
 	began := time.Now()
 	done := func(what string) {
 		b.Logf("%s: %.1f s", what, time.Since(began).Seconds())
@@ -85,36 +85,36 @@ func BenchmarkLargeRedis(b *testing.B) {
 	}
 
 	// The founder is filled before others are there: they get a copy of all at once.
-	t.Doc.Nodes = 1
-	t.publishNext()
-	fill(b, primaryOf(t.settle()).Services[0].Address, size)
+	fc.Doc.Nodes = 1
+	fc.publishNext()
+	fill(b, primaryOf(fc.settle()).Services[0].Address, size)
 	done("filled")
-	t.Doc.Nodes = 3
-	t.publishNext()
-	t.calm()
+	fc.Doc.Nodes = 3
+	fc.publishNext()
+	fc.awaitNoPersistence()
 	done("copied to two replicas")
 
-	t.write(services(t.Report))
+	fc.write(services(fc.Report))
 	for b.Loop() {
-		t.calm()
-		t.handOver()
+		fc.awaitNoPersistence()
+		fc.switchOver()
 	}
-	t.tell()
+	fc.reportImpacts()
 	done("switchovers")
 
-	snapshot := t.replicaRestarted()
+	snapshot := fc.restartReplica()
 	done("a replica restarted")
-	t.leave()
-	bareRestarted(b, snapshot)
+	fc.close()
+	restartUnmanagedReplica(b, snapshot)
 	done("a bare one restarted")
 }
 
 // write begins to write as eachEngine's trials do.
-func (t *trial) write(addrs []string) {
+func (fc *failoverCluster) write(addrs []string) {
 	for _, w := range redisWrites {
-		t.scribes = append(t.scribes, scribe(t.b, w.name, addrs, func(addr string) unique { return redisUnique(w.replicas)(t.b, addr) }))
+		fc.writers = append(fc.writers, startWriters(fc.b, w.name, addrs, func(addr string) writeFunc { return redisWriter(w.replicas)(fc.b, addr) }))
 	}
-	t.deeds = make([]deeds, len(t.scribes))
+	fc.impacts = make([]impacts, len(fc.writers))
 }
 
 // fill writes until the server holds so many bytes.
@@ -159,17 +159,17 @@ func fill(b *testing.B, addr string, size int) {
 	b.Logf("%.1f GB in memory: %d keys of %d bytes", float64(size)/1e9, keys, largeValue)
 }
 
-// calm waits until the cluster is ready, and no server writes its data to disk.
-func (t *trial) calm() {
-	t.b.Helper()
-	for _, addr := range services(t.ready()) {
+// awaitNoPersistence waits until the cluster is ready, and no server writes its data to disk.
+func (fc *failoverCluster) awaitNoPersistence() {
+	fc.b.Helper()
+	for _, addr := range services(fc.ready()) {
 		client := harness.RedisClient(addr)
-		calm(t.b, client)
+		checkNoPersistence(fc.b, client)
 		client.Close()
 	}
 }
 
-func calm(b *testing.B, client *goredis.Client) {
+func checkNoPersistence(b *testing.B, client *goredis.Client) {
 	b.Helper()
 	for end := time.Now().Add(10 * time.Minute); ; time.Sleep(50 * time.Millisecond) {
 		in, err := redisSection(b.Context(), client, "persistence")
@@ -182,24 +182,24 @@ func calm(b *testing.B, client *goredis.Client) {
 	}
 }
 
-// replicaRestarted publishes a restart of all databases, and returns once the first
+// restartReplica publishes a restart of all databases, and returns once the first
 // replica has passed, with the snapshot that it stopped with.
-func (t *trial) replicaRestarted() (snapshot string) {
-	t.b.Helper()
-	t.calm()
-	before := t.ready()
-	ctx, cancel := context.WithCancel(t.b.Context())
+func (fc *failoverCluster) restartReplica() (snapshot string) {
+	fc.b.Helper()
+	fc.awaitNoPersistence()
+	before := fc.ready()
+	ctx, cancel := context.WithCancel(fc.b.Context())
 	defer cancel() // of the other replica
 	away := map[model.NodeID]func() (time.Duration, error){}
 	for id, m := range before.State.Members {
 		if id != before.State.Primary.Node {
-			away[id] = absence(ctx, t.b, m.Services[0].Address, primaryOf(before).Services[0].Address)
+			away[id] = watchAbsence(ctx, fc.b, m.Services[0].Address, primaryOf(before).Services[0].Address)
 		}
 	}
-	t.Doc.Database.RestartGeneration++
-	t.publishNext()
-	after := t.wait(func(r model.Report) error {
-		if r.State.Rollout.Generation != t.Doc.Generation || len(r.State.Rollout.Part(model.PartDatabase).Carried) == 0 {
+	fc.Doc.Database.RestartGeneration++
+	fc.publishNext()
+	after := fc.await(func(r model.Report) error {
+		if r.State.Rollout.Generation != fc.Doc.Generation || len(r.State.Rollout.Part(model.PartDatabase).Carried) == 0 {
 			return errors.New("no replica was restarted")
 		}
 		return nil
@@ -207,37 +207,37 @@ func (t *trial) replicaRestarted() (snapshot string) {
 	passed := after.State.Rollout.Part(model.PartDatabase).Carried[0]
 	took, err := away[passed.Node]()
 	if err != nil {
-		t.b.Fatal(err)
+		fc.b.Fatal(err)
 	}
-	harness.Series{took}.Report(t.b, "managed-away")
-	harness.Series{passed.Ended.Sub(passed.Began)}.Report(t.b, "managed-passage")
+	harness.Series{took}.Report(fc.b, "managed-away")
+	harness.Series{passed.Ended.Sub(passed.Began)}.Report(fc.b, "managed-passage")
 	var steps []string
 	for _, st := range after.State.Ledger {
 		if o := st.Outcome; o != nil && st.Node == passed.Node && !st.Since.Before(passed.Began) {
 			steps = append(steps, fmt.Sprintf("%s %.1f s", st.Op, o.Ended.Sub(o.Began).Seconds()))
 		}
 	}
-	t.b.Logf("a managed replica was away for %.1f s; its passage took %.1f s: %s", took.Seconds(), passed.Ended.Sub(passed.Began).Seconds(), strings.Join(steps, ", "))
-	snapshot = filepath.Join(t.b.TempDir(), "dump.rdb")
-	if err := os.Link(filepath.Join(t.Cluster.Dir, "hosts", after.State.Members[passed.Node].Name, "db", "dump.rdb"), snapshot); err != nil {
-		t.b.Fatal(err)
+	fc.b.Logf("a managed replica was away for %.1f s; its passage took %.1f s: %s", took.Seconds(), passed.Ended.Sub(passed.Began).Seconds(), strings.Join(steps, ", "))
+	snapshot = filepath.Join(fc.b.TempDir(), "dump.rdb")
+	if err := os.Link(filepath.Join(fc.Cluster.Dir, "hosts", after.State.Members[passed.Node].Name, "db", "dump.rdb"), snapshot); err != nil {
+		fc.b.Fatal(err)
 	}
 	return snapshot
 }
 
-// absence watches a replica until ctx ends. What it returns waits until the replica
+// watchAbsence watches a replica until ctx ends. What it returns waits until the replica
 // was away and is back, and tells how long that took.
-func absence(ctx context.Context, b *testing.B, replica, primary string) func() (time.Duration, error) {
+func watchAbsence(ctx context.Context, b *testing.B, replica, primary string) func() (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	var took time.Duration
 	var err error
 	var owned sync.WaitGroup
-	owned.Go(func() { took, err = awayAndBack(ctx, replica, primary) })
+	owned.Go(func() { took, err = measureAbsence(ctx, replica, primary) })
 	b.Cleanup(func() { cancel(); owned.Wait() })
 	return func() (time.Duration, error) { owned.Wait(); return took, err }
 }
 
-func awayAndBack(ctx context.Context, replica, primary string) (time.Duration, error) {
+func measureAbsence(ctx context.Context, replica, primary string) (time.Duration, error) {
 	follower, leader := harness.RedisClient(replica), harness.RedisClient(primary)
 	defer follower.Close()
 	defer leader.Close()
@@ -272,10 +272,10 @@ func awayAndBack(ctx context.Context, replica, primary string) (time.Duration, e
 	}
 }
 
-// bareRestarted restarts a replica that nobody manages, as systemd would, with the
+// restartUnmanagedReplica restarts a replica that nobody manages, as systemd would, with the
 // snapshots of Redis's own configuration and without a log of commands: a start
 // from a log needs a full copy from the primary, and takes longer.
-func bareRestarted(b *testing.B, snapshot string) {
+func restartUnmanagedReplica(b *testing.B, snapshot string) {
 	b.Helper()
 	var both []*daemon
 	for i := range 2 {
@@ -293,13 +293,13 @@ func bareRestarted(b *testing.B, snapshot string) {
 	}
 	primary, replica := both[0], both[1]
 	for _, d := range both {
-		calm(b, d.client)
+		checkNoPersistence(b, d.client)
 	}
 	awaitReplicas(b, primary.client, 1)
 	for _, w := range redisWrites {
-		defer scribe(b, w.name, []string{primary.addr}, func(addr string) unique { return redisUnique(w.replicas)(b, addr) }).stop()
+		defer startWriters(b, w.name, []string{primary.addr}, func(addr string) writeFunc { return redisWriter(w.replicas)(b, addr) }).stop()
 	}
-	away := absence(b.Context(), b, replica.addr, primary.addr)
+	away := watchAbsence(b.Context(), b, replica.addr, primary.addr)
 	time.Sleep(200 * time.Millisecond) // writes before
 	began := time.Now()
 	if err := replica.cmd.Process.Signal(syscall.SIGTERM); err != nil {

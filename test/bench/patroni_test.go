@@ -31,24 +31,24 @@ var (
 	patroniFast    = patroniTimings{20, 1, 3} // the least that it takes
 )
 
-// patronis are three hosts, each with etcd, Patroni and PostgreSQL.
-type patronis struct {
-	*rivals
+// patroniCluster are three hosts, each with etcd, Patroni and PostgreSQL.
+type patroniCluster struct {
+	*baselineCluster
 	home    string // its programs
 	timings patroniTimings
 	sync    bool
-	rest    map[*rival]string // where Patroni answers
-	client  map[*rival]string // where etcd does
-	peer    map[*rival]string
+	rest    map[*baselineHost]string // where Patroni answers
+	client  map[*baselineHost]string // where etcd does
+	peer    map[*baselineHost]string
 }
 
-func newPatronis(b *testing.B, timings patroniTimings, sync bool) *patronis {
+func newPatroniCluster(b *testing.B, timings patroniTimings, sync bool) *patroniCluster {
 	b.Helper()
 	home := os.Getenv(harness.PatroniEnv)
 	if home == "" {
 		b.Skipf("%s names no Patroni: scripts/patroni-newer brings Debian's newest", harness.PatroniEnv)
 	}
-	w := &patronis{rivals: newRivals(b), home: home, timings: timings, sync: sync, rest: map[*rival]string{}, client: map[*rival]string{}, peer: map[*rival]string{}}
+	w := &patroniCluster{baselineCluster: newBaselineCluster(b), home: home, timings: timings, sync: sync, rest: map[*baselineHost]string{}, client: map[*baselineHost]string{}, peer: map[*baselineHost]string{}}
 	for _, n := range w.nodes {
 		w.rest[n], w.client[n], w.peer[n] = port.Free(), port.Free(), port.Free()
 	}
@@ -64,7 +64,7 @@ func newPatronis(b *testing.B, timings patroniTimings, sync bool) *patronis {
 }
 
 // configuration is what Patroni's own manual has for such a node, with its defaults.
-func (w *patronis) configuration(n *rival) []byte {
+func (w *patroniCluster) configuration(n *baselineHost) []byte {
 	host, _, _ := net.SplitHostPort(n.addr)
 	var stores []string
 	for _, n := range w.nodes {
@@ -101,7 +101,7 @@ postgresql:
 }
 
 // powerOn starts what a host runs, on the disk that it had.
-func (w *patronis) powerOn(n *rival) {
+func (w *patroniCluster) powerOn(n *baselineHost) {
 	w.b.Helper()
 	var cluster []string
 	for _, n := range w.nodes {
@@ -115,7 +115,7 @@ func (w *patronis) powerOn(n *rival) {
 }
 
 // call asks the Patroni of a host.
-func (w *patronis) call(n *rival, path string, body any) ([]byte, error) {
+func (w *patroniCluster) call(n *baselineHost, path string, body any) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(w.b.Context(), 2*sandbox.Timeout)
 	defer cancel()
 	method, raw := http.MethodGet, []byte(nil)
@@ -140,7 +140,7 @@ func (w *patronis) call(n *rival, path string, body any) ([]byte, error) {
 }
 
 // ready waits until there is a leader, whom the two others follow, and etcd is whole.
-func (w *patronis) ready() (leader *rival) {
+func (w *patroniCluster) ready() (leader *baselineHost) {
 	w.b.Helper()
 	w.until(func() error {
 		leader = nil
@@ -185,28 +185,28 @@ func (w *patronis) ready() (leader *rival) {
 	return leader
 }
 
-func (w *patronis) other(than *rival) *rival {
+func (w *patroniCluster) other(than *baselineHost) *baselineHost {
 	if w.nodes[0] == than {
 		return w.nodes[1]
 	}
 	return w.nodes[0]
 }
 
-func (w *patronis) must(n *rival, path string, body any) {
+func (w *patroniCluster) must(n *baselineHost, path string, body any) {
 	w.b.Helper()
 	if _, err := w.call(n, path, body); err != nil {
 		w.b.Fatal(err)
 	}
 }
 
-func (w *patronis) handOver(primary *rival) {
+func (w *patroniCluster) switchOver(primary *baselineHost) {
 	w.must(primary, "/switchover", map[string]string{"leader": primary.name, "candidate": w.other(primary).name})
 }
 
 // restart restarts the server of a host, as an upgrade of its package needs it.
-func (w *patronis) restart(n *rival) { w.must(n, "/restart", map[string]string{}) }
+func (w *patroniCluster) restart(n *baselineHost) { w.must(n, "/restart", map[string]string{}) }
 
-func (w *patronis) replicas(primary *rival) (all []*rival) {
+func (w *patroniCluster) replicas(primary *baselineHost) (all []*baselineHost) {
 	for _, n := range w.nodes {
 		if n != primary {
 			all = append(all, n)
@@ -217,19 +217,19 @@ func (w *patronis) replicas(primary *rival) (all []*rival) {
 
 // measure strikes a cluster of Patroni's. A rolling restart has two forms: as `patronictl restart`
 // does it, which restarts the primary where it is, and with a switchover before that.
-func (w *patronis) measure() {
+func (w *patroniCluster) measure() {
 	if out, err := exec.Command(filepath.Join(w.home, "bin", "patroni"), "--version").Output(); err == nil {
 		w.b.Logf("%s, ttl %d, loop_wait %d, synchronous_mode %t", bytes.TrimSpace(out), w.timings.ttl, w.timings.wait, w.sync)
 	}
-	rolling := func(handOver bool) func(*rival) {
-		return func(primary *rival) {
+	rolling := func(handOver bool) func(*baselineHost) {
+		return func(primary *baselineHost) {
 			began := time.Now()
 			for _, n := range w.replicas(primary) {
 				w.restart(n)
 				w.ready()
 			}
 			if handOver {
-				w.handOver(primary)
+				w.switchOver(primary)
 				w.ready()
 			}
 			w.restart(primary)
@@ -237,23 +237,23 @@ func (w *patronis) measure() {
 			w.b.Logf("all three are restarted after %s", time.Since(began).Round(10*time.Millisecond))
 		}
 	}
-	w.play(w.ready,
-		event{"planned", w.handOver, nil},
-		event{"process", (*rival).killPostmaster, nil},
+	w.measureEvents(w.ready,
+		event{"planned", w.switchOver, nil},
+		event{"process", (*baselineHost).killPostmaster, nil},
 		event{"restart", rolling(false), nil},
 		event{"restart-with-switchover", rolling(true), nil},
-		event{"host", (*rival).powerOff, w.powerOn},
+		event{"host", (*baselineHost).powerOff, w.powerOn},
 	)
 }
 
-func BenchmarkPatroniDefault(b *testing.B) { newPatronis(b, patroniDefault, false).measure() }
+func BenchmarkPatroniDefault(b *testing.B) { newPatroniCluster(b, patroniDefault, false).measure() }
 
-func BenchmarkPatroniFast(b *testing.B) { newPatronis(b, patroniFast, false).measure() }
+func BenchmarkPatroniFast(b *testing.B) { newPatroniCluster(b, patroniFast, false).measure() }
 
 // BenchmarkIdlePatroni is BenchmarkIdle for Patroni with its defaults and etcd.
 func BenchmarkIdlePatroni(b *testing.B) {
-	w := newPatronis(b, patroniDefault, false)
-	w.scribes.stop()
+	w := newPatroniCluster(b, patroniDefault, false)
+	w.writers.stop()
 	primary, pids := w.ready(), map[string]int{}
 	for _, n := range w.nodes {
 		for program, pid := range n.pids {

@@ -27,8 +27,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// postgresUnique writes to PostgreSQL, which acknowledges what its configuration says.
-func postgresUnique(b *testing.B, addr string) unique {
+// postgresWriter writes to PostgreSQL, which acknowledges what its configuration says.
+func postgresWriter(b *testing.B, addr string) writeFunc {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
 		b.Fatal(err)
@@ -63,32 +63,32 @@ func postgresUnique(b *testing.B, addr string) unique {
 	}
 }
 
-// rivals are three PostgreSQL servers that another than Ferryman cares for, and those who write to
+// baselineCluster are three PostgreSQL servers that another than Ferryman cares for, and those who write to
 // them. The servers, the writers and the count of what is lost are the same.
-type rivals struct {
+type baselineCluster struct {
 	b       *testing.B
 	dir     string
-	nodes   []*rival
-	scribes *scribes
-	deeds   deeds
+	nodes   []*baselineHost
+	writers *writers
+	deeds   impacts
 }
 
-// rival is one of the three hosts: whatever runs there works in a directory of its own.
-type rival struct {
+// baselineHost is one of the three hosts: whatever runs there works in a directory of its own.
+type baselineHost struct {
 	name, dir string
 	addr      string         // of its server
 	pids      map[string]int // of what was run there, by program
 	b         *testing.B
 }
 
-func newRivals(b *testing.B) *rivals {
+func newBaselineCluster(b *testing.B) *baselineCluster {
 	b.Helper()
 	if _, err := sandbox.NewPostgresEngine(); err != nil {
 		b.Skip(err)
 	}
-	w := &rivals{b: b, dir: b.TempDir()}
+	w := &baselineCluster{b: b, dir: b.TempDir()}
 	for i := range 3 {
-		n := &rival{name: fmt.Sprintf("r%d", i+1), addr: port.Free(), pids: map[string]int{}, b: b}
+		n := &baselineHost{name: fmt.Sprintf("r%d", i+1), addr: port.Free(), pids: map[string]int{}, b: b}
 		n.dir = filepath.Join(w.dir, n.name)
 		if err := os.Mkdir(n.dir, 0o700); err != nil {
 			b.Fatal(err)
@@ -100,7 +100,7 @@ func newRivals(b *testing.B) *rivals {
 }
 
 // powerOff ends all that runs on the host at once.
-func (n *rival) powerOff() {
+func (n *baselineHost) powerOff() {
 	hosts := &apiserver.Process{Base: filepath.Dir(n.dir), Log: slog.New(slog.DiscardHandler)}
 	ctx, cancel := context.WithTimeout(context.Background(), sandbox.Timeout)
 	defer cancel()
@@ -110,7 +110,7 @@ func (n *rival) powerOff() {
 }
 
 // run starts a program of the host, which ends with it.
-func (n *rival) run(program string, args ...string) {
+func (n *baselineHost) run(program string, args ...string) {
 	n.b.Helper()
 	log, err := os.OpenFile(filepath.Join(n.dir, filepath.Base(program)+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -126,10 +126,10 @@ func (n *rival) run(program string, args ...string) {
 	go func() { _ = cmd.Wait() }() // powerOff waits for all of them
 }
 
-func (n *rival) data() string { return filepath.Join(n.dir, "data") }
+func (n *baselineHost) data() string { return filepath.Join(n.dir, "data") }
 
 // postmaster is the first process of the server.
-func (n *rival) postmaster() int {
+func (n *baselineHost) postmaster() int {
 	n.b.Helper()
 	raw, err := os.ReadFile(filepath.Join(n.data(), "postmaster.pid"))
 	first, _, _ := strings.Cut(string(raw), "\n")
@@ -140,7 +140,7 @@ func (n *rival) postmaster() int {
 	return pid
 }
 
-func (n *rival) killPostmaster() {
+func (n *baselineHost) killPostmaster() {
 	n.b.Helper()
 	if err := syscall.Kill(n.postmaster(), syscall.SIGKILL); err != nil {
 		n.b.Fatal(err)
@@ -148,7 +148,7 @@ func (n *rival) killPostmaster() {
 }
 
 // ask asks the server of the host.
-func (n *rival) ask(ctx context.Context, sql string) (string, error) {
+func (n *baselineHost) ask(ctx context.Context, sql string) (string, error) {
 	host, port, _ := net.SplitHostPort(n.addr)
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -165,7 +165,7 @@ func (n *rival) ask(ctx context.Context, sql string) (string, error) {
 }
 
 // until waits until f is content.
-func (w *rivals) until(f func() error) {
+func (w *baselineCluster) until(f func() error) {
 	w.b.Helper()
 	var err error
 	for end := time.Now().Add(2 * sandbox.Timeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
@@ -173,11 +173,11 @@ func (w *rivals) until(f func() error) {
 			return
 		}
 	}
-	w.b.Fatalf("%v; the last write: %v", err, w.scribes.failures())
+	w.b.Fatalf("%v; the last write: %v", err, w.writers.failures())
 }
 
 // failures is what the last writes came to.
-func (s *scribes) failures() map[string]error {
+func (s *writers) failures() map[string]error {
 	if s == nil {
 		return nil
 	}
@@ -191,14 +191,14 @@ func (s *scribes) failures() map[string]error {
 }
 
 // write begins to write to all servers.
-func (w *rivals) write() {
+func (w *baselineCluster) write() {
 	var addrs []string
 	for _, n := range w.nodes {
 		addrs = append(addrs, n.addr)
 	}
-	w.scribes = scribe(w.b, "acknowledged", addrs, func(addr string) unique { return postgresUnique(w.b, addr) })
+	w.writers = startWriters(w.b, "acknowledged", addrs, func(addr string) writeFunc { return postgresWriter(w.b, addr) })
 	w.until(func() error {
-		if !w.scribes.since(time.Time{}) {
+		if !w.writers.since(time.Time{}) {
 			return errors.New("no write is acknowledged")
 		}
 		return nil
@@ -207,25 +207,25 @@ func (w *rivals) write() {
 
 // round strikes, waits for a write that began later, mends, and reads back what was acknowledged.
 // Ready returns the primary once all three are there.
-func (w *rivals) round(ready func() *rival, strike func(primary *rival), mend func(lost *rival)) {
+func (w *baselineCluster) round(ready func() *baselineHost, inject func(primary *baselineHost), repair func(lost *baselineHost)) {
 	w.b.Helper()
 	primary := ready()
-	w.scribes.take()
+	w.writers.take()
 	time.Sleep(200 * time.Millisecond) // writes before
-	strike(primary)
-	struck := time.Now()
+	inject(primary)
+	injected := time.Now()
 	w.until(func() error {
-		if !w.scribes.since(struck) {
+		if !w.writers.since(injected) {
 			return errors.New("no write is acknowledged again")
 		}
 		return nil
 	})
-	if mend != nil {
-		mend(primary)
+	if repair != nil {
+		repair(primary)
 	}
 	now := ready()
 	time.Sleep(50 * time.Millisecond)
-	d, err := harness.MeasureImpact(w.scribes.take(), func(keys []string) (map[string]string, error) {
+	d, err := harness.MeasureImpact(w.writers.take(), func(keys []string) (map[string]string, error) {
 		return postgres.Read(w.b.Context(), now.addr, "", sandbox.PostgresPassword, keys)
 	})
 	if err != nil {
@@ -240,12 +240,12 @@ func (w *rivals) round(ready func() *rival, strike func(primary *rival), mend fu
 // event is one that all are measured by.
 type event struct {
 	name   string
-	strike func(primary *rival)
-	mend   func(lost *rival)
+	strike func(primary *baselineHost)
+	mend   func(lost *baselineHost)
 }
 
-// play measures events, one after the other.
-func (w *rivals) play(ready func() *rival, events ...event) {
+// measureEvents measures events, one after the other.
+func (w *baselineCluster) measureEvents(ready func() *baselineHost, events ...event) {
 	whole := w.b
 	for _, e := range events {
 		ok := whole.Run(e.name, func(b *testing.B) {
@@ -254,7 +254,7 @@ func (w *rivals) play(ready func() *rival, events ...event) {
 			for b.Loop() {
 				w.round(ready, e.strike, e.mend)
 			}
-			w.deeds.tell(b, "acknowledged")
+			w.deeds.report(b, "acknowledged")
 			w.deeds = nil
 		})
 		if !ok {
@@ -269,27 +269,27 @@ func BenchmarkIdlePostgres(b *testing.B) {
 	if err != nil {
 		b.Skip(err)
 	}
-	idleAgents(b, form(b, eng, harness.Automatic(model.DefaultLeaseTTL.Std())))
+	idleAgents(b, startCluster(b, eng, harness.AutomaticFailover(model.DefaultLeaseTTL.Std())))
 }
 
 // BenchmarkDatabasesRestarted is a rolling restart of all databases, as an upgrade of their version
 // makes it: replicas, a switchover, the old primary.
 func BenchmarkDatabasesRestarted(b *testing.B) {
-	eachEngine(b, func(b *testing.B, try func() *trial) {
-		t := try()
+	eachEngine(b, func(b *testing.B, try func() *failoverCluster) {
+		fc := try()
 		var times harness.Series
 		for b.Loop() {
-			before := t.ready()
-			t.round(before, func() time.Time {
+			before := fc.ready()
+			fc.round(before, func() time.Time {
 				began := time.Now()
-				t.Doc.Database.RestartGeneration++
-				t.publishNext()
-				t.ready()
+				fc.Doc.Database.RestartGeneration++
+				fc.publishNext()
+				fc.ready()
 				times = append(times, time.Since(began))
 				return time.Now()
 			}, nil)
 		}
 		times.Report(b, "restart")
-		t.tell()
+		fc.reportImpacts()
 	})
 }

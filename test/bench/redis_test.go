@@ -48,12 +48,12 @@ func redisProbes(b *testing.B, addrs []string, replicas int) []put {
 	return puts
 }
 
-func formRedis(b *testing.B) *troupe {
+func startRedis(b *testing.B) *localCluster {
 	eng, err := sandbox.NewRedisEngine()
 	if err != nil {
 		b.Skip(err)
 	}
-	return form(b, eng, byPerson)
+	return startCluster(b, eng, manualFailover)
 }
 
 // replicas are the two ways to count a write; see above.
@@ -68,7 +68,7 @@ var redisWrites = []struct {
 func BenchmarkSwitchoverRedis(b *testing.B) {
 	for _, w := range redisWrites {
 		b.Run(w.name, func(b *testing.B) {
-			c := formRedis(b)
+			c := startRedis(b)
 			p := probe(b.Context(), redisProbes(b, services(c.settle()), w.replicas)...)
 			defer p.stop()
 			c.switchovers(p)
@@ -90,9 +90,9 @@ func redisByHand(b *testing.B) *contender {
 		b.Cleanup(d.kill)
 		addrs, servers[d.addr] = append(addrs, d.addr), d.client
 	}
-	var clients []*scribes
+	var clients []*writers
 	for _, kind := range redisWrites {
-		clients = append(clients, scribe(b, kind.name, addrs, func(addr string) unique { return redisUnique(kind.replicas)(b, addr) }))
+		clients = append(clients, startWriters(b, kind.name, addrs, func(addr string) writeFunc { return redisWriter(kind.replicas)(b, addr) }))
 	}
 	round := func() (impacts []harness.Impact) {
 		awaitReplicas(b, servers[addrs[0]], 2)
@@ -120,7 +120,7 @@ func redisByHand(b *testing.B) *contender {
 		}
 		return impacts
 	}
-	return &contender{name: "by-hand", round: round, clients: func() []*scribes { return clients }}
+	return &contender{name: "by-hand", round: round, clients: func() []*writers { return clients }}
 }
 
 func byHand(b *testing.B, servers map[string]*goredis.Client, from, to string) {

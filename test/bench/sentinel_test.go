@@ -24,23 +24,23 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// sentinels are three Redis servers, three Sentinels, and those who write.
-type sentinels struct {
+// sentinelCluster are three Redis servers, three Sentinels, and those who write.
+type sentinelCluster struct {
 	b       *testing.B
 	dir     string
 	timings harness.SentinelTimings
 	servers []*daemon
 	guards  []*daemon // the Sentinels; one is on each server's host
-	scribes []*scribes
-	deeds   []deeds
-	named   deeds // of those writes alone that went to the instance that Sentinels named
+	writers []*writers
+	deeds   []impacts
+	named   impacts // of those writes alone that went to the instance that Sentinels named
 
 	mu    sync.Mutex
-	names []naming
+	names []primaryReport
 }
 
-// naming is what a Sentinel said from then on.
-type naming struct {
+// primaryReport is what a Sentinel said from then on.
+type primaryReport struct {
 	at   time.Time
 	addr string
 }
@@ -54,15 +54,15 @@ type daemon struct {
 
 const watchedName = "bench"
 
-// sentinel starts all of it, and ends it with the benchmark.
-func sentinel(b *testing.B, tm harness.SentinelTimings) *sentinels {
+// newSentinelCluster starts all of it, and ends it with the benchmark.
+func newSentinelCluster(b *testing.B, tm harness.SentinelTimings) *sentinelCluster {
 	b.Helper()
 	for _, program := range []string{"redis-server", "redis-sentinel"} {
 		if _, err := exec.LookPath(program); err != nil {
 			b.Skip(err)
 		}
 	}
-	w := &sentinels{b: b, dir: b.TempDir(), timings: tm}
+	w := &sentinelCluster{b: b, dir: b.TempDir(), timings: tm}
 	b.Cleanup(func() {
 		for _, d := range append(w.servers, w.guards...) {
 			d.kill()
@@ -93,14 +93,14 @@ func sentinel(b *testing.B, tm harness.SentinelTimings) *sentinels {
 		addrs = append(addrs, d.addr)
 	}
 	for _, kind := range redisWrites {
-		w.scribes = append(w.scribes, scribe(b, kind.name, addrs, func(addr string) unique { return redisUnique(kind.replicas)(b, addr) }))
+		w.writers = append(w.writers, startWriters(b, kind.name, addrs, func(addr string) writeFunc { return redisWriter(kind.replicas)(b, addr) }))
 	}
-	w.deeds = make([]deeds, len(w.scribes))
+	w.deeds = make([]impacts, len(w.writers))
 	w.listen(primary)
 	return w
 }
 
-func (w *sentinels) daemon(program string, i int, conf string) *daemon {
+func (w *sentinelCluster) daemon(program string, i int, conf string) *daemon {
 	return newDaemon(w.b, filepath.Join(w.dir, fmt.Sprintf("%s-%d", program, i)), program, conf)
 }
 
@@ -167,7 +167,7 @@ func (d *daemon) kill() {
 }
 
 // until waits until f is content.
-func (w *sentinels) until(f func() error) {
+func (w *sentinelCluster) until(f func() error) {
 	w.b.Helper()
 	var err error
 	for end := time.Now().Add(2 * sandbox.Timeout); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
@@ -175,18 +175,18 @@ func (w *sentinels) until(f func() error) {
 			return
 		}
 	}
-	w.b.Fatalf("%v\n%s", err, w.story(time.Time{}))
+	w.b.Fatalf("%v\n%s", err, w.timeline(time.Time{}))
 }
 
 // ready waits until all Sentinels see the same primary, two replicas and two
 // other Sentinels, all of them up, and both replicas stream.
-func (w *sentinels) ready() *daemon {
+func (w *sentinelCluster) ready() *daemon {
 	w.b.Helper()
 	var primary *daemon
 	w.until(func() error {
 		addr := ""
 		for _, g := range w.guards {
-			a, err := g.content(w.b.Context())
+			a, err := g.healthyPrimary(w.b.Context())
 			if err != nil {
 				return err
 			}
@@ -215,8 +215,8 @@ func (w *sentinels) ready() *daemon {
 	return primary
 }
 
-// content returns the primary that a Sentinel names, if it misses nothing.
-func (d *daemon) content(ctx context.Context) (string, error) {
+// healthyPrimary returns the primary that a Sentinel names, if it misses nothing.
+func (d *daemon) healthyPrimary(ctx context.Context) (string, error) {
 	m, err := harness.RedisMap(d.client.Do(ctx, "sentinel", "master", watchedName).Result())
 	if err != nil {
 		return "", err
@@ -240,8 +240,8 @@ func (d *daemon) content(ctx context.Context) (string, error) {
 
 // listen keeps asking all Sentinels who the primary is: the newest answer of any
 // is what a client that asks them, or hears of a switch, would know.
-func (w *sentinels) listen(primary *daemon) {
-	w.names = []naming{{time.Time{}, primary.addr}}
+func (w *sentinelCluster) listen(primary *daemon) {
+	w.names = []primaryReport{{time.Time{}, primary.addr}}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(w.b.Context()))
 	var owned sync.WaitGroup
 	w.b.Cleanup(func() { cancel(); owned.Wait() })
@@ -260,7 +260,7 @@ func (w *sentinels) listen(primary *daemon) {
 					said = addr
 					w.mu.Lock()
 					if w.names[len(w.names)-1].addr != addr {
-						w.names = append(w.names, naming{time.Now(), addr})
+						w.names = append(w.names, primaryReport{time.Now(), addr})
 					}
 					w.mu.Unlock()
 				}
@@ -269,8 +269,8 @@ func (w *sentinels) listen(primary *daemon) {
 	}
 }
 
-// followed are the writes that began at the instance that was named then.
-func (w *sentinels) followed(all []harness.Write) (out []harness.Write) {
+// writesToReportedPrimary are the writes that began at the instance that was named then.
+func (w *sentinelCluster) writesToReportedPrimary(all []harness.Write) (out []harness.Write) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, one := range all {
@@ -290,15 +290,15 @@ func (w *sentinels) followed(all []harness.Write) (out []harness.Write) {
 
 // round strikes, waits until another is the primary, mends, and reads back once
 // all is as before.
-func (w *sentinels) round(strike func(primary *daemon), mend func(lost, primary *daemon)) {
+func (w *sentinelCluster) round(inject func(primary *daemon), repair func(lost, primary *daemon)) {
 	w.b.Helper()
 	primary := w.ready()
-	for _, s := range w.scribes {
+	for _, s := range w.writers {
 		s.take()
 	}
 	time.Sleep(200 * time.Millisecond) // writes before
 	began := time.Now()
-	strike(primary)
+	inject(primary)
 	var next *daemon
 	w.until(func() error {
 		w.mu.Lock()
@@ -308,20 +308,20 @@ func (w *sentinels) round(strike func(primary *daemon), mend func(lost, primary 
 			return errors.New("no other primary is named")
 		}
 		next = w.servers[slices.IndexFunc(w.servers, func(d *daemon) bool { return d.addr == now })]
-		for _, s := range w.scribes {
+		for _, s := range w.writers {
 			if !s.at(next.addr, began) {
 				return fmt.Errorf("no write is %s by the new primary: %v", s.kind, s.last)
 			}
 		}
 		return nil
 	})
-	if mend != nil {
-		mend(primary, next)
+	if repair != nil {
+		repair(primary, next)
 	}
 	next = w.ready()
 	time.Sleep(50 * time.Millisecond)
 	var lines []string
-	for i, s := range w.scribes {
+	for i, s := range w.writers {
 		all := s.take()
 		read := func(keys []string) (map[string]string, error) {
 			return redis.Read(w.b.Context(), next.addr, "", "", keys)
@@ -333,7 +333,7 @@ func (w *sentinels) round(strike func(primary *daemon), mend func(lost, primary 
 		w.deeds[i] = append(w.deeds[i], d)
 		lines = append(lines, s.kind+": "+d.String())
 		if i == 0 {
-			if d, err = harness.MeasureImpact(w.followed(all), read); err != nil {
+			if d, err = harness.MeasureImpact(w.writesToReportedPrimary(all), read); err != nil {
 				w.b.Fatal(err)
 			}
 			w.named = append(w.named, d)
@@ -341,20 +341,20 @@ func (w *sentinels) round(strike func(primary *daemon), mend func(lost, primary 
 		}
 	}
 	if os.Getenv("FERRYMAN_BENCH_TRACE") != "" {
-		w.b.Logf("%s\n%s", strings.Join(lines, "; "), w.story(began))
+		w.b.Logf("%s\n%s", strings.Join(lines, "; "), w.timeline(began))
 	}
 }
 
 // at tells whether a write that began later was acknowledged by that instance.
-func (s *scribes) at(addr string, since time.Time) bool {
+func (s *writers) at(addr string, since time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.all, func(w harness.Write) bool { return w.Addr == addr && w.Began.After(since) })
 }
 
-// story is what the Sentinels said since then, with the milliseconds that have
+// timeline is what the Sentinels said since then, with the milliseconds that have
 // passed.
-func (w *sentinels) story(since time.Time) string {
+func (w *sentinelCluster) timeline(since time.Time) string {
 	var lines []string
 	for i, g := range w.guards {
 		raw, _ := os.ReadFile(g.log)
@@ -377,17 +377,17 @@ func (w *sentinels) story(since time.Time) string {
 	return strings.Join(lines, "\n")
 }
 
-func (w *sentinels) tell() {
+func (w *sentinelCluster) reportImpacts() {
 	w.b.Helper()
-	for i, s := range w.scribes {
-		w.deeds[i].tell(w.b, s.kind)
+	for i, s := range w.writers {
+		w.deeds[i].report(w.b, s.kind)
 		w.deeds[i] = nil
 	}
-	w.named.tell(w.b, "named")
+	w.named.report(w.b, "named")
 	w.named = nil
 }
 
-func (w *sentinels) handOver(*daemon) {
+func (w *sentinelCluster) switchOver(*daemon) {
 	if err := w.guards[0].client.Do(w.b.Context(), "sentinel", "failover", watchedName).Err(); err != nil {
 		w.b.Fatal(err)
 	}
@@ -395,7 +395,7 @@ func (w *sentinels) handOver(*daemon) {
 
 // demote makes the old primary a replica, which Sentinel would do only after some ten seconds. It
 // first waits until that server rejects writes, so that as many are lost as without help.
-func (w *sentinels) demote(old, primary *daemon) {
+func (w *sentinelCluster) demote(old, primary *daemon) {
 	w.until(func() error {
 		if err := old.client.Set(w.b.Context(), "probe", "", 0).Err(); err == nil {
 			return errors.New("the old primary still accepts writes")
@@ -409,13 +409,13 @@ func (w *sentinels) demote(old, primary *daemon) {
 }
 
 // host is the Sentinel beside a server.
-func (w *sentinels) host(d *daemon) *daemon { return w.guards[slices.Index(w.servers, d)] }
+func (w *sentinelCluster) host(d *daemon) *daemon { return w.guards[slices.Index(w.servers, d)] }
 
 // sentinelRounds are the three events. What is started again follows the new
 // primary from the start, as a person would have it; by itself it would come up
 // as an empty primary, and Sentinel would turn it only after some ten seconds.
 func sentinelRounds(b *testing.B, tm harness.SentinelTimings) {
-	w := sentinel(b, tm)
+	w := newSentinelCluster(b, tm)
 	for _, program := range []string{"redis-server", "redis-sentinel"} {
 		if out, err := exec.Command(program, "--version").Output(); err == nil {
 			b.Logf("%s: %s", program, strings.TrimSpace(string(out)))
@@ -441,14 +441,14 @@ func sentinelRounds(b *testing.B, tm harness.SentinelTimings) {
 			w.host(lost).start(b)
 			back(lost, primary)
 		}},
-		{"planned", w.handOver, nil},
+		{"planned", w.switchOver, nil},
 	} {
 		ok := b.Run(e.name, func(b *testing.B) {
 			w.b = b
 			for b.Loop() {
 				w.round(e.strike, e.mend)
 			}
-			w.tell()
+			w.reportImpacts()
 		})
 		if w.b = b; !ok {
 			b.FailNow()

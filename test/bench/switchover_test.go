@@ -93,7 +93,7 @@ func services(r model.Report) (list []string) {
 }
 
 // switchovers moves the primary b.N times and reports the longest gap of each.
-func (c *troupe) switchovers(p *probes) {
+func (c *localCluster) switchovers(p *probes) {
 	c.b.Helper()
 	trace := os.Getenv("FERRYMAN_BENCH_TRACE") != ""
 	var gaps harness.Series
@@ -112,7 +112,7 @@ func (c *troupe) switchovers(p *probes) {
 		if err := c.Cluster.Request(c.b.Context(), model.Request{Kind: model.RequestSwitchover, Node: to.Name, By: "a benchmark"}); err != nil {
 			c.b.Fatal(err)
 		}
-		after := c.wait(func(r model.Report) error {
+		after := c.await(func(r model.Report) error {
 			if r.State.Primary.Epoch == epoch {
 				return errors.New("the primary did not move")
 			}
@@ -129,7 +129,7 @@ func (c *troupe) switchovers(p *probes) {
 }
 
 // trace shows where the time went: each step against the beginning of the gap.
-func (c *troupe) trace(before, after model.Report, gap time.Duration, from time.Time) {
+func (c *localCluster) trace(before, after model.Report, gap time.Duration, from time.Time) {
 	last := uint64(0)
 	for _, st := range before.State.Ledger {
 		last = max(last, st.ID)
@@ -147,7 +147,7 @@ func (c *troupe) trace(before, after model.Report, gap time.Duration, from time.
 // around a planned switchover of three demodb instances; a write is acknowledged
 // by the primary and one replica. Run it with -benchtime=20x or more.
 func BenchmarkSwitchoverDemodb(b *testing.B) {
-	c := form(b, sandbox.DemoEngine{}, byPerson)
+	c := startCluster(b, sandbox.DemoEngine{}, manualFailover)
 	var puts []put
 	for _, addr := range services(c.settle()) {
 		client := demodb.Dial(addr)

@@ -42,7 +42,7 @@ const (
 // the managed arm, which overstates the cost by up to a third; resuming adds to that.
 func BenchmarkThroughput(b *testing.B) {
 	b.Run("postgresql", func(b *testing.B) {
-		t, host, port := newThroughputTrial(b, sandbox.NewPostgresEngine)
+		fc, host, port := newThroughputCluster(b, sandbox.NewPostgresEngine)
 		dsn := fmt.Sprintf("host=%s port=%s user=postgres password=%s dbname=postgres sslmode=disable",
 			host, port, sandbox.PostgresPassword)
 		if out, err := exec.CommandContext(b.Context(), "pgbench", "-i", "-q", "-s", "10", dsn).CombinedOutput(); err != nil {
@@ -53,7 +53,7 @@ func BenchmarkThroughput(b *testing.B) {
 			b.Fatal(err)
 		}
 		defer conn.Close(context.Background())
-		t.compareThroughput(func() (p progress, err error) {
+		fc.compareThroughput(func() (p progress, err error) {
 			// Each of pgbench's transactions takes one transaction ID.
 			const query = `select format('%s %s', pg_snapshot_xmax(pg_current_snapshot()),
 				extract(epoch from clock_timestamp()))`
@@ -66,7 +66,7 @@ func BenchmarkThroughput(b *testing.B) {
 		}, "pgbench", "-n", "-c", "8", "-j", "2", "-T", "86400", dsn)
 	})
 	b.Run("redis", func(b *testing.B) {
-		t, host, port := newThroughputTrial(b, sandbox.NewRedisEngine)
+		fc, host, port := newThroughputCluster(b, sandbox.NewRedisEngine)
 		client := harness.RedisClient(net.JoinHostPort(host, port))
 		defer client.Close()
 		read := func() (p progress, err error) {
@@ -79,26 +79,26 @@ func BenchmarkThroughput(b *testing.B) {
 			return p, err
 		}
 		for _, command := range []string{"set", "get"} {
-			t.within(command, func(*testing.B) {
-				t.compareThroughput(read, "redis-benchmark", "-h", host, "-p", port, "-t", command,
+			fc.within(command, func(*testing.B) {
+				fc.compareThroughput(read, "redis-benchmark", "-h", host, "-p", port, "-t", command,
 					"-n", "2000000000", "-c", "50", "-r", "100000", "-d", "100", "--csv")
 			})
 		}
 	})
 }
 
-// newThroughputTrial forms a cluster with the default lease, and returns its primary's address.
-func newThroughputTrial(b *testing.B, open func() (sandbox.Engine, error)) (t *trial, host, port string) {
+// newThroughputCluster forms a cluster with the default lease, and returns its primary's address.
+func newThroughputCluster(b *testing.B, open func() (sandbox.Engine, error)) (fc *failoverCluster, host, port string) {
 	eng, err := open()
 	if err != nil {
 		b.Skip(err)
 	}
-	t = &trial{troupe: form(b, eng, harness.Automatic(model.DefaultLeaseTTL.Std()))}
-	host, port, err = net.SplitHostPort(primaryOf(t.ready()).Services[0].Address)
+	fc = &failoverCluster{localCluster: startCluster(b, eng, harness.AutomaticFailover(model.DefaultLeaseTTL.Std()))}
+	host, port, err = net.SplitHostPort(primaryOf(fc.ready()).Services[0].Address)
 	if err != nil {
 		b.Fatal(err)
 	}
-	return t, host, port
+	return fc, host, port
 }
 
 // progress is a server's count of operations and its clock, or the difference of two readings.
@@ -133,10 +133,10 @@ func ratioMargin(rounds []arms) float64 {
 }
 
 // compareThroughput runs the rounds under a load, and reports the rates and their ratio.
-func (t *trial) compareThroughput(read func() (progress, error), program string, args ...string) {
-	b, before := t.b, t.ready()
-	pids := t.ferrymanProcesses(primaryOf(before).Name)
-	defer t.signal(pids, syscall.SIGCONT)
+func (fc *failoverCluster) compareThroughput(read func() (progress, error), program string, args ...string) {
+	b, before := fc.b, fc.ready()
+	pids := fc.ferrymanProcesses(primaryOf(before).Name)
+	defer fc.signal(pids, syscall.SIGCONT)
 	stopLoad := startLoad(b, program, args...)
 	defer stopLoad()
 	time.Sleep(warmUp)
@@ -153,23 +153,23 @@ func (t *trial) compareThroughput(read func() (progress, error), program string,
 	// Random lengths keep the rounds out of step with periodic work.
 	run := func() { time.Sleep(suspension + rand.N(suspension)) }
 	var rounds []arms
-	cpu := t.cpuTime(pids)
+	cpu := fc.cpuTime(pids)
 	lap()
 	for b.Loop() {
 		var round arms
 		run()
-		t.signal(pids, syscall.SIGSTOP)
+		fc.signal(pids, syscall.SIGSTOP)
 		round.managed.add(lap())
 		time.Sleep(suspension)
 		round.unmanaged.add(lap())
-		t.signal(pids, syscall.SIGCONT)
+		fc.signal(pids, syscall.SIGCONT)
 		run()
 		round.managed.add(lap())
 		rounds = append(rounds, round)
 	}
-	cpu = t.cpuTime(pids) - cpu
+	cpu = fc.cpuTime(pids) - cpu
 	stopLoad()
-	if after := t.ready(); after.State.Primary.Epoch != before.State.Primary.Epoch || after.View.Term != before.View.Term {
+	if after := fc.ready(); after.State.Primary.Epoch != before.State.Primary.Epoch || after.View.Term != before.View.Term {
 		b.Error("the primary or the Raft leader changed during the rounds")
 	}
 
@@ -204,16 +204,16 @@ func startLoad(b *testing.B, program string, args ...string) (stop func()) {
 }
 
 // ferrymanProcesses returns the process IDs of a host's agent and guards.
-func (t *trial) ferrymanProcesses(host string) (pids []int) {
+func (fc *failoverCluster) ferrymanProcesses(host string) (pids []int) {
 	all, err := proc.All()
 	if err != nil {
-		t.b.Fatal(err)
+		fc.b.Fatal(err)
 	}
-	program, err := os.Stat(t.Cluster.Program)
+	program, err := os.Stat(fc.Cluster.Program)
 	if err != nil {
-		t.b.Fatal(err)
+		fc.b.Fatal(err)
 	}
-	dir := filepath.Join(t.Cluster.Dir, "hosts", host) + "/"
+	dir := filepath.Join(fc.Cluster.Dir, "hosts", host) + "/"
 	var commands []string
 	for _, pid := range all {
 		exe, err := os.Stat(fmt.Sprintf("/proc/%d/exe", pid))
@@ -226,26 +226,26 @@ func (t *trial) ferrymanProcesses(host string) (pids []int) {
 			pids, commands = append(pids, pid), append(commands, args[1])
 		}
 	}
-	if !slices.Contains(pids, t.agents()[host]) || !slices.Contains(commands, "guard") {
-		t.b.Fatalf("found %v on %s, want its agent and its guard", commands, host)
+	if !slices.Contains(pids, fc.agents()[host]) || !slices.Contains(commands, "guard") {
+		fc.b.Fatalf("found %v on %s, want its agent and its guard", commands, host)
 	}
-	t.b.Logf("suspending %v on %s", commands, host)
+	fc.b.Logf("suspending %v on %s", commands, host)
 	return pids
 }
 
-func (t *trial) signal(pids []int, signal syscall.Signal) {
+func (fc *failoverCluster) signal(pids []int, signal syscall.Signal) {
 	for _, pid := range pids {
 		if err := syscall.Kill(pid, signal); err != nil {
-			t.b.Errorf("signal process %d: %v", pid, err)
+			fc.b.Errorf("signal process %d: %v", pid, err)
 		}
 	}
 }
 
-func (t *trial) cpuTime(pids []int) (sum time.Duration) {
+func (fc *failoverCluster) cpuTime(pids []int) (sum time.Duration) {
 	for _, pid := range pids {
 		u, err := usageOf(pid)
 		if err != nil {
-			t.b.Fatal(err)
+			fc.b.Fatal(err)
 		}
 		sum += u.cpu
 	}

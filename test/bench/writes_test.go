@@ -19,16 +19,16 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// scribes write to every instance at the same time, each key once, and remember
+// writers write to every instance at the same time, each key once, and remember
 // what was acknowledged, where and when: so that what is lost in a failover can
 // be counted, and the longest time without a write is that of the cluster,
 // however a client finds the primary. One goroutine writes to one instance, with
 // a pause, so that six of them do not take the machine from what is measured.
-type scribes struct {
+type writers struct {
 	kind   string
 	addrs  []string
-	writes []unique // by address
-	counts []int    // of the keys used at each address
+	writes []writeFunc // by address
+	counts []int       // of the keys used at each address
 	cancel context.CancelFunc
 	owned  sync.WaitGroup
 
@@ -37,17 +37,17 @@ type scribes struct {
 	last map[string]error // by address, what the last write there came to
 }
 
-// unique writes a key once and returns nil when that is acknowledged.
-type unique func(ctx context.Context, key string) error
+// writeFunc writes a key once and returns nil when that is acknowledged.
+type writeFunc func(ctx context.Context, key string) error
 
-// scribePause is the pause after an acknowledged write, and so what a gap is
+// writePause is the pause after an acknowledged write, and so what a gap is
 // measured to.
-const scribePause = time.Millisecond
+const writePause = time.Millisecond
 
-// scribe writes until stop. The benchmark's own end, which may be that of a part
+// startWriters writes until stop. The benchmark's own end, which may be that of a part
 // of another, ends it too.
-func scribe(b *testing.B, kind string, addrs []string, open func(addr string) unique) *scribes {
-	s := &scribes{kind: kind, addrs: addrs, counts: make([]int, len(addrs)), last: map[string]error{}}
+func startWriters(b *testing.B, kind string, addrs []string, open func(addr string) writeFunc) *writers {
+	s := &writers{kind: kind, addrs: addrs, counts: make([]int, len(addrs)), last: map[string]error{}}
 	for _, addr := range addrs {
 		s.writes = append(s.writes, open(addr))
 	}
@@ -57,7 +57,7 @@ func scribe(b *testing.B, kind string, addrs []string, open func(addr string) un
 }
 
 // start begins to write, or continues after stop.
-func (s *scribes) start() {
+func (s *writers) start() {
 	if s.cancel != nil {
 		return
 	}
@@ -71,7 +71,7 @@ func (s *scribes) start() {
 				err := s.writes[i](context.WithoutCancel(ctx), w.Key) // keeps its connection
 				s.mu.Lock()
 				if s.last[addr] = err; err == nil {
-					w.At, rest = time.Now(), scribePause
+					w.At, rest = time.Now(), writePause
 					s.all = append(s.all, w)
 				}
 				s.mu.Unlock()
@@ -84,7 +84,7 @@ func (s *scribes) start() {
 	}
 }
 
-func (s *scribes) stop() {
+func (s *writers) stop() {
 	if s.cancel != nil {
 		s.cancel()
 		s.owned.Wait()
@@ -94,7 +94,7 @@ func (s *scribes) stop() {
 
 // take returns the writes since it was called last, in the order in which they
 // were acknowledged.
-func (s *scribes) take() []harness.Write {
+func (s *writers) take() []harness.Write {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	all := s.all
@@ -103,17 +103,17 @@ func (s *scribes) take() []harness.Write {
 	return all
 }
 
-// deeds are those of all rounds, of one kind of write.
-type deeds []harness.Impact
+// impacts are those of all rounds, of one kind of write.
+type impacts []harness.Impact
 
-func (d deeds) gaps() (s harness.Series) {
+func (d impacts) gaps() (s harness.Series) {
 	for _, one := range d {
 		s = append(s, one.Gap)
 	}
 	return s
 }
 
-func (d deeds) tell(b *testing.B, kind string) {
+func (d impacts) report(b *testing.B, kind string) {
 	b.Helper()
 	writes, lost, most := 0, 0, 0
 	for _, one := range d {
@@ -127,8 +127,8 @@ func (d deeds) tell(b *testing.B, kind string) {
 	}
 }
 
-// demodbUnique writes to demodb, which acknowledges with a replica.
-func demodbUnique(b *testing.B, addr string) unique {
+// demodbWriter writes to demodb, which acknowledges with a replica.
+func demodbWriter(b *testing.B, addr string) writeFunc {
 	client := demodb.Dial(addr)
 	b.Cleanup(func() { client.Close() })
 	return func(ctx context.Context, key string) error {
@@ -138,12 +138,12 @@ func demodbUnique(b *testing.B, addr string) unique {
 	}
 }
 
-// redisUnique writes to Redis, and waits until so many replicas have it. It is
+// redisWriter writes to Redis, and waits until so many replicas have it. It is
 // no client of a library: those come back to an address that failed only after a
 // while, of their own choice.
-func redisUnique(replicas int) func(b *testing.B, addr string) unique {
-	return func(b *testing.B, addr string) unique {
-		l := &line{addr: addr}
+func redisWriter(replicas int) func(b *testing.B, addr string) writeFunc {
+	return func(b *testing.B, addr string) writeFunc {
+		l := &inlineConn{addr: addr}
 		b.Cleanup(l.hangUp)
 		return func(_ context.Context, key string) error {
 			_, err := l.ask("SET %s %s", key, key)
@@ -155,14 +155,14 @@ func redisUnique(replicas int) func(b *testing.B, addr string) unique {
 	}
 }
 
-// line is a connection on which Redis is asked in its simplest form, a line.
-type line struct {
+// inlineConn is a connection on which Redis is asked in its simplest form, a line.
+type inlineConn struct {
 	addr string
 	conn net.Conn
 	r    *bufio.Reader
 }
 
-func (l *line) ask(format string, args ...any) (answer string, err error) {
+func (l *inlineConn) ask(format string, args ...any) (answer string, err error) {
 	if l.conn == nil {
 		if l.conn, err = net.DialTimeout("tcp", l.addr, time.Second); err != nil {
 			return "", err
@@ -182,7 +182,7 @@ func (l *line) ask(format string, args ...any) (answer string, err error) {
 	return answer, err
 }
 
-func (l *line) hangUp() {
+func (l *inlineConn) hangUp() {
 	if l.conn != nil {
 		l.conn.Close()
 		l.conn = nil

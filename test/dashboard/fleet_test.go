@@ -100,7 +100,7 @@ func (b *browser) rows() []string {
 	return eval[[]string](b, `$$("tr[data-cluster]").map((r) => r.dataset.cluster + " " + r.dataset.health)`)
 }
 
-func TestFortyClusters(t *testing.T) {
+func TestFleetPageWithFortyClusters(t *testing.T) {
 	s, b := sampleFleet(t, 40), newBrowser(t)
 	b.signIn(s.url())
 	b.await(".heading", "40 clusters")
@@ -152,7 +152,7 @@ func TestFortyClusters(t *testing.T) {
 	b.await("#problems", "nodse")
 }
 
-func TestUpdatesKeepThePlaceOnAClusterPage(t *testing.T) {
+func TestUpdatesKeepScrollPositionAndFocus(t *testing.T) {
 	s, b := newServer(t, "orders"), newBrowser(t)
 	s.start()
 	orders := replicated("orders", "postgresql", "17.5")
@@ -182,7 +182,7 @@ func TestUpdatesKeepThePlaceOnAClusterPage(t *testing.T) {
 	}
 }
 
-func TestStaleIsNeverHealthy(t *testing.T) {
+func TestStaleReportsAreNeverShownAsHealthy(t *testing.T) {
 	s, b := newServer(t, "orders"), newBrowser(t)
 	s.start()
 	report := func() { s.report("orders", replicated("orders", "postgresql", "17.5").withBackups(time.Hour).Report) }
@@ -286,7 +286,7 @@ func TestSignIn(t *testing.T) {
 	b.await(".sign-in")
 }
 
-func TestMarkupStaysText(t *testing.T) {
+func TestHTMLInReportsIsEscaped(t *testing.T) {
 	const markup = `<img src=x onerror=alert(1)></td><script>alert(2)</script>&amp;"'` + "`<b>code</b>`"
 	const shown = `<img src=x onerror=alert(1)></td><script>alert(2)</script>&amp;"'`
 	s, b := newServer(t, "orders"), newBrowser(t)

@@ -117,9 +117,9 @@ func TestRealCluster(t *testing.T) {
 	b.screenshot("live-failover", 0)
 }
 
-// TestAgentsOfTheRelease shows the reports of the last release, which have no event codes and do
+// TestReportsFromOlderAgents shows the reports of the last release, which have no event codes and do
 // not say whether writes are available.
-func TestAgentsOfTheRelease(t *testing.T) {
+func TestReportsFromOlderAgents(t *testing.T) {
 	program := os.Getenv("FERRYMAN_RELEASED")
 	if program == "" {
 		t.Skip("needs FERRYMAN_RELEASED, which scripts/lab/test sets")

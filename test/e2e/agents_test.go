@@ -25,22 +25,22 @@ import (
 
 // One cluster lives through what can happen to agents, and through those that
 // do not belong to it.
-func TestAgentsComeAndGo(t *testing.T) {
+func TestAgentRestartsAndRefusedJoins(t *testing.T) {
 	t.Parallel()
-	c := newCompany(t, "cluster: {dead_after: 60s}\n")
-	c.open(t)
+	c := newDemoCluster(t, "cluster: {dead_after: 60s}\n")
+	c.bootstrap(t)
 	for _, s := range []struct {
 		name string
 		do   func(*testing.T)
 	}{
-		{"an agent that was killed adopts its database", c.adopts},
-		{"each agent is restarted once", c.restartsAgents},
-		{"two agents on one data directory", c.secondAgent},
-		{"a name that is taken", c.takenName},
-		{"a node of another cluster", c.stranger},
-		{"an older document is replayed", c.staleDocument},
-		{"the leader is paused", c.pausedLeader},
-		{"a disk is lost, and peers cannot be reached at first", c.wipedDisk},
+		{"an agent that was killed adopts its database", c.readoptAfterAgentKill},
+		{"each agent is restarted once", c.restartAgentsByRollout},
+		{"two agents on one data directory", c.refuseSecondAgent},
+		{"a name that is taken", c.refuseDuplicateName},
+		{"a node of another cluster", c.refuseForeignNode},
+		{"an older document is replayed", c.refuseOlderGeneration},
+		{"the leader is paused", c.suspendLeader},
+		{"a disk is lost, and peers cannot be reached at first", c.rejoinAfterDiskLoss},
 	} {
 		if !t.Run(s.name, s.do) {
 			return
@@ -49,16 +49,16 @@ func TestAgentsComeAndGo(t *testing.T) {
 	c.checkWrites(t)
 }
 
-func (c *localCluster) adopts(t *testing.T) {
+func (c *localCluster) readoptAfterAgentKill(t *testing.T) {
 	before := c.settle(t)
 	for _, name := range harness.Names(before) {
-		c.kill(t, name)
-		c.revive(t, name)
+		c.killAgent(t, name)
+		c.startHost(t, name)
 		r := c.wait(t, name+" is back", func(r model.Report) error {
 			if harness.StatusOf(t, r, name).BootID == harness.StatusOf(t, before, name).BootID {
 				return fmt.Errorf("%s has not answered since", name)
 			}
-			return c.quiet()(r)
+			return c.idle()(r)
 		})
 		if got, want := harness.StartID(t, r, name), harness.StartID(t, before, name); got != want {
 			t.Errorf("the database of %s runs as %s, and before its agent was killed it was %s", name, got, want)
@@ -67,21 +67,21 @@ func (c *localCluster) adopts(t *testing.T) {
 			t.Errorf("the primary is %+v, and before it was %+v", r.State.Primary, before.State.Primary)
 		}
 	}
-	c.write(t)
+	c.awaitWrites(t)
 }
 
-// restartsAgents has a rollout restart every agent: once each, and no database.
-func (c *localCluster) restartsAgents(t *testing.T) {
+// restartAgentsByRollout has a rollout restart every agent: once each, and no database.
+func (c *localCluster) restartAgentsByRollout(t *testing.T) {
 	before := c.settle(t)
 	begun := func(name string) int {
-		return strings.Count(harness.ReadFile(t, filepath.Join(c.host(name), "agent.log")), `msg="the agent is running"`)
+		return strings.Count(harness.ReadFile(t, filepath.Join(c.hostDir(name), "agent.log")), `msg="the agent is running"`)
 	}
 	runs := map[string]int{}
 	for _, name := range harness.Names(before) {
 		runs[name] = begun(name)
 	}
 	c.Doc.Agent.RestartGeneration++
-	c.change(t)
+	c.publish(t)
 	after := c.settle(t)
 	for _, name := range harness.Names(after) {
 		if got := begun(name) - runs[name]; got != 1 {
@@ -93,10 +93,10 @@ func (c *localCluster) restartsAgents(t *testing.T) {
 	}
 }
 
-func (c *localCluster) secondAgent(t *testing.T) {
+func (c *localCluster) refuseSecondAgent(t *testing.T) {
 	before := c.settle(t)
 	name := harness.Names(before)[0]
-	cmd := exec.CommandContext(t.Context(), c.Cluster.Program, "agent", "--config", filepath.Join(c.host(name), "agent.yaml"))
+	cmd := exec.CommandContext(t.Context(), c.Cluster.Program, "agent", "--config", filepath.Join(c.hostDir(name), "agent.yaml"))
 	cmd.Env = sandbox.Environment()
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError
@@ -109,11 +109,11 @@ func (c *localCluster) secondAgent(t *testing.T) {
 	}
 }
 
-func (c *localCluster) takenName(t *testing.T) {
-	c.unmoved(t, c.Cluster, harness.Names(c.settle(t))[1], "is alive; choose another name")
+func (c *localCluster) refuseDuplicateName(t *testing.T) {
+	c.checkJoinRefused(t, c.Cluster, harness.Names(c.settle(t))[1], "is alive; choose another name")
 }
 
-func (c *localCluster) stranger(t *testing.T) {
+func (c *localCluster) refuseForeignNode(t *testing.T) {
 	ca, err := identity.CreateCA("demo-2") // another cluster of the same name
 	if err != nil {
 		t.Fatal(err)
@@ -122,12 +122,12 @@ func (c *localCluster) stranger(t *testing.T) {
 	if err := ca.Save(filepath.Join(other.Dir, "ca")); err != nil {
 		t.Fatal(err)
 	}
-	c.unmoved(t, other, "n9", "certificate")
+	c.checkJoinRefused(t, other, "n9", "certificate")
 }
 
-// visitor runs an agent on a host of its own, with a certificate of a stage's
+// startJoiningAgent runs an agent on a host of its own, with a certificate of a stage's
 // CA, which asks a cluster to be let in. It returns what the agent says.
-func (c *localCluster) visitor(t *testing.T, of *sandbox.Cluster, name string, r model.Report) *output {
+func (c *localCluster) startJoiningAgent(t *testing.T, of *sandbox.Cluster, name string, r model.Report) *output {
 	t.Helper()
 	dir := t.TempDir()
 	peer, database := port.Free(), port.Free()
@@ -152,22 +152,22 @@ func (c *localCluster) visitor(t *testing.T, of *sandbox.Cluster, name string, r
 	return out
 }
 
-// unmoved has visitors ask the cluster to be let in until no leader was
+// checkJoinRefused has visitors ask the cluster to be let in until no leader was
 // elected meanwhile, which happens by itself, too, where the machine has other work.
-func (c *localCluster) unmoved(t *testing.T, of *sandbox.Cluster, name, why string) {
+func (c *localCluster) checkJoinRefused(t *testing.T, of *sandbox.Cluster, name, why string) {
 	t.Helper()
 	for range 5 {
 		before := c.settle(t)
-		if after := c.refusedVisitor(t, before, c.visitor(t, of, name, before), why); after.View.Term == before.View.Term {
+		if after := c.awaitJoinRefusal(t, before, c.startJoiningAgent(t, of, name, before), why); after.View.Term == before.View.Term {
 			return
 		}
 	}
 	t.Error("with each visitor there was an election")
 }
 
-// refusedVisitor waits until the visitor says why it is not let in, and sees
+// awaitJoinRefusal waits until the visitor says why it is not let in, and sees
 // that the cluster took no notice.
-func (c *localCluster) refusedVisitor(t *testing.T, before model.Report, out *output, why string) (after model.Report) {
+func (c *localCluster) awaitJoinRefusal(t *testing.T, before model.Report, out *output, why string) (after model.Report) {
 	t.Helper()
 	harness.Eventually(t, "the visitor says why it is not let in", func() error {
 		if text := out.String(); !strings.Contains(text, "cannot join a cluster yet") || !strings.Contains(text, why) {
@@ -176,8 +176,8 @@ func (c *localCluster) refusedVisitor(t *testing.T, before model.Report, out *ou
 		return nil
 	})
 	after = c.settle(t)
-	if did := acted(after, before.State.LastStep); len(did) > 0 || len(after.State.Members) != len(before.State.Members) {
-		t.Errorf("the cluster took notice: members %v, before %v; steps %q\n%s", harness.Names(after), harness.Names(before), did, harness.EventLog(after))
+	if steps := stepsSince(after, before.State.LastStep); len(steps) > 0 || len(after.State.Members) != len(before.State.Members) {
+		t.Errorf("the cluster took notice: members %v, before %v; steps %q\n%s", harness.Names(after), harness.Names(before), steps, harness.EventLog(after))
 	}
 	for id, m := range before.State.Members {
 		if after.State.Members[id].Address != m.Address {
@@ -205,9 +205,9 @@ func (o *output) String() string {
 	return o.b.String()
 }
 
-// wipedDisk takes a host's disk away. Its agent founds no cluster of its own
+// rejoinAfterDiskLoss takes a host's disk away. Its agent founds no cluster of its own
 // while it reaches nobody, and joins as a new node once it does.
-func (c *localCluster) wipedDisk(t *testing.T) {
+func (c *localCluster) rejoinAfterDiskLoss(t *testing.T) {
 	before := c.settle(t)
 	var wiped model.Member
 	for id, m := range before.State.Members {
@@ -216,8 +216,8 @@ func (c *localCluster) wipedDisk(t *testing.T) {
 			wiped = m
 		}
 	}
-	c.destroy(t, wiped.Name)
-	dir := c.host(wiped.Name)
+	c.killHost(t, wiped.Name)
+	dir := c.hostDir(wiped.Name)
 	for _, lost := range []string{"data", "db", "tls/members.json"} { // the last says where the others are
 		if err := os.RemoveAll(filepath.Join(dir, lost)); err != nil {
 			t.Fatal(err)
@@ -235,15 +235,15 @@ func (c *localCluster) wipedDisk(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(drops, "test.yaml"), []byte(own+"join: ["+g.address()+"]\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.revive(t, wiped.Name)
+	c.startHost(t, wiped.Name)
 	harness.Eventually(t, "the wiped node knocks, and reaches nobody", func() error {
-		if g.knocks.Load() < 3 {
-			return fmt.Errorf("it knocked %d times", g.knocks.Load())
+		if g.connections.Load() < 3 {
+			return fmt.Errorf("it knocked %d times", g.connections.Load())
 		}
-		_, err := c.local(t.Context(), wiped.Name)
+		_, err := c.localReport(t.Context(), wiped.Name)
 		return err
 	})
-	if l, err := c.local(t.Context(), wiped.Name); err != nil || l.State.Cluster != "" || l.Leader.ID != "" || l.Status.Applied != 0 {
+	if l, err := c.localReport(t.Context(), wiped.Name); err != nil || l.State.Cluster != "" || l.Leader.ID != "" || l.Status.Applied != 0 {
 		t.Errorf("while it reaches nobody it has cluster %q, leader %q, and applied %d entries (%v)", l.State.Cluster, l.Leader.ID, l.Status.Applied, err)
 	}
 	g.open.Store(true)
@@ -251,20 +251,20 @@ func (c *localCluster) wipedDisk(t *testing.T) {
 		if m, ok := r.State.Member(wiped.Name); !ok || m.ID == wiped.ID {
 			return errors.New("it has not joined")
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
 	if _, ok := after.State.Members[wiped.ID]; ok {
 		t.Errorf("the node that was lost is still a member")
 	}
-	c.write(t)
+	c.awaitWrites(t)
 }
 
 // gate is a place in the network that leads to a peer once it is open; before,
 // it ends each connection.
 type gate struct {
-	ln     net.Listener
-	open   atomic.Bool
-	knocks atomic.Int64
+	ln          net.Listener
+	open        atomic.Bool
+	connections atomic.Int64
 }
 
 func newGate(t *testing.T, to string) *gate {
@@ -281,12 +281,12 @@ func newGate(t *testing.T, to string) *gate {
 			if err != nil {
 				return
 			}
-			g.knocks.Add(1)
+			g.connections.Add(1)
 			if !g.open.Load() {
 				in.Close()
 				continue
 			}
-			work.Go(func() { carry(t, in, to) })
+			work.Go(func() { forward(t, in, to) })
 		}
 	})
 	t.Cleanup(func() {
@@ -298,8 +298,8 @@ func newGate(t *testing.T, to string) *gate {
 
 func (g *gate) address() string { return g.ln.Addr().String() }
 
-// carry passes bytes both ways until the test or either end is over.
-func carry(t *testing.T, in net.Conn, to string) {
+// forward passes bytes both ways until the test or either end is over.
+func forward(t *testing.T, in net.Conn, to string) {
 	defer in.Close()
 	out, err := net.Dial("tcp", to)
 	if err != nil {

@@ -31,13 +31,13 @@ func (c *localCluster) offerAgent(t *testing.T, version, program string) {
 // What hosts have installed, and the release that they are carried to.
 const installedAgent, nextAgent = "0.1.0", "0.2.0"
 
-// withAgents is a cluster under automatic failover whose hosts have a released agent
+// startWithInstalledAgent is a cluster under automatic failover whose hosts have a released agent
 // installed.
-func withAgents(t *testing.T) (*localCluster, model.Report) {
+func startWithInstalledAgent(t *testing.T) (*localCluster, model.Report) {
 	t.Helper()
-	c := newCompanyAs(t, light{}, harness.BuildAgent(t, installedAgent), backOnDisk)
-	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std()) // that is to be kept, whatever else runs here
-	c.open(t)
+	c := newClusterWithAgent(t, smallDemo{}, harness.BuildAgent(t, installedAgent), keepLostHosts)
+	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std()) // that is to be kept, whatever else runs here
+	c.bootstrap(t)
 	return c, c.settle(t)
 }
 
@@ -45,14 +45,14 @@ func withAgents(t *testing.T) (*localCluster, model.Report) {
 // new host is carried before it has a vote, and no database is started anew.
 func TestAgentsUpgradeThemselves(t *testing.T) {
 	t.Parallel()
-	c, before := withAgents(t)
+	c, before := startWithInstalledAgent(t)
 	c.offerAgent(t, nextAgent, harness.BuildAgent(t, nextAgent))
 
-	carry := func(to, version string) model.Report {
+	upgradeTo := func(to, version string) model.Report {
 		t.Helper()
-		starts := c.starts(t, harness.Names(before))
+		starts := c.startCounts(t, harness.Names(before))
 		c.Doc.Agent.Version = to
-		c.change(t)
+		c.publish(t)
 		at := time.Now()
 		r := c.settle(t)
 		_, _, gap := c.Writer.Seen("test")
@@ -62,7 +62,7 @@ func TestAgentsUpgradeThemselves(t *testing.T) {
 			if s.Agent.Version != version || (s.Release == "") != (to == "") || s.PutBack != nil {
 				t.Errorf("%s runs agent %s of release %q, put back %v; want %s", name, s.Agent.Version, s.Release, s.PutBack, version)
 			}
-			if name := filepath.Join(c.host(name), "data", "releases", "releases", model.AgentEngine, "trial.json"); harness.Exists(name) {
+			if name := filepath.Join(c.hostDir(name), "data", "releases", "releases", model.AgentEngine, "trial.json"); harness.Exists(name) {
 				harness.Eventually(t, "the trial is over", func() error {
 					if harness.Exists(name) {
 						return fmt.Errorf("%s is there", name)
@@ -71,7 +71,7 @@ func TestAgentsUpgradeThemselves(t *testing.T) {
 				})
 			}
 		}
-		if after := c.starts(t, harness.Names(before)); fmt.Sprint(after) != fmt.Sprint(starts) {
+		if after := c.startCounts(t, harness.Names(before)); fmt.Sprint(after) != fmt.Sprint(starts) {
 			t.Errorf("databases were started %v times, before the agents were carried %v", after, starts)
 		}
 		if r.State.Primary.Epoch != before.State.Primary.Epoch {
@@ -79,28 +79,28 @@ func TestAgentsUpgradeThemselves(t *testing.T) {
 		}
 		return r
 	}
-	carry(nextAgent, nextAgent)
+	upgradeTo(nextAgent, nextAgent)
 
 	c.Doc.Nodes = 4
-	c.change(t)
+	c.publish(t)
 	for _, name := range harness.Names(c.settle(t)) {
 		if s := harness.StatusOf(t, c.settle(t), name); s.Agent.Version != nextAgent {
 			t.Errorf("%s runs agent %s, want %s", name, s.Agent.Version, nextAgent)
 		}
 	}
 
-	carry("", installedAgent)
+	upgradeTo("", installedAgent)
 	c.checkWrites(t)
 }
 
 // Agents of two releases, of which one knows a newer format of the replicated
 // state, work together, whichever leads: the format rises when all know it.
-func TestTheFormatRisesWithTheLastAgent(t *testing.T) {
+func TestStateFormatIsRaisedAfterLastAgentUpgrade(t *testing.T) {
 	t.Parallel()
-	c, before := withAgents(t)
+	c, before := startWithInstalledAgent(t)
 	c.offerAgent(t, nextAgent, harness.BuildAgent(t, nextAgent, harness.NewerFormat(t)))
 	c.Doc.Agent.Version = nextAgent
-	c.change(t)
+	c.publish(t)
 	r := c.settle(t)
 	harness.Eventually(t, "the format rises", func() (err error) {
 		if r, err = c.Cluster.Report(t.Context()); err == nil && r.State.Format != state.Format+1 {

@@ -24,18 +24,18 @@ import (
 // backedUp is a cluster with automatic failover and a backups block.
 type backedUp struct{ *localCluster }
 
-// newBackedUp forms a cluster whose hosts find the repository's secrets in secretsDir.
-func newBackedUp(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) backedUp {
+// startBackupCluster forms a cluster whose hosts find the repository's secrets in secretsDir.
+func startBackupCluster(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) backedUp {
 	t.Helper()
-	c := beginBackedUp(t, engine, policy, secretsDir)
+	c := publishBackupCluster(t, engine, policy, secretsDir)
 	c.awaitVerified(t)
 	return c
 }
 
-// beginBackedUp publishes the first desired state.
-func beginBackedUp(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) backedUp {
+// publishBackupCluster publishes the first desired state.
+func publishBackupCluster(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) backedUp {
 	t.Helper()
-	c := backedUp{newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
+	c := backedUp{newCluster(t, engine, keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
 	c.publishWithBackups(t, policy, "")
 	return c
 }
@@ -49,10 +49,10 @@ func (c backedUp) publishWithBackups(t *testing.T, policy model.BackupPolicy, du
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Doc.Database.Failover, c.Doc.Backups = harness.Automatic(model.DefaultLeaseTTL.Std()), &policy
+	c.Doc.Database.Failover, c.Doc.Backups = harness.AutomaticFailover(model.DefaultLeaseTTL.Std()), &policy
 	c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = model.Duration(100*time.Millisecond), 0
 	c.Doc.Database.Durability = durability
-	c.change(t)
+	c.publish(t)
 }
 
 func (c backedUp) awaitVerified(t *testing.T) {
@@ -60,7 +60,7 @@ func (c backedUp) awaitVerified(t *testing.T) {
 	c.await(t, "the first verified backup", func(r model.Report) bool {
 		return r.Backups != nil && r.Backups.Verified != nil
 	})
-	c.guard(t)
+	c.awaitFailoverReady(t)
 }
 
 // setID replaces the ID that all test clusters share. It must precede the first host.
@@ -83,7 +83,7 @@ func (c backedUp) await(t *testing.T, what string, done func(model.Report) bool)
 		if done(r) {
 			return nil
 		}
-		return errors.Join(errors.New("not yet"), c.answer(t, r))
+		return errors.Join(errors.New("not yet"), c.confirmFailover(t, r))
 	})
 }
 
@@ -100,7 +100,7 @@ func (c backedUp) put(t *testing.T, value string) {
 		w := c.Cluster.Engine.Writer(func() []string { return []string{serviceAddress(r, r.State.Primary.Node)} })
 		defer w.Close()
 		_, err := w.Put(ctx, "row", value)
-		return errors.Join(c.answer(t, r), err)
+		return errors.Join(c.confirmFailover(t, r), err)
 	})
 }
 
@@ -111,7 +111,7 @@ func (c backedUp) awaitRow(t *testing.T, want string) {
 		for id, m := range r.State.Members {
 			got, err := c.Cluster.Engine.Read(t.Context(), serviceAddress(r, id), []string{"row"})
 			if err != nil || got["row"] != want {
-				return errors.Join(fmt.Errorf("%s has %q", m.Name, got), err, c.answer(t, r))
+				return errors.Join(fmt.Errorf("%s has %q", m.Name, got), err, c.confirmFailover(t, r))
 			}
 		}
 		return nil
@@ -121,8 +121,8 @@ func (c backedUp) awaitRow(t *testing.T, want string) {
 // request submits a request and waits until op has succeeded because of it.
 func (c backedUp) request(t *testing.T, kind model.RequestKind, op model.Op) model.Report {
 	t.Helper()
-	last := c.guard(t).State.LastStep
-	c.ask(t, model.Request{Kind: kind, By: "a test"})
+	last := c.awaitFailoverReady(t).State.LastStep
+	c.submit(t, model.Request{Kind: kind, By: "a test"})
 	return c.awaitSuccess(t, op, last)
 }
 
@@ -169,7 +169,7 @@ var victims = []string{"agent", "leader", "host"}
 func (c backedUp) awaitWork(t *testing.T, host string, step uint64) {
 	t.Helper()
 	harness.Eventually(t, "the step moves data", func() error {
-		local, err := c.local(t.Context(), host)
+		local, err := c.localReport(t.Context(), host)
 		if err != nil || !slices.Contains(local.Status.Running, step) {
 			return err
 		}
@@ -186,21 +186,21 @@ func (c backedUp) killDuring(t *testing.T, op model.Op, victim string, begin fun
 	t.Helper()
 	r, held, release := c.holdAt(t, op, begin)
 	name := harness.NameOf(r, held.Node)
-	if _, simulated := c.Cluster.Engine.(light); !simulated && op.InBackupLane() {
+	if _, simulated := c.Cluster.Engine.(smallDemo); !simulated && op.InBackupLane() {
 		release()
 		c.awaitWork(t, name, held.ID)
 	}
 	switch victim {
 	case "agent":
-		c.kill(t, name)
+		c.killAgent(t, name)
 	case "leader":
 		name = harness.NameOf(r, r.View.Self)
-		c.kill(t, name)
+		c.killAgent(t, name)
 	case "host":
-		c.destroy(t, name)
+		c.killHost(t, name)
 	}
 	release()
-	c.revive(t, name)
+	c.startHost(t, name)
 	return held
 }
 
@@ -217,7 +217,7 @@ func withPgBackRest(t *testing.T) sandbox.Engine {
 	return realPostgreSQL(t)
 }
 
-func TestBackupsSurviveKills(t *testing.T)           { testBackupKills(t, light{}) }
+func TestBackupsSurviveKills(t *testing.T)           { testBackupKills(t, smallDemo{}) }
 func TestRedisBackupsSurviveKills(t *testing.T)      { testBackupKills(t, realRedis(t)) }
 func TestPostgreSQLBackupsSurviveKills(t *testing.T) { testBackupKills(t, withPgBackRest(t)) }
 
@@ -225,7 +225,7 @@ func testBackupKills(t *testing.T, engine sandbox.Engine) {
 	t.Parallel()
 	policy := unencrypted(t)
 	policy.Retention = model.Period(time.Second)
-	c := newBackedUp(t, engine, policy, t.TempDir())
+	c := startBackupCluster(t, engine, policy, t.TempDir())
 	for _, step := range []struct {
 		op      model.Op
 		request model.RequestKind
@@ -244,8 +244,8 @@ func testBackupKills(t *testing.T, engine sandbox.Engine) {
 					})
 					c.request(t, model.RequestFullBackup, model.OpBackupCreate)
 				}
-				c.guard(t)
-				held := c.killDuring(t, step.op, victim, func() { c.ask(t, model.Request{Kind: step.request, By: "a test"}) })
+				c.awaitFailoverReady(t)
+				held := c.killDuring(t, step.op, victim, func() { c.submit(t, model.Request{Kind: step.request, By: "a test"}) })
 				b := c.awaitSuccess(t, step.op, held.ID-1).State.Backups
 				if b.Catalog.Index(b.Verified.Backup) < 0 {
 					t.Errorf("the verified backup %s is not among %+v", b.Verified.Backup, b.Catalog.Backups)
@@ -258,27 +258,27 @@ func testBackupKills(t *testing.T, engine sandbox.Engine) {
 	}
 
 	t.Run("a failover does not wait for a backup", func(t *testing.T) {
-		c.guard(t)
+		c.awaitFailoverReady(t)
 		before, held, release := c.holdAt(t, model.OpBackupCreate, func() {
-			c.ask(t, model.Request{Kind: model.RequestBackup, By: "a test"})
+			c.submit(t, model.Request{Kind: model.RequestBackup, By: "a test"})
 		})
 		if held.Node == before.State.Primary.Node {
 			t.Errorf("the backup runs on the primary although replicas are healthy\n%s", harness.EventLog(before))
 		}
-		c.destroy(t, harness.PrimaryHost(before))
+		c.killHost(t, harness.PrimaryHost(before))
 		c.await(t, "a new primary", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
 		c.put(t, "written during a backup")
 		release()
 		c.awaitSuccess(t, model.OpBackupCreate, held.ID-1)
-		c.revive(t, harness.PrimaryHost(before))
+		c.startHost(t, harness.PrimaryHost(before))
 	})
 
 	t.Run("the schedule survives a switchover", func(t *testing.T) {
-		before := c.guard(t)
+		before := c.awaitFailoverReady(t)
 		c.Doc.Backups.Every = model.Period(2 * time.Second)
-		c.change(t)
+		c.publish(t)
 		c.awaitSuccess(t, model.OpBackupCreate, before.State.LastStep)
-		c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
+		c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(before)[0], By: "a test"})
 		after := c.await(t, "a new primary", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
 		c.awaitSuccess(t, model.OpBackupCreate, after.State.LastStep)
 	})
@@ -286,7 +286,7 @@ func testBackupKills(t *testing.T, engine sandbox.Engine) {
 
 // restoreTo returns a function that requests a restore.
 func (c backedUp) restoreTo(t *testing.T, target model.RestoreTarget) func() {
-	return func() { c.ask(t, model.Request{Kind: model.RequestRestore, Restore: target, By: "a test"}) }
+	return func() { c.submit(t, model.Request{Kind: model.RequestRestore, Restore: target, By: "a test"}) }
 }
 
 func (c backedUp) awaitRestore(t *testing.T, after uint64) *model.Restore {
@@ -318,7 +318,7 @@ func (c backedUp) checkPreserved(t *testing.T, since time.Time) {
 	}
 }
 
-func TestRestoreSurvivesKills(t *testing.T)      { testRestoreKills(t, light{}, victims...) }
+func TestRestoreSurvivesKills(t *testing.T)      { testRestoreKills(t, smallDemo{}, victims...) }
 func TestRedisRestoreSurvivesKills(t *testing.T) { testRestoreKills(t, realRedis(t), victims...) }
 
 // PostgreSQL's restores are too slow for one stage.
@@ -328,24 +328,24 @@ func TestPostgreSQLRestoreLosesHost(t *testing.T)   { testRestoreKills(t, withPg
 
 func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 	t.Parallel()
-	c := newBackedUp(t, engine, unencrypted(t), t.TempDir())
+	c := startBackupCluster(t, engine, unencrypted(t), t.TempDir())
 	target := c.backUp(t, "good")
 
 	for _, op := range []model.Op{model.OpRestoreCopy, model.OpFence} {
 		t.Run("cancel during "+string(op), func(t *testing.T) {
 			c.put(t, "kept")
-			before := c.guard(t)
+			before := c.awaitFailoverReady(t)
 			_, _, release := c.holdAt(t, op, c.restoreTo(t, target))
 			c.put(t, "kept during "+string(op)) // the fence is held up too
-			c.ask(t, model.Request{Kind: model.RequestCancelRestore, By: "a test"})
+			c.submit(t, model.Request{Kind: model.RequestCancelRestore, By: "a test"})
 			release()
 			c.await(t, "the copy is removed", func(r model.Report) bool { return len(r.State.Backups.Leftovers) == 0 })
-			if restore := c.guard(t).State.Restore; !restore.In(model.RestoreFailed) {
+			if restore := c.awaitFailoverReady(t).State.Restore; !restore.In(model.RestoreFailed) {
 				t.Errorf("the cancelled restore is %+v", restore)
 			}
 			c.awaitRow(t, "kept during "+string(op))
 			for _, name := range harness.Names(before) {
-				if left, _ := filepath.Glob(filepath.Join(c.host(name), "db", "*restore")); len(left) > 0 {
+				if left, _ := filepath.Glob(filepath.Join(c.hostDir(name), "db", "*restore")); len(left) > 0 {
 					t.Errorf("%s still has the copy %s", name, left)
 				}
 			}
@@ -359,7 +359,7 @@ func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 		for _, victim := range victims {
 			ok := t.Run(fmt.Sprintf("%s/%s", op, victim), func(t *testing.T) {
 				c.put(t, "bad")
-				before := c.guard(t)
+				before := c.awaitFailoverReady(t)
 				held := c.killDuring(t, op, victim, c.restoreTo(t, target))
 				if r := c.awaitRestore(t, before.State.LastEvent); !r.In(model.RestoreComplete) {
 					t.Fatalf("the restore has failed: %s", r.Reason)
@@ -367,7 +367,7 @@ func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 				c.await(t, "all nodes are re-cloned and a full backup is taken", func(r model.Report) bool {
 					return len(r.State.Superseded) == 0 && r.State.Backups.FullFrom == 0 && r.State.Backups.Create.Step > held.ID
 				})
-				c.guard(t)
+				c.awaitFailoverReady(t)
 				c.awaitRow(t, "good")
 				c.checkPreserved(t, before.Time)
 			})
@@ -386,46 +386,46 @@ func TestBootstrapFromBackups(t *testing.T) {
 	}
 	policy := model.BackupPolicy{Repository: model.Repository{Path: t.TempDir()}}
 	// The end of the subtest destroys the first cluster with all its disks.
-	if !t.Run("the lost cluster", func(t *testing.T) { newBackedUp(t, light{}, policy, secrets).backUp(t, "survives") }) {
+	if !t.Run("the lost cluster", func(t *testing.T) { startBackupCluster(t, smallDemo{}, policy, secrets).backUp(t, "survives") }) {
 		return
 	}
-	c := beginBackedUp(t, light{}, policy, secrets)
+	c := publishBackupCluster(t, smallDemo{}, policy, secrets)
 	c.await(t, "the refusal to create an empty database", func(r model.Report) bool {
 		return strings.Contains(harness.EventLog(r), "set backups.bootstrap")
 	})
 	c.Doc.Backups.Bootstrap = &model.BackupBootstrap{}
-	c.change(t)
+	c.publish(t)
 	c.awaitVerified(t)
 	c.awaitRow(t, "survives")
 	c.put(t, "new")
-	if backups := c.guard(t).State.Backups.Catalog.Backups; len(backups) < 3 {
+	if backups := c.awaitFailoverReady(t).State.Backups.Catalog.Backups; len(backups) < 3 {
 		t.Errorf("got %+v, want the two backups of the lost cluster and a new one", backups)
 	}
 }
 
-func TestDrillDoesNotTakeTheRepositoryUnasked(t *testing.T) {
+func TestRestoreDrillNeedsConsentToTakeOverRepository(t *testing.T) {
 	t.Parallel()
 	policy := unencrypted(t)
 	policy.Repository.Name = "orders"
-	production := newBackedUp(t, light{}, policy, t.TempDir())
+	production := startBackupCluster(t, smallDemo{}, policy, t.TempDir())
 	production.backUp(t, "real")
-	owner := production.guard(t).State.Cluster
+	owner := production.awaitFailoverReady(t).State.Cluster
 
 	policy.Bootstrap = &model.BackupBootstrap{}
-	drill := backedUp{newCompanyOf(t, light{}, backOnDisk)}
+	drill := backedUp{newCluster(t, smallDemo{}, keepLostHosts)}
 	drill.setID(t, "demo-drill")
 	drill.publishWithBackups(t, policy, "")
 	drill.awaitEventText(t, "set backups.bootstrap.takeOverFrom to "+owner)
 	production.backUp(t, "still real")
 
 	drill.Doc.Backups.Bootstrap = &model.BackupBootstrap{TakeOverFrom: owner}
-	drill.change(t)
+	drill.publish(t)
 	drill.awaitVerified(t)
 	drill.awaitRow(t, "still real")
 	drill.backUp(t, "fake")
-	r := drill.guard(t)
+	r := drill.awaitFailoverReady(t)
 
-	production.ask(t, model.Request{Kind: model.RequestReclaimBackups, Owner: r.State.Cluster, By: "a test"})
+	production.submit(t, model.Request{Kind: model.RequestReclaimBackups, Owner: r.State.Cluster, By: "a test"})
 	catalog := production.await(t, "the full backup after the reclaim", func(r model.Report) bool {
 		return r.State.Backups.ReclaimFrom == "" && r.State.Backups.FullFrom == 0
 	}).State.Backups.Catalog

@@ -65,8 +65,8 @@ func (o ownAddresses) example(t *testing.T, name string, replace ...string) stri
 	return path
 }
 
-// keeps runs a program until the test ends.
-func keeps(t *testing.T, program string, args ...string) {
+// startProgram runs a program until the test ends.
+func startProgram(t *testing.T, program string, args ...string) {
 	t.Helper()
 	cmd := exec.Command(program, args...)
 	cmd.Stdout, cmd.Stderr = os.Stderr, os.Stderr
@@ -92,7 +92,7 @@ func psql(ctx context.Context, services, service, query string) (string, error) 
 
 // Applications reach the primary of a PostgreSQL cluster by the examples that we ship, and write
 // again after it has moved; and every node says of the cluster what Patroni's users read.
-func TestClientsOfPostgreSQL(t *testing.T) {
+func TestPostgreSQLClientsFindThePrimary(t *testing.T) {
 	if os.Getuid() == 0 {
 		t.Skip("PostgreSQL does not run as root: go test -exec scripts/lab/as-nobody; scripts/lab/test runs this")
 	}
@@ -106,15 +106,15 @@ func TestClientsOfPostgreSQL(t *testing.T) {
 		t.Skip(err)
 	}
 	hosts := ownAddresses{}
-	c := newCompanyOf(t, eng, "")
-	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
+	c := newCluster(t, eng, "")
+	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std())
 	c.Cluster.Address, c.Cluster.Network = port.Free(), hosts
 	for _, name := range []string{"n1", "n2", "n3"} {
 		if err := c.Cluster.Processes().Create(t.Context(), name); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c.open(t)
+	c.bootstrap(t)
 	own := hosts.of("n0") // of what stands before the cluster
 	services := hosts.example(t, "pg_service.conf")
 	proxy := hosts.example(t, "haproxy.cfg", "127.0.0.1:", own+":")
@@ -123,14 +123,14 @@ func TestClientsOfPostgreSQL(t *testing.T) {
 		t.Fatal(err)
 	}
 	pooler := hosts.example(t, "pgbouncer.ini", "127.0.0.1", own, "/etc/pgbouncer/userlist.txt", users, "[pgbouncer]", "[pgbouncer]\nunix_socket_dir =")
-	if _, err := psql(t.Context(), writeOnly(t, services), "orders", "create database orders"); err != nil {
+	if _, err := psql(t.Context(), withDefaultDatabase(t, services), "orders", "create database orders"); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := psql(t.Context(), services, "orders", "create table kept (n int)"); err != nil {
 		t.Fatal(err)
 	}
-	keeps(t, "haproxy", "-db", "-f", proxy)
-	keeps(t, "pgbouncer", pooler)
+	startProgram(t, "haproxy", "-db", "-f", proxy)
+	startProgram(t, "pgbouncer", pooler)
 
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	var writing sync.WaitGroup
@@ -153,20 +153,20 @@ func TestClientsOfPostgreSQL(t *testing.T) {
 	})
 	harness.AwaitWrites(t, "the first write", time.Now(), all)
 	for _, reads := range []struct{ name, conninfo string }{{"HAProxy", "host=" + own + " port=5001" + login}, {"PgBouncer", "host=" + own + " port=6432" + strings.Replace(login, "orders", "orders_read", 1)}} {
-		harness.Eventually(t, "reads through "+reads.name+" come from a replica", func() error { return fromReplica(t.Context(), reads.conninfo) })
+		harness.Eventually(t, "reads through "+reads.name+" come from a replica", func() error { return checkIsReplica(t.Context(), reads.conninfo) })
 	}
-	if said, err := psql(t.Context(), services, "orders-read", "select pg_is_in_recovery()"); said != "t" || err != nil {
-		t.Errorf("the service orders-read: got %q, %v; want a replica", said, err)
+	if out, err := psql(t.Context(), services, "orders-read", "select pg_is_in_recovery()"); out != "t" || err != nil {
+		t.Errorf("the service orders-read: got %q, %v; want a replica", out, err)
 	}
 
 	for range 2 {
 		before := c.settle(t)
-		c.patroniSays(t, hosts, before)
+		c.checkPatroniAPI(t, hosts, before)
 		for _, a := range all {
-			a.Forget()
+			a.Reset()
 		}
 		began := time.Now()
-		if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"}); err != nil {
+		if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(before)[0], By: "a test"}); err != nil {
 			t.Fatal(err)
 		}
 		c.wait(t, "another primary", func(r model.Report) error {
@@ -177,11 +177,11 @@ func TestClientsOfPostgreSQL(t *testing.T) {
 		})
 		harness.AwaitWrites(t, "a switchover", began, all)
 	}
-	c.patroniSays(t, hosts, c.settle(t))
+	c.checkPatroniAPI(t, hosts, c.settle(t))
 }
 
-// writeOnly is the example for a database that is always there.
-func writeOnly(t *testing.T, services string) string {
+// withDefaultDatabase is the example for a database that is always there.
+func withDefaultDatabase(t *testing.T, services string) string {
 	t.Helper()
 	raw, err := os.ReadFile(services)
 	if err != nil {
@@ -194,7 +194,7 @@ func writeOnly(t *testing.T, services string) string {
 	return path
 }
 
-func fromReplica(ctx context.Context, conninfo string) error {
+func checkIsReplica(ctx context.Context, conninfo string) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	conn, err := pgconn.Connect(ctx, conninfo)
@@ -209,8 +209,8 @@ func fromReplica(ctx context.Context, conninfo string) error {
 	return err
 }
 
-// patroniSays compares what every node answers to Patroni's questions with what the agents report.
-func (c *localCluster) patroniSays(t *testing.T, hosts ownAddresses, r model.Report) {
+// checkPatroniAPI compares what every node answers to Patroni's questions with what the agents report.
+func (c *localCluster) checkPatroniAPI(t *testing.T, hosts ownAddresses, r model.Report) {
 	t.Helper()
 	ask := func(host, path string, into any) (int, error) {
 		resp, err := http.Get("http://" + net.JoinHostPort(hosts.of(host), "8008") + path)
@@ -224,10 +224,10 @@ func (c *localCluster) patroniSays(t *testing.T, hosts ownAddresses, r model.Rep
 		}
 		return resp.StatusCode, err
 	}
-	leads := harness.PrimaryHost(r)
+	primary := harness.PrimaryHost(r)
 	for _, host := range harness.Names(r) {
 		role, path := "replica", "/replica?replication_state=streaming&lag=16MB"
-		if host == leads {
+		if host == primary {
 			role, path = "primary", "/primary"
 		}
 		harness.Eventually(t, host+" answers as Patroni does", func() error {
@@ -253,10 +253,10 @@ func (c *localCluster) patroniSays(t *testing.T, hosts ownAddresses, r model.Rep
 			}
 			for _, m := range cluster.Members {
 				is, state := "replica", "streaming"
-				if m.Name == leads {
+				if m.Name == primary {
 					is, state = "leader", "running"
 				}
-				if m.Role != is || m.State != state || m.Timeline != own.Timeline || (m.Lag == nil) != (m.Name == leads) {
+				if m.Role != is || m.State != state || m.Timeline != own.Timeline || (m.Lag == nil) != (m.Name == primary) {
 					return fmt.Errorf("/cluster says of %s: %+v; want %s, %s, timeline %d", m.Name, m, is, state, own.Timeline)
 				}
 			}

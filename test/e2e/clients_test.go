@@ -30,8 +30,8 @@ const (
 	debianPython = "/usr/bin/python3" // the one that finds Debian's packages
 )
 
-// applications are one of each library, which write until the test ends.
-func applications(t *testing.T, sentinels []string) (all []*harness.Application) {
+// startApplications are one of each library, which write until the test ends.
+func startApplications(t *testing.T, sentinels []string) (all []*harness.Application) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	var writing sync.WaitGroup
@@ -47,7 +47,7 @@ func applications(t *testing.T, sentinels []string) (all []*harness.Application)
 		a.Write(ctx, func(ctx context.Context) error { return client.Set(ctx, "go-redis", "1", 0).Err() })
 	})
 	add("redis-cli", func(a *harness.Application) {
-		a.Write(ctx, func(ctx context.Context) error { return writeByHand(ctx, sentinels) })
+		a.Write(ctx, func(ctx context.Context) error { return writeWithRedisCLI(ctx, sentinels) })
 	})
 	for _, script := range []struct{ name, program, file string }{{"redis-py", debianPython, "write.py"}, {"ioredis", "node", "write.js"}} {
 		cmd := exec.CommandContext(ctx, script.program, append([]string{filepath.Join("testdata", "clients", script.file), masterName, harness.Password}, sentinels...)...)
@@ -61,7 +61,7 @@ func applications(t *testing.T, sentinels []string) (all []*harness.Application)
 		}
 		add(script.name, func(a *harness.Application) {
 			for lines := bufio.NewScanner(out); lines.Scan(); {
-				a.Tried(strings.TrimSuffix(lines.Text(), "ok"))
+				a.Record(strings.TrimSuffix(lines.Text(), "ok"))
 			}
 			_ = cmd.Wait() // killed with the test
 		})
@@ -69,9 +69,9 @@ func applications(t *testing.T, sentinels []string) (all []*harness.Application)
 	return all
 }
 
-// writeByHand is what a script does: it asks one Sentinel after the other, and writes
+// writeWithRedisCLI is what a script does: it asks one Sentinel after the other, and writes
 // where the first that knows sends it.
-func writeByHand(ctx context.Context, sentinels []string) error {
+func writeWithRedisCLI(ctx context.Context, sentinels []string) error {
 	var silent []error
 	for _, s := range sentinels {
 		host, port, _ := net.SplitHostPort(s)
@@ -93,8 +93,8 @@ func writeByHand(ctx context.Context, sentinels []string) error {
 	return errors.Join(silent...)
 }
 
-// libraries skips a test where one of them is missing.
-func libraries(t *testing.T) {
+// requireClientLibraries skips a test where one of them is missing.
+func requireClientLibraries(t *testing.T) {
 	t.Helper()
 	for _, c := range [][]string{{"redis-cli", "--version"}, {"redis-sentinel", "--version"}, {"haproxy", "-v"}, {debianPython, "-c", "import redis.sentinel"}, {"node", "-e", `require("ioredis")`}} {
 		if out, err := exec.Command(c[0], c[1:]...).CombinedOutput(); err != nil {
@@ -107,29 +107,29 @@ func libraries(t *testing.T) {
 // addresses, and write again after whatever happens to it; so do those that go through
 // HAProxy with the configuration that we ship. In the lab's whole set a real Sentinel
 // meets with the same at the same time, with clients of its own.
-func TestClientsFindThePrimary(t *testing.T) {
+func TestRedisClientsFindThePrimary(t *testing.T) {
 	l := newLAN(t)
-	libraries(t)
-	var real *watchedByRedis
+	requireClientLibraries(t)
+	var real *sentinelCluster
 	if harness.Long(t, "beside Redis Sentinel") {
-		real = newWatched(t, l)
+		real = newSentinelCluster(t, l)
 	}
 	file := filepath.Join(t.TempDir(), "password")
 	if err := os.WriteFile(file, []byte(harness.Password), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c := newCompanyOf(t, harness.AuthRedis{Engine: realRedis(t)}, fmt.Sprintf("%sdatabase: {password_file: %q, health_listen: \":8008\", sentinel_listen: \":%s\", sentinel_master: %s}\n",
-		backOnDisk, file, sentinelPort, masterName))
-	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
+	c := newCluster(t, harness.AuthRedis{Engine: realRedis(t)}, fmt.Sprintf("%sdatabase: {password_file: %q, health_listen: \":8008\", sentinel_listen: \":%s\", sentinel_master: %s}\n",
+		keepLostHosts, file, sentinelPort, masterName))
+	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std())
 	c.Cluster.Network, c.Cluster.Address = l, l.address(apiServer)+":8000"
-	c.open(t)
+	c.bootstrap(t)
 	var sentinels []string
-	for _, host := range harness.Names(c.guard(t)) {
+	for _, host := range harness.Names(c.awaitFailoverReady(t)) {
 		sentinels = append(sentinels, l.address(host)+":"+sentinelPort)
 	}
-	ours, theirs := append(applications(t, sentinels), throughHAProxy(t, l)), []*harness.Application(nil)
+	ours, theirs := append(startApplications(t, sentinels), startHAProxyClient(t, l)), []*harness.Application(nil)
 	if real != nil {
-		theirs = applications(t, real.sentinels())
+		theirs = startApplications(t, real.sentinels())
 	}
 	harness.AwaitWrites(t, "the first write", time.Now(), ours)
 	harness.AwaitWrites(t, "the first write with Redis Sentinel", time.Now(), theirs)
@@ -140,23 +140,23 @@ func TestClientsFindThePrimary(t *testing.T) {
 		real   func(t *testing.T, primary string)
 	}{
 		{"a switchover", func(t *testing.T, before model.Report) {
-			if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"}); err != nil {
+			if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(before)[0], By: "a test"}); err != nil {
 				t.Fatal(err)
 			}
 		}, func(t *testing.T, _ string) { real.failover(t) }},
 		{"the primary is cut off from the others, and not from clients", func(t *testing.T, before model.Report) {
-			l.cut(t, between(harness.PrimaryHost(before), harness.Others(before)...))
+			l.cut(t, between(harness.PrimaryHost(before), harness.Replicas(before)...))
 		}, func(t *testing.T, primary string) { l.cut(t, between(primary, real.others(primary)...)) }},
 		{"the host of the primary is lost", func(t *testing.T, before model.Report) { l.plug(t, harness.PrimaryHost(before), false) },
 			func(t *testing.T, primary string) { l.plug(t, primary, false) }},
 	} {
 		ok := t.Run(e.name, func(t *testing.T) {
-			before, old := c.guard(t), ""
+			before, old := c.awaitFailoverReady(t), ""
 			if real != nil {
 				old = real.settle(t)
 			}
 			for _, a := range append(slices.Clone(ours), theirs...) {
-				a.Forget()
+				a.Reset()
 			}
 			began := time.Now()
 			if real != nil {
@@ -170,7 +170,7 @@ func TestClientsFindThePrimary(t *testing.T) {
 				return nil
 			})
 			// Some stay with a primary that is cut off and answers them, until it is back.
-			for end := time.Now().Add(15 * time.Second); time.Now().Before(end) && !allWrite(ours, time.Now().Add(-time.Second)); {
+			for end := time.Now().Add(15 * time.Second); time.Now().Before(end) && !allWroteSince(ours, time.Now().Add(-time.Second)); {
 				time.Sleep(50 * time.Millisecond)
 			}
 			if real != nil {
@@ -191,16 +191,16 @@ func TestClientsFindThePrimary(t *testing.T) {
 	}
 }
 
-// allWrite tells whether each has written since then.
-func allWrite(all []*harness.Application, since time.Time) bool {
+// allWroteSince tells whether each has written since then.
+func allWroteSince(all []*harness.Application, since time.Time) bool {
 	return !slices.ContainsFunc(all, func(a *harness.Application) bool {
 		n, _, _ := a.Since(since)
 		return n == 0
 	})
 }
 
-// throughHAProxy writes to one address, with the configuration that we ship.
-func throughHAProxy(t *testing.T, l lan) *harness.Application {
+// startHAProxyClient writes to one address, with the configuration that we ship.
+func startHAProxyClient(t *testing.T, l lan) *harness.Application {
 	t.Helper()
 	raw, err := os.ReadFile("../../configs/haproxy.cfg")
 	if err != nil {

@@ -25,25 +25,25 @@ import (
 // and its subtests.
 type localCluster struct {
 	*sandbox.Session
-	failover model.FailoverPolicy // manual, unless a test says otherwise before it opens
-	asked    int                  // how often the cluster was seen to ask for a person's word
+	failover      model.FailoverPolicy // manual, unless a test says otherwise before it opens
+	confirmations int                  // how often the cluster was seen to ask for a person's word
 }
 
-// light is demodb in small archives: their program only calls this binary. It
+// smallDemo is demodb in small archives: their program only calls this binary. It
 // has more versions than the demo plays.
-type light struct{ sandbox.DemoEngine }
+type smallDemo struct{ sandbox.DemoEngine }
 
-const lightUpgrades = 9
+const smallDemoUpgrades = 9
 
-func lightVersion(n int) string { return fmt.Sprintf("1.1.%d", n) }
+func smallDemoVersion(n int) string { return fmt.Sprintf("1.1.%d", n) }
 
-func (e light) Prepare(ctx context.Context, dir, program string) error {
+func (e smallDemo) Prepare(ctx context.Context, dir, program string) error {
 	script := filepath.Join(dir, "demodb.sh")
 	if err := os.WriteFile(script, fmt.Appendf(nil, "#!/bin/sh\nexec '%s' \"$@\"\n", program), 0o700); err != nil {
 		return err
 	}
-	for n := 1; n <= lightUpgrades; n++ {
-		r := demodb.Release{Version: lightVersion(n)}
+	for n := 1; n <= smallDemoUpgrades; n++ {
+		r := demodb.Release{Version: smallDemoVersion(n)}
 		a, err := r.WriteArchive(filepath.Join(dir, sandbox.ArchiveName(e.Name(), r.Version)), script)
 		if err == nil {
 			err = sandbox.SaveDigest(dir, e.Name(), r.Version, a)
@@ -55,24 +55,24 @@ func (e light) Prepare(ctx context.Context, dir, program string) error {
 	return e.DemoEngine.Prepare(ctx, dir, script)
 }
 
-// newCompany sets a stage on which nothing runs yet. Every host takes the
+// newDemoCluster sets a stage on which nothing runs yet. Every host takes the
 // configuration on top of its own.
-func newCompany(t *testing.T, configuration string) *localCluster {
+func newDemoCluster(t *testing.T, configuration string) *localCluster {
 	t.Helper()
-	return newCompanyOf(t, light{}, configuration)
+	return newCluster(t, smallDemo{}, configuration)
 }
 
-func newCompanyOf(t *testing.T, eng sandbox.Engine, configuration string) *localCluster {
+func newCluster(t *testing.T, eng sandbox.Engine, configuration string) *localCluster {
 	t.Helper()
 	program, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return newCompanyAs(t, eng, program, configuration)
+	return newClusterWithAgent(t, eng, program, configuration)
 }
 
-// newCompanyAs has another program than this one on every host.
-func newCompanyAs(t *testing.T, eng sandbox.Engine, program, configuration string) *localCluster {
+// newClusterWithAgent has another program than this one on every host.
+func newClusterWithAgent(t *testing.T, eng sandbox.Engine, program, configuration string) *localCluster {
 	t.Helper()
 	st, err := sandbox.New(t.Context(), eng, program)
 	if err != nil {
@@ -81,7 +81,7 @@ func newCompanyAs(t *testing.T, eng sandbox.Engine, program, configuration strin
 	c := &localCluster{Session: &sandbox.Session{Cluster: st, Writer: sandbox.NewWriter(st, eng)}}
 	t.Cleanup(func() {
 		c.Writer.Stop()
-		c.sane(t)
+		c.checkLogs(t)
 		if dir := os.Getenv("FERRYMAN_TEST_KEEP"); dir != "" {
 			_ = exec.Command("cp", "-a", st.Dir, filepath.Join(dir, t.Name())).Run()
 		}
@@ -98,9 +98,9 @@ func newCompanyAs(t *testing.T, eng sandbox.Engine, program, configuration strin
 	return c
 }
 
-// sane looks for what no process may say, and after a failure shows what each
+// checkLogs looks for what no process may say, and after a failure shows what each
 // host said last.
-func (c *localCluster) sane(t *testing.T) {
+func (c *localCluster) checkLogs(t *testing.T) {
 	t.Helper()
 	logs, _ := filepath.Glob(filepath.Join(c.Cluster.Dir, "hosts", "*", "agent.log"))
 	more, _ := filepath.Glob(filepath.Join(c.Cluster.Dir, "hosts", "*", "data", "db.log"))
@@ -117,9 +117,9 @@ func (c *localCluster) sane(t *testing.T) {
 	}
 }
 
-// open forms a cluster of three that the reference api-server serves, and
+// bootstrap forms a cluster of three that the reference api-server serves, and
 // begins to write.
-func (c *localCluster) open(t *testing.T) {
+func (c *localCluster) bootstrap(t *testing.T) {
 	t.Helper()
 	if err := c.Cluster.Serve(t.Context()); err != nil {
 		t.Fatal(err)
@@ -131,22 +131,22 @@ func (c *localCluster) open(t *testing.T) {
 	c.Doc.Database.Failover = c.failover
 	canary := 0
 	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.MinHealthy = &canary, true, model.Duration(100*time.Millisecond)
-	c.change(t)
+	c.publish(t)
 	c.settle(t)
 	c.Writer.Start(context.WithoutCancel(t.Context()), "test")
-	c.write(t)
+	c.awaitWrites(t)
 }
 
-// change publishes the document.
-func (c *localCluster) change(t *testing.T) {
+// publish publishes the document.
+func (c *localCluster) publish(t *testing.T) {
 	t.Helper()
 	if err := c.Publish(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// release makes one of the engine's versions the desired one.
-func (c *localCluster) release(t *testing.T, version string) {
+// setVersion makes one of the engine's versions the desired one.
+func (c *localCluster) setVersion(t *testing.T, version string) {
 	t.Helper()
 	name := sandbox.ArchiveName(c.Cluster.Engine.Name(), version)
 	raw, err := os.ReadFile(filepath.Join(c.Cluster.Dir, "artefacts", name+".json"))
@@ -178,15 +178,15 @@ func (c *localCluster) wait(t *testing.T, what string, f func(model.Report) erro
 // and nothing is under way.
 func (c *localCluster) settle(t *testing.T) model.Report {
 	t.Helper()
-	return c.wait(t, "settle", c.quiet())
+	return c.wait(t, "settle", c.idle())
 }
 
-func (c *localCluster) quiet() func(model.Report) error {
+func (c *localCluster) idle() func(model.Report) error {
 	return harness.Idle(c.Doc, c.Doc.Database.Version)
 }
 
-// write waits until the client was acknowledged some more writes.
-func (c *localCluster) write(t *testing.T) {
+// awaitWrites waits until the client was acknowledged some more writes.
+func (c *localCluster) awaitWrites(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()
@@ -199,7 +199,7 @@ func (c *localCluster) write(t *testing.T) {
 func (c *localCluster) checkWrites(t *testing.T) {
 	t.Helper()
 	c.settle(t)
-	c.write(t)
+	c.awaitWrites(t)
 	c.Writer.Stop()
 	c.ReadBack(t.Context())
 	acked, _, _ := c.Writer.Seen("")
@@ -208,10 +208,10 @@ func (c *localCluster) checkWrites(t *testing.T) {
 	}
 }
 
-// acted says which steps came after one: "start on n1". Left out is that Raft's
+// stepsSince says which steps came after one: "start on n1". Left out is that Raft's
 // leader moves away from the primary, as another is elected now and then where
 // the machine has other work.
-func acted(r model.Report, since uint64) (steps []string) {
+func stepsSince(r model.Report, since uint64) (steps []string) {
 	for _, st := range r.State.Ledger {
 		if st.ID > since && st.Op != model.OpTransfer {
 			steps = append(steps, fmt.Sprintf("%s on %s", st.Op, harness.NameOf(r, st.Node)))
@@ -220,13 +220,13 @@ func acted(r model.Report, since uint64) (steps []string) {
 	return steps
 }
 
-// starts counts how often each host's database was started, by what it says
+// startCounts counts how often each host's database was started, by what it says
 // itself.
-func (c *localCluster) starts(t *testing.T, hosts []string) map[string]int {
+func (c *localCluster) startCounts(t *testing.T, hosts []string) map[string]int {
 	t.Helper()
 	out := map[string]int{}
 	for _, h := range hosts {
-		raw, err := os.ReadFile(filepath.Join(c.host(h), "data", "db.log"))
+		raw, err := os.ReadFile(filepath.Join(c.hostDir(h), "data", "db.log"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -235,10 +235,12 @@ func (c *localCluster) starts(t *testing.T, hosts []string) map[string]int {
 	return out
 }
 
-func (c *localCluster) host(name string) string { return filepath.Join(c.Cluster.Dir, "hosts", name) }
+func (c *localCluster) hostDir(name string) string {
+	return filepath.Join(c.Cluster.Dir, "hosts", name)
+}
 
-// local is what the node of a host knows by itself.
-func (c *localCluster) local(ctx context.Context, name string) (rpc.LocalReport, error) {
+// localReport is what the node of a host knows by itself.
+func (c *localCluster) localReport(ctx context.Context, name string) (rpc.LocalReport, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	client, err := rpc.DialControl(c.Cluster.Socket(name))
@@ -261,8 +263,8 @@ func (c *localCluster) signal(t *testing.T, name string, sig syscall.Signal) {
 	}
 }
 
-// kill ends the agent of a host as a crash does; its database goes on.
-func (c *localCluster) kill(t *testing.T, name string) {
+// killAgent ends the agent of a host as a crash does; its database goes on.
+func (c *localCluster) killAgent(t *testing.T, name string) {
 	t.Helper()
 	c.signal(t, name, syscall.SIGKILL)
 	harness.Eventually(t, "the agent of "+name+" ends", func() error {
@@ -274,8 +276,8 @@ func (c *localCluster) kill(t *testing.T, name string) {
 	})
 }
 
-// stop has the agent of a host stop, as a person does there.
-func (c *localCluster) stop(t *testing.T, name string) {
+// stopAgent has the agent of a host stop, as a person does there.
+func (c *localCluster) stopAgent(t *testing.T, name string) {
 	t.Helper()
 	client, err := rpc.DialControl(c.Cluster.Socket(name))
 	if err == nil {
@@ -286,22 +288,22 @@ func (c *localCluster) stop(t *testing.T, name string) {
 	}
 }
 
-// destroy ends a host with all that runs on it.
-func (c *localCluster) destroy(t *testing.T, name string) {
+// killHost ends a host with all that runs on it.
+func (c *localCluster) killHost(t *testing.T, name string) {
 	t.Helper()
 	if err := c.Cluster.Processes().Kill(t.Context(), name); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// revive starts the agent of a host that ended, on the disk that is there.
-func (c *localCluster) revive(t *testing.T, name string) {
+// startHost starts the agent of a host that ended, on the disk that is there.
+func (c *localCluster) startHost(t *testing.T, name string) {
 	t.Helper()
-	peer, err := os.ReadFile(filepath.Join(c.host(name), "address"))
+	peer, err := os.ReadFile(filepath.Join(c.hostDir(name), "address"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	command, err := c.Cluster.Command(c.host(name), string(peer))
+	command, err := c.Cluster.Command(c.hostDir(name), string(peer))
 	if err == nil {
 		err = c.Cluster.Processes().Start(name, command)
 	}

@@ -16,27 +16,27 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// keptInPlace cuts all hosts off from each other for 17 s, but not from clients.
+// partitionAllHosts cuts all hosts off from each other for 17 s, but not from clients.
 // No majority is left to give the primary its lease. It takes no more writes then,
 // and is read from all the while; and once the others are back the same process
 // takes writes again, with everything that it ever took, though nobody else had it.
-func (d *divided) keptInPlace(t *testing.T) {
+func (d *partitionTest) partitionAllHosts(t *testing.T) {
 	before, c := d.begin(t)
 	addr, began := before.State.Members[before.State.Primary.Node].Services[0].Address, time.Now()
-	database, err := d.process(c.primary, theDatabase)
+	database, err := d.process(c.primary, databaseProcess)
 	if err != nil {
 		t.Fatal(err)
 	}
 	d.lan.cut(t, append(between(c.primary, c.leader, c.third), between(c.leader, c.third)...))
 	reader := goredis.NewClient(&goredis.Options{Addr: addr, Password: harness.Password, PoolSize: 1, MaxRetries: -1, ContextTimeoutEnabled: true, DisableIdentity: true})
 	defer reader.Close()
-	reads, sentAway := 0, 0
+	reads, disconnects := 0, 0
 	for ; time.Since(began) < 17*time.Second; reads++ {
 		ctx, cancel := context.WithTimeout(t.Context(), harness.WriteTimeout)
 		err := reader.DBSize(ctx).Err()
 		// The guard closes all connections twice, for clients to look for the primary anew.
-		if (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) && sentAway < 2 {
-			sentAway, err = sentAway+1, reader.DBSize(ctx).Err()
+		if (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) && disconnects < 2 {
+			disconnects, err = disconnects+1, reader.DBSize(ctx).Err()
 		}
 		if err != nil {
 			t.Errorf("read %s after the cut: %v", time.Since(began), err)
@@ -44,13 +44,13 @@ func (d *divided) keptInPlace(t *testing.T) {
 		cancel()
 		time.Sleep(5 * time.Millisecond) // the reader's pace
 	}
-	d.struck["all from each other"] += d.heal(t)
-	after := d.guard(t)
-	if now, err := d.process(c.primary, theDatabase); err != nil || now.Pid != database.Pid || after.State.Primary.Epoch != before.State.Primary.Epoch {
+	d.faultCounts["all from each other"] += d.heal(t)
+	after := d.awaitFailoverReady(t)
+	if now, err := d.process(c.primary, databaseProcess); err != nil || now.Pid != database.Pid || after.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("process %d was the primary of epoch %d; now it is %v, %v, and the epoch is %d\n%s", database.Pid, before.State.Primary.Epoch, now, err, after.State.Primary.Epoch, harness.EventLog(after))
 	}
 	writes, _ := d.Record(t)
-	writes = slices.DeleteFunc(writes, func(w harness.Attempt) bool { return w.Sent.Before(began) || !w.Taken() })
+	writes = slices.DeleteFunc(writes, func(w harness.Attempt) bool { return w.Sent.Before(began) || !w.Succeeded() })
 	alone := 0
 	for i := range writes {
 		if writes[i].Outcome == harness.Accepted { // by it alone: none of those may be lost either
@@ -60,7 +60,7 @@ func (d *divided) keptInPlace(t *testing.T) {
 	if alone == 0 || reads == 0 {
 		t.Errorf("%d writes were taken by the primary alone, and it was read %d times: the cut shows nothing", alone, reads)
 	}
-	d.intact(t, writes)
+	d.checkNoDataLoss(t, writes)
 	t.Logf("%d writes since the cut, %d of them taken by the primary alone, %d reads; longest write gap %s", len(writes), alone, reads, harness.Gap(writes, harness.Acknowledged, began, time.Now()).Round(time.Millisecond))
 	d.CheckEpochs(t)
 }

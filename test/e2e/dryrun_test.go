@@ -29,8 +29,8 @@ func (c *localCluster) awaitOutput(t *testing.T, cli, host string, code int, wan
 	})
 }
 
-// draft writes the next generation of the desired state, with a change, to a file.
-func (c *localCluster) draft(t *testing.T, change func(*model.Document)) string {
+// writeNextDocument writes the next generation of the desired state, with a change, to a file.
+func (c *localCluster) writeNextDocument(t *testing.T, change func(*model.Document)) string {
 	t.Helper()
 	doc, path := c.Doc, filepath.Join(t.TempDir(), "next.json")
 	doc.Generation++
@@ -42,7 +42,7 @@ func (c *localCluster) draft(t *testing.T, change func(*model.Document)) string 
 }
 
 // Dry runs and `restart` find what only the databases' hosts know, and stop nothing.
-func TestRedisPrerequisites(t *testing.T) {
+func TestRedisDryRunsReportBlockers(t *testing.T) {
 	t.Parallel()
 	const refused = 4
 	cli, dir := harness.BuildAgent(t, "0.1.0-dev"), t.TempDir()
@@ -50,10 +50,10 @@ func TestRedisPrerequisites(t *testing.T) {
 	if err := errors.Join(os.WriteFile(config, []byte("aclfile "+users+"\n"), 0o600), os.WriteFile(users, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
-	c := newCompanyAs(t, realRedis(t), cli, fmt.Sprintf("database: {config_file: %q}\n", config))
-	c.open(t)
+	c := newClusterWithAgent(t, realRedis(t), cli, fmt.Sprintf("database: {config_file: %q}\n", config))
+	c.bootstrap(t)
 	before := c.settle(t)
-	replica := harness.Others(before)[0]
+	replica := harness.Replicas(before)[0]
 	expect := func(code int, want string, args ...string) {
 		t.Helper()
 		c.awaitOutput(t, cli, harness.PrimaryHost(before), code, want, args...)
@@ -65,11 +65,11 @@ func TestRedisPrerequisites(t *testing.T) {
 	redisCommand(t, before, before.State.Primary.Node, "acl", "deluser", "app")
 
 	withParameter := func(name string) string {
-		return c.draft(t, func(d *model.Document) { d.Database.Parameters = map[string]string{name: "20"} })
+		return c.writeNextDocument(t, func(d *model.Document) { d.Database.Parameters = map[string]string{name: "20"} })
 	}
 	expect(0, "parameters will be applied", "plan", "--file", withParameter("hz"))
 	expect(refused, "blocked: the preflight check on "+replica, "plan", "--file", withParameter("no-such-parameter"))
-	expect(refused, "cannot load the RDB format", "plan", "--file", c.draft(t, func(d *model.Document) {
+	expect(refused, "cannot load the RDB format", "plan", "--file", c.writeNextDocument(t, func(d *model.Document) {
 		old := model.Archive{URL: "http://" + c.Cluster.Address + "/redis-6.2.0.tar.gz", SHA256: strings.Repeat("1", 64), Size: 1}
 		d.Database.Version, d.Releases = "6.2.0", map[string]model.Release{"redis/6.2.0": {Archive: &old}}
 	}))
@@ -84,7 +84,7 @@ func TestRedisPrerequisites(t *testing.T) {
 		return nil
 	})
 	expect(refused, "Redis could not start again", "restart", replica)
-	if steps := acted(c.settle(t), before.State.LastStep); len(steps) > 0 {
+	if steps := stepsSince(c.settle(t), before.State.LastStep); len(steps) > 0 {
 		t.Errorf("dry runs and a refused restart caused steps: %v", steps)
 	}
 	if err := os.Rename(users+".moved", users); err != nil {

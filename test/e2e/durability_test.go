@@ -32,15 +32,15 @@ func realPostgreSQL(t *testing.T) sandbox.Engine {
 
 // One word of the document says whether writes wait for a replica that is not there, and what is
 // acknowledged survives its primary.
-func TestDurabilityOfPostgreSQL(t *testing.T) {
+func TestPostgreSQLDurabilityModes(t *testing.T) {
 	t.Parallel()
-	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
-	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
-	c.open(t)
-	says := func(d model.Durability, replicas int) {
+	c := newCluster(t, realPostgreSQL(t), keepLostHosts)
+	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std())
+	c.bootstrap(t)
+	setDurability := func(d model.Durability, replicas int) {
 		t.Helper()
 		c.Doc.Database.Durability, c.Doc.Database.SyncReplicas = d, replicas
-		c.change(t)
+		c.publish(t)
 	}
 	holds := func(want int) model.Report {
 		t.Helper()
@@ -51,44 +51,44 @@ func TestDurabilityOfPostgreSQL(t *testing.T) {
 			return nil
 		})
 	}
-	told := func(code string) {
+	awaitWaitCode := func(code string) {
 		t.Helper()
 		c.wait(t, "the status says "+code, func(r model.Report) error {
-			if !asks(r, model.RulePrimary, code) {
+			if !hasWait(r, model.RulePrimary, code) {
 				return errors.New("it does not")
 			}
 			return nil
 		})
 	}
-	says(model.DurabilityRequired, 2)
-	lost := harness.Others(holds(2))[0]
-	c.write(t)
-	c.destroy(t, lost)
-	told("writes-wait")
+	setDurability(model.DurabilityRequired, 2)
+	lost := harness.Replicas(holds(2))[0]
+	c.awaitWrites(t)
+	c.killHost(t, lost)
+	awaitWaitCode("writes-wait")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if c.Writes(ctx, 1) == nil {
 		t.Error("a write was acknowledged that two replicas cannot hold")
 	}
-	says(model.DurabilityPreferred, 2)
+	setDurability(model.DurabilityPreferred, 2)
 	holds(1)
-	told("unprotected-writes")
-	c.write(t)
-	c.revive(t, lost)
+	awaitWaitCode("unprotected-writes")
+	c.awaitWrites(t)
+	c.startHost(t, lost)
 	holds(2)
-	says(model.DurabilityRequired, 1)
+	setDurability(model.DurabilityRequired, 1)
 	r := holds(1)
-	c.write(t)
+	c.awaitWrites(t)
 	old := harness.PrimaryHost(r)
-	c.destroy(t, old)
+	c.killHost(t, old)
 	c.wait(t, "another primary", func(r model.Report) error {
 		if harness.PrimaryHost(r) == old {
 			return errors.New("it is the same")
 		}
 		return nil
 	})
-	c.write(t)
-	c.revive(t, old)
+	c.awaitWrites(t)
+	c.startHost(t, old)
 	t.Run("across zones", c.syncAcrossZones)
 	t.Run("failback", c.failBack)
 	c.checkWrites(t)
@@ -98,23 +98,23 @@ func TestDurabilityOfPostgreSQL(t *testing.T) {
 // With manual failover, only a switchover can replace a primary that has lost its data directory.
 func TestPostgreSQLPrimaryRestartsEmpty(t *testing.T) {
 	t.Parallel()
-	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
-	c.open(t)
+	c := newCluster(t, realPostgreSQL(t), keepLostHosts)
+	c.bootstrap(t)
 	c.Doc.Database.Durability = model.DurabilityRequired
-	c.change(t)
+	c.publish(t)
 	before := c.wait(t, "commits are synchronous", func(r model.Report) error {
 		if harness.StatusOf(t, r, harness.PrimaryHost(r)).Services[0].Instance.SyncReplicas == 0 {
 			return errors.New("the primary waits for no replica")
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
-	c.write(t)
+	c.awaitWrites(t)
 	old := harness.PrimaryHost(before)
-	c.destroy(t, old)
-	if err := os.RemoveAll(filepath.Join(c.host(old), "db")); err != nil {
+	c.killHost(t, old)
+	if err := os.RemoveAll(filepath.Join(c.hostDir(old), "db")); err != nil {
 		t.Fatal(err)
 	}
-	c.revive(t, old)
+	c.startHost(t, old)
 	c.wait(t, "another primary", func(r model.Report) error {
 		if harness.PrimaryHost(r) == old {
 			return errors.New("the primary has not changed")

@@ -37,37 +37,37 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 	durability model.Durability, configuration string) {
 	network, policy := newLAN(t), unencrypted(t)
 	configuration += fmt.Sprintf("backups: {secrets_dir: %q}\n", t.TempDir())
-	c := backedUp{newCompanyOf(t, engine, backOnDisk+configuration)}
+	c := backedUp{newCluster(t, engine, keepLostHosts+configuration)}
 	c.Cluster.Network, c.Cluster.Address = network, network.address(apiServer)+":8000"
 	c.publishWithBackups(t, policy, durability)
 	c.awaitVerified(t)
 	c.put(t, "first") // creates PostgreSQL's table
 	writes := lightLoad.Start(t, c.Cluster.Report, "a", harness.Acknowledged, open)
-	writes.AwaitWriteSoon(t)
+	writes.AwaitFirstWrite(t)
 
-	d := &divided{localCluster: c.localCluster, lan: network, Recorder: writes, volatile: true, struck: map[string]int{}}
+	d := &partitionTest{localCluster: c.localCluster, lan: network, Recorder: writes, volatile: true, faultCounts: map[string]int{}}
 	_, next, broken := engine.Versions()
 	d.run(t, "upgrade", func(t *testing.T) {
 		c.Doc.Database.Version = next
-		c.change(t)
+		c.publish(t)
 		c.awaitRollout(t, model.PartComplete, next)
 		writes.AwaitWrite(t)
 	})
 	d.run(t, "rollback", func(t *testing.T) {
 		c.Doc.Database.Version = broken
-		c.change(t)
+		c.publish(t)
 		if r := c.awaitRollout(t, model.PartReverted, next); len(r.State.Quarantined) != 1 {
 			t.Errorf("got quarantine %v, want only %s", r.State.Quarantined, broken)
 		}
 		c.Doc.Database.Version = next
-		c.change(t)
-		c.guard(t)
+		c.publish(t)
+		c.awaitFailoverReady(t)
 		writes.AwaitWrite(t)
 	})
-	d.run(t, "failover", func(t *testing.T) { d.lose(t) })
+	d.run(t, "failover", func(t *testing.T) { d.losePrimaryHost(t) })
 	d.run(t, "partition", func(t *testing.T) {
-		isolatePrimary := func(c cast) []way { return between(c.primary, c.leader, c.third) }
-		d.play(t, scene{"the primary from all", isolatePrimary, becomesAside})
+		isolatePrimary := func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }
+		d.partition(t, partitionCase{"the primary from all", isolatePrimary, failsOverWithPreservedData})
 	})
 	verifyWrites(t, writes, c.localCluster)
 
@@ -76,13 +76,13 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 	d.run(t, "restore", func(t *testing.T) {
 		c.put(t, "bad")
 		c.awaitRow(t, "bad")
-		before := c.guard(t)
+		before := c.awaitFailoverReady(t)
 		c.restoreTo(t, target)()
 		if r := c.awaitRestore(t, before.State.LastEvent); !r.In(model.RestoreComplete) {
 			t.Fatalf("the restore has failed: %s", r.Reason)
 		}
 		c.awaitRow(t, "good")
-		c.guard(t)
+		c.awaitFailoverReady(t)
 		verifyWrites(t, writes, c.localCluster)
 	})
 }

@@ -29,15 +29,15 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// leave makes the data anew that hosts of the release left. It takes some minutes, and needs a
+// updateData makes the data anew that hosts of the release left. It takes some minutes, and needs a
 // redis-server:
 //
 //	scripts/released-agent /tmp/released ee89409
-//	FERRYMAN_RELEASED=/tmp/released go test -tags e2e ./test/e2e -run DataOfTheRelease -leave
-var leave = flag.Bool("leave", false, "make test/e2e/testdata/released-*.tar.gz anew, with the agent that FERRYMAN_RELEASED names")
+//	FERRYMAN_RELEASED=/tmp/released go test -tags e2e ./test/e2e -run OlderReleaseData -leave
+var updateData = flag.Bool("leave", false, "make test/e2e/testdata/released-*.tar.gz anew, with the agent that FERRYMAN_RELEASED names")
 
-// estate is what a cluster of the release said of itself last.
-type estate struct {
+// savedCluster is what a cluster of the release said of itself last.
+type savedCluster struct {
 	State  model.State `json:"state"`
 	Writes int         `json:"writes"` // keys 0…Writes-1 are there
 }
@@ -45,13 +45,13 @@ type estate struct {
 // What stands in the data for the directory of the stage, and for the addresses of hosts. An
 // address is written over with one that is as long, also in Raft's log.
 const (
-	anyDir  = "/the-directory-of-the-stage"
-	anyHost = "127.200.200.200:2"
+	placeholderDir  = "/the-directory-of-the-stage"
+	placeholderHost = "127.200.200.200:2"
 )
 
-// ownHost is such an address for a stage with that engine, of this process alone, whose id is
+// uniqueHost is such an address for a stage with that engine, of this process alone, whose id is
 // below 2^22; port.Free gives out none of them.
-func ownHost(eng sandbox.Engine) string {
+func uniqueHost(eng sandbox.Engine) string {
 	pid, port := os.Getpid(), 1
 	if eng.Name() == (sandbox.RedisEngine{}).Name() { // whose test runs at the same time
 		port = 3
@@ -59,21 +59,21 @@ func ownHost(eng sandbox.Engine) string {
 	return fmt.Sprintf("127.%d.%d.%d:%d", 128+pid%100, 100+pid/100%150, 100+pid/15000%150, port+pid/2250000)
 }
 
-// wide gives hosts of the release their addresses.
-type wide struct{ given int }
+// fixedWidthAddresses gives hosts of the release their addresses.
+type fixedWidthAddresses struct{ given int }
 
-func (w *wide) Add(string) (agent, database string, err error) {
+func (w *fixedWidthAddresses) Add(string) (agent, database string, err error) {
 	w.given += 2
-	return fmt.Sprintf("%s%04d", anyHost, w.given), fmt.Sprintf("%s%04d", anyHost, w.given+1), nil
+	return fmt.Sprintf("%s%04d", placeholderHost, w.given), fmt.Sprintf("%s%04d", placeholderHost, w.given+1), nil
 }
 
-func (*wide) Enter(string) []string { return nil }
+func (*fixedWidthAddresses) Enter(string) []string { return nil }
 
-// movable is demodb in releases of a few bytes that name no directory, so that they run wherever
+// relocatableDemo is demodb in releases of a few bytes that name no directory, so that they run wherever
 // the data is.
-type movable struct{ sandbox.DemoEngine }
+type relocatableDemo struct{ sandbox.DemoEngine }
 
-func (e movable) Prepare(ctx context.Context, dir, _ string) error {
+func (e relocatableDemo) Prepare(ctx context.Context, dir, _ string) error {
 	script := filepath.Join(dir, "demodb.sh")
 	if err := os.WriteFile(script, []byte("#!/bin/sh\nexec \"${0%%/hosts/*}/ferryman\" \"$@\"\n"), 0o700); err != nil {
 		return err
@@ -84,46 +84,46 @@ func (e movable) Prepare(ctx context.Context, dir, _ string) error {
 // redisServer is the program in releases of Redis. Data is kept without it: it is the host's.
 const redisServer = "redis-server"
 
-func estateFile(eng sandbox.Engine) string {
+func savedClusterFile(eng sandbox.Engine) string {
 	return filepath.Join("testdata", "released-"+eng.Name()+".tar.gz")
 }
 
-// leaveEstate has the release form a cluster, which is written to, upgraded, asked for things
+// saveReleasedCluster has the release form a cluster, which is written to, upgraded, asked for things
 // until there is a snapshot of what it replicates, and stopped.
-func leaveEstate(t *testing.T, eng sandbox.Engine) {
+func saveReleasedCluster(t *testing.T, eng sandbox.Engine) {
 	t.Helper()
 	redis, isRedis := eng.(sandbox.RedisEngine)
 	if isRedis {
 		redis.Version += "-released" // what later builds offer are other releases
 		eng = redis
 	} else {
-		eng = movable{}
+		eng = relocatableDemo{}
 	}
-	c := newCompanyAs(t, eng, releasedAgent(t), backOnDisk)
-	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
-	c.Cluster.Address, c.Cluster.Network = port.Free(), &wide{}
+	c := newClusterWithAgent(t, eng, releasedAgent(t), keepLostHosts)
+	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std())
+	c.Cluster.Address, c.Cluster.Network = port.Free(), &fixedWidthAddresses{}
 	hosts := []string{"n1", "n2", "n3"}
 	for _, name := range hosts {
 		if err := c.Cluster.Processes().Create(t.Context(), name); err != nil {
 			t.Fatal(err)
 		}
 	}
-	c.open(t)
+	c.bootstrap(t)
 	first, next, _ := eng.Versions()
 	c.Doc.Database.Version = next
-	c.change(t)
+	c.publish(t)
 	c.settle(t)
 	c.Doc.Database.Version = first
-	c.change(t)
+	c.publish(t)
 	c.settle(t)
 	c.Writer.Stop()
 	if !isRedis { // one is enough
-		c.snapshots(t, hosts)
+		c.forceRaftSnapshots(t, hosts)
 	}
-	c.ask(t, model.Request{Kind: model.RequestPause, By: "a person", Reason: "to be seen later"})
+	c.submit(t, model.Request{Kind: model.RequestPause, By: "a person", Reason: "to be seen later"})
 	r := c.settle(t)
 	writes, _, _ := c.Writer.Seen("")
-	raw, err := json.Marshal(estate{State: r.State, Writes: writes})
+	raw, err := json.Marshal(savedCluster{State: r.State, Writes: writes})
 	if err == nil {
 		err = os.WriteFile(filepath.Join(c.Cluster.Dir, "estate.json"), raw, 0o600)
 	}
@@ -132,10 +132,10 @@ func leaveEstate(t *testing.T, eng sandbox.Engine) {
 	}
 	// As when a machine is shut down.
 	for _, name := range hosts {
-		c.stop(t, name)
+		c.stopAgent(t, name)
 	}
 	for _, name := range hosts {
-		database, err := c.process(name, theDatabase)
+		database, err := c.process(name, databaseProcess)
 		if err == nil {
 			err = database.Signal(syscall.SIGTERM)
 		}
@@ -148,25 +148,25 @@ func leaveEstate(t *testing.T, eng sandbox.Engine) {
 			}
 			return nil
 		})
-		c.destroy(t, name)
+		c.killHost(t, name)
 	}
-	if err := pack(estateFile(eng), c.Cluster.Dir); err != nil {
+	if err := pack(savedClusterFile(eng), c.Cluster.Dir); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// snapshots asks the cluster for things until every host has a snapshot of Raft's log.
-func (c *localCluster) snapshots(t *testing.T, hosts []string) {
+// forceRaftSnapshots asks the cluster for things until every host has a snapshot of Raft's log.
+func (c *localCluster) forceRaftSnapshots(t *testing.T, hosts []string) {
 	t.Helper()
 	for range 550 {
-		c.ask(t, model.Request{Kind: model.RequestFreeze, By: "a person"})
-		c.ask(t, model.Request{Kind: model.RequestUnfreeze, By: "a person"})
+		c.submit(t, model.Request{Kind: model.RequestFreeze, By: "a person"})
+		c.submit(t, model.Request{Kind: model.RequestUnfreeze, By: "a person"})
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
 	if err := c.Until(ctx, func(model.Report) error {
 		for _, name := range hosts {
-			if all, _ := filepath.Glob(filepath.Join(c.host(name), "data", "raft", "snapshots", "*", "meta.json")); len(all) == 0 {
+			if all, _ := filepath.Glob(filepath.Join(c.hostDir(name), "data", "raft", "snapshots", "*", "meta.json")); len(all) == 0 {
 				return fmt.Errorf("%s has no snapshot", name)
 			}
 		}
@@ -176,9 +176,9 @@ func (c *localCluster) snapshots(t *testing.T, hosts []string) {
 	}
 }
 
-// noData tells what of a stage is not kept: programs, sockets, logs, links to the stage, and
+// isExcluded tells what of a stage is not kept: programs, sockets, logs, links to the stage, and
 // certificates, which run out.
-func noData(name string, info fs.FileInfo) bool {
+func isExcluded(name string, info fs.FileInfo) bool {
 	return !info.Mode().IsRegular() && info.Mode().Type() != fs.ModeSymlink && !info.IsDir() ||
 		slices.Contains([]string{"ferryman", redisServer, "agent.log", "db.log", "agent.pid", sandbox.DropInDir, "tls", "ca", "artefacts", sandbox.OwnerFile, sandbox.ServerLog, sandbox.ServerPIDFile}, filepath.Base(name))
 }
@@ -196,7 +196,7 @@ func pack(path, dir string) error {
 		if err != nil || name == "." {
 			return err
 		}
-		if noData(name, info) {
+		if isExcluded(name, info) {
 			if info.IsDir() {
 				return filepath.SkipDir
 			}
@@ -212,7 +212,7 @@ func pack(path, dir string) error {
 			if err != nil {
 				return err
 			}
-			content = strings.ReplaceAll(string(raw), dir, anyDir)
+			content = strings.ReplaceAll(string(raw), dir, placeholderDir)
 			header.Typeflag, header.Size = tar.TypeReg, int64(len(content))
 		default:
 			header.Typeflag = tar.TypeSymlink
@@ -256,7 +256,7 @@ func unpack(dir, path, host string) error {
 		default:
 			var raw []byte
 			if raw, err = io.ReadAll(in); err == nil {
-				content := strings.NewReplacer(anyDir, dir, anyHost, host).Replace(string(raw))
+				content := strings.NewReplacer(placeholderDir, dir, placeholderHost, host).Replace(string(raw))
 				err = os.WriteFile(at, []byte(content), fs.FileMode(header.Mode))
 			}
 		}
@@ -266,8 +266,8 @@ func unpack(dir, path, host string) error {
 	}
 }
 
-// resum gives Raft's snapshots below dir the checksum that they have with other addresses.
-func resum(dir string) error {
+// updateSnapshotChecksums gives Raft's snapshots below dir the checksum that they have with other addresses.
+func updateSnapshotChecksums(dir string) error {
 	all, err := filepath.Glob(filepath.Join(dir, "hosts", "*", "data", "raft", "snapshots", "*", "meta.json"))
 	for _, path := range all {
 		var meta map[string]json.RawMessage
@@ -294,8 +294,8 @@ func resum(dir string) error {
 	return err
 }
 
-// giveServer puts this machine's Redis into the releases that hosts have installed.
-func giveServer(dir, program string) error {
+// installRedisServer puts this machine's Redis into the releases that hosts have installed.
+func installRedisServer(dir, program string) error {
 	server, err := exec.LookPath(program)
 	homes, _ := filepath.Glob(filepath.Join(dir, "hosts", "*", "data", "releases", "releases", "redis", "*-*", "bin"))
 	for _, home := range homes {
@@ -306,31 +306,31 @@ func giveServer(dir, program string) error {
 	return err
 }
 
-// inherit starts three hosts of this build with what the release left. Only their
+// startFromSavedCluster starts three hosts of this build with what the release left. Only their
 // certificates are new.
-func inherit(t *testing.T, eng sandbox.Engine) (*localCluster, estate) {
+func startFromSavedCluster(t *testing.T, eng sandbox.Engine) (*localCluster, savedCluster) {
 	t.Helper()
-	if *leave {
-		leaveEstate(t, eng)
+	if *updateData {
+		saveReleasedCluster(t, eng)
 	}
-	c := newCompanyOf(t, eng, "")
+	c := newCluster(t, eng, "")
 	c.Cluster.Address = port.Free()
-	own := backOnDisk + fmt.Sprintf("source: {url: \"http://%s\"}\n", c.Cluster.Address)
+	own := keepLostHosts + fmt.Sprintf("source: {url: \"http://%s\"}\n", c.Cluster.Address)
 	err := errors.Join(os.WriteFile(filepath.Join(c.Cluster.Dir, sandbox.DropInDir, "test.yaml"), []byte(own), 0o600),
-		unpack(c.Cluster.Dir, estateFile(eng), ownHost(eng)), resum(c.Cluster.Dir), readJSON(c.Cluster.Document, &c.Doc))
+		unpack(c.Cluster.Dir, savedClusterFile(eng), uniqueHost(eng)), updateSnapshotChecksums(c.Cluster.Dir), readJSON(c.Cluster.Document, &c.Doc))
 	if redis, ok := eng.(sandbox.RedisEngine); ok {
-		err = errors.Join(err, giveServer(c.Cluster.Dir, cmp.Or(redis.Program, redisServer)))
+		err = errors.Join(err, installRedisServer(c.Cluster.Dir, cmp.Or(redis.Program, redisServer)))
 	}
-	var was estate
+	var was savedCluster
 	if err = errors.Join(err, readJSON(filepath.Join(c.Cluster.Dir, "estate.json"), &was)); err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range was.State.Members {
-		err := errors.Join(c.Cluster.Issue(m.Name, filepath.Join(c.host(m.Name), "tls")), os.Symlink(filepath.Join(c.Cluster.Dir, sandbox.DropInDir), filepath.Join(c.host(m.Name), sandbox.DropInDir)))
+		err := errors.Join(c.Cluster.Issue(m.Name, filepath.Join(c.hostDir(m.Name), "tls")), os.Symlink(filepath.Join(c.Cluster.Dir, sandbox.DropInDir), filepath.Join(c.hostDir(m.Name), sandbox.DropInDir)))
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.revive(t, m.Name)
+		c.startHost(t, m.Name)
 	}
 	if err := c.Cluster.Serve(t.Context()); err != nil {
 		t.Fatal(err)

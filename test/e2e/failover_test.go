@@ -14,17 +14,17 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// calm forgets the failovers so far, as a person does who knows why they were:
+// resetFailoverLimit forgets the failovers so far, as a person does who knows why they were:
 // it is refused while there is one.
-func (c *localCluster) calm(t *testing.T) {
+func (c *localCluster) resetFailoverLimit(t *testing.T) {
 	t.Helper()
 	harness.Eventually(t, "the failovers so far are forgotten", func() error {
 		return c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestFailover, By: "a test"})
 	})
 }
 
-// ask has the cluster take a request, whose leader may just be another.
-func (c *localCluster) ask(t *testing.T, r model.Request) {
+// submit has the cluster take a request, whose leader may just be another.
+func (c *localCluster) submit(t *testing.T, r model.Request) {
 	t.Helper()
 	harness.Eventually(t, string(r.Kind), func() error {
 		err := c.Cluster.Request(t.Context(), r)
@@ -51,111 +51,111 @@ func (g gaps) String() string {
 
 // One cluster loses its primary again and again, in every way that is planned
 // or not, while every instance is written to.
-func TestPrimariesInARow(t *testing.T) {
+func TestRepeatedFailoversAndSwitchovers(t *testing.T) {
 	t.Parallel()
-	moves, hooks := newAddress(t)
-	c, e := watched(t, backOnDisk+hooks)
+	moves, hooks := newVirtualIP(t)
+	c, rec := startRecorded(t, keepLostHosts+hooks)
 	for _, s := range []struct {
 		name string
 		do   func(*testing.T)
 	}{
-		{"an address follows", func(t *testing.T) { c.addressMoves(t, e, moves) }},
-		{"switchovers", func(t *testing.T) { c.switchovers(t, e, harness.Rounds(3, 20)) }},
+		{"an address follows", func(t *testing.T) { c.checkVirtualIPFollows(t, rec, moves) }},
+		{"switchovers", func(t *testing.T) { c.repeatSwitchover(t, rec, harness.Rounds(3, 20)) }},
 		{"databases are killed", func(t *testing.T) {
-			if n := harness.Rounds(3, 20); c.databasesKilled(t, e, n) == 0 {
+			if n := harness.Rounds(3, 20); c.repeatDatabaseKill(t, rec, n) == 0 {
 				t.Errorf("of %d databases that were killed none was started again in its place", n)
 			}
 		}},
-		{"hosts are lost", func(t *testing.T) { c.hostsLost(t, e, harness.Rounds(4, 20)) }},
+		{"hosts are lost", func(t *testing.T) { c.repeatHostLoss(t, rec, harness.Rounds(4, 20)) }},
 	} {
 		if !t.Run(s.name, s.do) {
 			return
 		}
 	}
-	verifyWrites(t, e, c)
+	verifyWrites(t, rec, c)
 	c.checkWrites(t)
 }
 
-func (c *localCluster) switchovers(t *testing.T, e *harness.Recorder, n int) {
+func (c *localCluster) repeatSwitchover(t *testing.T, rec *harness.Recorder, n int) {
 	var g gaps
 	for range n {
-		before := c.guard(t)
-		to, began := harness.Others(before)[0], time.Now()
-		c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
-		after, _ := c.succeededBy(t, e, before)
+		before := c.awaitFailoverReady(t)
+		to, began := harness.Replicas(before)[0], time.Now()
+		c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
+		after, _ := c.awaitNewPrimary(t, rec, before)
 		if got := harness.PrimaryHost(after); got != to && after.State.Primary.Epoch == before.State.Primary.Epoch+1 {
 			t.Errorf("%s is the primary of epoch %d, want %s\n%s", got, after.State.Primary.Epoch, to, harness.EventLog(after))
 		}
 		c.settle(t)
-		g = append(g, e.Gap(began))
+		g = append(g, rec.Gap(began))
 	}
-	e.CheckEpochs(t)
+	rec.CheckEpochs(t)
 	t.Logf("%d switchovers; %s", n, g)
 }
 
-// hostsLost kills the primary's host as a power failure does, and starts it
+// repeatHostLoss kills the primary's host as a power failure does, and starts it
 // again on its disk once another has taken over.
-func (c *localCluster) hostsLost(t *testing.T, e *harness.Recorder, n int) {
-	words, asked := 0, c.asked
+func (c *localCluster) repeatHostLoss(t *testing.T, rec *harness.Recorder, n int) {
+	confirmedCount, asked := 0, c.confirmations
 	var g gaps
 	for range n {
-		before := c.guard(t)
+		before := c.awaitFailoverReady(t)
 		lost, began := harness.PrimaryHost(before), time.Now()
-		c.destroy(t, lost)
-		_, word := c.succeededBy(t, e, before)
-		if word {
-			words++
+		c.killHost(t, lost)
+		_, confirmed := c.awaitNewPrimary(t, rec, before)
+		if confirmed {
+			confirmedCount++
 		} else {
-			g = append(g, e.Gap(began)) // the person took no time to speak of, and yet it would be theirs
+			g = append(g, rec.Gap(began)) // the person took no time to speak of, and yet it would be theirs
 		}
-		c.revive(t, lost)
+		c.startHost(t, lost)
 	}
-	c.guard(t)
-	e.CheckEpochs(t)
-	if n > 3 && c.asked == asked { // also between two of them, where a busy machine lost a primary more
+	c.awaitFailoverReady(t)
+	rec.CheckEpochs(t)
+	if n > 3 && c.confirmations == asked { // also between two of them, where a busy machine lost a primary more
 		t.Errorf("%d failovers in a row, and a person was never asked", n)
 	}
-	t.Logf("%d hosts lost, %d times a person was asked; %s", n, words, g)
+	t.Logf("%d hosts lost, %d times a person was asked; %s", n, confirmedCount, g)
 }
 
-// databaseKilled kills the primary's database alone, and waits for writes after
+// killDatabase kills the primary's database alone, and waits for writes after
 // that. It tells whether they are in the same place.
-func (c *localCluster) databaseKilled(t *testing.T, e *harness.Recorder, before model.Report) (revived bool) {
+func (c *localCluster) killDatabase(t *testing.T, rec *harness.Recorder, before model.Report) (revived bool) {
 	t.Helper()
 	host := harness.PrimaryHost(before)
 	was := harness.StartID(t, before, host)
-	c.strike(t, host, kills(theDatabase))
+	c.inject(t, host, killFault(databaseProcess))
 	c.wait(t, "a primary accepts writes again", func(r model.Report) error {
-		if err := c.answer(t, r); err != nil {
+		if err := c.confirmFailover(t, r); err != nil {
 			return err
 		}
 		p := r.State.Primary
 		if revived = p.Epoch == before.State.Primary.Epoch; !revived {
-			return e.AnsweredSince(p.Since)
+			return rec.WroteSince(p.Since)
 		}
 		svc, ok := r.View.Nodes[p.Node].Status.Service(p.Slot)
 		if !ok || svc.Unit.StartID == was || !svc.Instance.Writable {
 			return errors.New("it is not back")
 		}
-		return e.AnsweredSince(svc.Unit.Since)
+		return rec.WroteSince(svc.Unit.Since)
 	})
 	return revived
 }
 
-// databasesKilled kills the primary's database alone. It is started again in
+// repeatDatabaseKill kills the primary's database alone. It is started again in
 // its place, and another takes over where that does not last.
-func (c *localCluster) databasesKilled(t *testing.T, e *harness.Recorder, n int) (revived int) {
-	c.calm(t)
+func (c *localCluster) repeatDatabaseKill(t *testing.T, rec *harness.Recorder, n int) (revived int) {
+	c.resetFailoverLimit(t)
 	var g gaps
 	for range n {
-		before, began := c.guard(t), time.Now()
-		if c.databaseKilled(t, e, before) {
+		before, began := c.awaitFailoverReady(t), time.Now()
+		if c.killDatabase(t, rec, before) {
 			revived++
 		}
-		c.guard(t)
-		g = append(g, e.Gap(began))
+		c.awaitFailoverReady(t)
+		g = append(g, rec.Gap(began))
 	}
-	e.CheckEpochs(t)
+	rec.CheckEpochs(t)
 	t.Logf("%d databases killed, %d revived in place, %d replaced; %s", n, revived, n-revived, g)
 	return revived
 }

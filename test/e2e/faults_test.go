@@ -18,25 +18,25 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// part is one of the processes of a host.
-type part string
+// processKind is one of the processes of a host.
+type processKind string
 
 const (
-	theAgent    part = "agent"
-	theGuard    part = "guard" // the active one of the pair
-	theStandby  part = "standby"
-	theDatabase part = "database"
+	agentProcess    processKind = "agent"
+	guardProcess    processKind = "guard" // the active one of the pair
+	standbyProcess  processKind = "standby"
+	databaseProcess processKind = "database"
 )
 
 // fault is what is done to one of them.
 type fault struct {
-	part part
+	part processKind
 	sig  syscall.Signal
 }
 
-func kills(p part) fault { return fault{p, syscall.SIGKILL} }
+func killFault(p processKind) fault { return fault{p, syscall.SIGKILL} }
 
-func stops(p part) fault { return fault{p, syscall.SIGSTOP} }
+func stopFault(p processKind) fault { return fault{p, syscall.SIGSTOP} }
 
 func (f fault) String() string {
 	if f.sig == syscall.SIGSTOP {
@@ -46,19 +46,19 @@ func (f fault) String() string {
 }
 
 // process finds one of a host's; it stays that one, whoever has its pid later.
-func (c *localCluster) process(name string, p part) (*os.Process, error) {
+func (c *localCluster) process(name string, p processKind) (*os.Process, error) {
 	pid := 0
 	var err error
 	switch p {
-	case theAgent:
+	case agentProcess:
 		if pid = c.Cluster.Processes().Agent(name); pid == 0 {
 			err = errors.New("none runs")
 		}
-	case theGuard:
+	case guardProcess:
 		pid, err = c.guardPID(name)
-	case theStandby:
+	case standbyProcess:
 		pid, err = c.standbyPID(name)
-	case theDatabase:
+	case databaseProcess:
 		pid, err = c.databasePID(name)
 	}
 	var found *os.Process
@@ -79,7 +79,7 @@ func (c *localCluster) guardPID(name string) (int, error) {
 	var holder struct {
 		PID int `json:"pid"`
 	}
-	err := readJSON(filepath.Join(c.host(name), "data", "guard", "lock"), &holder)
+	err := readJSON(filepath.Join(c.hostDir(name), "data", "guard", "lock"), &holder)
 	if err == nil && !slices.Contains(commandLine(holder.PID), "guard") {
 		err = fmt.Errorf("process %d is %q", holder.PID, commandLine(holder.PID))
 	}
@@ -91,7 +91,7 @@ func (c *localCluster) standbyPID(name string) (int, error) {
 	all, err := os.ReadDir("/proc")
 	for _, entry := range all {
 		pid, notPID := strconv.Atoi(entry.Name())
-		if args := commandLine(pid); notPID == nil && slices.Contains(args, "--standby") && slices.Contains(args, filepath.Join(c.host(name), "data", "guard", "spec.json")) {
+		if args := commandLine(pid); notPID == nil && slices.Contains(args, "--standby") && slices.Contains(args, filepath.Join(c.hostDir(name), "data", "guard", "spec.json")) {
 			return pid, nil
 		}
 	}
@@ -100,7 +100,7 @@ func (c *localCluster) standbyPID(name string) (int, error) {
 
 // databasePID is that of the process that the guard would kill.
 func (c *localCluster) databasePID(name string) (int, error) {
-	spec, err := guard.ReadSpec(filepath.Join(c.host(name), "data", "guard", "spec.json"))
+	spec, err := guard.ReadSpec(filepath.Join(c.hostDir(name), "data", "guard", "spec.json"))
 	var unit struct {
 		PID   int       `json:"pid"`
 		Ended *struct{} `json:"ended"`
@@ -131,11 +131,11 @@ func commandLine(pid int) []string {
 	return strings.Split(string(raw), "\x00")
 }
 
-// strike applies faults to one host at about the same time: all processes are
+// inject applies faults to one host at about the same time: all processes are
 // found first.
-func (c *localCluster) strike(t *testing.T, name string, faults ...fault) *wounds {
+func (c *localCluster) inject(t *testing.T, name string, faults ...fault) *injectedFaults {
 	t.Helper()
-	w := &wounds{c: c, host: name}
+	w := &injectedFaults{c: c, host: name}
 	var found []*os.Process
 	for _, f := range faults {
 		p, err := c.process(name, f.part)
@@ -150,24 +150,24 @@ func (c *localCluster) strike(t *testing.T, name string, faults ...fault) *wound
 		}
 		if f.sig == syscall.SIGSTOP {
 			w.stopped = append(w.stopped, found[i])
-		} else if f.part == theAgent {
+		} else if f.part == agentProcess {
 			w.agent = true
 		}
 	}
-	t.Cleanup(w.goOn)
+	t.Cleanup(w.resume)
 	return w
 }
 
-// wounds are what is to be undone.
-type wounds struct {
+// injectedFaults are what is to be undone.
+type injectedFaults struct {
 	c       *localCluster
 	host    string
 	stopped []*os.Process
 	agent   bool // it was killed, and nobody but the test starts it
 }
 
-// goOn continues what was stopped, if it still is there.
-func (w *wounds) goOn() {
+// resume continues what was stopped, if it still is there.
+func (w *injectedFaults) resume() {
 	for _, p := range w.stopped {
 		_ = p.Signal(syscall.SIGCONT)
 	}
@@ -175,17 +175,17 @@ func (w *wounds) goOn() {
 }
 
 // heal continues what was stopped and starts the agent again that was killed.
-func (w *wounds) heal(t *testing.T) {
+func (w *injectedFaults) heal(t *testing.T) {
 	t.Helper()
-	w.goOn()
+	w.resume()
 	if w.agent {
 		w.agent = false
-		w.c.reviveAgent(t, w.host)
+		w.c.restartAgent(t, w.host)
 	}
 }
 
-// reviveAgent starts the agent of a host again as soon as its end was noticed.
-func (c *localCluster) reviveAgent(t *testing.T, name string) {
+// restartAgent starts the agent of a host again as soon as its end was noticed.
+func (c *localCluster) restartAgent(t *testing.T, name string) {
 	t.Helper()
 	harness.Eventually(t, "the host of "+name+" ends with its agent", func() error {
 		hosts, err := c.Cluster.Hosts()
@@ -194,5 +194,5 @@ func (c *localCluster) reviveAgent(t *testing.T, name string) {
 		}
 		return err
 	})
-	c.revive(t, name)
+	c.startHost(t, name)
 }

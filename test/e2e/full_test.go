@@ -19,54 +19,54 @@ import (
 // On a plain host the agent, its Raft log and the database share one file system. Once that of the
 // primary is full to the last byte, another takes its place without being told to, and when there
 // is room again all is as it was.
-func TestAFullDiskMovesThePrimary(t *testing.T) {
+func TestFullDiskCausesFailover(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("FERRYMAN_OWN_NETWORK") == "" {
 		t.Skip("mounts a small file system, as root; scripts/lab/test runs it")
 	}
-	c, e := watchedOf(t, realRedis(t), model.DefaultLeaseTTL.Std(), backOnDisk, openRedis(true))
-	host := harness.Others(c.guard(t))[0]
-	c.destroy(t, host)
-	disk := c.small(t, host)
-	c.revive(t, host)
-	c.guard(t)
-	c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: host, By: "a test"})
+	c, rec := startRecordedWith(t, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(true))
+	host := harness.Replicas(c.awaitFailoverReady(t))[0]
+	c.killHost(t, host)
+	disk := c.mountSmallDisk(t, host)
+	c.startHost(t, host)
+	c.awaitFailoverReady(t)
+	c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: host, By: "a test"})
 	c.wait(t, host+" is the primary", func(r model.Report) error {
 		if harness.PrimaryHost(r) != host {
 			return errors.New("it is not yet")
 		}
 		return nil
 	})
-	before, at := c.guard(t), time.Now()
+	before, at := c.awaitFailoverReady(t), time.Now()
 
 	full := filepath.Join(disk, "full")
-	fillUp(t, full)
+	fillDisk(t, full)
 	after := c.wait(t, "another primary", func(r model.Report) error {
-		fillUp(t, full) // whatever was given up has another owner at once
+		fillDisk(t, full) // whatever was given up has another owner at once
 		if r.State.Primary.Epoch == before.State.Primary.Epoch {
 			return errors.New("the primary is still that of before")
 		}
-		return e.AnsweredSince(r.State.Primary.Since)
+		return rec.WroteSince(r.State.Primary.Since)
 	})
-	t.Logf("%s has the place of %s; no write was acknowledged for %s", harness.PrimaryHost(after), host, e.Gap(at).Round(time.Millisecond))
+	t.Logf("%s has the place of %s; no write was acknowledged for %s", harness.PrimaryHost(after), host, rec.Gap(at).Round(time.Millisecond))
 	if err := os.Remove(full); err != nil {
 		t.Fatal(err)
 	}
-	c.guard(t)
-	verifyWrites(t, e, c)
+	c.awaitFailoverReady(t)
+	verifyWrites(t, rec, c)
 }
 
-// small puts all that a host has on a disk of its own, which is small, until the test ends.
-func (c *localCluster) small(t *testing.T, host string) string {
+// mountSmallDisk puts all that a host has on a disk of its own, which is small, until the test ends.
+func (c *localCluster) mountSmallDisk(t *testing.T, host string) string {
 	t.Helper()
-	dir, whole := c.host(host), t.TempDir()
+	dir, saved := c.hostDir(host), t.TempDir()
 	move := func(from, to string) {
 		t.Helper()
 		if out, err := exec.Command("cp", "-a", from, to).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
-	move(dir+"/.", whole)
+	move(dir+"/.", saved)
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=128m"); err != nil {
 		t.Fatal(err)
 	}
@@ -74,19 +74,19 @@ func (c *localCluster) small(t *testing.T, host string) string {
 		if err := c.Cluster.Processes().Kill(context.WithoutCancel(t.Context()), host); err != nil {
 			t.Fatal(err)
 		}
-		said := filepath.Join(dir, "agent.log")
-		move(said, whole)
+		out := filepath.Join(dir, "agent.log")
+		move(out, saved)
 		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
 			t.Fatal(err)
 		}
-		move(filepath.Join(whole, "agent.log"), said)
+		move(filepath.Join(saved, "agent.log"), out)
 	})
-	move(whole+"/.", dir)
+	move(saved+"/.", dir)
 	return dir
 }
 
-// fillUp leaves no room on the disk that the file is on.
-func fillUp(t *testing.T, path string) {
+// fillDisk leaves no room on the disk that the file is on.
+func fillDisk(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {

@@ -16,11 +16,11 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// address is a virtual one: files in a directory say which hosts have it.
-type address struct{ dir string }
+// virtualIP is a virtual one: files in a directory say which hosts have it.
+type virtualIP struct{ dir string }
 
-// newAddress returns what agent.yaml has for the program that moves it.
-func newAddress(t *testing.T) (a address, configuration string) {
+// newVirtualIP returns what agent.yaml has for the program that moves it.
+func newVirtualIP(t *testing.T) (a virtualIP, configuration string) {
 	t.Helper()
 	a.dir = t.TempDir()
 	program := filepath.Join(a.dir, "program")
@@ -39,7 +39,7 @@ touch "has.$node"
 	return a, fmt.Sprintf("hooks: [{on: [on_role_change, on_start], run: %q}]\n", program)
 }
 
-func (a address) hosts() []string {
+func (a virtualIP) hosts() []string {
 	found, _ := filepath.Glob(a.dir + "/has.*")
 	for i, path := range found {
 		found[i] = strings.TrimPrefix(filepath.Ext(path), ".")
@@ -47,10 +47,10 @@ func (a address) hosts() []string {
 	return found
 }
 
-// addressMoves has the address follow the primary, by the agent and, where that hangs, by its guard
+// checkVirtualIPFollows has the address follow the primary, by the agent and, where that hangs, by its guard
 // alone. How long it was on two hosts is a matter of time, and a busy machine has none: that is
 // only told.
-func (c *localCluster) addressMoves(t *testing.T, e *harness.Recorder, a address) {
+func (c *localCluster) checkVirtualIPFollows(t *testing.T, rec *harness.Recorder, a virtualIP) {
 	follows := func(after model.Report) {
 		t.Helper()
 		want := []string{harness.PrimaryHost(after)}
@@ -61,22 +61,22 @@ func (c *localCluster) addressMoves(t *testing.T, e *harness.Recorder, a address
 			return nil
 		})
 	}
-	before := c.guard(t)
+	before := c.awaitFailoverReady(t)
 	follows(before)
-	c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
-	c.succeededBy(t, e, before)
-	before = c.guard(t)
+	c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(before)[0], By: "a test"})
+	c.awaitNewPrimary(t, rec, before)
+	before = c.awaitFailoverReady(t)
 	follows(before)
 
 	began := time.Now()
-	hangs := c.strike(t, harness.PrimaryHost(before), stops(theAgent))
-	after, _ := c.succeededBy(t, e, before)
+	hangs := c.inject(t, harness.PrimaryHost(before), stopFault(agentProcess))
+	after, _ := c.awaitNewPrimary(t, rec, before)
 	follows(after) // while the agent hangs
-	t.Logf("an agent hung, and its guard gave the address up; longest write gap %s", e.Gap(began).Round(time.Millisecond))
+	t.Logf("an agent hung, and its guard gave the address up; longest write gap %s", rec.Gap(began).Round(time.Millisecond))
 	hangs.heal(t)
-	follows(c.guard(t))
+	follows(c.awaitFailoverReady(t))
 	if raw, err := os.ReadFile(a.dir + "/twice"); err == nil {
 		t.Logf("for a moment the address was on two hosts:\n%s", raw)
 	}
-	e.CheckEpochs(t)
+	rec.CheckEpochs(t)
 }

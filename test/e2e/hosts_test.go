@@ -19,21 +19,21 @@ import (
 
 // One cluster with the reference api-server lives through what can happen to
 // hosts and to the server.
-func TestHostsComeAndGo(t *testing.T) {
+func TestScalingAndHostLoss(t *testing.T) {
 	t.Parallel()
-	c := newCompany(t, "cluster: {dead_after: 3s}\n")
-	c.open(t)
+	c := newDemoCluster(t, "cluster: {dead_after: 3s}\n")
+	c.bootstrap(t)
 	for _, s := range []struct {
 		name string
 		do   func(*testing.T)
 	}{
 		{"three become five", func(t *testing.T) { c.scaleTo(t, 5) }},
-		{"the leader's host is lost in the middle of an upgrade", c.leaderLostInUpgrade},
+		{"the leader's host is lost in the middle of an upgrade", c.loseLeaderDuringUpgrade},
 		{"five become three", func(t *testing.T) { c.scaleTo(t, 3) }},
-		{"the first node's host is lost", c.firstLost},
-		{"the api-server is gone in the middle of a rollout", c.serverGone},
-		{"a generation comes again with other content", c.sameGeneration},
-		{"a release that does not start is taken back", c.badRelease},
+		{"the first node's host is lost", c.loseBootstrapNode},
+		{"the api-server is gone in the middle of a rollout", c.loseAPIServerDuringRollout},
+		{"a generation comes again with other content", c.refuseReusedGeneration},
+		{"a release that does not start is taken back", c.rollBackBrokenRelease},
 	} {
 		if !t.Run(s.name, s.do) {
 			return
@@ -45,7 +45,7 @@ func TestHostsComeAndGo(t *testing.T) {
 // scaleTo changes the number of nodes; as many hosts run in the end.
 func (c *localCluster) scaleTo(t *testing.T, n int) {
 	c.Doc.Nodes = n
-	c.change(t)
+	c.publish(t)
 	r := c.settle(t)
 	harness.Eventually(t, "as many hosts as nodes", func() error {
 		hosts, err := c.Cluster.Hosts()
@@ -54,15 +54,15 @@ func (c *localCluster) scaleTo(t *testing.T, n int) {
 		}
 		return err
 	})
-	c.write(t)
+	c.awaitWrites(t)
 }
 
-// apart waits until Raft's leader is not beside the primary,
+// separateLeaderFromPrimary waits until Raft's leader is not beside the primary,
 // which it asks for.
-func (c *localCluster) apart(t *testing.T) model.Report {
+func (c *localCluster) separateLeaderFromPrimary(t *testing.T) model.Report {
 	t.Helper()
 	return c.wait(t, "the leader is not beside the primary", func(r model.Report) error {
-		if err := c.quiet()(r); err != nil {
+		if err := c.idle()(r); err != nil {
 			return err
 		}
 		if r.View.Self != r.State.Primary.Node {
@@ -80,10 +80,10 @@ func (c *localCluster) apart(t *testing.T) model.Report {
 	})
 }
 
-func (c *localCluster) leaderLostInUpgrade(t *testing.T) {
-	before := c.apart(t)
-	c.release(t, lightVersion(1))
-	c.change(t)
+func (c *localCluster) loseLeaderDuringUpgrade(t *testing.T) {
+	before := c.separateLeaderFromPrimary(t)
+	c.setVersion(t, smallDemoVersion(1))
+	c.publish(t)
 	r := c.wait(t, "a node is carried", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation != c.Doc.Generation || len(r.State.Rollout.Passages) == 0 {
 			return errors.New("none is")
@@ -94,7 +94,7 @@ func (c *localCluster) leaderLostInUpgrade(t *testing.T) {
 		t.Fatalf("%s leads, %s is the primary", harness.NameOf(r, r.View.Self), harness.NameOf(r, r.State.Primary.Node))
 	}
 	lost := r.State.Members[r.View.Self]
-	c.destroy(t, lost.Name)
+	c.killHost(t, lost.Name)
 	after := c.settle(t)
 	if _, ok := after.State.Members[lost.ID]; ok {
 		t.Errorf("%s is still a member", lost.Name)
@@ -102,10 +102,10 @@ func (c *localCluster) leaderLostInUpgrade(t *testing.T) {
 	if part := after.State.Rollout.Part(model.PartDatabase); part.Status != model.PartComplete {
 		t.Errorf("the upgrade is %s: %s\n%s", part.Status, part.Reason, harness.EventLog(after))
 	}
-	c.write(t)
+	c.awaitWrites(t)
 }
 
-func (c *localCluster) firstLost(t *testing.T) {
+func (c *localCluster) loseBootstrapNode(t *testing.T) {
 	r := c.settle(t)
 	var first model.Member
 	for _, m := range r.State.Members {
@@ -127,25 +127,25 @@ func (c *localCluster) firstLost(t *testing.T) {
 			if r.State.Primary.Node == first.ID {
 				return errors.New("it has not")
 			}
-			return c.quiet()(r)
+			return c.idle()(r)
 		})
 	}
-	c.destroy(t, first.Name)
+	c.killHost(t, first.Name)
 	c.wait(t, "the first node is replaced", func(r model.Report) error {
 		if _, ok := r.State.Members[first.ID]; ok {
 			return fmt.Errorf("%s is still a member", first.Name)
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
-	c.write(t)
+	c.awaitWrites(t)
 }
 
-// serverGone kills the api-server once a node is being carried. The rollout
+// loseAPIServerDuringRollout kills the api-server once a node is being carried. The rollout
 // ends without it, and nothing changes when it is back.
-func (c *localCluster) serverGone(t *testing.T) {
+func (c *localCluster) loseAPIServerDuringRollout(t *testing.T) {
 	c.settle(t)
 	c.Doc.Database.RestartGeneration++
-	c.change(t)
+	c.publish(t)
 	c.wait(t, "a node is carried", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation != c.Doc.Generation || len(r.State.Rollout.Passages) == 0 {
 			return errors.New("none is")
@@ -161,7 +161,7 @@ func (c *localCluster) serverGone(t *testing.T) {
 	if part := before.State.Rollout.Part(model.PartDatabase); part.Status != model.PartComplete || len(part.Carried) != 3 {
 		t.Errorf("without the api-server the rollout is %s, %d nodes were carried, want it complete with 3", part.Status, len(part.Carried))
 	}
-	c.write(t)
+	c.awaitWrites(t)
 
 	if err := c.Cluster.Serve(t.Context()); err != nil {
 		t.Fatal(err)
@@ -191,30 +191,30 @@ func (c *localCluster) serverGone(t *testing.T) {
 		return nil
 	})
 	after := c.settle(t)
-	if did := acted(after, before.State.LastStep); len(did) > 0 || !slices.Equal(harness.Names(after), harness.Names(before)) || after.State.Accepted.Digest != before.State.Accepted.Digest {
-		t.Errorf("the return of the api-server changed something: steps %q, nodes %v and then %v\n%s", did, harness.Names(before), harness.Names(after), harness.EventLog(after))
+	if steps := stepsSince(after, before.State.LastStep); len(steps) > 0 || !slices.Equal(harness.Names(after), harness.Names(before)) || after.State.Accepted.Digest != before.State.Accepted.Digest {
+		t.Errorf("the return of the api-server changed something: steps %q, nodes %v and then %v\n%s", steps, harness.Names(before), harness.Names(after), harness.EventLog(after))
 	}
 }
 
-// sameGeneration and staleDocument put a document in place that is refused: the
+// refuseReusedGeneration and staleDocument put a document in place that is refused: the
 // reason is told, and nothing changes.
-func (c *localCluster) sameGeneration(t *testing.T) {
+func (c *localCluster) refuseReusedGeneration(t *testing.T) {
 	other := c.Doc
 	other.Nodes = 5
 	other.Generation-- // publish raises it
-	c.refused(t, &other, "is already in effect with different content")
+	c.checkDocumentRefused(t, &other, "is already in effect with different content")
 }
 
-func (c *localCluster) staleDocument(t *testing.T) {
+func (c *localCluster) refuseOlderGeneration(t *testing.T) {
 	old := c.Doc
 	old.Generation--
 	c.Doc.Rollout.KeepVersions = 3
-	c.change(t)
+	c.publish(t)
 	c.settle(t)
-	c.refused(t, &old, "is older than")
+	c.checkDocumentRefused(t, &old, "is older than")
 }
 
-func (c *localCluster) refused(t *testing.T, bad *model.Document, why string) {
+func (c *localCluster) checkDocumentRefused(t *testing.T, bad *model.Document, why string) {
 	t.Helper()
 	before := c.settle(t)
 	if err := c.Cluster.Publish(bad); err != nil {
@@ -224,23 +224,23 @@ func (c *localCluster) refused(t *testing.T, bad *model.Document, why string) {
 		if r.State.Refused == nil || !strings.Contains(r.State.Refused.Reason, why) {
 			return fmt.Errorf("the newest refusal is %+v", r.State.Refused)
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
-	if did := acted(after, before.State.LastStep); len(did) > 0 || after.State.Accepted.Digest != before.State.Accepted.Digest {
-		t.Errorf("a document that was refused changed something: steps %q\n%s", did, harness.EventLog(after))
+	if steps := stepsSince(after, before.State.LastStep); len(steps) > 0 || after.State.Accepted.Digest != before.State.Accepted.Digest {
+		t.Errorf("a document that was refused changed something: steps %q\n%s", steps, harness.EventLog(after))
 	}
-	c.change(t) // the next good one ends it
+	c.publish(t) // the next good one ends it
 	if r := c.settle(t); r.State.Refused != nil {
 		t.Errorf("after the next document there is still a refusal: %+v", r.State.Refused)
 	}
 }
 
-// badRelease upgrades to a release that does not start.
-func (c *localCluster) badRelease(t *testing.T) {
+// rollBackBrokenRelease upgrades to a release that does not start.
+func (c *localCluster) rollBackBrokenRelease(t *testing.T) {
 	good := c.Doc.Database.Version
 	_, _, broken := c.Cluster.Engine.Versions()
 	c.Doc.Database.Version = broken
-	c.change(t)
+	c.publish(t)
 	doc := c.Doc
 	r := c.wait(t, "it is taken back", func(r model.Report) error {
 		if part := r.State.Rollout.Part(model.PartDatabase); r.State.Rollout.Generation != doc.Generation || part.Status != model.PartReverted {
@@ -251,8 +251,8 @@ func (c *localCluster) badRelease(t *testing.T) {
 	if len(r.State.Quarantined) != 1 {
 		t.Errorf("%d releases are in quarantine, want 1", len(r.State.Quarantined))
 	}
-	c.write(t)
+	c.awaitWrites(t)
 	c.Doc.Database.Version = good // and the user takes it back as well
-	c.change(t)
+	c.publish(t)
 	c.settle(t)
 }

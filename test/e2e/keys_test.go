@@ -14,10 +14,10 @@ import (
 
 // Every member gets a new key while failover is automatic, and then all agents are killed at once.
 // Whom each listens to before there is a leader is on its disk: nobody is a stranger to the others.
-func TestKeysOutliveTheirAgents(t *testing.T) {
+func TestRotatedKeysSurviveAgentCrashes(t *testing.T) {
 	t.Parallel()
-	c, e := watchedOf(t, light{}, model.DefaultLeaseTTL.Std(), backOnDisk, openDemodb)
-	before := c.guard(t)
+	c, rec := startRecordedWith(t, smallDemo{}, model.DefaultLeaseTTL.Std(), keepLostHosts, openDemodb)
+	before := c.awaitFailoverReady(t)
 	if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestKeys, By: "a test"}); err != nil {
 		t.Fatal(err)
 	}
@@ -37,18 +37,18 @@ func TestKeysOutliveTheirAgents(t *testing.T) {
 			after.State.Primary.Epoch, after.View.Term, before.State.Primary.Epoch, before.View.Term)
 	}
 	for _, name := range harness.Names(after) {
-		c.kill(t, name)
+		c.killAgent(t, name)
 	}
 	for _, name := range harness.Names(after) {
-		c.revive(t, name)
+		c.startHost(t, name)
 	}
 	c.wait(t, "they are a cluster again", func(r model.Report) error {
 		if r.View.Term <= after.View.Term {
 			return errors.New("no leader was elected since")
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
-	e.AwaitWrite(t)
-	e.Stop()
-	e.CheckEpochs(t)
+	rec.AwaitWrite(t)
+	rec.Stop()
+	rec.CheckEpochs(t)
 }

@@ -37,7 +37,7 @@ func newLAN(t *testing.T) lan {
 	t.Cleanup(func() {
 		entries, err := os.ReadDir("/run/netns")
 		for _, e := range entries {
-			if strings.HasPrefix(e.Name(), l.space("")) {
+			if strings.HasPrefix(e.Name(), l.namespace("")) {
 				err = errors.Join(err, run("ip", "netns", "delete", e.Name()))
 			}
 		}
@@ -71,7 +71,7 @@ func (l lan) bridge() string { return fmt.Sprintf("lan%d", l) }
 
 func (l lan) port(host string) string { return l.bridge() + "-" + host }
 
-func (l lan) space(host string) string { return l.bridge() + "-" + host }
+func (l lan) namespace(host string) string { return l.bridge() + "-" + host }
 
 // address is where a party is.
 func (l lan) address(party string) string {
@@ -91,18 +91,18 @@ func (l lan) address(party string) string {
 func (l lan) Add(name string) (agent, database string, err error) {
 	at := l.address(name)
 	return at + ":7000", at + ":7001", errors.Join(
-		run("ip", "netns", "add", l.space(name)),
-		run("ip", "link", "add", l.port(name), "type", "veth", "peer", "name", "eth0", "netns", l.space(name)),
+		run("ip", "netns", "add", l.namespace(name)),
+		run("ip", "link", "add", l.port(name), "type", "veth", "peer", "name", "eth0", "netns", l.namespace(name)),
 		run("ip", "link", "set", l.port(name), "master", l.bridge(), "up"),
-		run("ip", "-n", l.space(name), "address", "add", at+"/24", "dev", "eth0"),
-		run("ip", "-n", l.space(name), "link", "set", "eth0", "up"),
-		run("ip", "-n", l.space(name), "link", "set", "lo", "up"),
+		run("ip", "-n", l.namespace(name), "address", "add", at+"/24", "dev", "eth0"),
+		run("ip", "-n", l.namespace(name), "link", "set", "eth0", "up"),
+		run("ip", "-n", l.namespace(name), "link", "set", "lo", "up"),
 	)
 }
 
 func (l lan) Enter(name string) []string { return []string{"nsenter", "--net=" + l.path(name), "--"} }
 
-func (l lan) path(name string) string { return filepath.Join("/run/netns", l.space(name)) }
+func (l lan) path(name string) string { return filepath.Join("/run/netns", l.namespace(name)) }
 
 // plug puts a host's cable in, or pulls it out.
 func (l lan) plug(t *testing.T, name string, in bool) {
@@ -116,30 +116,30 @@ func (l lan) plug(t *testing.T, name string, in bool) {
 	}
 }
 
-// way is one direction between two parties.
-type way struct{ from, to string }
+// link is one direction between two parties.
+type link struct{ from, to string }
 
 // between are both ways between a party and each of some others.
-func between(a string, others ...string) []way {
+func between(a string, others ...string) []link {
 	return append(from(a, others...), to(a, others...)...)
 }
 
-func from(a string, others ...string) (ways []way) {
+func from(a string, others ...string) (ways []link) {
 	for _, o := range others {
-		ways = append(ways, way{a, o})
+		ways = append(ways, link{a, o})
 	}
 	return ways
 }
 
-func to(a string, others ...string) (ways []way) {
+func to(a string, others ...string) (ways []link) {
 	for _, o := range others {
-		ways = append(ways, way{o, a})
+		ways = append(ways, link{o, a})
 	}
 	return ways
 }
 
 // cut loses whatever is sent these ways from now on, without a word to anyone.
-func (l lan) cut(t *testing.T, ways []way) {
+func (l lan) cut(t *testing.T, ways []link) {
 	t.Helper()
 	var pairs []string
 	for _, w := range ways {

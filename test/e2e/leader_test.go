@@ -23,10 +23,10 @@ import (
 // In the middle of every kind of step the agent of Raft's leader is killed.
 // Another leads, and goes on with the same step under the same attempt; the
 // agent that comes back adopts its database.
-func TestALeaderThatDiesAtAnyStepIsSucceeded(t *testing.T) {
+func TestRolloutSurvivesLeaderCrashAtEveryStep(t *testing.T) {
 	t.Parallel()
-	c := newCompany(t, "cluster: {dead_after: 60s}\n") // who was killed comes back
-	c.open(t)
+	c := newDemoCluster(t, "cluster: {dead_after: 60s}\n") // who was killed comes back
+	c.bootstrap(t)
 	for _, s := range []struct {
 		name   string
 		during []model.Op
@@ -35,23 +35,23 @@ func TestALeaderThatDiesAtAnyStepIsSucceeded(t *testing.T) {
 	}{
 		{"upgrade", []model.Op{model.OpPreflight, model.OpStage, model.OpStop, model.OpSwitch, model.OpStart,
 			model.OpVerify, model.OpFollow, model.OpFence, model.OpPromote},
-			func(n int) { c.release(t, lightVersion(n)) }, 1},
+			func(n int) { c.setVersion(t, smallDemoVersion(n)) }, 1},
 		{"restart of agents", []model.Op{model.OpExit, model.OpTransfer},
 			func(int) { c.Doc.Agent.RestartGeneration++ }, 0},
 	} {
-		if !t.Run(s.name, func(t *testing.T) { c.killDuring(t, s.during, s.change, s.starts) }) {
+		if !t.Run(s.name, func(t *testing.T) { c.killLeaderDuring(t, s.during, s.change, s.starts) }) {
 			return
 		}
 	}
 	c.checkWrites(t)
 }
 
-// killDuring repeats the change until a leader has been killed during each of the operations. Every
+// killLeaderDuring repeats the change until a leader has been killed during each of the operations. Every
 // change must complete, and start each database exactly starts times.
 //
 // Breakpoints keep the steps of nodes open until the leader is dead. The leader's own steps have no
 // breakpoint, so it is not an error to miss them.
-func (c *localCluster) killDuring(t *testing.T, ops []model.Op, change func(n int), starts int) {
+func (c *localCluster) killLeaderDuring(t *testing.T, ops []model.Op, change func(n int), starts int) {
 	left := map[model.Op]bool{}
 	for _, op := range ops {
 		left[op] = true
@@ -59,15 +59,15 @@ func (c *localCluster) killDuring(t *testing.T, ops []model.Op, change func(n in
 			t.Fatal(err)
 		}
 	}
-	for n := 1; len(left) > 0 && n <= lightUpgrades; n++ {
+	for n := 1; len(left) > 0 && n <= smallDemoUpgrades; n++ {
 		before := c.settle(t)
-		started := c.starts(t, harness.Names(before))
+		started := c.startCounts(t, harness.Names(before))
 		begin := func() {
 			change(n)
-			c.change(t)
+			c.publish(t)
 		}
 		for {
-			step, leader, caught := c.catch(t, begin, func(st model.Step, _ model.NodeID) bool { return left[st.Op] }, c.kill)
+			step, leader, caught := c.interruptLeader(t, begin, func(st model.Step, _ model.NodeID) bool { return left[st.Op] }, c.killAgent)
 			if !caught {
 				break
 			}
@@ -82,7 +82,7 @@ func (c *localCluster) killDuring(t *testing.T, ops []model.Op, change func(n in
 			c.awaitTakeover(t, step, leader)
 		}
 		after := c.settle(t)
-		for name, now := range c.starts(t, harness.Names(after)) {
+		for name, now := range c.startCounts(t, harness.Names(after)) {
 			if now != started[name]+starts {
 				t.Errorf("the database of %s was started %d times, want %d\n%s", name, now-started[name], starts, harness.EventLog(after))
 			}
@@ -101,10 +101,10 @@ func (c *localCluster) killDuring(t *testing.T, ops []model.Op, change func(n in
 	}
 }
 
-// catch lets a change begin, under the eyes of whom it will strike, and strikes
+// interruptLeader lets a change begin, under the eyes of whom it will strike, and strikes
 // the leader as soon as its own state holds an open step that is wanted. It
 // catches none when the rollout has ended.
-func (c *localCluster) catch(t *testing.T, begin func(), wanted func(st model.Step, leader model.NodeID) bool, strike func(*testing.T, string)) (model.Step, string, bool) {
+func (c *localCluster) interruptLeader(t *testing.T, begin func(), wanted func(st model.Step, leader model.NodeID) bool, strike func(*testing.T, string)) (model.Step, string, bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()
@@ -128,7 +128,7 @@ func (c *localCluster) catch(t *testing.T, begin func(), wanted func(st model.St
 		}
 		begin()
 		begin = func() {}
-		step, ended := c.follow(ctx, client, leader, func(st model.Step) bool { return wanted(st, r.View.Self) })
+		step, ended := c.watchSteps(ctx, client, leader, func(st model.Step) bool { return wanted(st, r.View.Self) })
 		switch {
 		case ended:
 			return model.Step{}, "", false
@@ -141,9 +141,9 @@ func (c *localCluster) catch(t *testing.T, begin func(), wanted func(st model.St
 	return model.Step{}, "", false
 }
 
-// follow looks at one node's own state as often as it can, until a step is
+// watchSteps looks at one node's own state as often as it can, until a step is
 // wanted, the rollout has ended, or the node leads no longer.
-func (c *localCluster) follow(ctx context.Context, client *rpc.ControlClient, name string, wanted func(model.Step) bool) (step model.Step, ended bool) {
+func (c *localCluster) watchSteps(ctx context.Context, client *rpc.ControlClient, name string, wanted func(model.Step) bool) (step model.Step, ended bool) {
 	ticker := time.NewTicker(time.Millisecond)
 	defer ticker.Stop()
 	for range ticker.C {
@@ -171,7 +171,7 @@ func (c *localCluster) isOpen(t *testing.T, step model.Step) bool {
 		t.Fatal(err)
 	}
 	for _, h := range hosts {
-		if l, err := c.local(t.Context(), h); err == nil {
+		if l, err := c.localReport(t.Context(), h); err == nil {
 			if st, ok := l.State.Step(step.ID); ok && !st.Open() {
 				return false
 			}
@@ -191,7 +191,7 @@ func (c *localCluster) awaitTakeover(t *testing.T, step model.Step, dead string)
 		return nil
 	})
 	next := harness.NameOf(r, r.View.Self)
-	c.revive(t, dead)
+	c.startHost(t, dead)
 	where := harness.NameOf(r, step.Node)
 	r = c.wait(t, "the step goes on", func(r model.Report) error {
 		if st, ok := r.State.Step(step.ID); !ok || st.Open() {
@@ -209,14 +209,14 @@ func (c *localCluster) awaitTakeover(t *testing.T, step model.Step, dead string)
 // The leader is stopped while a step runs, as by a hypervisor, until another
 // leads and has seen that step through. What it had in flight is refused when
 // it goes on; it follows.
-func (c *localCluster) pausedLeader(t *testing.T) {
+func (c *localCluster) suspendLeader(t *testing.T) {
 	before := c.settle(t)
-	started := c.starts(t, harness.Names(before))
+	started := c.startCounts(t, harness.Names(before))
 	begin := func() {
 		c.Doc.Database.RestartGeneration++
-		c.change(t)
+		c.publish(t)
 	}
-	step, paused, caught := c.catch(t, begin, func(st model.Step, leader model.NodeID) bool {
+	step, paused, caught := c.interruptLeader(t, begin, func(st model.Step, leader model.NodeID) bool {
 		return st.Node != leader && (st.Op == model.OpStop || st.Op == model.OpStart || st.Op == model.OpVerify)
 	}, func(t *testing.T, name string) { c.signal(t, name, syscall.SIGSTOP) })
 	if !caught {
@@ -248,7 +248,7 @@ func (c *localCluster) pausedLeader(t *testing.T) {
 	}
 
 	// A call that it sent before, as its node gets it now.
-	id, err := identity.Open(filepath.Join(c.host(paused), "tls"), slog.New(slog.DiscardHandler))
+	id, err := identity.Open(filepath.Join(c.hostDir(paused), "tls"), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -265,14 +265,14 @@ func (c *localCluster) pausedLeader(t *testing.T) {
 	c.signal(t, paused, syscall.SIGCONT)
 	stopped = false
 	after := c.settle(t)
-	l, err := c.local(t.Context(), paused)
+	l, err := c.localReport(t.Context(), paused)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if l.Status.Term <= before.View.Term {
 		t.Errorf("%s is still in term %d", paused, l.Status.Term)
 	}
-	for name, now := range c.starts(t, harness.Names(after)) {
+	for name, now := range c.startCounts(t, harness.Names(after)) {
 		if now != started[name]+1 {
 			t.Errorf("the database of %s was started %d times in one rollout, want once\n%s", name, now-started[name], harness.EventLog(after))
 		}

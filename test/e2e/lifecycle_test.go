@@ -11,17 +11,17 @@ import (
 // A cluster forms, is upgraded and fails over, without split brain or data loss.
 func TestClusterLifecycle(t *testing.T) {
 	t.Parallel()
-	c, writes := watched(t, backOnDisk)
+	c, writes := startRecorded(t, keepLostHosts)
 
-	c.release(t, lightVersion(1))
-	c.change(t)
-	before := c.guard(t)
+	c.setVersion(t, smallDemoVersion(1))
+	c.publish(t)
+	before := c.awaitFailoverReady(t)
 
 	primary := harness.PrimaryHost(before)
-	c.destroy(t, primary)
-	c.succeededBy(t, writes, before)
-	c.revive(t, primary)
-	c.guard(t)
+	c.killHost(t, primary)
+	c.awaitNewPrimary(t, writes, before)
+	c.startHost(t, primary)
+	c.awaitFailoverReady(t)
 
 	verifyWrites(t, writes, c)
 	c.checkWrites(t)

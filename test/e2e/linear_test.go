@@ -49,15 +49,15 @@ var registers = porcupine.Model{
 	DescribeOperation: func(input, output any) string { return fmt.Sprintf("%+v: %v", input, output) },
 }
 
-// linearHistory is what several clients did, in the order of the calls.
-type linearHistory struct {
+// registerHistory is what several clients did, in the order of the calls.
+type registerHistory struct {
 	mu   sync.Mutex
 	ops  []porcupine.Operation
 	n    map[string]int // of each kind and outcome
 	puts map[string]int // of each key
 }
 
-func (h *linearHistory) add(kind string, o *porcupine.Operation) {
+func (h *registerHistory) add(kind string, o *porcupine.Operation) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.n[kind]++
@@ -66,8 +66,8 @@ func (h *linearHistory) add(kind string, o *porcupine.Operation) {
 	}
 }
 
-// judge asks porcupine, within a time that is far longer than it needs.
-func (h *linearHistory) judge(t *testing.T) {
+// check asks porcupine, within a time that is far longer than it needs.
+func (h *registerHistory) check(t *testing.T) {
 	t.Helper()
 	began := time.Now()
 	switch got := porcupine.CheckOperationsTimeout(registers, h.ops, time.Minute); got {
@@ -90,51 +90,51 @@ func (h *linearHistory) judge(t *testing.T) {
 	t.Logf("%d operations on %d keys were judged in %s: %v", len(h.ops), len(registers.Partition(h.ops)), time.Since(began).Round(time.Millisecond), h.n)
 }
 
-// linearClients put and get while something happens to the cluster.
-type linearClients struct {
-	stage  *sandbox.Cluster
-	addrs  func() []string
-	zero   time.Time
-	h      *linearHistory
-	cancel context.CancelFunc
-	work   sync.WaitGroup
+// registerClients put and get while something happens to the cluster.
+type registerClients struct {
+	cluster *sandbox.Cluster
+	addrs   func() []string
+	zero    time.Time
+	h       *registerHistory
+	cancel  context.CancelFunc
+	work    sync.WaitGroup
 }
 
 const (
-	linearClientCount = 4
+	registerClientCount = 4
 	// keySpan is how long a key is in use: what is open for ever after a failover
 	// weighs on one key's history, and that stays short.
 	keySpan = time.Second
 )
 
-func (c *localCluster) linear(t *testing.T, e *harness.Recorder) *linearClients {
+func (c *localCluster) startRegisterClients(t *testing.T, rec *harness.Recorder) *registerClients {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
-	l := &linearClients{stage: c.Cluster, zero: time.Now(), cancel: cancel, h: &linearHistory{n: map[string]int{}, puts: map[string]int{}}, addrs: func() []string {
-		e.Mu.Lock()
-		defer e.Mu.Unlock()
+	l := &registerClients{cluster: c.Cluster, zero: time.Now(), cancel: cancel, h: &registerHistory{n: map[string]int{}, puts: map[string]int{}}, addrs: func() []string {
+		rec.Mu.Lock()
+		defer rec.Mu.Unlock()
 		var out []string
-		for addr := range e.Began {
+		for addr := range rec.Began {
 			out = append(out, addr)
 		}
 		return out
 	}}
-	for id := range linearClientCount {
+	for id := range registerClientCount {
 		l.work.Go(func() { l.run(ctx, id, rand.New(rand.NewPCG(uint64(id), 1))) })
 	}
 	t.Cleanup(l.stop)
 	return l
 }
 
-func (l *linearClients) stop() {
+func (l *registerClients) stop() {
 	l.cancel()
 	l.work.Wait()
 }
 
-func (l *linearClients) now() int64 { return int64(time.Since(l.zero)) }
+func (l *registerClients) now() int64 { return int64(time.Since(l.zero)) }
 
 // run asks every instance in turn: the history is of all that anybody answered.
-func (l *linearClients) run(ctx context.Context, id int, random *rand.Rand) {
+func (l *registerClients) run(ctx context.Context, id int, random *rand.Rand) {
 	clients := map[string]*demodb.Client{}
 	defer func() {
 		for _, c := range clients {
@@ -173,7 +173,7 @@ func (l *linearClients) run(ctx context.Context, id int, random *rand.Rand) {
 }
 
 // put and get return whom to ask next; nobody in particular after a failure.
-func (l *linearClients) put(ctx context.Context, id int, clients map[string]*demodb.Client, at, key, value string) string {
+func (l *registerClients) put(ctx context.Context, id int, clients map[string]*demodb.Client, at, key, value string) string {
 	o := porcupine.Operation{ClientId: id, Input: registerInput{key, value}, Call: l.now()}
 	err := clients[at].Put(ctx, key, value)
 	o.Return = l.now()
@@ -197,7 +197,7 @@ func (l *linearClients) put(ctx context.Context, id int, clients map[string]*dem
 	return ""
 }
 
-func (l *linearClients) get(ctx context.Context, id int, clients map[string]*demodb.Client, at, key string) string {
+func (l *registerClients) get(ctx context.Context, id int, clients map[string]*demodb.Client, at, key string) string {
 	o := porcupine.Operation{ClientId: id, Input: registerInput{key: key}, Call: l.now()}
 	value, _, err := clients[at].GetFromPrimary(ctx, key)
 	o.Return, o.Output = l.now(), value
@@ -219,39 +219,39 @@ func (l *linearClients) get(ctx context.Context, id int, clients map[string]*dem
 // Several clients read and write the same keys while the primary's host is
 // killed, its database is, and it is moved on purpose: what they see is what one
 // register a key would have shown them.
-func TestReadsAndWritesAreThoseOfOneRegister(t *testing.T) {
+func TestReadsAndWritesAreLinearizable(t *testing.T) {
 	t.Parallel()
-	c, e := watched(t, backOnDisk)
-	l := c.linear(t, e)
+	c, rec := startRecorded(t, keepLostHosts)
+	l := c.startRegisterClients(t, rec)
 	for range harness.Rounds(1, 5) {
-		c.calm(t)
-		before := c.guard(t)
+		c.resetFailoverLimit(t)
+		before := c.awaitFailoverReady(t)
 		lost := harness.PrimaryHost(before)
-		c.destroy(t, lost)
-		c.succeededBy(t, e, before)
-		c.revive(t, lost)
+		c.killHost(t, lost)
+		c.awaitNewPrimary(t, rec, before)
+		c.startHost(t, lost)
 
-		c.databaseKilled(t, e, c.guard(t))
+		c.killDatabase(t, rec, c.awaitFailoverReady(t))
 
-		before = c.guard(t)
-		c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
-		c.succeededBy(t, e, before)
+		before = c.awaitFailoverReady(t)
+		c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(before)[0], By: "a test"})
+		c.awaitNewPrimary(t, rec, before)
 	}
-	c.guard(t)
-	c.write(t)
+	c.awaitFailoverReady(t)
+	c.awaitWrites(t)
 	l.stop()
-	l.h.judge(t)
+	l.h.check(t)
 	for _, kind := range []string{"put", "put unknown", "put refused", "get", "get refused"} {
 		if l.h.n[kind] == 0 {
 			t.Errorf("there was no %s", kind)
 		}
 	}
-	verifyWrites(t, e, c)
+	verifyWrites(t, rec, c)
 	c.checkWrites(t)
 }
 
 // Hand-made histories: what must be found, and what must not.
-func TestTheRegisterModelFindsStaleReads(t *testing.T) {
+func TestLinearizabilityModelDetectsStaleReads(t *testing.T) {
 	t.Parallel()
 	const end = int64(time.Hour)
 	put := func(value string, call, ret int64) porcupine.Operation {
@@ -273,7 +273,7 @@ func TestTheRegisterModelFindsStaleReads(t *testing.T) {
 		{"a write that was seen and taken back", []porcupine.Operation{put("1", 0, 10), put("2", 20, end), get("2", 30, 40), get("1", 50, 60)}, false},
 		{"at the same time either", []porcupine.Operation{put("1", 0, 10), put("2", 20, 40), get("1", 25, 35)}, true},
 	} {
-		h := &linearHistory{ops: s.ops}
+		h := &registerHistory{ops: s.ops}
 		if got := porcupine.CheckOperations(registers, h.ops); got != s.want {
 			t.Errorf("%s: got %v, want %v", s.name, got, s.want)
 		}

@@ -24,9 +24,9 @@ import (
 // that the tests need nothing but themselves.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-") {
-		verb, ok := verbs[os.Args[1]]
+		verb, ok := subcommands[os.Args[1]]
 		if !ok { // and not the tests, which would call themselves without an end
-			os.Exit(failed(fmt.Errorf("there is no verb %q", os.Args[1])))
+			os.Exit(exitWithError(fmt.Errorf("there is no verb %q", os.Args[1])))
 		}
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 		code := verb(ctx, os.Args[2:])
@@ -37,11 +37,11 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-var verbs = map[string]func(context.Context, []string) int{
+var subcommands = map[string]func(context.Context, []string) int{
 	"agent": func(ctx context.Context, args []string) int {
 		cfg, err := config.Load(args[1], os.Environ()) // after --config
 		if err != nil {
-			return failed(err)
+			return exitWithError(err)
 		}
 		log := slog.New(breakpoints{slog.NewTextHandler(os.Stderr, nil), filepath.Dir(args[1])})
 		a, err := agent.New(cfg, agent.Deps{Version: "0.1.0-test", Log: log})
@@ -54,14 +54,14 @@ var verbs = map[string]func(context.Context, []string) int{
 		case errors.Is(err, agent.ErrStopped), errors.Is(err, agent.ErrDeparted):
 			return model.ExitStay
 		case err != nil:
-			return failed(err)
+			return exitWithError(err)
 		}
 		return 0
 	},
 	"guard": func(ctx context.Context, args []string) int {
 		// guard --spec FILE [--standby]
 		if err := agent.RunGuard(ctx, args[1], len(args) > 2, "0.1.0-test", slog.New(slog.NewTextHandler(os.Stderr, nil))); err != nil {
-			return failed(err)
+			return exitWithError(err)
 		}
 		return 0
 	},
@@ -72,7 +72,7 @@ var verbs = map[string]func(context.Context, []string) int{
 			st.Network = l
 		}
 		if err := st.RunServer(ctx, slog.New(slog.NewTextHandler(os.Stderr, nil))); err != nil {
-			return failed(err)
+			return exitWithError(err)
 		}
 		return 0
 	},
@@ -81,7 +81,7 @@ var verbs = map[string]func(context.Context, []string) int{
 	},
 }
 
-func failed(err error) int {
+func exitWithError(err error) int {
 	fmt.Fprintln(os.Stderr, "ferryman:", err)
 	return 1
 }

@@ -20,18 +20,18 @@ import (
 
 const majorRounds = 3
 
-// figures are the measurements of one size, by name.
-type figures map[string][]float64
+// measurements are the measurements of one size, by name.
+type measurements map[string][]float64
 
-func (f figures) add(name string, d time.Duration) { f[name] = append(f[name], d.Seconds()) }
+func (f measurements) add(name string, d time.Duration) { f[name] = append(f[name], d.Seconds()) }
 
 // TestMajorBenchmark measures major upgrades beside a script. It judges only the rows.
 func TestMajorBenchmark(t *testing.T) {
 	for _, scale := range []int{7, 70} { // 100 MB and 1 GB
-		f := figures{}
+		f := measurements{}
 		for round := range majorRounds {
 			t.Run(fmt.Sprintf("scale %d round %d", scale, round), func(t *testing.T) {
-				c := planUpgrading(t, "")
+				c := prepareMajorTest(t, "")
 				t.Run("script", func(t *testing.T) { measureScript(t, c.bin, scale, f) })
 				c.measure(t, scale, f)
 			})
@@ -42,9 +42,9 @@ func TestMajorBenchmark(t *testing.T) {
 	}
 }
 
-func measureScript(t *testing.T, bin string, scale int, f figures) {
+func measureScript(t *testing.T, bin string, scale int, f measurements) {
 	old, _ := sandbox.NewPostgresEngine() // planUpgrading has found it
-	s := newScripted(t, filepath.Dir(old.(sandbox.PostgresEngine).Program), bin, scale)
+	s := newScriptedUpgrade(t, filepath.Dir(old.(sandbox.PostgresEngine).Program), bin, scale)
 	s.checkpoint()
 	began := time.Now()
 	s.restart()
@@ -57,8 +57,8 @@ func measureScript(t *testing.T, bin string, scale int, f figures) {
 	s.start(s.new, 1)
 }
 
-func (c upgrading) measure(t *testing.T, scale int, f figures) {
-	c.form(t)
+func (c majorTest) measure(t *testing.T, scale int, f measurements) {
+	c.bootstrapOld(t)
 	r := c.report(t)
 	load := c.program(t, databaseOf(r, r.State.Primary.Node), "pgbench", "--initialize", fmt.Sprint("--scale=", scale), "postgres")
 	if out, err := load.CombinedOutput(); err != nil {
@@ -68,12 +68,12 @@ func (c upgrading) measure(t *testing.T, scale int, f figures) {
 	c.sql(t, "postgres", "checkpoint")
 	switchOver := func() {
 		before := c.report(t).State.Primary.Epoch
-		c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: c.candidate(t), By: "a test"})
+		c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: c.candidate(t), By: "a test"})
 		c.until(t, "the switchover", func(r model.Report) error {
 			if r.State.Primary.Epoch == before {
 				return errors.New("it has not happened")
 			}
-			return serves(r, c.old)
+			return checkServes(r, c.old)
 		})
 	}
 	switchOver() // the replicas have yet to write the load
@@ -81,7 +81,7 @@ func (c upgrading) measure(t *testing.T, scale int, f figures) {
 	f.add("switchover, s", gap)
 
 	before := c.report(t).State.LastEvent
-	c.raise(t)
+	c.publishNewVersion(t)
 	c.awaitPhase(t, before, model.MajorRehearsed)
 	_, _, release := c.holdAt(t, model.OpMajorFence, func() { c.proceed(t) })
 	c.sql(t, "postgres", createBadView)
@@ -92,7 +92,7 @@ func (c upgrading) measure(t *testing.T, scale int, f figures) {
 	f.add("from a failure to the first write, s", resumed.Sub(r.State.Major.Since))
 	c.sql(t, "postgres", "drop view old_counters")
 
-	before = c.until(t, "the old version serves", func(r model.Report) error { return serves(r, c.old) }).State.LastEvent
+	before = c.until(t, "the old version serves", func(r model.Report) error { return checkServes(r, c.old) }).State.LastEvent
 	c.proceed(t)
 	f.add("estimate, s", c.awaitPhase(t, before, model.MajorRehearsed).State.Major.Downtime().Std())
 	gap, _ = c.longestGap(t, func() { _, _, release = c.holdAt(t, model.OpMajorClean, func() { c.proceed(t) }) })
@@ -103,23 +103,23 @@ func (c upgrading) measure(t *testing.T, scale int, f figures) {
 		if w := r.WayBack(); w == nil || w.Status != model.WayBackComplete {
 			return fmt.Errorf("%+v", w)
 		}
-		return c.runs(c.next)(r)
+		return c.settledOn(c.next)(r)
 	})
 	if os.Getenv("FERRYMAN_BENCH_TRACE") != "" {
 		defer c.trace(t)
 	}
 
 	gap, _ = c.longestGap(t, func() {
-		c.ask(t, model.Request{Kind: model.RequestUndoMajor, By: "a test"})
+		c.submit(t, model.Request{Kind: model.RequestUndoMajor, By: "a test"})
 		c.awaitPhase(t, before, model.MajorUndone)
 	})
 	f.add("undo, s", gap)
-	c.until(t, "all nodes run the old version", func(r model.Report) error { return serves(r, c.old) })
+	c.until(t, "all nodes run the old version", func(r model.Report) error { return checkServes(r, c.old) })
 	c.checkRows(t)
 }
 
 // longestGap returns the longest time without an acknowledged write during do, and its end.
-func (c upgrading) longestGap(t *testing.T, do func()) (gap time.Duration, end time.Time) {
+func (c majorTest) longestGap(t *testing.T, do func()) (gap time.Duration, end time.Time) {
 	done := make(chan struct{})
 	var watcher sync.WaitGroup
 	watcher.Go(func() {
@@ -137,12 +137,12 @@ func (c upgrading) longestGap(t *testing.T, do func()) (gap time.Duration, end t
 	defer watcher.Wait()
 	defer close(done)
 	do()
-	c.write(t)
+	c.awaitWrites(t)
 	return
 }
 
-func (c upgrading) bundleSize(t *testing.T) (size int64) {
-	err := filepath.Walk(filepath.Join(c.host(harness.PrimaryHost(c.report(t))), "db"), func(path string, info os.FileInfo, err error) error {
+func (c majorTest) bundleSize(t *testing.T) (size int64) {
+	err := filepath.Walk(filepath.Join(c.hostDir(harness.PrimaryHost(c.report(t))), "db"), func(path string, info os.FileInfo, err error) error {
 		if err == nil && filepath.Ext(path) == ".zst" {
 			size += info.Size()
 		}
@@ -154,7 +154,7 @@ func (c upgrading) bundleSize(t *testing.T) (size int64) {
 	return size
 }
 
-func (c upgrading) trace(t *testing.T) {
+func (c majorTest) trace(t *testing.T) {
 	r := c.report(t)
 	for _, st := range r.State.Ledger {
 		if st.Outcome != nil && !st.Since.Before(r.State.Major.Began) {

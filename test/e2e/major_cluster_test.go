@@ -19,27 +19,27 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// upgrading is a cluster on the host's PostgreSQL that is offered the newer one in POSTGRES_SERVER.
-type upgrading struct {
+// majorTest is a cluster on the host's PostgreSQL that is offered the newer one in POSTGRES_SERVER.
+type majorTest struct {
 	backedUp
 	old, next string // the versions
 	bin       string // the newer version's programs
 }
 
-// newUpgrading forms a cluster with automatic failover, and begins to write to it. configure may
+// newMajorTest forms a cluster with automatic failover, and begins to write to it. configure may
 // change the first desired state. configuration is added to that of each agent.
-func newUpgrading(t *testing.T, configuration string, configure func(*model.Document)) upgrading {
+func newMajorTest(t *testing.T, configuration string, configure func(*model.Document)) majorTest {
 	t.Helper()
-	c := planUpgrading(t, configuration)
+	c := prepareMajorTest(t, configuration)
 	if configure != nil {
 		configure(&c.Doc)
 	}
-	c.form(t)
+	c.bootstrapOld(t)
 	return c
 }
 
-// planUpgrading prepares the first desired state, and does not publish it.
-func planUpgrading(t *testing.T, configuration string) upgrading {
+// prepareMajorTest prepares the first desired state, and does not publish it.
+func prepareMajorTest(t *testing.T, configuration string) majorTest {
 	t.Helper()
 	program, err := filepath.EvalSymlinks(os.Getenv("POSTGRES_SERVER"))
 	old, missing := sandbox.NewPostgresEngine()
@@ -50,8 +50,8 @@ func planUpgrading(t *testing.T, configuration string) upgrading {
 	if err != nil {
 		t.Fatal(err)
 	}
-	configuration += backOnDisk + fmt.Sprintf("backups: {secrets_dir: %q}\n", t.TempDir())
-	c := upgrading{backedUp: backedUp{newCompanyOf(t, old, configuration)}, bin: filepath.Dir(program)}
+	configuration += keepLostHosts + fmt.Sprintf("backups: {secrets_dir: %q}\n", t.TempDir())
+	c := majorTest{backedUp: backedUp{newCluster(t, old, configuration)}, bin: filepath.Dir(program)}
 	if c.next, err = newer.(sandbox.PostgresEngine).AddRelease(t.Context(), c.Cluster); err == nil {
 		err = c.Cluster.Serve(t.Context())
 	}
@@ -61,24 +61,24 @@ func planUpgrading(t *testing.T, configuration string) upgrading {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.old, c.Doc.Database.Failover = c.Doc.Database.Version, harness.Automatic(model.DefaultLeaseTTL.Std())
+	c.old, c.Doc.Database.Failover = c.Doc.Database.Version, harness.AutomaticFailover(model.DefaultLeaseTTL.Std())
 	c.Doc.Rollout = model.Policy{Canary: new(0), MinHealthy: model.Duration(100 * time.Millisecond)}
 	return c
 }
 
-// form publishes the first desired state, and begins to write.
-func (c upgrading) form(t *testing.T) {
+// bootstrapOld publishes the first desired state, and begins to write.
+func (c majorTest) bootstrapOld(t *testing.T) {
 	t.Helper()
-	c.change(t)
-	c.until(t, "the cluster forms", c.runs(c.old))
+	c.publish(t)
+	c.until(t, "the cluster forms", c.settledOn(c.old))
 	c.sql(t, "postgres", "create extension amcheck")
 	c.Writer.Start(t.Context(), "test")
-	c.write(t)
+	c.awaitWrites(t)
 }
 
-// runs returns a condition that holds when no work is left, and all nodes but the reserve run
+// settledOn returns a condition that holds when no work is left, and all nodes but the reserve run
 // version.
-func (c upgrading) runs(version string) func(model.Report) error {
+func (c majorTest) settledOn(version string) func(model.Report) error {
 	return func(r model.Report) error {
 		s := r.State
 		switch {
@@ -89,12 +89,12 @@ func (c upgrading) runs(version string) func(model.Report) error {
 		case len(s.Members) != c.Doc.Nodes:
 			return fmt.Errorf("the cluster has %d nodes", len(s.Members))
 		}
-		return serves(r, version)
+		return checkServes(r, version)
 	}
 }
 
-// serves returns an error unless the primary is writable and all nodes but the reserve follow it.
-func serves(r model.Report, version string) error {
+// checkServes returns an error unless the primary is writable and all nodes but the reserve follow it.
+func checkServes(r model.Report, version string) error {
 	s := r.State
 	for id, m := range s.Members {
 		svc, _ := r.View.Nodes[id].Status.Service(s.Primary.Slot)
@@ -114,16 +114,16 @@ func serves(r model.Report, version string) error {
 	return nil
 }
 
-// raise publishes the newer version.
-func (c upgrading) raise(t *testing.T) {
+// publishNewVersion publishes the newer version.
+func (c majorTest) publishNewVersion(t *testing.T) {
 	t.Helper()
-	c.release(t, c.next)
-	c.change(t)
+	c.setVersion(t, c.next)
+	c.publish(t)
 }
 
 // awaitPhase waits until the major upgrade that follows the given event is in one of the phases. A
 // failure that is not among them fails the test.
-func (c upgrading) awaitPhase(t *testing.T, after uint64, phases ...model.MajorPhase) model.Report {
+func (c majorTest) awaitPhase(t *testing.T, after uint64, phases ...model.MajorPhase) model.Report {
 	t.Helper()
 	return c.until(t, fmt.Sprint("the major upgrade reaches ", phases), func(r model.Report) error {
 		switch m := r.State.Major; {
@@ -139,23 +139,23 @@ func (c upgrading) awaitPhase(t *testing.T, after uint64, phases ...model.MajorP
 }
 
 // upgrade publishes the newer version, approves it and waits until the rollout is complete.
-func (c upgrading) upgrade(t *testing.T) model.Report {
+func (c majorTest) upgrade(t *testing.T) model.Report {
 	t.Helper()
 	before := c.report(t).State.LastEvent
-	c.raise(t)
+	c.publishNewVersion(t)
 	c.awaitPhase(t, before, model.MajorRehearsed)
-	c.ask(t, model.Request{Kind: model.RequestContinue, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestContinue, By: "a test"})
 	c.awaitPhase(t, before, model.MajorReversible, model.MajorComplete)
-	return c.until(t, "all nodes run the new version", c.runs(c.next))
+	return c.until(t, "all nodes run the new version", c.settledOn(c.next))
 }
 
-func (c upgrading) report(t *testing.T) model.Report {
+func (c majorTest) report(t *testing.T) model.Report {
 	t.Helper()
 	return c.until(t, "a report", func(model.Report) error { return nil })
 }
 
 // sql runs statements in a database of the primary; see querySQL.
-func (c upgrading) sql(t *testing.T, database, sql string) string {
+func (c majorTest) sql(t *testing.T, database, sql string) string {
 	t.Helper()
 	r := c.report(t)
 	value, err := querySQL(t, databaseOf(r, r.State.Primary.Node), database, sql)
@@ -185,7 +185,7 @@ func querySQL(t *testing.T, address, database, sql string) (string, error) {
 }
 
 // program returns a command of the newer version that connects to the server at address.
-func (c upgrading) program(t *testing.T, address, name string, args ...string) *exec.Cmd {
+func (c majorTest) program(t *testing.T, address, name string, args ...string) *exec.Cmd {
 	host, port, _ := net.SplitHostPort(address)
 	cmd := exec.CommandContext(t.Context(), filepath.Join(c.bin, name), args...)
 	cmd.Env = []string{"PGHOST=" + host, "PGPORT=" + port, "PGUSER=postgres", "PGPASSWORD=" + sandbox.PostgresPassword}
@@ -194,9 +194,9 @@ func (c upgrading) program(t *testing.T, address, name string, args ...string) *
 
 // checkRows verifies, on every node but the reserve, that each write that has been acknowledged so
 // far is there, and that the tables and indexes are sound.
-func (c upgrading) checkRows(t *testing.T) {
+func (c majorTest) checkRows(t *testing.T) {
 	t.Helper()
-	c.write(t)
+	c.awaitWrites(t)
 	acknowledged, _, _ := c.Writer.Seen("")
 	keys := make([]string, acknowledged)
 	for i := range keys {
@@ -234,10 +234,10 @@ func builtCommand(t *testing.T) string {
 }
 
 // candidate returns the name of a replica that is not the reserve.
-func (c upgrading) candidate(t *testing.T) string {
+func (c majorTest) candidate(t *testing.T) string {
 	t.Helper()
 	r := c.report(t)
-	for _, name := range harness.Others(r) {
+	for _, name := range harness.Replicas(r) {
 		if m, _ := r.State.Member(name); !r.State.Major.IsReserve(m.ID) {
 			return name
 		}

@@ -19,13 +19,13 @@ import (
 // The operator's commands take a cluster through rehearsals, the upgrade and its undo.
 func TestMajorCommands(t *testing.T) {
 	const failed, invalid, refused, pending = 1, 2, 4, 5
-	c := newUpgrading(t, "", nil)
+	c := newMajorTest(t, "", nil)
 	cli, config := builtCommand(t), filepath.Join(t.TempDir(), "agent.yaml")
 	// The commands edit the file that the api-server serves.
 	before := c.report(t)
-	own, err := os.ReadFile(filepath.Join(c.host(harness.PrimaryHost(before)), "agent.yaml"))
+	own, err := os.ReadFile(filepath.Join(c.hostDir(harness.PrimaryHost(before)), "agent.yaml"))
 	own = regexp.MustCompile(`(?m)^source: .*`).ReplaceAllLiteral(own, fmt.Appendf(nil, "source: {file: %q}", c.Cluster.Document))
-	succeed(t, err, os.WriteFile(config, own, 0o600))
+	must(t, err, os.WriteFile(config, own, 0o600))
 	// If there are answers, the command runs on a terminal.
 	run := func(code int, want, command string, answers ...string) {
 		t.Helper()
@@ -45,7 +45,7 @@ func TestMajorCommands(t *testing.T) {
 	}
 	unchanged := func() {
 		t.Helper()
-		s := c.until(t, "the version is withdrawn", c.runs(c.old)).State
+		s := c.until(t, "the version is withdrawn", c.settledOn(c.old)).State
 		if s.Accepted.Document.Database.Version != c.old || len(s.Quarantined) > 0 || s.Primary.Epoch != before.State.Primary.Epoch {
 			t.Fatalf("the cluster has changed:\n%s", harness.EventLog(model.Report{State: s}))
 		}
@@ -73,7 +73,7 @@ func TestMajorCommands(t *testing.T) {
 	run(0, "disk space", "plan")
 	run(pending, "waiting for approval", "rollout status --watch")
 	run(0, "the upgrade is approved", upgrade+" --approve "+major)
-	c.until(t, "all nodes run the new version", c.runs(c.next))
+	c.until(t, "all nodes run the new version", c.settledOn(c.next))
 	c.checkRows(t)
 	run(refused, "cannot read the converted data", "desired set database.version="+c.old)
 	wayBack := func(status model.WayBackStatus) *model.WayBack {
@@ -102,6 +102,6 @@ func TestMajorCommands(t *testing.T) {
 	run(0, "is the primary on "+c.old, "rollout undo", "y")
 	run(failed, "rolled back", "rollout status --watch")
 	run(0, "", "desired set --wait database.version="+c.old)
-	c.until(t, "all nodes run the old version", c.runs(c.old))
+	c.until(t, "all nodes run the old version", c.settledOn(c.old))
 	c.checkRows(t)
 }

@@ -15,17 +15,17 @@ import (
 	"testing"
 )
 
-// scripted is a primary and two standbys without agents, which a script upgrades as fast as it can.
+// scriptedUpgrade is a primary and two standbys without agents, which a script upgrades as fast as it can.
 // It checks and records nothing, and the standbys read the primary's files from its disk.
-type scripted struct {
+type scriptedUpgrade struct {
 	t        *testing.T
 	dir      string
 	old, new string // the directories of the programs
 	ports    [3]string
 }
 
-func newScripted(t *testing.T, old, new string, scale int) *scripted {
-	s := &scripted{t: t, dir: shortTempDir(t), old: old, new: new}
+func newScriptedUpgrade(t *testing.T, old, new string, scale int) *scriptedUpgrade {
+	s := &scriptedUpgrade{t: t, dir: shortTempDir(t), old: old, new: new}
 	for i := range s.ports {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
@@ -52,11 +52,11 @@ func newScripted(t *testing.T, old, new string, scale int) *scripted {
 	return s
 }
 
-func (s *scripted) data(bin string, node int) string {
+func (s *scriptedUpgrade) data(bin string, node int) string {
 	return filepath.Join(s.dir, fmt.Sprint(map[string]string{s.old: "old", s.new: "new"}[bin], node))
 }
 
-func (s *scripted) run(bin, name string, args ...string) {
+func (s *scriptedUpgrade) run(bin, name string, args ...string) {
 	cmd := exec.Command(filepath.Join(bin, name), args...)
 	cmd.Dir, cmd.Env = s.dir, []string{"PGHOST=" + s.dir, "PGPORT=" + s.ports[0], "PGUSER=postgres"}
 	if name == "vacuumdb" {
@@ -67,11 +67,11 @@ func (s *scripted) run(bin, name string, args ...string) {
 	}
 }
 
-func (s *scripted) initdb(bin string) {
+func (s *scriptedUpgrade) initdb(bin string) {
 	s.run(bin, "initdb", "--auth=trust", "--username=postgres", "--data-checksums", "--locale=C.UTF-8", "-D", s.data(bin, 0))
 }
 
-func (s *scripted) start(bin string, node int) {
+func (s *scriptedUpgrade) start(bin string, node int) {
 	all := fmt.Sprintf("-p %s -k %s -c hot_standby=on -c wal_log_hints=on", s.ports[node], s.dir)
 	if node > 0 {
 		all += " -c primary_conninfo='host=127.0.0.1 user=postgres port=" + s.ports[0] + "'"
@@ -82,22 +82,24 @@ func (s *scripted) start(bin string, node int) {
 	s.run(bin, "pg_ctl", "start", "-D", s.data(bin, node), "-l", s.data(bin, node)+".log", "-o", all)
 }
 
-func (s *scripted) stop(bin string, node int) { s.run(bin, "pg_ctl", "stop", "-D", s.data(bin, node)) }
+func (s *scriptedUpgrade) stop(bin string, node int) {
+	s.run(bin, "pg_ctl", "stop", "-D", s.data(bin, node))
+}
 
-func (s *scripted) checkpoint() {
+func (s *scriptedUpgrade) checkpoint() {
 	for _, port := range s.ports {
 		s.run(s.old, "psql", "--port="+port, "--command=checkpoint")
 	}
 }
 
-func (s *scripted) restart() {
+func (s *scriptedUpgrade) restart() {
 	s.stop(s.old, 0)
 	s.start(s.old, 0)
 }
 
 // upgrade converts the primary and one standby, as Ferryman does when it keeps a reserve, and
 // returns once clients may write. It returns the size of the files that the standby could not link.
-func (s *scripted) upgrade() (unlinked int64) {
+func (s *scriptedUpgrade) upgrade() (unlinked int64) {
 	s.stop(s.old, 0)
 	var standbys sync.WaitGroup
 	standbys.Go(func() { s.stop(s.old, 1) })
@@ -115,7 +117,7 @@ func (s *scripted) upgrade() (unlinked int64) {
 	return unlinked
 }
 
-func (s *scripted) relink(node int) (unlinked int64, err error) {
+func (s *scriptedUpgrade) relink(node int) (unlinked int64, err error) {
 	from, made := s.data(s.old, 0), s.data(s.new, 0)
 	oldNames := map[uint64]string{}
 	walk := func(root string, visit func(name string, info fs.FileInfo, inode uint64) error) error {

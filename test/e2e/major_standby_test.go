@@ -16,21 +16,21 @@ func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 	withPgBackRest(t)
 	policy := unencrypted(t)
 	policy.VerifyEvery = model.Never
-	plan := func(id string, nodes int) upgrading {
-		c := planUpgrading(t, "")
+	plan := func(id string, nodes int) majorTest {
+		c := prepareMajorTest(t, "")
 		c.setID(t, id)
 		c.Doc.Nodes, c.Doc.Backups = nodes, &policy
 		c.Doc.Database.Access = []string{"host all,replication all 127.0.0.0/8 md5"}
 		return c
 	}
 	east, west := plan("demo-east", 1), plan("demo-west", 2)
-	east.form(t)
+	east.bootstrapOld(t)
 	source, standby := site{east.localCluster}, site{west.localCluster}
 	source.onPrimary(t, createRows, insertRow(1))
-	standby.setStandby(t, model.StandbyPolicy{Sources: databasesOf(source.backsUp(t))})
-	before := standby.hasRows(t, "1")
+	standby.setStandby(t, model.StandbyPolicy{Sources: databaseAddresses(source.awaitOwnBackup(t))})
+	before := standby.awaitTableRows(t, "1")
 
-	west.raise(t)
+	west.publishNewVersion(t)
 	if m := west.awaitPhase(t, before.State.LastEvent, model.MajorFailed).State.Major; !strings.Contains(m.Reason, "upgrade the source first") {
 		t.Fatalf("the standby's upgrade failed for another reason: %s", m.Reason)
 	}
@@ -67,7 +67,7 @@ func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 		return nil
 	})
 	source.onPrimary(t, insertRow(3))
-	if n := preservedCopies(standby.hasRows(t, "1 2 3")); n != 2 {
+	if n := preservedCopies(standby.awaitTableRows(t, "1 2 3")); n != 2 {
 		t.Errorf("%d nodes have preserved their data, want 2", n)
 	}
 }

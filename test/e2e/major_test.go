@@ -30,28 +30,28 @@ const (
 	shopContents = "select (select count(distinct tags->'n') from sales) || ' ' || convert_from(lo_get(4711), 'UTF8')"
 )
 
-// patientFailover allows for the rehearsals of all nodes, which share the cores with the agents.
-var patientFailover = harness.Automatic(20 * time.Second)
+// longLeaseFailover allows for the rehearsals of all nodes, which share the cores with the agents.
+var longLeaseFailover = harness.AutomaticFailover(20 * time.Second)
 
 // TestMajorUpgrade takes one cluster past what goes wrong in the field, and then upgrades it.
 func TestMajorUpgrade(t *testing.T) {
 	withPgBackRest(t)
 	policy := unencrypted(t)
 	policy.VerifyEvery = model.Never
-	c := newUpgrading(t, "", func(d *model.Document) {
+	c := newMajorTest(t, "", func(d *model.Document) {
 		d.Database.Durability, d.Backups = model.DurabilityRequired, &policy
-		d.Database.Failover = patientFailover
+		d.Database.Failover = longLeaseFailover
 		d.Database.Parameters = map[string]string{"wal_level": "logical", "shared_preload_libraries": "pg_stat_statements"}
 	})
 	c.sql(t, "postgres", "create database shop")
 	c.sql(t, "shop", shopSchema)
 	first := c.report(t)
-	c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Others(first)[0], By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(first)[0], By: "a test"})
 	c.until(t, "the archive has a second timeline", func(r model.Report) error {
 		if r.State.Primary.Epoch == first.State.Primary.Epoch || r.State.Backups.Catalog.Newest() == nil {
 			return errors.New("not yet")
 		}
-		return serves(r, c.old)
+		return checkServes(r, c.old)
 	})
 	c.sql(t, "shop", "create unlogged table carts (id serial primary key); insert into carts select from generate_series(1, 50)")
 	var capture *changeCapture
@@ -63,19 +63,19 @@ func TestMajorUpgrade(t *testing.T) {
 	}{
 		{"a schema that cannot be restored", func(t *testing.T) {
 			c.sql(t, "shop", createBadView)
-			c.refuses(t, c.raise, "database shop", "VIEW old_counters", "buffers_backend")
+			c.checkRehearsalFails(t, c.publishNewVersion, "database shop", "VIEW old_counters", "buffers_backend")
 			c.sql(t, "shop", "drop view old_counters") // fails if the rehearsal has dropped it
 		}},
 		{"a library that one replica lacks", func(t *testing.T) {
-			replica := harness.Others(c.report(t))[0]
+			replica := harness.Replicas(c.report(t))[0]
 			library := c.releaseFile(t, replica, "hstore.so")
 			rename(t, library, library+".away")
 			defer rename(t, library+".away", library)
-			c.refuses(t, c.proceed, "on "+replica, "hstore", "database shop")
+			c.checkRehearsalFails(t, c.proceed, "on "+replica, "hstore", "database shop")
 		}},
 		{"a logical slot without a consumer", func(t *testing.T) {
 			c.sql(t, "postgres", "select pg_create_logical_replication_slot('capture', 'test_decoding')")
-			c.refuses(t, c.proceed, "capture in database postgres", "no consumer")
+			c.checkRehearsalFails(t, c.proceed, "capture in database postgres", "no consumer")
 			capture = c.captureChanges(test, "capture")
 		}},
 		{"a consumer that fails during the shutdown", func(t *testing.T) {
@@ -91,7 +91,7 @@ func TestMajorUpgrade(t *testing.T) {
 				t.Errorf("the reason does not name the slot: %s", m.Reason)
 			}
 			capture.signal(t, syscall.SIGCONT)
-			c.until(t, "the old version serves", func(r model.Report) error { return serves(r, c.old) })
+			c.until(t, "the old version serves", func(r model.Report) error { return checkServes(r, c.old) })
 			c.sql(t, "postgres", "alter system reset wal_sender_timeout")
 			c.sql(t, "postgres", "select pg_reload_conf()")
 		}},
@@ -106,8 +106,8 @@ func TestMajorUpgrade(t *testing.T) {
 			if !strings.Contains(m.Reason, "old_counters") {
 				t.Errorf("the reason does not name the view: %s", m.Reason)
 			}
-			c.until(t, "the old version serves", func(r model.Report) error { return serves(r, c.old) })
-			c.write(t)
+			c.until(t, "the old version serves", func(r model.Report) error { return checkServes(r, c.old) })
+			c.awaitWrites(t)
 			c.wantSQL(t, "shop", "drop view old_counters; select count(*) from carts", "50")
 		}},
 		{"the upgrade", func(t *testing.T) {
@@ -116,7 +116,7 @@ func TestMajorUpgrade(t *testing.T) {
 			c.awaitPhase(t, before, model.MajorRehearsed)
 			c.proceed(t)
 			oldBackup = c.awaitPhase(t, before, model.MajorConverting, model.MajorFinishing).State.Backups.Catalog.Newest().ID
-			r := c.until(t, "all nodes run the new version", c.runs(c.next))
+			r := c.until(t, "all nodes run the new version", c.settledOn(c.next))
 			c.checkRows(t)
 			c.wantSQL(t, "shop", shopContents, "20000 receipt")
 			c.wantSQL(t, "shop", "select count(*) from carts", "50")
@@ -140,12 +140,12 @@ func TestMajorUpgrade(t *testing.T) {
 			c.sql(t, "postgres", "select pg_terminate_backend(active_pid, 10000) from pg_replication_slots where slot_name = 'capture'; "+
 				"select pg_drop_replication_slot('capture')")
 			before := c.report(t)
-			c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: c.candidate(t), By: "a test"})
+			c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: c.candidate(t), By: "a test"})
 			c.until(t, "the switchover", func(r model.Report) error {
 				if r.State.Primary.Node == before.State.Primary.Node {
 					return errors.New("it has not happened")
 				}
-				return serves(r, c.next)
+				return checkServes(r, c.next)
 			})
 			c.checkRows(t)
 		}},
@@ -164,7 +164,7 @@ func TestMajorUpgrade(t *testing.T) {
 	}
 }
 
-func TestMajorUpgradeOfOtherSizes(t *testing.T) {
+func TestMajorUpgradeWithOneTwoAndFiveNodes(t *testing.T) {
 	for _, test := range []struct {
 		name, checksums string
 		nodes           int
@@ -177,29 +177,29 @@ func TestMajorUpgradeOfOtherSizes(t *testing.T) {
 		{name: "five nodes with a delayed replica", checksums: "off", nodes: 5, delayed: true, reserve: true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			c := newUpgrading(t, fmt.Sprintf("database: {data_checksums: %q}\n", test.checksums), func(d *model.Document) {
+			c := newMajorTest(t, fmt.Sprintf("database: {data_checksums: %q}\n", test.checksums), func(d *model.Document) {
 				d.Nodes, d.Database.Durability = test.nodes, test.durability
 				d.Database.Parameters = map[string]string{"max_wal_senders": "20"}
-				d.Database.Failover = patientFailover
+				d.Database.Failover = longLeaseFailover
 			})
 			before := c.report(t)
 			delayed := before.State.Primary.Node
 			if test.delayed {
-				replica, _ := before.State.Member(harness.Others(before)[0])
+				replica, _ := before.State.Member(harness.Replicas(before)[0])
 				delayed = replica.ID
 				c.Doc.NodeSettings = map[string]model.NodeSettings{replica.Name: {ApplyDelay: model.Duration(time.Hour)}}
-				c.change(t)
-				c.until(t, "the delay", c.runs(c.old))
-				c.write(t)
+				c.publish(t)
+				c.until(t, "the delay", c.settledOn(c.old))
+				c.awaitWrites(t)
 			}
 			delay, err := querySQL(t, databaseOf(before, delayed), "postgres", "show recovery_min_apply_delay")
 			if err != nil {
 				t.Fatal(err)
 			}
 			c.Doc.Rollout.MajorUpgrade.Approve = model.Goal{Target: model.Target{Version: c.next}}.Major()
-			c.raise(t)
+			c.publishNewVersion(t)
 			c.awaitPhase(t, before.State.LastEvent, model.MajorReversible, model.MajorComplete)
-			r := c.until(t, "all nodes run the new version", c.runs(c.next))
+			r := c.until(t, "all nodes run the new version", c.settledOn(c.next))
 			c.checkRows(t)
 			c.wantSQL(t, "postgres", "show data_checksums", test.checksums)
 			wantNoClone(t, r)
@@ -214,13 +214,13 @@ func TestMajorUpgradeOfOtherSizes(t *testing.T) {
 }
 
 // proceed runs `ferryman rollout continue`.
-func (c upgrading) proceed(t *testing.T) {
+func (c majorTest) proceed(t *testing.T) {
 	t.Helper()
-	c.ask(t, model.Request{Kind: model.RequestContinue, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestContinue, By: "a test"})
 }
 
-// refuses checks that the rehearsal after begin fails with all the texts, and stops nothing.
-func (c upgrading) refuses(t *testing.T, begin func(*testing.T), texts ...string) {
+// checkRehearsalFails checks that the rehearsal after begin fails with all the texts, and stops nothing.
+func (c majorTest) checkRehearsalFails(t *testing.T, begin func(*testing.T), texts ...string) {
 	t.Helper()
 	before, started := c.report(t).State.LastEvent, c.sql(t, "postgres", "select pg_postmaster_start_time()")
 	begin(t)
@@ -234,7 +234,7 @@ func (c upgrading) refuses(t *testing.T, begin func(*testing.T), texts ...string
 	c.wantSQL(t, "postgres", "select pg_postmaster_start_time()", started)
 }
 
-func (c upgrading) wantSQL(t *testing.T, database, sql, want string) {
+func (c majorTest) wantSQL(t *testing.T, database, sql, want string) {
 	t.Helper()
 	if got := c.sql(t, database, sql); got != want {
 		t.Errorf("%s: got %q, want %q", sql, got, want)
@@ -251,9 +251,9 @@ func wantNoClone(t *testing.T, r model.Report) {
 }
 
 // releaseFile returns the path of a library of the newer version on a host.
-func (c upgrading) releaseFile(t *testing.T, host, name string) string {
+func (c majorTest) releaseFile(t *testing.T, host, name string) string {
 	t.Helper()
-	found, err := exec.CommandContext(t.Context(), "find", filepath.Join(c.host(host), "data"), "-path", "*"+c.next+"*/"+name).Output()
+	found, err := exec.CommandContext(t.Context(), "find", filepath.Join(c.hostDir(host), "data"), "-path", "*"+c.next+"*/"+name).Output()
 	if err != nil || len(strings.Fields(string(found))) != 1 {
 		t.Fatalf("%s has these files %s: %q: %v", host, name, found, err)
 	}
@@ -268,11 +268,11 @@ func rename(t *testing.T, from, to string) {
 }
 
 // wantRestorable restores a copy, and queries database shop with the programs in bin.
-func (c upgrading) wantRestorable(t *testing.T, target, bin, query, want string) {
+func (c majorTest) wantRestorable(t *testing.T, target, bin, query, want string) {
 	t.Helper()
 	host, dir := harness.PrimaryHost(c.report(t)), shortTempDir(t)
 	restore := exec.CommandContext(t.Context(), builtCommand(t),
-		"restore", "--to", target, "--into", dir, "--config", filepath.Join(c.host(host), "agent.yaml"))
+		"restore", "--to", target, "--into", dir, "--config", filepath.Join(c.hostDir(host), "agent.yaml"))
 	restore.Env = sandbox.Environment()
 	if out, err := restore.CombinedOutput(); err != nil {
 		t.Fatalf("restore to %s: %v: %s", target, err, out)
@@ -300,7 +300,7 @@ func (capture *changeCapture) signal(t *testing.T, signal syscall.Signal) {
 	}
 }
 
-func (c upgrading) captureChanges(t *testing.T, slot string) *changeCapture {
+func (c majorTest) captureChanges(t *testing.T, slot string) *changeCapture {
 	t.Helper()
 	r := c.report(t)
 	capture := &changeCapture{file: filepath.Join(t.TempDir(), "changes")}
@@ -316,7 +316,7 @@ func (c upgrading) captureChanges(t *testing.T, slot string) *changeCapture {
 	return capture
 }
 
-func (capture *changeCapture) wantAllWrites(t *testing.T, c upgrading) {
+func (capture *changeCapture) wantAllWrites(t *testing.T, c majorTest) {
 	t.Helper()
 	acknowledged, _, _ := c.Writer.Seen("")
 	harness.Eventually(t, "the consumer has all writes", func() error {

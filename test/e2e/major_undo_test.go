@@ -42,18 +42,18 @@ const undoSchema = `create table orders (id bigint generated always as identity 
 	insert into whole values (0, 'a'); insert into loses_key values (1, 0); insert into loses_identity values (1, 0);
 	insert into loses_type values (1, 0)`
 
-// shop is a cluster with a second database, and a client that takes ids from a sequence there.
-type shop struct {
-	upgrading
+// undoTest is a cluster with a second database, and a client that takes ids from a sequence there.
+type undoTest struct {
+	majorTest
 	stop func()
 
 	mu     sync.Mutex
 	orders []int // the ids of the acknowledged ones
 }
 
-func newShop(t *testing.T, configure func(*model.Document)) *shop {
+func newUndoTest(t *testing.T, configure func(*model.Document)) *undoTest {
 	t.Helper()
-	c := &shop{upgrading: newUpgrading(t, "", func(d *model.Document) {
+	c := &undoTest{majorTest: newMajorTest(t, "", func(d *model.Document) {
 		d.Database.Parameters = map[string]string{"max_wal_senders": "16"}
 		configure(d)
 	})}
@@ -80,7 +80,7 @@ func newShop(t *testing.T, configure func(*model.Document)) *shop {
 }
 
 // order tries to place an order, and reports whether the server has accepted it.
-func (c *shop) order(t *testing.T, address string) bool {
+func (c *undoTest) order(t *testing.T, address string) bool {
 	value, err := querySQL(t, address, "shop", "insert into orders default values returning id")
 	if err != nil && strings.Contains(err.Error(), "duplicate key") {
 		t.Errorf("an id was repeated: %v", err)
@@ -93,8 +93,8 @@ func (c *shop) order(t *testing.T, address string) bool {
 	return err == nil
 }
 
-// acknowledged waits for another order, and returns the ids of all so far.
-func (c *shop) acknowledged(t *testing.T) (ids []int) {
+// acknowledgedOrders waits for another order, and returns the ids of all so far.
+func (c *undoTest) acknowledgedOrders(t *testing.T) (ids []int) {
 	t.Helper()
 	before := -1
 	harness.Eventually(t, "another order", func() error {
@@ -110,14 +110,14 @@ func (c *shop) acknowledged(t *testing.T) (ids []int) {
 }
 
 // checkOrders verifies that the primary has the given orders, each with one row from its trigger.
-func (c *shop) checkOrders(t *testing.T, ids []int) {
+func (c *undoTest) checkOrders(t *testing.T, ids []int) {
 	t.Helper()
 	list := strings.ReplaceAll(strings.Trim(fmt.Sprint(ids), "[]"), " ", ",")
 	c.expect(t, "select count(*) from orders where twice = id * 2 and id in ("+list+")", strconv.Itoa(len(ids)))
 	c.expect(t, "select (select count(*) from audit) - count(*) from orders", "0")
 }
 
-func (c *shop) expect(t *testing.T, sql, want string) {
+func (c *undoTest) expect(t *testing.T, sql, want string) {
 	t.Helper()
 	if got := c.sql(t, "shop", sql); got != want {
 		t.Errorf("%.200s returned %q, want %q", sql, got, want)
@@ -125,7 +125,7 @@ func (c *shop) expect(t *testing.T, sql, want string) {
 }
 
 // awaitComplete waits until the reserve has found, from now on, that it lacks nothing.
-func (c *shop) awaitComplete(t *testing.T) model.Report {
+func (c *undoTest) awaitComplete(t *testing.T) model.Report {
 	t.Helper()
 	began := time.Now()
 	return c.until(t, "the way back is complete", func(r model.Report) error {
@@ -138,12 +138,12 @@ func (c *shop) awaitComplete(t *testing.T) model.Report {
 }
 
 // awaitLosses waits until the way back is incomplete for reasons that have all of the phrases.
-func (c *shop) awaitLosses(t *testing.T, phrases ...string) {
+func (c *undoTest) awaitLosses(t *testing.T, phrases ...string) {
 	t.Helper()
-	c.until(t, "the reserve reports its losses", func(r model.Report) error { return mentions(r.WayBack().Reason, phrases...) })
+	c.until(t, "the reserve reports its losses", func(r model.Report) error { return containsAll(r.WayBack().Reason, phrases...) })
 }
 
-func mentions(text string, phrases ...string) error {
+func containsAll(text string, phrases ...string) error {
 	for _, phrase := range phrases {
 		if !strings.Contains(text, phrase) {
 			return fmt.Errorf("%q is missing in: %s", phrase, text)
@@ -153,7 +153,7 @@ func mentions(text string, phrases ...string) error {
 }
 
 // awaitSlotsSynchronized waits until a promotion of the replica would keep the reserve's slots.
-func (c *shop) awaitSlotsSynchronized(t *testing.T) (replica string) {
+func (c *undoTest) awaitSlotsSynchronized(t *testing.T) (replica string) {
 	t.Helper()
 	c.until(t, "the replica has the reserve's slots", func(r model.Report) error {
 		for id, m := range r.State.Members {
@@ -174,10 +174,10 @@ func (c *shop) awaitSlotsSynchronized(t *testing.T) (replica string) {
 }
 
 // undo requests an undo, and waits until it has been committed or given up.
-func (c *shop) undo(t *testing.T, acceptLoss bool) *model.MajorUpgrade {
+func (c *undoTest) undo(t *testing.T, acceptLoss bool) *model.MajorUpgrade {
 	t.Helper()
 	began := time.Now()
-	c.ask(t, model.Request{Kind: model.RequestUndoMajor, AcceptLoss: acceptLoss, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestUndoMajor, AcceptLoss: acceptLoss, By: "a test"})
 	return c.until(t, "the undo ends", func(r model.Report) error {
 		if m := r.State.Major; m.Undo == nil || m.Undo.At.Before(began) || m.In(model.MajorChecking, model.MajorUndoing) {
 			return fmt.Errorf("the upgrade is in phase %s", m.Phase)
@@ -187,12 +187,12 @@ func (c *shop) undo(t *testing.T, acceptLoss bool) *model.MajorUpgrade {
 }
 
 // awaitOldVersion waits until all nodes run the old version after an undo.
-func (c *shop) awaitOldVersion(t *testing.T, m *model.MajorUpgrade) {
+func (c *undoTest) awaitOldVersion(t *testing.T, m *model.MajorUpgrade) {
 	t.Helper()
 	if !m.In(model.MajorUndone) {
 		t.Fatalf("the undo was given up: %s", m.Reason)
 	}
-	r := c.until(t, "all nodes run the old version", func(r model.Report) error { return serves(r, c.old) })
+	r := c.until(t, "all nodes run the old version", func(r model.Report) error { return checkServes(r, c.old) })
 	for _, st := range r.State.Ledger {
 		if st.Outcome != nil && st.Node != "" && !st.Since.Before(m.Undo.At) {
 			t.Log(st.Since.Format("05.000"), st.Op, harness.NameOf(r, st.Node), st.Outcome.Status, st.Outcome.Ended.Sub(st.Since))
@@ -202,7 +202,7 @@ func (c *shop) awaitOldVersion(t *testing.T, m *model.MajorUpgrade) {
 }
 
 // checkNothingLeft waits until no node has any object that served the reserve.
-func (c *shop) checkNothingLeft(t *testing.T) {
+func (c *undoTest) checkNothingLeft(t *testing.T) {
 	t.Helper()
 	c.until(t, "nothing of the reserve is left", func(r model.Report) error {
 		for id, m := range r.State.Members {
@@ -223,19 +223,19 @@ func (c *shop) checkNothingLeft(t *testing.T) {
 }
 
 // fullBackup stores value in a new backup, which it returns as a target.
-func (c *shop) fullBackup(t *testing.T, value string) model.RestoreTarget {
+func (c *undoTest) fullBackup(t *testing.T, value string) model.RestoreTarget {
 	t.Helper()
 	c.put(t, value)
 	began := time.Now().Truncate(time.Second)
-	c.ask(t, model.Request{Kind: model.RequestFullBackup, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestFullBackup, By: "a test"})
 	r := c.await(t, "a new backup", func(r model.Report) bool {
 		return slices.ContainsFunc(r.State.Backups.Catalog.Backups, func(b model.Backup) bool { return !b.Began.Before(began) })
 	})
 	return model.RestoreTarget{Backup: r.State.Backups.Catalog.Newest().ID}
 }
 
-// scenarios runs the steps in order, until one fails.
-func scenarios(t *testing.T, steps ...scenario) {
+// runScenarios runs the steps in order, until one fails.
+func runScenarios(t *testing.T, steps ...scenario) {
 	for _, s := range steps {
 		if !t.Run(s.name, s.run) {
 			t.FailNow()
@@ -251,15 +251,15 @@ type scenario struct {
 // The reserve outlasts the loss of its host and two changes of the primary, and an undo then keeps
 // every write and every backup.
 func TestMajorUndoKeepsWrites(t *testing.T) {
-	c := newShop(t, func(d *model.Document) {
+	c := newUndoTest(t, func(d *model.Document) {
 		d.Database.Durability, d.Backups = model.DurabilityPreferred, new(unencrypted(t))
 	})
 	c.awaitSuccess(t, model.OpBackupVerify, 0)
 	var before, between model.RestoreTarget
-	scenarios(t, scenario{"upgrade", func(t *testing.T) {
+	runScenarios(t, scenario{"upgrade", func(t *testing.T) {
 		before = c.fullBackup(t, "before")
 		m := c.upgrade(t).State.Major
-		if err := mentions(strings.Join(m.Findings[m.Source].Losses, "; "), "(public.audit, public.keyless, public.documents)",
+		if err := containsAll(strings.Join(m.Findings[m.Source].Losses, "; "), "(public.audit, public.keyless, public.documents)",
 			"unlogged tables in database shop (public.cache)", "(public.totals)"); err != nil {
 			t.Error(err)
 		}
@@ -275,38 +275,38 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 	}}, scenario{"the reserve's host is killed", func(t *testing.T) {
 		r := c.report(t)
 		name := harness.NameOf(r, r.State.Major.Reserve)
-		c.destroy(t, name)
-		c.write(t)
-		c.revive(t, name)
+		c.killHost(t, name)
+		c.awaitWrites(t)
+		c.startHost(t, name)
 		c.awaitComplete(t)
 	}}, scenario{"switchover", func(t *testing.T) {
 		to := c.awaitSlotsSynchronized(t)
-		c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
-		c.await(t, "a new primary", func(r model.Report) bool { return harness.PrimaryHost(r) == to && serves(r, c.next) == nil })
+		c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
+		c.await(t, "a new primary", func(r model.Report) bool { return harness.PrimaryHost(r) == to && checkServes(r, c.next) == nil })
 		c.awaitComplete(t)
 	}}, scenario{"failover", func(t *testing.T) {
 		to := c.awaitSlotsSynchronized(t)
 		lost := harness.PrimaryHost(c.report(t))
-		c.destroy(t, lost)
+		c.killHost(t, lost)
 		c.await(t, "a new primary", func(r model.Report) bool { return harness.PrimaryHost(r) == to })
-		c.write(t)
-		c.revive(t, lost)
-		c.until(t, "the former primary follows", c.runs(c.next))
+		c.awaitWrites(t)
+		c.startHost(t, lost)
+		c.until(t, "the former primary follows", c.settledOn(c.next))
 		c.awaitComplete(t)
 	}}, scenario{"undo", func(t *testing.T) {
 		password := c.sql(t, "shop", "select rolpassword from pg_authid where rolname = 'clerk'")
 		c.awaitOldVersion(t, c.undo(t, false))
 		c.checkRows(t)
-		c.checkOrders(t, c.acknowledged(t))
+		c.checkOrders(t, c.acknowledgedOrders(t))
 		c.expect(t, `select concat((select n from parts), (select n from whole), (select count(*) from keyless),
 			(select count(*) from loses_type), (select tgenabled from pg_trigger where tgname = 'audit'))`, "1120A")
 		c.expect(t, "select rolpassword from pg_authid where rolname = 'clerk'", password)
 	}}, scenario{"backups", func(t *testing.T) {
 		c.stop()
 		c.Writer.Stop()
-		c.release(t, c.old)
-		c.change(t)
-		c.until(t, "the desired state is met", c.runs(c.old))
+		c.setVersion(t, c.old)
+		c.publish(t)
+		c.until(t, "the desired state is met", c.settledOn(c.old))
 		after := c.fullBackup(t, "after")
 		catalog := c.report(t).State.Backups.Catalog
 		if catalog.Gap != "" || len(catalog.Ranges) < 3 ||
@@ -324,7 +324,7 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 				t.Fatalf("the restore of the backup %s the upgrade failed: %+v", step.row, restore)
 			}
 			c.awaitRow(t, step.row)
-			c.until(t, "the cluster has settled", c.runs(c.old))
+			c.until(t, "the cluster has settled", c.settledOn(c.old))
 		}
 	}})
 }
@@ -332,22 +332,22 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 // The application can do whatever it could without a reserve, and the reserve reports what it
 // lacks.
 func TestMajorUndoReportsLosses(t *testing.T) {
-	c := newShop(t, func(d *model.Document) { d.Database.Durability = model.DurabilityPreferred })
+	c := newUndoTest(t, func(d *model.Document) { d.Database.Durability = model.DurabilityPreferred })
 	c.sql(t, "postgres", "create database doomed")
 	c.sql(t, "doomed", "create table t (id int primary key)")
-	scenarios(t, scenario{"a late loss stops the undo", func(t *testing.T) {
+	runScenarios(t, scenario{"a late loss stops the undo", func(t *testing.T) {
 		c.upgrade(t)
 		c.awaitComplete(t)
 		_, _, release := c.holdAt(t, model.OpMajorFence, func() {
-			c.ask(t, model.Request{Kind: model.RequestUndoMajor, By: "a test"})
+			c.submit(t, model.Request{Kind: model.RequestUndoMajor, By: "a test"})
 		})
 		c.sql(t, "shop", "update keyless set n = n + 1; insert into cache values (1)")
 		release()
 		r := c.awaitPhase(t, 0, model.MajorReversible, model.MajorUndone)
-		if err := mentions(r.State.Major.Reason, "public.keyless", "public.cache"); err != nil {
+		if err := containsAll(r.State.Major.Reason, "public.keyless", "public.cache"); err != nil {
 			t.Fatal(err)
 		}
-		c.until(t, "the new version serves again", c.runs(c.next))
+		c.until(t, "the new version serves again", c.settledOn(c.next))
 		c.expect(t, "select count(*) from cache", "1")
 		c.awaitLosses(t, "without a usable key in database shop (public.keyless)")
 	}}, scenario{"the application is never refused", func(t *testing.T) {
@@ -370,28 +370,28 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 			"altered table public.orders", "refreshed or altered materialized view public.totals", "(large objects)",
 			"new role auditor", "new database plain", "dropped database doomed", "(capture)", "public.cache")
 	}}, scenario{"the undo needs consent", func(t *testing.T) {
-		if m := c.undo(t, false); m.In(model.MajorUndone) || mentions(m.Reason, "new table public.fresh", "--accept-data-loss") != nil {
+		if m := c.undo(t, false); m.In(model.MajorUndone) || containsAll(m.Reason, "new table public.fresh", "--accept-data-loss") != nil {
 			t.Fatalf("the upgrade is in phase %s: %s", m.Phase, m.Reason)
 		}
 	}}, scenario{"undo without the primary", func(t *testing.T) {
-		ids := c.acknowledged(t)
+		ids := c.acknowledgedOrders(t)
 		c.undo(t, false) // its check waits until the reserve has those orders
-		c.acknowledged(t)
-		r := c.until(t, "the cluster is idle", c.runs(c.next))
+		c.acknowledgedOrders(t)
+		r := c.until(t, "the cluster is idle", c.settledOn(c.next))
 		for id, m := range r.State.Members { // so that no failover can replace the primary
 			if id != r.State.Primary.Node && !r.State.Major.IsReserve(id) {
 				c.Doc.NodeSettings = map[string]model.NodeSettings{m.Name: {NeverPromote: true}}
 			}
 		}
-		c.change(t)
-		lost := harness.PrimaryHost(c.until(t, "the replica cannot be promoted", c.runs(c.next)))
-		c.destroy(t, lost)
+		c.publish(t)
+		lost := harness.PrimaryHost(c.until(t, "the replica cannot be promoted", c.settledOn(c.next)))
+		c.killHost(t, lost)
 		m := c.undo(t, true)
 		if !m.Undo.Alone {
 			t.Errorf("the undo did not do without the primary: %+v", m)
 		}
-		c.acknowledged(t)
-		c.revive(t, lost)
+		c.acknowledgedOrders(t)
+		c.startHost(t, lost)
 		c.awaitOldVersion(t, m)
 		c.checkOrders(t, ids)
 		c.expect(t, "select count(*) from pg_attribute where attrelid = 'orders'::regclass and attname = 'note'", "0")
@@ -400,7 +400,7 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 
 // A reserve that can no longer follow says so, and releasing it leaves an ordinary cluster.
 func TestMajorReserveRelease(t *testing.T) {
-	c := newShop(t, func(*model.Document) {})
+	c := newUndoTest(t, func(*model.Document) {})
 	// This table is too large to be compared, so the statistics alone must show that it is intact.
 	c.sql(t, "shop", "create table bulk with (fillfactor = 10) as select repeat('x', 900) from generate_series(1, 9000)")
 	c.upgrade(t)
@@ -423,17 +423,17 @@ func TestMajorReserveRelease(t *testing.T) {
 	c.until(t, "the stalled slot exceeds the limit", func(model.Report) error {
 		lost := c.sql(t, "shop", `select pg_reload_conf(), pg_switch_wal(); checkpoint;
 			select wal_status from pg_replication_slots where database = 'shop'`)
-		return mentions(lost, "lost")
+		return containsAll(lost, "lost")
 	})
 	c.awaitLosses(t, "database shop, because the reserve fell too far behind")
 	c.sql(t, "shop", "alter system reset wal_keep_size")
 	c.sql(t, "shop", "alter system reset max_slot_wal_keep_size")
 	c.sql(t, "shop", "select pg_reload_conf()")
-	c.ask(t, model.Request{Kind: model.RequestReleaseReserve, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestReleaseReserve, By: "a test"})
 	c.awaitPhase(t, 0, model.MajorComplete)
-	c.until(t, "three nodes run the new version", c.runs(c.next))
+	c.until(t, "three nodes run the new version", c.settledOn(c.next))
 	c.checkNothingLeft(t)
 	c.checkRows(t)
-	c.checkOrders(t, c.acknowledged(t))
+	c.checkOrders(t, c.acknowledgedOrders(t))
 	c.expect(t, "select string_agg(pubname, ' ') from pg_publication", "users")
 }

@@ -24,19 +24,19 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// machines are the hosts behind a minimal api-server.
-type machines struct {
+// minimalHosts are the hosts behind a minimal api-server.
+type minimalHosts struct {
 	t       *testing.T
 	process *apiserver.Process
 	work    sync.WaitGroup
 
-	mu            sync.Mutex
-	least, utmost int // hosts that ran at a time, since reset
+	mu          sync.Mutex
+	least, most int // hosts that ran at a time, since reset
 }
 
-var _ minimal.Hosts = (*machines)(nil)
+var _ minimal.Hosts = (*minimalHosts)(nil)
 
-func (m *machines) Running() []string {
+func (m *minimalHosts) Running() []string {
 	list, err := m.process.List(context.Background())
 	if err != nil {
 		m.t.Error(err)
@@ -48,7 +48,7 @@ func (m *machines) Running() []string {
 	return out
 }
 
-func (m *machines) Start(name string) error {
+func (m *minimalHosts) Start(name string) error {
 	m.work.Go(func() {
 		if err := m.process.Create(context.Background(), name); err != nil {
 			m.t.Error(err)
@@ -57,7 +57,7 @@ func (m *machines) Start(name string) error {
 	return nil
 }
 
-func (m *machines) Stop(address string) error {
+func (m *minimalHosts) Stop(address string) error {
 	name, _, _ := strings.Cut(address, ":")
 	pid := m.process.Agent(name)
 	if pid == 0 {
@@ -71,7 +71,7 @@ func (m *machines) Stop(address string) error {
 }
 
 // count keeps counting what runs until ctx ends.
-func (m *machines) count(ctx context.Context) {
+func (m *minimalHosts) count(ctx context.Context) {
 	ticker := time.NewTicker(10 * time.Millisecond)
 	defer ticker.Stop()
 	for {
@@ -86,29 +86,29 @@ func (m *machines) count(ctx context.Context) {
 
 // sample counts under the lock, so that what it saw before counted was asked
 // is not told of the time after.
-func (m *machines) sample() {
+func (m *minimalHosts) sample() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	n := len(m.Running())
-	m.least, m.utmost = min(m.least, n), max(m.utmost, n)
+	m.least, m.most = min(m.least, n), max(m.most, n)
 }
 
-// counted returns how many hosts ran at least and at most since it was last asked.
-func (m *machines) counted() (least, utmost int) {
+// takeCounts returns how many hosts ran at least and at most since it was last asked.
+func (m *minimalHosts) takeCounts() (least, most int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	least, utmost = m.least, m.utmost
-	m.least, m.utmost = 1<<30, 0
-	return least, utmost
+	least, most = m.least, m.most
+	m.least, m.most = 1<<30, 0
+	return least, most
 }
 
 // An api-server that counts what runs at the moment, makes the difference anew
 // at each call and stops hosts of its own choice: there are never more hosts
 // than were wanted, nor fewer than were left.
-func TestAMinimalAPIServerIsEnough(t *testing.T) {
+func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 	t.Parallel()
-	c := newCompany(t, "cluster: {dead_after: 3s}\nleave_on_terminate: true\nsource: {poll_interval: 200ms}\n")
-	hosts := &machines{t: t, process: c.Cluster.Processes()}
+	c := newDemoCluster(t, "cluster: {dead_after: 3s}\nleave_on_terminate: true\nsource: {poll_interval: 200ms}\n")
+	hosts := &minimalHosts{t: t, process: c.Cluster.Processes()}
 	api := minimal.New(hosts, numberReplicas(3))
 	web := httptest.NewServer(api)
 	t.Cleanup(web.Close)
@@ -126,7 +126,7 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 	t.Cleanup(cancel)
 	c.Doc = model.Document{Nodes: 3, Generation: 1}
 	c.Doc.Database.Version = demodb.DefaultVersion // which no document names
-	phase := func(t *testing.T, least, utmost int) model.Report {
+	phase := func(t *testing.T, least, most int) model.Report {
 		t.Helper()
 		r := c.settle(t)
 		harness.Eventually(t, "as many hosts as nodes", func() error {
@@ -140,15 +140,15 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 			}
 			return nil
 		})
-		if l, u := hosts.counted(); l < least || u > utmost {
-			t.Errorf("%d to %d hosts ran, want %d to %d; asked for: %v\n%s", l, u, least, utmost, api.Requests(), harness.EventLog(r))
+		if l, u := hosts.takeCounts(); l < least || u > most {
+			t.Errorf("%d to %d hosts ran, want %d to %d; asked for: %v\n%s", l, u, least, most, api.Requests(), harness.EventLog(r))
 		}
 		return r
 	}
-	hosts.counted()
+	hosts.takeCounts()
 	phase(t, 1, 3)
 	c.Writer.Start(context.WithoutCancel(t.Context()), "test")
-	c.write(t)
+	c.awaitWrites(t)
 
 	for _, s := range []struct {
 		name string
@@ -162,7 +162,7 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 					victim = m
 				}
 			}
-			c.destroy(t, victim.Name)
+			c.killHost(t, victim.Name)
 			c.wait(t, "it is replaced", func(r model.Report) error {
 				if _, ok := r.State.Members[victim.ID]; ok {
 					return fmt.Errorf("%s is still a member", victim.Name)
@@ -170,7 +170,7 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 				return nil
 			})
 			phase(t, 2, 3)
-			c.write(t)
+			c.awaitWrites(t)
 		}},
 		{"the primary's host too, without a person", func(t *testing.T) {
 			c.wait(t, "failover is automatic", func(r model.Report) error {
@@ -180,7 +180,7 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 				return nil
 			})
 			r := c.settle(t)
-			c.destroy(t, r.State.Members[r.State.Primary.Node].Name)
+			c.killHost(t, r.State.Members[r.State.Primary.Node].Name)
 			c.wait(t, "it is replaced", func(now model.Report) error {
 				if _, ok := now.State.Members[r.State.Primary.Node]; ok {
 					return errors.New("the primary that was killed is still a member")
@@ -188,22 +188,22 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 				return nil
 			})
 			phase(t, 2, 3)
-			c.write(t)
+			c.awaitWrites(t)
 		}},
 		{"three become four", func(t *testing.T) {
 			api.SetDocument(numberReplicas(4))
 			c.Doc.Nodes, c.Doc.Generation = 4, 2
 			phase(t, 3, 4)
-			c.write(t)
+			c.awaitWrites(t)
 		}},
 		{"four become two", func(t *testing.T) {
 			api.SetDocument(numberReplicas(2))
 			c.Doc.Nodes, c.Doc.Generation = 2, 3
 			phase(t, 2, 4)
-			c.write(t)
+			c.awaitWrites(t)
 		}},
 		{"a document that cannot be read", func(t *testing.T) {
-			c.ignores(t, api, []byte("\x00{nodes: [garbage"), func(r model.Report) error {
+			c.checkDocumentIgnored(t, api, []byte("\x00{nodes: [garbage"), func(r model.Report) error {
 				if r.State.Refused == nil {
 					return errors.New("it is not refused")
 				}
@@ -212,7 +212,7 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 		}},
 		{"a document that is too large", func(t *testing.T) {
 			large := append(numberReplicas(3), slices.Repeat([]byte(" "), 1<<20)...)
-			c.ignores(t, api, large, func(r model.Report) error {
+			c.checkDocumentIgnored(t, api, large, func(r model.Report) error {
 				for _, w := range r.Decision.Waits {
 					if w.Code == "source" {
 						return nil
@@ -234,9 +234,9 @@ func TestAMinimalAPIServerIsEnough(t *testing.T) {
 	c.checkWrites(t)
 }
 
-// ignores serves something that is no document, waits until the cluster says
+// checkDocumentIgnored serves something that is no document, waits until the cluster says
 // so, and sees that nothing else came of it.
-func (c *localCluster) ignores(t *testing.T, api *minimal.Server, raw []byte, said func(model.Report) error) {
+func (c *localCluster) checkDocumentIgnored(t *testing.T, api *minimal.Server, raw []byte, said func(model.Report) error) {
 	t.Helper()
 	before := c.settle(t)
 	api.SetDocument(raw)
@@ -244,10 +244,10 @@ func (c *localCluster) ignores(t *testing.T, api *minimal.Server, raw []byte, sa
 		if err := said(r); err != nil {
 			return err
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
-	if did := acted(after, before.State.LastStep); len(did) > 0 || after.State.Accepted.Digest != before.State.Accepted.Digest {
-		t.Errorf("something changed: steps %q\n%s", did, harness.EventLog(after))
+	if steps := stepsSince(after, before.State.LastStep); len(steps) > 0 || after.State.Accepted.Digest != before.State.Accepted.Digest {
+		t.Errorf("something changed: steps %q\n%s", steps, harness.EventLog(after))
 	}
 }
 

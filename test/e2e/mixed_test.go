@@ -16,38 +16,38 @@ import (
 // Agents of the release and of this build work in one cluster, whichever leads, while every
 // database is written to: each leader carries the databases to another version. Then the agents
 // of the release carry themselves to this build, and nothing is lost.
-func TestAgentsOfTheReleaseBesideOurs(t *testing.T) {
+func TestMixedAgentVersions(t *testing.T) {
 	t.Parallel()
 	theirs, ours := releasedAgent(t), harness.BuildAgent(t, nextAgent)
-	c := newCompanyAs(t, light{}, theirs, backOnDisk)
-	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
-	c.open(t)
-	e := c.recording(t, "a", harness.Acknowledged, openDemodb)
-	m := mixed{c, map[string]string{}}
-	hosts := harness.Names(c.guard(t))
+	c := newClusterWithAgent(t, smallDemo{}, theirs, keepLostHosts)
+	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std())
+	c.bootstrap(t)
+	rec := c.startRecorder(t, "a", harness.Acknowledged, openDemodb)
+	m := mixedAgents{c, map[string]string{}}
+	hosts := harness.Names(c.awaitFailoverReady(t))
 	for _, name := range hosts {
 		m.programs[name] = theirs
 	}
-	format := c.guard(t).State.Format
-	m.runs(t, hosts[0], ours)
-	restart := c.draft(t, func(d *model.Document) { d.Database.RestartGeneration++ })
+	format := c.awaitFailoverReady(t).State.Format
+	m.switchAgent(t, hosts[0], ours)
+	restart := c.writeNextDocument(t, func(d *model.Document) { d.Database.RestartGeneration++ })
 	c.awaitOutput(t, ours, hosts[0], 0, "on "+hosts[1]+" was not made: that agent", "plan", "--file", restart)
 	for i, name := range hosts {
-		m.lead(t, name)
-		c.release(t, lightVersion(1+i))
-		c.change(t)
+		m.makeLeader(t, name)
+		c.setVersion(t, smallDemoVersion(1+i))
+		c.publish(t)
 		r := c.settle(t)
 		t.Logf("with %s leading, whose agent is %s, databases were carried to %s", name, harness.StatusOf(t, r, name).Agent.Version, c.Doc.Database.Version)
 	}
-	m.runs(t, hosts[0], theirs)
+	m.switchAgent(t, hosts[0], theirs)
 
-	before, at := c.guard(t), time.Now()
+	before, at := c.awaitFailoverReady(t), time.Now()
 	if before.State.Format != format {
 		t.Errorf("the state format rose from %d to %d beside older agents", format, before.State.Format)
 	}
 	c.offerAgent(t, nextAgent, ours)
 	c.Doc.Agent.Version = nextAgent
-	c.change(t)
+	c.publish(t)
 	r := c.settle(t)
 	harness.CheckAgentVersion(t, r, nextAgent)
 	c.wait(t, "the state format rises", func(r model.Report) error {
@@ -59,66 +59,66 @@ func TestAgentsOfTheReleaseBesideOurs(t *testing.T) {
 	if r.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("the primary is that of epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}
-	t.Logf("the agents carried themselves to this build in %s; the longest time without a write was %s", time.Since(at).Round(10*time.Millisecond), e.Gap(at).Round(time.Millisecond))
-	verifyWrites(t, e, c)
+	t.Logf("the agents carried themselves to this build in %s; the longest time without a write was %s", time.Since(at).Round(10*time.Millisecond), rec.Gap(at).Round(time.Millisecond))
+	verifyWrites(t, rec, c)
 	c.checkWrites(t)
 }
 
-// mixed is a cluster whose hosts have different programs as their agents.
-type mixed struct {
+// mixedAgents is a cluster whose hosts have different programs as their agents.
+type mixedAgents struct {
 	*localCluster
 	programs map[string]string // by host
 }
 
-// runs has another program be the agent of a host, whose database goes on.
-func (m mixed) runs(t *testing.T, name, program string) {
+// switchAgent has another program be the agent of a host, whose database goes on.
+func (m mixedAgents) switchAgent(t *testing.T, name, program string) {
 	t.Helper()
 	m.programs[name] = program
-	m.stop(t, name)
-	m.returns(t, name)
+	m.stopAgent(t, name)
+	m.startAndAwait(t, name)
 }
 
-// returns starts the agent of a host that was stopped.
-func (m mixed) returns(t *testing.T, name string) {
+// startAndAwait starts the agent of a host that was stopped.
+func (m mixedAgents) startAndAwait(t *testing.T, name string) {
 	t.Helper()
 	m.start(t, name)
-	m.wait(t, name+" is back", m.watching())
+	m.wait(t, name+" is back", m.failoverArmed())
 }
 
 // start starts a host's own program as its agent.
-func (m mixed) start(t *testing.T, name string) {
+func (m mixedAgents) start(t *testing.T, name string) {
 	t.Helper()
 	all := m.Cluster.Program
 	m.Cluster.Program = m.programs[name]
-	m.reviveAgent(t, name)
+	m.restartAgent(t, name)
 	m.Cluster.Program = all
 }
 
-// lead has the agent of a host lead Raft. It cannot beside the primary, and it does once those of
+// makeLeader has the agent of a host lead Raft. It cannot beside the primary, and it does once those of
 // both others cannot.
-func (m mixed) lead(t *testing.T, name string) {
+func (m mixedAgents) makeLeader(t *testing.T, name string) {
 	t.Helper()
-	r := m.wait(t, "all is well", m.watching())
+	r := m.wait(t, "all is well", m.failoverArmed())
 	if harness.PrimaryHost(r) == name {
-		to := harness.Others(r)[0]
-		m.ask(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
+		to := harness.Replicas(r)[0]
+		m.submit(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
 		r = m.wait(t, to+" is the primary", func(r model.Report) error {
 			if harness.PrimaryHost(r) != to {
 				return errors.New("it is not")
 			}
-			return m.watching()(r)
+			return m.failoverArmed()(r)
 		})
 	}
 	leader := harness.NameOf(r, r.View.Self)
 	if leader == name {
 		return
 	}
-	m.stop(t, leader)
+	m.stopAgent(t, leader)
 	m.wait(t, name+" leads", func(r model.Report) error {
 		if now := harness.NameOf(r, r.View.Self); now != name {
 			return fmt.Errorf("%s leads", now)
 		}
 		return nil
 	})
-	m.returns(t, leader)
+	m.startAndAwait(t, leader)
 }

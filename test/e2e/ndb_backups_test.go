@@ -20,11 +20,11 @@ import (
 
 // The releases may lack ndb_restore, so this test looks for the rows in the backup's files.
 func TestNDBBackups(t *testing.T) {
-	c := backedUp{newNDBCompany(t, backOnDisk)}
+	c := backedUp{newNDBCluster(t, keepLostHosts)}
 	policy := unencrypted(t)
 	policy.VerifyEvery, policy.Retention = model.Never, model.Period(time.Second)
 	c.Doc.Backups = &policy
-	c.change(t)
+	c.publish(t)
 
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
@@ -33,7 +33,7 @@ func TestNDBBackups(t *testing.T) {
 		if r = now; r.Backups == nil || r.Backups.Last == nil {
 			return errors.New("there is no backup yet")
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
 	if err != nil {
 		t.Fatalf("%v\n%s", err, harness.EventLog(r))
@@ -48,7 +48,7 @@ func TestNDBBackups(t *testing.T) {
 		}
 	}
 
-	c.ask(t, model.Request{Kind: model.RequestBackup, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestBackup, By: "a test"})
 	first := r.Backups.Last.ID
 	r = c.await(t, "a new backup has replaced the first", func(r model.Report) bool {
 		return r.State.Backups.Catalog.Index(first) < 0
@@ -64,7 +64,7 @@ func TestNDBBackups(t *testing.T) {
 			content, _ := os.ReadFile(file)
 			data = append(data, content...)
 		}
-		if left, _ := filepath.Glob(c.host(p.Host) + "/*/BACKUP/*"); len(left) > 0 {
+		if left, _ := filepath.Glob(c.hostDir(p.Host) + "/*/BACKUP/*"); len(left) > 0 {
 			t.Errorf("%s has kept %q", p.Host, left)
 		}
 	}

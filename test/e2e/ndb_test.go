@@ -21,9 +21,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// newNDBCompany returns the demo's cluster with one SQL node, before its first desired state is
+// newNDBCluster returns the demo's cluster with one SQL node, before its first desired state is
 // published.
-func newNDBCompany(t *testing.T, configuration string) *localCluster {
+func newNDBCluster(t *testing.T, configuration string) *localCluster {
 	t.Helper()
 	bin := os.Getenv("FERRYMAN_NDB_RELEASES")
 	if bin == "" {
@@ -33,7 +33,7 @@ func newNDBCompany(t *testing.T, configuration string) *localCluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := newCompanyOf(t, engine, configuration)
+	c := newCluster(t, engine, configuration)
 	if err = c.Cluster.Serve(t.Context()); err == nil {
 		c.Doc, err = c.Cluster.FirstDocument()
 	}
@@ -62,15 +62,15 @@ func (c *localCluster) awaitNDB(t *testing.T, check func(model.Report) error) (r
 }
 
 func TestNDBSecondManagementNode(t *testing.T) {
-	c := newNDBCompany(t, "")
-	c.change(t)
-	c.awaitNDB(t, c.quiet())
+	c := newNDBCluster(t, "")
+	c.publish(t)
+	c.awaitNDB(t, c.idle())
 	c.Writer.Start(t.Context(), "add")
 
 	c.Doc.Nodes++
 	c.setCount(ndb.RoleManagement, 2)
-	c.change(t)
-	r := c.awaitNDB(t, c.quiet())
+	c.publish(t)
+	r := c.awaitNDB(t, c.idle())
 	t.Log(harness.EventLog(r))
 	second := r.State.Topology.OfRole(ndb.RoleManagement)[1]
 	c.awaitNDB(t, func(r model.Report) error {
@@ -86,18 +86,18 @@ func TestNDBSecondManagementNode(t *testing.T) {
 // TestNDBInitialRestart changes a parameter for which each data node must copy its data again. The
 // first attempt loses the only running data node, and must recover with the previous value.
 func TestNDBInitialRestart(t *testing.T) {
-	c := newNDBCompany(t, "")
-	c.change(t)
-	before := c.awaitNDB(t, c.quiet())
+	c := newNDBCluster(t, "")
+	c.publish(t)
+	before := c.awaitNDB(t, c.idle())
 	c.Writer.Start(t.Context(), "before")
-	c.write(t)
+	c.awaitWrites(t)
 	c.Writer.Stop() // a crash of the whole group may lose the latest commits
 	change := func(size string) {
 		(*c.Doc.Database.Roles[ndb.RoleData].Parameters)["FragmentLogFileSize"] = size
-		c.change(t)
+		c.publish(t)
 	}
 	expect := func(want model.PartStatus) model.Report {
-		r := c.awaitNDB(t, c.quiet())
+		r := c.awaitNDB(t, c.idle())
 		if got := r.State.Rollout.Part(model.PartDatabase).Status; got != want {
 			t.Fatalf("the rollout is %s, want %s\n%s", got, want, harness.EventLog(r))
 		}
@@ -139,23 +139,23 @@ func TestNDBInitialRestart(t *testing.T) {
 }
 
 func TestNDBRepairsOfEachRole(t *testing.T) {
-	c := newNDBCompany(t, "")
+	c := newNDBCluster(t, "")
 	c.setCount(ndb.RoleSQL, 2)
-	c.change(t)
-	c.awaitNDB(t, c.quiet())
+	c.publish(t)
+	c.awaitNDB(t, c.idle())
 	c.Writer.Start(t.Context(), "repairs")
-	c.write(t)
-	if t.Run("hung management node", c.hungManagementNode) && t.Run("reinit", c.reinitEachRole) {
+	c.awaitWrites(t)
+	if t.Run("hung management node", c.hangManagementNode) && t.Run("reinit", c.reinitEachRole) {
 		c.checkWrites(t)
 	}
 }
 
-// hungManagementNode freezes the only management node while a data node's update, which cannot go
+// hangManagementNode freezes the only management node while a data node's update, which cannot go
 // on without it, has used up the disruption budget.
-func (c *localCluster) hungManagementNode(t *testing.T) {
-	before := c.awaitNDB(t, c.quiet())
+func (c *localCluster) hangManagementNode(t *testing.T) {
+	before := c.awaitNDB(t, c.idle())
 	(*c.Doc.Database.Roles[ndb.RoleData].Parameters)["DataMemory"] = "48M"
-	c.change(t)
+	c.publish(t)
 	c.awaitNDB(t, func(r model.Report) error {
 		if !slices.ContainsFunc(r.State.Ledger, func(st model.Step) bool {
 			return st.ID > before.State.LastStep && st.Op == model.OpStart && st.Service == ndb.RoleData
@@ -168,12 +168,12 @@ func (c *localCluster) hungManagementNode(t *testing.T) {
 	if err := syscall.Kill(hung.Instance.PID, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	c.ask(t, model.Request{Kind: model.RequestAbort, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestAbort, By: "a test"})
 	r := c.awaitNDB(t, func(r model.Report) error {
 		if r.State.Rollout.Part(model.PartDatabase).Status == model.PartHalted {
 			return nil
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
 	events := harness.EventLog(r)
 	t.Log(events)
@@ -185,10 +185,10 @@ func (c *localCluster) hungManagementNode(t *testing.T) {
 
 // reinitEachRole rebuilds the older SQL node while only the other has a procedure.
 func (c *localCluster) reinitEachRole(t *testing.T) {
-	r := c.awaitNDB(t, c.quiet())
+	r := c.awaitNDB(t, c.idle())
 	execute := func(p model.Placement, statement string) {
 		db, err := sql.Open("mysql", "root:"+sandbox.NDBPassword+"@unix("+
-			filepath.Join(c.host(p.Host), ndb.RoleSQL, "mysql.sock")+")/ferryman_demo")
+			filepath.Join(c.hostDir(p.Host), ndb.RoleSQL, "mysql.sock")+")/ferryman_demo")
 		if err == nil {
 			defer db.Close()
 			_, err = db.ExecContext(t.Context(), statement)
@@ -199,14 +199,14 @@ func (c *localCluster) reinitEachRole(t *testing.T) {
 	}
 	reinit := func(role string, preserved int) {
 		before, p := r, r.State.Topology.OfRole(role)[0]
-		c.ask(t, model.Request{Kind: model.RequestReinit, Node: p.Host, Slot: p.Slot, By: "a test"})
+		c.submit(t, model.Request{Kind: model.RequestReinit, Node: p.Host, Slot: p.Slot, By: "a test"})
 		r = c.awaitNDB(t, func(r model.Report) error {
 			if !slices.ContainsFunc(r.State.Events, func(e model.Event) bool {
 				return e.Seq > before.State.LastEvent && e.Kind == "reinit"
 			}) {
 				return errors.New("the request is pending")
 			}
-			return c.quiet()(r)
+			return c.idle()(r)
 		})
 		for _, other := range r.State.Topology.Services {
 			old, _ := before.View.Observed(other)

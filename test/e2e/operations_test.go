@@ -18,15 +18,15 @@ import (
 func TestOperatorCommands(t *testing.T) {
 	t.Parallel()
 	cli := harness.BuildAgent(t, "0.1.0-dev")
-	t.Run("demodb", func(t *testing.T) { runOperatorCommands(t, cli, light{}) })
+	t.Run("demodb", func(t *testing.T) { runOperatorCommands(t, cli, smallDemo{}) })
 	t.Run("redis", func(t *testing.T) { runOperatorCommands(t, cli, realRedis(t)) })
 }
 
 func runOperatorCommands(t *testing.T, cli string, engine sandbox.Engine) {
-	c := newCompanyAs(t, engine, cli, "")
-	c.open(t)
+	c := newClusterWithAgent(t, engine, cli, "")
+	c.bootstrap(t)
 	before := c.settle(t)
-	primary, replica := harness.PrimaryHost(before), harness.Others(before)[0]
+	primary, replica := harness.PrimaryHost(before), harness.Replicas(before)[0]
 	run := func(want string, args ...string) model.Report {
 		t.Helper()
 		args = append(args, "--socket", c.Cluster.Socket(replica), "--timeout", "1m")

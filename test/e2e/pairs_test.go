@@ -13,17 +13,17 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// end is what becomes of a primary some of whose processes are killed or
+// primaryOutcome is what becomes of a primary some of whose processes are killed or
 // stopped.
-type end string
+type primaryOutcome string
 
 const (
-	kept     end = "kept"     // it goes on, its database was not even started again
-	revived  end = "revived"  // its database is started again in its place
-	replaced end = "replaced" // another one has a later epoch
+	primaryUnaffected primaryOutcome = "kept"     // it goes on, its database was not even started again
+	primaryRestarted  primaryOutcome = "revived"  // its database is started again in its place
+	primaryReplaced   primaryOutcome = "replaced" // another one has a later epoch
 )
 
-// injuries are all that one host can suffer at a time, from one fault or two,
+// faultCases are all that one host can suffer at a time, from one fault or two,
 // and how it ends where that is certain. Left out is that agent, guard and
 // standby are all stopped while the database goes on: see
 // docs/decisions/0004-one-primary.md, "Assumptions".
@@ -34,41 +34,41 @@ const (
 // is succeeded by its standby in time, on a machine that is not too busy. One that
 // was killed is started again, unless it was started twice within a minute: that
 // case comes first.
-var injuries = []struct {
+var faultCases = []struct {
 	faults []fault
-	ends   []end
+	ends   []primaryOutcome
 	short  bool // by default, not only in the lab
 }{
-	{[]fault{kills(theDatabase)}, []end{revived}, true},
-	{[]fault{kills(theAgent)}, []end{replaced}, false},
-	{[]fault{stops(theAgent)}, []end{replaced}, false},
-	{[]fault{kills(theGuard)}, []end{kept}, true},
-	{[]fault{stops(theGuard)}, []end{kept, replaced}, false},
-	{[]fault{stops(theDatabase)}, []end{replaced}, false},
+	{[]fault{killFault(databaseProcess)}, []primaryOutcome{primaryRestarted}, true},
+	{[]fault{killFault(agentProcess)}, []primaryOutcome{primaryReplaced}, false},
+	{[]fault{stopFault(agentProcess)}, []primaryOutcome{primaryReplaced}, false},
+	{[]fault{killFault(guardProcess)}, []primaryOutcome{primaryUnaffected}, true},
+	{[]fault{stopFault(guardProcess)}, []primaryOutcome{primaryUnaffected, primaryReplaced}, false},
+	{[]fault{stopFault(databaseProcess)}, []primaryOutcome{primaryReplaced}, false},
 
-	{[]fault{kills(theAgent), kills(theGuard)}, []end{replaced}, false},
-	{[]fault{kills(theAgent), stops(theGuard)}, []end{replaced}, false},
-	{[]fault{stops(theAgent), kills(theGuard)}, []end{replaced}, false},
-	{[]fault{stops(theAgent), stops(theGuard)}, []end{replaced}, true},
+	{[]fault{killFault(agentProcess), killFault(guardProcess)}, []primaryOutcome{primaryReplaced}, false},
+	{[]fault{killFault(agentProcess), stopFault(guardProcess)}, []primaryOutcome{primaryReplaced}, false},
+	{[]fault{stopFault(agentProcess), killFault(guardProcess)}, []primaryOutcome{primaryReplaced}, false},
+	{[]fault{stopFault(agentProcess), stopFault(guardProcess)}, []primaryOutcome{primaryReplaced}, true},
 
-	{[]fault{kills(theAgent), kills(theDatabase)}, []end{replaced}, false},
-	{[]fault{kills(theAgent), stops(theDatabase)}, []end{replaced}, true},
-	{[]fault{stops(theAgent), kills(theDatabase)}, []end{replaced}, false},
-	{[]fault{stops(theAgent), stops(theDatabase)}, []end{replaced}, false},
+	{[]fault{killFault(agentProcess), killFault(databaseProcess)}, []primaryOutcome{primaryReplaced}, false},
+	{[]fault{killFault(agentProcess), stopFault(databaseProcess)}, []primaryOutcome{primaryReplaced}, true},
+	{[]fault{stopFault(agentProcess), killFault(databaseProcess)}, []primaryOutcome{primaryReplaced}, false},
+	{[]fault{stopFault(agentProcess), stopFault(databaseProcess)}, []primaryOutcome{primaryReplaced}, false},
 
-	{[]fault{kills(theGuard), kills(theDatabase)}, []end{revived, replaced}, false},
-	{[]fault{kills(theGuard), stops(theDatabase)}, []end{replaced}, false},
-	{[]fault{stops(theGuard), kills(theDatabase)}, []end{revived, replaced}, true},
-	{[]fault{stops(theGuard), stops(theDatabase)}, []end{replaced}, false},
+	{[]fault{killFault(guardProcess), killFault(databaseProcess)}, []primaryOutcome{primaryRestarted, primaryReplaced}, false},
+	{[]fault{killFault(guardProcess), stopFault(databaseProcess)}, []primaryOutcome{primaryReplaced}, false},
+	{[]fault{stopFault(guardProcess), killFault(databaseProcess)}, []primaryOutcome{primaryRestarted, primaryReplaced}, true},
+	{[]fault{stopFault(guardProcess), stopFault(databaseProcess)}, []primaryOutcome{primaryReplaced}, false},
 }
 
 // Every single fault and every pair strikes the primary's host, on one cluster
 // that is whole again after each.
-func TestFaultsInPairs(t *testing.T) {
+func TestSingleAndDoubleProcessFaults(t *testing.T) {
 	t.Parallel()
-	c, e := watched(t, backOnDisk)
-	seen, count := map[end]int{}, 0
-	for _, in := range injuries {
+	c, rec := startRecorded(t, keepLostHosts)
+	seen, count := map[primaryOutcome]int{}, 0
+	for _, in := range faultCases {
 		var name []string
 		for _, f := range in.faults {
 			name = append(name, f.String())
@@ -78,7 +78,7 @@ func TestFaultsInPairs(t *testing.T) {
 		}
 		if !t.Run(strings.Join(name, " and "), func(t *testing.T) {
 			count++
-			how, gap := c.injure(t, e, in.faults)
+			how, gap := c.injectAndRecover(t, rec, in.faults)
 			seen[how]++
 			t.Logf("%s; longest write gap %s", how, gap.Round(time.Millisecond))
 			expected := false
@@ -93,25 +93,25 @@ func TestFaultsInPairs(t *testing.T) {
 		}
 	}
 	t.Logf("%d cases: %v", count, seen)
-	verifyWrites(t, e, c)
+	verifyWrites(t, rec, c)
 	c.checkWrites(t)
 }
 
-// injure strikes the primary's host, and waits for a primary that takes writes
+// injectAndRecover strikes the primary's host, and waits for a primary that takes writes
 // and for three healthy nodes after what was stopped goes on.
-func (c *localCluster) injure(t *testing.T, e *harness.Recorder, faults []fault) (end, time.Duration) {
+func (c *localCluster) injectAndRecover(t *testing.T, rec *harness.Recorder, faults []fault) (primaryOutcome, time.Duration) {
 	t.Helper()
-	c.calm(t)
-	before := c.guard(t)
+	c.resetFailoverLimit(t)
+	before := c.awaitFailoverReady(t)
 	host := harness.PrimaryHost(before)
-	was, guard, began := harness.StartID(t, before, host), c.guardOf(t, host), time.Now()
-	w := c.strike(t, host, faults...)
+	was, guard, began := harness.StartID(t, before, host), c.mustGuardPID(t, host), time.Now()
+	w := c.inject(t, host, faults...)
 	agent, database := false, false
 	for _, f := range faults {
-		agent, database = agent || f.part == theAgent, database || f.part == theDatabase
+		agent, database = agent || f.part == agentProcess, database || f.part == databaseProcess
 	}
 	// What was lost shows first: writes that go on before that prove nothing.
-	how := kept
+	how := primaryUnaffected
 	c.wait(t, "the faults take effect, and a primary takes writes", func(r model.Report) error {
 		p := r.State.Primary
 		svc, ok := r.View.Nodes[p.Node].Status.Service(p.Slot)
@@ -119,38 +119,38 @@ func (c *localCluster) injure(t *testing.T, e *harness.Recorder, faults []fault)
 		case !ok || !svc.Instance.Writable:
 			return errors.New("the primary does not accept writes")
 		case p.Epoch > before.State.Primary.Epoch:
-			how = replaced
-			return e.AnsweredSince(p.Since)
+			how = primaryReplaced
+			return rec.WroteSince(p.Since)
 		case agent:
 			return errors.New("the primary whose agent is struck is not replaced yet")
 		case database && svc.Unit.StartID == was:
 			return errors.New("the database is not seen to be gone yet")
 		case database:
-			how = revived
-			return e.AnsweredSince(svc.Unit.Since)
+			how = primaryRestarted
+			return rec.WroteSince(svc.Unit.Since)
 		}
 		if now, err := c.guardPID(host); err != nil || now == guard {
 			return fmt.Errorf("the guard is not succeeded by its standby yet (%v)", err)
 		}
-		return e.AnsweredSince(time.Now().Add(-time.Second))
+		return rec.WroteSince(time.Now().Add(-time.Second))
 	})
 	w.heal(t)
-	after := c.guard(t)
-	if how == kept && after.State.Primary.Epoch == before.State.Primary.Epoch && harness.StartID(t, after, host) != was {
-		how = revived
+	after := c.awaitFailoverReady(t)
+	if how == primaryUnaffected && after.State.Primary.Epoch == before.State.Primary.Epoch && harness.StartID(t, after, host) != was {
+		how = primaryRestarted
 	}
 	if after.State.Primary.Epoch > before.State.Primary.Epoch {
-		how = replaced
+		how = primaryReplaced
 	}
-	e.CheckEpochs(t)
+	rec.CheckEpochs(t)
 	if t.Failed() {
 		t.Log(harness.EventLog(after))
 	}
-	return how, e.Gap(began)
+	return how, rec.Gap(began)
 }
 
-// guardOf is the pid of a host's active guard.
-func (c *localCluster) guardOf(t *testing.T, host string) int {
+// mustGuardPID is the pid of a host's active guard.
+func (c *localCluster) mustGuardPID(t *testing.T, host string) int {
 	t.Helper()
 	pid, err := c.guardPID(host)
 	if err != nil {

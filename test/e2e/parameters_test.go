@@ -16,9 +16,9 @@ import (
 // Parameters hold on every host from its first start on. Those that Redis does not
 // start with are refused before anything is touched, or taken back where only the
 // start itself can tell, and a corrected document has its way each time.
-func TestParametersOfRedis(t *testing.T) {
+func TestRedisParameterChanges(t *testing.T) {
 	t.Parallel()
-	c := newCompanyOf(t, realRedis(t), "")
+	c := newCluster(t, realRedis(t), "")
 	if err := c.Cluster.Serve(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -32,7 +32,7 @@ func TestParametersOfRedis(t *testing.T) {
 	set := func(parameters map[string]string) {
 		t.Helper()
 		c.Doc.Database.Parameters = parameters
-		c.change(t)
+		c.publish(t)
 	}
 	holds := func(name, want string) {
 		t.Helper()
@@ -59,7 +59,7 @@ func TestParametersOfRedis(t *testing.T) {
 	holds("databases", "20")
 	holds("maxmemory", "1073741824")
 	c.Writer.Start(t.Context(), "test")
-	c.write(t)
+	c.awaitWrites(t)
 
 	before := c.settle(t)
 	set(map[string]string{"databases": "20", "maxmemory": "much", "notify-keyspace-events": ""})

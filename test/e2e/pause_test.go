@@ -44,9 +44,9 @@ type operated struct {
 }
 
 func testPauseAndFailsafe(t *testing.T, eng sandbox.Engine, promote func(addr string) *exec.Cmd) {
-	c := operated{newCompanyOf(t, eng, backOnDisk), promote}
-	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
-	c.open(t)
+	c := operated{newCluster(t, eng, keepLostHosts), promote}
+	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std())
+	c.bootstrap(t)
 	_ = t.Run("failsafe", c.failsafe) && t.Run("switchover", c.manualSwitchover) &&
 		t.Run("authoritative", c.authoritative)
 }
@@ -63,11 +63,11 @@ func primaryFirst(r model.Report) []model.NodeStatus {
 }
 
 func (c operated) failsafe(t *testing.T) {
-	before := c.guard(t)
+	before := c.awaitFailoverReady(t)
 	nodes := primaryFirst(before)
-	c.ask(t, model.Request{Kind: model.RequestFreeze, By: "a test"})
-	c.stop(t, nodes[1].Name)
-	c.kill(t, nodes[2].Name)
+	c.submit(t, model.Request{Kind: model.RequestFreeze, By: "a test"})
+	c.stopAgent(t, nodes[1].Name)
+	c.killAgent(t, nodes[2].Name)
 	for start := time.Now(); time.Since(start) < 3*model.DefaultLeaseTTL.Std(); {
 		acked, _, _ := c.Writer.Seen("")
 		harness.Eventually(t, "a write without quorum", func() error {
@@ -77,12 +77,12 @@ func (c operated) failsafe(t *testing.T) {
 			return nil
 		})
 	}
-	local, err := c.local(t.Context(), nodes[0].Name)
+	local, err := c.localReport(t.Context(), nodes[0].Name)
 	if !strings.Contains(fmt.Sprint(local.Status.Problems), "failsafe") {
 		t.Errorf("problems of the primary = %q, %v; want failsafe", local.Status.Problems, err)
 	}
-	c.revive(t, nodes[1].Name)
-	c.revive(t, nodes[2].Name)
+	c.startHost(t, nodes[1].Name)
+	c.startHost(t, nodes[2].Name)
 	// During the election a request can be committed although it fails, so the state decides.
 	c.wait(t, "unfrozen", func(r model.Report) error {
 		if r.State.Frozen == nil {
@@ -91,7 +91,7 @@ func (c operated) failsafe(t *testing.T) {
 		err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestUnfreeze, By: "a test"})
 		return errors.Join(errors.New("still frozen"), err)
 	})
-	if steps := acted(c.guard(t), before.State.LastStep); len(steps) > 0 {
+	if steps := stepsSince(c.awaitFailoverReady(t), before.State.LastStep); len(steps) > 0 {
 		t.Errorf("the databases needed %q", steps)
 	}
 }
@@ -100,8 +100,8 @@ func (c operated) manualSwitchover(t *testing.T) {
 	nodes := c.pause(t)
 	c.shutDown(t, nodes[0])
 	c.promote(t, nodes[1])
-	c.ask(t, model.Request{Kind: model.RequestManage, By: "a test"})
-	if got := primaryFirst(c.guard(t))[0]; got.Services[0].Instance.PID != nodes[1].Services[0].Instance.PID {
+	c.submit(t, model.Request{Kind: model.RequestManage, By: "a test"})
+	if got := primaryFirst(c.awaitFailoverReady(t))[0]; got.Services[0].Instance.PID != nodes[1].Services[0].Instance.PID {
 		t.Errorf("the primary is %s, want %s without a restart", got.Name, nodes[1].Name)
 	}
 	c.checkWrites(t)
@@ -118,7 +118,7 @@ func (c operated) authoritative(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.shutDown(t, nodes[0])
-	c.ask(t, model.Request{Kind: model.RequestManage, By: "a test", Node: nodes[1].Name,
+	c.submit(t, model.Request{Kind: model.RequestManage, By: "a test", Node: nodes[1].Name,
 		Resume: model.Resumption{Authoritative: true}})
 	c.wait(t, "re-cloned", func(r model.Report) error {
 		if len(r.State.Superseded) > 0 {
@@ -126,7 +126,7 @@ func (c operated) authoritative(t *testing.T) {
 		}
 		return nil
 	})
-	r := c.guard(t)
+	r := c.awaitFailoverReady(t)
 	for _, n := range nodes {
 		got, err := c.Cluster.Engine.Read(t.Context(), n.Services[0].Address, []string{"mistake"})
 		preserved := slices.ContainsFunc(r.State.Ledger, func(st model.Step) bool {
@@ -140,7 +140,7 @@ func (c operated) authoritative(t *testing.T) {
 
 func (c operated) pause(t *testing.T) []model.NodeStatus {
 	t.Helper()
-	c.ask(t, model.Request{Kind: model.RequestUnmanage, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestUnmanage, By: "a test"})
 	return primaryFirst(c.wait(t, "paused", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			if !r.View.Nodes[id].Status.Paused {

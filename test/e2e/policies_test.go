@@ -20,18 +20,18 @@ import (
 // moveToZone restarts a host's agent with node.zone set.
 func (c *localCluster) moveToZone(t *testing.T, name, zone string) {
 	t.Helper()
-	path := filepath.Join(c.host(name), "agent.yaml")
+	path := filepath.Join(c.hostDir(name), "agent.yaml")
 	config := strings.Replace(harness.ReadFile(t, path), "node: {", "node: {zone: "+zone+", ", 1)
 	if err := os.WriteFile(path, []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	c.stop(t, name)
-	c.reviveAgent(t, name)
+	c.stopAgent(t, name)
+	c.restartAgent(t, name)
 	c.wait(t, name+" is in zone "+zone, func(r model.Report) error {
 		if m, _ := r.State.Member(name); m.Zone != zone {
 			return errors.New("it has not joined again")
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
 }
 
@@ -50,7 +50,7 @@ func (c *localCluster) awaitReason(t *testing.T, text string) model.Report {
 func (c *localCluster) awaitSynchronous(t *testing.T, n int) model.Report {
 	t.Helper()
 	return c.wait(t, fmt.Sprintf("%d synchronous replicas", n), func(r model.Report) error {
-		if err := c.watching()(r); err != nil {
+		if err := c.failoverArmed()(r); err != nil {
 			return err
 		}
 		const query = "select count(*) filter (where sync_state <> 'async') || ' of ' || count(*) " +
@@ -65,44 +65,44 @@ func (c *localCluster) awaitSynchronous(t *testing.T, n int) model.Report {
 // syncAcrossZones needs a PostgreSQL cluster with automatic failover and required durability.
 func (c *localCluster) syncAcrossZones(t *testing.T) {
 	r := c.settle(t)
-	primary, near, far := harness.PrimaryHost(r), harness.Others(r)[0], harness.Others(r)[1]
+	primary, near, far := harness.PrimaryHost(r), harness.Replicas(r)[0], harness.Replicas(r)[1]
 	c.moveToZone(t, primary, "a")
 	c.moveToZone(t, near, "a")
 	c.moveToZone(t, far, "b")
 	c.Doc.Database.SyncAcrossZones = true
-	c.change(t)
+	c.publish(t)
 	c.awaitSynchronous(t, 1)
 
-	c.destroy(t, far)
+	c.killHost(t, far)
 	c.awaitReason(t, "commits on "+primary+" are blocked")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if c.Writes(ctx, 1) == nil {
 		t.Error("a write was acknowledged that only the primary's zone has")
 	}
-	c.revive(t, far)
+	c.startHost(t, far)
 	c.awaitSynchronous(t, 1)
-	c.write(t)
+	c.awaitWrites(t)
 
 	// The replicas that count depend on the primary's zone.
-	c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: far, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: far, By: "a test"})
 	if r = c.awaitSynchronous(t, 2); harness.PrimaryHost(r) != far {
 		t.Errorf("both replicas of %s are synchronous\n%s", harness.PrimaryHost(r), harness.EventLog(r))
 	}
-	c.write(t)
+	c.awaitWrites(t)
 }
 
 // failBack checks what a failback waits for. It begins only after five minutes, so only a long run
 // sees it happen.
 func (c *localCluster) failBack(t *testing.T) {
-	preferred := harness.Others(c.settle(t))[0]
+	preferred := harness.Replicas(c.settle(t))[0]
 	windowAt := func(start time.Time) {
 		sinceMidnight := func(at time.Time) time.Duration { return at.Sub(at.Truncate(24 * time.Hour)).Truncate(time.Minute) }
 		c.Doc.Rollout.Windows = []model.Window{{
 			Days:  []time.Weekday{start.UTC().Weekday()},
 			Start: sinceMidnight(start), End: sinceMidnight(start.Add(2 * time.Hour)),
 		}}
-		c.change(t)
+		c.publish(t)
 	}
 	c.Doc.Database.Failover.Failback = true
 	c.Doc.NodeSettings = map[string]model.NodeSettings{preferred: {FailoverPriority: 10}}
@@ -119,10 +119,10 @@ func (c *localCluster) failBack(t *testing.T) {
 		if harness.PrimaryHost(r) != preferred {
 			return fmt.Errorf("the waits are %v", r.Decision.Waits)
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
 	if err != nil {
 		t.Fatalf("no failback to %s: %v", preferred, err)
 	}
-	c.write(t)
+	c.awaitWrites(t)
 }

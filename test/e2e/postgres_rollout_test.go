@@ -41,16 +41,16 @@ func queryPrimary(t *testing.T, r model.Report, sql string) string {
 // Neither an undo nor an upgrade may cost a logical slot or the rows of an unlogged table.
 func TestPostgreSQLRolloutsKeepUnreplicatedState(t *testing.T) {
 	t.Parallel()
-	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
-	c.open(t)
+	c := newCluster(t, realPostgreSQL(t), keepLostHosts)
+	c.bootstrap(t)
 	first, next, _ := c.Cluster.Engine.Versions()
 	c.Doc.Database.Parameters = map[string]string{"wal_level": "logical"}
-	c.change(t)
+	c.publish(t)
 	before := c.awaitRollout(t, model.PartComplete, first)
 	queryPrimary(t, before, "select pg_create_logical_replication_slot('cdc', 'pgoutput')")
 	queryPrimary(t, before, "create unlogged table cache as select generate_series(1, 100)")
 
-	c.ask(t, model.Request{Kind: model.RequestUndo, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestUndo, By: "a test"})
 	c.until(t, "a preflight rejects the undo", func(r model.Report) error {
 		if !slices.ContainsFunc(r.State.Events, func(e model.Event) bool { return e.Code == model.EventPreflightFailed }) {
 			return fmt.Errorf("the waits are %v", r.Decision.Waits)
@@ -58,7 +58,7 @@ func TestPostgreSQLRolloutsKeepUnreplicatedState(t *testing.T) {
 		return nil
 	})
 	c.Doc.Database.Version = next
-	c.change(t)
+	c.publish(t)
 	after := c.awaitRollout(t, model.PartComplete, next)
 
 	for _, st := range after.State.Ledger {
@@ -77,17 +77,17 @@ func TestPostgreSQLRolloutsKeepUnreplicatedState(t *testing.T) {
 // A failover would empty the unlogged table for whose sake the primary is restarted in place.
 func TestPostgreSQLRollsBackBeforeItFailsOver(t *testing.T) {
 	t.Parallel()
-	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
-	c.failover = harness.Automatic(20 * time.Second)
-	c.open(t)
-	before := c.guard(t)
+	c := newCluster(t, realPostgreSQL(t), keepLostHosts)
+	c.failover = harness.AutomaticFailover(20 * time.Second)
+	c.bootstrap(t)
+	before := c.awaitFailoverReady(t)
 	queryPrimary(t, before, "create unlogged table cache as select generate_series(1, 100)")
 	// Only the primary has a file where the log directory is to be.
 	queryPrimary(t, before, "copy (select 1) to '"+queryPrimary(t, before, "show data_directory")+"/logs'")
 
 	first, _, _ := c.Cluster.Engine.Versions()
 	c.Doc.Database.Parameters = map[string]string{"logging_collector": "on", "log_directory": "logs"}
-	c.change(t)
+	c.publish(t)
 	after := c.awaitRollout(t, model.PartReverted, first)
 	if got := queryPrimary(t, after, "select count(*) from cache"); got != "100" {
 		t.Errorf("the unlogged table has %s of 100 rows\n%s", got, harness.EventLog(after))

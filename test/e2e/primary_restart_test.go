@@ -18,10 +18,10 @@ import (
 // acknowledged writes, although no running agent has seen them.
 func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
 	t.Parallel()
-	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
-	c.open(t)
+	c := newCluster(t, realPostgreSQL(t), keepLostHosts)
+	c.bootstrap(t)
 	c.Doc.Database.Durability = model.DurabilityRequired
-	c.change(t)
+	c.publish(t)
 	recordedBeyond := func(position uint64) func(model.Report) error {
 		return func(r model.Report) error {
 			if r.State.Written.Position <= position {
@@ -31,44 +31,44 @@ func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
 		}
 	}
 	r := c.wait(t, "commits are synchronous", recordedBeyond(0))
-	primary, stale, current := harness.PrimaryHost(r), harness.Others(r)[0], harness.Others(r)[1]
-	data := filepath.Join(c.host(primary), "db")
+	primary, stale, current := harness.PrimaryHost(r), harness.Replicas(r)[0], harness.Replicas(r)[1]
+	data := filepath.Join(c.hostDir(primary), "db")
 
-	c.destroyAll(t, []string{stale, primary})
+	c.killHosts(t, []string{stale, primary})
 	if out, err := exec.Command("cp", "-a", data, data+".snapshot").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	c.revive(t, primary)
-	c.write(t) // ordinary crash recovery does not need the stale replica
+	c.startHost(t, primary)
+	c.awaitWrites(t) // ordinary crash recovery does not need the stale replica
 	r = c.wait(t, "a report", recordedBeyond(0))
 	c.wait(t, "the new writes are recorded", recordedBeyond(max(r.State.Written.Position, r.View.Written.Position)))
 
-	c.destroyAll(t, []string{current, primary})
+	c.killHosts(t, []string{current, primary})
 	if err := errors.Join(os.RemoveAll(data), os.Rename(data+".snapshot", data)); err != nil {
 		t.Fatal(err)
 	}
-	c.revive(t, stale)
-	c.revive(t, primary)
+	c.startHost(t, stale)
+	c.startHost(t, primary)
 	c.wait(t, "the primary waits for "+current, func(r model.Report) error {
-		if !asks(r, model.RulePrimary, "primary-behind") {
+		if !hasWait(r, model.RulePrimary, "primary-behind") {
 			return fmt.Errorf("the waits are %v", r.Decision.Waits)
 		}
 		return nil
 	})
-	c.revive(t, current)
+	c.startHost(t, current)
 	c.checkWrites(t)
 }
 
 // After a switchover between two nodes, the new primary must be able to restart without the other.
-func TestPrimaryOfTwoRestartsAlone(t *testing.T) {
+func TestTwoNodePrimaryRestartsWithoutReplica(t *testing.T) {
 	t.Parallel()
-	c := newCompanyOf(t, realPostgreSQL(t), backOnDisk)
-	c.open(t)
+	c := newCluster(t, realPostgreSQL(t), keepLostHosts)
+	c.bootstrap(t)
 	c.Doc.Nodes = 2
-	c.change(t)
+	c.publish(t)
 	r := c.settle(t)
-	from, to := harness.PrimaryHost(r), harness.Others(r)[0]
-	c.ask(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
+	from, to := harness.PrimaryHost(r), harness.Replicas(r)[0]
+	c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
 	c.wait(t, to+" has the only vote", func(r model.Report) error {
 		for id, suffrage := range r.View.Raft {
 			if name := harness.NameOf(r, id); (suffrage == model.Voter) != (name == to) || harness.PrimaryHost(r) != to {
@@ -77,7 +77,7 @@ func TestPrimaryOfTwoRestartsAlone(t *testing.T) {
 		}
 		return nil
 	})
-	c.destroyAll(t, []string{from, to})
-	c.revive(t, to)
-	c.write(t)
+	c.killHosts(t, []string{from, to})
+	c.startHost(t, to)
+	c.awaitWrites(t)
 }

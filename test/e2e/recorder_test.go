@@ -11,17 +11,17 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// recording has every instance of the localCluster written to until the test ends.
-func (c *localCluster) recording(t *testing.T, name string, least harness.Outcome, open func(addr string) harness.Putter) *harness.Recorder {
+// startRecorder has every instance of the localCluster written to until the test ends.
+func (c *localCluster) startRecorder(t *testing.T, name string, least harness.Outcome, open func(addr string) harness.Putter) *harness.Recorder {
 	t.Helper()
 	return harness.StartRecorder(t, c.Cluster.Report, name, least, open)
 }
 
 // verifyWrites ends the client and judges all of its record; it returns what of the
 // acknowledged writes, and of the others that were taken, the primary lacks.
-func verifyWrites(t *testing.T, e *harness.Recorder, c *localCluster) (lostPromised, lostTaken []harness.Attempt) {
+func verifyWrites(t *testing.T, rec *harness.Recorder, c *localCluster) (lostPromised, lostTaken []harness.Attempt) {
 	t.Helper()
-	return e.Verify(t, c.settle(t), c.Cluster.Engine)
+	return rec.Verify(t, c.settle(t), c.Cluster.Engine)
 }
 
 // demodbPutter writes to one demodb, which is synchronous: what it acknowledges

@@ -29,19 +29,19 @@ func TestQuorumIsPermanentlyLost(t *testing.T) {
 }
 
 func loseQuorum(t *testing.T, mode model.FailoverMode) {
-	c := newCompany(t, "cluster: {dead_after: 30s}\n")
+	c := newDemoCluster(t, "cluster: {dead_after: 30s}\n")
 	c.failover.Mode = mode
-	c.open(t)
+	c.bootstrap(t)
 	before := c.settle(t)
 	primary := harness.NameOf(before, before.State.Primary.Node)
 	others := slices.DeleteFunc(harness.Names(before), func(n string) bool { return n == primary })
 	gone, left := others[0], others[1]
 	// Each write is acknowledged when one replica has it: from here on that is the one that is
 	// left.
-	c.destroy(t, gone)
-	c.write(t)
-	c.destroy(t, primary)
-	c.stop(t, left)
+	c.killHost(t, gone)
+	c.awaitWrites(t)
+	c.killHost(t, primary)
+	c.stopAgent(t, left)
 	harness.Eventually(t, "the agent of "+left+" ends", func() error {
 		hosts, err := c.Cluster.Hosts()
 		if err == nil && slices.Contains(hosts, left) {
@@ -50,7 +50,7 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 		return err
 	})
 
-	cfg, err := config.Load(filepath.Join(c.host(left), "agent.yaml"), nil)
+	cfg, err := config.Load(filepath.Join(c.hostDir(left), "agent.yaml"), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,10 +67,10 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 	if err = errors.Join(err, r.Close()); err != nil || !strings.HasPrefix(copied, cfg.DataDir) {
 		t.Fatalf("copied to %q: %v", copied, err)
 	}
-	c.revive(t, left)
+	c.startHost(t, left)
 	if mode == model.FailoverManual {
 		c.wait(t, left+" leads, and gives nobody the writes by the record alone", func(r model.Report) error {
-			if harness.NameOf(r, r.View.Self) != left || !asks(r, "primary", "primary-lost") {
+			if harness.NameOf(r, r.View.Self) != left || !hasWait(r, "primary", "primary-lost") {
 				return errors.New("it does not, or waits for nobody's word")
 			}
 			return nil
@@ -95,7 +95,7 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 	<-c.Cluster.Done
 	c.Cluster.Server = nil
 	for _, name := range []string{gone, primary} {
-		c.revive(t, name)
+		c.startHost(t, name)
 	}
 	harness.Eventually(t, "those that come back end", func() error {
 		hosts, err := c.Cluster.Hosts()
@@ -105,7 +105,7 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 		return err
 	})
 	for _, name := range []string{gone, primary} {
-		log := harness.ReadFile(t, filepath.Join(c.host(name), "agent.log"))
+		log := harness.ReadFile(t, filepath.Join(c.hostDir(name), "agent.log"))
 		log = log[strings.LastIndex(log, `msg="the agent is running"`):]
 		// The second message appears if the two returning nodes form a quorum of their own first.
 		informed := strings.Contains(log, "removed from the cluster or replaced") ||

@@ -46,7 +46,7 @@ func testRedisBackups(t *testing.T, repository model.Repository, secrets map[str
 		}
 	}
 	form := func(nodes int, bootstrap *model.BackupBootstrap) backedUp {
-		c := backedUp{newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
+		c := backedUp{newCluster(t, engine, keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
 		err := c.Cluster.Serve(t.Context())
 		if err == nil {
 			c.Doc, err = c.Cluster.FirstDocument()
@@ -57,7 +57,7 @@ func testRedisBackups(t *testing.T, repository model.Repository, secrets map[str
 		c.Doc.Nodes, c.Doc.Database.Failover = nodes, model.FailoverPolicy{}
 		c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = model.Duration(100*time.Millisecond), 0
 		c.Doc.Backups = &model.BackupPolicy{Repository: repository, Bootstrap: bootstrap}
-		c.change(t)
+		c.publish(t)
 		c.settle(t)
 		return c
 	}
@@ -68,7 +68,7 @@ func testRedisBackups(t *testing.T, repository model.Repository, secrets map[str
 	var backup string
 	for _, kind := range []model.RequestKind{model.RequestBackup, model.RequestVerifyBackup} {
 		last := c.settle(t).State.LastStep
-		c.ask(t, model.Request{Kind: kind, By: "a test"})
+		c.submit(t, model.Request{Kind: kind, By: "a test"})
 		r := c.wait(t, string(kind), func(r model.Report) error {
 			b := r.State.Backups
 			if kind == model.RequestBackup && b.Create.Step <= last ||
@@ -93,7 +93,7 @@ func testRedisBackups(t *testing.T, repository model.Repository, secrets map[str
 	// The replicas stay connected to the primary's address, and would resynchronize by themselves.
 	c.put(t, "mistake")
 	c.awaitRow(t, "mistake")
-	c.ask(t, model.Request{Kind: model.RequestRestore, Restore: model.RestoreTarget{Backup: backup},
+	c.submit(t, model.Request{Kind: model.RequestRestore, Restore: model.RestoreTarget{Backup: backup},
 		Node: harness.PrimaryHost(c.settle(t)), By: "a test"})
 	c.awaitRow(t, "kept")
 	r := c.wait(t, "the restore, with the AOF on again", func(r model.Report) error {
@@ -105,21 +105,21 @@ func testRedisBackups(t *testing.T, repository model.Repository, secrets map[str
 		if b := r.State.Backups; !r.State.Restore.In(model.RestoreComplete) || b.Catalog.Newest().ID == backup {
 			return errors.New("the restore, or the backup after it, is not complete")
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
 
 	for _, name := range harness.Names(r) {
 		checkPreservedText(t, harness.StatusOf(t, r, name).Services[0].Instance.SetAside, "mistake")
-		c.destroy(t, name)
+		c.killHost(t, name)
 	}
 	for _, name := range harness.Names(r) {
-		c.revive(t, name)
+		c.startHost(t, name)
 	}
 	c.settle(t)
 	c.awaitRow(t, "kept")
 
 	for _, name := range slices.Backward(harness.Names(r)) {
-		c.destroy(t, name)
+		c.killHost(t, name)
 	}
 	form(1, &model.BackupBootstrap{}).awaitRow(t, "kept")
 }

@@ -48,24 +48,24 @@ func (c *localCluster) awaitEventText(t *testing.T, text string) model.Report {
 // Redis's own FAILOVER loses no writes without Ferryman, so it must lose none with it.
 func TestRedisManualFailover(t *testing.T) {
 	t.Parallel()
-	c := newCompanyOf(t, realRedis(t), "")
-	c.open(t)
-	everywhere := c.recording(t, "a", harness.Accepted, openRedis(false))
+	c := newCluster(t, realRedis(t), "")
+	c.bootstrap(t)
+	everywhere := c.startRecorder(t, "a", harness.Accepted, openRedis(false))
 	for range harness.Rounds(3, 20) {
 		before := c.settle(t)
 		host, port, _ := net.SplitHostPort(serviceAddress(before, anyReplica(before)))
 		redisCommand(t, before, before.State.Primary.Node, "failover", "to", host, port)
 		c.wait(t, "a promotion by Ferryman", func(r model.Report) error {
-			if steps := fmt.Sprint(acted(r, before.State.LastStep)); !strings.Contains(steps, "promote") {
+			if steps := fmt.Sprint(stepsSince(r, before.State.LastStep)); !strings.Contains(steps, "promote") {
 				return errors.New("the steps are " + steps)
 			}
-			return c.quiet()(r)
+			return c.idle()(r)
 		})
-		c.write(t)
+		c.awaitWrites(t)
 	}
 	var keys []string
 	for _, w := range everywhere.Written() {
-		if w.Taken() {
+		if w.Succeeded() {
 			keys = append(keys, w.Key)
 		}
 	}
@@ -79,30 +79,30 @@ func TestRedisManualFailover(t *testing.T) {
 	c.checkWrites(t)
 }
 
-func TestRedisUserOnThePrimaryOnly(t *testing.T) {
+func TestRedisSwitchoverRefusedIfReplicaLacksACLUser(t *testing.T) {
 	t.Parallel()
-	c := newCompanyOf(t, realRedis(t), "")
-	c.open(t)
+	c := newCluster(t, realRedis(t), "")
+	c.bootstrap(t)
 	before := c.settle(t)
 	to := anyReplica(before)
 	createUser := []any{"acl", "setuser", "app", "on", ">secret", "~*", "+@all"}
 	switchover := model.Request{Kind: model.RequestSwitchover, Node: harness.NameOf(before, to), By: "a test"}
 
 	redisCommand(t, before, before.State.Primary.Node, createUser...)
-	c.ask(t, switchover)
+	c.submit(t, switchover)
 	r := c.wait(t, "the end of the switchover", func(r model.Report) error {
-		if len(acted(r, before.State.LastStep)) == 0 {
+		if len(stepsSince(r, before.State.LastStep)) == 0 {
 			return errors.New("it has not begun")
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
-	if steps := fmt.Sprint(acted(r, before.State.LastStep)); strings.Contains(steps, "fence") {
+	if steps := fmt.Sprint(stepsSince(r, before.State.LastStep)); strings.Contains(steps, "fence") {
 		t.Fatalf("the switchover was not refused beforehand: %s", steps)
 	}
 	c.awaitEventText(t, "ACL SETUSER")
 
 	redisCommand(t, before, to, createUser...)
-	c.ask(t, switchover)
+	c.submit(t, switchover)
 	c.wait(t, "the switchover", func(r model.Report) error {
 		if r.State.Primary.Node != to {
 			return errors.New("the primary has not moved")

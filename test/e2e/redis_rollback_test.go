@@ -41,8 +41,8 @@ func TestRedisRollbackAcrossFormats(t *testing.T) {
 	if newer == "" {
 		t.Skip("REDIS_NEWER names no directory made by scripts/redis-newer; scripts/lab/test runs this")
 	}
-	c := newCompanyOf(t, realRedis(t), "")
-	c.open(t)
+	c := newCluster(t, realRedis(t), "")
+	c.bootstrap(t)
 	old, one := c.Doc.Database.Version, 1
 	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.Bake = &one, false, model.Duration(time.Hour)
 
@@ -51,8 +51,8 @@ func TestRedisRollbackAcrossFormats(t *testing.T) {
 		abort   bool // or only publish the old version again
 	}{{"redis-8.0", true}, {"valkey-8.1", false}} {
 		before := c.settle(t)
-		c.release(t, c.offerNewerRedis(t, filepath.Join(newer, test.release)))
-		c.change(t)
+		c.setVersion(t, c.offerNewerRedis(t, filepath.Join(newer, test.release)))
+		c.publish(t)
 		var canary string
 		instance := func(r model.Report) model.Instance { return harness.StatusOf(t, r, canary).Services[0].Instance }
 		c.wait(t, "the bake", func(r model.Report) error {
@@ -66,7 +66,7 @@ func TestRedisRollbackAcrossFormats(t *testing.T) {
 			return errors.New("no node has been updated")
 		})
 		if test.abort {
-			c.ask(t, model.Request{Kind: model.RequestAbort, By: "a test"})
+			c.submit(t, model.Request{Kind: model.RequestAbort, By: "a test"})
 			c.wait(t, "the rollback", func(r model.Report) error {
 				if p := r.State.Rollout.Part(model.PartDatabase); p.Status != model.PartReverted {
 					return fmt.Errorf("the rollout is %s: %s", p.Status, p.Reason)
@@ -74,8 +74,8 @@ func TestRedisRollbackAcrossFormats(t *testing.T) {
 				return nil
 			})
 		}
-		c.release(t, old)
-		c.change(t)
+		c.setVersion(t, old)
+		c.publish(t)
 		r := c.settle(t)
 		if got, want := len(instance(r).SetAside), len(instance(before).SetAside)+1; got != want {
 			t.Errorf("%s: %s has %d preserved copies, want %d", test.release, canary, got, want)

@@ -44,10 +44,10 @@ func (p *redisPutter) Put(ctx context.Context, key, value string) (harness.Outco
 	at := time.Now()
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED), err != nil && slices.Contains(redisRefusals, firstWord(err.Error())):
-		p.again()
+		p.reconnect()
 		return harness.Refused, at
 	case err != nil:
-		p.again()
+		p.reconnect()
 		return harness.Unknown, at
 	case !p.wait:
 		return harness.Accepted, at
@@ -61,12 +61,12 @@ func (p *redisPutter) Put(ctx context.Context, key, value string) (harness.Outco
 			break
 		}
 	}
-	p.again()
+	p.reconnect()
 	return harness.Accepted, at
 }
 
-// again takes another connection: one that has failed stays so.
-func (p *redisPutter) again() {
+// reconnect takes another connection: one that has failed stays so.
+func (p *redisPutter) reconnect() {
 	p.conn.Close()
 	p.conn = p.client.Conn()
 }
@@ -93,31 +93,31 @@ func realRedis(t *testing.T) sandbox.Engine {
 // WAIT for a replica and another takes Redis at its word. Of what WAIT confirmed
 // nothing may be lost with the primary alone; of the other, in each epoch at most
 // maxLagBytes, counted as the bytes of the commands that the primary passes on.
-func TestRedisKeepsItsPromises(t *testing.T) {
+func TestRedisDataLossStaysWithinBounds(t *testing.T) {
 	t.Parallel()
-	c, e := watchedOf(t, realRedis(t), model.DefaultLeaseTTL.Std(), backOnDisk, openRedis(true))
+	c, rec := startRecordedWith(t, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(true))
 	c.Doc.Database.Failover.MaxLagBytes = 64 << 10 // what its client writes in half a second, and several looks of the leader
-	c.change(t)
-	c.guard(t)
-	plain := c.recording(t, "b", harness.Accepted, openRedis(false))
+	c.publish(t)
+	c.awaitFailoverReady(t)
+	plain := c.startRecorder(t, "b", harness.Accepted, openRedis(false))
 	for _, s := range []struct {
 		name string
 		do   func(*testing.T)
 	}{
-		{"hosts are lost", func(t *testing.T) { c.hostsLost(t, e, harness.Rounds(2, 10)) }}, // the first primary of all among them
-		{"switchovers", func(t *testing.T) { c.switchovers(t, e, harness.Rounds(2, 10)) }},
-		{"databases are killed", func(t *testing.T) { c.databasesKilled(t, e, harness.Rounds(1, 5)) }},
+		{"hosts are lost", func(t *testing.T) { c.repeatHostLoss(t, rec, harness.Rounds(2, 10)) }}, // the first primary of all among them
+		{"switchovers", func(t *testing.T) { c.repeatSwitchover(t, rec, harness.Rounds(2, 10)) }},
+		{"databases are killed", func(t *testing.T) { c.repeatDatabaseKill(t, rec, harness.Rounds(1, 5)) }},
 	} {
 		if !t.Run(s.name, s.do) {
 			return
 		}
 	}
-	verifyWrites(t, e, c)
+	verifyWrites(t, rec, c)
 	_, lost := verifyWrites(t, plain, c)
-	writes, reigns := plain.Record(t)
-	found, _ := harness.EpochViolations(writes, reigns)
+	writes, epochs := plain.Record(t)
+	found, _ := harness.EpochViolations(writes, epochs)
 	limit, most := int(c.Doc.WithDefaults().Database.Failover.MaxLagBytes), 0
-	for epoch, n := range harness.LostBytes(writes, found, reigns, lost) {
+	for epoch, n := range harness.LostBytes(writes, found, epochs, lost) {
 		if most = max(most, n); n > limit {
 			t.Errorf("with epoch %d %d bytes of accepted writes are lost, and maxLagBytes is %d", epoch, n, limit)
 		}
@@ -130,36 +130,36 @@ func TestRedisKeepsItsPromises(t *testing.T) {
 // guard and standby are all stopped while the database goes on. Redis takes
 // writes without a replica, and so there are two primaries, which the client must
 // find. It ends when any of the three goes on.
-func TestTheClientFindsASecondPrimary(t *testing.T) {
+func TestRecorderDetectsSplitBrain(t *testing.T) {
 	t.Parallel()
-	c, e := watchedFor(t, harness.Accepted, realRedis(t), model.DefaultLeaseTTL.Std(), backOnDisk, openRedis(false))
-	before := c.guard(t)
+	c, rec := startRecordedAtLeast(t, harness.Accepted, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(false))
+	before := c.awaitFailoverReady(t)
 	host := harness.PrimaryHost(before)
 	old := before.State.Members[before.State.Primary.Node].Services[0].Address
-	e.CheckEpochs(t)
-	w := c.strike(t, host, stops(theStandby), stops(theGuard), stops(theAgent))
-	after, _ := c.succeededBy(t, e, before)
+	rec.CheckEpochs(t)
+	w := c.inject(t, host, stopFault(standbyProcess), stopFault(guardProcess), stopFault(agentProcess))
+	after, _ := c.awaitNewPrimary(t, rec, before)
 	harness.Eventually(t, "the old primary takes a write, too", func() error {
-		writes := e.Written()
+		writes := rec.Written()
 		if !slices.ContainsFunc(writes, func(w harness.Attempt) bool {
-			return w.Taken() && w.Instance == old && w.Sent.After(after.State.Primary.Since)
+			return w.Succeeded() && w.Instance == old && w.Sent.After(after.State.Primary.Since)
 		}) {
 			return errors.New("it has not")
 		}
 		return nil
 	})
-	_, problems := harness.EpochViolations(e.Record(t))
+	_, problems := harness.EpochViolations(rec.Record(t))
 	if !slices.ContainsFunc(problems, func(p string) bool { return strings.HasPrefix(p, old+" took ") }) {
 		t.Errorf("two primaries took writes, and the checker found %d problems, and none of the old primary's: %q", len(problems), problems[:min(1, len(problems))])
 	} else {
 		t.Logf("the checker found %d writes that were not to be taken, the first: %s", len(problems), problems[0])
 	}
 	w.heal(t)
-	c.guard(t)
+	c.awaitFailoverReady(t)
 	healed := time.Now()
-	c.write(t)
-	for _, w := range e.Written() {
-		if w.Taken() && w.Instance == old && w.Sent.After(healed) {
+	c.awaitWrites(t)
+	for _, w := range rec.Written() {
+		if w.Succeeded() && w.Instance == old && w.Sent.After(healed) {
 			t.Fatalf("%s still takes writes: %s", old, w.Key)
 		}
 	}

@@ -22,22 +22,22 @@ func TestUpgradeFromReleaseDuringRollout(t *testing.T) {
 	released, current := releasedAgent(t), harness.BuildAgent(t, nextAgent)
 
 	t.Run("by desired state", func(t *testing.T) {
-		u := newAgentUpgrade(t, light{}, openDemodb, released)
-		u.rollOutAlternating(t, lightVersion(1), released, current)
+		u := newAgentUpgrade(t, smallDemo{}, openDemodb, released)
+		u.rollOutAlternating(t, smallDemoVersion(1), released, current)
 
-		u.beginRollout(t, lightVersion(2), released)
+		u.beginRollout(t, smallDemoVersion(2), released)
 		u.awaitUpdated(t, 1)
 		u.elect(t, current)
-		u.ask(t, model.Request{Kind: model.RequestAbort, By: "a test"})
+		u.submit(t, model.Request{Kind: model.RequestAbort, By: "a test"})
 		u.elect(t, released)
-		u.awaitRollout(t, model.PartReverted, lightVersion(1))
+		u.awaitRollout(t, model.PartReverted, smallDemoVersion(1))
 
-		u.beginRollout(t, lightVersion(3), released)
+		u.beginRollout(t, smallDemoVersion(3), released)
 		u.awaitUpdated(t, 1)
 		u.offerAgent(t, nextAgent, current)
 		u.Doc.Agent.Version = nextAgent
 		u.Doc.Rollout.Bake, u.Doc.Rollout.MinHealthy = model.Duration(time.Second), model.Duration(time.Second)
-		u.change(t)
+		u.publish(t)
 		u.checkUpgraded(t)
 	})
 
@@ -58,18 +58,18 @@ func TestUpgradeFromReleaseDuringRollout(t *testing.T) {
 
 // An agentUpgrade is a cluster whose agents are of the last release or of this build.
 type agentUpgrade struct {
-	mixed
+	mixedAgents
 	released string // program
 	writes   *harness.Recorder
 }
 
 func newAgentUpgrade(t *testing.T, engine sandbox.Engine, open func(string) harness.Putter, released string) agentUpgrade {
-	c := newCompanyAs(t, engine, released, backOnDisk)
-	c.failover = harness.Automatic(model.DefaultLeaseTTL.Std())
-	c.open(t)
+	c := newClusterWithAgent(t, engine, released, keepLostHosts)
+	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std())
+	c.bootstrap(t)
 	c.Writer.Stop() // the recorder replaces it
-	u := agentUpgrade{mixed: mixed{c, map[string]string{}}, released: released}
-	for _, name := range harness.Names(c.guard(t)) {
+	u := agentUpgrade{mixedAgents: mixedAgents{c, map[string]string{}}, released: released}
+	for _, name := range harness.Names(c.awaitFailoverReady(t)) {
 		u.programs[name] = released
 	}
 	u.writes = lightLoad.Start(t, c.Cluster.Report, "a", harness.Acknowledged, open)
@@ -97,8 +97,8 @@ func (u agentUpgrade) rollOutAlternating(t *testing.T, version, first, second st
 func (u agentUpgrade) beginRollout(t *testing.T, version, program string) {
 	t.Helper()
 	u.elect(t, program)
-	u.release(t, version)
-	u.change(t)
+	u.setVersion(t, version)
+	u.publish(t)
 	u.wait(t, "the canary's update begins", func(r model.Report) error {
 		part := r.State.Rollout.Part(model.PartDatabase)
 		if part.To.Target.Version != version || len(part.Carried)+len(r.State.Rollout.Passages) == 0 {
@@ -121,7 +121,7 @@ func (u agentUpgrade) awaitUpdated(t *testing.T, nodes int) {
 func (u agentUpgrade) endBake(t *testing.T) {
 	t.Helper()
 	u.awaitUpdated(t, 1)
-	u.ask(t, model.Request{Kind: model.RequestContinue, By: "a test"})
+	u.submit(t, model.Request{Kind: model.RequestContinue, By: "a test"})
 }
 
 // elect restarts agents until the leader runs the program. A former leader returns as the release,
@@ -131,7 +131,7 @@ func (u agentUpgrade) elect(t *testing.T, program string) {
 	for range 20 {
 		r := u.awaitAgents(t)
 		leader := harness.NameOf(r, r.View.Self)
-		candidate := slices.DeleteFunc(harness.Others(r), func(name string) bool { return name == leader })[0]
+		candidate := slices.DeleteFunc(harness.Replicas(r), func(name string) bool { return name == leader })[0]
 		switch program {
 		case u.programs[leader]:
 			part := r.State.Rollout.Part(model.PartDatabase)
@@ -152,7 +152,7 @@ func (u agentUpgrade) elect(t *testing.T, program string) {
 func (u agentUpgrade) restart(t *testing.T, name, program string) {
 	t.Helper()
 	boot := harness.StatusOf(t, u.awaitAgents(t), name).BootID
-	u.stop(t, name)
+	u.stopAgent(t, name)
 	u.programs[name] = program
 	u.start(t, name)
 	u.wait(t, "the agent of "+name+" is back", func(r model.Report) error {
@@ -189,9 +189,9 @@ func (u agentUpgrade) checkUpgraded(t *testing.T) {
 		}
 		return nil
 	})
-	before := u.wait(t, "failover is automatic", u.watching())
-	u.destroy(t, harness.PrimaryHost(before))
-	u.succeededBy(t, u.writes, before)
+	before := u.wait(t, "failover is automatic", u.failoverArmed())
+	u.killHost(t, harness.PrimaryHost(before))
+	u.awaitNewPrimary(t, u.writes, before)
 	u.start(t, harness.PrimaryHost(before))
 	verifyWrites(t, u.writes, u.localCluster)
 }

@@ -27,34 +27,34 @@ func releasedAgent(t *testing.T) string {
 
 // Three agents of this build start with the data directories that those of the release left.
 // Nothing is lost, and the cluster goes on.
-func TestDataOfTheRelease(t *testing.T) {
+func TestStartsFromOlderReleaseData(t *testing.T) {
 	t.Parallel()
-	c, was := inherit(t, light{})
-	c.goesOnFrom(t, was, lightVersion(1))
+	c, was := startFromSavedCluster(t, smallDemo{})
+	c.checkResumesFrom(t, was, smallDemoVersion(1))
 }
 
 // The same with Redis, of which the release had snapshots alone: each instance gets its log.
-func TestRedisDataOfTheRelease(t *testing.T) {
+func TestRedisStartsFromOlderReleaseData(t *testing.T) {
 	t.Parallel()
 	eng := realRedis(t)
-	c, was := inherit(t, eng)
+	c, was := startFromSavedCluster(t, eng)
 	_, next, _ := eng.Versions()
-	c.goesOnFrom(t, was, next)
+	c.checkResumesFrom(t, was, next)
 	for _, m := range was.State.Members {
-		if logs, _ := filepath.Glob(filepath.Join(c.host(m.Name), "db", "appendonlydir", "*.aof")); len(logs) == 0 {
+		if logs, _ := filepath.Glob(filepath.Join(c.hostDir(m.Name), "db", "appendonlydir", "*.aof")); len(logs) == 0 {
 			t.Errorf("%s has no log of commands", m.Name)
 		}
 	}
 }
 
-// goesOnFrom wants the cluster to be what it was, with all that was written; then it is
+// checkResumesFrom wants the cluster to be what it was, with all that was written; then it is
 // written to, and its database is upgraded.
-func (c *localCluster) goesOnFrom(t *testing.T, was estate, version string) {
+func (c *localCluster) checkResumesFrom(t *testing.T, was savedCluster, version string) {
 	r := c.wait(t, "the cluster is back", func(r model.Report) error {
 		if p := r.State.Primary; p.Epoch == 0 || !r.View.Nodes[p.Node].Reachable {
 			return errors.New("its primary does not answer")
 		}
-		return c.quiet()(r)
+		return c.idle()(r)
 	})
 	for what, pair := range map[string][2]any{
 		"cluster":           {r.State.Cluster, was.State.Cluster},
@@ -68,20 +68,20 @@ func (c *localCluster) goesOnFrom(t *testing.T, was estate, version string) {
 			t.Errorf("%s: got %s\nwant %s", what, asJSON(pair[0]), asJSON(pair[1]))
 		}
 	}
-	c.holds(t, was)
+	c.checkSavedKeys(t, was)
 
-	c.ask(t, model.Request{Kind: model.RequestResume, By: "a test"})
+	c.submit(t, model.Request{Kind: model.RequestResume, By: "a test"})
 	c.Writer.Start(t.Context(), "test")
-	c.write(t)
-	c.release(t, version)
-	c.change(t)
+	c.awaitWrites(t)
+	c.setVersion(t, version)
+	c.publish(t)
 	c.settle(t)
 	c.checkWrites(t)
-	c.holds(t, was)
+	c.checkSavedKeys(t, was)
 }
 
-// holds wants the primary to have every key that the release was acknowledged.
-func (c *localCluster) holds(t *testing.T, was estate) {
+// checkSavedKeys wants the primary to have every key that the release was acknowledged.
+func (c *localCluster) checkSavedKeys(t *testing.T, was savedCluster) {
 	t.Helper()
 	var keys []string
 	for i := range was.Writes {

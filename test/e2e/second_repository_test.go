@@ -63,17 +63,17 @@ func (c backedUp) saveInSecond(t *testing.T) {
 	if before.SecondBackups.PointInTime {
 		kind, op = model.RequestListBackups, model.OpBackupPrepare
 	}
-	c.ask(t, model.Request{Kind: kind, Second: true, By: "a test"})
+	c.submit(t, model.Request{Kind: kind, Second: true, By: "a test"})
 	c.await(t, string(op)+" in the second repository", func(r model.Report) bool {
 		a := r.State.SecondBackups.Attempts(op)
 		return a.Requested > before.State.LastStep && a.Step >= a.Requested
 	})
 }
 
-// beginOther publishes the first desired state of a cluster with another ID and one node.
-func beginOther(t *testing.T, engine sandbox.Engine, id string, policy model.BackupPolicy, secrets string) backedUp {
+// publishOtherCluster publishes the first desired state of a cluster with another ID and one node.
+func publishOtherCluster(t *testing.T, engine sandbox.Engine, id string, policy model.BackupPolicy, secrets string) backedUp {
 	t.Helper()
-	c := backedUp{newCompanyOf(t, engine, backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\n", secrets))}
+	c := backedUp{newCluster(t, engine, keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\n", secrets))}
 	c.setID(t, id)
 	err := c.Cluster.Serve(t.Context())
 	if err == nil {
@@ -83,7 +83,7 @@ func beginOther(t *testing.T, engine sandbox.Engine, id string, policy model.Bac
 		t.Fatal(err)
 	}
 	c.Doc.Nodes, c.Doc.Database.Failover, c.Doc.Backups, c.Doc.Rollout.StepDeadline = 1, model.FailoverPolicy{}, &policy, 0
-	c.change(t)
+	c.publish(t)
 	return c
 }
 
@@ -103,13 +103,13 @@ func testSecondRepository(t *testing.T, engine sandbox.Engine) {
 	rows, lost := map[string]string{}, ""
 	// The end of the subtest destroys the cluster with all its disks.
 	ok := t.Run("the first repository is lost", func(t *testing.T) {
-		c := newBackedUp(t, engine, policy, secrets)
+		c := startBackupCluster(t, engine, policy, secrets)
 		c.addRows(t, rows)
 		c.saveInSecond(t)
 		if err := os.Rename(policy.Repository.Path, filepath.Join(t.TempDir(), "lost")); err != nil {
 			t.Fatal(err)
 		}
-		c.ask(t, model.Request{Kind: model.RequestListBackups, By: "a test"})
+		c.submit(t, model.Request{Kind: model.RequestListBackups, By: "a test"})
 		c.addRows(t, rows)
 		c.saveInSecond(t)
 		r := c.await(t, "the report of the loss", func(r model.Report) bool { return len(r.Backups.Problems) > 0 })
@@ -117,7 +117,7 @@ func testSecondRepository(t *testing.T, engine sandbox.Engine) {
 			t.Errorf("the second repository has the problems %q\n%s", r.SecondBackups.Problems, harness.EventLog(r))
 		}
 
-		c.ask(t, model.Request{Kind: model.RequestRestore, Second: true, By: "a test"})
+		c.submit(t, model.Request{Kind: model.RequestRestore, Second: true, By: "a test"})
 		if restore := c.awaitRestore(t, r.State.LastEvent); !restore.In(model.RestoreComplete) {
 			t.Fatalf("the restore has failed: %s", restore.Reason)
 		}
@@ -127,7 +127,7 @@ func testSecondRepository(t *testing.T, engine sandbox.Engine) {
 	})
 	if ok {
 		recovery := model.BackupPolicy{Repository: second, Bootstrap: &model.BackupBootstrap{TakeOverFrom: lost}}
-		beginOther(t, engine, "demo-new", recovery, secrets).awaitRows(t, rows)
+		publishOtherCluster(t, engine, "demo-new", recovery, secrets).awaitRows(t, rows)
 	}
 }
 
@@ -137,12 +137,12 @@ func TestSecondRepositoryOwner(t *testing.T) {
 	policy.Second = &model.SecondBackupPolicy{Repository: unencrypted(t).Repository}
 	var owner string
 	ok := t.Run("a test copy leaves it alone", func(t *testing.T) {
-		production := newBackedUp(t, light{}, policy, t.TempDir())
+		production := startBackupCluster(t, smallDemo{}, policy, t.TempDir())
 		production.saveInSecond(t)
-		owner = production.guard(t).State.Cluster
+		owner = production.awaitFailoverReady(t).State.Cluster
 		staging := unencrypted(t)
 		staging.Second, staging.Bootstrap = policy.Second, &model.BackupBootstrap{Repository: &policy.Repository}
-		beginOther(t, light{}, "demo-copy", staging, t.TempDir()).await(t, "the refusal", func(r model.Report) bool {
+		publishOtherCluster(t, smallDemo{}, "demo-copy", staging, t.TempDir()).await(t, "the refusal", func(r model.Report) bool {
 			return r.SecondBackups != nil && strings.Contains(r.State.SecondBackups.Prepare.Error, owner) && r.Backups.Last != nil
 		})
 		production.saveInSecond(t)
@@ -151,7 +151,7 @@ func TestSecondRepositoryOwner(t *testing.T) {
 		return
 	}
 	policy.Bootstrap = &model.BackupBootstrap{TakeOverFrom: owner}
-	r := beginOther(t, light{}, "demo-new", policy, t.TempDir()).await(t, "a backup after the recovery", func(r model.Report) bool {
+	r := publishOtherCluster(t, smallDemo{}, "demo-new", policy, t.TempDir()).await(t, "a backup after the recovery", func(r model.Report) bool {
 		return r.SecondBackups != nil && r.State.SecondBackups.Create.Step > 0
 	})
 	if backups := r.State.SecondBackups.Catalog.Backups; len(backups) != 4 {

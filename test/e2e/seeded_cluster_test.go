@@ -42,7 +42,7 @@ func newSeededTools(t *testing.T) seededTools {
 	installed := filepath.Dir(tools.engine.(sandbox.PostgresEngine).Program)
 	// Small segments make archiving cheap, and let a transaction span several.
 	initdb := fmt.Appendf(nil, "#!/bin/sh\nexec '%s/initdb' \"$@\" --wal-segsize=1\n", installed)
-	succeed(t, os.Symlink(filepath.Join(installed, "postgres"), filepath.Join(tools.bin, "postgres")),
+	must(t, os.Symlink(filepath.Join(installed, "postgres"), filepath.Join(tools.bin, "postgres")),
 		os.Symlink(filepath.Join(installed, "pg_ctl"), filepath.Join(tools.bin, "pg_ctl")),
 		os.WriteFile(filepath.Join(tools.bin, "initdb"), initdb, 0o700),
 		os.WriteFile(filepath.Join(tools.secrets, "password"), []byte(sandbox.PostgresPassword), 0o600),
@@ -50,7 +50,7 @@ func newSeededTools(t *testing.T) seededTools {
 	return tools
 }
 
-func succeed(t *testing.T, errs ...error) {
+func must(t *testing.T, errs ...error) {
 	t.Helper()
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
@@ -61,8 +61,8 @@ func succeed(t *testing.T, errs ...error) {
 func shortTempDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "seeded")
-	succeed(t, err)
-	t.Cleanup(func() { succeed(t, os.RemoveAll(dir)) })
+	must(t, err)
+	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
 	return dir
 }
 
@@ -75,12 +75,12 @@ type seededCluster struct {
 // newSeededCluster prepares a cluster whose desired state has not been published yet.
 func newSeededCluster(t *testing.T, tools seededTools, id string, backups model.BackupPolicy) seededCluster {
 	t.Helper()
-	c := seededCluster{tools: tools, localCluster: newCompanyAs(t, hostPostgreSQL{tools.engine}, tools.cli,
-		backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\ndatabase: {password_file: %q, program: %q}\n",
+	c := seededCluster{tools: tools, localCluster: newClusterWithAgent(t, hostPostgreSQL{tools.engine}, tools.cli,
+		keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\ndatabase: {password_file: %q, program: %q}\n",
 			tools.secrets, filepath.Join(tools.secrets, "password"), filepath.Join(tools.bin, "postgres")))}
 	t.Cleanup(func() { c.keepEvidence(t) })
 	c.setID(t, id)
-	succeed(t, c.Cluster.Serve(t.Context()))
+	must(t, c.Cluster.Serve(t.Context()))
 	c.Doc = model.Document{Cluster: "demo", Nodes: 1, Backups: &backups}
 	c.Doc.Database.Engine = tools.engine.Name()
 	c.Doc.Database.Access = []string{"host all,replication all 127.0.0.0/8 md5"}
@@ -95,13 +95,13 @@ func (c seededCluster) keepEvidence(t *testing.T) {
 		return
 	}
 	dir, err := os.MkdirTemp("/var/tmp", "ferryman-seeded-")
-	succeed(t, err)
+	must(t, err)
 	r, _ := c.Cluster.Report(context.Background()) // there may be no leader
 	err = os.WriteFile(filepath.Join(dir, "report.json"), []byte(asJSON(r)), 0o600)
-	logs, _ := filepath.Glob(filepath.Join(c.host("*"), "*.log"))
-	more, _ := filepath.Glob(filepath.Join(c.host("*"), "data", "*.log"))
+	logs, _ := filepath.Glob(filepath.Join(c.hostDir("*"), "*.log"))
+	more, _ := filepath.Glob(filepath.Join(c.hostDir("*"), "data", "*.log"))
 	for _, path := range append(logs, more...) {
-		name := strings.ReplaceAll(strings.TrimPrefix(path, c.host("")+"/"), "/", "-")
+		name := strings.ReplaceAll(strings.TrimPrefix(path, c.hostDir("")+"/"), "/", "-")
 		err = errors.Join(err, sandbox.CopyFile(filepath.Join(dir, name), path))
 	}
 	err = errors.Join(err, os.CopyFS(filepath.Join(dir, "repositories"), os.DirFS(filepath.Dir(c.Doc.Backups.Repository.Path))))
@@ -115,15 +115,15 @@ func (c seededCluster) addWitness(t *testing.T) {
 	dir := shortTempDir(t)
 	config := fmt.Appendf(nil, "node: {name: witness, witness: true, address: %[1]q, listen: %[1]q}\n"+
 		"data_dir: %[2]s/data\ncontrol_socket: %[2]s/agent.sock\ntls: {dir: %[2]s/tls}\n"+
-		"join: [%[3]s]\nsource: {url: \"http://%[4]s\"}\n"+backOnDisk,
+		"join: [%[3]s]\nsource: {url: \"http://%[4]s\"}\n"+keepLostHosts,
 		port.Free(), dir, r.State.Members[r.View.Self].Address, c.Cluster.Address)
-	log, err := os.Create(filepath.Join(c.host(harness.NameOf(r, r.View.Self)), "witness.log"))
-	succeed(t, err, c.Cluster.Issue("witness", filepath.Join(dir, "tls")),
+	log, err := os.Create(filepath.Join(c.hostDir(harness.NameOf(r, r.View.Self)), "witness.log"))
+	must(t, err, c.Cluster.Issue("witness", filepath.Join(dir, "tls")),
 		os.WriteFile(filepath.Join(dir, "agent.yaml"), config, 0o600))
 	defer log.Close()
 	agent := exec.CommandContext(t.Context(), c.tools.cli, "agent", "--config", filepath.Join(dir, "agent.yaml"))
 	agent.Stdout, agent.Stderr, agent.Env = log, log, sandbox.Environment()
-	succeed(t, agent.Start())
+	must(t, agent.Start())
 	t.Cleanup(func() { _ = agent.Wait() }) // the end of the context has killed it
 }
 
@@ -180,12 +180,12 @@ func checkRepositoryIdle(r model.Report, b *model.BackupSet) error {
 	return nil
 }
 
-func (c seededCluster) serving(t *testing.T) model.Report {
+func (c seededCluster) awaitServing(t *testing.T) model.Report {
 	t.Helper()
 	return c.until(t, "healthy databases", c.checkServing)
 }
 
-func (c seededCluster) settled(t *testing.T) model.Report {
+func (c seededCluster) awaitSettled(t *testing.T) model.Report {
 	t.Helper()
 	return c.until(t, "healthy databases and idle backups", func(r model.Report) error {
 		return cmp.Or(c.checkServing(r), checkBackupsIdle(r))
@@ -195,7 +195,7 @@ func (c seededCluster) settled(t *testing.T) model.Report {
 // try runs the ferryman command on a host.
 func (c seededCluster) try(t *testing.T, host string, args ...string) error {
 	cmd := exec.CommandContext(t.Context(), c.tools.cli, slices.Concat(args,
-		[]string{"--config", filepath.Join(c.host(host), "agent.yaml"), "--timeout", (2 * sandbox.Timeout).String()})...)
+		[]string{"--config", filepath.Join(c.hostDir(host), "agent.yaml"), "--timeout", (2 * sandbox.Timeout).String()})...)
 	cmd.Env = sandbox.Environment()
 	out, err := cmd.CombinedOutput()
 	if err != nil {

@@ -22,13 +22,13 @@ func (s seededStep) withCopy(policy model.BackupPolicy, target seededTarget, dur
 		s.t = t
 		t.Logf("bootstrapping from %s", target)
 		c := newSeededCluster(t, s.tools, id, policy)
-		c.change(t)
-		r := c.serving(t)
+		c.publish(t)
+		r := c.awaitServing(t)
 		s.checkRestored(primaryQuerier(t, r), target)
 		_, err := primaryQuerier(t, r)("postgres", "create table of_the_copy as select 1 k, 1 v")
-		c.settled(t)
-		succeed(t, err, c.try(t, databaseNodes(r)[0].Name, "backups", "list", "--refresh"))
-		during(s, c.settled(t))
+		c.awaitSettled(t)
+		must(t, err, c.try(t, databaseNodes(r)[0].Name, "backups", "list", "--refresh"))
+		during(s, c.awaitSettled(t))
 	})
 	if !passed {
 		s.t.FailNow()
@@ -40,15 +40,15 @@ func (s seededStep) clone() {
 	source, target := *s.repository(), latestTarget()
 	bootstrap := model.BackupBootstrap{Repository: &source}
 	if s.choice%3 > 0 {
-		target = s.pickTime(s.status(s.settled(s.t)))
+		target = s.pickTime(s.status(s.awaitSettled(s.t)))
 		bootstrap.Time = target.from.UTC()
 	}
 	s.refresh() // only production itself can end an idle period with a commit
 	own := model.Repository{Path: filepath.Join(filepath.Dir(source.Path), "clone"), Name: source.Name}
-	succeed(s.t, os.Mkdir(own.Path, 0o700))
+	must(s.t, os.Mkdir(own.Path, 0o700))
 	s.withCopy(model.BackupPolicy{Repository: own, Bootstrap: &bootstrap}, target,
 		func(s seededStep, _ model.Report) { s.commitSome(5) })
-	succeed(s.t, os.RemoveAll(own.Path))
+	must(s.t, os.RemoveAll(own.Path))
 	s.mustRestoreInto(latestTarget())
 }
 
@@ -78,14 +78,14 @@ func (s seededStep) drill() {
 	case 1:
 		s.run("backups", "reclaim", owner)
 	case 2: // which also deletes the record of production's timelines
-		succeed(s.t, os.Remove(filepath.Join(repository.Path, "ferryman", repository.Name, "owner.json")))
+		must(s.t, os.Remove(filepath.Join(repository.Path, "ferryman", repository.Name, "owner.json")))
 		s.awaitRepository()
-		s.promiseAfter(time.Now())
+		s.expectRestorableAfter(time.Now())
 	}
 	status := s.status(s.refresh())
-	s.checkPromise(status)
+	s.checkRestorableRanges(status)
 	s.mustRestoreInto(latestTarget())
-	if during := atTime(began.Add(time.Duration(s.rng.Int64N(int64(time.Since(began)))))); lists(status, during.from) {
+	if during := atTime(began.Add(time.Duration(s.rng.Int64N(int64(time.Since(began)))))); isRestorable(status, during.from) {
 		s.mustRestoreInto(during)
 	}
 }

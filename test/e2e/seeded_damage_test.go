@@ -25,11 +25,11 @@ func (s seededStep) files(kind, pattern string) []string {
 	return found
 }
 
-// spoil truncates a file, changes a byte of it, or removes it.
-func (s seededStep) spoil(path string) {
+// corrupt truncates a file, changes a byte of it, or removes it.
+func (s seededStep) corrupt(path string) {
 	s.t.Helper()
 	content, err := os.ReadFile(path)
-	succeed(s.t, err)
+	must(s.t, err)
 	at := s.rng.IntN(len(content))
 	switch s.choice % 3 {
 	case 0:
@@ -43,19 +43,19 @@ func (s seededStep) spoil(path string) {
 		s.t.Logf("removing %s", path)
 		err = os.Remove(path)
 	}
-	succeed(s.t, err)
+	must(s.t, err)
 }
 
-// endureDamage restores before and after the cluster has had the chance to notice damage: by
+// restoreDespiteDamage restores before and after the cluster has had the chance to notice damage: by
 // reading the repository, and by a verification. around is the time that the damage affects first.
-func (s seededStep) endureDamage(around time.Time) {
+func (s seededStep) restoreDespiteDamage(around time.Time) {
 	s.mayRestoreInto(latestTarget())
 	s.refresh()
 	if err := s.attempt("backups", "verify"); err != nil {
 		s.t.Log(err)
 	}
-	s.settled(s.t)
-	s.promiseAfter(time.Now())
+	s.awaitSettled(s.t)
+	s.expectRestorableAfter(time.Now())
 	s.commitSome(5)
 	status := s.status(s.refresh())
 	s.mustRestoreInto(latestTarget())
@@ -84,14 +84,14 @@ func (s seededStep) damageBackup() {
 	}
 	s.commitSome(5)
 	bundles := s.files("backup", s.status(s.refresh()).Last.ID+"/bundle/*")
-	s.spoil(bundles[s.rng.IntN(len(bundles))])
-	s.endureDamage(time.Now())
+	s.corrupt(bundles[s.rng.IntN(len(bundles))])
+	s.restoreDespiteDamage(time.Now())
 }
 
 // damageWAL damages a segment that follows the newest backup. It may remove an older one instead,
 // which a listing shows.
 func (s seededStep) damageWAL() {
-	s.settled(s.t)
+	s.awaitSettled(s.t)
 	s.commitSome(5)
 	segment, written := s.sql("select pg_walfile_name(pg_current_wal_insert_lsn())"), time.Now()
 	s.commitSome(5)
@@ -102,14 +102,14 @@ func (s seededStep) damageWAL() {
 		segment = "*"
 	}
 	found := s.files("archive", "*/*/"+segment+"-*")
-	s.spoil(found[s.rng.IntN(len(found))])
-	s.endureDamage(written)
+	s.corrupt(found[s.rng.IntN(len(found))])
+	s.restoreDespiteDamage(written)
 }
 
 // awaitRepository waits until the cluster can use its repository again.
 func (s seededStep) awaitRepository() {
 	harness.Soon(s.t, "the repository is back", func() error { return s.attempt("backups", "list", "--refresh") })
-	s.settled(s.t)
+	s.awaitSettled(s.t)
 }
 
 // workWithoutRepository keeps the cluster busy while it cannot archive.
@@ -137,37 +137,37 @@ func (s seededStep) workWithoutRepository() {
 func (s seededStep) outage() {
 	path := s.repository().Path
 	if s.choice%2 == 0 {
-		succeed(s.t, os.Rename(path, path+".away"))
+		must(s.t, os.Rename(path, path+".away"))
 		s.workWithoutRepository()
-		succeed(s.t, os.Rename(path+".away", path))
+		must(s.t, os.Rename(path+".away", path))
 	} else {
-		succeed(s.t, os.Chmod(path, 0))
+		must(s.t, os.Chmod(path, 0))
 		defer os.Chmod(path, 0o700) // after a failure, for the cleanup
 		s.workWithoutRepository()
-		succeed(s.t, os.Chmod(path, 0o700))
+		must(s.t, os.Chmod(path, 0o700))
 	}
 	s.awaitRepository()
-	s.checkPromise(s.status(s.refresh()))
+	s.checkRestorableRanges(s.status(s.refresh()))
 }
 
 // emptyRepository leaves an empty directory, as a lost mount does. The storage then returns, or the
 // operator begins a new repository.
 func (s seededStep) emptyRepository() {
 	path := s.repository().Path
-	succeed(s.t, os.Rename(path, path+".away"), os.Mkdir(path, 0o700))
+	must(s.t, os.Rename(path, path+".away"), os.Mkdir(path, 0o700))
 	s.workWithoutRepository()
 	if s.attempt("backups", "list", "--refresh") == nil {
 		s.t.Fatal("the cluster has accepted an empty directory as its repository")
 	}
 	if s.choice%3 > 0 {
-		succeed(s.t, os.Remove(path), os.Rename(path+".away", path)) // it must still be empty
+		must(s.t, os.Remove(path), os.Rename(path+".away", path)) // it must still be empty
 		s.awaitRepository()
 	} else {
-		succeed(s.t, os.RemoveAll(path+".away"))
+		must(s.t, os.RemoveAll(path+".away"))
 		s.repository().Name = fmt.Sprint("orders-", len(s.history))
-		s.change(s.t)
-		s.settled(s.t)
-		s.promiseAfter(time.Now())
+		s.publish(s.t)
+		s.awaitSettled(s.t)
+		s.expectRestorableAfter(time.Now())
 	}
-	s.checkPromise(s.status(s.refresh()))
+	s.checkRestorableRanges(s.status(s.refresh()))
 }

@@ -30,18 +30,18 @@ func (s seededStep) setRetention(retention model.Period) {
 	} else {
 		s.Doc.Backups.Retention = retention
 	}
-	s.change(s.t)
+	s.publish(s.t)
 }
 
 func (s seededStep) status(r model.Report) *model.BackupStatus {
 	return r.BackupStatusOf(s.second)
 }
 
-// promiseAfter gives up the times before a backup that has ended by the given time. A repository
+// expectRestorableAfter gives up the times before a backup that has ended by the given time. A repository
 // knows that end only to the second.
-func (s seededStep) promiseAfter(at time.Time) {
-	if at = at.Truncate(time.Second).Add(time.Second); at.After(s.promised[s.second]) {
-		s.promised[s.second] = at
+func (s seededStep) expectRestorableAfter(at time.Time) {
+	if at = at.Truncate(time.Second).Add(time.Second); at.After(s.restorableSince[s.second]) {
+		s.restorableSince[s.second] = at
 	}
 }
 
@@ -51,11 +51,11 @@ func (s seededStep) addSecondRepository() {
 		return
 	}
 	second := model.Repository{Path: filepath.Join(filepath.Dir(s.repository().Path), "second"), Name: "orders"}
-	succeed(s.t, os.Mkdir(second.Path, 0o700))
+	must(s.t, os.Mkdir(second.Path, 0o700))
 	s.Doc.Backups.Second = &model.SecondBackupPolicy{Repository: second, Retention: model.DefaultRetention}
-	s.change(s.t)
-	s.settled(s.t)
-	s.on(true).promiseAfter(time.Now())
+	s.publish(s.t)
+	s.awaitSettled(s.t)
+	s.on(true).expectRestorableAfter(time.Now())
 	s.commitSome(5)
 	s.on(true).mustRestoreInto(latestTarget())
 }

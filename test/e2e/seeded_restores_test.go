@@ -19,7 +19,7 @@ import (
 
 // check follows every action.
 func (s seededStep) check() {
-	r := s.settled(s.t)
+	r := s.awaitSettled(s.t)
 	for _, m := range databaseNodes(r) {
 		harness.Soon(s.t, "the content of "+m.Name, func() error { // a replica may lag
 			facts, err := sqlmodel.Read(querier(s.t, m.Services[0].Address), false)
@@ -29,21 +29,21 @@ func (s seededStep) check() {
 			return err
 		})
 		for _, aside := range r.View.Nodes[m.ID].Status.Services[0].Instance.SetAside {
-			succeed(s.t, os.RemoveAll(aside.Path))
+			must(s.t, os.RemoveAll(aside.Path))
 		}
 	}
 	if s.rng.IntN(2) == 0 { // otherwise the list may be old
 		r = s.refresh()
-		s.checkPromise(s.status(r))
+		s.checkRestorableRanges(s.status(r))
 	}
 	s.mustRestoreInto(s.pickTarget(r))
 }
 
-// checkPromise keeps a cluster from passing by listing too little.
-func (s seededStep) checkPromise(status *model.BackupStatus) {
+// checkRestorableRanges keeps a cluster from passing by listing too little.
+func (s seededStep) checkRestorableRanges(status *model.BackupStatus) {
 	s.t.Helper()
 	for _, v := range s.history {
-		if v.Database != "" && v.Sent.After(s.promised[s.second]) && !lists(status, v.Done) {
+		if v.Database != "" && v.Sent.After(s.restorableSince[s.second]) && !isRestorable(status, v.Done) {
 			s.t.Fatalf("the commit of %s is in none of the ranges %s", v, asJSON(status.Ranges))
 		}
 	}
@@ -102,7 +102,7 @@ func (s seededStep) checkRestored(query sqlmodel.Querier, target seededTarget) (
 
 func (s seededStep) restoreCluster() {
 	s.commitSome(5)
-	r := s.settled(s.t)
+	r := s.awaitSettled(s.t)
 	target := s.pickTarget(r)
 	for s.interruptsIndexBuild(target) {
 		target = s.pickTarget(r)
@@ -113,7 +113,7 @@ func (s seededStep) restoreCluster() {
 	}
 	other, lacksBase := s.on(!s.second), false
 	if s.Doc.Backups.Second != nil {
-		lacksBase = !lists(other.status(other.refresh()), target.from) && target.text != "latest"
+		lacksBase = !isRestorable(other.status(other.refresh()), target.from) && target.text != "latest"
 	}
 	args := append(target.arguments(), "--yes")
 	if s.choice%3 == 0 {
@@ -122,12 +122,12 @@ func (s seededStep) restoreCluster() {
 	s.t.Logf("restoring the cluster to %s", target)
 	sent := time.Now()
 	s.run(args...)
-	content := s.checkRestored(primaryQuerier(s.t, s.serving(s.t)), target)
+	content := s.checkRestored(primaryQuerier(s.t, s.awaitServing(s.t)), target)
 	s.history.Add(sqlmodel.Change{SQL: "restore to " + target.String(), Content: content}, sent)
 	s.commitSome(5)
 	if lacksBase { // the other repository can restore the new timeline only from its next backup
 		other.run("backups", "create", "--full")
-		other.promiseAfter(time.Now())
+		other.expectRestorableAfter(time.Now())
 	}
 }
 

@@ -54,7 +54,7 @@ func listedRanges(status *model.BackupStatus) (all []model.RestoreRange) {
 	return all
 }
 
-func lists(status *model.BackupStatus, at time.Time) bool {
+func isRestorable(status *model.BackupStatus, at time.Time) bool {
 	return slices.ContainsFunc(status.Ranges, func(r model.RestoreRange) bool {
 		return !at.Before(r.From) && !at.After(r.To)
 	})
@@ -68,7 +68,7 @@ func (s seededStep) pickTarget(r model.Report) seededTarget {
 		return latestTarget()
 	case 1:
 		i := s.rng.IntN(len(b.Catalog.Backups))
-		if backup := b.Catalog.Backups[i]; backup.Began.After(s.promised[s.second]) && !b.Suspect(i) &&
+		if backup := b.Catalog.Backups[i]; backup.Began.After(s.restorableSince[s.second]) && !b.Suspect(i) &&
 			!slices.Contains(s.drillBackups, backup.ID) {
 			return seededTarget{text: backup.ID, from: backup.Began, to: backup.Ended.Add(time.Second)}
 		}
@@ -89,7 +89,7 @@ func (s seededStep) pickTime(status *model.BackupStatus) seededTarget {
 		for _, v := range s.history {
 			times = append(times, v.Sent.Add(-time.Microsecond), v.Sent.Add(v.Done.Sub(v.Sent)/2), v.Done)
 		}
-		times = slices.DeleteFunc(times, func(at time.Time) bool { return !lists(status, at.Truncate(time.Microsecond)) })
+		times = slices.DeleteFunc(times, func(at time.Time) bool { return !isRestorable(status, at.Truncate(time.Microsecond)) })
 	}
 	if len(times) == 0 {
 		for _, r := range ranges {
@@ -112,9 +112,9 @@ func (s seededStep) restoreNamedTarget() {
 		}
 	}
 	var bases []string
-	b := s.settled(s.t).State.BackupSet(s.second)
+	b := s.awaitSettled(s.t).State.BackupSet(s.second)
 	for i, backup := range b.Catalog.Backups {
-		known := backup.Began.After(s.promised[s.second]) && backup.Began.After(restored)
+		known := backup.Began.After(s.restorableSince[s.second]) && backup.Began.After(restored)
 		if known && !b.Suspect(i) && !slices.Contains(s.drillBackups, backup.ID) || i == len(b.Catalog.Backups)-1 {
 			bases = append(bases, backup.ID)
 		}

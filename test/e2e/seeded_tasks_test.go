@@ -22,23 +22,23 @@ type production struct {
 	seededCluster
 	history   sqlmodel.History
 	generator sqlmodel.Generator
-	// promised is the time since which every commit must be restorable, by seededStep.second.
-	promised map[bool]time.Time
+	// restorableSince is the time since which every commit must be restorable, by seededStep.second.
+	restorableSince map[bool]time.Time
 	// drillBackups are the IDs of other clusters' backups in the repository.
 	drillBackups []string
 }
 
 func newProduction(t *testing.T, tools seededTools) *production {
 	repository := model.Repository{Path: filepath.Join(shortTempDir(t), "production"), Name: "orders"}
-	succeed(t, os.Mkdir(repository.Path, 0o700))
+	must(t, os.Mkdir(repository.Path, 0o700))
 	p := &production{seededCluster: newSeededCluster(t, tools, "demo-production", model.BackupPolicy{Repository: repository})}
 	p.history.Add(sqlmodel.Change{}, time.Now())
 	p.Doc.Nodes, p.Doc.Database.Durability = 2, model.DurabilityRequired
-	p.change(t)
+	p.publish(t)
 	p.addWitness(t)
-	p.settled(t)
-	p.promised = map[bool]time.Time{}
-	seededStep{production: p}.promiseAfter(time.Now())
+	p.awaitSettled(t)
+	p.restorableSince = map[bool]time.Time{}
+	seededStep{production: p}.expectRestorableAfter(time.Now())
 	return p
 }
 
@@ -48,33 +48,33 @@ func (s seededStep) attempt(args ...string) error {
 	if s.second && args[0] != "switchover" {
 		args = append(args, "--second")
 	}
-	return s.try(s.t, databaseNodes(s.serving(s.t))[s.rng.IntN(s.Doc.Nodes)].Name, args...)
+	return s.try(s.t, databaseNodes(s.awaitServing(s.t))[s.rng.IntN(s.Doc.Nodes)].Name, args...)
 }
 
 func (s seededStep) run(args ...string) {
 	s.t.Helper()
-	succeed(s.t, s.attempt(args...))
+	must(s.t, s.attempt(args...))
 }
 
 // refresh has all WAL archived and the repository read again.
 func (s seededStep) refresh() model.Report {
 	s.t.Helper()
 	s.run("backups", "list", "--refresh")
-	return s.settled(s.t)
+	return s.awaitSettled(s.t)
 }
 
 // sql runs a query that changes no content on the primary, and returns the first value.
 func (s seededStep) sql(text string) string {
 	s.t.Helper()
-	rows, err := primaryQuerier(s.t, s.serving(s.t))("postgres", text)
-	succeed(s.t, err)
+	rows, err := primaryQuerier(s.t, s.awaitServing(s.t))("postgres", text)
+	must(s.t, err)
 	return rows[0][0]
 }
 
 // commit makes a change, which must succeed whatever has happened to the repository.
 func (s seededStep) commit(change sqlmodel.Change) (rows [][]string) {
 	s.t.Helper()
-	query := primaryQuerier(s.t, s.serving(s.t))
+	query := primaryQuerier(s.t, s.awaitServing(s.t))
 	sent := time.Now()
 	rows, err := query(change.Database, change.SQL)
 	if err != nil {
@@ -96,7 +96,7 @@ func (s seededStep) pause(most time.Duration) {
 	wait.Sleep(s.t.Context(), time.Duration(s.rng.Int64N(int64(most))))
 }
 
-func (s seededStep) changeMuch() {
+func (s seededStep) makeManyChanges() {
 	s.commitSome(15)
 	if s.choice%2 == 0 {
 		s.sql(switchWAL)
@@ -118,7 +118,7 @@ func (s seededStep) dropDatabase() {
 	if drop, ok := s.generator.DropDatabase(s.history.Current(), s.rng); ok {
 		s.commit(drop)
 	}
-	if lists(s.status(s.refresh()), before.from) {
+	if isRestorable(s.status(s.refresh()), before.from) {
 		s.mustRestoreInto(before)
 	}
 }
@@ -131,7 +131,7 @@ func (s seededStep) idle() {
 		s.sql(switchWAL)
 	}
 	s.pause(4 * time.Second)
-	ranges := listedRanges(s.status(s.settled(s.t)))
+	ranges := listedRanges(s.status(s.awaitSettled(s.t)))
 	s.mustRestoreInto(atTime(ranges[len(ranges)-1].To))
 }
 
@@ -160,7 +160,7 @@ func (s seededStep) expire() {
 	s.commitSome(5)
 	s.run("backups", "verify")
 	retention := time.Duration(1+s.choice*s.choice) * time.Second
-	before := s.settled(s.t).State
+	before := s.awaitSettled(s.t).State
 	b := before.BackupSet(s.second)
 	due := b.Catalog.Expired(time.Now().Add(-retention), b.Verified.Backup) > 0
 	s.setRetention(model.Period(retention))
@@ -171,8 +171,8 @@ func (s seededStep) expire() {
 		return nil
 	})
 	s.setRetention(model.DefaultRetention)
-	s.settled(s.t)
-	s.promiseAfter(time.Now().Add(-retention))
+	s.awaitSettled(s.t)
+	s.expectRestorableAfter(time.Now().Add(-retention))
 	s.mustRestoreInto(atTime(listedRanges(s.status(s.refresh()))[0].From))
 }
 
@@ -185,8 +185,8 @@ func (s seededStep) switchOver() {
 // killPrimary loses the primary's host, with WAL that it has not archived.
 func (s seededStep) killPrimary() {
 	s.commitSome(5)
-	nodes := databaseNodes(s.serving(s.t))
-	s.destroy(s.t, nodes[0].Name)
+	nodes := databaseNodes(s.awaitServing(s.t))
+	s.killHost(s.t, nodes[0].Name)
 	if s.choice%4 > 0 {
 		s.until(s.t, "the loss of the primary is noticed", func(r model.Report) error {
 			if r.View.Nodes[nodes[0].ID].Reachable {
@@ -195,7 +195,7 @@ func (s seededStep) killPrimary() {
 			return nil
 		})
 		// The command would wait for commits, which need the killed host.
-		s.ask(s.t, model.Request{Kind: model.RequestFailover, Dead: true, By: "a test"})
+		s.submit(s.t, model.Request{Kind: model.RequestFailover, Dead: true, By: "a test"})
 		s.until(s.t, "the failover", func(r model.Report) error {
 			if r.State.Primary.Node != nodes[1].ID || r.State.Failover != nil {
 				return errors.New("it has not finished")
@@ -203,7 +203,7 @@ func (s seededStep) killPrimary() {
 			return nil
 		})
 	}
-	s.revive(s.t, nodes[0].Name)
+	s.startHost(s.t, nodes[0].Name)
 	harness.Soon(s.t, "the killed server runs again", func() error {
 		_, err := querier(s.t, nodes[0].Services[0].Address)("postgres", "select")
 		return err

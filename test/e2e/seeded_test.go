@@ -16,7 +16,7 @@ var seededActions = []struct {
 	times int
 	do    func(seededStep)
 }{
-	{"change", 4, seededStep.changeMuch},
+	{"change", 4, seededStep.makeManyChanges},
 	{"drop-database", 1, seededStep.dropDatabase},
 	{"idle", 1, seededStep.idle},
 	{"backup", 2, seededStep.backUpDuringChanges},

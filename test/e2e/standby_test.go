@@ -30,13 +30,13 @@ type hostPostgreSQL struct{ sandbox.Engine }
 
 func (hostPostgreSQL) Prepare(context.Context, string, string) error { return nil }
 
-// newSite prepares a cluster with its own ID. Its desired state has not been published yet.
-func newSite(t *testing.T, id string, nodes int, backups *model.BackupPolicy) site {
+// newSiteCluster prepares a cluster with its own ID. Its desired state has not been published yet.
+func newSiteCluster(t *testing.T, id string, nodes int, backups *model.BackupPolicy) site {
 	t.Helper()
 	secrets := t.TempDir()
 	password := filepath.Join(secrets, "password")
-	s := site{newCompanyOf(t, hostPostgreSQL{realPostgreSQL(t)},
-		backOnDisk+fmt.Sprintf("backups: {secrets_dir: %q}\ndatabase: {password_file: %q}\n", secrets, password))}
+	s := site{newCluster(t, hostPostgreSQL{realPostgreSQL(t)},
+		keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\ndatabase: {password_file: %q}\n", secrets, password))}
 	s.setID(t, id)
 	err := errors.Join(s.Cluster.Serve(t.Context()), os.WriteFile(password, []byte(sandbox.PostgresPassword), 0o600),
 		os.WriteFile(filepath.Join(secrets, dbhooks.EncryptionKeyFile), []byte("shared by both sites\n"), 0o600))
@@ -77,7 +77,7 @@ func databaseOf(r model.Report, id model.NodeID) string {
 	return r.State.Members[id].Services[0].Address
 }
 
-func databasesOf(r model.Report) (addresses []string) {
+func databaseAddresses(r model.Report) (addresses []string) {
 	for id := range r.State.Members {
 		addresses = append(addresses, databaseOf(r, id))
 	}
@@ -124,8 +124,8 @@ func insertRow(k int) string {
 	return fmt.Sprintf("insert into rows values (%d) on conflict do nothing", k)
 }
 
-// hasRows waits until the cluster has converged and every node is healthy and has these rows.
-func (s site) hasRows(t *testing.T, want string) model.Report {
+// awaitTableRows waits until the cluster has converged and every node is healthy and has these rows.
+func (s site) awaitTableRows(t *testing.T, want string) model.Report {
 	t.Helper()
 	return s.until(t, "rows "+want, func(r model.Report) error {
 		accepted := r.State.Accepted != nil && r.State.Accepted.Document.Generation == s.Doc.Generation
@@ -148,7 +148,7 @@ func (s site) hasRows(t *testing.T, want string) model.Report {
 func (s site) setStandby(t *testing.T, policy model.StandbyPolicy) {
 	t.Helper()
 	s.Doc.Standby = &policy
-	s.change(t)
+	s.publish(t)
 }
 
 // demote returns the final position.
@@ -163,8 +163,8 @@ func (s site) demote(t *testing.T, sources ...string) string {
 	}).State.Standby.Final.Token()
 }
 
-// refusesPromotion waits until the cluster gives the reason why it stays a standby.
-func (s site) refusesPromotion(t *testing.T, reason string) {
+// awaitPromotionRefusal waits until the cluster gives the reason why it stays a standby.
+func (s site) awaitPromotionRefusal(t *testing.T, reason string) {
 	t.Helper()
 	s.until(t, "the wait "+reason, func(r model.Report) error {
 		if r.State.Standby == nil {
@@ -177,8 +177,8 @@ func (s site) refusesPromotion(t *testing.T, reason string) {
 	})
 }
 
-// backsUp waits for a backup that the cluster has taken in its present role.
-func (s site) backsUp(t *testing.T) model.Report {
+// awaitOwnBackup waits for a backup that the cluster has taken in its present role.
+func (s site) awaitOwnBackup(t *testing.T) model.Report {
 	t.Helper()
 	return s.until(t, "a backup", func(r model.Report) error {
 		if b := r.State.Backups; b == nil || r.State.Standby != nil || b.Create.Step == 0 {
@@ -203,7 +203,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 		t.Skipf("%v; scripts/lab/test installs it and runs this", err)
 	}
 	backups := &model.BackupPolicy{Repository: model.Repository{Path: t.TempDir()}, VerifyEvery: model.Never}
-	east, west := newSite(t, "demo-east", 2, backups), newSite(t, "demo-west", 2, backups)
+	east, west := newSiteCluster(t, "demo-east", 2, backups), newSiteCluster(t, "demo-west", 2, backups)
 	wantOwner := func(t *testing.T, id string) {
 		t.Helper()
 		record := harness.ReadFile(t, filepath.Join(backups.Repository.Path, "ferryman", "demo", "owner.json"))
@@ -216,19 +216,19 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 		run  func(*testing.T)
 	}{
 		{"follows the archive", func(t *testing.T) {
-			east.change(t)
+			east.publish(t)
 			east.onPrimary(t, createRows, insertRow(1))
-			east.backsUp(t)
+			east.awaitOwnBackup(t)
 			west.setStandby(t, model.StandbyPolicy{})
 			east.onPrimary(t, insertRow(2), switchWAL)
-			if w := west.hasRows(t, "1 2").AssessWrites(); w.Code != model.CodeStandby {
+			if w := west.awaitTableRows(t, "1 2").AssessWrites(); w.Code != model.CodeStandby {
 				t.Errorf("writes: got %+v, want those of a standby", w)
 			}
 			wantOwner(t, "demo-east")
 		}},
 		{"follows the source's new timeline", func(t *testing.T) {
-			before := east.hasRows(t, "1 2")
-			east.ask(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Others(before)[0], By: "a test"})
+			before := east.awaitTableRows(t, "1 2")
+			east.submit(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(before)[0], By: "a test"})
 			east.until(t, "the switchover", func(r model.Report) error {
 				if r.State.Primary.Epoch == before.State.Primary.Epoch {
 					return errors.New("it has not happened")
@@ -236,36 +236,36 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 				return nil
 			})
 			east.onPrimary(t, insertRow(3), switchWAL)
-			west.hasRows(t, "1 2 3")
+			west.awaitTableRows(t, "1 2 3")
 		}},
 		{"a planned switch loses nothing", func(t *testing.T) {
 			west.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{At: "1/1/@0/1"}})
-			west.refusesPromotion(t, "beyond standby.promote.at")
+			west.awaitPromotionRefusal(t, "beyond standby.promote.at")
 			east.onPrimary(t, insertRow(4)) // in a segment that PostgreSQL has not archived
 			west.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{At: east.demote(t)}})
-			west.backsUp(t)
+			west.awaitOwnBackup(t)
 			wantOwner(t, "demo-west")
 			west.onPrimary(t, insertRow(5), switchWAL)
-			west.hasRows(t, "1 2 3 4 5")
-			if n := preservedCopies(east.hasRows(t, "1 2 3 4 5")); n > 0 {
+			west.awaitTableRows(t, "1 2 3 4 5")
+			if n := preservedCopies(east.awaitTableRows(t, "1 2 3 4 5")); n > 0 {
 				t.Errorf("%d nodes of the demoted cluster needed a new copy", n)
 			}
 		}},
 		{"a live source cancels a forced promotion", func(t *testing.T) {
 			east.setStandby(t, model.StandbyPolicy{
-				Sources: databasesOf(west.hasRows(t, "1 2 3 4 5")),
+				Sources: databaseAddresses(west.awaitTableRows(t, "1 2 3 4 5")),
 				Promote: &model.StandbyPromotion{AcceptDataLoss: true},
 			})
-			east.refusesPromotion(t, "was still running")
+			east.awaitPromotionRefusal(t, "was still running")
 			// No source answers any more, but the request is still the old one.
 			east.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true}})
-			east.hasRows(t, "1 2 3 4 5")
-			east.refusesPromotion(t, "set standby.promote.attempt to 1")
+			east.awaitTableRows(t, "1 2 3 4 5")
+			east.awaitPromotionRefusal(t, "set standby.promote.attempt to 1")
 		}},
 		{"a forced promotion leaves the old site behind", func(t *testing.T) {
 			// A pause stands in for the outage in which the old site learns nothing.
-			primary := west.hasRows(t, "1 2 3 4 5")
-			west.ask(t, model.Request{Kind: model.RequestUnmanage, By: "a test"})
+			primary := west.awaitTableRows(t, "1 2 3 4 5")
+			west.submit(t, model.Request{Kind: model.RequestUnmanage, By: "a test"})
 			east.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}})
 			east.onPrimary(t, insertRow(6))
 			// The old site's heartbeat is recent, as in a drill.
@@ -276,13 +276,13 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 				return nil
 			})
 			wantOwner(t, "demo-west")
-			east.ask(t, model.Request{Kind: model.RequestReclaimBackups, Owner: "demo-west", By: "a test"})
-			r := east.backsUp(t)
+			east.submit(t, model.Request{Kind: model.RequestReclaimBackups, Owner: "demo-west", By: "a test"})
+			r := east.awaitOwnBackup(t)
 			wantOwner(t, "demo-east")
 			if _, err := query(t.Context(), databaseOf(primary, primary.State.Primary.Node), insertRow(99)); err != nil {
 				t.Fatal(err)
 			}
-			west.ask(t, model.Request{Kind: model.RequestManage, By: "a test"})
+			west.submit(t, model.Request{Kind: model.RequestManage, By: "a test"})
 			west.until(t, "the fence of the old site, with its data in place", func(r model.Report) error {
 				if r.State.Standby == nil || r.State.ReplacedBy != "demo-east" || preservedCopies(r) > 0 {
 					return fmt.Errorf("standby %+v, replaced by %q", r.State.Standby, r.State.ReplacedBy)
@@ -294,8 +294,8 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 				}
 				return nil
 			})
-			west.demote(t, databasesOf(r)...)
-			west.hasRows(t, "1 2 3 4 5 6")
+			west.demote(t, databaseAddresses(r)...)
+			west.awaitTableRows(t, "1 2 3 4 5 6")
 			west.until(t, "the preserved data", func(r model.Report) error {
 				if n := preservedCopies(r); n != 2 {
 					return fmt.Errorf("%d nodes have preserved their data", n)
@@ -323,10 +323,10 @@ func TestStandbyClusterWithItsOwnBackups(t *testing.T) {
 		sources := model.BackupPolicy{Repository: model.Repository{Path: t.TempDir()}, VerifyEvery: model.Never}
 		both := sources
 		both.Second = &model.SecondBackupPolicy{Repository: offsite, VerifyEvery: model.DefaultVerifyEvery}
-		east, west := newSite(t, "demo-east", 1, &sources), newSite(t, "demo-west", 1, &both)
-		east.change(t)
+		east, west := newSiteCluster(t, "demo-east", 1, &sources), newSiteCluster(t, "demo-west", 1, &both)
+		east.publish(t)
 		east.onPrimary(t, createRows, insertRow(1))
-		west.setStandby(t, model.StandbyPolicy{Sources: databasesOf(east.backsUp(t))})
+		west.setStandby(t, model.StandbyPolicy{Sources: databaseAddresses(east.awaitOwnBackup(t))})
 		west.until(t, "a verified backup", func(r model.Report) error {
 			if b := r.BackupStatusOf(true); b == nil || b.Verified == nil || time.Since(b.Last.Ended) < time.Second {
 				return fmt.Errorf("%+v", b)
@@ -347,28 +347,28 @@ func TestStandbyClusterWithItsOwnBackups(t *testing.T) {
 	}) {
 		return
 	}
-	recovered := newSite(t, "demo-new", 1, &model.BackupPolicy{Repository: model.Repository{Path: t.TempDir()},
+	recovered := newSiteCluster(t, "demo-new", 1, &model.BackupPolicy{Repository: model.Repository{Path: t.TempDir()},
 		VerifyEvery: model.Never, Bootstrap: &model.BackupBootstrap{Repository: &offsite, Time: target}})
-	recovered.change(t)
+	recovered.publish(t)
 	recovered.onPrimary(t, insertRow(4))
-	recovered.hasRows(t, "1 2 4")
+	recovered.awaitTableRows(t, "1 2 4")
 }
 
 func TestStandbyClusterWithStreamingOnly(t *testing.T) {
 	t.Parallel()
-	east, west := newSite(t, "demo-east", 3, nil), newSite(t, "demo-west", 1, nil)
-	east.Doc.Database.Failover = harness.Automatic(20 * time.Second)
+	east, west := newSiteCluster(t, "demo-east", 3, nil), newSiteCluster(t, "demo-west", 1, nil)
+	east.Doc.Database.Failover = harness.AutomaticFailover(20 * time.Second)
 	east.Doc.Database.Durability = model.DurabilityRequired
-	east.change(t)
+	east.publish(t)
 	east.onPrimary(t, createRows, insertRow(1))
-	sources := databasesOf(east.hasRows(t, "1"))
+	sources := databaseAddresses(east.awaitTableRows(t, "1"))
 	west.setStandby(t, model.StandbyPolicy{Sources: sources})
-	west.hasRows(t, "1")
+	west.awaitTableRows(t, "1")
 
 	west.Doc.Database.Parameters = map[string]string{"max_connections": "120"}
-	west.change(t)
+	west.publish(t)
 	east.onPrimary(t, insertRow(2))
-	standby := databasesOf(west.hasRows(t, "1 2"))[0]
+	standby := databaseAddresses(west.awaitTableRows(t, "1 2"))[0]
 	if got, err := query(t.Context(), standby, "show max_connections"); got != "120" {
 		t.Errorf("max_connections after the rollout: got %q, %v", got, err)
 	}
@@ -379,11 +379,11 @@ func TestStandbyClusterWithStreamingOnly(t *testing.T) {
 	// A promotion by hand is undone, and its data are preserved.
 	_, _ = query(t.Context(), standby, "select pg_promote()") // the fence may end the session
 	east.onPrimary(t, insertRow(3))
-	west.hasRows(t, "1 2 3")
+	west.awaitTableRows(t, "1 2 3")
 
 	west.Doc.Database.Parameters = nil // the other site could not follow with a lower limit
-	west.change(t)
-	west.hasRows(t, "1 2 3")
+	west.publish(t)
+	west.awaitTableRows(t, "1 2 3")
 	east.until(t, "the lease", func(r model.Report) error {
 		if lease := r.State.Primary.Lease; lease == nil || !lease.Enforced {
 			return errors.New("it is not enforced")
@@ -394,13 +394,13 @@ func TestStandbyClusterWithStreamingOnly(t *testing.T) {
 	final := east.demote(t, standby)
 	west.setStandby(t, model.StandbyPolicy{Sources: sources, Promote: &model.StandbyPromotion{At: final}})
 	west.onPrimary(t, insertRow(5))
-	east.hasRows(t, "1 2 3 4 5")
+	east.awaitTableRows(t, "1 2 3 4 5")
 
 	final = west.demote(t, sources...)
 	east.setStandby(t, model.StandbyPolicy{Sources: []string{standby}, Promote: &model.StandbyPromotion{At: final}})
 	east.onPrimary(t, insertRow(6))
-	if n := preservedCopies(east.hasRows(t, "1 2 3 4 5 6")); n > 0 {
+	if n := preservedCopies(east.awaitTableRows(t, "1 2 3 4 5 6")); n > 0 {
 		t.Errorf("%d nodes needed a new copy after two planned switches", n)
 	}
-	west.hasRows(t, "1 2 3 4 5 6")
+	west.awaitTableRows(t, "1 2 3 4 5 6")
 }

@@ -16,45 +16,45 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// orders are all in which three can come back.
-var orders = [][]int{{0, 1, 2}, {2, 1, 0}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {0, 2, 1}}
+// bootOrders are all in which three can come back.
+var bootOrders = [][]int{{0, 1, 2}, {2, 1, 0}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {0, 2, 1}}
 
 // Everything of a cluster with Redis is killed at once while it is written to, and the hosts
 // come back one after the other: the primary's is the first, the last, or between the others.
 // Nobody is asked, writes go on, and at most the last second is lost.
-func TestRedisComesBackFromNothing(t *testing.T) {
+func TestRedisRecoversAfterAllHostsCrash(t *testing.T) {
 	t.Parallel()
-	c, e := watchedOf(t, realRedis(t), model.DefaultLeaseTTL.Std(), backOnDisk, openRedis(true))
-	plain := c.recording(t, "b", harness.Accepted, openRedis(false))
+	c, rec := startRecordedWith(t, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(true))
+	plain := c.startRecorder(t, "b", harness.Accepted, openRedis(false))
 	var ends []time.Time
-	for _, order := range orders[:harness.Rounds(2, len(orders))] {
-		before := c.guard(t)
-		c.calm(t) // this is more often than a cluster takes without asking a person
-		hosts := append([]string{harness.PrimaryHost(before)}, harness.Others(before)...)
-		e.AwaitWrite(t)
+	for _, order := range bootOrders[:harness.Rounds(2, len(bootOrders))] {
+		before := c.awaitFailoverReady(t)
+		c.resetFailoverLimit(t) // this is more often than a cluster takes without asking a person
+		hosts := append([]string{harness.PrimaryHost(before)}, harness.Replicas(before)...)
+		rec.AwaitWrite(t)
 		plain.AwaitWrite(t)
 		ends = append(ends, time.Now())
-		c.destroyAll(t, hosts)
+		c.killHosts(t, hosts)
 		began := time.Now()
 		var back []string
 		for _, i := range order {
-			c.revive(t, hosts[i])
+			c.startHost(t, hosts[i])
 			harness.Eventually(t, "the agent of "+hosts[i]+" answers", func() error {
-				_, err := c.local(t.Context(), hosts[i])
+				_, err := c.localReport(t.Context(), hosts[i])
 				return err
 			})
 			back = append(back, hosts[i])
 		}
-		e.AwaitWrite(t)
+		rec.AwaitWrite(t)
 		t.Logf("%s came back in this order, after %s, which was the primary; writes went on after %s", strings.Join(back, ", "), hosts[0], time.Since(began).Round(10*time.Millisecond))
 	}
-	c.guard(t)
-	for _, client := range []*harness.Recorder{e, plain} {
+	c.awaitFailoverReady(t)
+	for _, client := range []*harness.Recorder{rec, plain} {
 		client.Stop()
 		client.CheckEpochs(t)
-		writes, held := client.Written(), client.Held(t, c.Cluster.Engine, c.settle(t))
-		lost := append(harness.Missing(writes, harness.Acknowledged, held), harness.Missing(writes, harness.Accepted, held)...)
-		old := slices.DeleteFunc(slices.Clone(lost), func(w harness.Attempt) bool { return justBefore(ends, w.Answered) })
+		writes, held := client.Written(), client.ReadBack(t, c.Cluster.Engine, c.settle(t))
+		lost := append(harness.MissingWrites(writes, harness.Acknowledged, held), harness.MissingWrites(writes, harness.Accepted, held)...)
+		old := slices.DeleteFunc(slices.Clone(lost), func(w harness.Attempt) bool { return isNearKill(ends, w.Answered) })
 		if len(old) > 0 {
 			t.Errorf("%d writes are lost that were taken more than a second before all were killed, the first being %s at %s", len(old), old[0].Key, old[0].Answered.Format("15:04:05.000"))
 		}
@@ -72,7 +72,7 @@ func TestRedisPrimaryRestartsBehindItsReplicas(t *testing.T) {
 }
 
 func testRedisRestartsBehind(t *testing.T, aof string) {
-	c := newCompanyOf(t, realRedis(t), backOnDisk)
+	c := newCluster(t, realRedis(t), keepLostHosts)
 	err := c.Cluster.Serve(t.Context())
 	if err == nil {
 		c.Doc, err = c.Cluster.FirstDocument()
@@ -83,22 +83,22 @@ func testRedisRestartsBehind(t *testing.T, aof string) {
 	c.Doc.Database.Failover = model.FailoverPolicy{}
 	c.Doc.Database.Parameters = map[string]string{"appendonly": aof}
 	c.Doc.Rollout.MinHealthy = model.Duration(100 * time.Millisecond)
-	c.change(t)
+	c.publish(t)
 	c.settle(t)
-	e := c.recording(t, "a", harness.Acknowledged, openRedis(true))
+	rec := c.startRecorder(t, "a", harness.Acknowledged, openRedis(true))
 	first := c.settle(t)
 	for r, kills := first, 0; r.State.Primary.Epoch == first.State.Primary.Epoch; r = c.settle(t) {
 		if kills++; kills > 3 {
 			t.Fatalf("no replica was ever ahead of the restarted primary\n%s", harness.EventLog(r))
 		}
 		c.wait(t, "the replicas' replication ID is recorded", func(r model.Report) error {
-			in := harness.StatusOf(t, r, harness.Others(r)[0]).Services[0].Instance
+			in := harness.StatusOf(t, r, harness.Replicas(r)[0]).Services[0].Instance
 			if in.History != r.State.Primary.History {
 				return fmt.Errorf("got %s, want %s", r.State.Primary.History, in.History)
 			}
 			return nil
 		})
-		e.AwaitWrite(t)
+		rec.AwaitWrite(t)
 		host := harness.PrimaryHost(r)
 		process, err := os.FindProcess(harness.StatusOf(t, r, host).Services[0].Instance.PID)
 		if err == nil {
@@ -113,14 +113,14 @@ func testRedisRestartsBehind(t *testing.T, aof string) {
 			if len(services) == 0 || services[0].Unit.StartID == killed || !services[0].Instance.Running {
 				return errors.New("the server has not restarted")
 			}
-			return e.AnsweredSince(services[0].Unit.Since)
+			return rec.WroteSince(services[0].Unit.Since)
 		})
 	}
-	verifyWrites(t, e, c)
+	verifyWrites(t, rec, c)
 }
 
-// justBefore tells whether it was in the second before one of the ends, or while all were killed.
-func justBefore(ends []time.Time, at time.Time) bool {
+// isNearKill tells whether it was in the second before one of the ends, or while all were killed.
+func isNearKill(ends []time.Time, at time.Time) bool {
 	for _, end := range ends {
 		if since := end.Sub(at); since < time.Second && since > -time.Second {
 			return true
@@ -129,8 +129,8 @@ func justBefore(ends []time.Time, at time.Time) bool {
 	return false
 }
 
-// destroyAll ends hosts at once, each with all that runs on it.
-func (c *localCluster) destroyAll(t *testing.T, hosts []string) {
+// killHosts ends hosts at once, each with all that runs on it.
+func (c *localCluster) killHosts(t *testing.T, hosts []string) {
 	t.Helper()
 	errs := make([]error, len(hosts))
 	var work sync.WaitGroup

@@ -19,16 +19,16 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// watchedByRedis are three hosts of a network with Redis and its own Sentinel, set so
+// sentinelCluster are three hosts of a network with Redis and its own Sentinel, set so
 // that a primary that is cut off has stopped before another is made.
-type watchedByRedis struct {
+type sentinelCluster struct {
 	lan
 	hosts []string
 }
 
-func newWatched(t *testing.T, l lan) *watchedByRedis {
+func newSentinelCluster(t *testing.T, l lan) *sentinelCluster {
 	t.Helper()
-	w := &watchedByRedis{lan: l, hosts: []string{"n7", "n8", "n9"}}
+	w := &sentinelCluster{lan: l, hosts: []string{"n7", "n8", "n9"}}
 	dir := t.TempDir()
 	tm := harness.SentinelSafe
 	for _, host := range w.hosts {
@@ -60,26 +60,26 @@ func newWatched(t *testing.T, l lan) *watchedByRedis {
 	return w
 }
 
-func (w *watchedByRedis) sentinels() (all []string) {
+func (w *sentinelCluster) sentinels() (all []string) {
 	for _, host := range w.hosts {
 		all = append(all, w.address(host)+":"+sentinelPort)
 	}
 	return all
 }
 
-func (w *watchedByRedis) others(host string) []string {
+func (w *sentinelCluster) others(host string) []string {
 	return slices.DeleteFunc(slices.Clone(w.hosts), func(h string) bool { return h == host })
 }
 
 // ask asks one Sentinel.
-func (w *watchedByRedis) ask(t *testing.T, host string, args ...any) (any, error) {
+func (w *sentinelCluster) ask(t *testing.T, host string, args ...any) (any, error) {
 	c := goredis.NewClient(&goredis.Options{Addr: w.address(host) + ":" + sentinelPort, Protocol: 2, DisableIdentity: true, MaxRetries: -1, DialTimeout: harness.WriteTimeout, ReadTimeout: harness.WriteTimeout})
 	defer c.Close()
 	return c.Do(t.Context(), append([]any{"sentinel"}, args...)...).Result()
 }
 
 // primary is the host that most Sentinels name, or "".
-func (w *watchedByRedis) primary(t *testing.T) string {
+func (w *sentinelCluster) primary(t *testing.T) string {
 	votes := map[string]int{}
 	for _, host := range w.hosts {
 		answer, err := w.ask(t, host, "get-master-addr-by-name", masterName)
@@ -101,7 +101,7 @@ func (w *watchedByRedis) primary(t *testing.T) string {
 
 // settle waits until every Sentinel sees one primary, two replicas and two others, all
 // well, and returns the primary's host.
-func (w *watchedByRedis) settle(t *testing.T) string {
+func (w *sentinelCluster) settle(t *testing.T) string {
 	t.Helper()
 	harness.Eventually(t, "Redis and its Sentinels are well", func() error {
 		time.Sleep(50 * time.Millisecond)
@@ -129,7 +129,7 @@ func (w *watchedByRedis) settle(t *testing.T) string {
 }
 
 // failover is a planned one.
-func (w *watchedByRedis) failover(t *testing.T) {
+func (w *sentinelCluster) failover(t *testing.T) {
 	t.Helper()
 	if answer, err := w.ask(t, w.hosts[0], "failover", masterName); err != nil {
 		t.Fatalf("%v: %s", err, strings.TrimSpace(fmt.Sprint(answer)))

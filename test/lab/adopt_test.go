@@ -27,9 +27,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// ownRedis is the redis.conf of somebody who ran Redis before: more databases than
+// existingRedisConfig is the redis.conf of somebody who ran Redis before: more databases than
 // are usual, TLS and no other port, users of an ACL, and another port on loopback.
-const ownRedis = `bind 0.0.0.0
+const existingRedisConfig = `bind 0.0.0.0
 port 0
 tls-port 6379
 tls-ca-cert-file /etc/redis/tls/ca.crt
@@ -48,26 +48,26 @@ user app on >of-the-application ~* &* +@all -@admin -@dangerous
 // database20 is where the application keeps its data.
 const database20 = 20
 
-// tenant is an application that writes without a pause to whichever node takes its writes, as one
+// redisApp is an application that writes without a pause to whichever node takes its writes, as one
 // of the users that the server had before anybody thought of a cluster.
-type tenant struct {
-	secure  *tls.Config
-	clients map[string]*goredis.Client
-	cancel  context.CancelFunc
-	work    sync.WaitGroup
-	moves   atomic.Bool // it looks for the primary; before there is a cluster the other hosts have databases of their own for a moment
+type redisApp struct {
+	tlsConfig      *tls.Config
+	clients        map[string]*goredis.Client
+	cancel         context.CancelFunc
+	work           sync.WaitGroup
+	followsPrimary atomic.Bool // it looks for the primary; before there is a cluster the other hosts have databases of their own for a moment
 
-	mu     sync.Mutex
-	acked  []string // keys
-	last   time.Time
-	slow   time.Duration // the longest time without a write
-	refuse error
+	mu         sync.Mutex
+	acked      []string // keys
+	last       time.Time
+	longestGap time.Duration // the longest time without a write
+	lastErr    error
 }
 
-func newTenant(t *testing.T, secure *tls.Config) *tenant {
+func newRedisApp(t *testing.T, secure *tls.Config) *redisApp {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
-	a := &tenant{secure: secure, cancel: cancel, clients: map[string]*goredis.Client{}}
+	a := &redisApp{tlsConfig: secure, cancel: cancel, clients: map[string]*goredis.Client{}}
 	for _, h := range labHosts {
 		a.clients[h] = goredis.NewClient(&goredis.Options{Addr: addressOf(h) + ":6379", Username: "app", Password: "of-the-application", DB: database20, TLSConfig: secure,
 			PoolSize: 1, MaxRetries: -1, DialTimeout: time.Second, ReadTimeout: time.Second, ContextTimeoutEnabled: true, DisableIdentity: true})
@@ -77,25 +77,25 @@ func newTenant(t *testing.T, secure *tls.Config) *tenant {
 	return a
 }
 
-func (a *tenant) stop() {
+func (a *redisApp) stop() {
 	a.cancel()
 	a.work.Wait()
 }
 
-func (a *tenant) write(ctx context.Context) {
+func (a *redisApp) write(ctx context.Context) {
 	at := labHosts[0]
 	for n := 0; ctx.Err() == nil; n++ {
 		key := fmt.Sprint("adopted:", n)
 		err := a.clients[at].Set(ctx, key, key, 0).Err()
 		a.mu.Lock()
-		if a.refuse = err; err == nil {
+		if a.lastErr = err; err == nil {
 			if now := time.Now(); len(a.acked) > 0 {
-				a.slow = max(a.slow, now.Sub(a.last))
+				a.longestGap = max(a.longestGap, now.Sub(a.last))
 			}
 			a.acked, a.last = append(a.acked, key), time.Now()
 		}
 		a.mu.Unlock()
-		if err != nil && a.moves.Load() {
+		if err != nil && a.followsPrimary.Load() {
 			at = labHosts[(slices.Index(labHosts, at)+1)%len(labHosts)]
 		}
 		if err != nil {
@@ -105,19 +105,19 @@ func (a *tenant) write(ctx context.Context) {
 }
 
 // gap is the longest time without a write since it was asked last.
-func (a *tenant) gap() (gap time.Duration, writes int) {
+func (a *redisApp) gap() (gap time.Duration, writes int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	gap, a.slow = a.slow, 0
+	gap, a.longestGap = a.longestGap, 0
 	return gap, len(a.acked)
 }
 
-// readsBack asks a node for every write that was acknowledged.
-func (a *tenant) readsBack(t *testing.T, host string) {
+// verify asks a node for every write that was acknowledged.
+func (a *redisApp) verify(t *testing.T, host string) {
 	t.Helper()
 	a.stop()
 	if len(a.acked) < 1000 {
-		t.Errorf("only %d writes were acknowledged; at last: %v", len(a.acked), a.refuse)
+		t.Errorf("only %d writes were acknowledged; at last: %v", len(a.acked), a.lastErr)
 	}
 	var missing []string
 	for part := range slices.Chunk(a.acked, 1000) {
@@ -136,8 +136,8 @@ func (a *tenant) readsBack(t *testing.T, host string) {
 	}
 }
 
-// certified are the files by which all servers, and who connects to them, know each other.
-func certified(t *testing.T) (files map[string]string, client *tls.Config) {
+// newTLSFiles are the files by which all servers, and who connects to them, know each other.
+func newTLSFiles(t *testing.T) (files map[string]string, client *tls.Config) {
 	t.Helper()
 	ca, err := identity.CreateCA("databases-00000000")
 	if err != nil {
@@ -165,27 +165,27 @@ func certified(t *testing.T) (files map[string]string, client *tls.Config) {
 	return map[string]string{"/etc/redis/tls/ca.crt": string(ca.CertPEM()), "/etc/redis/tls/redis.crt": string(cert), "/etc/redis/tls/redis.key": string(key)}, client
 }
 
-// TestAdoption: a Redis that has served for long, as its owner set it up, becomes
+// TestRedisAdoptionUnderWrites: a Redis that has served for long, as its owner set it up, becomes
 // that of a cluster under a client that writes without pause.
-func TestAdoption(t *testing.T) {
-	s := newSite(t)
-	s.serve(t, serverFiles)
+func TestRedisAdoptionUnderWrites(t *testing.T) {
+	s := newLabCluster(t)
+	s.installAPIServer(t, serverFiles)
 	s.run(t, "api", startServer)
-	files, client := certified(t)
-	files["/etc/redis/redis.conf"] = ownRedis
+	files, client := newTLSFiles(t)
+	files["/etc/redis/redis.conf"] = existingRedisConfig
 	for _, h := range labHosts {
 		s.put(t, h, files)
 	}
 	s.put(t, labHosts[0], map[string]string{"/etc/redis/serves": ""})
-	app := newTenant(t, client)
+	app := newRedisApp(t, client)
 	// On the first host it runs as Debian starts it; the others have an empty one.
 	start := aptInstall + `-o Dpkg::Options::=--force-confold redis-server >/dev/null && chown -R redis:redis /etc/redis
 		if [ ! -e /etc/redis/serves ]; then systemctl stop redis-server; rm -f /var/lib/redis/*; fi`
 	agents := maps.Clone(hostFiles)
 	agents["/etc/ferryman/agent.yaml"] = strings.Replace(hostFiles["/etc/ferryman/agent.yaml"], "engine: redis,",
 		"engine: redis, config_file: /etc/redis/redis.conf, username: ferryman, tls_ca_file: /etc/redis/tls/ca.crt, tls_cert_file: /etc/redis/tls/redis.crt, tls_key_file: /etc/redis/tls/redis.key, tls_server_name: redis,", 1)
-	s.install(t, start, agents)
-	app.moves.Store(true)
+	s.installRedisCluster(t, start, agents)
+	app.followsPrimary.Store(true)
 
 	const process = "systemctl show --value --property=MainPID redis-server"
 	before := s.run(t, labHosts[0], process)
@@ -198,9 +198,9 @@ func TestAdoption(t *testing.T) {
 	})
 	gap, writes := app.gap()
 	t.Logf("until it was adopted, %d writes; at most %s without one", writes, gap)
-	t.Log(s.says(t, labHosts[0], "adopt "+labHosts[0]+" --dry-run"))
-	s.says(t, labHosts[0], "adopt "+labHosts[0])
-	r := s.whole(t)
+	t.Log(s.ferryman(t, labHosts[0], "adopt "+labHosts[0]+" --dry-run"))
+	s.ferryman(t, labHosts[0], "adopt "+labHosts[0])
+	r := s.awaitHealthy(t)
 	if now := s.run(t, labHosts[0], process); now != before || harness.PrimaryHost(r) != labHosts[0] {
 		t.Errorf("adopted: process %s of %s is the primary's; want %s of %s", now, harness.PrimaryHost(r), before, labHosts[0])
 	}
@@ -212,7 +212,7 @@ func TestAdoption(t *testing.T) {
 	for _, h := range labHosts {
 		processes[h] = s.run(t, h, process)
 	}
-	s.says(t, labHosts[0], "restart")
+	s.ferryman(t, labHosts[0], "restart")
 	for _, h := range append(slices.Clone(labHosts[1:]), labHosts[0]) { // the primary last
 		harness.Eventually(t, "the database of "+h+" was restarted", func() error {
 			if now := s.run(t, h, process); now == processes[h] || now == "0" {
@@ -221,8 +221,8 @@ func TestAdoption(t *testing.T) {
 			return nil
 		})
 	}
-	r = s.whole(t)
+	r = s.awaitHealthy(t)
 	gap, writes = app.gap()
 	t.Logf("restarted after %d writes; at most %s without one", writes, gap)
-	app.readsBack(t, harness.PrimaryHost(r))
+	app.verify(t, harness.PrimaryHost(r))
 }

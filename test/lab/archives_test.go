@@ -32,56 +32,56 @@ const (
 	olderBuild  = "7.0.15-1~deb12u7" // as scripts/redis-releases names them
 	newerBuild  = "7.0.15-1~deb12u10"
 	brokenBuild = "7.0.15-broken" // its program ends at once
-	wideBuild   = "7.0.15-wide"   // this, and the next, take much room, and are small on their way
+	largeBuild  = "7.0.15-wide"   // this, and the next, take much room, and are small on their way
 	nextBuild   = "7.0.15-next"
 	lastBuild   = "7.0.15-last"
 )
 
-// sum is the digest of an archive.
-func sum(raw []byte) string { return fmt.Sprintf("%x", sha256.Sum256(raw)) }
+// sha256Hex is the digest of an archive.
+func sha256Hex(raw []byte) string { return fmt.Sprintf("%x", sha256.Sum256(raw)) }
 
 // padding is what takes the room, in bytes of zero.
 const padding = 48 << 20
 
-// archived is a lab whose hosts have no package of Redis, only the archives that
+// tarballTest is a lab whose hosts have no package of Redis, only the archives that
 // a server offers, and a unit of the person's own.
-type archived struct {
-	released
-	shelf  *shelf
+type tarballTest struct {
+	releaseTest
+	server *tarballServer
 	offers map[string]model.Archive // by version
 	named  []string                 // versions that every document lists
 }
 
-// shelf serves archives, from among the clients of the lab.
-type shelf struct {
+// tarballServer serves archives, from among the clients of the lab.
+type tarballServer struct {
 	address string
 	mu      sync.Mutex
 	files   map[string][]byte
-	stalls  map[string]*stalled // by the host's address
-	resumed map[string]string   // what a host asked for that had a part of it already
+	stalls  map[string]*stalledDownload // by the host's address
+	resumed map[string]string           // what a host asked for that had a part of it already
 }
 
-// stalled is a host that gets half of what it asks for next.
-type stalled struct {
+// stalledDownload is a host that gets half of what it asks for next.
+type stalledDownload struct {
 	sent int // after which nothing comes
 	half chan struct{}
 	end  chan struct{}
 }
 
-func newShelf(t *testing.T) *shelf {
+func newTarballServer(t *testing.T) *tarballServer {
 	t.Helper()
 	l, err := net.Listen("tcp", "10.77.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &shelf{address: l.Addr().String(), files: map[string][]byte{}, stalls: map[string]*stalled{}, resumed: map[string]string{}}
+	s := &tarballServer{address: l.Addr().String(), files: map[string][]byte{}, stalls: map[string]*stalledDownload{}, resumed: map[string]string{}}
 	server := &http.Server{Handler: s}
 	go server.Serve(l)
 	t.Cleanup(func() { server.Close() })
 	return s
 }
 
-func (s *shelf) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *tarballServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	host, _, _ := net.SplitHostPort(r.RemoteAddr)
 	s.mu.Lock()
 	raw, st := s.files[filepath.Base(r.URL.Path)], s.stalls[host]
@@ -90,7 +90,7 @@ func (s *shelf) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		s.resumed[host] = part
 	}
 	s.mu.Unlock()
-	w.Header().Set("ETag", fmt.Sprintf("%q", sum(raw)[:12]))
+	w.Header().Set("ETag", fmt.Sprintf("%q", sha256Hex(raw)[:12]))
 	if st == nil {
 		http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(raw))
 		return
@@ -103,8 +103,8 @@ func (s *shelf) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // stall has a host wait in the middle of its next download.
-func (s *shelf) stall(t *testing.T, host string, after int) *stalled {
-	st := &stalled{sent: after, half: make(chan struct{}), end: make(chan struct{})}
+func (s *tarballServer) stall(t *testing.T, host string, after int) *stalledDownload {
+	st := &stalledDownload{sent: after, half: make(chan struct{}), end: make(chan struct{})}
 	t.Cleanup(func() { close(st.end) })
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -112,14 +112,14 @@ func (s *shelf) stall(t *testing.T, host string, after int) *stalled {
 	return st
 }
 
-func (s *shelf) put(version string, raw []byte) {
+func (s *tarballServer) put(version string, raw []byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.files[sandbox.ArchiveName("redis", version)] = raw
 }
 
-// packed is an archive of a release: of a program, and so many bytes of nothing.
-func packed(t *testing.T, version string, program []byte, padding int64) []byte {
+// makeTarball is an archive of a release: of a program, and so many bytes of nothing.
+func makeTarball(t *testing.T, version string, program []byte, padding int64) []byte {
 	t.Helper()
 	var out bytes.Buffer
 	zip := gzip.NewWriter(&out)
@@ -148,8 +148,8 @@ func packed(t *testing.T, version string, program []byte, padding int64) []byte 
 	return out.Bytes()
 }
 
-// fill puts all releases on the shelf.
-func (p *archived) fill(t *testing.T) {
+// buildTarballs puts all releases on the shelf.
+func (p *tarballTest) buildTarballs(t *testing.T) {
 	t.Helper()
 	built := map[string][]byte{}
 	for _, v := range []string{olderBuild, newerBuild} {
@@ -159,20 +159,20 @@ func (p *archived) fill(t *testing.T) {
 		}
 		built[v] = raw
 	}
-	program := programIn(t, built[newerBuild])
-	built[brokenBuild] = packed(t, brokenBuild, []byte("#!/bin/sh\nexit 1\n"), 0)
-	built[wideBuild] = packed(t, wideBuild, program, padding)
-	built[nextBuild] = packed(t, nextBuild, program, padding)
-	built[lastBuild] = packed(t, lastBuild, program, 0)
+	program := extractServer(t, built[newerBuild])
+	built[brokenBuild] = makeTarball(t, brokenBuild, []byte("#!/bin/sh\nexit 1\n"), 0)
+	built[largeBuild] = makeTarball(t, largeBuild, program, padding)
+	built[nextBuild] = makeTarball(t, nextBuild, program, padding)
+	built[lastBuild] = makeTarball(t, lastBuild, program, 0)
 	p.offers = map[string]model.Archive{}
 	for v, raw := range built {
-		p.shelf.put(v, raw)
-		p.offers[v] = model.Archive{URL: "http://" + p.shelf.address + "/" + sandbox.ArchiveName("redis", v), SHA256: sum(raw), Size: int64(len(raw))}
+		p.server.put(v, raw)
+		p.offers[v] = model.Archive{URL: "http://" + p.server.address + "/" + sandbox.ArchiveName("redis", v), SHA256: sha256Hex(raw), Size: int64(len(raw))}
 	}
 }
 
-// programIn is the server in an archive.
-func programIn(t *testing.T, archive []byte) []byte {
+// extractServer is the server in an archive.
+func extractServer(t *testing.T, archive []byte) []byte {
 	t.Helper()
 	zip, err := gzip.NewReader(bytes.NewReader(archive))
 	if err != nil {
@@ -193,16 +193,16 @@ func programIn(t *testing.T, archive []byte) []byte {
 	}
 }
 
-// home is where a host has its releases: one of them has another place for it.
-func home(host string) string {
+// releaseHome is where a host has its releases: one of them has another place for it.
+func releaseHome(host string) string {
 	if host == labHosts[1] {
 		return "/srv/databases"
 	}
 	return "/var/lib/ferryman/releases"
 }
 
-// store is the directory of the database's releases on a host.
-func store(host string) string { return home(host) + "/releases/redis" }
+// releaseStore is the directory of the database's releases on a host.
+func releaseStore(host string) string { return releaseHome(host) + "/releases/redis" }
 
 // disk finds a file of a host also while the host does not run.
 func disk(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
@@ -210,10 +210,10 @@ func disk(host, path string) string { return filepath.Join("/run/lab", host, "ro
 // setUp does on each host what docs/upgrades/tarballs.md has a person do, without any
 // package of Redis. One host keeps releases in a place of its own; the unit of
 // another is shut in as Debian's is.
-func (p *archived) setUp(t *testing.T) {
+func (p *tarballTest) setUp(t *testing.T) {
 	t.Helper()
-	p.shelf = newShelf(t)
-	p.fill(t)
+	p.server = newTarballServer(t)
+	p.buildTarballs(t)
 	unit, err := os.ReadFile("../../configs/redis.service")
 	if err != nil {
 		t.Fatal(err)
@@ -221,23 +221,23 @@ func (p *archived) setUp(t *testing.T) {
 	for _, h := range labHosts {
 		p.put(t, h, map[string]string{"/etc/systemd/system/redis.service": string(unit)})
 	}
-	p.put(t, labHosts[1], map[string]string{"/etc/ferryman/agent.d/home.yaml": "database: {home: " + home(labHosts[1]) + "}\n"})
+	p.put(t, labHosts[1], map[string]string{"/etc/ferryman/agent.d/home.yaml": "database: {home: " + releaseHome(labHosts[1]) + "}\n"})
 	p.put(t, labHosts[2], map[string]string{"/etc/systemd/system/redis.service.d/10-mine.conf": `[Service]
 PrivateUsers=yes
 ProtectProc=invisible
 NoExecPaths=/
 ExecPaths=/usr/lib /lib
 `})
-	files := p.trusted(t, func() { p.publish(t, olderBuild) })
+	files := p.setUpSigning(t, func() { p.publish(t, olderBuild) })
 	files["/etc/ferryman/agent.yaml"] = strings.Replace(files["/etc/ferryman/agent.yaml"], "redis-server.service", "redis.service", 1)
-	p.install(t, aptInstall+`libatomic1 libjemalloc2 liblzf1
+	p.installRedisCluster(t, aptInstall+`libatomic1 libjemalloc2 liblzf1
 		useradd --system --user-group --home-dir /var/lib/redis --shell /usr/sbin/nologin redis
 		systemctl daemon-reload`, files)
 }
 
 // publish signs a document that wants a version. The entry of each release that
 // was ever wanted stays.
-func (p *archived) publish(t *testing.T, version string) {
+func (p *tarballTest) publish(t *testing.T, version string) {
 	t.Helper()
 	if !slices.Contains(p.named, version) {
 		p.named = append(p.named, version)
@@ -247,22 +247,22 @@ func (p *archived) publish(t *testing.T, version string) {
 		a := p.offers[v]
 		fmt.Fprintf(&releases, "  redis/%s: {archive: {url: %q, sha256: %s, size: %d}}\n", v, a.URL, a.SHA256, a.Size)
 	}
-	p.want(t, version, releases.String())
+	p.signAndPublish(t, version, releases.String())
 }
 
-// has asserts of each host that its current release is a version, that the
+// checkInstalled asserts of each host that its current release is a version, that the
 // database runs it by its own word, and that systemd started it as often as the
 // agent did, and it alone.
-func (p *archived) has(t *testing.T, version string, starts map[string]int) {
+func (p *tarballTest) checkInstalled(t *testing.T, version string, starts map[string]int) {
 	t.Helper()
-	r := p.whole(t)
+	r := p.awaitHealthy(t)
 	for _, h := range labHosts {
 		svc := harness.StatusOf(t, r, h).Services[0]
 		if got := svc.Instance.Version; got != version {
 			t.Errorf("%s runs %s, want %s", h, got, version)
 		}
-		dir := filepath.Join(store(h), releaseDir(t, h, version))
-		if got, err := os.Readlink(disk(h, filepath.Join(store(h), "current"))); err != nil || got != filepath.Base(dir) {
+		dir := filepath.Join(releaseStore(h), releaseDir(t, h, version))
+		if got, err := os.Readlink(disk(h, filepath.Join(releaseStore(h), "current"))); err != nil || got != filepath.Base(dir) {
 			t.Errorf("%s: current leads to %q (%v), want %s", h, got, err, filepath.Base(dir))
 		}
 		exe := p.run(t, h, "readlink /proc/$(systemctl show --value --property=MainPID redis)/exe")
@@ -270,15 +270,15 @@ func (p *archived) has(t *testing.T, version string, starts map[string]int) {
 			t.Errorf("%s runs %s, want %s", h, exe, want)
 		}
 		client := harness.OpenAuthRedis(svc.Service.Address).(harness.AuthRedisPutter).Client
-		said, err := client.Info(t.Context(), "server").Result()
+		out, err := client.Info(t.Context(), "server").Result()
 		client.Close()
 		build := p.run(t, h, dir+"/bin/redis-server --version | sed 's/.*build=//'")
 		for _, want := range []string{"redis_build_id:" + build + "\r", "executable:" + dir + "/bin/redis-server\r"} {
-			if !strings.Contains(said, want) {
-				t.Errorf("the database of %s (%v) does not say %q, but %s", h, err, want, said)
+			if !strings.Contains(out, want) {
+				t.Errorf("the database of %s (%v) does not say %q, but %s", h, err, want, out)
 			}
 		}
-		if got := p.starts(t)[h]; starts != nil && got != starts[h] {
+		if got := p.startCounts(t)[h]; starts != nil && got != starts[h] {
 			t.Errorf("%s: systemd started the database %d times, and the agent %d times", h, got, starts[h])
 		}
 	}
@@ -288,17 +288,17 @@ func (p *archived) has(t *testing.T, version string, starts map[string]int) {
 // whole.
 func releaseDir(t *testing.T, host, version string) string {
 	t.Helper()
-	found, err := filepath.Glob(disk(host, store(host)) + "/" + version + "-????????????/.complete")
-	if err != nil || len(found) != 1 {
-		t.Fatalf("%s has %v of %s (%v), want one whole directory", host, found, version, err)
+	create, err := filepath.Glob(disk(host, releaseStore(host)) + "/" + version + "-????????????/.complete")
+	if err != nil || len(create) != 1 {
+		t.Fatalf("%s has %v of %s (%v), want one whole directory", host, create, version, err)
 	}
-	return filepath.Base(filepath.Dir(found[0]))
+	return filepath.Base(filepath.Dir(create[0]))
 }
 
-// leads tells what is wrong with the link to a host's current release, if there
+// checkCurrentLink tells what is wrong with the link to a host's current release, if there
 // is one: it leads to a directory that is not whole.
-func leads(host string) error {
-	current := disk(host, filepath.Join(store(host), "current"))
+func checkCurrentLink(host string) error {
+	current := disk(host, filepath.Join(releaseStore(host), "current"))
 	if _, err := os.Lstat(current); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -312,7 +312,7 @@ func leads(host string) error {
 }
 
 // watchLinks looks at the links all the time, until the test ends. Once there, they stay.
-func (p *archived) watchLinks(t *testing.T) {
+func (p *tarballTest) watchLinks(t *testing.T) {
 	t.Helper()
 	stop, done := make(chan struct{}), make(chan struct{})
 	wrong, looks := map[string]bool{}, 0
@@ -321,11 +321,11 @@ func (p *archived) watchLinks(t *testing.T) {
 		there := map[string]bool{}
 		for ticker := time.NewTicker(time.Millisecond); ; looks++ {
 			for _, h := range labHosts {
-				_, err := os.Lstat(disk(h, filepath.Join(store(h), "current")))
+				_, err := os.Lstat(disk(h, filepath.Join(releaseStore(h), "current")))
 				if there[h] = there[h] || err == nil; there[h] && err != nil {
 					wrong[err.Error()] = true
 				}
-				if err := leads(h); err != nil {
+				if err := checkCurrentLink(h); err != nil {
 					wrong[err.Error()] = true
 				}
 			}
@@ -349,32 +349,32 @@ func (p *archived) watchLinks(t *testing.T) {
 
 // Three hosts without any package of a database are carried from one archive of
 // Redis to another and back, by a unit of the person's own.
-func TestReleasesThatAreArchives(t *testing.T) {
-	p := &archived{released: released{site: newSite(t), unit: "redis", holds: "readlink /var/lib/ferryman/releases/releases/redis/current /srv/databases/releases/redis/current || true"}}
+func TestRedisUpgradesFromTarballs(t *testing.T) {
+	p := &tarballTest{releaseTest: releaseTest{labCluster: newLabCluster(t), unit: "redis", installedCommand: "readlink /var/lib/ferryman/releases/releases/redis/current /srv/databases/releases/redis/current || true"}}
 	began := time.Now()
 	p.setUp(t)
-	p.whole(t)
+	p.awaitHealthy(t)
 	t.Logf("%d hosts with archives and signed documents are a cluster after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
 	p.watchLinks(t)
-	e := harness.StartRecorder(t, p.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
-	p.plays(t, e, []onHosts{
-		{"shut in", p.shutIn},
-		{"an archive of other bytes", p.otherBytes},
-		{"a disk without room", p.noRoom},
-		{"a release that does not start", p.broken},
-		{"there and back", p.thereAndBack},
-		{"a restart of the host", p.rebooted},
-		{"a loss of power while a host fetches", p.cutWhileFetching},
-		{"a loss of power after the link moved", p.cutAfterTheLink},
-		{"a loss of power while a host unpacks", p.cutWhileUnpacking},
-		{"what is old goes, and what runs stays", p.oldOnesGo},
+	rec := harness.StartRecorder(t, p.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	p.runWriteScenarios(t, rec, []writeScenario{
+		{"shut in", p.checkSandboxing},
+		{"an archive of other bytes", p.refuseWrongChecksum},
+		{"a disk without room", p.refuseWithoutDiskSpace},
+		{"a release that does not start", p.rollBackBrokenRelease},
+		{"there and back", p.upgradeAndDowngrade},
+		{"a restart of the host", p.rebootReplicaHost},
+		{"a loss of power while a host fetches", p.losePowerDuringDownload},
+		{"a loss of power after the link moved", p.losePowerAfterSwitch},
+		{"a loss of power while a host unpacks", p.losePowerDuringUnpack},
+		{"what is old goes, and what runs stays", p.pruneOldReleases},
 	})
 }
 
-// shutIn asserts of each host that agent and database run as the same user, who
+// checkSandboxing asserts of each host that agent and database run as the same user, who
 // is not root, and that both see a file system of which they can write next to
 // nothing.
-func (p *archived) shutIn(t *testing.T, _ *harness.Recorder) {
+func (p *tarballTest) checkSandboxing(t *testing.T, _ *harness.Recorder) {
 	for _, h := range labHosts {
 		for _, unit := range []string{"ferryman", "ferryman-guard", "redis"} {
 			got := p.run(t, h, "ps -o user= -p $(systemctl show --value --property=MainPID "+unit+"); systemctl show --property=ProtectSystem,NoNewPrivileges "+unit)
@@ -385,58 +385,58 @@ func (p *archived) shutIn(t *testing.T, _ *harness.Recorder) {
 			}
 		}
 		seen := "/proc/$(systemctl show --value --property=MainPID redis)/root" // what the database sees
-		if out, err := p.try(h, "sh", "-c", "touch "+seen+store(h)+"/x"); err == nil || !strings.Contains(out, "Read-only") {
+		if out, err := p.try(h, "sh", "-c", "touch "+seen+releaseStore(h)+"/x"); err == nil || !strings.Contains(out, "Read-only") {
 			t.Errorf("the database of %s may write to its releases: %v %s", h, err, out)
 		}
 	}
-	p.has(t, olderBuild, nil)
+	p.checkInstalled(t, olderBuild, nil)
 }
 
-// otherBytes is an archive that is not what was signed, though as long.
-func (p *archived) otherBytes(t *testing.T, e *harness.Recorder) {
-	sound := p.shelf.files[sandbox.ArchiveName("redis", newerBuild)]
+// refuseWrongChecksum is an archive that is not what was signed, though as long.
+func (p *tarballTest) refuseWrongChecksum(t *testing.T, rec *harness.Recorder) {
+	sound := p.server.files[sandbox.ArchiveName("redis", newerBuild)]
 	other := bytes.Clone(sound)
 	other[len(other)/2]++
-	p.shelf.put(newerBuild, other)
+	p.server.put(newerBuild, other)
 	last := p.lastStep(t)
-	p.refused(t, e, func() string {
+	p.checkRefused(t, rec, func() string {
 		p.publish(t, newerBuild)
-		return p.reverted(t, model.PartDatabase, "sha256")
+		return p.awaitReverted(t, model.PartDatabase, "sha256")
 	})
-	p.stagedNowhere(t, last, "redis", "sha256")
-	p.shelf.put(newerBuild, sound)
+	p.checkRefusedOnAll(t, last, "redis", "sha256")
+	p.server.put(newerBuild, sound)
 }
 
-// noRoom is a host whose releases have a disk of their own, which a release that
+// refuseWithoutDiskSpace is a host whose releases have a disk of their own, which a release that
 // is small on its way does not fit on. Another is wanted before there is room.
-func (p *archived) noRoom(t *testing.T, e *harness.Recorder) {
-	host := harness.Others(p.whole(t))[0]
-	dir := home(host)
+func (p *tarballTest) refuseWithoutDiskSpace(t *testing.T, rec *harness.Recorder) {
+	host := harness.Replicas(p.awaitHealthy(t))[0]
+	dir := releaseHome(host)
 	p.run(t, host, `systemctl stop ferryman
 		mount -t tmpfs -o size=$(($(du -sm `+dir+` | cut -f1) + 24))m tmpfs /mnt
 		cp -a `+dir+`/. /mnt && mount --bind /mnt `+dir+` && umount /mnt
 		systemctl start ferryman`)
-	p.whole(t)
-	p.refused(t, e, func() string {
-		p.publish(t, wideBuild)
-		return p.blocked(t, map[string]string{host: "not enough disk space in " + dir})
+	p.awaitHealthy(t)
+	p.checkRefused(t, rec, func() string {
+		p.publish(t, largeBuild)
+		return p.awaitBlocked(t, map[string]string{host: "not enough disk space in " + dir})
 	})
 	p.publish(t, olderBuild)
-	p.ends(t, model.PartComplete)
+	p.awaitRollout(t, model.PartComplete)
 	p.run(t, host, "systemctl stop ferryman; umount "+dir+"; systemctl start ferryman")
-	p.whole(t)
+	p.awaitHealthy(t)
 }
 
-// broken is a release whose program ends at once. One host tries it.
-func (p *archived) broken(t *testing.T, e *harness.Recorder) {
-	last := p.whole(t).State.LastStep
-	started, at := p.started(t), time.Now()
+// rollBackBrokenRelease is a release whose program ends at once. One host tries it.
+func (p *tarballTest) rollBackBrokenRelease(t *testing.T, rec *harness.Recorder) {
+	last := p.awaitHealthy(t).State.LastStep
+	started, at := p.expectStarts(t), time.Now()
 	p.publish(t, brokenBuild)
-	r := p.ends(t, model.PartReverted)
+	r := p.awaitRollout(t, model.PartReverted)
 	t.Logf("taken back after %s: %s", time.Since(at).Round(100*time.Millisecond), model.Brief(r.State.Rollout.Part(model.PartDatabase).Reason))
-	p.has(t, olderBuild, started())
+	p.checkInstalled(t, olderBuild, started())
 	a := p.offers[brokenBuild]
-	if _, ok := p.whole(t).State.Quarantined[model.Release{Archive: &a}.Digest()]; !ok {
+	if _, ok := p.awaitHealthy(t).State.Quarantined[model.Release{Archive: &a}.Digest()]; !ok {
 		t.Errorf("it is not in quarantine, only %v", r.State.Quarantined)
 	}
 	tried := map[string]bool{}
@@ -448,22 +448,22 @@ func (p *archived) broken(t *testing.T, e *harness.Recorder) {
 	if len(tried) != 1 {
 		t.Errorf("it was tried on %v, want on one host\n%s", tried, harness.EventLog(r))
 	}
-	t.Logf("the longest time without a write was %s", p.gapSince(e, at))
+	t.Logf("the longest time without a write was %s", p.gapSince(rec, at))
 }
 
-// thereAndBack carries all databases to the newer build, as its bytes are mended,
+// upgradeAndDowngrade carries all databases to the newer build, as its bytes are mended,
 // and back.
-func (p *archived) thereAndBack(t *testing.T, e *harness.Recorder) {
+func (p *tarballTest) upgradeAndDowngrade(t *testing.T, rec *harness.Recorder) {
 	for _, v := range []string{newerBuild, olderBuild} {
-		p.whole(t)
-		before, started, last := p.invocations(t), p.started(t), p.lastStep(t)
+		p.awaitHealthy(t)
+		before, started, last := p.invocations(t), p.expectStarts(t), p.lastStep(t)
 		at := time.Now()
 		p.publish(t, v)
 		if v == newerBuild {
 			p.lift(t, v)
 		}
-		r := p.ends(t, model.PartComplete)
-		t.Logf("all three run %s after %s; the longest time without a write was %s", v, time.Since(at).Round(100*time.Millisecond), p.gapSince(e, at))
+		r := p.awaitRollout(t, model.PartComplete)
+		t.Logf("all three run %s after %s; the longest time without a write was %s", v, time.Since(at).Round(100*time.Millisecond), p.gapSince(rec, at))
 		down := map[string]time.Time{}
 		for _, st := range r.State.Ledger {
 			switch {
@@ -474,7 +474,7 @@ func (p *archived) thereAndBack(t *testing.T, e *harness.Recorder) {
 				t.Logf("the database of %s was down for %s", harness.NameOf(r, st.Node), st.Outcome.Ended.Sub(down[harness.NameOf(r, st.Node)]).Round(10*time.Millisecond))
 			}
 		}
-		p.has(t, v, started())
+		p.checkInstalled(t, v, started())
 		for h, id := range p.invocations(t) {
 			if id == before[h] || id == "" {
 				t.Errorf("the unit of %s has invocation %q, and had %q", h, id, before[h])
@@ -485,12 +485,12 @@ func (p *archived) thereAndBack(t *testing.T, e *harness.Recorder) {
 
 // lift takes a release out of quarantine. It is wanted already: lifted before that,
 // it would have the rollout that failed begin anew.
-func (p *archived) lift(t *testing.T, version string) {
+func (p *tarballTest) lift(t *testing.T, version string) {
 	t.Helper()
-	p.says(t, "n1", "rollout lift redis/"+version)
+	p.ferryman(t, "n1", "rollout lift redis/"+version)
 }
 
-func (p *archived) invocations(t *testing.T) map[string]string {
+func (p *tarballTest) invocations(t *testing.T) map[string]string {
 	t.Helper()
 	out := map[string]string{}
 	for _, h := range labHosts {
@@ -499,56 +499,56 @@ func (p *archived) invocations(t *testing.T) map[string]string {
 	return out
 }
 
-// powerless takes the power from a host, at a moment that is there now, and gives
+// powerCycleHost takes the power from a host, at a moment that is there now, and gives
 // it back. What is current is whole before and after.
-func (p *archived) powerless(t *testing.T, host string) {
+func (p *tarballTest) powerCycleHost(t *testing.T, host string) {
 	t.Helper()
 	p.lab(t, "kill", host)
-	if err := leads(host); err != nil {
+	if err := checkCurrentLink(host); err != nil {
 		t.Error(err)
 	}
 	p.lab(t, "start", host)
 }
 
-// cutWhileFetching has the power of a host fail when it has half of an archive.
+// losePowerDuringDownload has the power of a host fail when it has half of an archive.
 // It goes on with the other half. There is room for that release now.
-func (p *archived) cutWhileFetching(t *testing.T, e *harness.Recorder) {
-	host := harness.Others(p.whole(t))[0]
-	started, at := p.started(t), time.Now()
-	a := p.offers[wideBuild]
-	half := p.shelf.stall(t, host, int(a.Size/2))
-	p.publish(t, wideBuild)
+func (p *tarballTest) losePowerDuringDownload(t *testing.T, rec *harness.Recorder) {
+	host := harness.Replicas(p.awaitHealthy(t))[0]
+	started, at := p.expectStarts(t), time.Now()
+	a := p.offers[largeBuild]
+	half := p.server.stall(t, host, int(a.Size/2))
+	p.publish(t, largeBuild)
 	harness.Eventually(t, host+" has half of it", func() error {
-		info, err := os.Stat(disk(host, filepath.Join(home(host), "downloads", a.SHA256+".part")))
+		info, err := os.Stat(disk(host, filepath.Join(releaseHome(host), "downloads", a.SHA256+".part")))
 		if err == nil && info.Size() != int64(half.sent) {
 			err = fmt.Errorf("it has %d bytes", info.Size())
 		}
 		return err
 	})
-	p.powerless(t, host)
-	p.ends(t, model.PartComplete)
-	p.shelf.mu.Lock()
-	resumed := p.shelf.resumed["10.77.0.1"+strings.TrimPrefix(host, "n")]
-	p.shelf.mu.Unlock()
+	p.powerCycleHost(t, host)
+	p.awaitRollout(t, model.PartComplete)
+	p.server.mu.Lock()
+	resumed := p.server.resumed["10.77.0.1"+strings.TrimPrefix(host, "n")]
+	p.server.mu.Unlock()
 	if want := fmt.Sprintf("bytes=%d-", half.sent); resumed != want {
 		t.Errorf("%s asked for %q when it was back, want %q", host, resumed, want)
 	}
-	p.endsAfterACut(t, e, host, wideBuild, started(), at)
+	p.checkAfterPowerLoss(t, rec, host, largeBuild, started(), at)
 }
 
-func (p *archived) endsAfterACut(t *testing.T, e *harness.Recorder, host, version string, starts map[string]int, at time.Time) {
+func (p *tarballTest) checkAfterPowerLoss(t *testing.T, rec *harness.Recorder, host, version string, starts map[string]int, at time.Time) {
 	t.Helper()
-	starts[host] = p.starts(t)[host] // its journal is that of one boot
-	t.Logf("%s took %s, with a loss of power on %s in its middle; the longest time without a write was %s", version, time.Since(at).Round(100*time.Millisecond), host, p.gapSince(e, at))
-	p.has(t, version, starts)
-	if left, err := filepath.Glob(disk(host, store(host)) + "/.tmp-*"); err != nil || len(left) > 0 {
+	starts[host] = p.startCounts(t)[host] // its journal is that of one boot
+	t.Logf("%s took %s, with a loss of power on %s in its middle; the longest time without a write was %s", version, time.Since(at).Round(100*time.Millisecond), host, p.gapSince(rec, at))
+	p.checkInstalled(t, version, starts)
+	if left, err := filepath.Glob(disk(host, releaseStore(host)) + "/.tmp-*"); err != nil || len(left) > 0 {
 		t.Errorf("%s: left behind: %v %v", host, left, err)
 	}
 }
 
-// freeze stops the agent of a host as soon as something is true, in Perl, and
+// suspendAgentWhen stops the agent of a host as soon as something is true, in Perl, and
 // returns what waits for that.
-func (p *archived) freeze(t *testing.T, host, what string) (wait func()) {
+func (p *tarballTest) suspendAgentWhen(t *testing.T, host, what string) (wait func()) {
 	t.Helper()
 	agent := p.run(t, host, "systemctl show --value --property=MainPID ferryman")
 	type result struct {
@@ -570,70 +570,70 @@ func (p *archived) freeze(t *testing.T, host, what string) (wait func()) {
 	}
 }
 
-// cutAfterTheLink has the power of a host fail when the link to what is current
+// losePowerAfterSwitch has the power of a host fail when the link to what is current
 // was moved, and nothing more.
-func (p *archived) cutAfterTheLink(t *testing.T, e *harness.Recorder) {
-	host := harness.Others(p.whole(t))[0]
-	started, at := p.started(t), time.Now()
+func (p *tarballTest) losePowerAfterSwitch(t *testing.T, rec *harness.Recorder) {
+	host := harness.Replicas(p.awaitHealthy(t))[0]
+	started, at := p.expectStarts(t), time.Now()
 	dir := releaseDir(t, host, newerBuild)
-	wait := p.freeze(t, host, fmt.Sprintf("readlink(%q) eq %q", store(host)+"/current", dir))
+	wait := p.suspendAgentWhen(t, host, fmt.Sprintf("readlink(%q) eq %q", releaseStore(host)+"/current", dir))
 	p.publish(t, newerBuild)
 	wait()
 	if state, err := p.try(host, "systemctl", "is-active", "redis"); err == nil {
 		t.Errorf("the database of %s is %s already: the power did not fail where it should", host, state)
 	}
-	p.powerless(t, host)
-	p.ends(t, model.PartComplete)
-	p.endsAfterACut(t, e, host, newerBuild, started(), at)
+	p.powerCycleHost(t, host)
+	p.awaitRollout(t, model.PartComplete)
+	p.checkAfterPowerLoss(t, rec, host, newerBuild, started(), at)
 }
 
-// cutWhileUnpacking has the power of a host fail when a release is half unpacked.
-func (p *archived) cutWhileUnpacking(t *testing.T, e *harness.Recorder) {
-	host := harness.Others(p.whole(t))[0]
-	started, at := p.started(t), time.Now()
-	wait := p.freeze(t, host, fmt.Sprintf("-s ((glob(%q))[0] // \"\")", store(host)+"/.tmp-*/padding"))
+// losePowerDuringUnpack has the power of a host fail when a release is half unpacked.
+func (p *tarballTest) losePowerDuringUnpack(t *testing.T, rec *harness.Recorder) {
+	host := harness.Replicas(p.awaitHealthy(t))[0]
+	started, at := p.expectStarts(t), time.Now()
+	wait := p.suspendAgentWhen(t, host, fmt.Sprintf("-s ((glob(%q))[0] // \"\")", releaseStore(host)+"/.tmp-*/padding"))
 	p.publish(t, nextBuild)
 	wait()
 	p.lab(t, "kill", host)
-	half, err := filepath.Glob(disk(host, store(host)) + "/.tmp-*/padding")
+	half, err := filepath.Glob(disk(host, releaseStore(host)) + "/.tmp-*/padding")
 	if err != nil || len(half) != 1 {
 		t.Fatalf("%s: half unpacked: %v, %v", host, half, err)
 	}
 	if info, err := os.Stat(half[0]); err != nil || info.Size() >= padding {
 		t.Errorf("%s: it was unpacked when the power failed: %v, %v", host, info, err)
 	}
-	if err := leads(host); err != nil {
+	if err := checkCurrentLink(host); err != nil {
 		t.Error(err)
 	}
 	p.lab(t, "start", host)
-	p.ends(t, model.PartComplete)
-	p.endsAfterACut(t, e, host, nextBuild, started(), at)
+	p.awaitRollout(t, model.PartComplete)
+	p.checkAfterPowerLoss(t, rec, host, nextBuild, started(), at)
 }
 
-// oldOnesGo has a release remain on one host that is neither current nor the one
+// pruneOldReleases has a release remain on one host that is neither current nor the one
 // before, only because a process runs from it.
-func (p *archived) oldOnesGo(t *testing.T, _ *harness.Recorder) {
-	host := harness.Others(p.whole(t))[0]
-	dir := filepath.Join(store(host), releaseDir(t, host, wideBuild))
+func (p *tarballTest) pruneOldReleases(t *testing.T, _ *harness.Recorder) {
+	host := harness.Replicas(p.awaitHealthy(t))[0]
+	dir := filepath.Join(releaseStore(host), releaseDir(t, host, largeBuild))
 	p.run(t, host, "systemd-run --quiet --unit=stray --uid=redis --property=WorkingDirectory=/tmp "+dir+"/bin/redis-server --port 7777 --save ''")
-	started := p.started(t)
+	started := p.expectStarts(t)
 	p.publish(t, lastBuild)
-	p.ends(t, model.PartComplete)
-	p.has(t, lastBuild, started())
+	p.awaitRollout(t, model.PartComplete)
+	p.checkInstalled(t, lastBuild, started())
 	for _, h := range labHosts {
 		var got []string
-		dirs, _ := filepath.Glob(disk(h, store(h)) + "/7*")
+		dirs, _ := filepath.Glob(disk(h, releaseStore(h)) + "/7*")
 		for _, path := range dirs {
 			got = append(got, path[strings.LastIndex(path, "/")+1:strings.LastIndex(path, "-")])
 		}
 		want := []string{newerBuild, lastBuild, nextBuild}
 		if h == host {
-			want = append(want, wideBuild)
+			want = append(want, largeBuild)
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("%s has the releases %v, want %v", h, got, want)
 		}
-		if got, err := os.Readlink(disk(h, filepath.Join(store(h), "previous"))); err != nil || !strings.HasPrefix(got, nextBuild) {
+		if got, err := os.Readlink(disk(h, filepath.Join(releaseStore(h), "previous"))); err != nil || !strings.HasPrefix(got, nextBuild) {
 			t.Errorf("%s: the way back leads to %q, %v", h, got, err)
 		}
 	}
@@ -643,13 +643,13 @@ func (p *archived) oldOnesGo(t *testing.T, _ *harness.Recorder) {
 	p.run(t, host, "systemctl stop stray")
 }
 
-// rebooted restarts a host calmly: not the one that tried what does not start, whose
+// rebootReplicaHost restarts a host calmly: not the one that tried what does not start, whose
 // database would rest before its next start.
-func (p *archived) rebooted(t *testing.T, _ *harness.Recorder) {
-	before := p.whole(t)
-	started := p.starts(t)
-	host := slices.MinFunc(harness.Others(before), func(a, b string) int { return started[a] - started[b] })
+func (p *tarballTest) rebootReplicaHost(t *testing.T, _ *harness.Recorder) {
+	before := p.awaitHealthy(t)
+	started := p.startCounts(t)
+	host := slices.MinFunc(harness.Replicas(before), func(a, b string) int { return started[a] - started[b] })
 	_, away := p.reboot(t, before, host)
 	t.Logf("%s voted again after %s", host, away)
-	p.has(t, olderBuild, nil)
+	p.checkInstalled(t, olderBuild, nil)
 }

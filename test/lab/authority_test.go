@@ -23,21 +23,21 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// authority is one of a company's own, which knows nothing of Ferryman.
-type authority struct {
+// externalCA is one of a company's own, which knows nothing of Ferryman.
+type externalCA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-func newAuthority(t *testing.T) authority {
+func newExternalCA(t *testing.T) externalCA {
 	t.Helper()
-	a := authority{}
-	a.cert, a.key = a.signs(t, &x509.Certificate{Subject: pkix.Name{CommonName: "Example"}, IsCA: true, KeyUsage: x509.KeyUsageCertSign}, 24*time.Hour)
+	a := externalCA{}
+	a.cert, a.key = a.sign(t, &x509.Certificate{Subject: pkix.Name{CommonName: "Example"}, IsCA: true, KeyUsage: x509.KeyUsageCertSign}, 24*time.Hour)
 	return a
 }
 
-// signs makes a key and its certificate; the first is the authority's own.
-func (a authority) signs(t *testing.T, c *x509.Certificate, life time.Duration) (*x509.Certificate, *ecdsa.PrivateKey) {
+// sign makes a key and its certificate; the first is the authority's own.
+func (a externalCA) sign(t *testing.T, c *x509.Certificate, life time.Duration) (*x509.Certificate, *ecdsa.PrivateKey) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -60,19 +60,19 @@ func (a authority) signs(t *testing.T, c *x509.Certificate, life time.Duration) 
 }
 
 // renew gives a host a new key and a certificate, as the company's tool does.
-func (a authority) renew(t *testing.T, host string, life time.Duration) {
+func (a externalCA) renew(t *testing.T, host string, life time.Duration) {
 	t.Helper()
-	cert, key := a.signs(t, &x509.Certificate{Subject: pkix.Name{CommonName: host}, URIs: []*url.URL{identity.Peer{Cluster: "orders", Name: host}.URI()},
+	cert, key := a.sign(t, &x509.Certificate{Subject: pkix.Name{CommonName: host}, URIs: []*url.URL{identity.Peer{Cluster: "orders", Name: host}.URI()},
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}}, life)
 	raw, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	agents, err := os.Stat(diskOf(host, "/var/lib/ferryman"))
+	agents, err := os.Stat(hostPath(host, "/var/lib/ferryman"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir := diskOf(host, certificates)
+	dir := hostPath(host, tlsDir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -94,50 +94,50 @@ func (a authority) renew(t *testing.T, host string, life time.Duration) {
 // A company's own authority renews certificates that live for a minute, each time with a new
 // key, while every database is written to. Then all hosts are off until the certificates have
 // run out, and nobody renews them before the cluster is back.
-func TestAnAuthorityOfTheCompanyOnHosts(t *testing.T) {
-	m := &membership{site: newSite(t)}
+func TestExternalCARenewsCertificates(t *testing.T) {
+	m := &membershipTest{labCluster: newLabCluster(t)}
 	m.prepare(t, len(labHosts))
-	a, life := newAuthority(t), time.Minute
+	a, life := newExternalCA(t), time.Minute
 	for _, h := range labHosts {
 		a.renew(t, h, time.Hour)
 	}
 	m.run(t, labHosts[0], asAgent+"ferryman init orders")
 	m.everywhere(t, labHosts, startAgent)
-	before := m.whole(t)
+	before := m.awaitHealthy(t)
 	for _, member := range before.State.Members {
 		if !member.Foreign {
 			t.Fatalf("the cluster does not know that an external CA renews the certificate of %s", member.Name)
 		}
 	}
-	e := harness.StartRecorder(t, m.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	rec := harness.StartRecorder(t, m.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 	began := time.Now()
 	for range 3 {
 		for _, h := range labHosts {
 			a.renew(t, h, life)
 		}
-		m.invites(t, labHosts[0]) // agents look at their certificates when something is decided
-		m.knows(t)
+		m.joinToken(t, labHosts[0]) // agents look at their certificates when something is decided
+		m.awaitNewKeys(t)
 	}
-	e.AwaitWrite(t)
-	if r := m.whole(t); r.State.Primary.Epoch != before.State.Primary.Epoch {
+	rec.AwaitWrite(t)
+	if r := m.awaitHealthy(t); r.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("it is epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}
-	t.Logf("each host had three new keys in %s; the longest time without a write was %s", time.Since(began).Round(100*time.Millisecond), m.gapSince(e, began))
+	t.Logf("each host had three new keys in %s; the longest time without a write was %s", time.Since(began).Round(100*time.Millisecond), m.gapSince(rec, began))
 
 	for _, h := range labHosts {
 		m.lab(t, "kill", h)
 	}
-	m.runOut(t, labHosts)
-	m.back(t, e, labHosts)
+	m.awaitExpiry(t, labHosts)
+	m.startHosts(t, rec, labHosts)
 	for _, h := range labHosts {
 		a.renew(t, h, life)
 	}
-	m.knows(t)
-	e.Verify(t, m.whole(t), harness.AuthRedis{})
+	m.awaitNewKeys(t)
+	rec.Verify(t, m.awaitHealthy(t), harness.AuthRedis{})
 }
 
-// knows waits until the cluster knows the key that each host has now.
-func (m *membership) knows(t *testing.T) {
+// awaitNewKeys waits until the cluster knows the key that each host has now.
+func (m *membershipTest) awaitNewKeys(t *testing.T) {
 	t.Helper()
 	harness.Eventually(t, "the new keys are known", func() error {
 		r, err := m.report(t.Context())

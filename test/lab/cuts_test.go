@@ -20,10 +20,10 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// halts are where an agent that is built for this stands still when it is told
+// breakpoints are where an agent that is built for this stands still when it is told
 // to, so that no step is over before the power fails in it: what is put into
 // which file, before which lines.
-var halts = map[string][]struct{ before, put string }{
+var breakpoints = map[string][]struct{ before, put string }{
 	"upgrade/install/stage.go": {
 		{"\tdefer tarball.Close()", `halt("fetched")`},
 		{"\t\tif err := s.check(ctx, in.Engine, in.Version, dir); err != nil", `halt("unpacked")`},
@@ -99,11 +99,11 @@ func haltAll(when string, cmd state.Command) {
 }
 `
 
-// withHalts has a build stand still where halts say.
-func withHalts(t *testing.T) (flag string) {
+// withBreakpoints has a build stand still where halts say.
+func withBreakpoints(t *testing.T) (flag string) {
 	t.Helper()
 	files := map[string]string{"agent/reconcile/halt_all.go": haltAllFunction}
-	for file, places := range halts {
+	for file, places := range breakpoints {
 		source := harness.ReadFile(t, filepath.Join("..", "..", file))
 		for _, p := range places {
 			if strings.Count(source, p.before) != 1 {
@@ -119,21 +119,21 @@ func withHalts(t *testing.T) (flag string) {
 
 // powerCut is a moment at which the power fails.
 type powerCut struct {
-	at    string // where the agent halts
-	where string // on which host: the first that comes there, the primary's, or that of Raft's leader before
-	cut   string // whose power fails: that host's if empty, or that of the host which is carried
-	how   func(*fleet, *testing.T)
+	at     string // where the agent halts
+	where  string // on which host: the first that comes there, the primary's, or that of Raft's leader before
+	cut    string // whose power fails: that host's if empty, or that of the host which is carried
+	change func(*agentUpgradeTest, *testing.T)
 }
 
 // What is carried, and how.
-func anew(f *fleet, t *testing.T) { // to a release that no host has
+func toNewRelease(f *agentUpgradeTest, t *testing.T) { // to a release that no host has
 	f.offered++
 	f.good = fmt.Sprintf("0.2.%d", f.offered)
 	f.offer(t, f.good, "")
 	f.doc.Agent.Version = f.good
 }
 
-func again(f *fleet, _ *testing.T) { // to what the hosts have, or have installed
+func toggleRelease(f *agentUpgradeTest, _ *testing.T) { // to what the hosts have, or have installed
 	if f.doc.Agent.Version == "" {
 		f.doc.Agent.Version = f.good
 	} else {
@@ -141,100 +141,100 @@ func again(f *fleet, _ *testing.T) { // to what the hosts have, or have installe
 	}
 }
 
-func demoting(f *fleet, t *testing.T) {
-	again(f, t)
+func toggleWithDemotion(f *agentUpgradeTest, t *testing.T) {
+	toggleRelease(f, t)
 	f.doc.Rollout.DemoteOnRestart = model.DemoteAlways
 }
 
-// outvoted is demoting where the power of one of the two hosts fails that vote
+// toggleWithQuorumLoss is demoting where the power of one of the two hosts fails that vote
 // meanwhile: nobody leads until it is back, and the primary's lease may run out.
-func outvoted(f *fleet, t *testing.T) {
-	demoting(f, t)
-	f.outvoted = true
+func toggleWithQuorumLoss(f *agentUpgradeTest, t *testing.T) {
+	toggleWithDemotion(f, t)
+	f.losesQuorum = true
 }
 
-func dying(f *fleet, t *testing.T) { // to a canary that does not hold
+func toCrashingRelease(f *agentUpgradeTest, t *testing.T) { // to a canary that does not hold
 	f.offered++
 	f.doc.Agent.Version = fmt.Sprintf("0.3.%d", f.offered)
 	f.offer(t, f.doc.Agent.Version, `(sleep 3; kill -KILL $$) & exec "$real" agent`)
 }
 
-func dyingAtLast(f *fleet, t *testing.T) { // to what does not hold on the host that is carried last
-	r := f.now(t)
+func toReleaseCrashingOnLastHost(f *agentUpgradeTest, t *testing.T) { // to what does not hold on the host that is carried last
+	r := f.currentReport(t)
 	f.offered++
 	f.doc.Agent.Version = fmt.Sprintf("0.3.%d", f.offered)
 	f.offer(t, f.doc.Agent.Version, `[ "$(cat /etc/hostname)" != `+harness.NameOf(r, r.View.Self)+` ] || exit 1; exec "$real" agent`)
 }
 
-const first, primarys, leaders, carried = "the first", "the primary's", "the leader's", "the carried"
+const firstHost, primaryHost, leaderHost, updatingHost = "the first", "the primary's", "the leader's", "the carried"
 
 var agentCuts = []powerCut{
 	// A release comes to all hosts.
-	{"stage begins", first, "", anew},
-	{"fetched", leaders, "", anew},
-	{"unpacked", primarys, "", anew},
-	{"in place", first, "", anew},
-	{"stage ended", primarys, "", anew},
+	{"stage begins", firstHost, "", toNewRelease},
+	{"fetched", leaderHost, "", toNewRelease},
+	{"unpacked", primaryHost, "", toNewRelease},
+	{"in place", firstHost, "", toNewRelease},
+	{"stage ended", primaryHost, "", toNewRelease},
 	// A host is carried.
-	{"switch begins", first, "", again},
-	{"way back made", primarys, "", again},
-	{"trial recorded", leaders, "", again},
-	{"on trial", first, "", again},
-	{"switch ended", primarys, "", again},
-	{"exit begins", leaders, "", again},
-	{"exit ended", primarys, "", again},
-	{"about to end", first, "", again},
-	{"start counted", first, "", again},
-	{"start counted", primarys, "", again},
-	{"about to be ready", primarys, "", again},
-	{"about to be ready", leaders, "", again},
-	{"about to arrive", first, "", again},
-	{"arrived", primarys, "", again},
-	{"about to be confirmed", leaders, "", again},
-	{"half confirmed", primarys, "", again},
+	{"switch begins", firstHost, "", toggleRelease},
+	{"way back made", primaryHost, "", toggleRelease},
+	{"trial recorded", leaderHost, "", toggleRelease},
+	{"on trial", firstHost, "", toggleRelease},
+	{"switch ended", primaryHost, "", toggleRelease},
+	{"exit begins", leaderHost, "", toggleRelease},
+	{"exit ended", primaryHost, "", toggleRelease},
+	{"about to end", firstHost, "", toggleRelease},
+	{"start counted", firstHost, "", toggleRelease},
+	{"start counted", primaryHost, "", toggleRelease},
+	{"about to be ready", primaryHost, "", toggleRelease},
+	{"about to be ready", leaderHost, "", toggleRelease},
+	{"about to arrive", firstHost, "", toggleRelease},
+	{"arrived", primaryHost, "", toggleRelease},
+	{"about to be confirmed", leaderHost, "", toggleRelease},
+	{"half confirmed", primaryHost, "", toggleRelease},
 	// Raft's leader decides it.
-	{"before begin-passage", first, "", again},
-	{"after begin-passage", first, "", again},
-	{"after begin-passage", first, carried, again},
-	{"begin demote", first, "", demoting},
-	{"end demote", first, "", outvoted},
-	{"end demote", first, carried, demoting},
-	{"after lease", first, "", again},
-	{"after lease", first, primarys, again},
-	{"after switch", first, "", again},
-	{"after exit", first, "", again},
-	{"after exit", first, carried, again},
-	{"begin vote", first, "", outvoted},
-	{"begin vote", first, carried, demoting},
-	{"end vote", first, "", demoting},
-	{"before end-passage", first, "", again},
-	{"after end-passage", first, "", again},
-	{"begin transfer", leaders, "", again},
-	{"end transfer", leaders, "", again},
-	{"after part", first, "", again},
+	{"before begin-passage", firstHost, "", toggleRelease},
+	{"after begin-passage", firstHost, "", toggleRelease},
+	{"after begin-passage", firstHost, updatingHost, toggleRelease},
+	{"begin demote", firstHost, "", toggleWithDemotion},
+	{"end demote", firstHost, "", toggleWithQuorumLoss},
+	{"end demote", firstHost, updatingHost, toggleWithDemotion},
+	{"after lease", firstHost, "", toggleRelease},
+	{"after lease", firstHost, primaryHost, toggleRelease},
+	{"after switch", firstHost, "", toggleRelease},
+	{"after exit", firstHost, "", toggleRelease},
+	{"after exit", firstHost, updatingHost, toggleRelease},
+	{"begin vote", firstHost, "", toggleWithQuorumLoss},
+	{"begin vote", firstHost, updatingHost, toggleWithDemotion},
+	{"end vote", firstHost, "", toggleWithDemotion},
+	{"before end-passage", firstHost, "", toggleRelease},
+	{"after end-passage", firstHost, "", toggleRelease},
+	{"begin transfer", leaderHost, "", toggleRelease},
+	{"end transfer", leaderHost, "", toggleRelease},
+	{"after part", firstHost, "", toggleRelease},
 	// It goes back.
-	{"about to be put back", first, "", dying},
-	{"put back", first, "", dying},
-	{"after part", first, "", dying},
-	{"gone back to", first, "", dyingAtLast},
-	{"after part", first, "", dyingAtLast},
+	{"about to be put back", firstHost, "", toCrashingRelease},
+	{"put back", firstHost, "", toCrashingRelease},
+	{"after part", firstHost, "", toCrashingRelease},
+	{"gone back to", firstHost, "", toReleaseCrashingOnLastHost},
+	{"after part", firstHost, "", toReleaseCrashingOnLastHost},
 }
 
 // Agents on three hosts are carried while the power of a host fails, at each
 // step of the way there and back: of the host that is carried, the primary's
 // too, and of Raft's leader. Each time the rollout ends as without that, and
 // nothing of the step is left.
-func TestAgentsAndPowerCuts(t *testing.T) {
-	f := newFleet(t, withHalts(t))
+func TestAgentUpgradeSurvivesPowerLoss(t *testing.T) {
+	f := newAgentUpgradeTest(t, withBreakpoints(t))
 	program := harness.BuildAgent(t, f.installed, f.flags...)
 	for _, h := range labHosts {
 		// Also what starts releases, and puts them back, is to halt. And a database that the agent
 		// had to start so often would be left alone for a while.
 		f.copy(t, h, "/usr/bin/ferryman.new", program)
 		f.run(t, h, "mv /usr/bin/ferryman.new /usr/bin/ferryman; systemctl enable redis-server; systemctl restart ferryman")
-		f.whole(t)
+		f.awaitHealthy(t)
 	}
-	f.records(t)
+	f.startRecorder(t)
 	for _, cut := range agentCuts {
 		name := fmt.Sprintf("%s, %s host", cut.at, cut.where)
 		if cut.cut != "" {
@@ -244,23 +244,23 @@ func TestAgentsAndPowerCuts(t *testing.T) {
 			return
 		}
 	}
-	f.e.Verify(t, f.rests(t), harness.AuthRedis{})
+	f.rec.Verify(t, f.awaitRollout(t), harness.AuthRedis{})
 }
 
 // onDisk is where a host's files are, also while it does not run.
 func onDisk(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
 
-func (f *fleet) powerCut(t *testing.T, cut powerCut) {
-	before := f.rests(t)
-	f.calm(t)
+func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
+	before := f.awaitRollout(t)
+	f.resetFailoverLimit(t)
 	at := f.doc.Agent.Version
-	cut.how(f, t)
+	cut.change(f, t)
 	wanted := f.doc.Agent.Version
-	on := map[string][]string{first: labHosts, primarys: {harness.PrimaryHost(before)}, leaders: {harness.NameOf(before, before.View.Self)}}[cut.where]
+	on := map[string][]string{firstHost: labHosts, primaryHost: {harness.PrimaryHost(before)}, leaderHost: {harness.NameOf(before, before.View.Self)}}[cut.where]
 	for _, h := range on {
 		f.put(t, h, map[string]string{"/srv/halt": cut.at})
 	}
-	f.want(t, wanted, time.Second)
+	f.publish(t, wanted, time.Second)
 	host := ""
 	harness.Eventually(t, "an agent is there", func() error {
 		for _, h := range on {
@@ -272,15 +272,15 @@ func (f *fleet) powerCut(t *testing.T, cut powerCut) {
 		return errors.New("none is")
 	})
 	switch cut.cut {
-	case carried:
-		r := f.now(t)
+	case updatingHost:
+		r := f.currentReport(t)
 		if len(r.State.Rollout.Passages) != 1 {
 			t.Fatalf("one host is to be carried\n%s", harness.EventLog(r))
 		}
 		for id := range r.State.Rollout.Passages {
 			host = harness.NameOf(r, id)
 		}
-	case primarys:
+	case primaryHost:
 		host = harness.PrimaryHost(before)
 	}
 	f.lab(t, "kill", host)
@@ -293,7 +293,7 @@ func (f *fleet) powerCut(t *testing.T, cut powerCut) {
 	}
 	began := time.Now()
 	f.lab(t, "start", host)
-	r := f.rests(t)
+	r := f.awaitRollout(t)
 	f.doc.Rollout.DemoteOnRestart = ""
 
 	// It ended as without the cut.
@@ -309,23 +309,23 @@ func (f *fleet) powerCut(t *testing.T, cut powerCut) {
 		if r.View.Raft[id] != model.Voter {
 			t.Errorf("%s is a %s\n%s", m.Name, r.View.Raft[id], harness.EventLog(r))
 		}
-		if m.Name != host && !f.outvoted && harness.StartID(t, r, m.Name) != harness.StartID(t, before, m.Name) {
+		if m.Name != host && !f.losesQuorum && harness.StartID(t, r, m.Name) != harness.StartID(t, before, m.Name) {
 			t.Errorf("the database of %s was started anew, and the power of %s failed\n%s", m.Name, host, harness.EventLog(r))
 		}
 	}
-	if got, was := r.State.Primary.Epoch, before.State.Primary.Epoch; got != was && host != harness.PrimaryHost(before) && !f.outvoted {
+	if got, was := r.State.Primary.Epoch, before.State.Primary.Epoch; got != was && host != harness.PrimaryHost(before) && !f.losesQuorum {
 		t.Errorf("epoch %d came after %d, and it was not the primary's host whose power failed\n%s", got, was, harness.EventLog(r))
 	}
-	f.outvoted = false
+	f.losesQuorum = false
 	for _, h := range labHosts {
-		f.clean(t, h)
+		f.awaitCleanStore(t, h)
 	}
 	t.Logf("%s failed; all was as it should be after %s; the primary was %s of epoch %d and is %s of epoch %d", host,
 		time.Since(began).Round(100*time.Millisecond), harness.PrimaryHost(before), before.State.Primary.Epoch, harness.PrimaryHost(r), r.State.Primary.Epoch)
 }
 
-// calm forgets the failovers so far, as a person does who knows why they were.
-func (f *fleet) calm(t *testing.T) {
+// resetFailoverLimit forgets the failovers so far, as a person does who knows why they were.
+func (f *agentUpgradeTest) resetFailoverLimit(t *testing.T) {
 	t.Helper()
 	harness.Eventually(t, "the failovers are forgotten", func() error {
 		c, err := rpc.DialControl(filepath.Join(f.lab(t, "root", labHosts[0]), "run/ferryman/agent.sock"))
@@ -337,9 +337,9 @@ func (f *fleet) calm(t *testing.T) {
 	})
 }
 
-// clean waits until a host has only what is whole, and what is current is the
+// awaitCleanStore waits until a host has only what is whole, and what is current is the
 // wanted release, on trial no more.
-func (f *fleet) clean(t *testing.T, host string) {
+func (f *agentUpgradeTest) awaitCleanStore(t *testing.T, host string) {
 	t.Helper()
 	base := onDisk(host, "/var/lib/ferryman/releases")
 	harness.Eventually(t, "the store of "+host+" is clean", func() error {

@@ -20,8 +20,8 @@ type nameServers struct {
 	answered atomic.Int64
 }
 
-// local runs a command in the lab's network, outside its hosts.
-func local(t *testing.T, command string) {
+// runLocally runs a command in the lab's network, outside its hosts.
+func runLocally(t *testing.T, command string) {
 	t.Helper()
 	if out, err := exec.Command("sh", "-euc", command).CombinedOutput(); err != nil {
 		t.Errorf("%s: %v: %s", command, err, out)
@@ -29,14 +29,14 @@ func local(t *testing.T, command string) {
 }
 
 // useDNS moves the hosts' names from /etc/hosts to DNS until the end of the test.
-func (s site) useDNS(t *testing.T) *nameServers {
+func (s labCluster) useDNS(t *testing.T) *nameServers {
 	t.Helper()
 	dns := new(nameServers)
 	var serving sync.WaitGroup
 	t.Cleanup(serving.Wait)
 	resolvConf := ""
 	for i, address := range []string{"10.77.0.2", "10.77.0.3"} {
-		local(t, "ip address replace "+address+"/24 dev hosts")
+		runLocally(t, "ip address replace "+address+"/24 dev hosts")
 		conn, err := net.ListenPacket("udp", address+":53")
 		if err != nil {
 			t.Fatal(err)

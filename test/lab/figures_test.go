@@ -28,8 +28,8 @@ func figureRounds() int {
 	return max(n, 1)
 }
 
-// figure prints a line that scripts/bench-postgresql passes on.
-func figure(t *testing.T, what string, s harness.Series) {
+// logFigure prints a line that scripts/bench-postgresql passes on.
+func logFigure(t *testing.T, what string, s harness.Series) {
 	t.Helper()
 	t.Logf("figure: %s: %s %.3f s (%.3f–%.3f), n %d", t.Name(), what,
 		s.At(0.5).Seconds(), s.At(0).Seconds(), s.At(1).Seconds(), len(s))
@@ -39,8 +39,8 @@ func figure(t *testing.T, what string, s harness.Series) {
 type clusterManager interface {
 	// primary waits until the two others follow it, and its loss would be answered.
 	primary(t *testing.T) string
-	// synchronous has commits wait for a standby.
-	synchronous(t *testing.T)
+	// enableSynchronous has commits wait for a standby.
+	enableSynchronous(t *testing.T)
 	// upgrade returns when all hosts run that version.
 	upgrade(t *testing.T, to debVersion)
 	// idle restores the default timings, and returns the manager's systemd units.
@@ -57,32 +57,32 @@ func allHosts(context.Context) (r model.Report, _ error) {
 	return r, nil
 }
 
-// brisk is the client by which gaps are measured, to about 10 ms.
-var brisk = harness.Load{Writers: 1, Interval: 5 * time.Millisecond, Reports: time.Minute}
+// fastLoad is the client by which gaps are measured, to about 10 ms.
+var fastLoad = harness.Load{Writers: 1, Interval: 5 * time.Millisecond, Reports: time.Minute}
 
-// measures strikes in each round under a client that writes to every host, and returns how many
+// measure strikes in each round under a client that writes to every host, and returns how many
 // acknowledged writes are lost.
-func (m minors) measures(t *testing.T, by clusterManager, strike func(primary string, e *harness.Recorder)) (lost int) {
+func (m minorTest) measure(t *testing.T, by clusterManager, inject func(primary string, rec *harness.Recorder)) (lost int) {
 	t.Helper()
 	var gaps, losses harness.Series
 	for i := range figureRounds() {
 		primary := by.primary(t)
-		e := brisk.Start(t, allHosts, fmt.Sprint(t.Name(), i), harness.Acknowledged, openPostgres)
-		e.AwaitWrite(t)
-		strike(primary, e)
+		rec := fastLoad.Start(t, allHosts, fmt.Sprint(t.Name(), i), harness.Acknowledged, openPostgres)
+		rec.AwaitWrite(t)
+		inject(primary, rec)
 		primary = by.primary(t)
-		e.AwaitWrite(t)
-		e.Stop()
-		d := reckonAt(t, primary, e.Written())
+		rec.AwaitWrite(t)
+		rec.Stop()
+		d := measureImpact(t, primary, rec.Written())
 		gaps, losses, lost = append(gaps, d.Gap), append(losses, d.LostOver()), lost+len(d.Lost)
 	}
-	figure(t, "gap", gaps)
-	figure(t, fmt.Sprintf("%d writes lost, acknowledged over", lost), losses)
+	logFigure(t, "gap", gaps)
+	logFigure(t, fmt.Sprintf("%d writes lost, acknowledged over", lost), losses)
 	return lost
 }
 
-// reckonAt reads back from a host what was acknowledged.
-func reckonAt(t *testing.T, host string, attempts []harness.Attempt) harness.Impact {
+// measureImpact reads back from a host what was acknowledged.
+func measureImpact(t *testing.T, host string, attempts []harness.Attempt) harness.Impact {
 	t.Helper()
 	var all []harness.Write
 	for _, w := range attempts {
@@ -91,7 +91,7 @@ func reckonAt(t *testing.T, host string, attempts []harness.Attempt) harness.Imp
 		}
 	}
 	d, err := harness.MeasureImpact(all, func(keys []string) (map[string]string, error) {
-		held, err := onNames{}.Read(t.Context(), host+":5432", keys)
+		held, err := postgresReader{}.Read(t.Context(), host+":5432", keys)
 		for key, value := range held {
 			held[key] = strings.TrimPrefix(value, harness.ValueOf(""))
 		}
@@ -103,20 +103,20 @@ func reckonAt(t *testing.T, host string, attempts []harness.Attempt) harness.Imp
 	return d
 }
 
-func hostsBut(host string) []string {
+func hostsExcept(host string) []string {
 	return slices.DeleteFunc(slices.Clone(labHosts), func(h string) bool { return h == host })
 }
 
-// cuts cuts the primary off from the other hosts, and not from clients, until another takes writes.
-func (m minors) cuts(t *testing.T, by clusterManager) (lost int) {
+// measurePartition cuts the primary off from the other hosts, and not from clients, until another takes writes.
+func (m minorTest) measurePartition(t *testing.T, by clusterManager) (lost int) {
 	t.Helper()
-	return m.measures(t, by, func(primary string, e *harness.Recorder) {
-		for _, other := range hostsBut(primary) {
+	return m.measure(t, by, func(primary string, rec *harness.Recorder) {
+		for _, other := range hostsExcept(primary) {
 			m.lab(t, "cut", primary, other)
 		}
-		elsewhere := func(w harness.Attempt) bool { return w.Taken() && w.Instance != primary+":5432" }
+		elsewhere := func(w harness.Attempt) bool { return w.Succeeded() && w.Instance != primary+":5432" }
 		harness.Soon(t, "another host takes writes", func() error {
-			if !slices.ContainsFunc(e.Written(), elsewhere) {
+			if !slices.ContainsFunc(rec.Written(), elsewhere) {
 				return errors.New("none does")
 			}
 			return nil
@@ -125,32 +125,32 @@ func (m minors) cuts(t *testing.T, by clusterManager) (lost int) {
 	})
 }
 
-// figures measures all, and wants nothing lost where that is promised. Upgrades go to the newer
+// measureAll measures all, and wants nothing lost where that is promised. Upgrades go to the newer
 // version and to the older in turn.
-func (m minors) figures(t *testing.T, by clusterManager) {
+func (m minorTest) measureAll(t *testing.T, by clusterManager) {
 	t.Run("upgrade", func(t *testing.T) {
 		var took harness.Series
-		lost := m.measures(t, by, func(string, *harness.Recorder) {
+		lost := m.measure(t, by, func(string, *harness.Recorder) {
 			to, began := []debVersion{m.newer, m.older}[len(took)%2], time.Now()
 			by.upgrade(t, to)
 			took = append(took, time.Since(began))
 			for _, h := range labHosts {
-				m.comesTrue(t, h, "select version() like '%"+string(to)+"%'")
+				m.awaitSQL(t, h, "select version() like '%"+string(to)+"%'")
 			}
 		})
-		figure(t, "all three", took)
+		logFigure(t, "all three", took)
 		if lost > 0 {
 			t.Errorf("%d acknowledged writes are lost", lost)
 		}
 	})
 	t.Run("cut-async", func(t *testing.T) {
-		if m.cuts(t, by) == 0 {
+		if m.measurePartition(t, by) == 0 {
 			t.Error("no write is lost: the client did not reach the primary that was cut off")
 		}
 	})
 	t.Run("cut-sync", func(t *testing.T) {
-		by.synchronous(t)
-		if lost := m.cuts(t, by); lost > 0 {
+		by.enableSynchronous(t)
+		if lost := m.measurePartition(t, by); lost > 0 {
 			t.Errorf("%d acknowledged writes are lost", lost)
 		}
 	})
@@ -159,7 +159,7 @@ func (m minors) figures(t *testing.T, by clusterManager) {
 
 // measureIdle prints the CPU use of the manager's main processes on each host, lowest first,
 // and then their memory.
-func (m minors) measureIdle(t *testing.T, by clusterManager) {
+func (m minorTest) measureIdle(t *testing.T, by clusterManager) {
 	units := by.idle(t)
 	by.primary(t)
 	// The first field of schedstat is a thread's CPU time in nanoseconds.
@@ -196,54 +196,54 @@ func (m minors) measureIdle(t *testing.T, by clusterManager) {
 	}
 }
 
-type byFerryman struct{ minors }
+type ferrymanManager struct{ minorTest }
 
-func (byFerryman) idle(*testing.T) string { return "ferryman ferryman-guard" }
+func (ferrymanManager) idle(*testing.T) string { return "ferryman ferryman-guard" }
 
-func (m byFerryman) primary(t *testing.T) string {
-	m.whole(t)
+func (m ferrymanManager) primary(t *testing.T) string {
+	m.awaitHealthy(t)
 	agent, err := rpc.DialControl(m.lab(t, "root", labHosts[0]) + "/run/ferryman/agent.sock")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer agent.Close()
 	harness.Soon(t, "earlier failovers are forgotten, or the fourth would wait for a person", func() error {
-		word := model.Request{Kind: model.RequestFailover, By: "a benchmark"}
-		return agent.Request(t.Context(), word)
+		request := model.Request{Kind: model.RequestFailover, By: "a benchmark"}
+		return agent.Request(t.Context(), request)
 	})
 	return harness.PrimaryHost(m.reports(t, "Raft's leader is elsewhere", func(r model.Report) bool {
-		return r.View.Self != r.State.Primary.Node && wholeness(r) == nil
+		return r.View.Self != r.State.Primary.Node && checkHealthy(r) == nil
 	}))
 }
 
-func (m byFerryman) synchronous(t *testing.T) {
-	m.edits(t, "s/engine: postgresql/&"+onTwo+"/")
+func (m ferrymanManager) enableSynchronous(t *testing.T) {
+	m.editWithSed(t, "s/engine: postgresql/&"+synchronous+"/")
 	m.reports(t, "commits wait", func(r model.Report) bool { return r.State.Primary.SyncReplicas > 0 })
 }
 
-func (m byFerryman) upgrade(t *testing.T, to debVersion) {
+func (m ferrymanManager) upgrade(t *testing.T, to debVersion) {
 	m.publish(t, to.number(), "")
-	m.arrives(t, to.number())
+	m.awaitVersion(t, to.number())
 }
 
-// TestFiguresOfFerryman has no node watched for a while after its upgrade, as Patroni's are not.
-func TestFiguresOfFerryman(t *testing.T) {
-	m := newMinors(t)
+// TestFerrymanDowntimeBenchmark has no node watched for a while after its upgrade, as Patroni's are not.
+func TestFerrymanDowntimeBenchmark(t *testing.T) {
+	m := newMinorTest(t)
 	unwatched := "sed -i 's/^rollout:.*/rollout: {canary: 0, minHealthy: 1ms}/' /etc/ferryman/desired.yaml"
-	m.founded(t, m.page(t, "Declare the installed version")[0]+unwatched)
-	m.figures(t, byFerryman{m})
+	m.bootstrapOlderVersion(t, m.page(t, "Declare the installed version")[0]+unwatched)
+	m.measureAll(t, ferrymanManager{m})
 }
 
-type byPatroni struct {
-	minors
+type patroniManager struct {
+	minorTest
 	sync bool
 }
 
 const patronictl = "patronictl -c /etc/patroni/patroni.yml "
 
-func (m *byPatroni) primary(t *testing.T) (leader string) {
+func (m *patroniManager) primary(t *testing.T) (leader string) {
 	harness.Soon(t, "Patroni has a leader and two that stream", func() error {
-		resp, err := (&http.Client{Timeout: 5 * time.Second}).Get("http://" + reachable("n1:8008") + "/cluster")
+		resp, err := (&http.Client{Timeout: 5 * time.Second}).Get("http://" + resolve("n1:8008") + "/cluster")
 		if err != nil {
 			return err
 		}
@@ -272,34 +272,34 @@ func (m *byPatroni) primary(t *testing.T) (leader string) {
 	return leader
 }
 
-func (m *byPatroni) synchronous(t *testing.T) {
+func (m *patroniManager) enableSynchronous(t *testing.T) {
 	m.run(t, labHosts[0], patronictl+"edit-config --force -s synchronous_mode=true -s synchronous_mode_strict=true")
 	m.sync = true
 }
 
-func (m *byPatroni) idle(t *testing.T) string {
+func (m *patroniManager) idle(t *testing.T) string {
 	m.run(t, labHosts[0], patronictl+"edit-config --force -s ttl=30 -s loop_wait=10 -s retry_timeout=10")
 	return "patroni etcd"
 }
 
 // upgrade takes the shortest way: the switchover is the old primary's restart.
-func (m *byPatroni) upgrade(t *testing.T, to debVersion) {
+func (m *patroniManager) upgrade(t *testing.T, to debVersion) {
 	install := fmt.Sprintf(aptInstall+
 		"--allow-downgrades postgresql-15=%s postgresql-client-15=%[1]s libpq5=%[1]s\n", to)
 	primary := m.primary(t)
-	for _, h := range hostsBut(primary) {
+	for _, h := range hostsExcept(primary) {
 		m.run(t, h, install+patronictl+"restart --force orders "+h)
 		m.primary(t)
 	}
-	m.run(t, primary, install+patronictl+"switchover --force --candidate "+hostsBut(primary)[0])
+	m.run(t, primary, install+patronictl+"switchover --force --candidate "+hostsExcept(primary)[0])
 	m.primary(t)
 }
 
-// TestFiguresOfPatroni has the least timings that Patroni takes.
-func TestFiguresOfPatroni(t *testing.T) {
-	m := &byPatroni{minors: newMinors(t)}
-	m.underPatroni(t)
+// TestPatroniDowntimeBenchmark has the least timings that Patroni takes.
+func TestPatroniDowntimeBenchmark(t *testing.T) {
+	m := &patroniManager{minorTest: newMinorTest(t)}
+	m.bootstrapPatroni(t)
 	m.run(t, labHosts[0], patronictl+"edit-config --force -s slots=null") // Ferryman's has none either
-	m.executes(t, m.primary(t), clientTables)
-	m.figures(t, m)
+	m.mustSQL(t, m.primary(t), clientTables)
+	m.measureAll(t, m)
 }

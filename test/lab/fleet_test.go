@@ -32,7 +32,7 @@ viewer: {token_file: /etc/ferryman/viewer-token}
 const asViewer = " --api-server http://10.78.0.2:7480 --token-file /etc/ferryman/viewer-token"
 
 // playbook returns a function that runs the sample playbook against n1 to n3.
-func (s site) playbook(t *testing.T) func(args ...string) (string, error) {
+func (s labCluster) playbook(t *testing.T) func(args ...string) (string, error) {
 	dir := t.TempDir()
 	script, err := filepath.Abs(s.script)
 	inventory := "[orders]\n"
@@ -81,8 +81,8 @@ func changedHosts(t *testing.T, out string) string {
 	return strings.Join(changed, " ")
 }
 
-// onServer repeats a command on the api-server's host until it succeeds with matching output.
-func (s site) onServer(t *testing.T, command, pattern string) {
+// awaitServerOutput repeats a command on the api-server's host until it succeeds with matching output.
+func (s labCluster) awaitServerOutput(t *testing.T, command, pattern string) {
 	t.Helper()
 	harness.Soon(t, command, func() error {
 		out, err := s.try("api", "sh", "-ec", command+asViewer)
@@ -107,7 +107,7 @@ func converge(t *testing.T, play func(...string) (string, error), changed string
 
 // TestAnsibleCreatesNoClusterByMistake runs the playbook in check mode, and on one host of three.
 func TestAnsibleCreatesNoClusterByMistake(t *testing.T) {
-	s := newSite(t)
+	s := newLabCluster(t)
 	play := s.playbook(t)
 	converge(t, play, "n1 n2 n3", "--check")
 	s.run(t, "n1", "test ! -e /usr/bin/ferryman")
@@ -119,8 +119,8 @@ func TestAnsibleCreatesNoClusterByMistake(t *testing.T) {
 // TestFleetWithAnsible installs one cluster with the Ansible role and another from the released
 // package, and follows both through one api-server.
 func TestFleetWithAnsible(t *testing.T) {
-	s := newSite(t)
-	s.serve(t, fleetServer)
+	s := newLabCluster(t)
+	s.installAPIServer(t, fleetServer)
 	s.run(t, "api", `cd /etc/ferryman && install -d -g ferryman -m 750 tokens && chmod -R a+rX /srv/clusters &&
 		for f in api-server.yaml viewer-token tokens/*; do
 			secret=$(cat $f) && echo "$secret" | install -g ferryman -m 640 /dev/stdin $f
@@ -136,13 +136,13 @@ source: {url: "http://api:7480/clusters/carts", token_file: /etc/ferryman/token}
 database: {engine: demodb, address: "ADDRESS:7000", sync_replicas: 0}
 `})
 		s.run(t, "n4", "runuser -u ferryman -- ferryman init carts && systemctl start ferryman")
-		s.onServer(t, "ferryman clusters", `^carts +ok +available +demodb`)
+		s.awaitServerOutput(t, "ferryman clusters", `^carts +ok +available +demodb`)
 		s.run(t, "api", `sed -i 's/generation: 1/generation: 2/' /srv/clusters/carts.yaml
 		ferryman rollout status --cluster carts --generation 2 --timeout 2m`+asViewer)
 	})
 	if !t.Run("install", func(t *testing.T) {
 		converge(t, play, "n1 n2 n3", "-v", "--diff")
-		s.onServer(t, "ferryman clusters orders --fail-on busy", `^orders +ok +available +redis .* 3/3 `)
+		s.awaitServerOutput(t, "ferryman clusters orders --fail-on busy", `^orders +ok +available +redis .* 3/3 `)
 	}) {
 		return
 	}
@@ -155,10 +155,10 @@ database: {engine: demodb, address: "ADDRESS:7000", sync_replicas: 0}
 		}
 	})
 	t.Run("history of a switchover", func(t *testing.T) {
-		s.says(t, "n1", "switchover")
-		s.onServer(t, "ferryman events --cluster orders", "switchover completed")
+		s.ferryman(t, "n1", "switchover")
+		s.awaitServerOutput(t, "ferryman events --cluster orders", "switchover completed")
 		s.run(t, "api", "systemctl restart ferryman-api-server")
-		s.onServer(t, `python3 -c 'import urllib.request as u; print(u.urlopen(u.Request(`+
+		s.awaitServerOutput(t, `python3 -c 'import urllib.request as u; print(u.urlopen(u.Request(`+
 			`"http://10.78.0.2:7480/api/v1/clusters/orders/history", `+
 			`headers={"Authorization": "Bearer viewer-secret"})).read())'`, `"code":"switchover"`)
 	})

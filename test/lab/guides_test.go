@@ -19,12 +19,12 @@ import (
 const quickRollouts = "ferryman desired set rollout.bake=1s rollout.minHealthy=1s"
 
 func TestPostgreSQLGuide(t *testing.T) {
-	s := newMinors(t)
+	s := newMinorTest(t)
 	s.logUnitsOnFailure(t)
 	create := quickStartPage(t, "Create a cluster")
 	s.createByGuide(t, create)
-	s.everywhereIs(t, "ls -d /var/lib/postgresql/15/main.before-ferryman-* | wc -l", "1")
-	c := &guestCluster{site: s.site, unit: instance, open: openPostgresRows(5432, s.generatedPassword(t))}
+	s.awaitOutputOnAll(t, "ls -d /var/lib/postgresql/15/main.before-ferryman-* | wc -l", "1")
+	c := &handBackTest{labCluster: s.labCluster, unit: instance, open: openPostgresRows(5432, s.generatedPassword(t))}
 	c.startWrites(t)
 	s.run(t, "n1", create[1]) // a second run changes nothing
 	s.run(t, "n2", create[2])
@@ -35,16 +35,16 @@ func TestPostgreSQLGuide(t *testing.T) {
 		t.Errorf("the review does not mention asynchronous replication:\n%s", review)
 	}
 	const version = localPsql + "'show server_version' | cut -d' ' -f1"
-	s.everywhereIs(t, version, s.older.number())
+	s.awaitOutputOnAll(t, version, s.older.number())
 	c.upgradeAndRemove(t, strings.Replace(quickStartPage(t, "Upgrade")[0], "15.20", s.newer.number(), 1))
-	s.everywhereIs(t, version, s.newer.number())
-	s.comesTrue(t, c.primary, "select count(*) = 2 from pg_stat_replication where sync_state <> 'async'")
+	s.awaitOutputOnAll(t, version, s.newer.number())
+	s.awaitSQL(t, c.primary, "select count(*) = 2 from pg_stat_replication where sync_state <> 'async'")
 }
 
 // redisGuide returns the blocks of a section, as on the day before the newer package came out.
 func redisGuide(t *testing.T, section string) []string {
 	t.Helper()
-	blocks := commandsOf(t, "redis/getting-started.md", section)
+	blocks := guideBlocks(t, "redis/getting-started.md", section)
 	versions := strings.NewReplacer(" redis-server ", " redis-server="+olderRedis+" redis-tools="+olderRedis+" ",
 		"7.0.15-1~deb12u10", strings.TrimPrefix(newerRedis, "5:"))
 	for i, block := range blocks {
@@ -54,38 +54,38 @@ func redisGuide(t *testing.T, section string) []string {
 }
 
 func TestRedisGuide(t *testing.T) {
-	s := newSite(t)
+	s := newLabCluster(t)
 	s.logUnitsOnFailure(t)
 	create := redisGuide(t, "New cluster")
 	s.createByGuide(t, create)
 	s.run(t, "n3", create[3])
 	password := s.generatedPassword(t)
-	c := &guestCluster{site: s, unit: "redis-server", open: openRedisRows(6379, password)}
+	c := &handBackTest{labCluster: s, unit: "redis-server", open: openRedisRows(6379, password)}
 	c.startWrites(t)
 	s.run(t, "n2", create[2]) // a second run changes nothing
 
 	s.run(t, "n2", quickRollouts)
 	const version = "dpkg-query -W -f '${Version}' redis-server"
-	s.everywhereIs(t, version, olderRedis)
+	s.awaitOutputOnAll(t, version, olderRedis)
 	c.upgradeAndRemove(t, redisGuide(t, "Upgrading")[0])
-	s.everywhereIs(t, version, newerRedis)
+	s.awaitOutputOnAll(t, version, newerRedis)
 	s.onAll(t, "grep -qF '"+password+"' /etc/redis/redis.conf")
 }
 
 // createByGuide runs the blocks for every host, for the first host, and for the others.
-func (s site) createByGuide(t *testing.T, blocks []string) {
+func (s labCluster) createByGuide(t *testing.T, blocks []string) {
 	t.Helper()
 	s.installPackages(t, blocks[0])
 	s.quickStart(t, blocks[1], func(string) string { return blocks[2] })
 }
 
-func (s site) generatedPassword(t *testing.T) string {
+func (s labCluster) generatedPassword(t *testing.T) string {
 	t.Helper()
 	return s.run(t, "n1", "cat /etc/ferryman/database-password")
 }
 
 // upgradeAndRemove runs a guide's upgrade, and then the procedure of the hand-back.
-func (c *guestCluster) upgradeAndRemove(t *testing.T, upgrade string) {
+func (c *handBackTest) upgradeAndRemove(t *testing.T, upgrade string) {
 	t.Helper()
 	c.verify(t, "before the upgrade")
 	c.expectNoFailedWrite(t)
@@ -111,7 +111,7 @@ func (c *guestCluster) upgradeAndRemove(t *testing.T, upgrade string) {
 
 // NDB's units and programs both come from Ferryman.
 func TestNDBGuide(t *testing.T) {
-	s := newNDBSite(t)
+	s := newNDBCluster(t)
 	create := s.guide(t, "Quick start", 4)
 	s.installPackages(t, create[0])
 	s.quickStart(t, create[1], func(host string) string {
@@ -150,14 +150,14 @@ func TestNDBGuide(t *testing.T) {
 	for _, host := range labHosts {
 		s.rebootAll(t, host)
 		s.run(t, host, "rm -r /var/lib/ferryman")
-		harness.PollFor(t, ndbPatience, 2*time.Second, "all nodes have started after the reboot of "+host, func() error {
-			said, err := s.try("n1", "sh", "-euc", inspect)
-			if err == nil && (strings.Count(said, "\t@") != 6 || strings.Count(said, "ndb-"+s.next) < 4 ||
-				strings.Contains(said, "starting") || strings.Contains(said, "not started")) {
+		harness.PollFor(t, ndbTimeout, 2*time.Second, "all nodes have started after the reboot of "+host, func() error {
+			out, err := s.try("n1", "sh", "-euc", inspect)
+			if err == nil && (strings.Count(out, "\t@") != 6 || strings.Count(out, "ndb-"+s.next) < 4 ||
+				strings.Contains(out, "starting") || strings.Contains(out, "not started")) {
 				err = errors.New("a node is missing, or has another version")
 			}
 			if err != nil {
-				return fmt.Errorf("%w: %s", err, said)
+				return fmt.Errorf("%w: %s", err, out)
 			}
 			return nil
 		})

@@ -80,9 +80,9 @@ func openRedisRows(port int, password string) func(string) rowStore {
 	}
 }
 
-// guestCluster is one of the clusters of a lab, with a client that tries to write to every host.
-type guestCluster struct {
-	site
+// handBackTest is one of the clusters of a lab, with a client that tries to write to every host.
+type handBackTest struct {
+	labCluster
 	unit, primary string
 	open          func(host string) rowStore
 
@@ -91,12 +91,12 @@ type guestCluster struct {
 	refused  []error          // by the primary
 }
 
-func (s site) flag() string { return config.Instance(s.instance).Flag() }
+func (s labCluster) instanceFlag() string { return config.Instance(s.instance).Flag() }
 
 // startWrites begins once the cluster is whole.
-func (c *guestCluster) startWrites(t *testing.T) {
+func (c *handBackTest) startWrites(t *testing.T) {
 	t.Helper()
-	c.primary, c.accepted = harness.PrimaryHost(c.whole(t)), map[string][]int{}
+	c.primary, c.accepted = harness.PrimaryHost(c.awaitHealthy(t)), map[string][]int{}
 	var writers sync.WaitGroup
 	t.Cleanup(writers.Wait)
 	for i, host := range labHosts {
@@ -121,9 +121,9 @@ func (c *guestCluster) startWrites(t *testing.T) {
 
 // acceptSwitchover makes verify expect all rows so far on the present primary, and excuses the
 // writes that have failed.
-func (c *guestCluster) acceptSwitchover(t *testing.T) {
+func (c *handBackTest) acceptSwitchover(t *testing.T) {
 	t.Helper()
-	primary := harness.PrimaryHost(c.whole(t))
+	primary := harness.PrimaryHost(c.awaitHealthy(t))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.accepted = map[string][]int{primary: slices.Concat(slices.Collect(maps.Values(c.accepted))...)}
@@ -131,7 +131,7 @@ func (c *guestCluster) acceptSwitchover(t *testing.T) {
 }
 
 // verify waits for a new write, and then for every acknowledged row on every host.
-func (c *guestCluster) verify(t *testing.T, when string) {
+func (c *handBackTest) verify(t *testing.T, when string) {
 	t.Helper()
 	written := func() []int {
 		c.mu.Lock()
@@ -164,7 +164,7 @@ func (c *guestCluster) verify(t *testing.T, when string) {
 	t.Logf("%s %s: %d rows on every host; %d writes failed", c.unit, when, len(want), len(c.refused))
 }
 
-func (c *guestCluster) expectNoFailedWrite(t *testing.T) {
+func (c *handBackTest) expectNoFailedWrite(t *testing.T) {
 	t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -173,7 +173,7 @@ func (c *guestCluster) expectNoFailedWrite(t *testing.T) {
 	}
 }
 
-func (c *guestCluster) invocations(t *testing.T) (all []string) {
+func (c *handBackTest) invocations(t *testing.T) (all []string) {
 	t.Helper()
 	for _, host := range labHosts {
 		all = append(all, c.run(t, host, "systemctl show --value -p InvocationID "+c.unit))
@@ -187,43 +187,43 @@ const nothingIsLeft = `test -z "$(apt-mark showhold; ls -d /etc/ferryman /var/li
 
 func handBackCommands(t *testing.T) (dryRun, handBack, purge string) {
 	t.Helper()
-	blocks := commandsOf(t, "operations/hand-back.md", "Procedure")
+	blocks := guideBlocks(t, "operations/hand-back.md", "Procedure")
 	return blocks[0], blocks[1], inSrv + blocks[2]
 }
 
 // handBack follows the manual up to the purge. The second host loses the quorum for the third.
-func (c *guestCluster) handBack(t *testing.T, first string) {
+func (c *handBackTest) handBack(t *testing.T, first string) {
 	t.Helper()
 	dryRun, handBack, _ := handBackCommands(t)
-	selected := strings.NewReplacer("ferryman hand-back", "ferryman hand-back"+c.flag()).Replace
+	selected := strings.NewReplacer("ferryman hand-back", "ferryman hand-back"+c.instanceFlag()).Replace
 	others := slices.DeleteFunc(slices.Clone(labHosts), func(h string) bool { return h == first })
 	for _, host := range labHosts {
 		t.Logf("%s:\n%s", host, c.run(t, host, selected(dryRun)))
 	}
-	if c.now(t).State.Unmanaged != nil {
+	if c.currentReport(t).State.Unmanaged != nil {
 		t.Error("a dry run has paused the cluster")
 	}
 	c.run(t, first, selected(handBack))
 	harness.Soon(t, "a resume is refused", func() error {
-		said, err := c.try(others[0], "sh", "-c", "ferryman resume --force"+c.flag())
+		out, err := c.try(others[0], "sh", "-c", "ferryman resume --force"+c.instanceFlag())
 		if err == nil {
-			t.Fatalf("the cluster was resumed without %s: %s", first, said)
-		} else if !strings.Contains(said, "hand-back` has begun") {
-			return errors.New(said)
+			t.Fatalf("the cluster was resumed without %s: %s", first, out)
+		} else if !strings.Contains(out, "hand-back` has begun") {
+			return errors.New(out)
 		}
 		return nil
 	})
 	for _, host := range others {
 		c.run(t, host, selected(handBack))
 	}
-	if said := c.run(t, first, selected(handBack)); !strings.Contains(said, "no changes made") {
-		t.Errorf("a repetition: %s", said)
+	if out := c.run(t, first, selected(handBack)); !strings.Contains(out, "no changes made") {
+		t.Errorf("a repetition: %s", out)
 	}
 }
 
 // rebootAll reboots hosts at the same time. No command may enter a host that is shutting down,
 // because its last process would wait for that command forever.
-func (s site) rebootAll(t *testing.T, hosts ...string) {
+func (s labCluster) rebootAll(t *testing.T, hosts ...string) {
 	t.Helper()
 	initOf := func(host string) string {
 		pid, _ := os.ReadFile(filepath.Join("/run/lab", host, "leader")) // absent while it is down
@@ -245,24 +245,24 @@ func (s site) rebootAll(t *testing.T, hosts ...string) {
 	}
 }
 
-func (s site) logUnitsOnFailure(t *testing.T) {
+func (s labCluster) logUnitsOnFailure(t *testing.T) {
 	t.Cleanup(func() {
 		for _, host := range labHosts {
 			if t.Failed() {
-				said, _ := s.try(host, "sh", "-c", `journalctl -q -n 25 -o cat -u 'ferryman@*' -u 'ferryman-install*' \
+				out, _ := s.try(host, "sh", "-c", `journalctl -q -n 25 -o cat -u 'ferryman@*' -u 'ferryman-install*' \
 					-u 'redis*' -u 'postgres*' -u 'ferryman-ndb*'; tail -n 12 /var/log/postgresql/* /var/log/redis/*`)
-				t.Logf("%s:\n%s", host, said)
+				t.Logf("%s:\n%s", host, out)
 			}
 		}
 	})
 }
 
-// foundInstance runs the second and third blocks of a guide for a named instance.
-func (s site) foundInstance(t *testing.T, first, others string) {
+// bootstrapInstance runs the second and third blocks of a guide for a named instance.
+func (s labCluster) bootstrapInstance(t *testing.T, first, others string) {
 	t.Helper()
 	s.run(t, labHosts[0], first)
 	for _, host := range labHosts[1:] {
-		s.run(t, host, strings.ReplaceAll(others, "TOKEN", s.says(t, labHosts[0], "certs token 2>/dev/null"+s.flag())))
+		s.run(t, host, strings.ReplaceAll(others, "TOKEN", s.ferryman(t, labHosts[0], "certs token 2>/dev/null"+s.instanceFlag())))
 	}
 }
 
@@ -271,9 +271,9 @@ const noRolloutWaits = "rollout: {canary: 0, minHealthy: 1s}"
 // Two clusters share the hosts, as the manual sets them up. Each is handed back under writes, and
 // outlives the package and a reboot.
 func TestTwoClustersAreHandedBack(t *testing.T) {
-	s := postgresSite{newSite(t)}
+	s := postgresCluster{newLabCluster(t)}
 	s.logUnitsOnFailure(t)
-	guide := commands(t, "New cluster")
+	guide := setupGuide(t, "New cluster")
 	every := strings.NewReplacer("apt-get install", "apt-get install --no-upgrade",
 		"{mode: automatic}}", "{mode: automatic}, durability: required, parameters: {work_mem: 7MB, max_connections: '55'},\n"+
 			"  access: ['local all postgres peer', 'host all all samenet scram-sha-256']}\nbackups: {repository: {path: /shared/backups}}",
@@ -281,21 +281,21 @@ func TestTwoClustersAreHandedBack(t *testing.T) {
 			"echo 'the key of these backups' | install -o postgres -m 600 /dev/stdin /etc/ferryman/backup/encryption-key\n"+
 			"echo 'backups: {directories: [/shared/backups]}' >/etc/ferryman/agent.d/backups.yaml\nferryman setup",
 	).Replace(guide[0])
-	s.found(t, every, guide[1], guide[2])
-	orders := &guestCluster{site: s.site, unit: instance, open: openPostgresRows(5432, ownerPassword)}
+	s.bootstrap(t, every, guide[1], guide[2])
+	orders := &handBackTest{labCluster: s.labCluster, unit: instance, open: openPostgresRows(5432, ownerPassword)}
 	orders.startWrites(t)
 
-	cache := &guestCluster{site: s.site, unit: "redis-server@cache", open: openRedisRows(6380, ownerPassword)}
+	cache := &handBackTest{labCluster: s.labCluster, unit: "redis-server@cache", open: openRedisRows(6380, ownerPassword)}
 	cache.instance = "cache"
-	guide = commandsOf(t, "start/instances.md", "Add a cluster")
+	guide = guideBlocks(t, "start/instances.md", "Add a cluster")
 	// The release makes the instance's installer run, and hold the packages.
 	s.onAll(t, inSrv+strings.Replace(guide[0], "{mode: automatic}}", "{mode: automatic}, version: 7.0.15-u10, parameters: {maxmemory: 77mb}}\n"+
 		"releases: {redis/7.0.15-u10: {package: {name: redis-server, version: '"+newerRedis+"'}}}\n"+noRolloutWaits, 1)+
 		"echo redis-server >packages; chmod 644 packages agent.yaml; chmod 755 . ..")
-	cache.foundInstance(t, guide[1], guide[2])
-	cache.says(t, harness.PrimaryHost(cache.whole(t)), "switchover --instance cache")
+	cache.bootstrapInstance(t, guide[1], guide[2])
+	cache.ferryman(t, harness.PrimaryHost(cache.awaitHealthy(t)), "switchover --instance cache")
 	cache.startWrites(t)
-	s.backups(t, "the first backup", hasBackup)
+	s.awaitBackups(t, "the first backup", hasBackup)
 	s.onAll(t, "systemctl is-active ferryman ferryman@cache; apt-mark showhold | grep -x redis-tools")
 	s.run(t, cache.primary, `grep '"armed":true' /run/ferryman@cache/guard/state.json`)
 	s.run(t, "n2", `/var/lib/dpkg/info/ferryman.postinst configure 0.1.0
@@ -303,20 +303,20 @@ func TestTwoClustersAreHandedBack(t *testing.T) {
 	started := slices.Concat(orders.invocations(t), cache.invocations(t))
 
 	orders.handBack(t, orders.primary)
-	cache.whole(t)
-	cache.handBack(t, harness.Others(cache.now(t))[0])
+	cache.awaitHealthy(t)
+	cache.handBack(t, harness.Replicas(cache.currentReport(t))[0])
 	_, _, purge := handBackCommands(t)
 	s.onAll(t, purge+nothingIsLeft)
 	archives := func(when string) {
 		t.Helper()
-		segment := s.executes(t, orders.primary, "insert into kept values (-1)", "select pg_walfile_name(pg_switch_wal())")
-		s.comesTrue(t, orders.primary, "select last_archived_wal >= '"+segment+"' from pg_stat_archiver")
+		segment := s.mustSQL(t, orders.primary, "insert into kept values (-1)", "select pg_walfile_name(pg_switch_wal())")
+		s.awaitSQL(t, orders.primary, "select last_archived_wal >= '"+segment+"' from pg_stat_archiver")
 		s.run(t, orders.primary, "ls /shared/backups/archive/orders/*/*/"+segment+"*")
-		s.comesTrue(t, orders.primary, `select current_setting('archive_command') ~ '^/usr/bin/pgbackrest '
+		s.awaitSQL(t, orders.primary, `select current_setting('archive_command') ~ '^/usr/bin/pgbackrest '
 			and current_setting('synchronous_standby_names') <> ''
 			and (select count(*) = 2 from pg_stat_replication where sync_state <> 'async')`)
 		for _, host := range labHosts {
-			s.comesTrue(t, host, `select current_setting('work_mem') = '7MB' and current_setting('max_connections') = '55'
+			s.awaitSQL(t, host, `select current_setting('work_mem') = '7MB' and current_setting('max_connections') = '55'
 				and not exists (select from pg_replication_slots where not active)
 				and not exists (select from pg_file_settings where error is not null)`)
 			s.run(t, host, "REDISCLI_AUTH='"+ownerPassword+"' redis-cli -p 6380 config get maxmemory | grep -x 80740352")
@@ -334,16 +334,16 @@ func TestTwoClustersAreHandedBack(t *testing.T) {
 	s.rebootAll(t, labHosts...)
 	orders.verify(t, "after the reboot")
 	archives("after the reboot")
-	s.run(t, orders.primary, commandsOf(t, "operations/hand-back.md", "What changes")[0])
+	s.run(t, orders.primary, guideBlocks(t, "operations/hand-back.md", "What changes")[0])
 }
 
 // Redis has Debian's own unit and file. PostgreSQL has its data in the agent's directory, and a
 // unit that cannot start them. The hand-back of the primaries is interrupted by a reboot.
 func TestHandBackIsInterrupted(t *testing.T) {
-	s := postgresSite{newSite(t)}
+	s := postgresCluster{newLabCluster(t)}
 	s.logUnitsOnFailure(t)
 	for _, host := range labHosts {
-		s.packaged(t, host)
+		s.copyPackage(t, host)
 		s.put(t, host, map[string]string{
 			"/srv/agent.yaml": `join: ["n1:7440"]
 source: {file: /etc/ferryman/desired.yaml}
@@ -360,17 +360,17 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 			"/etc/systemd/system/postgres-orders.service": "[Service]\nUser=postgres\nExecStart=/bin/false\n",
 		})
 	}
-	s.onAll(t, inSrv+"systemctl disable --now postgresql; "+fromDebian("redis-server ./ferryman_*.deb")+
+	s.onAll(t, inSrv+"systemctl disable --now postgresql; "+installStopped("redis-server ./ferryman_*.deb")+
 		"\ncat agent.yaml >/etc/ferryman/agent.yaml; ferryman setup; ferryman setup --instance orders")
-	cache := &guestCluster{site: s.site, unit: "redis-server", open: openRedisRows(6379, ownerPassword)}
-	cache.foundInstance(t, "runuser -u redis -- ferryman init cache; systemctl enable --now ferryman",
+	cache := &handBackTest{labCluster: s.labCluster, unit: "redis-server", open: openRedisRows(6379, ownerPassword)}
+	cache.bootstrapInstance(t, "runuser -u redis -- ferryman init cache; systemctl enable --now ferryman",
 		"echo 'TOKEN' | runuser -u redis -- ferryman join; systemctl enable --now ferryman")
-	orders := &guestCluster{site: s.site, unit: "postgres-orders", open: openPostgresRows(5433, ownerPassword)}
+	orders := &handBackTest{labCluster: s.labCluster, unit: "postgres-orders", open: openPostgresRows(5433, ownerPassword)}
 	orders.instance = "orders"
-	orders.foundInstance(t, "runuser -u postgres -- ferryman init orders --instance orders; systemctl enable --now ferryman@orders",
+	orders.bootstrapInstance(t, "runuser -u postgres -- ferryman init orders --instance orders; systemctl enable --now ferryman@orders",
 		"echo 'TOKEN' | runuser -u postgres -- ferryman join --instance orders; systemctl enable --now ferryman@orders")
-	if host := harness.PrimaryHost(cache.whole(t)); host == harness.PrimaryHost(orders.whole(t)) {
-		cache.says(t, host, "switchover") // so that each primary's host also has a replica
+	if host := harness.PrimaryHost(cache.awaitHealthy(t)); host == harness.PrimaryHost(orders.awaitHealthy(t)) {
+		cache.ferryman(t, host, "switchover") // so that each primary's host also has a replica
 	}
 	cache.startWrites(t)
 	orders.startWrites(t)
@@ -378,34 +378,34 @@ database: {engine: postgresql, address: "ADDRESS:5433", username: ferryman, pass
 	replica := labHosts[slices.IndexFunc(labHosts, func(h string) bool { return !slices.Contains(primaries, h) })]
 
 	// A removal leaves both databases to their clusters.
-	said := s.run(t, replica, "dpkg --remove ferryman 2>&1; ls /etc/systemd/system/*.d/60-ferryman@orders.conf; ! pgrep -x ferryman")
-	if !strings.Contains(said, "ferryman@orders: this node is, or may be, still a member") {
-		t.Errorf("the removal of a member's package: %s", said)
+	out := s.run(t, replica, "dpkg --remove ferryman 2>&1; ls /etc/systemd/system/*.d/60-ferryman@orders.conf; ! pgrep -x ferryman")
+	if !strings.Contains(out, "ferryman@orders: this node is, or may be, still a member") {
+		t.Errorf("the removal of a member's package: %s", out)
 	}
 	s.run(t, replica, "dpkg --install /srv/ferryman_*.deb; systemctl start ferryman ferryman@orders")
-	cache.whole(t)
-	orders.whole(t)
+	cache.awaitHealthy(t)
+	orders.awaitHealthy(t)
 
-	for _, c := range []*guestCluster{cache, orders} {
+	for _, c := range []*handBackTest{cache, orders} {
 		// The database's own files are written before the unit's.
-		said := s.run(t, c.primary, "d=/etc/systemd/system/"+c.unit+".service.d; mount --bind -o ro $d $d\n"+
-			"ferryman hand-back --yes"+c.flag()+" 2>&1 || :; umount $d")
-		if !strings.Contains(said, "hand-back is incomplete") || !strings.Contains(said, "50-standalone.conf") {
-			t.Fatalf("%s: the command was not interrupted: %s", c.unit, said)
+		out := s.run(t, c.primary, "d=/etc/systemd/system/"+c.unit+".service.d; mount --bind -o ro $d $d\n"+
+			"ferryman hand-back --yes"+c.instanceFlag()+" 2>&1 || :; umount $d")
+		if !strings.Contains(out, "hand-back is incomplete") || !strings.Contains(out, "50-standalone.conf") {
+			t.Fatalf("%s: the command was not interrupted: %s", c.unit, out)
 		}
-		t.Log(said)
+		t.Log(out)
 		c.verify(t, "after the interruption")
 		c.expectNoFailedWrite(t)
 		// A paused replica's host is rebooted too. PostgreSQL's unit has no [Install] section.
 		s.onAll(t, "systemctl add-wants multi-user.target "+c.unit+".service")
 	}
 	s.rebootAll(t, primaries...)
-	for _, c := range []*guestCluster{cache, orders} {
+	for _, c := range []*handBackTest{cache, orders} {
 		c.verify(t, "after a reboot in between")
 		for _, host := range labHosts {
 			// An agent that has restarted may not learn of the hand-back before the quorum is lost.
 			force := map[bool]string{true: " --force"}[host != c.primary && slices.Contains(primaries, host)]
-			t.Log(s.run(t, host, "ferryman hand-back --yes"+force+c.flag()))
+			t.Log(s.run(t, host, "ferryman hand-back --yes"+force+c.instanceFlag()))
 		}
 	}
 	_, _, purge := handBackCommands(t)

@@ -33,7 +33,7 @@ type addressWatch struct {
 var addressEvent = regexp.MustCompile(`^\[nsid (\d+)\](Deleted)?.* inet ([0-9.]+)/`)
 
 // watchAddresses returns once it has caught a decoy.
-func (s site) watchAddresses(t *testing.T) *addressWatch {
+func (s labCluster) watchAddresses(t *testing.T) *addressWatch {
 	t.Helper()
 	monitor := exec.CommandContext(t.Context(), "ip", "monitor", "address", "all-nsid")
 	out, err := monitor.StdoutPipe()
@@ -61,24 +61,24 @@ func (s site) watchAddresses(t *testing.T) *addressWatch {
 			w.mu.Unlock()
 		}
 	})
-	w.catches(t, s, "10.77.0.101")
+	w.awaitDecoy(t, s, "10.77.0.101")
 	return w
 }
 
-func (w *addressWatch) atOnce(address string) int {
+func (w *addressWatch) maxHolders(address string) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.most[address]
 }
 
-// catches puts a decoy on all hosts. Once that is seen, so is everything before it.
-func (w *addressWatch) catches(t *testing.T, s site, decoy string) {
+// awaitDecoy puts a decoy on all hosts. Once that is seen, so is everything before it.
+func (w *addressWatch) awaitDecoy(t *testing.T, s labCluster, decoy string) {
 	t.Helper()
 	harness.Soon(t, "a decoy is seen on all hosts", func() error {
 		for _, h := range labHosts {
 			s.run(t, h, "ip address replace "+decoy+"/32 dev lo")
 		}
-		if n := w.atOnce(decoy); n != len(labHosts) {
+		if n := w.maxHolders(decoy); n != len(labHosts) {
 			return fmt.Errorf("it was seen on %d", n)
 		}
 		return nil
@@ -86,12 +86,12 @@ func (w *addressWatch) catches(t *testing.T, s site, decoy string) {
 }
 
 // hooked is a cluster with a virtual address, and PgBouncer on its first host in front of that.
-type hooked struct{ postgresSite }
+type hooked struct{ postgresCluster }
 
-func (s hooked) setUp(t *testing.T) {
+func (s hooked) bootstrapWithHooks(t *testing.T) {
 	t.Helper()
-	s.founded(t, aptInstall+"iputils-arping\n")
-	s.wants(t, onTwo)
+	s.bootstrapOlderVersion(t, aptInstall+"iputils-arping\n")
+	s.setDatabase(t, synchronous)
 	s.addHooks(t)
 }
 
@@ -110,31 +110,31 @@ func (s hooked) addHooks(t *testing.T) {
 			"postgres", ownerPassword, "pgbouncer", "its password"),
 	})
 	s.run(t, "n1", "systemctl restart pgbouncer")
-	address := commandsOf(t, "availability/hooks.md", "Virtual IP")
-	pooler := commandsOf(t, "availability/hooks.md", "PgBouncer")
+	address := guideBlocks(t, "availability/hooks.md", "Virtual IP")
+	pooler := guideBlocks(t, "availability/hooks.md", "PgBouncer")
 	for _, h := range labHosts {
-		s.types(t, h, address[0]+pooler[0])
+		s.runInSrv(t, h, address[0]+pooler[0])
 		s.put(t, h, map[string]string{"/etc/ferryman/agent.d/hooks.yaml": `hooks:
   - on: [on_role_change, on_start, on_stop, on_check]
     run: /etc/ferryman/hooks/address ` + virtualAddress + `/24 eth0
   - on: [before_switchover, after_switchover, after_failover]
     run: /etc/ferryman/hooks/pgbouncer postgresql://pgbouncer@n1:6432/pgbouncer
 `})
-		s.types(t, h, address[1])
-		s.whole(t)
+		s.runInSrv(t, h, address[1])
+		s.awaitHealthy(t)
 	}
-	s.leadsTo(t, harness.PrimaryHost(s.whole(t)))
+	s.awaitVirtualIP(t, harness.PrimaryHost(s.awaitHealthy(t)))
 }
 
-// writesTo is an application that knows one address, and waits as long as it takes.
-func writesTo(t *testing.T, address string) func() error {
+// writerFor is an application that knows one address, and waits as long as it takes.
+func writerFor(t *testing.T, address string) func() error {
 	_, put := harness.PostgresApplication(address, fmt.Sprintf("postgresql://postgres:%s@%s/postgres?connect_timeout=5",
 		strings.ReplaceAll(ownerPassword, " ", "%20"), address))
 	return func() error { return put(t.Context()) }
 }
 
-// leadsTo waits until one host has the address, and a client can write there.
-func (s hooked) leadsTo(t *testing.T, host string) {
+// awaitVirtualIP waits until one host has the address, and a client can write there.
+func (s hooked) awaitVirtualIP(t *testing.T, host string) {
 	t.Helper()
 	harness.Soon(t, host+" alone has the address", func() error {
 		for _, h := range labHosts {
@@ -144,41 +144,41 @@ func (s hooked) leadsTo(t *testing.T, host string) {
 		}
 		return nil
 	})
-	harness.Soon(t, "a client writes to the address", writesTo(t, virtualAddress))
+	harness.Soon(t, "a client writes to the address", writerFor(t, virtualAddress))
 }
 
 // TestHooksOnHosts: the address follows the primary and is never on two hosts, and behind PgBouncer
 // a switchover is a pause.
 func TestHooksOnHosts(t *testing.T) {
-	s := hooked{postgresSite{newSite(t)}}
+	s := hooked{postgresCluster{newLabCluster(t)}}
 	watch := s.watchAddresses(t)
-	s.setUp(t)
-	e := unhurried.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
-	for i, scene := range []onHosts{
-		{"switchovers through PgBouncer", s.paused},
-		{"the address is removed", s.addressRemoved},
-		{"the agent is killed", s.withoutAgent},
-		{"the primary is cut off", s.partitioned},
+	s.bootstrapWithHooks(t)
+	rec := lightLoad.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
+	for i, sc := range []writeScenario{
+		{"switchovers through PgBouncer", s.switchOverBehindPgBouncer},
+		{"the address is removed", s.removeVirtualIP},
+		{"the agent is killed", s.moveVirtualIPWithoutAgent},
+		{"the primary is cut off", s.moveVirtualIPInPartition},
 	} {
-		if !t.Run(scene.name, func(t *testing.T) { scene.play(t, e) }) {
+		if !t.Run(sc.name, func(t *testing.T) { sc.run(t, rec) }) {
 			return
 		}
-		watch.catches(t, s.site, fmt.Sprintf("10.77.0.%d", 110+i))
-		if n := watch.atOnce(virtualAddress); n != 1 {
-			t.Fatalf("%s: %d hosts had the address at once", scene.name, n)
+		watch.awaitDecoy(t, s.labCluster, fmt.Sprintf("10.77.0.%d", 110+i))
+		if n := watch.maxHolders(virtualAddress); n != 1 {
+			t.Fatalf("%s: %d hosts had the address at once", sc.name, n)
 		}
 	}
-	e.Verify(t, s.whole(t), onNames{})
+	rec.Verify(t, s.awaitHealthy(t), postgresReader{})
 }
 
-func (s hooked) addressRemoved(t *testing.T, _ *harness.Recorder) {
-	primary := harness.PrimaryHost(s.whole(t))
+func (s hooked) removeVirtualIP(t *testing.T, _ *harness.Recorder) {
+	primary := harness.PrimaryHost(s.awaitHealthy(t))
 	s.run(t, primary, "ip address del "+virtualAddress+"/24 dev eth0")
-	s.leadsTo(t, primary)
+	s.awaitVirtualIP(t, primary)
 }
 
-func (s hooked) paused(t *testing.T, _ *harness.Recorder) {
-	put := writesTo(t, addressOf("n1")+":6432")
+func (s hooked) switchOverBehindPgBouncer(t *testing.T, _ *harness.Recorder) {
+	put := writerFor(t, addressOf("n1")+":6432")
 	harness.Soon(t, "a client writes through PgBouncer", put)
 	app := &harness.Application{Name: "PgBouncer", Errors: map[string]int{}}
 	var writing sync.WaitGroup
@@ -189,44 +189,44 @@ func (s hooked) paused(t *testing.T, _ *harness.Recorder) {
 				t.Errorf("the client of PgBouncer: %v", err)
 				return
 			}
-			app.Tried("")
+			app.Record("")
 			time.Sleep(harness.WriteInterval)
 		}
 	})
 	var pauses harness.Series
 	for range max(2, figureRounds()) {
-		to, at := harness.Others(s.whole(t))[0], time.Now()
-		s.says(t, to, "switchover "+to)
+		to, at := harness.Replicas(s.awaitHealthy(t))[0], time.Now()
+		s.ferryman(t, to, "switchover "+to)
 		harness.AwaitWrites(t, "a switchover to "+to, at, []*harness.Application{app})
-		s.leadsTo(t, to)
+		s.awaitVirtualIP(t, to)
 		_, pause, _ := app.Since(at)
 		pauses = append(pauses, pause)
 	}
-	figure(t, "pause", pauses)
+	logFigure(t, "pause", pauses)
 }
 
-// withoutAgent keeps the primary's agent dead, so that only the guard can give up the address.
-func (s hooked) withoutAgent(t *testing.T, e *harness.Recorder) {
+// moveVirtualIPWithoutAgent keeps the primary's agent dead, so that only the guard can give up the address.
+func (s hooked) moveVirtualIPWithoutAgent(t *testing.T, rec *harness.Recorder) {
 	const dropIn = "/etc/systemd/system/ferryman.service.d/stays-dead.conf"
-	before := s.whole(t)
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	s.put(t, host, map[string]string{dropIn: "[Service]\nRestart=no\n"})
 	s.run(t, host, "systemctl daemon-reload; systemctl kill --kill-whom=main -s KILL ferryman")
-	after := s.succeeded(t, e, before)
-	s.leadsTo(t, harness.PrimaryHost(after))
+	after := s.awaitConfirmedFailover(t, rec, before)
+	s.awaitVirtualIP(t, harness.PrimaryHost(after))
 	s.run(t, host, "rm "+dropIn+"; systemctl daemon-reload; systemctl start ferryman")
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 }
 
-// partitioned cuts the primary off from the other hosts, and not from clients.
-func (s hooked) partitioned(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// moveVirtualIPInPartition cuts the primary off from the other hosts, and not from clients.
+func (s hooked) moveVirtualIPInPartition(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
-	for _, other := range harness.Others(before) {
+	for _, other := range harness.Replicas(before) {
 		s.lab(t, "cut", host, other)
 	}
-	after := s.succeeded(t, e, before)
-	s.leadsTo(t, harness.PrimaryHost(after))
+	after := s.awaitConfirmedFailover(t, rec, before)
+	s.awaitVirtualIP(t, harness.PrimaryHost(after))
 	s.lab(t, "heal")
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 }

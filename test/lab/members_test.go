@@ -24,11 +24,11 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// membership is a lab of five hosts, four of which are a cluster. Who belongs to it
+// membershipTest is a lab of five hosts, four of which are a cluster. Who belongs to it
 // changes, in ways that people do not plan. n1 founds it, and is stolen; n5 is the thief's,
 // or a new one.
-type membership struct {
-	site
+type membershipTest struct {
+	labCluster
 	released   string // the agent that forms the cluster; today's if there is none
 	generation int
 	restarts   int // of the agents, that were published
@@ -39,8 +39,8 @@ const (
 	spare  = "n5"
 )
 
-// wants publishes a document for so many nodes.
-func (m *membership) wants(t *testing.T, nodes int) {
+// publish publishes a document for so many nodes.
+func (m *membershipTest) publish(t *testing.T, nodes int) {
 	t.Helper()
 	m.generation++
 	m.put(t, "api", map[string]string{"/etc/ferryman/next.yaml": fmt.Sprintf("{cluster: orders, generation: %d, nodes: %d, database: {engine: redis, failover: {mode: automatic}}, agent: {restartGeneration: %d}, rollout: {canary: 0, minHealthy: 2s}}\n", m.generation, nodes, m.restarts)})
@@ -48,7 +48,7 @@ func (m *membership) wants(t *testing.T, nodes int) {
 }
 
 // everywhere runs lines of a shell on hosts at the same time.
-func (s site) everywhere(t *testing.T, hosts []string, lines string) {
+func (s labCluster) everywhere(t *testing.T, hosts []string, lines string) {
 	t.Helper()
 	var all sync.WaitGroup
 	for _, h := range hosts {
@@ -64,27 +64,27 @@ func (s site) everywhere(t *testing.T, hosts []string, lines string) {
 	}
 }
 
-// diskOf is where the test finds the files of a host, also of one that is off.
-func diskOf(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
+// hostPath is where the test finds the files of a host, also of one that is off.
+func hostPath(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
 
 const (
-	certificates = "/var/lib/ferryman/tls"
-	beforehand   = "/var/lib/ferryman/" + spare + "-tls" // on n1
+	tlsDir       = "/var/lib/ferryman/tls"
+	preissuedDir = "/var/lib/ferryman/" + spare + "-tls" // on n1
 	asAgent      = "runuser -u redis -- "
 	startAgent   = "systemctl enable --quiet --now ferryman"
 	joinAgent    = asAgent + "ferryman join --token-file /srv/token 2>&1"
 )
 
 // prepare installs what a cluster of so many nodes needs on all hosts.
-func (m *membership) prepare(t *testing.T, nodes int) {
+func (m *membershipTest) prepare(t *testing.T, nodes int) {
 	t.Helper()
-	m.serve(t, serverFiles)
-	m.wants(t, nodes)
+	m.installAPIServer(t, serverFiles)
+	m.publish(t, nodes)
 	m.run(t, "api", startServer)
 	for _, h := range labHosts {
 		m.copy(t, h, "/srv/ferryman.deb", deb(t))
 	}
-	m.everywhere(t, labHosts, "("+fromDebian("redis-server")+"; "+aptInstall+"/srv/ferryman.deb) 2>&1")
+	m.everywhere(t, labHosts, "("+installStopped("redis-server")+"; "+aptInstall+"/srv/ferryman.deb) 2>&1")
 	for _, h := range labHosts {
 		m.configure(t, h)
 		if m.released != "" && h != spare {
@@ -95,98 +95,98 @@ func (m *membership) prepare(t *testing.T, nodes int) {
 	m.everywhere(t, labHosts, "chgrp -R ferryman /etc/ferryman; chmod -R go-w /etc/ferryman; ferryman setup 2>&1")
 }
 
-// form makes the cluster, and has its founder make a certificate for n5 beforehand.
-func (m *membership) form(t *testing.T) {
+// bootstrap makes the cluster, and has its founder make a certificate for n5 beforehand.
+func (m *membershipTest) bootstrap(t *testing.T) {
 	t.Helper()
 	m.prepare(t, 4)
-	m.run(t, stolen, asAgent+"ferryman init orders && "+asAgent+"ferryman certs issue "+spare+" --dir "+beforehand+" && "+startAgent)
+	m.run(t, stolen, asAgent+"ferryman init orders && "+asAgent+"ferryman certs issue "+spare+" --dir "+preissuedDir+" && "+startAgent)
 	for _, h := range labHosts[1:4] {
-		m.put(t, h, map[string]string{"/srv/token": m.invites(t, stolen)})
+		m.put(t, h, map[string]string{"/srv/token": m.joinToken(t, stolen)})
 	}
 	m.everywhere(t, labHosts[1:4], joinAgent+" && "+startAgent)
 }
 
 // configure writes what a person does on a host of this name, which may ask all others.
-func (m *membership) configure(t *testing.T, host string) {
+func (m *membershipTest) configure(t *testing.T, host string) {
 	t.Helper()
 	files := maps.Clone(hostFiles)
 	files["/etc/ferryman/agent.yaml"] = strings.Replace(files["/etc/ferryman/agent.yaml"], `"n3:7440"`, `"n3:7440", "n4:7440", "n5:7440"`, 1)
 	m.put(t, host, files)
 }
 
-// invites has a host make a join token.
-func (m *membership) invites(t *testing.T, host string) string {
+// joinToken has a host make a join token.
+func (m *membershipTest) joinToken(t *testing.T, host string) string {
 	t.Helper()
 	return m.run(t, host, "timeout 60 sh -c 'until ferryman certs token 2>/dev/null; do sleep 0.1; done'") // it may have no leader yet
 }
 
 // Hosts join a cluster, are thrown out, are away for longer than their certificates last, and
 // are permanently lost, while every database is written to.
-func TestMembersOnHosts(t *testing.T) {
-	m := &membership{site: newSite(t), released: os.Getenv("FERRYMAN_RELEASED")}
+func TestMembershipChangesOnHosts(t *testing.T) {
+	m := &membershipTest{labCluster: newLabCluster(t), released: os.Getenv("FERRYMAN_RELEASED")}
 	if len(labHosts) != 5 {
 		t.Fatalf("the lab has the hosts %v, want five: scripts/lab/lab run 5", labHosts)
 	}
 	began := time.Now()
-	m.form(t)
-	m.whole(t)
+	m.bootstrap(t)
+	m.awaitHealthy(t)
 	t.Logf("four hosts are a cluster after %s", time.Since(began).Round(100*time.Millisecond))
-	e := harness.StartRecorder(t, m.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
-	m.plays(t, e, []onHosts{
-		{"from the release to this one", m.carried},
-		{"thrown out", m.thrownOut},
-		{"certificates run out", m.expired},
-		{"permanent loss", m.recovered},
+	rec := harness.StartRecorder(t, m.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	m.runWriteScenarios(t, rec, []writeScenario{
+		{"from the release to this one", m.upgradeFromRelease},
+		{"thrown out", m.revokeStolenHost},
+		{"certificates run out", m.expireCertificates},
+		{"permanent loss", m.recoverFromQuorumLoss},
 	})
 }
 
-// carried brings agents of the release, each of which has the authority's key, to this one.
-func (m *membership) carried(t *testing.T, e *harness.Recorder) {
-	before, at := m.whole(t), time.Now()
+// upgradeFromRelease brings agents of the release, each of which has the authority's key, to this one.
+func (m *membershipTest) upgradeFromRelease(t *testing.T, rec *harness.Recorder) {
+	before, at := m.awaitHealthy(t), time.Now()
 	hosts := harness.Names(before)
 	if m.released != "" {
 		for _, h := range hosts {
-			if _, err := os.Stat(diskOf(h, certificates+"/ca.key")); err != nil {
+			if _, err := os.Stat(hostPath(h, tlsDir+"/ca.key")); err != nil {
 				t.Errorf("the release left no key of the authority on %s: %v", h, err)
 			}
 		}
 		m.everywhere(t, hosts, aptInstall+"--reinstall /srv/ferryman.deb 2>&1")
 		m.restarts++
-		m.wants(t, len(hosts))
+		m.publish(t, len(hosts))
 	}
 	harness.Eventually(t, "no host has the authority's key", func() error {
 		for _, h := range hosts {
-			if _, err := os.Stat(diskOf(h, certificates+"/ca.key")); !errors.Is(err, fs.ErrNotExist) {
+			if _, err := os.Stat(hostPath(h, tlsDir+"/ca.key")); !errors.Is(err, fs.ErrNotExist) {
 				return fmt.Errorf("%s has it (%v)", h, err)
 			}
 		}
 		return nil
 	})
-	r := m.whole(t)
+	r := m.awaitHealthy(t)
 	if r.State.Format < model.FormatKeys || r.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("it is format %d and epoch %d, before %d and %d\n%s", r.State.Format, r.State.Primary.Epoch, before.State.Format, before.State.Primary.Epoch, harness.EventLog(r))
 	}
 	t.Logf("agents %s were carried to %s in %s; the longest time without a write was %s", harness.StatusOf(t, before, stolen).Agent.Version, harness.StatusOf(t, r, stolen).Agent.Version,
-		time.Since(at).Round(100*time.Millisecond), m.gapSince(e, at))
+		time.Since(at).Round(100*time.Millisecond), m.gapSince(rec, at))
 }
 
-// thrownOut has n1 stolen, and another host off when n1 is thrown out. Then whoever has n1's disk
+// revokeStolenHost has n1 stolen, and another host off when n1 is thrown out. Then whoever has n1's disk
 // tries to come back.
-func (m *membership) thrownOut(t *testing.T, e *harness.Recorder) {
-	r := m.whole(t)
+func (m *membershipTest) revokeStolenHost(t *testing.T, rec *harness.Recorder) {
+	r := m.awaitHealthy(t)
 	stay := slices.DeleteFunc(harness.Names(r), func(n string) bool { return n == stolen })
 	away := stay[slices.IndexFunc(stay, func(n string) bool { return r.View.Raft[idOf(r, n)] != model.Voter })] // the others decide
 	stay = slices.DeleteFunc(stay, func(n string) bool { return n == away })
 	if harness.PrimaryHost(r) == stolen {
-		if said, err := m.try(away, "ferryman", "leave", stolen, "--revoke", "--yes"); err == nil || !strings.Contains(said, "run `ferryman switchover` first") {
-			t.Errorf("the primary is thrown out: %v, %s", err, said)
+		if out, err := m.try(away, "ferryman", "leave", stolen, "--revoke", "--yes"); err == nil || !strings.Contains(out, "run `ferryman switchover` first") {
+			t.Errorf("the primary is thrown out: %v, %s", err, out)
 		}
 	}
 	if !slices.Contains(stay, harness.PrimaryHost(r)) {
-		m.says(t, away, "switchover "+stay[0])
-		m.whole(t)
+		m.ferryman(t, away, "switchover "+stay[0])
+		m.awaitHealthy(t)
 	}
-	token := m.invites(t, stolen)
+	token := m.joinToken(t, stolen)
 	m.lab(t, "kill", stolen)
 	m.lab(t, "kill", away)
 	harness.Eventually(t, away+" is known to be away", func() error { // or it gets a vote in the place of the one that goes
@@ -196,12 +196,12 @@ func (m *membership) thrownOut(t *testing.T, e *harness.Recorder) {
 		}
 		return err
 	})
-	m.says(t, stay[0], "leave "+stolen+" --revoke --yes --reason stolen")
-	m.wants(t, 3)
-	before, had := m.now(t), entriesOn(t, stolen)
+	m.ferryman(t, stay[0], "leave "+stolen+" --revoke --yes --reason stolen")
+	m.publish(t, 3)
+	before, had := m.currentReport(t), raftPositionOn(t, stolen)
 	m.run(t, spare, "rm -r /var/lib/ferryman /var/lib/redis /etc/ferryman")
 	for _, dir := range []string{"/var/lib/ferryman", "/var/lib/redis", "/etc/ferryman"} {
-		if out, err := exec.Command("cp", "-a", diskOf(stolen, dir), filepath.Dir(diskOf(spare, dir))).CombinedOutput(); err != nil {
+		if out, err := exec.Command("cp", "-a", hostPath(stolen, dir), filepath.Dir(hostPath(spare, dir))).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 	}
@@ -210,74 +210,74 @@ func (m *membership) thrownOut(t *testing.T, e *harness.Recorder) {
 		m.lab(t, "cut", away, other)
 		m.lab(t, "cut", stolen, other)
 	}
-	m.nothingComesOf(t, e, before, "its disk, asking first who was away", func() {
+	m.checkIntruderIgnored(t, rec, before, "its disk, asking first who was away", func() {
 		m.lab(t, "start", away)
 		m.lab(t, "start", stolen)
 		harness.Eventually(t, away+" listens to it", func() error {
-			said, err := m.try(away, "ss", "-Htn", "state", "established", "( sport = :7440 )")
-			if err == nil && !strings.Contains(said, addressOf(stolen)) {
-				err = errors.New(said)
+			out, err := m.try(away, "ss", "-Htn", "state", "established", "( sport = :7440 )")
+			if err == nil && !strings.Contains(out, addressOf(stolen)) {
+				err = errors.New(out)
 			}
 			return err
 		})
 		m.lab(t, "heal")
-		m.ends(t, stolen)
+		m.awaitExit(t, stolen)
 	})
-	if now := entriesOn(t, stolen); now != had {
+	if now := raftPositionOn(t, stolen); now != had {
 		t.Errorf("it has %+v, and had %+v", now, had)
 	}
-	m.whole(t)
+	m.awaitHealthy(t)
 
-	m.nothingComesOf(t, e, before, "its disk in another host", func() {
+	m.checkIntruderIgnored(t, rec, before, "its disk in another host", func() {
 		m.run(t, spare, "sed -i '/^node:/s/n1:7440/n5:7440/; s/"+addressOf(stolen)+"/"+addressOf(spare)+"/' /etc/ferryman/agent.yaml; "+startAgent+" --no-block")
-		m.ends(t, spare)
+		m.awaitExit(t, spare)
 	})
-	if now := entriesOn(t, spare); now != had {
+	if now := raftPositionOn(t, spare); now != had {
 		t.Errorf("it has %+v, and had %+v", now, had)
 	}
 
-	m.nothingComesOf(t, e, before, "another name, with a certificate made beforehand", func() {
-		m.empty(t, spare)
+	m.checkIntruderIgnored(t, rec, before, "another name, with a certificate made beforehand", func() {
+		m.clearAgentData(t, spare)
 		m.configure(t, spare)
-		m.run(t, spare, "cp -a /srv/old"+beforehand+" "+certificates+"; systemctl start --no-block ferryman")
-		m.logs(t, spare, "cannot join a cluster yet")
+		m.run(t, spare, "cp -a /srv/old"+preissuedDir+" "+tlsDir+"; systemctl start --no-block ferryman")
+		m.awaitLog(t, spare, "cannot join a cluster yet")
 		m.run(t, spare, "systemctl stop ferryman")
 	})
-	m.nothingComesOf(t, e, before, "a token of before", func() {
-		m.empty(t, spare)
+	m.checkIntruderIgnored(t, rec, before, "a token of before", func() {
+		m.clearAgentData(t, spare)
 		m.put(t, spare, map[string]string{"/srv/token": token})
-		if said, err := m.try(spare, "sh", "-euc", joinAgent); err == nil || !strings.Contains(said, "already used, has expired or belongs to another cluster") {
-			t.Errorf("it joins: %v, %s", err, said)
+		if out, err := m.try(spare, "sh", "-euc", joinAgent); err == nil || !strings.Contains(out, "already used, has expired or belongs to another cluster") {
+			t.Errorf("it joins: %v, %s", err, out)
 		}
 	})
 }
 
-// empty moves away all that an agent had, as docs/security/membership.md has it.
-func (m *membership) empty(t *testing.T, host string) {
+// clearAgentData moves away all that an agent had, as docs/security/membership.md has it.
+func (m *membershipTest) clearAgentData(t *testing.T, host string) {
 	t.Helper()
 	m.run(t, host, "rm -rf /srv/old; mkdir -p /srv/old/var/lib/ferryman; cd /var/lib/ferryman; find . -mindepth 1 -maxdepth 1 -exec mv -t /srv/old/var/lib/ferryman {} +")
 }
 
-// logs waits until the agent of a host has said something since its last start.
-func (m *membership) logs(t *testing.T, host, words string) {
+// awaitLog waits until the agent of a host has said something since its last start.
+func (m *membershipTest) awaitLog(t *testing.T, host, words string) {
 	t.Helper()
 	harness.Eventually(t, host+" says: "+words, func() error {
-		said, err := m.try(host, "sh", "-c", "journalctl --no-pager --output=cat _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property=InvocationID ferryman)")
-		if err == nil && !strings.Contains(said, words) {
-			err = errors.New(said)
+		out, err := m.try(host, "sh", "-c", "journalctl --no-pager --output=cat _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property=InvocationID ferryman)")
+		if err == nil && !strings.Contains(out, words) {
+			err = errors.New(out)
 		}
 		return err
 	})
 }
 
-// entries are what Raft has on a disk.
-type entries struct{ term, last uint64 }
+// raftPosition are what Raft has on a disk.
+type raftPosition struct{ term, last uint64 }
 
-// entriesOn reads the disk of a host whose agent does not run.
-func entriesOn(t *testing.T, host string) (has entries) {
+// raftPositionOn reads the disk of a host whose agent does not run.
+func raftPositionOn(t *testing.T, host string) (has raftPosition) {
 	t.Helper()
 	dir := t.TempDir()
-	if err := os.CopyFS(filepath.Join(dir, "raft"), os.DirFS(diskOf(host, "/var/lib/ferryman/raft"))); err != nil {
+	if err := os.CopyFS(filepath.Join(dir, "raft"), os.DirFS(hostPath(host, "/var/lib/ferryman/raft"))); err != nil {
 		t.Fatal(err)
 	}
 	stores, err := cluster.OnDisk(dir, nil)
@@ -299,27 +299,27 @@ func idOf(r model.Report, name string) model.NodeID {
 	return m.ID
 }
 
-// ends waits until the agent of a host has exited without a restart, and its database with it.
-func (m *membership) ends(t *testing.T, host string) {
+// awaitExit waits until the agent of a host has exited without a restart, and its database with it.
+func (m *membershipTest) awaitExit(t *testing.T, host string) {
 	t.Helper()
 	harness.Eventually(t, host+" ends", func() error {
-		said, _ := m.try(host, "systemctl", "show", "--property=ActiveState,ExecMainStatus", "ferryman", "redis-server")
-		if strings.Count(said, "ActiveState=inactive") != 2 || !strings.Contains(said, fmt.Sprintf("ExecMainStatus=%d", model.ExitStay)) {
-			return errors.New(said)
+		out, _ := m.try(host, "systemctl", "show", "--property=ActiveState,ExecMainStatus", "ferryman", "redis-server")
+		if strings.Count(out, "ActiveState=inactive") != 2 || !strings.Contains(out, fmt.Sprintf("ExecMainStatus=%d", model.ExitStay)) {
+			return errors.New(out)
 		}
 		return nil
 	})
 }
 
-// nothingComesOf wants the cluster not to have noticed a stranger: no member more, no vote, no
+// checkIntruderIgnored wants the cluster not to have noticed a stranger: no member more, no vote, no
 // other primary, no step for it; and writes go on. Terms may change where a machine is busy:
 // entriesOn shows that it was not the stranger who had a new one.
-func (m *membership) nothingComesOf(t *testing.T, e *harness.Recorder, before model.Report, what string, try func()) {
+func (m *membershipTest) checkIntruderIgnored(t *testing.T, rec *harness.Recorder, before model.Report, what string, try func()) {
 	t.Helper()
 	began := time.Now()
 	try()
-	e.AwaitWrite(t)
-	r := m.now(t)
+	rec.AwaitWrite(t)
+	r := m.currentReport(t)
 	if r.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("%s: it is epoch %d, before %d\n%s", what, r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}
@@ -335,15 +335,15 @@ func (m *membership) nothingComesOf(t *testing.T, e *harness.Recorder, before mo
 		}
 	}
 	t.Logf("%s: refused after %s; members are %v, votes %v; the longest time without a write was %s", what, time.Since(began).Round(100*time.Millisecond),
-		harness.Names(r), maps.Clone(r.View.Raft), m.gapSince(e, began))
+		harness.Names(r), maps.Clone(r.View.Raft), m.gapSince(rec, began))
 }
 
-// validUntil is when the certificate of a host ends.
-func validUntil(t *testing.T, host string) time.Time { return certificateOf(t, host).NotAfter }
+// certificateExpiry is when the certificate of a host ends.
+func certificateExpiry(t *testing.T, host string) time.Time { return certificateOf(t, host).NotAfter }
 
 func certificateOf(t *testing.T, host string) *x509.Certificate {
 	t.Helper()
-	raw, err := os.ReadFile(diskOf(host, certificates+"/node.crt"))
+	raw, err := os.ReadFile(hostPath(host, tlsDir+"/node.crt"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -355,14 +355,14 @@ func certificateOf(t *testing.T, host string) *x509.Certificate {
 	return c
 }
 
-// expired has certificates live for a minute at most. Two hosts renew theirs while that of
+// expireCertificates has certificates live for a minute at most. Two hosts renew theirs while that of
 // the third, which is off, runs out; then all are off for longer than that.
-func (m *membership) expired(t *testing.T, e *harness.Recorder) {
-	before := m.whole(t)
+func (m *membershipTest) expireCertificates(t *testing.T, rec *harness.Recorder) {
+	before := m.awaitHealthy(t)
 	life := time.Duration(harness.Rounds(15, 60)) * time.Second
 	hosts := harness.Names(before)
 	for _, h := range hosts {
-		key, err := os.ReadFile(diskOf(h, certificates+"/node.key"))
+		key, err := os.ReadFile(hostPath(h, tlsDir+"/node.key"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -370,25 +370,25 @@ func (m *membership) expired(t *testing.T, e *harness.Recorder) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		file := diskOf(h, certificates+"/node.crt")
+		file := hostPath(h, tlsDir+"/node.crt")
 		if err := errors.Join(os.WriteFile(file+".new", cert, 0o644), os.Rename(file+".new", file)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	began := time.Now()
-	m.invites(t, hosts[0]) // agents look at their certificates when something is decided
-	off := harness.Others(before)[0]
+	m.joinToken(t, hosts[0]) // agents look at their certificates when something is decided
+	off := harness.Replicas(before)[0]
 	m.lab(t, "kill", off)
 	harness.Eventually(t, "it ran out on "+off+", and was renewed on the others", func() error {
 		for _, h := range hosts {
-			if ends := validUntil(t, h); (h == off) != time.Now().After(ends) || h != off && !ends.After(began.Add(life)) {
+			if ends := certificateExpiry(t, h); (h == off) != time.Now().After(ends) || h != off && !ends.After(began.Add(life)) {
 				return fmt.Errorf("that of %s ends at %s", h, ends)
 			}
 		}
 		return nil
 	})
-	e.AwaitWrite(t)
-	r := m.now(t)
+	rec.AwaitWrite(t)
+	r := m.currentReport(t)
 	if r.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("it is epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}
@@ -396,28 +396,28 @@ func (m *membership) expired(t *testing.T, e *harness.Recorder) {
 		if h == off {
 			continue
 		}
-		if said := m.run(t, h, fmt.Sprintf("journalctl --no-pager --output=cat --unit=ferryman --since=@%d | grep -i 'bad certificate\\|has expired or is not yet valid\\|the primary lease expired' || true", began.Unix())); said != "" {
-			t.Errorf("%s was refused, or lost its lease: %s", h, said)
+		if out := m.run(t, h, fmt.Sprintf("journalctl --no-pager --output=cat --unit=ferryman --since=@%d | grep -i 'bad certificate\\|has expired or is not yet valid\\|the primary lease expired' || true", began.Unix())); out != "" {
+			t.Errorf("%s was refused, or lost its lease: %s", h, out)
 		}
 	}
-	t.Logf("certificates of %s were renewed; it is term %d, before %d; the longest time without a write was %s", life, r.View.Term, before.View.Term, m.gapSince(e, began))
+	t.Logf("certificates of %s were renewed; it is term %d, before %d; the longest time without a write was %s", life, r.View.Term, before.View.Term, m.gapSince(rec, began))
 	m.lab(t, "start", off)
-	m.valid(t, hosts)
+	m.awaitValidCertificates(t, hosts)
 
 	for _, h := range hosts {
 		m.lab(t, "kill", h)
 	}
-	m.runOut(t, hosts)
-	m.back(t, e, hosts)
-	m.valid(t, hosts)
+	m.awaitExpiry(t, hosts)
+	m.startHosts(t, rec, hosts)
+	m.awaitValidCertificates(t, hosts)
 }
 
-// runOut waits until the certificates of hosts have.
-func (m *membership) runOut(t *testing.T, hosts []string) {
+// awaitExpiry waits until the certificates of hosts have.
+func (m *membershipTest) awaitExpiry(t *testing.T, hosts []string) {
 	t.Helper()
 	harness.Eventually(t, "all certificates ran out", func() error {
 		for _, h := range hosts {
-			if ends := validUntil(t, h); !time.Now().After(ends) {
+			if ends := certificateExpiry(t, h); !time.Now().After(ends) {
 				return fmt.Errorf("that of %s ends at %s", h, ends)
 			}
 		}
@@ -425,8 +425,8 @@ func (m *membership) runOut(t *testing.T, hosts []string) {
 	})
 }
 
-// back starts hosts at the same time, all of whose certificates have run out.
-func (m *membership) back(t *testing.T, e *harness.Recorder, hosts []string) {
+// startHosts starts hosts at the same time, all of whose certificates have run out.
+func (m *membershipTest) startHosts(t *testing.T, rec *harness.Recorder, hosts []string) {
 	t.Helper()
 	at := time.Now()
 	var starts sync.WaitGroup
@@ -438,17 +438,17 @@ func (m *membership) back(t *testing.T, e *harness.Recorder, hosts []string) {
 		})
 	}
 	starts.Wait()
-	harness.Eventually(t, "writes go on", func() error { return e.AnsweredSince(at) })
+	harness.Eventually(t, "writes go on", func() error { return rec.WroteSince(at) })
 	t.Logf("with all certificates run out, writes went on %s after the hosts were started", time.Since(at).Round(100*time.Millisecond))
 }
 
-// valid waits until the cluster is whole, with certificates that are valid.
-func (m *membership) valid(t *testing.T, hosts []string) {
+// awaitValidCertificates waits until the cluster is whole, with certificates that are valid.
+func (m *membershipTest) awaitValidCertificates(t *testing.T, hosts []string) {
 	t.Helper()
-	m.whole(t)
+	m.awaitHealthy(t)
 	harness.Eventually(t, "all certificates are valid", func() error {
 		for _, h := range hosts {
-			if ends := validUntil(t, h); time.Now().After(ends) {
+			if ends := certificateExpiry(t, h); time.Now().After(ends) {
 				return fmt.Errorf("that of %s ended at %s", h, ends)
 			}
 		}
@@ -456,25 +456,25 @@ func (m *membership) valid(t *testing.T, hosts []string) {
 	})
 }
 
-// recovered permanently loses two of three hosts, and uses the third, as
+// recoverFromQuorumLoss permanently loses two of three hosts, and uses the third, as
 // docs/availability/quorum-loss.md has it. A replica is lost first, so that all that was
 // acknowledged since is on the other.
-func (m *membership) recovered(t *testing.T, e *harness.Recorder) {
-	before := m.whole(t)
+func (m *membershipTest) recoverFromQuorumLoss(t *testing.T, rec *harness.Recorder) {
+	before := m.awaitHealthy(t)
 	if slices.Contains(harness.Names(before), stolen) { // this scene was asked for alone
-		m.says(t, "n2", "leave "+stolen+" --yes")
-		m.wants(t, 3)
-		before = m.whole(t)
+		m.ferryman(t, "n2", "leave "+stolen+" --yes")
+		m.publish(t, 3)
+		before = m.awaitHealthy(t)
 	}
-	gone, left := harness.Others(before)[0], harness.Others(before)[1]
+	gone, left := harness.Replicas(before)[0], harness.Replicas(before)[1]
 	m.lab(t, "kill", gone)
-	e.AwaitWrite(t)
+	rec.AwaitWrite(t)
 	at := time.Now()
 	m.lab(t, "kill", harness.PrimaryHost(before))
 	m.run(t, left, "systemctl stop ferryman")
-	said := m.run(t, left, asAgent+"ferryman recover </dev/null 2>&1")
-	if !strings.Contains(said, "raft log term ") || !strings.Contains(said, "nothing was changed") {
-		t.Errorf("recover says %s", said)
+	out := m.run(t, left, asAgent+"ferryman recover </dev/null 2>&1")
+	if !strings.Contains(out, "raft log term ") || !strings.Contains(out, "nothing was changed") {
+		t.Errorf("recover says %s", out)
 	}
 	m.run(t, left, asAgent+"ferryman recover --yes 2>&1; systemctl start ferryman")
 	harness.Eventually(t, left+" has the writes", func() error {
@@ -489,15 +489,15 @@ func (m *membership) recovered(t *testing.T, e *harness.Recorder) {
 	})
 	t.Logf("%s goes on alone %s after the others were lost", left, time.Since(at).Round(100*time.Millisecond))
 	for _, h := range []string{stolen, spare} {
-		m.empty(t, h)
+		m.clearAgentData(t, h)
 		m.configure(t, h)
-		m.put(t, h, map[string]string{"/srv/token": m.invites(t, left)})
+		m.put(t, h, map[string]string{"/srv/token": m.joinToken(t, left)})
 	}
 	m.everywhere(t, []string{stolen, spare}, joinAgent+" && "+startAgent)
-	e.AwaitWrite(t)
-	r := m.whole(t)
+	rec.AwaitWrite(t)
+	r := m.awaitHealthy(t)
 	if got := harness.Names(r); !slices.Equal(got, slices.Sorted(slices.Values([]string{left, stolen, spare}))) {
 		t.Errorf("members are %v", got)
 	}
-	t.Logf("three hosts are a cluster again %s after two were lost; no write was acknowledged for %s", time.Since(at).Round(100*time.Millisecond), m.gapSince(e, at))
+	t.Logf("three hosts are a cluster again %s after two were lost; no write was acknowledged for %s", time.Since(at).Round(100*time.Millisecond), m.gapSince(rec, at))
 }

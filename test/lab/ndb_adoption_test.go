@@ -41,7 +41,7 @@ func handwrittenUnit(command string) string {
 }
 
 // startByHand runs a cluster without Ferryman: management and SQL on n1, data on n2 and n3.
-func (s *ndbSite) startByHand(t *testing.T) {
+func (s *ndbCluster) startByHand(t *testing.T) {
 	hosts := labHosts[:3]
 	for _, h := range hosts {
 		s.put(t, h, map[string]string{
@@ -75,7 +75,7 @@ func (s *ndbSite) startByHand(t *testing.T) {
 // TestNDBAdoption adopts a running cluster as docs/ndb/getting-started.md says. The cluster then
 // loses power, has its first release rolled back, and gets a new parameter.
 func TestNDBAdoption(t *testing.T) {
-	s := newNDBSite(t)
+	s := newNDBCluster(t)
 	s.startByHand(t)
 	processes := func() (all []string) {
 		for _, h := range labHosts[:3] {
@@ -86,9 +86,9 @@ func TestNDBAdoption(t *testing.T) {
 	before, blocks := processes(), s.guide(t, "From a running cluster", 4)
 	s.onEach(t, blocks[0]+blocks[1]+labSettings, labHosts[:3]...)
 	s.run(t, "n1", blocks[2])
-	s.desire(t, "\ndatabase:", fastRollouts, `RedoBuffer:`, "#RedoBuffer:")
+	s.editDesired(t, "\ndatabase:", fastRollouts, `RedoBuffer:`, "#RedoBuffer:")
 	s.onEach(t, "ferryman setup", labHosts[:3]...)
-	s.found(t, "n2", "n3")
+	s.startAgents(t, "n2", "n3")
 	s.await(t, "the dry run succeeds", func(model.Report) error {
 		if out, err := s.try("n1", "ferryman", "adopt", "n1", "--dry-run"); err != nil {
 			return errors.New(out)
@@ -97,12 +97,12 @@ func TestNDBAdoption(t *testing.T) {
 	})
 	t.Log(s.run(t, "n1", blocks[3]))
 	s.await(t, "the omitted parameter is reported", func(model.Report) error {
-		if out := s.says(t, "n1", "status || true"); !strings.Contains(out, "RedoBuffer=4M") {
+		if out := s.ferryman(t, "n1", "status || true"); !strings.Contains(out, "RedoBuffer=4M") {
 			return errors.New(out)
 		}
 		return nil
 	})
-	s.desire(t, "#RedoBuffer:", "RedoBuffer:")
+	s.editDesired(t, "#RedoBuffer:", "RedoBuffer:")
 	s.settle(t, "") // mysqld has a version of its own
 	if after := processes(); fmt.Sprint(after) != fmt.Sprint(before) {
 		t.Errorf("the adoption changed the processes from %q to %q", before, after)
@@ -115,13 +115,13 @@ func TestNDBAdoption(t *testing.T) {
 	s.powerLoss(t, "", "n3", "n2", "n1")
 	s.brokenRelease(t, "")
 
-	s.desire(t, `\n  version: .*`, "", `DataMemory: "40M"`, "DataMemory: 48M", "canary: 0", "canary: 0, stepDeadline: 20s")
+	s.editDesired(t, `\n  version: .*`, "", `DataMemory: "40M"`, "DataMemory: 48M", "canary: 0", "canary: 0, stepDeadline: 20s")
 	s.slowDownStart(t)
 	if pp := s.settle(t, "").State.Rollout.Part(model.PartDatabase); pp.Status != model.PartComplete {
 		t.Errorf("the rollout is %s: %s", pp.Status, pp.Reason)
 	}
-	for _, p := range s.now(t).State.Topology.OfRole("data") {
-		if preserved := placedInstance(s.now(t), p).SetAside; len(preserved) > 0 {
+	for _, p := range s.currentReport(t).State.Topology.OfRole("data") {
+		if preserved := placedInstance(s.currentReport(t), p).SetAside; len(preserved) > 0 {
 			t.Errorf("data node %d has had an initial restart: %v", p.ID, preserved)
 		}
 	}
@@ -135,7 +135,7 @@ func TestNDBAdoption(t *testing.T) {
 
 // slowDownStart pauses the next starting data node in bursts, for longer than three step deadlines.
 // The node must be left to finish.
-func (s *ndbSite) slowDownStart(t *testing.T) {
+func (s *ndbCluster) slowDownStart(t *testing.T) {
 	var slow model.Placement
 	r := s.await(t, "a data node is starting", func(r model.Report) error {
 		for _, slow = range r.State.Topology.OfRole("data") {

@@ -17,11 +17,11 @@ import (
 // TestNDBBadInput checks what is refused before a process is touched, and the obstacles to a data
 // node's start.
 func TestNDBBadInput(t *testing.T) {
-	s := newNDBSite(t)
+	s := newNDBCluster(t)
 	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3"})
 	s.run(t, "n3", "mount -t tmpfs -o size=400M,uid=$(id -u mysql) data /var/lib/ndb/data")
 	s.firewall(t, "add")
-	s.found(t, "n2", "n3", "n4")
+	s.startAgents(t, "n2", "n3", "n4")
 	s.awaitClosedPath(t, "n2", "n3")
 	s.firewall(t, "del")
 	s.settle(t, s.version)
@@ -31,14 +31,14 @@ func TestNDBBadInput(t *testing.T) {
 
 	refused := func(parameter, reason string) func(*testing.T) {
 		return func(t *testing.T) {
-			s.desire(t, "DataMemory: 40M", parameter)
+			s.editDesired(t, "DataMemory: 40M", parameter)
 			s.await(t, "the cause is reported", func(r model.Report) error {
 				if text := fmt.Sprint(r.Decision.Waits, harness.EventLog(r)); !strings.Contains(text, reason) {
 					return errors.New("it is not")
 				}
 				return nil
 			})
-			s.desire(t, parameter, "DataMemory: 40M")
+			s.editDesired(t, parameter, "DataMemory: 40M")
 			if after := pids(s.settle(t, s.version)); fmt.Sprint(after) != fmt.Sprint(before) {
 				t.Errorf("the processes changed from %v to %v", before, after)
 			}
@@ -55,17 +55,17 @@ func TestNDBBadInput(t *testing.T) {
 }
 
 // firewall adds or deletes rules that close the data nodes' port between n2 and n3.
-func (s *ndbSite) firewall(t *testing.T, verb string) {
+func (s *ndbCluster) firewall(t *testing.T, verb string) {
 	for from, to := range map[string]string{"n2": "n3", "n3": "n2"} {
-		s.local(t, fmt.Sprintf("ip -n %s rule %s to %s ipproto tcp dport 11860 prohibit", from, verb, addressOf(to)))
+		s.runLocally(t, fmt.Sprintf("ip -n %s rule %s to %s ipproto tcp dport 11860 prohibit", from, verb, addressOf(to)))
 	}
 }
 
 // awaitClosedPath waits until the status names both hosts and the port.
-func (s *ndbSite) awaitClosedPath(t *testing.T, from, to string) {
+func (s *ndbCluster) awaitClosedPath(t *testing.T, from, to string) {
 	began, report := time.Now(), regexp.MustCompile(from+` cannot connect to data node \d at `+to+":11860")
 	s.await(t, "the closed path is reported", func(model.Report) error {
-		if out := s.says(t, "n1", "status || true"); !report.MatchString(strings.Join(strings.Fields(out), " ")) {
+		if out := s.ferryman(t, "n1", "status || true"); !report.MatchString(strings.Join(strings.Fields(out), " ")) {
 			return errors.New("it is not")
 		}
 		return nil
@@ -74,8 +74,8 @@ func (s *ndbSite) awaitClosedPath(t *testing.T, from, to string) {
 }
 
 // closedPort restarts n3's data node behind a firewall, and while it cannot resolve the name of n4.
-func (s *ndbSite) closedPort(t *testing.T) {
-	r := s.now(t)
+func (s *ndbCluster) closedPort(t *testing.T) {
+	r := s.currentReport(t)
 	victim := placedOn(t, r, "data", "n3")
 	s.run(t, "n3", "cp /etc/hosts /run/hosts; grep -v ' n4$' /run/hosts >/etc/hosts")
 	s.firewall(t, "add")
@@ -88,8 +88,8 @@ func (s *ndbSite) closedPort(t *testing.T) {
 }
 
 // fullDisk fills the disk of n3's data node until that node exits, and then frees it.
-func (s *ndbSite) fullDisk(t *testing.T) {
-	r := s.now(t)
+func (s *ndbCluster) fullDisk(t *testing.T) {
+	r := s.currentReport(t)
 	victim, peer := placedOn(t, r, "data", "n3"), placedOn(t, r, "data", "n2")
 	s.run(t, "n3", "fallocate -l $(($(df -B1 --output=avail /var/lib/ndb/data | tail -1) - 50000000)) /var/lib/ndb/data/ballast")
 	s.await(t, "the healthy data node may not restart", func(r model.Report) error {
@@ -120,13 +120,13 @@ func (s *ndbSite) fullDisk(t *testing.T) {
 
 // brokenRelease upgrades to a release whose data node passes the preflight check but cannot start.
 // The services must return to the given version, which is empty for the host's programs.
-func (s *ndbSite) brokenRelease(t *testing.T, version string) {
-	s.local(t, `cd /run/lab/.shared; mkdir -p broken/bin
+func (s *ndbCluster) brokenRelease(t *testing.T, version string) {
+	s.runLocally(t, `cd /run/lab/.shared; mkdir -p broken/bin
 		printf '#!/bin/sh\ncase "$*" in *--version*) echo ndb-`+s.next+`;; *) exit 1;; esac\n' >broken/bin/ndbmtd
 		chmod 755 broken/bin/ndbmtd
 		tar -c --exclude=./bin/ndbmtd -C "$0/ndb-`+s.next+`" . -f broken.tar; tar -rf broken.tar -C broken bin/ndbmtd
 		gzip -1 <broken.tar >ndb-`+s.next+`.tar.gz; rm broken.tar`)
-	before := pids(s.now(t))
+	before := pids(s.currentReport(t))
 	s.beginUpgrade(t)
 	r := s.settle(t, version)
 	if show := s.ndbMgm(t, "SHOW"); strings.Contains(show, "ndb-"+s.next) {

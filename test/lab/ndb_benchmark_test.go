@@ -15,10 +15,10 @@ import (
 // enforces the ratios, which need an idle machine.
 func TestNDBRollingRestartBenchmark(t *testing.T) {
 	const maxAgentKiB = 45 << 10
-	s := newNDBSite(t)
+	s := newNDBCluster(t)
 	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3", "n5", "n6"})
-	s.desire(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
-	s.found(t, labHosts[1:6]...)
+	s.editDesired(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
+	s.startAgents(t, labHosts[1:6]...)
 	s.settle(t, s.version)
 	s.run(t, "n1", s.guide(t, "Connecting", 2)[0])
 	s.load = startSQLLoad(t, "n1", "n4")
@@ -43,9 +43,9 @@ func TestNDBRollingRestartBenchmark(t *testing.T) {
 }
 
 // measureRestart applies edits that restart the data nodes, and compares the time with script.
-func (s *ndbSite) measureRestart(t *testing.T, script time.Duration, maxRatio float64, edits ...string) {
+func (s *ndbCluster) measureRestart(t *testing.T, script time.Duration, maxRatio float64, edits ...string) {
 	before, began := s.settle(t, s.version), time.Now()
-	s.desire(t, edits...)
+	s.editDesired(t, edits...)
 	after := s.settle(t, s.version)
 	managed := time.Since(began)
 	for _, step := range after.State.Ledger {

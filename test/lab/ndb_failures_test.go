@@ -32,7 +32,7 @@ func runScenarios(t *testing.T, scenarios ...scenario) {
 }
 
 func TestNDBFailures(t *testing.T) {
-	s := newNDBSite(t)
+	s := newNDBCluster(t)
 	s.bootstrap(t)
 	runScenarios(t,
 		scenario{"no agents", s.withoutAgents},
@@ -43,7 +43,7 @@ func TestNDBFailures(t *testing.T) {
 
 // withoutAgents leaves a data host's agent without a quorum, and then stops it too, each for longer
 // than any lease.
-func (s *ndbSite) withoutAgents(t *testing.T) {
+func (s *ndbCluster) withoutAgents(t *testing.T) {
 	before := pids(s.settle(t, s.version))
 	for _, hosts := range [][]string{{"n1", "n3", "n4"}, {"n2"}} {
 		s.onEach(t, "systemctl stop ferryman", hosts...)
@@ -64,15 +64,15 @@ func (s *ndbSite) withoutAgents(t *testing.T) {
 }
 
 // crash kills a node, and waits until it has been started again.
-func (s *ndbSite) crash(t *testing.T, role, host string) {
+func (s *ndbCluster) crash(t *testing.T, role, host string) {
 	t.Helper()
-	r := s.now(t)
+	r := s.currentReport(t)
 	p := placedOn(t, r, role, host)
 	s.killUnit(t, host, ndbUnit(role))
 	s.awaitRestart(t, p, placedInstance(r, p).PID)
 }
 
-func (s *ndbSite) awaitRestart(t *testing.T, p model.Placement, oldPID int) {
+func (s *ndbCluster) awaitRestart(t *testing.T, p model.Placement, oldPID int) {
 	t.Helper()
 	s.await(t, fmt.Sprint("node ", p.ID, " has restarted"), func(r model.Report) error {
 		if placedInstance(r, p).PID == oldPID {
@@ -82,7 +82,7 @@ func (s *ndbSite) awaitRestart(t *testing.T, p model.Placement, oldPID int) {
 	})
 }
 
-func (s *ndbSite) crashes(t *testing.T) {
+func (s *ndbCluster) crashes(t *testing.T) {
 	for _, node := range [][2]string{{"data", "n2"}, {"management", "n1"}, {"sql", "n4"}} {
 		began := time.Now()
 		s.crash(t, node[0], node[1])
@@ -93,7 +93,7 @@ func (s *ndbSite) crashes(t *testing.T) {
 
 // powerLoss kills the hosts and starts them in the given order. The worst has the management nodes
 // last.
-func (s *ndbSite) powerLoss(t *testing.T, version string, hosts ...string) {
+func (s *ndbCluster) powerLoss(t *testing.T, version string, hosts ...string) {
 	lostAt := time.Now()
 	for _, h := range hosts {
 		s.lab(t, "cut", h) // so that no host sees another fail first

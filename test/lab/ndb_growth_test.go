@@ -14,16 +14,16 @@ import (
 
 // TestNDBGrowth adds a node group, and removes and adds an SQL node. It needs six hosts.
 func TestNDBGrowth(t *testing.T) {
-	s := newNDBSite(t)
+	s := newNDBCluster(t)
 	s.bootstrap(t)
 	runScenarios(t, scenario{"node group", s.addNodeGroup}, scenario{"SQL nodes", s.scaleSQLNodes})
 }
 
 // addNodeGroup kills the agent that redistributes the data, which must then be resumed.
-func (s *ndbSite) addNodeGroup(t *testing.T) {
+func (s *ndbCluster) addNodeGroup(t *testing.T) {
 	began := time.Now()
 	s.prepare(t, nil, []string{"n5", "n6"})
-	generation := s.desire(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
+	generation := s.editDesired(t, "nodes: 4", "nodes: 6", `count: 2(\s+replicas)`, "count: 4$1")
 	s.await(t, "the desired state has room for the new hosts", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation < generation {
 			return errors.New("it has not been accepted")
@@ -54,11 +54,11 @@ func (s *ndbSite) addNodeGroup(t *testing.T) {
 }
 
 // scaleSQLNodes checks that the number of SQL nodes changes without a restart of any other node.
-func (s *ndbSite) scaleSQLNodes(t *testing.T) {
-	before := s.now(t)
-	s.desire(t, `(sql:\s+count:) 2`, "$1 1")
+func (s *ndbCluster) scaleSQLNodes(t *testing.T) {
+	before := s.currentReport(t)
+	s.editDesired(t, `(sql:\s+count:) 2`, "$1 1")
 	s.settle(t, s.version)
-	s.desire(t, `(sql:\s+count:) 1`, "$1 2")
+	s.editDesired(t, `(sql:\s+count:) 1`, "$1 2")
 	after := s.settle(t, s.version)
 	var restarted []string
 	for _, p := range after.State.Topology.Services {

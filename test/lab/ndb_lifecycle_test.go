@@ -14,7 +14,7 @@ import (
 // TestNDBLifecycle runs the essential operations and failures on one cluster, which it sets up with
 // the commands of docs/ndb/getting-started.md.
 func TestNDBLifecycle(t *testing.T) {
-	s := newNDBSite(t)
+	s := newNDBCluster(t)
 	s.bootstrapWithBackups(t)
 	var backup string
 	runScenarios(t,
@@ -22,7 +22,7 @@ func TestNDBLifecycle(t *testing.T) {
 		scenario{"backup", func(t *testing.T) { backup = s.backUp(t) }},
 		scenario{"restore", func(t *testing.T) {
 			s.asRoot(t, "n1", "DROP DATABASE shop")
-			s.says(t, "n1", "restore --yes --to "+backup)
+			s.ferryman(t, "n1", "restore --yes --to "+backup)
 			s.awaitRestore(t)
 			s.expectRows(t)
 		}},
@@ -47,7 +47,7 @@ func TestNDBLifecycle(t *testing.T) {
 
 // loseDataHost applies a lab command to a host, and checks that the other data node serves all rows
 // and accepts writes. After the command repair, the host's data node must rejoin.
-func (s *ndbSite) loseDataHost(t *testing.T, host, fault string, repair ...string) {
+func (s *ndbCluster) loseDataHost(t *testing.T, host, fault string, repair ...string) {
 	before := s.settle(t, s.version)
 	s.awaitArbitrator(t)
 	lost := placedOn(t, before, "data", host)
@@ -83,8 +83,8 @@ func (s *ndbSite) loseDataHost(t *testing.T, host, fault string, repair ...strin
 }
 
 // withdrawBrokenRelease restores the desired state and the tarball that brokenRelease changed.
-func (s *ndbSite) withdrawBrokenRelease(t *testing.T) {
-	s.desire(t, "\n  ndb/"+s.next+": .*", "", "version: "+s.next, "version: "+s.version)
-	s.local(t, `cp "$0/ndb-`+s.next+`.tar.gz" /run/lab/.shared/`)
+func (s *ndbCluster) withdrawBrokenRelease(t *testing.T) {
+	s.editDesired(t, "\n  ndb/"+s.next+": .*", "", "version: "+s.next, "version: "+s.version)
+	s.runLocally(t, `cp "$0/ndb-`+s.next+`.tar.gz" /run/lab/.shared/`)
 	s.settle(t, s.version)
 }

@@ -22,26 +22,26 @@ const ndbDeadAfter = 45 * time.Second
 // sqlNodeNames identify the two SQL nodes, whichever hosts run them.
 var sqlNodeNames = []string{"first", "second"}
 
-// ndbRandomSite is an ndbSite whose hosts are replaced. A replaced host becomes the next spare.
-type ndbRandomSite struct {
-	*ndbSite
+// ndbRandomTest is an ndbSite whose hosts are replaced. A replaced host becomes the next spare.
+type ndbRandomTest struct {
+	*ndbCluster
 	spareSQL, spareData string
 
 	mu sync.Mutex // guards sqlHosts against the clients' goroutines
 }
 
-func (s *ndbRandomSite) sqlHost(node string) string {
+func (s *ndbRandomTest) sqlHost(node string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.sqlHosts[slices.Index(sqlNodeNames, node)]
 }
 
-func (s *ndbRandomSite) hosts() []string { return slices.Concat(s.dataHosts[:], s.sqlHosts[:]) }
+func (s *ndbRandomTest) hosts() []string { return slices.Concat(s.dataHosts[:], s.sqlHosts[:]) }
 
 // hostFaults also checks that those which are tasks restart no node.
-func (s *ndbRandomSite) hostFaults() []random.Action {
+func (s *ndbRandomTest) hostFaults() []random.Action {
 	actions := hostFaults{
-		site: s.site, user: "mysql", units: "'ferryman-ndb@*'", dataDir: "/var/lib/ndb", roleHosts: s.hosts,
+		labCluster: s.labCluster, user: "mysql", units: "'ferryman-ndb@*'", dataDir: "/var/lib/ndb", roleHosts: s.hosts,
 		copyConfig: `services: [{tier: data, engine: ndb, address: "ADDRESS:11861", data_dir: /shared/copy/db}]`,
 	}.actions()
 	for i, action := range actions {
@@ -59,7 +59,7 @@ func (s *ndbRandomSite) hostFaults() []random.Action {
 
 // partition cuts the link between any two hosts: for less time than NDB needs to notice, or until
 // after its arbitration and Ferryman's restart of the loser.
-func (s *ndbRandomSite) partition(t *testing.T, target random.Target) {
+func (s *ndbRandomTest) partition(t *testing.T, target random.Target) {
 	pair := [][2]int{{0, 1}, {0, 2}, {0, 3}, {1, 2}, {1, 3}, {2, 3}}[target.Choice%6]
 	duration := []time.Duration{2 * ndbDeadAfter, 10 * time.Second}[target.Choice/6]
 	s.awaitArbitrator(t)
@@ -70,11 +70,11 @@ func (s *ndbRandomSite) partition(t *testing.T, target random.Target) {
 }
 
 // hostReturns boots a host at once after a power failure, later, or once it counts as dead.
-func (s *ndbRandomSite) hostReturns(t *testing.T, target random.Target) {
+func (s *ndbRandomTest) hostReturns(t *testing.T, target random.Target) {
 	host := s.hosts()[target.Choice%4]
 	duration := []time.Duration{0, ndbDeadAfter / 2, 3 * ndbDeadAfter / 2}[target.Choice/4]
 	s.awaitArbitrator(t)
-	before := s.now(t)
+	before := s.currentReport(t)
 	t.Logf("%s is down for %s", host, duration)
 	s.lab(t, "kill", host)
 	time.Sleep(duration) // the length of the fault
@@ -97,7 +97,7 @@ func (s *ndbRandomSite) hostReturns(t *testing.T, target random.Target) {
 
 // replacedHostReturns boots a lost host as soon as its node IDs have moved to a spare, or once the
 // replacement is complete.
-func (s *ndbRandomSite) replacedHostReturns(t *testing.T, target random.Target) {
+func (s *ndbRandomTest) replacedHostReturns(t *testing.T, target random.Target) {
 	if len(labHosts) < 6 {
 		t.Fatal("this action needs six hosts")
 	}
@@ -142,7 +142,7 @@ func (s *ndbRandomSite) replacedHostReturns(t *testing.T, target random.Target) 
 }
 
 // reinstall makes a spare of a host, which may have been a member before.
-func (s *ndbRandomSite) reinstall(t *testing.T, host string, sql bool) {
+func (s *ndbRandomTest) reinstall(t *testing.T, host string, sql bool) {
 	s.run(t, host, `systemctl disable ferryman || true; systemctl kill --signal=KILL 'ferryman*' || true
 		systemctl stop 'ferryman*'; userdel mysql || true; rm -rf /var/lib/ndb /var/lib/ferryman/*`)
 	desired := harness.ReadFile(t, "/run/lab/"+s.dataHosts[0]+"/root"+ndbDesired)
@@ -158,7 +158,7 @@ func (s *ndbRandomSite) reinstall(t *testing.T, host string, sql bool) {
 }
 
 // changeTimeouts replaces the timeouts that decide how NDB reacts to failures. They stay in effect.
-func (s *ndbRandomSite) changeTimeouts(t *testing.T, target random.Target) {
+func (s *ndbRandomTest) changeTimeouts(t *testing.T, target random.Target) {
 	timeouts := []string{
 		"StartPartitionedTimeout: 20000",
 		"HeartbeatIntervalDbDb: 7000, ArbitrationTimeout: 15000",
@@ -166,5 +166,5 @@ func (s *ndbRandomSite) changeTimeouts(t *testing.T, target random.Target) {
 		"StartPartitionedTimeout: 60000, StartPartialTimeout: 1000, HeartbeatIntervalDbDb: 4000",
 	}[target.Choice%4]
 	t.Log(timeouts)
-	s.desire(t, `parameters: \{.*DataMemory:`, fmt.Sprintf("parameters: {%s, DataMemory:", timeouts))
+	s.editDesired(t, `parameters: \{.*DataMemory:`, fmt.Sprintf("parameters: {%s, DataMemory:", timeouts))
 }

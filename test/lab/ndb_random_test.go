@@ -20,7 +20,7 @@ import (
 // TestNDBRandom runs what an NDB administrator does by hand, and failures of hosts and links, in
 // random order. It ends with a restore. The actions that replace a host need six hosts.
 func TestNDBRandom(t *testing.T) {
-	s := &ndbRandomSite{ndbSite: newNDBSite(t), spareData: "n5", spareSQL: "n6"}
+	s := &ndbRandomTest{ndbCluster: newNDBCluster(t), spareData: "n5", spareSQL: "n6"}
 	s.onEach(t, fmt.Sprintf("mkdir -p /etc/ferryman/agent.d; echo 'cluster: {dead_after: %s, reassign_after: %[1]s}' "+
 		">/etc/ferryman/agent.d/dead.yaml", ndbDeadAfter), labHosts...)
 	s.bootstrapWithBackups(t)
@@ -50,7 +50,7 @@ func TestNDBRandom(t *testing.T) {
 		}
 	}
 	random.Test{
-		Cluster:  ndbCluster{s},
+		Cluster:  ndbRandom{s},
 		Actions:  actions,
 		Defaults: random.Options{Seed: 1, Duration: time.Hour},
 		Command:  `scripts/lab/test "NDB random with replacements on hosts"`,
@@ -60,7 +60,7 @@ func TestNDBRandom(t *testing.T) {
 }
 
 // expectNoOutage checks a row that NDB keeps only in memory, and so loses if a node group stops.
-func (s *ndbRandomSite) expectNoOutage(t *testing.T) {
+func (s *ndbRandomTest) expectNoOutage(t *testing.T) {
 	s.settle(t, s.version)
 	if s.rows(t, s.sqlHosts[0], "canary")[1] {
 		return
@@ -68,7 +68,7 @@ func (s *ndbRandomSite) expectNoOutage(t *testing.T) {
 	t.Error("the cluster has stopped, although every node group kept a member")
 }
 
-func (s *ndbRandomSite) rows(t *testing.T, host, table string) (rows map[int64]bool) {
+func (s *ndbRandomTest) rows(t *testing.T, host, table string) (rows map[int64]bool) {
 	db := openSQL(host)
 	defer db.Close()
 	harness.Soon(t, "reading through "+host, func() (err error) {
@@ -78,10 +78,10 @@ func (s *ndbRandomSite) rows(t *testing.T, host, table string) (rows map[int64]b
 	return rows
 }
 
-func (s *ndbRandomSite) restoreAllRows(t *testing.T) {
+func (s *ndbRandomTest) restoreAllRows(t *testing.T) {
 	want, backup := s.rows(t, s.sqlHosts[0], "random"), s.backUp(t)
 	s.asRoot(t, s.sqlHosts[0], "DROP DATABASE shop")
-	s.says(t, s.sqlHosts[0], "restore --yes --to "+backup)
+	s.ferryman(t, s.sqlHosts[0], "restore --yes --to "+backup)
 	s.awaitRestore(t)
 	s.expectRows(t)
 	for _, host := range s.sqlHosts {
@@ -91,23 +91,23 @@ func (s *ndbRandomSite) restoreAllRows(t *testing.T) {
 	}
 }
 
-func (s *ndbSite) restartByHand(command string) func(*testing.T, random.Target) {
+func (s *ndbCluster) restartByHand(command string) func(*testing.T, random.Target) {
 	return func(t *testing.T, target random.Target) {
-		r := s.now(t)
+		r := s.currentReport(t)
 		p := placedOn(t, r, "data", s.dataHosts[target.Choice%2])
 		s.ndbMgm(t, fmt.Sprint(p.ID, " ", command))
 		s.awaitRestart(t, p, placedInstance(r, p).PID)
 	}
 }
 
-func (s *ndbSite) stopManagementByHand(t *testing.T, target random.Target) {
-	r := s.now(t)
+func (s *ndbCluster) stopManagementByHand(t *testing.T, target random.Target) {
+	r := s.currentReport(t)
 	p := placedOn(t, r, "management", target.Replica)
 	s.ndbMgm(t, fmt.Sprint(p.ID, " STOP"))
 	s.awaitRestart(t, p, placedInstance(r, p).PID)
 }
 
-func (s *ndbSite) changeSchema(t *testing.T, target random.Target) {
+func (s *ndbCluster) changeSchema(t *testing.T, target random.Target) {
 	s.asRoot(t, target.Replica, `CREATE TABLE shop.scratch (id INT PRIMARY KEY, a INT) ENGINE=NDB;
 		INSERT INTO shop.scratch VALUES (1, 1);
 		ALTER TABLE shop.scratch ALGORITHM=INPLACE, ADD INDEX (a);
@@ -115,8 +115,8 @@ func (s *ndbSite) changeSchema(t *testing.T, target random.Target) {
 	s.asRoot(t, target.Others[0], "DROP TABLE shop.scratch")
 }
 
-func (s *ndbSite) changeSchemaWhileStarting(t *testing.T, target random.Target) {
-	r := s.now(t)
+func (s *ndbCluster) changeSchemaWhileStarting(t *testing.T, target random.Target) {
+	r := s.currentReport(t)
 	p := placedOn(t, r, "sql", target.Others[0])
 	s.killUnit(t, p.Host, ndbUnit("sql"))
 	s.asRoot(t, target.Replica, "CREATE TABLE shop.meanwhile (id INT PRIMARY KEY) ENGINE=NDB")
@@ -124,19 +124,19 @@ func (s *ndbSite) changeSchemaWhileStarting(t *testing.T, target random.Target) 
 	s.asRoot(t, p.Host, "DROP TABLE shop.meanwhile")
 }
 
-func (s *ndbSite) backUpByHand(t *testing.T, _ random.Target) {
+func (s *ndbCluster) backUpByHand(t *testing.T, _ random.Target) {
 	if out := s.ndbMgm(t, "START BACKUP WAIT COMPLETED"); !strings.Contains(out, "completed") {
 		t.Errorf("the backup did not complete: %s", out)
 	}
 }
 
 // singleUserMode checks that Ferryman restarts nothing while only one SQL node is admitted.
-func (s *ndbSite) singleUserMode(t *testing.T, target random.Target) {
-	before := s.now(t)
+func (s *ndbCluster) singleUserMode(t *testing.T, target random.Target) {
+	before := s.currentReport(t)
 	s.ndbMgm(t, fmt.Sprint("ENTER SINGLE USER MODE ", placedOn(t, before, "sql", target.Replica).ID))
 	entered := time.Now()
 	harness.Soon(t, "the status has shown single user mode for a while", func() error {
-		out := s.says(t, target.Replica, "status || true")
+		out := s.ferryman(t, target.Replica, "status || true")
 		if !strings.Contains(strings.ToLower(out), "single user") || time.Since(entered) < 10*time.Second {
 			return errors.New(out)
 		}
@@ -149,8 +149,8 @@ func (s *ndbSite) singleUserMode(t *testing.T, target random.Target) {
 }
 
 // changePassword locks an agent out of its SQL node, and corrects its password file a little later.
-func (s *ndbSite) changePassword(t *testing.T, target random.Target) {
-	before := s.now(t)
+func (s *ndbCluster) changePassword(t *testing.T, target random.Target) {
+	before := s.currentReport(t)
 	p, password := placedOn(t, before, "sql", target.Replica), fmt.Sprint("changed", time.Now().UnixNano())
 	s.asRoot(t, p.Host, "ALTER USER root@localhost IDENTIFIED BY '"+password+"'")
 	// Some builds of mysqld accept the old password until the new one has been used.
@@ -170,22 +170,22 @@ func (s *ndbSite) changePassword(t *testing.T, target random.Target) {
 	}
 }
 
-// ndbCluster presents the SQL nodes to package random.
-type ndbCluster struct{ s *ndbRandomSite }
+// ndbRandom presents the SQL nodes to package random.
+type ndbRandom struct{ s *ndbRandomTest }
 
-func (ndbCluster) Nodes() []string { return sqlNodeNames }
+func (ndbRandom) Nodes() []string { return sqlNodeNames }
 
-func (c ndbCluster) Client(node string, _ bool) random.Client {
+func (c ndbRandom) Client(node string, _ bool) random.Client {
 	return &ndbClient{s: c.s, node: node}
 }
 
-func (c ndbCluster) Rows(ctx context.Context, node string) (map[int64]bool, error) {
+func (c ndbRandom) Rows(ctx context.Context, node string) (map[int64]bool, error) {
 	db := openSQL(c.s.sqlHost(node))
 	defer db.Close()
 	return readRows(ctx, db, "random")
 }
 
-func (c ndbCluster) Converged(ctx context.Context) (random.Roles, error) {
+func (c ndbRandom) Converged(ctx context.Context) (random.Roles, error) {
 	r, err := c.s.report(ctx)
 	if err != nil {
 		return random.Roles{}, err
@@ -193,7 +193,7 @@ func (c ndbCluster) Converged(ctx context.Context) (random.Roles, error) {
 	return random.Roles{}, ndbSettled(r)
 }
 
-func (c ndbCluster) Writable(ctx context.Context) (bool, error) {
+func (c ndbRandom) Writable(ctx context.Context) (bool, error) {
 	r, err := c.s.report(ctx)
 	if err == nil && r.AssessWrites().Status == model.WritesUnknown {
 		err = errors.New(r.AssessWrites().Reason)
@@ -206,7 +206,7 @@ const erDuplicateKey = 1062
 // ndbClient retries temporary errors, as NDB expects of an application. It follows its SQL node to
 // a new host.
 type ndbClient struct {
-	s          *ndbRandomSite
+	s          *ndbRandomTest
 	node, host string
 	db         *sql.DB
 }

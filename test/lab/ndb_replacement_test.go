@@ -15,7 +15,7 @@ import (
 // replaced. Clients that follow the health checks must see only temporary errors while the SQL
 // nodes restart for that. It needs six hosts.
 func TestNDBReplacement(t *testing.T) {
-	s := newNDBSite(t)
+	s := newNDBCluster(t)
 	s.onEach(t, "mkdir -p /etc/ferryman/agent.d; "+
 		"echo 'cluster: {dead_after: 20s, reassign_after: 20s}' >/etc/ferryman/agent.d/dead.yaml",
 		labHosts...)

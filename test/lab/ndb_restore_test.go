@@ -14,7 +14,7 @@ import (
 )
 
 // bootstrapWithBackups follows the guide to a cluster with an S3 repository and 1000 rows.
-func (s *ndbSite) bootstrapWithBackups(t *testing.T) {
+func (s *ndbCluster) bootstrapWithBackups(t *testing.T) {
 	t.Helper()
 	server := s3test.Start(t, clientsAddress)
 	s.secrets = map[string]string{"/etc/ferryman/backup/encryption-key": backupKey + "\n"}
@@ -22,9 +22,9 @@ func (s *ndbSite) bootstrapWithBackups(t *testing.T) {
 		s.secrets["/etc/ferryman/backup/"+name] = content
 	}
 	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3"})
-	s.desire(t, "\nreleases:", fmt.Sprintf("\nbackups: {repository: {s3: {endpoint: %q, region: %s, bucket: %s, "+
+	s.editDesired(t, "\nreleases:", fmt.Sprintf("\nbackups: {repository: {s3: {endpoint: %q, region: %s, bucket: %s, "+
 		"pathStyle: true}}}\nreleases:", server.Endpoint, s3test.Region, s3test.Bucket))
-	s.found(t, "n2", "n3", "n4")
+	s.startAgents(t, "n2", "n3", "n4")
 	s.settle(t, s.version)
 	s.run(t, "n1", s.guide(t, "Connecting", 2)[0])
 	s.asRoot(t, "n1", "INSERT INTO shop.orders WITH RECURSIVE s (n) AS "+
@@ -32,17 +32,17 @@ func (s *ndbSite) bootstrapWithBackups(t *testing.T) {
 }
 
 // backUp takes and verifies a backup, and returns its ID.
-func (s *ndbSite) backUp(t *testing.T) string {
+func (s *ndbCluster) backUp(t *testing.T) string {
 	t.Helper()
-	backup := s.says(t, s.sqlHosts[0], "backups create 2>/dev/null")
-	if verified := s.says(t, s.sqlHosts[0], "backups verify 2>/dev/null"); verified != backup {
+	backup := s.ferryman(t, s.sqlHosts[0], "backups create 2>/dev/null")
+	if verified := s.ferryman(t, s.sqlHosts[0], "backups verify 2>/dev/null"); verified != backup {
 		t.Fatalf("backup %s was verified instead of %s", verified, backup)
 	}
 	return backup
 }
 
 // expectRows checks for the rows of bootstrapWithBackups.
-func (s *ndbSite) expectRows(t *testing.T) {
+func (s *ndbCluster) expectRows(t *testing.T) {
 	t.Helper()
 	for _, host := range s.sqlHosts {
 		if got := s.asRoot(t, host, "SELECT COUNT(*), SUM(id) FROM shop.orders"); got != "1000\t500500" {
@@ -53,7 +53,7 @@ func (s *ndbSite) expectRows(t *testing.T) {
 
 // TestNDBRestore follows docs/ndb/backups.md, with the packaged units.
 func TestNDBRestore(t *testing.T) {
-	s := newNDBSite(t)
+	s := newNDBCluster(t)
 	s.bootstrapWithBackups(t)
 	backup := s.backUp(t)
 	runScenarios(t,
@@ -66,14 +66,14 @@ func TestNDBRestore(t *testing.T) {
 		}},
 		scenario{"one table", func(t *testing.T) {
 			s.asRoot(t, "n1", "DROP TABLE shop.orders")
-			blocks := commandsOf(t, "ndb/backups.md", "Restoring one table")
+			blocks := guideBlocks(t, "ndb/backups.md", "Restoring one table")
 			s.run(t, "n2", "PATH=$PATH:$(dirname "+s.tool("ndb_restore")+")\nrunuser -u mysql -- "+strings.Join(blocks, "\n"))
 			s.expectRows(t)
 		}},
 		scenario{"the loading agent is killed", func(t *testing.T) {
 			r := s.beginLoad(t, backup)
 			s.killUnit(t, r.State.NodeName(r.State.Restore.Node), "ferryman")
-			t.Log(s.says(t, "n1", "status || true"))
+			t.Log(s.ferryman(t, "n1", "status || true"))
 			if checkSQLHealth("n1") == nil {
 				t.Error("the load balancer's check passes during the load")
 			}
@@ -89,38 +89,38 @@ func TestNDBRestore(t *testing.T) {
 				}
 				return ndbSettled(r)
 			})
-			t.Log(s.says(t, "n1", "status || true"))
+			t.Log(s.ferryman(t, "n1", "status || true"))
 			if _, err := s.try("n1", "ferryman", "backups", "create"); err == nil || checkSQLHealth("n1") == nil {
 				t.Error("the incomplete tables can be backed up, or pass the load balancer's check")
 			}
 			s.asRoot(t, "n1", "DROP DATABASE shop")
-			s.says(t, "n1", "restore --yes --to "+backup)
+			s.ferryman(t, "n1", "restore --yes --to "+backup)
 			s.expectRows(t)
 			harness.Soon(t, "the load balancer's check passes", func() error { return checkSQLHealth("n1") })
 		}},
 		scenario{"disaster recovery", func(t *testing.T) {
-			lost := s.now(t).State.Cluster
+			lost := s.currentReport(t).State.Cluster
 			s.onEach(t, `systemctl kill --signal=KILL 'ferryman*' || true; systemctl stop 'ferryman*'
 				find /var/lib/ndb -mindepth 2 -delete; find /var/lib/ferryman -mindepth 1 -delete; ferryman setup`,
 				labHosts[:4]...)
-			s.desire(t, "backups: {", "backups: {bootstrap: {takeOverFrom: "+lost+"}, ")
-			s.found(t, "n2", "n3", "n4")
-			t.Log(s.says(t, "n1", "rollout status --watch --timeout 10m"))
-			if r := s.now(t); !r.State.Restore.In(model.RestoreComplete) {
+			s.editDesired(t, "backups: {", "backups: {bootstrap: {takeOverFrom: "+lost+"}, ")
+			s.startAgents(t, "n2", "n3", "n4")
+			t.Log(s.ferryman(t, "n1", "rollout status --watch --timeout 10m"))
+			if r := s.currentReport(t); !r.State.Restore.In(model.RestoreComplete) {
 				t.Fatalf("`rollout status --watch` has returned, but the restore is %+v", r.State.Restore)
 			}
 			s.settle(t, s.version)
 			s.expectRows(t)
-			s.says(t, "n1", "backups create")
+			s.ferryman(t, "n1", "backups create")
 		}},
 	)
 }
 
 // beginLoad drops the database, and returns while a restore is loading its rows.
-func (s *ndbSite) beginLoad(t *testing.T, backup string) model.Report {
+func (s *ndbCluster) beginLoad(t *testing.T, backup string) model.Report {
 	t.Helper()
 	s.asRoot(t, "n1", "DROP DATABASE shop")
-	s.says(t, "n1", "restore --yes --no-wait --to "+backup)
+	s.ferryman(t, "n1", "restore --yes --no-wait --to "+backup)
 	return s.await(t, "the rows are being loaded", func(r model.Report) error {
 		if p := r.View.Nodes[r.State.Restore.Node].Status.Backup; p == nil || !strings.Contains(p.Work.What, "loading part") {
 			return fmt.Errorf("the restore is %+v", r.State.Restore)
@@ -129,7 +129,7 @@ func (s *ndbSite) beginLoad(t *testing.T, backup string) model.Report {
 	})
 }
 
-func (s *ndbSite) awaitRestore(t *testing.T) {
+func (s *ndbCluster) awaitRestore(t *testing.T) {
 	t.Helper()
 	s.await(t, "the restore is complete", func(r model.Report) error {
 		if r.State.Restore.In(model.RestoreFailed) {

@@ -36,14 +36,14 @@ const smallDataNode = "DataMemory: 40M, SharedGlobalMemory: 20M, DiskPageBufferM
 // fastRollouts replaces the line "database:" of a desired state, to skip the bake time.
 const fastRollouts = "\nrollout: {canary: 0, minHealthy: 1s}\ndatabase:"
 
-// ndbPatience limits every wait. A rolling upgrade takes about three minutes on an idle machine.
-const ndbPatience = 12 * time.Minute
+// ndbTimeout limits every wait. A rolling upgrade takes about three minutes on an idle machine.
+const ndbTimeout = 12 * time.Minute
 
 const ndbDesired = "/etc/ferryman/desired.yaml"
 
-// ndbSite is a lab whose hosts run NDB Cluster as docs/ndb/getting-started.md sets it up.
-type ndbSite struct {
-	site
+// ndbCluster is a lab whose hosts run NDB Cluster as docs/ndb/getting-started.md sets it up.
+type ndbCluster struct {
+	labCluster
 	releases      string // as built by scripts/ndb-releases
 	version, next string
 	load          *sqlLoad
@@ -53,9 +53,9 @@ type ndbSite struct {
 	sqlHosts, dataHosts [2]string
 }
 
-func newNDBSite(t *testing.T) *ndbSite {
+func newNDBCluster(t *testing.T) *ndbCluster {
 	t.Helper()
-	s := &ndbSite{site: newSite(t), releases: os.Getenv("FERRYMAN_NDB_RELEASES")}
+	s := &ndbCluster{labCluster: newLabCluster(t), releases: os.Getenv("FERRYMAN_NDB_RELEASES")}
 	s.sqlHosts, s.dataHosts = [2]string{"n1", "n4"}, [2]string{"n2", "n3"}
 	tarballs, _ := filepath.Glob(filepath.Join(s.releases, "ndb-*.tar.gz"))
 	if s.releases == "" || len(tarballs) < 2 {
@@ -68,7 +68,7 @@ func newNDBSite(t *testing.T) *ndbSite {
 	slices.SortFunc(versions, func(a, b string) int { return slices.Compare(numbersIn(a), numbersIn(b)) })
 	s.version, s.next = versions[0], versions[1]
 
-	s.local(t, `cd "$0"; cp ndb-*.tar.gz /run/lab/.shared/; [ ! -d runtime ] || cp -r runtime /run/lab/.shared/`)
+	s.runLocally(t, `cd "$0"; cp ndb-*.tar.gz /run/lab/.shared/; [ ! -d runtime ] || cp -r runtime /run/lab/.shared/`)
 	for _, h := range labHosts {
 		s.copy(t, h, "/srv/ferryman_0.1.1_amd64.deb", deb(t))
 		s.run(t, h, fmt.Sprintf("ln -sf /shared/ndb-*.tar.gz /srv/; mkdir -p %[1]s; ln -sf /shared/runtime %[1]s/",
@@ -90,15 +90,15 @@ func numbersIn(text string) (numbers []int) {
 	return numbers
 }
 
-// local runs a shell script outside the hosts, with the directory of the releases as $0.
-func (s *ndbSite) local(t *testing.T, script string) {
+// runLocally runs a shell script outside the hosts, with the directory of the releases as $0.
+func (s *ndbCluster) runLocally(t *testing.T, script string) {
 	t.Helper()
 	if out, err := exec.Command("sh", "-euc", script, s.releases).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v: %s", script, err, out)
 	}
 }
 
-func (s *ndbSite) diagnose(t *testing.T) {
+func (s *ndbCluster) diagnose(t *testing.T) {
 	if r, err := s.report(t.Context()); err == nil {
 		t.Logf("events:\n%s", harness.EventLog(r))
 	}
@@ -111,9 +111,9 @@ func (s *ndbSite) diagnose(t *testing.T) {
 
 // guide returns the code blocks of a section of docs/ndb/getting-started.md, with smaller sizes and
 // waiting times.
-func (s *ndbSite) guide(t *testing.T, section string, count int) []string {
+func (s *ndbCluster) guide(t *testing.T, section string, count int) []string {
 	t.Helper()
-	blocks := commandsOf(t, "ndb/getting-started.md", section)
+	blocks := guideBlocks(t, "ndb/getting-started.md", section)
 	if len(blocks) != count {
 		t.Fatalf("section %q of docs/ndb/getting-started.md has %d code blocks; the test expects %d", section, len(blocks), count)
 	}
@@ -133,7 +133,7 @@ func (s *ndbSite) guide(t *testing.T, section string, count int) []string {
 const labSettings = "echo 'source: {poll_interval: 1s}' >/etc/ferryman/agent.d/lab.yaml"
 
 // prepare installs the agent on hosts, with the services of the guide's SQL hosts or data hosts.
-func (s *ndbSite) prepare(t *testing.T, sqlHosts, dataHosts []string) {
+func (s *ndbCluster) prepare(t *testing.T, sqlHosts, dataHosts []string) {
 	t.Helper()
 	blocks := s.guide(t, "New cluster", 5)
 	s.onEach(t, blocks[0]+labSettings, slices.Concat(sqlHosts, dataHosts)...)
@@ -147,27 +147,27 @@ func (s *ndbSite) prepare(t *testing.T, sqlHosts, dataHosts []string) {
 	}
 }
 
-// found starts the first agent on n1, and joins the others.
-func (s *ndbSite) found(t *testing.T, others ...string) {
+// startAgents starts the first agent on n1, and joins the others.
+func (s *ndbCluster) startAgents(t *testing.T, others ...string) {
 	t.Helper()
 	s.run(t, "n1", s.guide(t, "New cluster", 5)[3])
 	s.join(t, "n1", others...)
 }
 
-func (s *ndbSite) join(t *testing.T, member string, hosts ...string) {
+func (s *ndbCluster) join(t *testing.T, member string, hosts ...string) {
 	t.Helper()
 	for _, h := range hosts {
-		token := s.says(t, member, "certs token 2>/dev/null")
+		token := s.ferryman(t, member, "certs token 2>/dev/null")
 		s.run(t, h, strings.ReplaceAll(s.guide(t, "New cluster", 5)[4], "TOKEN", token))
 	}
 }
 
 // bootstrap follows the guide to a running cluster, and starts the load.
-func (s *ndbSite) bootstrap(t *testing.T) {
+func (s *ndbCluster) bootstrap(t *testing.T) {
 	t.Helper()
 	began := time.Now()
 	s.prepare(t, []string{"n1", "n4"}, []string{"n2", "n3"})
-	s.found(t, "n2", "n3", "n4")
+	s.startAgents(t, "n2", "n3", "n4")
 	s.settle(t, s.version)
 	t.Logf("bootstrapped in %s", time.Since(began).Round(time.Second))
 	s.run(t, "n1", s.guide(t, "Connecting", 2)[0])
@@ -175,19 +175,19 @@ func (s *ndbSite) bootstrap(t *testing.T) {
 	s.awaitArbitrator(t)
 }
 
-func (s *ndbSite) awaitArbitrator(t *testing.T) {
+func (s *ndbCluster) awaitArbitrator(t *testing.T) {
 	t.Helper()
 	harness.Soon(t, "the status names the arbitrator", func() error {
-		if out := s.says(t, s.sqlHosts[0], "status || true"); !strings.Contains(out, "Arbitrator management node") {
+		if out := s.ferryman(t, s.sqlHosts[0], "status || true"); !strings.Contains(out, "Arbitrator management node") {
 			return errors.New(out)
 		}
 		return nil
 	})
 }
 
-// desire edits the desired state on all hosts, also on those that are down, and returns its new
+// editDesired edits the desired state on all hosts, also on those that are down, and returns its new
 // generation. The edits are pairs of a regular expression and its replacement.
-func (s *ndbSite) desire(t *testing.T, edits ...string) uint64 {
+func (s *ndbCluster) editDesired(t *testing.T, edits ...string) uint64 {
 	t.Helper()
 	text := harness.ReadFile(t, "/run/lab/n2/root"+ndbDesired)
 	line := regexp.MustCompile(`(?m)^generation: \d+$`).FindString(text)
@@ -210,7 +210,7 @@ func (s *ndbSite) desire(t *testing.T, edits ...string) uint64 {
 }
 
 // await polls the leader's report until check returns nil. It logs new events meanwhile.
-func (s *ndbSite) await(t *testing.T, what string, check func(model.Report) error) model.Report {
+func (s *ndbCluster) await(t *testing.T, what string, check func(model.Report) error) model.Report {
 	t.Helper()
 	logged := time.Now()
 	for began, ticks := logged, time.Tick(500*time.Millisecond); ; <-ticks {
@@ -220,7 +220,7 @@ func (s *ndbSite) await(t *testing.T, what string, check func(model.Report) erro
 				return r
 			}
 		}
-		if time.Since(began) > ndbPatience {
+		if time.Since(began) > ndbTimeout {
 			t.Fatalf("%s: %v; the cluster waits for %v", what, err, r.Decision.Waits)
 		}
 		if time.Since(logged) > 30*time.Second {
@@ -232,7 +232,7 @@ func (s *ndbSite) await(t *testing.T, what string, check func(model.Report) erro
 
 // settle waits until the cluster has reached the desired state in the hosts' files, and all of its
 // services run the given version.
-func (s *ndbSite) settle(t *testing.T, version string) model.Report {
+func (s *ndbCluster) settle(t *testing.T, version string) model.Report {
 	t.Helper()
 	text := harness.ReadFile(t, "/run/lab/n2/root"+ndbDesired)
 	generation := uint64(numbersIn(regexp.MustCompile(`(?m)^generation: \d+$`).FindString(text))[0])
@@ -312,26 +312,26 @@ func pids(r model.Report) map[int]int {
 }
 
 // tool returns a shell pattern for a program of the first release on a host.
-func (s *ndbSite) tool(name string) string {
+func (s *ndbCluster) tool(name string) string {
 	return "/var/lib/ferryman/releases/releases/ndb/" + s.version + "-*/bin/" + name
 }
 
 // ndbMgm runs a command of the management client, as an operator would.
-func (s *ndbSite) ndbMgm(t *testing.T, command string) string {
+func (s *ndbCluster) ndbMgm(t *testing.T, command string) string {
 	t.Helper()
 	return s.run(t, s.dataHosts[0], fmt.Sprintf("$(command -v ndb_mgm || echo %s) -c %s -e '%s'",
 		s.tool("ndb_mgm"), strings.Join(s.sqlHosts[:], ","), command))
 }
 
 // asRoot runs SQL statements on an SQL host and returns their output.
-func (s *ndbSite) asRoot(t *testing.T, host, statements string) string {
+func (s *ndbCluster) asRoot(t *testing.T, host, statements string) string {
 	t.Helper()
 	return s.run(t, host, `MYSQL_PWD=$(cat /etc/ferryman/database-password) `+s.tool("mysql")+
 		" -uroot -S /var/lib/ndb/sql/mysql.sock -NB <<'END'\n"+statements+"\nEND")
 }
 
 // killUnit kills all processes of a unit.
-func (s *ndbSite) killUnit(t *testing.T, host, unit string) {
+func (s *ndbCluster) killUnit(t *testing.T, host, unit string) {
 	t.Helper()
 	s.run(t, host, "systemctl kill --signal=KILL "+unit)
 }

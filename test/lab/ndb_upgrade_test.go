@@ -15,8 +15,8 @@ import (
 )
 
 // checkAccess checks the accounts and health checks that the guide promises.
-func (s *ndbSite) checkAccess(t *testing.T) {
-	t.Log(s.says(t, "n1", "status"))
+func (s *ndbCluster) checkAccess(t *testing.T) {
+	t.Log(s.ferryman(t, "n1", "status"))
 	for _, h := range []string{"n1", "n4"} {
 		const passwordless = "SELECT user, host FROM mysql.user WHERE authentication_string = ''"
 		if accounts := s.asRoot(t, h, passwordless); accounts != "" {
@@ -27,18 +27,18 @@ func (s *ndbSite) checkAccess(t *testing.T) {
 }
 
 // repackNextRelease gives the next release's tarball a top-level directory, as Oracle's have.
-func (s *ndbSite) repackNextRelease(t *testing.T) {
-	s.local(t, `tar -C "$0" -c ndb-`+s.next+` | gzip -1 >/run/lab/.shared/ndb-`+s.next+`.tar.gz`)
+func (s *ndbCluster) repackNextRelease(t *testing.T) {
+	s.runLocally(t, `tar -C "$0" -c ndb-`+s.next+` | gzip -1 >/run/lab/.shared/ndb-`+s.next+`.tar.gz`)
 }
 
 // upgradeByGuide runs the upgrade of docs/ndb/getting-started.md, during which it kills agents.
-func (s *ndbSite) upgradeByGuide(t *testing.T) {
+func (s *ndbCluster) upgradeByGuide(t *testing.T) {
 	began, upgrade := time.Now(), s.guide(t, "Upgrading", 2)[1]
-	generation := s.now(t).State.Accepted.Document.Generation
+	generation := s.currentReport(t).State.Accepted.Document.Generation
 	upgrade = strings.NewReplacer("generation: 1", fmt.Sprint("generation: ", generation),
 		"generation: 2", fmt.Sprint("generation: ", generation+1)).Replace(upgrade)
 	// Only the leader's file counts, so it changes last.
-	leader := harness.NameOf(s.now(t), s.now(t).View.Self)
+	leader := harness.NameOf(s.currentReport(t), s.currentReport(t).View.Self)
 	for _, h := range labHosts[:4] {
 		if h != leader {
 			s.run(t, h, upgrade)
@@ -65,7 +65,7 @@ func checkSQLHealth(host string) error {
 }
 
 // checkUpgraded asks NDB itself for the versions, and verifies the load.
-func (s *ndbSite) checkUpgraded(t *testing.T) {
+func (s *ndbCluster) checkUpgraded(t *testing.T) {
 	t.Helper()
 	if show := s.ndbMgm(t, "SHOW"); strings.Count(show, "ndb-"+s.next) < 4 || strings.Contains(show, "ndb-"+s.version) {
 		t.Errorf("not all management and data nodes run %s:\n%s", s.next, show)
@@ -74,17 +74,17 @@ func (s *ndbSite) checkUpgraded(t *testing.T) {
 }
 
 // beginUpgrade lists the next release, as it is in /srv, and makes it the desired version.
-func (s *ndbSite) beginUpgrade(t *testing.T) {
+func (s *ndbCluster) beginUpgrade(t *testing.T) {
 	t.Helper()
 	facts := strings.Fields(s.run(t, "n2", "f=/srv/ndb-"+s.next+".tar.gz; sha256sum <$f; stat -Lc %s $f"))
 	release := fmt.Sprintf("releases:\n  ndb/%[1]s: {archive: {url: 'file:///srv/ndb-%[1]s.tar.gz', sha256: '%s', size: %s}}",
 		s.next, facts[0], facts[2])
-	if s.now(t).State.Topology.Adopted { // it has no release yet, and its mysqld may be newer
-		s.desire(t, `\z`, release+"\n", "engine: ndb", "engine: ndb\n  version: "+s.next,
+	if s.currentReport(t).State.Topology.Adopted { // it has no release yet, and its mysqld may be newer
+		s.editDesired(t, `\z`, release+"\n", "engine: ndb", "engine: ndb\n  version: "+s.next,
 			"    sql:\n", "    sql:\n      version: host\n")
 		return
 	}
-	s.desire(t, "releases:", release, "version: "+s.version, "version: "+s.next)
+	s.editDesired(t, "releases:", release, "version: "+s.version, "version: "+s.next)
 }
 
 // An ndbFault happens while a node is down for its update.
@@ -92,7 +92,7 @@ type ndbFault func(t *testing.T, r model.Report, updating model.Placement)
 
 // upgradeWithFaults follows an upgrade to its end. In each role, the nth fault hits the update of
 // the nth node.
-func (s *ndbSite) upgradeWithFaults(t *testing.T, faults ...ndbFault) {
+func (s *ndbCluster) upgradeWithFaults(t *testing.T, faults ...ndbFault) {
 	hit := map[int]bool{}
 	for _, role := range []string{"management", "data", "sql"} {
 		for i, fault := range faults {
@@ -132,21 +132,21 @@ func isDownForUpdate(r model.Report, p model.Placement) bool {
 }
 
 func TestNDBUpgradeWithNodesKilled(t *testing.T) {
-	s := newNDBSite(t)
+	s := newNDBCluster(t)
 	s.bootstrap(t)
 	s.beginUpgrade(t)
 	s.upgradeWithFaults(t, s.killManagementNode, s.killDataHost)
 }
 
-func (s *ndbSite) killOwnAgent(t *testing.T, _ model.Report, updating model.Placement) {
+func (s *ndbCluster) killOwnAgent(t *testing.T, _ model.Report, updating model.Placement) {
 	s.killUnit(t, updating.Host, "ferryman")
 }
 
-func (s *ndbSite) killLeader(t *testing.T, r model.Report, _ model.Placement) {
+func (s *ndbCluster) killLeader(t *testing.T, r model.Report, _ model.Placement) {
 	s.killUnit(t, harness.NameOf(r, r.View.Self), "ferryman")
 }
 
-func (s *ndbSite) killManagementNode(t *testing.T, _ model.Report, updating model.Placement) {
+func (s *ndbCluster) killManagementNode(t *testing.T, _ model.Report, updating model.Placement) {
 	victim := "n1"
 	if updating.Role == "management" && updating.Host == victim {
 		victim = "n4"
@@ -154,7 +154,7 @@ func (s *ndbSite) killManagementNode(t *testing.T, _ model.Report, updating mode
 	s.killUnit(t, victim, ndbUnit("management"))
 }
 
-func (s *ndbSite) killDataHost(t *testing.T, _ model.Report, updating model.Placement) {
+func (s *ndbCluster) killDataHost(t *testing.T, _ model.Report, updating model.Placement) {
 	victim := "n3"
 	if updating.Role == "data" { // nothing could survive the loss of its peer
 		victim = updating.Host

@@ -16,16 +16,16 @@ import (
 // Three hosts lose packets, are far away, and are cut off in one direction only,
 // while a client that nobody cuts off writes to every instance. At most one takes
 // writes, and nothing that was acknowledged is lost.
-func TestHostsOnBadNetworks(t *testing.T) {
-	s := newSite(t)
-	s.form(t)
-	s.whole(t)
-	e := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
-	s.plays(t, e, []onHosts{
-		{"a replica's host is slow", s.replicaSlow},
-		{"the primary's host is slow", s.primarySlow},
-		{"the primary's host cannot hear", func(t *testing.T, e *harness.Recorder) { s.oneWay(t, e, false) }},
-		{"the primary's host cannot send", func(t *testing.T, e *harness.Recorder) { s.oneWay(t, e, true) }},
+func TestLossyNetworksAndOneWayPartitions(t *testing.T) {
+	s := newLabCluster(t)
+	s.bootstrapRedis(t)
+	s.awaitHealthy(t)
+	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	s.runWriteScenarios(t, rec, []writeScenario{
+		{"a replica's host is slow", s.degradeReplicaNetwork},
+		{"the primary's host is slow", s.degradePrimaryNetwork},
+		{"the primary's host cannot hear", func(t *testing.T, rec *harness.Recorder) { s.partitionOneWay(t, rec, false) }},
+		{"the primary's host cannot send", func(t *testing.T, rec *harness.Recorder) { s.partitionOneWay(t, rec, true) }},
 	})
 }
 
@@ -37,13 +37,13 @@ const (
 	cutFor   = 10 * time.Second
 )
 
-// slowed has a host on a bad network for a while, and returns the last report of
+// degradeNetwork has a host on a bad network for a while, and returns the last report of
 // that while.
-func (s site) slowed(t *testing.T, host string) (seen model.Report) {
+func (s labCluster) degradeNetwork(t *testing.T, host string) (seen model.Report) {
 	t.Helper()
 	s.lab(t, "slow", host, badDelay.String(), badLoss)
 	until := time.Now().Add(badFor)
-	if took := s.dial(t, host); took < 2*badDelay {
+	if took := s.connectTime(t, host); took < 2*badDelay {
 		t.Errorf("a connection to %s takes %s, want at least the way there and back, %s", host, took, 2*badDelay)
 	}
 	harness.Eventually(t, "the network was bad for long enough", func() error {
@@ -59,9 +59,9 @@ func (s site) slowed(t *testing.T, host string) (seen model.Report) {
 	return seen
 }
 
-// dial is how long it takes to connect to a host's agent; attempts that get lost
+// connectTime is how long it takes to connect to a host's agent; attempts that get lost
 // do not count.
-func (s site) dial(t *testing.T, host string) (took time.Duration) {
+func (s labCluster) connectTime(t *testing.T, host string) (took time.Duration) {
 	t.Helper()
 	harness.Eventually(t, "a connection to "+host, func() error {
 		began := time.Now()
@@ -75,51 +75,51 @@ func (s site) dial(t *testing.T, host string) (took time.Duration) {
 	return took
 }
 
-// replicaSlow is no reason to replace anybody.
-func (s site) replicaSlow(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// degradeReplicaNetwork is no reason to replace anybody.
+func (s labCluster) degradeReplicaNetwork(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	at := time.Now()
-	host := harness.Others(before)[0]
-	s.slowed(t, host)
-	e.AwaitWrite(t)
-	after := s.whole(t)
+	host := harness.Replicas(before)[0]
+	s.degradeNetwork(t, host)
+	rec.AwaitWrite(t)
+	after := s.awaitHealthy(t)
 	if after.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("%s is slow, a replica's host, and it is epoch %d after %d\n%s", host, after.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(after))
 	}
-	e.CheckEpochs(t)
-	t.Logf("the longest time without a write was %s", s.gapSince(e, at))
+	rec.CheckEpochs(t)
+	t.Logf("the longest time without a write was %s", s.gapSince(rec, at))
 }
 
-// primarySlow may cost the primary its place, once.
-func (s site) primarySlow(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// degradePrimaryNetwork may cost the primary its place, once.
+func (s labCluster) degradePrimaryNetwork(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	at := time.Now()
 	host := harness.PrimaryHost(before)
-	s.slowed(t, host)
+	s.degradeNetwork(t, host)
 	healed := time.Now()
-	after := s.whole(t)
+	after := s.awaitHealthy(t)
 	if got, was := after.State.Primary.Epoch, before.State.Primary.Epoch; got > was+1 {
 		t.Errorf("while %s was slow, its primary's place changed %d times\n%s", host, got-was, harness.EventLog(after))
 	}
-	e.CheckEpochs(t)
+	rec.CheckEpochs(t)
 	t.Logf("%s of epoch %d after %s of epoch %d; whole %s after it healed; the longest time without a write was %s", harness.PrimaryHost(after), after.State.Primary.Epoch, host,
-		before.State.Primary.Epoch, time.Since(healed).Round(100*time.Millisecond), s.gapSince(e, at))
+		before.State.Primary.Epoch, time.Since(healed).Round(100*time.Millisecond), s.gapSince(rec, at))
 }
 
-// oneWay has the other hosts and the api-server lose all that the primary's host
+// partitionOneWay has the other hosts and the api-server lose all that the primary's host
 // sends them, or the primary's host all that they send.
-func (s site) oneWay(t *testing.T, e *harness.Recorder, sent bool) {
-	before := s.whole(t)
+func (s labCluster) partitionOneWay(t *testing.T, rec *harness.Recorder, sent bool) {
+	before := s.awaitHealthy(t)
 	at := time.Now()
 	host := harness.PrimaryHost(before)
-	for _, other := range append(harness.Others(before), "api") {
+	for _, other := range append(harness.Replicas(before), "api") {
 		if from, to := host, other; sent {
 			s.lab(t, "cut", "--one-way", from, to)
 		} else {
 			s.lab(t, "cut", "--one-way", to, from)
 		}
 	}
-	after := s.succeeded(t, e, before)
+	after := s.awaitNewPrimary(t, rec, before)
 	taken := time.Since(at)
 	harness.Eventually(t, "the cut lasts", func() error {
 		if time.Since(at) < cutFor {
@@ -131,8 +131,8 @@ func (s site) oneWay(t *testing.T, e *harness.Recorder, sent bool) {
 		t.Error("the cut met no packet")
 	}
 	healed := time.Now()
-	s.returned(t, host, after)
-	e.CheckEpochs(t)
+	s.awaitRejoin(t, host, after)
+	rec.CheckEpochs(t)
 	t.Logf("%s took over from %s, after %s; whole %s after it healed; the longest time without a write was %s", harness.PrimaryHost(after), host,
-		taken.Round(100*time.Millisecond), time.Since(healed).Round(100*time.Millisecond), s.gapSince(e, at))
+		taken.Round(100*time.Millisecond), time.Since(healed).Round(100*time.Millisecond), s.gapSince(rec, at))
 }

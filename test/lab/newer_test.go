@@ -32,28 +32,28 @@ const aptKeep = aptInstall + "-o Dpkg::Options::=--force-confold --allow-downgra
 // A newer package of Ferryman, with another agent.yaml, comes to one host after
 // the other, and nothing happens; then the desired state has a rollout start it
 // everywhere. And the older one again, by the same way.
-func TestANewerPackageOnHosts(t *testing.T) {
-	s := newSite(t)
-	s.form(t)
-	before := s.whole(t)
-	f := &fleet{site: s, doc: before.State.Accepted.Document, installed: harness.StatusOf(t, before, "n1").Agent.Version}
-	f.e = harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+func TestAgentPackageUpgradeAndDowngrade(t *testing.T) {
+	s := newLabCluster(t)
+	s.bootstrapRedis(t)
+	before := s.awaitHealthy(t)
+	f := &agentUpgradeTest{labCluster: s, doc: before.State.Accepted.Document, installed: harness.StatusOf(t, before, "n1").Agent.Version}
+	f.rec = harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 	for _, version := range []string{"0.1.2", f.installed} {
-		t.Run(version, func(t *testing.T) { f.another(t, version) })
+		t.Run(version, func(t *testing.T) { f.installAndRestart(t, version) })
 	}
-	f.e.Verify(t, s.whole(t), harness.AuthRedis{})
+	f.rec.Verify(t, s.awaitHealthy(t), harness.AuthRedis{})
 }
 
-// another installs a version on all hosts, and then has it started.
-func (f *fleet) another(t *testing.T, version string) {
-	before, databases, processes := f.rests(t), f.databases(t), f.processes(t)
+// installAndRestart installs a version on all hosts, and then has it started.
+func (f *agentUpgradeTest) installAndRestart(t *testing.T, version string) {
+	before, databases, processes := f.awaitRollout(t), f.databaseProcesses(t), f.agentProcesses(t)
 	running := harness.StatusOf(t, before, "n1").Agent.Version
 	at := time.Now()
 	for _, h := range labHosts {
 		config := f.run(t, h, "cat /etc/ferryman/agent.yaml")
 		f.copy(t, h, "/srv/ferryman.deb", debOf(t, version))
-		if said := f.run(t, h, aptKeep+"/srv/ferryman.deb 2>&1"); !strings.Contains(said, "the running agent was not restarted") {
-			t.Errorf("%s: the package does not say that the restart waits: %s", h, said)
+		if out := f.run(t, h, aptKeep+"/srv/ferryman.deb 2>&1"); !strings.Contains(out, "the running agent was not restarted") {
+			t.Errorf("%s: the package does not say that the restart waits: %s", h, out)
 		}
 		if now := f.run(t, h, "cat /etc/ferryman/agent.yaml"); now != config {
 			t.Errorf("%s: the configuration was\n%s\nand is\n%s", h, config, now)
@@ -61,45 +61,45 @@ func (f *fleet) another(t *testing.T, version string) {
 	}
 	harness.Eventually(t, "each says that another version waits", func() error {
 		for _, h := range labHosts {
-			if want, said := fmt.Sprintf("agent version %s is installed but %s is still running; increase agent.restartGeneration", version, running), f.says(t, h, "status"); !strings.Contains(said, want) {
-				return errors.New(said)
+			if want, out := fmt.Sprintf("agent version %s is installed but %s is still running; increase agent.restartGeneration", version, running), f.ferryman(t, h, "status"); !strings.Contains(out, want) {
+				return errors.New(out)
 			}
 		}
 		return nil
 	})
-	r := f.rests(t)
-	if now := f.processes(t); !maps.Equal(processes, now) {
+	r := f.awaitRollout(t)
+	if now := f.agentProcesses(t); !maps.Equal(processes, now) {
 		t.Errorf("to install it had processes started: before %v, after %v", processes, now)
 	}
 	harness.CheckAgentVersion(t, r, running)
-	t.Logf("%s is installed on all hosts after %s; the longest time without a write was %s", version, time.Since(at).Round(100*time.Millisecond), f.gapSince(f.e, at))
+	t.Logf("%s is installed on all hosts after %s; the longest time without a write was %s", version, time.Since(at).Round(100*time.Millisecond), f.gapSince(f.rec, at))
 
 	at = time.Now()
 	last := r.State.LastStep
 	f.doc.Agent.RestartGeneration++
-	f.want(t, "", 0)
-	r = f.rests(t)
-	t.Logf("all agents run %s after %s; the longest time without a write was %s", version, time.Since(at).Round(100*time.Millisecond), f.gapSince(f.e, at))
+	f.publish(t, "", 0)
+	r = f.awaitRollout(t)
+	t.Logf("all agents run %s after %s; the longest time without a write was %s", version, time.Since(at).Round(100*time.Millisecond), f.gapSince(f.rec, at))
 	if part := r.State.Rollout.Part(model.PartAgents); part.Status != model.PartComplete {
 		t.Errorf("agents are %s: %s\n%s", part.Status, part.Reason, harness.EventLog(r))
 	}
 	harness.CheckAgentVersion(t, r, version)
-	leaderLast(t, r, last)
+	checkLeaderRestartedLast(t, r, last)
 	if got, want := r.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
 		t.Errorf("it is epoch %d after %d\n%s", got, want, harness.EventLog(r))
 	}
-	if now := f.databases(t); !maps.Equal(databases, now) {
+	if now := f.databaseProcesses(t); !maps.Equal(databases, now) {
 		t.Errorf("databases were started anew: before %v, after %v", databases, now)
 	}
 	for _, h := range labHosts {
-		if said := f.says(t, h, "status; ls /run/ferryman-restart-required 2>&1 || true"); strings.Contains(said, "is installed but") || !strings.Contains(said, "No such file") {
-			t.Errorf("%s says that a restart still waits: %s", h, said)
+		if out := f.ferryman(t, h, "status; ls /run/ferryman-restart-required 2>&1 || true"); strings.Contains(out, "is installed but") || !strings.Contains(out, "No such file") {
+			t.Errorf("%s says that a restart still waits: %s", h, out)
 		}
 	}
 }
 
-// processes are those of Ferryman on each host.
-func (s site) processes(t *testing.T) map[string]string {
+// agentProcesses are those of Ferryman on each host.
+func (s labCluster) agentProcesses(t *testing.T) map[string]string {
 	t.Helper()
 	out := map[string]string{}
 	for _, h := range labHosts {
@@ -108,8 +108,8 @@ func (s site) processes(t *testing.T) map[string]string {
 	return out
 }
 
-// databases are the starts of each host's.
-func (s site) databases(t *testing.T) map[string]string {
+// databaseProcesses are the starts of each host's.
+func (s labCluster) databaseProcesses(t *testing.T) map[string]string {
 	t.Helper()
 	out := map[string]string{}
 	for _, h := range labHosts {
@@ -118,9 +118,9 @@ func (s site) databases(t *testing.T) map[string]string {
 	return out
 }
 
-// leaderLast asserts that since a step each agent was restarted once, and the one
+// checkLeaderRestartedLast asserts that since a step each agent was restarted once, and the one
 // that had Raft's leadership, which it gave away, as the last.
-func leaderLast(t *testing.T, r model.Report, since uint64) {
+func checkLeaderRestartedLast(t *testing.T, r model.Report, since uint64) {
 	t.Helper()
 	var exits, gave []string
 	for _, st := range r.State.Ledger {

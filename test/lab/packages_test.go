@@ -33,37 +33,37 @@ func buildOf(version string) string {
 	return strings.NewReplacer("5:", "", "-1~deb12", "-").Replace(version)
 }
 
-// packaged is a lab whose hosts have the package of Ferryman and that of Redis,
+// packageTest is a lab whose hosts have the package of Ferryman and that of Redis,
 // and take no desired state that is not signed.
-type packaged struct {
-	released
-	version string // that was published last
-	mend    func(*testing.T)
+type packageTest struct {
+	releaseTest
+	version     string // that was published last
+	repairUnits func(*testing.T)
 }
 
 // setUp does on each host what docs/upgrades/packages.md has a person do.
-func (p *packaged) setUp(t *testing.T) {
+func (p *packageTest) setUp(t *testing.T) {
 	t.Helper()
-	files := p.trusted(t, func() { p.publish(t, olderRedis) })
-	p.install(t, fromDebian("redis-server="+olderRedis+" redis-tools="+olderRedis), files)
+	files := p.setUpSigning(t, func() { p.publish(t, olderRedis) })
+	p.installRedisCluster(t, installStopped("redis-server="+olderRedis+" redis-tools="+olderRedis), files)
 }
 
 // publish signs a document that wants a version.
-func (p *packaged) publish(t *testing.T, version string) {
+func (p *packageTest) publish(t *testing.T, version string) {
 	t.Helper()
 	p.version = version
 	var releases strings.Builder
 	for _, v := range slices.Compact(slices.Sorted(slices.Values([]string{olderRedis, newerRedis, version}))) {
 		fmt.Fprintf(&releases, "  redis/%s: {package: {name: redis-server, version: %q}}\n", buildOf(v), v)
 	}
-	p.want(t, buildOf(version), releases.String())
+	p.signAndPublish(t, buildOf(version), releases.String())
 }
 
-// has asserts of each host what it has installed, that it is held, and that
+// checkInstalled asserts of each host what it has installed, that it is held, and that
 // systemd started the database as often as the agent did.
-func (p *packaged) has(t *testing.T, version string, starts map[string]int) {
+func (p *packageTest) checkInstalled(t *testing.T, version string, starts map[string]int) {
 	t.Helper()
-	r := p.now(t)
+	r := p.currentReport(t)
 	for _, h := range labHosts {
 		got := p.run(t, h, "dpkg-query -W -f '${db:Status-Abbrev}${Version} ' redis-server redis-tools; apt-mark showhold | tr '\n' ' '")
 		if want := fmt.Sprintf("hi %s hi %s redis-server redis-tools", version, version); got != want {
@@ -72,7 +72,7 @@ func (p *packaged) has(t *testing.T, version string, starts map[string]int) {
 		if got := harness.StatusOf(t, r, h).Services[0].Instance.Version; got != buildOf(version) {
 			t.Errorf("%s runs %s, want %s", h, got, buildOf(version))
 		}
-		if got := p.starts(t)[h]; got != starts[h] {
+		if got := p.startCounts(t)[h]; got != starts[h] {
 			t.Errorf("%s: systemd started the database %d times, and the agent %d times", h, got, starts[h])
 		}
 		if left := p.run(t, h, "dpkg --audit; find /usr/sbin/policy-rc.d -size +0 -o -perm /111; ls /run/ferryman | grep install || true"); left != "" {
@@ -83,45 +83,45 @@ func (p *packaged) has(t *testing.T, version string, starts map[string]int) {
 
 // Three hosts with Debian's Redis are carried from one version of its package to
 // another, by root's own unit on each, and are not where that cannot go well.
-func TestReleasesThatArePackages(t *testing.T) {
-	p := &packaged{released: released{site: newSite(t), unit: "redis-server", holds: "dpkg-query -W -f '${Package} ${Version}\\n' redis-server redis-tools"}}
+func TestRedisUpgradesFromPackages(t *testing.T) {
+	p := &packageTest{releaseTest: releaseTest{labCluster: newLabCluster(t), unit: "redis-server", installedCommand: "dpkg-query -W -f '${Package} ${Version}\\n' redis-server redis-tools"}}
 	began := time.Now()
 	p.setUp(t)
-	p.whole(t)
+	p.awaitHealthy(t)
 	t.Logf("%d hosts with packages and signed documents are a cluster after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
-	e := harness.StartRecorder(t, p.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
-	p.plays(t, e, []onHosts{
-		{"an api-server that is not to be trusted", p.compromised},
-		{"a version that nobody offers", p.absent},
-		{"an agent and a package of other bytes", p.otherBytes},
+	rec := harness.StartRecorder(t, p.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	p.runWriteScenarios(t, rec, []writeScenario{
+		{"an api-server that is not to be trusted", p.refuseUntrustedDocuments},
+		{"a version that nobody offers", p.waitForMissingVersion},
+		{"an agent and a package of other bytes", p.refuseWrongChecksums},
 		{"a disk without room, and an older release", p.downgrade},
-		{"a version that does not start", p.broken},
-		{"package managers that are broken", p.brokenManagers},
+		{"a version that does not start", p.rollBackBrokenPackage},
+		{"package managers that are broken", p.waitForBrokenPackageManagers},
 		{"a package manager that is locked, and an upgrade", p.upgrade},
-		{"units that are not there", p.noUnit},
-		{"a restart of a host in the rollout that follows", p.rebooted},
-		{"what root does not take from an agent", p.hostile},
-		{"a loss of power while apt installs the older version", p.powerless},
+		{"units that are not there", p.waitForMissingUnits},
+		{"a restart of a host in the rollout that follows", p.rebootDuringRollout},
+		{"what root does not take from an agent", p.refuseUntrustedRequests},
+		{"a loss of power while apt installs the older version", p.losePowerDuringInstall},
 	})
 }
 
-// broken is a package that can be installed, with a server that cannot run.
-func (p *packaged) broken(t *testing.T, e *harness.Recorder) {
-	whole := p.whole(t)
-	counted, last := p.starts(t), whole.State.LastStep
+// rollBackBrokenPackage is a package that can be installed, with a server that cannot run.
+func (p *packageTest) rollBackBrokenPackage(t *testing.T, rec *harness.Recorder) {
+	healthy := p.awaitHealthy(t)
+	counted, last := p.startCounts(t), healthy.State.LastStep
 	at := time.Now()
 	p.publish(t, brokenRedis)
-	r := p.ends(t, model.PartReverted)
+	r := p.awaitRollout(t, model.PartReverted)
 	t.Logf("taken back after %s: %s", time.Since(at).Round(100*time.Millisecond), model.Brief(r.State.Rollout.Part(model.PartDatabase).Reason))
-	r = p.whole(t)
+	r = p.awaitHealthy(t)
 	if _, ok := r.State.Quarantined[packageOf(brokenRedis).Digest()]; !ok {
 		t.Errorf("it is not in quarantine, only %v", r.State.Quarantined)
 	}
 	for h, n := range agentStarts(r, last) {
 		counted[h] += n
 	}
-	p.has(t, olderRedis, counted)
-	t.Logf("the longest time without a write was %s", p.gapSince(e, at))
+	p.checkInstalled(t, olderRedis, counted)
+	t.Logf("the longest time without a write was %s", p.gapSince(rec, at))
 }
 
 func packageOf(version string) model.Release {
@@ -132,7 +132,7 @@ func packageOf(version string) model.Release {
 // a server that cannot run, the bytes of otherRedis are not those of the index,
 // oldRedis would be of an older release. Hosts fetch its lists when they are asked
 // for what they lack.
-func (p *packaged) offerPackages(t *testing.T) {
+func (p *packageTest) offerPackages(t *testing.T) {
 	t.Helper()
 	p.run(t, "n1", morePackages)
 	for _, h := range labHosts[1:] {
@@ -168,12 +168,12 @@ const morePackages = `mkdir /srv/more && cd /srv/more
 // that has ended.
 // publishLocked wants a version while the package manager of a host is locked.
 // That is told, and no host touched until the lock is gone.
-func (p *packaged) publishLocked(t *testing.T, host, version string) {
+func (p *packageTest) publishLocked(t *testing.T, host, version string) {
 	t.Helper()
-	before, at := p.touched(t), time.Now()
+	before, at := p.installState(t), time.Now()
 	p.run(t, host, `systemd-run --quiet --unit=holder perl -e 'use Fcntl; open F, ">>", "/var/lib/dpkg/lock-frontend"; fcntl(F, F_SETLK, pack("s s x4 q q i", F_WRLCK, 0 * time, 0, 0, 0)) or die; sleep 600'`)
 	p.publish(t, version)
-	p.until(t, "the lock is told", func(r model.Report) error {
+	p.awaitPublished(t, "the lock is told", func(r model.Report) error {
 		for _, w := range r.Decision.Waits {
 			if strings.Contains(w.Reason, "the package manager is locked: perl") && harness.NameOf(r, w.Node) == host {
 				return nil
@@ -182,39 +182,39 @@ func (p *packaged) publishLocked(t *testing.T, host, version string) {
 		return errors.New("no wait speaks of it")
 	})
 	t.Logf("the locked package manager of %s is told after %s", host, time.Since(at).Round(100*time.Millisecond))
-	if after := p.touched(t); !maps.Equal(before, after) {
+	if after := p.installState(t); !maps.Equal(before, after) {
 		t.Errorf("something was touched: before %v, after %v", before, after)
 	}
 	p.run(t, host, "systemctl stop holder")
 }
 
-func (p *packaged) upgrade(t *testing.T, e *harness.Recorder) {
-	whole := p.whole(t)
-	counted, last := p.starts(t), whole.State.LastStep
+func (p *packageTest) upgrade(t *testing.T, rec *harness.Recorder) {
+	healthy := p.awaitHealthy(t)
+	counted, last := p.startCounts(t), healthy.State.LastStep
 	p.publishLocked(t, "n2", newerRedis)
 	at := time.Now()
-	r := p.ends(t, model.PartComplete)
-	t.Logf("%s → %s on three hosts took %s from the lock's end; the longest time without a write was %s", olderRedis, newerRedis, time.Since(at).Round(100*time.Millisecond), p.gapSince(e, at))
+	r := p.awaitRollout(t, model.PartComplete)
+	t.Logf("%s → %s on three hosts took %s from the lock's end; the longest time without a write was %s", olderRedis, newerRedis, time.Since(at).Round(100*time.Millisecond), p.gapSince(rec, at))
 	for _, st := range r.State.Ledger {
 		if st.ID > last && st.Op == model.OpSwitch && !st.Open() {
 			t.Logf("the switch of %s took %s", harness.NameOf(r, st.Node), st.Outcome.Ended.Sub(st.Outcome.Began).Round(10*time.Millisecond))
 		}
 	}
-	r = p.whole(t)
+	r = p.awaitHealthy(t)
 	for h, n := range agentStarts(r, last) {
 		counted[h] += n
 	}
-	p.has(t, newerRedis, counted)
+	p.checkInstalled(t, newerRedis, counted)
 }
 
-// powerless is a wish for the older version, in which a host loses its power just
+// losePowerDuringInstall is a wish for the older version, in which a host loses its power just
 // when its packages are half installed. The same step ends it afterwards.
-func (p *packaged) powerless(t *testing.T, e *harness.Recorder) {
-	counted, last := p.starts(t), p.whole(t).State.LastStep
+func (p *packageTest) losePowerDuringInstall(t *testing.T, rec *harness.Recorder) {
+	counted, last := p.startCounts(t), p.awaitHealthy(t).State.LastStep
 	p.publishLocked(t, "n3", olderRedis) // which is kept on all of them
 	at := time.Now()
 	var host string
-	p.until(t, "apt installs on a host", func(r model.Report) error {
+	p.awaitPublished(t, "apt installs on a host", func(r model.Report) error {
 		for _, st := range r.State.Ledger {
 			if st.ID > last && st.Op == model.OpSwitch && st.Open() {
 				host = harness.NameOf(r, st.Node)
@@ -230,20 +230,20 @@ func (p *packaged) powerless(t *testing.T, e *harness.Recorder) {
 	p.lab(t, "kill", host)
 	p.lab(t, "start", host)
 	audit := p.run(t, host, "dpkg --audit | head -3")
-	p.ends(t, model.PartComplete)
+	p.awaitRollout(t, model.PartComplete)
 	t.Logf("%s → %s took %s, with a loss of power on %s in its middle (dpkg --audit: %q); the longest time without a write was %s", newerRedis, olderRedis,
-		time.Since(at).Round(100*time.Millisecond), host, audit, p.gapSince(e, at))
-	for h, n := range agentStarts(p.whole(t), last) {
+		time.Since(at).Round(100*time.Millisecond), host, audit, p.gapSince(rec, at))
+	for h, n := range agentStarts(p.awaitHealthy(t), last) {
 		counted[h] += n
 	}
-	counted[host] = p.starts(t)[host] // its journal is that of one boot
-	p.has(t, olderRedis, counted)
+	counted[host] = p.startCounts(t)[host] // its journal is that of one boot
+	p.checkInstalled(t, olderRedis, counted)
 }
 
-// hostile is what whoever has taken over an agent could try: as its user, with
+// refuseUntrustedRequests is what whoever has taken over an agent could try: as its user, with
 // all that it may.
-func (p *packaged) hostile(t *testing.T, _ *harness.Recorder) {
-	before := p.touched(t)
+func (p *packageTest) refuseUntrustedRequests(t *testing.T, _ *harness.Recorder) {
+	before := p.installState(t)
 	for _, line := range []string{
 		"systemctl start ferryman-install@stage-x.service",
 		"systemctl start ferryman-install@remove-$(printf %064d 0).service",
@@ -272,7 +272,7 @@ func (p *packaged) hostile(t *testing.T, _ *harness.Recorder) {
 			t.Errorf("root's answer to %s: got %s, want %q", make, got, want)
 		}
 	}
-	if after := p.touched(t); !maps.Equal(before, after) {
+	if after := p.installState(t); !maps.Equal(before, after) {
 		t.Errorf("something was touched: before %v, after %v", before, after)
 	}
 }

@@ -74,8 +74,8 @@ WantedBy=multi-user.target
 `,
 }
 
-// underPatroni makes the hosts a cluster of Patroni's.
-func (s postgresSite) underPatroni(t *testing.T) {
+// bootstrapPatroni makes the hosts a cluster of Patroni's.
+func (s postgresCluster) bootstrapPatroni(t *testing.T) {
 	t.Helper()
 	home := os.Getenv(harness.PatroniEnv)
 	if home == "" {
@@ -86,7 +86,7 @@ func (s postgresSite) underPatroni(t *testing.T) {
 		files[path] = strings.ReplaceAll(text, "HOME", home)
 	}
 	for _, h := range labHosts {
-		s.packaged(t, h)
+		s.copyPackage(t, h)
 		s.put(t, h, files)
 		to := filepath.Join(s.lab(t, "root", h), home)
 		if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
@@ -104,38 +104,38 @@ func (s postgresSite) underPatroni(t *testing.T) {
 	for _, h := range labHosts { // the first one makes the database
 		s.run(t, h, "systemctl enable --now patroni")
 		harness.Eventually(t, "the database of "+h+" answers", func() error {
-			if said := s.sql(h, "select 1"); said != "1" {
-				return errors.New(said)
+			if out := s.sql(h, "select 1"); out != "1" {
+				return errors.New(out)
 			}
 			return nil
 		})
 	}
-	s.streams(t, labHosts[0])
+	s.awaitTwoReplicas(t, labHosts[0])
 }
 
-// streams waits until two replicas follow the database of a host.
-func (s postgresSite) streams(t *testing.T, host string) {
+// awaitTwoReplicas waits until two replicas follow the database of a host.
+func (s postgresCluster) awaitTwoReplicas(t *testing.T, host string) {
 	t.Helper()
 	harness.Eventually(t, "two replicas follow "+host, func() error {
-		if said := s.sql(host, "select count(*) from pg_stat_replication where state = 'streaming'"); said != "2" {
-			return errors.New(said)
+		if out := s.sql(host, "select count(*) from pg_stat_replication where state = 'streaming'"); out != "2" {
+			return errors.New(out)
 		}
 		return nil
 	})
 }
 
-// belongings are what a move must not change: slots of others, who is let in, and parameters.
-func (s postgresSite) belongings(host string) string {
+// configuration are what a move must not change: slots of others, who is let in, and parameters.
+func (s postgresCluster) configuration(host string) string {
 	return s.sql(host, `select 'slot', slot_name, plugin, slot_type, wal_status from pg_replication_slots where slot_name !~ '^(ferryman_|n[1-9]$)' order by 2;
 		select 'rule', type, database, user_name, address, netmask, auth_method from pg_hba_file_rules order by line_number;
 		select 'parameter', name, setting from pg_settings where name ~ '^(max_|work_mem|wal_level|wal_log_hints|shared_|archive|ssl|log_|port|data_|lc_|timezone|track)' order by name`)
 }
 
-// keeps wants all that belonged to the database before. Ferryman adds a rule for its agents, and
+// checkConfigurationKept wants all that belonged to the database before. Ferryman adds a rule for its agents, and
 // bounds what slots keep, which is no parameter of Patroni's.
-func (s postgresSite) keeps(t *testing.T, host, before string) {
+func (s postgresCluster) checkConfigurationKept(t *testing.T, host, before string) {
 	t.Helper()
-	now := s.belongings(host)
+	now := s.configuration(host)
 	for line := range strings.Lines(before) {
 		if line = strings.TrimSpace(line); !strings.Contains(now, line) && !strings.HasPrefix(line, "parameter|max_slot_wal_keep_size|") {
 			t.Errorf("%s has lost %s", host, line)
@@ -143,16 +143,16 @@ func (s postgresSite) keeps(t *testing.T, host, before string) {
 	}
 }
 
-// TestMovingFromPatroni: nothing that was acknowledged is lost on the way there and back, and
+// TestMigrationFromPatroniAndBack: nothing that was acknowledged is lost on the way there and back, and
 // nothing that belongs to the cluster.
-func TestMovingFromPatroni(t *testing.T) {
-	s := postgresSite{newSite(t)}
-	s.underPatroni(t)
+func TestMigrationFromPatroniAndBack(t *testing.T) {
+	s := postgresCluster{newLabCluster(t)}
+	s.bootstrapPatroni(t)
 	first := labHosts[0]
 	s.sql(first, "create table ferryman_demo (k text primary key, v text)")
 	harness.Eventually(t, "Patroni has made the slots of others", func() error {
-		if said := s.sql(first, "select count(*) from pg_replication_slots where slot_name in ('barman', 'changes')"); said != "2" {
-			return errors.New(said)
+		if out := s.sql(first, "select count(*) from pg_replication_slots where slot_name in ('barman', 'changes')"); out != "2" {
+			return errors.New(out)
 		}
 		return nil
 	})
@@ -163,48 +163,48 @@ func TestMovingFromPatroni(t *testing.T) {
 		}
 		return r, nil
 	}
-	e := harness.StartRecorder(t, addresses, "a", harness.Acknowledged, openPostgres)
-	e.AwaitWriteSoon(t)
-	before := s.belongings(first)
+	rec := harness.StartRecorder(t, addresses, "a", harness.Acknowledged, openPostgres)
+	rec.AwaitFirstWrite(t)
+	before := s.configuration(first)
 	t.Logf("under Patroni:\n%s", before)
 
 	at := time.Now()
-	s.moves(t, "Prepare", "Migrate")
-	s.whole(t)
-	t.Logf("moved to Ferryman after %s: no write was acknowledged for %s", time.Since(at).Round(time.Second), s.gapSince(e, at))
-	s.keeps(t, first, before)
-	s.switchedOver(t, e)
+	s.runMigration(t, "Prepare", "Migrate")
+	s.awaitHealthy(t)
+	t.Logf("moved to Ferryman after %s: no write was acknowledged for %s", time.Since(at).Round(time.Second), s.gapSince(rec, at))
+	s.checkConfigurationKept(t, first, before)
+	s.switchOverAndBack(t, rec)
 
 	at = time.Now()
-	s.moves(t, "Roll back")
-	s.streams(t, first)
-	e.AwaitWrite(t)
-	t.Logf("moved back after %s: no write was acknowledged for %s", time.Since(at).Round(time.Second), s.gapSince(e, at))
-	s.keeps(t, first, before)
-	s.keptAll(t, e, first)
+	s.runMigration(t, "Roll back")
+	s.awaitTwoReplicas(t, first)
+	rec.AwaitWrite(t)
+	t.Logf("moved back after %s: no write was acknowledged for %s", time.Since(at).Round(time.Second), s.gapSince(rec, at))
+	s.checkConfigurationKept(t, first, before)
+	s.verifyWrites(t, rec, first)
 }
 
-// moves types sections of the page. Above each block it says where: on every node, on n1, or on the
+// runMigration types sections of the page. Above each block it says where: on every node, on n1, or on the
 // others.
-func (s postgresSite) moves(t *testing.T, sections ...string) {
+func (s postgresCluster) runMigration(t *testing.T, sections ...string) {
 	t.Helper()
 	for _, section := range sections {
-		for _, block := range commandsOf(t, "postgresql/from-patroni.md", section) {
+		for _, block := range guideBlocks(t, "postgresql/from-patroni.md", section) {
 			hosts := labHosts
 			where, _, _ := strings.Cut(block, "\n")
 			if strings.Contains(where, "stream") {
-				s.allStream(t)
+				s.awaitManagedReplicas(t)
 			}
 			if strings.Contains(where, "patronictl list") {
 				harness.Eventually(t, "Patroni has all three", func() error {
-					said, _ := s.try(labHosts[0], "patronictl", "-c", "/etc/patroni/patroni.yml", "list")
-					if !strings.Contains(said, "Leader") || strings.Count(said, "streaming") != 2 {
-						return errors.New(said)
+					out, _ := s.try(labHosts[0], "patronictl", "-c", "/etc/patroni/patroni.yml", "list")
+					if !strings.Contains(out, "Leader") || strings.Count(out, "streaming") != 2 {
+						return errors.New(out)
 					}
 					return nil
 				})
 			}
-			if strings.HasSuffix(where, "unless it is the primary again") && harness.PrimaryHost(s.now(t)) == labHosts[0] {
+			if strings.HasSuffix(where, "unless it is the primary again") && harness.PrimaryHost(s.currentReport(t)) == labHosts[0] {
 				continue
 			}
 			switch {
@@ -216,18 +216,18 @@ func (s postgresSite) moves(t *testing.T, sections ...string) {
 				t.Fatalf("%s does not say where it is typed:\n%s", section, block)
 			}
 			for _, h := range hosts {
-				typed := block
+				script := block
 				if strings.Contains(block, "TOKEN") {
-					typed = strings.ReplaceAll(block, "TOKEN", s.token(t))
+					script = strings.ReplaceAll(block, "TOKEN", s.token(t))
 				}
-				t.Logf("%s: %s%s", h, typed, s.types(t, h, typed))
+				t.Logf("%s: %s%s", h, script, s.runInSrv(t, h, script))
 			}
 		}
 	}
 }
 
-// allStream waits until both replicas have said that they follow the primary.
-func (s postgresSite) allStream(t *testing.T) {
+// awaitManagedReplicas waits until both replicas have said that they follow the primary.
+func (s postgresCluster) awaitManagedReplicas(t *testing.T) {
 	t.Helper()
 	harness.Eventually(t, "both replicas stream, by their units", func() error {
 		r, err := s.report(t.Context())
@@ -246,12 +246,12 @@ func (s postgresSite) allStream(t *testing.T) {
 	})
 }
 
-// keptAll ends the client and reads back what was acknowledged. At no time did two instances take
+// verifyWrites ends the client and reads back what was acknowledged. At no time did two instances take
 // writes: then they would take turns.
-func (s postgresSite) keptAll(t *testing.T, e *harness.Recorder, primary string) {
+func (s postgresCluster) verifyWrites(t *testing.T, rec *harness.Recorder, primary string) {
 	t.Helper()
-	e.Stop()
-	writes := slices.DeleteFunc(e.Written(), func(w harness.Attempt) bool { return w.Outcome != harness.Acknowledged })
+	rec.Stop()
+	writes := slices.DeleteFunc(rec.Written(), func(w harness.Attempt) bool { return w.Outcome != harness.Acknowledged })
 	slices.SortFunc(writes, func(a, b harness.Attempt) int { return a.Answered.Compare(b.Answered) })
 	var turns []string
 	var keys []string
@@ -261,11 +261,11 @@ func (s postgresSite) keptAll(t *testing.T, e *harness.Recorder, primary string)
 			turns = append(turns, w.Instance)
 		}
 	}
-	held, err := postgres.Read(t.Context(), reachable(primary+":5432"), "", ownerPassword, keys)
+	held, err := postgres.Read(t.Context(), resolve(primary+":5432"), "", ownerPassword, keys)
 	if err != nil {
 		t.Fatal(err)
 	}
-	lost := harness.Missing(writes, harness.Acknowledged, held)
+	lost := harness.MissingWrites(writes, harness.Acknowledged, held)
 	t.Logf("%d writes were acknowledged, by %s; %d are lost", len(writes), strings.Join(turns, ", "), len(lost))
 	if len(lost) > 0 {
 		t.Errorf("%d acknowledged writes are lost, the first %+v", len(lost), lost[0])

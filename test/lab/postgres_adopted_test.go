@@ -15,7 +15,7 @@ import (
 // TestPostgreSQLIsAdoptedOnHosts: a primary that serves, as its owner set it up, becomes that of a
 // cluster, and nothing of it changes.
 func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
-	s := postgresSite{newSite(t)}
+	s := postgresCluster{newLabCluster(t)}
 	first := labHosts[0]
 	for _, h := range labHosts {
 		s.run(t, h, `cd /etc/postgresql/15/main
@@ -29,19 +29,19 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 		"select pg_create_physical_replication_slot('barman', true)",
 		"alter system set maintenance_work_mem = '77MB'", "select pg_reload_conf()",
 	} {
-		if said := s.sql(first, query); strings.Contains(said, "ERROR") {
-			t.Fatal(said)
+		if out := s.sql(first, query); strings.Contains(out, "ERROR") {
+			t.Fatal(out)
 		}
 	}
-	page, found := commands(t, "From a running cluster"), commands(t, "New cluster")
-	s.types(t, first, page[0])
+	page, create := setupGuide(t, "From a running cluster"), setupGuide(t, "New cluster")
+	s.runInSrv(t, first, page[0])
 	state := func() string {
-		return s.property(t, first, instance, "MainPID") + s.sql(first, `select pg_postmaster_start_time();
+		return s.unitProperty(t, first, instance, "MainPID") + s.sql(first, `select pg_postmaster_start_time();
 			select slot_name, restart_lsn is not null from pg_replication_slots where slot_name !~ '^ferryman_';
 			select * from pg_hba_file_rules; select name, setting from pg_settings where name not in ('synchronous_standby_names', 'transaction_read_only') and source !~ 'client|session'`)
 	}
 	before := state()
-	s.found(t, page[1], found[1], page[2]+found[2])
+	s.bootstrap(t, page[1], create[1], page[2]+create[2])
 	harness.Soon(t, "the database is found, and left alone", func() error {
 		r, err := s.report(t.Context())
 		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "foreign-data" }) {
@@ -52,21 +52,21 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 	early := harness.StartRecorder(t, s.report, "early", harness.Acknowledged, openPostgres) // before there is any epoch
 	for line := range strings.Lines(page[3]) {
 		command, _, _ := strings.Cut(strings.TrimPrefix(line, "ferryman "), "#")
-		t.Log(s.says(t, first, strings.TrimSpace(command)))
+		t.Log(s.ferryman(t, first, strings.TrimSpace(command)))
 	}
-	r := s.whole(t)
+	r := s.awaitHealthy(t)
 	early.AwaitWrite(t)
-	s.keptAll(t, early, first)
-	e := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, openPostgres)
+	s.verifyWrites(t, early, first)
+	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, openPostgres)
 	if now := state(); now != before || harness.PrimaryHost(r) != first {
 		t.Errorf("adopted, the primary is %s, and its database is\n%s\nbefore\n%s", harness.PrimaryHost(r), now, before)
 	}
-	e.AwaitWrite(t)
-	for _, h := range harness.Others(r) {
+	rec.AwaitWrite(t)
+	for _, h := range harness.Replicas(r) {
 		if got := s.sql(h, "select n from kept"); got != "1" {
 			t.Errorf("%s has %q of what was there before; want 1", h, got)
 		}
 	}
-	s.switchedOver(t, e)
-	e.Verify(t, s.whole(t), onNames{})
+	s.switchOverAndBack(t, rec)
+	rec.Verify(t, s.awaitHealthy(t), postgresReader{})
 }

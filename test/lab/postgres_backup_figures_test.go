@@ -14,18 +14,18 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// TestFiguresOfBackups times a full backup to S3 and a restore, beside pgBackRest with the same
+// TestBackupAndRestoreBenchmark times a full backup to S3 and a restore, beside pgBackRest with the same
 // configuration in a script. FERRYMAN_BENCH_SCALE is pgbench's scale; 68 gives 1 GB.
-func TestFiguresOfBackups(t *testing.T) {
+func TestBackupAndRestoreBenchmark(t *testing.T) {
 	scale := cmp.Or(os.Getenv("FERRYMAN_BENCH_SCALE"), "1")
-	s := newBackupSite(t, func(s backupSite) string { return s.backupsBlock(", verifyEvery: never") })
-	s.backups(t, "the first backup is taken", hasBackup)
-	primary := harness.PrimaryHost(s.whole(t))
+	s := newBackupTest(t, func(s backupTest) string { return s.backupsBlock(", verifyEvery: never") })
+	s.awaitBackups(t, "the first backup is taken", hasBackup)
+	primary := harness.PrimaryHost(s.awaitHealthy(t))
 	memoryBefore := s.peakAgentMemory(t)
 	s.run(t, primary, "cd /; "+asPostgres+"pgbench -q -i -s "+scale+" postgres")
-	s.executes(t, primary, "checkpoint")
-	s.says(t, primary, "backups create --full") // which also waits for the archive and the replicas
-	t.Logf("figure: %s: database of %s", t.Name(), s.now(t).State.Backups.Catalog.Newest().Size.Human())
+	s.mustSQL(t, primary, "checkpoint")
+	s.ferryman(t, primary, "backups create --full") // which also waits for the archive and the replicas
+	t.Logf("figure: %s: database of %s", t.Name(), s.currentReport(t).State.Backups.Catalog.Newest().Size.Human())
 
 	const backrest = "cd /; " + asPostgres + "env PGHOST=localhost PGPASSWORD='" + ownerPassword +
 		"' pgbackrest --config=" + pgHome + "/pgbackrest/pgbackrest.conf --stanza=orders "
@@ -41,34 +41,34 @@ func TestFiguresOfBackups(t *testing.T) {
 	}
 	var backupFloor, backups, restoreFloor, restores harness.Series
 	for range figureRounds() {
-		r := s.backups(t, "no backup is due", hasBackup)
-		primary, replica := harness.PrimaryHost(r), harness.Others(r)[0]
+		r := s.awaitBackups(t, "no backup is due", hasBackup)
+		primary, replica := harness.PrimaryHost(r), harness.Replicas(r)[0]
 		timed(&backupFloor, primary, backrest+"--type=full backup")
 		timed(&backups, primary, "ferryman backups create --full")
 		timed(&restoreFloor, replica, restore)
 		s.run(t, replica, "cd /; "+asPostgres+pgBin+"pg_ctl -D /var/tmp/floor -m immediate stop; rm -r /var/tmp/floor")
-		s.whole(t)
+		s.awaitHealthy(t)
 		timed(&restores, replica, "cd /; ferryman restore --yes --to latest --node "+replica+"\n"+
 			asPostgres+"psql -c 'create table written (); drop table written'")
-		s.whole(t)
+		s.awaitHealthy(t)
 		s.removePreservedData(t)
-		s.backups(t, "a backup follows the restore", func(b *model.BackupState) bool {
+		s.awaitBackups(t, "a backup follows the restore", func(b *model.BackupState) bool {
 			return hasBackup(b) && len(b.Catalog.Backups) > len(r.State.Backups.Catalog.Backups)+2
 		})
 	}
-	figure(t, "full backup by a script", backupFloor)
-	figure(t, "full backup", backups)
-	figure(t, "restore until the first write, by a script", restoreFloor)
-	figure(t, "restore until the first write", restores)
+	logFigure(t, "full backup by a script", backupFloor)
+	logFigure(t, "full backup", backups)
+	logFigure(t, "restore until the first write, by a script", restoreFloor)
+	logFigure(t, "restore until the first write", restores)
 	t.Logf("figure: %s: peak memory of an agent %s with an empty database, %s at the end", t.Name(),
 		memoryBefore.Human(), s.peakAgentMemory(t).Human())
 }
 
 // logSteps logs the steps that began in a period, to show where its time went.
-func (s postgresSite) logSteps(t *testing.T, from, to time.Time) {
+func (s postgresCluster) logSteps(t *testing.T, from, to time.Time) {
 	t.Helper()
 	text := fmt.Sprintf("%.2f s in all", to.Sub(from).Seconds())
-	for _, st := range s.now(t).State.Ledger {
+	for _, st := range s.currentReport(t).State.Ledger {
 		if !st.Open() && st.Since.After(from) && st.Since.Before(to) {
 			text += fmt.Sprintf("; %s %.2f–%.2f", st.Op, st.Outcome.Began.Sub(from).Seconds(),
 				st.Outcome.Ended.Sub(from).Seconds())
@@ -77,7 +77,7 @@ func (s postgresSite) logSteps(t *testing.T, from, to time.Time) {
 	t.Log(text)
 }
 
-func (s postgresSite) peakAgentMemory(t *testing.T) (peak model.Bytes) {
+func (s postgresCluster) peakAgentMemory(t *testing.T) (peak model.Bytes) {
 	t.Helper()
 	for _, host := range labHosts {
 		text := s.run(t, host, `grep VmHWM /proc/$(systemctl show -P MainPID ferryman)/status | tr -dc 0-9`)

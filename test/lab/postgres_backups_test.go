@@ -20,16 +20,16 @@ const (
 	clientsAddress = "10.77.0.1"
 )
 
-// backupSite is a PostgreSQL cluster with an S3 server on the lab's network.
-type backupSite struct {
-	postgresSite
+// backupTest is a PostgreSQL cluster with an S3 server on the lab's network.
+type backupTest struct {
+	postgresCluster
 	s3 *s3test.Server
 }
 
-// newBackupSite follows the quick start. Each host runs the script before its agent starts.
-func newBackupSite(t *testing.T, script func(backupSite) string) backupSite {
+// newBackupTest follows the quick start. Each host runs the script before its agent starts.
+func newBackupTest(t *testing.T, script func(backupTest) string) backupTest {
 	t.Helper()
-	s := backupSite{postgresSite: postgresSite{newSite(t)}}
+	s := backupTest{postgresCluster: postgresCluster{newLabCluster(t)}}
 	s.s3 = s3test.Start(t, clientsAddress)
 	secrets := map[string]string{"/etc/ferryman/backup/encryption-key": backupKey + "\n"}
 	for name, content := range s.s3.Secrets() {
@@ -38,26 +38,26 @@ func newBackupSite(t *testing.T, script func(backupSite) string) backupSite {
 	for _, host := range labHosts {
 		s.put(t, host, secrets)
 	}
-	page := commands(t, "New cluster")
+	page := setupGuide(t, "New cluster")
 	install := strings.Replace(page[0], "apt-get install", "apt-get install --no-upgrade", 1)
-	s.found(t, install+"chown -R postgres /etc/ferryman/backup; chmod -R go= /etc/ferryman/backup\n"+script(s),
+	s.bootstrap(t, install+"chown -R postgres /etc/ferryman/backup; chmod -R go= /etc/ferryman/backup\n"+script(s),
 		page[1], page[2])
 	return s
 }
 
-func (s backupSite) repository() model.Repository {
+func (s backupTest) repository() model.Repository {
 	return model.Repository{S3: &model.S3Repository{Endpoint: s.s3.Endpoint, Region: s3test.Region,
 		Bucket: s3test.Bucket, Prefix: "pg", PathStyle: true}}
 }
 
 // backupsBlock returns a script that adds the block, with more keys, to the first desired state.
-func (s backupSite) backupsBlock(more string) string {
+func (s backupTest) backupsBlock(more string) string {
 	return fmt.Sprintf("echo 'backups: {repository: {s3: {endpoint: %q, region: %s, bucket: %s, prefix: pg, "+
 		"pathStyle: true}}%s}' >>/etc/ferryman/desired.yaml\n", s.s3.Endpoint, s3test.Region, s3test.Bucket, more)
 }
 
-// backups waits until the cluster's backups satisfy a condition and no backup step is running.
-func (s site) backups(t *testing.T, what string, done func(*model.BackupState) bool) (r model.Report) {
+// awaitBackups waits until the cluster's backups satisfy a condition and no backup step is running.
+func (s labCluster) awaitBackups(t *testing.T, what string, done func(*model.BackupState) bool) (r model.Report) {
 	t.Helper()
 	harness.Soon(t, what, func() (err error) {
 		if r, err = s.report(t.Context()); err != nil {
@@ -78,84 +78,84 @@ func (s site) backups(t *testing.T, what string, done func(*model.BackupState) b
 
 func hasBackup(b *model.BackupState) bool { return b.Catalog.Newest() != nil && b.Catalog.Gap == "" }
 
-// clock returns the server's time in the form that `ferryman restore` takes.
-func (s postgresSite) clock(t *testing.T, host string) string {
+// serverTime returns the server's time in the form that `ferryman restore` takes.
+func (s postgresCluster) serverTime(t *testing.T, host string) string {
 	t.Helper()
-	return s.executes(t, host, `select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"')`)
+	return s.mustSQL(t, host, `select to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"')`)
 }
 
-func (s postgresSite) hasRows(t *testing.T, want string) {
+func (s postgresCluster) awaitRows(t *testing.T, want string) {
 	t.Helper()
 	for _, host := range labHosts {
-		s.comesTrue(t, host, "select string_agg(n::text, ' ' order by n) = '"+want+"' from kept")
+		s.awaitSQL(t, host, "select string_agg(n::text, ' ' order by n) = '"+want+"' from kept")
 	}
 }
 
 func TestPostgreSQLBackupsOnHosts(t *testing.T) {
-	s := newBackupSite(t, func(backupSite) string { return "" })
-	s.executes(t, harness.PrimaryHost(s.whole(t)), "create table kept as select 1 n", "create extension amcheck")
-	for _, scene := range []struct {
+	s := newBackupTest(t, func(backupTest) string { return "" })
+	s.mustSQL(t, harness.PrimaryHost(s.awaitHealthy(t)), "create table kept as select 1 n", "create extension amcheck")
+	for _, sc := range []struct {
 		name string
 		run  func(*testing.T)
 	}{
 		{"turn backups on", s.turnOn},
 		{"restore a dropped table", s.undoDropTable},
 		{"restore without Ferryman", s.restoreByHand},
-		{"secrets stay in files", s.keepsSecrets},
+		{"secrets stay in files", s.checkNoSecretsLeak},
 	} {
-		if !t.Run(scene.name, scene.run) {
-			t.Fatal(harness.EventLog(s.now(t)))
+		if !t.Run(sc.name, sc.run) {
+			t.Fatal(harness.EventLog(s.currentReport(t)))
 		}
 	}
 }
 
-func (s backupSite) turnOn(t *testing.T) {
+func (s backupTest) turnOn(t *testing.T) {
 	s.editDesired(t, func(d *model.Document) { d.Backups = &model.BackupPolicy{Repository: s.repository()} })
-	s.backups(t, "the first backup is taken", hasBackup)
-	r := s.backups(t, "the first backup is verified", func(b *model.BackupState) bool { return b.Verified != nil })
+	s.awaitBackups(t, "the first backup is taken", hasBackup)
+	r := s.awaitBackups(t, "the first backup is verified", func(b *model.BackupState) bool { return b.Verified != nil })
 	for _, step := range r.State.Ledger {
 		if step.Op == model.OpBackupCreate && (step.Node == r.State.Primary.Node || !step.Outcome.Done()) {
 			t.Errorf("got step %+v with outcome %+v, want a successful one on a replica", step, step.Outcome)
 		}
 	}
-	t.Log(s.says(t, labHosts[0], "status"), "\n", s.says(t, labHosts[0], "backups list"))
+	t.Log(s.ferryman(t, labHosts[0], "status"), "\n", s.ferryman(t, labHosts[0], "backups list"))
 }
 
-func (s backupSite) undoDropTable(t *testing.T) {
-	before := s.whole(t)
-	primary, replica := harness.PrimaryHost(before), harness.Others(before)[0]
-	s.executes(t, primary, "insert into kept values (2)")
-	target := s.clock(t, primary)
-	s.executes(t, primary, "drop table kept")
+func (s backupTest) undoDropTable(t *testing.T) {
+	before := s.awaitHealthy(t)
+	primary, replica := harness.PrimaryHost(before), harness.Replicas(before)[0]
+	s.mustSQL(t, primary, "insert into kept values (2)")
+	target := s.serverTime(t, primary)
+	s.mustSQL(t, primary, "drop table kept")
 
-	side := commandsOf(t, "postgresql/backups.md", "Fetching one table")[0]
+	side := guideBlocks(t, "postgresql/backups.md", "Fetching one table")[0]
 	t.Log(s.run(t, replica, strings.ReplaceAll(side, "10m ago", target)))
 	if got := s.run(t, replica, "cat /var/tmp/kept.sql"); !strings.Contains(got, "\n1\n2\n") {
 		t.Errorf("the side copy's table is:\n%s", got)
 	}
 
 	t.Log(s.run(t, primary, "ferryman restore --yes --to "+target+" 2>&1"))
-	s.hasRows(t, "1 2")
-	after := s.whole(t)
+	s.awaitRows(t, "1 2")
+	after := s.awaitHealthy(t)
 	for _, host := range labHosts {
 		if len(instanceOn(after, host).SetAside) == 0 {
 			t.Errorf("the previous data of %s were not preserved", host)
 		}
 	}
-	s.backups(t, "a backup follows the restore", func(b *model.BackupState) bool {
+	s.awaitBackups(t, "a backup follows the restore", func(b *model.BackupState) bool {
 		return hasBackup(b) && len(b.Catalog.Backups) > len(before.State.Backups.Catalog.Backups)
 	})
 }
 
-func (s backupSite) restoreByHand(t *testing.T) {
-	primary := harness.PrimaryHost(s.whole(t))
-	s.executes(t, primary, "insert into kept values (3)")
-	s.says(t, primary, "backups list --refresh")
-	host := harness.Others(s.now(t))[0]
+func (s backupTest) restoreByHand(t *testing.T) {
+	primary := harness.PrimaryHost(s.awaitHealthy(t))
+	s.mustSQL(t, primary, "insert into kept values (3)")
+	s.ferryman(t, primary, "backups list --refresh")
+	host := harness.Replicas(s.currentReport(t))[0]
 	script := strings.NewReplacer("s3.eu-west-1.amazonaws.com", strings.TrimPrefix(s.s3.Endpoint, "https://")+
 		"\nrepo1-s3-uri-style=path\nrepo1-storage-ca-file=/etc/ferryman/backup/s3-ca.pem",
 		"eu-west-1", s3test.Region, "example-backups", s3test.Bucket, "/postgresql\n", "/pg\n",
-	).Replace(commandsOf(t, "postgresql/backups.md", "Restoring without Ferryman")[0])
+	).Replace(guideBlocks(t, "postgresql/backups.md", "Restoring without Ferryman")[0])
 	s.put(t, host, map[string]string{"/srv/restore.sh": script})
 	s.run(t, host, "cd /; "+asPostgres+"sh -eu /srv/restore.sh")
 	defer s.run(t, host, "cd /; "+asPostgres+pgBin+"pg_ctl -D /var/tmp/restored stop -m immediate")
@@ -169,7 +169,7 @@ func (s backupSite) restoreByHand(t *testing.T) {
 	})
 }
 
-func (s backupSite) keepsSecrets(t *testing.T) {
+func (s backupTest) checkNoSecretsLeak(t *testing.T) {
 	for _, host := range labHosts {
 		found := s.run(t, host, "{ journalctl; ferryman status -o json; ferryman events; cat /var/log/postgresql/*.log; "+
 			"find /var/lib/ferryman -type f -size -32M -exec cat {} +; } | "+
@@ -182,10 +182,10 @@ func (s backupSite) keepsSecrets(t *testing.T) {
 
 // TestPostgreSQLBackupFaultsOnHosts interrupts backups and restores, and takes the repository away.
 func TestPostgreSQLBackupFaultsOnHosts(t *testing.T) {
-	s := newBackupSite(t, func(s backupSite) string { return s.backupsBlock(", verifyEvery: never") })
-	s.executes(t, harness.PrimaryHost(s.whole(t)), "create table kept as select 1 n")
-	s.backups(t, "the first backup is taken", hasBackup)
-	for _, scene := range []struct {
+	s := newBackupTest(t, func(s backupTest) string { return s.backupsBlock(", verifyEvery: never") })
+	s.mustSQL(t, harness.PrimaryHost(s.awaitHealthy(t)), "create table kept as select 1 n")
+	s.awaitBackups(t, "the first backup is taken", hasBackup)
+	for _, sc := range []struct {
 		name string
 		run  func(*testing.T)
 	}{
@@ -193,75 +193,75 @@ func TestPostgreSQLBackupFaultsOnHosts(t *testing.T) {
 		{"failover while the repository is down", s.failOverDuringOutage},
 		{"agent killed during a restore", s.killDuringRestore},
 	} {
-		if !t.Run(scene.name, scene.run) {
-			t.Fatal(harness.EventLog(s.now(t)))
+		if !t.Run(sc.name, sc.run) {
+			t.Fatal(harness.EventLog(s.currentReport(t)))
 		}
 	}
 }
 
 // killAgentAt kills the agent of each replica as soon as a process on its host matches the pattern.
 // The result fails the test unless that has happened.
-func (s backupSite) killAgentAt(t *testing.T, pattern string) (check func()) {
-	replicas := harness.Others(s.whole(t))
+func (s backupTest) killAgentAt(t *testing.T, pattern string) (check func()) {
+	replicas := harness.Replicas(s.awaitHealthy(t))
 	s.run(t, replicas[0], "rm -f /shared/killed")
 	for _, host := range replicas {
 		s.put(t, host, map[string]string{"/srv/kill.sh": "until pgrep -f '" + pattern + "'; do sleep 0.1; done\n" +
 			"[ -e /shared/killed ] || { touch /shared/killed; systemctl kill -s KILL --kill-whom=main ferryman; }\n"})
-		s.meanwhile(t, host, "systemd-run -q --collect --unit=killer sh /srv/kill.sh", "systemctl stop killer || true")
+		s.runUndoable(t, host, "systemd-run -q --collect --unit=killer sh /srv/kill.sh", "systemctl stop killer || true")
 	}
 	return func() { s.run(t, replicas[0], "test -e /shared/killed") }
 }
 
-func (s backupSite) killDuringBackup(t *testing.T) {
-	before := s.now(t)
+func (s backupTest) killDuringBackup(t *testing.T) {
+	before := s.currentReport(t)
 	killed := s.killAgentAt(t, "backup:local")
-	s.says(t, harness.PrimaryHost(before), "backups create --full --no-wait")
-	s.backups(t, "the backup is repeated", func(b *model.BackupState) bool {
+	s.ferryman(t, harness.PrimaryHost(before), "backups create --full --no-wait")
+	s.awaitBackups(t, "the backup is repeated", func(b *model.BackupState) bool {
 		return len(b.Catalog.Backups) > len(before.State.Backups.Catalog.Backups)
 	})
 	killed()
 	// A backup is named after its start, and would keep the name if it were resumed.
 	killedAt := s.run(t, harness.PrimaryHost(before), "date -r /shared/killed +%Y%m%d-%H%M%S")
-	if id := s.now(t).State.Backups.Catalog.Newest().ID; strings.TrimSuffix(id, "F") <= killedAt {
+	if id := s.currentReport(t).State.Backups.Catalog.Newest().ID; strings.TrimSuffix(id, "F") <= killedAt {
 		t.Errorf("backup %s shares its files with the attempt that was killed at %s", id, killedAt)
 	}
 }
 
-func (s backupSite) failOverDuringOutage(t *testing.T) {
-	before := s.whole(t)
-	primary, other := harness.PrimaryHost(before), harness.Others(before)[0]
+func (s backupTest) failOverDuringOutage(t *testing.T) {
+	before := s.awaitHealthy(t)
+	primary, other := harness.PrimaryHost(before), harness.Replicas(before)[0]
 	s.s3.Stop()
-	s.executes(t, primary, "insert into kept values (2)", "select pg_switch_wal()", "insert into kept values (3)")
-	s.prints(t, other, "status", "archiving is failing .* disk space for about")
-	s.hasRows(t, "1 2 3")
+	s.mustSQL(t, primary, "insert into kept values (2)", "select pg_switch_wal()", "insert into kept values (3)")
+	s.awaitOutput(t, other, "status", "archiving is failing .* disk space for about")
+	s.awaitRows(t, "1 2 3")
 	s.lab(t, "kill", primary)
 	after := s.reports(t, "another primary", func(r model.Report) bool {
 		return r.State.Primary.Epoch > before.State.Primary.Epoch && r.Writes.Status == model.WritesAvailable
 	})
-	s.executes(t, harness.PrimaryHost(after), "insert into kept values (4)")
+	s.mustSQL(t, harness.PrimaryHost(after), "insert into kept values (4)")
 	s.s3.Restart()
 	s.lab(t, "start", primary)
-	s.whole(t)
-	s.says(t, other, "backups list --refresh")
-	if c := s.now(t).State.Backups.Catalog; c.Gap != "" || len(c.Ranges) != 1 {
+	s.awaitHealthy(t)
+	s.ferryman(t, other, "backups list --refresh")
+	if c := s.currentReport(t).State.Backups.Catalog; c.Gap != "" || len(c.Ranges) != 1 {
 		t.Errorf("got catalog %+v, want one range without a gap", c)
 	}
 }
 
-func (s backupSite) killDuringRestore(t *testing.T) {
-	primary := harness.PrimaryHost(s.whole(t))
-	target := s.clock(t, primary)
-	s.executes(t, primary, "delete from kept")
+func (s backupTest) killDuringRestore(t *testing.T) {
+	primary := harness.PrimaryHost(s.awaitHealthy(t))
+	target := s.serverTime(t, primary)
+	s.mustSQL(t, primary, "delete from kept")
 	killed := s.killAgentAt(t, "config_file=/tmp/ferryman-restore")
-	s.says(t, primary, "restore --yes --no-wait --to "+target)
+	s.ferryman(t, primary, "restore --yes --no-wait --to "+target)
 	s.awaitRestore(t)
 	killed()
-	s.hasRows(t, "1 2 3 4")
-	s.whole(t)
+	s.awaitRows(t, "1 2 3 4")
+	s.awaitHealthy(t)
 }
 
 // awaitRestore waits for each phase of the restore in turn, and fails if the restore does.
-func (s postgresSite) awaitRestore(t *testing.T) {
+func (s postgresCluster) awaitRestore(t *testing.T) {
 	t.Helper()
 	var restore *model.Restore
 	for seen := (model.Restore{}); restore == nil || restore.Open(); seen = *restore {
@@ -278,36 +278,36 @@ func (s postgresSite) awaitRestore(t *testing.T) {
 // TestPostgreSQLDisasterRecoveryOnHosts destroys a cluster right after a backup, and bootstraps a
 // new one from the repository and its secrets.
 func TestPostgreSQLDisasterRecoveryOnHosts(t *testing.T) {
-	s := newBackupSite(t, func(s backupSite) string { return s.backupsBlock(", verifyEvery: never") })
-	lost := s.whole(t)
-	s.executes(t, harness.PrimaryHost(lost), "create table kept as select 1 n")
-	s.backups(t, "the first backup is taken", hasBackup)
-	s.executes(t, harness.PrimaryHost(lost), "insert into kept values (2)")
-	s.says(t, labHosts[0], "backups create")
-	s.onEach(t, "systemctl disable ferryman; systemctl mask --runtime "+instance+
+	s := newBackupTest(t, func(s backupTest) string { return s.backupsBlock(", verifyEvery: never") })
+	lost := s.awaitHealthy(t)
+	s.mustSQL(t, harness.PrimaryHost(lost), "create table kept as select 1 n")
+	s.awaitBackups(t, "the first backup is taken", hasBackup)
+	s.mustSQL(t, harness.PrimaryHost(lost), "insert into kept values (2)")
+	s.ferryman(t, labHosts[0], "backups create")
+	s.runOnEach(t, "systemctl disable ferryman; systemctl mask --runtime "+instance+
 		"; systemctl kill -s KILL "+instance+" ferryman-guard")
 	for _, command := range []string{"kill", "start"} {
 		for _, host := range labHosts {
 			s.lab(t, command, host)
 		}
 	}
-	s.onEach(t, "systemctl stop ferryman ferryman-guard "+instance+"; find /var/lib/ferryman "+pgHome+" -mindepth 1 -delete\n"+
+	s.runOnEach(t, "systemctl stop ferryman ferryman-guard "+instance+"; find /var/lib/ferryman "+pgHome+" -mindepth 1 -delete\n"+
 		"echo 'another password' >/etc/ferryman/database-password; sed -i /^backups/d /etc/ferryman/desired.yaml\n"+
 		s.backupsBlock(", verifyEvery: never, bootstrap: {takeOverFrom: "+lost.State.Cluster+"}"))
 
-	began, page := time.Now(), commands(t, "New cluster")
-	s.types(t, labHosts[0], page[1])
+	began, page := time.Now(), setupGuide(t, "New cluster")
+	s.runInSrv(t, labHosts[0], page[1])
 	for _, host := range labHosts[1:] {
-		s.types(t, host, strings.ReplaceAll(page[2], "TOKEN", s.token(t)))
+		s.runInSrv(t, host, strings.ReplaceAll(page[2], "TOKEN", s.token(t)))
 	}
 	s.awaitRestore(t)
-	s.hasRows(t, "1 2")
+	s.awaitRows(t, "1 2")
 	t.Logf("all nodes had the data after %s", time.Since(began).Round(time.Second))
-	after := s.whole(t)
+	after := s.awaitHealthy(t)
 	if after.State.Cluster == lost.State.Cluster {
 		t.Fatal("the old cluster has survived")
 	}
-	s.backups(t, "the new cluster takes a backup", func(b *model.BackupState) bool {
+	s.awaitBackups(t, "the new cluster takes a backup", func(b *model.BackupState) bool {
 		return hasBackup(b) && len(b.Catalog.Backups) > 2
 	})
 }

@@ -10,8 +10,8 @@ import (
 
 // cloneFromBackup runs pgBackRest under the packaged units. The stanza comes from the environment
 // of the database's unit.
-func (s postgresSite) cloneFromBackup(t *testing.T) {
-	host := harness.Others(s.whole(t))[0]
+func (s postgresCluster) cloneFromBackup(t *testing.T) {
+	host := harness.Replicas(s.awaitHealthy(t))[0]
 	s.run(t, host, `set -e
 cat >/etc/ferryman/agent.d/clone.yaml <<'END'
 database:
@@ -27,13 +27,13 @@ chgrp postgres `+pgData+`
 truncate -s 0 /var/log/postgresql/postgresql-15-main.log
 systemctl start ferryman`)
 	// The placeholder database's receiver also says "streaming", until the primary refuses it.
-	s.comesTrue(t, host, "select status = 'streaming' and latest_end_lsn is not null from pg_stat_wal_receiver")
+	s.awaitSQL(t, host, "select status = 'streaming' and latest_end_lsn is not null from pg_stat_wal_receiver")
 	s.run(t, host, `set -ex
 cat `+pgData+`/../ferryman-clone.log
 grep 'base backup from database.clone_command' `+pgData+`/../ferryman-clone.log
 test "$(stat -c %G `+pgData+`/PG_VERSION)" = postgres
 grep 'database system is ready' /var/log/postgresql/postgresql-15-main.log`)
-	s.executes(t, host, `copy (select where false) to program 'test -d "$HOME" -a "$STANZA" = main'`)
+	s.mustSQL(t, host, `copy (select where false) to program 'test -d "$HOME" -a "$STANZA" = main'`)
 	s.run(t, host, "rm /etc/ferryman/agent.d/clone.yaml; systemctl restart ferryman")
-	s.whole(t)
+	s.awaitHealthy(t)
 }

@@ -16,52 +16,52 @@ import (
 
 // primaryOnVolume moves a directory of a standby to a volume of its own, where it stays, and makes
 // that one the primary. Each host has room for one volume.
-func (s postgresSite) primaryOnVolume(t *testing.T, e *harness.Recorder, host, move string) model.Report {
+func (s postgresCluster) primaryOnVolume(t *testing.T, rec *harness.Recorder, host, move string) model.Report {
 	t.Helper()
-	if r := s.whole(t); harness.PrimaryHost(r) == host {
-		s.handsOver(t, e, harness.Others(r)[0])
-		s.whole(t)
+	if r := s.awaitHealthy(t); harness.PrimaryHost(r) == host {
+		s.switchOver(t, rec, harness.Replicas(r)[0])
+		s.awaitHealthy(t)
 	}
 	s.run(t, host, "systemctl stop ferryman; systemctl stop ferryman-guard "+instance)
 	s.lab(t, "volume", host, "2G")
 	s.run(t, host, move+"; ferryman setup; systemctl start ferryman")
-	s.comesTrue(t, host, "select pg_is_in_recovery()")
-	s.whole(t)
-	s.handsOver(t, e, host)
-	return s.whole(t)
+	s.awaitSQL(t, host, "select pg_is_in_recovery()")
+	s.awaitHealthy(t)
+	s.switchOver(t, rec, host)
+	return s.awaitHealthy(t)
 }
 
-// walFull has the primary write until there is no room for WAL. A standby takes its place, the
+// fillWALDisk has the primary write until there is no room for WAL. A standby takes its place, the
 // status says why, and it comes back once there is room.
-func (s postgresSite) walFull(t *testing.T, e *harness.Recorder) {
+func (s postgresCluster) fillWALDisk(t *testing.T, rec *harness.Recorder) {
 	host := labHosts[0]
-	before := s.primaryOnVolume(t, e, host,
+	before := s.primaryOnVolume(t, rec, host,
 		"chown postgres /volume; mv "+pgData+"/pg_wal /volume; ln -s /volume/pg_wal "+pgData)
 	at := time.Now()
-	makeRoom := s.meanwhile(t, host,
+	makeRoom := s.runUndoable(t, host,
 		"fallocate -l $(($(df --output=avail -k /volume | tail -1) - 24576))K /volume/ballast", "rm /volume/ballast")
 	harness.Eventually(t, "the server has no room for a segment", func() error {
-		if said := s.sql(host, segments(1)[0]); strings.Contains(said, "|") {
-			return errors.New("it is at " + said)
+		if out := s.sql(host, switchSegments(1)[0]); strings.Contains(out, "|") {
+			return errors.New("it is at " + out)
 		}
 		return nil
 	})
-	after := s.succeeded(t, e, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
-	s.prints(t, host, "status", "disk is full")
+	after := s.awaitConfirmedFailover(t, rec, before)
+	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	s.awaitOutput(t, host, "status", "disk is full")
 	makeRoom()
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 }
 
-// diskFrozen has every write to the primary's disk hang. Its server still answers queries, and no
+// freezeDisk has every write to the primary's disk hang. Its server still answers queries, and no
 // signal ends those of its processes that wait for the disk.
-func (s postgresSite) diskFrozen(t *testing.T, e *harness.Recorder) {
+func (s postgresCluster) freezeDisk(t *testing.T, rec *harness.Recorder) {
 	host := labHosts[1]
-	before := s.primaryOnVolume(t, e, host, "mv "+pgHome+" /volume; mkdir "+pgHome+"; mount --bind /volume/15 "+pgHome)
+	before := s.primaryOnVolume(t, rec, host, "mv "+pgHome+" /volume; mkdir "+pgHome+"; mount --bind /volume/15 "+pgHome)
 	at := time.Now()
 	s.lab(t, "freeze", host)
-	after := s.succeeded(t, e, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
+	after := s.awaitConfirmedFailover(t, rec, before)
+	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
 	s.lab(t, "heal")
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 }

@@ -14,44 +14,44 @@ import (
 
 // Scenes of TestPostgreSQLOnHosts: what each choice of database.durability promises.
 
-// cutWithoutStandbys cuts off a primary whose commits wait for nobody. What it takes until its
+// partitionAsyncPrimary cuts off a primary whose commits wait for nobody. What it takes until its
 // lease ends is lost: that is told, and its WAL is kept.
-func (s postgresSite) cutWithoutStandbys(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+func (s postgresCluster) partitionAsyncPrimary(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
-	s.cutFromOthers(t, e)
-	after := s.whole(t)
-	lost := harness.Missing(e.Written(), harness.Accepted, e.Held(t, onNames{}, after))
+	s.partitionFromPeers(t, rec)
+	after := s.awaitHealthy(t)
+	lost := harness.MissingWrites(rec.Written(), harness.Accepted, rec.ReadBack(t, postgresReader{}, after))
 	if len(lost) == 0 {
 		t.Fatal("the primary took no write while it was cut off")
 	}
-	if told := eventsBetween(before, after); !strings.Contains(told, "MISSING") {
+	if events := eventsBetween(before, after); !strings.Contains(events, "MISSING") {
 		t.Errorf("%d writes are lost, and no event says so", len(lost))
 	}
 	aside := instanceOn(after, host).SetAside
 	if len(aside) == 0 {
 		t.Fatalf("%d writes are lost, and nothing is set aside on %s", len(lost), host)
 	}
-	s.prints(t, host, "events", "preserved in "+aside[len(aside)-1].Path)
+	s.awaitOutput(t, host, "events", "preserved in "+aside[len(aside)-1].Path)
 	for _, w := range []harness.Attempt{lost[0], lost[len(lost)-1]} {
 		s.run(t, host, "grep -rqF '"+w.Key+"' "+aside[len(aside)-1].Path)
 	}
 	t.Logf("%d writes of %s are lost", len(lost), lost[len(lost)-1].Answered.Sub(lost[0].Answered))
 }
 
-// keepsTheGuarantee loses one standby, the other, and the primary. The one that comes back first
+// loseStandbysWhenRequired loses one standby, the other, and the primary. The one that comes back first
 // lacks acknowledged writes, and is not promoted.
-func (s postgresSite) keepsTheGuarantee(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
-	host, stale, complete := harness.PrimaryHost(before), harness.Others(before)[0], harness.Others(before)[1]
-	staleReturns := s.keepsDown(t, stale)
-	e.AwaitWrite(t)
-	completeReturns := s.keepsDown(t, complete)
+func (s postgresCluster) loseStandbysWhenRequired(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
+	host, stale, complete := harness.PrimaryHost(before), harness.Replicas(before)[0], harness.Replicas(before)[1]
+	staleReturns := s.keepDatabaseDown(t, stale)
+	rec.AwaitWrite(t)
+	completeReturns := s.keepDatabaseDown(t, complete)
 	alone := time.Now()
 	s.reports(t, "the status says that writes wait", waitsWith("writes-wait"))
-	s.comesTrue(t, host, "select count(*) > 0 from pg_stat_activity where wait_event = 'SyncRep'")
+	s.awaitSQL(t, host, "select count(*) > 0 from pg_stat_activity where wait_event = 'SyncRep'")
 	s.lab(t, "kill", host)
-	if slices.ContainsFunc(e.Written(), func(w harness.Attempt) bool { return w.Taken() && w.Sent.After(alone) }) {
+	if slices.ContainsFunc(rec.Written(), func(w harness.Attempt) bool { return w.Succeeded() && w.Sent.After(alone) }) {
 		t.Error("a write was acknowledged that no standby had")
 	}
 	staleReturns()
@@ -59,29 +59,29 @@ func (s postgresSite) keepsTheGuarantee(t *testing.T, e *harness.Recorder) {
 		return harness.PrimaryHost(r) != host || waitsWith("failover-candidate")(r) && instanceOn(r, stale).Running
 	})
 	completeReturns()
-	after := s.succeeded(t, e, before)
+	after := s.awaitConfirmedFailover(t, rec, before)
 	if harness.PrimaryHost(after) == stale {
 		t.Errorf("%s became the primary, which lacked what was acknowledged", stale)
 	}
 	s.lab(t, "start", host)
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 }
 
-// keepsWriting loses all standbys. Writes go on, and wait for one again once it streams.
-func (s postgresSite) keepsWriting(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// loseStandbysWhenPreferred loses all standbys. Writes go on, and wait for one again once it streams.
+func (s postgresCluster) loseStandbysWhenPreferred(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host, at := harness.PrimaryHost(before), time.Now()
 	var returns []func()
-	for _, h := range harness.Others(before) {
-		returns = append(returns, s.keepsDown(t, h))
-		e.AwaitWrite(t)
+	for _, h := range harness.Replicas(before) {
+		returns = append(returns, s.keepDatabaseDown(t, h))
+		rec.AwaitWrite(t)
 	}
-	s.prints(t, host, "status", `with only 0 synchronous replicas \(1 configured\) since`)
-	e.AwaitWrite(t)
+	s.awaitOutput(t, host, "status", `with only 0 synchronous replicas \(1 configured\) since`)
+	rec.AwaitWrite(t)
 	for _, back := range returns {
 		back()
 	}
 	s.reports(t, "writes wait for a standby", func(r model.Report) bool { return r.State.Primary.SyncReplicas == 1 })
-	t.Logf("no write was acknowledged for %s", s.gapSince(e, at))
-	s.hostLost(t, e)
+	t.Logf("no write was acknowledged for %s", s.gapSince(rec, at))
+	s.losePrimaryHost(t, rec)
 }

@@ -12,9 +12,9 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// ownLayout makes Debian's cluster anew as somebody with ideas of their own did: another port,
+// customLayout makes Debian's cluster anew as somebody with ideas of their own did: another port,
 // other directories, and nobody gets in over the network without TLS.
-const ownLayout = `pg_dropcluster --stop 15 main
+const customLayout = `pg_dropcluster --stop 15 main
 	install -d -o postgres -g postgres /srv/pg /run/pgx
 	pg_createcluster 15 main --port 5544 --datadir /srv/pg/main --socketdir /run/pgx -- --no-sync >/dev/null
 	cd /etc/postgresql/15/main
@@ -23,12 +23,12 @@ const ownLayout = `pg_dropcluster --stop 15 main
 	echo '*:*:*:*:` + ownerPassword + `' | install -o postgres -m 600 /dev/stdin /srv/pg/passwords
 `
 
-// TestAClusterMadeByHandIsAdoptedOnHosts: a primary and its standbys keep their processes, slots,
+// TestCustomPostgreSQLClusterIsAdopted: a primary and its standbys keep their processes, slots,
 // rules and parameters, get synchronous replication, and switch over.
-func TestAClusterMadeByHandIsAdoptedOnHosts(t *testing.T) {
-	s := postgresSite{newSite(t)}
+func TestCustomPostgreSQLClusterIsAdopted(t *testing.T) {
+	s := postgresCluster{newLabCluster(t)}
 	first := labHosts[0]
-	s.run(t, first, ownLayout+"systemctl start "+instance)
+	s.run(t, first, customLayout+"systemctl start "+instance)
 	for _, query := range []string{
 		"alter role postgres password '" + ownerPassword + "'",
 		"create role ferryman superuser login password '" + ownerPassword + "'",
@@ -36,17 +36,17 @@ func TestAClusterMadeByHandIsAdoptedOnHosts(t *testing.T) {
 		"select pg_create_physical_replication_slot('barman', true)",
 		"alter system set maintenance_work_mem = '77MB'", "select pg_reload_conf()",
 	} {
-		if said := s.sql(first, query); strings.Contains(strings.ToLower(said), "error") {
-			t.Fatal(said)
+		if out := s.sql(first, query); strings.Contains(strings.ToLower(out), "error") {
+			t.Fatal(out)
 		}
 	}
 	for _, h := range labHosts[1:] {
-		s.run(t, h, ownLayout+`rm -r /srv/pg/main
+		s.run(t, h, customLayout+`rm -r /srv/pg/main
 			runuser -u postgres -- pg_basebackup -D /srv/pg/main -R -c fast -C -S repmgr_slot_`+h+` \
 				-d 'host=`+first+` port=5544 sslmode=require passfile=/srv/pg/passwords application_name=`+h+`'
 			systemctl start `+instance)
 	}
-	s.streams(t, first)
+	s.awaitTwoReplicas(t, first)
 	state := func(host string) string {
 		return s.sql(host, `select pg_postmaster_start_time();
 			select slot_name from pg_replication_slots where slot_name !~ '^ferryman_' order by 1;
@@ -66,9 +66,9 @@ func TestAClusterMadeByHandIsAdoptedOnHosts(t *testing.T) {
 		}
 	}
 
-	page, found := commands(t, "From a running cluster"), commands(t, "New cluster")
+	page, create := setupGuide(t, "From a running cluster"), setupGuide(t, "New cluster")
 	theirs := strings.NewReplacer(":5432", ":5544", "data_dir: /var/lib/postgresql/15", "data_dir: /srv/pg", "grep -q ferryman", "true")
-	s.found(t, theirs.Replace(page[1]), found[1], found[2])
+	s.bootstrap(t, theirs.Replace(page[1]), create[1], create[2])
 	harness.Eventually(t, "the databases are found, and left alone", func() error {
 		r, err := s.report(t.Context())
 		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "foreign-data" }) {
@@ -76,29 +76,29 @@ func TestAClusterMadeByHandIsAdoptedOnHosts(t *testing.T) {
 		}
 		return err
 	})
-	said := s.says(t, first, "adopt "+first+" --dry-run")
-	t.Log(said)
+	out := s.ferryman(t, first, "adopt "+first+" --dry-run")
+	t.Log(out)
 	for _, want := range []string{"barman", "repmgr_slot_n2", "/srv/pg/main", "/run/pgx", "pg_stat_statements"} {
-		if !strings.Contains(said, want) {
+		if !strings.Contains(out, want) {
 			t.Errorf("the dry run does not name %s", want)
 		}
 	}
-	s.says(t, first, "adopt "+first)
-	s.whole(t)
-	e := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, openPostgres)
-	s.wants(t, onTwo)
+	s.ferryman(t, first, "adopt "+first)
+	s.awaitHealthy(t)
+	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, openPostgres)
+	s.setDatabase(t, synchronous)
 	harness.Eventually(t, "writes wait for a standby", func() error {
-		if said := s.sql(first, "select count(*) from pg_stat_replication where sync_state = 'quorum'"); said != "2" {
-			return errors.New(said)
+		if out := s.sql(first, "select count(*) from pg_stat_replication where sync_state = 'quorum'"); out != "2" {
+			return errors.New(out)
 		}
 		return nil
 	})
-	e.AwaitWrite(t)
+	rec.AwaitWrite(t)
 	unchanged(labHosts...)
-	s.says(t, first, "switchover "+labHosts[1])
-	r := s.whole(t)
-	e.AwaitWrite(t)
+	s.ferryman(t, first, "switchover "+labHosts[1])
+	r := s.awaitHealthy(t)
+	rec.AwaitWrite(t)
 	unchanged(labHosts[1:]...)
-	t.Log(s.says(t, first, "status"))
-	e.Verify(t, r, onNames{})
+	t.Log(s.ferryman(t, first, "status"))
+	rec.Verify(t, r, postgresReader{})
 }

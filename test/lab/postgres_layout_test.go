@@ -68,52 +68,52 @@ ferryman setup
 // TestPostgreSQLLayoutsOnHosts: agents in their sandboxes make, rewind and copy databases on disks
 // of their own.
 func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
-	s := postgresSite{newSite(t)}
-	page := commands(t, "New cluster")
-	s.found(t, likeRHEL, page[1], page[2])
+	s := postgresCluster{newLabCluster(t)}
+	page := setupGuide(t, "New cluster")
+	s.bootstrap(t, likeRHEL, page[1], page[2])
 	const psql = "PGPASSWORD='" + ownerPassword + "' psql -XAtq -v ON_ERROR_STOP=1 -U postgres "
-	s.run(t, harness.PrimaryHost(s.whole(t)), psql+`-c "create tablespace ts location '/srv/ts'" `+
+	s.run(t, harness.PrimaryHost(s.awaitHealthy(t)), psql+`-c "create tablespace ts location '/srv/ts'" `+
 		`-c "create table spaced tablespace ts as select generate_series(1, 1000) k"`)
-	comesToSay := func(host, command, want string) {
+	awaitOutput := func(host, command, want string) {
 		t.Helper()
 		harness.Eventually(t, host+" says "+want, func() error {
-			if said, err := s.try(host, "sh", "-c", command); !strings.Contains(said, want) {
-				return fmt.Errorf("it says %q (%v)", said, err)
+			if out, err := s.try(host, "sh", "-c", command); !strings.Contains(out, want) {
+				return fmt.Errorf("it says %q (%v)", out, err)
 			}
 			return nil
 		})
 	}
-	holdsAll := func(host string) {
+	awaitAllRows := func(host string) {
 		t.Helper()
-		comesToSay(host, psql+`-c "select (select count(*) from spaced), pg_tablespace_location(oid),
+		awaitOutput(host, psql+`-c "select (select count(*) from spaced), pg_tablespace_location(oid),
 			current_setting('data_directory') from pg_tablespace"`, "1000|/srv/ts|/srv/pg")
 	}
-	if harness.PrimaryHost(s.whole(t)) == "n1" { // whose WAL is the hardest to move
+	if harness.PrimaryHost(s.awaitHealthy(t)) == "n1" { // whose WAL is the hardest to move
 		s.run(t, "n1", "ferryman switchover n2")
-		comesToSay("n1", psql+"-c 'select status from pg_stat_wal_receiver'", "streaming")
+		awaitOutput("n1", psql+"-c 'select status from pg_stat_wal_receiver'", "streaming")
 	}
 	const stop = "systemctl stop ferryman ferryman-guard postgresql-15\n"
 	const asOwner = "cd /; runuser -u postgres -- /usr/pgsql-15/bin/"
-	for _, scene := range []struct{ name, obstacle, asides string }{
+	for _, sc := range []struct{ name, obstacle, asides string }{
 		{"rewound", "install -m 400 /dev/null /srv/pg/server.key", "1"},
 		{"copied anew", "install -m 400 /dev/null /srv/pg/base/odd", "4"},
 	} {
-		s.whole(t)
-		holdsAll("n1")
+		s.awaitHealthy(t)
+		awaitAllRows("n1")
 		// Somebody promotes it by hand, twice, so that no other has a timeline of that number.
 		s.run(t, "n1", stop+"for i in 1 2; do install -o postgres /dev/null /srv/pg/standby.signal\n"+
 			asOwner+"pg_ctl -D /srv/pg -l /tmp/by-hand.log -o '-p 5433 -c wal_keep_size=1GB' start\n"+
 			psql+"-p 5433 -c 'select pg_promote()' -c 'delete from spaced'\n"+
-			asOwner+"pg_ctl -D /srv/pg stop; done\n"+scene.obstacle+"\nsystemctl start ferryman")
-		holdsAll("n1")
-		comesToSay("n1", "echo =$(ferryman set-aside | grep -c pgsql_tmp.set-aside)=", "="+scene.asides+"=")
-		t.Logf("%s:\n%s", scene.name, s.run(t, "n1", "test -e /srv/pg/server.key; ferryman set-aside"))
+			asOwner+"pg_ctl -D /srv/pg stop; done\n"+sc.obstacle+"\nsystemctl start ferryman")
+		awaitAllRows("n1")
+		awaitOutput("n1", "echo =$(ferryman set-aside | grep -c pgsql_tmp.set-aside)=", "="+sc.asides+"=")
+		t.Logf("%s:\n%s", sc.name, s.run(t, "n1", "test -e /srv/pg/server.key; ferryman set-aside"))
 	}
 
-	host := slices.Max(harness.Others(s.whole(t)))
+	host := slices.Max(harness.Replicas(s.awaitHealthy(t)))
 	s.run(t, host, stop+"rm -r /srv/pg/* /srv/ts/PG_*\n"+asOwner+"initdb -N /srv/pg; systemctl start ferryman")
-	comesToSay(host, "ferryman status", "neither started nor replaced")
+	awaitOutput(host, "ferryman status", "neither started nor replaced")
 	s.run(t, host, "test ! -e /srv/pg/postmaster.opts; mkdir /srv/away; mv /srv/pg/* /srv/away")
-	holdsAll(host)
-	s.whole(t)
+	awaitAllRows(host)
+	s.awaitHealthy(t)
 }

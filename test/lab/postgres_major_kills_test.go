@@ -64,27 +64,27 @@ type majorKill struct {
 }
 
 const (
-	primarysAgent = "the primary's agent"
-	leadersHost   = "the leader's host" // which runs a replica or the reserve
-	primarysHost  = "the primary's host"
+	victimPrimaryAgent = "the primary's agent"
+	victimLeaderHost   = "the leader's host" // which runs a replica or the reserve
+	victimPrimaryHost  = "the primary's host"
 )
 
 // TestMajorUpgradeSurvivesKillsOnHosts upgrades and undoes under pgbench until each victim has been
 // killed in each phase. Whenever the cluster comes to rest, its data are verified.
 func TestMajorUpgradeSurvivesKillsOnHosts(t *testing.T) {
-	m := newMajors(t)
-	page := commands(t, "New cluster")
-	m.found(t, strings.Replace(likePGDG, "ferryman setup", m.desires("")+"ferryman setup", 1), page[1], page[2])
-	m.whole(t)
+	m := newMajorTest(t)
+	page := setupGuide(t, "New cluster")
+	m.bootstrap(t, strings.Replace(likePGDG, "ferryman setup", m.desiredStateScript("")+"ferryman setup", 1), page[1], page[2])
+	m.awaitHealthy(t)
 	m.fill(t)
 	m.run(t, "api", "systemd-run -q --unit=pgbench -p Restart=always -p RestartSec=300ms -p StartLimitIntervalSec=0 "+
 		toPrimary+"/usr/lib/postgresql/15/bin/pgbench -n -c2 -R20 -T3600")
-	m.scenes(t, majorScene{"kills", m.killsInEachPhase}, majorScene{"relocate and hand back", m.relocatesLikePGDG})
+	m.scenes(t, majorScene{"kills", m.killInEachPhase}, majorScene{"relocate and hand back", m.relocateLikePGDG})
 }
 
-func (m *majors) killsInEachPhase(t *testing.T) {
+func (m *majorTest) killInEachPhase(t *testing.T) {
 	var pending []majorKill
-	for _, victim := range []string{primarysAgent, leadersHost, primarysHost} {
+	for _, victim := range []string{victimPrimaryAgent, victimLeaderHost, victimPrimaryHost} {
 		for _, phase := range []model.MajorPhase{model.MajorRehearsing, model.MajorPreparing,
 			model.MajorConverting, model.MajorFinishing, model.MajorUndoing} {
 			pending = append(pending, majorKill{phase, victim})
@@ -92,11 +92,11 @@ func (m *majors) killsInEachPhase(t *testing.T) {
 	}
 	m.run(t, "n1", "ferryman upgrade --no-wait "+m.next.number())
 	var lastHit time.Time // when the phase of the last kill began
-	for rests, acted := 0, m.now(t).State.Major; ; {
+	for rests, acted := 0, m.currentReport(t).State.Major; ; {
 		var r model.Report
 		var version string
 		due := -1
-		harness.PollFor(t, majorPatience, 50*time.Millisecond, "a phase to disturb, or a rest", func() (err error) {
+		harness.PollFor(t, majorTimeout, 50*time.Millisecond, "a phase to disturb, or a rest", func() (err error) {
 			if r, err = m.report(t.Context()); err != nil || r.State.Major == nil {
 				return errors.Join(err, errors.New("no upgrade is known"))
 			}
@@ -106,7 +106,7 @@ func (m *majors) killsInEachPhase(t *testing.T) {
 				return nil
 			}
 			due = -1
-			if version, err = restingVersion(r); err == nil && acted != nil && major.Since.Equal(acted.Since) {
+			if version, err = settledVersion(r); err == nil && acted != nil && major.Since.Equal(acted.Since) {
 				err = errors.New("the last command has had no effect")
 			}
 			if err != nil {
@@ -142,14 +142,14 @@ func isMidway(r model.Report) bool {
 	})
 }
 
-func (m *majors) kill(t *testing.T, r model.Report, k majorKill) {
+func (m *majorTest) kill(t *testing.T, r model.Report, k majorKill) {
 	t.Helper()
 	host := harness.PrimaryHost(r)
-	if k.victim == leadersHost {
+	if k.victim == victimLeaderHost {
 		host = harness.NameOf(r, r.View.Self)
 	}
 	t.Logf("killing %s (%s) in phase %s; the reserve is %q", k.victim, host, k.phase, r.State.Members[r.State.Major.Reserve].Name)
-	if k.victim == primarysAgent {
+	if k.victim == victimPrimaryAgent {
 		m.run(t, host, "systemctl kill --kill-whom=main -s KILL ferryman")
 		return
 	}
@@ -159,31 +159,31 @@ func (m *majors) kill(t *testing.T, r model.Report, k majorKill) {
 }
 
 // proceed gives a resting cluster the command that leads to its next upgrade or undo.
-func (m *majors) proceed(t *testing.T, r model.Report) {
+func (m *majorTest) proceed(t *testing.T, r model.Report) {
 	t.Helper()
 	switch major := r.State.Major; major.Phase {
 	case model.MajorRehearsed, model.MajorFailed:
-		m.says(t, "n1", "rollout continue")
+		m.ferryman(t, "n1", "rollout continue")
 	case model.MajorReversible:
-		m.says(t, "n1", "rollout undo --major --yes --no-wait")
+		m.ferryman(t, "n1", "rollout undo --major --yes --no-wait")
 	case model.MajorUndone:
-		m.says(t, "n1", "rollout lift postgresql/"+m.next.number())
+		m.ferryman(t, "n1", "rollout lift postgresql/"+m.next.number())
 	default:
 		t.Fatalf("the way back is lost: the upgrade is in phase %s %s", major.Phase, major.Reason)
 	}
 }
 
-// relocatesLikePGDG expects the data to stay where they have a mount point, and the new version's
+// relocateLikePGDG expects the data to stay where they have a mount point, and the new version's
 // own unit to start them after a hand-back.
-func (m *majors) relocatesLikePGDG(t *testing.T) {
-	m.says(t, "n1", "rollout release-reserve --yes")
+func (m *majorTest) relocateLikePGDG(t *testing.T) {
+	m.ferryman(t, "n1", "rollout release-reserve --yes")
 	m.reports(t, "the upgrade is complete", func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) })
-	m.rests(t, m.next)
+	m.awaitSettled(t, m.next)
 	m.onAll(t, inSrv+"timeout 300 ferryman relocate --yes; rm /usr/lib/systemd/system/postgresql-15.service /usr/pgsql-15\n"+
 		"apt-get purge -y postgresql-15")
-	m.rests(t, m.next)
+	m.awaitSettled(t, m.next)
 	_, handBack, _ := handBackCommands(t)
-	m.onEach(t, handBack)
+	m.runOnEach(t, handBack)
 	m.rebootAll(t, labHosts...)
 	for host, want := range map[string]string{"n1": "15", "n2": "15", "n3": "17"} {
 		m.run(t, host, "systemctl is-active postgresql-17; test -e /var/lib/pgsql/"+want+"/data/postmaster.pid")

@@ -18,24 +18,24 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// majorPatience covers the installation of a package, or a clone, on a busy machine.
-const majorPatience = 4 * time.Minute
+// majorTimeout covers the installation of a package, or a clone, on a busy machine.
+const majorTimeout = 4 * time.Minute
 
-// majors is a cluster on PostgreSQL 15 whose hosts are offered 17, with a client that remembers its
+// majorTest is a cluster on PostgreSQL 15 whose hosts are offered 17, with a client that remembers its
 // acknowledged rows.
-type majors struct {
-	postgresSite
+type majorTest struct {
+	postgresCluster
 	old, next debVersion
 
 	mu           sync.Mutex
 	acknowledged []int
 }
 
-func newMajors(t *testing.T) *majors {
+func newMajorTest(t *testing.T) *majorTest {
 	t.Helper()
-	m := &majors{postgresSite: postgresSite{newSite(t)}}
+	m := &majorTest{postgresCluster: postgresCluster{newLabCluster(t)}}
 	m.logUnitsOnFailure(t)
-	m.old, _ = m.offered(t)
+	m.old, _ = m.availableVersions(t)
 	m.next = debVersion(m.run(t, "n1", "apt-cache madison postgresql-17 | cut -d'|' -f2"))
 	return m
 }
@@ -50,8 +50,8 @@ func mountDisks(dirs ...string) string {
 	`
 }
 
-// desires returns a script that writes the first desired state, with more keys of the database.
-func (m *majors) desires(database string) string {
+// desiredStateScript returns a script that writes the first desired state, with more keys of the database.
+func (m *majorTest) desiredStateScript(database string) string {
 	return fmt.Sprintf(`echo postgresql-15 >>/etc/ferryman/packages
 cat >/etc/ferryman/desired.yaml <<END
 cluster: orders
@@ -70,7 +70,7 @@ const toPrimary = "env PGPASSWORD='" + ownerPassword + "' PGUSER=postgres PGHOST
 	"PGTARGETSESSIONATTRS=read-write "
 
 // fill creates the tables, some of them in the tablespace /srv/ts, and starts the client.
-func (m *majors) fill(t *testing.T) {
+func (m *majorTest) fill(t *testing.T) {
 	t.Helper()
 	m.run(t, "n1", toPrimary+`psql -Xq -vON_ERROR_STOP=1 -c "create tablespace ts location '/srv/ts'" \
 		-c 'create extension amcheck' -c 'create table acknowledged (n int primary key) tablespace ts'
@@ -112,15 +112,15 @@ func connectTo(ctx context.Context, attributes string, hosts ...string) (*pgx.Co
 		"target_session_attrs=%s", strings.Join(addresses, ","), ownerPassword, attributes))
 }
 
-func (m *majors) written() []int {
+func (m *majorTest) written() []int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.acknowledged)
 }
 
-// restingVersion returns the version of all nodes but the reserve, or an error unless they all
+// settledVersion returns the version of all nodes but the reserve, or an error unless they all
 // serve and the cluster has nothing to do without an operator.
-func restingVersion(r model.Report) (version string, err error) {
+func settledVersion(r model.Report) (version string, err error) {
 	s, major := r.State, r.State.Major
 	awaitsOperator := major.In(model.MajorFailed) || major.In(model.MajorRehearsed) && major.Approved.IsZero()
 	switch {
@@ -147,14 +147,14 @@ func restingVersion(r model.Report) (version string, err error) {
 	return version, nil
 }
 
-// rests waits until the cluster rests on a version, and verifies its data.
-func (m *majors) rests(t *testing.T, want debVersion) (r model.Report) {
+// awaitSettled waits until the cluster rests on a version, and verifies its data.
+func (m *majorTest) awaitSettled(t *testing.T, want debVersion) (r model.Report) {
 	t.Helper()
-	harness.PollFor(t, majorPatience, 250*time.Millisecond, "the cluster rests on "+want.number(), func() (err error) {
+	harness.PollFor(t, majorTimeout, 250*time.Millisecond, "the cluster rests on "+want.number(), func() (err error) {
 		if r, err = m.report(t.Context()); err != nil {
 			return err
 		}
-		if got, err := restingVersion(r); got != want.number() {
+		if got, err := settledVersion(r); got != want.number() {
 			return fmt.Errorf("it runs %q (%w), and waits for %v", got, err, r.Decision.Waits)
 		}
 		return nil
@@ -165,7 +165,7 @@ func (m *majors) rests(t *testing.T, want debVersion) (r model.Report) {
 
 // verify waits for a new write. On each node but the reserve it then looks for every acknowledged
 // row, checks pgbench's sums, and runs pg_amcheck.
-func (m *majors) verify(t *testing.T, r model.Report) {
+func (m *majorTest) verify(t *testing.T, r model.Report) {
 	t.Helper()
 	before := len(m.written())
 	harness.Soon(t, "a write is acknowledged", func() error {
@@ -201,11 +201,11 @@ func (m *majors) verify(t *testing.T, r model.Report) {
 }
 
 // scenes runs subtests until one fails.
-func (m *majors) scenes(t *testing.T, scenes ...majorScene) {
+func (m *majorTest) scenes(t *testing.T, scenarios ...majorScene) {
 	t.Helper()
-	for _, scene := range scenes {
-		if !t.Run(scene.name, scene.run) {
-			t.Fatal(harness.EventLog(m.now(t)))
+	for _, sc := range scenarios {
+		if !t.Run(sc.name, sc.run) {
+			t.Fatal(harness.EventLog(m.currentReport(t)))
 		}
 	}
 }
@@ -215,13 +215,13 @@ type majorScene struct {
 	run  func(*testing.T)
 }
 
-// fails runs a script that must fail, and print each of the texts.
-func (s site) fails(t *testing.T, host, script string, texts ...string) {
+// mustFail runs a script that must fail, and print each of the texts.
+func (s labCluster) mustFail(t *testing.T, host, script string, texts ...string) {
 	t.Helper()
-	said, err := s.try(host, "timeout", "600", "sh", "-euc", inSrv+script)
-	t.Logf("%s: %s", host, said)
+	out, err := s.try(host, "timeout", "600", "sh", "-euc", inSrv+script)
+	t.Logf("%s: %s", host, out)
 	for _, text := range texts {
-		if err == nil || !strings.Contains(strings.Join(strings.Fields(said), " "), text) {
+		if err == nil || !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
 			t.Fatalf("%s: got %v; want a failure that mentions %q", script, err, text)
 		}
 	}

@@ -14,16 +14,16 @@ import (
 
 // majorGuide runs the commands of docs/postgresql/major-upgrades.md.
 type majorGuide struct {
-	*majors
+	*majorTest
 	allow, rehearse, extend, upgrade, release, undo, relocate string
 }
 
 func newMajorGuide(t *testing.T) majorGuide {
 	t.Helper()
-	g := majorGuide{majors: newMajors(t)}
+	g := majorGuide{majorTest: newMajorTest(t)}
 	var blocks []string
 	for _, section := range []string{"Upgrade", "Undo", "Packages, units and paths"} {
-		blocks = append(blocks, commandsOf(t, "postgresql/major-upgrades.md", section)...)
+		blocks = append(blocks, guideBlocks(t, "postgresql/major-upgrades.md", section)...)
 	}
 	commands := []*string{&g.allow, &g.rehearse, &g.extend, &g.upgrade, &g.release, &g.undo, &g.relocate}
 	if len(blocks) != len(commands) {
@@ -53,7 +53,7 @@ const withoutJIT = `printf '[Service]\nMemoryDenyWriteExecute=yes\n' >/etc/syste
 // createManyTables makes pg_upgrade's queries of the catalog costly enough for JIT compilation.
 func (g majorGuide) createManyTables(t *testing.T) {
 	t.Helper()
-	got := g.executes(t, harness.PrimaryHost(g.whole(t)), `do $$ begin for n in 1..500 loop
+	got := g.mustSQL(t, harness.PrimaryHost(g.awaitHealthy(t)), `do $$ begin for n in 1..500 loop
 		execute format('create table t%s (id int primary key, a int, b int)', n); end loop; end $$`,
 		"analyze", "alter database postgres set jit = on", "select pg_jit_available()")
 	if got != "t" {
@@ -65,54 +65,54 @@ func (g majorGuide) createManyTables(t *testing.T) {
 // the removal of the old version. pgbench runs behind PgBouncer, and must see no error.
 func TestMajorUpgradeGuide(t *testing.T) {
 	g := newMajorGuide(t)
-	g.founded(t, g.desires(", parameters: {shared_preload_libraries: pg_stat_statements}")+withDisksAndBackups+withoutJIT)
+	g.bootstrapOlderVersion(t, g.desiredStateScript(", parameters: {shared_preload_libraries: pg_stat_statements}")+withDisksAndBackups+withoutJIT)
 	g.fill(t)
 	g.createManyTables(t)
-	g.executes(t, harness.PrimaryHost(g.whole(t)), "create extension pg_stat_statements", "create extension vector",
+	g.mustSQL(t, harness.PrimaryHost(g.awaitHealthy(t)), "create extension pg_stat_statements", "create extension vector",
 		"create table items (id int primary key, v vector(2))",
 		"insert into items select n, array[n, n] from generate_series(1, 200) n",
 		"create index on items using hnsw (v vector_l2_ops) tablespace ts")
-	hooked{g.postgresSite}.addHooks(t)
-	g.backups(t, "the first backup", hasBackup)
+	hooked{g.postgresCluster}.addHooks(t)
+	g.awaitBackups(t, "the first backup", hasBackup)
 	g.run(t, "n1", "systemd-run -q --unit=pgbench "+toPrimary+"PGHOST=n1 PGPORT=6432 PGCONNECT_TIMEOUT=60 "+
 		"/usr/lib/postgresql/15/bin/pgbench -n -c2 -R20 -T3600")
 	g.scenes(t,
-		majorScene{"rehearse", g.rehearses},
-		majorScene{"upgrade", g.upgrades},
-		majorScene{"undo", g.undoes},
-		majorScene{"upgrade again", g.upgrades},
-		majorScene{"remove the old version", g.removesOldVersion},
-		majorScene{"reboot", g.reboots},
-		majorScene{"minor upgrade", g.upgradesMinor},
+		majorScene{"rehearse", g.runRehearsal},
+		majorScene{"upgrade", g.runUpgrade},
+		majorScene{"undo", g.runUndo},
+		majorScene{"upgrade again", g.runUpgrade},
+		majorScene{"remove the old version", g.removeOldVersion},
+		majorScene{"reboot", g.runReboot},
+		majorScene{"minor upgrade", g.runMinorUpgrade},
 	)
 }
 
 // expectNoClientError relies on pgbench, which ends a client at its first error.
 func (g majorGuide) expectNoClientError(t *testing.T) {
 	t.Helper()
-	said := g.run(t, "n1", "journalctl -q -o cat -u pgbench; systemctl is-active pgbench || true")
-	if strings.Contains(said, "error") || !strings.HasSuffix(said, "\nactive") {
-		t.Errorf("pgbench: %s", said)
+	out := g.run(t, "n1", "journalctl -q -o cat -u pgbench; systemctl is-active pgbench || true")
+	if strings.Contains(out, "error") || !strings.HasSuffix(out, "\nactive") {
+		t.Errorf("pgbench: %s", out)
 	}
 }
 
 func (g majorGuide) invocations(t *testing.T) (all []string) {
 	t.Helper()
 	for _, host := range labHosts {
-		all = append(all, g.property(t, host, instance, "InvocationID"))
+		all = append(all, g.unitProperty(t, host, instance, "InvocationID"))
 	}
 	return all
 }
 
-func (g majorGuide) rehearses(t *testing.T) {
+func (g majorGuide) runRehearsal(t *testing.T) {
 	before := g.invocations(t)
-	g.onEach(t, g.allow)
-	g.fails(t, "n2", g.rehearse, "vector", "pgBackRest")
-	g.everywhereIs(t, "pg_lsclusters -h | cut -d' ' -f1,2; ls /usr/lib/postgresql", "15 main\n15\n17")
+	g.runOnEach(t, g.allow)
+	g.mustFail(t, "n2", g.rehearse, "vector", "pgBackRest")
+	g.awaitOutputOnAll(t, "pg_lsclusters -h | cut -d' ' -f1,2; ls /usr/lib/postgresql", "15 main\n15\n17")
 	g.onAll(t, inSrv+g.extend)
-	g.rests(t, g.old)
+	g.awaitSettled(t, g.old)
 	g.runBlock(t, "n2", g.rehearse)
-	g.rests(t, g.old)
+	g.awaitSettled(t, g.old)
 	if now := g.invocations(t); !slices.Equal(now, before) {
 		t.Errorf("a database was restarted: %v, before %v", now, before)
 	}
@@ -123,21 +123,21 @@ func (g majorGuide) rehearses(t *testing.T) {
 func (g majorGuide) checkExtensionsAndDisks(t *testing.T, r model.Report, major string) {
 	t.Helper()
 	host := harness.PrimaryHost(r)
-	got := g.executes(t, host, "set enable_seqscan = off", `select (select id from items order by v <-> '[7.1,7.1]' limit 1),
+	got := g.mustSQL(t, host, "set enable_seqscan = off", `select (select id from items order by v <-> '[7.1,7.1]' limit 1),
 		(select count(*) > 0 from pg_stat_statements)`)
 	if got != "7|t" {
 		t.Errorf("the extensions answer %q", got)
 	}
 	g.run(t, host, `test "$(readlink -f /var/lib/postgresql/*/main/pg_wal)" = /srv/wal; ls -d /srv/ts/PG_`+major+"_*")
-	g.backups(t, "a backup of version "+major, func(b *model.BackupState) bool {
+	g.awaitBackups(t, "a backup of version "+major, func(b *model.BackupState) bool {
 		return hasBackup(b) && b.Create.Began.After(r.State.Major.Fenced) && b.Create.Error == ""
 	})
 }
 
-func (g majorGuide) upgrades(t *testing.T) {
+func (g majorGuide) runUpgrade(t *testing.T) {
 	const installations = "journalctl -q -o short-unix -u 'ferryman-install@switch-*' | tail -n 1 | cut -d. -f1"
 	g.runBlock(t, "n3", g.upgrade)
-	r := g.rests(t, g.next)
+	r := g.awaitSettled(t, g.next)
 	if !r.State.Major.In(model.MajorReversible) {
 		t.Fatalf("the upgrade is in phase %s, without a reserve", r.State.Major.Phase)
 	}
@@ -146,22 +146,22 @@ func (g majorGuide) upgrades(t *testing.T) {
 	g.expectNoClientError(t)
 
 	primary := harness.PrimaryHost(r)
-	g.prints(t, primary, "status", "sudo ferryman relocate")
-	g.fails(t, primary, "apt-get purge -y --allow-change-held-packages postgresql-15", "`ferryman relocate` first")
-	g.fails(t, primary, g.relocate, "release-reserve")
+	g.awaitOutput(t, primary, "status", "sudo ferryman relocate")
+	g.mustFail(t, primary, "apt-get purge -y --allow-change-held-packages postgresql-15", "`ferryman relocate` first")
+	g.mustFail(t, primary, g.relocate, "release-reserve")
 }
 
-func (g majorGuide) undoes(t *testing.T) {
+func (g majorGuide) runUndo(t *testing.T) {
 	g.runBlock(t, "n1", g.undo)
-	g.checkExtensionsAndDisks(t, g.rests(t, g.old), "15")
+	g.checkExtensionsAndDisks(t, g.awaitSettled(t, g.old), "15")
 	g.expectNoClientError(t)
 	g.runBlock(t, "n1", "ferryman rollout lift postgresql/"+g.next.number())
 }
 
-func (g majorGuide) removesOldVersion(t *testing.T) {
+func (g majorGuide) removeOldVersion(t *testing.T) {
 	g.runBlock(t, "n2", g.release)
 	g.reports(t, "the upgrade is complete", func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) })
-	host := harness.Others(g.rests(t, g.next))[0]
+	host := harness.Replicas(g.awaitSettled(t, g.next))[0]
 
 	// The command is killed once it has renamed the directories. Nothing may start then.
 	g.run(t, host, `printf '#!/bin/sh\n[ -e /etc/postgresql/15/main ] || exec kill -KILL $PPID\nexec /bin/systemctl "$@"\n' \
@@ -171,26 +171,26 @@ func (g majorGuide) removesOldVersion(t *testing.T) {
 		"! systemctl is-active ferryman postgresql@17-main postgresql@15-main")
 
 	g.onAll(t, inSrv+"timeout 300 sh -euc '"+g.relocate+"'")
-	g.rests(t, g.next)
-	g.everywhereIs(t, "pg_lsclusters -h | sed 's/,recovery//' | cut -d' ' -f1-4,6", "17 main 5432 online /var/lib/postgresql/17/main")
-	g.everywhereIs(t, "systemctl show --value -p LimitNOFILE postgresql@17-main", "12345")
+	g.awaitSettled(t, g.next)
+	g.awaitOutputOnAll(t, "pg_lsclusters -h | sed 's/,recovery//' | cut -d' ' -f1-4,6", "17 main 5432 online /var/lib/postgresql/17/main")
+	g.awaitOutputOnAll(t, "systemctl show --value -p LimitNOFILE postgresql@17-main", "12345")
 	g.onAll(t, `cd /; test -z "$(ls -d /var/lib/postgresql/15 /etc/postgresql/15 /etc/systemd/system/*@15-* 2>/dev/null)"
 		ferryman setup --check; runuser -u postgres -- pg_dump -s postgres >/dev/null`)
-	if said := g.says(t, "n1", "status"); strings.Contains(said, "relocate") {
-		t.Errorf("the warning remains:\n%s", said)
+	if out := g.ferryman(t, "n1", "status"); strings.Contains(out, "relocate") {
+		t.Errorf("the warning remains:\n%s", out)
 	}
 	g.runBlock(t, "n1", "ferryman backups create")
 	g.expectNoClientError(t)
 }
 
-func (g majorGuide) reboots(t *testing.T) {
+func (g majorGuide) runReboot(t *testing.T) {
 	g.rebootAll(t, labHosts...)
-	g.rests(t, g.next)
+	g.awaitSettled(t, g.next)
 	g.onAll(t, "systemctl is-active postgresql@17-main")
 }
 
-// upgradesMinor offers a later build of the new version's package, and rolls it out.
-func (g majorGuide) upgradesMinor(t *testing.T) {
+// runMinorUpgrade offers a later build of the new version's package, and rolls it out.
+func (g majorGuide) runMinorUpgrade(t *testing.T) {
 	later := string(g.next) + "+1"
 	g.run(t, "n1", `mkdir /shared/later; cd /shared/later; dpkg-deb -R /srv/packages/postgresql-17_*.deb /tmp/later
 		sed -i 's/^Version: .*/&+1/' /tmp/later/DEBIAN/control; dpkg-deb -Znone -b /tmp/later .
@@ -198,6 +198,6 @@ func (g majorGuide) upgradesMinor(t *testing.T) {
 		echo "SHA256: $(sha256sum <$deb | cut -d' ' -f1)"; } >Packages`)
 	g.onAll(t, "echo 'deb [trusted=yes] file:/shared/later ./' >>/etc/apt/sources.list")
 	g.runBlock(t, "n2", "ferryman upgrade "+g.next.number()+"-later --package postgresql-17="+later)
-	g.everywhereIs(t, "dpkg-query -W -f '${Version}' postgresql-17", later)
-	g.verify(t, g.whole(t))
+	g.awaitOutputOnAll(t, "dpkg-query -W -f '${Version}' postgresql-17", later)
+	g.verify(t, g.awaitHealthy(t))
 }

@@ -48,20 +48,20 @@ ferryman setup
 
 // bootstrapProduction creates the lab's default PostgreSQL cluster and takes its first backup.
 // Each host runs the prepare script before the quick start.
-func (s postgresSite) bootstrapProduction(t *testing.T, prepare string) {
+func (s postgresCluster) bootstrapProduction(t *testing.T, prepare string) {
 	t.Helper()
-	page := commands(t, "New cluster")
+	page := setupGuide(t, "New cluster")
 	install := strings.Replace(page[0], "apt-get install", "apt-get install --no-upgrade", 1)
-	s.found(t, prepare+install+productionHost, page[1], page[2])
-	primary := harness.PrimaryHost(s.whole(t))
+	s.bootstrap(t, prepare+install+productionHost, page[1], page[2])
+	primary := harness.PrimaryHost(s.awaitHealthy(t))
 	s.allowPostgresLogin(t, primary)
-	s.executes(t, primary, "create table ferryman_demo (k text primary key, v text)")
+	s.mustSQL(t, primary, "create table ferryman_demo (k text primary key, v text)")
 	s.run(t, primary, asPostgres+pgBackRest+"stanza-create; "+asPostgres+pgBackRest+"backup")
 }
 
 // allowPostgresLogin gives role postgres the password that the tests' clients use. The previous
 // release does not create that role if the agents have their own.
-func (s postgresSite) allowPostgresLogin(t *testing.T, primary string) {
+func (s postgresCluster) allowPostgresLogin(t *testing.T, primary string) {
 	t.Helper()
 	s.lab(t, "exec", primary, "psql", "-X",
 		"host=localhost dbname=postgres user="+agentRole+" password='"+ownerPassword+"'",

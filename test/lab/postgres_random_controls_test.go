@@ -14,7 +14,7 @@ import (
 )
 
 // controls returns operator commands, and actions on the agents themselves.
-func (c postgresCluster) controls() []random.Action {
+func (c postgresRandom) controls() []random.Action {
 	onReplica := func(command string) actionFunc {
 		return func(t *testing.T, on random.Target) {
 			c.disturbReplica(t, on, "ferryman "+command+" --yes "+on.Replica)
@@ -39,37 +39,37 @@ func (c postgresCluster) controls() []random.Action {
 	}))
 }
 
-func (c postgresCluster) killOnPrimary(unit string) actionFunc {
+func (c postgresRandom) killOnPrimary(unit string) actionFunc {
 	return func(t *testing.T, on random.Target) {
 		c.run(t, on.Primary, "systemctl kill --kill-whom=main --signal=KILL "+unit)
 		c.outlastLease(t, on)
 	}
 }
 
-func (c postgresCluster) withoutAgents(t *testing.T, on random.Target, hosts ...string) {
+func (c postgresRandom) withoutAgents(t *testing.T, on random.Target, hosts ...string) {
 	t.Helper()
 	for _, host := range hosts {
-		defer c.meanwhile(t, host, "systemctl stop ferryman", "systemctl start ferryman")()
+		defer c.runUndoable(t, host, "systemctl stop ferryman", "systemctl start ferryman")()
 	}
 	c.outlastLease(t, on)
 }
 
-func (c postgresCluster) stopReplicaAgents(t *testing.T, on random.Target) {
+func (c postgresRandom) stopReplicaAgents(t *testing.T, on random.Target) {
 	c.withoutAgents(t, on, append(on.Others, on.Replica)...)
 }
 
-func (c postgresCluster) restartPrimaryAgent(t *testing.T, on random.Target) {
+func (c postgresRandom) restartPrimaryAgent(t *testing.T, on random.Target) {
 	c.withoutAgents(t, on, on.Primary)
 }
 
 // stopAllAgents stops them at the same time, as configuration management does.
-func (c postgresCluster) stopAllAgents(t *testing.T, on random.Target) {
+func (c postgresRandom) stopAllAgents(t *testing.T, on random.Target) {
 	onAll := func(verb string) {
 		var hosts sync.WaitGroup
 		for _, host := range labHosts {
 			hosts.Go(func() {
-				if said, err := c.try(host, "systemctl", verb, "ferryman"); err != nil {
-					t.Errorf("%s: systemctl %s ferryman: %v: %s", host, verb, err, said)
+				if out, err := c.try(host, "systemctl", verb, "ferryman"); err != nil {
+					t.Errorf("%s: systemctl %s ferryman: %v: %s", host, verb, err, out)
 				}
 			})
 		}
@@ -89,28 +89,28 @@ func (c postgresCluster) stopAllAgents(t *testing.T, on random.Target) {
 		return err
 	})
 	// The extended lease would delay the failovers of later steps.
-	c.says(t, on.Primary, "switchover --yes")
+	c.ferryman(t, on.Primary, "switchover --yes")
 }
 
-func (c postgresCluster) freezeAndStopAgents(t *testing.T, on random.Target) {
-	c.says(t, on.Primary, "freeze --reason test")
+func (c postgresRandom) freezeAndStopAgents(t *testing.T, on random.Target) {
+	c.ferryman(t, on.Primary, "freeze --reason test")
 	c.stopReplicaAgents(t, on)
-	c.says(t, on.Primary, "unfreeze")
+	c.ferryman(t, on.Primary, "unfreeze")
 }
 
-func (c postgresCluster) pauseAndStopAgents(t *testing.T, on random.Target) {
+func (c postgresRandom) pauseAndStopAgents(t *testing.T, on random.Target) {
 	c.run(t, on.Replica, "ferryman pause")
 	c.withoutAgents(t, on, labHosts...)
-	c.says(t, on.Replica, "resume")
+	c.ferryman(t, on.Replica, "resume")
 }
 
-func (c postgresCluster) pauseAndRestart(t *testing.T, on random.Target) {
+func (c postgresRandom) pauseAndRestart(t *testing.T, on random.Target) {
 	c.run(t, on.Primary, "ferryman pause; systemctl restart "+instance)
 	c.awaitCommit(t, on, 0)
-	c.says(t, on.Primary, "resume")
+	c.ferryman(t, on.Primary, "resume")
 }
 
-func (c postgresCluster) scheduledSwitchover(t *testing.T, on random.Target) {
+func (c postgresRandom) scheduledSwitchover(t *testing.T, on random.Target) {
 	to := c.candidate(t, on)
 	c.run(t, on.Primary, "ferryman switchover --yes --at +3s "+to)
 	c.reports(t, to+" is the primary", func(r model.Report) bool {
@@ -119,9 +119,9 @@ func (c postgresCluster) scheduledSwitchover(t *testing.T, on random.Target) {
 }
 
 // losePrimaryWithApplyDelay leaves a delayed replica as the only one that can confirm commits.
-func (c postgresCluster) losePrimaryWithApplyDelay(t *testing.T, on random.Target) {
-	c.executes(t, on.Replica, "alter system set recovery_min_apply_delay = '1h'", reloadConfig)
-	c.comesTrue(t, on.Replica, "select pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 5000")
+func (c postgresRandom) losePrimaryWithApplyDelay(t *testing.T, on random.Target) {
+	c.mustSQL(t, on.Replica, "alter system set recovery_min_apply_delay = '1h'", reloadConfig)
+	c.awaitSQL(t, on.Replica, "select pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 5000")
 	c.losePrimary(t, on)
-	c.executes(t, on.Replica, "alter system reset recovery_min_apply_delay", reloadConfig)
+	c.mustSQL(t, on.Replica, "alter system reset recovery_min_apply_delay", reloadConfig)
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // faults returns crashes, partitions and other actions that may interrupt writes.
-func (c postgresCluster) faults() []random.Action {
+func (c postgresRandom) faults() []random.Action {
 	return withKind(random.Fault, []random.Action{
 		{Name: "switchover", Do: c.switchover},
 		{Name: "kill-postmaster", Do: c.shellOnPrimary(killPostmaster)},
@@ -41,15 +41,15 @@ func (c postgresCluster) faults() []random.Action {
 	})
 }
 
-func (c postgresCluster) switchover(t *testing.T, on random.Target) {
+func (c postgresRandom) switchover(t *testing.T, on random.Target) {
 	to := c.candidate(t, on)
 	c.run(t, to, "ferryman switchover --yes "+to)
-	c.executes(t, to, "select pg_current_xact_id()") // fails during recovery
+	c.mustSQL(t, to, "select pg_current_xact_id()") // fails during recovery
 }
 
 // killSubtransactions crashes the primary after a checkpoint whose snapshot has overflowed.
 // A standby that starts from such a checkpoint accepts no connections.
-func (c postgresCluster) killSubtransactions(t *testing.T, on random.Target) {
+func (c postgresRandom) killSubtransactions(t *testing.T, on random.Target) {
 	c.put(t, on.Primary, map[string]string{"/srv/subtransactions.sql": `begin;
 		create table nested (n int);
 		do $$ begin for n in 1..100 loop
@@ -58,30 +58,30 @@ func (c postgresCluster) killSubtransactions(t *testing.T, on random.Target) {
 		select pg_advisory_lock(1), pg_sleep(3600);`})
 	defer c.inBackground(t, on.Primary, "session", "psql -f /srv/subtransactions.sql")()
 	const locks = " from pg_locks where locktype = 'advisory'"
-	c.comesTrue(t, on.Primary, "select count(*) = 1"+locks)
-	c.run(t, on.Primary, "kill -9 "+c.executes(t, on.Primary, "checkpoint", "select pid"+locks))
+	c.awaitSQL(t, on.Primary, "select count(*) = 1"+locks)
+	c.run(t, on.Primary, "kill -9 "+c.mustSQL(t, on.Primary, "checkpoint", "select pid"+locks))
 }
 
 // losePrimaryInBulkLoad uses large records, so that the replicas' WAL probably ends inside one.
-func (c postgresCluster) losePrimaryInBulkLoad(t *testing.T, on random.Target) {
-	start := c.executes(t, on.Primary, "select pg_current_wal_lsn()")
+func (c postgresRandom) losePrimaryInBulkLoad(t *testing.T, on random.Target) {
+	start := c.mustSQL(t, on.Primary, "select pg_current_wal_lsn()")
 	defer c.inBackground(t, on.Primary, "load", `psql -c "select pg_sleep(0.02),
 		pg_logical_emit_message(true, '', repeat('x', 500000)) from generate_series(1, 300)"`)()
-	c.comesTrue(t, on.Primary, "select pg_current_wal_lsn() - '"+start+"' > 1e7")
+	c.awaitSQL(t, on.Primary, "select pg_current_wal_lsn() - '"+start+"' > 1e7")
 	c.losePrimary(t, on)
 }
 
 // stallReplicas blocks commits for so long that the status has to report it.
-func (c postgresCluster) stallReplicas(t *testing.T, on random.Target) {
+func (c postgresRandom) stallReplicas(t *testing.T, on random.Target) {
 	for _, host := range append(on.Others, on.Replica) {
-		_, resume := c.suspends(t, host, walReceiver)
+		_, resume := c.suspendBackend(t, host, walReceiver)
 		defer resume()
 	}
 	time.Sleep(detectionTime) // the duration of the fault
 }
 
 // promoteScratchCopy puts a foreign timeline into the archive before all nodes restart.
-func (c postgresCluster) promoteScratchCopy(t *testing.T, on random.Target) {
+func (c postgresRandom) promoteScratchCopy(t *testing.T, on random.Target) {
 	// The archive may already have a stray timeline, which the copy could not follow.
 	remove := c.startScratchCopy(t, on.Primary, `touch standby.signal
 		echo recovery_target_timeline=current >>postgresql.conf
@@ -94,15 +94,15 @@ func (c postgresCluster) promoteScratchCopy(t *testing.T, on random.Target) {
 	c.powerCycle(t)
 	c.awaitCommit(t, on, 0)
 	for _, host := range labHosts {
-		c.comesTrue(t, host, "select to_regclass('only_in_copy') is null")
+		c.awaitSQL(t, host, "select to_regclass('only_in_copy') is null")
 	}
 }
 
 // promoteReplica promotes a replica by hand, and later cuts the power of all hosts.
-func (c postgresCluster) promoteReplica(t *testing.T, on random.Target) {
+func (c postgresRandom) promoteReplica(t *testing.T, on random.Target) {
 	defer on.Clients.Avoid(on.Replica)()
 	c.disturbReplica(t, on, asPostgres+pgBin+"pg_ctl promote -W -D "+pgData)
 	c.powerCycle(t)
 	c.awaitCommit(t, on, 0)
-	c.whole(t)
+	c.awaitHealthy(t)
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // repairs returns damage to one replica, which must not affect writes on the primary.
-func (c postgresCluster) repairs() []random.Action {
+func (c postgresRandom) repairs() []random.Action {
 	online := func(script string) actionFunc {
 		return func(t *testing.T, on random.Target) { c.disturbReplica(t, on, script) }
 	}
@@ -35,14 +35,14 @@ func (c postgresCluster) repairs() []random.Action {
 }
 
 // disturbReplica runs a script on the replica and waits until a new postmaster runs there.
-func (c postgresCluster) disturbReplica(t *testing.T, on random.Target, script string) {
+func (c postgresRandom) disturbReplica(t *testing.T, on random.Target, script string) {
 	t.Helper()
-	started := c.executes(t, on.Replica, "select "+startTime)
+	started := c.mustSQL(t, on.Replica, "select "+startTime)
 	c.run(t, on.Replica, script)
 	// Three starts precede a clone, and after many recent restarts each waits for up to a minute.
 	harness.PollFor(t, 5*time.Minute, 250*time.Millisecond, on.Replica+" runs a new standby", func() error {
-		if said := c.sql(on.Replica, "select pg_is_in_recovery() and "+startTime+" > "+started); said != "t" {
-			return errors.New(said)
+		if out := c.sql(on.Replica, "select pg_is_in_recovery() and "+startTime+" > "+started); out != "t" {
+			return errors.New(out)
 		}
 		return nil
 	})

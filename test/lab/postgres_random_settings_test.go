@@ -11,7 +11,7 @@ import (
 )
 
 // settings returns configuration and long-lived objects that stay in effect across faults.
-func (c postgresCluster) settings() []random.Action {
+func (c postgresRandom) settings() []random.Action {
 	type values = map[string]string
 	nodeSettings := []string{"never-promote", "failover-priority"}
 	failingArchive := c.parameters("failing-archive", values{"archive_command": "exit 1"})
@@ -67,7 +67,7 @@ func withKind(kind random.Kind, actions []random.Action) []random.Action {
 }
 
 // parameters sets parameters in the desired state. They must not require a restart.
-func (c postgresCluster) parameters(name string, values map[string]string) random.Action {
+func (c postgresRandom) parameters(name string, values map[string]string) random.Action {
 	return random.Action{
 		Name: name,
 		Do:   c.edit(func(doc *model.Document) { maps.Copy(doc.Database.Parameters, values) }),
@@ -79,16 +79,16 @@ func (c postgresCluster) parameters(name string, values map[string]string) rando
 	}
 }
 
-func (c postgresCluster) accessRules(rules ...string) actionFunc {
+func (c postgresRandom) accessRules(rules ...string) actionFunc {
 	return c.edit(func(doc *model.Document) { doc.Database.Access = rules })
 }
 
-func (c postgresCluster) edit(edit func(*model.Document)) actionFunc {
+func (c postgresRandom) edit(edit func(*model.Document)) actionFunc {
 	return func(t *testing.T, _ random.Target) { c.editDesired(t, edit) }
 }
 
 // roleDefault stands in for a cluster-wide default, but spares the test's own sessions.
-func (c postgresCluster) roleDefault(name, parameter, value string) random.Action {
+func (c postgresRandom) roleDefault(name, parameter, value string) random.Action {
 	return random.Action{
 		Name:   name,
 		Do:     c.sqlOnPrimary("alter role " + agentRole + " set " + parameter + " = " + value),
@@ -96,7 +96,7 @@ func (c postgresCluster) roleDefault(name, parameter, value string) random.Actio
 	}
 }
 
-func (c postgresCluster) nodeSetting(
+func (c postgresRandom) nodeSetting(
 	name string, settings model.NodeSettings, conflicts []string,
 ) random.Action {
 	return random.Action{

@@ -18,11 +18,11 @@ import (
 var detectionTime = 5 * model.DefaultLeaseTTL.Std()
 
 // tasks returns routine DBA work, none of which may interrupt the application.
-func (c postgresCluster) tasks() []random.Action {
+func (c postgresRandom) tasks() []random.Action {
 	const app = `\connect app`
 	return []random.Action{
 		{Name: "checkpoint", Do: c.sqlOnAll("checkpoint")},
-		{Name: "switch-wal", Do: c.sqlOnPrimary(segments(3)...)},
+		{Name: "switch-wal", Do: c.sqlOnPrimary(switchSegments(3)...)},
 		{Name: "vacuum-freeze", Do: c.sqlOnPrimary(app, "vacuum (freeze, analyze)")},
 		{Name: "vacuum-full-catalogs", Do: c.sqlOnPrimary(
 			"vacuum full pg_class, pg_proc, pg_authid, pg_database")},
@@ -58,29 +58,29 @@ func (c postgresCluster) tasks() []random.Action {
 
 const reloadConfig = "select pg_reload_conf()"
 
-func (c postgresCluster) sqlOnPrimary(statements ...string) actionFunc {
-	return func(t *testing.T, on random.Target) { c.executes(t, on.Primary, statements...) }
+func (c postgresRandom) sqlOnPrimary(statements ...string) actionFunc {
+	return func(t *testing.T, on random.Target) { c.mustSQL(t, on.Primary, statements...) }
 }
 
-func (c postgresCluster) sqlOnAll(statements ...string) actionFunc {
+func (c postgresRandom) sqlOnAll(statements ...string) actionFunc {
 	return func(t *testing.T, _ random.Target) {
 		for _, host := range labHosts {
-			c.executes(t, host, statements...)
+			c.mustSQL(t, host, statements...)
 		}
 	}
 }
 
-func (c postgresCluster) shellOnAll(script string) actionFunc {
-	return func(t *testing.T, _ random.Target) { c.onEach(t, script) }
+func (c postgresRandom) shellOnAll(script string) actionFunc {
+	return func(t *testing.T, _ random.Target) { c.runOnEach(t, script) }
 }
 
 // scratchSQL runs a statement on the server that startScratchCopy starts.
 const scratchSQL = asPostgres + "psql -XAtq -h /tmp -p 5499 -c "
 
 // startScratchCopy starts a base backup of a host's server as a separate server.
-func (s postgresSite) startScratchCopy(t *testing.T, host, prepare string) (remove func()) {
+func (s postgresCluster) startScratchCopy(t *testing.T, host, prepare string) (remove func()) {
 	t.Helper()
-	return s.meanwhile(t, host, asPostgres+`pg_basebackup -D /tmp/scratch -c fast --no-sync
+	return s.runUndoable(t, host, asPostgres+`pg_basebackup -D /tmp/scratch -c fast --no-sync
 		cd /tmp/scratch
 		echo 'local all all peer' >pg_hba.conf
 		printf '%s\n' port=5499 "unix_socket_directories='/tmp'" "listen_addresses=''" \
@@ -90,7 +90,7 @@ func (s postgresSite) startScratchCopy(t *testing.T, host, prepare string) (remo
 }
 
 // startBaseBackup checks that other tools see the primary, and a copy of it, as a primary.
-func (c postgresCluster) startBaseBackup(t *testing.T, on random.Target) {
+func (c postgresRandom) startBaseBackup(t *testing.T, on random.Target) {
 	defer c.startScratchCopy(t, on.Primary, "")()
 	c.run(t, on.Primary, "timeout 30 "+scratchSQL+"'create table only_in_copy ()'")
 	if out := c.run(t, on.Primary, "pg_lsclusters"); strings.Contains(out, "recovery") {
@@ -98,30 +98,30 @@ func (c postgresCluster) startBaseBackup(t *testing.T, on random.Target) {
 	}
 }
 
-func (c postgresCluster) pauseReplay(t *testing.T, on random.Target) {
-	c.executes(t, on.Replica, "select pg_wal_replay_pause()")
+func (c postgresRandom) pauseReplay(t *testing.T, on random.Target) {
+	c.mustSQL(t, on.Replica, "select pg_wal_replay_pause()")
 	c.awaitCommit(t, on, 5*time.Second)
-	c.executes(t, on.Replica, "select pg_wal_replay_resume()")
+	c.mustSQL(t, on.Replica, "select pg_wal_replay_resume()")
 }
 
-func (c postgresCluster) rotatePassword(t *testing.T, on random.Target) {
+func (c postgresRandom) rotatePassword(t *testing.T, on random.Target) {
 	password := fmt.Sprintf("rotated: %d", time.Now().Unix())
-	c.executes(t, on.Primary, "alter role "+agentRole+" password '"+password+"'")
-	c.onEach(t, "echo '"+password+"' >/etc/ferryman/database-password")
+	c.mustSQL(t, on.Primary, "alter role "+agentRole+" password '"+password+"'")
+	c.runOnEach(t, "echo '"+password+"' >/etc/ferryman/database-password")
 	c.awaitCommit(t, on, detectionTime)
 }
 
 // lockOutAgents refuses the agents' logins, while established replication continues.
-func (c postgresCluster) lockOutAgents(t *testing.T, on random.Target) {
-	c.executes(t, on.Primary, "alter role "+agentRole+" nologin",
+func (c postgresRandom) lockOutAgents(t *testing.T, on random.Target) {
+	c.mustSQL(t, on.Primary, "alter role "+agentRole+" nologin",
 		"select pg_terminate_backend(pid) from pg_stat_activity "+
 			"where usename = '"+agentRole+"' and application_name !~ ':5432$'")
 	c.awaitCommit(t, on, detectionTime)
-	c.executes(t, on.Primary, "alter role "+agentRole+" login")
+	c.mustSQL(t, on.Primary, "alter role "+agentRole+" login")
 }
 
 // exhaustConnections uses up all connection slots, including those reserved for superusers.
-func (c postgresCluster) exhaustConnections(t *testing.T, on random.Target) {
+func (c postgresRandom) exhaustConnections(t *testing.T, on random.Target) {
 	conninfo := fmt.Sprintf("host=%s port=5432 user=postgres dbname=postgres password='%s'",
 		addressOf(on.Primary), ownerPassword)
 	for {

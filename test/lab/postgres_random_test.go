@@ -22,7 +22,7 @@ import (
 // TestPostgreSQLRandom mixes DBA work with faults. Package random describes what is checked and
 // how to select a seed, a duration or particular actions.
 func TestPostgreSQLRandom(t *testing.T) {
-	c := newPostgresCluster(t)
+	c := newPostgresRandom(t)
 	random.Test{
 		Cluster:  c,
 		Actions:  c.actions(),
@@ -34,17 +34,17 @@ func TestPostgreSQLRandom(t *testing.T) {
 	}.Run(t)
 }
 
-// postgresCluster implements random.Cluster. Its clients use the role and the database "app".
-type postgresCluster struct {
-	postgresSite
+// postgresRandom implements random.Cluster. Its clients use the role and the database "app".
+type postgresRandom struct {
+	postgresCluster
 }
 
-func newPostgresCluster(t *testing.T) postgresCluster {
+func newPostgresRandom(t *testing.T) postgresRandom {
 	t.Helper()
-	s := postgresSite{newSite(t)}
+	s := postgresCluster{newLabCluster(t)}
 	s.bootstrapProduction(t, "mkdir -p /etc/ferryman/agent.d; install -d -o postgres /shared/pgbackrest\n"+
 		"echo 'backups: {directories: [/shared/pgbackrest]}' >/etc/ferryman/agent.d/backups.yaml\n")
-	s.executes(t, harness.PrimaryHost(s.now(t)),
+	s.mustSQL(t, harness.PrimaryHost(s.currentReport(t)),
 		"create role app login password 'app'", "create database app owner app",
 		`\connect app`, "set role app", "create table writes (id bigint primary key)",
 		`create function try_write(bigint) returns bool language plpgsql as $$ begin
@@ -55,18 +55,18 @@ func newPostgresCluster(t *testing.T) postgresCluster {
 		d.Backups = &model.BackupPolicy{VerifyEvery: model.Never,
 			Repository: model.Repository{Path: "/shared/pgbackrest", Name: "main", Unencrypted: true}}
 	})
-	s.backups(t, "the repository is taken over", func(b *model.BackupState) bool { return b.Create.Step != 0 })
-	return postgresCluster{s}
+	s.awaitBackups(t, "the repository is taken over", func(b *model.BackupState) bool { return b.Create.Step != 0 })
+	return postgresRandom{s}
 }
 
-func (c postgresCluster) gaps(t *testing.T) (gaps []random.Period) {
-	primary := harness.PrimaryHost(c.whole(t))
+func (c postgresRandom) gaps(t *testing.T) (gaps []random.Period) {
+	primary := harness.PrimaryHost(c.awaitHealthy(t))
 	// The archive may have been failing until a moment ago. A new segment wakes the archiver.
-	c.executes(t, primary, "select pg_switch_wal()")
-	c.comesTrue(t, primary, "select not exists (select from pg_ls_archive_statusdir() where name like '%.ready')")
-	c.says(t, primary, "backups list --refresh")
-	ranges := c.backups(t, "a backup follows the last gap", hasBackup).State.Backups.Catalog.Ranges
-	t.Log(c.says(t, primary, "backups list"))
+	c.mustSQL(t, primary, "select pg_switch_wal()")
+	c.awaitSQL(t, primary, "select not exists (select from pg_ls_archive_statusdir() where name like '%.ready')")
+	c.ferryman(t, primary, "backups list --refresh")
+	ranges := c.awaitBackups(t, "a backup follows the last gap", hasBackup).State.Backups.Catalog.Ranges
+	t.Log(c.ferryman(t, primary, "backups list"))
 	var end time.Time
 	for _, r := range ranges {
 		gaps, end = append(gaps, random.Period{From: end, To: r.From}), r.To
@@ -74,13 +74,13 @@ func (c postgresCluster) gaps(t *testing.T) (gaps []random.Period) {
 	return gaps
 }
 
-func (c postgresCluster) restore(t *testing.T, target time.Time) {
-	primary := harness.PrimaryHost(c.whole(t))
-	c.says(t, primary, "restore --yes --no-wait --to "+target.UTC().Format(time.RFC3339Nano))
+func (c postgresRandom) restore(t *testing.T, target time.Time) {
+	primary := harness.PrimaryHost(c.awaitHealthy(t))
+	c.ferryman(t, primary, "restore --yes --no-wait --to "+target.UTC().Format(time.RFC3339Nano))
 	c.awaitRestore(t)
 }
 
-func (c postgresCluster) actions() []random.Action {
+func (c postgresRandom) actions() []random.Action {
 	actions := slices.Concat(c.tasks(), c.settings(), c.faults(), c.repairs(), c.controls(), c.hostFaults())
 	for i, action := range actions {
 		actions[i].Do = func(t *testing.T, on random.Target) {
@@ -92,9 +92,9 @@ func (c postgresCluster) actions() []random.Action {
 }
 
 // hostFaults are too slow for the run with the default seed, and have a stage of their own.
-func (c postgresCluster) hostFaults() []random.Action {
+func (c postgresRandom) hostFaults() []random.Action {
 	actions := hostFaults{
-		site: c.site, user: "postgres", units: instance, dataDir: pgHome, port: "5432",
+		labCluster: c.labCluster, user: "postgres", units: instance, dataDir: pgHome, port: "5432",
 		copyConfig: `database: {engine: postgresql, address: "ADDRESS:5433", data_dir: /shared/copy/db, program: ` +
 			pgBin + `postgres}`,
 		// The clients' rows would fit in the current WAL segment.
@@ -111,11 +111,11 @@ func (c postgresCluster) hostFaults() []random.Action {
 	return actions
 }
 
-func (postgresCluster) Client(node string, durable bool) random.Client {
+func (postgresRandom) Client(node string, durable bool) random.Client {
 	return &appClient{host: node, durable: durable}
 }
 
-func (postgresCluster) Rows(ctx context.Context, node string) (map[int64]bool, error) {
+func (postgresRandom) Rows(ctx context.Context, node string) (map[int64]bool, error) {
 	client := appClient{host: node}
 	defer client.Close()
 	results, err := client.exec(ctx, "select id from writes")
@@ -134,9 +134,9 @@ func (postgresCluster) Rows(ctx context.Context, node string) (map[int64]bool, e
 }
 
 // editDesired publishes the next generation of the desired state and waits for its rollout.
-func (s postgresSite) editDesired(t *testing.T, edit func(*model.Document)) {
+func (s postgresCluster) editDesired(t *testing.T, edit func(*model.Document)) {
 	t.Helper()
-	doc := s.now(t).State.Accepted.Document
+	doc := s.currentReport(t).State.Accepted.Document
 	doc.Generation++
 	doc.Rollout = model.Policy{Canary: new(0), MinHealthy: model.Duration(time.Second)}
 	if doc.Database.Parameters == nil {
@@ -154,7 +154,7 @@ func (s postgresSite) editDesired(t *testing.T, edit func(*model.Document)) {
 		return r.State.Accepted.Document.Generation == doc.Generation
 	})
 	// A rollout that was rolled back also ends in a healthy cluster.
-	part := s.whole(t).State.Rollout.Part(model.PartDatabase)
+	part := s.awaitHealthy(t).State.Rollout.Part(model.PartDatabase)
 	if part.Status != model.PartComplete {
 		t.Fatalf("rollout of generation %d is %s", doc.Generation, part.Status)
 	}

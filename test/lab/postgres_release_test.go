@@ -16,7 +16,7 @@ import (
 // TestPostgreSQLFromReleaseOnHosts upgrades the agents of a running cluster from the previous
 // release to this build under writes. The cluster must then survive a restart and a failover.
 func TestPostgreSQLFromReleaseOnHosts(t *testing.T) {
-	s := postgresSite{newSite(t)}
+	s := postgresCluster{newLabCluster(t)}
 	released := os.Getenv("FERRYMAN_RELEASED_DEB")
 	if released == "" {
 		t.Fatal("FERRYMAN_RELEASED_DEB must name the package of the previous release")
@@ -25,36 +25,36 @@ func TestPostgreSQLFromReleaseOnHosts(t *testing.T) {
 		s.copy(t, host, "/srv/released.deb", released)
 	}
 	s.bootstrapProduction(t, "mv ferryman_*.deb new.deb; mv released.deb ferryman_released.deb\n")
-	writes := unhurried.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
-	writes.AwaitWriteSoon(t)
-	s.handsOver(t, writes, harness.Others(s.whole(t))[0]) // leaves a former primary behind
+	writes := lightLoad.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
+	writes.AwaitFirstWrite(t)
+	s.switchOver(t, writes, harness.Replicas(s.awaitHealthy(t))[0]) // leaves a former primary behind
 
-	for _, step := range []onHosts{
+	for _, step := range []writeScenario{
 		{"upgrade", s.upgradeAgents},
-		{"backend crash", s.backendCrashes}, // in a server that the previous release started
+		{"backend crash", s.crashBackend}, // in a server that the previous release started
 		{"restart", s.restartPrimary},
-		{"failover", s.hostLost},
-		{"power loss", s.allLost},
+		{"failover", s.losePrimaryHost},
+		{"power loss", s.loseAllHosts},
 	} {
 		began := time.Now()
-		if !t.Run(step.name, func(t *testing.T) { step.play(t, writes) }) {
+		if !t.Run(step.name, func(t *testing.T) { step.run(t, writes) }) {
 			s.diagnoseOnFailure(t, began)
 			return
 		}
 	}
-	writes.Verify(t, s.whole(t), onNames{})
+	writes.Verify(t, s.awaitHealthy(t), postgresReader{})
 }
 
 // upgradeAgents follows docs/start/install.md. No server may restart, and the primary may not move.
-func (s postgresSite) upgradeAgents(t *testing.T, writes *harness.Recorder) {
-	before, began := s.whole(t), time.Now()
-	s.onEach(t, "export NEEDRESTART_MODE=l; "+aptInstall+"needrestart; "+aptKeep+"./new.deb")
+func (s postgresCluster) upgradeAgents(t *testing.T, writes *harness.Recorder) {
+	before, began := s.awaitHealthy(t), time.Now()
+	s.runOnEach(t, "export NEEDRESTART_MODE=l; "+aptInstall+"needrestart; "+aptKeep+"./new.deb")
 	s.checkNeedrestart(t)
 	s.editDesired(t, func(doc *model.Document) { doc.Agent.RestartGeneration++ })
 	s.reports(t, "the state format is raised", func(r model.Report) bool {
 		return r.State.Format == state.Format
 	})
-	after := s.whole(t)
+	after := s.awaitHealthy(t)
 	writes.AwaitWrite(t)
 	for _, host := range labHosts {
 		if harness.StartID(t, after, host) != harness.StartID(t, before, host) {
@@ -69,11 +69,11 @@ func (s postgresSite) upgradeAgents(t *testing.T, writes *harness.Recorder) {
 
 // checkNeedrestart replaces a library, as an update would. Although the previous release set up the
 // host, needrestart must defer the restart of the database.
-func (s postgresSite) checkNeedrestart(t *testing.T) {
+func (s postgresCluster) checkNeedrestart(t *testing.T) {
 	t.Helper()
-	said := s.run(t, "n1", `library=$(ls /usr/lib/*/libssl.so.3); cp -a $library $library.new; mv $library.new $library
+	out := s.run(t, "n1", `library=$(ls /usr/lib/*/libssl.so.3); cp -a $library $library.new; mv $library.new $library
 		needrestart -l -r l -u NeedRestart::UI::stdio 2>&1`)
-	if _, deferred, _ := strings.Cut(said, "being deferred"); !strings.Contains(deferred, instance) {
-		t.Errorf("needrestart does not defer %s:\n%s", instance, said)
+	if _, deferred, _ := strings.Cut(out, "being deferred"); !strings.Contains(deferred, instance) {
+		t.Errorf("needrestart does not defer %s:\n%s", instance, out)
 	}
 }

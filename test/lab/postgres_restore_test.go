@@ -9,33 +9,33 @@ import (
 )
 
 // restoreToPointInTime undoes a DROP TABLE with pgBackRest while the cluster is paused.
-func (s postgresSite) restoreToPointInTime(t *testing.T) {
-	host := harness.PrimaryHost(s.whole(t))
+func (s postgresCluster) restoreToPointInTime(t *testing.T) {
+	host := harness.PrimaryHost(s.awaitHealthy(t))
 	s.run(t, host, asPostgres+pgBackRest+"backup")
-	target := s.executes(t, host, "create table precious as select 1",
+	target := s.mustSQL(t, host, "create table precious as select 1",
 		"select pg_sleep(1)", // pgBackRest selects the backup by whole seconds
 		"select now()")
-	s.executes(t, host, "drop table precious")
+	s.mustSQL(t, host, "drop table precious")
 	s.run(t, host, asPostgres+pgBackRest+"check; ferryman pause")
-	s.onEach(t, "systemctl stop "+instance)
+	s.runOnEach(t, "systemctl stop "+instance)
 	s.run(t, host, asPostgres+pgBackRest+
 		"restore --delta --type=time --target-action=promote --target='"+target+"'")
 	s.run(t, host, "systemctl start "+instance)
-	s.comesTrue(t, host, "select not pg_is_in_recovery() from precious")
+	s.awaitSQL(t, host, "select not pg_is_in_recovery() from precious")
 	s.run(t, host, "ferryman resume --yes --authoritative "+host)
 	for _, h := range labHosts {
-		s.comesTrue(t, h, "select count(*) = 1 from precious")
+		s.awaitSQL(t, h, "select count(*) = 1 from precious")
 	}
-	after := s.whole(t)
-	for _, h := range harness.Others(after) {
+	after := s.awaitHealthy(t)
+	for _, h := range harness.Replicas(after) {
 		if len(instanceOn(after, h).SetAside) == 0 {
 			t.Errorf("the previous data of %s were not preserved", h)
 		}
 	}
 	// The recovery target must not stop the node when it later runs as a standby.
-	next := harness.Others(after)[0]
+	next := harness.Replicas(after)[0]
 	s.run(t, host, "ferryman switchover --yes "+next)
-	s.executes(t, next, "insert into precious values (2)")
-	s.comesTrue(t, host, "select count(*) = 2 from precious")
-	s.whole(t)
+	s.mustSQL(t, next, "insert into precious values (2)")
+	s.awaitSQL(t, host, "select count(*) = 2 from precious")
+	s.awaitHealthy(t)
 }

@@ -22,14 +22,14 @@ import (
 // Debian's PostgreSQL on hosts with systemd, made a cluster by the commands of
 // docs/postgresql/manual-setup.md as they are written there.
 
-// commands are what a section of docs/postgresql/manual-setup.md has one type, block by block.
-func commands(t *testing.T, section string) []string {
+// setupGuide are what a section of docs/postgresql/manual-setup.md has one type, block by block.
+func setupGuide(t *testing.T, section string) []string {
 	t.Helper()
-	return commandsOf(t, "postgresql/manual-setup.md", section)
+	return guideBlocks(t, "postgresql/manual-setup.md", section)
 }
 
-// commandsOf are those of a page.
-func commandsOf(t *testing.T, page, section string) (blocks []string) {
+// guideBlocks are those of a page.
+func guideBlocks(t *testing.T, page, section string) (blocks []string) {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join("..", "..", "docs", page))
 	if err != nil {
@@ -53,11 +53,11 @@ func commandsOf(t *testing.T, page, section string) (blocks []string) {
 // ownerPassword is the one that the page has.
 const ownerPassword = "a password of yours"
 
-// postgresSite is a lab whose hosts have Debian's PostgreSQL.
-type postgresSite struct{ site }
+// postgresCluster is a lab whose hosts have Debian's PostgreSQL.
+type postgresCluster struct{ labCluster }
 
-// packaged is the name that the page has for the package, where the hosts have it.
-func (s postgresSite) packaged(t *testing.T, host string) {
+// copyPackage is the name that the page has for the package, where the hosts have it.
+func (s postgresCluster) copyPackage(t *testing.T, host string) {
 	t.Helper()
 	s.copy(t, host, "/srv/ferryman_0.1.1_amd64.deb", deb(t))
 }
@@ -65,71 +65,71 @@ func (s postgresSite) packaged(t *testing.T, host string) {
 // inSrv is where a person types what the page has.
 const inSrv = "cd /srv; export DEBIAN_FRONTEND=noninteractive\n"
 
-// types runs a block of the page on a host.
-func (s postgresSite) types(t *testing.T, host, block string) string {
+// runInSrv runs a block of the page on a host.
+func (s postgresCluster) runInSrv(t *testing.T, host, block string) string {
 	t.Helper()
 	return s.run(t, host, inSrv+block)
 }
 
 // token is one that a member gives out, once it has elected a leader.
-func (s postgresSite) token(t *testing.T) string {
+func (s postgresCluster) token(t *testing.T) string {
 	t.Helper()
 	return s.run(t, labHosts[0], "timeout 30 sh -c 'until ferryman certs token 2>/dev/null; do sleep 0.1; done'")
 }
 
-// found follows the page: every host, all at once, then the first, then the others.
-func (s postgresSite) found(t *testing.T, every, first, others string) {
+// bootstrap follows the page: every host, all at once, then the first, then the others.
+func (s postgresCluster) bootstrap(t *testing.T, every, first, others string) {
 	t.Helper()
-	said, failed := make([]string, len(labHosts)), make([]error, len(labHosts))
+	out, failed := make([]string, len(labHosts)), make([]error, len(labHosts))
 	var hosts sync.WaitGroup
 	for i, h := range labHosts {
-		s.packaged(t, h)
-		hosts.Go(func() { said[i], failed[i] = s.try(h, "sh", "-euc", inSrv+every) })
+		s.copyPackage(t, h)
+		hosts.Go(func() { out[i], failed[i] = s.try(h, "sh", "-euc", inSrv+every) })
 	}
 	hosts.Wait()
 	for i, h := range labHosts {
-		t.Logf("%s: %s", h, said[i])
+		t.Logf("%s: %s", h, out[i])
 	}
 	if err := errors.Join(failed...); err != nil {
 		t.Fatal(err)
 	}
-	s.types(t, labHosts[0], first)
+	s.runInSrv(t, labHosts[0], first)
 	for _, h := range labHosts[1:] {
-		s.types(t, h, strings.ReplaceAll(others, "TOKEN", s.token(t)))
+		s.runInSrv(t, h, strings.ReplaceAll(others, "TOKEN", s.token(t)))
 	}
 }
 
-// wants has the next generation of the page's document accepted, with more of the database in it,
+// setDatabase has the next generation of the page's document accepted, with more of the database in it,
 // and returns when the cluster has arrived there.
-func (s postgresSite) wants(t *testing.T, database string) model.Report {
+func (s postgresCluster) setDatabase(t *testing.T, database string) model.Report {
 	t.Helper()
-	next := s.now(t).State.Accepted.Document.Generation + 1
+	next := s.currentReport(t).State.Accepted.Document.Generation + 1
 	for _, h := range labHosts {
 		s.put(t, h, map[string]string{"/etc/ferryman/next.yaml": fmt.Sprintf("cluster: orders\ngeneration: %d\nnodes: %d\n"+
 			"rollout: {canary: 0, minHealthy: 1s}\ndatabase: {engine: postgresql, failover: {mode: automatic}%s}\n", next, len(labHosts), database)})
 		s.run(t, h, "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml") // in place, it might wait
 	}
 	harness.Soon(t, fmt.Sprintf("generation %d is accepted", next), func() error {
-		if got := s.now(t).State.Accepted.Document.Generation; got != next {
+		if got := s.currentReport(t).State.Accepted.Document.Generation; got != next {
 			return fmt.Errorf("it is %d", got)
 		}
 		return nil
 	})
-	return s.whole(t)
+	return s.awaitHealthy(t)
 }
 
-// onTwo has every acknowledged write on two hosts.
-const onTwo = ", durability: required"
+// synchronous has every acknowledged write on two hosts.
+const synchronous = ", durability: required"
 
 // sql asks the database of a host as its owner, from within.
-func (s postgresSite) sql(host, query string) string {
-	said, _ := s.try(host, "runuser", "-u", "postgres", "--", "psql", "-XAtq", "-d", "postgres", "-c", query)
-	return strings.TrimSpace(said)
+func (s postgresCluster) sql(host, query string) string {
+	out, _ := s.try(host, "runuser", "-u", "postgres", "--", "psql", "-XAtq", "-d", "postgres", "-c", query)
+	return strings.TrimSpace(out)
 }
 
-// takesNoWrites checks for one lease that a host's server is read-only or not accepting
+// checkReadOnly checks for one lease that a host's server is read-only or not accepting
 // connections.
-func (s postgresSite) takesNoWrites(t *testing.T, host, when string) {
+func (s postgresCluster) checkReadOnly(t *testing.T, host, when string) {
 	t.Helper()
 	began := time.Now()
 	harness.Soon(t, host+" stays read-only "+when, func() error {
@@ -144,9 +144,9 @@ func (s postgresSite) takesNoWrites(t *testing.T, host, when string) {
 	})
 }
 
-// succeeded is that of any site. After three failovers within minutes the next one takes a person's
+// awaitConfirmedFailover is that of any site. After three failovers within minutes the next one takes a person's
 // word.
-func (s postgresSite) succeeded(t *testing.T, e *harness.Recorder, before model.Report) model.Report {
+func (s postgresCluster) awaitConfirmedFailover(t *testing.T, rec *harness.Recorder, before model.Report) model.Report {
 	t.Helper()
 	harness.Soon(t, "a failover, or the question whether there is to be one", func() error {
 		r, err := s.report(t.Context())
@@ -156,55 +156,55 @@ func (s postgresSite) succeeded(t *testing.T, e *harness.Recorder, before model.
 		if !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "flapping" }) {
 			return errors.New("neither yet")
 		}
-		said, err := s.try(harness.Others(before)[0], "ferryman", "failover")
+		out, err := s.try(harness.Replicas(before)[0], "ferryman", "failover")
 		if err != nil {
-			err = fmt.Errorf("%w: %s", err, said)
+			err = fmt.Errorf("%w: %s", err, out)
 		}
 		return err
 	})
-	return s.site.succeeded(t, e, before)
+	return s.labCluster.awaitNewPrimary(t, rec, before)
 }
 
 // pgHome has pgData, and what the engine keeps beside that.
 const pgHome = "/var/lib/postgresql/15"
 
-// executes runs statements, each in a transaction of its own, and returns what the last one says.
-func (s postgresSite) executes(t *testing.T, host string, statements ...string) string {
+// mustSQL runs statements, each in a transaction of its own, and returns what the last one says.
+func (s postgresCluster) mustSQL(t *testing.T, host string, statements ...string) string {
 	t.Helper()
 	psql := []string{"exec", host, "timeout", fmt.Sprint(sandbox.Timeout.Seconds()),
 		"runuser", "-u", "postgres", "--", "psql", "-XAtq", "-vON_ERROR_STOP=1"}
 	for _, statement := range statements {
 		psql = append(psql, "-c", statement)
 	}
-	said := s.lab(t, psql...)
-	return said[strings.LastIndexByte(said, '\n')+1:]
+	out := s.lab(t, psql...)
+	return out[strings.LastIndexByte(out, '\n')+1:]
 }
 
-// comesTrue waits until the database of a host says yes to a query.
-func (s postgresSite) comesTrue(t *testing.T, host, query string) {
+// awaitSQL waits until the database of a host says yes to a query.
+func (s postgresCluster) awaitSQL(t *testing.T, host, query string) {
 	t.Helper()
 	harness.Soon(t, host+": "+query, func() error {
-		if said := s.sql(host, query); said != "t" {
-			return fmt.Errorf("it says %q", said)
+		if out := s.sql(host, query); out != "t" {
+			return fmt.Errorf("it says %q", out)
 		}
 		return nil
 	})
 }
 
-// prints waits until what a command of ferryman prints matches a pattern.
-func (s site) prints(t *testing.T, host, command, pattern string) {
+// awaitOutput waits until what a command of ferryman prints matches a pattern.
+func (s labCluster) awaitOutput(t *testing.T, host, command, pattern string) {
 	t.Helper()
 	want := regexp.MustCompile(strings.ReplaceAll(pattern, " ", `\s+`)) // lines are wrapped
 	harness.Soon(t, fmt.Sprintf("ferryman %s says %q", command, pattern), func() error {
-		if said, _ := s.try(host, "sh", "-c", "ferryman "+command); !want.MatchString(said) {
-			return errors.New(said)
+		if out, _ := s.try(host, "sh", "-c", "ferryman "+command); !want.MatchString(out) {
+			return errors.New(out)
 		}
 		return nil
 	})
 }
 
 // reports waits for a report of which something is true.
-func (s site) reports(t *testing.T, what string, is func(model.Report) bool) (r model.Report) {
+func (s labCluster) reports(t *testing.T, what string, is func(model.Report) bool) (r model.Report) {
 	t.Helper()
 	harness.Soon(t, what, func() (err error) {
 		if r, err = s.report(t.Context()); err == nil && !is(r) {
@@ -238,14 +238,14 @@ func eventsBetween(before, after model.Report) string {
 	return harness.EventLog(after)
 }
 
-// meanwhile runs a command on a host, and another that undoes it when the function that it returns
+// runUndoable runs a command on a host, and another that undoes it when the function that it returns
 // is called, or else at the end of the scene.
-func (s site) meanwhile(t *testing.T, host, do, undo string) func() {
+func (s labCluster) runUndoable(t *testing.T, host, do, undo string) func() {
 	t.Helper()
 	s.run(t, host, do)
 	back := sync.OnceFunc(func() {
-		if said, err := s.try(host, "sh", "-euc", undo); err != nil {
-			t.Errorf("%s: %s: %v: %s", host, undo, err, said)
+		if out, err := s.try(host, "sh", "-euc", undo); err != nil {
+			t.Errorf("%s: %s: %v: %s", host, undo, err, out)
 		}
 	})
 	t.Cleanup(back)
@@ -253,31 +253,31 @@ func (s site) meanwhile(t *testing.T, host, do, undo string) func() {
 }
 
 // inBackground runs a program on a host as the owner of the database, in a unit of that name.
-func (s postgresSite) inBackground(t *testing.T, host, name, program string) (stop func()) {
+func (s postgresCluster) inBackground(t *testing.T, host, name, program string) (stop func()) {
 	t.Helper()
-	return s.meanwhile(t, host, "systemd-run -q --collect --uid=postgres --unit="+name+" "+program,
+	return s.runUndoable(t, host, "systemd-run -q --collect --uid=postgres --unit="+name+" "+program,
 		"systemctl stop "+name+" || true") // it may have ended
 }
 
-// suspends stops the process of a host's server that pg_stat_activity shows under a condition.
-func (s postgresSite) suspends(t *testing.T, host, condition string) (pid string, resume func()) {
+// suspendBackend stops the process of a host's server that pg_stat_activity shows under a condition.
+func (s postgresCluster) suspendBackend(t *testing.T, host, condition string) (pid string, resume func()) {
 	t.Helper()
-	s.comesTrue(t, host, "select count(*) = 1 from pg_stat_activity where "+condition)
-	pid = s.executes(t, host, "select pid from pg_stat_activity where "+condition)
-	return pid, s.meanwhile(t, host, "kill -STOP "+pid, "kill -CONT "+pid+" || true")
+	s.awaitSQL(t, host, "select count(*) = 1 from pg_stat_activity where "+condition)
+	pid = s.mustSQL(t, host, "select pid from pg_stat_activity where "+condition)
+	return pid, s.runUndoable(t, host, "kill -STOP "+pid, "kill -CONT "+pid+" || true")
 }
 
 const walReceiver = "backend_type = 'walreceiver'"
 
-// keepsDown stops the database of a host so that its agent, which goes on to vote, cannot start it.
-func (s postgresSite) keepsDown(t *testing.T, host string) (release func()) {
+// keepDatabaseDown stops the database of a host so that its agent, which goes on to vote, cannot start it.
+func (s postgresCluster) keepDatabaseDown(t *testing.T, host string) (release func()) {
 	t.Helper()
 	const auto = pgData + "/postgresql.auto.conf"
-	return s.meanwhile(t, host, "echo \"shared_preload_libraries = 'nope'\" >>"+auto+"; systemctl stop "+instance,
+	return s.runUndoable(t, host, "echo \"shared_preload_libraries = 'nope'\" >>"+auto+"; systemctl stop "+instance,
 		"sed -i /nope/d "+auto+"; systemctl start "+instance)
 }
 
-// segments are statements that use up so many segments of WAL, with next to no work.
-func segments(n int) []string {
+// switchSegments are statements that use up so many segments of WAL, with next to no work.
+func switchSegments(n int) []string {
 	return slices.Repeat([]string{"select pg_logical_emit_message(false, '', ''), pg_switch_wal()"}, n)
 }

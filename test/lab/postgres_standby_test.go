@@ -22,16 +22,16 @@ import (
 
 const sharedRepository = "/shared/backups"
 
-// twoSites follows docs/postgresql/standby-clusters.md with an eastern cluster of three hosts and a
+// standbyTest follows docs/postgresql/standby-clusters.md with an eastern cluster of three hosts and a
 // western one of a single host.
-type twoSites struct {
-	postgresSite
+type standbyTest struct {
+	postgresCluster
 	east, west []string
 	generation int
 }
 
 // yamlBlocks returns the desired states in a section of the page, adapted to the lab.
-func (s *twoSites) yamlBlocks(t *testing.T, section string) (blocks []string) {
+func (s *standbyTest) yamlBlocks(t *testing.T, section string) (blocks []string) {
 	t.Helper()
 	page := harness.ReadFile(t, filepath.Join("..", "..", "docs", "postgresql/standby-clusters.md"))
 	_, text, _ := strings.Cut(page, "\n## "+section+"\n")
@@ -45,7 +45,7 @@ func (s *twoSites) yamlBlocks(t *testing.T, section string) (blocks []string) {
 }
 
 // setStandby replaces the standby block, which is the last one in the desired state.
-func (s *twoSites) setStandby(t *testing.T, hosts []string, block string) {
+func (s *standbyTest) setStandby(t *testing.T, hosts []string, block string) {
 	t.Helper()
 	s.generation++
 	for _, host := range hosts {
@@ -58,8 +58,8 @@ func (s *twoSites) setStandby(t *testing.T, hosts []string, block string) {
 	}
 }
 
-// await returns the first report of a host's cluster that satisfies done.
-func (s *twoSites) await(t *testing.T, host, what string, done func(model.Report) bool) (r model.Report) {
+// awaitOn returns the first report of a host's cluster that satisfies done.
+func (s *standbyTest) awaitOn(t *testing.T, host, what string, done func(model.Report) bool) (r model.Report) {
 	t.Helper()
 	harness.Poll(t, time.Second, what, func() error {
 		r = model.Report{}
@@ -78,23 +78,23 @@ func acceptsWrites(r model.Report) bool {
 }
 
 // insert adds a row on the primary of a host's cluster, and returns the report that named it.
-func (s *twoSites) insert(t *testing.T, host string, n int) model.Report {
+func (s *standbyTest) insert(t *testing.T, host string, n int) model.Report {
 	t.Helper()
-	r := s.await(t, host, "writes are available", acceptsWrites)
-	s.executes(t, harness.PrimaryHost(r), "create table if not exists kept (n int)", fmt.Sprintf("insert into kept values (%d)", n))
+	r := s.awaitOn(t, host, "writes are available", acceptsWrites)
+	s.mustSQL(t, harness.PrimaryHost(r), "create table if not exists kept (n int)", fmt.Sprintf("insert into kept values (%d)", n))
 	return r
 }
 
-// standbysHave waits until the hosts are read-only and have exactly these rows.
-func (s *twoSites) standbysHave(t *testing.T, hosts []string, rows string) {
+// awaitStandbyRows waits until the hosts are read-only and have exactly these rows.
+func (s *standbyTest) awaitStandbyRows(t *testing.T, hosts []string, rows string) {
 	t.Helper()
 	for _, host := range hosts {
-		s.comesTrue(t, host, "select pg_is_in_recovery() and string_agg(n::text, ' ' order by n) = '"+rows+"' from kept")
+		s.awaitSQL(t, host, "select pg_is_in_recovery() and string_agg(n::text, ' ' order by n) = '"+rows+"' from kept")
 	}
 }
 
-// checksAnswer waits until a host's health checks return the given codes.
-func checksAnswer(t *testing.T, host string, codes map[string]int) {
+// awaitHealthChecks waits until a host's health checks return the given codes.
+func awaitHealthChecks(t *testing.T, host string, codes map[string]int) {
 	t.Helper()
 	client := http.Client{Timeout: 5 * time.Second}
 	for path, want := range codes {
@@ -118,7 +118,7 @@ func without(hosts []string, host string) []string {
 }
 
 func TestPostgreSQLStandbyClusterOnHosts(t *testing.T) {
-	s := &twoSites{postgresSite: postgresSite{newSite(t)}, east: labHosts[:3], west: labHosts[3:], generation: 1}
+	s := &standbyTest{postgresCluster: postgresCluster{newLabCluster(t)}, east: labHosts[:3], west: labHosts[3:], generation: 1}
 	files := map[string]string{
 		"/etc/ferryman/backup/encryption-key": backupKey + "\n",
 		"/etc/ferryman/agent.d/test.yaml": "database: {health_listen: ':8008'}\nsource: {poll_interval: 1s}\n" +
@@ -127,9 +127,9 @@ func TestPostgreSQLStandbyClusterOnHosts(t *testing.T) {
 	s.run(t, labHosts[0], "install -d -o postgres "+sharedRepository)
 	for _, host := range labHosts {
 		s.put(t, host, files)
-		s.packaged(t, host)
+		s.copyPackage(t, host)
 	}
-	for _, scene := range []struct {
+	for _, sc := range []struct {
 		name string
 		run  func(*testing.T)
 	}{
@@ -139,7 +139,7 @@ func TestPostgreSQLStandbyClusterOnHosts(t *testing.T) {
 		{"the standby loses its leader", s.standbyLosesLeader},
 		{"the source is lost and returns", s.sourceIsLost},
 	} {
-		if !t.Run(scene.name, scene.run) {
+		if !t.Run(sc.name, sc.run) {
 			for _, host := range []string{s.east[0], s.west[0]} {
 				t.Log(s.try(host, "sh", "-c", "ferryman status; ferryman events; tail -n 40 /var/log/postgresql/*.log"))
 			}
@@ -148,8 +148,8 @@ func TestPostgreSQLStandbyClusterOnHosts(t *testing.T) {
 	}
 }
 
-func (s *twoSites) create(t *testing.T) {
-	page := commands(t, "New cluster")
+func (s *standbyTest) create(t *testing.T) {
+	page := setupGuide(t, "New cluster")
 	install := strings.Replace(page[0], "apt-get install", "apt-get install --no-upgrade", 1) +
 		"chown -R postgres /etc/ferryman/backup; chmod -R go= /etc/ferryman/backup\n"
 	var installing sync.WaitGroup
@@ -167,25 +167,25 @@ func (s *twoSites) create(t *testing.T) {
 	if installing.Wait(); t.Failed() {
 		return
 	}
-	s.types(t, s.east[0], page[1])
+	s.runInSrv(t, s.east[0], page[1])
 	for _, host := range s.east[1:] {
-		s.types(t, host, strings.ReplaceAll(page[2], "TOKEN", s.token(t)))
+		s.runInSrv(t, host, strings.ReplaceAll(page[2], "TOKEN", s.token(t)))
 	}
 	s.insert(t, s.east[0], 1)
-	s.await(t, s.east[0], "the first backup", func(r model.Report) bool {
+	s.awaitOn(t, s.east[0], "the first backup", func(r model.Report) bool {
 		return r.State.Backups != nil && hasBackup(r.State.Backups)
 	})
 
 	west := s.west[0]
 	s.put(t, west, map[string]string{"/etc/ferryman/desired.yaml": s.yamlBlocks(t, "Creating one")[0]})
-	s.types(t, west, strings.Replace(page[1], "init orders", "init orders-west", 1))
+	s.runInSrv(t, west, strings.Replace(page[1], "init orders", "init orders-west", 1))
 	s.insert(t, s.east[0], 2)
-	s.standbysHave(t, s.west, "1 2")
-	s.prints(t, west, "status", "this is a standby cluster(?s:.*)Standby streaming from n.:5432; last replayed commit")
-	t.Log(s.says(t, west, "status"))
-	checksAnswer(t, west, standbyChecks)
+	s.awaitStandbyRows(t, s.west, "1 2")
+	s.awaitOutput(t, west, "status", "this is a standby cluster(?s:.*)Standby streaming from n.:5432; last replayed commit")
+	t.Log(s.ferryman(t, west, "status"))
+	awaitHealthChecks(t, west, standbyChecks)
 	harness.Soon(t, "the metric that silences the alerts", func() error {
-		_, text, err := s.ask(west, "/metrics")
+		_, text, err := s.getTelemetry(west, "/metrics")
 		if err == nil && !regexp.MustCompile(`ferryman_writes_unavailable_timestamp_seconds\{.*code="standby"`).MatchString(text) {
 			err = fmt.Errorf("it is not among:\n%s", text)
 		}
@@ -193,9 +193,9 @@ func (s *twoSites) create(t *testing.T) {
 	})
 }
 
-func (s *twoSites) sourceFailsOver(t *testing.T) {
-	s.standbysHave(t, without(s.east, harness.PrimaryHost(s.await(t, s.east[0], "a primary", acceptsWrites))), "1 2")
-	before := s.await(t, s.east[0], "automatic failover", func(r model.Report) bool {
+func (s *standbyTest) sourceFailsOver(t *testing.T) {
+	s.awaitStandbyRows(t, without(s.east, harness.PrimaryHost(s.awaitOn(t, s.east[0], "a primary", acceptsWrites))), "1 2")
+	before := s.awaitOn(t, s.east[0], "automatic failover", func(r model.Report) bool {
 		lease := r.State.Primary.Lease
 		return lease != nil && lease.Enforced && len(r.View.Raft) == 3 && !r.State.Rollout.Open() &&
 			!slices.ContainsFunc(s.east, func(host string) bool {
@@ -206,68 +206,68 @@ func (s *twoSites) sourceFailsOver(t *testing.T) {
 	lost := harness.PrimaryHost(before)
 	other := without(s.east, lost)[0]
 	s.lab(t, "kill", lost)
-	s.await(t, other, "the failover", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
+	s.awaitOn(t, other, "the failover", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
 	s.insert(t, other, 3)
-	s.standbysHave(t, s.west, "1 2 3")
+	s.awaitStandbyRows(t, s.west, "1 2 3")
 	s.lab(t, "start", lost)
-	s.standbysHave(t, []string{lost}, "1 2 3")
+	s.awaitStandbyRows(t, []string{lost}, "1 2 3")
 }
 
-func (s *twoSites) switchSites(t *testing.T) {
+func (s *standbyTest) switchSites(t *testing.T) {
 	blocks := s.yamlBlocks(t, "Switching sites")
 	s.insert(t, s.east[0], 4)
 	s.setStandby(t, s.east, blocks[0])
-	s.prints(t, s.east[0], "status", "set standby.promote.at to")
-	status := s.says(t, s.east[0], "status")
+	s.awaitOutput(t, s.east[0], "status", "set standby.promote.at to")
+	status := s.ferryman(t, s.east[0], "status")
 	t.Log(status)
 	position := regexp.MustCompile(`\d+/\d+/\w*@[0-9A-F]+/[0-9A-F]+`)
 	s.setStandby(t, s.west, position.ReplaceAllString(blocks[1], position.FindString(status)))
 	s.insert(t, s.west[0], 5)
-	s.standbysHave(t, s.east, "1 2 3 4 5")
-	checksAnswer(t, s.west[0], map[string]int{"/primary": 200})
+	s.awaitStandbyRows(t, s.east, "1 2 3 4 5")
+	awaitHealthChecks(t, s.west[0], map[string]int{"/primary": 200})
 	for _, host := range s.east {
-		checksAnswer(t, host, standbyChecks)
-		s.comesTrue(t, host, "select count(*) = 0 from pg_replication_slots")
+		awaitHealthChecks(t, host, standbyChecks)
+		s.awaitSQL(t, host, "select count(*) = 0 from pg_replication_slots")
 	}
-	r := s.await(t, s.west[0], "the promoted cluster's backup", func(r model.Report) bool {
+	r := s.awaitOn(t, s.west[0], "the promoted cluster's backup", func(r model.Report) bool {
 		return r.State.Backups.Create.Step > 0 && hasBackup(r.State.Backups)
 	})
-	t.Log(s.says(t, s.west[0], "backups list"), "\n", harness.EventLog(r))
+	t.Log(s.ferryman(t, s.west[0], "backups list"), "\n", harness.EventLog(r))
 }
 
-func (s *twoSites) standbyLosesLeader(t *testing.T) {
-	before := s.await(t, s.east[0], "a leader", func(r model.Report) bool { return r.View.Self != "" })
+func (s *standbyTest) standbyLosesLeader(t *testing.T) {
+	before := s.awaitOn(t, s.east[0], "a leader", func(r model.Report) bool { return r.View.Self != "" })
 	lost := before.State.Members[before.View.Self].Name
 	others := without(s.east, lost)
 	s.lab(t, "kill", lost)
-	s.await(t, others[0], "another leader", func(r model.Report) bool {
+	s.awaitOn(t, others[0], "another leader", func(r model.Report) bool {
 		return r.View.Self != "" && r.View.Self != before.View.Self && r.AssessWrites().Code == model.CodeStandby
 	})
 	s.insert(t, s.west[0], 6)
-	s.standbysHave(t, others, "1 2 3 4 5 6")
+	s.awaitStandbyRows(t, others, "1 2 3 4 5 6")
 	s.lab(t, "start", lost)
-	s.standbysHave(t, s.east, "1 2 3 4 5 6")
+	s.awaitStandbyRows(t, s.east, "1 2 3 4 5 6")
 }
 
-func (s *twoSites) sourceIsLost(t *testing.T) {
+func (s *standbyTest) sourceIsLost(t *testing.T) {
 	const east, west = `"n1:5432", "n2:5432", "n3:5432"`, `"n4:5432"`
 	s.lab(t, "kill", s.west[0])
 	s.setStandby(t, s.east, strings.Replace(s.yamlBlocks(t, "When the source is lost")[0], east, west, 1))
 	r := s.insert(t, s.east[0], 7)
-	s.prints(t, s.east[0], "events", "MISSING here: the last transaction replicated from the source cluster was committed at")
-	s.standbysHave(t, without(s.east, harness.PrimaryHost(r)), "1 2 3 4 5 6 7")
+	s.awaitOutput(t, s.east[0], "events", "MISSING here: the last transaction replicated from the source cluster was committed at")
+	s.awaitStandbyRows(t, without(s.east, harness.PrimaryHost(r)), "1 2 3 4 5 6 7")
 
-	s.await(t, s.east[0], "the takeover of the repository", func(r model.Report) bool { return r.State.Backups.HasOwned() })
+	s.awaitOn(t, s.east[0], "the takeover of the repository", func(r model.Report) bool { return r.State.Backups.HasOwned() })
 	s.lab(t, "start", s.west[0])
-	s.await(t, s.west[0], "the fence of the former site", func(r model.Report) bool {
+	s.awaitOn(t, s.west[0], "the fence of the former site", func(r model.Report) bool {
 		return r.State.Standby != nil && r.State.ReplacedBy != ""
 	})
 	s.setStandby(t, s.west, strings.Replace(s.yamlBlocks(t, "Switching sites")[0], west, east, 1))
-	s.standbysHave(t, s.west, "1 2 3 4 5 6 7")
-	s.await(t, s.west[0], "the lost writes are preserved", func(r model.Report) bool {
+	s.awaitStandbyRows(t, s.west, "1 2 3 4 5 6 7")
+	s.awaitOn(t, s.west[0], "the lost writes are preserved", func(r model.Report) bool {
 		return slices.ContainsFunc(r.View.Nodes[r.View.Self].Status.Services, func(db model.ServiceStatus) bool {
 			return len(db.Instance.SetAside) == 1
 		})
 	})
-	t.Log(s.says(t, s.east[0], "events"), "\n", s.says(t, s.west[0], "status"))
+	t.Log(s.ferryman(t, s.east[0], "events"), "\n", s.ferryman(t, s.west[0], "status"))
 }

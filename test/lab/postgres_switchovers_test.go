@@ -14,42 +14,42 @@ import (
 
 // Scenes of TestPostgreSQLOnHosts: planned switchovers, and what stands in their way.
 
-// switchedOver moves the primary to another host, and back.
-func (s postgresSite) switchedOver(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// switchOverAndBack moves the primary to another host, and back.
+func (s postgresCluster) switchOverAndBack(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	home := harness.PrimaryHost(before)
-	for _, to := range []string{harness.Others(before)[0], home} {
+	for _, to := range []string{harness.Replicas(before)[0], home} {
 		at := time.Now()
-		s.says(t, to, "switchover "+to)
-		after := s.whole(t)
+		s.ferryman(t, to, "switchover "+to)
+		after := s.awaitHealthy(t)
 		if harness.PrimaryHost(after) != to {
 			t.Errorf("after a switchover to %s the primary is %s\n%s", to, harness.PrimaryHost(after), harness.EventLog(after))
 		}
-		t.Logf("switched over to %s: no write was acknowledged for %s", to, s.gapSince(e, at))
+		t.Logf("switched over to %s: no write was acknowledged for %s", to, s.gapSince(rec, at))
 	}
 }
 
-// handsOver has one switchover succeed, at the first try.
-func (s postgresSite) handsOver(t *testing.T, e *harness.Recorder, to string) time.Duration {
+// switchOver has one switchover succeed, at the first try.
+func (s postgresCluster) switchOver(t *testing.T, rec *harness.Recorder, to string) time.Duration {
 	t.Helper()
 	at := time.Now()
 	s.run(t, to, "ferryman switchover --yes "+to)
-	e.AwaitWrite(t)
-	if after := s.now(t); harness.PrimaryHost(after) != to {
+	rec.AwaitWrite(t)
+	if after := s.currentReport(t); harness.PrimaryHost(after) != to {
 		t.Fatalf("after a switchover to %s the primary is %s", to, harness.PrimaryHost(after))
 	}
-	return s.gapSince(e, at)
+	return s.gapSince(rec, at)
 }
 
-// manySwitchovers goes round all hosts. Each successor has all, so that nobody is rewound.
-func (s postgresSite) manySwitchovers(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// repeatSwitchover goes round all hosts. Each successor has all, so that nobody is rewound.
+func (s postgresCluster) repeatSwitchover(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	var gaps []time.Duration
 	for range harness.Rounds(5, 50) {
-		next := slices.Index(labHosts, harness.PrimaryHost(s.whole(t))) + 1
-		gaps = append(gaps, s.handsOver(t, e, labHosts[next%len(labHosts)]))
+		next := slices.Index(labHosts, harness.PrimaryHost(s.awaitHealthy(t))) + 1
+		gaps = append(gaps, s.switchOver(t, rec, labHosts[next%len(labHosts)]))
 	}
-	after := s.whole(t)
+	after := s.awaitHealthy(t)
 	if got := after.State.Primary.Epoch - before.State.Primary.Epoch; got != uint64(len(gaps)) {
 		t.Errorf("%d switchovers took %d epochs", len(gaps), got)
 	}
@@ -61,80 +61,80 @@ func (s postgresSite) manySwitchovers(t *testing.T, e *harness.Recorder) {
 	t.Logf("%d switchovers: no write was acknowledged for %s (median), at most %s", len(gaps), harness.Median(gaps), slices.Max(gaps))
 }
 
-// calledOff switches over to a standby that receives nothing: the old primary serves again.
-func (s postgresSite) calledOff(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
-	to, at := harness.Others(before)[0], time.Now()
-	_, resume := s.suspends(t, to, walReceiver)
-	if said, err := s.try(to, "ferryman", "switchover", "--yes", to); err == nil {
-		t.Errorf("%s lacks writes, and the switchover succeeded: %s", to, said)
+// abortSwitchover switches over to a standby that receives nothing: the old primary serves again.
+func (s postgresCluster) abortSwitchover(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
+	to, at := harness.Replicas(before)[0], time.Now()
+	_, resume := s.suspendBackend(t, to, walReceiver)
+	if out, err := s.try(to, "ferryman", "switchover", "--yes", to); err == nil {
+		t.Errorf("%s lacks writes, and the switchover succeeded: %s", to, out)
 	}
-	if strings.Contains(eventsBetween(before, s.now(t)), "switchoverTimeout") {
+	if strings.Contains(eventsBetween(before, s.currentReport(t)), "switchoverTimeout") {
 		t.Error("writes waited for switchoverTimeout; want writeBudget to bound that")
 	}
-	e.AwaitWrite(t)
-	t.Logf("called off: no write was acknowledged for %s", s.gapSince(e, at))
+	rec.AwaitWrite(t)
+	t.Logf("called off: no write was acknowledged for %s", s.gapSince(rec, at))
 	resume()
-	if after := s.whole(t); after.State.Primary.Epoch != before.State.Primary.Epoch {
+	if after := s.awaitHealthy(t); after.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("the primary is %s, and was %s", harness.PrimaryHost(after), harness.PrimaryHost(before))
 	}
 }
 
-// backendStays switches over while a backend takes no notice of the shutdown, as one in a long
+// switchOverWithStuckBackend switches over while a backend takes no notice of the shutdown, as one in a long
 // call of an extension. After switchoverTimeout the server is killed, and writes go on.
-func (s postgresSite) backendStays(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
-	to := harness.Others(before)[0]
+func (s postgresCluster) switchOverWithStuckBackend(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
+	to := harness.Replicas(before)[0]
 	s.idleSession(t, harness.PrimaryHost(before))
 	at := time.Now()
-	said, _ := s.try(to, "ferryman", "switchover", "--yes", to)
-	s.recovered(t, e, before)
-	t.Logf("no write was acknowledged for %s: %s", s.gapSince(e, at), said)
+	out, _ := s.try(to, "ferryman", "switchover", "--yes", to)
+	s.awaitRecovery(t, rec, before)
+	t.Logf("no write was acknowledged for %s: %s", s.gapSince(rec, at), out)
 }
 
 // withStreams lets consumers of changes in, and has a server wait for its receivers without end.
-const withStreams = onTwo + ", parameters: {wal_level: logical, wal_sender_timeout: '0'}"
+const withStreams = synchronous + ", parameters: {wal_level: logical, wal_sender_timeout: '0'}"
 
-// neverConfirmed switches over while a program receives WAL and confirms none. A shutdown waits for
+// switchOverWithStuckReceiver switches over while a program receives WAL and confirms none. A shutdown waits for
 // a physical receiver after its checkpoint, and for a logical one before.
-func (s postgresSite) neverConfirmed(t *testing.T, e *harness.Recorder) {
+func (s postgresCluster) switchOverWithStuckReceiver(t *testing.T, rec *harness.Recorder) {
 	for _, receiver := range []string{
 		"pg_receivewal --no-loop --directory=$(runuser -u postgres -- mktemp -d)",
 		"pg_recvlogical --no-loop --dbname=postgres --slot=changes --create-slot --start --file=/tmp/changes",
 	} {
-		before := s.whole(t)
+		before := s.awaitHealthy(t)
 		host, name := harness.PrimaryHost(before), strings.Fields(receiver)[0]
 		stop := s.inBackground(t, host, name, receiver)
-		s.comesTrue(t, host, "select state = 'streaming' from pg_stat_replication where application_name = '"+name+"'")
+		s.awaitSQL(t, host, "select state = 'streaming' from pg_stat_replication where application_name = '"+name+"'")
 		s.run(t, host, "systemctl kill --signal=STOP "+name)
-		t.Logf("with %s: no write was acknowledged for %s", name, s.handsOver(t, e, harness.Others(before)[0]))
-		s.returned(t, host, s.now(t))
+		t.Logf("with %s: no write was acknowledged for %s", name, s.switchOver(t, rec, harness.Replicas(before)[0]))
+		s.awaitRejoin(t, host, s.currentReport(t))
 		stop()
-		s.executes(t, host, "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'changes'")
+		s.mustSQL(t, host, "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'changes'")
 	}
 }
 
-// besideAStuckStandby switches over while the connection to a third host takes no more WAL.
-func (s postgresSite) besideAStuckStandby(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// switchOverWithStuckStandby switches over while the connection to a third host takes no more WAL.
+func (s postgresCluster) switchOverWithStuckStandby(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
-	_, resume := s.suspends(t, harness.Others(before)[1], walReceiver)
-	s.executes(t, host, segments(4)...)
-	t.Logf("no write was acknowledged for %s", s.handsOver(t, e, harness.Others(before)[0]))
+	_, resume := s.suspendBackend(t, harness.Replicas(before)[1], walReceiver)
+	s.mustSQL(t, host, switchSegments(4)...)
+	t.Logf("no write was acknowledged for %s", s.switchOver(t, rec, harness.Replicas(before)[0]))
 	s.reports(t, host+" follows", func(r model.Report) bool { return instanceOn(r, host).Streaming })
 	resume()
 }
 
 // withArchive has an archive that takes nothing while a file is there, and notes what it took.
-const withArchive = onTwo + `, parameters: {archive_mode: 'on', archive_command: ` +
+const withArchive = synchronous + `, parameters: {archive_mode: 'on', archive_command: ` +
 	`'while test -e /srv/archive-hangs; do sleep 0.2; done; ` +
 	archivePush + ` && echo %f >>` + pgHome + `/archived'}`
 
-// archiveHangs gives the primary a backlog. What it returns ends that, and wants all archived.
-func (s postgresSite) archiveHangs(t *testing.T, host string) (drain func()) {
+// blockArchive gives the primary a backlog. What it returns ends that, and wants all archived.
+func (s postgresCluster) blockArchive(t *testing.T, host string) (drain func()) {
 	t.Helper()
-	resume := s.meanwhile(t, host, "touch /srv/archive-hangs", "rm /srv/archive-hangs")
-	s.executes(t, host, segments(3)...)
+	resume := s.runUndoable(t, host, "touch /srv/archive-hangs", "rm /srv/archive-hangs")
+	s.mustSQL(t, host, switchSegments(3)...)
 	backlog := s.run(t, host, "basename -s .ready "+pgData+"/pg_wal/archive_status/*.ready")
 	s.reports(t, "the backlog is told", func(r model.Report) bool {
 		d := instanceOn(r, host).Detail
@@ -151,23 +151,23 @@ func (s postgresSite) archiveHangs(t *testing.T, host string) (drain func()) {
 	}
 }
 
-// slowArchiver switches over while the archive hangs. The old primary comes back after its backlog,
+// switchOverWithBlockedArchive switches over while the archive hangs. The old primary comes back after its backlog,
 // which no other archives.
-func (s postgresSite) slowArchiver(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+func (s postgresCluster) switchOverWithBlockedArchive(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
-	drain := s.archiveHangs(t, host)
-	t.Logf("no write was acknowledged for %s", s.handsOver(t, e, harness.Others(before)[0]))
-	e.OutlastsLease(t) // its guard has to leave it alone
-	s.prints(t, host, "status", "still archiving")
-	s.prints(t, host, "status", "kill -QUIT") // advice comes only after a while
+	drain := s.blockArchive(t, host)
+	t.Logf("no write was acknowledged for %s", s.switchOver(t, rec, harness.Replicas(before)[0]))
+	rec.AwaitWriteAfterLease(t) // its guard has to leave it alone
+	s.awaitOutput(t, host, "status", "still archiving")
+	s.awaitOutput(t, host, "status", "kill -QUIT") // advice comes only after a while
 	drain()
-	s.returned(t, host, s.now(t))
+	s.awaitRejoin(t, host, s.currentReport(t))
 }
 
-// calledOffWithBacklog wants the old primary to serve again while its archive still hangs.
-func (s postgresSite) calledOffWithBacklog(t *testing.T, e *harness.Recorder) {
-	drain := s.archiveHangs(t, harness.PrimaryHost(s.whole(t)))
-	s.calledOff(t, e)
+// abortSwitchoverWithBlockedArchive wants the old primary to serve again while its archive still hangs.
+func (s postgresCluster) abortSwitchoverWithBlockedArchive(t *testing.T, rec *harness.Recorder) {
+	drain := s.blockArchive(t, harness.PrimaryHost(s.awaitHealthy(t)))
+	s.abortSwitchover(t, rec)
 	drain()
 }

@@ -42,68 +42,68 @@ source: {url: "http://api:7480"}
 
 // A host with Debian's PostgreSQL and two witnesses: failover is automatic, and
 // the one database comes up with writes only while its agent has a lease.
-func TestUnitsOfPostgreSQL(t *testing.T) {
-	s := newSite(t)
-	s.formPostgreSQL(t)
-	for _, scene := range []struct {
+func TestPostgreSQLUnitStartsReadOnly(t *testing.T) {
+	s := newLabCluster(t)
+	s.bootstrapWithWitnesses(t)
+	for _, sc := range []struct {
 		name string
 		play func(*testing.T)
 	}{
-		{"the postmaster is killed", s.postmasterKilled},
-		{"a reboot without an agent", s.postgresqlAlone},
-		{"setup is taken back", s.postgresqlGivenBack},
+		{"the postmaster is killed", s.killPostmasterWithAgent},
+		{"a reboot without an agent", s.startPostgreSQLWithoutAgent},
+		{"setup is taken back", s.removeSetup},
 	} {
-		if !t.Run(scene.name, scene.play) {
+		if !t.Run(sc.name, sc.play) {
 			return
 		}
 	}
 }
 
-// sql asks the database of n1, as its owner.
-func (s site) sql(query string) string {
-	said, _ := s.try("n1", "runuser", "-u", "postgres", "--", "psql", "-XAtq", "-d", "postgres", "-c", query)
-	return strings.TrimSpace(said)
+// sqlOnN1 asks the database of n1, as its owner.
+func (s labCluster) sqlOnN1(query string) string {
+	out, _ := s.try("n1", "runuser", "-u", "postgres", "--", "psql", "-XAtq", "-d", "postgres", "-c", query)
+	return strings.TrimSpace(out)
 }
 
-// writes waits until the database takes a write, which is the nth that it kept.
-func (s site) writes(t *testing.T, n int) {
+// awaitNthWrite waits until the database takes a write, which is the nth that it kept.
+func (s labCluster) awaitNthWrite(t *testing.T, n int) {
 	t.Helper()
 	harness.Eventually(t, "PostgreSQL takes a write", func() error {
-		if said := s.sql("insert into kept values (1); select count(*) from kept"); said != fmt.Sprint(n) {
-			return fmt.Errorf("it says %q; want %d writes", said, n)
+		if out := s.sqlOnN1("insert into kept values (1); select count(*) from kept"); out != fmt.Sprint(n) {
+			return fmt.Errorf("it says %q; want %d writes", out, n)
 		}
 		return nil
 	})
 }
 
-// standsBy waits until the database answers, without writes.
-func (s site) standsBy(t *testing.T, when string) {
+// checkStandby waits until the database answers, without writes.
+func (s labCluster) checkStandby(t *testing.T, when string) {
 	t.Helper()
-	said := ""
+	out := ""
 	harness.Eventually(t, "PostgreSQL answers "+when, func() error {
-		if said = s.sql("select pg_is_in_recovery()"); said != "t" && said != "f" {
-			return errors.New(said)
+		if out = s.sqlOnN1("select pg_is_in_recovery()"); out != "t" && out != "f" {
+			return errors.New(out)
 		}
 		return nil
 	})
-	if write := s.sql("insert into kept values (0)"); said != "t" || !strings.Contains(write, "read-only transaction") {
-		t.Errorf("PostgreSQL %s is in recovery: %q, and says to a write %q; want t, and that it is read-only", when, said, write)
+	if write := s.sqlOnN1("insert into kept values (0)"); out != "t" || !strings.Contains(write, "read-only transaction") {
+		t.Errorf("PostgreSQL %s is in recovery: %q, and says to a write %q; want t, and that it is read-only", when, out, write)
 	}
 }
 
-// formPostgreSQL makes the database that Debian started the cluster's.
-func (s site) formPostgreSQL(t *testing.T) {
+// bootstrapWithWitnesses makes the database that Debian started the cluster's.
+func (s labCluster) bootstrapWithWitnesses(t *testing.T) {
 	t.Helper()
-	if said := s.sql("create table kept (n int)"); said != "" {
-		t.Fatalf("PostgreSQL, as Debian starts it at boot: %s", said)
+	if out := s.sqlOnN1("create table kept (n int)"); out != "" {
+		t.Fatalf("PostgreSQL, as Debian starts it at boot: %s", out)
 	}
-	s.writes(t, 1)
+	s.awaitNthWrite(t, 1)
 	files := map[string]string{}
 	for path, text := range serverFiles {
 		files[path] = text
 	}
 	files["/etc/ferryman/desired.yaml"] = "cluster: orders\ngeneration: 1\nnodes: 1\ndatabase: {engine: exec, failover: {mode: automatic}}\n"
-	s.serve(t, files)
+	s.installAPIServer(t, files)
 	s.run(t, "api", startServer)
 	file, hook := deb(t), filepath.Join("testdata", "postgresql")
 	for _, h := range labHosts {
@@ -114,12 +114,12 @@ func (s site) formPostgreSQL(t *testing.T) {
 			s.run(t, h, "mkdir -p /usr/local/lib/ferryman")
 			s.copy(t, h, "/usr/local/lib/ferryman/postgresql", hook)
 			s.run(t, h, `chmod 755 /usr/local/lib/ferryman/postgresql; chgrp -R ferryman /etc/ferryman`)
-			if said, err := s.try(h, "sh", "-c", "sed s/@15-main// /etc/ferryman/agent.yaml >/root/agent.yaml; ferryman setup --config /root/agent.yaml"); err == nil || !strings.Contains(said, "Type=oneshot") {
-				t.Errorf("setup with the unit that starts no database itself: %v: %s", err, said)
+			if out, err := s.try(h, "sh", "-c", "sed s/@15-main// /etc/ferryman/agent.yaml >/root/agent.yaml; ferryman setup --config /root/agent.yaml"); err == nil || !strings.Contains(out, "Type=oneshot") {
+				t.Errorf("setup with the unit that starts no database itself: %v: %s", err, out)
 			}
 			t.Log(s.run(t, h, "ferryman setup"))
 			s.run(t, h, "systemctl restart "+instance)
-			s.standsBy(t, "once set up, and restarted")
+			s.checkStandby(t, "once set up, and restarted")
 			s.run(t, h, "runuser -u postgres -- ferryman init orders && systemctl enable --now ferryman")
 			continue
 		}
@@ -128,12 +128,12 @@ func (s site) formPostgreSQL(t *testing.T) {
 		s.run(t, h, "chgrp -R ferryman /etc/ferryman; echo '"+token+"' | runuser -u ferryman -- ferryman join && systemctl enable --now ferryman")
 	}
 	s.run(t, "n1", "timeout 30 sh -c 'until ferryman adopt n1; do sleep 0.1; done'")
-	s.writes(t, 2)
-	s.inForce(t)
+	s.awaitNthWrite(t, 2)
+	s.awaitLease(t)
 }
 
-// inForce waits until the database holds a lease.
-func (s site) inForce(t *testing.T) (seen model.Report) {
+// awaitLease waits until the database holds a lease.
+func (s labCluster) awaitLease(t *testing.T) (seen model.Report) {
 	t.Helper()
 	defer func() {
 		if t.Failed() {
@@ -156,64 +156,64 @@ func (s site) inForce(t *testing.T) (seen model.Report) {
 	return seen
 }
 
-// postmasterKilled kills it under the eyes of its agent, which starts it again and
+// killPostmasterWithAgent kills it under the eyes of its agent, which starts it again and
 // has a lease for its writes.
-func (s site) postmasterKilled(t *testing.T) {
-	before := s.property(t, "n1", instance, "InvocationID")
+func (s labCluster) killPostmasterWithAgent(t *testing.T) {
+	before := s.unitProperty(t, "n1", instance, "InvocationID")
 	s.run(t, "n1", "kill -9 $(systemctl show --value --property=MainPID "+instance+")")
-	s.writes(t, 3)
-	if now := s.property(t, "n1", instance, "InvocationID"); now == before {
+	s.awaitNthWrite(t, 3)
+	if now := s.unitProperty(t, "n1", instance, "InvocationID"); now == before {
 		t.Error("the database was not started anew")
 	}
-	s.neverRestarted(t, "n1", instance)
-	s.inForce(t)
+	s.checkNoSystemdRestart(t, "n1", instance)
+	s.awaitLease(t)
 }
 
-// postgresqlAlone restarts the host without its agent. The generator still starts
+// startPostgreSQLWithoutAgent restarts the host without its agent. The generator still starts
 // the database, as does a person; none gives it writes.
-func (s site) postgresqlAlone(t *testing.T) {
+func (s labCluster) startPostgreSQLWithoutAgent(t *testing.T) {
 	s.run(t, "n1", "systemctl disable ferryman")
-	s.restart(t, "n1")
-	s.standsBy(t, "after a reboot without an agent")
+	s.rebootAndAwaitBoot(t, "n1")
+	s.checkStandby(t, "after a reboot without an agent")
 	for _, start := range []string{
 		"systemctl restart postgresql",
 		"systemctl stop postgresql; systemctl start postgresql",
 		"systemctl stop " + instance + "; systemctl start " + instance,
 		"pg_ctlcluster 15 main restart",
 	} {
-		before := s.property(t, "n1", instance, "InvocationID")
+		before := s.unitProperty(t, "n1", instance, "InvocationID")
 		s.run(t, "n1", start)
-		s.standsBy(t, "after "+start)
-		if now := s.property(t, "n1", instance, "InvocationID"); now == before {
+		s.checkStandby(t, "after "+start)
+		if now := s.unitProperty(t, "n1", instance, "InvocationID"); now == before {
 			t.Errorf("%s did not start %s anew", start, instance)
 		}
 	}
 	s.run(t, "n1", "systemctl reload postgresql")
-	s.standsBy(t, "after systemctl reload postgresql")
+	s.checkStandby(t, "after systemctl reload postgresql")
 	s.run(t, "n1", "kill -9 $(systemctl show --value --property=MainPID "+instance+")")
 	harness.Eventually(t, "the unit has ended", func() error {
-		if got := s.property(t, "n1", instance, "ActiveState"); got != "failed" {
+		if got := s.unitProperty(t, "n1", instance, "ActiveState"); got != "failed" {
 			return errors.New("it is " + got)
 		}
 		return nil
 	})
 	s.run(t, "n1", "systemctl start "+instance)
-	s.standsBy(t, "after a kill, and systemctl start")
+	s.checkStandby(t, "after a kill, and systemctl start")
 	s.run(t, "n1", "systemctl enable --now ferryman")
-	s.writes(t, 4)
-	s.inForce(t)
+	s.awaitNthWrite(t, 4)
+	s.awaitLease(t)
 }
 
-// postgresqlGivenBack takes setup back: Debian's units are as they were.
-func (s site) postgresqlGivenBack(t *testing.T) {
+// removeSetup takes setup back: Debian's units are as they were.
+func (s labCluster) removeSetup(t *testing.T) {
 	s.run(t, "n1", "systemctl disable --now ferryman; systemctl stop ferryman-guard")
 	t.Log(s.run(t, "n1", "ferryman setup --remove"))
 	if left, err := os.ReadDir(filepath.Join(s.lab(t, "root", "n1"), "etc/systemd/system", instance+".service.d")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
-	s.restart(t, "n1")
-	s.writes(t, 5)
-	if got := s.property(t, "n1", instance, "Type"); got != "forking" {
+	s.rebootAndAwaitBoot(t, "n1")
+	s.awaitNthWrite(t, 5)
+	if got := s.unitProperty(t, "n1", instance, "Type"); got != "forking" {
 		t.Errorf("Type of the unit is %s", got)
 	}
 }

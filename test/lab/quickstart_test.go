@@ -15,11 +15,11 @@ import (
 
 func quickStartPage(t *testing.T, section string) []string {
 	t.Helper()
-	return commandsOf(t, "start/quick-start.md", section)
+	return guideBlocks(t, "start/quick-start.md", section)
 }
 
 // installPackages runs a guide's first command on every host.
-func (s site) installPackages(t *testing.T, command string) {
+func (s labCluster) installPackages(t *testing.T, command string) {
 	t.Helper()
 	for _, h := range labHosts {
 		s.copy(t, h, "/srv/ferryman_0.1.1_amd64.deb", deb(t))
@@ -28,13 +28,13 @@ func (s site) installPackages(t *testing.T, command string) {
 }
 
 // runBlock runs a block of a guide, whose commands may wait for the cluster without a time limit.
-func (s site) runBlock(t *testing.T, host, block string) {
+func (s labCluster) runBlock(t *testing.T, host, block string) {
 	t.Helper()
 	t.Logf("%s:\n%s", host, s.lab(t, "exec", host, "timeout", "600", "sh", "-euc", inSrv+block))
 }
 
 // quickStart runs first on n1, and on each other host its command with one of the tokens.
-func (s site) quickStart(t *testing.T, first string, other func(host string) string) {
+func (s labCluster) quickStart(t *testing.T, first string, other func(host string) string) {
 	t.Helper()
 	s.runBlock(t, "n1", "exec >/root/tokens\n"+first)
 	tokens := strings.Fields(s.run(t, "n1", "cat /root/tokens"))
@@ -50,8 +50,8 @@ func joinByPage(t *testing.T) func(string) string {
 	return func(string) string { return quickStartPage(t, "Create a cluster")[2] }
 }
 
-// everywhereIs checks what a command prints on each host.
-func (s site) everywhereIs(t *testing.T, command, want string) {
+// awaitOutputOnAll checks what a command prints on each host.
+func (s labCluster) awaitOutputOnAll(t *testing.T, command, want string) {
 	t.Helper()
 	for _, h := range labHosts {
 		harness.Soon(t, h+": "+command, func() error {
@@ -69,13 +69,13 @@ const (
 )
 
 func TestQuickStartAdoptsPostgreSQL(t *testing.T) {
-	s := postgresSite{newSite(t)}
+	s := postgresCluster{newLabCluster(t)}
 	s.installPackages(t, quickStartPage(t, "Create a cluster")[0])
-	s.executes(t, "n1", "create table kept as select generate_series(1, 100) n", "alter system set listen_addresses = '*'")
+	s.mustSQL(t, "n1", "create table kept as select generate_series(1, 100) n", "alter system set listen_addresses = '*'")
 	s.run(t, "n1", "systemctl restart postgresql@15-main")
-	s.executes(t, "n3", "create table other (n int)")
+	s.mustSQL(t, "n3", "create table other (n int)")
 	const startTime = "select pg_postmaster_start_time()"
-	started := s.executes(t, "n1", startTime)
+	started := s.mustSQL(t, "n1", startTime)
 	if out, err := s.try("n1", "sh", "-c", quickStartPage(t, "Create a cluster")[1]); err == nil || !strings.Contains(out, "--adopt") {
 		t.Fatalf("got %v: %s; want a refusal that names --adopt", err, out)
 	}
@@ -85,24 +85,24 @@ func TestQuickStartAdoptsPostgreSQL(t *testing.T) {
 		}
 		return joinByPage(t)(host)
 	})
-	s.executes(t, "n1", "insert into kept values (101)")
-	s.everywhereIs(t, localPsql+"'select count(*) from kept'", "101")
+	s.mustSQL(t, "n1", "insert into kept values (101)")
+	s.awaitOutputOnAll(t, localPsql+"'select count(*) from kept'", "101")
 	s.run(t, "n3", "test -f /var/lib/postgresql/15/main.before-ferryman-*/global/pg_control")
-	if now := s.executes(t, "n1", startTime); now != started {
+	if now := s.mustSQL(t, "n1", startTime); now != started {
 		t.Errorf("the adopted server was restarted at %s", now)
 	}
 }
 
 func TestQuickStartAdoptsRedis(t *testing.T) {
-	s := newSite(t)
+	s := newLabCluster(t)
 	s.installPackages(t, redisGuide(t, "New cluster")[0])
 	s.run(t, "n1", `echo 'requirepass "their password"' >>/etc/redis/redis.conf; systemctl restart redis-server
 		REDISCLI_AUTH='their password' redis-cli -e set kept 1`)
-	started := s.property(t, "n1", "redis-server", "MainPID")
+	started := s.unitProperty(t, "n1", "redis-server", "MainPID")
 	s.quickStart(t, quickStartPage(t, "A database that has data")[0], joinByPage(t))
 	s.run(t, "n1", "REDISCLI_AUTH='their password' redis-cli -e incr kept")
-	s.everywhereIs(t, localRedis+"get kept", "2")
-	if now := s.property(t, "n1", "redis-server", "MainPID"); now != started {
+	s.awaitOutputOnAll(t, localRedis+"get kept", "2")
+	if now := s.unitProperty(t, "n1", "redis-server", "MainPID"); now != started {
 		t.Errorf("the adopted server was restarted: process %s replaced %s", now, started)
 	}
 }

@@ -22,7 +22,7 @@ const (
 
 // hostFaults are the faults of names, addresses and disks in every engine's random test.
 type hostFaults struct {
-	site
+	labCluster
 	user    string // of the database and the agent
 	units   string // of the database, as arguments of systemctl
 	dataDir string
@@ -49,7 +49,7 @@ func (f hostFaults) actions() []random.Action {
 		{Name: "slow-dns", Kind: hostLoss, Do: f.slowDNS},
 		{Name: "dns-outage", Kind: restart, Do: f.dnsOutage},
 		{Name: "move-agent", Kind: restart, Do: f.moveAgent},
-		{Name: "move-host", Kind: restart, Do: func(t *testing.T, on random.Target) { f.move(t, on, f.struck(on)) }},
+		{Name: "move-host", Kind: restart, Do: func(t *testing.T, on random.Target) { f.move(t, on, f.victim(on)) }},
 		{Name: "move-all", Kind: restart, Do: func(t *testing.T, on random.Target) { f.move(t, on, f.hosts()...) }},
 		{Name: "full-disk", Kind: random.Fault, Do: f.fullDisk},
 		{Name: "read-only-disk", Kind: random.Fault, Do: f.readOnlyDisk},
@@ -65,8 +65,8 @@ func (f hostFaults) hosts() []string {
 	return f.roleHosts()
 }
 
-// struck returns the host of a fault. That is the primary, if there is one and the choice is even.
-func (f hostFaults) struck(on random.Target) string {
+// victim returns the host of a fault. That is the primary, if there is one and the choice is even.
+func (f hostFaults) victim(on random.Target) string {
 	hosts := f.hosts()
 	if f.hasPrimary() {
 		hosts = []string{on.Primary, on.Replica}
@@ -79,7 +79,7 @@ func (f hostFaults) healthy(r model.Report) error {
 		return ndbSettled(r)
 	}
 	f.allowFailover(r)
-	return wholeness(r)
+	return checkHealthy(r)
 }
 
 // awaitReport polls the leader's report, for long enough to outlast the delays between repairs.
@@ -103,7 +103,7 @@ func (f hostFaults) settle(t *testing.T) model.Report {
 // a later one cannot describe the time before.
 func (f hostFaults) restarting(t *testing.T, hosts []string, do func()) {
 	t.Helper()
-	before := f.now(t)
+	before := f.currentReport(t)
 	do()
 	f.awaitReport(t, "the restarted agents have reported", func(r model.Report) error {
 		for _, host := range hosts {
@@ -136,7 +136,7 @@ func (f hostFaults) eachDir(commands string) string {
 
 // copyHost starts an agent with a copy of a member's data_dir on another host.
 func (f hostFaults) copyHost(t *testing.T, on random.Target) {
-	original, hosts := f.struck(on), f.hosts()
+	original, hosts := f.victim(on), f.hosts()
 	other := hosts[(slices.Index(hosts, original)+1)%len(hosts)]
 	f.run(t, original, "cp -a "+agentHome+" /shared/copy || test -e /shared/copy/node-id") // files may vanish
 	defer f.run(t, other, "rm -r /shared/copy")
@@ -146,12 +146,12 @@ data_dir: /shared/copy
 control_socket: /shared/copy/agent.sock
 source: {file: /etc/ferryman/desired.yaml}
 ` + f.copyConfig + "\n"})
-	said, _ := f.try(other, "timeout", "60", "runuser", "-u", f.user, "--",
+	out, _ := f.try(other, "timeout", "60", "runuser", "-u", f.user, "--",
 		"ferryman", "agent", "--config", "/srv/copy/agent.yaml")
-	if !strings.Contains(said, "this host is a copy of a cluster member: the original "+original+" is running") {
-		t.Fatalf("the copy was not refused:\n%s", said)
+	if !strings.Contains(out, "this host is a copy of a cluster member: the original "+original+" is running") {
+		t.Fatalf("the copy was not refused:\n%s", out)
 	}
-	f.prints(t, other, "status", "a copy of "+original+" with")
+	f.awaitOutput(t, other, "status", "a copy of "+original+" with")
 }
 
 // slowDNS silences the first of two name servers, and then cuts the Raft leader's power.
@@ -165,7 +165,7 @@ func (f hostFaults) slowDNS(t *testing.T, on random.Target) {
 	})
 	f.outlastLease(t, on)
 	f.settle(t)
-	f.prints(t, leader, "status", "DNS takes more than")
+	f.awaitOutput(t, leader, "status", "DNS takes more than")
 }
 
 // dnsOutage restarts all agents while no name server answers, and expects the status to say why.
@@ -179,7 +179,7 @@ func (f hostFaults) dnsOutage(t *testing.T, on random.Target) {
 		f.outlastLease(t, on)
 		f.settle(t)
 	}
-	f.prints(t, on.Replica, "status", "DNS .*"+strings.Join(slices.Sorted(slices.Values(f.hosts())), ", "))
+	f.awaitOutput(t, on.Replica, "status", "DNS .*"+strings.Join(slices.Sorted(slices.Values(f.hosts())), ", "))
 	dns.silent.Store(0)
 	f.reports(t, "the status notices that DNS works", func(r model.Report) bool {
 		for _, v := range r.View.Nodes {
@@ -197,7 +197,7 @@ func (f hostFaults) powerCycleAndSwitchOver(t *testing.T, on random.Target) {
 	f.put(t, on.Replica, map[string]string{file: `database: {listen: "NAME:` + f.port + "\"}\n"})
 	f.powerCycle(t)
 	before := f.settle(t)
-	f.says(t, on.Replica, "switchover --yes")
+	f.ferryman(t, on.Replica, "switchover --yes")
 	if after := f.settle(t); harness.PrimaryHost(after) == harness.PrimaryHost(before) {
 		t.Errorf("the switchover did not move the primary\n%s", harness.EventLog(after))
 	}
@@ -207,7 +207,7 @@ func (f hostFaults) powerCycleAndSwitchOver(t *testing.T, on random.Target) {
 
 // moveAgent changes only the agent's port, while the database keeps running.
 func (f hostFaults) moveAgent(t *testing.T, on random.Target) {
-	host := f.struck(on)
+	host := f.victim(on)
 	f.put(t, host, map[string]string{movedFile: "node: {address: \"NAME:7442\", listen: \":7442\"}\n"})
 	for _, step := range [][2]string{{"", ":7442"}, {"rm " + movedFile, ":7440"}} {
 		f.restartAgent(t, host, step[0])
@@ -250,7 +250,7 @@ func (f hostFaults) move(t *testing.T, on random.Target, hosts ...string) {
 			config += fmt.Sprintf("database: {address: \"%s:%s\", listen: \"0.0.0.0:%[2]s\"}\n", movedAddressOf(host), f.port)
 		}
 		f.put(t, host, map[string]string{movedFile: config})
-		local(t, fmt.Sprintf("nft add rule bridge lab lossy ip saddr != 10.77.0.1 ip daddr %s tcp dport '{%s}' drop",
+		runLocally(t, fmt.Sprintf("nft add rule bridge lab lossy ip saddr != 10.77.0.1 ip daddr %s tcp dport '{%s}' drop",
 			addressOf(host), ports))
 		return "ip address add " + movedAddressOf(host) + "/24 dev eth0"
 	}, movedAddressOf)
@@ -281,7 +281,7 @@ func (f hostFaults) awaitAddresses(t *testing.T, hosts []string, address func(ho
 
 // fullDisk puts a host's database and agent on a file system of their own, and shrinks it.
 func (f hostFaults) fullDisk(t *testing.T, on random.Target) {
-	host := f.struck(on)
+	host := f.victim(on)
 	if f.hasPrimary() {
 		host = f.candidate(t, on)
 	}
@@ -305,7 +305,7 @@ func (f hostFaults) fullDisk(t *testing.T, on random.Target) {
 
 // readOnlyDisk crashes a host's database and agent, which then find their directories read-only.
 func (f hostFaults) readOnlyDisk(t *testing.T, on random.Target) {
-	host := f.struck(on)
+	host := f.victim(on)
 	f.restarting(t, []string{host}, func() {
 		f.run(t, host, f.eachDir("mount --bind -o ro $d $d")+"systemctl kill --signal=KILL ferryman "+f.units+" || true")
 		f.outlastLease(t, on)

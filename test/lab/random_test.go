@@ -19,9 +19,9 @@ import (
 
 type actionFunc = func(*testing.T, random.Target)
 
-func (site) Nodes() []string { return labHosts }
+func (labCluster) Nodes() []string { return labHosts }
 
-func (s site) Converged(ctx context.Context) (random.Roles, error) {
+func (s labCluster) Converged(ctx context.Context) (random.Roles, error) {
 	r, err := s.report(ctx)
 	if err != nil {
 		return random.Roles{}, err
@@ -36,18 +36,18 @@ func (s site) Converged(ctx context.Context) (random.Roles, error) {
 			return roles, fmt.Errorf("replication to %s is stalled", member.Name)
 		}
 	}
-	return roles, wholeness(r)
+	return roles, checkHealthy(r)
 }
 
 // allowFailover gives the confirmation that is required after three failovers in ten minutes.
 // Callers poll, so a failed attempt is repeated.
-func (s site) allowFailover(r model.Report) {
+func (s labCluster) allowFailover(r model.Report) {
 	if waitsWith("flapping")(r) {
 		_, _ = s.try(harness.NameOf(r, r.View.Self), "ferryman", "failover")
 	}
 }
 
-func (s site) Writable(ctx context.Context) (bool, error) {
+func (s labCluster) Writable(ctx context.Context) (bool, error) {
 	r, err := s.report(ctx)
 	if err != nil {
 		return false, err
@@ -62,7 +62,7 @@ func (s site) Writable(ctx context.Context) (bool, error) {
 }
 
 // awaitCommit waits until a write that is sent after the delay has been committed.
-func (s site) awaitCommit(t *testing.T, on random.Target, delay time.Duration) {
+func (s labCluster) awaitCommit(t *testing.T, on random.Target, delay time.Duration) {
 	t.Helper()
 	since := time.Now().Add(delay)
 	harness.Soon(t, "a client commits", func() error {
@@ -74,30 +74,30 @@ func (s site) awaitCommit(t *testing.T, on random.Target, delay time.Duration) {
 }
 
 // outlastLease waits for a commit after the current lease would have expired.
-func (s site) outlastLease(t *testing.T, on random.Target) {
+func (s labCluster) outlastLease(t *testing.T, on random.Target) {
 	t.Helper()
 	s.awaitCommit(t, on, 2*model.DefaultLeaseTTL.Std())
 }
 
 // candidate returns a replica that may be promoted.
-func (s site) candidate(t *testing.T, on random.Target) string {
-	if s.now(t).State.Accepted.Document.NodeSettings[on.Replica].NeverPromote {
+func (s labCluster) candidate(t *testing.T, on random.Target) string {
+	if s.currentReport(t).State.Accepted.Document.NodeSettings[on.Replica].NeverPromote {
 		return on.Others[0]
 	}
 	return on.Replica
 }
 
-func (s site) losePrimary(t *testing.T, on random.Target) {
+func (s labCluster) losePrimary(t *testing.T, on random.Target) {
 	s.lab(t, "kill", on.Primary)
 	s.awaitCommit(t, on, 0)
-	if r := s.now(t); r.State.Settings(r.State.Primary.Node).NeverPromote {
+	if r := s.currentReport(t); r.State.Settings(r.State.Primary.Node).NeverPromote {
 		t.Errorf("%s was promoted despite neverPromote", harness.PrimaryHost(r))
 	}
 	s.lab(t, "start", on.Primary)
 }
 
 // isolatePrimary partitions the primary from the other nodes, but not from the clients.
-func (s site) isolatePrimary(flags ...string) actionFunc {
+func (s labCluster) isolatePrimary(flags ...string) actionFunc {
 	return func(t *testing.T, on random.Target) {
 		s.lab(t, slices.Concat([]string{"cut"}, flags, []string{on.Primary, on.Replica}, on.Others)...)
 		s.awaitCommit(t, on, 0)
@@ -106,20 +106,20 @@ func (s site) isolatePrimary(flags ...string) actionFunc {
 	}
 }
 
-func (s site) cutOneLink(t *testing.T, on random.Target) {
+func (s labCluster) cutOneLink(t *testing.T, on random.Target) {
 	s.lab(t, "cut", on.Primary, on.Replica)
 	s.outlastLease(t, on)
 	s.lab(t, "heal")
 }
 
-func (s site) loseReplica(t *testing.T, on random.Target) {
+func (s labCluster) loseReplica(t *testing.T, on random.Target) {
 	s.lab(t, "kill", on.Replica)
 	s.outlastLease(t, on)
 	s.lab(t, "start", on.Replica)
 }
 
 // powerCycle cuts the power of all hosts and boots them again.
-func (s site) powerCycle(t *testing.T) {
+func (s labCluster) powerCycle(t *testing.T) {
 	t.Helper()
 	for _, command := range []string{"kill", "start"} {
 		for _, host := range labHosts {
@@ -128,6 +128,6 @@ func (s site) powerCycle(t *testing.T) {
 	}
 }
 
-func (s site) shellOnPrimary(script string) actionFunc {
+func (s labCluster) shellOnPrimary(script string) actionFunc {
 	return func(t *testing.T, on random.Target) { s.run(t, on.Primary, script) }
 }

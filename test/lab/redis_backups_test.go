@@ -15,9 +15,9 @@ import (
 
 // TestRedisBackupsOnHosts backs up, verifies and restores Redis from within the packaged units.
 func TestRedisBackupsOnHosts(t *testing.T) {
-	s := newSite(t)
+	s := newLabCluster(t)
 	server := s3test.Start(t, clientsAddress)
-	s.form(t)
+	s.bootstrapRedis(t)
 	secrets := map[string]string{"/etc/ferryman/backup/encryption-key": backupKey + "\n"}
 	for name, content := range server.Secrets() {
 		secrets["/etc/ferryman/backup/"+name] = content
@@ -28,7 +28,7 @@ func TestRedisBackupsOnHosts(t *testing.T) {
 	}
 	set := func(value string) {
 		t.Helper()
-		if got := s.redisSays(harness.PrimaryHost(s.whole(t)), "set", "row", value); got != "OK" {
+		if got := s.redisCLI(harness.PrimaryHost(s.awaitHealthy(t)), "set", "row", value); got != "OK" {
 			t.Fatalf("SET: %s", got)
 		}
 	}
@@ -36,7 +36,7 @@ func TestRedisBackupsOnHosts(t *testing.T) {
 		t.Helper()
 		for _, host := range labHosts {
 			harness.Soon(t, host+" has the row "+want, func() error {
-				if got := s.redisSays(host, "get", "row"); got != want {
+				if got := s.redisCLI(host, "get", "row"); got != want {
 					return fmt.Errorf("got %q", got)
 				}
 				return nil
@@ -51,7 +51,7 @@ func TestRedisBackupsOnHosts(t *testing.T) {
 			server.Endpoint, s3test.Region, s3test.Bucket)
 	s.put(t, "api", map[string]string{"/etc/ferryman/next.yaml": desired})
 	s.run(t, "api", "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml")
-	r := s.backups(t, "the first backup is verified", func(b *model.BackupState) bool {
+	r := s.awaitBackups(t, "the first backup is verified", func(b *model.BackupState) bool {
 		return b.Verified != nil
 	})
 	backup := r.State.Backups.Verified.Backup
@@ -62,10 +62,10 @@ func TestRedisBackupsOnHosts(t *testing.T) {
 		"grep -q kept /var/tmp/copy/dump.rdb")
 	t.Log(s.run(t, labHosts[0], "ferryman restore --yes --to "+backup+" 2>&1"))
 	allHave("kept")
-	s.whole(t)
+	s.awaitHealthy(t)
 	for _, host := range labHosts {
 		harness.Soon(t, host+" has preserved its old data", func() error {
-			if len(instanceOn(s.now(t), host).SetAside) == 0 {
+			if len(instanceOn(s.currentReport(t), host).SetAside) == 0 {
 				return errors.New("it reports none")
 			}
 			return nil

@@ -13,9 +13,9 @@ import (
 
 // corruptReplica damages a replica's files after a log rotation. The agent must find that out
 // without access to the journal.
-func (s site) corruptReplica(t *testing.T, _ *harness.Recorder) {
-	before := s.whole(t)
-	host := harness.Others(before)[0]
+func (s labCluster) corruptReplica(t *testing.T, _ *harness.Recorder) {
+	before := s.awaitHealthy(t)
+	host := harness.Replicas(before)[0]
 	if groups := s.run(t, host, "id -Gn redis"); strings.Contains(groups, "systemd-journal") {
 		t.Fatalf("the agent's user can read the journal: %s", groups)
 	}
@@ -32,26 +32,26 @@ systemctl start ferryman`)
 		}
 		return err
 	})
-	s.whole(t)
+	s.awaitHealthy(t)
 }
 
-// pausedPrimary pauses the primary's clients for longer than a hung primary would survive.
-func (s site) pausedPrimary(t *testing.T, _ *harness.Recorder) {
-	before := s.whole(t)
+// pausePrimary pauses the primary's clients for longer than a hung primary would survive.
+func (s labCluster) pausePrimary(t *testing.T, _ *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
-	if said := s.redisSays(host, "client", "pause", "20000", "all"); said != "OK" {
-		t.Fatalf("CLIENT PAUSE: %s", said)
+	if out := s.redisCLI(host, "client", "pause", "20000", "all"); out != "OK" {
+		t.Fatalf("CLIENT PAUSE: %s", out)
 	}
 	harness.Soon(t, "the status names the pause", func() error {
-		if in := instanceOn(s.now(t), host); !strings.Contains(in.Unobservable, "CLIENT PAUSE") {
+		if in := instanceOn(s.currentReport(t), host); !strings.Contains(in.Unobservable, "CLIENT PAUSE") {
 			return errors.New(in.Reason)
 		}
 		return nil
 	})
-	if said := s.redisSays(host, "ping"); said != "PONG" { // returns when the pause expires
-		t.Errorf("PING during the pause: %s", said)
+	if out := s.redisCLI(host, "ping"); out != "PONG" { // returns when the pause expires
+		t.Errorf("PING during the pause: %s", out)
 	}
-	after := s.whole(t)
+	after := s.awaitHealthy(t)
 	if after.State.Primary.Epoch != before.State.Primary.Epoch ||
 		harness.StartID(t, after, host) != harness.StartID(t, before, host) {
 		t.Errorf("the paused primary was replaced or restarted\n%s", harness.EventLog(after))

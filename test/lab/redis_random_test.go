@@ -19,19 +19,19 @@ import (
 // TestRedisRandom mixes crashes and partitions with the faults of the hosts, in a cluster that has
 // host names throughout.
 func TestRedisRandom(t *testing.T) {
-	s, files := newSite(t), maps.Clone(hostFiles)
+	s, files := newLabCluster(t), maps.Clone(hostFiles)
 	s.logUnitsOnFailure(t)
 	const config = "/etc/ferryman/agent.yaml"
 	files[config] = strings.Replace(files[config], "ADDRESS:", "NAME:", 1)
-	s.serve(t, serverFiles)
+	s.installAPIServer(t, serverFiles)
 	s.run(t, "api", startServer)
-	s.install(t, fromDebian("redis-server"), files)
+	s.installRedisCluster(t, installStopped("redis-server"), files)
 	faults := hostFaults{
-		site: s, user: "redis", units: "redis-server", dataDir: "/var/lib/redis", port: "6379",
+		labCluster: s, user: "redis", units: "redis-server", dataDir: "/var/lib/redis", port: "6379",
 		copyConfig: `database: {engine: redis, address: "ADDRESS:6380", data_dir: /shared/copy/db}`,
 	}
 	random.Test{
-		Cluster: redisCluster{s},
+		Cluster: redisRandom{s},
 		Actions: append(faults.actions(),
 			random.Action{Name: "lose-replica", Kind: random.Task, Do: s.loseReplica},
 			random.Action{Name: "switchover", Kind: random.Fault, Do: s.shellOnPrimary("ferryman switchover --yes")},
@@ -42,24 +42,24 @@ func TestRedisRandom(t *testing.T) {
 		Defaults: random.Options{Seed: 1, Duration: 10 * time.Minute},
 		Command:  `scripts/lab/test "Redis random on hosts"`,
 		Diagnose: func(t *testing.T, _ time.Time) {
-			said, _ := s.try(labHosts[0], "sh", "-c", "ferryman status; ferryman events | tail -60")
-			t.Log(said)
+			out, _ := s.try(labHosts[0], "sh", "-c", "ferryman status; ferryman events | tail -60")
+			t.Log(out)
 		},
 	}.Run(t)
 }
 
-// redisCluster implements random.Cluster. The rows are the members of one set.
-type redisCluster struct{ site }
+// redisRandom implements random.Cluster. The rows are the members of one set.
+type redisRandom struct{ labCluster }
 
 func openRedis(host string) *goredis.Client {
 	return harness.OpenAuthRedis(addressOf(host) + ":6379").(harness.AuthRedisPutter).Client
 }
 
-func (redisCluster) Client(node string, durable bool) random.Client {
+func (redisRandom) Client(node string, durable bool) random.Client {
 	return redisClient{openRedis(node), durable}
 }
 
-func (redisCluster) Rows(ctx context.Context, node string) (map[int64]bool, error) {
+func (redisRandom) Rows(ctx context.Context, node string) (map[int64]bool, error) {
 	client := openRedis(node)
 	defer client.Close()
 	var members []int64

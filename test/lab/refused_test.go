@@ -15,32 +15,32 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// refused has a rollout begin that cannot go well, and asserts that nothing but
+// checkRefused has a rollout begin that cannot go well, and asserts that nothing but
 // preparations ran, that nothing was touched, and that writes went on.
-func (p *released) refused(t *testing.T, e *harness.Recorder, begin func() (said string)) {
+func (p *releaseTest) checkRefused(t *testing.T, rec *harness.Recorder, begin func() (out string)) {
 	t.Helper()
-	last, before := p.whole(t).State.LastStep, p.touched(t)
+	last, before := p.awaitHealthy(t).State.LastStep, p.installState(t)
 	at := time.Now()
-	said := begin()
+	out := begin()
 	took := time.Since(at)
-	r := p.now(t)
+	r := p.currentReport(t)
 	for _, st := range r.State.Ledger {
 		if st.ID > last && st.Op != model.OpStage && st.Op != model.OpPreflight && st.Op != model.OpTransfer && st.Rule != model.RuleRepair {
 			t.Errorf("step %d is %s on %s", st.ID, st.Op, harness.NameOf(r, st.Node))
 		}
 	}
-	if after := p.touched(t); !maps.Equal(before, after) {
+	if after := p.installState(t); !maps.Equal(before, after) {
 		t.Errorf("something was touched: before %v, after %v", before, after)
 	}
-	e.AwaitWrite(t)
-	t.Logf("after %s: %s; the longest time without a write was %s", took.Round(100*time.Millisecond), said, p.gapSince(e, at))
+	rec.AwaitWrite(t)
+	t.Logf("after %s: %s; the longest time without a write was %s", took.Round(100*time.Millisecond), out, p.gapSince(rec, at))
 }
 
-// reverted waits until a part is permanently refused, for a reason that has all of
+// awaitReverted waits until a part is permanently refused, for a reason that has all of
 // the words, and returns it.
-func (p *released) reverted(t *testing.T, part model.Part, words ...string) string {
+func (p *releaseTest) awaitReverted(t *testing.T, part model.Part, words ...string) string {
 	t.Helper()
-	r := p.until(t, string(part)+" are refused", func(r model.Report) error {
+	r := p.awaitPublished(t, string(part)+" are refused", func(r model.Report) error {
 		if pp := r.State.Rollout.Part(part); pp.Status != model.PartReverted {
 			return fmt.Errorf("they are %s: %s", pp.Status, pp.Reason)
 		}
@@ -55,10 +55,10 @@ func (p *released) reverted(t *testing.T, part model.Part, words ...string) stri
 	return model.Brief(reason)
 }
 
-// stagedNowhere asserts that each host refused a release by itself.
-func (p *released) stagedNowhere(t *testing.T, since uint64, engine, word string) {
+// checkRefusedOnAll asserts that each host refused a release by itself.
+func (p *releaseTest) checkRefusedOnAll(t *testing.T, since uint64, engine, word string) {
 	t.Helper()
-	r := p.now(t)
+	r := p.currentReport(t)
 	by := map[string]bool{}
 	for _, st := range r.State.Ledger {
 		if st.ID > since && st.Args.Engine == engine && !st.Open() && strings.Contains(st.Outcome.Reason, word) {
@@ -70,17 +70,17 @@ func (p *released) stagedNowhere(t *testing.T, since uint64, engine, word string
 	}
 }
 
-// blocked waits until each of the hosts is waited for by words of its own.
-func (p *released) blocked(t *testing.T, hosts map[string]string) (said string) {
+// awaitBlocked waits until each of the hosts is waited for by words of its own.
+func (p *releaseTest) awaitBlocked(t *testing.T, hosts map[string]string) (out string) {
 	t.Helper()
-	p.until(t, "it is blocked", func(r model.Report) error {
-		said = ""
+	p.awaitPublished(t, "it is blocked", func(r model.Report) error {
+		out = ""
 		for host, words := range hosts {
 			found := false
 			for _, w := range r.Decision.Waits {
 				if w.Code == "preflight" && harness.NameOf(r, w.Node) == host && strings.HasPrefix(w.Reason, host+" is not ready") && strings.Contains(w.Reason, words) {
 					found = true
-					said += w.Reason + "; "
+					out += w.Reason + "; "
 				}
 			}
 			if !found {
@@ -89,36 +89,36 @@ func (p *released) blocked(t *testing.T, hosts map[string]string) (said string) 
 		}
 		return nil
 	})
-	return strings.TrimSuffix(said, "; ")
+	return strings.TrimSuffix(out, "; ")
 }
 
-// refusedOn asserts that a host refused to stage a release of the database by
+// checkRefusedOn asserts that a host refused to stage a release of the database by
 // some words.
-func (p *packaged) refusedOn(t *testing.T, since uint64, host, words string) {
+func (p *packageTest) checkRefusedOn(t *testing.T, since uint64, host, words string) {
 	t.Helper()
-	r := p.now(t)
-	var said []string
+	r := p.currentReport(t)
+	var out []string
 	for _, st := range r.State.Ledger {
 		if st.ID > since && st.Op == model.OpStage && harness.NameOf(r, st.Node) == host && st.Outcome != nil {
-			said = append(said, st.Outcome.Reason)
+			out = append(out, st.Outcome.Reason)
 		}
 	}
-	if !strings.Contains(strings.Join(said, "\n"), words) {
-		t.Errorf("%s refuses with %q, want %q", host, said, words)
+	if !strings.Contains(strings.Join(out, "\n"), words) {
+		t.Errorf("%s refuses with %q, want %q", host, out, words)
 	}
 }
 
-// compromised is an api-server that serves what nobody signed, what a stranger
+// refuseUntrustedDocuments is an api-server that serves what nobody signed, what a stranger
 // signed, and what was signed and in force before. The first two would have every
 // database restarted.
-func (p *packaged) compromised(t *testing.T, e *harness.Recorder) {
+func (p *packageTest) refuseUntrustedDocuments(t *testing.T, rec *harness.Recorder) {
 	p.run(t, "api", "cp /etc/ferryman/desired.json /etc/ferryman/older.json")
 	p.publish(t, p.version)
-	p.ends(t, model.PartComplete)
+	p.awaitRollout(t, model.PartComplete)
 	p.run(t, "api", `cd /etc/ferryman; ferryman desired keygen --out stranger >/dev/null
 		sed 's/^generation: .*/generation: 99/; s/restartGeneration: 0/restartGeneration: 1/' desired.yaml >false.yaml`)
-	p.refused(t, e, func() string {
-		var said []string
+	p.checkRefused(t, rec, func() string {
+		var out []string
 		for _, bad := range []struct{ document, why string }{
 			{"cat false.yaml", "the desired state is not signed"},
 			{"ferryman desired sign --key stranger false.yaml", "has 0 of the 1 required signatures by trusted keys"},
@@ -126,42 +126,42 @@ func (p *packaged) compromised(t *testing.T, e *harness.Recorder) {
 		} {
 			p.run(t, "api", "cd /etc/ferryman; "+bad.document+" >next.json; mv next.json desired.json")
 			harness.Eventually(t, "status says that "+bad.why, func() error {
-				screen := p.says(t, "n1", "status")
+				screen := p.ferryman(t, "n1", "status")
 				_, reason, _ := strings.Cut(screen, "nothing changed: ")
 				if reason, _, _ = strings.Cut(reason, "\n"); !strings.Contains(reason, bad.why) {
 					return errors.New(screen)
 				}
-				said = append(said, reason)
+				out = append(out, reason)
 				return nil
 			})
 		}
-		return strings.Join(said, "; ")
+		return strings.Join(out, "; ")
 	})
 }
 
-// absent is a version that no source has, yet: it is waited for. One host has a
+// waitForMissingVersion is a version that no source has, yet: it is waited for. One host has a
 // source more, which does not answer, and never will.
-func (p *packaged) absent(t *testing.T, e *harness.Recorder) {
-	last, was := p.whole(t).State.LastStep, p.version
+func (p *packageTest) waitForMissingVersion(t *testing.T, rec *harness.Recorder) {
+	last, was := p.awaitHealthy(t).State.LastStep, p.version
 	p.run(t, "n3", `echo 'deb [trusted=yes] http://127.0.0.1:9/ ./' >/etc/apt/sources.list.d/silent.list
 		echo 'Acquire::Retries "0";' >/etc/apt/apt.conf.d/silent`)
-	p.refused(t, e, func() string {
+	p.checkRefused(t, rec, func() string {
 		p.publish(t, absentRedis)
 		says := "no package repository of this host offers redis-server " + absentRedis
-		return p.blocked(t, map[string]string{"n1": says, "n2": says, "n3": says})
+		return p.awaitBlocked(t, map[string]string{"n1": says, "n2": says, "n3": says})
 	})
-	p.stagedNowhere(t, last, "redis", "no package repository")
-	p.refusedOn(t, last, "n3", "not all repositories could be refreshed")
+	p.checkRefusedOnAll(t, last, "redis", "no package repository")
+	p.checkRefusedOn(t, last, "n3", "not all repositories could be refreshed")
 	p.publish(t, was)
-	if r := p.ends(t, model.PartComplete); len(r.State.Quarantined) > 0 {
+	if r := p.awaitRollout(t, model.PartComplete); len(r.State.Quarantined) > 0 {
 		t.Errorf("in quarantine: %+v", r.State.Quarantined)
 	}
 }
 
-// brokenManagers are three hosts on which others left the package manager in
+// waitForBrokenPackageManagers are three hosts on which others left the package manager in
 // disorder. It is told before anything is touched, for as long as that lasts, and
 // is none of the release's faults.
-func (p *packaged) brokenManagers(t *testing.T, e *harness.Recorder) {
+func (p *packageTest) waitForBrokenPackageManagers(t *testing.T, rec *harness.Recorder) {
 	broken := []struct{ breaks, says, mend string }{
 		{"dpkg -i half.deb", "partially installed packages: half;", "dpkg --purge half"},
 		{"dpkg -i torn.deb", "partially installed packages: torn;", "dpkg --purge --force-remove-reinstreq torn"},
@@ -169,15 +169,15 @@ func (p *packaged) brokenManagers(t *testing.T, e *harness.Recorder) {
 	}
 	says := map[string]string{}
 	for i, b := range broken {
-		p.run(t, labHosts[i], strings.ReplaceAll(makeMess, "BREAKS", b.breaks))
+		p.run(t, labHosts[i], strings.ReplaceAll(breakPackageManager, "BREAKS", b.breaks))
 		says[labHosts[i]] = b.says
 	}
-	p.refused(t, e, func() string {
+	p.checkRefused(t, rec, func() string {
 		p.publish(t, newerRedis)
-		return p.blocked(t, says)
+		return p.awaitBlocked(t, says)
 	})
 	p.publish(t, olderRedis)
-	r := p.ends(t, model.PartComplete)
+	r := p.awaitRollout(t, model.PartComplete)
 	if q, ok := r.State.Quarantined[packageOf(newerRedis).Digest()]; ok {
 		t.Errorf("the release is in quarantine: %+v", q)
 	}
@@ -186,8 +186,8 @@ func (p *packaged) brokenManagers(t *testing.T, e *harness.Recorder) {
 	}
 }
 
-// makeMess makes packages that cannot be installed as they should.
-const makeMess = `mkdir /srv/mess && cd /srv/mess
+// breakPackageManager makes packages that cannot be installed as they should.
+const breakPackageManager = `mkdir /srv/mess && cd /srv/mess
 	for p in half torn lacks; do
 		mkdir -p $p/DEBIAN
 		printf 'Package: %s\nVersion: 1\nArchitecture: all\nMaintainer: nobody <n@body>\nDescription: mess\n' $p >$p/DEBIAN/control
@@ -202,58 +202,58 @@ const makeMess = `mkdir /srv/mess && cd /srv/mess
 	done
 	BREAKS || true`
 
-// otherBytes are a release of the agent that is not what the document says, and
+// refuseWrongChecksums are a release of the agent that is not what the document says, and
 // a package that is not what its source says, or that its source has lost.
-func (p *packaged) otherBytes(t *testing.T, e *harness.Recorder) {
+func (p *packageTest) refuseWrongChecksums(t *testing.T, rec *harness.Recorder) {
 	p.offerPackages(t)
-	last := p.whole(t).State.LastStep
+	last := p.awaitHealthy(t).State.LastStep
 	for _, h := range labHosts {
 		p.run(t, h, "tar -C /usr -czf /srv/agent.tar.gz bin/ferryman")
 	}
 	p.agent = fmt.Sprintf("ferryman/9.9.9: {archive: {url: \"file:///srv/agent.tar.gz\", sha256: %q, size: %s}}", strings.Repeat("0", 64), p.run(t, "n1", "stat -c %s /srv/agent.tar.gz"))
 	p.run(t, "n3", "rm /srv/more/redis-server_*"+strings.TrimPrefix(otherRedis, "5:")+"_*")
-	p.refused(t, e, func() string {
+	p.checkRefused(t, rec, func() string {
 		p.publish(t, otherRedis)
-		return p.reverted(t, model.PartAgents, "sha256") + "; " + p.reverted(t, model.PartDatabase, "package repository")
+		return p.awaitReverted(t, model.PartAgents, "sha256") + "; " + p.awaitReverted(t, model.PartDatabase, "package repository")
 	})
 	p.agent = ""
-	p.stagedNowhere(t, last, "ferryman", "sha256")
-	p.stagedNowhere(t, last, "redis", "package repository")
-	p.refusedOn(t, last, "n1", "serves a file that does not match its own index")
-	p.refusedOn(t, last, "n3", "cannot download redis-server "+otherRedis)
+	p.checkRefusedOnAll(t, last, "ferryman", "sha256")
+	p.checkRefusedOnAll(t, last, "redis", "package repository")
+	p.checkRefusedOn(t, last, "n1", "serves a file that does not match its own index")
+	p.checkRefusedOn(t, last, "n3", "cannot download redis-server "+otherRedis)
 }
 
 // downgrade waits for a host whose disk has no room, and goes on where there is
 // some: to an older release, which every host can install, and the primary's
 // database says could not load its data.
-func (p *packaged) downgrade(t *testing.T, e *harness.Recorder) {
-	primary := harness.PrimaryHost(p.whole(t))
+func (p *packageTest) downgrade(t *testing.T, rec *harness.Recorder) {
+	primary := harness.PrimaryHost(p.awaitHealthy(t))
 	p.run(t, "n3", "mkdir -p /var/lib/ferryman-install/kept; mount -t tmpfs -o size=8m,mode=755 tmpfs /var/lib/ferryman-install/kept")
 	last := p.lastStep(t)
-	p.refused(t, e, func() string {
+	p.checkRefused(t, rec, func() string {
 		p.publish(t, oldRedis)
-		said := p.blocked(t, map[string]string{"n3": "not enough disk space: the file system of /var/lib/ferryman-install/kept has 8 MiB free"})
-		p.until(t, "it is tried more often than what proves something", func(r model.Report) error {
-			if n := p.tried(r, last, "n3"); n <= 3 {
+		out := p.awaitBlocked(t, map[string]string{"n3": "not enough disk space: the file system of /var/lib/ferryman-install/kept has 8 MiB free"})
+		p.awaitPublished(t, "it is tried more often than what proves something", func(r model.Report) error {
+			if n := p.stageAttempts(r, last, "n3"); n <= 3 {
 				return fmt.Errorf("it was tried %d times", n)
 			}
 			return nil
 		})
 		p.run(t, "n3", "umount /var/lib/ferryman-install/kept")
-		p.until(t, "it is staged on n3", func(r model.Report) error {
+		p.awaitPublished(t, "it is staged on n3", func(r model.Report) error {
 			if !slices.Contains(harness.StatusOf(t, r, "n3").Staged, packageOf(oldRedis).Digest()) {
 				return errors.New("it is not")
 			}
 			return nil
 		})
-		return said + "; " + p.blocked(t, map[string]string{primary: "cannot load the RDB format of Redis 7.0; specify Redis 7.0 or newer"})
+		return out + "; " + p.awaitBlocked(t, map[string]string{primary: "cannot load the RDB format of Redis 7.0; specify Redis 7.0 or newer"})
 	})
 	p.publish(t, olderRedis)
-	p.ends(t, model.PartComplete)
+	p.awaitRollout(t, model.PartComplete)
 }
 
-// tried counts how often a host was to stage something.
-func (p *packaged) tried(r model.Report, since uint64, host string) (n int) {
+// stageAttempts counts how often a host was to stage something.
+func (p *packageTest) stageAttempts(r model.Report, since uint64, host string) (n int) {
 	for _, st := range r.State.Ledger {
 		if st.ID > since && st.Op == model.OpStage && harness.NameOf(r, st.Node) == host {
 			n++
@@ -262,19 +262,19 @@ func (p *packaged) tried(r model.Report, since uint64, host string) (n int) {
 	return n
 }
 
-// noUnit is a database's unit that is masked on one host, and misspelt on another:
+// waitForMissingUnits is a database's unit that is masked on one host, and misspelt on another:
 // both databases run, and would not come up again.
-func (p *packaged) noUnit(t *testing.T, e *harness.Recorder) {
-	hosts := harness.Others(p.whole(t))
+func (p *packageTest) waitForMissingUnits(t *testing.T, rec *harness.Recorder) {
+	hosts := harness.Replicas(p.awaitHealthy(t))
 	masked, misspelt := hosts[0], hosts[1]
 	if out, err := p.try(misspelt, "sh", "-c", "sed 's/redis-server.service/redis-sever.service/' /etc/ferryman/agent.yaml >/root/agent.yaml; ferryman setup --config /root/agent.yaml"); err == nil || !strings.Contains(out, "redis-sever") {
 		t.Errorf("setup with a unit that is not there: got %v, %s", err, out)
 	}
-	p.mend = func(t *testing.T) {
+	p.repairUnits = func(t *testing.T) {
 		p.run(t, misspelt, "sed -i 's/redis-sever.service/redis-server.service/' /etc/ferryman/agent.yaml; systemctl restart ferryman")
 		p.run(t, masked, "systemctl unmask redis-server")
 	}
-	p.refused(t, e, func() string {
+	p.checkRefused(t, rec, func() string {
 		p.run(t, misspelt, "sed -i 's/redis-server.service/redis-sever.service/' /etc/ferryman/agent.yaml; systemctl restart ferryman")
 		p.run(t, masked, "systemctl mask redis-server")
 		harness.Eventually(t, "both agents see it", func() error {
@@ -291,18 +291,18 @@ func (p *packaged) noUnit(t *testing.T, e *harness.Recorder) {
 		})
 		p.restarts++
 		p.publish(t, p.version)
-		return p.blocked(t, map[string]string{misspelt: "systemd has no unit file with this name", masked: "systemctl unmask redis-server"})
+		return p.awaitBlocked(t, map[string]string{misspelt: "systemd has no unit file with this name", masked: "systemctl unmask redis-server"})
 	})
 }
 
-// rebooted mends the units. The rollout goes on, and so it does when the first
+// rebootDuringRollout mends the units. The rollout goes on, and so it does when the first
 // host that it carries is restarted calmly in the middle.
-func (p *packaged) rebooted(t *testing.T, e *harness.Recorder) {
+func (p *packageTest) rebootDuringRollout(t *testing.T, rec *harness.Recorder) {
 	last := p.lastStep(t)
 	at := time.Now()
-	p.mend(t)
+	p.repairUnits(t)
 	var host string
-	before := p.until(t, "a host is carried", func(r model.Report) error {
+	before := p.awaitPublished(t, "a host is carried", func(r model.Report) error {
 		for _, st := range r.State.Ledger {
 			if st.ID > last && st.Op == model.OpStart && st.Rule == model.RuleUpgrade {
 				host = harness.NameOf(r, st.Node)
@@ -312,8 +312,8 @@ func (p *packaged) rebooted(t *testing.T, e *harness.Recorder) {
 		return errors.New("none is")
 	})
 	_, away := p.reboot(t, before, host)
-	p.ends(t, model.PartComplete)
-	r := p.whole(t)
+	p.awaitRollout(t, model.PartComplete)
+	r := p.awaitHealthy(t)
 	for _, h := range labHosts {
 		if got := harness.StatusOf(t, r, h).Services[0].Launched.RestartGeneration; got != uint64(p.restarts) {
 			t.Errorf("the database of %s was started under restart generation %d, want %d", h, got, p.restarts)
@@ -323,10 +323,10 @@ func (p *packaged) rebooted(t *testing.T, e *harness.Recorder) {
 		t.Errorf("it is epoch %d, want %d: one switchover, for the primary's own restart\n%s", got, want, harness.EventLog(r))
 	}
 	t.Logf("%s was restarted while it was carried, and voted again after %s; the rolling restart took %s; the longest time without a write was %s", host, away,
-		time.Since(at).Round(100*time.Millisecond), p.gapSince(e, at))
+		time.Since(at).Round(100*time.Millisecond), p.gapSince(rec, at))
 }
 
-func (p *released) lastStep(t *testing.T) uint64 {
+func (p *releaseTest) lastStep(t *testing.T) uint64 {
 	t.Helper()
-	return p.now(t).State.LastStep
+	return p.currentReport(t).State.LastStep
 }

@@ -14,24 +14,24 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// released is a lab whose hosts take no desired state that is not signed, and
+// releaseTest is a lab whose hosts take no desired state that is not signed, and
 // whose databases are carried from release to release.
-type released struct {
-	site
-	unit       string // the database's
-	holds      string // lines of a shell that print what a host has installed
-	generation uint64
-	restarts   int
-	agent      string // the entry of a release that all agents are to be, "" for what is installed
+type releaseTest struct {
+	labCluster
+	unit             string // the database's
+	installedCommand string // lines of a shell that print what a host has installed
+	generation       uint64
+	restarts         int
+	agent            string // the entry of a release that all agents are to be, "" for what is installed
 }
 
-// trusted has the api-server serve what publish signs, and returns what is on
+// setUpSigning has the api-server serve what publish signs, and returns what is on
 // each host then: with the key.
-func (p *released) trusted(t *testing.T, publish func()) map[string]string {
+func (p *releaseTest) setUpSigning(t *testing.T, publish func()) map[string]string {
 	t.Helper()
 	server := maps.Clone(serverFiles)
 	server["/etc/ferryman/api-server.yaml"] = strings.ReplaceAll(server["/etc/ferryman/api-server.yaml"], "desired.yaml", "desired.json")
-	p.serve(t, server)
+	p.installAPIServer(t, server)
 	p.run(t, "api", "cd /etc/ferryman; ferryman desired keygen --out release >/dev/null")
 	publish()
 	p.run(t, "api", startServer)
@@ -45,9 +45,9 @@ func (p *released) trusted(t *testing.T, publish func()) map[string]string {
 	return files
 }
 
-// want signs a document that wants a version of the database, and has these
+// signAndPublish signs a document that wants a version of the database, and has these
 // entries under releases.
-func (p *released) want(t *testing.T, version, releases string) {
+func (p *releaseTest) signAndPublish(t *testing.T, version, releases string) {
 	t.Helper()
 	p.generation++
 	agent := ""
@@ -67,8 +67,8 @@ releases:
 	p.run(t, "api", "cd /etc/ferryman && ferryman desired sign --key release desired.yaml >next.json && mv next.json desired.json")
 }
 
-// until waits for something of the generation that was published last.
-func (p *released) until(t *testing.T, what string, f func(model.Report) error) (seen model.Report) {
+// awaitPublished waits for something of the generation that was published last.
+func (p *releaseTest) awaitPublished(t *testing.T, what string, f func(model.Report) error) (seen model.Report) {
 	t.Helper()
 	defer func() {
 		if t.Failed() {
@@ -88,9 +88,9 @@ func (p *released) until(t *testing.T, what string, f func(model.Report) error) 
 	return seen
 }
 
-func (p *released) ends(t *testing.T, status model.PartStatus) model.Report {
+func (p *releaseTest) awaitRollout(t *testing.T, status model.PartStatus) model.Report {
 	t.Helper()
-	return p.until(t, "the rollout is "+string(status), func(r model.Report) error {
+	return p.awaitPublished(t, "the rollout is "+string(status), func(r model.Report) error {
 		if part := r.State.Rollout.Part(model.PartDatabase); part.Status != status {
 			return fmt.Errorf("it is %s: %s", part.Status, part.Reason)
 		}
@@ -98,24 +98,24 @@ func (p *released) ends(t *testing.T, status model.PartStatus) model.Report {
 	})
 }
 
-// touched is all that must stay as it is where nothing is touched: the
+// installState is all that must stay as it is where nothing is touched: the
 // database's process, how often systemd started one, and what is installed.
-func (p *released) touched(t *testing.T) map[string]string {
+func (p *releaseTest) installState(t *testing.T) map[string]string {
 	t.Helper()
 	out := map[string]string{}
 	for _, h := range labHosts {
-		out[h] = p.run(t, h, fmt.Sprintf("systemctl show --value --property=InvocationID %s; %s; %s", p.unit, p.counted(), p.holds))
+		out[h] = p.run(t, h, fmt.Sprintf("systemctl show --value --property=InvocationID %s; %s; %s", p.unit, p.countStartsCommand(), p.installedCommand))
 	}
 	return out
 }
 
-// starts is how often systemd started each database.
-func (p *released) starts(t *testing.T) map[string]int {
+// startCounts is how often systemd started each database.
+func (p *releaseTest) startCounts(t *testing.T) map[string]int {
 	t.Helper()
 	out := map[string]int{}
 	for _, h := range labHosts {
 		n := 0
-		if _, err := fmt.Sscan(p.run(t, h, p.counted()), &n); err != nil {
+		if _, err := fmt.Sscan(p.run(t, h, p.countStartsCommand()), &n); err != nil {
 			t.Fatal(err)
 		}
 		out[h] = n
@@ -123,7 +123,7 @@ func (p *released) starts(t *testing.T) map[string]int {
 	return out
 }
 
-func (p *released) counted() string {
+func (p *releaseTest) countStartsCommand() string {
 	return "journalctl --no-pager --output=cat --unit=" + p.unit + " | grep -c ^Started"
 }
 
@@ -138,14 +138,14 @@ func agentStarts(r model.Report, since uint64) map[string]int {
 	return out
 }
 
-// started begins to count how often agents start databases. What it returns says
+// expectStarts begins to count how often agents start databases. What it returns says
 // how often systemd must have done so by then.
-func (p *released) started(t *testing.T) func() map[string]int {
+func (p *releaseTest) expectStarts(t *testing.T) func() map[string]int {
 	t.Helper()
-	counted, last := p.starts(t), p.lastStep(t)
+	counted, last := p.startCounts(t), p.lastStep(t)
 	return func() map[string]int {
 		t.Helper()
-		for h, n := range agentStarts(p.whole(t), last) {
+		for h, n := range agentStarts(p.awaitHealthy(t), last) {
 			counted[h] += n
 		}
 		return counted

@@ -25,17 +25,17 @@ import (
 
 const telemetryPort = "7442"
 
-// seenFiles are what a person adds on a host that is to be seen by monitoring.
-var seenFiles = map[string]string{
+// monitoringFiles are what a person adds on a host that is to be seen by monitoring.
+var monitoringFiles = map[string]string{
 	"/etc/ferryman/agent.d/seen.yaml": `telemetry: {listen: "ADDRESS:` + telemetryPort + `"}
 source: {token_file: /etc/ferryman/token}
 `,
 	"/etc/ferryman/token": "bearer-4711\n", // for which this api-server does not ask
 }
 
-// ask asks a host as monitoring does, from where clients are. An error means
+// getTelemetry asks a host as monitoring does, from where clients are. An error means
 // that it does not answer.
-func (s site) ask(host, path string) (code int, text string, err error) {
+func (s labCluster) getTelemetry(host, path string) (code int, text string, err error) {
 	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	answer, err := client.Get("http://" + addressOf(host) + ":" + telemetryPort + path)
 	if err != nil {
@@ -46,17 +46,17 @@ func (s site) ask(host, path string) (code int, text string, err error) {
 	return answer.StatusCode, string(raw), err
 }
 
-// ready waits until a host says that it does its work, and lists why.
-func (s site) ready(t *testing.T, host string) {
+// awaitReady waits until a host says that it does its work, and lists why.
+func (s labCluster) awaitReady(t *testing.T, host string) {
 	t.Helper()
-	s.checks(t, host, http.StatusOK, "[+]agent ok", "[+]member ok", "[+]caught-up ok", "[+]database ok", "readyz check passed")
+	s.awaitReadyz(t, host, http.StatusOK, "[+]agent ok", "[+]member ok", "[+]caught-up ok", "[+]database ok", "readyz check passed")
 }
 
-// checks waits until /readyz of a host has such a code and all of the lines.
-func (s site) checks(t *testing.T, host string, want int, lines ...string) {
+// awaitReadyz waits until /readyz of a host has such a code and all of the lines.
+func (s labCluster) awaitReadyz(t *testing.T, host string, want int, lines ...string) {
 	t.Helper()
 	harness.Eventually(t, "/readyz of "+host, func() error {
-		code, text, err := s.ask(host, "/readyz?verbose")
+		code, text, err := s.getTelemetry(host, "/readyz?verbose")
 		if err != nil {
 			return err
 		}
@@ -70,9 +70,9 @@ func (s site) checks(t *testing.T, host string, want int, lines ...string) {
 }
 
 // metrics are those of a host; promtool finds nothing wrong with them.
-func (s site) metrics(t *testing.T, host string) metrics {
+func (s labCluster) metrics(t *testing.T, host string) metrics {
 	t.Helper()
-	code, text, err := s.ask(host, "/metrics")
+	code, text, err := s.getTelemetry(host, "/metrics")
 	if err != nil || code != http.StatusOK {
 		t.Fatalf("/metrics of %s: got %d, %v", host, code, err)
 	}
@@ -111,20 +111,20 @@ next:
 // want asserts that metrics say so.
 func (m metrics) want(t *testing.T, want float64, name string, labels ...string) {
 	t.Helper()
-	if err := m.says(want, name, labels...); err != nil {
+	if err := m.check(want, name, labels...); err != nil {
 		t.Error(err)
 	}
 }
 
-// led waits until Raft's leader says something of the cluster by its metrics.
-func (s site) led(t *testing.T, what string, f func(metrics) error) (seen metrics) {
+// awaitLeaderMetrics waits until Raft's leader says something of the cluster by its metrics.
+func (s labCluster) awaitLeaderMetrics(t *testing.T, what string, f func(metrics) error) (seen metrics) {
 	t.Helper()
 	harness.Eventually(t, "the leader's metrics: "+what, func() error {
 		r, err := s.report(t.Context())
 		if err != nil {
 			return err
 		}
-		code, text, err := s.ask(harness.NameOf(r, r.View.Self), "/metrics")
+		code, text, err := s.getTelemetry(harness.NameOf(r, r.View.Self), "/metrics")
 		if err == nil && code != http.StatusOK {
 			err = fmt.Errorf("/metrics: got %d", code)
 		}
@@ -134,26 +134,26 @@ func (s site) led(t *testing.T, what string, f func(metrics) error) (seen metric
 	return seen
 }
 
-// says is an error unless a metric has a value.
-func (m metrics) says(want float64, name string, labels ...string) error {
+// check is an error unless a metric has a value.
+func (m metrics) check(want float64, name string, labels ...string) error {
 	if got, ok := m.value(name, labels...); !ok || got != want {
 		return fmt.Errorf("%s%v: got %v (there: %v), want %v", name, labels, got, ok, want)
 	}
 	return nil
 }
 
-// outside is what `ferryman status` shows on the api-server's host, which
+// statusFromAPIServer is what `ferryman status` shows on the api-server's host, which
 // reaches no other.
-func (s site) outside() (said string, age time.Duration, err error) {
-	said, err = s.try("api", "ferryman", "status", "--api-server", "http://api:7480")
+func (s labCluster) statusFromAPIServer() (out string, age time.Duration, err error) {
+	out, err = s.try("api", "ferryman", "status", "--api-server", "http://api:7480")
 	if err != nil {
-		return said, 0, fmt.Errorf("%w: %s", err, said)
+		return out, 0, fmt.Errorf("%w: %s", err, out)
 	}
 	var leader, ago string
-	if _, err = fmt.Sscanf(said, "Reported by %s %s ago", &leader, &ago); err == nil {
+	if _, err = fmt.Sscanf(out, "Reported by %s %s ago", &leader, &ago); err == nil {
 		age, err = time.ParseDuration(ago)
 	}
-	return said, age, err
+	return out, age, err
 }
 
 // rowOf is what a screen says of a host.
@@ -166,78 +166,78 @@ func rowOf(screen, host string) string {
 	return ""
 }
 
-// missed asserts that all who look see a host that is gone: monitoring by the
+// awaitReportedDown asserts that all who look see a host that is gone: monitoring by the
 // leader, and a person by the api-server.
-func (s site) missed(t *testing.T, host string) {
+func (s labCluster) awaitReportedDown(t *testing.T, host string) {
 	t.Helper()
-	s.led(t, host+" is gone", func(m metrics) error { return m.says(0, "ferryman_node_up", `node="`+host+`"`) })
+	s.awaitLeaderMetrics(t, host+" is gone", func(m metrics) error { return m.check(0, "ferryman_node_up", `node="`+host+`"`) })
 	harness.Eventually(t, "status on the api-server's host shows "+host+" as gone", func() error {
-		said, age, err := s.outside()
-		if err == nil && (!strings.Contains(rowOf(said, host), "unreachable for") || age > time.Minute) {
-			err = errors.New(said)
+		out, age, err := s.statusFromAPIServer()
+		if err == nil && (!strings.Contains(rowOf(out, host), "unreachable for") || age > time.Minute) {
+			err = errors.New(out)
 		}
 		return err
 	})
 }
 
-// watched opens each host to monitoring, as docs/operations/monitoring.md has it,
+// enableMonitoring opens each host to monitoring, as docs/operations/monitoring.md has it,
 // one after the other. Then it says the truth of each.
-func (s site) watched(t *testing.T) {
+func (s labCluster) enableMonitoring(t *testing.T) {
 	t.Helper()
-	began, before := time.Now(), s.whole(t)
-	for _, h := range append(harness.Others(before), harness.PrimaryHost(before)) {
-		if _, _, err := s.ask(h, "/livez"); err == nil {
+	began, before := time.Now(), s.awaitHealthy(t)
+	for _, h := range append(harness.Replicas(before), harness.PrimaryHost(before)) {
+		if _, _, err := s.getTelemetry(h, "/livez"); err == nil {
 			t.Errorf("%s answers monitoring before it was asked for", h)
 		}
-		s.put(t, h, seenFiles)
+		s.put(t, h, monitoringFiles)
 		s.run(t, h, "chgrp -R ferryman /etc/ferryman; systemctl restart ferryman")
-		s.ready(t, h)
+		s.awaitReady(t, h)
 	}
-	r := s.whole(t)
+	r := s.awaitHealthy(t)
 	primary, generation := harness.PrimaryHost(r), float64(r.State.Accepted.Document.Generation)
 	for _, h := range labHosts {
-		s.ready(t, h)
-		if code, text, err := s.ask(h, "/livez"); err != nil || code != http.StatusOK {
+		s.awaitReady(t, h)
+		if code, text, err := s.getTelemetry(h, "/livez"); err != nil || code != http.StatusOK {
 			t.Errorf("/livez of %s: got %d, %v, %s", h, code, err, text)
 		}
 		m := s.metrics(t, h)
 		m.want(t, 1, "ferryman_build_info", `node="`+h+`"`, `version="`+harness.StatusOf(t, r, h).Agent.Version+`"`)
 		m.want(t, generation, "ferryman_accepted_generation")
-		m.want(t, truth(h == primary), "ferryman_database_role", `role="primary"`)
-		m.want(t, truth(h != primary), "ferryman_database_role", `role="replica"`)
-		m.want(t, truth(h == primary), "ferryman_database_writable")
-		m.want(t, truth(h != primary), "ferryman_database_streaming")
-		m.want(t, truth(h == primary), "ferryman_lease_held")
+		m.want(t, gauge(h == primary), "ferryman_database_role", `role="primary"`)
+		m.want(t, gauge(h != primary), "ferryman_database_role", `role="replica"`)
+		m.want(t, gauge(h == primary), "ferryman_database_writable")
+		m.want(t, gauge(h != primary), "ferryman_database_streaming")
+		m.want(t, gauge(h == primary), "ferryman_lease_held")
 		m.want(t, 1, "ferryman_database_healthy")
 		m.want(t, float64(len(labHosts)), "ferryman_raft_voters")
-		m.want(t, float64(s.certificateEnds(t, h).Unix()), "ferryman_certificate_expiry_timestamp_seconds")
+		m.want(t, float64(s.certificateNotAfter(t, h).Unix()), "ferryman_certificate_expiry_timestamp_seconds")
 		if lag, ok := m.value("ferryman_database_lag_bytes"); !ok || lag > 1<<20 {
 			t.Errorf("%s is %v bytes behind (there: %v), while it is written to", h, lag, ok)
 		}
 	}
-	s.led(t, "the cluster", func(m metrics) error {
-		return errors.Join(m.says(generation, "ferryman_desired_generation"), m.says(0, "ferryman_desired_refused"), m.says(float64(len(labHosts)), "ferryman_nodes"),
-			m.says(1, "ferryman_failover_in_force"), m.says(float64(r.State.Primary.Epoch), "ferryman_primary_epoch"))
+	s.awaitLeaderMetrics(t, "the cluster", func(m metrics) error {
+		return errors.Join(m.check(generation, "ferryman_desired_generation"), m.check(0, "ferryman_desired_refused"), m.check(float64(len(labHosts)), "ferryman_nodes"),
+			m.check(1, "ferryman_failover_in_force"), m.check(float64(r.State.Primary.Epoch), "ferryman_primary_epoch"))
 	})
 	harness.Eventually(t, "status on the api-server's host says the same", func() error { // it is some seconds behind
-		said, age, err := s.outside()
-		if row := rowOf(said, primary); err == nil && (age > time.Minute || !strings.Contains(row, "primary") || !strings.Contains(row, "healthy")) {
-			err = errors.New(said)
+		out, age, err := s.statusFromAPIServer()
+		if row := rowOf(out, primary); err == nil && (age > time.Minute || !strings.Contains(row, "primary") || !strings.Contains(row, "healthy")) {
+			err = errors.New(out)
 		}
 		return err
 	})
 	t.Logf("%d hosts are watched, and say the truth, after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
 }
 
-func truth(b bool) float64 {
+func gauge(b bool) float64 {
 	if b {
 		return 1
 	}
 	return 0
 }
 
-// certificateEnds is when that of a host does.
-func (s site) certificateEnds(t *testing.T, host string) time.Time {
+// certificateNotAfter is when that of a host does.
+func (s labCluster) certificateNotAfter(t *testing.T, host string) time.Time {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join(s.lab(t, "root", host), "/var/lib/ferryman/tls/node.crt"))
 	if err != nil {
@@ -251,11 +251,11 @@ func (s site) certificateEnds(t *testing.T, host string) time.Time {
 	return c.NotAfter
 }
 
-// fetched waits until the leader's metrics say that a document was fetched, or
+// awaitFetch waits until the leader's metrics say that a document was fetched, or
 // that there was none, since an instant.
-func (s site) fetched(t *testing.T, since time.Time) {
+func (s labCluster) awaitFetch(t *testing.T, since time.Time) {
 	t.Helper()
-	s.led(t, "the api-server answered", func(m metrics) error {
+	s.awaitLeaderMetrics(t, "the api-server answered", func(m metrics) error {
 		got, ok := m.value("ferryman_desired_fetch_timestamp_seconds")
 		if at := time.UnixMilli(int64(got * 1000)); !ok || at.Before(since) {
 			return fmt.Errorf("it did at %s, want that since %s", at, since)
@@ -264,18 +264,18 @@ func (s site) fetched(t *testing.T, since time.Time) {
 	})
 }
 
-// unfetched asserts that the leader tries in vain since an instant, and that no
+// awaitFetchFailure asserts that the leader tries in vain since an instant, and that no
 // host minds.
-func (s site) unfetched(t *testing.T, since time.Time) {
+func (s labCluster) awaitFetchFailure(t *testing.T, since time.Time) {
 	t.Helper()
 	harness.Eventually(t, "the screen says that the api-server is away", func() error {
-		said, err := s.try(labHosts[0], "ferryman", "status")
-		if err == nil && !strings.Contains(said, "the desired state cannot be fetched") {
-			err = errors.New(said)
+		out, err := s.try(labHosts[0], "ferryman", "status")
+		if err == nil && !strings.Contains(out, "the desired state cannot be fetched") {
+			err = errors.New(out)
 		}
 		return err
 	})
-	s.led(t, "the api-server did not answer", func(m metrics) error {
+	s.awaitLeaderMetrics(t, "the api-server did not answer", func(m metrics) error {
 		got, ok := m.value("ferryman_desired_fetch_timestamp_seconds")
 		if at := time.UnixMilli(int64(got * 1000)); !ok || at.After(since) {
 			return fmt.Errorf("it did at %s, and was away since %s", at, since)
@@ -283,17 +283,17 @@ func (s site) unfetched(t *testing.T, since time.Time) {
 		return nil
 	})
 	for _, h := range labHosts {
-		s.ready(t, h)
+		s.awaitReady(t, h)
 	}
 }
 
-// bundled makes bundles for whoever helps: as root and as the agent's user, with
+// checkDebugBundles makes bundles for whoever helps: as root and as the agent's user, with
 // an agent and without. None has a secret, and each what there is.
-func (s site) bundled(t *testing.T, _ *harness.Recorder) {
-	host := harness.Others(s.whole(t))[0]
-	secrets := s.plant(t, host)
-	s.whole(t)
-	s.ready(t, host)
+func (s labCluster) checkDebugBundles(t *testing.T, _ *harness.Recorder) {
+	host := harness.Replicas(s.awaitHealthy(t))[0]
+	secrets := s.plantSecrets(t, host)
+	s.awaitHealthy(t)
+	s.awaitReady(t, host)
 	always := map[string]string{
 		"config.yaml": "unit: redis-server.service", "versions.txt": "ferryman ", "journal.json": `"format"`, "contacts.json": "n1:7440", "guard/spec.json": "redis-server.service",
 		"metrics.txt": "ferryman_build_info", "livez.txt": "[+]agent ok", "readyz.txt": "[+]database ok",
@@ -304,22 +304,22 @@ func (s site) bundled(t *testing.T, _ *harness.Recorder) {
 		"local.json": `"services"`, "report.json": `"decision"`, "status.txt": "Primary", "events.txt": "primary", "raft.json": `"`, "goroutines.txt": "goroutine ",
 	}
 	journals := map[string]string{"ferryman.log": "the agent is running", "database.log": "Redis is starting"}
-	s.bundle(t, host, "root", secrets, nil, always, agents, journals)
-	s.bundle(t, host, "redis", secrets, []string{"ferryman.log", "database.log"}, always, agents)
+	s.checkBundle(t, host, "root", secrets, nil, always, agents, journals)
+	s.checkBundle(t, host, "redis", secrets, []string{"ferryman.log", "database.log"}, always, agents)
 	s.run(t, host, "systemctl stop ferryman")
 	for _, name := range []string{"metrics.txt", "livez.txt", "readyz.txt"} {
 		delete(always, name)
 	}
-	s.bundle(t, host, "root", secrets, []string{"local.json", "report.json", "goroutines.txt", "metrics.txt"}, always, journals)
+	s.checkBundle(t, host, "root", secrets, []string{"local.json", "report.json", "goroutines.txt", "metrics.txt"}, always, journals)
 	s.run(t, host, "rm /etc/systemd/system/ferryman.service.d/50-mine.conf; systemctl daemon-reload; systemctl start ferryman")
-	s.whole(t)
+	s.awaitHealthy(t)
 }
 
-// plant puts secrets where they should not be: into what the agent's unit logs,
+// plantSecrets puts secrets where they should not be: into what the agent's unit logs,
 // and its environment. It returns what no bundle may have.
-func (s site) plant(t *testing.T, host string) map[string]string {
+func (s labCluster) plantSecrets(t *testing.T, host string) map[string]string {
 	t.Helper()
-	token := s.says(t, host, "certs token 2>/dev/null")
+	token := s.ferryman(t, host, "certs token 2>/dev/null")
 	s.run(t, host, "echo 'admit it with "+token+"' >/srv/note")
 	s.put(t, host, map[string]string{"/etc/systemd/system/ferryman.service.d/50-mine.conf": `[Service]
 Environment=REDISCLI_AUTH=environment-of-a-test
@@ -337,15 +337,15 @@ ExecStartPre=+/bin/cat /etc/ferryman/password /etc/ferryman/token /var/lib/ferry
 	return secrets
 }
 
-// bundle makes one on a host as a user, and asserts that it has all of the files
+// checkBundle makes one on a host as a user, and asserts that it has all of the files
 // with their words, says what is missing, and none of the secrets. How long that
 // took comes back.
-func (s site) bundle(t *testing.T, host, user string, secrets map[string]string, missing []string, files ...map[string]string) time.Duration {
+func (s labCluster) checkBundle(t *testing.T, host, user string, secrets map[string]string, missing []string, files ...map[string]string) time.Duration {
 	t.Helper()
 	began := time.Now()
 	s.run(t, host, "cd /tmp; rm -f bundle.tar.gz; runuser -u "+user+" -- ferryman debug bundle --timeout 2s --out bundle.tar.gz 2>&1")
 	took := time.Since(began)
-	found := unpacked(t, filepath.Join(s.lab(t, "root", host), "/tmp/bundle.tar.gz"))
+	found := readBundle(t, filepath.Join(s.lab(t, "root", host), "/tmp/bundle.tar.gz"))
 	for _, all := range files {
 		for name, words := range all {
 			if !strings.Contains(found[name], words) {
@@ -368,8 +368,8 @@ func (s site) bundle(t *testing.T, host, user string, secrets map[string]string,
 	return took
 }
 
-// unpacked are the files of a bundle.
-func unpacked(t *testing.T, path string) map[string]string {
+// readBundle are the files of a bundle.
+func readBundle(t *testing.T, path string) map[string]string {
 	t.Helper()
 	f, err := os.Open(path)
 	if err != nil {
@@ -398,47 +398,47 @@ func unpacked(t *testing.T, path string) map[string]string {
 }
 
 // Three hosts are looked at while they are not well, each for its own reason.
-func TestHostsThatAreSeen(t *testing.T) {
-	s := newSite(t)
-	s.form(t)
-	e := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
-	s.watched(t)
-	s.plays(t, e, []onHosts{
-		{"a database that does not run", s.databaseDown},
-		{"a document that is refused, and one that is carried back", s.carriedBack},
-		{"no member", s.noMember},
-		{"an agent that hangs", s.hangs},
-		{"all are cut off from the api-server", s.unheard},
+func TestMonitoringReportsFaults(t *testing.T) {
+	s := newLabCluster(t)
+	s.bootstrapRedis(t)
+	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	s.enableMonitoring(t)
+	s.runWriteScenarios(t, rec, []writeScenario{
+		{"a database that does not run", s.monitorStoppedDatabase},
+		{"a document that is refused, and one that is carried back", s.monitorRollback},
+		{"no member", s.monitorNonMember},
+		{"an agent that hangs", s.monitorHungAgent},
+		{"all are cut off from the api-server", s.monitorAPIServerPartition},
 	})
 }
 
-// databaseDown stops a database while a person has the cluster frozen, so that it
+// monitorStoppedDatabase stops a database while a person has the cluster frozen, so that it
 // is not started again.
-func (s site) databaseDown(t *testing.T, _ *harness.Recorder) {
-	before := s.whole(t)
-	host := harness.Others(before)[0]
-	s.ready(t, host)
-	s.says(t, host, "freeze --reason 'a test'")
+func (s labCluster) monitorStoppedDatabase(t *testing.T, _ *harness.Recorder) {
+	before := s.awaitHealthy(t)
+	host := harness.Replicas(before)[0]
+	s.awaitReady(t, host)
+	s.ferryman(t, host, "freeze --reason 'a test'")
 	s.run(t, host, "systemctl stop redis-server")
-	s.checks(t, host, http.StatusServiceUnavailable, "[+]member ok", "[+]caught-up ok", "[-]database failed: db is not running", "readyz check failed")
+	s.awaitReadyz(t, host, http.StatusServiceUnavailable, "[+]member ok", "[+]caught-up ok", "[-]database failed: db is not running", "readyz check failed")
 	m := s.metrics(t, host)
 	m.want(t, 0, "ferryman_database_healthy")
 	m.want(t, 0, "ferryman_ready", `check="database"`)
 	m.want(t, 1, "ferryman_ready", `check="member"`)
-	s.led(t, "the cluster is frozen", func(m metrics) error { return m.says(1, "ferryman_frozen") })
+	s.awaitLeaderMetrics(t, "the cluster is frozen", func(m metrics) error { return m.check(1, "ferryman_frozen") })
 	for _, h := range labHosts {
 		if h != host {
-			s.ready(t, h)
+			s.awaitReady(t, h)
 		}
 	}
-	s.says(t, host, "unfreeze")
-	s.ready(t, host)
-	s.whole(t)
+	s.ferryman(t, host, "unfreeze")
+	s.awaitReady(t, host)
+	s.awaitHealthy(t)
 }
 
-// carriedBack publishes what cannot be accepted, then what Redis does not take.
-func (s site) carriedBack(t *testing.T, _ *harness.Recorder) {
-	r := s.whole(t)
+// monitorRollback publishes what cannot be accepted, then what Redis does not take.
+func (s labCluster) monitorRollback(t *testing.T, _ *harness.Recorder) {
+	r := s.awaitHealthy(t)
 	old := float64(r.State.Accepted.Document.Generation)
 	publish := func(generation int, nodes int, parameters string) {
 		file := strings.NewReplacer("generation: 1", fmt.Sprintf("generation: %d", generation), fmt.Sprintf("nodes: %d", len(labHosts)), fmt.Sprintf("nodes: %d", nodes),
@@ -447,17 +447,17 @@ func (s site) carriedBack(t *testing.T, _ *harness.Recorder) {
 		s.run(t, "api", "mv /etc/ferryman/desired.yaml.new /etc/ferryman/desired.yaml")
 	}
 	publish(7, 1, "")
-	s.led(t, "a document is refused", func(m metrics) error {
-		return errors.Join(m.says(7, "ferryman_desired_generation"), m.says(1, "ferryman_desired_refused"), m.says(old, "ferryman_accepted_generation"))
+	s.awaitLeaderMetrics(t, "a document is refused", func(m metrics) error {
+		return errors.Join(m.check(7, "ferryman_desired_generation"), m.check(1, "ferryman_desired_refused"), m.check(old, "ferryman_accepted_generation"))
 	})
 	// This passes the preflight: a starting server lowers the limit, but a running one refuses it.
 	publish(8, len(labHosts), `maxclients: "2000000"`)
-	s.led(t, "a rollout was carried back", func(m metrics) error {
-		return errors.Join(m.says(0, "ferryman_desired_refused"), m.says(8, "ferryman_desired_generation"), m.says(8, "ferryman_accepted_generation"),
-			m.says(8, "ferryman_rollout_generation"), m.says(0, "ferryman_rollout_open"), m.says(1, "ferryman_rollout_status", `part="database"`, `status="reverted"`),
-			m.says(0, "ferryman_rollout_status", `part="database"`, `status="complete"`), m.says(1, "ferryman_rollbacks_total", `part="database"`, `reason="failed"`))
+	s.awaitLeaderMetrics(t, "a rollout was carried back", func(m metrics) error {
+		return errors.Join(m.check(0, "ferryman_desired_refused"), m.check(8, "ferryman_desired_generation"), m.check(8, "ferryman_accepted_generation"),
+			m.check(8, "ferryman_rollout_generation"), m.check(0, "ferryman_rollout_open"), m.check(1, "ferryman_rollout_status", `part="database"`, `status="reverted"`),
+			m.check(0, "ferryman_rollout_status", `part="database"`, `status="complete"`), m.check(1, "ferryman_rollbacks_total", `part="database"`, `reason="failed"`))
 	})
-	r = s.now(t)
+	r = s.currentReport(t)
 	failed := map[string]float64{}
 	for _, st := range r.State.Ledger {
 		if st.Op == model.OpConfigure && !st.Open() && st.Outcome.Status == model.StatusFailed {
@@ -471,7 +471,7 @@ func (s site) carriedBack(t *testing.T, _ *harness.Recorder) {
 		var m metrics
 		harness.Eventually(t, h+" has heard of it", func() error { // a follower hears that an entry is committed a moment later
 			m = s.metrics(t, h)
-			return m.says(1, "ferryman_rollbacks_total", `part="database"`, `reason="failed"`)
+			return m.check(1, "ferryman_rollbacks_total", `part="database"`, `reason="failed"`)
 		})
 		m.want(t, 0, "ferryman_rollbacks_total", `part="database"`, `reason="asked"`)
 		if n, ok := failed[h]; ok {
@@ -479,17 +479,17 @@ func (s site) carriedBack(t *testing.T, _ *harness.Recorder) {
 		}
 	}
 	publish(9, len(labHosts), "")
-	s.led(t, "the next is complete", func(m metrics) error {
-		return errors.Join(m.says(9, "ferryman_accepted_generation"), m.says(1, "ferryman_rollout_status", `part="database"`, `status="complete"`))
+	s.awaitLeaderMetrics(t, "the next is complete", func(m metrics) error {
+		return errors.Join(m.check(9, "ferryman_accepted_generation"), m.check(1, "ferryman_rollout_status", `part="database"`, `status="complete"`))
 	})
-	s.whole(t)
+	s.awaitHealthy(t)
 }
 
-// noMember checks a host that has a certificate of the cluster, but no Raft log. The host is
+// monitorNonMember checks a host that has a certificate of the cluster, but no Raft log. The host is
 // partitioned, because it would otherwise join as a new node after a few seconds.
-func (s site) noMember(t *testing.T, _ *harness.Recorder) {
-	before := s.whole(t)
-	host := harness.Others(before)[0]
+func (s labCluster) monitorNonMember(t *testing.T, _ *harness.Recorder) {
+	before := s.awaitHealthy(t)
+	host := harness.Replicas(before)[0]
 	s.run(t, host, "systemctl stop ferryman")
 	for _, other := range labHosts {
 		if other != host {
@@ -497,40 +497,40 @@ func (s site) noMember(t *testing.T, _ *harness.Recorder) {
 		}
 	}
 	s.run(t, host, `mkdir /srv/kept; cd /var/lib/ferryman; mv raft node-id contacts.json journal.json /srv/kept; systemctl start ferryman`)
-	s.checks(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[-]member failed: this node has not joined a cluster yet", "[-]caught-up failed: no Raft leader is known", "[+]database ok")
+	s.awaitReadyz(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[-]member failed: this node has not joined a cluster yet", "[-]caught-up failed: no Raft leader is known", "[+]database ok")
 	s.run(t, host, `systemctl stop ferryman; cd /var/lib/ferryman; rm -rf raft node-id contacts.json journal.json; mv /srv/kept/* .; systemctl start ferryman`)
 	s.lab(t, "heal")
-	s.ready(t, host)
-	if after := s.whole(t); after.State.Primary.Epoch != before.State.Primary.Epoch || len(harness.Names(after)) != len(labHosts) {
+	s.awaitReady(t, host)
+	if after := s.awaitHealthy(t); after.State.Primary.Epoch != before.State.Primary.Epoch || len(harness.Names(after)) != len(labHosts) {
 		t.Errorf("it is epoch %d after %d, of %v\n%s", after.State.Primary.Epoch, before.State.Primary.Epoch, harness.Names(after), harness.EventLog(after))
 	}
 }
 
-// hangs stops an agent in the middle, as one that hangs. Its host still has all
+// monitorHungAgent stops an agent in the middle, as one that hangs. Its host still has all
 // that an expert asks for, but for what the agent itself would say.
-func (s site) hangs(t *testing.T, _ *harness.Recorder) {
-	host := harness.Others(s.whole(t))[0]
+func (s labCluster) monitorHungAgent(t *testing.T, _ *harness.Recorder) {
+	host := harness.Replicas(s.awaitHealthy(t))[0]
 	s.run(t, host, "kill -STOP $(systemctl show -P MainPID ferryman)")
-	took := s.bundle(t, host, "root", map[string]string{"password": harness.Password}, []string{"local.json", "report.json", "metrics.txt", "livez.txt", "readyz.txt"}, map[string]string{
+	took := s.checkBundle(t, host, "root", map[string]string{"password": harness.Password}, []string{"local.json", "report.json", "metrics.txt", "livez.txt", "readyz.txt"}, map[string]string{
 		"config.yaml": "unit: redis-server.service", "ferryman.log": "the agent is running", "database.log": "Redis is starting", "units.txt": "ActiveState=active", "journal.json": `"format"`,
 	})
 	if took > 15*time.Second {
 		t.Errorf("the bundle took %s, want less than 15 s: the watchdog ends the agent after 30", took)
 	}
-	s.missed(t, host)
+	s.awaitReportedDown(t, host)
 	s.run(t, host, "kill -CONT $(systemctl show -P MainPID ferryman)")
-	s.ready(t, host)
-	s.whole(t)
+	s.awaitReady(t, host)
+	s.awaitHealthy(t)
 }
 
-// unheard cuts all hosts off from the api-server, and loses one of them then:
+// monitorAPIServerPartition cuts all hosts off from the api-server, and loses one of them then:
 // who looks there sees what was, and how old that is, until the cut heals.
-func (s site) unheard(t *testing.T, _ *harness.Recorder) {
-	before := s.whole(t)
-	host := harness.Others(before)[0]
+func (s labCluster) monitorAPIServerPartition(t *testing.T, _ *harness.Recorder) {
+	before := s.awaitHealthy(t)
+	host := harness.Replicas(before)[0]
 	harness.Eventually(t, "the report is of now", func() error {
-		said, _, err := s.outside()
-		if row := rowOf(said, host); err == nil && strings.Contains(row, "unreachable for") {
+		out, _, err := s.statusFromAPIServer()
+		if row := rowOf(out, host); err == nil && strings.Contains(row, "unreachable for") {
 			err = errors.New(row)
 		}
 		return err
@@ -538,11 +538,11 @@ func (s site) unheard(t *testing.T, _ *harness.Recorder) {
 	s.lab(t, append([]string{"cut", "api"}, labHosts...)...)
 	cut := time.Now()
 	s.lab(t, "kill", host)
-	s.led(t, host+" is gone", func(m metrics) error { return m.says(0, "ferryman_node_up", `node="`+host+`"`) })
+	s.awaitLeaderMetrics(t, host+" is gone", func(m metrics) error { return m.check(0, "ferryman_node_up", `node="`+host+`"`) })
 	harness.Eventually(t, "the report is as old as the cut", func() error {
 		since := time.Since(cut)
-		said, age, err := s.outside()
-		if row := rowOf(said, host); err == nil && strings.Contains(row, "unreachable for") {
+		out, age, err := s.statusFromAPIServer()
+		if row := rowOf(out, host); err == nil && strings.Contains(row, "unreachable for") {
 			t.Fatalf("the cut let through what came after it: %s", row)
 		}
 		if err == nil && age < 5*time.Second {
@@ -554,7 +554,7 @@ func (s site) unheard(t *testing.T, _ *harness.Recorder) {
 		return err
 	})
 	s.lab(t, "heal")
-	s.missed(t, host)
+	s.awaitReportedDown(t, host)
 	s.lab(t, "start", host)
-	s.whole(t)
+	s.awaitHealthy(t)
 }

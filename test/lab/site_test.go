@@ -66,30 +66,30 @@ func hostsOfLab() (out []string) {
 	return out
 }
 
-// site is a lab whose hosts are about to be a cluster.
-type site struct {
+// labCluster is a lab whose hosts are about to be a cluster.
+type labCluster struct {
 	script   string
 	instance string // of the cluster; empty for the default one
 }
 
-func newSite(t *testing.T) site {
+func newLabCluster(t *testing.T) labCluster {
 	t.Helper()
 	if os.Getenv("FERRYMAN_LAB") == "" {
 		t.Skip("needs lab hosts; run it with scripts/lab/test")
 	}
-	s := site{script: filepath.Join("..", "..", "scripts", "lab", "lab")}
-	s.closed(t)
-	t.Cleanup(func() { s.closed(t) })
+	s := labCluster{script: filepath.Join("..", "..", "scripts", "lab", "lab")}
+	s.checkIsolated(t)
+	t.Cleanup(func() { s.checkIsolated(t) })
 	t.Cleanup(func() {
 		for _, h := range labHosts {
-			said, err := s.try(h, "journalctl", "--no-pager", "--output=cat", "--unit=ferryman")
+			out, err := s.try(h, "journalctl", "--no-pager", "--output=cat", "--unit=ferryman")
 			for _, bad := range []string{"panic:", "fatal error:", "DATA RACE"} {
-				if i := strings.Index(said, bad); i >= 0 {
-					t.Errorf("the agent of %s: %s", h, said[i:min(len(said), i+4000)])
+				if i := strings.Index(out, bad); i >= 0 {
+					t.Errorf("the agent of %s: %s", h, out[i:min(len(out), i+4000)])
 				}
 			}
 			if t.Failed() {
-				t.Logf("the agent of %s ends with (%v):\n%s", h, err, said[max(0, len(said)-20000):])
+				t.Logf("the agent of %s ends with (%v):\n%s", h, err, out[max(0, len(out)-20000):])
 			}
 		}
 	})
@@ -97,7 +97,7 @@ func newSite(t *testing.T) site {
 }
 
 // lab says a command of scripts/lab/lab, and returns what it prints.
-func (s site) lab(t *testing.T, args ...string) string {
+func (s labCluster) lab(t *testing.T, args ...string) string {
 	t.Helper()
 	out, err := exec.Command(s.script, args...).CombinedOutput()
 	if err != nil {
@@ -107,19 +107,19 @@ func (s site) lab(t *testing.T, args ...string) string {
 }
 
 // try runs a command on a host.
-func (s site) try(host string, command ...string) (string, error) {
+func (s labCluster) try(host string, command ...string) (string, error) {
 	out, err := exec.Command(s.script, append([]string{"exec", host}, command...)...).CombinedOutput()
 	return string(out), err
 }
 
 // run runs lines of a shell on a host, as root.
-func (s site) run(t *testing.T, host, lines string) string {
+func (s labCluster) run(t *testing.T, host, lines string) string {
 	t.Helper()
 	return s.lab(t, "exec", host, "sh", "-euc", lines)
 }
 
 // onEach runs a script on several hosts at once.
-func (s site) onEach(t *testing.T, script string, hosts ...string) {
+func (s labCluster) onEach(t *testing.T, script string, hosts ...string) {
 	t.Helper()
 	failures := make([]error, len(hosts))
 	var running sync.WaitGroup
@@ -137,28 +137,28 @@ func (s site) onEach(t *testing.T, script string, hosts ...string) {
 }
 
 // onAll runs a script on all hosts at once.
-func (s site) onAll(t *testing.T, script string) {
+func (s labCluster) onAll(t *testing.T, script string) {
 	t.Helper()
 	s.onEach(t, script, labHosts...)
 }
 
-// says is what ferryman says to a command on a host, once a leader answers it.
-func (s site) says(t *testing.T, host, command string) (said string) {
+// ferryman is what ferryman says to a command on a host, once a leader answers it.
+func (s labCluster) ferryman(t *testing.T, host, command string) (out string) {
 	t.Helper()
 	harness.Eventually(t, host+": ferryman "+command, func() (err error) {
-		if said, err = s.try(host, "sh", "-ec", "ferryman "+command); err != nil {
-			err = fmt.Errorf("%w: %s", err, said)
+		if out, err = s.try(host, "sh", "-ec", "ferryman "+command); err != nil {
+			err = fmt.Errorf("%w: %s", err, out)
 		}
 		if exit := (*exec.ExitError)(nil); errors.As(err, &exit) && exit.ExitCode() == 4 {
 			t.Fatal(err) // the cluster refused it
 		}
 		return err
 	})
-	return strings.TrimSpace(said)
+	return strings.TrimSpace(out)
 }
 
 // put writes files on a host.
-func (s site) put(t *testing.T, host string, files map[string]string) {
+func (s labCluster) put(t *testing.T, host string, files map[string]string) {
 	t.Helper()
 	root := s.lab(t, "root", host)
 	names := strings.NewReplacer("NAME", host, "ADDRESS", addressOf(host))
@@ -173,7 +173,7 @@ func (s site) put(t *testing.T, host string, files map[string]string) {
 func addressOf(host string) string { return "10.77.0.1" + strings.TrimPrefix(host, "n") }
 
 // copy puts a file of this machine on a host.
-func (s site) copy(t *testing.T, host, to, from string) {
+func (s labCluster) copy(t *testing.T, host, to, from string) {
 	t.Helper()
 	if err := sandbox.CopyFile(filepath.Join(s.lab(t, "root", host), to), from); err != nil {
 		t.Fatal(err)
@@ -192,27 +192,27 @@ func deb(t *testing.T) string {
 
 const aptInstall = "DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "
 
-// onHosts is one of the scenes that follow each other on the same hosts, before the eyes
+// writeScenario is one of the scenes that follow each other on the same hosts, before the eyes
 // of the same client.
-type onHosts struct {
+type writeScenario struct {
 	name string
-	play func(*testing.T, *harness.Recorder)
+	run  func(*testing.T, *harness.Recorder)
 }
 
-// plays has scenes follow each other until one fails, and judges what was written
+// runWriteScenarios has scenes follow each other until one fails, and judges what was written
 // in all of them.
-func (s site) plays(t *testing.T, e *harness.Recorder, scenes []onHosts) {
+func (s labCluster) runWriteScenarios(t *testing.T, rec *harness.Recorder, scenarios []writeScenario) {
 	t.Helper()
-	for _, one := range scenes {
-		if !t.Run(one.name, func(t *testing.T) { one.play(t, e) }) {
+	for _, one := range scenarios {
+		if !t.Run(one.name, func(t *testing.T) { one.run(t, rec) }) {
 			return
 		}
 	}
-	e.Verify(t, s.whole(t), harness.AuthRedis{})
+	rec.Verify(t, s.awaitHealthy(t), harness.AuthRedis{})
 }
 
-// serve makes the host beside the others that of the api-server.
-func (s site) serve(t *testing.T, files map[string]string) {
+// installAPIServer makes the host beside the others that of the api-server.
+func (s labCluster) installAPIServer(t *testing.T, files map[string]string) {
 	t.Helper()
 	s.copy(t, "api", "/srv/ferryman.deb", deb(t))
 	s.run(t, "api", aptInstall+"/srv/ferryman.deb >/dev/null 2>&1")
@@ -221,14 +221,14 @@ func (s site) serve(t *testing.T, files map[string]string) {
 
 const startServer = "systemctl daemon-reload && systemctl enable --now api-server"
 
-// fromDebian installs Debian's packages of Redis, and has nothing of it run.
-func fromDebian(packages string) string {
+// installStopped installs Debian's packages of Redis, and has nothing of it run.
+func installStopped(packages string) string {
 	return aptInstall + packages + " && systemctl stop redis-server && rm -f /var/lib/redis/*"
 }
 
-// install makes hosts a cluster, one after the other, as a person does, and says
+// installRedisCluster makes hosts a cluster, one after the other, as a person does, and says
 // how long that took until they vote. Redis is how they come by their databases.
-func (s site) install(t *testing.T, redis string, files map[string]string) {
+func (s labCluster) installRedisCluster(t *testing.T, redis string, files map[string]string) {
 	t.Helper()
 	var databases sync.WaitGroup
 	for _, h := range labHosts {
@@ -240,7 +240,7 @@ func (s site) install(t *testing.T, redis string, files map[string]string) {
 	}
 	databases.Wait()
 	file, began := deb(t), map[string]time.Time{}
-	voted := s.voting(t)
+	voted := s.watchVoters(t)
 	for _, h := range labHosts {
 		s.copy(t, h, "/srv/ferryman.deb", file)
 		token := ""
@@ -266,16 +266,16 @@ func (s site) install(t *testing.T, redis string, files map[string]string) {
 	t.Logf("all %d vote %s after the first apt install began", len(votes), last.Sub(began[labHosts[0]]).Round(10*time.Millisecond))
 }
 
-// form makes all hosts a cluster with an api-server.
-func (s site) form(t *testing.T) {
+// bootstrapRedis makes all hosts a cluster with an api-server.
+func (s labCluster) bootstrapRedis(t *testing.T) {
 	t.Helper()
-	s.serve(t, serverFiles)
+	s.installAPIServer(t, serverFiles)
 	s.run(t, "api", startServer)
-	s.install(t, fromDebian("redis-server"), hostFiles)
+	s.installRedisCluster(t, installStopped("redis-server"), hostFiles)
 }
 
-// voting sees who votes and has caught up. What it returns waits until all do.
-func (s site) voting(t *testing.T) func() map[string]time.Time {
+// watchVoters sees who votes and has caught up. What it returns waits until all do.
+func (s labCluster) watchVoters(t *testing.T) func() map[string]time.Time {
 	t.Helper()
 	votes, all := map[string]time.Time{}, make(chan struct{})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -304,14 +304,14 @@ func (s site) voting(t *testing.T) func() map[string]time.Time {
 }
 
 // report is what the leader knows, from whichever agent answers.
-func (s site) report(ctx context.Context) (model.Report, error) {
+func (s labCluster) report(ctx context.Context) (model.Report, error) {
 	failed := []error{errors.New("no host has a report")}
 	for _, h := range labHosts {
 		leader, err := os.ReadFile(filepath.Join("/run/lab", h, "leader"))
 		if err != nil {
 			continue
 		}
-		r, err := askSocket(ctx, filepath.Join("/proc", strings.TrimSpace(string(leader)), "root", config.Instance(s.instance).Default().ControlSocket))
+		r, err := reportFromSocket(ctx, filepath.Join("/proc", strings.TrimSpace(string(leader)), "root", config.Instance(s.instance).Default().ControlSocket))
 		if err == nil {
 			return r, nil
 		}
@@ -320,8 +320,8 @@ func (s site) report(ctx context.Context) (model.Report, error) {
 	return model.Report{}, errors.Join(failed...)
 }
 
-// now is a report, once a leader answers.
-func (s site) now(t *testing.T) (r model.Report) {
+// currentReport is a report, once a leader answers.
+func (s labCluster) currentReport(t *testing.T) (r model.Report) {
 	t.Helper()
 	harness.Eventually(t, "a leader answers", func() (err error) {
 		r, err = s.report(t.Context())
@@ -330,7 +330,7 @@ func (s site) now(t *testing.T) (r model.Report) {
 	return r
 }
 
-func askSocket(ctx context.Context, socket string) (model.Report, error) {
+func reportFromSocket(ctx context.Context, socket string) (model.Report, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	c, err := rpc.DialControl(socket)
@@ -341,9 +341,9 @@ func askSocket(ctx context.Context, socket string) (model.Report, error) {
 	return c.Report(ctx)
 }
 
-// whole waits until all nodes vote and have caught up, all databases but one
+// awaitHealthy waits until all nodes vote and have caught up, all databases but one
 // stream from that one, and its loss would be answered.
-func (s site) whole(t *testing.T) model.Report {
+func (s labCluster) awaitHealthy(t *testing.T) model.Report {
 	t.Helper()
 	var seen model.Report
 	defer func() {
@@ -357,24 +357,24 @@ func (s site) whole(t *testing.T) model.Report {
 			return err
 		}
 		seen = r
-		return wholeness(r)
+		return checkHealthy(r)
 	})
 	return seen
 }
 
-// wholeness is what guarded says, of the version that the hosts happen to have.
-func wholeness(r model.Report) error {
+// checkHealthy is what guarded says, of the version that the hosts happen to have.
+func checkHealthy(r model.Report) error {
 	if r.State.Accepted == nil {
 		return errors.New("no document is accepted")
 	}
 	doc, p := r.State.Accepted.Document, r.State.Primary
 	svc, _ := r.View.Nodes[p.Node].Status.Service(p.Slot)
-	return harness.Guarded(harness.FailoverArmed(harness.Idle(doc, svc.Instance.Version), model.DefaultLeaseTTL, svc.Instance.SyncReplicas))(r)
+	return harness.FailoverReady(harness.FailoverArmed(harness.Idle(doc, svc.Instance.Version), model.DefaultLeaseTTL, svc.Instance.SyncReplicas))(r)
 }
 
-// succeeded waits until another node than that of before is the primary and
+// awaitNewPrimary waits until another node than that of before is the primary and
 // takes writes.
-func (s site) succeeded(t *testing.T, e *harness.Recorder, before model.Report) (after model.Report) {
+func (s labCluster) awaitNewPrimary(t *testing.T, rec *harness.Recorder, before model.Report) (after model.Report) {
 	t.Helper()
 	harness.Eventually(t, "another primary", func() error {
 		r, err := s.report(t.Context())
@@ -384,7 +384,7 @@ func (s site) succeeded(t *testing.T, e *harness.Recorder, before model.Report) 
 		if after = r; r.State.Primary.Epoch == before.State.Primary.Epoch {
 			return errors.New("the primary is still that of before")
 		}
-		return e.AnsweredSince(r.State.Primary.Since)
+		return rec.WroteSince(r.State.Primary.Since)
 	})
 	if harness.PrimaryHost(after) == harness.PrimaryHost(before) {
 		t.Errorf("the next primary is again %s\n%s", harness.PrimaryHost(after), harness.EventLog(after))
@@ -395,24 +395,24 @@ func (s site) succeeded(t *testing.T, e *harness.Recorder, before model.Report) 
 // ports are those that hosts of a lab listen on.
 var ports = []string{"7440", "6379", telemetryPort}
 
-// closed asserts that nobody gets in from outside: of an attempt to connect to
+// checkIsolated asserts that nobody gets in from outside: of an attempt to connect to
 // each port of a host nothing arrives, and nothing ever did. Every stage begins
 // and ends with it.
-func (s site) closed(t *testing.T) {
+func (s labCluster) checkIsolated(t *testing.T) {
 	t.Helper()
-	before := s.blocked(t)
+	before := s.droppedPackets(t)
 	// Each attempt is waited for until it is under way.
-	said := s.run(t, "api", fmt.Sprintf(`exec timeout 10 bash -c 'for port in %s; do (exec 3<>/dev/tcp/%s/$port && echo "$port is open") 2>&1 & done
+	out := s.run(t, "api", fmt.Sprintf(`exec timeout 10 bash -c 'for port in %s; do (exec 3<>/dev/tcp/%s/$port && echo "$port is open") 2>&1 & done
 		while [ -n "$(jobs -r)" ] && [ $(ss -Htn state syn-sent | wc -l) -lt %d ]; do sleep 0.02; done; kill $(jobs -p) 2>/dev/null || true'`, strings.Join(ports, " "), labHosts[0], len(ports)))
-	if said != "" {
-		t.Errorf("%s answers outside: %s", labHosts[0], said)
+	if out != "" {
+		t.Errorf("%s answers outside: %s", labHosts[0], out)
 	}
-	if n := s.blocked(t) - before; n < len(ports) {
+	if n := s.droppedPackets(t) - before; n < len(ports) {
 		t.Errorf("of %d attempts to connect from outside %d packets were dropped: the rule does not stand", len(ports), n)
 	}
 }
 
-func (s site) blocked(t *testing.T) int {
+func (s labCluster) droppedPackets(t *testing.T) int {
 	t.Helper()
 	n, err := strconv.Atoi(s.lab(t, "blocked")) // which fails if a connection was let in
 	if err != nil {
@@ -423,75 +423,75 @@ func (s site) blocked(t *testing.T) int {
 
 // Hosts with Debian's Redis under systemd become a cluster, and keep what
 // they acknowledged while hosts are restarted, lost and cut off.
-func TestHostsWithSystemd(t *testing.T) {
-	s := newSite(t)
+func TestRedisSurvivesHostFailures(t *testing.T) {
+	s := newLabCluster(t)
 	began := time.Now()
-	s.form(t)
-	s.whole(t)
+	s.bootstrapRedis(t)
+	s.awaitHealthy(t)
 	t.Logf("%d hosts are a cluster after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
-	e := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
-	s.watched(t)
-	s.plays(t, e, []onHosts{
-		{"reboot", s.restarts},
-		{"reboot of the primary's host", s.primaryRestarts},
-		{"reboot of the primary's host, which nobody relieves", s.primaryRestartsAlone},
-		{"kill", s.killed},
-		{"cut", s.cutOff},
-		{"no api-server", s.withoutServer},
-		{"a unit that may come up with writes", s.unfit},
-		{"databases are killed", s.databasesEnd},
-		{"a database that is started by hand", s.startedByHand},
-		{"bundles", s.bundled},
+	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	s.enableMonitoring(t)
+	s.runWriteScenarios(t, rec, []writeScenario{
+		{"reboot", s.rebootReplica},
+		{"reboot of the primary's host", s.rebootPrimary},
+		{"reboot of the primary's host, which nobody relieves", s.rebootPrimaryWithoutCandidate},
+		{"kill", s.powerOffPrimary},
+		{"cut", s.partitionPrimary},
+		{"no api-server", s.loseAPIServer},
+		{"a unit that may come up with writes", s.warnAboutWritableUnit},
+		{"databases are killed", s.killDatabases},
+		{"a database that is started by hand", s.startOldPrimaryByHand},
+		{"bundles", s.checkDebugBundles},
 	})
 }
 
-// restarts restarts the host of a replica. Its primary goes on.
-func (s site) restarts(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// rebootReplica restarts the host of a replica. Its primary goes on.
+func (s labCluster) rebootReplica(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	at := time.Now()
-	host := harness.Others(before)[0]
+	host := harness.Replicas(before)[0]
 	_, away := s.reboot(t, before, host)
-	after := s.whole(t)
+	after := s.awaitHealthy(t)
 	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
 		t.Errorf("the restart of a replica's host led to epoch %d after %d\n%s", got, want, harness.EventLog(after))
 	}
-	t.Logf("%s voted again after %s; the longest time without a write was %s", host, away, s.gapSince(e, at))
+	t.Logf("%s voted again after %s; the longest time without a write was %s", host, away, s.gapSince(rec, at))
 }
 
-// primaryRestarts restarts the primary's host, which hands over first.
-func (s site) primaryRestarts(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// rebootPrimary restarts the primary's host, which hands over first.
+func (s labCluster) rebootPrimary(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	at := time.Now()
 	host := harness.PrimaryHost(before)
 	after, away := s.reboot(t, before, host)
 	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch+1; got != want || harness.PrimaryHost(after) == host {
 		t.Errorf("%s is the primary of epoch %d; want another than %s, of epoch %d\n%s", harness.PrimaryHost(after), got, host, want, harness.EventLog(after))
 	}
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 	ends := s.run(t, host, "journalctl --no-pager --output=cat --boot=-1 --unit=ferryman --unit=ferryman-guard --unit=redis-server --grep='^Stopped '")
 	if agent := strings.LastIndex(ends, "ferryman.service"); agent < 0 || agent > strings.LastIndex(ends, "ferryman-guard.service") || agent > strings.LastIndex(ends, "redis-server.service") {
 		t.Errorf("want the agent to be stopped before its guard and its database, which it hands over with; got\n%s", ends)
 	}
 	t.Logf("%s after %s, which voted again after %s, and was whole after %s; no write was acknowledged for %s", harness.PrimaryHost(after), host, away,
-		time.Since(at).Round(100*time.Millisecond), s.gapSince(e, at))
+		time.Since(at).Round(100*time.Millisecond), s.gapSince(rec, at))
 }
 
-// primaryRestartsAlone restarts the primary's host while the units of the others
+// rebootPrimaryWithoutCandidate restarts the primary's host while the units of the others
 // would come up with writes, so that none of them can take its place. It is kept
 // for it, and is the primary of the same epoch when it is back.
-func (s site) primaryRestartsAlone(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+func (s labCluster) rebootPrimaryWithoutCandidate(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
-	for _, other := range harness.Others(before) {
-		s.ownUnit(t, other)
+	for _, other := range harness.Replicas(before) {
+		s.overrideUnit(t, other)
 	}
 	harness.Eventually(t, "nobody can take its place", func() error {
 		r, err := s.report(t.Context())
 		if err != nil {
 			return err
 		}
-		for _, other := range harness.Others(before) {
-			if why, known := unfit(t, r, other); !known || why == "" {
+		for _, other := range harness.Replicas(before) {
+			if why, known := unfitReason(t, r, other); !known || why == "" {
 				return fmt.Errorf("%s can, or has not answered", other)
 			}
 		}
@@ -500,61 +500,61 @@ func (s site) primaryRestartsAlone(t *testing.T, e *harness.Recorder) {
 	at := time.Now()
 	seen, away := s.reboot(t, before, host)
 	back := time.Now()
-	harness.Eventually(t, "writes go on", func() error { return e.AnsweredSince(back) })
+	harness.Eventually(t, "writes go on", func() error { return rec.WroteSince(back) })
 	if got, want := seen.State.Primary.Epoch, before.State.Primary.Epoch; got != want || harness.PrimaryHost(seen) != host {
 		t.Errorf("%s is the primary of epoch %d; want %s again, of epoch %d\n%s", harness.PrimaryHost(seen), got, host, want, harness.EventLog(seen))
 	}
-	t.Logf("%s voted again after %s; no write was acknowledged for %s", host, away, s.gapSince(e, at))
-	for _, other := range harness.Others(before) {
-		s.setupsUnit(t, other)
+	t.Logf("%s voted again after %s; no write was acknowledged for %s", host, away, s.gapSince(rec, at))
+	for _, other := range harness.Replicas(before) {
+		s.restoreUnit(t, other)
 	}
 	harness.Eventually(t, "each of them can take its place", func() error {
 		r, err := s.report(t.Context())
 		if err != nil {
 			return err
 		}
-		for _, other := range harness.Others(before) {
-			if why, known := unfit(t, r, other); !known || why != "" {
+		for _, other := range harness.Replicas(before) {
+			if why, known := unfitReason(t, r, other); !known || why != "" {
 				return fmt.Errorf("%s cannot, or has not answered: %s", other, why)
 			}
 		}
 		return nil
 	})
 	harness.Eventually(t, "what its lease was for may still last", func() error {
-		if said := s.says(t, host, "status"); !strings.Contains(said, "an earlier lease of 15m0s has not expired") {
-			return errors.New(said)
+		if out := s.ferryman(t, host, "status"); !strings.Contains(out, "an earlier lease of 15m0s has not expired") {
+			return errors.New(out)
 		}
 		return nil
 	})
-	s.says(t, host, "switchover") // which ends that
-	s.whole(t)
+	s.ferryman(t, host, "switchover") // which ends that
+	s.awaitHealthy(t)
 }
 
-// unfit says why a host's database cannot become the primary for its unit: ""
+// unfitReason says why a host's database cannot become the primary for its unit: ""
 // where it can. It is not known while its agent has just begun.
-func unfit(t *testing.T, r model.Report, host string) (why string, known bool) {
+func unfitReason(t *testing.T, r model.Report, host string) (why string, known bool) {
 	t.Helper()
 	db, known := harness.StatusOf(t, r, host).Service("db")
 	return db.Unit.Unfit, known
 }
 
-// ownUnit is a unit that starts the database with Debian's configuration, which
+// overrideUnit is a unit that starts the database with Debian's configuration, which
 // accepts writes, as a person may have it.
-func (s site) ownUnit(t *testing.T, host string) {
+func (s labCluster) overrideUnit(t *testing.T, host string) {
 	t.Helper()
 	s.run(t, host, `cd /etc/systemd/system/redis-server.service.d
 		printf '[Service]\nExecStart=\nExecStart=/usr/bin/redis-server /etc/redis/redis.conf\nRestart=always\n' >99-mine.conf; systemctl daemon-reload`)
 }
 
-// setupsUnit is what setup made of it.
-func (s site) setupsUnit(t *testing.T, host string) {
+// restoreUnit is what setup made of it.
+func (s labCluster) restoreUnit(t *testing.T, host string) {
 	t.Helper()
 	s.run(t, host, "rm /etc/systemd/system/redis-server.service.d/99-mine.conf; systemctl daemon-reload")
 }
 
 // reboot restarts a host calmly, and waits until it votes again and its database
 // runs: as a replica, unless it is the primary's.
-func (s site) reboot(t *testing.T, before model.Report, host string) (seen model.Report, away time.Duration) {
+func (s labCluster) reboot(t *testing.T, before model.Report, host string) (seen model.Report, away time.Duration) {
 	t.Helper()
 	m, _ := before.State.Member(host)
 	old, at := harness.StatusOf(t, before, host), time.Now()
@@ -583,104 +583,104 @@ func (s site) reboot(t *testing.T, before model.Report, host string) (seen model
 	return seen, away
 }
 
-// killed takes the power from the primary's host, and gives it back.
-func (s site) killed(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// powerOffPrimary takes the power from the primary's host, and gives it back.
+func (s labCluster) powerOffPrimary(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	at := time.Now()
 	s.lab(t, "kill", host)
-	after := s.succeeded(t, e, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
-	s.missed(t, host)
+	after := s.awaitNewPrimary(t, rec, before)
+	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	s.awaitReportedDown(t, host)
 	s.lab(t, "start", host)
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 }
 
-// cutOff cuts the primary's host off from all, but for the client that writes
+// partitionPrimary cuts the primary's host off from all, but for the client that writes
 // to each of them.
-func (s site) cutOff(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+func (s labCluster) partitionPrimary(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	at := time.Now()
-	for _, other := range append(harness.Others(before), "api") {
+	for _, other := range append(harness.Replicas(before), "api") {
 		s.lab(t, "cut", host, other)
 	}
-	after := s.succeeded(t, e, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
-	s.checks(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[+]member ok", "[-]caught-up failed: no Raft leader is known", "[-]database failed")
-	s.missed(t, host)
+	after := s.awaitNewPrimary(t, rec, before)
+	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	s.awaitReadyz(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[+]member ok", "[-]caught-up failed: no Raft leader is known", "[-]database failed")
+	s.awaitReportedDown(t, host)
 	if n := s.lab(t, "heal"); n == "0" {
 		t.Error("the cut met no packet")
 	}
-	s.ready(t, host)
-	s.returned(t, host, after)
+	s.awaitReady(t, host)
+	s.awaitRejoin(t, host, after)
 }
 
-// returned waits until a host that was lost is whole again. It is a replica.
-func (s site) returned(t *testing.T, host string, since model.Report) {
+// awaitRejoin waits until a host that was lost is whole again. It is a replica.
+func (s labCluster) awaitRejoin(t *testing.T, host string, since model.Report) {
 	t.Helper()
-	r := s.whole(t)
+	r := s.awaitHealthy(t)
 	if got, want := r.State.Primary.Epoch, since.State.Primary.Epoch; got != want || harness.PrimaryHost(r) == host {
 		t.Errorf("with %s back, %s is the primary of epoch %d; it was epoch %d\n%s", host, harness.PrimaryHost(r), got, want, harness.EventLog(r))
 	}
 }
 
-// withoutServer loses the api-server: its process, then its network, then all of
+// loseAPIServer loses the api-server: its process, then its network, then all of
 // it. The cluster does not care, and says how long it was not told anything.
-func (s site) withoutServer(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+func (s labCluster) loseAPIServer(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	at := time.Now()
 	s.run(t, "api", "systemctl kill --signal=KILL api-server") // after a calm stop the leader asks again within half a minute only
-	s.unfetched(t, time.Now())
+	s.awaitFetchFailure(t, time.Now())
 	again := time.Now()
 	s.run(t, "api", "systemctl reset-failed api-server; systemctl start api-server")
-	s.fetched(t, again)
+	s.awaitFetch(t, again)
 	s.lab(t, "cut", "api")
 	time.Sleep(model.DefaultLeaseTTL.Std())
 	s.lab(t, "kill", "api")
 	time.Sleep(model.DefaultLeaseTTL.Std())
-	after := s.whole(t)
+	after := s.awaitHealthy(t)
 	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
 		t.Errorf("without the api-server it is epoch %d after %d\n%s", got, want, harness.EventLog(after))
 	}
-	e.AwaitWrite(t)
-	t.Logf("the longest time without a write was %s", s.gapSince(e, at))
+	rec.AwaitWrite(t)
+	t.Logf("the longest time without a write was %s", s.gapSince(rec, at))
 	s.lab(t, "heal")
 	s.lab(t, "start", "api")
 }
 
-// unfit has a replica's unit come up with writes. The agent notices, and the
+// warnAboutWritableUnit has a replica's unit come up with writes. The agent notices, and the
 // cluster does not care.
-func (s site) unfit(t *testing.T, _ *harness.Recorder) {
-	before := s.whole(t)
-	host := harness.Others(before)[0]
-	s.ownUnit(t, host)
+func (s labCluster) warnAboutWritableUnit(t *testing.T, _ *harness.Recorder) {
+	before := s.awaitHealthy(t)
+	host := harness.Replicas(before)[0]
+	s.overrideUnit(t, host)
 	harness.Eventually(t, "it is a problem, and on the screen", func() error {
-		said := s.says(t, host, "status")
-		if !strings.Contains(said, "instead of `ferryman database`") || !strings.Contains(said, "sudo ferryman setup") {
-			return errors.New(said)
+		out := s.ferryman(t, host, "status")
+		if !strings.Contains(out, "instead of `ferryman database`") || !strings.Contains(out, "sudo ferryman setup") {
+			return errors.New(out)
 		}
 		return nil
 	})
-	s.setupsUnit(t, host)
+	s.restoreUnit(t, host)
 	harness.Eventually(t, "it is no problem any more", func() error {
-		if said := s.says(t, host, "status"); strings.Contains(said, "ferryman setup") {
-			return errors.New(said)
+		if out := s.ferryman(t, host, "status"); strings.Contains(out, "ferryman setup") {
+			return errors.New(out)
 		}
 		return nil
 	})
-	if after := s.whole(t); after.State.Primary.Epoch != before.State.Primary.Epoch {
+	if after := s.awaitHealthy(t); after.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("a replica's unit led to epoch %d after %d\n%s", after.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(after))
 	}
 }
 
-func (s site) gapSince(e *harness.Recorder, at time.Time) time.Duration {
-	return harness.Gap(e.Written(), e.Least, at, time.Now()).Round(time.Millisecond)
+func (s labCluster) gapSince(rec *harness.Recorder, at time.Time) time.Duration {
+	return harness.Gap(rec.Written(), rec.Least, at, time.Now()).Round(time.Millisecond)
 }
 
-// slowestSince is how long the slowest write took of those that were sent since.
-func (s site) slowestSince(e *harness.Recorder, at time.Time) (slowest time.Duration) {
-	for _, w := range e.Written() {
+// slowestWriteSince is how long the slowest write took of those that were sent since.
+func (s labCluster) slowestWriteSince(rec *harness.Recorder, at time.Time) (slowest time.Duration) {
+	for _, w := range rec.Written() {
 		if w.Outcome == harness.Acknowledged && w.Sent.After(at) {
 			slowest = max(slowest, w.Answered.Sub(w.Sent))
 		}

@@ -19,87 +19,87 @@ import (
 
 // Debian's Redis on three hosts loses its agent permanently, in each way in which a
 // host can. The other scenes of units are short, and among those of
-// TestHostsWithSystemd.
-func TestUnitsOnHosts(t *testing.T) {
-	s := newSite(t)
-	s.form(t)
-	s.whole(t)
-	e := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
-	s.plays(t, e, []onHosts{
-		{"a paused primary", s.pausedPrimary},
+// TestRedisSurvivesHostFailures.
+func TestRedisUnitStartsReadOnly(t *testing.T) {
+	s := newLabCluster(t)
+	s.bootstrapRedis(t)
+	s.awaitHealthy(t)
+	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
+	s.runWriteScenarios(t, rec, []writeScenario{
+		{"a paused primary", s.pausePrimary},
 		{"a corrupt replica", s.corruptReplica},
-		{"an agent that keeps crashing", s.agentCrashes},
-		{"a reboot without an agent", s.rebootsAlone},
-		{"power without an agent", s.powerAlone},
+		{"an agent that keeps crashing", s.crashAgent},
+		{"a reboot without an agent", s.rebootWithoutAgent},
+		{"power without an agent", s.powerCycleWithoutAgent},
 	})
 }
 
-// redisSays asks the database of a host from within.
-func (s site) redisSays(host string, args ...string) string {
-	said, _ := s.try(host, append([]string{"env", "REDISCLI_AUTH=" + harness.Password, "redis-cli", "-h", host}, args...)...)
-	return strings.TrimSpace(said)
+// redisCLI asks the database of a host from within.
+func (s labCluster) redisCLI(host string, args ...string) string {
+	out, _ := s.try(host, append([]string{"env", "REDISCLI_AUTH=" + harness.Password, "redis-cli", "-h", host}, args...)...)
+	return strings.TrimSpace(out)
 }
 
-// takesNoWrites asks a database that runs, and is a replica whomever it follows.
-func (s site) takesNoWrites(t *testing.T, host, when string) {
+// checkRedisReadOnly asks a database that runs, and is a replica whomever it follows.
+func (s labCluster) checkRedisReadOnly(t *testing.T, host, when string) {
 	t.Helper()
 	harness.Eventually(t, "the database of "+host+" answers "+when, func() error {
-		if said := s.redisSays(host, "ping"); said != "PONG" && !strings.HasPrefix(said, "MASTERDOWN") {
-			return errors.New(said)
+		if out := s.redisCLI(host, "ping"); out != "PONG" && !strings.HasPrefix(out, "MASTERDOWN") {
+			return errors.New(out)
 		}
 		return nil
 	})
-	role, _, _ := strings.Cut(s.redisSays(host, "role"), "\n")
-	if said := s.redisSays(host, "set", "by-hand", "1"); role != "slave" || !strings.HasPrefix(said, "READONLY") {
-		t.Errorf("the database of %s %s is a %q, and says to a write %q; want a slave, and READONLY", host, when, role, said)
+	role, _, _ := strings.Cut(s.redisCLI(host, "role"), "\n")
+	if out := s.redisCLI(host, "set", "by-hand", "1"); role != "slave" || !strings.HasPrefix(out, "READONLY") {
+		t.Errorf("the database of %s %s is a %q, and says to a write %q; want a slave, and READONLY", host, when, role, out)
 	}
 }
 
-// property is one of a unit.
-func (s site) property(t *testing.T, host, unit, name string) string {
+// unitProperty is one of a unit.
+func (s labCluster) unitProperty(t *testing.T, host, unit, name string) string {
 	t.Helper()
 	return s.run(t, host, "systemctl show --value --property="+name+" "+unit)
 }
 
 // killDatabase kills the database's process.
-func (s site) killDatabase(t *testing.T, host string) {
+func (s labCluster) killDatabase(t *testing.T, host string) {
 	t.Helper()
 	s.run(t, host, "kill -9 $(systemctl show --value --property=MainPID redis-server)")
 }
 
-// startedByAgent asserts that systemd has not started the database by itself.
-func (s site) startedByAgent(t *testing.T, before, after model.Report, host string) {
+// checkStartedByAgent asserts that systemd has not started the database by itself.
+func (s labCluster) checkStartedByAgent(t *testing.T, before, after model.Report, host string) {
 	t.Helper()
 	if harness.StartID(t, before, host) == harness.StartID(t, after, host) {
 		t.Errorf("the database of %s was not started anew", host)
 	}
-	s.neverRestarted(t, host, "redis-server")
+	s.checkNoSystemdRestart(t, host, "redis-server")
 }
 
-// neverRestarted asserts that systemd has started a unit only when it was told
+// checkNoSystemdRestart asserts that systemd has started a unit only when it was told
 // to. Its own count of that begins anew when it is told to.
-func (s site) neverRestarted(t *testing.T, host, unit string) {
+func (s labCluster) checkNoSystemdRestart(t *testing.T, host, unit string) {
 	t.Helper()
-	if said := s.run(t, host, "journalctl --no-pager --output=cat --unit="+unit+" | grep 'Scheduled restart job' || true"); said != "" {
-		t.Errorf("systemd started %s of %s by itself: %s", unit, host, said)
+	if out := s.run(t, host, "journalctl --no-pager --output=cat --unit="+unit+" | grep 'Scheduled restart job' || true"); out != "" {
+		t.Errorf("systemd started %s of %s by itself: %s", unit, host, out)
 	}
 }
 
-// databasesEnd kills the primary's process, and then a replica's.
-func (s site) databasesEnd(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// killDatabases kills the primary's process, and then a replica's.
+func (s labCluster) killDatabases(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	at := time.Now()
 	s.killDatabase(t, host)
-	after := s.succeeded(t, e, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
-	s.returned(t, host, after)
-	after = s.whole(t)
-	s.startedByAgent(t, before, after, host)
-	s.takesNoWrites(t, host, "after it was killed as the primary")
+	after := s.awaitNewPrimary(t, rec, before)
+	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	s.awaitRejoin(t, host, after)
+	after = s.awaitHealthy(t)
+	s.checkStartedByAgent(t, before, after, host)
+	s.checkRedisReadOnly(t, host, "after it was killed as the primary")
 
 	before = after
-	host = harness.Others(before)[0]
+	host = harness.Replicas(before)[0]
 	at = time.Now()
 	s.killDatabase(t, host)
 	harness.Eventually(t, "the replica is started anew", func() error {
@@ -109,19 +109,19 @@ func (s site) databasesEnd(t *testing.T, e *harness.Recorder) {
 		}
 		return err
 	})
-	after = s.whole(t)
-	s.startedByAgent(t, before, after, host)
-	s.takesNoWrites(t, host, "after it was killed as a replica")
+	after = s.awaitHealthy(t)
+	s.checkStartedByAgent(t, before, after, host)
+	s.checkRedisReadOnly(t, host, "after it was killed as a replica")
 	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
 		t.Errorf("a replica that was killed led to epoch %d after %d\n%s", got, want, harness.EventLog(after))
 	}
-	t.Logf("the replica of %s was whole again %s after it was killed; the longest time without a write was %s", host, time.Since(at).Round(100*time.Millisecond), s.gapSince(e, at))
+	t.Logf("the replica of %s was whole again %s after it was killed; the longest time without a write was %s", host, time.Since(at).Round(100*time.Millisecond), s.gapSince(rec, at))
 }
 
-// startedByHand stops the agent of the primary's host, which hands over and
+// startOldPrimaryByHand stops the agent of the primary's host, which hands over and
 // leaves the database alone, and then starts the database by hand.
-func (s site) startedByHand(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+func (s labCluster) startOldPrimaryByHand(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	const state = "systemctl show --property=MainPID,ActiveState,Job redis-server" // a job that stops it is there at once
 	runs, at := s.run(t, host, state), time.Now()
@@ -129,77 +129,77 @@ func (s site) startedByHand(t *testing.T, e *harness.Recorder) {
 	if now := s.run(t, host, state); now != runs {
 		t.Errorf("the database without its agent is %q, before %q", now, runs)
 	}
-	after := s.succeeded(t, e, before)
-	t.Logf("the agent of %s was stopped: no write was acknowledged for %s", host, s.gapSince(e, at))
-	s.byHand(t, host)
+	after := s.awaitNewPrimary(t, rec, before)
+	t.Logf("the agent of %s was stopped: no write was acknowledged for %s", host, s.gapSince(rec, at))
+	s.checkManualStartsAreReadOnly(t, host)
 	s.run(t, host, "systemctl start ferryman")
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 }
 
-// byHand starts the database in the ways in which a person can, on a host
+// checkManualStartsAreReadOnly starts the database in the ways in which a person can, on a host
 // without an agent.
-func (s site) byHand(t *testing.T, host string) {
+func (s labCluster) checkManualStartsAreReadOnly(t *testing.T, host string) {
 	t.Helper()
 	for _, start := range []string{"systemctl stop redis-server; systemctl start redis-server", "systemctl restart redis-server"} {
 		s.run(t, host, start)
-		s.takesNoWrites(t, host, "after "+start)
+		s.checkRedisReadOnly(t, host, "after "+start)
 	}
 }
 
-// agentCrashes kills the agent of the primary's host, which nothing starts again.
+// crashAgent kills the agent of the primary's host, which nothing starts again.
 // The database accepts writes until the lease has expired.
-func (s site) agentCrashes(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+func (s labCluster) crashAgent(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	s.run(t, host, `mkdir -p /run/systemd/system/ferryman.service.d
 		printf '[Service]\nRestart=no\n' >/run/systemd/system/ferryman.service.d/crash.conf; systemctl daemon-reload`)
 	at := time.Now()
 	s.run(t, host, "kill -9 $(systemctl show --value --property=MainPID ferryman)")
-	after := s.succeeded(t, e, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(e, at))
-	if said := s.redisSays(host, "set", "fenced", "1"); !strings.Contains(said, "NOREPLICAS") {
-		t.Errorf("without an agent, a write got %q; want NOREPLICAS from a database that the guard has fenced", said)
+	after := s.awaitNewPrimary(t, rec, before)
+	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
+	if out := s.redisCLI(host, "set", "fenced", "1"); !strings.Contains(out, "NOREPLICAS") {
+		t.Errorf("without an agent, a write got %q; want NOREPLICAS from a database that the guard has fenced", out)
 	}
-	s.byHand(t, host)
+	s.checkManualStartsAreReadOnly(t, host)
 	s.run(t, host, `rm /run/systemd/system/ferryman.service.d/crash.conf; systemctl daemon-reload; systemctl start ferryman`)
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 }
 
-// rebootsAlone restarts the primary's host, whose agent is not started at boot.
-func (s site) rebootsAlone(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+// rebootWithoutAgent restarts the primary's host, whose agent is not started at boot.
+func (s labCluster) rebootWithoutAgent(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	s.run(t, host, "systemctl disable ferryman")
-	s.restart(t, host)
-	after := s.succeeded(t, e, before)
-	if got := s.property(t, host, "redis-server", "ActiveState"); got != "inactive" {
+	s.rebootAndAwaitBoot(t, host)
+	after := s.awaitNewPrimary(t, rec, before)
+	if got := s.unitProperty(t, host, "redis-server", "ActiveState"); got != "inactive" {
 		t.Errorf("after the restart without an agent the database is %s", got)
 	}
-	s.byHand(t, host)
+	s.checkManualStartsAreReadOnly(t, host)
 	s.run(t, host, "systemctl enable --now ferryman")
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 }
 
-// powerAlone takes the power from the primary's host, which nobody fenced when it
+// powerCycleWithoutAgent takes the power from the primary's host, which nobody fenced when it
 // has power again: no agent is started at boot there, and the database is, as a
 // person had it.
-func (s site) powerAlone(t *testing.T, e *harness.Recorder) {
-	before := s.whole(t)
+func (s labCluster) powerCycleWithoutAgent(t *testing.T, rec *harness.Recorder) {
+	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	s.run(t, host, "systemctl disable ferryman; systemctl enable redis-server; sync")
 	s.lab(t, "kill", host)
 	s.lab(t, "start", host)
-	s.takesNoWrites(t, host, "which is started at boot without an agent")
-	after := s.succeeded(t, e, before)
-	s.byHand(t, host)
+	s.checkRedisReadOnly(t, host, "which is started at boot without an agent")
+	after := s.awaitNewPrimary(t, rec, before)
+	s.checkManualStartsAreReadOnly(t, host)
 	s.run(t, host, "systemctl disable redis-server; systemctl enable --now ferryman")
-	s.returned(t, host, after)
+	s.awaitRejoin(t, host, after)
 }
 
-// restart restarts a host, and waits until its boot is over: then the lab notes
+// rebootAndAwaitBoot restarts a host, and waits until its boot is over: then the lab notes
 // its first process. No command is run on it meanwhile, as some hang in a host
 // that is about to end.
-func (s site) restart(t *testing.T, host string) {
+func (s labCluster) rebootAndAwaitBoot(t *testing.T, host string) {
 	t.Helper()
 	first := func() string {
 		pid, _ := os.ReadFile(filepath.Join("/run/lab", host, "leader"))

@@ -37,8 +37,8 @@ type Application struct {
 	Errors map[string]int // what came in the place of an answer, since it was asked last
 }
 
-// Tried records the result of a write; failed is empty if the write succeeded.
-func (a *Application) Tried(failed string) {
+// Record records the result of a write; failed is empty if the write succeeded.
+func (a *Application) Record(failed string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if failed == "" {
@@ -57,13 +57,13 @@ func (a *Application) Write(ctx context.Context, put func(context.Context) error
 			failed = err.Error()
 		}
 		cancel()
-		a.Tried(failed)
+		a.Record(failed)
 		time.Sleep(5 * time.Millisecond)
 	}
 }
 
 // Since returns the number of writes since t, the longest write downtime, and the errors received.
-func (a *Application) Since(t time.Time) (writes int, gap time.Duration, said string) {
+func (a *Application) Since(t time.Time) (writes int, gap time.Duration, errs string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	last := t
@@ -80,7 +80,7 @@ func (a *Application) Since(t time.Time) (writes int, gap time.Duration, said st
 	return writes, max(gap, time.Since(last)), strings.Join(all, "; ")
 }
 
-func (a *Application) Forget() {
+func (a *Application) Reset() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.wrote, a.Errors = nil, map[string]int{}
@@ -92,14 +92,14 @@ func AwaitWrites(t *testing.T, what string, began time.Time, all []*Application)
 	now := time.Now()
 	for _, a := range all {
 		Eventually(t, a.Name+" writes", func() error {
-			if n, _, said := a.Since(now); n < 20 {
-				return fmt.Errorf("%d times since; it was told: %s", n, said)
+			if n, _, errs := a.Since(now); n < 20 {
+				return fmt.Errorf("%d times since; it was told: %s", n, errs)
 			}
 			return nil
 		})
 	}
 	for _, a := range all {
-		_, gap, said := a.Since(began)
-		t.Logf("%s: %s %d ms; %s", what, a.Name, gap.Milliseconds(), said)
+		_, gap, errs := a.Since(began)
+		t.Logf("%s: %s %d ms; %s", what, a.Name, gap.Milliseconds(), errs)
 	}
 }

@@ -26,7 +26,7 @@ const (
 	Acknowledged                // the promise of the database's replication holds for it
 )
 
-func (a Attempt) Taken() bool { return a.Outcome == Accepted || a.Outcome == Acknowledged }
+func (a Attempt) Succeeded() bool { return a.Outcome == Accepted || a.Outcome == Acknowledged }
 
 // Epoch is what is committed of one primary. It lasts until the next epoch is
 // committed.
@@ -46,16 +46,16 @@ type Epoch struct {
 //
 // All times are of one host. A wall clock that jumps makes it report too much,
 // never too little.
-func EpochViolations(writes []Attempt, reigns []Epoch) (found []int, problems []string) {
-	for i := 1; i < len(reigns); i++ {
-		if reigns[i].epoch != reigns[i-1].epoch+1 {
-			problems = append(problems, fmt.Sprintf("nothing is known of the epochs between %d and %d", reigns[i-1].epoch, reigns[i].epoch))
+func EpochViolations(writes []Attempt, epochs []Epoch) (found []int, problems []string) {
+	for i := 1; i < len(epochs); i++ {
+		if epochs[i].epoch != epochs[i-1].epoch+1 {
+			problems = append(problems, fmt.Sprintf("nothing is known of the epochs between %d and %d", epochs[i-1].epoch, epochs[i].epoch))
 		}
 	}
 	found = make([]int, len(writes))
 	var bySent, byAnswer []int
 	for i, w := range writes {
-		if found[i] = -1; w.Taken() {
+		if found[i] = -1; w.Succeeded() {
 			bySent, byAnswer = append(bySent, i), append(byAnswer, i)
 		}
 	}
@@ -70,39 +70,39 @@ func EpochViolations(writes []Attempt, reigns []Epoch) (found []int, problems []
 			}
 			byAnswer = byAnswer[1:]
 		}
-		for r := floor; r < len(reigns); r++ {
-			if reigns[r].rules(w, reigns[r+1:]) {
+		for r := floor; r < len(epochs); r++ {
+			if epochs[r].covers(w, epochs[r+1:]) {
 				found[i] = r
 				break
 			}
 		}
 		if found[i] < 0 {
-			problems = append(problems, blame(w, writes, last, reigns[min(floor, len(reigns)):]))
+			problems = append(problems, describeViolation(w, writes, last, epochs[min(floor, len(epochs)):]))
 		}
 	}
 	return found, problems
 }
 
-// rules tells whether the write can be one of this reign.
-func (r Epoch) rules(w Attempt, later []Epoch) bool {
+// covers tells whether the write can be one of this reign.
+func (r Epoch) covers(w Attempt, later []Epoch) bool {
 	return r.instance == w.Instance && !w.Answered.Before(r.from) && (len(later) == 0 || !w.Sent.After(later[0].from))
 }
 
-func blame(w Attempt, writes []Attempt, last int, reigns []Epoch) string {
+func describeViolation(w Attempt, writes []Attempt, last int, epochs []Epoch) string {
 	const clock = "15:04:05.000000"
 	text := fmt.Sprintf("%s took %s (%s to %s), and was not the primary then", w.Instance, w.Key, w.Sent.Format(clock), w.Answered.Format(clock))
 	if last >= 0 {
 		before := writes[last]
 		text += fmt.Sprintf("; %s had taken %s by %s", before.Instance, before.Key, before.Answered.Format(clock))
 	}
-	for i, r := range reigns[:min(3, len(reigns))] {
-		text += fmt.Sprintf("; epoch %d: %s from %s", reigns[i].epoch, r.instance, r.from.Format(clock))
+	for i, r := range epochs[:min(3, len(epochs))] {
+		text += fmt.Sprintf("; epoch %d: %s from %s", epochs[i].epoch, r.instance, r.from.Format(clock))
 	}
 	return text
 }
 
-// Missing returns the writes with the given outcome that are not in held.
-func Missing(writes []Attempt, of Outcome, held map[string]string) (lost []Attempt) {
+// MissingWrites returns the writes with the given outcome that are not in held.
+func MissingWrites(writes []Attempt, of Outcome, held map[string]string) (lost []Attempt) {
 	for _, w := range writes {
 		if w.Outcome == of && held[w.Key] != ValueOf(w.Key) {
 			lost = append(lost, w)
@@ -131,17 +131,17 @@ func Gap(writes []Attempt, least Outcome, from, to time.Time) (longest time.Dura
 
 // LostBytes is what the lost writes weigh in each epoch: the bytes of the
 // commands as the primary passes them on to its replicas.
-func LostBytes(writes []Attempt, found []int, reigns []Epoch, lost []Attempt) map[uint64]int {
-	epochs := map[string]uint64{}
+func LostBytes(writes []Attempt, found []int, epochs []Epoch, lost []Attempt) map[uint64]int {
+	epochOfKey := map[string]uint64{}
 	for i, w := range writes {
 		if found[i] >= 0 {
-			epochs[w.Key] = reigns[found[i]].epoch
+			epochOfKey[w.Key] = epochs[found[i]].epoch
 		}
 	}
 	out := map[uint64]int{}
 	for _, w := range lost {
 		key, value := w.Key, ValueOf(w.Key)
-		out[epochs[w.Key]] += len(fmt.Sprintf("*3\r\n$3\r\nset\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n", len(key), key, len(value), value))
+		out[epochOfKey[w.Key]] += len(fmt.Sprintf("*3\r\n$3\r\nset\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n", len(key), key, len(value), value))
 	}
 	return out
 }

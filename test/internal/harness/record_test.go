@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// script reads a hand-made record: "A 10-20" is a write that A took between
+// parseHistory reads a hand-made record: "A 10-20" is a write that A took between
 // these milliseconds, "A 10-20 refused" one that it did not, and "A@1 5" says
 // that epoch 1 is A's from 5 on.
-func script(t *testing.T, lines ...string) (writes []Attempt, reigns []Epoch) {
+func parseHistory(t *testing.T, lines ...string) (writes []Attempt, epochs []Epoch) {
 	t.Helper()
 	zero := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	at := func(ms int) time.Time { return zero.Add(time.Duration(ms) * time.Millisecond) }
@@ -24,7 +24,7 @@ func script(t *testing.T, lines ...string) (writes []Attempt, reigns []Epoch) {
 			if _, err := fmt.Sscanf(rest, "%d %d", &epoch, &from); err != nil {
 				t.Fatalf("%q: %v", l, err)
 			}
-			reigns = append(reigns, Epoch{epoch, name, at(from)})
+			epochs = append(epochs, Epoch{epoch, name, at(from)})
 			continue
 		}
 		if n, err := fmt.Sscanf(l, "%s %d-%d %s", &instance, &from, &to, &kind); n < 3 {
@@ -32,10 +32,10 @@ func script(t *testing.T, lines ...string) (writes []Attempt, reigns []Epoch) {
 		}
 		writes = append(writes, Attempt{instance, fmt.Sprint("key-", i), at(from), at(to), kinds[kind]})
 	}
-	return writes, reigns
+	return writes, epochs
 }
 
-func TestTheCheckerFindsASecondPrimary(t *testing.T) {
+func TestCheckerDetectsSplitBrain(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name   string
@@ -62,26 +62,26 @@ func TestTheCheckerFindsASecondPrimary(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			writes, reigns := script(t, c.record...)
-			if _, got := EpochViolations(writes, reigns); len(got) != c.want {
+			writes, epochs := parseHistory(t, c.record...)
+			if _, got := EpochViolations(writes, epochs); len(got) != c.want {
 				t.Errorf("got %d problems, want %d: %q", len(got), c.want, got)
 			}
 			slices.Reverse(writes) // in whichever order the clients wrote it down
-			if _, got := EpochViolations(writes, reigns); len(got) != c.want {
+			if _, got := EpochViolations(writes, epochs); len(got) != c.want {
 				t.Errorf("in another order: got %d problems, want %d: %q", len(got), c.want, got)
 			}
 		})
 	}
 }
 
-func TestTheCheckerFindsLostWrites(t *testing.T) {
+func TestCheckerDetectsLostWrites(t *testing.T) {
 	t.Parallel()
-	writes, reigns := script(t, "A@1 0", "B@2 100", "A 10-20", "A 30-40", "A 50-60 unknown", "A 60-70 refused", "B 110-120", "B 130-140 accepted")
+	writes, epochs := parseHistory(t, "A@1 0", "B@2 100", "A 10-20", "A 30-40", "A 50-60 unknown", "A 60-70 refused", "B 110-120", "B 130-140 accepted")
 	held := map[string]string{}
 	for _, w := range writes {
 		held[w.Key] = ValueOf(w.Key)
 	}
-	if lost := Missing(writes, Acknowledged, held); len(lost) > 0 {
+	if lost := MissingWrites(writes, Acknowledged, held); len(lost) > 0 {
 		t.Errorf("of what is all there %v is missing", lost)
 	}
 	delete(held, "key-2")
@@ -95,23 +95,23 @@ func TestTheCheckerFindsLostWrites(t *testing.T) {
 		}
 		return out
 	}
-	lost := Missing(writes, Acknowledged, held)
+	lost := MissingWrites(writes, Acknowledged, held)
 	if got, want := keys(lost), []string{"key-2", "key-6"}; !slices.Equal(got, want) {
 		t.Errorf("acknowledged and missing: got %q, want %q", got, want)
 	}
-	if got, want := keys(Missing(writes, Accepted, held)), []string{"key-7"}; !slices.Equal(got, want) {
+	if got, want := keys(MissingWrites(writes, Accepted, held)), []string{"key-7"}; !slices.Equal(got, want) {
 		t.Errorf("accepted and missing: got %q, want %q", got, want)
 	}
-	found, _ := EpochViolations(writes, reigns)
+	found, _ := EpochViolations(writes, epochs)
 	one := len("*3\r\n$3\r\nset\r\n$5\r\nkey-2\r\n$14\r\nvalue of key-2\r\n")
-	if got := LostBytes(writes, found, reigns, lost); len(got) != 2 || got[1] != one || got[2] != one {
+	if got := LostBytes(writes, found, epochs, lost); len(got) != 2 || got[1] != one || got[2] != one {
 		t.Errorf("lost bytes by epoch: got %v, want %d in epochs 1 and 2", got, one)
 	}
 }
 
-func TestGapsAreBetweenAcknowledgements(t *testing.T) {
+func TestGapIsMeasuredBetweenAcknowledgements(t *testing.T) {
 	t.Parallel()
-	writes, _ := script(t, "A 0-10", "A 10-20", "B 20-30 refused", "B 40-50 accepted", "B 110-120", "B 120-125")
+	writes, _ := parseHistory(t, "A 0-10", "A 10-20", "B 20-30 refused", "B 40-50 accepted", "B 110-120", "B 120-125")
 	zero := writes[0].Sent
 	at := func(ms int) time.Time { return zero.Add(time.Duration(ms) * time.Millisecond) }
 	for _, c := range []struct {

@@ -23,7 +23,7 @@ type Recorder struct {
 	Name   string // of its keys
 	open   func(addr string) Putter
 	Least  Outcome // what counts as a write that was answered well
-	effort Load
+	load   Load
 	cancel context.CancelFunc
 	work   sync.WaitGroup
 
@@ -31,7 +31,7 @@ type Recorder struct {
 	writes []Attempt
 	addrs  map[model.NodeID]string // of all that ever were members
 	Began  map[string]bool         // instances that are written to
-	reigns map[uint64]Epoch
+	epochs map[uint64]Epoch
 	first  uint64    // the first epoch seen; the events of earlier ones may have been collapsed
 	last   time.Time // when a write was answered well last
 }
@@ -67,30 +67,30 @@ func StartRecorder(t *testing.T, report func(context.Context) (model.Report, err
 func (p Load) Start(t *testing.T, report func(context.Context) (model.Report, error), name string, least Outcome, open func(addr string) Putter) *Recorder {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
-	e := &Recorder{report: report, Name: name, open: open, Least: least, effort: p, cancel: cancel, addrs: map[model.NodeID]string{}, Began: map[string]bool{}, reigns: map[uint64]Epoch{}}
-	e.work.Go(func() { e.watch(ctx) })
+	rec := &Recorder{report: report, Name: name, open: open, Least: least, load: p, cancel: cancel, addrs: map[model.NodeID]string{}, Began: map[string]bool{}, epochs: map[uint64]Epoch{}}
+	rec.work.Go(func() { rec.watch(ctx) })
 	t.Cleanup(func() {
-		e.Stop()
+		rec.Stop()
 		if t.Failed() {
-			e.tell(t)
+			rec.logLastWrites(t)
 		}
 	})
-	return e
+	return rec
 }
 
-func (e *Recorder) Stop() {
-	e.cancel()
-	e.work.Wait()
+func (rec *Recorder) Stop() {
+	rec.cancel()
+	rec.work.Wait()
 }
 
 // watch takes in what is committed, until ctx ends.
-func (e *Recorder) watch(ctx context.Context) {
-	ticker := time.NewTicker(e.effort.Reports)
+func (rec *Recorder) watch(ctx context.Context) {
+	ticker := time.NewTicker(rec.load.Reports)
 	defer ticker.Stop()
 	for {
-		if r, err := e.report(ctx); err == nil {
-			e.see(r)
-			e.begin(ctx)
+		if r, err := rec.report(ctx); err == nil {
+			rec.observe(r)
+			rec.startWriters(ctx)
 		}
 		select {
 		case <-ticker.C:
@@ -100,37 +100,37 @@ func (e *Recorder) watch(ctx context.Context) {
 	}
 }
 
-// begin writes to those instances to which nobody does yet.
-func (e *Recorder) begin(ctx context.Context) {
-	e.Mu.Lock()
-	defer e.Mu.Unlock()
-	for _, addr := range e.addrs {
-		if !e.Began[addr] {
-			e.Began[addr] = true
-			for first := range e.effort.Writers {
-				e.work.Go(func() { e.write(ctx, addr, first) })
+// startWriters writes to those instances to which nobody does yet.
+func (rec *Recorder) startWriters(ctx context.Context) {
+	rec.Mu.Lock()
+	defer rec.Mu.Unlock()
+	for _, addr := range rec.addrs {
+		if !rec.Began[addr] {
+			rec.Began[addr] = true
+			for first := range rec.load.Writers {
+				rec.work.Go(func() { rec.write(ctx, addr, first) })
 			}
 		}
 	}
 }
 
-// see learns of new instances, and of new primaries: those that came and went
+// observe learns of new instances, and of new primaries: those that came and went
 // between two reports are in the events.
-func (e *Recorder) see(r model.Report) {
-	e.Mu.Lock()
-	defer e.Mu.Unlock()
+func (rec *Recorder) observe(r model.Report) {
+	rec.Mu.Lock()
+	defer rec.Mu.Unlock()
 	for id, m := range r.State.Members {
 		for _, s := range m.Services {
-			e.addrs[id] = s.Address
+			rec.addrs[id] = s.Address
 		}
 	}
 	if p := r.State.Primary; p.Epoch > 0 {
-		e.first = cmp.Or(e.first, p.Epoch)
-		e.reigns[p.Epoch] = Epoch{p.Epoch, e.addrs[p.Node], p.Since}
+		rec.first = cmp.Or(rec.first, p.Epoch)
+		rec.epochs[p.Epoch] = Epoch{p.Epoch, rec.addrs[p.Node], p.Since}
 	}
 	for _, ev := range r.State.Events {
-		if epoch := epochOf(ev); epoch > 0 && epoch >= e.first {
-			e.reigns[epoch] = Epoch{epoch, e.addrs[ev.Node], ev.Time}
+		if epoch := epochOf(ev); epoch > 0 && epoch >= rec.first {
+			rec.epochs[epoch] = Epoch{epoch, rec.addrs[ev.Node], ev.Time}
 		}
 	}
 }
@@ -148,79 +148,79 @@ func epochOf(ev model.Event) (epoch uint64) {
 	return epoch
 }
 
-func (e *Recorder) write(ctx context.Context, addr string, first int) {
-	p := e.open(addr)
+func (rec *Recorder) write(ctx context.Context, addr string, first int) {
+	p := rec.open(addr)
 	defer p.Close()
 	pause := time.NewTimer(0)
 	defer pause.Stop()
-	for n := first; ; n += e.effort.Writers {
+	for n := first; ; n += rec.load.Writers {
 		select {
 		case <-pause.C:
 		case <-ctx.Done():
 			return
 		}
-		a := Attempt{Instance: addr, Key: fmt.Sprintf("%s/%s/%07d", e.Name, addr, n), Sent: time.Now()}
+		a := Attempt{Instance: addr, Key: fmt.Sprintf("%s/%s/%07d", rec.Name, addr, n), Sent: time.Now()}
 		try, cancel := context.WithTimeout(ctx, WriteTimeout)
 		a.Outcome, a.Answered = p.Put(try, a.Key, ValueOf(a.Key))
 		cancel()
-		e.Mu.Lock()
-		e.writes = append(e.writes, a)
-		if a.Outcome >= e.Least {
-			e.last = a.Answered
+		rec.Mu.Lock()
+		rec.writes = append(rec.writes, a)
+		if a.Outcome >= rec.Least {
+			rec.last = a.Answered
 		}
-		e.Mu.Unlock()
-		if a.Taken() {
-			pause.Reset(e.effort.Interval)
+		rec.Mu.Unlock()
+		if a.Succeeded() {
+			pause.Reset(rec.load.Interval)
 		} else {
-			pause.Reset(2 * e.effort.Interval)
+			pause.Reset(2 * rec.load.Interval)
 		}
 	}
 }
 
-// AnsweredSince returns nil if a write has succeeded since at.
-func (e *Recorder) AnsweredSince(at time.Time) error {
-	e.Mu.Lock()
-	defer e.Mu.Unlock()
-	if !e.last.After(at) {
-		return fmt.Errorf("no write was answered well for %s", time.Since(e.last).Round(time.Millisecond))
+// WroteSince returns nil if a write has succeeded since at.
+func (rec *Recorder) WroteSince(at time.Time) error {
+	rec.Mu.Lock()
+	defer rec.Mu.Unlock()
+	if !rec.last.After(at) {
+		return fmt.Errorf("no write was answered well for %s", time.Since(rec.last).Round(time.Millisecond))
 	}
 	return nil
 }
 
 // AwaitWrite waits for the next successful write.
-func (e *Recorder) AwaitWrite(t *testing.T) {
+func (rec *Recorder) AwaitWrite(t *testing.T) {
 	t.Helper()
 	now := time.Now()
-	Eventually(t, "writes go on", func() error { return e.AnsweredSince(now) })
+	Eventually(t, "writes go on", func() error { return rec.WroteSince(now) })
 }
 
 // Written returns the writes so far.
-func (e *Recorder) Written() []Attempt {
-	e.Mu.Lock()
-	defer e.Mu.Unlock()
-	return slices.Clone(e.writes)
+func (rec *Recorder) Written() []Attempt {
+	rec.Mu.Lock()
+	defer rec.Mu.Unlock()
+	return slices.Clone(rec.writes)
 }
 
 // Record returns the writes and the committed epochs so far, in order.
-func (e *Recorder) Record(t *testing.T) ([]Attempt, []Epoch) {
+func (rec *Recorder) Record(t *testing.T) ([]Attempt, []Epoch) {
 	t.Helper()
-	writes := e.Written()
+	writes := rec.Written()
 	Eventually(t, "a report after the last write", func() error {
-		r, err := e.report(t.Context())
+		r, err := rec.report(t.Context())
 		if err == nil {
-			e.see(r)
+			rec.observe(r)
 		}
 		return err
 	})
-	e.Mu.Lock()
-	defer e.Mu.Unlock()
-	return writes, slices.SortedFunc(maps.Values(e.reigns), func(a, b Epoch) int { return cmp.Compare(a.epoch, b.epoch) })
+	rec.Mu.Lock()
+	defer rec.Mu.Unlock()
+	return writes, slices.SortedFunc(maps.Values(rec.epochs), func(a, b Epoch) int { return cmp.Compare(a.epoch, b.epoch) })
 }
 
 // CheckEpochs fails the test if an instance accepted a write while it was not the primary.
-func (e *Recorder) CheckEpochs(t *testing.T) {
+func (rec *Recorder) CheckEpochs(t *testing.T) {
 	t.Helper()
-	_, problems := EpochViolations(e.Record(t))
+	_, problems := EpochViolations(rec.Record(t))
 	for _, p := range problems[:min(5, len(problems))] {
 		t.Error(p)
 	}
@@ -229,9 +229,9 @@ func (e *Recorder) CheckEpochs(t *testing.T) {
 	}
 }
 
-// tell shows, after a failure, how each instance answered last.
-func (e *Recorder) tell(t *testing.T) {
-	writes := e.Written()
+// logLastWrites shows, after a failure, how each instance answered last.
+func (rec *Recorder) logLastWrites(t *testing.T) {
+	writes := rec.Written()
 	last := map[string][]Attempt{}
 	for _, w := range writes {
 		of := append(last[w.Instance], w)
@@ -254,14 +254,14 @@ func CountOutcomes(writes []Attempt) string {
 }
 
 // Verify stops the recorder and checks for split brain and data loss. It returns the lost writes.
-func (e *Recorder) Verify(t *testing.T, r model.Report, eng sandbox.Engine) (lostPromised, lostTaken []Attempt) {
+func (rec *Recorder) Verify(t *testing.T, r model.Report, eng sandbox.Engine) (lostPromised, lostTaken []Attempt) {
 	t.Helper()
-	e.Stop()
-	e.CheckEpochs(t)
-	writes, reigns := e.Record(t)
-	held := e.Held(t, eng, r)
-	lostPromised, lostTaken = Missing(writes, Acknowledged, held), Missing(writes, Accepted, held)
-	t.Logf("%s; %d epochs; of the acknowledged %d are lost, of the others accepted %d", CountOutcomes(writes), len(reigns), len(lostPromised), len(lostTaken))
+	rec.Stop()
+	rec.CheckEpochs(t)
+	writes, epochs := rec.Record(t)
+	held := rec.ReadBack(t, eng, r)
+	lostPromised, lostTaken = MissingWrites(writes, Acknowledged, held), MissingWrites(writes, Accepted, held)
+	t.Logf("%s; %d epochs; of the acknowledged %d are lost, of the others accepted %d", CountOutcomes(writes), len(epochs), len(lostPromised), len(lostTaken))
 	for _, w := range lostPromised[:min(5, len(lostPromised))] {
 		t.Errorf("%s was acknowledged by %s at %s, and is lost", w.Key, w.Instance, w.Answered.Format("15:04:05.000000"))
 	}
@@ -271,13 +271,13 @@ func (e *Recorder) Verify(t *testing.T, r model.Report, eng sandbox.Engine) (los
 	return lostPromised, lostTaken
 }
 
-// Held reads every write that was taken from the primary.
-func (e *Recorder) Held(t *testing.T, eng sandbox.Engine, r model.Report) map[string]string {
+// ReadBack reads every write that was taken from the primary.
+func (rec *Recorder) ReadBack(t *testing.T, eng sandbox.Engine, r model.Report) map[string]string {
 	t.Helper()
-	writes := e.Written()
+	writes := rec.Written()
 	var keys []string
 	for _, w := range writes {
-		if w.Taken() {
+		if w.Succeeded() {
 			keys = append(keys, w.Key)
 		}
 	}
@@ -293,19 +293,19 @@ func (e *Recorder) Held(t *testing.T, eng sandbox.Engine, r model.Report) map[st
 
 // Gap is the longest time since an instant without a write that was answered
 // well.
-func (e *Recorder) Gap(from time.Time) time.Duration {
-	return Gap(e.Written(), e.Least, from, time.Now())
+func (rec *Recorder) Gap(from time.Time) time.Duration {
+	return Gap(rec.Written(), rec.Least, from, time.Now())
 }
 
-// AwaitWriteSoon is like AwaitWrite, but polls less often.
-func (e *Recorder) AwaitWriteSoon(t *testing.T) {
+// AwaitFirstWrite is like AwaitWrite, but polls less often.
+func (rec *Recorder) AwaitFirstWrite(t *testing.T) {
 	t.Helper()
-	Soon(t, "writes begin", func() error { return e.AnsweredSince(time.Time{}) })
+	Soon(t, "writes begin", func() error { return rec.WroteSince(time.Time{}) })
 }
 
-// OutlastsLease waits for a write that succeeds after the current lease would have expired.
-func (e *Recorder) OutlastsLease(t *testing.T) {
+// AwaitWriteAfterLease waits for a write that succeeds after the current lease would have expired.
+func (rec *Recorder) AwaitWriteAfterLease(t *testing.T) {
 	t.Helper()
 	over := time.Now().Add(model.DefaultLeaseTTL.Std())
-	Soon(t, "writes outlast the lease", func() error { return e.AnsweredSince(over) })
+	Soon(t, "writes outlast the lease", func() error { return rec.WroteSince(over) })
 }

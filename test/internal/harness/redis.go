@@ -90,9 +90,9 @@ func OpenAuthRedis(addr string) Putter {
 
 func (p AuthRedisPutter) Close() { p.Client.Close() }
 
-// forReplica is how long a client waits for a replica to have its write: less
+// replicaWait is how long a client waits for a replica to have its write: less
 // than a lease, so that it writes on while the primary is cut off.
-const forReplica = 100 * time.Millisecond
+const replicaWait = 100 * time.Millisecond
 
 func (p AuthRedisPutter) Put(ctx context.Context, key, value string) (Outcome, time.Time) {
 	conn := p.Client.Conn() // WAIT speaks of the writes of its own connection
@@ -107,7 +107,7 @@ func (p AuthRedisPutter) Put(ctx context.Context, key, value string) (Outcome, t
 	default:
 		return Unknown, at
 	}
-	if n, err := conn.Wait(ctx, 1, forReplica).Result(); err == nil && n > 0 {
+	if n, err := conn.Wait(ctx, 1, replicaWait).Result(); err == nil && n > 0 {
 		return Acknowledged, at
 	}
 	return Accepted, at

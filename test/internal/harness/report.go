@@ -13,8 +13,8 @@ import (
 	"ferryman/model"
 )
 
-// Automatic returns the policy for automatic failover with the given lease.
-func Automatic(lease time.Duration) model.FailoverPolicy {
+// AutomaticFailover returns the policy for automatic failover with the given lease.
+func AutomaticFailover(lease time.Duration) model.FailoverPolicy {
 	return model.FailoverPolicy{Mode: model.FailoverAutomatic, LeaseTTL: model.Duration(lease)}
 }
 
@@ -89,9 +89,9 @@ func StartID(t *testing.T, r model.Report, name string) string {
 }
 
 // FailoverArmed extends quiet: automatic failover is active with this lease and number of copies.
-func FailoverArmed(quiet func(model.Report) error, length model.Duration, copies int) func(model.Report) error {
+func FailoverArmed(idle func(model.Report) error, length model.Duration, copies int) func(model.Report) error {
 	return func(r model.Report) error {
-		if err := quiet(r); err != nil {
+		if err := idle(r); err != nil {
 			return err
 		}
 		p := r.State.Primary
@@ -118,10 +118,10 @@ func FailoverArmed(quiet func(model.Report) error, length model.Duration, copies
 	}
 }
 
-// Guarded extends watching: no longer lease from an earlier period can delay a failover.
-func Guarded(watching func(model.Report) error) func(model.Report) error {
+// FailoverReady extends watching: no longer lease from an earlier period can delay a failover.
+func FailoverReady(armed func(model.Report) error) func(model.Report) error {
 	return func(r model.Report) error {
-		err := watching(r)
+		err := armed(r)
 		if p := r.State.Primary; err == nil && p.Lease.Longest != p.Lease.Length {
 			err = fmt.Errorf("a lease of %s may still run", p.Lease.Longest)
 		}
@@ -132,8 +132,8 @@ func Guarded(watching func(model.Report) error) func(model.Report) error {
 // PrimaryHost returns the name of the primary's node.
 func PrimaryHost(r model.Report) string { return NameOf(r, r.State.Primary.Node) }
 
-// Others returns the names of all members but the primary.
-func Others(r model.Report) []string {
+// Replicas returns the names of all members but the primary.
+func Replicas(r model.Report) []string {
 	return slices.DeleteFunc(Names(r), func(n string) bool { return n == PrimaryHost(r) })
 }
 
