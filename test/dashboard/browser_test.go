@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"ferryman/internal/sandbox"
+	"ferryman/test/internal/harness"
 )
 
 // screenshotsEnv names a directory in which the tests save their screenshots.
@@ -92,7 +93,7 @@ func startDriver(t testing.TB) string {
 		_ = os.RemoveAll(dir)
 	})
 	var port int
-	eventually(t, "chromedriver starts", func() error {
+	pageWait.Until(t, "chromedriver starts", func() error {
 		printed, _ := os.ReadFile(output.Name())
 		_, rest, _ := strings.Cut(string(printed), "successfully on port ")
 		_, err := fmt.Sscanf(rest, "%d.", &port)
@@ -110,18 +111,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// eventually calls f until it returns nil, and fails the test after sandbox.Timeout.
-func eventually(t testing.TB, what string, f func() error) {
-	t.Helper()
-	ticker := time.NewTicker(100 * time.Millisecond)
-	defer ticker.Stop()
-	deadline := time.Now().Add(sandbox.Timeout)
-	for err := f(); err != nil; err = f() {
-		if now := <-ticker.C; now.After(deadline) {
-			t.Fatalf("%s: %v", what, err)
-		}
-	}
-}
+// pageWait polls the browser and the servers behind it.
+var pageWait = harness.Wait{Timeout: sandbox.Timeout, Interval: 100 * time.Millisecond}
 
 // call sends a WebDriver command, and decodes its value into result unless that is nil.
 func (b *browser) call(method, path string, parameters object, result any) {
@@ -196,7 +187,7 @@ func (b *browser) texts(selector string) []string {
 // await waits until the elements that match the selector exist and contain each wanted text.
 func (b *browser) await(selector string, wanted ...string) {
 	b.t.Helper()
-	eventually(b.t, selector, func() error {
+	pageWait.Until(b.t, selector, func() error {
 		all := b.texts(selector)
 		if len(all) == 0 {
 			return fmt.Errorf("no such element; the page says %q", b.texts("body"))
@@ -213,7 +204,7 @@ func (b *browser) await(selector string, wanted ...string) {
 // awaitTrue waits until a JavaScript expression is true.
 func (b *browser) awaitTrue(expression string, args ...any) {
 	b.t.Helper()
-	eventually(b.t, expression, func() error {
+	pageWait.Until(b.t, expression, func() error {
 		if !eval[bool](b, "!!("+expression+")", args...) {
 			return errors.New("it is false")
 		}

@@ -207,7 +207,7 @@ func TestStaleReportsAreNeverShownAsHealthy(t *testing.T) {
 	s.config.StaleAfter = 3 * time.Second
 	s.start()
 	b.await("#connection", "Live")
-	eventually(t, "the cluster is healthy", func() error {
+	pageWait.Until(t, "the cluster is healthy", func() error {
 		if report(); len(b.texts(`.cluster[data-health="ok"]`)) == 0 {
 			return fmt.Errorf("the page says %q", b.texts(".heading"))
 		}

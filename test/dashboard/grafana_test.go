@@ -77,7 +77,7 @@ func TestGrafanaQueries(t *testing.T) {
 
 	check := func(title, cluster, want string, queries func(ask func(expr, legend string))) {
 		variables := strings.NewReplacer("$cluster", cluster, "$__range_s", "60", "$__range", "60s", "$__interval", "1s")
-		eventually(t, title, func() (err error) { // until the targets have been scraped
+		pageWait.Until(t, title, func() (err error) { // until the targets have been scraped
 			var got []string
 			queries(func(expr, legend string) {
 				series, failed := query(prometheus, variables.Replace(expr), legend)

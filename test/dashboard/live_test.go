@@ -50,7 +50,7 @@ func startCluster(t testing.TB, b *browser, program string) *cluster {
 func (c *cluster) settle(version string) (r model.Report) {
 	c.t.Helper()
 	armed := harness.FailoverArmed(harness.Idle(c.doc, version), c.doc.Database.Failover.LeaseTTL, 1)
-	eventually(c.t, "the cluster settles", func() (err error) {
+	pageWait.Until(c.t, "the cluster settles", func() (err error) {
 		if r, err = c.Report(c.t.Context()); err != nil {
 			return err
 		}
@@ -69,7 +69,7 @@ func (c *cluster) failOver(b *browser) {
 		.observe(document.body, { subtree: true, attributes: true })`)
 	must(c.t, c.Processes().Kill(c.t.Context(), old))
 	var next string
-	eventually(c.t, "another node accepts writes", func() error {
+	pageWait.Until(c.t, "another node accepts writes", func() error {
 		r, err := c.Report(c.t.Context())
 		if next = r.AssessWrites().On; err == nil && (next == "" || next == old) {
 			err = errors.New("none does")

@@ -87,7 +87,7 @@ func (s *server) report(name string, r model.Report) {
 	s.t.Helper()
 	body, err := json.Marshal(r)
 	must(s.t, err)
-	eventually(s.t, "report for "+name, func() error { // the server may not have read its directory yet
+	pageWait.Until(s.t, "report for "+name, func() error { // the server may not have read its directory yet
 		request, err := http.NewRequest("POST", s.url()+"/clusters/"+name+"/status", bytes.NewReader(body))
 		must(s.t, err)
 		request.Header.Set("Authorization", "Bearer "+clusterToken(name))

@@ -54,7 +54,7 @@ func (c *localCluster) readoptAfterAgentKill(t *testing.T) {
 	for _, name := range harness.Names(before) {
 		c.killAgent(t, name)
 		c.startHost(t, name)
-		r := c.wait(t, name+" is back", func(r model.Report) error {
+		r := c.await(t, name+" is back", func(r model.Report) error {
 			if harness.StatusOf(t, r, name).BootID == harness.StatusOf(t, before, name).BootID {
 				return fmt.Errorf("%s has not answered since", name)
 			}
@@ -169,7 +169,7 @@ func (c *localCluster) checkJoinRefused(t *testing.T, of *sandbox.Cluster, name,
 // that the cluster took no notice.
 func (c *localCluster) awaitJoinRefusal(t *testing.T, before model.Report, out *output, why string) (after model.Report) {
 	t.Helper()
-	harness.Eventually(t, "the visitor says why it is not let in", func() error {
+	harness.Fast.Until(t, "the visitor says why it is not let in", func() error {
 		if text := out.String(); !strings.Contains(text, "cannot join a cluster yet") || !strings.Contains(text, why) {
 			return fmt.Errorf("it says: %s", text)
 		}
@@ -236,7 +236,7 @@ func (c *localCluster) rejoinAfterDiskLoss(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.startHost(t, wiped.Name)
-	harness.Eventually(t, "the wiped node knocks, and reaches nobody", func() error {
+	harness.Fast.Until(t, "the wiped node knocks, and reaches nobody", func() error {
 		if g.connections.Load() < 3 {
 			return fmt.Errorf("it knocked %d times", g.connections.Load())
 		}
@@ -247,7 +247,7 @@ func (c *localCluster) rejoinAfterDiskLoss(t *testing.T) {
 		t.Errorf("while it reaches nobody it has cluster %q, leader %q, and applied %d entries (%v)", l.State.Cluster, l.Leader.ID, l.Status.Applied, err)
 	}
 	g.open.Store(true)
-	after := c.wait(t, "the wiped node is a new one", func(r model.Report) error {
+	after := c.await(t, "the wiped node is a new one", func(r model.Report) error {
 		if m, ok := r.State.Member(wiped.Name); !ok || m.ID == wiped.ID {
 			return errors.New("it has not joined")
 		}

@@ -63,7 +63,7 @@ func TestAgentsUpgradeThemselves(t *testing.T) {
 				t.Errorf("%s runs agent %s of release %q, put back %v; want %s", name, s.Agent.Version, s.Release, s.PutBack, version)
 			}
 			if name := filepath.Join(c.hostDir(name), "data", "releases", "releases", model.AgentEngine, "trial.json"); harness.Exists(name) {
-				harness.Eventually(t, "the trial is over", func() error {
+				harness.Fast.Until(t, "the trial is over", func() error {
 					if harness.Exists(name) {
 						return fmt.Errorf("%s is there", name)
 					}
@@ -101,13 +101,8 @@ func TestStateFormatIsRaisedAfterLastAgentUpgrade(t *testing.T) {
 	c.offerAgent(t, nextAgent, harness.BuildAgent(t, nextAgent, harness.NewerFormat(t)))
 	c.Doc.Agent.Version = nextAgent
 	c.publish(t)
-	r := c.settle(t)
-	harness.Eventually(t, "the format rises", func() (err error) {
-		if r, err = c.Cluster.Report(t.Context()); err == nil && r.State.Format != state.Format+1 {
-			err = fmt.Errorf("it is %d", r.State.Format)
-		}
-		return err
-	})
+	c.settle(t)
+	r := c.awaitWith(t, harness.Fast, "the state format is raised", harness.FormatIs(state.Format+1))
 	at := slices.IndexFunc(r.State.Events, func(e model.Event) bool { return e.Code == model.EventFormatRaised })
 	if at < 0 || slices.ContainsFunc(r.State.Events[at:], func(e model.Event) bool { return e.Kind == "passage" }) {
 		t.Errorf("it rose before all agents were carried:\n%s", harness.EventLog(r))

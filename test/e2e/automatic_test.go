@@ -18,7 +18,7 @@ const keepLostHosts = "cluster: {dead_after: 10m}\n"
 // be answered: failover is automatic in force under the lease that the document
 // says, every write has as many copies as it should, the history that all write
 // is committed, and Raft's leader is elsewhere.
-func (c *localCluster) failoverArmed() func(model.Report) error {
+func (c *localCluster) failoverArmed() harness.Condition {
 	copies := 0
 	if c.Cluster.Engine.Name() == (sandbox.DemoEngine{}).Name() {
 		copies = 1
@@ -31,7 +31,7 @@ func (c *localCluster) failoverArmed() func(model.Report) error {
 
 // failoverReady is content when, on top of that, no longer lease of before can run any
 // more: the answer would come at once.
-func (c *localCluster) failoverReady() func(model.Report) error {
+func (c *localCluster) failoverReady() harness.Condition {
 	return harness.FailoverReady(c.failoverArmed())
 }
 
@@ -61,7 +61,7 @@ func startRecordedAtLeast(t *testing.T, least harness.Outcome, eng sandbox.Engin
 func (c *localCluster) awaitFailoverReady(t *testing.T) model.Report {
 	t.Helper()
 	guarded := c.failoverReady()
-	return c.wait(t, "guarded", func(r model.Report) error {
+	return c.await(t, "guarded", func(r model.Report) error {
 		return errors.Join(c.confirmFailover(t, r), guarded(r))
 	})
 }
@@ -81,7 +81,7 @@ func (c *localCluster) confirmFailover(t *testing.T, r model.Report) error {
 // the person's word where the cluster asks for it.
 func (c *localCluster) awaitNewPrimary(t *testing.T, rec *harness.Recorder, before model.Report) (after model.Report, confirmed bool) {
 	t.Helper()
-	after = c.wait(t, "another primary", func(r model.Report) error {
+	after = c.await(t, "another primary", func(r model.Report) error {
 		if r.State.Primary.Epoch > before.State.Primary.Epoch {
 			return rec.WroteSince(r.State.Primary.Since)
 		}

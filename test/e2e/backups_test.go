@@ -57,7 +57,7 @@ func (c backedUp) publishWithBackups(t *testing.T, policy model.BackupPolicy, du
 
 func (c backedUp) awaitVerified(t *testing.T) {
 	t.Helper()
-	c.await(t, "the first verified backup", func(r model.Report) bool {
+	c.awaitTrue(t, "the first verified backup", func(r model.Report) bool {
 		return r.Backups != nil && r.Backups.Verified != nil
 	})
 	c.awaitFailoverReady(t)
@@ -76,10 +76,10 @@ func (c *localCluster) setID(t *testing.T, id string) {
 	}
 }
 
-// await waits until done reports true. It allows further failovers if the cluster asks.
-func (c backedUp) await(t *testing.T, what string, done func(model.Report) bool) model.Report {
+// awaitTrue waits until done reports true. It allows further failovers if the cluster asks.
+func (c backedUp) awaitTrue(t *testing.T, what string, done func(model.Report) bool) model.Report {
 	t.Helper()
-	return c.until(t, what, func(r model.Report) error {
+	return c.awaitWith(t, longWait, what, func(r model.Report) error {
 		if done(r) {
 			return nil
 		}
@@ -94,7 +94,7 @@ func serviceAddress(r model.Report, id model.NodeID) string {
 // put writes the test's one row on the primary.
 func (c backedUp) put(t *testing.T, value string) {
 	t.Helper()
-	c.wait(t, "a write on the primary", func(r model.Report) error {
+	c.await(t, "a write on the primary", func(r model.Report) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		w := c.Cluster.Engine.Writer(func() []string { return []string{serviceAddress(r, r.State.Primary.Node)} })
@@ -107,7 +107,7 @@ func (c backedUp) put(t *testing.T, value string) {
 // awaitRow waits until every node has the value.
 func (c backedUp) awaitRow(t *testing.T, want string) {
 	t.Helper()
-	c.wait(t, "all nodes have the row "+want, func(r model.Report) error {
+	c.await(t, "all nodes have the row "+want, func(r model.Report) error {
 		for id, m := range r.State.Members {
 			got, err := c.Cluster.Engine.Read(t.Context(), serviceAddress(r, id), []string{"row"})
 			if err != nil || got["row"] != want {
@@ -128,7 +128,7 @@ func (c backedUp) request(t *testing.T, kind model.RequestKind, op model.Op) mod
 
 func (c backedUp) awaitSuccess(t *testing.T, op model.Op, after uint64) model.Report {
 	t.Helper()
-	return c.await(t, "a successful "+string(op), func(r model.Report) bool {
+	return c.awaitTrue(t, "a successful "+string(op), func(r model.Report) bool {
 		return r.State.Backups.Attempts(op).Step > after
 	})
 }
@@ -151,7 +151,7 @@ func (c backedUp) holdAt(t *testing.T, op model.Op, begin func()) (r model.Repor
 	release = func() { _ = os.Remove(file) }
 	t.Cleanup(release)
 	begin()
-	r = c.await(t, "a running "+string(op), func(r model.Report) bool {
+	r = c.awaitTrue(t, "a running "+string(op), func(r model.Report) bool {
 		i := slices.IndexFunc(r.State.Ledger, func(st model.Step) bool {
 			return st.Op == op && st.Open() && slices.Contains(r.View.Nodes[st.Node].Status.Running, st.ID)
 		})
@@ -168,7 +168,7 @@ var victims = []string{"agent", "leader", "host"}
 // awaitWork returns once a step has moved some data, or has ended.
 func (c backedUp) awaitWork(t *testing.T, host string, step uint64) {
 	t.Helper()
-	harness.Eventually(t, "the step moves data", func() error {
+	harness.Fast.Until(t, "the step moves data", func() error {
 		local, err := c.localReport(t.Context(), host)
 		if err != nil || !slices.Contains(local.Status.Running, step) {
 			return err
@@ -238,7 +238,7 @@ func testBackupKills(t *testing.T, engine sandbox.Engine) {
 		for _, victim := range victims {
 			ok := t.Run(fmt.Sprintf("%s/%s", step.op, victim), func(t *testing.T) {
 				if step.op == model.OpBackupExpire {
-					c.await(t, "retention has caught up", func(r model.Report) bool {
+					c.awaitTrue(t, "retention has caught up", func(r model.Report) bool {
 						b := r.State.Backups
 						return b.Catalog.Expired(r.Time.Add(time.Hour), b.Verified.Backup) == 0
 					})
@@ -266,7 +266,7 @@ func testBackupKills(t *testing.T, engine sandbox.Engine) {
 			t.Errorf("the backup runs on the primary although replicas are healthy\n%s", harness.EventLog(before))
 		}
 		c.killHost(t, harness.PrimaryHost(before))
-		c.await(t, "a new primary", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
+		c.awaitTrue(t, "a new primary", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
 		c.put(t, "written during a backup")
 		release()
 		c.awaitSuccess(t, model.OpBackupCreate, held.ID-1)
@@ -279,7 +279,7 @@ func testBackupKills(t *testing.T, engine sandbox.Engine) {
 		c.publish(t)
 		c.awaitSuccess(t, model.OpBackupCreate, before.State.LastStep)
 		c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(before)[0], By: "a test"})
-		after := c.await(t, "a new primary", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
+		after := c.awaitTrue(t, "a new primary", func(r model.Report) bool { return r.State.Primary.Epoch > before.State.Primary.Epoch })
 		c.awaitSuccess(t, model.OpBackupCreate, after.State.LastStep)
 	})
 }
@@ -291,7 +291,7 @@ func (c backedUp) restoreTo(t *testing.T, target model.RestoreTarget) func() {
 
 func (c backedUp) awaitRestore(t *testing.T, after uint64) *model.Restore {
 	t.Helper()
-	return c.await(t, "the end of the restore", func(r model.Report) bool {
+	return c.awaitTrue(t, "the end of the restore", func(r model.Report) bool {
 		return r.State.Restore != nil && r.State.Restore.ID > after && !r.State.Restore.Open()
 	}).State.Restore
 }
@@ -300,7 +300,7 @@ func (c backedUp) awaitRestore(t *testing.T, after uint64) *model.Restore {
 // them.
 func (c backedUp) checkPreserved(t *testing.T, since time.Time) {
 	t.Helper()
-	r := c.wait(t, "every node reports its preserved data", func(r model.Report) error {
+	r := c.await(t, "every node reports its preserved data", func(r model.Report) error {
 		for _, name := range harness.Names(r) {
 			all := harness.StatusOf(t, r, name).Services[0].Instance.SetAside
 			if len(all) == 0 || all[len(all)-1].Since.Before(since.Truncate(time.Second)) {
@@ -339,7 +339,7 @@ func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 			c.put(t, "kept during "+string(op)) // the fence is held up too
 			c.submit(t, model.Request{Kind: model.RequestCancelRestore, By: "a test"})
 			release()
-			c.await(t, "the copy is removed", func(r model.Report) bool { return len(r.State.Backups.Leftovers) == 0 })
+			c.awaitTrue(t, "the copy is removed", func(r model.Report) bool { return len(r.State.Backups.Leftovers) == 0 })
 			if restore := c.awaitFailoverReady(t).State.Restore; !restore.In(model.RestoreFailed) {
 				t.Errorf("the cancelled restore is %+v", restore)
 			}
@@ -364,7 +364,7 @@ func testRestoreKills(t *testing.T, engine sandbox.Engine, victims ...string) {
 				if r := c.awaitRestore(t, before.State.LastEvent); !r.In(model.RestoreComplete) {
 					t.Fatalf("the restore has failed: %s", r.Reason)
 				}
-				c.await(t, "all nodes are re-cloned and a full backup is taken", func(r model.Report) bool {
+				c.awaitTrue(t, "all nodes are re-cloned and a full backup is taken", func(r model.Report) bool {
 					return len(r.State.Superseded) == 0 && r.State.Backups.FullFrom == 0 && r.State.Backups.Create.Step > held.ID
 				})
 				c.awaitFailoverReady(t)
@@ -390,7 +390,7 @@ func TestBootstrapFromBackups(t *testing.T) {
 		return
 	}
 	c := publishBackupCluster(t, smallDemo{}, policy, secrets)
-	c.await(t, "the refusal to create an empty database", func(r model.Report) bool {
+	c.awaitTrue(t, "the refusal to create an empty database", func(r model.Report) bool {
 		return strings.Contains(harness.EventLog(r), "set backups.bootstrap")
 	})
 	c.Doc.Backups.Bootstrap = &model.BackupBootstrap{}
@@ -415,7 +415,7 @@ func TestRestoreDrillNeedsConsentToTakeOverRepository(t *testing.T) {
 	drill := backedUp{newCluster(t, smallDemo{}, keepLostHosts)}
 	drill.setID(t, "demo-drill")
 	drill.publishWithBackups(t, policy, "")
-	drill.awaitEventText(t, "set backups.bootstrap.takeOverFrom to "+owner)
+	drill.await(t, "the event that explains the refusal", harness.EventContains("set backups.bootstrap.takeOverFrom to "+owner))
 	production.backUp(t, "still real")
 
 	drill.Doc.Backups.Bootstrap = &model.BackupBootstrap{TakeOverFrom: owner}
@@ -426,7 +426,7 @@ func TestRestoreDrillNeedsConsentToTakeOverRepository(t *testing.T) {
 	r := drill.awaitFailoverReady(t)
 
 	production.submit(t, model.Request{Kind: model.RequestReclaimBackups, Owner: r.State.Cluster, By: "a test"})
-	catalog := production.await(t, "the full backup after the reclaim", func(r model.Report) bool {
+	catalog := production.awaitTrue(t, "the full backup after the reclaim", func(r model.Report) bool {
 		return r.State.Backups.ReclaimFrom == "" && r.State.Backups.FullFrom == 0
 	}).State.Backups.Catalog
 	if fake := r.State.Backups.Catalog.Newest().ID; catalog.Index(fake) >= 0 {

@@ -153,7 +153,7 @@ func TestPostgreSQLClientsFindThePrimary(t *testing.T) {
 	})
 	harness.AwaitWrites(t, "the first write", time.Now(), all)
 	for _, reads := range []struct{ name, conninfo string }{{"HAProxy", "host=" + own + " port=5001" + login}, {"PgBouncer", "host=" + own + " port=6432" + strings.Replace(login, "orders", "orders_read", 1)}} {
-		harness.Eventually(t, "reads through "+reads.name+" come from a replica", func() error { return checkIsReplica(t.Context(), reads.conninfo) })
+		harness.Fast.Until(t, "reads through "+reads.name+" come from a replica", func() error { return checkIsReplica(t.Context(), reads.conninfo) })
 	}
 	if out, err := psql(t.Context(), services, "orders-read", "select pg_is_in_recovery()"); out != "t" || err != nil {
 		t.Errorf("the service orders-read: got %q, %v; want a replica", out, err)
@@ -169,7 +169,7 @@ func TestPostgreSQLClientsFindThePrimary(t *testing.T) {
 		if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(before)[0], By: "a test"}); err != nil {
 			t.Fatal(err)
 		}
-		c.wait(t, "another primary", func(r model.Report) error {
+		c.await(t, "another primary", func(r model.Report) error {
 			if r.State.Primary.Epoch == before.State.Primary.Epoch || r.State.Primary.History == "" {
 				return errors.New("it is the one of before")
 			}
@@ -230,7 +230,7 @@ func (c *localCluster) checkPatroniAPI(t *testing.T, hosts ownAddresses, r model
 		if host == primary {
 			role, path = "primary", "/primary"
 		}
-		harness.Eventually(t, host+" answers as Patroni does", func() error {
+		harness.Fast.Until(t, host+" answers as Patroni does", func() error {
 			var own struct {
 				Role, State string
 				Timeline    int

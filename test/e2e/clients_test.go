@@ -163,7 +163,7 @@ func TestRedisClientsFindThePrimary(t *testing.T) {
 				e.real(t, old)
 			}
 			e.strike(t, before)
-			c.wait(t, "another primary", func(r model.Report) error {
+			c.await(t, "another primary", func(r model.Report) error {
 				if r.State.Primary.Epoch == before.State.Primary.Epoch || r.State.Primary.History == "" {
 					return errors.New("it is the one of before")
 				}
@@ -174,7 +174,7 @@ func TestRedisClientsFindThePrimary(t *testing.T) {
 				time.Sleep(50 * time.Millisecond)
 			}
 			if real != nil {
-				harness.Eventually(t, "Sentinel names another", func() error {
+				harness.Fast.Until(t, "Sentinel names another", func() error {
 					if now := real.primary(t); now == "" || now == old {
 						return errors.New("it does not")
 					}

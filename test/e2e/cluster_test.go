@@ -25,6 +25,7 @@ import (
 // and its subtests.
 type localCluster struct {
 	*sandbox.Session
+	wait          harness.Wait         // used by await
 	failover      model.FailoverPolicy // manual, unless a test says otherwise before it opens
 	confirmations int                  // how often the cluster was seen to ask for a person's word
 }
@@ -78,7 +79,7 @@ func newClusterWithAgent(t *testing.T, eng sandbox.Engine, program, configuratio
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &localCluster{Session: &sandbox.Session{Cluster: st, Writer: sandbox.NewWriter(st, eng)}}
+	c := &localCluster{Session: &sandbox.Session{Cluster: st, Writer: sandbox.NewWriter(st, eng)}, wait: defaultWait}
 	t.Cleanup(func() {
 		c.Writer.Stop()
 		c.checkLogs(t)
@@ -162,26 +163,38 @@ func (c *localCluster) setVersion(t *testing.T, version string) {
 	c.Doc.Database.Version = version
 }
 
-// wait looks at the cluster until f is content.
-func (c *localCluster) wait(t *testing.T, what string, f func(model.Report) error) model.Report {
+var (
+	defaultWait = harness.Wait{Timeout: sandbox.Timeout, Interval: 50 * time.Millisecond}
+	// longWait allows for cloning a database on a busy machine.
+	longWait = harness.Wait{Timeout: 2 * sandbox.Timeout, Interval: 250 * time.Millisecond}
+)
+
+// await returns the first report that satisfies cond.
+func (c *localCluster) await(t *testing.T, what string, cond harness.Condition) model.Report {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
-	defer cancel()
-	var seen model.Report
-	if err := c.Until(ctx, func(r model.Report) error { seen = r; return f(r) }); err != nil {
-		t.Fatalf("%s: %v\n%s", what, err, harness.EventLog(seen))
-	}
-	return seen
+	return c.awaitWith(t, c.wait, what, cond)
+}
+
+// awaitWith is like await, with another timeout or interval.
+func (c *localCluster) awaitWith(t *testing.T, w harness.Wait, what string, cond harness.Condition) model.Report {
+	t.Helper()
+	return w.ForReport(t, what, c.observe, cond)
+}
+
+// observe gets a report through the session, which passes the current addresses on to the writer.
+func (c *localCluster) observe(ctx context.Context) (r model.Report, err error) {
+	err = c.Until(ctx, func(now model.Report) error { r = now; return nil })
+	return r, err
 }
 
 // settle waits until the cluster is what the document says and has caught up,
 // and nothing is under way.
 func (c *localCluster) settle(t *testing.T) model.Report {
 	t.Helper()
-	return c.wait(t, "settle", c.idle())
+	return c.await(t, "settle", c.idle())
 }
 
-func (c *localCluster) idle() func(model.Report) error {
+func (c *localCluster) idle() harness.Condition {
 	return harness.Idle(c.Doc, c.Doc.Database.Version)
 }
 
@@ -267,7 +280,7 @@ func (c *localCluster) signal(t *testing.T, name string, sig syscall.Signal) {
 func (c *localCluster) killAgent(t *testing.T, name string) {
 	t.Helper()
 	c.signal(t, name, syscall.SIGKILL)
-	harness.Eventually(t, "the agent of "+name+" ends", func() error {
+	harness.Fast.Until(t, "the agent of "+name+" ends", func() error {
 		hosts, err := c.Cluster.Hosts()
 		if err == nil && slices.Contains(hosts, name) {
 			err = errors.New("its host still runs it")

@@ -226,7 +226,7 @@ func (d *partitionTest) partition(t *testing.T, s partitionCase) time.Duration {
 // if that is an answer, and tells which it was.
 func (d *partitionTest) awaitFailover(t *testing.T, before model.Report, orNewLeader bool) bool {
 	t.Helper()
-	after := d.wait(t, "another primary", func(r model.Report) error {
+	after := d.await(t, "another primary", func(r model.Report) error {
 		switch {
 		case r.State.Primary.Epoch > before.State.Primary.Epoch:
 			return d.WroteSince(r.State.Primary.Since)
@@ -252,7 +252,7 @@ func (d *partitionTest) checkPrimaryStays(t *testing.T, before model.Report, see
 	t.Helper()
 	over := time.Now().Add(5 * before.State.Primary.Lease.Length.Std() / 2)
 	primary, another := harness.PrimaryHost(before), false
-	after := d.wait(t, "the cut lasts", func(r model.Report) error {
+	after := d.await(t, "the cut lasts", func(r model.Report) error {
 		leader := harness.NameOf(r, r.View.Self)
 		another = another || r.State.Primary.Epoch == before.State.Primary.Epoch && r.View.Self != before.View.Self && (slices.Contains(cut, link{leader, primary}) || slices.Contains(cut, link{primary, leader}))
 		if left := time.Until(over); left > 0 {
@@ -267,7 +267,7 @@ func (d *partitionTest) checkPrimaryStays(t *testing.T, before model.Report, see
 		t.Errorf("%s was replaced, and did not need to be\n%s", primary, harness.EventLog(after))
 	}
 	if seen {
-		harness.Eventually(t, "writes go on", func() error { return d.WroteSince(over) })
+		harness.Fast.Until(t, "writes go on", func() error { return d.WroteSince(over) })
 	}
 	return true
 }
@@ -302,7 +302,7 @@ func (d *partitionTest) checkNoDataLoss(t *testing.T, writes []harness.Attempt) 
 		}
 	}
 	var held map[string]string
-	r := d.wait(t, "the primary is read", func(r model.Report) (err error) {
+	r := d.await(t, "the primary is read", func(r model.Report) (err error) {
 		held, err = d.Cluster.Engine.Read(t.Context(), r.State.Members[r.State.Primary.Node].Services[0].Address, keys)
 		return err
 	})
@@ -413,7 +413,7 @@ func (d *partitionTest) losePrimaryAndLeader(t *testing.T) {
 		began := time.Now()
 		d.lan.cut(t, between(c.leader, c.primary, c.third))
 		var next string
-		harness.Eventually(t, "another leads", func() error {
+		harness.Fast.Until(t, "another leads", func() error {
 			l, err := d.localReport(t.Context(), c.primary)
 			if next = l.Leader.Name; err == nil && (next == c.leader || next == "") {
 				err = errors.New("none does")

@@ -18,7 +18,7 @@ import (
 // awaitOutput repeats a command on a host until it exits with code and prints want.
 func (c *localCluster) awaitOutput(t *testing.T, cli, host string, code int, want string, args ...string) {
 	t.Helper()
-	harness.Eventually(t, strings.Join(args, " "), func() error {
+	harness.Fast.Until(t, strings.Join(args, " "), func() error {
 		cmd := exec.CommandContext(t.Context(), cli, append(args, "--socket", c.Cluster.Socket(host))...)
 		out, err := cmd.CombinedOutput()
 		if cmd.ProcessState.ExitCode() != code || !strings.Contains(string(out), want) {
@@ -77,7 +77,7 @@ func TestRedisDryRunsReportBlockers(t *testing.T) {
 	if err := os.Rename(users, users+".moved"); err != nil {
 		t.Fatal(err)
 	}
-	c.wait(t, "the warning", func(r model.Report) error {
+	c.await(t, "the warning", func(r model.Report) error {
 		if in := harness.StatusOf(t, r, replica).Services[0].Instance; !strings.Contains(fmt.Sprint(in.Warnings), "users.acl") {
 			return fmt.Errorf("the warnings are %q", in.Warnings)
 		}

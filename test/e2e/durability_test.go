@@ -44,7 +44,7 @@ func TestPostgreSQLDurabilityModes(t *testing.T) {
 	}
 	holds := func(want int) model.Report {
 		t.Helper()
-		return c.wait(t, fmt.Sprintf("%d others hold each write", want), func(r model.Report) error {
+		return c.await(t, fmt.Sprintf("%d others hold each write", want), func(r model.Report) error {
 			if got := r.State.Primary.SyncReplicas; got != want {
 				return fmt.Errorf("it is %d", got)
 			}
@@ -53,7 +53,7 @@ func TestPostgreSQLDurabilityModes(t *testing.T) {
 	}
 	awaitWaitCode := func(code string) {
 		t.Helper()
-		c.wait(t, "the status says "+code, func(r model.Report) error {
+		c.await(t, "the status says "+code, func(r model.Report) error {
 			if !hasWait(r, model.RulePrimary, code) {
 				return errors.New("it does not")
 			}
@@ -81,12 +81,7 @@ func TestPostgreSQLDurabilityModes(t *testing.T) {
 	c.awaitWrites(t)
 	old := harness.PrimaryHost(r)
 	c.killHost(t, old)
-	c.wait(t, "another primary", func(r model.Report) error {
-		if harness.PrimaryHost(r) == old {
-			return errors.New("it is the same")
-		}
-		return nil
-	})
+	c.await(t, "another primary", harness.PrimaryIsNot(old))
 	c.awaitWrites(t)
 	c.startHost(t, old)
 	t.Run("across zones", c.syncAcrossZones)
@@ -102,7 +97,7 @@ func TestPostgreSQLPrimaryRestartsEmpty(t *testing.T) {
 	c.bootstrap(t)
 	c.Doc.Database.Durability = model.DurabilityRequired
 	c.publish(t)
-	before := c.wait(t, "commits are synchronous", func(r model.Report) error {
+	before := c.await(t, "commits are synchronous", func(r model.Report) error {
 		if harness.StatusOf(t, r, harness.PrimaryHost(r)).Services[0].Instance.SyncReplicas == 0 {
 			return errors.New("the primary waits for no replica")
 		}
@@ -115,11 +110,6 @@ func TestPostgreSQLPrimaryRestartsEmpty(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.startHost(t, old)
-	c.wait(t, "another primary", func(r model.Report) error {
-		if harness.PrimaryHost(r) == old {
-			return errors.New("the primary has not changed")
-		}
-		return nil
-	})
+	c.await(t, "another primary", harness.PrimaryIsNot(old))
 	c.checkWrites(t)
 }

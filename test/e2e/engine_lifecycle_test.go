@@ -90,7 +90,7 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 // awaitRollout waits until all nodes run the version, and checks how the rollout has ended.
 func (c *localCluster) awaitRollout(t *testing.T, want model.PartStatus, version string) model.Report {
 	t.Helper()
-	r := c.until(t, "the rollout ends", harness.Idle(c.Doc, version))
+	r := c.awaitWith(t, longWait, "the rollout ends", harness.Idle(c.Doc, version))
 	if part := r.State.Rollout.Part(model.PartDatabase); part.Status != want {
 		t.Fatalf("the rollout is %s, want %s: %s\n%s", part.Status, want, part.Reason, harness.EventLog(r))
 	}

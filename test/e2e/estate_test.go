@@ -142,7 +142,7 @@ func saveReleasedCluster(t *testing.T, eng sandbox.Engine) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		harness.Eventually(t, "the database of "+name+" ends", func() error {
+		harness.Fast.Until(t, "the database of "+name+" ends", func() error {
 			if database.Signal(syscall.Signal(0)) == nil {
 				return errors.New("it runs")
 			}
@@ -162,18 +162,15 @@ func (c *localCluster) forceRaftSnapshots(t *testing.T, hosts []string) {
 		c.submit(t, model.Request{Kind: model.RequestFreeze, By: "a person"})
 		c.submit(t, model.Request{Kind: model.RequestUnfreeze, By: "a person"})
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
-	defer cancel()
-	if err := c.Until(ctx, func(model.Report) error {
+	snapshotWait := harness.Wait{Timeout: 4 * time.Minute, Interval: c.wait.Interval}
+	c.awaitWith(t, snapshotWait, "every host has a Raft snapshot", func(model.Report) error {
 		for _, name := range hosts {
 			if all, _ := filepath.Glob(filepath.Join(c.hostDir(name), "data", "raft", "snapshots", "*", "meta.json")); len(all) == 0 {
 				return fmt.Errorf("%s has no snapshot", name)
 			}
 		}
 		return nil
-	}); err != nil {
-		t.Fatal(err)
-	}
+	})
 }
 
 // isExcluded tells what of a stage is not kept: programs, sockets, logs, links to the stage, and

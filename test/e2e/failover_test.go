@@ -18,7 +18,7 @@ import (
 // it is refused while there is one.
 func (c *localCluster) resetFailoverLimit(t *testing.T) {
 	t.Helper()
-	harness.Eventually(t, "the failovers so far are forgotten", func() error {
+	harness.Fast.Until(t, "the failovers so far are forgotten", func() error {
 		return c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestFailover, By: "a test"})
 	})
 }
@@ -26,7 +26,7 @@ func (c *localCluster) resetFailoverLimit(t *testing.T) {
 // submit has the cluster take a request, whose leader may just be another.
 func (c *localCluster) submit(t *testing.T, r model.Request) {
 	t.Helper()
-	harness.Eventually(t, string(r.Kind), func() error {
+	harness.Fast.Until(t, string(r.Kind), func() error {
 		err := c.Cluster.Request(t.Context(), r)
 		if errors.Is(err, model.ErrRefused) {
 			t.Fatal(err)
@@ -125,7 +125,7 @@ func (c *localCluster) killDatabase(t *testing.T, rec *harness.Recorder, before 
 	host := harness.PrimaryHost(before)
 	was := harness.StartID(t, before, host)
 	c.inject(t, host, killFault(databaseProcess))
-	c.wait(t, "a primary accepts writes again", func(r model.Report) error {
+	c.await(t, "a primary accepts writes again", func(r model.Report) error {
 		if err := c.confirmFailover(t, r); err != nil {
 			return err
 		}

@@ -187,7 +187,7 @@ func (w *injectedFaults) heal(t *testing.T) {
 // restartAgent starts the agent of a host again as soon as its end was noticed.
 func (c *localCluster) restartAgent(t *testing.T, name string) {
 	t.Helper()
-	harness.Eventually(t, "the host of "+name+" ends with its agent", func() error {
+	harness.Fast.Until(t, "the host of "+name+" ends with its agent", func() error {
 		hosts, err := c.Cluster.Hosts()
 		if err == nil && slices.Contains(hosts, name) {
 			err = errors.New("it still runs it")

@@ -31,17 +31,12 @@ func TestFullDiskCausesFailover(t *testing.T) {
 	c.startHost(t, host)
 	c.awaitFailoverReady(t)
 	c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: host, By: "a test"})
-	c.wait(t, host+" is the primary", func(r model.Report) error {
-		if harness.PrimaryHost(r) != host {
-			return errors.New("it is not yet")
-		}
-		return nil
-	})
+	c.await(t, host+" is the primary", harness.PrimaryIs(host))
 	before, at := c.awaitFailoverReady(t), time.Now()
 
 	full := filepath.Join(disk, "full")
 	fillDisk(t, full)
-	after := c.wait(t, "another primary", func(r model.Report) error {
+	after := c.await(t, "another primary", func(r model.Report) error {
 		fillDisk(t, full) // whatever was given up has another owner at once
 		if r.State.Primary.Epoch == before.State.Primary.Epoch {
 			return errors.New("the primary is still that of before")

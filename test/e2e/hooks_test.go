@@ -54,7 +54,7 @@ func (c *localCluster) checkVirtualIPFollows(t *testing.T, rec *harness.Recorder
 	follows := func(after model.Report) {
 		t.Helper()
 		want := []string{harness.PrimaryHost(after)}
-		harness.Eventually(t, "the address is where the primary is", func() error {
+		harness.Fast.Until(t, "the address is where the primary is", func() error {
 			if got := a.hosts(); !slices.Equal(got, want) {
 				return fmt.Errorf("it is on %q, and the primary on %q", got, want)
 			}

@@ -47,7 +47,7 @@ func (c *localCluster) scaleTo(t *testing.T, n int) {
 	c.Doc.Nodes = n
 	c.publish(t)
 	r := c.settle(t)
-	harness.Eventually(t, "as many hosts as nodes", func() error {
+	harness.Fast.Until(t, "as many hosts as nodes", func() error {
 		hosts, err := c.Cluster.Hosts()
 		if err == nil && !slices.Equal(hosts, harness.Names(r)) {
 			err = fmt.Errorf("the hosts are %v, the nodes %v", hosts, harness.Names(r))
@@ -61,7 +61,7 @@ func (c *localCluster) scaleTo(t *testing.T, n int) {
 // which it asks for.
 func (c *localCluster) separateLeaderFromPrimary(t *testing.T) model.Report {
 	t.Helper()
-	return c.wait(t, "the leader is not beside the primary", func(r model.Report) error {
+	return c.await(t, "the leader is not beside the primary", func(r model.Report) error {
 		if err := c.idle()(r); err != nil {
 			return err
 		}
@@ -84,7 +84,7 @@ func (c *localCluster) loseLeaderDuringUpgrade(t *testing.T) {
 	before := c.separateLeaderFromPrimary(t)
 	c.setVersion(t, smallDemoVersion(1))
 	c.publish(t)
-	r := c.wait(t, "a node is carried", func(r model.Report) error {
+	r := c.await(t, "a node is carried", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation != c.Doc.Generation || len(r.State.Rollout.Passages) == 0 {
 			return errors.New("none is")
 		}
@@ -123,7 +123,7 @@ func (c *localCluster) loseBootstrapNode(t *testing.T) {
 				break
 			}
 		}
-		c.wait(t, "the primary moves", func(r model.Report) error {
+		c.await(t, "the primary moves", func(r model.Report) error {
 			if r.State.Primary.Node == first.ID {
 				return errors.New("it has not")
 			}
@@ -131,7 +131,7 @@ func (c *localCluster) loseBootstrapNode(t *testing.T) {
 		})
 	}
 	c.killHost(t, first.Name)
-	c.wait(t, "the first node is replaced", func(r model.Report) error {
+	c.await(t, "the first node is replaced", func(r model.Report) error {
 		if _, ok := r.State.Members[first.ID]; ok {
 			return fmt.Errorf("%s is still a member", first.Name)
 		}
@@ -146,7 +146,7 @@ func (c *localCluster) loseAPIServerDuringRollout(t *testing.T) {
 	c.settle(t)
 	c.Doc.Database.RestartGeneration++
 	c.publish(t)
-	c.wait(t, "a node is carried", func(r model.Report) error {
+	c.await(t, "a node is carried", func(r model.Report) error {
 		if r.State.Accepted.Document.Generation != c.Doc.Generation || len(r.State.Rollout.Passages) == 0 {
 			return errors.New("none is")
 		}
@@ -166,7 +166,7 @@ func (c *localCluster) loseAPIServerDuringRollout(t *testing.T) {
 	if err := c.Cluster.Serve(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	harness.Eventually(t, "the leader reports to the new api-server", func() error {
+	harness.Fast.Until(t, "the leader reports to the new api-server", func() error {
 		response, err := http.Get("http://" + c.Cluster.Address + "/status")
 		if err != nil {
 			return err
@@ -220,7 +220,7 @@ func (c *localCluster) checkDocumentRefused(t *testing.T, bad *model.Document, w
 	if err := c.Cluster.Publish(bad); err != nil {
 		t.Fatal(err)
 	}
-	after := c.wait(t, "the document is refused", func(r model.Report) error {
+	after := c.await(t, "the document is refused", func(r model.Report) error {
 		if r.State.Refused == nil || !strings.Contains(r.State.Refused.Reason, why) {
 			return fmt.Errorf("the newest refusal is %+v", r.State.Refused)
 		}
@@ -242,7 +242,7 @@ func (c *localCluster) rollBackBrokenRelease(t *testing.T) {
 	c.Doc.Database.Version = broken
 	c.publish(t)
 	doc := c.Doc
-	r := c.wait(t, "it is taken back", func(r model.Report) error {
+	r := c.await(t, "it is taken back", func(r model.Report) error {
 		if part := r.State.Rollout.Part(model.PartDatabase); r.State.Rollout.Generation != doc.Generation || part.Status != model.PartReverted {
 			return fmt.Errorf("the database's part of generation %d is %s", r.State.Rollout.Generation, part.Status)
 		}

@@ -21,7 +21,7 @@ func TestRotatedKeysSurviveAgentCrashes(t *testing.T) {
 	if err := c.Cluster.Request(t.Context(), model.Request{Kind: model.RequestKeys, By: "a test"}); err != nil {
 		t.Fatal(err)
 	}
-	after := c.wait(t, "key rotation is complete", func(r model.Report) error {
+	after := c.await(t, "key rotation is complete", func(r model.Report) error {
 		if r.State.Renewal != nil {
 			return fmt.Errorf("it waits for %v", r.State.Renewing())
 		}
@@ -42,7 +42,7 @@ func TestRotatedKeysSurviveAgentCrashes(t *testing.T) {
 	for _, name := range harness.Names(after) {
 		c.startHost(t, name)
 	}
-	c.wait(t, "they are a cluster again", func(r model.Report) error {
+	c.await(t, "they are a cluster again", func(r model.Report) error {
 		if r.View.Term <= after.View.Term {
 			return errors.New("no leader was elected since")
 		}

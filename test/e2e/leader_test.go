@@ -109,7 +109,7 @@ func (c *localCluster) interruptLeader(t *testing.T, begin func(), wanted func(s
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()
 	for ctx.Err() == nil {
-		r := c.wait(t, "all there", func(r model.Report) error {
+		r := c.await(t, "all there", func(r model.Report) error {
 			for id, m := range r.State.Members {
 				if !r.View.Nodes[id].Reachable || !r.View.Nodes[id].CaughtUp {
 					return fmt.Errorf("%s has not caught up", m.Name)
@@ -184,7 +184,7 @@ func (c *localCluster) isOpen(t *testing.T, step model.Step) bool {
 // without another attempt.
 func (c *localCluster) awaitTakeover(t *testing.T, step model.Step, dead string) {
 	t.Helper()
-	r := c.wait(t, "another leads", func(r model.Report) error {
+	r := c.await(t, "another leads", func(r model.Report) error {
 		if harness.NameOf(r, r.View.Self) == dead {
 			return fmt.Errorf("%s leads, which was killed", dead)
 		}
@@ -193,7 +193,7 @@ func (c *localCluster) awaitTakeover(t *testing.T, step model.Step, dead string)
 	next := harness.NameOf(r, r.View.Self)
 	c.startHost(t, dead)
 	where := harness.NameOf(r, step.Node)
-	r = c.wait(t, "the step goes on", func(r model.Report) error {
+	r = c.await(t, "the step goes on", func(r model.Report) error {
 		if st, ok := r.State.Step(step.ID); !ok || st.Open() {
 			return fmt.Errorf("step %d, %s, is still open", step.ID, step.Op)
 		}
@@ -230,7 +230,7 @@ func (c *localCluster) suspendLeader(t *testing.T) {
 	}()
 	where := harness.NameOf(before, step.Node)
 	var r model.Report
-	harness.Eventually(t, "another leader sees the step through", func() (err error) {
+	harness.Fast.Until(t, "another leader sees the step through", func() (err error) {
 		if r, err = c.Cluster.Ask(t.Context(), where); err != nil {
 			return err
 		}

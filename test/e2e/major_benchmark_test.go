@@ -69,7 +69,7 @@ func (c majorTest) measure(t *testing.T, scale int, f measurements) {
 	switchOver := func() {
 		before := c.report(t).State.Primary.Epoch
 		c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: c.candidate(t), By: "a test"})
-		c.until(t, "the switchover", func(r model.Report) error {
+		c.awaitWith(t, longWait, "the switchover", func(r model.Report) error {
 			if r.State.Primary.Epoch == before {
 				return errors.New("it has not happened")
 			}
@@ -92,14 +92,14 @@ func (c majorTest) measure(t *testing.T, scale int, f measurements) {
 	f.add("from a failure to the first write, s", resumed.Sub(r.State.Major.Since))
 	c.sql(t, "postgres", "drop view old_counters")
 
-	before = c.until(t, "the old version serves", func(r model.Report) error { return checkServes(r, c.old) }).State.LastEvent
+	before = c.awaitWith(t, longWait, "the old version serves", func(r model.Report) error { return checkServes(r, c.old) }).State.LastEvent
 	c.proceed(t)
 	f.add("estimate, s", c.awaitPhase(t, before, model.MajorRehearsed).State.Major.Downtime().Std())
 	gap, _ = c.longestGap(t, func() { _, _, release = c.holdAt(t, model.OpMajorClean, func() { c.proceed(t) }) })
 	f.add("upgrade, s", gap)
 	f["sent to a replica, MB"] = append(f["sent to a replica, MB"], float64(c.bundleSize(t))/1e6)
 	release()
-	c.until(t, "the way back is complete", func(r model.Report) error {
+	c.awaitWith(t, longWait, "the way back is complete", func(r model.Report) error {
 		if w := r.WayBack(); w == nil || w.Status != model.WayBackComplete {
 			return fmt.Errorf("%+v", w)
 		}
@@ -114,7 +114,7 @@ func (c majorTest) measure(t *testing.T, scale int, f measurements) {
 		c.awaitPhase(t, before, model.MajorUndone)
 	})
 	f.add("undo, s", gap)
-	c.until(t, "all nodes run the old version", func(r model.Report) error { return checkServes(r, c.old) })
+	c.awaitWith(t, longWait, "all nodes run the old version", func(r model.Report) error { return checkServes(r, c.old) })
 	c.checkRows(t)
 }
 

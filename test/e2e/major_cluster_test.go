@@ -70,7 +70,7 @@ func prepareMajorTest(t *testing.T, configuration string) majorTest {
 func (c majorTest) bootstrapOld(t *testing.T) {
 	t.Helper()
 	c.publish(t)
-	c.until(t, "the cluster forms", c.settledOn(c.old))
+	c.awaitWith(t, longWait, "the cluster forms", c.settledOn(c.old))
 	c.sql(t, "postgres", "create extension amcheck")
 	c.Writer.Start(t.Context(), "test")
 	c.awaitWrites(t)
@@ -78,7 +78,7 @@ func (c majorTest) bootstrapOld(t *testing.T) {
 
 // settledOn returns a condition that holds when no work is left, and all nodes but the reserve run
 // version.
-func (c majorTest) settledOn(version string) func(model.Report) error {
+func (c majorTest) settledOn(version string) harness.Condition {
 	return func(r model.Report) error {
 		s := r.State
 		switch {
@@ -125,7 +125,7 @@ func (c majorTest) publishNewVersion(t *testing.T) {
 // failure that is not among them fails the test.
 func (c majorTest) awaitPhase(t *testing.T, after uint64, phases ...model.MajorPhase) model.Report {
 	t.Helper()
-	return c.until(t, fmt.Sprint("the major upgrade reaches ", phases), func(r model.Report) error {
+	return c.awaitWith(t, longWait, fmt.Sprint("the major upgrade reaches ", phases), func(r model.Report) error {
 		switch m := r.State.Major; {
 		case m == nil || m.ID <= after:
 			return errors.New("it has not begun")
@@ -146,12 +146,12 @@ func (c majorTest) upgrade(t *testing.T) model.Report {
 	c.awaitPhase(t, before, model.MajorRehearsed)
 	c.submit(t, model.Request{Kind: model.RequestContinue, By: "a test"})
 	c.awaitPhase(t, before, model.MajorReversible, model.MajorComplete)
-	return c.until(t, "all nodes run the new version", c.settledOn(c.next))
+	return c.awaitWith(t, longWait, "all nodes run the new version", c.settledOn(c.next))
 }
 
 func (c majorTest) report(t *testing.T) model.Report {
 	t.Helper()
-	return c.until(t, "a report", func(model.Report) error { return nil })
+	return c.awaitWith(t, longWait, "a report", harness.AnyReport)
 }
 
 // sql runs statements in a database of the primary; see querySQL.
@@ -207,7 +207,7 @@ func (c majorTest) checkRows(t *testing.T) {
 		if r.State.Major.IsReserve(id) || r.State.Settings(id).ApplyDelay > 0 {
 			continue
 		}
-		harness.Eventually(t, m.Name+" has all acknowledged writes", func() error {
+		harness.Fast.Until(t, m.Name+" has all acknowledged writes", func() error {
 			found, err := c.Cluster.Engine.Read(t.Context(), databaseOf(r, id), keys)
 			for i, key := range keys {
 				if err == nil && found[key] != sandbox.Value(i) {

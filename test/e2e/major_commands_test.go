@@ -45,7 +45,7 @@ func TestMajorCommands(t *testing.T) {
 	}
 	unchanged := func() {
 		t.Helper()
-		s := c.until(t, "the version is withdrawn", c.settledOn(c.old)).State
+		s := c.awaitWith(t, longWait, "the version is withdrawn", c.settledOn(c.old)).State
 		if s.Accepted.Document.Database.Version != c.old || len(s.Quarantined) > 0 || s.Primary.Epoch != before.State.Primary.Epoch {
 			t.Fatalf("the cluster has changed:\n%s", harness.EventLog(model.Report{State: s}))
 		}
@@ -73,11 +73,11 @@ func TestMajorCommands(t *testing.T) {
 	run(0, "disk space", "plan")
 	run(pending, "waiting for approval", "rollout status --watch")
 	run(0, "the upgrade is approved", upgrade+" --approve "+major)
-	c.until(t, "all nodes run the new version", c.settledOn(c.next))
+	c.awaitWith(t, longWait, "all nodes run the new version", c.settledOn(c.next))
 	c.checkRows(t)
 	run(refused, "cannot read the converted data", "desired set database.version="+c.old)
 	wayBack := func(status model.WayBackStatus) *model.WayBack {
-		return c.until(t, "the way back is "+string(status), func(r model.Report) error {
+		return c.awaitWith(t, longWait, "the way back is "+string(status), func(r model.Report) error {
 			if w := r.WayBack(); w.Status != status {
 				return fmt.Errorf("it is %s: %s", w.Status, w.Reason)
 			}
@@ -102,6 +102,6 @@ func TestMajorCommands(t *testing.T) {
 	run(0, "is the primary on "+c.old, "rollout undo", "y")
 	run(failed, "rolled back", "rollout status --watch")
 	run(0, "", "desired set --wait database.version="+c.old)
-	c.until(t, "all nodes run the old version", c.settledOn(c.old))
+	c.awaitWith(t, longWait, "all nodes run the old version", c.settledOn(c.old))
 	c.checkRows(t)
 }

@@ -39,7 +39,7 @@ func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 		t.Errorf("the source's risks are %q", risks)
 	}
 	source.onPrimary(t, insertRow(2))
-	before = west.until(t, "the standby says what it needs", func(r model.Report) error {
+	before = west.awaitWith(t, longWait, "the standby says what it needs", func(r model.Report) error {
 		for id := range r.State.Members {
 			if _, why := r.View.Nodes[id].Status.Healthy(); !strings.Contains(why, "set database.version") {
 				return fmt.Errorf("%s says %q", harness.NameOf(r, id), why)
@@ -51,7 +51,7 @@ func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 	west.proceed(t)
 	west.awaitPhase(t, before.State.LastEvent, model.MajorRehearsed)
 	west.proceed(t)
-	west.until(t, "one node serves while the other is cloned", func(r model.Report) error {
+	west.awaitWith(t, longWait, "one node serves while the other is cloned", func(r model.Report) error {
 		var withData int
 		for _, n := range r.View.Nodes {
 			if n.Status.Services[0].Instance.Initialised {

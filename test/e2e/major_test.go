@@ -47,7 +47,7 @@ func TestMajorUpgrade(t *testing.T) {
 	c.sql(t, "shop", shopSchema)
 	first := c.report(t)
 	c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(first)[0], By: "a test"})
-	c.until(t, "the archive has a second timeline", func(r model.Report) error {
+	c.awaitWith(t, longWait, "the archive has a second timeline", func(r model.Report) error {
 		if r.State.Primary.Epoch == first.State.Primary.Epoch || r.State.Backups.Catalog.Newest() == nil {
 			return errors.New("not yet")
 		}
@@ -91,7 +91,7 @@ func TestMajorUpgrade(t *testing.T) {
 				t.Errorf("the reason does not name the slot: %s", m.Reason)
 			}
 			capture.signal(t, syscall.SIGCONT)
-			c.until(t, "the old version serves", func(r model.Report) error { return checkServes(r, c.old) })
+			c.awaitWith(t, longWait, "the old version serves", func(r model.Report) error { return checkServes(r, c.old) })
 			c.sql(t, "postgres", "alter system reset wal_sender_timeout")
 			c.sql(t, "postgres", "select pg_reload_conf()")
 		}},
@@ -106,7 +106,7 @@ func TestMajorUpgrade(t *testing.T) {
 			if !strings.Contains(m.Reason, "old_counters") {
 				t.Errorf("the reason does not name the view: %s", m.Reason)
 			}
-			c.until(t, "the old version serves", func(r model.Report) error { return checkServes(r, c.old) })
+			c.awaitWith(t, longWait, "the old version serves", func(r model.Report) error { return checkServes(r, c.old) })
 			c.awaitWrites(t)
 			c.wantSQL(t, "shop", "drop view old_counters; select count(*) from carts", "50")
 		}},
@@ -116,7 +116,7 @@ func TestMajorUpgrade(t *testing.T) {
 			c.awaitPhase(t, before, model.MajorRehearsed)
 			c.proceed(t)
 			oldBackup = c.awaitPhase(t, before, model.MajorConverting, model.MajorFinishing).State.Backups.Catalog.Newest().ID
-			r := c.until(t, "all nodes run the new version", c.settledOn(c.next))
+			r := c.awaitWith(t, longWait, "all nodes run the new version", c.settledOn(c.next))
 			c.checkRows(t)
 			c.wantSQL(t, "shop", shopContents, "20000 receipt")
 			c.wantSQL(t, "shop", "select count(*) from carts", "50")
@@ -128,7 +128,7 @@ func TestMajorUpgrade(t *testing.T) {
 			capture.wantAllWrites(t, c)
 		}},
 		{"backups of both versions", func(t *testing.T) {
-			c.await(t, "a backup of the new version", func(r model.Report) bool {
+			c.awaitTrue(t, "a backup of the new version", func(r model.Report) bool {
 				return r.State.Backups.Create.Began.After(r.State.Major.Committed) && r.State.Backups.Catalog.Newest().ID != oldBackup
 			})
 			old, _ := sandbox.NewPostgresEngine()
@@ -141,7 +141,7 @@ func TestMajorUpgrade(t *testing.T) {
 				"select pg_drop_replication_slot('capture')")
 			before := c.report(t)
 			c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: c.candidate(t), By: "a test"})
-			c.until(t, "the switchover", func(r model.Report) error {
+			c.awaitWith(t, longWait, "the switchover", func(r model.Report) error {
 				if r.State.Primary.Node == before.State.Primary.Node {
 					return errors.New("it has not happened")
 				}
@@ -151,7 +151,7 @@ func TestMajorUpgrade(t *testing.T) {
 		}},
 	} {
 		if capture != nil { // it reconnects some seconds after a restart
-			harness.Eventually(t, "the consumer is connected", func() error {
+			harness.Fast.Until(t, "the consumer is connected", func() error {
 				if c.sql(t, "postgres", "select active from pg_replication_slots where slot_name = 'capture'") != "t" {
 					return errors.New("it is not")
 				}
@@ -189,7 +189,7 @@ func TestMajorUpgradeWithOneTwoAndFiveNodes(t *testing.T) {
 				delayed = replica.ID
 				c.Doc.NodeSettings = map[string]model.NodeSettings{replica.Name: {ApplyDelay: model.Duration(time.Hour)}}
 				c.publish(t)
-				c.until(t, "the delay", c.settledOn(c.old))
+				c.awaitWith(t, longWait, "the delay", c.settledOn(c.old))
 				c.awaitWrites(t)
 			}
 			delay, err := querySQL(t, databaseOf(before, delayed), "postgres", "show recovery_min_apply_delay")
@@ -199,7 +199,7 @@ func TestMajorUpgradeWithOneTwoAndFiveNodes(t *testing.T) {
 			c.Doc.Rollout.MajorUpgrade.Approve = model.Goal{Target: model.Target{Version: c.next}}.Major()
 			c.publishNewVersion(t)
 			c.awaitPhase(t, before.State.LastEvent, model.MajorReversible, model.MajorComplete)
-			r := c.until(t, "all nodes run the new version", c.settledOn(c.next))
+			r := c.awaitWith(t, longWait, "all nodes run the new version", c.settledOn(c.next))
 			c.checkRows(t)
 			c.wantSQL(t, "postgres", "show data_checksums", test.checksums)
 			wantNoClone(t, r)
@@ -319,7 +319,7 @@ func (c majorTest) captureChanges(t *testing.T, slot string) *changeCapture {
 func (capture *changeCapture) wantAllWrites(t *testing.T, c majorTest) {
 	t.Helper()
 	acknowledged, _, _ := c.Writer.Seen("")
-	harness.Eventually(t, "the consumer has all writes", func() error {
+	harness.Fast.Until(t, "the consumer has all writes", func() error {
 		seen := map[string]bool{}
 		for field := range strings.SplitSeq(harness.ReadFile(t, capture.file), "'") {
 			seen[field] = true

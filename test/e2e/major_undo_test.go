@@ -97,7 +97,7 @@ func (c *undoTest) order(t *testing.T, address string) bool {
 func (c *undoTest) acknowledgedOrders(t *testing.T) (ids []int) {
 	t.Helper()
 	before := -1
-	harness.Eventually(t, "another order", func() error {
+	harness.Fast.Until(t, "another order", func() error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if ids = slices.Clone(c.orders); before < 0 || len(ids) == before {
@@ -128,7 +128,7 @@ func (c *undoTest) expect(t *testing.T, sql, want string) {
 func (c *undoTest) awaitComplete(t *testing.T) model.Report {
 	t.Helper()
 	began := time.Now()
-	return c.until(t, "the way back is complete", func(r model.Report) error {
+	return c.awaitWith(t, longWait, "the way back is complete", func(r model.Report) error {
 		svc, _ := r.View.Nodes[r.State.Major.Reserve].Status.Service(r.State.Primary.Slot)
 		if w := r.WayBack(); w == nil || w.Status != model.WayBackComplete || svc.Instance.Reserve.Checked.Before(began) {
 			return fmt.Errorf("it is %+v", w)
@@ -140,7 +140,7 @@ func (c *undoTest) awaitComplete(t *testing.T) model.Report {
 // awaitLosses waits until the way back is incomplete for reasons that have all of the phrases.
 func (c *undoTest) awaitLosses(t *testing.T, phrases ...string) {
 	t.Helper()
-	c.until(t, "the reserve reports its losses", func(r model.Report) error { return containsAll(r.WayBack().Reason, phrases...) })
+	c.awaitWith(t, longWait, "the reserve reports its losses", func(r model.Report) error { return containsAll(r.WayBack().Reason, phrases...) })
 }
 
 func containsAll(text string, phrases ...string) error {
@@ -155,7 +155,7 @@ func containsAll(text string, phrases ...string) error {
 // awaitSlotsSynchronized waits until a promotion of the replica would keep the reserve's slots.
 func (c *undoTest) awaitSlotsSynchronized(t *testing.T) (replica string) {
 	t.Helper()
-	c.until(t, "the replica has the reserve's slots", func(r model.Report) error {
+	c.awaitWith(t, longWait, "the replica has the reserve's slots", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			if id == r.State.Primary.Node || r.State.Major.IsReserve(id) {
 				continue
@@ -178,7 +178,7 @@ func (c *undoTest) undo(t *testing.T, acceptLoss bool) *model.MajorUpgrade {
 	t.Helper()
 	began := time.Now()
 	c.submit(t, model.Request{Kind: model.RequestUndoMajor, AcceptLoss: acceptLoss, By: "a test"})
-	return c.until(t, "the undo ends", func(r model.Report) error {
+	return c.awaitWith(t, longWait, "the undo ends", func(r model.Report) error {
 		if m := r.State.Major; m.Undo == nil || m.Undo.At.Before(began) || m.In(model.MajorChecking, model.MajorUndoing) {
 			return fmt.Errorf("the upgrade is in phase %s", m.Phase)
 		}
@@ -192,7 +192,7 @@ func (c *undoTest) awaitOldVersion(t *testing.T, m *model.MajorUpgrade) {
 	if !m.In(model.MajorUndone) {
 		t.Fatalf("the undo was given up: %s", m.Reason)
 	}
-	r := c.until(t, "all nodes run the old version", func(r model.Report) error { return checkServes(r, c.old) })
+	r := c.awaitWith(t, longWait, "all nodes run the old version", func(r model.Report) error { return checkServes(r, c.old) })
 	for _, st := range r.State.Ledger {
 		if st.Outcome != nil && st.Node != "" && !st.Since.Before(m.Undo.At) {
 			t.Log(st.Since.Format("05.000"), st.Op, harness.NameOf(r, st.Node), st.Outcome.Status, st.Outcome.Ended.Sub(st.Since))
@@ -204,7 +204,7 @@ func (c *undoTest) awaitOldVersion(t *testing.T, m *model.MajorUpgrade) {
 // checkNothingLeft waits until no node has any object that served the reserve.
 func (c *undoTest) checkNothingLeft(t *testing.T) {
 	t.Helper()
-	c.until(t, "nothing of the reserve is left", func(r model.Report) error {
+	c.awaitWith(t, longWait, "nothing of the reserve is left", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			for _, database := range []string{"postgres", "shop", "template1"} {
 				left, err := querySQL(t, databaseOf(r, id), database, `select string_agg(name, ' ') from (
@@ -228,7 +228,7 @@ func (c *undoTest) fullBackup(t *testing.T, value string) model.RestoreTarget {
 	c.put(t, value)
 	began := time.Now().Truncate(time.Second)
 	c.submit(t, model.Request{Kind: model.RequestFullBackup, By: "a test"})
-	r := c.await(t, "a new backup", func(r model.Report) bool {
+	r := c.awaitTrue(t, "a new backup", func(r model.Report) bool {
 		return slices.ContainsFunc(r.State.Backups.Catalog.Backups, func(b model.Backup) bool { return !b.Began.Before(began) })
 	})
 	return model.RestoreTarget{Backup: r.State.Backups.Catalog.Newest().ID}
@@ -282,16 +282,16 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 	}}, scenario{"switchover", func(t *testing.T) {
 		to := c.awaitSlotsSynchronized(t)
 		c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
-		c.await(t, "a new primary", func(r model.Report) bool { return harness.PrimaryHost(r) == to && checkServes(r, c.next) == nil })
+		c.awaitTrue(t, "a new primary", func(r model.Report) bool { return harness.PrimaryHost(r) == to && checkServes(r, c.next) == nil })
 		c.awaitComplete(t)
 	}}, scenario{"failover", func(t *testing.T) {
 		to := c.awaitSlotsSynchronized(t)
 		lost := harness.PrimaryHost(c.report(t))
 		c.killHost(t, lost)
-		c.await(t, "a new primary", func(r model.Report) bool { return harness.PrimaryHost(r) == to })
+		c.awaitTrue(t, "a new primary", func(r model.Report) bool { return harness.PrimaryHost(r) == to })
 		c.awaitWrites(t)
 		c.startHost(t, lost)
-		c.until(t, "the former primary follows", c.settledOn(c.next))
+		c.awaitWith(t, longWait, "the former primary follows", c.settledOn(c.next))
 		c.awaitComplete(t)
 	}}, scenario{"undo", func(t *testing.T) {
 		password := c.sql(t, "shop", "select rolpassword from pg_authid where rolname = 'clerk'")
@@ -306,7 +306,7 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 		c.Writer.Stop()
 		c.setVersion(t, c.old)
 		c.publish(t)
-		c.until(t, "the desired state is met", c.settledOn(c.old))
+		c.awaitWith(t, longWait, "the desired state is met", c.settledOn(c.old))
 		after := c.fullBackup(t, "after")
 		catalog := c.report(t).State.Backups.Catalog
 		if catalog.Gap != "" || len(catalog.Ranges) < 3 ||
@@ -324,7 +324,7 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 				t.Fatalf("the restore of the backup %s the upgrade failed: %+v", step.row, restore)
 			}
 			c.awaitRow(t, step.row)
-			c.until(t, "the cluster has settled", c.settledOn(c.old))
+			c.awaitWith(t, longWait, "the cluster has settled", c.settledOn(c.old))
 		}
 	}})
 }
@@ -347,7 +347,7 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 		if err := containsAll(r.State.Major.Reason, "public.keyless", "public.cache"); err != nil {
 			t.Fatal(err)
 		}
-		c.until(t, "the new version serves again", c.settledOn(c.next))
+		c.awaitWith(t, longWait, "the new version serves again", c.settledOn(c.next))
 		c.expect(t, "select count(*) from cache", "1")
 		c.awaitLosses(t, "without a usable key in database shop (public.keyless)")
 	}}, scenario{"the application is never refused", func(t *testing.T) {
@@ -377,14 +377,14 @@ func TestMajorUndoReportsLosses(t *testing.T) {
 		ids := c.acknowledgedOrders(t)
 		c.undo(t, false) // its check waits until the reserve has those orders
 		c.acknowledgedOrders(t)
-		r := c.until(t, "the cluster is idle", c.settledOn(c.next))
+		r := c.awaitWith(t, longWait, "the cluster is idle", c.settledOn(c.next))
 		for id, m := range r.State.Members { // so that no failover can replace the primary
 			if id != r.State.Primary.Node && !r.State.Major.IsReserve(id) {
 				c.Doc.NodeSettings = map[string]model.NodeSettings{m.Name: {NeverPromote: true}}
 			}
 		}
 		c.publish(t)
-		lost := harness.PrimaryHost(c.until(t, "the replica cannot be promoted", c.settledOn(c.next)))
+		lost := harness.PrimaryHost(c.awaitWith(t, longWait, "the replica cannot be promoted", c.settledOn(c.next)))
 		c.killHost(t, lost)
 		m := c.undo(t, true)
 		if !m.Undo.Alone {
@@ -411,7 +411,7 @@ func TestMajorReserveRelease(t *testing.T) {
 	c.awaitLosses(t, "could not be ruled out in database shop (public.bulk)")
 	c.sql(t, "shop", "alter table whole rename to renamed; update renamed set n = 1")
 	c.awaitLosses(t, `that the reserve cannot apply (logical replication target relation "public.renamed" does not exist)`)
-	harness.Eventually(t, "an operator drops a slot", func() error {
+	harness.Fast.Until(t, "an operator drops a slot", func() error {
 		r := c.report(t)
 		_, err := querySQL(t, databaseOf(r, r.State.Primary.Node), "postgres", `select pg_terminate_backend(active_pid, 1000),
 			pg_drop_replication_slot(slot_name) from pg_replication_slots where database = 'postgres'`)
@@ -420,7 +420,7 @@ func TestMajorReserveRelease(t *testing.T) {
 	c.awaitLosses(t, "all further changes in database postgres")
 	c.sql(t, "shop", "alter system set wal_keep_size = 0")
 	c.sql(t, "shop", "alter system set max_slot_wal_keep_size = '96MB'")
-	c.until(t, "the stalled slot exceeds the limit", func(model.Report) error {
+	c.awaitWith(t, longWait, "the stalled slot exceeds the limit", func(model.Report) error {
 		lost := c.sql(t, "shop", `select pg_reload_conf(), pg_switch_wal(); checkpoint;
 			select wal_status from pg_replication_slots where database = 'shop'`)
 		return containsAll(lost, "lost")
@@ -431,7 +431,7 @@ func TestMajorReserveRelease(t *testing.T) {
 	c.sql(t, "shop", "select pg_reload_conf()")
 	c.submit(t, model.Request{Kind: model.RequestReleaseReserve, By: "a test"})
 	c.awaitPhase(t, 0, model.MajorComplete)
-	c.until(t, "three nodes run the new version", c.settledOn(c.next))
+	c.awaitWith(t, longWait, "three nodes run the new version", c.settledOn(c.next))
 	c.checkNothingLeft(t)
 	c.checkRows(t)
 	c.checkOrders(t, c.acknowledgedOrders(t))

@@ -129,7 +129,7 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 	phase := func(t *testing.T, least, most int) model.Report {
 		t.Helper()
 		r := c.settle(t)
-		harness.Eventually(t, "as many hosts as nodes", func() error {
+		harness.Fast.Until(t, "as many hosts as nodes", func() error {
 			var running []string
 			for _, address := range hosts.Running() {
 				name, _, _ := strings.Cut(address, ":")
@@ -163,7 +163,7 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 				}
 			}
 			c.killHost(t, victim.Name)
-			c.wait(t, "it is replaced", func(r model.Report) error {
+			c.await(t, "it is replaced", func(r model.Report) error {
 				if _, ok := r.State.Members[victim.ID]; ok {
 					return fmt.Errorf("%s is still a member", victim.Name)
 				}
@@ -173,7 +173,7 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 			c.awaitWrites(t)
 		}},
 		{"the primary's host too, without a person", func(t *testing.T) {
-			c.wait(t, "failover is automatic", func(r model.Report) error {
+			c.await(t, "failover is automatic", func(r model.Report) error {
 				if l := r.State.Primary.Lease; l == nil || !l.Enforced {
 					return errors.New("it is not in force yet")
 				}
@@ -181,7 +181,7 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 			})
 			r := c.settle(t)
 			c.killHost(t, r.State.Members[r.State.Primary.Node].Name)
-			c.wait(t, "it is replaced", func(now model.Report) error {
+			c.await(t, "it is replaced", func(now model.Report) error {
 				if _, ok := now.State.Members[r.State.Primary.Node]; ok {
 					return errors.New("the primary that was killed is still a member")
 				}
@@ -236,11 +236,11 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 
 // checkDocumentIgnored serves something that is no document, waits until the cluster says
 // so, and sees that nothing else came of it.
-func (c *localCluster) checkDocumentIgnored(t *testing.T, api *minimal.Server, raw []byte, said func(model.Report) error) {
+func (c *localCluster) checkDocumentIgnored(t *testing.T, api *minimal.Server, raw []byte, said harness.Condition) {
 	t.Helper()
 	before := c.settle(t)
 	api.SetDocument(raw)
-	after := c.wait(t, "it is told", func(r model.Report) error {
+	after := c.await(t, "it is told", func(r model.Report) error {
 		if err := said(r); err != nil {
 			return err
 		}

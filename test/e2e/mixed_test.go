@@ -50,12 +50,7 @@ func TestMixedAgentVersions(t *testing.T) {
 	c.publish(t)
 	r := c.settle(t)
 	harness.CheckAgentVersion(t, r, nextAgent)
-	c.wait(t, "the state format rises", func(r model.Report) error {
-		if r.State.Format != state.Format {
-			return fmt.Errorf("got format %d, want %d", r.State.Format, state.Format)
-		}
-		return nil
-	})
+	c.await(t, "the state format rises", harness.FormatIs(state.Format))
 	if r.State.Primary.Epoch != before.State.Primary.Epoch {
 		t.Errorf("the primary is that of epoch %d, before %d\n%s", r.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(r))
 	}
@@ -82,7 +77,7 @@ func (m mixedAgents) switchAgent(t *testing.T, name, program string) {
 func (m mixedAgents) startAndAwait(t *testing.T, name string) {
 	t.Helper()
 	m.start(t, name)
-	m.wait(t, name+" is back", m.failoverArmed())
+	m.await(t, name+" is back", m.failoverArmed())
 }
 
 // start starts a host's own program as its agent.
@@ -98,11 +93,11 @@ func (m mixedAgents) start(t *testing.T, name string) {
 // both others cannot.
 func (m mixedAgents) makeLeader(t *testing.T, name string) {
 	t.Helper()
-	r := m.wait(t, "all is well", m.failoverArmed())
+	r := m.await(t, "all is well", m.failoverArmed())
 	if harness.PrimaryHost(r) == name {
 		to := harness.Replicas(r)[0]
 		m.submit(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
-		r = m.wait(t, to+" is the primary", func(r model.Report) error {
+		r = m.await(t, to+" is the primary", func(r model.Report) error {
 			if harness.PrimaryHost(r) != to {
 				return errors.New("it is not")
 			}
@@ -114,7 +109,7 @@ func (m mixedAgents) makeLeader(t *testing.T, name string) {
 		return
 	}
 	m.stopAgent(t, leader)
-	m.wait(t, name+" leads", func(r model.Report) error {
+	m.await(t, name+" leads", func(r model.Report) error {
 		if now := harness.NameOf(r, r.View.Self); now != name {
 			return fmt.Errorf("%s leads", now)
 		}

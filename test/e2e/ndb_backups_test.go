@@ -26,18 +26,15 @@ func TestNDBBackups(t *testing.T) {
 	c.Doc.Backups = &policy
 	c.publish(t)
 
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	backupWait := harness.Wait{Timeout: 10 * time.Minute, Interval: c.wait.Interval}
+	ctx, cancel := context.WithTimeout(t.Context(), backupWait.Timeout)
 	defer cancel()
-	var r model.Report
-	err := c.Until(ctx, func(now model.Report) error {
-		if r = now; r.Backups == nil || r.Backups.Last == nil {
+	r := c.awaitWith(t, backupWait, "the first backup", func(r model.Report) error {
+		if r.Backups == nil || r.Backups.Last == nil {
 			return errors.New("there is no backup yet")
 		}
 		return c.idle()(r)
 	})
-	if err != nil {
-		t.Fatalf("%v\n%s", err, harness.EventLog(r))
-	}
 	w := c.Cluster.Engine.Writer(func() []string { return []string{r.State.Topology.OfRole(ndb.RoleSQL)[0].Address} })
 	defer w.Close()
 	const rows = 20 // enough for both data nodes
@@ -50,7 +47,7 @@ func TestNDBBackups(t *testing.T) {
 
 	c.submit(t, model.Request{Kind: model.RequestBackup, By: "a test"})
 	first := r.Backups.Last.ID
-	r = c.await(t, "a new backup has replaced the first", func(r model.Report) bool {
+	r = c.awaitTrue(t, "a new backup has replaced the first", func(r model.Report) bool {
 		return r.State.Backups.Catalog.Index(first) < 0
 	})
 	dir := download(t, policy.Repository.Path, r)

@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"context"
 	"database/sql"
 	"errors"
 	"fmt"
@@ -34,6 +33,7 @@ func newNDBCluster(t *testing.T, configuration string) *localCluster {
 		t.Fatal(err)
 	}
 	c := newCluster(t, engine, configuration)
+	c.wait = ndbWait
 	if err = c.Cluster.Serve(t.Context()); err == nil {
 		c.Doc, err = c.Cluster.FirstDocument()
 	}
@@ -50,30 +50,25 @@ func (c *localCluster) setCount(role string, count int) {
 	c.Doc.Database.Roles[role] = spec
 }
 
-// awaitNDB is like wait, but allows for a rolling restart of NDB.
-func (c *localCluster) awaitNDB(t *testing.T, check func(model.Report) error) (r model.Report) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Minute)
-	defer cancel()
-	if err := c.Until(ctx, func(now model.Report) error { r = now; return check(r) }); err != nil {
-		t.Fatalf("%v\n%s", err, harness.EventLog(r))
-	}
-	return r
-}
+// NDB's reports are polled less often, and ndbRolloutWait allows for a rolling restart.
+var (
+	ndbWait        = harness.Wait{Timeout: sandbox.Timeout, Interval: 400 * time.Millisecond}
+	ndbRolloutWait = harness.Wait{Timeout: 8 * time.Minute, Interval: ndbWait.Interval}
+)
 
 func TestNDBSecondManagementNode(t *testing.T) {
 	c := newNDBCluster(t, "")
 	c.publish(t)
-	c.awaitNDB(t, c.idle())
+	c.awaitWith(t, ndbRolloutWait, "the cluster is idle", c.idle())
 	c.Writer.Start(t.Context(), "add")
 
 	c.Doc.Nodes++
 	c.setCount(ndb.RoleManagement, 2)
 	c.publish(t)
-	r := c.awaitNDB(t, c.idle())
+	r := c.awaitWith(t, ndbRolloutWait, "the cluster is idle", c.idle())
 	t.Log(harness.EventLog(r))
 	second := r.State.Topology.OfRole(ndb.RoleManagement)[1]
-	c.awaitNDB(t, func(r model.Report) error {
+	c.awaitWith(t, ndbRolloutWait, "the new management node is connected", func(r model.Report) error {
 		svc, _ := r.View.Observed(second)
 		if m := svc.Instance.Membership; m == nil || len(m.Connected) != len(r.State.Topology.Services) {
 			return errors.New("the new management node is not connected to all nodes")
@@ -88,7 +83,7 @@ func TestNDBSecondManagementNode(t *testing.T) {
 func TestNDBInitialRestart(t *testing.T) {
 	c := newNDBCluster(t, "")
 	c.publish(t)
-	before := c.awaitNDB(t, c.idle())
+	before := c.awaitWith(t, ndbRolloutWait, "the cluster is idle", c.idle())
 	c.Writer.Start(t.Context(), "before")
 	c.awaitWrites(t)
 	c.Writer.Stop() // a crash of the whole group may lose the latest commits
@@ -97,7 +92,7 @@ func TestNDBInitialRestart(t *testing.T) {
 		c.publish(t)
 	}
 	expect := func(want model.PartStatus) model.Report {
-		r := c.awaitNDB(t, c.idle())
+		r := c.awaitWith(t, ndbRolloutWait, "the cluster is idle", c.idle())
 		if got := r.State.Rollout.Part(model.PartDatabase).Status; got != want {
 			t.Fatalf("the rollout is %s, want %s\n%s", got, want, harness.EventLog(r))
 		}
@@ -110,7 +105,7 @@ func TestNDBInitialRestart(t *testing.T) {
 
 	change("6M")
 	data := before.State.Topology.OfRole(ndb.RoleData)
-	c.awaitNDB(t, func(r model.Report) error {
+	c.awaitWith(t, ndbRolloutWait, "the first data node restarts without its files", func(r model.Report) error {
 		if !slices.ContainsFunc(r.State.Ledger, func(st model.Step) bool {
 			return st.Op == model.OpClone && st.Node == data[0].Node && st.Outcome.Done()
 		}) {
@@ -142,7 +137,7 @@ func TestNDBRepairsOfEachRole(t *testing.T) {
 	c := newNDBCluster(t, "")
 	c.setCount(ndb.RoleSQL, 2)
 	c.publish(t)
-	c.awaitNDB(t, c.idle())
+	c.awaitWith(t, ndbRolloutWait, "the cluster is idle", c.idle())
 	c.Writer.Start(t.Context(), "repairs")
 	c.awaitWrites(t)
 	if t.Run("hung management node", c.hangManagementNode) && t.Run("reinit", c.reinitEachRole) {
@@ -153,10 +148,10 @@ func TestNDBRepairsOfEachRole(t *testing.T) {
 // hangManagementNode freezes the only management node while a data node's update, which cannot go
 // on without it, has used up the disruption budget.
 func (c *localCluster) hangManagementNode(t *testing.T) {
-	before := c.awaitNDB(t, c.idle())
+	before := c.awaitWith(t, ndbRolloutWait, "the cluster is idle", c.idle())
 	(*c.Doc.Database.Roles[ndb.RoleData].Parameters)["DataMemory"] = "48M"
 	c.publish(t)
-	c.awaitNDB(t, func(r model.Report) error {
+	c.awaitWith(t, ndbRolloutWait, "a data node is restarted", func(r model.Report) error {
 		if !slices.ContainsFunc(r.State.Ledger, func(st model.Step) bool {
 			return st.ID > before.State.LastStep && st.Op == model.OpStart && st.Service == ndb.RoleData
 		}) {
@@ -169,7 +164,7 @@ func (c *localCluster) hangManagementNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.submit(t, model.Request{Kind: model.RequestAbort, By: "a test"})
-	r := c.awaitNDB(t, func(r model.Report) error {
+	r := c.awaitWith(t, ndbRolloutWait, "the rollout halts or is rolled back", func(r model.Report) error {
 		if r.State.Rollout.Part(model.PartDatabase).Status == model.PartHalted {
 			return nil
 		}
@@ -185,7 +180,7 @@ func (c *localCluster) hangManagementNode(t *testing.T) {
 
 // reinitEachRole rebuilds the older SQL node while only the other has a procedure.
 func (c *localCluster) reinitEachRole(t *testing.T) {
-	r := c.awaitNDB(t, c.idle())
+	r := c.awaitWith(t, ndbRolloutWait, "the cluster is idle", c.idle())
 	execute := func(p model.Placement, statement string) {
 		db, err := sql.Open("mysql", "root:"+sandbox.NDBPassword+"@unix("+
 			filepath.Join(c.hostDir(p.Host), ndb.RoleSQL, "mysql.sock")+")/ferryman_demo")
@@ -200,7 +195,7 @@ func (c *localCluster) reinitEachRole(t *testing.T) {
 	reinit := func(role string, preserved int) {
 		before, p := r, r.State.Topology.OfRole(role)[0]
 		c.submit(t, model.Request{Kind: model.RequestReinit, Node: p.Host, Slot: p.Slot, By: "a test"})
-		r = c.awaitNDB(t, func(r model.Report) error {
+		r = c.awaitWith(t, ndbRolloutWait, "the reinit is complete", func(r model.Report) error {
 			if !slices.ContainsFunc(r.State.Events, func(e model.Event) bool {
 				return e.Seq > before.State.LastEvent && e.Kind == "reinit"
 			}) {

@@ -50,7 +50,7 @@ func runOperatorCommands(t *testing.T, cli string, engine sandbox.Engine) {
 			}
 		}
 		before = c.settle(t)
-		c.wait(t, "the primary counts both replicas", func(r model.Report) error {
+		c.await(t, "the primary counts both replicas", func(r model.Report) error {
 			if in := harness.StatusOf(t, r, harness.PrimaryHost(r)).Services[0].Instance; len(in.Replicas) < 2 {
 				return fmt.Errorf("it lists %v", in.Replicas)
 			}
@@ -62,7 +62,7 @@ func runOperatorCommands(t *testing.T, cli string, engine sandbox.Engine) {
 		t.Errorf("not streaming after reinit: %+v", in)
 	}
 	run("scheduled for", "switchover", primary, "--at", "+3s")
-	c.wait(t, "the scheduled switchover", func(r model.Report) error {
+	c.await(t, "the scheduled switchover", func(r model.Report) error {
 		if r.Writes.On != primary || r.State.Scheduled != nil {
 			return errors.New("it has not finished")
 		}

@@ -33,7 +33,7 @@ func TestAgentRestartsDoNotInterruptWrites(t *testing.T) {
 		}},
 		{"the agent of Raft's leader is killed", func(t *testing.T, leader string) {
 			c.killAgent(t, leader)
-			c.wait(t, "another leads", func(r model.Report) error {
+			c.await(t, "another leads", func(r model.Report) error {
 				if harness.NameOf(r, r.View.Self) == leader {
 					return fmt.Errorf("%s leads, which was killed", leader)
 				}
@@ -60,7 +60,7 @@ func (c *localCluster) checkPrimaryUnaffected(t *testing.T, rec *harness.Recorde
 	before, began := c.awaitFailoverReady(t), time.Now()
 	do(t, harness.NameOf(before, before.View.Self))
 	// The longer lease that a rollout takes runs for half a minute after it.
-	after := c.wait(t, "all agents are back", c.failoverArmed())
+	after := c.await(t, "all agents are back", c.failoverArmed())
 	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
 		t.Errorf("the epoch is %d, and before it was %d\n%s", got, want, harness.EventLog(after))
 	}
@@ -90,7 +90,7 @@ func TestFailoverWithoutAPIServer(t *testing.T) {
 	}
 	<-c.Cluster.Done
 	c.Cluster.Server = nil
-	alone := c.wait(t, "it is told that the api-server is gone", func(r model.Report) error {
+	alone := c.await(t, "it is told that the api-server is gone", func(r model.Report) error {
 		if !hasWait(r, "leader", "source") {
 			return errors.New("it is not")
 		}
@@ -104,7 +104,7 @@ func TestFailoverWithoutAPIServer(t *testing.T) {
 	c.killHost(t, lost.Name)
 	c.awaitNewPrimary(t, rec, alone)
 	t.Logf("without an api-server, longest write gap %s", rec.Gap(began).Round(time.Millisecond))
-	c.wait(t, "it says that another host cannot be had", func(r model.Report) error {
+	c.await(t, "it says that another host cannot be had", func(r model.Report) error {
 		if _, there := r.State.Members[lost.ID]; !there || len(r.State.Members) != 3 {
 			t.Fatalf("%s was given up although nobody could give another host\n%s", lost.Name, harness.EventLog(r))
 		}
@@ -160,7 +160,7 @@ func (c *localCluster) loseAgentQuorum(t *testing.T, rec *harness.Recorder, prim
 	}
 	c.signal(t, hung, syscall.SIGSTOP)
 	c.killAgent(t, killed)
-	harness.Eventually(t, "the primary's database takes no writes", func() error {
+	harness.Fast.Until(t, "the primary's database takes no writes", func() error {
 		st, err := db.Status(t.Context())
 		if err == nil && st.Writable {
 			err = errors.New("it does")
@@ -176,7 +176,7 @@ func (c *localCluster) loseAgentQuorum(t *testing.T, rec *harness.Recorder, prim
 			t.Errorf("a replica ended: %v", err)
 		}
 	}
-	harness.Eventually(t, "the agent that is left says why and what to do", func() error {
+	harness.Fast.Until(t, "the agent that is left says why and what to do", func() error {
 		l, err := c.localReport(t.Context(), left)
 		if err != nil {
 			return err

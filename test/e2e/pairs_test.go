@@ -112,7 +112,7 @@ func (c *localCluster) injectAndRecover(t *testing.T, rec *harness.Recorder, fau
 	}
 	// What was lost shows first: writes that go on before that prove nothing.
 	how := primaryUnaffected
-	c.wait(t, "the faults take effect, and a primary takes writes", func(r model.Report) error {
+	c.await(t, "the faults take effect, and a primary takes writes", func(r model.Report) error {
 		p := r.State.Primary
 		svc, ok := r.View.Nodes[p.Node].Status.Service(p.Slot)
 		switch {

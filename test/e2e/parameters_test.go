@@ -47,7 +47,7 @@ func TestRedisParameterChanges(t *testing.T) {
 		}
 	}
 	set(map[string]string{"databases": "many"})
-	c.wait(t, "the first start is refused", func(r model.Report) error {
+	c.await(t, "the first start is refused", func(r model.Report) error {
 		for _, st := range r.State.Ledger {
 			if st.Op == model.OpStart && !st.Open() && strings.Contains(st.Outcome.Reason, "databases: argument couldn't be parsed") {
 				return nil
@@ -63,7 +63,7 @@ func TestRedisParameterChanges(t *testing.T) {
 
 	before := c.settle(t)
 	set(map[string]string{"databases": "20", "maxmemory": "much", "notify-keyspace-events": ""})
-	c.wait(t, "a preflight refuses it", func(r model.Report) error {
+	c.await(t, "a preflight refuses it", func(r model.Report) error {
 		for _, w := range r.Decision.Waits {
 			if w.Code == "preflight" && strings.Contains(w.Reason, "maxmemory: argument must be a memory value") {
 				return nil
@@ -82,12 +82,7 @@ func TestRedisParameterChanges(t *testing.T) {
 
 	// There is no such directory: a trial has a socket of its own.
 	set(map[string]string{"databases": "20", "maxmemory": "2gb", "unixsocket": "/nowhere/redis.sock"})
-	c.wait(t, "it is taken back", func(r model.Report) error {
-		if p := r.State.Rollout.Part(model.PartDatabase); p.Status != model.PartReverted {
-			return fmt.Errorf("it is %s: %s", p.Status, p.Reason)
-		}
-		return nil
-	})
+	c.await(t, "it is taken back", harness.RolloutIs(model.PartDatabase, model.PartReverted))
 	set(map[string]string{"databases": "24", "maxmemory": "2gb"})
 	holds("databases", "24")
 	c.checkWrites(t)

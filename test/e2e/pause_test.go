@@ -70,7 +70,7 @@ func (c operated) failsafe(t *testing.T) {
 	c.killAgent(t, nodes[2].Name)
 	for start := time.Now(); time.Since(start) < 3*model.DefaultLeaseTTL.Std(); {
 		acked, _, _ := c.Writer.Seen("")
-		harness.Eventually(t, "a write without quorum", func() error {
+		harness.Fast.Until(t, "a write without quorum", func() error {
 			if now, _, _ := c.Writer.Seen(""); now == acked {
 				return errors.New("none was acknowledged")
 			}
@@ -84,7 +84,7 @@ func (c operated) failsafe(t *testing.T) {
 	c.startHost(t, nodes[1].Name)
 	c.startHost(t, nodes[2].Name)
 	// During the election a request can be committed although it fails, so the state decides.
-	c.wait(t, "unfrozen", func(r model.Report) error {
+	c.await(t, "unfrozen", func(r model.Report) error {
 		if r.State.Frozen == nil {
 			return nil
 		}
@@ -120,7 +120,7 @@ func (c operated) authoritative(t *testing.T) {
 	c.shutDown(t, nodes[0])
 	c.submit(t, model.Request{Kind: model.RequestManage, By: "a test", Node: nodes[1].Name,
 		Resume: model.Resumption{Authoritative: true}})
-	c.wait(t, "re-cloned", func(r model.Report) error {
+	c.await(t, "re-cloned", func(r model.Report) error {
 		if len(r.State.Superseded) > 0 {
 			return fmt.Errorf("%v are superseded", r.State.Superseded)
 		}
@@ -141,7 +141,7 @@ func (c operated) authoritative(t *testing.T) {
 func (c operated) pause(t *testing.T) []model.NodeStatus {
 	t.Helper()
 	c.submit(t, model.Request{Kind: model.RequestUnmanage, By: "a test"})
-	return primaryFirst(c.wait(t, "paused", func(r model.Report) error {
+	return primaryFirst(c.await(t, "paused", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			if !r.View.Nodes[id].Status.Paused {
 				return fmt.Errorf("%s has not confirmed", m.Name)
@@ -163,7 +163,7 @@ func (c operated) shutDown(t *testing.T, n model.NodeStatus) {
 	if pid := n.Services[0].Instance.PID; pid <= 0 || syscall.Kill(pid, syscall.SIGINT) != nil {
 		t.Fatalf("cannot signal the database on %s (pid %d)", n.Name, pid)
 	}
-	c.wait(t, "shut down", func(r model.Report) error {
+	c.await(t, "shut down", func(r model.Report) error {
 		if svc, ok := r.View.Nodes[n.ID].Status.Service(r.State.Primary.Slot); !ok || svc.Up() {
 			return errors.New("the database is running")
 		}

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -27,7 +26,7 @@ func (c *localCluster) moveToZone(t *testing.T, name, zone string) {
 	}
 	c.stopAgent(t, name)
 	c.restartAgent(t, name)
-	c.wait(t, name+" is in zone "+zone, func(r model.Report) error {
+	c.await(t, name+" is in zone "+zone, func(r model.Report) error {
 		if m, _ := r.State.Member(name); m.Zone != zone {
 			return errors.New("it has not joined again")
 		}
@@ -35,21 +34,10 @@ func (c *localCluster) moveToZone(t *testing.T, name, zone string) {
 	})
 }
 
-// awaitReason waits until the planner gives a reason for waiting that contains text.
-func (c *localCluster) awaitReason(t *testing.T, text string) model.Report {
-	t.Helper()
-	return c.wait(t, "a wait with "+text, func(r model.Report) error {
-		if !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return strings.Contains(w.Reason, text) }) {
-			return fmt.Errorf("the waits are %v", r.Decision.Waits)
-		}
-		return nil
-	})
-}
-
 // awaitSynchronous waits until PostgreSQL counts n replicas as synchronous.
 func (c *localCluster) awaitSynchronous(t *testing.T, n int) model.Report {
 	t.Helper()
-	return c.wait(t, fmt.Sprintf("%d synchronous replicas", n), func(r model.Report) error {
+	return c.await(t, fmt.Sprintf("%d synchronous replicas", n), func(r model.Report) error {
 		if err := c.failoverArmed()(r); err != nil {
 			return err
 		}
@@ -74,7 +62,7 @@ func (c *localCluster) syncAcrossZones(t *testing.T) {
 	c.awaitSynchronous(t, 1)
 
 	c.killHost(t, far)
-	c.awaitReason(t, "commits on "+primary+" are blocked")
+	c.await(t, "the planner reports blocked commits", harness.WaitsBecause("commits on "+primary+" are blocked"))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if c.Writes(ctx, 1) == nil {
@@ -107,22 +95,18 @@ func (c *localCluster) failBack(t *testing.T) {
 	c.Doc.Database.Failover.Failback = true
 	c.Doc.NodeSettings = map[string]model.NodeSettings{preferred: {FailoverPriority: 10}}
 	windowAt(time.Now().Add(6 * time.Hour))
-	c.awaitReason(t, "outside rollout.windows")
+	c.await(t, "the planner reports the closed window", harness.WaitsBecause("outside rollout.windows"))
 	windowAt(time.Now().Add(-time.Hour))
-	c.awaitReason(t, "under the same primary for 5 minutes")
+	c.await(t, "the planner reports the failback delay", harness.WaitsBecause("under the same primary for 5 minutes"))
 	if !harness.Long(t, "after five minutes") {
 		return
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 7*time.Minute)
-	defer cancel()
-	err := c.Until(ctx, func(r model.Report) error {
+	failbackWait := harness.Wait{Timeout: 7 * time.Minute, Interval: c.wait.Interval}
+	c.awaitWith(t, failbackWait, "the failback to "+preferred, func(r model.Report) error {
 		if harness.PrimaryHost(r) != preferred {
 			return fmt.Errorf("the waits are %v", r.Decision.Waits)
 		}
 		return c.idle()(r)
 	})
-	if err != nil {
-		t.Fatalf("no failback to %s: %v", preferred, err)
-	}
 	c.awaitWrites(t)
 }

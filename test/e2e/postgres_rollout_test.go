@@ -51,7 +51,7 @@ func TestPostgreSQLRolloutsKeepUnreplicatedState(t *testing.T) {
 	queryPrimary(t, before, "create unlogged table cache as select generate_series(1, 100)")
 
 	c.submit(t, model.Request{Kind: model.RequestUndo, By: "a test"})
-	c.until(t, "a preflight rejects the undo", func(r model.Report) error {
+	c.awaitWith(t, longWait, "a preflight rejects the undo", func(r model.Report) error {
 		if !slices.ContainsFunc(r.State.Events, func(e model.Event) bool { return e.Code == model.EventPreflightFailed }) {
 			return fmt.Errorf("the waits are %v", r.Decision.Waits)
 		}

@@ -22,7 +22,7 @@ func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
 	c.bootstrap(t)
 	c.Doc.Database.Durability = model.DurabilityRequired
 	c.publish(t)
-	recordedBeyond := func(position uint64) func(model.Report) error {
+	recordedBeyond := func(position uint64) harness.Condition {
 		return func(r model.Report) error {
 			if r.State.Written.Position <= position {
 				return fmt.Errorf("the recorded position is %s", r.State.Written.Place())
@@ -30,7 +30,7 @@ func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
 			return nil
 		}
 	}
-	r := c.wait(t, "commits are synchronous", recordedBeyond(0))
+	r := c.await(t, "commits are synchronous", recordedBeyond(0))
 	primary, stale, current := harness.PrimaryHost(r), harness.Replicas(r)[0], harness.Replicas(r)[1]
 	data := filepath.Join(c.hostDir(primary), "db")
 
@@ -40,8 +40,8 @@ func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
 	}
 	c.startHost(t, primary)
 	c.awaitWrites(t) // ordinary crash recovery does not need the stale replica
-	r = c.wait(t, "a report", recordedBeyond(0))
-	c.wait(t, "the new writes are recorded", recordedBeyond(max(r.State.Written.Position, r.View.Written.Position)))
+	r = c.await(t, "a report", recordedBeyond(0))
+	c.await(t, "the new writes are recorded", recordedBeyond(max(r.State.Written.Position, r.View.Written.Position)))
 
 	c.killHosts(t, []string{current, primary})
 	if err := errors.Join(os.RemoveAll(data), os.Rename(data+".snapshot", data)); err != nil {
@@ -49,7 +49,7 @@ func TestPostgreSQLPrimaryRestoredFromSnapshot(t *testing.T) {
 	}
 	c.startHost(t, stale)
 	c.startHost(t, primary)
-	c.wait(t, "the primary waits for "+current, func(r model.Report) error {
+	c.await(t, "the primary waits for "+current, func(r model.Report) error {
 		if !hasWait(r, model.RulePrimary, "primary-behind") {
 			return fmt.Errorf("the waits are %v", r.Decision.Waits)
 		}
@@ -69,7 +69,7 @@ func TestTwoNodePrimaryRestartsWithoutReplica(t *testing.T) {
 	r := c.settle(t)
 	from, to := harness.PrimaryHost(r), harness.Replicas(r)[0]
 	c.submit(t, model.Request{Kind: model.RequestSwitchover, Node: to, By: "a test"})
-	c.wait(t, to+" has the only vote", func(r model.Report) error {
+	c.await(t, to+" has the only vote", func(r model.Report) error {
 		for id, suffrage := range r.View.Raft {
 			if name := harness.NameOf(r, id); (suffrage == model.Voter) != (name == to) || harness.PrimaryHost(r) != to {
 				return fmt.Errorf("%s is a %s, and %s is the primary", name, suffrage, harness.PrimaryHost(r))

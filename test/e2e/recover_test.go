@@ -42,7 +42,7 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 	c.awaitWrites(t)
 	c.killHost(t, primary)
 	c.stopAgent(t, left)
-	harness.Eventually(t, "the agent of "+left+" ends", func() error {
+	harness.Fast.Until(t, "the agent of "+left+" ends", func() error {
 		hosts, err := c.Cluster.Hosts()
 		if err == nil && slices.Contains(hosts, left) {
 			err = errors.New("it runs")
@@ -69,7 +69,7 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 	}
 	c.startHost(t, left)
 	if mode == model.FailoverManual {
-		c.wait(t, left+" leads, and gives nobody the writes by the record alone", func(r model.Report) error {
+		c.await(t, left+" leads, and gives nobody the writes by the record alone", func(r model.Report) error {
 			if harness.NameOf(r, r.View.Self) != left || !hasWait(r, "primary", "primary-lost") {
 				return errors.New("it does not, or waits for nobody's word")
 			}
@@ -97,7 +97,7 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 	for _, name := range []string{gone, primary} {
 		c.startHost(t, name)
 	}
-	harness.Eventually(t, "those that come back end", func() error {
+	harness.Fast.Until(t, "those that come back end", func() error {
 		hosts, err := c.Cluster.Hosts()
 		if err == nil && (slices.Contains(hosts, gone) || slices.Contains(hosts, primary)) {
 			err = fmt.Errorf("%v run", hosts)

@@ -69,7 +69,7 @@ func testRedisBackups(t *testing.T, repository model.Repository, secrets map[str
 	for _, kind := range []model.RequestKind{model.RequestBackup, model.RequestVerifyBackup} {
 		last := c.settle(t).State.LastStep
 		c.submit(t, model.Request{Kind: kind, By: "a test"})
-		r := c.wait(t, string(kind), func(r model.Report) error {
+		r := c.await(t, string(kind), func(r model.Report) error {
 			b := r.State.Backups
 			if kind == model.RequestBackup && b.Create.Step <= last ||
 				kind == model.RequestVerifyBackup && (b.Verified == nil || b.Verified.Backup != backup) {
@@ -96,7 +96,7 @@ func testRedisBackups(t *testing.T, repository model.Repository, secrets map[str
 	c.submit(t, model.Request{Kind: model.RequestRestore, Restore: model.RestoreTarget{Backup: backup},
 		Node: harness.PrimaryHost(c.settle(t)), By: "a test"})
 	c.awaitRow(t, "kept")
-	r := c.wait(t, "the restore, with the AOF on again", func(r model.Report) error {
+	r := c.await(t, "the restore, with the AOF on again", func(r model.Report) error {
 		for id, n := range r.View.Nodes {
 			if in := n.Status.Services[0].Instance; len(in.SetAside) == 0 || in.Unsaved != "" {
 				return fmt.Errorf("%s has preserved %v; unsaved: %q", harness.NameOf(r, id), in.SetAside, in.Unsaved)

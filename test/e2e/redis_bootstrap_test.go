@@ -36,7 +36,7 @@ func TestRedisBootstrapWithSmallerMaxmemory(t *testing.T) {
 	source.killHost(t, harness.PrimaryHost(r))
 
 	c := create("4mb", &model.BackupBootstrap{})
-	c.awaitEventText(t, "raise maxmemory")
+	c.await(t, "the event that explains the refusal", harness.EventContains("raise maxmemory"))
 	c.Doc.Database.Parameters["maxmemory"] = "64mb"
 	c.publish(t)
 	r = c.settle(t)

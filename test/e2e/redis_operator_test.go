@@ -34,17 +34,6 @@ func anyReplica(r model.Report) model.NodeID {
 	return ""
 }
 
-// awaitEventText waits for an event that contains text.
-func (c *localCluster) awaitEventText(t *testing.T, text string) model.Report {
-	t.Helper()
-	return c.wait(t, "an event with "+text, func(r model.Report) error {
-		if !strings.Contains(harness.EventLog(r), text) {
-			return errors.New("there is none")
-		}
-		return nil
-	})
-}
-
 // Redis's own FAILOVER loses no writes without Ferryman, so it must lose none with it.
 func TestRedisManualFailover(t *testing.T) {
 	t.Parallel()
@@ -55,7 +44,7 @@ func TestRedisManualFailover(t *testing.T) {
 		before := c.settle(t)
 		host, port, _ := net.SplitHostPort(serviceAddress(before, anyReplica(before)))
 		redisCommand(t, before, before.State.Primary.Node, "failover", "to", host, port)
-		c.wait(t, "a promotion by Ferryman", func(r model.Report) error {
+		c.await(t, "a promotion by Ferryman", func(r model.Report) error {
 			if steps := fmt.Sprint(stepsSince(r, before.State.LastStep)); !strings.Contains(steps, "promote") {
 				return errors.New("the steps are " + steps)
 			}
@@ -90,7 +79,7 @@ func TestRedisSwitchoverRefusedIfReplicaLacksACLUser(t *testing.T) {
 
 	redisCommand(t, before, before.State.Primary.Node, createUser...)
 	c.submit(t, switchover)
-	r := c.wait(t, "the end of the switchover", func(r model.Report) error {
+	r := c.await(t, "the end of the switchover", func(r model.Report) error {
 		if len(stepsSince(r, before.State.LastStep)) == 0 {
 			return errors.New("it has not begun")
 		}
@@ -99,11 +88,11 @@ func TestRedisSwitchoverRefusedIfReplicaLacksACLUser(t *testing.T) {
 	if steps := fmt.Sprint(stepsSince(r, before.State.LastStep)); strings.Contains(steps, "fence") {
 		t.Fatalf("the switchover was not refused beforehand: %s", steps)
 	}
-	c.awaitEventText(t, "ACL SETUSER")
+	c.await(t, "the event that explains the refusal", harness.EventContains("ACL SETUSER"))
 
 	redisCommand(t, before, to, createUser...)
 	c.submit(t, switchover)
-	c.wait(t, "the switchover", func(r model.Report) error {
+	c.await(t, "the switchover", func(r model.Report) error {
 		if r.State.Primary.Node != to {
 			return errors.New("the primary has not moved")
 		}

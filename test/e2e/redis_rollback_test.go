@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -55,7 +54,7 @@ func TestRedisRollbackAcrossFormats(t *testing.T) {
 		c.publish(t)
 		var canary string
 		instance := func(r model.Report) model.Instance { return harness.StatusOf(t, r, canary).Services[0].Instance }
-		c.wait(t, "the bake", func(r model.Report) error {
+		c.await(t, "the bake", func(r model.Report) error {
 			for id, n := range r.View.Nodes {
 				svc, _ := n.Status.Service(r.State.Primary.Slot)
 				if svc.Instance.Version == c.Doc.Database.Version && len(r.State.Rollout.Passages) == 0 {
@@ -67,12 +66,7 @@ func TestRedisRollbackAcrossFormats(t *testing.T) {
 		})
 		if test.abort {
 			c.submit(t, model.Request{Kind: model.RequestAbort, By: "a test"})
-			c.wait(t, "the rollback", func(r model.Report) error {
-				if p := r.State.Rollout.Part(model.PartDatabase); p.Status != model.PartReverted {
-					return fmt.Errorf("the rollout is %s: %s", p.Status, p.Reason)
-				}
-				return nil
-			})
+			c.await(t, "the rollback", harness.RolloutIs(model.PartDatabase, model.PartReverted))
 		}
 		c.setVersion(t, old)
 		c.publish(t)

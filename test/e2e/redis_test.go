@@ -139,7 +139,7 @@ func TestRecorderDetectsSplitBrain(t *testing.T) {
 	rec.CheckEpochs(t)
 	w := c.inject(t, host, stopFault(standbyProcess), stopFault(guardProcess), stopFault(agentProcess))
 	after, _ := c.awaitNewPrimary(t, rec, before)
-	harness.Eventually(t, "the old primary takes a write, too", func() error {
+	harness.Fast.Until(t, "the old primary takes a write, too", func() error {
 		writes := rec.Written()
 		if !slices.ContainsFunc(writes, func(w harness.Attempt) bool {
 			return w.Succeeded() && w.Instance == old && w.Sent.After(after.State.Primary.Since)

@@ -99,7 +99,7 @@ func (u agentUpgrade) beginRollout(t *testing.T, version, program string) {
 	u.elect(t, program)
 	u.setVersion(t, version)
 	u.publish(t)
-	u.wait(t, "the canary's update begins", func(r model.Report) error {
+	u.await(t, "the canary's update begins", func(r model.Report) error {
 		part := r.State.Rollout.Part(model.PartDatabase)
 		if part.To.Target.Version != version || len(part.Carried)+len(r.State.Rollout.Passages) == 0 {
 			return errors.New("it has not begun")
@@ -110,7 +110,7 @@ func (u agentUpgrade) beginRollout(t *testing.T, version, program string) {
 
 func (u agentUpgrade) awaitUpdated(t *testing.T, nodes int) {
 	t.Helper()
-	u.wait(t, fmt.Sprint(nodes, " nodes are updated"), func(r model.Report) error {
+	u.await(t, fmt.Sprint(nodes, " nodes are updated"), func(r model.Report) error {
 		if part := r.State.Rollout.Part(model.PartDatabase); len(part.Carried) < nodes {
 			return fmt.Errorf("the rollout is %s after %d", part.Status, len(part.Carried))
 		}
@@ -155,7 +155,7 @@ func (u agentUpgrade) restart(t *testing.T, name, program string) {
 	u.stopAgent(t, name)
 	u.programs[name] = program
 	u.start(t, name)
-	u.wait(t, "the agent of "+name+" is back", func(r model.Report) error {
+	u.await(t, "the agent of "+name+" is back", func(r model.Report) error {
 		if now := harness.StatusOf(t, r, name).BootID; now == "" || now == boot {
 			return errors.New("it has not reported yet")
 		}
@@ -166,7 +166,7 @@ func (u agentUpgrade) restart(t *testing.T, name, program string) {
 // awaitAgents waits until any one agent can stop, and the leader is not about to move.
 func (u agentUpgrade) awaitAgents(t *testing.T) model.Report {
 	t.Helper()
-	return u.wait(t, "all agents have caught up", func(r model.Report) error {
+	return u.await(t, "all agents have caught up", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			if n := r.View.Nodes[id]; !n.Reachable || !n.CaughtUp || r.View.Raft[id] != model.Voter {
 				return fmt.Errorf("%s has not", m.Name)
@@ -183,13 +183,8 @@ func (u agentUpgrade) awaitAgents(t *testing.T) model.Report {
 // failover, and have all acknowledged writes.
 func (u agentUpgrade) checkUpgraded(t *testing.T) {
 	harness.CheckAgentVersion(t, u.awaitRollout(t, model.PartComplete, u.Doc.Database.Version), nextAgent)
-	u.wait(t, "the state format rises", func(r model.Report) error {
-		if r.State.Format != state.Format {
-			return fmt.Errorf("got format %d, want %d", r.State.Format, state.Format)
-		}
-		return nil
-	})
-	before := u.wait(t, "failover is automatic", u.failoverArmed())
+	u.await(t, "the state format rises", harness.FormatIs(state.Format))
+	before := u.await(t, "failover is automatic", u.failoverArmed())
 	u.killHost(t, harness.PrimaryHost(before))
 	u.awaitNewPrimary(t, u.writes, before)
 	u.start(t, harness.PrimaryHost(before))

@@ -50,7 +50,7 @@ func TestRedisStartsFromOlderReleaseData(t *testing.T) {
 // checkResumesFrom wants the cluster to be what it was, with all that was written; then it is
 // written to, and its database is upgraded.
 func (c *localCluster) checkResumesFrom(t *testing.T, was savedCluster, version string) {
-	r := c.wait(t, "the cluster is back", func(r model.Report) error {
+	r := c.await(t, "the cluster is back", func(r model.Report) error {
 		if p := r.State.Primary; p.Epoch == 0 || !r.View.Nodes[p.Node].Reachable {
 			return errors.New("its primary does not answer")
 		}

@@ -24,7 +24,7 @@ func (c backedUp) addRows(t *testing.T, rows map[string]string) {
 	for range 50 {
 		rows[fmt.Sprint("row", len(rows))] = fmt.Sprint("value", len(rows))
 	}
-	c.until(t, "writes on the primary", func(r model.Report) error {
+	c.awaitWith(t, longWait, "writes on the primary", func(r model.Report) error {
 		w := c.Cluster.Engine.Writer(func() []string { return []string{serviceAddress(r, r.State.Primary.Node)} })
 		defer w.Close()
 		for key, value := range rows {
@@ -39,7 +39,7 @@ func (c backedUp) addRows(t *testing.T, rows map[string]string) {
 
 func (c backedUp) awaitRows(t *testing.T, want map[string]string) {
 	t.Helper()
-	c.until(t, "every row on every node", func(r model.Report) error {
+	c.awaitWith(t, longWait, "every row on every node", func(r model.Report) error {
 		if len(r.State.Members) < c.Doc.Nodes || len(r.State.Superseded) > 0 {
 			return errors.New("a node is missing")
 		}
@@ -56,7 +56,7 @@ func (c backedUp) awaitRows(t *testing.T, want map[string]string) {
 // saveInSecond gets all writes so far into the second repository: by its WAL archive if it has one.
 func (c backedUp) saveInSecond(t *testing.T) {
 	t.Helper()
-	before := c.await(t, "a current full backup in the second repository", func(r model.Report) bool {
+	before := c.awaitTrue(t, "a current full backup in the second repository", func(r model.Report) bool {
 		return r.SecondBackups != nil && r.SecondBackups.Verified != nil && r.State.SecondBackups.FullFrom == 0
 	})
 	kind, op := model.RequestBackup, model.OpBackupCreate
@@ -64,7 +64,7 @@ func (c backedUp) saveInSecond(t *testing.T) {
 		kind, op = model.RequestListBackups, model.OpBackupPrepare
 	}
 	c.submit(t, model.Request{Kind: kind, Second: true, By: "a test"})
-	c.await(t, string(op)+" in the second repository", func(r model.Report) bool {
+	c.awaitTrue(t, string(op)+" in the second repository", func(r model.Report) bool {
 		a := r.State.SecondBackups.Attempts(op)
 		return a.Requested > before.State.LastStep && a.Step >= a.Requested
 	})
@@ -112,7 +112,7 @@ func testSecondRepository(t *testing.T, engine sandbox.Engine) {
 		c.submit(t, model.Request{Kind: model.RequestListBackups, By: "a test"})
 		c.addRows(t, rows)
 		c.saveInSecond(t)
-		r := c.await(t, "the report of the loss", func(r model.Report) bool { return len(r.Backups.Problems) > 0 })
+		r := c.awaitTrue(t, "the report of the loss", func(r model.Report) bool { return len(r.Backups.Problems) > 0 })
 		if lost = r.State.Cluster; len(r.SecondBackups.Problems) > 0 {
 			t.Errorf("the second repository has the problems %q\n%s", r.SecondBackups.Problems, harness.EventLog(r))
 		}
@@ -142,7 +142,7 @@ func TestSecondRepositoryOwner(t *testing.T) {
 		owner = production.awaitFailoverReady(t).State.Cluster
 		staging := unencrypted(t)
 		staging.Second, staging.Bootstrap = policy.Second, &model.BackupBootstrap{Repository: &policy.Repository}
-		publishOtherCluster(t, smallDemo{}, "demo-copy", staging, t.TempDir()).await(t, "the refusal", func(r model.Report) bool {
+		publishOtherCluster(t, smallDemo{}, "demo-copy", staging, t.TempDir()).awaitTrue(t, "the refusal", func(r model.Report) bool {
 			return r.SecondBackups != nil && strings.Contains(r.State.SecondBackups.Prepare.Error, owner) && r.Backups.Last != nil
 		})
 		production.saveInSecond(t)
@@ -151,7 +151,7 @@ func TestSecondRepositoryOwner(t *testing.T) {
 		return
 	}
 	policy.Bootstrap = &model.BackupBootstrap{TakeOverFrom: owner}
-	r := publishOtherCluster(t, smallDemo{}, "demo-new", policy, t.TempDir()).await(t, "a backup after the recovery", func(r model.Report) bool {
+	r := publishOtherCluster(t, smallDemo{}, "demo-new", policy, t.TempDir()).awaitTrue(t, "a backup after the recovery", func(r model.Report) bool {
 		return r.SecondBackups != nil && r.State.SecondBackups.Create.Step > 0
 	})
 	if backups := r.State.SecondBackups.Catalog.Backups; len(backups) != 4 {

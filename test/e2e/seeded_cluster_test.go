@@ -111,7 +111,7 @@ func (c seededCluster) keepEvidence(t *testing.T) {
 // addWitness starts an agent without a database. The api-server does not know its host.
 func (c seededCluster) addWitness(t *testing.T) {
 	t.Helper()
-	r := c.until(t, "a Raft leader", func(model.Report) error { return nil })
+	r := c.awaitWith(t, longWait, "a Raft leader", harness.AnyReport)
 	dir := shortTempDir(t)
 	config := fmt.Appendf(nil, "node: {name: witness, witness: true, address: %[1]q, listen: %[1]q}\n"+
 		"data_dir: %[2]s/data\ncontrol_socket: %[2]s/agent.sock\ntls: {dir: %[2]s/tls}\n"+
@@ -182,12 +182,12 @@ func checkRepositoryIdle(r model.Report, b *model.BackupSet) error {
 
 func (c seededCluster) awaitServing(t *testing.T) model.Report {
 	t.Helper()
-	return c.until(t, "healthy databases", c.checkServing)
+	return c.awaitWith(t, longWait, "healthy databases", c.checkServing)
 }
 
 func (c seededCluster) awaitSettled(t *testing.T) model.Report {
 	t.Helper()
-	return c.until(t, "healthy databases and idle backups", func(r model.Report) error {
+	return c.awaitWith(t, longWait, "healthy databases and idle backups", func(r model.Report) error {
 		return cmp.Or(c.checkServing(r), checkBackupsIdle(r))
 	})
 }

@@ -108,7 +108,7 @@ func (s seededStep) damageWAL() {
 
 // awaitRepository waits until the cluster can use its repository again.
 func (s seededStep) awaitRepository() {
-	harness.Soon(s.t, "the repository is back", func() error { return s.attempt("backups", "list", "--refresh") })
+	harness.Slow.Until(s.t, "the repository is back", func() error { return s.attempt("backups", "list", "--refresh") })
 	s.awaitSettled(s.t)
 }
 

@@ -21,7 +21,7 @@ import (
 func (s seededStep) check() {
 	r := s.awaitSettled(s.t)
 	for _, m := range databaseNodes(r) {
-		harness.Soon(s.t, "the content of "+m.Name, func() error { // a replica may lag
+		harness.Slow.Until(s.t, "the content of "+m.Name, func() error { // a replica may lag
 			facts, err := sqlmodel.Read(querier(s.t, m.Services[0].Address), false)
 			if now := time.Now(); err == nil {
 				_, err = s.history.Match(facts, now, now)

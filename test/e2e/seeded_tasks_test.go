@@ -164,7 +164,7 @@ func (s seededStep) expire() {
 	b := before.BackupSet(s.second)
 	due := b.Catalog.Expired(time.Now().Add(-retention), b.Verified.Backup) > 0
 	s.setRetention(model.Period(retention))
-	s.until(s.t, "the expiry", func(r model.Report) error {
+	s.awaitWith(s.t, longWait, "the expiry", func(r model.Report) error {
 		if due && r.State.BackupSet(s.second).Expire.Step <= before.LastStep {
 			return errors.New("it has not run")
 		}
@@ -188,7 +188,7 @@ func (s seededStep) killPrimary() {
 	nodes := databaseNodes(s.awaitServing(s.t))
 	s.killHost(s.t, nodes[0].Name)
 	if s.choice%4 > 0 {
-		s.until(s.t, "the loss of the primary is noticed", func(r model.Report) error {
+		s.awaitWith(s.t, longWait, "the loss of the primary is noticed", func(r model.Report) error {
 			if r.View.Nodes[nodes[0].ID].Reachable {
 				return errors.New("it is still reachable")
 			}
@@ -196,7 +196,7 @@ func (s seededStep) killPrimary() {
 		})
 		// The command would wait for commits, which need the killed host.
 		s.submit(s.t, model.Request{Kind: model.RequestFailover, Dead: true, By: "a test"})
-		s.until(s.t, "the failover", func(r model.Report) error {
+		s.awaitWith(s.t, longWait, "the failover", func(r model.Report) error {
 			if r.State.Primary.Node != nodes[1].ID || r.State.Failover != nil {
 				return errors.New("it has not finished")
 			}
@@ -204,7 +204,7 @@ func (s seededStep) killPrimary() {
 		})
 	}
 	s.startHost(s.t, nodes[0].Name)
-	harness.Soon(s.t, "the killed server runs again", func() error {
+	harness.Slow.Until(s.t, "the killed server runs again", func() error {
 		_, err := querier(s.t, nodes[0].Services[0].Address)("postgres", "select")
 		return err
 	})

@@ -51,28 +51,6 @@ func newSiteCluster(t *testing.T, id string, nodes int, backups *model.BackupPol
 	return s
 }
 
-// until is like wait, but allows for copying a database on a busy machine.
-func (c *localCluster) until(t *testing.T, what string, f func(model.Report) error) (last model.Report) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*sandbox.Timeout)
-	defer cancel()
-	ticker := time.NewTicker(250 * time.Millisecond)
-	defer ticker.Stop()
-	for {
-		r, err := c.Cluster.Report(ctx)
-		if err == nil {
-			if last, err = r, f(r); err == nil {
-				return r
-			}
-		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			t.Fatalf("%s: %v\nwaits: %+v\n%s", what, err, last.Decision.Waits, harness.EventLog(last))
-		}
-	}
-}
-
 func databaseOf(r model.Report, id model.NodeID) string {
 	return r.State.Members[id].Services[0].Address
 }
@@ -104,7 +82,7 @@ func query(ctx context.Context, address, sql string) (string, error) {
 func (s site) onPrimary(t *testing.T, statements ...string) (result string) {
 	t.Helper()
 	for _, sql := range statements {
-		s.until(t, sql, func(r model.Report) (err error) {
+		s.awaitWith(t, longWait, sql, func(r model.Report) (err error) {
 			if r.AssessWrites().Status != model.WritesAvailable || r.State.Primary.Epoch == 0 {
 				return errors.New("there is no primary")
 			}
@@ -127,7 +105,7 @@ func insertRow(k int) string {
 // awaitTableRows waits until the cluster has converged and every node is healthy and has these rows.
 func (s site) awaitTableRows(t *testing.T, want string) model.Report {
 	t.Helper()
-	return s.until(t, "rows "+want, func(r model.Report) error {
+	return s.awaitWith(t, longWait, "rows "+want, func(r model.Report) error {
 		accepted := r.State.Accepted != nil && r.State.Accepted.Document.Generation == s.Doc.Generation
 		if !accepted || len(r.State.Members) != s.Doc.Nodes || r.State.Rollout.Open() {
 			return errors.New("the cluster has not converged")
@@ -155,7 +133,7 @@ func (s site) setStandby(t *testing.T, policy model.StandbyPolicy) {
 func (s site) demote(t *testing.T, sources ...string) string {
 	t.Helper()
 	s.setStandby(t, model.StandbyPolicy{Demote: true, Sources: sources})
-	return s.until(t, "the demotion", func(r model.Report) error {
+	return s.awaitWith(t, longWait, "the demotion", func(r model.Report) error {
 		if r.State.Standby == nil {
 			return errors.New("the cluster has a primary")
 		}
@@ -166,7 +144,7 @@ func (s site) demote(t *testing.T, sources ...string) string {
 // awaitPromotionRefusal waits until the cluster gives the reason why it stays a standby.
 func (s site) awaitPromotionRefusal(t *testing.T, reason string) {
 	t.Helper()
-	s.until(t, "the wait "+reason, func(r model.Report) error {
+	s.awaitWith(t, longWait, "the wait "+reason, func(r model.Report) error {
 		if r.State.Standby == nil {
 			t.Fatalf("the cluster was promoted\n%s", harness.EventLog(r))
 		}
@@ -180,7 +158,7 @@ func (s site) awaitPromotionRefusal(t *testing.T, reason string) {
 // awaitOwnBackup waits for a backup that the cluster has taken in its present role.
 func (s site) awaitOwnBackup(t *testing.T) model.Report {
 	t.Helper()
-	return s.until(t, "a backup", func(r model.Report) error {
+	return s.awaitWith(t, longWait, "a backup", func(r model.Report) error {
 		if b := r.State.Backups; b == nil || r.State.Standby != nil || b.Create.Step == 0 {
 			return fmt.Errorf("%+v", b)
 		}
@@ -229,7 +207,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 		{"follows the source's new timeline", func(t *testing.T) {
 			before := east.awaitTableRows(t, "1 2")
 			east.submit(t, model.Request{Kind: model.RequestSwitchover, Node: harness.Replicas(before)[0], By: "a test"})
-			east.until(t, "the switchover", func(r model.Report) error {
+			east.awaitWith(t, longWait, "the switchover", func(r model.Report) error {
 				if r.State.Primary.Epoch == before.State.Primary.Epoch {
 					return errors.New("it has not happened")
 				}
@@ -269,7 +247,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			east.setStandby(t, model.StandbyPolicy{Promote: &model.StandbyPromotion{AcceptDataLoss: true, Attempt: 1}})
 			east.onPrimary(t, insertRow(6))
 			// The old site's heartbeat is recent, as in a drill.
-			east.until(t, "the request for a confirmation", func(r model.Report) error {
+			east.awaitWith(t, longWait, "the request for a confirmation", func(r model.Report) error {
 				if got := r.State.Backups.Prepare.Error; !strings.Contains(got, "backups reclaim demo-west") {
 					return fmt.Errorf("the repository's error is %q", got)
 				}
@@ -283,7 +261,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 				t.Fatal(err)
 			}
 			west.submit(t, model.Request{Kind: model.RequestManage, By: "a test"})
-			west.until(t, "the fence of the old site, with its data in place", func(r model.Report) error {
+			west.awaitWith(t, longWait, "the fence of the old site, with its data in place", func(r model.Report) error {
 				if r.State.Standby == nil || r.State.ReplacedBy != "demo-east" || preservedCopies(r) > 0 {
 					return fmt.Errorf("standby %+v, replaced by %q", r.State.Standby, r.State.ReplacedBy)
 				}
@@ -296,7 +274,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			})
 			west.demote(t, databaseAddresses(r)...)
 			west.awaitTableRows(t, "1 2 3 4 5 6")
-			west.until(t, "the preserved data", func(r model.Report) error {
+			west.awaitWith(t, longWait, "the preserved data", func(r model.Report) error {
 				if n := preservedCopies(r); n != 2 {
 					return fmt.Errorf("%d nodes have preserved their data", n)
 				}
@@ -327,7 +305,7 @@ func TestStandbyClusterWithItsOwnBackups(t *testing.T) {
 		east.publish(t)
 		east.onPrimary(t, createRows, insertRow(1))
 		west.setStandby(t, model.StandbyPolicy{Sources: databaseAddresses(east.awaitOwnBackup(t))})
-		west.until(t, "a verified backup", func(r model.Report) error {
+		west.awaitWith(t, longWait, "a verified backup", func(r model.Report) error {
 			if b := r.BackupStatusOf(true); b == nil || b.Verified == nil || time.Since(b.Last.Ended) < time.Second {
 				return fmt.Errorf("%+v", b)
 			}
@@ -337,7 +315,7 @@ func TestStandbyClusterWithItsOwnBackups(t *testing.T) {
 		target = time.Now()
 		// Status rounds the end of a range down to a second.
 		east.onPrimary(t, "select pg_sleep(1)", insertRow(3), switchWAL)
-		west.until(t, "the target in the restorable range", func(r model.Report) error {
+		west.awaitWith(t, longWait, "the target in the restorable range", func(r model.Report) error {
 			ranges := r.BackupStatusOf(true).Ranges
 			if !slices.ContainsFunc(ranges, func(r model.RestoreRange) bool { return r.From.Before(target) && r.To.After(target) }) {
 				return fmt.Errorf("%+v", ranges)
@@ -384,7 +362,7 @@ func TestStandbyClusterWithStreamingOnly(t *testing.T) {
 	west.Doc.Database.Parameters = nil // the other site could not follow with a lower limit
 	west.publish(t)
 	west.awaitTableRows(t, "1 2 3")
-	east.until(t, "the lease", func(r model.Report) error {
+	east.awaitWith(t, longWait, "the lease", func(r model.Report) error {
 		if lease := r.State.Primary.Lease; lease == nil || !lease.Enforced {
 			return errors.New("it is not enforced")
 		}

@@ -39,7 +39,7 @@ func TestRedisRecoversAfterAllHostsCrash(t *testing.T) {
 		var back []string
 		for _, i := range order {
 			c.startHost(t, hosts[i])
-			harness.Eventually(t, "the agent of "+hosts[i]+" answers", func() error {
+			harness.Fast.Until(t, "the agent of "+hosts[i]+" answers", func() error {
 				_, err := c.localReport(t.Context(), hosts[i])
 				return err
 			})
@@ -91,7 +91,7 @@ func testRedisRestartsBehind(t *testing.T, aof string) {
 		if kills++; kills > 3 {
 			t.Fatalf("no replica was ever ahead of the restarted primary\n%s", harness.EventLog(r))
 		}
-		c.wait(t, "the replicas' replication ID is recorded", func(r model.Report) error {
+		c.await(t, "the replicas' replication ID is recorded", func(r model.Report) error {
 			in := harness.StatusOf(t, r, harness.Replicas(r)[0]).Services[0].Instance
 			if in.History != r.State.Primary.History {
 				return fmt.Errorf("got %s, want %s", r.State.Primary.History, in.History)
@@ -108,7 +108,7 @@ func testRedisRestartsBehind(t *testing.T, aof string) {
 			t.Fatal(err)
 		}
 		killed := harness.StartID(t, r, host)
-		c.wait(t, "a primary accepts writes again", func(r model.Report) error {
+		c.await(t, "a primary accepts writes again", func(r model.Report) error {
 			services := harness.StatusOf(t, r, host).Services
 			if len(services) == 0 || services[0].Unit.StartID == killed || !services[0].Instance.Running {
 				return errors.New("the server has not restarted")

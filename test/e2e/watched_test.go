@@ -103,7 +103,7 @@ func (w *sentinelCluster) primary(t *testing.T) string {
 // well, and returns the primary's host.
 func (w *sentinelCluster) settle(t *testing.T) string {
 	t.Helper()
-	harness.Eventually(t, "Redis and its Sentinels are well", func() error {
+	harness.Fast.Until(t, "Redis and its Sentinels are well", func() error {
 		time.Sleep(50 * time.Millisecond)
 		for _, host := range w.hosts {
 			m, err := harness.RedisMap(w.ask(t, host, "master", masterName))

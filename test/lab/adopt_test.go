@@ -23,7 +23,6 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 
 	"ferryman/agent/identity"
-	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -189,13 +188,7 @@ func TestRedisAdoptionUnderWrites(t *testing.T) {
 
 	const process = "systemctl show --value --property=MainPID redis-server"
 	before := s.run(t, labHosts[0], process)
-	harness.Eventually(t, "the database is found, and left alone", func() error {
-		r, err := s.report(t.Context())
-		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "foreign-data" }) {
-			err = errors.New("nobody says so")
-		}
-		return err
-	})
+	s.awaitWith(t, harness.Fast, "the database is found, and left alone", harness.WaitsWith("foreign-data"))
 	gap, writes := app.gap()
 	t.Logf("until it was adopted, %d writes; at most %s without one", writes, gap)
 	t.Log(s.ferryman(t, labHosts[0], "adopt "+labHosts[0]+" --dry-run"))
@@ -214,7 +207,7 @@ func TestRedisAdoptionUnderWrites(t *testing.T) {
 	}
 	s.ferryman(t, labHosts[0], "restart")
 	for _, h := range append(slices.Clone(labHosts[1:]), labHosts[0]) { // the primary last
-		harness.Eventually(t, "the database of "+h+" was restarted", func() error {
+		harness.Fast.Until(t, "the database of "+h+" was restarted", func() error {
 			if now := s.run(t, h, process); now == processes[h] || now == "0" {
 				return errors.New("it was not")
 			}

@@ -120,20 +120,13 @@ func (f *agentUpgradeTest) publish(t *testing.T, version string, bake time.Durat
 // longer lease, for an agent that was restarted, may still run.
 func (f *agentUpgradeTest) awaitRollout(t *testing.T) model.Report {
 	t.Helper()
-	var seen model.Report
-	harness.Eventually(t, "the rollout ends", func() error {
-		r, err := f.report(t.Context())
-		if err != nil {
-			return err
-		}
-		seen = r
+	return f.awaitWith(t, harness.Fast, "the rollout ends", func(r model.Report) error {
 		if ro := r.State.Rollout; ro == nil || ro.Generation != f.doc.Generation || ro.Open() {
 			return fmt.Errorf("the rollout of generation %d is not over\n%s", f.doc.Generation, harness.EventLog(r))
 		}
 		svc, _ := r.View.Nodes[r.State.Primary.Node].Status.Service(r.State.Primary.Slot) // a new leader may not have heard of it
 		return harness.Idle(f.doc, svc.Instance.Version)(r)
 	})
-	return seen
 }
 
 // Agents on three hosts with systemd are carried to another release and back
@@ -197,7 +190,7 @@ func (f *agentUpgradeTest) powerCuts(t *testing.T) {
 			}
 			f.publish(t, version, 2*time.Second)
 			host := ""
-			harness.Eventually(t, "a host is carried", func() error {
+			harness.Fast.Until(t, "a host is carried", func() error {
 				for _, h := range labHosts {
 					if _, err := f.try(h, "sh", "-c", "test "+cut.holds); err == nil {
 						host = h
@@ -280,7 +273,7 @@ func (f *agentUpgradeTest) fullDisk(t *testing.T) {
 	f.offer(t, "0.4.0", `cat /dev/zero >/var/lib/ferryman/full 2>/dev/null; exit 1`)
 	f.publish(t, "0.4.0", 0)
 	host := ""
-	harness.Eventually(t, "a disk is full", func() error {
+	harness.Fast.Until(t, "a disk is full", func() error {
 		for _, h := range labHosts {
 			if _, err := f.try(h, "sh", "-c", "test -e /var/lib/ferryman/full"); err == nil {
 				host = h
@@ -289,7 +282,7 @@ func (f *agentUpgradeTest) fullDisk(t *testing.T) {
 		}
 		return errors.New("none is")
 	})
-	harness.Eventually(t, "the release is put back", func() error {
+	harness.Fast.Until(t, "the release is put back", func() error {
 		link, err := os.Readlink(filepath.Join(f.lab(t, "root", host), "/var/lib/ferryman/releases/releases/ferryman/current"))
 		if err == nil && strings.HasPrefix(link, "0.4.0") {
 			err = fmt.Errorf("it leads to %s", link)
@@ -313,13 +306,7 @@ func TestAgentDowngradeToOlderFormatIsRolledBack(t *testing.T) {
 	f.offer(t, "0.2.0", "")
 	f.publish(t, "0.2.0", 0)
 	harness.CheckAgentVersion(t, f.awaitRollout(t), "0.2.0")
-	harness.Eventually(t, "the format rises", func() error {
-		r, err := f.report(t.Context())
-		if err == nil && r.State.Format != state.Format+1 {
-			err = fmt.Errorf("it is %d", r.State.Format)
-		}
-		return err
-	})
+	f.awaitWith(t, harness.Fast, "the state format is raised", harness.FormatIs(state.Format+1))
 	before := f.awaitRollout(t)
 	at := time.Now()
 	f.publish(t, "", 0)

@@ -518,7 +518,7 @@ func (p *tarballTest) losePowerDuringDownload(t *testing.T, rec *harness.Recorde
 	a := p.offers[largeBuild]
 	half := p.server.stall(t, host, int(a.Size/2))
 	p.publish(t, largeBuild)
-	harness.Eventually(t, host+" has half of it", func() error {
+	harness.Fast.Until(t, host+" has half of it", func() error {
 		info, err := os.Stat(disk(host, filepath.Join(releaseHome(host), "downloads", a.SHA256+".part")))
 		if err == nil && info.Size() != int64(half.sent) {
 			err = fmt.Errorf("it has %d bytes", info.Size())
@@ -561,7 +561,7 @@ func (p *tarballTest) suspendAgentWhen(t *testing.T, host, what string) (wait fu
 		out, err := p.try(host, "perl", "-e", "alarm 120; open F, '>', '/run/looks'; until ("+what+") { select(undef, undef, undef, 0.0003) } kill STOP => "+agent)
 		done <- result{out, err}
 	}()
-	harness.Eventually(t, "somebody looks on "+host, func() error { return os.Remove(looks) })
+	harness.Fast.Until(t, "somebody looks on "+host, func() error { return os.Remove(looks) })
 	return func() {
 		t.Helper()
 		if r := <-done; r.err != nil {

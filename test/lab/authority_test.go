@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"ferryman/agent/identity"
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -139,11 +140,7 @@ func TestExternalCARenewsCertificates(t *testing.T) {
 // awaitNewKeys waits until the cluster knows the key that each host has now.
 func (m *membershipTest) awaitNewKeys(t *testing.T) {
 	t.Helper()
-	harness.Eventually(t, "the new keys are known", func() error {
-		r, err := m.report(t.Context())
-		if err != nil {
-			return err
-		}
+	m.awaitWith(t, harness.Fast, "the new keys are known", func(r model.Report) error {
 		for _, h := range labHosts {
 			if member, _ := r.State.Member(h); !slices.Contains(member.Keys, identity.Fingerprint(certificateOf(t, h))) {
 				return fmt.Errorf("that of %s is not\n%s", h, harness.EventLog(r))

@@ -262,7 +262,7 @@ func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
 	}
 	f.publish(t, wanted, time.Second)
 	host := ""
-	harness.Eventually(t, "an agent is there", func() error {
+	harness.Fast.Until(t, "an agent is there", func() error {
 		for _, h := range on {
 			if harness.Exists(onDisk(h, "/var/lib/ferryman/halted")) {
 				host = h
@@ -327,7 +327,7 @@ func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
 // resetFailoverLimit forgets the failovers so far, as a person does who knows why they were.
 func (f *agentUpgradeTest) resetFailoverLimit(t *testing.T) {
 	t.Helper()
-	harness.Eventually(t, "the failovers are forgotten", func() error {
+	harness.Fast.Until(t, "the failovers are forgotten", func() error {
 		c, err := rpc.DialControl(filepath.Join(f.lab(t, "root", labHosts[0]), "run/ferryman/agent.sock"))
 		if err != nil {
 			return err
@@ -342,7 +342,7 @@ func (f *agentUpgradeTest) resetFailoverLimit(t *testing.T) {
 func (f *agentUpgradeTest) awaitCleanStore(t *testing.T, host string) {
 	t.Helper()
 	base := onDisk(host, "/var/lib/ferryman/releases")
-	harness.Eventually(t, "the store of "+host+" is clean", func() error {
+	harness.Fast.Until(t, "the store of "+host+" is clean", func() error {
 		current, err := os.Readlink(filepath.Join(base, "releases", model.AgentEngine, "current"))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err

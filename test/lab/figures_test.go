@@ -115,7 +115,7 @@ func (m minorTest) measurePartition(t *testing.T, by clusterManager) (lost int) 
 			m.lab(t, "cut", primary, other)
 		}
 		elsewhere := func(w harness.Attempt) bool { return w.Succeeded() && w.Instance != primary+":5432" }
-		harness.Soon(t, "another host takes writes", func() error {
+		harness.Slow.Until(t, "another host takes writes", func() error {
 			if !slices.ContainsFunc(rec.Written(), elsewhere) {
 				return errors.New("none does")
 			}
@@ -207,18 +207,18 @@ func (m ferrymanManager) primary(t *testing.T) string {
 		t.Fatal(err)
 	}
 	defer agent.Close()
-	harness.Soon(t, "earlier failovers are forgotten, or the fourth would wait for a person", func() error {
+	harness.Slow.Until(t, "earlier failovers are forgotten, or the fourth would wait for a person", func() error {
 		request := model.Request{Kind: model.RequestFailover, By: "a benchmark"}
 		return agent.Request(t.Context(), request)
 	})
-	return harness.PrimaryHost(m.reports(t, "Raft's leader is elsewhere", func(r model.Report) bool {
+	return harness.PrimaryHost(m.await(t, "Raft's leader is elsewhere", harness.Holds(func(r model.Report) bool {
 		return r.View.Self != r.State.Primary.Node && checkHealthy(r) == nil
-	}))
+	})))
 }
 
 func (m ferrymanManager) enableSynchronous(t *testing.T) {
 	m.editWithSed(t, "s/engine: postgresql/&"+synchronous+"/")
-	m.reports(t, "commits wait", func(r model.Report) bool { return r.State.Primary.SyncReplicas > 0 })
+	m.await(t, "commits wait", harness.Holds(func(r model.Report) bool { return r.State.Primary.SyncReplicas > 0 }))
 }
 
 func (m ferrymanManager) upgrade(t *testing.T, to debVersion) {
@@ -242,7 +242,7 @@ type patroniManager struct {
 const patronictl = "patronictl -c /etc/patroni/patroni.yml "
 
 func (m *patroniManager) primary(t *testing.T) (leader string) {
-	harness.Soon(t, "Patroni has a leader and two that stream", func() error {
+	harness.Slow.Until(t, "Patroni has a leader and two that stream", func() error {
 		resp, err := (&http.Client{Timeout: 5 * time.Second}).Get("http://" + resolve("n1:8008") + "/cluster")
 		if err != nil {
 			return err

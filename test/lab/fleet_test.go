@@ -84,7 +84,7 @@ func changedHosts(t *testing.T, out string) string {
 // awaitServerOutput repeats a command on the api-server's host until it succeeds with matching output.
 func (s labCluster) awaitServerOutput(t *testing.T, command, pattern string) {
 	t.Helper()
-	harness.Soon(t, command, func() error {
+	harness.Slow.Until(t, command, func() error {
 		out, err := s.try("api", "sh", "-ec", command+asViewer)
 		if err != nil || !regexp.MustCompile("(?m)"+pattern).MatchString(out) {
 			return fmt.Errorf("got %v, want %q:\n%s", err, pattern, out)

@@ -150,7 +150,7 @@ func TestNDBGuide(t *testing.T) {
 	for _, host := range labHosts {
 		s.rebootAll(t, host)
 		s.run(t, host, "rm -r /var/lib/ferryman")
-		harness.PollFor(t, ndbTimeout, 2*time.Second, "all nodes have started after the reboot of "+host, func() error {
+		harness.Wait{Timeout: ndbWait.Timeout, Interval: 2 * time.Second}.Until(t, "all nodes have started after the reboot of "+host, func() error {
 			out, err := s.try("n1", "sh", "-euc", inspect)
 			if err == nil && (strings.Count(out, "\t@") != 6 || strings.Count(out, "ndb-"+s.next) < 4 ||
 				strings.Contains(out, "starting") || strings.Contains(out, "not started")) {

@@ -20,6 +20,7 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 
 	"ferryman/agent/config"
+	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
 )
 
@@ -139,7 +140,7 @@ func (c *handBackTest) verify(t *testing.T, when string) {
 		return slices.Clone(c.accepted[c.primary])
 	}
 	before := len(written())
-	harness.Soon(t, c.unit+" accepts a write "+when, func() error {
+	harness.Slow.Until(t, c.unit+" accepts a write "+when, func() error {
 		if len(written()) == before {
 			return errors.New("not yet")
 		}
@@ -148,7 +149,7 @@ func (c *handBackTest) verify(t *testing.T, when string) {
 	want := written()
 	for _, host := range labHosts {
 		store := c.open(host)
-		harness.Soon(t, fmt.Sprintf("%s on %s has all %d rows %s", c.unit, host, len(want), when), func() error {
+		harness.Slow.Until(t, fmt.Sprintf("%s on %s has all %d rows %s", c.unit, host, len(want), when), func() error {
 			got, err := store.rows(t.Context())
 			if i := slices.IndexFunc(want, func(n int) bool { return !slices.Contains(got, n) }); i >= 0 {
 				return errors.Join(err, fmt.Errorf("row %d is missing", want[i]))
@@ -204,7 +205,7 @@ func (c *handBackTest) handBack(t *testing.T, first string) {
 		t.Error("a dry run has paused the cluster")
 	}
 	c.run(t, first, selected(handBack))
-	harness.Soon(t, "a resume is refused", func() error {
+	harness.Slow.Until(t, "a resume is refused", func() error {
 		out, err := c.try(others[0], "sh", "-c", "ferryman resume --force"+c.instanceFlag())
 		if err == nil {
 			t.Fatalf("the cluster was resumed without %s: %s", first, out)
@@ -235,7 +236,7 @@ func (s labCluster) rebootAll(t *testing.T, hosts ...string) {
 		s.run(t, host, "systemd-run -q --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot")
 	}
 	for _, host := range hosts {
-		harness.Poll(t, 500*time.Millisecond, host+" has booted", func() error {
+		harness.Wait{Timeout: sandbox.Timeout, Interval: 500 * time.Millisecond}.Until(t, host+" has booted", func() error {
 			if now := initOf(host); now == "" || now == before[host] {
 				return errors.New("it has not started again")
 			}

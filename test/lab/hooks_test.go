@@ -74,7 +74,7 @@ func (w *addressWatch) maxHolders(address string) int {
 // awaitDecoy puts a decoy on all hosts. Once that is seen, so is everything before it.
 func (w *addressWatch) awaitDecoy(t *testing.T, s labCluster, decoy string) {
 	t.Helper()
-	harness.Soon(t, "a decoy is seen on all hosts", func() error {
+	harness.Slow.Until(t, "a decoy is seen on all hosts", func() error {
 		for _, h := range labHosts {
 			s.run(t, h, "ip address replace "+decoy+"/32 dev lo")
 		}
@@ -136,7 +136,7 @@ func writerFor(t *testing.T, address string) func() error {
 // awaitVirtualIP waits until one host has the address, and a client can write there.
 func (s hooked) awaitVirtualIP(t *testing.T, host string) {
 	t.Helper()
-	harness.Soon(t, host+" alone has the address", func() error {
+	harness.Slow.Until(t, host+" alone has the address", func() error {
 		for _, h := range labHosts {
 			if got := s.run(t, h, "ip -o address show to "+virtualAddress); (got != "") != (h == host) {
 				return fmt.Errorf("%s has %q", h, got)
@@ -144,7 +144,7 @@ func (s hooked) awaitVirtualIP(t *testing.T, host string) {
 		}
 		return nil
 	})
-	harness.Soon(t, "a client writes to the address", writerFor(t, virtualAddress))
+	harness.Slow.Until(t, "a client writes to the address", writerFor(t, virtualAddress))
 }
 
 // TestHooksOnHosts: the address follows the primary and is never on two hosts, and behind PgBouncer
@@ -179,7 +179,7 @@ func (s hooked) removeVirtualIP(t *testing.T, _ *harness.Recorder) {
 
 func (s hooked) switchOverBehindPgBouncer(t *testing.T, _ *harness.Recorder) {
 	put := writerFor(t, addressOf("n1")+":6432")
-	harness.Soon(t, "a client writes through PgBouncer", put)
+	harness.Slow.Until(t, "a client writes through PgBouncer", put)
 	app := &harness.Application{Name: "PgBouncer", Errors: map[string]int{}}
 	var writing sync.WaitGroup
 	t.Cleanup(writing.Wait)

@@ -154,7 +154,7 @@ func (m *membershipTest) upgradeFromRelease(t *testing.T, rec *harness.Recorder)
 		m.restarts++
 		m.publish(t, len(hosts))
 	}
-	harness.Eventually(t, "no host has the authority's key", func() error {
+	harness.Fast.Until(t, "no host has the authority's key", func() error {
 		for _, h := range hosts {
 			if _, err := os.Stat(hostPath(h, tlsDir+"/ca.key")); !errors.Is(err, fs.ErrNotExist) {
 				return fmt.Errorf("%s has it (%v)", h, err)
@@ -189,12 +189,11 @@ func (m *membershipTest) revokeStolenHost(t *testing.T, rec *harness.Recorder) {
 	token := m.joinToken(t, stolen)
 	m.lab(t, "kill", stolen)
 	m.lab(t, "kill", away)
-	harness.Eventually(t, away+" is known to be away", func() error { // or it gets a vote in the place of the one that goes
-		r, err := m.report(t.Context())
-		if err == nil && r.View.Nodes[idOf(r, away)].Reachable {
-			err = errors.New("it is taken to answer")
+	m.awaitWith(t, harness.Fast, away+" is known to be away", func(r model.Report) error { // or it gets a vote in the place of the one that goes
+		if r.View.Nodes[idOf(r, away)].Reachable {
+			return errors.New("it is taken to answer")
 		}
-		return err
+		return nil
 	})
 	m.ferryman(t, stay[0], "leave "+stolen+" --revoke --yes --reason stolen")
 	m.publish(t, 3)
@@ -213,7 +212,7 @@ func (m *membershipTest) revokeStolenHost(t *testing.T, rec *harness.Recorder) {
 	m.checkIntruderIgnored(t, rec, before, "its disk, asking first who was away", func() {
 		m.lab(t, "start", away)
 		m.lab(t, "start", stolen)
-		harness.Eventually(t, away+" listens to it", func() error {
+		harness.Fast.Until(t, away+" listens to it", func() error {
 			out, err := m.try(away, "ss", "-Htn", "state", "established", "( sport = :7440 )")
 			if err == nil && !strings.Contains(out, addressOf(stolen)) {
 				err = errors.New(out)
@@ -261,7 +260,7 @@ func (m *membershipTest) clearAgentData(t *testing.T, host string) {
 // awaitLog waits until the agent of a host has said something since its last start.
 func (m *membershipTest) awaitLog(t *testing.T, host, words string) {
 	t.Helper()
-	harness.Eventually(t, host+" says: "+words, func() error {
+	harness.Fast.Until(t, host+" says: "+words, func() error {
 		out, err := m.try(host, "sh", "-c", "journalctl --no-pager --output=cat _SYSTEMD_INVOCATION_ID=$(systemctl show --value --property=InvocationID ferryman)")
 		if err == nil && !strings.Contains(out, words) {
 			err = errors.New(out)
@@ -302,7 +301,7 @@ func idOf(r model.Report, name string) model.NodeID {
 // awaitExit waits until the agent of a host has exited without a restart, and its database with it.
 func (m *membershipTest) awaitExit(t *testing.T, host string) {
 	t.Helper()
-	harness.Eventually(t, host+" ends", func() error {
+	harness.Fast.Until(t, host+" ends", func() error {
 		out, _ := m.try(host, "systemctl", "show", "--property=ActiveState,ExecMainStatus", "ferryman", "redis-server")
 		if strings.Count(out, "ActiveState=inactive") != 2 || !strings.Contains(out, fmt.Sprintf("ExecMainStatus=%d", model.ExitStay)) {
 			return errors.New(out)
@@ -379,7 +378,7 @@ func (m *membershipTest) expireCertificates(t *testing.T, rec *harness.Recorder)
 	m.joinToken(t, hosts[0]) // agents look at their certificates when something is decided
 	off := harness.Replicas(before)[0]
 	m.lab(t, "kill", off)
-	harness.Eventually(t, "it ran out on "+off+", and was renewed on the others", func() error {
+	harness.Fast.Until(t, "it ran out on "+off+", and was renewed on the others", func() error {
 		for _, h := range hosts {
 			if ends := certificateExpiry(t, h); (h == off) != time.Now().After(ends) || h != off && !ends.After(began.Add(life)) {
 				return fmt.Errorf("that of %s ends at %s", h, ends)
@@ -415,7 +414,7 @@ func (m *membershipTest) expireCertificates(t *testing.T, rec *harness.Recorder)
 // awaitExpiry waits until the certificates of hosts have.
 func (m *membershipTest) awaitExpiry(t *testing.T, hosts []string) {
 	t.Helper()
-	harness.Eventually(t, "all certificates ran out", func() error {
+	harness.Fast.Until(t, "all certificates ran out", func() error {
 		for _, h := range hosts {
 			if ends := certificateExpiry(t, h); !time.Now().After(ends) {
 				return fmt.Errorf("that of %s ends at %s", h, ends)
@@ -438,7 +437,7 @@ func (m *membershipTest) startHosts(t *testing.T, rec *harness.Recorder, hosts [
 		})
 	}
 	starts.Wait()
-	harness.Eventually(t, "writes go on", func() error { return rec.WroteSince(at) })
+	harness.Fast.Until(t, "writes go on", func() error { return rec.WroteSince(at) })
 	t.Logf("with all certificates run out, writes went on %s after the hosts were started", time.Since(at).Round(100*time.Millisecond))
 }
 
@@ -446,7 +445,7 @@ func (m *membershipTest) startHosts(t *testing.T, rec *harness.Recorder, hosts [
 func (m *membershipTest) awaitValidCertificates(t *testing.T, hosts []string) {
 	t.Helper()
 	m.awaitHealthy(t)
-	harness.Eventually(t, "all certificates are valid", func() error {
+	harness.Fast.Until(t, "all certificates are valid", func() error {
 		for _, h := range hosts {
 			if ends := certificateExpiry(t, h); time.Now().After(ends) {
 				return fmt.Errorf("that of %s ended at %s", h, ends)
@@ -477,11 +476,7 @@ func (m *membershipTest) recoverFromQuorumLoss(t *testing.T, rec *harness.Record
 		t.Errorf("recover says %s", out)
 	}
 	m.run(t, left, asAgent+"ferryman recover --yes 2>&1; systemctl start ferryman")
-	harness.Eventually(t, left+" has the writes", func() error {
-		r, err := m.report(t.Context())
-		if err != nil {
-			return err
-		}
+	m.awaitWith(t, harness.Fast, left+" has the writes", func(r model.Report) error {
 		if db, _ := harness.StatusOf(t, r, left).Service("db"); harness.PrimaryHost(r) != left || !db.Instance.Writable {
 			return errors.New(harness.EventLog(r))
 		}

@@ -61,7 +61,7 @@ func (s *ndbCluster) startByHand(t *testing.T) {
 	s.run(t, "n1", "systemctl enable --now ndb_mgmd")
 	s.onEach(t, "systemctl enable --now ndbmtd", "n2", "n3")
 	s.run(t, "n1", "mysqld --initialize-insecure --skip-ndbcluster --user=mysql; systemctl enable --now mysql")
-	harness.Soon(t, "mysqld accepts NDB tables", func() error {
+	harness.Slow.Until(t, "mysqld accepts NDB tables", func() error {
 		if out, err := s.try("n1", "mysql", "-e", "SELECT 1 FROM mysql.ndb_apply_status FOR UPDATE"); err != nil {
 			return errors.New(out)
 		}

@@ -48,7 +48,7 @@ func (s *ndbCluster) withoutAgents(t *testing.T) {
 	for _, hosts := range [][]string{{"n1", "n3", "n4"}, {"n2"}} {
 		s.onEach(t, "systemctl stop ferryman", hosts...)
 		stopped := time.Now()
-		harness.Soon(t, fmt.Sprint("writes go on without the agents on ", hosts), func() error {
+		harness.Slow.Until(t, fmt.Sprint("writes go on without the agents on ", hosts), func() error {
 			committed, _ := s.load.snapshot()
 			if committed[len(committed)-1].at.Sub(stopped) < 2*model.DefaultLeaseTTL.Std() {
 				return errors.New("no late commit yet")

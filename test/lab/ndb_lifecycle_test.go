@@ -61,7 +61,7 @@ func (s *ndbCluster) loseDataHost(t *testing.T, host, fault string, repair ...st
 	s.load.verify(t)
 	// A partitioned data node exits when its request for arbitration times out. If the network
 	// returns before that, NDB lets the SQL nodes reconnect to it and read its stale rows.
-	harness.Soon(t, "the lost data node has exited", func() error {
+	harness.Slow.Until(t, "the lost data node has exited", func() error {
 		if _, err := s.try(host, "test", "-e", fmt.Sprint("/proc/", pids(before)[lost.ID])); err == nil {
 			return errors.New("it is still running")
 		}

@@ -92,7 +92,7 @@ func (l *sqlLoad) armCanary(t *testing.T) {
 		"CREATE TABLE IF NOT EXISTS canary (id INT PRIMARY KEY) ENGINE=NDB COMMENT='NDB_TABLE=NOLOGGING=1'",
 		"REPLACE INTO canary VALUES (1)",
 	} {
-		harness.Soon(t, statement, func() error {
+		harness.Slow.Until(t, statement, func() error {
 			_, err := l.dbs[0].ExecContext(t.Context(), statement)
 			return err
 		})
@@ -146,7 +146,7 @@ func (l *sqlLoad) expectNoFailures(t *testing.T) {
 func (l *sqlLoad) awaitCommit(t *testing.T) {
 	t.Helper()
 	before, _ := l.snapshot()
-	harness.Soon(t, "a write commits", func() error {
+	harness.Slow.Until(t, "a write commits", func() error {
 		if now, failures := l.snapshot(); len(now) == len(before) {
 			return fmt.Errorf("errors so far: %v", failures)
 		}
@@ -178,7 +178,7 @@ func (l *sqlLoad) missing(t *testing.T, host string) (lost []commit, stopped boo
 	db := openSQL(host)
 	defer db.Close()
 	committed, _ := l.snapshot()
-	harness.Soon(t, "reading through "+host, func() error {
+	harness.Slow.Until(t, "reading through "+host, func() error {
 		canary, canaryErr := readRows(t.Context(), db, "canary")
 		found, err := readRows(t.Context(), db, "orders")
 		lost = slices.DeleteFunc(slices.Clone(committed), func(c commit) bool { return found[c.row] })

@@ -71,7 +71,7 @@ func (s *ndbRandomTest) expectNoOutage(t *testing.T) {
 func (s *ndbRandomTest) rows(t *testing.T, host, table string) (rows map[int64]bool) {
 	db := openSQL(host)
 	defer db.Close()
-	harness.Soon(t, "reading through "+host, func() (err error) {
+	harness.Slow.Until(t, "reading through "+host, func() (err error) {
 		rows, err = readRows(t.Context(), db, table)
 		return err
 	})
@@ -135,7 +135,7 @@ func (s *ndbCluster) singleUserMode(t *testing.T, target random.Target) {
 	before := s.currentReport(t)
 	s.ndbMgm(t, fmt.Sprint("ENTER SINGLE USER MODE ", placedOn(t, before, "sql", target.Replica).ID))
 	entered := time.Now()
-	harness.Soon(t, "the status has shown single user mode for a while", func() error {
+	harness.Slow.Until(t, "the status has shown single user mode for a while", func() error {
 		out := s.ferryman(t, target.Replica, "status || true")
 		if !strings.Contains(strings.ToLower(out), "single user") || time.Since(entered) < 10*time.Second {
 			return errors.New(out)

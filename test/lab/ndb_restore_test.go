@@ -96,7 +96,7 @@ func TestNDBRestore(t *testing.T) {
 			s.asRoot(t, "n1", "DROP DATABASE shop")
 			s.ferryman(t, "n1", "restore --yes --to "+backup)
 			s.expectRows(t)
-			harness.Soon(t, "the load balancer's check passes", func() error { return checkSQLHealth("n1") })
+			harness.Slow.Until(t, "the load balancer's check passes", func() error { return checkSQLHealth("n1") })
 		}},
 		scenario{"disaster recovery", func(t *testing.T) {
 			lost := s.currentReport(t).State.Cluster

@@ -36,8 +36,9 @@ const smallDataNode = "DataMemory: 40M, SharedGlobalMemory: 20M, DiskPageBufferM
 // fastRollouts replaces the line "database:" of a desired state, to skip the bake time.
 const fastRollouts = "\nrollout: {canary: 0, minHealthy: 1s}\ndatabase:"
 
-// ndbTimeout limits every wait. A rolling upgrade takes about three minutes on an idle machine.
-const ndbTimeout = 12 * time.Minute
+// ndbWait is the default wait of an NDB cluster. A rolling upgrade takes about three minutes on an
+// idle machine.
+var ndbWait = harness.Wait{Timeout: 12 * time.Minute, Interval: 500 * time.Millisecond}
 
 const ndbDesired = "/etc/ferryman/desired.yaml"
 
@@ -56,6 +57,7 @@ type ndbCluster struct {
 func newNDBCluster(t *testing.T) *ndbCluster {
 	t.Helper()
 	s := &ndbCluster{labCluster: newLabCluster(t), releases: os.Getenv("FERRYMAN_NDB_RELEASES")}
+	s.wait = ndbWait
 	s.sqlHosts, s.dataHosts = [2]string{"n1", "n4"}, [2]string{"n2", "n3"}
 	tarballs, _ := filepath.Glob(filepath.Join(s.releases, "ndb-*.tar.gz"))
 	if s.releases == "" || len(tarballs) < 2 {
@@ -177,7 +179,7 @@ func (s *ndbCluster) bootstrap(t *testing.T) {
 
 func (s *ndbCluster) awaitArbitrator(t *testing.T) {
 	t.Helper()
-	harness.Soon(t, "the status names the arbitrator", func() error {
+	harness.Slow.Until(t, "the status names the arbitrator", func() error {
 		if out := s.ferryman(t, s.sqlHosts[0], "status || true"); !strings.Contains(out, "Arbitrator management node") {
 			return errors.New(out)
 		}
@@ -207,27 +209,6 @@ func (s *ndbCluster) editDesired(t *testing.T, edits ...string) uint64 {
 		}
 	}
 	return generation
-}
-
-// await polls the leader's report until check returns nil. It logs new events meanwhile.
-func (s *ndbCluster) await(t *testing.T, what string, check func(model.Report) error) model.Report {
-	t.Helper()
-	logged := time.Now()
-	for began, ticks := logged, time.Tick(500*time.Millisecond); ; <-ticks {
-		r, err := s.report(t.Context())
-		if err == nil {
-			if err = check(r); err == nil {
-				return r
-			}
-		}
-		if time.Since(began) > ndbTimeout {
-			t.Fatalf("%s: %v; the cluster waits for %v", what, err, r.Decision.Waits)
-		}
-		if time.Since(logged) > 30*time.Second {
-			logged = time.Now()
-			t.Logf("%s waiting until %s: %v; %v", logged.Format(time.TimeOnly), what, err, r.Decision.Waits)
-		}
-	}
 }
 
 // settle waits until the cluster has reached the desired state in the hosts' files, and all of its

@@ -22,7 +22,7 @@ func (s *ndbCluster) checkAccess(t *testing.T) {
 		if accounts := s.asRoot(t, h, passwordless); accounts != "" {
 			t.Errorf("%s has accounts without a password: %s", h, accounts)
 		}
-		harness.Soon(t, "the load balancer's check of "+h, func() error { return checkSQLHealth(h) })
+		harness.Slow.Until(t, "the load balancer's check of "+h, func() error { return checkSQLHealth(h) })
 	}
 }
 

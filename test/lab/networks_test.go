@@ -46,7 +46,7 @@ func (s labCluster) degradeNetwork(t *testing.T, host string) (seen model.Report
 	if took := s.connectTime(t, host); took < 2*badDelay {
 		t.Errorf("a connection to %s takes %s, want at least the way there and back, %s", host, took, 2*badDelay)
 	}
-	harness.Eventually(t, "the network was bad for long enough", func() error {
+	harness.Fast.Until(t, "the network was bad for long enough", func() error {
 		if r, err := s.report(t.Context()); err == nil {
 			seen = r
 		}
@@ -63,7 +63,7 @@ func (s labCluster) degradeNetwork(t *testing.T, host string) (seen model.Report
 // do not count.
 func (s labCluster) connectTime(t *testing.T, host string) (took time.Duration) {
 	t.Helper()
-	harness.Eventually(t, "a connection to "+host, func() error {
+	harness.Fast.Until(t, "a connection to "+host, func() error {
 		began := time.Now()
 		c, err := net.DialTimeout("tcp", addressOf(host)+":7440", time.Second)
 		if err != nil {
@@ -121,7 +121,7 @@ func (s labCluster) partitionOneWay(t *testing.T, rec *harness.Recorder, sent bo
 	}
 	after := s.awaitNewPrimary(t, rec, before)
 	taken := time.Since(at)
-	harness.Eventually(t, "the cut lasts", func() error {
+	harness.Fast.Until(t, "the cut lasts", func() error {
 		if time.Since(at) < cutFor {
 			return errors.New("not long enough")
 		}

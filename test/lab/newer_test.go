@@ -59,7 +59,7 @@ func (f *agentUpgradeTest) installAndRestart(t *testing.T, version string) {
 			t.Errorf("%s: the configuration was\n%s\nand is\n%s", h, config, now)
 		}
 	}
-	harness.Eventually(t, "each says that another version waits", func() error {
+	harness.Fast.Until(t, "each says that another version waits", func() error {
 		for _, h := range labHosts {
 			if want, out := fmt.Sprintf("agent version %s is installed but %s is still running; increase agent.restartGeneration", version, running), f.ferryman(t, h, "status"); !strings.Contains(out, want) {
 				return errors.New(out)

@@ -103,7 +103,7 @@ func (s postgresCluster) bootstrapPatroni(t *testing.T) {
 	}
 	for _, h := range labHosts { // the first one makes the database
 		s.run(t, h, "systemctl enable --now patroni")
-		harness.Eventually(t, "the database of "+h+" answers", func() error {
+		harness.Fast.Until(t, "the database of "+h+" answers", func() error {
 			if out := s.sql(h, "select 1"); out != "1" {
 				return errors.New(out)
 			}
@@ -116,7 +116,7 @@ func (s postgresCluster) bootstrapPatroni(t *testing.T) {
 // awaitTwoReplicas waits until two replicas follow the database of a host.
 func (s postgresCluster) awaitTwoReplicas(t *testing.T, host string) {
 	t.Helper()
-	harness.Eventually(t, "two replicas follow "+host, func() error {
+	harness.Fast.Until(t, "two replicas follow "+host, func() error {
 		if out := s.sql(host, "select count(*) from pg_stat_replication where state = 'streaming'"); out != "2" {
 			return errors.New(out)
 		}
@@ -150,7 +150,7 @@ func TestMigrationFromPatroniAndBack(t *testing.T) {
 	s.bootstrapPatroni(t)
 	first := labHosts[0]
 	s.sql(first, "create table ferryman_demo (k text primary key, v text)")
-	harness.Eventually(t, "Patroni has made the slots of others", func() error {
+	harness.Fast.Until(t, "Patroni has made the slots of others", func() error {
 		if out := s.sql(first, "select count(*) from pg_replication_slots where slot_name in ('barman', 'changes')"); out != "2" {
 			return errors.New(out)
 		}
@@ -196,7 +196,7 @@ func (s postgresCluster) runMigration(t *testing.T, sections ...string) {
 				s.awaitManagedReplicas(t)
 			}
 			if strings.Contains(where, "patronictl list") {
-				harness.Eventually(t, "Patroni has all three", func() error {
+				harness.Fast.Until(t, "Patroni has all three", func() error {
 					out, _ := s.try(labHosts[0], "patronictl", "-c", "/etc/patroni/patroni.yml", "list")
 					if !strings.Contains(out, "Leader") || strings.Count(out, "streaming") != 2 {
 						return errors.New(out)
@@ -229,11 +229,7 @@ func (s postgresCluster) runMigration(t *testing.T, sections ...string) {
 // awaitManagedReplicas waits until both replicas have said that they follow the primary.
 func (s postgresCluster) awaitManagedReplicas(t *testing.T) {
 	t.Helper()
-	harness.Eventually(t, "both replicas stream, by their units", func() error {
-		r, err := s.report(t.Context())
-		if err != nil {
-			return err
-		}
+	s.awaitWith(t, harness.Fast, "both replicas stream, by their units", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			if id == r.State.Primary.Node {
 				continue

@@ -3,12 +3,9 @@
 package lab
 
 import (
-	"errors"
-	"slices"
 	"strings"
 	"testing"
 
-	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -42,13 +39,7 @@ func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
 	}
 	before := state()
 	s.bootstrap(t, page[1], create[1], page[2]+create[2])
-	harness.Soon(t, "the database is found, and left alone", func() error {
-		r, err := s.report(t.Context())
-		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "foreign-data" }) {
-			err = errors.New("nobody says so")
-		}
-		return err
-	})
+	s.await(t, "the database is found, and left alone", harness.WaitsWith("foreign-data"))
 	early := harness.StartRecorder(t, s.report, "early", harness.Acknowledged, openPostgres) // before there is any epoch
 	for line := range strings.Lines(page[3]) {
 		command, _, _ := strings.Cut(strings.TrimPrefix(line, "ferryman "), "#")

@@ -57,14 +57,11 @@ func (s backupTest) backupsBlock(more string) string {
 }
 
 // awaitBackups waits until the cluster's backups satisfy a condition and no backup step is running.
-func (s labCluster) awaitBackups(t *testing.T, what string, done func(*model.BackupState) bool) (r model.Report) {
+func (s labCluster) awaitBackups(t *testing.T, what string, done func(*model.BackupState) bool) model.Report {
 	t.Helper()
-	harness.Soon(t, what, func() (err error) {
-		if r, err = s.report(t.Context()); err != nil {
-			return err
-		}
+	return s.awaitWith(t, harness.Slow, what, func(r model.Report) error {
 		if b := r.State.Backups; b == nil || !done(b) {
-			return fmt.Errorf("the backups are %+v; the cluster waits for %v", b, r.Decision.Waits)
+			return fmt.Errorf("the backups are %+v", b)
 		}
 		for _, step := range r.State.Ledger {
 			if step.Open() && step.Op.InBackupLane() {
@@ -73,7 +70,6 @@ func (s labCluster) awaitBackups(t *testing.T, what string, done func(*model.Bac
 		}
 		return nil
 	})
-	return r
 }
 
 func hasBackup(b *model.BackupState) bool { return b.Catalog.Newest() != nil && b.Catalog.Gap == "" }
@@ -159,7 +155,7 @@ func (s backupTest) restoreByHand(t *testing.T) {
 	s.put(t, host, map[string]string{"/srv/restore.sh": script})
 	s.run(t, host, "cd /; "+asPostgres+"sh -eu /srv/restore.sh")
 	defer s.run(t, host, "cd /; "+asPostgres+pgBin+"pg_ctl -D /var/tmp/restored stop -m immediate")
-	harness.Soon(t, "the restored server has all rows", func() error {
+	harness.Slow.Until(t, "the restored server has all rows", func() error {
 		got, _ := s.try(host, "runuser", "-u", "postgres", "--", "psql", "-XAtq", "-p", "5433", "-c",
 			"select count(*) from kept where not pg_is_in_recovery()")
 		if strings.TrimSpace(got) != "3" {
@@ -235,9 +231,9 @@ func (s backupTest) failOverDuringOutage(t *testing.T) {
 	s.awaitOutput(t, other, "status", "archiving is failing .* disk space for about")
 	s.awaitRows(t, "1 2 3")
 	s.lab(t, "kill", primary)
-	after := s.reports(t, "another primary", func(r model.Report) bool {
+	after := s.await(t, "another primary", harness.Holds(func(r model.Report) bool {
 		return r.State.Primary.Epoch > before.State.Primary.Epoch && r.Writes.Status == model.WritesAvailable
-	})
+	}))
 	s.mustSQL(t, harness.PrimaryHost(after), "insert into kept values (4)")
 	s.s3.Restart()
 	s.lab(t, "start", primary)
@@ -265,10 +261,10 @@ func (s postgresCluster) awaitRestore(t *testing.T) {
 	t.Helper()
 	var restore *model.Restore
 	for seen := (model.Restore{}); restore == nil || restore.Open(); seen = *restore {
-		restore = s.reports(t, "the restore advances from phase "+string(seen.Phase), func(r model.Report) bool {
+		restore = s.await(t, "the restore advances from phase "+string(seen.Phase), harness.Holds(func(r model.Report) bool {
 			now := r.State.Restore
 			return now != nil && (now.Phase != seen.Phase || now.Failures != seen.Failures)
-		}).State.Restore
+		})).State.Restore
 	}
 	if !restore.In(model.RestoreComplete) {
 		t.Fatalf("the restore failed: %s", restore.Reason)

@@ -40,7 +40,7 @@ func (s postgresCluster) fillWALDisk(t *testing.T, rec *harness.Recorder) {
 	at := time.Now()
 	makeRoom := s.runUndoable(t, host,
 		"fallocate -l $(($(df --output=avail -k /volume | tail -1) - 24576))K /volume/ballast", "rm /volume/ballast")
-	harness.Eventually(t, "the server has no room for a segment", func() error {
+	harness.Fast.Until(t, "the server has no room for a segment", func() error {
 		if out := s.sql(host, switchSegments(1)[0]); strings.Contains(out, "|") {
 			return errors.New("it is at " + out)
 		}

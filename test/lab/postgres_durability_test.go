@@ -48,16 +48,16 @@ func (s postgresCluster) loseStandbysWhenRequired(t *testing.T, rec *harness.Rec
 	rec.AwaitWrite(t)
 	completeReturns := s.keepDatabaseDown(t, complete)
 	alone := time.Now()
-	s.reports(t, "the status says that writes wait", waitsWith("writes-wait"))
+	s.await(t, "the status says that writes wait", harness.WaitsWith("writes-wait"))
 	s.awaitSQL(t, host, "select count(*) > 0 from pg_stat_activity where wait_event = 'SyncRep'")
 	s.lab(t, "kill", host)
 	if slices.ContainsFunc(rec.Written(), func(w harness.Attempt) bool { return w.Succeeded() && w.Sent.After(alone) }) {
 		t.Error("a write was acknowledged that no standby had")
 	}
 	staleReturns()
-	s.reports(t, "the cluster has chosen, or cannot", func(r model.Report) bool {
-		return harness.PrimaryHost(r) != host || waitsWith("failover-candidate")(r) && instanceOn(r, stale).Running
-	})
+	s.await(t, "the cluster has chosen, or cannot", harness.Holds(func(r model.Report) bool {
+		return harness.PrimaryHost(r) != host || harness.WaitsWith("failover-candidate")(r) == nil && instanceOn(r, stale).Running
+	}))
 	completeReturns()
 	after := s.awaitConfirmedFailover(t, rec, before)
 	if harness.PrimaryHost(after) == stale {
@@ -81,7 +81,7 @@ func (s postgresCluster) loseStandbysWhenPreferred(t *testing.T, rec *harness.Re
 	for _, back := range returns {
 		back()
 	}
-	s.reports(t, "writes wait for a standby", func(r model.Report) bool { return r.State.Primary.SyncReplicas == 1 })
+	s.await(t, "writes wait for a standby", harness.Holds(func(r model.Report) bool { return r.State.Primary.SyncReplicas == 1 }))
 	t.Logf("no write was acknowledged for %s", s.gapSince(rec, at))
 	s.losePrimaryHost(t, rec)
 }

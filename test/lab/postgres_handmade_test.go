@@ -4,11 +4,9 @@ package lab
 
 import (
 	"errors"
-	"slices"
 	"strings"
 	"testing"
 
-	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -69,13 +67,7 @@ func TestCustomPostgreSQLClusterIsAdopted(t *testing.T) {
 	page, create := setupGuide(t, "From a running cluster"), setupGuide(t, "New cluster")
 	theirs := strings.NewReplacer(":5432", ":5544", "data_dir: /var/lib/postgresql/15", "data_dir: /srv/pg", "grep -q ferryman", "true")
 	s.bootstrap(t, theirs.Replace(page[1]), create[1], create[2])
-	harness.Eventually(t, "the databases are found, and left alone", func() error {
-		r, err := s.report(t.Context())
-		if err == nil && !slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == "foreign-data" }) {
-			err = errors.New("nobody says so")
-		}
-		return err
-	})
+	s.awaitWith(t, harness.Fast, "the databases are found, and left alone", harness.WaitsWith("foreign-data"))
 	out := s.ferryman(t, first, "adopt "+first+" --dry-run")
 	t.Log(out)
 	for _, want := range []string{"barman", "repmgr_slot_n2", "/srv/pg/main", "/run/pgx", "pg_stat_statements"} {
@@ -87,7 +79,7 @@ func TestCustomPostgreSQLClusterIsAdopted(t *testing.T) {
 	s.awaitHealthy(t)
 	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, openPostgres)
 	s.setDatabase(t, synchronous)
-	harness.Eventually(t, "writes wait for a standby", func() error {
+	harness.Fast.Until(t, "writes wait for a standby", func() error {
 		if out := s.sql(first, "select count(*) from pg_stat_replication where sync_state = 'quorum'"); out != "2" {
 			return errors.New(out)
 		}

@@ -109,7 +109,7 @@ func (s postgresCluster) runScenario(t *testing.T, client string, sc postgresSce
 	if sc.database == asynchronous {
 		least, open = harness.Accepted, openAsync
 	} else {
-		s.reports(t, "writes wait for a standby", func(r model.Report) bool { return r.State.Primary.SyncReplicas > 0 })
+		s.await(t, "writes wait for a standby", harness.Holds(func(r model.Report) bool { return r.State.Primary.SyncReplicas > 0 }))
 	}
 	writers := max(1, sc.writers)
 	calm := harness.Load{

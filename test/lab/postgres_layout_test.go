@@ -76,7 +76,7 @@ func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
 		`-c "create table spaced tablespace ts as select generate_series(1, 1000) k"`)
 	awaitOutput := func(host, command, want string) {
 		t.Helper()
-		harness.Eventually(t, host+" says "+want, func() error {
+		harness.Fast.Until(t, host+" says "+want, func() error {
 			if out, err := s.try(host, "sh", "-c", command); !strings.Contains(out, want) {
 				return fmt.Errorf("it says %q (%v)", out, err)
 			}

@@ -54,7 +54,7 @@ func (s postgresCluster) losePrimaryWithLaggingStandby(t *testing.T, rec *harnes
 	}
 	s.lab(t, "cut", host, behind)
 	has := s.sql(behind, "select pg_last_wal_receive_lsn()")
-	harness.Soon(t, "others have more than "+behind, func() error {
+	harness.Slow.Until(t, "others have more than "+behind, func() error {
 		if ahead := s.sql(host, "select pg_current_wal_flush_lsn() - '"+has+"'::pg_lsn > 10000"); ahead != "t" {
 			return errors.New(ahead)
 		}
@@ -103,10 +103,10 @@ func (s postgresCluster) rebootHosts(t *testing.T, rec *harness.Recorder) {
 	for epochs, host := range []string{harness.Replicas(before)[0], harness.PrimaryHost(before)} {
 		at := time.Now()
 		_, _ = s.try(host, "systemctl", "reboot") // which may end the command before it answers
-		s.reports(t, host+" is back", func(r model.Report) bool {
+		s.await(t, host+" is back", harness.Holds(func(r model.Report) bool {
 			boot := harness.StatusOf(t, r, host).BootID
 			return boot != "" && boot != harness.StatusOf(t, before, host).BootID
-		})
+		}))
 		after := s.awaitHealthy(t)
 		failedOver := !slices.EqualFunc(after.State.Failovers, before.State.Failovers, time.Time.Equal)
 		if got := after.State.Primary.Epoch - before.State.Primary.Epoch; got != uint64(epochs) || failedOver {
@@ -153,10 +153,10 @@ func (s postgresCluster) blockReplay(t *testing.T, unit string) model.Report {
 	}
 	s.mustSQL(t, host, "delete from reported", "vacuum reported", "drop table reported")
 	for _, h := range harness.Replicas(before) {
-		s.reports(t, h+" tells that it has received more than it has replayed", func(r model.Report) bool {
+		s.await(t, h+" tells that it has received more than it has replayed", harness.Holds(func(r model.Report) bool {
 			d := instanceOn(r, h).Detail
 			return d != nil && d.Received > d.Replayed+10000
-		})
+		}))
 	}
 	return before
 }
@@ -171,7 +171,7 @@ func (s postgresCluster) outlastWALRetention(t *testing.T, _ *harness.Recorder) 
 	host, away := harness.PrimaryHost(before), harness.Replicas(before)[0]
 	s.lab(t, "kill", away)
 	needed := s.mustSQL(t, host, "select pg_walfile_name(pg_current_wal_lsn())")
-	harness.Soon(t, "the primary gives up the WAL that "+away+" needs", func() error {
+	harness.Slow.Until(t, "the primary gives up the WAL that "+away+" needs", func() error {
 		kept := "select count(*) from pg_ls_waldir() where name = '" + needed + "'"
 		if s.mustSQL(t, host, append(switchSegments(1), "checkpoint", kept)...) != "0" {
 			return errors.New("it still has " + needed)
@@ -179,9 +179,9 @@ func (s postgresCluster) outlastWALRetention(t *testing.T, _ *harness.Recorder) 
 		return nil
 	})
 	s.lab(t, "start", away)
-	s.reports(t, away+" is cloned, and its old data are kept", func(r model.Report) bool {
+	s.await(t, away+" is cloned, and its old data are kept", harness.Holds(func(r model.Report) bool {
 		return len(instanceOn(r, away).SetAside) > len(instanceOn(before, away).SetAside)
-	})
+	}))
 	s.awaitRejoin(t, away, before)
 	s.awaitSQL(t, host, "select bool_and(active and wal_status <> 'lost') from pg_replication_slots")
 }

@@ -4,7 +4,6 @@ package lab
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -93,12 +92,12 @@ func (m *majorTest) killInEachPhase(t *testing.T) {
 	m.run(t, "n1", "ferryman upgrade --no-wait "+m.next.number())
 	var lastHit time.Time // when the phase of the last kill began
 	for rests, acted := 0, m.currentReport(t).State.Major; ; {
-		var r model.Report
 		var version string
 		due := -1
-		harness.PollFor(t, majorTimeout, 50*time.Millisecond, "a phase to disturb, or a rest", func() (err error) {
-			if r, err = m.report(t.Context()); err != nil || r.State.Major == nil {
-				return errors.Join(err, errors.New("no upgrade is known"))
+		w := harness.Wait{Timeout: majorTimeout, Interval: 50 * time.Millisecond}
+		r := m.awaitWith(t, w, "a phase to interrupt, or a settled cluster", func(r model.Report) (err error) {
+			if r.State.Major == nil {
+				return errors.New("no upgrade is known")
 			}
 			major := r.State.Major
 			due = slices.IndexFunc(pending, func(k majorKill) bool { return major.In(k.phase) })
@@ -109,10 +108,7 @@ func (m *majorTest) killInEachPhase(t *testing.T) {
 			if version, err = settledVersion(r); err == nil && acted != nil && major.Since.Equal(acted.Since) {
 				err = errors.New("the last command has had no effect")
 			}
-			if err != nil {
-				return fmt.Errorf("%w; the cluster waits for %v", err, r.Decision.Waits)
-			}
-			return nil
+			return err
 		})
 		if acted = r.State.Major; due >= 0 {
 			lastHit = acted.Since
@@ -177,7 +173,7 @@ func (m *majorTest) proceed(t *testing.T, r model.Report) {
 // own unit to start them after a hand-back.
 func (m *majorTest) relocateLikePGDG(t *testing.T) {
 	m.ferryman(t, "n1", "rollout release-reserve --yes")
-	m.reports(t, "the upgrade is complete", func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) })
+	m.await(t, "the upgrade is complete", harness.Holds(func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) }))
 	m.awaitSettled(t, m.next)
 	m.onAll(t, inSrv+"timeout 300 ferryman relocate --yes; rm /usr/lib/systemd/system/postgresql-15.service /usr/pgsql-15\n"+
 		"apt-get purge -y postgresql-15")

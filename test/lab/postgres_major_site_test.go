@@ -148,14 +148,12 @@ func settledVersion(r model.Report) (version string, err error) {
 }
 
 // awaitSettled waits until the cluster rests on a version, and verifies its data.
-func (m *majorTest) awaitSettled(t *testing.T, want debVersion) (r model.Report) {
+func (m *majorTest) awaitSettled(t *testing.T, want debVersion) model.Report {
 	t.Helper()
-	harness.PollFor(t, majorTimeout, 250*time.Millisecond, "the cluster rests on "+want.number(), func() (err error) {
-		if r, err = m.report(t.Context()); err != nil {
-			return err
-		}
+	w := harness.Wait{Timeout: majorTimeout, Interval: harness.Slow.Interval}
+	r := m.awaitWith(t, w, "the cluster has settled on "+want.number(), func(r model.Report) error {
 		if got, err := settledVersion(r); got != want.number() {
-			return fmt.Errorf("it runs %q (%w), and waits for %v", got, err, r.Decision.Waits)
+			return fmt.Errorf("the cluster runs %q (%w)", got, err)
 		}
 		return nil
 	})
@@ -168,7 +166,7 @@ func (m *majorTest) awaitSettled(t *testing.T, want debVersion) (r model.Report)
 func (m *majorTest) verify(t *testing.T, r model.Report) {
 	t.Helper()
 	before := len(m.written())
-	harness.Soon(t, "a write is acknowledged", func() error {
+	harness.Slow.Until(t, "a write is acknowledged", func() error {
 		if len(m.written()) == before {
 			return errors.New("none yet")
 		}
@@ -179,7 +177,7 @@ func (m *majorTest) verify(t *testing.T, r model.Report) {
 		if r.State.Major.IsReserve(id) {
 			continue
 		}
-		harness.Soon(t, fmt.Sprintf("%s has all %d rows", member.Name, len(want)), func() error {
+		harness.Slow.Until(t, fmt.Sprintf("%s has all %d rows", member.Name, len(want)), func() error {
 			conn, err := connectTo(t.Context(), "any", member.Name)
 			if err != nil {
 				return err

@@ -160,7 +160,7 @@ func (g majorGuide) runUndo(t *testing.T) {
 
 func (g majorGuide) removeOldVersion(t *testing.T) {
 	g.runBlock(t, "n2", g.release)
-	g.reports(t, "the upgrade is complete", func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) })
+	g.await(t, "the upgrade is complete", harness.Holds(func(r model.Report) bool { return r.State.Major.In(model.MajorComplete) }))
 	host := harness.Replicas(g.awaitSettled(t, g.next))[0]
 
 	// The command is killed once it has renamed the directories. Nothing may start then.

@@ -40,7 +40,7 @@ func (s postgresCluster) killUnstartablePrimary(t *testing.T, rec *harness.Recor
 	s.run(t, host, killPostmaster)
 	after := s.awaitConfirmedFailover(t, rec, before)
 	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
-	harness.Soon(t, "the status says why it does not start", func() error {
+	harness.Slow.Until(t, "the status says why it does not start", func() error {
 		if out := s.ferryman(t, host, "events"); !strings.Contains(out, "nope") {
 			return errors.New(out)
 		}
@@ -59,7 +59,7 @@ func (s postgresCluster) killPostmasters(t *testing.T, rec *harness.Recorder) {
 		old := s.unitProperty(t, host, instance, "InvocationID")
 		at := time.Now()
 		s.run(t, host, killPostmaster)
-		harness.Soon(t, "the database of "+host+" is started anew", func() error {
+		harness.Slow.Until(t, "the database of "+host+" is started anew", func() error {
 			if now := s.unitProperty(t, host, instance, "InvocationID"); now == old {
 				return errors.New("it is not")
 			}
@@ -100,7 +100,7 @@ func (s postgresCluster) restartPrimary(t *testing.T, rec *harness.Recorder) {
 func (s postgresCluster) awaitRecovery(t *testing.T, rec *harness.Recorder, before model.Report) model.Report {
 	t.Helper()
 	at := time.Now()
-	harness.Soon(t, "writes resume", func() error {
+	harness.Slow.Until(t, "writes resume", func() error {
 		return rec.WroteSince(at.Add(time.Second)) // sessions can briefly outlive the crash
 	})
 	rec.AwaitWrite(t)
@@ -152,9 +152,9 @@ func (s postgresCluster) slowDownRecovery(t *testing.T, rec *harness.Recorder) {
 	startup := s.run(t, host, // the status reports recovery just before this process exists
 		`timeout 60 sh -c "until pgrep -f '^postgres: .*startup'; do sleep 0.1; done"`)
 	start, began := s.unitProperty(t, host, instance, "InvocationID"), time.Now()
-	s.reports(t, "the recovery outlasts three leases", func(r model.Report) bool {
+	s.await(t, "the recovery outlasts three leases", harness.Holds(func(r model.Report) bool {
 		return instanceOn(r, host).Work != nil && time.Since(began) > 3*model.DefaultLeaseTTL.Std()
-	})
+	}))
 	stop()
 	s.run(t, host, "kill -CONT "+startup)
 	after := s.awaitRecovery(t, rec, before)

@@ -78,7 +78,7 @@ func (c postgresRandom) stopAllAgents(t *testing.T, on random.Target) {
 	onAll("stop")
 	c.outlastLease(t, on)
 	onAll("start")
-	harness.Soon(t, "all nodes are active and healthy", func() error {
+	harness.Slow.Until(t, "all nodes are active and healthy", func() error {
 		r, err := c.report(t.Context())
 		for id, m := range r.State.Members {
 			svc, _ := r.View.Nodes[id].Status.Service(r.State.Primary.Slot)
@@ -113,9 +113,7 @@ func (c postgresRandom) pauseAndRestart(t *testing.T, on random.Target) {
 func (c postgresRandom) scheduledSwitchover(t *testing.T, on random.Target) {
 	to := c.candidate(t, on)
 	c.run(t, on.Primary, "ferryman switchover --yes --at +3s "+to)
-	c.reports(t, to+" is the primary", func(r model.Report) bool {
-		return harness.PrimaryHost(r) == to
-	})
+	c.await(t, to+" is the primary", harness.PrimaryIs(to))
 }
 
 // losePrimaryWithApplyDelay leaves a delayed replica as the only one that can confirm commits.

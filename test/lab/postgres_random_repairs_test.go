@@ -40,7 +40,7 @@ func (c postgresRandom) disturbReplica(t *testing.T, on random.Target, script st
 	started := c.mustSQL(t, on.Replica, "select "+startTime)
 	c.run(t, on.Replica, script)
 	// Three starts precede a clone, and after many recent restarts each waits for up to a minute.
-	harness.PollFor(t, 5*time.Minute, 250*time.Millisecond, on.Replica+" runs a new standby", func() error {
+	harness.Wait{Timeout: 5 * time.Minute, Interval: harness.Slow.Interval}.Until(t, on.Replica+" runs a new standby", func() error {
 		if out := c.sql(on.Replica, "select pg_is_in_recovery() and "+startTime+" > "+started); out != "t" {
 			return errors.New(out)
 		}

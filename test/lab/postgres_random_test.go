@@ -150,9 +150,9 @@ func (s postgresCluster) editDesired(t *testing.T, edit func(*model.Document)) {
 	for _, host := range labHosts {
 		s.put(t, host, map[string]string{"/etc/ferryman/desired.yaml": string(encoded)})
 	}
-	s.reports(t, "the desired state is accepted", func(r model.Report) bool {
+	s.await(t, "the desired state is accepted", harness.Holds(func(r model.Report) bool {
 		return r.State.Accepted.Document.Generation == doc.Generation
-	})
+	}))
 	// A rollout that was rolled back also ends in a healthy cluster.
 	part := s.awaitHealthy(t).State.Rollout.Part(model.PartDatabase)
 	if part.Status != model.PartComplete {

@@ -51,9 +51,7 @@ func (s postgresCluster) upgradeAgents(t *testing.T, writes *harness.Recorder) {
 	s.runOnEach(t, "export NEEDRESTART_MODE=l; "+aptInstall+"needrestart; "+aptKeep+"./new.deb")
 	s.checkNeedrestart(t)
 	s.editDesired(t, func(doc *model.Document) { doc.Agent.RestartGeneration++ })
-	s.reports(t, "the state format is raised", func(r model.Report) bool {
-		return r.State.Format == state.Format
-	})
+	s.await(t, "the state format is raised", harness.FormatIs(state.Format))
 	after := s.awaitHealthy(t)
 	writes.AwaitWrite(t)
 	for _, host := range labHosts {

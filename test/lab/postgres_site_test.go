@@ -109,7 +109,7 @@ func (s postgresCluster) setDatabase(t *testing.T, database string) model.Report
 			"rollout: {canary: 0, minHealthy: 1s}\ndatabase: {engine: postgresql, failover: {mode: automatic}%s}\n", next, len(labHosts), database)})
 		s.run(t, h, "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml") // in place, it might wait
 	}
-	harness.Soon(t, fmt.Sprintf("generation %d is accepted", next), func() error {
+	harness.Slow.Until(t, fmt.Sprintf("generation %d is accepted", next), func() error {
 		if got := s.currentReport(t).State.Accepted.Document.Generation; got != next {
 			return fmt.Errorf("it is %d", got)
 		}
@@ -132,7 +132,7 @@ func (s postgresCluster) sql(host, query string) string {
 func (s postgresCluster) checkReadOnly(t *testing.T, host, when string) {
 	t.Helper()
 	began := time.Now()
-	harness.Soon(t, host+" stays read-only "+when, func() error {
+	harness.Slow.Until(t, host+" stays read-only "+when, func() error {
 		inRecovery := s.sql(host, "select pg_is_in_recovery()")
 		if inRecovery == "f" {
 			t.Fatalf("%s is writable %s", host, when)
@@ -148,7 +148,7 @@ func (s postgresCluster) checkReadOnly(t *testing.T, host, when string) {
 // word.
 func (s postgresCluster) awaitConfirmedFailover(t *testing.T, rec *harness.Recorder, before model.Report) model.Report {
 	t.Helper()
-	harness.Soon(t, "a failover, or the question whether there is to be one", func() error {
+	harness.Slow.Until(t, "a failover, or the question whether there is to be one", func() error {
 		r, err := s.report(t.Context())
 		if err != nil || r.State.Primary.Epoch != before.State.Primary.Epoch {
 			return err
@@ -183,7 +183,7 @@ func (s postgresCluster) mustSQL(t *testing.T, host string, statements ...string
 // awaitSQL waits until the database of a host says yes to a query.
 func (s postgresCluster) awaitSQL(t *testing.T, host, query string) {
 	t.Helper()
-	harness.Soon(t, host+": "+query, func() error {
+	harness.Slow.Until(t, host+": "+query, func() error {
 		if out := s.sql(host, query); out != "t" {
 			return fmt.Errorf("it says %q", out)
 		}
@@ -195,31 +195,12 @@ func (s postgresCluster) awaitSQL(t *testing.T, host, query string) {
 func (s labCluster) awaitOutput(t *testing.T, host, command, pattern string) {
 	t.Helper()
 	want := regexp.MustCompile(strings.ReplaceAll(pattern, " ", `\s+`)) // lines are wrapped
-	harness.Soon(t, fmt.Sprintf("ferryman %s says %q", command, pattern), func() error {
+	harness.Slow.Until(t, fmt.Sprintf("ferryman %s says %q", command, pattern), func() error {
 		if out, _ := s.try(host, "sh", "-c", "ferryman "+command); !want.MatchString(out) {
 			return errors.New(out)
 		}
 		return nil
 	})
-}
-
-// reports waits for a report of which something is true.
-func (s labCluster) reports(t *testing.T, what string, is func(model.Report) bool) (r model.Report) {
-	t.Helper()
-	harness.Soon(t, what, func() (err error) {
-		if r, err = s.report(t.Context()); err == nil && !is(r) {
-			err = fmt.Errorf("the cluster waits for %v", r.Decision.Waits)
-		}
-		return err
-	})
-	return r
-}
-
-// waitsWith is true of a report whose plan waits for that reason.
-func waitsWith(code string) func(model.Report) bool {
-	return func(r model.Report) bool {
-		return slices.ContainsFunc(r.Decision.Waits, func(w model.Wait) bool { return w.Code == code })
-	}
 }
 
 // instanceOn is what the engine of a host says in a report.

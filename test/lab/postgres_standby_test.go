@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"ferryman/internal/sandbox"
 	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
@@ -61,7 +62,7 @@ func (s *standbyTest) setStandby(t *testing.T, hosts []string, block string) {
 // awaitOn returns the first report of a host's cluster that satisfies done.
 func (s *standbyTest) awaitOn(t *testing.T, host, what string, done func(model.Report) bool) (r model.Report) {
 	t.Helper()
-	harness.Poll(t, time.Second, what, func() error {
+	harness.Wait{Timeout: sandbox.Timeout, Interval: time.Second}.Until(t, what, func() error {
 		r = model.Report{}
 		out, err := s.try(host, "sh", "-c", "ferryman status -o json 2>/dev/null")
 		if err == nil && json.Unmarshal([]byte(out), &r) == nil && done(r) {
@@ -98,7 +99,7 @@ func awaitHealthChecks(t *testing.T, host string, codes map[string]int) {
 	t.Helper()
 	client := http.Client{Timeout: 5 * time.Second}
 	for path, want := range codes {
-		harness.Soon(t, host+path, func() error {
+		harness.Slow.Until(t, host+path, func() error {
 			answer, err := client.Get("http://" + addressOf(host) + ":8008" + path)
 			if err != nil {
 				return err
@@ -184,7 +185,7 @@ func (s *standbyTest) create(t *testing.T) {
 	s.awaitOutput(t, west, "status", "this is a standby cluster(?s:.*)Standby streaming from n.:5432; last replayed commit")
 	t.Log(s.ferryman(t, west, "status"))
 	awaitHealthChecks(t, west, standbyChecks)
-	harness.Soon(t, "the metric that silences the alerts", func() error {
+	harness.Slow.Until(t, "the metric that silences the alerts", func() error {
 		_, text, err := s.getTelemetry(west, "/metrics")
 		if err == nil && !regexp.MustCompile(`ferryman_writes_unavailable_timestamp_seconds\{.*code="standby"`).MatchString(text) {
 			err = fmt.Errorf("it is not among:\n%s", text)

@@ -121,7 +121,7 @@ func (s postgresCluster) switchOverWithStuckStandby(t *testing.T, rec *harness.R
 	_, resume := s.suspendBackend(t, harness.Replicas(before)[1], walReceiver)
 	s.mustSQL(t, host, switchSegments(4)...)
 	t.Logf("no write was acknowledged for %s", s.switchOver(t, rec, harness.Replicas(before)[0]))
-	s.reports(t, host+" follows", func(r model.Report) bool { return instanceOn(r, host).Streaming })
+	s.await(t, host+" follows", harness.Holds(func(r model.Report) bool { return instanceOn(r, host).Streaming }))
 	resume()
 }
 
@@ -136,14 +136,14 @@ func (s postgresCluster) blockArchive(t *testing.T, host string) (drain func()) 
 	resume := s.runUndoable(t, host, "touch /srv/archive-hangs", "rm /srv/archive-hangs")
 	s.mustSQL(t, host, switchSegments(3)...)
 	backlog := s.run(t, host, "basename -s .ready "+pgData+"/pg_wal/archive_status/*.ready")
-	s.reports(t, "the backlog is told", func(r model.Report) bool {
+	s.await(t, "the backlog is told", harness.Holds(func(r model.Report) bool {
 		d := instanceOn(r, host).Detail
 		return d != nil && d.Archive != nil && d.Archive.Waiting >= 3
-	})
+	}))
 	return func() {
 		resume()
 		for file := range strings.FieldsSeq(backlog) {
-			harness.Soon(t, file+" is archived", func() error {
+			harness.Slow.Until(t, file+" is archived", func() error {
 				_, err := s.try(host, "grep", "-qx", file, pgHome+"/archived")
 				return err
 			})

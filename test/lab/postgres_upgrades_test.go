@@ -112,16 +112,16 @@ func (m minorTest) editWithSed(t *testing.T, script string) {
 
 func (m minorTest) awaitAccepted(t *testing.T, generation uint64) {
 	t.Helper()
-	m.reports(t, "the document is accepted", func(r model.Report) bool {
+	m.await(t, "the document is accepted", harness.Holds(func(r model.Report) bool {
 		return r.State.Accepted.Document.Generation == generation
-	})
+	}))
 }
 
 // awaitVersion waits until so many nodes run a version, and then one more, up to all.
 func (m minorTest) awaitVersion(t *testing.T, version string) model.Report {
 	t.Helper()
 	for want := 1; want <= len(labHosts); want++ {
-		harness.Soon(t, fmt.Sprintf("%d nodes run %s", want, version), func() error {
+		harness.Slow.Until(t, fmt.Sprintf("%d nodes run %s", want, version), func() error {
 			r, there := m.currentReport(t), 0
 			for _, n := range r.View.Nodes {
 				if db, _ := n.Status.Service("db"); db.Instance.Version == version {

@@ -3,14 +3,12 @@
 package lab
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"ferryman/model"
 	"ferryman/test/internal/harness"
@@ -68,7 +66,7 @@ func (s labCluster) sqlOnN1(query string) string {
 // awaitNthWrite waits until the database takes a write, which is the nth that it kept.
 func (s labCluster) awaitNthWrite(t *testing.T, n int) {
 	t.Helper()
-	harness.Eventually(t, "PostgreSQL takes a write", func() error {
+	harness.Fast.Until(t, "PostgreSQL takes a write", func() error {
 		if out := s.sqlOnN1("insert into kept values (1); select count(*) from kept"); out != fmt.Sprint(n) {
 			return fmt.Errorf("it says %q; want %d writes", out, n)
 		}
@@ -80,7 +78,7 @@ func (s labCluster) awaitNthWrite(t *testing.T, n int) {
 func (s labCluster) checkStandby(t *testing.T, when string) {
 	t.Helper()
 	out := ""
-	harness.Eventually(t, "PostgreSQL answers "+when, func() error {
+	harness.Fast.Until(t, "PostgreSQL answers "+when, func() error {
 		if out = s.sqlOnN1("select pg_is_in_recovery()"); out != "t" && out != "f" {
 			return errors.New(out)
 		}
@@ -133,27 +131,14 @@ func (s labCluster) bootstrapWithWitnesses(t *testing.T) {
 }
 
 // awaitLease waits until the database holds a lease.
-func (s labCluster) awaitLease(t *testing.T) (seen model.Report) {
+func (s labCluster) awaitLease(t *testing.T) {
 	t.Helper()
-	defer func() {
-		if t.Failed() {
-			t.Log(harness.EventLog(seen))
-		}
-	}()
-	harness.Eventually(t, "failover is automatic, and in force", func() error {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		r, err := s.report(ctx)
-		if err != nil {
-			return err
-		}
-		seen = r
+	s.awaitWith(t, harness.Fast, "automatic failover is active", func(r model.Report) error {
 		if n := r.View.Nodes[r.State.Primary.Node]; !r.State.Primary.Lease.Enforced || n.Status.Lease == nil {
 			return fmt.Errorf("the lease is %+v, and its holder says %+v", r.State.Primary.Lease, n.Status.Lease)
 		}
 		return nil
 	})
-	return seen
 }
 
 // killPostmasterWithAgent kills it under the eyes of its agent, which starts it again and
@@ -191,7 +176,7 @@ func (s labCluster) startPostgreSQLWithoutAgent(t *testing.T) {
 	s.run(t, "n1", "systemctl reload postgresql")
 	s.checkStandby(t, "after systemctl reload postgresql")
 	s.run(t, "n1", "kill -9 $(systemctl show --value --property=MainPID "+instance+")")
-	harness.Eventually(t, "the unit has ended", func() error {
+	harness.Fast.Until(t, "the unit has ended", func() error {
 		if got := s.unitProperty(t, "n1", instance, "ActiveState"); got != "failed" {
 			return errors.New("it is " + got)
 		}

@@ -54,7 +54,7 @@ func joinByPage(t *testing.T) func(string) string {
 func (s labCluster) awaitOutputOnAll(t *testing.T, command, want string) {
 	t.Helper()
 	for _, h := range labHosts {
-		harness.Soon(t, h+": "+command, func() error {
+		harness.Slow.Until(t, h+": "+command, func() error {
 			if got, err := s.try(h, "sh", "-c", "cd /; "+command); strings.TrimSpace(got) != want {
 				return fmt.Errorf("got %q (error: %w), want %q", got, err, want)
 			}

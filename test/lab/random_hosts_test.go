@@ -82,21 +82,12 @@ func (f hostFaults) healthy(r model.Report) error {
 	return checkHealthy(r)
 }
 
-// awaitReport polls the leader's report, for long enough to outlast the delays between repairs.
-func (f hostFaults) awaitReport(t *testing.T, what string, check func(model.Report) error) (r model.Report) {
-	t.Helper()
-	harness.PollFor(t, 3*time.Minute, 250*time.Millisecond, what, func() (err error) {
-		if r, err = f.report(t.Context()); err == nil {
-			err = check(r)
-		}
-		return err
-	})
-	return r
-}
+// repairWait outlasts the delays between repairs.
+var repairWait = harness.Wait{Timeout: 3 * time.Minute, Interval: harness.Slow.Interval}
 
 func (f hostFaults) settle(t *testing.T) model.Report {
 	t.Helper()
-	return f.awaitReport(t, "the cluster is healthy", f.healthy)
+	return f.awaitWith(t, repairWait, "the cluster is healthy", f.healthy)
 }
 
 // restarting runs do, which restarts the agents of hosts. It waits for their first reports, so that
@@ -105,7 +96,7 @@ func (f hostFaults) restarting(t *testing.T, hosts []string, do func()) {
 	t.Helper()
 	before := f.currentReport(t)
 	do()
-	f.awaitReport(t, "the restarted agents have reported", func(r model.Report) error {
+	f.awaitWith(t, repairWait, "the restarted agents have reported", func(r model.Report) error {
 		for _, host := range hosts {
 			id := harness.StatusOf(t, r, host).BootID
 			if id == "" || id == harness.StatusOf(t, before, host).BootID {
@@ -181,14 +172,14 @@ func (f hostFaults) dnsOutage(t *testing.T, on random.Target) {
 	}
 	f.awaitOutput(t, on.Replica, "status", "DNS .*"+strings.Join(slices.Sorted(slices.Values(f.hosts())), ", "))
 	dns.silent.Store(0)
-	f.reports(t, "the status notices that DNS works", func(r model.Report) bool {
+	f.awaitWith(t, harness.Slow, "the status notices that DNS works", harness.Holds(func(r model.Report) bool {
 		for _, v := range r.View.Nodes {
 			if strings.Contains(strings.Join(v.Status.Problems, " "), "DNS") {
 				return false
 			}
 		}
 		return dns.answered.Load() > 0
-	})
+	}))
 }
 
 // powerCycleAndSwitchOver has one server listen on its name, which it has to resolve at its start.
@@ -264,7 +255,7 @@ func (f hostFaults) move(t *testing.T, on random.Target, hosts ...string) {
 // awaitAddresses waits until the cluster is healthy with the hosts' agents at the given addresses.
 func (f hostFaults) awaitAddresses(t *testing.T, hosts []string, address func(host string) string) {
 	t.Helper()
-	f.awaitReport(t, "the cluster is healthy at the new addresses", func(r model.Report) error {
+	f.awaitWith(t, repairWait, "the cluster is healthy at the new addresses", func(r model.Report) error {
 		for _, host := range hosts {
 			if m, _ := r.State.Member(host); m.Address != address(host) {
 				return fmt.Errorf("%s is recorded at %s", host, m.Address)

@@ -42,7 +42,7 @@ func (s labCluster) Converged(ctx context.Context) (random.Roles, error) {
 // allowFailover gives the confirmation that is required after three failovers in ten minutes.
 // Callers poll, so a failed attempt is repeated.
 func (s labCluster) allowFailover(r model.Report) {
-	if waitsWith("flapping")(r) {
+	if harness.WaitsWith("flapping")(r) == nil {
 		_, _ = s.try(harness.NameOf(r, r.View.Self), "ferryman", "failover")
 	}
 }
@@ -65,7 +65,7 @@ func (s labCluster) Writable(ctx context.Context) (bool, error) {
 func (s labCluster) awaitCommit(t *testing.T, on random.Target, delay time.Duration) {
 	t.Helper()
 	since := time.Now().Add(delay)
-	harness.Soon(t, "a client commits", func() error {
+	harness.Slow.Until(t, "a client commits", func() error {
 		if r, err := s.report(t.Context()); err == nil {
 			s.allowFailover(r)
 		}

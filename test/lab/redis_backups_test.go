@@ -35,7 +35,7 @@ func TestRedisBackupsOnHosts(t *testing.T) {
 	allHave := func(want string) {
 		t.Helper()
 		for _, host := range labHosts {
-			harness.Soon(t, host+" has the row "+want, func() error {
+			harness.Slow.Until(t, host+" has the row "+want, func() error {
 				if got := s.redisCLI(host, "get", "row"); got != want {
 					return fmt.Errorf("got %q", got)
 				}
@@ -64,7 +64,7 @@ func TestRedisBackupsOnHosts(t *testing.T) {
 	allHave("kept")
 	s.awaitHealthy(t)
 	for _, host := range labHosts {
-		harness.Soon(t, host+" has preserved its old data", func() error {
+		harness.Slow.Until(t, host+" has preserved its old data", func() error {
 			if len(instanceOn(s.currentReport(t), host).SetAside) == 0 {
 				return errors.New("it reports none")
 			}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
 
@@ -25,12 +26,11 @@ systemctl stop ferryman redis-server
 mv /var/log/redis/redis-server.log /var/log/redis/redis-server.log.1
 for f in /var/lib/redis/dump.rdb /var/lib/redis/appendonlydir/*.rdb; do echo 'not a snapshot' >$f; done
 systemctl start ferryman`)
-	harness.Eventually(t, host+" has preserved its corrupt files", func() error {
-		r, err := s.report(t.Context())
-		if in := instanceOn(r, host); err == nil && len(in.SetAside) == preserved {
-			err = fmt.Errorf("reason %q, last error %q", in.Reason, in.LastError)
+	s.awaitWith(t, harness.Fast, host+" has preserved its corrupt files", func(r model.Report) error {
+		if in := instanceOn(r, host); len(in.SetAside) == preserved {
+			return fmt.Errorf("reason %q, last error %q", in.Reason, in.LastError)
 		}
-		return err
+		return nil
 	})
 	s.awaitHealthy(t)
 }
@@ -42,7 +42,7 @@ func (s labCluster) pausePrimary(t *testing.T, _ *harness.Recorder) {
 	if out := s.redisCLI(host, "client", "pause", "20000", "all"); out != "OK" {
 		t.Fatalf("CLIENT PAUSE: %s", out)
 	}
-	harness.Soon(t, "the status names the pause", func() error {
+	harness.Slow.Until(t, "the status names the pause", func() error {
 		if in := instanceOn(s.currentReport(t), host); !strings.Contains(in.Unobservable, "CLIENT PAUSE") {
 			return errors.New(in.Reason)
 		}

@@ -40,12 +40,7 @@ func (p *releaseTest) checkRefused(t *testing.T, rec *harness.Recorder, begin fu
 // the words, and returns it.
 func (p *releaseTest) awaitReverted(t *testing.T, part model.Part, words ...string) string {
 	t.Helper()
-	r := p.awaitPublished(t, string(part)+" are refused", func(r model.Report) error {
-		if pp := r.State.Rollout.Part(part); pp.Status != model.PartReverted {
-			return fmt.Errorf("they are %s: %s", pp.Status, pp.Reason)
-		}
-		return nil
-	})
+	r := p.awaitPublished(t, string(part)+" are refused", harness.RolloutIs(part, model.PartReverted))
 	reason := r.State.Rollout.Part(part).Reason
 	for _, word := range append(words, "stage on n") {
 		if !strings.Contains(reason, word) {
@@ -125,7 +120,7 @@ func (p *packageTest) refuseUntrustedDocuments(t *testing.T, rec *harness.Record
 			{"cat older.json", "generation 1 is older than 2"},
 		} {
 			p.run(t, "api", "cd /etc/ferryman; "+bad.document+" >next.json; mv next.json desired.json")
-			harness.Eventually(t, "status says that "+bad.why, func() error {
+			harness.Fast.Until(t, "status says that "+bad.why, func() error {
 				screen := p.ferryman(t, "n1", "status")
 				_, reason, _ := strings.Cut(screen, "nothing changed: ")
 				if reason, _, _ = strings.Cut(reason, "\n"); !strings.Contains(reason, bad.why) {
@@ -277,11 +272,7 @@ func (p *packageTest) waitForMissingUnits(t *testing.T, rec *harness.Recorder) {
 	p.checkRefused(t, rec, func() string {
 		p.run(t, misspelt, "sed -i 's/redis-server.service/redis-sever.service/' /etc/ferryman/agent.yaml; systemctl restart ferryman")
 		p.run(t, masked, "systemctl mask redis-server")
-		harness.Eventually(t, "both agents see it", func() error {
-			r, err := p.report(t.Context())
-			if err != nil {
-				return err
-			}
+		p.awaitWith(t, harness.Fast, "both agents see it", func(r model.Report) error {
 			for _, h := range hosts {
 				if db, _ := harness.StatusOf(t, r, h).Service("db"); db.Unit.Missing == "" { // an agent that has just begun says nothing of it
 					return errors.New(h + " does not say so")

@@ -68,34 +68,19 @@ releases:
 }
 
 // awaitPublished waits for something of the generation that was published last.
-func (p *releaseTest) awaitPublished(t *testing.T, what string, f func(model.Report) error) (seen model.Report) {
+func (p *releaseTest) awaitPublished(t *testing.T, what string, f harness.Condition) model.Report {
 	t.Helper()
-	defer func() {
-		if t.Failed() {
-			t.Log(harness.EventLog(seen))
-		}
-	}()
-	harness.Eventually(t, what, func() error {
-		r, err := p.report(t.Context())
-		if err != nil {
-			return err
-		}
-		if seen = r; r.State.Rollout == nil || r.State.Rollout.Generation != p.generation {
+	return p.awaitWith(t, harness.Fast, what, func(r model.Report) error {
+		if r.State.Rollout == nil || r.State.Rollout.Generation != p.generation {
 			return fmt.Errorf("generation %d is not carried yet", p.generation)
 		}
 		return f(r)
 	})
-	return seen
 }
 
 func (p *releaseTest) awaitRollout(t *testing.T, status model.PartStatus) model.Report {
 	t.Helper()
-	return p.awaitPublished(t, "the rollout is "+string(status), func(r model.Report) error {
-		if part := r.State.Rollout.Part(model.PartDatabase); part.Status != status {
-			return fmt.Errorf("it is %s: %s", part.Status, part.Reason)
-		}
-		return nil
-	})
+	return p.awaitPublished(t, "the rollout is "+string(status), harness.RolloutIs(model.PartDatabase, status))
 }
 
 // installState is all that must stay as it is where nothing is touched: the

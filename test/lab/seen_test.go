@@ -55,7 +55,7 @@ func (s labCluster) awaitReady(t *testing.T, host string) {
 // awaitReadyz waits until /readyz of a host has such a code and all of the lines.
 func (s labCluster) awaitReadyz(t *testing.T, host string, want int, lines ...string) {
 	t.Helper()
-	harness.Eventually(t, "/readyz of "+host, func() error {
+	harness.Fast.Until(t, "/readyz of "+host, func() error {
 		code, text, err := s.getTelemetry(host, "/readyz?verbose")
 		if err != nil {
 			return err
@@ -119,11 +119,7 @@ func (m metrics) want(t *testing.T, want float64, name string, labels ...string)
 // awaitLeaderMetrics waits until Raft's leader says something of the cluster by its metrics.
 func (s labCluster) awaitLeaderMetrics(t *testing.T, what string, f func(metrics) error) (seen metrics) {
 	t.Helper()
-	harness.Eventually(t, "the leader's metrics: "+what, func() error {
-		r, err := s.report(t.Context())
-		if err != nil {
-			return err
-		}
+	s.awaitWith(t, harness.Fast, "the leader's metrics: "+what, func(r model.Report) error {
 		code, text, err := s.getTelemetry(harness.NameOf(r, r.View.Self), "/metrics")
 		if err == nil && code != http.StatusOK {
 			err = fmt.Errorf("/metrics: got %d", code)
@@ -171,7 +167,7 @@ func rowOf(screen, host string) string {
 func (s labCluster) awaitReportedDown(t *testing.T, host string) {
 	t.Helper()
 	s.awaitLeaderMetrics(t, host+" is gone", func(m metrics) error { return m.check(0, "ferryman_node_up", `node="`+host+`"`) })
-	harness.Eventually(t, "status on the api-server's host shows "+host+" as gone", func() error {
+	harness.Fast.Until(t, "status on the api-server's host shows "+host+" as gone", func() error {
 		out, age, err := s.statusFromAPIServer()
 		if err == nil && (!strings.Contains(rowOf(out, host), "unreachable for") || age > time.Minute) {
 			err = errors.New(out)
@@ -219,7 +215,7 @@ func (s labCluster) enableMonitoring(t *testing.T) {
 		return errors.Join(m.check(generation, "ferryman_desired_generation"), m.check(0, "ferryman_desired_refused"), m.check(float64(len(labHosts)), "ferryman_nodes"),
 			m.check(1, "ferryman_failover_in_force"), m.check(float64(r.State.Primary.Epoch), "ferryman_primary_epoch"))
 	})
-	harness.Eventually(t, "status on the api-server's host says the same", func() error { // it is some seconds behind
+	harness.Fast.Until(t, "status on the api-server's host says the same", func() error { // it is some seconds behind
 		out, age, err := s.statusFromAPIServer()
 		if row := rowOf(out, primary); err == nil && (age > time.Minute || !strings.Contains(row, "primary") || !strings.Contains(row, "healthy")) {
 			err = errors.New(out)
@@ -268,7 +264,7 @@ func (s labCluster) awaitFetch(t *testing.T, since time.Time) {
 // host minds.
 func (s labCluster) awaitFetchFailure(t *testing.T, since time.Time) {
 	t.Helper()
-	harness.Eventually(t, "the screen says that the api-server is away", func() error {
+	harness.Fast.Until(t, "the screen says that the api-server is away", func() error {
 		out, err := s.try(labHosts[0], "ferryman", "status")
 		if err == nil && !strings.Contains(out, "the desired state cannot be fetched") {
 			err = errors.New(out)
@@ -469,7 +465,7 @@ func (s labCluster) monitorRollback(t *testing.T, _ *harness.Recorder) {
 	}
 	for _, h := range labHosts {
 		var m metrics
-		harness.Eventually(t, h+" has heard of it", func() error { // a follower hears that an entry is committed a moment later
+		harness.Fast.Until(t, h+" has heard of it", func() error { // a follower hears that an entry is committed a moment later
 			m = s.metrics(t, h)
 			return m.check(1, "ferryman_rollbacks_total", `part="database"`, `reason="failed"`)
 		})
@@ -528,7 +524,7 @@ func (s labCluster) monitorHungAgent(t *testing.T, _ *harness.Recorder) {
 func (s labCluster) monitorAPIServerPartition(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.Replicas(before)[0]
-	harness.Eventually(t, "the report is of now", func() error {
+	harness.Fast.Until(t, "the report is of now", func() error {
 		out, _, err := s.statusFromAPIServer()
 		if row := rowOf(out, host); err == nil && strings.Contains(row, "unreachable for") {
 			err = errors.New(row)
@@ -539,7 +535,7 @@ func (s labCluster) monitorAPIServerPartition(t *testing.T, _ *harness.Recorder)
 	cut := time.Now()
 	s.lab(t, "kill", host)
 	s.awaitLeaderMetrics(t, host+" is gone", func(m metrics) error { return m.check(0, "ferryman_node_up", `node="`+host+`"`) })
-	harness.Eventually(t, "the report is as old as the cut", func() error {
+	harness.Fast.Until(t, "the report is as old as the cut", func() error {
 		since := time.Since(cut)
 		out, age, err := s.statusFromAPIServer()
 		if row := rowOf(out, host); err == nil && strings.Contains(row, "unreachable for") {

@@ -68,6 +68,7 @@ func hostsOfLab() (out []string) {
 
 // labCluster is a lab whose hosts are about to be a cluster.
 type labCluster struct {
+	wait     harness.Wait // used by await
 	script   string
 	instance string // of the cluster; empty for the default one
 }
@@ -77,7 +78,7 @@ func newLabCluster(t *testing.T) labCluster {
 	if os.Getenv("FERRYMAN_LAB") == "" {
 		t.Skip("needs lab hosts; run it with scripts/lab/test")
 	}
-	s := labCluster{script: filepath.Join("..", "..", "scripts", "lab", "lab")}
+	s := labCluster{wait: harness.Slow, script: filepath.Join("..", "..", "scripts", "lab", "lab")}
 	s.checkIsolated(t)
 	t.Cleanup(func() { s.checkIsolated(t) })
 	t.Cleanup(func() {
@@ -145,7 +146,7 @@ func (s labCluster) onAll(t *testing.T, script string) {
 // ferryman is what ferryman says to a command on a host, once a leader answers it.
 func (s labCluster) ferryman(t *testing.T, host, command string) (out string) {
 	t.Helper()
-	harness.Eventually(t, host+": ferryman "+command, func() (err error) {
+	harness.Fast.Until(t, host+": ferryman "+command, func() (err error) {
 		if out, err = s.try(host, "sh", "-ec", "ferryman "+command); err != nil {
 			err = fmt.Errorf("%w: %s", err, out)
 		}
@@ -320,14 +321,22 @@ func (s labCluster) report(ctx context.Context) (model.Report, error) {
 	return model.Report{}, errors.Join(failed...)
 }
 
-// currentReport is a report, once a leader answers.
-func (s labCluster) currentReport(t *testing.T) (r model.Report) {
+// await returns the first report that satisfies cond.
+func (s labCluster) await(t *testing.T, what string, cond harness.Condition) model.Report {
 	t.Helper()
-	harness.Eventually(t, "a leader answers", func() (err error) {
-		r, err = s.report(t.Context())
-		return err
-	})
-	return r
+	return s.awaitWith(t, s.wait, what, cond)
+}
+
+// awaitWith is like await, with another timeout or interval.
+func (s labCluster) awaitWith(t *testing.T, w harness.Wait, what string, cond harness.Condition) model.Report {
+	t.Helper()
+	return w.ForReport(t, what, s.report, cond)
+}
+
+// currentReport returns a report as soon as there is a Raft leader.
+func (s labCluster) currentReport(t *testing.T) model.Report {
+	t.Helper()
+	return s.awaitWith(t, harness.Fast, "a Raft leader responds", harness.AnyReport)
 }
 
 func reportFromSocket(ctx context.Context, socket string) (model.Report, error) {
@@ -341,25 +350,16 @@ func reportFromSocket(ctx context.Context, socket string) (model.Report, error) 
 	return c.Report(ctx)
 }
 
-// awaitHealthy waits until all nodes vote and have caught up, all databases but one
-// stream from that one, and its loss would be answered.
+// awaitHealthy waits until all nodes are voters and have caught up, all replicas are streaming, and
+// automatic failover is ready.
 func (s labCluster) awaitHealthy(t *testing.T) model.Report {
 	t.Helper()
-	var seen model.Report
-	defer func() {
-		if t.Failed() {
-			t.Log(harness.EventLog(seen))
-		}
-	}()
-	harness.Poll(t, 200*time.Millisecond, "the cluster is whole", func() error {
-		r, err := s.report(t.Context())
-		if err != nil {
-			return err
-		}
-		seen = r
-		return checkHealthy(r)
-	})
-	return seen
+	w := harness.Wait{Timeout: sandbox.Timeout, Interval: 200 * time.Millisecond}
+	r := s.awaitWith(t, w, "the cluster is healthy", checkHealthy)
+	if t.Failed() { // the events may explain an earlier error
+		t.Log(harness.EventLog(r))
+	}
+	return r
 }
 
 // checkHealthy is what guarded says, of the version that the hosts happen to have.
@@ -374,14 +374,10 @@ func checkHealthy(r model.Report) error {
 
 // awaitNewPrimary waits until another node than that of before is the primary and
 // takes writes.
-func (s labCluster) awaitNewPrimary(t *testing.T, rec *harness.Recorder, before model.Report) (after model.Report) {
+func (s labCluster) awaitNewPrimary(t *testing.T, rec *harness.Recorder, before model.Report) model.Report {
 	t.Helper()
-	harness.Eventually(t, "another primary", func() error {
-		r, err := s.report(t.Context())
-		if err != nil {
-			return err
-		}
-		if after = r; r.State.Primary.Epoch == before.State.Primary.Epoch {
+	after := s.awaitWith(t, harness.Fast, "another primary", func(r model.Report) error {
+		if r.State.Primary.Epoch == before.State.Primary.Epoch {
 			return errors.New("the primary is still that of before")
 		}
 		return rec.WroteSince(r.State.Primary.Since)
@@ -485,11 +481,7 @@ func (s labCluster) rebootPrimaryWithoutCandidate(t *testing.T, rec *harness.Rec
 	for _, other := range harness.Replicas(before) {
 		s.overrideUnit(t, other)
 	}
-	harness.Eventually(t, "nobody can take its place", func() error {
-		r, err := s.report(t.Context())
-		if err != nil {
-			return err
-		}
+	s.awaitWith(t, harness.Fast, "nobody can take its place", func(r model.Report) error {
 		for _, other := range harness.Replicas(before) {
 			if why, known := unfitReason(t, r, other); !known || why == "" {
 				return fmt.Errorf("%s can, or has not answered", other)
@@ -500,7 +492,7 @@ func (s labCluster) rebootPrimaryWithoutCandidate(t *testing.T, rec *harness.Rec
 	at := time.Now()
 	seen, away := s.reboot(t, before, host)
 	back := time.Now()
-	harness.Eventually(t, "writes go on", func() error { return rec.WroteSince(back) })
+	harness.Fast.Until(t, "writes go on", func() error { return rec.WroteSince(back) })
 	if got, want := seen.State.Primary.Epoch, before.State.Primary.Epoch; got != want || harness.PrimaryHost(seen) != host {
 		t.Errorf("%s is the primary of epoch %d; want %s again, of epoch %d\n%s", harness.PrimaryHost(seen), got, host, want, harness.EventLog(seen))
 	}
@@ -508,11 +500,7 @@ func (s labCluster) rebootPrimaryWithoutCandidate(t *testing.T, rec *harness.Rec
 	for _, other := range harness.Replicas(before) {
 		s.restoreUnit(t, other)
 	}
-	harness.Eventually(t, "each of them can take its place", func() error {
-		r, err := s.report(t.Context())
-		if err != nil {
-			return err
-		}
+	s.awaitWith(t, harness.Fast, "each of them can take its place", func(r model.Report) error {
 		for _, other := range harness.Replicas(before) {
 			if why, known := unfitReason(t, r, other); !known || why != "" {
 				return fmt.Errorf("%s cannot, or has not answered: %s", other, why)
@@ -520,7 +508,7 @@ func (s labCluster) rebootPrimaryWithoutCandidate(t *testing.T, rec *harness.Rec
 		}
 		return nil
 	})
-	harness.Eventually(t, "what its lease was for may still last", func() error {
+	harness.Fast.Until(t, "what its lease was for may still last", func() error {
 		if out := s.ferryman(t, host, "status"); !strings.Contains(out, "an earlier lease of 15m0s has not expired") {
 			return errors.New(out)
 		}
@@ -559,12 +547,7 @@ func (s labCluster) reboot(t *testing.T, before model.Report, host string) (seen
 	m, _ := before.State.Member(host)
 	old, at := harness.StatusOf(t, before, host), time.Now()
 	_, _ = s.try(host, "systemctl", "reboot") // which may end the command before it answers
-	harness.Eventually(t, host+" votes again, with its database", func() error {
-		r, err := s.report(t.Context())
-		if err != nil {
-			return err
-		}
-		seen = r
+	seen = s.awaitWith(t, harness.Fast, host+" votes again, with its database", func(r model.Report) error {
 		n := r.View.Nodes[m.ID]
 		if n.Status.BootID == old.BootID || !n.CaughtUp || r.View.Raft[m.ID] != model.Voter {
 			return fmt.Errorf("its agent of boot %s has caught up: %v; it is a %s", n.Status.BootID, n.CaughtUp, r.View.Raft[m.ID])
@@ -655,7 +638,7 @@ func (s labCluster) warnAboutWritableUnit(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.Replicas(before)[0]
 	s.overrideUnit(t, host)
-	harness.Eventually(t, "it is a problem, and on the screen", func() error {
+	harness.Fast.Until(t, "it is a problem, and on the screen", func() error {
 		out := s.ferryman(t, host, "status")
 		if !strings.Contains(out, "instead of `ferryman database`") || !strings.Contains(out, "sudo ferryman setup") {
 			return errors.New(out)
@@ -663,7 +646,7 @@ func (s labCluster) warnAboutWritableUnit(t *testing.T, _ *harness.Recorder) {
 		return nil
 	})
 	s.restoreUnit(t, host)
-	harness.Eventually(t, "it is no problem any more", func() error {
+	harness.Fast.Until(t, "it is no problem any more", func() error {
 		if out := s.ferryman(t, host, "status"); strings.Contains(out, "ferryman setup") {
 			return errors.New(out)
 		}

@@ -43,7 +43,7 @@ func (s labCluster) redisCLI(host string, args ...string) string {
 // checkRedisReadOnly asks a database that runs, and is a replica whomever it follows.
 func (s labCluster) checkRedisReadOnly(t *testing.T, host, when string) {
 	t.Helper()
-	harness.Eventually(t, "the database of "+host+" answers "+when, func() error {
+	harness.Fast.Until(t, "the database of "+host+" answers "+when, func() error {
 		if out := s.redisCLI(host, "ping"); out != "PONG" && !strings.HasPrefix(out, "MASTERDOWN") {
 			return errors.New(out)
 		}
@@ -102,12 +102,11 @@ func (s labCluster) killDatabases(t *testing.T, rec *harness.Recorder) {
 	host = harness.Replicas(before)[0]
 	at = time.Now()
 	s.killDatabase(t, host)
-	harness.Eventually(t, "the replica is started anew", func() error {
-		r, err := s.report(t.Context())
-		if err == nil && harness.StartID(t, r, host) == harness.StartID(t, before, host) {
-			err = errors.New("it is not")
+	s.awaitWith(t, harness.Fast, "the replica is started anew", func(r model.Report) error {
+		if harness.StartID(t, r, host) == harness.StartID(t, before, host) {
+			return errors.New("it is not")
 		}
-		return err
+		return nil
 	})
 	after = s.awaitHealthy(t)
 	s.checkStartedByAgent(t, before, after, host)
@@ -207,7 +206,7 @@ func (s labCluster) rebootAndAwaitBoot(t *testing.T, host string) {
 	}
 	before := first()
 	_, _ = s.try(host, "systemctl", "reboot") // which may end the command before it answers
-	harness.Eventually(t, host+" has booted again", func() error {
+	harness.Fast.Until(t, host+" has booted again", func() error {
 		if now := first(); now == "" || now == before {
 			return errors.New("it has not")
 		}

@@ -91,7 +91,7 @@ func AwaitWrites(t *testing.T, what string, began time.Time, all []*Application)
 	t.Helper()
 	now := time.Now()
 	for _, a := range all {
-		Eventually(t, a.Name+" writes", func() error {
+		Fast.Until(t, a.Name+" writes", func() error {
 			if n, _, errs := a.Since(now); n < 20 {
 				return fmt.Errorf("%d times since; it was told: %s", n, errs)
 			}

@@ -19,7 +19,7 @@ import (
 // primary is, so that a second one would be found out. Each instance has a
 // goroutine and a connection of its own; new addresses come from the report.
 type Recorder struct {
-	report func(context.Context) (model.Report, error)
+	report ReportSource
 	Name   string // of its keys
 	open   func(addr string) Putter
 	Least  Outcome // what counts as a write that was answered well
@@ -59,12 +59,12 @@ type Load struct {
 }
 
 // StartRecorder starts writing to every instance that the reports list, until the test ends.
-func StartRecorder(t *testing.T, report func(context.Context) (model.Report, error), name string, least Outcome, open func(addr string) Putter) *Recorder {
+func StartRecorder(t *testing.T, report ReportSource, name string, least Outcome, open func(addr string) Putter) *Recorder {
 	t.Helper()
 	return Load{1, WriteInterval, 50 * time.Millisecond}.Start(t, report, name, least, open)
 }
 
-func (p Load) Start(t *testing.T, report func(context.Context) (model.Report, error), name string, least Outcome, open func(addr string) Putter) *Recorder {
+func (p Load) Start(t *testing.T, report ReportSource, name string, least Outcome, open func(addr string) Putter) *Recorder {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))
 	rec := &Recorder{report: report, Name: name, open: open, Least: least, load: p, cancel: cancel, addrs: map[model.NodeID]string{}, Began: map[string]bool{}, epochs: map[uint64]Epoch{}}
@@ -191,7 +191,7 @@ func (rec *Recorder) WroteSince(at time.Time) error {
 func (rec *Recorder) AwaitWrite(t *testing.T) {
 	t.Helper()
 	now := time.Now()
-	Eventually(t, "writes go on", func() error { return rec.WroteSince(now) })
+	Fast.Until(t, "writes go on", func() error { return rec.WroteSince(now) })
 }
 
 // Written returns the writes so far.
@@ -205,7 +205,7 @@ func (rec *Recorder) Written() []Attempt {
 func (rec *Recorder) Record(t *testing.T) ([]Attempt, []Epoch) {
 	t.Helper()
 	writes := rec.Written()
-	Eventually(t, "a report after the last write", func() error {
+	Fast.Until(t, "a report after the last write", func() error {
 		r, err := rec.report(t.Context())
 		if err == nil {
 			rec.observe(r)
@@ -300,12 +300,12 @@ func (rec *Recorder) Gap(from time.Time) time.Duration {
 // AwaitFirstWrite is like AwaitWrite, but polls less often.
 func (rec *Recorder) AwaitFirstWrite(t *testing.T) {
 	t.Helper()
-	Soon(t, "writes begin", func() error { return rec.WroteSince(time.Time{}) })
+	Slow.Until(t, "writes begin", func() error { return rec.WroteSince(time.Time{}) })
 }
 
 // AwaitWriteAfterLease waits for a write that succeeds after the current lease would have expired.
 func (rec *Recorder) AwaitWriteAfterLease(t *testing.T) {
 	t.Helper()
 	over := time.Now().Add(model.DefaultLeaseTTL.Std())
-	Soon(t, "writes outlast the lease", func() error { return rec.WroteSince(over) })
+	Slow.Until(t, "writes outlast the lease", func() error { return rec.WroteSince(over) })
 }

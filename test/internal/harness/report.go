@@ -2,43 +2,18 @@ package harness
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"ferryman/internal/sandbox"
 	"ferryman/model"
 )
 
 // AutomaticFailover returns the policy for automatic failover with the given lease.
 func AutomaticFailover(lease time.Duration) model.FailoverPolicy {
 	return model.FailoverPolicy{Mode: model.FailoverAutomatic, LeaseTTL: model.Duration(lease)}
-}
-
-// Idle returns a condition that holds when the cluster matches doc and no step is open.
-func Idle(doc model.Document, version string) func(model.Report) error {
-	return func(r model.Report) error {
-		if err := sandbox.Settled(doc, version)(r); err != nil {
-			return err
-		}
-		if r.State.Switchover != nil {
-			return errors.New("a switchover is under way")
-		}
-		for id, m := range r.State.Members {
-			if !r.View.Nodes[id].CaughtUp || m.Want != model.WantActive {
-				return fmt.Errorf("%s has not caught up, or is wanted %s", m.Name, m.Want)
-			}
-		}
-		for _, st := range r.State.Ledger {
-			if st.Open() {
-				return fmt.Errorf("step %d, %s, is open", st.ID, st.Op)
-			}
-		}
-		return nil
-	}
 }
 
 // EventLog formats the cluster's events and open steps for a failure message.
@@ -86,47 +61,6 @@ func StartID(t *testing.T, r model.Report, name string) string {
 		t.Fatalf("%s reports %+v, not one service that runs", name, services)
 	}
 	return services[0].Unit.StartID
-}
-
-// FailoverArmed extends quiet: automatic failover is active with this lease and number of copies.
-func FailoverArmed(idle func(model.Report) error, length model.Duration, copies int) func(model.Report) error {
-	return func(r model.Report) error {
-		if err := idle(r); err != nil {
-			return err
-		}
-		p := r.State.Primary
-		switch {
-		case r.State.Failover != nil:
-			return errors.New("a failover is under way")
-		case p.Lease == nil || !p.Lease.Enforced:
-			return errors.New("failover is not automatic in force")
-		case p.Lease.Length != length:
-			return fmt.Errorf("the lease is %s", p.Lease.Length)
-		case p.SyncReplicas != copies:
-			return fmt.Errorf("%d others hold each write, not %d", p.SyncReplicas, copies)
-		case p.History == "":
-			return errors.New("it is not known what the primary began")
-		case r.View.Self == p.Node:
-			return errors.New("the Raft leader is beside the primary")
-		}
-		for id := range r.State.Members { // Redis begins another with its first replica, which is committed a moment later
-			if h := r.View.Nodes[id].Status.Services[0].Instance.History; h != p.History {
-				return fmt.Errorf("%s is of history %s, and %s is committed", r.State.Members[id].Name, h, p.History)
-			}
-		}
-		return nil
-	}
-}
-
-// FailoverReady extends watching: no longer lease from an earlier period can delay a failover.
-func FailoverReady(armed func(model.Report) error) func(model.Report) error {
-	return func(r model.Report) error {
-		err := armed(r)
-		if p := r.State.Primary; err == nil && p.Lease.Longest != p.Lease.Length {
-			err = fmt.Errorf("a lease of %s may still run", p.Lease.Longest)
-		}
-		return err
-	}
 }
 
 // PrimaryHost returns the name of the primary's node.

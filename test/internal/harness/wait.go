@@ -2,46 +2,77 @@ package harness
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
 	"ferryman/internal/sandbox"
+	"ferryman/model"
 )
 
-// Eventually calls f until it returns nil, and fails the test after sandbox.Timeout.
-func Eventually(t *testing.T, what string, f func() error) {
+// Wait says how long and how often to poll. System tests do all their polling through it.
+type Wait struct{ Timeout, Interval time.Duration }
+
+var (
+	// Fast suits cheap checks, and states that do not last long.
+	Fast = Wait{Timeout: sandbox.Timeout, Interval: 10 * time.Millisecond}
+	// Slow suits checks that start a process or open a database connection.
+	Slow = Wait{Timeout: sandbox.Timeout, Interval: 250 * time.Millisecond}
+)
+
+// progressInterval is the time between the log lines of a long wait for a report.
+const progressInterval = 30 * time.Second
+
+// ReportSource returns the current report of a cluster.
+type ReportSource = func(context.Context) (model.Report, error)
+
+// Until calls check until it returns nil. It fails the test after the timeout.
+func (w Wait) Until(t testing.TB, what string, check func() error) {
 	t.Helper()
-	Poll(t, 10*time.Millisecond, what, f)
+	if err := w.poll(t.Context(), func(context.Context) error { return check() }); err != nil {
+		t.Fatalf("%s: %v", what, err)
+	}
 }
 
-// Poll is like Eventually, with the given interval between calls.
-func Poll(t *testing.T, every time.Duration, what string, f func() error) {
+// ForReport returns the first report that satisfies cond. After the timeout it fails the test, and
+// shows the last report's events and what the planner was waiting for.
+func (w Wait) ForReport(t testing.TB, what string, source ReportSource, cond Condition) model.Report {
 	t.Helper()
-	PollFor(t, sandbox.Timeout, every, what, f)
+	var last model.Report
+	var unmet error
+	logged := time.Now()
+	err := w.poll(t.Context(), func(ctx context.Context) error {
+		r, err := source(ctx)
+		if err != nil {
+			return errors.Join(unmet, err)
+		}
+		if last, unmet = r, cond(r); unmet != nil && time.Since(logged) > progressInterval {
+			logged = time.Now()
+			t.Logf("%s still waiting: %s: %v; %v", logged.Format(time.TimeOnly), what, unmet, r.Decision.Waits)
+		}
+		return unmet
+	})
+	if err != nil {
+		t.Fatalf("%s: %v\nthe cluster is waiting for: %+v\n%s", what, err, last.Decision.Waits, EventLog(last))
+	}
+	return last
 }
 
-// PollFor is like Poll, with the given time limit.
-func PollFor(t *testing.T, limit, every time.Duration, what string, f func() error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), limit)
+// poll returns nil as soon as check does, or the last error of check after the timeout.
+func (w Wait) poll(ctx context.Context, check func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, w.Timeout)
 	defer cancel()
-	ticker := time.NewTicker(every)
+	ticker := time.NewTicker(w.Interval)
 	defer ticker.Stop()
 	for {
-		err := f()
+		err := check(ctx)
 		if err == nil {
-			return
+			return nil
 		}
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
-			t.Fatalf("%s: %v", what, err)
+			return err
 		}
 	}
-}
-
-// Soon is like Eventually, with an interval that suits lab hosts.
-func Soon(t *testing.T, what string, f func() error) {
-	t.Helper()
-	Poll(t, 250*time.Millisecond, what, f)
 }
