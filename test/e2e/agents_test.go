@@ -29,10 +29,7 @@ func TestAgentRestartsAndRefusedJoins(t *testing.T) {
 	t.Parallel()
 	c := newDemoCluster(t, "cluster: {dead_after: 60s}\n")
 	c.bootstrap(t)
-	for _, s := range []struct {
-		name string
-		do   func(*testing.T)
-	}{
+	runScenarios(t, []scenario{
 		{"an agent that was killed adopts its database", c.readoptAfterAgentKill},
 		{"each agent is restarted once", c.restartAgentsByRollout},
 		{"two agents on one data directory", c.refuseSecondAgent},
@@ -41,11 +38,7 @@ func TestAgentRestartsAndRefusedJoins(t *testing.T) {
 		{"an older document is replayed", c.refuseOlderGeneration},
 		{"the leader is paused", c.suspendLeader},
 		{"a disk is lost, and peers cannot be reached at first", c.rejoinAfterDiskLoss},
-	} {
-		if !t.Run(s.name, s.do) {
-			return
-		}
-	}
+	}...)
 	c.checkWrites(t)
 }
 

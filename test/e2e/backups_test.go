@@ -21,11 +21,8 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// backedUp is a cluster with automatic failover and a backups block.
-type backedUp struct{ *localCluster }
-
 // startBackupCluster forms a cluster whose hosts find the repository's secrets in secretsDir.
-func startBackupCluster(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) backedUp {
+func startBackupCluster(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) *localCluster {
 	t.Helper()
 	c := publishBackupCluster(t, engine, policy, secretsDir)
 	c.awaitVerified(t)
@@ -33,29 +30,23 @@ func startBackupCluster(t *testing.T, engine sandbox.Engine, policy model.Backup
 }
 
 // publishBackupCluster publishes the first desired state.
-func publishBackupCluster(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) backedUp {
+func publishBackupCluster(t *testing.T, engine sandbox.Engine, policy model.BackupPolicy, secretsDir string) *localCluster {
 	t.Helper()
-	c := backedUp{newCluster(t, engine, keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
+	c := newCluster(t, engine, keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))
 	c.publishWithBackups(t, policy, "")
 	return c
 }
 
-func (c backedUp) publishWithBackups(t *testing.T, policy model.BackupPolicy, durability model.Durability) {
+func (c *localCluster) publishWithBackups(t *testing.T, policy model.BackupPolicy, durability model.Durability) {
 	t.Helper()
-	err := c.Cluster.Serve(t.Context())
-	if err == nil {
-		c.Doc, err = c.Cluster.FirstDocument()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	c.serve(t)
 	c.Doc.Database.Failover, c.Doc.Backups = harness.AutomaticFailover(model.DefaultLeaseTTL.Std()), &policy
 	c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = model.Duration(100*time.Millisecond), 0
 	c.Doc.Database.Durability = durability
 	c.publish(t)
 }
 
-func (c backedUp) awaitVerified(t *testing.T) {
+func (c *localCluster) awaitVerified(t *testing.T) {
 	t.Helper()
 	c.awaitTrue(t, "the first verified backup", func(r model.Report) bool {
 		return r.Backups != nil && r.Backups.Verified != nil
@@ -77,7 +68,7 @@ func (c *localCluster) setID(t *testing.T, id string) {
 }
 
 // awaitTrue waits until done reports true. It allows further failovers if the cluster asks.
-func (c backedUp) awaitTrue(t *testing.T, what string, done func(model.Report) bool) model.Report {
+func (c *localCluster) awaitTrue(t *testing.T, what string, done func(model.Report) bool) model.Report {
 	t.Helper()
 	return c.awaitWith(t, longWait, what, func(r model.Report) error {
 		if done(r) {
@@ -87,12 +78,8 @@ func (c backedUp) awaitTrue(t *testing.T, what string, done func(model.Report) b
 	})
 }
 
-func serviceAddress(r model.Report, id model.NodeID) string {
-	return r.State.Members[id].Services[0].Address
-}
-
 // put writes the test's one row on the primary.
-func (c backedUp) put(t *testing.T, value string) {
+func (c *localCluster) put(t *testing.T, value string) {
 	t.Helper()
 	c.await(t, "a write on the primary", func(r model.Report) error {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
@@ -105,7 +92,7 @@ func (c backedUp) put(t *testing.T, value string) {
 }
 
 // awaitRow waits until every node has the value.
-func (c backedUp) awaitRow(t *testing.T, want string) {
+func (c *localCluster) awaitRow(t *testing.T, want string) {
 	t.Helper()
 	c.await(t, "all nodes have the row "+want, func(r model.Report) error {
 		for id, m := range r.State.Members {
@@ -119,14 +106,14 @@ func (c backedUp) awaitRow(t *testing.T, want string) {
 }
 
 // request submits a request and waits until op has succeeded because of it.
-func (c backedUp) request(t *testing.T, kind model.RequestKind, op model.Op) model.Report {
+func (c *localCluster) request(t *testing.T, kind model.RequestKind, op model.Op) model.Report {
 	t.Helper()
 	last := c.awaitFailoverReady(t).State.LastStep
 	c.submit(t, model.Request{Kind: kind, By: "a test"})
 	return c.awaitSuccess(t, op, last)
 }
 
-func (c backedUp) awaitSuccess(t *testing.T, op model.Op, after uint64) model.Report {
+func (c *localCluster) awaitSuccess(t *testing.T, op model.Op, after uint64) model.Report {
 	t.Helper()
 	return c.awaitTrue(t, "a successful "+string(op), func(r model.Report) bool {
 		return r.State.Backups.Attempts(op).Step > after
@@ -134,7 +121,7 @@ func (c backedUp) awaitSuccess(t *testing.T, op model.Op, after uint64) model.Re
 }
 
 // backUp stores value in a new backup, which it returns as a target.
-func (c backedUp) backUp(t *testing.T, value string) model.RestoreTarget {
+func (c *localCluster) backUp(t *testing.T, value string) model.RestoreTarget {
 	t.Helper()
 	c.put(t, value)
 	c.awaitRow(t, value)
@@ -142,7 +129,7 @@ func (c backedUp) backUp(t *testing.T, value string) model.RestoreTarget {
 }
 
 // holdAt calls begin and returns when a step of op has started and is held up, until release.
-func (c backedUp) holdAt(t *testing.T, op model.Op, begin func()) (r model.Report, held model.Step, release func()) {
+func (c *localCluster) holdAt(t *testing.T, op model.Op, begin func()) (r model.Report, held model.Step, release func()) {
 	t.Helper()
 	file := breakpointFile(c.Cluster.Dir, op)
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -166,7 +153,7 @@ func (c backedUp) holdAt(t *testing.T, op model.Op, begin func()) (r model.Repor
 var victims = []string{"agent", "leader", "host"}
 
 // awaitWork returns once a step has moved some data, or has ended.
-func (c backedUp) awaitWork(t *testing.T, host string, step uint64) {
+func (c *localCluster) awaitWork(t *testing.T, host string, step uint64) {
 	t.Helper()
 	harness.Fast.Until(t, "the step moves data", func() error {
 		local, err := c.localReport(t.Context(), host)
@@ -182,7 +169,7 @@ func (c backedUp) awaitWork(t *testing.T, host string, step uint64) {
 
 // killDuring calls begin, kills the victim while a step of op runs, and starts the victim again.
 // With a real database, a backup step is under way by then, and leaves processes and files behind.
-func (c backedUp) killDuring(t *testing.T, op model.Op, victim string, begin func()) model.Step {
+func (c *localCluster) killDuring(t *testing.T, op model.Op, victim string, begin func()) model.Step {
 	t.Helper()
 	r, held, release := c.holdAt(t, op, begin)
 	name := harness.NameOf(r, held.Node)
@@ -285,11 +272,11 @@ func testBackupKills(t *testing.T, engine sandbox.Engine) {
 }
 
 // restoreTo returns a function that requests a restore.
-func (c backedUp) restoreTo(t *testing.T, target model.RestoreTarget) func() {
+func (c *localCluster) restoreTo(t *testing.T, target model.RestoreTarget) func() {
 	return func() { c.submit(t, model.Request{Kind: model.RequestRestore, Restore: target, By: "a test"}) }
 }
 
-func (c backedUp) awaitRestore(t *testing.T, after uint64) *model.Restore {
+func (c *localCluster) awaitRestore(t *testing.T, after uint64) *model.Restore {
 	t.Helper()
 	return c.awaitTrue(t, "the end of the restore", func(r model.Report) bool {
 		return r.State.Restore != nil && r.State.Restore.ID > after && !r.State.Restore.Open()
@@ -298,7 +285,7 @@ func (c backedUp) awaitRestore(t *testing.T, after uint64) *model.Restore {
 
 // checkPreserved fails unless every node has preserved data since the given time. It then removes
 // them.
-func (c backedUp) checkPreserved(t *testing.T, since time.Time) {
+func (c *localCluster) checkPreserved(t *testing.T, since time.Time) {
 	t.Helper()
 	r := c.await(t, "every node reports its preserved data", func(r model.Report) error {
 		for _, name := range harness.Names(r) {
@@ -412,7 +399,7 @@ func TestRestoreDrillNeedsConsentToTakeOverRepository(t *testing.T) {
 	owner := production.awaitFailoverReady(t).State.Cluster
 
 	policy.Bootstrap = &model.BackupBootstrap{}
-	drill := backedUp{newCluster(t, smallDemo{}, keepLostHosts)}
+	drill := newCluster(t, smallDemo{}, keepLostHosts)
 	drill.setID(t, "demo-drill")
 	drill.publishWithBackups(t, policy, "")
 	drill.await(t, "the event that explains the refusal", harness.EventContains("set backups.bootstrap.takeOverFrom to "+owner))

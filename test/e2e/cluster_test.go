@@ -122,13 +122,7 @@ func (c *localCluster) checkLogs(t *testing.T) {
 // begins to write.
 func (c *localCluster) bootstrap(t *testing.T) {
 	t.Helper()
-	if err := c.Cluster.Serve(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	var err error
-	if c.Doc, err = c.Cluster.FirstDocument(); err != nil {
-		t.Fatal(err)
-	}
+	c.serve(t)
 	c.Doc.Database.Failover = c.failover
 	canary := 0
 	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.MinHealthy = &canary, true, model.Duration(100*time.Millisecond)
@@ -136,6 +130,18 @@ func (c *localCluster) bootstrap(t *testing.T) {
 	c.settle(t)
 	c.Writer.Start(context.WithoutCancel(t.Context()), "test")
 	c.awaitWrites(t)
+}
+
+// serve starts the api-server, and prepares the first desired state without publishing it.
+func (c *localCluster) serve(t *testing.T) {
+	t.Helper()
+	err := c.Cluster.Serve(t.Context())
+	if err == nil {
+		c.Doc, err = c.Cluster.FirstDocument()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // publish publishes the document.
@@ -280,13 +286,7 @@ func (c *localCluster) signal(t *testing.T, name string, sig syscall.Signal) {
 func (c *localCluster) killAgent(t *testing.T, name string) {
 	t.Helper()
 	c.signal(t, name, syscall.SIGKILL)
-	harness.Fast.Until(t, "the agent of "+name+" ends", func() error {
-		hosts, err := c.Cluster.Hosts()
-		if err == nil && slices.Contains(hosts, name) {
-			err = errors.New("its host still runs it")
-		}
-		return err
-	})
+	c.awaitAgentExit(t, name)
 }
 
 // stopAgent has the agent of a host stop, as a person does there.
@@ -323,4 +323,21 @@ func (c *localCluster) startHost(t *testing.T, name string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// serviceAddress returns the address of a node's database.
+func serviceAddress(r model.Report, id model.NodeID) string {
+	return r.State.Members[id].Services[0].Address
+}
+
+// awaitAgentExit waits until the sandbox has noticed that a host's agent has exited.
+func (c *localCluster) awaitAgentExit(t *testing.T, name string) {
+	t.Helper()
+	harness.Fast.Until(t, "the agent on "+name+" exits", func() error {
+		hosts, err := c.Cluster.Hosts()
+		if err == nil && slices.Contains(hosts, name) {
+			err = errors.New("the agent is still running")
+		}
+		return err
+	})
 }

@@ -22,7 +22,7 @@ import (
 // takes writes again, with everything that it ever took, though nobody else had it.
 func (d *partitionTest) partitionAllHosts(t *testing.T) {
 	before, c := d.begin(t)
-	addr, began := before.State.Members[before.State.Primary.Node].Services[0].Address, time.Now()
+	addr, began := serviceAddress(before, before.State.Primary.Node), time.Now()
 	database, err := d.process(c.primary, databaseProcess)
 	if err != nil {
 		t.Fatal(err)

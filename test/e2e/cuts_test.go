@@ -303,7 +303,7 @@ func (d *partitionTest) checkNoDataLoss(t *testing.T, writes []harness.Attempt) 
 	}
 	var held map[string]string
 	r := d.await(t, "the primary is read", func(r model.Report) (err error) {
-		held, err = d.Cluster.Engine.Read(t.Context(), r.State.Members[r.State.Primary.Node].Services[0].Address, keys)
+		held, err = d.Cluster.Engine.Read(t.Context(), serviceAddress(r, r.State.Primary.Node), keys)
 		return err
 	})
 	lost := harness.MissingWrites(writes, harness.Acknowledged, held)
@@ -343,7 +343,7 @@ func (d *partitionTest) checkPreservedData(t *testing.T, before, after model.Rep
 		t.Fatal(err)
 	}
 	writes, _ := d.Record(t)
-	instance := before.State.Members[old].Services[0].Address
+	instance := serviceAddress(before, old)
 	if !slices.ContainsFunc(writes, func(w harness.Attempt) bool {
 		return w.Instance == instance && w.Sent.After(began) && w.Outcome != harness.Acknowledged && bytes.Contains(data, []byte(w.Key))
 	}) {

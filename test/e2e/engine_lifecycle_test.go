@@ -37,7 +37,7 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 	durability model.Durability, configuration string) {
 	network, policy := newLAN(t), unencrypted(t)
 	configuration += fmt.Sprintf("backups: {secrets_dir: %q}\n", t.TempDir())
-	c := backedUp{newCluster(t, engine, keepLostHosts+configuration)}
+	c := newCluster(t, engine, keepLostHosts+configuration)
 	c.Cluster.Network, c.Cluster.Address = network, network.address(apiServer)+":8000"
 	c.publishWithBackups(t, policy, durability)
 	c.awaitVerified(t)
@@ -45,7 +45,7 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 	writes := lightLoad.Start(t, c.Cluster.Report, "a", harness.Acknowledged, open)
 	writes.AwaitFirstWrite(t)
 
-	d := &partitionTest{localCluster: c.localCluster, lan: network, Recorder: writes, volatile: true, faultCounts: map[string]int{}}
+	d := &partitionTest{localCluster: c, lan: network, Recorder: writes, volatile: true, faultCounts: map[string]int{}}
 	_, next, broken := engine.Versions()
 	d.run(t, "upgrade", func(t *testing.T) {
 		c.Doc.Database.Version = next
@@ -69,7 +69,7 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 		isolatePrimary := func(c hostRoles) []link { return between(c.primary, c.leader, c.third) }
 		d.partition(t, partitionCase{"the primary from all", isolatePrimary, failsOverWithPreservedData})
 	})
-	verifyWrites(t, writes, c.localCluster)
+	verifyWrites(t, writes, c)
 
 	var target model.RestoreTarget
 	d.run(t, "backup", func(t *testing.T) { target = c.backUp(t, "good") })
@@ -83,7 +83,7 @@ func testLifecycle(t *testing.T, engine sandbox.Engine, open func(string) harnes
 		}
 		c.awaitRow(t, "good")
 		c.awaitFailoverReady(t)
-		verifyWrites(t, writes, c.localCluster)
+		verifyWrites(t, writes, c)
 	})
 }
 

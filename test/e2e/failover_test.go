@@ -55,10 +55,7 @@ func TestRepeatedFailoversAndSwitchovers(t *testing.T) {
 	t.Parallel()
 	moves, hooks := newVirtualIP(t)
 	c, rec := startRecorded(t, keepLostHosts+hooks)
-	for _, s := range []struct {
-		name string
-		do   func(*testing.T)
-	}{
+	runScenarios(t, []scenario{
 		{"an address follows", func(t *testing.T) { c.checkVirtualIPFollows(t, rec, moves) }},
 		{"switchovers", func(t *testing.T) { c.repeatSwitchover(t, rec, harness.Rounds(3, 20)) }},
 		{"databases are killed", func(t *testing.T) {
@@ -67,11 +64,7 @@ func TestRepeatedFailoversAndSwitchovers(t *testing.T) {
 			}
 		}},
 		{"hosts are lost", func(t *testing.T) { c.repeatHostLoss(t, rec, harness.Rounds(4, 20)) }},
-	} {
-		if !t.Run(s.name, s.do) {
-			return
-		}
-	}
+	}...)
 	verifyWrites(t, rec, c)
 	c.checkWrites(t)
 }

@@ -15,7 +15,6 @@ import (
 	"testing"
 
 	"ferryman/agent/guard"
-	"ferryman/test/internal/harness"
 )
 
 // processKind is one of the processes of a host.
@@ -187,12 +186,16 @@ func (w *injectedFaults) heal(t *testing.T) {
 // restartAgent starts the agent of a host again as soon as its end was noticed.
 func (c *localCluster) restartAgent(t *testing.T, name string) {
 	t.Helper()
-	harness.Fast.Until(t, "the host of "+name+" ends with its agent", func() error {
-		hosts, err := c.Cluster.Hosts()
-		if err == nil && slices.Contains(hosts, name) {
-			err = errors.New("it still runs it")
-		}
-		return err
-	})
+	c.awaitAgentExit(t, name)
 	c.startHost(t, name)
+}
+
+// killAPIServer kills the api-server and waits for it to exit.
+func (c *localCluster) killAPIServer(t *testing.T) {
+	t.Helper()
+	if err := c.Cluster.Server.Process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	<-c.Cluster.Done
+	c.Cluster.Server = nil
 }

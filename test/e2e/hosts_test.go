@@ -23,10 +23,7 @@ func TestScalingAndHostLoss(t *testing.T) {
 	t.Parallel()
 	c := newDemoCluster(t, "cluster: {dead_after: 3s}\n")
 	c.bootstrap(t)
-	for _, s := range []struct {
-		name string
-		do   func(*testing.T)
-	}{
+	runScenarios(t, []scenario{
 		{"three become five", func(t *testing.T) { c.scaleTo(t, 5) }},
 		{"the leader's host is lost in the middle of an upgrade", c.loseLeaderDuringUpgrade},
 		{"five become three", func(t *testing.T) { c.scaleTo(t, 3) }},
@@ -34,11 +31,7 @@ func TestScalingAndHostLoss(t *testing.T) {
 		{"the api-server is gone in the middle of a rollout", c.loseAPIServerDuringRollout},
 		{"a generation comes again with other content", c.refuseReusedGeneration},
 		{"a release that does not start is taken back", c.rollBackBrokenRelease},
-	} {
-		if !t.Run(s.name, s.do) {
-			return
-		}
-	}
+	}...)
 	c.checkWrites(t)
 }
 
@@ -152,11 +145,7 @@ func (c *localCluster) loseAPIServerDuringRollout(t *testing.T) {
 		}
 		return nil
 	})
-	if err := c.Cluster.Server.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	<-c.Cluster.Done
-	c.Cluster.Server = nil
+	c.killAPIServer(t)
 	before := c.settle(t)
 	if part := before.State.Rollout.Part(model.PartDatabase); part.Status != model.PartComplete || len(part.Carried) != 3 {
 		t.Errorf("without the api-server the rollout is %s, %d nodes were carried, want it complete with 3", part.Status, len(part.Carried))

@@ -60,7 +60,7 @@ func measureScript(t *testing.T, bin string, scale int, f measurements) {
 func (c majorTest) measure(t *testing.T, scale int, f measurements) {
 	c.bootstrapOld(t)
 	r := c.report(t)
-	load := c.program(t, databaseOf(r, r.State.Primary.Node), "pgbench", "--initialize", fmt.Sprint("--scale=", scale), "postgres")
+	load := c.program(t, serviceAddress(r, r.State.Primary.Node), "pgbench", "--initialize", fmt.Sprint("--scale=", scale), "postgres")
 	if out, err := load.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

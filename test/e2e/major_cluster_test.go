@@ -21,7 +21,7 @@ import (
 
 // majorTest is a cluster on the host's PostgreSQL that is offered the newer one in POSTGRES_SERVER.
 type majorTest struct {
-	backedUp
+	*localCluster
 	old, next string // the versions
 	bin       string // the newer version's programs
 }
@@ -51,7 +51,7 @@ func prepareMajorTest(t *testing.T, configuration string) majorTest {
 		t.Fatal(err)
 	}
 	configuration += keepLostHosts + fmt.Sprintf("backups: {secrets_dir: %q}\n", t.TempDir())
-	c := majorTest{backedUp: backedUp{newCluster(t, old, configuration)}, bin: filepath.Dir(program)}
+	c := majorTest{localCluster: newCluster(t, old, configuration), bin: filepath.Dir(program)}
 	if c.next, err = newer.(sandbox.PostgresEngine).AddRelease(t.Context(), c.Cluster); err == nil {
 		err = c.Cluster.Serve(t.Context())
 	}
@@ -158,7 +158,7 @@ func (c majorTest) report(t *testing.T) model.Report {
 func (c majorTest) sql(t *testing.T, database, sql string) string {
 	t.Helper()
 	r := c.report(t)
-	value, err := querySQL(t, databaseOf(r, r.State.Primary.Node), database, sql)
+	value, err := querySQL(t, serviceAddress(r, r.State.Primary.Node), database, sql)
 	if err != nil {
 		t.Fatalf("%s: %v", sql, err)
 	}
@@ -208,7 +208,7 @@ func (c majorTest) checkRows(t *testing.T) {
 			continue
 		}
 		harness.Fast.Until(t, m.Name+" has all acknowledged writes", func() error {
-			found, err := c.Cluster.Engine.Read(t.Context(), databaseOf(r, id), keys)
+			found, err := c.Cluster.Engine.Read(t.Context(), serviceAddress(r, id), keys)
 			for i, key := range keys {
 				if err == nil && found[key] != sandbox.Value(i) {
 					err = fmt.Errorf("%s is %q\n%s", key, found[key], harness.EventLog(r))
@@ -216,7 +216,7 @@ func (c majorTest) checkRows(t *testing.T) {
 			}
 			return err
 		})
-		check := c.program(t, databaseOf(r, id), "pg_amcheck", "--heapallindexed", "postgres")
+		check := c.program(t, serviceAddress(r, id), "pg_amcheck", "--heapallindexed", "postgres")
 		if out, err := check.CombinedOutput(); err != nil {
 			t.Errorf("pg_amcheck on %s: %v: %s", m.Name, err, out)
 		}

@@ -25,7 +25,7 @@ func TestMajorUpgradeOfAStandbyCluster(t *testing.T) {
 	}
 	east, west := plan("demo-east", 1), plan("demo-west", 2)
 	east.bootstrapOld(t)
-	source, standby := site{east.localCluster}, site{west.localCluster}
+	source, standby := east.localCluster, west.localCluster
 	source.onPrimary(t, createRows, insertRow(1))
 	standby.setStandby(t, model.StandbyPolicy{Sources: databaseAddresses(source.awaitOwnBackup(t))})
 	before := standby.awaitTableRows(t, "1")

@@ -57,10 +57,7 @@ func TestMajorUpgrade(t *testing.T) {
 	var capture *changeCapture
 	var oldBackup string
 	test := t
-	for _, step := range []struct {
-		name string
-		run  func(*testing.T)
-	}{
+	for _, step := range []scenario{
 		{"a schema that cannot be restored", func(t *testing.T) {
 			c.sql(t, "shop", createBadView)
 			c.checkRehearsalFails(t, c.publishNewVersion, "database shop", "VIEW old_counters", "buffers_backend")
@@ -192,7 +189,7 @@ func TestMajorUpgradeWithOneTwoAndFiveNodes(t *testing.T) {
 				c.awaitWith(t, longWait, "the delay", c.settledOn(c.old))
 				c.awaitWrites(t)
 			}
-			delay, err := querySQL(t, databaseOf(before, delayed), "postgres", "show recovery_min_apply_delay")
+			delay, err := querySQL(t, serviceAddress(before, delayed), "postgres", "show recovery_min_apply_delay")
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -203,7 +200,7 @@ func TestMajorUpgradeWithOneTwoAndFiveNodes(t *testing.T) {
 			c.checkRows(t)
 			c.wantSQL(t, "postgres", "show data_checksums", test.checksums)
 			wantNoClone(t, r)
-			if got, err := querySQL(t, databaseOf(r, delayed), "postgres", "show recovery_min_apply_delay"); got != delay {
+			if got, err := querySQL(t, serviceAddress(r, delayed), "postgres", "show recovery_min_apply_delay"); got != delay {
 				t.Errorf("the delay is %q (%v), want %q", got, err, delay)
 			}
 			if kept := r.State.Major.Reserve != ""; kept != test.reserve || r.State.Major.Reserve == delayed {
@@ -306,7 +303,7 @@ func (c majorTest) captureChanges(t *testing.T, slot string) *changeCapture {
 	capture := &changeCapture{file: filepath.Join(t.TempDir(), "changes")}
 	capture.first, _, _ = c.Writer.Seen("")
 	capture.first++
-	cmd := c.program(t, databaseOf(r, r.State.Primary.Node), "pg_recvlogical", "--dbname=postgres", "--slot="+slot, "--start",
+	cmd := c.program(t, serviceAddress(r, r.State.Primary.Node), "pg_recvlogical", "--dbname=postgres", "--slot="+slot, "--start",
 		"--fsync-interval=1", "--status-interval=1", "--file="+capture.file)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

@@ -67,7 +67,7 @@ func newUndoTest(t *testing.T, configure func(*model.Document)) *undoTest {
 		defer ticker.Stop()
 		for ctx.Err() == nil {
 			for id := range r.State.Members {
-				for ctx.Err() == nil && c.order(t, databaseOf(r, id)) {
+				for ctx.Err() == nil && c.order(t, serviceAddress(r, id)) {
 					<-ticker.C
 				}
 			}
@@ -161,7 +161,7 @@ func (c *undoTest) awaitSlotsSynchronized(t *testing.T) (replica string) {
 				continue
 			}
 			replica = m.Name
-			missing, err := querySQL(t, databaseOf(r, id), "postgres", `select count(*) from unnest('{postgres,shop}'::name[]) d
+			missing, err := querySQL(t, serviceAddress(r, id), "postgres", `select count(*) from unnest('{postgres,shop}'::name[]) d
 				where not exists (select from pg_replication_slots where database = d and synced and not temporary)`)
 			if svc, _ := r.View.Nodes[r.State.Primary.Node].Status.Service(r.State.Primary.Slot); missing != "0" ||
 				len(svc.Instance.Unreplicated) > 0 {
@@ -207,7 +207,7 @@ func (c *undoTest) checkNothingLeft(t *testing.T) {
 	c.awaitWith(t, longWait, "nothing of the reserve is left", func(r model.Report) error {
 		for id, m := range r.State.Members {
 			for _, database := range []string{"postgres", "shop", "template1"} {
-				left, err := querySQL(t, databaseOf(r, id), database, `select string_agg(name, ' ') from (
+				left, err := querySQL(t, serviceAddress(r, id), database, `select string_agg(name, ' ') from (
 					select slot_name::text from pg_replication_slots union all select pubname from pg_publication
 					union all select subname from pg_subscription union all select evtname from pg_event_trigger
 					union all select nspname from pg_namespace
@@ -234,20 +234,6 @@ func (c *undoTest) fullBackup(t *testing.T, value string) model.RestoreTarget {
 	return model.RestoreTarget{Backup: r.State.Backups.Catalog.Newest().ID}
 }
 
-// runScenarios runs the steps in order, until one fails.
-func runScenarios(t *testing.T, steps ...scenario) {
-	for _, s := range steps {
-		if !t.Run(s.name, s.run) {
-			t.FailNow()
-		}
-	}
-}
-
-type scenario struct {
-	name string
-	run  func(*testing.T)
-}
-
 // The reserve outlasts the loss of its host and two changes of the primary, and an undo then keeps
 // every write and every backup.
 func TestMajorUndoKeepsWrites(t *testing.T) {
@@ -268,7 +254,7 @@ func TestMajorUndoKeepsWrites(t *testing.T) {
 		c.sql(t, "shop", "vacuum full orders")
 		c.sql(t, "shop", "reindex table concurrently parts_low")
 		r := c.awaitComplete(t)
-		if _, err := querySQL(t, databaseOf(r, m.Reserve), "shop", "select"); err == nil {
+		if _, err := querySQL(t, serviceAddress(r, m.Reserve), "shop", "select"); err == nil {
 			t.Error("the reserve admits clients")
 		}
 		between = c.fullBackup(t, "between")
@@ -413,7 +399,7 @@ func TestMajorReserveRelease(t *testing.T) {
 	c.awaitLosses(t, `that the reserve cannot apply (logical replication target relation "public.renamed" does not exist)`)
 	harness.Fast.Until(t, "an operator drops a slot", func() error {
 		r := c.report(t)
-		_, err := querySQL(t, databaseOf(r, r.State.Primary.Node), "postgres", `select pg_terminate_backend(active_pid, 1000),
+		_, err := querySQL(t, serviceAddress(r, r.State.Primary.Node), "postgres", `select pg_terminate_backend(active_pid, 1000),
 			pg_drop_replication_slot(slot_name) from pg_replication_slots where database = 'postgres'`)
 		return err
 	})

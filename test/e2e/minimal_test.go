@@ -150,10 +150,7 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 	c.Writer.Start(context.WithoutCancel(t.Context()), "test")
 	c.awaitWrites(t)
 
-	for _, s := range []struct {
-		name string
-		do   func(*testing.T)
-	}{
+	runScenarios(t, []scenario{
 		{"a killed host is replaced", func(t *testing.T) {
 			r := c.settle(t)
 			var victim model.Member
@@ -226,11 +223,7 @@ func TestClusterWorksWithMinimalAPIServer(t *testing.T) {
 			c.Doc.Generation = 9
 			phase(t, 2, 2)
 		}},
-	} {
-		if !t.Run(s.name, s.do) {
-			return
-		}
-	}
+	}...)
 	c.checkWrites(t)
 }
 

@@ -23,7 +23,7 @@ func TestMixedAgentVersions(t *testing.T) {
 	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std())
 	c.bootstrap(t)
 	rec := c.startRecorder(t, "a", harness.Acknowledged, openDemodb)
-	m := mixedAgents{c, map[string]string{}}
+	m := mixedAgents{localCluster: c, programs: map[string]string{}}
 	hosts := harness.Names(c.awaitFailoverReady(t))
 	for _, name := range hosts {
 		m.programs[name] = theirs
@@ -63,6 +63,10 @@ func TestMixedAgentVersions(t *testing.T) {
 type mixedAgents struct {
 	*localCluster
 	programs map[string]string // by host
+
+	// Only newAgentUpgrade sets these.
+	released string // the agent program of the last release
+	writes   *harness.Recorder
 }
 
 // switchAgent has another program be the agent of a host, whose database goes on.

@@ -20,7 +20,7 @@ import (
 
 // The releases may lack ndb_restore, so this test looks for the rows in the backup's files.
 func TestNDBBackups(t *testing.T) {
-	c := backedUp{newNDBCluster(t, keepLostHosts)}
+	c := newNDBCluster(t, keepLostHosts)
 	policy := unencrypted(t)
 	policy.VerifyEvery, policy.Retention = model.Never, model.Period(time.Second)
 	c.Doc.Backups = &policy

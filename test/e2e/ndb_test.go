@@ -34,12 +34,7 @@ func newNDBCluster(t *testing.T, configuration string) *localCluster {
 	}
 	c := newCluster(t, engine, configuration)
 	c.wait = ndbWait
-	if err = c.Cluster.Serve(t.Context()); err == nil {
-		c.Doc, err = c.Cluster.FirstDocument()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	c.serve(t)
 	c.setCount(ndb.RoleSQL, 1)
 	return c
 }

@@ -70,7 +70,7 @@ func (c *localCluster) checkPrimaryUnaffected(t *testing.T, rec *harness.Recorde
 		}
 	}
 	writes := rec.Written()
-	primary := before.State.Members[before.State.Primary.Node].Services[0].Address
+	primary := serviceAddress(before, before.State.Primary.Node)
 	writes = slices.DeleteFunc(writes, func(w harness.Attempt) bool { return w.Instance != primary || w.Sent.Before(began) })
 	if slices.ContainsFunc(writes, func(w harness.Attempt) bool { return w.Outcome != harness.Acknowledged }) {
 		t.Errorf("the primary did not acknowledge every write\n%s", harness.EventLog(after))
@@ -85,11 +85,7 @@ func TestFailoverWithoutAPIServer(t *testing.T) {
 	t.Parallel()
 	c, rec := startRecorded(t, "cluster: {dead_after: 3s}\n")
 	before := c.awaitFailoverReady(t)
-	if err := c.Cluster.Server.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	<-c.Cluster.Done
-	c.Cluster.Server = nil
+	c.killAPIServer(t)
 	alone := c.await(t, "it is told that the api-server is gone", func(r model.Report) error {
 		if !hasWait(r, "leader", "source") {
 			return errors.New("it is not")
@@ -149,7 +145,7 @@ func (c *localCluster) loseAgentQuorum(t *testing.T, rec *harness.Recorder, prim
 	if err != nil {
 		t.Fatal(err)
 	}
-	db := demodb.Dial(before.State.Members[before.State.Primary.Node].Services[0].Address)
+	db := demodb.Dial(serviceAddress(before, before.State.Primary.Node))
 	defer db.Close()
 	if err := db.Put(t.Context(), "to be read", "1"); err != nil {
 		t.Fatal(err)

@@ -19,13 +19,7 @@ import (
 func TestRedisParameterChanges(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, realRedis(t), "")
-	if err := c.Cluster.Serve(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	var err error
-	if c.Doc, err = c.Cluster.FirstDocument(); err != nil {
-		t.Fatal(err)
-	}
+	c.serve(t)
 	canary := 0
 	c.Doc.Rollout.Canary, c.Doc.Rollout.ZeroBake, c.Doc.Rollout.MinHealthy = &canary, true, model.Duration(100*time.Millisecond)
 

@@ -37,18 +37,18 @@ func TestPauseAndFailsafeWithPostgreSQL(t *testing.T) {
 	})
 }
 
-// operated is a cluster that an operator works on by hand.
-type operated struct {
-	*localCluster
-	promoteCommand func(addr string) *exec.Cmd
-}
+// promoteCommand returns the command with which an operator promotes the server at addr.
+type promoteCommand func(addr string) *exec.Cmd
 
-func testPauseAndFailsafe(t *testing.T, eng sandbox.Engine, promote func(addr string) *exec.Cmd) {
-	c := operated{newCluster(t, eng, keepLostHosts), promote}
+func testPauseAndFailsafe(t *testing.T, eng sandbox.Engine, promote promoteCommand) {
+	c := newCluster(t, eng, keepLostHosts)
 	c.failover = harness.AutomaticFailover(model.DefaultLeaseTTL.Std())
 	c.bootstrap(t)
-	_ = t.Run("failsafe", c.failsafe) && t.Run("switchover", c.manualSwitchover) &&
-		t.Run("authoritative", c.authoritative)
+	runScenarios(t,
+		scenario{"failsafe", c.checkFailsafe},
+		scenario{"switchover", func(t *testing.T) { c.manualSwitchover(t, promote) }},
+		scenario{"authoritative", func(t *testing.T) { c.resumeAsAuthoritative(t, promote) }},
+	)
 }
 
 // primaryFirst returns the statuses of the nodes, beginning with the primary.
@@ -62,7 +62,7 @@ func primaryFirst(r model.Report) []model.NodeStatus {
 	return nodes
 }
 
-func (c operated) failsafe(t *testing.T) {
+func (c *localCluster) checkFailsafe(t *testing.T) {
 	before := c.awaitFailoverReady(t)
 	nodes := primaryFirst(before)
 	c.submit(t, model.Request{Kind: model.RequestFreeze, By: "a test"})
@@ -96,10 +96,10 @@ func (c operated) failsafe(t *testing.T) {
 	}
 }
 
-func (c operated) manualSwitchover(t *testing.T) {
+func (c *localCluster) manualSwitchover(t *testing.T, promote promoteCommand) {
 	nodes := c.pause(t)
 	c.shutDown(t, nodes[0])
-	c.promote(t, nodes[1])
+	promote.run(t, nodes[1])
 	c.submit(t, model.Request{Kind: model.RequestManage, By: "a test"})
 	if got := primaryFirst(c.awaitFailoverReady(t))[0]; got.Services[0].Instance.PID != nodes[1].Services[0].Instance.PID {
 		t.Errorf("the primary is %s, want %s without a restart", got.Name, nodes[1].Name)
@@ -107,9 +107,9 @@ func (c operated) manualSwitchover(t *testing.T) {
 	c.checkWrites(t)
 }
 
-func (c operated) authoritative(t *testing.T) {
+func (c *localCluster) resumeAsAuthoritative(t *testing.T, promote promoteCommand) {
 	nodes := c.pause(t)
-	c.promote(t, nodes[1]) // like a restore to this moment
+	promote.run(t, nodes[1]) // like a restore to this moment
 	w := c.Cluster.Engine.Writer(func() []string { return []string{nodes[0].Services[0].Address} })
 	ctx, cancel := context.WithTimeout(t.Context(), sandbox.Timeout)
 	defer cancel()
@@ -138,7 +138,7 @@ func (c operated) authoritative(t *testing.T) {
 	}
 }
 
-func (c operated) pause(t *testing.T) []model.NodeStatus {
+func (c *localCluster) pause(t *testing.T) []model.NodeStatus {
 	t.Helper()
 	c.submit(t, model.Request{Kind: model.RequestUnmanage, By: "a test"})
 	return primaryFirst(c.await(t, "paused", func(r model.Report) error {
@@ -151,14 +151,14 @@ func (c operated) pause(t *testing.T) []model.NodeStatus {
 	}))
 }
 
-func (c operated) promote(t *testing.T, n model.NodeStatus) {
+func (promote promoteCommand) run(t *testing.T, n model.NodeStatus) {
 	t.Helper()
-	if out, err := c.promoteCommand(n.Services[0].Address).CombinedOutput(); err != nil {
+	if out, err := promote(n.Services[0].Address).CombinedOutput(); err != nil {
 		t.Fatalf("promote %s: %v: %s", n.Name, err, out)
 	}
 }
 
-func (c operated) shutDown(t *testing.T, n model.NodeStatus) {
+func (c *localCluster) shutDown(t *testing.T, n model.NodeStatus) {
 	t.Helper()
 	if pid := n.Services[0].Instance.PID; pid <= 0 || syscall.Kill(pid, syscall.SIGINT) != nil {
 		t.Fatalf("cannot signal the database on %s (pid %d)", n.Name, pid)

@@ -18,7 +18,7 @@ import (
 // queryPrimary runs SQL on the primary and returns the first value of the result, if there is one.
 func queryPrimary(t *testing.T, r model.Report, sql string) string {
 	t.Helper()
-	cfg, err := pgconn.ParseConfig("postgres://postgres@" + databaseOf(r, r.State.Primary.Node) + "/postgres")
+	cfg, err := pgconn.ParseConfig("postgres://postgres@" + serviceAddress(r, r.State.Primary.Node) + "/postgres")
 	if err != nil {
 		t.Fatal(err)
 	}

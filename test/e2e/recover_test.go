@@ -42,13 +42,7 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 	c.awaitWrites(t)
 	c.killHost(t, primary)
 	c.stopAgent(t, left)
-	harness.Fast.Until(t, "the agent of "+left+" ends", func() error {
-		hosts, err := c.Cluster.Hosts()
-		if err == nil && slices.Contains(hosts, left) {
-			err = errors.New("it runs")
-		}
-		return err
-	})
+	c.awaitAgentExit(t, left)
 
 	cfg, err := config.Load(filepath.Join(c.hostDir(left), "agent.yaml"), nil)
 	if err != nil {
@@ -89,11 +83,7 @@ func loseQuorum(t *testing.T, mode model.FailoverMode) {
 
 	// The two were not lost after all, and no api-server is there to end their hosts. They are
 	// a majority of before, and give way.
-	if err := c.Cluster.Server.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	<-c.Cluster.Done
-	c.Cluster.Server = nil
+	c.killAPIServer(t)
 	for _, name := range []string{gone, primary} {
 		c.startHost(t, name)
 	}

@@ -45,15 +45,9 @@ func testRedisBackups(t *testing.T, repository model.Repository, secrets map[str
 			t.Fatal(err)
 		}
 	}
-	form := func(nodes int, bootstrap *model.BackupBootstrap) backedUp {
-		c := backedUp{newCluster(t, engine, keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))}
-		err := c.Cluster.Serve(t.Context())
-		if err == nil {
-			c.Doc, err = c.Cluster.FirstDocument()
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+	form := func(nodes int, bootstrap *model.BackupBootstrap) *localCluster {
+		c := newCluster(t, engine, keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\n", secretsDir))
+		c.serve(t)
 		c.Doc.Nodes, c.Doc.Database.Failover = nodes, model.FailoverPolicy{}
 		c.Doc.Rollout.MinHealthy, c.Doc.Rollout.StepDeadline = model.Duration(100*time.Millisecond), 0
 		c.Doc.Backups = &model.BackupPolicy{Repository: repository, Bootstrap: bootstrap}

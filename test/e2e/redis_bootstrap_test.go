@@ -12,15 +12,9 @@ import (
 func TestRedisBootstrapWithSmallerMaxmemory(t *testing.T) {
 	t.Parallel()
 	repository := model.Repository{Path: t.TempDir(), Unencrypted: true}
-	create := func(maxmemory string, bootstrap *model.BackupBootstrap) backedUp {
-		c := backedUp{newCluster(t, realRedis(t), keepLostHosts)}
-		err := c.Cluster.Serve(t.Context())
-		if err == nil {
-			c.Doc, err = c.Cluster.FirstDocument()
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
+	create := func(maxmemory string, bootstrap *model.BackupBootstrap) *localCluster {
+		c := newCluster(t, realRedis(t), keepLostHosts)
+		c.serve(t)
 		c.Doc.Nodes, c.Doc.Database.Failover = 1, model.FailoverPolicy{}
 		c.Doc.Database.Parameters = map[string]string{"maxmemory": maxmemory, "maxmemory-policy": "allkeys-lru"}
 		c.Doc.Backups = &model.BackupPolicy{Repository: repository, Bootstrap: bootstrap}

@@ -100,18 +100,11 @@ func TestRedisDataLossStaysWithinBounds(t *testing.T) {
 	c.publish(t)
 	c.awaitFailoverReady(t)
 	plain := c.startRecorder(t, "b", harness.Accepted, openRedis(false))
-	for _, s := range []struct {
-		name string
-		do   func(*testing.T)
-	}{
+	runScenarios(t, []scenario{
 		{"hosts are lost", func(t *testing.T) { c.repeatHostLoss(t, rec, harness.Rounds(2, 10)) }}, // the first primary of all among them
 		{"switchovers", func(t *testing.T) { c.repeatSwitchover(t, rec, harness.Rounds(2, 10)) }},
 		{"databases are killed", func(t *testing.T) { c.repeatDatabaseKill(t, rec, harness.Rounds(1, 5)) }},
-	} {
-		if !t.Run(s.name, s.do) {
-			return
-		}
-	}
+	}...)
 	verifyWrites(t, rec, c)
 	_, lost := verifyWrites(t, plain, c)
 	writes, epochs := plain.Record(t)
@@ -135,7 +128,7 @@ func TestRecorderDetectsSplitBrain(t *testing.T) {
 	c, rec := startRecordedAtLeast(t, harness.Accepted, realRedis(t), model.DefaultLeaseTTL.Std(), keepLostHosts, openRedis(false))
 	before := c.awaitFailoverReady(t)
 	host := harness.PrimaryHost(before)
-	old := before.State.Members[before.State.Primary.Node].Services[0].Address
+	old := serviceAddress(before, before.State.Primary.Node)
 	rec.CheckEpochs(t)
 	w := c.inject(t, host, stopFault(standbyProcess), stopFault(guardProcess), stopFault(agentProcess))
 	after, _ := c.awaitNewPrimary(t, rec, before)

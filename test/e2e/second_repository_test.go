@@ -19,7 +19,7 @@ import (
 )
 
 // addRows writes 50 more rows, and waits until every node has all of them.
-func (c backedUp) addRows(t *testing.T, rows map[string]string) {
+func (c *localCluster) addRows(t *testing.T, rows map[string]string) {
 	t.Helper()
 	for range 50 {
 		rows[fmt.Sprint("row", len(rows))] = fmt.Sprint("value", len(rows))
@@ -37,7 +37,7 @@ func (c backedUp) addRows(t *testing.T, rows map[string]string) {
 	c.awaitRows(t, rows)
 }
 
-func (c backedUp) awaitRows(t *testing.T, want map[string]string) {
+func (c *localCluster) awaitRows(t *testing.T, want map[string]string) {
 	t.Helper()
 	c.awaitWith(t, longWait, "every row on every node", func(r model.Report) error {
 		if len(r.State.Members) < c.Doc.Nodes || len(r.State.Superseded) > 0 {
@@ -54,7 +54,7 @@ func (c backedUp) awaitRows(t *testing.T, want map[string]string) {
 }
 
 // saveInSecond gets all writes so far into the second repository: by its WAL archive if it has one.
-func (c backedUp) saveInSecond(t *testing.T) {
+func (c *localCluster) saveInSecond(t *testing.T) {
 	t.Helper()
 	before := c.awaitTrue(t, "a current full backup in the second repository", func(r model.Report) bool {
 		return r.SecondBackups != nil && r.SecondBackups.Verified != nil && r.State.SecondBackups.FullFrom == 0
@@ -71,17 +71,11 @@ func (c backedUp) saveInSecond(t *testing.T) {
 }
 
 // publishOtherCluster publishes the first desired state of a cluster with another ID and one node.
-func publishOtherCluster(t *testing.T, engine sandbox.Engine, id string, policy model.BackupPolicy, secrets string) backedUp {
+func publishOtherCluster(t *testing.T, engine sandbox.Engine, id string, policy model.BackupPolicy, secrets string) *localCluster {
 	t.Helper()
-	c := backedUp{newCluster(t, engine, keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\n", secrets))}
+	c := newCluster(t, engine, keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\n", secrets))
 	c.setID(t, id)
-	err := c.Cluster.Serve(t.Context())
-	if err == nil {
-		c.Doc, err = c.Cluster.FirstDocument()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	c.serve(t)
 	c.Doc.Nodes, c.Doc.Database.Failover, c.Doc.Backups, c.Doc.Rollout.StepDeadline = 1, model.FailoverPolicy{}, &policy, 0
 	c.publish(t)
 	return c

@@ -231,5 +231,5 @@ func querier(t *testing.T, address string) sqlmodel.Querier {
 }
 
 func primaryQuerier(t *testing.T, r model.Report) sqlmodel.Querier {
-	return querier(t, databaseOf(r, r.State.Primary.Node))
+	return querier(t, serviceAddress(r, r.State.Primary.Node))
 }

@@ -22,42 +22,35 @@ import (
 	"ferryman/test/internal/harness"
 )
 
-// site is one of two PostgreSQL clusters that follow each other.
-type site struct{ *localCluster }
-
 // hostPostgreSQL runs the host's installation, which saves packing and unpacking releases.
 type hostPostgreSQL struct{ sandbox.Engine }
 
 func (hostPostgreSQL) Prepare(context.Context, string, string) error { return nil }
 
 // newSiteCluster prepares a cluster with its own ID. Its desired state has not been published yet.
-func newSiteCluster(t *testing.T, id string, nodes int, backups *model.BackupPolicy) site {
+func newSiteCluster(t *testing.T, id string, nodes int, backups *model.BackupPolicy) *localCluster {
 	t.Helper()
 	secrets := t.TempDir()
 	password := filepath.Join(secrets, "password")
-	s := site{newCluster(t, hostPostgreSQL{realPostgreSQL(t)},
-		keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\ndatabase: {password_file: %q}\n", secrets, password))}
-	s.setID(t, id)
-	err := errors.Join(s.Cluster.Serve(t.Context()), os.WriteFile(password, []byte(sandbox.PostgresPassword), 0o600),
+	c := newCluster(t, hostPostgreSQL{realPostgreSQL(t)},
+		keepLostHosts+fmt.Sprintf("backups: {secrets_dir: %q}\ndatabase: {password_file: %q}\n", secrets, password))
+	c.setID(t, id)
+	err := errors.Join(c.Cluster.Serve(t.Context()), os.WriteFile(password, []byte(sandbox.PostgresPassword), 0o600),
 		os.WriteFile(filepath.Join(secrets, dbhooks.EncryptionKeyFile), []byte("shared by both sites\n"), 0o600))
 	if err != nil {
 		t.Fatal(err)
 	}
 	canary := 0
-	s.Doc = model.Document{Cluster: "demo", Nodes: nodes, Backups: backups}
-	s.Doc.Database.Engine = s.Cluster.Engine.Name()
-	s.Doc.Database.Access = []string{"host all,replication all 127.0.0.0/8 md5"}
-	s.Doc.Rollout = model.Policy{Canary: &canary, ZeroBake: true, MinHealthy: model.Duration(100 * time.Millisecond)}
-	return s
-}
-
-func databaseOf(r model.Report, id model.NodeID) string {
-	return r.State.Members[id].Services[0].Address
+	c.Doc = model.Document{Cluster: "demo", Nodes: nodes, Backups: backups}
+	c.Doc.Database.Engine = c.Cluster.Engine.Name()
+	c.Doc.Database.Access = []string{"host all,replication all 127.0.0.0/8 md5"}
+	c.Doc.Rollout = model.Policy{Canary: &canary, ZeroBake: true, MinHealthy: model.Duration(100 * time.Millisecond)}
+	return c
 }
 
 func databaseAddresses(r model.Report) (addresses []string) {
 	for id := range r.State.Members {
-		addresses = append(addresses, databaseOf(r, id))
+		addresses = append(addresses, serviceAddress(r, id))
 	}
 	return addresses
 }
@@ -79,14 +72,14 @@ func query(ctx context.Context, address, sql string) (string, error) {
 }
 
 // onPrimary runs idempotent statements, each in its own transaction, and returns the last result.
-func (s site) onPrimary(t *testing.T, statements ...string) (result string) {
+func (c *localCluster) onPrimary(t *testing.T, statements ...string) (result string) {
 	t.Helper()
 	for _, sql := range statements {
-		s.awaitWith(t, longWait, sql, func(r model.Report) (err error) {
+		c.awaitWith(t, longWait, sql, func(r model.Report) (err error) {
 			if r.AssessWrites().Status != model.WritesAvailable || r.State.Primary.Epoch == 0 {
 				return errors.New("there is no primary")
 			}
-			result, err = query(t.Context(), databaseOf(r, r.State.Primary.Node), sql)
+			result, err = query(t.Context(), serviceAddress(r, r.State.Primary.Node), sql)
 			return err
 		})
 	}
@@ -103,18 +96,18 @@ func insertRow(k int) string {
 }
 
 // awaitTableRows waits until the cluster has converged and every node is healthy and has these rows.
-func (s site) awaitTableRows(t *testing.T, want string) model.Report {
+func (c *localCluster) awaitTableRows(t *testing.T, want string) model.Report {
 	t.Helper()
-	return s.awaitWith(t, longWait, "rows "+want, func(r model.Report) error {
-		accepted := r.State.Accepted != nil && r.State.Accepted.Document.Generation == s.Doc.Generation
-		if !accepted || len(r.State.Members) != s.Doc.Nodes || r.State.Rollout.Open() {
+	return c.awaitWith(t, longWait, "rows "+want, func(r model.Report) error {
+		accepted := r.State.Accepted != nil && r.State.Accepted.Document.Generation == c.Doc.Generation
+		if !accepted || len(r.State.Members) != c.Doc.Nodes || r.State.Rollout.Open() {
 			return errors.New("the cluster has not converged")
 		}
 		for id, m := range r.State.Members {
 			if healthy, why := r.View.Nodes[id].Status.Healthy(); !healthy {
 				return fmt.Errorf("%s: %s", m.Name, why)
 			}
-			got, err := query(t.Context(), databaseOf(r, id), "select string_agg(k::text, ' ' order by k) from rows")
+			got, err := query(t.Context(), serviceAddress(r, id), "select string_agg(k::text, ' ' order by k) from rows")
 			if err != nil || got != want {
 				return fmt.Errorf("%s has rows %q: %v", m.Name, got, err)
 			}
@@ -123,17 +116,17 @@ func (s site) awaitTableRows(t *testing.T, want string) model.Report {
 	})
 }
 
-func (s site) setStandby(t *testing.T, policy model.StandbyPolicy) {
+func (c *localCluster) setStandby(t *testing.T, policy model.StandbyPolicy) {
 	t.Helper()
-	s.Doc.Standby = &policy
-	s.publish(t)
+	c.Doc.Standby = &policy
+	c.publish(t)
 }
 
 // demote returns the final position.
-func (s site) demote(t *testing.T, sources ...string) string {
+func (c *localCluster) demote(t *testing.T, sources ...string) string {
 	t.Helper()
-	s.setStandby(t, model.StandbyPolicy{Demote: true, Sources: sources})
-	return s.awaitWith(t, longWait, "the demotion", func(r model.Report) error {
+	c.setStandby(t, model.StandbyPolicy{Demote: true, Sources: sources})
+	return c.awaitWith(t, longWait, "the demotion", func(r model.Report) error {
 		if r.State.Standby == nil {
 			return errors.New("the cluster has a primary")
 		}
@@ -142,9 +135,9 @@ func (s site) demote(t *testing.T, sources ...string) string {
 }
 
 // awaitPromotionRefusal waits until the cluster gives the reason why it stays a standby.
-func (s site) awaitPromotionRefusal(t *testing.T, reason string) {
+func (c *localCluster) awaitPromotionRefusal(t *testing.T, reason string) {
 	t.Helper()
-	s.awaitWith(t, longWait, "the wait "+reason, func(r model.Report) error {
+	c.awaitWith(t, longWait, "the wait "+reason, func(r model.Report) error {
 		if r.State.Standby == nil {
 			t.Fatalf("the cluster was promoted\n%s", harness.EventLog(r))
 		}
@@ -156,9 +149,9 @@ func (s site) awaitPromotionRefusal(t *testing.T, reason string) {
 }
 
 // awaitOwnBackup waits for a backup that the cluster has taken in its present role.
-func (s site) awaitOwnBackup(t *testing.T) model.Report {
+func (c *localCluster) awaitOwnBackup(t *testing.T) model.Report {
 	t.Helper()
-	return s.awaitWith(t, longWait, "a backup", func(r model.Report) error {
+	return c.awaitWith(t, longWait, "a backup", func(r model.Report) error {
 		if b := r.State.Backups; b == nil || r.State.Standby != nil || b.Create.Step == 0 {
 			return fmt.Errorf("%+v", b)
 		}
@@ -189,10 +182,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			t.Fatalf("the repository's owner is not %s: %s", id, record)
 		}
 	}
-	for _, step := range []struct {
-		name string
-		run  func(*testing.T)
-	}{
+	runScenarios(t, []scenario{
 		{"follows the archive", func(t *testing.T) {
 			east.publish(t)
 			east.onPrimary(t, createRows, insertRow(1))
@@ -257,7 +247,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 			east.submit(t, model.Request{Kind: model.RequestReclaimBackups, Owner: "demo-west", By: "a test"})
 			r := east.awaitOwnBackup(t)
 			wantOwner(t, "demo-east")
-			if _, err := query(t.Context(), databaseOf(primary, primary.State.Primary.Node), insertRow(99)); err != nil {
+			if _, err := query(t.Context(), serviceAddress(primary, primary.State.Primary.Node), insertRow(99)); err != nil {
 				t.Fatal(err)
 			}
 			west.submit(t, model.Request{Kind: model.RequestManage, By: "a test"})
@@ -265,7 +255,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 				if r.State.Standby == nil || r.State.ReplacedBy != "demo-east" || preservedCopies(r) > 0 {
 					return fmt.Errorf("standby %+v, replaced by %q", r.State.Standby, r.State.ReplacedBy)
 				}
-				got, err := query(t.Context(), databaseOf(r, primary.State.Primary.Node),
+				got, err := query(t.Context(), serviceAddress(r, primary.State.Primary.Node),
 					"select max(k) from rows where pg_is_in_recovery()")
 				if got != "99" {
 					return fmt.Errorf("the former primary has %q: %v", got, err)
@@ -281,11 +271,7 @@ func TestStandbyClusterWithARepository(t *testing.T) {
 				return nil
 			})
 		}},
-	} {
-		if !t.Run(step.name, step.run) {
-			return
-		}
-	}
+	}...)
 }
 
 // The source is lost with its repository, and so are the standby cluster's hosts.

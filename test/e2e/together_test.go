@@ -73,13 +73,7 @@ func TestRedisPrimaryRestartsBehindItsReplicas(t *testing.T) {
 
 func testRedisRestartsBehind(t *testing.T, aof string) {
 	c := newCluster(t, realRedis(t), keepLostHosts)
-	err := c.Cluster.Serve(t.Context())
-	if err == nil {
-		c.Doc, err = c.Cluster.FirstDocument()
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	c.serve(t)
 	c.Doc.Database.Failover = model.FailoverPolicy{}
 	c.Doc.Database.Parameters = map[string]string{"appendonly": aof}
 	c.Doc.Rollout.MinHealthy = model.Duration(100 * time.Millisecond)

@@ -167,7 +167,7 @@ func newTLSFiles(t *testing.T) (files map[string]string, client *tls.Config) {
 // TestRedisAdoptionUnderWrites: a Redis that has served for long, as its owner set it up, becomes
 // that of a cluster under a client that writes without pause.
 func TestRedisAdoptionUnderWrites(t *testing.T) {
-	s := newLabCluster(t)
+	s := newRedisCluster(t)
 	s.installAPIServer(t, serverFiles)
 	s.run(t, "api", startServer)
 	files, client := newTLSFiles(t)

@@ -21,7 +21,7 @@ import (
 
 // agentUpgradeTest is a site whose agents are carried to releases of the agent.
 type agentUpgradeTest struct {
-	labCluster
+	redisCluster
 	rec         *harness.Recorder
 	doc         model.Document
 	installed   string   // the version that the hosts have installed
@@ -34,10 +34,10 @@ type agentUpgradeTest struct {
 // newAgentUpgradeTest forms the cluster. Releases are built with these flags.
 func newAgentUpgradeTest(t *testing.T, flags ...string) *agentUpgradeTest {
 	t.Helper()
-	s := newLabCluster(t)
+	s := newRedisCluster(t)
 	s.bootstrapRedis(t)
 	r := s.awaitHealthy(t)
-	f := &agentUpgradeTest{labCluster: s, doc: r.State.Accepted.Document, installed: harness.StatusOf(t, r, "n1").Agent.Version, flags: flags}
+	f := &agentUpgradeTest{redisCluster: s, doc: r.State.Accepted.Document, installed: harness.StatusOf(t, r, "n1").Agent.Version, flags: flags}
 	f.doc.Releases = map[string]model.Release{}
 	return f
 }
@@ -136,19 +136,12 @@ func TestAgentUpgradesOnHosts(t *testing.T) {
 	f := newAgentUpgradeTest(t)
 	f.startRecorder(t)
 	f.offer(t, "0.2.0", "")
-	for _, sc := range []struct {
-		name string
-		play func(*testing.T)
-	}{
+	runScenarios(t, []scenario{
 		{"there and back", f.upgradeAndDowngrade},
 		{"power cuts", f.powerCuts},
 		{"unsound", f.rollBackBrokenAgents},
 		{"full disk", f.fullDisk},
-	} {
-		if !t.Run(sc.name, sc.play) {
-			return
-		}
-	}
+	}...)
 	f.rec.Verify(t, f.awaitHealthy(t), harness.AuthRedis{})
 }
 

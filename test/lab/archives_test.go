@@ -204,9 +204,6 @@ func releaseHome(host string) string {
 // releaseStore is the directory of the database's releases on a host.
 func releaseStore(host string) string { return releaseHome(host) + "/releases/redis" }
 
-// disk finds a file of a host also while the host does not run.
-func disk(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
-
 // setUp does on each host what docs/upgrades/tarballs.md has a person do, without any
 // package of Redis. One host keeps releases in a place of its own; the unit of
 // another is shut in as Debian's is.
@@ -262,7 +259,7 @@ func (p *tarballTest) checkInstalled(t *testing.T, version string, starts map[st
 			t.Errorf("%s runs %s, want %s", h, got, version)
 		}
 		dir := filepath.Join(releaseStore(h), releaseDir(t, h, version))
-		if got, err := os.Readlink(disk(h, filepath.Join(releaseStore(h), "current"))); err != nil || got != filepath.Base(dir) {
+		if got, err := os.Readlink(hostPath(h, filepath.Join(releaseStore(h), "current"))); err != nil || got != filepath.Base(dir) {
 			t.Errorf("%s: current leads to %q (%v), want %s", h, got, err, filepath.Base(dir))
 		}
 		exe := p.run(t, h, "readlink /proc/$(systemctl show --value --property=MainPID redis)/exe")
@@ -278,7 +275,7 @@ func (p *tarballTest) checkInstalled(t *testing.T, version string, starts map[st
 				t.Errorf("the database of %s (%v) does not say %q, but %s", h, err, want, out)
 			}
 		}
-		if got := p.startCounts(t)[h]; starts != nil && got != starts[h] {
+		if got := p.database.startCounts(t)[h]; starts != nil && got != starts[h] {
 			t.Errorf("%s: systemd started the database %d times, and the agent %d times", h, got, starts[h])
 		}
 	}
@@ -288,7 +285,7 @@ func (p *tarballTest) checkInstalled(t *testing.T, version string, starts map[st
 // whole.
 func releaseDir(t *testing.T, host, version string) string {
 	t.Helper()
-	create, err := filepath.Glob(disk(host, releaseStore(host)) + "/" + version + "-????????????/.complete")
+	create, err := filepath.Glob(hostPath(host, releaseStore(host)) + "/" + version + "-????????????/.complete")
 	if err != nil || len(create) != 1 {
 		t.Fatalf("%s has %v of %s (%v), want one whole directory", host, create, version, err)
 	}
@@ -298,7 +295,7 @@ func releaseDir(t *testing.T, host, version string) string {
 // checkCurrentLink tells what is wrong with the link to a host's current release, if there
 // is one: it leads to a directory that is not whole.
 func checkCurrentLink(host string) error {
-	current := disk(host, filepath.Join(releaseStore(host), "current"))
+	current := hostPath(host, filepath.Join(releaseStore(host), "current"))
 	if _, err := os.Lstat(current); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -321,7 +318,7 @@ func (p *tarballTest) watchLinks(t *testing.T) {
 		there := map[string]bool{}
 		for ticker := time.NewTicker(time.Millisecond); ; looks++ {
 			for _, h := range labHosts {
-				_, err := os.Lstat(disk(h, filepath.Join(releaseStore(h), "current")))
+				_, err := os.Lstat(hostPath(h, filepath.Join(releaseStore(h), "current")))
 				if there[h] = there[h] || err == nil; there[h] && err != nil {
 					wrong[err.Error()] = true
 				}
@@ -350,7 +347,9 @@ func (p *tarballTest) watchLinks(t *testing.T) {
 // Three hosts without any package of a database are carried from one archive of
 // Redis to another and back, by a unit of the person's own.
 func TestRedisUpgradesFromTarballs(t *testing.T) {
-	p := &tarballTest{releaseTest: releaseTest{labCluster: newLabCluster(t), unit: "redis", installedCommand: "readlink /var/lib/ferryman/releases/releases/redis/current /srv/databases/releases/redis/current || true"}}
+	s := newRedisCluster(t)
+	database := databaseUnit{cluster: s.labCluster, unit: "redis", installedCommand: "readlink /var/lib/ferryman/releases/releases/redis/current /srv/databases/releases/redis/current || true"}
+	p := &tarballTest{releaseTest: releaseTest{redisCluster: s, database: database}}
 	began := time.Now()
 	p.setUp(t)
 	p.awaitHealthy(t)
@@ -519,7 +518,7 @@ func (p *tarballTest) losePowerDuringDownload(t *testing.T, rec *harness.Recorde
 	half := p.server.stall(t, host, int(a.Size/2))
 	p.publish(t, largeBuild)
 	harness.Fast.Until(t, host+" has half of it", func() error {
-		info, err := os.Stat(disk(host, filepath.Join(releaseHome(host), "downloads", a.SHA256+".part")))
+		info, err := os.Stat(hostPath(host, filepath.Join(releaseHome(host), "downloads", a.SHA256+".part")))
 		if err == nil && info.Size() != int64(half.sent) {
 			err = fmt.Errorf("it has %d bytes", info.Size())
 		}
@@ -538,10 +537,10 @@ func (p *tarballTest) losePowerDuringDownload(t *testing.T, rec *harness.Recorde
 
 func (p *tarballTest) checkAfterPowerLoss(t *testing.T, rec *harness.Recorder, host, version string, starts map[string]int, at time.Time) {
 	t.Helper()
-	starts[host] = p.startCounts(t)[host] // its journal is that of one boot
+	starts[host] = p.database.startCounts(t)[host] // its journal is that of one boot
 	t.Logf("%s took %s, with a loss of power on %s in its middle; the longest time without a write was %s", version, time.Since(at).Round(100*time.Millisecond), host, p.gapSince(rec, at))
 	p.checkInstalled(t, version, starts)
-	if left, err := filepath.Glob(disk(host, releaseStore(host)) + "/.tmp-*"); err != nil || len(left) > 0 {
+	if left, err := filepath.Glob(hostPath(host, releaseStore(host)) + "/.tmp-*"); err != nil || len(left) > 0 {
 		t.Errorf("%s: left behind: %v %v", host, left, err)
 	}
 }
@@ -595,7 +594,7 @@ func (p *tarballTest) losePowerDuringUnpack(t *testing.T, rec *harness.Recorder)
 	p.publish(t, nextBuild)
 	wait()
 	p.lab(t, "kill", host)
-	half, err := filepath.Glob(disk(host, releaseStore(host)) + "/.tmp-*/padding")
+	half, err := filepath.Glob(hostPath(host, releaseStore(host)) + "/.tmp-*/padding")
 	if err != nil || len(half) != 1 {
 		t.Fatalf("%s: half unpacked: %v, %v", host, half, err)
 	}
@@ -622,7 +621,7 @@ func (p *tarballTest) pruneOldReleases(t *testing.T, _ *harness.Recorder) {
 	p.checkInstalled(t, lastBuild, started())
 	for _, h := range labHosts {
 		var got []string
-		dirs, _ := filepath.Glob(disk(h, releaseStore(h)) + "/7*")
+		dirs, _ := filepath.Glob(hostPath(h, releaseStore(h)) + "/7*")
 		for _, path := range dirs {
 			got = append(got, path[strings.LastIndex(path, "/")+1:strings.LastIndex(path, "-")])
 		}
@@ -633,7 +632,7 @@ func (p *tarballTest) pruneOldReleases(t *testing.T, _ *harness.Recorder) {
 		if !slices.Equal(got, want) {
 			t.Errorf("%s has the releases %v, want %v", h, got, want)
 		}
-		if got, err := os.Readlink(disk(h, filepath.Join(releaseStore(h), "previous"))); err != nil || !strings.HasPrefix(got, nextBuild) {
+		if got, err := os.Readlink(hostPath(h, filepath.Join(releaseStore(h), "previous"))); err != nil || !strings.HasPrefix(got, nextBuild) {
 			t.Errorf("%s: the way back leads to %q, %v", h, got, err)
 		}
 	}
@@ -647,7 +646,7 @@ func (p *tarballTest) pruneOldReleases(t *testing.T, _ *harness.Recorder) {
 // database would rest before its next start.
 func (p *tarballTest) rebootReplicaHost(t *testing.T, _ *harness.Recorder) {
 	before := p.awaitHealthy(t)
-	started := p.startCounts(t)
+	started := p.database.startCounts(t)
 	host := slices.MinFunc(harness.Replicas(before), func(a, b string) int { return started[a] - started[b] })
 	_, away := p.reboot(t, before, host)
 	t.Logf("%s voted again after %s", host, away)

@@ -96,14 +96,14 @@ func (a externalCA) renew(t *testing.T, host string, life time.Duration) {
 // key, while every database is written to. Then all hosts are off until the certificates have
 // run out, and nobody renews them before the cluster is back.
 func TestExternalCARenewsCertificates(t *testing.T) {
-	m := &membershipTest{labCluster: newLabCluster(t)}
+	m := &membershipTest{redisCluster: newRedisCluster(t)}
 	m.prepare(t, len(labHosts))
 	a, life := newExternalCA(t), time.Minute
 	for _, h := range labHosts {
 		a.renew(t, h, time.Hour)
 	}
 	m.run(t, labHosts[0], asAgent+"ferryman init orders")
-	m.everywhere(t, labHosts, startAgent)
+	m.onAll(t, startAgent)
 	before := m.awaitHealthy(t)
 	for _, member := range before.State.Members {
 		if !member.Foreign {

@@ -247,9 +247,6 @@ func TestAgentUpgradeSurvivesPowerLoss(t *testing.T) {
 	f.rec.Verify(t, f.awaitRollout(t), harness.AuthRedis{})
 }
 
-// onDisk is where a host's files are, also while it does not run.
-func onDisk(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
-
 func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
 	before := f.awaitRollout(t)
 	f.resetFailoverLimit(t)
@@ -264,7 +261,7 @@ func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
 	host := ""
 	harness.Fast.Until(t, "an agent is there", func() error {
 		for _, h := range on {
-			if harness.Exists(onDisk(h, "/var/lib/ferryman/halted")) {
+			if harness.Exists(hostPath(h, "/var/lib/ferryman/halted")) {
 				host = h
 				return nil
 			}
@@ -286,7 +283,7 @@ func (f *agentUpgradeTest) powerCut(t *testing.T, cut powerCut) {
 	f.lab(t, "kill", host)
 	for _, h := range labHosts {
 		for _, file := range []string{"/srv/halt", "/var/lib/ferryman/halted"} {
-			if err := os.Remove(onDisk(h, file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			if err := os.Remove(hostPath(h, file)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				t.Fatal(err)
 			}
 		}
@@ -341,7 +338,7 @@ func (f *agentUpgradeTest) resetFailoverLimit(t *testing.T) {
 // wanted release, on trial no more.
 func (f *agentUpgradeTest) awaitCleanStore(t *testing.T, host string) {
 	t.Helper()
-	base := onDisk(host, "/var/lib/ferryman/releases")
+	base := hostPath(host, "/var/lib/ferryman/releases")
 	harness.Fast.Until(t, "the store of "+host+" is clean", func() error {
 		current, err := os.Readlink(filepath.Join(base, "releases", model.AgentEngine, "current"))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -103,15 +103,11 @@ func measureImpact(t *testing.T, host string, attempts []harness.Attempt) harnes
 	return d
 }
 
-func hostsExcept(host string) []string {
-	return slices.DeleteFunc(slices.Clone(labHosts), func(h string) bool { return h == host })
-}
-
 // measurePartition cuts the primary off from the other hosts, and not from clients, until another takes writes.
 func (m minorTest) measurePartition(t *testing.T, by clusterManager) (lost int) {
 	t.Helper()
 	return m.measure(t, by, func(primary string, rec *harness.Recorder) {
-		for _, other := range hostsExcept(primary) {
+		for _, other := range without(labHosts, primary) {
 			m.lab(t, "cut", primary, other)
 		}
 		elsewhere := func(w harness.Attempt) bool { return w.Succeeded() && w.Instance != primary+":5432" }
@@ -287,11 +283,11 @@ func (m *patroniManager) upgrade(t *testing.T, to debVersion) {
 	install := fmt.Sprintf(aptInstall+
 		"--allow-downgrades postgresql-15=%s postgresql-client-15=%[1]s libpq5=%[1]s\n", to)
 	primary := m.primary(t)
-	for _, h := range hostsExcept(primary) {
+	for _, h := range without(labHosts, primary) {
 		m.run(t, h, install+patronictl+"restart --force orders "+h)
 		m.primary(t)
 	}
-	m.run(t, primary, install+patronictl+"switchover --force --candidate "+hostsExcept(primary)[0])
+	m.run(t, primary, install+patronictl+"switchover --force --candidate "+without(labHosts, primary)[0])
 	m.primary(t)
 }
 

@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,7 +18,6 @@ import (
 	goredis "github.com/redis/go-redis/v9"
 
 	"ferryman/agent/config"
-	"ferryman/internal/sandbox"
 	"ferryman/test/internal/harness"
 )
 
@@ -197,7 +194,7 @@ func (c *handBackTest) handBack(t *testing.T, first string) {
 	t.Helper()
 	dryRun, handBack, _ := handBackCommands(t)
 	selected := strings.NewReplacer("ferryman hand-back", "ferryman hand-back"+c.instanceFlag()).Replace
-	others := slices.DeleteFunc(slices.Clone(labHosts), func(h string) bool { return h == first })
+	others := without(labHosts, first)
 	for _, host := range labHosts {
 		t.Logf("%s:\n%s", host, c.run(t, host, selected(dryRun)))
 	}
@@ -222,42 +219,6 @@ func (c *handBackTest) handBack(t *testing.T, first string) {
 	}
 }
 
-// rebootAll reboots hosts at the same time. No command may enter a host that is shutting down,
-// because its last process would wait for that command forever.
-func (s labCluster) rebootAll(t *testing.T, hosts ...string) {
-	t.Helper()
-	initOf := func(host string) string {
-		pid, _ := os.ReadFile(filepath.Join("/run/lab", host, "leader")) // absent while it is down
-		return string(pid)
-	}
-	before := map[string]string{}
-	for _, host := range hosts {
-		before[host] = initOf(host)
-		s.run(t, host, "systemd-run -q --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot")
-	}
-	for _, host := range hosts {
-		harness.Wait{Timeout: sandbox.Timeout, Interval: 500 * time.Millisecond}.Until(t, host+" has booted", func() error {
-			if now := initOf(host); now == "" || now == before[host] {
-				return errors.New("it has not started again")
-			}
-			_, err := s.try(host, "systemctl", "is-active", "multi-user.target")
-			return err
-		})
-	}
-}
-
-func (s labCluster) logUnitsOnFailure(t *testing.T) {
-	t.Cleanup(func() {
-		for _, host := range labHosts {
-			if t.Failed() {
-				out, _ := s.try(host, "sh", "-c", `journalctl -q -n 25 -o cat -u 'ferryman@*' -u 'ferryman-install*' \
-					-u 'redis*' -u 'postgres*' -u 'ferryman-ndb*'; tail -n 12 /var/log/postgresql/* /var/log/redis/*`)
-				t.Logf("%s:\n%s", host, out)
-			}
-		}
-	})
-}
-
 // bootstrapInstance runs the second and third blocks of a guide for a named instance.
 func (s labCluster) bootstrapInstance(t *testing.T, first, others string) {
 	t.Helper()
@@ -272,7 +233,7 @@ const noRolloutWaits = "rollout: {canary: 0, minHealthy: 1s}"
 // Two clusters share the hosts, as the manual sets them up. Each is handed back under writes, and
 // outlives the package and a reboot.
 func TestTwoClustersAreHandedBack(t *testing.T) {
-	s := postgresCluster{newLabCluster(t)}
+	s := newPostgresCluster(t)
 	s.logUnitsOnFailure(t)
 	guide := setupGuide(t, "New cluster")
 	every := strings.NewReplacer("apt-get install", "apt-get install --no-upgrade",
@@ -341,7 +302,7 @@ func TestTwoClustersAreHandedBack(t *testing.T) {
 // Redis has Debian's own unit and file. PostgreSQL has its data in the agent's directory, and a
 // unit that cannot start them. The hand-back of the primaries is interrupted by a reboot.
 func TestHandBackIsInterrupted(t *testing.T) {
-	s := postgresCluster{newLabCluster(t)}
+	s := newPostgresCluster(t)
 	s.logUnitsOnFailure(t)
 	for _, host := range labHosts {
 		s.copyPackage(t, host)

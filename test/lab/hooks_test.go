@@ -85,10 +85,7 @@ func (w *addressWatch) awaitDecoy(t *testing.T, s labCluster, decoy string) {
 	})
 }
 
-// hooked is a cluster with a virtual address, and PgBouncer on its first host in front of that.
-type hooked struct{ postgresCluster }
-
-func (s hooked) bootstrapWithHooks(t *testing.T) {
+func (s postgresCluster) bootstrapWithHooks(t *testing.T) {
 	t.Helper()
 	s.bootstrapOlderVersion(t, aptInstall+"iputils-arping\n")
 	s.setDatabase(t, synchronous)
@@ -96,7 +93,7 @@ func (s hooked) bootstrapWithHooks(t *testing.T) {
 }
 
 // addHooks installs PgBouncer and the hooks on a running cluster.
-func (s hooked) addHooks(t *testing.T) {
+func (s postgresCluster) addHooks(t *testing.T) {
 	t.Helper()
 	example, err := os.ReadFile(filepath.Join("..", "..", "configs", "postgresql", "pgbouncer.ini"))
 	if err != nil {
@@ -134,7 +131,7 @@ func writerFor(t *testing.T, address string) func() error {
 }
 
 // awaitVirtualIP waits until one host has the address, and a client can write there.
-func (s hooked) awaitVirtualIP(t *testing.T, host string) {
+func (s postgresCluster) awaitVirtualIP(t *testing.T, host string) {
 	t.Helper()
 	harness.Slow.Until(t, host+" alone has the address", func() error {
 		for _, h := range labHosts {
@@ -150,7 +147,7 @@ func (s hooked) awaitVirtualIP(t *testing.T, host string) {
 // TestHooksOnHosts: the address follows the primary and is never on two hosts, and behind PgBouncer
 // a switchover is a pause.
 func TestHooksOnHosts(t *testing.T) {
-	s := hooked{postgresCluster{newLabCluster(t)}}
+	s := newPostgresCluster(t)
 	watch := s.watchAddresses(t)
 	s.bootstrapWithHooks(t)
 	rec := lightLoad.Start(t, s.report, "a", harness.Acknowledged, openPostgres)
@@ -171,13 +168,13 @@ func TestHooksOnHosts(t *testing.T) {
 	rec.Verify(t, s.awaitHealthy(t), postgresReader{})
 }
 
-func (s hooked) removeVirtualIP(t *testing.T, _ *harness.Recorder) {
+func (s postgresCluster) removeVirtualIP(t *testing.T, _ *harness.Recorder) {
 	primary := harness.PrimaryHost(s.awaitHealthy(t))
 	s.run(t, primary, "ip address del "+virtualAddress+"/24 dev eth0")
 	s.awaitVirtualIP(t, primary)
 }
 
-func (s hooked) switchOverBehindPgBouncer(t *testing.T, _ *harness.Recorder) {
+func (s postgresCluster) switchOverBehindPgBouncer(t *testing.T, _ *harness.Recorder) {
 	put := writerFor(t, addressOf("n1")+":6432")
 	harness.Slow.Until(t, "a client writes through PgBouncer", put)
 	app := &harness.Application{Name: "PgBouncer", Errors: map[string]int{}}
@@ -206,7 +203,7 @@ func (s hooked) switchOverBehindPgBouncer(t *testing.T, _ *harness.Recorder) {
 }
 
 // moveVirtualIPWithoutAgent keeps the primary's agent dead, so that only the guard can give up the address.
-func (s hooked) moveVirtualIPWithoutAgent(t *testing.T, rec *harness.Recorder) {
+func (s postgresCluster) moveVirtualIPWithoutAgent(t *testing.T, rec *harness.Recorder) {
 	const dropIn = "/etc/systemd/system/ferryman.service.d/stays-dead.conf"
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
@@ -219,7 +216,7 @@ func (s hooked) moveVirtualIPWithoutAgent(t *testing.T, rec *harness.Recorder) {
 }
 
 // moveVirtualIPInPartition cuts the primary off from the other hosts, and not from clients.
-func (s hooked) moveVirtualIPInPartition(t *testing.T, rec *harness.Recorder) {
+func (s postgresCluster) moveVirtualIPInPartition(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	for _, other := range harness.Replicas(before) {

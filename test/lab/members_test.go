@@ -28,7 +28,7 @@ import (
 // changes, in ways that people do not plan. n1 founds it, and is stolen; n5 is the thief's,
 // or a new one.
 type membershipTest struct {
-	labCluster
+	redisCluster
 	released   string // the agent that forms the cluster; today's if there is none
 	generation int
 	restarts   int // of the agents, that were published
@@ -47,26 +47,6 @@ func (m *membershipTest) publish(t *testing.T, nodes int) {
 	m.run(t, "api", "mv /etc/ferryman/next.yaml /etc/ferryman/desired.yaml")
 }
 
-// everywhere runs lines of a shell on hosts at the same time.
-func (s labCluster) everywhere(t *testing.T, hosts []string, lines string) {
-	t.Helper()
-	var all sync.WaitGroup
-	for _, h := range hosts {
-		all.Go(func() {
-			if out, err := s.try(h, "sh", "-euc", lines); err != nil {
-				t.Errorf("%s: %v: %s", h, err, out)
-			}
-		})
-	}
-	all.Wait()
-	if t.Failed() {
-		t.FailNow()
-	}
-}
-
-// hostPath is where the test finds the files of a host, also of one that is off.
-func hostPath(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
-
 const (
 	tlsDir       = "/var/lib/ferryman/tls"
 	preissuedDir = "/var/lib/ferryman/" + spare + "-tls" // on n1
@@ -84,7 +64,7 @@ func (m *membershipTest) prepare(t *testing.T, nodes int) {
 	for _, h := range labHosts {
 		m.copy(t, h, "/srv/ferryman.deb", deb(t))
 	}
-	m.everywhere(t, labHosts, "("+installStopped("redis-server")+"; "+aptInstall+"/srv/ferryman.deb) 2>&1")
+	m.onAll(t, "("+installStopped("redis-server")+"; "+aptInstall+"/srv/ferryman.deb) 2>&1")
 	for _, h := range labHosts {
 		m.configure(t, h)
 		if m.released != "" && h != spare {
@@ -92,7 +72,7 @@ func (m *membershipTest) prepare(t *testing.T, nodes int) {
 			m.run(t, h, "mv /usr/bin/ferryman.new /usr/bin/ferryman")
 		}
 	}
-	m.everywhere(t, labHosts, "chgrp -R ferryman /etc/ferryman; chmod -R go-w /etc/ferryman; ferryman setup 2>&1")
+	m.onAll(t, "chgrp -R ferryman /etc/ferryman; chmod -R go-w /etc/ferryman; ferryman setup 2>&1")
 }
 
 // bootstrap makes the cluster, and has its founder make a certificate for n5 beforehand.
@@ -103,7 +83,7 @@ func (m *membershipTest) bootstrap(t *testing.T) {
 	for _, h := range labHosts[1:4] {
 		m.put(t, h, map[string]string{"/srv/token": m.joinToken(t, stolen)})
 	}
-	m.everywhere(t, labHosts[1:4], joinAgent+" && "+startAgent)
+	m.onEach(t, joinAgent+" && "+startAgent, labHosts[1:4]...)
 }
 
 // configure writes what a person does on a host of this name, which may ask all others.
@@ -123,7 +103,7 @@ func (m *membershipTest) joinToken(t *testing.T, host string) string {
 // Hosts join a cluster, are thrown out, are away for longer than their certificates last, and
 // are permanently lost, while every database is written to.
 func TestMembershipChangesOnHosts(t *testing.T) {
-	m := &membershipTest{labCluster: newLabCluster(t), released: os.Getenv("FERRYMAN_RELEASED")}
+	m := &membershipTest{redisCluster: newRedisCluster(t), released: os.Getenv("FERRYMAN_RELEASED")}
 	if len(labHosts) != 5 {
 		t.Fatalf("the lab has the hosts %v, want five: scripts/lab/lab run 5", labHosts)
 	}
@@ -150,7 +130,7 @@ func (m *membershipTest) upgradeFromRelease(t *testing.T, rec *harness.Recorder)
 				t.Errorf("the release left no key of the authority on %s: %v", h, err)
 			}
 		}
-		m.everywhere(t, hosts, aptInstall+"--reinstall /srv/ferryman.deb 2>&1")
+		m.onEach(t, aptInstall+"--reinstall /srv/ferryman.deb 2>&1", hosts...)
 		m.restarts++
 		m.publish(t, len(hosts))
 	}
@@ -488,7 +468,7 @@ func (m *membershipTest) recoverFromQuorumLoss(t *testing.T, rec *harness.Record
 		m.configure(t, h)
 		m.put(t, h, map[string]string{"/srv/token": m.joinToken(t, left)})
 	}
-	m.everywhere(t, []string{stolen, spare}, joinAgent+" && "+startAgent)
+	m.onEach(t, joinAgent+" && "+startAgent, stolen, spare)
 	rec.AwaitWrite(t)
 	r := m.awaitHealthy(t)
 	if got := harness.Names(r); !slices.Equal(got, slices.Sorted(slices.Values([]string{left, stolen, spare}))) {

@@ -16,21 +16,6 @@ import (
 // global checkpoint every 2 seconds; the rest allows for a loaded machine.
 const maxPowerLoss = 20 * time.Second
 
-// A scenario is one of several subtests that share a cluster.
-type scenario struct {
-	name string
-	run  func(*testing.T)
-}
-
-// runScenarios stops at the first failure, because the later scenarios need a healthy cluster.
-func runScenarios(t *testing.T, scenarios ...scenario) {
-	for _, one := range scenarios {
-		if !t.Run(one.name, one.run) {
-			return
-		}
-	}
-}
-
 func TestNDBFailures(t *testing.T) {
 	s := newNDBCluster(t)
 	s.bootstrap(t)

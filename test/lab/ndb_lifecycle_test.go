@@ -27,9 +27,6 @@ func TestNDBLifecycle(t *testing.T) {
 			s.expectRows(t)
 		}},
 	)
-	if t.Failed() {
-		return
-	}
 	s.load = startSQLLoad(t, "n1", "n4") // a restore needs a cluster without tables
 	runScenarios(t,
 		scenario{"failover", func(t *testing.T) { s.loseDataHost(t, "n2", "kill", "start", "n2") }},

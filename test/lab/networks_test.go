@@ -17,7 +17,7 @@ import (
 // while a client that nobody cuts off writes to every instance. At most one takes
 // writes, and nothing that was acknowledged is lost.
 func TestLossyNetworksAndOneWayPartitions(t *testing.T) {
-	s := newLabCluster(t)
+	s := newRedisCluster(t)
 	s.bootstrapRedis(t)
 	s.awaitHealthy(t)
 	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
@@ -39,7 +39,7 @@ const (
 
 // degradeNetwork has a host on a bad network for a while, and returns the last report of
 // that while.
-func (s labCluster) degradeNetwork(t *testing.T, host string) (seen model.Report) {
+func (s redisCluster) degradeNetwork(t *testing.T, host string) (seen model.Report) {
 	t.Helper()
 	s.lab(t, "slow", host, badDelay.String(), badLoss)
 	until := time.Now().Add(badFor)
@@ -61,7 +61,7 @@ func (s labCluster) degradeNetwork(t *testing.T, host string) (seen model.Report
 
 // connectTime is how long it takes to connect to a host's agent; attempts that get lost
 // do not count.
-func (s labCluster) connectTime(t *testing.T, host string) (took time.Duration) {
+func (s redisCluster) connectTime(t *testing.T, host string) (took time.Duration) {
 	t.Helper()
 	harness.Fast.Until(t, "a connection to "+host, func() error {
 		began := time.Now()
@@ -76,7 +76,7 @@ func (s labCluster) connectTime(t *testing.T, host string) (took time.Duration) 
 }
 
 // degradeReplicaNetwork is no reason to replace anybody.
-func (s labCluster) degradeReplicaNetwork(t *testing.T, rec *harness.Recorder) {
+func (s redisCluster) degradeReplicaNetwork(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	at := time.Now()
 	host := harness.Replicas(before)[0]
@@ -91,7 +91,7 @@ func (s labCluster) degradeReplicaNetwork(t *testing.T, rec *harness.Recorder) {
 }
 
 // degradePrimaryNetwork may cost the primary its place, once.
-func (s labCluster) degradePrimaryNetwork(t *testing.T, rec *harness.Recorder) {
+func (s redisCluster) degradePrimaryNetwork(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	at := time.Now()
 	host := harness.PrimaryHost(before)
@@ -108,7 +108,7 @@ func (s labCluster) degradePrimaryNetwork(t *testing.T, rec *harness.Recorder) {
 
 // partitionOneWay has the other hosts and the api-server lose all that the primary's host
 // sends them, or the primary's host all that they send.
-func (s labCluster) partitionOneWay(t *testing.T, rec *harness.Recorder, sent bool) {
+func (s redisCluster) partitionOneWay(t *testing.T, rec *harness.Recorder, sent bool) {
 	before := s.awaitHealthy(t)
 	at := time.Now()
 	host := harness.PrimaryHost(before)

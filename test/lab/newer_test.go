@@ -33,10 +33,10 @@ const aptKeep = aptInstall + "-o Dpkg::Options::=--force-confold --allow-downgra
 // the other, and nothing happens; then the desired state has a rollout start it
 // everywhere. And the older one again, by the same way.
 func TestAgentPackageUpgradeAndDowngrade(t *testing.T) {
-	s := newLabCluster(t)
+	s := newRedisCluster(t)
 	s.bootstrapRedis(t)
 	before := s.awaitHealthy(t)
-	f := &agentUpgradeTest{labCluster: s, doc: before.State.Accepted.Document, installed: harness.StatusOf(t, before, "n1").Agent.Version}
+	f := &agentUpgradeTest{redisCluster: s, doc: before.State.Accepted.Document, installed: harness.StatusOf(t, before, "n1").Agent.Version}
 	f.rec = harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 	for _, version := range []string{"0.1.2", f.installed} {
 		t.Run(version, func(t *testing.T) { f.installAndRestart(t, version) })

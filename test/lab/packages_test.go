@@ -72,7 +72,7 @@ func (p *packageTest) checkInstalled(t *testing.T, version string, starts map[st
 		if got := harness.StatusOf(t, r, h).Services[0].Instance.Version; got != buildOf(version) {
 			t.Errorf("%s runs %s, want %s", h, got, buildOf(version))
 		}
-		if got := p.startCounts(t)[h]; got != starts[h] {
+		if got := p.database.startCounts(t)[h]; got != starts[h] {
 			t.Errorf("%s: systemd started the database %d times, and the agent %d times", h, got, starts[h])
 		}
 		if left := p.run(t, h, "dpkg --audit; find /usr/sbin/policy-rc.d -size +0 -o -perm /111; ls /run/ferryman | grep install || true"); left != "" {
@@ -84,7 +84,9 @@ func (p *packageTest) checkInstalled(t *testing.T, version string, starts map[st
 // Three hosts with Debian's Redis are carried from one version of its package to
 // another, by root's own unit on each, and are not where that cannot go well.
 func TestRedisUpgradesFromPackages(t *testing.T) {
-	p := &packageTest{releaseTest: releaseTest{labCluster: newLabCluster(t), unit: "redis-server", installedCommand: "dpkg-query -W -f '${Package} ${Version}\\n' redis-server redis-tools"}}
+	s := newRedisCluster(t)
+	database := databaseUnit{cluster: s.labCluster, unit: "redis-server", installedCommand: "dpkg-query -W -f '${Package} ${Version}\\n' redis-server redis-tools"}
+	p := &packageTest{releaseTest: releaseTest{redisCluster: s, database: database}}
 	began := time.Now()
 	p.setUp(t)
 	p.awaitHealthy(t)
@@ -108,7 +110,7 @@ func TestRedisUpgradesFromPackages(t *testing.T) {
 // rollBackBrokenPackage is a package that can be installed, with a server that cannot run.
 func (p *packageTest) rollBackBrokenPackage(t *testing.T, rec *harness.Recorder) {
 	healthy := p.awaitHealthy(t)
-	counted, last := p.startCounts(t), healthy.State.LastStep
+	counted, last := p.database.startCounts(t), healthy.State.LastStep
 	at := time.Now()
 	p.publish(t, brokenRedis)
 	r := p.awaitRollout(t, model.PartReverted)
@@ -170,7 +172,7 @@ const morePackages = `mkdir /srv/more && cd /srv/more
 // That is told, and no host touched until the lock is gone.
 func (p *packageTest) publishLocked(t *testing.T, host, version string) {
 	t.Helper()
-	before, at := p.installState(t), time.Now()
+	before, at := p.database.installState(t), time.Now()
 	p.run(t, host, `systemd-run --quiet --unit=holder perl -e 'use Fcntl; open F, ">>", "/var/lib/dpkg/lock-frontend"; fcntl(F, F_SETLK, pack("s s x4 q q i", F_WRLCK, 0 * time, 0, 0, 0)) or die; sleep 600'`)
 	p.publish(t, version)
 	p.awaitPublished(t, "the lock is told", func(r model.Report) error {
@@ -182,7 +184,7 @@ func (p *packageTest) publishLocked(t *testing.T, host, version string) {
 		return errors.New("no wait speaks of it")
 	})
 	t.Logf("the locked package manager of %s is told after %s", host, time.Since(at).Round(100*time.Millisecond))
-	if after := p.installState(t); !maps.Equal(before, after) {
+	if after := p.database.installState(t); !maps.Equal(before, after) {
 		t.Errorf("something was touched: before %v, after %v", before, after)
 	}
 	p.run(t, host, "systemctl stop holder")
@@ -190,7 +192,7 @@ func (p *packageTest) publishLocked(t *testing.T, host, version string) {
 
 func (p *packageTest) upgrade(t *testing.T, rec *harness.Recorder) {
 	healthy := p.awaitHealthy(t)
-	counted, last := p.startCounts(t), healthy.State.LastStep
+	counted, last := p.database.startCounts(t), healthy.State.LastStep
 	p.publishLocked(t, "n2", newerRedis)
 	at := time.Now()
 	r := p.awaitRollout(t, model.PartComplete)
@@ -210,7 +212,7 @@ func (p *packageTest) upgrade(t *testing.T, rec *harness.Recorder) {
 // losePowerDuringInstall is a wish for the older version, in which a host loses its power just
 // when its packages are half installed. The same step ends it afterwards.
 func (p *packageTest) losePowerDuringInstall(t *testing.T, rec *harness.Recorder) {
-	counted, last := p.startCounts(t), p.awaitHealthy(t).State.LastStep
+	counted, last := p.database.startCounts(t), p.awaitHealthy(t).State.LastStep
 	p.publishLocked(t, "n3", olderRedis) // which is kept on all of them
 	at := time.Now()
 	var host string
@@ -236,14 +238,14 @@ func (p *packageTest) losePowerDuringInstall(t *testing.T, rec *harness.Recorder
 	for h, n := range agentStarts(p.awaitHealthy(t), last) {
 		counted[h] += n
 	}
-	counted[host] = p.startCounts(t)[host] // its journal is that of one boot
+	counted[host] = p.database.startCounts(t)[host] // its journal is that of one boot
 	p.checkInstalled(t, olderRedis, counted)
 }
 
 // refuseUntrustedRequests is what whoever has taken over an agent could try: as its user, with
 // all that it may.
 func (p *packageTest) refuseUntrustedRequests(t *testing.T, _ *harness.Recorder) {
-	before := p.installState(t)
+	before := p.database.installState(t)
 	for _, line := range []string{
 		"systemctl start ferryman-install@stage-x.service",
 		"systemctl start ferryman-install@remove-$(printf %064d 0).service",
@@ -272,7 +274,7 @@ func (p *packageTest) refuseUntrustedRequests(t *testing.T, _ *harness.Recorder)
 			t.Errorf("root's answer to %s: got %s, want %q", make, got, want)
 		}
 	}
-	if after := p.installState(t); !maps.Equal(before, after) {
+	if after := p.database.installState(t); !maps.Equal(before, after) {
 		t.Errorf("something was touched: before %v, after %v", before, after)
 	}
 }

@@ -3,7 +3,6 @@
 package lab
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -146,7 +145,7 @@ func (s postgresCluster) checkConfigurationKept(t *testing.T, host, before strin
 // TestMigrationFromPatroniAndBack: nothing that was acknowledged is lost on the way there and back, and
 // nothing that belongs to the cluster.
 func TestMigrationFromPatroniAndBack(t *testing.T) {
-	s := postgresCluster{newLabCluster(t)}
+	s := newPostgresCluster(t)
 	s.bootstrapPatroni(t)
 	first := labHosts[0]
 	s.sql(first, "create table ferryman_demo (k text primary key, v text)")
@@ -156,14 +155,8 @@ func TestMigrationFromPatroniAndBack(t *testing.T) {
 		}
 		return nil
 	})
-	addresses := func(context.Context) (model.Report, error) { // the same whoever manages them
-		r := model.Report{State: model.State{Members: map[model.NodeID]model.Member{}}}
-		for _, h := range labHosts {
-			r.State.Members[model.NodeID(h)] = model.Member{Name: h, Services: []model.Service{{Address: h + ":5432"}}}
-		}
-		return r, nil
-	}
-	rec := harness.StartRecorder(t, addresses, "a", harness.Acknowledged, openPostgres)
+
+	rec := harness.StartRecorder(t, allHosts, "a", harness.Acknowledged, openPostgres)
 	rec.AwaitFirstWrite(t)
 	before := s.configuration(first)
 	t.Logf("under Patroni:\n%s", before)

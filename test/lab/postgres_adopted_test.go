@@ -12,7 +12,7 @@ import (
 // TestPostgreSQLIsAdoptedOnHosts: a primary that serves, as its owner set it up, becomes that of a
 // cluster, and nothing of it changes.
 func TestPostgreSQLIsAdoptedOnHosts(t *testing.T) {
-	s := postgresCluster{newLabCluster(t)}
+	s := newPostgresCluster(t)
 	first := labHosts[0]
 	for _, h := range labHosts {
 		s.run(t, h, `cd /etc/postgresql/15/main

@@ -29,7 +29,7 @@ type backupTest struct {
 // newBackupTest follows the quick start. Each host runs the script before its agent starts.
 func newBackupTest(t *testing.T, script func(backupTest) string) backupTest {
 	t.Helper()
-	s := backupTest{postgresCluster: postgresCluster{newLabCluster(t)}}
+	s := backupTest{postgresCluster: newPostgresCluster(t)}
 	s.s3 = s3test.Start(t, clientsAddress)
 	secrets := map[string]string{"/etc/ferryman/backup/encryption-key": backupKey + "\n"}
 	for name, content := range s.s3.Secrets() {
@@ -90,19 +90,12 @@ func (s postgresCluster) awaitRows(t *testing.T, want string) {
 func TestPostgreSQLBackupsOnHosts(t *testing.T) {
 	s := newBackupTest(t, func(backupTest) string { return "" })
 	s.mustSQL(t, harness.PrimaryHost(s.awaitHealthy(t)), "create table kept as select 1 n", "create extension amcheck")
-	for _, sc := range []struct {
-		name string
-		run  func(*testing.T)
-	}{
+	s.runLoggingEvents(t, []scenario{
 		{"turn backups on", s.turnOn},
 		{"restore a dropped table", s.undoDropTable},
 		{"restore without Ferryman", s.restoreByHand},
 		{"secrets stay in files", s.checkNoSecretsLeak},
-	} {
-		if !t.Run(sc.name, sc.run) {
-			t.Fatal(harness.EventLog(s.currentReport(t)))
-		}
-	}
+	}...)
 }
 
 func (s backupTest) turnOn(t *testing.T) {
@@ -181,18 +174,11 @@ func TestPostgreSQLBackupFaultsOnHosts(t *testing.T) {
 	s := newBackupTest(t, func(s backupTest) string { return s.backupsBlock(", verifyEvery: never") })
 	s.mustSQL(t, harness.PrimaryHost(s.awaitHealthy(t)), "create table kept as select 1 n")
 	s.awaitBackups(t, "the first backup is taken", hasBackup)
-	for _, sc := range []struct {
-		name string
-		run  func(*testing.T)
-	}{
+	s.runLoggingEvents(t, []scenario{
 		{"agent killed during a backup", s.killDuringBackup},
 		{"failover while the repository is down", s.failOverDuringOutage},
 		{"agent killed during a restore", s.killDuringRestore},
-	} {
-		if !t.Run(sc.name, sc.run) {
-			t.Fatal(harness.EventLog(s.currentReport(t)))
-		}
-	}
+	}...)
 }
 
 // killAgentAt kills the agent of each replica as soon as a process on its host matches the pattern.

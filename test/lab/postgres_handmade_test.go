@@ -24,7 +24,7 @@ const customLayout = `pg_dropcluster --stop 15 main
 // TestCustomPostgreSQLClusterIsAdopted: a primary and its standbys keep their processes, slots,
 // rules and parameters, get synchronous replication, and switch over.
 func TestCustomPostgreSQLClusterIsAdopted(t *testing.T) {
-	s := postgresCluster{newLabCluster(t)}
+	s := newPostgresCluster(t)
 	first := labHosts[0]
 	s.run(t, first, customLayout+"systemctl start "+instance)
 	for _, query := range []string{

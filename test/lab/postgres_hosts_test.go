@@ -68,7 +68,7 @@ func (s postgresCluster) scenarios() []postgresScenario {
 // TestPostgreSQLOnHosts: three hosts with Debian's package become a cluster, which keeps what it
 // acknowledged whatever happens to its hosts, its processes and its packages.
 func TestPostgreSQLOnHosts(t *testing.T) {
-	s := postgresCluster{newLabCluster(t)}
+	s := newPostgresCluster(t)
 	began := time.Now()
 	s.bootstrapProduction(t, "")
 	t.Logf("bootstrap took %s", time.Since(began).Round(100*time.Millisecond))

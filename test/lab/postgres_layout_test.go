@@ -68,7 +68,7 @@ ferryman setup
 // TestPostgreSQLLayoutsOnHosts: agents in their sandboxes make, rewind and copy databases on disks
 // of their own.
 func TestPostgreSQLLayoutsOnHosts(t *testing.T) {
-	s := postgresCluster{newLabCluster(t)}
+	s := newPostgresCluster(t)
 	page := setupGuide(t, "New cluster")
 	s.bootstrap(t, likeRHEL, page[1], page[2])
 	const psql = "PGPASSWORD='" + ownerPassword + "' psql -XAtq -v ON_ERROR_STOP=1 -U postgres "

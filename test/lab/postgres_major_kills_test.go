@@ -78,7 +78,7 @@ func TestMajorUpgradeSurvivesKillsOnHosts(t *testing.T) {
 	m.fill(t)
 	m.run(t, "api", "systemd-run -q --unit=pgbench -p Restart=always -p RestartSec=300ms -p StartLimitIntervalSec=0 "+
 		toPrimary+"/usr/lib/postgresql/15/bin/pgbench -n -c2 -R20 -T3600")
-	m.scenes(t, majorScene{"kills", m.killInEachPhase}, majorScene{"relocate and hand back", m.relocateLikePGDG})
+	m.runLoggingEvents(t, scenario{"kills", m.killInEachPhase}, scenario{"relocate and hand back", m.relocateLikePGDG})
 }
 
 func (m *majorTest) killInEachPhase(t *testing.T) {

@@ -33,7 +33,7 @@ type majorTest struct {
 
 func newMajorTest(t *testing.T) *majorTest {
 	t.Helper()
-	m := &majorTest{postgresCluster: postgresCluster{newLabCluster(t)}}
+	m := &majorTest{postgresCluster: newPostgresCluster(t)}
 	m.logUnitsOnFailure(t)
 	m.old, _ = m.availableVersions(t)
 	m.next = debVersion(m.run(t, "n1", "apt-cache madison postgresql-17 | cut -d'|' -f2"))
@@ -195,32 +195,5 @@ func (m *majorTest) verify(t *testing.T, r model.Report) {
 		})
 		m.run(t, member.Name, toPrimary+"PGTARGETSESSIONATTRS=any PGHOST="+member.Name+
 			" $(ls /usr/lib/postgresql/*/bin/pg_amcheck | tail -n 1) --heapallindexed postgres")
-	}
-}
-
-// scenes runs subtests until one fails.
-func (m *majorTest) scenes(t *testing.T, scenarios ...majorScene) {
-	t.Helper()
-	for _, sc := range scenarios {
-		if !t.Run(sc.name, sc.run) {
-			t.Fatal(harness.EventLog(m.currentReport(t)))
-		}
-	}
-}
-
-type majorScene struct {
-	name string
-	run  func(*testing.T)
-}
-
-// mustFail runs a script that must fail, and print each of the texts.
-func (s labCluster) mustFail(t *testing.T, host, script string, texts ...string) {
-	t.Helper()
-	out, err := s.try(host, "timeout", "600", "sh", "-euc", inSrv+script)
-	t.Logf("%s: %s", host, out)
-	for _, text := range texts {
-		if err == nil || !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
-			t.Fatalf("%s: got %v; want a failure that mentions %q", script, err, text)
-		}
 	}
 }

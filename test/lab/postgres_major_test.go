@@ -72,18 +72,18 @@ func TestMajorUpgradeGuide(t *testing.T) {
 		"create table items (id int primary key, v vector(2))",
 		"insert into items select n, array[n, n] from generate_series(1, 200) n",
 		"create index on items using hnsw (v vector_l2_ops) tablespace ts")
-	hooked{g.postgresCluster}.addHooks(t)
+	g.addHooks(t)
 	g.awaitBackups(t, "the first backup", hasBackup)
 	g.run(t, "n1", "systemd-run -q --unit=pgbench "+toPrimary+"PGHOST=n1 PGPORT=6432 PGCONNECT_TIMEOUT=60 "+
 		"/usr/lib/postgresql/15/bin/pgbench -n -c2 -R20 -T3600")
-	g.scenes(t,
-		majorScene{"rehearse", g.runRehearsal},
-		majorScene{"upgrade", g.runUpgrade},
-		majorScene{"undo", g.runUndo},
-		majorScene{"upgrade again", g.runUpgrade},
-		majorScene{"remove the old version", g.removeOldVersion},
-		majorScene{"reboot", g.runReboot},
-		majorScene{"minor upgrade", g.runMinorUpgrade},
+	g.runLoggingEvents(t,
+		scenario{"rehearse", g.runRehearsal},
+		scenario{"upgrade", g.runUpgrade},
+		scenario{"undo", g.runUndo},
+		scenario{"upgrade again", g.runUpgrade},
+		scenario{"remove the old version", g.removeOldVersion},
+		scenario{"reboot", g.runReboot},
+		scenario{"minor upgrade", g.runMinorUpgrade},
 	)
 }
 

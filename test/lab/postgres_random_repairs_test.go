@@ -12,9 +12,9 @@ import (
 )
 
 // repairs returns damage to one replica, which must not affect writes on the primary.
-func (c postgresRandom) repairs() []random.Action {
+func (s postgresCluster) repairs() []random.Action {
 	online := func(script string) actionFunc {
-		return func(t *testing.T, on random.Target) { c.disturbReplica(t, on, script) }
+		return func(t *testing.T, on random.Target) { s.disturbReplica(t, on, script) }
 	}
 	offline := func(script string) actionFunc {
 		return online("systemctl stop ferryman; systemctl stop " + instance + "\n" +
@@ -28,20 +28,20 @@ func (c postgresRandom) repairs() []random.Action {
 		{Name: "truncate-wal", Do: offline("truncate -s 4096 pg_wal/????????????????????????")},
 		{Name: "remove-control-file", Do: offline("rm global/pg_control")},
 		{Name: "remove-standby-signal", Do: offline("rm standby.signal")},
-		{Name: "lose-replica", Do: c.loseReplica},
-		{Name: "drop-member-slots", Do: c.sqlOnAll("select pg_drop_replication_slot(slot_name) " +
+		{Name: "lose-replica", Do: s.loseReplica},
+		{Name: "drop-member-slots", Do: s.sqlOnAll("select pg_drop_replication_slot(slot_name) " +
 			"from pg_replication_slots where not active and slot_name ~ '^ferryman_'")},
 	}
 }
 
 // disturbReplica runs a script on the replica and waits until a new postmaster runs there.
-func (c postgresRandom) disturbReplica(t *testing.T, on random.Target, script string) {
+func (s postgresCluster) disturbReplica(t *testing.T, on random.Target, script string) {
 	t.Helper()
-	started := c.mustSQL(t, on.Replica, "select "+startTime)
-	c.run(t, on.Replica, script)
+	started := s.mustSQL(t, on.Replica, "select "+startTime)
+	s.run(t, on.Replica, script)
 	// Three starts precede a clone, and after many recent restarts each waits for up to a minute.
 	harness.Wait{Timeout: 5 * time.Minute, Interval: harness.Slow.Interval}.Until(t, on.Replica+" runs a new standby", func() error {
-		if out := c.sql(on.Replica, "select pg_is_in_recovery() and "+startTime+" > "+started); out != "t" {
+		if out := s.sql(on.Replica, "select pg_is_in_recovery() and "+startTime+" > "+started); out != "t" {
 			return errors.New(out)
 		}
 		return nil

@@ -11,51 +11,51 @@ import (
 )
 
 // settings returns configuration and long-lived objects that stay in effect across faults.
-func (c postgresRandom) settings() []random.Action {
+func (s postgresCluster) settings() []random.Action {
 	type values = map[string]string
 	nodeSettings := []string{"never-promote", "failover-priority"}
-	failingArchive := c.parameters("failing-archive", values{"archive_command": "exit 1"})
+	failingArchive := s.parameters("failing-archive", values{"archive_command": "exit 1"})
 	failingArchive.StopsArchive = true
 	return withKind(random.Setting, []random.Action{
-		c.parameters("slow-restore", values{"restore_command": "sleep 4; exit 1"}),
+		s.parameters("slow-restore", values{"restore_command": "sleep 4; exit 1"}),
 		failingArchive,
-		c.parameters("standby-feedback", values{
+		s.parameters("standby-feedback", values{
 			"hot_standby_feedback": "on", "max_standby_streaming_delay": "-1"}),
-		c.parameters("no-activity-tracking", values{
+		s.parameters("no-activity-tracking", values{
 			"update_process_title": "off", "track_activities": "off"}),
-		c.parameters("no-replication-timeouts", values{
+		s.parameters("no-replication-timeouts", values{
 			"wal_sender_timeout": "0", "wal_receiver_timeout": "0"}),
-		c.parameters("no-restart-after-crash", values{"restart_after_crash": "off"}),
-		c.parameters("frequent-checkpoints", values{
+		s.parameters("no-restart-after-crash", values{"restart_after_crash": "off"}),
+		s.parameters("frequent-checkpoints", values{
 			"checkpoint_timeout": "30s", "wal_compression": "lz4", "wal_recycle": "off"}),
-		c.parameters("output-formats", values{"datestyle": "German", "intervalstyle": "iso_8601",
+		s.parameters("output-formats", values{"datestyle": "German", "intervalstyle": "iso_8601",
 			"timezone": "Asia/Kathmandu", "bytea_output": "escape", "log_line_prefix": "%n|%e|"}),
-		c.roleDefault("statement-timeout", "statement_timeout", "1"),
-		c.roleDefault("idle-session-timeout", "idle_session_timeout", "200"),
-		c.roleDefault("read-only-default", "default_transaction_read_only", "on"),
-		c.roleDefault("serializable-default", "default_transaction_isolation", "serializable"),
+		s.roleDefault("statement-timeout", "statement_timeout", "1"),
+		s.roleDefault("idle-session-timeout", "idle_session_timeout", "200"),
+		s.roleDefault("read-only-default", "default_transaction_read_only", "on"),
+		s.roleDefault("serializable-default", "default_transaction_isolation", "serializable"),
 		{
 			Name:   "alter-system",
-			Do:     c.sqlOnAll("alter system set log_min_messages = panic", reloadConfig),
-			Revert: c.sqlOnAll("alter system reset log_min_messages", reloadConfig),
+			Do:     s.sqlOnAll("alter system set log_min_messages = panic", reloadConfig),
+			Revert: s.sqlOnAll("alter system reset log_min_messages", reloadConfig),
 		}, {
 			Name: "prepared-transaction",
-			Do: c.sqlOnPrimary(
+			Do: s.sqlOnPrimary(
 				"begin", "create table prepared ()", "prepare transaction 'pending'"),
-			Revert: c.sqlOnPrimary("commit prepared 'pending'", "drop table prepared"),
+			Revert: s.sqlOnPrimary("commit prepared 'pending'", "drop table prepared"),
 		}, {
 			Name: "unused-slot",
-			Do:   c.sqlOnPrimary("select pg_create_physical_replication_slot('unused', true)"),
-			Revert: c.sqlOnAll("select pg_drop_replication_slot(slot_name) " +
+			Do:   s.sqlOnPrimary("select pg_create_physical_replication_slot('unused', true)"),
+			Revert: s.sqlOnAll("select pg_drop_replication_slot(slot_name) " +
 				"from pg_replication_slots where slot_name = 'unused'"),
 		}, {
 			Name: "access-rules",
-			Do: c.accessRules("local all,replication all peer", "hostnossl all all all reject",
+			Do: s.accessRules("local all,replication all peer", "hostnossl all all all reject",
 				"hostssl all app,postgres samenet scram-sha-256"),
-			Revert: c.accessRules(),
+			Revert: s.accessRules(),
 		},
-		c.nodeSetting(nodeSettings[0], model.NodeSettings{NeverPromote: true}, nodeSettings),
-		c.nodeSetting(nodeSettings[1], model.NodeSettings{FailoverPriority: 5}, nodeSettings),
+		s.nodeSetting(nodeSettings[0], model.NodeSettings{NeverPromote: true}, nodeSettings),
+		s.nodeSetting(nodeSettings[1], model.NodeSettings{FailoverPriority: 5}, nodeSettings),
 	})
 }
 
@@ -67,11 +67,11 @@ func withKind(kind random.Kind, actions []random.Action) []random.Action {
 }
 
 // parameters sets parameters in the desired state. They must not require a restart.
-func (c postgresRandom) parameters(name string, values map[string]string) random.Action {
+func (s postgresCluster) parameters(name string, values map[string]string) random.Action {
 	return random.Action{
 		Name: name,
-		Do:   c.edit(func(doc *model.Document) { maps.Copy(doc.Database.Parameters, values) }),
-		Revert: c.edit(func(doc *model.Document) {
+		Do:   s.edit(func(doc *model.Document) { maps.Copy(doc.Database.Parameters, values) }),
+		Revert: s.edit(func(doc *model.Document) {
 			for parameter := range values {
 				delete(doc.Database.Parameters, parameter)
 			}
@@ -79,34 +79,34 @@ func (c postgresRandom) parameters(name string, values map[string]string) random
 	}
 }
 
-func (c postgresRandom) accessRules(rules ...string) actionFunc {
-	return c.edit(func(doc *model.Document) { doc.Database.Access = rules })
+func (s postgresCluster) accessRules(rules ...string) actionFunc {
+	return s.edit(func(doc *model.Document) { doc.Database.Access = rules })
 }
 
-func (c postgresRandom) edit(edit func(*model.Document)) actionFunc {
-	return func(t *testing.T, _ random.Target) { c.editDesired(t, edit) }
+func (s postgresCluster) edit(edit func(*model.Document)) actionFunc {
+	return func(t *testing.T, _ random.Target) { s.editDesired(t, edit) }
 }
 
 // roleDefault stands in for a cluster-wide default, but spares the test's own sessions.
-func (c postgresRandom) roleDefault(name, parameter, value string) random.Action {
+func (s postgresCluster) roleDefault(name, parameter, value string) random.Action {
 	return random.Action{
 		Name:   name,
-		Do:     c.sqlOnPrimary("alter role " + agentRole + " set " + parameter + " = " + value),
-		Revert: c.sqlOnPrimary("alter role " + agentRole + " reset " + parameter),
+		Do:     s.sqlOnPrimary("alter role " + agentRole + " set " + parameter + " = " + value),
+		Revert: s.sqlOnPrimary("alter role " + agentRole + " reset " + parameter),
 	}
 }
 
-func (c postgresRandom) nodeSetting(
+func (s postgresCluster) nodeSetting(
 	name string, settings model.NodeSettings, conflicts []string,
 ) random.Action {
 	return random.Action{
 		Name:      name,
 		Conflicts: conflicts,
 		Do: func(t *testing.T, on random.Target) {
-			c.editDesired(t, func(doc *model.Document) {
+			s.editDesired(t, func(doc *model.Document) {
 				doc.NodeSettings = map[string]model.NodeSettings{on.Replica: settings}
 			})
 		},
-		Revert: c.edit(func(doc *model.Document) { doc.NodeSettings = nil }),
+		Revert: s.edit(func(doc *model.Document) { doc.NodeSettings = nil }),
 	}
 }

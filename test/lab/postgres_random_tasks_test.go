@@ -18,60 +18,60 @@ import (
 var detectionTime = 5 * model.DefaultLeaseTTL.Std()
 
 // tasks returns routine DBA work, none of which may interrupt the application.
-func (c postgresRandom) tasks() []random.Action {
+func (s postgresCluster) tasks() []random.Action {
 	const app = `\connect app`
 	return []random.Action{
-		{Name: "checkpoint", Do: c.sqlOnAll("checkpoint")},
-		{Name: "switch-wal", Do: c.sqlOnPrimary(switchSegments(3)...)},
-		{Name: "vacuum-freeze", Do: c.sqlOnPrimary(app, "vacuum (freeze, analyze)")},
-		{Name: "vacuum-full-catalogs", Do: c.sqlOnPrimary(
+		{Name: "checkpoint", Do: s.sqlOnAll("checkpoint")},
+		{Name: "switch-wal", Do: s.sqlOnPrimary(switchSegments(3)...)},
+		{Name: "vacuum-freeze", Do: s.sqlOnPrimary(app, "vacuum (freeze, analyze)")},
+		{Name: "vacuum-full-catalogs", Do: s.sqlOnPrimary(
 			"vacuum full pg_class, pg_proc, pg_authid, pg_database")},
-		{Name: "reindex-concurrently", Do: c.sqlOnPrimary(app, "reindex table concurrently writes")},
-		{Name: "bulk-load", Do: c.sqlOnPrimary(
+		{Name: "reindex-concurrently", Do: s.sqlOnPrimary(app, "reindex table concurrently writes")},
+		{Name: "bulk-load", Do: s.sqlOnPrimary(
 			"create table bulk as select generate_series(1, 300000)", "drop table bulk")},
-		{Name: "create-database", Do: c.sqlOnPrimary(
+		{Name: "create-database", Do: s.sqlOnPrimary(
 			"create database scratch strategy file_copy", "drop database scratch with (force)")},
-		{Name: "amcheck", Do: c.shellOnPrimary(asPostgres + pgBin + "pg_amcheck --install-missing app")},
-		{Name: "reset-statistics", Do: c.sqlOnAll("select pg_stat_reset(), " +
+		{Name: "amcheck", Do: s.shellOnPrimary(asPostgres + pgBin + "pg_amcheck --install-missing app")},
+		{Name: "reset-statistics", Do: s.sqlOnAll("select pg_stat_reset(), " +
 			"pg_stat_reset_shared('archiver'), pg_stat_reset_shared('wal')")},
-		{Name: "terminate-sessions", Do: c.sqlOnAll("select pg_terminate_backend(pid) " +
+		{Name: "terminate-sessions", Do: s.sqlOnAll("select pg_terminate_backend(pid) " +
 			"from pg_stat_activity where usename = '" + agentRole + "'")},
-		{Name: "alter-system-reset-all", Do: c.sqlOnAll("alter system reset all", reloadConfig)},
-		{Name: "rotate-logs", Do: c.shellOnAll(
+		{Name: "alter-system-reset-all", Do: s.sqlOnAll("alter system reset all", reloadConfig)},
+		{Name: "rotate-logs", Do: s.shellOnAll(
 			"truncate -cs0 /var/log/postgresql/*.log; systemctl reload postgresql")},
-		{Name: "renew-certificate", Do: c.shellOnAll(
+		{Name: "renew-certificate", Do: s.shellOnAll(
 			"make-ssl-cert generate-default-snakeoil --force-overwrite; systemctl reload " + instance)},
-		{Name: "dump", Do: c.shellOnPrimary(asPostgres + "pg_dumpall >/dev/null")},
-		{Name: "backup", Do: c.shellOnPrimary("ferryman backups create"),
+		{Name: "dump", Do: s.shellOnPrimary(asPostgres + "pg_dumpall >/dev/null")},
+		{Name: "backup", Do: s.shellOnPrimary("ferryman backups create"),
 			Conflicts: []string{"failing-archive"}},
-		{Name: "start-base-backup", Do: c.startBaseBackup},
-		{Name: "pause-replay", Do: c.pauseReplay},
+		{Name: "start-base-backup", Do: s.startBaseBackup},
+		{Name: "pause-replay", Do: s.pauseReplay},
 		// REINDEX would wait for the prepared transaction's uncommitted row in pg_class.
 		{Name: "lock-catalog", Conflicts: []string{"prepared-transaction"},
-			Do: c.sqlOnPrimary("begin", "reindex table pg_class",
+			Do: s.sqlOnPrimary("begin", "reindex table pg_class",
 				fmt.Sprintf("select pg_sleep(%f)", detectionTime.Seconds()), "commit")},
-		{Name: "rotate-password", Do: c.rotatePassword},
-		{Name: "lock-out-agents", Do: c.lockOutAgents},
-		{Name: "exhaust-connections", Do: c.exhaustConnections},
+		{Name: "rotate-password", Do: s.rotatePassword},
+		{Name: "lock-out-agents", Do: s.lockOutAgents},
+		{Name: "exhaust-connections", Do: s.exhaustConnections},
 	}
 }
 
 const reloadConfig = "select pg_reload_conf()"
 
-func (c postgresRandom) sqlOnPrimary(statements ...string) actionFunc {
-	return func(t *testing.T, on random.Target) { c.mustSQL(t, on.Primary, statements...) }
+func (s postgresCluster) sqlOnPrimary(statements ...string) actionFunc {
+	return func(t *testing.T, on random.Target) { s.mustSQL(t, on.Primary, statements...) }
 }
 
-func (c postgresRandom) sqlOnAll(statements ...string) actionFunc {
+func (s postgresCluster) sqlOnAll(statements ...string) actionFunc {
 	return func(t *testing.T, _ random.Target) {
 		for _, host := range labHosts {
-			c.mustSQL(t, host, statements...)
+			s.mustSQL(t, host, statements...)
 		}
 	}
 }
 
-func (c postgresRandom) shellOnAll(script string) actionFunc {
-	return func(t *testing.T, _ random.Target) { c.runOnEach(t, script) }
+func (s postgresCluster) shellOnAll(script string) actionFunc {
+	return func(t *testing.T, _ random.Target) { s.runOnEach(t, script) }
 }
 
 // scratchSQL runs a statement on the server that startScratchCopy starts.
@@ -90,38 +90,38 @@ func (s postgresCluster) startScratchCopy(t *testing.T, host, prepare string) (r
 }
 
 // startBaseBackup checks that other tools see the primary, and a copy of it, as a primary.
-func (c postgresRandom) startBaseBackup(t *testing.T, on random.Target) {
-	defer c.startScratchCopy(t, on.Primary, "")()
-	c.run(t, on.Primary, "timeout 30 "+scratchSQL+"'create table only_in_copy ()'")
-	if out := c.run(t, on.Primary, "pg_lsclusters"); strings.Contains(out, "recovery") {
+func (s postgresCluster) startBaseBackup(t *testing.T, on random.Target) {
+	defer s.startScratchCopy(t, on.Primary, "")()
+	s.run(t, on.Primary, "timeout 30 "+scratchSQL+"'create table only_in_copy ()'")
+	if out := s.run(t, on.Primary, "pg_lsclusters"); strings.Contains(out, "recovery") {
 		t.Errorf("pg_lsclusters shows the primary in recovery:\n%s", out)
 	}
 }
 
-func (c postgresRandom) pauseReplay(t *testing.T, on random.Target) {
-	c.mustSQL(t, on.Replica, "select pg_wal_replay_pause()")
-	c.awaitCommit(t, on, 5*time.Second)
-	c.mustSQL(t, on.Replica, "select pg_wal_replay_resume()")
+func (s postgresCluster) pauseReplay(t *testing.T, on random.Target) {
+	s.mustSQL(t, on.Replica, "select pg_wal_replay_pause()")
+	s.awaitCommit(t, on, 5*time.Second)
+	s.mustSQL(t, on.Replica, "select pg_wal_replay_resume()")
 }
 
-func (c postgresRandom) rotatePassword(t *testing.T, on random.Target) {
+func (s postgresCluster) rotatePassword(t *testing.T, on random.Target) {
 	password := fmt.Sprintf("rotated: %d", time.Now().Unix())
-	c.mustSQL(t, on.Primary, "alter role "+agentRole+" password '"+password+"'")
-	c.runOnEach(t, "echo '"+password+"' >/etc/ferryman/database-password")
-	c.awaitCommit(t, on, detectionTime)
+	s.mustSQL(t, on.Primary, "alter role "+agentRole+" password '"+password+"'")
+	s.runOnEach(t, "echo '"+password+"' >/etc/ferryman/database-password")
+	s.awaitCommit(t, on, detectionTime)
 }
 
 // lockOutAgents refuses the agents' logins, while established replication continues.
-func (c postgresRandom) lockOutAgents(t *testing.T, on random.Target) {
-	c.mustSQL(t, on.Primary, "alter role "+agentRole+" nologin",
+func (s postgresCluster) lockOutAgents(t *testing.T, on random.Target) {
+	s.mustSQL(t, on.Primary, "alter role "+agentRole+" nologin",
 		"select pg_terminate_backend(pid) from pg_stat_activity "+
 			"where usename = '"+agentRole+"' and application_name !~ ':5432$'")
-	c.awaitCommit(t, on, detectionTime)
-	c.mustSQL(t, on.Primary, "alter role "+agentRole+" login")
+	s.awaitCommit(t, on, detectionTime)
+	s.mustSQL(t, on.Primary, "alter role "+agentRole+" login")
 }
 
 // exhaustConnections uses up all connection slots, including those reserved for superusers.
-func (c postgresRandom) exhaustConnections(t *testing.T, on random.Target) {
+func (s postgresCluster) exhaustConnections(t *testing.T, on random.Target) {
 	conninfo := fmt.Sprintf("host=%s port=5432 user=postgres dbname=postgres password='%s'",
 		addressOf(on.Primary), ownerPassword)
 	for {
@@ -134,5 +134,5 @@ func (c postgresRandom) exhaustConnections(t *testing.T, on random.Target) {
 		}
 		defer conn.Close(t.Context())
 	}
-	c.awaitCommit(t, on, detectionTime)
+	s.awaitCommit(t, on, detectionTime)
 }

@@ -22,26 +22,21 @@ import (
 // TestPostgreSQLRandom mixes DBA work with faults. Package random describes what is checked and
 // how to select a seed, a duration or particular actions.
 func TestPostgreSQLRandom(t *testing.T) {
-	c := newPostgresRandom(t)
+	s := newRandomPostgresCluster(t)
 	random.Test{
-		Cluster:  c,
-		Actions:  c.actions(),
+		Cluster:  s,
+		Actions:  s.actions(),
 		Defaults: random.Options{Seed: 1, Duration: 3 * time.Minute},
 		Command:  `scripts/lab/test "PostgreSQL random on hosts"`,
-		Restore:  c.restore,
-		Gaps:     c.gaps,
-		Diagnose: c.diagnoseOnFailure,
+		Restore:  s.restore,
+		Gaps:     s.gaps,
+		Diagnose: s.diagnoseOnFailure,
 	}.Run(t)
 }
 
-// postgresRandom implements random.Cluster. Its clients use the role and the database "app".
-type postgresRandom struct {
-	postgresCluster
-}
-
-func newPostgresRandom(t *testing.T) postgresRandom {
+func newRandomPostgresCluster(t *testing.T) postgresCluster {
 	t.Helper()
-	s := postgresCluster{newLabCluster(t)}
+	s := newPostgresCluster(t)
 	s.bootstrapProduction(t, "mkdir -p /etc/ferryman/agent.d; install -d -o postgres /shared/pgbackrest\n"+
 		"echo 'backups: {directories: [/shared/pgbackrest]}' >/etc/ferryman/agent.d/backups.yaml\n")
 	s.mustSQL(t, harness.PrimaryHost(s.currentReport(t)),
@@ -56,17 +51,17 @@ func newPostgresRandom(t *testing.T) postgresRandom {
 			Repository: model.Repository{Path: "/shared/pgbackrest", Name: "main", Unencrypted: true}}
 	})
 	s.awaitBackups(t, "the repository is taken over", func(b *model.BackupState) bool { return b.Create.Step != 0 })
-	return postgresRandom{s}
+	return s
 }
 
-func (c postgresRandom) gaps(t *testing.T) (gaps []random.Period) {
-	primary := harness.PrimaryHost(c.awaitHealthy(t))
+func (s postgresCluster) gaps(t *testing.T) (gaps []random.Period) {
+	primary := harness.PrimaryHost(s.awaitHealthy(t))
 	// The archive may have been failing until a moment ago. A new segment wakes the archiver.
-	c.mustSQL(t, primary, "select pg_switch_wal()")
-	c.awaitSQL(t, primary, "select not exists (select from pg_ls_archive_statusdir() where name like '%.ready')")
-	c.ferryman(t, primary, "backups list --refresh")
-	ranges := c.awaitBackups(t, "a backup follows the last gap", hasBackup).State.Backups.Catalog.Ranges
-	t.Log(c.ferryman(t, primary, "backups list"))
+	s.mustSQL(t, primary, "select pg_switch_wal()")
+	s.awaitSQL(t, primary, "select not exists (select from pg_ls_archive_statusdir() where name like '%.ready')")
+	s.ferryman(t, primary, "backups list --refresh")
+	ranges := s.awaitBackups(t, "a backup follows the last gap", hasBackup).State.Backups.Catalog.Ranges
+	t.Log(s.ferryman(t, primary, "backups list"))
 	var end time.Time
 	for _, r := range ranges {
 		gaps, end = append(gaps, random.Period{From: end, To: r.From}), r.To
@@ -74,17 +69,17 @@ func (c postgresRandom) gaps(t *testing.T) (gaps []random.Period) {
 	return gaps
 }
 
-func (c postgresRandom) restore(t *testing.T, target time.Time) {
-	primary := harness.PrimaryHost(c.awaitHealthy(t))
-	c.ferryman(t, primary, "restore --yes --no-wait --to "+target.UTC().Format(time.RFC3339Nano))
-	c.awaitRestore(t)
+func (s postgresCluster) restore(t *testing.T, target time.Time) {
+	primary := harness.PrimaryHost(s.awaitHealthy(t))
+	s.ferryman(t, primary, "restore --yes --no-wait --to "+target.UTC().Format(time.RFC3339Nano))
+	s.awaitRestore(t)
 }
 
-func (c postgresRandom) actions() []random.Action {
-	actions := slices.Concat(c.tasks(), c.settings(), c.faults(), c.repairs(), c.controls(), c.hostFaults())
+func (s postgresCluster) actions() []random.Action {
+	actions := slices.Concat(s.tasks(), s.settings(), s.faults(), s.repairs(), s.controls(), s.hostFaults())
 	for i, action := range actions {
 		actions[i].Do = func(t *testing.T, on random.Target) {
-			c.removePreservedData(t)
+			s.removePreservedData(t)
 			action.Do(t, on)
 		}
 	}
@@ -92,14 +87,14 @@ func (c postgresRandom) actions() []random.Action {
 }
 
 // hostFaults are too slow for the run with the default seed, and have a stage of their own.
-func (c postgresRandom) hostFaults() []random.Action {
+func (s postgresCluster) hostFaults() []random.Action {
 	actions := hostFaults{
-		labCluster: c.labCluster, user: "postgres", units: instance, dataDir: pgHome, port: "5432",
+		labCluster: s.labCluster, user: "postgres", units: instance, dataDir: pgHome, port: "5432",
 		copyConfig: `database: {engine: postgresql, address: "ADDRESS:5433", data_dir: /shared/copy/db, program: ` +
 			pgBin + `postgres}`,
 		// The clients' rows would fit in the current WAL segment.
 		grow: func(primary string) {
-			c.sql(primary, "create table ballast as select generate_series(1, 100000); drop table ballast; checkpoint")
+			s.sql(primary, "create table ballast as select generate_series(1, 100000); drop table ballast; checkpoint")
 		},
 	}.actions()
 	for i, action := range actions {
@@ -111,11 +106,11 @@ func (c postgresRandom) hostFaults() []random.Action {
 	return actions
 }
 
-func (postgresRandom) Client(node string, durable bool) random.Client {
+func (postgresCluster) Client(node string, durable bool) random.Client {
 	return &appClient{host: node, durable: durable}
 }
 
-func (postgresRandom) Rows(ctx context.Context, node string) (map[int64]bool, error) {
+func (postgresCluster) Rows(ctx context.Context, node string) (map[int64]bool, error) {
 	client := appClient{host: node}
 	defer client.Close()
 	results, err := client.exec(ctx, "select id from writes")

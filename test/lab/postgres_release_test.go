@@ -16,7 +16,7 @@ import (
 // TestPostgreSQLFromReleaseOnHosts upgrades the agents of a running cluster from the previous
 // release to this build under writes. The cluster must then survive a restart and a failover.
 func TestPostgreSQLFromReleaseOnHosts(t *testing.T) {
-	s := postgresCluster{newLabCluster(t)}
+	s := newPostgresCluster(t)
 	released := os.Getenv("FERRYMAN_RELEASED_DEB")
 	if released == "" {
 		t.Fatal("FERRYMAN_RELEASED_DEB must name the package of the previous release")

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -55,6 +54,11 @@ const ownerPassword = "a password of yours"
 
 // postgresCluster is a lab whose hosts have Debian's PostgreSQL.
 type postgresCluster struct{ labCluster }
+
+func newPostgresCluster(t *testing.T) postgresCluster {
+	t.Helper()
+	return postgresCluster{newLabCluster(t)}
+}
 
 // copyPackage is the name that the page has for the package, where the hosts have it.
 func (s postgresCluster) copyPackage(t *testing.T, host string) {
@@ -189,48 +193,6 @@ func (s postgresCluster) awaitSQL(t *testing.T, host, query string) {
 		}
 		return nil
 	})
-}
-
-// awaitOutput waits until what a command of ferryman prints matches a pattern.
-func (s labCluster) awaitOutput(t *testing.T, host, command, pattern string) {
-	t.Helper()
-	want := regexp.MustCompile(strings.ReplaceAll(pattern, " ", `\s+`)) // lines are wrapped
-	harness.Slow.Until(t, fmt.Sprintf("ferryman %s says %q", command, pattern), func() error {
-		if out, _ := s.try(host, "sh", "-c", "ferryman "+command); !want.MatchString(out) {
-			return errors.New(out)
-		}
-		return nil
-	})
-}
-
-// instanceOn is what the engine of a host says in a report.
-func instanceOn(r model.Report, host string) model.Instance {
-	m, _ := r.State.Member(host)
-	db, _ := r.View.Nodes[m.ID].Status.Service(r.State.Primary.Slot)
-	return db.Instance
-}
-
-// eventsBetween are the texts of the events that a later report has and an earlier one has not.
-func eventsBetween(before, after model.Report) string {
-	last := before.State.Events[len(before.State.Events)-1].Seq
-	after.State.Events = slices.DeleteFunc(slices.Clone(after.State.Events), func(e model.Event) bool {
-		return e.Seq <= last
-	})
-	return harness.EventLog(after)
-}
-
-// runUndoable runs a command on a host, and another that undoes it when the function that it returns
-// is called, or else at the end of the scene.
-func (s labCluster) runUndoable(t *testing.T, host, do, undo string) func() {
-	t.Helper()
-	s.run(t, host, do)
-	back := sync.OnceFunc(func() {
-		if out, err := s.try(host, "sh", "-euc", undo); err != nil {
-			t.Errorf("%s: %s: %v: %s", host, undo, err, out)
-		}
-	})
-	t.Cleanup(back)
-	return back
 }
 
 // inBackground runs a program on a host as the owner of the database, in a unit of that name.

@@ -114,12 +114,8 @@ func awaitHealthChecks(t *testing.T, host string, codes map[string]int) {
 
 var standbyChecks = map[string]int{"/replica": 200, "/read-only": 200, "/primary": 503, "/standby-leader": 503}
 
-func without(hosts []string, host string) []string {
-	return slices.DeleteFunc(slices.Clone(hosts), func(h string) bool { return h == host })
-}
-
 func TestPostgreSQLStandbyClusterOnHosts(t *testing.T) {
-	s := &standbyTest{postgresCluster: postgresCluster{newLabCluster(t)}, east: labHosts[:3], west: labHosts[3:], generation: 1}
+	s := &standbyTest{postgresCluster: newPostgresCluster(t), east: labHosts[:3], west: labHosts[3:], generation: 1}
 	files := map[string]string{
 		"/etc/ferryman/backup/encryption-key": backupKey + "\n",
 		"/etc/ferryman/agent.d/test.yaml": "database: {health_listen: ':8008'}\nsource: {poll_interval: 1s}\n" +
@@ -130,10 +126,7 @@ func TestPostgreSQLStandbyClusterOnHosts(t *testing.T) {
 		s.put(t, host, files)
 		s.copyPackage(t, host)
 	}
-	for _, sc := range []struct {
-		name string
-		run  func(*testing.T)
-	}{
+	for _, sc := range []scenario{
 		{"create", s.create},
 		{"failover in the source", s.sourceFailsOver},
 		{"planned switch", s.switchSites},

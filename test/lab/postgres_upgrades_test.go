@@ -72,7 +72,7 @@ type minorTest struct {
 
 func newMinorTest(t *testing.T) minorTest {
 	t.Helper()
-	m := minorTest{postgresCluster: postgresCluster{newLabCluster(t)}}
+	m := minorTest{postgresCluster: newPostgresCluster(t)}
 	m.older, m.newer = m.availableVersions(t)
 	return m
 }
@@ -138,8 +138,8 @@ func (m minorTest) awaitVersion(t *testing.T, version string) model.Report {
 }
 
 // servers tells of the servers and their packages as of any database's.
-func (m minorTest) servers() *releaseTest {
-	return &releaseTest{labCluster: m.labCluster, unit: instance, installedCommand: "dpkg-query -W 'postgresql*' libpq5"}
+func (m minorTest) servers() databaseUnit {
+	return databaseUnit{cluster: m.labCluster, unit: instance, installedCommand: "dpkg-query -W 'postgresql*' libpq5"}
 }
 
 // checkRollout wants what begin does to lead to a version: the replicas first, one switchover, and the old

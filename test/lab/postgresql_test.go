@@ -43,18 +43,11 @@ source: {url: "http://api:7480"}
 func TestPostgreSQLUnitStartsReadOnly(t *testing.T) {
 	s := newLabCluster(t)
 	s.bootstrapWithWitnesses(t)
-	for _, sc := range []struct {
-		name string
-		play func(*testing.T)
-	}{
+	runScenarios(t, []scenario{
 		{"the postmaster is killed", s.killPostmasterWithAgent},
 		{"a reboot without an agent", s.startPostgreSQLWithoutAgent},
 		{"setup is taken back", s.removeSetup},
-	} {
-		if !t.Run(sc.name, sc.play) {
-			return
-		}
-	}
+	}...)
 }
 
 // sqlOnN1 asks the database of n1, as its owner.

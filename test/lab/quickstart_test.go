@@ -69,7 +69,7 @@ const (
 )
 
 func TestQuickStartAdoptsPostgreSQL(t *testing.T) {
-	s := postgresCluster{newLabCluster(t)}
+	s := newPostgresCluster(t)
 	s.installPackages(t, quickStartPage(t, "Create a cluster")[0])
 	s.mustSQL(t, "n1", "create table kept as select generate_series(1, 100) n", "alter system set listen_addresses = '*'")
 	s.run(t, "n1", "systemctl restart postgresql@15-main")

@@ -15,7 +15,7 @@ import (
 
 // TestRedisBackupsOnHosts backs up, verifies and restores Redis from within the packaged units.
 func TestRedisBackupsOnHosts(t *testing.T) {
-	s := newLabCluster(t)
+	s := newRedisCluster(t)
 	server := s3test.Start(t, clientsAddress)
 	s.bootstrapRedis(t)
 	secrets := map[string]string{"/etc/ferryman/backup/encryption-key": backupKey + "\n"}

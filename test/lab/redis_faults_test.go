@@ -14,7 +14,7 @@ import (
 
 // corruptReplica damages a replica's files after a log rotation. The agent must find that out
 // without access to the journal.
-func (s labCluster) corruptReplica(t *testing.T, _ *harness.Recorder) {
+func (s redisCluster) corruptReplica(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.Replicas(before)[0]
 	if groups := s.run(t, host, "id -Gn redis"); strings.Contains(groups, "systemd-journal") {
@@ -36,7 +36,7 @@ systemctl start ferryman`)
 }
 
 // pausePrimary pauses the primary's clients for longer than a hung primary would survive.
-func (s labCluster) pausePrimary(t *testing.T, _ *harness.Recorder) {
+func (s redisCluster) pausePrimary(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	if out := s.redisCLI(host, "client", "pause", "20000", "all"); out != "OK" {

@@ -19,7 +19,7 @@ import (
 // TestRedisRandom mixes crashes and partitions with the faults of the hosts, in a cluster that has
 // host names throughout.
 func TestRedisRandom(t *testing.T) {
-	s, files := newLabCluster(t), maps.Clone(hostFiles)
+	s, files := newRedisCluster(t), maps.Clone(hostFiles)
 	s.logUnitsOnFailure(t)
 	const config = "/etc/ferryman/agent.yaml"
 	files[config] = strings.Replace(files[config], "ADDRESS:", "NAME:", 1)
@@ -27,11 +27,11 @@ func TestRedisRandom(t *testing.T) {
 	s.run(t, "api", startServer)
 	s.installRedisCluster(t, installStopped("redis-server"), files)
 	faults := hostFaults{
-		labCluster: s, user: "redis", units: "redis-server", dataDir: "/var/lib/redis", port: "6379",
+		labCluster: s.labCluster, user: "redis", units: "redis-server", dataDir: "/var/lib/redis", port: "6379",
 		copyConfig: `database: {engine: redis, address: "ADDRESS:6380", data_dir: /shared/copy/db}`,
 	}
 	random.Test{
-		Cluster: redisRandom{s},
+		Cluster: s,
 		Actions: append(faults.actions(),
 			random.Action{Name: "lose-replica", Kind: random.Task, Do: s.loseReplica},
 			random.Action{Name: "switchover", Kind: random.Fault, Do: s.shellOnPrimary("ferryman switchover --yes")},
@@ -48,18 +48,15 @@ func TestRedisRandom(t *testing.T) {
 	}.Run(t)
 }
 
-// redisRandom implements random.Cluster. The rows are the members of one set.
-type redisRandom struct{ labCluster }
-
 func openRedis(host string) *goredis.Client {
 	return harness.OpenAuthRedis(addressOf(host) + ":6379").(harness.AuthRedisPutter).Client
 }
 
-func (redisRandom) Client(node string, durable bool) random.Client {
+func (redisCluster) Client(node string, durable bool) random.Client {
 	return redisClient{openRedis(node), durable}
 }
 
-func (redisRandom) Rows(ctx context.Context, node string) (map[int64]bool, error) {
+func (redisCluster) Rows(ctx context.Context, node string) (map[int64]bool, error) {
 	client := openRedis(node)
 	defer client.Close()
 	var members []int64

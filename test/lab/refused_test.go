@@ -19,7 +19,7 @@ import (
 // preparations ran, that nothing was touched, and that writes went on.
 func (p *releaseTest) checkRefused(t *testing.T, rec *harness.Recorder, begin func() (out string)) {
 	t.Helper()
-	last, before := p.awaitHealthy(t).State.LastStep, p.installState(t)
+	last, before := p.awaitHealthy(t).State.LastStep, p.database.installState(t)
 	at := time.Now()
 	out := begin()
 	took := time.Since(at)
@@ -29,7 +29,7 @@ func (p *releaseTest) checkRefused(t *testing.T, rec *harness.Recorder, begin fu
 			t.Errorf("step %d is %s on %s", st.ID, st.Op, harness.NameOf(r, st.Node))
 		}
 	}
-	if after := p.installState(t); !maps.Equal(before, after) {
+	if after := p.database.installState(t); !maps.Equal(before, after) {
 		t.Errorf("something was touched: before %v, after %v", before, after)
 	}
 	rec.AwaitWrite(t)

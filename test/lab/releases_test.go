@@ -17,12 +17,11 @@ import (
 // releaseTest is a lab whose hosts take no desired state that is not signed, and
 // whose databases are carried from release to release.
 type releaseTest struct {
-	labCluster
-	unit             string // the database's
-	installedCommand string // lines of a shell that print what a host has installed
-	generation       uint64
-	restarts         int
-	agent            string // the entry of a release that all agents are to be, "" for what is installed
+	redisCluster
+	database   databaseUnit
+	generation uint64
+	restarts   int
+	agent      string // the entry of a release that all agents are to be, "" for what is installed
 }
 
 // setUpSigning has the api-server serve what publish signs, and returns what is on
@@ -83,33 +82,11 @@ func (p *releaseTest) awaitRollout(t *testing.T, status model.PartStatus) model.
 	return p.awaitPublished(t, "the rollout is "+string(status), harness.RolloutIs(model.PartDatabase, status))
 }
 
-// installState is all that must stay as it is where nothing is touched: the
-// database's process, how often systemd started one, and what is installed.
-func (p *releaseTest) installState(t *testing.T) map[string]string {
-	t.Helper()
-	out := map[string]string{}
-	for _, h := range labHosts {
-		out[h] = p.run(t, h, fmt.Sprintf("systemctl show --value --property=InvocationID %s; %s; %s", p.unit, p.countStartsCommand(), p.installedCommand))
-	}
-	return out
-}
-
-// startCounts is how often systemd started each database.
-func (p *releaseTest) startCounts(t *testing.T) map[string]int {
-	t.Helper()
-	out := map[string]int{}
-	for _, h := range labHosts {
-		n := 0
-		if _, err := fmt.Sscan(p.run(t, h, p.countStartsCommand()), &n); err != nil {
-			t.Fatal(err)
-		}
-		out[h] = n
-	}
-	return out
-}
-
-func (p *releaseTest) countStartsCommand() string {
-	return "journalctl --no-pager --output=cat --unit=" + p.unit + " | grep -c ^Started"
+// databaseUnit inspects the database's systemd unit and installed software on every host.
+type databaseUnit struct {
+	cluster          labCluster
+	unit             string
+	installedCommand string // prints what a host has installed
 }
 
 // agentStarts counts the steps by which agents started databases since one.
@@ -127,7 +104,7 @@ func agentStarts(r model.Report, since uint64) map[string]int {
 // how often systemd must have done so by then.
 func (p *releaseTest) expectStarts(t *testing.T) func() map[string]int {
 	t.Helper()
-	counted, last := p.startCounts(t), p.lastStep(t)
+	counted, last := p.database.startCounts(t), p.lastStep(t)
 	return func() map[string]int {
 		t.Helper()
 		for h, n := range agentStarts(p.awaitHealthy(t), last) {
@@ -135,4 +112,33 @@ func (p *releaseTest) expectStarts(t *testing.T) func() map[string]int {
 		}
 		return counted
 	}
+}
+
+// installState is all that must stay as it is where nothing is touched: the
+// database's process, how often systemd started one, and what is installed.
+func (u databaseUnit) installState(t *testing.T) map[string]string {
+	t.Helper()
+	out := map[string]string{}
+	for _, h := range labHosts {
+		out[h] = u.cluster.run(t, h, fmt.Sprintf("systemctl show --value --property=InvocationID %s; %s; %s", u.unit, u.countStartsCommand(), u.installedCommand))
+	}
+	return out
+}
+
+// startCounts is how often systemd started each database.
+func (u databaseUnit) startCounts(t *testing.T) map[string]int {
+	t.Helper()
+	out := map[string]int{}
+	for _, h := range labHosts {
+		n := 0
+		if _, err := fmt.Sscan(u.cluster.run(t, h, u.countStartsCommand()), &n); err != nil {
+			t.Fatal(err)
+		}
+		out[h] = n
+	}
+	return out
+}
+
+func (u databaseUnit) countStartsCommand() string {
+	return "journalctl --no-pager --output=cat --unit=" + u.unit + " | grep -c ^Started"
 }

@@ -47,13 +47,13 @@ func (s labCluster) getTelemetry(host, path string) (code int, text string, err 
 }
 
 // awaitReady waits until a host says that it does its work, and lists why.
-func (s labCluster) awaitReady(t *testing.T, host string) {
+func (s redisCluster) awaitReady(t *testing.T, host string) {
 	t.Helper()
 	s.awaitReadyz(t, host, http.StatusOK, "[+]agent ok", "[+]member ok", "[+]caught-up ok", "[+]database ok", "readyz check passed")
 }
 
 // awaitReadyz waits until /readyz of a host has such a code and all of the lines.
-func (s labCluster) awaitReadyz(t *testing.T, host string, want int, lines ...string) {
+func (s redisCluster) awaitReadyz(t *testing.T, host string, want int, lines ...string) {
 	t.Helper()
 	harness.Fast.Until(t, "/readyz of "+host, func() error {
 		code, text, err := s.getTelemetry(host, "/readyz?verbose")
@@ -70,7 +70,7 @@ func (s labCluster) awaitReadyz(t *testing.T, host string, want int, lines ...st
 }
 
 // metrics are those of a host; promtool finds nothing wrong with them.
-func (s labCluster) metrics(t *testing.T, host string) metrics {
+func (s redisCluster) metrics(t *testing.T, host string) metrics {
 	t.Helper()
 	code, text, err := s.getTelemetry(host, "/metrics")
 	if err != nil || code != http.StatusOK {
@@ -117,7 +117,7 @@ func (m metrics) want(t *testing.T, want float64, name string, labels ...string)
 }
 
 // awaitLeaderMetrics waits until Raft's leader says something of the cluster by its metrics.
-func (s labCluster) awaitLeaderMetrics(t *testing.T, what string, f func(metrics) error) (seen metrics) {
+func (s redisCluster) awaitLeaderMetrics(t *testing.T, what string, f func(metrics) error) (seen metrics) {
 	t.Helper()
 	s.awaitWith(t, harness.Fast, "the leader's metrics: "+what, func(r model.Report) error {
 		code, text, err := s.getTelemetry(harness.NameOf(r, r.View.Self), "/metrics")
@@ -140,7 +140,7 @@ func (m metrics) check(want float64, name string, labels ...string) error {
 
 // statusFromAPIServer is what `ferryman status` shows on the api-server's host, which
 // reaches no other.
-func (s labCluster) statusFromAPIServer() (out string, age time.Duration, err error) {
+func (s redisCluster) statusFromAPIServer() (out string, age time.Duration, err error) {
 	out, err = s.try("api", "ferryman", "status", "--api-server", "http://api:7480")
 	if err != nil {
 		return out, 0, fmt.Errorf("%w: %s", err, out)
@@ -164,7 +164,7 @@ func rowOf(screen, host string) string {
 
 // awaitReportedDown asserts that all who look see a host that is gone: monitoring by the
 // leader, and a person by the api-server.
-func (s labCluster) awaitReportedDown(t *testing.T, host string) {
+func (s redisCluster) awaitReportedDown(t *testing.T, host string) {
 	t.Helper()
 	s.awaitLeaderMetrics(t, host+" is gone", func(m metrics) error { return m.check(0, "ferryman_node_up", `node="`+host+`"`) })
 	harness.Fast.Until(t, "status on the api-server's host shows "+host+" as gone", func() error {
@@ -178,7 +178,7 @@ func (s labCluster) awaitReportedDown(t *testing.T, host string) {
 
 // enableMonitoring opens each host to monitoring, as docs/operations/monitoring.md has it,
 // one after the other. Then it says the truth of each.
-func (s labCluster) enableMonitoring(t *testing.T) {
+func (s redisCluster) enableMonitoring(t *testing.T) {
 	t.Helper()
 	began, before := time.Now(), s.awaitHealthy(t)
 	for _, h := range append(harness.Replicas(before), harness.PrimaryHost(before)) {
@@ -233,7 +233,7 @@ func gauge(b bool) float64 {
 }
 
 // certificateNotAfter is when that of a host does.
-func (s labCluster) certificateNotAfter(t *testing.T, host string) time.Time {
+func (s redisCluster) certificateNotAfter(t *testing.T, host string) time.Time {
 	t.Helper()
 	raw, err := os.ReadFile(filepath.Join(s.lab(t, "root", host), "/var/lib/ferryman/tls/node.crt"))
 	if err != nil {
@@ -249,7 +249,7 @@ func (s labCluster) certificateNotAfter(t *testing.T, host string) time.Time {
 
 // awaitFetch waits until the leader's metrics say that a document was fetched, or
 // that there was none, since an instant.
-func (s labCluster) awaitFetch(t *testing.T, since time.Time) {
+func (s redisCluster) awaitFetch(t *testing.T, since time.Time) {
 	t.Helper()
 	s.awaitLeaderMetrics(t, "the api-server answered", func(m metrics) error {
 		got, ok := m.value("ferryman_desired_fetch_timestamp_seconds")
@@ -262,7 +262,7 @@ func (s labCluster) awaitFetch(t *testing.T, since time.Time) {
 
 // awaitFetchFailure asserts that the leader tries in vain since an instant, and that no
 // host minds.
-func (s labCluster) awaitFetchFailure(t *testing.T, since time.Time) {
+func (s redisCluster) awaitFetchFailure(t *testing.T, since time.Time) {
 	t.Helper()
 	harness.Fast.Until(t, "the screen says that the api-server is away", func() error {
 		out, err := s.try(labHosts[0], "ferryman", "status")
@@ -285,7 +285,7 @@ func (s labCluster) awaitFetchFailure(t *testing.T, since time.Time) {
 
 // checkDebugBundles makes bundles for whoever helps: as root and as the agent's user, with
 // an agent and without. None has a secret, and each what there is.
-func (s labCluster) checkDebugBundles(t *testing.T, _ *harness.Recorder) {
+func (s redisCluster) checkDebugBundles(t *testing.T, _ *harness.Recorder) {
 	host := harness.Replicas(s.awaitHealthy(t))[0]
 	secrets := s.plantSecrets(t, host)
 	s.awaitHealthy(t)
@@ -313,7 +313,7 @@ func (s labCluster) checkDebugBundles(t *testing.T, _ *harness.Recorder) {
 
 // plantSecrets puts secrets where they should not be: into what the agent's unit logs,
 // and its environment. It returns what no bundle may have.
-func (s labCluster) plantSecrets(t *testing.T, host string) map[string]string {
+func (s redisCluster) plantSecrets(t *testing.T, host string) map[string]string {
 	t.Helper()
 	token := s.ferryman(t, host, "certs token 2>/dev/null")
 	s.run(t, host, "echo 'admit it with "+token+"' >/srv/note")
@@ -336,7 +336,7 @@ ExecStartPre=+/bin/cat /etc/ferryman/password /etc/ferryman/token /var/lib/ferry
 // checkBundle makes one on a host as a user, and asserts that it has all of the files
 // with their words, says what is missing, and none of the secrets. How long that
 // took comes back.
-func (s labCluster) checkBundle(t *testing.T, host, user string, secrets map[string]string, missing []string, files ...map[string]string) time.Duration {
+func (s redisCluster) checkBundle(t *testing.T, host, user string, secrets map[string]string, missing []string, files ...map[string]string) time.Duration {
 	t.Helper()
 	began := time.Now()
 	s.run(t, host, "cd /tmp; rm -f bundle.tar.gz; runuser -u "+user+" -- ferryman debug bundle --timeout 2s --out bundle.tar.gz 2>&1")
@@ -395,7 +395,7 @@ func readBundle(t *testing.T, path string) map[string]string {
 
 // Three hosts are looked at while they are not well, each for its own reason.
 func TestMonitoringReportsFaults(t *testing.T) {
-	s := newLabCluster(t)
+	s := newRedisCluster(t)
 	s.bootstrapRedis(t)
 	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
 	s.enableMonitoring(t)
@@ -410,7 +410,7 @@ func TestMonitoringReportsFaults(t *testing.T) {
 
 // monitorStoppedDatabase stops a database while a person has the cluster frozen, so that it
 // is not started again.
-func (s labCluster) monitorStoppedDatabase(t *testing.T, _ *harness.Recorder) {
+func (s redisCluster) monitorStoppedDatabase(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.Replicas(before)[0]
 	s.awaitReady(t, host)
@@ -433,7 +433,7 @@ func (s labCluster) monitorStoppedDatabase(t *testing.T, _ *harness.Recorder) {
 }
 
 // monitorRollback publishes what cannot be accepted, then what Redis does not take.
-func (s labCluster) monitorRollback(t *testing.T, _ *harness.Recorder) {
+func (s redisCluster) monitorRollback(t *testing.T, _ *harness.Recorder) {
 	r := s.awaitHealthy(t)
 	old := float64(r.State.Accepted.Document.Generation)
 	publish := func(generation int, nodes int, parameters string) {
@@ -483,7 +483,7 @@ func (s labCluster) monitorRollback(t *testing.T, _ *harness.Recorder) {
 
 // monitorNonMember checks a host that has a certificate of the cluster, but no Raft log. The host is
 // partitioned, because it would otherwise join as a new node after a few seconds.
-func (s labCluster) monitorNonMember(t *testing.T, _ *harness.Recorder) {
+func (s redisCluster) monitorNonMember(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.Replicas(before)[0]
 	s.run(t, host, "systemctl stop ferryman")
@@ -504,7 +504,7 @@ func (s labCluster) monitorNonMember(t *testing.T, _ *harness.Recorder) {
 
 // monitorHungAgent stops an agent in the middle, as one that hangs. Its host still has all
 // that an expert asks for, but for what the agent itself would say.
-func (s labCluster) monitorHungAgent(t *testing.T, _ *harness.Recorder) {
+func (s redisCluster) monitorHungAgent(t *testing.T, _ *harness.Recorder) {
 	host := harness.Replicas(s.awaitHealthy(t))[0]
 	s.run(t, host, "kill -STOP $(systemctl show -P MainPID ferryman)")
 	took := s.checkBundle(t, host, "root", map[string]string{"password": harness.Password}, []string{"local.json", "report.json", "metrics.txt", "livez.txt", "readyz.txt"}, map[string]string{
@@ -521,7 +521,7 @@ func (s labCluster) monitorHungAgent(t *testing.T, _ *harness.Recorder) {
 
 // monitorAPIServerPartition cuts all hosts off from the api-server, and loses one of them then:
 // who looks there sees what was, and how old that is, until the cut heals.
-func (s labCluster) monitorAPIServerPartition(t *testing.T, _ *harness.Recorder) {
+func (s redisCluster) monitorAPIServerPartition(t *testing.T, _ *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.Replicas(before)[0]
 	harness.Fast.Until(t, "the report is of now", func() error {

@@ -8,11 +8,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -26,17 +25,6 @@ import (
 	"ferryman/model"
 	"ferryman/test/internal/harness"
 )
-
-// hostFiles are what a person writes on each host of a database, beside the
-// packages: as docs/start/install.md has it. NAME and ADDRESS are the host's.
-var hostFiles = map[string]string{
-	"/etc/ferryman/agent.yaml": `node: {name: NAME, address: "NAME:7440"}
-join: ["n1:7440", "n2:7440", "n3:7440"]
-source: {url: "http://api:7480"}
-database: {engine: redis, address: "ADDRESS:6379", data_dir: /var/lib/redis, password_file: /etc/ferryman/password, supervisor: systemd, unit: redis-server.service}
-`,
-	"/etc/ferryman/password": harness.Password + "\n", // without one, Redis lets in nobody from another host
-}
 
 // serverFiles are what the api-server's host has.
 var serverFiles = map[string]string{
@@ -193,25 +181,6 @@ func deb(t *testing.T) string {
 
 const aptInstall = "DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "
 
-// writeScenario is one of the scenes that follow each other on the same hosts, before the eyes
-// of the same client.
-type writeScenario struct {
-	name string
-	run  func(*testing.T, *harness.Recorder)
-}
-
-// runWriteScenarios has scenes follow each other until one fails, and judges what was written
-// in all of them.
-func (s labCluster) runWriteScenarios(t *testing.T, rec *harness.Recorder, scenarios []writeScenario) {
-	t.Helper()
-	for _, one := range scenarios {
-		if !t.Run(one.name, func(t *testing.T) { one.run(t, rec) }) {
-			return
-		}
-	}
-	rec.Verify(t, s.awaitHealthy(t), harness.AuthRedis{})
-}
-
 // installAPIServer makes the host beside the others that of the api-server.
 func (s labCluster) installAPIServer(t *testing.T, files map[string]string) {
 	t.Helper()
@@ -221,88 +190,6 @@ func (s labCluster) installAPIServer(t *testing.T, files map[string]string) {
 }
 
 const startServer = "systemctl daemon-reload && systemctl enable --now api-server"
-
-// installStopped installs Debian's packages of Redis, and has nothing of it run.
-func installStopped(packages string) string {
-	return aptInstall + packages + " && systemctl stop redis-server && rm -f /var/lib/redis/*"
-}
-
-// installRedisCluster makes hosts a cluster, one after the other, as a person does, and says
-// how long that took until they vote. Redis is how they come by their databases.
-func (s labCluster) installRedisCluster(t *testing.T, redis string, files map[string]string) {
-	t.Helper()
-	var databases sync.WaitGroup
-	for _, h := range labHosts {
-		databases.Go(func() {
-			if out, err := s.try(h, "sh", "-euc", redis); err != nil {
-				t.Errorf("%s: %v: %s", h, err, out)
-			}
-		})
-	}
-	databases.Wait()
-	file, began := deb(t), map[string]time.Time{}
-	voted := s.watchVoters(t)
-	for _, h := range labHosts {
-		s.copy(t, h, "/srv/ferryman.deb", file)
-		token := ""
-		if h != labHosts[0] {
-			token = s.run(t, labHosts[0], "timeout 30 sh -c 'until ferryman certs token 2>/dev/null; do sleep 0.1; done'") // it elects itself first
-		}
-		began[h] = time.Now()
-		s.run(t, h, aptInstall+"/srv/ferryman.deb >/dev/null 2>&1")
-		s.put(t, h, files)
-		s.run(t, h, `chgrp -R ferryman /etc/ferryman; chmod -R go-w /etc/ferryman
-			ferryman setup >/dev/null`)
-		if token == "" {
-			s.run(t, h, "runuser -u redis -- ferryman init orders && systemctl enable --now ferryman")
-		} else {
-			s.run(t, h, "echo '"+token+"' | runuser -u redis -- ferryman join && systemctl enable --now ferryman")
-		}
-	}
-	votes := voted()
-	for _, h := range labHosts {
-		t.Logf("%s votes %s after its apt install began", h, votes[h].Sub(began[h]).Round(10*time.Millisecond))
-	}
-	last := slices.MaxFunc(slices.Collect(maps.Values(votes)), time.Time.Compare)
-	t.Logf("all %d vote %s after the first apt install began", len(votes), last.Sub(began[labHosts[0]]).Round(10*time.Millisecond))
-}
-
-// bootstrapRedis makes all hosts a cluster with an api-server.
-func (s labCluster) bootstrapRedis(t *testing.T) {
-	t.Helper()
-	s.installAPIServer(t, serverFiles)
-	s.run(t, "api", startServer)
-	s.installRedisCluster(t, installStopped("redis-server"), hostFiles)
-}
-
-// watchVoters sees who votes and has caught up. What it returns waits until all do.
-func (s labCluster) watchVoters(t *testing.T) func() map[string]time.Time {
-	t.Helper()
-	votes, all := map[string]time.Time{}, make(chan struct{})
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	go func() {
-		defer close(all)
-		for ; len(votes) < len(labHosts) && ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
-			r, err := s.report(ctx)
-			if err != nil {
-				continue
-			}
-			for id, m := range r.State.Members {
-				if _, known := votes[m.Name]; !known && r.View.Raft[id] == model.Voter && r.View.Nodes[id].CaughtUp {
-					votes[m.Name] = time.Now()
-				}
-			}
-		}
-	}()
-	return func() map[string]time.Time {
-		<-all
-		cancel()
-		if len(votes) < len(labHosts) {
-			t.Fatalf("only these vote: %v", votes)
-		}
-		return votes
-	}
-}
 
 // report is what the leader knows, from whichever agent answers.
 func (s labCluster) report(ctx context.Context) (model.Report, error) {
@@ -417,129 +304,6 @@ func (s labCluster) droppedPackets(t *testing.T) int {
 	return n
 }
 
-// Hosts with Debian's Redis under systemd become a cluster, and keep what
-// they acknowledged while hosts are restarted, lost and cut off.
-func TestRedisSurvivesHostFailures(t *testing.T) {
-	s := newLabCluster(t)
-	began := time.Now()
-	s.bootstrapRedis(t)
-	s.awaitHealthy(t)
-	t.Logf("%d hosts are a cluster after %s", len(labHosts), time.Since(began).Round(100*time.Millisecond))
-	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
-	s.enableMonitoring(t)
-	s.runWriteScenarios(t, rec, []writeScenario{
-		{"reboot", s.rebootReplica},
-		{"reboot of the primary's host", s.rebootPrimary},
-		{"reboot of the primary's host, which nobody relieves", s.rebootPrimaryWithoutCandidate},
-		{"kill", s.powerOffPrimary},
-		{"cut", s.partitionPrimary},
-		{"no api-server", s.loseAPIServer},
-		{"a unit that may come up with writes", s.warnAboutWritableUnit},
-		{"databases are killed", s.killDatabases},
-		{"a database that is started by hand", s.startOldPrimaryByHand},
-		{"bundles", s.checkDebugBundles},
-	})
-}
-
-// rebootReplica restarts the host of a replica. Its primary goes on.
-func (s labCluster) rebootReplica(t *testing.T, rec *harness.Recorder) {
-	before := s.awaitHealthy(t)
-	at := time.Now()
-	host := harness.Replicas(before)[0]
-	_, away := s.reboot(t, before, host)
-	after := s.awaitHealthy(t)
-	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
-		t.Errorf("the restart of a replica's host led to epoch %d after %d\n%s", got, want, harness.EventLog(after))
-	}
-	t.Logf("%s voted again after %s; the longest time without a write was %s", host, away, s.gapSince(rec, at))
-}
-
-// rebootPrimary restarts the primary's host, which hands over first.
-func (s labCluster) rebootPrimary(t *testing.T, rec *harness.Recorder) {
-	before := s.awaitHealthy(t)
-	at := time.Now()
-	host := harness.PrimaryHost(before)
-	after, away := s.reboot(t, before, host)
-	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch+1; got != want || harness.PrimaryHost(after) == host {
-		t.Errorf("%s is the primary of epoch %d; want another than %s, of epoch %d\n%s", harness.PrimaryHost(after), got, host, want, harness.EventLog(after))
-	}
-	s.awaitRejoin(t, host, after)
-	ends := s.run(t, host, "journalctl --no-pager --output=cat --boot=-1 --unit=ferryman --unit=ferryman-guard --unit=redis-server --grep='^Stopped '")
-	if agent := strings.LastIndex(ends, "ferryman.service"); agent < 0 || agent > strings.LastIndex(ends, "ferryman-guard.service") || agent > strings.LastIndex(ends, "redis-server.service") {
-		t.Errorf("want the agent to be stopped before its guard and its database, which it hands over with; got\n%s", ends)
-	}
-	t.Logf("%s after %s, which voted again after %s, and was whole after %s; no write was acknowledged for %s", harness.PrimaryHost(after), host, away,
-		time.Since(at).Round(100*time.Millisecond), s.gapSince(rec, at))
-}
-
-// rebootPrimaryWithoutCandidate restarts the primary's host while the units of the others
-// would come up with writes, so that none of them can take its place. It is kept
-// for it, and is the primary of the same epoch when it is back.
-func (s labCluster) rebootPrimaryWithoutCandidate(t *testing.T, rec *harness.Recorder) {
-	before := s.awaitHealthy(t)
-	host := harness.PrimaryHost(before)
-	for _, other := range harness.Replicas(before) {
-		s.overrideUnit(t, other)
-	}
-	s.awaitWith(t, harness.Fast, "nobody can take its place", func(r model.Report) error {
-		for _, other := range harness.Replicas(before) {
-			if why, known := unfitReason(t, r, other); !known || why == "" {
-				return fmt.Errorf("%s can, or has not answered", other)
-			}
-		}
-		return nil
-	})
-	at := time.Now()
-	seen, away := s.reboot(t, before, host)
-	back := time.Now()
-	harness.Fast.Until(t, "writes go on", func() error { return rec.WroteSince(back) })
-	if got, want := seen.State.Primary.Epoch, before.State.Primary.Epoch; got != want || harness.PrimaryHost(seen) != host {
-		t.Errorf("%s is the primary of epoch %d; want %s again, of epoch %d\n%s", harness.PrimaryHost(seen), got, host, want, harness.EventLog(seen))
-	}
-	t.Logf("%s voted again after %s; no write was acknowledged for %s", host, away, s.gapSince(rec, at))
-	for _, other := range harness.Replicas(before) {
-		s.restoreUnit(t, other)
-	}
-	s.awaitWith(t, harness.Fast, "each of them can take its place", func(r model.Report) error {
-		for _, other := range harness.Replicas(before) {
-			if why, known := unfitReason(t, r, other); !known || why != "" {
-				return fmt.Errorf("%s cannot, or has not answered: %s", other, why)
-			}
-		}
-		return nil
-	})
-	harness.Fast.Until(t, "what its lease was for may still last", func() error {
-		if out := s.ferryman(t, host, "status"); !strings.Contains(out, "an earlier lease of 15m0s has not expired") {
-			return errors.New(out)
-		}
-		return nil
-	})
-	s.ferryman(t, host, "switchover") // which ends that
-	s.awaitHealthy(t)
-}
-
-// unfitReason says why a host's database cannot become the primary for its unit: ""
-// where it can. It is not known while its agent has just begun.
-func unfitReason(t *testing.T, r model.Report, host string) (why string, known bool) {
-	t.Helper()
-	db, known := harness.StatusOf(t, r, host).Service("db")
-	return db.Unit.Unfit, known
-}
-
-// overrideUnit is a unit that starts the database with Debian's configuration, which
-// accepts writes, as a person may have it.
-func (s labCluster) overrideUnit(t *testing.T, host string) {
-	t.Helper()
-	s.run(t, host, `cd /etc/systemd/system/redis-server.service.d
-		printf '[Service]\nExecStart=\nExecStart=/usr/bin/redis-server /etc/redis/redis.conf\nRestart=always\n' >99-mine.conf; systemctl daemon-reload`)
-}
-
-// restoreUnit is what setup made of it.
-func (s labCluster) restoreUnit(t *testing.T, host string) {
-	t.Helper()
-	s.run(t, host, "rm /etc/systemd/system/redis-server.service.d/99-mine.conf; systemctl daemon-reload")
-}
-
 // reboot restarts a host calmly, and waits until it votes again and its database
 // runs: as a replica, unless it is the primary's.
 func (s labCluster) reboot(t *testing.T, before model.Report, host string) (seen model.Report, away time.Duration) {
@@ -566,94 +330,12 @@ func (s labCluster) reboot(t *testing.T, before model.Report, host string) (seen
 	return seen, away
 }
 
-// powerOffPrimary takes the power from the primary's host, and gives it back.
-func (s labCluster) powerOffPrimary(t *testing.T, rec *harness.Recorder) {
-	before := s.awaitHealthy(t)
-	host := harness.PrimaryHost(before)
-	at := time.Now()
-	s.lab(t, "kill", host)
-	after := s.awaitNewPrimary(t, rec, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
-	s.awaitReportedDown(t, host)
-	s.lab(t, "start", host)
-	s.awaitRejoin(t, host, after)
-}
-
-// partitionPrimary cuts the primary's host off from all, but for the client that writes
-// to each of them.
-func (s labCluster) partitionPrimary(t *testing.T, rec *harness.Recorder) {
-	before := s.awaitHealthy(t)
-	host := harness.PrimaryHost(before)
-	at := time.Now()
-	for _, other := range append(harness.Replicas(before), "api") {
-		s.lab(t, "cut", host, other)
-	}
-	after := s.awaitNewPrimary(t, rec, before)
-	t.Logf("%s after %s: no write was acknowledged for %s", harness.PrimaryHost(after), host, s.gapSince(rec, at))
-	s.awaitReadyz(t, host, http.StatusServiceUnavailable, "[+]agent ok", "[+]member ok", "[-]caught-up failed: no Raft leader is known", "[-]database failed")
-	s.awaitReportedDown(t, host)
-	if n := s.lab(t, "heal"); n == "0" {
-		t.Error("the cut met no packet")
-	}
-	s.awaitReady(t, host)
-	s.awaitRejoin(t, host, after)
-}
-
 // awaitRejoin waits until a host that was lost is whole again. It is a replica.
 func (s labCluster) awaitRejoin(t *testing.T, host string, since model.Report) {
 	t.Helper()
 	r := s.awaitHealthy(t)
 	if got, want := r.State.Primary.Epoch, since.State.Primary.Epoch; got != want || harness.PrimaryHost(r) == host {
 		t.Errorf("with %s back, %s is the primary of epoch %d; it was epoch %d\n%s", host, harness.PrimaryHost(r), got, want, harness.EventLog(r))
-	}
-}
-
-// loseAPIServer loses the api-server: its process, then its network, then all of
-// it. The cluster does not care, and says how long it was not told anything.
-func (s labCluster) loseAPIServer(t *testing.T, rec *harness.Recorder) {
-	before := s.awaitHealthy(t)
-	at := time.Now()
-	s.run(t, "api", "systemctl kill --signal=KILL api-server") // after a calm stop the leader asks again within half a minute only
-	s.awaitFetchFailure(t, time.Now())
-	again := time.Now()
-	s.run(t, "api", "systemctl reset-failed api-server; systemctl start api-server")
-	s.awaitFetch(t, again)
-	s.lab(t, "cut", "api")
-	time.Sleep(model.DefaultLeaseTTL.Std())
-	s.lab(t, "kill", "api")
-	time.Sleep(model.DefaultLeaseTTL.Std())
-	after := s.awaitHealthy(t)
-	if got, want := after.State.Primary.Epoch, before.State.Primary.Epoch; got != want {
-		t.Errorf("without the api-server it is epoch %d after %d\n%s", got, want, harness.EventLog(after))
-	}
-	rec.AwaitWrite(t)
-	t.Logf("the longest time without a write was %s", s.gapSince(rec, at))
-	s.lab(t, "heal")
-	s.lab(t, "start", "api")
-}
-
-// warnAboutWritableUnit has a replica's unit come up with writes. The agent notices, and the
-// cluster does not care.
-func (s labCluster) warnAboutWritableUnit(t *testing.T, _ *harness.Recorder) {
-	before := s.awaitHealthy(t)
-	host := harness.Replicas(before)[0]
-	s.overrideUnit(t, host)
-	harness.Fast.Until(t, "it is a problem, and on the screen", func() error {
-		out := s.ferryman(t, host, "status")
-		if !strings.Contains(out, "instead of `ferryman database`") || !strings.Contains(out, "sudo ferryman setup") {
-			return errors.New(out)
-		}
-		return nil
-	})
-	s.restoreUnit(t, host)
-	harness.Fast.Until(t, "it is no problem any more", func() error {
-		if out := s.ferryman(t, host, "status"); strings.Contains(out, "ferryman setup") {
-			return errors.New(out)
-		}
-		return nil
-	})
-	if after := s.awaitHealthy(t); after.State.Primary.Epoch != before.State.Primary.Epoch {
-		t.Errorf("a replica's unit led to epoch %d after %d\n%s", after.State.Primary.Epoch, before.State.Primary.Epoch, harness.EventLog(after))
 	}
 }
 
@@ -669,4 +351,136 @@ func (s labCluster) slowestWriteSince(rec *harness.Recorder, at time.Time) (slow
 		}
 	}
 	return slowest.Round(time.Millisecond)
+}
+
+// hostPath is where the test finds the files of a host, also of one that is off.
+func hostPath(host, path string) string { return filepath.Join("/run/lab", host, "root", path) }
+
+// without returns a copy of hosts that lacks host.
+func without(hosts []string, host string) []string {
+	return slices.DeleteFunc(slices.Clone(hosts), func(h string) bool { return h == host })
+}
+
+// awaitOutput waits until what a command of ferryman prints matches a pattern.
+func (s labCluster) awaitOutput(t *testing.T, host, command, pattern string) {
+	t.Helper()
+	want := regexp.MustCompile(strings.ReplaceAll(pattern, " ", `\s+`)) // lines are wrapped
+	harness.Slow.Until(t, fmt.Sprintf("ferryman %s says %q", command, pattern), func() error {
+		if out, _ := s.try(host, "sh", "-c", "ferryman "+command); !want.MatchString(out) {
+			return errors.New(out)
+		}
+		return nil
+	})
+}
+
+// runUndoable runs a command on a host, and another that undoes it when the function that it returns
+// is called, or else at the end of the scene.
+func (s labCluster) runUndoable(t *testing.T, host, do, undo string) func() {
+	t.Helper()
+	s.run(t, host, do)
+	back := sync.OnceFunc(func() {
+		if out, err := s.try(host, "sh", "-euc", undo); err != nil {
+			t.Errorf("%s: %s: %v: %s", host, undo, err, out)
+		}
+	})
+	t.Cleanup(back)
+	return back
+}
+
+// instanceOn is what the engine of a host says in a report.
+func instanceOn(r model.Report, host string) model.Instance {
+	m, _ := r.State.Member(host)
+	db, _ := r.View.Nodes[m.ID].Status.Service(r.State.Primary.Slot)
+	return db.Instance
+}
+
+// eventsBetween are the texts of the events that a later report has and an earlier one has not.
+func eventsBetween(before, after model.Report) string {
+	last := before.State.Events[len(before.State.Events)-1].Seq
+	after.State.Events = slices.DeleteFunc(slices.Clone(after.State.Events), func(e model.Event) bool {
+		return e.Seq <= last
+	})
+	return harness.EventLog(after)
+}
+
+// unitProperty is one of a unit.
+func (s labCluster) unitProperty(t *testing.T, host, unit, name string) string {
+	t.Helper()
+	return s.run(t, host, "systemctl show --value --property="+name+" "+unit)
+}
+
+// checkNoSystemdRestart asserts that systemd has started a unit only when it was told
+// to. Its own count of that begins anew when it is told to.
+func (s labCluster) checkNoSystemdRestart(t *testing.T, host, unit string) {
+	t.Helper()
+	if out := s.run(t, host, "journalctl --no-pager --output=cat --unit="+unit+" | grep 'Scheduled restart job' || true"); out != "" {
+		t.Errorf("systemd started %s of %s by itself: %s", unit, host, out)
+	}
+}
+
+// rebootAndAwaitBoot restarts a host, and waits until its boot is over: then the lab notes
+// its first process. No command is run on it meanwhile, as some hang in a host
+// that is about to end.
+func (s labCluster) rebootAndAwaitBoot(t *testing.T, host string) {
+	t.Helper()
+	first := func() string {
+		pid, _ := os.ReadFile(filepath.Join("/run/lab", host, "leader"))
+		return string(pid)
+	}
+	before := first()
+	_, _ = s.try(host, "systemctl", "reboot") // which may end the command before it answers
+	harness.Fast.Until(t, host+" has booted again", func() error {
+		if now := first(); now == "" || now == before {
+			return errors.New("it has not")
+		}
+		return nil
+	})
+}
+
+// rebootAll reboots hosts at the same time. No command may enter a host that is shutting down,
+// because its last process would wait for that command forever.
+func (s labCluster) rebootAll(t *testing.T, hosts ...string) {
+	t.Helper()
+	initOf := func(host string) string {
+		pid, _ := os.ReadFile(filepath.Join("/run/lab", host, "leader")) // absent while it is down
+		return string(pid)
+	}
+	before := map[string]string{}
+	for _, host := range hosts {
+		before[host] = initOf(host)
+		s.run(t, host, "systemd-run -q --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot")
+	}
+	for _, host := range hosts {
+		harness.Wait{Timeout: sandbox.Timeout, Interval: 500 * time.Millisecond}.Until(t, host+" has booted", func() error {
+			if now := initOf(host); now == "" || now == before[host] {
+				return errors.New("it has not started again")
+			}
+			_, err := s.try(host, "systemctl", "is-active", "multi-user.target")
+			return err
+		})
+	}
+}
+
+func (s labCluster) logUnitsOnFailure(t *testing.T) {
+	t.Cleanup(func() {
+		for _, host := range labHosts {
+			if t.Failed() {
+				out, _ := s.try(host, "sh", "-c", `journalctl -q -n 25 -o cat -u 'ferryman@*' -u 'ferryman-install*' \
+					-u 'redis*' -u 'postgres*' -u 'ferryman-ndb*'; tail -n 12 /var/log/postgresql/* /var/log/redis/*`)
+				t.Logf("%s:\n%s", host, out)
+			}
+		}
+	})
+}
+
+// mustFail runs a script that must fail, and print each of the texts.
+func (s labCluster) mustFail(t *testing.T, host, script string, texts ...string) {
+	t.Helper()
+	out, err := s.try(host, "timeout", "600", "sh", "-euc", inSrv+script)
+	t.Logf("%s: %s", host, out)
+	for _, text := range texts {
+		if err == nil || !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
+			t.Fatalf("%s: got %v; want a failure that mentions %q", script, err, text)
+		}
+	}
 }

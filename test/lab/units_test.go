@@ -4,8 +4,6 @@ package lab
 
 import (
 	"errors"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -21,7 +19,7 @@ import (
 // host can. The other scenes of units are short, and among those of
 // TestRedisSurvivesHostFailures.
 func TestRedisUnitStartsReadOnly(t *testing.T) {
-	s := newLabCluster(t)
+	s := newRedisCluster(t)
 	s.bootstrapRedis(t)
 	s.awaitHealthy(t)
 	rec := harness.StartRecorder(t, s.report, "a", harness.Acknowledged, harness.OpenAuthRedis)
@@ -34,14 +32,8 @@ func TestRedisUnitStartsReadOnly(t *testing.T) {
 	})
 }
 
-// redisCLI asks the database of a host from within.
-func (s labCluster) redisCLI(host string, args ...string) string {
-	out, _ := s.try(host, append([]string{"env", "REDISCLI_AUTH=" + harness.Password, "redis-cli", "-h", host}, args...)...)
-	return strings.TrimSpace(out)
-}
-
 // checkRedisReadOnly asks a database that runs, and is a replica whomever it follows.
-func (s labCluster) checkRedisReadOnly(t *testing.T, host, when string) {
+func (s redisCluster) checkRedisReadOnly(t *testing.T, host, when string) {
 	t.Helper()
 	harness.Fast.Until(t, "the database of "+host+" answers "+when, func() error {
 		if out := s.redisCLI(host, "ping"); out != "PONG" && !strings.HasPrefix(out, "MASTERDOWN") {
@@ -55,20 +47,14 @@ func (s labCluster) checkRedisReadOnly(t *testing.T, host, when string) {
 	}
 }
 
-// unitProperty is one of a unit.
-func (s labCluster) unitProperty(t *testing.T, host, unit, name string) string {
-	t.Helper()
-	return s.run(t, host, "systemctl show --value --property="+name+" "+unit)
-}
-
 // killDatabase kills the database's process.
-func (s labCluster) killDatabase(t *testing.T, host string) {
+func (s redisCluster) killDatabase(t *testing.T, host string) {
 	t.Helper()
 	s.run(t, host, "kill -9 $(systemctl show --value --property=MainPID redis-server)")
 }
 
 // checkStartedByAgent asserts that systemd has not started the database by itself.
-func (s labCluster) checkStartedByAgent(t *testing.T, before, after model.Report, host string) {
+func (s redisCluster) checkStartedByAgent(t *testing.T, before, after model.Report, host string) {
 	t.Helper()
 	if harness.StartID(t, before, host) == harness.StartID(t, after, host) {
 		t.Errorf("the database of %s was not started anew", host)
@@ -76,17 +62,8 @@ func (s labCluster) checkStartedByAgent(t *testing.T, before, after model.Report
 	s.checkNoSystemdRestart(t, host, "redis-server")
 }
 
-// checkNoSystemdRestart asserts that systemd has started a unit only when it was told
-// to. Its own count of that begins anew when it is told to.
-func (s labCluster) checkNoSystemdRestart(t *testing.T, host, unit string) {
-	t.Helper()
-	if out := s.run(t, host, "journalctl --no-pager --output=cat --unit="+unit+" | grep 'Scheduled restart job' || true"); out != "" {
-		t.Errorf("systemd started %s of %s by itself: %s", unit, host, out)
-	}
-}
-
 // killDatabases kills the primary's process, and then a replica's.
-func (s labCluster) killDatabases(t *testing.T, rec *harness.Recorder) {
+func (s redisCluster) killDatabases(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	at := time.Now()
@@ -119,7 +96,7 @@ func (s labCluster) killDatabases(t *testing.T, rec *harness.Recorder) {
 
 // startOldPrimaryByHand stops the agent of the primary's host, which hands over and
 // leaves the database alone, and then starts the database by hand.
-func (s labCluster) startOldPrimaryByHand(t *testing.T, rec *harness.Recorder) {
+func (s redisCluster) startOldPrimaryByHand(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	const state = "systemctl show --property=MainPID,ActiveState,Job redis-server" // a job that stops it is there at once
@@ -137,7 +114,7 @@ func (s labCluster) startOldPrimaryByHand(t *testing.T, rec *harness.Recorder) {
 
 // checkManualStartsAreReadOnly starts the database in the ways in which a person can, on a host
 // without an agent.
-func (s labCluster) checkManualStartsAreReadOnly(t *testing.T, host string) {
+func (s redisCluster) checkManualStartsAreReadOnly(t *testing.T, host string) {
 	t.Helper()
 	for _, start := range []string{"systemctl stop redis-server; systemctl start redis-server", "systemctl restart redis-server"} {
 		s.run(t, host, start)
@@ -147,7 +124,7 @@ func (s labCluster) checkManualStartsAreReadOnly(t *testing.T, host string) {
 
 // crashAgent kills the agent of the primary's host, which nothing starts again.
 // The database accepts writes until the lease has expired.
-func (s labCluster) crashAgent(t *testing.T, rec *harness.Recorder) {
+func (s redisCluster) crashAgent(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	s.run(t, host, `mkdir -p /run/systemd/system/ferryman.service.d
@@ -165,7 +142,7 @@ func (s labCluster) crashAgent(t *testing.T, rec *harness.Recorder) {
 }
 
 // rebootWithoutAgent restarts the primary's host, whose agent is not started at boot.
-func (s labCluster) rebootWithoutAgent(t *testing.T, rec *harness.Recorder) {
+func (s redisCluster) rebootWithoutAgent(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	s.run(t, host, "systemctl disable ferryman")
@@ -182,7 +159,7 @@ func (s labCluster) rebootWithoutAgent(t *testing.T, rec *harness.Recorder) {
 // powerCycleWithoutAgent takes the power from the primary's host, which nobody fenced when it
 // has power again: no agent is started at boot there, and the database is, as a
 // person had it.
-func (s labCluster) powerCycleWithoutAgent(t *testing.T, rec *harness.Recorder) {
+func (s redisCluster) powerCycleWithoutAgent(t *testing.T, rec *harness.Recorder) {
 	before := s.awaitHealthy(t)
 	host := harness.PrimaryHost(before)
 	s.run(t, host, "systemctl disable ferryman; systemctl enable redis-server; sync")
@@ -193,23 +170,4 @@ func (s labCluster) powerCycleWithoutAgent(t *testing.T, rec *harness.Recorder) 
 	s.checkManualStartsAreReadOnly(t, host)
 	s.run(t, host, "systemctl disable redis-server; systemctl enable --now ferryman")
 	s.awaitRejoin(t, host, after)
-}
-
-// rebootAndAwaitBoot restarts a host, and waits until its boot is over: then the lab notes
-// its first process. No command is run on it meanwhile, as some hang in a host
-// that is about to end.
-func (s labCluster) rebootAndAwaitBoot(t *testing.T, host string) {
-	t.Helper()
-	first := func() string {
-		pid, _ := os.ReadFile(filepath.Join("/run/lab", host, "leader"))
-		return string(pid)
-	}
-	before := first()
-	_, _ = s.try(host, "systemctl", "reboot") // which may end the command before it answers
-	harness.Fast.Until(t, host+" has booted again", func() error {
-		if now := first(); now == "" || now == before {
-			return errors.New("it has not")
-		}
-		return nil
-	})
 }
